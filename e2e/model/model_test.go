@@ -74,6 +74,7 @@ func TestFound(t *testing.T) {
 		72031068, 72214408, 72424521, 72583315, 67889433, 80561194, 81321857, 81603427,
 		90496276, 90452256, 90568414, 81410740, 120059176,
 		121435625, 121824075, 121926459, 121959024, 122504340, 122511119, 122549190, 123028701, 123366594, 124570488, 124823607, 125888802, 126183139, 127107380, 127978577, 128177517, 127510884, 130147955,
+		3339, 152234, 1248864, // a backup that cannot continue
 	} {
 		if _, err := play(seed, nil); err != nil {
 			t.Errorf("STTCP_SEED=%d: %v", seed, err)
@@ -93,7 +94,7 @@ func TestMistakes(t *testing.T) {
 	if len(rules) < 20 {
 		t.Fatalf("%d mistakes in decide.h", len(rules))
 	}
-	rare := map[string]int64{"SILENCE_COUNTS": 20_000, "HOLES_STAY": 74_000} // the first schedules do not show these mistakes; skip them
+	rare := map[string]int64{"SILENCE_COUNTS": 20_000, "HOLES_STAY": 74_000, "SHORT_ANSWER_HANGS": 152_000} // the first schedules do not show these mistakes; skip them
 	defer leaveOut(0)
 	for i, rule := range rules {
 		name := rule[1]

@@ -2,7 +2,10 @@
 
 package model
 
-import "fmt"
+import (
+	"cmp"
+	"fmt"
+)
 
 // grace is the time in milliseconds that a client may need in addition to twice the direct time.
 const grace = 10_000
@@ -72,6 +75,21 @@ func (w *world) excused() bool {
 // replaced reports whether another server takes over from one that refuses the connection.
 func (w *world) replaced() bool { return w.spare && w.faults[w.primary].kind == refuses }
 
+// onlyPrimaryFails reports whether the backup, the gateway and the network all work.
+func (w *world) onlyPrimaryFails() bool {
+	return w.faults[w.primary^1].kind == healthy && w.second == nil && w.loss == 0 && w.away == [3]span{}
+}
+
+// checkDiffering checks a client whose backup answers differently. As on a direct connection, it must survive an
+// outage of the primary, and must learn of the end of the primary's program.
+func (w *world) checkDiffering() error {
+	c, f := w.client, w.faults[w.primary]
+	if f.kind == cutOff && c.trouble == "reset" && !w.servers[w.primary].timedOut || (f.kind == dies || f.kind == aborts) && c.ended == 0 {
+		return fmt.Errorf("the answers differ, the primary %v: %s", f.kind, cmp.Or(c.trouble, "the client hangs"))
+	}
+	return nil
+}
+
 // checkOutcome compares the result with that of a direct connection.
 func (w *world) checkOutcome() error {
 	c := w.client
@@ -83,12 +101,17 @@ func (w *world) checkOutcome() error {
 	if w.stateful {
 		return w.checkStatefulOutcome()
 	}
+	if err := w.checkDiffering(); err != nil && w.differ != alike && w.onlyPrimaryFails() {
+		return err
+	}
 	if w.excused() || w.young && (c.trouble == "reset" || c.ended == 0 && w.takeover.dead) || c.ended != 0 && c.trouble == "" && (w.loss > 0 || c.took() <= w.limit(w.shortest())) { // with losses there is no time limit, because any number of retransmissions can be lost
 		return nil
 	}
+	// If the backup cannot continue the primary's answers, only a direct connection to the primary is comparable.
+	waits := w.differ != alike && !w.between && w.faults[w.primary].kind != healthy && !w.serving().lostLeg[w.primary]
 	best := int64(0)
 	for l := range uint8(2) {
-		if w.legs&(1<<l) == 0 && !w.replaced() || w.differ >= otherLengths && l != w.primary {
+		if w.legs&(1<<l) == 0 && !w.replaced() || (w.differ >= otherLengths || waits) && l != w.primary {
 			continue
 		}
 		direct := newWorld(w.schedule, int(l))
@@ -150,6 +173,9 @@ func (w *world) limit(direct int64) int64 {
 		limit *= 4 // after an outage the next retransmission comes late
 	}
 	for _, f := range w.faults {
+		if f.kind == cutOff && w.differ != alike && w.client.ended > f.at+f.lasts { // a direct client may have been served just before
+			limit += 2 * f.lasts
+		}
 		if f.kind == slow || f.kind == stalls || f.kind == hangs { // the leg is dropped at the first retransmission after the lag limit
 			limit += int64(w.connections*len(w.exchanges)) * 2 * (lagLimit + rtoMin)
 		}

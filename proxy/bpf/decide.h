@@ -49,6 +49,8 @@ enum mistake {
 	CLOCK_GOES_BACK,      /* timestamps decrease after a change of servers */
 	HOLES_STAY,           /* servers do not retransmit data that the comparison lacks */
 	ANSWERS_NEVER_END,    /* a difference between two answers also counts for later answers */
+	ANY_BACKUP_REPLACES,  /* a silent primary is dropped although the backup cannot continue its answer */
+	SHORT_ANSWER_HANGS,   /* the client waits for a new primary whose different answer was shorter */
 	DROPPED_ALONE,        /* stateful service: the plane drops a leg without a decision of the process */
 	INACTIVE_ANSWERS,     /* the client gets packets of a server that is not active */
 	END_UNCHECKED,        /* the active server's FIN ends the connection although the server may have failed */
@@ -69,6 +71,7 @@ static enum mistake mistake;
 #define ROUTES_SETTLE 120000  /* ms after a takeover in which client data may still reach servers through the former gateway (maximum RTO) */
 #define MAX_FLIGHT (4 << 20)  /* maximum number of unacknowledged bytes that the former gateway may have sent */
 #define END_DELAY 1000  /* ms after the primary's FIN until a backup is dropped that has sent more data, but nothing new in this time */
+#define OUTAGE 120000   /* ms that a backup answers the client's keep-alives for a silent primary that it cannot replace */
 #define HOLD 3000       /* ms after a change of the primary in which its answer waits for the result of the comparison */
 
 INLINE int after(__u32 a, __u32 b) { return (__s32)(a - b) > 0; }
@@ -235,10 +238,58 @@ INLINE int continues(const struct conn *c, const struct step *s)
 	return s->unlike_service ? -1 : 1;
 }
 
+/* is_alike reports whether the whole part of the current answer that is compared is equal. */
+INLINE int is_alike(const struct conn *c) { return !after(c->answer + COMPARED, c->alike); }
+
+/* alike_to reports whether the answers count as equal up to a number. Answers that were not
+ * compared count as equal unless earlier answers of the service differed. */
+INLINE int alike_to(const struct conn *c, const struct step *s, __u32 to)
+{
+	if (c->differs && after(to, c->unlike))
+		return 0;
+	if (after(to, c->answer + COMPARED))
+		to = c->answer + COMPARED;
+	return !after(to, c->alike) || (!(c->compared && s->process) && !s->unlike_service);
+}
+
+/* unlike_to reports whether the answers are known to differ before a number. Answers that were not
+ * compared count as different if earlier answers of the service differed. */
+INLINE int unlike_to(const struct conn *c, const struct step *s, __u32 to)
+{
+	return (c->differs && after(to, c->unlike)) ||
+	       (after(earlier(to, c->answer + COMPARED), c->alike) && s->unlike_service && !(c->compared && s->process));
+}
+
 /* both_quiet reports whether both answers seem to be complete: neither server has sent new data lately. */
 INLINE int both_quiet(const struct step *s, const struct leg *x, const struct leg *y)
 {
 	return s->now - x->data_at > STILL && s->now - y->data_at > STILL;
+}
+
+/* only_greeted reports whether the servers have only sent different greetings, and the client has that of leg x. */
+INLINE int only_greeted(const struct conn *c, const struct step *s, const struct leg *x, const struct leg *y)
+{
+	return c->differs && c->snd_nxt == c->iss + 1 && c->acked == data_sent(x) && c->acked != c->irs + 1 && both_quiet(s, x, y);
+}
+
+/* is_irreplaceable reports whether leg l is the primary of a stateless connection whose backup cannot continue the
+ * answer, because the client has different data. This lasts until the next answer, or until only the FIN is missing.
+ * Right after a takeover the plane does not know where the answer began, so it tries the backup. */
+FUNCTION is_irreplaceable(struct conn *c, struct step *s, __u32 l)
+{
+	GIVEN(c, s);
+	const struct leg *y = leg_at(c, l + 1);
+
+	return (l & 1) == c->primary && !s->stateful && c->resumed != 1 && unlike_to(c, s, c->sent_end - c->fin_sent) &&
+	       !(y->ended && c->acked - data_sent(y) <= c->fin_sent) && !MISTAKE(ANY_BACKUP_REPLACES);
+}
+
+/* falls_short reports whether a new primary's answer differs from the one that the client has, and is shorter. This
+ * server may never send the data at which forward_answer() would reset the connection. */
+INLINE int falls_short(struct conn *c, const struct step *s)
+{
+	return c->spliced && !s->stateful && c->resumed != 1 && unlike_to(c, s, c->splice) &&
+	       after(c->splice - c->fin_sent, data_sent(leg_at(c, c->primary))) && !MISTAKE(SHORT_ANSWER_HANGS);
 }
 
 /* align changes a leg's constants so that the client sees the server's next byte at number `end`.
@@ -268,8 +319,8 @@ FUNCTION change_primary(struct conn *c, struct step *s, __u32 to)
 		c->changes++;
 	if (!MISTAKE(CLOCK_GOES_BACK))
 		y->ts_offset = c->clock + 1 - y->tsval;
-	if (c->differs && c->snd_nxt == c->iss + 1 && c->acked == data_sent(x) && c->acked != c->irs + 1 && both_quiet(s, x, y))
-		align(y, data_sent(x)); /* the servers have only sent greetings, whose lengths differ */
+	if (only_greeted(c, s, x, y))
+		align(y, data_sent(x));
 	c->splice = c->resumed ? later(c->sent_end, data_sent(x)) : c->sent_end;
 	c->spliced = after(c->splice, c->answer);
 	if (c->differs & DIFFERS_LENGTH) {
@@ -331,7 +382,8 @@ INLINE void wait_for(struct leg *x, __u32 now)
 
 /* probe_leg probes a server. If this step already sends the server a packet, that packet is the probe; otherwise the
  * plane sends a keep-alive. If the other server has sent something since the wait began, it drops the leg after two
- * unanswered probes, a second apart, or at once if the server is down. */
+ * unanswered probes, a second apart, or at once if the server is down. The client waits for an irreplaceable primary
+ * instead, as on a direct connection. */
 FUNCTION probe_leg(struct conn *c, struct step *s, __u32 l)
 {
 	GIVEN(c, s);
@@ -340,8 +392,12 @@ FUNCTION probe_leg(struct conn *c, struct step *s, __u32 l)
 	wait_for(x, s->now);
 	if (x->probes && after(x->probed_at, y->received_at) && !MISTAKE(SILENCE_COUNTS))
 		x->probes = x->behind = 0; /* both are silent, so the network is down */
-	if (!MISTAKE(DEAD_FOREVER) && y->up && !is_down(s, l + 1) && !after(x->waited_at, y->received_at) && (is_down(s, l) || (x->probes >= 2 && s->now - x->probed_at >= PROBE_EVERY)))
-		return drop_leg(c, s, l);
+	if (!MISTAKE(DEAD_FOREVER) && y->up && !is_down(s, l + 1) && !after(x->waited_at, y->received_at) && (is_down(s, l) || (x->probes >= 2 && s->now - x->probed_at >= PROBE_EVERY))) {
+		if (!is_irreplaceable(c, s, l))
+			return drop_leg(c, s, l);
+		if (s->now - x->waited_at > OUTAGE) /* an idle client changes servers; the keep-alives of another one must now fail */
+			return drop_leg(c, s, data_sent(y) == c->sent_end || only_greeted(c, s, x, y) ? l : l + 1);
+	}
 	if (s->now - x->probed_at < (x->probes ? PROBE_EVERY : PROBE_AGAIN))
 		return 0;
 	x->probes++;
@@ -349,28 +405,6 @@ FUNCTION probe_leg(struct conn *c, struct step *s, __u32 l)
 	if (!(s->send & 1 << (l & 1)))
 		to_leg(c, s, l, x->rcv_nxt - 1, TCP_ACK);
 	return 0;
-}
-
-/* is_alike reports whether the whole part of the current answer that is compared is equal. */
-INLINE int is_alike(const struct conn *c) { return !after(c->answer + COMPARED, c->alike); }
-
-/* alike_to reports whether the answers count as equal up to a number. Answers that were not
- * compared count as equal unless earlier answers of the service differed. */
-INLINE int alike_to(const struct conn *c, const struct step *s, __u32 to)
-{
-	if (c->differs && after(to, c->unlike))
-		return 0;
-	if (after(to, c->answer + COMPARED))
-		to = c->answer + COMPARED;
-	return !after(to, c->alike) || (!(c->compared && s->process) && !s->unlike_service);
-}
-
-/* unlike_to reports whether the answers are known to differ before a number. Answers that were not
- * compared count as different if earlier answers of the service differed. */
-INLINE int unlike_to(const struct conn *c, const struct step *s, __u32 to)
-{
-	return (c->differs && after(to, c->unlike)) ||
-	       (after(earlier(to, c->answer + COMPARED), c->alike) && s->unlike_service && !(c->compared && s->process));
 }
 
 /* lacks_answer reports whether leg x has sent less of an answer than leg y, although the client
@@ -434,7 +468,7 @@ FUNCTION check_progress(struct conn *c, struct step *s, __u32 l)
 	 * acknowledged. The backup may have failed if the primary has sent more data or a FIN. */
 	int lost = after(y->snd_nxt, l == c->primary ? c->acked : x->data_end) || y->ended > x->ended;
 
-	if (behind && (is_down(s, l) || is_slow(c, s, l)) && !MISTAKE(SLOW_FOREVER))
+	if (behind && (is_down(s, l) || is_slow(c, s, l)) && !is_irreplaceable(c, s, l) && !MISTAKE(SLOW_FOREVER))
 		return drop_leg(c, s, l);
 	if (behind || lost || (x->waited && (is_down(s, l) || s->now - x->waited_at > PATIENCE)))
 		return probe_leg(c, s, l);
@@ -612,7 +646,7 @@ FUNCTION finish(struct conn *c, struct step *s)
 	settle_end(c, s, 0);
 	settle_end(c, s, 1);
 	settle_end(c, s, 0); /* again, because the previous line may have dropped leg 1 */
-	if (!c->leg[0].up && !c->leg[1].up)
+	if ((!c->leg[0].up && !c->leg[1].up) || falls_short(c, s))
 		return abort_all(c, s);
 	to_client(c, s);
 	if (c->ended && c->fin_sent && !after(c->fin, acknowledged(c)) && !after(c->fin_seq, c->acked))

@@ -57,7 +57,7 @@ static __always_inline __u8 why_ended(const struct work *w, const struct entry *
 		return END_CLIENT_RESET;
 	if ((w->from < LEGS && in->flags & TCP_RST) || a->reset || b->reset)
 		return END_SERVER_RESET;
-	return w->from < LEGS && in->len ? END_UNLIKE : END_SERVERS_OUT;
+	return (e->conn.primary ? b : a)->gone ? END_SERVERS_OUT : END_UNLIKE;
 }
 
 /* note_end records which end closes the connection first, and reports the end of the connection. */

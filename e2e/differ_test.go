@@ -1,0 +1,57 @@
+package e2e
+
+import (
+	"errors"
+	"io"
+	"syscall"
+	"testing"
+
+	"sttcp/e2e/lab"
+	"sttcp/e2e/rig"
+	"sttcp/e2e/rig/content"
+)
+
+// differing returns a connection on which the primary s1 and the backup s2 have got different requests. The
+// gateway has found that their answers differ.
+func differing(t *testing.T, primary, backup string) (*world, *rig.Conn) {
+	t.Helper()
+	w := newWorld(t, lab.Options{})
+	w.serve(testServer(7000))
+	w.start(rig.Config{Services: []rig.Service{{Name: "app", Ports: "7000"}}})
+	c := w.dial(lab.VIP4, 7000)
+	w.no(c.SetKeepAlive(false))
+	w.no(c.Send("@s1 %s\n@s2 %s", primary, backup))
+	w.until("the comparison", func() error { return w.logged("answers differ") })
+	return w, c
+}
+
+// TestIrreplaceablePrimary cuts the primary off within an answer that the backup cannot continue. As on a direct
+// connection, the client must get the rest when the primary returns.
+func TestIrreplaceablePrimary(t *testing.T) {
+	t.Parallel()
+	w, c := differing(t, "send 300000 3s 1", "send 300000 3s 2")
+	want := content.Content{Seed: 1, Size: 300000}
+	received := make(chan error, 1)
+	go func() { received <- want.Check(io.LimitReader(c.Reader, want.Size)) }()
+	repair, err := w.lab.Host("s1").Unplug()
+	w.no(err)
+	w.waitStates("s1 down, s2 up")
+	w.no(w.dial(lab.VIP4, 7000).Ask("say new", "new"))
+	w.no(repair())
+	w.no(<-received)
+}
+
+// TestShorterAnswer takes the primary out after the backup has given another, shorter answer. The backup has
+// nothing more to send, so only a RST keeps the client from waiting for ever.
+func TestShorterAnswer(t *testing.T) {
+	t.Parallel()
+	w, c := differing(t, "say accepted-please-wait", "say rejected")
+	_, err := c.ReadLine()
+	w.no(err)
+	_, err = w.gw.Command(w.ctx, "server", "maint", "s1")
+	w.no(err)
+	if line, err := c.ReadLine(); !errors.Is(err, syscall.ECONNRESET) {
+		t.Fatalf("instead of a reset the client got %q, %v", line, err)
+	}
+	w.until("the end", func() error { return w.logged("connection ended", "end=answers_differ") })
+}

@@ -55,3 +55,18 @@ func TestShorterAnswer(t *testing.T) {
 	}
 	w.until("the end", func() error { return w.logged("connection ended", "end=answers_differ") })
 }
+
+// TestLongDifferentAnswer kills the primary more than 2 GiB after a difference, where sequence numbers no longer
+// show which of two places comes first. The client must not get the backup's data.
+func TestLongDifferentAnswer(t *testing.T) {
+	t.Parallel()
+	w, c := differing(t, "send 2400000000 0s 1", "send 2400000000 0s 2")
+	check := content.Content{Seed: 1, Size: 2400000000}.Checker()
+	_, err := io.CopyN(check, c.Reader, 2200000000)
+	w.no(err)
+	_, err = w.gw.Command(w.ctx, "server", "maint", "s1")
+	w.no(errors.Join(err, w.servers["s1"].Kill()))
+	if _, err := io.Copy(check, c.Reader); errors.Is(err, content.ErrWrong) {
+		t.Fatal(err)
+	}
+}

@@ -84,7 +84,7 @@ func (w *world) onlyPrimaryFails() bool {
 // outage of the primary, and must learn of the end of the primary's program.
 func (w *world) checkDiffering() error {
 	c, f := w.client, w.faults[w.primary]
-	if f.kind == cutOff && c.trouble == "reset" && !w.servers[w.primary].timedOut || (f.kind == dies || f.kind == aborts) && c.ended == 0 {
+	if f.kind == cutOff && f.lasts < 1<<40 && c.trouble == "reset" && !w.servers[w.primary].timedOut || (f.kind == dies || f.kind == aborts) && c.ended == 0 {
 		return fmt.Errorf("the answers differ, the primary %v: %s", f.kind, cmp.Or(c.trouble, "the client hangs"))
 	}
 	return nil

@@ -273,23 +273,34 @@ INLINE int only_greeted(const struct conn *c, const struct step *s, const struct
 }
 
 /* is_irreplaceable reports whether leg l is the primary of a stateless connection whose backup cannot continue the
- * answer, because the client has different data. This lasts until the next answer, or until only the FIN is missing.
- * Right after a takeover the plane does not know where the answer began, so it tries the backup. */
+ * answer, because the client has different data. The answer is over if both servers stop at the same number, and the
+ * backup has closed or has the next request. Right after a takeover the plane does not know, so it tries the backup. */
 FUNCTION is_irreplaceable(struct conn *c, struct step *s, __u32 l)
 {
 	GIVEN(c, s);
-	const struct leg *y = leg_at(c, l + 1);
+	const struct leg *x = leg_at(c, l), *y = leg_at(c, l + 1);
+	int over = c->acked - data_sent(y) <= c->fin_sent && (y->ended || after(y->rcv_nxt, x->rcv_nxt));
 
-	return (l & 1) == c->primary && !s->stateful && c->resumed != 1 && unlike_to(c, s, c->sent_end - c->fin_sent) &&
-	       !(y->ended && c->acked - data_sent(y) <= c->fin_sent) && !MISTAKE(ANY_BACKUP_REPLACES);
+	if (s->stateful || c->state == CONN_RESUMING || c->resumed == 1 || MISTAKE(ANY_BACKUP_REPLACES))
+		return 0;
+	return (l & 1) == c->primary && unlike_to(c, s, c->sent_end) && !over;
 }
 
-/* falls_short reports whether a new primary's answer differs from the one that the client has, and is shorter. This
- * server may never send the data at which forward_answer() would reset the connection. */
-INLINE int falls_short(struct conn *c, const struct step *s)
+/* falls_short reports whether a new primary has completed an answer that is different from the client's, and shorter.
+ * This server never sends the data at which forward_answer() would reset the connection. While the answer may still
+ * grow, the leg counts as behind, so that the process sends EVENT_RECHECK. */
+FUNCTION falls_short(struct conn *c, struct step *s)
 {
-	return c->spliced && !s->stateful && c->resumed != 1 && unlike_to(c, s, c->splice) &&
-	       after(c->splice - c->fin_sent, data_sent(leg_at(c, c->primary))) && !MISTAKE(SHORT_ANSWER_HANGS);
+	GIVEN(c, s);
+	struct leg *x = leg_at(c, c->primary), *former = leg_at(c, c->primary + 1);
+
+	if (s->stateful || c->resumed == 1 || !unlike_to(c, s, c->splice) || !after(earlier(c->splice, data_sent(former)), data_sent(x)))
+		return 0;
+	x->behind = BEHIND;
+	x->behind_at = later(x->data_at, former->data_at);
+	if (!s->lost && (s->in.flags & (TCP_SYN | TCP_RST) || s->from == !c->primary))
+		return 0; /* the packet may be forged (P5) */
+	return (x->ended || !s->process || both_quiet(s, x, former)) && !MISTAKE(SHORT_ANSWER_HANGS);
 }
 
 /* align changes a leg's constants so that the client sees the server's next byte at number `end`.
@@ -646,7 +657,7 @@ FUNCTION finish(struct conn *c, struct step *s)
 	settle_end(c, s, 0);
 	settle_end(c, s, 1);
 	settle_end(c, s, 0); /* again, because the previous line may have dropped leg 1 */
-	if ((!c->leg[0].up && !c->leg[1].up) || falls_short(c, s))
+	if ((!c->leg[0].up && !c->leg[1].up) || (c->spliced && falls_short(c, s)))
 		return abort_all(c, s);
 	to_client(c, s);
 	if (c->ended && c->fin_sent && !after(c->fin, acknowledged(c)) && !after(c->fin_seq, c->acked))
@@ -1195,6 +1206,8 @@ INLINE void forward_answer(struct conn *c, struct step *s)
 		s->drop = DROP_HELD;
 		return;
 	}
+	if (c->differs && !s->stateful && leg_at(c, c->primary + 1)->up && after(s->in.seq, c->unlike + (1 << 30)))
+		drop_leg(c, s, c->primary + 1); /* after 2 GiB the numbers wrap, and the difference would seem to lie ahead */
 	if (c->spliced == 1) {
 		c->spliced = 2;
 		c->spliced_at = s->now;

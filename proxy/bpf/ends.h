@@ -55,9 +55,9 @@ static __always_inline __u8 why_ended(const struct work *w, const struct entry *
 		return END_REFUSED;
 	if (w->from == CLIENT && in->flags & TCP_RST)
 		return END_CLIENT_RESET;
-	if ((w->from < LEGS && in->flags & TCP_RST) || a->reset || b->reset)
+	if ((in->flags & TCP_RST && (w->from == e->conn.primary || !e->conn.spliced)) || a->reset || b->reset)
 		return END_SERVER_RESET;
-	return (e->conn.primary ? b : a)->gone ? END_SERVERS_OUT : END_UNLIKE;
+	return e->conn.spliced && !(e->conn.primary ? b : a)->gone ? END_UNLIKE : END_SERVERS_OUT;
 }
 
 /* note_end records which end closes the connection first, and reports the end of the connection. */

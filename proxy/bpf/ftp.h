@@ -77,12 +77,13 @@ static __always_inline int is_for_process(struct __sk_buff *skb, const struct wo
 }
 
 /* is_late_error reports whether a server that is down sends data while the other server works. Such
- * data are errors of transfers that the plane has reset, so the client must not get them. */
+ * data are errors of transfers that the plane has reset, so the client must not get them. If the
+ * answers differ, the other server cannot continue, and the client needs the error. */
 static __always_inline int is_late_error(const struct work *w, struct entry *e, const struct globals *set)
 {
 	__u32 l = w->from & 1;
 
-	return e->ftp && w->from < LEGS && w->step.in.len && leg_at(&e->conn, l + 1)->up &&
+	return e->ftp && w->from < LEGS && w->step.in.len && leg_at(&e->conn, l + 1)->up && (e->stateful || !e->conn.differs) &&
 	       server_state(set, e->server[l]) == SERVER_DOWN && server_state(set, e->server[!l]) == SERVER_UP;
 }
 

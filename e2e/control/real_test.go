@@ -12,7 +12,6 @@ import (
 	"os"
 	"os/exec"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -34,7 +33,8 @@ var realServers = []realServer{
 	{service{name: "sendmail", port: 25, start: startScript("sendmail.sh")}, []kind{{"mails", overTCP(25, (*user).mail)}}},
 }
 
-// TestRealServers prints, as Markdown, what 50 clients of each real server saw.
+// TestRealServers prints, as Markdown, what 50 clients of each real server saw. It runs one scenario at a
+// time, because health checks fail on an overloaded machine.
 func TestRealServers(t *testing.T) {
 	if !full() {
 		t.Skip("STTCP_FULL=1 runs it")
@@ -44,29 +44,15 @@ func TestRealServers(t *testing.T) {
 			t.Skipf("find %s: %v (packages nginx-light, ssh, inetutils-telnet, inetutils-telnetd, xinetd, sendmail)", program, err)
 		}
 	}
-	var names []string
-	var rows sync.Map // the key is the name
+	table := "\n| event | clients | behind HAProxy | behind the gateway |\n|---|---|---|---|\n"
 	for _, e := range events {
 		for _, s := range realServers {
-			if !e.real {
-				continue
+			if e.real {
+				t.Run(e.String()+"/"+s.service.name, func(t *testing.T) { table += s.suffer(t, e) })
 			}
-			name := e.String() + "/" + s.service.name
-			names = append(names, name)
-			t.Run(name, func(t *testing.T) {
-				t.Parallel()
-				rows.Store(name, s.suffer(t, e))
-			})
 		}
 	}
-	t.Cleanup(func() { // after all subtests
-		fmt.Println("\n| event | clients | behind HAProxy | behind the gateway |\n|---|---|---|---|")
-		for _, name := range names {
-			if text, ok := rows.Load(name); ok {
-				fmt.Print(text)
-			}
-		}
-	})
+	fmt.Print(table)
 }
 
 // suffer makes an event happen to the server with 50 clients on each way. It returns their rows of the table.

@@ -2,10 +2,13 @@ package e2e
 
 import (
 	"errors"
+	"fmt"
 	"io"
+	"slices"
 	"syscall"
 	"testing"
 
+	"sttcp/cmd/admin"
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/rig/content"
@@ -68,5 +71,44 @@ func TestLongDifferentAnswer(t *testing.T) {
 	w.no(errors.Join(err, w.servers["s1"].Kill()))
 	if _, err := io.Copy(check, c.Reader); errors.Is(err, content.ErrWrong) {
 		t.Fatal(err)
+	}
+}
+
+// TestTakeoverWithDifferentAnswers cuts off the active gateway and the primary of a service whose answers differ.
+// Clients that are between two answers must continue with the backup, whatever their sequence numbers are.
+func TestTakeoverWithDifferentAnswers(t *testing.T) {
+	d := newDuo(t, false)
+	differ := func() {
+		var err error
+		d.gw, err = rig.Active(d.ctx, d.gateways)
+		d.no(err)
+		d.waitStates("s1 up, s2 up")
+		d.no(d.dial(lab.VIP4, echoPort).Send("@s1 say one\n@s2 say two"))
+		d.until("the comparison", func() error { return d.logged("answers differ") })
+	}
+	differ()
+	_, err := d.switchover() // both gateways must have seen a difference
+	d.no(err)
+	differ()
+	var clients []*rig.Conn
+	for range 20 {
+		clients = append(clients, d.dial(lab.VIP4, echoPort))
+	}
+	for i := range 1000 { // meanwhile the other gateway gets the connections
+		d.no(clients[i%len(clients)].Ask("@s1 say one\n@s2 say two", "one"))
+	}
+	_, err = d.isolateBoth()
+	d.no(err)
+	d.gw = d.gateways[1-slices.Index(d.gateways, d.gw)]
+	d.no(d.gw.Until(d.ctx, "a takeover", isActive(d.gw.Host.Name)))
+	d.no(lab.Until(patient(t), "the change of servers", func() error {
+		left, err := d.gw.Admin.Connections(d.ctx, admin.ConnFilter{Server: "s1"})
+		if err == nil && len(left.Connections) > 0 {
+			return fmt.Errorf("%d connections wait for s1", len(left.Connections))
+		}
+		return err
+	}))
+	for _, c := range clients {
+		d.no(c.Ask("say again", "again"))
 	}
 }

@@ -391,10 +391,24 @@ INLINE void wait_for(struct leg *x, __u32 now)
 	}
 }
 
+/* leg_to_drop returns the leg that the plane must drop because leg l is silent, or NOBODY. The client waits for an
+ * irreplaceable primary. After OUTAGE it changes servers if it seems to be between two answers. Otherwise it loses
+ * the backup, so that its keep-alives fail as on a direct connection. */
+FUNCTION leg_to_drop(struct conn *c, struct step *s, __u32 l)
+{
+	GIVEN(c, s);
+	if (!is_irreplaceable(c, s, l))
+		return l;
+	const struct leg *x = leg_at(c, l), *y = leg_at(c, l + 1);
+
+	if (s->now - x->waited_at <= OUTAGE)
+		return NOBODY;
+	return data_sent(y) == c->sent_end || only_greeted(c, s, x, y) ? l : l + 1;
+}
+
 /* probe_leg probes a server. If this step already sends the server a packet, that packet is the probe; otherwise the
  * plane sends a keep-alive. If the other server has sent something since the wait began, it drops the leg after two
- * unanswered probes, a second apart, or at once if the server is down. The client waits for an irreplaceable primary
- * instead, as on a direct connection. */
+ * unanswered probes, a second apart, or at once if the server is down. leg_to_drop() has an exception. */
 FUNCTION probe_leg(struct conn *c, struct step *s, __u32 l)
 {
 	GIVEN(c, s);
@@ -404,10 +418,10 @@ FUNCTION probe_leg(struct conn *c, struct step *s, __u32 l)
 	if (x->probes && after(x->probed_at, y->received_at) && !MISTAKE(SILENCE_COUNTS))
 		x->probes = x->behind = 0; /* both are silent, so the network is down */
 	if (!MISTAKE(DEAD_FOREVER) && y->up && !is_down(s, l + 1) && !after(x->waited_at, y->received_at) && (is_down(s, l) || (x->probes >= 2 && s->now - x->probed_at >= PROBE_EVERY))) {
-		if (!is_irreplaceable(c, s, l))
-			return drop_leg(c, s, l);
-		if (s->now - x->waited_at > OUTAGE) /* an idle client changes servers; the keep-alives of another one must now fail */
-			return drop_leg(c, s, data_sent(y) == c->sent_end || only_greeted(c, s, x, y) ? l : l + 1);
+		__u32 lost = leg_to_drop(c, s, l);
+
+		if (lost != NOBODY)
+			return drop_leg(c, s, lost);
 	}
 	if (s->now - x->probed_at < (x->probes ? PROBE_EVERY : PROBE_AGAIN))
 		return 0;

@@ -63,7 +63,7 @@ func worse(outage time.Duration, gateway outcome, others ...outcome) error {
 		}
 	}
 	stall := best.stall
-	if outage > 0 && stall >= outage {
+	if outage > 0 && stall >= outage-outage/100 { // a stall does not include the time between two requests
 		stall = max(stall, 2*outage)
 	}
 	switch {

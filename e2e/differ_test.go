@@ -112,3 +112,11 @@ func TestTakeoverWithDifferentAnswers(t *testing.T) {
 		d.no(c.Ask("say again", "again"))
 	}
 }
+
+// TestOneLegIsBalanced checks that the second client of an SSH service gets the other server. The first one has
+// got the primary, before the gateway knew that these servers never agree.
+func TestOneLegIsBalanced(t *testing.T) {
+	t.Parallel()
+	w, _ := differing(t, "say SSH-s1", "say SSH-s2")
+	w.no(w.dial(lab.VIP4, 7000).Ask("@s1 say SSH-s1\n@s2 say SSH-s2", "SSH-s2"))
+}

@@ -107,6 +107,7 @@ func (d *Datapath) putService(id uint16) error {
 		FtpPort: bigEndian(s.FTPPort), FirstDataPort: s.DataPorts.First, LastDataPort: s.DataPorts.Last, Mss: cmp.Or(s.MSS, defaultMSS),
 		Primary: uint8(max(0, slices.IndexFunc(s.Servers, func(x Server) bool { return x.ID == d.primary[id] }))),
 	}
+	v.Turn = uint32(v.Primary) + 1 // until a service turns out to need one leg, the primary gets all its clients
 	v.Source4.Word, v.Source6.Word = words(s.SourceAddr4), words(s.SourceAddr6)
 	for i, x := range s.Servers {
 		to := &v.Server[i]

@@ -121,7 +121,7 @@ func allowCongestionControl(name string) error {
 	if err != nil || strings.Contains(string(allowed), name) {
 		return err
 	}
-	return os.WriteFile(file, append(allowed, " "+name...), 0)
+	return os.WriteFile(file, append([]byte(name+" "), allowed...), 0) // the kernel stops reading at the newline
 }
 
 // Host returns a host by its name, nil if there is none.

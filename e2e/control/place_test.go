@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -208,5 +209,7 @@ func (p *place) additions(ctx context.Context) (remove []string, err error) {
 	if p.before == nil {
 		p.before = now
 	}
+	slices.Sort(remove)
+	slices.Reverse(remove) // addresses come last, because the kernel removes their routes with them
 	return remove, nil
 }

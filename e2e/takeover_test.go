@@ -83,6 +83,9 @@ func TestIsolatedGateway(t *testing.T) {
 	d.no(err)
 	second := d.gateways[1-slices.Index(d.gateways, first)]
 	c := d.dial(lab.VIP4, echoPort)
+	for range 1000 { // meanwhile the other gateway gets the connection
+		d.no(c.Ask("say one", "one"))
+	}
 	isolate := func(g *rig.Gateway) (repair func() error) {
 		t.Helper()
 		repair, err := g.Host.Isolate()

@@ -169,12 +169,12 @@ INLINE void add_sack(struct segment *o, __u32 left, __u32 right)
 /* ---- packets to the legs ---- */
 
 /* echo returns the timestamp echo (TSecr) of a segment to a leg: the server's own last timestamp. Only if the plane
- * forwards a client's packet to the primary, it returns the echo that the client has sent. */
+ * forwards a client's acknowledgement of data to the primary, it returns the echo that the client has sent. */
 INLINE __u32 echo(const struct conn *c, const struct step *s, const struct leg *x, __u32 l)
 {
 	__u32 seen = s->in.tsecr - x->ts_offset;
 
-	if (s->from != CLIENT || l != c->primary || after(seen, x->tsval))
+	if (s->from != CLIENT || l != c->primary || s->in.ack == c->irs + 1 || after(seen, x->tsval))
 		return x->tsval;
 	return seen;
 }
@@ -711,6 +711,7 @@ FUNCTION synack(struct conn *c, struct step *s)
 	o->mss = y->up && y->mss < x->mss ? y->mss : x->mss;
 	o->wscale = c->wscale;
 	stamp(c, s, o);
+	o->tsecr = c->tsval; /* of the last SYN: the wait for a silent server is no part of the round-trip time */
 	o->options = c->options;
 	c->sent_ack = later(c->sent_ack, o->ack);
 	c->sent_now = o->ack + o->window;
@@ -780,7 +781,10 @@ FUNCTION client_syn(struct conn *c, struct step *s)
 	GIVEN(c, s);
 	if (c->state == CONN_OPEN && s->in.seq == c->iss && (c->acked == c->irs || c->estimated)) {
 		c->tsval = s->in.tsval;
-		return synack(c, s); /* the first SYN-ACK was lost */
+		if (c->estimated)
+			return synack(c, s);
+		forward_syn(c, s, 0); /* the first SYN-ACK was lost, so the servers must repeat theirs */
+		return forward_syn(c, s, 1);
 	}
 	if (c->state == CONN_OPEN || c->state == CONN_FINISHED) {
 		s->reply = 1;
@@ -923,6 +927,10 @@ FUNCTION leg_synack_again(struct conn *c, struct step *s, __u32 l)
 	}
 	x->received_at = s->now;
 	x->behind = 0; /* the server is not slow: it lacks the client's ACK */
+	/* With an echo of the first SYN-ACK, the server would measure a round-trip time of a second, and
+	 * would retransmit only after three seconds (RFC 6298, 2.2). */
+	if (s->in.seq + x->delta == c->irs && s->in.options & OPT_TS)
+		x->tsval = later(x->tsval, s->in.tsval);
 	if (c->acked == c->irs || c->estimated)
 		return synack(c, s);
 	return to_leg(c, s, l, c->iss + 1, TCP_ACK);

@@ -52,7 +52,7 @@ func (p *Plane) loads(g *group) ([][]servers.Load, error) {
 // add adds a connection to the loads of its service's servers.
 func (t *tally) add(loads []servers.Load, s *service, c datapath.Connection) {
 	if len(c.Legs) == 0 {
-		return // the plane rewrites entries after a takeover, and the process reads them without a lock
+		return // the plane closes such a connection, but another gateway's record can describe one
 	}
 	legs := make([]*datapath.Leg, len(s.servers))
 	living, acked := 0, c.Legs[0].Acked

@@ -90,6 +90,7 @@ func (k *fakeKernel) Connections(yield func(datapath.Connection) bool) error {
 }
 
 func (k *fakeKernel) RecheckSlow(map[uint16]time.Duration) error { return nil }
+func (k *fakeKernel) ReportUnreachable() error                   { return nil }
 
 func (k *fakeKernel) SendEvent(id datapath.ID, e datapath.Event) error {
 	k.mu.Lock()

@@ -83,6 +83,7 @@ type kernel interface {
 	Events(context.Context, datapath.Handler) error
 	SendEvent(datapath.ID, datapath.Event) error
 	RecheckSlow(limits map[uint16]time.Duration) error
+	ReportUnreachable() error
 	ftp.Kernel
 	replication
 	Counters() (datapath.Counters, error)
@@ -339,6 +340,9 @@ func (p *Plane) Start() error {
 	p.running.Go(func() { p.every(ctx, time.Second, "keep the listening sockets open", p.hold) })
 	p.running.Go(func() { p.every(ctx, time.Second, "log ends of connections", p.ends.startSecond) })
 	p.running.Go(func() { p.every(ctx, slowEvery, "recheck slow connections", p.recheckSlow) })
+	p.running.Go(func() {
+		p.every(ctx, datapath.UnreachableEvery, "report unreachable servers", p.datapath.ReportUnreachable)
+	})
 	p.running.Go(func() { p.answers.run(ctx) })
 	return nil
 }

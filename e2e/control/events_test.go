@@ -77,9 +77,6 @@ func (e event) ways() []way {
 	if e.proxies {
 		return []way{viaHAProxy, viaGateway}
 	}
-	if e.lasts > 5*time.Minute { // HAProxy answers its clients' keep-alives although no server is reachable
-		return []way{direct, viaGateway}
-	}
 	return ways
 }
 

@@ -29,6 +29,9 @@ func (p *plane) check(got *packet, before *numbers) {
 	if w := p.world; s.lost != 0 && (w.ending != clientAborts || !w.client.orphan) && w.faults == [2]fault{} && w.loss == 0 && w.away == [3]span{} && w.second == nil && w.differ == alike {
 		w.violated("the plane drops a leg (%b), although both servers work", s.lost)
 	}
+	if w := p.world; w.client.tcp.missed > 2 && before.state == connOpen && w.away[leg0].has(w.now) && w.faults == [2]fault{} && w.loss == 0 && w.second == nil {
+		w.violated("the plane does not answer keep-alives while the servers are away")
+	}
 	for l := range p.lostLeg {
 		if before.up[l] != 0 && p.conn.leg[l].up == 0 {
 			p.lostLeg[l] = p.lostLeg[l] || !p.world.client.orphan

@@ -94,7 +94,7 @@ func TestMistakes(t *testing.T) {
 	if len(rules) < 20 {
 		t.Fatalf("%d mistakes in decide.h", len(rules))
 	}
-	rare := map[string]int64{"SILENCE_COUNTS": 20_000, "HOLES_STAY": 74_000, "SHORT_ANSWER_HANGS": 152_000} // the first schedules do not show these mistakes; skip them
+	rare := map[string]int64{"SILENCE_COUNTS": 20_000, "HOLES_STAY": 74_000, "SHORT_ANSWER_HANGS": 152_000, "KEEP_ALIVES_FAIL": 18_000} // the first schedules do not show these mistakes; skip them
 	defer leaveOut(0)
 	for i, rule := range rules {
 		name := rule[1]

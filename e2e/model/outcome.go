@@ -83,6 +83,9 @@ func (w *world) onlyPrimaryFails() bool {
 // checkDiffering checks a client whose backup answers differently. As on a direct connection, it must survive an
 // outage of the primary, and must learn of the end of the primary's program.
 func (w *world) checkDiffering() error {
+	if w.differ == alike || !w.onlyPrimaryFails() {
+		return nil
+	}
 	c, f := w.client, w.faults[w.primary]
 	if f.kind == cutOff && f.lasts < 1<<40 && c.trouble == "reset" && !w.servers[w.primary].timedOut || (f.kind == dies || f.kind == aborts) && c.ended == 0 {
 		return fmt.Errorf("the answers differ, the primary %v: %s", f.kind, cmp.Or(c.trouble, "the client hangs"))
@@ -101,7 +104,7 @@ func (w *world) checkOutcome() error {
 	if w.stateful {
 		return w.checkStatefulOutcome()
 	}
-	if err := w.checkDiffering(); err != nil && w.differ != alike && w.onlyPrimaryFails() {
+	if err := w.checkDiffering(); err != nil {
 		return err
 	}
 	if w.excused() || w.young && (c.trouble == "reset" || c.ended == 0 && w.takeover.dead) || c.ended != 0 && c.trouble == "" && (w.loss > 0 || c.took() <= w.limit(w.shortest())) { // with losses there is no time limit, because any number of retransmissions can be lost

@@ -148,6 +148,7 @@ enum {
 	EVENT_RECHECK,      /* the plane must decide again, because for example a server has gone down */
 	EVENT_KILL,         /* reset the client and both servers */
 	EVENT_FAILS,        /* the server of step.leg reports an error, but the other one does not */
+	EVENT_UNREACHABLE,  /* send the client an ICMP error, because a server is unreachable (icmp.h) */
 };
 
 /* Input and output of one call of decide(). */

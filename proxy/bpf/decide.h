@@ -44,6 +44,7 @@ enum mistake {
 	DEAD_FOREVER,         /* a dead server is never dropped */
 	DUPLICATES_UNANSWERED, /* a duplicate ACK of a server does not reach the client */
 	PROBES_UNANSWERED,    /* a keep-alive of a server does not reach the client */
+	KEEP_ALIVES_FAIL,     /* nobody answers the client's keep-alives while the servers are silent */
 	DROPPED_SILENTLY,     /* a dropped server gets no RST */
 	REFUSAL_IS_SILENCE,
 	CLOCK_GOES_BACK,      /* timestamps decrease after a change of servers */
@@ -71,7 +72,8 @@ static enum mistake mistake;
 #define ROUTES_SETTLE 120000  /* ms after a takeover in which client data may still reach servers through the former gateway (maximum RTO) */
 #define MAX_FLIGHT (4 << 20)  /* maximum number of unacknowledged bytes that the former gateway may have sent */
 #define END_DELAY 1000  /* ms after the primary's FIN until a backup is dropped that has sent more data, but nothing new in this time */
-#define OUTAGE 120000   /* ms that a backup answers the client's keep-alives for a silent primary that it cannot replace */
+#define PRIMARY_OUTAGE 120000 /* ms that a connection keeps both legs although its irreplaceable primary is silent */
+#define OUTAGE 900000   /* ms that the plane answers the client's keep-alives for silent servers; Linux retransmits as long (tcp_retries2) */
 #define HOLD 3000       /* ms after a change of the primary in which its answer waits for the result of the comparison */
 
 INLINE int after(__u32 a, __u32 b) { return (__s32)(a - b) > 0; }
@@ -392,8 +394,8 @@ INLINE void wait_for(struct leg *x, __u32 now)
 }
 
 /* leg_to_drop returns the leg that the plane must drop because leg l is silent, or NOBODY. The client waits for an
- * irreplaceable primary. After OUTAGE it changes servers if it seems to be between two answers. Otherwise it loses
- * the backup, so that its keep-alives fail as on a direct connection. */
+ * irreplaceable primary. After PRIMARY_OUTAGE it changes servers if it seems to be between two answers. Otherwise it
+ * loses the backup, which would answer its keep-alives for ever. */
 FUNCTION leg_to_drop(struct conn *c, struct step *s, __u32 l)
 {
 	GIVEN(c, s);
@@ -401,7 +403,7 @@ FUNCTION leg_to_drop(struct conn *c, struct step *s, __u32 l)
 		return l;
 	const struct leg *x = leg_at(c, l), *y = leg_at(c, l + 1);
 
-	if (s->now - x->waited_at <= OUTAGE)
+	if (s->now - x->waited_at <= PRIMARY_OUTAGE)
 		return NOBODY;
 	return data_sent(y) == c->sent_end || only_greeted(c, s, x, y) ? l : l + 1;
 }
@@ -1088,6 +1090,21 @@ FUNCTION forward(struct conn *c, struct step *s, __u32 l)
 	return 0;
 }
 
+/* is_outage reports whether all living legs are silent, and for less than OUTAGE. The plane then answers the client's
+ * keep-alives, as the kernel of a proxy does. Otherwise the client would close a connection that the servers still have. */
+FUNCTION is_outage(struct conn *c, struct step *s)
+{
+	GIVEN(c, s);
+	for (__u32 l = 0; l < LEGS; l++) {
+		const struct leg *x = leg_at(c, l);
+		__u32 silent = x->waited ? s->now - x->waited_at : 0;
+
+		if (x->up && (silent <= PATIENCE || silent > OUTAGE))
+			return 0;
+	}
+	return !MISTAKE(KEEP_ALIVES_FAIL);
+}
+
 FUNCTION client_segment(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
@@ -1116,6 +1133,8 @@ FUNCTION client_segment(struct conn *c, struct step *s)
 	}
 	if (repeat)
 		check_legs(c, s);
+	if (repeat && !after(end, c->sent_ack) && is_outage(c, s))
+		s->reply = 1;
 	return 0;
 }
 
@@ -1220,6 +1239,22 @@ INLINE int answers_client(const struct conn *c, const struct step *s, const stru
 	return l == c->primary || after(y->rcv_nxt, s->in.ack) || (y->waited && s->now - y->waited_at > PATIENCE);
 }
 
+/* advance_answer moves the numbers that describe a long answer, so that they stay less than 2 GiB behind its end.
+ * Otherwise they would seem to lie ahead, and a different answer could continue this one. */
+INLINE void advance_answer(struct conn *c, __u32 end)
+{
+	const __u32 by = 1 << 29;
+
+	if (!after(end, c->answer + 2 * by))
+		return;
+	c->answer += by;
+	c->alike += by;
+	if (after(c->answer, c->unlike))
+		c->unlike += by;
+	if (after(c->answer, c->splice))
+		c->splice += by;
+}
+
 /* forward_answer lets the primary's payload pass to the client, if it continues the answer that the client has. If
  * this is not known yet, it drops the payload. If it does not, it resets the connection. */
 INLINE void forward_answer(struct conn *c, struct step *s)
@@ -1228,8 +1263,7 @@ INLINE void forward_answer(struct conn *c, struct step *s)
 		s->drop = DROP_HELD;
 		return;
 	}
-	if (c->differs && !s->stateful && leg_at(c, c->primary + 1)->up && after(s->in.seq, c->unlike + (1 << 30)))
-		drop_leg(c, s, c->primary + 1); /* after 2 GiB the numbers wrap, and the difference would seem to lie ahead */
+	advance_answer(c, s->in.seq);
 	if (c->spliced == 1) {
 		c->spliced = 2;
 		c->spliced_at = s->now;

@@ -1,13 +1,14 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
 /* ICMP errors about packets that the plane has sent. If a server or firewall refuses a SYN by
  * ICMP, this counts as a reply. "Packet too big" is forwarded to the end that has sent the
- * payload; otherwise it would retransmit the same segment for ever (RFC 1191, RFC 8201). */
+ * payload; otherwise it would retransmit the same segment for ever (RFC 1191, RFC 8201). On the
+ * process's order, the plane also reports an unreachable server to the client, as a router does. */
 #ifndef ICMP_H
 #define ICMP_H
 
 #include "send.h"
 
-enum { ICMP_UNREACHABLE = 3, ICMP_TOO_BIG_CODE = 4, ICMP6_UNREACHABLE = 1, ICMP6_TOO_BIG = 2 };
+enum { ICMP_UNREACHABLE = 3, ICMP_HOST_CODE = 1, ICMP_TOO_BIG_CODE = 4, ICMP6_UNREACHABLE = 1, ICMP6_TOO_BIG = 2 };
 
 enum { ERROR_NONE, ERROR_UNREACHABLE, ERROR_TOO_BIG };
 
@@ -126,15 +127,17 @@ static __always_inline __u16 checksum(const void *data, int words, __u32 seed)
 	return ~((s >> 16) + s);
 }
 
-/* write_too_big replaces the packet by a "packet too big" error. `to` is the end that has sent the
- * segment, and seq the segment's sequence number. */
-__noinline int write_too_big(struct __sk_buff *skb, const struct tuple *to, __u32 seq)
+/* write_error replaces the packet by the error that error_scratch() describes. `to` is the end that has
+ * sent the segment, and seq the segment's sequence number. */
+__noinline int write_error(struct __sk_buff *skb, const struct tuple *to, __u32 seq)
 {
 	struct error *x = error_scratch();
 
 	if (!x || !to)
 		return -1;
 	struct quoted tcp = {.sport = to->dport, .dport = to->sport, .seq = bpf_htonl(seq)};
+	int too_big = x->kind == ERROR_TOO_BIG;
+	__u16 size = too_big ? x->mtu + 1 : 60; /* length of the quoted packet */
 
 	if (is_ip4(&to->dst)) {
 		struct error4 *e = &x->ip4;
@@ -146,13 +149,13 @@ __noinline int write_too_big(struct __sk_buff *skb, const struct tuple *to, __u3
 		};
 		e->ip.check = checksum(&e->ip, 5, 0);
 		e->about = (struct iphdr){
-			.version = 4, .ihl = 5, .ttl = 64, .protocol = IPPROTO_TCP, .tot_len = bpf_htons(x->mtu + 1),
+			.version = 4, .ihl = 5, .ttl = 64, .protocol = IPPROTO_TCP, .tot_len = bpf_htons(size),
 			.frag_off = bpf_htons(0x4000), .saddr = to->dst.word[3], .daddr = to->src.word[3],
 		};
 		e->about.check = checksum(&e->about, 5, 0);
 		e->tcp = tcp;
 		e->icmp.type = ICMP_UNREACHABLE;
-		e->icmp.code = ICMP_TOO_BIG_CODE;
+		e->icmp.code = too_big ? ICMP_TOO_BIG_CODE : ICMP_HOST_CODE;
 		e->icmp.mtu = bpf_htonl(x->mtu);
 		e->icmp.check = checksum(&e->icmp, 9, 0);
 		return bpf_skb_change_tail(skb, sizeof(struct ethhdr) + sizeof(*e), 0) ||
@@ -164,11 +167,11 @@ __noinline int write_too_big(struct __sk_buff *skb, const struct tuple *to, __u3
 	__builtin_memset(e, 0, sizeof(*e));
 	e->ip = (struct ipv6hdr){.version = 6, .hop_limit = 64, .nexthdr = IPPROTO_ICMPV6, .payload_len = bpf_htons(len)};
 	__builtin_memcpy(&e->ip.saddr, &to->src, 32);
-	e->about = (struct ipv6hdr){.version = 6, .hop_limit = 64, .nexthdr = IPPROTO_TCP, .payload_len = bpf_htons(x->mtu + 1 - 40)};
+	e->about = (struct ipv6hdr){.version = 6, .hop_limit = 64, .nexthdr = IPPROTO_TCP, .payload_len = bpf_htons(size - 40)};
 	__builtin_memcpy(&e->about.saddr, &to->dst, 16);
 	__builtin_memcpy(&e->about.daddr, &to->src, 16);
 	e->tcp = tcp;
-	e->icmp.type = ICMP6_TOO_BIG;
+	e->icmp.type = too_big ? ICMP6_TOO_BIG : ICMP6_UNREACHABLE; /* code 0, "no route": RFC 6069, 4.2 */
 	e->icmp.mtu = bpf_htonl(x->mtu);
 	e->icmp.check = checksum(&e->ip.saddr, 8 + 14, fold((__u64)bpf_htonl(len) + bpf_htonl(IPPROTO_ICMPV6)));
 	return bpf_skb_change_tail(skb, sizeof(struct ethhdr) + sizeof(*e), 0) ||
@@ -193,7 +196,7 @@ static __noinline int report_too_big(struct __sk_buff *skb, struct work *w, stru
 		if (!(left >> i & 1))
 			continue;
 		left &= ~(1 << i);
-		if (change_family(skb, &w->packet, is_ip4(&w->to[i].to.dst)) || write_too_big(skb, &w->to[i].to, number[i]))
+		if (change_family(skb, &w->packet, is_ip4(&w->to[i].to.dst)) || write_error(skb, &w->to[i].to, number[i]))
 			return drop(DROP_MALFORMED);
 		if (!left)
 			return bpf_redirect_neigh(w->to[i].hop.ifindex, 0, 0, 0);
@@ -202,6 +205,27 @@ static __noinline int report_too_big(struct __sk_buff *skb, struct work *w, stru
 		skb->mark = mark;
 	}
 	return TC_ACT_SHOT;
+}
+
+/* report_unreachable turns the frame of an order into "host unreachable" about the client's first
+ * unacknowledged segment, and sends it. It unlocks the entry. */
+static __noinline int report_unreachable(struct __sk_buff *skb, struct work *w, struct entry *e)
+{
+	struct error *x = error_scratch();
+	struct end *to = &w->to[CLIENT];
+	__u32 seq = e->conn.sent_ack;
+
+	*to = e->end[CLIENT];
+	unlock(e);
+	if (!x)
+		return TC_ACT_SHOT;
+	x->kind = ERROR_UNREACHABLE;
+	x->mtu = 0;
+	w->packet.eth.h_proto = is_ip4(&to->to.dst) ? bpf_htons(ETH_P_IP) : bpf_htons(ETH_P_IPV6);
+	if (bpf_skb_store_bytes(skb, 0, &w->packet.eth, sizeof(w->packet.eth), 0) || write_error(skb, &to->to, seq))
+		return drop(DROP_MALFORMED);
+	skb->mark = to->hop.ifindex;
+	return bpf_redirect(relay_out, 0);
 }
 
 #endif

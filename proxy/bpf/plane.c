@@ -362,6 +362,8 @@ int plane(struct __sk_buff *skb)
 		if (skb->mark)
 			return relay(skb);
 		e = skb->protocol == bpf_htons(ETH_P_ORDER) ? read_order(skb, w, set) : read_returned(skb, w);
+		if (e && w->from == CONTROL && w->step.event == EVENT_UNREACHABLE)
+			return report_unreachable(skb, w, e);
 		action = TC_ACT_SHOT;
 	}
 	if (e)

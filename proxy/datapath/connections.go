@@ -17,7 +17,10 @@ func (d *Datapath) Connections(yield func(Connection) bool) error {
 		return fmt.Errorf("list connections: %w", err)
 	}
 	for slot := range d.entries {
-		e := d.entries[slot] // a copy, because the plane changes the entry
+		if d.entries[slot].Generation == 0 {
+			continue // the slot was never used
+		}
+		e := d.entries[slot].read()
 		c := connection(uint32(slot), &e, now)
 		if !e.isLive() || (c.State == StateOpening && c.Idle > halfOpenFor) {
 			continue
@@ -48,7 +51,7 @@ func (d *Datapath) RecheckSlow(limits map[uint16]time.Duration) error {
 		}
 		limit := limits[e.Service]
 		for _, x := range &e.Conn.Leg {
-			over := time.Duration(int32(now-x.BehindAt))*time.Millisecond - limit
+			over := elapsed(now, x.BehindAt) - limit
 			if limit == 0 || x.Up == 0 || x.Behind == 0 || over < 0 || over > slowFor {
 				continue
 			}
@@ -60,11 +63,61 @@ func (d *Datapath) RecheckSlow(limits map[uint16]time.Duration) error {
 	return nil
 }
 
+// UnreachableEvery is the interval at which the process must call ReportUnreachable.
+const UnreachableEvery = time.Second
+
+// A server counts as unreachable if it has not replied for as long as ARP and neighbour discovery try to find a host.
+const unreachableAfter = 3 * time.Second
+
+// ReportUnreachable sends "host unreachable" to each client that has just retransmitted to an unreachable server, as
+// a router does. A client that is connecting then fails, as on a direct connection. One that is connected stops
+// doubling its retransmission timeout (RFC 6069), so it continues soon after the server's return.
+func (d *Datapath) ReportUnreachable() error {
+	now, err := monotonic()
+	if err != nil {
+		return fmt.Errorf("report unreachable servers: %w", err)
+	}
+	for slot := range d.entries {
+		e := &d.entries[slot]
+		if !e.isLive() || elapsed(now, e.SeenAt) > UnreachableEvery || !d.isUnreachable(e, now) {
+			continue
+		}
+		if e := e.read(); d.isUnreachable(&e, now) { // a torn entry must not make a client fail
+			if err := d.SendEvent(ID{uint32(slot), e.Generation}, Event{Kind: Unreachable}); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// isUnreachable reports whether the client waits for the acknowledgement of an unreachable server. The error is fatal
+// for a SYN, so all servers must then be down, and the kernel must have failed to find their next hops.
+func (d *Datapath) isUnreachable(e *planeEntry, now uint32) bool {
+	c := &e.Conn
+	silent := func(l int) bool {
+		x := &c.Leg[l]
+		return x.Up != 0 && x.Waited != 0 && before(x.RcvNxt, c.SndNxt) && elapsed(now, x.WaitedAt) > unreachableAfter
+	}
+	absent := func(l int) bool {
+		down := ServerState(d.globals.Server[e.Server[l]&maxID]) == ServerDown
+		return c.Leg[l].Up == 0 && c.Spare>>l&1 == 0 || down && c.Leg[l].Answered == 0 && e.End[l].Hop.Direct == 0
+	}
+	if c.State == connOpening {
+		return absent(0) && absent(1) && elapsed(now, c.OpenedAt) > unreachableAfter
+	}
+	return c.State == connOpen && (silent(0) || silent(1))
+}
+
+// elapsed returns the time between two readings of the plane's clock, or 0 if `at` is the later one.
+func elapsed(now, at uint32) time.Duration {
+	return time.Duration(max(0, int32(now-at))) * time.Millisecond
+}
+
 func connection(slot uint32, e *planeEntry, now uint32) Connection {
-	since := func(at uint32) time.Duration { return time.Duration(max(0, int32(now-at))) * time.Millisecond }
 	c := Connection{
 		ID: ID{slot, e.Generation}, Service: e.Service, Primary: int(e.Conn.Primary),
-		FromClient: e.FromClient, ToClient: e.ToClient, Age: since(e.OpenedAt), Idle: since(e.SeenAt),
+		FromClient: e.FromClient, ToClient: e.ToClient, Age: elapsed(now, e.OpenedAt), Idle: elapsed(now, e.SeenAt),
 		Differs: e.Conn.Differs != 0, RequestEnd: e.Conn.SndNxt, AnswerEnd: e.Conn.SentEnd,
 		Changes: int(e.Conn.Changes), Stall: time.Duration(e.Stall) * time.Millisecond,
 	}

@@ -167,6 +167,8 @@ const (
 	Kill
 	// Fails: the leg's server reports an error, but the other server does not.
 	Fails
+	// Unreachable: the plane must send the client the ICMP error "host unreachable".
+	Unreachable
 )
 
 // Event is what the process sends the plane about a connection.

@@ -50,6 +50,18 @@ func (e *planeEntry) lock() bool {
 	return false
 }
 
+// read returns a consistent copy of an entry: two equal ones, between which the entry was not locked. It does not
+// take the lock, because the connection would stop if the process were suspended or killed meanwhile.
+func (e *planeEntry) read() planeEntry {
+	for {
+		first := *e
+		if atomic.LoadUint32(&e.Lock) == 0 && first == *e {
+			return first
+		}
+		runtime.Gosched()
+	}
+}
+
 func (e *planeEntry) unlock() { atomic.StoreUint32(&e.Lock, 0) }
 
 // unlockAll unlocks the entries that a killed process has left locked.

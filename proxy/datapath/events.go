@@ -72,7 +72,7 @@ func (d *Datapath) handle(b []byte, h Handler) {
 			h.Ended(Ended{connection(n.Slot, &e, e.SeenAt), End(n.Why), timeOf(e.SeenAt)})
 		}
 	case noticeCheck, noticeLost:
-		if e := d.entries[n.Slot]; e.Generation == n.Generation {
+		if e := d.entries[n.Slot].read(); e.Generation == n.Generation {
 			handleLeg(&n, &e, h)
 		}
 	}
@@ -98,7 +98,7 @@ func timeOf(at uint32) time.Time {
 	if err != nil {
 		now = at // cannot happen: CLOCK_MONOTONIC is always readable
 	}
-	return time.Now().Add(-time.Duration(max(0, int32(now-at))) * time.Millisecond)
+	return time.Now().Add(-elapsed(now, at))
 }
 
 // orderSize is the length of an order's frame. The plane replaces its contents by a packet, so there must be

@@ -49,7 +49,7 @@ func (p Packet) Join(next Packet) (Packet, bool) {
 
 // Refresh updates a packet's information about its connection. It reports whether the connection still exists.
 func (d *Datapath) Refresh(p *Packet) bool {
-	e := d.entries[p.Slot]
+	e := d.entries[p.Slot].read()
 	p.update(&e)
 	return e.Generation == p.Generation
 }
@@ -221,7 +221,7 @@ func (d *Datapath) serversOf(id ID) (servers [2]uint8) {
 
 // packetOf returns the packet that an event from the plane contains.
 func (d *Datapath) packetOf(n *planeNotice, b []byte) (Packet, bool) {
-	e := d.entries[n.Slot]
+	e := d.entries[n.Slot].read()
 	if e.Generation != n.Generation {
 		return Packet{}, false
 	}

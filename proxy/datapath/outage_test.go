@@ -5,6 +5,8 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -42,5 +44,80 @@ func TestLostSynAck(t *testing.T) {
 		if rtt := time.Duration(tcpInfo(t, c).Rtt) * time.Microsecond; rtt >= 900*time.Millisecond {
 			t.Errorf("%v has measured a round-trip time of %v", c.LocalAddr(), rtt)
 		}
+	}
+}
+
+// cutOff disconnects both servers, and calls ReportUnreachable as the process does until the test ends.
+func (l *lab) cutOff(t *testing.T, d *Datapath) {
+	t.Helper()
+	for i := range l.server {
+		l.cable(t, i, false)
+		if err := d.SetServer(uint16(i), ServerDown); err != nil {
+			t.Fatal(err)
+		}
+	}
+	var reports sync.WaitGroup
+	t.Cleanup(reports.Wait)
+	reports.Go(func() {
+		for tick := time.Tick(UnreachableEvery); t.Context().Err() == nil; <-tick {
+			if err := d.ReportUnreachable(); err != nil {
+				t.Error(err)
+			}
+		}
+	})
+}
+
+// While no server is reachable, an idle client keeps its connection, a client with a request stops doubling its
+// retransmission timeout, and a new client gets an error. Both old clients continue afterwards.
+func TestOutage(t *testing.T) {
+	versions(t, func(t *testing.T, vip netip.AddrPort) {
+		t.Parallel()
+		l := newLab(t, false)
+		d := l.open(t, nil)
+		l.echo(t)
+		idle, busy := l.client.dial(t, vip), l.client.dial(t, vip)
+		echo(t, idle, "before")
+		echo(t, busy, "before")
+		l.cutOff(t, d)
+		_, err := io.WriteString(busy, "meanwhile\n")
+		if err = errors.Join(err, idle.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: time.Second, Count: 2})); err != nil {
+			t.Fatal(err)
+		}
+		l.gateway.run(t, "ip neigh flush dev up") // otherwise the kernel needs up to a minute to notice
+		if _, err := l.client.connect(vip); !errors.Is(err, syscall.EHOSTUNREACH) && !errors.Is(err, syscall.ENETUNREACH) {
+			t.Errorf("a new client got %v, want unreachable", err)
+		}
+		waitFor(t, func() bool { info := tcpInfo(t, busy); return info.Backoff < info.Retransmits })
+		l.cable(t, 0, true)
+		l.cable(t, 1, true)
+		expectLine(t, busy, "meanwhile")
+		echo(t, idle, "afterwards")
+	})
+}
+
+// Health checks can be wrong, and a short outage can end. A new client must wait while the servers' next hops are known.
+func TestNewClientWaits(t *testing.T) {
+	l := newLab(t, true)
+	d := l.open(t, nil)
+	l.echo(t)
+	vip := netip.AddrPortFrom(vip4, port)
+	echo(t, l.client.dial(t, vip), "before")
+	l.cutOff(t, d)
+	connected := make(chan error, 1)
+	go func() {
+		_, err := l.client.connect(vip)
+		connected <- err
+	}()
+	waitFor(t, func() (waits bool) {
+		err := d.Connections(func(c Connection) bool {
+			waits = c.State == StateOpening && c.Age > unreachableAfter+2*UnreachableEvery
+			return !waits
+		})
+		return err == nil && waits
+	})
+	l.cable(t, 0, true)
+	l.cable(t, 1, true)
+	if err := <-connected; err != nil {
+		t.Error(err)
 	}
 }

@@ -89,7 +89,7 @@ func (d *Datapath) addConnections(b *batch, word int, set uint64) {
 	}
 	for ; set != 0; set &= set - 1 {
 		slot := uint32(64*word + bits.TrailingZeros64(set))
-		e := d.entries[slot]
+		e := d.entries[slot].read()
 		age := now - e.OpenedAt
 		b.add(recordConnection, func(f *fields) { f.connection(&slot, &age, &e) })
 	}

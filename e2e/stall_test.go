@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"sttcp/cmd/admin"
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/rig/content"
@@ -142,4 +143,20 @@ func stallBoth(c *rig.Conn, long time.Duration) error {
 		return fmt.Errorf("after %v of silence: %w", long, err)
 	}
 	return <-sent
+}
+
+// TestPrimaryPausesInDownload checks that the backup continues a download before the plane gives up a primary that
+// pauses. The connection keeps both servers.
+func TestPrimaryPausesInDownload(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	w.serve(testServer(9000))
+	w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "9000", Extra: "lag: {limit: 4s}"}}})
+	c, want := w.dial(lab.VIP4, 9000), content.Content{Seed: 1, Size: 1 << 20}
+	w.no(c.Send("@s1 cut hang %d\nsend %d 0s %d", want.Size/2, want.Size, want.Seed))
+	w.no(want.Check(io.LimitReader(c.Reader, want.Size)))
+	list, err := w.gw.Admin.Connections(w.ctx, admin.ConnFilter{Server: "s1"})
+	if w.no(err); len(list.Connections) != 1 || list.Connections[0].Primary != "s2" {
+		t.Errorf("connections with a leg at s1: %+v, want one whose primary is s2", list.Connections)
+	}
 }

@@ -71,6 +71,7 @@ static enum mistake mistake;
 #define STILL 200       /* ms without new data after which an answer counts as complete */
 #define ROUTES_SETTLE 120000  /* ms after a takeover in which client data may still reach servers through the former gateway (maximum RTO) */
 #define MAX_FLIGHT (4 << 20)  /* maximum number of unacknowledged bytes that the former gateway may have sent */
+#define DOWNLOAD (128 << 10)  /* bytes after which an answer counts as a download; shorter ones are more often pages that differ further down */
 #define END_DELAY 1000  /* ms after the primary's FIN until a backup is dropped that has sent more data, but nothing new in this time */
 #define PRIMARY_OUTAGE 120000 /* ms that a connection keeps both legs although its irreplaceable primary is silent */
 #define OUTAGE 900000   /* ms that the plane answers the client's keep-alives for silent servers; Linux retransmits as long (tcp_retries2) */
@@ -482,7 +483,20 @@ FUNCTION is_slow(struct conn *c, struct step *s, __u32 l)
 	       !after(x->behind_at + (c->resumed ? 0 : PROBE_EVERY), earlier(x->received_at, y->received_at));
 }
 
-/* check_progress checks whether a server causes a wait, and probes or drops it if so. */
+/* is_overtaken reports whether leg l is a stateless primary that has paused for a third of lag_limit within a
+ * download, which the backup has continued. The servers then change roles. This keeps both legs, so it can be done
+ * earlier than dropping one. A proxy hides such a pause with its buffers. */
+FUNCTION is_overtaken(struct conn *c, struct step *s, __u32 l)
+{
+	GIVEN(c, s);
+	const struct leg *x = leg_at(c, l), *y = leg_at(c, l + 1);
+
+	if (s->stateful || (l & 1) != c->primary || c->differs || !is_alike(c) || !after(c->sent_end, c->answer + DOWNLOAD))
+		return 0;
+	return x->behind && s->now - x->behind_at > s->lag_limit / 3 && lacks_answer(c, s, x, y, l & 1) && !y->behind && !is_down(s, l + 1);
+}
+
+/* check_progress checks whether a server causes a wait, and probes, replaces or drops it if so. */
 FUNCTION check_progress(struct conn *c, struct step *s, __u32 l)
 {
 	GIVEN(c, s);
@@ -497,6 +511,8 @@ FUNCTION check_progress(struct conn *c, struct step *s, __u32 l)
 
 	if (behind && (is_down(s, l) || is_slow(c, s, l)) && !is_irreplaceable(c, s, l) && !MISTAKE(SLOW_FOREVER))
 		return drop_leg(c, s, l);
+	if (is_overtaken(c, s, l))
+		return change_primary(c, s, l + 1);
 	if (behind || lost || (x->waited && (is_down(s, l) || s->now - x->waited_at > PATIENCE)))
 		return probe_leg(c, s, l);
 	return 0;

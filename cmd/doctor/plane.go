@@ -1,17 +1,48 @@
 package doctor
 
 import (
+	"fmt"
+	"maps"
+	"slices"
 	"strings"
 
 	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
 
 	"sttcp/proxy/datapath"
 )
 
-// planePrograms checks whether the kernel loads and attaches the plane's programs.
+// capable reports whether the calling thread has one of these capabilities.
+func capable(caps ...int) bool {
+	var data [2]unix.CapUserData
+	err := unix.Capget(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &data[0])
+	return err != nil || slices.ContainsFunc(caps, func(c int) bool { return data[c/32].Effective&(1<<(c%32)) != 0 })
+}
+
+// Capabilities returns an error with a remedy if the calling thread lacks a capability that a gateway needs.
+func Capabilities() error {
+	has := map[string]bool{
+		"CAP_NET_ADMIN": capable(unix.CAP_NET_ADMIN), "CAP_BPF": capable(unix.CAP_BPF, unix.CAP_SYS_ADMIN),
+		"CAP_NET_RAW": capable(unix.CAP_NET_RAW), "CAP_PERFMON": capable(unix.CAP_PERFMON, unix.CAP_SYS_ADMIN),
+	}
+	if maps.DeleteFunc(has, func(_ string, there bool) bool { return there }); len(has) == 0 {
+		return nil
+	}
+	return fmt.Errorf("this process lacks %s: run as root, or with AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW CAP_BPF CAP_PERFMON",
+		strings.Join(slices.Sorted(maps.Keys(has)), ", "))
+}
+
+// planePrograms checks whether the kernel loads and attaches the plane's programs. The trial needs its own network
+// namespace, and therefore CAP_SYS_ADMIN, which a gateway does not need.
 func planePrograms(*host) []finding {
+	if err := Capabilities(); err != nil {
+		return []finding{fail("", "%v", err)}
+	}
+	if !capable(unix.CAP_SYS_ADMIN) {
+		return []finding{ok("this process has the capabilities of a gateway (loading the plane is not tried without CAP_SYS_ADMIN)")}
+	}
 	if err := datapath.Supported(); err != nil {
-		return []finding{fail("run as root, or with AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW CAP_BPF CAP_PERFMON; modprobe -a veth sch_ingress cls_bpf; use Linux 6.1 or newer with CONFIG_BPF_SYSCALL, CONFIG_BPF_JIT and CONFIG_NET_CLS_BPF",
+		return []finding{fail("modprobe -a veth sch_ingress cls_bpf; use Linux 6.1 or newer with CONFIG_BPF_SYSCALL, CONFIG_BPF_JIT and CONFIG_NET_CLS_BPF",
 			"the plane does not load (%v)", err)}
 	}
 	return []finding{ok("the plane loads")}

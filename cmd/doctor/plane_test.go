@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/vishvananda/netns"
+	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
 )
@@ -143,5 +144,24 @@ func TestConntrackRoom(t *testing.T) {
 		if got := conntrackRoom(h); len(got) != 1 || !strings.HasPrefix(got[0].String(), want) {
 			t.Errorf("%s connections: %v, want %s", count, got, want)
 		}
+	}
+}
+
+// TestCapabilities checks that the four documented capabilities are enough, and that the report names a missing one.
+func TestCapabilities(t *testing.T) {
+	const four = 1<<unix.CAP_NET_ADMIN | 1<<unix.CAP_NET_RAW | 1<<unix.CAP_BPF | 1<<unix.CAP_PERFMON
+	for caps, want := range map[uint64]string{
+		four:                        "[ok ",
+		four &^ (1 << unix.CAP_BPF): "[FAIL this process lacks CAP_BPF: ",
+		1<<unix.CAP_SYS_ADMIN | 1<<unix.CAP_NET_ADMIN: "[FAIL this process lacks CAP_NET_RAW: ",
+	} {
+		in(t, func() error { // capabilities belong to the thread, which ends afterwards
+			data := [2]unix.CapUserData{{Effective: uint32(caps), Permitted: uint32(caps)}, {Effective: uint32(caps >> 32), Permitted: uint32(caps >> 32)}}
+			err := unix.Capset(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &data[0])
+			if got := fmt.Sprint(planePrograms(nil)); !strings.HasPrefix(got, want) || strings.Contains(got, "the plane loads") {
+				t.Errorf("capabilities %#x: %s, want %s", caps, got, want)
+			}
+			return err
+		})
 	}
 }

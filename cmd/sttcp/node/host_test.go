@@ -1,10 +1,15 @@
 package node
 
 import (
+	"log/slog"
 	"os"
+	"runtime"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // TestStartWaitsForAnInterface checks that a start waits for a missing interface, and attaches the
@@ -53,4 +58,20 @@ func TestInterfaceComesBack(t *testing.T) {
 	}
 	again := "prepare\nensure " + first + "\nensure " + second + "\n"
 	w.expect(t, "new proxy\nintercept\nensure "+both+"\nannounce "+both+"\nstart proxy\n"+again+again+"stop proxy\nremove "+both+"\nclose proxy")
+}
+
+// TestStartWithoutCapabilities checks that the error names what is missing. The kernel's own error suggests other causes.
+func TestStartWithoutCapabilities(t *testing.T) {
+	cfg, done := testConfig(t), make(chan error)
+	go func() {
+		runtime.LockOSThread() // capabilities belong to the thread, which ends with the goroutine
+		err := unix.Capset(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &new([2]unix.CapUserData)[0])
+		if err == nil {
+			_, err = production.proxy(cfg, slog.New(slog.DiscardHandler), nil)
+		}
+		done <- err
+	}()
+	if err := <-done; err == nil || !strings.Contains(err.Error(), "lacks CAP_BPF, CAP_NET_ADMIN") {
+		t.Error(err)
+	}
 }

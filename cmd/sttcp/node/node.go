@@ -85,6 +85,9 @@ var production = parts{
 	watch:  func(changed func(string)) (io.Closer, error) { return vip.Watch(changed) },
 	sweep:  time.Second,
 	proxy: func(cfg *configs.Config, log, ended *slog.Logger) (dataPath, error) {
+		if err := doctor.Capabilities(); err != nil {
+			return nil, err
+		}
 		return proxy.New(cfg, log, ended)
 	},
 

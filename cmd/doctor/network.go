@@ -4,6 +4,7 @@ import (
 	"errors"
 	"net"
 	"net/netip"
+	"slices"
 	"strings"
 
 	"github.com/vishvananda/netlink"
@@ -21,8 +22,25 @@ func interfaces(h *host) []finding {
 			seen[a.Interface] = true
 			out = append(out, checkInterface(a.Interface))
 		}
+		if links := subnetLinks(a.Address); len(links) > 0 && !slices.Contains(links, a.Interface) {
+			out = append(out, warn("set interface: "+links[0]+", or clients in that subnet may not find the address",
+				"virtual IP %s is configured for %s, but its subnet is on %s", a.Address, a.Interface, links[0]))
+		}
 	}
 	return out
+}
+
+// subnetLinks returns the interfaces that have a subnet which contains an address. A single address is no subnet.
+func subnetLinks(a netip.Addr) (names []string) {
+	all, _ := netlink.AddrList(nil, familyOf(a))
+	for _, x := range all {
+		if ones, bits := x.Mask.Size(); ones < bits && x.Contains(a.AsSlice()) {
+			if l, err := netlink.LinkByIndex(x.LinkIndex); err == nil {
+				names = append(names, l.Attrs().Name)
+			}
+		}
+	}
+	return names
 }
 
 // checkInterface checks one interface. A missing carrier is only a warning, because the other end may be

@@ -57,18 +57,21 @@ func rpFilter(h *host) []finding {
 	return out
 }
 
-// arpIgnore finds values of 2 or more, with which the kernel answers ARP requests only from hosts
-// in the subnet of the address. A virtual IP is a /32 and has no subnet.
+// arpIgnore finds values with which the kernel does not answer ARP requests for a virtual IP: 8, and 2 if the
+// interface has no subnet that contains the virtual IP. The value 3 does no harm, because the address is also on lo.
 func arpIgnore(h *host) []finding {
 	if !h.usesVIP(unix.AF_INET) {
 		return nil
 	}
 	for _, l := range h.links {
-		if v, key := h.highest(l, "arp_ignore"); v > 1 {
+		outside := func(a configs.VIPAddress) bool {
+			return a.Interface == l && a.Address.Is4() && !slices.Contains(subnetLinks(a.Address), l)
+		}
+		if v, key := h.highest(l, "arp_ignore"); v == 8 || v == 2 && slices.ContainsFunc(h.addresses(), outside) {
 			return []finding{fail(set(key, 0), "arp_ignore of %s is %d: the kernel would not answer ARP requests for the virtual IPs", l, v)}
 		}
 	}
-	return []finding{ok("arp_ignore is not above 1")}
+	return []finding{ok("arp_ignore permits answers for the virtual IPs")}
 }
 
 // localPorts warns if the kernel can give programs on this host the ports from which the plane connects to

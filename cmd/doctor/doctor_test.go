@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/http"
 	"net/netip"
 	"os"
 	"os/exec"
@@ -244,7 +245,13 @@ func TestListeners(t *testing.T) {
 		defer running.Close()
 		cfg.Admin.Listen = running.Addr().String()
 		out, _ = report(cfg)
-		expect(t, out, "ok", "admin.metrics "+cfg.Admin.Metrics, "a gateway is running")
+		expect(t, out, "FAIL", "admin.metrics "+cfg.Admin.Metrics, "ss -ltnp") // the gateway runs without metrics
+
+		defer func(was time.Duration) { answerTime = was }(answerTime)
+		answerTime = time.Second
+		go http.Serve(busy, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "# TYPE sttcp_up gauge") }))
+		expect(t, fmt.Sprintln(tcpListeners(&host{cfg: cfg})[0]), "ok", "admin.metrics "+cfg.Admin.Metrics, "a gateway is running")
+		answerTime = 20 * time.Millisecond
 
 		if err := ip("addr add 10.9.0.100/32 dev lo"); err != nil {
 			return err

@@ -2,10 +2,12 @@ package doctor
 
 import (
 	"errors"
+	"io"
 	"net"
 	"net/netip"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
@@ -129,10 +131,24 @@ func (h *host) checkListener(key, addr string) finding {
 		_ = l.Close()
 		return ok("%s %s is free", key, addr)
 	}
-	if errors.Is(err, unix.EADDRINUSE) && h.running() {
+	if errors.Is(err, unix.EADDRINUSE) && h.running() && (key != "admin.metrics" || servesMetrics(addr)) {
 		return ok("%s %s is in use, and a gateway is running", key, addr)
 	}
 	return fail("ss -ltnp shows who has it; stop that, or change "+key, "%s %s cannot be listened on (%v)", key, addr, err)
+}
+
+// servesMetrics reports whether the program at an address is a gateway. A gateway also runs if another program has
+// the address of its metrics.
+func servesMetrics(addr string) bool {
+	c, err := net.DialTimeout("tcp", addr, answerTime)
+	if err != nil {
+		return false
+	}
+	defer c.Close()
+	_ = c.SetDeadline(time.Now().Add(5 * answerTime))
+	_, _ = io.WriteString(c, "GET /metrics HTTP/1.0\r\n\r\n")
+	answer, _ := io.ReadAll(io.LimitReader(c, 1<<20))
+	return strings.Contains(string(answer), "# TYPE sttcp_")
 }
 
 // running reports whether a gateway with this configuration is running.

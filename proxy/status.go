@@ -82,7 +82,7 @@ func (p *Plane) Notes() (out []string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if f := &p.firewall; time.Since(f.at) < 10*time.Second {
-		cause := "accept the ports of services in its firewall's chains (" + strings.Join(f.chains, ", ") + ")"
+		cause := "accept the ports of services, without DNAT, in its firewall's chains (" + strings.Join(f.chains, ", ") + ")"
 		if len(f.chains) == 0 {
 			cause = "no nftables chain does it; check that the host has the virtual IP (ip address), rp_filter, and iptables-legacy"
 		}

@@ -8,8 +8,8 @@ import (
 	"github.com/google/nftables/expr"
 )
 
-// RefusingChains returns the chains of the host's firewall that drop or reject some packets to this host. The
-// names have the form that `nft list chain` expects.
+// RefusingChains returns the chains of the host's firewall that drop, reject or redirect some packets to this
+// host. The names have the form that `nft list chain` expects.
 func RefusingChains() (names []string, err error) {
 	conn, err := nftables.New()
 	if err != nil {
@@ -37,11 +37,19 @@ func RefusingChains() (names []string, err error) {
 	return names, nil
 }
 
-// refuses reports whether a rule drops or rejects packets.
+// refuses reports whether a rule drops or rejects packets, or changes their destination.
 func refuses(r *nftables.Rule) bool {
 	return slices.ContainsFunc(r.Exprs, func(e expr.Any) bool {
-		v, ok := e.(*expr.Verdict)
-		_, rejects := e.(*expr.Reject)
-		return rejects || ok && v.Kind == expr.VerdictDrop
+		switch e := e.(type) {
+		case *expr.Verdict:
+			return e.Kind == expr.VerdictDrop
+		case *expr.NAT:
+			return e.Type == expr.NATTypeDestNAT
+		case *expr.Target: // a rule of iptables-nft
+			return e.Name == "REJECT" || e.Name == "DNAT" || e.Name == "REDIRECT"
+		case *expr.Reject, *expr.Redir:
+			return true
+		}
+		return false
 	})
 }

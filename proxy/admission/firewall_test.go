@@ -2,6 +2,7 @@ package admission
 
 import (
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"testing"
@@ -16,6 +17,11 @@ table ip a {
 	chain pre { type filter hook prerouting priority 0; ip saddr 192.0.2.1 drop; }
 	chain out { type filter hook output priority 0; policy drop; }
 }
+table ip b {
+	chain dnat_ { type nat hook prerouting priority -100; tcp dport 80 dnat to 172.17.0.2; }
+	chain local { tcp dport 81 redirect to 8081; }
+	chain source { snat to 192.0.2.2; }
+}
 table ip6 a {
 	chain in { type filter hook input priority 0; tcp dport 80 accept; }
 }`
@@ -26,10 +32,15 @@ func TestRefusingChains(t *testing.T) {
 		t.Fatal(err)
 	}
 	run(t, "ip netns exec "+l.gateway+" nft -f "+file)
+	want := []string{"inet a banned", "inet a in", "ip a pre", "ip b dnat_", "ip b local"}
+	if _, err := exec.LookPath("iptables-nft"); err == nil { // Docker uses it
+		run(t, "ip netns exec "+l.gateway+" iptables-nft -t nat -A PREROUTING -j DNAT --to-destination 172.17.0.2")
+		want = append(want, "ip nat PREROUTING")
+	}
 	in(t, l.gateway, func() error {
 		got, err := RefusingChains()
 		slices.Sort(got)
-		if want := []string{"inet a banned", "inet a in", "ip a pre"}; !slices.Equal(got, want) {
+		if !slices.Equal(got, want) {
 			t.Errorf("got %q, want %q", got, want)
 		}
 		return err

@@ -53,7 +53,7 @@ type announcement struct {
 func NewAnnouncer(addrs []Addr, log *slog.Logger) (*Announcer, error) {
 	a := &Announcer{log: log, pause: pause, current: map[location]*announcement{}, devices: map[string]device{}}
 	var err error
-	if a.wire, err = openWire(); err != nil {
+	if a.wire, err = openWire(0); err != nil {
 		return nil, fmt.Errorf("prepare announcing virtual IPs: %w", err)
 	}
 	for _, x := range addrs {

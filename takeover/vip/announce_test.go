@@ -3,6 +3,7 @@ package vip
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -157,6 +158,28 @@ func TestConflict(t *testing.T) {
 		if err := g1.Do(func() error { return CheckConflict([]Addr{lan4, lan6}) }); err == nil || !strings.Contains(err.Error(), "another host has virtual IP "+a.String()) {
 			t.Errorf("%v at the client: %v", a, err)
 		}
+		check(t, client.IP("addr del %v/%d dev eth0", a.ip(), a.ip().BitLen()))
+	}
+}
+
+// TestLaterConflict checks that FindConflict finds another host although this one has the address too, and that the
+// answer of this host's second interface in the network is no conflict.
+func TestLaterConflict(t *testing.T) {
+	l := labtest.New(t, lab.Options{Hosts: append(lab.Standard("client"), lab.Spec{Name: "g1", Number: 1, Networks: []int{lab.LAN}})})
+	g1, client, both := l.Host("g1"), l.Host("client"), []Addr{lan4, lan6}
+	check(t, g1.Sysctl("net.ipv4.conf.all.arp_ignore=0"))
+	check(t, g1.IP("link add one up type veth peer name two"))
+	check(t, g1.IP("link set two up"))
+	check(t, g1.Do(func() error { _, err := Ensure(both); return err }))
+	find := func() error { return FindConflict(t.Context(), append(both, Addr{lab.VIP4, "one"})) }
+	check(t, g1.Do(find))
+	for _, a := range both {
+		check(t, client.IP("addr add %v/%d dev eth0 nodad", a.ip(), a.ip().BitLen()))
+		want := fmt.Sprintf("another host has virtual IP %v (hardware address %v)", a, address(t, client, "eth0"))
+		if err := g1.Do(find); !errors.Is(err, ErrConflict) || !strings.Contains(err.Error(), want) {
+			t.Errorf("%v, want %s", err, want)
+		}
+		check(t, g1.Do(func() error { return CheckConflict(both) })) // a restart must not fail
 		check(t, client.IP("addr del %v/%d dev eth0", a.ip(), a.ip().BitLen()))
 	}
 }

@@ -1,47 +1,66 @@
 package vip
 
 import (
+	"bytes"
+	"context"
+	"errors"
 	"fmt"
 	"net"
-	"net/netip"
 	"slices"
 	"time"
 
-	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
 )
 
-// conflictTime is how long CheckConflict waits for answers of other hosts.
+// conflictTime is how long FindConflict waits for answers of other hosts, for each IP version.
 const conflictTime = 300 * time.Millisecond
 
-// CheckConflict returns an error if another host has one of the addresses. It skips addresses that
-// this host has. It sends a datagram to each other one, so that the kernel looks for the address by
-// ARP or neighbour discovery.
+// ErrConflict means that another host has answered for an address.
+var ErrConflict = errors.New("another host has virtual IP")
+
+// CheckConflict is FindConflict for a start. It skips addresses that this host has, because they have connections.
 func CheckConflict(addrs []Addr) error {
-	asked := slices.DeleteFunc(slices.Clone(addrs), func(a Addr) bool {
-		link, err := netlink.LinkByName(a.Interface)
-		if has, _ := Has([]Addr{a}); has || err != nil {
-			return true
-		}
-		_ = netlink.NeighDel(&netlink.Neigh{LinkIndex: link.Attrs().Index, IP: a.ip().AsSlice()}) // the entry may be old
-		c, err := net.Dial("udp", netip.AddrPortFrom(a.ip(), 9).String())
-		if err != nil {
-			return true // there is no route to the address
-		}
-		_, _ = c.Write(nil)
-		return c.Close() != nil
-	})
-	for end := time.Now().Add(conflictTime); len(asked) > 0 && time.Now().Before(end); time.Sleep(conflictTime / 30) {
-		all, err := netlink.NeighList(0, netlink.FAMILY_ALL)
-		if err != nil {
-			return fmt.Errorf("look for other hosts with a virtual IP: %w", err)
-		}
-		for _, n := range all {
-			ip, _ := netip.AddrFromSlice(n.IP)
-			i := slices.IndexFunc(asked, func(a Addr) bool { return a.ip() == ip.Unmap() })
-			if i >= 0 && n.State&netlink.NUD_REACHABLE != 0 {
-				return fmt.Errorf("another host has virtual IP %v (hardware address %v): remove it there", asked[i], n.HardwareAddr)
-			}
+	return FindConflict(context.Background(), slices.DeleteFunc(slices.Clone(addrs), func(a Addr) bool {
+		has, _ := Has([]Addr{a})
+		return has
+	}))
+}
+
+// FindConflict asks for the addresses by ARP and neighbour discovery, and returns ErrConflict if another host answers.
+// It uses packet sockets, because the kernel does not ask for its own addresses. The host's firewall has no effect on them.
+func FindConflict(ctx context.Context, addrs []Addr) error {
+	v4 := slices.DeleteFunc(slices.Clone(addrs), func(a Addr) bool { return a.ip().Is6() })
+	v6 := slices.DeleteFunc(slices.Clone(addrs), func(a Addr) bool { return a.ip().Is4() })
+	return errors.Join(ask(ctx, unix.ETH_P_ARP, v4), ask(ctx, unix.ETH_P_IPV6, v6))
+}
+
+// ask is FindConflict for one Ethernet protocol.
+func ask(ctx context.Context, protocol uint16, addrs []Addr) error {
+	if len(addrs) == 0 {
+		return nil
+	}
+	w, err := openWire(protocol)
+	if err != nil {
+		return fmt.Errorf("look for other hosts with a virtual IP: %w", err)
+	}
+	defer w.close()
+	for _, a := range addrs {
+		if d, err := w.device(a.Interface); err == nil && d.mac != (mac{}) {
+			_ = w.send(d, question(a.ip(), d.mac)) // no host can answer on an interface that is down
 		}
 	}
-	return nil
+	own, _ := net.Interfaces() // a second interface in the same network answers too
+	ctx, cancel := context.WithTimeout(ctx, conflictTime)
+	defer cancel()
+	for frame := make([]byte, 128); ; {
+		n, _, err := w.out.Recvfrom(ctx, frame, 0)
+		if err != nil {
+			return nil // the time is over
+		}
+		ip, from := answered(frame[:n]), net.HardwareAddr(frame[6:12])
+		i := slices.IndexFunc(addrs, func(a Addr) bool { return a.ip() == ip })
+		if i >= 0 && !slices.ContainsFunc(own, func(l net.Interface) bool { return bytes.Equal(l.HardwareAddr, from) }) {
+			return fmt.Errorf("%w %v (hardware address %v): remove it there", ErrConflict, addrs[i], from)
+		}
+	}
 }

@@ -40,7 +40,9 @@ func arp(to mac, op uint16, sender mac, senderIP netip.Addr, target mac, targetI
 
 // Constants of neighbour discovery (RFC 4861, 4.3, 4.4 and 4.6.1).
 const (
+	solicitation     = 135
 	advertisement    = 136
+	sourceLinkLayer  = 1
 	flagOverride     = 0x20
 	targetLinkLayer  = 2
 	lengthOfMessage  = 24 // bytes, without options
@@ -92,4 +94,28 @@ func claims(ip netip.Addr, own mac) [][]byte {
 		}
 	}
 	return [][]byte{ndp(multicast(allNodes), own, ip, allNodes, advertisement, flagOverride, ip, targetLinkLayer)}
+}
+
+// question returns a frame that asks which host has ip, and changes no host's entry for a real address. For IPv4 it is
+// a probe (RFC 5227, 2.1.1). For IPv6 the source is a made-up link-local address, because the answer to an
+// unspecified source would go to all nodes and attract their packets.
+func question(ip netip.Addr, own mac) []byte {
+	if ip.Is4() {
+		return arp(broadcast, arpRequest, own, netip.IPv4Unspecified(), mac{}, ip)
+	}
+	b := ip.As16()
+	group := netip.AddrFrom16([16]byte{0xff, 2, 11: 1, 0xff, b[13], b[14], b[15]})
+	from := netip.AddrFrom16([16]byte{0xfe, 0x80, 10: own[0], own[1], own[2], own[3], own[4], own[5]})
+	return ndp(multicast(group), own, from, group, solicitation, 0, ip, sourceLinkLayer)
+}
+
+// answered returns the address in an ARP reply or a neighbour advertisement. For other frames it is invalid.
+func answered(frame []byte) (ip netip.Addr) {
+	switch {
+	case len(frame) >= 42 && binary.BigEndian.Uint16(frame[12:]) == unix.ETH_P_ARP && frame[21] == arpReply:
+		return netip.AddrFrom4([4]byte(frame[28:]))
+	case len(frame) >= 78 && binary.BigEndian.Uint16(frame[12:]) == unix.ETH_P_IPV6 && frame[20] == unix.IPPROTO_ICMPV6 && frame[54] == advertisement:
+		return netip.AddrFrom16([16]byte(frame[62:]))
+	}
+	return ip
 }

@@ -14,8 +14,10 @@ import (
 // also works with recreated ones. Its methods may be called concurrently.
 type wire struct{ out *socket.Conn }
 
-func openWire() (*wire, error) {
-	out, err := socket.Socket(unix.AF_PACKET, unix.SOCK_RAW, 0, "announcer", nil)
+// openWire returns a wire that also receives the frames of an Ethernet protocol, or none if protocol is 0.
+func openWire(protocol uint16) (*wire, error) {
+	protocol = binary.NativeEndian.Uint16(binary.BigEndian.AppendUint16(nil, protocol))
+	out, err := socket.Socket(unix.AF_PACKET, unix.SOCK_RAW, int(protocol), "announcer", nil)
 	if err != nil {
 		return nil, fmt.Errorf("open packet socket: %w", err)
 	}

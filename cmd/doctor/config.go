@@ -11,15 +11,18 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
+	"sttcp/takeover/vip"
 )
 
 // config returns the configuration, or an empty one.
 func (h *host) config() *configs.Config { return cmp.Or(h.cfg, &configs.Config{}) }
 
 // addresses returns the addresses of all virtual IPs.
-func (h *host) addresses() (out []configs.VIPAddress) {
+func (h *host) addresses() (out []vip.Addr) {
 	for _, v := range h.config().VirtualIPs {
-		out = append(out, v.Addresses...)
+		for _, a := range v.Addresses {
+			out = append(out, vip.Addr(a))
+		}
 	}
 	return out
 }
@@ -86,7 +89,7 @@ func outgoing(a netip.Addr) (string, error) {
 
 // usesVIP reports whether a virtual IP has this address family. Without a configuration it returns true.
 func (h *host) usesVIP(family int) bool {
-	return h.cfg == nil || slices.ContainsFunc(h.addresses(), func(a configs.VIPAddress) bool { return familyOf(a.Address) == family })
+	return h.cfg == nil || slices.ContainsFunc(h.addresses(), func(a vip.Addr) bool { return familyOf(a.Address) == family })
 }
 
 // familyOf returns the address family. IPv4-mapped IPv6 addresses count as IPv4.

@@ -69,7 +69,7 @@ type check func(h *host) []finding
 // gatewayChecks are the checks for a gateway in the order of the report.
 var gatewayChecks = []check{
 	planePrograms, conntrackRoom,
-	interfaces, conflicts, ipv6Enabled, serverRoutes, serverAnswers, nodesReply, planeLinks, foreignPrograms,
+	interfaces, conflicts, routers, ipv6Enabled, serverRoutes, serverAnswers, nodesReply, planeLinks, foreignPrograms,
 	rpFilter, arpIgnore, localPorts, forwarding,
 	directories, pins, foreignListeners, tcpListeners, notes,
 }

@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"context"
 	"errors"
 	"io"
 	"net"
@@ -62,17 +63,23 @@ func checkInterface(name string) finding {
 
 // conflicts checks whether another host has a virtual IP. A gateway without a cluster does not start then.
 func conflicts(h *host) []finding {
-	if h.cfg == nil || h.cfg.Cluster != nil {
+	if h.cfg == nil || h.cfg.Cluster != nil || !capable(unix.CAP_NET_RAW) {
 		return nil
 	}
-	var all []vip.Addr
-	for _, a := range h.addresses() {
-		all = append(all, vip.Addr(a))
-	}
-	if err := vip.CheckConflict(all); err != nil {
+	if err := vip.FindConflict(context.Background(), h.addresses()); err != nil {
 		return []finding{fail("ip addr del ADDRESS dev INTERFACE, and from its network configuration", "%v", err)}
 	}
-	return []finding{ok("no other host has a virtual IP")}
+	return []finding{ok("no other host answers for a virtual IP")}
+}
+
+// routers checks whether the default routers behind the interfaces of the virtual IPs reply.
+func routers(h *host) (out []finding) {
+	vip.SilentRouters(h.addresses()) // makes the kernel ask them
+	time.Sleep(answerTime / 3)
+	for _, r := range slices.Compact(vip.SilentRouters(h.addresses())) {
+		out = append(out, warn("start it, or ip route replace default via ROUTER", "default %s does not reply, so clients behind it get no answer", r))
+	}
+	return out
 }
 
 // ipv6Enabled checks whether IPv6 is enabled on the interfaces of IPv6 virtual IPs. Otherwise the

@@ -62,12 +62,17 @@ func receives(a netip.Addr, size int) bool {
 // explain returns why a server does not reply, and the remedy.
 func explain(at netip.AddrPort, err error) (cause, fix string) {
 	entry := vip.NextHop(at.Addr(), "")
+	hop, _ := netip.AddrFromSlice(entry.IP)
+	link, _ := outgoing(at.Addr())
+	unresolved := entry.State&(unix.NUD_FAILED|unix.NUD_INCOMPLETE) != 0
 	switch {
+	case unresolved && hop.Is6() && errors.Is(vip.FindConflict(context.Background(), []vip.Addr{{Address: hop, Interface: link}}), vip.ErrConflict):
+		return "this host's firewall drops neighbour discovery", "accept icmpv6 types nd-neighbor-solicit and nd-neighbor-advert, in and out"
 	case errors.Is(sendSYN(at), unix.EPERM):
 		return "this host's firewall drops packets to it", "accept them in the output chains (nft list ruleset)"
 	case errors.Is(err, unix.ECONNREFUSED):
 		return "connection refused", "start its program, and let it listen at this address, not only at 127.0.0.1 (on the server: ss -ltn)"
-	case entry.State&(unix.NUD_FAILED|unix.NUD_INCOMPLETE) != 0:
+	case unresolved:
 		return fmt.Sprintf("no host has the address %s in this network", entry.IP), "start the host, or correct its address, cable or VLAN"
 	case entry.State&unix.NUD_PERMANENT != 0:
 		return fmt.Sprintf("%s has the static hardware address %s here", entry.IP, entry.HardwareAddr),

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
+	"sttcp/takeover/vip"
 )
 
 // serve starts the example's servers on another host behind eth0.
@@ -164,4 +165,35 @@ func TestCapabilities(t *testing.T) {
 			return err
 		})
 	}
+}
+
+// TestNeighbours checks the problems that show in ARP and neighbour discovery.
+func TestNeighbours(t *testing.T) {
+	defer func(was time.Duration) { answerTime = was }(answerTime)
+	in(t, func() error {
+		answerTime = time.Second
+		if err := serve(t); err != nil {
+			return err
+		}
+		cfg := example(t)
+		if _, err := vip.Ensure([]vip.Addr{vip.Addr(cfg.VirtualIPs[0].Addresses[0])}); err != nil {
+			return err
+		}
+		rules := "add table inet f; add chain inet f in { type filter hook input priority 0; }; add rule inet f in meta l4proto icmpv6 drop"
+		if err := errors.Join(exec.Command("nft", rules).Run(), ip(fmt.Sprintf("-n doctor%d addr add 10.9.0.100/32 dev peer", os.Getpid()),
+			"route add default via 10.9.0.253")); err != nil {
+			return err
+		}
+		out, _ := report(cfg)
+		expect(t, out, "FAIL", "another host has virtual IP 10.9.0.100")
+		expect(t, out, "warn", "default router 10.9.0.253 does not reply")
+		expect(t, out, "warn", "server s2", "this host's firewall drops neighbour discovery", "icmpv6")
+		if err := ip("route replace default via 10.9.0.11"); err != nil {
+			return err
+		}
+		if got := routers(newHost(cfg, "/proc/sys")); got != nil {
+			t.Errorf("the router replies, but: %v", got)
+		}
+		return nil
+	})
 }

@@ -12,6 +12,7 @@ import (
 
 	"sttcp/configs"
 	"sttcp/proxy/datapath"
+	"sttcp/takeover/vip"
 )
 
 // sysctl reads a number in /proc/sys. there is false if the kernel does not have the key.
@@ -64,7 +65,7 @@ func arpIgnore(h *host) []finding {
 		return nil
 	}
 	for _, l := range h.links {
-		outside := func(a configs.VIPAddress) bool {
+		outside := func(a vip.Addr) bool {
 			return a.Interface == l && a.Address.Is4() && !slices.Contains(subnetLinks(a.Address), l)
 		}
 		if v, key := h.highest(l, "arp_ignore"); v == 8 || v == 2 && slices.ContainsFunc(h.addresses(), outside) {

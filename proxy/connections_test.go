@@ -1,6 +1,9 @@
 package proxy
 
 import (
+	"errors"
+	"log/slog"
+	"net/netip"
 	"runtime"
 	"strings"
 	"testing"
@@ -8,6 +11,7 @@ import (
 
 	"github.com/vishvananda/netns"
 
+	"sttcp/configs"
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/servers"
 )
@@ -55,6 +59,19 @@ func TestUnansweredIsNoted(t *testing.T) {
 	notes := func() string { return strings.Join(p.Notes(), "\n") }
 	if !strings.Contains(notes(), "have not answered 1 new connections") {
 		t.Errorf("notes: %s", notes())
+	}
+	c.Legs[0].Source = netip.MustParseAddrPort("10.9.0.100:2048")
+	if got := notes(); strings.Contains(got, "source: vip") || !strings.Contains(got, "from 10.9.0.100. If they run, their firewall") {
+		t.Errorf("with source: vip, notes: %s", got)
+	}
+	p.services[0].cfg.Source = configs.SourceClient
+	if got := notes(); !strings.Contains(got, "must return through this gateway") {
+		t.Errorf("with source: client, notes: %s", got)
+	}
+	var log strings.Builder
+	p.log = slog.New(slog.NewTextHandler(&log, nil))
+	if err := errors.Join(p.logHandshakes(), p.logHandshakes()); err != nil || strings.Count(log.String(), "have not answered") != 1 {
+		t.Errorf("%v; want one line in the log: %s", err, &log)
 	}
 	c.Legs[0].Sent = 1 // a server has answered, but the client has not completed the handshake
 	if strings.Contains(notes(), "have not answered") {

@@ -1,9 +1,12 @@
 package proxy
 
 import (
+	"net/netip"
 	"strings"
 	"testing"
 	"time"
+
+	"sttcp/proxy/datapath"
 )
 
 // The note about refused connections names the firewall only if it has a chain that refuses, and ends soon after
@@ -36,4 +39,26 @@ func TestRefusals(t *testing.T) {
 	expect(note(), "(ip a in)")
 	p.firewall.at = p.firewall.at.Add(-10 * time.Second)
 	expect(note(), "")
+}
+
+// TestSilentRouterIsNoted checks the note about a client that waits because its router does not reply to ARP. A
+// silent client in the gateway's own network is no problem of the gateway.
+func TestSilentRouterIsNoted(t *testing.T) {
+	l := newLab(t)
+	p, k := newFake(t, t.TempDir())
+	defer p.finish(t)
+	c := &k.connections[0]
+	c.State, c.Age, c.Legs[0].Sent = datapath.StateOpening, time.Minute, 1
+	l.run(t, "ip -n NS-g route add default via 10.9.0.253")
+	l.run(t, "ip -n NS-g neigh add 10.9.0.253 dev eth0 nud failed")
+	l.run(t, "ip -n NS-g neigh add 10.9.0.10 dev eth0 nud failed")
+	for client, want := range map[string]bool{"10.8.0.10:4000": true, "10.9.0.10:4000": false} {
+		c.Client = netip.MustParseAddrPort(client)
+		l.in(t, "g", func() error {
+			if notes := strings.Join(p.Notes(), "\n"); strings.Contains(notes, "does not reply") != want {
+				t.Errorf("client %s, notes: %s", client, notes)
+			}
+			return nil
+		})
+	}
 }

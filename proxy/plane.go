@@ -58,6 +58,8 @@ type Plane struct {
 	stopped bool // Stop has ended all connections
 	left    bool // Detach has left the connections to the next process
 
+	handshakesLogged time.Time // used only by logHandshakes
+
 	mu       sync.Mutex           // guards the fields below and the groups
 	draining bool                 // Stop is waiting for connections to end, and new ones are refused
 	routes   map[netip.Addr]route // route to each server's address
@@ -337,6 +339,7 @@ func (p *Plane) Start() error {
 		p.every(ctx, heartbeatEvery, "send heartbeat", func() error { return p.datapath.Heartbeat(!p.reachesServer()) })
 	})
 	p.running.Go(func() { p.every(ctx, time.Second, "find out why connections are refused", p.checkFirewall) })
+	p.running.Go(func() { p.every(ctx, 5*time.Second, "find out why connections get no answer", p.logHandshakes) })
 	p.running.Go(func() { p.every(ctx, time.Second, "keep the listening sockets open", p.hold) })
 	p.running.Go(func() { p.every(ctx, time.Second, "log ends of connections", p.ends.startSecond) })
 	p.running.Go(func() { p.every(ctx, slowEvery, "recheck slow connections", p.recheckSlow) })

@@ -7,8 +7,12 @@ import (
 	"strings"
 	"time"
 
+	"github.com/vishvananda/netlink"
+
+	"sttcp/configs"
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/servers"
+	"sttcp/takeover/vip"
 )
 
 // ServiceStatus is the status of a service.
@@ -62,21 +66,61 @@ func (s *service) protection() servers.Protection {
 // unanswered is how long a client may wait for a SYN-ACK before Notes warns about the servers.
 const unanswered = 2 * time.Second
 
-// Notes returns warnings for operators: services that cannot serve clients now, or would not survive the loss of a server.
-func (p *Plane) Notes() (out []string) {
-	waiting, alone, unrouted := map[*service]int{}, map[*service]int{}, netip.Addr{}
-	for _, c := range p.snapshot() {
-		answered := slices.ContainsFunc(c.Legs, func(l datapath.Leg) bool { return l.Sent != 0 })
+// maxLookups limits the clients whose routes handshakeProblems looks up, because a SYN flood leaves many.
+const maxLookups = 16
+
+// handshakeProblems returns the reasons why clients wait for a SYN-ACK, with their remedies.
+func (p *Plane) handshakeProblems() (out []string, err error) {
+	waiting, from, lookups, noWay := map[uint16]int{}, map[uint16]netip.Addr{}, 0, ""
+	err = p.ownConnections(func(c datapath.Connection) bool {
 		switch {
-		case c.State == datapath.StateOpen && c.unprotected != "":
-			alone[c.service]++
-		case c.State != datapath.StateOpening || c.Age <= unanswered:
-		case !answered:
-			waiting[c.service]++
-		default:
-			if _, err := routeTo(c.Client.Addr()); err != nil {
-				unrouted = c.Client.Addr()
+		case c.State != datapath.StateOpening || c.Age <= unanswered || len(c.Legs) == 0:
+		case !slices.ContainsFunc(c.Legs, func(l datapath.Leg) bool { return l.Sent != 0 }):
+			waiting[c.Service]++
+			from[c.Service] = c.Legs[0].Source.Addr()
+		case noWay == "" && lookups < maxLookups:
+			lookups++
+			if hop := vip.NextHop(c.Client.Addr(), ""); hop.IP == nil {
+				noWay = fmt.Sprintf("this host has no route to the client %s, which waits for an answer: ip route add default via ROUTER", c.Client.Addr())
+			} else if hop.State&(netlink.NUD_FAILED|netlink.NUD_INCOMPLETE) != 0 && !hop.IP.Equal(c.Client.Addr().AsSlice()) {
+				noWay = fmt.Sprintf("router %s does not reply, so the client %s waits for an answer: start the router, or correct the route", hop.IP, c.Client.Addr())
 			}
+		}
+		return true
+	})
+	if noWay != "" {
+		out = append(out, noWay)
+	}
+	for _, s := range p.services {
+		if n := waiting[s.id]; n > 0 && s.cfg.Source == configs.SourceClient {
+			out = append(out, fmt.Sprintf("service %s: servers have not answered %d new connections. Their answers must return through this gateway. With `source: client` the servers' route to the clients must lead through it; clients in the servers' own network need `source: vip`", s.cfg.Name, n))
+		} else if n > 0 {
+			out = append(out, fmt.Sprintf("service %s: servers have not answered %d new connections from %s. If they run, their firewall must accept this address, their route to it must lead to this gateway, and they must not have the address themselves (LVS needed it on lo)", s.cfg.Name, n, from[s.id]))
+		}
+	}
+	return out, err
+}
+
+// logHandshakes logs why clients wait for a SYN-ACK, at most once a minute.
+func (p *Plane) logHandshakes() error {
+	if time.Since(p.handshakesLogged) < time.Minute {
+		return nil
+	}
+	problems, err := p.handshakeProblems()
+	for _, problem := range problems {
+		p.log.Warn("new connections get no answer", "problem", problem)
+		p.handshakesLogged = time.Now()
+	}
+	return err
+}
+
+// Notes returns warnings for operators: services that cannot serve clients now, or would not survive the loss of a server.
+func (p *Plane) Notes() []string {
+	out, _ := p.handshakeProblems() // snapshot logs the same error
+	alone := map[*service]int{}
+	for _, c := range p.snapshot() {
+		if c.State == datapath.StateOpen && c.unprotected != "" {
+			alone[c.service]++
 		}
 	}
 	p.mu.Lock()
@@ -88,13 +132,7 @@ func (p *Plane) Notes() (out []string) {
 		}
 		out = append(out, "this host refuses new connections: "+cause)
 	}
-	if unrouted.IsValid() {
-		out = append(out, fmt.Sprintf("this host has no route to the client %s, which waits for an answer: ip route add default via ROUTER", unrouted))
-	}
 	for _, s := range p.services {
-		if n := waiting[s]; n > 0 {
-			out = append(out, fmt.Sprintf("service %s: servers have not answered %d new connections. Their answers must return through this gateway. With `source: client` the servers' route to the clients must lead through it; clients in the servers' own network need `source: vip`", s.cfg.Name, n))
-		}
 		if x := s.protection(); !x.Protected && !s.standby.Load() {
 			problem := map[bool]string{false: "would not survive the loss of a server", true: "cannot serve new clients"}[x.Out]
 			out = append(out, fmt.Sprintf("service %s %s: %s. To fix it: %s", s.cfg.Name, problem, x.Reason, x.Help))

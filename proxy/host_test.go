@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"sttcp/proxy/datapath"
+	"sttcp/proxy/servers"
 )
 
 // The note about refused connections names the firewall only if it has a chain that refuses, and ends soon after
@@ -61,4 +62,28 @@ func TestSilentRouterIsNoted(t *testing.T) {
 			return nil
 		})
 	}
+}
+
+// TestOutageNotes checks that failing health checks alone do not count as an outage of a stateless service, because
+// the plane continues to use its servers.
+func TestOutageNotes(t *testing.T) {
+	p, _ := newFake(t, t.TempDir())
+	defer p.finish(t)
+	web := p.services[0]
+	expect := func(want string) {
+		t.Helper()
+		if notes := strings.Join(p.Notes(), "\n"); !strings.Contains(notes, "service web "+want) {
+			t.Errorf("notes: %s; want %s", notes, want)
+		}
+	}
+	for i := range web.servers {
+		p.step(web.group, servers.Health{Service: web.index, Server: i, Reason: "health check failed"})
+	}
+	expect(NoteUnhealthy)
+	for _, name := range []string{"web/s1", "web/s2"} {
+		if _, err := p.Order(t.Context(), servers.MaintServer, name, true); err != nil {
+			t.Fatal(err)
+		}
+	}
+	expect(NoteOutage)
 }

@@ -114,6 +114,12 @@ func (p *Plane) logHandshakes() error {
 	return err
 }
 
+// Phrases in the notes about a service without a working server.
+const (
+	NoteOutage    = "cannot serve new clients"
+	NoteUnhealthy = "has no healthy server, so new clients try those that are down" // see servers.Group.statelessMode
+)
+
 // Notes returns warnings for operators: services that cannot serve clients now, or would not survive the loss of a server.
 func (p *Plane) Notes() []string {
 	out, _ := p.handshakeProblems() // snapshot logs the same error
@@ -134,7 +140,12 @@ func (p *Plane) Notes() []string {
 	}
 	for _, s := range p.services {
 		if x := s.protection(); !x.Protected && !s.standby.Load() {
-			problem := map[bool]string{false: "would not survive the loss of a server", true: "cannot serve new clients"}[x.Out]
+			problem := map[bool]string{false: "would not survive the loss of a server", true: NoteOutage}[x.Out]
+			for i := range s.servers {
+				if x.Out && !s.cfg.Stateful && s.status(i).State == servers.Down {
+					problem = NoteUnhealthy
+				}
+			}
 			out = append(out, fmt.Sprintf("service %s %s: %s. To fix it: %s", s.cfg.Name, problem, x.Reason, x.Help))
 		} else if n := alone[s]; n > 0 {
 			out = append(out, fmt.Sprintf("service %s: %d open connections would not survive the loss of their server, but new ones would; see sttcp connections", s.cfg.Name, n))

@@ -3,11 +3,13 @@ package doctor
 import (
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
 
 	"sttcp/configs"
+	"sttcp/proxy"
 )
 
 // sysctls creates a directory like /proc/sys with some keys.
@@ -78,4 +80,25 @@ func TestForwardingIsOn(t *testing.T) {
 	if got := fmt.Sprint(forwarding(h)); !strings.Contains(got, "ok   IPv4 forwarding is on") {
 		t.Errorf("IPv4 servers only: %s", got)
 	}
+}
+
+// TestOutageFails checks that a service without a working server is a FAIL, unless this host's firewall keeps the
+// health checks from the servers.
+func TestOutageFails(t *testing.T) {
+	in(t, func() error {
+		h := &host{cfg: example(t)}
+		levels := func(want string) {
+			var got []level
+			for _, note := range []string{proxy.NoteOutage, proxy.NoteUnhealthy, "would not survive"} {
+				got = append(got, h.noteLevel("service web "+note+": why"))
+			}
+			if fmt.Sprint(got) != want {
+				t.Errorf("%v, want %s", got, want)
+			}
+		}
+		levels("[FAIL FAIL warn]")
+		err := exec.Command("nft", "add table ip f; add chain ip f out { type filter hook output priority 0; policy drop; }").Run()
+		levels("[FAIL warn warn]")
+		return err
+	})
 }

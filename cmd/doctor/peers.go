@@ -7,12 +7,14 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
+	"sttcp/proxy"
 	"sttcp/proxy/health"
 	"sttcp/takeover/vip"
 )
@@ -134,8 +136,20 @@ func notes(h *host) []finding {
 	var out []finding
 	for _, n := range st.Notes {
 		if n != admin.NoteAlone && !slices.Contains(known, n) {
-			out = append(out, warn("", "%s", n))
+			out = append(out, finding{level: h.noteLevel(n), what: n})
 		}
 	}
 	return out
+}
+
+// noteLevel returns levelFail for a note about a service without a working server. If this host's firewall drops the
+// health checks, they prove nothing, because the plane's packets do not pass it.
+func (h *host) noteLevel(note string) level {
+	unchecked := func(s server) bool {
+		return strings.HasPrefix(note, "service "+s.service.Name+" ") && errors.Is(sendSYN(s.service.ServerAddr(s.Server)), unix.EPERM)
+	}
+	if strings.Contains(note, proxy.NoteOutage) || strings.Contains(note, proxy.NoteUnhealthy) && !slices.ContainsFunc(h.servers(), unchecked) {
+		return levelFail
+	}
+	return levelWarn
 }

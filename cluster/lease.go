@@ -47,6 +47,30 @@ func boottime() int64 {
 	return t.Nano()
 }
 
+func votesFile(cfg *configs.Config, vip string) string {
+	return filepath.Join(cfg.Node.StateDir, "votes", vip+".json")
+}
+
+// BeginVotes creates the missing files of votes. record contains the decisions that the gateway has made
+// without a cluster, or is nil. The first holder of each lease continues from this record.
+func (m *Member) BeginVotes(record []byte) error {
+	first := quorum.Value{Data: record}
+	if record != nil {
+		first.Version = 1
+	}
+	b, err := json.Marshal(quorum.Saved{Value: first})
+	for _, v := range m.vips {
+		path := votesFile(m.cfg, v.cfg.Name)
+		if _, missing := os.Stat(path); err == nil && v.lease != nil && errors.Is(missing, fs.ErrNotExist) {
+			err = replaceFile(path, b)
+		}
+	}
+	return err
+}
+
+// RemoveVotes removes the votes of a node that runs without a cluster, because their records become obsolete.
+func RemoveVotes(cfg *configs.Config) error { return os.RemoveAll(filepath.Dir(votesFile(cfg, ""))) }
+
 // voter returns this node's voter for a virtual IP. It creates one for any valid name, because a
 // witness may have no virtual IPs in its configuration.
 func (m *Member) voter(vip string) (*voter, error) {
@@ -58,7 +82,7 @@ func (m *Member) voter(vip string) (*voter, error) {
 	if !configs.ValidName(vip) || len(m.voters) >= maxVoters {
 		return nil, fmt.Errorf("vote for virtual IP %q: invalid name, or more than %d virtual IPs", vip, maxVoters)
 	}
-	v := &voter{path: filepath.Join(m.cfg.Node.StateDir, "votes", vip+".json")}
+	v := &voter{path: votesFile(m.cfg, vip)}
 	var saved quorum.Saved
 	b, err := os.ReadFile(v.path)
 	if err == nil {
@@ -225,9 +249,6 @@ func (v *virtualIP) applyLease() {
 		return
 	}
 	until, under, record := v.lease.Until(), v.lease.Ballot(), v.lease.Value()
-	if len(record) == 0 { // no voter has a record yet
-		record = v.record
-	}
 	inSync := v.machine.WasSynced()
 	v.m.mu.Unlock()
 	if v.led != under {

@@ -43,7 +43,7 @@ type Gateway interface {
 	ApplyRecord(vip int, record json.RawMessage) error
 
 	// Lead is called when this gateway has won the lease of a virtual IP with stateful services.
-	// record is the newest one of the voters that granted it, or else this gateway's own. inSync is false if this
+	// record is the newest one of the voters that granted it, and may be empty. inSync is false if this
 	// gateway may not know all connections. SetLease sets the end of the lease, in nanoseconds of CLOCK_BOOTTIME.
 	Lead(vip int, term uint64, record json.RawMessage, inSync bool)
 	SetLease(vip int, until uint64)

@@ -75,6 +75,9 @@ func (p *Plane) Record(vip string) ([]byte, error) {
 	return encodeRecords(p.groupsOf(vip))
 }
 
+// Stored returns the records that the former process has stored, in the form of Record, or nil. Call it before Start.
+func (p *Plane) Stored() []byte { return p.store.Content() }
+
 // ApplyRecord replaces the decisions about the servers of a virtual IP by those of the active gateway.
 func (p *Plane) ApplyRecord(vip string, record []byte) error {
 	records, err := readRecords(record)
@@ -88,6 +91,7 @@ func (p *Plane) ApplyRecord(vip string, record []byte) error {
 			p.setRecord(g, r, servers.Start{Ballot: r.Ballot, Plane: r.Plane, Active: r.Primary})
 		}
 	}
+	p.writeRecordsSoon() // this gateway may run without the cluster later
 	return nil
 }
 

@@ -62,15 +62,19 @@ func (s *service) arrange(like []server) bool {
 	return true
 }
 
+// names returns the names of a service's servers, in the order of the group.
+func (s *service) names() (names []string) {
+	for _, x := range s.servers {
+		names = append(names, x.Name)
+	}
+	return names
+}
+
 // config returns the group's configuration for servers.New.
 func (g *group) config() (c servers.Config) {
 	for _, s := range g.services {
-		var names []string
-		for _, x := range s.servers {
-			names = append(names, x.Name)
-		}
 		c.Services = append(c.Services, servers.Service{
-			Name: s.cfg.Name, Servers: names, Stateful: s.cfg.Stateful, Legs: s.cfg.Legs, Manual: s.cfg.Rejoin == configs.RejoinManual,
+			Name: s.cfg.Name, Servers: s.names(), Stateful: s.cfg.Stateful, Legs: s.cfg.Legs, Manual: s.cfg.Rejoin == configs.RejoinManual,
 			IgnoreDifferences: s.cfg.OnDivergence == configs.DivergeIgnore,
 		})
 	}
@@ -238,11 +242,13 @@ func (p *Plane) report(g *group, e servers.Effect) {
 
 // saved is the form in which a group's record is stored on disk.
 type saved struct {
-	Services []string        `json:"services"`
-	Record   json.RawMessage `json:"record"`
+	Services []string            `json:"services"`
+	Names    map[string][]string `json:"names"` // each service's names for the servers; Record has those of the first service
+	Record   json.RawMessage     `json:"record"`
 }
 
-// readRecords decodes the records of all groups, and returns them by the names of their services.
+// readRecords decodes the records of all groups, and returns them by the names of their services. Each record
+// has the server names of its service, because the service may be in another group now.
 func readRecords(b []byte) (map[string]servers.Record, error) {
 	out := map[string]servers.Record{}
 	if len(b) == 0 {
@@ -258,20 +264,23 @@ func readRecords(b []byte) (map[string]servers.Record, error) {
 			return nil, fmt.Errorf("read records of servers: services %v: %w", x.Services, err)
 		}
 		for _, name := range x.Services {
-			out[name] = r
+			out[name] = r.Rename(x.Names[x.Services[0]], x.Names[name])
 		}
 	}
 	return out, nil
 }
 
-// formerRecord returns the stored record of the first of the group's services that has one.
-func (g *group) formerRecord(records map[string]servers.Record) servers.Record {
+// formerRecord returns the stored record of one of the group's services. It prefers a stateful service, because
+// the record of a stateless one may not list the stale servers.
+func (g *group) formerRecord(records map[string]servers.Record) (former servers.Record) {
 	for _, s := range g.services {
-		if r, ok := records[s.cfg.Name]; ok {
-			return r
+		if r, ok := records[s.cfg.Name]; ok && (s.cfg.Stateful || former.Servers == nil) {
+			if former = r.Rename(s.names(), g.services[0].names()); s.cfg.Stateful {
+				break
+			}
 		}
 	}
-	return servers.Record{}
+	return former
 }
 
 // writeRecordsSoon makes keepRecords write the newest records.
@@ -317,9 +326,9 @@ func encodeRecords(groups []*group) ([]byte, error) {
 		if err != nil {
 			return nil, err
 		}
-		x := saved{Record: r}
+		x := saved{Record: r, Names: map[string][]string{}}
 		for _, s := range g.services {
-			x.Services = append(x.Services, s.cfg.Name)
+			x.Services, x.Names[s.cfg.Name] = append(x.Services, s.cfg.Name), s.names()
 		}
 		all = append(all, x)
 	}

@@ -334,6 +334,7 @@ func (p *Plane) Start() error {
 			}
 		}
 	}
+	p.writeRecordsSoon() // with the services and names of this configuration
 	p.running.Go(func() { p.keepRecords(ctx) })
 	p.running.Go(func() {
 		p.every(ctx, heartbeatEvery, "send heartbeat", func() error { return p.datapath.Heartbeat(!p.reachesServer()) })

@@ -97,6 +97,19 @@ func TestRecordOfAnotherGateway(t *testing.T) {
 	}
 }
 
+// TestStandbyWritesRecord checks that a standby stores the active gateway's record. It needs the record if it
+// runs without the cluster later.
+func TestStandbyWritesRecord(t *testing.T) {
+	p, _ := newFake(t, t.TempDir())
+	defer p.finish(t)
+	p.clustered, p.groups = true, p.groups[2:] // only the stateful service
+	<-p.unsaved
+	record, err := p.Record("front")
+	if err = errors.Join(err, p.SetStandby("front", true), p.ApplyRecord("front", record)); err != nil || len(p.unsaved) == 0 {
+		t.Errorf("no write was requested: %v", err)
+	}
+}
+
 // TestStateful checks that draining a stateful server requires a confirmation and makes it stale, and that it
 // returns after a freeze and a copy of its data.
 func TestStateful(t *testing.T) {

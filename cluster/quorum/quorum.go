@@ -10,6 +10,9 @@
 // A new holder of the lease adopts the newest value that a majority of the voters reports, and
 // writes it again under its own ballot. A value is written when a majority has it on disk.
 //
+// A voter may begin with a first value, which has ballot 0 and version 1. No other voter knows this
+// value, so a candidate that gets no value needs the grants of all voters.
+//
 // The package does no I/O and reads no clock. Times are in nanoseconds, by a clock of the node that
 // continues while the host is suspended. Times of different nodes are never compared.
 package quorum
@@ -34,8 +37,8 @@ func (b Ballot) next(p Process) Ballot { return (b>>32+1)<<32 | Ballot(p) }
 
 // Value is the value that the voters store with a lease.
 type Value struct {
-	Ballot  Ballot `json:"ballot"` // ballot under which it was written; 0: nothing was written
-	Version uint64 `json:"version"`
+	Ballot  Ballot `json:"ballot"`  // ballot under which it was written
+	Version uint64 `json:"version"` // 0: there is no value
 	Data    []byte `json:"data,omitempty"`
 }
 
@@ -157,13 +160,15 @@ func (c *Candidate) HandleAnswer(now int64, voter string, a Answer) (won bool) {
 	if c.holds || c.Until() <= now {
 		return false
 	}
-	c.holds = true
 	for _, x := range c.answers {
 		if x.Value.compare(c.value) > 0 {
 			c.value = x.Value
 		}
 	}
-	c.value.Ballot, c.value.Version = c.ballot, 1
+	if c.value.Version == 0 && len(c.answers) < c.voters {
+		return false // a missing voter may have the first value
+	}
+	c.holds, c.value.Ballot, c.value.Version = true, c.ballot, 1
 	return true
 }
 

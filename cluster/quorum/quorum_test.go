@@ -57,7 +57,11 @@ func newWorld(seed uint64) *world {
 		n := &node{name: fmt.Sprintf("n%d", i), speed: 0.97 + 0.06*w.Float64(), offset: w.Int64N(1e15)}
 		w.nodes = append(w.nodes, n)
 	}
-	for _, n := range w.nodes {
+	w.counter, w.written = 1, 1
+	for i, n := range w.nodes {
+		if i == 0 || seed%4 != 0 { // in some worlds only one voter has the first value
+			n.disk.Value = Value{Version: 1, Data: binary.BigEndian.AppendUint64(nil, 1)}
+		}
 		w.start(n)
 	}
 	return w

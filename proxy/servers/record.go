@@ -116,6 +116,19 @@ func (r Record) clone() Record {
 	return r
 }
 
+// Rename returns a copy in which each server in from has the name at the same index in to.
+func (r Record) Rename(from, to []string) Record {
+	out := r.clone()
+	for i, s := range r.Servers {
+		if n := slices.Index(from, s.Name); n >= 0 && n < len(to) {
+			if out.Servers[i].Name = to[n]; s.Name == r.Primary {
+				out.Primary = to[n]
+			}
+		}
+	}
+	return out
+}
+
 // adaptTo adapts the record to a changed configuration. In a stateful group, a new server is stale if another server is
 // known, or if one was stale: the new server may be that one with another name.
 func (r Record) adaptTo(c *Config, now time.Time) Record {

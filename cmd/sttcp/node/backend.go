@@ -100,7 +100,7 @@ func unprotected(vips []cluster.VirtualIP, nodes []cluster.Node) (out []string) 
 	for _, v := range vips {
 		switch {
 		case v.Active == "":
-			out = append(out, fmt.Sprintf("virtual IP %s: no gateway is active as far as this node knows; for stateful services a majority of cluster.voters must run", v.Name))
+			out = append(out, fmt.Sprintf("virtual IP %s: no gateway is active as far as this node knows; for stateful services a majority of cluster.voters must run, and in a new cluster all of them", v.Name))
 		case len(v.Standby(nodes)) == 0:
 			note := fmt.Sprintf("virtual IP %s: no second gateway is in sync: connections survive a restart of the process on %s, but not of that host", v.Name, v.Active)
 			if slices.ContainsFunc(nodes, func(n cluster.Node) bool { return n.Alive && n.Role != admin.RoleWitness && n.Name != v.Active }) {

@@ -70,14 +70,14 @@ func (g *gateway) newCluster() error {
 		func(vip, server string) bool { return c.member.ReachedElsewhere(index(vip), server) })
 	c.member = cluster.New(g.cfg, cluster.Options{Version: g.opt.Version, Gateway: c, Log: g.log})
 	g.clustered = c
-	return nil
+	return c.member.BeginVotes(p.Stored())
 }
 
 // joinCluster starts the election for the virtual IPs. A clean stop first hands them over. If no
 // other gateway takes over, this one remains a member until its connections have ended.
 func (g *gateway) joinCluster() error {
 	if g.clustered == nil {
-		return nil
+		return cluster.RemoveVotes(g.cfg)
 	}
 	m := g.clustered.member
 	if err := m.Start(g.starting); err != nil {

@@ -1,0 +1,91 @@
+package e2e
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"sttcp/e2e/lab"
+	"sttcp/e2e/rig"
+)
+
+// twoNames returns a configuration with a stateless and a stateful service on the same servers. Each service has
+// its own virtual IP and its own names for the servers.
+func (w *world) twoNames(voters ...string) rig.Config {
+	return rig.Config{
+		Voters: voters, VIP: lab.VIP4.Next(), Services: []rig.Service{{Name: "web", Ports: "6379"}},
+		Extra: fmt.Sprintf(`  - name: data
+    addresses: [{address: %v/24, interface: eth0}]
+    services:
+      - {name: db, ports: [6379], stateful: true, servers: [{name: r1, address: %v}, {name: r2, address: %v}]}`,
+			lab.VIP4, w.lab.Host("s1").Addr4(), w.lab.Host("s2").Addr4()),
+	}
+}
+
+// TestGrow turns a gateway into a cluster, and back. The stale server must stay stale and get no write.
+func TestGrow(t *testing.T) {
+	t.Parallel()
+	voters := []string{"g1", "g2", "w1"}
+	begin := func(t *testing.T) (*world, *rig.Conn) {
+		w := newWorld(t, lab.Options{}, "g2", "w1")
+		w.serve(rig.StartRedis)
+		w.start(w.twoNames())
+		c := w.dialRedis()
+		w.set(c, "first")
+		w.order("server", "maint", "r1", "--yes")
+		w.order("server", "ready", "web/s1")
+		return w, c
+	}
+	others := func(w *world) (g2, w1 *rig.Gateway) {
+		g2, err := rig.RunGateway(w.lab.Host("g2"), w.twoNames(voters...))
+		w.no(err)
+		w1, err = rig.RunGateway(w.lab.Host("w1"), w.twoNames(voters...))
+		w.no(err)
+		return g2, w1
+	}
+	restart := func(w *world, voters ...string) {
+		_, err := w.twoNames(voters...).Write(w.gw.Host)
+		w.no(errors.Join(err, w.gw.Signal(unix.SIGUSR2), w.gw.Wait(w.ctx), w.gw.Restart()))
+	}
+	check := func(w *world, c *rig.Conn, key string) {
+		w.Helper()
+		w.set(c, key)
+		if got := w.direct("s1", "KEYS", key); strings.Contains(got, key) {
+			w.Fatalf("the stale server got the key %s", key)
+		}
+		w.waitStates("s1 up, s2 up, r1 stale, r2 up")
+	}
+
+	t.Run("restart", func(t *testing.T) {
+		w, c := begin(t)
+		g2, w1 := others(w)
+		restart(w, voters...)
+		_, err := rig.Active(w.ctx, []*rig.Gateway{w.gw, g2})
+		w.no(err)
+		check(w, c, "cluster")
+
+		w.no(errors.Join(g2.Signal(unix.SIGTERM), g2.Wait(w.ctx), w1.Signal(unix.SIGTERM), w1.Wait(w.ctx)))
+		restart(w)
+		check(w, w.dialRedis(), "alone")
+		if _, err := os.Stat(w.gw.Host.File("state/votes")); err == nil {
+			t.Error("the votes remain, so a later cluster would continue from an obsolete record")
+		}
+	})
+
+	t.Run("the new gateway is first", func(t *testing.T) {
+		w, c := begin(t)
+		w.no(c.Close())
+		w.stop()
+		g1 := w.gw
+		w.gw, _ = others(w)
+		w.no(w.gw.Until(w.ctx, "a takeover", isActive("g2")))
+		_, err := w.twoNames(voters...).Write(g1.Host)
+		w.no(errors.Join(err, g1.Restart()))
+		w.until("a lease", func() error { return w.logged("virtual IP taken", "virtual_ip=data") })
+		check(w, w.dialRedis(), "cluster")
+	})
+}

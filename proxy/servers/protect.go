@@ -78,7 +78,7 @@ func (g *Group) primaryProblem(names []string) (Protection, bool) {
 	why := fmt.Sprintf("clients wait: primary %s cannot answer (%s)", names[i], lost.Reason)
 	for o, r := range g.rec.Servers {
 		if r.Doubtful != nil {
-			return Protection{Out: true, Reason: fmt.Sprintf("%s, and %s has answered differently (%s)", why, names[o], r.Doubtful.Reason), Help: fmt.Sprintf("check the data of %s; sttcp server ready %[1]s makes it primary", names[o])}, true
+			return Protection{Out: true, Reason: fmt.Sprintf("%s, and %s has answered differently (%s)", why, names[o], r.Doubtful.Reason), Help: fmt.Sprintf("check the data of %s; sttcp server ready %[1]s --yes makes it primary", names[o])}, true
 		}
 	}
 	return Protection{Out: true, Reason: why, Help: g.advice(names)}, true
@@ -125,7 +125,7 @@ func (g *Group) remedy(v, i int, st State) string {
 	case g.programRecord(v, i).Down != "":
 		return "repair " + server
 	case st == Doubtful:
-		return fmt.Sprintf("compare the data of %s with the primary's. If they differ: %s. If they are the same: sttcp server ready %[1]s. If such differences never matter: on_divergence: ignore", server, copyData)
+		return fmt.Sprintf("compare the data of %s with the primary's. If they differ: %s --yes. If they are the same: sttcp server ready %[1]s --yes. If such differences never matter: on_divergence: ignore", server, copyData)
 	}
 	return "sttcp server ready " + g.cfg.Services[v].Name + "/" + server
 }

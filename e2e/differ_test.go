@@ -51,8 +51,14 @@ func TestShorterAnswer(t *testing.T) {
 	w, c := differing(t, "say accepted-please-wait", "say rejected")
 	_, err := c.ReadLine()
 	w.no(err)
-	_, err = w.gw.Command(w.ctx, "server", "maint", "s1")
-	w.no(err)
+	w.until("a difference", func() error {
+		if w.service("app").ProtectedConnections > 0 {
+			return errors.New("the connection is protected")
+		}
+		return nil
+	})
+	w.refused("1 that no other server can continue", "server", "maint", "s1")
+	w.order("server", "maint", "s1", "--yes")
 	if line, err := c.ReadLine(); !errors.Is(err, syscall.ECONNRESET) {
 		t.Fatalf("instead of a reset the client got %q, %v", line, err)
 	}
@@ -67,7 +73,7 @@ func TestLongDifferentAnswer(t *testing.T) {
 	check := content.Content{Seed: 1, Size: 2400000000}.Checker()
 	_, err := io.CopyN(check, c.Reader, 2200000000)
 	w.no(err)
-	_, err = w.gw.Command(w.ctx, "server", "maint", "s1")
+	_, err = w.gw.Command(w.ctx, "server", "maint", "s1", "--yes")
 	w.no(errors.Join(err, w.servers["s1"].Kill()))
 	if _, err := io.Copy(check, c.Reader); errors.Is(err, content.ErrWrong) {
 		t.Fatal(err)

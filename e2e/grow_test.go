@@ -89,3 +89,24 @@ func TestGrow(t *testing.T) {
 		check(w, w.dialRedis(), "cluster")
 	})
 }
+
+// TestOrderOutput checks that an order names all services that it concerns, and the servers' final states.
+func TestOrderOutput(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	w.serve(rig.StartRedis)
+	w.start(w.twoNames())
+	w.set(w.dialRedis(), "first")
+	prints := func(want string, args ...string) {
+		t.Helper()
+		if out, err := w.gw.Command(w.ctx, args...); err != nil || !strings.Contains(out, want) {
+			t.Errorf("%q: %q (%v), want %q", args, out, err, want)
+		}
+	}
+	w.refused("can take over. Service web: 0 connections continue without s2", "server", "maint", "r2")
+	prints("server s2 of service web is in maintenance", "server", "maint", "r2", "--yes")
+	w.no(w.servers["s1"].Kill())
+	w.until("r1 to fail", func() error { return w.logged("server=r1", "to=stale") })
+	w.refused("will be lost. All other", "server", "promote", "r2")
+	prints("server r2 of service db is up", "server", "promote", "r2", "--yes")
+}

@@ -76,7 +76,7 @@ func (t *tally) add(loads []servers.Load, s *service, c datapath.Connection) {
 			n.Without++
 		default:
 			n.Legs++
-			if living == 1 {
+			if living == 1 || c.Differs && c.Primary < len(c.Legs) && l == &c.Legs[c.Primary] {
 				n.Only++
 			}
 			if before(l.Acked, acked) {

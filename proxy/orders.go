@@ -35,14 +35,14 @@ func (p *Plane) Order(ctx context.Context, action servers.Action, name string, c
 	cost, err = p.command(g, c)
 	switch {
 	case errors.Is(err, servers.ErrUnconfirmed):
-		return nil, fmt.Errorf("%w\n%s\nUse --yes to confirm", err, strings.Join(cost, "\n"))
+		return nil, fmt.Errorf("%w. %s Use --yes to confirm", err, strings.Join(cost, " "))
 	case err != nil:
 		return nil, err
 	case action == servers.FreezeService:
 		return cost, p.wait(ctx, "until all requests are answered", p.isQuiet(g.services[c.Target]))
 	case action == servers.DrainServer || action == servers.MaintServer:
 		return cost, p.wait(ctx, "until another server has replaced "+name, func() bool { return !g.state.Deciding() })
-	case action == servers.ReadyServer:
+	case action == servers.ReadyServer || action == servers.PromoteServer:
 		return cost, p.wait(ctx, "until "+name+" is in sync", func() bool { return !g.isStale(c) })
 	}
 	return cost, nil
@@ -58,6 +58,9 @@ func (p *Plane) command(g *group, c servers.Command) ([]string, error) {
 	cost, err := g.state.Cost(c, loads)
 	if err != nil {
 		return nil, err
+	}
+	if !c.Confirmed && g.state.Closes(c, loads) {
+		return cost, fmt.Errorf("%s %s: %w", c.Action, c.Name, servers.ErrUnconfirmed)
 	}
 	effects, err := g.state.Do(time.Now(), c)
 	p.carryOut(g, effects)

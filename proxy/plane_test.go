@@ -68,6 +68,10 @@ func TestOrders(t *testing.T) {
 	if notes := strings.Join(p.Notes(), "\n"); !strings.Contains(notes, "web: 1 open connections would not survive") {
 		t.Errorf("notes: %s", notes)
 	}
+	order(servers.MaintServer, "web/s1", servers.ErrUnconfirmed)
+	k.connections[0].Differs, k.connections[0].Legs[0].Up = false, false
+	order(servers.MaintServer, "web/s2", servers.ErrUnconfirmed)
+	k.connections[0].Legs[0].Up = true
 	order(servers.MaintServer, "web/s1", nil)
 
 	// The next process continues with the same orders, primary and numbers.

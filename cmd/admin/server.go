@@ -17,7 +17,6 @@ import (
 
 	"sttcp/cluster"
 	"sttcp/cmd/events"
-	"sttcp/proxy"
 	"sttcp/proxy/servers"
 )
 
@@ -132,18 +131,21 @@ func route[In, Out any](s *Server, name string, do func(context.Context, In) (Ou
 	})
 }
 
-// order carries out a command about a server or a service, and returns the servers' new state.
+// order carries out a command about a server or a service, and returns the servers that it names or has changed.
 func (s *Server) order(ctx context.Context, o Order) (out Ordered, err error) {
 	if !slices.Contains(servers.Actions, o.Op) {
 		return out, fmt.Errorf("op %q is not one of %v", o.Op, servers.Actions)
 	}
+	before := s.backend.Servers()
 	if out.Cost, err = s.backend.Order(ctx, o.Op, o.Name, o.Confirmed); err != nil {
 		return out, err
 	}
 	s.o.Log.Info("order carried out", "name", o.Name, "op", o.Op)
-	out.Servers = slices.DeleteFunc(s.backend.Servers(), func(x proxy.ServerStatus) bool {
-		return o.Name != x.Name && o.Name != x.Service+"/"+x.Name
-	})
+	for i, x := range s.backend.Servers() {
+		if o.Name == x.Name || o.Name == x.Service+"/"+x.Name || x.State != before[i].State {
+			out.Servers = append(out.Servers, x)
+		}
+	}
 	return out, nil
 }
 

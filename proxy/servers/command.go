@@ -250,10 +250,10 @@ func (g *Group) Cost(c Command, loads [][]Load) ([]string, error) {
 	name, data := c.Name, g.sum(c.Target, loads)
 	switch p {
 	case planLeave:
-		return []string{
+		return append([]string{
 			fmt.Sprintf("Server %s will be stale: it gets no more data, and needs a copy of the data to return.", name),
 			fmt.Sprintf("%d connections continue without it. Until it returns, no other server can take over.", data.Legs),
-		}, nil
+		}, g.statelessCost(c, loads)...), nil
 	case planPromote:
 		return []string{
 			fmt.Sprintf("Server %s lacks data: %s. Data that only other servers have will be lost.", name, g.whyLacksData(c.Target)),
@@ -270,20 +270,33 @@ func (g *Group) Cost(c Command, loads [][]Load) ([]string, error) {
 			"Compare the data first: if they differ, acknowledged writes will be lost. This ends a freeze.",
 		}, nil
 	case planOrder:
-		var all Load
-		var cost []string
-		for v := range g.concerned(c) {
-			all.add(loads[v][c.Target])
-			if !g.cfg.Services[v].Stateful && !slices.ContainsFunc(g.allServers(), func(o int) bool { return o != c.Target && g.serves(v, o) }) {
-				cost = append(cost, fmt.Sprintf("Service %s has no other server that is up: new clients are refused.", g.cfg.Services[v].Name))
-			}
-		}
-		if c.Action == DrainServer {
-			return append(cost, fmt.Sprintf("Server %s gets no new connections; %d continue until they end.", name, all.Legs)), nil
-		}
-		return append(cost, fmt.Sprintf("%d connections continue without %s; %d that have no other server are closed.", all.Legs-all.Only, name, all.Only)), nil
+		return g.statelessCost(c, loads), nil
 	}
 	return nil, nil
+}
+
+// statelessCost returns the consequences of drain or maint for each stateless service that it concerns.
+func (g *Group) statelessCost(c Command, loads [][]Load) (cost []string) {
+	for v := range g.concerned(c) {
+		s, l := &g.cfg.Services[v], loads[v][c.Target]
+		switch {
+		case s.Stateful:
+			continue
+		case c.Action == DrainServer:
+			cost = append(cost, fmt.Sprintf("Service %s: %s gets no new connections; %d continue until they end.", s.Name, s.Servers[c.Target], l.Legs))
+		default:
+			cost = append(cost, fmt.Sprintf("Service %s: %d connections continue without %s; %d that no other server can continue are closed.", s.Name, l.Legs-l.Only, s.Servers[c.Target], l.Only))
+		}
+		if !slices.ContainsFunc(g.allServers(), func(o int) bool { return o != c.Target && g.serves(v, o) }) {
+			cost = append(cost, fmt.Sprintf("Service %s has no other server that is up: new clients are refused.", s.Name))
+		}
+	}
+	return cost
+}
+
+// Closes reports whether a command is a maint that would close connections.
+func (g *Group) Closes(c Command, loads [][]Load) bool {
+	return c.Action == MaintServer && slices.ContainsFunc(slices.Collect(g.concerned(c)), func(v int) bool { return loads[v][c.Target].Only > 0 })
 }
 
 // whyLacksData returns the reason why server i may lack data.

@@ -176,7 +176,6 @@ func (g *Group) sum(i int, loads [][]Load) (all Load) {
 
 func (l *Load) add(o Load) {
 	l.Legs += o.Legs
-	l.Only += o.Only
 	l.Without += o.Without
 	l.Lacking += o.Lacking
 	l.Behind += o.Behind

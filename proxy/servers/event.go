@@ -85,7 +85,7 @@ type Challenged struct{ Service int }
 // Load contains the numbers of a service's connections, as seen from one server.
 type Load struct {
 	Legs    int // open connections that have a leg at this server
-	Only    int // of these, connections without a leg at another server
+	Only    int // of these, connections that another server may be unable to continue
 	Without int // open connections without a leg at this server
 	// Lacking is the number of connections with a leg here on which the server has not yet got all data
 	// that another server had acknowledged when the count began. It includes connections that have just

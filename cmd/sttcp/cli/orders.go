@@ -65,7 +65,7 @@ func (a *app) serverCmd() *cobra.Command {
 	const long = "\nNAME is the name of a server in all services, or SERVICE/SERVER for one service."
 	return group("server", "Give orders about a server",
 		a.orderCmd(servers.DrainServer, "Send no new connections to a server (a stateful server becomes stale)", long),
-		a.orderCmd(servers.MaintServer, "Take a server out at once; its connections continue with the other server", long),
+		a.orderCmd(servers.MaintServer, "Take a server out at once; connections that no other server can continue are closed", long),
 		a.orderCmd(servers.ReadyServer, "Use a server again; for a stale one, first freeze the service and copy the data", long),
 		a.orderCmd(servers.PromoteServer, "Make a server primary although it lacks data, if no other one can be", long))
 }
@@ -79,7 +79,7 @@ func (a *app) serviceCmd() *cobra.Command {
 // orderCmd returns a command that carries out an order and prints its cost and the servers' new state.
 func (a *app) orderCmd(op servers.Action, short, long string) *cobra.Command {
 	cmd := &cobra.Command{Use: string(op) + " NAME", Short: short, Args: exactly("NAME"), Long: short + "." + long}
-	yes := cmd.Flags().Bool("yes", false, "carry out an order that makes a server stale or may lose data")
+	yes := cmd.Flags().Bool("yes", false, "carry out an order that closes connections, makes a server stale or may lose data")
 	return onNode(cmd, func(ctx context.Context, c *admin.Client, args []string) error {
 		done, err := c.Order(ctx, admin.Order{Name: args[0], Op: op, Confirmed: *yes})
 		if err != nil {

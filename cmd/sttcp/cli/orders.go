@@ -27,7 +27,7 @@ func onNode(cmd *cobra.Command, f func(ctx context.Context, c *admin.Client, arg
 				return fmt.Errorf("%s does not exist: select a node with -c FILE (its configuration) or --socket PATH (its admin socket)", *config)
 			}
 			if err != nil {
-				return err
+				return fmt.Errorf("%w; to reach a running node without this file, use --socket PATH (usually --socket /run/sttcp/admin.sock)", err)
 			}
 			_, *socket = cfg.AdminAddr()
 			if *token == "" {

@@ -26,4 +26,7 @@ cat <<'END'
 .TP
 /etc/sttcp/sttcp.yaml
 the configuration; /usr/share/doc/sttcp/examples/explained.yaml has every key
+.TP
+/usr/share/doc/sttcp/OPERATIONS.md
+how to operate the gateway
 END

@@ -83,6 +83,9 @@ func (c Config) writeCluster(b *strings.Builder, h *lab.Host) error {
 	}
 	fmt.Fprintf(b, "cluster: {gossip: \"%v:7946\", link: \"%[1]v:7947\", join: [%s], voters: [%s], secret_file: %s, timing: %s}\n",
 		h.Addr4(), strings.Join(join, ", "), strings.Join(c.Voters, ", "), secret, cmp.Or(c.Timing, "lan"))
+	if _, err := os.Stat(secret); err == nil {
+		return nil // another node may be reading the file
+	}
 	return os.WriteFile(secret, []byte("0nly.for.the.Tests.of.this.lab\n"), 0o600)
 }
 

@@ -945,6 +945,11 @@ FUNCTION leg_synack_again(struct conn *c, struct step *s, __u32 l)
 	}
 	x->received_at = s->now;
 	x->behind = 0; /* the server is not slow: it lacks the client's ACK */
+	if (s->in.seq + x->delta != c->irs && c->acked == c->irs && !c->resumed) { /* the server has forgotten its first SYN-ACK */
+		x->snd_nxt = s->in.seq;
+		x->tsval = s->in.tsval;
+		start_leg(c, s, x);
+	}
 	/* With an echo of the first SYN-ACK, the server would measure a round-trip time of a second, and
 	 * would retransmit only after three seconds (RFC 6298, 2.2). */
 	if (s->in.seq + x->delta == c->irs && s->in.options & OPT_TS)

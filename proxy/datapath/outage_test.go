@@ -2,6 +2,7 @@ package datapath
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"net/netip"
@@ -27,6 +28,12 @@ func tcpInfo(t *testing.T, c net.Conn) (info *unix.TCPInfo) {
 	return info
 }
 
+// loseSynAcks makes the client drop the next n SYN-ACKs.
+func (l *lab) loseSynAcks(t *testing.T, n int) {
+	t.Helper()
+	l.client.run(t, fmt.Sprintf("nft 'table inet f { chain in { type filter hook input priority 0; tcp flags syn,ack / syn,ack numgen inc mod 1000 < %d drop; }; }'", n))
+}
+
 // A lost SYN-ACK costs a second. An endpoint that takes this for its round-trip time waits three seconds before
 // each retransmission, and so delays the change of servers.
 func TestLostSynAck(t *testing.T) {
@@ -37,7 +44,7 @@ func TestLostSynAck(t *testing.T) {
 		ends <- c
 		_, _ = io.Copy(io.Discard, c)
 	})
-	l.client.run(t, "nft 'table inet f { chain in { type filter hook input priority 0; tcp flags syn,ack / syn,ack numgen inc mod 1000 0 drop; }; }'")
+	l.loseSynAcks(t, 1)
 	ends <- l.client.dial(t, netip.AddrPortFrom(vip4, port))
 	for range cap(ends) {
 		c := <-ends
@@ -120,4 +127,17 @@ func TestNewClientWaits(t *testing.T) {
 	if err := <-connected; err != nil {
 		t.Error(err)
 	}
+}
+
+// A server may forget a handshake, for example when its network fails. It then answers the client's next SYN with
+// another sequence number.
+func TestForgottenHandshake(t *testing.T) {
+	l := newLab(t, true)
+	l.open(t, nil)
+	for _, h := range l.server {
+		h.run(t, "sysctl -qw net.ipv4.tcp_synack_retries=0")
+	}
+	l.echo(t)
+	l.loseSynAcks(t, 3)
+	echo(t, l.client.dial(t, netip.AddrPortFrom(vip4, port)), "hello")
 }

@@ -176,7 +176,12 @@ func (p *Plane) SetCluster(keep func(ctx context.Context, vip string, record []b
 
 // replicateRecord stores the records of the group's virtual IP on a majority of the voters, if this gateway has the lease.
 func (p *Plane) replicateRecord(g *group) error {
-	if !g.leads {
+	leads := func() bool {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		return g.leads
+	}
+	if !leads() {
 		return nil
 	}
 	vip := g.services[0].vip.Name
@@ -186,7 +191,10 @@ func (p *Plane) replicateRecord(g *group) error {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	return p.keep(ctx, vip, record)
+	if err := p.keep(ctx, vip, record); err != nil && leads() { // after a switchover the successor decides
+		return err
+	}
+	return nil
 }
 
 // groupsOf returns the groups of a virtual IP's services.

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -328,5 +329,27 @@ func TestNamesOfOneMachine(t *testing.T) {
 		if strings.HasPrefix(n, "service db") && strings.Contains(n, "s1") {
 			t.Error(n)
 		}
+	}
+}
+
+// A switchover can end the lease while a record is on its way to the voters. That is no error.
+func TestLeaseEndsDuringWrite(t *testing.T) {
+	p, _ := newFake(t, t.TempDir())
+	ends := false
+	p.SetCluster(func(context.Context, string, []byte) error {
+		if ends {
+			return errors.Join(errors.New("no lease"), p.SetLease("front", 0))
+		}
+		return errors.New("no majority")
+	}, nil)
+	if err := p.Lead("front", 1, nil, true); err != nil {
+		t.Fatal(err)
+	}
+	if err := p.writeRecords(); err == nil {
+		t.Error("a write without a majority has succeeded")
+	}
+	ends = true
+	if err := p.writeRecords(); err != nil {
+		t.Error(err)
 	}
 }

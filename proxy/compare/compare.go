@@ -91,7 +91,7 @@ var header = regexp.MustCompile(`^[A-Za-z-]+:`)
 // HTTP header.
 func (p *Pair) Place() string {
 	a, at := p.answer[0].data, p.result.Alike
-	place := fmt.Sprintf("%d bytes at offset %d of an answer", p.result.Length, at)
+	place := fmt.Sprintf("%d bytes differ at offset %d of an answer", p.result.Length, at)
 	if name := header.Find(a[bytes.LastIndexByte(a[:at], '\n')+1:]); name != nil && bytes.HasPrefix(a, []byte("HTTP/")) {
 		place += fmt.Sprintf(", in %s", bytes.TrimSuffix(name, []byte(":")))
 	}

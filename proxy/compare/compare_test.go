@@ -97,7 +97,7 @@ func TestPlace(t *testing.T) {
 		p := NewPair(nil, 0)
 		p.Add(0, 0, []byte(page))
 		p.Add(1, 0, []byte(strings.Replace(page, changed, changed[:len(changed)-1]+"x", 1)))
-		want = fmt.Sprintf("1 bytes at offset %d of an answer%s", strings.Index(page, changed)+len(changed)-1, want)
+		want = fmt.Sprintf("1 bytes differ at offset %d of an answer%s", strings.Index(page, changed)+len(changed)-1, want)
 		if _, got := p.Compare(true), p.Place(); got != want {
 			t.Errorf("%q, want %q", got, want)
 		}

@@ -28,8 +28,8 @@ func tcpInfo(t *testing.T, c net.Conn) (info *unix.TCPInfo) {
 	return info
 }
 
-// loseSynAcks makes the client drop the next n SYN-ACKs.
-func (l *lab) loseSynAcks(t *testing.T, n int) {
+// dropSynAcks makes the client drop the next n SYN-ACKs.
+func (l *lab) dropSynAcks(t *testing.T, n int) {
 	t.Helper()
 	l.client.run(t, fmt.Sprintf("nft 'table inet f { chain in { type filter hook input priority 0; tcp flags syn,ack / syn,ack numgen inc mod 1000 < %d drop; }; }'", n))
 }
@@ -44,7 +44,7 @@ func TestLostSynAck(t *testing.T) {
 		ends <- c
 		_, _ = io.Copy(io.Discard, c)
 	})
-	l.loseSynAcks(t, 1)
+	l.dropSynAcks(t, 1)
 	ends <- l.client.dial(t, netip.AddrPortFrom(vip4, port))
 	for range cap(ends) {
 		c := <-ends
@@ -138,6 +138,6 @@ func TestForgottenHandshake(t *testing.T) {
 		h.run(t, "sysctl -qw net.ipv4.tcp_synack_retries=0")
 	}
 	l.echo(t)
-	l.loseSynAcks(t, 3)
+	l.dropSynAcks(t, 3)
 	echo(t, l.client.dial(t, netip.AddrPortFrom(vip4, port)), "hello")
 }

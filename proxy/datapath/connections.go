@@ -21,11 +21,10 @@ func (d *Datapath) Connections(yield func(Connection) bool) error {
 			continue // the slot was never used
 		}
 		e := d.entries[slot].read()
-		c := connection(uint32(slot), &e, now)
-		if !e.isLive() || (c.State == StateOpening && c.Idle > halfOpenFor) {
+		if !e.isLive() || (e.isHalfOpen() && elapsed(now, e.SeenAt) > halfOpenFor) {
 			continue
 		}
-		if !yield(c) {
+		if !yield(connection(uint32(slot), &e, now)) {
 			break
 		}
 	}

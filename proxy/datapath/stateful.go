@@ -104,7 +104,7 @@ func (d *Datapath) eachEnded(server uint16, do func(c *planeConn, leg int, settl
 		}
 		for l := range e.Conn.Leg {
 			if e.Server[l] == server && e.Conn.Leg[l].Gone == 0 {
-				do(&e.Conn, l, int32(now-e.SeenAt) >= int32(settle.Milliseconds()))
+				do(&e.Conn, l, elapsed(now, e.SeenAt) >= settle)
 			}
 		}
 	}

@@ -1365,6 +1365,10 @@ FUNCTION leg_segment(struct conn *c, struct step *s, __u32 l)
 	}
 	if ((data || news) && !after(end, c->acked)) /* the client has acknowledged the data, but the server has not got this acknowledgement */
 		return to_leg(c, s, l, c->snd_nxt, TCP_ACK);
+	/* A server without memory closes its window and drops data. The client then sends lower sequence numbers than
+	 * before, so the server ignores the client's window (SND.WL1). Its window probe gets the highest number. */
+	if (probe && is_full(c, x) && after(c->snd_nxt, x->rcv_nxt) && after(c->edge, x->snd_nxt))
+		to_leg(c, s, l, c->snd_nxt, TCP_ACK);
 	if (in->len && l == c->primary)
 		forward_answer(c, s);
 	if (in->flags & TCP_FIN && c->fin_sent && end == c->fin_seq)

@@ -82,7 +82,8 @@ func NewVoter(lease time.Duration, saved Saved, now int64) *Voter {
 	return &Voter{lease: lease, saved: saved, until: now + int64(lease)}
 }
 
-// Answer answers a request. If save is not nil, the caller must write it to disk before it sends the answer.
+// Answer answers a request. If save is not nil, the caller must write it to disk before it sends this
+// answer or any later one.
 func (v *Voter) Answer(now int64, r Request) (a Answer, save *Saved) {
 	p := v.saved.Promised
 	free := now >= v.until || r.Ballot.node() == p.node()

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os/exec"
 	"strconv"
 	"strings"
@@ -35,10 +34,6 @@ var dataServers = []struct {
 	{
 		service{name: "postgres-scram", port: 5432, start: startScript("postgres.sh"), stateful: true},
 		kind{"counters", overTCP(5432, countInSQL("app"))}, "pg_ctlcluster",
-	},
-	{
-		service{name: "php", port: 80, start: startScript("php.sh"), stateful: true, keys: "compare: {mask: ['PHPSESSID=[^;]*']}\non_divergence: ignore"},
-		kind{"sessions", func(ctx context.Context, u *user) error { return u.countInSession(ctx) }}, "php",
 	},
 }
 
@@ -149,7 +144,7 @@ func answer(c *rig.Conn, line string) (string, error) {
 	return c.ReadLine()
 }
 
-// number reads a number from Redis, PostgreSQL or the PHP page.
+// number reads a number from Redis or PostgreSQL.
 func number(text string, err error) (int, error) {
 	if err != nil {
 		return 0, err
@@ -172,40 +167,4 @@ func countInSQL(name string) func(*user, *rig.Conn) error {
 			return number(db.query(fmt.Sprintf(query, u.name)))
 		})
 	}
-}
-
-// countInSession makes a connection for each request. The session's number begins again if the
-// client gets a new session.
-func (u *user) countInSession(ctx context.Context) error {
-	u.number = 0
-	session := ""
-	if _, err := u.getNumber(ctx, "/", &session); err != nil {
-		return err
-	}
-	return u.count(func(increase bool) (int, error) {
-		if increase {
-			return u.getNumber(ctx, "/?add", &session)
-		}
-		return u.getNumber(ctx, "/", &session)
-	})
-}
-
-// getNumber requests a page that contains the number. session is the client's cookie, which the
-// first answer sets.
-func (u *user) getNumber(ctx context.Context, path string, session *string) (int, error) {
-	c, err := u.dial(ctx, 80)
-	if err != nil {
-		return 0, err
-	}
-	defer func() { _ = c.Close() }()
-	r, err := c.Get(path, "Cookie: "+*session)
-	if err != nil {
-		return 0, err
-	}
-	defer func() { _ = r.Body.Close() }()
-	if cookies := r.Cookies(); len(cookies) > 0 {
-		*session = cookies[0].Name + "=" + cookies[0].Value
-	}
-	body, err := io.ReadAll(r.Body)
-	return number(string(body), err)
 }

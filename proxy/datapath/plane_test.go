@@ -472,6 +472,24 @@ func TestOwnHost(t *testing.T) {
 	})
 }
 
+// A server on the gateway's own host gets the copies of packets, which take the way through the relay. Here both
+// servers are there, so the plane copies each packet of the client for one of them. Retransmissions would hide
+// lost copies, so the test counts the packets that the host takes for another host's.
+func TestCopiesReachOwnHost(t *testing.T) {
+	l := newLab(t, true)
+	own := [][]string{{"10.73.1.1", "10.73.2.1"}, {"fd73:1::1", "fd73:2::1"}} // for each service
+	l.open(t, func(s *Service) {
+		for i := range s.Servers {
+			s.Servers[i].Addr, s.Servers[i].Interface = netip.MustParseAddr(own[s.ID][i]), 1 // index of the loopback interface
+		}
+	})
+	l.server = []*host{l.gateway}
+	l.echo(t)
+	l.gateway.run(t, "nft 'table netdev t { chain in { type filter hook ingress device lo priority 0; meta pkttype other counter; }; }'")
+	versions(t, func(t *testing.T, vip netip.AddrPort) { echo(t, l.client.dial(t, vip), "hello") })
+	l.gateway.run(t, "nft list table netdev t | tee /dev/stderr | grep -q 'packets 0 '")
+}
+
 // If the client's port is below 1024, the port from which the plane connects to the servers is too. Some
 // servers accept only such ports.
 func TestPrivilegedPort(t *testing.T) {

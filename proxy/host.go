@@ -11,7 +11,7 @@ import (
 	"github.com/vishvananda/netlink"
 
 	"sttcp/configs"
-	"sttcp/proxy/admission"
+	"sttcp/proxy/intercept"
 )
 
 // ownInterfaces is the prefix of the names of the plane's own interfaces.
@@ -55,7 +55,7 @@ func (p *Plane) PrepareHost() (missing []string, err error) {
 	if p.draining || err != nil {
 		return missing, err
 	}
-	added, err := admission.Route(p.routed())
+	added, err := intercept.Route(p.routed())
 	if added {
 		missing = append(missing, "policy routing")
 	}
@@ -83,7 +83,7 @@ func (p *Plane) checkFirewall() error {
 	if err != nil || count <= f.count {
 		return err
 	}
-	f.chains, err = admission.RefusingChains()
+	f.chains, err = intercept.RefusingChains()
 	if time.Since(f.at) >= time.Minute {
 		p.log.Warn("this host refuses new connections", "since_start", count, "chains", f.chains)
 	}
@@ -92,13 +92,13 @@ func (p *Plane) checkFirewall() error {
 }
 
 // routed returns the addresses and ports of services whose address does not belong to this host.
-func (p *Plane) routed() (out []admission.Destination) {
+func (p *Plane) routed() (out []intercept.Destination) {
 	for _, s := range p.services {
 		if !s.cfg.Listen.IsValid() {
 			continue
 		}
 		for _, r := range p.clientPorts(s) {
-			out = append(out, admission.Destination{Address: s.cfg.Listen, Ports: r})
+			out = append(out, intercept.Destination{Address: s.cfg.Listen, Ports: r})
 		}
 	}
 	return out

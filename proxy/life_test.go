@@ -22,7 +22,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
-	"sttcp/proxy/admission"
+	"sttcp/proxy/intercept"
 )
 
 // gatewayFile is an environment variable with the path of a configuration file. If it is set, the test binary
@@ -30,8 +30,8 @@ import (
 const gatewayFile = "STTCP_PLANE_TEST"
 
 func TestMain(m *testing.M) {
-	if len(os.Args) > 1 && os.Args[1] == admission.HoldCommand {
-		if err := admission.Hold(); err != nil {
+	if len(os.Args) > 1 && os.Args[1] == intercept.HoldCommand {
+		if err := intercept.Hold(); err != nil {
 			os.Exit(1)
 		}
 		return

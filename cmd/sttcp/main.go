@@ -7,12 +7,12 @@ import (
 	"os"
 
 	"sttcp/cmd/sttcp/cli"
-	"sttcp/proxy/admission"
+	"sttcp/proxy/intercept"
 )
 
 func main() {
-	if len(os.Args) == 2 && os.Args[1] == admission.HoldCommand { // a gateway has started this process to hold its listening socket
-		if err := admission.Hold(); err != nil {
+	if len(os.Args) == 2 && os.Args[1] == intercept.HoldCommand { // a gateway has started this process to hold its listening socket
+		if err := intercept.Hold(); err != nil {
 			fmt.Fprintln(os.Stderr, "sttcp:", err)
 			os.Exit(1)
 		}

@@ -1,4 +1,4 @@
-package admission
+package intercept
 
 import (
 	"errors"
@@ -11,7 +11,7 @@ import (
 )
 
 // open calls Open on the lab's gateway.
-func (l lab) open(t *testing.T, filter counter) (a *Admission) {
+func (l lab) open(t *testing.T, filter counter) (a *Interceptor) {
 	t.Helper()
 	in(t, l.gateway, func() (err error) {
 		a, err = Open(l.socket, filter.Program)

@@ -1,4 +1,4 @@
-// Package admission lets the firewall of the gateway's host decide about new connections.
+// Package intercept lets the firewall of the gateway's host decide about new connections.
 //
 // The plane handles packets before the host's network stack gets them, so the host's firewall does not see them. Only the
 // first SYN of a connection goes up the network stack. If the firewall accepts it, it arrives at a listening socket of
@@ -9,7 +9,7 @@
 // with a RST. All this works without a firewall rule, so it does not end when the firewall is reloaded.
 //
 // A service can have an address that the host does not have. Then the SYNs also need policy routing, see Route.
-package admission
+package intercept
 
 import (
 	"errors"
@@ -20,18 +20,18 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Admission contains the listening sockets. They belong to the network namespace in which Open was called.
-type Admission struct {
+// Interceptor contains the listening sockets. They belong to the network namespace in which Open was called.
+type Interceptor struct {
 	path      string // path of the Unix socket of the holder, see Hold
 	listeners []int  // file descriptors of the listening sockets, one for each IP version
 }
 
 // Open gets the listening sockets of a former process from the holder. If there is no holder, it creates a socket for
 // each IP version that the host has. It attaches filter to the sockets. path is the path of the holder's Unix socket.
-func Open(path string, filter *ebpf.Program) (*Admission, error) {
-	a := &Admission{path: path}
-	if a.takeOver(filter) {
-		return a, nil
+func Open(path string, filter *ebpf.Program) (*Interceptor, error) {
+	in := &Interceptor{path: path}
+	if in.takeOver(filter) {
+		return in, nil
 	}
 	if err := endHolder(path); err != nil { // its listening sockets cannot be used
 		return nil, err
@@ -42,17 +42,17 @@ func Open(path string, filter *ebpf.Program) (*Admission, error) {
 			continue // the host does not support IPv6
 		}
 		if err != nil {
-			return nil, errors.Join(fmt.Errorf("listen at %v: %w", local, err), a.Close())
+			return nil, errors.Join(fmt.Errorf("listen at %v: %w", local, err), in.Close())
 		}
-		a.listeners = append(a.listeners, fd)
+		in.listeners = append(in.listeners, fd)
 	}
-	return a, nil
+	return in, nil
 }
 
 // takeOver gets the listening sockets from the holder. It returns false if there is no holder, or if its
 // sockets cannot be used.
-func (a *Admission) takeOver(filter *ebpf.Program) bool {
-	listeners, holder, err := fetchListeners(a.path)
+func (in *Interceptor) takeOver(filter *ebpf.Program) bool {
+	listeners, holder, err := fetchListeners(in.path)
 	if err != nil {
 		return false
 	}
@@ -62,21 +62,21 @@ func (a *Admission) takeOver(filter *ebpf.Program) bool {
 			_ = unix.Close(fd)
 			continue
 		}
-		a.listeners = append(a.listeners, fd)
+		in.listeners = append(in.listeners, fd)
 	}
-	return len(a.listeners) > 0
+	return len(in.listeners) > 0
 }
 
 // Listeners returns the file descriptors of the listening sockets.
-func (a *Admission) Listeners() []int { return a.listeners }
+func (in *Interceptor) Listeners() []int { return in.listeners }
 
 // Close closes the listening sockets of this process. The holder keeps its copies open.
-func (a *Admission) Close() error {
+func (in *Interceptor) Close() error {
 	var errs []error
-	for _, fd := range a.listeners {
+	for _, fd := range in.listeners {
 		errs = append(errs, unix.Close(fd))
 	}
-	a.listeners = nil
+	in.listeners = nil
 	return errors.Join(errs...)
 }
 

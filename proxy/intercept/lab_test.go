@@ -1,4 +1,4 @@
-package admission
+package intercept
 
 import (
 	"errors"
@@ -38,7 +38,7 @@ func newLab(t *testing.T) lab {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root for network namespaces")
 	}
-	l := lab{fmt.Sprintf("admission%d-c", os.Getpid()), fmt.Sprintf("admission%d-g", os.Getpid()), filepath.Join(t.TempDir(), "holder")}
+	l := lab{fmt.Sprintf("intercept%d-c", os.Getpid()), fmt.Sprintf("intercept%d-g", os.Getpid()), filepath.Join(t.TempDir(), "holder")}
 	for _, ns := range []string{l.client, l.gateway} {
 		run(t, "ip netns add "+ns)
 		t.Cleanup(func() { run(t, "ip netns del "+ns) })

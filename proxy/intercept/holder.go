@@ -1,4 +1,4 @@
-package admission
+package intercept
 
 import (
 	"errors"
@@ -139,14 +139,14 @@ func isNoHolder(err error) bool {
 }
 
 // Hold starts a holder with this process's listening sockets, unless there is one already.
-func (a *Admission) Hold() error {
-	if c, err := net.DialTimeout("unix", a.path, holderTimeout); err == nil {
+func (in *Interceptor) Hold() error {
+	if c, err := net.DialTimeout("unix", in.path, holderTimeout); err == nil {
 		return c.Close()
 	}
-	if err := os.Remove(a.path); err != nil && !errors.Is(err, os.ErrNotExist) { // left by a holder that was killed
+	if err := os.Remove(in.path); err != nil && !errors.Is(err, os.ErrNotExist) { // left by a holder that was killed
 		return fmt.Errorf("start the holder of listeners: %w", err)
 	}
-	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: a.path, Net: "unix"})
+	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: in.path, Net: "unix"})
 	if err != nil {
 		return fmt.Errorf("start the holder of listeners: %w", err)
 	}
@@ -161,7 +161,7 @@ func (a *Admission) Hold() error {
 	cmd.Args[0] = "sttcp"
 	cmd.ExtraFiles = []*os.File{socket}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // so that signals to this process's group do not end the holder
-	for _, listener := range a.listeners {
+	for _, listener := range in.listeners {
 		fd, err := unix.FcntlInt(uintptr(listener), unix.F_DUPFD_CLOEXEC, 0)
 		if err != nil {
 			return fmt.Errorf("start the holder of listeners: %w", err)

@@ -55,7 +55,8 @@ func (p *Plane) PrepareHost() (missing []string, err error) {
 	if p.draining || err != nil {
 		return missing, err
 	}
-	added, err := intercept.Route(p.routed())
+	_, routed := p.destinations()
+	added, err := intercept.Route(routed)
 	if added {
 		missing = append(missing, "policy routing")
 	}
@@ -91,17 +92,31 @@ func (p *Plane) checkFirewall() error {
 	return err
 }
 
-// routed returns the addresses and ports of services whose address does not belong to this host.
-func (p *Plane) routed() (out []intercept.Destination) {
+// destinations returns the addresses and ports to which clients connect: those with a virtual IP, and those of
+// services whose address does not belong to this host.
+func (p *Plane) destinations() (virtual, routed []intercept.Destination) {
 	for _, s := range p.services {
-		if !s.cfg.Listen.IsValid() {
-			continue
+		list := &virtual
+		if s.cfg.Listen.IsValid() {
+			list = &routed
 		}
-		for _, r := range p.clientPorts(s) {
-			out = append(out, intercept.Destination{Address: s.cfg.Listen, Ports: r})
+		for _, address := range s.dest {
+			for _, ports := range p.clientPorts(s) {
+				*list = append(*list, intercept.Destination{Address: address, Ports: ports})
+			}
 		}
 	}
-	return out
+	return virtual, routed
+}
+
+// restoreTable puts the TPROXY rules back. Each reload of the host's firewall removes them and does no harm. So
+// PrepareHost does not do this: its caller warns about removals, and pauses after several.
+func (p *Plane) restoreTable() error {
+	restored, err := p.interceptor.RestoreTable()
+	if restored {
+		p.log.Info("restored the nftables table", "table", "inet sttcp")
+	}
+	return err
 }
 
 // route describes how the gateway reaches a server.

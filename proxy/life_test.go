@@ -12,6 +12,7 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
+	"regexp"
 	"runtime"
 	"strings"
 	"syscall"
@@ -277,5 +278,47 @@ func TestLife(t *testing.T) {
 	}
 	if _, err := os.Stat("/sys/fs/bpf/" + l.prefix); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("pins are left: %v", err)
+	}
+}
+
+// TestInterception checks that new connections come in by the TPROXY rule, also while no process runs, and by sk_lookup
+// while the table is missing. The process must restore the table.
+func TestInterception(t *testing.T) {
+	l := newLab(t)
+	l.serve(t, "s1")
+	l.serve(t, "s2")
+	counter := regexp.MustCompile(`tproxy .* counter packets (\d+)`)
+	counted := func() string { // "" if there is no rule
+		if m := counter.FindStringSubmatch(l.run(t, "ip netns exec NS-g nft list ruleset")); m != nil {
+			return m[1]
+		}
+		return ""
+	}
+	byRule := func(when string) {
+		t.Helper()
+		was := counted()
+		echo(t, l.dial(t), when)
+		if counted() == was {
+			t.Errorf("%s: no TPROXY rule has counted the connection", when)
+		}
+	}
+	g := l.gateway(t)
+	byRule("after the start")
+	l.run(t, "ip netns exec NS-g nft flush ruleset")
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	defer cancel()
+	if err := poll(ctx, func() bool { return counted() != "" }); err != nil {
+		t.Errorf("wait for the restored table: %v", err)
+	}
+	byRule("after a reload of the firewall")
+	g.end(t, unix.SIGKILL, "")
+	byRule("without a process")
+	l.run(t, "ip netns exec NS-g nft flush ruleset")
+	echo(t, l.dial(t), "without a process and a table")
+	g = l.gateway(t)
+	byRule("with the next process")
+	g.end(t, unix.SIGTERM, "cut 5")
+	if counted() != "" {
+		t.Error("the rule is left after a clean stop")
 	}
 }

@@ -44,7 +44,7 @@ func newLab(t *testing.T) lab {
 		t.Cleanup(func() { run(t, "ip netns del "+ns) })
 		run(t, "ip -n "+ns+" link set lo up")
 	}
-	run(t, "ip link add eth0 netns "+l.client+" type veth peer name eth0 netns "+l.gateway)
+	cable(t, "eth0", 10, l.client, l.gateway)
 	for ns, host := range map[string]string{l.client: "10", l.gateway: "1"} {
 		run(t, "ip -n "+ns+" addr add 10.9.0."+host+"/24 dev eth0")
 		run(t, "ip -n "+ns+" addr add fd09::"+host+"/64 dev eth0 nodad")
@@ -52,6 +52,16 @@ func newLab(t *testing.T) lab {
 	}
 	run(t, "ip -n "+l.gateway+" route add default via 10.9.0.254")
 	return l
+}
+
+// cable connects two hosts by a veth pair whose IPv6 works at once. For this the ends have different indexes, index
+// and index+1, and do not detect duplicate addresses.
+func cable(t *testing.T, name string, index int, a, b string) {
+	t.Helper()
+	run(t, fmt.Sprintf("ip -n %s link add %s index %d type veth peer name %[2]s index %[4]d netns %s", a, name, index, index+1, b))
+	for _, ns := range []string{a, b} {
+		in(t, ns, func() error { return os.WriteFile("/proc/sys/net/ipv6/conf/"+name+"/accept_dad", []byte("0"), 0) })
+	}
 }
 
 func run(t *testing.T, command string) string {

@@ -27,7 +27,7 @@ const (
 	rulePriority    = 173
 )
 
-// Destination is the address and the ports of a service whose address does not belong to this host.
+// Destination is an address and ports to which clients of a service connect.
 type Destination struct {
 	Address netip.Addr
 	Ports   configs.PortRange

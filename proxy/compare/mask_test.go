@@ -1,0 +1,134 @@
+package compare
+
+import (
+	"bytes"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+// unmark removes the marks from a text and returns their positions: ‹ is from, · is Masked and › is Equal. Without
+// a mark, from is 0, Masked is from, and Equal is the end.
+func unmark(marked string) (text []byte, from, masked, equal int) {
+	masked, equal = -1, -1
+	for _, r := range marked {
+		switch r {
+		case '‹':
+			from = len(text)
+		case '·':
+			masked = len(text)
+		case '›':
+			equal = len(text)
+		default:
+			text = append(text, byte(r))
+		}
+	}
+	if equal < 0 {
+		equal = len(text)
+	}
+	return text, from, max(masked, from), equal
+}
+
+func TestUnderMasks(t *testing.T) {
+	const (
+		id      = `id=(?P<masked>\d*)`
+		timings = `\((?P<masked>\d(?: \+ \d)*) secs\)`
+	)
+	long := strings.Repeat("x", maskReachAfter)
+	for _, c := range []struct {
+		name, mask, a, b  string
+		complete, differs bool
+	}{
+		{name: "equal", mask: id, a: "id=1;", b: "id=1;"},
+		{name: "one text ends", mask: id, a: "abc", b: "abc›def"},
+		{name: "not masked", mask: id, a: "id=1;›a", b: "id=1;›b", differs: true},
+		{name: "far into the text", mask: id, a: long + "id=1·;" + long + "›a", b: long + "id=2·;" + long + "›b", differs: true},
+		{name: "whole match", mask: `\d+`, a: "a12·b", b: "a345·b"},
+		{name: "longer", mask: id, a: "id=1·;x", b: "id=123·;x"},
+		{name: "empty", mask: id, a: "id=·;x", b: "id=7·;x"},
+		{name: "twice", mask: id, a: "id=1;id=22·;id=3;", b: "id=44;id=5·;id=3;"},
+		{name: "two groups", mask: `(?P<masked>\d+)-(?P<masked>\d+)`, a: "1-22·;", b: "333-4·;"},
+		{name: "context is compared", mask: `[ab]=(?P<masked>\d)`, a: "›a=1;", b: "›b=1;", differs: true},
+		{name: "later context is compared", mask: `(?P<masked>\d)[ab]`, a: "1·›a;", b: "2·›b;", differs: true},
+		{name: "other groups are context", mask: `(a|b)=(?P<masked>\d)`, a: "›a=1;", b: "›b=1;", differs: true},
+		{name: "matches one text", mask: `id=\d+`, a: "id=›1;", b: "id=›x;", differs: true},
+		{name: "beginnings do not correspond", mask: `ab|bc`, a: "ab›;;", b: "ab›c;", differs: true},
+		{name: "other beginning", mask: `a.1|.2`, a: "ax›1;", b: "ax›2;", differs: true},
+		{name: "from in masked text", mask: id, a: "id=12‹3·;", b: "id=12‹45·;"},
+		{name: "from after the shorter text", mask: timings, a: "(1 ‹·secs).", b: "(1 ‹+ 2 ·secs)."},
+		{name: "not repeated yet", mask: `a(,a)*`, a: "a,‹›b", b: "a,‹›a", complete: true, differs: true},
+		{name: "may grow", mask: id, a: "id=1›2", b: "id=1›3;", differs: true},
+		{name: "cannot grow", mask: id, a: "id=12·", b: "id=13·›;", complete: true},
+		{name: "longer than the reach", mask: `a\w*`, a: "a›1" + long + ";", b: "a›2" + long + ";", complete: true, differs: true},
+		{name: "no line begins at a cut", mask: `(?m)^x+\d`, a: long[:maskReachBefore] + "‹›1;", b: long[:maskReachBefore] + "‹›2;", differs: true},
+	} {
+		var text [2][]byte
+		var from [2]int
+		want := Match{Differs: c.differs}
+		for i, marked := range []string{c.a, c.b} {
+			text[i], from[i], want.Masked[i], want.Equal[i] = unmark(marked)
+		}
+		masks := []*regexp.Regexp{regexp.MustCompile("unrelated"), regexp.MustCompile(c.mask)}
+		if got := UnderMasks(masks, text, from, c.complete); got != want {
+			t.Errorf("%s: got %+v, want %+v", c.name, got, want)
+		}
+	}
+}
+
+func TestEqualTextsAllocateNothing(t *testing.T) {
+	masks, text := []*regexp.Regexp{regexp.MustCompile("a")}, bytes.Repeat([]byte("a"), 1<<16)
+	if n := testing.AllocsPerRun(10, func() { UnderMasks(masks, [2][]byte{text, text}, [2]int{}, false) }); n > 0 {
+		t.Errorf("%v allocations", n)
+	}
+}
+
+// FuzzUnderMasks compares UnderMasks with the removal of masked text, and checks its positions with any mask.
+func FuzzUnderMasks(f *testing.F) {
+	f.Add([]byte("a<1>b<22>c"), []byte("a<333>b<>c"), `a(,a)*`, uint8(2), true)
+	f.Add([]byte("a,b<1"), []byte("a,a,b<2>"), `(?P<masked>a*)(?P<masked>,?)`, uint8(0), false)
+	number := regexp.MustCompile(`<(?P<masked>\d*)>`)
+	f.Fuzz(func(t *testing.T, a, b []byte, expr string, context uint8, complete bool) {
+		text, n := [2][]byte{a, b}, min(int(context), commonPrefix(a, b))
+		run := func(mask *regexp.Regexp) Match {
+			m := UnderMasks([]*regexp.Regexp{mask}, text, [2]int{n, n}, complete)
+			if min(m.Masked[0], m.Masked[1]) < n || !bytes.Equal(a[m.Masked[0]:m.Equal[0]], b[m.Masked[1]:m.Equal[1]]) {
+				t.Fatalf("%s: %+v is not equal after Masked", mask, m)
+			}
+			hasEnded := m.Equal[0] == len(a) || m.Equal[1] == len(b)
+			if m.Differs == hasEnded || m.Differs && a[m.Equal[0]] == b[m.Equal[1]] {
+				t.Fatalf("%s: %+v has stopped without a reason", mask, m)
+			}
+			return m
+		}
+		if mask, err := regexp.Compile(expr); err == nil {
+			run(mask)
+		}
+		m := run(number)
+		Place(a, m.Equal[0])
+		strip := func(text []byte) string { return string(number.ReplaceAll(text, []byte("<>"))) }
+		closed := func(side int) []byte { return append(bytes.Clone(text[side][:m.Equal[side]]), '>') }
+		if strip(closed(0)) != strip(closed(1)) {
+			t.Errorf("%+v covers text that is not masked", m)
+		}
+		isWithinReach := max(len(a), len(b)) < maskReachBefore
+		if complete && isWithinReach && strip(a) == strip(b) && m.Equal != [2]int{len(a), len(b)} {
+			t.Errorf("%+v, but only masked text differs", m)
+		}
+	})
+}
+
+func TestPlaceNamesOnlyHeaders(t *testing.T) {
+	for marked, want := range map[string]string{
+		"HTTP/1.1 200 OK\r\nA: b\r\nSet-Cookie: s›ecret\r\n\r\n": ", in the header Set-Cookie",
+		"endHTTP/1.1 200 OK\r\nETag: ›1":                         ", in the header ETag",
+		"HTTP/1.1 200 OK\r\nA: b\r\n\r\nSecret: ›1\r\n":          "",
+		"HTTP/1.1 ›200 OK\r\n":                                   "",
+		"user\r\nSecret: ›1":                                     "",
+		"":                                                       "",
+	} {
+		text, _, _, at := unmark(marked)
+		if got := Place(text, at); got != want {
+			t.Errorf("%q: got %q, want %q", marked, got, want)
+		}
+	}
+}

@@ -8,7 +8,6 @@ var removedKeys = map[string]string{
 	"gate":                             "connections no longer end at the gateway, and always survive it",
 	"cluster.fence":                    "a gateway that is cut off does no harm",
 	"cluster.isolation":                "a gateway connects to the virtual IP to find out whether another one serves it",
-	"virtual_ips.services.release":     "the client gets the primary's answer at once",
 	"virtual_ips.services.buffer":      "the gateway keeps no bytes",
 	"virtual_ips.services.fin_delay":   "a server that ends a connection alone is checked at once",
 	"virtual_ips.services.maxconn":     "all services share the gateway's table, in which the connection that was silent longest makes room; limit connections at the servers",

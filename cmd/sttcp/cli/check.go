@@ -29,21 +29,24 @@ func (a *app) checkCmd() *cobra.Command {
 		Short: "Check the configuration and nothing else",
 		Long: `Check the configuration file. The output is "FILE: ok" and warnings, or one line for
 each error. The interfaces and files that the configuration names must exist on this
-host, unless --no-host is given. Use "sttcp doctor" to check the rest of the host.`,
+host, unless --no-host is given. Use "sttcp doctor" to check the rest of the host.
+With --effective, the output also has all keys of each service, including the defaults
+and those of its protocol's profile.`,
 		Args: exactly(),
 	}
 	file := configFlag(cmd)
 	noHost := cmd.Flags().Bool("no-host", false, "do not check whether interfaces and files exist on this host")
+	effective := cmd.Flags().Bool("effective", false, "print the resulting keys of each service")
 	fixed := cmd.Flags().StringArray("in-place", nil, "also check whether a reload can replace a process with this `KEY=VALUE`")
 	_ = cmd.Flags().MarkHidden("in-place") // for sttcp reload
 	cmd.RunE = func(*cobra.Command, []string) error {
-		return a.check(*file, configs.Host{Interfaces: !*noHost, Files: !*noHost}, *fixed)
+		return a.check(*file, configs.Host{Interfaces: !*noHost, Files: !*noHost}, *fixed, *effective)
 	}
 	return cmd
 }
 
 // check checks a configuration file. It prints errors as FILE:LINE: ..., so that editors can open the place.
-func (a *app) check(file string, host configs.Host, fixed []string) error {
+func (a *app) check(file string, host configs.Host, fixed []string, effective bool) error {
 	cfg, err := configs.Load(file, host)
 	if err != nil {
 		fmt.Fprintln(a.err, err)
@@ -57,6 +60,9 @@ func (a *app) check(file string, host configs.Host, fixed []string) error {
 	fmt.Fprintf(a.out, "%s: ok\n", file)
 	for _, w := range cfg.Warnings {
 		fmt.Fprintf(a.out, "note: %s\n", w)
+	}
+	if effective {
+		return cfg.WriteServices(a.out)
 	}
 	return nil
 }

@@ -4,7 +4,7 @@ package bpf
 
 import "embed"
 
-// Headers contains the plane's header files.
+// Core contains the files of the folder core: the plane's rules, which use no map, clock or packet.
 //
-//go:embed *.h
-var Headers embed.FS
+//go:embed core/*.h
+var Core embed.FS

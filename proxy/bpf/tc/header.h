@@ -2,20 +2,15 @@
 /* The PROXY header, which contains the client's address and precedes the client's data
  * (https://www.haproxy.org/download/3.0/doc/proxy-protocol.txt).
  *
- * The plane inserts the header, so the client's data have higher sequence numbers at the server
- * than the client uses. Until a server has acknowledged the header, each segment without payload to
- * this server carries it, and the plane answers each packet of the server with such a segment. */
+ * add_header() in core/emit.h decides which segments carry it. */
 #ifndef HEADER_H
 #define HEADER_H
 
-#include "decide.h"
 #include "table.h"
 
 #define V1_START "PROXY TCP4 "
 #define V2_START "\r\n\r\n\0\r\nQUIT\n\x21" /* last byte: version 2, command PROXY */
 enum { V2_TCP4 = 0x11, V2_TCP6 = 0x21 };
-
-/* ---- the text ---- */
 
 static __always_inline __u32 put_char(struct packet *p, __u32 at, __u8 c)
 {
@@ -103,47 +98,6 @@ __noinline int write_header(struct packet *p, const struct tuple *client, int ve
 		return 0;
 	__builtin_memset(p->own, 0, sizeof(p->own));
 	return version == 1 ? write_v1(p, client) : write_v2(p, client);
-}
-
-/* ---- its numbers ---- */
-
-/* header_offset returns by how much the plane lowers the sequence number of a SYN for a server. The
- * difference leaves room for the PROXY header. Later segments need no change. */
-static __always_inline __u32 header_offset(const struct entry *e, __u8 flags)
-{
-	return e->conn.state == CONN_OPENING || flags & TCP_SYN ? e->header_len : 0;
-}
-
-/* add_headers adds the PROXY header to segments for servers that have not acknowledged it yet. It
- * starts when the client has completed the handshake. */
-__noinline int add_headers(struct work *w, struct entry *e)
-{
-	if (!w || !e)
-		return 0;
-	struct step *s = &w->step;
-
-	if (e->has_header == 3 || e->conn.state != CONN_OPEN || !after(e->conn.acked, e->conn.irs))
-		return 0;
-	if (w->from < LEGS && !(s->in.flags & TCP_SYN) && !after(e->conn.iss + 1, s->in.ack))
-		e->has_header |= 1 << w->from;
-	for (__u32 l = 0; l < LEGS; l++) {
-		struct segment *o = l == LEG0 ? &s->out[LEG0] : &s->out[LEG1];
-
-		if (e->has_header >> l & 1 || !leg_at(&e->conn, l)->up)
-			continue;
-		if (w->from == l && !(s->send >> l & 1))
-			to_leg(&e->conn, s, l, e->conn.iss + 1, TCP_ACK);
-		if (!(s->send >> l & 1) || o->len || o->flags & TCP_RST)
-			continue;
-		o->seq = e->conn.iss + 1 - e->header_len;
-		o->flags = TCP_ACK | TCP_PSH;
-		w->headers |= 1 << l;
-	}
-	if (w->headers) {
-		w->syn.tuple = reverse(&e->end[CLIENT].to);
-		w->header_len = write_header(&w->packet, &w->syn.tuple, e->proxy);
-	}
-	return 0;
 }
 
 #endif

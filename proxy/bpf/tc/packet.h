@@ -12,7 +12,7 @@
 #include <bpf/bpf_endian.h>
 #include <bpf/bpf_helpers.h>
 
-#include "conn.h"
+#include "../core/decide.h"
 
 #define TCP_WORDS 5       /* length of a TCP header without options, in 32-bit words */
 #define TCP_WORDS_MAX 15
@@ -58,6 +58,14 @@ static __always_inline __u32 fold(__u64 sum)
 	return (sum >> 32) + sum;
 }
 
+static __always_inline __u16 fold16(__u32 sum)
+{
+	sum = (sum >> 16) + (sum & 0xffff);
+	return (sum >> 16) + sum;
+}
+
+static __always_inline __u32 payload_offset(const struct packet *p) { return p->link + p->ip_len + p->tcp_len; }
+
 static __always_inline __u32 difference(__u32 to, __u32 from) { return fold((__u64)to + (__u32)~from); }
 
 static __always_inline __u32 sum_tcp(const __be32 *word)
@@ -83,11 +91,8 @@ static __always_inline __u32 sum_pseudo(const struct tuple *t, __u32 len)
 static __always_inline __u16 sum_ip4(const struct iphdr *ip)
 {
 	const __u32 *word = (const void *)ip;
-	__u32 sum = fold((__u64)word[0] + word[1] + word[2] + word[3] + word[4]);
 
-	sum = (sum >> 16) + (sum & 0xffff);
-	sum = (sum >> 16) + (sum & 0xffff);
-	return ~sum;
+	return ~fold16(fold((__u64)word[0] + word[1] + word[2] + word[3] + word[4]));
 }
 
 static __always_inline int is_ip4(const struct address *a)
@@ -250,7 +255,7 @@ static __always_inline __u8 hops_left(const struct packet *p)
 
 /* ---- writing ---- */
 
-static __always_inline __u32 put(struct packet *p, __u32 n, __be32 word)
+static __always_inline __u32 put_word(struct packet *p, __u32 n, __be32 word)
 {
 	asm volatile("" : "+r"(n));
 	p->next[n & 15] = word;
@@ -271,32 +276,32 @@ static __always_inline __u32 compose(struct packet *p, const struct segment *o, 
 	if (!(o->flags & TCP_URG)) /* clears the urgent pointer; write_packet() updates the checksum */
 		p->next[4] &= bpf_htonl(0xffff0000);
 	if (o->options & OPT_MSS && n + 1 <= room)
-		n = put(p, n, bpf_htonl(0x02040000 | o->mss));
+		n = put_word(p, n, bpf_htonl(0x02040000 | o->mss));
 	if (ts && n + 3 <= room) {
-		n = put(p, n, bpf_htonl(sack_ok ? 0x0402080a : 0x0101080a));
-		n = put(p, n, bpf_htonl(o->tsval));
-		n = put(p, n, bpf_htonl(o->tsecr));
+		n = put_word(p, n, bpf_htonl(sack_ok ? 0x0402080a : 0x0101080a));
+		n = put_word(p, n, bpf_htonl(o->tsval));
+		n = put_word(p, n, bpf_htonl(o->tsecr));
 	} else if (sack_ok && n + 1 <= room) {
-		n = put(p, n, bpf_htonl(0x01010402));
+		n = put_word(p, n, bpf_htonl(0x01010402));
 	}
 	if (o->options & OPT_WSCALE && n + 1 <= room)
-		n = put(p, n, bpf_htonl(0x01030300 | o->wscale));
+		n = put_word(p, n, bpf_htonl(0x01030300 | o->wscale));
 	__u32 blocks = o->sacks;
 
 	if (blocks && n + 3 <= room) {
 		if (blocks > (room - n - 1) / 2)
 			blocks = (room - n - 1) / 2;
-		n = put(p, n, bpf_htonl(0x01010502 + 8 * blocks));
+		n = put_word(p, n, bpf_htonl(0x01010502 + 8 * blocks));
 		for (__u32 i = 0; i < SACK_BLOCKS; i++)
 			if (i < blocks) {
-				n = put(p, n, bpf_htonl(o->sack[2 * i]));
-				n = put(p, n, bpf_htonl(o->sack[2 * i + 1]));
+				n = put_word(p, n, bpf_htonl(o->sack[2 * i]));
+				n = put_word(p, n, bpf_htonl(o->sack[2 * i + 1]));
 			}
 	}
 	if (o->len) /* fill the header with NOPs, because the payload stays where it is */
 		for (int i = 0; i < TCP_WORDS_MAX - TCP_WORDS; i++)
 			if (n < room)
-				n = put(p, n, bpf_htonl(0x01010101));
+				n = put_word(p, n, bpf_htonl(0x01010101));
 	p->next[3] = bpf_htonl(n << 28 | (__u32)o->flags << 16 | o->window);
 	return n;
 }

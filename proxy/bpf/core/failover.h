@@ -1,0 +1,102 @@
+/* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
+/* Drops legs and changes the primary.
+ *
+ * The servers of a stateful service keep the same data. A server that lacks data must not answer any client, so the
+ * plane never drops such a leg by itself. It reports the leg, and the client waits until one of these happens:
+ *
+ *   - The process makes the server stale for all connections (policy.evicted).
+ *   - The process finds that the server works (COMMAND_PORT_OPEN). Then the server's FIN or RST counts.
+ *   - The server continues. */
+#ifndef CORE_FAILOVER_H
+#define CORE_FAILOVER_H
+
+#include "emit.h"
+
+/* continue_clock makes a new primary's timestamps continue from the last one that the client has seen. The client
+ * would drop older ones (PAWS, RFC 7323, 5). */
+INLINE void continue_clock(const struct conn *c, struct leg *leg) { leg->ts_offset = c->sent.tsval + 1 - leg->tsval; }
+
+/* change_primary makes the backup the primary. The client gets its bytes when the proof permits that (proof.h). */
+FUNCTION change_primary(struct conn *c, struct step *s)
+{
+	GIVEN(c, s);
+	if (c->state == CONN_RESUMING)
+		return 0; /* finish_resume() chooses the primary */
+	c->primary ^= 1;
+	if (c->changes < 255)
+		c->changes++;
+	if (c->state != CONN_OPEN)
+		return 0;
+	continue_clock(c, primary_leg(c));
+	begin_splice(c, s);
+	return 0;
+}
+
+/* drop_leg ends a leg and resets the server's connection. If the leg was the primary, the other one becomes it. */
+FUNCTION drop_leg(struct conn *c, struct step *s, __u32 l, __u32 state)
+{
+	GIVEN(c, s);
+	struct leg *leg = leg_at(c, l);
+	bool server_has_reset = s->from == (l & 1) && s->in.flags & TCP_RST;
+
+	leg->state = state;
+	s->effects.twice &= ~(1 << (l & 1));
+	if (!server_has_reset)
+		reset_leg(c, s, l, leg->rcv_nxt);
+	if (is_primary(c, l) && is_living(other_leg(c, l)))
+		change_primary(c, s);
+	return 0;
+}
+
+INLINE bool may_drop_alone(const struct step *s) { return !s->policy.stateful; }
+
+/* apply_failures drops the legs that fail_leg() has recorded. */
+INLINE void apply_failures(struct conn *c, struct step *s)
+{
+	for (__u32 l = 0; l < LEGS; l++)
+		if (has_bit(s->found.failed, l) && may_drop_alone(s) && is_living(&c->leg[l]))
+			drop_leg(c, s, l, LEG_DROPPED);
+	s->found.failed = 0;
+}
+
+/* apply_policy drops the legs whose servers the process has taken out, and makes a stateful service's active server the primary. */
+FUNCTION apply_policy(struct conn *c, struct step *s)
+{
+	GIVEN(c, s);
+	for (__u32 l = 0; l < LEGS; l++) {
+		if (!has_bit(s->policy.evicted, l) || !is_living(leg_at(c, l)))
+			continue;
+		drop_leg(c, s, l, LEG_EVICTED);
+		s->found.accepted = 1;
+	}
+	bool backup_is_active = s->policy.stateful && s->policy.active == !c->primary;
+
+	if (backup_is_active && is_living(backup_leg(c))) {
+		change_primary(c, s);
+		s->found.accepted = 1;
+	}
+	return 0;
+}
+
+/* is_irreplaceable reports whether leg l is a stateless primary that must keep its leg, because the proof is missing.
+ * The client then waits for it, as on a direct connection. */
+INLINE bool is_irreplaceable(const struct conn *c, const struct step *s, __u32 l)
+{
+	return !s->policy.stateful && is_primary(c, l) && !can_replace(c, s);
+}
+
+/* leave_down_server gives up a server that is down or drained, when the client sends its next request. If the
+ * backup lags at that moment, it has proven the last answer a moment later. */
+INLINE void leave_down_server(const struct conn *c, struct step *s)
+{
+	__u32 l = is_down(s, LEG1);
+	bool in_download = seq_after(c->sent.end, c->client.turn + DOWNLOAD);
+	bool is_due = s->found.is_turn || (s->found.proved && is_primary(c, l) && !in_download);
+
+	if (!is_down(s, l) || !has_two_legs(c))
+		return;
+	if (is_due && !is_irreplaceable(c, s, l))
+		fail_leg(s, l, LOST_SILENT);
+}
+
+#endif

@@ -1,0 +1,201 @@
+package compare
+
+import (
+	"slices"
+
+	"sttcp/configs"
+	"sttcp/proxy/protocol"
+)
+
+const (
+	// maxCheckpoints is the number of a stream's last cursors that are kept while its answers differ.
+	maxCheckpoints = 64
+	// maxUnevenTurns is the number of the client's turns in a row after which answers of different lengths end the proof.
+	maxUnevenTurns = 16
+)
+
+// checkpoint is a stream's digest up to a number.
+type checkpoint struct {
+	at  uint32
+	sum uint64
+}
+
+// boundaries finds the places at which both servers have completed an answer. Silence never makes one.
+type boundaries struct {
+	kind configs.Boundary // BoundaryNone once no further one can be known
+
+	// BoundaryHTTP:
+	requests    protocol.Requests
+	nextRequest uint32             // number of the client's next byte
+	responses   protocol.Responses // has read the proven bytes
+	atEnd       bool               // these end with a response
+	shiftedIn   int                // number of the last response in which a mask has moved the twin; 0: none
+	checkpoints [2][]checkpoint
+	epoch       uint8
+
+	// BoundaryTurn:
+	turn   *Verdict // the last turn of the client at which both legs were level
+	uneven int
+}
+
+func (b *boundaries) begin(rules *Rules, first *View) {
+	b.kind, b.nextRequest = rules.Boundary, first.FirstRequest
+	if first.TakenOver {
+		b.lose()
+	}
+}
+
+// lose records that bytes have passed which the process cannot place. The client's turns stay boundaries.
+func (b *boundaries) lose() {
+	if b.kind == configs.BoundaryHTTP {
+		b.kind = configs.BoundaryNone
+	}
+	b.turn, b.atEnd = nil, false
+}
+
+func (b *boundaries) mayCome() bool { return b.kind != configs.BoundaryNone }
+
+// confirm gives boundaries up if a server's first bytes show another protocol than the port suggests.
+func (b *boundaries) confirm(rules *Rules, v *View) {
+	isFirst := v.Seq == v.FirstAnswer && v.Same == v.FirstAnswer
+	needsCheck := b.kind == configs.BoundaryTurn && rules.FirstBytes != nil // the HTTP framer checks every byte itself
+	if isFirst && needsCheck && !rules.FirstBytes.Match(v.Data) {
+		b.kind = configs.BoundaryNone
+	}
+}
+
+// noteRequest records a segment of the client.
+func (b *boundaries) noteRequest(v *View) {
+	switch b.kind {
+	case configs.BoundaryHTTP:
+		part := chunk{seq: v.Seq, data: v.Data}.from(b.nextRequest)
+		if len(part.data) == 0 {
+			return
+		}
+		if part.seq != b.nextRequest {
+			b.requests.Skip(int(part.seq - b.nextRequest))
+		}
+		b.requests.Write(part.data)
+		b.nextRequest = part.end()
+	case configs.BoundaryTurn:
+		if v.Turn && v.State != Equal {
+			b.noteTurn(v)
+		}
+	}
+}
+
+// noteTurn records a boundary if the client sends while it has the source's whole answer, and the twin's is as long.
+func (b *boundaries) noteTurn(v *View) {
+	if v.Ack != v.Cursor[v.Source] {
+		return
+	}
+	if v.Ack == v.Cursor[1-v.Source] {
+		b.turn, b.uneven = &Verdict{State: Equal, At: v.Cursor, Sum: v.Sum, Floor: v.Ack, Source: v.Source, Epoch: v.Epoch}, 0
+	} else if b.uneven++; b.uneven == maxUnevenTurns {
+		b.kind = configs.BoundaryNone
+	}
+}
+
+// noteProven passes proven bytes to the framer: data, or the number of bytes that the process has not seen.
+func (b *boundaries) noteProven(data []byte, unseen int) {
+	if b.kind != configs.BoundaryHTTP {
+		return
+	}
+	for len(data)+unseen > 0 {
+		var n int
+		n, b.atEnd = b.frame(&b.responses, data, unseen)
+		data, unseen = data[min(n, len(data)):], max(0, unseen-n)
+	}
+	b.requests.Forget(b.responses.Count())
+	if b.responses.Lost() {
+		b.lose()
+	}
+}
+
+func (b *boundaries) frame(r *protocol.Responses, data []byte, unseen int) (n int, ended bool) {
+	if unseen > 0 {
+		return r.Skip(&b.requests, unseen)
+	}
+	return r.Read(&b.requests, data)
+}
+
+// noteShift records that the twin has moved. If that was within a response, the source's lengths may not be the twin's.
+func (b *boundaries) noteShift() {
+	if !b.atEnd {
+		b.shiftedIn = b.responses.Count() + 1
+	}
+}
+
+// noteCursors keeps the streams' digests while the answers differ, because a boundary needs those at its place.
+func (b *boundaries) noteCursors(v *View) {
+	if b.turn != nil && (!before(v.Same, b.turn.At[0]) || v.Epoch != b.turn.Epoch) {
+		b.turn = nil
+	}
+	for l, all := range b.checkpoints {
+		if v.State == Equal || v.Epoch != b.epoch || b.kind != configs.BoundaryHTTP {
+			all = all[:0]
+		}
+		if next := (checkpoint{v.Cursor[l], v.Sum[l]}); len(all) == 0 || all[len(all)-1] != next {
+			all = append(all[max(0, len(all)+1-maxCheckpoints):], next)
+		}
+		b.checkpoints[l] = all
+	}
+	b.epoch = v.Epoch
+}
+
+// nextBoundary returns the verdict for the latest boundary after Same, or nil if none is known yet.
+func (c *Conn) nextBoundary() *Verdict {
+	b, v := &c.bounds, &c.view
+	if b.kind != configs.BoundaryHTTP {
+		return b.turn
+	}
+	if b.responses.Count() < b.shiftedIn {
+		b.lose()
+		return nil
+	}
+	source, sourceLost := c.responseEnds(v.Source)
+	twin, twinLost := c.responseEnds(1 - v.Source)
+	for i := min(len(source), len(twin)) - 1; i >= 0; i-- {
+		verdict := c.verdict(Equal)
+		verdict.At[v.Source], verdict.At[1-v.Source], verdict.Floor = source[i], twin[i], source[i]
+		clientHasIt := v.Source == v.Primary || !before(v.Delivered, source[i])
+		if clientHasIt && c.findSums(verdict) {
+			return verdict
+		}
+	}
+	if sourceLost || twinLost {
+		b.lose()
+	}
+	return nil
+}
+
+// responseEnds returns the ends of a server's responses after Same, and whether no further one can be found.
+func (c *Conn) responseEnds(leg int) (ends []uint32, lost bool) {
+	framer := c.bounds.responses
+	for from, to := c.view.Same, c.view.Cursor[leg]; before(from, to) && !framer.Lost(); {
+		part, unseen := c.copies[leg].next(from, to)
+		n, ended := c.bounds.frame(&framer, part.data, unseen)
+		if from += uint32(n); ended {
+			ends = append(ends, from)
+		}
+	}
+	tooLong := c.view.Cursor[leg]-c.view.Same > 1<<30 // the numbers will soon wrap around
+	return ends, framer.Lost() || tooLong
+}
+
+// findSums sets a verdict's digests from checkpoints and copies. It returns false if bytes for that are missing.
+func (c *Conn) findSums(verdict *Verdict) bool {
+	for l, at := range verdict.At {
+		all := c.bounds.checkpoints[l]
+		i := slices.IndexFunc(all, func(p checkpoint) bool { return !before(p.at, at) })
+		if i < 0 {
+			return false
+		}
+		rest := c.copies[l].appendTo(nil, at, all[i].at)
+		if len(rest) != int(all[i].at-at) {
+			return false
+		}
+		verdict.Sum[l] = all[i].sum - c.key.Sum(at, rest)
+	}
+	return true
+}

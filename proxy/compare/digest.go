@@ -1,0 +1,41 @@
+package compare
+
+import "encoding/binary"
+
+const (
+	keyWords  = 64
+	blockSize = 4 * keyWords
+)
+
+// Key is the secret key of the digests. Its words must be random and odd.
+type Key struct {
+	Word [keyWords]uint64
+	Seed uint64
+}
+
+// Sum returns the digest of data whose first byte has the sequence number seq, as proxy/bpf/tc/digest.h does.
+//
+// The stream is cut into blocks of 256 bytes at multiples of this size. The digest is the sum of all 32-bit words,
+// each multiplied by the key of its place in the block and by a factor of the block's number. It is linear: the
+// digests of two parts add up to that of the whole, wherever the stream is cut. Different streams have the same digest
+// with a probability of about 2^-30. Words of 64 bits would be faster, but would miss changes of their top bits.
+func (k *Key) Sum(seq uint32, data []byte) (sum uint64) {
+	for len(data) > 0 {
+		skip := int(seq % blockSize)
+		n := min(len(data), blockSize-skip)
+		var block [blockSize]byte
+		copy(block[skip:], data[:n])
+		sum += k.sumBlock(&block, seq)
+		seq, data = seq+uint32(n), data[n:]
+	}
+	return sum
+}
+
+func (k *Key) sumBlock(block *[blockSize]byte, seq uint32) (sum uint64) {
+	for i, key := range &k.Word {
+		sum += uint64(binary.NativeEndian.Uint32(block[4*i:])) * key
+	}
+	factor := (uint64(seq/blockSize) + k.Seed) * 0x9e3779b97f4a7c15
+	factor = (factor ^ factor>>32) * 0xd6e8feb86659fd93
+	return sum * ((factor ^ factor>>32) | 1)
+}

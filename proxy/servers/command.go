@@ -108,7 +108,7 @@ func (g *Group) carryOut(p plan, c Command) {
 func (g *Group) clearOrder(c Command) {
 	g.note(func(r *Record) { r.Servers[c.Target].Order = NoOrder })
 	for v := range g.concerned(c) {
-		g.setFound(v, c.Target, func(p *ProgramRecord) { p.Waits, p.Order = false, NoOrder })
+		g.setFound(v, c.Target, func(p *ProgramRecord) { p.Waits, p.LacksUpload, p.Order = false, false, NoOrder })
 		g.services[v] = service{}
 	}
 }

@@ -47,7 +47,8 @@ func (g *Group) Deciding() bool {
 }
 
 // settleDifferences makes the backups doubtful if the servers' answers have differed. First all servers must
-// pass a check, because a difference may also come from the last output of a failing server.
+// pass a check, because a difference may also come from the last output of a failing server. No client has got
+// that output, because it waits at the gate.
 func (g *Group) settleDifferences() {
 	for v := range g.statefulServices() {
 		differs := g.services[v].differs

@@ -122,20 +122,51 @@ func (g *Group) setMissed(i int, why string) {
 
 func (e Encrypted) apply(g *Group) { g.services[e.Service].encrypted = true }
 
-func (e Challenged) apply(g *Group) { g.services[e.Service].challenged = g.now }
+func (e StartedTLS) apply(g *Group) { g.services[e.Service].handshake = Note{refusesTLS, g.now} }
+
+func (e Challenged) apply(g *Group) { g.services[e.Service].handshake = Note{refusesLogin, g.now} }
+
+// explain returns why the servers of a service disagree: a handshake that only one of them can complete, if there
+// has been one lately, and otherwise the symptom.
+func (g *Group) explain(v int, symptom string) string {
+	switch s := &g.services[v]; {
+	case s.encrypted:
+		return refusesTLS
+	case g.now.Sub(s.handshake.Since) < reportTimeout:
+		return s.handshake.Reason
+	}
+	return symptom
+}
 
 func (e Compared) apply(g *Group) {
 	s, c := &g.services[e.Service], &g.cfg.Services[e.Service]
 	switch {
 	case e.Alike:
 		s.early = 0
-	case c.IgnoreDifferences:
+	case c.isUnverified():
+		s.ignored++
 	case !c.Stateful:
 		s.differs = &Note{e.Place, g.now}
+	case e.Delivered:
+		g.barBackups(&Note{g.explain(e.Service, e.Place), g.now})
 	case s.differs == nil:
-		s.differs = &Note{e.Place, g.now}
+		s.differs = &Note{g.explain(e.Service, e.Place), g.now}
 		for i := range g.servers {
 			g.check(i)
+		}
+	}
+}
+
+// barBackups makes the backups doubtful whatever the checks say, because a client has got an answer that they have
+// not given. It cancels a failover or a return that is not in force yet.
+func (g *Group) barBackups(why *Note) {
+	for i, s := range g.rec.Servers {
+		switch {
+		case i == g.joining:
+			g.setMissed(i, "it answered differently after the data was copied: "+why.Reason)
+		case i != g.primary() && s.Stale == nil && s.Doubtful == nil:
+			g.revoke(i)
+			g.makeDoubtful(why)
 		}
 	}
 }
@@ -195,11 +226,19 @@ func (g *Group) whyUnreliable(i int) *Note {
 	for v := range g.statefulServices() {
 		for _, r := range g.program(v, i).reports {
 			if g.confirms(r) {
-				return &Note{problemText[r.Problem], r.at}
+				return &Note{g.describe(r), r.at}
 			}
 		}
 	}
 	return nil
+}
+
+// describe returns a problem as text. A backup that cannot complete a handshake looks as if it were slow.
+func (g *Group) describe(r report) string {
+	if r.Problem == Lags && r.Server != g.primary() {
+		return g.explain(r.Service, problemText[Lags])
+	}
+	return problemText[r.Problem]
 }
 
 var problemText = [...]string{
@@ -270,9 +309,10 @@ func (g *Group) settled(r report) bool {
 // have got the primary's answers.
 func (g *Group) settledMissed(r report, works bool) bool {
 	why := "it lacks data of a closed connection"
-	if s := g.services[r.Service]; s.early > 0 || g.now.Sub(s.challenged) < reportTimeout {
-		why = neverAgree
+	if g.services[r.Service].early > 0 {
+		why = "one server closed a connection after the answers had differed"
 	}
+	why = g.explain(r.Service, why)
 	if r.Server != g.primary() {
 		g.setMissed(r.Server, why)
 		return true

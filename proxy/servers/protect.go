@@ -10,16 +10,26 @@ import (
 
 // Protection describes whether a service's connections would survive the loss of any one server now.
 type Protection struct {
-	Protected bool
-	Out       bool   // clients get no service now
-	Reason    string // reason why a connection could end, or why clients get no service
-	Help      string // command or configuration key that solves the problem
+	Protected  bool
+	Unverified bool   // nothing is known against it, but the configuration accepts that the answers differ
+	Out        bool   // clients get no service now
+	Reason     string // reason why a connection could end, or why clients get no service
+	Help       string // command or configuration key that solves the problem
 }
 
 const (
 	neverAgree = "two servers never give equal answers with TLS, SSH or a login with a challenge"
-	agree      = "end TLS in front of the gateway, or log in without a challenge (PostgreSQL: password or trust in pg_hba.conf)"
+	agree      = "end TLS in front of the gateway, or log in without a challenge (PostgreSQL: ssl = off, and password or trust in pg_hba.conf)"
+
+	refusesTLS   = "a client has begun a TLS or SSH handshake, which only one server can complete"
+	refusesLogin = "a client has begun a login with a challenge, which only one server can accept"
+
+	contention = "Clients that contend for one lock cause this, because each server may grant it in another order; then use legs: 1 with the database's own replication"
+	lostWrites = "a failover can lose or change writes that clients have seen confirmed"
 )
+
+// Unverified is the first word of Protection.Reason if Protection.Unverified is true.
+const Unverified = "unverified"
 
 // differenceLimit is how long a service counts as unprotected after its servers' answers have differed.
 const differenceLimit = 10 * time.Minute
@@ -112,22 +122,27 @@ func (g *Group) backupProblem(v int) (Protection, bool) {
 }
 
 func (g *Group) remedy(v, i int, st State) string {
-	server, stale := g.cfg.Services[v].Servers[i], g.rec.Servers[i].Stale
+	server, reason := g.cfg.Services[v].Servers[i], g.Status(v, i).Reason
+	ready := "sttcp server ready " + g.cfg.Services[v].Name + "/" + server
 	copyData := fmt.Sprintf("copy the data to %s; sttcp server ready %[1]s", server)
 	if freeze := g.toFreeze(); freeze != "" {
 		copyData = freeze + "; " + copyData
 	}
 	switch {
-	case stale != nil && stale.Reason == neverAgree:
+	case g.programRecord(v, i).LacksUpload:
+		return fmt.Sprintf("copy the uploaded files to %s; %s", server, ready)
+	case reason == refusesTLS, reason == refusesLogin:
 		return agree + "; then " + copyData
+	case reason == problemText[Lags]:
+		return copyData + ". " + contention
 	case st == Stale:
 		return copyData
 	case g.programRecord(v, i).Down != "":
 		return "repair " + server
 	case st == Doubtful:
-		return fmt.Sprintf("compare the data of %s with the primary's. If they differ: %s --yes. If they are the same: sttcp server ready %[1]s --yes. If such differences never matter: on_divergence: ignore", server, copyData)
+		return fmt.Sprintf("compare the data of %s with the primary's. If they differ: %s --yes. If they are the same: sttcp server ready %[1]s --yes. For text that may differ: compare.mask", server, copyData)
 	}
-	return "sttcp server ready " + g.cfg.Services[v].Name + "/" + server
+	return ready
 }
 
 // disagreement returns that the service is unprotected if its servers' answers differ.
@@ -137,7 +152,30 @@ func (g *Group) disagreement(v int, now time.Time) Protection {
 	case g.disagrees(v):
 		return Protection{Reason: neverAgree, Help: agree}
 	case s.differs != nil && now.Sub(s.differs.Since) < differenceLimit:
-		return Protection{Reason: fmt.Sprintf("the servers' answers differed at %s: %s", s.differs.Since.Format(time.TimeOnly), s.differs.Reason), Help: "compare.mask, or on_divergence: ignore if such differences do not matter"}
+		return Protection{Reason: fmt.Sprintf("the servers' answers differed at %s: %s", s.differs.Since.Format(time.TimeOnly), s.differs.Reason), Help: "make the servers answer alike; for text that may differ: compare.mask"}
+	case g.cfg.Services[v].isUnverified():
+		return g.unverified(v)
 	}
 	return Protection{Protected: true}
+}
+
+// unverified returns what the operator risks with on_divergence: ignore or compare.mode: off.
+func (g *Group) unverified(v int) Protection {
+	c, ignored := &g.cfg.Services[v], g.services[v].ignored
+	setting, remedy, risk := "on_divergence: ignore", "on_divergence: mute", "a failover ends connections whose answers differ"
+	if c.Uncompared {
+		setting, remedy, risk = "compare.mode: off", "compare.mode: exact", "a failover can give a client a mixture of two answers"
+	}
+	if c.Stateful {
+		risk = lostWrites
+	}
+	seen := fmt.Sprintf("differences so far: %d", ignored)
+	if c.Uncompared && ignored == 0 {
+		seen = "differences are not looked for"
+	}
+	return Protection{
+		Unverified: true,
+		Reason:     fmt.Sprintf("%s (%s, %s): %s", Unverified, setting, seen, risk),
+		Help:       remedy + ", with compare.mask for text that may differ",
+	}
 }

@@ -42,6 +42,9 @@ type ProgramRecord struct {
 	Waits    bool   `json:"waits,omitempty"`    // the server was down, and will be used only after `sttcp server ready`
 	Identity string `json:"identity,omitempty"` // text that health.expect has captured
 	Order    Order  `json:"order,omitempty"`    // an operator's order that concerns only this service
+
+	// LacksUpload: the server has missed part of an FTP upload, and will be used only after `sttcp server ready`.
+	LacksUpload bool `json:"lacks_upload,omitempty"`
 }
 
 // Note is the reason for a server's state, and the time when it began.

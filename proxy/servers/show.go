@@ -30,13 +30,14 @@ type emitted struct {
 	active  []int // indexed by service
 	frozen  []bool
 	legs    []int
+	gates   []*Gate  // nil: none was emitted
 	modes   [][]Mode // indexed by service and server
 	status  [][]Status
 }
 
 // nothingEmitted returns an impossible state, so that the first step emits effects for everything.
 func (g *Group) nothingEmitted() emitted {
-	s := emitted{primary: g.primary()}
+	s := emitted{primary: g.primary(), gates: make([]*Gate, len(g.cfg.Services))}
 	for range g.cfg.Services {
 		s.active, s.frozen, s.legs = append(s.active, len(g.servers)), append(s.frozen, false), append(s.legs, 0)
 		s.modes = append(s.modes, slices.Repeat([]Mode{noMode}, len(g.servers)))
@@ -56,6 +57,7 @@ func (g *Group) emitChanges() {
 			g.emitActive(v, None)
 		}
 		g.emitFreeze(v, true)
+		g.emitGate(v, false)
 	}
 	for v := range g.cfg.Services {
 		g.emitModes(v)
@@ -65,6 +67,7 @@ func (g *Group) emitChanges() {
 		}
 	}
 	for v := range g.cfg.Services {
+		g.emitGate(v, true)
 		g.emitActive(v, g.active(v))
 		g.emitFreeze(v, false)
 		g.emitStatus(v)
@@ -163,6 +166,8 @@ func (g *Group) status(v, i int) Status {
 		}
 	}
 	switch {
+	case p.LacksUpload:
+		return Status{State: Stale, Reason: "it has missed part of an FTP upload"}
 	case g.order(v, i) == Drain && !g.cfg.Services[v].Stateful:
 		return Status{State: Drained, Reason: "by the operator"}
 	case g.order(v, i) == Maint && !g.cfg.Services[v].Stateful:

@@ -36,6 +36,7 @@ type world struct {
 	mode    [2]Mode
 	active  [2]int // for each service: the active server, or None
 	frozen  [2]bool
+	open    [2]bool // for each service: the gate is open
 	planes  int     // number of connection tables that have existed
 	unclean bool    // the gateway has crashed and lost its connections, and no backup has become stale since
 	missed  [2]bool // for each server: it lacks data of a closed connection
@@ -403,7 +404,7 @@ func (w *world) differ() bool {
 	if w.group == nil || w.rng.IntN(3) > 0 {
 		return false
 	}
-	w.inbox = append(w.inbox, Compared{Service: w.rng.IntN(2), Place: "line 7"})
+	w.inbox = append(w.inbox, Compared{Service: w.rng.IntN(2), Place: "line 7", Delivered: w.rng.IntN(2) == 0})
 	return true
 }
 
@@ -418,6 +419,7 @@ func (w *world) heal(s int) bool {
 func (w *world) boot() {
 	w.logf("the gateway boots")
 	w.mode, w.active, w.frozen, w.missed = [2]Mode{}, [2]int{None, None}, [2]bool{}, [2]bool{}
+	w.open = [2]bool{}
 	w.planes++
 	w.startProcess("")
 }
@@ -515,11 +517,24 @@ func (w *world) process() bool {
 		w.hosts[e.Server].noticed = w.hosts[e.Server].noticed || w.smart && e.Service == 1
 	}
 	effects := w.group.Step(w.now, ev)
+	if e, ok := ev.(Compared); ok && e.Delivered {
+		w.checkBarred()
+	}
 	if w.verbose && len(effects) > 0 {
 		w.logf("process: %s", describe(ev))
 	}
 	w.carryOut(effects)
 	return true
+}
+
+// checkBarred fails if the backup could still become primary by itself.
+func (w *world) checkBarred() {
+	g := w.group
+	backup := 1 - g.primary()
+	isPromoted := g.next != nil && g.next.Primary == g.cfg.Servers[backup] && !w.forced
+	if isPromoted || g.successor != None || g.canSucceed(backup, time.Time{}) {
+		w.fail("s%d can take over after a difference that a client has got", backup+1)
+	}
 }
 
 // describe returns an event or an effect as one line of text.
@@ -544,6 +559,7 @@ func (w *world) carryOut(effects []Effect) {
 		w.seen[fmt.Sprintf("%T", e)]++
 		w.do(e)
 		w.checkActive()
+		w.checkGate()
 	}
 	w.checkRecord()
 }
@@ -559,6 +575,8 @@ func (w *world) do(e Effect) {
 		for s := range w.hosts {
 			w.hosts[s].copied = false
 		}
+	case Gate:
+		w.open[e.Service] = e.Open
 	case Write:
 		w.writes = append(w.writes, e.Record)
 	case Check:
@@ -605,6 +623,15 @@ func (w *world) checkActive() {
 	for _, s := range w.active {
 		if s != None && w.disk.Servers[s].Stale != nil {
 			w.fail("s%d is stale and active", s+1)
+		}
+	}
+}
+
+// checkGate fails if a gate is open although a crash could leave a record that trusts the backup.
+func (w *world) checkGate() {
+	for _, r := range append([]Record{w.disk}, w.writes...) {
+		if (w.open[0] || w.open[1]) && !r.hasDoubt() {
+			w.fail("a gate is open, but record %d has no doubt", r.Number)
 		}
 	}
 }

@@ -75,7 +75,7 @@ func (g *group) config() (c servers.Config) {
 	for _, s := range g.services {
 		c.Services = append(c.Services, servers.Service{
 			Name: s.cfg.Name, Servers: s.names(), Stateful: s.cfg.Stateful, Legs: s.cfg.Legs, Manual: s.cfg.Rejoin == configs.RejoinManual,
-			IgnoreDifferences: s.cfg.OnDivergence == configs.DivergeIgnore,
+			IgnoreDifferences: s.cfg.OnDivergence == configs.DivergeIgnore, Uncompared: s.cfg.Compare.Mode == configs.CompareOff,
 		})
 	}
 	c.Servers = c.Services[0].Servers

@@ -234,7 +234,7 @@ func TestOneLeg(t *testing.T) {
 		for range 5 {
 			p.answers.Lost(datapath.Lost{ID: k.connections[0].ID, Service: web.id, Leg: 1, Server: web.servers[1].id, Why: datapath.LostEnded})
 		}
-		if web.legs != want || len(p.Notes()) != 2-want {
+		if web.legs != want || strings.Count(fmt.Sprint(p.Notes()), "service web") != 2-want {
 			t.Errorf("%q: %d legs, want %d; notes %q", text, web.legs, want, p.Notes())
 		}
 		p.finish(t)

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os/exec"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -31,12 +32,13 @@ func TestFTP(t *testing.T) {
 				t.Skipf("find programs: %v: %s (packages %s)", err, out, s.packages)
 			}
 			p := newPlace(t, []service{{name: s.name, port: 21, start: startScript(s.script)}})
+			var clients ftpClients
 			e := event{what: "killed", victim: "s1", happen: killServerAndGateway}
 			if full() {
-				e = event{what: "killed-in-turn", victim: "s1", lasts: 12 * time.Second, happen: killInTurn}
+				e = event{what: "killed-in-turn", victim: "s1", lasts: 12 * time.Second, happen: clients.killInTurn}
 			}
 			refusesActiveMode(t, p)
-			seen := p.run(t, e, crowd{kinds: []kind{{"files", transfer}}, ways: []way{viaGateway}, each: 8, lead: 2 * time.Second})
+			seen := p.run(t, e, crowd{kinds: []kind{{"files", clients.transfer}}, ways: []way{viaGateway}, each: 8, lead: 2 * time.Second})
 			o := seen["files"][viaGateway]
 			t.Log(o)
 			if o.failures > 0 || o.served == 0 {
@@ -61,11 +63,35 @@ func killServerAndGateway(ctx context.Context, p *place, e event) error {
 	return errors.Join(p.lab.Host(e.victim).KillAll(), pause(ctx, time.Second/2), p.gateway.Crash(), p.gateway.Restart())
 }
 
+// ftpClients lets the operator hold back new transfers. Each transfer holds the lock for reading.
+type ftpClients struct{ sync.RWMutex }
+
+// bringBack makes a server ready that has missed uploads. No session may be open, because it would upload without
+// that server. The clients never read their uploads, so they need not be copied.
+func (c *ftpClients) bringBack(ctx context.Context, p *place, host string) error {
+	c.Lock()
+	defer c.Unlock()
+	err := p.gateway.Until(ctx, "all sessions to end", func(st admin.Status) error {
+		if n := st.Services[0].Connections; n > 0 {
+			return fmt.Errorf("%d connections are open", n)
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	if _, err := p.gateway.Command(ctx, "server", "ready", host); err != nil {
+		return err
+	}
+	return p.gateway.WaitUp(ctx)
+}
+
 // killInTurn kills one server, the gateway's process and the other server, each when all
 // connections would survive that.
-func killInTurn(ctx context.Context, p *place, _ event) error {
+func (c *ftpClients) killInTurn(ctx context.Context, p *place, _ event) error {
 	restart := func(host string) error {
-		return errors.Join(p.lab.Host(host).KillAll(), pause(ctx, time.Second), p.serve(ctx, host), p.waitProtected(ctx))
+		return errors.Join(p.lab.Host(host).KillAll(), pause(ctx, time.Second), p.serve(ctx, host),
+			c.bringBack(ctx, p, host), pause(ctx, time.Second), p.waitProtected(ctx))
 	}
 	gateway := func() error { return errors.Join(p.gateway.Crash(), p.gateway.Restart(), p.waitProtected(ctx)) }
 	return errors.Join(restart("s1"), gateway(), restart("s2"), gateway())
@@ -87,7 +113,9 @@ func (p *place) waitProtected(ctx context.Context) error {
 }
 
 // transfer downloads a file and uploads it again. It may end a little after the client's end.
-func transfer(_ context.Context, u *user) error {
+func (c *ftpClients) transfer(_ context.Context, u *user) error {
+	c.RLock()
+	defer c.RUnlock()
 	const commands = `curl -sSm 60 "ftp://$0/file" | cmp - "$1/file" && curl -sSm 60 -T "$1/file" "ftp://$0/up/$2"`
 	cmd := exec.Command("sh", "-c", commands, u.place.host(u.way, u.victim).String(), u.place.lab.Dir, u.newID())
 	var said bytes.Buffer

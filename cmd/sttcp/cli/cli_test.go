@@ -46,3 +46,11 @@ func TestStatusIsOneLine(t *testing.T) {
 		}
 	}
 }
+
+func TestFormatProtection(t *testing.T) {
+	for reason, want := range map[string]string{"": "yes", "s2 is down": "no: s2 is down", "unverified (why)": "unverified (why)"} {
+		if got := formatProtection(reason == "", reason); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}

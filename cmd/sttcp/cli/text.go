@@ -17,6 +17,7 @@ import (
 	"sttcp/cmd/events"
 	"sttcp/proxy"
 	"sttcp/proxy/datapath"
+	"sttcp/proxy/servers"
 )
 
 // table prints rows in aligned columns. It prints nothing if there are no rows.
@@ -62,10 +63,7 @@ func printStatus(w io.Writer, st admin.Status) {
 func printConnections(w io.Writer, c admin.Connections) {
 	var rows [][]any
 	for _, v := range c.Connections {
-		protected := "yes"
-		if !v.Protected {
-			protected = "no: " + v.Unprotected
-		}
+		protected := formatProtection(v.Protected, v.Unprotected)
 		backup := ""
 		for _, l := range v.Legs {
 			if l.Server != v.Primary && l.Up {
@@ -80,6 +78,17 @@ func printConnections(w io.Writer, c admin.Connections) {
 	if c.More > 0 {
 		fmt.Fprintf(w, "and %d more\n", c.More)
 	}
+}
+
+// formatProtection returns "yes", or the reason after "no" or "unverified".
+func formatProtection(protected bool, reason string) string {
+	switch {
+	case protected:
+		return "yes"
+	case strings.HasPrefix(reason, servers.Unverified):
+		return reason
+	}
+	return "no: " + reason
 }
 
 // printVirtualIPs prints for each virtual IP the active gateway, the gateways that could take over
@@ -138,10 +147,7 @@ func printPlane(w io.Writer, p *datapath.Counters) {
 func printServices(w io.Writer, services []proxy.ServiceStatus) {
 	var rows [][]any
 	for _, s := range services {
-		survives := "yes"
-		if !s.Protected {
-			survives = "no: " + s.Unprotected
-		}
+		survives := formatProtection(s.Protected, s.Unprotected)
 		rows = append(rows, []any{
 			s.Name, s.Connections, s.ProtectedConnections, s.HalfOpen, s.Accepted, formatSize(s.BytesIn), formatSize(s.BytesOut), survives,
 		})

@@ -1,0 +1,56 @@
+package proxy
+
+import (
+	"net/netip"
+	"strings"
+	"testing"
+
+	"sttcp/proxy/datapath"
+)
+
+func TestMissedUpload(t *testing.T) {
+	const (
+		whole  = datapath.Why(0)
+		absent = datapath.Why(99)
+		lost   = datapath.LostReset
+	)
+	for _, c := range []struct {
+		name, keys string
+		port       uint16
+		sent       uint64
+		legs       [2]datapath.Why
+		want       string
+	}{
+		{"both have it", "", firstDataPort, 1, [2]datapath.Why{whole, whole}, "up up"},
+		{"a leg is lost", "", firstDataPort, 1, [2]datapath.Why{lost, whole}, "stale up"},
+		{"a leg is absent", "", firstDataPort, 1, [2]datapath.Why{whole, absent}, "up stale"},
+		{"it has failed", "", firstDataPort, 1, [2]datapath.Why{lost, absent}, "up up"},
+		{"a download", "", firstDataPort, 0, [2]datapath.Why{lost, whole}, "up up"},
+		{"the control connection", "", ftpPort, 1, [2]datapath.Why{lost, whole}, "up up"},
+		{"one leg", ", legs: 1", firstDataPort, 1, [2]datapath.Why{whole, absent}, "up up"},
+	} {
+		_, k := newFake(t, t.TempDir())
+		dir, config := t.TempDir(), example+`      - {name: files, ports: [21], servers: [{name: f1, address: 10.9.0.31}, {name: f2, address: 10.9.0.32}]`+c.keys+"}\n"
+		p := start(t, config, dir, k)
+		files := p.services[len(p.services)-1]
+		ended := datapath.Connection{Service: files.id, FromClient: c.sent, Destination: netip.AddrPortFrom(files.dest[0], c.port)}
+		for i, why := range c.legs {
+			if why != absent {
+				ended.Legs = append(ended.Legs, datapath.Leg{Server: files.servers[i].id, Up: why == whole, Lost: why})
+			}
+		}
+		p.answers.Ended(datapath.Ended{Connection: ended})
+		p.finish(t)
+
+		after := start(t, config, dir, k)
+		var got []string
+		for _, s := range after.Servers() {
+			if s.Service == "files" {
+				got = append(got, string(s.State))
+			}
+		}
+		if after.finish(t); strings.Join(got, " ") != c.want {
+			t.Errorf("%s: the next process has %v, want %s", c.name, got, c.want)
+		}
+	}
+}

@@ -21,7 +21,7 @@ const linesPerSecond = 1000
 var endNames = map[datapath.End]string{
 	datapath.EndClientClosed: "client_closed", datapath.EndServerClosed: "server_closed", datapath.EndClientReset: "client_reset",
 	datapath.EndServerReset: "server_reset", datapath.EndRefused: "refused", datapath.EndServersOut: "servers_out",
-	datapath.EndUnlike: "answers_differ", datapath.EndKilled: "killed", datapath.EndEvicted: "evicted",
+	datapath.EndDiffers: "answers_differ", datapath.EndUnproven: "unproven", datapath.EndKilled: "killed", datapath.EndEvicted: "evicted",
 }
 
 // lostNames contains the names, in the log, of the reasons why a connection has lost a leg.
@@ -116,6 +116,9 @@ func endAttrs(s *service, e datapath.Ended) []any {
 	out := []any{
 		"service", s.cfg.Name, "client", e.Client, "address", e.Destination, "server", server, "backup", backup, "end", endNames[e.End],
 		"duration", e.Age, "bytes_in", e.FromClient, "bytes_out", e.ToClient, "changes", e.Changes, "stall", e.Stall.Round(time.Millisecond),
+	}
+	if e.TakenOver {
+		out = append(out, "digests", "restarted")
 	}
 	if lost := lostServers(s, e); lost != "" {
 		out = append(out, "lost", lost)

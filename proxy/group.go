@@ -115,6 +115,8 @@ func (p *Plane) carryOut(g *group, effects []servers.Effect) {
 			err = p.activate(g.services[e.Service], e.Server)
 		case servers.Freeze:
 			err = p.freeze(g.services[e.Service], e.On)
+		case servers.Gate:
+			err = p.setGate(g.services[e.Service], e.Open)
 		case servers.Legs:
 			s := g.services[e.Service]
 			legs = legs || s.legs != e.Number
@@ -184,34 +186,33 @@ func (p *Plane) freeze(s *service, on bool) error {
 	return errors.Join(err, p.recheckConnections(func(c datapath.Connection) bool { return c.Service == s.id }))
 }
 
+// setGate opens or closes the gate of a stateful service. Clients that wait at it get their answers when it opens.
+func (p *Plane) setGate(s *service, open bool) error {
+	if wasOpen := p.datapath.SetGate(s.id, open); wasOpen && !open {
+		s.pardons.Add(1)
+	}
+	if !open {
+		return nil
+	}
+	return p.recheckConnections(func(c datapath.Connection) bool { return c.Service == s.id })
+}
+
 // recheckConnections makes the plane decide again about the connections that `which` selects. Otherwise a
 // change would affect each connection only at its next packet.
 func (p *Plane) recheckConnections(which func(datapath.Connection) bool) error {
 	var err error
 	return errors.Join(p.ownConnections(func(c datapath.Connection) bool {
 		if which(c) {
-			err = p.datapath.SendEvent(c.ID, datapath.Event{Kind: datapath.Recheck})
+			err = p.datapath.SendCommand(c.ID, datapath.Command{Kind: datapath.Recheck})
 		}
 		return err == nil
 	}), err)
 }
 
-// recheckSlow makes the plane drop servers that have delayed a connection for too long. For stateful services,
-// package servers decides.
-func (p *Plane) recheckSlow() error {
-	limits := map[uint16]time.Duration{}
-	for _, s := range p.services {
-		if !s.cfg.Stateful && s.legs == 2 {
-			limits[s.id] = s.cfg.Lag.Limit
-		}
-	}
-	return p.datapath.RecheckSlow(limits)
-}
-
 // confirmEnd sends the plane that a server works, so that the end of its leg also ends the client's connection.
 // The index of a server is also the index of its leg.
 func (p *Plane) confirmEnd(e servers.Stands) error {
-	return p.datapath.SendEvent(datapath.ID(e.Conn), datapath.Event{Kind: datapath.PortOpen, Leg: e.Server})
+	return p.datapath.SendCommand(datapath.ID(e.Conn), datapath.Command{Kind: datapath.PortOpen, Leg: e.Server})
 }
 
 // name returns a server's name in the first stateful service, or in the first one if all are stateless.

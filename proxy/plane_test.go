@@ -51,7 +51,7 @@ func TestOrders(t *testing.T) {
 	if k.servers[web.servers[0].id] != datapath.ServerOut || k.active[web.id] != web.servers[1].id {
 		t.Errorf("the kernel knows %v, active %v", k.servers, k.active)
 	}
-	if got := kinds(k.events()); !reflect.DeepEqual(got, []datapath.EventKind{datapath.Recheck}) {
+	if got := kinds(k.events()); !reflect.DeepEqual(got, []datapath.CommandKind{datapath.Recheck}) {
 		t.Errorf("the connection got %v", got)
 	}
 	if n := p.Services()[0]; n.ProtectedConnections != 0 || n.Protected || n.Help != "sttcp server ready web/s1" {
@@ -190,12 +190,12 @@ func answer(p *Plane, first uint32, a, b string) {
 
 func TestAnswers(t *testing.T) {
 	p, k := newFake(t, t.TempDir())
-	judge := func(want ...datapath.Event) {
+	judge := func(want ...datapath.Command) {
 		t.Helper()
 		if err := p.answers.comparePairs(); err != nil {
 			t.Fatal(err)
 		}
-		var got []datapath.Event
+		var got []datapath.Command
 		for _, e := range k.events() {
 			got = append(got, e.Event)
 		}
@@ -204,17 +204,17 @@ func TestAnswers(t *testing.T) {
 		}
 	}
 	answer(p, 100, "hello\n", "hello\n")
-	judge(datapath.Event{Kind: datapath.Alike, Seq: 106})
+	judge(datapath.Command{Kind: datapath.Alike, Seq: 106})
 	judge()
 	answer(p, 106, "id 12\n", "id 34\n")
-	judge(datapath.Event{Kind: datapath.Unlike, Seq: 109})
+	judge(datapath.Command{Kind: datapath.Unlike, Seq: 109})
 	if !k.unlike[p.services[0].id] {
 		t.Error("the service's answers still count as alike")
 	}
 	answer(p, 100, "x", "y") // copies of the previous answer that arrive late
 	judge()
 	answer(p, 112, "bye\n", "bye\n")
-	judge(datapath.Event{Kind: datapath.Alike, Seq: 116})
+	judge(datapath.Command{Kind: datapath.Alike, Seq: 116})
 	k.connections = nil
 	for _, x := range p.answers.pairs {
 		x.grown = time.Now().Add(-time.Minute)
@@ -263,7 +263,7 @@ func TestAnswersNotCompared(t *testing.T) {
 	if err := p.answers.comparePairs(); err != nil {
 		t.Fatal(err)
 	}
-	if got := k.events(); len(got) != 1 || got[0].Event != (datapath.Event{Kind: datapath.Alike, Seq: 5 + compare.Limit}) {
+	if got := k.events(); len(got) != 1 || got[0].Event != (datapath.Command{Kind: datapath.Alike, Seq: 5 + compare.Limit}) {
 		t.Errorf("the plane was told %+v", got)
 	}
 }
@@ -275,7 +275,7 @@ func TestCheckPort(t *testing.T) {
 		t.Fatal(err)
 	}
 	at := netip.MustParseAddrPort(l.Addr().String())
-	check := func(want ...datapath.EventKind) {
+	check := func(want ...datapath.CommandKind) {
 		t.Helper()
 		p.answers.CheckPort(datapath.PortCheck{Addr: at, Leg: 1})
 		p.answers.CheckPort(datapath.PortCheck{Addr: at, Leg: 1})

@@ -31,7 +31,7 @@ func TestEnds(t *testing.T) {
 		"the client closes": {EndClientClosed, func(c *net.TCPConn) { c.Close() }},
 		"the client resets": {EndClientReset, func(c *net.TCPConn) { _ = c.SetLinger(0); c.Close() }},
 		"an operator kills": {EndKilled, func(c *net.TCPConn) {
-			_ = d.Connections(func(x Connection) bool { return d.SendEvent(x.ID, Event{Kind: Kill}) == nil })
+			_ = d.Connections(func(x Connection) bool { return d.SendCommand(x.ID, Command{Kind: Kill}) == nil })
 		}},
 	}
 	for name, x := range ends {

@@ -8,14 +8,23 @@ import (
 // client is the index of the client in planeEntry.End.
 const client = 2
 
-// The states of a connection in the programs (conn.h).
+// The states of a connection in the plane.
 const (
-	connOpening = iota + 1
-	connOpen
-	connFinished
-	connClosed
-	connResuming
+	connOpening  = uint8(planeConnStateCONN_OPENING)
+	connOpen     = uint8(planeConnStateCONN_OPEN)
+	connClosed   = uint8(planeConnStateCONN_CLOSED)
+	connResuming = uint8(planeConnStateCONN_RESUMING)
 )
+
+func (e *planeEntry) legState(l int) planeLegState { return planeLegState(e.Conn.Leg[l].State) }
+
+// hasLeg reports whether the server of leg l gets packets, like is_living in conn.h.
+func (e *planeEntry) hasLeg(l int) bool { return e.legState(l) >= planeLegStateLEG_SYN_SENT }
+
+// wasInSync reports whether the server of leg l was meant to get all data, like was_in_sync in conn.h.
+func (e *planeEntry) wasInSync(l int) bool {
+	return e.legState(l) != planeLegStateLEG_NONE && e.legState(l) != planeLegStateLEG_EVICTED
+}
 
 func (e *planeEntry) isLive() bool {
 	s := e.Conn.State
@@ -24,7 +33,7 @@ func (e *planeEntry) isLive() bool {
 
 // isHalfOpen reports whether the client has not acknowledged the SYN-ACK yet, like is_half_open in table.h.
 func (e *planeEntry) isHalfOpen() bool {
-	return e.Conn.State == connOpening || e.Conn.State == connOpen && e.Conn.Acked == e.Conn.Irs
+	return e.Conn.State == connOpening || e.Conn.State == connOpen && e.Conn.Client.Acked == e.Conn.Sent.Iss
 }
 
 // hasFlow reports whether packets of an end need an entry in the plane's map `flows`, like has_flow in open.h.

@@ -181,7 +181,7 @@ func TestKill(t *testing.T) {
 		c := l.client.dial(t, vip)
 		echo(t, c, "hello")
 		err := d.Connections(func(x Connection) bool {
-			if err := d.SendEvent(x.ID, Event{Kind: Kill}); err != nil {
+			if err := d.SendCommand(x.ID, Command{Kind: Kill}); err != nil {
 				t.Error(err)
 			}
 			return true
@@ -362,7 +362,7 @@ func TestOtherFamily(t *testing.T) {
 				c := l.client.dial(t, vip)
 				echo(t, c, "hello")
 				err := d.Connections(func(x Connection) bool {
-					return errors.Join(d.SendEvent(x.ID, Event{Kind: Kill})) == nil
+					return errors.Join(d.SendCommand(x.ID, Command{Kind: Kill})) == nil
 				})
 				if err != nil {
 					t.Fatal(err)

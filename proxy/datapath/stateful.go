@@ -36,6 +36,14 @@ func (d *Datapath) SetFrozen(service uint16, frozen bool) error {
 	return nil
 }
 
+// SetGate opens the gate of a stateful service, because its backup is doubtful on disk, or closes it again. The
+// setting survives the process. It returns the former one.
+func (d *Datapath) SetGate(service uint16, open bool) (wasOpen bool) {
+	c := &d.globals.Comparison[service&maxID]
+	wasOpen, c.GateOpen = c.GateOpen != 0, flag(open)
+	return wasOpen
+}
+
 // Table returns the name of the connection table, which is unique among all tables on all hosts.
 func (d *Datapath) Table() string { return d.table }
 
@@ -65,11 +73,11 @@ func (d *Datapath) Missed(server uint16) (missed, settling int) {
 		return 0, 0
 	}
 	missed = int(atomic.LoadUint32(&d.globals.Missed[server]))
-	d.eachEnded(server, func(c *planeConn, leg int, settled bool) {
-		switch lacks := lacksData(c, leg); {
+	d.eachEnded(server, func(e *planeEntry, leg int, settled bool) {
+		switch lacks := e.lacksData(leg); {
 		case settled && lacks:
 			missed++
-		case !settled && (lacks || owesAnswer(c, leg)):
+		case !settled && (lacks || e.owesAnswer(leg)):
 			settling++
 		}
 	})
@@ -81,9 +89,9 @@ func (d *Datapath) ClearMissed(server uint16) {
 	if server > maxID {
 		return
 	}
-	d.eachEnded(server, func(c *planeConn, leg int, settled bool) {
-		if settled && lacksData(c, leg) {
-			c.Leg[leg].Gone = 1
+	d.eachEnded(server, func(e *planeEntry, leg int, settled bool) {
+		if settled && e.lacksData(leg) {
+			e.Conn.Leg[leg].State = uint8(planeLegStateLEG_EVICTED)
 		}
 	})
 	atomic.StoreUint32(&d.globals.Missed[server], 0)
@@ -91,7 +99,7 @@ func (d *Datapath) ClearMissed(server uint16) {
 
 // eachEnded calls do for each leg of a server on closed connections that are still in the table. Those that are
 // no longer there are in globals.Missed.
-func (d *Datapath) eachEnded(server uint16, do func(c *planeConn, leg int, settled bool)) {
+func (d *Datapath) eachEnded(server uint16, do func(e *planeEntry, leg int, settled bool)) {
 	now, err := monotonic()
 	if err != nil {
 		return // cannot happen: CLOCK_MONOTONIC is always readable
@@ -103,25 +111,28 @@ func (d *Datapath) eachEnded(server uint16, do func(c *planeConn, leg int, settl
 			continue
 		}
 		for l := range e.Conn.Leg {
-			if e.Server[l] == server && e.Conn.Leg[l].Gone == 0 {
-				do(&e.Conn, l, elapsed(now, e.SeenAt) >= settle)
+			if e.Server[l] == server && e.wasInSync(l) {
+				do(e, l, elapsed(now, e.SeenAt) >= settle)
 			}
 		}
 	}
 }
 
-// lacksData reports whether a server lacks data of the client that the other one has, as lacks() in stateful.h.
-func lacksData(c *planeConn, leg int) bool {
-	x, y, limit := c.Leg[leg], c.Leg[1-leg], c.SndNxt
-	if c.Ended != 0 {
-		limit = c.Fin - 1
+// lacksData reports whether a server lacks data of the client that the other one has, like lacking_legs in conn.h.
+func (e *planeEntry) lacksData(leg int) bool {
+	c := &e.Conn
+	requested := c.Client.SndNxt
+	if c.Client.Closed != 0 {
+		requested = c.Client.Fin - 1
 	}
-	return x.Gone == 0 && y.Gone == 0 && before(x.RcvNxt, y.RcvNxt) && before(x.RcvNxt, limit)
+	has := c.Leg[leg].RcvNxt
+	return e.wasInSync(0) && e.wasInSync(1) && before(has, c.Leg[1-leg].RcvNxt) && before(has, requested)
 }
 
 // owesAnswer reports whether a leg's server has sent less of the answer than the client has.
-func owesAnswer(c *planeConn, leg int) bool {
-	return c.Irs != 0 && before(c.Leg[leg].SndNxt, c.SentEnd) // Irs is 0 if the connection was refused
+func (e *planeEntry) owesAnswer(leg int) bool {
+	wasRefused := e.Conn.Sent.Iss == 0
+	return !wasRefused && before(e.Conn.Leg[leg].SndNxt, e.Conn.Sent.End)
 }
 
 // before reports whether sequence number a is lower than b.

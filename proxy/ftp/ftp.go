@@ -33,7 +33,7 @@ const (
 type Kernel interface {
 	ForwardRewritten(p datapath.Packet, payload []byte) error
 	ExpectData(data datapath.DataConnection, to datapath.DataPorts) error
-	SendEvent(id datapath.ID, e datapath.Event) error
+	SendCommand(id datapath.ID, e datapath.Command) error
 	Refresh(p *datapath.Packet) bool
 }
 
@@ -171,7 +171,7 @@ func (x *exchange) failed(last *datapath.Packet) int {
 // failed, it makes the plane drop that leg, and forwards the other server's reply.
 func (r *Rewriter) answer(x *exchange, last *datapath.Packet) {
 	if l := x.failed(last); l >= 0 {
-		if err := r.kernel.SendEvent(last.ID, datapath.Event{Kind: datapath.Fails, Leg: l}); err != nil {
+		if err := r.kernel.SendCommand(last.ID, datapath.Command{Kind: datapath.Fails, Leg: l}); err != nil {
 			r.log.Error("cannot drop the leg of a failed FTP server", "client", last.Client, "error", err)
 		}
 		x.replies[l] = nil

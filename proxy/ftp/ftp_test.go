@@ -16,7 +16,7 @@ import (
 type fakeKernel struct {
 	returned []returned
 	expected []expected
-	events   []datapath.Event
+	events   []datapath.Command
 }
 
 type returned struct {
@@ -39,7 +39,7 @@ func (k *fakeKernel) ExpectData(c datapath.DataConnection, to datapath.DataPorts
 	return nil
 }
 
-func (k *fakeKernel) SendEvent(_ datapath.ID, e datapath.Event) error {
+func (k *fakeKernel) SendCommand(_ datapath.ID, e datapath.Command) error {
 	k.events = append(k.events, e)
 	return nil
 }
@@ -109,7 +109,7 @@ func TestOneServerNamesNoPort(t *testing.T) {
 	}
 	r.exchanges[p.ID].since = time.Now().Add(-portTimeout)
 	_ = r.Flush()
-	if len(k.returned) != 1 || k.expected[0].Ports != [2]uint16{0, 10100} || !slices.Equal(k.events, []datapath.Event{{Kind: datapath.Fails, Leg: 0}}) {
+	if len(k.returned) != 1 || k.expected[0].Ports != [2]uint16{0, 10100} || !slices.Equal(k.events, []datapath.Command{{Kind: datapath.Fails, Leg: 0}}) {
 		t.Errorf("returned %v, expected %+v, events %+v", k.returned, k.expected, k.events)
 	}
 }
@@ -172,7 +172,7 @@ func TestLastWords(t *testing.T) {
 	rest := packet(1, 50, "priv_sock_get_result\r\n")
 	rest.Seq, rest.Early = uint32(len("500 OOPS: ")), true
 	r.Packet(rest)
-	if want := []datapath.Event{{Kind: datapath.Fails, Leg: 1}}; !slices.Equal(k.events, want) {
+	if want := []datapath.Command{{Kind: datapath.Fails, Leg: 1}}; !slices.Equal(k.events, want) {
 		t.Errorf("the plane was events %v, want %v", k.events, want)
 	}
 	if len(k.returned) != 1 || !strings.HasPrefix(k.returned[0].text, "229 ") || k.expected[0].Ports != [2]uint16{9999, 0} {

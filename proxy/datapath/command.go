@@ -1,0 +1,126 @@
+package datapath
+
+import (
+	"encoding/binary"
+	"fmt"
+	"net/netip"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+
+	"sttcp/proxy/compare"
+)
+
+const (
+	ethernetHeader = 14
+	// commandSize is the length of a command's frame. The plane replaces its contents by a packet, so there must be
+	// room for the largest headers: Ethernet, IPv6, and TCP with all options.
+	commandSize = ethernetHeader + ip6Header + 60
+	// etherTypeCommand is ETH_P_COMMAND in table.h.
+	etherTypeCommand = 0x88b5
+)
+
+// SendCommand sends the plane a command about a connection. The plane ignores it if the connection has ended.
+func (d *Datapath) SendCommand(id ID, c Command) error {
+	var f planeCommandFrame
+	f.Command.Kind, f.Command.Leg = uint8(c.Kind), uint8(c.Leg)
+	return d.sendFrame(id, &f)
+}
+
+var verdictKinds = map[compare.State]planeCommandKind{
+	compare.Equal: planeCommandKindCOMMAND_SAME, compare.Differs: planeCommandKindCOMMAND_DIFFERS, compare.Diverged: planeCommandKindCOMMAND_DIVERGED,
+}
+
+// SendVerdict sends the plane a verdict about a connection's answers. The plane ignores one that is out of date.
+func (d *Datapath) SendVerdict(id ID, v compare.Verdict) error {
+	var f planeCommandFrame
+	c := &f.Command
+	c.Kind, c.Leg, c.Epoch, c.At, c.Sum, c.Floor = uint8(verdictKinds[v.State]), uint8(v.Source), v.Epoch, v.At, v.Sum, v.Floor
+	return d.sendFrame(id, &f)
+}
+
+func (d *Datapath) sendFrame(id ID, f *planeCommandFrame) error {
+	f.Slot, f.Generation = id.Slot, id.Generation
+	var frame [commandSize]byte
+	binary.BigEndian.PutUint16(frame[12:], etherTypeCommand)
+	copy(frame[ethernetHeader:], unsafe.Slice((*byte)(unsafe.Pointer(f)), unsafe.Sizeof(*f)))
+	if err := d.relay.send(offload{}, frame[:]); err != nil {
+		return fmt.Errorf("send command about connection %v to the plane: %w", id, err)
+	}
+	return nil
+}
+
+// Release returns payload that the gate has held to the plane, which forwards it if it is the client's next. The
+// kernel cuts it into segments and computes their checksums.
+func (d *Datapath) Release(id ID, r compare.Release) error {
+	e := d.entries[id.Slot].read()
+	if e.Generation != id.Generation {
+		return nil
+	}
+	gateway, server := addrPorts(&e.End[r.Leg].To)
+	headers := packetHeaders(server, gateway, r)
+	ip := len(headers) - releaseHeader
+	o := offload{flags: unix.VIRTIO_NET_HDR_F_NEEDS_CSUM, checksumStart: uint16(ethernetHeader + ip), checksumOffset: tcpChecksum}
+	if size := e.segmentSize(); len(r.Data) > size {
+		o.gsoType, o.gsoSize, o.headerLength = unix.VIRTIO_NET_HDR_GSO_TCPV4, uint16(size), uint16(ethernetHeader+len(headers))
+		if ip == ip6Header {
+			o.gsoType = unix.VIRTIO_NET_HDR_GSO_TCPV6
+		}
+	}
+	if err := d.relay.send(o, returnHeader(planeOriginORIGIN_RELEASED, headers), headers, r.Data); err != nil {
+		return fmt.Errorf("release held bytes of connection %v: %w", id, err)
+	}
+	return nil
+}
+
+// segmentSize returns the most payload that fits a segment to the client with a header of releaseHeader bytes.
+func (e *planeEntry) segmentSize() int {
+	const smallest = 88 // TCP_MIN_MSS of Linux
+	return max(smallest, int(min(e.Mss, e.Conn.Client.Mss, e.Conn.Leg[e.Conn.Primary&1].Mss))) - (releaseHeader - tcpHeader)
+}
+
+// returnHeader returns the Ethernet header of a packet for the plane. Its first byte is the packet's origin.
+func returnHeader(origin planeOrigin, packet []byte) []byte {
+	b := make([]byte, ethernetHeader)
+	b[0] = byte(origin)
+	binary.BigEndian.PutUint16(b[12:], etherType(packet))
+	return b
+}
+
+const (
+	releaseHeader = tcpHeader + 12 // has room for timestamps, which the plane fills in
+	tcpChecksum   = 16             // offset in the TCP header
+)
+
+// packetHeaders returns the IP and TCP headers of released payload. The TCP checksum covers only the pseudo-header.
+func packetHeaders(from, to netip.AddrPort, r compare.Release) []byte {
+	const hops, psh, ack, urg, dontFragment = 64, 0x08, 0x10, 0x20, 0x40
+	length := releaseHeader + len(r.Data)
+	addresses := append(from.Addr().AsSlice(), to.Addr().AsSlice()...)
+	var b []byte
+	if from.Addr().Is4() {
+		b = append([]byte{0x45, 0, 0, 0, 0, 0, dontFragment, 0, hops, unix.IPPROTO_TCP, 0, 0}, addresses...)
+		binary.BigEndian.PutUint16(b[2:], uint16(ip4Header+length))
+		binary.BigEndian.PutUint16(b[10:], checksum(b))
+	} else {
+		b = append([]byte{ip6Version << 4, 0, 0, 0, 0, 0, unix.IPPROTO_TCP, hops}, addresses...)
+		binary.BigEndian.PutUint16(b[4:], uint16(length))
+	}
+	tcp := make([]byte, releaseHeader)
+	binary.BigEndian.PutUint16(tcp, from.Port())
+	binary.BigEndian.PutUint16(tcp[2:], to.Port())
+	binary.BigEndian.PutUint32(tcp[4:], r.Seq)
+	tcp[12], tcp[13] = releaseHeader/4<<4, psh|ack
+	if r.Urgent != 0 {
+		tcp[13] |= urg
+		binary.BigEndian.PutUint16(tcp[18:], r.Urgent)
+	}
+	binary.BigEndian.PutUint16(tcp[tcpChecksum:], ^checksum(pseudoHeader(addresses, length)))
+	return append(b, tcp...)
+}
+
+// pseudoHeader returns bytes with the sum of a TCP pseudo-header (RFC 9293, 3.1; RFC 8200, 8.1).
+func pseudoHeader(addresses []byte, length int) []byte {
+	b := binary.BigEndian.AppendUint32(append([]byte(nil), addresses...), uint32(length))
+	return binary.BigEndian.AppendUint32(b, unix.IPPROTO_TCP)
+}

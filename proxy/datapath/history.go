@@ -1,0 +1,73 @@
+package datapath
+
+import (
+	"net/netip"
+	"sync/atomic"
+	"time"
+)
+
+// history contains when a service last showed a difference between its servers' answers, and when a mask last moved
+// a leg's numbers. After a takeover it decides whether backups still count (resume_proof in proof.h), so the other
+// gateways must know it. The times are in milliseconds; 0: never.
+type history struct{ differed, shifted uint32 }
+
+// historyEvery is the shortest time between two records of a service that goes on showing differences.
+const historyEvery = time.Second
+
+// address returns one address and port of a service, by which other gateways know it.
+func (s *Service) address() netip.AddrPort {
+	return netip.AddrPortFrom(s.Destinations[0], s.ports()[0].First)
+}
+
+// addHistories adds records for the services that this gateway serves: for all, or for those with news.
+func (d *Datapath) addHistories(b *batch, all bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	isNews := func(at, told uint32) bool { return at != told && (told == 0 || elapsed(at, told) >= historyEvery) }
+	for id := range d.services {
+		c, told := &d.globals.Comparison[id], d.told[id]
+		h := history{atomic.LoadUint32(&c.DifferedAt), atomic.LoadUint32(&c.ShiftedAt)}
+		isDue := all && h != history{} || isNews(h.differed, told.differed) || isNews(h.shifted, told.shifted)
+		if !isDue || !d.serves(id) {
+			continue
+		}
+		now, err := monotonic()
+		if s := d.services[id]; err == nil && len(s.Destinations) > 0 {
+			at, ages := s.address(), history{ageOf(now, h.differed), ageOf(now, h.shifted)}
+			b.add(recordHistory, func(f *fields) { f.history(&at, &ages) })
+		}
+		if !all {
+			d.told[id] = h
+		}
+	}
+}
+
+// ageOf returns the milliseconds since a time, at least 1, or 0 if the time is 0.
+func ageOf(now, at uint32) uint32 {
+	if at == 0 {
+		return 0
+	}
+	return max(1, uint32(elapsed(now, at).Milliseconds()))
+}
+
+func (d *Datapath) applyHistory(f *fields, now uint32) error {
+	var at netip.AddrPort
+	var ages history
+	if f.history(&at, &ages); f.damaged {
+		return errDamaged
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	s, ok := d.serviceAt(at)
+	if !ok {
+		return nil
+	}
+	keepLatest := func(at *uint32, age uint32) {
+		if own := atomic.LoadUint32(at); age != 0 && (own == 0 || age < ageOf(now, own)) {
+			atomic.StoreUint32(at, (now-age)|1)
+		}
+	}
+	keepLatest(&d.globals.Comparison[s.ID].DifferedAt, ages.differed)
+	keepLatest(&d.globals.Comparison[s.ID].ShiftedAt, ages.shifted)
+	return nil
+}

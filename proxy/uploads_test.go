@@ -10,7 +10,7 @@ import (
 
 func TestMissedUpload(t *testing.T) {
 	const (
-		whole  = datapath.Why(0)
+		kept   = datapath.Why(0)
 		absent = datapath.Why(99)
 		lost   = datapath.LostReset
 	)
@@ -21,13 +21,13 @@ func TestMissedUpload(t *testing.T) {
 		legs       [2]datapath.Why
 		want       string
 	}{
-		{"both have it", "", firstDataPort, 1, [2]datapath.Why{whole, whole}, "up up"},
-		{"a leg is lost", "", firstDataPort, 1, [2]datapath.Why{lost, whole}, "stale up"},
-		{"a leg is absent", "", firstDataPort, 1, [2]datapath.Why{whole, absent}, "up stale"},
+		{"both have it", "", firstDataPort, 1, [2]datapath.Why{kept, kept}, "up up"},
+		{"a leg is lost", "", firstDataPort, 1, [2]datapath.Why{lost, kept}, "stale up"},
+		{"a leg is absent", "", firstDataPort, 1, [2]datapath.Why{kept, absent}, "up stale"},
 		{"it has failed", "", firstDataPort, 1, [2]datapath.Why{lost, absent}, "up up"},
-		{"a download", "", firstDataPort, 0, [2]datapath.Why{lost, whole}, "up up"},
-		{"the control connection", "", ftpPort, 1, [2]datapath.Why{lost, whole}, "up up"},
-		{"one leg", ", legs: 1", firstDataPort, 1, [2]datapath.Why{whole, absent}, "up up"},
+		{"a download", "", firstDataPort, 0, [2]datapath.Why{lost, kept}, "up up"},
+		{"the control connection", "", ftpPort, 1, [2]datapath.Why{lost, kept}, "up up"},
+		{"one leg", ", legs: 1", firstDataPort, 1, [2]datapath.Why{kept, absent}, "up up"},
 	} {
 		_, k := newFake(t, t.TempDir())
 		dir, config := t.TempDir(), example+`      - {name: files, ports: [21], servers: [{name: f1, address: 10.9.0.31}, {name: f2, address: 10.9.0.32}]`+c.keys+"}\n"
@@ -36,7 +36,7 @@ func TestMissedUpload(t *testing.T) {
 		ended := datapath.Connection{Service: files.id, FromClient: c.sent, Destination: netip.AddrPortFrom(files.dest[0], c.port)}
 		for i, why := range c.legs {
 			if why != absent {
-				ended.Legs = append(ended.Legs, datapath.Leg{Server: files.servers[i].id, Up: why == whole, Lost: why})
+				ended.Legs = append(ended.Legs, datapath.Leg{Server: files.servers[i].id, Up: why == kept, Lost: why})
 			}
 		}
 		p.answers.Ended(datapath.Ended{Connection: ended})

@@ -516,8 +516,10 @@ func (w *world) process() bool {
 	case Disconnected: // the process notices the exit, even if the program already runs again
 		w.hosts[e.Server].noticed = w.hosts[e.Server].noticed || w.smart && e.Service == 1
 	}
+	backup := w.group.rec.Servers[1-w.group.primary()]
+	wasTrusted := backup.Doubtful == nil && backup.Stale == nil // otherwise only an operator can have promoted it
 	effects := w.group.Step(w.now, ev)
-	if e, ok := ev.(Compared); ok && e.Delivered {
+	if e, ok := ev.(Compared); ok && e.Delivered && wasTrusted {
 		w.checkBarred()
 	}
 	if w.verbose && len(effects) > 0 {
@@ -531,7 +533,7 @@ func (w *world) process() bool {
 func (w *world) checkBarred() {
 	g := w.group
 	backup := 1 - g.primary()
-	isPromoted := g.next != nil && g.next.Primary == g.cfg.Servers[backup] && !w.forced
+	isPromoted := g.next != nil && g.next.Primary == g.cfg.Servers[backup]
 	if isPromoted || g.successor != None || g.canSucceed(backup, time.Time{}) {
 		w.fail("s%d can take over after a difference that a client has got", backup+1)
 	}

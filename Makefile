@@ -9,7 +9,7 @@ export CGO_ENABLED ?= 0
 # PACKAGE:FILE. deps installs a package if this file of it is missing.
 DEPS := gcc:/usr/bin/gcc libc6-dev:/usr/include/stdlib.h nftables:/usr/sbin/nft iproute2:/usr/sbin/ip nginx-light:/usr/sbin/nginx \
         redis-server:/usr/bin/redis-server ethtool:/usr/sbin/ethtool haproxy:/usr/sbin/haproxy wrk:/usr/bin/wrk vsftpd:/usr/sbin/vsftpd curl:/usr/bin/curl \
-        clang:/usr/bin/clang llvm:/usr/bin/llvm-strip libbpf-dev:/usr/include/bpf/bpf_helpers.h
+        clang:/usr/bin/clang llvm:/usr/bin/llvm-strip libbpf-dev:/usr/include/bpf/bpf_helpers.h postgresql:/usr/bin/pg_ctlcluster
 
 # Time and hash of the last commit. The time comes first, because a package's version must increase.
 VERSION ?= $(shell git log -1 --format=0.%cd.%h --date=format:%Y%m%d.%H%M%S)

@@ -8,7 +8,6 @@ package e2e
 
 import (
 	"context"
-	"math/rand/v2"
 	"os"
 	"strconv"
 	"testing"
@@ -33,20 +32,6 @@ var patience = 90 * time.Second * slow
 
 // full reports whether STTCP_FULL requests all combinations.
 func full() bool { return os.Getenv("STTCP_FULL") == "1" }
-
-// newRand returns the source of a test's random choices, and logs its seed.
-func newRand(t *testing.T) *rand.Rand {
-	t.Helper()
-	seed := uint64(time.Now().UnixNano())
-	if text := os.Getenv("STTCP_SEED"); text != "" {
-		var err error
-		if seed, err = strconv.ParseUint(text, 10, 64); err != nil {
-			t.Fatalf("STTCP_SEED: %v", err)
-		}
-	}
-	t.Logf("STTCP_SEED=%d", seed)
-	return rand.New(rand.NewPCG(seed, 0))
-}
 
 // patient returns the context for a scenario. With STTCP_FULL it lasts longer.
 func patient(t *testing.T) context.Context {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 )
 
@@ -40,7 +41,7 @@ func TestRandomKills(t *testing.T) {
 	if full() {
 		kills = 200
 	}
-	k := newKiller(t, newRand(t))
+	k := newKiller(t, labtest.Rand(t))
 	done, streams := 0, 0
 	for round := 1; done < kills; round++ {
 		killed, hit := k.round(round)

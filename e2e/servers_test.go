@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/rig/content"
 	"sttcp/proxy"
@@ -86,7 +87,7 @@ func stopped(f *faultCase) error { return f.own[f.victim].Stop() }
 // TestServerFaults runs all faults. The client must always get correct data.
 func TestServerFaults(t *testing.T) {
 	t.Parallel()
-	r := newRand(t)
+	r := labtest.Rand(t)
 	runCases(t, slices.Concat(casesOf(r, closing, false), casesOf(r, slowServers, true), casesOf(r, dying, false)))
 }
 

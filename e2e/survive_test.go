@@ -166,7 +166,7 @@ func (s setting) load() load {
 
 // TestSurvive is the main test: a connection continues without an error when one of its two servers fails.
 func TestSurvive(t *testing.T) {
-	r := newRand(t)
+	r := labtest.Rand(t)
 	list := settings(scenarios)
 	if full() {
 		list = product()

@@ -160,8 +160,8 @@ func number(text string, err error) (int, error) {
 // countInSQL logs in as a user, who may need a password.
 func countInSQL(name string) func(*user, *rig.Conn) error {
 	return func(u *user, c *rig.Conn) error {
-		db := postgres{c}
-		if err := db.login(name); err != nil {
+		db := rig.Postgres{Conn: c}
+		if err := db.Login(name); err != nil {
 			return err
 		}
 		return u.count(func(increase bool) (int, error) {
@@ -169,7 +169,7 @@ func countInSQL(name string) func(*user, *rig.Conn) error {
 			if increase {
 				query = "INSERT INTO counters VALUES ('%s', 1) ON CONFLICT (name) DO UPDATE SET n = counters.n + 1 RETURNING n"
 			}
-			return number(db.query(fmt.Sprintf(query, u.name)))
+			return number(db.Query(fmt.Sprintf(query, u.name)))
 		})
 	}
 }

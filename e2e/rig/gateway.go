@@ -43,7 +43,7 @@ func StartGateway(ctx context.Context, h *lab.Host, c Config) (*Gateway, error) 
 
 // Restart starts the gateway again after it has ended.
 func (g *Gateway) Restart() error {
-	path, err := binary()
+	path, err := program()
 	if err != nil {
 		return err
 	}
@@ -60,7 +60,7 @@ func (g *Gateway) Crash() error {
 
 // Command runs a command of the gateway's program: `sttcp ARGS... -c FILE`.
 func (g *Gateway) Command(ctx context.Context, args ...string) (string, error) {
-	path, err := binary()
+	path, err := program()
 	if err != nil {
 		return "", err
 	}

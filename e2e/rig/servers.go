@@ -55,7 +55,21 @@ func StartRedis(ctx context.Context, h *lab.Host) (*lab.Process, error) {
 	if err != nil {
 		return nil, err
 	}
-	return start(ctx, h, 6379, "redis", exec.Command("redis-server", "--bind", "0.0.0.0", "::", "--protected-mode", "no", "--save", "", "--dir", dir))
+	return startRedis(ctx, h, "--dir", dir)
+}
+
+// StartDurableRedis starts Redis. The host keeps all acknowledged writes when the program is killed.
+func StartDurableRedis(ctx context.Context, h *lab.Host) (*lab.Process, error) {
+	dir := h.File("redis")
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return nil, err
+	}
+	return startRedis(ctx, h, "--dir", dir, "--appendonly", "yes", "--appendfsync", "no")
+}
+
+func startRedis(ctx context.Context, h *lab.Host, options ...string) (*lab.Process, error) {
+	args := append([]string{"--bind", "0.0.0.0", "::", "--protected-mode", "no", "--save", ""}, options...)
+	return start(ctx, h, 6379, "redis", exec.Command("redis-server", args...))
 }
 
 // StartNginx starts nginx on port 80 with the files in root. extra contains more directives for its server block.
@@ -114,9 +128,9 @@ defaults
 	return start(ctx, h, ports[0], "haproxy", exec.Command("haproxy", "-db", "-f", file))
 }
 
-// binary returns the path of the gateway's program: the file that STTCP_BIN names, or one that it builds from
+// program returns the path of the gateway's program: the file that STTCP_BIN names, or one that it builds from
 // the sources. The built file is deleted while it is open, so it disappears with this process.
-var binary = sync.OnceValues(func() (string, error) {
+var program = sync.OnceValues(func() (string, error) {
 	if path := os.Getenv("STTCP_BIN"); path != "" {
 		return filepath.Abs(path)
 	}

@@ -2,9 +2,12 @@
 package labtest
 
 import (
+	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"strconv"
 	"testing"
+	"time"
 
 	"sttcp/e2e/lab"
 )
@@ -32,4 +35,18 @@ func New(t testing.TB, opt lab.Options) *lab.Lab {
 		}
 	})
 	return l
+}
+
+// Rand returns the source of a test's random choices, and logs its seed. STTCP_SEED sets the seed.
+func Rand(t testing.TB) *rand.Rand {
+	t.Helper()
+	seed := uint64(time.Now().UnixNano())
+	if text := os.Getenv("STTCP_SEED"); text != "" {
+		var err error
+		if seed, err = strconv.ParseUint(text, 10, 64); err != nil {
+			t.Fatalf("STTCP_SEED: %v", err)
+		}
+	}
+	t.Logf("STTCP_SEED=%d", seed)
+	return rand.New(rand.NewPCG(seed, 0))
 }

@@ -1,7 +1,8 @@
-package control
+package rig
 
 import (
 	"bytes"
+	"context"
 	"crypto/hmac"
 	"crypto/pbkdf2"
 	"crypto/rand"
@@ -11,28 +12,59 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os/exec"
 	"strconv"
 	"strings"
 
-	"sttcp/e2e/rig"
+	"sttcp/e2e/lab"
+	"sttcp/e2e/rig/content"
 )
 
-// postgres is a connection with PostgreSQL's protocol. Fifty psql processes would be slower than the servers.
-type postgres struct{ *rig.Conn }
+// runPostgres runs PostgreSQL with the data in $0. It copies missing data from $1, which the first server creates.
+const runPostgres = `
+bin=$(ls -d /usr/lib/postgresql/*/bin | tail -1)
+as="setpriv --reuid postgres --regid postgres --clear-groups --pdeathsig keep"
+cd /
+if ! [ -e "$1" ]; then
+  install -d -o postgres -m 700 "$1"
+  $as "$bin/initdb" -D "$1" -A trust --locale C --no-sync >/dev/null
+  echo "host all postgres all trust" >"$1/pg_hba.conf"
+fi
+[ -e "$0" ] || cp -a "$1" "$0"
+rm -f "$0/postmaster.pid"
+exec unshare --ipc $as "$bin/postgres" -D "$0" -h 0.0.0.0 -c unix_socket_directories= -c fsync=off -c autovacuum=off \
+  -c shared_buffers=16MB -c dynamic_shared_memory_type=mmap -c max_connections=300
+`
 
-func (c postgres) send(kind string, body ...[]byte) error {
+// StartPostgres starts PostgreSQL, where the user postgres needs no password. The host keeps its data when the
+// program is killed. The server may still refuse logins for a moment. Start one server of a lab at a time.
+func StartPostgres(ctx context.Context, h *lab.Host) (*lab.Process, error) {
+	return start(ctx, h, 5432, "postgres", exec.Command("sh", "-ec", runPostgres, h.File("postgres"), h.Lab.Dir+"/initdb"))
+}
+
+// Postgres is a connection with PostgreSQL's protocol. Fifty psql processes would be slower than the servers.
+type Postgres struct{ *Conn }
+
+// maxMessage is more than any message that a test requests from PostgreSQL, in bytes.
+const maxMessage = 16 << 20
+
+func (c Postgres) send(kind string, body ...[]byte) error {
 	b := bytes.Join(body, nil)
 	_, err := c.Write(append(binary.BigEndian.AppendUint32([]byte(kind), uint32(len(b)+4)), b...))
 	return err
 }
 
 // receive returns a message without its length field.
-func (c postgres) receive() (kind byte, body []byte, err error) {
+func (c Postgres) receive() (kind byte, body []byte, err error) {
 	var head [5]byte
 	if _, err := io.ReadFull(c.Reader, head[:]); err != nil {
 		return 0, nil, err
 	}
-	body = make([]byte, max(4, binary.BigEndian.Uint32(head[1:]))-4)
+	length := binary.BigEndian.Uint32(head[1:])
+	if length < 4 || length > maxMessage {
+		return 0, nil, fmt.Errorf("%w header of a message: %q", content.ErrWrong, head)
+	}
+	body = make([]byte, length-4)
 	_, err = io.ReadFull(c.Reader, body)
 	if head[0] == 'E' {
 		return 0, nil, fmt.Errorf("PostgreSQL: %q", body)
@@ -40,8 +72,8 @@ func (c postgres) receive() (kind byte, body []byte, err error) {
 	return head[0], body, err
 }
 
-// login requests TLS, which the server refuses, and sends a password if required.
-func (c postgres) login(user string) error {
+// Login requests TLS, which the server refuses, and sends a password if required.
+func (c Postgres) Login(user string) error {
 	const sslRequest, version3 = 80877103, 3 << 16
 	if err := c.send("", binary.BigEndian.AppendUint32(nil, sslRequest)); err != nil {
 		return err
@@ -80,7 +112,7 @@ func (c postgres) login(user string) error {
 }
 
 // prove answers the server's challenge (RFC 5802, 3).
-func (c postgres) prove(first, challenge, password string) error {
+func (c Postgres) prove(first, challenge, password string) error {
 	part := strings.SplitN(challenge, ",", 3)
 	if len(part) != 3 {
 		return fmt.Errorf("challenge %q", challenge)
@@ -105,8 +137,8 @@ func (c postgres) prove(first, challenge, password string) error {
 	return c.send("p", []byte(last+",p="+base64.StdEncoding.EncodeToString(proof)))
 }
 
-// query returns the single value of a query's result.
-func (c postgres) query(text string) (value string, err error) {
+// Query returns the single value of a query's result.
+func (c Postgres) Query(text string) (value string, err error) {
 	if err := c.send("Q", []byte(text+"\x00")); err != nil {
 		return "", err
 	}

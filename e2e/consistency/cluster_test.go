@@ -1,0 +1,176 @@
+package consistency
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/rig"
+	"sttcp/proxy"
+)
+
+const clientHost, witnessHost = "rc", "w1"
+
+// cluster is two gateways and a witness in front of two servers of a store. The clients are behind a router.
+type cluster struct {
+	*testing.T
+	store    store
+	lab      *lab.Lab
+	gateways []*rig.Gateway
+	servers  []*lab.Host
+}
+
+func newCluster(t *testing.T, s store) *cluster {
+	nodes := []string{"g1", "g2", witnessHost}
+	l := labtest.New(t, lab.Options{Hosts: lab.Standard(append(nodes, clientHost, "router", "s1", "s2")...)})
+	c := &cluster{T: t, store: s, lab: l, servers: []*lab.Host{l.Host("s1"), l.Host("s2")}}
+	for _, h := range c.servers {
+		c.no(c.restart(h))
+		c.no(c.load(h, ""))
+	}
+	config := rig.Config{Voters: nodes, Extra: "log: {connections: abnormal}",
+		Services: []rig.Service{{Name: s.name, Ports: fmt.Sprint(s.port), Extra: "stateful: true\n" + s.keys}}}
+	for _, name := range nodes {
+		g, err := rig.RunGateway(l.Host(name), config)
+		c.no(err)
+		if name != witnessHost {
+			c.gateways = append(c.gateways, g)
+		}
+	}
+	return c
+}
+
+// no ends the test if there is an error.
+func (c *cluster) no(err error) {
+	c.Helper()
+	if err != nil {
+		c.Fatal(err)
+	}
+}
+
+// roles waits until the clients have a primary, and returns the roles.
+func (c *cluster) roles() roles {
+	c.Helper()
+	active, err := rig.Active(c.Context(), c.gateways)
+	c.no(err)
+	primary, err := active.Primary(c.Context(), c.store.name)
+	c.no(err)
+	return roles{cluster: c, primary: c.lab.Host(primary), backup: other(c.servers, c.lab.Host(primary)), active: active, standby: other(c.gateways, active)}
+}
+
+func other[T comparable](pair []T, one T) T { return pair[1-slices.Index(pair, one)] }
+
+// restart starts a server anew, and waits until it accepts logins.
+func (c *cluster) restart(h *lab.Host) error {
+	if err := h.KillAll(); err != nil {
+		return err
+	}
+	if _, err := c.store.start(c.Context(), h); err != nil {
+		return err
+	}
+	return c.directly(h, "a login", func(database) error { return nil })
+}
+
+// directly uses a server without the gateway, until that succeeds.
+func (c *cluster) directly(h *lab.Host, what string, use func(database) error) error {
+	return lab.Until(c.Context(), what+" at "+h.Name, func() error {
+		db, err := c.store.connect(h, h.Addr4(), patientTimeout)
+		if err != nil {
+			return err
+		}
+		return errors.Join(use(db), db.Close())
+	})
+}
+
+// load replaces the data of a server.
+func (c *cluster) load(h *lab.Host, dump string) error {
+	return c.directly(h, "new data", func(db database) error { return db.load(dump) })
+}
+
+// dump returns the data of a server, when it has executed all requests that it has received.
+func (c *cluster) dump(h *lab.Host) (dump string, err error) {
+	err = c.directly(h, "a dump", func(db database) error {
+		sockets, err := h.Run(c.Context(), "ss", "-Htn", "state", "established", "state", "close-wait", fmt.Sprintf("sport = :%d", c.store.port))
+		if err != nil {
+			return err
+		}
+		for socket := range strings.Lines(sockets) {
+			if unread := strings.Fields(socket)[1]; unread != "0" {
+				return fmt.Errorf("the server has not read all requests: %s", socket)
+			}
+		}
+		dump, err = db.dump()
+		return err
+	})
+	return dump, err
+}
+
+// operate does what an operator does until both servers are up: it brings back a stale or doubtful server.
+func (c *cluster) operate() {
+	c.Helper()
+	c.no(lab.Until(c.Context(), "both servers to be up", func() error {
+		g, err := rig.Active(c.Context(), c.gateways)
+		if err != nil {
+			return err
+		}
+		st, err := g.Admin.Status(c.Context())
+		if err != nil {
+			return err
+		}
+		up := slices.DeleteFunc(slices.Clone(st.Servers), func(s proxy.ServerStatus) bool { return s.State != "up" })
+		switch {
+		case st.Starting || len(up) == 0:
+			return fmt.Errorf("%s has no server: %+v", st.Node, st.Servers)
+		case len(up) == len(c.servers):
+			return nil
+		}
+		lost := other(st.Servers, up[0])
+		c.Logf("%s is %s: %s", lost.Name, lost.State, lost.Reason)
+		if err = c.bringBack(g, c.lab.Host(lost.Name)); err != nil {
+			c.Logf("the operator begins again: %v", err) // the virtual IP may have moved meanwhile
+		}
+		return err
+	}))
+}
+
+// bringBack gives a server a copy of the other one's data, by the steps in docs/OPERATIONS.md.
+func (c *cluster) bringBack(g *rig.Gateway, h *lab.Host) error {
+	// The old program may still have requests to execute. The health checks must find its end, or they would take
+	// the new one for a restart after the copy.
+	if err := errors.Join(h.KillAll(), c.waitStale(g, h, false), c.restart(h), c.waitStale(g, h, true)); err != nil {
+		return err
+	}
+	if _, err := g.Command(c.Context(), "service", "freeze", c.store.name); err != nil {
+		return err
+	}
+	dump, err := c.dump(other(c.servers, h))
+	if err != nil {
+		return err
+	}
+	if err := c.load(h, dump); err != nil {
+		return err
+	}
+	_, err = g.Command(c.Context(), "server", "ready", h.Name)
+	return err
+}
+
+// waitStale waits until a server is stale, and its health checks have a result.
+func (c *cluster) waitStale(g *rig.Gateway, h *lab.Host, healthy bool) error {
+	ctx, cancel := context.WithTimeout(c.Context(), patientTimeout)
+	defer cancel()
+	return lab.Until(ctx, fmt.Sprintf("%s to be stale, healthy: %v", h.Name, healthy), func() error {
+		servers, err := g.Admin.Servers(ctx)
+		if err != nil {
+			return err
+		}
+		if !slices.ContainsFunc(servers, func(s proxy.ServerStatus) bool { return s.Name == h.Name && s.State == "stale" && s.Healthy == healthy }) {
+			return fmt.Errorf("the servers are %+v", servers)
+		}
+		return nil
+	})
+}

@@ -1,0 +1,211 @@
+// Package consistency checks, in the manner of Jepsen, that a stateful service behaves like one server, whatever
+// fails. Clients with pools of connections use Redis or PostgreSQL behind a cluster of gateways. In each round
+//
+//  1. the clients start with empty servers,
+//  2. random faults happen, and at last a server is lost,
+//  3. an operator repairs everything and brings back stale and doubtful servers, while the clients continue,
+//  4. a client reads all keys, and porcupine checks that the history is linearizable.
+//
+// A run lasts 15 seconds, with STTCP_FULL=1 twenty minutes, or as long as STTCP_DURATION says. It logs the seed
+// of its rounds; STTCP_SEED=N repeats their workloads and faults, but not the timing of their packets.
+package consistency
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"testing"
+	"time"
+
+	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
+)
+
+const (
+	// A patient client outwaits a failover. An impatient one closes connections with requests under way.
+	patientTimeout   = 5 * time.Second
+	impatientTimeout = 300 * time.Millisecond
+	// enough is the number of answers that shows that the clients are served.
+	enough = 200
+)
+
+// round is a workload with its faults.
+type round struct {
+	number   int
+	seed     uint64 // of the clients
+	workload workload
+	timeout  time.Duration
+	steps    []step
+	loss     fault // the last fault
+}
+
+// step is a fault that happens for some time.
+type step struct {
+	fault
+	lasts    time.Duration
+	overlaps bool // the repair comes only after the loss of a server
+}
+
+func (r round) String() string {
+	text := fmt.Sprintf("round %d: %s with a timeout of %v", r.number, r.workload.name, r.timeout)
+	for _, s := range r.steps {
+		text += fmt.Sprintf("; %s for %v", s.name, s.lasts)
+		if s.overlaps {
+			text += " and on"
+		}
+	}
+	return text + "; lost: " + r.loss.name
+}
+
+// newRound chooses a round. Every eighth one, beginning with the first, is the simplest way to reorder writes:
+// the backup finds requests on all connections of a pool after a pause, and later becomes the primary.
+func newRound(number int, random *rand.Rand) round {
+	r := round{number: number, seed: random.Uint64()}
+	if number%8 == 1 {
+		r.workload, r.timeout, r.loss = blind, patientTimeout, primaryKilled
+		r.steps = slices.Repeat([]step{{fault: backupPaused, lasts: 100 * time.Millisecond}}, 3)
+		return r
+	}
+	r.workload, r.loss = pick(random, workloads), pick(random, losses)
+	r.timeout = pick(random, []time.Duration{patientTimeout, patientTimeout, impatientTimeout})
+	upTo := func(milliseconds int) time.Duration {
+		return time.Duration(1+random.IntN(milliseconds)) * time.Millisecond
+	}
+	for range 1 + random.IntN(3) {
+		s := step{fault: pick(random, hiccups), lasts: upTo(400)}
+		// No gateway can compare the answers that are under way when a gateway fails, and those of races differ.
+		if random.IntN(2) == 0 && !r.workload.shared {
+			s = step{fault: pick(random, gatewayFaults), lasts: upTo(3000)}
+		}
+		r.steps = append(r.steps, s)
+	}
+	r.steps[len(r.steps)-1].overlaps = random.IntN(3) == 0
+	return r
+}
+
+// tally counts what has happened in a run.
+type tally struct {
+	rounds, succeeded, failed int
+	failovers                 int // rounds in which the backup served the clients while the primary was lost
+	takeovers                 int // rounds that ended with another active gateway
+}
+
+// hasFailovers reports whether enough histories contain a failover. Others show little: a gateway that
+// never changes the primary is linearizable too.
+func (t tally) hasFailovers() bool { return t.failovers > t.rounds/10 }
+
+func TestConsistency(t *testing.T) {
+	const spareRounds = 8 // if a busy machine has cost the backup before each failover
+	for _, s := range stores {
+		t.Run(s.name, func(t *testing.T) {
+			t.Parallel()
+			random, c := labtest.Rand(t), newCluster(t, s)
+			var sum tally
+			defer func() { t.Logf("%+v", sum) }()
+			for end := time.Now().Add(duration(t)); time.Now().Before(end); {
+				c.play(newRound(sum.rounds+1, random), &sum)
+			}
+			for i := 0; i < spareRounds && !sum.hasFailovers(); i++ {
+				c.play(newRound(sum.rounds+1, random), &sum)
+			}
+			if !sum.hasFailovers() {
+				t.Errorf("the backup has taken over in only %d of %d rounds", sum.failovers, sum.rounds)
+			}
+			if sum.failed > sum.succeeded/10 {
+				t.Errorf("%d operations have failed, and only %d succeeded", sum.failed, sum.succeeded)
+			}
+		})
+	}
+}
+
+// play runs a round and checks its history.
+func (c *cluster) play(r round, sum *tally) {
+	c.Log(r)
+	c.operate()
+	for _, server := range c.servers {
+		c.no(c.load(server, ""))
+	}
+	h := newHistory()
+	stop := c.startClients(r, h)
+	defer stop()
+	c.no(served(c.Context(), h, "before the faults"))
+	before := c.roles()
+	failover := before.suffer(r, h)
+	c.operate()
+	c.no(served(c.Context(), h, "after the repair"))
+	after := c.roles()
+	stop()
+	succeeded, failed := h.counts()
+	sum.rounds, sum.succeeded, sum.failed = sum.rounds+1, sum.succeeded+succeeded, sum.failed+failed
+	if failover && after.primary != before.primary {
+		sum.failovers++
+	}
+	if after.active != before.active {
+		sum.takeovers++
+	}
+	c.Logf("%d operations succeeded, %d failed; primary %s, then %s; active %s, then %s", succeeded, failed,
+		before.primary.Name, after.primary.Name, before.active.Host.Name, after.active.Host.Name)
+	c.no(errors.Join(c.readAll(h), h.check()))
+}
+
+// suffer causes the faults of a round and repairs them. It reports whether the clients were served without the lost
+// server. They need not be: the other server may be stale or doubtful, or an overlapping fault prevents it.
+func (r roles) suffer(plan round, h *history) (survived bool) {
+	var repairs []func() error
+	begin := func(f fault) (repair func() error) {
+		repair, err := f.begin(r)
+		r.no(err)
+		r.Logf("%.4f %s", time.Since(h.began).Seconds(), f.name)
+		return repair
+	}
+	await := func(limit time.Duration) bool {
+		ctx, cancel := context.WithTimeout(r.Context(), limit)
+		defer cancel()
+		return served(ctx, h, "during the faults") == nil
+	}
+	for _, s := range plan.steps {
+		repair := begin(s.fault)
+		time.Sleep(s.lasts)
+		if s.overlaps {
+			repairs = append(repairs, repair)
+			continue
+		}
+		r.no(repair())
+		await(time.Second) // the next fault comes even if the clients still wait
+	}
+	repairs = append(repairs, begin(plan.loss))
+	survived = await(patientTimeout)
+	for _, repair := range repairs {
+		r.no(repair())
+	}
+	return survived
+}
+
+// served waits until the clients have got enough further answers.
+func served(ctx context.Context, h *history, when string) error {
+	before, _ := h.counts()
+	return lab.Until(ctx, "answers "+when, func() error {
+		if now, _ := h.counts(); now-before < enough {
+			return fmt.Errorf("the clients have got %d of %d", now-before, enough)
+		}
+		return nil
+	})
+}
+
+// duration returns the time after which no further round begins.
+func duration(t *testing.T) time.Duration {
+	if text := os.Getenv("STTCP_DURATION"); text != "" {
+		d, err := time.ParseDuration(text)
+		if err != nil {
+			t.Fatalf("STTCP_DURATION: %v", err)
+		}
+		return d
+	}
+	if os.Getenv("STTCP_FULL") == "1" {
+		return 20 * time.Minute
+	}
+	return 15 * time.Second
+}

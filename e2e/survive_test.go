@@ -49,13 +49,15 @@ var scenarios = []string{
 	"redis      link  backup   ipv4  source-client  vip     stateful   offload     bbr  ",
 }
 
-// more contains further faults of servers and of the client's network, with one scenario each.
+// more contains further faults of servers and of the network, with one scenario each.
 var more = []string{
 	"download200  kill  primary  ipv4  source-vip     vip     stateful   offload  cubic",
 	"keepalive  hang    primary  ipv4  source-vip     vip     stateful   offload  bbr  ",
 	"download   silent  primary  ipv6  source-client  vip     stateless  offload  bbr  ",
 	"download   kill    primary  ipv4  source-client  routed  stateful   offload  bbr  lossy",
 	"redis      link    primary  ipv4  source-vip     routed  stateless  offload  bbr  lossy",
+	"download   kill    primary  ipv4  source-vip     vip     stateless  offload  cubic  far-client",
+	"redis      kill    primary  ipv4  source-vip     vip     stateful   offload  bbr  far-backup",
 	"upload     kill    primary  ipv6  source-client  routed  stateful   offload  bbr  ",
 	"upload     link    backup   ipv4  source-vip     vip     stateless  offload  cubic",
 }
@@ -185,6 +187,12 @@ func survive(t *testing.T, s setting, share float64) {
 	ld := s.load()
 	w.serve(ld.serve)
 	s.routes(w)
+	if s.has("far-client") {
+		w.no(w.lab.Host(client).Delay(20 * time.Millisecond))
+	}
+	if s.has("far-backup") {
+		w.no(w.lab.Host("s2").Delay(5 * time.Millisecond))
+	}
 	w.start(rig.Config{Services: []rig.Service{s.service(w, ld)}})
 	if s.has("lossy") {
 		w.no(w.lab.Host(client).DropRandom(1))

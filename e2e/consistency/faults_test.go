@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 
-	"golang.org/x/sys/unix"
-
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
 )
@@ -24,8 +22,8 @@ type fault struct {
 }
 
 var (
-	backupPaused  = fault{"backup paused", func(r roles) (func() error, error) { return pause(r.backup) }}
-	primaryPaused = fault{"primary paused", func(r roles) (func() error, error) { return pause(r.primary) }}
+	backupPaused  = fault{"backup paused", func(r roles) (func() error, error) { return r.backup.Pause() }}
+	primaryPaused = fault{"primary paused", func(r roles) (func() error, error) { return r.primary.Pause() }}
 	backupCutOff  = fault{"backup cut off", func(r roles) (func() error, error) { return r.backup.Isolate() }}
 	primaryCutOff = fault{"primary cut off", func(r roles) (func() error, error) { return r.primary.Isolate() }}
 	backupKilled  = fault{"backup killed", func(r roles) (func() error, error) { return r.kill(r.backup) }}
@@ -43,7 +41,7 @@ var losses = []fault{primaryKilled, primaryKilled, primaryPaused, primaryCutOff,
 // gatewayFaults cause a takeover if they last long enough.
 var gatewayFaults = []fault{
 	{"active gateway killed", func(r roles) (func() error, error) { return crash(r.active) }},
-	{"active gateway paused", func(r roles) (func() error, error) { return pause(r.active.Host) }},
+	{"active gateway paused", func(r roles) (func() error, error) { return r.active.Host.Pause() }},
 	{"active gateway cut off", func(r roles) (func() error, error) { return r.active.Host.Isolate() }},
 	{"active gateway parted from the primary", func(r roles) (func() error, error) { return part(r.active.Host, r.primary) }},
 	{"active gateway parted from the backup", func(r roles) (func() error, error) { return part(r.active.Host, r.backup) }},
@@ -52,11 +50,6 @@ var gatewayFaults = []fault{
 	}},
 	{"standby cut off", func(r roles) (func() error, error) { return r.standby.Host.Isolate() }},
 	{"switchover", switchover},
-}
-
-// pause stops the programs of a host. Its kernel continues.
-func pause(h *lab.Host) (repair func() error, err error) {
-	return func() error { return h.SignalAll(unix.SIGCONT) }, h.SignalAll(unix.SIGSTOP)
 }
 
 // kill kills the programs of a server. The repair starts them with the data that they had.

@@ -1,6 +1,7 @@
 package lab
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -80,6 +81,8 @@ type Host struct {
 	Spec
 	Lab       *Lab
 	Namespace string // for `ip netns exec`
+
+	relayPort string // the bridge port of a delayed cable; empty without a delay
 }
 
 // interfaceSysctls make addresses usable at once, and a host independent of the machine's settings.
@@ -230,16 +233,16 @@ func (h *Host) Sysctl(settings ...string) error {
 }
 
 // Unplug pulls the host's cable out of the switch. The host's interface has no carrier then.
-func (h *Host) Unplug() (repair func() error, err error) { return h.breakCable("down", "up") }
+func (h *Host) Unplug() (repair func() error, err error) { return h.breakPort(h.port(0), "down", "up") }
 
 // Isolate makes the switch drop all frames from and to the host. The interface keeps its carrier.
 func (h *Host) Isolate() (repair func() error, err error) {
-	return h.breakCable("nomaster", fmt.Sprintf("master net%d", h.Networks[0]))
+	return h.breakPort(cmp.Or(h.relayPort, h.port(0)), "nomaster", fmt.Sprintf("master net%d", h.Networks[0]))
 }
 
-// breakCable changes the switch's end of the first cable, until repair is called.
-func (h *Host) breakCable(fault, normal string) (repair func() error, err error) {
-	set := func(state string) error { return h.Lab.net.IP("link set %s %s", h.port(0), state) }
+// breakPort changes an interface of the switch, until repair is called.
+func (h *Host) breakPort(port, fault, normal string) (repair func() error, err error) {
+	set := func(state string) error { return h.Lab.net.IP("link set %s %s", port, state) }
 	return func() error { return set(normal) }, set(fault)
 }
 

@@ -1,6 +1,6 @@
 // Package lab builds a small network on one machine, with real kernels: each host is a network
 // namespace, and the switches (Linux bridges) between them are in one more. Tests start programs
-// in the hosts, break cables, and capture packets.
+// in the hosts, break or delay cables, and capture packets.
 //
 //	l, err := lab.New(lab.Options{Hosts: lab.Standard("client", "g1", "s1")})
 //	defer l.Close()
@@ -46,8 +46,9 @@ type Lab struct {
 	Dir   string
 	Hosts []*Host
 
-	opt Options
-	net *Host // namespace with the bridges
+	opt     Options
+	net     *Host      // namespace with the bridges
+	sockets []*os.File // of the relays that delay cables
 }
 
 // labs counts the labs of this process.
@@ -135,7 +136,12 @@ func (l *Lab) Host(name string) *Host {
 }
 
 // Close ends all programs and removes everything that the lab made.
-func (l *Lab) Close() error { return remove(filepath.Base(l.Dir)) }
+func (l *Lab) Close() error {
+	for _, s := range l.sockets {
+		_ = s.Close() // fails if the lab was closed before
+	}
+	return remove(filepath.Base(l.Dir))
+}
 
 func remove(id string) error {
 	var errs []error

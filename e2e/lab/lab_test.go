@@ -19,6 +19,7 @@ import (
 
 	"sttcp/e2e/lab"
 	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/rig/content"
 )
 
 // TestMain is also the program that TestKilledMaker starts and kills.
@@ -114,6 +115,34 @@ func TestNetwork(t *testing.T) {
 	}
 	if _, err := rc.Run(t.Context(), "ping", "-c1", "-W1", s1.Addr4().String()); err == nil {
 		t.Error("a ping passes a cable that loses nearly everything")
+	}
+}
+
+// TestDelay checks that a delayed cable delays, carries large frames, and can still be broken.
+func TestDelay(t *testing.T) {
+	t.Parallel()
+	const delay = 20 * time.Millisecond
+	l := labtest.New(t, lab.Options{Hosts: lab.Standard("client", "s1")})
+	s1 := l.Host("s1")
+	listen(t, s1)
+	check(t, s1.Delay(delay))
+	for _, fault := range []func() (func() error, error){s1.Unplug, s1.Isolate} {
+		c := dial(t, l.Host("client"), s1.Addr4())
+		began := time.Now()
+		check(t, answers(c, 10*time.Second))
+		if took := time.Since(began); took < 2*delay { // a busy machine cannot make it shorter
+			t.Errorf("a round trip took only %v", took)
+		}
+		sent := content.Content{Size: 1 << 20}
+		go func() { _, _ = io.Copy(c, sent.Reader()) }() // an error shows as missing data
+		check(t, sent.Check(c))
+		repair, err := fault()
+		check(t, err)
+		if err := answers(c, 10*delay); !errors.Is(err, os.ErrDeadlineExceeded) {
+			t.Fatalf("read over a broken cable: %v", err)
+		}
+		check(t, repair())
+		check(t, answers(c, 10*time.Second))
 	}
 }
 

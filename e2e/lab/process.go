@@ -110,6 +110,11 @@ func (h *Host) SignalAll(sig unix.Signal) error {
 	return err
 }
 
+// Pause stops all programs of the host, until repair is called. The host's kernel still acknowledges data.
+func (h *Host) Pause() (repair func() error, err error) {
+	return func() error { return h.SignalAll(unix.SIGCONT) }, h.SignalAll(unix.SIGSTOP)
+}
+
 // KillAll kills all programs of the host, and returns when none is left.
 func (h *Host) KillAll() error { return h.kill(func(int) bool { return true }) }
 

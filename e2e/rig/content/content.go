@@ -39,6 +39,26 @@ func (zeros) Read(p []byte) (int, error) {
 	return len(p), nil
 }
 
+// Invert returns a stream in which the bytes at some offsets have all their bits inverted.
+func Invert(r io.Reader, offsets []int64) io.Reader { return &inverter{r: r, offsets: offsets} }
+
+type inverter struct {
+	r       io.Reader
+	offsets []int64
+	read    int64 // bytes so far
+}
+
+func (v *inverter) Read(p []byte) (int, error) {
+	n, err := v.r.Read(p)
+	for _, offset := range v.offsets {
+		if i := offset - v.read; 0 <= i && i < int64(n) {
+			p[i] ^= 0xff
+		}
+	}
+	v.read += int64(n)
+	return n, err
+}
+
 // SHA256 returns the hash of the whole stream.
 func (c Content) SHA256() string {
 	return Hash(func(w io.Writer) { _, _ = io.Copy(w, c.Reader()) }) // the reader and the hash return no errors

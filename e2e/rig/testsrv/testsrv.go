@@ -5,6 +5,8 @@
 //	privileged                answers whether the client's port is below 1024
 //	echo                      sends back everything that follows
 //	send BYTES DURATION SEED  sends that content, evenly spread over the duration
+//	invert OFFSET             inverts, from now on, the byte at this offset of each content that it sends
+//	urgent                    waits for a byte of urgent data, and sends it back as urgent data
 //	recv BYTES                reads that many, answers their SHA-256
 //	wait DURATION             neither reads nor writes for so long
 //	idle DURATION             closes, from now on, if no line comes for so long
@@ -19,6 +21,7 @@ package testsrv
 
 import (
 	"bufio"
+	"context"
 	"errors"
 	"fmt"
 	"hash/crc32"
@@ -31,6 +34,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"sttcp/e2e/lab"
 	"sttcp/e2e/rig/content"
 )
 
@@ -78,10 +82,11 @@ type conn struct {
 	r      *bufio.Reader
 	server *server
 
-	rate  float64       // bytes per second, 0: no limit
-	idle  time.Duration // close the connection after this time without a line; 0: never
-	cut   string        // how to end the next content early; empty: send all of it
-	cutAt int64
+	rate     float64       // bytes per second, 0: no limit
+	idle     time.Duration // close the connection after this time without a line; 0: never
+	cut      string        // how to end the next content early; empty: send all of it
+	cutAt    int64
+	inverted []int64 // offsets in each content
 }
 
 // errEnd closes a connection as its client has requested.
@@ -137,6 +142,12 @@ func (c *conn) do(command, arg string) (err error) {
 		err = errors.Join(errEnd, err)
 	case "send":
 		err = c.send(arg)
+	case "invert":
+		var offset int64
+		_, err = fmt.Sscan(arg, &offset)
+		c.inverted = append(c.inverted, offset)
+	case "urgent":
+		err = c.echoUrgent()
 	case "recv":
 		err = c.receive(arg)
 	case "wait":
@@ -159,6 +170,15 @@ func (c *conn) do(command, arg string) (err error) {
 		err = fmt.Errorf("unknown command %q", command)
 	}
 	return err
+}
+
+// echoUrgent sends a byte of urgent data back.
+func (c *conn) echoUrgent() error {
+	b, err := lab.ReceiveUrgent(context.Background(), c.TCPConn)
+	if err != nil {
+		return err
+	}
+	return lab.SendUrgent(c.TCPConn, b)
 }
 
 // receive reads data and answers with their hash.
@@ -203,7 +223,7 @@ func (c *conn) send(arg string) error {
 	}
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
-	start, stream := time.Now(), what.Reader()
+	start, stream := time.Now(), content.Invert(what.Reader(), c.inverted)
 	for sent := int64(0); sent < last; {
 		due := last
 		if passed := time.Since(start); passed < over {

@@ -1,0 +1,279 @@
+package e2e
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net/http"
+	"net/netip"
+	"os"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/rig"
+	"sttcp/e2e/rig/content"
+)
+
+const (
+	fileSize = 512 << 10 // bytes
+	// fileTime is about how long a server takes to send a file.
+	fileTime = 2 * time.Second
+	// primaryAway is how long a primary is cut off or paused if clients may need it back. It exceeds lag.limit.
+	primaryAway = 3 * time.Second
+)
+
+// trial describes downloads that meet a failover.
+type trial struct {
+	name        string
+	differ      bool // the servers have different files
+	loss        int  // percentage of the frames that the cables of the client and of each server drop
+	short, full int  // downloads of each protocol that meet a failover
+}
+
+var trials = []trial{
+	{name: "different files", differ: true, short: 15, full: 200},
+	{name: "equal files", short: 15, full: 200},
+	{name: "lossy", loss: 2, short: 5, full: 50},
+}
+
+// mustBeExact reports whether the backup must complete each download.
+func (t trial) mustBeExact() bool { return !t.differ && t.loss == 0 }
+
+// primaryFaults happen to the primary. undo is nil if the primary cannot continue its connections.
+var primaryFaults = []struct {
+	name string
+	act  func(*lab.Host) (undo func() error, err error)
+}{
+	{"killed", func(h *lab.Host) (func() error, error) { return nil, h.KillAll() }},
+	{"cut off", (*lab.Host).Isolate},
+	{"paused", (*lab.Host).Pause},
+}
+
+// fileProtocols get a file.
+var fileProtocols = []struct {
+	name string
+	port uint16
+	get  func(*rig.Conn, *transfer) ([]byte, error)
+}{
+	{"http", 80, getWithLength},
+	{"raw", 9000, getUntilFIN},
+}
+
+// TestDownloads makes the primary fail during many downloads, each at another point. A client must get exactly one
+// server's file, or an error. If the files are equal and the network drops nothing, it must get the file.
+func TestDownloads(t *testing.T) {
+	random := labtest.Rand(t)
+	for _, trial := range trials {
+		want, atOnce, seed := trial.short, 7, random.Uint64()
+		if full() {
+			want, atOnce = trial.full, min(40, trial.full/len(primaryFaults)+3)
+		}
+		t.Run(trial.name, func(t *testing.T) {
+			t.Parallel()
+			random, sums := rand.New(rand.NewPCG(seed, 0)), make([]tally, len(fileProtocols))
+			for round := 0; slices.ContainsFunc(sums, func(s tally) bool { return s.all() < want }); round++ {
+				if round > 3*want/atOnce+3 {
+					t.Fatalf("too few downloads have met a failover: %+v", sums)
+				}
+				fault := primaryFaults[round%len(primaryFaults)]
+				t.Run(fault.name, func(t *testing.T) {
+					for _, d := range trial.run(t, trial.plan(random, atOnce), fault.act) {
+						trial.check(t, d, &sums[d.protocol])
+					}
+				})
+			}
+			for i, p := range fileProtocols {
+				t.Logf("%s: %d downloads have met a failover: %+v", p.name, sums[i].all(), sums[i])
+			}
+		})
+	}
+}
+
+// transfer is one download.
+type transfer struct {
+	number   int
+	protocol int // index in fileProtocols
+	late     time.Duration
+	original content.Content // the file of s1
+	// changed are the offsets at which the file of s2 differs: a random one, and the last one. The last byte shows
+	// which server has sent the end; without it, any mixture would be equal to one of the files.
+	changed []int64
+
+	got          []byte
+	err          error
+	began, ended time.Time
+	met          bool // the fault has happened during the download
+}
+
+// plan returns count downloads of each protocol. They begin at random times within fileTime.
+func (t trial) plan(random *rand.Rand, count int) (list []*transfer) {
+	for i := range count * len(fileProtocols) {
+		d := &transfer{number: i, protocol: i % len(fileProtocols), late: time.Duration(random.Int64N(int64(fileTime))),
+			original: content.Content{Seed: random.Uint64(), Size: fileSize}}
+		if t.differ {
+			d.changed = []int64{random.Int64N(fileSize - 1), fileSize - 1}
+		}
+		list = append(list, d)
+	}
+	return list
+}
+
+// file returns the file of a server.
+func (d *transfer) file(server string) []byte {
+	var changed []int64
+	if server == "s2" {
+		changed = d.changed
+	}
+	data, _ := io.ReadAll(content.Invert(d.original.Reader(), changed)) // the reader returns no errors
+	return data
+}
+
+// run runs downloads in a new world. The fault happens to the primary when the last one has begun.
+func (t trial) run(test *testing.T, list []*transfer, fault func(*lab.Host) (func() error, error)) []*transfer {
+	w := newWorld(test, lab.Options{NoOffloads: t.loss > 0}) // with offloads, one frame has many segments
+	w.serveFiles(list)
+	w.start(rig.Config{Services: []rig.Service{{Name: "http", Ports: "80"}, {Name: "raw", Ports: "9000"}}})
+	if t.loss > 0 {
+		for _, host := range []string{client, "s1", "s2"} {
+			w.no(w.lab.Host(host).DropRandom(t.loss))
+		}
+	}
+	var downloads sync.WaitGroup
+	defer downloads.Wait()
+	for _, d := range list {
+		downloads.Go(func() { d.download(w) })
+	}
+	time.Sleep(fileTime)
+	primary, struck := w.busiestPrimary(), time.Now()
+	undo, err := fault(primary)
+	w.no(err)
+	if undo != nil && !t.mustBeExact() { // a client waits for a primary that the backup cannot replace
+		time.Sleep(primaryAway)
+		w.no(undo())
+	}
+	downloads.Wait()
+	for _, d := range list {
+		d.met = d.began.Before(struck) && d.ended.After(struck)
+	}
+	return list
+}
+
+// serveFiles starts nginx with the files of the downloads, and the test server, on both servers.
+func (w *world) serveFiles(list []*transfer) {
+	w.Helper()
+	modified := time.Now() // the same on both servers, because nginx sends it
+	for _, name := range []string{"s1", "s2"} {
+		h := w.lab.Host(name)
+		w.no(os.Mkdir(h.File("site"), 0o755))
+		for _, d := range list {
+			path := fmt.Sprintf("%s/%d", h.File("site"), d.number)
+			w.no(errors.Join(os.WriteFile(path, d.file(name), 0o644), os.Chtimes(path, modified, modified)))
+		}
+		_, err := rig.StartNginx(w.ctx, h, h.File("site"), fmt.Sprintf("limit_rate %d; output_buffers 1 8k;", int(fileSize/fileTime.Seconds())))
+		w.no(err)
+	}
+	w.serve(testServer(9000))
+}
+
+// busiestPrimary returns the server that is the primary of most connections.
+func (w *world) busiestPrimary() *lab.Host {
+	w.Helper()
+	servers, err := w.gw.Admin.Servers(w.ctx)
+	w.no(err)
+	primaries := map[string]int{}
+	for _, s := range servers {
+		primaries[s.Name] += s.Primaries
+	}
+	if primaries["s2"] > primaries["s1"] {
+		return w.lab.Host("s2")
+	}
+	return w.lab.Host("s1")
+}
+
+// download gets the file on a new connection, and records the result.
+func (d *transfer) download(w *world) {
+	time.Sleep(d.late)
+	defer func() { d.ended = time.Now() }()
+	ctx, cancel := context.WithTimeout(w.ctx, patience/3)
+	defer cancel()
+	protocol := fileProtocols[d.protocol]
+	c, err := rig.Dial(ctx, w.lab.Host(client), netip.AddrPortFrom(lab.VIP4, protocol.port))
+	if d.began, d.err = time.Now(), err; err != nil {
+		return
+	}
+	defer func() { _ = c.Close() }()
+	if d.err = c.SetDeadline(time.Now().Add(patience / 3)); d.err == nil {
+		d.got, d.err = protocol.get(c, d)
+	}
+}
+
+// getWithLength gets a file from nginx. Content-Length shows the client if the file is incomplete.
+func getWithLength(c *rig.Conn, d *transfer) ([]byte, error) {
+	r, err := c.Get(fmt.Sprintf("/%d", d.number))
+	if err != nil {
+		return nil, err
+	}
+	if r.StatusCode != http.StatusOK || r.ContentLength != fileSize {
+		return nil, fmt.Errorf("%w answer: %s, %d bytes", content.ErrWrong, r.Status, r.ContentLength)
+	}
+	return io.ReadAll(r.Body)
+}
+
+// getUntilFIN gets a file from the test server. As in FTP, only a reset shows the client that it is incomplete.
+func getUntilFIN(c *rig.Conn, d *transfer) ([]byte, error) {
+	request := ""
+	for _, offset := range d.changed {
+		request += fmt.Sprintf("@s2 invert %d\n", offset)
+	}
+	if err := c.Send("%ssend %d %v %d\nend fin", request, fileSize, fileTime, d.original.Seed); err != nil {
+		return nil, err
+	}
+	return io.ReadAll(c.Reader)
+}
+
+// tally counts the results of downloads.
+type tally struct{ exact, errors, hangs, wrong int }
+
+func (t tally) all() int { return t.exact + t.errors + t.hangs + t.wrong }
+
+// check checks the result of a download, and counts it if it has met the fault.
+func (t trial) check(test *testing.T, d *transfer, sum *tally) {
+	if !d.met {
+		sum = new(tally)
+	}
+	first, second := d.file("s1"), d.file("s2")
+	isPrefix := bytes.HasPrefix(first, d.got) || bytes.HasPrefix(second, d.got)
+	isShort := d.err == nil && len(d.got) < fileSize
+	result := fmt.Sprintf("%s download %d: %d of %d bytes, error: %v", fileProtocols[d.protocol].name, d.number, len(d.got), fileSize, d.err)
+	switch {
+	case !isPrefix || isShort || errors.Is(d.err, content.ErrWrong):
+		sum.wrong++
+		test.Errorf("WRONG: %s; equal to s1's file up to %d, to s2's up to %d", result, commonPrefix(d.got, first), commonPrefix(d.got, second))
+	case errors.Is(d.err, os.ErrDeadlineExceeded):
+		sum.hangs++
+		test.Errorf("hang: %s", result)
+	case d.err != nil && t.mustBeExact():
+		sum.errors++
+		test.Error(result)
+	case d.err != nil:
+		sum.errors++
+		test.Log(result)
+	default:
+		sum.exact++
+	}
+}
+
+// commonPrefix returns the number of equal bytes at the beginning.
+func commonPrefix(a, b []byte) (n int) {
+	for n < min(len(a), len(b)) && a[n] == b[n] {
+		n++
+	}
+	return n
+}

@@ -18,6 +18,8 @@ type kind struct {
 	name string
 	// session connects, and sends requests until the client's end or a failure.
 	session func(ctx context.Context, u *user) error
+	// differs means that the servers can answer differently, so that a connection may end with its server.
+	differs bool
 }
 
 // user is one client. After a failure it connects again, as users do.
@@ -73,7 +75,7 @@ func (u *user) fail(err error) {
 	if op := new(net.OpError); errors.As(err, &op) && op.Op == "dial" && u.place.away.Load() {
 		return // a direct client gets EHOSTUNREACH, the gateway's client a refusal
 	}
-	if errors.Is(err, unix.EHOSTUNREACH) {
+	if errors.Is(err, unix.EHOSTUNREACH) && !u.promised {
 		return // no failure: the client's own cable is unplugged
 	}
 	u.failures++

@@ -11,7 +11,9 @@
 // (places_test.go) and an event (events_test.go), for all kinds of clients
 // (script_test.go). The lists are easy to extend. The gateway fails where its
 // clients see more failures than those of the better alternative, or a stall
-// that is more than two seconds longer, or a wrong byte.
+// that is more than two seconds longer, or a wrong byte. Clients whose servers
+// answer alike must see no failure at all when one server is lost. Only a stall
+// gets a second attempt.
 //
 // `go test` runs each network and machine once, with the events that are marked as a sample.
 // STTCP_FULL=1 runs each pair of values. TestRealServers does the same to nginx, sshd, telnetd and
@@ -53,12 +55,12 @@ func TestControl(t *testing.T) {
 			if s.passed() {
 				t.Skipf("passed before: it is in %s", os.Getenv("STTCP_PASSED"))
 			}
-			err := s.compare(t)
-			if err != nil && !errors.Is(err, errWrong) {
-				t.Logf("once more, because a stall can be chance on a busy machine: %v", err)
-				err = s.compare(t)
+			errs := s.compare(t)
+			if onlyStalls(errs) {
+				t.Logf("once more, because a stall can be chance on a busy machine: %v", errors.Join(errs...))
+				errs = s.compare(t)
 			}
-			if err != nil {
+			if err := errors.Join(errs...); err != nil {
 				t.Fatalf("%v\nrepeat it: STTCP_SCENARIOS=%v go test ./e2e/control -run TestControl", err, s)
 			}
 			s.pass(t)
@@ -66,9 +68,9 @@ func TestControl(t *testing.T) {
 	}
 }
 
-// compare makes the event happen, and returns an error if the gateway's clients were served worse than
-// others.
-func (s scenario) compare(t *testing.T) error {
+// compare makes the event happen, and returns an error for each kind of client that the gateway has served
+// worse than others.
+func (s scenario) compare(t *testing.T) (errs []error) {
 	services, clients := scripted()
 	p := &place{network: s.network, machine: s.machine, services: services, servers: []string{"s1", "s2"}}
 	p.start(t)
@@ -76,18 +78,21 @@ func (s scenario) compare(t *testing.T) error {
 		t.Fatal(err)
 	}
 	seen := p.run(t, s.event, crowd{kinds: clients, ways: s.event.ways(), each: 2, lead: time.Second})
-	var errs []error
 	for _, k := range clients {
 		if _, ok := seen[k.name][direct]; ok && k.name == "differing" {
 			delete(seen[k.name], viaHAProxy) // all direct clients use the lost server, but only some of these: compare with the direct ones
 		}
-		errs = append(errs, compare(t, s.event, k.name, seen[k.name]))
+		if err := compare(t, s.event, k.name, seen[k.name]); err != nil {
+			errs = append(errs, err)
+		}
 	}
-	err := errors.Join(errs...)
-	if err != nil {
+	if len(errs) > 0 {
 		t.Logf("the gateway's log:\n%s", p.gateway.Log())
 	}
-	return errors.Join(err, p.lab.Close())
+	if err := p.lab.Close(); err != nil {
+		t.Fatal(err)
+	}
+	return errs
 }
 
 // scenario is an event in a network.
@@ -247,7 +252,7 @@ func (p *place) run(t *testing.T, e event, c crowd) map[string]map[way]outcome {
 	end := time.Now().Add(c.lead + e.lasts + e.rest())
 	ctx, cancel := context.WithDeadline(context.Background(), end.Add(grace))
 	defer cancel()
-	users := c.users(p, e.victim, end)
+	users := c.users(p, e, end)
 	var all sync.WaitGroup
 	for _, u := range users {
 		all.Go(func() { u.work(ctx) })
@@ -261,13 +266,15 @@ func (p *place) run(t *testing.T, e event, c crowd) map[string]map[way]outcome {
 }
 
 // users creates the clients. They start one after another, in the first half of the lead.
-func (c crowd) users(p *place, victim string, end time.Time) (list []*user) {
+func (c crowd) users(p *place, e event, end time.Time) (list []*user) {
 	for _, k := range c.kinds {
 		for _, w := range c.ways {
 			for i := range c.each {
 				name := strings.ReplaceAll(fmt.Sprintf("%s-%s-%d", w, k.name, i), " ", "-")
 				late := c.lead / 2 * time.Duration(i) / time.Duration(c.each)
-				list = append(list, &user{place: p, way: w, victim: victim, kind: k, name: name, late: late, end: end})
+				u := &user{place: p, way: w, victim: e.victim, kind: k, name: name, late: late, end: end}
+				u.promised = w == viaGateway && e.survivable && !k.differs
+				list = append(list, u)
 			}
 		}
 	}

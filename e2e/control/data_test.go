@@ -22,23 +22,23 @@ var dataServers = []struct {
 }{
 	{
 		service{name: "redis", port: 6379, start: startRedis, stateful: true},
-		kind{"counters", overTCP(6379, (*user).countInRedis)}, "redis-server",
+		kind{name: "counters", session: overTCP(6379, (*user).countInRedis)}, "redis-server",
 	},
 	{
 		service{name: "postgres-trust", port: 5432, start: startScript("postgres.sh"), stateful: true},
-		kind{"counters", overTCP(5432, countInSQL("postgres"))}, "pg_ctlcluster",
+		kind{name: "counters", session: overTCP(5432, countInSQL("postgres"))}, "pg_ctlcluster",
 	},
 	{
 		service{name: "postgres-password", port: 5432, start: startScript("postgres.sh"), stateful: true},
-		kind{"counters", overTCP(5432, countInSQL("plain"))}, "pg_ctlcluster",
+		kind{name: "counters", session: overTCP(5432, countInSQL("plain"))}, "pg_ctlcluster",
 	},
 	{
 		service{name: "postgres-scram", port: 5432, start: startScript("postgres.sh"), stateful: true},
-		kind{"counters", overTCP(5432, countInSQL("app"))}, "pg_ctlcluster",
+		kind{name: "counters", session: overTCP(5432, countInSQL("app"))}, "pg_ctlcluster",
 	},
 	{
 		service{name: "php", port: 80, start: startScript("php.sh"), stateful: true, keys: "compare: {mask: ['PHPSESSID=[^;]*']}\non_divergence: ignore"},
-		kind{"sessions", func(ctx context.Context, u *user) error { return u.countInSession(ctx) }}, "php",
+		kind{name: "sessions", session: func(ctx context.Context, u *user) error { return u.countInSession(ctx) }}, "php",
 	},
 }
 

@@ -5,8 +5,6 @@ import (
 	"errors"
 	"strings"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 // event is a fault or an operator's action.
@@ -16,32 +14,33 @@ type event struct {
 	lasts  time.Duration // approximate duration of happen
 	happen func(ctx context.Context, p *place, e event) error
 
-	sample  bool   // part of every `go test`
-	real    bool   // part of TestRealServers
-	worse   string // see network.worse
-	outage  bool   // the network is down during the event
-	fatal   bool   // it ends all connections
-	proxies bool   // it affects HAProxy and the gateway themselves, so there are no direct clients
+	sample     bool   // part of every `go test`
+	real       bool   // part of TestRealServers
+	worse      string // see network.worse
+	outage     bool   // the network is down during the event
+	survivable bool   // it leaves one server alone, so that clients whose servers answer alike must see no failure
+	fatal      bool   // it ends all connections
+	proxies    bool   // it affects HAProxy and the gateway themselves, so there are no direct clients
 }
 
 var events = []event{
-	{what: "none", victim: "s1", happen: nothing},
-	{what: "killed", victim: "s1", happen: kill, sample: true, real: true},
-	{what: "killed", victim: "s2", happen: kill},
-	{what: "refusing", victim: "s1", lasts: 3 * time.Second, happen: refuse, real: true},
-	{what: "refusing", victim: "s2", lasts: 3 * time.Second, happen: refuse},
-	{what: "hung", victim: "s1", lasts: 3 * time.Second, happen: hang},
-	{what: "hung", victim: "s2", lasts: 3 * time.Second, happen: hang},
-	{what: "hung", victim: "s1", lasts: 15 * time.Second, happen: hang, real: true},
-	{what: "hung", victim: "s2", lasts: 15 * time.Second, happen: hang},
+	{what: "none", victim: "s1", happen: nothing, survivable: true},
+	{what: "killed", victim: "s1", happen: kill, survivable: true, sample: true, real: true},
+	{what: "killed", victim: "s2", happen: kill, survivable: true},
+	{what: "refusing", victim: "s1", lasts: 3 * time.Second, happen: refuse, survivable: true, real: true},
+	{what: "refusing", victim: "s2", lasts: 3 * time.Second, happen: refuse, survivable: true},
+	{what: "hung", victim: "s1", lasts: 3 * time.Second, happen: hang, survivable: true},
+	{what: "hung", victim: "s2", lasts: 3 * time.Second, happen: hang, survivable: true},
+	{what: "hung", victim: "s1", lasts: 15 * time.Second, happen: hang, survivable: true, real: true},
+	{what: "hung", victim: "s2", lasts: 15 * time.Second, happen: hang, survivable: true},
 	{what: "restarted-in-turn", victim: "s1", lasts: 3 * time.Second, happen: restartInTurn, sample: true, real: true},
-	{what: "cable-out", victim: "s1", lasts: time.Second / 2, happen: unplug, outage: true, sample: true, real: true},
-	{what: "cable-out", victim: "s2", lasts: time.Second / 2, happen: unplug, outage: true},
-	{what: "cable-out", victim: "s1", lasts: 5 * time.Second, happen: unplug, outage: true, real: true},
-	{what: "cable-out", victim: "s2", lasts: 5 * time.Second, happen: unplug, outage: true},
-	{what: "cable-out", victim: "s1", lasts: time.Minute, happen: unplug, outage: true, real: true},
-	{what: "cable-out", victim: "s2", lasts: time.Minute, happen: unplug, outage: true},
-	{what: "rebooted", victim: "s1", lasts: 3 * time.Second, happen: reboot, outage: true},
+	{what: "cable-out", victim: "s1", lasts: time.Second / 2, happen: unplug, survivable: true, outage: true, sample: true, real: true},
+	{what: "cable-out", victim: "s2", lasts: time.Second / 2, happen: unplug, survivable: true, outage: true},
+	{what: "cable-out", victim: "s1", lasts: 5 * time.Second, happen: unplug, survivable: true, outage: true, real: true},
+	{what: "cable-out", victim: "s2", lasts: 5 * time.Second, happen: unplug, survivable: true, outage: true},
+	{what: "cable-out", victim: "s1", lasts: time.Minute, happen: unplug, survivable: true, outage: true, real: true},
+	{what: "cable-out", victim: "s2", lasts: time.Minute, happen: unplug, survivable: true, outage: true},
+	{what: "rebooted", victim: "s1", lasts: 3 * time.Second, happen: reboot, survivable: true, outage: true},
 	{what: "both-rebooted", victim: "s1", lasts: 3 * time.Second, happen: rebootBoth, outage: true, fatal: true},
 	{what: "new-network-card", victim: "s1", happen: replaceCard},
 	{what: "network-away", victim: "s1", lasts: time.Second / 10, happen: unplugAll, outage: true},
@@ -54,9 +53,9 @@ var events = []event{
 	{what: "settings-changed", victim: "s1", happen: changeSettings},
 	{what: "proxy-hung", victim: "s1", lasts: 5 * time.Second, happen: hangProxies, proxies: true},
 	{what: "proxy-unplugged", victim: "s1", lasts: 2 * time.Second, happen: unplugProxies, proxies: true, outage: true},
-	{what: "proxy-away-server-killed", victim: "s1", lasts: 2 * time.Second, happen: killProxies, proxies: true, sample: true},
-	{what: "proxy-away-server-killed", victim: "s2", lasts: 10 * time.Second, happen: killProxies, proxies: true},
-	{what: "proxy-away-server-killed", victim: "s1", lasts: time.Minute, happen: killProxies, proxies: true, real: true},
+	{what: "proxy-away-server-killed", victim: "s1", lasts: 2 * time.Second, happen: killProxies, survivable: true, proxies: true, sample: true},
+	{what: "proxy-away-server-killed", victim: "s2", lasts: 10 * time.Second, happen: killProxies, survivable: true, proxies: true},
+	{what: "proxy-away-server-killed", victim: "s1", lasts: time.Minute, happen: killProxies, survivable: true, proxies: true, real: true},
 }
 
 // String returns the name of the event, such as hung-s1-15s.
@@ -98,8 +97,8 @@ func killAllButOne(ctx context.Context, p *place, e event) error {
 
 // hang stops a server's programs for some time. Its kernel continues.
 func hang(ctx context.Context, p *place, e event) error {
-	h := p.lab.Host(e.victim)
-	return errors.Join(h.SignalAll(unix.SIGSTOP), pause(ctx, e.lasts), h.SignalAll(unix.SIGCONT))
+	repair, err := p.lab.Host(e.victim).Pause()
+	return errors.Join(err, pause(ctx, e.lasts), repair())
 }
 
 // refuse makes a server refuse new connections for some time. Existing ones continue.

@@ -21,28 +21,34 @@ var ftpServers = []struct{ name, script, check, packages string }{
 }
 
 // TestFTP makes eight clients download and upload files, while servers and the gateway's process
-// are killed in turn. Each transfer uses a new connection, for which the two servers choose
+// are killed in turn, or a server hangs or is cut off. Each transfer uses a new connection, for which the two servers choose
 // different ports. No transfer may be lost.
 func TestFTP(t *testing.T) {
+	events := []event{{what: "killed", victim: "s1", happen: killServerAndGateway}}
+	if full() {
+		events = []event{
+			{what: "killed-in-turn", victim: "s1", lasts: 12 * time.Second, happen: killInTurn},
+			{what: "hung", victim: "s1", lasts: 15 * time.Second, happen: hang},
+			{what: "cable-out", victim: "s1", lasts: 5 * time.Second, happen: unplug},
+		}
+	}
 	for _, s := range ftpServers {
-		t.Run(s.name, func(t *testing.T) {
-			t.Parallel()
-			if out, err := exec.Command("sh", "-c", s.check).CombinedOutput(); err != nil {
-				t.Skipf("find programs: %v: %s (packages %s)", err, out, s.packages)
-			}
-			p := newPlace(t, []service{{name: s.name, port: 21, start: startScript(s.script)}})
-			e := event{what: "killed", victim: "s1", happen: killServerAndGateway}
-			if full() {
-				e = event{what: "killed-in-turn", victim: "s1", lasts: 12 * time.Second, happen: killInTurn}
-			}
-			refusesActiveMode(t, p)
-			seen := p.run(t, e, crowd{kinds: []kind{{"files", transfer}}, ways: []way{viaGateway}, each: 8, lead: 2 * time.Second})
-			o := seen["files"][viaGateway]
-			t.Log(o)
-			if o.failures > 0 || o.served == 0 {
-				t.Errorf("clients lost transfers: %v", o)
-			}
-		})
+		for _, e := range events {
+			t.Run(s.name+"/"+e.String(), func(t *testing.T) {
+				t.Parallel()
+				if out, err := exec.Command("sh", "-c", s.check).CombinedOutput(); err != nil {
+					t.Skipf("find programs: %v: %s (packages %s)", err, out, s.packages)
+				}
+				p := newPlace(t, []service{{name: s.name, port: 21, start: startScript(s.script)}})
+				refusesActiveMode(t, p)
+				seen := p.run(t, e, crowd{kinds: []kind{{name: "files", session: transfer}}, ways: []way{viaGateway}, each: 8, lead: 2 * time.Second})
+				o := seen["files"][viaGateway]
+				t.Log(o)
+				if o.failures > 0 || o.served == 0 {
+					t.Errorf("clients lost transfers: %v", o)
+				}
+			})
+		}
 	}
 }
 

@@ -3,8 +3,12 @@ package control
 import (
 	"errors"
 	"fmt"
+	"os"
+	"slices"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"sttcp/e2e/rig/content"
 )
@@ -15,6 +19,19 @@ const tolerance = 2 * time.Second
 // errWrong is an error that must never happen: a wrong byte, or a request that one server has executed twice.
 var errWrong = content.ErrWrong
 
+// stallError is a pause that was too long. It is the only result that a busy machine can cause by chance.
+type stallError struct{ got, best time.Duration }
+
+func (e stallError) Error() string {
+	return fmt.Sprintf("a stall of %.1f s instead of %.1f s", e.got.Seconds(), e.best.Seconds())
+}
+
+// onlyStalls reports whether there are errors, and all of them are stalls.
+func onlyStalls(errs []error) bool {
+	isOther := func(err error) bool { return !errors.As(err, new(stallError)) }
+	return len(errs) > 0 && !slices.ContainsFunc(errs, isOther)
+}
+
 // outcome is the result of one or more clients.
 type outcome struct {
 	served   int           // requests and parts of streams
@@ -22,6 +39,7 @@ type outcome struct {
 	first    error         // the first failure
 	wrong    error         // the first errWrong
 	stall    time.Duration // the longest time without being served
+	promised bool          // the README promises that these clients see no failure
 }
 
 // add returns the combined result.
@@ -32,6 +50,7 @@ func (o outcome) add(other outcome) outcome {
 	if o.wrong == nil {
 		o.wrong = other.wrong
 	}
+	o.promised = o.promised || other.promised
 	o.served, o.failures, o.stall = o.served+other.served, o.failures+other.failures, max(o.stall, other.stall)
 	return o
 }
@@ -52,9 +71,9 @@ func (o outcome) better(than outcome) bool {
 	return o.stall < than.stall
 }
 
-// worse returns an error if the gateway's clients were served worse than those of the best alternative. TCP
-// may retransmit as long after an outage as the outage lasted (RFC 6298, 5.5). So if even the best
-// alternative stalled during the whole outage, a stall of twice its length is accepted.
+// worse returns an error if the gateway's clients were served worse than the README promises, or worse than those
+// of the best alternative. TCP may retransmit as long after an outage as the outage lasted (RFC 6298, 5.5). So if
+// even the best alternative stalled during the whole outage, a stall of twice its length is accepted.
 func worse(outage time.Duration, gateway outcome, others ...outcome) error {
 	best := others[0]
 	for _, r := range others[1:] {
@@ -69,12 +88,14 @@ func worse(outage time.Duration, gateway outcome, others ...outcome) error {
 	switch {
 	case gateway.wrong != nil:
 		return gateway.wrong
+	case gateway.promised && gateway.failures > 0:
+		return fmt.Errorf("%d failures of clients that must survive this, the first: %w", gateway.failures, gateway.first)
 	case gateway.served == 0:
 		return errors.New("nobody was served")
-	case gateway.failures > best.failures+best.failures/10: // tolerate random differences of a tenth
+	case gateway.failures > best.failures:
 		return fmt.Errorf("%d failures instead of %d, the first: %w", gateway.failures, best.failures, gateway.first)
 	case gateway.stall > stall+tolerance:
-		return fmt.Errorf("a stall of %.1f s instead of %.1f s", gateway.stall.Seconds(), best.stall.Seconds())
+		return stallError{gateway.stall, best.stall}
 	}
 	return nil
 }
@@ -95,7 +116,9 @@ func TestWorse(t *testing.T) {
 		{"as good as the better one", good, []outcome{bad, good}, 0, false},
 		{"no better than the worse one", bad, []outcome{bad, good}, 0, true},
 		{"a failure weighs more than a stall", bad, []outcome{bad, slow}, 0, true},
-		{"as many failures, nearly", outcome{served: 9, failures: 22}, []outcome{{served: 9, failures: 20}}, 0, false},
+		{"as many failures", bad, []outcome{bad}, 0, false},
+		{"one more failure", outcome{served: 9, failures: 21}, []outcome{{served: 9, failures: 20}}, 0, true},
+		{"fewer failures, but none was promised", outcome{served: 9, failures: 1, promised: true}, []outcome{{served: 9, failures: 20}}, 0, true},
 		{"slower", slow, []outcome{good}, 0, true},
 		{"not much slower", outcome{served: 9, stall: 2 * time.Second}, []outcome{good}, 0, false},
 		{"nobody served", outcome{}, []outcome{bad}, 0, true},
@@ -105,6 +128,24 @@ func TestWorse(t *testing.T) {
 	} {
 		if err := worse(c.outage, c.gateway, c.others...); (err != nil) != c.worse {
 			t.Errorf("%s: worse: %v, want an error: %v", c.name, err, c.worse)
+		}
+	}
+}
+
+func TestOnlyStalls(t *testing.T) {
+	good := outcome{served: 9}
+	stall := fmt.Errorf("idle: %w", worse(0, outcome{served: 9, stall: time.Minute}, good))
+	if !onlyStalls([]error{stall, stall}) || onlyStalls(nil) {
+		t.Error("stalls, and nothing else, must get a second attempt")
+	}
+	for name, o := range map[string]outcome{
+		"a reset":      {served: 9, failures: 1, first: unix.ECONNRESET},
+		"a hang":       {served: 9, failures: 1, first: os.ErrDeadlineExceeded, stall: time.Minute},
+		"a wrong byte": {served: 9, failures: 1, wrong: errWrong, stall: time.Minute},
+		"no answer":    {stall: time.Minute},
+	} {
+		if onlyStalls([]error{stall, worse(0, o, good)}) {
+			t.Errorf("%s gets a second attempt", name)
 		}
 	}
 }

@@ -27,10 +27,10 @@ type realServer struct {
 
 // realServers have the configuration of their Debian packages, but no limits on simultaneous clients.
 var realServers = []realServer{
-	{service{name: "nginx", port: 80, start: startNginx}, []kind{{"pages", overTCP(80, (*user).browse)}, {"a download", overTCP(80, (*user).fetch)}}},
-	{service{name: "sshd", port: 22, start: startScript("sshd.sh")}, []kind{{"a session", overProgram(ssh)}}},
-	{service{name: "telnetd", port: 23, start: startScript("telnetd.sh")}, []kind{{"a session", overProgram(telnet)}}},
-	{service{name: "sendmail", port: 25, start: startScript("sendmail.sh")}, []kind{{"mails", overTCP(25, (*user).mail)}}},
+	{service{name: "nginx", port: 80, start: startNginx}, []kind{{name: "pages", session: overTCP(80, (*user).browse)}, {name: "a download", session: overTCP(80, (*user).fetch)}}},
+	{service{name: "sshd", port: 22, start: startScript("sshd.sh")}, []kind{{name: "a session", session: overProgram(ssh), differs: true}}},
+	{service{name: "telnetd", port: 23, start: startScript("telnetd.sh")}, []kind{{name: "a session", session: overProgram(telnet), differs: true}}},
+	{service{name: "sendmail", port: 25, start: startScript("sendmail.sh")}, []kind{{name: "mails", session: overTCP(25, (*user).mail)}}},
 }
 
 // TestRealServers prints, as Markdown, what 50 clients of each real server saw. It runs one scenario at a

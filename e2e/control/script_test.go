@@ -56,7 +56,7 @@ func scripted() (services []service, clients []kind) {
 		if k.name == "privileged" {
 			session = privileged(port)
 		}
-		clients = append(clients, kind{k.name, session})
+		clients = append(clients, kind{name: k.name, session: session, differs: k.chance})
 	}
 	services[0].start = func(ctx context.Context, p *place, host string) error { // one test server listens on all ports
 		s, err := rig.StartTestServer(ctx, p.lab.Host(host), ports...)

@@ -16,8 +16,9 @@ import (
 type workload struct {
 	name  string
 	verbs []verb
-	// shared means that all clients race for the same key. The servers then soon answer differently, and the
-	// backup becomes doubtful. Otherwise each key belongs to one client, which waits for each answer.
+	// shared means that all clients race for the same key, from the last step of the round until its repair. The
+	// servers then soon answer differently, and the backup becomes doubtful. At all other times each key belongs to
+	// one client, which waits for each answer.
 	shared bool
 }
 
@@ -84,7 +85,7 @@ func (c *cluster) startClients(r round, h *history) (stop func()) {
 			random := rand.New(rand.NewPCG(r.seed, uint64(client)))
 			for n := 0; ctx.Err() == nil; n++ {
 				req := request{verb: pick(random, r.workload.verbs), key: fmt.Sprintf("r%d-c%d-%d", r.number, client, n/requestsPerKey)}
-				if r.workload.shared {
+				if c.racing.Load() {
 					req.key = fmt.Sprintf("r%d-%d", r.number, sharedRequests.Add(1)/requestsPerSharedKey)
 				}
 				if req.verb != read {

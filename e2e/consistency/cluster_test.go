@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"sttcp/e2e/lab"
@@ -23,6 +24,7 @@ type cluster struct {
 	lab      *lab.Lab
 	gateways []*rig.Gateway
 	servers  []*lab.Host
+	racing   atomic.Bool // the clients use the same key now
 }
 
 func newCluster(t *testing.T, s store) *cluster {
@@ -33,7 +35,7 @@ func newCluster(t *testing.T, s store) *cluster {
 		c.no(c.restart(h))
 		c.no(c.load(h, ""))
 	}
-	config := rig.Config{Voters: nodes, Extra: "log: {connections: abnormal}",
+	config := rig.Config{Voters: nodes, Extra: "log: {connections: 'off'}",
 		Services: []rig.Service{{Name: s.name, Ports: fmt.Sprint(s.port), Extra: "stateful: true\n" + s.keys}}}
 	for _, name := range nodes {
 		g, err := rig.RunGateway(l.Host(name), config)
@@ -42,7 +44,21 @@ func newCluster(t *testing.T, s store) *cluster {
 			c.gateways = append(c.gateways, g)
 		}
 	}
+	t.Cleanup(c.logStatus)
 	return c
+}
+
+// logStatus logs the status of the gateways if the test has failed.
+func (c *cluster) logStatus() {
+	if !c.Failed() {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), patientTimeout)
+	defer cancel()
+	for _, g := range c.gateways {
+		status, err := g.Command(ctx, "status")
+		c.Logf("%s%v", status, err)
+	}
 }
 
 // no ends the test if there is an error.
@@ -110,9 +126,10 @@ func (c *cluster) dump(h *lab.Host) (dump string, err error) {
 	return dump, err
 }
 
-// operate does what an operator does until both servers are up: it brings back a stale or doubtful server.
+// operate does what an operator does until both servers are up. An order may fail because the virtual IP moves.
 func (c *cluster) operate() {
 	c.Helper()
+	attempts := 5
 	c.no(lab.Until(c.Context(), "both servers to be up", func() error {
 		g, err := rig.Active(c.Context(), c.gateways)
 		if err != nil {
@@ -122,20 +139,40 @@ func (c *cluster) operate() {
 		if err != nil {
 			return err
 		}
-		up := slices.DeleteFunc(slices.Clone(st.Servers), func(s proxy.ServerStatus) bool { return s.State != "up" })
-		switch {
-		case st.Starting || len(up) == 0:
-			return fmt.Errorf("%s has no server: %+v", st.Node, st.Servers)
-		case len(up) == len(c.servers):
-			return nil
+		if st.Starting {
+			return fmt.Errorf("%s is starting", st.Node)
 		}
-		lost := other(st.Servers, up[0])
-		c.Logf("%s is %s: %s", lost.Name, lost.State, lost.Reason)
-		if err = c.bringBack(g, c.lab.Host(lost.Name)); err != nil {
-			c.Logf("the operator begins again: %v", err) // the virtual IP may have moved meanwhile
+		for _, s := range st.Servers {
+			if s.State == "up" {
+				continue
+			}
+			if err := c.attend(g, s, other(st.Servers, s)); err != nil {
+				c.Logf("the operator begins again: %v", err)
+				if attempts--; attempts == 0 {
+					c.Fatalf("the operator cannot bring back %s", s.Name)
+				}
+				return err
+			}
 		}
-		return err
+		if slices.ContainsFunc(st.Servers, func(s proxy.ServerStatus) bool { return s.State != "up" }) {
+			return fmt.Errorf("the servers were %+v", st.Servers)
+		}
+		return nil
 	}))
+}
+
+// attend takes the next step for a server that is not up, if there is one.
+func (c *cluster) attend(g *rig.Gateway, s, partner proxy.ServerStatus) (err error) {
+	switch {
+	case partner.State == "up":
+		c.Logf("bringing back %s, which is %s: %s", s.Name, s.State, s.Reason)
+		err = c.bringBack(g, c.lab.Host(s.Name))
+	case partner.State == "doubtful" && s.State == "stale" && s.Healthy:
+		// A doubtful server has answered no client, so s was the primary. It has all acknowledged writes on its disk.
+		c.Logf("promoting %s, which is %s: %s", s.Name, s.State, s.Reason)
+		_, err = g.Command(c.Context(), "server", "promote", s.Name, "--yes")
+	}
+	return err
 }
 
 // bringBack gives a server a copy of the other one's data, by the steps in docs/OPERATIONS.md.

@@ -166,7 +166,9 @@ func (r roles) suffer(plan round, h *history) (survived bool) {
 		defer cancel()
 		return served(ctx, h, "during the faults") == nil
 	}
-	for _, s := range plan.steps {
+	defer r.racing.Store(false)
+	for i, s := range plan.steps {
+		r.racing.Store(plan.workload.shared && i == len(plan.steps)-1)
 		repair := begin(s.fault)
 		time.Sleep(s.lasts)
 		if s.overlaps {

@@ -142,6 +142,10 @@ func (c *cluster) operate() {
 		if st.Starting {
 			return fmt.Errorf("%s is starting", st.Node)
 		}
+		if st.Services[0].Frozen { // by an attempt that has failed
+			_, err := g.Command(c.Context(), "service", "thaw", c.store.name)
+			return errors.Join(errors.New("the service was frozen"), err)
+		}
 		for _, s := range st.Servers {
 			if s.State == "up" {
 				continue
@@ -164,7 +168,7 @@ func (c *cluster) operate() {
 // attend takes the next step for a server that is not up, if there is one.
 func (c *cluster) attend(g *rig.Gateway, s, partner proxy.ServerStatus) (err error) {
 	switch {
-	case partner.State == "up":
+	case partner.State == "up" && c.answers(): // until then the failover is not complete
 		c.Logf("bringing back %s, which is %s: %s", s.Name, s.State, s.Reason)
 		err = c.bringBack(g, c.lab.Host(s.Name))
 	case partner.State == "doubtful" && s.State == "stale" && s.Healthy:
@@ -173,6 +177,13 @@ func (c *cluster) attend(g *rig.Gateway, s, partner proxy.ServerStatus) (err err
 		_, err = g.Command(c.Context(), "server", "promote", s.Name, "--yes")
 	}
 	return err
+}
+
+// answers reports whether a new client gets an answer through the gateway.
+func (c *cluster) answers() bool {
+	p := &pool{cluster: c, history: newHistory(), timeout: patientTimeout}
+	defer p.close()
+	return p.send(0, request{verb: read, key: "unused"}) == nil
 }
 
 // bringBack gives a server a copy of the other one's data, by the steps in docs/OPERATIONS.md.

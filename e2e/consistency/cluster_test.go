@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"sttcp/cmd/admin"
 	"sttcp/e2e/lab"
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
@@ -48,7 +49,7 @@ func newCluster(t *testing.T, s store) *cluster {
 	return c
 }
 
-// logStatus logs the status of the gateways if the test has failed.
+// logStatus logs the status and the connections of the gateways if the test has failed.
 func (c *cluster) logStatus() {
 	if !c.Failed() {
 		return
@@ -56,8 +57,9 @@ func (c *cluster) logStatus() {
 	ctx, cancel := context.WithTimeout(context.Background(), patientTimeout)
 	defer cancel()
 	for _, g := range c.gateways {
-		status, err := g.Command(ctx, "status")
-		c.Logf("%s%v", status, err)
+		status, err1 := g.Command(ctx, "status")
+		connections, err2 := g.Command(ctx, "connections")
+		c.Logf("%s%s%v", status, connections, errors.Join(err1, err2))
 	}
 }
 
@@ -126,10 +128,9 @@ func (c *cluster) dump(h *lab.Host) (dump string, err error) {
 	return dump, err
 }
 
-// operate does what an operator does until both servers are up. An order may fail because the virtual IP moves.
+// operate does what an operator does until both servers are up. An order may fail only if the virtual IP moves.
 func (c *cluster) operate() {
 	c.Helper()
-	attempts := 5
 	c.no(lab.Until(c.Context(), "both servers to be up", func() error {
 		g, err := rig.Active(c.Context(), c.gateways)
 		if err != nil {
@@ -151,10 +152,10 @@ func (c *cluster) operate() {
 				continue
 			}
 			if err := c.attend(g, s, other(st.Servers, s)); err != nil {
-				c.Logf("the operator begins again: %v", err)
-				if attempts--; attempts == 0 {
-					c.Fatalf("the operator cannot bring back %s", s.Name)
+				if !c.movedSince(st) {
+					c.Fatalf("the operator cannot bring back %s: %v", s.Name, err)
 				}
+				c.Logf("the operator begins again, because the virtual IP has moved: %v", err)
 				return err
 			}
 		}
@@ -163,6 +164,15 @@ func (c *cluster) operate() {
 		}
 		return nil
 	}))
+}
+
+// movedSince reports whether there has been a takeover since a status.
+func (c *cluster) movedSince(before admin.Status) bool {
+	g, err := rig.Active(c.Context(), c.gateways)
+	c.no(err)
+	now, err := g.Admin.Status(c.Context())
+	c.no(err)
+	return now.VirtualIPs[0].Term != before.VirtualIPs[0].Term
 }
 
 // attend takes the next step for a server that is not up, if there is one.

@@ -178,6 +178,7 @@ func (c *cluster) movedSince(before admin.Status) bool {
 // attend takes the next step for a server that is not up, if there is one.
 func (c *cluster) attend(g *rig.Gateway, s, partner proxy.ServerStatus) (err error) {
 	switch {
+	case s.State == "down": // it has all data, and its health checks will soon succeed again
 	case partner.State == "up" && c.answers(): // until then the failover is not complete
 		c.Logf("bringing back %s, which is %s: %s", s.Name, s.State, s.Reason)
 		err = c.bringBack(g, c.lab.Host(s.Name))

@@ -21,19 +21,19 @@ var dataServers = []struct {
 }{
 	{
 		service{name: "redis", port: 6379, start: startRedis, stateful: true},
-		kind{"counters", overTCP(6379, (*user).countInRedis)}, "redis-server",
+		kind{name: "counters", session: overTCP(6379, (*user).countInRedis)}, "redis-server",
 	},
 	{
 		service{name: "postgres-trust", port: 5432, start: startScript("postgres.sh"), stateful: true},
-		kind{"counters", overTCP(5432, countInSQL("postgres"))}, "pg_ctlcluster",
+		kind{name: "counters", session: overTCP(5432, countInSQL("postgres"))}, "pg_ctlcluster",
 	},
 	{
 		service{name: "postgres-password", port: 5432, start: startScript("postgres.sh"), stateful: true},
-		kind{"counters", overTCP(5432, countInSQL("plain"))}, "pg_ctlcluster",
+		kind{name: "counters", session: overTCP(5432, countInSQL("plain"))}, "pg_ctlcluster",
 	},
 	{
 		service{name: "postgres-scram", port: 5432, start: startScript("postgres.sh"), stateful: true},
-		kind{"counters", overTCP(5432, countInSQL("app"))}, "pg_ctlcluster",
+		kind{name: "counters", session: overTCP(5432, countInSQL("app"))}, "pg_ctlcluster",
 	},
 }
 
@@ -155,8 +155,8 @@ func number(text string, err error) (int, error) {
 // countInSQL logs in as a user, who may need a password.
 func countInSQL(name string) func(*user, *rig.Conn) error {
 	return func(u *user, c *rig.Conn) error {
-		db := postgres{c}
-		if err := db.login(name); err != nil {
+		db := rig.Postgres{Conn: c}
+		if err := db.Login(name); err != nil {
 			return err
 		}
 		return u.count(func(increase bool) (int, error) {
@@ -164,7 +164,7 @@ func countInSQL(name string) func(*user, *rig.Conn) error {
 			if increase {
 				query = "INSERT INTO counters VALUES ('%s', 1) ON CONFLICT (name) DO UPDATE SET n = counters.n + 1 RETURNING n"
 			}
-			return number(db.query(fmt.Sprintf(query, u.name)))
+			return number(db.Query(fmt.Sprintf(query, u.name)))
 		})
 	}
 }

@@ -2,126 +2,149 @@
 
 package model
 
-import "bytes"
+import (
+	"regexp"
+	"time"
 
-// Times of the process, in milliseconds.
-const (
-	compareAfter = 3
-	checkTakes   = 2
-	healthEvery  = 500
-	healthFails  = 4 // number of failed checks in a row after which a server is down
+	"sttcp/configs"
+	"sttcp/proxy/compare"
+	"sttcp/proxy/servers"
 )
 
-// process simulates the gateway's process: it compares answers and checks ports and health.
+// Times of the process, in milliseconds, as in package proxy.
+const (
+	wakeTakes    = 1
+	pollEvery    = 20
+	portTakes    = 22 // two checks of a port
+	recheckEvery = 300
+	recheckFor   = 5000
+)
+
+var masks = []*regexp.Regexp{regexp.MustCompile(`<[0-9]*>`)}
+
+// process simulates what a gateway's process does for a connection. Package compare carries the proof on.
 type process struct {
-	plane   *plane
-	first   uint32 // sequence number at which the compared answers begin
-	answers [2]stream
-	compare timer
-	port    [2]timer
-	health  timer
-	failed  [2]int
-	down    uint8
+	plane  *plane
+	rules  compare.Rules
+	budget compare.Budget
+	proof  *compare.Conn
+	views  []compare.View // the plane's events that the process has not read yet
+
+	reading, rechecking timer
+	port                [2]timer
 }
 
 func (p *process) start(plane *plane) {
-	p.plane = plane
-	plane.world.reuse(&p.answers[0].bytes)
-	plane.world.reuse(&p.answers[1].bytes)
-	p.compare.run, p.health.run = p.compareAnswers, p.checkHealth
-	for l := range p.port {
-		p.port[l].run = func() { p.checked(uint8(l)) }
+	w := plane.world
+	p.plane, p.budget.Free = plane, 1<<20
+	p.rules = compare.Rules{Boundary: w.boundary, Strict: w.stateful}
+	if w.stateful {
+		p.rules.Boundary = configs.BoundaryNone
 	}
-	plane.world.set(&p.health, healthEvery)
-}
-
-func (p *process) away() bool { return p.plane.world.processAway.has(p.plane.world.now) }
-
-func (p *process) restart() { p.first = 0 }
-
-// copied handles a part of a server's answer that the plane has copied to the process.
-func (p *process) copied(leg uint8, first, seq uint32, data []byte) {
-	if p.away() {
-		return
+	if w.masked {
+		p.rules.Masks = masks
 	}
-	if p.first == 0 || before(p.first, first) {
-		p.first = first
-		p.answers[0].start(first)
-		p.answers[1].start(first)
-	}
-	if first != p.first {
-		return
-	}
-	p.answers[leg].add(seq, data)
-	if p.compare.due == 0 {
-		p.plane.world.set(&p.compare, compareAfter)
+	p.reading.run, p.rechecking.run = p.read, p.recheck
+	for l := range uint8(2) {
+		p.port[l].run = func() { p.checkPort(l) }
 	}
 }
 
-func (p *process) compareAnswers() {
-	if p.away() || p.first == 0 {
-		return
+// forget ends the process's knowledge of the connection.
+func (p *process) forget() {
+	if p.proof != nil {
+		p.proof.Close()
 	}
-	a, b := p.answers[0].inOrder(), p.answers[1].inOrder()
-	n := min(len(a), len(b))
-	if bytes.Equal(a[:n], b[:n]) {
-		p.plane.event(eventAlike, 0, p.first+uint32(n))
-		return
+	p.proof, p.views = nil, p.views[:0]
+}
+
+// soon sets a timer, unless it is due earlier.
+func (w *world) soon(t *timer, delay int64) {
+	if t.due == 0 || w.now+delay < t.due {
+		w.set(t, delay)
 	}
-	p.plane.world.known = true
-	for i := range n {
-		if a[i] != b[i] {
-			p.plane.event(eventUnlike, 0, p.first+uint32(i))
-			return
+}
+
+// noteEffects receives the events of the plane's last step.
+func (p *process) noteEffects(got *packet) {
+	w, c, effects := p.plane.world, &p.plane.conn, &p.plane.step.effects
+	if effects.tell != 0 && w.lostViews > 0 && w.random.IntN(1000) < w.lostViews {
+		w.facts.lostView = true
+	} else if effects.tell != 0 {
+		p.views = append(p.views, viewOf(c, &p.plane.step, got.data))
+		if w.soon(&p.reading, pollEvery); effects.tell == tellNow {
+			w.soon(&p.reading, wakeTakes)
 		}
 	}
+	for l := range uint8(2) {
+		if effects.check&(1<<l) != 0 {
+			w.soon(&p.port[l], portTakes)
+		}
+	}
+	if c.waits != 0 {
+		w.soon(&p.rechecking, recheckEvery)
+	}
+	w.keeper.noteReports(p.plane)
 }
 
-func (p *process) checkPort(leg uint8) {
-	if !p.away() && p.port[leg].due == 0 {
-		p.plane.world.set(&p.port[leg], checkTakes)
+// read passes the plane's views to package compare, and carries out the result.
+func (p *process) read() {
+	w := p.plane.world
+	if w.isProcessAway() || p.plane.isStopped() {
+		p.forget()
+		return
+	}
+	for i := range p.views {
+		if p.proof == nil {
+			p.proof = compare.NewConn(&p.rules, key, &p.budget, &p.views[i])
+		}
+		p.proof.Observe(&p.views[i])
+	}
+	if p.views = p.views[:0]; p.proof == nil {
+		return
+	}
+	r := p.proof.Decide(w.time())
+	if r.Again {
+		w.soon(&p.reading, pollEvery)
+	}
+	if d := r.Difference; d != nil {
+		w.logf("%7d process: %+v", w.now, *d)
+		w.keeper.step(servers.Compared{Place: d.Place, Delivered: d.Delivered})
+	}
+	if r.Verdict != nil {
+		p.plane.verdict(r.Verdict)
+	}
+	for _, release := range r.Releases {
+		p.plane.release(release)
 	}
 }
 
-// checked handles the result of a port check.
-func (p *process) checked(leg uint8) {
+// checkPort tells the plane whether a server that has closed the connection still runs.
+func (p *process) checkPort(leg uint8) {
 	w := p.plane.world
 	switch {
-	case p.away() || w.unreachable(leg):
-	case w.servers[leg].listening:
-		p.plane.event(eventPortOpen, leg, 0)
+	case w.isProcessAway():
+	case w.servers[leg].listening || w.unreachable(leg):
+		p.plane.command(commandPortOpen, leg)
 	default:
-		p.plane.event(eventPortRefuses, leg, 0)
+		p.plane.command(commandPortRefuses, leg)
 	}
 }
 
-func (p *process) checkHealth() {
-	w := p.plane.world
-	w.set(&p.health, healthEvery)
-	if p.away() {
+// recheck makes the plane decide about a wait that has lasted too long, like RecheckSlow in proxy/datapath.
+func (p *process) recheck() {
+	w, c := p.plane.world, &p.plane.conn
+	over := int32(w.clock(clientEnd)-uint32(c.waiting_since)) - lagLimit
+	if c.state != connOpen || c.waits == 0 || over > recheckFor {
 		return
 	}
-	was := p.down
-	for l, v := range w.servers {
-		if v.healthy() {
-			p.failed[l] = 0
-			p.down &^= 1 << l
-		} else if p.failed[l]++; p.failed[l] >= healthFails {
-			p.down |= 1 << l
-		}
-	}
-	if (p.down != was || p.isSlow()) && p.plane.conn.state != 0 {
-		p.plane.event(eventRecheck, 0, 0)
+	w.set(&p.rechecking, recheckEvery)
+	if over >= 0 && !w.isProcessAway() {
+		p.plane.command(commandRecheck, 0)
 	}
 }
 
-// isSlow reports whether a server is slow, by the rule of RecheckSlow in proxy/datapath.
-func (p *process) isSlow() bool {
-	now := p.plane.world.clocks[clientEnd] + uint32(p.plane.world.now)
-	for _, x := range p.plane.conn.leg {
-		if over := int32(now-uint32(x.behind_at)) - lagLimit; x.up != 0 && x.behind != 0 && over >= 0 && over < 5000 {
-			return !p.plane.world.stateful
-		}
-	}
-	return false
-}
+func (w *world) isProcessAway() bool { return w.processAway.has(w.now) }
+
+// time returns the simulated time for the process's packages.
+func (w *world) time() time.Time { return time.UnixMilli(1_000_000 + w.now) }

@@ -11,44 +11,42 @@ import (
 // world is one run of a schedule.
 type world struct {
 	schedule
-	now     int64
-	queue   queue
-	random  *rand.Rand
-	way     int // leg0 or leg1: directly to this server; viaPlane
-	plane   *plane
-	second  *plane // gateway that takes over
-	looking timer  // makes the second gateway request the servers' numbers
-	young   bool   // the second gateway did not know the connection yet
-	client  *client
-	servers [2]*server
-	reused  []*[]byte
-	last    [3][2]int64 // arrival time of the last packet on each link, from and to the gateway
-	free    []*packet
-	between bool  // a server failed while its client had all answers from both and was idle
-	astray  bool  // see noteAstray
-	outage  bool  // a server failed while its network was down
-	failure error // first violation
-	trace   func(format string, args ...any)
-	witness func(conn, step []byte, got *packet) // called before each step; for tests
+	now      int64
+	queue    queue
+	random   *rand.Rand
+	way      int // leg0 or leg1: directly to this server; viaPlane
+	plane    *plane
+	second   *plane // gateway that takes over
+	looking  timer  // makes the second gateway request the servers' numbers
+	keeper   keeper
+	attacker attacker
+	scripts  map[int]*script
+	client   *client
+	servers  [2]*server
+	reused   []*[]byte
+	last     [3][2]int64 // arrival time of the last packet on each link, from and to the gateway
+	free     []*packet
+	facts    facts
+	outcome  string // see judge
+	failure  error  // first violation
+	trace    func(format string, args ...any)
+	witness  func(c *conn, s *step, got *packet) // called before each step; for tests
 }
 
 const viaPlane = -1
 
 func newWorld(s schedule, way int) *world {
-	w := &world{schedule: s, now: 1, way: way, random: rand.New(rand.NewPCG(s.seed, uint64(way+10)))}
+	w := &world{schedule: s, now: 1, way: way, scripts: map[int]*script{}, random: rand.New(rand.NewPCG(s.seed, uint64(way+10)))}
 	w.client = newClient(w)
 	w.servers = [2]*server{newServer(w, leg0), newServer(w, leg1)}
 	if way == viaPlane {
 		w.plane = newPlane(w)
-		w.plane.attacker.start(w.plane)
+		w.keeper.start(w)
+		w.attacker.start(w.plane)
 		if s.takeover.at > 0 {
 			w.second = newPlane(w)
 			w.looking.run = w.resume
-			if s.stateful {
-				w.set(&w.looking, s.takeover.settled())
-			} else if s.takeover.at%2 == 0 {
-				w.set(&w.looking, s.takeover.at)
-			}
+			w.set(&w.looking, s.takeover.settled())
 		}
 	}
 	return w
@@ -89,14 +87,22 @@ func (w *world) run() {
 	w.client.start()
 	for w.failure == nil && len(w.queue.events) > 0 {
 		e := w.queue.next()
-		w.now = e.at
-		if w.now > longest || w.client.ended != 0 && (w.now > w.client.ended+aftermath || w.settled()) {
-			return
+		if e.at > longest || w.client.ended != 0 && (e.at > w.client.ended+aftermath || w.settled()) {
+			break
 		}
-		if e.timer != nil {
-			w.expire(e.timer, e.at)
-			continue
-		}
+		w.handle(e)
+	}
+	if w.client.ended == 0 && w.failure == nil {
+		w.client.checkAnswers()
+		w.judge()
+	}
+}
+
+// handle advances the time to an event, and carries it out.
+func (w *world) handle(e event) {
+	if w.now = e.at; e.timer != nil {
+		w.expire(e.timer, e.at)
+	} else {
 		w.arrive(e.packet)
 	}
 }
@@ -147,6 +153,7 @@ func (w *world) send(from uint8, s *segment, data []byte) {
 // travel sends a packet over the link between an end and the gateway.
 func (w *world) travel(p *packet, end uint8, direction int) {
 	if w.unreachable(end) || w.loss > 0 && w.lossy&(1<<end) != 0 && w.random.IntN(1000) < w.loss {
+		w.noteLoss(end)
 		if w.trace != nil {
 			w.logf("%7d lost: %s", w.now, w.describe(p))
 		}
@@ -161,11 +168,17 @@ func (w *world) travel(p *packet, end uint8, direction int) {
 	at := w.now + int64(w.random.Uint32()&1)
 	if w.reorder > 0 && w.random.IntN(1000) < w.reorder {
 		at += w.random.Int64N(30)
+		w.facts.lostPacket = true
 	} else {
 		at = max(at, w.last[end][direction])
 		w.last[end][direction] = at
 	}
 	w.queue.add(event{at: at, packet: p})
+}
+
+// noteLoss records a lost packet, unless the reason is the fault of the server at this end.
+func (w *world) noteLoss(end uint8) {
+	w.facts.lostPacket = w.facts.lostPacket || w.away[end].has(w.now) || !w.unreachable(end)
 }
 
 func (w *world) arrive(p *packet) {
@@ -175,6 +188,7 @@ func (w *world) arrive(p *packet) {
 	}
 	switch {
 	case w.unreachable(link):
+		w.noteLoss(link)
 	case p.to == clientEnd:
 		w.client.receive(p)
 	case p.to != gatewayEnd:

@@ -58,7 +58,9 @@ func (w *world) recover() {
 		w.heal(s)
 		w.heal(s)
 	}
-	for range 600 {
+	const steps = 600 // of a millisecond each
+	// The group waits for exitTime before it trusts a server that has closed a connection.
+	for n := 0; n < steps || w.active[0] == None && n < steps+int(exitTime.Milliseconds()); n++ {
 		for s := range w.hosts {
 			w.start(s)
 		}

@@ -49,7 +49,8 @@ type world struct {
 	writes  []Record
 	closing int
 
-	forced   bool // an operator has promoted a server
+	forced   bool   // an operator has promoted a server
+	trusted  uint64 // number of the record in which an operator has last cleared a doubt
 	disk     Record
 	diskUsed bool
 }
@@ -655,7 +656,7 @@ func (w *world) write() bool {
 	was := w.disk
 	w.disk = w.writes[0]
 	if p := w.disk.Primary; p != was.Primary {
-		if was.server(p).Doubtful != nil && !w.forced {
+		if was.server(p).Doubtful != nil && !w.forced && w.disk.Number != w.trusted {
 			w.fail("a doubtful server becomes primary")
 		}
 		w.forced = false
@@ -791,6 +792,9 @@ func (w *world) command(c Command) bool {
 	}
 	p, _ := w.group.plan(c)
 	effects, err := w.group.Do(w.now, c)
+	if p == planTrust && err == nil {
+		w.trusted = w.group.rec.Number
+	}
 	if p == planPromote && err == nil {
 		w.forced = true
 		w.confirmed &= w.hosts[c.Target].data | w.coming(c.Target) // writes that only the other server has are lost

@@ -179,48 +179,33 @@ func TestStateful(t *testing.T) {
 	}
 }
 
-// answer passes a copy of each server's answer to the process, as the plane does.
-func answer(p *Plane, first uint32, a, b string) {
+// answer passes a view with each server's first answer to the process, as the plane does.
+func answer(p *Plane, service int, state compare.State, a, b string) {
+	const first = 100
+	v := datapath.View{ID: datapath.ID{Slot: 7, Generation: 3}, Service: p.services[service].id}
+	v.View = compare.View{FirstAnswer: first, Same: first, Seq: first, Cursor: [2]uint32{first, first}, Proving: true}
+	v.Delivered, v.Releasable = first+uint32(len(a)), first+uint32(len(a))
 	for leg, text := range []string{a, b} {
-		p.answers.Payload(datapath.Copy{
-			ID: datapath.ID{Slot: 7, Generation: 3}, Service: p.services[0].id, Leg: leg, First: first, Seq: first, Data: []byte(text),
-		})
+		v.From, v.Data, v.Cursor[leg] = leg, []byte(text), first+uint32(len(text))
+		if leg == 1 {
+			v.State, v.Proving = state, state != compare.Diverged
+		}
+		p.answers.View(&v)
 	}
+	p.answers.Flush()
 }
 
 func TestAnswers(t *testing.T) {
+	const response = "HTTP/1.1 200 OK\r\nDate: %s\r\nContent-Length: 9\r\n\r\n%s"
 	p, k := newFake(t, t.TempDir())
-	judge := func(want ...datapath.Command) {
-		t.Helper()
-		if err := p.answers.comparePairs(); err != nil {
-			t.Fatal(err)
-		}
-		var got []datapath.Command
-		for _, e := range k.events() {
-			got = append(got, e.Event)
-		}
-		if !reflect.DeepEqual(got, want) {
-			t.Errorf("the plane was told %+v, want %+v", got, want)
-		}
+	text := fmt.Sprintf(response, "Mon", "a")
+	answer(p, 0, compare.Disputed, text, fmt.Sprintf(response, "Tue", "a"))
+	if end := 100 + uint32(len(text)); len(k.verdicts) != 1 || k.verdicts[0].State != compare.Equal || k.verdicts[0].At != [2]uint32{end, end} {
+		t.Errorf("a masked difference: the plane was told %+v", k.verdicts)
 	}
-	answer(p, 100, "hello\n", "hello\n")
-	judge(datapath.Command{Kind: datapath.Alike, Seq: 106})
-	judge()
-	answer(p, 106, "id 12\n", "id 34\n")
-	judge(datapath.Command{Kind: datapath.Unlike, Seq: 109})
-	if !k.unlike[p.services[0].id] {
-		t.Error("the service's answers still count as alike")
-	}
-	answer(p, 100, "x", "y") // copies of the previous answer that arrive late
-	judge()
-	answer(p, 112, "bye\n", "bye\n")
-	judge(datapath.Command{Kind: datapath.Alike, Seq: 116})
-	k.connections = nil
-	for _, x := range p.answers.pairs {
-		x.grown = time.Now().Add(-time.Minute)
-	}
-	if err := p.answers.removeEndedPairs(); err != nil || len(p.answers.pairs) != 0 {
-		t.Errorf("%d answers are kept of connections that have ended: %v", len(p.answers.pairs), err)
+	p.answers.Ended(datapath.Ended{Connection: k.connections[0]})
+	if len(p.answers.proofs) != 0 || p.answers.budget.Free != copyMemory {
+		t.Errorf("%d proofs and %d bytes are kept of connections that have ended", len(p.answers.proofs), copyMemory-p.answers.budget.Free)
 	}
 }
 
@@ -230,7 +215,7 @@ func TestOneLeg(t *testing.T) {
 	for text, want := range map[string]int{"\x16\x03\x03 hello": 1, "SSH-2.0-OpenSSH\r\n": 1, "220 hello\r\n": 2} {
 		p, k := newFake(t, t.TempDir())
 		web := p.services[0]
-		answer(p, 100, text, text)
+		answer(p, 0, compare.Equal, text, text)
 		for range 5 {
 			p.answers.Lost(datapath.Lost{ID: k.connections[0].ID, Service: web.id, Leg: 1, Server: web.servers[1].id, Why: datapath.LostEnded})
 		}
@@ -256,15 +241,12 @@ func TestChallenge(t *testing.T) {
 	}
 }
 
-// TestAnswersNotCompared checks that answers count as equal if the configuration disables the comparison.
+// With compare.mode off, the plane needs no verdict. The difference still counts.
 func TestAnswersNotCompared(t *testing.T) {
 	p, k := newFake(t, t.TempDir())
-	p.answers.Payload(datapath.Copy{Service: p.services[1].id, First: 5, Seq: 5, Data: []byte("x")})
-	if err := p.answers.comparePairs(); err != nil {
-		t.Fatal(err)
-	}
-	if got := k.events(); len(got) != 1 || got[0].Event != (datapath.Command{Kind: datapath.Alike, Seq: 5 + compare.Limit}) {
-		t.Errorf("the plane was told %+v", got)
+	answer(p, 1, compare.Diverged, "x", "y")
+	if len(k.verdicts) != 0 || !p.answers.proofs[7].differed {
+		t.Errorf("the plane was told %+v; the difference was reported: %v", k.verdicts, p.answers.proofs[7].differed)
 	}
 }
 
@@ -282,9 +264,9 @@ func TestCheckPort(t *testing.T) {
 		var got []told
 		for deadline := time.Now().Add(10 * time.Second); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
 			got = append(got, k.events()...)
-			p.answers.mu.Lock()
-			running := len(p.answers.ports)
-			p.answers.mu.Unlock()
+			p.answers.ports.mu.Lock()
+			running := len(p.answers.ports.waiting)
+			p.answers.ports.mu.Unlock()
 			if running == 0 && len(got) >= len(want) {
 				break
 			}
@@ -293,7 +275,7 @@ func TestCheckPort(t *testing.T) {
 			t.Errorf("the plane was told %+v, want %v", got, want)
 		}
 	}
-	check()
+	check(datapath.PortOpen, datapath.PortOpen)
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
 	}

@@ -160,7 +160,7 @@ func TestReplyBeforeLongerOne(t *testing.T) {
 // TestReplied checks that a reply counts although it arrived in the same millisecond as the client's command.
 func TestReplied(t *testing.T) {
 	var e planeEntry
-	e.Conn.RequestAt, e.Conn.Answer = 1000, 50
+	e.Conn.Client.RequestAt, e.Conn.Client.Turn = 1000, 50
 	e.Conn.Leg[0].DataAt, e.Conn.Leg[0].DataEnd = 1000, 120
 	e.Conn.Leg[1].DataAt, e.Conn.Leg[1].DataEnd = 1000, 50
 	var p Packet

@@ -110,17 +110,19 @@ func TestServerLost(t *testing.T) {
 
 // recorder is a Handler that stores the plane's events for a test.
 type recorder struct {
-	copies chan Copy
+	views  chan View
 	checks chan PortCheck
 	lost   chan Lost
 	ended  chan Ended
 }
 
-func (r *recorder) Payload(c Copy) {
-	c.Data = bytes.Clone(c.Data)
-	r.copies <- c
+func (r *recorder) View(v *View) {
+	kept := *v
+	kept.Data = bytes.Clone(v.Data)
+	r.views <- kept
 }
 
+func (r *recorder) Flush()                {}
 func (r *recorder) CheckPort(c PortCheck) { r.checks <- c }
 func (r *recorder) Lost(l Lost)           { r.lost <- l }
 func (r *recorder) Ended(e Ended)         { r.ended <- e }
@@ -133,7 +135,7 @@ func (l *lab) events(t *testing.T, d *Datapath) *recorder {
 }
 
 func newRecorder() *recorder {
-	return &recorder{make(chan Copy, 1000), make(chan PortCheck, 1000), make(chan Lost, 1000), make(chan Ended, 1000)}
+	return &recorder{make(chan View, 1000), make(chan PortCheck, 1000), make(chan Lost, 1000), make(chan Ended, 1000)}
 }
 
 // handle passes the plane's events to h until the test ends.
@@ -150,6 +152,7 @@ func (l *lab) handle(t *testing.T, d *Datapath, h Handler) {
 	})
 }
 
+// The process gets a copy of the answer that comes first. It needs none of the other one if that is equal.
 func TestAnswersAreCopied(t *testing.T) {
 	l := newLab(t, true)
 	d := l.open(t, nil)
@@ -158,18 +161,9 @@ func TestAnswersAreCopied(t *testing.T) {
 	if err := d.Heartbeat(false); err != nil {
 		t.Fatal(err)
 	}
-	c := l.client.dial(t, netip.AddrPortFrom(vip4, port))
-	echo(t, c, "hello")
-	legs := map[int]string{}
-	for range 2 {
-		x := <-r.copies
-		legs[x.Leg] = string(x.Data)
-		if x.Seq != x.First || x.Missing != 0 {
-			t.Errorf("copy begins at %d of an answer at %d, %d bytes missing", x.Seq, x.First, x.Missing)
-		}
-	}
-	if want := map[int]string{0: "hello\n", 1: "hello\n"}; !maps.Equal(legs, want) {
-		t.Errorf("got %v, want %v", legs, want)
+	echo(t, l.client.dial(t, netip.AddrPortFrom(vip4, port)), "hello")
+	if v := <-r.views; string(v.Data) != "hello\n" || v.Seq != v.FirstAnswer {
+		t.Errorf("the copy %q begins at %d of an answer at %d", v.Data, v.Seq, v.FirstAnswer)
 	}
 }
 

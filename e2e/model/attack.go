@@ -60,12 +60,12 @@ func (a *attacker) guess(p *packet) bool {
 	} else {
 		receiver = w.client.tcp
 		seq, ack = ack, seq
-		delta = uint32(c.leg[p.from].delta)
+		delta = uint32(c.leg[p.from].from_server.after)
 	}
 	if receiver.state != open {
 		return false
 	}
-	far := receiver.maxWindow + uint32(receiver.capacity) + 1_000_000
+	beyond := receiver.maxWindow + uint32(receiver.capacity) + 1_000_000
 	wrong := w.random.IntN(4)
 	if p.flags&flagRST != 0 {
 		wrong %= 2 // the receiver ignores the ACK number
@@ -74,13 +74,13 @@ func (a *attacker) guess(p *packet) bool {
 	}
 	switch wrong {
 	case 0:
-		seq += far + w.random.Uint32N(1<<20) // beyond the window
+		seq += beyond + w.random.Uint32N(1<<20) // beyond the window
 	case 1:
-		seq -= far + w.random.Uint32N(1<<20) // old
+		seq -= beyond + w.random.Uint32N(1<<20) // old
 	case 2:
-		ack += far + w.random.Uint32N(1<<20) // data that were never sent
+		ack += beyond + w.random.Uint32N(1<<20) // data that were never sent
 	case 3:
-		ack -= far + w.random.Uint32N(1<<20)
+		ack -= beyond + w.random.Uint32N(1<<20)
 	}
 	p.seq, p.ack = seq-delta, ack
 	return true

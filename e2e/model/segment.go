@@ -9,7 +9,7 @@ const (
 	leg0 = iota
 	leg1
 	clientEnd
-	controlEnd
+	processEnd
 	gatewayEnd
 )
 

@@ -2,7 +2,6 @@ package e2e
 
 import (
 	"errors"
-	"fmt"
 	"io"
 	"slices"
 	"syscall"
@@ -81,7 +80,8 @@ func TestLongDifferentAnswer(t *testing.T) {
 }
 
 // TestTakeoverWithDifferentAnswers cuts off the active gateway and the primary of a service whose answers differ.
-// Clients that are between two answers must continue with the backup, whatever their sequence numbers are.
+// The backup cannot prove what the clients have, even between two answers. So they wait for the primary, and get a
+// reset when the operator takes it out.
 func TestTakeoverWithDifferentAnswers(t *testing.T) {
 	d := newDuo(t, false)
 	differ := func() {
@@ -107,15 +107,17 @@ func TestTakeoverWithDifferentAnswers(t *testing.T) {
 	d.no(err)
 	d.gw = d.gateways[1-slices.Index(d.gateways, d.gw)]
 	d.no(d.gw.Until(d.ctx, "a takeover", isActive(d.gw.Host.Name)))
-	d.no(lab.Until(patient(t), "the change of servers", func() error {
-		left, err := d.gw.Admin.Connections(d.ctx, admin.ConnFilter{Server: "s1"})
-		if err == nil && len(left.Connections) > 0 {
-			return fmt.Errorf("%d connections wait for s1", len(left.Connections))
-		}
-		return err
-	}))
+	d.waitStates("s1 down, s2 up")
+	waiting, err := d.gw.Admin.Connections(d.ctx, admin.ConnFilter{Server: "s1"})
+	d.no(err)
+	if n := len(waiting.Connections); n < len(clients) {
+		t.Errorf("%d connections wait for s1, want all %d", n, len(clients))
+	}
+	d.order("server", "maint", "s1", "--yes")
 	for _, c := range clients {
-		d.no(c.Ask("say again", "again"))
+		if err := c.Ask("say again", "again"); !errors.Is(err, syscall.ECONNRESET) {
+			t.Fatalf("instead of a reset: %v", err)
+		}
 	}
 }
 

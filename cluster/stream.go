@@ -23,6 +23,7 @@ const (
 	messageStates      = 's' // this node's state for each virtual IP, see Member.states
 	messageChanges     = 'c' // changed connections, see Gateway.Changes
 	messageSnapshotEnd = 'w' // all connections have been sent
+	messageHandover    = 'h' // see handoverMessage
 	messageLease       = 'b' // see leaseMessage
 )
 

@@ -117,7 +117,7 @@ func endAttrs(s *service, e datapath.Ended) []any {
 		"service", s.cfg.Name, "client", e.Client, "address", e.Destination, "server", server, "backup", backup, "end", endNames[e.End],
 		"duration", e.Age, "bytes_in", e.FromClient, "bytes_out", e.ToClient, "changes", e.Changes, "stall", e.Stall.Round(time.Millisecond),
 	}
-	if e.TakenOver {
+	if e.Restarted {
 		out = append(out, "digests", "restarted")
 	}
 	if lost := lostServers(s, e); lost != "" {

@@ -117,8 +117,14 @@ func (c *clusterGateway) HasAddress(i int) bool {
 }
 
 // Activate makes the plane take over the connections, then adds the virtual IP to the host and announces it.
-func (c *clusterGateway) Activate(i int) {
+func (c *clusterGateway) Activate(i int, handover [][]byte) {
 	err := c.SetStandby(c.cfg.VirtualIPs[i].Name, false)
+	for _, batch := range handover {
+		if err := c.ApplyHandover(batch); err != nil {
+			c.log.Warn("digests begin anew after the handover", "virtual_ip", c.cfg.VirtualIPs[i].Name, "error", err)
+			break
+		}
+	}
 	if err == nil {
 		_, err = vip.Ensure(c.addrs(i))
 	}
@@ -130,6 +136,11 @@ func (c *clusterGateway) Activate(i int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.activeAddrs = append(c.activeAddrs, c.addrs(i)...)
+}
+
+// HandOver pauses the connections of a virtual IP, and yields their exact state.
+func (c *clusterGateway) HandOver(i int, until uint64, yield func(batch []byte) bool) {
+	c.Plane.HandOver(c.cfg.VirtualIPs[i].Name, until, yield)
 }
 
 // StandBy removes the virtual IP from the host, and makes the plane standby for it.

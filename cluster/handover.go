@@ -1,0 +1,123 @@
+package cluster
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"time"
+)
+
+// In a planned handover the successor asks for the exact state of the connections. Its predecessor pauses them for the
+// time of a lease, and replies. The pause begins after the request, so the successor knows by its own clock how long
+// the state is still exact.
+
+// handoverMessage is the successor's request, or a part of the reply.
+type handoverMessage struct {
+	VirtualIP string `json:"virtual_ip"`
+	Term      uint64 `json:"term"` // of the successor
+	Request   bool   `json:"request,omitempty"`
+	Batch     []byte `json:"batch,omitempty"` // empty in the last part of the reply
+}
+
+// maxHandoverBatches limits the memory for a reply. A full table needs fewer.
+const maxHandoverBatches = 1024
+
+// handover is what a successor has got from its predecessor. Member.mu guards it.
+type handover struct {
+	term        uint64
+	requestedAt time.Time
+	batches     [][]byte
+	ended       bool // the reply is complete, or the successor has stopped waiting
+}
+
+// awaitsHandover reports whether this gateway must get the connections before it acts as the active one. The caller
+// holds Member.mu.
+func (v *virtualIP) awaitsHandover() bool {
+	s := v.machine.State()
+	hasEnded := v.handover.term == s.Term && v.handover.ended
+	return s.Active && !v.serving && v.machine.Predecessor() != "" && !hasEnded
+}
+
+// requestHandover asks the predecessor for its connections, and waits for them for at most half a lease.
+func (v *virtualIP) requestHandover() {
+	v.m.mu.Lock()
+	from, term := v.machine.Predecessor(), v.machine.State().Term
+	v.handover = handover{term: term, requestedAt: time.Now()}
+	v.m.mu.Unlock()
+	v.m.sendHandoverMessage(from, handoverMessage{VirtualIP: v.cfg.Name, Term: term, Request: true})
+	ctx, cancel := context.WithTimeout(v.m.ctx, v.m.cfg.Cluster.Timing.Lease/2)
+	defer cancel()
+	if err := v.m.poll(ctx, func() bool { return v.handover.ended }); err != nil {
+		v.m.log.Warn("handover incomplete: digests begin anew", "virtual_ip", v.cfg.Name, "from", from)
+	}
+	v.m.mu.Lock()
+	v.handover.ended = true
+	v.m.mu.Unlock()
+}
+
+// takeHandover returns the batches for a term, unless the predecessor's pause may end before the address has moved.
+func (v *virtualIP) takeHandover(term uint64) [][]byte {
+	v.m.mu.Lock()
+	defer v.m.mu.Unlock()
+	h := v.handover
+	v.handover.batches = nil
+	if h.term != term || time.Since(h.requestedAt) > v.m.cfg.Cluster.Timing.Lease*3/4 {
+		return nil
+	}
+	return h.batches
+}
+
+// replyToSuccessor pauses the connections and sends them, if this gateway still serves them.
+func (v *virtualIP) replyToSuccessor(node string, term uint64) {
+	send := func(batch []byte) bool {
+		v.m.sendHandoverMessage(node, handoverMessage{VirtualIP: v.cfg.Name, Term: term, Batch: batch})
+		return true
+	}
+	v.m.mu.Lock()
+	serving := v.serving
+	v.m.mu.Unlock()
+	if serving {
+		v.m.o.Gateway.HandOver(v.number, uint64(boottime()+v.m.cfg.Cluster.Timing.Lease.Nanoseconds()), send)
+	}
+	send(nil)
+}
+
+func (m *Member) handleHandoverMessage(node string, content []byte) error {
+	var b handoverMessage
+	if err := json.Unmarshal(content, &b); err != nil {
+		return fmt.Errorf("read message about a handover: %w", err)
+	}
+	i := slices.IndexFunc(m.vips, func(v *virtualIP) bool { return v.cfg.Name == b.VirtualIP })
+	if i < 0 {
+		return nil
+	}
+	if b.Request {
+		m.vips[i].replyToSuccessor(node, b.Term)
+		return nil
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	switch h := &m.vips[i].handover; {
+	case h.term != b.Term || h.ended: // the reply is late
+	case len(b.Batch) == 0:
+		h.ended = true
+	case len(h.batches) < maxHandoverBatches:
+		h.batches = append(h.batches, b.Batch)
+	}
+	return nil
+}
+
+func (m *Member) sendHandoverMessage(node string, b handoverMessage) {
+	content, err := json.Marshal(b)
+	if err != nil {
+		panic(err) // cannot fail
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for t := range m.senders {
+		if t.node == node {
+			t.send(messageHandover, content)
+		}
+	}
+}

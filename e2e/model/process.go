@@ -50,8 +50,8 @@ func (p *process) start(plane *plane) {
 	}
 }
 
-// forget ends the process's knowledge of the connection.
-func (p *process) forget() {
+// clear ends the process's knowledge of the connection.
+func (p *process) clear() {
 	if p.proof != nil {
 		p.proof.Close()
 	}
@@ -91,7 +91,7 @@ func (p *process) noteEffects(got *packet) {
 func (p *process) read() {
 	w := p.plane.world
 	if w.isProcessAway() || p.plane.isStopped() {
-		p.forget()
+		p.clear()
 		return
 	}
 	for i := range p.views {

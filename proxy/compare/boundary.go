@@ -106,7 +106,7 @@ func (b *boundaries) noteProven(data []byte, unseen int) {
 		n, b.atEnd = b.frame(&b.responses, data, unseen)
 		data, unseen = data[min(n, len(data)):], max(0, unseen-n)
 	}
-	b.requests.Forget(b.responses.Count())
+	b.requests.Remove(b.responses.Count())
 	if b.responses.Lost() {
 		b.lose()
 	}

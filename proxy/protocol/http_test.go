@@ -71,7 +71,7 @@ func frame(requests, responses []byte, size int) (ends []int, r Responses) {
 			n, ended := r.Read(&q, segment)
 			if at, segment = at+n, segment[n:]; ended {
 				ends = append(ends, at)
-				q.Forget(r.Count())
+				q.Remove(r.Count())
 			}
 		}
 	}
@@ -135,7 +135,7 @@ func TestSkipRequests(t *testing.T) {
 func TestRemovedRequests(t *testing.T) {
 	var q Requests
 	q.Write([]byte(headOnly + get))
-	q.Forget(1)
+	q.Remove(1)
 	var r Responses
 	if r.Read(&q, []byte(hello)); !r.Lost() {
 		t.Error("a response to a forgotten request was framed")
@@ -154,7 +154,7 @@ func exchange() func() {
 	return func() {
 		q.Write(request)
 		r.Read(&q, response)
-		q.Forget(r.Count())
+		q.Remove(r.Count())
 	}
 }
 

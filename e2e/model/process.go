@@ -72,7 +72,7 @@ func (p *process) noteEffects(got *packet) {
 		w.facts.lostView = true
 	} else if effects.tell != 0 {
 		p.views = append(p.views, viewOf(c, &p.plane.step, got.data))
-		if w.soon(&p.reading, pollEvery); effects.tell == tellNow {
+		if w.soon(&p.reading, pollEvery); effects.tell == wakesProcess {
 			w.soon(&p.reading, wakeTakes)
 		}
 	}

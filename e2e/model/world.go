@@ -27,7 +27,7 @@ type world struct {
 	last     [3][2]int64 // arrival time of the last packet on each link, from and to the gateway
 	free     []*packet
 	facts    facts
-	outcome  string // see judge
+	outcome  string // see nameOutcome
 	failure  error  // first violation
 	trace    func(format string, args ...any)
 	witness  func(c *conn, s *step, got *packet) // called before each step; for tests
@@ -94,7 +94,7 @@ func (w *world) run() {
 	}
 	if w.client.ended == 0 && w.failure == nil {
 		w.client.checkAnswers()
-		w.judge()
+		w.nameOutcome()
 	}
 }
 

@@ -41,12 +41,12 @@ type boundaries struct {
 func (b *boundaries) begin(rules *Rules, first *View) {
 	b.kind, b.nextRequest = rules.Boundary, first.FirstRequest
 	if first.TakenOver {
-		b.lose()
+		b.dropFramer()
 	}
 }
 
-// lose records that bytes have passed which the process cannot place. The client's turns stay boundaries.
-func (b *boundaries) lose() {
+// dropFramer records that bytes have passed which the process cannot place. The client's turns stay boundaries.
+func (b *boundaries) dropFramer() {
 	if b.kind == configs.BoundaryHTTP {
 		b.kind = configs.BoundaryNone
 	}
@@ -108,7 +108,7 @@ func (b *boundaries) noteProven(data []byte, unseen int) {
 	}
 	b.requests.Remove(b.responses.Count())
 	if b.responses.Lost() {
-		b.lose()
+		b.dropFramer()
 	}
 }
 
@@ -150,7 +150,7 @@ func (c *Conn) nextBoundary() *Verdict {
 		return b.turn
 	}
 	if b.responses.Count() < b.shiftedIn {
-		b.lose()
+		b.dropFramer()
 		return nil
 	}
 	source, sourceLost := c.responseEnds(v.Source)
@@ -164,7 +164,7 @@ func (c *Conn) nextBoundary() *Verdict {
 		}
 	}
 	if sourceLost || twinLost {
-		b.lose()
+		b.dropFramer()
 	}
 	return nil
 }

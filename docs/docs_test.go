@@ -74,7 +74,7 @@ func TestGlossary(t *testing.T) {
 			}
 		}
 	}
-	sources, _ := filepath.Glob("../proxy/bpf/*.[ch]") // the pattern is correct
+	sources, _ := filepath.Glob("../proxy/bpf/*/*.[ch]") // the pattern is correct
 	for _, path := range sources {
 		text, err := os.ReadFile(path)
 		if err != nil {

@@ -68,11 +68,11 @@ func (w *world) soon(t *timer, delay int64) {
 // noteEffects receives the events of the plane's last step.
 func (p *process) noteEffects(got *packet) {
 	w, c, effects := p.plane.world, &p.plane.conn, &p.plane.step.effects
-	if effects.tell != 0 && w.lostViews > 0 && w.random.IntN(1000) < w.lostViews {
+	if effects.report != 0 && w.lostViews > 0 && w.random.IntN(1000) < w.lostViews {
 		w.facts.lostView = true
-	} else if effects.tell != 0 {
+	} else if effects.report != 0 {
 		p.views = append(p.views, viewOf(c, &p.plane.step, got.data))
-		if w.soon(&p.reading, pollEvery); effects.tell == wakesProcess {
+		if w.soon(&p.reading, pollEvery); effects.report == wakesProcess {
 			w.soon(&p.reading, wakeTakes)
 		}
 	}

@@ -113,7 +113,7 @@ func (e Counted) apply(g *Group) {
 }
 
 // checkRestart decides whether a program was restarted. It was if it has no open connection, although another
-// server has some, unless a health check has since captured the same identity as before.
+// server has some.
 func (g *Group) checkRestart(v, i int, loads []Load) {
 	p := g.program(v, i)
 	if !p.answersSuspicion() {
@@ -125,8 +125,7 @@ func (g *Group) checkRestart(v, i int, loads []Load) {
 			others += l.Legs
 		}
 	}
-	isSameProgram := p.identity != "" && p.identity == g.programRecord(v, i).Identity && !p.replied.Before(p.suspect.since)
-	if loads[i].Legs == 0 && others > 0 && !isSameProgram {
+	if loads[i].Legs == 0 && others > 0 {
 		g.setMissed(i, "it was restarted: all its connections have ended")
 	}
 	p.suspect = suspicion{}

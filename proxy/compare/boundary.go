@@ -119,6 +119,20 @@ func (b *boundaries) frame(r *protocol.Responses, data []byte, unseen int) (n in
 	return r.Read(&b.requests, data)
 }
 
+// isInHead reports whether the byte after the proven bytes and these further ones belongs to the head of a response.
+// known is false if the framer could not follow the proven bytes.
+func (b *boundaries) isInHead(further []byte) (inHead, known bool) {
+	if b.kind != configs.BoundaryHTTP {
+		return false, false
+	}
+	framer := b.responses
+	for len(further) > 0 {
+		n, _ := framer.Read(&b.requests, further)
+		further = further[n:]
+	}
+	return framer.InHead(), true
+}
+
 // noteShift records that the twin has moved. If that was within a response, the source's lengths may not be the twin's.
 func (b *boundaries) noteShift() {
 	if !b.atEnd {

@@ -58,7 +58,7 @@ func TestUnderMasks(t *testing.T) {
 		{name: "from after the shorter text", mask: timings, a: "(1 ‹·secs).", b: "(1 ‹+ 2 ·secs)."},
 		{name: "not repeated yet", mask: `a(,a)*`, a: "a,‹›b", b: "a,‹›a", complete: true, differs: true},
 		{name: "may grow", mask: id, a: "id=1›2", b: "id=1›3;", differs: true},
-		{name: "cannot grow", mask: id, a: "id=12·", b: "id=13·›;", complete: true},
+		{name: "silence does not end masked text", mask: id, a: "id=1›2", b: "id=1›3;", complete: true, differs: true},
 		{name: "longer than the reach", mask: `a\w*`, a: "a›1" + long + ";", b: "a›2" + long + ";", complete: true, differs: true},
 		{name: "no line begins at a cut", mask: `(?m)^x+\d`, a: long[:maskReachBefore] + "‹›1;", b: long[:maskReachBefore] + "‹›2;", differs: true},
 	} {

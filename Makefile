@@ -90,10 +90,11 @@ demo-docker: DEPS += docker.io:/usr/sbin/dockerd docker-compose:/usr/bin/docker-
 demo-docker: deps build
 	unshare --mount --net --pid --fork --kill-child --mount-proc configs/docker/demo.sh
 
-# Compares direct connections, HAProxy, and the gateway with one leg and with two legs.
+# Compares direct connections, HAProxy, and the gateway with one leg, with two legs and with the gate.
+# BEFORE=PATH adds another build of sttcp to the same run.
 bench: deps build
 	$(GO) build -trimpath -o bin/bench ./e2e/bench
-	STTCP_BIN=$(CURDIR)/$(BIN) bin/bench
+	STTCP_BIN=$(CURDIR)/$(BIN) bin/bench $(if $(BEFORE),-before $(BEFORE))
 
 lint:
 	@out=$$(gofmt -l $$(git ls-files -co --exclude-standard '*.go')); [ -z "$$out" ] || { echo "gofmt would change:"; echo "$$out"; exit 1; }

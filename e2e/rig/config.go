@@ -31,6 +31,7 @@ type Config struct {
 	Voters    []string // hosts of the cluster's nodes; none: no cluster
 	Timing    string   // of the cluster; default lan
 	Extra     string   // further keys
+	Program   string   // path of another build of the gateway; default: this one
 }
 
 // Write writes the configuration file for a host and returns its path.

@@ -1,6 +1,7 @@
 package rig
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,6 +21,8 @@ type Gateway struct {
 	*lab.Process
 	File  string // its configuration
 	Admin *admin.Client
+
+	program string // see Config.Program
 }
 
 // RunGateway starts a gateway without waiting until it is ready.
@@ -28,7 +31,7 @@ func RunGateway(h *lab.Host, c Config) (*Gateway, error) {
 	if err != nil {
 		return nil, fmt.Errorf("configure gateway: %w", err)
 	}
-	g := &Gateway{Process: &lab.Process{Host: h}, File: file, Admin: admin.Dial(h.File("run/admin.sock"), "")}
+	g := &Gateway{Process: &lab.Process{Host: h}, File: file, Admin: admin.Dial(h.File("run/admin.sock"), ""), program: c.Program}
 	return g, g.Restart()
 }
 
@@ -47,7 +50,7 @@ func (g *Gateway) Restart() error {
 	if err != nil {
 		return err
 	}
-	g.Process, err = g.Host.Start("sttcp", exec.Command(path, "run", "-c", g.File))
+	g.Process, err = g.Host.Start("sttcp", exec.Command(cmp.Or(g.program, path), "run", "-c", g.File))
 	return err
 }
 

@@ -70,7 +70,25 @@ func (p *Plane) newFTP() *ftp.Rewriter {
 	for _, s := range p.services {
 		_, ports[s.id] = p.ftpPorts(s)
 	}
-	return ftp.New(p.datapath, ports, p.log)
+	return ftp.New(p.datapath, ports, p.noteRejectedUpload, p.log)
 }
 
 func (a *answers) Packet(p datapath.Packet) { a.ftp.Packet(p) }
+
+// noteTransfer passes the state of an FTP data connection to the ftp.Rewriter. It ignores other connections.
+func (a *answers) noteTransfer(s *service, c datapath.Connection) {
+	if a.plane.isFTPData(s, c.Destination.Port()) {
+		c.Differs = c.Differs && !s.compared.dataRules.Unchecked
+		a.ftp.NoteData(c)
+	}
+}
+
+// lookUpTransfer calls noteTransfer for a connection that is still in the table.
+func (a *answers) lookUpTransfer(s *service, id datapath.ID) {
+	if controlPort(s.cfg) == 0 {
+		return
+	}
+	if c, ok := a.plane.datapath.Lookup(id); ok {
+		a.noteTransfer(s, c)
+	}
+}

@@ -19,6 +19,13 @@ func (p *Plane) noteUpload(s *service, c datapath.Connection) {
 	}
 }
 
+// noteRejectedUpload reports a server that has answered an upload with an error, although the other one has stored it.
+func (p *Plane) noteRejectedUpload(service, server uint16) {
+	if s := p.service(service); s != nil && s.find(server) >= 0 {
+		p.step(s.group, servers.MissedUpload{Service: s.index, Server: s.find(server)})
+	}
+}
+
 // missingUpload returns the servers that should have got an upload, but did not take part until its end. It returns
 // none if no server did, because the client has then got an error.
 func (s *service) missingUpload(c datapath.Connection) (missing []int) {

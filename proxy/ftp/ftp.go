@@ -8,11 +8,13 @@
 // Greetings, errors and the replies after a transfer can have different lengths at each server. The package waits
 // for both replies and gives both the same text and length, so that the connection can continue with either server.
 // If only one server reports an error, that server may be failing, so the package makes the plane drop its leg.
+// The reply that ends a transfer must also fit what happened on the data connection; see transfer.
 package ftp
 
 import (
 	"log/slog"
 	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -42,10 +44,14 @@ type Rewriter struct {
 	kernel Kernel
 	log    *slog.Logger
 	ports  map[uint16]configs.PortRange // for each service: ports of the virtual IP for data connections
+	missed func(service, server uint16)
 
 	mu        sync.Mutex                // guards the fields below
 	exchanges map[datapath.ID]*exchange // exchanges in which a reply is missing
 	lastPort  uint16                    // counter from which nextPort calculates the next port
+	transfers map[datapath.DataConnection]*transfer
+	latest    map[datapath.ID]*transfer // by control connection
+	swept     time.Time                 // time of the last sweep
 }
 
 // exchange is a client's command with both servers' replies.
@@ -58,8 +64,13 @@ type exchange struct {
 }
 
 // New returns a Rewriter. ports contains each service's range of ports for data connections, by the service's number.
-func New(k Kernel, ports map[uint16]configs.PortRange, log *slog.Logger) *Rewriter {
-	return &Rewriter{kernel: k, log: log, ports: ports, exchanges: map[datapath.ID]*exchange{}, lastPort: uint16(time.Now().UnixMilli())}
+// The Rewriter calls missed if a server reports an error for an upload that the other one has stored; missed must not
+// call the Rewriter.
+func New(k Kernel, ports map[uint16]configs.PortRange, missed func(service, server uint16), log *slog.Logger) *Rewriter {
+	return &Rewriter{
+		kernel: k, log: log, ports: ports, missed: missed, exchanges: map[datapath.ID]*exchange{}, lastPort: uint16(time.Now().UnixMilli()),
+		transfers: map[datapath.DataConnection]*transfer{}, latest: map[datapath.ID]*transfer{},
+	}
 }
 
 // Packet handles a packet of a control connection. It forwards the packet now, or keeps it until the other server's
@@ -75,6 +86,7 @@ func (r *Rewriter) Packet(p datapath.Packet) {
 			}
 		}
 		p.Payload = firstReply(p.Payload) // the packet can contain more replies; the server retransmits them
+		r.noteReply(&p)
 	}
 	switch {
 	case p.From == datapath.FromClient:
@@ -85,6 +97,8 @@ func (r *Rewriter) Packet(p datapath.Packet) {
 	case p.Early: // an earlier packet is missing; the server retransmits both
 	case namedPort(p.Payload) == 0 && !mayDiffer(p.Payload):
 		r.forward(p, p.Payload)
+	case p.Length > 0 && r.isUnfounded(&p): // the server retransmits it
+		r.resetIfAlone(&p, p.From)
 	case p.Length > 0 && namedPort(p.Payload) == 0 && isComplete(p.Payload):
 		r.forward(p, sameLength(p.Payload, p.Length))
 	default:
@@ -98,6 +112,9 @@ func (r *Rewriter) Packet(p datapath.Packet) {
 func (r *Rewriter) Flush() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	if time.Since(r.swept) > sweepEvery {
+		r.sweep()
+	}
 	for _, x := range r.exchanges {
 		if x.last == nil {
 			continue
@@ -111,7 +128,12 @@ func (r *Rewriter) Flush() error {
 	return nil
 }
 
+// settle answers an exchange if it is complete. An unfounded reply waits for the other one without a time limit.
 func (r *Rewriter) settle(x *exchange) {
+	if l := slices.IndexFunc(x.replies[:], r.isUnfounded); l != noLeg && x.replies[1-l] == nil {
+		r.resetIfAlone(x.last, l)
+		return
+	}
 	if x.complete() {
 		delete(r.exchanges, x.last.ID)
 		r.answer(x, x.last)
@@ -153,7 +175,7 @@ func (x *exchange) timeout(leg int) time.Duration {
 	return replyTimeout
 }
 
-// failed returns the leg whose server has failed, or -1: it reports an error, or names no port, although the
+// failed returns the leg whose server has failed, or noLeg: it reports an error, or names no port, although the
 // other server works.
 func (x *exchange) failed(last *datapath.Packet) int {
 	for l, reply := range x.replies {
@@ -164,13 +186,18 @@ func (x *exchange) failed(last *datapath.Packet) int {
 			return l
 		}
 	}
-	return -1
+	return noLeg
 }
 
 // answer forwards the primary's reply for both servers, so that both have sent the same text. If one server has
-// failed, it makes the plane drop that leg, and forwards the other server's reply.
+// failed, or its reply is unfounded, it makes the plane drop that leg, and forwards the other server's reply.
 func (r *Rewriter) answer(x *exchange, last *datapath.Packet) {
-	if l := x.failed(last); l >= 0 {
+	l := slices.IndexFunc(x.replies[:], r.isUnfounded)
+	if l == noLeg {
+		l = x.failed(last)
+	}
+	if l != noLeg {
+		r.setOutcome(last.ID, l, refuted)
 		if err := r.kernel.SendCommand(last.ID, datapath.Command{Kind: datapath.Fails, Leg: l}); err != nil {
 			r.log.Error("cannot drop the leg of a failed FTP server", "client", last.Client, "error", err)
 		}
@@ -210,6 +237,7 @@ func (r *Rewriter) replaceReply(p *datapath.Packet, ports [2]uint16, reply []byt
 		r.log.Error("cannot prepare an FTP data connection", "client", p.Client, "error", err)
 		return nil
 	}
+	r.beginTransfer(p, data)
 	return passiveReply(reply, data.Address(), length)
 }
 

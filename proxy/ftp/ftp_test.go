@@ -50,14 +50,14 @@ const service = 3
 
 func newRewriter() (*Rewriter, *fakeKernel) {
 	k := &fakeKernel{}
-	return New(k, map[uint16]configs.PortRange{service: {First: 30000, Last: 30009}}, slog.New(slog.DiscardHandler)), k
+	return New(k, map[uint16]configs.PortRange{service: {First: 30000, Last: 30009}}, func(_, _ uint16) {}, slog.New(slog.DiscardHandler)), k
 }
 
 // packet returns a packet of a control connection with two legs. The primary is leg 1.
 func packet(from int, requestEnd uint32, text string) datapath.Packet {
 	return datapath.Packet{
 		ID: datapath.ID{Slot: 7, Generation: 1}, Service: service, From: from, RequestEnd: requestEnd, Payload: []byte(text), Legs: [2]bool{true, true}, Primary: 1,
-		Client: netip.MustParseAddrPort("10.9.0.10:4000"), Destination: netip.MustParseAddrPort("10.9.0.100:21"),
+		Servers: [2]uint16{0, 1}, Client: netip.MustParseAddrPort("10.9.0.10:4000"), Destination: netip.MustParseAddrPort("10.9.0.100:21"),
 	}
 }
 

@@ -59,7 +59,7 @@ func sameLength(reply []byte, length int) []byte {
 // mayDiffer reports whether two servers may send this reply with different lengths. A greeting can contain an
 // address, and the reply after a transfer its duration. Errors may come from only one server.
 func mayDiffer(reply []byte) bool {
-	return isError(reply) || bytes.HasPrefix(reply, []byte(greeting)) || bytes.HasPrefix(reply, []byte(transferred))
+	return isError(reply) || bytes.HasPrefix(reply, []byte(greeting)) || endsTransfer(reply)
 }
 
 func isError(reply []byte) bool {

@@ -1,0 +1,126 @@
+package ftp
+
+import (
+	"bytes"
+	"maps"
+	"slices"
+	"time"
+
+	"sttcp/proxy/datapath"
+)
+
+// sweepEvery is how often the Rewriter forgets transfers. It keeps each one for at least this long after its
+// session has moved on, because the data connection may end later.
+const sweepEvery = time.Minute
+
+// noLeg is used instead of a leg's index if there is no such leg.
+const noLeg = -1
+
+// outcome is what a server has said about a transfer on the control connection.
+type outcome uint8
+
+const (
+	pending   outcome = iota
+	confirmed         // the server has sent 226
+	refuted           // the server has reported an error that the other one has not
+)
+
+// transfer joins a data connection with the replies about it. They can arrive in any order.
+type transfer struct {
+	control  datapath.ID
+	service  uint16
+	servers  [2]uint16 // of the control connection's legs
+	outcomes [2]outcome
+	source   int  // the only leg whose bytes the client has downloaded, or noLeg
+	isUpload bool // the client has sent data
+	reported bool // Rewriter.missed has been called
+	isOld    bool // the session had moved on at the last sweep
+}
+
+// NoteData records the state of a data connection. Call it when the answers differ, when a leg is lost, and when the
+// connection has ended. It ignores other connections.
+func (r *Rewriter) NoteData(c datapath.Connection) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	t := r.transfers[datapath.DataConnection{Client: c.Client.Addr(), Destination: c.Destination.Addr(), Port: c.Destination.Port()}]
+	if t == nil || len(c.Legs) == 0 {
+		return
+	}
+	t.isUpload, t.source = c.FromClient > 0, noLeg
+	hasLostLeg := len(c.Legs) == 1 || slices.ContainsFunc(c.Legs, func(l datapath.Leg) bool { return l.Lost != 0 })
+	if !t.isUpload && (c.Differs || hasLostLeg) {
+		t.source = slices.Index(t.servers[:], c.Legs[c.Primary].Server)
+	}
+	r.reportMissed(t)
+}
+
+// beginTransfer records the data connection that a control connection's next transfer uses.
+func (r *Rewriter) beginTransfer(p *datapath.Packet, data datapath.DataConnection) {
+	t := &transfer{control: p.ID, service: p.Service, servers: p.Servers, source: noLeg}
+	r.transfers[data], r.latest[p.ID] = t, t
+}
+
+// noteReply records a reply that ends a transfer. An error counts here only after the other server's 226;
+// an earlier one counts when its server loses the leg.
+func (r *Rewriter) noteReply(p *datapath.Packet) {
+	switch t := r.latest[p.ID]; {
+	case t == nil:
+	case endsTransfer(p.Payload):
+		r.setOutcome(p.ID, p.From, confirmed)
+	case isError(p.Payload) && t.outcomes[1-p.From] == confirmed:
+		r.setOutcome(p.ID, p.From, refuted)
+	}
+}
+
+// setOutcome records a server's first outcome of a control connection's latest transfer.
+func (r *Rewriter) setOutcome(control datapath.ID, leg int, o outcome) {
+	if t := r.latest[control]; t != nil && t.outcomes[leg] == pending {
+		t.outcomes[leg] = o
+		r.reportMissed(t)
+	}
+}
+
+// reportMissed reports a server that has failed to store an upload, if the other one has stored it.
+func (r *Rewriter) reportMissed(t *transfer) {
+	leg := slices.Index(t.outcomes[:], refuted)
+	if t.isUpload && !t.reported && leg != noLeg && t.outcomes[1-leg] == confirmed {
+		t.reported = true
+		r.missed(t.service, t.servers[leg])
+	}
+}
+
+// isUnfounded reports whether a reply confirms a download that the client has got from the other server, which has not
+// confirmed it. The client may have only a part of that server's file.
+func (r *Rewriter) isUnfounded(reply *datapath.Packet) bool {
+	if reply == nil || !endsTransfer(reply.Payload) {
+		return false
+	}
+	t := r.latest[reply.ID]
+	return t != nil && t.source == 1-reply.From && t.outcomes[t.source] != confirmed
+}
+
+// resetIfAlone resets a control connection on which only the given leg, whose reply is unfounded, can still answer.
+func (r *Rewriter) resetIfAlone(p *datapath.Packet, leg int) {
+	if p.Legs[1-leg] && !p.Ended[1-leg] {
+		return
+	}
+	delete(r.exchanges, p.ID)
+	r.log.Warn("resetting an FTP session: the server that sent a download was lost before it confirmed it", "client", p.Client)
+	if err := r.kernel.SendCommand(p.ID, datapath.Command{Kind: datapath.Kill}); err != nil {
+		r.log.Error("cannot reset an FTP session", "client", p.Client, "error", err)
+	}
+}
+
+// sweep forgets the transfers of sessions that have ended or begun another one.
+func (r *Rewriter) sweep() {
+	maps.DeleteFunc(r.latest, func(id datapath.ID, _ *transfer) bool { return !r.kernel.Refresh(&datapath.Packet{ID: id}) })
+	for data, t := range r.transfers {
+		if t.isOld {
+			delete(r.transfers, data)
+		}
+		t.isOld = r.latest[t.control] != t
+	}
+	r.swept = time.Now()
+}
+
+func endsTransfer(reply []byte) bool { return bytes.HasPrefix(reply, []byte(transferred)) }

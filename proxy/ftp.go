@@ -83,8 +83,8 @@ func (a *answers) noteTransfer(s *service, c datapath.Connection) {
 	}
 }
 
-// lookUpTransfer calls noteTransfer for a connection that is still in the table.
-func (a *answers) lookUpTransfer(s *service, id datapath.ID) {
+// findTransfer calls noteTransfer for a connection that is still in the table.
+func (a *answers) findTransfer(s *service, id datapath.ID) {
 	if controlPort(s.cfg) == 0 {
 		return
 	}

@@ -184,6 +184,8 @@ func answer(p *Plane, service int, state compare.State, a, b string) {
 	const first = 100
 	v := datapath.View{ID: datapath.ID{Slot: 7, Generation: 3}, Service: p.services[service].id}
 	v.View = compare.View{FirstAnswer: first, Same: first, Seq: first, Cursor: [2]uint32{first, first}, Proving: true}
+	v.From, v.FirstRequest, v.Data = compare.Client, first, []byte("GET / HTTP/1.1\r\n\r\n")
+	p.answers.View(&v)
 	v.Delivered, v.Releasable = first+uint32(len(a)), first+uint32(len(a))
 	for leg, text := range []string{a, b} {
 		v.From, v.Data, v.Cursor[leg] = leg, []byte(text), first+uint32(len(text))
@@ -200,7 +202,8 @@ func TestAnswers(t *testing.T) {
 	p, k := newFake(t, t.TempDir())
 	text := fmt.Sprintf(response, "Mon", "a")
 	answer(p, 0, compare.Disputed, text, fmt.Sprintf(response, "Tue", "a"))
-	if end := 100 + uint32(len(text)); len(k.verdicts) != 1 || k.verdicts[0].State != compare.Equal || k.verdicts[0].At != [2]uint32{end, end} {
+	// The mask for Date applies only in the head, so the verdict ends there.
+	if end := 100 + uint32(len(text)-len("a")); len(k.verdicts) != 1 || k.verdicts[0].State != compare.Equal || k.verdicts[0].At != [2]uint32{end, end} {
 		t.Errorf("a masked difference: the plane was told %+v", k.verdicts)
 	}
 	p.answers.Ended(datapath.Ended{Connection: k.connections[0]})

@@ -186,6 +186,26 @@ func TestReturnToSilentSuccessor(t *testing.T) {
 	s.want("g1")
 }
 
+// TestTermOfSilentSuccessor checks that a gateway does not use its successor's term again, even if it has received
+// only one state of the successor. The host of a failed process still retransmits that state.
+func TestTermOfSilentSuccessor(t *testing.T) {
+	s := started(t, "g1", "g2")
+	g1, g2 := s.all["g1"], s.all["g2"]
+	g1.cut = true
+	s.pass(settled)
+	g2.process, g1.cut = false, false
+	g1.SetPeerState(s.now, "g2", g2.State())
+	g1.RemovePeer(s.now, "g2")
+	s.pass(settled)
+	s.want("g2")
+	g2.host = false
+	s.pass(settled)
+	s.want("g1")
+	if got, previous := g1.State().Term, g2.State().Term; got <= previous {
+		t.Errorf("term %d follows term %d", got, previous)
+	}
+}
+
 // TestCutOffStandby checks that an isolated standby never takes over.
 func TestCutOffStandby(t *testing.T) {
 	s := started(t, "g1", "g2")

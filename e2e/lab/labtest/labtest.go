@@ -2,10 +2,12 @@
 package labtest
 
 import (
+	"fmt"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -27,7 +29,7 @@ func New(t testing.TB, opt lab.Options) *lab.Lab {
 		logs, _ := filepath.Glob(filepath.Join(l.Dir, "*.log")) // the pattern is correct
 		for _, path := range logs {
 			if text, err := os.ReadFile(path); t.Failed() && err == nil {
-				t.Logf("%s:\n%s", filepath.Base(path), text[max(0, len(text)-4096):])
+				t.Logf("%s:\n%s", filepath.Base(path), tail(string(text)))
 			}
 		}
 		if err := l.Close(); err != nil {
@@ -35,6 +37,28 @@ func New(t testing.TB, opt lab.Options) *lab.Lab {
 		}
 	})
 	return l
+}
+
+// tailSize is the number of bytes that a failed test shows of each log.
+const tailSize = 4096
+
+// tail returns the end of a log. A line that is repeated appears once, with its count.
+func tail(log string) string {
+	var short strings.Builder
+	lines := strings.Split(strings.TrimSuffix(log, "\n"), "\n")
+	for len(lines) > 0 {
+		count := 1
+		for count < len(lines) && lines[count] == lines[0] {
+			count++
+		}
+		short.WriteString(lines[0])
+		if count > 1 {
+			fmt.Fprintf(&short, " (%d times)", count)
+		}
+		short.WriteByte('\n')
+		lines = lines[count:]
+	}
+	return short.String()[max(0, short.Len()-tailSize):]
 }
 
 // Rand returns the source of a test's random choices, and logs its seed. STTCP_SEED sets the seed.

@@ -45,7 +45,7 @@ func (v *virtualIP) requestHandover() {
 	from, term := v.machine.Predecessor(), v.machine.State().Term
 	v.handover = handover{term: term, requestedAt: time.Now()}
 	v.m.mu.Unlock()
-	v.m.sendHandoverMessage(from, handoverMessage{VirtualIP: v.cfg.Name, Term: term, Request: true})
+	v.m.sendJSON(from, messageHandover, handoverMessage{VirtualIP: v.cfg.Name, Term: term, Request: true})
 	ctx, cancel := context.WithTimeout(v.m.ctx, v.m.cfg.Cluster.Timing.Lease/2)
 	defer cancel()
 	if err := v.m.poll(ctx, func() bool { return v.handover.ended }); err != nil {
@@ -71,7 +71,7 @@ func (v *virtualIP) takeHandover(term uint64) [][]byte {
 // replyToSuccessor pauses the connections and sends them, if this gateway still serves them.
 func (v *virtualIP) replyToSuccessor(node string, term uint64) {
 	send := func(batch []byte) bool {
-		v.m.sendHandoverMessage(node, handoverMessage{VirtualIP: v.cfg.Name, Term: term, Batch: batch})
+		v.m.sendJSON(node, messageHandover, handoverMessage{VirtualIP: v.cfg.Name, Term: term, Batch: batch})
 		return true
 	}
 	v.m.mu.Lock()
@@ -106,18 +106,4 @@ func (m *Member) handleHandoverMessage(node string, content []byte) error {
 		h.batches = append(h.batches, b.Batch)
 	}
 	return nil
-}
-
-func (m *Member) sendHandoverMessage(node string, b handoverMessage) {
-	content, err := json.Marshal(b)
-	if err != nil {
-		panic(err) // cannot fail
-	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for t := range m.senders {
-		if t.node == node {
-			t.send(messageHandover, content)
-		}
-	}
 }

@@ -3,6 +3,7 @@ package cluster
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"time"
@@ -74,6 +75,21 @@ func (t *sender) send(kind byte, content []byte) {
 	default:
 		close(t.queue)
 		t.queue = nil
+	}
+}
+
+// sendJSON encodes a message and sends it to one node, or to all nodes if node is "".
+func (m *Member) sendJSON(node string, kind byte, message any) {
+	content, err := json.Marshal(message)
+	if err != nil {
+		panic(err) // cannot fail
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for t := range m.senders {
+		if node == "" || t.node == node {
+			t.send(kind, content)
+		}
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -115,6 +116,37 @@ func TestIsolatedGateway(t *testing.T) {
 	d.no(second.Until(d.ctx, "a takeover", isActive(second.Host.Name)))
 }
 
+// TestOutdatedNeighbourEntry checks that a standby finds the host of an active gateway whose process has failed,
+// whatever its own neighbour entry for the virtual IP says. A gateway that was isolated has missed the announcements.
+func TestOutdatedNeighbourEntry(t *testing.T) {
+	for name, entry := range map[string]string{
+		"former gateway":     "lladdr 02:00:00:00:00:99 nud reachable",
+		"unanswered request": "nud incomplete",
+	} {
+		t.Run(name, func(t *testing.T) {
+			d := newDuo(t, false)
+			active, err := rig.Active(d.ctx, d.gateways)
+			d.no(err)
+			d.gw = d.gateways[1-slices.Index(d.gateways, active)]
+			mac, logStart := d.mac(active), len(d.gw.Log())
+			hasTakenOver := func() bool { return strings.Contains(d.gw.Log()[logStart:], "virtual IP taken") }
+
+			d.no(errors.Join(d.gw.Stop(), active.Crash())) // the standby must not check before it has the entry
+			d.no(errors.Join(d.gw.Host.IP("neigh replace %v dev eth0 %s", lab.VIP4, entry), d.gw.Cont()))
+			d.until("the standby's check", func() error {
+				now, err := d.gw.Host.Run(d.ctx, "ip", "neigh", "show", lab.VIP4.String())
+				if err == nil && !strings.Contains(now, mac) && !hasTakenOver() {
+					err = fmt.Errorf("its entry is %q", now)
+				}
+				return err
+			})
+			if hasTakenOver() {
+				t.Error("the standby has taken over an address that another host serves")
+			}
+		})
+	}
+}
+
 // TestThereAndBack checks that a gateway that was isolated learns what has happened to a connection since then: the
 // connection has lost a server, and goes on when this gateway takes over again.
 func TestThereAndBack(t *testing.T) {
@@ -161,16 +193,22 @@ func TestSuspendedGateway(t *testing.T) {
 	d.no(second.Until(d.ctx, "a takeover", isActive(second.Host.Name)))
 	c := d.dial(lab.VIP4, echoPort)
 	d.no(c.Ask("say hello", "hello"))
-	var mac string
-	d.no(first.Host.Do(func() error {
+	mac := d.mac(first)
+	d.no(errors.Join(repair(), first.Cont(), d.lab.Host(client).IP("neigh replace %v dev eth0 lladdr %s nud reachable", lab.VIP4, mac)))
+	d.no(c.Ask("say again", "again"))
+}
+
+// mac returns the MAC address of a gateway's host.
+func (d *duo) mac(g *rig.Gateway) (mac string) {
+	d.Helper()
+	d.no(g.Host.Do(func() error {
 		i, err := net.InterfaceByName("eth0")
 		if err == nil {
 			mac = i.HardwareAddr.String()
 		}
 		return err
 	}))
-	d.no(errors.Join(repair(), first.Cont(), d.lab.Host(client).IP("neigh replace %v dev eth0 lladdr %s nud reachable", lab.VIP4, mac)))
-	d.no(c.Ask("say again", "again"))
+	return mac
 }
 
 // isActive returns a condition for rig.Gateway.Until: a gateway is active.

@@ -1,6 +1,9 @@
 package vip
 
 import (
+	"errors"
+	"fmt"
+	"io/fs"
 	"net"
 	"net/netip"
 	"slices"
@@ -30,6 +33,23 @@ func SilentRouters(addrs []Addr) (silent []string) {
 		}
 	}
 	return silent
+}
+
+// RemoveNeighbours removes the kernel's neighbour entries for these addresses, except for an administrator's. The next
+// packet to an address then causes an ARP request or a neighbour solicitation at once. It needs CAP_NET_ADMIN.
+func RemoveNeighbours(addrs []Addr) error {
+	var errs []error
+	for _, a := range addrs {
+		entry := NextHop(a.ip(), "")
+		exists := entry.LinkIndex != 0 && entry.IP.Equal(a.ip().AsSlice())
+		if !exists || entry.State&(netlink.NUD_PERMANENT|netlink.NUD_NOARP) != 0 {
+			continue
+		}
+		if err := netlink.NeighDel(&entry); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			errs = append(errs, fmt.Errorf("remove the neighbour entry of virtual IP %s: %w", a, err))
+		}
+	}
+	return errors.Join(errs...)
 }
 
 // NextHop returns the kernel's neighbour entry for the next hop to an address. If link is not "", it considers only

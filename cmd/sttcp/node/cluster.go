@@ -160,6 +160,13 @@ func (c *clusterGateway) StandBy(i int) {
 // Announce announces a virtual IP again.
 func (c *clusterGateway) Announce(i int) { c.announcer.Repeat(c.addrs(i)) }
 
+// RemoveNeighbours removes the host's neighbour entries for a virtual IP.
+func (c *clusterGateway) RemoveNeighbours(i int) {
+	if err := vip.RemoveNeighbours(c.addrs(i)); err != nil {
+		c.log.Error("the check of the virtual IP may miss the active gateway", "virtual_ip", c.cfg.VirtualIPs[i].Name, "error", err)
+	}
+}
+
 // Record returns this gateway's decisions about the servers of a virtual IP.
 func (c *clusterGateway) Record(i int) json.RawMessage {
 	r, err := c.Plane.Record(c.cfg.VirtualIPs[i].Name)

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
+	"sttcp/proxy/compare"
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/health"
 	"sttcp/proxy/servers"
@@ -98,7 +99,7 @@ func (s *service) whyDown(r health.Result) string {
 // noteAnswers resets hang.lags of each server that has given a whole answer on a closed connection.
 func (s *service) noteAnswers(c datapath.Connection) {
 	for _, l := range c.Legs {
-		if i := s.find(l.Server); i >= 0 && l.Lost == 0 && c.ToClient > 0 && !before(l.Sent, c.AnswerEnd-1) {
+		if i := s.find(l.Server); i >= 0 && l.Lost == 0 && c.ToClient > 0 && !compare.Before(l.Sent, c.AnswerEnd-1) {
 			s.hangs[i].lags.Store(0)
 		}
 	}

@@ -142,7 +142,7 @@ func (b *boundaries) noteShift() {
 
 // noteCursors keeps the streams' digests while the answers differ, because a boundary needs those at its place.
 func (b *boundaries) noteCursors(v *View) {
-	if b.turn != nil && (!before(v.Same, b.turn.At[0]) || v.Epoch != b.turn.Epoch) {
+	if b.turn != nil && (!Before(v.Same, b.turn.At[0]) || v.Epoch != b.turn.Epoch) {
 		b.turn = nil
 	}
 	for l, all := range b.checkpoints {
@@ -172,7 +172,7 @@ func (c *Conn) nextBoundary() *Verdict {
 	for i := min(len(source), len(twin)) - 1; i >= 0; i-- {
 		verdict := c.verdict(Equal)
 		verdict.At[v.Source], verdict.At[1-v.Source], verdict.Floor = source[i], twin[i], source[i]
-		clientHasIt := v.Source == v.Primary || !before(v.Delivered, source[i])
+		clientHasIt := v.Source == v.Primary || !Before(v.Delivered, source[i])
 		if clientHasIt && c.findSums(verdict) {
 			return verdict
 		}
@@ -186,7 +186,7 @@ func (c *Conn) nextBoundary() *Verdict {
 // responseEnds returns the ends of a server's responses after Same, and whether no further one can be found.
 func (c *Conn) responseEnds(leg int) (ends []uint32, lost bool) {
 	framer := c.bounds.responses
-	for from, to := c.view.Same, c.view.Cursor[leg]; before(from, to) && !framer.Lost(); {
+	for from, to := c.view.Same, c.view.Cursor[leg]; Before(from, to) && !framer.Lost(); {
 		part, unseen := c.copies[leg].next(from, to)
 		n, ended := c.bounds.frame(&framer, part.data, unseen)
 		if from += uint32(n); ended {
@@ -201,7 +201,7 @@ func (c *Conn) responseEnds(leg int) (ends []uint32, lost bool) {
 func (c *Conn) findSums(verdict *Verdict) bool {
 	for l, at := range verdict.At {
 		all := c.bounds.checkpoints[l]
-		i := slices.IndexFunc(all, func(p checkpoint) bool { return !before(p.at, at) })
+		i := slices.IndexFunc(all, func(p checkpoint) bool { return !Before(p.at, at) })
 		if i < 0 {
 			return false
 		}

@@ -73,11 +73,11 @@ type Difference struct {
 	Repeated  bool   // the difference was reported before, and the client still waits at the gate
 }
 
-// before reports whether sequence number a is before b.
-func before(a, b uint32) bool { return int32(a-b) < 0 }
+// Before reports whether sequence number a is before b. The numbers wrap around (RFC 9293, 3.4).
+func Before(a, b uint32) bool { return int32(a-b) < 0 }
 
 func earlier(a, b uint32) uint32 {
-	if before(a, b) {
+	if Before(a, b) {
 		return a
 	}
 	return b

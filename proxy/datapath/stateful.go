@@ -6,6 +6,8 @@ import (
 	"strings"
 	"sync/atomic"
 	"time"
+
+	"sttcp/proxy/compare"
 )
 
 // settle is how long after the end of a connection the servers' last acknowledgements can arrive.
@@ -126,14 +128,11 @@ func (e *planeEntry) lacksData(leg int) bool {
 		requested = c.Client.Fin - 1
 	}
 	has := c.Leg[leg].RcvNxt
-	return e.wasInSync(0) && e.wasInSync(1) && before(has, c.Leg[1-leg].RcvNxt) && before(has, requested)
+	return e.wasInSync(0) && e.wasInSync(1) && compare.Before(has, c.Leg[1-leg].RcvNxt) && compare.Before(has, requested)
 }
 
 // owesAnswer reports whether a leg's server has sent less of the answer than the client has.
 func (e *planeEntry) owesAnswer(leg int) bool {
 	wasRefused := e.Conn.Sent.Iss == 0
-	return !wasRefused && before(e.Conn.Leg[leg].SndNxt, e.Conn.Sent.End)
+	return !wasRefused && compare.Before(e.Conn.Leg[leg].SndNxt, e.Conn.Sent.End)
 }
-
-// before reports whether sequence number a is lower than b.
-func before(a, b uint32) bool { return int32(a-b) < 0 }

@@ -42,7 +42,7 @@ func (p *process) start(plane *plane) {
 		p.rules.Boundary = configs.BoundaryNone
 	}
 	if w.masked {
-		p.rules.Masks = masks
+		p.rules.Masks = compare.NewMasks(masks...)
 	}
 	p.reading.run, p.rechecking.run = p.read, p.recheck
 	for l := range uint8(2) {

@@ -1,0 +1,55 @@
+package datapath
+
+import (
+	"testing"
+	"time"
+
+	"github.com/cilium/ebpf"
+	"github.com/cilium/ebpf/asm"
+	"github.com/cilium/ebpf/ringbuf"
+	"golang.org/x/sys/unix"
+)
+
+// Polling would hide a lost wake-up from all other tests, so this one waits without it.
+func TestWakeUpEndsWait(t *testing.T) {
+	m, err := ebpf.NewMap(&ebpf.MapSpec{Type: ebpf.RingBuf, MaxEntries: 64 << 10})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer m.Close()
+	producer, err := ebpf.NewProgram(&ebpf.ProgramSpec{Type: ebpf.SchedCLS, Instructions: asm.Instructions{
+		asm.StoreImm(asm.RFP, -4, 0, asm.Word),
+		asm.LoadMapPtr(asm.R1, m.FD()),
+		asm.Mov.Reg(asm.R2, asm.RFP),
+		asm.Add.Imm(asm.R2, -4),
+		asm.Mov.Imm(asm.R3, 4),
+		asm.Mov.Imm(asm.R4, unix.BPF_RB_FORCE_WAKEUP),
+		asm.FnRingbufOutput.Call(),
+		asm.Return(),
+	}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer producer.Close()
+	r, err := openRing(m)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.close()
+	for range 100 {
+		produced := make(chan error, 1)
+		go func() {
+			_, err := producer.Run(&ebpf.RunOptions{Data: make([]byte, commandSize)})
+			produced <- err
+		}()
+		if err := r.wait(time.Hour); err != nil {
+			t.Fatal(err)
+		}
+		if err := <-produced; err != nil {
+			t.Fatal(err)
+		}
+		if err := r.reader.ReadInto(new(ringbuf.Record)); err != nil {
+			t.Fatal(err)
+		}
+	}
+}

@@ -1,5 +1,7 @@
 package servers
 
+import "slices"
+
 // This file contains the decisions for which the connections must be counted: whether a new primary has all
 // data, whether a server was restarted, and whether a stale server can return.
 
@@ -113,7 +115,7 @@ func (e Counted) apply(g *Group) {
 }
 
 // checkRestart decides whether a program was restarted. It was if it has no open connection, although another
-// server has some.
+// server has some. A program that was merely the first to close them has sent a FIN on each, and is in the same run.
 func (g *Group) checkRestart(v, i int, loads []Load) {
 	p := g.program(v, i)
 	if !p.answersSuspicion() {
@@ -125,10 +127,23 @@ func (g *Group) checkRestart(v, i int, loads []Load) {
 			others += l.Legs
 		}
 	}
-	if loads[i].Legs == 0 && others > 0 {
+	closedFirst := loads[i].Closed >= others && g.isSameRun(v, i)
+	if loads[i].Legs == 0 && others > 0 && !closedFirst {
 		g.setMissed(i, "it was restarted: all its connections have ended")
 	}
 	p.suspect = suspicion{}
+}
+
+// isSameRun reports whether a check since the suspicion has captured the same text as before it. A text that another
+// server has too, such as a version number, does not identify a run.
+func (g *Group) isSameRun(v, i int) bool {
+	p := g.program(v, i)
+	isUnchanged := p.identity != "" && p.identity == p.suspect.identity && !p.replied.Before(p.suspect.since)
+	mayShareText := func(o int) bool {
+		text := g.programRecord(v, o).Identity
+		return o != i && (text == "" || text == p.identity)
+	}
+	return isUnchanged && !slices.ContainsFunc(g.allServers(), mayShareText)
 }
 
 // reportMissed records which servers lack data of closed connections.
@@ -177,6 +192,7 @@ func (g *Group) sum(i int, loads [][]Load) (all Load) {
 func (l *Load) add(o Load) {
 	l.Legs += o.Legs
 	l.Without += o.Without
+	l.Closed += o.Closed
 	l.Lacking += o.Lacking
 	l.Behind += o.Behind
 	l.Missed += o.Missed

@@ -691,7 +691,7 @@ func (w *world) check() bool {
 		e.Result = pick(w.smart, Silent, Accepted)
 	}
 	if e.Result == Answered && w.smart {
-		e.Identity = fmt.Sprint("life ", h.life)
+		e.Identity = fmt.Sprintf("life %d of s%d", h.life, c.Server+1)
 	}
 	ok := e.Result >= Accepted
 	h.standing = h.standing || ok
@@ -726,6 +726,7 @@ func (w *world) loads() [][]Load {
 				to.Legs++
 			default:
 				to.Without++
+				to.Closed += pick(l.dropped, 0, 1) // the kernel of a program that has crashed sends a FIN
 			}
 			if c.waiting && !l.got && c.legs[1-s].got {
 				to.Lacking++

@@ -32,7 +32,7 @@ deps:
 
 build:
 	@mkdir -p bin
-	$(GO) build -trimpath -ldflags "-X sttcp/cmd/sttcp/cli.version=$(VERSION)" -o $(BIN) ./cmd/sttcp
+	$(GO) build -trimpath -ldflags "-X sttcp/cmd/sttcp/internal/cli.version=$(VERSION)" -o $(BIN) ./cmd/sttcp
 
 to = $(DESTDIR)$(PREFIX)
 install: build

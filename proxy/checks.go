@@ -27,7 +27,7 @@ func (s *service) fullName(i int) string { return s.cfg.Name + "/" + s.servers[i
 
 func (s *service) serverAddr(i int) netip.AddrPort { return s.cfg.ServerAddr(s.servers[i].Server) }
 
-func (p *Plane) newChecks(s *service) *health.Checker {
+func (p *Controller) newChecks(s *service) *health.Checker {
 	h := s.cfg.Health
 	var addrs []netip.AddrPort
 	for i, x := range s.servers {
@@ -146,7 +146,7 @@ func result(err error, answers bool) servers.Result {
 }
 
 // dialer returns a dialer for health checks. With `source: vip` it uses the same source address as the plane.
-func (p *Plane) dialer(s *service) (d net.Dialer) {
+func (p *Controller) dialer(s *service) (d net.Dialer) {
 	if s.cfg.Source == configs.SourceVIP {
 		d.Control = p.checkFrom(s)
 	}
@@ -155,7 +155,7 @@ func (p *Plane) dialer(s *service) (d net.Dialer) {
 
 // watch keeps a connection to a stateful server open, and opens it again when it ends. The end of this
 // connection can mean that the program was restarted and has lost the data in its memory.
-func (p *Plane) watch(ctx context.Context, s *service, i int) {
+func (p *Controller) watch(ctx context.Context, s *service, i int) {
 	d, pause := p.dialer(s), time.Second
 	d.KeepAliveConfig = net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: time.Second, Count: 100}
 	for ctx.Err() == nil {
@@ -187,7 +187,7 @@ var ephemeral = configs.PortRange{First: 32768, Last: 60999}
 // checkFrom makes health checks use the same source address as the plane, because a server's firewall may
 // refuse others. Exception: if a service has ports in the ephemeral range at this address, the plane would take
 // the answers to the check for its own packets. Then the kernel chooses the address.
-func (p *Plane) checkFrom(s *service) func(network, address string, c syscall.RawConn) error {
+func (p *Controller) checkFrom(s *service) func(network, address string, c syscall.RawConn) error {
 	return func(network, _ string, c syscall.RawConn) error {
 		if s.standby.Load() {
 			return nil // the virtual IP belongs to another gateway now

@@ -18,7 +18,7 @@ const (
 
 // ftpPorts returns the port for a service's FTP control connections, and the range for its data connections.
 // control is 0 if the service does not use FTP, or if no range is free.
-func (p *Plane) ftpPorts(s *service) (control uint16, data configs.PortRange) {
+func (p *Controller) ftpPorts(s *service) (control uint16, data configs.PortRange) {
 	control = controlPort(s.cfg)
 	if control == 0 {
 		return 0, data
@@ -33,7 +33,7 @@ func (p *Plane) ftpPorts(s *service) (control uint16, data configs.PortRange) {
 }
 
 // isFTPData reports whether port belongs to the service's range for data connections.
-func (p *Plane) isFTPData(s *service, port uint16) bool {
+func (p *Controller) isFTPData(s *service, port uint16) bool {
 	control, data := p.ftpPorts(s)
 	return control != 0 && data.Contains(port)
 }
@@ -50,14 +50,14 @@ func controlPort(s *configs.Service) uint16 {
 }
 
 // portsUsed reports whether any service uses a port in the range x.
-func (p *Plane) portsUsed(x configs.PortRange) bool {
+func (p *Controller) portsUsed(x configs.PortRange) bool {
 	return slices.ContainsFunc(p.services, func(s *service) bool {
 		return slices.ContainsFunc(s.cfg.Ports, x.Overlaps)
 	})
 }
 
 // clientPorts returns the ports to which a service's clients connect, including those for FTP data connections.
-func (p *Plane) clientPorts(s *service) []configs.PortRange {
+func (p *Controller) clientPorts(s *service) []configs.PortRange {
 	if control, data := p.ftpPorts(s); control != 0 {
 		return append(slices.Clip(s.cfg.Ports), data)
 	}
@@ -65,7 +65,7 @@ func (p *Plane) clientPorts(s *service) []configs.PortRange {
 }
 
 // newFTP returns the ftp.Rewriter for all services.
-func (p *Plane) newFTP() *ftp.Rewriter {
+func (p *Controller) newFTP() *ftp.Rewriter {
 	ports := map[uint16]configs.PortRange{}
 	for _, s := range p.services {
 		_, ports[s.id] = p.ftpPorts(s)

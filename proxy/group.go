@@ -15,7 +15,7 @@ import (
 )
 
 // group contains services that have the same servers. It carries out the decisions of servers.Group about these
-// servers. Plane.mu guards it.
+// servers. Controller.mu guards it.
 type group struct {
 	state    *servers.Group
 	services []*service       // in the same order as in servers.Config; each one's servers have the group's order
@@ -94,7 +94,7 @@ func (g *group) start(k kernel) servers.Start {
 }
 
 // step passes an event to a group, unless another gateway decides about it, and carries out the effects.
-func (p *Plane) step(g *group, e servers.Event) {
+func (p *Controller) step(g *group, e servers.Event) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if !p.isPassive(g) {
@@ -103,7 +103,7 @@ func (p *Plane) step(g *group, e servers.Event) {
 }
 
 // carryOut carries out effects, one after the other. The caller holds mu.
-func (p *Plane) carryOut(g *group, effects []servers.Effect) {
+func (p *Controller) carryOut(g *group, effects []servers.Effect) {
 	var errs []error
 	legs := false
 	for _, e := range effects {
@@ -150,7 +150,7 @@ var modes = map[servers.Mode]datapath.ServerState{
 	servers.Full: datapath.ServerUp, servers.Failing: datapath.ServerDown, servers.Draining: datapath.ServerDrained, servers.Out: datapath.ServerOut,
 }
 
-func (p *Plane) setServerMode(s *service, i int, m servers.Mode) error {
+func (p *Controller) setServerMode(s *service, i int, m servers.Mode) error {
 	id := s.servers[i].id
 	err := p.datapath.SetServer(id, modes[m])
 	if m == servers.Full {
@@ -166,7 +166,7 @@ func (p *Plane) setServerMode(s *service, i int, m servers.Mode) error {
 	}))
 }
 
-func (p *Plane) activate(s *service, i int) error {
+func (p *Controller) activate(s *service, i int) error {
 	id := datapath.NoServer
 	if i != servers.None {
 		id = s.servers[i].id
@@ -178,7 +178,7 @@ func (p *Plane) activate(s *service, i int) error {
 	return errors.Join(err, p.recheckConnections(func(c datapath.Connection) bool { return c.Service == s.id }))
 }
 
-func (p *Plane) freeze(s *service, on bool) error {
+func (p *Controller) freeze(s *service, on bool) error {
 	err := p.datapath.SetFrozen(s.id, on)
 	if on {
 		return err
@@ -187,7 +187,7 @@ func (p *Plane) freeze(s *service, on bool) error {
 }
 
 // setGate opens or closes the gate of a stateful service. Clients that wait at it get their answers when it opens.
-func (p *Plane) setGate(s *service, open bool) error {
+func (p *Controller) setGate(s *service, open bool) error {
 	if wasOpen := p.datapath.SetGate(s.id, open); wasOpen && !open {
 		s.pardons.Add(1)
 	}
@@ -199,7 +199,7 @@ func (p *Plane) setGate(s *service, open bool) error {
 
 // recheckConnections makes the plane decide again about the connections that `which` selects. Otherwise a
 // change would affect each connection only at its next packet.
-func (p *Plane) recheckConnections(which func(datapath.Connection) bool) error {
+func (p *Controller) recheckConnections(which func(datapath.Connection) bool) error {
 	var err error
 	return errors.Join(p.ownConnections(func(c datapath.Connection) bool {
 		if which(c) {
@@ -211,7 +211,7 @@ func (p *Plane) recheckConnections(which func(datapath.Connection) bool) error {
 
 // confirmEnd sends the plane that a server works, so that the end of its leg also ends the client's connection.
 // The index of a server is also the index of its leg.
-func (p *Plane) confirmEnd(e servers.Stands) error {
+func (p *Controller) confirmEnd(e servers.Stands) error {
 	return p.datapath.SendCommand(datapath.ID(e.Conn), datapath.Command{Kind: datapath.PortOpen, Leg: e.Server})
 }
 
@@ -222,7 +222,7 @@ func (g *group) name(i int) string {
 }
 
 // report logs a change of a server's state or of the primary, or that data may be lost.
-func (p *Plane) report(g *group, e servers.Effect) {
+func (p *Controller) report(g *group, e servers.Effect) {
 	switch e := e.(type) {
 	case servers.StateChanged:
 		level := map[bool]slog.Level{true: slog.LevelInfo, false: slog.LevelWarn}[e.To == servers.Up]
@@ -285,7 +285,7 @@ func (g *group) formerRecord(records map[string]servers.Record) (former servers.
 }
 
 // writeRecordsSoon makes keepRecords write the newest records.
-func (p *Plane) writeRecordsSoon() {
+func (p *Controller) writeRecordsSoon() {
 	select {
 	case p.unsaved <- struct{}{}:
 	default:
@@ -294,7 +294,7 @@ func (p *Plane) writeRecordsSoon() {
 
 // writeRecords writes the newest records to disk, and in a cluster to a majority of the voters. Then the groups
 // continue with the decisions that had to wait for this.
-func (p *Plane) writeRecords() error {
+func (p *Controller) writeRecords() error {
 	p.mu.Lock()
 	b, err := encodeRecords(p.groups)
 	numbers := make([]uint64, len(p.groups))
@@ -337,7 +337,7 @@ func encodeRecords(groups []*group) ([]byte, error) {
 }
 
 // keepRecords writes the records to disk whenever they have changed, until ctx ends.
-func (p *Plane) keepRecords(ctx context.Context) {
+func (p *Controller) keepRecords(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():

@@ -35,7 +35,7 @@ func links() ([]netlink.Link, error) {
 // PrepareHost attaches the plane to all interfaces, except members of a bridge or bond. It adds routing rules
 // for service addresses that the host does not have, and looks up the routes to servers. It returns what was
 // missing, as text for the log.
-func (p *Plane) PrepareHost() (missing []string, err error) {
+func (p *Controller) PrepareHost() (missing []string, err error) {
 	all, err := links()
 	if err != nil {
 		return nil, err
@@ -76,7 +76,7 @@ type refusals struct {
 
 // checkFirewall finds out whether the host refuses new connections now, and which chains of its firewall may do it.
 // It logs this if it has not happened for a minute.
-func (p *Plane) checkFirewall() error {
+func (p *Controller) checkFirewall() error {
 	n, err := p.datapath.Counters()
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -94,7 +94,7 @@ func (p *Plane) checkFirewall() error {
 
 // destinations returns the addresses and ports to which clients connect: those with a virtual IP, and those of
 // services whose address does not belong to this host.
-func (p *Plane) destinations() (virtual, routed []intercept.Destination) {
+func (p *Controller) destinations() (virtual, routed []intercept.Destination) {
 	for _, s := range p.services {
 		list := &virtual
 		if s.cfg.Listen.IsValid() {
@@ -111,7 +111,7 @@ func (p *Plane) destinations() (virtual, routed []intercept.Destination) {
 
 // restoreTable puts the TPROXY rules back. Each reload of the host's firewall removes them and does no harm. So
 // PrepareHost does not do this: its caller warns about removals, and pauses after several.
-func (p *Plane) restoreTable() error {
+func (p *Controller) restoreTable() error {
 	restored, err := p.interceptor.RestoreTable()
 	if restored {
 		p.log.Info("restored the nftables table", "table", "inet sttcp")
@@ -128,7 +128,7 @@ type route struct {
 
 // findRoutes looks up the routes to all servers, and reports whether one has changed. If a server has no route now,
 // it keeps the previous one, and its health checks fail. The caller holds mu.
-func (p *Plane) findRoutes() (changed bool) {
+func (p *Controller) findRoutes() (changed bool) {
 	for _, s := range p.services {
 		for _, x := range s.cfg.Servers {
 			if r, err := routeTo(x.Address); err == nil && p.routes[x.Address] != r {
@@ -168,7 +168,7 @@ func routeTo(server netip.Addr) (r route, err error) {
 // `source: vip`. It prefers a virtual IP in the servers' subnet. Without one, it returns the gateway's own
 // address in that subnet, because the servers may have no route to a virtual IP. In a cluster, or if the
 // servers are behind a router, it returns any virtual IP. The caller holds mu.
-func (p *Plane) source(s *service, ip4 bool) (source netip.Addr) {
+func (p *Controller) source(s *service, ip4 bool) (source netip.Addr) {
 	for _, x := range s.cfg.Servers {
 		if x.Address.Is4() != ip4 {
 			continue
@@ -195,7 +195,7 @@ func (p *Plane) source(s *service, ip4 bool) (source netip.Addr) {
 }
 
 // findMSS returns the largest MSS for IPv4 that fits the MTU of all interfaces to clients and servers.
-func (p *Plane) findMSS(all []netlink.Link) uint16 {
+func (p *Controller) findMSS(all []netlink.Link) uint16 {
 	mtu := 1<<16 - 1
 	for _, l := range all {
 		used := slices.ContainsFunc(p.services, func(s *service) bool {

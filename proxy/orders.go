@@ -19,7 +19,7 @@ var errAmbiguous = errors.New("several services have a server with this name")
 // Order carries out an operator's command about a service or a server. A server's name can be SERVICE/SERVER.
 // Order returns the consequences of the command, in sentences. If the command needs a confirmation and
 // confirmed is false, it changes nothing, and the error contains the consequences.
-func (p *Plane) Order(ctx context.Context, action servers.Action, name string, confirmed bool) (cost []string, err error) {
+func (p *Controller) Order(ctx context.Context, action servers.Action, name string, confirmed bool) (cost []string, err error) {
 	g, c := (*group)(nil), servers.Command{Action: action, Name: name, Confirmed: confirmed}
 	if action == servers.FreezeService || action == servers.ThawService {
 		g, c.Target, err = p.findService(name)
@@ -48,7 +48,7 @@ func (p *Plane) Order(ctx context.Context, action servers.Action, name string, c
 	return cost, nil
 }
 
-func (p *Plane) command(g *group, c servers.Command) ([]string, error) {
+func (p *Controller) command(g *group, c servers.Command) ([]string, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	loads, err := p.loads(g)
@@ -72,7 +72,7 @@ const orderTimeout = 20 * time.Second
 
 // wait waits until done returns true, at most for orderTimeout. `what` describes this condition for the error. It calls
 // done with mu held.
-func (p *Plane) wait(ctx context.Context, what string, done func() bool) error {
+func (p *Controller) wait(ctx context.Context, what string, done func() bool) error {
 	ctx, cancel := context.WithTimeout(ctx, orderTimeout)
 	defer cancel()
 	err := poll(ctx, func() bool {
@@ -102,7 +102,7 @@ func poll(ctx context.Context, done func() bool) error {
 
 // isQuiet returns a function that reports whether the servers of a frozen service have neither received nor
 // sent data for restFor. The function must be called repeatedly.
-func (p *Plane) isQuiet(s *service) func() bool {
+func (p *Controller) isQuiet(s *service) func() bool {
 	var last uint64
 	since := time.Now()
 	return func() bool {
@@ -131,7 +131,7 @@ func (g *group) isStale(c servers.Command) bool {
 	return false
 }
 
-func (p *Plane) findService(name string) (*group, int, error) {
+func (p *Controller) findService(name string) (*group, int, error) {
 	for _, s := range p.services {
 		if s.cfg.Name == name {
 			return s.group, s.index, nil
@@ -141,7 +141,7 @@ func (p *Plane) findService(name string) (*group, int, error) {
 }
 
 // findServer returns the group of the server that a command names, and the server's index in it.
-func (p *Plane) findServer(c servers.Command) (found *group, server int, err error) {
+func (p *Controller) findServer(c servers.Command) (found *group, server int, err error) {
 	for _, s := range p.services {
 		for i, x := range s.servers {
 			if c.Names(s.cfg.Name, x.Name) {

@@ -22,13 +22,13 @@ const (
 // portChecks finds out whether a server that has closed a connection still runs. Requests for the same port share
 // a check, but never one that began before them.
 type portChecks struct {
-	plane *Plane
+	plane *Controller
 
 	mu      sync.Mutex                              // guards waiting
 	waiting map[netip.AddrPort][]datapath.PortCheck // has a key for each port that is being checked
 }
 
-func newPortChecks(p *Plane) *portChecks {
+func newPortChecks(p *Controller) *portChecks {
 	return &portChecks{plane: p, waiting: map[netip.AddrPort][]datapath.PortCheck{}}
 }
 

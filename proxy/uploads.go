@@ -9,7 +9,7 @@ import (
 
 // noteUpload reports the servers that have missed part of an FTP upload, if a closed connection has carried one.
 // A stateful service has its own rules for missed data, and with one leg each upload reaches only one server.
-func (p *Plane) noteUpload(s *service, c datapath.Connection) {
+func (p *Controller) noteUpload(s *service, c datapath.Connection) {
 	isMirrored := !s.cfg.Stateful && s.cfg.Legs == 2
 	if !isMirrored || c.FromClient == 0 || !p.isFTPData(s, c.Destination.Port()) {
 		return
@@ -20,7 +20,7 @@ func (p *Plane) noteUpload(s *service, c datapath.Connection) {
 }
 
 // noteRejectedUpload reports a server that has answered an upload with an error, although the other one has stored it.
-func (p *Plane) noteRejectedUpload(service, server uint16) {
+func (p *Controller) noteRejectedUpload(service, server uint16) {
 	if s := p.service(service); s != nil && s.find(server) >= 0 {
 		p.step(s.group, servers.MissedUpload{Service: s.index, Server: s.find(server)})
 	}

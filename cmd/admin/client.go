@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"sttcp/cluster"
-	"sttcp/cmd/events"
+	"sttcp/cmd/admin/events"
 	"sttcp/proxy"
 )
 

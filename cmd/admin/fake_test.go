@@ -15,7 +15,7 @@ import (
 	"go.uber.org/goleak"
 
 	"sttcp/cluster"
-	"sttcp/cmd/events"
+	"sttcp/cmd/admin/events"
 	"sttcp/proxy"
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/servers"

@@ -15,7 +15,7 @@ import (
 	"testing"
 
 	"sttcp/cluster"
-	"sttcp/cmd/events"
+	"sttcp/cmd/admin/events"
 	"sttcp/proxy"
 	"sttcp/proxy/servers"
 )

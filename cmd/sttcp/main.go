@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"os"
 
-	"sttcp/cmd/sttcp/cli"
+	"sttcp/cmd/sttcp/internal/cli"
 	"sttcp/proxy/intercept"
 )
 

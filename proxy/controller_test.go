@@ -18,7 +18,7 @@ import (
 )
 
 // summary returns the state of each server, with the number of its legs and of those where it is the primary.
-func summary(p *Plane) string {
+func summary(p *Controller) string {
 	var b strings.Builder
 	for _, s := range p.Servers() {
 		fmt.Fprintf(&b, "%s/%s %s %d/%d, ", s.Service, s.Name, s.State, s.Legs, s.Primaries)
@@ -180,7 +180,7 @@ func TestStateful(t *testing.T) {
 }
 
 // answer passes a view with each server's first answer to the process, as the plane does.
-func answer(p *Plane, service int, state compare.State, a, b string) {
+func answer(p *Controller, service int, state compare.State, a, b string) {
 	const first = 100
 	v := datapath.View{ID: datapath.ID{Slot: 7, Generation: 3}, Service: p.services[service].id}
 	v.View = compare.View{FirstAnswer: first, Same: first, Seq: first, Cursor: [2]uint32{first, first}, Proving: true}

@@ -18,7 +18,7 @@ import (
 
 	"go.uber.org/goleak"
 
-	"sttcp/cmd/events"
+	"sttcp/cmd/admin/events"
 	"sttcp/configs"
 	"sttcp/proxy"
 	"sttcp/proxy/datapath"

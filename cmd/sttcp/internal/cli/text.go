@@ -14,7 +14,7 @@ import (
 
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
-	"sttcp/cmd/events"
+	"sttcp/cmd/admin/events"
 	"sttcp/proxy"
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/servers"

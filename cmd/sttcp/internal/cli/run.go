@@ -5,8 +5,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"sttcp/cmd/events"
-	"sttcp/cmd/sttcp/node"
+	"sttcp/cmd/admin/events"
+	"sttcp/cmd/sttcp/internal/node"
 	"sttcp/configs"
 )
 

@@ -215,7 +215,7 @@ func TestManyAtATime(t *testing.T) {
 
 // TestAlerts checks that the alert rules use existing metrics.
 func TestAlerts(t *testing.T) {
-	rules, err := os.ReadFile("../../configs/package/alerts.yaml")
+	rules, err := os.ReadFile("../../../../configs/package/alerts.yaml")
 	if err != nil {
 		t.Fatal(err)
 	}

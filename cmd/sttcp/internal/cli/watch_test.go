@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/cmd/admin"
-	"sttcp/cmd/events"
+	"sttcp/cmd/admin/events"
 )
 
 // pages is an output that stores each Write as a page, and then calls turn with the number of pages.

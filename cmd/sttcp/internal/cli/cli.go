@@ -122,7 +122,7 @@ func configFlag(cmd *cobra.Command) *string {
 }
 
 // version is set by the linker in a release build: -ldflags "-X
-// sttcp/cmd/sttcp/cli.version=v1.2.3".
+// sttcp/cmd/sttcp/internal/cli.version=v1.2.3".
 var version string
 
 // Version returns the version of this program: a release, or the commit.

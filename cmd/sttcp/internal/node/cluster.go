@@ -19,7 +19,7 @@ import (
 
 // clusterGateway implements cluster.Gateway: it serves virtual IPs while this gateway is active for them.
 type clusterGateway struct {
-	*proxy.Plane
+	*proxy.Controller
 	cfg       *configs.Config
 	log       *slog.Logger
 	announcer announcer
@@ -35,7 +35,7 @@ const handOverLimit = 2 * time.Second
 
 // newCluster creates the cluster member if the configuration has a cluster.
 func (g *gateway) newCluster() error {
-	p, isGateway := g.proxy.(*proxy.Plane)
+	p, isGateway := g.proxy.(*proxy.Controller)
 	switch {
 	case g.cfg.Cluster == nil:
 		return nil
@@ -43,7 +43,7 @@ func (g *gateway) newCluster() error {
 		g.clustered = &clusterGateway{member: cluster.New(g.cfg, cluster.Options{Version: g.opt.Version, Log: g.log})}
 		return nil
 	}
-	c := &clusterGateway{Plane: p, cfg: g.cfg, log: g.log, announcer: g.announcer, silent: make([][]string, len(g.cfg.VirtualIPs))}
+	c := &clusterGateway{Controller: p, cfg: g.cfg, log: g.log, announcer: g.announcer, silent: make([][]string, len(g.cfg.VirtualIPs))}
 	foreign, err := vip.Foreign(vipAddrs(g.cfg))
 	if len(foreign) > 0 {
 		err = fmt.Errorf("virtual IP %v is in this host's network configuration: remove it there, because only the active gateway may have the address", foreign[0])
@@ -140,7 +140,7 @@ func (c *clusterGateway) Activate(i int, handover [][]byte) {
 
 // HandOver pauses the connections of a virtual IP, and yields their exact state.
 func (c *clusterGateway) HandOver(i int, until uint64, yield func(batch []byte) bool) {
-	c.Plane.HandOver(c.cfg.VirtualIPs[i].Name, until, yield)
+	c.Controller.HandOver(c.cfg.VirtualIPs[i].Name, until, yield)
 }
 
 // StandBy removes the virtual IP from the host, and makes the plane standby for it.
@@ -149,7 +149,7 @@ func (c *clusterGateway) StandBy(i int) {
 	defer c.mu.Unlock() // so that restore does not add the addresses again
 	c.activeAddrs = slices.DeleteFunc(c.activeAddrs, func(a vip.Addr) bool { return slices.Contains(c.addrs(i), a) })
 	c.announcer.Stop(c.addrs(i))
-	err := c.Plane.SetLease(c.cfg.VirtualIPs[i].Name, 0)
+	err := c.Controller.SetLease(c.cfg.VirtualIPs[i].Name, 0)
 	_, e := vip.Remove(c.addrs(i))
 	err = errors.Join(err, e, c.SetStandby(c.cfg.VirtualIPs[i].Name, true))
 	if err != nil {
@@ -169,7 +169,7 @@ func (c *clusterGateway) RemoveNeighbours(i int) {
 
 // Record returns this gateway's decisions about the servers of a virtual IP.
 func (c *clusterGateway) Record(i int) json.RawMessage {
-	r, err := c.Plane.Record(c.cfg.VirtualIPs[i].Name)
+	r, err := c.Controller.Record(c.cfg.VirtualIPs[i].Name)
 	if err != nil {
 		c.log.Error("cannot encode the decisions about servers for other gateways", "error", err)
 	}
@@ -178,12 +178,12 @@ func (c *clusterGateway) Record(i int) json.RawMessage {
 
 // ApplyRecord applies the active gateway's decisions about the servers of a virtual IP.
 func (c *clusterGateway) ApplyRecord(i int, r json.RawMessage) error {
-	return c.Plane.ApplyRecord(c.cfg.VirtualIPs[i].Name, r)
+	return c.Controller.ApplyRecord(c.cfg.VirtualIPs[i].Name, r)
 }
 
 // Lead makes this gateway decide about the servers of stateful services.
 func (c *clusterGateway) Lead(i int, term uint64, r json.RawMessage, inSync bool) {
-	if err := c.Plane.Lead(c.cfg.VirtualIPs[i].Name, term, r, inSync); err != nil {
+	if err := c.Controller.Lead(c.cfg.VirtualIPs[i].Name, term, r, inSync); err != nil {
 		c.log.Error("cannot serve stateful services", "virtual_ip", c.cfg.VirtualIPs[i].Name, "error", err)
 	}
 }
@@ -192,7 +192,7 @@ func (c *clusterGateway) Lead(i int, term uint64, r json.RawMessage, inSync bool
 // the addresses a lifetime of a full lease and one second from now. So if this process dies, the kernel
 // removes them, and another gateway can take over.
 func (c *clusterGateway) SetLease(i int, until uint64) {
-	err := c.Plane.SetLease(c.cfg.VirtualIPs[i].Name, until)
+	err := c.Controller.SetLease(c.cfg.VirtualIPs[i].Name, until)
 	c.mu.Lock()
 	active := slices.Contains(c.activeAddrs, c.addrs(i)[0])
 	c.mu.Unlock()

@@ -9,7 +9,7 @@ import (
 
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
-	"sttcp/cmd/doctor"
+	"sttcp/cmd/sttcp/internal/doctor"
 	"sttcp/configs"
 	"sttcp/proxy"
 )

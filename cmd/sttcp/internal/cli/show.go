@@ -15,7 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/cmd/admin"
-	"sttcp/cmd/events"
+	"sttcp/cmd/admin/events"
 )
 
 func (a *app) statusCmd() *cobra.Command {

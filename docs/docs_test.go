@@ -133,3 +133,27 @@ func TestImports(t *testing.T) {
 		}
 	})
 }
+
+// makesNamespace matches the ways to create a network namespace: package netns, the flag of unshare(2) and clone(2),
+// and the commands ip(8) and unshare(1), as one string or as several arguments.
+var makesNamespace = regexp.MustCompile(
+	`netns\.New(Named)?\(|CLONE_NEWNET|netns[", ]+add\b|unshare[", ]+([-\w=]+[", ]+)*(-[a-zA-Z]*n[a-zA-Z]*|--net)\b`)
+
+// TestOnlyTheLabMakesNamespaces holds the rule of CONTRIBUTING.md: tests get their hosts from e2e/lab, which also
+// removes what a killed test has left.
+func TestOnlyTheLabMakesNamespaces(t *testing.T) {
+	allowed := []string{
+		"e2e/lab/lab.go",
+		"proxy/datapath/supported.go", // no test: `sttcp doctor` loads the plane where it cannot disturb the host
+		"docs/docs_test.go",           // has the pattern
+	}
+	parse(t, parser.PackageClauseOnly, func(path string, _ *ast.File) {
+		source, err := os.ReadFile(filepath.Join("..", path))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if found := makesNamespace.Find(source); found != nil && !slices.Contains(allowed, path) {
+			t.Errorf("%s makes a network namespace (%s); use labtest.New or labtest.EmptyHost", path, found)
+		}
+	})
+}

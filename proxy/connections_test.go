@@ -4,14 +4,12 @@ import (
 	"errors"
 	"log/slog"
 	"net/netip"
-	"runtime"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/vishvananda/netns"
-
 	"sttcp/configs"
+	"sttcp/e2e/lab/labtest"
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/servers"
 )
@@ -77,17 +75,14 @@ func TestUnansweredIsNoted(t *testing.T) {
 	if strings.Contains(notes(), "have not answered") {
 		t.Errorf("notes: %s", notes())
 	}
-	inEmptyNetwork := make(chan string)
-	go func() {
-		runtime.LockOSThread() // the thread ends with the goroutine
-		if ns, err := netns.New(); err == nil {
-			ns.Close()
-			inEmptyNetwork <- notes()
+	err := labtest.EmptyHost(t).Do(func() error {
+		if got := notes(); !strings.Contains(got, "no route to the client") {
+			t.Errorf("without a route, notes: %s", got)
 		}
-		close(inEmptyNetwork)
-	}()
-	if got := <-inEmptyNetwork; !strings.Contains(got, "no route to the client") {
-		t.Errorf("without a route, notes: %s", got)
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
 	}
 }
 

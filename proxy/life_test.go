@@ -13,16 +13,16 @@ import (
 	"os/signal"
 	"path/filepath"
 	"regexp"
-	"runtime"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
-	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
+	netlab "sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
 	"sttcp/proxy/intercept"
 )
 
@@ -77,34 +77,20 @@ func runGateway(file string) error {
 
 // lab is a network with a client (c), a gateway (g) and two servers (s1, s2).
 type lab struct {
+	*netlab.Lab
 	prefix, dir string
 }
 
 func newLab(t *testing.T) *lab {
 	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Skip("needs root for network namespaces")
-	}
-	l := &lab{prefix: fmt.Sprintf("plane%d", os.Getpid()), dir: t.TempDir()}
-	l.add(t, "net")
-	l.run(t, "ip -n NS-net link add br0 type bridge")
-	l.run(t, "ip -n NS-net link set br0 up")
-	for name, address := range map[string]string{"c": "10.9.0.10", "g": "10.9.0.1", "s1": "10.9.0.11", "s2": "10.9.0.12"} {
-		l.add(t, name)
-		l.run(t, "ip link add eth0 netns NS-"+name+" type veth peer name "+name+" netns NS-net")
-		l.run(t, "ip -n NS-net link set "+name+" master br0 up")
-		l.run(t, "ip -n NS-"+name+" addr add "+address+"/24 dev eth0")
-		l.run(t, "ip -n NS-"+name+" link set eth0 up")
-	}
+	hosts := append(netlab.Standard("s1", "s2"),
+		netlab.Spec{Name: "c", Number: 10, Networks: []int{netlab.LAN}},
+		netlab.Spec{Name: "g", Number: 1, Networks: []int{netlab.LAN}})
+	l := &lab{dir: t.TempDir(), Lab: labtest.New(t, netlab.Options{Hosts: hosts})}
+	l.prefix = filepath.Base(l.Dir)
+	l.run(t, "ip -n NS-g route del default")
 	l.run(t, "ip -n NS-g addr add 10.9.0.100/32 dev lo")
 	return l
-}
-
-func (l *lab) add(t *testing.T, name string) {
-	t.Helper()
-	l.run(t, "ip netns add NS-"+name)
-	t.Cleanup(func() { l.run(t, "ip netns del NS-"+name) })
-	l.run(t, "ip -n NS-"+name+" link set lo up")
 }
 
 // run runs a command in which NS stands for the prefix of the network namespaces' names.
@@ -118,22 +104,10 @@ func (l *lab) run(t *testing.T, command string) string {
 	return string(out)
 }
 
-// in calls f on a thread in a host's namespace. Sockets that f creates belong to this host.
+// in calls f in a host's namespace. Sockets that f creates belong to this host.
 func (l *lab) in(t *testing.T, host string, f func() error) {
 	t.Helper()
-	done := make(chan error)
-	go func() {
-		runtime.LockOSThread() // the thread ends with the goroutine
-		ns, err := netns.GetFromName(l.prefix + "-" + host)
-		if err == nil {
-			err = errors.Join(netns.Set(ns), ns.Close())
-		}
-		if err == nil {
-			err = f()
-		}
-		done <- err
-	}()
-	if err := <-done; err != nil {
+	if err := l.Host(host).Do(f); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -273,6 +247,7 @@ func TestLife(t *testing.T) {
 		t.Errorf("after the stop: %v, want a reset", err)
 	}
 	left := l.run(t, "ip netns exec NS-g nft list ruleset") + l.run(t, "ip -n NS-g rule show proto 173") + l.run(t, "ip -n NS-g -o link show type veth")
+	left = strings.ReplaceAll(left, l.prefix, "NS") // eth0 names the namespace of the lab's switch
 	if strings.Contains(left, "sttcp") || strings.Contains(left, "7973") {
 		t.Errorf("left on the host:\n%s", left)
 	}

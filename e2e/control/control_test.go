@@ -27,7 +27,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
-	"os/exec"
 	"slices"
 	"strconv"
 	"strings"
@@ -35,6 +34,7 @@ import (
 	"testing"
 	"time"
 
+	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 )
 
@@ -112,7 +112,7 @@ func (s scenario) String() string {
 func scenarios(t *testing.T) (list []scenario) {
 	named := strings.Fields(os.Getenv("STTCP_SCENARIOS"))
 	usable := func(name, needs, worse string) bool {
-		if needs != "" && exec.Command("unshare", "-n", "sh", "-c", "ip link add dummy0 type dummy; "+needs).Run() != nil {
+		if needs != "" && !kernelSupports(t, needs) {
 			t.Run(name, func(t *testing.T) { t.Skip("this kernel cannot do that: `make test-kernels`") })
 			return false
 		}
@@ -151,6 +151,12 @@ func scenarios(t *testing.T) (list []scenario) {
 		t.Fatalf("only %v of %q", list, named)
 	}
 	return list
+}
+
+// kernelSupports reports whether a shell command succeeds in an empty host with the interface dummy0.
+func kernelSupports(t *testing.T, command string) bool {
+	_, err := labtest.EmptyHost(t).Run(t.Context(), "sh", "-c", "ip link add dummy0 type dummy; "+command)
+	return err == nil
 }
 
 // passed reports whether the file that STTCP_PASSED names contains the scenario. So an interrupted run can be

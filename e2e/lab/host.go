@@ -167,6 +167,27 @@ func (h *Host) Do(f func() error) error {
 		return fmt.Errorf("get network namespace: %w", err)
 	}
 	defer own.Close()
+	if err := h.moveThread(); err != nil {
+		return err
+	}
+	defer func() {
+		if err := netns.Set(own); err != nil {
+			panic(err) // this thread would stay in the host's namespace
+		}
+	}()
+	return f()
+}
+
+// Enter moves the calling goroutine into the host's network for good. Its thread ends with it, so it may also change
+// other attributes of the thread, such as capabilities. Prefer Do, and do not use Enter in a process that calls
+// Start: the kernel kills a program when the thread that has started it ends.
+func (h *Host) Enter() error {
+	runtime.LockOSThread()
+	return h.moveThread()
+}
+
+// moveThread moves the calling thread into the host's network. The goroutine must be locked to it.
+func (h *Host) moveThread() error {
 	ns, err := netns.GetFromName(h.Namespace)
 	if err != nil {
 		return fmt.Errorf("find network namespace %s: %w", h.Namespace, err)
@@ -175,12 +196,7 @@ func (h *Host) Do(f func() error) error {
 	if err := netns.Set(ns); err != nil {
 		return fmt.Errorf("enter network namespace %s: %w", h.Namespace, err)
 	}
-	defer func() {
-		if err := netns.Set(own); err != nil {
-			panic(err) // this thread would stay in the host's namespace
-		}
-	}()
-	return f()
+	return nil
 }
 
 // Dial connects from the host to an IP address and port.

@@ -72,6 +72,9 @@ func (l *Lab) build() (err error) {
 	if err != nil {
 		return err
 	}
+	if len(l.opt.Hosts) == 0 {
+		return nil // no host needs a switch
+	}
 	if l.net, err = l.addNamespace("net"); err != nil {
 		return err
 	}
@@ -104,6 +107,17 @@ func (h *Host) running() error {
 		}
 		return err
 	})
+}
+
+// AddEmptyHost adds a host without cables, for a test that builds its own interfaces. Only its loopback interface is
+// up, and its settings are those that the kernel gives a new namespace. The name must be unique in the lab.
+func (l *Lab) AddEmptyHost(name string) (*Host, error) {
+	h, err := l.addNamespace(name)
+	if err != nil {
+		return nil, err
+	}
+	l.Hosts = append(l.Hosts, h)
+	return h, h.IP("link set lo up")
 }
 
 // addNamespace makes a host without interfaces.

@@ -138,8 +138,10 @@ func (h *Host) kill(match func(pid int) bool) error {
 }
 
 // processes lists the host's processes. It skips this process, because Do moves its threads between hosts.
+// It also skips the command that makes the list, which runs in the host after Enter.
 func (h *Host) processes() (pids []int, err error) {
-	out, err := exec.Command("ip", "netns", "pids", h.Namespace).Output()
+	list := exec.Command("ip", "netns", "pids", h.Namespace)
+	out, err := list.Output()
 	if err != nil {
 		return nil, fmt.Errorf("list processes of %s: %w", h.Namespace, err)
 	}
@@ -148,7 +150,7 @@ func (h *Host) processes() (pids []int, err error) {
 		if err != nil {
 			return nil, fmt.Errorf("list processes of %s: %w", h.Namespace, err)
 		}
-		if pid != os.Getpid() {
+		if pid != os.Getpid() && pid != list.Process.Pid {
 			pids = append(pids, pid)
 		}
 	}

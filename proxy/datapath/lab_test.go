@@ -9,12 +9,12 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
 	"syscall"
 	"testing"
 	"time"
 
 	"sttcp/configs"
+	"sttcp/e2e/lab/labtest"
 
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
@@ -31,35 +31,21 @@ func needRoot(t *testing.T) {
 	}
 }
 
-// host is a network namespace without a name. The kernel removes it when the test has closed it.
-type host struct{ ns netns.NsHandle }
+// host is a machine without cables. It is removed when the test ends.
+type host struct {
+	try func(f func() error) error // calls f in the host's network namespace, and returns its error
+	ns  netns.NsHandle             // to move interfaces into the host
+}
 
 func newHost(t *testing.T) *host {
 	t.Helper()
-	h := &host{}
-	err := onThread(func() (err error) {
-		h.ns, err = netns.New()
-		return err
-	})
+	empty := labtest.EmptyHost(t)
+	ns, err := netns.GetFromName(empty.Namespace)
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { h.ns.Close() })
-	h.do(t, func() error {
-		lo, err := netlink.LinkByName("lo")
-		return errors.Join(err, netlink.LinkSetUp(lo))
-	})
-	return h
-}
-
-// onThread calls f on a thread of its own, so that f can change the thread's network namespace.
-func onThread(f func() error) error {
-	done := make(chan error)
-	go func() {
-		runtime.LockOSThread()
-		done <- f()
-	}()
-	return <-done
+	t.Cleanup(func() { ns.Close() })
+	return &host{try: empty.Do, ns: ns}
 }
 
 // do calls f in the host's network namespace. Sockets that f creates belong to this namespace.
@@ -68,15 +54,6 @@ func (h *host) do(t *testing.T, f func() error) {
 	if err := h.try(f); err != nil {
 		t.Fatal(err)
 	}
-}
-
-func (h *host) try(f func() error) error {
-	return onThread(func() error {
-		if err := netns.Set(h.ns); err != nil {
-			return err
-		}
-		return f()
-	})
 }
 
 func (h *host) addr(t *testing.T, dev string, addrs ...string) {

@@ -7,13 +7,14 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"testing"
 
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/asm"
-	"github.com/vishvananda/netns"
+
+	netlab "sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
 )
 
 // lab has a client and a gateway in one network. Each is a network namespace, which is removed after the test.
@@ -35,15 +36,7 @@ var routed = netip.MustParseAddr("10.7.0.7")
 
 func newLab(t *testing.T) lab {
 	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Skip("needs root for network namespaces")
-	}
-	l := lab{fmt.Sprintf("intercept%d-c", os.Getpid()), fmt.Sprintf("intercept%d-g", os.Getpid()), filepath.Join(t.TempDir(), "holder")}
-	for _, ns := range []string{l.client, l.gateway} {
-		run(t, "ip netns add "+ns)
-		t.Cleanup(func() { run(t, "ip netns del "+ns) })
-		run(t, "ip -n "+ns+" link set lo up")
-	}
+	l := lab{client: newHost(t), gateway: newHost(t), socket: filepath.Join(t.TempDir(), "holder")}
 	cable(t, "eth0", 10, l.client, l.gateway)
 	for ns, host := range map[string]string{l.client: "10", l.gateway: "1"} {
 		run(t, "ip -n "+ns+" addr add 10.9.0."+host+"/24 dev eth0")
@@ -52,6 +45,12 @@ func newLab(t *testing.T) lab {
 	}
 	run(t, "ip -n "+l.gateway+" route add default via 10.9.0.254")
 	return l
+}
+
+// newHost returns the name of the network namespace of a new host without cables.
+func newHost(t *testing.T) string {
+	t.Helper()
+	return labtest.EmptyHost(t).Namespace
 }
 
 // cable connects two hosts by a veth pair whose IPv6 works at once. For this the ends have different indexes, index
@@ -74,22 +73,11 @@ func run(t *testing.T, command string) string {
 	return string(out)
 }
 
-// in calls f on a thread in a network namespace.
+// in calls f in a network namespace.
 func in(t *testing.T, name string, f func() error) {
 	t.Helper()
-	done := make(chan error)
-	go func() {
-		runtime.LockOSThread() // the thread ends with the goroutine, because it is never unlocked
-		ns, err := netns.GetFromName(name)
-		if err == nil {
-			err = errors.Join(netns.Set(ns), ns.Close())
-		}
-		if err == nil {
-			err = f()
-		}
-		done <- err
-	}()
-	if err := <-done; err != nil {
+	host := netlab.Host{Namespace: name}
+	if err := host.Do(f); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -8,7 +8,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"strconv"
-	"strings"
 	"testing"
 	"time"
 
@@ -180,9 +179,7 @@ func TestConntrackTimeout(t *testing.T) {
 // The host still forwards SYNs to a virtual IP that it does not have, and those that its firewall redirects.
 func TestForwardedSYNs(t *testing.T) {
 	l := newTableLab(t)
-	server := strings.TrimSuffix(l.gateway, "g") + "s"
-	run(t, "ip netns add "+server)
-	t.Cleanup(func() { run(t, "ip netns del "+server) })
+	server := newHost(t)
 	cable(t, "eth1", 20, l.gateway, server)
 	for ns, host := range map[string]string{l.gateway: "1", server: "100"} {
 		run(t, "ip -n "+ns+" addr add 10.7.0."+host+"/24 dev eth1")

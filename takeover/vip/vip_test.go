@@ -7,14 +7,12 @@ import (
 	"net/netip"
 	"os"
 	"os/exec"
-	"runtime"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/vishvananda/netlink"
-	"github.com/vishvananda/netns"
+	"sttcp/e2e/lab/labtest"
 )
 
 var (
@@ -25,37 +23,13 @@ var (
 // inNamespace runs a test in a new network namespace with lo and eth0 up. The namespace ends with the test.
 func inNamespace(t *testing.T, f func() error) {
 	t.Helper()
-	if os.Geteuid() != 0 {
-		if os.Getenv("CI") == "true" {
-			t.Fatal("needs root to make a network namespace")
-		}
-		t.Skip("needs root to make a network namespace")
-	}
-	done := make(chan error)
-	go func() {
-		runtime.LockOSThread()
-		ns, err := netns.New()
-		if err == nil {
-			defer ns.Close()
-			pair := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "eth0"}, PeerName: "peer"}
-			err = errors.Join(up("lo"), netlink.LinkAdd(pair), up("peer"), up("eth0"))
-		}
-		if err == nil {
-			err = f()
-		}
-		done <- err
-	}()
-	if err := <-done; err != nil {
+	host := labtest.EmptyHost(t)
+	if err := host.IP("link add eth0 type veth peer name peer\nlink set peer up\nlink set eth0 up"); err != nil {
 		t.Fatal(err)
 	}
-}
-
-func up(name string) error {
-	link, err := netlink.LinkByName(name)
-	if err != nil {
-		return err
+	if err := host.Do(f); err != nil {
+		t.Fatal(err)
 	}
-	return netlink.LinkSetUp(link)
 }
 
 func ip(args ...string) (string, error) {

@@ -39,6 +39,16 @@ func New(t testing.TB, opt lab.Options) *lab.Lab {
 	return l
 }
 
+// EmptyHost returns a host without cables, in a lab of its own: see New and lab.Lab.AddEmptyHost.
+func EmptyHost(t testing.TB) *lab.Host {
+	t.Helper()
+	h, err := New(t, lab.Options{}).AddEmptyHost("host")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return h
+}
+
 // tailSize is the number of bytes that a failed test shows of each log.
 const tailSize = 4096
 

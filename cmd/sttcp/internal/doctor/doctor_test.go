@@ -12,15 +12,12 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"runtime"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/vishvananda/netlink"
-	"github.com/vishvananda/netns"
-
 	"sttcp/configs"
+	"sttcp/e2e/lab/labtest"
 )
 
 func TestMain(m *testing.M) {
@@ -65,26 +62,15 @@ func memory(t *testing.T) string {
 
 func service(c *configs.Config) *configs.Service { return &c.VirtualIPs[0].Services[0] }
 
-// in runs a test in a new network namespace with eth0 up. The namespace ends with the test.
+// in runs a test in a new network namespace with eth0 up. The thread of f ends afterwards, so f may change it.
 func in(t *testing.T, f func() error) {
 	t.Helper()
-	if os.Geteuid() != 0 {
-		if os.Getenv("CI") == "true" {
-			t.Fatal("needs root to make a network namespace")
-		}
-		t.Skip("needs root to make a network namespace")
-	}
+	gateway := labtest.EmptyHost(t)
 	done := make(chan error)
 	go func() {
-		runtime.LockOSThread()
-		ns, err := netns.New()
+		err := gateway.Enter()
 		if err == nil {
-			defer ns.Close()
-			pair := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "eth0"}, PeerName: "peer"}
-			err = netlink.LinkAdd(pair)
-		}
-		if err == nil {
-			err = ip("link set lo up", "link set peer up", "link set eth0 up",
+			err = ip("link add eth0 type veth peer name peer", "link set peer up", "link set eth0 up",
 				"addr add 10.9.0.1/24 dev eth0", "addr add fd09::1/64 dev eth0 nodad")
 		}
 		if err == nil {

@@ -7,52 +7,43 @@ import (
 	"net/netip"
 	"os"
 	"os/exec"
-	"runtime"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
+	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
 	"sttcp/takeover/vip"
 )
 
-// serve starts the example's servers on another host behind eth0.
-func serve(t *testing.T) error {
+// serve connects an empty host to eth0, and starts the example's servers there.
+func serve(t *testing.T, servers *lab.Host) error {
 	t.Helper()
-	name := fmt.Sprintf("doctor%d", os.Getpid())
-	t.Cleanup(func() { _ = ip("netns del " + name) })
-	err := ip("netns add "+name, "-n "+name+" link set lo up", "link set peer netns "+name, "-n "+name+" link set peer up",
-		"-n "+name+" addr add 10.9.0.11/24 dev peer", "-n "+name+" addr add fd09::12/64 dev peer nodad")
-	if err != nil {
+	if err := ip("link set peer netns " + servers.Namespace); err != nil {
 		return err
 	}
-	done := make(chan error)
-	go func() {
-		runtime.LockOSThread() // the thread ends with the goroutine
-		ns, err := netns.GetFromName(name)
+	if err := servers.IP("link set peer up\naddr add 10.9.0.11/24 dev peer\naddr add fd09::12/64 dev peer nodad"); err != nil {
+		return err
+	}
+	return servers.Do(func() error {
+		listener, err := net.Listen("tcp", "[::]:80")
 		if err == nil {
-			err = errors.Join(netns.Set(ns), ns.Close())
+			t.Cleanup(func() { _ = listener.Close() })
 		}
-		if err == nil {
-			var l net.Listener
-			if l, err = net.Listen("tcp", "[::]:80"); err == nil {
-				t.Cleanup(func() { _ = l.Close() })
-			}
-		}
-		done <- err
-	}()
-	return <-done
+		return err
+	})
 }
 
 // TestPlaneOfAGoodHost checks that a host without problems gets only ok lines.
 func TestPlaneOfAGoodHost(t *testing.T) {
 	defer func(was time.Duration) { answerTime = was }(answerTime)
+	servers := labtest.EmptyHost(t)
 	in(t, func() error {
 		answerTime = time.Second
-		if err := serve(t); err != nil {
+		if err := serve(t, servers); err != nil {
 			return err
 		}
 		cfg := example(t)
@@ -107,15 +98,16 @@ func TestNodesReply(t *testing.T) {
 // TestWhyNoAnswer checks that the report names the reason why a server does not reply.
 func TestWhyNoAnswer(t *testing.T) {
 	defer func(was time.Duration) { answerTime = was }(answerTime)
+	servers := labtest.EmptyHost(t)
 	in(t, func() error {
 		answerTime = time.Second
-		if err := serve(t); err != nil {
+		if err := serve(t, servers); err != nil {
 			return err
 		}
 		cfg := example(t)
 		s := service(cfg)
 		s.Servers = s.Servers[:1]
-		namespace := fmt.Sprintf("doctor%d", os.Getpid())
+		namespace := servers.Namespace
 		for _, c := range []struct{ harm, port, want string }{
 			{"true", "81", "connection refused"},
 			{"true", "80", "[ok   server s1 of service web replies at 10.9.0.11:80]"},
@@ -170,9 +162,10 @@ func TestCapabilities(t *testing.T) {
 // TestNeighbours checks the problems that show in ARP and neighbour discovery.
 func TestNeighbours(t *testing.T) {
 	defer func(was time.Duration) { answerTime = was }(answerTime)
+	servers := labtest.EmptyHost(t)
 	in(t, func() error {
 		answerTime = time.Second
-		if err := serve(t); err != nil {
+		if err := serve(t, servers); err != nil {
 			return err
 		}
 		cfg := example(t)
@@ -180,8 +173,8 @@ func TestNeighbours(t *testing.T) {
 			return err
 		}
 		rules := "add table inet f; add chain inet f in { type filter hook input priority 0; }; add rule inet f in meta l4proto icmpv6 drop"
-		if err := errors.Join(exec.Command("nft", rules).Run(), ip(fmt.Sprintf("-n doctor%d addr add 10.9.0.100/32 dev peer", os.Getpid()),
-			"route add default via 10.9.0.253")); err != nil {
+		if err := errors.Join(exec.Command("nft", rules).Run(), servers.IP("addr add 10.9.0.100/32 dev peer"),
+			ip("route add default via 10.9.0.253")); err != nil {
 			return err
 		}
 		out, _ := report(cfg)

@@ -7,7 +7,6 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"syscall"
 	"testing"
@@ -17,6 +16,7 @@ import (
 
 	"sttcp/cmd/admin"
 	"sttcp/configs"
+	"sttcp/e2e/lab/labtest"
 )
 
 // The addresses of testConfig, and those that the fake ensure returns.
@@ -219,8 +219,7 @@ func TestTwoNodesInOneRunDir(t *testing.T) {
 
 // Two gateways on one host would remove each other's addresses, also if they use different directories.
 func TestTwoGatewaysOnOneHost(t *testing.T) {
-	runtime.LockOSThread() // for good, because the thread gets another network namespace
-	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
+	if err := labtest.EmptyHost(t).Enter(); err != nil {
 		t.Fatal(err)
 	}
 	first, err := net.Listen("unix", "@sttcp")

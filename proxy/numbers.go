@@ -2,8 +2,11 @@ package proxy
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
+
+	"sttcp/takeover/store"
 )
 
 // numbers contains the numbers of services and servers in the plane's tables. They are stored on disk, so that
@@ -13,19 +16,35 @@ type numbers struct {
 	Servers  map[string]uint16 `json:"servers"`  // key: name of the service, and address and port of the server
 }
 
-// write stores the numbers. It replaces the file atomically.
-func (n numbers) write(path string) error {
-	b, err := json.MarshalIndent(n, "", "  ")
-	if err == nil {
-		err = os.WriteFile(path+".new", b, 0o600)
-	}
-	if err == nil {
-		err = os.Rename(path+".new", path)
+// numbersSize is the size of a slot in the file, in bytes. It fits 1024 services and 1024 servers with the longest names.
+const numbersSize = 256 << 10
+
+// readNumbers returns the stored numbers, or none if there is no file. It removes a damaged file after reporting it.
+func readNumbers(path string) (n numbers, err error) {
+	file, err := store.OpenSized(path, numbersSize)
+	if errors.Is(err, store.ErrDamaged) {
+		return n, errors.Join(err, os.Remove(path))
 	}
 	if err != nil {
-		return fmt.Errorf("write numbers of services and servers: %w", err)
+		return n, err
 	}
-	return nil
+	if content := file.Content(); content != nil {
+		err = json.Unmarshal(content, &n)
+	}
+	return n, errors.Join(err, file.Close())
+}
+
+// write stores the numbers.
+func (n numbers) write(path string) error {
+	content, err := json.Marshal(n)
+	if err != nil {
+		return fmt.Errorf("encode numbers of services and servers: %w", err)
+	}
+	file, err := store.OpenSized(path, numbersSize)
+	if err != nil {
+		return err
+	}
+	return errors.Join(file.Write(content), file.Close())
 }
 
 // number assigns a number to each key. Known keys keep their numbers. New keys get numbers that no key and no

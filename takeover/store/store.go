@@ -1,8 +1,10 @@
-// Package store stores a few kilobytes on disk that must survive a power loss, such as which servers lack data. After
-// Write has returned, the content is safe. Write overwrites a file of fixed size, so it also works if the disk is full.
+// Package store writes all state files of the gateway. A file holds a few kilobytes that must survive a power loss,
+// such as which servers lack data. After Write has returned, the content is safe.
 //
-// The file has two slots of 64 KiB with the same content. If a write to one slot is interrupted, the other one
-// is still valid.
+// Open allocates the whole file, and Write only overwrites it. So Write also works if the disk is full, except on a
+// copy-on-write file system. Open each file when the process starts, and keep it open.
+//
+// The file has two slots with the same content. If a write to one slot is interrupted, the other one is still valid.
 package store
 
 import (
@@ -12,6 +14,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io"
+	"io/fs"
 	"os"
 	"path/filepath"
 )
@@ -19,10 +22,13 @@ import (
 // Layout of a slot; numbers are little-endian:
 //
 //	0 magic | 8 version | 12 length of content | 16 sequence number | 24 zero | 28 CRC-32C | 32 content
-const (
-	slotSize   = 64 << 10
-	headerSize = 32
-)
+const headerSize = 32
+
+// DefaultSize is the size of a slot with Open, in bytes. The content can be 32 bytes shorter than a slot.
+const DefaultSize = 64 << 10
+
+// ErrDamaged means that a file has no valid slot. The caller knows what the operator must do, and adds that.
+var ErrDamaged = errors.New("damaged, or written by another version")
 
 var (
 	magic      = []byte("STTCPsrv\x01\x00\x00\x00")
@@ -31,10 +37,11 @@ var (
 
 // Store is an open file. Only one goroutine and one process may use it at a time.
 type Store struct {
-	file    device
-	content []byte
-	seq     uint64 // sequence number of the newest valid slot
-	next    int64  // index (0 or 1) of the slot that the next Write overwrites first
+	file     device
+	slotSize int64 // bytes
+	content  []byte
+	seq      uint64 // sequence number of the newest valid slot
+	next     int64  // index (0 or 1) of the slot that the next Write overwrites first
 }
 
 // device is a file, or a disk that a test simulates.
@@ -44,17 +51,47 @@ type device interface {
 	Sync() error
 }
 
-// Open opens the file, or creates it. If the content is damaged, it returns an error and does not change the file.
-func Open(path string) (*Store, error) {
+// Open opens a file with slots of DefaultSize. It creates the file and its directories if they are missing, which
+// needs free space. If the content is damaged, the error wraps ErrDamaged, and the file stays as it is.
+func Open(path string) (*Store, error) { return OpenSized(path, DefaultSize) }
+
+// OpenSized is Open with slots of slotSize bytes, a multiple of 4096. A file must always be opened with the same size.
+func OpenSized(path string, slotSize int64) (*Store, error) {
+	if err := makeDirectory(filepath.Dir(path)); err != nil {
+		return nil, fmt.Errorf("open store %s: %w", path, err)
+	}
 	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("open store: %w", err)
 	}
-	s := &Store{file: f}
+	s := &Store{file: f, slotSize: slotSize}
 	if err := s.load(f); err != nil {
 		return nil, errors.Join(fmt.Errorf("open store %s: %w", path, err), f.Close())
 	}
 	return s, nil
+}
+
+// makeDirectory creates a directory and its missing parents, so that they survive a power loss.
+func makeDirectory(dir string) error {
+	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if err := makeDirectory(filepath.Dir(dir)); err != nil {
+		return err
+	}
+	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	return syncDirectory(filepath.Dir(dir))
+}
+
+// syncDirectory writes the entries of a directory to disk.
+func syncDirectory(path string) error {
+	dir, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	return errors.Join(dir.Sync(), dir.Close())
 }
 
 func (s *Store) load(f *os.File) error {
@@ -73,28 +110,24 @@ func (s *Store) load(f *os.File) error {
 
 // create fills a new file with zeros, so that later writes need no free space on the disk.
 func (s *Store) create(f *os.File) error {
-	if _, err := f.WriteAt(make([]byte, 2*slotSize), 0); err != nil {
+	if _, err := f.WriteAt(make([]byte, 2*s.slotSize), 0); err != nil {
 		return err
 	}
-	dir, err := os.Open(filepath.Dir(f.Name()))
-	if err != nil {
-		return err
-	}
-	return errors.Join(f.Sync(), dir.Sync(), dir.Close())
+	return errors.Join(f.Sync(), syncDirectory(filepath.Dir(f.Name())))
 }
 
 // read reads the content from the valid slot with the highest sequence number.
 func (s *Store) read(file []byte) error {
 	found := false
 	for i := range int64(2) {
-		b := file[min(i*slotSize, int64(len(file))):min((i+1)*slotSize, int64(len(file)))]
+		b := file[min(i*s.slotSize, int64(len(file))):min((i+1)*s.slotSize, int64(len(file)))]
 		content, seq, ok := decode(b)
 		if ok && (!found || seq > s.seq) {
 			s.content, s.seq, s.next, found = content, seq, 1-i, true
 		}
 	}
 	if !found {
-		return errors.New("damaged, or written by another version: check which servers have the same data, and remove the file; all servers will count as in sync")
+		return ErrDamaged
 	}
 	return nil
 }
@@ -131,10 +164,10 @@ func (s *Store) Content() []byte { return s.content }
 // or the new one.
 func (s *Store) Write(content []byte) error {
 	b := encode(content, s.seq+1)
-	if len(b) > slotSize {
+	if int64(len(b)) > s.slotSize {
 		return fmt.Errorf("write store: content of %d bytes is too long", len(content))
 	}
-	_, err := s.file.WriteAt(b, s.next*slotSize)
+	_, err := s.file.WriteAt(b, s.next*s.slotSize)
 	if err == nil {
 		err = s.file.Sync()
 	}
@@ -142,8 +175,9 @@ func (s *Store) Write(content []byte) error {
 		return fmt.Errorf("write store: %w", err)
 	}
 	s.content, s.seq, s.next = content, s.seq+1, 1-s.next
-	_, _ = s.file.WriteAt(b, s.next*slotSize) // second copy, in case a block of the first one becomes damaged
+	_, _ = s.file.WriteAt(b, s.next*s.slotSize) // second copy, in case a block of the first one becomes damaged
 	return nil
 }
 
+// Close closes the file.
 func (s *Store) Close() error { return s.file.Close() }

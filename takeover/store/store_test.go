@@ -9,9 +9,14 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"golang.org/x/sys/unix"
 )
 
-const blockSize = 4096
+const (
+	blockSize = 4096
+	slotSize  = DefaultSize
+)
 
 func open(t *testing.T, path string) *Store {
 	t.Helper()
@@ -23,7 +28,7 @@ func open(t *testing.T, path string) *Store {
 }
 
 func TestStore(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "file")
+	path := filepath.Join(t.TempDir(), "new", "directories", "file")
 	s := open(t, path)
 	if len(s.Content()) != 0 {
 		t.Errorf("a new file has %q", s.Content())
@@ -103,7 +108,7 @@ func TestPowerLoss(t *testing.T) {
 	for seed := range uint64(500) {
 		r := rand.New(rand.NewPCG(seed, 0))
 		d := &disk{synced: make([]byte, 2*slotSize), left: r.IntN(60)}
-		s := &Store{file: d}
+		s := &Store{file: d, slotSize: slotSize}
 		confirmed, writing := "", ""
 		var err error
 		for i := 0; err == nil; i++ {
@@ -112,7 +117,7 @@ func TestPowerLoss(t *testing.T) {
 				confirmed = writing
 			}
 		}
-		var after Store
+		after := Store{slotSize: slotSize}
 		if e := after.read(d.afterPowerLoss(r)); e != nil && confirmed != "" || string(after.content) != confirmed && string(after.content) != writing {
 			t.Fatalf("seed %d: got %.10q, %v; confirmed %.10q, writing %.10q", seed, after.content, e, confirmed, writing)
 		}
@@ -139,10 +144,43 @@ func TestDamaged(t *testing.T) {
 	if err := os.WriteFile(path, was, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Open(path); err == nil || !strings.Contains(err.Error(), "damaged") {
+	if _, err := Open(path); !errors.Is(err, ErrDamaged) {
 		t.Errorf("open: %v", err)
 	}
 	if is, err := os.ReadFile(path); err != nil || !bytes.Equal(is, was) {
 		t.Errorf("the file was changed: %v", err)
+	}
+}
+
+// TestFullDisk fills a real file system. An existing file can still be opened and written, but a new one is refused.
+func TestFullDisk(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("needs root to mount a file system")
+	}
+	dir := t.TempDir()
+	if err := unix.Mount("tmpfs", dir, "tmpfs", 0, "size=1m"); err != nil {
+		t.Fatal(err)
+	}
+	defer unix.Unmount(dir, unix.MNT_DETACH)
+	path := filepath.Join(dir, "file")
+	if err := open(t, path).Close(); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(filepath.Join(dir, "ballast"), make([]byte, 1<<20), 0o600); !errors.Is(err, unix.ENOSPC) {
+		t.Fatalf("fill the disk: %v", err)
+	}
+	for _, letter := range []string{"a", "b", "c"} {
+		want := strings.Repeat(letter, slotSize-headerSize)
+		s := open(t, path)
+		if err := errors.Join(s.Write([]byte(want)), s.Close()); err != nil {
+			t.Fatal(err)
+		}
+		if s = open(t, path); string(s.Content()) != want {
+			t.Errorf("content is %.10q, want %.10q", s.Content(), want)
+		}
+		s.Close()
+	}
+	if _, err := Open(filepath.Join(dir, "new")); !errors.Is(err, unix.ENOSPC) {
+		t.Errorf("open a new file: %v", err)
 	}
 }

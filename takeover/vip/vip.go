@@ -12,7 +12,7 @@
 // The functions use the network namespace of the calling thread and store nothing in memory. Calls for the same
 // address must not be concurrent.
 //
-// An Announcer announces the addresses to the host's neighbours.
+// Package announce tells the host's neighbours about the addresses.
 package vip
 
 import (
@@ -49,7 +49,7 @@ type Addr configs.VIPAddress
 // ErrNoInterface means that the interface of an address does not exist now.
 var ErrNoInterface = errors.New("this host has no such interface")
 
-func (a Addr) String() string { return a.ip().String() + " of " + a.Interface }
+func (a Addr) String() string { return a.IP().String() + " of " + a.Interface }
 
 // Ensure adds missing addresses to the host and returns them. It does not change existing ones. It stops at
 // the first error, which wraps ErrNoInterface if the interface is missing.
@@ -69,7 +69,7 @@ func Ensure(addrs []Addr) (added []Addr, err error) {
 // Remove removes the addresses that Ensure has added, in this process or an earlier one, and returns them. It
 // continues after an error.
 func Remove(addrs []Addr) (removed []netip.Addr, err error) {
-	return removeIf(func(f found) bool { return slices.ContainsFunc(addrs, func(a Addr) bool { return a.ip() == f.ip }) })
+	return removeIf(func(f found) bool { return slices.ContainsFunc(addrs, func(a Addr) bool { return a.IP() == f.ip }) })
 }
 
 // EnsureFor adds addresses for the time d, or extends their time. The kernel removes them up to two
@@ -113,7 +113,7 @@ func Foreign(addrs []Addr) (out []Addr, err error) {
 		if err != nil {
 			return nil, err
 		}
-		if slices.ContainsFunc(all, func(f found) bool { return f.ip == a.ip() && f.protocol != Protocol }) {
+		if slices.ContainsFunc(all, func(f found) bool { return f.ip == a.IP() && f.protocol != Protocol }) {
 			out = append(out, a)
 		}
 	}
@@ -127,7 +127,7 @@ func RemoveOthers(addrs []Addr) (removed []netip.Addr, err error) {
 	for _, a := range addrs {
 		links, _ := a.places() // an error means that the interface is missing, and with it the address
 		for _, link := range links {
-			keep[found{link.Attrs().Index, a.ip(), Protocol}] = true
+			keep[found{link.Attrs().Index, a.IP(), Protocol}] = true
 		}
 	}
 	return removeIf(func(f found) bool { return !keep[f] })
@@ -187,7 +187,7 @@ func (a Addr) places() ([]netlink.Link, error) {
 	if err != nil {
 		return nil, fmt.Errorf("look up interface %s: %w", a.Interface, err)
 	}
-	if a.ip().Is6() {
+	if a.IP().Is6() {
 		return []netlink.Link{link}, nil
 	}
 	lo, err := netlink.LinkByName("lo")
@@ -197,10 +197,11 @@ func (a Addr) places() ([]netlink.Link, error) {
 	return []netlink.Link{lo, link}, nil
 }
 
-func (a Addr) ip() netip.Addr { return a.Address.Unmap() }
+// IP returns the address. It returns an IPv4-mapped IPv6 address as the IPv4 address.
+func (a Addr) IP() netip.Addr { return a.Address.Unmap() }
 
 func (a Addr) family() int {
-	if a.ip().Is4() {
+	if a.IP().Is4() {
 		return unix.AF_INET
 	}
 	return unix.AF_INET6
@@ -209,11 +210,11 @@ func (a Addr) family() int {
 // message returns the common part of all requests about an address (rtnetlink(7)).
 func (a Addr) message(index int) []nl.NetlinkRequestData {
 	m := nl.NewIfAddrmsg(a.family())
-	m.Index, m.Prefixlen = uint32(index), uint8(a.ip().BitLen())
-	if a.ip().Is6() {
+	m.Index, m.Prefixlen = uint32(index), uint8(a.IP().BitLen())
+	if a.IP().Is6() {
 		m.IfAddrmsg.Flags = unix.IFA_F_NODAD
 	}
-	ip := a.ip().AsSlice()
+	ip := a.IP().AsSlice()
 	return []nl.NetlinkRequestData{m, nl.NewRtAttr(unix.IFA_LOCAL, ip), nl.NewRtAttr(unix.IFA_ADDRESS, ip)}
 }
 
@@ -221,11 +222,11 @@ func (a Addr) message(index int) []nl.NetlinkRequestData {
 // address after the given number of seconds (math.MaxUint32: never).
 func add(link netlink.Link, a Addr, seconds uint32, flag int) error {
 	life := nl.IfaCacheInfo{IfaCacheinfo: unix.IfaCacheinfo{Valid: seconds, Prefered: seconds}}
-	if a.ip().Is6() {
+	if a.IP().Is6() {
 		life.Prefered = 0
 	}
 	data := a.message(link.Attrs().Index)
-	if a.ip().Is4() {
+	if a.IP().Is4() {
 		data = append(data, nl.NewRtAttr(unix.IFA_LABEL, nl.ZeroTerminated(label)))
 		if link.Attrs().Flags&net.FlagLoopback == 0 {
 			data[0].(*nl.IfAddrmsg).Scope = unix.RT_SCOPE_HOST
@@ -257,7 +258,7 @@ type found struct {
 // find returns an address on an interface with any prefix length, or nil.
 func find(link netlink.Link, a Addr) (*found, error) {
 	all, err := list(a.family())
-	i := slices.IndexFunc(all, func(f found) bool { return f.index == link.Attrs().Index && f.ip == a.ip() })
+	i := slices.IndexFunc(all, func(f found) bool { return f.index == link.Attrs().Index && f.ip == a.IP() })
 	if i < 0 {
 		return nil, err
 	}

@@ -84,7 +84,7 @@ func TestEnsureAndRemove(t *testing.T) {
 			t.Errorf("second Ensure: %v, %v", added, err)
 		}
 		removed, removeErr := Remove(addrs)
-		if !slices.Equal(removed, []netip.Addr{front4.ip(), front6.ip()}) || removeErr != nil {
+		if !slices.Equal(removed, []netip.Addr{front4.IP(), front6.IP()}) || removeErr != nil {
 			t.Errorf("Remove: %v, %v", removed, removeErr)
 		}
 		after, afterErr := ip("-o", "addr")
@@ -130,7 +130,7 @@ func TestRemoveOthers(t *testing.T) {
 		if _, err := ip("addr", "add", "10.9.0.102/24", "dev", "eth0"); err != nil {
 			return err
 		}
-		for _, want := range [][]netip.Addr{{old4.ip(), old6.ip()}, nil} {
+		for _, want := range [][]netip.Addr{{old4.IP(), old6.IP()}, nil} {
 			if removed, err := RemoveOthers([]Addr{front4, front6, {front4.Address, "eth1"}}); err != nil || !slices.Equal(removed, want) {
 				t.Errorf("removed %v, %v, want %v", removed, err, want)
 			}
@@ -283,7 +283,7 @@ func TestEnsureFor(t *testing.T) {
 		}
 		for end := time.Now().Add(10 * time.Second); ; time.Sleep(10 * time.Millisecond) {
 			out, err := ip("-o", "addr")
-			if err != nil || !strings.Contains(out, front4.ip().String()) && !strings.Contains(out, front6.ip().String()) {
+			if err != nil || !strings.Contains(out, front4.IP().String()) && !strings.Contains(out, front6.IP().String()) {
 				return err
 			}
 			if time.Now().After(end) {

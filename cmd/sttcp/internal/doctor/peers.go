@@ -16,6 +16,7 @@ import (
 	"sttcp/cmd/admin"
 	"sttcp/proxy"
 	"sttcp/proxy/health"
+	"sttcp/takeover/announce"
 	"sttcp/takeover/vip"
 )
 
@@ -63,12 +64,12 @@ func receives(a netip.Addr, size int) bool {
 
 // explain returns why a server does not reply, and the remedy.
 func explain(at netip.AddrPort, err error) (cause, fix string) {
-	entry := vip.NextHop(at.Addr(), "")
+	entry := announce.NextHop(at.Addr(), "")
 	hop, _ := netip.AddrFromSlice(entry.IP)
 	link, _ := outgoing(at.Addr())
 	unresolved := entry.State&(unix.NUD_FAILED|unix.NUD_INCOMPLETE) != 0
 	switch {
-	case unresolved && hop.Is6() && errors.Is(vip.FindConflict(context.Background(), []vip.Addr{{Address: hop, Interface: link}}), vip.ErrConflict):
+	case unresolved && hop.Is6() && errors.Is(announce.FindConflict(context.Background(), []vip.Addr{{Address: hop, Interface: link}}), announce.ErrConflict):
 		return "this host's firewall drops neighbour discovery", "accept icmpv6 types nd-neighbor-solicit and nd-neighbor-advert, in and out"
 	case errors.Is(sendSYN(at), unix.EPERM):
 		return "this host's firewall drops packets to it", "accept them in the output chains (nft list ruleset)"

@@ -14,6 +14,7 @@ import (
 	"sttcp/cluster/election"
 	"sttcp/configs"
 	"sttcp/proxy"
+	"sttcp/takeover/announce"
 	"sttcp/takeover/vip"
 )
 
@@ -27,7 +28,7 @@ type clusterGateway struct {
 
 	mu          sync.Mutex
 	activeAddrs []vip.Addr // addresses of the virtual IPs for which this gateway is active; guarded by mu
-	silent      [][]string // for each virtual IP: routers that do not reply, see vip.SilentRouters; guarded by mu
+	silent      [][]string // for each virtual IP: routers that do not reply, see announce.SilentRouters; guarded by mu
 }
 
 // handOverLimit limits how long a clean stop waits until other gateways have taken over.
@@ -162,7 +163,7 @@ func (c *clusterGateway) Announce(i int) { c.announcer.Repeat(c.addrs(i)) }
 
 // RemoveNeighbours removes the host's neighbour entries for a virtual IP.
 func (c *clusterGateway) RemoveNeighbours(i int) {
-	if err := vip.RemoveNeighbours(c.addrs(i)); err != nil {
+	if err := announce.RemoveNeighbours(c.addrs(i)); err != nil {
 		c.log.Error("the check of the virtual IP may miss the active gateway", "virtual_ip", c.cfg.VirtualIPs[i].Name, "error", err)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"sttcp/takeover/announce"
 	"sttcp/takeover/vip"
 )
 
@@ -116,7 +117,7 @@ func (g *gateway) restore() (restored []string, err error) {
 	if g.clustered != nil {
 		silent := make([][]string, len(g.cfg.VirtualIPs))
 		for i := range silent { // before the lock, because a takeover waits for it
-			silent[i] = vip.SilentRouters(g.clustered.addrs(i))
+			silent[i] = announce.SilentRouters(g.clustered.addrs(i))
 		}
 		g.clustered.mu.Lock()
 		defer g.clustered.mu.Unlock()

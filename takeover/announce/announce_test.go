@@ -1,4 +1,4 @@
-package vip
+package announce
 
 import (
 	"bytes"
@@ -19,13 +19,14 @@ import (
 
 	"sttcp/e2e/lab"
 	"sttcp/e2e/lab/labtest"
+	"sttcp/takeover/vip"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 var (
-	lan4 = Addr{lab.VIP4, "eth0"}
-	lan6 = Addr{lab.VIP6, "eth0"}
+	lan4 = vip.Addr{Address: lab.VIP4, Interface: "eth0"}
+	lan6 = vip.Addr{Address: lab.VIP6, Interface: "eth0"}
 )
 
 // never is a schedule without a second round.
@@ -48,13 +49,13 @@ func burst(ends *atomic.Int64) func(int) time.Duration {
 
 // announcer returns an Announcer with the schedule pause, on a host with the addresses and a gateway's ARP
 // settings.
-func announcer(t *testing.T, h *lab.Host, pause func(int) time.Duration, addrs ...Addr) *Announcer {
+func announcer(t *testing.T, h *lab.Host, pause func(int) time.Duration, addrs ...vip.Addr) *Announcer {
 	t.Helper()
 	check(t, h.Sysctl("net.ipv4.conf.all.arp_announce=2"))
 	var a *Announcer
 	check(t, h.Do(func() (err error) {
-		if _, err = Ensure(addrs); err == nil {
-			a, err = NewAnnouncer(addrs, logger(t))
+		if _, err = vip.Ensure(addrs); err == nil {
+			a, err = New(addrs, logger(t))
 		}
 		return err
 	}))
@@ -138,7 +139,7 @@ func TestAnnounceMovesNeighbours(t *testing.T) {
 		lab.Spec{Name: "g1", Number: 1, Networks: []int{lab.LAN, lab.Outside}}, lab.Spec{Name: "g2", Number: 2, Networks: []int{lab.LAN, lab.Outside}})})
 	g1, g2 := l.Host("g1"), l.Host("g2")
 	out4, out6 := lab.IPv4(lab.Outside, 100), lab.IPv6(lab.Outside, 100)
-	addrs := []Addr{lan4, lan6, {out4, "eth1"}, {out6, "eth1"}}
+	addrs := []vip.Addr{lan4, lan6, {Address: out4, Interface: "eth1"}, {Address: out6, Interface: "eth1"}}
 	for i, a := range addrs {
 		learn(t, l.Host([]string{"client", "rc"}[i/2]), a.Address, "eth0", address(t, g2, a.Interface))
 	}
@@ -152,13 +153,13 @@ func TestAnnounceMovesNeighbours(t *testing.T) {
 func TestConflict(t *testing.T) {
 	l := labtest.New(t, lab.Options{Hosts: lab.Standard("client", "g1")})
 	g1, client := l.Host("g1"), l.Host("client")
-	for _, a := range []Addr{lan4, lan6} {
-		check(t, g1.Do(func() error { return CheckConflict([]Addr{lan4, lan6}) }))
-		check(t, client.IP("addr add %v/%d dev eth0 nodad", a.ip(), a.ip().BitLen()))
-		if err := g1.Do(func() error { return CheckConflict([]Addr{lan4, lan6}) }); err == nil || !strings.Contains(err.Error(), "another host has virtual IP "+a.String()) {
+	for _, a := range []vip.Addr{lan4, lan6} {
+		check(t, g1.Do(func() error { return CheckConflict([]vip.Addr{lan4, lan6}) }))
+		check(t, client.IP("addr add %v/%d dev eth0 nodad", a.IP(), a.IP().BitLen()))
+		if err := g1.Do(func() error { return CheckConflict([]vip.Addr{lan4, lan6}) }); err == nil || !strings.Contains(err.Error(), "another host has virtual IP "+a.String()) {
 			t.Errorf("%v at the client: %v", a, err)
 		}
-		check(t, client.IP("addr del %v/%d dev eth0", a.ip(), a.ip().BitLen()))
+		check(t, client.IP("addr del %v/%d dev eth0", a.IP(), a.IP().BitLen()))
 	}
 }
 
@@ -166,21 +167,23 @@ func TestConflict(t *testing.T) {
 // answer of this host's second interface in the network is no conflict.
 func TestLaterConflict(t *testing.T) {
 	l := labtest.New(t, lab.Options{Hosts: append(lab.Standard("client"), lab.Spec{Name: "g1", Number: 1, Networks: []int{lab.LAN}})})
-	g1, client, both := l.Host("g1"), l.Host("client"), []Addr{lan4, lan6}
+	g1, client, both := l.Host("g1"), l.Host("client"), []vip.Addr{lan4, lan6}
 	check(t, g1.Sysctl("net.ipv4.conf.all.arp_ignore=0"))
 	check(t, g1.IP("link add one up type veth peer name two"))
 	check(t, g1.IP("link set two up"))
-	check(t, g1.Do(func() error { _, err := Ensure(both); return err }))
-	find := func() error { return FindConflict(t.Context(), append(both, Addr{lab.VIP4, "one"})) }
+	check(t, g1.Do(func() error { _, err := vip.Ensure(both); return err }))
+	find := func() error {
+		return FindConflict(t.Context(), append(both, vip.Addr{Address: lab.VIP4, Interface: "one"}))
+	}
 	check(t, g1.Do(find))
 	for _, a := range both {
-		check(t, client.IP("addr add %v/%d dev eth0 nodad", a.ip(), a.ip().BitLen()))
+		check(t, client.IP("addr add %v/%d dev eth0 nodad", a.IP(), a.IP().BitLen()))
 		want := fmt.Sprintf("another host has virtual IP %v (hardware address %v)", a, address(t, client, "eth0"))
 		if err := g1.Do(find); !errors.Is(err, ErrConflict) || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v, want %s", err, want)
 		}
 		check(t, g1.Do(func() error { return CheckConflict(both) })) // a restart must not fail
-		check(t, client.IP("addr del %v/%d dev eth0", a.ip(), a.ip().BitLen()))
+		check(t, client.IP("addr del %v/%d dev eth0", a.IP(), a.IP().BitLen()))
 	}
 }
 
@@ -194,7 +197,7 @@ func TestTrafficMoves(t *testing.T) {
 		announcers = append(announcers, announcer(t, g, pause, lan4, lan6))
 		at = append(at, listen(t, g))
 	}
-	for _, a := range []Addr{lan4, lan6} {
+	for _, a := range []vip.Addr{lan4, lan6} {
 		c, err := client.Dial(t.Context(), "udp", netip.AddrPortFrom(a.Address, 9).String())
 		check(t, err)
 		defer c.Close()
@@ -203,10 +206,10 @@ func TestTrafficMoves(t *testing.T) {
 			g := i % 2
 			learn(t, client, a.Address, "eth0", address(t, gateways[1-g], "eth0"))
 			start := time.Now()
-			announcers[g].Announce([]Addr{a})
+			announcers[g].Announce([]vip.Addr{a})
 			reach(t, c, at[g], byte(i))
 			took = append(took, time.Since(start))
-			announcers[g].Stop([]Addr{a})
+			announcers[g].Stop([]vip.Addr{a})
 		}
 		slices.Sort(took)
 		t.Logf("%v: from Announce to a datagram at the new gateway: median %v, at most %v", a, took[25], took[49])
@@ -255,10 +258,10 @@ func TestRepeatAndStop(t *testing.T) {
 			return nil
 		}
 	}
-	a.Announce([]Addr{lan4, lan6})
+	a.Announce([]vip.Addr{lan4, lan6})
 	until(t, "repetitions by ARP", more(lab.VIP4))
 	until(t, "repetitions by NDP", more(lab.VIP6))
-	a.Stop([]Addr{lan4})
+	a.Stop([]vip.Addr{lan4})
 	until(t, "the frame that was on its way", more(lab.VIP6))
 	n := sent(t, seen, lab.VIP4)
 	until(t, "repetitions of the other address", more(lab.VIP6))
@@ -273,15 +276,15 @@ func TestAgain(t *testing.T) {
 	g1 := l.Host("g1")
 	seen := labtest.Capture(t, g1)
 	a := announcer(t, g1, never, lan4, lan6)
-	a.Announce([]Addr{lan4})
-	a.Repeat([]Addr{lan4, lan6})
+	a.Announce([]vip.Addr{lan4})
+	a.Repeat([]vip.Addr{lan4, lan6})
 	n4, n6 := sent(t, seen, lab.VIP4), sent(t, seen, lab.VIP6)
 	if n4 != 4 || n6 != 0 {
 		t.Errorf("%d frames of the announced address and %d of the other, want 4 and 0", n4, n6)
 	}
 	check(t, a.Close())
-	a.Repeat([]Addr{lan4})
-	a.Announce([]Addr{lan4})
+	a.Repeat([]vip.Addr{lan4})
+	a.Announce([]vip.Addr{lan4})
 	if n := sent(t, seen, lab.VIP4); n != 4 {
 		t.Errorf("%d frames after Close", n-4)
 	}
@@ -293,7 +296,7 @@ func TestLinkComesBack(t *testing.T) {
 	client, g1 := l.Host("client"), l.Host("g1")
 	var ends atomic.Int64
 	a := announcer(t, g1, burst(&ends), lan4, lan6)
-	a.Announce([]Addr{lan4, lan6})
+	a.Announce([]vip.Addr{lan4, lan6})
 	down := func() (func() error, error) {
 		return func() error { return g1.IP("link set eth0 up") }, g1.IP("link set eth0 down")
 	}
@@ -321,15 +324,15 @@ func TestLinkComesBack(t *testing.T) {
 func TestInterfaceIsMadeAgain(t *testing.T) {
 	l := labtest.New(t, lab.Options{Hosts: lab.Standard("client", "g1")})
 	client, g1 := l.Host("client"), l.Host("g1")
-	later := Addr{netip.MustParseAddr("10.7.0.100"), "late0"}
+	later := vip.Addr{Address: netip.MustParseAddr("10.7.0.100"), Interface: "late0"}
 	var a *Announcer
 	check(t, g1.Do(func() (err error) {
-		a, err = NewAnnouncer([]Addr{later}, logger(t))
+		a, err = New([]vip.Addr{later}, logger(t))
 		return err
 	}))
 	t.Cleanup(func() { check(t, a.Close()) })
 	a.pause = never
-	a.Announce([]Addr{later})
+	a.Announce([]vip.Addr{later})
 	for _, mac := range []string{"02:00:00:00:00:01", "02:00:00:00:00:02"} {
 		run(t, g1, "ip", "link", "add", "late0", "index", "70", "address", mac, "type", "veth", "peer", "name", "late0", "netns", client.Namespace)
 		run(t, client, "ip", "link", "set", "late0", "up")

@@ -1,4 +1,4 @@
-package vip
+package announce
 
 import (
 	"errors"
@@ -9,13 +9,27 @@ import (
 	"slices"
 
 	"github.com/vishvananda/netlink"
+
+	"sttcp/takeover/vip"
 )
+
+// Addresses for documentation (RFC 5737, RFC 3849), to which usually only the default route leads.
+var (
+	anywhere4 = netip.MustParseAddr("192.0.2.1")
+	anywhere6 = netip.MustParseAddr("2001:db8::1")
+)
+
+// discardPort is the port of a datagram that only makes the kernel look for its next hop (RFC 863).
+const discardPort = 9
 
 // SilentRouters returns the default routers behind the interfaces of these addresses that do not reply to ARP or
 // neighbour discovery within three seconds. It makes the kernel ask them again, so call it every second.
-func SilentRouters(addrs []Addr) (silent []string) {
+func SilentRouters(addrs []vip.Addr) (silent []string) {
 	for _, a := range addrs {
-		anywhere := map[bool]netip.Addr{true: netip.MustParseAddr("192.0.2.1"), false: netip.MustParseAddr("2001:db8::1")}[a.ip().Is4()]
+		anywhere := anywhere6
+		if a.IP().Is4() {
+			anywhere = anywhere4
+		}
 		router := NextHop(anywhere, a.Interface)
 		switch {
 		case router.IP == nil || router.IP.Equal(anywhere.AsSlice()): // there is none
@@ -26,7 +40,7 @@ func SilentRouters(addrs []Addr) (silent []string) {
 			silent = append(silent, "router "+router.IP.String())
 			fallthrough
 		case router.State == netlink.NUD_NONE:
-			if c, err := net.DialUDP("udp", nil, &net.UDPAddr{IP: router.IP, Port: 9, Zone: a.Interface}); err == nil {
+			if c, err := net.DialUDP("udp", nil, &net.UDPAddr{IP: router.IP, Port: discardPort, Zone: a.Interface}); err == nil {
 				_, _ = c.Write(nil)
 				_ = c.Close()
 			}
@@ -37,11 +51,11 @@ func SilentRouters(addrs []Addr) (silent []string) {
 
 // RemoveNeighbours removes the kernel's neighbour entries for these addresses, except for an administrator's. The next
 // packet to an address then causes an ARP request or a neighbour solicitation at once. It needs CAP_NET_ADMIN.
-func RemoveNeighbours(addrs []Addr) error {
+func RemoveNeighbours(addrs []vip.Addr) error {
 	var errs []error
 	for _, a := range addrs {
-		entry := NextHop(a.ip(), "")
-		exists := entry.LinkIndex != 0 && entry.IP.Equal(a.ip().AsSlice())
+		entry := NextHop(a.IP(), "")
+		exists := entry.LinkIndex != 0 && entry.IP.Equal(a.IP().AsSlice())
 		if !exists || entry.State&(netlink.NUD_PERMANENT|netlink.NUD_NOARP) != 0 {
 			continue
 		}

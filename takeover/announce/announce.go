@@ -1,4 +1,8 @@
-package vip
+// Package announce speaks ARP (RFC 826, RFC 5227) and neighbour discovery (RFC 4861) for the virtual IPs.
+//
+// An Announcer tells the neighbours that this host has an address. FindConflict asks whether another host has it.
+// SilentRouters, NextHop and RemoveNeighbours work with the kernel's neighbour table. Package vip adds the addresses.
+package announce
 
 import (
 	"errors"
@@ -8,6 +12,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"sttcp/takeover/vip"
 )
 
 // Announcer announces the virtual IPs on this host to its neighbours, by gratuitous ARP and unsolicited
@@ -16,7 +22,7 @@ type Announcer struct {
 	log   *slog.Logger
 	pause func(n int) time.Duration // returns the time between rounds n and n+1; tests replace it
 	wire  *wire
-	links *Watcher
+	links *vip.Watcher
 
 	mu      sync.Mutex
 	closed  bool
@@ -33,10 +39,10 @@ type location struct {
 
 func (s location) String() string { return s.ip.String() + " of " + s.iface }
 
-func locations(addrs []Addr) []location {
+func locations(addrs []vip.Addr) []location {
 	out := make([]location, 0, len(addrs))
 	for _, a := range addrs {
-		out = append(out, location{a.ip(), a.Interface})
+		out = append(out, location{a.IP(), a.Interface})
 	}
 	return out
 }
@@ -48,9 +54,9 @@ type announcement struct {
 	failed bool // the last round failed; used by one goroutine at a time
 }
 
-// NewAnnouncer opens sockets in the network namespace of the calling thread, because a takeover must not wait
+// New opens sockets in the network namespace of the calling thread, because a takeover must not wait
 // for that. The interfaces of addrs may still be missing. It needs CAP_NET_RAW.
-func NewAnnouncer(addrs []Addr, log *slog.Logger) (*Announcer, error) {
+func New(addrs []vip.Addr, log *slog.Logger) (*Announcer, error) {
 	a := &Announcer{log: log, pause: pause, current: map[location]*announcement{}, devices: map[string]device{}}
 	var err error
 	if a.wire, err = openWire(0); err != nil {
@@ -59,7 +65,7 @@ func NewAnnouncer(addrs []Addr, log *slog.Logger) (*Announcer, error) {
 	for _, x := range addrs {
 		a.devices[x.Interface], _ = a.wire.device(x.Interface) // zero while the interface is missing
 	}
-	if a.links, err = Watch(func(string) { a.linksChanged() }); err != nil {
+	if a.links, err = vip.Watch(func(string) { a.linksChanged() }); err != nil {
 		return nil, fmt.Errorf("prepare announcing virtual IPs: %w", errors.Join(err, a.wire.close()))
 	}
 	return a, nil
@@ -68,10 +74,10 @@ func NewAnnouncer(addrs []Addr, log *slog.Logger) (*Announcer, error) {
 // Announce announces addresses at once, several times within 5 s, and then every 30 s until Stop. It also
 // announces them when their interface has returned. It returns after the first round has been sent. Errors
 // are logged, and the next round follows anyway.
-func (a *Announcer) Announce(addrs []Addr) { a.start(locations(addrs)) }
+func (a *Announcer) Announce(addrs []vip.Addr) { a.start(locations(addrs)) }
 
 // Repeat starts the rounds of Announce again, for those of the addresses that are being announced.
-func (a *Announcer) Repeat(addrs []Addr) { a.again(locations(addrs)) }
+func (a *Announcer) Repeat(addrs []vip.Addr) { a.again(locations(addrs)) }
 
 func (a *Announcer) again(list []location) {
 	a.mu.Lock()
@@ -81,7 +87,7 @@ func (a *Announcer) again(list []location) {
 }
 
 // Stop stops announcing the addresses. A frame that is just being sent can still follow.
-func (a *Announcer) Stop(addrs []Addr) {
+func (a *Announcer) Stop(addrs []vip.Addr) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, s := range locations(addrs) {
@@ -98,8 +104,8 @@ func (a *Announcer) stop(s location) {
 }
 
 // Up reports whether the interfaces of these addresses are up and have a carrier.
-func (a *Announcer) Up(addrs []Addr) bool {
-	return !slices.ContainsFunc(addrs, func(x Addr) bool {
+func (a *Announcer) Up(addrs []vip.Addr) bool {
+	return !slices.ContainsFunc(addrs, func(x vip.Addr) bool {
 		d, err := a.wire.device(x.Interface)
 		return err != nil || !d.up
 	})

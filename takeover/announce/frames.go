@@ -1,4 +1,4 @@
-package vip
+package announce
 
 import (
 	"encoding/binary"
@@ -111,11 +111,18 @@ func question(ip netip.Addr, own mac) []byte {
 
 // answered returns the address in an ARP reply or a neighbour advertisement. For other frames it is invalid.
 func answered(frame []byte) (ip netip.Addr) {
+	const ( // offsets in the frame, and the shortest frames
+		etherType                                  = 12
+		arpOperation, arpSender, arpLength         = 21, 28, 42
+		nextHeader, icmpType, ndpTarget, ndpLength = 20, 54, 62, 78
+	)
+	isARP := len(frame) >= arpLength && binary.BigEndian.Uint16(frame[etherType:]) == unix.ETH_P_ARP
+	isIPv6 := len(frame) >= ndpLength && binary.BigEndian.Uint16(frame[etherType:]) == unix.ETH_P_IPV6
 	switch {
-	case len(frame) >= 42 && binary.BigEndian.Uint16(frame[12:]) == unix.ETH_P_ARP && frame[21] == arpReply:
-		return netip.AddrFrom4([4]byte(frame[28:]))
-	case len(frame) >= 78 && binary.BigEndian.Uint16(frame[12:]) == unix.ETH_P_IPV6 && frame[20] == unix.IPPROTO_ICMPV6 && frame[54] == advertisement:
-		return netip.AddrFrom16([16]byte(frame[62:]))
+	case isARP && frame[arpOperation] == arpReply:
+		return netip.AddrFrom4([4]byte(frame[arpSender:]))
+	case isIPv6 && frame[nextHeader] == unix.IPPROTO_ICMPV6 && frame[icmpType] == advertisement:
+		return netip.AddrFrom16([16]byte(frame[ndpTarget:]))
 	}
 	return ip
 }

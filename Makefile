@@ -103,9 +103,9 @@ lint:
 	@$(MAKE) -s generated
 
 # Fails if the generated files in the repository do not match their sources.
-made := proxy/datapath/plane_bpfel.go proxy/datapath/plane_bpfel.o
+made = proxy/datapath/plane_bpfel.go proxy/datapath/plane_bpfel.o $(shell git ls-files '*.pb.go')
 generated: deps
-	@was=$$(sha256sum $(made)); $(GO) generate ./proxy/datapath; \
+	@was=$$(sha256sum $(made)); $(GO) generate ./... || exit 1; \
 	[ "$$was" = "$$(sha256sum $(made))" ] || { echo "go generate changes what is committed"; exit 1; }
 
 generate:

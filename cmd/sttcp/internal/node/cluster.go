@@ -12,6 +12,7 @@ import (
 
 	"sttcp/cluster"
 	"sttcp/cluster/election"
+	"sttcp/cluster/lease"
 	"sttcp/configs"
 	"sttcp/proxy"
 	"sttcp/takeover/vip"
@@ -77,7 +78,7 @@ func (g *gateway) newCluster() error {
 // other gateway takes over, this one remains a member until its connections have ended.
 func (g *gateway) joinCluster() error {
 	if g.clustered == nil {
-		return cluster.RemoveVotes(g.cfg)
+		return lease.RemoveVotes(g.cfg.Node.StateDir)
 	}
 	m := g.clustered.member
 	if err := m.Start(g.starting); err != nil {

@@ -161,9 +161,7 @@ func (p *Controller) setServerMode(s *service, i int, m servers.Mode) error {
 			p.datapath.ClearMissed(x.id)
 		}
 	}
-	return errors.Join(err, p.recheckConnections(func(c datapath.Connection) bool {
-		return slices.ContainsFunc(c.Legs, func(l datapath.Leg) bool { return l.Server == id && l.Up })
-	}))
+	return errors.Join(err, p.datapath.Recheck(s.id))
 }
 
 func (p *Controller) activate(s *service, i int) error {
@@ -175,7 +173,7 @@ func (p *Controller) activate(s *service, i int) error {
 	if !s.cfg.Stateful || i == servers.None {
 		return err
 	}
-	return errors.Join(err, p.recheckConnections(func(c datapath.Connection) bool { return c.Service == s.id }))
+	return errors.Join(err, p.datapath.Recheck(s.id))
 }
 
 func (p *Controller) freeze(s *service, on bool) error {
@@ -183,7 +181,7 @@ func (p *Controller) freeze(s *service, on bool) error {
 	if on {
 		return err
 	}
-	return errors.Join(err, p.recheckConnections(func(c datapath.Connection) bool { return c.Service == s.id }))
+	return errors.Join(err, p.datapath.Recheck(s.id))
 }
 
 // setGate opens or closes the gate of a stateful service. Clients that wait at it get their answers when it opens.
@@ -194,19 +192,7 @@ func (p *Controller) setGate(s *service, open bool) error {
 	if !open {
 		return nil
 	}
-	return p.recheckConnections(func(c datapath.Connection) bool { return c.Service == s.id })
-}
-
-// recheckConnections makes the plane decide again about the connections that `which` selects. Otherwise a
-// change would affect each connection only at its next packet.
-func (p *Controller) recheckConnections(which func(datapath.Connection) bool) error {
-	var err error
-	return errors.Join(p.ownConnections(func(c datapath.Connection) bool {
-		if which(c) {
-			err = p.datapath.SendCommand(c.ID, datapath.Command{Kind: datapath.Recheck})
-		}
-		return err == nil
-	}), err)
+	return p.datapath.Recheck(s.id)
 }
 
 // confirmEnd sends the plane that a server works, so that the end of its leg also ends the client's connection.

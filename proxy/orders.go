@@ -51,10 +51,7 @@ func (p *Controller) Order(ctx context.Context, action servers.Action, name stri
 func (p *Controller) command(g *group, c servers.Command) ([]string, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	loads, err := p.loads(g)
-	if err != nil {
-		return nil, err
-	}
+	loads := p.loads(g)
 	cost, err := g.state.Cost(c, loads)
 	if err != nil {
 		return nil, err

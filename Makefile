@@ -102,9 +102,15 @@ lint:
 	$(GO) tool staticcheck ./...
 	@$(MAKE) -s generated
 
-# Fails if the generated files in the repository do not match their sources.
+# Fails if the generated files in the repository do not match their sources. It compares bytes, so it needs the version
+# of clang that has compiled the committed plane: that of Debian 12.
+CLANG_VERSION := 14.0.6
 made = proxy/datapath/plane_bpfel.go proxy/datapath/plane_bpfel.o $(shell git ls-files '*.pb.go')
 generated: deps
+	@have=$$(clang -dumpversion); [ "$$have" = $(CLANG_VERSION) ] || { \
+	  echo "clang is version $$have, but the committed plane was compiled by $(CLANG_VERSION), and other versions emit other bytes."; \
+	  echo "Put clang $(CLANG_VERSION) first in PATH (Debian: apt-get install clang-14; PATH=/usr/lib/llvm-14/bin:\$$PATH)."; \
+	  echo "To move the project to $$have: change CLANG_VERSION in the Makefile, and run make generate test-kernels."; exit 1; }
 	@was=$$(sha256sum $(made)); $(GO) generate ./... || exit 1; \
 	[ "$$was" = "$$(sha256sum $(made))" ] || { echo "go generate changes what is committed"; exit 1; }
 

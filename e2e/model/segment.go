@@ -4,30 +4,6 @@ package model
 
 import "fmt"
 
-// The ends of a connection, as in conn.h.
-const (
-	leg0 = iota
-	leg1
-	clientEnd
-	processEnd
-	gatewayEnd
-)
-
-const (
-	flagFIN = 1 << iota
-	flagSYN
-	flagRST
-	flagPSH
-	flagACK
-)
-
-const (
-	optTimestamps = 1 << iota
-	optSACK
-	optScale
-	optMSS
-)
-
 // segment has the layout of struct segment in conn.h.
 type segment struct {
 	seq, ack     uint32

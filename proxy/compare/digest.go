@@ -3,8 +3,9 @@ package compare
 import "encoding/binary"
 
 const (
-	keyWords  = 64
-	blockSize = 4 * keyWords
+	keyWords = 64
+	// BlockSize is the number of bytes that share a factor in a digest.
+	BlockSize = 4 * keyWords
 )
 
 // Key is the secret key of the digests. Its words must be random and odd.
@@ -21,9 +22,9 @@ type Key struct {
 // with a probability of about 2^-30. Words of 64 bits would be faster, but would miss changes of their top bits.
 func (k *Key) Sum(seq uint32, data []byte) (sum uint64) {
 	for len(data) > 0 {
-		skip := int(seq % blockSize)
-		n := min(len(data), blockSize-skip)
-		var block [blockSize]byte
+		skip := int(seq % BlockSize)
+		n := min(len(data), BlockSize-skip)
+		var block [BlockSize]byte
 		copy(block[skip:], data[:n])
 		sum += k.sumBlock(&block, seq)
 		seq, data = seq+uint32(n), data[n:]
@@ -31,11 +32,11 @@ func (k *Key) Sum(seq uint32, data []byte) (sum uint64) {
 	return sum
 }
 
-func (k *Key) sumBlock(block *[blockSize]byte, seq uint32) (sum uint64) {
+func (k *Key) sumBlock(block *[BlockSize]byte, seq uint32) (sum uint64) {
 	for i, key := range &k.Word {
 		sum += uint64(binary.NativeEndian.Uint32(block[4*i:])) * key
 	}
-	factor := (uint64(seq/blockSize) + k.Seed) * 0x9e3779b97f4a7c15
+	factor := (uint64(seq/BlockSize) + k.Seed) * 0x9e3779b97f4a7c15
 	factor = (factor ^ factor>>32) * 0xd6e8feb86659fd93
 	return sum * ((factor ^ factor>>32) | 1)
 }

@@ -16,8 +16,8 @@ const (
 	// commandSize is the length of a command's frame. The plane replaces its contents by a packet, so there must be
 	// room for the largest headers: Ethernet, IPv6, and TCP with all options.
 	commandSize = ethernetHeader + ip6Header + 60
-	// etherTypeCommand is ETH_P_COMMAND in table.h.
-	etherTypeCommand = 0x88b5
+	// etherTypeCommand is the Ethernet type of a command's frame.
+	etherTypeCommand = uint16(planeConstantC_ETH_P_COMMAND)
 )
 
 // SendCommand sends the plane a command about a connection. The plane ignores it if the connection has ended.

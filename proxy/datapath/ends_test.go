@@ -92,7 +92,11 @@ func TestDropsAreExplained(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, reason := range drops[1:] {
+	reasons, err := dropReasons()
+	if err != nil || len(reasons) == 0 {
+		t.Fatalf("reasons for drops: %v, %v", reasons, err)
+	}
+	for reason := range reasons {
 		if !strings.Contains(string(text), "`"+reason+"`") {
 			t.Errorf("docs/OPERATIONS.md does not explain %s", reason)
 		}

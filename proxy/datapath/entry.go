@@ -6,7 +6,7 @@ import (
 )
 
 // client is the index of the client in planeEntry.End.
-const client = 2
+const client = int(planeSenderCLIENT)
 
 // The states of a connection in the plane.
 const (

@@ -489,7 +489,7 @@ func TestCopiesReachOwnHost(t *testing.T) {
 func TestPrivilegedPort(t *testing.T) {
 	l := newLab(t, true)
 	l.open(t, nil)
-	l.startServers(t, func(c net.Conn) { fmt.Fprintln(c, c.RemoteAddr().(*net.TCPAddr).Port < privileged) })
+	l.startServers(t, func(c net.Conn) { fmt.Fprintln(c, c.RemoteAddr().(*net.TCPAddr).Port < int(privileged)) })
 	versions(t, func(t *testing.T, vip netip.AddrPort) {
 		for port, want := range map[int]string{1023: "true", 1024: "false"} {
 			l.client.do(t, func() error {

@@ -1,0 +1,62 @@
+package datapath
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"testing"
+
+	"sttcp/configs"
+	"sttcp/proxy/compare"
+)
+
+// Packages that this one imports cannot use the constants that bpf2go generates. Their own must have the same values.
+func TestConstantsMatchPlane(t *testing.T) {
+	for name, values := range map[string][2]int{
+		"compare.Equal":             {int(compare.Equal), int(planeProofStatePROOF_EQUAL)},
+		"compare.Disputed":          {int(compare.Disputed), int(planeProofStatePROOF_DISPUTED)},
+		"compare.Differs":           {int(compare.Differs), int(planeProofStatePROOF_DIFFERS)},
+		"compare.Diverged":          {int(compare.Diverged), int(planeProofStatePROOF_DIVERGED)},
+		"compare.Client":            {compare.Client, int(planeSenderCLIENT)},
+		"compare.GateWindow":        {compare.GateWindow, int(planeConstantC_GATE_WINDOW)},
+		"compare.BlockSize":         {compare.BlockSize, int(planeConstantC_BLOCK)},
+		"configs.MaxServices":       {configs.MaxServices, int(planeConstantC_SERVICES)},
+		"configs.MaxServers":        {configs.MaxServers, int(planeConstantC_SERVERS)},
+		"configs.MaxServiceServers": {configs.MaxServiceServers, int(planeConstantC_SERVICE_SERVERS)},
+	} {
+		if values[0] != values[1] {
+			t.Errorf("%s is %d, but the plane has %d", name, values[0], values[1])
+		}
+	}
+}
+
+// Each field of a pinned struct whose comment names an enum must be in enumOf. Otherwise an upgrade would copy its
+// number, which can mean something else in the next build.
+func TestEnumFieldsAreKnown(t *testing.T) {
+	spec, err := loadPlane()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for field, enum := range enumOf {
+		if _, err := spec.Types.AnyTypesByName(enum); err != nil {
+			t.Errorf("%s: add enum %s to struct enums in plane.c: %v", field, enum, err)
+		}
+	}
+	structs := regexp.MustCompile(`(?ms)^struct (\w+) \{$(.*?)^\}`)
+	enumFields := regexp.MustCompile(`(\w+)(?:\[\w+\])?;\s*/\* enum (\w+)`)
+	for _, file := range []string{"core/conn.h", "core/view.h", "tc/table.h"} {
+		source, err := os.ReadFile(filepath.Join("../bpf", file))
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, s := range structs.FindAllStringSubmatch(string(source), -1) {
+			for _, field := range enumFields.FindAllStringSubmatch(s[2], -1) {
+				name, enum := s[1]+"."+field[1], field[2]
+				hasTwoEnums := name == "event.why" // an upgrade does not convert events
+				if enumOf[name] != enum && !hasTwoEnums {
+					t.Errorf("%s: enumOf lacks %q: %q", file, name, enum)
+				}
+			}
+		}
+	}
+}

@@ -12,8 +12,10 @@ import (
 
 	"sttcp/cluster"
 	"sttcp/cluster/election"
+	"sttcp/cluster/lease"
 	"sttcp/configs"
 	"sttcp/proxy"
+	"sttcp/takeover/announce"
 	"sttcp/takeover/vip"
 )
 
@@ -27,7 +29,7 @@ type clusterGateway struct {
 
 	mu          sync.Mutex
 	activeAddrs []vip.Addr // addresses of the virtual IPs for which this gateway is active; guarded by mu
-	silent      [][]string // for each virtual IP: routers that do not reply, see vip.SilentRouters; guarded by mu
+	silent      [][]string // for each virtual IP: routers that do not reply, see announce.SilentRouters; guarded by mu
 }
 
 // handOverLimit limits how long a clean stop waits until other gateways have taken over.
@@ -77,7 +79,7 @@ func (g *gateway) newCluster() error {
 // other gateway takes over, this one remains a member until its connections have ended.
 func (g *gateway) joinCluster() error {
 	if g.clustered == nil {
-		return cluster.RemoveVotes(g.cfg)
+		return lease.RemoveVotes(g.cfg.Node.StateDir)
 	}
 	m := g.clustered.member
 	if err := m.Start(g.starting); err != nil {
@@ -162,7 +164,7 @@ func (c *clusterGateway) Announce(i int) { c.announcer.Repeat(c.addrs(i)) }
 
 // RemoveNeighbours removes the host's neighbour entries for a virtual IP.
 func (c *clusterGateway) RemoveNeighbours(i int) {
-	if err := vip.RemoveNeighbours(c.addrs(i)); err != nil {
+	if err := announce.RemoveNeighbours(c.addrs(i)); err != nil {
 		c.log.Error("the check of the virtual IP may miss the active gateway", "virtual_ip", c.cfg.VirtualIPs[i].Name, "error", err)
 	}
 }

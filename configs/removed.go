@@ -10,9 +10,9 @@ var removedKeys = map[string]string{
 	"cluster.isolation":                "a gateway connects to the virtual IP to find out whether another one serves it",
 	"virtual_ips.services.buffer":      "the gateway keeps no bytes",
 	"virtual_ips.services.fin_delay":   "a server that ends a connection alone is checked at once",
-	"virtual_ips.services.maxconn":     "all services share the gateway's table, in which the connection that was silent longest makes room; limit connections at the servers",
+	"virtual_ips.services.maxconn":     "all services share the gateway's table; limit connections at the servers",
 	"virtual_ips.services.maxhalfopen": "half-open connections have a table of their own",
-	"virtual_ips.services.timeout":     "clients and servers have their own time-outs, and the gateway adds none",
+	"virtual_ips.services.timeout":     "use idle_timeout and keepalive",
 
 	"virtual_ips.services.lag.suspect":    "a server that falls behind is asked at once",
 	"virtual_ips.services.compare.report": "bytes of answers are never logged",

@@ -21,7 +21,8 @@ const linesPerSecond = 1000
 var endNames = map[datapath.End]string{
 	datapath.EndClientClosed: "client_closed", datapath.EndServerClosed: "server_closed", datapath.EndClientReset: "client_reset",
 	datapath.EndServerReset: "server_reset", datapath.EndRefused: "refused", datapath.EndServersOut: "servers_out",
-	datapath.EndDiffers: "answers_differ", datapath.EndUnproven: "unproven", datapath.EndKilled: "killed", datapath.EndEvicted: "evicted",
+	datapath.EndDiffers: "answers_differ", datapath.EndUnproven: "unproven", datapath.EndKilled: "killed",
+	datapath.EndClientVanished: "client_vanished", datapath.EndIdleTimeout: "idle_timeout",
 }
 
 // lostNames contains the names, in the log, of the reasons why a connection has lost a leg.

@@ -91,7 +91,7 @@ func TestEndsAreExplained(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for end := datapath.EndClientClosed; end <= datapath.EndEvicted; end++ {
+	for end := datapath.EndClientClosed; end <= datapath.EndIdleTimeout; end++ {
 		if word := endNames[end]; word == "" || !strings.Contains(string(text), "`"+word+"`") {
 			t.Errorf("docs/OPERATIONS.md does not explain end %d, %q", end, word)
 		}

@@ -131,7 +131,7 @@ func (p *process) checkPort(leg uint8) {
 	}
 }
 
-// recheck makes the plane decide about a wait that has lasted too long, like RecheckSlow in proxy/datapath.
+// recheck makes the plane decide about a wait that has lasted too long, like Maintain in proxy/datapath.
 func (p *process) recheck() {
 	w, c := p.plane.world, &p.plane.conn
 	over := int32(w.clock(clientEnd)-uint32(c.waiting_since)) - lagLimit

@@ -103,25 +103,6 @@ func TestDropsAreExplained(t *testing.T) {
 	}
 }
 
-// If the connection table is full, a new connection replaces the one that has been idle for longest.
-func TestEvicted(t *testing.T) {
-	l := newLab(t, true)
-	d := l.open(t, nil)
-	r := l.events(t, d)
-	l.echo(t)
-	vip := netip.AddrPortFrom(vip4, port)
-	for range d.entries {
-		echo(t, l.client.dial(t, vip), "hello")
-	}
-	const idle = 5
-	d.entries[idle].SeenAt -= uint32(time.Hour.Milliseconds())
-	_, want := addrPorts(&d.entries[idle].End[client].To)
-	echo(t, l.client.dial(t, vip), "another one")
-	if e := <-r.ended; e.End != EndEvicted || e.Client != want || e.FromClient != 6 {
-		t.Errorf("%+v was reported, want that %v had to go", e, want)
-	}
-}
-
 // If the table is full, new connections replace those whose handshake is not complete, so a SYN flood does not
 // end open connections.
 func TestFlood(t *testing.T) {

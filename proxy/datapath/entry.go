@@ -3,6 +3,8 @@ package datapath
 import (
 	"runtime"
 	"sync/atomic"
+
+	"sttcp/proxy/compare"
 )
 
 // client is the index of the client in planeEntry.End.
@@ -10,6 +12,7 @@ const client = int(planeSenderCLIENT)
 
 // The states of a connection in the plane.
 const (
+	connNew      = uint8(planeConnStateCONN_NEW)
 	connOpening  = uint8(planeConnStateCONN_OPENING)
 	connOpen     = uint8(planeConnStateCONN_OPEN)
 	connClosed   = uint8(planeConnStateCONN_CLOSED)
@@ -26,10 +29,16 @@ func (e *planeEntry) wasInSync(l int) bool {
 	return e.legState(l) != planeLegStateLEG_NONE && e.legState(l) != planeLegStateLEG_EVICTED
 }
 
+// isLive reports whether a connection has begun and not ended.
 func (e *planeEntry) isLive() bool {
 	s := e.Conn.State
 	return s == connOpening || s == connOpen || s == connResuming
 }
+
+// isLiving reports whether a connection is live and its handshake is complete, like is_living_entry in slots.h.
+func (e *planeEntry) isLiving() bool { return e.isLive() && !e.isHalfOpen() }
+
+func (e *planeEntry) differs() bool { return compare.State(e.Conn.Proof.State) != compare.Equal }
 
 // isHalfOpen reports whether the client has not acknowledged the SYN-ACK yet, like is_half_open in table.h.
 func (e *planeEntry) isHalfOpen() bool {

@@ -6,7 +6,6 @@ import (
 	"io"
 	"net"
 	"net/netip"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -54,7 +53,7 @@ func TestLostSynAck(t *testing.T) {
 	}
 }
 
-// cutOff disconnects both servers, and calls ReportUnreachable as the process does until the test ends.
+// cutOff disconnects both servers, and runs Maintain until the test ends.
 func (l *lab) cutOff(t *testing.T, d *Datapath) {
 	t.Helper()
 	for i := range l.server {
@@ -63,15 +62,7 @@ func (l *lab) cutOff(t *testing.T, d *Datapath) {
 			t.Fatal(err)
 		}
 	}
-	var reports sync.WaitGroup
-	t.Cleanup(reports.Wait)
-	reports.Go(func() {
-		for tick := time.Tick(UnreachableEvery); t.Context().Err() == nil; <-tick {
-			if err := d.ReportUnreachable(); err != nil {
-				t.Error(err)
-			}
-		}
-	})
+	maintain(t, d)
 }
 
 // While no server is reachable, an idle client keeps its connection, a client with a request stops doubling its
@@ -117,7 +108,7 @@ func TestNewClientWaits(t *testing.T) {
 	}()
 	waitFor(t, func() (waits bool) {
 		err := d.Connections(func(c Connection) bool {
-			waits = c.State == StateOpening && c.Age > unreachableAfter+2*UnreachableEvery
+			waits = c.State == StateOpening && c.Age > unreachableAfter+2*unreachableEvery
 			return !waits
 		})
 		return err == nil && waits

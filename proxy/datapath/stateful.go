@@ -74,8 +74,7 @@ func (d *Datapath) Missed(server uint16) (missed, settling int) {
 	if server > maxID {
 		return 0, 0
 	}
-	missed = int(atomic.LoadUint32(&d.globals.Missed[server]))
-	d.eachEnded(server, func(e *planeEntry, leg int, settled bool) {
+	d.eachEnded(server, func(_ uint32, e *planeEntry, leg int, settled bool) {
 		switch lacks := e.lacksData(leg); {
 		case settled && lacks:
 			missed++
@@ -83,7 +82,7 @@ func (d *Datapath) Missed(server uint16) (missed, settling int) {
 			settling++
 		}
 	})
-	return missed, settling
+	return missed + int(atomic.LoadUint32(&d.globals.Missed[server])), settling // last, because entries move there
 }
 
 // ClearMissed resets the number of missed connections that Missed returns for a server.
@@ -91,33 +90,34 @@ func (d *Datapath) ClearMissed(server uint16) {
 	if server > maxID {
 		return
 	}
-	d.eachEnded(server, func(e *planeEntry, leg int, settled bool) {
-		if settled && e.lacksData(leg) {
+	d.eachEnded(server, func(slot uint32, ended *planeEntry, leg int, settled bool) {
+		e := &d.entries[slot]
+		if !settled || !ended.lacksData(leg) || !e.lock() {
+			return
+		}
+		defer e.unlock()
+		if e.Generation == ended.Generation {
 			e.Conn.Leg[leg].State = uint8(planeLegStateLEG_EVICTED)
 		}
 	})
 	atomic.StoreUint32(&d.globals.Missed[server], 0)
 }
 
-// eachEnded calls do for each leg of a server on closed connections that are still in the table. Those that are
-// no longer there are in globals.Missed.
-func (d *Datapath) eachEnded(server uint16, do func(e *planeEntry, leg int, settled bool)) {
-	now, err := monotonic()
-	if err != nil {
-		return // cannot happen: CLOCK_MONOTONIC is always readable
-	}
-	for slot := range d.entries {
-		e := &d.entries[slot]
-		known := e.Term == d.globals.Term[e.Service&maxID] // otherwise another gateway has served the connection last
-		if !known || e.Stateful == 0 || e.Conn.State == 0 || e.isLive() {
-			continue
-		}
+// eachEnded calls do for the leg of a server on each closed connection on which some server may have missed data. Connections
+// that are no longer in the table are in globals.Missed.
+func (d *Datapath) eachEnded(server uint16, do func(slot uint32, e *planeEntry, leg int, settled bool)) {
+	d.refresh(func(slot uint32, e *planeEntry, now uint32) {
 		for l := range e.Conn.Leg {
-			if e.Server[l] == server && e.wasInSync(l) {
-				do(e, l, elapsed(now, e.SeenAt) >= settle)
+			if !e.isLive() && e.Server[l] == server && e.wasInSync(l) {
+				do(slot, e, l, elapsed(now, e.SeenAt) >= settle)
 			}
 		}
-	}
+	})
+}
+
+// mayHaveMissed reports whether a server lacks data of a closed connection, or may still be working on them.
+func (e *planeEntry) mayHaveMissed(leg int, now uint32) bool {
+	return e.lacksData(leg) || e.wasInSync(leg) && e.owesAnswer(leg) && elapsed(now, e.SeenAt) < settle
 }
 
 // lacksData reports whether a server lacks data of the client that the other one has, like lacking_legs in conn.h.

@@ -1,0 +1,149 @@
+/* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
+/* Slots of the connection table: which ones are free, and which ones the process must read.
+ *
+ * A connection is living from the client's acknowledgement of the SYN-ACK until its end. Nothing takes a slot from a
+ * living connection. The free list is a bitmap, because the process also fills slots, with the connections of other gateways. */
+#ifndef SLOTS_H
+#define SLOTS_H
+
+#include "send.h"
+
+#define WORD_SLOTS 64 /* slots in one struct slot_bits */
+#define CANDIDATES 32 /* half-open connections that the plane passes in search of a free slot, before it replaces the oldest */
+
+/* Bit n of each word belongs to slot WORD_SLOTS * index + n. */
+struct slot_bits {
+	__u64 living;  /* the slot has a living connection */
+	__u64 foreign; /* another gateway opens connections in this slot; the process sets it */
+	__u64 touched; /* the entry has changed since the process has read it (proxy/datapath/index.go) */
+	__u64 changed; /* its replicated state has changed since the process has sent it to the other gateways */
+};
+
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(map_flags, BPF_F_MMAPABLE);
+	__uint(max_entries, 1);
+	__type(key, __u32);
+	__type(value, struct slot_bits);
+} bitmaps SEC(".maps");
+
+static __always_inline struct slot_bits *bits_of(__u32 slot)
+{
+	__u32 index = slot / WORD_SLOTS;
+
+	return bpf_map_lookup_elem(&bitmaps, &index);
+}
+
+static __always_inline __u64 bit_of(__u32 slot) { return 1ull << (slot % WORD_SLOTS); }
+
+/* is_reusable reports whether an entry has no connection, or one that has ended. */
+static __always_inline bool is_reusable(const struct entry *e)
+{
+	return e->conn.state == CONN_NEW || e->conn.state == CONN_FINISHED || e->conn.state == CONN_CLOSED;
+}
+
+static __always_inline bool is_living_entry(const struct entry *e) { return !is_reusable(e) && !is_half_open(e); }
+
+/* note_slot updates a slot's bits after a step. It writes only what changes, because all CPUs share these words. The
+ * caller holds the entry's lock. */
+__noinline int note_slot(__u32 slot, const struct entry *e)
+{
+	struct slot_bits *bits = bits_of(slot);
+	__u64 bit = bit_of(slot);
+
+	if (!bits || !e)
+		return 0;
+	bool was_living = bits->living & bit, lives = is_living_entry(e);
+
+	if (lives && !was_living)
+		__sync_fetch_and_or(&bits->living, bit);
+	if (was_living && !lives)
+		__sync_fetch_and_and(&bits->living, ~bit);
+	if (!(bits->touched & bit))
+		__sync_fetch_and_or(&bits->touched, bit);
+	return 0;
+}
+
+/* The state of take_slot(). */
+struct search {
+	__u32 slots;            /* the search covers the slots below this number */
+	__u32 next, left;       /* the next slot to visit, and how many remain */
+	__u32 now;
+	__u32 candidates;       /* entries that were read */
+	__u32 slot, generation; /* the best one so far */
+	__u32 age;              /* ms; 1 + the time since its last packet; 0: there is none */
+	__u32 is_locked;        /* it is free, and the search has locked it */
+};
+
+/* skip_slots advances a search. It returns true if no slot remains. */
+static __always_inline bool skip_slots(struct search *search, __u32 count)
+{
+	__u32 to_end = search->slots - search->next;
+
+	if (count > to_end)
+		count = to_end;
+	if (count >= search->left)
+		return true;
+	search->left -= count;
+	search->next = count == to_end ? 0 : search->next + count;
+	return false;
+}
+
+/* visit_slot is a step of take_slot(). It locks a free entry and ends the search, or remembers the oldest half-open one. */
+static long visit_slot(__u32 i, struct search *search)
+{
+	__u32 slot = search->next, place = slot % WORD_SLOTS;
+	const struct slot_bits *bits = bits_of(slot);
+	struct entry *e = bpf_map_lookup_elem(&entries, &slot);
+
+	if (!bits || !e)
+		return 1;
+	__u64 available = ~(bits->living | bits->foreign) >> place;
+
+	if (!(available & 1))
+		return skip_slots(search, available ? 1 : WORD_SLOTS - place);
+	if (is_reusable(e) && entry_try_lock(e)) {
+		if (is_reusable(e)) {
+			search->slot = slot;
+			search->is_locked = 1;
+			return 1;
+		}
+		entry_unlock(e);
+	}
+	__u32 age = time_after(search->now, e->seen_at) ? search->now - e->seen_at + 1 : 1;
+
+	if (is_half_open(e) && age > search->age) {
+		search->age = age;
+		search->slot = slot;
+		search->generation = e->generation;
+	}
+	return ++search->candidates >= CANDIDATES || skip_slots(search, 1);
+}
+
+/* take_slot returns a locked entry for a new connection, and sets w->slot. It uses the slots in turn, so that a long time
+ * passes before a port is used again. If it returns null, w->refusal is the reason. */
+static __always_inline struct entry *take_slot(struct work *w, struct globals *set, __u32 source)
+{
+	struct search search = {.slots = source == SOURCE_CLIENT ? slots : ports, .now = w->now};
+	struct entry *e;
+
+	search.left = search.slots;
+	search.next = set->next_slot % search.slots;
+	bpf_loop(search.slots, visit_slot, &search, 0);
+	w->slot = search.slot;
+	w->refusal = search.candidates ? DROP_LOCKED : DROP_TABLE_FULL;
+	e = bpf_map_lookup_elem(&entries, &w->slot);
+	if (!e || (!search.is_locked && !search.age))
+		return 0;
+	set->next_slot = w->slot + 1;
+	if (search.is_locked)
+		return e;
+	if (!entry_lock(e))
+		return 0;
+	if (e->generation == search.generation && !is_living_entry(e))
+		return e;
+	entry_unlock(e);
+	return 0;
+}
+
+#endif

@@ -1,0 +1,65 @@
+package datapath
+
+import (
+	"container/heap"
+	"time"
+)
+
+// timers has at most one timer for each slot. It is a heap (container/heap) with the earliest one first.
+type timers struct {
+	heap  []timer
+	place []int32 // by slot: 1 + the timer's index in heap; 0: the slot has none
+}
+
+type timer struct {
+	due  time.Time
+	slot uint32
+	kind CommandKind // what the plane is told then
+	of   uint32      // generation of the connection
+}
+
+func (t *timers) init(slots int) { t.place = make([]int32, slots) }
+
+// set starts or replaces the timer of a slot.
+func (t *timers) set(next timer) {
+	if at := int(t.place[next.slot]) - 1; at >= 0 {
+		t.heap[at] = next
+		heap.Fix(t, at)
+		return
+	}
+	heap.Push(t, next)
+}
+
+// stop removes the timer of a slot, if it has one.
+func (t *timers) stop(slot uint32) {
+	if at := int(t.place[slot]) - 1; at >= 0 {
+		heap.Remove(t, at)
+	}
+}
+
+// popDue removes and returns the earliest timer, if it has expired.
+func (t *timers) popDue(now time.Time) (due timer, ok bool) {
+	if len(t.heap) == 0 || t.heap[0].due.After(now) {
+		return due, false
+	}
+	return heap.Pop(t).(timer), true
+}
+
+func (t *timers) Len() int           { return len(t.heap) }
+func (t *timers) Less(i, j int) bool { return t.heap[i].due.Before(t.heap[j].due) }
+
+func (t *timers) Swap(i, j int) {
+	t.heap[i], t.heap[j] = t.heap[j], t.heap[i]
+	t.place[t.heap[i].slot], t.place[t.heap[j].slot] = int32(i+1), int32(j+1)
+}
+
+func (t *timers) Push(x any) {
+	t.heap = append(t.heap, x.(timer))
+	t.place[x.(timer).slot] = int32(len(t.heap))
+}
+
+func (t *timers) Pop() any {
+	last := t.heap[len(t.heap)-1]
+	t.heap, t.place[last.slot] = t.heap[:len(t.heap)-1], 0
+	return last
+}

@@ -1,0 +1,175 @@
+package e2e
+
+import (
+	"bufio"
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"sttcp/cmd/admin"
+	"sttcp/e2e/lab"
+	"sttcp/e2e/rig"
+)
+
+// TestIdleCrowd fails the primary of a stateful Redis in a cluster with many idle connections, which must all go on. It
+// logs what they cost: the gateways' processor time, and the pause of one busy client. STTCP_FULL=1 compares 100 with
+// 19,900 connections, which fit a limit of 20,000 open files.
+func TestIdleCrowd(t *testing.T) {
+	sizes, faults := []int{500}, []string{"killed"}
+	if full() {
+		sizes, faults = []int{100, 19_900}, []string{"killed", "cut off"}
+	}
+	for _, fault := range faults {
+		for _, size := range sizes {
+			t.Run(fmt.Sprintf("%s/%d", fault, size), func(t *testing.T) { idleCrowd(t, fault, size) })
+		}
+	}
+}
+
+const redisPort = 6379
+
+func idleCrowd(t *testing.T, fault string, size int) {
+	nodes := []string{"g1", "g2", "w1"}
+	w := newWorld(t, lab.Options{}, nodes[1:]...)
+	w.serve(rig.StartRedis)
+	for _, host := range []string{"s1", "s2"} {
+		_, err := w.lab.Host(host).Run(w.ctx, "redis-cli", "config", "set", "maxclients", strconv.Itoa(size+20))
+		w.no(err)
+	}
+	var gateways []*rig.Gateway
+	for _, name := range nodes {
+		g, err := rig.RunGateway(w.lab.Host(name), rig.Config{
+			Voters: nodes, Services: []rig.Service{{Name: "redis", Ports: strconv.Itoa(redisPort), Extra: stateful}},
+		})
+		w.no(err)
+		gateways = append(gateways, g)
+	}
+	var err error
+	w.gw, err = rig.Active(w.ctx, gateways[:2])
+	w.no(err)
+	w.waitStates("s1 up, s2 up")
+	crowd := make([]net.Conn, size)
+	w.forAll(len(crowd), func(i int) (err error) {
+		if crowd[i], err = w.dialQuiet(); err != nil {
+			return err
+		}
+		return ping(crowd[i])
+	})
+	w.no(w.gw.Until(w.ctx, "protected connections", func(st admin.Status) error {
+		if n := st.Services[0].ProtectedConnections; n != size {
+			return fmt.Errorf("%d are protected", n)
+		}
+		return nil
+	}))
+	if full() {
+		t.Logf("idle: %.2f %% of a core for g1, g2 and w1", w.processorShares(gateways, 15*time.Second))
+	}
+
+	busy, err := w.dialQuiet()
+	w.no(err)
+	w.no(ping(busy))
+	primary, err := w.gw.Primary(w.ctx, "redis")
+	w.no(err)
+	failed, paused := make(chan struct{}), make(chan time.Duration)
+	go func() { paused <- w.longestPause(busy, failed) }()
+	if fault == "killed" {
+		w.no(w.servers[primary].Kill())
+	} else {
+		_, err = w.lab.Host(primary).Isolate()
+		w.no(err)
+	}
+	close(failed)
+	t.Logf("the busy client's longest pause: %v", <-paused)
+	w.forAll(len(crowd), func(i int) error { return ping(crowd[i]) })
+}
+
+// dialQuiet connects to Redis without keep-alives and without a buffer.
+func (w *world) dialQuiet() (net.Conn, error) {
+	c, err := w.lab.Host(client).Dial(w.ctx, "tcp", netip.AddrPortFrom(lab.VIP4, redisPort).String())
+	if err != nil {
+		return nil, err
+	}
+	w.Cleanup(func() { _ = c.Close() })
+	return c, c.(*net.TCPConn).SetKeepAlive(false)
+}
+
+func ping(c net.Conn) error {
+	if err := c.SetDeadline(time.Now().Add(patience)); err != nil {
+		return err
+	}
+	if _, err := fmt.Fprint(c, "PING\r\n"); err != nil {
+		return err
+	}
+	line, err := bufio.NewReaderSize(c, 16).ReadString('\n')
+	if err == nil && line != "+PONG\r\n" {
+		err = fmt.Errorf("the answer to PING is %q", line)
+	}
+	return err
+}
+
+// forAll calls do with the numbers from 0 to n-1, some at a time. It ends the test after an error.
+func (w *world) forAll(n int, do func(i int) error) {
+	w.Helper()
+	const workers = 8
+	var running sync.WaitGroup
+	for first := range workers {
+		running.Go(func() {
+			for i := first; i < n && !w.Failed(); i += workers {
+				if err := do(i); err != nil {
+					w.Errorf("client %d: %v", i, err)
+				}
+			}
+		})
+	}
+	if running.Wait(); w.Failed() {
+		w.FailNow()
+	}
+}
+
+// longestPause sends requests until 100 were answered after the failure, and returns the longest wait.
+func (w *world) longestPause(c net.Conn, failed <-chan struct{}) (longest time.Duration) {
+	for after := 0; after < 100; {
+		select {
+		case <-failed:
+			after++
+		default:
+		}
+		began := time.Now()
+		if err := ping(c); err != nil {
+			w.Errorf("the busy client: %v", err)
+			break
+		}
+		longest = max(longest, time.Since(began))
+	}
+	return longest
+}
+
+// processorShares returns how many per cent of a core each process takes during a time.
+func (w *world) processorShares(all []*rig.Gateway, during time.Duration) (shares []float64) {
+	used := func(g *rig.Gateway) float64 {
+		stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", g.PID))
+		w.no(err)
+		const utime, ticksPerSecond = 13, 100 // proc_pid_stat(5); stime follows
+		var ticks float64
+		for _, field := range strings.Fields(string(stat))[utime : utime+2] {
+			n, err := strconv.ParseFloat(field, 64)
+			w.no(err)
+			ticks += n
+		}
+		return ticks / ticksPerSecond
+	}
+	for _, g := range all {
+		shares = append(shares, used(g))
+	}
+	time.Sleep(during)
+	for i, g := range all {
+		shares[i] = 100 * (used(g) - shares[i]) / during.Seconds()
+	}
+	return shares
+}

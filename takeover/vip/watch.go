@@ -13,7 +13,7 @@ import (
 
 // Watcher calls a function whenever interfaces, addresses, routing rules or tc programs of a
 // network namespace have changed. The function must read the current state itself, so that a lost
-// notification does no harm.
+// notification does no harm. A longer lifetime of an address is no change.
 type Watcher struct {
 	conn   *netlink.Conn
 	reader sync.WaitGroup
@@ -33,15 +33,59 @@ func Watch(changed func(remover string)) (*Watcher, error) {
 	}
 	w := &Watcher{conn: conn}
 	w.reader.Go(func() {
+		known := knownAddresses{}
 		for {
 			messages, err := conn.Receive()
 			if err != nil && !errors.Is(err, unix.ENOBUFS) { // the socket was closed
 				return
 			}
-			changed(remover(messages))
+			if err != nil {
+				clear(known) // notifications were lost
+			}
+			if !known.onlyRenewed(messages) {
+				changed(remover(messages))
+			}
 		}
 	})
 	return w, nil
+}
+
+// knownAddresses contains the addresses of which the kernel has sent a notification since it last removed one. The key
+// is the notification without the address's lifetime.
+type knownAddresses map[string]bool
+
+// onlyRenewed records notifications, and reports whether they only extend the lifetimes of known addresses. A gateway
+// with a lease does that several times a second.
+func (known knownAddresses) onlyRenewed(messages []netlink.Message) bool {
+	renewed := len(messages) > 0
+	for _, m := range messages {
+		key, isAddress := withoutLifetime(m)
+		renewed = renewed && isAddress && known[key]
+		if isAddress {
+			known[key] = true
+		} else {
+			clear(known)
+		}
+	}
+	return renewed
+}
+
+// withoutLifetime returns the content of a notification about a new or changed address, except for IFA_CACHEINFO.
+func withoutLifetime(m netlink.Message) (content string, isAddress bool) {
+	if m.Header.Type != unix.RTM_NEWADDR || len(m.Data) < unix.SizeofIfAddrmsg {
+		return "", false
+	}
+	attributes, err := netlink.UnmarshalAttributes(m.Data[unix.SizeofIfAddrmsg:])
+	if err != nil {
+		return "", false
+	}
+	content = string(m.Data[:unix.SizeofIfAddrmsg])
+	for _, a := range attributes {
+		if a.Type != unix.IFA_CACHEINFO {
+			content += string(a.Data)
+		}
+	}
+	return content, true
 }
 
 // remover returns the name of the program that requested a removal. The kernel's message has the

@@ -1,24 +1,16 @@
 package cluster
 
 import (
+	"bytes"
 	"context"
-	"encoding/json"
-	"fmt"
-	"slices"
 	"time"
+
+	"sttcp/cluster/link"
 )
 
 // In a planned handover the successor asks for the exact state of the connections. Its predecessor pauses them for the
 // time of a lease, and replies. The pause begins after the request, so the successor knows by its own clock how long
 // the state is still exact.
-
-// handoverMessage is the successor's request, or a part of the reply.
-type handoverMessage struct {
-	VirtualIP string `json:"virtual_ip"`
-	Term      uint64 `json:"term"` // of the successor
-	Request   bool   `json:"request,omitempty"`
-	Batch     []byte `json:"batch,omitempty"` // empty in the last part of the reply
-}
 
 // maxHandoverBatches limits the memory for a reply. A full table needs fewer.
 const maxHandoverBatches = 1024
@@ -45,14 +37,16 @@ func (v *virtualIP) requestHandover() {
 	from, term := v.machine.Predecessor(), v.machine.State().Term
 	v.handover = handover{term: term, requestedAt: time.Now()}
 	v.m.mu.Unlock()
-	v.m.sendJSON(from, messageHandover, handoverMessage{VirtualIP: v.cfg.Name, Term: term, Request: true})
-	ctx, cancel := context.WithTimeout(v.m.ctx, v.m.cfg.Cluster.Timing.Lease/2)
+	request := &link.HandoverRequest{VirtualIp: v.cfg.Name, Term: term}
+	v.m.sendTo(from, &link.Update{Kind: &link.Update_HandoverRequest{HandoverRequest: request}})
+	ctx, cancel := context.WithTimeout(v.m.ctx, v.m.timing().Lease/2)
 	defer cancel()
-	if err := v.m.poll(ctx, func() bool { return v.handover.ended }); err != nil {
+	if err := v.m.await(ctx, func() bool { return v.handover.ended }); err != nil {
 		v.m.log.Warn("handover incomplete: digests begin anew", "virtual_ip", v.cfg.Name, "from", from)
 	}
 	v.m.mu.Lock()
 	v.handover.ended = true
+	v.publish()
 	v.m.mu.Unlock()
 }
 
@@ -62,7 +56,7 @@ func (v *virtualIP) takeHandover(term uint64) [][]byte {
 	defer v.m.mu.Unlock()
 	h := v.handover
 	v.handover.batches = nil
-	if h.term != term || time.Since(h.requestedAt) > v.m.cfg.Cluster.Timing.Lease*3/4 {
+	if h.term != term || time.Since(h.requestedAt) > v.m.timing().Lease*3/4 {
 		return nil
 	}
 	return h.batches
@@ -71,39 +65,29 @@ func (v *virtualIP) takeHandover(term uint64) [][]byte {
 // replyToSuccessor pauses the connections and sends them, if this gateway still serves them.
 func (v *virtualIP) replyToSuccessor(node string, term uint64) {
 	send := func(batch []byte) bool {
-		v.m.sendJSON(node, messageHandover, handoverMessage{VirtualIP: v.cfg.Name, Term: term, Batch: batch})
+		part := &link.HandoverPart{VirtualIp: v.cfg.Name, Term: term, Batch: bytes.Clone(batch)}
+		v.m.sendTo(node, &link.Update{Kind: &link.Update_HandoverPart{HandoverPart: part}})
 		return true
 	}
 	v.m.mu.Lock()
 	serving := v.serving
 	v.m.mu.Unlock()
 	if serving {
-		v.m.o.Gateway.HandOver(v.number, uint64(boottime()+v.m.cfg.Cluster.Timing.Lease.Nanoseconds()), send)
+		v.m.gateway.HandOver(v.number, uint64(boottime()+v.m.timing().Lease.Nanoseconds()), send)
 	}
 	send(nil)
 }
 
-func (m *Member) handleHandoverMessage(node string, content []byte) error {
-	var b handoverMessage
-	if err := json.Unmarshal(content, &b); err != nil {
-		return fmt.Errorf("read message about a handover: %w", err)
-	}
-	i := slices.IndexFunc(m.vips, func(v *virtualIP) bool { return v.cfg.Name == b.VirtualIP })
-	if i < 0 {
-		return nil
-	}
-	if b.Request {
-		m.vips[i].replyToSuccessor(node, b.Term)
-		return nil
-	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	switch h := &m.vips[i].handover; {
-	case h.term != b.Term || h.ended: // the reply is late
-	case len(b.Batch) == 0:
+// addHandoverPart keeps a part of the predecessor's reply.
+func (v *virtualIP) addHandoverPart(part *link.HandoverPart) {
+	v.m.mu.Lock()
+	defer v.m.mu.Unlock()
+	switch h := &v.handover; {
+	case h.term != part.Term || h.ended: // the reply is late
+	case len(part.Batch) == 0:
 		h.ended = true
+		v.publish()
 	case len(h.batches) < maxHandoverBatches:
-		h.batches = append(h.batches, b.Batch)
+		h.batches = append(h.batches, part.Batch)
 	}
-	return nil
 }

@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"sttcp/cluster"
+	"sttcp/cluster/link"
 	"sttcp/cmd/admin"
 	"sttcp/proxy"
 	"sttcp/proxy/health"
@@ -106,9 +106,9 @@ func nodesReply(h *host) (out []finding) {
 	for _, node := range c.Join {
 		name, _, _ := net.SplitHostPort(node) // the configuration is valid
 		at := net.JoinHostPort(name, fmt.Sprint(c.Link.Port()))
-		err := cluster.Reach(h.cfg, at, answerTime)
+		err := link.Reach(h.cfg, at, answerTime)
 		switch {
-		case errors.Is(err, cluster.ErrForeign):
+		case errors.Is(err, link.ErrForeign):
 			out = append(out, fail("copy the file cluster.secret_file of one node to all others", "%s: %v", at, err))
 		case err != nil && !errors.Is(err, unix.ECONNREFUSED):
 			out = append(out, warn("start that host, or accept this port in its firewall", "no reply from another node's cluster.link %s (%v)", at, err))

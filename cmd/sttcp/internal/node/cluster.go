@@ -2,7 +2,6 @@ package node
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -169,8 +168,8 @@ func (c *clusterGateway) RemoveNeighbours(i int) {
 	}
 }
 
-// Record returns this gateway's decisions about the servers of a virtual IP.
-func (c *clusterGateway) Record(i int) json.RawMessage {
+// Decisions returns this gateway's decisions about the servers of a virtual IP.
+func (c *clusterGateway) Decisions(i int) []byte {
 	r, err := c.Controller.Record(c.cfg.VirtualIPs[i].Name)
 	if err != nil {
 		c.log.Error("cannot encode the decisions about servers for other gateways", "error", err)
@@ -178,14 +177,14 @@ func (c *clusterGateway) Record(i int) json.RawMessage {
 	return r
 }
 
-// ApplyRecord applies the active gateway's decisions about the servers of a virtual IP.
-func (c *clusterGateway) ApplyRecord(i int, r json.RawMessage) error {
+// ApplyDecisions applies the active gateway's decisions about the servers of a virtual IP.
+func (c *clusterGateway) ApplyDecisions(i int, r []byte) error {
 	return c.Controller.ApplyRecord(c.cfg.VirtualIPs[i].Name, r)
 }
 
 // Lead makes this gateway decide about the servers of stateful services.
-func (c *clusterGateway) Lead(i int, term uint64, r json.RawMessage, inSync bool) {
-	if err := c.Controller.Lead(c.cfg.VirtualIPs[i].Name, term, r, inSync); err != nil {
+func (c *clusterGateway) Lead(i int, ballot uint64, r []byte, inSync bool) {
+	if err := c.Controller.Lead(c.cfg.VirtualIPs[i].Name, ballot, r, inSync); err != nil {
 		c.log.Error("cannot serve stateful services", "virtual_ip", c.cfg.VirtualIPs[i].Name, "error", err)
 	}
 }

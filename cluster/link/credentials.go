@@ -1,4 +1,4 @@
-package cluster
+package link
 
 import (
 	"crypto"
@@ -20,29 +20,26 @@ import (
 	"sttcp/configs"
 )
 
-// identity returns this node's certificate and the CAs of the cluster. It is called for each TLS
+// Credentials returns this node's certificate and the CAs of the cluster. It is called for each TLS
 // handshake, so that certificate files can be replaced while the node runs.
-type identity func() (own tls.Certificate, ca *x509.CertPool, err error)
+type Credentials func() (own tls.Certificate, ca *x509.CertPool, err error)
 
-// Check reads cluster.secret_file and this node's certificate. It returns an error if one is not readable, or if
-// the certificate is not for the node's name or not from the cluster's CA.
-func Check(cfg *configs.Config) error {
-	_, _, err := readCredentials(cfg)
-	return err
-}
-
-func readCredentials(cfg *configs.Config) (secrets [][]byte, c identity, err error) {
-	if secrets, err = configs.ReadSecrets(cfg.Cluster.SecretFile); err != nil {
-		return nil, nil, err
+// ReadCredentials reads the files in cluster.tls, or derives the credentials from cluster.secret_file. It returns an error
+// if a file is not readable, or if the certificate is not for the node's name or not from the cluster's CA.
+func ReadCredentials(cfg *configs.Config) (Credentials, error) {
+	secrets, err := configs.ReadSecrets(cfg.Cluster.SecretFile)
+	if err != nil {
+		return nil, err
 	}
+	var c Credentials
 	if t := cfg.Cluster.TLS; t.Cert != "" {
 		c = fromFiles(t)
 	} else if c, err = fromSecrets(secrets, cfg.Node.Name); err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 	own, ca, err := c()
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 	chain, err := x509.ParseCertificates(slices.Concat(own.Certificate...))
 	if err == nil {
@@ -52,17 +49,18 @@ func readCredentials(cfg *configs.Config) (secrets [][]byte, c identity, err err
 		err = fmt.Errorf("it is not for the node's name, %s", cfg.Node.Name)
 	}
 	if err != nil {
-		return nil, nil, fmt.Errorf("certificate of this node: %w", err)
+		return nil, fmt.Errorf("certificate of this node: %w", err)
 	}
-	return secrets, c, nil
+	return c, nil
 }
 
 // ErrForeign is returned for a node that has another secret or another CA.
 var ErrForeign = errors.New("the peer is not of this cluster: it has another secret or CA")
 
-// Reach checks whether another node accepts connections at its cluster.link, and has the same secret.
-func Reach(cfg *configs.Config, link string, timeout time.Duration) error {
-	_, c, err := readCredentials(cfg)
+// Reach checks whether another node accepts connections at its cluster.link, and has the same secret. If it has
+// another one, the error wraps ErrForeign.
+func Reach(cfg *configs.Config, address string, timeout time.Duration) error {
+	c, err := ReadCredentials(cfg)
 	if err != nil {
 		return err
 	}
@@ -70,31 +68,22 @@ func Reach(cfg *configs.Config, link string, timeout time.Duration) error {
 	if err != nil {
 		return err
 	}
-	conn, err := tls.DialWithDialer(&net.Dialer{Timeout: timeout}, "tcp", link, t)
+	conn, err := tls.DialWithDialer(&net.Dialer{Timeout: timeout}, "tcp", address, t)
 	if err == nil {
 		err = conn.Close()
 	}
 	return err
 }
 
-// derive computes a key from a secret (HKDF, RFC 5869). Each purpose gets a different key.
-func derive(secret []byte, purpose string) ([]byte, error) {
-	key, err := hkdf.Key(sha256.New, secret, nil, purpose, 32)
-	if err != nil {
-		return nil, fmt.Errorf("derive key: %w", err)
-	}
-	return key, nil
-}
-
-// fromSecrets derives a certificate authority (CA) from each secret. The first CA issues the certificate of this
-// process. Certificates of other nodes may be from any of the CAs.
-func fromSecrets(secrets [][]byte, self string) (identity, error) {
+// fromSecrets derives a certificate authority (CA) from each secret (HKDF, RFC 5869). The first CA issues the
+// certificate of this process. Certificates of other nodes may be from any of the CAs.
+func fromSecrets(secrets [][]byte, self string) (Credentials, error) {
 	pool := x509.NewCertPool()
 	var own tls.Certificate
 	for i, s := range secrets {
-		seed, err := derive(s, "sttcp link: key of the certificate authority, 1")
+		seed, err := hkdf.Key(sha256.New, s, nil, "sttcp link: key of the certificate authority, 1", ed25519.SeedSize)
 		if err != nil {
-			return nil, err
+			return nil, fmt.Errorf("derive key from cluster.secret_file: %w", err)
 		}
 		key := ed25519.NewKeyFromSeed(seed)
 		ca, err := issue(authority(), authority(), key.Public(), key)
@@ -144,7 +133,7 @@ func issue(c, by *x509.Certificate, public crypto.PublicKey, key crypto.Signer) 
 	return x509.ParseCertificate(der)
 }
 
-func fromFiles(t configs.TLS) identity {
+func fromFiles(t configs.TLS) Credentials {
 	return func() (tls.Certificate, *x509.CertPool, error) {
 		own, err := tls.LoadX509KeyPair(t.Cert, t.Key)
 		if err != nil {
@@ -165,7 +154,7 @@ func fromFiles(t configs.TLS) identity {
 // config returns the TLS configuration for a connection to the node named peer, or for incoming
 // connections if peer is "". Certificates contain names of nodes, not of hosts, so VerifyConnection
 // replaces Go's own verification.
-func (c identity) config(peer string) (*tls.Config, error) {
+func (c Credentials) config(peer string) (*tls.Config, error) {
 	own, ca, err := c()
 	if err != nil {
 		return nil, err
@@ -204,4 +193,4 @@ func isNamed(c *x509.Certificate, name string) bool {
 }
 
 // forClient makes the server read the certificate files again for each connection.
-func (c identity) forClient(*tls.ClientHelloInfo) (*tls.Config, error) { return c.config("") }
+func (c Credentials) forClient(*tls.ClientHelloInfo) (*tls.Config, error) { return c.config("") }

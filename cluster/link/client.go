@@ -1,0 +1,154 @@
+package link
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/metadata"
+)
+
+const (
+	maxQueue = 4096 // number of messages that may wait for a slow node
+
+	firstPause = 10 * time.Millisecond  // pause after the first failed connection; each further pause is twice as long
+	lastPause  = 500 * time.Millisecond // longest pause
+)
+
+var (
+	errNoReply  = errors.New("no reply")
+	errOverflow = errors.New("too many messages are waiting for the node")
+)
+
+// Sender is the sending end of one stream. The next stream to the same node has another Sender.
+type Sender[Message any] struct {
+	Node string // name of the receiving node
+
+	queue chan *Message
+	ctx   context.Context // ends with the stream
+	fail  context.CancelCauseFunc
+}
+
+// Send queues a message, which nobody may change afterwards. It never blocks: if the queue is full, it closes the
+// stream. After the end of the stream it does nothing.
+func (s *Sender[Message]) Send(message *Message) {
+	if s.ctx.Err() != nil {
+		return
+	}
+	select {
+	case s.queue <- message:
+	default:
+		s.fail(errOverflow)
+	}
+}
+
+// callee is a node to which this one opens streams.
+type callee struct {
+	opt           Options
+	node, address string
+	reported      atomic.Bool // the log has the current outage, which usually concerns both streams
+}
+
+// dial returns a new connection to the node. It connects when a stream is opened.
+func (c *callee) dial() (*grpc.ClientConn, error) {
+	config, err := c.opt.Credentials.config(c.node)
+	if err != nil {
+		return nil, err
+	}
+	return grpc.NewClient("passthrough:///"+c.address, grpc.WithTransportCredentials(credentials.NewTLS(config)),
+		grpc.WithDisableServiceConfig(), grpc.WithDisableRetry(), grpc.WithIdleTimeout(0), grpc.WithNoProxy(),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxMessage)))
+}
+
+// stream describes the caller's side of a stream, on which it sends messages of type Out and receives those of type In.
+type stream[Out, In any] struct {
+	open           func(LinkClient, context.Context, ...grpc.CallOption) (grpc.BidiStreamingClient[Out, In], error)
+	opened, closed func(*Sender[Out])
+	received       func(*In)
+}
+
+// keepOpen opens the stream again and again until ctx ends. It logs an outage that lasts longer than Options.Timeout.
+func (s stream[Out, In]) keepOpen(ctx context.Context, to *callee) {
+	pause, failingSince := firstPause, time.Now()
+	for ctx.Err() == nil {
+		began := time.Now()
+		err := s.run(ctx, to)
+		if hasWorked := time.Since(began) > 2*to.opt.Timeout; hasWorked { // an attempt to open it ends much earlier
+			pause, failingSince = firstPause, time.Now()
+			to.reported.Store(false)
+		}
+		isOutage := ctx.Err() == nil && time.Since(failingSince) > to.opt.Timeout
+		if isOutage && !to.reported.Swap(true) {
+			to.opt.Log.Warn("node unreachable", "node", to.node, "address", to.address, "error", err)
+		}
+		select {
+		case <-ctx.Done():
+		case <-time.After(pause):
+		}
+		pause = min(2*pause, lastPause)
+	}
+}
+
+// run opens the stream on a new connection, and carries its messages. It returns why the stream has ended.
+func (s stream[Out, In]) run(ctx context.Context, to *callee) error {
+	conn, err := to.dial()
+	if err != nil {
+		return err
+	}
+	defer func() { _ = conn.Close() }()
+	var receiving sync.WaitGroup
+	defer receiving.Wait()
+	ctx, fail := context.WithCancelCause(metadata.AppendToOutgoingContext(ctx, nodeHeader, to.opt.Self))
+	defer fail(nil)
+
+	timeout := time.AfterFunc(to.opt.Timeout, func() { fail(errNoReply) })
+	call, err := s.openAndAwaitHeader(ctx, conn)
+	timeout.Stop()
+	if err != nil {
+		return cmp.Or(context.Cause(ctx), err)
+	}
+	receiving.Go(func() { fail(s.receive(call)) })
+
+	sender := &Sender[Out]{Node: to.node, queue: make(chan *Out, maxQueue), ctx: ctx, fail: fail}
+	s.opened(sender)
+	defer s.closed(sender)
+	for {
+		select {
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		case message := <-sender.queue:
+			if err := call.Send(message); err != nil {
+				return cmp.Or(context.Cause(ctx), err)
+			}
+		}
+	}
+}
+
+// openAndAwaitHeader opens the stream, and returns when the node has accepted or refused it.
+func (s stream[Out, In]) openAndAwaitHeader(ctx context.Context, conn *grpc.ClientConn) (grpc.BidiStreamingClient[Out, In], error) {
+	call, err := s.open(NewLinkClient(conn), ctx)
+	if err != nil {
+		return nil, err
+	}
+	header, err := call.Header()
+	if isRefused := err == nil && header == nil; isRefused {
+		_, err = call.Recv() // returns the reason
+	}
+	return call, err
+}
+
+// receive passes on the node's messages, and returns why the stream has ended.
+func (s stream[Out, In]) receive(call grpc.BidiStreamingClient[Out, In]) error {
+	for {
+		message, err := call.Recv()
+		if err != nil {
+			return err
+		}
+		s.received(message)
+	}
+}

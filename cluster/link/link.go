@@ -1,0 +1,167 @@
+// Package link carries the messages between the nodes of a cluster: gRPC over TLS 1.3, with the schema link.proto.
+//
+// Each node opens two streams to every other one. Updates carries states and connections, and Leases carries requests
+// for leases and their answers. Each stream has its own TCP connection, queue and goroutines. So a lease never waits
+// behind a snapshot, a flow-control window or a lost segment of the other stream, and no state waits for a voter's disk.
+//
+// A stream delivers its messages in order and without gaps. If it fails, its waiting messages are lost, and the
+// link opens a new one.
+package link
+
+//go:generate go tool protogen link.proto
+
+import (
+	"context"
+	"log/slog"
+	"net"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+)
+
+// nodeHeader is the header with the name of the node that opens a stream.
+const nodeHeader = "node"
+
+// Handler is the user of a Link. The calls for one stream come one after another. Those for different streams are
+// concurrent, and a call that blocks delays only its own stream.
+type Handler interface {
+	// Admit returns an error if a node may not open streams to this one. The link has verified the node's name.
+	Admit(node string) error
+
+	// SenderOpened and SenderClosed enclose the life of a stream of updates from this node to another one.
+	SenderOpened(sender *Sender[Update])
+	SenderClosed(sender *Sender[Update])
+
+	// ReceiverOpened and ReceiverClosed enclose the life of a stream of updates from another node. A node has at most
+	// one at a time.
+	ReceiverOpened(node string)
+	ReceiverClosed(node string)
+	// HandleUpdate handles a message on this stream. An error closes the stream.
+	HandleUpdate(node string, update *Update) error
+
+	// Vote returns this node's answer to a request for a lease, or nil if it cannot answer.
+	Vote(node string, request *LeaseRequest) *LeaseAnswer
+	// HandleAnswer handles another node's answer to RequestLease.
+	HandleAnswer(node string, answer *LeaseAnswer)
+}
+
+// Options are the parameters of a Link.
+type Options struct {
+	Self        string // name of this node
+	Credentials Credentials
+	// Timeout limits the opening of a stream. A node closes an incoming stream if the caller's host is silent for
+	// twice this time.
+	Timeout time.Duration
+	Handler Handler
+	Log     *slog.Logger
+}
+
+// Link has the streams between this node and all others. Its methods may be called concurrently. Only Close blocks, and
+// no method calls the Handler.
+type Link struct {
+	opt     Options
+	server  *grpc.Server
+	ctx     context.Context // ends with Close
+	cancel  context.CancelFunc
+	running sync.WaitGroup
+
+	mu        sync.Mutex                     // guards the fields below
+	peers     map[string]context.CancelFunc  // closes the streams to a node
+	receivers map[string]context.CancelFunc  // closes the stream of updates from a node
+	voters    map[*Sender[LeaseRequest]]bool // the open streams to voters
+}
+
+// New returns a link without streams. It returns an error if the files of the credentials are not readable. Otherwise
+// the caller must call Close.
+func New(opt Options) (*Link, error) {
+	l := &Link{
+		opt:       opt,
+		peers:     map[string]context.CancelFunc{},
+		receivers: map[string]context.CancelFunc{},
+		voters:    map[*Sender[LeaseRequest]]bool{},
+	}
+	var err error
+	if l.server, err = newServer(l); err != nil {
+		return nil, err
+	}
+	l.ctx, l.cancel = context.WithCancel(context.Background())
+	return l, nil
+}
+
+// Serve accepts the streams of other nodes in the background. Close closes the listener.
+func (l *Link) Serve(listener net.Listener) {
+	l.running.Go(func() { _ = l.server.Serve(listener) }) // returns when Close stops the server
+}
+
+// Connect keeps both streams to a node open, until Disconnect or Close. address is the node's cluster.link, as
+// host:port. The node must not be connected already.
+func (l *Link) Connect(node, address string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.ctx.Err() != nil {
+		return
+	}
+	ctx, cancel := context.WithCancel(l.ctx)
+	l.peers[node] = cancel
+	to := &callee{opt: l.opt, node: node, address: address}
+	l.running.Go(func() { l.updates().keepOpen(ctx, to) })
+	l.running.Go(func() { l.leases(node).keepOpen(ctx, to) })
+}
+
+func (l *Link) updates() stream[Update, Nothing] {
+	return stream[Update, Nothing]{
+		open:     LinkClient.Updates,
+		opened:   l.opt.Handler.SenderOpened,
+		closed:   l.opt.Handler.SenderClosed,
+		received: func(*Nothing) {},
+	}
+}
+
+func (l *Link) leases(node string) stream[LeaseRequest, LeaseAnswer] {
+	return stream[LeaseRequest, LeaseAnswer]{
+		open: LinkClient.Leases,
+		opened: func(voter *Sender[LeaseRequest]) {
+			l.mu.Lock()
+			defer l.mu.Unlock()
+			l.voters[voter] = true
+		},
+		closed: func(voter *Sender[LeaseRequest]) {
+			l.mu.Lock()
+			defer l.mu.Unlock()
+			delete(l.voters, voter)
+		},
+		received: func(answer *LeaseAnswer) { l.opt.Handler.HandleAnswer(node, answer) },
+	}
+}
+
+// Disconnect closes the streams to a node, and the stream of updates from it.
+func (l *Link) Disconnect(node string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if cancel := l.peers[node]; cancel != nil {
+		cancel()
+		delete(l.peers, node)
+	}
+	if cancel := l.receivers[node]; cancel != nil {
+		cancel()
+	}
+}
+
+// RequestLease sends a request to all nodes to which a stream is open. It may be lost, so the caller must repeat it.
+func (l *Link) RequestLease(request *LeaseRequest) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for voter := range l.voters {
+		voter.Send(request)
+	}
+}
+
+// Close closes all streams. It returns when all calls of the Handler have returned.
+func (l *Link) Close() {
+	l.mu.Lock() // so that Connect starts no goroutine afterwards
+	l.cancel()
+	l.mu.Unlock()
+	l.server.Stop()
+	l.running.Wait()
+}

@@ -1,0 +1,231 @@
+package link
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"sttcp/configs"
+)
+
+const (
+	secret      = "0nly.for.these.Tests.of.the.cluster"
+	otherSecret = "An0ther.secret.just.as.long"
+	patience    = 30 * time.Second // a test fails if something has not happened after this time
+)
+
+func config(t *testing.T, name, secret string) *configs.Config {
+	t.Helper()
+	file := filepath.Join(t.TempDir(), "secret")
+	if err := os.WriteFile(file, []byte(secret+"\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return &configs.Config{Node: configs.Node{Name: name}, Cluster: &configs.Cluster{SecretFile: file}}
+}
+
+// node is a link on the loopback interface. Its Handler blocks until the test takes the event from a channel.
+type node struct {
+	*Link
+	address  string
+	done     <-chan struct{}
+	senders  chan *Sender[Update]
+	updates  chan *Update
+	requests chan *LeaseRequest
+	answers  chan *LeaseAnswer
+	lines    chan string // of the log
+}
+
+func start(t *testing.T, name, secret string, timeout time.Duration) *node {
+	t.Helper()
+	n := &node{
+		done: t.Context().Done(), senders: make(chan *Sender[Update]), updates: make(chan *Update),
+		requests: make(chan *LeaseRequest), answers: make(chan *LeaseAnswer), lines: make(chan string),
+	}
+	credentials, err := ReadCredentials(config(t, name, secret))
+	if err != nil {
+		t.Fatal(err)
+	}
+	n.Link, err = New(Options{Self: name, Credentials: credentials, Timeout: timeout, Handler: n, Log: slog.New(slog.NewTextHandler(n, nil))})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(n.Close)
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	n.address = listener.Addr().String()
+	n.Serve(listener)
+	return n
+}
+
+func pass[T any](n *node, to chan<- T, event T) {
+	select {
+	case to <- event:
+	case <-n.done:
+	}
+}
+
+func next[T any](t *testing.T, from <-chan T) (event T) {
+	t.Helper()
+	select {
+	case event = <-from:
+	case <-time.After(patience):
+		t.Fatalf("no %T has arrived", event)
+	}
+	return event
+}
+
+func (n *node) Admit(name string) error {
+	if name == "outsider" {
+		return fmt.Errorf("%s is not admitted", name)
+	}
+	return nil
+}
+func (n *node) SenderOpened(s *Sender[Update])         { pass(n, n.senders, s) }
+func (n *node) SenderClosed(*Sender[Update])           {}
+func (n *node) ReceiverOpened(string)                  {}
+func (n *node) ReceiverClosed(string)                  {}
+func (n *node) HandleUpdate(_ string, u *Update) error { pass(n, n.updates, u); return nil }
+func (n *node) HandleAnswer(_ string, a *LeaseAnswer)  { pass(n, n.answers, a) }
+func (n *node) Write(line []byte) (int, error)         { pass(n, n.lines, string(line)); return len(line), nil }
+func (n *node) Vote(_ string, r *LeaseRequest) *LeaseAnswer {
+	pass(n, n.requests, r)
+	return &LeaseAnswer{Ballot: r.Ballot}
+}
+
+// connect returns two nodes, and the stream of updates from the first one to the second.
+func connect(t *testing.T) (gateway, voter *node, updates *Sender[Update]) {
+	gateway, voter = start(t, "g1", secret, patience), start(t, "g2", secret, patience)
+	gateway.Connect("g2", voter.address)
+	return gateway, voter, next(t, gateway.senders)
+}
+
+// requestUntilReceived repeats a request, as a candidate does, because the stream of leases may not be open yet.
+func requestUntilReceived(t *testing.T, gateway, voter *node, ballot uint64) {
+	t.Helper()
+	for limit := time.After(patience); ; {
+		gateway.RequestLease(&LeaseRequest{Ballot: ballot})
+		select {
+		case <-voter.requests:
+			return
+		case <-time.After(10 * time.Millisecond):
+		case <-limit:
+			t.Fatal("no request has arrived")
+		}
+	}
+}
+
+func batch(size int) *Update {
+	return &Update{Kind: &Update_Connections{Connections: make([]byte, size)}}
+}
+
+// TestLeasesPassASnapshot checks that a lease is granted while a snapshot fills all windows and buffers on the way to
+// the voter.
+func TestLeasesPassASnapshot(t *testing.T) {
+	gateway, voter, updates := connect(t)
+	large := batch(maxMessage / 2)
+	for range 1000 { // the voter handles none of them
+		updates.Send(large)
+	}
+	requestUntilReceived(t, gateway, voter, 7)
+	if answer := next(t, gateway.answers); answer.Ballot != 7 {
+		t.Errorf("answer: %v", answer)
+	}
+	if len(updates.queue) == 0 || updates.ctx.Err() != nil {
+		t.Errorf("the snapshot does not wait: %v", context.Cause(updates.ctx))
+	}
+}
+
+// TestUpdatesPassASlowVoter checks that updates arrive while the voter hangs, and requests fill the way to it.
+func TestUpdatesPassASlowVoter(t *testing.T) {
+	gateway, voter, updates := connect(t)
+	requestUntilReceived(t, gateway, voter, 7)
+	large := &LeaseRequest{Value: &LeaseValue{Decisions: make([]byte, maxMessage/2)}}
+	for range 1000 { // the voter handles none of them
+		gateway.RequestLease(large)
+	}
+	for size := range 100 {
+		updates.Send(batch(size))
+		if got := len(next(t, voter.updates).GetConnections()); got != size {
+			t.Fatalf("update %d has arrived instead of %d", got, size)
+		}
+	}
+}
+
+// TestSlowNode checks that a full queue ends the stream, so that the node misses no update unnoticed.
+func TestSlowNode(t *testing.T) {
+	_, _, updates := connect(t)
+	large := batch(maxMessage / 2)
+	for range 2 * maxQueue {
+		updates.Send(large)
+	}
+	if err := context.Cause(updates.ctx); !errors.Is(err, errOverflow) {
+		t.Errorf("the stream has ended with %v", err)
+	}
+}
+
+// TestStrangers checks that both streams are only for admitted nodes that have the secret and use their own name.
+func TestStrangers(t *testing.T) {
+	server := start(t, "w1", secret, patience)
+	for _, c := range []struct{ name, claims, secret, callee, want string }{
+		{"w2", "w2", otherSecret, "w1", "not of this cluster"},
+		{"w2", "w2", secret, "w3", "the peer is not w3"},
+		{"w2", "w3", secret, "w1", "is not for the node name"},
+		{"outsider", "outsider", secret, "w1", "not admitted"},
+	} {
+		caller := start(t, c.name, c.secret, patience)
+		to := &callee{opt: caller.opt, node: c.callee, address: server.address}
+		to.opt.Self = c.claims
+		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		for _, err := range []error{caller.leases(c.callee).run(ctx, to), caller.updates().run(ctx, to)} {
+			if !strings.Contains(err.Error(), c.want) {
+				t.Errorf("%s calls %s: %v, want %q", c.name, c.callee, err, c.want)
+			}
+		}
+		cancel()
+	}
+}
+
+// TestReach checks that Reach recognises a node with another secret.
+func TestReach(t *testing.T) {
+	server := start(t, "w1", secret, patience)
+	for text, want := range map[string]error{secret: nil, otherSecret: ErrForeign} {
+		if err := Reach(config(t, "w2", text), server.address, patience); !errors.Is(err, want) {
+			t.Errorf("%v, want %v", err, want)
+		}
+	}
+}
+
+// TestUnreachable checks that the log names a node that does not reply, for example because of its firewall.
+func TestUnreachable(t *testing.T) {
+	silent, err := net.Listen("tcp", "127.0.0.1:0") // its kernel accepts connections, but nobody reads them
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer silent.Close()
+	n := start(t, "w1", secret, 50*time.Millisecond)
+	n.Connect("w2", silent.Addr().String())
+	if line := next(t, n.lines); !strings.Contains(line, `msg="node unreachable" node=w2`) {
+		t.Errorf("log: %s", line)
+	}
+}
+
+// TestSecrets checks that the error for an unusable secret says what to do and does not contain the secret.
+func TestSecrets(t *testing.T) {
+	for text, want := range map[string]string{
+		"": "has no secret", "# only this": "has no secret", "short-and-made-up-by-a-person": "can be guessed",
+	} {
+		_, err := ReadCredentials(config(t, "w1", text))
+		if err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "short") {
+			t.Errorf("%q: %v", text, err)
+		}
+	}
+}

@@ -1,0 +1,160 @@
+package link
+
+import (
+	"context"
+	"fmt"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
+)
+
+// Limits of what another node may send, in bytes.
+const (
+	maxMessage = 1 << 20
+	maxHeaders = 4 << 10
+)
+
+// service accepts the streams of other nodes.
+type service struct {
+	UnimplementedLinkServer
+	link *Link
+}
+
+func newServer(l *Link) (*grpc.Server, error) {
+	config, err := l.opt.Credentials.config("")
+	if err != nil {
+		return nil, err
+	}
+	config.GetConfigForClient = l.opt.Credentials.forClient
+	server := grpc.NewServer(
+		grpc.Creds(credentials.NewTLS(config)),
+		grpc.ConnectionTimeout(l.opt.Timeout),
+		grpc.KeepaliveParams(keepalive.ServerParameters{Time: l.opt.Timeout, Timeout: l.opt.Timeout}),
+		grpc.MaxRecvMsgSize(maxMessage),
+		grpc.MaxHeaderListSize(maxHeaders),
+		grpc.MaxConcurrentStreams(1), // each stream has a connection of its own
+		grpc.WaitForHandlers(true),
+	)
+	RegisterLinkServer(server, service{link: l})
+	return server, nil
+}
+
+// Leases answers the requests of another node until its stream ends.
+func (s service) Leases(call Link_LeasesServer) error {
+	node, err := s.admit(call.Context())
+	if err != nil {
+		return err
+	}
+	if err := call.SendHeader(nil); err != nil {
+		return err
+	}
+	for {
+		request, err := call.Recv()
+		if err != nil {
+			return err
+		}
+		if answer := s.link.opt.Handler.Vote(node, request); answer != nil {
+			if err := call.Send(answer); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+// Updates handles the updates of another node until its stream ends.
+func (s service) Updates(call Link_UpdatesServer) error {
+	ctx, cancel := context.WithCancel(call.Context())
+	defer cancel()
+	node, err := s.admit(ctx)
+	if err != nil {
+		return err
+	}
+	if err := s.link.addReceiver(node, cancel); err != nil {
+		return err
+	}
+	defer s.link.removeReceiver(node)
+	handler := s.link.opt.Handler
+	handler.ReceiverOpened(node)
+	defer handler.ReceiverClosed(node)
+	if err := call.SendHeader(nil); err != nil {
+		return err
+	}
+	updates := make(chan *Update)
+	go func() { // only the return of this method interrupts Recv
+		defer cancel()
+		forward(ctx, call, updates)
+	}()
+	for {
+		select {
+		case <-ctx.Done():
+			return status.FromContextError(ctx.Err()).Err()
+		case update := <-updates:
+			if err := handler.HandleUpdate(node, update); err != nil {
+				s.link.opt.Log.Error("invalid message from another node", "node", node, "error", err)
+				return status.Error(codes.InvalidArgument, err.Error())
+			}
+		}
+	}
+}
+
+// forward passes the messages of a stream to a channel, until the stream or ctx ends.
+func forward(ctx context.Context, call Link_UpdatesServer, updates chan<- *Update) {
+	for {
+		update, err := call.Recv()
+		if err != nil {
+			return
+		}
+		select {
+		case updates <- update:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// admit returns the name of the node that has opened a stream, or the status with which to refuse it.
+func (s service) admit(ctx context.Context) (node string, err error) {
+	node, err = callerName(ctx)
+	if err == nil {
+		err = s.link.opt.Handler.Admit(node)
+	}
+	if err != nil {
+		return "", status.Error(codes.PermissionDenied, err.Error())
+	}
+	return node, nil
+}
+
+// callerName returns the name that the caller has sent. Its certificate must be for this name.
+func callerName(ctx context.Context) (string, error) {
+	caller, _ := peer.FromContext(ctx)
+	certificate := caller.AuthInfo.(credentials.TLSInfo).State.PeerCertificates[0] // the handshake has verified it
+	names := metadata.ValueFromIncomingContext(ctx, nodeHeader)
+	if len(names) != 1 || !isNamed(certificate, names[0]) {
+		return "", fmt.Errorf("certificate of %v is not for the node name %q", caller.Addr, names)
+	}
+	return names[0], nil
+}
+
+// addReceiver registers the stream of updates from a node. If there is one already, it is probably dead. Then
+// addReceiver closes it and refuses the new one, which the node opens again.
+func (l *Link) addReceiver(node string, cancel context.CancelFunc) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if cancelFormer := l.receivers[node]; cancelFormer != nil {
+		cancelFormer()
+		return status.Errorf(codes.AlreadyExists, "node %s is already connected", node)
+	}
+	l.receivers[node] = cancel
+	return nil
+}
+
+func (l *Link) removeReceiver(node string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	delete(l.receivers, node)
+}

@@ -1,0 +1,270 @@
+// Package membership finds the nodes of a cluster, and detects failed ones. It uses hashicorp/memberlist, which
+// implements SWIM (Das, Gupta and Motivala, 2002). All gossip is encrypted with a key from cluster.secret_file.
+package membership
+
+//go:generate go tool protogen meta.proto
+
+import (
+	"context"
+	"crypto/hkdf"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"log"
+	"log/slog"
+	"maps"
+	"math/rand/v2"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/memberlist"
+	"google.golang.org/protobuf/proto"
+
+	"sttcp/configs"
+)
+
+const (
+	hashLength   = 16                     // number of characters of the configuration's hash that a node publishes
+	joinEvery    = 500 * time.Millisecond // interval between attempts to join missing nodes
+	leaveTimeout = 500 * time.Millisecond // limits how long a node announces that it stops
+)
+
+// Node is a node that gossip has found. If its metadata are not readable, only Name and Alive are set.
+type Node struct {
+	Name          string
+	Alive         bool
+	Process       uint64 // changes when the node restarts
+	Link          string // address for streams, as host:port
+	Role          configs.Role
+	Version       string // version of its program
+	ConfigMatches bool   // its configuration equals this node's
+}
+
+// Options are the parameters of Gossip besides the configuration.
+type Options struct {
+	Link    netip.AddrPort // where this node accepts streams; the address may be unspecified
+	Version string         // version of this program
+	Log     *slog.Logger
+	// Up is called when another node joins, returns or restarts, and Down when it has stopped or is silent. The
+	// calls come one after another, and gossip waits for them.
+	Up   func(node Node)
+	Down func(name string)
+}
+
+// Gossip is this node's part in the membership protocol. Its methods may be called concurrently.
+type Gossip struct {
+	cfg         *configs.Config
+	opt         Options
+	configHash  string
+	meta        []byte
+	list        *memberlist.Memberlist
+	stopJoining context.CancelFunc
+	joining     sync.WaitGroup
+
+	mu    sync.Mutex
+	nodes map[string]Node // guarded by mu; all nodes that were ever alive, including this one
+}
+
+// Start listens at cluster.gossip, and joins the nodes of cluster.join in the background. ctx only limits the wait
+// for the network, see AwaitNetwork. Unless Start returns an error, the caller must call Leave.
+func Start(ctx context.Context, cfg *configs.Config, opt Options) (*Gossip, error) {
+	var own netip.Addr
+	err := AwaitNetwork(ctx, opt.Log, func() (err error) {
+		own, err = findAddress(cfg.Cluster)
+		return err
+	})
+	if err != nil {
+		return nil, fmt.Errorf("find the address at which the others reach this node; set cluster.gossip: %w", err)
+	}
+	if opt.Link.Addr().IsUnspecified() {
+		opt.Link = netip.AddrPortFrom(own, opt.Link.Port())
+	}
+	g := &Gossip{cfg: cfg, opt: opt, configHash: cfg.Hash()[:hashLength], nodes: map[string]Node{}}
+	g.meta, err = proto.Marshal(&Meta{
+		Process: rand.Uint64(), Link: opt.Link.String(), Role: string(cfg.Node.Role), Version: opt.Version, ConfigHash: g.configHash,
+	})
+	if err != nil {
+		return nil, fmt.Errorf("encode this node's metadata: %w", err)
+	}
+	if g.list, err = g.startMemberlist(own); err != nil {
+		return nil, err
+	}
+	ctx, g.stopJoining = context.WithCancel(context.Background())
+	g.joining.Go(func() { g.join(ctx) })
+	return g, nil
+}
+
+// startMemberlist starts memberlist. own is the address at which other nodes reach this one.
+func (g *Gossip) startMemberlist(own netip.Addr) (*memberlist.Memberlist, error) {
+	keys, err := keyring(g.cfg.Cluster.SecretFile)
+	if err != nil {
+		return nil, err
+	}
+	logger := log.New(gossipLog{g.opt.Log, new(sync.Once)}, "", 0)
+	at := g.cfg.Cluster.Gossip
+	sockets, err := newTransport(at, logger)
+	if err != nil {
+		return nil, fmt.Errorf("listen at cluster.gossip %v: %w", at, err)
+	}
+	c := timing(g.cfg.Cluster.Timing)
+	c.Name, c.Keyring, c.Logger, c.Transport = g.cfg.Node.Name, keys, logger, sockets
+	c.Delegate, c.Events, c.Conflict = delegate{g}, delegate{g}, delegate{g}
+	c.BindAddr, c.BindPort = at.Addr().String(), sockets.GetAutoBindPort()
+	c.AdvertiseAddr, c.AdvertisePort = own.String(), c.BindPort
+	list, err := memberlist.Create(c)
+	if err != nil {
+		return nil, fmt.Errorf("start gossip: %w", errors.Join(err, sockets.Shutdown()))
+	}
+	return list, nil
+}
+
+// timing returns settings with which memberlist declares a silent node dead within about t.Lease. A false
+// alarm does little harm, because a standby checks whether the virtual IP still replies before it takes over.
+func timing(t configs.Timing) *memberlist.Config {
+	c := memberlist.DefaultLANConfig()
+	c.ProbeInterval, c.ProbeTimeout = t.Heartbeat, t.Heartbeat/2
+	c.SuspicionMult = max(1, int(t.Lease/t.Heartbeat)-4)
+	c.GossipInterval = t.Heartbeat / 4
+	c.TCPTimeout = t.Lease // a longer attempt to join during an outage would delay the next one
+	return c
+}
+
+// keyring derives a key from each secret in a file (HKDF, RFC 5869). The first one encrypts, and all decrypt.
+func keyring(secretFile string) (*memberlist.Keyring, error) {
+	secrets, err := configs.ReadSecrets(secretFile)
+	if err != nil {
+		return nil, err
+	}
+	var keys [][]byte
+	for _, secret := range secrets {
+		key, err := hkdf.Key(sha256.New, secret, nil, "sttcp gossip", 32)
+		if err != nil {
+			return nil, fmt.Errorf("derive key from cluster.secret_file: %w", err)
+		}
+		keys = append(keys, key)
+	}
+	return memberlist.NewKeyring(keys[1:], keys[0])
+}
+
+// join tries to contact the nodes of cluster.join while some voters are missing, until ctx ends.
+func (g *Gossip) join(ctx context.Context) {
+	tick := time.NewTicker(joinEvery)
+	defer tick.Stop()
+	for {
+		if c := g.cfg.Cluster; len(c.Join) > 0 && g.list.NumMembers() < len(c.Voters) {
+			if _, err := g.list.Join(c.Join); err != nil {
+				g.opt.Log.Debug("some nodes of cluster.join are unreachable", "error", err)
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+	}
+}
+
+// Leave announces to the other nodes that this one stops, and closes the sockets.
+func (g *Gossip) Leave() error {
+	g.stopJoining()
+	defer g.joining.Wait()
+	if err := g.list.Leave(leaveTimeout); err != nil {
+		g.opt.Log.Debug("other nodes may report this node as failed, not as stopped", "error", err)
+	}
+	if err := g.list.Shutdown(); err != nil {
+		return fmt.Errorf("stop gossip: %w", err)
+	}
+	return nil
+}
+
+// Address returns the address at which this node gossips, as host:port.
+func (g *Gossip) Address() string { return g.list.LocalNode().Address() }
+
+// Nodes returns all nodes that were alive since the start, including this one, sorted by name.
+func (g *Gossip) Nodes() []Node {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return slices.SortedFunc(maps.Values(g.nodes), func(a, b Node) int { return strings.Compare(a.Name, b.Name) })
+}
+
+// decodeNode returns the living node with a name and encoded metadata.
+func decodeNode(name string, encoded []byte, ownConfigHash string) (Node, error) {
+	node := Node{Name: name, Alive: true}
+	var meta Meta
+	if err := proto.Unmarshal(encoded, &meta); err != nil {
+		return node, err
+	}
+	if _, err := netip.ParseAddrPort(meta.Link); err != nil {
+		return node, fmt.Errorf("address of its link: %w", err)
+	}
+	node.Process, node.Link, node.Role, node.Version = meta.Process, meta.Link, configs.Role(meta.Role), meta.Version
+	node.ConfigMatches = meta.ConfigHash == ownConfigHash
+	return node, nil
+}
+
+// delegate receives the calls of memberlist.
+type delegate struct{ *Gossip }
+
+// NotifyJoin handles a node that joins or returns (memberlist.EventDelegate).
+func (d delegate) NotifyJoin(member *memberlist.Node) { d.NotifyUpdate(member) }
+
+// NotifyUpdate handles a node that has published new metadata.
+func (d delegate) NotifyUpdate(member *memberlist.Node) {
+	node, err := decodeNode(member.Name, member.Meta, d.configHash)
+	d.mu.Lock()
+	d.nodes[node.Name] = node
+	d.mu.Unlock()
+	switch {
+	case err != nil:
+		d.opt.Log.Warn("another node has an incompatible version: upgrade all nodes", "node", node.Name, "error", err)
+	case node.Name != d.cfg.Node.Name:
+		d.opt.Up(node)
+	}
+}
+
+// NotifyLeave handles a node that has stopped or failed.
+func (d delegate) NotifyLeave(member *memberlist.Node) {
+	node, _ := decodeNode(member.Name, member.Meta, d.configHash) // NotifyUpdate has logged the error
+	node.Alive = false
+	d.mu.Lock()
+	d.nodes[node.Name] = node
+	d.mu.Unlock()
+	if node.Name != d.cfg.Node.Name {
+		d.opt.Down(node.Name)
+	}
+}
+
+// NotifyConflict logs that two nodes have the same name (memberlist.ConflictDelegate).
+func (d delegate) NotifyConflict(existing, other *memberlist.Node) {
+	d.opt.Log.Error("two nodes have the same name: change node.name of one of them",
+		"node", existing.Name, "first", existing.Address(), "second", other.Address())
+}
+
+// NodeMeta returns this node's metadata (memberlist.Delegate).
+func (d delegate) NodeMeta(limit int) []byte { return d.meta[:min(len(d.meta), limit)] }
+
+// The other methods of memberlist.Delegate are not used.
+func (delegate) NotifyMsg([]byte)                {}
+func (delegate) GetBroadcasts(int, int) [][]byte { return nil }
+func (delegate) LocalState(bool) []byte          { return nil }
+func (delegate) MergeRemoteState([]byte, bool)   {}
+
+// gossipLog writes memberlist's log lines to the debug log, and the first one about another secret as a warning.
+type gossipLog struct {
+	log     *slog.Logger
+	foreign *sync.Once
+}
+
+func (l gossipLog) Write(b []byte) (int, error) {
+	text := strings.TrimSpace(string(b))
+	l.log.Debug(text, "from", "memberlist")
+	if strings.Contains(text, "no installed keys could decrypt the message") {
+		l.foreign.Do(func() {
+			l.log.Warn("another node has another secret: copy cluster.secret_file to all nodes", "error", text)
+		})
+	}
+	return len(b), nil
+}

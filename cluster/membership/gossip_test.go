@@ -1,0 +1,125 @@
+package membership
+
+import (
+	"log/slog"
+	"net"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"sttcp/configs"
+)
+
+const secret = "0nly.for.these.Tests.of.the.cluster"
+
+// node gossips on the loopback interface.
+type node struct {
+	*Gossip
+	events chan string // calls of Up and Down, and lines of the log
+}
+
+func (n node) Write(line []byte) (int, error) { n.events <- string(line); return len(line), nil }
+
+func start(t *testing.T, name, secret string, join ...string) node {
+	t.Helper()
+	file := filepath.Join(t.TempDir(), "secret")
+	if err := os.WriteFile(file, []byte(secret+"\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	n := node{events: make(chan string, 1000)}
+	cfg := &configs.Config{
+		Node: configs.Node{Name: name, Role: configs.RoleWitness},
+		Cluster: &configs.Cluster{
+			Gossip: netip.MustParseAddrPort("127.0.0.1:0"), Join: join, Voters: []string{"w1", "w2"}, SecretFile: file,
+			Timing: configs.Timing{Heartbeat: 200 * time.Millisecond, Lease: time.Second},
+		},
+	}
+	var err error
+	n.Gossip, err = Start(t.Context(), cfg, Options{
+		Link: netip.MustParseAddrPort("0.0.0.0:7947"), Log: slog.New(slog.NewTextHandler(n, nil)),
+		Up:   func(other Node) { n.events <- "up " + other.Name + " " + string(other.Role) + " " + other.Link },
+		Down: func(name string) { n.events <- "down " + name },
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return n
+}
+
+func (n node) leave(t *testing.T) {
+	if err := n.Leave(); err != nil {
+		t.Error(err)
+	}
+}
+
+func (n node) expect(t *testing.T, want string) {
+	t.Helper()
+	select {
+	case event := <-n.events:
+		if !strings.Contains(event, want) {
+			t.Errorf("%q, want %q", event, want)
+		}
+	case <-time.After(30 * time.Second):
+		t.Errorf("no %q", want)
+	}
+}
+
+// TestUpAndDown checks that a node learns where another one accepts streams, and still lists it after it has left.
+func TestUpAndDown(t *testing.T) {
+	first := start(t, "w1", secret)
+	defer first.leave(t)
+	second := start(t, "w2", secret, first.Address())
+	first.expect(t, "up w2 witness 127.0.0.1:7947")
+	second.leave(t)
+	first.expect(t, "down w2")
+	if nodes := first.Nodes(); len(nodes) != 2 || !nodes[0].Alive || nodes[1].Alive {
+		t.Errorf("nodes: %+v", nodes)
+	}
+}
+
+// TestOtherSecret checks that the log reports a node with another secret.
+func TestOtherSecret(t *testing.T) {
+	first := start(t, "w1", secret)
+	defer first.leave(t)
+	defer start(t, "w2", "An0ther.secret.just.as.long", first.Address()).leave(t)
+	first.expect(t, "another node has another secret")
+}
+
+// TestStrangersTakeNoMemory checks that a node does not read a large message of a stranger.
+// Memberlist alone would buffer 20 MB of it.
+func TestStrangersTakeNoMemory(t *testing.T) {
+	n := start(t, "w1", secret)
+	defer n.leave(t)
+	c, err := net.Dial("tcp", n.Address())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	const encrypted = 10 // memberlist's type of encrypted messages
+	if taken, err := c.Write(slices.Concat([]byte{encrypted, 1, 0, 0, 0}, make([]byte, 16<<20-1))); err == nil {
+		t.Errorf("the node has taken %d bytes", taken)
+	}
+}
+
+// FuzzMeta checks that only a node with the address of a link is accepted.
+func FuzzMeta(f *testing.F) {
+	valid, err := proto.Marshal(&Meta{Process: 1, Link: "10.0.0.1:7947", Role: "gateway"})
+	if err != nil {
+		f.Fatal(err)
+	}
+	f.Add(valid)
+	f.Add([]byte{})
+	f.Add([]byte(`{"p":"1","l":"10.0.0.1:7947","r":"gateway"}`))
+	f.Fuzz(func(t *testing.T, meta []byte) {
+		node, err := decodeNode("g1", meta, "")
+		if node.Name != "g1" || (err == nil) != (node.Link != "") {
+			t.Errorf("%+v, %v", node, err)
+		}
+	})
+}

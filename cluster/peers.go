@@ -1,0 +1,150 @@
+package cluster
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"sttcp/cluster/link"
+	"sttcp/cluster/membership"
+	"sttcp/configs"
+)
+
+// peer is another node that gossip has found. The link keeps streams to it open.
+type peer struct {
+	membership.Node
+	silentSince time.Time // when gossip declared the node dead; zero while it is alive
+}
+
+// receiver is what this node has got on the current stream of updates from another one.
+type receiver struct {
+	states  map[string]state // the last ones, by the name of the virtual IP
+	sentAll bool             // the node has sent all its connections
+}
+
+// nodeUp connects to a node that gossip has found. If the same process was silent only for a short time, its streams
+// are kept.
+func (m *Member) nodeUp(node membership.Node) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	defer m.notify()
+	if known := m.peers[node.Name]; known != nil {
+		wasSilentLong := !known.silentSince.IsZero() && time.Since(known.silentSince) >= m.timing().Lease
+		if known.Node == node && !wasSilentLong {
+			known.silentSince = time.Time{}
+			m.applyReceived(node.Name)
+			return
+		}
+		m.link.Disconnect(node.Name)
+	}
+	m.peers[node.Name] = &peer{Node: node}
+	m.log.Info("node up", "node", node.Name)
+	m.link.Connect(node.Name, node.Link)
+}
+
+// nodeDown removes a node that gossip has declared dead or stopped from the elections. Its streams stay open.
+func (m *Member) nodeDown(node string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if known := m.peers[node]; known != nil && known.silentSince.IsZero() {
+		m.log.Warn("node silent or stopped", "node", node)
+		known.silentSince = time.Now()
+	}
+	m.removeFromElections(node)
+}
+
+// removeFromElections removes a node from the elections of all virtual IPs. The caller holds mu.
+func (m *Member) removeFromElections(node string) {
+	for _, v := range m.vips {
+		v.machine.RemovePeer(time.Now(), node)
+	}
+	m.notify()
+}
+
+// applyReceived passes what a node has sent to the elections. A repetition does no harm. The caller holds mu.
+func (m *Member) applyReceived(node string) {
+	received := m.receivers[node]
+	if received == nil {
+		return
+	}
+	for _, v := range m.vips {
+		if s, ok := received.states[v.cfg.Name]; ok {
+			v.setPeerState(node, s)
+		}
+		if received.sentAll {
+			v.machine.SetPeerSentAll(time.Now(), node)
+		}
+	}
+}
+
+// handler handles the link's events. See link.Handler for its methods.
+type handler struct{ *Member }
+
+func (h handler) Admit(node string) error {
+	if !slices.Contains(h.cfg.Cluster.Voters, node) {
+		return fmt.Errorf("node %s is not in cluster.voters of %s", node, h.cfg.Node.Name)
+	}
+	return nil
+}
+
+func (h handler) SenderOpened(stream *link.Sender[link.Update]) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.senders[stream] = &sender{Sender: stream, isGateway: h.peers[stream.Node].Role == configs.RoleGateway, needsSnapshot: true}
+	signal(h.unsent)
+}
+
+func (h handler) SenderClosed(stream *link.Sender[link.Update]) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	delete(h.senders, stream)
+}
+
+func (h handler) ReceiverOpened(node string) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.receivers[node] = &receiver{}
+}
+
+func (h handler) ReceiverClosed(node string) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	delete(h.receivers, node)
+	h.removeFromElections(node)
+}
+
+// HandleUpdate ignores an update of an unknown kind, because a later version may have sent it.
+func (h handler) HandleUpdate(node string, update *link.Update) error {
+	switch kind := update.Kind.(type) {
+	case *link.Update_States:
+		states, err := decodeStates(kind.States)
+		if err != nil {
+			return err
+		}
+		h.record(node, func(r *receiver) { r.states = states })
+	case *link.Update_Connections:
+		if h.gateway != nil {
+			return h.gateway.Apply(kind.Connections)
+		}
+	case *link.Update_SnapshotEnd:
+		h.record(node, func(r *receiver) { r.sentAll = true })
+	case *link.Update_HandoverRequest:
+		if v := h.vipNamed(kind.HandoverRequest.VirtualIp); v != nil {
+			v.replyToSuccessor(node, kind.HandoverRequest.Term)
+		}
+	case *link.Update_HandoverPart:
+		if v := h.vipNamed(kind.HandoverPart.VirtualIp); v != nil {
+			v.addHandoverPart(kind.HandoverPart)
+		}
+	}
+	return nil
+}
+
+// record changes what a node has sent, and applies it.
+func (h handler) record(node string, change func(*receiver)) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	change(h.receivers[node])
+	h.applyReceived(node)
+	h.notify()
+}

@@ -1,0 +1,143 @@
+package cluster
+
+import (
+	"bytes"
+	"time"
+
+	"sttcp/cluster/link"
+)
+
+// A gateway sends changed connections at the interval changesEvery. While it finds none, it looks for them at the
+// interval idleEvery, or at each heartbeat if it serves no virtual IP.
+const (
+	changesEvery = 2 * time.Millisecond
+	idleEvery    = 10 * time.Millisecond
+)
+
+// sender is the stream of updates from this node to another one.
+type sender struct {
+	*link.Sender[link.Update]
+	isGateway     bool // the node gets this gateway's connections
+	needsSnapshot bool // the node must get all states and, if it is a gateway, all connections
+}
+
+// audience is a list of streams that get the same updates.
+type audience []*sender
+
+func (a audience) send(update *link.Update) {
+	for _, s := range a {
+		s.Send(update)
+	}
+}
+
+func (a audience) sendConnections(batch []byte) {
+	if len(a) > 0 {
+		a.send(&link.Update{Kind: &link.Update_Connections{Connections: bytes.Clone(batch)}})
+	}
+}
+
+// round says who gets what in one round of sendUpdates.
+type round struct {
+	changesTo  audience
+	statesTo   audience
+	snapshotTo audience
+	states     *link.Update
+	isServing  bool // this gateway serves a virtual IP
+}
+
+// sendUpdates sends changes to the other nodes until the member is closed. It sends changed connections before a
+// changed state. So when a successor reads that it must take over, it already knows all connections.
+func (m *Member) sendUpdates() {
+	pause := time.NewTimer(0)
+	defer pause.Stop()
+	for {
+		select {
+		case <-m.ctx.Done():
+			return
+		case <-pause.C:
+		case <-m.unsent:
+		}
+		r := m.nextRound()
+		interval := m.timing().Heartbeat
+		if r.isServing {
+			interval = idleEvery
+		}
+		m.gateway.Changes(func(batch []byte) bool {
+			interval = changesEvery
+			r.changesTo.sendConnections(batch)
+			return true
+		})
+		pause.Reset(interval)
+		r.statesTo.send(r.states)
+		m.sendSnapshot(r.snapshotTo)
+	}
+}
+
+// nextRound returns what is due now, and marks it as sent.
+func (m *Member) nextRound() (r round) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	hasNewState := false
+	for _, v := range m.vips {
+		r.isServing = r.isServing || v.serving
+		hasNewState = hasNewState || v.isUnsent
+		v.isUnsent = false
+	}
+	for _, s := range m.senders {
+		if hasNewState || s.needsSnapshot {
+			r.statesTo = append(r.statesTo, s)
+		}
+		switch {
+		case !s.isGateway:
+		case s.needsSnapshot:
+			r.snapshotTo = append(r.snapshotTo, s)
+		default:
+			r.changesTo = append(r.changesTo, s)
+		}
+		s.needsSnapshot = false
+	}
+	if len(r.statesTo) > 0 {
+		states := &link.States{}
+		for _, v := range m.vips {
+			states.States = append(states.States, encodeState(v.cfg.Name, v.state()))
+		}
+		r.states = &link.Update{Kind: &link.Update_States{States: states}}
+	}
+	return r
+}
+
+// sendSnapshot sends all connections that this gateway serves.
+func (m *Member) sendSnapshot(to audience) {
+	if len(to) == 0 {
+		return
+	}
+	m.gateway.Snapshot(func(batch []byte) bool {
+		to.sendConnections(batch)
+		return true
+	})
+	to.send(&link.Update{Kind: &link.Update_SnapshotEnd{SnapshotEnd: &link.SnapshotEnd{}}})
+}
+
+// everyNode stands for all nodes in requestSnapshot.
+const everyNode = ""
+
+// requestSnapshot makes sendUpdates send all states and connections to a node again. The caller holds mu.
+func (m *Member) requestSnapshot(node string) {
+	for _, s := range m.senders {
+		if node == everyNode || s.Node == node {
+			s.needsSnapshot = true
+		}
+	}
+	signal(m.unsent)
+}
+
+// sendTo sends an update to one node. The update is lost if no stream to this node is open.
+func (m *Member) sendTo(node string, update *link.Update) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, s := range m.senders {
+		if s.Node == node {
+			s.Send(update)
+		}
+	}
+}

@@ -1,0 +1,71 @@
+package cluster
+
+import "slices"
+
+// Node is the status of a node of the cluster.
+type Node struct {
+	Name          string `json:"name"`
+	Role          string `json:"role"`    // gateway or witness
+	Version       string `json:"version"` // version of its program
+	Alive         bool   `json:"alive"`
+	ConfigMatches bool   `json:"config_matches"` // its configuration equals this node's
+	Self          bool   `json:"self"`
+	Connected     bool   `json:"connected"` // it has a stream to this node
+}
+
+// Nodes returns the status of this node and of all that were alive since its start, sorted by name.
+func (m *Member) Nodes() (out []Node) {
+	if m.gossip == nil {
+		return nil
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, n := range m.gossip.Nodes() {
+		isSelf := n.Name == m.cfg.Node.Name
+		out = append(out, Node{
+			Name: n.Name, Role: string(n.Role), Version: n.Version, Alive: n.Alive, ConfigMatches: n.ConfigMatches,
+			Self: isSelf, Connected: isSelf || m.receivers[n.Name] != nil,
+		})
+	}
+	return out
+}
+
+// VirtualIP is the status of a virtual IP as seen by this node.
+type VirtualIP struct {
+	Name   string   `json:"name"`
+	Active string   `json:"holder"`  // the active gateway, or "" if none is known; scripts read "holder"
+	Term   uint64   `json:"term"`    // increases with each takeover
+	Synced []string `json:"in_sync"` // gateways that know all connections, including the active one
+}
+
+// Standby returns the living gateways that know all connections and are not active.
+func (v VirtualIP) Standby(nodes []Node) (out []string) {
+	for _, name := range v.Synced {
+		dead := slices.ContainsFunc(nodes, func(n Node) bool { return n.Name == name && !n.Alive })
+		if name != v.Active && !dead {
+			out = append(out, name)
+		}
+	}
+	return out
+}
+
+// VirtualIPs returns the status of all virtual IPs, in the order of the configuration.
+func (m *Member) VirtualIPs() (out []VirtualIP) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, v := range m.vips {
+		active := v.machine.Active()
+		if active == m.cfg.Node.Name && !v.serving {
+			active = "" // this gateway waits for the lease
+		}
+		out = append(out, VirtualIP{Name: v.cfg.Name, Active: active, Term: v.machine.State().Term, Synced: v.machine.Synced()})
+	}
+	return out
+}
+
+// ReachedElsewhere reports whether another gateway that can take over reaches the server, see election.Machine.
+func (m *Member) ReachedElsewhere(vip int, server string) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.vips[vip].machine.ReachedElsewhere(server)
+}

@@ -185,7 +185,7 @@ func TestStrangers(t *testing.T) {
 		to := &callee{opt: caller.opt, node: c.callee, address: server.address}
 		to.opt.Self = c.claims
 		ctx, cancel := context.WithTimeout(t.Context(), patience)
-		for _, err := range []error{caller.leases(c.callee).run(ctx, to), caller.updates().run(ctx, to)} {
+		for _, err := range []error{caller.leases(c.callee).run(ctx, to), caller.Link.updates().run(ctx, to)} {
 			if !strings.Contains(err.Error(), c.want) {
 				t.Errorf("%s calls %s: %v, want %q", c.name, c.callee, err, c.want)
 			}

@@ -4,6 +4,8 @@ import (
 	"net/netip"
 	"sync/atomic"
 	"time"
+
+	"sttcp/takeover/replica"
 )
 
 // history contains when a service last showed a difference between its servers' answers, and when a mask last moved
@@ -33,8 +35,9 @@ func (d *Datapath) addHistories(b *batch, all bool) {
 		}
 		now, err := monotonic()
 		if s := d.services[id]; err == nil && len(s.Destinations) > 0 {
-			at, ages := s.address(), history{ageOf(now, h.differed), ageOf(now, h.shifted)}
-			b.add(recordHistory, func(f *fields) { f.history(&at, &ages) })
+			b.add(&replica.Batch{Histories: []*replica.History{{
+				Service: replica.NewEndpoint(s.address()), DifferedAge: ageOf(now, h.differed), ShiftedAge: ageOf(now, h.shifted),
+			}}})
 		}
 		if !all {
 			d.told[id] = h
@@ -50,24 +53,18 @@ func ageOf(now, at uint32) uint32 {
 	return max(1, uint32(elapsed(now, at).Milliseconds()))
 }
 
-func (d *Datapath) applyHistory(f *fields, now uint32) error {
-	var at netip.AddrPort
-	var ages history
-	if f.history(&at, &ages); f.damaged {
-		return errDamaged
-	}
+func (d *Datapath) applyHistory(record *replica.History, now uint32) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	s, ok := d.serviceAt(at)
+	s, ok := d.serviceAt(record.Service.AddrPort())
 	if !ok {
-		return nil
+		return
 	}
 	keepLatest := func(at *uint32, age uint32) {
 		if own := atomic.LoadUint32(at); age != 0 && (own == 0 || age < ageOf(now, own)) {
 			atomic.StoreUint32(at, (now-age)|1)
 		}
 	}
-	keepLatest(&d.globals.Comparison[s.ID].DifferedAt, ages.differed)
-	keepLatest(&d.globals.Comparison[s.ID].ShiftedAt, ages.shifted)
-	return nil
+	keepLatest(&d.globals.Comparison[s.ID].DifferedAt, record.DifferedAge)
+	keepLatest(&d.globals.Comparison[s.ID].ShiftedAt, record.ShiftedAge)
 }

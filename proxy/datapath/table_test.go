@@ -133,6 +133,36 @@ func TestPrivilegedPortsAreNotShared(t *testing.T) {
 	}
 }
 
+// A flood of SYNs from privileged ports does not keep a client with such a port out.
+func TestFloodFromPrivilegedPorts(t *testing.T) {
+	t.Parallel()
+	l := newLab(t, true)
+	d := l.load(t, Config{Dir: pinDir(t), Connections: 1024})
+	l.serve(t, d, nil)
+	l.admit(t, d)
+	l.echo(t)
+	l.client.run(t, `nft 'table inet f { chain in { type filter hook input priority 0; tcp dport 100-699 drop; }; }'`)
+	l.client.do(t, func() error {
+		for from := 100; from < 700; from++ {
+			fd, err := syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM|syscall.SOCK_NONBLOCK|syscall.SOCK_CLOEXEC, 0)
+			if err != nil {
+				return err
+			}
+			err = syscall.Bind(fd, &syscall.SockaddrInet4{Port: from})
+			_ = syscall.Connect(fd, &syscall.SockaddrInet4{Addr: vip4.As4(), Port: port}) // it stays in progress
+			if err := errors.Join(err, syscall.Close(fd)); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	c, err := l.client.dialFrom(t, 700, service4)
+	if err != nil {
+		t.Fatal(err)
+	}
+	echo(t, c, "hello")
+}
+
 // With SourceClient, two ports of a service that lead to the same port of a server give one client's port the same tuple.
 func TestTupleIsNotShared(t *testing.T) {
 	t.Parallel()

@@ -83,6 +83,7 @@ func TestLongDifferentAnswer(t *testing.T) {
 // The backup cannot prove what the clients have, even between two answers. So they wait for the primary, and get a
 // reset when the operator takes it out.
 func TestTakeoverWithDifferentAnswers(t *testing.T) {
+	t.Parallel()
 	d := newDuo(t, false)
 	differ := func() {
 		var err error

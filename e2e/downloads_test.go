@@ -69,6 +69,7 @@ var fileProtocols = []struct {
 // TestDownloads makes the primary fail during many downloads, each at another point. A client must get exactly one
 // server's file, or an error. If the files are equal and the network drops nothing, it must get the file.
 func TestDownloads(t *testing.T) {
+	t.Parallel()
 	random := labtest.Rand(t)
 	for _, trial := range trials {
 		want, atOnce, seed := trial.short, 7, random.Uint64()

@@ -13,6 +13,7 @@ import (
 // TestHandoverCarriesProof moves the virtual IP while the backup owes an answer that the client already has from the
 // primary. Then the primary is killed. Only a client whose answers were equal may continue with the backup.
 func TestHandoverCarriesProof(t *testing.T) {
+	t.Parallel()
 	for name, move := range map[string]func(*duo) (func() error, error){"switchover": (*duo).switchover, "stopped": (*duo).shutdown} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

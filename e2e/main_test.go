@@ -33,6 +33,13 @@ var patience = 90 * time.Second * slow
 // full reports whether STTCP_FULL requests all combinations.
 func full() bool { return os.Getenv("STTCP_FULL") == "1" }
 
+// parallelUnlessFull lets a test run at the same time as others. With STTCP_FULL it runs alone, for tight limits of stalls.
+func parallelUnlessFull(t *testing.T) {
+	if !full() {
+		t.Parallel()
+	}
+}
+
 // patient returns the context for a scenario. With STTCP_FULL it lasts longer.
 func patient(t *testing.T) context.Context {
 	limit := patience

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"sync"
 	"testing"
 	"time"
 
@@ -41,12 +42,14 @@ var stalledWays = []stalled{
 // TestLongStalls checks that a connection survives when one end, or both, do not read for a long time, even
 // if the gateway crashes and restarts during that time.
 func TestLongStalls(t *testing.T) {
+	t.Parallel()
+	var subtests sync.WaitGroup // they mostly sleep, so together they take the place of one parallel test
 	for _, way := range stalledWays {
-		t.Run(way.name, func(t *testing.T) {
-			t.Parallel()
-			stall(t, way)
+		subtests.Go(func() {
+			t.Run(way.name, func(t *testing.T) { stall(t, way) })
 		})
 	}
+	subtests.Wait()
 }
 
 func stall(t *testing.T, way stalled) {

@@ -168,6 +168,7 @@ func (s setting) load() load {
 
 // TestSurvive is the main test: a connection continues without an error when one of its two servers fails.
 func TestSurvive(t *testing.T) {
+	t.Parallel()
 	r := labtest.Rand(t)
 	list := settings(scenarios)
 	if full() {

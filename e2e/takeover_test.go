@@ -59,6 +59,7 @@ var events = []event{
 
 // TestTakeover makes an event happen while clients communicate. All answers must be correct and in time.
 func TestTakeover(t *testing.T) {
+	parallelUnlessFull(t)
 	clients, runs := 100, 1
 	if full() {
 		clients, runs = 1000, 20
@@ -68,6 +69,7 @@ func TestTakeover(t *testing.T) {
 			e.stall = 2 * longStall
 		}
 		t.Run(e.name, func(t *testing.T) {
+			parallelUnlessFull(t)
 			d := newDuo(t, e.stateful)
 			for range runs {
 				d.survive(e, clients)
@@ -79,6 +81,7 @@ func TestTakeover(t *testing.T) {
 // TestIsolatedGateway checks that a gateway that was isolated releases the virtual IP, if a successor has the
 // address but its process has failed. Without a successor, the gateway continues its connections.
 func TestIsolatedGateway(t *testing.T) {
+	t.Parallel()
 	d := newDuo(t, false)
 	first, err := rig.Active(d.ctx, d.gateways)
 	d.no(err)
@@ -119,6 +122,7 @@ func TestIsolatedGateway(t *testing.T) {
 // TestOutdatedNeighbourEntry checks that a standby finds the host of an active gateway whose process has failed,
 // whatever its own neighbour entry for the virtual IP says. A gateway that was isolated has missed the announcements.
 func TestOutdatedNeighbourEntry(t *testing.T) {
+	t.Parallel()
 	for name, entry := range map[string]string{
 		"former gateway":     "lladdr 02:00:00:00:00:99 nud reachable",
 		"unanswered request": "nud incomplete",
@@ -150,6 +154,7 @@ func TestOutdatedNeighbourEntry(t *testing.T) {
 // TestThereAndBack checks that a gateway that was isolated learns what has happened to a connection since then: the
 // connection has lost a server, and goes on when this gateway takes over again.
 func TestThereAndBack(t *testing.T) {
+	t.Parallel()
 	d := newDuo(t, false)
 	var err error
 	d.gw, err = rig.Active(d.ctx, d.gateways)
@@ -184,6 +189,7 @@ func TestThereAndBack(t *testing.T) {
 // TestSuspendedGateway checks that connections continue that were opened while the previous active gateway was
 // suspended. When this one returns, it still has the virtual IP, and gets their packets.
 func TestSuspendedGateway(t *testing.T) {
+	t.Parallel()
 	d := newDuo(t, false)
 	first, err := rig.Active(d.ctx, d.gateways)
 	d.no(err)
@@ -224,6 +230,7 @@ func isActive(name string) func(admin.Status) error {
 // TestTakeoverInTurn makes events happen to one cluster, one after another. It is short enough for `make
 // test-kernels`.
 func TestTakeoverInTurn(t *testing.T) {
+	t.Parallel()
 	d := newDuo(t, false)
 	for _, e := range events {
 		if slices.Contains([]string{"killed", "cut off", "server cut off"}, e.name) {

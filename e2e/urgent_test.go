@@ -12,6 +12,7 @@ import (
 // TestUrgentData sends urgent data in both directions before, during and after a failover. The urgent byte must
 // reach both servers and the client as urgent, and must not appear in the stream.
 func TestUrgentData(t *testing.T) {
+	t.Parallel()
 	for _, keys := range []string{"stateful: false", stateful} {
 		t.Run(keys, func(t *testing.T) {
 			t.Parallel()

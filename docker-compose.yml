@@ -5,7 +5,7 @@
 #   docker compose logs -f client g1 g2 &
 #   docker compose kill s1        # a server;                             later: docker compose start s1
 #   docker compose kill g1        # a gateway: g2 continues everything;  later: docker compose start g1
-#   docker compose exec g2 /sttcp switchover front --to g1 -c /etc/sttcp/g2.yaml
+#   docker compose exec g2 /sttcp switchover front --to g1
 #
 # This needs Linux 6.1 and a bpffs on the host (systemd mounts one).
 # `make demo-docker` does all this by itself; `make demo` shows more, without Docker.
@@ -24,7 +24,7 @@ services:
   g1:
     <<: *gateway
     build: {context: ., dockerfile: configs/docker/Dockerfile}
-    command: [run, -c, /etc/sttcp/g1.yaml]
+    environment: {STTCP_NODE_NAME: g1}
     volumes:
       - /sys/fs/bpf/sttcp-g1:/bpf   # directory where the plane's maps are pinned
       - run1:/run/sttcp             # a volume, because a tmpfs is emptied when the container stops
@@ -33,7 +33,7 @@ services:
   g2:
     <<: *gateway
     depends_on: [g1]                # g1 builds the image
-    command: [run, -c, /etc/sttcp/g2.yaml]
+    environment: {STTCP_NODE_NAME: g2}
     volumes: ["/sys/fs/bpf/sttcp-g2:/bpf", "run2:/run/sttcp"]
     mac_address: "02:42:0a:09:00:02"
     networks: {lan: {ipv4_address: 10.9.0.2}}

@@ -1,7 +1,7 @@
-# Two gateways. If one fails or restarts, the other one continues its connections. Both nodes have
-# this file; only the first line differs. Services with `stateful: true` also need a witness: add w1
-# to voters and join, and give its machine this file with node: {name: w1, role: witness}.
-node: {name: g1}
+# Two gateways. If one fails or restarts, the other one continues its connections. All nodes have this
+# same file. Each gets its name from a line such as STTCP_NODE_NAME=g1 in /etc/sttcp/sttcp.env, or from
+# the environment, or from --node-name g1. Services with `stateful: true` also need a witness: add w1 to
+# voters and join, and give its machine STTCP_NODE_NAME=w1 and STTCP_NODE_ROLE=witness.
 cluster:
   join: ["10.9.0.1:7946", "10.9.0.2:7946"]
   voters: [g1, g2]

@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"sttcp/cmd/admin"
 	"sttcp/e2e/lab"
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
@@ -60,4 +61,37 @@ func TestReload(t *testing.T) {
 			t.Errorf("a reset to the client: %+v", s)
 		}
 	}
+}
+
+// TestOverridesSurviveReload starts a gateway whose file has no key node. Flags, the environment and the environment file
+// give its values. The next process must get them too, and the command `reload` must find the node by them.
+func TestOverridesSurviveReload(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	w.serve(testServer(7))
+	host := w.lab.Host("g1")
+	file, err := rig.Config{Services: []rig.Service{{Name: "svc", Ports: "7"}}}.Write(host)
+	w.no(err)
+	text, err := os.ReadFile(file)
+	w.no(err)
+	_, withoutNode, _ := bytes.Cut(text, []byte("\n"))
+	w.no(os.WriteFile(file, withoutNode, 0o600))
+	variables := "STTCP_NODE_NAME=from-file\nSTTCP_NODE_RUN_DIR=" + host.File("run") + "\n"
+	w.no(os.WriteFile(host.File("sttcp.env"), []byte(variables), 0o600))
+
+	w.gw = &rig.Gateway{
+		Process: &lab.Process{Host: host}, File: file, Admin: admin.Dial(host.File("run/admin.sock"), ""),
+		Flags: []string{"--node-name", "from-flag", "--set", "node.bpf_dir=" + host.File("bpf")},
+		Env:   []string{"STTCP_NODE_NAME=from-environment", "STTCP_NODE_STATE_DIR=" + host.File("state")},
+	}
+	w.restart("s1 up, s2 up")
+	c := w.dial(lab.VIP4, 7)
+	for range 2 { // the second process must pass them on as well
+		w.echoes(c)
+		w.order("reload") // refused if the name or a directory would change
+		if now, err := w.gw.Admin.Status(w.ctx); err != nil || now.Node != "from-flag" {
+			t.Fatalf("after a reload the node is %q, %v", now.Node, err)
+		}
+	}
+	w.echoes(c)
 }

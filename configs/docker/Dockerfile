@@ -6,15 +6,14 @@ COPY go.mod go.sum ./
 RUN go mod download
 COPY . .
 RUN CGO_ENABLED=0 go build -trimpath -o /sttcp ./cmd/sttcp
-# The configuration files of the gateways in docker-compose.yml, and their secret. Never put a
+# The configuration file of the gateways in docker-compose.yml, and their secret. Never put a
 # secret that you use elsewhere into an image.
 WORKDIR /etc/sttcp
-RUN cp /src/configs/docker/gateway.yaml g1.yaml \
- && sed 's/name: g1/name: g2/' g1.yaml > g2.yaml \
+RUN cp /src/configs/docker/gateway.yaml sttcp.yaml \
  && head -c 32 /dev/urandom | base64 > cluster.key && chmod 600 cluster.key
 
 FROM scratch
 COPY --from=build /sttcp /sttcp
 COPY --from=build /etc/sttcp /etc/sttcp
 ENTRYPOINT ["/sttcp"]
-CMD ["run", "-c", "/etc/sttcp/g1.yaml"]
+CMD ["run"]

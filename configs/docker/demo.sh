@@ -43,7 +43,7 @@ wait_for() { # WHAT COMMAND...
 # protected_download succeeds if a download is in progress that would survive the loss of any container.
 protected_download() { # GATEWAY
 	local status
-	status=$(docker-compose exec -T "$1" /sttcp status -c "/etc/sttcp/$1.yaml")
+	status=$(docker-compose exec -T "$1" /sttcp status)
 	[[ $status != *note:* && $status =~ web\ +1\ +1 ]]
 }
 

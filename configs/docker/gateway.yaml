@@ -1,7 +1,7 @@
-# Configuration of gateway g1 in docker-compose.yml. The Dockerfile copies it to g2.yaml and changes
-# the node's name. The host's bpffs is mounted at /bpf in the containers, because AppArmor's default
-# profile forbids them to write below /sys.
-node: {name: g1, bpf_dir: /bpf/sttcp}
+# Configuration of both gateways in docker-compose.yml, which gives each its name by STTCP_NODE_NAME.
+# The host's bpffs is mounted at /bpf in the containers, because AppArmor's default profile forbids
+# them to write below /sys.
+node: {bpf_dir: /bpf/sttcp}
 cluster:
   join: ["10.9.0.1:7946", "10.9.0.2:7946"]
   voters: [g1, g2]

@@ -27,6 +27,9 @@ cat <<'END'
 /etc/sttcp/sttcp.yaml
 the configuration; /usr/share/doc/sttcp/examples/explained.yaml has every key
 .TP
+/etc/sttcp/sttcp.env
+optional variables that override keys of the configuration, such as STTCP_NODE_NAME=g1
+.TP
 /usr/share/doc/sttcp/OPERATIONS.md
 how to operate the gateway
 END

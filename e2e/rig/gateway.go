@@ -21,6 +21,8 @@ type Gateway struct {
 	*lab.Process
 	File  string // its configuration
 	Admin *admin.Client
+	Flags []string // further arguments of `sttcp run`, for Restart
+	Env   []string // further variables, as NAME=VALUE, for Restart
 
 	program string // see Config.Program
 }
@@ -50,7 +52,9 @@ func (g *Gateway) Restart() error {
 	if err != nil {
 		return err
 	}
-	g.Process, err = g.Host.Start("sttcp", exec.Command(cmp.Or(g.program, path), "run", "-c", g.File))
+	run := exec.Command(cmp.Or(g.program, path), append([]string{"run", "-c", g.File}, g.Flags...)...)
+	run.Env = append(run.Environ(), g.Env...)
+	g.Process, err = g.Host.Start("sttcp", run)
 	return err
 }
 

@@ -21,8 +21,6 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const defaultConfig = "/etc/sttcp/sttcp.yaml"
-
 // app is one execution of the command line.
 type app struct {
 	out, err io.Writer
@@ -115,10 +113,6 @@ func exactly(names ...string) cobra.PositionalArgs {
 		}
 		return nil
 	}
-}
-
-func configFlag(cmd *cobra.Command) *string {
-	return cmd.Flags().StringP("config", "c", defaultConfig, "the configuration `FILE`")
 }
 
 // version is set by the linker in a release build: -ldflags "-X

@@ -16,15 +16,15 @@ import (
 
 // onNode adds the flags that select a node, and makes the command run f with a client of this node.
 func onNode(cmd *cobra.Command, f func(ctx context.Context, c *admin.Client, args []string) error) *cobra.Command {
-	config := configFlag(cmd)
+	source := configFlags(cmd)
 	socket := cmd.Flags().String("socket", "", "the node's admin socket, a `PATH` or HOST:PORT, instead of -c")
 	token := cmd.Flags().String("token-file", "", "the `FILE` with the token, for --socket HOST:PORT")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if *socket == "" {
 			// The node may still run although an interface or file of its configuration is missing now.
-			cfg, err := load(*config, configs.Host{})
+			cfg, err := source.load(configs.Host{})
 			if errors.Is(err, fs.ErrNotExist) && !cmd.Flags().Changed("config") {
-				return fmt.Errorf("%s does not exist: select a node with -c FILE (its configuration) or --socket PATH (its admin socket)", *config)
+				return fmt.Errorf("%s does not exist: select a node with -c FILE (its configuration) or --socket PATH (its admin socket)", source.file)
 			}
 			if err != nil {
 				return fmt.Errorf("%w; to reach a running node without this file, use --socket PATH (usually --socket /run/sttcp/admin.sock)", err)

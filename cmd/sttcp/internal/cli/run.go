@@ -20,13 +20,18 @@ services, it logs "ready" and notifies systemd (Type=notify).
 SIGTERM and SIGINT stop the node after its connections have ended, or after the time
 of "drain" in the configuration. A second signal closes the connections at once.
 SIGHUP reloads the configuration. SIGUSR2 stops the process but keeps the connections
-for the next one.`,
+for the next one.
+
+Flags and environment variables override the file's keys outside virtual_ips, so all
+nodes can share one file. For node.name, the first of these counts: --set node.name=g1
+or --node-name g1; STTCP_NODE_NAME=g1 in the environment; the same line in the file
+beside FILE with the extension .env; FILE itself. A reload keeps the overrides.`,
 		Args: exactly(),
 	}
-	file := configFlag(cmd)
+	source := configFlags(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		o := node.Options{Version: Version(), Events: events.NewBuffer()}
-		cfg, err := load(*file, configs.Host{Interfaces: true, Files: true})
+		cfg, err := source.load(configs.Host{Interfaces: true, Files: true})
 		if err != nil {
 			return err
 		}
@@ -34,7 +39,7 @@ for the next one.`,
 		a.err, a.flush = lines, lines.Flush
 		o.ConnLog, o.LogLost = node.NewLogger(cfg.Log, lines), lines.Lost
 		o.Log = slog.New(slog.NewMultiHandler(o.ConnLog.Handler(), o.Events.Handler()))
-		o.Next = nextProcess(*file, o.Log, lines.Flush)
+		o.Next = nextProcess(source.arguments(cfg), o.Log, lines.Flush)
 		return node.Run(cmd.Context(), cfg, o)
 	}
 	return cmd

@@ -5,6 +5,10 @@ GO    ?= go
 BIN   := bin/sttcp
 PACKAGES = $(shell $(GO) list ./...)
 export CGO_ENABLED ?= 0
+# With the same flags, the program, its tests and the linters share their compiled packages.
+export GOFLAGS := $(filter-out -trimpath,$(shell $(GO) env GOFLAGS)) -trimpath
+# Compilers and linters need less processor time if they collect garbage less often. Tests keep the defaults.
+COMPILE = GOGC=400 GOMEMLIMIT=2GiB $(GO)
 
 # PACKAGE:FILE. deps installs a package if this file of it is missing.
 DEPS := gcc:/usr/bin/gcc libc6-dev:/usr/include/stdlib.h nftables:/usr/sbin/nft iproute2:/usr/sbin/ip nginx-light:/usr/sbin/nginx \
@@ -15,7 +19,7 @@ DEPS := gcc:/usr/bin/gcc libc6-dev:/usr/include/stdlib.h nftables:/usr/sbin/nft 
 VERSION ?= $(shell git log -1 --format=0.%cd.%h --date=format:%Y%m%d.%H%M%S)
 PREFIX  ?= /usr/local
 
-.PHONY: deps build install deb test test-full test-kernels demo demo-docker bench lint generated generate clean
+.PHONY: deps build install deb test test-scenarios test-background test-race test-full test-kernels demo demo-docker bench lint linters generated generate clean
 
 deps:
 	@missing=""; for d in $(DEPS); do [ -e "$${d#*:}" ] || [ -e "/usr$${d#*:}" ] || missing="$$missing $${d%%:*}"; done; \
@@ -32,7 +36,7 @@ deps:
 
 build:
 	@mkdir -p bin
-	$(GO) build -trimpath -ldflags "-X sttcp/cmd/sttcp/internal/cli.version=$(VERSION)" -o $(BIN) ./cmd/sttcp
+	$(COMPILE) build -ldflags "-X sttcp/cmd/sttcp/internal/cli.version=$(VERSION)" -o $(BIN) ./cmd/sttcp
 
 to = $(DESTDIR)$(PREFIX)
 install: build
@@ -55,23 +59,43 @@ deb:
 	dpkg-deb --root-owner-group --build bin/deb bin/sttcp_$(VERSION)_$(arch).deb
 
 # Without root, tests that need it are skipped. The packages in SLOW run without the race detector:
-# they have no goroutines, or start the gateway as a separate process. The scenarios mostly wait, so
-# three of them run at a time on any machine.
+# they have no goroutines, or start the gateway as a separate process.
 SLOW := sttcp/proxy/servers sttcp/e2e sttcp/e2e/%
-test: deps build lint
-	CGO_ENABLED=1 $(GO) test -count=1 -timeout 10m sttcp/e2e/model
-	CGO_ENABLED=1 $(GO) test -race -count=1 -timeout 10m $(filter-out $(SLOW),$(PACKAGES))
-	STTCP_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -parallel 3 -timeout 10m $(filter $(SLOW),$(filter-out sttcp/e2e/model,$(PACKAGES)))
+SCENARIOS = $(filter $(SLOW),$(filter-out sttcp/e2e/model,$(PACKAGES)))
+# The packages that take longest start first.
+LONGEST := sttcp/proxy/datapath sttcp/cmd/sttcp/internal/doctor
+RACE = $(LONGEST) $(filter-out $(SLOW) $(LONGEST),$(PACKAGES))
+
+# The scenarios mostly wait, but their timers are real. Work without timers runs beside them with the lowest
+# priority, so it gets only the processor time that they leave. `generated` comes first, because it rewrites sources.
+test: generated
+	@$(MAKE) --no-print-directory build
+	@$(MAKE) --no-print-directory -j2 test-scenarios test-background
+	@$(MAKE) --no-print-directory test-race
+
+# Two packages run at a time on any machine, each with three scenarios. `linters` runs vet.
+test-scenarios:
+	STTCP_BIN=$(CURDIR)/$(BIN) $(GO) test -vet=off -count=1 -p 2 -parallel 3 -timeout 10m $(SCENARIOS)
+
+# The last command only compiles the packages of test-race.
+test-background:
+	nice -n 19 $(MAKE) --no-print-directory linters
+	CGO_ENABLED=1 nice -n 19 $(GO) test -count=1 -timeout 10m sttcp/e2e/model
+	CGO_ENABLED=1 nice -n 19 env $(COMPILE) list -race -test -export $(RACE) >/dev/null
+
+# By default, each process with the race detector sleeps for a second before it exits.
+test-race:
+	CGO_ENABLED=1 GORACE=atexit_sleep_ms=50 $(GO) test -race -vet=off -count=1 -p 3 -parallel 3 -timeout 10m $(RACE)
 
 # Runs the tests with all schedules, events and networks. The scenarios also run without the offloads of
 # network interfaces, and with two other congestion controls. The control experiment skips what bin/passed
 # lists, so that an interrupted run can be repeated. `make clean` deletes this list.
 test-full: deps build lint
 	CGO_ENABLED=1 STTCP_FULL=1 $(GO) test -count=1 -timeout 3h -v sttcp/e2e/model
-	CGO_ENABLED=1 $(GO) test -race -count=1 -timeout 20m $(filter-out $(SLOW),$(PACKAGES))
+	CGO_ENABLED=1 $(GO) test -race -count=1 -timeout 20m $(RACE)
 	STTCP_BIN=$(CURDIR)/$(BIN) STTCP_LAB=no-offload,cubic $(GO) test -count=1 -parallel 3 -timeout 20m sttcp/e2e
 	STTCP_BIN=$(CURDIR)/$(BIN) STTCP_LAB=bbr $(GO) test -count=1 -parallel 3 -timeout 20m sttcp/e2e
-	STTCP_BIN=$(CURDIR)/$(BIN) STTCP_PASSED=$(CURDIR)/bin/passed STTCP_FULL=1 $(GO) test -count=1 -parallel 3 -timeout 3h -v $(filter $(SLOW),$(filter-out sttcp/e2e/model,$(PACKAGES))) 2>&1 | grep -vE '^=== (RUN|PAUSE|CONT)'; exit $${PIPESTATUS[0]}
+	STTCP_BIN=$(CURDIR)/$(BIN) STTCP_PASSED=$(CURDIR)/bin/passed STTCP_FULL=1 $(GO) test -count=1 -parallel 3 -timeout 3h -v $(SCENARIOS) 2>&1 | grep -vE '^=== (RUN|PAUSE|CONT)'; exit $${PIPESTATUS[0]}
 	$(MAKE) demo-docker
 
 # The plane's main tests, and a cluster over a VLAN and over a bond, on the kernels of Debian 12 and 13.
@@ -82,7 +106,7 @@ test-kernels: deps build
 	for kernel in 6.1 6.12; do CPUS=1 e2e/on-kernel $$kernel e2e/kernels.sh || exit 1; done
 
 demo: deps build
-	$(GO) build -trimpath -o bin/demo ./e2e/demo
+	$(GO) build -o bin/demo ./e2e/demo
 	@STTCP_BIN=$(CURDIR)/$(BIN) bin/demo
 
 # Runs docker-compose.yml on a Docker engine of its own, which leaves no files.
@@ -93,14 +117,15 @@ demo-docker: deps build
 # Compares direct connections, HAProxy, and the gateway with one leg, with two legs and with the gate.
 # BEFORE=PATH adds another build of sttcp to the same run.
 bench: deps build
-	$(GO) build -trimpath -o bin/bench ./e2e/bench
+	$(GO) build -o bin/bench ./e2e/bench
 	STTCP_BIN=$(CURDIR)/$(BIN) bin/bench $(if $(BEFORE),-before $(BEFORE))
 
-lint:
+lint: generated linters
+
+linters:
 	@out=$$(gofmt -l $$(git ls-files -co --exclude-standard '*.go')); [ -z "$$out" ] || { echo "gofmt would change:"; echo "$$out"; exit 1; }
-	$(GO) vet ./...
-	$(GO) tool staticcheck ./...
-	@$(MAKE) -s generated
+	$(COMPILE) vet ./...
+	$(COMPILE) tool staticcheck ./...
 
 # Fails if the generated files in the repository do not match their sources. It compares bytes, so it needs the version
 # of clang that has compiled the committed plane: that of Debian 12.
@@ -111,7 +136,7 @@ generated: deps
 	  echo "clang is version $$have, but the committed plane was compiled by $(CLANG_VERSION), and other versions emit other bytes."; \
 	  echo "Put clang $(CLANG_VERSION) first in PATH (Debian: apt-get install clang-14; PATH=/usr/lib/llvm-14/bin:\$$PATH)."; \
 	  echo "To move the project to $$have: change CLANG_VERSION in the Makefile, and run make generate test-kernels."; exit 1; }
-	@was=$$(sha256sum $(made)); $(GO) generate ./... || exit 1; \
+	@was=$$(sha256sum $(made)); $(COMPILE) generate ./... || exit 1; \
 	[ "$$was" = "$$(sha256sum $(made))" ] || { echo "go generate changes what is committed"; exit 1; }
 
 generate:

@@ -13,6 +13,7 @@ import (
 
 // The plane reports each closed connection to the process exactly once, with the reason.
 func TestEnds(t *testing.T) {
+	t.Parallel()
 	l := newLab(t, true)
 	d := l.open(t, nil)
 	r := l.events(t, d)
@@ -55,6 +56,7 @@ func TestEnds(t *testing.T) {
 // If a server was lost before the connection ended, the report contains the change of the primary and how long
 // the client waited.
 func TestEndAfterChange(t *testing.T) {
+	t.Parallel()
 	l := newLab(t, true)
 	d := l.open(t, nil)
 	r := l.events(t, d)

@@ -86,6 +86,7 @@ func (l *lab) openFTP(t *testing.T) (*Datapath, <-chan Packet) {
 }
 
 func TestFTP(t *testing.T) {
+	t.Parallel()
 	l := newLab(t, true)
 	d, all := l.openFTP(t)
 	versions(t, func(t *testing.T, vip netip.AddrPort) {
@@ -132,6 +133,7 @@ func TestFTP(t *testing.T) {
 // The backup sends two replies to one command, and the test lengthens the second one. After the primary is
 // lost, the client must get both replies from the backup.
 func TestReplyBeforeLongerOne(t *testing.T) {
+	t.Parallel()
 	l := newLab(t, true)
 	d, all := l.openFTP(t)
 	c := l.client.dial(t, netip.AddrPortFrom(vip4, port))

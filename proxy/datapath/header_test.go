@@ -33,6 +33,7 @@ func unmapped(a net.Addr) netip.AddrPort {
 }
 
 func TestProxyHeader(t *testing.T) {
+	t.Parallel()
 	for _, offloads := range []bool{true, false} {
 		for version := 1; version <= 2; version++ {
 			t.Run(fmt.Sprintf("v%d,offloads=%v", version, offloads), func(t *testing.T) {
@@ -61,6 +62,7 @@ func TestProxyHeader(t *testing.T) {
 
 // The first packet with the PROXY header is lost on the way to each server. The plane must send the header again.
 func TestProxyHeaderLost(t *testing.T) {
+	t.Parallel()
 	l := newLab(t, true)
 	l.open(t, func(s *Service) { s.ProxyHeader = 1 })
 	l.greet(t)

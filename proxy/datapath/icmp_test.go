@@ -74,6 +74,7 @@ func (l *lab) narrow(t *testing.T) (far, router *host) {
 }
 
 func TestNarrowPathToClient(t *testing.T) {
+	t.Parallel()
 	l := newLab(t, true)
 	l.open(t, nil)
 	l.echo(t)
@@ -85,6 +86,7 @@ func TestNarrowPathToClient(t *testing.T) {
 
 // The client uses no path MTU discovery, so a router fragments its packets. The plane must reassemble them.
 func TestFragments(t *testing.T) {
+	t.Parallel()
 	l := newLab(t, true)
 	l.open(t, nil)
 	l.echo(t)
@@ -95,6 +97,7 @@ func TestFragments(t *testing.T) {
 }
 
 func TestNarrowPathToServer(t *testing.T) {
+	t.Parallel()
 	l := newLab(t, true)
 	l.open(t, func(s *Service) {
 		s.SourceAddr4, s.SourceAddr6 = netip.MustParseAddr("10.73.1.1"), netip.MustParseAddr("fd73:1::1")

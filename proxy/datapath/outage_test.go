@@ -36,6 +36,7 @@ func (l *lab) dropSynAcks(t *testing.T, n int) {
 // A lost SYN-ACK costs a second. An endpoint that takes this for its round-trip time waits three seconds before
 // each retransmission, and so delays the change of servers.
 func TestLostSynAck(t *testing.T) {
+	t.Parallel()
 	l := newLab(t, true)
 	l.open(t, nil)
 	ends := make(chan net.Conn, 3)
@@ -68,6 +69,7 @@ func (l *lab) cutOff(t *testing.T, d *Datapath) {
 // While no server is reachable, an idle client keeps its connection, a client with a request stops doubling its
 // retransmission timeout, and a new client gets an error. Both old clients continue afterwards.
 func TestOutage(t *testing.T) {
+	t.Parallel()
 	versions(t, func(t *testing.T, vip netip.AddrPort) {
 		t.Parallel()
 		l := newLab(t, false)
@@ -95,6 +97,7 @@ func TestOutage(t *testing.T) {
 
 // Health checks can be wrong, and a short outage can end. A new client must wait while the servers' next hops are known.
 func TestNewClientWaits(t *testing.T) {
+	t.Parallel()
 	l := newLab(t, true)
 	d := l.open(t, nil)
 	l.echo(t)
@@ -123,6 +126,7 @@ func TestNewClientWaits(t *testing.T) {
 // A server may forget a handshake, for example when its network fails. It then answers the client's next SYN with
 // another sequence number.
 func TestForgottenHandshake(t *testing.T) {
+	t.Parallel()
 	l := newLab(t, true)
 	l.open(t, nil)
 	for _, h := range l.server {

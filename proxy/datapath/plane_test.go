@@ -90,6 +90,7 @@ func withOffloads(t *testing.T, f func(t *testing.T, l *lab, d *Datapath, r *rec
 }
 
 func TestServerLost(t *testing.T) {
+	t.Parallel()
 	withOffloads(t, func(t *testing.T, l *lab, d *Datapath, r *recorder) {
 		versions(t, func(t *testing.T, vip netip.AddrPort) {
 			c := l.client.dial(t, vip)
@@ -154,6 +155,7 @@ func (l *lab) handle(t *testing.T, d *Datapath, h Handler) {
 
 // The process gets a copy of the answer that comes first. It needs none of the other one if that is equal.
 func TestAnswersAreCopied(t *testing.T) {
+	t.Parallel()
 	l := newLab(t, true)
 	d := l.open(t, nil)
 	l.echo(t)
@@ -168,6 +170,7 @@ func TestAnswersAreCopied(t *testing.T) {
 }
 
 func TestKill(t *testing.T) {
+	t.Parallel()
 	l := newLab(t, true)
 	d := l.open(t, nil)
 	l.echo(t)
@@ -231,6 +234,7 @@ func TestTransfer(t *testing.T) {
 }
 
 func TestGoesOnWithoutProcess(t *testing.T) {
+	t.Parallel()
 	l := newLab(t, true)
 	dir := pinDir(t)
 	d := l.load(t, Config{Dir: dir, Connections: 64})
@@ -252,6 +256,7 @@ func TestGoesOnWithoutProcess(t *testing.T) {
 }
 
 func TestRemove(t *testing.T) {
+	t.Parallel()
 	l := newLab(t, true)
 	state := func() (s string) {
 		l.gateway.do(t, func() error {
@@ -285,6 +290,7 @@ func TestRemove(t *testing.T) {
 
 // With SourceClient, the servers get packets from the client's own address, and answer through the gateway.
 func TestSourceClient(t *testing.T) {
+	t.Parallel()
 	l := newLab(t, true)
 	l.open(t, func(s *Service) { s.Source = SourceClient })
 	versions(t, func(t *testing.T, vip netip.AddrPort) {
@@ -313,6 +319,7 @@ func TestSourceClient(t *testing.T) {
 }
 
 func TestRefused(t *testing.T) {
+	t.Parallel()
 	l := newLab(t, true)
 	l.open(t, nil)
 	versions(t, func(t *testing.T, vip netip.AddrPort) {
@@ -324,6 +331,7 @@ func TestRefused(t *testing.T) {
 
 // Connections to ports without a service reach the gateway's host, as if there were no plane.
 func TestForeign(t *testing.T) {
+	t.Parallel()
 	l := newLab(t, true)
 	l.open(t, nil)
 	ln := l.gateway.listen(t, netip.AddrPortFrom(vip4, port+1), nil)
@@ -342,6 +350,7 @@ func TestForeign(t *testing.T) {
 
 // IPv6 clients can use IPv4 servers, and IPv4 clients can use IPv6 servers.
 func TestOtherFamily(t *testing.T) {
+	t.Parallel()
 	for _, offloads := range []bool{true, false} {
 		t.Run(fmt.Sprintf("offloads=%v", offloads), func(t *testing.T) {
 			l := newLab(t, offloads)
@@ -386,6 +395,7 @@ func retransmitted(t *testing.T, c *net.TCPConn) (n uint32) {
 // The plane has only 64 slots, so it uses each source port several times while the port is in TIME-WAIT at the
 // servers. They must accept the first SYN.
 func TestPortsAreUsedAgain(t *testing.T) {
+	t.Parallel()
 	l := newLab(t, true)
 	d := l.open(t, nil)
 	l.startServers(t, func(c net.Conn) { fmt.Fprintln(c, "bye") })
@@ -414,6 +424,7 @@ func TestPortsAreUsedAgain(t *testing.T) {
 // If another program removes the plane from an interface, packets of connections reach the host's network
 // stack. The host must not answer them with a RST. It must still refuse connections to other ports.
 func TestNoResetWithoutPlane(t *testing.T) {
+	t.Parallel()
 	l := newLab(t, true)
 	d := l.open(t, nil)
 	l.echo(t)
@@ -450,6 +461,7 @@ func TestNoResetWithoutPlane(t *testing.T) {
 
 // A client and a server can be programs on the gateway's host.
 func TestOwnHost(t *testing.T) {
+	t.Parallel()
 	l := newLab(t, true)
 	l.open(t, func(s *Service) {
 		s.Servers[0].Addr = s.SourceAddr4
@@ -470,6 +482,7 @@ func TestOwnHost(t *testing.T) {
 // servers are there, so the plane copies each packet of the client for one of them. Retransmissions would hide
 // lost copies, so the test counts the packets that the host takes for another host's.
 func TestCopiesReachOwnHost(t *testing.T) {
+	t.Parallel()
 	l := newLab(t, true)
 	own := [][]string{{"10.73.1.1", "10.73.2.1"}, {"fd73:1::1", "fd73:2::1"}} // for each service
 	l.open(t, func(s *Service) {
@@ -487,6 +500,7 @@ func TestCopiesReachOwnHost(t *testing.T) {
 // If the client's port is below 1024, the port from which the plane connects to the servers is too. Some
 // servers accept only such ports.
 func TestPrivilegedPort(t *testing.T) {
+	t.Parallel()
 	l := newLab(t, true)
 	l.open(t, nil)
 	l.startServers(t, func(c net.Conn) { fmt.Fprintln(c, c.RemoteAddr().(*net.TCPAddr).Port < int(privileged)) })
@@ -506,6 +520,7 @@ func TestPrivilegedPort(t *testing.T) {
 
 // The firewall of the gateway's host can refuse new connections. The client gets the firewall's RST.
 func TestFirewallDecides(t *testing.T) {
+	t.Parallel()
 	l := newLab(t, true)
 	l.open(t, nil)
 	l.echo(t)
@@ -520,6 +535,7 @@ func TestFirewallDecides(t *testing.T) {
 }
 
 func TestBalance(t *testing.T) {
+	t.Parallel()
 	l := newLab(t, true)
 	d := l.open(t, func(s *Service) { s.Legs, s.Balance = 1, BalanceRoundRobin })
 	l.echo(t)
@@ -539,6 +555,7 @@ func TestBalance(t *testing.T) {
 // With more than two servers, the client's address determines which two servers it has, and which of them is
 // the primary. If a server fails, clients of other servers keep theirs.
 func TestManyServers(t *testing.T) {
+	t.Parallel()
 	l := newLab(t, true)
 	for range 3 {
 		l.addServer(t, true)
@@ -607,6 +624,7 @@ func (l *lab) legsOf(t *testing.T, d *Datapath, clients []netip.Addr) map[netip.
 // If the plane has no entry for a connection any more, it answers the server's packets with a RST. Otherwise
 // the server would keep the connection for ever.
 func TestForgotten(t *testing.T) {
+	t.Parallel()
 	l := newLab(t, true)
 	d := l.open(t, nil)
 	accepted := make(chan net.Conn, 2)
@@ -637,6 +655,7 @@ func TestForgotten(t *testing.T) {
 
 // If a server refuses a connection with one leg, the plane sends the SYN to the other server.
 func TestRedispatch(t *testing.T) {
+	t.Parallel()
 	l := newLab(t, true)
 	l.open(t, func(s *Service) { s.Legs, s.Balance = 1, BalanceRoundRobin })
 	l.server[0] = newHost(t) // so that echo() starts no program on the service's first server

@@ -32,6 +32,7 @@ func fill(t *testing.T, c *net.TCPConn) (n int) {
 // If a client sends data but does not read the answers, its servers stop reading as well. The plane must not
 // report them as lost.
 func TestClientDoesNotRead(t *testing.T) {
+	t.Parallel()
 	l := newLab(t, false)
 	d := l.open(t, func(s *Service) { s.Stateful, s.LagLimit = true, time.Second })
 	r := l.events(t, d)

@@ -57,6 +57,7 @@ func (h *host) tun(t *testing.T) *os.File {
 
 // The plane handles packets that arrive without an Ethernet header, as from a tunnel.
 func TestTunnel(t *testing.T) {
+	t.Parallel()
 	l := newLab(t, true)
 	d := l.open(t, nil)
 	l.echo(t)

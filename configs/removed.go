@@ -22,7 +22,7 @@ var removedKeys = map[string]string{
 var removedValues = map[string]map[string]string{
 	"virtual_ips.services.balance":       {"leastconn": "roundrobin"},
 	"virtual_ips.services.compare.mode":  {"length": "off"},
-	"virtual_ips.services.on_divergence": {"eject": "mute", "reset": "mute"},
+	"virtual_ips.services.on_divergence": {"eject": "demote", "reset": "demote"},
 }
 
 var index = regexp.MustCompile(`\[\d+\]`)

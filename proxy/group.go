@@ -20,7 +20,7 @@ type group struct {
 	state    *servers.Group
 	services []*service       // in the same order as in servers.Config; each one's servers have the group's order
 	begin    []servers.Effect // effects of servers.New, which Intercept carries out
-	record   servers.Record   // newest record of the decisions; it may not be on disk yet
+	record   servers.Decisions   // newest record of the decisions; it may not be on disk yet
 	counting tally
 	leads    bool // in a cluster: this gateway has the lease to decide about the stateful services
 }
@@ -121,10 +121,10 @@ func (p *Controller) carryOut(g *group, effects []servers.Effect) {
 			s := g.services[e.Service]
 			legs = legs || s.legs != e.Number
 			s.legs = e.Number
-		case servers.Stands:
+		case servers.ConfirmClose:
 			err = p.confirmEnd(e)
 		case servers.Write:
-			g.record = e.Record
+			g.record = e.Decisions
 			p.writeRecordsSoon()
 		case servers.Check:
 			checks := g.services[e.Service].checks
@@ -197,7 +197,7 @@ func (p *Controller) setGate(s *service, open bool) error {
 
 // confirmEnd sends the plane that a server works, so that the end of its leg also ends the client's connection.
 // The index of a server is also the index of its leg.
-func (p *Controller) confirmEnd(e servers.Stands) error {
+func (p *Controller) confirmEnd(e servers.ConfirmClose) error {
 	return p.datapath.SendCommand(datapath.ID(e.Conn), datapath.Command{Kind: datapath.PortOpen, Leg: e.Server})
 }
 
@@ -236,8 +236,8 @@ type saved struct {
 
 // readRecords decodes the records of all groups, and returns them by the names of their services. Each record
 // has the server names of its service, because the service may be in another group now.
-func readRecords(b []byte) (map[string]servers.Record, error) {
-	out := map[string]servers.Record{}
+func readRecords(b []byte) (map[string]servers.Decisions, error) {
+	out := map[string]servers.Decisions{}
 	if len(b) == 0 {
 		return out, nil
 	}
@@ -259,7 +259,7 @@ func readRecords(b []byte) (map[string]servers.Record, error) {
 
 // formerRecord returns the stored record of one of the group's services. It prefers a stateful service, because
 // the record of a stateless one may not list the stale servers.
-func (g *group) formerRecord(records map[string]servers.Record) (former servers.Record) {
+func (g *group) formerRecord(records map[string]servers.Decisions) (former servers.Decisions) {
 	for _, s := range g.services {
 		if r, ok := records[s.cfg.Name]; ok && (s.cfg.Stateful || former.Servers == nil) {
 			if former = r.Rename(s.names(), g.services[0].names()); s.cfg.Stateful {
@@ -300,7 +300,7 @@ func (p *Controller) writeRecords() error {
 			errs = append(errs, err)
 			continue
 		}
-		p.step(g, servers.Recorded{Number: numbers[i]})
+		p.step(g, servers.Stored{Number: numbers[i]})
 	}
 	return errors.Join(errs...)
 }

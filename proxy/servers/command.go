@@ -79,36 +79,36 @@ func (g *Group) carryOut(p plan, c Command) {
 	switch p {
 	case planOrder:
 		if g.concernsData(c) {
-			g.note(func(r *Record) { r.Servers[i].Order = Order(c.Action) })
+			g.note(func(d *Decisions) { d.Servers[i].Order = Order(c.Action) })
 			return
 		}
 		for v := range g.concerned(c) {
-			g.setFound(v, i, func(p *ProgramRecord) { p.Order = Order(c.Action) })
+			g.setFound(v, i, func(p *ProgramDecisions) { p.Order = Order(c.Action) })
 		}
 	case planLeave:
 		g.servers[i].leaving = Order(c.Action)
 	case planClear:
 		g.clearOrder(c)
 	case planTrust:
-		g.note(func(r *Record) { r.Servers[i].Doubtful = nil; clear(r.Frozen) })
+		g.note(func(d *Decisions) { d.Servers[i].Doubtful = nil; clear(d.Frozen) })
 	case planReturn:
 		g.joining = i
-		g.note(func(r *Record) { r.Servers[i].Missed, r.Servers[i].Services = nil, g.inSync(i).Services })
+		g.note(func(d *Decisions) { d.Servers[i].Missed, d.Servers[i].Services = nil, g.inSync(i).Services })
 		g.emit(Close{i})
 	case planPromote:
 		g.promote(i)
 	case planFreeze:
 		name := g.cfg.Services[i].Name
-		g.note(func(r *Record) { r.Frozen[name] = cmp.Or(r.Frozen[name], g.now) })
+		g.note(func(d *Decisions) { d.Frozen[name] = cmp.Or(d.Frozen[name], g.now) })
 	case planThaw:
-		g.note(func(r *Record) { delete(r.Frozen, g.cfg.Services[i].Name) })
+		g.note(func(d *Decisions) { delete(d.Frozen, g.cfg.Services[i].Name) })
 	}
 }
 
 func (g *Group) clearOrder(c Command) {
-	g.note(func(r *Record) { r.Servers[c.Target].Order = NoOrder })
+	g.note(func(d *Decisions) { d.Servers[c.Target].Order = NoOrder })
 	for v := range g.concerned(c) {
-		g.setFound(v, c.Target, func(p *ProgramRecord) { p.Waits, p.LacksUpload, p.Order = false, false, NoOrder })
+		g.setFound(v, c.Target, func(p *ProgramDecisions) { p.Waits, p.LacksUpload, p.Order = false, false, NoOrder })
 		g.services[v] = service{}
 	}
 }
@@ -136,14 +136,14 @@ func (g *Group) concerned(c Command) iter.Seq[int] {
 
 // order returns the operator's order about server i for service v.
 func (g *Group) order(v, i int) Order {
-	return cmp.Or(g.programRecord(v, i).Order, g.rec.Servers[i].Order)
+	return cmp.Or(g.programDecisions(v, i).Order, g.decided.Servers[i].Order)
 }
 
 // promote makes server i primary with the data that it has. All other servers become stale.
 func (g *Group) promote(i int) {
 	g.lastActive = i
 	g.emit(Close{i})
-	g.commit(func(r *Record) {
+	g.commit(func(r *Decisions) {
 		r.Primary = g.cfg.Servers[i]
 		for o := range r.Servers {
 			if r.Servers[o].Stale == nil {
@@ -182,13 +182,13 @@ func (g *Group) plan(c Command) (plan, error) {
 func (g *Group) replaceable(i int) bool {
 	p := g.primary()
 	if i != p {
-		return g.rec.Servers[p].Missed == nil && g.isWorking(p, time.Time{})
+		return g.decided.Servers[p].Missed == nil && g.isWorking(p, time.Time{})
 	}
 	return slices.ContainsFunc(g.allServers(), func(o int) bool { return o != i && g.canSucceed(o, time.Time{}) })
 }
 
 func (g *Group) planReady(c Command) (plan, error) {
-	r := &g.rec.Servers[c.Target]
+	r := &g.decided.Servers[c.Target]
 	switch {
 	case !g.concernsData(c):
 		return planClear, nil
@@ -266,7 +266,7 @@ func (g *Group) Cost(c Command, loads [][]Load) ([]string, error) {
 		}, nil
 	case planTrust:
 		return []string{
-			fmt.Sprintf("Server %s may become primary, although its answers differed (%s).", name, g.rec.Servers[c.Target].Doubtful.Reason),
+			fmt.Sprintf("Server %s may become primary, although its answers differed (%s).", name, g.decided.Servers[c.Target].Doubtful.Reason),
 			"Compare the data first: if they differ, acknowledged writes will be lost. This ends a freeze.",
 		}, nil
 	case planOrder:
@@ -301,7 +301,7 @@ func (g *Group) Closes(c Command, loads [][]Load) bool {
 
 // whyLacksData returns the reason why server i may lack data.
 func (g *Group) whyLacksData(i int) string {
-	if lost := cmp.Or(g.rec.Servers[i].Stale, g.rec.Servers[i].Missed); lost != nil {
+	if lost := cmp.Or(g.decided.Servers[i].Stale, g.decided.Servers[i].Missed); lost != nil {
 		return lost.Reason
 	}
 	return "it may not have everything that the primary has"
@@ -310,7 +310,7 @@ func (g *Group) whyLacksData(i int) string {
 // frozenSince returns the time since when all stateful services are frozen.
 func (g *Group) frozenSince() (since time.Time) {
 	for v := range g.statefulServices() {
-		since = later(since, g.rec.Frozen[g.cfg.Services[v].Name])
+		since = later(since, g.decided.Frozen[g.cfg.Services[v].Name])
 	}
 	return since
 }

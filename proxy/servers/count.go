@@ -28,11 +28,11 @@ func (g *Group) nextActive() int {
 func (g *Group) activeServer() int {
 	p := g.primary()
 	switch {
-	case !g.mayHaveConnections(), !g.fresh.IsZero(), g.revoked, g.stale(p), g.next != nil && g.next.Primary != g.rec.Primary:
+	case !g.mayHaveConnections(), !g.fresh.IsZero(), g.revoked, g.stale(p), g.next != nil && g.next.Primary != g.decided.Primary:
 		return None
 	case g.lastInSync(p):
 		return p
-	case g.nextActive() != g.lastActive, g.rec.Servers[p].Missed != nil, g.suspended(p):
+	case g.nextActive() != g.lastActive, g.decided.Servers[p].Missed != nil, g.suspended(p):
 		return None
 	}
 	return p
@@ -110,7 +110,7 @@ func (e Counted) apply(g *Group) {
 		g.lastActive = s // decide() then makes this server the primary
 	}
 	if s := g.counting.joining; s != None && s == g.joining && g.sum(s, e.Loads).Without == 0 && !g.suspected(s) {
-		g.commit(func(r *Record) { r.Servers[s] = g.inSync(s); clear(r.Frozen) })
+		g.commit(func(d *Decisions) { d.Servers[s] = g.inSync(s); clear(d.Frozen) })
 	}
 }
 
@@ -140,7 +140,7 @@ func (g *Group) isSameRun(v, i int) bool {
 	p := g.program(v, i)
 	isUnchanged := p.identity != "" && p.identity == p.suspect.identity && !p.replied.Before(p.suspect.since)
 	mayShareText := func(o int) bool {
-		text := g.programRecord(v, o).Identity
+		text := g.programDecisions(v, o).Identity
 		return o != i && (text == "" || text == p.identity)
 	}
 	return isUnchanged && !slices.ContainsFunc(g.allServers(), mayShareText)
@@ -162,7 +162,7 @@ func (g *Group) reportMissed(loads [][]Load) {
 // answers can have different lengths, so after catchUpTimeout it need not have sent as much.
 func (g *Group) hasCaughtUp(i int, loads [][]Load) bool {
 	l := g.sum(i, loads)
-	return g.rec.Servers[i].Missed == nil && l.Lacking+l.Missed == 0 && (l.Behind == 0 || g.now.Sub(g.countedFrom) >= catchUpTimeout)
+	return g.decided.Servers[i].Missed == nil && l.Lacking+l.Missed == 0 && (l.Behind == 0 || g.now.Sub(g.countedFrom) >= catchUpTimeout)
 }
 
 // continueReturn cancels the return of a stale server if its copy of the data is no longer up to date. It also
@@ -172,7 +172,7 @@ func (g *Group) continueReturn() {
 	if i == None {
 		return
 	}
-	valid := g.stale(i) && g.rec.Servers[i].Missed == nil
+	valid := g.stale(i) && g.decided.Servers[i].Missed == nil
 	for v := range g.statefulServices() {
 		valid = valid && g.Frozen(v)
 	}

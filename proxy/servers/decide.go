@@ -72,7 +72,7 @@ func (g *Group) settleDifferences() {
 }
 
 func (g *Group) makeDoubtful(why *Note) {
-	g.note(func(r *Record) {
+	g.note(func(r *Decisions) {
 		for i := range r.Servers {
 			if s := &r.Servers[i]; s.Name != r.Primary && s.Stale == nil && s.Doubtful == nil {
 				s.Doubtful = why
@@ -85,9 +85,9 @@ func (g *Group) makeDoubtful(why *Note) {
 // to leave. The primary must work. If both have missed data, the backup becomes stale.
 func (g *Group) mustBecomeStale(i int) bool {
 	p := g.primary()
-	lost, primary := g.whyUnreliable(i), g.rec.Servers[p].Missed
+	lost, primary := g.whyUnreliable(i), g.decided.Servers[p].Missed
 	switch {
-	case g.suspected(p), primary != nil && g.rec.Servers[i].Missed == nil:
+	case g.suspected(p), primary != nil && g.decided.Servers[i].Missed == nil:
 		return false
 	case lost == nil:
 		return g.servers[i].leaving != NoOrder && g.isWorking(p, time.Time{})
@@ -105,7 +105,7 @@ func (g *Group) makeStale(i, primary int) {
 	if lost := g.whyUnreliable(i); lost != nil {
 		why = lost.Reason
 	}
-	g.commit(func(r *Record) {
+	g.commit(func(r *Decisions) {
 		r.Primary = g.cfg.Servers[primary]
 		s := &r.Servers[i]
 		s.Stale, s.Doubtful, s.Missed, s.Order = &Note{why, g.now}, nil, nil, order
@@ -130,22 +130,22 @@ func (g *Group) lastInSync(i int) bool {
 // has these data.
 func (g *Group) keepLastServer(i int) {
 	g.servers[i].leaving = NoOrder
-	if missed := g.rec.Servers[i].Missed; missed != nil && g.isWorking(i, missed.Since) {
+	if missed := g.decided.Servers[i].Missed; missed != nil && g.isWorking(i, missed.Since) {
 		g.acceptLoss(i)
 	}
 }
 
 func (g *Group) acceptLoss(i int) {
-	g.emit(LossAccepted{i, g.rec.Servers[i].Missed.Reason})
-	g.note(func(r *Record) { r.Servers[i] = g.inSync(i) })
+	g.emit(LossAccepted{i, g.decided.Servers[i].Missed.Reason})
+	g.note(func(d *Decisions) { d.Servers[i] = g.inSync(i) })
 }
 
-// inSync returns the record of a server that counts as in sync with its current data.
-func (g *Group) inSync(i int) ServerRecord {
-	r := ServerRecord{Name: g.cfg.Servers[i], Services: map[string]ProgramRecord{}}
+// inSync returns the decisions about a server that counts as in sync with its current data.
+func (g *Group) inSync(i int) ServerDecisions {
+	r := ServerDecisions{Name: g.cfg.Servers[i], Services: map[string]ProgramDecisions{}}
 	for v, s := range g.cfg.Services {
-		p := g.programRecord(v, i)
-		if p.Identity = g.program(v, i).identity; p != (ProgramRecord{}) {
+		p := g.programDecisions(v, i)
+		if p.Identity = g.program(v, i).identity; p != (ProgramDecisions{}) {
 			r.Services[s.Name] = p
 		}
 	}
@@ -172,6 +172,6 @@ func (g *Group) findSuccessor() {
 // canSucceed reports whether a server can become primary: it is in sync and not doubtful, there is no unsolved
 // problem with it, and it has passed its checks since the given time.
 func (g *Group) canSucceed(i int, since time.Time) bool {
-	r := &g.rec.Servers[i]
+	r := &g.decided.Servers[i]
 	return r.Stale == nil && r.Doubtful == nil && g.whyUnreliable(i) == nil && !g.suspected(i) && g.isWorking(i, since)
 }

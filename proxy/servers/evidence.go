@@ -46,7 +46,7 @@ func (g *Group) revoke(i int) {
 	}
 	promoted := g.next.Primary == g.cfg.Servers[i] && g.makesStale()
 	if promoted || g.stale(i) && g.next.Servers[i].Stale == nil {
-		g.commit(func(*Record) {})
+		g.commit(func(*Decisions) {})
 		g.revoked = promoted
 	}
 }
@@ -75,10 +75,10 @@ func (e Checked) apply(g *Group) {
 // text (health.expect) than before.
 func (g *Group) identify(e Checked) {
 	g.program(e.Service, e.Server).identity = e.Identity
-	switch found := g.programRecord(e.Service, e.Server); {
+	switch found := g.programDecisions(e.Service, e.Server); {
 	case e.Identity == "" || e.Identity == found.Identity, g.stale(e.Server) && e.Server != g.joining:
 	case found.Identity == "":
-		g.setFound(e.Service, e.Server, func(p *ProgramRecord) { p.Identity = e.Identity })
+		g.setFound(e.Service, e.Server, func(p *ProgramDecisions) { p.Identity = e.Identity })
 	default:
 		g.setMissed(e.Server, fmt.Sprintf("it was restarted: health.expect captured %q, previously %q", e.Identity, found.Identity))
 	}
@@ -113,11 +113,11 @@ func (e Report) mayBeDying() bool {
 
 // setMissed records that a server lacks data. decide() then decides whether it becomes stale.
 func (g *Group) setMissed(i int, why string) {
-	if g.stale(i) && i != g.joining || g.rec.Servers[i].Missed != nil {
+	if g.stale(i) && i != g.joining || g.decided.Servers[i].Missed != nil {
 		return
 	}
 	g.revoke(i)
-	g.note(func(r *Record) { r.Servers[i].Missed = &Note{why, g.now} })
+	g.note(func(d *Decisions) { d.Servers[i].Missed = &Note{why, g.now} })
 	for o := range g.servers {
 		g.check(o)
 	}
@@ -144,7 +144,7 @@ func (g *Group) explain(v int, symptom string) string {
 func (e Compared) apply(g *Group) {
 	s, c := &g.services[e.Service], &g.cfg.Services[e.Service]
 	switch {
-	case e.Alike:
+	case e.Equal:
 		s.early = 0
 	case c.isUnverified():
 		s.ignored++
@@ -163,7 +163,7 @@ func (e Compared) apply(g *Group) {
 // barBackups makes the backups doubtful whatever the checks say, because a client has got an answer that they have
 // not given. It cancels a failover or a return that is not in force yet.
 func (g *Group) barBackups(why *Note) {
-	for i, s := range g.rec.Servers {
+	for i, s := range g.decided.Servers {
 		switch {
 		case i == g.joining:
 			g.setMissed(i, "it answered differently after the data was copied: "+why.Reason)
@@ -203,7 +203,7 @@ func (g *Group) check(i int) {
 
 func (g *Group) program(service, server int) *program { return &g.servers[server].programs[service] }
 
-func (g *Group) stale(i int) bool { return g.rec.Servers[i].Stale != nil }
+func (g *Group) stale(i int) bool { return g.decided.Servers[i].Stale != nil }
 
 // isWorking reports whether all stateful programs of a server have passed a check that began at `since` or
 // later, and have not failed one after that.
@@ -218,12 +218,12 @@ func (g *Group) isWorking(i int, since time.Time) bool {
 
 // hasData reports whether a server has all data and passes its checks.
 func (g *Group) hasData(i int) bool {
-	return !g.stale(i) && g.rec.Servers[i].Missed == nil && g.isWorking(i, time.Time{})
+	return !g.stale(i) && g.decided.Servers[i].Missed == nil && g.isWorking(i, time.Time{})
 }
 
 // whyUnreliable returns the reason why a server must not be used for clients, or nil if there is none.
 func (g *Group) whyUnreliable(i int) *Note {
-	if missed := g.rec.Servers[i].Missed; missed != nil {
+	if missed := g.decided.Servers[i].Missed; missed != nil {
 		return missed
 	}
 	for v := range g.statefulServices() {
@@ -254,7 +254,7 @@ var problemText = [...]string{
 // slow, it must not delay clients.
 func (g *Group) confirms(r report) bool {
 	p := g.program(r.Service, r.Server)
-	failed := g.programRecord(r.Service, r.Server).Down != "" || !p.failed.Before(r.at)
+	failed := g.programDecisions(r.Service, r.Server).Down != "" || !p.failed.Before(r.at)
 	switch r.Problem {
 	case HasMissed:
 		return false // settledMissed() decides about this problem
@@ -285,12 +285,12 @@ func (g *Group) settleReports() {
 
 func (g *Group) settled(r report) bool {
 	p, i := g.program(r.Service, r.Server), r.Server
-	primary := g.rec.Servers[g.primary()]
+	primary := g.decided.Servers[g.primary()]
 	since := r.at
 	if r.mayBeDying() {
 		since = since.Add(exitTime)
 	}
-	works := !p.answered.Before(since) && !g.suspected(i) && g.rec.Servers[i].Missed == nil
+	works := !p.answered.Before(since) && !g.suspected(i) && g.decided.Servers[i].Missed == nil
 	switch {
 	case g.stale(i):
 		return true
@@ -302,7 +302,7 @@ func (g *Group) settled(r report) bool {
 		// A slow backup may stay if the primary lacks data.
 		return i == g.primary() && !p.replied.Before(r.at) || i != g.primary() && primary.Missed != nil
 	case works && r.Problem != IsSilent:
-		g.emit(Stands{r.Service, i, r.Conn})
+		g.emit(ConfirmClose{r.Service, i, r.Conn})
 	}
 	return works
 }
@@ -323,5 +323,5 @@ func (g *Group) settledMissed(r report, works bool) bool {
 	if works {
 		g.setBackupsMissed(why)
 	}
-	return works || g.rec.Servers[r.Server].Missed != nil
+	return works || g.decided.Servers[r.Server].Missed != nil
 }

@@ -8,30 +8,30 @@ import "slices"
 type doubtState uint8
 
 const (
-	noDoubt      doubtState = iota // the newest record has no doubtful server
-	doubtWritten                   // it has one, but the disk may have a record without
-	doubtOnDisk                    // the record on disk has one, and so have all later records
+	noDoubt      doubtState = iota // the newest decisions have no doubtful server
+	doubtWritten                   // they have one, but the disk may have a version without
+	doubtOnDisk                    // the decisions on disk have one, and so have all later versions
 )
 
-// doubtRecord follows a doubt on its way to the disk.
-type doubtRecord struct {
+// doubtProgress follows a doubt on its way to the disk.
+type doubtProgress struct {
 	state  doubtState
-	number uint64 // with doubtWritten: number of the first record that has the doubt
+	number uint64 // with doubtWritten: number of the first version that has the doubt
 }
 
-func (r *Record) hasDoubt() bool {
-	return slices.ContainsFunc(r.Servers, func(s ServerRecord) bool { return s.Doubtful != nil && s.Name != r.Primary })
+func (r *Decisions) hasDoubt() bool {
+	return slices.ContainsFunc(r.Servers, func(s ServerDecisions) bool { return s.Doubtful != nil && s.Name != r.Primary })
 }
 
-// loadedDoubt returns the state for a record that comes from the disk.
-func loadedDoubt(r *Record) doubtRecord {
+// loadedDoubt returns the state for decisions that come from the disk.
+func loadedDoubt(r *Decisions) doubtProgress {
 	if r.hasDoubt() {
-		return doubtRecord{state: doubtOnDisk}
+		return doubtProgress{state: doubtOnDisk}
 	}
-	return doubtRecord{state: noDoubt}
+	return doubtProgress{state: noDoubt}
 }
 
-func (d *doubtRecord) noteWrite(r *Record) {
+func (d *doubtProgress) noteWrite(r *Decisions) {
 	switch {
 	case !r.hasDoubt():
 		d.state = noDoubt
@@ -40,7 +40,7 @@ func (d *doubtRecord) noteWrite(r *Record) {
 	}
 }
 
-func (d *doubtRecord) noteRecorded(number uint64) {
+func (d *doubtProgress) noteStored(number uint64) {
 	if d.state == doubtWritten && number >= d.number {
 		d.state = doubtOnDisk
 	}

@@ -77,7 +77,7 @@ func (g *Group) primaryProblem(names []string) (Protection, bool) {
 	i := g.primary()
 	lost := g.whyUnreliable(i)
 	if g.stale(i) {
-		lost = g.rec.Servers[i].Stale
+		lost = g.decided.Servers[i].Stale
 	}
 	switch {
 	case lost == nil:
@@ -86,7 +86,7 @@ func (g *Group) primaryProblem(names []string) (Protection, bool) {
 		return Protection{Out: true, Reason: fmt.Sprintf("%s is taking over from %s (%s)", names[g.successor], names[i], lost.Reason), Help: "wait"}, true
 	}
 	why := fmt.Sprintf("clients wait: primary %s cannot answer (%s)", names[i], lost.Reason)
-	for o, r := range g.rec.Servers {
+	for o, r := range g.decided.Servers {
 		if r.Doubtful != nil {
 			return Protection{Out: true, Reason: fmt.Sprintf("%s, and %s has answered differently (%s)", why, names[o], r.Doubtful.Reason), Help: fmt.Sprintf("check the data of %s; sttcp server ready %[1]s --yes makes it primary", names[o])}, true
 		}
@@ -129,7 +129,7 @@ func (g *Group) remedy(v, i int, st State) string {
 		copyData = freeze + "; " + copyData
 	}
 	switch {
-	case g.programRecord(v, i).LacksUpload:
+	case g.programDecisions(v, i).LacksUpload:
 		return fmt.Sprintf("copy the uploaded files to %s; %s", server, ready)
 	case reason == refusesTLS, reason == refusesLogin:
 		return agree + "; then " + copyData
@@ -137,7 +137,7 @@ func (g *Group) remedy(v, i int, st State) string {
 		return copyData + ". " + contention
 	case st == Stale:
 		return copyData
-	case g.programRecord(v, i).Down != "":
+	case g.programDecisions(v, i).Down != "":
 		return "repair " + server
 	case st == Doubtful:
 		return fmt.Sprintf("compare the data of %s with the primary's. If they differ: %s --yes. If they are the same: sttcp server ready %[1]s --yes. For text that may differ: compare.mask", server, copyData)
@@ -152,7 +152,7 @@ func (g *Group) disagreement(v int, now time.Time) Protection {
 	case g.disagrees(v):
 		return Protection{Reason: neverAgree, Help: agree}
 	case s.differs != nil && now.Sub(s.differs.Since) < differenceLimit:
-		return Protection{Reason: fmt.Sprintf("the servers' answers differed at %s: %s", s.differs.Since.Format(time.TimeOnly), s.differs.Reason), Help: "make the servers answer alike; for text that may differ: compare.mask"}
+		return Protection{Reason: fmt.Sprintf("the servers' answers differed at %s: %s", s.differs.Since.Format(time.TimeOnly), s.differs.Reason), Help: "make the servers give equal answers; for text that may differ: compare.mask"}
 	case g.cfg.Services[v].isUnverified():
 		return g.unverified(v)
 	}
@@ -162,7 +162,7 @@ func (g *Group) disagreement(v int, now time.Time) Protection {
 // unverified returns what the operator risks with on_divergence: ignore or compare.mode: off.
 func (g *Group) unverified(v int) Protection {
 	c, ignored := &g.cfg.Services[v], g.services[v].ignored
-	setting, remedy, risk := "on_divergence: ignore", "on_divergence: mute", "a failover ends connections whose answers differ"
+	setting, remedy, risk := "on_divergence: ignore", "on_divergence: demote", "a failover ends connections whose answers differ"
 	if c.Uncompared {
 		setting, remedy, risk = "compare.mode: off", "compare.mode: exact", "a failover can give a client a mixture of two answers"
 	}

@@ -68,8 +68,8 @@ func (w *world) recover() {
 			return
 		}
 	}
-	r := w.group.rec
-	doubtful := slices.ContainsFunc(r.Servers, func(s ServerRecord) bool { return s.Doubtful != nil })
+	r := w.group.decided
+	doubtful := slices.ContainsFunc(r.Servers, func(s ServerDecisions) bool { return s.Doubtful != nil })
 	if w.active[0] == None && !(doubtful && r.server(r.Primary).Missed != nil) {
 		w.fail("no server is active at the end")
 	}

@@ -115,7 +115,7 @@ func (g *Group) mode(v, i int) Mode {
 		return g.statelessMode(v, i)
 	case g.stale(i) && i != g.joining:
 		return Out
-	case g.programRecord(v, i).Down != "":
+	case g.programDecisions(v, i).Down != "":
 		return Failing
 	}
 	return Full
@@ -137,7 +137,7 @@ func (g *Group) disagrees(v int) bool {
 
 // Frozen reports whether an operator has frozen a service.
 func (g *Group) Frozen(v int) bool {
-	_, ok := g.rec.Frozen[g.cfg.Services[v].Name]
+	_, ok := g.decided.Frozen[g.cfg.Services[v].Name]
 	return ok
 }
 
@@ -154,7 +154,7 @@ func (g *Group) emitStatus(v int) {
 
 // status returns the state of a server as operators see it, without Since.
 func (g *Group) status(v, i int) Status {
-	r, p := &g.rec.Servers[i], g.programRecord(v, i)
+	r, p := &g.decided.Servers[i], g.programDecisions(v, i)
 	if g.cfg.Services[v].Stateful {
 		switch {
 		case r.Stale != nil:

@@ -46,12 +46,12 @@ type world struct {
 	inbox   []Event
 	checks  []Check
 	counts  []Count
-	writes  []Record
+	writes  []Decisions
 	closing int
 
 	forced   bool   // an operator has promoted a server
-	trusted  uint64 // number of the record in which an operator has last cleared a doubt
-	disk     Record
+	trusted  uint64 // number of the version in which an operator has last cleared a doubt
+	disk     Decisions
 	diskUsed bool
 }
 
@@ -346,11 +346,11 @@ func (w *world) suspend(s int) {
 
 // excuse removes writes from `confirmed` that no gateway could save, because every server that was in sync has lost them.
 func (w *world) excuse() {
-	records := append([]Record{w.disk}, w.writes...)
+	versions := append([]Decisions{w.disk}, w.writes...)
 	if w.group != nil {
-		records = append(records, w.group.rec)
+		versions = append(versions, w.group.decided)
 	}
-	for _, r := range records {
+	for _, r := range versions {
 		p := slices.Index(w.cfg.Servers, r.Primary)
 		b := 1 - p
 		switch primary, backup := &w.hosts[p], &w.hosts[b]; {
@@ -431,7 +431,7 @@ func (w *world) startProcess(active string) {
 	clear(w.reported)
 	w.group, effects = New(w.cfg, w.disk, Start{Plane: fmt.Sprint("p", w.planes), Active: active}, w.now)
 	if !w.diskUsed {
-		w.disk = w.group.Record() // the checks of this test need the servers' names
+		w.disk = w.group.Decisions() // the checks of this test need the servers' names
 		w.diskUsed = true
 	}
 	w.carryOut(effects)
@@ -517,7 +517,7 @@ func (w *world) process() bool {
 	case Disconnected: // the process notices the exit, even if the program already runs again
 		w.hosts[e.Server].noticed = w.hosts[e.Server].noticed || w.smart && e.Service == 1
 	}
-	backup := w.group.rec.Servers[1-w.group.primary()]
+	backup := w.group.decided.Servers[1-w.group.primary()]
 	wasTrusted := backup.Doubtful == nil && backup.Stale == nil // otherwise only an operator can have promoted it
 	effects := w.group.Step(w.now, ev)
 	if e, ok := ev.(Compared); ok && e.Delivered && wasTrusted {
@@ -544,7 +544,7 @@ func (w *world) checkBarred() {
 func describe(x any) string {
 	text := fmt.Sprintf("%T%+v", x, x)
 	if e, ok := x.(Write); ok {
-		b, err := e.Record.Encode()
+		b, err := e.Decisions.Encode()
 		text = fmt.Sprintf("Write %s %v", b, err)
 	}
 	return strings.TrimPrefix(text, "servers.")
@@ -564,7 +564,7 @@ func (w *world) carryOut(effects []Effect) {
 		w.checkActive()
 		w.checkGate()
 	}
-	w.checkRecord()
+	w.checkDecisions()
 }
 
 func (w *world) do(e Effect) {
@@ -581,12 +581,12 @@ func (w *world) do(e Effect) {
 	case Gate:
 		w.open[e.Service] = e.Open
 	case Write:
-		w.writes = append(w.writes, e.Record)
+		w.writes = append(w.writes, e.Decisions)
 	case Check:
 		w.checks = append(w.checks, e)
 	case Count:
 		w.counts = append(w.counts, e)
-	case Stands:
+	case ConfirmClose:
 		if c := int(e.Conn.Slot); w.clients[c].open && !w.clients[c].legs[e.Server].on {
 			w.end(c)
 		}
@@ -630,18 +630,18 @@ func (w *world) checkActive() {
 	}
 }
 
-// checkGate fails if a gate is open although a crash could leave a record that trusts the backup.
+// checkGate fails if a gate is open although a crash could leave decisions that trust the backup.
 func (w *world) checkGate() {
-	for _, r := range append([]Record{w.disk}, w.writes...) {
+	for _, r := range append([]Decisions{w.disk}, w.writes...) {
 		if (w.open[0] || w.open[1]) && !r.hasDoubt() {
-			w.fail("a gate is open, but record %d has no doubt", r.Number)
+			w.fail("a gate is open, but version %d has no doubt", r.Number)
 		}
 	}
 }
 
-func (w *world) checkRecord() {
+func (w *world) checkDecisions() {
 	r := w.disk
-	if !slices.ContainsFunc(r.Servers, func(s ServerRecord) bool { return s.Stale == nil }) {
+	if !slices.ContainsFunc(r.Servers, func(s ServerDecisions) bool { return s.Stale == nil }) {
 		w.fail("all servers are stale")
 	}
 	if r.server(r.Primary).Stale != nil {
@@ -667,7 +667,7 @@ func (w *world) write() bool {
 	} else if _, err := Decode(b); err != nil {
 		w.fail("%v", err)
 	}
-	w.inbox = append(w.inbox, Recorded{w.disk.Number})
+	w.inbox = append(w.inbox, Stored{w.disk.Number})
 	return true
 }
 
@@ -794,7 +794,7 @@ func (w *world) command(c Command) bool {
 	p, _ := w.group.plan(c)
 	effects, err := w.group.Do(w.now, c)
 	if p == planTrust && err == nil {
-		w.trusted = w.group.rec.Number
+		w.trusted = w.group.decided.Number
 	}
 	if p == planPromote && err == nil {
 		w.forced = true

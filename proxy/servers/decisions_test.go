@@ -7,13 +7,13 @@ import (
 	"time"
 )
 
-func TestRecord(t *testing.T) {
+func TestDecisions(t *testing.T) {
 	at := time.Date(2026, 12, 20, 12, 0, 0, 5, time.UTC)
-	r := Record{
+	r := Decisions{
 		Ballot: 3, Number: 9, Plane: "p1", Primary: "s2",
-		Servers: []ServerRecord{
+		Servers: []ServerDecisions{
 			{Name: "s1", Order: Drain, Stale: &Note{"it does not answer", at}},
-			{Name: "s2", Doubtful: &Note{`line "7"`, at}, Missed: &Note{"restart", at}, Services: map[string]ProgramRecord{"db": {Down: "time-out", Waits: true, Identity: "aa"}}},
+			{Name: "s2", Doubtful: &Note{`line "7"`, at}, Missed: &Note{"restart", at}, Services: map[string]ProgramDecisions{"db": {Down: "time-out", Waits: true, Identity: "aa"}}},
 		},
 		Frozen: map[string]time.Time{"db": at},
 	}
@@ -35,16 +35,16 @@ func TestRecord(t *testing.T) {
 		"server twice":    strings.Replace(good, `"name":"s1"`, `"name":"s2"`, 1),
 		"no server":       `{"epoch":0,"number":0,"primary":"","servers":null}`,
 	} {
-		if _, err := Decode([]byte(bad)); err == nil || !strings.HasPrefix(err.Error(), "decode record of servers: ") {
+		if _, err := Decode([]byte(bad)); err == nil || !strings.HasPrefix(err.Error(), "decode decisions about servers: ") {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
 }
 
-// TestOtherServers checks a record from another configuration: new servers are stale, and the primary must be configured.
+// TestOtherServers checks decisions from another configuration: new servers are stale, and the primary must be configured.
 func TestOtherServers(t *testing.T) {
 	now := time.Unix(1e9, 0)
-	rec := Record{Primary: "s1", Servers: []ServerRecord{{Name: "s1"}, {Name: "s2", Stale: &Note{"lag", now}}}}
+	decided := Decisions{Primary: "s1", Servers: []ServerDecisions{{Name: "s1"}, {Name: "s2", Stale: &Note{"lag", now}}}}
 	for _, c := range []struct {
 		servers  []string
 		stateful bool
@@ -58,7 +58,7 @@ func TestOtherServers(t *testing.T) {
 		{[]string{"s3", "s4"}, true, "s3", []bool{true, true}}, // one of them may be s2 with another name
 		{[]string{"s1", "s3"}, false, "s1", []bool{false, false}},
 	} {
-		got := rec.adaptTo(&Config{Servers: c.servers, Services: []Service{{Name: "db", Stateful: c.stateful}}}, now)
+		got := decided.adaptTo(&Config{Servers: c.servers, Services: []Service{{Name: "db", Stateful: c.stateful}}}, now)
 		if got.Primary != c.primary || (got.Servers[0].Stale != nil) != c.stale[0] || (got.Servers[1].Stale != nil) != c.stale[1] {
 			t.Errorf("%v: %+v", c.servers, got)
 		}

@@ -19,7 +19,7 @@ import (
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/rig/content"
-	"sttcp/proxy"
+	"sttcp/proxy/status"
 )
 
 // serverFault is a fault of a server's program. The client's lines tell the server what to do, see package
@@ -376,14 +376,14 @@ func (f *faultCase) leave(c *rig.Conn) error {
 }
 
 // status returns the status of the case's service.
-func (f *faultCase) status(ctx context.Context) (proxy.ServiceStatus, error) {
+func (f *faultCase) status(ctx context.Context) (status.Service, error) {
 	st, err := f.gw.Admin.Status(ctx)
 	for _, s := range st.Services {
 		if err == nil && s.Name == f.title() {
 			return s, nil
 		}
 	}
-	return proxy.ServiceStatus{}, errors.Join(err, errors.New("the service is not there"))
+	return status.Service{}, errors.Join(err, errors.New("the service is not there"))
 }
 
 // said returns the gateway's log lines about the service.

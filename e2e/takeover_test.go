@@ -18,7 +18,7 @@ import (
 	"sttcp/cmd/admin"
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
-	"sttcp/proxy"
+	"sttcp/proxy/status"
 )
 
 const (
@@ -379,10 +379,10 @@ func (d *duo) switchover() (undo func() error, err error) {
 
 // isolateServer isolates the primary server.
 func (d *duo) isolateServer() (undo func() error, err error) {
-	var primary proxy.ServerStatus
+	var primary status.Server
 	err = d.gw.Until(d.ctx, "the status", func(st admin.Status) error {
 		// After the last outage, some connections may have another primary than the others.
-		primary = slices.MaxFunc(st.Servers, func(a, b proxy.ServerStatus) int { return cmp.Compare(a.Primaries, b.Primaries) })
+		primary = slices.MaxFunc(st.Servers, func(a, b status.Server) int { return cmp.Compare(a.Primaries, b.Primaries) })
 		return nil
 	})
 	if err != nil {

@@ -17,7 +17,7 @@ import (
 	"sttcp/e2e/lab"
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
-	"sttcp/proxy"
+	"sttcp/proxy/status"
 )
 
 // world is the environment of a scenario: a client behind a router, a gateway, and two servers.
@@ -126,7 +126,7 @@ func (w *world) dial(to netip.Addr, port int) *rig.Conn {
 }
 
 // service returns the status of a service.
-func (w *world) service(name string) proxy.ServiceStatus {
+func (w *world) service(name string) status.Service {
 	w.Helper()
 	st, err := w.gw.Admin.Status(w.ctx)
 	w.no(err)
@@ -136,7 +136,7 @@ func (w *world) service(name string) proxy.ServiceStatus {
 		}
 	}
 	w.Fatalf("the gateway has no service %s", name)
-	return proxy.ServiceStatus{}
+	return status.Service{}
 }
 
 // checkLeft waits until the gateway has no connections.

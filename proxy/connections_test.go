@@ -12,6 +12,7 @@ import (
 	"sttcp/e2e/lab/labtest"
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/servers"
+	"sttcp/proxy/status"
 )
 
 // TestUnprotected checks the reasons why a connection would not survive the loss of a server.
@@ -29,7 +30,7 @@ func TestUnprotected(t *testing.T) {
 	k.connections[0].Differs = true
 	check("the servers' answers differ")
 	k.connections[0].Differs = false
-	p.step(p.services[0].group, servers.Health{Service: p.services[0].index, Server: 1, Reason: "health check failed"})
+	p.report(p.services[0].group, servers.Health{Service: p.services[0].Index, Server: 1, Reason: "health check failed"})
 	check("s2 is down: health check failed")
 	leg := &k.connections[0].Legs[1]
 	leg.Up, leg.Lost = false, datapath.LostSilent
@@ -54,7 +55,7 @@ func TestUnansweredIsNoted(t *testing.T) {
 	for l := range c.Legs {
 		c.Legs[l].Sent = 0
 	}
-	notes := func() string { return strings.Join(p.Notes(), "\n") }
+	notes := func() string { return strings.Join(notesOf(p), "\n") }
 	if !strings.Contains(notes(), "have not answered 1 new connections") {
 		t.Errorf("notes: %s", notes())
 	}
@@ -62,13 +63,15 @@ func TestUnansweredIsNoted(t *testing.T) {
 	if got := notes(); strings.Contains(got, "source: vip") || !strings.Contains(got, "from 10.9.0.100. If they run, their firewall") {
 		t.Errorf("with source: vip, notes: %s", got)
 	}
-	p.services[0].cfg.Source = configs.SourceClient
+	p.services[0].Config.Source = configs.SourceClient
 	if got := notes(); !strings.Contains(got, "must return through this gateway") {
 		t.Errorf("with source: client, notes: %s", got)
 	}
 	var log strings.Builder
+	p.catchUp()
+	logHandshakes := p.handshakeLogger()
 	p.log = slog.New(slog.NewTextHandler(&log, nil))
-	if err := errors.Join(p.logHandshakes(), p.logHandshakes()); err != nil || strings.Count(log.String(), "have not answered") != 1 {
+	if err := errors.Join(logHandshakes(), logHandshakes()); err != nil || strings.Count(log.String(), "have not answered") != 1 {
 		t.Errorf("%v; want one line in the log: %s", err, &log)
 	}
 	c.Legs[0].Sent = 1 // a server has answered, but the client has not completed the handshake
@@ -92,7 +95,7 @@ func TestKillConnection(t *testing.T) {
 	other := k.connections[0]
 	other.Slot++
 	k.connections = append(k.connections, other)
-	if err := p.Kill(t.Context(), []uint64{connID(other.ID)}); err != nil {
+	if err := p.Kill(t.Context(), []uint64{status.ConnectionID(other.ID)}); err != nil {
 		t.Fatal(err)
 	}
 	if len(k.connections) != 1 || k.connections[0].ID == other.ID {

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"sttcp/configs"
 	"sttcp/proxy/compare"
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/servers"
@@ -48,7 +49,7 @@ func TestOrders(t *testing.T) {
 	order(servers.MaintServer, "web/s1", nil)
 	order(servers.DrainServer, "m2", nil)
 	web := p.services[0]
-	if k.servers[web.servers[0].id] != datapath.ServerOut || k.active[web.id] != web.servers[1].id {
+	if k.servers[web.Servers[0].ID] != datapath.ServerOut || k.active[web.ID] != web.Servers[1].ID {
 		t.Errorf("the kernel knows %v, active %v", k.servers, k.active)
 	}
 	if got := kinds(k.events()); !reflect.DeepEqual(got, []datapath.CommandKind{datapath.Recheck}) {
@@ -66,7 +67,7 @@ func TestOrders(t *testing.T) {
 	if n := p.Services()[0]; n.ProtectedConnections != 0 {
 		t.Error("a connection counts as protected though the answers differ")
 	}
-	if notes := strings.Join(p.Notes(), "\n"); !strings.Contains(notes, "web: 1 open connections would not survive") {
+	if notes := strings.Join(notesOf(p), "\n"); !strings.Contains(notes, "web: 1 open connections would not survive") {
 		t.Errorf("notes: %s", notes)
 	}
 	order(servers.MaintServer, "web/s1", servers.ErrUnconfirmed)
@@ -82,35 +83,36 @@ func TestOrders(t *testing.T) {
 	if got, want := summary(after), "web/s1 in maintenance 1/1, web/s2 up 1/0, mail/s1 up 0/0, mail/m2 drained 0/0, db/d1 up 0/0, db/d2 up 0/0"; got != want {
 		t.Errorf("servers of the next process: %s, want %s", got, want)
 	}
-	if k.active[web.id] != web.servers[1].id || !reflect.DeepEqual(after.services[0].servers, web.servers) {
-		t.Errorf("the kernel's active server is %d", k.active[web.id])
+	if k.active[web.ID] != web.Servers[1].ID || !reflect.DeepEqual(after.services[0].Servers, web.Servers) {
+		t.Errorf("the kernel's active server is %d", k.active[web.ID])
 	}
 }
 
-// TestRecordOfAnotherGateway checks that a server whose health checks fail only at the active gateway is up at a standby.
-func TestRecordOfAnotherGateway(t *testing.T) {
+// TestDecisionsOfAnotherGateway checks that a server whose health checks fail only at the active gateway is up at a standby.
+func TestDecisionsOfAnotherGateway(t *testing.T) {
 	p, _ := newFake(t, t.TempDir())
 	defer p.finish(t)
 	web := p.services[0]
-	p.step(web.group, servers.Health{Service: web.index, Server: 0, Reason: "no answer"})
-	record, err := p.Record(web.vip.Name)
-	if err = errors.Join(err, p.SetStandby(web.vip.Name, true), p.ApplyRecord(web.vip.Name, record)); err != nil {
+	p.report(web.group, servers.Health{Service: web.Index, Server: 0, Reason: "no answer"})
+	p.catchUp()
+	decisions := p.Decisions(web.vip.name)
+	if err := errors.Join(p.SetStandby(web.vip.name, true), p.ApplyDecisions(web.vip.name, decisions)); err != nil {
 		t.Fatal(err)
 	}
-	if got := p.Servers()[0]; !strings.Contains(string(record), "no answer") || got.State != "up" {
-		t.Errorf("the server is %s after the record %s", got.State, record)
+	if got := p.Servers()[0]; !strings.Contains(string(decisions), "no answer") || got.State != "up" {
+		t.Errorf("the server is %s after the decisions %s", got.State, decisions)
 	}
 }
 
-// TestStandbyWritesRecord checks that a standby stores the active gateway's record. It needs the record if it
+// TestStandbyWritesDecisions checks that a standby stores the active gateway's decisions. It needs them if it
 // runs without the cluster later.
-func TestStandbyWritesRecord(t *testing.T) {
+func TestStandbyWritesDecisions(t *testing.T) {
 	p, _ := newFake(t, t.TempDir())
 	defer p.finish(t)
-	p.clustered, p.groups = true, p.groups[2:] // only the stateful service
+	p.cfg.Cluster, p.vips["front"].groups = &configs.Cluster{}, p.groups[2:] // only the stateful service
 	<-p.unsaved
-	record, err := p.Record("front")
-	if err = errors.Join(err, p.SetStandby("front", true), p.ApplyRecord("front", record)); err != nil || len(p.unsaved) == 0 {
+	err := errors.Join(p.SetStandby("front", true), p.ApplyDecisions("front", p.Decisions("front")))
+	if err != nil || len(p.unsaved) == 0 {
 		t.Errorf("no write was requested: %v", err)
 	}
 }
@@ -121,11 +123,11 @@ func TestStateful(t *testing.T) {
 	p, k := newFake(t, t.TempDir())
 	defer p.finish(t)
 	db := p.services[2]
-	answer := func() { // sends successful health checks, and writes records to disk
-		for i := range db.servers {
-			p.step(db.group, servers.Checked{Service: db.index, Server: i, Began: time.Now(), Result: servers.Answered})
+	answer := func() { // sends successful health checks, and writes decisions to disk
+		for i := range db.Servers {
+			p.report(db.group, servers.Checked{Service: db.Index, Server: i, Began: time.Now(), Result: servers.Answered})
 		}
-		if err := p.writeRecords(); err != nil {
+		if err := p.writeDecisions(); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -138,15 +140,11 @@ func TestStateful(t *testing.T) {
 			answer()
 		}
 	}
-	state := func(i int) servers.State {
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		return db.status(i).State
-	}
-	if k.Active(db.id) != datapath.NoServer {
+	state := func(i int) servers.State { return p.snapshot()[2].States[i].State }
+	if k.Active(db.ID) != datapath.NoServer {
 		t.Error("a server is active before the disk knows that connections may be open")
 	}
-	settle("the first server is active", func() bool { return k.Active(db.id) == db.servers[0].id })
+	settle("the first server is active", func() bool { return k.Active(db.ID) == db.Servers[0].ID })
 
 	if _, err := p.Order(t.Context(), servers.DrainServer, "d1", false); !errors.Is(err, servers.ErrUnconfirmed) || !strings.Contains(err.Error(), "will be stale") {
 		t.Errorf("drain without a confirmation: %v", err)
@@ -159,14 +157,14 @@ func TestStateful(t *testing.T) {
 		}
 		done <- err
 	}()
-	settle("the other server is active", func() bool { return k.Active(db.id) == db.servers[1].id })
-	if err := <-done; err != nil || k.servers[db.servers[0].id] != datapath.ServerOut {
+	settle("the other server is active", func() bool { return k.Active(db.ID) == db.Servers[1].ID })
+	if err := <-done; err != nil || k.servers[db.Servers[0].ID] != datapath.ServerOut {
 		t.Errorf("drain: %v", err)
 	}
 	if _, err := p.Order(t.Context(), servers.ReadyServer, "d1", false); !errors.Is(err, servers.ErrNotReady) {
 		t.Errorf("ready without a copy of the data: %v", err)
 	}
-	if _, err := p.Order(t.Context(), servers.FreezeService, "db", false); err != nil || !k.frozen[db.id] {
+	if _, err := p.Order(t.Context(), servers.FreezeService, "db", false); err != nil || !k.frozen[db.ID] {
 		t.Errorf("freeze: %v", err)
 	}
 	go func() {
@@ -174,7 +172,7 @@ func TestStateful(t *testing.T) {
 		done <- err
 	}()
 	settle("the server is back", func() bool { return state(0) == servers.Up })
-	if err := <-done; err != nil || k.frozen[db.id] {
+	if err := <-done; err != nil || k.frozen[db.ID] {
 		t.Errorf("ready: %v", err)
 	}
 }
@@ -182,19 +180,19 @@ func TestStateful(t *testing.T) {
 // answer passes a view with each server's first answer to the process, as the plane does.
 func answer(p *Controller, service int, state compare.State, a, b string) {
 	const first = 100
-	v := datapath.View{ID: datapath.ID{Slot: 7, Generation: 3}, Service: p.services[service].id}
+	v := datapath.View{ID: datapath.ID{Slot: 7, Generation: 3}, Service: p.services[service].ID}
 	v.View = compare.View{FirstAnswer: first, Same: first, Seq: first, Cursor: [2]uint32{first, first}, Proving: true}
 	v.From, v.FirstRequest, v.Data = compare.Client, first, []byte("GET / HTTP/1.1\r\n\r\n")
-	p.answers.View(&v)
+	p.observer.View(&v)
 	v.Delivered, v.Releasable = first+uint32(len(a)), first+uint32(len(a))
 	for leg, text := range []string{a, b} {
 		v.From, v.Data, v.Cursor[leg] = leg, []byte(text), first+uint32(len(text))
 		if leg == 1 {
 			v.State, v.Proving = state, state != compare.Diverged
 		}
-		p.answers.View(&v)
+		p.observer.View(&v)
 	}
-	p.answers.Flush()
+	p.observer.Flush()
 }
 
 func TestAnswers(t *testing.T) {
@@ -206,10 +204,6 @@ func TestAnswers(t *testing.T) {
 	if end := 100 + uint32(len(text)-len("a")); len(k.verdicts) != 1 || k.verdicts[0].State != compare.Equal || k.verdicts[0].At != [2]uint32{end, end} {
 		t.Errorf("a masked difference: the plane was told %+v", k.verdicts)
 	}
-	p.answers.Ended(datapath.Ended{Connection: k.connections[0]})
-	if len(p.answers.proofs) != 0 || p.answers.budget.Free != copyMemory {
-		t.Errorf("%d proofs and %d bytes are kept of connections that have ended", len(p.answers.proofs), copyMemory-p.answers.budget.Free)
-	}
 }
 
 // TestOneLeg checks that a service gets one leg after an answer that looks like TLS or SSH, and that other
@@ -220,36 +214,13 @@ func TestOneLeg(t *testing.T) {
 		web := p.services[0]
 		answer(p, 0, compare.Equal, text, text)
 		for range 5 {
-			p.answers.Lost(datapath.Lost{ID: k.connections[0].ID, Service: web.id, Leg: 1, Server: web.servers[1].id, Why: datapath.LostEnded})
+			p.observer.Lost(datapath.Lost{ID: k.connections[0].ID, Service: web.ID, Leg: 1, Server: web.Servers[1].ID, Why: datapath.LostEnded})
 		}
-		if web.legs != want || strings.Count(fmt.Sprint(p.Notes()), "service web") != 2-want {
-			t.Errorf("%q: %d legs, want %d; notes %q", text, web.legs, want, p.Notes())
+		p.catchUp()
+		if web.legs != want || strings.Count(fmt.Sprint(notesOf(p)), "service web") != 2-want {
+			t.Errorf("%q: %d legs, want %d; notes %q", text, web.legs, want, notesOf(p))
 		}
 		p.finish(t)
-	}
-}
-
-func TestChallenge(t *testing.T) {
-	for answer, want := range map[string]bool{
-		"R\x00\x00\x00\x0c\x00\x00\x00\x05salt": true,  // PostgreSQL's message AuthenticationMD5Password
-		"R\x00\x00\x00\x0c\x00\x00\x00\x0br=12": true,  // PostgreSQL's message AuthenticationSASLContinue
-		"R\x00\x00\x00\x08\x00\x00\x00\x00S":    false, // PostgreSQL's message AuthenticationOk
-		"R\x00\x00\x00\x08\x00\x00\x00\x03":     false, // PostgreSQL's message AuthenticationCleartextPassword
-		"RTSP/1.0 200 OK\r\n":                   false,
-		"R":                                     false,
-	} {
-		if got := isChallenge([]byte(answer)); got != want {
-			t.Errorf("isChallenge(%q) = %v, want %v", answer, got, want)
-		}
-	}
-}
-
-// With compare.mode off, the plane needs no verdict. The difference still counts.
-func TestAnswersNotCompared(t *testing.T) {
-	p, k := newFake(t, t.TempDir())
-	answer(p, 1, compare.Diverged, "x", "y")
-	if len(k.verdicts) != 0 || !p.answers.proofs[7].differed {
-		t.Errorf("the plane was told %+v; the difference was reported: %v", k.verdicts, p.answers.proofs[7].differed)
 	}
 }
 
@@ -259,20 +230,16 @@ func TestCheckPort(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
 	at := netip.MustParseAddrPort(l.Addr().String())
 	check := func(want ...datapath.CommandKind) {
 		t.Helper()
-		p.answers.CheckPort(datapath.PortCheck{Addr: at, Leg: 1})
-		p.answers.CheckPort(datapath.PortCheck{Addr: at, Leg: 1})
+		p.observer.CheckPort(datapath.PortCheck{Addr: at, Leg: 1})
+		p.observer.CheckPort(datapath.PortCheck{Addr: at, Leg: 1})
 		var got []told
-		for deadline := time.Now().Add(10 * time.Second); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
+		for len(got) < len(want) && sleep(ctx, time.Millisecond) {
 			got = append(got, k.events()...)
-			p.answers.ports.mu.Lock()
-			running := len(p.answers.ports.waiting)
-			p.answers.ports.mu.Unlock()
-			if running == 0 && len(got) >= len(want) {
-				break
-			}
 		}
 		if !slices.Equal(kinds(got), want) || len(got) > 0 && got[0].Leg != 1 {
 			t.Errorf("the plane was told %+v, want %v", got, want)
@@ -293,7 +260,7 @@ func TestNamesOfOneMachine(t *testing.T) {
 	if web.group != db.group {
 		t.Fatal("the services do not share their servers")
 	}
-	if err := p.writeRecords(); err != nil {
+	if err := p.writeDecisions(); err != nil {
 		t.Fatal(err)
 	}
 	for _, name := range []string{"web/s1", "db/s1", "d1"} {
@@ -310,31 +277,31 @@ func TestNamesOfOneMachine(t *testing.T) {
 	if _, err := p.Order(t.Context(), servers.ReadyServer, "web/s1", false); err != nil {
 		t.Error(err)
 	}
-	for _, n := range p.Notes() {
+	for _, n := range notesOf(p) {
 		if strings.HasPrefix(n, "service db") && strings.Contains(n, "s1") {
 			t.Error(n)
 		}
 	}
 }
 
-// A switchover can end the lease while a record is on its way to the voters. That is no error.
+// A switchover can end the lease while decisions are on their way to the voters. That is no error.
 func TestLeaseEndsDuringWrite(t *testing.T) {
 	p, _ := newFake(t, t.TempDir())
 	ends := false
-	p.SetCluster(func(context.Context, string, []byte) error {
+	p.SetCluster(Cluster{Store: func(context.Context, string, []byte) error {
 		if ends {
 			return errors.Join(errors.New("no lease"), p.SetLease("front", 0))
 		}
 		return errors.New("no majority")
-	}, nil)
+	}})
 	if err := p.Lead("front", 1, nil, true); err != nil {
 		t.Fatal(err)
 	}
-	if err := p.writeRecords(); err == nil {
+	if err := p.writeDecisions(); err == nil {
 		t.Error("a write without a majority has succeeded")
 	}
 	ends = true
-	if err := p.writeRecords(); err != nil {
+	if err := p.writeDecisions(); err != nil {
 		t.Error(err)
 	}
 }

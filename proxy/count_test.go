@@ -4,6 +4,7 @@ import (
 	"slices"
 	"testing"
 
+	"sttcp/proxy/catalog"
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/servers"
 )
@@ -11,7 +12,7 @@ import (
 // A connection without legs once crashed the gateway that had just taken over.
 func TestCountWithoutLegs(t *testing.T) {
 	counted := tally{acked: map[datapath.ID]uint32{}}
-	counted.add(nil, &service{}, datapath.Connection{State: datapath.StateOpen}, 1)
+	counted.add(nil, &catalog.Service{}, datapath.Connection{State: datapath.StateOpen}, 1)
 	if len(counted.acked) != 0 {
 		t.Errorf("recorded acknowledgements: %v, want none", counted.acked)
 	}
@@ -19,10 +20,26 @@ func TestCountWithoutLegs(t *testing.T) {
 
 // A FIN may be the regular end of a connection, but a reset is a sign of a restart.
 func TestCountTellsFINFromReset(t *testing.T) {
-	s, loads := &service{servers: []server{{id: 1}, {id: 2}}}, make([]servers.Load, 2)
+	s, loads := &catalog.Service{Servers: []catalog.Server{{ID: 1}, {ID: 2}}}, make([]servers.Load, 2)
 	legs := []datapath.Leg{{Server: 1, Up: true, Ended: true, Closed: true}, {Server: 2, Up: true, Ended: true}}
 	new(tally).add(loads, s, datapath.Connection{State: datapath.StateOpen, Legs: legs}, 3)
 	if want := []servers.Load{{Without: 3, Closed: 3}, {Without: 3}}; !slices.Equal(loads, want) {
 		t.Errorf("loads: %+v, want %+v", loads, want)
+	}
+}
+
+// A server has caught up when it has what the other one had at the first count. A class of connections has no ID, so
+// the tally must not compare one class with another.
+func TestCountOfLackingData(t *testing.T) {
+	s, counting := &catalog.Service{Servers: []catalog.Server{{ID: 1}, {ID: 2}}}, &tally{}
+	lacking := func(id datapath.ID, first, second uint32) int {
+		loads, legs := make([]servers.Load, 2), []datapath.Leg{{Server: 1, Up: true, Acked: first}, {Server: 2, Up: true, Acked: second}}
+		counting.add(loads, s, datapath.Connection{ID: id, State: datapath.StateOpen, Legs: legs}, 1)
+		return loads[0].Lacking + loads[1].Lacking
+	}
+	one, class := datapath.ID{Generation: 1}, datapath.ID{}
+	got := []int{lacking(one, 20, 10), lacking(one, 30, 20), lacking(class, 1, 1), lacking(class, 0, 0)}
+	if want := []int{1, 0, 0, 0}; !slices.Equal(got, want) {
+		t.Errorf("lacking: %v, want %v", got, want)
 	}
 }

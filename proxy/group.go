@@ -2,9 +2,7 @@ package proxy
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
-	"fmt"
 	"log/slog"
 	"slices"
 	"time"
@@ -14,325 +12,188 @@ import (
 	"sttcp/proxy/servers"
 )
 
-// group contains services that have the same servers. It carries out the decisions of servers.Group about these
-// servers. Controller.mu guards it.
+// group contains services that have the same servers. The functions of this file carry out the decisions of
+// servers.Group about these servers. They run in the loop, except for postResult.
 type group struct {
-	state    *servers.Group
-	services []*service       // in the same order as in servers.Config; each one's servers have the group's order
-	begin    []servers.Effect // effects of servers.New, which Intercept carries out
-	record   servers.Decisions   // newest record of the decisions; it may not be on disk yet
-	counting tally
-	leads    bool // in a cluster: this gateway has the lease to decide about the stateful services
-}
+	services []*service // in the same order as in servers.Config; constant
+	vip      *virtualIP // of the first service, and in a cluster of all; constant
 
-// groupServices puts services with the same servers into one group, and gives their servers the same order. In
-// a cluster, services of different virtual IPs have different groups, because each virtual IP can move alone.
-func groupServices(all []*service, clustered bool) (groups []*group) {
-	for _, s := range all {
-		i := slices.IndexFunc(groups, func(g *group) bool {
-			return (!clustered || g.services[0].vip == s.vip) && s.arrange(g.services[0].servers)
-		})
-		if i < 0 {
-			i = len(groups)
-			groups = append(groups, &group{})
-		}
-		g := groups[i]
-		s.group, s.index = g, len(g.services)
-		g.services = append(g.services, s)
-	}
-	return groups
-}
-
-// arrange gives a service's servers the order of `like`. It returns false if the two lists do not have the same addresses.
-func (s *service) arrange(like []server) bool {
-	rest := slices.Clone(s.servers)
-	var out []server
-	for _, x := range like {
-		i := slices.IndexFunc(rest, func(o server) bool { return o.Address == x.Address })
-		if i < 0 {
-			return false
-		}
-		out = append(out, rest[i])
-		rest = slices.Delete(rest, i, i+1)
-	}
-	if len(rest) > 0 {
-		return false
-	}
-	s.servers = out
-	return true
-}
-
-// names returns the names of a service's servers, in the order of the group.
-func (s *service) names() (names []string) {
-	for _, x := range s.servers {
-		names = append(names, x.Name)
-	}
-	return names
+	// The loop owns the other fields.
+	state        *servers.Group    // replaced when the decisions of another gateway arrive
+	firstEffects []servers.Effect  // effects of servers.New, which Intercept carries out
+	newest       servers.Decisions // they may not be on disk yet
+	counting     *tally            // of the state's latest count, or nil
 }
 
 // config returns the group's configuration for servers.New.
-func (g *group) config() (c servers.Config) {
+func (g *group) config() (cfg servers.Config) {
 	for _, s := range g.services {
-		c.Services = append(c.Services, servers.Service{
-			Name: s.cfg.Name, Servers: s.names(), Stateful: s.cfg.Stateful, Legs: s.cfg.Legs, Manual: s.cfg.Rejoin == configs.RejoinManual,
-			IgnoreDifferences: s.cfg.OnDivergence == configs.DivergeIgnore, Uncompared: s.cfg.Compare.Mode == configs.CompareOff,
+		cfg.Services = append(cfg.Services, servers.Service{
+			Name: s.Name, Servers: s.ServerNames(), Stateful: s.Config.Stateful, Legs: s.Config.Legs,
+			Manual:            s.Config.Rejoin == configs.RejoinManual,
+			IgnoreDifferences: s.Config.OnDivergence == configs.DivergeIgnore,
+			Uncompared:        s.Config.Compare.Mode == configs.CompareOff,
 		})
 	}
-	c.Servers = c.Services[0].Servers
-	return c
+	cfg.Servers = cfg.Services[0].Servers
+	return cfg
 }
 
 // start returns what servers.New must know about the running plane.
 func (g *group) start(k kernel) servers.Start {
 	st := servers.Start{Plane: k.Table()}
 	for _, s := range g.services {
-		if i := s.find(k.Active(s.id)); s.cfg.Stateful && i >= 0 {
-			st.Active = g.services[0].servers[i].Name
+		if i := s.Find(k.Active(s.ID)); s.Config.Stateful && i >= 0 {
+			st.Active = g.services[0].Servers[i].Name
 		}
 	}
 	return st
 }
 
-// step passes an event to a group, unless another gateway decides about it, and carries out the effects.
-func (p *Controller) step(g *group, e servers.Event) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if !p.isPassive(g) {
-		p.carryOut(g, g.state.Step(time.Now(), e))
-	}
-}
-
-// carryOut carries out effects, one after the other. The caller holds mu.
-func (p *Controller) carryOut(g *group, effects []servers.Effect) {
-	var errs []error
-	legs := false
-	for _, e := range effects {
-		var err error
-		switch e := e.(type) {
-		case servers.Use:
-			err = p.setServerMode(g.services[e.Service], e.Server, e.Mode)
-		case servers.Activate:
-			err = p.activate(g.services[e.Service], e.Server)
-		case servers.Freeze:
-			err = p.freeze(g.services[e.Service], e.On)
-		case servers.Gate:
-			err = p.setGate(g.services[e.Service], e.Open)
-		case servers.Legs:
-			s := g.services[e.Service]
-			legs = legs || s.legs != e.Number
-			s.legs = e.Number
-		case servers.ConfirmClose:
-			err = p.confirmEnd(e)
-		case servers.Write:
-			g.record = e.Decisions
-			p.writeRecordsSoon()
-		case servers.Check:
-			checks := g.services[e.Service].checks
-			time.AfterFunc(e.After, func() { checks.CheckNow(e.Server) })
-		case servers.Count:
-			time.AfterFunc(e.After, func() { p.count(g, e.ID) })
-		case servers.Close:
-			go p.closeWithout(g, e.Server)
-		default:
-			p.report(g, e)
-		}
-		errs = append(errs, err)
-	}
-	if legs {
-		errs = append(errs, p.setServices())
-	}
-	if err := errors.Join(errs...); err != nil {
-		p.log.Error("failed to change the plane's servers", "error", err)
-	}
-}
-
-var modes = map[servers.Mode]datapath.ServerState{
-	servers.Full: datapath.ServerUp, servers.Failing: datapath.ServerDown, servers.Draining: datapath.ServerDrained, servers.Out: datapath.ServerOut,
-}
-
-func (p *Controller) setServerMode(s *service, i int, m servers.Mode) error {
-	id := s.servers[i].id
-	err := p.datapath.SetServer(id, modes[m])
-	if m == servers.Full {
-		return err
-	}
-	if m == servers.Out && s.cfg.Stateful {
-		for _, x := range s.servers {
-			p.datapath.ClearMissed(x.id)
-		}
-	}
-	return errors.Join(err, p.datapath.Recheck(s.id))
-}
-
-func (p *Controller) activate(s *service, i int) error {
-	id := datapath.NoServer
-	if i != servers.None {
-		id = s.servers[i].id
-	}
-	err := p.datapath.SetActive(s.id, id)
-	if !s.cfg.Stateful || i == servers.None {
-		return err
-	}
-	return errors.Join(err, p.datapath.Recheck(s.id))
-}
-
-func (p *Controller) freeze(s *service, on bool) error {
-	err := p.datapath.SetFrozen(s.id, on)
-	if on {
-		return err
-	}
-	return errors.Join(err, p.datapath.Recheck(s.id))
-}
-
-// setGate opens or closes the gate of a stateful service. Clients that wait at it get their answers when it opens.
-func (p *Controller) setGate(s *service, open bool) error {
-	if wasOpen := p.datapath.SetGate(s.id, open); wasOpen && !open {
-		s.pardons.Add(1)
-	}
-	if !open {
-		return nil
-	}
-	return p.datapath.Recheck(s.id)
-}
-
-// confirmEnd sends the plane that a server works, so that the end of its leg also ends the client's connection.
-// The index of a server is also the index of its leg.
-func (p *Controller) confirmEnd(e servers.ConfirmClose) error {
-	return p.datapath.SendCommand(datapath.ID(e.Conn), datapath.Command{Kind: datapath.PortOpen, Leg: e.Server})
+func (g *group) isStateful() bool {
+	return slices.ContainsFunc(g.services, func(s *service) bool { return s.Config.Stateful })
 }
 
 // name returns a server's name in the first stateful service, or in the first one if all are stateless.
 func (g *group) name(i int) string {
-	stateful := slices.IndexFunc(g.services, func(s *service) bool { return s.cfg.Stateful })
-	return g.services[max(0, stateful)].servers[i].Name
+	stateful := slices.IndexFunc(g.services, func(s *service) bool { return s.Config.Stateful })
+	return g.services[max(0, stateful)].Servers[i].Name
 }
 
-// report logs a change of a server's state or of the primary, or that data may be lost.
-func (p *Controller) report(g *group, e servers.Effect) {
-	switch e := e.(type) {
-	case servers.StateChanged:
-		level := map[bool]slog.Level{true: slog.LevelInfo, false: slog.LevelWarn}[e.To == servers.Up]
-		p.log.Log(context.Background(), level, "server state changed", "service", g.services[e.Service].cfg.Name, "server", g.services[e.Service].servers[e.Server].Name, "from", e.From, "to", e.To, "reason", e.Reason)
-	case servers.PrimaryChanged:
-		if len(g.services[0].servers) > 2 {
-			return // each client has its own primary
+// step passes an event to a group, unless another gateway decides about it, and carries out the effects.
+func (c *Controller) step(g *group, event servers.Event) {
+	if !c.isPassive(g) {
+		c.carryOut(g, g.state.Step(time.Now(), event))
+	}
+}
+
+// postResult sends a group the result of work that a state has requested. The loop drops the result if the group has
+// another state by then, whose counts and decisions have their own numbers.
+func (c *Controller) postResult(g *group, requester *servers.Group, result servers.Event) {
+	c.post(func() {
+		if g.state == requester {
+			c.step(g, result)
 		}
-		var names []string
-		for _, s := range g.services {
-			names = append(names, s.cfg.Name)
+	})
+}
+
+// carryOut carries out effects, one after the other. For those that take time, it only starts the work.
+func (c *Controller) carryOut(g *group, effects []servers.Effect) {
+	var errs []error
+	legsChanged := false
+	for _, effect := range effects {
+		var err error
+		switch e := effect.(type) {
+		case servers.Use:
+			err = c.setServerMode(g.services[e.Service], e.Server, e.Mode)
+		case servers.Activate:
+			err = c.activate(g.services[e.Service], e.Server)
+		case servers.Freeze:
+			err = c.freeze(g.services[e.Service], e.On)
+		case servers.Gate:
+			err = c.setGate(g.services[e.Service], e.Open)
+		case servers.Legs:
+			s := g.services[e.Service]
+			legsChanged = legsChanged || s.legs != e.Number
+			s.legs = e.Number
+		case servers.ConfirmClose: // the index of a stateful server is also the index of its leg
+			err = c.datapath.SendCommand(datapath.ID(e.Conn), datapath.Command{Kind: datapath.PortOpen, Leg: e.Server})
+		case servers.Write:
+			g.newest = e.Decisions
+			c.publishDecisions(g.vip)
+			c.writeDecisionsSoon()
+		case servers.Check:
+			time.AfterFunc(e.After, func() { g.services[e.Service].health.CheckNow(e.Server) })
+		case servers.Count:
+			c.startCount(g, e)
+		case servers.Close:
+			c.loop.start(func(ctx context.Context) { c.closeWithout(ctx, g, e.Server) })
+		case servers.StateChanged:
+			c.logState(g.services[e.Service], e)
+		case servers.PrimaryChanged:
+			c.logPrimary(g, e)
+		case servers.LossAccepted:
+			c.log.Error("data may be lost: no other server has it either", "server", g.name(e.Server), "reason", e.Reason)
 		}
-		p.log.Warn("primary changed", "services", names, "from", g.name(e.From), "to", g.name(e.To))
-	case servers.LossAccepted:
-		p.log.Error("data may be lost: no other server has it either", "server", g.name(e.Server), "reason", e.Reason)
+		errs = append(errs, err)
+	}
+	if legsChanged {
+		errs = append(errs, c.setServices())
+	}
+	if err := errors.Join(errs...); err != nil {
+		c.log.Error("failed to change the plane's servers", "error", err)
 	}
 }
 
-// saved is the form in which a group's record is stored on disk.
-type saved struct {
-	Services []string            `json:"services"`
-	Names    map[string][]string `json:"names"` // each service's names for the servers; Record has those of the first service
-	Record   json.RawMessage     `json:"record"`
+// planeStates contains the plane's name for each mode of a server.
+var planeStates = map[servers.Mode]datapath.ServerState{
+	servers.Full:     datapath.ServerUp,
+	servers.Failing:  datapath.ServerDown,
+	servers.Draining: datapath.ServerDrained,
+	servers.Out:      datapath.ServerOut,
 }
 
-// readRecords decodes the records of all groups, and returns them by the names of their services. Each record
-// has the server names of its service, because the service may be in another group now.
-func readRecords(b []byte) (map[string]servers.Decisions, error) {
-	out := map[string]servers.Decisions{}
-	if len(b) == 0 {
-		return out, nil
-	}
-	var all []saved
-	if err := json.Unmarshal(b, &all); err != nil {
-		return nil, fmt.Errorf("read records of servers: %w", err)
-	}
-	for _, x := range all {
-		r, err := servers.Decode(x.Record)
-		if err != nil {
-			return nil, fmt.Errorf("read records of servers: services %v: %w", x.Services, err)
-		}
-		for _, name := range x.Services {
-			out[name] = r.Rename(x.Names[x.Services[0]], x.Names[name])
-		}
-	}
-	return out, nil
-}
-
-// formerRecord returns the stored record of one of the group's services. It prefers a stateful service, because
-// the record of a stateless one may not list the stale servers.
-func (g *group) formerRecord(records map[string]servers.Decisions) (former servers.Decisions) {
-	for _, s := range g.services {
-		if r, ok := records[s.cfg.Name]; ok && (s.cfg.Stateful || former.Servers == nil) {
-			if former = r.Rename(s.names(), g.services[0].names()); s.cfg.Stateful {
-				break
-			}
-		}
-	}
-	return former
-}
-
-// writeRecordsSoon makes keepRecords write the newest records.
-func (p *Controller) writeRecordsSoon() {
-	select {
-	case p.unsaved <- struct{}{}:
-	default:
-	}
-}
-
-// writeRecords writes the newest records to disk, and in a cluster to a majority of the voters. Then the groups
-// continue with the decisions that had to wait for this.
-func (p *Controller) writeRecords() error {
-	p.mu.Lock()
-	b, err := encodeRecords(p.groups)
-	numbers := make([]uint64, len(p.groups))
-	for i, g := range p.groups {
-		numbers[i] = g.record.Number
-	}
-	p.mu.Unlock()
-	if err == nil {
-		err = p.store.Write(b)
-	}
-	if err != nil {
+// setServerMode sets how the plane uses a server. Like the following functions, it has the connections rechecked if some
+// may wait for the change. Otherwise the change would affect each connection only at its next packet.
+func (c *Controller) setServerMode(s *service, server int, mode servers.Mode) error {
+	err := c.datapath.SetServer(s.Servers[server].ID, planeStates[mode])
+	if mode == servers.Full {
 		return err
 	}
-	var errs []error
-	for i, g := range p.groups {
-		if err := p.replicateRecord(g); err != nil {
-			errs = append(errs, err)
-			continue
+	if mode == servers.Out && s.Config.Stateful {
+		for _, each := range s.Servers {
+			c.datapath.ClearMissed(each.ID)
 		}
-		p.step(g, servers.Stored{Number: numbers[i]})
 	}
-	return errors.Join(errs...)
+	return errors.Join(err, c.datapath.Recheck(s.ID))
 }
 
-// encodeRecords encodes the newest records in the form that readRecords reads. The caller holds mu.
-func encodeRecords(groups []*group) ([]byte, error) {
-	var all []saved
-	for _, g := range groups {
-		r, err := g.record.Encode()
-		if err != nil {
-			return nil, err
-		}
-		x := saved{Record: r, Names: map[string][]string{}}
-		for _, s := range g.services {
-			x.Services, x.Names[s.cfg.Name] = append(x.Services, s.cfg.Name), s.names()
-		}
-		all = append(all, x)
+func (c *Controller) activate(s *service, server int) error {
+	if server == servers.None {
+		return c.datapath.SetActive(s.ID, datapath.NoServer)
 	}
-	return json.Marshal(all)
+	err := c.datapath.SetActive(s.ID, s.Servers[server].ID)
+	if !s.Config.Stateful {
+		return err
+	}
+	return errors.Join(err, c.datapath.Recheck(s.ID))
 }
 
-// keepRecords writes the records to disk whenever they have changed, until ctx ends.
-func (p *Controller) keepRecords(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-p.unsaved:
-		}
-		if err := p.writeRecords(); err != nil {
-			p.log.Error("decisions about servers cannot be written to disk; changes of stateful services' servers wait", "error", err)
-			time.AfterFunc(time.Second, p.writeRecordsSoon)
-		}
+func (c *Controller) freeze(s *service, on bool) error {
+	err := c.datapath.SetFrozen(s.ID, on)
+	if on {
+		return err
 	}
+	return errors.Join(err, c.datapath.Recheck(s.ID))
+}
+
+// setGate opens or closes the gate of a stateful service. Clients that wait at it get their answers when it opens.
+func (c *Controller) setGate(s *service, open bool) error {
+	if wasOpen := c.datapath.SetGate(s.ID, open); wasOpen && !open {
+		c.observer.Pardon(s.ID)
+	}
+	if !open {
+		return nil
+	}
+	return c.datapath.Recheck(s.ID)
+}
+
+func (c *Controller) logState(s *service, change servers.StateChanged) {
+	level := slog.LevelWarn
+	if change.To == servers.Up {
+		level = slog.LevelInfo
+	}
+	c.log.Log(context.Background(), level, "server state changed",
+		"service", s.Name, "server", s.Servers[change.Server].Name, "from", change.From, "to", change.To, "reason", change.Reason)
+}
+
+func (c *Controller) logPrimary(g *group, change servers.PrimaryChanged) {
+	if len(g.services[0].Servers) > 2 {
+		return // each client has its own primary
+	}
+	var names []string
+	for _, s := range g.services {
+		names = append(names, s.Name)
+	}
+	c.log.Warn("primary changed", "services", names, "from", g.name(change.From), "to", g.name(change.To))
 }

@@ -1,212 +1,129 @@
 package proxy
 
 import (
+	"context"
 	"errors"
-	"fmt"
-	"net/netip"
-	"slices"
-	"strings"
 	"time"
 
-	"github.com/vishvananda/netlink"
-
-	"sttcp/configs"
-	"sttcp/proxy/intercept"
+	"sttcp/proxy/route"
+	"sttcp/proxy/status"
 )
 
-// ownInterfaces is the prefix of the names of the plane's own interfaces.
-const ownInterfaces = "sttcp-"
-
-// headers is the length of the IPv4 and TCP headers without options, in bytes.
-const headers = 40
-
-// links returns the host's interfaces. If they change while the kernel lists them, it tries again.
-func links() ([]netlink.Link, error) {
-	all, err := netlink.LinkList()
-	for tries := 1; errors.Is(err, netlink.ErrDumpInterrupted) && tries <= 10; tries++ {
-		all, err = netlink.LinkList()
-	}
-	if err != nil {
-		return nil, fmt.Errorf("list interfaces: %w", err)
-	}
-	return all, nil
-}
+const (
+	heartbeatEvery  = 200 * time.Millisecond // how often the process shows the plane that it runs
+	inspectEvery    = time.Second            // how often inspectHost looks for problems
+	handshakesEvery = 5 * time.Second        // how often it looks for clients that wait for a SYN-ACK
+	handshakesPause = time.Minute            // time for which it does not look for them after a warning
+)
 
 // PrepareHost attaches the plane to all interfaces, except members of a bridge or bond. It adds routing rules
 // for service addresses that the host does not have, and looks up the routes to servers. It returns what was
-// missing, as text for the log.
-func (p *Controller) PrepareHost() (missing []string, err error) {
-	all, err := links()
+// missing, as text for the log. Only one call may run at a time.
+func (c *Controller) PrepareHost() (missing []string, err error) {
+	former := c.routes.Load()
+	routes, err := route.Read(c.cfg, former)
 	if err != nil {
 		return nil, err
 	}
-	var indexes []int
-	for _, l := range all {
-		if a := l.Attrs(); a.MasterIndex == 0 && !strings.HasPrefix(a.Name, ownInterfaces) {
-			indexes = append(indexes, a.Index)
-		}
-	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	without, err := p.datapath.Attach(indexes)
+	without, err := c.datapath.Attach(routes.Interfaces)
 	for _, name := range without {
 		missing = append(missing, "plane on "+name)
 	}
-	if p.draining || err != nil {
+	if err != nil {
 		return missing, err
 	}
-	_, routed := p.destinations()
-	added, err := intercept.Route(routed)
+	added, err := c.interceptor.RestoreRouting()
 	if added {
 		missing = append(missing, "policy routing")
 	}
-	was := p.mss
-	if p.mss = p.findMSS(all); p.findRoutes() || p.mss != was {
-		err = errors.Join(err, p.setServices())
+	c.routes.Store(routes)
+	if !routes.HasSameRoutes(former) {
+		err = errors.Join(err, c.call(c.setServices))
 	}
 	return missing, err
 }
 
-// refusals describes the new connections that this host has refused.
-type refusals struct {
-	count  uint64
-	at     time.Time // time when the count last grew
-	chains []string  // chains of the firewall that may have refused them; empty if there is another cause
+// sendHeartbeats shows the plane that the process runs, until ctx ends.
+func (c *Controller) sendHeartbeats(ctx context.Context) {
+	heartbeat := chore{what: "send heartbeat", do: func() error { return c.datapath.Heartbeat(!c.reachesServer()) }}
+	c.repeat(ctx, heartbeatEvery, heartbeat)
 }
 
-// checkFirewall finds out whether the host refuses new connections now, and which chains of its firewall may do it.
-// It logs this if it has not happened for a minute.
-func (p *Controller) checkFirewall() error {
-	n, err := p.datapath.Counters()
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	f, count := &p.firewall, n.Dropped["not_admitted"]
-	if err != nil || count <= f.count {
-		return err
-	}
-	f.chains, err = intercept.RefusingChains()
-	if time.Since(f.at) >= time.Minute {
-		p.log.Warn("this host refuses new connections", "since_start", count, "chains", f.chains)
-	}
-	f.count, f.at = count, time.Now()
-	return err
-}
-
-// destinations returns the addresses and ports to which clients connect: those with a virtual IP, and those of
-// services whose address does not belong to this host.
-func (p *Controller) destinations() (virtual, routed []intercept.Destination) {
-	for _, s := range p.services {
-		list := &virtual
-		if s.cfg.Listen.IsValid() {
-			list = &routed
-		}
-		for _, address := range s.dest {
-			for _, ports := range p.clientPorts(s) {
-				*list = append(*list, intercept.Destination{Address: address, Ports: ports})
+// reachesServer reports whether any server passes its health checks.
+func (c *Controller) reachesServer() bool {
+	for _, s := range c.services {
+		for server := range s.Servers {
+			if !s.health.IsDown(server) {
+				return true
 			}
 		}
 	}
-	return virtual, routed
+	return false
+}
+
+// inspectHost keeps the interception intact, and finds out why new connections fail, until ctx ends.
+func (c *Controller) inspectHost(ctx context.Context) {
+	c.repeat(ctx, inspectEvery,
+		chore{what: "keep the listening sockets open", do: c.interceptor.Hold},
+		chore{what: "restore the nftables table", do: c.restoreTable},
+		chore{what: "find out why connections are refused", do: c.updateDrops},
+		chore{what: "find out why connections get no answer", do: c.handshakeLogger()},
+	)
+}
+
+// chore is periodic work.
+type chore struct {
+	what string // completes the log message "failed to"
+	do   func() error
+}
+
+// repeat does chores at an interval until ctx ends. It logs an error only if it differs from the chore's last one.
+func (c *Controller) repeat(ctx context.Context, interval time.Duration, chores ...chore) {
+	lastErrors := make([]string, len(chores))
+	for sleep(ctx, interval) {
+		for i, each := range chores {
+			text := ""
+			if err := each.do(); err != nil {
+				text = err.Error()
+			}
+			if text != "" && text != lastErrors[i] {
+				c.log.Error("failed to "+each.what, "error", text)
+			}
+			lastErrors[i] = text
+		}
+	}
 }
 
 // restoreTable puts the TPROXY rules back. Each reload of the host's firewall removes them and does no harm. So
 // PrepareHost does not do this: its caller warns about removals, and pauses after several.
-func (p *Controller) restoreTable() error {
-	restored, err := p.interceptor.RestoreTable()
+func (c *Controller) restoreTable() error {
+	restored, err := c.interceptor.RestoreTable()
 	if restored {
-		p.log.Info("restored the nftables table", "table", "inet sttcp")
+		c.log.Info("restored the nftables table", "table", "inet sttcp")
 	}
 	return err
 }
 
-// route describes how the gateway reaches a server.
-type route struct {
-	index   int          // index of the interface
-	network netip.Prefix // subnet that the server and the gateway share; invalid if there is a router between them
-	address netip.Addr   // the gateway's address in this subnet
+func (c *Controller) updateDrops() error {
+	counters, err := c.datapath.Counters()
+	if err == nil {
+		c.drops.Update(counters.Dropped)
+	}
+	return err
 }
 
-// findRoutes looks up the routes to all servers, and reports whether one has changed. If a server has no route now,
-// it keeps the previous one, and its health checks fail. The caller holds mu.
-func (p *Controller) findRoutes() (changed bool) {
-	for _, s := range p.services {
-		for _, x := range s.cfg.Servers {
-			if r, err := routeTo(x.Address); err == nil && p.routes[x.Address] != r {
-				p.routes[x.Address], changed = r, true
-			}
+// handshakeLogger returns a chore that logs why clients wait for a SYN-ACK.
+func (c *Controller) handshakeLogger() func() error {
+	var next time.Time
+	return func() error {
+		if time.Now().Before(next) {
+			return nil
 		}
-	}
-	return changed
-}
-
-func routeTo(server netip.Addr) (r route, err error) {
-	routes, err := netlink.RouteGet(server.AsSlice())
-	if err != nil {
-		return r, err
-	}
-	if len(routes) == 0 {
-		return r, errors.New("no route")
-	}
-	r.index = routes[0].LinkIndex
-	link, err := netlink.LinkByIndex(r.index)
-	if err != nil || len(routes[0].Gw) > 0 {
-		return r, err
-	}
-	addrs, err := netlink.AddrList(link, netlink.FAMILY_ALL)
-	for _, a := range addrs {
-		own, ok := netip.AddrFromSlice(a.IP)
-		bits, _ := a.Mask.Size()
-		if network := netip.PrefixFrom(own.Unmap(), bits); ok && network.Contains(server) {
-			r.network, r.address = network, own.Unmap()
-			break
+		next = time.Now().Add(handshakesEvery)
+		for _, finding := range status.Handshakes(c.catalog(), c.datapath.Census) {
+			c.log.Warn("new connections get no answer", "problem", finding.Text)
+			next = time.Now().Add(handshakesPause)
 		}
+		return nil
 	}
-	return r, err
-}
-
-// source returns the source address of packets from the plane to a service's servers, for one IP version and
-// `source: vip`. It prefers a virtual IP in the servers' subnet. Without one, it returns the gateway's own
-// address in that subnet, because the servers may have no route to a virtual IP. In a cluster, or if the
-// servers are behind a router, it returns any virtual IP. The caller holds mu.
-func (p *Controller) source(s *service, ip4 bool) (source netip.Addr) {
-	for _, x := range s.cfg.Servers {
-		if x.Address.Is4() != ip4 {
-			continue
-		}
-		r := p.routes[x.Address]
-		for _, a := range s.vip.Addresses {
-			vip := a.Address
-			if vip.Is4() != ip4 {
-				continue
-			}
-			if r.network.Contains(vip) {
-				return vip
-			}
-			if !source.IsValid() {
-				source = vip
-			}
-		}
-		if r.address.IsValid() && !(p.clustered && source.IsValid()) {
-			return r.address
-		}
-		return source
-	}
-	return source
-}
-
-// findMSS returns the largest MSS for IPv4 that fits the MTU of all interfaces to clients and servers.
-func (p *Controller) findMSS(all []netlink.Link) uint16 {
-	mtu := 1<<16 - 1
-	for _, l := range all {
-		used := slices.ContainsFunc(p.services, func(s *service) bool {
-			return slices.ContainsFunc(s.vip.Addresses, func(a configs.VIPAddress) bool { return a.Interface == l.Attrs().Name })
-		})
-		for _, r := range p.routes {
-			used = used || r.index == l.Attrs().Index
-		}
-		if used {
-			mtu = min(mtu, l.Attrs().MTU)
-		}
-	}
-	return uint16(mtu - headers)
 }

@@ -8,22 +8,17 @@ import (
 
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/servers"
+	"sttcp/proxy/status"
 )
 
-// The note about refused connections names the firewall only if it has a chain that refuses, and ends soon after
-// the last refusal.
+// The note about refused connections names the firewall only if it has a chain that refuses.
 func TestRefusals(t *testing.T) {
 	l := newLab(t)
 	p, k := newFake(t, t.TempDir())
 	note := func() string {
 		t.Helper()
-		l.in(t, "g", p.checkFirewall)
-		for _, n := range p.Notes() {
-			if strings.Contains(n, "refuses new connections") {
-				return n
-			}
-		}
-		return ""
+		l.in(t, "g", p.updateDrops)
+		return findingOf(p, status.Refused).Text
 	}
 	expect := func(got, want string) {
 		t.Helper()
@@ -32,14 +27,12 @@ func TestRefusals(t *testing.T) {
 		}
 	}
 	expect(note(), "")
-	k.refused++
+	k.dropped["not_admitted"]++
 	expect(note(), "no nftables chain")
 	l.run(t, "ip netns exec NS-g nft add table ip a")
 	l.run(t, "ip netns exec NS-g nft add chain ip a in {type filter hook input priority 0;policy drop;}")
-	k.refused++
+	k.dropped["not_admitted"]++
 	expect(note(), "(ip a in)")
-	p.firewall.at = p.firewall.at.Add(-10 * time.Second)
-	expect(note(), "")
 }
 
 // TestSilentRouterIsNoted checks the note about a client that waits because its router does not reply to ARP. A
@@ -56,7 +49,7 @@ func TestSilentRouterIsNoted(t *testing.T) {
 	for client, want := range map[string]bool{"10.8.0.10:4000": true, "10.9.0.10:4000": false} {
 		c.Client = netip.MustParseAddrPort(client)
 		l.in(t, "g", func() error {
-			if notes := strings.Join(p.Notes(), "\n"); strings.Contains(notes, "does not reply") != want {
+			if notes := strings.Join(notesOf(p), "\n"); strings.Contains(notes, "does not reply") != want {
 				t.Errorf("client %s, notes: %s", client, notes)
 			}
 			return nil
@@ -70,20 +63,32 @@ func TestOutageNotes(t *testing.T) {
 	p, _ := newFake(t, t.TempDir())
 	defer p.finish(t)
 	web := p.services[0]
-	expect := func(want string) {
+	expect := func(want status.Kind) {
 		t.Helper()
-		if notes := strings.Join(p.Notes(), "\n"); !strings.Contains(notes, "service web "+want) {
-			t.Errorf("notes: %s; want %s", notes, want)
+		if findingOf(p, want).Service != "web" {
+			t.Errorf("findings: %+v; want %s", p.Findings(), want)
 		}
 	}
-	for i := range web.servers {
-		p.step(web.group, servers.Health{Service: web.index, Server: i, Reason: "health check failed"})
+	for i := range web.Servers {
+		p.report(web.group, servers.Health{Service: web.Index, Server: i, Reason: "health check failed"})
 	}
-	expect(NoteUnhealthy)
+	expect(status.NoHealthyServer)
 	for _, name := range []string{"web/s1", "web/s2"} {
 		if _, err := p.Order(t.Context(), servers.MaintServer, name, true); err != nil {
 			t.Fatal(err)
 		}
 	}
-	expect(NoteOutage)
+	expect(status.Outage)
+}
+
+func TestDropsAreFound(t *testing.T) {
+	p, k := newFake(t, t.TempDir())
+	defer p.finish(t)
+	for counter, kind := range map[string]status.Kind{"table_full": status.TableFull, "port_taken": status.PortTaken} {
+		before := findingOf(p, kind)
+		k.dropped[counter]++
+		if err := p.updateDrops(); err != nil || before.Text != "" || findingOf(p, kind).Text == "" {
+			t.Errorf("%s: before %q, then %+v, %v", counter, before.Text, p.Findings(), err)
+		}
+	}
 }

@@ -14,7 +14,7 @@ import (
 
 	"sttcp/cluster"
 	"sttcp/cmd/admin/events"
-	"sttcp/proxy"
+	"sttcp/proxy/status"
 )
 
 // ErrToken means that the token of a request is missing or wrong.
@@ -84,7 +84,7 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 }
 
 // Servers returns the servers of all services.
-func (c *Client) Servers(ctx context.Context) ([]proxy.ServerStatus, error) {
+func (c *Client) Servers(ctx context.Context) ([]status.Server, error) {
 	out, err := call[Servers](ctx, c, "servers", nil)
 	return out.Servers, err
 }

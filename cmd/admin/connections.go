@@ -7,7 +7,7 @@ import (
 	"net/netip"
 	"slices"
 
-	"sttcp/proxy"
+	"sttcp/proxy/status"
 )
 
 // ConnFilter selects connections. An empty field matches all.
@@ -24,7 +24,7 @@ type KillOrder struct {
 }
 
 // find returns the matching connections.
-func (f ConnFilter) find(b Backend) ([]proxy.ConnStatus, error) {
+func (f ConnFilter) find(b Backend) ([]status.Connection, error) {
 	network, err := netip.ParsePrefix(f.Client)
 	if a, e := netip.ParseAddr(f.Client); e == nil {
 		network, err = netip.PrefixFrom(a, a.BitLen()), nil
@@ -33,15 +33,15 @@ func (f ConnFilter) find(b Backend) ([]proxy.ConnStatus, error) {
 	if f.Client != "" && err != nil && e != nil {
 		return nil, fmt.Errorf("client %q is not ADDRESS, ADDRESS:PORT or ADDRESS/BITS", f.Client)
 	}
-	return slices.DeleteFunc(b.Connections(), func(c proxy.ConnStatus) bool {
+	return slices.DeleteFunc(b.Connections(), func(c status.Connection) bool {
 		at, _ := netip.ParseAddrPort(c.Client)
 		otherClient := f.Client != "" && at != client && !network.Contains(at.Addr())
 		return otherClient || (f.Service != "" && f.Service != c.Service) || !f.matchesServer(c)
 	}), nil
 }
 
-func (f ConnFilter) matchesServer(c proxy.ConnStatus) bool {
-	return f.Server == "" || slices.ContainsFunc(c.Legs, func(l proxy.LegStatus) bool {
+func (f ConnFilter) matchesServer(c status.Connection) bool {
+	return f.Server == "" || slices.ContainsFunc(c.Legs, func(l status.Leg) bool {
 		return l.Up && (f.Server == l.Server || f.Server == c.Service+"/"+l.Server)
 	})
 }

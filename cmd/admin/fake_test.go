@@ -19,6 +19,7 @@ import (
 	"sttcp/proxy"
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/servers"
+	"sttcp/proxy/status"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -51,26 +52,27 @@ func (f *fake) Status() Status {
 		Node: "g1", Role: "gateway", Version: "v1.2.3", PID: 42, Started: started,
 		VirtualIPs: []cluster.VirtualIP{{Name: "front", Active: f.active, Term: 1, Synced: []string{"g1"}}},
 		Nodes:      []cluster.Node{{Name: "g1", Role: "gateway", Alive: true, Version: "v1.2.3", ConfigMatches: true, Self: true, Connected: true}},
-		Services: []proxy.ServiceStatus{{
+		Services: []status.Service{{
 			Name: "web", Connections: 3, ProtectedConnections: 2, HalfOpen: 1, Frozen: f.frozen, Accepted: 9,
 			BytesIn: 10, BytesOut: 20, Ended: map[string]uint64{"client_closed": 6}, Unprotected: "s2 is down", Help: "start it",
 		}},
-		Servers: f.list(),
-		Plane:   &datapath.Counters{Packets: 1, Switches: 2, Dropped: map[string]uint64{"no_connection": 3}},
-		Notes:   []string{"service web: shared state not verified"},
+		Servers:  f.list(),
+		Plane:    &datapath.Counters{Packets: 1, Switches: 2, Dropped: map[string]uint64{"no_connection": 3}},
+		Findings: []status.Finding{{Kind: status.ConfigWarning, Text: "service web: shared state not verified"}},
+		Notes:    []string{"service web: shared state not verified"},
 	}
 }
 
-func (f *fake) Servers() []proxy.ServerStatus {
+func (f *fake) Servers() []status.Server {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.list()
 }
 
-func (f *fake) list() []proxy.ServerStatus {
-	var out []proxy.ServerStatus
+func (f *fake) list() []status.Server {
+	var out []status.Server
 	for i, name := range []string{"s1", "s2"} {
-		out = append(out, proxy.ServerStatus{
+		out = append(out, status.Server{
 			Service: "web", Name: name, Address: fmt.Sprintf("10.9.0.1%d", i+1), State: f.state[name],
 			Since: started, Healthy: true, Legs: 3, Primaries: 1 + i,
 		})
@@ -78,13 +80,13 @@ func (f *fake) list() []proxy.ServerStatus {
 	return out
 }
 
-func (f *fake) Connections() []proxy.ConnStatus {
-	return []proxy.ConnStatus{{
+func (f *fake) Connections() []status.Connection {
+	return []status.Connection{{
 		Service: "web", ID: 7, Client: "10.8.0.10:5000", Address: "10.9.0.100:80", Primary: "s1", In: 1, Out: 2,
-		Protected: true, Legs: []proxy.LegStatus{{Server: "s1", Up: true}, {Server: "s2"}},
+		Protected: true, Legs: []status.Leg{{Server: "s1", Up: true}, {Server: "s2"}},
 	}, {
 		Service: "web", ID: 8, Client: "[2001:db8::7]:5000", Address: "[2001:db8::100]:80", Primary: "s2",
-		Unprotected: "s1 is down", Legs: []proxy.LegStatus{{Server: "s2", Up: true}},
+		Unprotected: "s1 is down", Legs: []status.Leg{{Server: "s2", Up: true}},
 	}}
 }
 

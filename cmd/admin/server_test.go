@@ -16,8 +16,8 @@ import (
 
 	"sttcp/cluster"
 	"sttcp/cmd/admin/events"
-	"sttcp/proxy"
 	"sttcp/proxy/servers"
+	"sttcp/proxy/status"
 )
 
 var update = flag.Bool("update", false, "write testdata/status.json anew; only keys may be added to it")
@@ -171,8 +171,8 @@ func (empty) Role() string { return "gateway" }
 func (empty) Status() Status {
 	return Status{VirtualIPs: make([]cluster.VirtualIP, 1)}
 }
-func (empty) Servers() []proxy.ServerStatus   { return nil }
-func (empty) Connections() []proxy.ConnStatus { return make([]proxy.ConnStatus, 1) }
+func (empty) Servers() []status.Server         { return nil }
+func (empty) Connections() []status.Connection { return make([]status.Connection, 1) }
 
 func TestListsAreNeverNull(t *testing.T) {
 	sock := serveUnix(t, empty{})

@@ -13,7 +13,7 @@ import (
 	"sttcp/e2e/lab"
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
-	"sttcp/proxy"
+	"sttcp/proxy/status"
 )
 
 const clientHost, witnessHost = "rc", "w1"
@@ -159,7 +159,7 @@ func (c *cluster) operate() {
 				return err
 			}
 		}
-		if slices.ContainsFunc(st.Servers, func(s proxy.ServerStatus) bool { return s.State != "up" }) {
+		if slices.ContainsFunc(st.Servers, func(s status.Server) bool { return s.State != "up" }) {
 			return fmt.Errorf("the servers were %+v", st.Servers)
 		}
 		return nil
@@ -176,7 +176,7 @@ func (c *cluster) movedSince(before admin.Status) bool {
 }
 
 // attend takes the next step for a server that is not up, if there is one.
-func (c *cluster) attend(g *rig.Gateway, s, partner proxy.ServerStatus) (err error) {
+func (c *cluster) attend(g *rig.Gateway, s, partner status.Server) (err error) {
 	switch {
 	case s.State == "down": // it has all data, and its health checks will soon succeed again
 	case partner.State == "up" && c.answers(): // until then the failover is not complete
@@ -227,7 +227,7 @@ func (c *cluster) waitStale(g *rig.Gateway, h *lab.Host, healthy bool) error {
 		if err != nil {
 			return err
 		}
-		if !slices.ContainsFunc(servers, func(s proxy.ServerStatus) bool { return s.Name == h.Name && s.State == "stale" && s.Healthy == healthy }) {
+		if !slices.ContainsFunc(servers, func(s status.Server) bool { return s.Name == h.Name && s.State == "stale" && s.Healthy == healthy }) {
 			return fmt.Errorf("the servers are %+v", servers)
 		}
 		return nil

@@ -1,5 +1,7 @@
-// Package health checks whether servers work. A check is a TCP handshake. If configured, it also sends a
-// request and expects an answer.
+// Package health finds out whether servers work. A service's Monitor runs the checks, keeps a connection open to each
+// stateful server, and notices servers that hang. PortChecks answers the plane when a server has closed a connection.
+//
+// A check is a TCP handshake. If configured, it also sends a request and expects an answer.
 //
 // Regular checks run at an interval. A server is up after Rise successful checks in a row, and down after Fall
 // failed ones. CheckNow requests an additional check at once. It does not count towards Rise and Fall, because

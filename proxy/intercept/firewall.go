@@ -3,10 +3,28 @@ package intercept
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
+
+	"sttcp/proxy/status"
 )
+
+// Refusals is the finding about new connections that this host has not let through to the listening sockets.
+var Refusals = status.Drop{Counter: "not_admitted", Kind: status.Refused, Message: "this host refuses new connections", Remedy: remedy}
+
+// remedy names the chains of the firewall that may refuse new connections, or the other causes if there is none.
+func remedy() string {
+	chains, err := RefusingChains()
+	switch {
+	case err != nil:
+		return fmt.Sprintf("check its firewall (%v)", err)
+	case len(chains) == 0:
+		return "no nftables chain does it; check that the host has the virtual IP (ip address), rp_filter, and iptables-legacy"
+	}
+	return "accept the ports of services, without DNAT, in its firewall's chains (" + strings.Join(chains, ", ") + ")"
+}
 
 // RefusingChains returns the chains of the host's firewall that drop, reject or redirect some packets to this
 // host. The names have the form that `nft list chain` expects.

@@ -138,8 +138,13 @@ func isNoHolder(err error) bool {
 	return errors.Is(err, os.ErrNotExist) || errors.Is(err, unix.ECONNREFUSED)
 }
 
-// Hold starts a holder with this process's listening sockets, unless there is one already.
+// Hold starts a holder with this process's listening sockets, unless there is one already, or Withdraw was called.
 func (in *Interceptor) Hold() error {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	if in.isWithdrawn {
+		return nil
+	}
 	if c, err := net.DialTimeout("unix", in.path, holderTimeout); err == nil {
 		return c.Close()
 	}

@@ -17,6 +17,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"sync"
 
 	"github.com/cilium/ebpf"
 	"golang.org/x/sys/unix"
@@ -27,6 +28,10 @@ type Interceptor struct {
 	path      string // path of the Unix socket of the holder, see Hold
 	listeners []int  // file descriptors of the listening sockets, one for each IP version
 	table     table
+
+	mu          sync.Mutex    // guards the fields below; also held while routing rules are written or the holder starts
+	routed      []Destination // the destinations that need policy routing
+	isWithdrawn bool          // Withdraw has removed everything, and nothing may restore it
 }
 
 // Open gets the listening sockets of a former process from the holder. If there is no holder, it creates a socket for

@@ -28,9 +28,6 @@ const (
 	lostWrites = "a failover can lose or change writes that clients have seen confirmed"
 )
 
-// Unverified is the first word of Protection.Reason if Protection.Unverified is true.
-const Unverified = "unverified"
-
 // differenceLimit is how long a service counts as unprotected after its servers' answers have differed.
 const differenceLimit = 10 * time.Minute
 
@@ -175,7 +172,7 @@ func (g *Group) unverified(v int) Protection {
 	}
 	return Protection{
 		Unverified: true,
-		Reason:     fmt.Sprintf("%s (%s, %s): %s", Unverified, setting, seen, risk),
+		Reason:     fmt.Sprintf("unverified (%s, %s): %s", setting, seen, risk),
 		Help:       remedy + ", with compare.mask for text that may differ",
 	}
 }

@@ -15,9 +15,8 @@ import (
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
 	"sttcp/cmd/admin/events"
-	"sttcp/proxy"
 	"sttcp/proxy/datapath"
-	"sttcp/proxy/servers"
+	"sttcp/proxy/status"
 )
 
 // table prints rows in aligned columns. It prints nothing if there are no rows.
@@ -63,7 +62,7 @@ func printStatus(w io.Writer, st admin.Status) {
 func printConnections(w io.Writer, c admin.Connections) {
 	var rows [][]any
 	for _, v := range c.Connections {
-		protected := formatProtection(v.Protected, v.Unprotected)
+		protected := formatProtection(v.Protected, v.Unverified, v.Unprotected)
 		backup := ""
 		for _, l := range v.Legs {
 			if l.Server != v.Primary && l.Up {
@@ -80,12 +79,12 @@ func printConnections(w io.Writer, c admin.Connections) {
 	}
 }
 
-// formatProtection returns "yes", or the reason after "no" or "unverified".
-func formatProtection(protected bool, reason string) string {
+// formatProtection returns "yes", or the reason after "no". The reason of an unverified one speaks for itself.
+func formatProtection(protected, unverified bool, reason string) string {
 	switch {
 	case protected:
 		return "yes"
-	case strings.HasPrefix(reason, servers.Unverified):
+	case unverified:
 		return reason
 	}
 	return "no: " + reason
@@ -144,10 +143,10 @@ func printPlane(w io.Writer, p *datapath.Counters) {
 	table(w, "PLANE|COUNT", rows)
 }
 
-func printServices(w io.Writer, services []proxy.ServiceStatus) {
+func printServices(w io.Writer, services []status.Service) {
 	var rows [][]any
 	for _, s := range services {
-		survives := formatProtection(s.Protected, s.Unprotected)
+		survives := formatProtection(s.Protected, s.Unverified, s.Unprotected)
 		rows = append(rows, []any{
 			s.Name, s.Connections, s.ProtectedConnections, s.HalfOpen, s.Accepted, formatSize(s.BytesIn), formatSize(s.BytesOut), survives,
 		})
@@ -157,7 +156,7 @@ func printServices(w io.Writer, services []proxy.ServiceStatus) {
 
 // printServers prints the result of the health checks in addition to the state, because a stale
 // server can be healthy and a drained one can have failed.
-func printServers(w io.Writer, servers []proxy.ServerStatus) {
+func printServers(w io.Writer, servers []status.Server) {
 	var rows [][]any
 	for _, s := range servers {
 		checks := map[bool]string{true: "pass", false: "fail"}[s.Healthy]

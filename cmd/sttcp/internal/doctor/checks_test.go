@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"sttcp/configs"
-	"sttcp/proxy"
+	"sttcp/proxy/status"
 )
 
 // sysctls creates a directory like /proc/sys with some keys.
@@ -89,8 +89,8 @@ func TestOutageFails(t *testing.T) {
 		h := &host{cfg: example(t)}
 		levels := func(want string) {
 			var got []level
-			for _, note := range []string{proxy.NoteOutage, proxy.NoteUnhealthy, "would not survive"} {
-				got = append(got, h.noteLevel("service web "+note+": why"))
+			for _, kind := range []status.Kind{status.Outage, status.NoHealthyServer, status.Unprotected} {
+				got = append(got, h.levelOf(status.Finding{Kind: kind, Service: "web"}))
 			}
 			if fmt.Sprint(got) != want {
 				t.Errorf("%v, want %s", got, want)

@@ -7,15 +7,14 @@ import (
 	"net"
 	"net/netip"
 	"slices"
-	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
-	"sttcp/proxy"
 	"sttcp/proxy/health"
+	"sttcp/proxy/status"
 	"sttcp/takeover/announce"
 	"sttcp/takeover/vip"
 )
@@ -133,23 +132,25 @@ func notes(h *host) []finding {
 	if err != nil {
 		return nil // no gateway is running, or it wants a token
 	}
-	known := append(h.problems(), h.cfg.Warnings...)
 	var out []finding
-	for _, n := range st.Notes {
-		if n != admin.NoteAlone && !slices.Contains(known, n) {
-			out = append(out, finding{level: h.noteLevel(n), what: n})
+	for _, found := range st.Findings {
+		switch found.Kind {
+		case status.NoCluster: // that is no problem
+		case status.ConfigWarning, status.HostSetting: // other checks report these
+		default:
+			out = append(out, finding{level: h.levelOf(found), what: found.Text})
 		}
 	}
 	return out
 }
 
-// noteLevel returns levelFail for a note about a service without a working server. If this host's firewall drops the
+// levelOf returns levelFail for a finding about a service without a working server. If this host's firewall drops the
 // health checks, they prove nothing, because the plane's packets do not pass it.
-func (h *host) noteLevel(note string) level {
-	unchecked := func(s server) bool {
-		return strings.HasPrefix(note, "service "+s.service.Name+" ") && errors.Is(sendSYN(s.service.ServerAddr(s.Server)), unix.EPERM)
+func (h *host) levelOf(found status.Finding) level {
+	cannotBeChecked := func(s server) bool {
+		return s.service.Name == found.Service && errors.Is(sendSYN(s.service.ServerAddr(s.Server)), unix.EPERM)
 	}
-	if strings.Contains(note, proxy.NoteOutage) || strings.Contains(note, proxy.NoteUnhealthy) && !slices.ContainsFunc(h.servers(), unchecked) {
+	if found.Kind == status.Outage || found.Kind == status.NoHealthyServer && !slices.ContainsFunc(h.servers(), cannotBeChecked) {
 		return levelFail
 	}
 	return levelWarn

@@ -5,8 +5,8 @@ import (
 
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
-	"sttcp/proxy"
 	"sttcp/proxy/datapath"
+	"sttcp/proxy/status"
 )
 
 // add adds a value of a metric with its labels.
@@ -35,20 +35,20 @@ func families() []family {
 		{"node_connected", "1 if the node can connect to this one.", gauge, ofNode, nodes(func(n cluster.Node) float64 { return one(n.Connected) })},
 		{"node_config_matches", "1 if the node has the same configuration as this one.", gauge, ofNode, nodes(func(n cluster.Node) float64 { return one(n.ConfigMatches) })},
 
-		{"service_connections", "Open connections.", gauge, ofService, services(func(s proxy.ServiceStatus) float64 { return float64(s.Connections) })},
-		{"service_protected_connections", "Open connections that would survive the loss of a server now.", gauge, ofService, services(func(s proxy.ServiceStatus) float64 { return float64(s.ProtectedConnections) })},
-		{"service_protected", "1 if the service survives the loss of a server now.", gauge, ofService, services(func(s proxy.ServiceStatus) float64 { return one(s.Protected) })},
-		{"service_half_open", "Connections whose handshake is not complete.", gauge, ofService, services(func(s proxy.ServiceStatus) float64 { return float64(s.HalfOpen) })},
-		{"service_frozen", "1 while an operator has frozen the service.", gauge, ofService, services(func(s proxy.ServiceStatus) float64 { return one(s.Frozen) })},
-		{"service_accepted_total", "Connections accepted.", counter, ofService, services(func(s proxy.ServiceStatus) float64 { return float64(s.Accepted) })},
-		{"service_received_bytes_total", "Bytes from clients.", counter, ofService, services(func(s proxy.ServiceStatus) float64 { return float64(s.BytesIn) })},
-		{"service_sent_bytes_total", "Bytes to clients.", counter, ofService, services(func(s proxy.ServiceStatus) float64 { return float64(s.BytesOut) })},
+		{"service_connections", "Open connections.", gauge, ofService, services(func(s status.Service) float64 { return float64(s.Connections) })},
+		{"service_protected_connections", "Open connections that would survive the loss of a server now.", gauge, ofService, services(func(s status.Service) float64 { return float64(s.ProtectedConnections) })},
+		{"service_protected", "1 if the service survives the loss of a server now.", gauge, ofService, services(func(s status.Service) float64 { return one(s.Protected) })},
+		{"service_half_open", "Connections whose handshake is not complete.", gauge, ofService, services(func(s status.Service) float64 { return float64(s.HalfOpen) })},
+		{"service_frozen", "1 while an operator has frozen the service.", gauge, ofService, services(func(s status.Service) float64 { return one(s.Frozen) })},
+		{"service_accepted_total", "Connections accepted.", counter, ofService, services(func(s status.Service) float64 { return float64(s.Accepted) })},
+		{"service_received_bytes_total", "Bytes from clients.", counter, ofService, services(func(s status.Service) float64 { return float64(s.BytesIn) })},
+		{"service_sent_bytes_total", "Bytes to clients.", counter, ofService, services(func(s status.Service) float64 { return float64(s.BytesOut) })},
 		{"service_connections_ended_total", "Closed connections by reason.", counter, labels("service", "reason"), ended},
 
 		{"server_state", "1 for the current state of the server: up, down, drained, in maintenance, stale or doubtful.", gauge, labels("service", "server", "state"), states},
-		{"server_healthy", "1 if the server's health checks succeed.", gauge, ofServer, servers(func(s proxy.ServerStatus) float64 { return one(s.Healthy) })},
-		{"server_legs", "Connections with a leg at the server.", gauge, ofServer, servers(func(s proxy.ServerStatus) float64 { return float64(s.Legs) })},
-		{"server_primaries", "Connections whose primary is the server.", gauge, ofServer, servers(func(s proxy.ServerStatus) float64 { return float64(s.Primaries) })},
+		{"server_healthy", "1 if the server's health checks succeed.", gauge, ofServer, servers(func(s status.Server) float64 { return one(s.Healthy) })},
+		{"server_legs", "Connections with a leg at the server.", gauge, ofServer, servers(func(s status.Server) float64 { return float64(s.Legs) })},
+		{"server_primaries", "Connections whose primary is the server.", gauge, ofServer, servers(func(s status.Server) float64 { return float64(s.Primaries) })},
 
 		{"plane_packets_total", "Packets of services that the plane has handled.", counter, nil, counters(func(p *datapath.Counters) uint64 { return p.Packets })},
 		{"plane_connections_total", "Connections that the plane has opened.", counter, nil, counters(func(p *datapath.Counters) uint64 { return p.Connections })},
@@ -93,7 +93,7 @@ func nodes(value func(cluster.Node) float64) func(*admin.Status, add) {
 	}
 }
 
-func services(value func(proxy.ServiceStatus) float64) func(*admin.Status, add) {
+func services(value func(status.Service) float64) func(*admin.Status, add) {
 	return func(st *admin.Status, add add) {
 		for _, s := range st.Services {
 			add(value(s), s.Name)
@@ -109,7 +109,7 @@ func ended(st *admin.Status, add add) {
 	}
 }
 
-func servers(value func(proxy.ServerStatus) float64) func(*admin.Status, add) {
+func servers(value func(status.Server) float64) func(*admin.Status, add) {
 	return func(st *admin.Status, add add) {
 		for _, s := range st.Servers {
 			add(value(s), s.Service, s.Name)

@@ -19,8 +19,8 @@ import (
 
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
-	"sttcp/proxy"
 	"sttcp/proxy/datapath"
+	"sttcp/proxy/status"
 )
 
 // example returns a status in which each number is different.
@@ -36,10 +36,10 @@ func example() admin.Status {
 			{Name: "g2", Role: "gateway", Alive: true, Version: "1.1", Connected: true},
 			{Name: "g3", Role: "gateway", Version: "1.1", Connected: true},
 		},
-		Services: []proxy.ServiceStatus{{
+		Services: []status.Service{{
 			Name: "web", Connections: 10, ProtectedConnections: 11, HalfOpen: 13, Accepted: 14, BytesIn: 1 << 40, BytesOut: 19, Ended: map[string]uint64{"client_closed": 25},
 		}},
-		Servers: []proxy.ServerStatus{{Service: "web", Name: "s1", Address: "10.9.0.11", State: "up", Since: time.Unix(2, 0), Healthy: true, Legs: 26, Primaries: 27}},
+		Servers: []status.Server{{Service: "web", Name: "s1", Address: "10.9.0.11", State: "up", Since: time.Unix(2, 0), Healthy: true, Legs: 26, Primaries: 27}},
 		Plane:   &datapath.Counters{Packets: 30, Connections: 31, Switches: 32, CopiesLost: 33, EndsLost: 35, Dropped: map[string]uint64{"unknown": 34}},
 	}
 }

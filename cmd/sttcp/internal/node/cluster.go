@@ -65,11 +65,12 @@ func (g *gateway) newCluster() error {
 	index := func(name string) int {
 		return slices.IndexFunc(g.cfg.VirtualIPs, func(v configs.VirtualIP) bool { return v.Name == name })
 	}
-	p.SetCluster(
-		func(ctx context.Context, vip string, record []byte) error {
-			return c.member.Write(ctx, index(vip), record)
+	p.SetCluster(proxy.Cluster{
+		Store: func(ctx context.Context, vip string, decisions []byte) error {
+			return c.member.Write(ctx, index(vip), decisions)
 		},
-		func(vip, server string) bool { return c.member.ReachedElsewhere(index(vip), server) })
+		IsReachedElsewhere: func(vip, server string) bool { return c.member.ReachedElsewhere(index(vip), server) },
+	})
 	c.member = cluster.New(g.cfg, cluster.Options{Version: g.opt.Version, Gateway: c, Log: g.log})
 	g.clustered = c
 	return c.member.BeginVotes(p.Stored())
@@ -171,21 +172,17 @@ func (c *clusterGateway) RemoveNeighbours(i int) {
 
 // Record returns this gateway's decisions about the servers of a virtual IP.
 func (c *clusterGateway) Record(i int) json.RawMessage {
-	r, err := c.Controller.Record(c.cfg.VirtualIPs[i].Name)
-	if err != nil {
-		c.log.Error("cannot encode the decisions about servers for other gateways", "error", err)
-	}
-	return r
+	return c.Controller.Decisions(c.cfg.VirtualIPs[i].Name)
 }
 
 // ApplyRecord applies the active gateway's decisions about the servers of a virtual IP.
 func (c *clusterGateway) ApplyRecord(i int, r json.RawMessage) error {
-	return c.Controller.ApplyRecord(c.cfg.VirtualIPs[i].Name, r)
+	return c.Controller.ApplyDecisions(c.cfg.VirtualIPs[i].Name, r)
 }
 
 // Lead makes this gateway decide about the servers of stateful services.
-func (c *clusterGateway) Lead(i int, term uint64, r json.RawMessage, inSync bool) {
-	if err := c.Controller.Lead(c.cfg.VirtualIPs[i].Name, term, r, inSync); err != nil {
+func (c *clusterGateway) Lead(i int, ballot uint64, r json.RawMessage, inSync bool) {
+	if err := c.Controller.Lead(c.cfg.VirtualIPs[i].Name, ballot, r, inSync); err != nil {
 		c.log.Error("cannot serve stateful services", "virtual_ip", c.cfg.VirtualIPs[i].Name, "error", err)
 	}
 }

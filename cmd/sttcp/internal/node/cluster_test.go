@@ -12,6 +12,7 @@ import (
 	"sttcp/cmd/admin"
 	"sttcp/configs"
 	"sttcp/proxy"
+	"sttcp/proxy/status"
 )
 
 // fakeCluster has two gateways and two other nodes. It records switchovers.
@@ -57,8 +58,8 @@ func clustered(t *testing.T, c *fakeCluster) *backend {
 // quietProxy has no notes.
 type quietProxy struct{ fakeProxy }
 
-func (*quietProxy) Services() []proxy.ServiceStatus { return []proxy.ServiceStatus{{Name: "web"}} }
-func (*quietProxy) Notes() []string                 { return nil }
+func (*quietProxy) Services() []status.Service { return []status.Service{{Name: "web"}} }
+func (*quietProxy) Findings() []status.Finding { return nil }
 
 func TestStatusInACluster(t *testing.T) {
 	c := newFakeCluster()

@@ -20,9 +20,9 @@ import (
 
 	"sttcp/cmd/admin/events"
 	"sttcp/configs"
-	"sttcp/proxy"
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/servers"
+	"sttcp/proxy/status"
 	"sttcp/takeover/vip"
 )
 
@@ -142,19 +142,21 @@ func (p *fakeProxy) Stop(ctx context.Context) int {
 
 func (p *fakeProxy) Close() error { return p.w.do("close proxy") }
 
-func (p *fakeProxy) Services() []proxy.ServiceStatus {
-	return []proxy.ServiceStatus{{Name: "web", Connections: 5, Accepted: 7}, {Name: "ssh", Frozen: true}}
+func (p *fakeProxy) Services() []status.Service {
+	return []status.Service{{Name: "web", Connections: 5, Accepted: 7}, {Name: "ssh", Frozen: true}}
 }
 
-func (p *fakeProxy) Servers() []proxy.ServerStatus { return make([]proxy.ServerStatus, 1) }
+func (p *fakeProxy) Servers() []status.Server { return make([]status.Server, 1) }
 
-func (p *fakeProxy) Connections() []proxy.ConnStatus { return nil }
+func (p *fakeProxy) Connections() []status.Connection { return nil }
 
 func (p *fakeProxy) Counters() (datapath.Counters, error) {
 	return datapath.Counters{Packets: 9}, nil
 }
 
-func (p *fakeProxy) Notes() []string { return []string{"service web would not survive"} }
+func (p *fakeProxy) Findings() []status.Finding {
+	return []status.Finding{{Kind: status.Unprotected, Service: "web", Text: "service web would not survive"}}
+}
 
 func (p *fakeProxy) Order(context.Context, servers.Action, string, bool) ([]string, error) {
 	return nil, nil

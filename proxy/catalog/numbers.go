@@ -1,11 +1,14 @@
-package proxy
+package catalog
 
 import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log/slog"
+	"net/netip"
 	"os"
 
+	"sttcp/proxy/datapath"
 	"sttcp/takeover/store"
 )
 
@@ -45,6 +48,55 @@ func (n numbers) write(path string) error {
 		return err
 	}
 	return errors.Join(file.Write(content), file.Close())
+}
+
+// Table is the part of datapath.Datapath that Number uses.
+type Table interface {
+	Connections(yield func(datapath.Connection) bool) error
+}
+
+// Number gives services and servers their IDs, and stores them in the file at path. Those that the file knows keep
+// their IDs. A new one gets no ID that a connection in the table has. Errors of the file are only logged, because a
+// full disk is no reason to refuse clients.
+func Number(services []*Service, table Table, path string, log *slog.Logger) error {
+	was, err := readNumbers(path)
+	if err != nil {
+		log.Error("connections of the former process are not known by service", "error", err)
+	}
+	usedServices, usedServers := map[uint16]bool{}, map[uint16]bool{}
+	err = table.Connections(func(c datapath.Connection) bool {
+		usedServices[c.Service] = true
+		for _, leg := range c.Legs {
+			usedServers[leg.Server] = true
+		}
+		return true
+	})
+	if err != nil {
+		return err
+	}
+	var names, keys []string
+	for _, s := range services {
+		names = append(names, s.Name)
+		for _, server := range s.Servers {
+			keys = append(keys, s.key(server))
+		}
+	}
+	now := numbers{number(names, was.Services, usedServices), number(keys, was.Servers, usedServers)}
+	for _, s := range services {
+		s.ID = now.Services[s.Name]
+		for i, server := range s.Servers {
+			s.Servers[i].ID = now.Servers[s.key(server)]
+		}
+	}
+	if err := now.write(path); err != nil {
+		log.Error("connections will not be known by service after the next start", "error", err)
+	}
+	return nil
+}
+
+// key returns a server's key in numbers.Servers.
+func (s *Service) key(server Server) string {
+	return fmt.Sprintf("%s %s", s.Name, netip.AddrPortFrom(server.Address, server.Port))
 }
 
 // number assigns a number to each key. Known keys keep their numbers. New keys get numbers that no key and no

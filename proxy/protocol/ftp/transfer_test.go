@@ -55,7 +55,7 @@ func (s *session) play(steps string) {
 			for _, x := range s.exchanges {
 				x.since = time.Now().Add(-errorTimeout)
 			}
-			_ = s.Flush() // Flush always returns nil
+			s.flush()
 		default:
 			p := packet(int(step[0]-'0'), 60, step[2:5]+" Text.\r\n")
 			p.Replied = [2]bool{true, true} // with 150

@@ -1,4 +1,4 @@
-package proxy
+package status
 
 import (
 	"bytes"
@@ -7,31 +7,31 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"sttcp/configs"
+	"sttcp/proxy/catalog"
 	"sttcp/proxy/datapath"
 )
 
-// logEnds passes closed connections to a plane, and returns the lines that it logs about them.
+// logEnds passes closed connections to an EndLog, and returns the lines that it logs about them.
 func logEnds(t *testing.T, mode configs.LogConnections, ends ...datapath.Ended) string {
 	t.Helper()
-	p, _ := newFake(t, t.TempDir())
-	defer p.finish(t)
 	var log bytes.Buffer
-	p.ends = newEnds(mode, slog.New(slog.NewTextHandler(&log, nil)))
-	for _, e := range ends {
-		e.Service = p.services[0].id
-		for i := range e.Legs {
-			e.Legs[i].Server = p.services[0].servers[i].id
+	web := &catalog.Service{Name: "web", Servers: []catalog.Server{{Server: configs.Server{Name: "s1"}}, {Server: configs.Server{Name: "s2"}, ID: 1}}}
+	endLog := NewEndLog(mode, slog.New(slog.NewTextHandler(&log, nil)))
+	synctest.Test(t, func(*testing.T) {
+		for _, e := range ends {
+			for i := range e.Legs {
+				e.Legs[i].Server = web.Servers[i].ID
+			}
+			endLog.Add(web, e)
 		}
-		p.answers.Ended(e)
-	}
-	if err := p.ends.startSecond(); err != nil {
-		t.Fatal(err)
-	}
+		time.Sleep(2 * time.Second)
+	})
 	total := uint64(0)
-	for _, n := range p.Services()[0].Ended {
+	for _, n := range endLog.countsOf(web.ID) {
 		total += n
 	}
 	if total != uint64(len(ends)) {
@@ -87,7 +87,7 @@ func TestEndsAreLimited(t *testing.T) {
 
 // TestEndsAreExplained checks that docs/OPERATIONS.md explains each reason why a connection can end.
 func TestEndsAreExplained(t *testing.T) {
-	text, err := os.ReadFile("../docs/OPERATIONS.md")
+	text, err := os.ReadFile("../../docs/OPERATIONS.md")
 	if err != nil {
 		t.Fatal(err)
 	}

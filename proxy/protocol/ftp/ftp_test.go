@@ -104,11 +104,11 @@ func TestOneServerNamesNoPort(t *testing.T) {
 	p.Replied[0] = true
 	r.Packet(p)
 	r.exchanges[p.ID].since = time.Now().Add(-replyTimeout)
-	if _ = r.Flush(); len(k.returned) > 0 { // Flush always returns nil
+	if r.flush(); len(k.returned) > 0 {
 		t.Errorf("returned %v without the other server's port", k.returned)
 	}
 	r.exchanges[p.ID].since = time.Now().Add(-portTimeout)
-	_ = r.Flush()
+	r.flush()
 	if len(k.returned) != 1 || k.expected[0].Ports != [2]uint16{0, 10100} || !slices.Equal(k.events, []datapath.Command{{Kind: datapath.Fails, Leg: 0}}) {
 		t.Errorf("returned %v, expected %+v, events %+v", k.returned, k.expected, k.events)
 	}
@@ -208,7 +208,7 @@ func TestErrorOfOneServer(t *testing.T) {
 		p.Replied[0] = replied
 		r.Packet(p)
 		r.exchanges[p.ID].since = time.Now().Add(-errorTimeout)
-		_ = r.Flush() // Flush always returns nil
+		r.flush()
 		if fails := len(k.events) == 1; fails != replied || len(k.returned) == 1 == replied {
 			t.Errorf("other server has replied: %v: the plane was events %v, and returned %v", replied, k.events, k.returned)
 		}

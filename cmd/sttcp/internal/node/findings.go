@@ -1,0 +1,102 @@
+package node
+
+import (
+	"fmt"
+	"slices"
+
+	"sttcp/cluster"
+	"sttcp/cmd/admin"
+	"sttcp/proxy/status"
+)
+
+func finding(kind status.Kind, format string, args ...any) status.Finding {
+	return status.Finding{Kind: kind, Text: fmt.Sprintf(format, args...)}
+}
+
+// aboutHost returns the findings about the configuration and the host's settings.
+func (b *backend) aboutHost() (out []status.Finding) {
+	for _, warning := range b.cfg.Warnings {
+		out = append(out, status.Finding{Kind: status.ConfigWarning, Text: warning})
+	}
+	if b.problems == nil {
+		return out
+	}
+	for _, problem := range b.problems() {
+		out = append(out, status.Finding{Kind: status.HostSetting, Text: problem})
+	}
+	return out
+}
+
+// aboutGateways returns why connections would not survive the loss of a node.
+func (b *backend) aboutGateways(st admin.Status) []status.Finding {
+	if b.cluster == nil {
+		return []status.Finding{
+			finding(status.NoCluster, "no second gateway: connections survive a restart of this process, but not of this host"),
+		}
+	}
+	return slices.Concat(unprotected(st.VirtualIPs, st.Nodes), b.lastMajority(st.Nodes), differing(st.Nodes))
+}
+
+// unprotected returns findings about virtual IPs without an active gateway, or without a standby that
+// knows all connections.
+func unprotected(vips []cluster.VirtualIP, nodes []cluster.Node) (out []status.Finding) {
+	for _, v := range vips {
+		switch {
+		case v.Active == "":
+			out = append(out, finding(status.NoActiveGateway, "virtual IP %s: no gateway is active as far as this node knows; "+
+				"for stateful services a majority of cluster.voters must run, and in a new cluster all of them", v.Name))
+		case len(v.Standby(nodes)) == 0:
+			found := finding(status.NoStandby, "virtual IP %s: no second gateway is in sync: "+
+				"connections survive a restart of the process on %s, but not of that host", v.Name, v.Active)
+			couldBeStandby := func(n cluster.Node) bool { return n.Alive && n.Role != admin.RoleWitness && n.Name != v.Active }
+			if slices.ContainsFunc(nodes, couldBeStandby) {
+				found.Text += ". If this lasts, see sttcp events on all nodes: a firewall may drop TCP to cluster.link"
+			}
+			out = append(out, found)
+		}
+	}
+	return out
+}
+
+// lastMajority returns a finding if the loss of one more voter would stop the virtual IPs with stateful services.
+func (b *backend) lastMajority(nodes []cluster.Node) []status.Finding {
+	alive, voters := 0, len(b.cfg.Cluster.Voters)
+	for _, n := range nodes {
+		if n.Alive {
+			alive++
+		}
+	}
+	for _, s := range b.cfg.Services() {
+		if s.Stateful && alive < voters && alive == voters/2+1 {
+			const text = "only %d of %d voters are alive: if one more fails, no gateway serves service %s and its virtual IP"
+			return []status.Finding{finding(status.LastMajority, text, alive, voters, s.Name)}
+		}
+	}
+	return nil
+}
+
+// differing returns findings about living nodes with another configuration, and about those that cannot connect to
+// this node. It skips a node without a version, because its metadata could not be read.
+func differing(nodes []cluster.Node) (out []status.Finding) {
+	for _, n := range nodes {
+		if !n.Connected && n.Alive {
+			const text = "node %s cannot connect to this node: accept the TCP port of cluster.link in this host's firewall"
+			out = append(out, finding(status.NodeUnconnected, text, n.Name))
+		}
+		if !n.ConfigMatches && n.Version != "" && n.Alive {
+			out = append(out, finding(status.ConfigDiffers, "node %s: its configuration differs from this node's", n.Name))
+		}
+	}
+	return out
+}
+
+// frozen returns a finding for each frozen service.
+func frozen(services []status.Service) (out []status.Finding) {
+	for _, s := range services {
+		if s.Frozen {
+			text := fmt.Sprintf("service %s is frozen: its clients wait until `sttcp service thaw %[1]s`", s.Name)
+			out = append(out, status.Finding{Kind: status.Frozen, Service: s.Name, Text: text})
+		}
+	}
+	return out
+}

@@ -1,0 +1,157 @@
+package proxy
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"time"
+
+	"sttcp/proxy/servers"
+)
+
+const (
+	votersTimeout = time.Second // for storing decisions on a majority of the voters
+	writeRetry    = time.Second // time after which a failed write is repeated
+)
+
+// saved is the form in which a group's decisions are stored, and sent to other nodes.
+type saved struct {
+	Services  []string            `json:"services"`
+	Names     map[string][]string `json:"names"` // each service's names for the servers; Decisions has those of the first service
+	Decisions json.RawMessage     `json:"record"`
+}
+
+// encodeDecisions encodes the groups' newest decisions for decodeDecisions. It runs in the loop.
+func encodeDecisions(groups []*group) ([]byte, error) {
+	var all []saved
+	for _, g := range groups {
+		encoded, err := g.newest.Encode()
+		if err != nil {
+			return nil, err
+		}
+		one := saved{Decisions: encoded, Names: map[string][]string{}}
+		for _, s := range g.services {
+			one.Services, one.Names[s.Name] = append(one.Services, s.Name), s.ServerNames()
+		}
+		all = append(all, one)
+	}
+	return json.Marshal(all)
+}
+
+// decodeDecisions returns the decisions of all groups by the names of their services. Each service gets them with its
+// own names for the servers, because it may be in another group now. Empty input contains no decisions.
+func decodeDecisions(encoded []byte) (map[string]servers.Decisions, error) {
+	out := map[string]servers.Decisions{}
+	if len(encoded) == 0 {
+		return out, nil
+	}
+	var all []saved
+	if err := json.Unmarshal(encoded, &all); err != nil {
+		return nil, fmt.Errorf("read decisions about servers: %w", err)
+	}
+	for _, one := range all {
+		decisions, err := servers.Decode(one.Decisions)
+		if err != nil {
+			return nil, fmt.Errorf("read decisions about servers: services %v: %w", one.Services, err)
+		}
+		for _, name := range one.Services {
+			out[name] = decisions.Rename(one.Names[one.Services[0]], one.Names[name])
+		}
+	}
+	return out, nil
+}
+
+// formerDecisions returns the stored decisions of one of the group's services. It prefers a stateful service, because
+// those of a stateless one may not list the stale servers.
+func (g *group) formerDecisions(byService map[string]servers.Decisions) (former servers.Decisions) {
+	for _, s := range g.services {
+		decisions, ok := byService[s.Name]
+		if !ok {
+			continue
+		}
+		decisions = decisions.Rename(s.ServerNames(), g.services[0].ServerNames())
+		if s.Config.Stateful {
+			return decisions
+		}
+		if former.Servers == nil {
+			former = decisions
+		}
+	}
+	return former
+}
+
+// publishDecisions encodes a virtual IP's newest decisions for Decisions. It runs in the loop.
+func (c *Controller) publishDecisions(vip *virtualIP) {
+	encoded, err := encodeDecisions(vip.groups)
+	if err != nil {
+		c.log.Error("cannot encode the decisions about servers for other gateways", "error", err)
+	}
+	vip.decisions.Store(&encoded)
+}
+
+// writeDecisionsSoon makes keepDecisions write the newest decisions.
+func (c *Controller) writeDecisionsSoon() {
+	select {
+	case c.unsaved <- struct{}{}:
+	default:
+	}
+}
+
+// keepDecisions writes the decisions whenever they have changed, until ctx ends.
+func (c *Controller) keepDecisions(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-c.unsaved:
+		}
+		if err := c.writeDecisions(); err != nil {
+			c.log.Error("decisions about servers cannot be written to disk; changes of stateful services' servers wait", "error", err)
+			time.AfterFunc(writeRetry, c.writeDecisionsSoon)
+		}
+	}
+}
+
+// writeDecisions writes the newest decisions to disk, and in a cluster to a majority of the voters. Then the groups
+// continue with the decisions that had to wait for this.
+func (c *Controller) writeDecisions() error {
+	var encoded []byte
+	states, numbers := make([]*servers.Group, len(c.groups)), make([]uint64, len(c.groups))
+	err := c.call(func() (err error) {
+		for i, g := range c.groups {
+			states[i], numbers[i] = g.state, g.newest.Number
+		}
+		encoded, err = encodeDecisions(c.groups)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	if err := c.store.Write(encoded); err != nil {
+		return err
+	}
+	var errs []error
+	for i, g := range c.groups {
+		if err := c.storeAtVoters(g); err != nil {
+			errs = append(errs, err)
+			continue
+		}
+		c.postResult(g, states[i], servers.Stored{Number: numbers[i]})
+	}
+	return errors.Join(errs...)
+}
+
+// storeAtVoters stores the decisions of the group's virtual IP on a majority of the voters, if this gateway has the lease.
+func (c *Controller) storeAtVoters(g *group) error {
+	if !g.leads() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), votersTimeout)
+	defer cancel()
+	err := c.cluster.Store(ctx, g.vip.name, c.Decisions(g.vip.name))
+	if !g.leads() {
+		return nil // after a switchover the successor decides
+	}
+	return err
+}

@@ -1,0 +1,53 @@
+package health
+
+import (
+	"sync/atomic"
+	"time"
+
+	"sttcp/proxy/compare"
+	"sttcp/proxy/datapath"
+)
+
+// A server whose program hangs still accepts connections, because its kernel does that. Only a health check with
+// `expect` would notice. Without it, a server counts as down for hungFor after hungAfter connections in a row have
+// dropped it because of lag.limit. Then new connections try it again.
+const (
+	hungAfter = 3
+	hungFor   = 10 * time.Second
+)
+
+// hang records whether connections find that a server hangs.
+type hang struct {
+	lags atomic.Int32              // number of connections that have dropped the server since it last answered one
+	at   atomic.Pointer[time.Time] // time when that number last reached or exceeded hungAfter
+}
+
+// isRecent reports whether connections have found the server hung within hungFor.
+func (h *hang) isRecent() bool {
+	at := h.at.Load()
+	return at != nil && time.Since(*at) < hungFor
+}
+
+// NoteLost counts a leg that the plane has dropped, if its server has not answered for lag.limit. It ignores stateful
+// services, whose group decides about a server that lags.
+func (m *Monitor) NoteLost(lost datapath.Lost) {
+	server := m.service.Find(lost.Server)
+	hasNotAnswered := lost.Why == datapath.LostLags && lost.Age >= m.service.Config.Lag.Limit && !lost.Differs
+	if server < 0 || !hasNotAnswered || m.service.Config.Stateful {
+		return
+	}
+	h := &m.states[server].hang
+	if now := time.Now(); h.lags.Add(1) >= hungAfter {
+		h.at.Store(&now)
+	}
+}
+
+// NoteEnded begins the count anew for each server that has given the whole answer on a closed connection.
+func (m *Monitor) NoteEnded(c datapath.Connection) {
+	for _, leg := range c.Legs {
+		hasAnswered := leg.Lost == 0 && c.ToClient > 0 && !compare.Before(leg.Sent, c.AnswerEnd-1)
+		if server := m.service.Find(leg.Server); server >= 0 && hasAnswered {
+			m.states[server].hang.lags.Store(0)
+		}
+	}
+}

@@ -1,0 +1,179 @@
+package health
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"sttcp/proxy/catalog"
+	"sttcp/proxy/protocol"
+	"sttcp/proxy/servers"
+)
+
+// Gateway is what a Monitor needs from the rest of the gateway. The Monitor calls these functions concurrently.
+type Gateway struct {
+	// Report passes an event to the service's group.
+	Report func(servers.Event)
+	// Source returns the source address for connections to servers of one IP version. If it is invalid, the kernel chooses.
+	Source func(ip4 bool) netip.Addr
+	// IsReachedElsewhere reports whether another gateway reaches the server with an index, and can take over.
+	IsReachedElsewhere func(server int) bool
+}
+
+// Monitor finds out which servers of one service work, and reports that as events. It identifies a server by its index
+// in the service. Its methods may be called concurrently, and only Run blocks.
+type Monitor struct {
+	service *catalog.Service
+	gateway Gateway
+	checker *Checker
+	states  []serverState
+}
+
+// serverState is what a Monitor knows about one server.
+type serverState struct {
+	isDown atomic.Bool
+	hang   hang
+}
+
+// NewMonitor returns the monitor of a service. All servers count as up until Run finds them down.
+func NewMonitor(s *catalog.Service, gateway Gateway) *Monitor {
+	m := &Monitor{service: s, gateway: gateway, states: make([]serverState, len(s.Servers))}
+	keys := s.Config.Health
+	cfg := Config{
+		Interval: keys.Interval, Timeout: keys.Timeout, Rise: keys.Rise, Fall: keys.Fall,
+		Send: keys.Send, Expect: keys.Expect, Dialer: net.Dialer{Control: m.bindSource},
+	}
+	if keys.Port == 0 && !cfg.ConnectsOnly() { // other checks send nothing, or not to the service's program
+		cfg.Send = protocol.LocalHeader(s.Config.ProxyProtocol, keys.Send) + keys.Send
+	}
+	var addrs []netip.AddrPort
+	for i, server := range s.Servers {
+		addrs = append(addrs, netip.AddrPortFrom(server.Address, cmp.Or(keys.Port, s.ServerAddr(i).Port())))
+	}
+	m.checker = New(cfg, addrs, m.report)
+	return m
+}
+
+// Run checks the servers until ctx ends. Call it once.
+func (m *Monitor) Run(ctx context.Context) {
+	m.checker.Run()
+	var watches sync.WaitGroup
+	if m.service.Config.Stateful {
+		for server := range m.states {
+			watches.Go(func() { m.watch(ctx, server) })
+		}
+	}
+	<-ctx.Done()
+	m.checker.Close()
+	watches.Wait()
+}
+
+// CheckNow requests an additional check of a server, see Checker.CheckNow.
+func (m *Monitor) CheckNow(server int) { m.checker.CheckNow(server) }
+
+// IsDown reports whether this gateway's checks find a server down.
+func (m *Monitor) IsDown(server int) bool { return m.states[server].isDown.Load() }
+
+// report turns the result of a check into events.
+func (m *Monitor) report(r Result) {
+	if m.service.Config.Stateful {
+		m.gateway.Report(servers.Checked{
+			Service: m.service.Index, Server: r.Server, Began: r.Began, Result: classify(r), Identity: r.Captured,
+			Elsewhere: r.Err != nil && m.gateway.IsReachedElsewhere(r.Server),
+		})
+	}
+	if !r.Decided {
+		return
+	}
+	reason := m.whyDown(r)
+	isDown := reason != ""
+	m.states[r.Server].isDown.Store(isDown)
+	m.gateway.Report(servers.Health{Service: m.service.Index, Server: r.Server, Up: !isDown, Reason: reason, Hangs: isDown && r.Err == nil})
+}
+
+// whyDown returns why a server counts as down after a health check, or "" if it is up.
+func (m *Monitor) whyDown(r Result) string {
+	switch {
+	case r.Err != nil:
+		return fmt.Sprintf("health check failed: %v", r.Err)
+	case !r.Answered && m.states[r.Server].hang.isRecent():
+		return "it accepts connections but does not answer them"
+	}
+	return ""
+}
+
+// classify returns what a check shows about a server. A server's kernel accepts connections even if the program
+// hangs, so only an answer shows that the program works.
+func classify(r Result) servers.Result {
+	var failed *net.OpError
+	switch {
+	case r.Answered:
+		return servers.Answered
+	case errors.Is(r.Err, unix.ECONNREFUSED):
+		return servers.Refused
+	case errors.As(r.Err, &failed) && (failed.Op == "dial" || failed.Timeout()):
+		return servers.Silent
+	}
+	return servers.Accepted
+}
+
+// watch keeps a connection to a stateful server open, and opens it again when it ends. The end of this
+// connection can mean that the program was restarted and has lost the data in its memory.
+func (m *Monitor) watch(ctx context.Context, server int) {
+	dialer := net.Dialer{
+		Control:         m.bindSource,
+		KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: time.Second, Count: 100},
+	}
+	for pause := time.Second; ctx.Err() == nil; {
+		began := time.Now()
+		if conn, err := dialer.DialContext(ctx, "tcp", m.service.ServerAddr(server).String()); err == nil {
+			stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
+			_, _ = io.WriteString(conn, protocol.LocalHeader(m.service.Config.ProxyProtocol, ""))
+			_, _ = io.Copy(io.Discard, conn)
+			stop()
+			_ = conn.Close()
+			if ctx.Err() == nil {
+				m.gateway.Report(servers.Disconnected{Service: m.service.Index, Server: server})
+			}
+		}
+		pause = min(2*pause, time.Minute) // some programs close idle connections, so wait longer each time
+		if time.Since(began) > time.Minute {
+			pause = time.Second
+		}
+		select {
+		case <-ctx.Done():
+		case <-time.After(pause):
+		}
+	}
+}
+
+// bindSource gives a socket the source address that Gateway.Source names. The kernel chooses the port in connect(2).
+func (m *Monitor) bindSource(network, _ string, socket syscall.RawConn) error {
+	from := m.gateway.Source(network == "tcp4")
+	if !from.IsValid() {
+		return nil
+	}
+	var err error
+	controlErr := socket.Control(func(fd uintptr) { err = bind(int(fd), from) })
+	return errors.Join(controlErr, err)
+}
+
+func bind(fd int, from netip.Addr) error {
+	if err := unix.SetsockoptInt(fd, unix.SOL_IP, unix.IP_BIND_ADDRESS_NO_PORT, 1); err != nil {
+		return err
+	}
+	if from.Is4() {
+		return unix.Bind(fd, &unix.SockaddrInet4{Addr: from.As4()})
+	}
+	return unix.Bind(fd, &unix.SockaddrInet6{Addr: from.As16()})
+}

@@ -1,0 +1,69 @@
+package health
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	portTimeout = time.Second // for a connection that checks a server's port
+	// exitDelay is the time between two checks of a port. A program that exits can close its listening socket last.
+	exitDelay = 20 * time.Millisecond
+)
+
+// PortChecks finds out whether a server that has closed a connection still runs. Requests for the same port share
+// a check, but never one that began before them. The zero value is ready for use.
+type PortChecks struct {
+	mu      sync.Mutex                              // guards waiting
+	waiting map[netip.AddrPort][]func(refuses bool) // has a key for each port that is being checked
+}
+
+// Request returns at once. Another goroutine calls answer with the result: whether the port refuses connections.
+func (p *PortChecks) Request(addr netip.AddrPort, answer func(refuses bool)) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.waiting == nil {
+		p.waiting = map[netip.AddrPort][]func(bool){}
+	}
+	waiting, isBeingChecked := p.waiting[addr]
+	p.waiting[addr] = append(waiting, answer)
+	if !isBeingChecked {
+		go p.serve(addr)
+	}
+}
+
+// serve checks a port until no request waits.
+func (p *PortChecks) serve(addr netip.AddrPort) {
+	for answers := p.take(addr); len(answers) > 0; answers = p.take(addr) {
+		refuses := hasExited(addr)
+		for _, answer := range answers {
+			answer(refuses)
+		}
+	}
+}
+
+// take returns the requests for a port. If there are none, the caller must stop serving it.
+func (p *PortChecks) take(addr netip.AddrPort) []func(refuses bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	requests := p.waiting[addr]
+	if p.waiting[addr] = nil; len(requests) == 0 {
+		delete(p.waiting, addr)
+	}
+	return requests
+}
+
+// hasExited reports whether a port refuses connections, now or a moment later.
+func hasExited(addr netip.AddrPort) bool {
+	refuses := func() bool { return errors.Is(Port(context.Background(), addr, portTimeout), unix.ECONNREFUSED) }
+	if refuses() {
+		return true
+	}
+	time.Sleep(exitDelay)
+	return refuses()
+}

@@ -1,0 +1,92 @@
+package observe
+
+import (
+	"log/slog"
+	"slices"
+	"testing"
+
+	"sttcp/configs"
+	"sttcp/proxy/catalog"
+	"sttcp/proxy/compare"
+	"sttcp/proxy/datapath"
+	"sttcp/proxy/health"
+	"sttcp/proxy/servers"
+	"sttcp/proxy/status"
+)
+
+// recorder records what an Observer sends to the plane and to the group.
+type recorder struct {
+	Kernel
+	verdicts []compare.Verdict
+	events   []servers.Event
+}
+
+func (r *recorder) Key() *compare.Key { return &compare.Key{} }
+
+func (r *recorder) Release(datapath.ID, compare.Release) error { return nil }
+
+func (r *recorder) SendVerdict(_ datapath.ID, v compare.Verdict) error {
+	r.verdicts = append(r.verdicts, v)
+	return nil
+}
+
+var connection = datapath.ID{Slot: 7, Generation: 3}
+
+// observeAnswers returns an Observer of one service with these keys, which has seen each server's first answer.
+func observeAnswers(t *testing.T, keys string, state compare.State, answers ...string) (*Observer, *recorder) {
+	t.Helper()
+	cfg, err := configs.Parse("example", []byte(`
+node: {name: g1}
+virtual_ips:
+  - name: front
+    addresses: [{address: 10.9.0.100/24, interface: eth0}]
+    services: [{name: web, servers: [{name: s1, address: 10.9.0.11}, {name: s2, address: 10.9.0.12}], `+keys+`}]
+`), configs.Host{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	services, _ := catalog.New(cfg)
+	r, log := &recorder{}, slog.New(slog.DiscardHandler)
+	web := Service{Service: services[0], Health: health.NewMonitor(services[0], health.Gateway{})}
+	web.Report = func(e servers.Event) { r.events = append(r.events, e) }
+	o := New(r, []Service{web}, status.NewEndLog(configs.LogConnectionsOff, log), log)
+
+	const first = 100
+	v := datapath.View{ID: connection}
+	v.View = compare.View{FirstAnswer: first, Same: first, Seq: first, Cursor: [2]uint32{first, first}, Proving: true}
+	v.From, v.FirstRequest, v.Data = compare.Client, first, []byte("GET / HTTP/1.1\r\n\r\n")
+	o.View(&v)
+	v.Delivered, v.Releasable = first+uint32(len(answers[0])), first+uint32(len(answers[0]))
+	for leg, text := range answers {
+		v.From, v.Data, v.Cursor[leg] = leg, []byte(text), first+uint32(len(text))
+		if leg == 1 {
+			v.State, v.Proving = state, state != compare.Diverged
+		}
+		o.View(&v)
+	}
+	o.Flush()
+	return o, r
+}
+
+func TestProofEndsWithItsConnection(t *testing.T) {
+	o, _ := observeAnswers(t, "ports: [80]", compare.Disputed, "HTTP/1.1 200 OK\r\nDate: Mon", "HTTP/1.1 200 OK\r\nDate: Tue")
+	if len(o.proofs) != 1 || o.budget.Free == copyMemory {
+		t.Errorf("%d proofs and %d bytes are kept of an open connection", len(o.proofs), copyMemory-o.budget.Free)
+	}
+	o.Ended(datapath.Ended{Connection: datapath.Connection{ID: connection}})
+	if len(o.proofs) != 0 || o.budget.Free != copyMemory {
+		t.Errorf("%d proofs and %d bytes are kept of connections that have ended", len(o.proofs), copyMemory-o.budget.Free)
+	}
+}
+
+// With compare.mode off, the plane needs no verdict. The difference still counts.
+func TestAnswersNotCompared(t *testing.T) {
+	_, r := observeAnswers(t, `ports: [25], compare: {mode: "off"}`, compare.Diverged, "x", "y")
+	isDifference := func(e servers.Event) bool {
+		compared, ok := e.(servers.Compared)
+		return ok && !compared.Equal
+	}
+	if len(r.verdicts) != 0 || !slices.ContainsFunc(r.events, isDifference) {
+		t.Errorf("the plane got %+v, the group %+v", r.verdicts, r.events)
+	}
+}

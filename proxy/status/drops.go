@@ -1,0 +1,96 @@
+package status
+
+import (
+	"log/slog"
+	"sync"
+	"time"
+)
+
+const (
+	// dropShownFor is how long a finding stays after the last drop.
+	dropShownFor = 10 * time.Second
+	// dropLoggedEvery is the minimum time between two warnings about one counter.
+	dropLoggedEvery = time.Minute
+)
+
+// Drop describes a counter of the plane that grows when new connections fail.
+type Drop struct {
+	Counter string // key in datapath.Counters.Dropped
+	Kind    Kind
+	Message string        // for the log, and the beginning of the finding's text
+	Remedy  func() string // called after the counter has grown; may be slow
+}
+
+// The plane's own reasons to drop the SYN of a new connection.
+var (
+	FullTable = Drop{
+		Counter: "table_full", Kind: TableFull, Message: "the connection table is full, so new connections wait",
+		Remedy: func() string {
+			return "find idle ones with sttcp connections, and let the servers close them, or spread the services over more gateways"
+		},
+	}
+	TakenPort = Drop{
+		Counter: "port_taken", Kind: PortTaken, Message: "new connections wait for a free source port towards the servers",
+		Remedy: func() string {
+			return "clients with a port below 1024 share those ports of the gateway, so let them use higher ones (NFS: noresvport); " +
+				"with `source: client`, a client must not use one port for two connections to the same servers"
+		},
+	}
+)
+
+// Drops turns the growth of counters into findings and warnings. One goroutine calls Update; all may call Findings.
+type Drops struct {
+	log     *slog.Logger
+	watched []watchedDrop
+
+	mu sync.Mutex // guards finding and grewAt of each watchedDrop
+}
+
+type watchedDrop struct {
+	Drop
+	count    uint64
+	loggedAt time.Time
+
+	finding Finding
+	grewAt  time.Time
+}
+
+// NewDrops watches counters. dropped contains their current values, which a former process has reported.
+func NewDrops(log *slog.Logger, dropped map[string]uint64, drops ...Drop) *Drops {
+	d := &Drops{log: log}
+	for _, drop := range drops {
+		d.watched = append(d.watched, watchedDrop{Drop: drop, count: dropped[drop.Counter]})
+	}
+	return d
+}
+
+// Update compares the counters with those of the last call.
+func (d *Drops) Update(dropped map[string]uint64) {
+	for i := range d.watched {
+		w := &d.watched[i]
+		if dropped[w.Counter] <= w.count {
+			continue
+		}
+		w.count = dropped[w.Counter]
+		remedy, now := w.Remedy(), time.Now()
+		if now.Sub(w.loggedAt) >= dropLoggedEvery {
+			w.loggedAt = now
+			d.log.Warn(w.Message, "since_start", w.count, "remedy", remedy)
+		}
+		d.mu.Lock()
+		w.finding, w.grewAt = Finding{Kind: w.Kind, Text: w.Message + ": " + remedy}, now
+		d.mu.Unlock()
+	}
+}
+
+// Findings returns a finding for each counter that has grown recently.
+func (d *Drops) Findings() (out []Finding) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for i := range d.watched {
+		if w := &d.watched[i]; time.Since(w.grewAt) < dropShownFor {
+			out = append(out, w.finding)
+		}
+	}
+	return out
+}

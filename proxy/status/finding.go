@@ -1,0 +1,50 @@
+package status
+
+// Finding is something that an operator should know about a running node. Programs decide by Kind and Service.
+type Finding struct {
+	Kind    Kind   `json:"kind"`
+	Service string `json:"service,omitempty"` // the service that it concerns, if it concerns one
+	Text    string `json:"text"`              // the problem and its remedy, for people; the wording may change
+}
+
+// Kind is the kind of a finding. docs/OPERATIONS.md lists the values.
+type Kind string
+
+// Findings about a service.
+const (
+	Outage                 Kind = "outage"                  // it cannot serve new clients
+	NoHealthyServer        Kind = "no_healthy_server"       // all checks fail, so new clients try servers that are down
+	Unprotected            Kind = "unprotected"             // it would not survive the loss of a server
+	Unverified             Kind = "unverified"              // it may not: the configuration accepts answers that differ
+	UnprotectedConnections Kind = "unprotected_connections" // new connections would survive, but some open ones would not
+	Frozen                 Kind = "frozen"                  // an operator has frozen it
+	Unanswered             Kind = "unanswered"              // its servers do not answer SYNs
+)
+
+// Findings about the host.
+const (
+	ClientUnreachable Kind = "client_unreachable" // the host cannot send to a client
+	Refused           Kind = "refused"            // the host does not let new connections through
+	TableFull         Kind = "table_full"         // new connections find no free slot
+	PortTaken         Kind = "port_taken"         // new connections find no free source port
+	HostSetting       Kind = "host_setting"       // a setting keeps the gateway from working
+	ConfigWarning     Kind = "config_warning"     // the configuration has a warning
+)
+
+// Findings about the gateways.
+const (
+	NoCluster       Kind = "no_cluster"        // the gateway runs alone, as configured
+	NoActiveGateway Kind = "no_active_gateway" // nobody serves a virtual IP
+	NoStandby       Kind = "no_standby"        // no second gateway is in sync
+	LastMajority    Kind = "last_majority"     // the loss of one more voter stops stateful services
+	NodeUnconnected Kind = "node_unconnected"  // a living node cannot connect to this one
+	ConfigDiffers   Kind = "config_differs"    // a living node has another configuration
+)
+
+// Notes returns the texts of findings.
+func Notes(findings []Finding) (notes []string) {
+	for _, f := range findings {
+		notes = append(notes, f.Text)
+	}
+	return notes
+}

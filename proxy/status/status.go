@@ -1,0 +1,79 @@
+// Package status contains what a gateway tells operators: the status of services, servers and connections, findings,
+// and the log of closed connections. It reads snapshots of the controller, and decides nothing.
+//
+// Scripts depend on the JSON keys: keep them and their meaning.
+package status
+
+import (
+	"time"
+
+	"sttcp/proxy/datapath"
+	"sttcp/proxy/servers"
+)
+
+// Service is the status of a service.
+type Service struct {
+	Name        string `json:"name"`
+	Connections int    `json:"connections"`
+	// ProtectedConnections is the number of connections that would survive the loss of a server now. The
+	// JSON key has its old name, because scripts use it.
+	ProtectedConnections int  `json:"two_legs"`
+	HalfOpen             int  `json:"half_open"` // not counted in Connections: connections whose handshake is not complete
+	Frozen               bool `json:"frozen"`    // an operator has frozen the service
+
+	// The following counters start when the plane is first loaded.
+	Accepted uint64 `json:"accepted"`
+	BytesIn  uint64 `json:"bytes_in"`  // bytes that clients have sent
+	BytesOut uint64 `json:"bytes_out"` // bytes that were sent to clients
+	// Ended is the number of closed connections since the process started, by reason.
+	Ended map[string]uint64 `json:"ended"`
+
+	// Protected is true if the service would survive the loss of a server now. Otherwise Unprotected is the
+	// reason, and Help is a command or configuration key that helps.
+	Protected   bool   `json:"protected"`
+	Unprotected string `json:"unprotected,omitempty"`
+	Unverified  bool   `json:"unverified,omitempty"` // the only reason is that the configuration accepts answers that differ
+	Help        string `json:"help,omitempty"`
+}
+
+// Server is the status of a service's server.
+type Server struct {
+	Service   string        `json:"service"`
+	Name      string        `json:"name"`
+	Address   string        `json:"address"`
+	State     servers.State `json:"state"`
+	Reason    string        `json:"reason,omitempty"` // why the server is in this state
+	Since     time.Time     `json:"since"`            // time of the last change of the state
+	Healthy   bool          `json:"healthy"`          // false while the health checks find the server down
+	Legs      int           `json:"legs"`             // number of connections that have a leg at this server
+	Primaries int           `json:"primaries"`        // number of connections of which this server is the primary
+}
+
+// Connection is the status of an open connection.
+type Connection struct {
+	Service string `json:"service"`
+	ID      uint64 `json:"id"` // identifies the connection for Kill
+	Client  string `json:"client"`
+	Address string `json:"address"` // virtual IP and port to which the client has connected
+	Primary string `json:"primary"` // the server whose answers the client gets
+	In      uint64 `json:"in"`      // number of bytes that the client has sent
+	Out     uint64 `json:"out"`     // number of bytes that were sent to the client
+	AgeMS   int64  `json:"age_ms"`
+	IdleMS  int64  `json:"idle_ms"` // time since the last packet
+
+	// Protected is true if the connection would survive the loss of a server now. Otherwise Unprotected is the reason.
+	Protected   bool   `json:"protected"`
+	Unprotected string `json:"unprotected,omitempty"`
+	Unverified  bool   `json:"unverified,omitempty"` // the only reason is that the configuration accepts answers that differ
+
+	Legs []Leg `json:"legs"`
+}
+
+// Leg is the status of a leg.
+type Leg struct {
+	Server string `json:"server"`
+	Up     bool   `json:"up"` // false if the connection continues without this server
+}
+
+// ConnectionID converts a connection's ID to the form in Connection.
+func ConnectionID(id datapath.ID) uint64 { return uint64(id.Generation)<<32 | uint64(id.Slot) }

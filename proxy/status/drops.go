@@ -24,16 +24,15 @@ type Drop struct {
 // The plane's own reasons to drop the SYN of a new connection.
 var (
 	FullTable = Drop{
-		Counter: "table_full", Kind: TableFull, Message: "the connection table is full, so new connections wait",
+		Counter: "table_full", Kind: TableFull, Message: "the connection table is full, so new connections are refused",
 		Remedy: func() string {
-			return "find idle ones with sttcp connections, and let the servers close them, or spread the services over more gateways"
+			return "set idle_timeout, or distribute clients over another virtual IP on separate gateways"
 		},
 	}
 	TakenPort = Drop{
-		Counter: "port_taken", Kind: PortTaken, Message: "new connections wait for a free source port towards the servers",
+		Counter: "port_taken", Kind: PortTaken, Message: "new connections are refused, because no source port to their server is free",
 		Remedy: func() string {
-			return "clients with a port below 1024 share those ports of the gateway, so let them use higher ones (NFS: noresvport); " +
-				"with `source: client`, a client must not use one port for two connections to the same servers"
+			return "let clients use ports above 1023; with `source: client`, give each port of the service its own port on the servers"
 		},
 	}
 )

@@ -120,8 +120,8 @@ func TestNames(t *testing.T) {
 
 // notExported contains fields of a status that are not numbers, or follow from others.
 var notExported = map[string]bool{
-	"Node.Role": true, "Node.Version": true, "Node.Self": true, "ServerStatus.Address": true, "ServerStatus.Since": true,
-	"ServerStatus.Reason": true, "ServiceStatus.Unprotected": true, "ServiceStatus.Help": true, "Counters.Services": true,
+	"Node.Role": true, "Node.Version": true, "Node.Self": true, "Server.Address": true, "Server.Since": true,
+	"Server.Reason": true, "Service.Unprotected": true, "Service.Unverified", "Service.Help": true, "Counters.Services": true,
 }
 
 // TestComplete changes each field of a status and checks that the metrics change.

@@ -121,7 +121,7 @@ func TestNames(t *testing.T) {
 // notExported contains fields of a status that are not numbers, or follow from others.
 var notExported = map[string]bool{
 	"Node.Role": true, "Node.Version": true, "Node.Self": true, "Server.Address": true, "Server.Since": true,
-	"Server.Reason": true, "Service.Unprotected": true, "Service.Unverified", "Service.Help": true, "Counters.Services": true,
+	"Server.Reason": true, "Service.Unprotected": true, "Service.Unverified": true, "Service.Help": true, "Counters.Services": true,
 }
 
 // TestComplete changes each field of a status and checks that the metrics change.

@@ -2,7 +2,6 @@ package node
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -170,19 +169,19 @@ func (c *clusterGateway) RemoveNeighbours(i int) {
 	}
 }
 
-// Record returns this gateway's decisions about the servers of a virtual IP.
-func (c *clusterGateway) Record(i int) json.RawMessage {
+// Decisions returns this gateway's decisions about the servers of a virtual IP.
+func (c *clusterGateway) Decisions(i int) []byte {
 	return c.Controller.Decisions(c.cfg.VirtualIPs[i].Name)
 }
 
-// ApplyRecord applies the active gateway's decisions about the servers of a virtual IP.
-func (c *clusterGateway) ApplyRecord(i int, r json.RawMessage) error {
-	return c.Controller.ApplyDecisions(c.cfg.VirtualIPs[i].Name, r)
+// ApplyDecisions applies the active gateway's decisions about the servers of a virtual IP.
+func (c *clusterGateway) ApplyDecisions(i int, decisions []byte) error {
+	return c.Controller.ApplyDecisions(c.cfg.VirtualIPs[i].Name, decisions)
 }
 
 // Lead makes this gateway decide about the servers of stateful services.
-func (c *clusterGateway) Lead(i int, ballot uint64, r json.RawMessage, inSync bool) {
-	if err := c.Controller.Lead(c.cfg.VirtualIPs[i].Name, ballot, r, inSync); err != nil {
+func (c *clusterGateway) Lead(i int, ballot uint64, decisions []byte, inSync bool) {
+	if err := c.Controller.Lead(c.cfg.VirtualIPs[i].Name, ballot, decisions, inSync); err != nil {
 		c.log.Error("cannot serve stateful services", "virtual_ip", c.cfg.VirtualIPs[i].Name, "error", err)
 	}
 }

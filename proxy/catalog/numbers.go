@@ -1,0 +1,122 @@
+package catalog
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/netip"
+	"os"
+
+	"sttcp/proxy/datapath"
+	"sttcp/takeover/store"
+)
+
+// numbers contains the numbers of services and servers in the plane's tables. They are stored on disk, so that
+// the next process knows to which service an existing connection belongs.
+type numbers struct {
+	Services map[string]uint16 `json:"services"` // key: name of the service
+	Servers  map[string]uint16 `json:"servers"`  // key: name of the service, and address and port of the server
+}
+
+// numbersSize is the size of a slot in the file, in bytes. It fits 1024 services and 1024 servers with the longest names.
+const numbersSize = 256 << 10
+
+// readNumbers returns the stored numbers, or none if there is no file. It removes a damaged file after reporting it.
+func readNumbers(path string) (n numbers, err error) {
+	file, err := store.OpenSized(path, numbersSize)
+	if errors.Is(err, store.ErrDamaged) {
+		return n, errors.Join(err, os.Remove(path))
+	}
+	if err != nil {
+		return n, err
+	}
+	if content := file.Content(); content != nil {
+		err = json.Unmarshal(content, &n)
+	}
+	return n, errors.Join(err, file.Close())
+}
+
+// write stores the numbers.
+func (n numbers) write(path string) error {
+	content, err := json.Marshal(n)
+	if err != nil {
+		return fmt.Errorf("encode numbers of services and servers: %w", err)
+	}
+	file, err := store.OpenSized(path, numbersSize)
+	if err != nil {
+		return err
+	}
+	return errors.Join(file.Write(content), file.Close())
+}
+
+// Table is the part of datapath.Datapath that Number uses.
+type Table interface {
+	Connections(yield func(datapath.Connection) bool) error
+}
+
+// Number gives services and servers their IDs, and stores them in the file at path. Those that the file knows keep
+// their IDs. A new one gets no ID that a connection in the table has. Errors of the file are only logged, because a
+// full disk is no reason to refuse clients.
+func Number(services []*Service, table Table, path string, log *slog.Logger) error {
+	was, err := readNumbers(path)
+	if err != nil {
+		log.Error("connections of the former process are not known by service", "error", err)
+	}
+	usedServices, usedServers := map[uint16]bool{}, map[uint16]bool{}
+	err = table.Connections(func(c datapath.Connection) bool {
+		usedServices[c.Service] = true
+		for _, leg := range c.Legs {
+			usedServers[leg.Server] = true
+		}
+		return true
+	})
+	if err != nil {
+		return err
+	}
+	var names, keys []string
+	for _, s := range services {
+		names = append(names, s.Name)
+		for _, server := range s.Servers {
+			keys = append(keys, s.key(server))
+		}
+	}
+	now := numbers{number(names, was.Services, usedServices), number(keys, was.Servers, usedServers)}
+	for _, s := range services {
+		s.ID = now.Services[s.Name]
+		for i, server := range s.Servers {
+			s.Servers[i].ID = now.Servers[s.key(server)]
+		}
+	}
+	if err := now.write(path); err != nil {
+		log.Error("connections will not be known by service after the next start", "error", err)
+	}
+	return nil
+}
+
+// key returns a server's key in numbers.Servers.
+func (s *Service) key(server Server) string {
+	return fmt.Sprintf("%s %s", s.Name, netip.AddrPortFrom(server.Address, server.Port))
+}
+
+// number assigns a number to each key. Known keys keep their numbers. New keys get numbers that no key and no
+// connection uses.
+func number(keys []string, have map[string]uint16, used map[uint16]bool) map[string]uint16 {
+	out, taken := map[string]uint16{}, map[uint16]bool{}
+	for _, k := range keys {
+		if id, ok := have[k]; ok {
+			out[k], taken[id] = id, true
+		}
+	}
+	next := uint16(0)
+	for _, k := range keys {
+		if _, ok := out[k]; ok {
+			continue
+		}
+		for taken[next] || used[next] {
+			next++
+		}
+		out[k], taken[next] = next, true
+	}
+	return out
+}

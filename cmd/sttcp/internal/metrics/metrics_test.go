@@ -19,8 +19,8 @@ import (
 
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
-	"sttcp/proxy"
 	"sttcp/proxy/datapath"
+	"sttcp/proxy/status"
 )
 
 // example returns a status in which each number is different.
@@ -36,10 +36,10 @@ func example() admin.Status {
 			{Name: "g2", Role: "gateway", Alive: true, Version: "1.1", Connected: true},
 			{Name: "g3", Role: "gateway", Version: "1.1", Connected: true},
 		},
-		Services: []proxy.ServiceStatus{{
+		Services: []status.Service{{
 			Name: "web", Connections: 10, ProtectedConnections: 11, HalfOpen: 13, Accepted: 14, BytesIn: 1 << 40, BytesOut: 19, Ended: map[string]uint64{"client_closed": 25},
 		}},
-		Servers: []proxy.ServerStatus{{Service: "web", Name: "s1", Address: "10.9.0.11", State: "up", Since: time.Unix(2, 0), Healthy: true, Legs: 26, Primaries: 27}},
+		Servers: []status.Server{{Service: "web", Name: "s1", Address: "10.9.0.11", State: "up", Since: time.Unix(2, 0), Healthy: true, Legs: 26, Primaries: 27}},
 		Plane:   &datapath.Counters{Packets: 30, Connections: 31, Switches: 32, CopiesLost: 33, EndsLost: 35, Dropped: map[string]uint64{"unknown": 34}},
 	}
 }
@@ -120,8 +120,8 @@ func TestNames(t *testing.T) {
 
 // notExported contains fields of a status that are not numbers, or follow from others.
 var notExported = map[string]bool{
-	"Node.Role": true, "Node.Version": true, "Node.Self": true, "ServerStatus.Address": true, "ServerStatus.Since": true,
-	"ServerStatus.Reason": true, "ServiceStatus.Unprotected": true, "ServiceStatus.Help": true, "Counters.Services": true,
+	"Node.Role": true, "Node.Version": true, "Node.Self": true, "Server.Address": true, "Server.Since": true,
+	"Server.Reason": true, "Service.Unprotected": true, "Service.Unverified": true, "Service.Help": true, "Counters.Services": true,
 }
 
 // TestComplete changes each field of a status and checks that the metrics change.

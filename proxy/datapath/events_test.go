@@ -1,6 +1,7 @@
 package datapath
 
 import (
+	"net/netip"
 	"testing"
 	"time"
 
@@ -51,5 +52,31 @@ func TestWakeUpEndsWait(t *testing.T) {
 		if err := r.reader.ReadInto(new(ringbuf.Record)); err != nil {
 			t.Fatal(err)
 		}
+	}
+}
+
+// No connection waits for the event about an end, so it wakes only a process that does not poll.
+func TestEventWakesSleepingProcess(t *testing.T) {
+	t.Parallel()
+	l := newLab(t, true)
+	d := l.open(t, nil)
+	r, err := openRing(d.objs.Events)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.close()
+	d.setSleeping(true)
+	woken := make(chan error, 1)
+	go func() { woken <- r.wait(time.Hour) }()
+	if _, err := l.client.connect(netip.AddrPortFrom(vip4, port)); err == nil {
+		t.Fatal("connected although nothing listens on the servers")
+	}
+	select {
+	case err := <-woken:
+		if err != nil {
+			t.Error(err)
+		}
+	case <-time.After(30 * time.Second):
+		t.Error("the event has not woken the process")
 	}
 }

@@ -99,6 +99,7 @@ const (
 
 func (c *Checker) run(server int) {
 	count, excused := counter{Config: c.cfg}, 0
+	var earliest time.Time // for the next check
 	for next := time.Now(); ; {
 		regular := true
 		select {
@@ -108,7 +109,12 @@ func (c *Checker) run(server int) {
 		case <-c.requested[server]:
 			regular = false
 		}
+		time.Sleep(time.Until(earliest))
+		if !regular && len(c.requested[server]) > 0 {
+			<-c.requested[server] // this check also serves a request that has come meanwhile
+		}
 		r := Result{Server: server, Began: time.Now()}
+		earliest = r.Began.Add(spacing)
 		r.Captured, r.Err = c.check(c.ctx, server)
 		r.Answered = r.Err == nil && c.cfg.Expect != nil
 		if c.ctx.Err() != nil {
@@ -125,10 +131,6 @@ func (c *Checker) run(server int) {
 			excused = 0
 			r.Decided = count.add(r.Err == nil, regular)
 			c.report(r)
-		}
-		select {
-		case <-c.ctx.Done():
-		case <-time.After(time.Until(r.Began.Add(spacing))):
 		}
 	}
 }

@@ -7,7 +7,7 @@ import (
 )
 
 func openVotes(t *testing.T, stateDir string) *Votes {
-	votes := NewVotes(stateDir, lease, func() int64 { return 0 })
+	votes := NewVotes(stateDir, names("abc"), lease, func() int64 { return 0 })
 	t.Cleanup(func() { _ = votes.Close() })
 	return votes
 }
@@ -20,18 +20,18 @@ func TestVotesAreKept(t *testing.T) {
 	if err := votes.Begin("front", []byte("first")); err != nil {
 		t.Fatal(err)
 	}
-	if a, err := votes.Answer("front", Request{Ballot: ballot}); err != nil || !a.Granted {
+	if a, err := votes.Answer("front", "a", Request{Ballot: ballot}); err != nil || !a.Granted {
 		t.Fatalf("first vote: %+v, %v", a, err)
 	}
 	votes = openVotes(t, dir)
 	if err := votes.Begin("front", []byte("later")); err != nil {
 		t.Fatal(err)
 	}
-	a, err := votes.Answer("front", Request{Ballot: 1 << 32})
+	a, err := votes.Answer("front", "a", Request{Ballot: 1 << 32})
 	if err != nil || a.Granted || a.Promised != ballot || string(a.Value.Data) != "first" {
 		t.Errorf("vote after a restart: %+v, %v", a, err)
 	}
-	if _, err := votes.Answer("../front", Request{}); err == nil {
+	if _, err := votes.Answer("../front", "a", Request{}); err == nil {
 		t.Error("a name that leaves the directory was accepted")
 	}
 }
@@ -47,8 +47,8 @@ func TestVotesInJSONAreImported(t *testing.T) {
 		t.Fatal(err)
 	}
 	for range 2 {
-		a, err := openVotes(t, dir).Answer("front", Request{Ballot: 1 << 32})
-		if err != nil || a.Granted || a.Promised != 2<<32 || string(a.Value.Data) != "stale" {
+		a, err := openVotes(t, dir).Answer("front", "a", Request{Ballot: 1 << 32})
+		if err != nil || a.Granted || a.Promised != 2<<32 || string(a.Value.Data) != "stale" || len(a.Value.Voters) != 3 {
 			t.Errorf("vote: %+v, %v", a, err)
 		}
 	}

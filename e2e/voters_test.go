@@ -1,0 +1,98 @@
+package e2e
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"sttcp/cmd/admin"
+	"sttcp/e2e/lab"
+	"sttcp/e2e/rig"
+)
+
+// TestChangeVoters follows the recipes in docs/OPERATIONS.md while a client writes: it adds a gateway and removes the
+// witness. Then the active gateway dies, so the lease needs the vote of the new node. The connection must continue, and
+// the stale server must get no write.
+func TestChangeVoters(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{}, "g2", "g3", "w1")
+	w.serve(rig.StartRedis)
+	nodes := map[string]*rig.Gateway{}
+	config := func(voters []string) rig.Config {
+		return rig.Config{Voters: voters, Services: []rig.Service{{Name: "db", Ports: "6379", Extra: "stateful: true"}}}
+	}
+	start := func(name string, voters []string) {
+		g, err := rig.RunGateway(w.lab.Host(name), config(voters))
+		w.no(err)
+		nodes[name] = g
+	}
+	reload := func(name string, voters []string) {
+		_, err := config(voters).Write(nodes[name].Host)
+		w.no(err)
+		_, err = nodes[name].Command(w.ctx, "reload")
+		w.no(err)
+	}
+	awaitActive := func(gateways ...string) (standbys []string) {
+		var running []*rig.Gateway
+		for _, name := range gateways {
+			running = append(running, nodes[name])
+		}
+		active, err := rig.Active(w.ctx, running)
+		w.no(err)
+		w.gw = active
+		return slices.DeleteFunc(gateways, func(name string) bool { return name == active.Host.Name })
+	}
+
+	voters := []string{"g1", "w1", "g2"}
+	for _, name := range voters {
+		start(name, voters)
+	}
+	standbys := awaitActive("g1", "g2")
+	w.waitStates("s1 up, s2 up")
+	w.order("server", "maint", "s1", "--yes")
+	w.order("server", "ready", "s1")
+	client, _ := w.write("during")
+	w.waitStates("s1 stale, s2 up")
+
+	voters = append(voters, "g3")
+	for _, name := range []string{"w1", standbys[0], w.gw.Host.Name} {
+		reload(name, voters)
+	}
+	awaitActive("g1", "g2")
+	w.no(w.gw.Until(w.ctx, "a note about the missing node", hasNote("the voters are still g1, g2, w1", "in use on g3")))
+	start("g3", voters)
+	standbys = awaitActive("g1", "g2", "g3")
+	w.until("the addition", func() error { return w.logged("voters changed", "g1 g2 g3 w1") })
+
+	voters = []string{"g1", "g2", "g3"}
+	for _, name := range append(standbys, w.gw.Host.Name) {
+		reload(name, voters)
+	}
+	awaitActive("g1", "g2", "g3")
+	w.until("the removal", func() error { return w.logged("voters changed", "g1 g2 g3]") })
+	w.no(errors.Join(nodes["w1"].Signal(unix.SIGTERM), nodes["w1"].Wait(w.ctx)))
+
+	standbys = awaitActive("g1", "g2", "g3")
+	w.no(w.gw.Crash())
+	awaitActive(standbys...)
+	w.end(client)
+	w.set(w.dialRedis(), "after")
+	w.waitStates("s1 stale, s2 up")
+	if keys := w.direct("s1", "KEYS", "*"); keys != "" {
+		t.Errorf("the stale server got the keys %q", keys)
+	}
+}
+
+// hasNote returns a condition: a note of the status contains all parts.
+func hasNote(parts ...string) func(admin.Status) error {
+	return func(st admin.Status) error {
+		if !slices.ContainsFunc(st.Notes, func(note string) bool { return hasAll(note, parts) }) {
+			return fmt.Errorf("the notes are: %s", strings.Join(st.Notes, "; "))
+		}
+		return nil
+	}
+}

@@ -13,7 +13,8 @@ type Node struct {
 	Connected     bool   `json:"connected"` // it has a stream to this node
 }
 
-// Nodes returns the status of this node and of all that were alive since its start, sorted by name.
+// Nodes returns the status of this node and of all that were alive since its start, sorted by name. It leaves out
+// dead nodes that are no longer in cluster.voters.
 func (m *Member) Nodes() (out []Node) {
 	if m.gossip == nil {
 		return nil
@@ -21,6 +22,9 @@ func (m *Member) Nodes() (out []Node) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, n := range m.gossip.Nodes() {
+		if !n.Alive && !slices.Contains(m.cfg.Cluster.Voters, n.Name) {
+			continue
+		}
 		isSelf := n.Name == m.cfg.Node.Name
 		out = append(out, Node{
 			Name: n.Name, Role: string(n.Role), Version: n.Version, Alive: n.Alive, ConfigMatches: n.ConfigMatches,
@@ -36,6 +40,9 @@ type VirtualIP struct {
 	Active string   `json:"holder"`  // the active gateway, or "" if none is known; scripts read "holder"
 	Term   uint64   `json:"term"`    // increases with each takeover
 	Synced []string `json:"in_sync"` // gateways that know all connections, including the active one
+
+	// Obstacle says what this gateway's lease or change of voters waits for, see lease.Candidate.Obstacle.
+	Obstacle string `json:"obstacle,omitempty"`
 }
 
 // Standby returns the living gateways that know all connections and are not active.
@@ -58,7 +65,11 @@ func (m *Member) VirtualIPs() (out []VirtualIP) {
 		if active == m.cfg.Node.Name && !v.serving {
 			active = "" // this gateway waits for the lease
 		}
-		out = append(out, VirtualIP{Name: v.cfg.Name, Active: active, Term: v.machine.State().Term, Synced: v.machine.Synced()})
+		status := VirtualIP{Name: v.cfg.Name, Active: active, Term: v.machine.State().Term, Synced: v.machine.Synced()}
+		if v.lease != nil && v.machine.State().Active {
+			status.Obstacle = v.lease.Obstacle()
+		}
+		out = append(out, status)
 	}
 	return out
 }

@@ -46,6 +46,16 @@ func TestChangeVoters(t *testing.T) {
 		w.gw = active
 		return slices.DeleteFunc(gateways, func(name string) bool { return name == active.Host.Name })
 	}
+	awaitChange := func(to string) {
+		w.until("a change of the voters", func() error {
+			for _, g := range nodes {
+				if strings.Contains(g.Log(), to) {
+					return nil
+				}
+			}
+			return fmt.Errorf("no node has logged %s", to)
+		})
+	}
 
 	voters := []string{"g1", "w1", "g2"}
 	for _, name := range voters {
@@ -54,7 +64,6 @@ func TestChangeVoters(t *testing.T) {
 	standbys := awaitActive("g1", "g2")
 	w.waitStates("s1 up, s2 up")
 	w.order("server", "maint", "s1", "--yes")
-	w.order("server", "ready", "s1")
 	client, _ := w.write("during")
 	w.waitStates("s1 stale, s2 up")
 
@@ -65,15 +74,14 @@ func TestChangeVoters(t *testing.T) {
 	awaitActive("g1", "g2")
 	w.no(w.gw.Until(w.ctx, "a note about the missing node", hasNote("the voters are still g1, g2, w1", "in use on g3")))
 	start("g3", voters)
+	awaitChange(`to="[g1 g2 g3 w1]"`)
 	standbys = awaitActive("g1", "g2", "g3")
-	w.until("the addition", func() error { return w.logged("voters changed", "g1 g2 g3 w1") })
 
 	voters = []string{"g1", "g2", "g3"}
 	for _, name := range append(standbys, w.gw.Host.Name) {
 		reload(name, voters)
 	}
-	awaitActive("g1", "g2", "g3")
-	w.until("the removal", func() error { return w.logged("voters changed", "g1 g2 g3]") })
+	awaitChange(`to="[g1 g2 g3]"`)
 	w.no(errors.Join(nodes["w1"].Signal(unix.SIGTERM), nodes["w1"].Wait(w.ctx)))
 
 	standbys = awaitActive("g1", "g2", "g3")

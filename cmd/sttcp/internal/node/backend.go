@@ -98,6 +98,9 @@ func (b *backend) ownVirtualIPs() (out []cluster.VirtualIP) {
 // knows all connections.
 func unprotected(vips []cluster.VirtualIP, nodes []cluster.Node) (out []string) {
 	for _, v := range vips {
+		if v.Obstacle != "" {
+			out = append(out, fmt.Sprintf("virtual IP %s: %s", v.Name, v.Obstacle))
+		}
 		switch {
 		case v.Active == "":
 			out = append(out, fmt.Sprintf("virtual IP %s: no gateway is active as far as this node knows; for stateful services a majority of cluster.voters must run, and in a new cluster all of them", v.Name))

@@ -157,3 +157,75 @@ func TestOnlyTheLabMakesNamespaces(t *testing.T) {
 		}
 	})
 }
+
+// TestPartsOfProxy checks that the packages in the folder proxy do not import the controller.
+func TestPartsOfProxy(t *testing.T) {
+	parse(t, parser.ImportsOnly, func(path string, f *ast.File) {
+		isPart := strings.HasPrefix(filepath.Dir(path), "proxy/")
+		if isPart && slices.ContainsFunc(f.Imports, func(i *ast.ImportSpec) bool { return i.Path.Value == `"sttcp/proxy"` }) {
+			t.Errorf("%s imports sttcp/proxy; send the controller an event, or read a snapshot", path)
+		}
+	})
+}
+
+var (
+	// coreOrder matches the list of the core's files in decide.h.
+	coreOrder = regexp.MustCompile(`calls only earlier ones:\n \*([a-z \n*]+)\*/`)
+	// definition matches the beginning of a C function, or a macro with parameters.
+	definition = regexp.MustCompile(`(?m)^(?:#define (\w+)\(|[A-Za-z_][\w \t*]*[ *](\w+)\([^;{]*\)\s*\{)`)
+	call       = regexp.MustCompile(`(\w+)\(`)
+)
+
+// readC returns a C file without comments and strings.
+func readC(t *testing.T, path string) string {
+	t.Helper()
+	text, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return noCode.ReplaceAllString(string(text), " ")
+}
+
+// coreFiles returns the paths of the core's files in the order that decide.h states.
+func coreFiles(t *testing.T) (paths []string) {
+	t.Helper()
+	text, err := os.ReadFile("../proxy/bpf/core/decide.h")
+	if err != nil {
+		t.Fatal(err)
+	}
+	order := coreOrder.FindSubmatch(text)
+	if order == nil {
+		t.Fatal("decide.h does not state the order of the core's files")
+	}
+	for _, name := range identifier.FindAllString(string(order[1]), -1) {
+		paths = append(paths, "../proxy/bpf/core/"+name+".h")
+	}
+	existing, _ := filepath.Glob("../proxy/bpf/core/*") // the pattern is correct
+	if !slices.Equal(slices.Sorted(slices.Values(paths)), existing) {
+		t.Fatalf("decide.h lists %v, but the core has %v", paths, existing)
+	}
+	return paths
+}
+
+// TestCoreCallsEarlierFiles checks that no file of the core calls a function of a later file, or of proxy/bpf/tc.
+func TestCoreCallsEarlierFiles(t *testing.T) {
+	core := coreFiles(t)
+	tc, _ := filepath.Glob("../proxy/bpf/tc/*.[ch]") // the pattern is correct
+	all := slices.Concat(core, tc)
+	definedIn := map[string]int{} // for each function: index of the first file in all that defines it
+	for i, path := range slices.Backward(all) {
+		for _, match := range definition.FindAllStringSubmatch(readC(t, path), -1) {
+			definedIn[match[1]+match[2]] = i
+		}
+	}
+	if definedIn["decide"] != len(core)-1 {
+		t.Fatal("the definition of decide() was not found in the core's last file")
+	}
+	for i, path := range core {
+		for _, match := range call.FindAllStringSubmatch(readC(t, path), -1) {
+			if at := definedIn[match[1]]; at > i {
+				t.Errorf("%s calls %s of %s", path, match[1], all[at])
+			}
+		}
+	}
+}

@@ -41,6 +41,9 @@ func (b *backend) aboutGateways(st admin.Status) []status.Finding {
 // knows all connections.
 func unprotected(vips []cluster.VirtualIP, nodes []cluster.Node) (out []status.Finding) {
 	for _, v := range vips {
+		if v.Obstacle != "" {
+			out = append(out, finding(status.MissingVotes, "virtual IP %s: %s", v.Name, v.Obstacle))
+		}
 		switch {
 		case v.Active == "":
 			out = append(out, finding(status.NoActiveGateway, "virtual IP %s: no gateway is active as far as this node knows; "+

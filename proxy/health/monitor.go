@@ -98,7 +98,9 @@ func (m *Monitor) report(r Result) {
 	reason := m.whyDown(r)
 	isDown := reason != ""
 	m.states[r.Server].isDown.Store(isDown)
-	m.gateway.Report(servers.Health{Service: m.service.Index, Server: r.Server, Up: !isDown, Reason: reason, Hangs: isDown && r.Err == nil})
+	m.gateway.Report(servers.Health{
+		Service: m.service.Index, Server: r.Server, Up: !isDown, Reason: reason, Hangs: isDown && r.Err == nil,
+	})
 }
 
 // whyDown returns why a server counts as down after a health check, or "" if it is up.

@@ -37,7 +37,9 @@ func RefusingChains() (names []string, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("read the host's firewall: %w", err)
 	}
-	families := map[nftables.TableFamily]string{nftables.TableFamilyINet: "inet", nftables.TableFamilyIPv4: "ip", nftables.TableFamilyIPv6: "ip6"}
+	families := map[nftables.TableFamily]string{
+		nftables.TableFamilyINet: "inet", nftables.TableFamilyIPv4: "ip", nftables.TableFamilyIPv6: "ip6",
+	}
 	for _, c := range all {
 		family, ip := families[c.Table.Family]
 		early := c.Hooknum != nil && (*c.Hooknum == *nftables.ChainHookInput || *c.Hooknum == *nftables.ChainHookPrerouting)

@@ -38,7 +38,10 @@ func table(w io.Writer, heading string, rows [][]any) {
 
 // printStatus prints the status for people. Scripts should use --json.
 func printStatus(w io.Writer, st admin.Status) {
-	starting := map[bool]string{true: ", starting"}[st.Starting]
+	starting := ""
+	if st.Starting {
+		starting = ", starting"
+	}
 	fmt.Fprintf(w, "node %s (%s), %s, process %d since %s%s\n", st.Node, st.Role, st.Version, st.PID, formatTime(st.Started), starting)
 	for _, print := range []func(io.Writer){
 		func(w io.Writer) { printVirtualIPs(w, st) },
@@ -99,7 +102,11 @@ func printVirtualIPs(w io.Writer, st admin.Status) {
 		var others []string
 		for _, n := range st.Nodes {
 			if n.Role != admin.RoleWitness && n.Name != v.Active && !slices.Contains(standby, n.Name) {
-				others = append(others, n.Name+map[bool]string{false: "(dead)"}[n.Alive])
+				name := n.Name
+				if !n.Alive {
+					name += "(dead)"
+				}
+				others = append(others, name)
 			}
 		}
 		rows = append(rows, []any{v.Name, activeName(v), cmp.Or(strings.Join(standby, ","), "none"), strings.Join(others, ","), v.Term})
@@ -112,11 +119,17 @@ func activeName(v cluster.VirtualIP) string { return cmp.Or(v.Active, "none") }
 func printNodes(w io.Writer, nodes []cluster.Node) {
 	var rows [][]any
 	for _, n := range nodes {
-		config := map[bool]string{true: "same", false: "differs"}[n.ConfigMatches]
+		state, config := "dead", "differs"
+		if n.Alive {
+			state = "alive"
+		}
+		if n.ConfigMatches {
+			config = "same"
+		}
 		if n.Version == "" { // the node's metadata could not be read
 			config = ""
 		}
-		rows = append(rows, []any{n.Name, n.Role, map[bool]string{true: "alive", false: "dead"}[n.Alive], config, n.Version})
+		rows = append(rows, []any{n.Name, n.Role, state, config, n.Version})
 	}
 	table(w, "NODE|ROLE|STATE|CONFIGURATION|VERSION", rows)
 }
@@ -159,7 +172,10 @@ func printServices(w io.Writer, services []status.Service) {
 func printServers(w io.Writer, servers []status.Server) {
 	var rows [][]any
 	for _, s := range servers {
-		checks := map[bool]string{true: "pass", false: "fail"}[s.Healthy]
+		checks := "fail"
+		if s.Healthy {
+			checks = "pass"
+		}
 		rows = append(rows, []any{s.Service, s.Name, s.Address, s.State, formatTime(s.Since), checks, s.Legs, s.Primaries})
 	}
 	table(w, "SERVICE|SERVER|ADDRESS|STATE|SINCE|CHECKS|LEGS|PRIMARY FOR", rows)
@@ -172,7 +188,10 @@ func printEvents(w io.Writer, p events.Page) {
 	for _, e := range p.Events {
 		fmt.Fprintf(w, "%s  %-5s  %s", e.Time.Local().Format("2006-01-02 15:04:05.000"), e.Level, quoted(e.Message, ""))
 		for i, key := range slices.Sorted(maps.Keys(e.Attrs)) {
-			fmt.Fprintf(w, "%s %s=%s", map[bool]string{true: " "}[i == 0], key, quoted(e.Attrs[key], ` "=`))
+			if i == 0 {
+				fmt.Fprint(w, " ")
+			}
+			fmt.Fprintf(w, " %s=%s", key, quoted(e.Attrs[key], ` "=`))
 		}
 		fmt.Fprintln(w)
 	}

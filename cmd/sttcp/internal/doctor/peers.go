@@ -47,10 +47,14 @@ func serverAnswers(h *host) []finding {
 // nobody uses (traceroute's), so the host replies by an ICMP error. If a router reports that the packet is too big,
 // receives returns true, because TCP will send smaller ones.
 func receives(a netip.Addr, size int) bool {
+	headers := 48 // bytes of IPv6 and UDP
+	if a.Is4() {
+		headers = 28
+	}
 	c, err := net.DialTimeout("udp", netip.AddrPortFrom(a, 33434).String(), answerTime)
 	if err == nil {
 		defer c.Close()
-		_, err = c.Write(make([]byte, size-map[bool]int{true: 28, false: 48}[a.Is4()]))
+		_, err = c.Write(make([]byte, size-headers))
 	}
 	if err == nil {
 		err = c.SetReadDeadline(time.Now().Add(answerTime))
@@ -86,7 +90,11 @@ func explain(at netip.AddrPort, err error) (cause, fix string) {
 // sendSYN sends a SYN with a wrong checksum, which the receiver ignores. Other than connect(2), it returns EPERM
 // if this host's firewall drops the packet.
 func sendSYN(at netip.AddrPort) error {
-	c, err := net.Dial(map[bool]string{true: "ip4:tcp", false: "ip6:tcp"}[at.Addr().Is4()], at.Addr().String())
+	network := "ip6:tcp"
+	if at.Addr().Is4() {
+		network = "ip4:tcp"
+	}
+	c, err := net.Dial(network, at.Addr().String())
 	if err != nil {
 		return nil // without CAP_NET_RAW the firewall cannot be tried
 	}

@@ -162,3 +162,6 @@ func Active(ctx context.Context, gateways []*Gateway) (active *Gateway, err erro
 	})
 	return active, err
 }
+
+// Program returns the path of this build of the gateway.
+func Program() (string, error) { return program() }

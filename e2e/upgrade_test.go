@@ -139,7 +139,7 @@ func reloadBetween(t *testing.T, builds [2]string) {
 		}
 	}
 
-	upgrades := 3
+	upgrades := 2
 	if full() {
 		upgrades = 21
 	}

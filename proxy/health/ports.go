@@ -14,6 +14,8 @@ const (
 	portTimeout = time.Second // for a connection that checks a server's port
 	// exitDelay is the time between two checks of a port. A program that exits can close its listening socket last.
 	exitDelay = 20 * time.Millisecond
+	// closeTimeout is how long Close waits for checks. It is short, because it delays a reload.
+	closeTimeout = 200 * time.Millisecond
 )
 
 // PortChecks finds out whether a server that has closed a connection still runs. Requests for the same port share
@@ -21,6 +23,10 @@ const (
 type PortChecks struct {
 	mu      sync.Mutex                              // guards waiting
 	waiting map[netip.AddrPort][]func(refuses bool) // has a key for each port that is being checked
+	running sync.WaitGroup                          // counts the calls of serve
+
+	answering sync.RWMutex // held for reading while answers are called; guards closed
+	closed    bool
 }
 
 // Request returns at once. Another goroutine calls answer with the result: whether the port refuses connections.
@@ -33,17 +39,42 @@ func (p *PortChecks) Request(addr netip.AddrPort, answer func(refuses bool)) {
 	waiting, isBeingChecked := p.waiting[addr]
 	p.waiting[addr] = append(waiting, answer)
 	if !isBeingChecked {
-		go p.serve(addr)
+		p.running.Go(func() { p.serve(addr) })
 	}
+}
+
+// Close gives the running checks a moment to answer. After it has returned, no answer is called any more. The caller must
+// not call Request at the same time or later.
+func (p *PortChecks) Close() {
+	done := make(chan struct{})
+	go func() {
+		p.running.Wait()
+		close(done)
+	}()
+	select {
+	case <-done:
+	case <-time.After(closeTimeout):
+	}
+	p.answering.Lock()
+	defer p.answering.Unlock()
+	p.closed = true
 }
 
 // serve checks a port until no request waits.
 func (p *PortChecks) serve(addr netip.AddrPort) {
 	for answers := p.take(addr); len(answers) > 0; answers = p.take(addr) {
-		refuses := hasExited(addr)
-		for _, answer := range answers {
-			answer(refuses)
-		}
+		p.answer(answers, hasExited(addr))
+	}
+}
+
+func (p *PortChecks) answer(answers []func(refuses bool), refuses bool) {
+	p.answering.RLock()
+	defer p.answering.RUnlock()
+	if p.closed {
+		return
+	}
+	for _, answer := range answers {
+		answer(refuses)
 	}
 }
 

@@ -1,0 +1,26 @@
+package health
+
+import (
+	"net"
+	"sync/atomic"
+	"testing"
+)
+
+// A check that runs during Close answers before Close returns, or never.
+func TestNoAnswerAfterClose(t *testing.T) {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer listener.Close()
+	var checks PortChecks
+	var isClosed atomic.Bool
+	checks.Request(listener.Addr().(*net.TCPAddr).AddrPort(), func(bool) {
+		if isClosed.Load() {
+			t.Error("an answer came after Close")
+		}
+	})
+	checks.Close()
+	isClosed.Store(true)
+	checks.running.Wait()
+}

@@ -36,6 +36,7 @@ const (
 	NoCluster       Kind = "no_cluster"        // the gateway runs alone, as configured
 	NoActiveGateway Kind = "no_active_gateway" // nobody serves a virtual IP
 	NoStandby       Kind = "no_standby"        // no second gateway is in sync
+	MissingVotes    Kind = "missing_votes"     // a lease or a change of the voters waits for some nodes
 	LastMajority    Kind = "last_majority"     // the loss of one more voter stops stateful services
 	NodeUnconnected Kind = "node_unconnected"  // a living node cannot connect to this one
 	ConfigDiffers   Kind = "config_differs"    // a living node has another configuration

@@ -38,6 +38,9 @@ func (m *Member) nodeUp(node membership.Node) {
 		m.link.Disconnect(node.Name)
 	}
 	m.peers[node.Name] = &peer{Node: node}
+	for _, v := range m.vips {
+		v.machine.SetWitness(node.Name, node.Role == configs.RoleWitness)
+	}
 	m.log.Info("node up", "node", node.Name)
 	m.link.Connect(node.Name, node.Link)
 }

@@ -32,7 +32,7 @@ const gatewayFile = "STTCP_PLANE_TEST"
 
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == intercept.HoldCommand {
-		if err := intercept.Hold(); err != nil {
+		if err := intercept.Hold(nil); err != nil {
 			os.Exit(1)
 		}
 		return

@@ -186,6 +186,54 @@ func TestReturnToSilentSuccessor(t *testing.T) {
 	s.want("g1")
 }
 
+// TestReturnToStandby checks that a gateway that was isolated releases the address beside a successor without a process,
+// although it receives a third gateway. That one may have restarted, and know nothing of the successor.
+func TestReturnToStandby(t *testing.T) {
+	for _, restarts := range []string{"", "g1", "g3"} {
+		s := started(t, "g1", "g2", "g3")
+		g1, g2 := s.all["g1"], s.all["g2"]
+		g1.cut = true
+		g1.SetEligibility(s.now, Impaired, nil)
+		s.pass(settled)
+		s.want("g1", "g2")
+		g2.process, g1.cut = false, false
+		if restarts != "" {
+			s.start(restarts)
+		}
+		if restarts == "g1" {
+			g1.SetIsolated()
+		}
+		s.pass(settled) // its health checks may recover late
+		s.want("g2")
+		g1.SetEligibility(s.now, Eligible, nil)
+		s.pass(time.Minute)
+		s.want("g2")
+	}
+}
+
+// TestIsolationWithoutSuccessor checks that a gateway keeps the address without a pause if all other gateways report
+// that they have not taken over.
+func TestIsolationWithoutSuccessor(t *testing.T) {
+	s := newSimulation(t, "g1", "g2", "w1")
+	s.start("g1")
+	s.start("g2")
+	g1, g2 := s.all["g1"], s.all["g2"]
+	g1.SetWitness("w1", true)
+	s.pass(settled)
+	g1.cut, g2.cut = true, true
+	g1.SetEligibility(s.now, Impaired, nil)
+	s.pass(settled)
+	if !g1.WasIsolated() {
+		t.Error("the gateway has not noticed its isolation")
+	}
+	g1.cut, g2.cut = false, false
+	g1.SetEligibility(s.now, Eligible, nil)
+	s.pass(time.Minute)
+	if g1.WasIsolated() || len(s.log) != 1 {
+		t.Errorf("isolated: %t, moves: %v", g1.WasIsolated(), s.log)
+	}
+}
+
 // TestTermOfSilentSuccessor checks that a gateway does not use its successor's term again, even if it has received
 // only one state of the successor. The host of a failed process still retransmits that state.
 func TestTermOfSilentSuccessor(t *testing.T) {

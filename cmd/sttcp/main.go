@@ -8,11 +8,12 @@ import (
 
 	"sttcp/cmd/sttcp/internal/cli"
 	"sttcp/proxy/intercept"
+	"sttcp/takeover/guard"
 )
 
 func main() {
 	if len(os.Args) == 2 && os.Args[1] == intercept.HoldCommand { // a gateway has started this process to hold its listening socket
-		if err := intercept.Hold(); err != nil {
+		if err := intercept.Hold(guard.Run); err != nil {
 			fmt.Fprintln(os.Stderr, "sttcp:", err)
 			os.Exit(1)
 		}

@@ -6,6 +6,7 @@ import (
 	"net"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"syscall"
@@ -14,7 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The holder is a child process of the gateway that keeps the listening sockets open and does nothing else. So
+// The holder is a child process of the gateway that keeps the listening sockets open. So
 // new connections are admitted while no gateway process runs. The next gateway process gets the sockets from
 // the holder by a Unix socket.
 
@@ -30,8 +31,9 @@ const holderTimeout = time.Second
 // end is the message that ends the holder.
 var end = []byte("end")
 
-// Hold runs the holder. It returns when a gateway process has called Remove.
-func Hold() error {
+// Hold runs the holder. It returns when a gateway process has called Remove. Unless alongside is nil, Hold starts it
+// in a goroutine, with the directory of the holder's Unix socket.
+func Hold(alongside func(dir string)) error {
 	listeners := inherited()
 	socket := os.NewFile(firstInherited, "holder")
 	l, err := net.FileListener(socket)
@@ -41,6 +43,9 @@ func Hold() error {
 	unixListener, ok := l.(*net.UnixListener)
 	if !ok {
 		return errors.New("hold listeners: the first descriptor is no Unix socket")
+	}
+	if alongside != nil {
+		go alongside(filepath.Dir(unixListener.Addr().String()))
 	}
 	for {
 		c, err := unixListener.AcceptUnix()

@@ -23,7 +23,7 @@ type lab struct{ client, gateway, socket string }
 // TestMain runs the holder if Hold has started this test binary as one.
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == HoldCommand {
-		if err := Hold(); err != nil {
+		if err := Hold(nil); err != nil {
 			os.Exit(1)
 		}
 		return

@@ -72,6 +72,24 @@ func Remove(addrs []Addr) (removed []netip.Addr, err error) {
 	return removeIf(func(f found) bool { return slices.ContainsFunc(addrs, func(a Addr) bool { return a.IP() == f.ip }) })
 }
 
+// Forever is the lifetime of an address that the kernel never removes (INFINITY_LIFE_TIME).
+const Forever = math.MaxUint32 * time.Second
+
+// Expires reports whether the host has one of the addresses with a limited lifetime, see EnsureFor.
+func Expires(addrs []Addr) (bool, error) {
+	all, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
+	if err != nil && !errors.Is(err, netlink.ErrDumpInterrupted) {
+		return false, fmt.Errorf("list addresses: %w", err)
+	}
+	for _, present := range all {
+		isListed := slices.ContainsFunc(addrs, func(a Addr) bool { return present.IP.Equal(a.IP().AsSlice()) })
+		if isListed && uint32(present.ValidLft) != math.MaxUint32 {
+			return true, nil
+		}
+	}
+	return false, nil
+}
+
 // EnsureFor adds addresses for the time d, or extends their time. The kernel removes them up to two
 // seconds after d has passed.
 func EnsureFor(addrs []Addr, d time.Duration) error {

@@ -15,6 +15,7 @@ import (
 	"sttcp/configs"
 	"sttcp/proxy"
 	"sttcp/takeover/announce"
+	"sttcp/takeover/guard"
 	"sttcp/takeover/vip"
 )
 
@@ -33,6 +34,21 @@ type clusterGateway struct {
 
 // handOverLimit limits how long a clean stop waits until other gateways have taken over.
 const handOverLimit = 2 * time.Second
+
+// suspendGuard stops the guard while this process runs, and tells it which virtual IPs other gateways may take over.
+func (g *gateway) suspendGuard() error {
+	var guarded []guard.VirtualIP
+	if g.cfg.Cluster != nil {
+		for _, v := range g.cfg.VirtualIPs {
+			guarded = append(guarded, guard.VirtualIP{Addrs: addrsOf(v), Patience: cluster.ReleaseTime(g.cfg.Cluster.Timing, &v)})
+		}
+	}
+	suspension, err := guard.Suspend(g.cfg.Node.RunDir, guarded)
+	if err == nil {
+		g.done.add("resume the guard", func(context.Context) error { return suspension.Close() })
+	}
+	return err
+}
 
 // newCluster creates the cluster member if the configuration has a cluster.
 func (g *gateway) newCluster() error {
@@ -189,19 +205,31 @@ func (c *clusterGateway) Lead(i int, ballot uint64, r []byte, inSync bool) {
 	}
 }
 
-// SetLease lets the plane answer clients of stateful services until the lease expires. It also gives
-// the addresses a lifetime of a full lease and one second from now. So if this process dies, the kernel
-// removes them, and another gateway can take over.
+// SetLease lets the plane answer clients of stateful services until the lease expires.
 func (c *clusterGateway) SetLease(i int, until uint64) {
-	err := c.Controller.SetLease(c.cfg.VirtualIPs[i].Name, until)
-	c.mu.Lock()
-	active := slices.Contains(c.activeAddrs, c.addrs(i)[0])
-	c.mu.Unlock()
-	if active {
-		err = errors.Join(err, vip.EnsureFor(c.addrs(i), c.cfg.Cluster.Timing.Lease+time.Second))
-	}
-	if err != nil {
+	if err := c.Controller.SetLease(c.cfg.VirtualIPs[i].Name, until); err != nil {
 		c.log.Error("cannot extend lease", "virtual_ip", c.cfg.VirtualIPs[i].Name, "error", err)
+	}
+}
+
+// HasLifetime reports whether the kernel will remove the virtual IP's addresses.
+func (c *clusterGateway) HasLifetime(i int) bool {
+	expires, err := vip.Expires(c.addrs(i))
+	if err != nil {
+		c.log.Error("cannot read the lifetime of the virtual IP", "virtual_ip", c.cfg.VirtualIPs[i].Name, "error", err)
+	}
+	return expires
+}
+
+// SetLifetime makes the kernel remove the virtual IP's addresses after a time, or never.
+func (c *clusterGateway) SetLifetime(i int, lifetime time.Duration) {
+	if lifetime == cluster.Unlimited {
+		lifetime = vip.Forever
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock() // so that restore does not add the addresses at the same time
+	if err := vip.EnsureFor(c.addrs(i), lifetime); err != nil {
+		c.log.Error("cannot set the lifetime of the virtual IP", "virtual_ip", c.cfg.VirtualIPs[i].Name, "error", err)
 	}
 }
 

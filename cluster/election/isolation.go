@@ -1,0 +1,59 @@
+package election
+
+import "time"
+
+// contact says whether another gateway may have taken over from this active one, unnoticed.
+type contact uint8
+
+const (
+	inContact contact = iota // nothing suggests that, or this gateway is not active
+	isolated                 // this gateway reaches neither servers nor other gateways
+	returned                 // it was isolated, and has not received all other gateways since
+)
+
+// WasIsolated reports whether this active gateway is or was isolated, and does not know yet whether another one has taken
+// over. Meanwhile its host must not keep the address without a process.
+func (m *Machine) WasIsolated() bool { return m.contact != inContact }
+
+// SetIsolated tells a new machine that the previous process has ended while WasIsolated was true.
+func (m *Machine) SetIsolated() { m.contact = isolated }
+
+// SetWitness records whether a node in Config.Gateways is a witness, which never takes over. An unknown node is none.
+func (m *Machine) SetWitness(name string, isWitness bool) { m.witnesses[name] = isWitness }
+
+// updateContact follows an isolation to its end. Only the states of all other gateways show that none has the address: a
+// standby does not know about a successor whose process has died at once.
+func (m *Machine) updateContact(now time.Time) {
+	reachesNobody := len(m.peers) == 0 && m.self.Eligibility == Impaired
+	reachesSomebody := len(m.peers) > 0 || m.self.Eligibility == Eligible
+	switch {
+	case !m.self.Active || m.receivesAllGateways() && !m.hasMissedTakeover():
+		m.contact = inContact
+	case reachesNobody:
+		m.contact = isolated
+	case m.contact == isolated && reachesSomebody:
+		m.contact, m.returnedAt = returned, now
+	}
+}
+
+func (m *Machine) receivesAllGateways() bool {
+	for _, name := range m.c.Gateways {
+		if name != m.c.Self && !m.witnesses[name] && m.peers[name] == nil {
+			return false
+		}
+	}
+	return true
+}
+
+// hasMissedTakeover reports whether another gateway knows of a takeover that has happened during the isolation. The
+// term of a named successor is no such takeover.
+func (m *Machine) hasMissedTakeover() bool {
+	return m.WasIsolated() && m.self.Successor == "" && m.highestTerm() > m.self.Term
+}
+
+// mayHaveSuccessor reports whether this active gateway must stand by after an isolation, because only a standby checks
+// whether the address replies. It first gives the other gateways Config.Timeout to connect.
+func (m *Machine) mayHaveSuccessor(now time.Time) bool {
+	hasWaited := m.contact == returned && now.Sub(m.returnedAt) >= m.c.Timeout
+	return m.hasMissedTakeover() || hasWaited
+}

@@ -1,0 +1,102 @@
+package e2e
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"sttcp/e2e/lab"
+	"sttcp/e2e/rig"
+)
+
+// States of the virtual IP on a host.
+const (
+	absent    = "absent"
+	limited   = "limited"
+	unlimited = "unlimited"
+)
+
+// waitAddress waits until the virtual IP is in a state on a gateway's host.
+func (d *duo) waitAddress(g *rig.Gateway, want string) {
+	d.Helper()
+	d.until("an address that is "+want, func() error {
+		out, err := g.Host.Run(d.ctx, "ip", "address", "show", "dev", "eth0", "to", lab.VIP4.String())
+		got := limited
+		switch {
+		case strings.TrimSpace(out) == "":
+			got = absent
+		case strings.Contains(out, "valid_lft forever"):
+			got = unlimited
+		}
+		if err == nil && got != want {
+			err = fmt.Errorf("it is %s on %s", got, g.Host.Name)
+		}
+		return err
+	})
+}
+
+// roles returns the active gateway and the standby.
+func (d *duo) roles() (active, standby *rig.Gateway) {
+	d.Helper()
+	active, err := rig.Active(d.ctx, d.gateways)
+	d.no(err)
+	d.gw = active
+	return active, d.gateways[1-slices.Index(d.gateways, active)]
+}
+
+// TestIsolatedGatewayDies checks that the address leaves a host whose process dies during an isolation.
+func TestIsolatedGatewayDies(t *testing.T) {
+	t.Parallel()
+	d := newDuo(t, false)
+	first, second := d.roles()
+	repair, err := first.Host.Isolate()
+	d.no(err)
+	d.no(second.Until(d.ctx, "a takeover", isActive(second.Host.Name)))
+	c := d.dial(lab.VIP4, echoPort)
+	d.waitAddress(first, limited)
+	d.no(first.Crash())
+	d.waitAddress(first, absent)
+	d.no(repair())
+	d.no(c.Ask("say hello", "hello"))
+}
+
+// TestIsolationEnds checks that the address stays without a process again when an isolation has ended, even if the process
+// has restarted meanwhile.
+func TestIsolationEnds(t *testing.T) {
+	t.Parallel()
+	d := newDuo(t, false)
+	first, second := d.roles()
+	d.no(errors.Join(second.Signal(unix.SIGTERM), second.Wait(d.ctx)))
+	c := d.dial(lab.VIP4, echoPort)
+	d.no(c.Ask("say one", "one"))
+	repair, err := first.Host.Isolate()
+	d.no(err)
+	d.waitAddress(first, limited)
+	d.no(errors.Join(first.Crash(), repair(), first.Restart()))
+	d.until("a takeover after a check of the address", func() error { return d.logged("virtual IP taken") })
+	d.waitAddress(first, unlimited)
+	d.no(c.Ask("say two", "two"))
+}
+
+// TestDeadGatewayReturns checks that the guard removes the address from a host whose process has died before its
+// isolation, when this host returns beside a successor.
+func TestDeadGatewayReturns(t *testing.T) {
+	t.Parallel()
+	d := newDuo(t, false)
+	first, second := d.roles()
+	d.no(first.Crash())
+	repair, err := first.Host.Isolate()
+	d.no(err)
+	d.no(second.Until(d.ctx, "a takeover", isActive(second.Host.Name)))
+	c := d.dial(lab.VIP4, echoPort)
+	d.no(c.Ask("say one", "one"))
+	d.waitAddress(first, unlimited)
+	d.no(repair())
+	d.waitAddress(first, absent)
+	d.waitAddress(second, unlimited)
+	d.no(c.Ask("say two", "two"))
+}

@@ -1,0 +1,136 @@
+// Package guard removes a virtual IP from a gateway without a process, if another host has it too.
+//
+// A gateway whose process has died keeps its addresses, because its plane still forwards. If its host is then cut off,
+// another gateway takes over, and no process notices that after the return. The guard does. It runs in a child process
+// that survives the gateway's process, and asks for the addresses by ARP and neighbour discovery while no process runs.
+//
+// The process lists the virtual IPs in the file "guard" of node.run_dir, and locks that file while it runs.
+package guard
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"sttcp/takeover/announce"
+	"sttcp/takeover/vip"
+)
+
+const (
+	fileName = "guard"
+	pause    = 500 * time.Millisecond // between two rounds of questions
+)
+
+// VirtualIP is what the guard knows about a virtual IP.
+type VirtualIP struct {
+	Addrs []vip.Addr `json:"addresses"` // the guard removes all of them together
+	// Patience is how long another host must have an address before the guard yields. The other host may be the
+	// one that returns, and release the address by itself.
+	Patience time.Duration `json:"patience"`
+}
+
+// Suspend stops the guard until the caller closes the result or dies. Afterwards the guard watches vips, which may be
+// empty. Call it before you look for addresses of the previous process.
+func Suspend(runDir string, vips []VirtualIP) (io.Closer, error) {
+	file, err := os.OpenFile(filepath.Join(runDir, fileName), os.O_WRONLY|os.O_CREATE, 0o600)
+	if err != nil {
+		return nil, fmt.Errorf("list virtual IPs for the guard: %w", err)
+	}
+	err = unix.Flock(int(file.Fd()), unix.LOCK_EX) // the guard holds its lock only for a moment
+	if err == nil {
+		err = json.NewEncoder(file).Encode(vips) // in place, because the disk may be full; the guard ignores what follows
+	}
+	if err != nil {
+		return nil, fmt.Errorf("list virtual IPs for the guard in %s: %w", file.Name(), errors.Join(err, file.Close()))
+	}
+	return file, nil
+}
+
+// Run is the guard. It never returns. It has no log, and repeats in the next round whatever has failed.
+func Run(runDir string) {
+	path := filepath.Join(runDir, fileName)
+	watches := map[netip.Addr]*watch{} // the key is the first address of the virtual IP
+	for {
+		var vips []VirtualIP
+		err := unlessSuspended(path, func(file io.Reader) error { return json.NewDecoder(file).Decode(&vips) })
+		if errors.Is(err, unix.EWOULDBLOCK) {
+			clear(watches)
+			awaitEndOfProcess(path)
+			continue
+		}
+		var round sync.WaitGroup
+		for _, v := range vips {
+			if len(v.Addrs) == 0 {
+				continue
+			}
+			key := v.Addrs[0].Address
+			if watches[key] == nil {
+				watches[key] = &watch{}
+			}
+			w := watches[key]
+			round.Go(func() { w.check(path, v) })
+		}
+		round.Wait()
+		time.Sleep(pause)
+	}
+}
+
+// awaitEndOfProcess returns as soon as no process locks the file.
+func awaitEndOfProcess(path string) {
+	if file, err := os.Open(path); err == nil {
+		_ = unix.Flock(int(file.Fd()), unix.LOCK_SH) // the caller tries the lock again
+		_ = file.Close()
+	}
+}
+
+// unlessSuspended calls do with the open file, and keeps a starting process waiting meanwhile. It returns EWOULDBLOCK if
+// a process runs.
+func unlessSuspended(path string, do func(file io.Reader) error) error {
+	file, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	if err := unix.Flock(int(file.Fd()), unix.LOCK_SH|unix.LOCK_NB); err != nil {
+		return err
+	}
+	return do(file)
+}
+
+// watch is what the guard has seen of one virtual IP since the process has died.
+type watch struct {
+	aloneAt time.Time // when no other host answered last; zero if one always has
+}
+
+// check asks once whether another host has the virtual IP, and removes it from this host if it must yield.
+func (w *watch) check(path string, v VirtualIP) {
+	if has, _ := vip.Has(v.Addrs); !has {
+		return
+	}
+	hasConflict := errors.Is(announce.FindConflict(context.Background(), v.Addrs), announce.ErrConflict)
+	if w.mustYield(time.Now(), hasConflict, v.Patience) {
+		_ = unlessSuspended(path, func(io.Reader) error {
+			_, err := vip.Remove(v.Addrs)
+			return err
+		})
+	}
+}
+
+// mustYield records the result of a question. A host that has always answered is no successor, but a router with proxy ARP.
+func (w *watch) mustYield(now time.Time, hasConflict bool, patience time.Duration) bool {
+	if !hasConflict {
+		w.aloneAt = now
+		return false
+	}
+	wasAlone := !w.aloneAt.IsZero()
+	return wasAlone && now.Sub(w.aloneAt) > patience
+}

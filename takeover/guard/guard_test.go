@@ -1,0 +1,50 @@
+package guard
+
+import (
+	"io"
+	"path/filepath"
+	"testing"
+	"time"
+)
+
+// TestMustYield checks that the guard yields only to a conflict that is new and lasts. TestDeadGatewayReturns in e2e
+// causes one.
+func TestMustYield(t *testing.T) {
+	for answers, want := range map[string]bool{ // one character a second; x: another host answers
+		"......": false,
+		"xxxxxx": false,
+		"..xxx":  false,
+		"..xxxx": true,
+		".xx.xx": false,
+	} {
+		var w watch
+		got := false
+		for second, answer := range answers {
+			got = w.mustYield(time.Unix(int64(second), 0), answer == 'x', 3*time.Second)
+		}
+		if got != want {
+			t.Errorf("%s: %t, want %t", answers, got, want)
+		}
+	}
+}
+
+// TestSuspend checks that the guard acts only while no process runs.
+func TestSuspend(t *testing.T) {
+	dir := t.TempDir()
+	act := func() error {
+		return unlessSuspended(filepath.Join(dir, fileName), func(io.Reader) error { return nil })
+	}
+	process, err := Suspend(dir, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if act() == nil {
+		t.Error("the guard acts beside a process")
+	}
+	if err := process.Close(); err != nil {
+		t.Fatal(err)
+	}
+	if err := act(); err != nil {
+		t.Errorf("the guard does not act without a process: %v", err)
+	}
+}

@@ -89,6 +89,9 @@ func (s *simulation) run(g *gateway) {
 	if g.MustCheckAddress() && !g.cut {
 		g.SetAddressReply(s.now, slices.ContainsFunc(s.names, func(name string) bool { return s.all[name].address && reach(s.all[name], g) }))
 	}
+	if g.MustCheckServers() && !g.cut {
+		g.SetServerReply(s.now)
+	}
 	g.Tick(s.now)
 	if active := g.State().Active; active != g.address {
 		g.address = active
@@ -208,6 +211,27 @@ func TestReturnToStandby(t *testing.T) {
 		g1.SetEligibility(s.now, Eligible, nil)
 		s.pass(time.Minute)
 		s.want("g2")
+	}
+}
+
+// TestReturnWithFailingHealthChecks checks that a server's reply ends an isolation. The gateway must not release the
+// address again and again while its health checks fail.
+func TestReturnWithFailingHealthChecks(t *testing.T) {
+	s := started(t, "g1", "g2")
+	g1, g2 := s.all["g1"], s.all["g2"]
+	g1.cut = true
+	g1.SetEligibility(s.now, Impaired, nil)
+	s.pass(settled)
+	g2.process, g1.cut = false, false
+	s.pass(settled)
+	s.want("g2")
+	g2.host = false
+	s.pass(settled)
+	s.want("g1")
+	moves := len(s.log)
+	s.pass(time.Minute)
+	if len(s.log) != moves {
+		t.Errorf("moves: %v", s.log)
 	}
 }
 

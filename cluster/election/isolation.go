@@ -21,11 +21,24 @@ func (m *Machine) SetIsolated() { m.contact = isolated }
 // SetWitness records whether a node in Config.Gateways is a witness, which never takes over. An unknown node is none.
 func (m *Machine) SetWitness(name string, isWitness bool) { m.witnesses[name] = isWitness }
 
+// MustCheckServers reports whether the caller must check if any server replies to the host's own address, and then call
+// SetServerReply. Health checks may not show the end of an isolation: they come from the virtual IP, so their replies go
+// to the successor.
+func (m *Machine) MustCheckServers() bool { return m.contact == isolated }
+
+// SetServerReply records that a server has replied to such a check.
+func (m *Machine) SetServerReply(now time.Time) {
+	m.hasServerReplied = true
+	m.decide(now)
+}
+
 // updateContact follows an isolation to its end. Only the states of all other gateways show that none has the address: a
 // standby does not know about a successor whose process has died at once.
 func (m *Machine) updateContact(now time.Time) {
-	reachesNobody := len(m.peers) == 0 && m.self.Eligibility == Impaired
-	reachesSomebody := len(m.peers) > 0 || m.self.Eligibility == Eligible
+	seemsIsolated := len(m.peers) == 0 && m.self.Eligibility == Impaired
+	m.hasServerReplied = m.hasServerReplied && seemsIsolated
+	reachesNobody := seemsIsolated && !m.hasServerReplied
+	reachesSomebody := len(m.peers) > 0 || m.self.Eligibility == Eligible || m.hasServerReplied
 	switch {
 	case !m.self.Active || m.receivesAllGateways() && !m.hasMissedTakeover():
 		m.contact = inContact

@@ -108,7 +108,8 @@ func unlessSuspended(path string, do func(file io.Reader) error) error {
 
 // watch is what the guard has seen of one virtual IP since the process has died.
 type watch struct {
-	aloneAt time.Time // when no other host answered last; zero if one always has
+	wasAlone      bool      // once no other host has answered
+	conflictSince time.Time // since when another host answers; zero if none does
 }
 
 // check asks once whether another host has the virtual IP, and removes it from this host if it must yield.
@@ -128,9 +129,11 @@ func (w *watch) check(path string, v VirtualIP) {
 // mustYield records the result of a question. A host that has always answered is no successor, but a router with proxy ARP.
 func (w *watch) mustYield(now time.Time, hasConflict bool, patience time.Duration) bool {
 	if !hasConflict {
-		w.aloneAt = now
+		w.wasAlone, w.conflictSince = true, time.Time{}
 		return false
 	}
-	wasAlone := !w.aloneAt.IsZero()
-	return wasAlone && now.Sub(w.aloneAt) > patience
+	if w.conflictSince.IsZero() {
+		w.conflictSince = now
+	}
+	return w.wasAlone && now.Sub(w.conflictSince) >= patience
 }

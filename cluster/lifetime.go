@@ -35,7 +35,7 @@ func (v *virtualIP) applyLifetime() {
 	switch {
 	case !v.serving:
 		v.limitedAt = time.Time{}
-	case needsLimit && time.Since(v.limitedAt) >= v.m.timing().Lease/2:
+	case needsLimit && time.Since(v.limitedAt) >= v.m.timing().Heartbeat:
 		v.limitedAt = time.Now()
 		v.m.gateway.SetLifetime(v.number, lifetime(v.m.timing()))
 	case !needsLimit && hasLimit:
@@ -48,6 +48,6 @@ func (v *virtualIP) applyLifetime() {
 func (v *virtualIP) inheritLifetime() {
 	if v.serving && v.lease == nil && v.m.gateway.HasLifetime(v.number) {
 		v.machine.SetIsolated()
-		v.limitedAt = time.Now().Add(-v.m.timing().Lease) // due for renewal
+		v.limitedAt = time.Now().Add(-v.m.timing().Heartbeat) // due for renewal
 	}
 }

@@ -89,6 +89,9 @@ func (s *simulation) run(g *gateway) {
 	if g.MustCheckAddress() && !g.cut {
 		g.SetAddressReply(s.now, slices.ContainsFunc(s.names, func(name string) bool { return s.all[name].address && reach(s.all[name], g) }))
 	}
+	if g.MustCheckServers() && !g.cut {
+		g.SetServerReply(s.now)
+	}
 	g.Tick(s.now)
 	if active := g.State().Active; active != g.address {
 		g.address = active
@@ -184,6 +187,75 @@ func TestReturnToSilentSuccessor(t *testing.T) {
 	g2.host = false
 	s.pass(settled)
 	s.want("g1")
+}
+
+// TestReturnToStandby checks that a gateway that was isolated releases the address beside a successor without a process,
+// although it receives a third gateway. That one may have restarted, and know nothing of the successor.
+func TestReturnToStandby(t *testing.T) {
+	for _, restarts := range []string{"", "g1", "g3"} {
+		s := started(t, "g1", "g2", "g3")
+		g1, g2 := s.all["g1"], s.all["g2"]
+		g1.cut = true
+		g1.SetEligibility(s.now, Impaired, nil)
+		s.pass(settled)
+		s.want("g1", "g2")
+		g2.process, g1.cut = false, false
+		if restarts != "" {
+			s.start(restarts)
+		}
+		if restarts == "g1" {
+			g1.SetIsolated()
+		}
+		s.pass(settled) // its health checks may recover late
+		s.want("g2")
+		g1.SetEligibility(s.now, Eligible, nil)
+		s.pass(time.Minute)
+		s.want("g2")
+	}
+}
+
+// TestReturnWithFailingHealthChecks checks that a server's reply ends an isolation. The gateway must not release the
+// address again and again while its health checks fail.
+func TestReturnWithFailingHealthChecks(t *testing.T) {
+	s := started(t, "g1", "g2")
+	g1, g2 := s.all["g1"], s.all["g2"]
+	g1.cut = true
+	g1.SetEligibility(s.now, Impaired, nil)
+	s.pass(settled)
+	g2.process, g1.cut = false, false
+	s.pass(settled)
+	s.want("g2")
+	g2.host = false
+	s.pass(settled)
+	s.want("g1")
+	moves := len(s.log)
+	s.pass(time.Minute)
+	if len(s.log) != moves {
+		t.Errorf("moves: %v", s.log)
+	}
+}
+
+// TestIsolationWithoutSuccessor checks that a gateway keeps the address without a pause if all other gateways report
+// that they have not taken over.
+func TestIsolationWithoutSuccessor(t *testing.T) {
+	s := newSimulation(t, "g1", "g2", "w1")
+	s.start("g1")
+	s.start("g2")
+	g1, g2 := s.all["g1"], s.all["g2"]
+	g1.SetWitness("w1", true)
+	s.pass(settled)
+	g1.cut, g2.cut = true, true
+	g1.SetEligibility(s.now, Impaired, nil)
+	s.pass(settled)
+	if !g1.WasIsolated() {
+		t.Error("the gateway has not noticed its isolation")
+	}
+	g1.cut, g2.cut = false, false
+	g1.SetEligibility(s.now, Eligible, nil)
+	s.pass(time.Minute)
+	if g1.WasIsolated() || len(s.log) != 1 {
+		t.Errorf("isolated: %t, moves: %v", g1.WasIsolated(), s.log)
+	}
 }
 
 // TestTermOfSilentSuccessor checks that a gateway does not use its successor's term again, even if it has received

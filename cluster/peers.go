@@ -150,4 +150,20 @@ func (h handler) record(node string, change func(*receiver)) {
 	change(h.receivers[node])
 	h.applyReceived(node)
 	h.notify()
+	if known := h.peers[node]; known != nil && !known.silentSince.IsZero() {
+		h.removeUnlessAlive(known)
+	}
+}
+
+// removeUnlessAlive removes a node from the elections after the time of a lease, unless gossip has found it alive by then.
+// Its stream has shown that it is back, but if it fails again first, gossip has nothing to report. The caller holds mu.
+func (m *Member) removeUnlessAlive(node *peer) {
+	since := node.silentSince
+	time.AfterFunc(m.timing().Lease, func() {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		if m.peers[node.Name] == node && node.silentSince.Equal(since) {
+			m.removeFromElections(node.Name)
+		}
+	})
 }

@@ -8,10 +8,11 @@ import (
 )
 
 // A gateway sends changed connections at the interval changesEvery. While it finds none, it looks for them at the
-// interval idleEvery, or at each heartbeat if it serves no virtual IP.
+// interval idleEvery. If it serves no virtual IP, or the plane will wake it, it looks only once in sleepEvery.
 const (
 	changesEvery = 2 * time.Millisecond
 	idleEvery    = 10 * time.Millisecond
+	sleepEvery   = time.Second
 )
 
 // sender is the stream of updates from this node to another one.
@@ -50,16 +51,18 @@ type round struct {
 func (m *Member) sendUpdates() {
 	pause := time.NewTimer(0)
 	defer pause.Stop()
+	var woken <-chan struct{}
 	for {
 		select {
 		case <-m.ctx.Done():
 			return
 		case <-pause.C:
+		case <-woken:
 		case <-m.unsent:
 		}
 		r := m.nextRound()
-		interval := m.timing().Heartbeat
-		if r.isServing {
+		interval := sleepEvery
+		if woken = m.gateway.Asleep(); r.isServing && woken == nil {
 			interval = idleEvery
 		}
 		m.gateway.Changes(func(batch []byte) bool {

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net/netip"
 	"os"
+	"path/filepath"
 
 	"sttcp/proxy/datapath"
 	"sttcp/takeover/store"
@@ -22,6 +23,9 @@ type numbers struct {
 // numbersSize is the size of a slot in the file, in bytes. It fits 1024 services and 1024 servers with the longest names.
 const numbersSize = 256 << 10
 
+// formerFile is where builds before the store have kept the numbers. Their connections need them after an upgrade.
+const formerFile = "plane.json"
+
 // readNumbers returns the stored numbers, or none if there is no file. It removes a damaged file after reporting it.
 func readNumbers(path string) (n numbers, err error) {
 	file, err := store.OpenSized(path, numbersSize)
@@ -31,7 +35,11 @@ func readNumbers(path string) (n numbers, err error) {
 	if err != nil {
 		return n, err
 	}
-	if content := file.Content(); content != nil {
+	content := file.Content()
+	if content == nil {
+		content, _ = os.ReadFile(filepath.Join(filepath.Dir(path), formerFile)) // usually there is none
+	}
+	if content != nil {
 		err = json.Unmarshal(content, &n)
 	}
 	return n, errors.Join(err, file.Close())

@@ -80,3 +80,22 @@ func TestEventWakesSleepingProcess(t *testing.T) {
 		t.Error("the event has not woken the process")
 	}
 }
+
+// A new connection on one leg causes no event, but the other gateways must get it at once.
+func TestChangeWakesSleepingProcess(t *testing.T) {
+	t.Parallel()
+	l := newLab(t, true)
+	d := l.load(t, Config{Dir: pinDir(t), Connections: 64, Replicates: true})
+	l.serve(t, d, func(s *Service) { s.Legs = 1 })
+	l.admit(t, d)
+	l.echo(t)
+	l.events(t, d)
+	var woken <-chan struct{}
+	waitFor(t, func() bool { woken = d.Asleep(); return woken != nil })
+	l.client.dial(t, service4)
+	select {
+	case <-woken:
+	case <-time.After(patience):
+		t.Error("the change has not woken the process")
+	}
+}

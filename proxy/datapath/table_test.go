@@ -133,17 +133,13 @@ func TestPrivilegedPortsAreNotShared(t *testing.T) {
 	}
 }
 
-// A flood of SYNs from privileged ports does not keep a client with such a port out.
-func TestFloodFromPrivilegedPorts(t *testing.T) {
-	t.Parallel()
-	l := newLab(t, true)
-	d := l.load(t, Config{Dir: pinDir(t), Connections: 1024})
-	l.serve(t, d, nil)
-	l.admit(t, d)
-	l.echo(t)
-	l.client.run(t, `nft 'table inet f { chain in { type filter hook input priority 0; tcp dport 100-699 drop; }; }'`)
+// beginHandshakes opens a connection that stays half-open from each port of a range.
+func (l *lab) beginHandshakes(t *testing.T, first, last int) {
+	t.Helper()
+	l.client.run(t, fmt.Sprintf(`nft 'table inet f { chain in { type filter hook input priority 0; tcp dport %d-%d drop; }; }'`,
+		first, last))
 	l.client.do(t, func() error {
-		for from := 100; from < 700; from++ {
+		for from := first; from <= last; from++ {
 			fd, err := syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM|syscall.SOCK_NONBLOCK|syscall.SOCK_CLOEXEC, 0)
 			if err != nil {
 				return err
@@ -156,6 +152,17 @@ func TestFloodFromPrivilegedPorts(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+// A flood of SYNs from privileged ports does not keep a client with such a port out.
+func TestFloodFromPrivilegedPorts(t *testing.T) {
+	t.Parallel()
+	l := newLab(t, true)
+	d := l.load(t, Config{Dir: pinDir(t), Connections: 1024})
+	l.serve(t, d, nil)
+	l.admit(t, d)
+	l.echo(t)
+	l.beginHandshakes(t, 100, 699)
 	c, err := l.client.dialFrom(t, 700, service4)
 	if err != nil {
 		t.Fatal(err)
@@ -352,5 +359,64 @@ func TestSlotsFollowVirtualIPs(t *testing.T) {
 				t.Errorf("slot %d is used, which belongs to the other virtual IP", slot)
 			}
 		}
+	}
+}
+
+// The connections of a gateway that serves another virtual IP do not lead this one back to the slots that it has just
+// used. It would replace the half-open connections there, although the table is almost empty.
+func TestOtherGatewayKeepsHandshakes(t *testing.T) {
+	t.Parallel()
+	l := newLab(t, true)
+	d := l.load(t, Config{Dir: pinDir(t), Connections: 1024})
+	l.serve(t, d, func(s *Service) { s.VirtualIP = fmt.Sprint("vip", s.ID) })
+	l.admit(t, d)
+	l.echo(t)
+	if err := d.SetStandby(1, true); err != nil {
+		t.Fatal(err)
+	}
+	otherOpens := func(slot uint32) {
+		e := planeEntry{Service: 1, Term: otherTerm}
+		e.Conn.State = connResuming
+		d.write(slot, &e)
+	}
+	halfOpen := func() (n int) {
+		d.Census(func(c Connection, _ int) {
+			if c.State == StateOpening {
+				n++
+			}
+		})
+		return n
+	}
+	const handshakes = 40
+	otherOpens(1)
+	l.beginHandshakes(t, 2000, 2000+handshakes-1)
+	waitFor(t, func() bool { return halfOpen() == handshakes })
+	otherOpens(3)
+	echo(t, l.client.dial(t, service4), "hello")
+	if n := halfOpen(); n != handshakes {
+		t.Errorf("%d of %d half-open connections remain", n, handshakes)
+	}
+}
+
+// The search for a free slot stays a quarter of the table away from where another gateway opens connections.
+func TestSearchAvoidsOtherGateway(t *testing.T) {
+	const slots = 1024
+	d := tableOf(slots)
+	for opened := range uint32(3 * slots) {
+		slot := opened % slots
+		d.avoidSlotsAfter(slot)
+		if ahead := (d.globals.NextSlot - slot) % slots; ahead < slots/4 || ahead > slots*3/4 {
+			t.Fatalf("the search begins %d slots after slot %d", ahead, slot)
+		}
+	}
+}
+
+// A refresh can clear the bit of a connection that has just been established, see setLiving. A snapshot must contain this
+// connection all the same, or the other gateways would close it.
+func TestSnapshotCorrectsLivingBit(t *testing.T) {
+	d := tableOf(wordSlots)
+	d.setLiving(7, false)
+	if _, slots := d.inventory(); !slotSet(slots).has(7) {
+		t.Error("the inventory lacks the connection")
 	}
 }

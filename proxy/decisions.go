@@ -113,6 +113,17 @@ func (c *Controller) keepDecisions(ctx context.Context) {
 	}
 }
 
+// writeLastDecisions writes the decisions that keepDecisions has left unwritten when it ended, if there are any.
+func (c *Controller) writeLastDecisions() error {
+	c.catchUp()
+	select {
+	case <-c.unsaved:
+		return c.writeDecisions()
+	default:
+		return nil
+	}
+}
+
 // writeDecisions writes the newest decisions to disk, and in a cluster to a majority of the voters. Then the groups
 // continue with the decisions that had to wait for this.
 func (c *Controller) writeDecisions() error {
@@ -147,6 +158,7 @@ func (c *Controller) storeAtVoters(g *group) error {
 	if !g.leads() {
 		return nil
 	}
+	c.catchUp() // Lead may be in progress, and the decisions are the standby's until it has ended
 	ctx, cancel := context.WithTimeout(context.Background(), votersTimeout)
 	defer cancel()
 	err := c.cluster.Store(ctx, g.vip.name, c.Decisions(g.vip.name))

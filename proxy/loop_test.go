@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"testing"
@@ -72,6 +73,66 @@ func TestWriteOfFormerLeaseDoesNotCount(t *testing.T) {
 		finishWrite()
 		if got := p.services[2].group.state.Decisions().Ballot; got == 2 {
 			t.Error("the decisions of ballot 2 are in force, but were never written")
+		}
+	})
+}
+
+// pausedKernel calls a function in the middle of Lead, which asks for the table's name.
+type pausedKernel struct {
+	kernel
+	duringLead func()
+}
+
+func (k pausedKernel) Table() string {
+	k.duringLead()
+	return k.kernel.Table()
+}
+
+// A standby's write can still be in progress when it gets the lease. It must not give the voters the standby's decisions,
+// because those of the voters may be newer.
+func TestVotersDoNotGetDecisionsOfStandby(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, k := newFake(t, t.TempDir())
+		defer p.finish(t)
+		p.cfg.Cluster = &configs.Cluster{}
+		ofStandby := p.Decisions("front")
+		p.SetCluster(Cluster{Store: func(_ context.Context, _ string, decisions []byte) error {
+			if bytes.Equal(decisions, ofStandby) {
+				t.Error("the voters get the decisions from before the lease")
+			}
+			return nil
+		}})
+		written := make(chan error, 1)
+		p.datapath = pausedKernel{k, func() {
+			go func() { written <- p.storeAtVoters(p.services[2].group) }()
+			synctest.Wait()
+		}}
+		if err := errors.Join(p.Lead("front", 1, nil, true), <-written); err != nil {
+			t.Fatal(err)
+		}
+	})
+}
+
+// The observer handles the plane's last events while Detach waits for it. The next process must know what follows from them.
+func TestDetachWritesLastDecisions(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		p, k := newFake(t, dir)
+		p.parts.start(p.keepDecisions)
+		p.parts.start(func(ctx context.Context) {
+			<-ctx.Done()
+			p.report(p.services[2].group, servers.Compared{Place: "byte 7", Delivered: true})
+		})
+		synctest.Wait()
+		p.Detach()
+		p.loop.end()
+		if err := p.store.Close(); err != nil {
+			t.Fatal(err)
+		}
+		after := next(t, dir, k)
+		defer after.finish(t)
+		if backup := after.services[2].group.state.Decisions().Servers[1]; backup.Doubtful == nil {
+			t.Errorf("the next process trusts the backup: %+v", backup)
 		}
 	})
 }

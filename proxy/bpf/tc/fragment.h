@@ -39,10 +39,10 @@ struct {
 static __always_inline struct datagram *find_datagram(const struct fragment_id *id)
 {
 	__u32 zero = 0;
-	struct datagram *d = bpf_map_lookup_elem(&datagrams, id), *none;
+	struct datagram *datagram = bpf_map_lookup_elem(&datagrams, id), *none;
 
-	if (d || !(none = bpf_map_lookup_elem(&no_datagram, &zero)))
-		return d;
+	if (datagram || !(none = bpf_map_lookup_elem(&no_datagram, &zero)))
+		return datagram;
 	bpf_map_update_elem(&datagrams, id, none, BPF_NOEXIST);
 	return bpf_map_lookup_elem(&datagrams, id);
 }
@@ -50,7 +50,7 @@ static __always_inline struct datagram *find_datagram(const struct fragment_id *
 /* add_fragment copies a fragment's payload into its datagram, and reports whether the datagram
  * is complete. A duplicate fragment makes it complete too early. Then the segment's checksum is
  * wrong, the receiver drops it, and the client retransmits it. */
-static __always_inline int add_fragment(struct __sk_buff *skb, const struct packet *p, struct datagram *d)
+static __always_inline int add_fragment(struct __sk_buff *skb, const struct packet *p, struct datagram *datagram)
 {
 	__u32 offset = (bpf_ntohs(p->ip4.frag_off) & IP_OFFSET) * 8, len = bpf_ntohs(p->ip4.tot_len) - sizeof(p->ip4);
 
@@ -60,28 +60,28 @@ static __always_inline int add_fragment(struct __sk_buff *skb, const struct pack
 	asm volatile("" : "+r"(offset), "+r"(len)); /* the compiler must not remove the masks, which the verifier needs */
 	offset &= DATAGRAM - 1;
 	len = (len & (DATAGRAM - 1)) + 1;
-	if (bpf_skb_load_bytes(skb, p->link + sizeof(p->ip4), d->data + offset, len))
+	if (bpf_skb_load_bytes(skb, p->link + sizeof(p->ip4), datagram->data + offset, len))
 		return 0;
 	if (!(p->ip4.frag_off & bpf_htons(IP_MF)))
-		d->total = offset + len;
-	return __sync_add_and_fetch(&d->have, len) >= d->total && d->total;
+		datagram->total = offset + len;
+	return __sync_add_and_fetch(&datagram->have, len) >= datagram->total && datagram->total;
 }
 
 /* defragment handles a fragment for the gateway. If the datagram is complete, it replaces the
  * packet by the whole datagram and returns 1. */
 __noinline int defragment(struct __sk_buff *skb, struct packet *p)
 {
-	struct datagram *d;
+	struct datagram *datagram;
 
 	if (!p)
 		return 0;
 	struct fragment_id id = {p->ip4.saddr, p->ip4.daddr, p->ip4.id};
 	__u32 at = p->link + sizeof(p->ip4);
 
-	d = find_datagram(&id);
-	if (!d || !add_fragment(skb, p, d))
+	datagram = find_datagram(&id);
+	if (!datagram || !add_fragment(skb, p, datagram))
 		return 0;
-	__u32 len = d->total;
+	__u32 len = datagram->total;
 
 	p->ip4.tot_len = bpf_htons(sizeof(p->ip4) + len);
 	p->ip4.frag_off = 0;
@@ -91,7 +91,7 @@ __noinline int defragment(struct __sk_buff *skb, struct packet *p)
 	asm volatile("" : "+r"(len));
 	len = (len & (DATAGRAM - 1)) + 1;
 	if (bpf_skb_change_tail(skb, at + len, 0) || bpf_skb_store_bytes(skb, p->link, &p->ip4, sizeof(p->ip4), BPF_F_RECOMPUTE_CSUM) ||
-	    bpf_skb_store_bytes(skb, at, d->data, len, BPF_F_RECOMPUTE_CSUM))
+	    bpf_skb_store_bytes(skb, at, datagram->data, len, BPF_F_RECOMPUTE_CSUM))
 		return 0;
 	bpf_map_delete_elem(&datagrams, &id);
 	return 1;

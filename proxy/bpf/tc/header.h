@@ -29,16 +29,16 @@ __noinline int put_number(struct packet *p, __u32 at, __u32 number)
 	return at;
 }
 
-static __always_inline __u8 hex(__u8 digit) { return digit < 10 ? '0' + digit : 'a' + digit - 10; }
+static __always_inline __u8 hex_digit(__u8 digit) { return digit < 10 ? '0' + digit : 'a' + digit - 10; }
 
 /* put_address writes an address as text, followed by a space. */
-__noinline int put_address(struct packet *p, __u32 at, const struct address *a)
+__noinline int put_address(struct packet *p, __u32 at, const struct address *address)
 {
-	if (!p || !a)
+	if (!p || !address)
 		return 0;
-	const __u8 *byte = (const void *)a;
+	const __u8 *byte = (const void *)address;
 
-	if (is_ip4(a)) {
+	if (is_ip4(address)) {
 #pragma unroll
 		for (int i = 12; i < 16; i++) {
 			at = put_number(p, at, byte[i]);
@@ -48,8 +48,8 @@ __noinline int put_address(struct packet *p, __u32 at, const struct address *a)
 	}
 #pragma unroll /* otherwise the verifier of Linux 6.1 rejects this loop */
 	for (int i = 0; i < 16; i++) {
-		at = put_char(p, at, hex(byte[i] >> 4));
-		at = put_char(p, at, hex(byte[i] & 15));
+		at = put_char(p, at, hex_digit(byte[i] >> 4));
+		at = put_char(p, at, hex_digit(byte[i] & 15));
 		if (i & 1)
 			at = put_char(p, at, i < 15 ? ':' : ' ');
 	}

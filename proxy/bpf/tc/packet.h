@@ -46,13 +46,13 @@ struct packet {
 		struct ipv6hdr ip6;
 	};
 	__be32 tcp[16];  /* current TCP header, followed by zeros */
-	__be32 next[16]; /* new TCP header, which compose() builds */
+	__be32 next[16]; /* new TCP header, which compose_tcp_header() builds */
 	__u32 own_len;   /* length of `own`, the payload that the plane adds to a segment without other payload */
 	__u8 own[OWN_PAYLOAD] __attribute__((aligned(4))); /* the plane's own payload, followed by zeros */
 };
 
-/* fold adds both halves of a 64-bit sum and the carry (ones' complement sum, RFC 1071). */
-static __always_inline __u32 fold(__u64 sum)
+/* checksum_fold adds both halves of a 64-bit sum and the carry (ones' complement sum, RFC 1071). */
+static __always_inline __u32 checksum_fold(__u64 sum)
 {
 	sum = (sum >> 32) + (__u32)sum;
 	return (sum >> 32) + sum;
@@ -66,7 +66,7 @@ static __always_inline __u16 fold16(__u32 sum)
 
 static __always_inline __u32 payload_offset(const struct packet *p) { return p->link + p->ip_len + p->tcp_len; }
 
-static __always_inline __u32 difference(__u32 to, __u32 from) { return fold((__u64)to + (__u32)~from); }
+static __always_inline __u32 checksum_difference(__u32 to, __u32 from) { return checksum_fold((__u64)to + (__u32)~from); }
 
 static __always_inline __u32 sum_tcp(const __be32 *word)
 {
@@ -75,24 +75,24 @@ static __always_inline __u32 sum_tcp(const __be32 *word)
 #pragma unroll
 	for (int i = 0; i < TCP_WORDS_MAX; i++)
 		sum += word[i];
-	return fold(sum);
+	return checksum_fold(sum);
 }
 
-static __always_inline __u32 sum_pseudo(const struct tuple *t, __u32 len)
+static __always_inline __u32 sum_pseudo(const struct tuple *tuple, __u32 len)
 {
 	__u64 sum = bpf_htonl(len) + (__u64)bpf_htonl(IPPROTO_TCP);
 
 #pragma unroll
 	for (int i = 0; i < 4; i++)
-		sum += (__u64)t->src.word[i] + t->dst.word[i];
-	return fold(sum);
+		sum += (__u64)tuple->src.word[i] + tuple->dst.word[i];
+	return checksum_fold(sum);
 }
 
 static __always_inline __u16 sum_ip4(const struct iphdr *ip)
 {
 	const __u32 *word = (const void *)ip;
 
-	return ~fold16(fold((__u64)word[0] + word[1] + word[2] + word[3] + word[4]));
+	return ~fold16(checksum_fold((__u64)word[0] + word[1] + word[2] + word[3] + word[4]));
 }
 
 static __always_inline int is_ip4(const struct address *a)
@@ -105,7 +105,7 @@ static __always_inline int is_same(const struct address *a, const struct address
 	return !((a->word[3] ^ b->word[3]) | (a->word[2] ^ b->word[2]) | (a->word[1] ^ b->word[1]) | (a->word[0] ^ b->word[0]));
 }
 
-static __always_inline struct address mapped(__be32 ip4)
+static __always_inline struct address mapped_ip4(__be32 ip4)
 {
 	return (struct address){{0, 0, bpf_htonl(0xffff), ip4}};
 }
@@ -220,8 +220,8 @@ __noinline int read_packet(struct __sk_buff *skb, struct packet *p, struct segme
 		if (p->ip4.protocol != IPPROTO_TCP || p->ip4.ihl != 5)
 			return OTHER;
 		p->ip_len = sizeof(p->ip4);
-		p->tuple.src = mapped(p->ip4.saddr);
-		p->tuple.dst = mapped(p->ip4.daddr);
+		p->tuple.src = mapped_ip4(p->ip4.saddr);
+		p->tuple.dst = mapped_ip4(p->ip4.daddr);
 		if (p->ip4.frag_off & bpf_htons(IP_MF | IP_OFFSET))
 			return FRAGMENT;
 		total = bpf_ntohs(p->ip4.tot_len);
@@ -262,48 +262,48 @@ static __always_inline __u32 put_word(struct packet *p, __u32 n, __be32 word)
 	return n + 1;
 }
 
-/* compose builds the TCP header of a segment in at most `room` words. It omits options that do
+/* compose_tcp_header builds the TCP header of a segment in at most `room` words. It omits options that do
  * not fit, and returns the length in words. */
-static __always_inline __u32 compose(struct packet *p, const struct segment *o, const struct tuple *t, __u32 room)
+static __always_inline __u32 compose_tcp_header(struct packet *p, const struct segment *out, const struct tuple *tuple, __u32 room)
 {
-	__u32 n = TCP_WORDS, ts = o->options & OPT_TS, sack_ok = o->options & OPT_SACK_OK;
+	__u32 words = TCP_WORDS, ts = out->options & OPT_TS, sack_ok = out->options & OPT_SACK_OK;
 
 	__builtin_memset(p->next, 0, sizeof(p->next));
-	p->next[0] = t->sport | (__u32)t->dport << 16;
-	p->next[1] = bpf_htonl(o->seq);
-	p->next[2] = o->flags & TCP_ACK ? bpf_htonl(o->ack) : 0;
+	p->next[0] = tuple->sport | (__u32)tuple->dport << 16;
+	p->next[1] = bpf_htonl(out->seq);
+	p->next[2] = out->flags & TCP_ACK ? bpf_htonl(out->ack) : 0;
 	p->next[4] = p->tcp[4];
-	if (!(o->flags & TCP_URG)) /* clears the urgent pointer; write_packet() updates the checksum */
+	if (!(out->flags & TCP_URG)) /* clears the urgent pointer; write_packet() updates the checksum */
 		p->next[4] &= bpf_htonl(0xffff0000);
-	if (o->options & OPT_MSS && n + 1 <= room)
-		n = put_word(p, n, bpf_htonl(0x02040000 | o->mss));
-	if (ts && n + 3 <= room) {
-		n = put_word(p, n, bpf_htonl(sack_ok ? 0x0402080a : 0x0101080a));
-		n = put_word(p, n, bpf_htonl(o->tsval));
-		n = put_word(p, n, bpf_htonl(o->tsecr));
-	} else if (sack_ok && n + 1 <= room) {
-		n = put_word(p, n, bpf_htonl(0x01010402));
+	if (out->options & OPT_MSS && words + 1 <= room)
+		words = put_word(p, words, bpf_htonl(0x02040000 | out->mss));
+	if (ts && words + 3 <= room) {
+		words = put_word(p, words, bpf_htonl(sack_ok ? 0x0402080a : 0x0101080a));
+		words = put_word(p, words, bpf_htonl(out->tsval));
+		words = put_word(p, words, bpf_htonl(out->tsecr));
+	} else if (sack_ok && words + 1 <= room) {
+		words = put_word(p, words, bpf_htonl(0x01010402));
 	}
-	if (o->options & OPT_WSCALE && n + 1 <= room)
-		n = put_word(p, n, bpf_htonl(0x01030300 | o->wscale));
-	__u32 blocks = o->sacks;
+	if (out->options & OPT_WSCALE && words + 1 <= room)
+		words = put_word(p, words, bpf_htonl(0x01030300 | out->wscale));
+	__u32 blocks = out->sacks;
 
-	if (blocks && n + 3 <= room) {
-		if (blocks > (room - n - 1) / 2)
-			blocks = (room - n - 1) / 2;
-		n = put_word(p, n, bpf_htonl(0x01010502 + 8 * blocks));
+	if (blocks && words + 3 <= room) {
+		if (blocks > (room - words - 1) / 2)
+			blocks = (room - words - 1) / 2;
+		words = put_word(p, words, bpf_htonl(0x01010502 + 8 * blocks));
 		for (__u32 i = 0; i < SACK_BLOCKS; i++)
 			if (i < blocks) {
-				n = put_word(p, n, bpf_htonl(o->sack[2 * i]));
-				n = put_word(p, n, bpf_htonl(o->sack[2 * i + 1]));
+				words = put_word(p, words, bpf_htonl(out->sack[2 * i]));
+				words = put_word(p, words, bpf_htonl(out->sack[2 * i + 1]));
 			}
 	}
-	if (o->len) /* fill the header with NOPs, because the payload stays where it is */
+	if (out->len) /* fill the header with NOPs, because the payload stays where it is */
 		for (int i = 0; i < TCP_WORDS_MAX - TCP_WORDS; i++)
-			if (n < room)
-				n = put_word(p, n, bpf_htonl(0x01010101));
-	p->next[3] = bpf_htonl(n << 28 | (__u32)o->flags << 16 | o->window);
-	return n;
+			if (words < room)
+				words = put_word(p, words, bpf_htonl(0x01010101));
+	p->next[3] = bpf_htonl(words << 28 | (__u32)out->flags << 16 | out->window);
+	return words;
 }
 
 /* store_tcp writes the new TCP header into the packet. */
@@ -373,7 +373,7 @@ __noinline int store_own(struct __sk_buff *skb, const struct packet *p, __u32 at
 		return 0; /* the checksum will be wrong, so the receiver drops the packet */
 	for (int i = 0; i < OWN_PAYLOAD / 4; i++)
 		sum += word[i];
-	return fold(sum);
+	return checksum_fold(sum);
 }
 
 /* write_packet replaces the headers of the packet. A segment without payload truncates the packet,
@@ -382,27 +382,27 @@ __noinline int store_own(struct __sk_buff *skb, const struct packet *p, __u32 at
  * The TCP checksum is changed by the difference between old and new headers. This also works if the
  * network device will complete the checksum (offload). If a packet arrives with a wrong checksum
  * and keeps its payload, the new checksum is wrong too. */
-__noinline int write_packet(struct __sk_buff *skb, struct packet *p, const struct segment *o, const struct tuple *t)
+__noinline int write_packet(struct __sk_buff *skb, struct packet *p, const struct segment *out, const struct tuple *tuple)
 {
-	if (!p || !o || !t)
+	if (!p || !out || !tuple)
 		return -1;
-	__u32 at = sizeof(struct ethhdr) + p->ip_len, room = o->len ? p->tcp_len / 4 : TCP_WORDS_MAX;
+	__u32 at = sizeof(struct ethhdr) + p->ip_len, room = out->len ? p->tcp_len / 4 : TCP_WORDS_MAX;
 	__u32 was = sum_pseudo(&p->tuple, p->tcp_len + p->payload), change;
-	__u32 words = compose(p, o, t, room), own = o->len ? 0 : p->own_len, len = 4 * words + o->len + own;
+	__u32 words = compose_tcp_header(p, out, tuple, room), own = out->len ? 0 : p->own_len, len = 4 * words + out->len + own;
 
-	if (!o->len && (p->payload || own || p->tcp_len != 4 * words)) {
+	if (!out->len && (p->payload || own || p->tcp_len != 4 * words)) {
 		if (bpf_skb_change_tail(skb, at + len, 0))
 			return -1;
-		change = fold((__u64)sum_tcp(p->next) + was + (own ? (__u32)store_own(skb, p, at + 4 * words) : 0));
+		change = checksum_fold((__u64)sum_tcp(p->next) + was + (own ? (__u32)store_own(skb, p, at + 4 * words) : 0));
 	} else {
-		change = difference(sum_tcp(p->next), sum_tcp(p->tcp));
+		change = checksum_difference(sum_tcp(p->next), sum_tcp(p->tcp));
 	}
-	p->tuple = *t;
+	p->tuple = *tuple;
 	p->tcp_len = 4 * words;
-	p->payload = o->len + own;
+	p->payload = out->len + own;
 	if (store_tcp(skb, p, at, words) || store_ip(skb, p, len) ||
 	    bpf_l4_csum_replace(skb, at + TCP_CHECK, 0, change, 0) ||
-	    bpf_l4_csum_replace(skb, at + TCP_CHECK, 0, difference(sum_pseudo(t, len), was), BPF_F_PSEUDO_HDR))
+	    bpf_l4_csum_replace(skb, at + TCP_CHECK, 0, checksum_difference(sum_pseudo(tuple, len), was), BPF_F_PSEUDO_HDR))
 		return -1;
 	__builtin_memcpy(p->tcp, p->next, sizeof(p->tcp));
 	return bpf_skb_load_bytes(skb, at + TCP_CHECK, &p->tcp[4], 2);

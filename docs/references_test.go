@@ -1,0 +1,92 @@
+package docs_test
+
+import (
+	"go/ast"
+	"go/parser"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+)
+
+var (
+	// repositoryPath matches a path that begins with one of the repository's folders.
+	repositoryPath = regexp.MustCompile("(?:^|[\\s`(])(?:\\./)?((?:cluster|cmd|configs|docs|e2e|proxy|takeover)/[\\w./-]*\\w)")
+	testName       = regexp.MustCompile(`\bTest[A-Z]\w*`)
+	// link matches the target of a relative link: a file, an anchor, or both.
+	link    = regexp.MustCompile(`\]\(([^):#]*)(?:#([^)]*))?\)`)
+	heading = regexp.MustCompile(`(?m)^#+ (.*)$`)
+	// notInAnchor matches the characters of a heading that its anchor omits.
+	notInAnchor = regexp.MustCompile(`[^\w -]`)
+)
+
+// documents returns the texts that describe the present, by their paths. Those in decisions describe their own date.
+func documents(t *testing.T) map[string]string {
+	t.Helper()
+	paths, _ := filepath.Glob("*.md") // the pattern is correct
+	texts := map[string]string{}
+	for _, path := range append(paths, "../README.md", "../CONTRIBUTING.md") {
+		text, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		texts[path] = string(text)
+	}
+	return texts
+}
+
+func TestPathsInDocumentsExist(t *testing.T) {
+	for document, text := range documents(t) {
+		for _, match := range repositoryPath.FindAllStringSubmatch(text, -1) {
+			if _, err := os.Stat(filepath.Join("..", match[1])); err != nil {
+				t.Errorf("%s mentions a path: %v", document, err)
+			}
+		}
+	}
+}
+
+func TestTestsInDocumentsExist(t *testing.T) {
+	declared := map[string]bool{}
+	parse(t, parser.SkipObjectResolution, func(_ string, f *ast.File) {
+		for _, declaration := range f.Decls {
+			if function, ok := declaration.(*ast.FuncDecl); ok {
+				declared[function.Name.Name] = true
+			}
+		}
+	})
+	for document, text := range documents(t) {
+		for _, name := range testName.FindAllString(text, -1) {
+			if !declared[name] {
+				t.Errorf("%s mentions %s, which does not exist", document, name)
+			}
+		}
+	}
+}
+
+// anchors returns the anchors of a Markdown text's headings.
+func anchors(text string) (out []string) {
+	for _, match := range heading.FindAllStringSubmatch(text, -1) {
+		words := notInAnchor.ReplaceAllString(strings.ToLower(match[1]), "")
+		out = append(out, strings.ReplaceAll(words, " ", "-"))
+	}
+	return out
+}
+
+func TestLinksInDocuments(t *testing.T) {
+	for document, text := range documents(t) {
+		for _, match := range link.FindAllStringSubmatch(text, -1) {
+			target, anchor := document, match[2]
+			if match[1] != "" {
+				target = filepath.Join(filepath.Dir(document), match[1])
+			}
+			content, err := os.ReadFile(target)
+			if err != nil {
+				t.Errorf("%s has a link: %v", document, err)
+			} else if anchor != "" && !slices.Contains(anchors(string(content)), anchor) {
+				t.Errorf("%s links to #%s, but %s has no such heading", document, anchor, target)
+			}
+		}
+	}
+}

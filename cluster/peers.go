@@ -124,13 +124,13 @@ func (h handler) HandleUpdate(node string, update *link.Update) error {
 		if err != nil {
 			return err
 		}
-		h.record(node, func(r *receiver) { r.states = states })
+		h.update(node, func(r *receiver) { r.states = states })
 	case *link.Update_Connections:
 		if h.gateway != nil {
 			return h.gateway.Apply(kind.Connections)
 		}
 	case *link.Update_SnapshotEnd:
-		h.record(node, func(r *receiver) { r.sentAll = true })
+		h.update(node, func(r *receiver) { r.sentAll = true })
 	case *link.Update_HandoverRequest:
 		if v := h.vipNamed(kind.HandoverRequest.VirtualIp); v != nil {
 			v.replyToSuccessor(node, kind.HandoverRequest.Term)
@@ -143,8 +143,8 @@ func (h handler) HandleUpdate(node string, update *link.Update) error {
 	return nil
 }
 
-// record changes what a node has sent, and applies it.
-func (h handler) record(node string, change func(*receiver)) {
+// update changes what a node has sent, and applies it.
+func (h handler) update(node string, change func(*receiver)) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	change(h.receivers[node])

@@ -31,7 +31,8 @@ func (m *Member) Switchover(vip, to string) error {
 func (v *virtualIP) nameSuccessor(to string) (string, error) {
 	v.m.mu.Lock()
 	defer v.m.mu.Unlock()
-	vip, self, ready := v.cfg.Name, v.m.cfg.Node.Name, v.machine.Successors()
+	vip, self := v.cfg.Name, v.m.cfg.Node.Name
+	ready := v.machine.Successors()
 	if !v.serving {
 		return "", fmt.Errorf("virtual IP %s is served by %s, not by this gateway", vip, cmp.Or(v.machine.Active(), "no gateway"))
 	}

@@ -110,7 +110,10 @@ func (g *Gossip) startMemberlist(own netip.Addr) (*memberlist.Memberlist, error)
 		return nil, fmt.Errorf("listen at cluster.gossip %v: %w", at, err)
 	}
 	c := timing(g.cfg.Cluster.Timing)
-	c.Name, c.Keyring, c.Logger, c.Transport = g.cfg.Node.Name, keys, logger, sockets
+	c.Name = g.cfg.Node.Name
+	c.Keyring = keys
+	c.Logger = logger
+	c.Transport = sockets
 	c.Delegate, c.Events, c.Conflict = delegate{g}, delegate{g}, delegate{g}
 	c.BindAddr, c.BindPort = at.Addr().String(), sockets.GetAutoBindPort()
 	c.AdvertiseAddr, c.AdvertisePort = own.String(), c.BindPort
@@ -200,7 +203,10 @@ func decodeNode(name string, encoded []byte, ownConfigHash string) (Node, error)
 	if _, err := netip.ParseAddrPort(meta.Link); err != nil {
 		return node, fmt.Errorf("address of its link: %w", err)
 	}
-	node.Process, node.Link, node.Role, node.Version = meta.Process, meta.Link, configs.Role(meta.Role), meta.Version
+	node.Process = meta.Process
+	node.Link = meta.Link
+	node.Role = configs.Role(meta.Role)
+	node.Version = meta.Version
 	node.ConfigMatches = meta.ConfigHash == ownConfigHash
 	return node, nil
 }

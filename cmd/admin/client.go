@@ -23,7 +23,8 @@ var ErrToken = errors.New("the token is missing or wrong")
 // timeout is the maximum duration of a request. An order may wait for connections to end.
 const timeout = 30 * time.Second
 
-// Client accesses the admin interface of a node. Its methods may be called concurrently.
+// Client accesses the admin interface of a node. Its methods may be called concurrently. They return ErrToken if the node
+// refuses the token. An error of the node arrives as its text only.
 type Client struct {
 	http  http.Client
 	addr  string
@@ -104,6 +105,7 @@ func (c *Client) Kill(ctx context.Context, o KillOrder) (int, error) {
 	return call[int](ctx, c, "kill", o)
 }
 
+// Order sends an order about a server or a service, and returns its result.
 func (c *Client) Order(ctx context.Context, o Order) (Ordered, error) {
 	return call[Ordered](ctx, c, "order", o)
 }

@@ -52,7 +52,8 @@ func removeStale(path string) error {
 	return fmt.Errorf("cannot replace %s (%w): remove it, or change admin.listen", path, err)
 }
 
-// ReadToken reads a token from a file that contains only one word.
+// ReadToken reads a token from a file that contains only one word. It fails if configs.ReadPrivate refuses the file, or if
+// the file has another number of words.
 func ReadToken(file string) (string, error) {
 	data, err := configs.ReadPrivate(file)
 	if err != nil {

@@ -20,7 +20,8 @@ const (
 	etherTypeCommand = uint16(planeConstantC_ETH_P_COMMAND)
 )
 
-// SendCommand sends the plane a command about a connection. The plane ignores it if the connection has ended.
+// SendCommand sends the plane a command about a connection. The plane ignores it if the connection has ended. An error
+// means that the command could not be sent. nil does not confirm that it had an effect.
 func (d *Datapath) SendCommand(id ID, c Command) error {
 	var f planeCommandFrame
 	f.Command.Kind, f.Command.Leg = uint8(c.Kind), uint8(c.Leg)
@@ -28,14 +29,21 @@ func (d *Datapath) SendCommand(id ID, c Command) error {
 }
 
 var verdictKinds = map[compare.State]planeCommandKind{
-	compare.Equal: planeCommandKindCOMMAND_SAME, compare.Differs: planeCommandKindCOMMAND_DIFFERS, compare.Diverged: planeCommandKindCOMMAND_DIVERGED,
+	compare.Equal:    planeCommandKindCOMMAND_SAME,
+	compare.Differs:  planeCommandKindCOMMAND_DIFFERS,
+	compare.Diverged: planeCommandKindCOMMAND_DIVERGED,
 }
 
 // SendVerdict sends the plane a verdict about a connection's answers. The plane ignores one that is out of date.
 func (d *Datapath) SendVerdict(id ID, v compare.Verdict) error {
 	var f planeCommandFrame
 	c := &f.Command
-	c.Kind, c.Leg, c.Epoch, c.At, c.Sum, c.Floor = uint8(verdictKinds[v.State]), uint8(v.Source), v.Epoch, v.At, v.Sum, v.Floor
+	c.Kind = uint8(verdictKinds[v.State])
+	c.Leg = uint8(v.Source)
+	c.Epoch = v.Epoch
+	c.At = v.At
+	c.Sum = v.Sum
+	c.Floor = v.Floor
 	return d.sendFrame(id, &f)
 }
 
@@ -60,14 +68,20 @@ func (d *Datapath) Release(id ID, r compare.Release) error {
 	gateway, server := addrPorts(&e.End[r.Leg].To)
 	headers := packetHeaders(server, gateway, r)
 	ip := len(headers) - releaseHeader
-	o := offload{flags: unix.VIRTIO_NET_HDR_F_NEEDS_CSUM, checksumStart: uint16(ethernetHeader + ip), checksumOffset: tcpChecksum}
+	offloads := offload{
+		flags:          unix.VIRTIO_NET_HDR_F_NEEDS_CSUM,
+		checksumStart:  uint16(ethernetHeader + ip),
+		checksumOffset: tcpChecksum,
+	}
 	if size := e.segmentSize(); len(r.Data) > size {
-		o.gsoType, o.gsoSize, o.headerLength = unix.VIRTIO_NET_HDR_GSO_TCPV4, uint16(size), uint16(ethernetHeader+len(headers))
+		offloads.gsoType = unix.VIRTIO_NET_HDR_GSO_TCPV4
+		offloads.gsoSize = uint16(size)
+		offloads.headerLength = uint16(ethernetHeader + len(headers))
 		if ip == ip6Header {
-			o.gsoType = unix.VIRTIO_NET_HDR_GSO_TCPV6
+			offloads.gsoType = unix.VIRTIO_NET_HDR_GSO_TCPV6
 		}
 	}
-	if err := d.relay.send(o, returnHeader(planeOriginORIGIN_RELEASED, headers), headers, r.Data); err != nil {
+	if err := d.relay.send(offloads, returnHeader(planeOriginORIGIN_RELEASED, headers), headers, r.Data); err != nil {
 		return fmt.Errorf("release held bytes of connection %v: %w", id, err)
 	}
 	return nil
@@ -93,30 +107,30 @@ const (
 )
 
 // packetHeaders returns the IP and TCP headers of released payload. The TCP checksum covers only the pseudo-header.
-func packetHeaders(from, to netip.AddrPort, r compare.Release) []byte {
+func packetHeaders(from, to netip.AddrPort, release compare.Release) []byte {
 	const hops, psh, ack, urg, dontFragment = 64, 0x08, 0x10, 0x20, 0x40
-	length := releaseHeader + len(r.Data)
+	length := releaseHeader + len(release.Data)
 	addresses := append(from.Addr().AsSlice(), to.Addr().AsSlice()...)
-	var b []byte
+	var ip []byte
 	if from.Addr().Is4() {
-		b = append([]byte{0x45, 0, 0, 0, 0, 0, dontFragment, 0, hops, unix.IPPROTO_TCP, 0, 0}, addresses...)
-		binary.BigEndian.PutUint16(b[2:], uint16(ip4Header+length))
-		binary.BigEndian.PutUint16(b[10:], checksum(b))
+		ip = append([]byte{0x45, 0, 0, 0, 0, 0, dontFragment, 0, hops, unix.IPPROTO_TCP, 0, 0}, addresses...)
+		binary.BigEndian.PutUint16(ip[2:], uint16(ip4Header+length))
+		binary.BigEndian.PutUint16(ip[10:], checksum(ip))
 	} else {
-		b = append([]byte{ip6Version << 4, 0, 0, 0, 0, 0, unix.IPPROTO_TCP, hops}, addresses...)
-		binary.BigEndian.PutUint16(b[4:], uint16(length))
+		ip = append([]byte{ip6Version << 4, 0, 0, 0, 0, 0, unix.IPPROTO_TCP, hops}, addresses...)
+		binary.BigEndian.PutUint16(ip[4:], uint16(length))
 	}
 	tcp := make([]byte, releaseHeader)
 	binary.BigEndian.PutUint16(tcp, from.Port())
 	binary.BigEndian.PutUint16(tcp[2:], to.Port())
-	binary.BigEndian.PutUint32(tcp[4:], r.Seq)
+	binary.BigEndian.PutUint32(tcp[4:], release.Seq)
 	tcp[12], tcp[13] = releaseHeader/4<<4, psh|ack
-	if r.Urgent != 0 {
+	if release.Urgent != 0 {
 		tcp[13] |= urg
-		binary.BigEndian.PutUint16(tcp[18:], r.Urgent)
+		binary.BigEndian.PutUint16(tcp[18:], release.Urgent)
 	}
 	binary.BigEndian.PutUint16(tcp[tcpChecksum:], ^checksum(pseudoHeader(addresses, length)))
-	return append(b, tcp...)
+	return append(ip, tcp...)
 }
 
 // pseudoHeader returns bytes with the sum of a TCP pseudo-header (RFC 9293, 3.1; RFC 8200, 8.1).

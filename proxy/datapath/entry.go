@@ -47,7 +47,11 @@ func (e *planeEntry) isHalfOpen() bool {
 
 // hasFlow reports whether packets of an end need an entry in the plane's map `flows`, like has_flow in open.h.
 func (e *planeEntry) hasFlow(end int) bool {
-	return end == client || e.End[end].To.Dport != 0 && (SourceMode(e.Source) == SourceClient || bigEndian(e.End[end].To.Sport) < privileged)
+	if end == client {
+		return true
+	}
+	to := &e.End[end].To
+	return to.Dport != 0 && (SourceMode(e.Source) == SourceClient || bigEndian(to.Sport) < privileged)
 }
 
 func reverse(t *planeTuple) planeTuple {

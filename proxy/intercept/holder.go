@@ -72,7 +72,8 @@ func inherited() (listeners []int) {
 	for _, f := range open {
 		fd, err := strconv.Atoi(f.Name())
 		what, linkErr := os.Readlink("/proc/self/fd/" + f.Name())
-		if err == nil && linkErr == nil && fd >= next && !strings.HasPrefix(what, "anon_inode:") { // Go's runtime needs these: epoll and eventfd
+		isOfRuntime := strings.HasPrefix(what, "anon_inode:") // Go's runtime needs these: epoll and eventfd
+		if err == nil && linkErr == nil && fd >= next && !isOfRuntime {
 			_ = unix.Close(fd)
 		}
 	}

@@ -74,14 +74,18 @@ func rules(family int, to []Destination) (out []netlink.Rule) {
 		}
 		r := newRule(family, rulePriority)
 		r.Dst = &net.IPNet{IP: d.Address.AsSlice(), Mask: net.CIDRMask(d.Address.BitLen(), d.Address.BitLen())}
-		r.IPProto, r.Dport, r.Table = unix.IPPROTO_TCP, netlink.NewRulePortRange(d.Ports.First, d.Ports.Last), routingTable
+		r.IPProto = unix.IPPROTO_TCP
+		r.Dport = netlink.NewRulePortRange(d.Ports.First, d.Ports.Last)
+		r.Table = routingTable
 		out = append(out, r)
 	}
 	if len(out) == 0 {
 		return nil
 	}
 	own, end := newRule(family, rulePriority-1), newRule(family, rulePriority+1)
-	own.IifName, own.Goto, end.Type = "lo", rulePriority+1, frActNop
+	own.IifName = "lo"
+	own.Goto = rulePriority + 1
+	end.Type = frActNop
 	return append([]netlink.Rule{end, own}, out...)
 }
 
@@ -90,7 +94,9 @@ const frActNop = 3
 
 func newRule(family, priority int) netlink.Rule {
 	r := netlink.NewRule()
-	r.Family, r.Priority, r.Protocol = family, priority, routingProtocol
+	r.Family = family
+	r.Priority = priority
+	r.Protocol = routingProtocol
 	return *r
 }
 

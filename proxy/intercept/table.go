@@ -188,7 +188,11 @@ func writeTable(rules []rule, withTimeout bool) error {
 	conn.DelTable(conn.AddTable(t)) // a deletion alone fails if there is no table
 	conn.AddTable(t)
 	chain := conn.AddChain(&nftables.Chain{
-		Name: chainName, Table: t, Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookPrerouting, Priority: nftables.ChainPriorityRef(chainPriority),
+		Name:     chainName,
+		Table:    t,
+		Type:     nftables.ChainTypeFilter,
+		Hooknum:  nftables.ChainHookPrerouting,
+		Priority: nftables.ChainPriorityRef(chainPriority),
 	})
 	var setTimeout []expr.Any
 	if withTimeout {
@@ -257,14 +261,21 @@ func (r rule) match(set *nftables.Set) []expr.Any {
 		&expr.Meta{Key: expr.MetaKeyNFPROTO, Register: value}, equals(v.family),
 		&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: value}, equals(unix.IPPROTO_TCP),
 		&expr.Payload{DestRegister: value, Base: expr.PayloadBaseTransportHeader, Offset: flagsOffset, Len: 1},
-		&expr.Bitwise{SourceRegister: value, DestRegister: value, Len: 1, Mask: []byte{flagFIN | flagSYN | flagRST | flagACK}, Xor: []byte{0}},
+		&expr.Bitwise{
+			SourceRegister: value,
+			DestRegister:   value,
+			Len:            1,
+			Mask:           []byte{flagFIN | flagSYN | flagRST | flagACK},
+			Xor:            []byte{0},
+		},
 		equals(flagSYN),
 		&expr.Payload{DestRegister: value, Base: expr.PayloadBaseNetworkHeader, Offset: v.offset, Len: v.length},
 		&expr.Payload{DestRegister: afterAddress, Base: expr.PayloadBaseTransportHeader, Offset: portOffset, Len: 2},
 		&expr.Lookup{SourceRegister: value, SetName: set.Name, SetID: set.ID},
 	}
 	if r.ifLocal {
-		all = append(all, &expr.Fib{Register: value, FlagDADDR: true, ResultADDRTYPE: true}, equals(binaryutil.NativeEndian.PutUint32(unix.RTN_LOCAL)...))
+		all = append(all, &expr.Fib{Register: value, FlagDADDR: true, ResultADDRTYPE: true},
+			equals(binaryutil.NativeEndian.PutUint32(unix.RTN_LOCAL)...))
 	}
 	return all
 }

@@ -60,7 +60,8 @@ const (
 	planThaw
 )
 
-// Do executes a command and returns its effects.
+// Do executes a command and returns its effects. It refuses a command with an error, which wraps ErrLastServer,
+// ErrNotReady or ErrUnconfirmed if that is the cause. The decisions then stay as they are.
 func (g *Group) Do(now time.Time, c Command) ([]Effect, error) {
 	g.now, g.pause = now, 0
 	p, err := g.plan(c)
@@ -193,7 +194,8 @@ func (g *Group) planReady(c Command) (plan, error) {
 	case !g.concernsData(c):
 		return planClear, nil
 	case r.Stale == nil && r.Missed != nil:
-		return 0, fmt.Errorf("ready %s: %w: it lacks data (%s); sttcp server promote %[1]s makes it primary with the data that it has", c.Name, ErrNotReady, r.Missed.Reason)
+		return 0, fmt.Errorf("ready %s: %w: it lacks data (%s); sttcp server promote %[1]s makes it primary with the data "+
+			"that it has", c.Name, ErrNotReady, r.Missed.Reason)
 	case r.Stale == nil && r.Doubtful != nil:
 		return planTrust, nil
 	case r.Stale == nil:
@@ -202,7 +204,8 @@ func (g *Group) planReady(c Command) (plan, error) {
 		return 0, fmt.Errorf("ready %s: %w: its health check fails; start it first", c.Name, ErrNotReady)
 	}
 	if freeze := g.toFreeze(); freeze != "" {
-		return 0, fmt.Errorf("ready %s: %w: it lacks data. Run %s, copy the primary's data to %[1]s, and repeat this command, which ends the freeze",
+		return 0, fmt.Errorf("ready %s: %w: it lacks data. Run %s, copy the primary's data to %[1]s, "+
+			"and repeat this command, which ends the freeze",
 			c.Name, ErrNotReady, freeze)
 	}
 	return planReturn, nil
@@ -239,7 +242,8 @@ func (g *Group) Cost(c Command, loads [][]Load) ([]string, error) {
 	}
 	switch p {
 	case planThaw:
-		return []string{"Data that was copied during the freeze will be out of date. Use sttcp server ready instead, which ends the freeze."}, nil
+		return []string{"Data that was copied during the freeze will be out of date. Use sttcp server ready instead, " +
+			"which ends the freeze."}, nil
 	case planFreeze:
 		open, name := 0, g.cfg.Services[c.Target].Name
 		for _, l := range loads[c.Target] {
@@ -261,12 +265,15 @@ func (g *Group) Cost(c Command, loads [][]Load) ([]string, error) {
 		}, nil
 	case planReturn:
 		return []string{
-			fmt.Sprintf("The data must have been copied to %s after %s, when the freeze began.", name, g.frozenSince().Format(time.TimeOnly)),
-			fmt.Sprintf("%d connections that do not include %s will be closed as soon as they are idle. The freeze ends.", data.Without, name),
+			fmt.Sprintf("The data must have been copied to %s after %s, when the freeze began.",
+				name, g.frozenSince().Format(time.TimeOnly)),
+			fmt.Sprintf("%d connections that do not include %s will be closed as soon as they are idle. The freeze ends.",
+				data.Without, name),
 		}, nil
 	case planTrust:
 		return []string{
-			fmt.Sprintf("Server %s may become primary, although its answers differed (%s).", name, g.decided.Servers[c.Target].Doubtful.Reason),
+			fmt.Sprintf("Server %s may become primary, although its answers differed (%s).",
+				name, g.decided.Servers[c.Target].Doubtful.Reason),
 			"Compare the data first: if they differ, acknowledged writes will be lost. This ends a freeze.",
 		}, nil
 	case planOrder:
@@ -283,9 +290,11 @@ func (g *Group) statelessCost(c Command, loads [][]Load) (cost []string) {
 		case s.Stateful:
 			continue
 		case c.Action == DrainServer:
-			cost = append(cost, fmt.Sprintf("Service %s: %s gets no new connections; %d continue until they end.", s.Name, s.Servers[c.Target], l.Legs))
+			cost = append(cost, fmt.Sprintf("Service %s: %s gets no new connections; %d continue until they end.",
+				s.Name, s.Servers[c.Target], l.Legs))
 		default:
-			cost = append(cost, fmt.Sprintf("Service %s: %d connections continue without %s; %d that no other server can continue are closed.", s.Name, l.Legs-l.Only, s.Servers[c.Target], l.Only))
+			cost = append(cost, fmt.Sprintf("Service %s: %d connections continue without %s; "+
+				"%d that no other server can continue are closed.", s.Name, l.Legs-l.Only, s.Servers[c.Target], l.Only))
 		}
 		if !slices.ContainsFunc(g.allServers(), func(o int) bool { return o != c.Target && g.serves(v, o) }) {
 			cost = append(cost, fmt.Sprintf("Service %s has no other server that is up: new clients are refused.", s.Name))
@@ -296,7 +305,8 @@ func (g *Group) statelessCost(c Command, loads [][]Load) (cost []string) {
 
 // Closes reports whether a command is a maint that would close connections.
 func (g *Group) Closes(c Command, loads [][]Load) bool {
-	return c.Action == MaintServer && slices.ContainsFunc(slices.Collect(g.concerned(c)), func(v int) bool { return loads[v][c.Target].Only > 0 })
+	dependsOnTarget := func(service int) bool { return loads[service][c.Target].Only > 0 }
+	return c.Action == MaintServer && slices.ContainsFunc(slices.Collect(g.concerned(c)), dependsOnTarget)
 }
 
 // whyLacksData returns the reason why server i may lack data.

@@ -86,7 +86,9 @@ func (p *program) answersSuspicion() bool {
 func (g *Group) requestCount() {
 	n := g.needs()
 	if n != g.counting {
-		g.counting, g.countID, g.countedFrom = n, g.countID+1, g.now
+		g.counting = n
+		g.countID++
+		g.countedFrom = g.now
 	} else if g.pause == 0 {
 		return // a count for the same reasons is in progress
 	}

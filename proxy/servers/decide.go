@@ -108,7 +108,10 @@ func (g *Group) makeStale(i, primary int) {
 	g.commit(func(r *Decisions) {
 		r.Primary = g.cfg.Servers[primary]
 		s := &r.Servers[i]
-		s.Stale, s.Doubtful, s.Missed, s.Order = &Note{why, g.now}, nil, nil, order
+		s.Stale = &Note{why, g.now}
+		s.Doubtful = nil
+		s.Missed = nil
+		s.Order = order
 	})
 }
 

@@ -19,12 +19,14 @@ type Protection struct {
 
 const (
 	neverAgree = "two servers never give equal answers with TLS, SSH or a login with a challenge"
-	agree      = "end TLS in front of the gateway, or log in without a challenge (PostgreSQL: ssl = off, and password or trust in pg_hba.conf)"
+	agree      = "end TLS in front of the gateway, or log in without a challenge (PostgreSQL: ssl = off, " +
+		"and password or trust in pg_hba.conf)"
 
 	refusesTLS   = "a client has begun a TLS or SSH handshake, which only one server can complete"
 	refusesLogin = "a client has begun a login with a challenge, which only one server can accept"
 
-	contention = "Clients that contend for one lock cause this, because each server may grant it in another order; then use legs: 1 with the database's own replication"
+	contention = "Clients that contend for one lock cause this, because each server may grant it in another order; " +
+		"then use legs: 1 with the database's own replication"
 	lostWrites = "a failover can lose or change writes that clients have seen confirmed"
 )
 
@@ -80,12 +82,20 @@ func (g *Group) primaryProblem(names []string) (Protection, bool) {
 	case lost == nil:
 		return Protection{}, false
 	case g.successor != None:
-		return Protection{Out: true, Reason: fmt.Sprintf("%s is taking over from %s (%s)", names[g.successor], names[i], lost.Reason), Help: "wait"}, true
+		return Protection{
+			Out:    true,
+			Reason: fmt.Sprintf("%s is taking over from %s (%s)", names[g.successor], names[i], lost.Reason),
+			Help:   "wait",
+		}, true
 	}
 	why := fmt.Sprintf("clients wait: primary %s cannot answer (%s)", names[i], lost.Reason)
 	for o, r := range g.decided.Servers {
 		if r.Doubtful != nil {
-			return Protection{Out: true, Reason: fmt.Sprintf("%s, and %s has answered differently (%s)", why, names[o], r.Doubtful.Reason), Help: fmt.Sprintf("check the data of %s; sttcp server ready %[1]s --yes makes it primary", names[o])}, true
+			return Protection{
+				Out:    true,
+				Reason: fmt.Sprintf("%s, and %s has answered differently (%s)", why, names[o], r.Doubtful.Reason),
+				Help:   fmt.Sprintf("check the data of %s; sttcp server ready %[1]s --yes makes it primary", names[o]),
+			}, true
 		}
 	}
 	return Protection{Out: true, Reason: why, Help: g.advice(names)}, true
@@ -137,7 +147,8 @@ func (g *Group) remedy(v, i int, st State) string {
 	case g.programDecisions(v, i).Down != "":
 		return "repair " + server
 	case st == Doubtful:
-		return fmt.Sprintf("compare the data of %s with the primary's. If they differ: %s --yes. If they are the same: sttcp server ready %[1]s --yes. For text that may differ: compare.mask", server, copyData)
+		return fmt.Sprintf("compare the data of %s with the primary's. If they differ: %s --yes. If they are the same: "+
+			"sttcp server ready %[1]s --yes. For text that may differ: compare.mask", server, copyData)
 	}
 	return ready
 }
@@ -149,7 +160,10 @@ func (g *Group) disagreement(v int, now time.Time) Protection {
 	case g.disagrees(v):
 		return Protection{Reason: neverAgree, Help: agree}
 	case s.differs != nil && now.Sub(s.differs.Since) < differenceLimit:
-		return Protection{Reason: fmt.Sprintf("the servers' answers differed at %s: %s", s.differs.Since.Format(time.TimeOnly), s.differs.Reason), Help: "make the servers give equal answers; for text that may differ: compare.mask"}
+		return Protection{
+			Reason: fmt.Sprintf("the servers' answers differed at %s: %s", s.differs.Since.Format(time.TimeOnly), s.differs.Reason),
+			Help:   "make the servers give equal answers; for text that may differ: compare.mask",
+		}
 	case g.cfg.Services[v].isUnverified():
 		return g.unverified(v)
 	}
@@ -159,9 +173,11 @@ func (g *Group) disagreement(v int, now time.Time) Protection {
 // unverified returns what the operator risks with on_divergence: ignore or compare.mode: off.
 func (g *Group) unverified(v int) Protection {
 	c, ignored := &g.cfg.Services[v], g.services[v].ignored
-	setting, remedy, risk := "on_divergence: ignore", "on_divergence: demote", "a failover ends connections whose answers differ"
+	setting, remedy := "on_divergence: ignore", "on_divergence: demote"
+	risk := "a failover ends connections whose answers differ"
 	if c.Uncompared {
-		setting, remedy, risk = "compare.mode: off", "compare.mode: exact", "a failover can give a client a mixture of two answers"
+		setting, remedy = "compare.mode: off", "compare.mode: exact"
+		risk = "a failover can give a client a mixture of two answers"
 	}
 	if c.Stateful {
 		risk = lostWrites

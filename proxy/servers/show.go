@@ -39,7 +39,9 @@ type emitted struct {
 func (g *Group) nothingEmitted() emitted {
 	s := emitted{primary: g.primary(), gates: make([]*Gate, len(g.cfg.Services))}
 	for range g.cfg.Services {
-		s.active, s.frozen, s.legs = append(s.active, len(g.servers)), append(s.frozen, false), append(s.legs, 0)
+		s.active = append(s.active, len(g.servers))
+		s.frozen = append(s.frozen, false)
+		s.legs = append(s.legs, 0)
 		s.modes = append(s.modes, slices.Repeat([]Mode{noMode}, len(g.servers)))
 		s.status = append(s.status, slices.Repeat([]Status{{State: Up, Since: g.now}}, len(g.servers)))
 	}

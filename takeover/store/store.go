@@ -123,7 +123,10 @@ func (s *Store) read(file []byte) error {
 		b := file[min(i*s.slotSize, int64(len(file))):min((i+1)*s.slotSize, int64(len(file)))]
 		content, seq, ok := decode(b)
 		if ok && (!found || seq > s.seq) {
-			s.content, s.seq, s.next, found = content, seq, 1-i, true
+			s.content = content
+			s.seq = seq
+			s.next = 1 - i
+			found = true
 		}
 	}
 	if !found {
@@ -174,7 +177,9 @@ func (s *Store) Write(content []byte) error {
 	if err != nil {
 		return fmt.Errorf("write store: %w", err)
 	}
-	s.content, s.seq, s.next = content, s.seq+1, 1-s.next
+	s.content = content
+	s.seq++
+	s.next = 1 - s.next
 	_, _ = s.file.WriteAt(b, s.next*s.slotSize) // second copy, in case a block of the first one becomes damaged
 	return nil
 }

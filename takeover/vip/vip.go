@@ -90,8 +90,8 @@ func Expires(addrs []Addr) (bool, error) {
 	return false, nil
 }
 
-// EnsureFor adds addresses for the time d, or extends their time. The kernel removes them up to two
-// seconds after d has passed.
+// EnsureFor adds addresses for the time d, or extends their time. The kernel removes them up to two seconds after d has
+// passed. d is rounded up to whole seconds, and must be positive. It tries all addresses, and joins their errors.
 func EnsureFor(addrs []Addr, d time.Duration) error {
 	var errs []error
 	for _, a := range addrs {

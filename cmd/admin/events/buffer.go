@@ -48,6 +48,7 @@ type Buffer struct {
 	last uint64 // number of the last event; event n is in ring[(n-1)%maxEvents]
 }
 
+// NewBuffer returns an empty buffer. Its random ID tells readers that the events of another process have begun.
 func NewBuffer() *Buffer { return &Buffer{id: rand.Text()} }
 
 // Handler returns a log handler that stores events in the buffer. It does not support groups.

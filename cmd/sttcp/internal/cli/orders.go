@@ -24,10 +24,12 @@ func onNode(cmd *cobra.Command, f func(ctx context.Context, c *admin.Client, arg
 			// The node may still run although an interface or file of its configuration is missing now.
 			cfg, err := source.load(configs.Host{})
 			if errors.Is(err, fs.ErrNotExist) && !cmd.Flags().Changed("config") {
-				return fmt.Errorf("%s does not exist: select a node with -c FILE (its configuration) or --socket PATH (its admin socket)", source.file)
+				return fmt.Errorf("%s does not exist: select a node with -c FILE (its configuration) or --socket PATH "+
+					"(its admin socket)", source.file)
 			}
 			if err != nil {
-				return fmt.Errorf("%w; to reach a running node without this file, use --socket PATH (usually --socket /run/sttcp/admin.sock)", err)
+				return fmt.Errorf("%w; to reach a running node without this file, "+
+					"use --socket PATH (usually --socket /run/sttcp/admin.sock)", err)
 			}
 			_, *socket = cfg.AdminAddr()
 			if *token == "" {

@@ -73,7 +73,8 @@ func printConnections(w io.Writer, c admin.Connections) {
 			}
 		}
 		rows = append(rows, []any{
-			v.Service, v.Client, v.Address, v.Primary, backup, formatAge(v.AgeMS), formatAge(v.IdleMS), formatSize(v.In), formatSize(v.Out), protected,
+			v.Service, v.Client, v.Address, v.Primary, backup,
+			formatAge(v.AgeMS), formatAge(v.IdleMS), formatSize(v.In), formatSize(v.Out), protected,
 		})
 	}
 	table(w, "SERVICE|CLIENT|ADDRESS|SERVER|BACKUP|AGE|IDLE|IN|OUT|PROTECTED", rows)

@@ -71,9 +71,14 @@ func explain(at netip.AddrPort, err error) (cause, fix string) {
 	hop, _ := netip.AddrFromSlice(entry.IP)
 	link, _ := outgoing(at.Addr())
 	unresolved := entry.State&(unix.NUD_FAILED|unix.NUD_INCOMPLETE) != 0
+	hopReplies := func() bool { // by a packet socket, which the firewall does not see
+		err := announce.FindConflict(context.Background(), []vip.Addr{{Address: hop, Interface: link}})
+		return errors.Is(err, announce.ErrConflict)
+	}
 	switch {
-	case unresolved && hop.Is6() && errors.Is(announce.FindConflict(context.Background(), []vip.Addr{{Address: hop, Interface: link}}), announce.ErrConflict):
-		return "this host's firewall drops neighbour discovery", "accept icmpv6 types nd-neighbor-solicit and nd-neighbor-advert, in and out"
+	case unresolved && hop.Is6() && hopReplies():
+		return "this host's firewall drops neighbour discovery",
+			"accept icmpv6 types nd-neighbor-solicit and nd-neighbor-advert, in and out"
 	case errors.Is(sendSYN(at), unix.EPERM):
 		return "this host's firewall drops packets to it", "accept them in the output chains (nft list ruleset)"
 	case errors.Is(err, unix.ECONNREFUSED):
@@ -118,7 +123,8 @@ func nodesReply(h *host) (out []finding) {
 		case errors.Is(err, link.ErrForeign):
 			out = append(out, fail("copy the file cluster.secret_file of one node to all others", "%s: %v", at, err))
 		case err != nil && !errors.Is(err, unix.ECONNREFUSED):
-			out = append(out, warn("start that host, or accept this port in its firewall", "no reply from another node's cluster.link %s (%v)", at, err))
+			out = append(out, warn("start that host, or accept this port in its firewall",
+				"no reply from another node's cluster.link %s (%v)", at, err))
 		default:
 			out = append(out, ok("no firewall hides cluster.link %s", at))
 		}

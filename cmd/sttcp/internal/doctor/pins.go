@@ -37,8 +37,10 @@ func checkPins(dir string, mount func() error, private bool) finding {
 		}
 	} else if err == nil {
 		if err = mount(); err == nil && private {
-			return fail("mount -t bpf bpf "+systemBPF+" on the host, and start this process in the host's mount namespace (nsenter --net=, not ip netns exec)",
-				"node.bpf_dir %s is not on a bpffs, and a bpffs mounted by this process would disappear with it, together with the plane", dir)
+			return fail("mount -t bpf bpf "+systemBPF+" on the host, and start this process in the host's mount namespace "+
+				"(nsenter --net=, not ip netns exec)",
+				"node.bpf_dir %s is not on a bpffs, and a bpffs mounted by this process would disappear with it, "+
+					"together with the plane", dir)
 		}
 		if err == nil {
 			return ok("node.bpf_dir %s is not on a bpffs, but one can be mounted", dir)

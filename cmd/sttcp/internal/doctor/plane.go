@@ -42,7 +42,8 @@ func planePrograms(*host) []finding {
 		return []finding{ok("this process has the capabilities of a gateway (loading the plane is not tried without CAP_SYS_ADMIN)")}
 	}
 	if err := datapath.Supported(); err != nil {
-		return []finding{fail("modprobe -a veth sch_ingress cls_bpf; use Linux 6.1 or newer with CONFIG_BPF_SYSCALL, CONFIG_BPF_JIT and CONFIG_NET_CLS_BPF",
+		return []finding{fail("modprobe -a veth sch_ingress cls_bpf; use Linux 6.1 or newer with CONFIG_BPF_SYSCALL, "+
+			"CONFIG_BPF_JIT and CONFIG_NET_CLS_BPF",
 			"the plane does not load (%v)", err)}
 	}
 	return []finding{ok("the plane loads")}
@@ -65,7 +66,8 @@ func foreignPrograms(h *host) []finding {
 			ahead = append(ahead, "an XDP program")
 		}
 		if len(ahead) > 0 {
-			out = append(out, warn("remove it, or make it pass packets of services on (TC_ACT_UNSPEC, TCX_NEXT, XDP_PASS) (tc filter show dev "+name+" ingress; bpftool net)",
+			out = append(out, warn("remove it, or make it pass packets of services on (TC_ACT_UNSPEC, TCX_NEXT, "+
+				"XDP_PASS) (tc filter show dev "+name+" ingress; bpftool net)",
 				"%s gets the packets of %s before the plane", strings.Join(ahead, ", "), name))
 		}
 	}
@@ -97,7 +99,8 @@ func planeLinks(h *host) []finding {
 	check := func(name, what string) {
 		link, err := netlink.LinkByName(name)
 		if err == nil && link.Attrs().MasterIndex != 0 { // interfaces reports errors
-			out = append(out, fail("use the bridge or bond instead", "%s is reached by %s, which is a member of a bridge or bond", what, name))
+			out = append(out, fail("use the bridge or bond instead",
+				"%s is reached by %s, which is a member of a bridge or bond", what, name))
 		}
 	}
 	for _, a := range h.addresses() {

@@ -69,7 +69,8 @@ func arpIgnore(h *host) []finding {
 			return a.Interface == l && a.Address.Is4() && !slices.Contains(subnetLinks(a.Address), l)
 		}
 		if v, key := h.highest(l, "arp_ignore"); v == 8 || v == 2 && slices.ContainsFunc(h.addresses(), outside) {
-			return []finding{fail(set(key, 0), "arp_ignore of %s is %d: the kernel would not answer ARP requests for the virtual IPs", l, v)}
+			return []finding{fail(set(key, 0), "arp_ignore of %s is %d: the kernel would not answer ARP requests for the "+
+				"virtual IPs", l, v)}
 		}
 	}
 	return []finding{ok("arp_ignore permits answers for the virtual IPs")}
@@ -108,7 +109,8 @@ func forwarding(h *host) []finding {
 		}
 		key := map[int]string{unix.AF_INET: "net/ipv4/ip_forward", unix.AF_INET6: conf("ipv6", "all", "forwarding")}[family]
 		if v, _ := h.sysctl(key); v == 0 {
-			out = append(out, warn(set(key, 1), "%s forwarding is off, and %s makes this host a router: packets that do not belong to services will be dropped", name, why))
+			out = append(out, warn(set(key, 1), "%s forwarding is off, and %s makes this host a router: "+
+				"packets that do not belong to services will be dropped", name, why))
 		} else {
 			out = append(out, ok("%s forwarding is on", name))
 		}

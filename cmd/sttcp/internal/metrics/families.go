@@ -25,36 +25,106 @@ type family struct {
 func families() []family {
 	return []family{
 		{"info", "Always 1; the labels describe the node.", gauge, labels("node", "role", "version"), info},
-		{"log_lines_lost_total", "Log lines that were dropped because their reader was too slow.", counter, nil, func(st *admin.Status, add add) { add(float64(st.LogLost)) }},
+		{
+			"log_lines_lost_total", "Log lines that were dropped because their reader was too slow.",
+			counter, nil, func(st *admin.Status, add add) { add(float64(st.LogLost)) },
+		},
 
-		{"virtual_ip_held", "1 if this node serves the virtual IP.", gauge, ofVIP, vips(func(st *admin.Status, v cluster.VirtualIP) float64 { return one(v.Active == st.Node) })},
-		{"virtual_ip_term", "Increases with each takeover of the virtual IP.", gauge, ofVIP, vips(func(_ *admin.Status, v cluster.VirtualIP) float64 { return float64(v.Term) })},
-		{"virtual_ip_standbys", "Standby gateways that know all connections.", gauge, ofVIP, vips(func(st *admin.Status, v cluster.VirtualIP) float64 { return float64(len(v.Standby(st.Nodes))) })},
+		{
+			"virtual_ip_held", "1 if this node serves the virtual IP.",
+			gauge, ofVIP, vips(func(st *admin.Status, v cluster.VirtualIP) float64 { return one(v.Active == st.Node) }),
+		},
+		{
+			"virtual_ip_term", "Increases with each takeover of the virtual IP.",
+			gauge, ofVIP, vips(func(_ *admin.Status, v cluster.VirtualIP) float64 { return float64(v.Term) }),
+		},
+		{
+			"virtual_ip_standbys", "Standby gateways that know all connections.",
+			gauge, ofVIP,
+			vips(func(st *admin.Status, v cluster.VirtualIP) float64 { return float64(len(v.Standby(st.Nodes))) }),
+		},
 
 		{"node_alive", "1 if the node is alive.", gauge, ofNode, nodes(func(n cluster.Node) float64 { return one(n.Alive) })},
-		{"node_connected", "1 if the node can connect to this one.", gauge, ofNode, nodes(func(n cluster.Node) float64 { return one(n.Connected) })},
-		{"node_config_matches", "1 if the node has the same configuration as this one.", gauge, ofNode, nodes(func(n cluster.Node) float64 { return one(n.ConfigMatches) })},
+		{
+			"node_connected", "1 if the node can connect to this one.",
+			gauge, ofNode, nodes(func(n cluster.Node) float64 { return one(n.Connected) }),
+		},
+		{
+			"node_config_matches", "1 if the node has the same configuration as this one.",
+			gauge, ofNode, nodes(func(n cluster.Node) float64 { return one(n.ConfigMatches) }),
+		},
 
-		{"service_connections", "Open connections.", gauge, ofService, services(func(s status.Service) float64 { return float64(s.Connections) })},
-		{"service_protected_connections", "Open connections that would survive the loss of a server now.", gauge, ofService, services(func(s status.Service) float64 { return float64(s.ProtectedConnections) })},
-		{"service_protected", "1 if the service survives the loss of a server now.", gauge, ofService, services(func(s status.Service) float64 { return one(s.Protected) })},
-		{"service_half_open", "Connections whose handshake is not complete.", gauge, ofService, services(func(s status.Service) float64 { return float64(s.HalfOpen) })},
-		{"service_frozen", "1 while an operator has frozen the service.", gauge, ofService, services(func(s status.Service) float64 { return one(s.Frozen) })},
-		{"service_accepted_total", "Connections accepted.", counter, ofService, services(func(s status.Service) float64 { return float64(s.Accepted) })},
-		{"service_received_bytes_total", "Bytes from clients.", counter, ofService, services(func(s status.Service) float64 { return float64(s.BytesIn) })},
-		{"service_sent_bytes_total", "Bytes to clients.", counter, ofService, services(func(s status.Service) float64 { return float64(s.BytesOut) })},
+		{
+			"service_connections", "Open connections.",
+			gauge, ofService, services(func(s status.Service) float64 { return float64(s.Connections) }),
+		},
+		{
+			"service_protected_connections", "Open connections that would survive the loss of a server now.",
+			gauge, ofService, services(func(s status.Service) float64 { return float64(s.ProtectedConnections) }),
+		},
+		{
+			"service_protected", "1 if the service survives the loss of a server now.",
+			gauge, ofService, services(func(s status.Service) float64 { return one(s.Protected) }),
+		},
+		{
+			"service_half_open", "Connections whose handshake is not complete.",
+			gauge, ofService, services(func(s status.Service) float64 { return float64(s.HalfOpen) }),
+		},
+		{
+			"service_frozen", "1 while an operator has frozen the service.",
+			gauge, ofService, services(func(s status.Service) float64 { return one(s.Frozen) }),
+		},
+		{
+			"service_accepted_total", "Connections accepted.",
+			counter, ofService, services(func(s status.Service) float64 { return float64(s.Accepted) }),
+		},
+		{
+			"service_received_bytes_total", "Bytes from clients.",
+			counter, ofService, services(func(s status.Service) float64 { return float64(s.BytesIn) }),
+		},
+		{
+			"service_sent_bytes_total", "Bytes to clients.",
+			counter, ofService, services(func(s status.Service) float64 { return float64(s.BytesOut) }),
+		},
 		{"service_connections_ended_total", "Closed connections by reason.", counter, labels("service", "reason"), ended},
 
-		{"server_state", "1 for the current state of the server: up, down, drained, in maintenance, stale or doubtful.", gauge, labels("service", "server", "state"), states},
-		{"server_healthy", "1 if the server's health checks succeed.", gauge, ofServer, servers(func(s status.Server) float64 { return one(s.Healthy) })},
-		{"server_legs", "Connections with a leg at the server.", gauge, ofServer, servers(func(s status.Server) float64 { return float64(s.Legs) })},
-		{"server_primaries", "Connections whose primary is the server.", gauge, ofServer, servers(func(s status.Server) float64 { return float64(s.Primaries) })},
+		{
+			"server_state", "1 for the current state of the server: up, down, drained, in maintenance, stale or doubtful.",
+			gauge, labels("service", "server", "state"), states,
+		},
+		{
+			"server_healthy", "1 if the server's health checks succeed.",
+			gauge, ofServer, servers(func(s status.Server) float64 { return one(s.Healthy) }),
+		},
+		{
+			"server_legs", "Connections with a leg at the server.",
+			gauge, ofServer, servers(func(s status.Server) float64 { return float64(s.Legs) }),
+		},
+		{
+			"server_primaries", "Connections whose primary is the server.",
+			gauge, ofServer, servers(func(s status.Server) float64 { return float64(s.Primaries) }),
+		},
 
-		{"plane_packets_total", "Packets of services that the plane has handled.", counter, nil, counters(func(p *datapath.Counters) uint64 { return p.Packets })},
-		{"plane_connections_total", "Connections that the plane has opened.", counter, nil, counters(func(p *datapath.Counters) uint64 { return p.Connections })},
-		{"plane_switches_total", "Connections that continued with their other server.", counter, nil, counters(func(p *datapath.Counters) uint64 { return p.Switches })},
-		{"plane_copies_lost_total", "Parts of answers that were not compared because a buffer was full.", counter, nil, counters(func(p *datapath.Counters) uint64 { return p.CopiesLost })},
-		{"plane_ends_lost_total", "Closed connections that were neither logged nor counted because a buffer was full.", counter, nil, counters(func(p *datapath.Counters) uint64 { return p.EndsLost })},
+		{
+			"plane_packets_total", "Packets of services that the plane has handled.",
+			counter, nil, counters(func(p *datapath.Counters) uint64 { return p.Packets }),
+		},
+		{
+			"plane_connections_total", "Connections that the plane has opened.",
+			counter, nil, counters(func(p *datapath.Counters) uint64 { return p.Connections }),
+		},
+		{
+			"plane_switches_total", "Connections that continued with their other server.",
+			counter, nil, counters(func(p *datapath.Counters) uint64 { return p.Switches }),
+		},
+		{
+			"plane_copies_lost_total", "Parts of answers that were not compared because a buffer was full.",
+			counter, nil, counters(func(p *datapath.Counters) uint64 { return p.CopiesLost }),
+		},
+		{
+			"plane_ends_lost_total", "Closed connections that were neither logged nor counted because a buffer was full.",
+			counter, nil, counters(func(p *datapath.Counters) uint64 { return p.EndsLost }),
+		},
 		{"plane_dropped_packets_total", "Packets that the plane has dropped.", counter, labels("reason"), planeDrops},
 	}
 }
@@ -64,7 +134,12 @@ const (
 	counter = prometheus.CounterValue
 )
 
-var ofVIP, ofNode, ofService, ofServer = labels("virtual_ip"), labels("node"), labels("service"), labels("service", "server")
+var (
+	ofVIP     = labels("virtual_ip")
+	ofNode    = labels("node")
+	ofService = labels("service")
+	ofServer  = labels("service", "server")
+)
 
 func labels(names ...string) []string { return names }
 

@@ -37,7 +37,13 @@ type clusterView interface {
 
 func (g *gateway) backend() admin.Backend {
 	b := &backend{
-		cfg: g.cfg, dataPath: g.proxy, version: g.opt.Version, started: g.started, reload: g.reload, served: &g.served, logLost: g.opt.LogLost,
+		cfg:      g.cfg,
+		dataPath: g.proxy,
+		version:  g.opt.Version,
+		started:  g.started,
+		reload:   g.reload,
+		served:   &g.served,
+		logLost:  g.opt.LogLost,
 		problems: func() []string { return doctor.Problems(g.cfg) },
 	}
 	if g.clustered != nil {

@@ -63,7 +63,8 @@ func (g *gateway) newCluster() error {
 	c := &clusterGateway{Controller: p, cfg: g.cfg, log: g.log, announcer: g.announcer, silent: make([][]string, len(g.cfg.VirtualIPs))}
 	foreign, err := vip.Foreign(vipAddrs(g.cfg))
 	if len(foreign) > 0 {
-		err = fmt.Errorf("virtual IP %v is in this host's network configuration: remove it there, because only the active gateway may have the address", foreign[0])
+		err = fmt.Errorf("virtual IP %v is in this host's network configuration: remove it there, "+
+			"because only the active gateway may have the address", foreign[0])
 	}
 	if err != nil {
 		return err

@@ -94,7 +94,8 @@ func (g *gateway) restoreLoop(ctx context.Context) {
 		}
 		restored, err := g.restore()
 		if len(restored) > 0 {
-			g.log.Warn("restored objects that the gateway needs on this host", "missing", restored, "removed_by", remover, "to_stop_the_gateway", fmt.Sprint("kill ", os.Getpid()))
+			g.log.Warn("restored objects that the gateway needs on this host",
+				"missing", restored, "removed_by", remover, "to_stop_the_gateway", fmt.Sprint("kill ", os.Getpid()))
 			removals = append(removals, time.Now())
 			removals = removals[max(0, len(removals)-maxRemovals):]
 		}

@@ -10,6 +10,7 @@ import (
 	"sttcp/configs"
 )
 
+// NewLogger returns a logger that writes to w, with the level and format of a checked configuration.
 func NewLogger(cfg configs.Log, w io.Writer) *slog.Logger {
 	var level slog.Level
 	_ = level.UnmarshalText([]byte(cfg.Level)) // the configuration has been checked

@@ -22,7 +22,8 @@ func lifetime(timing configs.Timing) time.Duration { return timing.Lease + time.
 // ReleaseTime returns the longest time for which a gateway that has noticed its isolation keeps a virtual IP after its
 // return, whether its process runs or not.
 func ReleaseTime(timing configs.Timing) time.Duration {
-	withProcess, withoutProcess := arpInterval+timing.Heartbeat+timing.Lease, lifetime(timing)+expiryDelay
+	withProcess := arpInterval + timing.Heartbeat + timing.Lease
+	withoutProcess := lifetime(timing) + expiryDelay
 	return max(withProcess, withoutProcess)
 }
 

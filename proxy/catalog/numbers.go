@@ -102,10 +102,12 @@ func (s *Service) key(server Server) string {
 // number assigns a number to each key. Known keys keep their numbers. New keys get numbers that no key and no
 // connection uses.
 func number(keys []string, have map[string]uint16, used map[uint16]bool) map[string]uint16 {
-	out, taken := map[string]uint16{}, map[uint16]bool{}
+	out := map[string]uint16{}
+	taken := map[uint16]bool{}
 	for _, k := range keys {
 		if id, ok := have[k]; ok {
-			out[k], taken[id] = id, true
+			out[k] = id
+			taken[id] = true
 		}
 	}
 	next := uint16(0)
@@ -116,7 +118,8 @@ func number(keys []string, have map[string]uint16, used map[uint16]bool) map[str
 		for taken[next] || used[next] {
 			next++
 		}
-		out[k], taken[next] = next, true
+		out[k] = next
+		taken[next] = true
 	}
 	return out
 }

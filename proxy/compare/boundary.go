@@ -39,7 +39,8 @@ type boundaries struct {
 }
 
 func (b *boundaries) begin(rules *Rules, first *View) {
-	b.kind, b.nextRequest = rules.Boundary, first.FirstRequest
+	b.kind = rules.Boundary
+	b.nextRequest = first.FirstRequest
 	if first.TakenOver {
 		b.dropFramer()
 	}
@@ -90,7 +91,8 @@ func (b *boundaries) noteTurn(v *View) {
 		return
 	}
 	if v.Ack == v.Cursor[1-v.Source] {
-		b.turn, b.uneven = &Verdict{State: Equal, At: v.Cursor, Sum: v.Sum, Floor: v.Ack, Source: v.Source, Epoch: v.Epoch}, 0
+		b.turn = &Verdict{State: Equal, At: v.Cursor, Sum: v.Sum, Floor: v.Ack, Source: v.Source, Epoch: v.Epoch}
+		b.uneven = 0
 	} else if b.uneven++; b.uneven == maxUnevenTurns {
 		b.kind = configs.BoundaryNone
 	}
@@ -159,7 +161,8 @@ func (b *boundaries) noteCursors(v *View) {
 
 // nextBoundary returns the verdict for the latest boundary after Same, or nil if none is known yet.
 func (c *Conn) nextBoundary() *Verdict {
-	b, v := &c.bounds, &c.view
+	b := &c.bounds
+	v := &c.view
 	if b.kind != configs.BoundaryHTTP {
 		return b.turn
 	}

@@ -124,7 +124,8 @@ func packetHeaders(from, to netip.AddrPort, release compare.Release) []byte {
 	binary.BigEndian.PutUint16(tcp, from.Port())
 	binary.BigEndian.PutUint16(tcp[2:], to.Port())
 	binary.BigEndian.PutUint32(tcp[4:], release.Seq)
-	tcp[12], tcp[13] = releaseHeader/4<<4, psh|ack
+	tcp[12] = releaseHeader / 4 << 4
+	tcp[13] = psh | ack
 	if release.Urgent != 0 {
 		tcp[13] |= urg
 		binary.BigEndian.PutUint16(tcp[18:], release.Urgent)

@@ -27,7 +27,8 @@ func (d *Datapath) addHistories(b *batch, all bool) {
 	defer d.mu.Unlock()
 	isNews := func(at, told uint32) bool { return at != told && (told == 0 || elapsed(at, told) >= historyEvery) }
 	for id := range d.services {
-		c, told := &d.globals.Comparison[id], d.told[id]
+		c := &d.globals.Comparison[id]
+		told := d.told[id]
 		h := history{atomic.LoadUint32(&c.DifferedAt), atomic.LoadUint32(&c.ShiftedAt)}
 		isDue := all && h != history{} || isNews(h.differed, told.differed) || isNews(h.shifted, told.shifted)
 		if !isDue || !d.serves(id) {

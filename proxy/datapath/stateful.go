@@ -42,7 +42,8 @@ func (d *Datapath) SetFrozen(service uint16, frozen bool) error {
 // setting survives the process. It returns the former one.
 func (d *Datapath) SetGate(service uint16, open bool) (wasOpen bool) {
 	c := &d.globals.Comparison[service&maxID]
-	wasOpen, c.GateOpen = c.GateOpen != 0, flag(open)
+	wasOpen = c.GateOpen != 0
+	c.GateOpen = flag(open)
 	return wasOpen
 }
 

@@ -98,7 +98,8 @@ const (
 )
 
 func (c *Checker) run(server int) {
-	count, excused := counter{Config: c.cfg}, 0
+	count := counter{Config: c.cfg}
+	excused := 0
 	var earliest time.Time // for the next check
 	for next := time.Now(); ; {
 		regular := true

@@ -45,10 +45,12 @@ func Route(to []Destination) (added bool, err error) {
 		}
 		errs = append(errs, err)
 		is, err := setRoute(family, len(want) > 0)
-		added, errs = added || is, append(errs, err)
+		added = added || is
+		errs = append(errs, err)
 		for _, r := range want {
 			err := netlink.RuleAdd(&r)
-			added, errs = added || err == nil, append(errs, unless(err, unix.EEXIST))
+			added = added || err == nil
+			errs = append(errs, unless(err, unix.EEXIST))
 		}
 		for _, r := range has {
 			if r.Protocol == routingProtocol && !slices.ContainsFunc(want, func(w netlink.Rule) bool { return key(w) == key(r) }) {

@@ -245,13 +245,15 @@ func (g *Group) Cost(c Command, loads [][]Load) ([]string, error) {
 		return []string{"Data that was copied during the freeze will be out of date. Use sttcp server ready instead, " +
 			"which ends the freeze."}, nil
 	case planFreeze:
-		open, name := 0, g.cfg.Services[c.Target].Name
+		open := 0
+		name := g.cfg.Services[c.Target].Name
 		for _, l := range loads[c.Target] {
 			open = max(open, l.Legs+l.Without)
 		}
 		return []string{fmt.Sprintf("%d clients of service %s wait until sttcp service thaw %[2]s; some may give up.", open, name)}, nil
 	}
-	name, data := c.Name, g.sum(c.Target, loads)
+	name := c.Name
+	data := g.sum(c.Target, loads)
 	switch p {
 	case planLeave:
 		return append([]string{
@@ -285,7 +287,8 @@ func (g *Group) Cost(c Command, loads [][]Load) ([]string, error) {
 // statelessCost returns the consequences of drain or maint for each stateless service that it concerns.
 func (g *Group) statelessCost(c Command, loads [][]Load) (cost []string) {
 	for v := range g.concerned(c) {
-		s, l := &g.cfg.Services[v], loads[v][c.Target]
+		s := &g.cfg.Services[v]
+		l := loads[v][c.Target]
 		switch {
 		case s.Stateful:
 			continue

@@ -165,7 +165,8 @@ func (g *Group) findSuccessor() {
 	}
 	for i := range g.servers {
 		if i != p && g.canSucceed(i, since) {
-			g.successor, g.servers[i].leaving = i, NoOrder
+			g.successor = i
+			g.servers[i].leaving = NoOrder
 			return
 		}
 	}

@@ -67,7 +67,8 @@ func (g *Group) outage(v int) (p Protection, ok bool) {
 		all = append(all, fmt.Sprintf("%s is %s (%s)", name, st.State, st.Reason))
 		p.Help = cmp.Or(p.Help, g.remedy(v, i, st.State))
 	}
-	p.Out, p.Reason = true, "no server is up: "+strings.Join(all, ", ")
+	p.Out = true
+	p.Reason = "no server is up: " + strings.Join(all, ", ")
 	return p, true
 }
 
@@ -129,7 +130,8 @@ func (g *Group) backupProblem(v int) (Protection, bool) {
 }
 
 func (g *Group) remedy(v, i int, st State) string {
-	server, reason := g.cfg.Services[v].Servers[i], g.Status(v, i).Reason
+	server := g.cfg.Services[v].Servers[i]
+	reason := g.Status(v, i).Reason
 	ready := "sttcp server ready " + g.cfg.Services[v].Name + "/" + server
 	copyData := fmt.Sprintf("copy the data to %s; sttcp server ready %[1]s", server)
 	if freeze := g.toFreeze(); freeze != "" {
@@ -172,7 +174,8 @@ func (g *Group) disagreement(v int, now time.Time) Protection {
 
 // unverified returns what the operator risks with on_divergence: ignore or compare.mode: off.
 func (g *Group) unverified(v int) Protection {
-	c, ignored := &g.cfg.Services[v], g.services[v].ignored
+	c := &g.cfg.Services[v]
+	ignored := g.services[v].ignored
 	setting, remedy := "on_divergence: ignore", "on_divergence: demote"
 	risk := "a failover ends connections whose answers differ"
 	if c.Uncompared {

@@ -156,7 +156,8 @@ func (g *Group) emitStatus(v int) {
 
 // status returns the state of a server as operators see it, without Since.
 func (g *Group) status(v, i int) Status {
-	r, p := &g.decided.Servers[i], g.programDecisions(v, i)
+	r := &g.decided.Servers[i]
+	p := g.programDecisions(v, i)
 	if g.cfg.Services[v].Stateful {
 		switch {
 		case r.Stale != nil:

@@ -77,7 +77,8 @@ func (d *Drops) Update(dropped map[string]uint64) {
 			d.log.Warn(w.Message, "since_start", w.count, "remedy", remedy)
 		}
 		d.mu.Lock()
-		w.finding, w.grewAt = Finding{Kind: w.Kind, Text: w.Message + ": " + remedy}, now
+		w.finding = Finding{Kind: w.Kind, Text: w.Message + ": " + remedy}
+		w.grewAt = now
 		d.mu.Unlock()
 	}
 }

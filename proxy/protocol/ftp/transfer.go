@@ -46,7 +46,8 @@ func (r *Rewriter) NoteData(c datapath.Connection) {
 	if t == nil || len(c.Legs) == 0 {
 		return
 	}
-	t.isUpload, t.source = c.FromClient > 0, noLeg
+	t.isUpload = c.FromClient > 0
+	t.source = noLeg
 	hasLostLeg := len(c.Legs) == 1 || slices.ContainsFunc(c.Legs, func(l datapath.Leg) bool { return l.Lost != 0 })
 	if !t.isUpload && (c.Differs || hasLostLeg) {
 		t.source = slices.Index(t.servers[:], c.Legs[c.Primary].Server)
@@ -57,7 +58,8 @@ func (r *Rewriter) NoteData(c datapath.Connection) {
 // beginTransfer records the data connection that a control connection's next transfer uses.
 func (r *Rewriter) beginTransfer(p *datapath.Packet, data datapath.DataConnection) {
 	t := &transfer{control: p.ID, service: p.Service, servers: p.Servers, source: noLeg}
-	r.transfers[data], r.latest[p.ID] = t, t
+	r.transfers[data] = t
+	r.latest[p.ID] = t
 }
 
 // noteReply records a reply that ends a transfer. An error counts here only after the other server's 226;

@@ -83,7 +83,8 @@ func localPorts(h *host) []finding {
 		b, _ := os.ReadFile(filepath.Join(h.procSys, "net/ipv4", key)) // the kernel may not have the key
 		return strings.TrimSpace(string(b))
 	}
-	local, reserved := configs.PortRange{}, read("ip_local_reserved_ports")
+	local := configs.PortRange{}
+	reserved := read("ip_local_reserved_ports")
 	_, _ = fmt.Sscan(read("ip_local_port_range"), &local.First, &local.Last)
 	first, last := max(local.First, datapath.LegPorts.First), min(local.Last, datapath.LegPorts.Last)
 	if first > last || slices.ContainsFunc(strings.Split(reserved, ","), func(ports string) bool {

@@ -63,7 +63,8 @@ func unprotected(vips []cluster.VirtualIP, nodes []cluster.Node) (out []status.F
 
 // lastMajority returns a finding if the loss of one more voter would stop the virtual IPs with stateful services.
 func (b *backend) lastMajority(nodes []cluster.Node) []status.Finding {
-	alive, voters := 0, len(b.cfg.Cluster.Voters)
+	alive := 0
+	voters := len(b.cfg.Cluster.Voters)
 	for _, n := range nodes {
 		if n.Alive {
 			alive++

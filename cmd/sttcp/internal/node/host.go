@@ -122,7 +122,8 @@ func (g *gateway) restore() (restored []string, err error) {
 		}
 		g.clustered.mu.Lock()
 		defer g.clustered.mu.Unlock()
-		all, g.clustered.silent = g.clustered.activeAddrs, silent
+		all = g.clustered.activeAddrs
+		g.clustered.silent = silent
 	}
 	for _, a := range all { // an error does not prevent the others
 		added, err := g.parts.ensure([]vip.Addr{a})

@@ -108,7 +108,10 @@ func (g *Group) makeStale(i, primary int) {
 	g.commit(func(r *Decisions) {
 		r.Primary = g.cfg.Servers[primary]
 		s := &r.Servers[i]
-		s.Stale, s.Doubtful, s.Missed, s.Order = &Note{why, g.now}, nil, nil, order
+		s.Stale = &Note{why, g.now}
+		s.Doubtful = nil
+		s.Missed = nil
+		s.Order = order
 	})
 }
 
@@ -162,7 +165,8 @@ func (g *Group) findSuccessor() {
 	}
 	for i := range g.servers {
 		if i != p && g.canSucceed(i, since) {
-			g.successor, g.servers[i].leaving = i, NoOrder
+			g.successor = i
+			g.servers[i].leaving = NoOrder
 			return
 		}
 	}

@@ -39,7 +39,9 @@ type emitted struct {
 func (g *Group) nothingEmitted() emitted {
 	s := emitted{primary: g.primary(), gates: make([]*Gate, len(g.cfg.Services))}
 	for range g.cfg.Services {
-		s.active, s.frozen, s.legs = append(s.active, len(g.servers)), append(s.frozen, false), append(s.legs, 0)
+		s.active = append(s.active, len(g.servers))
+		s.frozen = append(s.frozen, false)
+		s.legs = append(s.legs, 0)
 		s.modes = append(s.modes, slices.Repeat([]Mode{noMode}, len(g.servers)))
 		s.status = append(s.status, slices.Repeat([]Status{{State: Up, Since: g.now}}, len(g.servers)))
 	}
@@ -154,7 +156,8 @@ func (g *Group) emitStatus(v int) {
 
 // status returns the state of a server as operators see it, without Since.
 func (g *Group) status(v, i int) Status {
-	r, p := &g.decided.Servers[i], g.programDecisions(v, i)
+	r := &g.decided.Servers[i]
+	p := g.programDecisions(v, i)
 	if g.cfg.Services[v].Stateful {
 		switch {
 		case r.Stale != nil:

@@ -375,7 +375,7 @@ func TestOtherGatewayKeepsHandshakes(t *testing.T) {
 		t.Fatal(err)
 	}
 	otherOpens := func(slot uint32) {
-		e := planeEntry{Service: 1, Term: otherTerm}
+		e := planeEntry{Service: 1, Tenure: otherTenure}
 		e.Conn.State = connResuming
 		d.write(slot, &e)
 	}

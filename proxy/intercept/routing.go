@@ -45,10 +45,12 @@ func Route(to []Destination) (added bool, err error) {
 		}
 		errs = append(errs, err)
 		is, err := setRoute(family, len(want) > 0)
-		added, errs = added || is, append(errs, err)
+		added = added || is
+		errs = append(errs, err)
 		for _, r := range want {
 			err := netlink.RuleAdd(&r)
-			added, errs = added || err == nil, append(errs, unless(err, unix.EEXIST))
+			added = added || err == nil
+			errs = append(errs, unless(err, unix.EEXIST))
 		}
 		for _, r := range has {
 			if r.Protocol == routingProtocol && !slices.ContainsFunc(want, func(w netlink.Rule) bool { return key(w) == key(r) }) {
@@ -74,14 +76,18 @@ func rules(family int, to []Destination) (out []netlink.Rule) {
 		}
 		r := newRule(family, rulePriority)
 		r.Dst = &net.IPNet{IP: d.Address.AsSlice(), Mask: net.CIDRMask(d.Address.BitLen(), d.Address.BitLen())}
-		r.IPProto, r.Dport, r.Table = unix.IPPROTO_TCP, netlink.NewRulePortRange(d.Ports.First, d.Ports.Last), routingTable
+		r.IPProto = unix.IPPROTO_TCP
+		r.Dport = netlink.NewRulePortRange(d.Ports.First, d.Ports.Last)
+		r.Table = routingTable
 		out = append(out, r)
 	}
 	if len(out) == 0 {
 		return nil
 	}
 	own, end := newRule(family, rulePriority-1), newRule(family, rulePriority+1)
-	own.IifName, own.Goto, end.Type = "lo", rulePriority+1, frActNop
+	own.IifName = "lo"
+	own.Goto = rulePriority + 1
+	end.Type = frActNop
 	return append([]netlink.Rule{end, own}, out...)
 }
 
@@ -90,7 +96,9 @@ const frActNop = 3
 
 func newRule(family, priority int) netlink.Rule {
 	r := netlink.NewRule()
-	r.Family, r.Priority, r.Protocol = family, priority, routingProtocol
+	r.Family = family
+	r.Priority = priority
+	r.Protocol = routingProtocol
 	return *r
 }
 

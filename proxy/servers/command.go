@@ -60,7 +60,8 @@ const (
 	planThaw
 )
 
-// Do executes a command and returns its effects.
+// Do executes a command and returns its effects. It refuses a command with an error, which wraps ErrLastServer,
+// ErrNotReady or ErrUnconfirmed if that is the cause. The decisions then stay as they are.
 func (g *Group) Do(now time.Time, c Command) ([]Effect, error) {
 	g.now, g.pause = now, 0
 	p, err := g.plan(c)
@@ -79,7 +80,7 @@ func (g *Group) carryOut(p plan, c Command) {
 	switch p {
 	case planOrder:
 		if g.concernsData(c) {
-			g.note(func(d *Decisions) { d.Servers[i].Order = Order(c.Action) })
+			g.changeNow(func(d *Decisions) { d.Servers[i].Order = Order(c.Action) })
 			return
 		}
 		for v := range g.concerned(c) {
@@ -90,23 +91,23 @@ func (g *Group) carryOut(p plan, c Command) {
 	case planClear:
 		g.clearOrder(c)
 	case planTrust:
-		g.note(func(d *Decisions) { d.Servers[i].Doubtful = nil; clear(d.Frozen) })
+		g.changeNow(func(d *Decisions) { d.Servers[i].Doubtful = nil; clear(d.Frozen) })
 	case planReturn:
 		g.joining = i
-		g.note(func(d *Decisions) { d.Servers[i].Missed, d.Servers[i].Services = nil, g.inSync(i).Services })
+		g.changeNow(func(d *Decisions) { d.Servers[i].Missed, d.Servers[i].Services = nil, g.inSync(i).Services })
 		g.emit(Close{i})
 	case planPromote:
 		g.promote(i)
 	case planFreeze:
 		name := g.cfg.Services[i].Name
-		g.note(func(d *Decisions) { d.Frozen[name] = cmp.Or(d.Frozen[name], g.now) })
+		g.changeNow(func(d *Decisions) { d.Frozen[name] = cmp.Or(d.Frozen[name], g.now) })
 	case planThaw:
-		g.note(func(d *Decisions) { delete(d.Frozen, g.cfg.Services[i].Name) })
+		g.changeNow(func(d *Decisions) { delete(d.Frozen, g.cfg.Services[i].Name) })
 	}
 }
 
 func (g *Group) clearOrder(c Command) {
-	g.note(func(d *Decisions) { d.Servers[c.Target].Order = NoOrder })
+	g.changeNow(func(d *Decisions) { d.Servers[c.Target].Order = NoOrder })
 	for v := range g.concerned(c) {
 		g.setFound(v, c.Target, func(p *ProgramDecisions) { p.Waits, p.LacksUpload, p.Order = false, false, NoOrder })
 		g.services[v] = service{}
@@ -143,7 +144,7 @@ func (g *Group) order(v, i int) Order {
 func (g *Group) promote(i int) {
 	g.lastActive = i
 	g.emit(Close{i})
-	g.commit(func(r *Decisions) {
+	g.changeWhenStored(func(r *Decisions) {
 		r.Primary = g.cfg.Servers[i]
 		for o := range r.Servers {
 			if r.Servers[o].Stale == nil {
@@ -193,7 +194,8 @@ func (g *Group) planReady(c Command) (plan, error) {
 	case !g.concernsData(c):
 		return planClear, nil
 	case r.Stale == nil && r.Missed != nil:
-		return 0, fmt.Errorf("ready %s: %w: it lacks data (%s); sttcp server promote %[1]s makes it primary with the data that it has", c.Name, ErrNotReady, r.Missed.Reason)
+		return 0, fmt.Errorf("ready %s: %w: it lacks data (%s); sttcp server promote %[1]s makes it primary with the data "+
+			"that it has", c.Name, ErrNotReady, r.Missed.Reason)
 	case r.Stale == nil && r.Doubtful != nil:
 		return planTrust, nil
 	case r.Stale == nil:
@@ -202,7 +204,8 @@ func (g *Group) planReady(c Command) (plan, error) {
 		return 0, fmt.Errorf("ready %s: %w: its health check fails; start it first", c.Name, ErrNotReady)
 	}
 	if freeze := g.toFreeze(); freeze != "" {
-		return 0, fmt.Errorf("ready %s: %w: it lacks data. Run %s, copy the primary's data to %[1]s, and repeat this command, which ends the freeze",
+		return 0, fmt.Errorf("ready %s: %w: it lacks data. Run %s, copy the primary's data to %[1]s, "+
+			"and repeat this command, which ends the freeze",
 			c.Name, ErrNotReady, freeze)
 	}
 	return planReturn, nil
@@ -239,15 +242,18 @@ func (g *Group) Cost(c Command, loads [][]Load) ([]string, error) {
 	}
 	switch p {
 	case planThaw:
-		return []string{"Data that was copied during the freeze will be out of date. Use sttcp server ready instead, which ends the freeze."}, nil
+		return []string{"Data that was copied during the freeze will be out of date. Use sttcp server ready instead, " +
+			"which ends the freeze."}, nil
 	case planFreeze:
-		open, name := 0, g.cfg.Services[c.Target].Name
+		open := 0
+		name := g.cfg.Services[c.Target].Name
 		for _, l := range loads[c.Target] {
 			open = max(open, l.Legs+l.Without)
 		}
 		return []string{fmt.Sprintf("%d clients of service %s wait until sttcp service thaw %[2]s; some may give up.", open, name)}, nil
 	}
-	name, data := c.Name, g.sum(c.Target, loads)
+	name := c.Name
+	data := g.sum(c.Target, loads)
 	switch p {
 	case planLeave:
 		return append([]string{
@@ -261,12 +267,15 @@ func (g *Group) Cost(c Command, loads [][]Load) ([]string, error) {
 		}, nil
 	case planReturn:
 		return []string{
-			fmt.Sprintf("The data must have been copied to %s after %s, when the freeze began.", name, g.frozenSince().Format(time.TimeOnly)),
-			fmt.Sprintf("%d connections that do not include %s will be closed as soon as they are idle. The freeze ends.", data.Without, name),
+			fmt.Sprintf("The data must have been copied to %s after %s, when the freeze began.",
+				name, g.frozenSince().Format(time.TimeOnly)),
+			fmt.Sprintf("%d connections that do not include %s will be closed as soon as they are idle. The freeze ends.",
+				data.Without, name),
 		}, nil
 	case planTrust:
 		return []string{
-			fmt.Sprintf("Server %s may become primary, although its answers differed (%s).", name, g.decided.Servers[c.Target].Doubtful.Reason),
+			fmt.Sprintf("Server %s may become primary, although its answers differed (%s).",
+				name, g.decided.Servers[c.Target].Doubtful.Reason),
 			"Compare the data first: if they differ, acknowledged writes will be lost. This ends a freeze.",
 		}, nil
 	case planOrder:
@@ -278,14 +287,17 @@ func (g *Group) Cost(c Command, loads [][]Load) ([]string, error) {
 // statelessCost returns the consequences of drain or maint for each stateless service that it concerns.
 func (g *Group) statelessCost(c Command, loads [][]Load) (cost []string) {
 	for v := range g.concerned(c) {
-		s, l := &g.cfg.Services[v], loads[v][c.Target]
+		s := &g.cfg.Services[v]
+		l := loads[v][c.Target]
 		switch {
 		case s.Stateful:
 			continue
 		case c.Action == DrainServer:
-			cost = append(cost, fmt.Sprintf("Service %s: %s gets no new connections; %d continue until they end.", s.Name, s.Servers[c.Target], l.Legs))
+			cost = append(cost, fmt.Sprintf("Service %s: %s gets no new connections; %d continue until they end.",
+				s.Name, s.Servers[c.Target], l.Legs))
 		default:
-			cost = append(cost, fmt.Sprintf("Service %s: %d connections continue without %s; %d that no other server can continue are closed.", s.Name, l.Legs-l.Only, s.Servers[c.Target], l.Only))
+			cost = append(cost, fmt.Sprintf("Service %s: %d connections continue without %s; "+
+				"%d that no other server can continue are closed.", s.Name, l.Legs-l.Only, s.Servers[c.Target], l.Only))
 		}
 		if !slices.ContainsFunc(g.allServers(), func(o int) bool { return o != c.Target && g.serves(v, o) }) {
 			cost = append(cost, fmt.Sprintf("Service %s has no other server that is up: new clients are refused.", s.Name))
@@ -296,7 +308,8 @@ func (g *Group) statelessCost(c Command, loads [][]Load) (cost []string) {
 
 // Closes reports whether a command is a maint that would close connections.
 func (g *Group) Closes(c Command, loads [][]Load) bool {
-	return c.Action == MaintServer && slices.ContainsFunc(slices.Collect(g.concerned(c)), func(v int) bool { return loads[v][c.Target].Only > 0 })
+	dependsOnTarget := func(service int) bool { return loads[service][c.Target].Only > 0 }
+	return c.Action == MaintServer && slices.ContainsFunc(slices.Collect(g.concerned(c)), dependsOnTarget)
 }
 
 // whyLacksData returns the reason why server i may lack data.

@@ -86,7 +86,9 @@ func (p *program) answersSuspicion() bool {
 func (g *Group) requestCount() {
 	n := g.needs()
 	if n != g.counting {
-		g.counting, g.countID, g.countedFrom = n, g.countID+1, g.now
+		g.counting = n
+		g.countID++
+		g.countedFrom = g.now
 	} else if g.pause == 0 {
 		return // a count for the same reasons is in progress
 	}
@@ -110,7 +112,7 @@ func (e Counted) apply(g *Group) {
 		g.lastActive = s // decide() then makes this server the primary
 	}
 	if s := g.counting.joining; s != None && s == g.joining && g.sum(s, e.Loads).Without == 0 && !g.suspected(s) {
-		g.commit(func(d *Decisions) { d.Servers[s] = g.inSync(s); clear(d.Frozen) })
+		g.changeWhenStored(func(d *Decisions) { d.Servers[s] = g.inSync(s); clear(d.Frozen) })
 	}
 }
 

@@ -72,7 +72,7 @@ func (g *Group) settleDifferences() {
 }
 
 func (g *Group) makeDoubtful(why *Note) {
-	g.note(func(r *Decisions) {
+	g.changeNow(func(r *Decisions) {
 		for i := range r.Servers {
 			if s := &r.Servers[i]; s.Name != r.Primary && s.Stale == nil && s.Doubtful == nil {
 				s.Doubtful = why
@@ -105,10 +105,13 @@ func (g *Group) makeStale(i, primary int) {
 	if lost := g.whyUnreliable(i); lost != nil {
 		why = lost.Reason
 	}
-	g.commit(func(r *Decisions) {
+	g.changeWhenStored(func(r *Decisions) {
 		r.Primary = g.cfg.Servers[primary]
 		s := &r.Servers[i]
-		s.Stale, s.Doubtful, s.Missed, s.Order = &Note{why, g.now}, nil, nil, order
+		s.Stale = &Note{why, g.now}
+		s.Doubtful = nil
+		s.Missed = nil
+		s.Order = order
 	})
 }
 
@@ -137,7 +140,7 @@ func (g *Group) keepLastServer(i int) {
 
 func (g *Group) acceptLoss(i int) {
 	g.emit(LossAccepted{i, g.decided.Servers[i].Missed.Reason})
-	g.note(func(d *Decisions) { d.Servers[i] = g.inSync(i) })
+	g.changeNow(func(d *Decisions) { d.Servers[i] = g.inSync(i) })
 }
 
 // inSync returns the decisions about a server that counts as in sync with its current data.
@@ -162,7 +165,8 @@ func (g *Group) findSuccessor() {
 	}
 	for i := range g.servers {
 		if i != p && g.canSucceed(i, since) {
-			g.successor, g.servers[i].leaving = i, NoOrder
+			g.successor = i
+			g.servers[i].leaving = NoOrder
 			return
 		}
 	}

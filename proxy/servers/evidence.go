@@ -46,7 +46,7 @@ func (g *Group) revoke(i int) {
 	}
 	promoted := g.next.Primary == g.cfg.Servers[i] && g.makesStale()
 	if promoted || g.stale(i) && g.next.Servers[i].Stale == nil {
-		g.commit(func(*Decisions) {})
+		g.changeWhenStored(func(*Decisions) {})
 		g.revoked = promoted
 	}
 }
@@ -117,7 +117,7 @@ func (g *Group) setMissed(i int, why string) {
 		return
 	}
 	g.revoke(i)
-	g.note(func(d *Decisions) { d.Servers[i].Missed = &Note{why, g.now} })
+	g.changeNow(func(d *Decisions) { d.Servers[i].Missed = &Note{why, g.now} })
 	for o := range g.servers {
 		g.check(o)
 	}
@@ -257,7 +257,7 @@ func (g *Group) confirms(r report) bool {
 	failed := g.programDecisions(r.Service, r.Server).Down != "" || !p.failed.Before(r.at)
 	switch r.Problem {
 	case HasMissed:
-		return false // settledMissed() decides about this problem
+		return false // resolveMissed() decides about this problem
 	case IsSilent:
 		return failed && (!p.elsewhere || g.now.Sub(r.at) > handOverTime)
 	case Lags:
@@ -275,7 +275,7 @@ func (g *Group) settleReports() {
 			old := p.reports
 			p.reports = nil
 			for _, r := range old {
-				if !g.settled(r) {
+				if !g.resolve(r) {
 					p.reports = append(p.reports, r)
 				}
 			}
@@ -283,7 +283,8 @@ func (g *Group) settleReports() {
 	}
 }
 
-func (g *Group) settled(r report) bool {
+// resolve draws the conclusions from a report that the evidence permits now, and reports whether it can be removed.
+func (g *Group) resolve(r report) (done bool) {
 	p, i := g.program(r.Service, r.Server), r.Server
 	primary := g.decided.Servers[g.primary()]
 	since := r.at
@@ -295,7 +296,7 @@ func (g *Group) settled(r report) bool {
 	case g.stale(i):
 		return true
 	case r.Problem == HasMissed:
-		return g.settledMissed(r, works)
+		return g.resolveMissed(r, works)
 	case g.now.Sub(r.last) > reportTimeout:
 		return true
 	case r.Problem == Lags:
@@ -307,10 +308,11 @@ func (g *Group) settled(r report) bool {
 	return works
 }
 
-// settledMissed handles the report that a server lacks data of a closed connection. If the server is a backup,
+// resolveMissed handles the report that a server lacks data of a closed connection. If the server is a backup,
 // it has missed data. If it is the primary and works, the backups have missed data instead, because clients
-// have got the primary's answers.
-func (g *Group) settledMissed(r report, works bool) bool {
+// have got the primary's answers. works means that the reported server has answered a check since the report, and
+// is not known or suspected to lack other data. The result says whether the report can be removed.
+func (g *Group) resolveMissed(r report, works bool) (done bool) {
 	why := "it lacks data of a closed connection"
 	if g.services[r.Service].early > 0 {
 		why = "one server closed a connection after the answers had differed"

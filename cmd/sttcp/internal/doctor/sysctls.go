@@ -69,7 +69,8 @@ func arpIgnore(h *host) []finding {
 			return a.Interface == l && a.Address.Is4() && !slices.Contains(subnetLinks(a.Address), l)
 		}
 		if v, key := h.highest(l, "arp_ignore"); v == 8 || v == 2 && slices.ContainsFunc(h.addresses(), outside) {
-			return []finding{fail(set(key, 0), "arp_ignore of %s is %d: the kernel would not answer ARP requests for the virtual IPs", l, v)}
+			return []finding{fail(set(key, 0), "arp_ignore of %s is %d: the kernel would not answer ARP requests for the "+
+				"virtual IPs", l, v)}
 		}
 	}
 	return []finding{ok("arp_ignore permits answers for the virtual IPs")}
@@ -82,7 +83,8 @@ func localPorts(h *host) []finding {
 		b, _ := os.ReadFile(filepath.Join(h.procSys, "net/ipv4", key)) // the kernel may not have the key
 		return strings.TrimSpace(string(b))
 	}
-	local, reserved := configs.PortRange{}, read("ip_local_reserved_ports")
+	local := configs.PortRange{}
+	reserved := read("ip_local_reserved_ports")
 	_, _ = fmt.Sscan(read("ip_local_port_range"), &local.First, &local.Last)
 	first, last := max(local.First, datapath.LegPorts.First), min(local.Last, datapath.LegPorts.Last)
 	if first > last || slices.ContainsFunc(strings.Split(reserved, ","), func(ports string) bool {
@@ -108,7 +110,8 @@ func forwarding(h *host) []finding {
 		}
 		key := map[int]string{unix.AF_INET: "net/ipv4/ip_forward", unix.AF_INET6: conf("ipv6", "all", "forwarding")}[family]
 		if v, _ := h.sysctl(key); v == 0 {
-			out = append(out, warn(set(key, 1), "%s forwarding is off, and %s makes this host a router: packets that do not belong to services will be dropped", name, why))
+			out = append(out, warn(set(key, 1), "%s forwarding is off, and %s makes this host a router: "+
+				"packets that do not belong to services will be dropped", name, why))
 		} else {
 			out = append(out, ok("%s forwarding is on", name))
 		}

@@ -80,12 +80,18 @@ const (
 func (g *gateway) restoreLoop(ctx context.Context) {
 	sweep := time.NewTicker(g.parts.sweep)
 	defer sweep.Stop()
+	routers := time.NewTicker(checkRoutersEvery)
+	defer routers.Stop()
 	var removals []time.Time // times of the last removals
 	for last := ""; ; {
 		remover := ""
 		select {
 		case <-ctx.Done():
 			return
+		case <-routers.C:
+			if g.checkRouters(); last == "" {
+				continue // after an error, the loop tries again at this interval too
+			}
 		case <-sweep.C:
 		case remover = <-g.changed:
 		}
@@ -94,7 +100,8 @@ func (g *gateway) restoreLoop(ctx context.Context) {
 		}
 		restored, err := g.restore()
 		if len(restored) > 0 {
-			g.log.Warn("restored objects that the gateway needs on this host", "missing", restored, "removed_by", remover, "to_stop_the_gateway", fmt.Sprint("kill ", os.Getpid()))
+			g.log.Warn("restored objects that the gateway needs on this host",
+				"missing", restored, "removed_by", remover, "to_stop_the_gateway", fmt.Sprint("kill ", os.Getpid()))
 			removals = append(removals, time.Now())
 			removals = removals[max(0, len(removals)-maxRemovals):]
 		}
@@ -109,19 +116,31 @@ func (g *gateway) restoreLoop(ctx context.Context) {
 	}
 }
 
+const checkRoutersEvery = time.Second
+
+// checkRouters finds the routers that do not reply, for the elections of a cluster.
+func (g *gateway) checkRouters() {
+	if g.clustered == nil {
+		return
+	}
+	silent := make([][]string, len(g.cfg.VirtualIPs))
+	for i := range silent { // before the lock, because a takeover waits for it
+		silent[i] = announce.SilentRouters(g.clustered.addrs(i))
+	}
+	g.clustered.mu.Lock()
+	defer g.clustered.mu.Unlock()
+	g.clustered.silent = silent
+}
+
 // restore attaches the plane where it is missing, then adds missing virtual IPs, so that no packet passes the plane by.
 func (g *gateway) restore() (restored []string, err error) {
 	restored, err = g.proxy.PrepareHost()
 	errs := []error{err}
 	all := vipAddrs(g.cfg)
 	if g.clustered != nil {
-		silent := make([][]string, len(g.cfg.VirtualIPs))
-		for i := range silent { // before the lock, because a takeover waits for it
-			silent[i] = announce.SilentRouters(g.clustered.addrs(i))
-		}
 		g.clustered.mu.Lock()
 		defer g.clustered.mu.Unlock()
-		all, g.clustered.silent = g.clustered.activeAddrs, silent
+		all = g.clustered.activeAddrs
 	}
 	for _, a := range all { // an error does not prevent the others
 		added, err := g.parts.ensure([]vip.Addr{a})

@@ -130,7 +130,7 @@ func timing(t configs.Timing) *memberlist.Config {
 	c := memberlist.DefaultLANConfig()
 	c.ProbeInterval, c.ProbeTimeout = t.Heartbeat, t.Heartbeat/2
 	c.SuspicionMult = max(1, int(t.Lease/t.Heartbeat)-4)
-	c.GossipInterval = t.Heartbeat / 4
+	c.GossipInterval = t.Heartbeat / 2
 	c.TCPTimeout = t.Lease // a longer attempt to join during an outage would delay the next one
 	return c
 }

@@ -1,0 +1,22 @@
+package node
+
+import (
+	"os"
+	"runtime/debug"
+)
+
+const (
+	// gcPercent lets the heap grow to five times what is in use. An idle gateway uses a few megabytes, and each reply of
+	// netlink takes a buffer of 64 KiB, so Go's default would collect garbage every other second.
+	gcPercent = 400
+	// memoryLimit makes a busy gateway collect earlier. It is soft, and four times the budget for copies of answers.
+	memoryLimit = 512 << 20
+)
+
+// tuneCollector sets up the garbage collector, unless the operator has done so by GOGC or GOMEMLIMIT.
+func tuneCollector() {
+	if os.Getenv("GOGC") == "" && os.Getenv("GOMEMLIMIT") == "" {
+		debug.SetGCPercent(gcPercent)
+		debug.SetMemoryLimit(memoryLimit)
+	}
+}

@@ -43,6 +43,10 @@ func families() []family {
 			gauge, ofVIP,
 			vips(func(st *admin.Status, v cluster.VirtualIP) float64 { return float64(len(v.Standby(st.Nodes))) }),
 		},
+		{
+			"virtual_ip_missing_votes", "1 if this gateway's lease, or a change of the voters, waits for other nodes.",
+			gauge, ofVIP, vips(func(_ *admin.Status, v cluster.VirtualIP) float64 { return one(v.Obstacle != "") }),
+		},
 
 		{"node_alive", "1 if the node is alive.", gauge, ofNode, nodes(func(n cluster.Node) float64 { return one(n.Alive) })},
 		{

@@ -84,6 +84,10 @@ func (g *Group) identify(e Checked) {
 	}
 }
 
+// maxReports limits the reports that a program keeps. One that dies causes a report for each connection, and more of the
+// same kind prove nothing. The plane repeats a report while its connection waits, so one that is ignored comes again.
+const maxReports = 64
+
 func (e Report) apply(g *Group) {
 	if e.Problem == HasEndedEarly {
 		g.services[e.Service].early++
@@ -94,6 +98,10 @@ func (e Report) apply(g *Group) {
 	p := g.program(e.Service, e.Server)
 	if i := slices.IndexFunc(p.reports, func(r report) bool { return r.Report == e }); i >= 0 {
 		p.reports[i].last = g.now
+		return
+	}
+	isKnownProblem := slices.ContainsFunc(p.reports, func(r report) bool { return r.Problem == e.Problem })
+	if len(p.reports) >= maxReports && isKnownProblem && e.Problem != HasMissed {
 		return
 	}
 	p.reports = append(p.reports, report{e, g.now, g.now})

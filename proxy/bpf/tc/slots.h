@@ -64,17 +64,6 @@ __noinline int note_slot(__u32 slot, const struct entry *e)
 	return 0;
 }
 
-/* The state of take_slot(). */
-struct search {
-	__u32 slots;            /* the search covers the slots below this number */
-	__u32 next, left;       /* the next slot to visit, and how many remain */
-	__u32 now;
-	__u32 candidates;       /* entries that were read */
-	__u32 slot, generation; /* the best one so far */
-	__u32 age;              /* ms; 1 + the time since its last packet; 0: there is none */
-	__u32 is_locked;        /* it is free, and the search has locked it */
-};
-
 /* skip_slots advances a search. It returns true if no slot remains. */
 static __always_inline bool skip_slots(struct search *search, __u32 count)
 {
@@ -90,8 +79,10 @@ static __always_inline bool skip_slots(struct search *search, __u32 count)
 }
 
 /* visit_slot is a step of take_slot(). It locks a free entry and ends the search, or remembers the oldest half-open one. */
-static long visit_slot(__u32 i, struct search *search)
+__noinline int visit_slot(struct search *search)
 {
+	if (!search)
+		return 1;
 	__u32 slot = search->next, place = slot % WORD_SLOTS;
 	const struct slot_bits *bits = bits_of(slot);
 	struct entry *e = bpf_map_lookup_elem(&entries, &slot);
@@ -120,27 +111,30 @@ static long visit_slot(__u32 i, struct search *search)
 	return ++search->candidates >= CANDIDATES || skip_slots(search, 1);
 }
 
+static long next_visit(__u32 i, struct search **search) { return !!visit_slot(*search); }
+
 /* take_slot returns a locked entry for a new connection, and sets w->slot. It uses the slots in turn, so that a long time
  * passes before a port is used again. If it returns null, w->refusal is the reason. */
 static __always_inline struct entry *take_slot(struct work *w, struct globals *set, __u32 source)
 {
-	struct search search = {.slots = source == SOURCE_CLIENT ? slots : ports, .now = w->now};
+	struct search *search = &w->search;
 	struct entry *e;
 
-	search.left = search.slots;
-	search.next = set->next_slot % search.slots;
-	bpf_loop(search.slots, visit_slot, &search, 0);
-	w->slot = search.slot;
-	w->refusal = search.candidates ? DROP_LOCKED : DROP_TABLE_FULL;
+	*search = (struct search){.slots = source == SOURCE_CLIENT ? slots : ports, .now = w->now};
+	search->left = search->slots;
+	search->next = set->next_slot % search->slots;
+	bpf_loop(search->slots, next_visit, &search, 0);
+	w->slot = search->slot;
+	w->refusal = search->candidates ? DROP_LOCKED : DROP_TABLE_FULL;
 	e = bpf_map_lookup_elem(&entries, &w->slot);
-	if (!e || (!search.is_locked && !search.age))
+	if (!e || (!search->is_locked && !search->age))
 		return 0;
 	set->next_slot = w->slot + 1;
-	if (search.is_locked)
+	if (search->is_locked)
 		return e;
 	if (!entry_lock(e))
 		return 0;
-	if (e->generation == search.generation && !is_living_entry(e))
+	if (e->generation == search->generation && !is_living_entry(e))
 		return e;
 	entry_unlock(e);
 	return 0;

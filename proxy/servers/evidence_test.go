@@ -1,0 +1,20 @@
+package servers
+
+import (
+	"testing"
+	"time"
+)
+
+// Each event goes through all reports, so the thousands of a dying program must not pile up. Another problem still counts.
+func TestReportsAreBounded(t *testing.T) {
+	names := []string{"s1", "s2"}
+	now := time.Unix(1e9, 0)
+	g, _ := New(Config{Servers: names, Services: []Service{{Name: "db", Servers: names, Legs: 2, Stateful: true}}}, Decisions{}, Start{}, now)
+	for slot := range uint32(10 * maxReports) {
+		g.Step(now, Report{Problem: HasEnded, Conn: ConnID{Slot: slot}})
+	}
+	g.Step(now, Report{Problem: IsSilent})
+	if n := len(g.program(0, 0).reports); n != maxReports+1 {
+		t.Errorf("%d reports are kept, want %d", n, maxReports+1)
+	}
+}

@@ -86,8 +86,17 @@ func TestIsolationEnds(t *testing.T) {
 // isolation, when this host returns beside a successor.
 func TestDeadGatewayReturns(t *testing.T) {
 	t.Parallel()
+	t.Run("prompt guard", func(t *testing.T) { deadGatewayReturns(t, false) })
+	t.Run("late guard", func(t *testing.T) { deadGatewayReturns(t, true) })
+}
+
+func deadGatewayReturns(t *testing.T, isLate bool) {
+	t.Parallel()
 	d := newDuo(t, false)
 	first, second := d.roles()
+	if isLate {
+		d.no(first.Host.SignalAll(unix.SIGSTOP))
+	}
 	d.no(first.Crash())
 	repair, err := first.Host.Isolate()
 	d.no(err)
@@ -96,6 +105,7 @@ func TestDeadGatewayReturns(t *testing.T) {
 	d.no(c.Ask("say one", "one"))
 	d.waitAddress(first, unlimited)
 	d.no(repair())
+	d.no(first.Host.SignalAll(unix.SIGCONT))
 	d.waitAddress(first, absent)
 	d.waitAddress(second, unlimited)
 	d.no(c.Ask("say two", "two"))

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
 	"sttcp/takeover/vip"
@@ -19,6 +20,32 @@ const conflictTime = 300 * time.Millisecond
 
 // ErrConflict means that another host has answered for an address.
 var ErrConflict = errors.New("another host has virtual IP")
+
+// Conflict is the form in which FindConflict returns ErrConflict.
+type Conflict struct {
+	Addr vip.Addr
+	From net.HardwareAddr // of the host that has answered
+}
+
+func (c Conflict) Error() string {
+	return fmt.Sprintf("%v %v (hardware address %v): remove it there", ErrConflict, c.Addr, c.From)
+}
+
+func (c Conflict) Unwrap() error { return ErrConflict }
+
+// MayBeRouter reports whether the answer comes from a router of this host, which may use proxy ARP (RFC 1027). It also
+// returns true if the host's routes or neighbours cannot be read.
+func (c Conflict) MayBeRouter() bool {
+	routes, routesErr := netlink.RouteList(nil, netlink.FAMILY_ALL)
+	neighbours, neighboursErr := netlink.NeighList(0, netlink.FAMILY_ALL)
+	if routesErr != nil || neighboursErr != nil {
+		return true
+	}
+	return slices.ContainsFunc(neighbours, func(n netlink.Neigh) bool {
+		leadsThere := func(r netlink.Route) bool { return n.IP.Equal(r.Gw) }
+		return bytes.Equal(n.HardwareAddr, c.From) && slices.ContainsFunc(routes, leadsThere)
+	})
+}
 
 // CheckConflict is FindConflict for a start. It skips addresses that this host has, because they have connections.
 func CheckConflict(addrs []vip.Addr) error {
@@ -62,7 +89,7 @@ func ask(ctx context.Context, protocol uint16, addrs []vip.Addr) error {
 		ip, from := answered(frame[:n]), net.HardwareAddr(frame[6:12])
 		i := slices.IndexFunc(addrs, func(a vip.Addr) bool { return a.IP() == ip })
 		if i >= 0 && !slices.ContainsFunc(own, func(l net.Interface) bool { return bytes.Equal(l.HardwareAddr, from) }) {
-			return fmt.Errorf("%w %v (hardware address %v): remove it there", ErrConflict, addrs[i], from)
+			return Conflict{addrs[i], from}
 		}
 	}
 }

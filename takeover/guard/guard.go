@@ -117,8 +117,9 @@ func (w *watch) check(path string, v VirtualIP) {
 	if has, _ := vip.Has(v.Addrs); !has {
 		return
 	}
-	hasConflict := errors.Is(announce.FindConflict(context.Background(), v.Addrs), announce.ErrConflict)
-	if w.mustYield(time.Now(), hasConflict, v.Patience) {
+	var conflict announce.Conflict
+	hasConflict := errors.As(announce.FindConflict(context.Background(), v.Addrs), &conflict)
+	if w.mustYield(time.Now(), hasConflict, hasConflict && conflict.MayBeRouter(), v.Patience) {
 		_ = unlessSuspended(path, func(io.Reader) error {
 			_, err := vip.Remove(v.Addrs)
 			return err
@@ -126,8 +127,9 @@ func (w *watch) check(path string, v VirtualIP) {
 	}
 }
 
-// mustYield records the result of a question. A host that has always answered is no successor, but a router with proxy ARP.
-func (w *watch) mustYield(now time.Time, hasConflict bool, patience time.Duration) bool {
+// mustYield records the result of a question. A router that has always answered is no successor, but uses proxy ARP. Any
+// other host counts from the first question on, because a short outage can be over by then.
+func (w *watch) mustYield(now time.Time, hasConflict, isRouter bool, patience time.Duration) bool {
 	if !hasConflict {
 		w.wasAlone, w.conflictSince = true, time.Time{}
 		return false
@@ -135,5 +137,6 @@ func (w *watch) mustYield(now time.Time, hasConflict bool, patience time.Duratio
 	if w.conflictSince.IsZero() {
 		w.conflictSince = now
 	}
-	return w.wasAlone && now.Sub(w.conflictSince) >= patience
+	mayBeSuccessor := w.wasAlone || !isRouter
+	return mayBeSuccessor && now.Sub(w.conflictSince) >= patience
 }

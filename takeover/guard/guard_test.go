@@ -7,12 +7,14 @@ import (
 	"time"
 )
 
-// TestMustYield checks that the guard yields only to a conflict that is new and lasts. TestDeadGatewayReturns in e2e
-// causes one.
+// TestMustYield checks that the guard yields only to a conflict that lasts, and with a router only to a new one.
+// TestDeadGatewayReturns in e2e causes one.
 func TestMustYield(t *testing.T) {
-	for answers, want := range map[string]bool{ // one character a second; x: another host answers
+	for answers, want := range map[string]bool{ // one character a second; x: another host answers; r: a router does
 		"......": false,
-		"xxxxxx": false,
+		"rrrrrr": false,
+		"..rrrr": true,
+		"xxxx":   true,
 		"..xxx":  false,
 		"..xxxx": true,
 		".xx.xx": false,
@@ -20,7 +22,7 @@ func TestMustYield(t *testing.T) {
 		var w watch
 		got := false
 		for second, answer := range answers {
-			got = w.mustYield(time.Unix(int64(second), 0), answer == 'x', 3*time.Second)
+			got = w.mustYield(time.Unix(int64(second), 0), answer != '.', answer == 'r', 3*time.Second)
 		}
 		if got != want {
 			t.Errorf("%s: %t, want %t", answers, got, want)

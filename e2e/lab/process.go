@@ -123,6 +123,9 @@ func (h *Host) kill(match func(pid int) bool) error {
 	sig := unix.SIGSTOP
 	return Until(context.Background(), "the end of the processes", func() error {
 		pids, err := h.processes()
+		if _, gone := os.Stat("/run/netns/" + h.Namespace); err != nil && os.IsNotExist(gone) {
+			return nil // another test has removed the same dead lab
+		}
 		left := 0
 		for _, pid := range pids {
 			if match(pid) {

@@ -669,12 +669,14 @@ func TestRedispatch(t *testing.T) {
 
 func TestSupported(t *testing.T) {
 	needRoot(t)
+	dir := t.TempDir() // the tests of doctor call Supported at the same time
+	t.Setenv("TMPDIR", dir)
 	mounts := func() int {
 		b, err := os.ReadFile("/proc/self/mounts")
 		if err != nil {
 			t.Fatal(err)
 		}
-		return strings.Count(string(b), "sttcp-try-")
+		return strings.Count(string(b), dir)
 	}
 	if err := Supported(); err != nil {
 		t.Error(err)

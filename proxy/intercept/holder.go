@@ -25,8 +25,9 @@ const HoldCommand = "hold-listeners"
 // firstInherited is the file descriptor of the holder's Unix socket. The listening sockets have the next numbers.
 const firstInherited = 3
 
-// holderTimeout limits how long a gateway process waits for the holder.
-const holderTimeout = time.Second
+// holderTimeout limits how long a gateway process waits for the holder. A holder that has just been started on a
+// busy host needs a while.
+const holderTimeout = 5 * time.Second
 
 // end is the message that ends the holder.
 var end = []byte("end")
@@ -47,14 +48,20 @@ func Hold(alongside func(dir string)) error {
 	if alongside != nil {
 		go alongside(filepath.Dir(unixListener.Addr().String()))
 	}
+	defer socket.Close()
 	for {
 		c, err := unixListener.AcceptUnix()
+		if errors.Is(err, net.ErrClosed) {
+			return nil
+		}
 		if err != nil {
 			return fmt.Errorf("hold listeners: %w", err)
 		}
-		if sendListeners(c, listeners) {
-			return nil
-		}
+		go func() { // a process that is stopped with its connection open must not delay the next one
+			if sendListeners(c, listeners) {
+				_ = unixListener.Close()
+			}
+		}()
 	}
 }
 
@@ -83,7 +90,6 @@ func inherited() (listeners []int) {
 // sendListeners sends the listening sockets to a gateway process. It returns true if that process replies `end`.
 func sendListeners(c *net.UnixConn, listeners []int) (ended bool) {
 	defer c.Close()
-	_ = c.SetDeadline(time.Now().Add(holderTimeout))
 	if _, _, err := c.WriteMsgUnix([]byte{0}, unix.UnixRights(listeners...), nil); err != nil {
 		return false
 	}

@@ -81,9 +81,11 @@ func TestHolder(t *testing.T) {
 		_, _, err = fetchListeners(l.socket)
 	}
 	in(t, l.gateway, next.Hold)
-	if _, _, err := fetchListeners(l.socket); err != nil {
-		t.Errorf("no other holder replaces the one that was killed: %v", err)
+	_, silent, err := fetchListeners(l.socket)
+	if err != nil {
+		t.Fatalf("no other holder replaces the one that was killed: %v", err)
 	}
+	defer silent.Close() // the holder serves Remove while this connection is still open
 	in(t, l.gateway, func() error { return errors.Join(Remove(l.socket), next.Close()) })
 	if _, _, err := fetchListeners(l.socket); !isNoHolder(err) {
 		t.Errorf("the holder is still there: %v", err)

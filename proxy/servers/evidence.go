@@ -322,7 +322,7 @@ func (g *Group) resolve(r report) (done bool) {
 // is not known or suspected to lack other data. The result says whether the report can be removed.
 func (g *Group) resolveMissed(r report, works bool) (done bool) {
 	why := "it lacks data of a closed connection"
-	if g.services[r.Service].early > 0 {
+	if haveDiffered := g.services[r.Service].early > 0 || g.decided.Servers[r.Server].Doubtful != nil; haveDiffered {
 		why = "one server closed a connection after the answers had differed"
 	}
 	why = g.explain(r.Service, why)

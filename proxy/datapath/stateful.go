@@ -92,16 +92,30 @@ func (d *Datapath) ClearMissed(server uint16) {
 		return
 	}
 	d.eachEnded(server, func(slot uint32, ended *planeEntry, leg int, settled bool) {
-		e := &d.entries[slot]
-		if !settled || !ended.lacksData(leg) || !e.lock() {
-			return
-		}
-		defer e.unlock()
-		if e.Generation == ended.Generation {
-			e.Conn.Leg[leg].State = uint8(planeLegStateLEG_EVICTED)
+		if settled && ended.lacksData(leg) {
+			d.evictEnded(ID{slot, ended.Generation}, leg)
 		}
 	})
 	atomic.StoreUint32(&d.globals.Missed[server], 0)
+}
+
+// forgetEnded makes Missed ignore all closed connections of a server, also those that have not settled. The server
+// returns with a copy of the data, which contains what it has missed.
+func (d *Datapath) forgetEnded(server uint16) {
+	d.eachEnded(server, func(slot uint32, ended *planeEntry, leg int, _ bool) { d.evictEnded(ID{slot, ended.Generation}, leg) })
+	atomic.StoreUint32(&d.globals.Missed[server], 0)
+}
+
+// evictEnded records that the server of a closed connection's leg was not meant to get all data.
+func (d *Datapath) evictEnded(id ID, leg int) {
+	e := &d.entries[id.Slot]
+	if !e.lock() {
+		return
+	}
+	defer e.unlock()
+	if e.Generation == id.Generation {
+		e.Conn.Leg[leg].State = uint8(planeLegStateLEG_EVICTED)
+	}
 }
 
 // eachEnded calls do for the leg of a server on each closed connection on which some server may have missed data. Connections

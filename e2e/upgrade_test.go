@@ -108,6 +108,7 @@ const statelessPort, statefulPort = 9000, 9001
 func reloadBetween(t *testing.T, builds [2]string) {
 	w := newWorld(t, lab.Options{})
 	w.serve(testServer(statelessPort))
+	statelessPrimary := w.servers["s1"]
 	w.serve(testServer(statefulPort))
 	installed := filepath.Join(t.TempDir(), "sttcp")
 	w.no(os.Symlink(builds[0], installed))
@@ -162,11 +163,15 @@ func reloadBetween(t *testing.T, builds [2]string) {
 	}
 	w.checkNoErrors()
 
+	// A program that dies with an unread request resets its connection. A FIN would count as an orderly end if the
+	// program took long to close its listening socket.
+	w.no(statelessPrimary.Stop())
+	w.no(differing.Send("say last"))
 	w.no(w.lab.Host("s1").KillAll())
 	for _, c := range idle {
 		w.echoes(c)
 	}
-	if err := differing.Ask("say last", "last"); !errors.Is(err, syscall.ECONNRESET) && !errors.Is(err, syscall.EPIPE) {
+	if err := wantLine(differing, "last"); !errors.Is(err, syscall.ECONNRESET) {
 		t.Errorf("the client of different answers got no reset, but: %v", err)
 	}
 	if w.logged("digests=restarted") == nil {

@@ -3,6 +3,7 @@ package e2e
 import (
 	"errors"
 	"fmt"
+	"strings"
 	"testing"
 
 	"sttcp/e2e/lab"
@@ -23,6 +24,13 @@ func TestUrgentData(t *testing.T) {
 			w.no(w.echoUrgent(c, 'a'))
 			primary, err := w.gw.Primary(w.ctx, "svc")
 			w.no(err)
+			// TCP keeps only one urgent byte, so the backup must have read the first one before the next arrives.
+			w.until("the backup's answer", func() error {
+				if log := w.servers[other(primary)].Log(); !strings.Contains(log, "say after") {
+					return fmt.Errorf("its log is %q", log)
+				}
+				return nil
+			})
 			w.no(w.servers[primary].Stop())
 			w.no(w.echoUrgent(c, 'b')) // the backup has answered before it becomes the primary
 			w.no(w.servers[primary].Kill())

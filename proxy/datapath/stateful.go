@@ -99,9 +99,9 @@ func (d *Datapath) ClearMissed(server uint16) {
 	atomic.StoreUint32(&d.globals.Missed[server], 0)
 }
 
-// forgetEnded makes Missed ignore all closed connections of a server, also those that have not settled. The server
+// dropEnded makes Missed ignore all closed connections of a server, also those that have not settled. The server
 // returns with a copy of the data, which contains what it has missed.
-func (d *Datapath) forgetEnded(server uint16) {
+func (d *Datapath) dropEnded(server uint16) {
 	d.eachEnded(server, func(slot uint32, ended *planeEntry, leg int, _ bool) { d.evictEnded(ID{slot, ended.Generation}, leg) })
 	atomic.StoreUint32(&d.globals.Missed[server], 0)
 }

@@ -685,3 +685,22 @@ func TestSupported(t *testing.T) {
 		t.Errorf("%d mounts are left", n)
 	}
 }
+
+// Another process can use the directory of the pins for a moment. That must not keep the mount.
+func TestBusyMountIsRemoved(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("needs root")
+	}
+	dir := pinDir(t)
+	if err := errors.Join(os.Mkdir(dir, 0o700), mountBPF(dir)); err != nil {
+		t.Fatal(err)
+	}
+	user, err := os.Open(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer user.Close()
+	if err := removeDir(dir); err != nil {
+		t.Error(err)
+	}
+}

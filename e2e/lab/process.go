@@ -1,10 +1,13 @@
 package lab
 
 import (
+	"bytes"
 	"context"
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"syscall"
@@ -84,7 +87,37 @@ func (p *Process) Signal(sig unix.Signal) error {
 }
 
 // Stop stops the process and its children, as if they hung. The host's kernel still acknowledges data.
-func (p *Process) Stop() error { return unix.Kill(-p.PID, unix.SIGSTOP) }
+// Stop returns when the process executes nothing any more.
+func (p *Process) Stop() error {
+	if err := unix.Kill(-p.PID, unix.SIGSTOP); err != nil {
+		return err
+	}
+	// The signal goes to one thread. The others run on until that one gets a processor and stops them all.
+	return Until(context.Background(), "the process to stop", func() error {
+		if states := threadStates(p.PID); p.Running() && !strings.Contains(states, "T") {
+			return fmt.Errorf("its threads have the states %q", states)
+		}
+		return nil
+	})
+}
+
+// threads returns the directories of a process's threads in /proc.
+func threads(pid int) []string {
+	dirs, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*", pid)) // the pattern is correct
+	return dirs
+}
+
+// threadStates returns one letter for each thread of a process, see proc_pid_stat(5).
+func threadStates(pid int) (states string) {
+	for _, dir := range threads(pid) {
+		stat, _ := os.ReadFile(dir + "/stat") // the thread may have ended
+		afterName := string(stat[bytes.LastIndexByte(stat, ')')+1:])
+		if fields := strings.Fields(afterName); len(fields) > 0 {
+			states += fields[0]
+		}
+	}
+	return states
+}
 
 // Cont continues what Stop has stopped.
 func (p *Process) Cont() error { return unix.Kill(-p.PID, unix.SIGCONT) }
@@ -120,21 +153,22 @@ func (h *Host) KillAll() error { return h.kill(func(int) bool { return true }) }
 
 // kill stops the processes before it kills them, so that none can react to the end of another one.
 func (h *Host) kill(match func(pid int) bool) error {
-	sig := unix.SIGSTOP
+	sig, killed := unix.SIGSTOP, map[int]bool{}
 	return Until(context.Background(), "the end of the processes", func() error {
 		pids, err := h.processes()
 		if _, gone := os.Stat("/run/netns/" + h.Namespace); err != nil && os.IsNotExist(gone) {
 			return nil // another test has removed the same dead lab
 		}
-		left := 0
 		for _, pid := range pids {
 			if match(pid) {
 				_ = unix.Kill(pid, sig) // may have ended
-				left++
+				killed[pid] = true
 			}
 		}
-		if sig = unix.SIGKILL; left > 0 {
-			return fmt.Errorf("%d are left", left)
+		// A process leaves the list with its first thread. Its sockets and locks remain until its last thread has ended.
+		maps.DeleteFunc(killed, func(pid int, _ bool) bool { return strings.Trim(threadStates(pid), "ZX") == "" })
+		if sig = unix.SIGKILL; len(killed) > 0 {
+			return fmt.Errorf("%d are left", len(killed))
 		}
 		return err
 	})

@@ -161,6 +161,7 @@ func (h *Host) kill(match func(pid int) bool) error {
 		}
 		for _, pid := range pids {
 			if match(pid) {
+				prioritize(pid)
 				_ = unix.Kill(pid, sig) // may have ended
 				killed[pid] = true
 			}
@@ -172,6 +173,17 @@ func (h *Host) kill(match func(pid int) bool) error {
 		}
 		return err
 	})
+}
+
+// prioritize gives a process the highest priority, so that its end does not wait for the programs of other hosts. On a
+// machine of its own, a killed program closes its listening socket a moment after its connections. The gateway takes
+// a longer time between them for an orderly close.
+func prioritize(pid int) {
+	for _, dir := range threads(pid) {
+		if thread, err := strconv.Atoi(filepath.Base(dir)); err == nil {
+			_ = unix.Setpriority(unix.PRIO_PROCESS, thread, -20) // the thread may have ended
+		}
+	}
 }
 
 // processes lists the host's processes. It skips this process, because Do moves its threads between hosts.

@@ -33,10 +33,13 @@ func TestHandoverCarriesProof(t *testing.T) {
 			d.gw = d.gateways[1-slices.Index(d.gateways, d.gw)]
 			d.no(d.gw.Until(d.ctx, "a takeover", isActive(d.gw.Host.Name)))
 			d.no(errors.Join(equal.Ask("say more", "more"), differing.Ask("say more", "more")))
+			// A program that dies with an unread request resets its connection. A FIN would count as an orderly end if the
+			// program took long to close its listening socket.
+			d.no(errors.Join(d.servers["s1"].Stop(), differing.Send("say last")))
 			d.no(errors.Join(d.servers["s2"].Cont(), d.servers["s1"].Kill()))
 
 			d.no(equal.Ask("say last", "last"))
-			if err := differing.Ask("say last", "last"); !errors.Is(err, syscall.ECONNRESET) && !errors.Is(err, syscall.EPIPE) {
+			if err := wantLine(differing, "last"); !errors.Is(err, syscall.ECONNRESET) {
 				t.Errorf("the client of different answers got no reset, but: %v", err)
 			}
 			d.no(equal.Close())

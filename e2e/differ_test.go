@@ -101,8 +101,11 @@ func TestTakeoverWithDifferentAnswers(t *testing.T) {
 	for range 20 {
 		clients = append(clients, d.dial(lab.VIP4, echoPort))
 	}
-	for i := range 1000 { // meanwhile the other gateway gets the connections
+	for i := range 1000 {
 		d.no(clients[i%len(clients)].Ask("@s1 say one\n@s2 say two", "one"))
+	}
+	for _, c := range clients {
+		d.waitReplicated(d.gw, c)
 	}
 	_, err = d.isolateBoth()
 	d.no(err)

@@ -1,8 +1,10 @@
 package e2e
 
 import (
+	"bytes"
 	"cmp"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"net"
@@ -87,9 +89,10 @@ func TestIsolatedGateway(t *testing.T) {
 	d.no(err)
 	second := d.gateways[1-slices.Index(d.gateways, first)]
 	c := d.dial(lab.VIP4, echoPort)
-	for range 1000 { // meanwhile the other gateway gets the connection
+	for range 1000 {
 		d.no(c.Ask("say one", "one"))
 	}
+	d.waitReplicated(first, c)
 	isolate := func(g *rig.Gateway) (repair func() error) {
 		t.Helper()
 		repair, err := g.Host.Isolate()
@@ -161,9 +164,10 @@ func TestThereAndBack(t *testing.T) {
 	d.no(err)
 	d.waitStates("s1 up, s2 up")
 	c := d.dial(lab.VIP4, echoPort)
-	for range 100 { // meanwhile the other gateway gets the connection
+	for range 100 {
 		d.no(c.Ask("say one", "one"))
 	}
+	d.waitReplicated(d.gw, c)
 
 	first := d.gw
 	gateway, err := d.isolate()
@@ -215,6 +219,29 @@ func (d *duo) mac(g *rig.Gateway) (mac string) {
 		return err
 	}))
 	return mac
+}
+
+// waitReplicated waits until the standby has a connection of the active gateway. The status of a standby lists no
+// connections, so waitReplicated searches its table for the connection's two ports.
+func (d *duo) waitReplicated(active *rig.Gateway, c *rig.Conn) {
+	d.Helper()
+	table := d.table(d.gateways[1-slices.Index(d.gateways, active)])
+	defer table.Close()
+	var ports []byte
+	for _, end := range []net.Addr{c.RemoteAddr(), c.LocalAddr()} {
+		ports = binary.BigEndian.AppendUint16(ports, end.(*net.TCPAddr).AddrPort().Port())
+	}
+	ctx, cancel := context.WithTimeout(d.ctx, patience)
+	defer cancel()
+	d.no(lab.Until(ctx, "the standby to get a connection", func() error {
+		entry := make([]byte, table.ValueSize())
+		for slot := range table.MaxEntries() {
+			if err := table.Lookup(slot, entry); err != nil || bytes.Contains(entry, ports) {
+				return err
+			}
+		}
+		return fmt.Errorf("its table lacks %v", c.LocalAddr())
+	}))
 }
 
 // isActive returns a condition for rig.Gateway.Until: a gateway is active.
@@ -302,6 +329,7 @@ func (d *duo) survive(e event, clients int) {
 		}
 	}
 	download := begin(d.dial(lab.VIP4, echoPort), downloads)
+	d.waitReplicated(before, download.conn) // it is the newest connection
 	d.no(download.reach(d.ctx, streamSize/5))
 	undo, err := e.act(d)
 	d.no(err)

@@ -227,12 +227,19 @@ func moveBetween(t *testing.T, builds [2]string) {
 // entrySize returns the size of an entry in the gateway's pinned connection table, in bytes.
 func (w *world) entrySize() uint32 {
 	w.Helper()
-	status, err := w.gw.Admin.Status(w.ctx)
-	w.no(err)
-	table, err := ebpf.LoadPinnedMap(fmt.Sprintf("/proc/%d/root%s", status.PID, w.gw.Host.File("bpf/map_entries")), nil)
-	w.no(err)
+	table := w.table(w.gw)
 	defer table.Close()
 	return table.ValueSize()
+}
+
+// table opens a gateway's pinned connection table. The caller must close it.
+func (w *world) table(g *rig.Gateway) *ebpf.Map {
+	w.Helper()
+	status, err := g.Admin.Status(w.ctx)
+	w.no(err)
+	table, err := ebpf.LoadPinnedMap(fmt.Sprintf("/proc/%d/root%s", status.PID, g.Host.File("bpf/map_entries")), nil)
+	w.no(err)
+	return table
 }
 
 // checkProtected checks that the gateway lists a connection as protected.

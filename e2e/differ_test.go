@@ -130,5 +130,6 @@ func TestTakeoverWithDifferentAnswers(t *testing.T) {
 func TestOneLegIsBalanced(t *testing.T) {
 	t.Parallel()
 	w, _ := differing(t, "say SSH-s1", "say SSH-s2")
+	w.waitStates("s1 up, s2 up") // the controller answers this only after it has handled the observer's report
 	w.no(w.dial(lab.VIP4, 7000).Ask("@s1 say SSH-s1\n@s2 say SSH-s2", "SSH-s2"))
 }

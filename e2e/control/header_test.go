@@ -22,7 +22,7 @@ func TestProxyHeader(t *testing.T) {
 		}
 	}
 	started := func(context.Context, *place, string) error { return nil }
-	const check = `health: {send: "GET / HTTP/1.0\r\n\r\n", expect: " 200 "}`
+	const check = `health: {send: "GET / HTTP/1.0\r\n\r\n", expect: " 200 ", timeout: 5s}` // a busy server is not down
 	p := newPlace(t, []service{
 		{name: "nginx-v1", port: 8001, start: startScript("proxy.sh"), keys: "proxy_protocol: v1\n" + check},
 		{name: "nginx-v2", port: 8002, start: started, keys: "proxy_protocol: v2\n" + check},

@@ -101,8 +101,11 @@ func TestTakeoverWithDifferentAnswers(t *testing.T) {
 	for range 20 {
 		clients = append(clients, d.dial(lab.VIP4, echoPort))
 	}
-	for i := range 1000 { // meanwhile the other gateway gets the connections
+	for i := range 1000 {
 		d.no(clients[i%len(clients)].Ask("@s1 say one\n@s2 say two", "one"))
+	}
+	for _, c := range clients {
+		d.waitReplicated(d.gw, c)
 	}
 	_, err = d.isolateBoth()
 	d.no(err)
@@ -127,5 +130,6 @@ func TestTakeoverWithDifferentAnswers(t *testing.T) {
 func TestOneLegIsBalanced(t *testing.T) {
 	t.Parallel()
 	w, _ := differing(t, "say SSH-s1", "say SSH-s2")
+	w.waitStates("s1 up, s2 up") // the controller answers this only after it has handled the observer's report
 	w.no(w.dial(lab.VIP4, 7000).Ask("@s1 say SSH-s1\n@s2 say SSH-s2", "SSH-s2"))
 }

@@ -293,21 +293,12 @@ func TestSourceClient(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
 	l.open(t, func(s *Service) { s.Source = SourceClient })
+	seen := make(chan string, 2)
+	l.startServers(t, func(c net.Conn) {
+		seen <- c.RemoteAddr().String()
+		_, _ = io.Copy(c, c)
+	})
 	versions(t, func(t *testing.T, vip netip.AddrPort) {
-		seen := make(chan string, 2)
-		for _, h := range l.server {
-			ln := h.listen(t, netip.AddrPortFrom(netip.IPv6Unspecified(), port), nil)
-			defer ln.Close()
-			go func() {
-				c, err := ln.Accept()
-				if err != nil {
-					return
-				}
-				seen <- c.RemoteAddr().String()
-				_, _ = io.Copy(c, c)
-				c.Close()
-			}()
-		}
 		c := l.client.dial(t, vip)
 		echo(t, c, "hello")
 		for range 2 {
@@ -506,14 +497,11 @@ func TestPrivilegedPort(t *testing.T) {
 	l.startServers(t, func(c net.Conn) { fmt.Fprintln(c, c.RemoteAddr().(*net.TCPAddr).Port < int(privileged)) })
 	versions(t, func(t *testing.T, vip netip.AddrPort) {
 		for port, want := range map[int]string{1023: "true", 1024: "false"} {
-			l.client.do(t, func() error {
-				c, err := (&net.Dialer{LocalAddr: &net.TCPAddr{Port: port}, Timeout: patience}).Dial("tcp", vip.String())
-				if err == nil {
-					expectLine(t, c, want)
-					err = errors.Join(c.(*net.TCPConn).SetLinger(0), c.Close()) // no TIME-WAIT, so the port is free again
-				}
-				return err
-			})
+			c, err := l.client.dialFrom(t, port, vip)
+			if err != nil {
+				t.Fatal(err)
+			}
+			expectLine(t, c, want)
 		}
 	})
 }

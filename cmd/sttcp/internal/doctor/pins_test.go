@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"runtime"
 	"strings"
 	"testing"
 
@@ -65,16 +66,40 @@ func TestPrivateMounts(t *testing.T) {
 	}
 }
 
-// TestMountBPF checks that mountBPF succeeds and leaves no mount.
+// No test may run on the main thread. That thread never ends, and /proc/self shows its mount namespace.
+func init() { runtime.LockOSThread() }
+
+// TestMountBPF checks that mountBPF succeeds and leaves no mount. It has a mount namespace of its own, because the tests
+// of other packages mount at the same time.
 func TestMountBPF(t *testing.T) {
 	in(t, func() error {
-		before, err := os.ReadFile("/proc/self/mountinfo")
+		if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
+			return err
+		}
+		if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
+			return err
+		}
+		before, err := mountPoints()
 		if err := errors.Join(err, mountBPF()); err != nil {
 			return err
 		}
-		if after, err := os.ReadFile("/proc/self/mountinfo"); err != nil || string(after) != string(before) {
-			t.Errorf("mounted:\n%s, %v", after, err)
+		after, err := mountPoints()
+		for id, at := range after { // a mount still disappears if another test removes its mount point
+			if before[id] == "" {
+				t.Errorf("mounted: %s", at)
+			}
 		}
-		return nil
+		return err
 	})
+}
+
+// mountPoints returns the mount points of the calling thread by the IDs of their mounts.
+func mountPoints() (map[string]string, error) {
+	text, err := os.ReadFile("/proc/thread-self/mountinfo")
+	all := map[string]string{}
+	for line := range strings.Lines(string(text)) {
+		fields := strings.Fields(line) // see proc_pid_mountinfo(5)
+		all[fields[0]] = fields[4]
+	}
+	return all, err
 }

@@ -77,7 +77,9 @@ func TestPlaneOfAnotherHost(t *testing.T) {
 }
 
 func TestNodesReply(t *testing.T) {
+	defer func(was time.Duration) { answerTime = was }(answerTime)
 	in(t, func() error {
+		answerTime = time.Second
 		rules := "add table inet f; add chain inet f in { type filter hook input priority 0; }; add rule inet f in tcp dport 7947 ip daddr 127.0.0.2 drop"
 		if err := exec.Command("nft", rules).Run(); err != nil {
 			return err

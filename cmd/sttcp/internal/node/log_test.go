@@ -3,23 +3,26 @@ package node
 import (
 	"bufio"
 	"fmt"
-	"os"
+	"io"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
 // TestLogThatNobodyReads checks that a log without a reader does not block, and that a later reader
 // gets all lines that were not dropped, in order.
-func TestLogThatNobodyReads(t *testing.T) {
-	r, to, err := os.Pipe()
-	if err != nil {
-		t.Fatal(err)
-	}
+func TestLogThatNobodyReads(t *testing.T) { synctest.Test(t, testLogThatNobodyReads) }
+
+func testLogThatNobodyReads(t *testing.T) {
+	r, to := io.Pipe()
 	defer r.Close()
 	w := NewLogWriter(to)
-	const lines = 30000 // more than the pipe and maxWaiting can hold
+	const lines = 30000 // more than maxWaiting
 	for i := range lines {
 		fmt.Fprintf(w, "%099d\n", i)
+		if i == 0 {
+			synctest.Wait() // until the writer blocks; if it started later, it would make room after the first drops
+		}
 	}
 	start := time.Now()
 	w.Flush()

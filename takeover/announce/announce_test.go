@@ -262,10 +262,12 @@ func TestRepeatAndStop(t *testing.T) {
 	until(t, "repetitions by ARP", more(lab.VIP4))
 	until(t, "repetitions by NDP", more(lab.VIP6))
 	a.Stop([]vip.Addr{lan4})
-	until(t, "the frame that was on its way", more(lab.VIP6))
 	n := sent(t, seen, lab.VIP4)
-	until(t, "repetitions of the other address", more(lab.VIP6))
-	if after := sent(t, seen, lab.VIP4); after != n {
+	for range 2 {
+		until(t, "repetitions of the other address", more(lab.VIP6))
+	}
+	onItsWay := len(claims(lab.VIP4, mac{})) // the round that is just being sent can follow at any time
+	if after := sent(t, seen, lab.VIP4); after > n+onItsWay {
 		t.Errorf("%d frames after Stop", after-n)
 	}
 }
@@ -310,6 +312,14 @@ func TestLinkComesBack(t *testing.T) {
 		ends.Store(0)
 		repair, err := fail()
 		check(t, err)
+		until(t, "the announcer to notice the failure", func() error {
+			a.mu.Lock()
+			defer a.mu.Unlock()
+			if a.devices["eth0"].up {
+				return errors.New("eth0 counts as up")
+			}
+			return nil
+		})
 		for _, ip := range []netip.Addr{lab.VIP4, lab.VIP6} {
 			learn(t, client, ip, "eth0", address(t, l.Host("g2"), "eth0"))
 		}

@@ -38,7 +38,7 @@ func TestOrders(t *testing.T) {
 	}
 	order := func(a servers.Action, name string, want error) {
 		t.Helper()
-		if _, err := p.Order(t.Context(), a, name, false); !errors.Is(err, want) {
+		if _, err := p.Order(t.Context(), Order{Action: a, Name: name}); !errors.Is(err, want) {
 			t.Errorf("%s %s: %v, want %v", a, name, err, want)
 		}
 	}
@@ -146,12 +146,12 @@ func TestStateful(t *testing.T) {
 	}
 	settle("the first server is active", func() bool { return k.Active(db.ID) == db.Servers[0].ID })
 
-	if _, err := p.Order(t.Context(), servers.DrainServer, "d1", false); !errors.Is(err, servers.ErrUnconfirmed) || !strings.Contains(err.Error(), "will be stale") {
+	if _, err := p.Order(t.Context(), Order{Action: servers.DrainServer, Name: "d1"}); !errors.Is(err, servers.ErrUnconfirmed) || !strings.Contains(err.Error(), "will be stale") {
 		t.Errorf("drain without a confirmation: %v", err)
 	}
 	done := make(chan error)
 	go func() {
-		_, err := p.Order(t.Context(), servers.DrainServer, "d1", true)
+		_, err := p.Order(t.Context(), Order{Action: servers.DrainServer, Name: "d1", Confirmed: true})
 		if state(0) != servers.Stale {
 			t.Errorf("after the order to drain it, the server is %s", state(0))
 		}
@@ -161,14 +161,14 @@ func TestStateful(t *testing.T) {
 	if err := <-done; err != nil || k.servers[db.Servers[0].ID] != datapath.ServerOut {
 		t.Errorf("drain: %v", err)
 	}
-	if _, err := p.Order(t.Context(), servers.ReadyServer, "d1", false); !errors.Is(err, servers.ErrNotReady) {
+	if _, err := p.Order(t.Context(), Order{Action: servers.ReadyServer, Name: "d1"}); !errors.Is(err, servers.ErrNotReady) {
 		t.Errorf("ready without a copy of the data: %v", err)
 	}
-	if _, err := p.Order(t.Context(), servers.FreezeService, "db", false); err != nil || !k.frozen[db.ID] {
+	if _, err := p.Order(t.Context(), Order{Action: servers.FreezeService, Name: "db"}); err != nil || !k.frozen[db.ID] {
 		t.Errorf("freeze: %v", err)
 	}
 	go func() {
-		_, err := p.Order(t.Context(), servers.ReadyServer, "d1", false)
+		_, err := p.Order(t.Context(), Order{Action: servers.ReadyServer, Name: "d1"})
 		done <- err
 	}()
 	settle("the server is back", func() bool { return state(0) == servers.Up })
@@ -264,7 +264,7 @@ func TestNamesOfOneMachine(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, name := range []string{"web/s1", "db/s1", "d1"} {
-		_, err := p.Order(t.Context(), servers.DrainServer, name, false)
+		_, err := p.Order(t.Context(), Order{Action: servers.DrainServer, Name: name})
 		switch {
 		case name == "web/s1" && err != nil, name == "db/s1" && !errors.Is(err, ErrUnknown),
 			name == "d1" && (err == nil || strings.Contains(err.Error(), "s1")):
@@ -274,7 +274,7 @@ func TestNamesOfOneMachine(t *testing.T) {
 	if got := summary(p); !strings.HasPrefix(got, "web/s1 drained") || !strings.Contains(got, "db/d1 up") {
 		t.Error(got)
 	}
-	if _, err := p.Order(t.Context(), servers.ReadyServer, "web/s1", false); err != nil {
+	if _, err := p.Order(t.Context(), Order{Action: servers.ReadyServer, Name: "web/s1"}); err != nil {
 		t.Error(err)
 	}
 	for _, n := range notesOf(p) {

@@ -108,6 +108,8 @@ func (c *Controller) carryOut(g *group, effects []servers.Effect) {
 			c.startCount(g, e)
 		case servers.Close:
 			c.loop.start(func(ctx context.Context) { c.closeWithout(ctx, g, e.Server) })
+		case servers.Join:
+			c.loop.start(func(ctx context.Context) { c.closeWithout(ctx, g, e.Server) })
 		case servers.StateChanged:
 			c.logState(g.services[e.Service], e)
 		case servers.PrimaryChanged:

@@ -74,7 +74,7 @@ func TestOutageNotes(t *testing.T) {
 	}
 	expect(status.NoHealthyServer)
 	for _, name := range []string{"web/s1", "web/s2"} {
-		if _, err := p.Order(t.Context(), servers.MaintServer, name, true); err != nil {
+		if _, err := p.Order(t.Context(), Order{Action: servers.MaintServer, Name: name, Confirmed: true}); err != nil {
 			t.Fatal(err)
 		}
 	}

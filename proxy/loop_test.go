@@ -140,7 +140,7 @@ func TestDetachWritesLastDecisions(t *testing.T) {
 func TestOrderAfterCloseFails(t *testing.T) {
 	p, k := newFake(t, t.TempDir())
 	p.finish(t)
-	_, err := p.Order(t.Context(), servers.MaintServer, "web/s1", true)
+	_, err := p.Order(t.Context(), Order{Action: servers.MaintServer, Name: "web/s1", Confirmed: true})
 	if !errors.Is(err, errClosed) || k.servers[p.services[0].Servers[0].ID] != datapath.ServerUp {
 		t.Errorf("error %v, servers %v", err, k.servers)
 	}

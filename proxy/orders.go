@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,49 +9,126 @@ import (
 	"time"
 
 	"sttcp/proxy/servers"
+	"sttcp/proxy/status"
 )
 
 // ErrUnknown means that the configuration has no service or server with the given name.
 var ErrUnknown = errors.New("not configured")
 
-var errAmbiguous = errors.New("several services have a server with this name")
+var (
+	errAmbiguous = errors.New("several services have a server with this name")
+	errTimeout   = errors.New("timed out")
+)
 
-// Order carries out an operator's command about a service or a server. A server's name can be SERVICE/SERVER.
-// Order returns the consequences of the command, in sentences. If the command needs a confirmation and
-// confirmed is false, it changes nothing, and the error contains the consequences.
-func (c *Controller) Order(ctx context.Context, action servers.Action, name string, confirmed bool) (cost []string, err error) {
-	var g *group
-	command := servers.Command{Action: action, Name: name, Confirmed: confirmed}
+// Order is an operator's command about a service or a server.
+type Order struct {
+	Action    servers.Action
+	Name      string // of the service or the server; a server's name can be SERVICE/SERVER
+	Confirmed bool
+	// Timeout limits how long the order waits for connections to settle, join, move or end. With 0 it is DefaultTimeout,
+	// and the order does not wait for the connections of a service without a session, because they may stay for days.
+	Timeout  time.Duration
+	Progress func(status.Progress) // is called by the goroutine that calls Controller.Order; may be nil
+}
+
+// LongestDefaultTimeout is the highest result of DefaultTimeout.
+const LongestDefaultTimeout = 30 * time.Second
+
+// DefaultTimeout returns the default of Order.Timeout. It is shorter for orders during which clients wait.
+func DefaultTimeout(action servers.Action) time.Duration {
 	if action == servers.FreezeService || action == servers.ThawService {
-		g, command.Target, err = c.findService(name)
+		return 10 * time.Second
+	}
+	return LongestDefaultTimeout
+}
+
+// execution is an order that is being carried out. Its methods run in the caller of Controller.Order.
+type execution struct {
+	c        *Controller
+	order    Order
+	group    *group
+	command  servers.Command
+	deadline time.Time // for waitFor
+	outcome  status.Outcome
+}
+
+// Order carries out an order, and waits until it has reached its aim. If the order needs a confirmation and lacks it,
+// Order changes nothing, and the error contains the consequences. After an error, Outcome.Unfinished says whether the
+// order is in force.
+func (c *Controller) Order(ctx context.Context, o Order) (status.Outcome, error) {
+	e, err := c.newExecution(o)
+	if err != nil {
+		return status.Outcome{}, err
+	}
+	switch o.Action {
+	case servers.FreezeService:
+		err = e.freeze(ctx)
+	case servers.ThawService:
+		err = e.thaw(ctx)
+	case servers.DrainServer:
+		err = e.drain(ctx)
+	case servers.MaintServer:
+		err = e.takeOut(ctx)
+	case servers.ReadyServer:
+		err = e.ready(ctx)
+	case servers.PromoteServer:
+		err = e.bringIn(ctx)
+	}
+	return e.outcome, err
+}
+
+func (c *Controller) newExecution(o Order) (e *execution, err error) {
+	e = &execution{
+		c: c, order: o, command: servers.Command{Action: o.Action, Name: o.Name, Confirmed: o.Confirmed},
+		deadline: time.Now().Add(cmp.Or(o.Timeout, DefaultTimeout(o.Action))),
+	}
+	if o.Action == servers.FreezeService || o.Action == servers.ThawService {
+		e.group, e.command.Target, err = c.findService(o.Name)
 	} else {
-		g, command.Target, err = c.findServer(command)
+		e.group, e.command.Target, err = c.findServer(e.command)
 	}
 	if err != nil {
 		return nil, err
 	}
-	if g.vip.isStandby.Load() {
+	if e.group.vip.isStandby.Load() {
 		return nil, fmt.Errorf("%s %s: another gateway serves virtual IP %s; run the command there (see sttcp status)",
-			action, name, g.vip.name)
+			o.Action, o.Name, e.group.vip.name)
 	}
-	loads := c.loads(g, &tally{})
-	err = c.call(func() (err error) {
-		cost, err = c.command(g, command, loads)
+	return e, nil
+}
+
+// enforce passes the command to the group, and reports its cost.
+func (e *execution) enforce() error {
+	var cost []string
+	loads := e.c.loads(e.group, &tally{})
+	err := e.c.call(func() (err error) {
+		cost, err = e.c.command(e.group, e.command, loads)
 		return err
 	})
 	switch {
 	case errors.Is(err, servers.ErrUnconfirmed):
-		return nil, fmt.Errorf("%w. %s Use --yes to confirm", err, strings.Join(cost, " "))
+		return fmt.Errorf("%w. %s Use --yes to confirm", err, strings.Join(cost, " "))
 	case err != nil:
-		return nil, err
-	case action == servers.FreezeService:
-		return cost, wait(ctx, "until all requests are answered", c.isQuiet(g.services[command.Target]))
-	case action == servers.DrainServer || action == servers.MaintServer:
-		return cost, wait(ctx, "until another server has replaced "+name, c.inLoop(func() bool { return !g.state.Deciding() }))
-	case action == servers.ReadyServer || action == servers.PromoteServer:
-		return cost, wait(ctx, "until "+name+" is in sync", c.inLoop(func() bool { return !g.isStale(command) }))
+		return err
 	}
-	return cost, nil
+	e.outcome.Cost = cost
+	e.report(status.Progress{Cost: cost})
+	return nil
+}
+
+func (e *execution) report(p status.Progress) {
+	if e.order.Progress != nil {
+		e.order.Progress(p)
+	}
+}
+
+// unfinished marks the order as unfinished if err is not nil, and returns err with this fact.
+func (e *execution) unfinished(err error) error {
+	if err == nil {
+		return nil
+	}
+	e.outcome.Unfinished = true
+	return fmt.Errorf("the command is in force; %w", err)
 }
 
 // command passes a command to a group, unless it needs a confirmation, and returns its cost. It runs in the loop.
@@ -66,17 +144,51 @@ func (c *Controller) command(g *group, command servers.Command, loads [][]server
 	return cost, err
 }
 
-// orderTimeout limits how long a command waits for connections.
-const orderTimeout = 20 * time.Second
+// stepTimeout limits a wait for something that does not depend on clients, such as a decision.
+const stepTimeout = 20 * time.Second
 
-// wait waits until done returns true, at most for orderTimeout. `what` describes this condition for the error.
+// wait waits until done returns true, at most for stepTimeout. `what` describes this condition for the error.
 func wait(ctx context.Context, what string, done func() bool) error {
-	ctx, cancel := context.WithTimeout(ctx, orderTimeout)
+	ctx, cancel := context.WithTimeoutCause(ctx, stepTimeout, errTimeout)
 	defer cancel()
-	if err := poll(ctx, done); err != nil {
-		return fmt.Errorf("the command is in force; wait %s: %w", what, err)
+	if poll(ctx, done) != nil {
+		return fmt.Errorf("wait %s: %w", what, context.Cause(ctx))
 	}
 	return nil
+}
+
+// progressEvery is the minimum time between two reports of progress.
+const progressEvery = time.Second
+
+// waitFor waits until `pending` returns no connections, at most until the order's deadline, and reports the progress.
+// `what` describes this condition. It returns the last result of `pending`. After the deadline, the error wraps errTimeout.
+func (e *execution) waitFor(ctx context.Context, what string, pending func() (status.Remainder, error)) (status.Remainder, error) {
+	ctx, cancel := context.WithDeadlineCause(ctx, e.deadline, errTimeout)
+	defer cancel()
+	var reportedAt time.Time
+	for reported := 0; ; {
+		began := time.Now()
+		rest, err := pending()
+		switch {
+		case err != nil:
+			return rest, fmt.Errorf("wait %s: %w", what, err)
+		case e.group.vip.isStandby.Load(): // its connections are no longer listed here
+			return rest, fmt.Errorf("wait %s: another gateway has taken over virtual IP %s; repeat the command there", what, e.group.vip.name)
+		case rest.Count() == 0:
+			return rest, nil
+		case rest.Count() != reported && time.Since(reportedAt) >= progressEvery:
+			reported, reportedAt = rest.Count(), time.Now()
+			e.report(status.Progress{Waiting: fmt.Sprintf("%s: %d to go", what, reported)})
+		}
+		if !sleep(ctx, max(pollEvery, 2*time.Since(began))) { // a walk through many connections must leave time for other work
+			return rest, fmt.Errorf("wait %s: %w", what, context.Cause(ctx))
+		}
+	}
+}
+
+// conclude sets the summary of the outcome, and the connections that it lists.
+func (e *execution) conclude(rest status.Remainder, format string, args ...any) {
+	e.outcome.Remaining, e.outcome.Summary = rest.List(), fmt.Sprintf(format, args...)
 }
 
 // inLoop returns a function that has the loop check a condition. After Close the condition counts as false.

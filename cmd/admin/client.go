@@ -20,7 +20,7 @@ import (
 // ErrToken means that the token of a request is missing or wrong.
 var ErrToken = errors.New("the token is missing or wrong")
 
-// timeout is the maximum duration of a request. An order may wait for connections to end.
+// timeout is the maximum duration of a request. An order gets it in addition to its own timeout.
 const timeout = 30 * time.Second
 
 // Client accesses the admin interface of a node. Its methods may be called concurrently. They return ErrToken if the node
@@ -41,7 +41,7 @@ func Dial(addr, token string) *Client {
 	}
 	var d net.Dialer
 	connect := func(ctx context.Context, _, _ string) (net.Conn, error) { return d.DialContext(ctx, network, addr) }
-	return &Client{addr: addr, token: token, http: http.Client{Timeout: timeout, Transport: &http.Transport{DialContext: connect}}}
+	return &Client{addr: addr, token: token, http: http.Client{Transport: &http.Transport{DialContext: connect}}}
 }
 
 // Close closes idle connections.
@@ -49,34 +49,47 @@ func (c *Client) Close() { c.http.CloseIdleConnections() }
 
 // call sends in as JSON and decodes the answer.
 func call[Out any](ctx context.Context, c *Client, name string, in any) (out Out, err error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	body, err := c.send(ctx, name, "application/json", in)
+	if err != nil {
+		return out, err
+	}
+	defer body.Close()
+	if err := json.NewDecoder(body).Decode(&out); err != nil {
+		return out, fmt.Errorf("read answer of %s: %w", c.addr, err)
+	}
+	return out, nil
+}
+
+// send sends in as JSON and returns the body of a successful answer, which the caller must close. accept is its media type.
+func (c *Client) send(ctx context.Context, name, accept string, in any) (io.ReadCloser, error) {
 	body, err := json.Marshal(in)
 	if err != nil {
-		return out, fmt.Errorf("send request to %s: %w", c.addr, err)
+		return nil, fmt.Errorf("send request to %s: %w", c.addr, err)
 	}
 	r, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://node/v1/"+name, bytes.NewReader(body))
 	if err != nil {
-		return out, fmt.Errorf("send request to %s: %w", c.addr, err)
+		return nil, fmt.Errorf("send request to %s: %w", c.addr, err)
 	}
 	r.Header.Set("Authorization", "Bearer "+c.token)
+	r.Header.Set("Accept", accept)
 	answer, err := c.http.Do(r)
 	if err != nil {
-		return out, fmt.Errorf("ask %s: %w", c.addr, errors.Unwrap(err)) // without the URL, whose host name is meaningless
+		return nil, fmt.Errorf("ask %s: %w", c.addr, errors.Unwrap(err)) // without the URL, whose host name is meaningless
+	}
+	if answer.StatusCode == http.StatusOK {
+		return answer.Body, nil
 	}
 	defer answer.Body.Close()
 	text, err := io.ReadAll(answer.Body)
 	switch {
 	case err != nil:
+		return nil, fmt.Errorf("read answer of %s: %w", c.addr, err)
 	case answer.StatusCode == http.StatusUnauthorized:
-		return out, ErrToken
-	case answer.StatusCode != http.StatusOK:
-		return out, errors.New(strings.TrimSpace(string(text)))
-	default:
-		err = json.Unmarshal(text, &out)
+		return nil, ErrToken
 	}
-	if err != nil {
-		return out, fmt.Errorf("read answer of %s: %w", c.addr, err)
-	}
-	return out, nil
+	return nil, errors.New(strings.TrimSpace(string(text)))
 }
 
 // Status returns the status of the node.
@@ -103,11 +116,6 @@ func (c *Client) Events(ctx context.Context, m events.Mark) (events.Page, error)
 // Kill resets connections and returns their number.
 func (c *Client) Kill(ctx context.Context, o KillOrder) (int, error) {
 	return call[int](ctx, c, "kill", o)
-}
-
-// Order sends an order about a server or a service, and returns its result.
-func (c *Client) Order(ctx context.Context, o Order) (Ordered, error) {
-	return call[Ordered](ctx, c, "order", o)
 }
 
 // Switchover hands a virtual IP over and returns its new status.

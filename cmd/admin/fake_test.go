@@ -97,7 +97,12 @@ func (f *fake) Kill(_ context.Context, ids []uint64) error {
 	return nil
 }
 
-func (f *fake) Order(_ context.Context, op servers.Action, name string, confirmed bool) ([]string, error) {
+func (f *fake) Order(_ context.Context, o proxy.Order) (status.Outcome, error) {
+	cost, err := f.order(o.Action, o.Name, o.Confirmed)
+	return status.Outcome{Cost: cost}, err
+}
+
+func (f *fake) order(op servers.Action, name string, confirmed bool) ([]string, error) {
 	switch op {
 	case servers.FreezeService, servers.ThawService:
 		return nil, f.freeze(name, op == servers.FreezeService)

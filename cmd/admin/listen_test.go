@@ -121,7 +121,7 @@ func TestTCPNeedsToken(t *testing.T) {
 	for token, want := range map[string]error{"secret": nil, "": ErrToken, "secre": ErrToken, "secrets": ErrToken, "SECRET": ErrToken} {
 		c := dial(t, s.addr.String(), token)
 		_, errStatus := c.Status(context.Background())
-		_, errOrder := c.Order(context.Background(), Order{Name: "web", Op: servers.ThawService})
+		_, errOrder := c.Order(context.Background(), Order{Name: "web", Op: servers.ThawService}, nil)
 		if errStatus != want || errOrder != want {
 			t.Errorf("token %q: %v, %v", token, errStatus, errOrder)
 		}

@@ -206,9 +206,9 @@ func TestConcurrentClients(t *testing.T) {
 
 func oneRound(c *Client, server string) error {
 	ctx := context.Background()
-	_, err1 := c.Order(ctx, Order{Name: server, Op: servers.MaintServer})
+	_, err1 := c.Order(ctx, Order{Name: server, Op: servers.MaintServer}, nil)
 	_, err2 := c.Status(ctx)
-	_, err3 := c.Order(ctx, Order{Name: "web", Op: servers.FreezeService})
+	_, err3 := c.Order(ctx, Order{Name: "web", Op: servers.FreezeService}, nil)
 	return errors.Join(err1, err2, err3)
 }
 

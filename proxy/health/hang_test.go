@@ -9,6 +9,7 @@ import (
 	"sttcp/configs"
 	"sttcp/proxy/catalog"
 	"sttcp/proxy/datapath"
+	"sttcp/proxy/servers"
 )
 
 // TestHungServer checks that a server is down although it accepts connections, if several connections in a row
@@ -44,5 +45,20 @@ func testHungServer(t *testing.T) {
 	time.Sleep(hungFor)
 	if down() || m.whyDown(Result{Server: 1, Err: errors.New("refused")}) == "" {
 		t.Error("the server is not tried again, or a failed check does not count")
+	}
+}
+
+// TestConfirmed checks that only a new check that agrees with a server's state confirms it.
+func TestConfirmed(t *testing.T) {
+	cfg := &configs.Service{Ports: []configs.PortRange{{First: 80, Last: 80}}}
+	m := NewMonitor(&catalog.Service{Config: cfg, Servers: []catalog.Server{{ID: 7}}}, Gateway{Report: func(servers.Event) {}})
+	since := time.Now()
+	for _, r := range []Result{{Began: since.Add(-time.Second), Decided: true}, {Began: since, Err: errors.New("refused")}} {
+		if m.report(r); m.IsConfirmed(0, since) {
+			t.Errorf("%+v confirms the state", r)
+		}
+	}
+	if m.report(Result{Began: since, Decided: true}); !m.IsConfirmed(0, since) {
+		t.Error("the state is not confirmed")
 	}
 }

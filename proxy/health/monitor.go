@@ -43,6 +43,8 @@ type Monitor struct {
 type serverState struct {
 	isDown atomic.Bool
 	hang   hang
+	// confirmed is the beginning of the last check whose result agreed with the server's state, or nil.
+	confirmed atomic.Pointer[time.Time]
 }
 
 // NewMonitor returns the monitor of a service. All servers count as up until Run finds them down.
@@ -84,6 +86,13 @@ func (m *Monitor) CheckNow(server int) { m.checker.CheckNow(server) }
 // IsDown reports whether this gateway's checks find a server down.
 func (m *Monitor) IsDown(server int) bool { return m.states[server].isDown.Load() }
 
+// IsConfirmed reports whether a check that began after a time has agreed with the server's state, and Report has got
+// this state. It is false while a server is on its way up or down, which takes several checks.
+func (m *Monitor) IsConfirmed(server int, since time.Time) bool {
+	confirmed := m.states[server].confirmed.Load()
+	return confirmed != nil && !confirmed.Before(since)
+}
+
 // report turns the result of a check into events.
 func (m *Monitor) report(r Result) {
 	if m.service.Config.Stateful {
@@ -101,6 +110,7 @@ func (m *Monitor) report(r Result) {
 	m.gateway.Report(servers.Health{
 		Service: m.service.Index, Server: r.Server, Up: !isDown, Reason: reason, Hangs: isDown && r.Err == nil,
 	})
+	m.states[r.Server].confirmed.Store(&r.Began)
 }
 
 // whyDown returns why a server counts as down after a health check, or "" if it is up.

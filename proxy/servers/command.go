@@ -79,7 +79,7 @@ func (g *Group) carryOut(p plan, c Command) {
 	i := c.Target
 	switch p {
 	case planOrder:
-		if g.concernsData(c) {
+		if g.ConcernsData(c) {
 			g.changeNow(func(d *Decisions) { d.Servers[i].Order = Order(c.Action) })
 			return
 		}
@@ -95,7 +95,7 @@ func (g *Group) carryOut(p plan, c Command) {
 	case planReturn:
 		g.joining = i
 		g.changeNow(func(d *Decisions) { d.Servers[i].Missed, d.Servers[i].Services = nil, g.inSync(i).Services })
-		g.emit(Close{i})
+		g.emit(Join{i})
 	case planPromote:
 		g.promote(i)
 	case planFreeze:
@@ -119,8 +119,8 @@ func (c Command) Names(service, server string) bool {
 	return c.Name == server || c.Name == service+"/"+server
 }
 
-// concernsData reports whether a command about a server concerns a stateful service.
-func (g *Group) concernsData(c Command) bool {
+// ConcernsData reports whether a command about a server concerns a stateful service.
+func (g *Group) ConcernsData(c Command) bool {
 	return slices.ContainsFunc(g.cfg.Services, func(s Service) bool { return s.Stateful && c.Names(s.Name, s.Servers[c.Target]) })
 }
 
@@ -128,12 +128,15 @@ func (g *Group) concernsData(c Command) bool {
 func (g *Group) concerned(c Command) iter.Seq[int] {
 	return func(yield func(int) bool) {
 		for v, s := range g.cfg.Services {
-			if (g.concernsData(c) || c.Names(s.Name, s.Servers[c.Target])) && !yield(v) {
+			if (g.ConcernsData(c) || c.Names(s.Name, s.Servers[c.Target])) && !yield(v) {
 				return
 			}
 		}
 	}
 }
+
+// Concerned returns the index of each service that a command about a server concerns.
+func (g *Group) Concerned(c Command) []int { return slices.Collect(g.concerned(c)) }
 
 // order returns the operator's order about server i for service v.
 func (g *Group) order(v, i int) Order {
@@ -171,7 +174,7 @@ func (g *Group) plan(c Command) (plan, error) {
 		return g.planReady(c)
 	case c.Action == PromoteServer:
 		return g.planPromote(c)
-	case !g.concernsData(c) || g.stale(c.Target):
+	case !g.ConcernsData(c) || g.stale(c.Target):
 		return planOrder, nil
 	case !g.replaceable(c.Target):
 		return 0, fmt.Errorf("%s %s: %w", c.Action, c.Name, ErrLastServer)
@@ -191,7 +194,7 @@ func (g *Group) replaceable(i int) bool {
 func (g *Group) planReady(c Command) (plan, error) {
 	r := &g.decided.Servers[c.Target]
 	switch {
-	case !g.concernsData(c):
+	case !g.ConcernsData(c):
 		return planClear, nil
 	case r.Stale == nil && r.Missed != nil:
 		return 0, fmt.Errorf("ready %s: %w: it lacks data (%s); sttcp server promote %[1]s makes it primary with the data "+
@@ -210,6 +213,15 @@ func (g *Group) planReady(c Command) (plan, error) {
 	}
 	return planReturn, nil
 }
+
+// WouldReturn reports whether a command would now begin the return of a stale server.
+func (g *Group) WouldReturn(c Command) bool {
+	p, err := g.plan(c)
+	return err == nil && p == planReturn
+}
+
+// Returning returns the stale server that is returning, or None. The plane already opens legs at it.
+func (g *Group) Returning() int { return g.joining }
 
 // toFreeze returns the commands that an operator must use to freeze the remaining stateful services.
 func (g *Group) toFreeze() string {
@@ -242,6 +254,9 @@ func (g *Group) Cost(c Command, loads [][]Load) ([]string, error) {
 	}
 	switch p {
 	case planThaw:
+		if !g.cfg.Services[c.Target].Stateful {
+			return nil, nil
+		}
 		return []string{"Data that was copied during the freeze will be out of date. Use sttcp server ready instead, " +
 			"which ends the freeze."}, nil
 	case planFreeze:
@@ -266,12 +281,7 @@ func (g *Group) Cost(c Command, loads [][]Load) ([]string, error) {
 			fmt.Sprintf("All other servers will be stale. %d connections are closed.", data.Without),
 		}, nil
 	case planReturn:
-		return []string{
-			fmt.Sprintf("The data must have been copied to %s after %s, when the freeze began.",
-				name, g.frozenSince().Format(time.TimeOnly)),
-			fmt.Sprintf("%d connections that do not include %s will be closed as soon as they are idle. The freeze ends.",
-				data.Without, name),
-		}, nil
+		return g.returnCost(c, loads), nil
 	case planTrust:
 		return []string{
 			fmt.Sprintf("Server %s may become primary, although its answers differed (%s).",
@@ -284,6 +294,23 @@ func (g *Group) Cost(c Command, loads [][]Load) ([]string, error) {
 	return nil, nil
 }
 
+// returnCost returns the consequences of a stale server's return.
+func (g *Group) returnCost(c Command, loads [][]Load) []string {
+	cost := []string{fmt.Sprintf("The data must have been copied to %s after %s, when the freeze began.",
+		c.Name, g.frozenSince().Format(time.TimeOnly))}
+	for v := range g.statefulServices() {
+		s, without := &g.cfg.Services[v], loads[v][c.Target].Without
+		if s.HasSession {
+			cost = append(cost, fmt.Sprintf("Service %s: %d connections do not include %s. It joins them; those that it cannot join "+
+				"are closed.", s.Name, without, c.Name))
+		} else {
+			cost = append(cost, fmt.Sprintf("Service %s has no session: %d connections that do not include %s will be closed "+
+				"as soon as they are idle.", s.Name, without, c.Name))
+		}
+	}
+	return append(cost, "The freeze ends.")
+}
+
 // statelessCost returns the consequences of drain or maint for each stateless service that it concerns.
 func (g *Group) statelessCost(c Command, loads [][]Load) (cost []string) {
 	for v := range g.concerned(c) {
@@ -292,6 +319,9 @@ func (g *Group) statelessCost(c Command, loads [][]Load) (cost []string) {
 		switch {
 		case s.Stateful:
 			continue
+		case c.Action == DrainServer && s.HasSession:
+			cost = append(cost, fmt.Sprintf("Service %s: %s gets no new connections; %d open ones leave it if they can.",
+				s.Name, s.Servers[c.Target], l.Legs))
 		case c.Action == DrainServer:
 			cost = append(cost, fmt.Sprintf("Service %s: %s gets no new connections; %d continue until they end.",
 				s.Name, s.Servers[c.Target], l.Legs))
@@ -309,7 +339,7 @@ func (g *Group) statelessCost(c Command, loads [][]Load) (cost []string) {
 // Closes reports whether a command is a maint that would close connections.
 func (g *Group) Closes(c Command, loads [][]Load) bool {
 	dependsOnTarget := func(service int) bool { return loads[service][c.Target].Only > 0 }
-	return c.Action == MaintServer && slices.ContainsFunc(slices.Collect(g.concerned(c)), dependsOnTarget)
+	return c.Action == MaintServer && slices.ContainsFunc(g.Concerned(c), dependsOnTarget)
 }
 
 // whyLacksData returns the reason why server i may lack data.

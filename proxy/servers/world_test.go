@@ -47,7 +47,8 @@ type world struct {
 	checks  []Check
 	counts  []Count
 	writes  []Decisions
-	closing int
+	closing int  // connections without this server are being closed, or None
+	mayJoin bool // the server joins them instead if it can
 
 	forced   bool   // an operator has promoted a server
 	trusted  uint64 // number of the version in which an operator has last cleared a doubt
@@ -593,7 +594,9 @@ func (w *world) do(e Effect) {
 	case LossAccepted:
 		w.hosts[e.Server].lost = false
 	case Close:
-		w.closing = e.Server
+		w.closing, w.mayJoin = e.Server, false
+	case Join:
+		w.closing, w.mayJoin = e.Server, true
 	}
 }
 
@@ -746,11 +749,30 @@ func (w *world) closeIdle() bool {
 	}
 	for c := range w.clients {
 		if k := &w.clients[c]; k.open && !k.legs[w.closing].on {
-			w.end(c)
+			if !w.join(c, w.closing) {
+				w.end(c)
+			}
 			return true
 		}
 	}
 	w.closing = None
+	return true
+}
+
+// join gives a connection that is at a boundary a leg at a returning server. The last client can never join.
+func (w *world) join(c, s int) bool {
+	k := &w.clients[c]
+	isAtBoundary := !k.waiting || k.answered
+	isReturning := w.mayJoin && w.group != nil && w.group.Returning() == s
+	if c == len(w.clients)-1 || !isAtBoundary || !isReturning || !w.reaches(s) || w.hosts[s].hung {
+		return false
+	}
+	if !w.frozen[k.service] {
+		w.fail("s%d joins a connection of a service that is not frozen", s+1)
+	}
+	k.legs[s] = leg{on: true, got: true, done: true}
+	w.seen["joined"]++
+	w.logf("s%d joins client %d", s+1, c)
 	return true
 }
 

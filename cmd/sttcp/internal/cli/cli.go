@@ -1,7 +1,8 @@
 // Package cli implements the command line of sttcp.
 //
 // A command prints its result to standard output, and an error to standard error as one line `sttcp: ...`
-// (`check`: a line for each error). The exit status is 0 for success, 1 for a failure, and 2 for wrong usage.
+// (`check`: a line for each error). The exit status is 0 for success, 1 for a failure, 2 for wrong usage, and 3 for
+// an order that is in force, but has waited in vain.
 //
 // Commands connect to a running node at its admin socket. --socket names this socket, or -c the
 // configuration of the node.
@@ -49,6 +50,9 @@ type usageError string
 
 func (e usageError) Error() string { return string(e) }
 
+// unfinishedError is the error of an order that is in force, but has waited in vain.
+type unfinishedError struct{ error }
+
 // errPrinted means that the reasons have already been printed.
 var errPrinted = errors.New("failed")
 
@@ -60,8 +64,11 @@ func (a *app) status(err error) int {
 	if !errors.Is(err, errPrinted) { // joined errors have several lines
 		fmt.Fprintf(a.err, "sttcp: %s\n", strings.ReplaceAll(err.Error(), "\n", "; "))
 	}
-	if errors.As(err, new(usageError)) {
+	switch {
+	case errors.As(err, new(usageError)):
 		return 2
+	case errors.As(err, new(unfinishedError)):
+		return 3
 	}
 	return 1
 }

@@ -4,14 +4,19 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
+	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
 	"sttcp/cmd/admin"
 	"sttcp/configs"
+	"sttcp/proxy"
 	"sttcp/proxy/servers"
+	"sttcp/proxy/status"
 )
 
 // onNode adds the flags that select a node, and makes the command run f with a client of this node.
@@ -63,44 +68,98 @@ func explain(err error) error {
 	return err
 }
 
+const (
+	aboutNames = "\nNAME is the name of a server in all services, or SERVICE/SERVER for one service."
+	aboutDrain = `
+The command waits until no connection needs the server, and lists those that still do. For a service
+without a session it waits only with --timeout.`
+	aboutReady = `
+The command waits until every open connection that can join has a leg at the server, and lists the
+others. Those of a stateful service are closed.`
+	aboutFreeze = `
+With a session, each connection first finishes its request or transaction. If some do not within the
+timeout, all continue, and the command lists them and fails. With --yes it then freezes nevertheless.`
+	aboutThaw = `
+With a session and one leg, the connections first move to a server that passes its health check.`
+	aboutExit = `
+The exit status is 0 if the order is done, 1 if it was refused or has failed, and 3 if it is in force,
+but what it waited for has not happened.`
+)
+
 func (a *app) serverCmd() *cobra.Command {
-	const long = "\nNAME is the name of a server in all services, or SERVICE/SERVER for one service."
 	return group("server", "Give orders about a server",
-		a.orderCmd(servers.DrainServer, "Send no new connections to a server (a stateful server becomes stale)", long),
-		a.orderCmd(servers.MaintServer, "Take a server out at once; connections that no other server can continue are closed", long),
-		a.orderCmd(servers.ReadyServer, "Use a server again; for a stale one, first freeze the service and copy the data", long),
-		a.orderCmd(servers.PromoteServer, "Make a server primary although it lacks data, if no other one can be", long))
+		a.orderCmd(servers.DrainServer, "Send no new connections to a server (a stateful server becomes stale)", aboutNames+aboutDrain),
+		a.orderCmd(servers.MaintServer, "Take a server out at once; connections that no other server can continue are closed", aboutNames),
+		a.orderCmd(servers.ReadyServer, "Use a server again; for a stale one, first freeze the service and copy the data",
+			aboutNames+aboutReady),
+		a.orderCmd(servers.PromoteServer, "Make a server primary although it lacks data, if no other one can be", aboutNames))
 }
 
 func (a *app) serviceCmd() *cobra.Command {
 	return group("service", "Give orders about a service",
-		a.orderCmd(servers.FreezeService, "Stop forwarding new data of a service's clients; connections stay open", ""),
-		a.orderCmd(servers.ThawService, "Continue after a freeze", ""))
+		a.orderCmd(servers.FreezeService, "Stop forwarding new data of a service's clients; connections stay open", aboutFreeze),
+		a.orderCmd(servers.ThawService, "Continue after a freeze", aboutThaw))
 }
 
-// orderCmd returns a command that carries out an order and prints its cost and the servers' new state.
+// orderCmd returns a command that carries out an order, and prints its progress and its result.
 func (a *app) orderCmd(op servers.Action, short, long string) *cobra.Command {
-	cmd := &cobra.Command{Use: string(op) + " NAME", Short: short, Args: exactly("NAME"), Long: short + "." + long}
+	cmd := &cobra.Command{Use: string(op) + " NAME", Short: short, Args: exactly("NAME"), Long: short + "." + long + aboutExit}
 	yes := cmd.Flags().Bool("yes", false, "carry out an order that closes connections, makes a server stale or may lose data")
+	timeout := cmd.Flags().Duration("timeout", 0, fmt.Sprintf("wait at most this `DURATION` (default %v)", proxy.DefaultTimeout(op)))
 	return onNode(cmd, func(ctx context.Context, c *admin.Client, args []string) error {
-		done, err := c.Order(ctx, admin.Order{Name: args[0], Op: op, Confirmed: *yes})
-		if err != nil {
+		if cmd.Flags().Changed("timeout") && *timeout < time.Millisecond {
+			return usagef(cmd, "--timeout must be at least 1ms")
+		}
+		order := admin.Order{Name: args[0], Op: op, Confirmed: *yes, TimeoutMS: timeout.Milliseconds()}
+		hasPrintedCost := false
+		done, err := c.Order(ctx, order, func(p status.Progress) {
+			hasPrintedCost = hasPrintedCost || len(p.Cost) > 0
+			printProgress(a.out, p)
+		})
+		if !hasPrintedCost { // a node of an older version sends no progress
+			printProgress(a.out, status.Progress{Cost: done.Cost})
+		}
+		printOrdered(a.out, done)
+		switch {
+		case err != nil && done.Unfinished:
+			return unfinishedError{err}
+		case err != nil:
 			return err
-		}
-		for _, line := range done.Cost {
-			fmt.Fprintln(a.out, line)
-		}
-		for _, s := range done.Servers {
-			fmt.Fprintf(a.out, "server %s of service %s is %s\n", s.Name, s.Service, s.State)
-		}
-		switch op {
-		case servers.FreezeService:
+		case op == servers.FreezeService:
 			fmt.Fprintf(a.out, "service %s is frozen: its clients wait until sttcp service thaw\n", args[0])
-		case servers.ThawService:
+		case op == servers.ThawService:
 			fmt.Fprintf(a.out, "service %s continues\n", args[0])
 		}
 		return nil
 	})
+}
+
+func printProgress(w io.Writer, p status.Progress) {
+	for _, line := range p.Cost {
+		fmt.Fprintln(w, line)
+	}
+	if p.Waiting != "" {
+		fmt.Fprintln(w, "waiting", p.Waiting)
+	}
+}
+
+// printOrdered prints the servers' new state, whether it is safe to go on, and the connections that remain.
+func printOrdered(w io.Writer, done admin.Ordered) {
+	for _, s := range done.Servers {
+		fmt.Fprintf(w, "server %s of service %s is %s\n", s.Name, s.Service, s.State)
+	}
+	if done.Summary != "" {
+		fmt.Fprintln(w, done.Summary)
+	}
+	var rows [][]any
+	for _, r := range done.Remaining {
+		clients := strings.Join(r.Clients, ",")
+		if r.Connections > len(r.Clients) {
+			clients += ",..."
+		}
+		rows = append(rows, []any{r.Service, r.Connections, clients, r.Reason})
+	}
+	table(w, "SERVICE|CONNECTIONS|CLIENTS|REASON", rows)
 }
 
 func (a *app) switchoverCmd() *cobra.Command {

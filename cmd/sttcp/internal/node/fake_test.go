@@ -20,8 +20,8 @@ import (
 
 	"sttcp/cmd/admin/events"
 	"sttcp/configs"
+	"sttcp/proxy"
 	"sttcp/proxy/datapath"
-	"sttcp/proxy/servers"
 	"sttcp/proxy/status"
 	"sttcp/takeover/vip"
 )
@@ -158,8 +158,8 @@ func (p *fakeProxy) Findings() []status.Finding {
 	return []status.Finding{{Kind: status.Unprotected, Service: "web", Text: "service web would not survive"}}
 }
 
-func (p *fakeProxy) Order(context.Context, servers.Action, string, bool) ([]string, error) {
-	return nil, nil
+func (p *fakeProxy) Order(context.Context, proxy.Order) (status.Outcome, error) {
+	return status.Outcome{}, nil
 }
 
 func (p *fakeProxy) Kill(context.Context, []uint64) error { return nil }

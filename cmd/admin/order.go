@@ -1,0 +1,110 @@
+package admin
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"slices"
+	"time"
+
+	"sttcp/proxy"
+	"sttcp/proxy/servers"
+	"sttcp/proxy/status"
+)
+
+// streamType is the media type of an answer with several lines of JSON. A client that accepts it gets the progress of an
+// order, and then the result with the error, if any. Other clients get the result or the error alone, as for any request.
+const streamType = "application/x-ndjson"
+
+// orderLine is a line of such an answer. The last line has no Progress.
+type orderLine struct {
+	Progress *status.Progress `json:"progress,omitempty"`
+	Ordered
+	Error string `json:"error,omitempty"`
+}
+
+// serveOrder handles /v1/order.
+func (s *Server) serveOrder(w http.ResponseWriter, r *http.Request) {
+	if r.Header.Get("Accept") != streamType {
+		handler(func(ctx context.Context, o Order) (Ordered, error) { return s.order(ctx, o, nil) })(w, r)
+		return
+	}
+	o, err := decode[Order](w, r)
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusConflict)
+		return
+	}
+	w.Header().Set("Content-Type", streamType)
+	send := func(line orderLine) { // a client that does not read must not delay the order, for which other clients may wait
+		answer := http.NewResponseController(w)
+		_ = answer.SetWriteDeadline(time.Now().Add(5 * time.Second))
+		_ = json.NewEncoder(w).Encode(line) // an error means that the client has disconnected, which ends the request's context
+		_ = answer.Flush()
+	}
+	var last orderLine
+	last.Ordered, err = s.order(r.Context(), o, func(p status.Progress) { send(orderLine{Progress: &p}) })
+	if err != nil {
+		last.Error = err.Error()
+	}
+	send(last)
+}
+
+// errClosing is the reason why orders stop waiting when the server closes.
+var errClosing = errors.New("the gateway's process is ending; repeat the command")
+
+// order carries out a command about a server or a service, and returns the servers that it names or has changed.
+func (s *Server) order(ctx context.Context, o Order, progress func(status.Progress)) (out Ordered, err error) {
+	if !slices.Contains(servers.Actions, o.Op) {
+		return out, fmt.Errorf("op %q is not one of %v", o.Op, servers.Actions)
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	defer context.AfterFunc(s.closing, func() { cancel(errClosing) })()
+	before := s.backend.Servers()
+	out.Outcome, err = s.backend.Order(ctx, proxy.Order{
+		Action: o.Op, Name: o.Name, Confirmed: o.Confirmed, Timeout: o.timeout(), Progress: progress,
+	})
+	if err != nil && !out.Unfinished {
+		return out, err
+	}
+	s.o.Log.Info("order carried out", "name", o.Name, "op", o.Op)
+	for i, x := range s.backend.Servers() {
+		if o.Name == x.Name || o.Name == x.Service+"/"+x.Name || x.State != before[i].State {
+			out.Servers = append(out.Servers, x)
+		}
+	}
+	return out, err
+}
+
+func (o Order) timeout() time.Duration { return time.Duration(max(0, o.TimeoutMS)) * time.Millisecond }
+
+// Order sends an order about a server or a service, and returns its result, also beside an error of the order. Meanwhile
+// it calls progress, which may be nil.
+func (c *Client) Order(ctx context.Context, o Order, progress func(status.Progress)) (Ordered, error) {
+	ctx, cancel := context.WithTimeout(ctx, max(o.timeout(), proxy.LongestDefaultTimeout)+timeout)
+	defer cancel()
+	body, err := c.send(ctx, "order", streamType, o)
+	if err != nil {
+		return Ordered{}, err
+	}
+	defer body.Close()
+	for lines := json.NewDecoder(body); ; {
+		var line orderLine
+		err := lines.Decode(&line)
+		switch {
+		case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
+			return Ordered{}, fmt.Errorf("the node at %s has ended before it answered; sttcp status shows whether the order is in force", c.addr)
+		case err != nil:
+			return Ordered{}, fmt.Errorf("read answer of %s: %w", c.addr, err)
+		case line.Error != "":
+			return line.Ordered, errors.New(line.Error)
+		case line.Progress == nil:
+			return line.Ordered, nil
+		case progress != nil:
+			progress(*line.Progress)
+		}
+	}
+}

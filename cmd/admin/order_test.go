@@ -1,0 +1,54 @@
+package admin
+
+import (
+	"context"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"sttcp/proxy"
+	"sttcp/proxy/servers"
+	"sttcp/proxy/status"
+)
+
+// waiting is a node whose orders report their timeout as progress, and then wait until their context ends.
+type waiting struct {
+	*fake
+	ended chan struct{}
+}
+
+func (w waiting) Order(ctx context.Context, o proxy.Order) (status.Outcome, error) {
+	defer close(w.ended)
+	o.Progress(status.Progress{Waiting: o.Timeout.String()})
+	<-ctx.Done()
+	return status.Outcome{Unfinished: true}, context.Cause(ctx)
+}
+
+var longDrain = Order{Name: "s1", Op: servers.DrainServer, TimeoutMS: time.Hour.Milliseconds()}
+
+// TestOrderStopsWaitingWithItsClient also shows that progress arrives while the order runs.
+func TestOrderStopsWaitingWithItsClient(t *testing.T) {
+	node := waiting{newFake(), make(chan struct{})}
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	got := ""
+	_, err := dial(t, serveUnix(t, node), "").Order(ctx, longDrain, func(p status.Progress) { got = p.Waiting; cancel() })
+	if err == nil || got != "1h0m0s" {
+		t.Errorf("progress %q, error %v", got, err)
+	}
+	<-node.ended
+}
+
+// TestOrderDoesNotDelayClose checks that a waiting order ends with an answer when the node reloads.
+func TestOrderDoesNotDelayClose(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "admin.sock")
+	s := serve(t, waiting{newFake(), make(chan struct{})}, Options{Network: "unix", Address: path})
+	done, err := dial(t, path, "").Order(t.Context(), longDrain, func(status.Progress) {
+		if err := s.Close(t.Context()); err != nil {
+			t.Error(err)
+		}
+	})
+	if err == nil || err.Error() != errClosing.Error() || !done.Unfinished || len(done.Servers) != 1 {
+		t.Errorf("%+v, %v", done, err)
+	}
+}

@@ -1,0 +1,122 @@
+// Package codec turns the state of a framer into bytes and back. One function lists the fields for both directions, so
+// the two cannot disagree.
+package codec
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+)
+
+// maxInt limits what Int reads, so that sums of such numbers cannot overflow.
+const maxInt = 1 << 60
+
+// Codec either writes the variables that it is given, or reads into them. After malformed input it reads only zeros.
+type Codec struct {
+	data      []byte // what has been written, or is still to be read
+	reads     bool
+	malformed bool
+}
+
+// Encode returns the variables that transcode lists.
+func Encode(transcode func(*Codec)) []byte {
+	var c Codec
+	transcode(&c)
+	return c.data
+}
+
+// Decode sets the variables that transcode lists. They keep no reference to data. After an error they must not be used.
+func Decode(data []byte, transcode func(*Codec)) error {
+	c := Codec{data: data, reads: true}
+	if transcode(&c); c.malformed || len(c.data) > 0 {
+		return errors.New("the state is malformed")
+	}
+	return nil
+}
+
+// Require makes Decode fail unless a condition holds for what has been read.
+func (c *Codec) Require(condition bool) {
+	if c.reads && !condition {
+		c.malformed, c.data = true, nil
+	}
+}
+
+// Number transcodes a number or an enum from 0 to limit.
+func Number[T ~uint8 | ~uint32 | ~uint64 | ~int | ~int64](c *Codec, number *T, limit T) {
+	if !c.reads {
+		c.data = binary.AppendUvarint(c.data, uint64(*number))
+		return
+	}
+	value, size := binary.Uvarint(c.data)
+	if c.Require(size > 0 && value <= uint64(limit)); c.malformed {
+		*number = 0
+		return
+	}
+	*number, c.data = T(value), c.data[size:]
+}
+
+// Int transcodes numbers that are not negative.
+func (c *Codec) Int(numbers ...*int) {
+	for _, number := range numbers {
+		Number(c, number, maxInt)
+	}
+}
+
+// Bool transcodes flags.
+func (c *Codec) Bool(flags ...*bool) {
+	for _, flag := range flags {
+		var number uint8
+		if *flag {
+			number = 1
+		}
+		if Number(c, &number, 1); c.reads {
+			*flag = number == 1
+		}
+	}
+}
+
+// Bytes transcodes byte slices. It reads an empty one as nil.
+func (c *Codec) Bytes(slices ...*[]byte) {
+	for _, slice := range slices {
+		size := c.length(len(*slice))
+		switch {
+		case !c.reads:
+			c.data = append(c.data, *slice...)
+		case size == 0:
+			*slice = nil
+		default:
+			*slice, c.data = bytes.Clone(c.data[:size]), c.data[size:]
+		}
+	}
+}
+
+// String transcodes a string.
+func String[T ~string](c *Codec, text *T) {
+	data := []byte(*text)
+	if c.Bytes(&data); c.reads {
+		*text = T(data)
+	}
+}
+
+// List transcodes a slice. item must transcode at least one variable.
+func List[T any](c *Codec, list *[]T, item func(*T)) {
+	count := c.length(len(*list))
+	if c.reads {
+		*list = nil
+	}
+	for i := 0; i < count && !c.malformed; i++ {
+		if c.reads {
+			*list = append(*list, *new(T))
+		}
+		item(&(*list)[i])
+	}
+}
+
+// length transcodes the length of something whose items take at least one byte each.
+func (c *Codec) length(n int) int {
+	c.Int(&n)
+	if c.Require(n <= len(c.data)); c.malformed {
+		return 0
+	}
+	return n
+}

@@ -1,0 +1,102 @@
+package session
+
+import (
+	"bytes"
+
+	"sttcp/proxy/protocol/codec"
+)
+
+// The bytes that the journal keeps of the last answer, and of each earlier one.
+const (
+	lastAnswerSize = 4096
+	promptSize     = 32
+)
+
+// recorder serves replay: all. It knows no protocol: an exchange is what the client has sent between two answers.
+type recorder struct {
+	request  []byte // what the client has sent since the last byte of an answer
+	unseen   int    // bytes of the answer that were skipped since the last one that was read
+	answered bool   // the last bytes came from the servers
+}
+
+func newRecorder(*Rules) framer { return &recorder{} }
+
+func (f *recorder) read(s *Session, d Direction, data []byte) int {
+	f.answered = d == Answers
+	switch {
+	case d == Answers:
+		f.readAnswer(s, data)
+	case f.unseen > 0: // the end of the answer
+		s.Lose(missedBytes)
+	case s.journal.size+len(f.request)+len(data) > s.rules.config.Limit:
+		s.Lose(journalFull)
+	default:
+		f.request = append(f.request, data...)
+	}
+	return len(data)
+}
+
+func (f *recorder) readAnswer(s *Session, data []byte) {
+	if len(f.request) > 0 || len(s.journal.exchanges) == 0 {
+		if len(s.journal.exchanges) > 0 {
+			setLastAnswer(s, bytes.Clone(prompt(lastExchange(s).Answer)))
+		}
+		s.record("", Exchange{Request: f.request})
+		f.wipe()
+		f.request = nil
+	}
+	if s.forbidden == "" {
+		last := lastExchange(s)
+		last.Length += f.unseen + len(data)
+		before := last.Answer
+		if f.unseen > 0 {
+			before = nil
+		}
+		f.unseen = 0
+		setLastAnswer(s, tail(append(before, tail(data, lastAnswerSize)...), lastAnswerSize))
+	}
+	if s.forbidden != "" {
+		s.Lose(journalFull)
+	}
+}
+
+func lastExchange(s *Session) *Exchange { return &s.journal.exchanges[len(s.journal.exchanges)-1] }
+
+func setLastAnswer(s *Session, answer []byte) {
+	last := lastExchange(s)
+	growth := len(answer) - len(last.Answer)
+	last.Answer = answer
+	s.grow(growth)
+}
+
+// prompt returns the end of an answer's last line.
+func prompt(answer []byte) []byte {
+	answer = tail(answer, promptSize)
+	return answer[bytes.LastIndexByte(answer[:max(len(answer)-1, 0)], '\n')+1:]
+}
+
+// tail returns the last n bytes of data, or all if there are fewer.
+func tail(data []byte, n int) []byte { return data[max(len(data)-n, 0):] }
+
+func (f *recorder) opaque(Direction) int { return 0 }
+
+func (f *recorder) skip(_ *Session, _ Direction, n int) { f.unseen += n }
+
+func (f *recorder) position() Position {
+	if f.answered && f.unseen == 0 {
+		return AtBoundary
+	}
+	return AwaitsAnswer
+}
+
+func (f *recorder) obstacle() Obstacle { return "" }
+
+func (f *recorder) size() int { return cap(f.request) }
+
+func (f *recorder) wipe() { clear(f.request) }
+
+func (f *recorder) transcode(c *codec.Codec) {
+	c.Bytes(&f.request)
+	c.Int(&f.unseen)
+	c.Bool(&f.answered)
+}

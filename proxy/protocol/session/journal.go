@@ -1,0 +1,120 @@
+package session
+
+import (
+	"bytes"
+	"math"
+	"slices"
+
+	"sttcp/proxy/protocol/codec"
+)
+
+// Exchange is a request with its answer.
+type Exchange struct {
+	ID      uint64 // from 1; increases with each exchange that enters the journal
+	Request []byte // empty for a greeting
+	// Answer is what a new server must answer, under the service's masks. With replay: all it is only the end: up to
+	// 4 KiB in the last exchange, and the last line, of 1 to 32 bytes, in the others.
+	Answer []byte
+	// Pattern, if not empty, is a regular expression that the whole answer must match instead. It matches no part of
+	// an answer.
+	Pattern string
+	Length  int // with replay: all, the bytes of the whole answer
+
+	key string // the state that the request sets, if a later one can replace it
+}
+
+// exchangeOverhead is the size of the struct Exchange in bytes.
+const exchangeOverhead = 96
+
+func (e *Exchange) size() int {
+	return exchangeOverhead + len(e.Request) + len(e.Answer) + len(e.Pattern) + len(e.key)
+}
+
+// journal lists the exchanges that a new server must repeat.
+type journal struct {
+	exchanges []Exchange
+	lastID    uint64
+	epoch     uint32
+	size      int // bytes of all exchanges
+}
+
+// Journal returns the complete exchanges in their order. The caller must not change them, and Lose zeroes their bytes.
+//
+// A running join replays those with a higher ID than its last one. If a later exchange replaces an earlier one, the epoch
+// stays. Any other removal changes it, and running joins must begin again. With replay: all, the last exchange may still grow.
+func (s *Session) Journal() (all []Exchange, epoch uint32) {
+	return s.journal.exchanges, s.journal.epoch
+}
+
+// record appends a copy of an exchange to the journal. If key is not empty, an earlier exchange with that key goes. So
+// the new one must undo all that the earlier one did, and no exchange between them may depend on the earlier one.
+func (s *Session) record(key string, e Exchange) {
+	if s.forbidden != "" {
+		return
+	}
+	j := &s.journal
+	if key != "" {
+		j.delete(func(other string) bool { return other == key })
+	}
+	j.lastID++
+	e.ID, e.key, e.Request, e.Answer = j.lastID, key, bytes.Clone(e.Request), bytes.Clone(e.Answer)
+	j.exchanges = append(j.exchanges, e)
+	s.grow(e.size())
+}
+
+// grow accounts for a change of the journal's size.
+func (s *Session) grow(bytes int) {
+	if s.journal.size += bytes; s.journal.size > s.rules.config.Limit {
+		s.forbid(journalFull)
+	}
+}
+
+// remove removes the exchanges whose keys match. If there are any, running joins begin again.
+func (s *Session) remove(matches func(key string) bool) {
+	if s.journal.delete(matches) {
+		s.journal.epoch++
+	}
+}
+
+// delete leaves the former list as it is, because a running join may still be sending from it.
+func (j *journal) delete(matches func(key string) bool) (found bool) {
+	goes := func(e Exchange) bool { return matches(e.key) }
+	if !slices.ContainsFunc(j.exchanges, goes) {
+		return false
+	}
+	j.exchanges = slices.DeleteFunc(slices.Clone(j.exchanges), goes)
+	j.measure()
+	return true
+}
+
+func (j *journal) measure() {
+	j.size = 0
+	for i := range j.exchanges {
+		j.size += j.exchanges[i].size()
+	}
+}
+
+func (j *journal) wipe() {
+	for _, e := range j.exchanges {
+		clear(e.Request)
+		clear(e.Answer)
+	}
+	j.exchanges, j.size = nil, 0
+	j.epoch++
+}
+
+func (j *journal) transcode(c *codec.Codec) {
+	codec.Number(c, &j.lastID, math.MaxInt64)
+	codec.Number(c, &j.epoch, math.MaxUint32)
+	var previous uint64
+	codec.List(c, &j.exchanges, func(e *Exchange) {
+		codec.Number(c, &e.ID, j.lastID)
+		c.Require(e.ID > previous)
+		previous = e.ID
+		c.Bytes(&e.Request, &e.Answer)
+		codec.String(c, &e.Pattern)
+		codec.String(c, &e.key)
+		c.Int(&e.Length)
+	})
+	j.measure()
+}

@@ -27,9 +27,9 @@ func (f *recorder) read(s *Session, d Direction, data []byte) int {
 	case d == Answers:
 		f.readAnswer(s, data)
 	case f.unseen > 0: // the end of the answer
-		s.Lose(missedBytes)
+		s.Abandon(missedBytes)
 	case s.journal.size+len(f.request)+len(data) > s.rules.config.Limit:
-		s.Lose(journalFull)
+		s.Abandon(journalFull)
 	default:
 		f.request = append(f.request, data...)
 	}
@@ -56,7 +56,7 @@ func (f *recorder) readAnswer(s *Session, data []byte) {
 		setLastAnswer(s, tail(append(before, tail(data, lastAnswerSize)...), lastAnswerSize))
 	}
 	if s.forbidden != "" {
-		s.Lose(journalFull)
+		s.Abandon(journalFull)
 	}
 }
 

@@ -38,7 +38,7 @@ type journal struct {
 	size      int // bytes of all exchanges
 }
 
-// Journal returns the complete exchanges in their order. The caller must not change them, and Lose zeroes their bytes.
+// Journal returns the complete exchanges in their order. The caller must not change them, and Abandon zeroes their bytes.
 //
 // A running join replays those with a higher ID than its last one. If a later exchange replaces an earlier one, the epoch
 // stays. Any other removal changes it, and running joins must begin again. With replay: all, the last exchange may still grow.

@@ -1,0 +1,120 @@
+package session
+
+import (
+	"encoding/binary"
+
+	"sttcp/proxy/protocol/codec"
+)
+
+const (
+	maxBacklog  = 1 << 20 // bytes
+	digestStart = 6       // bytes before a digest's text: its kind, its traits and the text's length
+	idleBuffer  = 1024    // the largest buffer that a framer keeps for the next message, in bytes
+)
+
+// digest is what a database's framer must still know of a request when its answer arrives.
+type digest struct {
+	kind   byte
+	traits byte
+	text   []byte // empty for most requests
+}
+
+// backlog is the queue of the digests of unanswered requests. It reuses one buffer, so a request costs no allocation.
+type backlog struct {
+	data  []byte
+	start int // of the first digest in data
+}
+
+func (b *backlog) isEmpty() bool { return b.start == len(b.data) }
+
+// push appends a copy of a digest. If the backlog is full, it ends the session and returns false.
+func (b *backlog) push(s *Session, d digest) bool {
+	if len(b.data)-b.start > maxBacklog {
+		s.Abandon(tooManyRequests)
+		return false
+	}
+	b.data = binary.BigEndian.AppendUint32(append(b.data, d.kind, d.traits), uint32(len(d.text)))
+	b.data = append(b.data, d.text...)
+	return true
+}
+
+// first returns the oldest digest, or one of kind 0. Its text is valid until the backlog changes.
+func (b *backlog) first() digest { return digestAt(b.data[b.start:]) }
+
+// second returns the digest after the oldest one, or one of kind 0.
+func (b *backlog) second() digest {
+	if b.isEmpty() {
+		return digest{}
+	}
+	return digestAt(b.data[b.start+b.first().size():])
+}
+
+func (d digest) size() int { return digestStart + len(d.text) }
+
+// digestAt returns the digest at the beginning of data, or one of kind 0 if there is no complete one.
+func digestAt(data []byte) digest {
+	if len(data) < digestStart {
+		return digest{}
+	}
+	length := int(binary.BigEndian.Uint32(data[2:]))
+	if length > len(data)-digestStart {
+		return digest{}
+	}
+	return digest{kind: data[0], traits: data[1], text: data[digestStart:][:length]}
+}
+
+// removeFirst removes the oldest digest, if there is one.
+func (b *backlog) removeFirst() {
+	if !b.isEmpty() {
+		b.advance(b.first().size())
+	}
+}
+
+// removeSecond removes the digest after the oldest one, which must exist.
+func (b *backlog) removeSecond() {
+	gap := b.second().size()
+	copy(b.data[b.start+gap:], b.data[b.start:][:b.first().size()])
+	b.advance(gap)
+}
+
+// advance zeroes and removes the first n bytes.
+func (b *backlog) advance(n int) {
+	clear(b.data[b.start:][:n])
+	b.start += n
+	switch {
+	case b.isEmpty():
+		b.data, b.start = emptied(b.data), 0
+	case b.start > len(b.data)/2:
+		rest := copy(b.data, b.data[b.start:])
+		clear(b.data[rest:])
+		b.data, b.start = b.data[:rest], 0
+	}
+}
+
+func (b *backlog) wipe() { b.data, b.start = emptied(b.data), 0 }
+
+func (b *backlog) transcode(c *codec.Codec) {
+	b.data, b.start = b.data[b.start:], 0
+	c.Bytes(&b.data)
+	for rest := b.data; len(rest) > 0; {
+		d := digestAt(rest)
+		if c.Require(d.kind != 0); d.kind == 0 {
+			return
+		}
+		rest = rest[d.size():]
+	}
+}
+
+// emptied zeroes a buffer, and returns it without contents for the next message. It frees a large one.
+func emptied(buffer []byte) []byte {
+	clear(buffer)
+	if cap(buffer) > idleBuffer {
+		return nil
+	}
+	return buffer[:0]
+}
+
+// appendUpTo appends as much of data as a buffer of at most limit bytes has room for.
+func appendUpTo(buffer, data []byte, limit int) []byte {
+	return append(buffer, data[:min(len(data), max(limit-len(buffer), 0))]...)
+}

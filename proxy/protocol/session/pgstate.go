@@ -1,0 +1,308 @@
+package session
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+	"strings"
+	"unicode/utf8"
+
+	"sttcp/proxy/protocol/codec"
+)
+
+// The obstacles that last until DISCARD ALL.
+const (
+	pgLocks         Obstacle = "it has used an advisory lock"
+	pgTemporary     Obstacle = "it has used a temporary table or another temporary object"
+	pgHoldsCursor   Obstacle = "it has declared a cursor WITH HOLD"
+	pgCallsSetter   Obstacle = "it has used DO, set_config or another function that can change the session"
+	pgListens       Obstacle = "it has used LISTEN"
+	pgUnreplayable  Obstacle = "it has used SET, RESET, PREPARE or DEALLOCATE in a way that cannot be replayed"
+	pgReusesUnnamed Obstacle = "it reuses the unnamed prepared statement" // until the next Parse or Query
+)
+
+const pgLoaded Obstacle = "it has used LOAD"
+
+// The beginnings of the journal's keys. The exchanges of the login have no key.
+const (
+	pgStatementKey = "statement "
+	pgSettingKey   = "setting "
+)
+
+const (
+	pgNameSize = 63 // the server ignores the rest of a name
+	pgReady    = "Z\x00\x00\x00\x05I"
+	// pgSetAnswer matches the answer to SET and RESET. A ParameterStatus comes only for a value that changes.
+	pgSetAnswer = `(?s)^(?:C\0{3}.(?:RE)?SET\0|S.{4}[^\0]+\0[^\0]*\0)+Z\0{3}\x05I$`
+)
+
+// pgUnnamed is how the client has used the unnamed prepared statement, which the journal never has.
+type pgUnnamed uint8
+
+const (
+	pgUnnamedNone   pgUnnamed = iota
+	pgUnnamedParsed           // its Bind is still to come
+	pgUnnamedBound            // since the last ReadyForQuery
+	pgUnnamedUsed             // before it
+	pgUnnamedReused
+)
+
+// pgTags counts the statements that a Query or an Execute has executed, by the tags of their CommandComplete.
+type pgTags struct{ all, set, prepare, deallocate, unlisten int }
+
+// pgState is the state of a PostgreSQL session between requests. It relies on the server to say what a text has
+// executed: a text enters the journal only if all its tags are SET or RESET, or if its only tag is PREPARE.
+type pgState struct {
+	inTransaction bool
+	hasSavepoint  bool
+	failed        bool // there was an error since the last ReadyForQuery
+	tags          pgTags
+	uncommitted   []byte // the texts of the transaction's SET statements, each with a NUL
+	// generation increases with each exchange that depends on the settings before it. A SET replaces only one of its
+	// own generation.
+	generation int
+
+	unnamed       pgUnnamed
+	unnamedSQL    []byte // its text, if it is about the session
+	unnamedTraits sqlTraits
+	bound         []byte // the names of the last Bind's portal and statement, with a NUL between them
+
+	traits                sqlTraits // of all texts since the login or DISCARD ALL
+	listens, unreplayable bool
+}
+
+// isOpen reports whether the next request may depend on something that only this server has.
+func (p *pgState) isOpen() bool { return p.inTransaction || p.unnamed == pgUnnamedParsed }
+
+func (p *pgState) obstacle() Obstacle {
+	switch {
+	case p.traits&sqlLocks != 0:
+		return pgLocks
+	case p.traits&sqlTemporary != 0:
+		return pgTemporary
+	case p.traits&sqlHoldsCursor != 0:
+		return pgHoldsCursor
+	case p.traits&sqlCallsSetter != 0:
+		return pgCallsSetter
+	case p.listens:
+		return pgListens
+	case p.unreplayable:
+		return pgUnreplayable
+	case p.unnamed == pgUnnamedReused:
+		return pgReusesUnnamed
+	}
+	return ""
+}
+
+// executed handles the tag of a CommandComplete.
+func (p *pgState) executed(s *Session, tag []byte) {
+	p.tags.all++
+	switch string(tag) {
+	case "SET", "RESET":
+		p.tags.set++
+	case "PREPARE":
+		p.tags.prepare++
+	case "DEALLOCATE":
+		p.tags.deallocate++
+	case "UNLISTEN":
+		p.tags.unlisten++
+	case "BEGIN", "START TRANSACTION":
+		p.inTransaction = true
+	case "LISTEN":
+		p.listens = true
+	case "DO":
+		p.traits |= sqlCallsSetter
+	case "LOAD":
+		s.forbid(pgLoaded)
+	case "SAVEPOINT":
+		p.hasSavepoint = true
+	case "COMMIT", "PREPARE TRANSACTION":
+		p.commit(s)
+	case "ROLLBACK": // also that to a savepoint, which may have come after the SET
+		p.unreplayable = p.unreplayable || p.hasSavepoint && len(p.uncommitted) > 0
+		p.uncommitted = nil
+	case "DEALLOCATE ALL":
+		s.remove(func(key string) bool { return strings.HasPrefix(key, pgStatementKey) })
+	case "DISCARD ALL":
+		s.remove(func(key string) bool { return key != "" })
+		p.traits, p.listens, p.unreplayable, p.uncommitted = 0, false, false, nil
+	}
+}
+
+// fail handles an error in the answer to a request.
+func (p *pgState) fail(request digest) {
+	p.failed = true
+	if request.kind == pgParse && len(request.text) == 0 {
+		p.unnamed = pgUnnamedNone
+	}
+}
+
+// complete handles a request of the extended protocol that has succeeded, or a Query that has ended in any way.
+func (p *pgState) complete(s *Session, request digest) {
+	first, rest := cutString(request.text)
+	switch request.kind {
+	case pgQuery:
+		p.traits |= request.traits
+		p.unnamed = pgUnnamedNone
+		if p.tags.unlisten == 1 && !p.failed && !p.inTransaction && sqlUnlistenAll.Match(first) {
+			p.listens = false
+		}
+		p.endText(s, first, request.traits)
+	case pgParse:
+		p.traits |= request.traits
+		if len(first) > 0 {
+			parse := append(pgMessage(pgParse, request.text), pgMessage(pgSync, nil)...)
+			p.recordStatement(s, first, parse, pgMessage(pgParseComplete, nil))
+			return
+		}
+		text, _ := cutString(rest)
+		p.unnamed, p.unnamedTraits, p.unnamedSQL = pgUnnamedParsed, request.traits, append(emptied(p.unnamedSQL), text...)
+	case pgBind:
+		p.bound = append(p.bound[:0], request.text...)
+		if len(rest) == 0 {
+			p.bindUnnamed()
+		}
+	case pgExecute:
+		var text []byte
+		var traits sqlTraits
+		if p.tags.set+p.tags.prepare+p.tags.deallocate > 0 {
+			text, traits = p.portalSQL(s, first)
+		}
+		p.endText(s, text, traits)
+	case pgClose:
+		if name, isStatement := bytes.CutPrefix(first, []byte("S")); isStatement {
+			p.closeStatement(s, name)
+		}
+	}
+	if request.kind == pgParse { // it may have replaced the statement of the last Bind
+		p.bound = p.bound[:0]
+	}
+}
+
+func (p *pgState) bindUnnamed() {
+	p.traits |= p.unnamedTraits
+	switch p.unnamed {
+	case pgUnnamedParsed:
+		p.unnamed = pgUnnamedBound
+	case pgUnnamedUsed:
+		p.unnamed = pgUnnamedReused
+	}
+}
+
+// portalSQL returns the text of a portal, if it is that of the last Bind and is about the session.
+func (p *pgState) portalSQL(s *Session, portal []byte) (text []byte, traits sqlTraits) {
+	boundPortal, statement := cutString(p.bound)
+	if len(p.bound) == 0 || !bytes.Equal(portal, boundPortal) {
+		return nil, 0
+	}
+	if len(statement) == 0 {
+		return p.unnamedSQL, p.unnamedTraits
+	}
+	key := statementKey(statement)
+	for _, e := range s.journal.exchanges {
+		if e.key == key && len(e.Request) > pgHeaderSize && e.Request[0] == pgParse {
+			_, rest := cutString(e.Request[pgHeaderSize:])
+			text, _ = cutString(rest)
+		}
+	}
+	var scanner sqlScanner
+	scanner.write(text)
+	return text, scanner.end()
+}
+
+// endText handles the statements that a text has executed. The text is empty if the framer has not kept it.
+func (p *pgState) endText(s *Session, text []byte, traits sqlTraits) {
+	tags := p.tags
+	p.tags = pgTags{}
+	isLocal := traits&(sqlSetsLocal|sqlSetsSession) == sqlSetsLocal
+	if isLocal {
+		tags.set = 0
+	}
+	isSingle := tags.all == 1 && !p.failed
+	switch {
+	case tags.set+tags.prepare+tags.deallocate == 0:
+	case tags.set == tags.all && p.failed: // the error has undone them
+	case len(text) == 0 || !hasFixedStatements(text):
+		p.unreplayable = true
+	case tags.set == tags.all && traits&sqlSetsLocal == 0 && !sqlMomentary.Match(text):
+		if p.uncommitted = append(append(p.uncommitted, text...), 0); len(p.uncommitted) > s.rules.config.Limit {
+			p.uncommitted = nil
+			s.forbid(journalFull)
+		}
+	case isSingle && tags.prepare == 1:
+		name, ok := statementName(sqlPrepare, text)
+		if p.unreplayable = p.unreplayable || !ok; ok {
+			p.recordStatement(s, name, pgQueryOf(text), pgMessage(pgCommandComplete, []byte("PREPARE\x00")))
+		}
+	case isSingle && tags.deallocate == 1:
+		name, ok := statementName(sqlDeallocate, text)
+		if p.unreplayable = p.unreplayable || !ok; ok {
+			p.closeStatement(s, name)
+		}
+	default:
+		p.unreplayable = true
+	}
+}
+
+// ready handles a ReadyForQuery with its transaction status.
+func (p *pgState) ready(s *Session, status byte) {
+	if p.inTransaction = status != 'I'; !p.inTransaction {
+		// Some statements commit by themselves, so an error need not have undone an earlier SET.
+		if p.failed && len(p.uncommitted) > 0 {
+			p.unreplayable, p.uncommitted = true, nil
+		}
+		p.commit(s)
+		p.hasSavepoint = false
+	}
+	abandonsUnnamed := p.failed && p.unnamed == pgUnnamedParsed
+	if p.unnamed == pgUnnamedBound || abandonsUnnamed {
+		p.unnamed = pgUnnamedUsed
+	}
+	p.failed, p.tags = false, pgTags{}
+}
+
+// commit adds the transaction's SET statements to the journal. Each becomes a Query, also if it came by Execute.
+func (p *pgState) commit(s *Session) {
+	for rest := p.uncommitted; len(rest) > 0; {
+		var text []byte
+		text, rest = cutString(rest)
+		if dependsOnEncoding := utf8.RuneCount(text) != len(text) || !utf8.Valid(text); dependsOnEncoding {
+			p.generation++
+		}
+		key := fmt.Sprint(pgSettingKey, p.generation, " ", settingName(text))
+		s.record(key, Exchange{Request: pgQueryOf(text), Pattern: pgSetAnswer})
+	}
+	p.uncommitted = nil
+}
+
+func pgQueryOf(text []byte) []byte { return pgMessage(pgQuery, slices.Concat(text, []byte{0})) }
+
+func statementKey(name []byte) string {
+	return pgStatementKey + string(name[:min(len(name), pgNameSize)])
+}
+
+// recordStatement adds a prepared statement to the journal. It stays even if its transaction fails.
+func (p *pgState) recordStatement(s *Session, name, request, answer []byte) {
+	p.generation++
+	s.record(statementKey(name), Exchange{Request: request, Answer: append(answer, pgReady...)})
+}
+
+func (p *pgState) closeStatement(s *Session, name []byte) {
+	if len(name) == 0 {
+		p.unnamed = pgUnnamedNone
+		return
+	}
+	closed := statementKey(name)
+	s.remove(func(key string) bool { return key == closed })
+}
+
+func (p *pgState) size() int { return cap(p.uncommitted) + cap(p.unnamedSQL) + cap(p.bound) }
+
+func (p *pgState) transcode(c *codec.Codec) {
+	c.Bool(&p.inTransaction, &p.hasSavepoint, &p.failed, &p.listens, &p.unreplayable)
+	c.Int(&p.tags.all, &p.tags.set, &p.tags.prepare, &p.tags.deallocate, &p.tags.unlisten, &p.generation)
+	c.Bytes(&p.uncommitted, &p.unnamedSQL, &p.bound)
+	codec.Number(c, &p.unnamed, pgUnnamedReused)
+	codec.Number(c, &p.unnamedTraits, 255)
+	codec.Number(c, &p.traits, 255)
+}

@@ -1,0 +1,155 @@
+package session
+
+import (
+	"bytes"
+
+	"sttcp/proxy/protocol/codec"
+)
+
+const (
+	respLineSize  = 16      // bytes of a line that the reader keeps; more than any line with a length has
+	respMaxLength = 1 << 40 // of a string, and of the values that a message still lacks
+)
+
+// respReader finds the ends of messages in RESP 2 and 3 (https://redis.io/docs/latest/develop/reference/protocol-spec/).
+// It refuses streamed values, which Redis does not send.
+type respReader struct {
+	line      []byte // the beginning of the current line
+	values    int    // that the message still lacks, with the current one; 0 before the end of its first line
+	body      int    // bytes that the current string still lacks
+	afterBody bool   // the current line is the CRLF after a string
+}
+
+func (r *respReader) betweenMessages() bool { return r.values == 0 && len(r.line) == 0 }
+
+// read consumes at most one line or string. A request must be an array of strings.
+func (r *respReader) read(d Direction, data []byte) (n int, ok bool) {
+	if r.body > 0 {
+		n = min(r.body, len(data))
+		r.body -= n
+		return n, true
+	}
+	n = bytes.IndexByte(data, '\n') + 1
+	if n == 0 {
+		r.line = appendUpTo(r.line, data, respLineSize)
+		return len(data), true
+	}
+	r.line = appendUpTo(r.line, data[:n], respLineSize)
+	ok = r.endLine(d)
+	r.line = r.line[:0]
+	return n, ok
+}
+
+func (r *respReader) endLine(d Direction) (ok bool) {
+	if r.afterBody {
+		r.afterBody = false
+		r.values--
+		return string(r.line) == "\r\n"
+	}
+	kind, isFirst := r.line[0], r.values == 0
+	if isFirst {
+		r.values = 1
+	}
+	if d == Requests && !isFirst && kind != '$' || kind == '>' && !isFirst {
+		return false
+	}
+	switch kind {
+	case '+', '-', ':', '_', '#', ',', '(':
+		r.values--
+		return true
+	case '$', '*':
+		if d == Answers && string(r.line[1:]) == "-1\r\n" { // null
+			r.values--
+			return true
+		}
+	}
+	length, ok := respLength(r.line)
+	switch kind {
+	case '$', '!', '=':
+		r.body, r.afterBody = length, true
+	case '*', '~', '>':
+		r.values += length - 1
+	case '%':
+		r.values += 2*length - 1
+	case '|': // attributes, which precede the value
+		r.values += 2 * length
+	default:
+		return false
+	}
+	return ok && r.values <= respMaxLength
+}
+
+// respLength returns the number in a line such as "$12\r\n". Like Redis, it refuses signs and leading zeros.
+func respLength(line []byte) (length int, ok bool) {
+	digits, ok := bytes.CutSuffix(line[1:], []byte("\r\n"))
+	if !ok || len(digits) == 0 || digits[0] == '0' && len(digits) > 1 {
+		return 0, false
+	}
+	for _, digit := range digits {
+		if digit < '0' || digit > '9' {
+			return 0, false
+		}
+		length = 10*length + int(digit-'0')
+	}
+	return length, length <= respMaxLength
+}
+
+func (r *respReader) transcode(c *codec.Codec) {
+	c.Bytes(&r.line)
+	c.Int(&r.values, &r.body)
+	c.Bool(&r.afterBody)
+	c.Require(len(r.line) <= respLineSize && (r.values > 0 || !r.afterBody) && (r.afterBody || r.body == 0))
+}
+
+// redisWords reads the words of a request one by one: those of an inline command, or the strings of an array that
+// respReader has accepted, of which the end may be missing.
+type redisWords struct {
+	rest     []byte
+	isInline bool
+	unclear  bool // Redis may read one of the words so far in another way
+}
+
+func wordsOfRedis(request []byte) redisWords {
+	if !bytes.HasPrefix(request, []byte("*")) {
+		// Redis does not find the end of a line after a NUL.
+		return redisWords{rest: request, isInline: true, unclear: bytes.IndexByte(request, 0) >= 0}
+	}
+	return redisWords{rest: request[bytes.IndexByte(request, '\n')+1:]}
+}
+
+// next returns the beginning of the next word in capitals, within buffer. After the last word it returns nothing.
+func (w *redisWords) next(buffer []byte) []byte {
+	word := buffer[:copy(buffer, w.cut())]
+	for i, b := range word {
+		// Redis removes the quotes of an inline command, and compares words only up to a NUL.
+		w.unclear = w.unclear || b < ' ' || b > '~' || b == '"' || b == '\''
+		word[i] = capital(b)
+	}
+	return word
+}
+
+func (w *redisWords) cut() (word []byte) {
+	const spaces = " \t\r\n"
+	if w.isInline {
+		w.rest = bytes.TrimLeft(w.rest, spaces)
+		end := max(bytes.IndexAny(w.rest, spaces), 0)
+		word, w.rest = w.rest[:end], w.rest[end:]
+		return word
+	}
+	start := bytes.IndexByte(w.rest, '\n') + 1
+	if start == 0 {
+		return nil
+	}
+	length, _ := respLength(w.rest[:start]) // respReader has checked it
+	end := min(start+length, len(w.rest))
+	word, w.rest = w.rest[start:end], w.rest[min(end+len("\r\n"), len(w.rest)):]
+	return word
+}
+
+// capital returns the capital of an ASCII letter, and any other byte as it is.
+func capital(b byte) byte {
+	if 'a' <= b && b <= 'z' {
+		return b - 'a' + 'A'
+	}
+	return b
+}

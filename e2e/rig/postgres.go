@@ -21,6 +21,7 @@ import (
 )
 
 // runPostgres runs PostgreSQL with the data in $0. It copies missing data from $1, which the first server creates.
+// If $2 is not empty, the server is a replica of the one at this address.
 const runPostgres = `
 bin=$(ls -d /usr/lib/postgresql/*/bin | tail -1)
 as="setpriv --reuid postgres --regid postgres --clear-groups --pdeathsig keep"
@@ -28,18 +29,31 @@ cd /
 if ! [ -e "$1" ]; then
   install -d -o postgres -m 700 "$1"
   $as "$bin/initdb" -D "$1" -A trust --locale C --no-sync >/dev/null
-  echo "host all postgres all trust" >"$1/pg_hba.conf"
+  printf 'host all all all trust\nhost replication all all trust\n' >"$1/pg_hba.conf"
 fi
 [ -e "$0" ] || cp -a "$1" "$0"
 rm -f "$0/postmaster.pid"
+[ -z "$2" ] || touch "$0/standby.signal"
 exec unshare --ipc $as "$bin/postgres" -D "$0" -h 0.0.0.0 -c unix_socket_directories= -c fsync=off -c autovacuum=off \
-  -c shared_buffers=16MB -c dynamic_shared_memory_type=mmap -c max_connections=300
+  -c shared_buffers=16MB -c dynamic_shared_memory_type=mmap -c max_connections=300 -c wal_keep_size=1GB \
+  -c primary_conninfo="host=$2 user=postgres" -c wal_retrieve_retry_interval=100ms
 `
 
 // StartPostgres starts PostgreSQL, where the user postgres needs no password. The host keeps its data when the
 // program is killed. The server may still refuse logins for a moment. Start one server of a lab at a time.
 func StartPostgres(ctx context.Context, h *lab.Host) (*lab.Process, error) {
-	return start(ctx, h, 5432, "postgres", exec.Command("sh", "-ec", runPostgres, h.File("postgres"), h.Lab.Dir+"/initdb"))
+	return startPostgres(ctx, h, "")
+}
+
+// StartPostgresReplica starts PostgreSQL as a streaming replica of another host's. The host must be new, or its server must
+// have stopped cleanly before the other one was promoted.
+func StartPostgresReplica(ctx context.Context, h, of *lab.Host) (*lab.Process, error) {
+	return startPostgres(ctx, h, of.Addr4().String())
+}
+
+func startPostgres(ctx context.Context, h *lab.Host, upstream string) (*lab.Process, error) {
+	cmd := exec.Command("sh", "-ec", runPostgres, h.File("postgres"), h.Lab.Dir+"/initdb", upstream)
+	return start(ctx, h, 5432, "postgres", cmd)
 }
 
 // Postgres is a connection with PostgreSQL's protocol. Fifty psql processes would be slower than the servers.

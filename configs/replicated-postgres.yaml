@@ -1,0 +1,22 @@
+# PostgreSQL with streaming replication. Each connection has one leg, at the writable server. Between sttcp service freeze
+# and sttcp service thaw, an operator can promote the replica, and open connections continue there: docs/DATABASES.md.
+node:
+  name: g1
+virtual_ips:
+  - name: data
+    addresses: [{address: 10.9.0.100/24, interface: eth0}]
+    services:
+      - name: postgres
+        ports: [5432]
+        protocol: postgres      # brings the session, which replays the login, SET and prepared statements
+        legs: 1
+        stateful: false         # PostgreSQL copies the data, not the gateway
+        servers:
+          - {name: p1, address: 10.9.0.11}
+          - {name: p2, address: 10.9.0.12}
+        health:                 # only the writable server passes; needs PostgreSQL 14 or newer
+          # Logs in as the user sttcp, whom pg_hba.conf must trust, and out again. \x26 is the length of the login in bytes.
+          send: "\0\0\0\x26\0\x03\0\0user\0sttcp\0database\0postgres\0\0X\0\0\0\x04"
+          expect: 'in_hot_standby\x00off'
+          interval: 500ms       # each check starts a process at the server
+          timeout: 1s

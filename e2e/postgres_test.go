@@ -1,0 +1,298 @@
+package e2e
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"os/exec"
+	"regexp"
+	"strconv"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"sttcp/cmd/admin"
+	"sttcp/configs"
+	"sttcp/e2e/lab"
+	"sttcp/e2e/rig"
+)
+
+const postgresPort = 5432
+
+// TestPostgresPatchDay keeps one connection with two legs while both servers are restarted in turn.
+func TestPostgresPatchDay(t *testing.T) {
+	parallelUnlessFull(t)
+	rounds := 1
+	if full() {
+		rounds = 10
+	}
+	w := newWorld(t, lab.Options{})
+	w.serve(rig.StartPostgres)
+	for _, server := range []string{"s1", "s2"} {
+		w.sql(server, "CREATE TABLE counter AS SELECT 0 AS n")
+	}
+	w.start(rig.Config{Services: []rig.Service{{Name: "db", Ports: "5432", Extra: "protocol: postgres\nstateful: true"}}})
+
+	counter := &sqlCounter{db: rig.Postgres{Conn: w.dial(lab.VIP4, postgresPort)}}
+	w.no(counter.begin())
+	ctx, stop := context.WithCancel(w.ctx)
+	defer stop()
+	ended := make(chan error, 1)
+	go func() { ended <- counter.run(ctx) }()
+	awaitAnswers := func() {
+		goal := counter.value.Load() + 20*counterStep
+		w.until("further answers", func() error {
+			if len(ended) > 0 {
+				w.Fatalf("the client has failed: %v", <-ended)
+			}
+			if counter.value.Load() < goal {
+				return errors.New("the client waits")
+			}
+			return nil
+		})
+	}
+	for range rounds {
+		for _, server := range []string{"s1", "s2"} {
+			awaitAnswers()
+			w.sttcp("server", "drain", server, "--yes")
+			w.stopPostgres(server)
+			w.waitHealth(server, false)
+			w.serveOn(server, rig.StartPostgres)
+			w.sql(server, "SELECT 1")
+			w.waitHealth(server, true)
+			awaitAnswers()
+			counter.orders.Add(1)
+			w.sttcp("service", "freeze", "db", "--timeout", patience.String())
+			w.sql(server, "UPDATE counter SET n = "+w.sql(other(server), "SELECT n FROM counter"))
+			w.sttcp("server", "ready", server, "--timeout", patience.String())
+			counter.orders.Add(1)
+		}
+	}
+	awaitAnswers()
+	stop()
+	w.no(<-ended)
+	w.waitStates("s1 up, s2 up")
+	for _, server := range []string{"s1", "s2"} {
+		if got, want := w.sql(server, "SELECT n FROM counter"), fmt.Sprint(counter.value.Load()); got != want {
+			t.Errorf("%s has counted to %s, the client to %s", server, got, want)
+		}
+	}
+	t.Logf("%d rounds, %d transactions; the longest one took %v, and with a freeze %v",
+		rounds, counter.value.Load()/counterStep, counter.longest, counter.longestFrozen)
+}
+
+const counterStep = 3
+
+// sqlCounter is a client that increases a number. It can do so only with its setting and its prepared statement.
+type sqlCounter struct {
+	db     rig.Postgres
+	value  atomic.Int64
+	orders atomic.Int64 // the test increases it before a freeze and after its end
+
+	longest, longestFrozen time.Duration // of a transaction
+}
+
+func (c *sqlCounter) begin() error {
+	err := c.db.Login("postgres")
+	for _, text := range []string{fmt.Sprint("SET app.step = ", counterStep),
+		"PREPARE increase AS UPDATE counter SET n = n + current_setting('app.step')::int RETURNING n"} {
+		if err == nil {
+			_, err = c.db.Query(text)
+		}
+	}
+	return err
+}
+
+func (c *sqlCounter) run(ctx context.Context) error {
+	pace := time.NewTicker(5 * time.Millisecond)
+	defer pace.Stop()
+	for ; ctx.Err() == nil; <-pace.C {
+		began, orders := time.Now(), c.orders.Load()
+		if err := c.increase(); err != nil {
+			return fmt.Errorf("increase %d: %w", c.value.Load(), err)
+		}
+		if metFreeze := orders%2 == 1 || orders != c.orders.Load(); metFreeze {
+			c.longestFrozen = max(c.longestFrozen, time.Since(began))
+		} else {
+			c.longest = max(c.longest, time.Since(began))
+		}
+	}
+	return nil
+}
+
+func (c *sqlCounter) increase() error {
+	if err := c.db.SetDeadline(time.Now().Add(patience)); err != nil {
+		return err
+	}
+	next := c.value.Load() + counterStep
+	for _, step := range []struct{ query, want string }{{"BEGIN", ""}, {"EXECUTE increase", fmt.Sprint(next)}, {"COMMIT", ""}} {
+		got, err := c.db.Query(step.query)
+		if err != nil {
+			return fmt.Errorf("%s: %w", step.query, err)
+		}
+		if got != step.want {
+			return fmt.Errorf("%s returns %q, want %q", step.query, got, step.want)
+		}
+	}
+	c.value.Store(next)
+	return nil
+}
+
+// TestPostgresPromotion changes the writable server twice, by the steps in docs/DATABASES.md, while pgbench runs.
+func TestPostgresPromotion(t *testing.T) {
+	parallelUnlessFull(t)
+	transactions, rate := 30, "-R30" // between two changes; per second and pgbench
+	if full() {
+		transactions, rate = 5000, "-R1000"
+	}
+	w := newWorld(t, lab.Options{})
+	w.serveOn("s1", rig.StartPostgres)
+	w.sql("s1", "CREATE ROLE sttcp LOGIN")
+	_, err := w.lab.Host("s1").Run(w.ctx, "pgbench", "-h", "127.0.0.1", "-U", "postgres", "-i", "-I", "dtGp")
+	w.no(err)
+	w.startReplica("s2")
+	example, err := configs.Load("../configs/replicated-postgres.yaml", configs.Host{})
+	w.no(err)
+	check := example.VirtualIPs[0].Services[0].Health
+	w.gw, err = rig.RunGateway(w.lab.Host("g1"), rig.Config{Services: []rig.Service{{Name: "db", Ports: "5432",
+		Extra: fmt.Sprintf("protocol: postgres\nlegs: 1\nstateful: false\nhealth: {send: %q, expect: %q, timeout: 5s}", check.Send, check.Expect)}}})
+	w.no(err)
+	w.waitStates("s1 up, s2 down")
+
+	var benches []*lab.Process
+	for _, mode := range []string{"simple", "extended", "prepared"} {
+		bench, err := w.lab.Host(client).Start("pgbench-"+mode,
+			exec.Command("pgbench", "-h", lab.VIP4.String(), "-U", "postgres", "-n", "-c2", "-T3600", "-P1", "-M", mode, rate))
+		w.no(err)
+		benches = append(benches, bench)
+	}
+	awaitTransactions := func(server string) {
+		const busyClients = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'pgbench' AND query ~ '^(END|UPDATE)'"
+		goal := w.sqlNumber(server, "SELECT count(*) FROM pgbench_history") + transactions
+		w.until("transactions of all clients at "+server, func() error {
+			for _, bench := range benches {
+				if !bench.Running() {
+					w.Fatalf("pgbench has ended: %s", bench.Log())
+				}
+			}
+			done, clients := w.sqlNumber(server, "SELECT count(*) FROM pgbench_history"), w.sqlNumber(server, busyClients)
+			if done < goal || clients < 2*len(benches) {
+				return fmt.Errorf("%d clients have done %d of %d", clients, done, goal)
+			}
+			return nil
+		})
+	}
+	for _, old := range []string{"s1", "s2"} {
+		awaitTransactions(old)
+		began := time.Now()
+		w.sttcp("service", "freeze", "db", "--timeout", patience.String())
+		w.stopPostgres(old)
+		w.sql(other(old), "SELECT pg_promote()")
+		w.sttcp("service", "thaw", "db", "--timeout", patience.String())
+		t.Logf("the change from %s to %s took %v", old, other(old), time.Since(began))
+		w.startReplica(old)
+	}
+	awaitTransactions("s1")
+
+	confirmed := 0
+	for _, bench := range benches {
+		confirmed += w.endPgbench(bench)
+	}
+	if stored := w.sqlNumber("s1", "SELECT count(*) FROM pgbench_history"); stored != confirmed {
+		t.Errorf("the history has %d transactions, but pgbench has committed %d", stored, confirmed)
+	}
+	sum := w.sql("s1", "SELECT sum(delta) FROM pgbench_history")
+	for _, query := range []string{"SELECT sum(abalance) FROM pgbench_accounts", "SELECT sum(tbalance) FROM pgbench_tellers",
+		"SELECT sum(bbalance) FROM pgbench_branches"} {
+		if got := w.sql("s1", query); got != sum {
+			t.Errorf("%s returns %s, but the history's sum is %s", query, got, sum)
+		}
+	}
+	t.Logf("%d transactions", confirmed)
+}
+
+// endPgbench lets pgbench finish its transactions, checks that none has failed, and returns their number.
+func (w *world) endPgbench(bench *lab.Process) int {
+	w.Helper()
+	w.no(bench.Signal(unix.SIGALRM)) // as at the end of its time
+	err := bench.Wait(w.ctx)
+	summary := pgbenchSummary.FindStringSubmatch(bench.Log())
+	if err != nil || summary == nil {
+		w.Fatalf("pgbench has failed: %v: %s", err, bench.Log())
+	}
+	count, err := strconv.Atoi(summary[1])
+	w.no(err)
+	return count
+}
+
+var pgbenchSummary = regexp.MustCompile(`actually processed: (\d+)\nnumber of failed transactions: 0 `)
+
+// sql executes a query at a server without the gateway, as soon as the server accepts logins, and returns its value.
+func (w *world) sql(server, query string) string {
+	w.Helper()
+	h := w.lab.Host(server)
+	var db rig.Postgres
+	w.until("a login at "+server, func() (err error) {
+		if db.Conn, err = rig.Dial(w.ctx, h, netip.AddrPortFrom(h.Addr4(), postgresPort)); err != nil {
+			return err
+		}
+		if err := errors.Join(db.SetDeadline(time.Now().Add(patience)), db.Login("postgres")); err != nil {
+			return errors.Join(err, db.Close())
+		}
+		return nil
+	})
+	value, err := db.Query(query)
+	w.no(errors.Join(err, db.Close()))
+	return value
+}
+
+func (w *world) sqlNumber(server, query string) int {
+	w.Helper()
+	number, err := strconv.Atoi(w.sql(server, query))
+	w.no(err)
+	return number
+}
+
+// stopPostgres shuts a server down in the mode "fast", which sends each client a goodbye.
+func (w *world) stopPostgres(server string) {
+	w.Helper()
+	w.no(w.servers[server].Signal(unix.SIGINT))
+	w.no(w.servers[server].Wait(w.ctx))
+}
+
+// startReplica starts a replica of the other server, and waits until it has caught up.
+func (w *world) startReplica(server string) {
+	w.Helper()
+	w.serveOn(server, func(ctx context.Context, h *lab.Host) (*lab.Process, error) {
+		return rig.StartPostgresReplica(ctx, h, w.lab.Host(other(server)))
+	})
+	w.until(server+" to be streaming", func() error {
+		if state := w.sql(other(server), "SELECT state FROM pg_stat_replication"); state != "streaming" {
+			return fmt.Errorf("its state is %q", state)
+		}
+		return nil
+	})
+}
+
+// sttcp runs a command of the gateway, which must succeed.
+func (w *world) sttcp(args ...string) {
+	w.Helper()
+	_, err := w.gw.Command(w.ctx, args...)
+	w.no(err)
+}
+
+// waitHealth waits for a result of a server's health checks.
+func (w *world) waitHealth(server string, healthy bool) {
+	w.Helper()
+	w.no(w.gw.Until(w.ctx, "a health check of "+server, func(st admin.Status) error {
+		for _, s := range st.Servers {
+			if s.Name == server && s.Healthy != healthy {
+				return fmt.Errorf("it is %+v", s)
+			}
+		}
+		return nil
+	}))
+}

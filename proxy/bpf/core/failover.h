@@ -85,6 +85,19 @@ INLINE bool is_irreplaceable(const struct conn *c, const struct step *s, __u32 l
 	return !s->policy.stateful && is_primary(c, l) && !can_replace(c, s);
 }
 
+/* leave_server carries out COMMAND_LEAVE. A primary goes only because its server is not up. */
+INLINE void leave_server(const struct conn *c, struct step *s, __u32 l)
+{
+	bool other_can_serve = has_two_legs(c) && !has_closed(other_leg(c, l)) && !is_irreplaceable(c, s, l);
+
+	if (s->policy.stateful || !other_can_serve)
+		return;
+	if (has_bit(s->policy.down, l & 1))
+		fail_leg(s, l, LOST_SILENT);
+	else if (!is_primary(c, l))
+		fail_leg(s, l, LOST_DIFFERS);
+}
+
 /* leave_down_server gives up a server that is down or drained, when the client sends its next request. If the
  * backup lags at that moment, it has proven the last answer a moment later. */
 INLINE void leave_down_server(const struct conn *c, struct step *s)

@@ -9,6 +9,7 @@ import (
 
 	"sttcp/configs"
 	"sttcp/proxy/datapath"
+	"sttcp/proxy/join"
 	"sttcp/proxy/servers"
 )
 
@@ -96,6 +97,7 @@ func (c *Controller) carryOut(g *group, effects []servers.Effect) {
 			s := g.services[e.Service]
 			legsChanged = legsChanged || s.legs != e.Number
 			s.legs = e.Number
+			c.joiner.SetLegs(s.ID, e.Number)
 		case servers.ConfirmClose: // the index of a stateful server is also the index of its leg
 			err = c.datapath.SendCommand(datapath.ID(e.Conn), datapath.Command{Kind: datapath.PortOpen, Leg: e.Server})
 		case servers.Write:
@@ -137,6 +139,7 @@ var planeStates = map[servers.Mode]datapath.ServerState{
 // may wait for the change. Otherwise the change would affect each connection only at its next packet.
 func (c *Controller) setServerMode(s *service, server int, mode servers.Mode) error {
 	err := c.datapath.SetServer(s.Servers[server].ID, planeStates[mode])
+	c.joiner.SetServer(s.ID, s.Servers[server].ID, joinModes[mode])
 	if mode == servers.Full {
 		return err
 	}
@@ -162,8 +165,10 @@ func (c *Controller) activate(s *service, server int) error {
 func (c *Controller) freeze(s *service, on bool) error {
 	err := c.datapath.SetFrozen(s.ID, on)
 	if on {
+		c.joiner.SetFreeze(s.ID, join.Frozen)
 		return err
 	}
+	c.joiner.SetFreeze(s.ID, join.Thawed)
 	return errors.Join(err, c.datapath.Recheck(s.ID))
 }
 

@@ -41,7 +41,9 @@ type boundaries struct {
 func (b *boundaries) begin(rules *Rules, first *View) {
 	b.kind = rules.Boundary
 	b.nextRequest = first.FirstRequest
-	if first.TakenOver {
+	if first.Joins != 0 {
+		b.nextRequest = first.JoinedRequest
+	} else if first.TakenOver {
 		b.dropFramer()
 	}
 }

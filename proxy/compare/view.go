@@ -26,6 +26,9 @@ type View struct {
 	FirstAnswer  uint32    // number of the servers' first byte
 	FirstRequest uint32    // number of the client's first byte
 
+	Joins                       uint8  // changes when a new leg has joined; 0: none has
+	JoinedAnswer, JoinedRequest uint32 // where that leg began, which is a boundary
+
 	State      State
 	Primary    int
 	Source     int   // the leg whose bytes the client has; the other one is its twin

@@ -1,6 +1,7 @@
 package datapath
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
 	"net/netip"
@@ -15,7 +16,7 @@ const (
 	ethernetHeader = 14
 	// commandSize is the length of a command's frame. The plane replaces its contents by a packet, so there must be
 	// room for the largest headers: Ethernet, IPv6, and TCP with all options.
-	commandSize = ethernetHeader + ip6Header + 60
+	commandSize = ethernetHeader + max(ip6Header+60, int(unsafe.Sizeof(planeCommandFrame{})))
 	// etherTypeCommand is the Ethernet type of a command's frame.
 	etherTypeCommand = uint16(planeConstantC_ETH_P_COMMAND)
 )
@@ -58,22 +59,38 @@ func (d *Datapath) sendFrame(id ID, f *planeCommandFrame) error {
 	return nil
 }
 
-// Release returns payload that the gate has held to the plane, which forwards it if it is the client's next. The
-// kernel cuts it into segments and computes their checksums.
+// Release returns payload that the gate has held to the plane, which forwards it if it is the client's next.
 func (d *Datapath) Release(id ID, r compare.Release) error {
+	if err := d.inject(id, planeOriginORIGIN_RELEASED, r.Leg, injected{seq: r.Seq, data: r.Data, urgent: r.Urgent}); err != nil {
+		return fmt.Errorf("release held bytes of connection %v: %w", id, err)
+	}
+	return nil
+}
+
+// injected is a segment that the process passes to the plane.
+type injected struct {
+	seq, ack uint32
+	data     []byte
+	urgent   uint16 // urgent pointer; 0: none
+	isLast   bool   // it has a FIN
+}
+
+// inject passes the plane a segment as if an end of the connection had sent it. The kernel cuts it to size and computes
+// the checksums.
+func (d *Datapath) inject(id ID, origin planeOrigin, end int, segment injected) error {
 	e := d.entries[id.Slot].read()
 	if e.Generation != id.Generation {
 		return nil
 	}
-	gateway, server := addrPorts(&e.End[r.Leg].To)
-	headers := packetHeaders(server, gateway, r)
+	gateway, sender := addrPorts(&e.End[end].To)
+	headers := packetHeaders(sender, gateway, segment)
 	ip := len(headers) - releaseHeader
 	offloads := offload{
 		flags:          unix.VIRTIO_NET_HDR_F_NEEDS_CSUM,
 		checksumStart:  uint16(ethernetHeader + ip),
 		checksumOffset: tcpChecksum,
 	}
-	if size := e.segmentSize(); len(r.Data) > size {
+	if size := e.segmentSize(); len(segment.data) > size {
 		offloads.gsoType = unix.VIRTIO_NET_HDR_GSO_TCPV4
 		offloads.gsoSize = uint16(size)
 		offloads.headerLength = uint16(ethernetHeader + len(headers))
@@ -81,16 +98,17 @@ func (d *Datapath) Release(id ID, r compare.Release) error {
 			offloads.gsoType = unix.VIRTIO_NET_HDR_GSO_TCPV6
 		}
 	}
-	if err := d.relay.send(offloads, relayEthernetHeader(planeOriginORIGIN_RELEASED, headers), headers, r.Data); err != nil {
-		return fmt.Errorf("release held bytes of connection %v: %w", id, err)
-	}
-	return nil
+	return d.relay.send(offloads, relayEthernetHeader(origin, headers), headers, segment.data)
 }
 
-// segmentSize returns the most payload that fits a segment to the client with a header of releaseHeader bytes.
+// segmentSize returns the most payload that fits a segment to any end with a header of releaseHeader bytes.
 func (e *planeEntry) segmentSize() int {
 	const smallest = 88 // TCP_MIN_MSS of Linux
-	return max(smallest, int(min(e.Mss, e.Conn.Client.Mss, e.Conn.Leg[e.Conn.Primary&1].Mss))) - (releaseHeader - tcpHeader)
+	size := min(e.Mss, e.Conn.Client.Mss)
+	for _, mss := range []uint16{e.Conn.Leg[0].Mss, e.Conn.Leg[1].Mss} {
+		size = min(size, cmp.Or(mss, size))
+	}
+	return max(smallest, int(size)) - (releaseHeader - tcpHeader)
 }
 
 // relayEthernetHeader returns the Ethernet header of a packet for the plane. Its first byte is the packet's origin.
@@ -104,12 +122,14 @@ func relayEthernetHeader(origin planeOrigin, packet []byte) []byte {
 const (
 	releaseHeader = tcpHeader + 12 // has room for timestamps, which the plane fills in
 	tcpChecksum   = 16             // offset in the TCP header
+
+	tcpFIN, tcpPSH, tcpACK, tcpURG = 0x01, 0x08, 0x10, 0x20
 )
 
-// packetHeaders returns the IP and TCP headers of released payload. The TCP checksum covers only the pseudo-header.
-func packetHeaders(from, to netip.AddrPort, release compare.Release) []byte {
-	const hops, psh, ack, urg, dontFragment = 64, 0x08, 0x10, 0x20, 0x40
-	length := releaseHeader + len(release.Data)
+// packetHeaders returns the IP and TCP headers of a segment. The TCP checksum covers only the pseudo-header.
+func packetHeaders(from, to netip.AddrPort, segment injected) []byte {
+	const hops, dontFragment = 64, 0x40
+	length := releaseHeader + len(segment.data)
 	addresses := append(from.Addr().AsSlice(), to.Addr().AsSlice()...)
 	var ip []byte
 	if from.Addr().Is4() {
@@ -123,12 +143,16 @@ func packetHeaders(from, to netip.AddrPort, release compare.Release) []byte {
 	tcp := make([]byte, releaseHeader)
 	binary.BigEndian.PutUint16(tcp, from.Port())
 	binary.BigEndian.PutUint16(tcp[2:], to.Port())
-	binary.BigEndian.PutUint32(tcp[4:], release.Seq)
+	binary.BigEndian.PutUint32(tcp[4:], segment.seq)
+	binary.BigEndian.PutUint32(tcp[8:], segment.ack)
 	tcp[12] = releaseHeader / 4 << 4
-	tcp[13] = psh | ack
-	if release.Urgent != 0 {
-		tcp[13] |= urg
-		binary.BigEndian.PutUint16(tcp[18:], release.Urgent)
+	tcp[13] = tcpPSH | tcpACK
+	if segment.isLast {
+		tcp[13] |= tcpFIN
+	}
+	if segment.urgent != 0 {
+		tcp[13] |= tcpURG
+		binary.BigEndian.PutUint16(tcp[18:], segment.urgent)
 	}
 	binary.BigEndian.PutUint16(tcp[tcpChecksum:], ^checksum(pseudoHeader(addresses, length)))
 	return append(ip, tcp...)

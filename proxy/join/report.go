@@ -1,0 +1,155 @@
+package join
+
+import (
+	"maps"
+
+	"sttcp/proxy/protocol/session"
+)
+
+// Reason is why a join has failed. Its value is the label in the metrics.
+type Reason string
+
+// The reasons why a join fails.
+const (
+	ServerRefuses      Reason = "refused"
+	TimedOut           Reason = "timeout"
+	OptionsDiffer      Reason = "tcp_options"
+	NoPath             Reason = "no_path"
+	ServerEnded        Reason = "server_closed"
+	AnswerDiffers      Reason = "answer_differs"
+	NoBoundary         Reason = "no_boundary"
+	Interrupted        Reason = "interrupted"
+	FirstAnswerDiffers Reason = "first_answer_differs"
+)
+
+// Reasons explains each Reason to an operator.
+var Reasons = map[Reason]string{
+	ServerRefuses:      "the server refuses connections",
+	TimedOut:           "the server has not answered in time",
+	OptionsDiffer:      "the server lacks TCP timestamps or SACK, or has a smaller MSS",
+	NoPath:             "the connection's addresses or its MSS do not fit the way to the server",
+	ServerEnded:        "the server has closed the new leg",
+	AnswerDiffers:      "the server has answered a replayed request differently",
+	NoBoundary:         "the connection has not come to rest between two requests",
+	Interrupted:        "the session or the gateway has changed during the join",
+	FirstAnswerDiffers: "the first answer of the new leg has differed",
+}
+
+// Result is the end of a join.
+type Result struct {
+	ID
+	Service, Server uint16
+	Failure         Reason // "": the leg is switched on
+}
+
+// Counters are the numbers of a service since the process has started.
+type Counters struct {
+	Joined       uint64
+	Failed       map[Reason]uint64
+	Sessions     int // connections that are followed now
+	JournalBytes int // their memory
+}
+
+func (j *Joiner) count(c *conn, server uint16, failure Reason) {
+	if failure == "" {
+		c.service.counters.Joined++
+	} else {
+		c.service.counters.Failed[failure]++
+	}
+	if j.config.OnResult != nil {
+		j.config.OnResult(Result{ID: c.id, Service: c.service.ID, Server: server, Failure: failure})
+	}
+}
+
+// Counters returns the counters of a service. It reports whether the service has a session.
+func (j *Joiner) Counters(serviceID uint16) (Counters, bool) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	s := j.services[serviceID]
+	if s == nil {
+		return Counters{}, false
+	}
+	counters := Counters{Joined: s.counters.Joined, Failed: maps.Clone(s.counters.Failed), Sessions: len(s.conns)}
+	for c := range s.conns {
+		counters.JournalBytes += c.session.Size()
+	}
+	return counters, true
+}
+
+// Stage is how far a connection is from the leg that it needs.
+type Stage uint8
+
+// The stages of a connection.
+const (
+	NeedsNothing Stage = iota
+	CannotJoin         // Report.Obstacle or Report.Failure says why
+	NoServer           // no other server is up
+	Waiting            // for its turn, or for a pause after Report.Failure to end
+	Connecting
+	InReplay
+	Replayed // it waits for a boundary, or for OrderSwitchOn
+)
+
+// Report describes a connection. It contains no payload.
+type Report struct {
+	ID
+	Stage    Stage
+	Position session.Position
+	Obstacle session.Obstacle // why its session permits no join now; "": it does
+	Failure  Reason           // of the last join, if that has failed
+	// IsSettled means that a freeze need not wait for it: it rests at a boundary, and is parked if it can be. A connection
+	// that cannot be followed is settled too.
+	IsSettled    bool
+	Joins        int // number of legs that have joined since this process follows it
+	JournalBytes int
+}
+
+// Report describes a connection. It returns false if the Joiner does not follow it: its service has no session, it is an
+// FTP data connection, or its first tap has not arrived.
+func (j *Joiner) Report(id ID) (Report, bool) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if c := j.find(id); c != nil {
+		return j.report(c)
+	}
+	return Report{}, false
+}
+
+// Survey describes all connections of a service that the Joiner follows, in any order. It reads each one's entry.
+func (j *Joiner) Survey(serviceID uint16) (all []Report) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if s := j.services[serviceID]; s != nil {
+		for c := range s.conns {
+			if report, exists := j.report(c); exists {
+				all = append(all, report)
+			}
+		}
+	}
+	return all
+}
+
+func (j *Joiner) report(c *conn) (Report, bool) {
+	st, exists := j.config.Plane.JoinState(c.id)
+	r := Report{
+		ID: c.id, Stage: c.stage(c.need(&st)), Position: c.session.Position(), Obstacle: c.session.Obstacle(),
+		Failure: c.retry.reason, Joins: c.joins, JournalBytes: c.session.Size(),
+	}
+	rests := r.Position == session.AtBoundary && st.Ends == c.ends() && (st.Hold == Parked || !c.mustPark(&st))
+	r.IsSettled = rests || r.Position == session.Unknown || st.IsClosing
+	return r, exists
+}
+
+func (c *conn) stage(n need) Stage {
+	switch {
+	case !n.isWanted:
+		return NeedsNothing
+	case c.session.Obstacle() != "", len(n.servers) == 0 && len(c.retry.barred) > 0:
+		return CannotJoin
+	case c.attempt != nil:
+		return c.attempt.stage
+	case len(n.servers) == 0:
+		return NoServer
+	}
+	return Waiting
+}

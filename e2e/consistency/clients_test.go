@@ -46,6 +46,7 @@ type pool struct {
 	client  int
 	timeout time.Duration // of a request, and of a new connection
 	conns   [poolSize]database
+	since   [poolSize]int64 // cluster.freezes when a connection was opened, or last joined a server
 }
 
 // send executes a request on connection i, and records it. After an error it closes this connection.
@@ -54,13 +55,18 @@ func (p *pool) send(i int, req request) (err error) {
 		if p.conns[i], err = p.store.connect(p.lab.Host(clientHost), lab.VIP4, p.timeout); err != nil {
 			return err
 		}
+		p.since[i] = p.freezes.Load()
 	}
+	lastReady := p.lastReady.Load()
 	if err = p.conns[i].SetDeadline(time.Now().Add(p.timeout)); err == nil {
 		err = p.history.record(p.client, req, p.conns[i].execute)
 	}
 	if err != nil {
 		_ = p.conns[i].Close() // it has failed already
 		p.conns[i] = nil
+	} else if lastReady > p.since[i] {
+		p.since[i] = lastReady
+		p.joins.Add(1)
 	}
 	return err
 }

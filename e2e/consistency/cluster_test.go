@@ -26,6 +26,11 @@ type cluster struct {
 	gateways []*rig.Gateway
 	servers  []*lab.Host
 	racing   atomic.Bool // the clients use the same key now
+
+	// A connection that is older than a freeze and still works after the following `server ready` has joined that server.
+	freezes   atomic.Int64 // how many the operator has ordered
+	lastReady atomic.Int64 // the number of the last one that ended with a server's return
+	joins     atomic.Int64 // how many the clients have noticed
 }
 
 func newCluster(t *testing.T, s store) *cluster {
@@ -37,7 +42,7 @@ func newCluster(t *testing.T, s store) *cluster {
 		c.no(c.load(h, ""))
 	}
 	config := rig.Config{Voters: nodes, Extra: "log: {connections: 'off'}",
-		Services: []rig.Service{{Name: s.name, Ports: fmt.Sprint(s.port), Extra: "stateful: true\n" + s.keys}}}
+		Services: []rig.Service{{Name: s.name, Ports: fmt.Sprint(s.port), Extra: "stateful: true\nprotocol: " + s.name + "\n" + s.keys}}}
 	for _, name := range nodes {
 		g, err := rig.RunGateway(l.Host(name), config)
 		c.no(err)
@@ -204,6 +209,7 @@ func (c *cluster) bringBack(g *rig.Gateway, h *lab.Host) error {
 	if err := errors.Join(h.KillAll(), c.waitStale(g, h, false), c.restart(h), c.waitStale(g, h, true)); err != nil {
 		return err
 	}
+	freeze := c.freezes.Add(1)
 	if _, err := g.Command(c.Context(), "service", "freeze", c.store.name); err != nil {
 		return err
 	}
@@ -214,8 +220,11 @@ func (c *cluster) bringBack(g *rig.Gateway, h *lab.Host) error {
 	if err := c.load(h, dump); err != nil {
 		return err
 	}
-	_, err = g.Command(c.Context(), "server", "ready", h.Name)
-	return err
+	if _, err := g.Command(c.Context(), "server", "ready", h.Name); err != nil {
+		return err
+	}
+	c.lastReady.Store(freeze)
+	return nil
 }
 
 // waitStale waits until a server is stale, and its health checks have a result.

@@ -3,8 +3,10 @@
 //
 //  1. the clients start with empty servers,
 //  2. random faults happen, and at last a server is lost,
-//  3. an operator repairs everything and brings back stale and doubtful servers, while the clients continue,
-//  4. a client reads all keys, and porcupine checks that the history is linearizable.
+//  3. an operator repairs everything and brings back stale and doubtful servers, while the clients continue and
+//     their open connections join the returning server,
+//  4. the primary is killed, so that the clients depend on these new legs, and the operator brings it back too,
+//  5. a client reads all keys, and porcupine checks that the history is linearizable.
 //
 // A run lasts 15 seconds, with STTCP_FULL=1 twenty minutes, or as long as STTCP_DURATION says. It logs the seed
 // of its rounds; STTCP_SEED=N repeats their workloads and faults, but not the timing of their packets.
@@ -91,11 +93,16 @@ type tally struct {
 	rounds, succeeded, failed int
 	failovers                 int // rounds in which the backup served the clients while the primary was lost
 	takeovers                 int // rounds that ended with another active gateway
+	joins                     int // of open connections
+	rescues                   int // rounds in which a server that had joined connections served the clients alone
 }
 
 // hasFailovers reports whether enough histories contain a failover. Others show little: a gateway that
 // never changes the primary is linearizable too.
 func (t tally) hasFailovers() bool { return t.failovers > t.rounds/10 }
+
+// hasJoins reports whether a history has depended on legs that joined.
+func (t tally) hasJoins() bool { return t.rescues > 0 }
 
 func TestConsistency(t *testing.T) {
 	const spareRounds = 8 // if a busy machine has cost the backup before each failover
@@ -108,11 +115,14 @@ func TestConsistency(t *testing.T) {
 			for end := time.Now().Add(duration(t)); time.Now().Before(end); {
 				c.play(newRound(sum.rounds+1, random), &sum)
 			}
-			for i := 0; i < spareRounds && !sum.hasFailovers(); i++ {
+			for i := 0; i < spareRounds && !(sum.hasFailovers() && sum.hasJoins()); i++ {
 				c.play(newRound(sum.rounds+1, random), &sum)
 			}
 			if !sum.hasFailovers() {
 				t.Errorf("the backup has taken over in only %d of %d rounds", sum.failovers, sum.rounds)
+			}
+			if !sum.hasJoins() {
+				t.Errorf("no server has joined connections and then taken over, in %d rounds with %d joins", sum.rounds, sum.joins)
 			}
 			if sum.failed > sum.succeeded/10 {
 				t.Errorf("%d operations have failed, and only %d succeeded", sum.failed, sum.succeeded)
@@ -137,7 +147,14 @@ func (c *cluster) play(r round, sum *tally) {
 	c.operate()
 	c.no(served(c.Context(), h, "after the repair"))
 	after := c.roles()
+	joins := c.joins.Load()
+	if after.suffer(round{loss: primaryKilled}, h) && joins > 0 {
+		sum.rescues++
+	}
+	c.operate()
+	c.no(served(c.Context(), h, "after the second repair"))
 	stop()
+	sum.joins += int(c.joins.Swap(0))
 	succeeded, failed := h.counts()
 	sum.rounds, sum.succeeded, sum.failed = sum.rounds+1, sum.succeeded+succeeded, sum.failed+failed
 	if failover && after.primary != before.primary {

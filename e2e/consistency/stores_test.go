@@ -17,20 +17,29 @@ import (
 
 // store is a server program that keeps values by key. Its data survive a kill.
 type store struct {
-	name  string
+	name  string // of the service and of its protocol
 	port  uint16
 	keys  string // further keys of the service
 	start func(context.Context, *lab.Host) (*lab.Process, error)
 	login func(*rig.Conn) (database, error)
 }
 
+// A login also chooses a database or a schema, so a joining server has the right data only after a replay.
 var stores = []store{
 	{"redis", 6379, `health: {send: "INFO server\r\n", expect: 'run_id:(\w+)'}`, rig.StartDurableRedis,
-		func(c *rig.Conn) (database, error) { return redis{c}, nil }},
+		func(c *rig.Conn) (database, error) {
+			db := redis{c}
+			_, err := db.command("SELECT", "1")
+			return db, err
+		}},
 	{"postgres", 5432, "", rig.StartPostgres,
 		func(c *rig.Conn) (database, error) {
 			db := postgres{rig.Postgres{Conn: c}}
-			return db, db.Login("postgres")
+			if err := db.Login("postgres"); err != nil {
+				return nil, err
+			}
+			_, err := db.Query("SET search_path = app")
+			return db, err
 		}},
 }
 
@@ -141,7 +150,8 @@ func (p postgres) dump() (string, error) {
 }
 
 func (p postgres) load(dump string) error {
-	_, err := p.Query(fmt.Sprintf(`CREATE TABLE IF NOT EXISTS registers (key text PRIMARY KEY, value text, previous text);
+	_, err := p.Query(fmt.Sprintf(`CREATE SCHEMA IF NOT EXISTS app;
+		CREATE TABLE IF NOT EXISTS registers (key text PRIMARY KEY, value text, previous text);
 		TRUNCATE registers;
 		INSERT INTO registers SELECT pair[1], pair[2] FROM regexp_matches('%s', '(\S+) (\S+)', 'g') AS pair`, dump))
 	return err

@@ -1,11 +1,15 @@
 package proxy
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"sttcp/proxy/datapath"
+	"sttcp/proxy/join"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/status"
 )
@@ -35,19 +39,34 @@ func (e *execution) drain(ctx context.Context) error {
 		return err
 	}
 	all := e.concerned()
-	awaited := slices.DeleteFunc(slices.Clone(all), func(s *service) bool { return e.order.Timeout == 0 && !s.hasSession() })
-	_, waitErr := e.waitFor(ctx, "until no connection needs "+e.order.Name, func() (status.Remainder, error) { return e.needing(awaited) })
-	rest, err := e.needing(all)
+	awaited := slices.DeleteFunc(slices.Clone(all), func(s *service) bool { return e.order.Timeout == 0 && !s.Config.HasSession() })
+	_, waitErr := e.waitFor(ctx, "until no connection needs "+e.order.Name, awaited, e.whyNeedsServer)
+	if waitErr != nil && !errors.Is(waitErr, errTimeout) {
+		return e.unfinished(waitErr)
+	}
+	rest, err := e.c.survey(all, e.whyNeedsServer)
 	switch {
 	case err != nil:
 		return e.unfinished(err)
-	case rest.Count() == 0 && waitErr == nil:
+	case rest.Count() == 0:
 		e.conclude(rest, "No connection needs %s: it is safe to stop it.", e.order.Name)
-	case rest.Count() > 0:
-		e.conclude(rest, "It is not safe to stop %s yet: these connections would be lost. "+
-			"To wait for them, repeat the command with --timeout.", e.order.Name)
+		return nil
+	case waitErr == nil && len(awaited) == len(all):
+		waitErr = errors.New("a connection has just begun to need the server")
 	}
+	e.conclude(rest, "It is not safe to stop %s yet: these connections would be lost. "+
+		"To wait for them, repeat the command with --timeout.", e.order.Name)
 	return e.unfinished(waitErr)
+}
+
+// whyNeedsServer selects the connections that would be lost with the order's server.
+func (e *execution) whyNeedsServer(c surveyed) string {
+	why := c.service.WhyNeeds(c.Connection, e.command.Target)
+	hasNewsOfJoins := c.joins.HasSession && (c.joins.Stage != join.NeedsNothing || c.joins.WhyCannotJoin() != "")
+	if why != "" && hasNewsOfJoins {
+		return why + "; " + c.joins.WhyNotJoined()
+	}
+	return why
 }
 
 // concerned returns the services that an order about a server concerns.
@@ -61,31 +80,8 @@ func (e *execution) concerned() (services []*service) {
 	return services
 }
 
-// needing returns those connections of some services that would be lost with the order's server.
-func (e *execution) needing(services []*service) (rest status.Remainder, err error) {
-	states := map[uint16]*status.ServiceState{}
-	err = e.c.call(func() error {
-		for _, s := range services {
-			state := s.state()
-			states[s.ID] = &state
-		}
-		return nil
-	})
-	if err != nil || len(services) == 0 {
-		return rest, err
-	}
-	err = e.c.eachConnection(func(conn datapath.Connection) {
-		if s := states[conn.Service]; s != nil {
-			if why := s.WhyNeeds(conn, e.command.Target); why != "" {
-				rest.Add(s.Name, why, conn.Client)
-			}
-		}
-	})
-	return rest, err
-}
-
-// bringIn carries out ready or promote as far as the group decides about it.
-func (e *execution) bringIn(ctx context.Context) error {
+// promote makes a server primary although it lacks data.
+func (e *execution) promote(ctx context.Context) error {
 	if err := e.enforce(); err != nil {
 		return err
 	}
@@ -93,15 +89,132 @@ func (e *execution) bringIn(ctx context.Context) error {
 	return e.unfinished(wait(ctx, "until "+e.order.Name+" is in sync", isInSync))
 }
 
-func (e *execution) ready(ctx context.Context) error { return e.bringIn(ctx) }
+// ready puts a server into use again, and waits until it has joined the connections that it can join.
+func (e *execution) ready(ctx context.Context) (err error) {
+	if wouldReturn := e.c.inLoop(func() bool { return e.group.state.WouldReturn(e.command) }); wouldReturn() {
+		err = e.bringBack(ctx)
+	} else {
+		err = e.enforce()
+	}
+	if err != nil {
+		return err
+	}
+	return e.unfinished(e.waitForBackups(ctx))
+}
 
-func (e *execution) freeze(ctx context.Context) error {
+// bringBack makes a stale server return. Its services are frozen, and it has a copy of the data. The server first gets the
+// logins of the open connections, which changes nothing that a failure would have to undo.
+func (e *execution) bringBack(ctx context.Context) error {
+	name, stateful := e.order.Name, e.group.statefulServices()
+	withSession := slices.DeleteFunc(slices.Clone(stateful), func(s *service) bool { return !s.Config.HasSession() })
+	for _, s := range withSession {
+		release, err := e.c.request(s, request{order: join.Order{Kind: join.OrderReplay, Server: s.Servers[e.command.Target].ID}})
+		if err != nil {
+			return err
+		}
+		defer release()
+	}
+	rest, err := e.waitFor(ctx, "until "+name+" has the logins of the open connections", withSession, whyNotReplayed)
+	if err != nil && !e.overrides(err) {
+		e.conclude(rest, "Server %s is still stale, and the freeze goes on. It has not got the sessions of these connections. "+
+			"With --yes, the command closes them.", name)
+		return fmt.Errorf("ready %s: %w", name, err)
+	}
 	if err := e.enforce(); err != nil {
 		return err
 	}
-	return e.unfinished(wait(ctx, "until all requests are answered", e.c.isQuiet(e.group.services[e.command.Target])))
+	return e.waitForReturn(ctx)
 }
 
-func (e *execution) thaw(context.Context) error { return e.enforce() }
+// whyNotReplayed selects the connections whose logins a returning server is still to get.
+func whyNotReplayed(c surveyed) string {
+	if c.joins.Stage == join.Replayed {
+		return ""
+	}
+	return whyJoiningInFreeze(c)
+}
 
-func (s *service) hasSession() bool { return false }
+// waitForReturn waits for the end of the return that the order has begun, and lists the connections that it has closed.
+func (e *execution) waitForReturn(ctx context.Context) error {
+	var r *serverReturn
+	if err := e.c.call(func() error { r = e.group.lastReturn; return nil }); err != nil || r == nil {
+		return err
+	}
+	if err := wait(ctx, "until "+e.order.Name+" is in sync", r.hasEnded); err != nil {
+		return e.unfinished(err)
+	}
+	if r.closed.Count() > 0 {
+		e.conclude(r.closed, "Server %s could not join %d connections of stateful services, so they were closed.",
+			e.order.Name, r.closed.Count())
+	}
+	if isInSync := e.c.inLoop(func() bool { return !e.group.isStale(e.command) }); !isInSync() {
+		return fmt.Errorf("ready %s: its return was cancelled, because it has failed or the freeze has ended; copy the data again", e.order.Name)
+	}
+	if r.closed.Count() == 0 {
+		e.conclude(r.closed, "Server %s is in sync, and no connection was closed.", e.order.Name)
+	}
+	return nil
+}
+
+// waitForBackups waits until the order's server is up for its stateless services, and has joined the connections that it can.
+func (e *execution) waitForBackups(ctx context.Context) error {
+	name := e.order.Name
+	stateless := slices.DeleteFunc(e.concerned(), func(s *service) bool { return s.Config.Stateful })
+	awaited := slices.DeleteFunc(slices.Clone(stateless), func(s *service) bool {
+		return e.order.Timeout == 0 && !(s.Config.HasSession() && s.Config.Legs == 2)
+	})
+	if len(awaited) == 0 {
+		return nil
+	}
+	e.restartTimeout()
+	if err := e.waitUntilUp(ctx, awaited); err != nil {
+		return err
+	}
+	_, waitErr := e.waitFor(ctx, "until "+name+" has joined the open connections", awaited, whyJoining)
+	rest, err := e.c.survey(stateless, whyLacksBackup)
+	switch {
+	case rest.Count() > 0:
+		e.conclude(rest, "%d connections have no backup, so it is not safe yet to stop their server.", rest.Count())
+	case waitErr == nil && err == nil:
+		e.conclude(rest, "Server %s is up, and no connection waits for it: it is safe to go on.", name)
+	}
+	return cmp.Or(waitErr, err)
+}
+
+// waitUntilUp waits until a new health check has found the order's server up for some services.
+func (e *execution) waitUntilUp(ctx context.Context, services []*service) error {
+	ctx, cancel := context.WithDeadlineCause(ctx, e.deadline, errTimeout)
+	defer cancel()
+	server, since, what := e.command.Target, time.Now(), "until "+e.order.Name+" passes its health checks"
+	e.report(status.Progress{Waiting: what})
+	for _, s := range services {
+		s.health.CheckNow(server)
+		countsAsUp := e.c.inLoop(func() bool { return e.group.state.Status(s.Index, server).State == servers.Up })
+		if poll(ctx, func() bool { return s.health.IsConfirmed(server, since) && countsAsUp() }) != nil {
+			return fmt.Errorf("wait %s: %w", what, context.Cause(ctx))
+		}
+	}
+	return nil
+}
+
+// whyJoining selects the connections that may get the leg that they need.
+func whyJoining(c surveyed) string {
+	if c.joins.IsUnderWay() {
+		return c.joins.WhyNotJoined()
+	}
+	return ""
+}
+
+// whyLacksBackup selects the connections that should have two legs, but have only one.
+func whyLacksBackup(c surveyed) string {
+	open := 0
+	for _, leg := range c.Legs {
+		if leg.Up && !leg.Ended {
+			open++
+		}
+	}
+	if c.State != datapath.StateOpen || c.service.Config.Legs < 2 || open == 2 && c.joins.Stage == join.NeedsNothing {
+		return ""
+	}
+	return c.joins.WhyNotJoined()
+}

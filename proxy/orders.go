@@ -72,16 +72,14 @@ func (c *Controller) Order(ctx context.Context, o Order) (status.Outcome, error)
 	case servers.ReadyServer:
 		err = e.ready(ctx)
 	case servers.PromoteServer:
-		err = e.bringIn(ctx)
+		err = e.promote(ctx)
 	}
 	return e.outcome, err
 }
 
 func (c *Controller) newExecution(o Order) (e *execution, err error) {
-	e = &execution{
-		c: c, order: o, command: servers.Command{Action: o.Action, Name: o.Name, Confirmed: o.Confirmed},
-		deadline: time.Now().Add(cmp.Or(o.Timeout, DefaultTimeout(o.Action))),
-	}
+	e = &execution{c: c, order: o, command: servers.Command{Action: o.Action, Name: o.Name, Confirmed: o.Confirmed}}
+	e.restartTimeout()
 	if o.Action == servers.FreezeService || o.Action == servers.ThawService {
 		e.group, e.command.Target, err = c.findService(o.Name)
 	} else {
@@ -96,6 +94,14 @@ func (c *Controller) newExecution(o Order) (e *execution, err error) {
 	}
 	return e, nil
 }
+
+// restartTimeout gives the following waits the order's whole timeout. An order does that at most twice.
+func (e *execution) restartTimeout() {
+	e.deadline = time.Now().Add(cmp.Or(e.order.Timeout, DefaultTimeout(e.order.Action)))
+}
+
+// overrides reports whether the operator wants to go on although a wait has failed.
+func (e *execution) overrides(err error) bool { return e.order.Confirmed && errors.Is(err, errTimeout) }
 
 // enforce passes the command to the group, and reports its cost.
 func (e *execution) enforce() error {
@@ -160,15 +166,15 @@ func wait(ctx context.Context, what string, done func() bool) error {
 // progressEvery is the minimum time between two reports of progress.
 const progressEvery = time.Second
 
-// waitFor waits until `pending` returns no connections, at most until the order's deadline, and reports the progress.
-// `what` describes this condition. It returns the last result of `pending`. After the deadline, the error wraps errTimeout.
-func (e *execution) waitFor(ctx context.Context, what string, pending func() (status.Remainder, error)) (status.Remainder, error) {
+// waitFor waits until no connection of some services is pending, at most until the order's deadline, and reports the
+// progress. `what` describes this condition. It returns the pending connections. After the deadline, the error wraps errTimeout.
+func (e *execution) waitFor(ctx context.Context, what string, services []*service, pending selector) (status.Remainder, error) {
 	ctx, cancel := context.WithDeadlineCause(ctx, e.deadline, errTimeout)
 	defer cancel()
 	var reportedAt time.Time
 	for reported := 0; ; {
 		began := time.Now()
-		rest, err := pending()
+		rest, err := e.c.survey(services, pending)
 		switch {
 		case err != nil:
 			return rest, fmt.Errorf("wait %s: %w", what, err)
@@ -180,15 +186,16 @@ func (e *execution) waitFor(ctx context.Context, what string, pending func() (st
 			reported, reportedAt = rest.Count(), time.Now()
 			e.report(status.Progress{Waiting: fmt.Sprintf("%s: %d to go", what, reported)})
 		}
-		if !sleep(ctx, max(pollEvery, 2*time.Since(began))) { // a walk through many connections must leave time for other work
+		if !pauseAfterWalk(ctx, began) {
 			return rest, fmt.Errorf("wait %s: %w", what, context.Cause(ctx))
 		}
 	}
 }
 
-// conclude sets the summary of the outcome, and the connections that it lists.
+// conclude adds a sentence to the summary of the outcome, and the connections that it mentions.
 func (e *execution) conclude(rest status.Remainder, format string, args ...any) {
-	e.outcome.Remaining, e.outcome.Summary = rest.List(), fmt.Sprintf(format, args...)
+	e.outcome.Remaining = append(e.outcome.Remaining, rest.List()...)
+	e.outcome.Summary = strings.TrimSpace(e.outcome.Summary + " " + fmt.Sprintf(format, args...))
 }
 
 // inLoop returns a function that has the loop check a condition. After Close the condition counts as false.

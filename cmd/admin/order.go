@@ -84,7 +84,7 @@ func (o Order) timeout() time.Duration { return time.Duration(max(0, o.TimeoutMS
 // Order sends an order about a server or a service, and returns its result, also beside an error of the order. Meanwhile
 // it calls progress, which may be nil.
 func (c *Client) Order(ctx context.Context, o Order, progress func(status.Progress)) (Ordered, error) {
-	ctx, cancel := context.WithTimeout(ctx, max(o.timeout(), proxy.LongestDefaultTimeout)+timeout)
+	ctx, cancel := context.WithTimeout(ctx, 2*max(o.timeout(), proxy.LongestDefaultTimeout)+timeout) // an order can wait twice
 	defer cancel()
 	body, err := c.send(ctx, "order", streamType, o)
 	if err != nil {

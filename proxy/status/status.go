@@ -34,6 +34,16 @@ type Service struct {
 	Unprotected string `json:"unprotected,omitempty"`
 	Unverified  bool   `json:"unverified,omitempty"` // the only reason is that the configuration accepts answers that differ
 	Help        string `json:"help,omitempty"`
+
+	Joins *JoinCounts `json:"joins,omitempty"` // nil if the service has no session
+}
+
+// JoinCounts contains the numbers of a service with a session. The counters start with the process.
+type JoinCounts struct {
+	Joined       uint64            `json:"joined"`        // legs that open connections have got
+	Failed       map[string]uint64 `json:"failed"`        // joins that have failed, by reason
+	Sessions     int               `json:"sessions"`      // connections whose streams the gateway follows now
+	JournalBytes int               `json:"journal_bytes"` // memory of their journals and buffers
 }
 
 // Server is the status of a service's server.
@@ -65,6 +75,11 @@ type Connection struct {
 	Protected   bool   `json:"protected"`
 	Unprotected string `json:"unprotected,omitempty"`
 	Unverified  bool   `json:"unverified,omitempty"` // the only reason is that the configuration accepts answers that differ
+
+	// CannotJoin is the reason why no server can join the connection now. If it is empty, a join can still fail.
+	CannotJoin string `json:"cannot_join,omitempty"`
+	AwaitsJoin string `json:"awaits_join,omitempty"` // why a connection that needs a new leg, and can join, has not got it yet
+	Joins      int    `json:"joins,omitempty"`       // number of legs that have joined since this process follows it
 
 	Legs []Leg `json:"legs"`
 }

@@ -47,6 +47,7 @@ func printStatus(w io.Writer, st admin.Status) {
 		func(w io.Writer) { printVirtualIPs(w, st) },
 		func(w io.Writer) { printNodes(w, st.Nodes) },
 		func(w io.Writer) { printServices(w, st.Services) },
+		func(w io.Writer) { printJoins(w, st.Services) },
 		func(w io.Writer) { printServers(w, st.Servers) },
 		func(w io.Writer) { printPlane(w, st.Plane) },
 		func(w io.Writer) {
@@ -65,7 +66,7 @@ func printStatus(w io.Writer, st admin.Status) {
 func printConnections(w io.Writer, c admin.Connections) {
 	var rows [][]any
 	for _, v := range c.Connections {
-		protected := formatProtection(v.Protected, v.Unverified, v.Unprotected)
+		protected := formatProtection(v.Protected, v.Unverified, v.Unprotected) + formatJoin(v)
 		backup := ""
 		for _, l := range v.Legs {
 			if l.Server != v.Primary && l.Up {
@@ -81,6 +82,35 @@ func printConnections(w io.Writer, c admin.Connections) {
 	if c.More > 0 {
 		fmt.Fprintf(w, "and %d more\n", c.More)
 	}
+}
+
+// formatJoin returns why a connection gets no new leg, as an addition to its protection, or "".
+func formatJoin(c status.Connection) string {
+	switch {
+	case c.AwaitsJoin != "":
+		return "; waits for a join: " + c.AwaitsJoin
+	case c.CannotJoin == "", c.CannotJoin == status.NoSession && c.Protected:
+		return ""
+	}
+	return "; cannot join: " + c.CannotJoin
+}
+
+// printJoins prints the numbers of the services that have a session.
+func printJoins(w io.Writer, services []status.Service) {
+	var rows [][]any
+	for _, s := range services {
+		if s.Joins == nil {
+			continue
+		}
+		var failed []string
+		for _, reason := range slices.Sorted(maps.Keys(s.Joins.Failed)) {
+			if n := s.Joins.Failed[reason]; n > 0 {
+				failed = append(failed, fmt.Sprintf("%s=%d", reason, n))
+			}
+		}
+		rows = append(rows, []any{s.Name, s.Joins.Sessions, formatSize(uint64(s.Joins.JournalBytes)), s.Joins.Joined, strings.Join(failed, ",")})
+	}
+	table(w, "SERVICE|SESSIONS|JOURNALS|JOINS|FAILED JOINS", rows)
 }
 
 // formatProtection returns "yes", or the reason after "no". The reason of an unverified one speaks for itself.

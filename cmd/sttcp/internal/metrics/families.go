@@ -91,6 +91,19 @@ func families() []family {
 			counter, ofService, services(func(s status.Service) float64 { return float64(s.BytesOut) }),
 		},
 		{"service_connections_ended_total", "Closed connections by reason.", counter, labels("service", "reason"), ended},
+		{
+			"service_joins_total", "Legs that open connections have got.",
+			counter, ofService, joins(func(j *status.JoinCounts) float64 { return float64(j.Joined) }),
+		},
+		{"service_joins_failed_total", "Joins that have failed, by reason.", counter, labels("service", "reason"), failedJoins},
+		{
+			"service_sessions", "Connections whose streams the gateway follows.",
+			gauge, ofService, joins(func(j *status.JoinCounts) float64 { return float64(j.Sessions) }),
+		},
+		{
+			"service_journal_bytes", "Memory of the sessions' journals and buffers.",
+			gauge, ofService, joins(func(j *status.JoinCounts) float64 { return float64(j.JournalBytes) }),
+		},
 
 		{
 			"server_state", "1 for the current state of the server: up, down, drained, in maintenance, stale or doubtful.",
@@ -183,6 +196,28 @@ func services(value func(status.Service) float64) func(*admin.Status, add) {
 func ended(st *admin.Status, add add) {
 	for _, s := range st.Services {
 		for reason, n := range s.Ended {
+			add(float64(n), s.Name, reason)
+		}
+	}
+}
+
+// joins leaves out the services without a session.
+func joins(value func(*status.JoinCounts) float64) func(*admin.Status, add) {
+	return func(st *admin.Status, add add) {
+		for _, s := range st.Services {
+			if s.Joins != nil {
+				add(value(s.Joins), s.Name)
+			}
+		}
+	}
+}
+
+func failedJoins(st *admin.Status, add add) {
+	for _, s := range st.Services {
+		if s.Joins == nil {
+			continue
+		}
+		for reason, n := range s.Joins.Failed {
 			add(float64(n), s.Name, reason)
 		}
 	}

@@ -38,6 +38,7 @@ func example() admin.Status {
 		},
 		Services: []status.Service{{
 			Name: "web", Connections: 10, ProtectedConnections: 11, HalfOpen: 13, Accepted: 14, BytesIn: 1 << 40, BytesOut: 19, Ended: map[string]uint64{"client_closed": 25},
+			Joins: &status.JoinCounts{Joined: 40, Failed: map[string]uint64{"refused": 41}, Sessions: 42, JournalBytes: 43},
 		}},
 		Servers: []status.Server{{Service: "web", Name: "s1", Address: "10.9.0.11", State: "up", Since: time.Unix(2, 0), Healthy: true, Legs: 26, Primaries: 27}},
 		Plane:   &datapath.Counters{Packets: 30, Connections: 31, Switches: 32, CopiesLost: 33, EndsLost: 35, Dropped: map[string]uint64{"unknown": 34}},
@@ -122,6 +123,7 @@ func TestNames(t *testing.T) {
 var notExported = map[string]bool{
 	"Node.Role": true, "Node.Version": true, "Node.Self": true, "Server.Address": true, "Server.Since": true,
 	"Server.Reason": true, "Service.Unprotected": true, "Service.Unverified": true, "Service.Help": true, "Counters.Services": true,
+	"Service.Joins": true, // its fields are checked
 }
 
 // TestComplete changes each field of a status and checks that the metrics change.
@@ -137,7 +139,7 @@ func TestComplete(t *testing.T) {
 		return fmt.Sprint(found)
 	}
 	was := tell()
-	for _, part := range []any{&st.VirtualIPs[0], &st.Nodes[0], &st.Services[0], &st.Servers[0], st.Plane} {
+	for _, part := range []any{&st.VirtualIPs[0], &st.Nodes[0], &st.Services[0], st.Services[0].Joins, &st.Servers[0], st.Plane} {
 		v := reflect.ValueOf(part).Elem()
 		for i := range v.NumField() {
 			name := v.Type().Name() + "." + v.Type().Field(i).Name

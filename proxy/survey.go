@@ -1,0 +1,60 @@
+package proxy
+
+import (
+	"context"
+	"time"
+
+	"sttcp/proxy/datapath"
+	"sttcp/proxy/status"
+)
+
+// surveyed is a connection with all that an order needs to know about it.
+type surveyed struct {
+	datapath.Connection
+	service *status.ServiceState
+	joins   status.JoinReport // a moment younger than Connection
+}
+
+// mayBeFollowedSoon reports whether the connection's first tap may still be on its way to the Joiner.
+func (c surveyed) mayBeFollowedSoon() bool {
+	return c.joins.HasSession && !c.joins.IsFollowed && c.Idle < restFor
+}
+
+// selector returns why a connection keeps an order from its aim, as a phrase for operators, or "" if it does not.
+type selector func(surveyed) (why string)
+
+// eachSurveyed calls do for the connections of some services.
+func (c *Controller) eachSurveyed(services []*service, do func(surveyed)) error {
+	states := map[uint16]*status.ServiceState{}
+	err := c.call(func() error {
+		for _, s := range services {
+			state := s.state()
+			states[s.ID] = &state
+		}
+		return nil
+	})
+	if err != nil || len(services) == 0 {
+		return err
+	}
+	return c.eachConnection(func(conn datapath.Connection) {
+		if s := states[conn.Service]; s != nil && len(conn.Legs) > 0 {
+			do(surveyed{Connection: conn, service: s, joins: status.ReportOf(c.joiner, s.Service, conn)})
+		}
+	})
+}
+
+// survey returns the selected connections of some services.
+func (c *Controller) survey(services []*service, why selector) (selected status.Remainder, err error) {
+	err = c.eachSurveyed(services, func(conn surveyed) {
+		if reason := why(conn); reason != "" {
+			selected.Add(conn.service.Name, reason, conn.Client)
+		}
+	})
+	return selected, err
+}
+
+// pauseAfterWalk waits before the next walk through all connections, so long that many connections leave time for other
+// work. It returns false if ctx has ended before.
+func pauseAfterWalk(ctx context.Context, walkBegan time.Time) bool {
+	return sleep(ctx, max(pollEvery, 2*time.Since(walkBegan)))
+}

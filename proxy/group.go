@@ -9,7 +9,6 @@ import (
 
 	"sttcp/configs"
 	"sttcp/proxy/datapath"
-	"sttcp/proxy/join"
 	"sttcp/proxy/servers"
 )
 
@@ -24,6 +23,7 @@ type group struct {
 	firstEffects []servers.Effect  // effects of servers.New, which Intercept carries out
 	newest       servers.Decisions // they may not be on disk yet
 	counting     *tally            // of the state's latest count, or nil
+	lastReturn   *serverReturn     // of a stale server, or nil
 }
 
 // config returns the group's configuration for servers.New.
@@ -31,6 +31,7 @@ func (g *group) config() (cfg servers.Config) {
 	for _, s := range g.services {
 		cfg.Services = append(cfg.Services, servers.Service{
 			Name: s.Name, Servers: s.ServerNames(), Stateful: s.Config.Stateful, Legs: s.Config.Legs,
+			HasSession:        s.Config.HasSession(),
 			Manual:            s.Config.Rejoin == configs.RejoinManual,
 			IgnoreDifferences: s.Config.OnDivergence == configs.DivergeIgnore,
 			Uncompared:        s.Config.Compare.Mode == configs.CompareOff,
@@ -53,6 +54,10 @@ func (g *group) start(k kernel) servers.Start {
 
 func (g *group) isStateful() bool {
 	return slices.ContainsFunc(g.services, func(s *service) bool { return s.Config.Stateful })
+}
+
+func (g *group) statefulServices() []*service {
+	return slices.DeleteFunc(slices.Clone(g.services), func(s *service) bool { return !s.Config.Stateful })
 }
 
 // name returns a server's name in the first stateful service, or in the first one if all are stateless.
@@ -111,7 +116,7 @@ func (c *Controller) carryOut(g *group, effects []servers.Effect) {
 		case servers.Close:
 			c.loop.start(func(ctx context.Context) { c.closeWithout(ctx, g, e.Server) })
 		case servers.Join:
-			c.loop.start(func(ctx context.Context) { c.closeWithout(ctx, g, e.Server) })
+			c.startReturn(g, e.Server)
 		case servers.StateChanged:
 			c.logState(g.services[e.Service], e)
 		case servers.PrimaryChanged:
@@ -120,6 +125,9 @@ func (c *Controller) carryOut(g *group, effects []servers.Effect) {
 			c.log.Error("data may be lost: no other server has it either", "server", g.name(e.Server), "reason", e.Reason)
 		}
 		errs = append(errs, err)
+	}
+	for _, s := range g.services {
+		c.steerJoiner(s)
 	}
 	if legsChanged {
 		errs = append(errs, c.setServices())
@@ -167,10 +175,8 @@ func (c *Controller) activate(s *service, server int) error {
 func (c *Controller) freeze(s *service, on bool) error {
 	err := c.datapath.SetFrozen(s.ID, on)
 	if on {
-		c.joiner.SetFreeze(s.ID, join.Frozen)
 		return err
 	}
-	c.joiner.SetFreeze(s.ID, join.Thawed)
 	return errors.Join(err, c.datapath.Recheck(s.ID))
 }
 

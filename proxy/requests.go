@@ -22,8 +22,8 @@ type steering struct {
 
 var errBusy = errors.New("another order about it is running; wait for it, or interrupt it")
 
-// request puts a request for a service in force until the caller calls release, which it may call several times. Only
-// one order at a time can have one.
+// request puts a request for a service in force until the caller calls release. Only one order at a time can
+// have one.
 func (c *Controller) request(s *service, wanted request) (release func(), err error) {
 	err = c.call(func() error {
 		if s.request != nil {
@@ -33,15 +33,16 @@ func (c *Controller) request(s *service, wanted request) (release func(), err er
 		c.steerJoiner(s)
 		return nil
 	})
+	if err != nil {
+		return nil, err
+	}
 	return func() {
 		_ = c.call(func() error { // after Close, the next process begins without requests
-			if s.request == &wanted {
-				s.request = nil
-				c.steerJoiner(s)
-			}
+			s.request = nil
+			c.steerJoiner(s)
 			return nil
 		})
-	}, err
+	}, nil
 }
 
 // steerJoiner passes to the Joiner what follows from the group's state and the service's request. Call it when the plane
@@ -60,8 +61,8 @@ func (c *Controller) steerJoiner(s *service) {
 	case s.request != nil && s.request.settles:
 		now.freeze = join.Settling
 	}
-	if s.steering == nil || *s.steering != now { // the plane may still settle for a former process
-		s.steering = &now
+	if s.steering != now {
+		s.steering = now
 		c.joiner.SetOrder(s.ID, now.order)
 		c.joiner.SetFreeze(s.ID, now.freeze)
 	}

@@ -75,9 +75,6 @@ func prompt(answer []byte) []byte {
 	return answer[bytes.LastIndexByte(answer[:max(len(answer)-1, 0)], '\n')+1:]
 }
 
-// tail returns the last n bytes of data, or all if there are fewer.
-func tail(data []byte, n int) []byte { return data[max(len(data)-n, 0):] }
-
 func (f *recorder) opaque(Direction) int { return 0 }
 
 func (f *recorder) skip(_ *Session, _ Direction, n int) { f.unseen += n }

@@ -74,7 +74,10 @@ func dbSummaryOf(s *Session) string {
 
 // dbCheck plays each case at once, byte by byte, and with each possible cut, at which the session is marshalled.
 func dbCheck(t *testing.T, framing configs.Framing, cases []dbCase) {
-	r := dbRules(framing)
+	checkCases(t, dbRules(framing), cases)
+}
+
+func checkCases(t *testing.T, r *Rules, cases []dbCase) {
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
 			check := func(how string, s *Session) {

@@ -23,6 +23,14 @@ type Exchange struct {
 	key string // the state that the request sets, if a later one can replace it
 }
 
+// The keys that several framers use.
+const (
+	keyAttempt  = "attempt" // the steps of a login that may still fail
+	keyLogin    = "login"
+	keySetting  = "set"
+	keyOperator = "keep" // selected by session.first or session.keep
+)
+
 // exchangeOverhead is the size of the struct Exchange in bytes.
 const exchangeOverhead = 96
 
@@ -49,18 +57,53 @@ func (s *Session) Journal() (all []Exchange, epoch uint32) {
 // record appends a copy of an exchange to the journal. If key is not empty, an earlier exchange with that key goes. So
 // the new one must undo all that the earlier one did, and no exchange between them may depend on the earlier one.
 func (s *Session) record(key string, e Exchange) {
+	if key != "" {
+		s.journal.delete(func(other string) bool { return other == key })
+	}
+	s.extend(key, e)
+}
+
+// extend appends a copy of an exchange to the journal, and keeps the earlier ones with its key.
+func (s *Session) extend(key string, e Exchange) {
 	if s.forbidden != "" {
 		return
 	}
 	j := &s.journal
-	if key != "" {
-		j.delete(func(other string) bool { return other == key })
-	}
 	j.lastID++
 	e.ID, e.key, e.Request, e.Answer = j.lastID, key, bytes.Clone(e.Request), bytes.Clone(e.Answer)
 	j.exchanges = append(j.exchanges, e)
 	s.grow(e.size())
 }
+
+// extendUnlessRepeated is extend for a request whose repetition has no effect.
+func (s *Session) extendUnlessRepeated(key string, e Exchange) {
+	if !s.repeats(key, e.Request) {
+		s.extend(key, e)
+	}
+}
+
+// repeats reports whether the last exchange with a key has this request.
+func (s *Session) repeats(key string, request []byte) bool {
+	for _, e := range slices.Backward(s.journal.exchanges) {
+		if e.key == key {
+			return bytes.Equal(e.Request, request)
+		}
+	}
+	return false
+}
+
+// rename gives the exchanges with a key another one.
+func (s *Session) rename(from, to string) {
+	for i := range s.journal.exchanges {
+		if e := &s.journal.exchanges[i]; e.key == from {
+			e.key = to
+			s.journal.size += len(to) - len(from)
+		}
+	}
+}
+
+// removeKey removes the exchanges with a key. If there are any, running joins begin again.
+func (s *Session) removeKey(key string) { s.remove(func(other string) bool { return other == key }) }
 
 // grow accounts for a change of the journal's size.
 func (s *Session) grow(bytes int) {

@@ -1,0 +1,128 @@
+package join
+
+import (
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"sttcp/proxy/protocol/session"
+)
+
+// rehearsal plays a server against a replay.
+type rehearsal struct {
+	*testing.T
+	replay
+	journal []session.Exchange
+	now     time.Time
+
+	isComplete bool
+	failure    Reason
+}
+
+func rehearse(t *testing.T, replaysAll bool, journal ...session.Exchange) *rehearsal {
+	for i := range journal {
+		journal[i].ID = uint64(2*i + 1)
+	}
+	r := &rehearsal{T: t, journal: journal, now: time.Unix(1, 0)}
+	r.replay = replay{replaysAll: replaysAll, masks: []*regexp.Regexp{regexp.MustCompile(`host=(?P<masked>\w+)\n`)}}
+	r.pass(0)
+	return r
+}
+
+func exchange(request, answer string) session.Exchange {
+	return session.Exchange{Request: []byte(request), Answer: []byte(answer), Length: len(answer)}
+}
+
+func (r *rehearsal) pass(d time.Duration) {
+	r.now = r.now.Add(d)
+	r.isComplete, _, r.failure = r.advance(r.now, r.journal)
+}
+
+// serve checks what the server has got since its last answer, and answers.
+func (r *rehearsal) serve(want, answer string) {
+	r.Helper()
+	if got := string(r.unacked); got != want {
+		r.Fatalf("the server gets %q, want %q", got, want)
+	}
+	r.noteAcked(r.written)
+	r.receive(Segment{Seq: r.received, Data: []byte(answer)})
+	r.pass(0)
+}
+
+func (r *rehearsal) want(isComplete bool, failure Reason) {
+	r.Helper()
+	if r.isComplete != isComplete || r.failure != failure {
+		r.Fatalf("complete: %v, failure %q; want %v, %q", r.isComplete, r.failure, isComplete, failure)
+	}
+}
+
+func TestReplayGoesInStep(t *testing.T) {
+	r := rehearse(t, false, exchange("", "host=one\n"), exchange("USER a\n", "331\n"), exchange("PASS b\n", "230\n"))
+	r.serve("", "host=another")
+	r.serve("", "\n")
+	r.serve("USER a\n", "331")
+	r.serve("", "\n")
+	r.want(false, "")
+	r.serve("PASS b\n", "230\n")
+	r.want(true, "")
+
+	r.journal = append(r.journal[1:], session.Exchange{ID: 9, Request: []byte("CWD c\n"), Pattern: `250 .*\n`})
+	r.pass(0)
+	r.serve("CWD c\n", "250 any")
+	r.want(false, "")
+	r.serve("", "\n")
+	r.want(true, "")
+
+	r.serve("", "421 goodbye\n")
+	r.want(false, "")
+}
+
+func TestReplayStopsAtRefusal(t *testing.T) {
+	r := rehearse(t, false, exchange("AUTH a\n", "+OK\n"), exchange("SELECT 1\n", "+OK\n"))
+	r.serve("AUTH a\n", "-ERR\n")
+	r.pass(differenceTimeout)
+	r.want(false, AnswerDiffers)
+	r.serve("", "")
+}
+
+func TestReplayNeedsAllBytes(t *testing.T) {
+	r := rehearse(t, false, exchange("", "hello\n"))
+	if r.receive(Segment{Seq: 1, Data: []byte("ello\n")}) {
+		t.Error("bytes after a gap count")
+	}
+	r.pass(answerTimeout)
+	r.want(false, TimedOut)
+}
+
+// A terminal gets its next input only at the same prompt, so a password never becomes a user name or a command.
+func TestReplayOfAllInputWaitsForPrompts(t *testing.T) {
+	login := []session.Exchange{exchange("", "login: "), exchange("a\n", "Password: "), exchange("b\n", "$ ")}
+	r := rehearse(t, true, login...)
+	r.serve("", "login: ")
+	r.serve("a\n", "unknown\nlogin: ")
+	r.pass(promptPause)
+	r.serve("", "")
+	r.pass(answerTimeout)
+	r.want(false, AnswerDiffers)
+
+	r = rehearse(t, true, login...)
+	r.serve("", "login: Pass") // a part of the next answer comes early
+	r.serve("a\n", "word: ")
+	r.serve("b\n", "$ ")
+	r.want(true, "")
+}
+
+func TestReplayOfAllInputEndsWithEqualAnswer(t *testing.T) {
+	r := rehearse(t, true, exchange("date\n", "Monday\n$ "))
+	r.serve("date\n", "Tuesday\n$ ")
+	r.pass(time.Hour)
+	r.want(false, "")
+
+	long := strings.Repeat("x", 2*maxUnmatched) + "\n$ "
+	r.journal[0].Answer = []byte("$ ")
+	r.journal = append(r.journal, session.Exchange{ID: 2, Request: []byte("cat\n"), Answer: []byte("xx\n$ "), Length: len(long)})
+	r.pass(0)
+	r.serve("cat\n", long)
+	r.want(true, "")
+}

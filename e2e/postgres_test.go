@@ -34,7 +34,8 @@ func TestPostgresPatchDay(t *testing.T) {
 	for _, server := range []string{"s1", "s2"} {
 		w.sql(server, "CREATE TABLE counter AS SELECT 0 AS n")
 	}
-	w.start(rig.Config{Services: []rig.Service{{Name: "db", Ports: "5432", Extra: "protocol: postgres\nstateful: true"}}})
+	w.start(rig.Config{Services: []rig.Service{{Name: "db", Ports: "5432",
+		Extra: "protocol: postgres\nstateful: true\nlag: {limit: 30s}\nhealth: {timeout: 5s}"}}})
 
 	counter := &sqlCounter{db: rig.Postgres{Conn: w.dial(lab.VIP4, postgresPort)}}
 	w.no(counter.begin())
@@ -151,7 +152,7 @@ func TestPostgresPromotion(t *testing.T) {
 	w := newWorld(t, lab.Options{})
 	w.serveOn("s1", rig.StartPostgres)
 	w.sql("s1", "CREATE ROLE sttcp LOGIN")
-	_, err := w.lab.Host("s1").Run(w.ctx, "pgbench", "-h", "127.0.0.1", "-U", "postgres", "-i", "-I", "dtGp")
+	_, err := w.lab.Host("s1").Run(w.ctx, "pgbench", "-h", "127.0.0.1", "-U", "postgres", "-i", "-I", "dtGp", "postgres")
 	w.no(err)
 	w.startReplica("s2")
 	example, err := configs.Load("../configs/replicated-postgres.yaml", configs.Host{})
@@ -165,7 +166,7 @@ func TestPostgresPromotion(t *testing.T) {
 	var benches []*lab.Process
 	for _, mode := range []string{"simple", "extended", "prepared"} {
 		bench, err := w.lab.Host(client).Start("pgbench-"+mode,
-			exec.Command("pgbench", "-h", lab.VIP4.String(), "-U", "postgres", "-n", "-c2", "-T3600", "-P1", "-M", mode, rate))
+			exec.Command("pgbench", "-h", lab.VIP4.String(), "-U", "postgres", "-n", "-c2", "-T3600", "-P1", "-M", mode, rate, "postgres"))
 		w.no(err)
 		benches = append(benches, bench)
 	}

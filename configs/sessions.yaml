@@ -1,0 +1,44 @@
+# Services whose open connections get a new leg when a server returns, so that both servers can be
+# serviced in turn. See "Sessions" in docs/OPERATIONS.md.
+node:
+  name: g1
+virtual_ips:
+  - name: front
+    addresses: [{address: 10.9.0.100/24, interface: eth0}]
+    services:
+      - name: files
+        ports: [21]
+        protocol: ftp                  # a named protocol brings its session
+        servers: &both
+          - {name: s1, address: 10.9.0.11}
+          - {name: s2, address: 10.9.0.12}
+
+      - name: shop
+        ports: [80]
+        protocol: http
+        legs: 1                        # no request is executed twice; a connection moves between two requests
+        servers: *both
+
+      - name: prices                   # a protocol of lines, with a greeting and answers of several lines
+        ports: [7000]
+        protocol: request-reply
+        servers: *both
+        session:
+          replay: login
+          first: 1                     # the first request is the login
+          keep: ['^CURRENCY ']
+          framing: lines
+          greeting: true
+          answer_end: '^(OK|ERROR)'
+
+      - name: meters                   # a binary protocol, with two bytes of length before each message
+        ports: [7001]
+        protocol: tcp
+        servers: *both
+        session: {replay: nothing, framing: length, length: {size: 2}}
+
+      - name: terminal
+        ports: [23]
+        protocol: telnet
+        servers: *both
+        session: {replay: all}         # a server that joins executes all that the user has typed again

@@ -9,7 +9,6 @@ import (
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/join"
 	"sttcp/proxy/protocol/session"
-	"sttcp/proxy/status"
 )
 
 // This file contains the orders about services.
@@ -98,16 +97,14 @@ var errNotMoved = errors.New("have not moved")
 // confirmHealth has a service's servers checked, and waits until a new check has confirmed the state of each one. The
 // operator may just have changed their roles.
 func (e *execution) confirmHealth(ctx context.Context, s *service) error {
-	ctx, cancel := context.WithDeadlineCause(ctx, e.deadline, errTimeout)
-	defer cancel()
 	since := time.Now()
 	for server := range s.Servers {
 		s.health.CheckNow(server)
 	}
-	e.report(status.Progress{Waiting: "until health checks have confirmed the state of each server"})
 	for server := range s.Servers {
-		if poll(ctx, func() bool { return s.health.IsConfirmed(server, since) }) != nil {
-			return fmt.Errorf("wait until health checks agree about %s: %w", s.Servers[server].Name, context.Cause(ctx))
+		isConfirmed := func() bool { return s.health.IsConfirmed(server, since) }
+		if err := e.waitUntil(ctx, "until the health checks of "+s.Servers[server].Name+" agree", isConfirmed); err != nil {
+			return err
 		}
 	}
 	return nil

@@ -11,7 +11,6 @@ import (
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/join"
 	"sttcp/proxy/servers"
-	"sttcp/proxy/status"
 )
 
 // This file contains the orders about servers.
@@ -107,6 +106,12 @@ func (e *execution) ready(ctx context.Context) (err error) {
 func (e *execution) bringBack(ctx context.Context) error {
 	name, stateful := e.order.Name, e.group.statefulServices()
 	withSession := slices.DeleteFunc(slices.Clone(stateful), func(s *service) bool { return !s.Config.HasSession() })
+	for _, s := range stateful { // the plane would report a server that still counts as down at the first request
+		isUp := e.c.inLoop(func() bool { return !e.group.state.IsDown(s.Index, e.command.Target) })
+		if err := e.waitUntil(ctx, "until "+name+" passes its health checks", isUp); err != nil {
+			return fmt.Errorf("ready %s: %w", name, err)
+		}
+	}
 	for _, s := range withSession {
 		release, err := e.c.request(s, request{order: join.Order{Kind: join.OrderReplay, Server: s.Servers[e.command.Target].ID}})
 		if err != nil {
@@ -183,15 +188,13 @@ func (e *execution) waitForBackups(ctx context.Context) error {
 
 // waitUntilUp waits until a new health check has found the order's server up for some services.
 func (e *execution) waitUntilUp(ctx context.Context, services []*service) error {
-	ctx, cancel := context.WithDeadlineCause(ctx, e.deadline, errTimeout)
-	defer cancel()
-	server, since, what := e.command.Target, time.Now(), "until "+e.order.Name+" passes its health checks"
-	e.report(status.Progress{Waiting: what})
+	server, since := e.command.Target, time.Now()
 	for _, s := range services {
 		s.health.CheckNow(server)
 		countsAsUp := e.c.inLoop(func() bool { return e.group.state.Status(s.Index, server).State == servers.Up })
-		if poll(ctx, func() bool { return s.health.IsConfirmed(server, since) && countsAsUp() }) != nil {
-			return fmt.Errorf("wait %s: %w", what, context.Cause(ctx))
+		isUp := func() bool { return s.health.IsConfirmed(server, since) && countsAsUp() }
+		if err := e.waitUntil(ctx, "until "+e.order.Name+" passes its health checks for service "+s.Name, isUp); err != nil {
+			return err
 		}
 	}
 	return nil

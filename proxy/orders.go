@@ -48,7 +48,7 @@ type execution struct {
 	order    Order
 	group    *group
 	command  servers.Command
-	deadline time.Time // for waitFor
+	deadline time.Time // for waitFor and waitUntil
 	outcome  status.Outcome
 }
 
@@ -156,6 +156,21 @@ const stepTimeout = 20 * time.Second
 // wait waits until done returns true, at most for stepTimeout. `what` describes this condition for the error.
 func wait(ctx context.Context, what string, done func() bool) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, stepTimeout, errTimeout)
+	defer cancel()
+	if poll(ctx, done) != nil {
+		return fmt.Errorf("wait %s: %w", what, context.Cause(ctx))
+	}
+	return nil
+}
+
+// waitUntil waits until done returns true, at most until the order's deadline. `what` describes this condition. After the
+// deadline, the error wraps errTimeout.
+func (e *execution) waitUntil(ctx context.Context, what string, done func() bool) error {
+	if done() {
+		return nil
+	}
+	e.report(status.Progress{Waiting: what})
+	ctx, cancel := context.WithDeadlineCause(ctx, e.deadline, errTimeout)
 	defer cancel()
 	if poll(ctx, done) != nil {
 		return fmt.Errorf("wait %s: %w", what, context.Cause(ctx))

@@ -220,6 +220,11 @@ func (g *Group) WouldReturn(c Command) bool {
 	return err == nil && p == planReturn
 }
 
+// IsDown reports whether the health checks find a server down for a service, whatever its state is.
+func (g *Group) IsDown(service, server int) bool {
+	return g.programDecisions(service, server).Down != ""
+}
+
 // Returning returns the stale server that is returning, or None. The plane already opens legs at it.
 func (g *Group) Returning() int { return g.joining }
 

@@ -511,7 +511,7 @@ func (f *pgFramer) position() Position {
 		return NeedsClient
 	case !f.backlog.isEmpty() || len(f.answers.message) > 0:
 		return AwaitsAnswer
-	case f.phase != pgLoggedIn || f.inBatch || f.state.isOpen():
+	case f.phase == pgInLogin || f.inBatch || f.state.isOpen(): // a client that connects during a freeze can move before its login
 		return NeedsClient
 	}
 	return AtBoundary

@@ -61,7 +61,7 @@ func postgresLoginCases() []dbCase {
 	scram := []string{pgTestStartup, pgRaw('R', "\x00\x00\x00\x0aSCRAM"), pg('p', "a"), pgRaw('R', "\x00\x00\x00\x0bb"), pg('p', "c"),
 		pgRaw('R', "\x00\x00\x00\x0cd") + accepted + pgDone("I")}
 	return []dbCase{
-		{name: "new", position: NeedsClient},
+		{name: "new", position: AtBoundary},
 		{name: "password", turns: pgTestLogin, journal: []string{pgTestStartup, pg('p', "secret")}},
 		{name: "before the password", turns: pgTestLogin[:4], position: NeedsClient, journal: []string{pgTestStartup}},
 		{name: "SCRAM", turns: scram, obstacle: challenged},

@@ -101,6 +101,7 @@ func (h handler) SenderClosed(stream *link.Sender[link.Update]) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	delete(h.senders, stream)
+	h.changed.Broadcast() // for AwaitStandbys
 }
 
 func (h handler) ReceiverOpened(node string) {
@@ -139,6 +140,10 @@ func (h handler) HandleUpdate(node string, update *link.Update) error {
 		if v := h.vipNamed(kind.HandoverPart.VirtualIp); v != nil {
 			v.addHandoverPart(kind.HandoverPart)
 		}
+	case *link.Update_Barrier:
+		h.confirm(node, kind.Barrier)
+	case *link.Update_Confirmation:
+		h.noteConfirmation(node, kind.Confirmation)
 	}
 	return nil
 }

@@ -18,8 +18,10 @@ const (
 // sender is the stream of updates from this node to another one.
 type sender struct {
 	*link.Sender[link.Update]
-	isGateway     bool // the node gets this gateway's connections
-	needsSnapshot bool // the node must get all states and, if it is a gateway, all connections
+	isGateway     bool   // the node gets this gateway's connections
+	needsSnapshot bool   // the node must get all states and, if it is a gateway, all connections
+	barrier       uint64 // the last one that the node was sent
+	confirmed     uint64 // the last barrier that the node has confirmed
 }
 
 // audience is a list of streams that get the same updates.
@@ -42,7 +44,9 @@ type round struct {
 	changesTo  audience
 	statesTo   audience
 	snapshotTo audience
+	barrierTo  audience
 	states     *link.Update
+	barrier    uint64
 	isServing  bool // this gateway serves a virtual IP
 }
 
@@ -73,6 +77,9 @@ func (m *Member) sendUpdates() {
 		pause.Reset(interval)
 		r.statesTo.send(r.states)
 		m.sendSnapshot(r.snapshotTo)
+		if len(r.barrierTo) > 0 {
+			r.barrierTo.send(&link.Update{Kind: &link.Update_Barrier{Barrier: &link.Barrier{Number: r.barrier}}})
+		}
 	}
 }
 
@@ -98,7 +105,11 @@ func (m *Member) nextRound() (r round) {
 			r.changesTo = append(r.changesTo, s)
 		}
 		s.needsSnapshot = false
+		if s.isGateway && s.barrier < m.barrier {
+			r.barrierTo, s.barrier = append(r.barrierTo, s), m.barrier
+		}
 	}
+	r.barrier = m.barrier
 	if len(r.statesTo) > 0 {
 		states := &link.States{}
 		for _, v := range m.vips {

@@ -1,8 +1,11 @@
 package node
 
 import (
+	"fmt"
 	"os"
 	"runtime/debug"
+
+	"golang.org/x/sys/unix"
 )
 
 const (
@@ -19,4 +22,13 @@ func tuneCollector() {
 		debug.SetGCPercent(gcPercent)
 		debug.SetMemoryLimit(memoryLimit)
 	}
+}
+
+// forbidCoreDumps keeps the process's memory, which contains the clients' passwords, out of core dumps. Only a process
+// with CAP_SYS_PTRACE can then read it. See PR_SET_DUMPABLE in prctl(2).
+func forbidCoreDumps() error {
+	if err := unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0); err != nil {
+		return fmt.Errorf("forbid core dumps: %w", err)
+	}
+	return nil
 }

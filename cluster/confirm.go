@@ -1,0 +1,57 @@
+package cluster
+
+import (
+	"context"
+	"slices"
+
+	"sttcp/cluster/link"
+)
+
+// Usually nothing waits for the standbys. If something must, the gateway sends a numbered barrier after its changes.
+// A stream keeps its order, so a standby that confirms the barrier has applied all of them.
+
+// AwaitStandbys returns when the other gateways have applied all changes of connections that happened before the call.
+// It does not wait for gateways without a stream or that gossip has declared dead. After the time of a lease, or when ctx
+// ends, it gives up and returns the names of those that have not confirmed.
+func (m *Member) AwaitStandbys(ctx context.Context) (late []string) {
+	m.mu.Lock()
+	m.barrier++
+	barrier := m.barrier
+	m.mu.Unlock()
+	signal(m.unsent)
+	ctx, cancel := context.WithTimeout(ctx, m.timing().Lease)
+	defer cancel()
+	_ = m.await(ctx, func() bool { // late tells the caller about a timeout
+		late = m.gatewaysBefore(barrier)
+		return len(late) == 0
+	})
+	return late
+}
+
+// gatewaysBefore returns the living gateways that have not confirmed a barrier, sorted. The caller holds mu.
+func (m *Member) gatewaysBefore(barrier uint64) (names []string) {
+	for _, s := range m.senders {
+		if s.isGateway && s.confirmed < barrier && m.peers[s.Node].silentSince.IsZero() {
+			names = append(names, s.Node)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+// confirm answers another gateway's barrier.
+func (m *Member) confirm(node string, barrier *link.Barrier) {
+	m.sendTo(node, &link.Update{Kind: &link.Update_Confirmation{Confirmation: barrier}})
+}
+
+// noteConfirmation records that a node has reached a barrier. It ignores the barriers of a former process.
+func (m *Member) noteConfirmation(node string, barrier *link.Barrier) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, s := range m.senders {
+		if s.Node == node && barrier.Number <= s.barrier {
+			s.confirmed = max(s.confirmed, barrier.Number)
+		}
+	}
+	m.changed.Broadcast()
+}

@@ -1,0 +1,91 @@
+package datapath
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+
+	"github.com/cilium/ebpf"
+	"golang.org/x/sys/unix"
+)
+
+// The stash is a pinned array in which a process leaves batches for the next one. They contain passwords, so they must
+// not reach a disk: the kernel never swaps a map's memory. Each batch follows its length, and the length 0 ends them.
+const (
+	stashMap    = "stash"
+	stashPage   = 4096 // bytes in a value of the array
+	stashLength = 4    // bytes of a batch's length
+)
+
+// Stash leaves batches, none of them empty, for Unstash in the next process. Remove removes them.
+func (d *Datapath) Stash(batches [][]byte) error {
+	if len(batches) == 0 {
+		return nil
+	}
+	if err := d.stash(batches); err != nil {
+		return fmt.Errorf("leave sessions in %s: %w", d.pin(stashMap), err)
+	}
+	return nil
+}
+
+func (d *Datapath) stash(batches [][]byte) error {
+	size := 0
+	for _, batch := range batches {
+		size += stashLength + len(batch)
+	}
+	m, err := ebpf.NewMap(&ebpf.MapSpec{
+		Type: ebpf.Array, KeySize: 4, ValueSize: stashPage, MaxEntries: uint32(size/stashPage + 1), Flags: unix.BPF_F_MMAPABLE,
+	})
+	if err != nil {
+		return err
+	}
+	defer m.Close()
+	content, err := memory(m)
+	if err != nil {
+		return err
+	}
+	defer unix.Munmap(content) //nolint:errcheck // cannot fail
+	written := content[:0]
+	for _, batch := range batches {
+		written = append(binary.NativeEndian.AppendUint32(written, uint32(len(batch))), batch...)
+	}
+	return m.Pin(d.pin(stashMap))
+}
+
+// Unstash passes the batches that the former process has left to apply, and erases them. A batch is valid until apply
+// returns. The error joins those of apply.
+func (d *Datapath) Unstash(apply func(batch []byte) error) error {
+	if err := d.unstash(apply); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("read sessions from %s: %w", d.pin(stashMap), err)
+	}
+	return nil
+}
+
+func (d *Datapath) unstash(apply func(batch []byte) error) error {
+	m, err := ebpf.LoadPinnedMap(d.pin(stashMap), nil)
+	if err != nil {
+		return err
+	}
+	defer m.Close()
+	if err := os.Remove(d.pin(stashMap)); err != nil {
+		return err
+	}
+	content, err := memory(m)
+	if err != nil {
+		return err
+	}
+	defer unix.Munmap(content) //nolint:errcheck // cannot fail
+	defer clear(content)
+	for rest := content; len(rest) > stashLength; {
+		length := int(binary.NativeEndian.Uint32(rest))
+		rest = rest[stashLength:]
+		if length == 0 || length > len(rest) {
+			break
+		}
+		err = errors.Join(err, apply(rest[:length]))
+		rest = rest[length:]
+	}
+	return err
+}

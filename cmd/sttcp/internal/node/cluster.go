@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -86,6 +87,7 @@ func (g *gateway) newCluster() error {
 			return c.member.Write(ctx, index(vip), decisions)
 		},
 		IsReachedElsewhere: func(vip, server string) bool { return c.member.ReachedElsewhere(index(vip), server) },
+		AwaitStandbys:      func(ctx context.Context) []string { return c.member.AwaitStandbys(ctx) },
 	})
 	c.member = cluster.New(g.cfg, cluster.Options{Version: g.opt.Version, Gateway: c, Log: g.log})
 	g.clustered = c
@@ -138,12 +140,14 @@ func (c *clusterGateway) HasAddress(i int) bool {
 // Activate makes the plane take over the connections, then adds the virtual IP to the host and announces it.
 func (c *clusterGateway) Activate(i int, handover [][]byte) {
 	err := c.SetStandby(c.cfg.VirtualIPs[i].Name, false)
+	var inexact error
 	for _, batch := range handover {
-		if err := c.ApplyHandover(batch); err != nil {
-			c.log.Warn("digests begin anew after the handover", "virtual_ip", c.cfg.VirtualIPs[i].Name, "error", err)
-			break
-		}
+		inexact = cmp.Or(inexact, c.ApplyHandover(batch))
 	}
+	if inexact != nil {
+		c.log.Warn("digests begin anew after the handover", "virtual_ip", c.cfg.VirtualIPs[i].Name, "error", inexact)
+	}
+	c.ContinueSessions(c.cfg.VirtualIPs[i].Name)
 	if err == nil {
 		_, err = vip.Ensure(c.addrs(i))
 	}

@@ -1,0 +1,224 @@
+// Package checkpoint carries the sessions of connections to other gateways and to the next process.
+//
+// A session is in one of two places. While this gateway serves its service, the joiner follows it (package join).
+// Otherwise the Keeper has its last checkpoint, which it does not read. Checkpoints contain passwords, so the caller must
+// write the batches neither to a file nor to a log.
+package checkpoint
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"sttcp/proxy/join"
+	"sttcp/takeover/replica"
+)
+
+const (
+	// Changes looks for connections that have rested for changesEvery. Each time it yields at most so many checkpoints,
+	// and about so many bytes: 5,000 and 10 MB a second.
+	changesEvery = 100 * time.Millisecond
+	maxChanges   = 500
+	maxChanged   = 1 << 20
+)
+
+// Joiner is the part of join.Joiner that this package uses.
+type Joiner interface {
+	Export(service uint16, yield func(join.Checkpoint))
+	Import(id join.ID, service uint16, checkpoint join.Checkpoint) error
+	Changed(maxCount, maxBytes int) []join.Checkpoint
+}
+
+// Table is the part of datapath.Datapath that this package uses.
+type Table interface {
+	Find(slot uint32, first [2]uint32) (id join.ID, service uint16, isLive bool)
+}
+
+// Keeper keeps the checkpoints of the services that this gateway does not serve. At first it serves none. Its methods
+// may be called concurrently.
+type Keeper struct {
+	joiner Joiner
+	table  Table
+	budget *join.Budget
+
+	mu        sync.Mutex       // guards the fields below
+	served    map[uint16]bool  // by the service's ID
+	kept      map[uint32]*kept // by slot
+	changesAt time.Time        // when Changes last asked the joiner
+}
+
+// kept is a checkpoint of which the last parts may still be missing.
+type kept struct {
+	join.Checkpoint
+	service uint16
+	size    int // bytes of the whole state
+}
+
+func (k *kept) isComplete() bool { return len(k.State) == k.size }
+
+// NewKeeper returns a Keeper whose checkpoints share a budget with the joiner. It drops those that do not fit.
+func NewKeeper(joiner Joiner, table Table, budget *join.Budget) *Keeper {
+	return &Keeper{joiner: joiner, table: table, budget: budget, served: map[uint16]bool{}, kept: map[uint32]*kept{}}
+}
+
+// Serve passes a service's checkpoints to the joiner, and ignores later ones. Call it before the joiner gets the service's
+// taps. The error counts the checkpoints that the joiner has refused.
+func (k *Keeper) Serve(service uint16) error {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.served[service] = true
+	var first error
+	refused := 0
+	for slot, each := range k.kept {
+		if each.service != service {
+			continue
+		}
+		k.budget.Add(-each.size) // the joiner needs this room
+		delete(k.kept, slot)
+		if id, _, isLive := k.table.Find(slot, each.First); isLive && each.isComplete() {
+			if err := k.joiner.Import(id, service, each.Checkpoint); err != nil {
+				first, refused = cmp.Or(first, err), refused+1
+			}
+		}
+		clear(each.State)
+	}
+	if first != nil {
+		return fmt.Errorf("%d sessions, such as this one: %w", refused, first)
+	}
+	return nil
+}
+
+// StandBy keeps the checkpoints of a service that this gateway no longer serves, because it may take the service over
+// again before another gateway has sent any. It calls release, which must remove the service's sessions from the joiner.
+func (k *Keeper) StandBy(service uint16, release func()) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	delete(k.served, service)
+	var all []join.Checkpoint
+	k.joiner.Export(service, func(checkpoint join.Checkpoint) { all = append(all, checkpoint) })
+	release()
+	for _, checkpoint := range all {
+		k.keep(&kept{Checkpoint: checkpoint, service: service, size: len(checkpoint.State)})
+	}
+}
+
+// keep replaces a slot's checkpoint, or only removes the former one if the budget has no room.
+func (k *Keeper) keep(next *kept) {
+	k.remove(next.Slot)
+	k.kept[next.Slot] = next
+	if fits := k.budget.Add(next.size); !fits {
+		k.remove(next.Slot)
+	}
+}
+
+// remove erases a slot's checkpoint, if it has one.
+func (k *Keeper) remove(slot uint32) {
+	if former := k.kept[slot]; former != nil {
+		clear(former.State)
+		k.budget.Add(-former.size)
+		delete(k.kept, slot)
+	}
+}
+
+// Apply keeps the checkpoints in a batch of another Keeper. The table must have their connections already. If the batch is
+// one of connections, Apply does nothing and returns false. After an error it has changed nothing.
+func (k *Keeper) Apply(encoded []byte) (hasSessions bool, err error) {
+	batch, err := replica.DecodeSessions(encoded)
+	if batch == nil {
+		return false, err
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	for _, part := range batch.Parts {
+		k.applyPart(part)
+		clear(part.Data)
+	}
+	if batch.EndsSnapshot {
+		k.removeEnded()
+	}
+	return true, nil
+}
+
+func (k *Keeper) applyPart(part *replica.SessionPart) {
+	first := [2]uint32{part.FromClient, part.ToClient}
+	if part.Size == 0 {
+		k.remove(part.Slot)
+		return
+	}
+	if _, service, isLive := k.table.Find(part.Slot, first); part.Offset == 0 && isLive && !k.served[service] {
+		k.keep(&kept{Checkpoint: join.Checkpoint{Slot: part.Slot, First: first}, service: service, size: int(part.Size)})
+	}
+	to := k.kept[part.Slot]
+	if to != nil && to.First == first && to.size == int(part.Size) && len(to.State) == int(part.Offset) {
+		to.State = append(slices.Grow(to.State, to.size-len(to.State)), part.Data...)
+	}
+}
+
+// removeEnded removes the checkpoints of connections that have ended while no stream was open.
+func (k *Keeper) removeEnded() {
+	for slot, each := range k.kept {
+		if _, _, isLive := k.table.Find(slot, each.First); !isLive {
+			k.remove(slot)
+		}
+	}
+}
+
+// Changes yields batches with the sessions that have changed and rest, and those that have ended. It may be called at
+// any rate, and limits its own.
+func (k *Keeper) Changes(now time.Time, yield func(batch []byte) bool) {
+	k.mu.Lock()
+	isDue := now.Sub(k.changesAt) >= changesEvery
+	if isDue {
+		k.changesAt = now
+	}
+	k.mu.Unlock()
+	if !isDue {
+		return
+	}
+	w := writer{yield: yield}
+	for _, checkpoint := range k.joiner.Changed(maxChanges, maxChanged) {
+		w.add(checkpoint)
+	}
+	w.flush()
+}
+
+// Snapshot yields batches with the current sessions of the services that this gateway serves.
+func (k *Keeper) Snapshot(yield func(batch []byte) bool) {
+	k.mu.Lock()
+	served := slices.Collect(maps.Keys(k.served))
+	k.mu.Unlock()
+	k.Export(served, yield)
+	yield(replica.EncodeSessions(&replica.SessionBatch{EndsSnapshot: true}))
+}
+
+// Export yields batches with the current sessions of some services that this gateway serves.
+func (k *Keeper) Export(services []uint16, yield func(batch []byte) bool) {
+	w := writer{yield: yield}
+	for _, service := range services {
+		k.joiner.Export(service, w.add)
+	}
+	w.flush()
+}
+
+// All returns batches with the sessions of all services, served or not, for Apply in the next process.
+func (k *Keeper) All() (batches [][]byte) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	w := writer{yield: func(batch []byte) bool {
+		batches = append(batches, batch)
+		return true
+	}}
+	for service := range k.served {
+		k.joiner.Export(service, w.add)
+	}
+	for _, each := range k.kept {
+		if each.isComplete() {
+			w.add(each.Checkpoint)
+		}
+	}
+	w.flush()
+	return batches
+}

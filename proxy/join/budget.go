@@ -1,0 +1,57 @@
+package join
+
+import (
+	"sync/atomic"
+
+	"sttcp/proxy/protocol/session"
+)
+
+// overBudget is the obstacle of a connection whose session has not fitted the Budget.
+const overBudget session.Obstacle = "the gateway's sessions have exceeded node.session_memory"
+
+// Budget limits the memory of a gateway's journals, buffers and checkpoints. Its methods may be called concurrently.
+type Budget struct {
+	Limit int // bytes; constant
+	used  atomic.Int64
+}
+
+// Add records that so many more bytes are in use, or fewer if n is negative. It reports whether the total fits the limit.
+func (b *Budget) Add(n int) (fits bool) { return b.used.Add(int64(n)) <= int64(b.Limit) }
+
+// Used returns the bytes in use.
+func (b *Budget) Used() int { return int(b.used.Load()) }
+
+// size returns the bytes of a connection's journal and buffers.
+func (c *conn) size() int {
+	size := c.session.Size() + c.streams[session.Requests].ahead.size + c.streams[session.Answers].ahead.size + c.held.size
+	if a := c.attempt; a != nil {
+		size += len(a.replay.unacked) + len(a.replay.unmatched)
+	}
+	return size
+}
+
+// charge books a connection's current size. It returns false if the connection has grown beyond the budget.
+func (j *Joiner) charge(c *conn) (fits bool) {
+	growth := c.size() - c.charged
+	if growth == 0 {
+		return true
+	}
+	c.charged += growth
+	return j.config.Budget.Add(growth) || growth < 0
+}
+
+// keepWithinBudget frees the memory of a connection that has grown beyond the budget. During a freeze, its held segments
+// go first, because the client retransmits them.
+func (j *Joiner) keepWithinBudget(c *conn) {
+	if j.charge(c) {
+		return
+	}
+	if c.service.freeze == Frozen && !c.held.isEmpty() {
+		c.held = queue{}
+	} else {
+		c.session.Abandon(overBudget)
+		c.streams[session.Requests].ahead, c.streams[session.Answers].ahead = queue{}, queue{}
+		j.markDue(c)
+	}
+	j.charge(c)
+}

@@ -1,0 +1,191 @@
+package join
+
+import (
+	"fmt"
+	"math"
+	"slices"
+
+	"sttcp/proxy/protocol/codec"
+	"sttcp/proxy/protocol/session"
+)
+
+// Checkpoint is what another process or gateway needs to go on following a connection. If the connection has gone on
+// since, the next tap shows a gap, so an old checkpoint is never taken for a current one.
+type Checkpoint struct {
+	Slot  uint32
+	First [2]uint32 // number of each stream's first byte; it tells the connections of a slot apart
+	State []byte    // contains passwords; empty: the connection has ended
+}
+
+// change is how far a connection is from its next checkpoint.
+type change uint8
+
+const (
+	unchanged change = iota // it is not in Joiner.changed
+	stirred                 // it has changed since the last call of Changed
+	resting                 // it has changed before that call
+)
+
+// exportVersion is the version of the encoding of exported. Increase it with each change.
+const exportVersion = 1
+
+// unreadable is the obstacle of a connection whose checkpoint Import has refused.
+const unreadable session.Obstacle = "the session keys or the gateway's version have changed since it began"
+
+// exported is the content of Checkpoint.State. It lacks a running join, which the importer cancels.
+type exported struct {
+	session []byte
+	streams [2]stream
+	held    queue
+	barred  []string // names of servers, because each gateway has its own IDs
+	reason  Reason
+	isTrial bool
+	joins   int
+}
+
+func (e *exported) transcode(c *codec.Codec) {
+	version := exportVersion
+	c.Int(&version)
+	c.Require(version == exportVersion)
+	c.Bytes(&e.session)
+	for d := range e.streams {
+		codec.Number(c, &e.streams[d].next, math.MaxUint32)
+		e.streams[d].ahead.transcode(c)
+	}
+	e.held.transcode(c)
+	codec.List(c, &e.barred, func(name *string) { codec.String(c, name) })
+	codec.String(c, &e.reason)
+	c.Bool(&e.isTrial)
+	c.Int(&e.joins)
+}
+
+func (q *queue) transcode(c *codec.Codec) {
+	q.size = 0
+	codec.List(c, &q.segments, func(s *Segment) {
+		codec.Number(c, &s.Seq, math.MaxUint32)
+		c.Bytes(&s.Data)
+		c.Bool(&s.FIN)
+		q.size += len(s.Data)
+	})
+	c.Require(q.size <= maxQueued && len(q.segments) <= maxSegments)
+}
+
+func (c *conn) checkpoint() Checkpoint {
+	e := exported{
+		session: c.session.Marshal(), streams: c.streams, held: c.held, reason: c.retry.reason, isTrial: c.isTrial, joins: c.joins,
+	}
+	defer clear(e.session)
+	for _, id := range c.retry.barred {
+		e.barred = append(e.barred, c.service.ServerNames[id])
+	}
+	c.isExported, c.exportedBars = true, len(c.retry.barred)
+	return Checkpoint{Slot: c.id.Slot, First: c.first, State: codec.Encode(e.transcode)}
+}
+
+// Export passes the current checkpoints of a service's connections to yield. It holds no lock during these calls.
+func (j *Joiner) Export(serviceID uint16, yield func(Checkpoint)) {
+	for _, c := range j.connsOf(serviceID) {
+		var checkpoint Checkpoint
+		j.mu.Lock()
+		if !c.isRemoved {
+			checkpoint = c.checkpoint()
+		}
+		j.mu.Unlock()
+		if checkpoint.State != nil {
+			yield(checkpoint)
+		}
+	}
+}
+
+func (j *Joiner) connsOf(serviceID uint16) (all []*conn) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if s := j.services[serviceID]; s != nil {
+		for c := range s.conns {
+			all = append(all, c)
+		}
+	}
+	return all
+}
+
+// Import continues a connection from its checkpoint, of which it keeps no reference. It ignores a service without a
+// session. After an error the connection cannot join.
+func (j *Joiner) Import(id ID, serviceID uint16, checkpoint Checkpoint) error {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	s := j.services[serviceID]
+	if s == nil {
+		return nil
+	}
+	c := j.add(id, s, checkpoint.First)
+	c.isExported = true
+	j.markDue(c)
+	if err := c.restore(checkpoint.State); err != nil {
+		c.session.Abandon(unreadable)
+		return fmt.Errorf("continue the session in slot %d: %w", id.Slot, err)
+	}
+	if st, _ := j.config.Plane.JoinState(id); st.IsUnsure {
+		c.held = queue{} // the plane must learn the client's numbers from the client's own segments
+	}
+	j.keepWithinBudget(c)
+	return nil
+}
+
+func (c *conn) restore(state []byte) error {
+	var e exported
+	if err := codec.Decode(state, e.transcode); err != nil {
+		return err
+	}
+	defer clear(e.session)
+	restored, err := session.Unmarshal(c.service.Rules, e.session)
+	if err != nil {
+		return err
+	}
+	c.session, c.streams, c.held, c.isTrial, c.joins = restored, e.streams, e.held, e.isTrial, e.joins
+	if _, isKnown := Reasons[e.reason]; isKnown {
+		c.retry.reason = e.reason
+	}
+	for id, name := range c.service.ServerNames {
+		if slices.Contains(e.barred, name) {
+			c.retry.bar(id)
+		}
+	}
+	c.exportedBars = len(c.retry.barred)
+	return nil
+}
+
+// noteChange makes Changed return the connection's checkpoint when it rests.
+func (j *Joiner) noteChange(c *conn) {
+	if !j.config.TracksChanges {
+		return
+	}
+	if c.change == unchanged {
+		j.changed = append(j.changed, c)
+	}
+	c.change = stirred
+}
+
+// Changed returns the checkpoints of connections that have changed, but not since the previous call. The others would be
+// out of date before anybody needs them. It returns at most maxCount of them, and no further one after maxBytes; the rest
+// comes first at the next call. It also returns an empty checkpoint for each exported connection that has ended.
+func (j *Joiner) Changed(maxCount, maxBytes int) (checkpoints []Checkpoint) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.changed = slices.DeleteFunc(j.changed, func(c *conn) (isDone bool) {
+		switch {
+		case c.isRemoved && c.isExported:
+			checkpoints = append(checkpoints, Checkpoint{Slot: c.id.Slot, First: c.first})
+		case c.isRemoved:
+		case c.change == stirred || maxCount <= 0 || maxBytes <= 0:
+			c.change = resting
+			return false
+		default:
+			checkpoint := c.checkpoint()
+			checkpoints = append(checkpoints, checkpoint)
+			maxCount, maxBytes = maxCount-1, maxBytes-len(checkpoint.State)
+		}
+		c.change = unchanged
+		return true
+	})
+	return checkpoints
+}

@@ -43,3 +43,14 @@ func TestCountOfLackingData(t *testing.T) {
 		t.Errorf("lacking: %v, want %v", got, want)
 	}
 }
+
+// TestHalfOpenCountsAsWithout checks that a stale server's return waits for a connection that lacks it and can still open.
+func TestHalfOpenCountsAsWithout(t *testing.T) {
+	p, k := newFake(t, t.TempDir())
+	defer p.finish(t)
+	c := &k.connections[0]
+	c.State, c.Legs = datapath.StateOpening, c.Legs[:1]
+	if loads := p.loads(p.services[0].group, &tally{})[0]; loads[0] != (servers.Load{}) || loads[1] != (servers.Load{Without: 1}) {
+		t.Errorf("%+v", loads)
+	}
+}

@@ -64,6 +64,7 @@ func runGateway(file string) error {
 		return errors.Join(err, p.Close())
 	}
 	fmt.Println("ready")
+	go serveOrders(p)
 	if <-signals == unix.SIGUSR2 {
 		n := p.Detach()
 		fmt.Println("left", n)
@@ -112,7 +113,13 @@ func (l *lab) in(t *testing.T, host string, f func() error) {
 	}
 }
 
+// serve starts an echo server.
 func (l *lab) serve(t *testing.T, host string) {
+	t.Helper()
+	l.serveWith(t, host, func(c net.Conn) { _, _ = io.Copy(c, c) })
+}
+
+func (l *lab) serveWith(t *testing.T, host string, handle func(net.Conn)) {
 	t.Helper()
 	l.in(t, host, func() error {
 		listener, err := net.Listen("tcp", ":80")
@@ -127,7 +134,7 @@ func (l *lab) serve(t *testing.T, host string) {
 					return
 				}
 				go func() {
-					_, _ = io.Copy(c, c)
+					handle(c)
 					_ = c.Close()
 				}()
 			}
@@ -139,6 +146,12 @@ func (l *lab) serve(t *testing.T, host string) {
 // gateway starts a gateway process and waits until it is ready.
 func (l *lab) gateway(t *testing.T) *gateway {
 	t.Helper()
+	return l.gatewayWith(t)
+}
+
+// gatewayWith is like gateway, with further keys for the service, each as a line of YAML.
+func (l *lab) gatewayWith(t *testing.T, keys ...string) *gateway {
+	t.Helper()
 	file := filepath.Join(l.dir, "g.yaml")
 	text := fmt.Sprintf(`
 node: {name: g1, run_dir: %[1]q, state_dir: %[1]q, bpf_dir: "/sys/fs/bpf/%[2]s"}
@@ -149,12 +162,17 @@ virtual_ips:
       - name: echo
         ports: [80]
         servers: [{name: s1, address: 10.9.0.11}, {name: s2, address: 10.9.0.12}]
-`, l.dir, l.prefix)
+        %[3]s
+`, l.dir, l.prefix, strings.Join(keys, "\n        "))
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	cmd := exec.Command("nsenter", "--net=/run/netns/"+l.prefix+"-g", os.Args[0])
 	cmd.Env, cmd.Stderr = append(os.Environ(), gatewayFile+"="+file), os.Stderr
+	in, err := cmd.StdinPipe()
+	if err != nil {
+		t.Fatal(err)
+	}
 	out, err := cmd.StdoutPipe()
 	if err == nil {
 		err = cmd.Start()
@@ -162,7 +180,7 @@ virtual_ips:
 	if err != nil {
 		t.Fatal(err)
 	}
-	g := &gateway{cmd: cmd, out: bufio.NewScanner(out)}
+	g := &gateway{cmd: cmd, in: in, out: bufio.NewScanner(out)}
 	t.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
 	g.expect(t, "ready")
 	return g
@@ -170,6 +188,7 @@ virtual_ips:
 
 type gateway struct {
 	cmd *exec.Cmd
+	in  io.Writer // see serveOrders
 	out *bufio.Scanner
 }
 

@@ -15,9 +15,12 @@ type surveyed struct {
 	joins   status.JoinReport // a moment younger than Connection
 }
 
+// tapDelay is the time that a tap may need to reach the Joiner on a busy host.
+const tapDelay = time.Second
+
 // mayBeFollowedSoon reports whether the connection's first tap may still be on its way to the Joiner.
 func (c surveyed) mayBeFollowedSoon() bool {
-	return c.joins.HasSession && !c.joins.IsFollowed && c.Idle < restFor
+	return c.joins.HasSession && !c.joins.IsFollowed && c.Idle < tapDelay
 }
 
 // selector returns why a connection keeps an order from its aim, as a phrase for operators, or "" if it does not.

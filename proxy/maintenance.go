@@ -104,16 +104,16 @@ func (e *execution) ready(ctx context.Context) (err error) {
 // bringBack makes a stale server return. Its services are frozen, and it has a copy of the data. The server first gets the
 // logins of the open connections, which changes nothing that a failure would have to undo.
 func (e *execution) bringBack(ctx context.Context) error {
-	name, stateful := e.order.Name, e.group.statefulServices()
+	name, server, stateful := e.order.Name, e.command.Target, e.group.statefulServices()
 	withSession := slices.DeleteFunc(slices.Clone(stateful), func(s *service) bool { return !s.Config.HasSession() })
 	for _, s := range stateful { // the plane would report a server that still counts as down at the first request
-		isUp := e.c.inLoop(func() bool { return !e.group.state.IsDown(s.Index, e.command.Target) })
+		isUp := e.c.inLoop(func() bool { return !s.health.IsDown(server) && !e.group.state.IsDown(s.Index, server) })
 		if err := e.waitUntil(ctx, "until "+name+" passes its health checks", isUp); err != nil {
 			return fmt.Errorf("ready %s: %w", name, err)
 		}
 	}
 	for _, s := range withSession {
-		release, err := e.c.request(s, request{order: join.Order{Kind: join.OrderReplay, Server: s.Servers[e.command.Target].ID}})
+		release, err := e.c.request(s, request{order: join.Order{Kind: join.OrderReplay, Server: s.Servers[server].ID}})
 		if err != nil {
 			return err
 		}
@@ -153,7 +153,8 @@ func (e *execution) waitForReturn(ctx context.Context) error {
 			e.order.Name, r.closed.Count())
 	}
 	if isInSync := e.c.inLoop(func() bool { return !e.group.isStale(e.command) }); !isInSync() {
-		return fmt.Errorf("ready %s: its return was cancelled, because it has failed or the freeze has ended; copy the data again", e.order.Name)
+		return fmt.Errorf("ready %s: its return was cancelled, because it has failed or the freeze has ended; copy the data again",
+			e.order.Name)
 	}
 	if r.closed.Count() == 0 {
 		e.conclude(r.closed, "Server %s is in sync, and no connection was closed.", e.order.Name)

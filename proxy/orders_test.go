@@ -253,12 +253,14 @@ func TestFreezeAndThawMoveConnections(t *testing.T) {
 	exchange(t, moving, "who\n", "write\ns2\n")
 	exchange(t, staying, "who\n", "s1\n")
 	if s1.count("write") != 0 || s2.count("write") != 1 || s2.count("login") != 1 {
-		t.Errorf("s1 has got the write %d times, s2 %d times, and the login %d times", s1.count("write"), s2.count("write"), s2.count("login"))
+		t.Errorf("s1 has got the write %d times, s2 %d times, and the login %d times",
+			s1.count("write"), s2.count("write"), s2.count("login"))
 	}
-	if joins := r.Service.Joins; joins.Joined != 1 || joins.Failed["answer_differs"] != 1 || joins.Sessions != 2 || joins.JournalBytes == 0 {
+	joins := r.Service.Joins
+	if joins.Joined != 1 || joins.Failed["answer_differs"] != 1 || joins.Sessions != 2 || joins.JournalBytes == 0 {
 		t.Errorf("joins: %+v", joins)
 	}
-	if !slices.ContainsFunc(r.Connections, func(c status.Connection) bool { return c.CannotJoin == loginDiffers }) {
+	if !slices.ContainsFunc(r.Connections, func(c status.Connection) bool { return c.JoinFailure == loginDiffers }) {
 		t.Errorf("no connection has a reason: %+v", r.Connections)
 	}
 }
@@ -278,13 +280,19 @@ func TestReadyKeepsConnections(t *testing.T) {
 	}
 	exchange(t, kept, "write\n", "")
 
-	r = g.must(t, servers.ReadyServer, "s2")
-	if r.Service.Frozen || r.Servers[1].State != servers.Up || reasons(r.Outcome) != withinRequest+"; "+loginDiffers {
+	s2.setRole("starts")
+	g.until(t, "until s2 is down", func(r reply) bool { return !r.Servers[1].Healthy })
+	g.send(t, testOrder{Action: servers.ReadyServer, Name: "s2"})
+	g.receive(t, "until s2 passes its health checks")
+	s2.setRole("serves")
+	r = g.receive(t, "")
+	if r.Error != "" || r.Service.Frozen || r.Servers[1].State != servers.Up || reasons(r.Outcome) != withinRequest+"; "+loginDiffers {
 		t.Fatalf("ready: %+v", r)
 	}
 	exchange(t, kept, "", "write\n")
 	if s1.count("write") != 1 || s2.count("write") != 1 || s2.count("login") != 2 {
-		t.Errorf("s1 has got the write %d times, s2 %d times, and the login %d times", s1.count("write"), s2.count("write"), s2.count("login"))
+		t.Errorf("s1 has got the write %d times, s2 %d times, and the login %d times",
+			s1.count("write"), s2.count("write"), s2.count("login"))
 	}
 	for _, c := range []net.Conn{refused, busy} {
 		if _, err := c.Read(make([]byte, 1)); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
@@ -313,6 +321,9 @@ func TestPatchDay(t *testing.T) {
 	}
 
 	r := g.try(t, testOrder{Action: servers.DrainServer, Name: "s2", Timeout: 200 * time.Millisecond})
+	if !slices.ContainsFunc(r.Connections, func(c status.Connection) bool { return c.CannotJoin == loginDiffers }) {
+		t.Errorf("no connection has a reason: %+v", r.Connections)
+	}
 	if !r.Unfinished || !strings.Contains(reasons(r.Outcome), "it has no other server; "+loginDiffers) {
 		t.Fatalf("drain s2 while a connection needs it: %+v", r)
 	}

@@ -96,7 +96,8 @@ func (c *Client) Order(ctx context.Context, o Order, progress func(status.Progre
 		err := lines.Decode(&line)
 		switch {
 		case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
-			return Ordered{}, fmt.Errorf("the node at %s has ended before it answered; sttcp status shows whether the order is in force", c.addr)
+			return Ordered{}, fmt.Errorf("the node at %s has ended before it answered; "+
+				"sttcp status shows whether the order is in force", c.addr)
 		case err != nil:
 			return Ordered{}, fmt.Errorf("read answer of %s: %w", c.addr, err)
 		case line.Error != "":

@@ -95,7 +95,9 @@ func countJoins(joins Joins, service uint16) *JoinCounts {
 	if !hasSession {
 		return nil
 	}
-	counts := &JoinCounts{Joined: counters.Joined, Failed: map[string]uint64{}, Sessions: counters.Sessions, JournalBytes: counters.JournalBytes}
+	counts := &JoinCounts{
+		Joined: counters.Joined, Failed: map[string]uint64{}, Sessions: counters.Sessions, JournalBytes: counters.JournalBytes,
+	}
 	for reason := range join.Reasons {
 		counts.Failed[string(reason)] = counters.Failed[reason]
 	}

@@ -13,7 +13,8 @@ import (
 
 func TestJoinLogSumsUp(t *testing.T) {
 	var l JoinLog
-	services := []*catalog.Service{{ID: 1, Name: "db", Config: &configs.Service{}, Servers: []catalog.Server{{ID: 7, Name: "s1"}}}}
+	s1 := catalog.Server{ID: 7, Server: configs.Server{Name: "s1"}}
+	services := []*catalog.Service{{ID: 1, Name: "db", Servers: []catalog.Server{s1}}}
 	began := time.Now()
 	check := func(after time.Duration, want string) {
 		t.Helper()

@@ -77,9 +77,10 @@ type Connection struct {
 	Unverified  bool   `json:"unverified,omitempty"` // the only reason is that the configuration accepts answers that differ
 
 	// CannotJoin is the reason why no server can join the connection now. If it is empty, a join can still fail.
-	CannotJoin string `json:"cannot_join,omitempty"`
-	AwaitsJoin string `json:"awaits_join,omitempty"` // why a connection that needs a new leg, and can join, has not got it yet
-	Joins      int    `json:"joins,omitempty"`       // number of legs that have joined since this process follows it
+	CannotJoin  string `json:"cannot_join,omitempty"`
+	AwaitsJoin  string `json:"awaits_join,omitempty"`  // why a connection that needs a new leg, and can join, has not got it yet
+	JoinFailure string `json:"join_failure,omitempty"` // why its last join has failed, if it has
+	Joins       int    `json:"joins,omitempty"`        // number of legs that have joined since this process follows it
 
 	Legs []Leg `json:"legs"`
 }

@@ -89,6 +89,8 @@ func formatJoin(c status.Connection) string {
 	switch {
 	case c.AwaitsJoin != "":
 		return "; waits for a join: " + c.AwaitsJoin
+	case c.CannotJoin == "" && c.JoinFailure != "":
+		return "; its last join has failed: " + c.JoinFailure
 	case c.CannotJoin == "", c.CannotJoin == status.NoSession && c.Protected:
 		return ""
 	}
@@ -108,7 +110,8 @@ func printJoins(w io.Writer, services []status.Service) {
 				failed = append(failed, fmt.Sprintf("%s=%d", reason, n))
 			}
 		}
-		rows = append(rows, []any{s.Name, s.Joins.Sessions, formatSize(uint64(s.Joins.JournalBytes)), s.Joins.Joined, strings.Join(failed, ",")})
+		memory := formatSize(uint64(s.Joins.JournalBytes))
+		rows = append(rows, []any{s.Name, s.Joins.Sessions, memory, s.Joins.Joined, strings.Join(failed, ",")})
 	}
 	table(w, "SERVICE|SESSIONS|JOURNALS|JOINS|FAILED JOINS", rows)
 }

@@ -98,6 +98,7 @@ func TestUpgradeToOtherLayout(t *testing.T) {
 	}
 	builds := [2]string{own, buildOtherLayout(t)}
 	t.Run("reload", func(t *testing.T) { reloadBetween(t, builds) })
+	t.Run("session", func(t *testing.T) { upgradeSession(t, builds) })
 	t.Run("cluster", func(t *testing.T) { moveBetween(t, builds) })
 }
 

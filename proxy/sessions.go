@@ -1,6 +1,11 @@
 package proxy
 
-import "errors"
+import (
+	"errors"
+
+	"sttcp/proxy/checkpoint"
+	"sttcp/proxy/join"
+)
 
 // This file carries sessions from one process to the next. For other gateways, see cluster.go.
 
@@ -39,4 +44,18 @@ func (c *Controller) leavePlane() error {
 		err = c.datapath.Stash(c.keeper.All())
 	}
 	return errors.Join(err, c.datapath.Close())
+}
+
+// joinStatus is the joiner's status, in which a standby's checkpoints count as its sessions.
+type joinStatus struct {
+	*join.Joiner
+	keeper *checkpoint.Keeper
+}
+
+func (s joinStatus) Counters(service uint16) (join.Counters, bool) {
+	counters, hasSession := s.Joiner.Counters(service)
+	checkpoints, size := s.keeper.Count(service)
+	counters.Sessions += checkpoints
+	counters.JournalBytes += size
+	return counters, hasSession
 }

@@ -58,6 +58,11 @@ func StartRedis(ctx context.Context, h *lab.Host) (*lab.Process, error) {
 	return startRedis(ctx, h, "--dir", dir)
 }
 
+// StartLockedRedis starts Redis without data, whose clients need a password.
+func StartLockedRedis(ctx context.Context, h *lab.Host, password string) (*lab.Process, error) {
+	return startRedis(ctx, h, "--dir", h.Lab.Dir, "--requirepass", password)
+}
+
 // StartDurableRedis starts Redis. The host keeps all acknowledged writes when the program is killed.
 func StartDurableRedis(ctx context.Context, h *lab.Host) (*lab.Process, error) {
 	dir := h.File("redis")

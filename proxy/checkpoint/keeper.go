@@ -166,6 +166,18 @@ func (k *Keeper) removeEnded() {
 	}
 }
 
+// Count returns the number of a service's checkpoints, and their bytes.
+func (k *Keeper) Count(service uint16) (checkpoints, size int) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	for _, each := range k.kept {
+		if each.service == service {
+			checkpoints, size = checkpoints+1, size+each.size
+		}
+	}
+	return checkpoints, size
+}
+
 // Changes yields batches with the sessions that have changed and rest, and those that have ended. It may be called at
 // any rate, and limits its own.
 func (k *Keeper) Changes(now time.Time, yield func(batch []byte) bool) {

@@ -42,7 +42,7 @@ type Service struct {
 type JoinCounts struct {
 	Joined       uint64            `json:"joined"`        // legs that open connections have got
 	Failed       map[string]uint64 `json:"failed"`        // joins that have failed, by reason
-	Sessions     int               `json:"sessions"`      // connections whose streams the gateway follows now
+	Sessions     int               `json:"sessions"`      // connections whose streams the gateway follows now; on a standby: its checkpoints
 	JournalBytes int               `json:"journal_bytes"` // memory of their journals and buffers
 }
 

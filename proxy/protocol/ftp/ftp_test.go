@@ -17,6 +17,7 @@ type fakeKernel struct {
 	returned []returned
 	expected []expected
 	events   []datapath.Command
+	joins    uint8 // what Refresh reports
 }
 
 type returned struct {
@@ -44,7 +45,10 @@ func (k *fakeKernel) SendCommand(_ datapath.ID, e datapath.Command) error {
 	return nil
 }
 
-func (k *fakeKernel) Refresh(*datapath.Packet) bool { return true }
+func (k *fakeKernel) Refresh(p *datapath.Packet) bool {
+	p.Joins = k.joins
+	return true
+}
 
 const service = 3
 
@@ -93,6 +97,18 @@ func TestOneServerIsLost(t *testing.T) {
 	r.Packet(alone)
 	if len(k.returned) != 1 || len(k.expected) != 1 || k.expected[0].Ports != [2]uint16{0, 10100} {
 		t.Errorf("returned %v, expected %+v", k.returned, k.expected)
+	}
+}
+
+// A server says goodbye, restarts and joins, while its goodbye still waits for a reply of the other server.
+func TestGoodbyeOfFormerLeg(t *testing.T) {
+	r, k := newRewriter()
+	goodbye := packet(0, 50, "421 Service closing.\r\n")
+	r.Packet(goodbye)
+	k.joins++
+	r.exchanges[goodbye.ID].since = time.Now().Add(-errorTimeout)
+	if r.flush(); len(k.returned) > 0 || len(k.events) > 0 {
+		t.Errorf("the new leg gets %v and %+v", k.returned, k.events)
 	}
 }
 

@@ -30,6 +30,7 @@ type transfer struct {
 	control  datapath.ID
 	service  uint16
 	servers  [2]uint16 // of the control connection's legs
+	joins    uint8     // of the control connection, see datapath.Packet
 	outcomes [2]outcome
 	source   int  // the only leg whose bytes the client has downloaded, or noLeg
 	isUpload bool // the client has sent data
@@ -57,7 +58,7 @@ func (r *Rewriter) NoteData(c datapath.Connection) {
 
 // beginTransfer records the data connection that a control connection's next transfer uses.
 func (r *Rewriter) beginTransfer(p *datapath.Packet, data datapath.DataConnection) {
-	t := &transfer{control: p.ID, service: p.Service, servers: p.Servers, source: noLeg}
+	t := &transfer{control: p.ID, service: p.Service, servers: p.Servers, joins: p.Joins, source: noLeg}
 	r.transfers[data] = t
 	r.latest[p.ID] = t
 }

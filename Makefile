@@ -13,7 +13,8 @@ COMPILE = GOGC=400 GOMEMLIMIT=2GiB $(GO)
 # PACKAGE:FILE. deps installs a package if this file of it is missing.
 DEPS := gcc:/usr/bin/gcc libc6-dev:/usr/include/stdlib.h nftables:/usr/sbin/nft iproute2:/usr/sbin/ip nginx-light:/usr/sbin/nginx \
         redis-server:/usr/bin/redis-server ethtool:/usr/sbin/ethtool haproxy:/usr/sbin/haproxy wrk:/usr/bin/wrk vsftpd:/usr/sbin/vsftpd curl:/usr/bin/curl \
-        clang:/usr/bin/clang llvm:/usr/bin/llvm-strip libbpf-dev:/usr/include/bpf/bpf_helpers.h postgresql:/usr/bin/pg_ctlcluster
+        clang:/usr/bin/clang llvm:/usr/bin/llvm-strip libbpf-dev:/usr/include/bpf/bpf_helpers.h postgresql:/usr/bin/pg_ctlcluster \
+        xinetd:/usr/sbin/xinetd inetutils-telnetd:/usr/sbin/telnetd
 
 # Time and hash of the last commit. The time comes first, because a package's version must increase.
 VERSION ?= $(shell git log -1 --format=0.%cd.%h --date=format:%Y%m%d.%H%M%S)
@@ -114,11 +115,11 @@ demo-docker: DEPS += docker.io:/usr/sbin/dockerd docker-compose:/usr/bin/docker-
 demo-docker: deps build
 	unshare --mount --net --pid --fork --kill-child --mount-proc configs/docker/demo.sh
 
-# Compares direct connections, HAProxy, and the gateway with one leg, with two legs and with the gate.
-# BEFORE=PATH adds another build of sttcp to the same run.
+# Compares direct connections, HAProxy, and the gateway with one leg, with two legs, with a session and with the gate.
+# BEFORE=PATH adds another build of sttcp to the same run. WAYS=REGEXP and FIGURES=REGEXP select columns and rows.
 bench: deps build
 	$(GO) build -o bin/bench ./e2e/bench
-	STTCP_BIN=$(CURDIR)/$(BIN) bin/bench $(if $(BEFORE),-before $(BEFORE))
+	STTCP_BIN=$(CURDIR)/$(BIN) bin/bench -columns '$(WAYS)' -rows '$(FIGURES)' $(if $(BEFORE),-before $(BEFORE))
 
 lint: generated linters
 

@@ -47,12 +47,7 @@ func crashS1(w *world, talk *talk) {
 	w.no(w.servers["s1"].Kill())
 	w.waitStates("s1 stale, s2 up")
 	w.no(talk.reach(w.ctx, talk.value()+20))
-	w.until("s1's health checks to fail", func() error { // s1 must have become stale earlier
-		if w.healthy("s1") == nil {
-			return errors.New("s1 still counts as healthy")
-		}
-		return nil
-	})
+	w.waitUnhealthy("s1") // s1 must have become stale earlier
 	w.serveOn("s1", rig.StartRedis)
 	w.until("s1 healthy", func() error { return w.healthy("s1") })
 }

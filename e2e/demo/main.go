@@ -1,6 +1,6 @@
 // Command demo shows, with real kernels and unmodified web servers on this machine, that a
-// client's download goes on when a server or a gateway is lost. Its exit status is 0 only if
-// every byte was right. `make demo` runs it.
+// client's download goes on when a server or a gateway is lost, and that one connection outlives both servers.
+// Its exit status is 0 only if every byte was right. `make demo` runs it.
 package main
 
 import (
@@ -90,6 +90,9 @@ func run(ctx context.Context, keep bool) (err error) {
 		}
 	}
 	fmt.Print("Every download was complete and right, each on one TCP connection.\n\n")
+	if err := s.outlive(); err != nil {
+		return fmt.Errorf("one connection outlives both servers: %w%s", err, s.logs())
+	}
 	if err := s.compare(); err != nil {
 		return fmt.Errorf("compare without a failure: %w%s", err, s.logs())
 	}
@@ -116,7 +119,8 @@ func (s *stage) start() error {
 		return err
 	}
 	for _, host := range []string{"g1", "g2"} {
-		g, err := rig.RunGateway(s.lab.Host(host), rig.Config{Voters: []string{"g1", "g2"}, Services: []rig.Service{{Name: "web", Ports: "80"}}})
+		web := rig.Service{Name: "web", Ports: "80", Extra: "protocol: http"}
+		g, err := rig.RunGateway(s.lab.Host(host), rig.Config{Voters: []string{"g1", "g2"}, Services: []rig.Service{web}})
 		if err != nil {
 			return err
 		}
@@ -239,11 +243,7 @@ func (s *stage) compare() error {
 				}
 			}
 			began := time.Now()
-			r, err := w.conn.Get("/small")
-			if err == nil {
-				err = small.Check(r.Body)
-			}
-			if err != nil {
+			if err := getSmall(w.conn); err != nil {
 				return fmt.Errorf("%s: %w", w.name, err)
 			}
 			w.took = append(w.took, time.Since(began))

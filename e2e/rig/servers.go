@@ -51,11 +51,16 @@ func StartTestServer(ctx context.Context, h *lab.Host, ports ...int) (*lab.Proce
 
 // StartRedis starts Redis without data.
 func StartRedis(ctx context.Context, h *lab.Host) (*lab.Process, error) {
+	return StartRedisWith(ctx, h)
+}
+
+// StartRedisWith starts Redis without data, with further arguments of redis-server.
+func StartRedisWith(ctx context.Context, h *lab.Host, options ...string) (*lab.Process, error) {
 	dir, err := os.MkdirTemp(h.Lab.Dir, "redis-")
 	if err != nil {
 		return nil, err
 	}
-	return startRedis(ctx, h, "--dir", dir)
+	return startRedis(ctx, h, append([]string{"--dir", dir}, options...)...)
 }
 
 // StartDurableRedis starts Redis. The host keeps all acknowledged writes when the program is killed.

@@ -1,0 +1,461 @@
+package e2e
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"sttcp/cmd/admin"
+	"sttcp/e2e/lab"
+	"sttcp/e2e/rig"
+	"sttcp/proxy/status"
+)
+
+// rounds returns how often both servers are lost in turn.
+func rounds() int {
+	if full() {
+		return 10
+	}
+	return 1
+}
+
+// usualPause is the time between an answer and the next request.
+const usualPause = 20 * time.Millisecond
+
+// TestPatchDay kills both servers in turn, and brings each one back. One connection of each protocol must outlive them.
+func TestPatchDay(t *testing.T) {
+	parallelUnlessFull(t)
+	for _, app := range []struct {
+		name   string
+		port   int
+		keys   string
+		dialog func(*world) dialog
+	}{
+		{"http", 80, webKeys, func(*world) dialog { return &webDialog{address: lab.VIP4} }},
+		{"ftp", 21, "protocol: ftp", func(w *world) dialog { return ftpDialog{w} }},
+		{"telnet", 23, "protocol: telnet\nsession: {replay: all}", func(*world) dialog { return shellDialog{} }},
+		{"redis", redisPort, "protocol: redis\n" + stateful, func(*world) dialog { return &redisDialog{} }},
+	} {
+		t.Run(app.name, func(t *testing.T) {
+			parallelUnlessFull(t)
+			w := newWorld(t, lab.Options{})
+			d := app.dialog(w)
+			w.serve(d.serve)
+			w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: strconv.Itoa(app.port), Extra: app.keys}}})
+			talk := w.converse(w.dial(lab.VIP4, app.port), d, usualPause)
+			var longest, longestFreeze time.Duration
+			began := time.Now()
+			for _, host := range slices.Repeat([]string{"s1", "s2"}, rounds()) {
+				w.waitJoined(talk, "s1", "s2")
+				w.no(w.lab.Host(host).KillAll())
+				w.goesOn(talk)
+				w.waitLegs(talk.conn, other(host))
+				if strings.Contains(app.keys, stateful) {
+					w.waitUnhealthy(host) // otherwise bringBack could rely on a check of the former program
+				}
+				w.serveOn(host, d.serve)
+				if strings.Contains(app.keys, stateful) {
+					longest = max(longest, talk.stall(began))
+					longestFreeze = max(longestFreeze, w.bringBack(talk, host))
+					began = time.Now()
+				}
+			}
+			w.waitJoined(talk, "s1", "s2")
+			w.end(talk)
+			t.Logf("%d answers; longest pause %v, in a freeze %v", talk.value(), max(longest, talk.stall(began)), longestFreeze)
+			w.checkLeft()
+			w.checkNoErrors()
+		})
+	}
+}
+
+// waitUnhealthy waits until a server fails its health checks.
+func (w *world) waitUnhealthy(host string) {
+	w.Helper()
+	w.until(host+"'s health checks to fail", func() error {
+		if w.healthy(host) == nil {
+			return errors.New("it still counts as healthy")
+		}
+		return nil
+	})
+}
+
+// bringBack brings a stale Redis back as OPERATIONS.md describes. It returns the client's pause.
+func (w *world) bringBack(talk *talk, host string) time.Duration {
+	w.Helper()
+	w.until(host+" healthy", func() error { return w.healthy(host) })
+	began := time.Now()
+	w.order("service", "freeze", "svc")
+	w.copyData(other(host), host)
+	w.order("server", "ready", host)
+	w.goesOn(talk)
+	return talk.stall(began)
+}
+
+// waitJoined waits until the only connection of a talk has legs at exactly these servers, and would survive the loss of one.
+func (w *world) waitJoined(talk *talk, servers ...string) {
+	w.Helper()
+	ctx, cancel := context.WithCancel(w.ctx)
+	defer cancel()
+	w.no(lab.Until(ctx, fmt.Sprintf("legs at %v", servers), func() error {
+		if !talk.going() {
+			cancel()
+			return errors.Join(errOver, talk.err)
+		}
+		return w.protectedBy(talk.conn, servers...)
+	}))
+}
+
+// protectedBy returns nil if a connection has legs at exactly these servers, and would survive the loss of one.
+func (w *world) protectedBy(c *rig.Conn, servers ...string) error {
+	conn, err := w.connection(c)
+	if err == nil && !(conn.Protected && slices.Equal(livingLegs(conn), servers)) {
+		err = fmt.Errorf("the connection is %+v", conn)
+	}
+	return err
+}
+
+// connection returns the status of a client's connection.
+func (w *world) connection(c *rig.Conn) (status.Connection, error) {
+	list, err := w.gw.Admin.Connections(w.ctx, admin.ConnFilter{Client: c.LocalAddr().String()})
+	if err != nil {
+		return status.Connection{}, err
+	}
+	if len(list.Connections) != 1 {
+		return status.Connection{}, fmt.Errorf("the gateway has %d connections of %v", len(list.Connections), c.LocalAddr())
+	}
+	return list.Connections[0], nil
+}
+
+// livingLegs returns the sorted names of a connection's servers.
+func livingLegs(c status.Connection) (servers []string) {
+	for _, leg := range c.Legs {
+		if leg.Up {
+			servers = append(servers, leg.Server)
+		}
+	}
+	slices.Sort(servers)
+	return servers
+}
+
+// joinSettings are the circumstances of TestJoin. With STTCP_FULL=1 it also tries each word alone.
+var joinSettings = []string{
+	"ipv6 source-client busy",
+	"vanished proxy-header no-timestamps",
+	"lossy no-sack",
+}
+
+// TestJoin lets one HTTP connection outlive both servers, with other networks, clients and faults than TestPatchDay.
+func TestJoin(t *testing.T) {
+	t.Parallel()
+	list := settings(joinSettings)
+	if full() {
+		list = append(list, settings(strings.Fields(strings.Join(joinSettings, " ")))...)
+	}
+	for _, s := range list {
+		t.Run(s.String(), func(t *testing.T) {
+			t.Parallel()
+			w, d, c := s.startWeb(t)
+			pause := usualPause
+			if s.has("busy") {
+				pause = 0
+			}
+			talk, began := w.converse(c, d, pause), time.Now()
+			for _, host := range slices.Repeat([]string{"s1", "s2"}, rounds()) {
+				w.waitJoined(talk, "s1", "s2")
+				if s.has("vanished") {
+					w.vanishAndReturn(talk, host, d.serve)
+					continue
+				}
+				w.no(w.servers[host].Kill())
+				w.goesOn(talk)
+				w.waitLegs(c, other(host))
+				w.serveOn(host, d.serve)
+			}
+			w.end(talk)
+			t.Logf("%d answers; longest pause %v", talk.value(), talk.stall(began))
+			w.checkNoErrors()
+		})
+	}
+}
+
+// startWeb starts nginx and the gateway for a setting of TestJoin, and connects the client.
+func (s setting) startWeb(t *testing.T) (*world, *webDialog, *rig.Conn) {
+	w, d := newWorld(t, lab.Options{}), &webDialog{address: vip(s.ipv6())}
+	w.serve(d.serve)
+	s.routes(w)
+	port, keys := 80, webKeys
+	if s.has("source-client") {
+		keys += "\nsource: client"
+	}
+	if s.has("proxy-header") {
+		port, keys = proxiedPort, keys+"\nproxy_protocol: v2"
+	}
+	if s.has("no-timestamps") {
+		w.no(w.lab.Host(client).Sysctl("net.ipv4.tcp_timestamps=0"))
+	}
+	if s.has("no-sack") {
+		w.no(w.lab.Host(client).Sysctl("net.ipv4.tcp_sack=0"))
+	}
+	if s.has("lossy") {
+		keys += "\nhealth: {timeout: 5s}\nlag: {limit: 30s}" // only the killed server is lost
+	}
+	w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: strconv.Itoa(port), IPv6: s.ipv6(), Extra: keys}}})
+	c := w.dial(vip(s.ipv6()), port)
+	if s.has("source-client") || s.has("proxy-header") {
+		d.address = localAddress(c)
+	}
+	if s.has("lossy") {
+		w.no(d.ask(c, 0)) // both handshakes are complete
+		w.no(w.lab.Host("g1").DropRandom(2))
+	}
+	return w, d, c
+}
+
+// vanishAndReturn cuts a server off until the connection goes on without it. The server returns with a new program.
+// Its kernel still has the former leg, whose addresses the new leg needs.
+func (w *world) vanishAndReturn(talk *talk, host string, start startServer) {
+	w.Helper()
+	repair, err := w.lab.Host(host).Isolate()
+	w.no(err)
+	w.no(w.servers[host].Kill())
+	w.goesOn(talk)
+	w.waitLegs(talk.conn, other(host))
+	w.serveOn(host, start)
+	w.no(repair())
+}
+
+// waitLegs waits until a connection has legs at exactly these servers.
+func (w *world) waitLegs(c *rig.Conn, servers ...string) {
+	w.Helper()
+	w.until(fmt.Sprintf("legs at %v", servers), func() error {
+		conn, err := w.connection(c)
+		if err == nil && !slices.Equal(livingLegs(conn), servers) {
+			err = fmt.Errorf("the connection is %+v", conn)
+		}
+		return err
+	})
+}
+
+// webClient is a connection to nginx whose requests the test sends itself, one at a time.
+type webClient struct {
+	webDialog
+	w        *world
+	conn     *rig.Conn
+	requests int // that it has sent
+}
+
+// newWebClient starts nginx on the hosts, and a gateway with further keys. It connects a client, which sends one request.
+func newWebClient(t *testing.T, keys string, hosts ...string) (*world, *webClient) {
+	t.Helper()
+	w := newWorld(t, lab.Options{}, slices.DeleteFunc(slices.Clone(hosts), func(h string) bool { return h == "s1" || h == "s2" })...)
+	c := &webClient{webDialog: webDialog{address: lab.VIP4}, w: w}
+	for _, host := range hosts {
+		w.serveOn(host, c.serve)
+	}
+	w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "80", Servers: hosts, Extra: webKeys + "\n" + keys}}})
+	c.conn = w.dial(lab.VIP4, 80)
+	c.next()
+	return w, c
+}
+
+// ask is that of webDialog, but it continues the numbers of the client's earlier requests.
+func (c *webClient) ask(conn *rig.Conn, _ int) error {
+	c.requests++
+	return c.webDialog.ask(conn, c.requests)
+}
+
+// next sends the next request, and checks the answer.
+func (c *webClient) next() {
+	c.w.Helper()
+	c.w.no(c.ask(c.conn, 0))
+}
+
+// waitProtected waits until the connection has legs at exactly these servers, and would survive the loss of one.
+func (c *webClient) waitProtected(servers ...string) {
+	c.w.Helper()
+	c.w.until(fmt.Sprintf("legs at %v", servers), func() error { return c.w.protectedBy(c.conn, servers...) })
+}
+
+// TestThirdServerJoins kills both servers of an idle connection for good. Large transfers come before and after the join.
+func TestThirdServerJoins(t *testing.T) {
+	t.Parallel()
+	all := []string{"s1", "s2", "s3"}
+	w, c := newWebClient(t, "lag: {limit: 30s}", all...)
+	w.no(bulk.WriteFile(w.lab.Dir + "/site/bulk"))
+	w.no(c.upload(c.conn, "before"))
+	w.no(c.download(c.conn))
+	conn, err := w.connection(c.conn)
+	w.no(err)
+	first := livingLegs(conn)
+	c.waitProtected(first...)
+
+	w.no(w.servers[first[0]].Kill())
+	left := slices.DeleteFunc(all, func(host string) bool { return host == first[0] })
+	c.waitProtected(left...)
+	w.no(w.servers[first[1]].Kill())
+	w.no(c.download(c.conn))
+	w.no(c.upload(c.conn, "after"))
+	c.next()
+
+	uploads := w.lab.Host(c.server).File("uploads/up/")
+	if _, err := os.Stat(uploads + "before"); err == nil {
+		t.Errorf("%s has executed an upload from before its join", c.server)
+	}
+	file, err := os.Open(uploads + "after")
+	w.no(err)
+	w.no(errors.Join(bulk.Check(file), file.Close()))
+	w.checkNoErrors()
+}
+
+// TestLaggingBackupIsReplaced makes the backup answer one request very slowly. The same server must get a new leg.
+func TestLaggingBackupIsReplaced(t *testing.T) {
+	t.Parallel()
+	w, c := newWebClient(t, "lag: {limit: 500ms}", "s1", "s2")
+	c.waitProtected("s1", "s2")
+	primary, err := w.gw.Primary(w.ctx, "svc")
+	w.no(err)
+	backup := other(primary)
+	c.requests++
+	slowRequest := c.requests
+	w.no(c.askWith(c.conn, slowRequest, "&slow="+backup))
+	w.until("the backup to execute a later request", func() error {
+		c.next()
+		if !slices.ContainsFunc(w.executed(backup), func(n int) bool { return n > slowRequest }) {
+			return errors.New("it has not")
+		}
+		return nil
+	})
+	c.waitProtected("s1", "s2")
+	w.no(w.servers[primary].Kill())
+	c.next()
+	w.checkNoErrors()
+}
+
+// TestJoinNeedsTheOptions restarts a server without SACK, which the connection uses. The connection must go on without
+// that server, and get it back when it has the option again.
+func TestJoinNeedsTheOptions(t *testing.T) {
+	t.Parallel()
+	w, c := newWebClient(t, "", "s1", "s2")
+	c.waitProtected("s1", "s2")
+	w.no(w.servers["s1"].Kill())
+	w.no(w.lab.Host("s1").Sysctl("net.ipv4.tcp_sack=0"))
+	w.serveOn("s1", c.serve)
+	w.until("a failed join", func() error { return w.logged("option") })
+	c.next()
+	w.waitLegs(c.conn, "s2")
+	if slices.Contains(w.executed("s1"), c.requests) {
+		t.Error("the server without SACK has got a request")
+	}
+
+	w.no(w.lab.Host("s1").Sysctl("net.ipv4.tcp_sack=1"))
+	c.waitProtected("s1", "s2")
+	w.no(w.servers["s2"].Kill())
+	c.next()
+}
+
+// TestRefusedLoginIsTriedOnce restarts a server with another password for one of two users. Each further try would
+// count as a failed login, and could lock the account.
+func TestRefusedLoginIsTriedOnce(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	redisWith := func(password string) startServer {
+		return func(ctx context.Context, h *lab.Host) (*lab.Process, error) {
+			return rig.StartRedisWith(ctx, h, "--user", "refused", "on", ">"+password, "+@all", "--user", "accepted", "on", ">secret", "+@all")
+		}
+	}
+	w.serve(redisWith("secret"))
+	w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: strconv.Itoa(redisPort), Extra: "protocol: redis"}}})
+	refused, accepted := w.dialRedis(), w.dialRedis()
+	w.no(refused.Ask(resp("AUTH", "refused", "secret"), "+OK"))
+	w.no(accepted.Ask(resp("AUTH", "accepted", "secret"), "+OK"))
+	restart := func() {
+		w.no(w.servers["s1"].Kill())
+		w.waitLegs(accepted, "s2")
+		w.serveOn("s1", redisWith("changed"))
+		w.until("the other user's join", func() error { return w.protectedBy(accepted, "s1", "s2") })
+	}
+	failedLogins := func(want int) error {
+		stats := w.direct("s1", "INFO", "errorstats")
+		_, count, _ := strings.Cut(stats, "errorstat_WRONGPASS:count=")
+		got := 0
+		_, _ = fmt.Sscan(count, &got) // the line is missing before the first error
+		if got != want {
+			return fmt.Errorf("s1 has refused %d logins, want %d", got, want)
+		}
+		return nil
+	}
+
+	restart()
+	w.until("the refusal", func() error { return failedLogins(1) })
+	// The other user's second join shows that the gateway had the time for a second try.
+	w.direct("s1", "CLIENT", "KILL", "USER", "accepted")
+	w.until("the other user's second join", func() error {
+		w.no(wantString(refused, resp("ACL", "WHOAMI"), "refused"))
+		w.no(wantString(accepted, resp("ACL", "WHOAMI"), "accepted"))
+		if !strings.Contains(w.direct("s1", "CLIENT", "LIST"), "user=accepted") {
+			return errors.New("s1 has no client of this user")
+		}
+		return w.protectedBy(accepted, "s1", "s2")
+	})
+	w.no(failedLogins(1))
+	w.waitLegs(refused, "s2")
+	if strings.Contains(w.gw.Log(), "secret") {
+		t.Error("the gateway has logged a password")
+	}
+}
+
+// TestCrowdJoins restarts a server of many idle connections, and logs when all have their backups again. Each one has a
+// name in its session, which it must still have after the other server's death. STTCP_FULL=1 uses 10,000 connections.
+func TestCrowdJoins(t *testing.T) {
+	parallelUnlessFull(t)
+	size := 200
+	if full() {
+		size = 10_000
+	}
+	w := newWorld(t, lab.Options{})
+	serve := func(ctx context.Context, h *lab.Host) (*lab.Process, error) {
+		return rig.StartRedisWith(ctx, h, "--maxclients", strconv.Itoa(size+20))
+	}
+	waitProtected := func(want int) {
+		w.no(w.gw.Until(w.ctx, fmt.Sprintf("%d protected connections", want), func(st admin.Status) error {
+			if s := st.Services[0]; s.ProtectedConnections != want || s.Connections != size {
+				return fmt.Errorf("%d of %d are protected", s.ProtectedConnections, s.Connections)
+			}
+			return nil
+		}))
+	}
+	w.serve(serve)
+	w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: strconv.Itoa(redisPort), Extra: "protocol: redis"}}})
+	crowd := make([]*rig.Conn, size)
+	w.forAll(size, func(i int) error {
+		c, err := w.dialQuiet()
+		if err != nil {
+			return err
+		}
+		crowd[i] = &rig.Conn{TCPConn: c.(*net.TCPConn), Reader: bufio.NewReaderSize(c, 16)}
+		return errors.Join(c.SetDeadline(time.Now().Add(patience)), crowd[i].Ask(resp("CLIENT", "SETNAME", strconv.Itoa(i)), "+OK"))
+	})
+	waitProtected(size)
+
+	w.no(w.servers["s1"].Kill())
+	waitProtected(0)
+	w.serveOn("s1", serve)
+	returned := time.Now()
+	waitProtected(size)
+	t.Logf("%d connections have their backups again after %v", size, time.Since(returned).Round(time.Millisecond))
+
+	w.no(w.servers["s2"].Kill())
+	w.forAll(size, func(i int) error {
+		return errors.Join(crowd[i].SetDeadline(time.Now().Add(patience)), wantString(crowd[i], resp("CLIENT", "GETNAME"), strconv.Itoa(i)))
+	})
+	w.checkNoErrors()
+}

@@ -1,0 +1,61 @@
+package rig
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+
+	"sttcp/e2e/lab"
+)
+
+// StartVsftpd starts vsftpd on port 21. Anonymous users can read the files in root, with any password. Its sessions
+// leave the process group, so Host.KillAll ends it.
+func StartVsftpd(ctx context.Context, h *lab.Host, root string) (*lab.Process, error) {
+	// With the two keys for isolation, a session would move to a namespace of its own, and leave the host.
+	const config = `listen=YES
+background=NO
+anonymous_enable=YES
+anon_root=%s
+secure_chroot_dir=%s
+seccomp_sandbox=NO
+isolate=NO
+isolate_network=NO
+`
+	file, empty := h.File("vsftpd.conf"), h.File("empty")
+	if err := errors.Join(os.MkdirAll(empty, 0o755), os.WriteFile(file, fmt.Appendf(nil, config, root, empty), 0o644)); err != nil {
+		return nil, err
+	}
+	return start(ctx, h, 21, "vsftpd", exec.Command("vsftpd", file))
+}
+
+// StartTelnetd starts telnetd on port 23. Each client gets root's shell without a login, with the prompt "# ". Its
+// sessions leave the process group, so Host.KillAll ends it.
+func StartTelnetd(ctx context.Context, h *lab.Host) (*lab.Process, error) {
+	const config = `service telnet
+{
+  type = UNLISTED
+  port = 23
+  socket_type = stream
+  protocol = tcp
+  wait = no
+  user = root
+  server = /usr/sbin/telnetd
+  server_args = -h -E /bin/sh
+  cps = 1000 1
+}
+`
+	// The server has its own terminals and records of logins, and asks no name server about its clients.
+	const script = `mount -t devpts -o newinstance,ptmxmode=666 devpts /dev/pts
+mount --bind /dev/pts/ptmx /dev/ptmx
+mount --bind /dev/null /etc/resolv.conf
+mount -t tmpfs tmpfs /run
+mount -t tmpfs tmpfs /var/log
+exec xinetd -dontfork -f "$0"`
+	file := h.File("xinetd.conf")
+	if err := os.WriteFile(file, []byte(config), 0o644); err != nil {
+		return nil, err
+	}
+	return start(ctx, h, 23, "telnetd", exec.Command("unshare", "--mount", "sh", "-ec", script, file))
+}

@@ -306,7 +306,7 @@ func TestThirdServerJoins(t *testing.T) {
 	w.no(c.upload(c.conn, "after"))
 	c.next()
 
-	uploads := w.lab.Host(c.server).File("uploads/up/")
+	uploads := w.lab.Host(c.server).File("uploads") + "/up/"
 	if _, err := os.Stat(uploads + "before"); err == nil {
 		t.Errorf("%s has executed an upload from before its join", c.server)
 	}
@@ -316,7 +316,8 @@ func TestThirdServerJoins(t *testing.T) {
 	w.checkNoErrors()
 }
 
-// TestLaggingBackupIsReplaced makes the backup answer one request very slowly. The same server must get a new leg.
+// TestLaggingBackupIsReplaced makes the backup answer one request very slowly, so that further requests fill its
+// window and the client waits. The same server must get a new leg.
 func TestLaggingBackupIsReplaced(t *testing.T) {
 	t.Parallel()
 	w, c := newWebClient(t, "lag: {limit: 500ms}", "s1", "s2")
@@ -328,7 +329,8 @@ func TestLaggingBackupIsReplaced(t *testing.T) {
 	slowRequest := c.requests
 	w.no(c.askWith(c.conn, slowRequest, "&slow="+backup))
 	w.until("the backup to execute a later request", func() error {
-		c.next()
+		c.requests++
+		w.no(c.askWith(c.conn, c.requests, "", "Padding: "+strings.Repeat("x", 7000)))
 		if !slices.ContainsFunc(w.executed(backup), func(n int) bool { return n > slowRequest }) {
 			return errors.New("it has not")
 		}

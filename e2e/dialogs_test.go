@@ -67,6 +67,8 @@ const webKeys = "protocol: http\n" + `compare: {mask: ['(?m)^X-Server: [^\r\n]*'
 type webDialog struct {
 	address netip.Addr // that the servers must see
 	server  string     // that has given the last answer
+	// isNameless leaves the server's name out of the answers. Masks for each answer cannot keep up with a busy client.
+	isNameless bool
 }
 
 // proxiedPort is the port on which nginx requires the PROXY header.
@@ -80,12 +82,16 @@ var bulk = content.Content{Seed: 4, Size: 16 << 20}
 func (d *webDialog) serve(ctx context.Context, h *lab.Host) (*lab.Process, error) {
 	const config = `listen %[1]d proxy_protocol; listen [::]:%[1]d proxy_protocol;
     set_real_ip_from 0.0.0.0/0; set_real_ip_from ::/0; real_ip_header proxy_protocol;
-    add_header X-Server %[2]s always;
+    add_header X-Server "%[5]s" always;
     location /n { access_log %[3]s; if ($arg_slow = %[2]s) { limit_rate 1; } return 200 "$arg_i $remote_addr\n"; }
     location /brief { keepalive_timeout 100ms; return 204; }
     location /up { root %[4]s; client_body_temp_path %[4]s; client_max_body_size 0; dav_methods PUT; create_full_put_path on; }`
+	name := h.Name
+	if d.isNameless {
+		name = ""
+	}
 	return rig.StartNginx(ctx, h, filepath.Join(h.Lab.Dir, "site"),
-		fmt.Sprintf(config, proxiedPort, h.Name, h.File("requests"), h.File("uploads")))
+		fmt.Sprintf(config, proxiedPort, h.Name, h.File("requests"), h.File("uploads"), name))
 }
 
 func (d *webDialog) login(*rig.Conn) error  { return nil }

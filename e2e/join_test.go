@@ -189,7 +189,7 @@ func TestJoin(t *testing.T) {
 
 // startWeb starts nginx and the gateway for a setting of TestJoin, and connects the client.
 func (s setting) startWeb(t *testing.T) (*world, *webDialog, *rig.Conn) {
-	w, d := newWorld(t, lab.Options{}), &webDialog{address: vip(s.ipv6())}
+	w, d := newWorld(t, lab.Options{}), &webDialog{address: vip(s.ipv6()), isNameless: s.has("busy")}
 	w.serve(d.serve)
 	s.routes(w)
 	port, keys := 80, webKeys

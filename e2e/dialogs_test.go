@@ -77,13 +77,12 @@ const proxiedPort = 81
 // bulk is the content of a large download or upload.
 var bulk = content.Content{Seed: 4, Size: 16 << 20}
 
-// serve starts nginx. The server that a request names as "slow" sends one byte of the answer each second. After
-// a request for /brief, nginx closes the connection as soon as it is idle.
+// serve starts nginx. After a request for /brief, it closes the connection as soon as it is idle.
 func (d *webDialog) serve(ctx context.Context, h *lab.Host) (*lab.Process, error) {
 	const config = `listen %[1]d proxy_protocol; listen [::]:%[1]d proxy_protocol;
     set_real_ip_from 0.0.0.0/0; set_real_ip_from ::/0; real_ip_header proxy_protocol;
-    add_header X-Server "%[5]s" always;
-    location /n { access_log %[3]s; if ($arg_slow = %[2]s) { limit_rate 1; } return 200 "$arg_i $remote_addr\n"; }
+    add_header X-Server "%[2]s" always;
+    location /n { access_log %[3]s; return 200 "$arg_i $remote_addr\n"; }
     location /brief { keepalive_timeout 100ms; return 204; }
     location /up { root %[4]s; client_body_temp_path %[4]s; client_max_body_size 0; dav_methods PUT; create_full_put_path on; }`
 	name := h.Name
@@ -91,17 +90,17 @@ func (d *webDialog) serve(ctx context.Context, h *lab.Host) (*lab.Process, error
 		name = ""
 	}
 	return rig.StartNginx(ctx, h, filepath.Join(h.Lab.Dir, "site"),
-		fmt.Sprintf(config, proxiedPort, h.Name, h.File("requests"), h.File("uploads"), name))
+		fmt.Sprintf(config, proxiedPort, name, h.File("requests"), h.File("uploads")))
 }
 
 func (d *webDialog) login(*rig.Conn) error  { return nil }
 func (d *webDialog) logout(*rig.Conn) error { return nil }
 
-func (d *webDialog) ask(c *rig.Conn, n int) error { return d.askWith(c, n, "") }
+func (d *webDialog) ask(c *rig.Conn, n int) error { return d.askWith(c, n) }
 
-// askWith is ask with further arguments of the query, such as "&slow=s1", and further headers.
-func (d *webDialog) askWith(c *rig.Conn, n int, arguments string, headers ...string) error {
-	r, err := c.Get(fmt.Sprintf("/n?i=%d%s", n, arguments), headers...)
+// askWith is ask with further headers.
+func (d *webDialog) askWith(c *rig.Conn, n int, headers ...string) error {
+	r, err := c.Get(fmt.Sprintf("/n?i=%d", n), headers...)
 	if err != nil {
 		return err
 	}

@@ -16,6 +16,7 @@ import (
 	"sttcp/cmd/admin"
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
+	"sttcp/proxy/join"
 	"sttcp/proxy/status"
 )
 
@@ -236,13 +237,16 @@ func (w *world) vanishAndReturn(talk *talk, host string, start startServer) {
 // waitLegs waits until a connection has legs at exactly these servers.
 func (w *world) waitLegs(c *rig.Conn, servers ...string) {
 	w.Helper()
-	w.until(fmt.Sprintf("legs at %v", servers), func() error {
-		conn, err := w.connection(c)
-		if err == nil && !slices.Equal(livingLegs(conn), servers) {
-			err = fmt.Errorf("the connection is %+v", conn)
-		}
-		return err
-	})
+	w.until(fmt.Sprintf("legs at %v", servers), func() error { return w.hasLegs(c, servers...) })
+}
+
+// hasLegs returns nil if a connection has legs at exactly these servers.
+func (w *world) hasLegs(c *rig.Conn, servers ...string) error {
+	conn, err := w.connection(c)
+	if err == nil && !slices.Equal(livingLegs(conn), servers) {
+		err = fmt.Errorf("the connection is %+v", conn)
+	}
+	return err
 }
 
 // webClient is a connection to nginx whose requests the test sends itself, one at a time.
@@ -316,26 +320,21 @@ func TestThirdServerJoins(t *testing.T) {
 	w.checkNoErrors()
 }
 
-// TestLaggingBackupIsReplaced makes the backup answer one request very slowly, so that further requests fill its
-// window and the client waits. The same server must get a new leg.
+// TestLaggingBackupIsReplaced stops the backup's program until requests fill its window, and the connection drops it. Its
+// health check passes all the time. The same server must get a new leg.
 func TestLaggingBackupIsReplaced(t *testing.T) {
 	t.Parallel()
-	w, c := newWebClient(t, "lag: {limit: 500ms}", "s1", "s2")
+	w, c := newWebClient(t, "lag: {limit: 500ms}\nhealth: {port: 80, timeout: 5s}", "s1", "s2")
 	c.waitProtected("s1", "s2")
-	primary, err := w.gw.Primary(w.ctx, "svc")
-	w.no(err)
-	backup := other(primary)
-	c.requests++
-	slowRequest := c.requests
-	w.no(c.askWith(c.conn, slowRequest, "&slow="+backup))
-	w.until("the backup to execute a later request", func() error {
-		c.requests++
-		w.no(c.askWith(c.conn, c.requests, "", "Padding: "+strings.Repeat("x", 7000)))
-		if !slices.ContainsFunc(w.executed(backup), func(n int) bool { return n > slowRequest }) {
-			return errors.New("it has not")
+	primary, backup := c.server, other(c.server)
+	w.no(w.servers[backup].Stop())
+	w.until("the loss of the backup", func() error {
+		for range 10 {
+			w.no(c.askWith(c.conn, 0, "Padding: "+strings.Repeat("x", 7000)))
 		}
-		return nil
+		return w.hasLegs(c.conn, primary)
 	})
+	w.no(w.servers[backup].Cont())
 	c.waitProtected("s1", "s2")
 	w.no(w.servers[primary].Kill())
 	c.next()
@@ -343,22 +342,31 @@ func TestLaggingBackupIsReplaced(t *testing.T) {
 }
 
 // TestJoinNeedsTheOptions restarts a server without SACK, which the connection uses. The connection must go on without
-// that server, and get it back when it has the option again.
+// that server, and get it back when it restarts with the option.
 func TestJoinNeedsTheOptions(t *testing.T) {
 	t.Parallel()
 	w, c := newWebClient(t, "", "s1", "s2")
 	c.waitProtected("s1", "s2")
 	w.no(w.servers["s1"].Kill())
+	w.waitStates("s1 down, s2 up")
 	w.no(w.lab.Host("s1").Sysctl("net.ipv4.tcp_sack=0"))
 	w.serveOn("s1", c.serve)
-	w.until("a failed join", func() error { return w.logged("option") })
+	w.until("a failed join", func() error {
+		if joins := w.service("svc").Joins; joins.Failed[string(join.OptionsDiffer)] == 0 {
+			return fmt.Errorf("the counters are %+v", joins)
+		}
+		return nil
+	})
 	c.next()
 	w.waitLegs(c.conn, "s2")
 	if slices.Contains(w.executed("s1"), c.requests) {
 		t.Error("the server without SACK has got a request")
 	}
 
+	w.no(w.servers["s1"].Kill())
+	w.waitStates("s1 down, s2 up")
 	w.no(w.lab.Host("s1").Sysctl("net.ipv4.tcp_sack=1"))
+	w.serveOn("s1", c.serve)
 	c.waitProtected("s1", "s2")
 	w.no(w.servers["s2"].Kill())
 	c.next()
@@ -379,12 +387,6 @@ func TestRefusedLoginIsTriedOnce(t *testing.T) {
 	refused, accepted := w.dialRedis(), w.dialRedis()
 	w.no(refused.Ask(resp("AUTH", "refused", "secret"), "+OK"))
 	w.no(accepted.Ask(resp("AUTH", "accepted", "secret"), "+OK"))
-	restart := func() {
-		w.no(w.servers["s1"].Kill())
-		w.waitLegs(accepted, "s2")
-		w.serveOn("s1", redisWith("changed"))
-		w.until("the other user's join", func() error { return w.protectedBy(accepted, "s1", "s2") })
-	}
 	failedLogins := func(want int) error {
 		stats := w.direct("s1", "INFO", "errorstats")
 		_, count, _ := strings.Cut(stats, "errorstat_WRONGPASS:count=")
@@ -396,7 +398,10 @@ func TestRefusedLoginIsTriedOnce(t *testing.T) {
 		return nil
 	}
 
-	restart()
+	w.no(w.servers["s1"].Kill())
+	w.waitStates("s1 down, s2 up")
+	w.serveOn("s1", redisWith("changed"))
+	w.until("the other user's join", func() error { return w.protectedBy(accepted, "s1", "s2") })
 	w.until("the refusal", func() error { return failedLogins(1) })
 	// The other user's second join shows that the gateway had the time for a second try.
 	w.direct("s1", "CLIENT", "KILL", "USER", "accepted")

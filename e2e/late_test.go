@@ -119,7 +119,7 @@ func TestOrdinaryCloseIsNoFailure(t *testing.T) {
 		}
 		w.no(conn.Close())
 	}
-	w.no(c.askWith(c.conn, 2, "", "Connection: close"))
+	w.no(c.askWith(c.conn, 2, "Connection: close"))
 	wantEnd(c.conn)
 
 	idle := w.dial(lab.VIP4, 80)

@@ -192,6 +192,29 @@ func TestKill(t *testing.T) {
 	})
 }
 
+// A handshake that no server answers can be killed too. Otherwise it would delay the return of a stale server for a minute.
+func TestKillUnansweredHandshake(t *testing.T) {
+	t.Parallel()
+	l := newLab(t, true)
+	d := l.open(t, nil)
+	for _, h := range l.server {
+		h.run(t, "nft 'table inet f { chain in { type filter hook input priority 0; tcp flags syn drop; }; }'")
+	}
+	l.beginHandshakes(t, 2000, 2000)
+	kill := func() (found int) {
+		err := d.Connections(func(x Connection) bool {
+			found++
+			return d.SendCommand(x.ID, Command{Kind: Kill}) == nil
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return found
+	}
+	waitFor(t, func() bool { return kill() == 1 })
+	waitFor(t, func() bool { return kill() == 0 })
+}
+
 // transfer sends size random bytes to an echo server and checks that the same bytes return.
 func transfer(t *testing.T, c *net.TCPConn, size int) {
 	t.Helper()

@@ -9,7 +9,6 @@ import (
 const (
 	maxBacklog  = 1 << 20 // bytes
 	digestStart = 6       // bytes before a digest's text: its kind, its traits and the text's length
-	idleBuffer  = 1024    // the largest buffer that a framer keeps for the next message, in bytes
 )
 
 // digest is what a database's framer must still know of a request when its answer arrives.
@@ -103,18 +102,4 @@ func (b *backlog) transcode(c *codec.Codec) {
 		}
 		rest = rest[d.size():]
 	}
-}
-
-// emptied zeroes a buffer, and returns it without contents for the next message. It frees a large one.
-func emptied(buffer []byte) []byte {
-	clear(buffer)
-	if cap(buffer) > idleBuffer {
-		return nil
-	}
-	return buffer[:0]
-}
-
-// appendUpTo appends as much of data as a buffer of at most limit bytes has room for.
-func appendUpTo(buffer, data []byte, limit int) []byte {
-	return append(buffer, data[:min(len(data), max(limit-len(buffer), 0))]...)
 }

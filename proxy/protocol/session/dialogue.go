@@ -38,7 +38,8 @@ func (d *dialogue) readCommand(s *Session, data []byte) (n int, complete bool) {
 		return n, false
 	}
 	line := d.command.text
-	if endsOnce := bytes.IndexByte(line, '\r') == len(line)-len("\r\n"); !d.command.isCut() && (!endsOnce || !isLetter(line[0])) {
+	isWellFormed := bytes.IndexByte(line, '\r') == len(line)-len("\r\n") && isLetter(line[0])
+	if !isWellFormed && !d.command.isCut() {
 		s.Abandon(malformed) // servers disagree about empty lines, a CR or LF alone, and Telnet's commands
 		return n, false
 	}

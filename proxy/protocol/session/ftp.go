@@ -7,7 +7,9 @@ import (
 	"sttcp/proxy/protocol/codec"
 )
 
-const ftpDuringTransfer Obstacle = "it has sent another command during a transfer"
+const ftpDuringTransfer Obstacle = "it has changed its session during a transfer"
+
+const codeSuperfluous = 202 // the server did not need the command
 
 // The keys of FTP's exchanges in the journal.
 const (
@@ -73,7 +75,7 @@ func (f *ftpFramer) handleReply(s *Session, code int) {
 		if accepted || f.transferring { // after a refusal the client may use the same data connection for another file
 			f.prepared, f.restarts = false, false
 		}
-	case f.transferring && !isOneOf(verb, "NOOP", "STAT", "ABOR", "QUIT"): // its reply may have overtaken that of the transfer
+	case f.transferring && !isOneOf(verb, ftpStateless...): // its reply may have overtaken that of the transfer
 		s.Abandon(ftpDuringTransfer)
 	case isOneOf(verb, "USER", "PASS", "ACCT"):
 		f.handleLogin(s, verb, code)
@@ -89,9 +91,9 @@ func (f *ftpFramer) handleReply(s *Session, code int) {
 
 // handleLogin records a password only after the server has accepted it.
 func (f *ftpFramer) handleLogin(s *Session, verb []byte, code int) {
-	const needsPassword, needsAccount, superfluous = 331, 332, 202
+	const needsPassword, needsAccount = 331, 332
 	if f.login == ftpLoggedIn {
-		isHarmless := isOneOf(verb, "PASS") && code/100 != replyIntermediate || code == superfluous
+		isHarmless := isOneOf(verb, "PASS") && code/100 != replyIntermediate || code == codeSuperfluous
 		if !isHarmless {
 			s.forbid(secondLogin)
 		}
@@ -100,15 +102,15 @@ func (f *ftpFramer) handleLogin(s *Session, verb []byte, code int) {
 	if isOneOf(verb, "USER") || code/100 > replyIntermediate {
 		s.removeKey(keyLogin)
 	}
+	isOrdinaryStep := isOneOf(verb, "USER") && code == needsPassword || code == needsAccount
 	switch {
 	case code/100 > replyIntermediate:
 		f.login = ftpNotLoggedIn
-	case code == superfluous:
+	case code == codeSuperfluous:
 	case code/100 == replyPositive:
 		f.login = ftpLoggedIn
 		s.extend(keyLogin, f.exchange())
-	case code != needsPassword && code != needsAccount, !isOneOf(verb, "USER") && code == needsPassword,
-		f.reply.isCut(), ftpChallenge.Match(f.reply.text):
+	case !isOrdinaryStep || f.reply.isCut() || ftpChallenge.Match(f.reply.text):
 		f.login = ftpLoggingIn
 		s.forbid(challenged)
 	default: // the reply must be equal, so that an unknown challenge ends a replay before the password
@@ -119,14 +121,13 @@ func (f *ftpFramer) handleLogin(s *Session, verb []byte, code int) {
 
 // accept handles a command that the server has accepted.
 func (f *ftpFramer) accept(s *Session, verb, argument []byte) {
-	const superfluous = 202
 	switch {
 	case isOneOf(verb, ftpStateless...), isOneOf(verb, "SITE") && beginsWith(argument, "CHMOD", "UTIME", "HELP"):
 	case isOneOf(verb, "EPSV") && isOneOf(argument, "ALL"), isOneOf(verb, "MODE") && isOneOf(argument, "S", "Z"),
 		isOneOf(verb, "SITE") && beginsWith(argument, "UMASK"), isOneOf(verb, ftpSettings...):
 		s.extendUnlessRepeated(keySetting, f.exchange())
 	case isOneOf(verb, "PASV", "EPSV", "PORT", "EPRT", "PRET", "ALLO"):
-		f.prepared = f.prepared || f.code != superfluous
+		f.prepared = f.prepared || f.code != codeSuperfluous
 	case isOneOf(verb, "REST"):
 		f.restarts = string(argument) != "0"
 	case isOneOf(verb, "RNFR"):

@@ -368,7 +368,8 @@ func (f *imapFramer) obstacle() Obstacle {
 }
 
 func (f *imapFramer) size() int {
-	return framerOverhead + cap(f.lines[Requests].text) + cap(f.lines[Answers].text) + cap(f.commands.lines) + cap(f.response) + cap(f.facts)
+	lines := cap(f.lines[Requests].text) + cap(f.lines[Answers].text)
+	return framerOverhead + lines + cap(f.commands.lines) + cap(f.response) + cap(f.facts)
 }
 
 func (f *imapFramer) wipe() {

@@ -56,11 +56,11 @@ var (
 		pgWelcome("15.8 (Debian 15.8-0+deb12u1)", "off", "12345678")}
 )
 
-func postgresLoginCases() []dbCase {
+func postgresLoginCases() []conversation {
 	accepted := pgRaw('R', "\x00\x00\x00\x00")
 	scram := []string{pgTestStartup, pgRaw('R', "\x00\x00\x00\x0aSCRAM"), pg('p', "a"), pgRaw('R', "\x00\x00\x00\x0bb"), pg('p', "c"),
 		pgRaw('R', "\x00\x00\x00\x0cd") + accepted + pgDone("I")}
-	return []dbCase{
+	return []conversation{
 		{name: "new", position: NeedsClient},
 		{name: "password", turns: pgTestLogin, journal: []string{pgTestStartup, pg('p', "secret")}},
 		{name: "before the password", turns: pgTestLogin[:4], position: NeedsClient, journal: []string{pgTestStartup}},
@@ -77,13 +77,13 @@ func postgresLoginCases() []dbCase {
 }
 
 // postgresCases begin after a login.
-func postgresCases() []dbCase {
+func postgresCases() []conversation {
 	q := func(text string) string { return pg('Q', text) }
 	sync, parsed, bound, closed := pg('S'), pg('1'), pg('2'), pg('3')
 	begin, begun, failure := q("BEGIN"), pgDone("T", "BEGIN"), pg('E', "SERROR", "")
 	set, wasSet, selected := q("SET a = 1"), pgDone("I", "SET"), pgDone("I", "SELECT 1")
 	insert, copyIn := pgParseOf("s", "INSERT INTO t VALUES (1)"), pgRaw('G', "\x00\x00\x00")
-	cases := []dbCase{
+	cases := []conversation{
 		{name: "rows", turns: []string{q("SELECT 1"), pg('T', "a") + pg('N', "x") + pg('D', pgDone("I")) + selected + pg('S', "a", "b")}},
 		{name: "pipeline", turns: []string{q("SELECT 1") + q("SELECT 1"), selected}, position: AwaitsAnswer},
 		{name: "half a request", turns: []string{q("SELECT 1")[:9]}, position: NeedsClient},
@@ -163,11 +163,11 @@ func postgresCases() []dbCase {
 }
 
 func TestPostgres(t *testing.T) {
-	dbCheck(t, configs.FramingPostgres, append(postgresLoginCases(), postgresCases()...))
+	checkDatabase(t, configs.FramingPostgres, append(postgresLoginCases(), postgresCases()...))
 }
 
 func FuzzPostgres(f *testing.F) {
-	dbFuzz(f, configs.FramingPostgres, append(postgresLoginCases(), postgresCases()...), func(request []byte) bool {
+	fuzzDatabase(f, configs.FramingPostgres, append(postgresLoginCases(), postgresCases()...), func(request []byte) bool {
 		if request[0] == pgQuery {
 			var scanner sqlScanner
 			scanner.write(request[pgHeaderSize:])
@@ -179,7 +179,7 @@ func FuzzPostgres(f *testing.F) {
 
 func TestPostgresCost(t *testing.T) {
 	login := append(slices.Clone(pgTestLogin), pg('Q', "SELECT 1"), pgDone("I", "SELECT 1"))
-	dbCheckCost(t, configs.FramingPostgres, login, []string{
+	checkCost(t, configs.FramingPostgres, login, []string{
 		pg('Q', "BEGIN") + pg('Q', "UPDATE t SET a = '"+strings.Repeat("x", 5000)+"'"), pgDone("T", "BEGIN") + pgDone("T", "UPDATE 1"),
 		pgParseOf("", "SELECT 1") + pgRun("") + pgRun("s") + pg('S'), pg('1') + pg('2') + pg('D', "1") + pg('C', "SELECT 1") + pg('2') + pgDone("T", "SELECT 1"),
 		pg('Q', "END"), pgDone("I", "COMMIT"),
@@ -187,12 +187,12 @@ func TestPostgresCost(t *testing.T) {
 }
 
 func TestPostgresPatterns(t *testing.T) {
-	r := dbRules(configs.FramingPostgres)
+	r := loginRules(configs.FramingPostgres)
 	writable, replica := pgWelcome("15.9", "off", "\x00\x00\xc3\xa9\xff\n\x80Z"), pgWelcome("15.8", "on", "12345678")
-	dbCheckPattern(t, dbPlay(r, pgTestLogin, dbAtOnce), []string{pgTestLogin[5], writable},
+	checkPattern(t, play(r, pgTestLogin, atOnce), []string{pgTestLogin[5], writable},
 		[]string{replica, pgWelcome("16.1", "off", "12345678"), strings.Replace(writable, "UTC", "GMT", 1)})
-	dbCheckPattern(t, dbPlay(r, []string{pgTestStartup, replica}, dbAtOnce), []string{replica, writable}, nil)
-	dbCheckPattern(t, dbPlay(r, append(slices.Clone(pgTestLogin), pg('Q', "SET a = 1"), pgDone("I", "SET")), dbAtOnce),
+	checkPattern(t, play(r, []string{pgTestStartup, replica}, atOnce), []string{replica, writable}, nil)
+	checkPattern(t, play(r, append(slices.Clone(pgTestLogin), pg('Q', "SET a = 1"), pgDone("I", "SET")), atOnce),
 		[]string{pgDone("I", "SET"), pg('C', "RESET") + pg('S', "TimeZone", "UTC") + pgDone("I")},
 		[]string{pgDone("I", "error"), pgDone("T", "SET"), pgDone("I", "SET", "DELETE 1")})
 }

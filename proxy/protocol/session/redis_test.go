@@ -26,13 +26,13 @@ func helloAnswer(version string, id int, role string) string {
 		"$4\r\nmode\r\n$10\r\nstandalone\r\n$4\r\nrole\r\n$%d\r\n%s\r\n$7\r\nmodules\r\n*0\r\n", len(version), version, id, len(role), role)
 }
 
-func redisCases() []dbCase {
+func redisCases() []conversation {
 	const ok, queued = "+OK\r\n", "+QUEUED\r\n"
 	auth, long, hello := resp("AUTH secret"), strings.Repeat("x", 150), helloAnswer("7.0.15", 5, "master")
 	subscribed := func(kind, channel string) string {
 		return kind + "3\r\n$9\r\nsubscribe\r\n$1\r\n" + channel + "\r\n:1\r\n"
 	}
-	return []dbCase{
+	return []conversation{
 		{name: "new"},
 		{name: "unanswered", turns: []string{resp("GET a", "GET b"), "$-1\r\n$1\r\nb\r"}, position: AwaitsAnswer},
 		{name: "half a request", turns: []string{resp("PING") + "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$37\r\n", "+PONG\r\n"}, position: NeedsClient},
@@ -84,15 +84,15 @@ func redisCases() []dbCase {
 	}
 }
 
-func TestRedis(t *testing.T) { dbCheck(t, configs.FramingRedis, redisCases()) }
+func TestRedis(t *testing.T) { checkDatabase(t, configs.FramingRedis, redisCases()) }
 
 func FuzzRedis(f *testing.F) {
 	replayed := regexp.MustCompile(`(?i)^(?:\*\d+\r\n\$\d+\r\n|\s*)(?:AUTH|HELLO|SELECT|CLIENT|READONLY|READWRITE)\s`)
-	dbFuzz(f, configs.FramingRedis, redisCases(), replayed.Match)
+	fuzzDatabase(f, configs.FramingRedis, redisCases(), replayed.Match)
 }
 
 func TestRedisCost(t *testing.T) {
-	dbCheckCost(t, configs.FramingRedis,
+	checkCost(t, configs.FramingRedis,
 		[]string{resp("HELLO 3 AUTH default secret", "CLIENT SETINFO LIB-NAME redis-py", "CLIENT SETINFO LIB-VER 5.0.1", "SELECT 1"),
 			helloAnswer("7.0.15", 5, "master") + "+OK\r\n+OK\r\n+OK\r\n"},
 		[]string{resp("SET k "+strings.Repeat("x", 5000), "MULTI", "INCR n", "EXEC") + "GET k\r\n",
@@ -101,7 +101,7 @@ func TestRedisCost(t *testing.T) {
 
 func TestRedisHelloPattern(t *testing.T) {
 	first := helloAnswer("7.0.15", 5, "master")
-	dbCheckPattern(t, dbPlay(dbRules(configs.FramingRedis), []string{resp("HELLO 3"), first}, dbAtOnce),
+	checkPattern(t, play(loginRules(configs.FramingRedis), []string{resp("HELLO 3"), first}, atOnce),
 		[]string{first, helloAnswer("7.2.4", 1234, "replica")},
 		[]string{"-NOAUTH\r\n", strings.Replace(first, ":3", ":2", 1), first + "+OK\r\n"})
 }

@@ -63,6 +63,11 @@ func StartRedisWith(ctx context.Context, h *lab.Host, options ...string) (*lab.P
 	return startRedis(ctx, h, append([]string{"--dir", dir}, options...)...)
 }
 
+// StartLockedRedis starts Redis without data, whose clients need a password.
+func StartLockedRedis(ctx context.Context, h *lab.Host, password string) (*lab.Process, error) {
+	return startRedis(ctx, h, "--dir", h.Lab.Dir, "--requirepass", password)
+}
+
 // StartDurableRedis starts Redis. The host keeps all acknowledged writes when the program is killed.
 func StartDurableRedis(ctx context.Context, h *lab.Host) (*lab.Process, error) {
 	dir := h.File("redis")

@@ -15,8 +15,9 @@ virtual_ips:
           - {name: p1, address: 10.9.0.11}
           - {name: p2, address: 10.9.0.12}
         health:                 # only the writable server passes; needs PostgreSQL 14 or newer
-          # Logs in as the user sttcp, whom pg_hba.conf must trust, and out again. \x26 is the length of the login in bytes.
-          send: "\0\0\0\x26\0\x03\0\0user\0sttcp\0database\0postgres\0\0X\0\0\0\x04"
+          # Logs in as the user sttcp, and out again. \x26 is 33 plus the length of the user's name, and \x0b is 5 plus
+          # that of the password.
+          send: "\0\0\0\x26\0\x03\0\0user\0sttcp\0database\0postgres\0\0p\0\0\0\x0bsecret\0X\0\0\0\x04"
           expect: 'in_hot_standby\x00off'
           interval: 500ms       # each check starts a process at the server
           timeout: 1s

@@ -151,7 +151,7 @@ func TestPostgresPromotion(t *testing.T) {
 	}
 	w := newWorld(t, lab.Options{})
 	w.serveOn("s1", rig.StartPostgres)
-	w.sql("s1", "CREATE ROLE sttcp LOGIN")
+	w.sql("s1", "CREATE ROLE sttcp LOGIN PASSWORD 'secret'")
 	_, err := w.lab.Host("s1").Run(w.ctx, "pgbench", "-h", "127.0.0.1", "-U", "postgres", "-i", "-I", "dtGp", "postgres")
 	w.no(err)
 	w.startReplica("s2")

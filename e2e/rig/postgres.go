@@ -29,7 +29,7 @@ cd /
 if ! [ -e "$1" ]; then
   install -d -o postgres -m 700 "$1"
   $as "$bin/initdb" -D "$1" -A trust --locale C --no-sync >/dev/null
-  printf 'host all all all trust\nhost replication all all trust\n' >"$1/pg_hba.conf"
+  printf 'host all sttcp all password\nhost all all all trust\nhost replication all all trust\n' >"$1/pg_hba.conf"
 fi
 [ -e "$0" ] || cp -a "$1" "$0"
 rm -f "$0/postmaster.pid"

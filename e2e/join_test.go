@@ -341,6 +341,40 @@ func TestLaggingBackupIsReplaced(t *testing.T) {
 	w.checkNoErrors()
 }
 
+// TestClosedLegIsReplacedAfterCrash lets the primary close an idle connection while its port is still open, as a program
+// with many connections does when it is killed. It returns before its health check has failed, and only another connection
+// has met its closed port.
+func TestClosedLegIsReplacedAfterCrash(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	w.serve(rig.StartRedis)
+	keys := "protocol: redis\nhealth: {fall: 100}"
+	w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: strconv.Itoa(redisPort), Extra: keys}}})
+	early, late := w.dialRedis(), w.dialRedis()
+	w.no(early.Ask(resp("SELECT", "1"), "+OK"))
+	w.no(late.Ask(resp("SELECT", "2"), "+OK"))
+	primary, err := w.gw.Primary(w.ctx, "svc")
+	w.no(err)
+
+	w.until("the early close", func() error {
+		for line := range strings.Lines(w.direct(primary, "CLIENT", "LIST")) {
+			if strings.Contains(line, " db=1 ") {
+				w.direct(primary, "CLIENT", "KILL", "ID", strings.TrimPrefix(strings.Fields(line)[0], "id="))
+			}
+		}
+		if w.protectedBy(early, "s1", "s2") == nil {
+			return errors.New("the connection is still protected")
+		}
+		return nil
+	})
+	w.no(w.servers[primary].Kill())
+	w.waitLegs(late, other(primary))
+	w.serveOn(primary, rig.StartRedis)
+	w.until("the join", func() error { return w.protectedBy(early, "s1", "s2") })
+	w.no(w.servers[other(primary)].Kill())
+	w.set(early, "key")
+}
+
 // TestJoinNeedsTheOptions restarts a server without SACK, which the connection uses. The connection must go on without
 // that server, and get it back when it restarts with the option.
 func TestJoinNeedsTheOptions(t *testing.T) {
@@ -433,12 +467,14 @@ func TestCrowdJoins(t *testing.T) {
 		return rig.StartRedisWith(ctx, h, "--maxclients", strconv.Itoa(size+20))
 	}
 	waitProtected := func(want int) {
-		w.no(w.gw.Until(w.ctx, fmt.Sprintf("%d protected connections", want), func(st admin.Status) error {
-			if s := st.Services[0]; s.ProtectedConnections != want || s.Connections != size {
-				return fmt.Errorf("%d of %d are protected", s.ProtectedConnections, s.Connections)
+		t.Helper()
+		err := lab.Until(longer(t, patience), fmt.Sprintf("%d protected connections", want), func() error {
+			if s := w.service("svc"); s.ProtectedConnections != want || s.Connections != size {
+				return fmt.Errorf("%d of %d are protected; joins: %+v", s.ProtectedConnections, s.Connections, s.Joins)
 			}
 			return nil
-		}))
+		})
+		w.no(err)
 	}
 	w.serve(serve)
 	w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: strconv.Itoa(redisPort), Extra: "protocol: redis"}}})

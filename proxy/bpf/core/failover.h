@@ -85,7 +85,7 @@ INLINE bool is_irreplaceable(const struct conn *c, const struct step *s, __u32 l
 	return !s->policy.stateful && is_primary(c, l) && !can_replace(c, s);
 }
 
-/* leave_server carries out COMMAND_LEAVE. A primary goes only because its server is not up. */
+/* leave_server carries out COMMAND_LEAVE. A primary goes only because its server is not up, or has closed it. */
 INLINE void leave_server(const struct conn *c, struct step *s, __u32 l)
 {
 	bool other_can_serve = has_two_legs(c) && !has_closed(other_leg(c, l)) && !is_irreplaceable(c, s, l);
@@ -94,6 +94,8 @@ INLINE void leave_server(const struct conn *c, struct step *s, __u32 l)
 		return;
 	if (has_bit(s->policy.down, l & 1))
 		fail_leg(s, l, LOST_SILENT);
+	else if (has_closed(leg_at(c, l)))
+		fail_leg(s, l, LOST_ENDED);
 	else if (!is_primary(c, l))
 		fail_leg(s, l, LOST_DIFFERS);
 }

@@ -53,14 +53,17 @@ func (a *attacker) guess(p *packet) bool {
 	}
 	// The numbers that the receiver expects, in the client's sequence space.
 	var receiver *tcp
-	var delta uint32
+	var delta, skew uint32
 	seq, ack := w.client.nxt, w.client.rcv()
 	if p.from == clientEnd {
 		receiver = w.servers[w.random.IntN(2)].tcp
 	} else {
 		receiver = w.client.tcp
 		seq, ack = ack, seq
-		delta = uint32(c.leg[p.from].from_server.after)
+		delta, skew = uint32(c.leg[p.from].from_server.after), uint32(c.leg[p.from].to_server.after)
+		if isJoining(c) && uint8(c.join.leg) == p.from {
+			delta, skew = seq-uint32(c.join.rcv_nxt), uint32(c.join.snd_nxt)-ack
+		}
 	}
 	if receiver.state != open {
 		return false
@@ -82,6 +85,6 @@ func (a *attacker) guess(p *packet) bool {
 	case 3:
 		ack -= beyond + w.random.Uint32N(1<<20)
 	}
-	p.seq, p.ack = seq-delta, ack
+	p.seq, p.ack = seq-delta, ack+skew
 	return true
 }

@@ -58,6 +58,13 @@ func (p *process) clear() {
 	p.proof, p.views = nil, p.views[:0]
 }
 
+// end ends the process.
+func (p *process) end() {
+	if p.clear(); p.plane.joiner != nil {
+		p.plane.joiner.end()
+	}
+}
+
 // soon sets a timer, unless it is due earlier.
 func (w *world) soon(t *timer, delay int64) {
 	if t.due == 0 || w.now+delay < t.due {
@@ -110,6 +117,9 @@ func (p *process) read() {
 	if d := r.Difference; d != nil {
 		w.logf("%7d process: %+v", w.now, *d)
 		w.keeper.step(servers.Compared{Place: d.Place, Delivered: d.Delivered})
+	}
+	if j := p.plane.joiner; j != nil {
+		j.noteComparison(&r)
 	}
 	if r.Verdict != nil {
 		p.plane.verdict(r.Verdict)

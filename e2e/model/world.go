@@ -20,6 +20,7 @@ type world struct {
 	looking  timer  // makes the second gateway request the servers' numbers
 	keeper   keeper
 	attacker attacker
+	operator *operator // nil without a plan
 	scripts  map[int]*script
 	client   *client
 	servers  [2]*server
@@ -48,6 +49,9 @@ func newWorld(s schedule, way int) *world {
 			w.second = newPlane(w)
 			w.looking.run = w.resume
 			w.set(&w.looking, s.takeover.settled())
+		}
+		if s.plan != nil {
+			w.operator = newOperator(w)
 		}
 	}
 	return w

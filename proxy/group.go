@@ -23,6 +23,7 @@ type group struct {
 	firstEffects []servers.Effect  // effects of servers.New, which Intercept carries out
 	newest       servers.Decisions // they may not be on disk yet
 	counting     *tally            // of the state's latest count, or nil
+	lastReturn   *serverReturn     // of a stale server, or nil
 }
 
 // config returns the group's configuration for servers.New.
@@ -30,6 +31,7 @@ func (g *group) config() (cfg servers.Config) {
 	for _, s := range g.services {
 		cfg.Services = append(cfg.Services, servers.Service{
 			Name: s.Name, Servers: s.ServerNames(), Stateful: s.Config.Stateful, Legs: s.Config.Legs,
+			HasSession:        s.Config.HasSession(),
 			Manual:            s.Config.Rejoin == configs.RejoinManual,
 			IgnoreDifferences: s.Config.OnDivergence == configs.DivergeIgnore,
 			Uncompared:        s.Config.Compare.Mode == configs.CompareOff,
@@ -52,6 +54,10 @@ func (g *group) start(k kernel) servers.Start {
 
 func (g *group) isStateful() bool {
 	return slices.ContainsFunc(g.services, func(s *service) bool { return s.Config.Stateful })
+}
+
+func (g *group) statefulServices() []*service {
+	return slices.DeleteFunc(slices.Clone(g.services), func(s *service) bool { return !s.Config.Stateful })
 }
 
 // name returns a server's name in the first stateful service, or in the first one if all are stateless.
@@ -96,6 +102,7 @@ func (c *Controller) carryOut(g *group, effects []servers.Effect) {
 			s := g.services[e.Service]
 			legsChanged = legsChanged || s.legs != e.Number
 			s.legs = e.Number
+			c.joiner.SetLegs(s.ID, e.Number)
 		case servers.ConfirmClose: // the index of a stateful server is also the index of its leg
 			err = c.datapath.SendCommand(datapath.ID(e.Conn), datapath.Command{Kind: datapath.PortOpen, Leg: e.Server})
 		case servers.Write:
@@ -108,6 +115,8 @@ func (c *Controller) carryOut(g *group, effects []servers.Effect) {
 			c.startCount(g, e)
 		case servers.Close:
 			c.loop.start(func(ctx context.Context) { c.closeWithout(ctx, g, e.Server) })
+		case servers.Join:
+			c.startReturn(g, e.Server)
 		case servers.StateChanged:
 			c.logState(g.services[e.Service], e)
 		case servers.PrimaryChanged:
@@ -116,6 +125,9 @@ func (c *Controller) carryOut(g *group, effects []servers.Effect) {
 			c.log.Error("data may be lost: no other server has it either", "server", g.name(e.Server), "reason", e.Reason)
 		}
 		errs = append(errs, err)
+	}
+	for _, s := range g.services {
+		c.steerJoiner(s)
 	}
 	if legsChanged {
 		errs = append(errs, c.setServices())
@@ -137,6 +149,7 @@ var planeStates = map[servers.Mode]datapath.ServerState{
 // may wait for the change. Otherwise the change would affect each connection only at its next packet.
 func (c *Controller) setServerMode(s *service, server int, mode servers.Mode) error {
 	err := c.datapath.SetServer(s.Servers[server].ID, planeStates[mode])
+	c.joiner.SetServer(s.ID, s.Servers[server].ID, joinModes[mode])
 	if mode == servers.Full {
 		return err
 	}

@@ -1,0 +1,87 @@
+//go:build cgo
+
+package model
+
+/*
+#include "core/decide.h"
+*/
+import "C"
+
+import (
+	"net/netip"
+
+	"sttcp/proxy/compare"
+	"sttcp/proxy/join"
+)
+
+// This file converts between the core and package join, like proxy/datapath/join.go.
+
+// Constants of the core.
+const (
+	originReturned = C.ORIGIN_RETURNED
+	originReplayed = C.ORIGIN_REPLAYED
+	commandKill    = C.COMMAND_KILL
+	tapHeld        = C.TAP_HELD
+)
+
+// The enums of package join have the order of the core's.
+var (
+	_ = [1]struct{}{}[join.TapJoining-C.TAP_JOINING]
+	_ = [1]struct{}{}[join.Parked-C.HOLD_PARKED]
+	_ = [1]struct{}{}[join.Cancelled-C.JOIN_CANCELLED]
+	_ = [1]struct{}{}[C.COMMAND_JOIN+join.EndTaps-C.COMMAND_END_TAPS]
+)
+
+func isParked(c *conn) bool { return c.hold == C.HOLD_PARKED }
+func isJoining(c *conn) bool {
+	return c.join.state == C.JOIN_SYN_SENT || c.join.state == C.JOIN_REPLAYING
+}
+
+// tapOf returns the tap of a step with this payload, if it has one.
+func tapOf(c *conn, s *step, payload []byte) (tap join.Tap, isUrgent, exists bool) {
+	if !C.has_tap(c, s) {
+		return join.Tap{}, false, false
+	}
+	var t C.struct_tap
+	C.describe_tap(c, s, &t)
+	return join.Tap{
+		Kind:       join.TapKind(t.kind),
+		Segment:    join.Segment{Seq: uint32(t.seq), Data: payload[:s.effects.tap.len], FIN: t.flags&flagFIN != 0},
+		HasChanged: t.has_changed != 0,
+		Attempt:    uint8(t.attempt),
+		First:      [2]uint32{uint32(t.first_request), uint32(t.first_answer)},
+		Acked:      [2]uint32{uint32(t.requests_acked), uint32(t.answers_acked)},
+	}, bool(C.is_tap_urgent(c, s)), true
+}
+
+// joinStateOf returns what a Joiner learns about a connection. The port of a server is the number of its leg.
+func joinStateOf(c *conn) join.State {
+	isHalfOpen := c.state != connOpen || c.client.acked == c.sent.iss
+	st := join.State{
+		Primary:     int(c.primary),
+		IsClosing:   c.client.closed != 0 || c.sent.closed != 0,
+		IsUnsure:    isHalfOpen || c.takeover == C.TAKEOVER_ESTIMATED || c.proof.spliced != 0,
+		IsDiverged:  compare.State(c.proof.state) == compare.Diverged,
+		HasProof:    c.join.count == 0 || c.proof.same != c.join.first_answer,
+		Ends:        [2]uint32{uint32(c.client.snd_nxt), uint32(c.sent.end)},
+		Hold:        join.Hold(c.hold),
+		Phase:       join.Phase(c.join.state),
+		Attempt:     uint8(c.join.attempt),
+		ReplayAcked: uint32(c.join.acked - c.join.iss - 1),
+		ReplayEdge:  uint32(c.join.edge - c.join.iss - 1),
+	}
+	for l := range uint8(2) {
+		addr := netip.AddrPortFrom(netip.IPv4Unspecified(), uint16(l))
+		st.Legs[l] = join.Leg{Server: uint16(l), Addr: addr, IsLiving: hasLeg(c, l), HasClosed: hasClosed(c, l)}
+	}
+	return st
+}
+
+// setJoinCommand makes a command of a Joiner the input of a step.
+func setJoinCommand(s *step, command join.Command, random uint32) {
+	s.command = C.struct_command{
+		kind: C.COMMAND_JOIN + u8(command.Kind), leg: u8(command.Leg), attempt: u8(command.Attempt),
+		request_end: u32(command.Ends[0]), answer_end: u32(command.Ends[1]),
+		replayed: u32(command.Replayed), received: u32(command.Received), random: u32(random), replaces: flag(command.Replaces),
+	}
+}

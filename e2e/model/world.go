@@ -53,6 +53,9 @@ func newWorld(s schedule, way int) *world {
 		if s.plan != nil {
 			w.operator = newOperator(w)
 		}
+		if s.plan != nil && w.second != nil {
+			w.plane.joiner.planTakeover(w.second.joiner)
+		}
 	}
 	return w
 }

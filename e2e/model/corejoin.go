@@ -29,7 +29,7 @@ var (
 	_ = [1]struct{}{}[join.TapJoining-C.TAP_JOINING]
 	_ = [1]struct{}{}[join.Parked-C.HOLD_PARKED]
 	_ = [1]struct{}{}[join.Cancelled-C.JOIN_CANCELLED]
-	_ = [1]struct{}{}[C.COMMAND_JOIN+join.EndTaps-C.COMMAND_END_TAPS]
+	_ = [1]struct{}{}[C.COMMAND_JOIN+join.Probe-C.COMMAND_PROBE]
 )
 
 func isParked(c *conn) bool { return c.hold == C.HOLD_PARKED }

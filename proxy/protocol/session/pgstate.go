@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"unicode/utf8"
 
 	"sttcp/proxy/protocol/codec"
 )
@@ -58,6 +57,9 @@ type pgState struct {
 	failed        bool // there was an error since the last ReadyForQuery
 	tags          pgTags
 	uncommitted   []byte // the texts of the transaction's SET statements, each with a NUL
+	// changedLiterals means that the transaction may have changed how the server reads literals. The journal lacks this
+	// setting, or gets it only after the transaction's prepared statements.
+	changedLiterals bool
 	// generation increases with each exchange that depends on the settings before it. A SET replaces only one of its
 	// own generation.
 	generation int
@@ -214,6 +216,9 @@ func (p *pgState) portalSQL(s *Session, portal []byte) (text []byte, traits sqlT
 func (p *pgState) endText(s *Session, text []byte, traits sqlTraits) {
 	tags := p.tags
 	p.tags = pgTags{}
+	if tags.set > 0 && (len(text) == 0 || sqlLiteralSetting.Match(text)) {
+		p.changedLiterals = true
+	}
 	isLocal := traits&(sqlSetsLocal|sqlSetsSession) == sqlSetsLocal
 	if isLocal {
 		tags.set = 0
@@ -252,7 +257,7 @@ func (p *pgState) ready(s *Session, status byte) {
 			p.unreplayable, p.uncommitted = true, nil
 		}
 		p.commit(s)
-		p.hasSavepoint = false
+		p.hasSavepoint, p.changedLiterals = false, false
 	}
 	abandonsUnnamed := p.failed && p.unnamed == pgUnnamedParsed
 	if p.unnamed == pgUnnamedBound || abandonsUnnamed {
@@ -266,7 +271,7 @@ func (p *pgState) commit(s *Session) {
 	for rest := p.uncommitted; len(rest) > 0; {
 		var text []byte
 		text, rest = cutString(rest)
-		if dependsOnEncoding := utf8.RuneCount(text) != len(text) || !utf8.Valid(text); dependsOnEncoding {
+		if dependsOnSettings(text) {
 			p.generation++
 		}
 		key := fmt.Sprint(pgSettingKey, p.generation, " ", settingName(text))
@@ -284,6 +289,7 @@ func statementKey(name []byte) string {
 // recordStatement adds a prepared statement to the journal. It stays even if its transaction fails.
 func (p *pgState) recordStatement(s *Session, name, request, answer []byte) {
 	p.generation++
+	p.unreplayable = p.unreplayable || p.changedLiterals && sqlQuote.Match(request[pgHeaderSize:])
 	s.record(statementKey(name), Exchange{Request: request, Answer: append(answer, pgReady...)})
 }
 
@@ -299,7 +305,7 @@ func (p *pgState) closeStatement(s *Session, name []byte) {
 func (p *pgState) size() int { return cap(p.uncommitted) + cap(p.unnamedSQL) + cap(p.bound) }
 
 func (p *pgState) transcode(c *codec.Codec) {
-	c.Bool(&p.inTransaction, &p.hasSavepoint, &p.failed, &p.listens, &p.unreplayable)
+	c.Bool(&p.inTransaction, &p.hasSavepoint, &p.failed, &p.listens, &p.unreplayable, &p.changedLiterals)
 	c.Int(&p.tags.all, &p.tags.set, &p.tags.prepare, &p.tags.deallocate, &p.tags.unlisten, &p.generation)
 	c.Bytes(&p.uncommitted, &p.unnamedSQL, &p.bound)
 	codec.Number(c, &p.unnamed, pgUnnamedReused)

@@ -83,6 +83,8 @@ func postgresCases() []conversation {
 	begin, begun, failure := q("BEGIN"), pgDone("T", "BEGIN"), pg('E', "SERROR", "")
 	set, wasSet, selected := q("SET a = 1"), pgDone("I", "SET"), pgDone("I", "SELECT 1")
 	insert, copyIn := pgParseOf("s", "INSERT INTO t VALUES (1)"), pgRaw('G', "\x00\x00\x00")
+	const escapes = "SET standard_conforming_strings = "
+	zone, date, prepared := q("SET LOCAL TIME ZONE 9"), q("PREPARE s AS SELECT '2026-01-01'::timestamptz"), pgDone("T", "PREPARE")
 	cases := []conversation{
 		{name: "rows", turns: []string{q("SELECT 1"), pg('T', "a") + pg('N', "x") + pg('D', pgDone("I")) + selected + pg('S', "a", "b")}},
 		{name: "pipeline", turns: []string{q("SELECT 1") + q("SELECT 1"), selected}, position: AwaitsAnswer},
@@ -103,6 +105,10 @@ func postgresCases() []conversation {
 			journal: []string{q("SET b TO 1; RESET c"), q("set A = 2;")}},
 		{name: "DateStyle", turns: []string{q("SET DateStyle = ISO"), wasSet, q("SET DateStyle = DMY"), wasSet},
 			journal: []string{q("SET DateStyle = ISO"), q("SET DateStyle = DMY")}},
+		{name: "SET with a backslash", turns: []string{q(escapes + "off"), wasSet, q(`SET a = '\101'`), wasSet, q(escapes + "on"), wasSet},
+			journal: []string{q(escapes + "off"), q(`SET a = '\101'`), q(escapes + "on")}},
+		{name: "SET that uses the search path", turns: []string{set, wasSet, q("SET default_text_search_config = c"), wasSet, set, wasSet},
+			journal: []string{set, q("SET default_text_search_config = c"), set}},
 		{name: "failed SET", turns: []string{q("SET a = 1; SET b = 1"), pgDone("I", "SET", "error")}},
 		{name: "SET with a write", turns: []string{q("SET a = 1; DELETE FROM t"), pgDone("I", "SET", "DELETE 1")}, obstacle: pgUnreplayable},
 		{name: "SET that may hide a write", turns: []string{q(`SET a = '\'; DELETE FROM t; --'`), wasSet}, obstacle: pgUnreplayable},
@@ -129,6 +135,12 @@ func postgresCases() []conversation {
 		{name: "DEALLOCATE ALL", turns: []string{set + insert + sync + q("DEALLOCATE ALL"),
 			wasSet + parsed + pgDone("I") + pgDone("I", "DEALLOCATE ALL")}, journal: []string{set}},
 		{name: "PREPARE", turns: []string{q("PREPARE s AS DELETE FROM t"), pgDone("I", "PREPARE")}, journal: []string{q("PREPARE s AS DELETE FROM t")}},
+		{name: "a literal in the transaction's time zone", turns: []string{begin + zone + date + q("END"),
+			begun + pgDone("T", "SET") + prepared + pgDone("I", "COMMIT")}, obstacle: pgUnreplayable, journal: []string{date}},
+		{name: "a literal after that transaction", turns: []string{begin + zone + q("END") + date,
+			begun + pgDone("T", "SET") + pgDone("I", "COMMIT") + pgDone("I", "PREPARE")}, journal: []string{date}},
+		{name: "a literal after another setting", turns: []string{begin + q("SET LOCAL a = 1") + date + q("END"),
+			begun + pgDone("T", "SET") + prepared + pgDone("I", "COMMIT")}, journal: []string{date}},
 		{name: "PREPARE and EXECUTE", turns: []string{q("PREPARE s AS DELETE FROM t; EXECUTE s"), pgDone("I", "PREPARE", "DELETE 1")},
 			obstacle: pgUnreplayable},
 		{name: "a long statement", turns: []string{pgParseOf("s", strings.Repeat("x", 4096)) + sync, parsed + pgDone("I")}, obstacle: journalFull},
@@ -144,6 +156,12 @@ func postgresCases() []conversation {
 		{name: "WITH HOLD", turns: []string{q("DECLARE c CURSOR WITH/*a*/HOLD FOR X"), pgDone("I", "DECLARE CURSOR")}, obstacle: pgHoldsCursor},
 		{name: "set_config", turns: []string{pgParseOf("", "SELECT set_config($1)") + pgRun("") + sync, parsed + bound + selected},
 			obstacle: pgCallsSetter},
+		{name: "UPDATE of pg_settings", turns: []string{q("UPDATE pg_catalog.pg_settings SET setting = 1"), pgDone("I", "UPDATE 0")},
+			obstacle: pgCallsSetter},
+		{name: "reading pg_settings", turns: []string{q("UPDATE t SET a = 1") + q("TABLE pg_settings"), pgDone("I", "UPDATE 1") + selected}},
+		{name: "an escaped name", turns: []string{q(`SELECT U&"set\005fconfig"()`), selected}, obstacle: pgCallsSetter},
+		{name: "set_limit", turns: []string{q("SELECT set_limit(0.9)"), selected}, obstacle: pgCallsSetter},
+		{name: "the temporary schema's own name", turns: []string{q("CREATE TABLE pg_temp_3.t()"), pgDone("I", "CREATE TABLE")}, obstacle: pgTemporary},
 		{name: "DO", turns: []string{q("DO $$ $$"), pgDone("I", "DO")}, obstacle: pgCallsSetter},
 		{name: "LISTEN", turns: []string{q("LISTEN a"), pgDone("I", "LISTEN") + pg('A', "a")}, obstacle: pgListens},
 		{name: "UNLISTEN", turns: []string{q("LISTEN a"), pgDone("I", "LISTEN"), q("UNLISTEN *"), pgDone("I", "UNLISTEN")}},

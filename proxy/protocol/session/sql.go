@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"regexp"
 	"strings"
+	"unicode/utf8"
 
 	"sttcp/proxy/protocol/codec"
 )
@@ -17,7 +18,7 @@ const (
 	sqlLocks                              // an advisory lock of the session
 	sqlTemporary                          // a temporary object
 	sqlHoldsCursor                        // WITH HOLD
-	sqlCallsSetter                        // a function that changes the session
+	sqlCallsSetter                        // a function or an UPDATE that may change the session
 	sqlAboutSession                       // the first word is that of a statement whose text the framer needs
 	sqlHasWord
 )
@@ -34,7 +35,8 @@ type sqlScanner struct {
 	word     []byte      // the current one, in capitals
 	previous sqlPrevious // the word before it
 	lastByte byte
-	indent   int // bytes before the first word
+	indent   int  // bytes before the first word
+	updates  bool // the text has had the word UPDATE
 
 	// What has come since the previous word.
 	afterSymbol  bool // anything but white space
@@ -49,6 +51,7 @@ const (
 	sqlAfterOther sqlPrevious = iota
 	sqlAfterSet
 	sqlAfterWith
+	sqlAfterU      // as in U&"..."
 	sqlAfterCreate // or another word that can precede TEMPORARY
 )
 
@@ -77,6 +80,9 @@ func (q *sqlScanner) readSeparator(b byte) {
 	q.afterSymbol = q.afterSymbol || !isSpace
 	q.afterComment = q.afterComment || endsComment
 	q.hasDashes = q.hasDashes || q.lastByte == '-' && b == '-'
+	if beginsEscapedName := q.lastByte == '&' && b == '"' && q.previous == sqlAfterU; beginsEscapedName { // it can spell any name
+		q.traits |= sqlCallsSetter
+	}
 }
 
 func (q *sqlScanner) endWord(beforeSpace bool) {
@@ -95,11 +101,14 @@ func (q *sqlScanner) endWord(beforeSpace bool) {
 		}
 	}
 	q.traits |= sqlHasWord | q.traitsOfWord()
+	q.updates = q.updates || string(q.word) == "UPDATE"
 	switch string(q.word) {
 	case "SET":
 		q.previous = sqlAfterSet
 	case "WITH":
 		q.previous = sqlAfterWith
+	case "U":
+		q.previous = sqlAfterU
 	case "CREATE", "REPLACE", "GLOBAL", "LOCAL", "INTO":
 		q.previous = sqlAfterCreate
 	default:
@@ -114,10 +123,12 @@ func (q *sqlScanner) traitsOfWord() sqlTraits {
 		return sqlSetsSession
 	case "PG_ADVISORY_LOCK", "PG_ADVISORY_LOCK_SHARED", "PG_TRY_ADVISORY_LOCK", "PG_TRY_ADVISORY_LOCK_SHARED":
 		return sqlLocks
-	case "SET_CONFIG", "SETSEED", "DBLINK_CONNECT", "DBLINK_CONNECT_U":
+	case "SET_CONFIG", "SETSEED", "DBLINK_CONNECT", "DBLINK_CONNECT_U", "SET_LIMIT":
 		return sqlCallsSetter
-	case "PG_TEMP":
-		return sqlTemporary
+	case "PG_SETTINGS": // an UPDATE of this view is a SET
+		if q.updates {
+			return sqlCallsSetter
+		}
 	case "TEMP", "TEMPORARY":
 		if q.mayFollow(sqlAfterCreate) {
 			return sqlTemporary
@@ -126,6 +137,9 @@ func (q *sqlScanner) traitsOfWord() sqlTraits {
 		if q.mayFollow(sqlAfterWith) {
 			return sqlHoldsCursor
 		}
+	}
+	if string(q.word) == "PG_TEMP" || bytes.HasPrefix(q.word, []byte("PG_TEMP_")) { // the schema's real name has a number
+		return sqlTemporary
 	}
 	return 0
 }
@@ -151,7 +165,7 @@ func (q *sqlScanner) transcode(c *codec.Codec) {
 	codec.Number(c, &q.previous, sqlAfterCreate)
 	c.Bytes(&q.word)
 	c.Int(&q.indent)
-	c.Bool(&q.afterSymbol, &q.afterComment, &q.hasDashes)
+	c.Bool(&q.afterSymbol, &q.afterComment, &q.hasDashes, &q.updates)
 }
 
 const sqlName = `(\w+|"[^"]+")`
@@ -161,9 +175,19 @@ var (
 	sqlDeallocate  = regexp.MustCompile(`(?i)^\s*DEALLOCATE\s+(?:PREPARE\s+)?` + sqlName + `[\s;]*$`)
 	sqlUnlistenAll = regexp.MustCompile(`(?i)^\s*UNLISTEN\s*\*[\s;]*$`)
 	sqlAssignment  = regexp.MustCompile(`(?i)^\s*SET\s+(?:SESSION\s+)?([\w.]+)(?:\s*=|\s+TO\s)[^;]*[\s;]*$`)
+	sqlQuote       = regexp.MustCompile(`'|\$(?:[^\d\s$][^\s$]*)?\$`) // the beginning of a literal
 	// The effect of these depends on the moment.
 	sqlMomentary = regexp.MustCompile(`(?i)\b(?:CURRENT|SEED)\b`)
+	// These settings decide how the server reads a literal.
+	sqlLiteralSetting = regexp.MustCompile(`(?i)ZONE|STYLE|STRINGS|ENCODING|NAMES|ARRAY_NULLS|MONETARY|XML|RESET\s+ALL`)
 )
+
+// dependsOnSettings reports whether the value of a SET can depend on earlier ones: on client_encoding, on
+// standard_conforming_strings, or on search_path.
+func dependsOnSettings(text []byte) bool {
+	isASCII := utf8.RuneCount(text) == len(text) && utf8.Valid(text)
+	return !isASCII || bytes.Contains(text, []byte(`\`)) || bytes.Contains(bytes.ToLower(text), []byte("default_text_search_config"))
+}
 
 // statementName returns the name of the prepared statement in a text that matches sqlPrepare or sqlDeallocate.
 func statementName(statement *regexp.Regexp, text []byte) (name []byte, ok bool) {

@@ -2,12 +2,16 @@ package session
 
 import (
 	"bytes"
+	"path"
 	"regexp"
 
 	"sttcp/proxy/protocol/codec"
 )
 
-const ftpDuringTransfer Obstacle = "it has changed its session during a transfer"
+const (
+	ftpDuringTransfer Obstacle = "it has changed its session during a transfer"
+	ftpDirectoryGone  Obstacle = "it has renamed or removed a directory that it had entered" // until a CWD with an absolute path
+)
 
 const codeSuperfluous = 202 // the server did not need the command
 
@@ -42,11 +46,12 @@ const (
 // ftpFramer follows FTP's control connection (RFC 959). Its journal has the login, the directory and the settings.
 type ftpFramer struct {
 	dialogue
-	login        ftpLogin
-	prepared     bool // a command such as PASV has prepared a transfer
-	restarts     bool // REST has set the position for the next transfer
-	renaming     bool // RNFR waits for RNTO
-	transferring bool // a preliminary reply has begun a transfer, and some command has been unanswered ever since
+	login         ftpLogin
+	prepared      bool // a command such as PASV has prepared a transfer
+	restarts      bool // REST has set the position for the next transfer
+	renaming      bool // RNFR waits for RNTO
+	transferring  bool // a preliminary reply has begun a transfer, and some command has been unanswered ever since
+	directoryGone bool // the journal's CWD commands may no longer lead to the current directory
 }
 
 func newFTP(*Rules) framer { return &ftpFramer{} }
@@ -73,7 +78,8 @@ func (f *ftpFramer) handleReply(s *Session, code int) {
 	switch {
 	case isOneOf(verb, ftpTransfers...):
 		if accepted || f.transferring { // after a refusal the client may use the same data connection for another file
-			f.prepared, f.restarts = false, false
+			f.prepared = false
+			f.restarts = f.restarts && isOneOf(verb, "LIST", "NLST", "MLSD") // vsftpd keeps the position for the next file
 		}
 	case f.transferring && !isOneOf(verb, ftpStateless...): // its reply may have overtaken that of the transfer
 		s.Abandon(ftpDuringTransfer)
@@ -121,6 +127,9 @@ func (f *ftpFramer) handleLogin(s *Session, verb []byte, code int) {
 
 // accept handles a command that the server has accepted.
 func (f *ftpFramer) accept(s *Session, verb, argument []byte) {
+	if isOneOf(verb, "RNFR", "RNTO", "RMD", "XRMD", "DELE") && mayHaveEntered(s, argument) {
+		f.directoryGone = true
+	}
 	switch {
 	case isOneOf(verb, ftpStateless...), isOneOf(verb, "SITE") && beginsWith(argument, "CHMOD", "UTIME", "HELP"):
 	case isOneOf(verb, "EPSV") && isOneOf(argument, "ALL"), isOneOf(verb, "MODE") && isOneOf(argument, "S", "Z"),
@@ -137,6 +146,10 @@ func (f *ftpFramer) accept(s *Session, verb, argument []byte) {
 			s.record(keyType, f.exchange())
 		}
 	case isOneOf(verb, "CWD", "XCWD") && bytes.HasPrefix(argument, []byte("/")):
+		if f.directoryGone { // a running join may be in the former directory of this name
+			s.removeKey(keyDirectory)
+			f.directoryGone = false
+		}
 		if !s.repeats(keyDirectory, f.commands.oldest()) {
 			s.record(keyDirectory, f.exchange())
 		}
@@ -147,6 +160,30 @@ func (f *ftpFramer) accept(s *Session, verb, argument []byte) {
 	default:
 		f.acceptUnknown(s)
 	}
+}
+
+// mayHaveEntered reports whether the last part of a path is also a part of a path in the journal's CWD commands.
+func mayHaveEntered(s *Session, name []byte) bool {
+	last := []byte(path.Base(string(name)))
+	for _, e := range s.journal.exchanges {
+		if e.key != keyDirectory {
+			continue
+		}
+		_, directory := cutWord(e.Request)
+		for part := range bytes.SplitSeq(directory, []byte("/")) {
+			if bytes.EqualFold(part, last) || isOneOf(last, ".", "..") {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+func (f *ftpFramer) obstacle() Obstacle {
+	if f.directoryGone {
+		return ftpDirectoryGone
+	}
+	return ""
 }
 
 func (f *ftpFramer) opaque(Direction) int { return 0 }
@@ -160,5 +197,5 @@ func (f *ftpFramer) position() Position {
 func (f *ftpFramer) transcode(c *codec.Codec) {
 	f.dialogue.transcode(c)
 	codec.Number(c, &f.login, ftpLoggedIn)
-	c.Bool(&f.prepared, &f.restarts, &f.renaming, &f.transferring)
+	c.Bool(&f.prepared, &f.restarts, &f.renaming, &f.transferring, &f.directoryGone)
 }

@@ -242,11 +242,15 @@ func (f *imapFramer) complete(s *Session, tag, status, text []byte) {
 	command := f.commands.oldest()
 	oldestTag, verb, arguments := cutCommand(command)
 	isOnlyCommand := len(f.commands.lines) == len(command)
+	_, _, hasLiteral := announcedLiteral(command)
+	hasSentLiteral := hasLiteral && (!isOnlyCommand || f.input != imapLiteralGrant)
 	switch {
 	case !bytes.Equal(tag, oldestTag):
 		s.Abandon(imapOutOfOrder)
 	case isOnlyCommand && (f.input == imapRest || f.input == imapResponse): // the client may be sending the rest
 		s.Abandon(unsolicited)
+	case hasSentLiteral && isOneOf(status, "BAD"): // the server may have read the literal as commands
+		s.Abandon(malformed)
 	case isOneOf(verb, "STORE"): // also a refused one may have changed some flags
 		f.changed = true
 	case isOneOf(status, "OK"):

@@ -82,11 +82,11 @@ func (s *Session) extendUnlessRepeated(key string, e Exchange) {
 	}
 }
 
-// repeats reports whether the last exchange with a key has this request.
+// repeats reports whether the last exchange with a key has this request, and no login has come after it.
 func (s *Session) repeats(key string, request []byte) bool {
 	for _, e := range slices.Backward(s.journal.exchanges) {
-		if e.key == key {
-			return bytes.Equal(e.Request, request)
+		if e.key == key || e.key == keyLogin {
+			return e.key == key && bytes.Equal(e.Request, request)
 		}
 	}
 	return false

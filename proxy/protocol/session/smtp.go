@@ -3,6 +3,7 @@ package session
 import (
 	"bytes"
 	"regexp"
+	"unicode"
 	"unicode/utf8"
 
 	"sttcp/proxy/protocol/codec"
@@ -64,6 +65,8 @@ func (f *smtpFramer) read(s *Session, d Direction, data []byte) (n int) {
 
 func (f *smtpFramer) beginCommand(s *Session) {
 	switch verb, argument := cutWord(f.command.text); {
+	case bytes.ContainsFunc(verb, unicode.IsControl): // a server may take it for the end of a verb such as BDAT
+		s.Abandon(malformed)
 	case isOneOf(verb, "DATA", "AUTH", "STARTTLS"):
 		f.input = smtpNothing
 	case isOneOf(verb, "BDAT"):

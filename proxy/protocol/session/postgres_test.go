@@ -161,7 +161,7 @@ func postgresCases() []conversation {
 		{name: "reading pg_settings", turns: []string{q("UPDATE t SET a = 1") + q("TABLE pg_settings"), pgDone("I", "UPDATE 1") + selected}},
 		{name: "an escaped name", turns: []string{q(`SELECT U&"set\005fconfig"()`), selected}, obstacle: pgCallsSetter},
 		{name: "set_limit", turns: []string{q("SELECT set_limit(0.9)"), selected}, obstacle: pgCallsSetter},
-		{name: "the temporary schema's own name", turns: []string{q("CREATE TABLE pg_temp_3.t()"), pgDone("I", "CREATE TABLE")}, obstacle: pgTemporary},
+		{name: "pg_temp_3", turns: []string{q("CREATE TABLE pg_temp_3.t()"), pgDone("I", "CREATE TABLE")}, obstacle: pgTemporary},
 		{name: "DO", turns: []string{q("DO $$ $$"), pgDone("I", "DO")}, obstacle: pgCallsSetter},
 		{name: "LISTEN", turns: []string{q("LISTEN a"), pgDone("I", "LISTEN") + pg('A', "a")}, obstacle: pgListens},
 		{name: "UNLISTEN", turns: []string{q("LISTEN a"), pgDone("I", "LISTEN"), q("UNLISTEN *"), pgDone("I", "UNLISTEN")}},

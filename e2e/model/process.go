@@ -132,6 +132,7 @@ func (p *process) read() {
 // checkPort tells the plane whether a server that has closed the connection still runs.
 func (p *process) checkPort(leg uint8) {
 	w := p.plane.world
+	w.facts.seemedIntended[leg] = w.isProcessAway() || w.servers[leg].listening
 	switch {
 	case w.isProcessAway():
 	case w.servers[leg].listening || w.unreachable(leg):

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -169,14 +170,22 @@ func TestJoin(t *testing.T) {
 			if s.has("busy") {
 				pause = 0
 			}
-			talk, began := w.converse(c, d, pause), time.Now()
+			turns := &takingTurns{dialog: d}
+			talk, began := w.converse(c, turns, pause), time.Now()
 			for _, host := range slices.Repeat([]string{"s1", "s2"}, rounds()) {
 				w.waitJoined(talk, "s1", "s2")
 				if s.has("vanished") {
 					w.vanishAndReturn(talk, host, d.serve)
 					continue
 				}
-				w.no(w.servers[host].Kill())
+				if s.has("lossy") { // masked text that is lost on its way to the client would prevent the failover
+					turns.betweenRequests(func() {
+						w.waitJoined(talk, "s1", "s2")
+						w.no(w.servers[host].Kill())
+					})
+				} else {
+					w.no(w.servers[host].Kill())
+				}
 				w.goesOn(talk)
 				w.waitLegs(c, other(host))
 				w.serveOn(host, d.serve)
@@ -186,6 +195,23 @@ func TestJoin(t *testing.T) {
 			w.checkNoErrors()
 		})
 	}
+}
+
+// takingTurns is a dialog that lets the test act between two requests.
+type takingTurns struct {
+	dialog
+	mu sync.Mutex
+}
+
+func (d *takingTurns) ask(c *rig.Conn, n int) (err error) {
+	d.betweenRequests(func() { err = d.dialog.ask(c, n) })
+	return err
+}
+
+func (d *takingTurns) betweenRequests(do func()) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	do()
 }
 
 // startWeb starts nginx and the gateway for a setting of TestJoin, and connects the client.

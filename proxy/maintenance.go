@@ -38,6 +38,9 @@ func (e *execution) drain(ctx context.Context) error {
 		return err
 	}
 	all := e.concerned()
+	if err := e.leaveIdle(ctx, all); err != nil {
+		return e.unfinished(err)
+	}
 	awaited := slices.DeleteFunc(slices.Clone(all), func(s *service) bool { return e.order.Timeout == 0 && !s.Config.HasSession() })
 	_, waitErr := e.waitFor(ctx, "until no connection needs "+e.order.Name, awaited, e.whyNeedsServer)
 	if waitErr != nil && !errors.Is(waitErr, errTimeout) {
@@ -56,6 +59,29 @@ func (e *execution) drain(ctx context.Context) error {
 	e.conclude(rest, "It is not safe to stop %s yet: these connections would be lost. "+
 		"To wait for them, repeat the command with --timeout.", e.order.Name)
 	return e.unfinished(waitErr)
+}
+
+// leaveIdle makes idle connections drop their legs at the order's server if their other server can continue them. Otherwise
+// their clients would get the server's goodbye when it stops. Busy connections leave it at their next request, and the
+// Joiner handles those with a session.
+func (e *execution) leaveIdle(ctx context.Context, services []*service) error {
+	services = slices.DeleteFunc(slices.Clone(services), func(s *service) bool { return s.Config.Stateful || s.Config.HasSession() })
+	if len(services) > 0 && !sleep(ctx, restFor) { // a connection that has just got its last answer is idle then
+		return context.Cause(ctx)
+	}
+	var sendErr error
+	err := e.c.eachSurveyed(services, func(c surveyed) {
+		if !isAtRest(c.Connection) || e.whyNeedsServer(c) != "" {
+			return
+		}
+		state, exists := e.c.datapath.JoinState(join.ID(c.ID))
+		for i, leg := range state.Legs {
+			if exists && leg.IsLiving && leg.Server == c.service.Servers[e.command.Target].ID {
+				sendErr = cmp.Or(sendErr, e.c.datapath.SendJoinCommand(join.ID(c.ID), join.Command{Kind: join.Leave, Leg: i}))
+			}
+		}
+	})
+	return cmp.Or(err, sendErr)
 }
 
 // whyNeedsServer selects the connections that would be lost with the order's server.

@@ -333,3 +333,18 @@ func TestPatchDay(t *testing.T) {
 	g.must(t, servers.DrainServer, "s2")
 	exchange(t, kept, "who\n", "s1\n")
 }
+
+// TestDrainLeavesIdleConnections checks that an idle connection without a session does not stay at a drained server.
+func TestDrainLeavesIdleConnections(t *testing.T) {
+	t.Parallel()
+	l := newLab(t)
+	l.serve(t, "s1")
+	l.serve(t, "s2")
+	g := l.gatewayWith(t, "lag: {limit: 20s}", "health: {timeout: 20s}", "release: both")
+	c := l.dial(t)
+	echo(t, c, "before")
+	g.until(t, "until the connection is idle", func(r reply) bool { return r.Connections[0].IdleMS > 2*restFor.Milliseconds() })
+	g.must(t, servers.DrainServer, "s1")
+	g.until(t, "until the connection has left s1", func(r reply) bool { return r.Servers[0].Legs == 0 })
+	echo(t, c, "after")
+}

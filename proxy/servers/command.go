@@ -324,7 +324,7 @@ func (g *Group) statelessCost(c Command, loads [][]Load) (cost []string) {
 		switch {
 		case s.Stateful:
 			continue
-		case c.Action == DrainServer && s.HasSession:
+		case c.Action == DrainServer && (s.HasSession || s.Legs == 2):
 			cost = append(cost, fmt.Sprintf("Service %s: %s gets no new connections; %d open ones leave it if they can.",
 				s.Name, s.Servers[c.Target], l.Legs))
 		case c.Action == DrainServer:

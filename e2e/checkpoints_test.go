@@ -124,6 +124,7 @@ func (w *world) restartPrimary(c *rig.Conn, ask func() error) {
 	w.no(ask())
 	before := w.awaitStatusOf(c, "a backup", func(s status.Connection) bool { return s.Protected && s.CannotJoin == "" })
 	w.no(w.servers[before.Primary].Kill())
+	w.no(ask()) // otherwise a quick restart could pass for a close on purpose, and an idle connection would keep the leg
 	w.serveOn(before.Primary, lockedRedis)
 	w.awaitStatusOf(c, "a join", func(s status.Connection) bool { return s.Joins > before.Joins })
 	w.no(ask())

@@ -124,6 +124,7 @@ func (w *world) restartPrimary(c *rig.Conn, ask func() error) {
 	w.no(ask())
 	before := w.awaitStatusOf(c, "a backup", func(s status.Connection) bool { return s.Protected && s.CannotJoin == "" })
 	w.no(w.servers[before.Primary].Kill())
+	w.no(ask()) // otherwise a quick restart could pass for a close on purpose, and an idle connection would keep the leg
 	w.serveOn(before.Primary, lockedRedis)
 	w.awaitStatusOf(c, "a join", func(s status.Connection) bool { return s.Joins > before.Joins })
 	w.no(ask())
@@ -223,7 +224,9 @@ func (d *duo) awaitCheckpoints(want int) {
 func TestSessionSurvivesCrash(t *testing.T) {
 	t.Parallel()
 	d := newLoginDuo(t, "lan", rig.Service{Servers: []string{"s1", "s2"}, Extra: loginKeys})
-	resting, busy := d.logIn(), d.logIn()
+	resting := d.logIn()
+	d.restartPrimary(resting, func() error { return askName(resting) }) // so the new gateway resumes a leg that has joined
+	busy := d.logIn()
 	d.logIn() // checkpoints come in order, so this one shows that the first two are current
 	d.awaitCheckpoints(3)
 

@@ -162,7 +162,7 @@ func (h *Host) kill(match func(pid int) bool) error {
 		for _, pid := range pids {
 			if match(pid) {
 				prioritize(pid)
-				_ = unix.Kill(pid, sig) // may have ended
+				signalWithGroup(pid, sig)
 				killed[pid] = true
 			}
 		}
@@ -173,6 +173,15 @@ func (h *Host) kill(match func(pid int) bool) error {
 		}
 		return err
 	})
+}
+
+// signalWithGroup signals a process, and in the same step the group that it leads. If the leader ended first, the kernel
+// would continue the stopped members (POSIX, _Exit: orphaned process groups), and these could still answer a request.
+func signalWithGroup(pid int, sig unix.Signal) {
+	if group, err := unix.Getpgid(pid); err == nil && group == pid {
+		pid = -pid
+	}
+	_ = unix.Kill(pid, sig) // may have ended
 }
 
 // prioritize gives a process the highest priority, so that its end does not wait for the programs of other hosts. On a

@@ -764,7 +764,8 @@ func (w *world) join(c, s int) bool {
 	k := &w.clients[c]
 	isAtBoundary := !k.waiting || k.answered
 	isReturning := w.mayJoin && w.group != nil && w.group.Returning() == s
-	if c == len(w.clients)-1 || !isAtBoundary || !isReturning || !w.reaches(s) || w.hosts[s].hung {
+	hasSoleLeg := k.legs[1-s].on // like may_join in the plane, which resets a connection without any
+	if c == len(w.clients)-1 || !hasSoleLeg || !isAtBoundary || !isReturning || !w.reaches(s) || w.hosts[s].hung {
 		return false
 	}
 	if !w.frozen[k.service] {

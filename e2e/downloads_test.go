@@ -140,7 +140,11 @@ func (d *transfer) file(server string) []byte {
 func (t trial) run(test *testing.T, list []*transfer, fault func(*lab.Host) (func() error, error)) []*transfer {
 	w := newWorld(test, lab.Options{NoOffloads: t.loss > 0}) // with offloads, one frame has many segments
 	w.serveFiles(list)
-	w.start(rig.Config{Services: []rig.Service{{Name: "http", Ports: "80"}, {Name: "raw", Ports: "9000"}}})
+	keys := ""
+	if t.loss > 0 { // otherwise two lost SYNs make a server count as down, and the downloads have no backup at the fault
+		keys = "health: {fall: 5}"
+	}
+	w.start(rig.Config{Services: []rig.Service{{Name: "http", Ports: "80", Extra: keys}, {Name: "raw", Ports: "9000", Extra: keys}}})
 	if t.loss > 0 {
 		for _, host := range []string{client, "s1", "s2"} {
 			w.no(w.lab.Host(host).DropRandom(t.loss))

@@ -69,6 +69,7 @@ func TestGrow(t *testing.T) {
 		check(w, c, "cluster")
 
 		w.no(errors.Join(g2.Signal(unix.SIGTERM), g2.Wait(w.ctx), w1.Signal(unix.SIGTERM), w1.Wait(w.ctx)))
+		w.until("the loss of the majority", func() error { return w.logged("virtual IP released", "virtual_ip=data") })
 		restart(w)
 		check(w, w.dialRedis(), "alone")
 		if _, err := os.Stat(w.gw.Host.File("state/votes")); err == nil {

@@ -1,0 +1,63 @@
+package configs
+
+import "time"
+
+// Worker describes the process that ends TLS and SSH. It runs only if a service has a front.
+type Worker struct {
+	User             string        `json:"user" default:""` // empty: sttcp if the host has this user, otherwise nobody
+	MaxConnections   int           `json:"max_connections" default:"10000" min:"1"`
+	MaxHandshakes    int           `json:"max_handshakes" default:"2000" min:"1"` // clients that have not finished their handshake or login
+	HandshakeTimeout time.Duration `json:"handshake_timeout" is:"duration" default:"10s" min:"100ms"`
+	LoginTimeout     time.Duration `json:"login_timeout" is:"duration" default:"2m" min:"1s"` // as sshd's LoginGraceTime
+}
+
+// ServiceTLS makes the gateway end the TLS of a service's clients.
+type ServiceTLS struct {
+	Cert    string        `json:"cert" is:"path" need:"the file with the certificate and its chain, in PEM"`
+	Key     string        `json:"key" is:"path" need:"the file with the certificate's private key, in PEM"`
+	SNI     []Certificate `json:"sni"`     // further certificates, for clients that ask for one of their names
+	Clients *ClientTLS    `json:"clients"` // nil: clients are not asked for a certificate
+	Servers *ServerTLS    `json:"servers"` // nil: the servers get plaintext
+}
+
+// Certificate names the files of a certificate.
+type Certificate struct {
+	Cert string `json:"cert" is:"path" need:"the file with the certificate and its chain, in PEM"`
+	Key  string `json:"key" is:"path" need:"the file with the certificate's private key, in PEM"`
+}
+
+// Verify determines whether a client must have a certificate. The words are HAProxy's.
+type Verify string
+
+// The choices of Verify.
+const (
+	VerifyRequired Verify = "required"
+	VerifyOptional Verify = "optional" // a client may have none, but a false one is refused
+)
+
+// ClientTLS describes the certificates of clients.
+type ClientTLS struct {
+	CA     string `json:"ca" is:"path" need:"the file with the authorities that sign the clients' certificates, in PEM"`
+	Verify Verify `json:"verify" default:"required" oneof:"required optional"`
+}
+
+// ServerTLS makes the gateway encrypt again for each server.
+type ServerTLS struct {
+	CA   string `json:"ca" is:"path" need:"the file with the authorities that sign the servers' certificates, in PEM"`
+	Name string `json:"name" need:"the name that the servers' certificates must have, such as www.example.org"`
+}
+
+// SSH makes the gateway end the SSH of a service's clients, and log in to the servers for them.
+type SSH struct {
+	HostKeys   []string `json:"host_keys" is:"path" need:"the servers' private host keys, such as [/etc/sttcp/ssh_host_ed25519_key]"`
+	LoginKey   string   `json:"login_key" is:"path" default:""`   // empty: no logins by public key
+	KnownHosts string   `json:"known_hosts" is:"path" default:""` // empty: the servers must have one of HostKeys
+}
+
+// HasFront reports whether the worker ends the encryption of the service's connections.
+func (s *Service) HasFront() bool { return s.TLS != nil || s.SSH != nil }
+
+// EncryptsForServers reports whether the worker opens a connection of its own to each server.
+func (s *Service) EncryptsForServers() bool {
+	return s.SSH != nil || s.TLS != nil && s.TLS.Servers != nil
+}

@@ -47,7 +47,8 @@ func (r *serverReturn) hasEnded() bool {
 // when it is idle, but at the latest after closeFor.
 func (c *Controller) closeUnjoined(ctx context.Context, r *serverReturn) {
 	goesOn := c.inLoop(func() bool {
-		return r.group.lastReturn == r && r.group.state == r.state && r.state.Returning() == r.server && !c.isPassive(r.group)
+		isLatest := r.group.lastReturn == r && r.group.state == r.state
+		return isLatest && r.state.Returning() == r.server && !c.isPassive(r.group)
 	})
 	wasClosed := map[datapath.ID]bool{}
 	began, progressAt, fewest := time.Now(), time.Now(), 0

@@ -185,7 +185,13 @@ func (f *pgFramer) readRequest(s *Session, data []byte) (n int) {
 
 // readsSQL reports whether the current request has SQL text or a name before it still to come.
 func (f *pgFramer) readsSQL() bool {
-	return f.requests.kind() == pgQuery && f.stringsEnded < 1 || f.requests.kind() == pgParse && f.stringsEnded < 2
+	switch f.requests.kind() {
+	case pgQuery:
+		return f.stringsEnded < 1
+	case pgParse:
+		return f.stringsEnded < 2
+	}
+	return false
 }
 
 // scan reads the next piece of a Query or a Parse, and returns it. A piece ends with its string.
@@ -324,7 +330,8 @@ func (f *pgFramer) removeIgnored(s *Session) {
 	}
 	for !f.backlog.isEmpty() {
 		kind := f.backlog.first().kind
-		if isIgnored := kind == pgCopyDone || kind == pgCopyFail || f.skips && kind != pgSync; !isIgnored {
+		endsCopy, isSkipped := kind == pgCopyDone || kind == pgCopyFail, f.skips && kind != pgSync
+		if !endsCopy && !isSkipped {
 			return
 		}
 		f.backlog.removeFirst()
@@ -367,8 +374,9 @@ func (f *pgFramer) answerLimit() int {
 
 func (f *pgFramer) endAnswer(s *Session) {
 	r := &f.answers
+	answersRequest := f.phase == pgLoggedIn && !f.backlog.isEmpty()
 	switch {
-	case r.kind() == pgError && (f.phase != pgLoggedIn || f.backlog.isEmpty() || isFatal(r.body())):
+	case r.kind() == pgError && (!answersRequest || isFatal(r.body())):
 		s.Abandon(pgRefused)
 	case f.phase != pgLoggedIn:
 		f.endLoginAnswer(s)
@@ -489,8 +497,10 @@ func (f *pgFramer) opaque(d Direction) int {
 	switch r := &f.requests; {
 	case d == Answers && f.answers.hasHeader() && len(f.answers.message) >= f.answerLimit():
 		return f.answers.rest
-	case d == Requests && r.hasHeader() && r.kind() != pgQuery && r.kind() != pgParse && len(r.message) >= f.requestLimit(0):
-		return r.rest
+	case d == Requests && r.hasHeader():
+		if hasSQL := r.kind() == pgQuery || r.kind() == pgParse; !hasSQL && len(r.message) >= f.requestLimit(0) {
+			return r.rest
+		}
 	}
 	return 0
 }

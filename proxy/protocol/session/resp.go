@@ -50,7 +50,8 @@ func (r *respReader) endLine(d Direction) (ok bool) {
 	if isFirst {
 		r.values = 1
 	}
-	if d == Requests && !isFirst && kind != '$' || kind == '>' && !isFirst {
+	mayBeNested := kind == '$' || d == Answers && kind != '>'
+	if !isFirst && !mayBeNested {
 		return false
 	}
 	switch kind {
@@ -82,7 +83,8 @@ func (r *respReader) endLine(d Direction) (ok bool) {
 // respLength returns the number in a line such as "$12\r\n". Like Redis, it refuses signs and leading zeros.
 func respLength(line []byte) (length int, ok bool) {
 	digits, ok := bytes.CutSuffix(line[1:], []byte("\r\n"))
-	if !ok || len(digits) == 0 || digits[0] == '0' && len(digits) > 1 {
+	hasLeadingZero := len(digits) > 1 && digits[0] == '0'
+	if !ok || len(digits) == 0 || hasLeadingZero {
 		return 0, false
 	}
 	for _, digit := range digits {
@@ -98,7 +100,9 @@ func (r *respReader) transcode(c *codec.Codec) {
 	c.Bytes(&r.line)
 	c.Int(&r.values, &r.body)
 	c.Bool(&r.afterBody)
-	c.Require(len(r.line) <= respLineSize && (r.values > 0 || !r.afterBody) && (r.afterBody || r.body == 0))
+	c.Require(len(r.line) <= respLineSize)
+	c.Require(r.values > 0 || !r.afterBody)
+	c.Require(r.afterBody || r.body == 0)
 }
 
 // redisWords reads the words of a request one by one: those of an inline command, or the strings of an array that
@@ -122,7 +126,8 @@ func (w *redisWords) next(buffer []byte) []byte {
 	word := buffer[:copy(buffer, w.cut())]
 	for i, b := range word {
 		// Redis removes the quotes of an inline command, and compares words only up to a NUL.
-		w.unclear = w.unclear || b < ' ' || b > '~' || b == '"' || b == '\''
+		isPrintable, isQuote := ' ' <= b && b <= '~', b == '"' || b == '\''
+		w.unclear = w.unclear || !isPrintable || isQuote
 		word[i] = capital(b)
 	}
 	return word

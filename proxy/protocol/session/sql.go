@@ -57,9 +57,10 @@ const (
 
 func (q *sqlScanner) write(text []byte) {
 	for _, b := range text {
-		if c := capital(b); 'A' <= c && c <= 'Z' || c == '_' || '0' <= c && c <= '9' && len(q.word) > 0 {
+		isDigitInWord := '0' <= b && b <= '9' && len(q.word) > 0
+		if isLetter(b) || b == '_' || isDigitInWord {
 			if len(q.word) < sqlWordSize {
-				q.word = append(q.word, c)
+				q.word = append(q.word, capital(b))
 			}
 		} else {
 			q.readSeparator(b)
@@ -76,9 +77,10 @@ func (q *sqlScanner) readSeparator(b byte) {
 	if q.traits&sqlHasWord == 0 {
 		q.indent++
 	}
-	endsComment := q.lastByte == '*' && b == '/' || q.hasDashes && (b == '\n' || b == '\r')
+	endsBlockComment := q.lastByte == '*' && b == '/'
+	endsLineComment := q.hasDashes && (b == '\n' || b == '\r')
 	q.afterSymbol = q.afterSymbol || !isSpace
-	q.afterComment = q.afterComment || endsComment
+	q.afterComment = q.afterComment || endsBlockComment || endsLineComment
 	q.hasDashes = q.hasDashes || q.lastByte == '-' && b == '-'
 	if beginsEscapedName := q.lastByte == '&' && b == '"' && q.previous == sqlAfterU; beginsEscapedName { // it can spell any name
 		q.traits |= sqlCallsSetter

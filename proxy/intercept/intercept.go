@@ -78,6 +78,9 @@ func (in *Interceptor) takeOver(filter *ebpf.Program) bool {
 // Listeners returns the file descriptors of the listening sockets.
 func (in *Interceptor) Listeners() []int { return in.listeners }
 
+// FrontListeners returns the file descriptors of the listening sockets at which workers accept connections.
+func (in *Interceptor) FrontListeners() []int { return nil }
+
 // Close closes the listening sockets of this process. The holder keeps its copies open, and the table stays.
 func (in *Interceptor) Close() error {
 	var errs []error

@@ -61,3 +61,43 @@ func (s *Service) HasFront() bool { return s.TLS != nil || s.SSH != nil }
 func (s *Service) EncryptsForServers() bool {
 	return s.SSH != nil || s.TLS != nil && s.TLS.Servers != nil
 }
+
+// FileError is an error in a file that a service names.
+type FileError struct {
+	Key string // key of the service that names the file, such as "tls.cert"
+	Err error
+}
+
+func (e *FileError) Error() string { return e.Key + ": " + e.Err.Error() }
+
+func (e *FileError) Unwrap() error { return e.Err }
+
+// front checks that the keys of a service fit its front.
+func (k *checker) front(s located) {
+	switch {
+	case s.TLS != nil && s.SSH != nil:
+		k.at(s.path+".ssh", "cannot be combined with tls; make two services")
+	case s.SSH != nil:
+		k.sshFront(s)
+	case s.TLS != nil && s.Protocol == ProtocolFTP:
+		k.at(s.path+".protocol", "ftp is not possible with tls, because its transfers need further connections; use SFTP with ssh")
+	}
+	if s.TLS != nil && s.TLS.Servers != nil && s.TLS.Servers.Name == "" {
+		k.at(s.path+".tls.servers.name", "is empty; give the name that the servers' certificates must have")
+	}
+}
+
+// sshFront refuses the keys that only the plane obeys. It does not compare the connections of a service with ssh.
+func (k *checker) sshFront(s located) {
+	if s.Stateful {
+		k.at(s.path+".stateful", "true is not possible with ssh, where a client gets the primary's output at once; remove it")
+	}
+	if s.Protocol != ProtocolAuto && s.Protocol != ProtocolTCP {
+		k.at(s.path+".protocol", "%s is not possible with ssh; remove it", s.Protocol)
+	}
+	for _, key := range []string{"session", "release", "boundary", "compare"} {
+		if k.lines[s.path+"."+key] > 0 {
+			k.at(s.path+"."+key, "has no effect with ssh, whose channels are compared by rules of their own; remove it")
+		}
+	}
+}

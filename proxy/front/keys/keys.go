@@ -1,0 +1,78 @@
+// Package keys reads and checks the certificates and keys of a service with a front.
+//
+// The worker can open no file. So the gateway's process calls Read and passes the Files on, and the worker parses them.
+// Each error is a *configs.FileError, which names the key of the configuration, the file and the remedy.
+package keys
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+
+	"sttcp/configs"
+)
+
+// Files contains the files that a service names. It can be encoded as JSON. It holds private keys, so it must not be logged.
+type Files struct {
+	Certificates  []Pair // tls.cert first, then those of tls.sni
+	ClientCAs     *File
+	ClientsVerify configs.Verify
+	ServerCAs     *File
+	ServerName    string
+
+	HostKeys []File
+	LoginKey *File
+	Known    []KnownServer // nil: the servers must have one of HostKeys
+}
+
+// File is a file with its content.
+type File struct {
+	Key  string // key of the service that names it, such as "tls.sni[0].cert"
+	Path string
+	Data []byte
+}
+
+// Pair is a certificate with its private key.
+type Pair struct{ Cert, Key File }
+
+// Read reads the files of a service, and checks that they can be parsed and belong together. The result is empty
+// for a service without a front.
+func Read(service *configs.Service) (*Files, error) {
+	files := &Files{}
+	var err error
+	switch {
+	case service.TLS != nil:
+		err = files.readTLS(service.TLS)
+	case service.SSH != nil:
+		err = files.readSSH(service)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return files, nil
+}
+
+// reader reads files and keeps the first error.
+type reader struct{ err error }
+
+func (r *reader) read(key, path string) *File {
+	file := &File{Key: key, Path: path}
+	if r.err != nil {
+		return file
+	}
+	var err error
+	file.Data, err = os.ReadFile(path)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		r.err = file.errorf("does not exist; create the file or correct the path")
+	case err != nil:
+		r.err = file.errorf("cannot be read: %w; give a file that the gateway's user can read", errors.Unwrap(err))
+	}
+	return file
+}
+
+// errorf returns an error whose text begins with the file's path.
+func (f *File) errorf(format string, args ...any) error {
+	return &configs.FileError{Key: f.Key, Err: fmt.Errorf("%s %w", f.Path, fmt.Errorf(format, args...))}
+}

@@ -1,0 +1,164 @@
+package keys
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+
+	"golang.org/x/crypto/ssh"
+	"golang.org/x/crypto/ssh/knownhosts"
+
+	"sttcp/configs"
+)
+
+// SSH contains the parsed files of a service with `ssh`.
+type SSH struct {
+	HostKeys []ssh.Signer
+	LoginKey ssh.Signer // nil: no logins by public key
+	// ServerKeys returns the host keys that the server at an address may present. It returns none for an unknown server.
+	ServerKeys func(address netip.AddrPort) []ssh.PublicKey
+}
+
+// KnownServer contains the keys that ssh.known_hosts has for a server.
+type KnownServer struct {
+	Address netip.Addr
+	Port    uint16   // 0: each port of the service
+	Keys    [][]byte // in the format of RFC 4253, 6.6
+}
+
+const sshPort = 22
+
+func (f *Files) readSSH(service *configs.Service) error {
+	var r reader
+	readPrivate := func(key, path string) *File {
+		file := r.read(key, path)
+		if r.err == nil && configs.IsPublic(path) { // sshd refuses such a key too
+			r.err = file.errorf("can be read by all users; chmod 600 %s, and replace the key if others have accounts here", path)
+		}
+		return file
+	}
+	for i, path := range service.SSH.HostKeys {
+		f.HostKeys = append(f.HostKeys, *readPrivate(fmt.Sprintf("ssh.host_keys[%d]", i), path))
+	}
+	if path := service.SSH.LoginKey; path != "" {
+		f.LoginKey = readPrivate("ssh.login_key", path)
+	}
+	if r.err != nil {
+		return r.err
+	}
+	_, err := f.SSH()
+	if err != nil {
+		return err
+	}
+	if path := service.SSH.KnownHosts; path != "" {
+		file := r.read("ssh.known_hosts", path)
+		if r.err != nil {
+			return r.err
+		}
+		f.Known, err = knownServers(file, service)
+	}
+	return err
+}
+
+// SSH parses the files of a service with `ssh`.
+func (f *Files) SSH() (*SSH, error) {
+	parsed := &SSH{}
+	var own []ssh.PublicKey
+	for _, file := range f.HostKeys {
+		signer, err := file.signer()
+		if err != nil {
+			return nil, err
+		}
+		parsed.HostKeys, own = append(parsed.HostKeys, signer), append(own, signer.PublicKey())
+	}
+	if f.LoginKey != nil {
+		var err error
+		if parsed.LoginKey, err = f.LoginKey.signer(); err != nil {
+			return nil, err
+		}
+		if containsKey(own, parsed.LoginKey.PublicKey()) {
+			return nil, f.LoginKey.errorf("is a host key, so each server could log in to the other; make a new key: %s", makeKey)
+		}
+	}
+	if f.Known == nil {
+		parsed.ServerKeys = func(netip.AddrPort) []ssh.PublicKey { return own }
+	} else {
+		parsed.ServerKeys = f.knownKeys
+	}
+	return parsed, nil
+}
+
+const makeKey = "ssh-keygen -t ed25519 -N '' -f FILE"
+
+func (f *File) signer() (ssh.Signer, error) {
+	signer, err := ssh.ParsePrivateKey(f.Data)
+	var encrypted *ssh.PassphraseMissingError
+	switch {
+	case errors.As(err, &encrypted):
+		return nil, f.errorf("has a passphrase; remove it: ssh-keygen -p -N '' -f %s", f.Path)
+	case err != nil:
+		return nil, f.errorf("has no private key (%w); give the file without .pub, or make a key: %s", err, makeKey)
+	}
+	return signer, nil
+}
+
+func containsKey(all []ssh.PublicKey, key ssh.PublicKey) bool {
+	return slices.ContainsFunc(all, func(other ssh.PublicKey) bool { return bytes.Equal(other.Marshal(), key.Marshal()) })
+}
+
+func (f *Files) knownKeys(address netip.AddrPort) (all []ssh.PublicKey) {
+	for _, server := range f.Known {
+		hasPort := server.Port == 0 || server.Port == address.Port()
+		if server.Address != address.Addr() || !hasPort {
+			continue
+		}
+		for _, encoded := range server.Keys {
+			if key, err := ssh.ParsePublicKey(encoded); err == nil { // knownServers has encoded it
+				all = append(all, key)
+			}
+		}
+	}
+	return all
+}
+
+// knownServers looks up each server of a service in a known_hosts file, by its address.
+func knownServers(file *File, service *configs.Service) (all []KnownServer, err error) {
+	verify, err := knownhosts.New(file.Path)
+	if err != nil {
+		return nil, file.errorf("cannot be parsed (%w); correct the line", err)
+	}
+	var hostKeys []ssh.PublicKey // without those of the lines with @cert-authority or @revoked
+	for rest := file.Data; ; {
+		marker, _, key, _, after, err := ssh.ParseKnownHosts(rest)
+		if err != nil { // the end of the file
+			break
+		}
+		if rest = after; marker == "" {
+			hostKeys = append(hostKeys, key)
+		}
+	}
+	keysAt := func(address netip.AddrPort) (encoded [][]byte) {
+		for _, key := range hostKeys {
+			if verify(address.String(), net.TCPAddrFromAddrPort(address), key) == nil {
+				encoded = append(encoded, key.Marshal())
+			}
+		}
+		return encoded
+	}
+	for _, server := range service.Servers {
+		address := service.ServerAddr(server)
+		found := keysAt(address)
+		if found == nil { // as ssh does
+			found = keysAt(netip.AddrPortFrom(server.Address, sshPort))
+		}
+		if found == nil {
+			return nil, file.errorf("has no host key for the address of server %s; add it, and compare it with the server's own: "+
+				"ssh-keyscan -p %d %s >>%s", server.Name, address.Port(), server.Address, file.Path)
+		}
+		all = append(all, KnownServer{server.Address, server.Port, found})
+	}
+	return all, nil
+}

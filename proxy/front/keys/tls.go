@@ -1,0 +1,112 @@
+package keys
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
+	"fmt"
+	"strings"
+
+	"sttcp/configs"
+)
+
+// TLS contains the parsed files of a service with `tls`.
+type TLS struct {
+	Certificates []tls.Certificate // the first one is for clients that ask for none of the names; each has its Leaf
+	ClientCAs    *x509.CertPool    // nil: clients are not asked for a certificate
+	ClientAuth   tls.ClientAuthType
+	ServerCAs    *x509.CertPool // nil: the servers get plaintext
+	ServerName   string
+}
+
+func (f *Files) readTLS(config *configs.ServiceTLS) error {
+	var r reader
+	addPair := func(prefix, cert, key string) {
+		f.Certificates = append(f.Certificates, Pair{*r.read(prefix+".cert", cert), *r.read(prefix+".key", key)})
+	}
+	addPair("tls", config.Cert, config.Key)
+	for i, further := range config.SNI {
+		addPair(fmt.Sprintf("tls.sni[%d]", i), further.Cert, further.Key)
+	}
+	if config.Clients != nil {
+		f.ClientCAs, f.ClientsVerify = r.read("tls.clients.ca", config.Clients.CA), config.Clients.Verify
+	}
+	if config.Servers != nil {
+		f.ServerCAs, f.ServerName = r.read("tls.servers.ca", config.Servers.CA), config.Servers.Name
+	}
+	if r.err != nil {
+		return r.err
+	}
+	_, err := f.TLS()
+	return err
+}
+
+// TLS parses the files of a service with `tls`.
+func (f *Files) TLS() (*TLS, error) {
+	parsed := &TLS{ServerName: f.ServerName}
+	for _, pair := range f.Certificates {
+		certificate, err := pair.parse()
+		if err != nil {
+			return nil, err
+		}
+		parsed.Certificates = append(parsed.Certificates, certificate)
+	}
+	var err error
+	if f.ClientCAs != nil {
+		parsed.ClientAuth = tls.RequireAndVerifyClientCert
+		if f.ClientsVerify == configs.VerifyOptional {
+			parsed.ClientAuth = tls.VerifyClientCertIfGiven
+		}
+		if parsed.ClientCAs, err = f.ClientCAs.pool(); err != nil {
+			return nil, err
+		}
+	}
+	if f.ServerCAs != nil {
+		if parsed.ServerCAs, err = f.ServerCAs.pool(); err != nil {
+			return nil, err
+		}
+	}
+	return parsed, nil
+}
+
+func (p *Pair) parse() (tls.Certificate, error) {
+	if _, err := p.Cert.certificates(); err != nil {
+		return tls.Certificate{}, err
+	}
+	if strings.Contains(string(p.Key.Data), "ENCRYPTED") { // in the type of PKCS #8, or in the header of RFC 1421
+		return tls.Certificate{}, p.Key.errorf("has a passphrase; make a copy without one: openssl pkey -in %s -out FILE", p.Key.Path)
+	}
+	certificate, err := tls.X509KeyPair(p.Cert.Data, p.Key.Data)
+	if err != nil {
+		return tls.Certificate{}, p.Key.errorf("does not match the certificate %s (%w); "+
+			"give the private key of that file's first certificate, in PEM", p.Cert.Path, err)
+	}
+	return certificate, nil
+}
+
+// certificates returns the certificates of a PEM file. There is at least one.
+func (f *File) certificates() (all []*x509.Certificate, err error) {
+	for block, rest := pem.Decode(f.Data); block != nil; block, rest = pem.Decode(rest) {
+		if block.Type != "CERTIFICATE" {
+			continue
+		}
+		certificate, err := x509.ParseCertificate(block.Bytes)
+		if err != nil {
+			return nil, f.errorf("has a certificate that cannot be used (%w); replace or remove certificate %d", err, len(all)+1)
+		}
+		all = append(all, certificate)
+	}
+	if len(all) == 0 {
+		return nil, f.errorf("has no certificate; give a PEM file with BEGIN CERTIFICATE (from DER: openssl x509 -inform der)")
+	}
+	return all, nil
+}
+
+// pool returns the authorities of a PEM file. It skips those that it cannot parse, because a system's bundle may have some.
+func (f *File) pool() (*x509.CertPool, error) {
+	pool := x509.NewCertPool()
+	if !pool.AppendCertsFromPEM(f.Data) {
+		return nil, f.errorf("has no certificate; give a PEM file with the certificates of the authorities")
+	}
+	return pool, nil
+}

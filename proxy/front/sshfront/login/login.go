@@ -1,0 +1,2 @@
+// Package login lets the servers decide whether an SSH client may log in.
+package login

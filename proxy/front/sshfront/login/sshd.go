@@ -1,0 +1,47 @@
+package login
+
+import (
+	"fmt"
+	"net/netip"
+	"strings"
+
+	"golang.org/x/crypto/ssh"
+)
+
+// DefaultAuthorizedKeys is the first file of sshd's default for AuthorizedKeysFile.
+const DefaultAuthorizedKeys = "%h/.ssh/authorized_keys"
+
+// Extended regular expressions for a line of authorized_keys, see sshd(8). They have no backslash before a quote or
+// another backslash, because sshd would remove it.
+const (
+	blanks = `[[:blank:]]+`
+	// optionPart is a character of the options, or a whole quoted value. A quote after a backslash does not end the
+	// value. It has two groups.
+	optionPart = `([-=,[:alnum:]]|"([^"\]|[\]+[^\])*")`
+	// authorityLine matches the lines for users' own certificates.
+	authorityLine = `^[[:blank:]]*(` + optionPart + `*,)?cert-authority`
+	// keyLine has the options in group 2, the key's type in group 5, and the key in group 7.
+	keyLine = `^[[:blank:]]*((` + optionPart + `+)` + blanks + `)?((ssh|rsa|ecdsa|sk|webauthn)-[-@.[:alnum:]]+)` + blanks +
+		`(AAAA[+/=[:alnum:]]+)([[:space:]].*)?$`
+)
+
+// SSHDLines returns the lines for the end of sshd_config with which a server accepts the gateway's certificates.
+// sources are the addresses from which the gateways connect; none means any, as with `source: client`. authorizedKeys
+// must be the server's AuthorizedKeysFile as an absolute path, such as DefaultAuthorizedKeys.
+//
+// The command turns each line of that file into one that accepts a certificate of loginKey for that line's key, with
+// that line's options. So sshd chooses among the lines and applies the options as it does for the key itself.
+func SSHDLines(sources []netip.Addr, loginKey ssh.PublicKey, authorizedKeys string) string {
+	match := "all"
+	if len(sources) > 0 {
+		words := make([]string, len(sources))
+		for i, source := range sources {
+			words[i] = source.String()
+		}
+		match = "Address " + strings.Join(words, ",")
+	}
+	authority := strings.TrimSpace(string(ssh.MarshalAuthorizedKey(loginKey)))
+	script := fmt.Sprintf(`/%s/Id; s!%s!cert-authority,principals="\5:\7",\2 %s!p`, authorityLine, keyLine, authority)
+	return fmt.Sprintf("Match %s\n  AuthorizedKeysCommandUser %%u\n  AuthorizedKeysCommand /bin/sed -nE '%s' %s\n",
+		match, script, authorizedKeys)
+}

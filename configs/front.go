@@ -58,9 +58,10 @@ type SSH struct {
 func (s *Service) HasFront() bool { return s.TLS != nil || s.SSH != nil }
 
 // EncryptsForServers reports whether the worker opens a connection of its own to each server.
-func (s *Service) EncryptsForServers() bool {
-	return s.SSH != nil || s.TLS != nil && s.TLS.Servers != nil
-}
+func (s *Service) EncryptsForServers() bool { return s.SSH != nil || s.HasStandIns() }
+
+// HasStandIns reports whether the service's servers speak TLS, so that its legs lead to the worker.
+func (s *Service) HasStandIns() bool { return s.TLS != nil && s.TLS.Servers != nil }
 
 // FileError is an error in a file that a service names.
 type FileError struct {
@@ -79,10 +80,10 @@ func (k *checker) front(s located) {
 		k.at(s.path+".ssh", "cannot be combined with tls; make two services")
 	case s.SSH != nil:
 		k.sshFront(s)
-	case s.TLS != nil && s.Protocol == ProtocolFTP:
+	case s.TLS != nil && s.Profile == string(ProtocolFTP):
 		k.at(s.path+".protocol", "ftp is not possible with tls, because its transfers need further connections; use SFTP with ssh")
 	}
-	if s.TLS != nil && s.TLS.Servers != nil && s.TLS.Servers.Name == "" {
+	if s.HasStandIns() && s.TLS.Servers.Name == "" {
 		k.at(s.path+".tls.servers.name", "is empty; give the name that the servers' certificates must have")
 	}
 }

@@ -1,5 +1,6 @@
 # IMAP (RFC 9051).
 ports: [143]
+tls_ports: [993]
 first_bytes: '^\* (?:OK|PREAUTH|BYE) '
 compare:
   mask:

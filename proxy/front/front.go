@@ -44,12 +44,15 @@ type Client interface {
 type Caller struct{ From, To netip.AddrPort }
 
 // CallerOf returns the addresses of an accepted TCP connection.
-func CallerOf(conn net.Conn) Caller {
+func CallerOf(conn net.Conn) Caller { return CallerAt(conn.RemoteAddr(), conn.LocalAddr()) }
+
+// CallerAt returns the caller with two TCP addresses.
+func CallerAt(from, to net.Addr) Caller {
 	unmap := func(a net.Addr) netip.AddrPort {
 		at := a.(*net.TCPAddr).AddrPort()
 		return netip.AddrPortFrom(at.Addr().Unmap(), at.Port())
 	}
-	return Caller{From: unmap(conn.RemoteAddr()), To: unmap(conn.LocalAddr())}
+	return Caller{From: unmap(from), To: unmap(to)}
 }
 
 // Service is what a Handler knows about its service. All methods may be called concurrently.

@@ -1,7 +1,8 @@
 // Package health finds out whether servers work. A service's Monitor runs the checks, keeps a connection open to each
 // stateful server, and notices servers that hang. PortChecks answers the plane when a server has closed a connection.
 //
-// A check is a TCP handshake. If configured, it also sends a request and expects an answer.
+// A check is a TCP handshake. If configured, it also verifies the server by a TLS handshake, sends a request, and
+// expects an answer.
 //
 // Regular checks run at an interval. A server is up after Rise successful checks in a row, and down after Fall
 // failed ones. CheckNow requests an additional check at once. It does not count towards Rise and Fall, because
@@ -13,6 +14,7 @@ package health
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"net"
 	"net/netip"
@@ -30,11 +32,13 @@ type Config struct {
 	Rise, Fall        int            // number of consecutive successful or failed checks after which a server is up or down
 	Send              string         // text to send after connecting; "": nothing
 	Expect            *regexp.Regexp // must match within the first 16 KiB of the answer; nil: the answer is not read
+	Header            string         // PROXY header, which precedes all else
+	TLS               *tls.Config    // nil: plaintext
 	Dialer            net.Dialer     // opens the connections; its Control can set the source address
 }
 
 // ConnectsOnly reports whether a check is only a TCP handshake.
-func (c Config) ConnectsOnly() bool { return c.Send == "" && c.Expect == nil }
+func (c Config) ConnectsOnly() bool { return c.Send == "" && c.Expect == nil && c.TLS == nil }
 
 // Result is the result of one check.
 type Result struct {

@@ -3,6 +3,7 @@ package health
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -28,6 +29,8 @@ type Gateway struct {
 	Source func(ip4 bool) netip.Addr
 	// IsReachedElsewhere reports whether another gateway reaches the server with an index, and can take over.
 	IsReachedElsewhere func(server int) bool
+	// TLS is the configuration for servers that speak TLS, or nil.
+	TLS *tls.Config
 }
 
 // Monitor finds out which servers of one service work, and reports that as events. It identifies a server by its index
@@ -55,8 +58,8 @@ func NewMonitor(s *catalog.Service, gateway Gateway) *Monitor {
 		Interval: keys.Interval, Timeout: keys.Timeout, Rise: keys.Rise, Fall: keys.Fall,
 		Send: keys.Send, Expect: keys.Expect, Dialer: net.Dialer{Control: m.bindSource},
 	}
-	if keys.Port == 0 && !cfg.ConnectsOnly() { // other checks send nothing, or not to the service's program
-		cfg.Send = protocol.LocalHeader(s.Config.ProxyProtocol, keys.Send) + keys.Send
+	if keys.Port == 0 { // at another port, the check does not reach the service's program
+		cfg.Header, cfg.TLS = protocol.LocalHeader(s.Config.ProxyProtocol, keys.Send), gateway.TLS
 	}
 	var addrs []netip.AddrPort
 	for i, server := range s.Servers {
@@ -133,6 +136,8 @@ func classify(r Result) servers.Result {
 		return servers.Answered
 	case errors.Is(r.Err, unix.ECONNREFUSED):
 		return servers.Refused
+	case errors.Is(r.Err, errHandshake): // no request reaches such a server, so it has not closed a leg on purpose
+		return servers.Silent
 	case errors.As(r.Err, &failed) && (failed.Op == "dial" || failed.Timeout()):
 		return servers.Silent
 	}
@@ -146,12 +151,14 @@ func (m *Monitor) watch(ctx context.Context, server int) {
 		Control:         m.bindSource,
 		KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: time.Second, Count: 100},
 	}
+	opening := Config{Header: protocol.LocalHeader(m.service.Config.ProxyProtocol, ""), TLS: m.gateway.TLS}
 	for pause := time.Second; ctx.Err() == nil; {
 		began := time.Now()
 		if conn, err := dialer.DialContext(ctx, "tcp", m.service.ServerAddr(server).String()); err == nil {
 			stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
-			_, _ = io.WriteString(conn, protocol.LocalHeader(m.service.Config.ProxyProtocol, ""))
-			_, _ = io.Copy(io.Discard, conn)
+			if stream, err := introduce(conn, opening); err == nil {
+				_, _ = io.Copy(io.Discard, stream)
+			}
 			stop()
 			_ = conn.Close()
 			if ctx.Err() == nil {

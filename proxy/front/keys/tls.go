@@ -19,6 +19,14 @@ type TLS struct {
 	ServerName   string
 }
 
+// ForServers returns a new configuration for connections to the servers, or nil if they get plaintext.
+func (t *TLS) ForServers() *tls.Config {
+	if t.ServerCAs == nil {
+		return nil
+	}
+	return &tls.Config{RootCAs: t.ServerCAs, ServerName: t.ServerName}
+}
+
 func (f *Files) readTLS(config *configs.ServiceTLS) error {
 	var r reader
 	addPair := func(prefix, cert, key string) {

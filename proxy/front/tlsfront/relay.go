@@ -1,0 +1,111 @@
+package tlsfront
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"sync"
+	"sync/atomic"
+)
+
+var (
+	errBroken = errors.New("the connection has broken")
+	errPanic  = errors.New("panic in the relay")
+)
+
+// stream is one side of a relay. One goroutine reads it, and another one writes it.
+type stream interface {
+	// read returns the next bytes, or io.EOF at the stream's orderly end. The caller owns the chunk.
+	read() (*chunk, error)
+	// write sends a chunk and releases it.
+	write(*chunk) error
+	closeWrite() error
+	transport() *socket
+}
+
+// failure is why a relay has reset its streams.
+type failure struct {
+	at  stream // the one that has failed first; nil if the context has ended
+	err error
+}
+
+// relay copies between two streams, and passes on the end of each direction by itself. If one stream fails, the other
+// gets all that was read from it, and then a RST.
+type relay struct {
+	sides    [2]stream
+	finished atomic.Int32 // directions that have ended in order
+	ended    sync.Once
+	failure  *failure
+}
+
+// runRelay returns when it has closed both streams. It returns nil if both directions have ended in order.
+func runRelay(ctx context.Context, a, b stream) *failure {
+	r := &relay{sides: [2]stream{a, b}}
+	a.transport().source, b.transport().source = b.transport(), a.transport()
+	for _, side := range r.sides {
+		resetOnClose(side.transport().tcp)
+	}
+	defer context.AfterFunc(ctx, func() { r.end(&failure{err: ctx.Err()}) })()
+	var back sync.WaitGroup
+	back.Go(func() { r.forward(b, a) })
+	r.forward(a, b)
+	back.Wait()
+	r.end(&failure{a, errBroken}) // for the case that both have broken, so that each direction has relied on the other
+	return r.failure
+}
+
+// forward serves one direction.
+func (r *relay) forward(from, to stream) {
+	defer func() {
+		if p := recover(); p != nil { // the worker cannot catch a panic of the second goroutine
+			r.end(&failure{from, fmt.Errorf("%w: %v", errPanic, p)})
+		}
+	}()
+	readErr, writeErr := copyStream(from, to)
+	switch {
+	case writeErr != nil && to.transport().isBroken():
+		// The other direction ends the relay, when it has passed on what this peer has sent before.
+	case writeErr != nil:
+		r.end(&failure{from, writeErr})
+	case readErr != nil:
+		to.transport().awaitDelivery()
+		r.end(&failure{from, readErr})
+	case r.finished.Add(1) == int32(len(r.sides)):
+		r.end(nil)
+	default:
+		from.transport().awaitBreak() // a peer can vanish after its FIN, while the other one is silent
+		to.transport().awaitDelivery()
+		r.end(&failure{from, errBroken})
+	}
+}
+
+// copyStream copies one direction with its end.
+func copyStream(from, to stream) (readErr, writeErr error) {
+	for {
+		c, err := from.read()
+		if err == io.EOF {
+			return nil, to.closeWrite()
+		}
+		if err != nil {
+			return err, nil
+		}
+		if err := to.write(c); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// end closes both sockets, which ends all waiting. Only its first call counts.
+func (r *relay) end(f *failure) {
+	r.ended.Do(func() {
+		r.failure = f
+		for _, side := range r.sides {
+			if f == nil {
+				closeInOrder(side.transport().tcp)
+			} else {
+				reset(side.transport().tcp)
+			}
+		}
+	})
+}

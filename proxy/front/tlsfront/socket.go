@@ -1,0 +1,164 @@
+package tlsfront
+
+import (
+	"errors"
+	"io"
+	"net"
+	"os"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// chunkSize is the maximum number of bytes of one read.
+const chunkSize = 128 << 10
+
+// chunk holds bytes on their way from one socket to another. An idle connection has none.
+type chunk struct{ data []byte }
+
+var chunks = sync.Pool{New: func() any {
+	const recordOverhead = chunkSize / 32 // of TLS, if the records are as short as a TCP segment
+	return &chunk{make([]byte, 0, chunkSize+recordOverhead)}
+}}
+
+func newChunk() *chunk { return chunks.Get().(*chunk) }
+
+func (c *chunk) release() {
+	c.data = c.data[:0]
+	chunks.Put(c)
+}
+
+// errStalled means that a peer takes no more of the data of a connection that has been reset.
+var errStalled = errors.New("the peer has stopped reading")
+
+// socket is a TCP connection that tells a FIN from a RST. It is the stream of plaintext.
+type socket struct {
+	tcp *net.TCPConn
+	raw syscall.RawConn
+	// patience is how long the peer may take nothing after source has broken.
+	patience   time.Duration
+	source     *socket // where the data for this socket come from; nil during a handshake
+	hasSentFIN atomic.Bool
+}
+
+func newSocket(tcp *net.TCPConn, patience time.Duration) *socket {
+	raw, _ := tcp.SyscallConn() // fails only for a connection that the package net has not made
+	return &socket{tcp: tcp, raw: raw, patience: patience}
+}
+
+// read waits for data, and only then takes a chunk. It returns io.EOF only after a FIN.
+func (s *socket) read() (*chunk, error) {
+	var c *chunk
+	var n int
+	var err error
+	waitErr := s.raw.Read(func(fd uintptr) bool {
+		c = newChunk()
+		if n, err = unix.Read(int(fd), c.data[:chunkSize]); n <= 0 {
+			c.release()
+		}
+		return err != unix.EAGAIN
+	})
+	switch {
+	case waitErr != nil:
+		return nil, waitErr
+	case err != nil:
+		return nil, err
+	case n > 0:
+		c.data = c.data[:n]
+		return c, nil
+	case s.isBroken(): // Linux reports a RST once. If a write has got the error, a read returns 0 as after a FIN.
+		return nil, unix.ECONNRESET
+	}
+	return nil, io.EOF
+}
+
+func (s *socket) write(c *chunk) error {
+	defer c.release()
+	return s.send(c.data)
+}
+
+// send waits for the peer without a limit, unless the source has broken.
+func (s *socket) send(data []byte) error {
+	for {
+		_ = s.tcp.SetWriteDeadline(time.Now().Add(s.patience)) // if the socket is closed, Write says so
+		n, err := s.tcp.Write(data)
+		if !errors.Is(err, os.ErrDeadlineExceeded) {
+			return err
+		}
+		if n == 0 && s.source != nil && s.source.isBroken() {
+			return errStalled
+		}
+		data = data[n:]
+	}
+}
+
+func (s *socket) closeWrite() error {
+	s.hasSentFIN.Store(true)
+	return s.tcp.CloseWrite()
+}
+
+func (s *socket) transport() *socket { return s }
+
+// isBroken reports whether the connection was reset, has timed out, or was closed here.
+func (s *socket) isBroken() bool {
+	broken := true
+	_ = s.raw.Control(func(fd uintptr) { broken = s.showsBreak(fd) }) // fails if the socket is closed
+	return broken
+}
+
+// showsBreak asks the kernel without taking the socket's error. POLLHUP means that both directions have ended.
+func (s *socket) showsBreak(fd uintptr) bool {
+	state := []unix.PollFd{{Fd: int32(fd)}}
+	_, err := unix.Poll(state, 0)
+	for err == unix.EINTR {
+		_, err = unix.Poll(state, 0)
+	}
+	hasError := err != nil || state[0].Revents&unix.POLLERR != 0
+	return hasError || state[0].Revents&unix.POLLHUP != 0 && !s.hasSentFIN.Load()
+}
+
+// awaitBreak returns when isBroken holds.
+func (s *socket) awaitBreak() { _ = s.raw.Read(s.showsBreak) }
+
+// awaitDelivery returns when the peer has acknowledged all data, or has run out of patience. A RST would discard the
+// rest. The kernel has no event for an empty queue.
+func (s *socket) awaitDelivery() {
+	const longestPause = 100 * time.Millisecond
+	var acked uint64
+	progressAt := time.Now()
+	for pause := time.Millisecond; !s.isBroken() && time.Since(progressAt) < s.patience; pause = min(2*pause, longestPause) {
+		info := s.info()
+		if info == nil || info.Unacked == 0 && info.Notsent_bytes == 0 {
+			return
+		}
+		if info.Bytes_acked != acked {
+			acked, progressAt = info.Bytes_acked, time.Now()
+		}
+		time.Sleep(pause)
+	}
+}
+
+// info returns nil if the socket is closed.
+func (s *socket) info() (info *unix.TCPInfo) {
+	_ = s.raw.Control(func(fd uintptr) { info, _ = unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO) })
+	return info
+}
+
+// resetOnClose makes the kernel send a RST when the socket is closed, also by a crash of the worker. A FIN would make a
+// part of a stream look like the whole.
+func resetOnClose(tcp *net.TCPConn) { _ = tcp.SetLinger(0) }
+
+// reset closes a connection by a RST.
+func reset(tcp *net.TCPConn) {
+	resetOnClose(tcp)
+	_ = tcp.Close()
+}
+
+// closeInOrder closes a connection, and lets the kernel deliver the rest.
+func closeInOrder(tcp *net.TCPConn) {
+	_ = tcp.SetLinger(-1)
+	_ = tcp.Close()
+}

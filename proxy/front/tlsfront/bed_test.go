@@ -1,0 +1,200 @@
+package tlsfront
+
+import (
+	"context"
+	"crypto/tls"
+	"io"
+	"log/slog"
+	"net"
+	"net/netip"
+	"testing"
+	"time"
+
+	"go.uber.org/goleak"
+
+	"sttcp/configs"
+	"sttcp/e2e/rig/cert"
+	"sttcp/proxy/front"
+	"sttcp/proxy/front/keys"
+	"sttcp/proxy/protocol"
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+// hang only ends tests that hang.
+const hang = 20 * time.Second
+
+var www = cert.New("www")
+
+// bed is a handler with real sockets on loopback. The test plays the client, the plane and the servers.
+type bed struct {
+	*testing.T
+	ctx      context.Context
+	abort    context.CancelFunc
+	handler  *Handler
+	listener *net.TCPListener
+	dialed   chan *net.TCPConn // the handler gets these from Dial and DialServer
+}
+
+func newBed(t *testing.T, change func(*keys.TLS)) *bed {
+	b := &bed{T: t, dialed: make(chan *net.TCPConn, 1)}
+	b.ctx, b.abort = context.WithCancel(t.Context())
+	k := &keys.TLS{Certificates: []tls.Certificate{www.Certificate}, ServerCAs: www.Pool(), ServerName: "www"}
+	if change != nil {
+		change(k)
+	}
+	b.handler = New(service{bed: b}, k)
+	var err error
+	b.listener, err = net.ListenTCP("tcp", net.TCPAddrFromAddrPort(netip.MustParseAddrPort("127.0.0.1:0")))
+	b.no(err)
+	t.Cleanup(func() { b.listener.Close() })
+	return b
+}
+
+func (b *bed) no(err error) {
+	b.Helper()
+	if err != nil {
+		b.Fatal(err)
+	}
+}
+
+// pair returns the test's and the handler's end of a new connection.
+func (b *bed) pair() (ours, theirs *net.TCPConn) {
+	ours, err := net.DialTCP("tcp", nil, b.listener.Addr().(*net.TCPAddr))
+	b.no(err)
+	theirs, err = b.listener.AcceptTCP()
+	b.no(err)
+	b.no(ours.SetDeadline(time.Now().Add(hang)))
+	b.Cleanup(func() { ours.Close(); theirs.Close() })
+	return ours, theirs
+}
+
+type service struct {
+	front.Service // nil: the handler needs only the methods below
+	bed           *bed
+}
+
+func (s service) Log() *slog.Logger { return slog.New(slog.DiscardHandler) }
+
+func (s service) Dial(context.Context, front.Caller) (*net.TCPConn, error) {
+	return <-s.bed.dialed, nil
+}
+
+func (s service) DialServer(context.Context, front.Caller, uint16) (*net.TCPConn, error) {
+	return <-s.bed.dialed, nil
+}
+
+type client struct{ conn *net.TCPConn }
+
+func (c client) Conn() *net.TCPConn     { return c.conn }
+func (client) BeginLogin()              {}
+func (client) Admit(func() front.State) {}
+
+// peer is the test's end of a TLS connection.
+type peer struct {
+	*tls.Conn
+	tcp    *net.TCPConn
+	sawFIN bool
+}
+
+// sensor tells its peer when crypto/tls has read a FIN.
+type sensor struct {
+	*net.TCPConn
+	peer *peer
+}
+
+func (s sensor) Read(p []byte) (int, error) {
+	n, err := s.TCPConn.Read(p)
+	s.peer.sawFIN = err == io.EOF
+	return n, err
+}
+
+func newPeer(tcp *net.TCPConn, side func(net.Conn, *tls.Config) *tls.Conn, config *tls.Config) *peer {
+	p := &peer{tcp: tcp}
+	p.Conn = side(sensor{tcp, p}, config)
+	return p
+}
+
+// end ends the peer's stream.
+func (p *peer) end(how ending) error {
+	if how == byFIN {
+		return p.tcp.CloseWrite()
+	}
+	return p.CloseWrite()
+}
+
+// rest reads the stream to its end.
+func (p *peer) rest() (data []byte, how ending, err error) {
+	if data, err = io.ReadAll(p); p.sawFIN {
+		how = byFIN
+	}
+	return data, how, err
+}
+
+// call is a connection that Serve handles.
+type call struct {
+	client *peer
+	plane  *net.TCPConn
+	caller front.Caller
+	inner  [2]*net.TCPConn // the handler's sockets to the client and to the plane
+	ended  chan front.End
+}
+
+// begin starts Serve. The client's first read or write does its handshake.
+func (b *bed) begin(config *tls.Config) *call {
+	c := &call{ended: make(chan front.End, 1)}
+	var tcp *net.TCPConn
+	tcp, c.inner[0] = b.pair()
+	c.plane, c.inner[1] = b.pair()
+	c.client, c.caller = newPeer(tcp, tls.Client, config), front.CallerOf(c.inner[0])
+	b.dialed <- c.inner[1]
+	go func() { c.ended <- b.handler.Serve(b.ctx, client{c.inner[0]}) }()
+	return c
+}
+
+// connect returns a connection whose relay runs.
+func (b *bed) connect(config *tls.Config) *call {
+	b.Helper()
+	c := b.begin(config)
+	b.pass(c.client, c.plane, []byte("?"))
+	b.pass(c.plane, c.client, []byte("!"))
+	return c
+}
+
+// pass sends data and expects them.
+func (b *bed) pass(from io.Writer, to io.Reader, data []byte) {
+	b.Helper()
+	written := make(chan error, 1)
+	go func() { _, err := from.Write(data); written <- err }()
+	got := make([]byte, len(data))
+	_, err := io.ReadFull(to, got)
+	b.no(err)
+	b.no(<-written)
+	if string(got) != string(data) {
+		b.Fatalf("%d bytes have changed on their way", len(data))
+	}
+}
+
+// wantEnd waits for the end of Serve.
+func (b *bed) wantEnd(c *call, want front.Reason) {
+	b.Helper()
+	select {
+	case end := <-c.ended:
+		if end.Reason != want {
+			b.Errorf("the end is %+v, want reason %d", end, want)
+		}
+	case <-time.After(hang):
+		b.Fatal("Serve does not return")
+	}
+}
+
+// standIn starts ServeStandIn for a caller, and returns the plane's end of the leg and the server's end.
+func (b *bed) standIn(caller front.Caller, presented cert.Cert) (leg *net.TCPConn, server *peer) {
+	leg, accepted := b.pair()
+	tcp, dialed := b.pair()
+	b.dialed <- dialed
+	go b.handler.ServeStandIn(b.ctx, accepted, 1)
+	_, err := leg.Write(protocol.ClientHeader(configs.ProxyV2, caller.From, caller.To))
+	b.no(err)
+	return leg, newPeer(tcp, tls.Server, presented.Server())
+}

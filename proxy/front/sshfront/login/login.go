@@ -1,2 +1,357 @@
 // Package login lets the servers decide whether an SSH client may log in.
+//
+// Each attempt of the client goes to all its legs. The primary's reply counts, and a backup that disagrees is dropped.
+// Passwords and keyboard-interactive answers are passed on. A signature cannot be passed on, so the gateway asks the
+// servers about the client's key, checks the signature itself, and logs in with a certificate that names this key.
 package login
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"golang.org/x/crypto/ssh"
+
+	"sttcp/proxy/front"
+	"sttcp/proxy/front/keys"
+	"sttcp/proxy/front/sshfront/relay"
+)
+
+const (
+	// maxRefusals bounds the refused attempts of a connection. The servers' MaxAuthTries, 6 by default, ends it earlier.
+	maxRefusals = 20
+	// maxPrompts bounds the rounds of one keyboard-interactive attempt.
+	maxPrompts = 32
+)
+
+// The methods that the gateway can pass on (RFC 4252, RFC 4256).
+const (
+	methodPassword    = "password"
+	methodPublicKey   = "publickey"
+	methodInteractive = "keyboard-interactive"
+)
+
+var errRefused = errors.New("refused")
+
+// Acceptor accepts the logins of one service. Its methods may be called concurrently.
+type Acceptor struct {
+	service  front.Service
+	keys     *keys.SSH
+	hostKeys []ssh.Signer
+	methods  []string // those that the gateway can pass on
+	guesses  guesses
+	idlers   idlers
+	warnings warnings
+}
+
+// NewAcceptor returns the Acceptor of a service.
+func NewAcceptor(service front.Service, keys *keys.SSH) *Acceptor {
+	a := &Acceptor{service: service, keys: keys, methods: []string{methodPassword, methodInteractive}}
+	a.idlers.after = idleAfter
+	if keys.LoginKey != nil {
+		a.methods = append(a.methods, methodPublicKey)
+	}
+	for _, key := range keys.HostKeys {
+		a.hostKeys = append(a.hostKeys, withSafeAlgorithms(key))
+	}
+	return a
+}
+
+// Accept does the key exchange and the login with a client. It returns the client's connection and one or two legs,
+// the primary first, which the caller must close. If the client has not logged in, Accept has closed them all, and
+// returns the reason instead.
+func (a *Acceptor) Accept(ctx context.Context, client front.Client) (relay.Peer, []relay.Leg, *front.End) {
+	loginCtx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	defer context.AfterFunc(ctx, func() { reset(client.Conn()) })()
+
+	caller := front.CallerOf(client.Conn())
+	l := &login{
+		Acceptor: a, ctx: loginCtx, client: client, caller: caller, origin: originOf(caller.From.Addr()),
+		legs: newLegs(a, caller), resume: func() {},
+	}
+	conn, channels, requests, err := ssh.NewServerConn(watchedConn{client.Conn(), cancel}, l.config())
+	l.resume()
+	switch {
+	case err == nil && l.legs.reply().outcome == admitted:
+		return relay.Peer{Conn: conn, Channels: channels, Requests: requests}, l.legs.handOver(), nil
+	case ctx.Err() != nil:
+		reset(client.Conn())
+		return relay.Peer{}, nil, &front.End{Reason: front.EndAborted}
+	default:
+		_ = client.Conn().Close()
+		return relay.Peer{}, nil, l.failure()
+	}
+}
+
+// login is the login of one client. Only the goroutine of Accept uses it.
+type login struct {
+	*Acceptor
+	ctx    context.Context // ends when the client has gone, and closes the legs then
+	client front.Client
+	caller front.Caller
+	origin origin
+	legs   *legs
+
+	preAuth  ssh.ServerPreAuthConn // nil during the key exchange
+	user     *string               // nil before the first attempt
+	banner   string                // the last one that the client has got
+	usedKeys []string              // keys that have been a step of this login
+	refusals int
+	end      *front.End // why the gateway has ended the login
+	resume   func()     // must be called between pause and the next use of legs
+}
+
+func (l *login) config() *ssh.ServerConfig {
+	offer := l.offer(l.methods)
+	config := &ssh.ServerConfig{
+		Config:                      safeConfig(),
+		ServerVersion:               version,
+		PublicKeyAuthAlgorithms:     ssh.SupportedAlgorithms().PublicKeyAuths,
+		MaxAuthTries:                maxRefusals,
+		NoClientAuth:                true,
+		NoClientAuthCallback:        l.tryNone,
+		PasswordCallback:            offer.PasswordCallback,
+		KeyboardInteractiveCallback: offer.KeyboardInteractiveCallback,
+		PublicKeyCallback:           offer.PublicKeyCallback,
+		VerifiedPublicKeyCallback:   l.tryProvenKey,
+		PreAuthConnCallback: func(conn ssh.ServerPreAuthConn) {
+			l.preAuth = conn
+			l.client.BeginLogin()
+		},
+	}
+	for _, key := range l.hostKeys {
+		config.AddHostKey(key)
+	}
+	return config
+}
+
+// passable returns those of a server's methods that the gateway can pass on.
+func (a *Acceptor) passable(methods []string) []string {
+	return slices.DeleteFunc(slices.Clone(a.methods), func(method string) bool { return !slices.Contains(methods, method) })
+}
+
+// offer returns the callbacks that offer a server's methods to the client.
+func (l *login) offer(methods []string) (callbacks ssh.ServerAuthCallbacks) {
+	for _, method := range l.passable(methods) {
+		switch method {
+		case methodPassword:
+			callbacks.PasswordCallback = l.tryPassword
+		case methodInteractive:
+			callbacks.KeyboardInteractiveCallback = l.tryInteractive
+		case methodPublicKey:
+			callbacks.PublicKeyCallback = l.askAboutKey
+		}
+	}
+	return callbacks
+}
+
+// tryNone handles the request with which a client asks for the methods.
+func (l *login) tryNone(meta ssh.ConnMetadata) (*ssh.Permissions, error) {
+	defer l.pause()
+	if !l.begin(meta) {
+		return nil, errRefused
+	}
+	last := l.legs.reply()
+	switch {
+	case last.outcome == admitted:
+		return nil, nil
+	case len(l.passable(last.methods)) == len(l.methods):
+		return nil, ssh.ErrNoAuth
+	default: // the library changes its list of methods only with a partial success
+		return nil, l.demandMore(last.methods)
+	}
+}
+
+func (l *login) tryPassword(meta ssh.ConnMetadata, password []byte) (*ssh.Permissions, error) {
+	if !l.guesses.take(l.ctx, l.origin) {
+		return nil, errRefused
+	}
+	return nil, l.try(meta, methodPassword, func() outcome {
+		result := l.exchange(step{method: func(*leg) ssh.AuthMethod { return ssh.Password(string(password)) }, isSecret: true})
+		l.settleGuess(result)
+		return result
+	})
+}
+
+// tryInteractive shows each prompt of the primary to the client. The answers go to the legs with the same questions.
+func (l *login) tryInteractive(meta ssh.ConnMetadata, ask ssh.KeyboardInteractiveChallenge) (*ssh.Permissions, error) {
+	return nil, l.try(meta, methodInteractive, func() outcome {
+		result := l.exchange(step{method: func(leg *leg) ssh.AuthMethod { return ssh.KeyboardInteractive(leg.relayPrompt) }})
+		for round := 0; result == prompts; round++ {
+			p := l.legs.reply().prompt
+			l.pause()
+			answers, err := ask(p.name, p.instruction, p.questions, p.echoes)
+			mayAnswer := round > 0 || l.guesses.take(l.ctx, l.origin)
+			l.resume()
+			if !mayAnswer || len(l.legs.list) == 0 { // the client has gone, or the pause has cost its legs
+				l.legs.dropAll()
+				return refused
+			}
+			result = l.exchange(step{answers: answers, abandons: err != nil || round == maxPrompts, isSecret: true})
+			l.settleGuess(result)
+		}
+		return result
+	})
+}
+
+// settleGuess returns a guess that was right to the client's origin.
+func (l *login) settleGuess(result outcome) {
+	if result == admitted || result == partial {
+		l.guesses.refund(l.origin)
+	}
+}
+
+// askAboutKey reports whether the primary would accept a key. The client has proved nothing yet, and a nil error does
+// not let it in: the library now checks its signature, and calls tryProvenKey.
+func (l *login) askAboutKey(meta ssh.ConnMetadata, key ssh.PublicKey) (*ssh.Permissions, error) {
+	if _, isCertificate := key.(*ssh.Certificate); isCertificate {
+		return nil, errRefused
+	}
+	// The servers get a new certificate each time, so they cannot see that a key is used twice in `publickey,publickey`.
+	if slices.Contains(l.usedKeys, string(key.Marshal())) {
+		return nil, errRefused
+	}
+	return nil, l.try(meta, methodPublicKey, func() outcome {
+		// A backup that disagrees stays, because the client may go on with another key.
+		l.legs.exchange(l.ctx, query(key, signatureAlgorithms(key)))
+		return l.conclude()
+	})
+}
+
+// tryProvenKey logs in for a client that has signed with a key.
+func (l *login) tryProvenKey(meta ssh.ConnMetadata, key ssh.PublicKey, _ *ssh.Permissions, algorithm string) (*ssh.Permissions, error) {
+	certificate, err := vouch(l.keys.LoginKey, key, l.caller.From, time.Now())
+	if err != nil {
+		l.warnings.log(l.service.Log(), "cannot sign with the login key", "", "error", err)
+		return nil, errRefused
+	}
+	return nil, l.try(meta, methodPublicKey, func() outcome {
+		// Only a server that accepts the key itself, now and with the client's algorithm, may get the certificate.
+		if result := l.exchange(query(key, []string{algorithm})); result != knowsKey {
+			return result
+		}
+		l.legs.exchange(l.ctx, step{method: func(*leg) ssh.AuthMethod { return ssh.PublicKeys(certificate) }})
+		for _, leg := range l.legs.list {
+			if leg.reply.outcome == refused {
+				l.warnings.log(l.service.Log(), "server accepts a client's key, but not the gateway's certificate for it",
+					leg.server.Name, "remedy", "unless its rules refuse this login, add the lines of `sttcp sshd-config`")
+			}
+		}
+		l.legs.dropDissenters()
+		result := l.conclude()
+		if result == partial {
+			l.usedKeys = append(l.usedKeys, string(key.Marshal()))
+		}
+		return result
+	})
+}
+
+// try makes an attempt if the primary offers its method. It returns the error that makes the library send the outcome
+// to the client.
+func (l *login) try(meta ssh.ConnMetadata, method string, attempt func() outcome) error {
+	defer l.pause()
+	if !l.begin(meta) {
+		return errRefused
+	}
+	result := refused
+	if last := l.legs.reply(); last.outcome == admitted { // the account needs no secret
+		result = admitted
+	} else if slices.Contains(last.methods, method) {
+		result = attempt()
+	}
+	switch result {
+	case admitted, knowsKey:
+		return nil
+	case partial:
+		return l.demandMore(l.legs.reply().methods)
+	default:
+		l.refusals++
+		return errRefused
+	}
+}
+
+// begin connects to the servers unless the login has legs. It reports whether an attempt can be made.
+func (l *login) begin(meta ssh.ConnMetadata) bool {
+	l.resume()
+	user := meta.User()
+	if l.user == nil {
+		l.user = &user
+	}
+	if *l.user != user { // sshd does not allow it either
+		l.abort(front.EndLoginRefused, "the client has changed the user")
+	}
+	if l.end == nil && len(l.legs.list) == 0 {
+		l.legs.connect(l.ctx, user)
+		l.conclude()
+	}
+	return l.end == nil
+}
+
+// pause begins a wait for the client. The login loses its legs if too many of its origin wait for long, and the next
+// attempt gets new ones. Legs that have admitted the client stay.
+func (l *login) pause() {
+	if last := l.legs.reply().outcome; last != lost && last != admitted {
+		l.resume = l.idlers.watch(l.origin, l.legs.dropAll)
+	}
+}
+
+// exchange sends a step to the legs, keeps those that agree with the primary, and returns their outcome.
+func (l *login) exchange(s step) outcome {
+	l.legs.exchange(l.ctx, s)
+	l.legs.dropDissenters()
+	return l.conclude()
+}
+
+// conclude passes the primary's banner on, and returns its outcome. It ends the login if no leg is left.
+func (l *login) conclude() outcome {
+	last := l.legs.reply()
+	if last.banner != "" && last.banner != l.banner {
+		l.banner = last.banner
+		_ = l.preAuth.SendAuthBanner(last.banner) // the library notices a broken connection itself
+	}
+	switch {
+	case last.outcome != lost:
+	case l.ctx.Err() != nil:
+		l.abort(front.EndLoginRefused, "the client has gone during an attempt")
+	case l.refusals > 0:
+		l.abort(front.EndLoginRefused, fmt.Sprintf("the server has ended the login after %d refusals", l.refusals))
+	default:
+		l.abort(front.EndNoServer, "no server is available for the login")
+	}
+	return last.outcome
+}
+
+// demandMore returns the error that asks the client for one of a server's methods.
+func (l *login) demandMore(methods []string) error {
+	if len(l.passable(methods)) == 0 {
+		l.abort(front.EndLoginRefused, fmt.Sprintf("the gateway can pass on none of the server's methods %.100q", methods))
+		return errRefused
+	}
+	return &ssh.PartialSuccessError{Next: l.offer(methods)}
+}
+
+// abort ends the login. The library cannot send a reason with its disconnect, so the client gets it as a banner.
+func (l *login) abort(reason front.Reason, detail string) {
+	if l.end != nil {
+		return
+	}
+	l.end = &front.End{Reason: reason, Detail: detail}
+	l.legs.dropAll()
+	_ = l.preAuth.SendAuthBanner("sttcp: " + detail + "\r\n")
+	_ = l.client.Conn().Close()
+}
+
+// failure returns why the client has not logged in. It omits the library's error, which quotes the client's bytes.
+func (l *login) failure() *front.End {
+	switch {
+	case l.end != nil:
+		return l.end
+	case l.preAuth == nil:
+		return &front.End{Reason: front.EndHandshakeFailed, Detail: "no key exchange"}
+	default:
+		return &front.End{Reason: front.EndLoginRefused, Detail: fmt.Sprintf("%d refusals", l.refusals)}
+	}
+}

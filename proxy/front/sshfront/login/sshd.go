@@ -1,6 +1,7 @@
 package login
 
 import (
+	"crypto/sha256"
 	"fmt"
 	"net/netip"
 	"strings"
@@ -32,16 +33,28 @@ const (
 // The command turns each line of that file into one that accepts a certificate of loginKey for that line's key, with
 // that line's options. So sshd chooses among the lines and applies the options as it does for the key itself.
 func SSHDLines(sources []netip.Addr, loginKey ssh.PublicKey, authorizedKeys string) string {
-	match := "all"
+	const lines = `Match Address %[1]s
+  AuthorizedKeysCommandUser %%u
+  AuthorizedKeysCommand /bin/sed -nE '%[2]s' %[3]s
+# This user does not exist. sttcp doctor asks for it, to see that these lines are in force.
+Match Address %[1]s User %[4]s
+  PubkeyAuthentication no
+`
+	addresses := "*"
 	if len(sources) > 0 {
 		words := make([]string, len(sources))
 		for i, source := range sources {
 			words[i] = source.String()
 		}
-		match = "Address " + strings.Join(words, ",")
+		addresses = strings.Join(words, ",")
 	}
 	authority := strings.TrimSpace(string(ssh.MarshalAuthorizedKey(loginKey)))
 	script := fmt.Sprintf(`/%s/Id; s!%s!cert-authority,principals="\5:\7",\2 %s!p`, authorityLine, keyLine, authority)
-	return fmt.Sprintf("Match %s\n  AuthorizedKeysCommandUser %%u\n  AuthorizedKeysCommand /bin/sed -nE '%s' %s\n",
-		match, script, authorizedKeys)
+	return fmt.Sprintf(lines, addresses, script, authorizedKeys, markerUser(loginKey))
+}
+
+// markerUser returns the name of a user for whom only a server with the lines for loginKey offers no public keys.
+func markerUser(loginKey ssh.PublicKey) string {
+	sum := sha256.Sum256(loginKey.Marshal())
+	return fmt.Sprintf("%s-%x", probeUser, sum[:6])
 }

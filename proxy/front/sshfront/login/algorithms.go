@@ -1,0 +1,77 @@
+package login
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+
+	"golang.org/x/crypto/ssh"
+)
+
+// version is what the gateway calls itself towards clients and servers. Both use OpenSSH's extensions only if it begins
+// with OpenSSH and a number. Without eow@openssh.com, `ssh host yes | head` would never end.
+const version = "SSH-2.0-OpenSSH_9.2 sttcp"
+
+var errUnknownHostKey = errors.New("unknown host key")
+
+// safeConfig returns the algorithms without known weaknesses. It also omits the large Diffie-Hellman groups, with which
+// a stranger could keep the processors busy.
+func safeConfig() ssh.Config {
+	supported := ssh.SupportedAlgorithms()
+	return ssh.Config{
+		KeyExchanges: []string{
+			ssh.KeyExchangeMLKEM768X25519, ssh.KeyExchangeCurve25519, ssh.KeyExchangeECDHP256, ssh.KeyExchangeECDHP384,
+			ssh.KeyExchangeECDHP521, ssh.KeyExchangeDH14SHA256,
+		},
+		Ciphers: supported.Ciphers,
+		MACs:    supported.MACs,
+	}
+}
+
+// signatureAlgorithms returns the algorithms with which a key may sign. RSA with SHA-1 is not among them.
+func signatureAlgorithms(key ssh.PublicKey) []string {
+	if key.Type() == ssh.KeyAlgoRSA {
+		return []string{ssh.KeyAlgoRSASHA512, ssh.KeyAlgoRSASHA256}
+	}
+	return []string{key.Type()}
+}
+
+// withSafeAlgorithms returns a host key that signs only with its signatureAlgorithms.
+func withSafeAlgorithms(key ssh.Signer) ssh.Signer {
+	if chooser, canChoose := key.(ssh.AlgorithmSigner); canChoose {
+		if safe, err := ssh.NewSignerWithAlgorithms(chooser, signatureAlgorithms(key.PublicKey())); err == nil {
+			return safe
+		}
+	}
+	return key
+}
+
+// clientConfig returns the configuration for a server that must present one of some host keys.
+func clientConfig(user string, hostKeys []ssh.PublicKey) *ssh.ClientConfig {
+	config := &ssh.ClientConfig{
+		Config:        safeConfig(),
+		ClientVersion: version,
+		User:          user,
+		HostKeyCallback: func(_ string, _ net.Addr, presented ssh.PublicKey) error {
+			isPresented := func(key ssh.PublicKey) bool { return bytes.Equal(key.Marshal(), presented.Marshal()) }
+			if !slices.ContainsFunc(hostKeys, isPresented) {
+				return fmt.Errorf("%w %s %s", errUnknownHostKey, presented.Type(), ssh.FingerprintSHA256(presented))
+			}
+			return nil
+		},
+	}
+	for _, key := range hostKeys { // a server with several keys must choose a known one
+		config.HostKeyAlgorithms = append(config.HostKeyAlgorithms, signatureAlgorithms(key)...)
+	}
+	return config
+}
+
+// isUnknownHostKey reports whether a handshake has failed because the server has none of the known host keys.
+func isUnknownHostKey(err error) bool {
+	if negotiation, ok := errors.AsType[*ssh.AlgorithmNegotiationError](err); ok {
+		return negotiation.What == "host key"
+	}
+	return errors.Is(err, errUnknownHostKey)
+}

@@ -1,0 +1,225 @@
+package login
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"slices"
+
+	"golang.org/x/crypto/ssh"
+
+	"sttcp/proxy/front"
+	"sttcp/proxy/front/sshfront/relay"
+)
+
+// maxBanner bounds the banners that a server sends with one reply, in bytes.
+const maxBanner = 32 << 10
+
+// outcome is what a server has made of a step.
+type outcome uint8
+
+const (
+	lost     outcome = iota // the connection has ended
+	pending                 // the server has not replied yet
+	refused                 // the attempt has failed
+	knowsKey                // the server would accept a signature of the key
+	prompts                 // the server waits for keyboard-interactive answers
+	partial                 // the attempt has succeeded, and the server demands another one
+	admitted                // the login is complete
+)
+
+// reply is a server's reply to a step.
+type reply struct {
+	outcome outcome
+	methods []string // with which the login can go on
+	prompt  prompt   // if the outcome is prompts
+	banner  string
+	peer    relay.Peer // if the outcome is admitted
+	err     error      // if the outcome is lost
+}
+
+// prompt is a request for keyboard-interactive answers (RFC 4256, 3.2).
+type prompt struct {
+	name, instruction string
+	questions         []string
+	echoes            []bool
+}
+
+// agreesWith reports whether the client's next step suits both replies.
+func (r reply) agreesWith(other reply) bool {
+	return r.outcome == other.outcome && slices.Equal(r.prompt.questions, other.prompt.questions)
+}
+
+// step is a new attempt, or the answers to a prompt.
+type step struct {
+	method   func(*leg) ssh.AuthMethod // of a new attempt
+	answers  []string
+	abandons bool // the prompt gets no answers
+	isSecret bool // a server may delay its refusal
+}
+
+// query returns the step that asks a server about a key without a signature (RFC 4252, 7).
+func query(key ssh.PublicKey, algorithms []string) step {
+	return step{method: func(l *leg) ssh.AuthMethod { return ssh.PublicKeys(querySigner{l, key, algorithms}) }}
+}
+
+// querySigner cannot sign. The library calls it for a signature only if the server has accepted its key.
+type querySigner struct {
+	leg        *leg
+	key        ssh.PublicKey
+	algorithms []string
+}
+
+func (q querySigner) PublicKey() ssh.PublicKey { return q.key }
+func (q querySigner) Algorithms() []string     { return q.algorithms }
+
+func (q querySigner) Sign(io.Reader, []byte) (*ssh.Signature, error) {
+	q.leg.knowsKey = true
+	return nil, errRefused
+}
+
+func (q querySigner) SignWithAlgorithm(random io.Reader, data []byte, _ string) (*ssh.Signature, error) {
+	return q.Sign(random, data)
+}
+
+// leg is a login at one server. The library drives a login by callbacks, so each leg has a goroutine, which sends one
+// reply when it has connected, and one for each step.
+type leg struct {
+	server  front.Server
+	ctx     context.Context // its end closes the socket
+	drop    context.CancelFunc
+	steps   chan step // has room for one
+	replies chan<- legReply
+
+	reply reply // the last one; it belongs to the client's goroutine
+
+	// These belong to the leg's goroutine until it has sent the outcome admitted.
+	banner   string // received since the last reply
+	knowsKey bool   // the server has accepted the key of the current query
+	partials int
+	detach   func() bool // separates the socket from ctx
+}
+
+type legReply struct {
+	leg *leg
+	reply
+}
+
+// run logs in until the server has admitted the client, or the leg is lost or dropped.
+func (l *leg) run(a *Acceptor, caller front.Caller, user string) {
+	defer func() {
+		if cause := recover(); cause != nil { // it must not end the other clients' connections
+			l.send(reply{err: fmt.Errorf("panic: %v", cause)})
+		}
+	}()
+	peer, err := l.logIn(a, caller, user)
+	if err != nil {
+		l.send(reply{err: err})
+		return
+	}
+	l.send(reply{outcome: admitted, peer: peer})
+}
+
+func (l *leg) logIn(a *Acceptor, caller front.Caller, user string) (relay.Peer, error) {
+	socket, err := a.service.DialServer(l.ctx, caller, l.server.ID)
+	if err != nil {
+		return relay.Peer{}, fmt.Errorf("connect: %w", err)
+	}
+	l.detach = context.AfterFunc(l.ctx, func() { _ = socket.Close() })
+	config := clientConfig(user, a.keys.ServerKeys(l.server.Address))
+	config.BannerCallback = func(text string) error {
+		if len(l.banner)+len(text) <= maxBanner {
+			l.banner += text
+		}
+		return nil
+	}
+	config.AuthCallback = l.nextAttempt
+	return handshake(socket, config)
+}
+
+// handshake is ssh.NewClientConn, but ends when the socket fails. The library would report a refusal to AuthCallback.
+func handshake(socket net.Conn, config *ssh.ClientConfig) (relay.Peer, error) {
+	alive, fail := context.WithCancelCause(context.Background())
+	defer fail(nil)
+	watched := *config
+	watched.AuthCallback = func(state *ssh.ClientAuthContext) (ssh.AuthMethod, error) {
+		if alive.Err() != nil {
+			return nil, context.Cause(alive)
+		}
+		return config.AuthCallback(state)
+	}
+	conn, channels, requests, err := ssh.NewClientConn(watchedConn{socket, fail}, socket.RemoteAddr().String(), &watched)
+	return relay.Peer{Conn: conn, Channels: channels, Requests: requests}, err
+}
+
+// nextAttempt reports the end of an attempt that has not completed the login, and waits for the next one.
+func (l *leg) nextAttempt(state *ssh.ClientAuthContext) (ssh.AuthMethod, error) {
+	result := refused
+	if l.knowsKey {
+		result = knowsKey
+	} else if len(state.PartialSuccessMethods) > l.partials {
+		result = partial
+	}
+	l.knowsKey, l.partials = false, len(state.PartialSuccessMethods)
+	s, err := l.replyAndWait(reply{outcome: result, methods: state.AllowedMethods})
+	if err != nil {
+		return nil, err
+	}
+	return s.method(l), nil
+}
+
+// relayPrompt is an ssh.KeyboardInteractiveChallenge that gets its answers from the client.
+func (l *leg) relayPrompt(name, instruction string, questions []string, echoes []bool) ([]string, error) {
+	s, err := l.replyAndWait(reply{outcome: prompts, prompt: prompt{name, instruction, questions, echoes}})
+	if s.abandons {
+		return nil, errRefused
+	}
+	return s.answers, err
+}
+
+func (l *leg) replyAndWait(r reply) (step, error) {
+	l.send(r)
+	select {
+	case s := <-l.steps:
+		return s, nil
+	case <-l.ctx.Done():
+		return step{}, l.ctx.Err()
+	}
+}
+
+func (l *leg) send(r reply) {
+	r.banner, l.banner = l.banner, ""
+	select {
+	case l.replies <- legReply{l, r}:
+	case <-l.ctx.Done():
+	}
+}
+
+// watchedConn reports the errors of a socket. The library reads it all the time, also while it waits for a callback.
+type watchedConn struct {
+	net.Conn
+	fail func(error)
+}
+
+func (c watchedConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	if err != nil {
+		c.fail(err)
+	}
+	return n, err
+}
+
+func (c watchedConn) Write(b []byte) (int, error) {
+	n, err := c.Conn.Write(b)
+	if err != nil {
+		c.fail(err)
+	}
+	return n, err
+}
+
+// reset closes a socket with a RST.
+func reset(conn *net.TCPConn) {
+	_ = conn.SetLinger(0)
+	_ = conn.Close()
+}

@@ -1,6 +1,9 @@
 package configs
 
-import "time"
+import (
+	"errors"
+	"time"
+)
 
 // Worker describes the process that ends TLS and SSH. It runs only if a service has a front.
 type Worker struct {
@@ -85,6 +88,25 @@ func (k *checker) front(s located) {
 	}
 	if s.HasStandIns() && s.TLS.Servers.Name == "" {
 		k.at(s.path+".tls.servers.name", "is empty; give the name that the servers' certificates must have")
+	}
+	if s.HasFront() && k.c.Node.Role == RoleGateway { // a witness may use the gateways' file, but gets no keys
+		k.frontFiles(s)
+	}
+}
+
+// frontFiles checks the files that a front needs on this host.
+func (k *checker) frontFiles(s located) {
+	if k.host.Keys == nil {
+		return
+	}
+	warnings, err := k.host.Keys(s.Service)
+	k.warnings = append(k.warnings, warnings...)
+	var inFile *FileError
+	switch {
+	case errors.As(err, &inFile):
+		k.at(s.path+"."+inFile.Key, "%v", inFile.Err)
+	case err != nil:
+		k.at(s.path, "%v", err)
 	}
 }
 

@@ -146,7 +146,8 @@ func (f *fake) Reload() error {
 	return nil
 }
 
-func (f *fake) Switchover(vip, to string) error {
+func (f *fake) Switchover(o SwitchoverOrder) error {
+	vip, to := o.VIP, o.To
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	switch {

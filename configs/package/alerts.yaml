@@ -29,3 +29,6 @@ groups:
         expr: sttcp_node_config_matches == 0
         for: 10m
         annotations: {summary: "{{ $labels.node }} has another configuration than {{ $labels.instance }}."}
+      - alert: SttcpCertificateExpires
+        expr: sttcp_certificate_expiry_timestamp_seconds - time() < 7 * 86400
+        annotations: {summary: "The certificate {{ $labels.key }} of service {{ $labels.service }} expires: renew it, and reload {{ $labels.instance }}."}

@@ -19,7 +19,7 @@ type Protection struct {
 
 const (
 	neverAgree = "two servers never give equal answers with TLS, SSH or a login with a challenge"
-	agree      = "end TLS in front of the gateway, or log in without a challenge (PostgreSQL: ssl = off, " +
+	agree      = "add tls: or ssh: to the service (docs/FRONT.md), or log in without a challenge (PostgreSQL: ssl = off, " +
 		"and password or trust in pg_hba.conf)"
 
 	refusesTLS   = "a client has begun a TLS or SSH handshake, which only one server can complete"

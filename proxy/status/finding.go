@@ -19,6 +19,7 @@ const (
 	UnprotectedConnections Kind = "unprotected_connections" // new connections would survive, but some open ones would not
 	Frozen                 Kind = "frozen"                  // an operator has frozen it
 	Unanswered             Kind = "unanswered"              // its servers do not answer SYNs
+	Certificate            Kind = "certificate"             // one of its certificates is not valid, or expires soon
 )
 
 // Findings about the host.

@@ -53,6 +53,25 @@ func Read(service *configs.Service) (*Files, error) {
 	return files, nil
 }
 
+// Check is Read for configs.Host.Keys. It warns of a TLS key that all users can read. That is no error, because nginx
+// and HAProxy accept such a file.
+func Check(service *configs.Service) (warnings []string, err error) {
+	files, err := Read(service)
+	if err != nil {
+		return nil, err
+	}
+	for _, pair := range files.Certificates {
+		if configs.IsPublic(pair.Key.Path) {
+			warnings = append(warnings, fmt.Sprintf("service %s: %v", service.Name, pair.Key.publicError()))
+		}
+	}
+	return warnings, nil
+}
+
+func (f *File) publicError() error {
+	return f.errorf("can be read by all users; chmod 600 %s, and replace the key if others have accounts here", f.Path)
+}
+
 // reader reads files and keeps the first error.
 type reader struct{ err error }
 
@@ -64,6 +83,8 @@ func (r *reader) read(key, path string) *File {
 	var err error
 	file.Data, err = os.ReadFile(path)
 	switch {
+	case path == "":
+		r.err = &configs.FileError{Key: key, Err: errors.New("is empty; give the path of a file")}
 	case errors.Is(err, fs.ErrNotExist):
 		r.err = file.errorf("does not exist; create the file or correct the path")
 	case err != nil:

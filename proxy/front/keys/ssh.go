@@ -36,7 +36,7 @@ func (f *Files) readSSH(service *configs.Service) error {
 	readPrivate := func(key, path string) *File {
 		file := r.read(key, path)
 		if r.err == nil && configs.IsPublic(path) { // sshd refuses such a key too
-			r.err = file.errorf("can be read by all users; chmod 600 %s, and replace the key if others have accounts here", path)
+			r.err = file.publicError()
 		}
 		return file
 	}

@@ -5,7 +5,7 @@ import (
 	"crypto/x509"
 	"encoding/pem"
 	"fmt"
-	"strings"
+	"regexp"
 
 	"sttcp/configs"
 )
@@ -77,11 +77,14 @@ func (f *Files) TLS() (*TLS, error) {
 	return parsed, nil
 }
 
+// encryptedPEM matches the label of an encrypted key (RFC 7468, 11), or its header in the older format (RFC 1421, 4.6.1.1).
+var encryptedPEM = regexp.MustCompile(`BEGIN ENCRYPTED PRIVATE KEY|Proc-Type: 4,ENCRYPTED`)
+
 func (p *Pair) parse() (tls.Certificate, error) {
 	if _, err := p.Cert.certificates(); err != nil {
 		return tls.Certificate{}, err
 	}
-	if strings.Contains(string(p.Key.Data), "ENCRYPTED") { // in the type of PKCS #8, or in the header of RFC 1421
+	if encryptedPEM.Match(p.Key.Data) {
 		return tls.Certificate{}, p.Key.errorf("has a passphrase; make a copy without one: openssl pkey -in %s -out FILE", p.Key.Path)
 	}
 	certificate, err := tls.X509KeyPair(p.Cert.Data, p.Key.Data)

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"sttcp/configs"
+	"sttcp/proxy/front/keys"
 )
 
 const defaultConfig = "/etc/sttcp/sttcp.yaml"
@@ -31,6 +32,9 @@ func (s *configSource) read(host configs.Host) (*configs.Config, error) {
 	overrides, err := configs.ReadOverrides(s.file, s.flags)
 	if err != nil {
 		return nil, err
+	}
+	if host.Files {
+		host.Keys = keys.Check
 	}
 	return configs.Load(s.file, host, overrides...)
 }

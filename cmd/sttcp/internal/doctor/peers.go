@@ -151,6 +151,8 @@ func notes(h *host) []finding {
 		switch found.Kind {
 		case status.NoCluster: // that is no problem
 		case status.ConfigWarning, status.HostSetting: // other checks report these
+		case status.Certificate: // the file may be renewed already, while the gateway still uses the old one
+			out = append(out, finding{level: levelWarn, what: "the running gateway reports: " + found.Text})
 		default:
 			out = append(out, finding{level: h.levelOf(found), what: found.Text})
 		}

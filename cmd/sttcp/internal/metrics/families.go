@@ -106,6 +106,11 @@ func families() []family {
 		},
 
 		{
+			"certificate_expiry_timestamp_seconds", "When the certificate that a key of the service names expires, as Unix time.",
+			gauge, labels("service", "key"), certificates,
+		},
+
+		{
 			"server_state", "1 for the current state of the server: up, down, drained, in maintenance, stale or doubtful.",
 			gauge, labels("service", "server", "state"), states,
 		},
@@ -220,6 +225,12 @@ func failedJoins(st *admin.Status, add add) {
 		for reason, n := range s.Joins.Failed {
 			add(float64(n), s.Name, reason)
 		}
+	}
+}
+
+func certificates(st *admin.Status, add add) {
+	for _, c := range st.Certificates {
+		add(float64(c.NotAfter.Unix()), c.Service, c.Key)
 	}
 }
 

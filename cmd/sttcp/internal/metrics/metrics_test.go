@@ -20,6 +20,7 @@ import (
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
 	"sttcp/proxy/datapath"
+	"sttcp/proxy/front/keys"
 	"sttcp/proxy/status"
 )
 
@@ -40,8 +41,9 @@ func example() admin.Status {
 			Name: "web", Connections: 10, ProtectedConnections: 11, HalfOpen: 13, Accepted: 14, BytesIn: 1 << 40, BytesOut: 19, Ended: map[string]uint64{"client_closed": 25},
 			Joins: &status.JoinCounts{Joined: 40, Failed: map[string]uint64{"refused": 41}, Sessions: 42, JournalBytes: 43},
 		}},
-		Servers: []status.Server{{Service: "web", Name: "s1", Address: "10.9.0.11", State: "up", Since: time.Unix(2, 0), Healthy: true, Legs: 26, Primaries: 27}},
-		Plane:   &datapath.Counters{Packets: 30, Connections: 31, Switches: 32, CopiesLost: 33, EndsLost: 35, Dropped: map[string]uint64{"unknown": 34}},
+		Certificates: []keys.Validity{{Service: "web", Key: "tls.cert", NotAfter: time.Unix(44, 0)}},
+		Servers:      []status.Server{{Service: "web", Name: "s1", Address: "10.9.0.11", State: "up", Since: time.Unix(2, 0), Healthy: true, Legs: 26, Primaries: 27}},
+		Plane:        &datapath.Counters{Packets: 30, Connections: 31, Switches: 32, CopiesLost: 33, EndsLost: 35, Dropped: map[string]uint64{"unknown": 34}},
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 	"sttcp/cmd/sttcp/internal/doctor"
 	"sttcp/configs"
 	"sttcp/proxy"
+	"sttcp/proxy/front/keys"
 	"sttcp/proxy/status"
 )
 
@@ -26,6 +28,8 @@ type backend struct {
 	served   *atomic.Bool // the node has started
 	logLost  func() uint64
 	problems func() []string // returns problems with this host's settings; may be nil
+
+	certificates []keys.Validity
 }
 
 // clusterView is the part of cluster.Member that the backend uses.
@@ -45,6 +49,8 @@ func (g *gateway) backend() admin.Backend {
 		served:   &g.served,
 		logLost:  g.opt.LogLost,
 		problems: func() []string { return doctor.Problems(g.cfg) },
+
+		certificates: g.certificates,
 	}
 	if g.clustered != nil {
 		b.cluster = g.clustered.member
@@ -63,13 +69,14 @@ func (b *backend) Status() admin.Status {
 	st := admin.Status{
 		Node: b.cfg.Node.Name, Role: b.Role(),
 		Version: b.version, PID: os.Getpid(), Started: b.started, Starting: !b.served.Load(), LogLost: b.logLost(),
+		Certificates: b.certificates,
 	}
 	if b.cluster != nil {
 		st.VirtualIPs, st.Nodes = b.cluster.VirtualIPs(), b.cluster.Nodes()
 	} else if b.dataPath != nil {
 		st.VirtualIPs = b.ownVirtualIPs()
 	}
-	st.Findings = slices.Concat(b.aboutHost(), b.aboutGateways(st))
+	st.Findings = slices.Concat(b.aboutHost(), expiring(b.certificates, time.Now()), b.aboutGateways(st))
 	if b.dataPath != nil {
 		if counters, err := b.Counters(); err == nil {
 			st.Plane = &counters
@@ -91,12 +98,34 @@ func (b *backend) ownVirtualIPs() (out []cluster.VirtualIP) {
 }
 
 // Switchover hands a virtual IP over to another gateway.
-func (b *backend) Switchover(vip, to string) error {
+func (b *backend) Switchover(o admin.SwitchoverOrder) error {
 	switch {
-	case !slices.ContainsFunc(b.cfg.VirtualIPs, func(v configs.VirtualIP) bool { return v.Name == vip }):
-		return fmt.Errorf("virtual IP %q: %w", vip, proxy.ErrUnknown)
+	case !slices.ContainsFunc(b.cfg.VirtualIPs, func(v configs.VirtualIP) bool { return v.Name == o.VIP }):
+		return fmt.Errorf("virtual IP %q: %w", o.VIP, proxy.ErrUnknown)
 	case b.cluster == nil:
-		return fmt.Errorf("hand over virtual IP %s: this node has no cluster, so there is no other gateway", vip)
+		return fmt.Errorf("hand over virtual IP %s: this node has no cluster, so there is no other gateway", o.VIP)
 	}
-	return b.cluster.Switchover(vip, to)
+	if ending := b.frontConnections(o.VIP); len(ending) > 0 && !o.Confirmed {
+		return fmt.Errorf("a switchover of virtual IP %s ends the connections of services with tls or ssh (%s); "+
+			"wait until they are closed, or use --yes", o.VIP, strings.Join(ending, ", "))
+	}
+	return b.cluster.Switchover(o.VIP, o.To)
+}
+
+// frontConnections returns how many connections of a virtual IP are open in this gateway's workers, such as "3 of service web".
+func (b *backend) frontConnections(vip string) (counts []string) {
+	isServedHere := func(v cluster.VirtualIP) bool { return v.Name == vip && v.Active == b.cfg.Node.Name }
+	if !slices.ContainsFunc(b.cluster.VirtualIPs(), isServedHere) {
+		return nil
+	}
+	hasFront := map[string]bool{}
+	for v, s := range b.cfg.Services() {
+		hasFront[s.Name] = v.Name == vip && s.HasFront()
+	}
+	for _, s := range b.Services() {
+		if hasFront[s.Name] && s.Connections > 0 {
+			counts = append(counts, fmt.Sprintf("%d of service %s", s.Connections, s.Name))
+		}
+	}
+	return counts
 }

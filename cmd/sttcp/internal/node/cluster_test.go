@@ -120,10 +120,10 @@ func TestStatusOfAWitness(t *testing.T) {
 func TestSwitchover(t *testing.T) {
 	c := newFakeCluster()
 	m := clustered(t, c)
-	if err := errors.Join(m.Switchover("front", "g1"), m.Switchover("front", "")); err != nil {
+	if err := errors.Join(m.Switchover(admin.SwitchoverOrder{VIP: "front", To: "g1"}), m.Switchover(admin.SwitchoverOrder{VIP: "front"})); err != nil {
 		t.Error(err)
 	}
-	if err := m.Switchover("front", "g9"); !errors.Is(err, errBroken) {
+	if err := m.Switchover(admin.SwitchoverOrder{VIP: "front", To: "g9"}); !errors.Is(err, errBroken) {
 		t.Errorf("refused: %v", err)
 	}
 	if got := fmt.Sprint(c.moved); got != "[front to g1 front to  front to g9]" {
@@ -132,11 +132,11 @@ func TestSwitchover(t *testing.T) {
 	alone := *m
 	alone.cluster = nil
 	for _, b := range []*backend{m, &alone} {
-		if err := b.Switchover("back", ""); !errors.Is(err, proxy.ErrUnknown) {
+		if err := b.Switchover(admin.SwitchoverOrder{VIP: "back"}); !errors.Is(err, proxy.ErrUnknown) {
 			t.Errorf("unknown virtual IP: %v", err)
 		}
 	}
-	if err := alone.Switchover("front", "g1"); err == nil || !strings.Contains(err.Error(), "this node has no cluster") {
+	if err := alone.Switchover(admin.SwitchoverOrder{VIP: "front", To: "g1"}); err == nil || !strings.Contains(err.Error(), "this node has no cluster") {
 		t.Errorf("alone: %v", err)
 	}
 }

@@ -3,9 +3,11 @@ package node
 import (
 	"fmt"
 	"slices"
+	"time"
 
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
+	"sttcp/proxy/front/keys"
 	"sttcp/proxy/status"
 )
 
@@ -100,6 +102,16 @@ func frozen(services []status.Service) (out []status.Finding) {
 		if s.Frozen {
 			text := fmt.Sprintf("service %s is frozen: its clients wait until `sttcp service thaw %[1]s`", s.Name)
 			out = append(out, status.Finding{Kind: status.Frozen, Service: s.Name, Text: text})
+		}
+	}
+	return out
+}
+
+// expiring returns a finding for each certificate that is not valid, or expires soon.
+func expiring(certificates []keys.Validity, now time.Time) (out []status.Finding) {
+	for _, c := range certificates {
+		if problem := c.Problem(now); problem != "" {
+			out = append(out, status.Finding{Kind: status.Certificate, Service: c.Service, Text: problem})
 		}
 	}
 	return out

@@ -1,0 +1,84 @@
+package keys
+
+import (
+	"crypto/x509"
+	"fmt"
+	"slices"
+	"time"
+
+	"sttcp/configs"
+)
+
+// RenewalTime is the time before the end of a certificate from which it counts as expiring soon. ACME clients have
+// renewed a certificate of 90 days long before.
+const RenewalTime = 7 * 24 * time.Hour
+
+// Validity is the time in which a file with certificates can be used.
+type Validity struct {
+	Service   string    `json:"service"`
+	Key       string    `json:"key"` // key of the service that names the file, such as "tls.cert"
+	Path      string    `json:"path"`
+	Subject   string    `json:"subject"` // of the certificate that decides about NotAfter
+	NotBefore time.Time `json:"not_before"`
+	NotAfter  time.Time `json:"not_after"`
+}
+
+// ReadValidities returns the validity of the files with certificates of all services. It skips a service for which
+// Read fails. A witness has none.
+func ReadValidities(cfg *configs.Config) (all []Validity) {
+	if cfg.Node.Role == configs.RoleWitness {
+		return nil
+	}
+	for _, service := range cfg.Services() {
+		if files, err := Read(service); err == nil {
+			all = append(all, files.validities(service.Name)...)
+		}
+	}
+	return all
+}
+
+// validities returns the validity of each file. A chain ends with its first certificate that expires, and a file of
+// authorities with its last one.
+func (f *Files) validities(service string) (all []Validity) {
+	type chooser = func([]*x509.Certificate, func(a, b *x509.Certificate) int) *x509.Certificate
+	add := func(file *File, choose chooser) {
+		certificates, err := file.certificates()
+		if err != nil { // a bundle of authorities that can be parsed only in part
+			return
+		}
+		deciding := choose(certificates, func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) })
+		all = append(all, Validity{service, file.Key, file.Path, deciding.Subject.String(), deciding.NotBefore, deciding.NotAfter})
+	}
+	for _, pair := range f.Certificates {
+		add(&pair.Cert, slices.MinFunc)
+	}
+	for _, authorities := range []*File{f.ClientCAs, f.ServerCAs} {
+		if authorities != nil {
+			add(authorities, slices.MaxFunc)
+		}
+	}
+	return all
+}
+
+// IsValid reports whether the file can be used at a time.
+func (v Validity) IsValid(now time.Time) bool {
+	return !now.Before(v.NotBefore) && !now.After(v.NotAfter)
+}
+
+// Problem returns what is wrong at a time and the remedy, or "" if the file stays valid for more than RenewalTime.
+func (v Validity) Problem(now time.Time) string {
+	const renew = "renew it, then run sttcp reload"
+	describe := func(what string, at time.Time, remedy string) string {
+		return fmt.Sprintf("service %s: the certificate %q in %s (%s) %s %s UTC: %s",
+			v.Service, v.Subject, v.Path, v.Key, what, at.UTC().Format(time.DateTime), remedy)
+	}
+	switch {
+	case now.After(v.NotAfter):
+		return describe("has expired on", v.NotAfter, renew)
+	case now.Before(v.NotBefore):
+		return describe("is not valid before", v.NotBefore, "correct this host's clock, or use the former certificate until then")
+	case v.NotAfter.Sub(now) <= RenewalTime:
+		return describe("expires soon, on", v.NotAfter, renew)
+	}
+	return ""
+}

@@ -10,7 +10,7 @@ section() { # COMMAND...
 	printf '.SH "%s"\n.nf\n' "sttcp $*"
 	sed -e 's/\\/\\e/g' -e 's/-/\\-/g' -e "s/^[.']/\\\\\&&/" -e '/^Use "/d' <<<"$help"
 	echo .fi
-	for sub in $(sed -n '/^Available Commands/,/^$/s/^  \([a-z]*\) .*/\1/p' <<<"$help" | grep -vxE 'help|completion'); do
+	for sub in $(sed -n '/^Available Commands/,/^$/s/^  \([a-z-]*\) .*/\1/p' <<<"$help" | grep -vxE 'help|completion'); do
 		section "$@" "$sub"
 	done
 }

@@ -88,7 +88,8 @@ func (r *reader) read(key, path string) *File {
 	case errors.Is(err, fs.ErrNotExist):
 		r.err = file.errorf("does not exist; create the file or correct the path")
 	case err != nil:
-		r.err = file.errorf("cannot be read: %w; give a file that the gateway's user can read", errors.Unwrap(err))
+		r.err = file.errorf("cannot be read: %w; give a file that the gateway's user owns (systemd: root, outside /home and /root)",
+			errors.Unwrap(err))
 	}
 	return file
 }

@@ -3,6 +3,7 @@ package doctor
 import (
 	"fmt"
 	"net"
+	"net/netip"
 	"time"
 
 	"sttcp/proxy/front/keys"
@@ -61,4 +62,14 @@ func connectOnLoopback() error {
 		return err
 	}
 	return conn.Close()
+}
+
+// SourceTowards returns the address of this host from which its programs reach a server.
+func SourceTowards(server netip.Addr) (netip.Addr, error) {
+	conn, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(netip.AddrPortFrom(server, 9))) // sends nothing
+	if err != nil {
+		return netip.Addr{}, err
+	}
+	defer conn.Close()
+	return conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap(), nil
 }

@@ -140,3 +140,28 @@ func TestSwitchover(t *testing.T) {
 		t.Errorf("alone: %v", err)
 	}
 }
+
+// TestSwitchoverAsksFirst checks that only the open connections of a front, on the active gateway, need a confirmation.
+func TestSwitchoverAsksFirst(t *testing.T) {
+	c := newFakeCluster()
+	b := clustered(t, c)
+	check := func(what string, confirmed, wantRefusal bool) {
+		t.Helper()
+		c.moved = nil
+		err := b.Switchover(admin.SwitchoverOrder{VIP: "front", Confirmed: confirmed})
+		asks := err != nil && strings.Contains(err.Error(), "(5 of service web)")
+		if asks != wantRefusal || (len(c.moved) == 0) != wantRefusal {
+			t.Errorf("%s: moved %q, error %v", what, c.moved, err)
+		}
+	}
+	idle, busy := b.dataPath, &fakeProxy{}
+	c.vips[0].Active, b.dataPath = "g1", busy
+	check("without a front", false, false)
+	b.cfg.VirtualIPs[0].Services[0].TLS = &configs.ServiceTLS{}
+	check("with connections", false, true)
+	check("confirmed", true, false)
+	b.dataPath = idle
+	check("without connections", false, false)
+	c.vips[0].Active, b.dataPath = "g2", busy
+	check("on a standby", false, false)
+}

@@ -1,0 +1,41 @@
+# HTTPS and SSH whose connections survive their server. The gateway ends the encryption, so these connections end
+# with the gateway's machine. Read docs/FRONT.md first.
+node:
+  name: g1
+virtual_ips:
+  - name: front
+    addresses: [{address: 10.9.0.100/24, interface: eth0}]
+    services:
+      # The servers get plaintext at port 80.
+      - name: web
+        ports: [443]
+        protocol: http                     # a server that returns joins the open connections
+        tls:
+          cert: /etc/sttcp/www.pem
+          key: /etc/sttcp/www.key
+          sni: [{cert: /etc/sttcp/shop.pem, key: /etc/sttcp/shop.key}]
+        servers:
+          - {name: s1, address: 10.9.0.11, port: 80}
+          - {name: s2, address: 10.9.0.12, port: 80}
+
+      # Clients need a certificate, and the gateway encrypts again for each server.
+      - name: api
+        ports: [8443]
+        tls:
+          cert: /etc/sttcp/www.pem
+          key: /etc/sttcp/www.key
+          clients: {ca: /etc/sttcp/clients.pem}
+          servers: {ca: /etc/sttcp/servers.pem, name: api.example.org}
+        servers:
+          - {name: s1, address: 10.9.0.11}
+          - {name: s2, address: 10.9.0.12}
+
+      # Both servers execute every command. `sttcp sshd-config files` prints the lines for their sshd_config.
+      - name: files
+        ports: [22]
+        ssh:
+          host_keys: [/etc/sttcp/ssh_host_ed25519_key]   # a copy of the servers' key, so that clients see no change
+          login_key: /etc/sttcp/login_key                # ssh-keygen -t ed25519 -N '' -f /etc/sttcp/login_key
+        servers:
+          - {name: s1, address: 10.9.0.11}
+          - {name: s2, address: 10.9.0.12}

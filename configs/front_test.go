@@ -1,0 +1,59 @@
+package configs
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+)
+
+const (
+	withTLS = "tls: {cert: /c, key: /k}"
+	withSSH = "ssh: {host_keys: [/h]}"
+)
+
+func TestFrontRules(t *testing.T) {
+	for want, lines := range map[string][]string{
+		"ssh: cannot be combined with tls":         {withTLS, withSSH},
+		"protocol: ftp is not possible with tls":   {withTLS, "protocol: ftp"},
+		"tls.servers.name: is empty":               {`tls: {cert: /c, key: /k, servers: {ca: /a, name: ""}}`},
+		"stateful: true is not possible with ssh":  {withSSH, "stateful: true"},
+		"protocol: http is not possible with ssh":  {withSSH, "protocol: http"},
+		"session: has no effect with ssh":          {withSSH, "session: {replay: all}"},
+		"compare: has no effect with ssh":          {withSSH, "compare: {mode: off}"},
+		"release: has no effect with ssh":          {withSSH, "release: both"},
+		"ssh.host_keys: is empty; give the server": {"ssh: {host_keys: []}"},
+	} {
+		if _, err := Parse("f.yaml", []byte(svcWith(lines...)), Host{}); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q: got %v, want %q", lines, err, want)
+		}
+	}
+}
+
+func TestFrontWarnings(t *testing.T) {
+	ends := fmt.Sprintf(endsWithMachine, "web")
+	at443 := func(lines ...string) string { return strings.Replace(svcWith(lines...), "[80]", "[443]", 1) }
+	for text, want := range map[string][]string{
+		svcWith(withTLS):            {ends},
+		svcWith(withSSH):            {ends, fmt.Sprintf(executesTwice, "web")},
+		svcWith(withSSH, "legs: 1"): {ends},
+		at443(withTLS):              {ends, fmt.Sprintf(plainToTLSPort, "web", "s1", 443), fmt.Sprintf(plainToTLSPort, "web", "s2", 443)},
+
+		at443("tls: {cert: /c, key: /k, servers: {ca: /a, name: www}}"): {ends},
+		svcWith(withTLS) + "    preempt: true\n":                        {ends, fmt.Sprintf(preemptsFront, "web")},
+	} {
+		equal(t, text, parse(t, text).Warnings, want)
+	}
+}
+
+// TestErrorOfKeysHasItsLine also checks that a witness needs no keys.
+func TestErrorOfKeysHasItsLine(t *testing.T) {
+	host := Host{Keys: func(*Service) ([]string, error) { return nil, &FileError{"tls.key", errors.New("is bad")} }}
+	text := svcWith("tls:", "  cert: /c", "  key: /k")
+	_, err := Parse("f.yaml", []byte(text), host)
+	equal(t, "gateway", fmt.Sprint(err), "f.yaml:11: virtual_ips[0].services[0].tls.key: is bad")
+
+	text = strings.Replace(text, "name: g1", "name: g1, role: witness", 1) + "cluster: {voters: [g1], secret_file: /s}\n"
+	_, err = Parse("f.yaml", []byte(text), host)
+	equal(t, "witness", err, nil)
+}

@@ -197,7 +197,7 @@ func TestServerKeys(t *testing.T) {
 		}
 	}
 	check("10.9.0.11:22", 1)
-	config.KnownHosts = write(t, []byte("# a comment\n"),
+	config.KnownHosts = write(t, []byte("# a comment\njunk\n"),
 		knownLine(knownhosts.HashHostname("10.9.0.11"), 2), knownLine("10.9.0.*", 3), knownLine("[fd09::12]:2222", 4), knownLine("fd09::12", 5))
 	check("10.9.0.11:22", 2, 3)
 	check("10.9.0.11:23", 2, 3)

@@ -2,11 +2,13 @@ package keys
 
 import (
 	"bytes"
+	"crypto/ed25519"
 	"errors"
 	"fmt"
 	"net"
 	"net/netip"
 	"slices"
+	"strings"
 
 	"golang.org/x/crypto/ssh"
 	"golang.org/x/crypto/ssh/knownhosts"
@@ -130,29 +132,11 @@ func knownServers(file *File, service *configs.Service) (all []KnownServer, err 
 	if err != nil {
 		return nil, file.errorf("cannot be parsed (%w); correct the line", err)
 	}
-	var hostKeys []ssh.PublicKey // without those of the lines with @cert-authority or @revoked
-	for rest := file.Data; ; {
-		marker, _, key, _, after, err := ssh.ParseKnownHosts(rest)
-		if err != nil { // the end of the file
-			break
-		}
-		if rest = after; marker == "" {
-			hostKeys = append(hostKeys, key)
-		}
-	}
-	keysAt := func(address netip.AddrPort) (encoded [][]byte) {
-		for _, key := range hostKeys {
-			if verify(address.String(), net.TCPAddrFromAddrPort(address), key) == nil {
-				encoded = append(encoded, key.Marshal())
-			}
-		}
-		return encoded
-	}
 	for _, server := range service.Servers {
 		address := service.ServerAddr(server)
-		found := keysAt(address)
+		found := keysAt(file, verify, address)
 		if found == nil { // as ssh does
-			found = keysAt(netip.AddrPortFrom(server.Address, sshPort))
+			found = keysAt(file, verify, netip.AddrPortFrom(server.Address, sshPort))
 		}
 		if found == nil {
 			return nil, file.errorf("has no host key for the address of server %s; add it, and compare it with the server's own: "+
@@ -161,4 +145,25 @@ func knownServers(file *File, service *configs.Service) (all []KnownServer, err 
 		all = append(all, KnownServer{server.Address, server.Port, found})
 	}
 	return all, nil
+}
+
+// keysAt returns the host keys that a known_hosts file accepts for an address. verify belongs to this file.
+func keysAt(file *File, verify ssh.HostKeyCallback, address netip.AddrPort) (encoded [][]byte) {
+	try := func(key ssh.PublicKey) error { return verify(address.String(), net.TCPAddrFromAddrPort(address), key) }
+	stranger, _ := ssh.NewPublicKey(make(ed25519.PublicKey, ed25519.PublicKeySize)) // the type and size are valid
+	mismatch, ok := errors.AsType[*knownhosts.KeyError](try(stranger))              // it lists the lines for the address
+	if !ok {
+		return nil
+	}
+	isAuthority := map[int]bool{} // by the line's number; the library takes such a key for a host key too
+	for i, line := range strings.Split(string(file.Data), "\n") {
+		isAuthority[i+1] = strings.HasPrefix(strings.TrimSpace(line), "@cert-authority")
+	}
+	for _, known := range mismatch.Want {
+		isRevoked := try(known.Key) != nil
+		if !isAuthority[known.Line] && !isRevoked {
+			encoded = append(encoded, known.Key.Marshal())
+		}
+	}
+	return encoded
 }

@@ -1,13 +1,26 @@
-// Package relay joins a client's SSH connection to those at one or two servers, after the login.
+// Package relay joins a client's SSH connection to those at one or two servers, after the login. It is the I/O around
+// package tee, which has the rules for each channel.
+//
+// One mutex guards a connection and its channels, and nobody holds it during I/O. An idle connection has few goroutines: those
+// that send to a server exist only while there is something to send.
 package relay
 
 import (
 	"context"
+	"fmt"
+	"log/slog"
+	"runtime/debug"
+	"sync"
+	"time"
 
 	"golang.org/x/crypto/ssh"
 
 	"sttcp/proxy/front"
+	"sttcp/proxy/front/sshfront/tee"
 )
+
+// MaxChannels bounds the channels of one connection, including those that only a server has not closed yet.
+const MaxChannels = 128
 
 // Peer is one SSH connection after its login. Nobody else may read its Go channels.
 type Peer struct {
@@ -22,12 +35,225 @@ type Leg struct {
 	Server uint16
 }
 
+// connection is a client's connection with its legs.
+type connection struct {
+	service front.Service
+	client  front.Client
+	peer    Peer
+	wake    chan struct{} // makes run check the state again
+
+	mu       sync.Mutex
+	legs     []*leg
+	primary  int // the leg for new channels
+	channels map[*channel]struct{}
+	slots    int  // channels that count against MaxChannels
+	asking   bool // a global request waits for the servers
+	broken   bool // the client must get an error for all of its connection
+	end      front.End
+	watch    watch
+
+	activeAt             time.Time // of the last payload
+	fromClient, toClient uint64
+	failovers            int
+}
+
 // Serve relays between the client and one or two legs, of which the first is the primary. It calls client.Admit, and
 // closes all connections before it returns.
 func Serve(ctx context.Context, service front.Service, client front.Client, peer Peer, legs []Leg) front.End {
-	_ = peer.Conn.Close()
-	for _, leg := range legs {
-		_ = leg.Conn.Close()
+	c := &connection{service: service, client: client, peer: peer, wake: make(chan struct{}, 1),
+		channels: map[*channel]struct{}{}, activeAt: time.Now()}
+	for _, l := range legs {
+		c.legs = append(c.legs, &leg{Leg: l, up: true})
 	}
-	return front.End{Reason: front.EndNoServer}
+	defer c.close()
+	defer context.AfterFunc(ctx, func() { c.abort(front.End{Reason: front.EndAborted}) })()
+	client.Admit(c.describe)
+	c.run()
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.end
+}
+
+// run handles all that concerns the connection, until nothing is left to do for the client.
+func (c *connection) run() {
+	var (
+		client  = c.peer // its Go channels are nil after their end
+		servers [tee.Legs]Peer
+		opening ssh.NewChannel // waits for the global requests that the client has sent before it
+		closing <-chan time.Time
+	)
+	for i, l := range c.legs {
+		servers[i] = l.Peer
+	}
+	changed := c.applyModes()
+	for {
+		c.mu.Lock()
+		asking, isIdle, isOver := c.asking, len(c.channels) == 0, c.isOver()
+		c.mu.Unlock()
+		if client.Requests == nil && isIdle && !asking {
+			return
+		}
+		if isOver && closing == nil {
+			// A close with unread data would be a reset, and destroy output that is still on its way.
+			_ = c.client.Conn().CloseWrite()
+			closing = time.After(tee.Patience * c.service.LagLimit())
+		}
+		if opening != nil && !asking && len(client.Requests) == 0 {
+			c.openForClient(opening)
+			opening = nil
+			continue
+		}
+		requests, channels := client.Requests, client.Channels
+		if asking {
+			requests = nil
+		}
+		if opening != nil {
+			channels = nil
+		}
+		select {
+		case r, ok := <-requests:
+			if ok {
+				c.forwardRequest(r)
+			} else {
+				client.Requests = nil
+			}
+		case opening = <-channels:
+			if opening == nil {
+				client.Channels = nil
+			}
+		case r := <-servers[0].Requests:
+			c.refuseRequest(0, &servers[0], r)
+		case r := <-servers[1].Requests:
+			c.refuseRequest(1, &servers[1], r)
+		case n := <-servers[0].Channels:
+			c.openForServer(0, &servers[0], n)
+		case n := <-servers[1].Channels:
+			c.openForServer(1, &servers[1], n)
+		case <-changed:
+			changed = c.applyModes()
+		case <-closing:
+			_ = c.peer.Conn.Close()
+		case <-c.wake:
+		}
+	}
+}
+
+// isOver reports whether the gateway has nothing more for the client.
+func (c *connection) isOver() bool {
+	for ch := range c.channels {
+		if !ch.closed {
+			return c.broken
+		}
+	}
+	return c.broken || !c.legs[c.primary].up
+}
+
+// fail records the first reason why the client has got an error.
+func (c *connection) fail(end front.End) {
+	if c.end.Reason == front.EndClosed {
+		c.end = end
+	}
+}
+
+// failTunnel ends the connection, which is the only error that SSH has for a tunnel. It spares one with a session: the client
+// then closes the tunnel's socket, as it would at the end of the connection.
+func (c *connection) failTunnel() {
+	for ch := range c.channels {
+		if ch.isSession && !ch.closed {
+			return
+		}
+	}
+	c.broken = true
+	signal(c.wake)
+}
+
+// abort resets the client's connection and closes the legs. That ends all I/O.
+func (c *connection) abort(end front.End) {
+	c.mu.Lock()
+	c.end = end
+	c.watch.stop()
+	c.mu.Unlock()
+	_ = c.client.Conn().SetLinger(0)
+	_ = c.peer.Conn.Close()
+	for _, l := range c.legs {
+		_ = l.Conn.Close()
+	}
+}
+
+func (c *connection) close() {
+	c.mu.Lock()
+	c.watch.stop()
+	c.mu.Unlock()
+	c.peer.close()
+	for _, l := range c.legs {
+		l.close()
+	}
+}
+
+// close closes the connection. The library's goroutine ends only when someone has received all that it has to pass on.
+func (p Peer) close() {
+	_ = p.Conn.Close()
+	go ssh.DiscardRequests(p.Requests)
+	go func() {
+		for range p.Channels {
+		}
+	}()
+}
+
+// spawn runs f in a goroutine. A panic there ends only this connection.
+func (c *connection) spawn(f func()) {
+	go func() {
+		defer c.recover()
+		f()
+	}()
+}
+
+// recover is deferred by each goroutine and timer.
+func (c *connection) recover() {
+	if cause := recover(); cause != nil {
+		c.log().Error("panic in an SSH connection", "cause", fmt.Sprint(cause), "stack", string(debug.Stack()))
+		c.abort(front.End{Reason: front.EndAborted, Detail: "internal error"})
+		c.locked(func() { clear(c.channels); c.asking = false })
+		signal(c.wake)
+	}
+}
+
+// locked runs f under the mutex, and releases that also at a panic.
+func (c *connection) locked(f func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	f()
+}
+
+func (c *connection) log() *slog.Logger {
+	return c.service.Log().With("client", c.peer.Conn.RemoteAddr().String())
+}
+
+func (c *connection) describe() front.State {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	now := time.Now()
+	state := front.State{Primary: c.primary, Idle: now.Sub(c.activeAt), FromClient: c.fromClient, ToClient: c.toClient,
+		Failovers: c.failovers}
+	for _, l := range c.legs {
+		state.Legs = append(state.Legs, front.Leg{Server: l.Server, Up: l.up})
+		state.Differs = state.Differs || l.listensAlone
+	}
+	for ch := range c.channels {
+		if ch.tee.Result() == tee.Open {
+			state.Differs = state.Differs || !ch.tee.Protected()
+			state.Lag = max(state.Lag, ch.tee.Lag(now))
+		}
+	}
+	state.Differs = state.Differs && c.hasBackup()
+	return state
+}
+
+// signal wakes the goroutine that receives from a Go channel with room for one.
+func signal(wake chan struct{}) {
+	select {
+	case wake <- struct{}{}:
+	default:
+	}
 }

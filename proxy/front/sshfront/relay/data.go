@@ -1,0 +1,173 @@
+package relay
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"time"
+
+	"golang.org/x/crypto/ssh"
+
+	"sttcp/proxy/front/sshfront/sftp"
+	"sttcp/proxy/front/sshfront/tee"
+)
+
+// Sizes of a reader's buffer, in bytes.
+const (
+	minBuffer = 128
+	maxBuffer = 64 << 10
+)
+
+// reader reads with a buffer that follows the size of the last read, because the library cannot wait for data without one.
+type reader struct {
+	from   io.Reader
+	buffer []byte
+	last   int
+}
+
+// next returns bytes that are valid until the next call, or nil at the end.
+func (r *reader) next() []byte {
+	want := min(max(4*r.last, minBuffer), maxBuffer)
+	if isFull := r.last == len(r.buffer); isFull && want > len(r.buffer) || want <= len(r.buffer)/4 {
+		r.buffer = make([]byte, want)
+	}
+	if r.last, _ = r.from.Read(r.buffer); r.last == 0 { // the library returns 0 only with an error
+		return nil
+	}
+	return r.buffer[:r.last]
+}
+
+// readInput queues the client's data, its end, and the close of the channel.
+func (ch *channel) readInput() {
+	from := reader{from: ch.client}
+	for data := from.next(); data != nil; data = from.next() {
+		ch.addData(bytes.Clone(data))
+	}
+	ch.update(func(now time.Time) {
+		ch.tee.Add(now, ch.dataInput(0, func(_ int, to ssh.Channel) { _ = to.CloseWrite() }))
+		ch.inputEnded = true
+	})
+}
+
+func (ch *channel) addData(data []byte) {
+	c := ch.conn
+	in := ch.dataInput(len(data), func(i int, to ssh.Channel) {
+		if ch.isSFTP {
+			c.locked(func() { ch.upload.writes[i].Request(data) })
+		}
+		_, _ = to.Write(data)
+	})
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for !ch.tee.HasRoom(tee.Data) {
+		ch.changed.Wait()
+	}
+	now := time.Now()
+	c.fromClient, c.activeAt = c.fromClient+uint64(len(data)), now
+	ch.tee.Add(now, in)
+	ch.advance()
+	c.watchSoon(now)
+}
+
+// dataInput returns an input without a reply. send can ignore errors, because settle reports the end of a side.
+func (ch *channel) dataInput(size int, send func(i int, to ssh.Channel)) *tee.Input {
+	return &tee.Input{Lane: tee.Data, Size: size, Send: func(i int) tee.Reply {
+		if to := ch.sides[i].channel; to != nil {
+			send(i, to)
+		}
+		return tee.NoReply
+	}}
+}
+
+// queueClose closes the channel at the servers behind the client's last input. If the primary's program has ended by itself,
+// the backup's may do so too.
+func (ch *channel) queueClose(now time.Time) {
+	isCutShort := ch.tee.Result() != tee.Open && ch.tee.Result() != tee.Complete
+	if !isCutShort || !ch.inputEnded || ch.closeQueued {
+		return
+	}
+	ch.closeQueued = true
+	in := ch.dataInput(0, func(_ int, to ssh.Channel) { _ = to.Close() })
+	in.Closes = true
+	ch.tee.Add(now, in)
+	ch.tee.Advance(now)
+}
+
+// readOutput offers one stream of a server to the tee, until it ends.
+func (ch *channel) readOutput(i int, stream tee.Stream) {
+	s := &ch.sides[i]
+	from := reader{from: s.channel}
+	if stream == tee.Stderr {
+		from.from = s.channel.Stderr()
+	} else if ch.isSFTP {
+		ch.readReplies(i)
+	}
+	for data := from.next(); data != nil; data = from.next() {
+		ch.offer(i, stream, tee.Piece{Data: data})
+	}
+	var isFirst bool
+	ch.update(func(time.Time) {
+		ch.tee.Drain(i, stream)
+		isFirst, s.settling = !s.settling, true
+	})
+	if isFirst {
+		ch.settle(i)
+	}
+}
+
+// readReplies offers a server's SFTP replies, until its output ends or turns out to be something else.
+func (ch *channel) readReplies(i int) {
+	var digester sftp.Digester
+	for {
+		reply, err := sftp.Read(ch.sides[i].channel)
+		if errors.Is(err, sftp.ErrNotSFTP) {
+			ch.offer(i, tee.Stdout, tee.Piece{Data: reply})
+		}
+		if err != nil {
+			return
+		}
+		ch.conn.locked(func() { ch.upload.writes[i].Reply(reply) })
+		key, unordered := digester.Digest(reply)
+		ch.offer(i, tee.Stdout, tee.Piece{Data: reply, Key: key, Unordered: unordered})
+	}
+}
+
+// offer returns when the tee has compared a piece, or the client has got it.
+func (ch *channel) offer(i int, stream tee.Stream, piece tee.Piece) {
+	if data := ch.awaitVerdict(i, stream, piece); data != nil {
+		ch.write(stream, data)
+		ch.update(func(time.Time) { ch.tee.Written(stream) })
+	}
+}
+
+// awaitVerdict returns what the client gets of a piece, or nil.
+func (ch *channel) awaitVerdict(i int, stream tee.Stream, piece tee.Piece) []byte {
+	c := ch.conn
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	now := time.Now()
+	c.legs[i].missed = 0 // the answer to a probe may wait behind much output
+	ch.tee.Offer(now, i, stream, piece)
+	ch.advance()
+	c.watchSoon(now)
+	for ; ch.tee.Holds(i, stream); ch.changed.Wait() {
+		now = time.Now()
+		if data := ch.tee.NextOutput(now, i, stream); data != nil {
+			c.toClient, c.activeAt = c.toClient+uint64(len(data)), now
+			ch.advance()
+			return data
+		}
+	}
+	return nil
+}
+
+// write writes to the client. It can ignore errors, because serve notices that the client has gone.
+func (ch *channel) write(stream tee.Stream, data []byte) {
+	if stream == tee.Stdout {
+		_, _ = ch.client.Write(data)
+		return
+	}
+	ch.stderr.Lock()
+	defer ch.stderr.Unlock()
+	_, _ = ch.client.Stderr().Write(data)
+}

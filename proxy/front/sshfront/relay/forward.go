@@ -1,0 +1,182 @@
+package relay
+
+import (
+	"errors"
+	"net/netip"
+	"strings"
+	"time"
+
+	"golang.org/x/crypto/ssh"
+
+	"sttcp/proxy/front/sshfront/tee"
+)
+
+// forwardRequest passes on a global request of the client. Only one is under way at a time, because replies have no IDs.
+func (c *connection) forwardRequest(r *ssh.Request) {
+	// no-more-sessions could overtake the client's first channel, and sshd would then disconnect. A proof of host keys is
+	// valid only for the connection on which it was made.
+	if r.Type == "no-more-sessions@openssh.com" || strings.HasPrefix(r.Type, "hostkeys-prove") {
+		_ = r.Reply(false, nil)
+		return
+	}
+	c.locked(func() {
+		c.asking = true
+		c.watchSoon(time.Now())
+	})
+	c.spawn(func() {
+		if reply := c.ask(r); reply.arrived {
+			_ = r.Reply(reply.ok, reply.payload)
+		}
+		c.locked(func() { c.asking = false })
+		signal(c.wake)
+	})
+}
+
+// globalReply is a server's reply to a global request.
+type globalReply struct {
+	arrived, ok bool
+	payload     []byte
+}
+
+// ask sends a global request to the servers, and returns the primary's reply. The backup gets it second, and only if the primary
+// has accepted it or is lost: a failover must not give the client what its server has refused.
+func (c *connection) ask(r *ssh.Request) globalReply {
+	var primary int
+	c.locked(func() { primary = c.primary })
+	listens := r.Type == "tcpip-forward" || r.Type == "streamlocal-forward@openssh.com"
+	send := func(l *leg, payload []byte) globalReply {
+		ok, reply, err := l.Conn.SendRequest(r.Type, r.WantReply || listens, payload)
+		return globalReply{arrived: err == nil, ok: ok, payload: reply}
+	}
+	first := send(c.legs[primary], r.Payload)
+	isRefused := first.arrived && !first.ok && (r.WantReply || listens)
+	if len(c.legs) < tee.Legs || isRefused {
+		return first
+	}
+	second := send(c.legs[1-primary], withPort(r, first.payload))
+	if !first.arrived {
+		return second
+	}
+	if listens && !second.ok {
+		c.locked(func() { c.legs[primary].listensAlone = true })
+	}
+	return first
+}
+
+// withPort returns the payload of a request for the backup. If the primary has chosen a port for `ssh -R 0:...`, the backup must
+// listen on the same one (RFC 4254, section 7.1).
+func withPort(r *ssh.Request, reply []byte) []byte {
+	const anyPort = "\x00\x00\x00\x00"
+	address, isAny := strings.CutSuffix(string(r.Payload), anyPort)
+	if r.Type != "tcpip-forward" || !isAny || len(reply) != len(anyPort) {
+		return r.Payload
+	}
+	return append([]byte(address), reply...)
+}
+
+// refuseRequest handles a server's global request: a keep-alive, or host keys that the gateway may not have. nil is the end of
+// the leg.
+func (c *connection) refuseRequest(i int, server *Peer, r *ssh.Request) {
+	if r != nil {
+		_ = r.Reply(false, nil)
+		return
+	}
+	server.Requests = nil
+	c.locked(func() {
+		c.removeLeg(i, "ended")
+		c.reconsider()
+	})
+}
+
+// openForClient opens a channel of the client at the servers.
+func (c *connection) openForClient(n ssh.NewChannel) {
+	var ch *channel
+	c.locked(func() {
+		primary := c.primary
+		if c.hasBackup() && c.legs[primary].aversion() > c.legs[1-primary].aversion() {
+			primary = 1 - primary
+		}
+		ch = c.addChannel(n.ChannelType(), primary, c.hasBackup() && staysOnServer(n))
+	})
+	if ch == nil {
+		_ = n.Reject(ssh.ResourceShortage, "too many channels")
+		return
+	}
+	c.spawn(func() {
+		refusal := ch.open(func(l *leg) (ssh.Channel, <-chan *ssh.Request, error) {
+			return l.Conn.OpenChannel(n.ChannelType(), n.ExtraData())
+		})
+		if refusal != nil {
+			_ = n.Reject(refusal.Reason, refusal.Message)
+			ch.serve(nil, nil)
+			return
+		}
+		client, requests, _ := n.Accept() // both are nil if the client has gone
+		ch.serve(client, requests)
+	})
+}
+
+// staysOnServer reports whether a channel ends on the server that opens it. A tunnel to a third host must go through only one
+// server, or that host would get each request twice.
+func staysOnServer(n ssh.NewChannel) bool {
+	switch n.ChannelType() {
+	case "session", "direct-streamlocal@openssh.com":
+		return true
+	case "direct-tcpip":
+		host := firstString(n.ExtraData())
+		address, err := netip.ParseAddr(host)
+		return strings.EqualFold(host, "localhost") || err == nil && address.IsLoopback()
+	}
+	return false
+}
+
+// openForServer passes on a channel that a server opens, for `ssh -R`, an agent or X11. The backup's are refused, or the client
+// would do everything twice. nil is the end of the leg's channels.
+func (c *connection) openForServer(i int, server *Peer, n ssh.NewChannel) {
+	if n == nil {
+		server.Channels = nil
+		return
+	}
+	var ch *channel
+	c.locked(func() {
+		if i == c.primary || c.legs[i].listensAlone {
+			ch = c.addChannel(n.ChannelType(), i, false)
+		}
+	})
+	if ch == nil {
+		_ = n.Reject(ssh.ResourceShortage, "this server is the backup, or has too many channels")
+		return
+	}
+	c.spawn(func() {
+		client, requests, err := c.peer.Conn.OpenChannel(n.ChannelType(), n.ExtraData())
+		ch.open(func(*leg) (ssh.Channel, <-chan *ssh.Request, error) {
+			if err != nil {
+				refusal := refusalOf(err)
+				_ = n.Reject(refusal.Reason, refusal.Message)
+				return nil, nil, refusal
+			}
+			return n.Accept()
+		})
+		ch.serve(client, requests)
+	})
+}
+
+// refusalOf returns what the other side gets if a channel could not be opened.
+func refusalOf(err error) *ssh.OpenChannelError {
+	if refusal, ok := errors.AsType[*ssh.OpenChannelError](err); ok {
+		return refusal
+	}
+	return &ssh.OpenChannelError{Reason: ssh.ConnectionFailed, Message: "connection lost"}
+}
+
+// firstString returns the string at the beginning of a payload, or an empty one.
+func firstString(payload []byte) string {
+	var fields struct {
+		First string
+		Rest  []byte `ssh:"rest"`
+	}
+	if ssh.Unmarshal(payload, &fields) != nil {
+		return ""
+	}
+	return fields.First
+}

@@ -1,0 +1,213 @@
+package relay
+
+import (
+	"slices"
+	"time"
+
+	"sttcp/proxy/front"
+	"sttcp/proxy/front/sshfront/tee"
+)
+
+const (
+	keepAlive = "keepalive@openssh.com"
+	// probesPerLimit is the number of probes that one server answers within lag.limit while the other one is silent.
+	probesPerLimit = 8
+)
+
+// leg is the state of the connection at one server.
+type leg struct {
+	Leg
+	up           bool
+	mode         front.Mode
+	listensAlone bool // it has a forwarded port that the other leg lacks
+	probing      bool // a probe has no answer yet
+	missed       int  // probes that the other leg has answered since then
+}
+
+// watch is the timer for probes.
+type watch struct {
+	timer   *time.Timer
+	due     time.Time // zero if the timer does not run
+	stopped bool
+}
+
+func (w *watch) stop() {
+	w.stopped = true
+	if w.timer != nil {
+		w.timer.Stop()
+	}
+}
+
+func (l *leg) aversion() tee.Aversion {
+	switch {
+	case !l.up || l.missed >= probesPerLimit:
+		return tee.Silent
+	case l.mode == front.Down:
+		return tee.Down
+	case l.mode == front.Draining:
+		return tee.Draining
+	}
+	return tee.Wanted
+}
+
+// answers reports whether the server answers a keep-alive. It waits for the answer, or for the end of the connection.
+func (l *leg) answers() bool {
+	_, _, err := l.Conn.SendRequest(keepAlive, true, nil)
+	return err == nil
+}
+
+func (c *connection) hasBackup() bool { return len(c.legs) == tee.Legs && c.legs[0].up && c.legs[1].up }
+
+// applyModes reads the servers' modes, and returns a Go channel that is closed when they change.
+func (c *connection) applyModes() <-chan struct{} {
+	servers, changed := c.service.Servers()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for i, l := range c.legs {
+		l.mode = front.Draining // a reload has removed the server
+		if at := slices.IndexFunc(servers, func(s front.Server) bool { return s.ID == l.Server }); at >= 0 {
+			l.mode = servers[at].Mode
+		}
+		if l.mode == front.Out {
+			c.removeLeg(i, "out")
+		}
+	}
+	c.reconsider()
+	return changed
+}
+
+// reconsider applies a change of the legs' aversions to all channels.
+func (c *connection) reconsider() {
+	for ch := range c.channels {
+		ch.advance()
+	}
+	c.leaveUnwanted()
+}
+
+// leaveUnwanted prefers the better leg for new channels, and removes the other one when nothing depends on it.
+func (c *connection) leaveUnwanted() {
+	if !c.hasBackup() || c.legs[0].aversion() == c.legs[1].aversion() {
+		return
+	}
+	worse := 0
+	if c.legs[1].aversion() > c.legs[0].aversion() {
+		worse = 1
+	}
+	if c.legs[worse].listensAlone {
+		return
+	}
+	for ch := range c.channels {
+		if ch.tee.Live(worse) {
+			return
+		}
+	}
+	reasons := [...]string{tee.Draining: "draining", tee.Down: "down", tee.Silent: "silent"}
+	c.removeLeg(worse, reasons[c.legs[worse].aversion()])
+}
+
+// removeLeg ends the connection at one server. Its channels notice that by themselves.
+func (c *connection) removeLeg(i int, reason string) {
+	l := c.legs[i]
+	if !l.up {
+		return
+	}
+	if c.hasBackup() {
+		c.log().Debug("SSH leg dropped", "server", c.serverName(i), "reason", reason)
+		c.promote(1 - i)
+	} else if !c.isOver() {
+		c.fail(front.End{Reason: front.EndServerLost, Detail: reason})
+	}
+	l.up = false
+	c.spawn(func() { _ = l.Conn.Close() })
+	if l.listensAlone {
+		c.fail(front.End{Reason: front.EndServerLost, Detail: "only this server had the forwarded port"})
+		c.failTunnel()
+	}
+	signal(c.wake)
+}
+
+// promote makes a leg the primary for new channels.
+func (c *connection) promote(i int) {
+	if c.primary != i && c.legs[i].up {
+		c.primary = i
+		c.failovers++
+	}
+}
+
+func (c *connection) serverName(i int) string {
+	servers, _ := c.service.Servers()
+	for _, s := range servers {
+		if s.ID == c.legs[i].Server {
+			return s.Name
+		}
+	}
+	return "removed"
+}
+
+// watchSoon makes sure that the legs are probed soon, if someone still waits then.
+func (c *connection) watchSoon(now time.Time) { c.watchIn(now, c.service.LagLimit()/probesPerLimit) }
+
+func (c *connection) watchIn(now time.Time, wait time.Duration) {
+	w, due := &c.watch, now.Add(wait)
+	isSooner := w.due.IsZero() || due.Before(w.due)
+	if !isSooner || w.stopped || !c.hasBackup() {
+		return
+	}
+	w.due = due
+	if w.timer != nil {
+		w.timer.Reset(wait)
+		return
+	}
+	w.timer = time.AfterFunc(wait, func() {
+		defer c.recover()
+		c.locked(c.probe)
+	})
+}
+
+// probe sends a keep-alive to each leg that has answered the last one. A leg is silent if the other one answers
+// probesPerLimit of them meanwhile. So no leg is silent while the gateway reaches neither.
+func (c *connection) probe() {
+	c.watch.due = time.Time{}
+	if !c.hasBackup() || !c.isWaiting() {
+		return
+	}
+	for i, l := range c.legs {
+		if other := c.legs[1-i]; l.probing && !other.probing {
+			l.missed++
+		}
+	}
+	for _, l := range c.legs {
+		if !l.probing {
+			l.probing = true
+			c.spawn(func() { c.awaitAnswer(l) })
+		}
+	}
+	c.reconsider()
+	c.watchSoon(time.Now())
+}
+
+// awaitAnswer probes a leg.
+func (c *connection) awaitAnswer(l *leg) {
+	if !l.answers() {
+		return
+	}
+	c.locked(func() {
+		l.probing, l.missed = false, 0
+		if c.legs[0].probing || c.legs[1].probing {
+			return
+		}
+		// Both answer. A terminal with different outputs can wait for days, so probes become rare while nothing happens.
+		now := time.Now()
+		c.watch.due = time.Time{}
+		c.watchIn(now, max(c.service.LagLimit()/probesPerLimit, now.Sub(c.activeAt)/2))
+	})
+}
+
+func (c *connection) isWaiting() bool {
+	for ch := range c.channels {
+		if ch.tee.Waiting() {
+			return true
+		}
+	}
+	return c.asking
+}

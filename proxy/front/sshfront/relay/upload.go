@@ -1,0 +1,89 @@
+package relay
+
+import (
+	"path"
+	"slices"
+	"strings"
+
+	"sttcp/proxy/front/sshfront/sftp"
+	"sttcp/proxy/front/sshfront/tee"
+)
+
+// maxPreamble is more than scp and rsync send before the first byte of a file.
+const maxPreamble = 8 << 10
+
+// upload is what is known about the files that a channel sends to the servers.
+type upload struct {
+	isCommand bool                  // the program is scp or rsync, and receives files
+	writes    [tee.Legs]sftp.Writes // of SFTP
+	reports   [tee.Legs]report
+}
+
+// report is how far a missed upload has been reported.
+type report uint8
+
+const (
+	unreported report = iota
+	reportedEarly
+	reportedAtEnd // again, because an operator may have declared the server ready during the upload
+)
+
+// receivesFiles reports whether a command is the receiving end of scp or rsync.
+func receivesFiles(command string) bool {
+	words := strings.Fields(command)
+	if len(words) == 0 {
+		return false
+	}
+	switch path.Base(words[0]) {
+	case "scp":
+		return slices.ContainsFunc(words, func(w string) bool { return w[0] == '-' && strings.Trim(w, "-dprvq") == "t" })
+	case "rsync":
+		return slices.Contains(words, "--server") && !slices.Contains(words, "--sender")
+	}
+	return false
+}
+
+// checkUpload reports the servers that lack part of an upload.
+func (ch *channel) checkUpload() {
+	due := reportedEarly
+	if ch.tee.Done() {
+		due = reportedAtEnd
+	}
+	for i, done := range ch.upload.reports {
+		if done < due && ch.hasMissed(i) {
+			ch.upload.reports[i] = due
+			ch.conn.reportMissed(i)
+		}
+	}
+}
+
+// hasMissed reports whether the other leg has stored something that a leg has not, and never will.
+func (ch *channel) hasMissed(i int) bool {
+	isOver := !ch.tee.Live(i)
+	if ch.isSFTP {
+		own, other := &ch.upload.writes[i], &ch.upload.writes[1-i]
+		return own.Stored < other.Stored && (isOver || own.Answered >= other.Answered)
+	}
+	if !ch.upload.isCommand || !isOver || ch.tee.EndOf(i) == tee.Succeeded {
+		return false
+	}
+	otherHasMore := ch.tee.Fed(1-i) > ch.tee.Fed(i)+maxPreamble
+	return ch.tee.EndOf(1-i) == tee.Succeeded || otherHasMore && ch.tee.EndOf(i) != tee.Failed
+}
+
+// reportMissed reports a leg's server. If the connection never had this leg, the other servers were away.
+func (c *connection) reportMissed(i int) {
+	if i < len(c.legs) {
+		c.service.ReportMissedUpload(c.legs[i].Server)
+		return
+	}
+	if c.service.Legs() < tee.Legs {
+		return
+	}
+	servers, _ := c.service.Servers()
+	for _, s := range servers {
+		if s.ID != c.legs[0].Server {
+			c.service.ReportMissedUpload(s.ID)
+		}
+	}
+}

@@ -1,0 +1,183 @@
+// Package sftp knows what is equal in the replies of two SFTP servers with the same files, and which writes a server has
+// stored. The source is draft-ietf-secsh-filexfer-02, which is version 3 of the protocol, and OpenSSH's PROTOCOL.
+package sftp
+
+import (
+	"encoding/binary"
+	"errors"
+	"hash/maphash"
+	"io"
+	"slices"
+
+	"golang.org/x/crypto/cryptobyte"
+)
+
+// Types of packets.
+const (
+	typeVersion       = 2
+	typeOpen          = 3
+	typeWrite         = 6
+	typeStatus        = 101
+	typeHandle        = 102
+	typeName          = 104
+	typeAttrs         = 105
+	typeExtendedReply = 201
+)
+
+// Flags of attributes, and parts of a file's mode.
+const (
+	hasSize        = 1
+	hasOwner       = 2
+	hasPermissions = 4
+	hasTimes       = 8
+	hasExtensions  = 1 << 31
+
+	modeType    = 0o170000
+	modeRegular = 0o100000
+)
+
+// Sizes in bytes.
+const (
+	lengthSize  = 4
+	headerSize  = lengthSize + 1 + 4 // with the type and the request's ID
+	statvfsSize = 11 * 8             // the body of OpenSSH's reply about free space
+	// MaxReply is the largest reply. OpenSSH sends at most 256 KiB.
+	MaxReply = 1 << 20
+)
+
+// ErrNotSFTP means that an output is no sequence of replies, for example because the key has a forced command.
+var ErrNotSFTP = errors.New("not an SFTP reply")
+
+// seed is the key of all checksums. It never leaves the process.
+var seed = maphash.MakeSeed()
+
+// Read returns the next reply, with its length field. With ErrNotSFTP it returns the bytes that it has read. After other
+// errors it returns nothing, so that a client never gets a part of a reply.
+func Read(r io.Reader) ([]byte, error) {
+	head := make([]byte, lengthSize)
+	if _, err := io.ReadFull(r, head[:1]); err != nil {
+		return nil, err
+	}
+	if head[0] != 0 { // text is passed on at once, however short it is
+		return head[:1], ErrNotSFTP
+	}
+	if _, err := io.ReadFull(r, head[1:]); err != nil {
+		return nil, err
+	}
+	length := int(binary.BigEndian.Uint32(head))
+	if length < headerSize-lengthSize || length > MaxReply {
+		return head, ErrNotSFTP
+	}
+	reply := slices.Grow(head, length)[:lengthSize+length]
+	if _, err := io.ReadFull(r, reply[lengthSize:]); err != nil {
+		return nil, err
+	}
+	return reply, nil
+}
+
+// Digester makes checksums of one server's replies. The zero value is ready for the first reply.
+type Digester struct {
+	version uint32
+	handles uint64 // so that a name in one directory does not stand in for the same name in another
+}
+
+// Digest returns the checksum of a reply from Read. It leaves out times, owners, permissions, the sizes of directories, free
+// space and messages. Names are in unordered, whose sum over a listing does not depend on their order. All bytes count in
+// a reply that is malformed or of another version.
+func (d *Digester) Digest(reply []byte) (key []byte, unordered uint64) {
+	kind, body := reply[lengthSize], cryptobyte.String(reply[headerSize:])
+	switch kind {
+	case typeVersion:
+		d.version = idOf(reply)
+	case typeHandle:
+		d.handles++
+	}
+	var sum uint64
+	if essence, names, ok := d.reduce(kind, body); ok {
+		sum, unordered = maphash.Comparable(seed, [3]uint64{uint64(kind), uint64(idOf(reply)), essence}), names
+	} else {
+		sum = maphash.Bytes(seed, reply)
+	}
+	return binary.BigEndian.AppendUint64(nil, sum), unordered
+}
+
+// reduce returns what counts in a reply's body. ok is false if all of it counts.
+func (d *Digester) reduce(kind byte, body cryptobyte.String) (essence, names uint64, ok bool) {
+	if d.version != 3 {
+		return 0, 0, false
+	}
+	switch kind {
+	case typeStatus:
+		var code uint32
+		ok = body.ReadUint32(&code)
+		return uint64(code), 0, ok
+	case typeAttrs:
+		essence, ok = readAttributes(&body)
+		return essence, 0, ok
+	case typeName:
+		return d.reduceNames(body)
+	case typeExtendedReply:
+		return 0, 0, len(body) == statvfsSize
+	}
+	return 0, 0, false
+}
+
+func (d *Digester) reduceNames(body cryptobyte.String) (count, names uint64, ok bool) {
+	var n uint32
+	if !body.ReadUint32(&n) {
+		return 0, 0, false
+	}
+	for range n {
+		var name, listing []byte
+		if !readString(&body, &name) || !readString(&body, &listing) {
+			return 0, 0, false
+		}
+		attributes, ok := readAttributes(&body)
+		if !ok {
+			return 0, 0, false
+		}
+		names += maphash.Comparable(seed, [3]uint64{d.handles, maphash.Bytes(seed, name), attributes})
+	}
+	return uint64(n), names, true
+}
+
+// readAttributes returns a checksum of a file's type, and of its size if it may be a regular file.
+func readAttributes(s *cryptobyte.String) (sum uint64, ok bool) {
+	var flags, extensions uint32
+	var size uint64
+	mode := uint32(modeRegular)
+	ok = s.ReadUint32(&flags)
+	has := func(flag uint32) bool { return ok && flags&flag != 0 }
+	if has(hasSize) {
+		ok = s.ReadUint64(&size)
+	}
+	if has(hasOwner) {
+		ok = s.Skip(8)
+	}
+	if has(hasPermissions) {
+		ok = s.ReadUint32(&mode)
+	}
+	if has(hasTimes) {
+		ok = s.Skip(8)
+	}
+	if has(hasExtensions) {
+		ok = s.ReadUint32(&extensions)
+	}
+	for ; ok && extensions > 0; extensions-- {
+		var name, value []byte
+		ok = readString(s, &name) && readString(s, &value)
+	}
+	fileType := mode & modeType
+	if fileType != modeRegular && fileType != 0 {
+		size = 0
+	}
+	return maphash.Comparable(seed, [2]uint64{uint64(fileType), size}), ok
+}
+
+func readString(s *cryptobyte.String, out *[]byte) bool {
+	var length uint32
+	return s.ReadUint32(&length) && s.ReadBytes(out, int(length))
+}
+
+// idOf returns the request's ID in a packet, or the version in the first packet.
+func idOf(packet []byte) uint32 { return binary.BigEndian.Uint32(packet[lengthSize+1:]) }

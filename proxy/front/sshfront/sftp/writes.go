@@ -1,0 +1,92 @@
+package sftp
+
+import (
+	"encoding/binary"
+
+	"golang.org/x/crypto/cryptobyte"
+)
+
+const (
+	// maxPending bounds the writes without a reply that Writes knows. OpenSSH's client has 64.
+	maxPending = 4096
+	// maxOpen is the number of bytes of an OPEN request that Writes reads: enough for the longest path of Linux.
+	maxOpen = headerSize + 4 + 4096 + 4
+	// changesFile are the flags of OPEN that create or truncate a file.
+	changesFile = 0x08 | 0x10
+)
+
+// Writes counts the requests that create or write a file at one server. The zero value is ready for the first request.
+type Writes struct {
+	Answered int // with success or an error
+	Stored   int // with success
+
+	pending map[uint32]struct{} // by ID
+	head    []byte              // the beginning of the current request
+	skip    int                 // bytes of the current request that follow its beginning
+}
+
+// Request reads the next bytes that the server gets. They may begin and end anywhere.
+func (w *Writes) Request(data []byte) {
+	for len(data) > 0 {
+		if w.skip > 0 {
+			n := min(w.skip, len(data))
+			w.skip, data = w.skip-n, data[n:]
+			continue
+		}
+		n := min(w.headSize()-len(w.head), len(data))
+		w.head, data = append(w.head, data[:n]...), data[n:]
+		if len(w.head) == w.headSize() {
+			w.note()
+			w.skip, w.head = w.packetSize()-len(w.head), w.head[:0]
+		}
+	}
+}
+
+// Reply reads a reply from Read.
+func (w *Writes) Reply(reply []byte) {
+	id := idOf(reply)
+	if _, isWrite := w.pending[id]; !isWrite || reply[lengthSize] == typeVersion {
+		return
+	}
+	delete(w.pending, id)
+	w.Answered++
+	var code uint32
+	body := cryptobyte.String(reply[headerSize:])
+	isOK := reply[lengthSize] == typeStatus && body.ReadUint32(&code) && code == 0
+	if isOK || reply[lengthSize] == typeHandle {
+		w.Stored++
+	}
+}
+
+// headSize returns how much of the current request is needed, as far as that is known.
+func (w *Writes) headSize() int {
+	if len(w.head) < headerSize || w.head[lengthSize] != typeOpen {
+		return headerSize
+	}
+	return min(w.packetSize(), maxOpen)
+}
+
+func (w *Writes) packetSize() int {
+	return max(lengthSize+int(binary.BigEndian.Uint32(w.head)), headerSize)
+}
+
+// note remembers the current request if it changes a file.
+func (w *Writes) note() {
+	if !isWrite(w.head) || len(w.pending) >= maxPending {
+		return
+	}
+	if w.pending == nil {
+		w.pending = map[uint32]struct{}{}
+	}
+	w.pending[idOf(w.head)] = struct{}{}
+}
+
+func isWrite(head []byte) bool {
+	if head[lengthSize] != typeOpen {
+		return head[lengthSize] == typeWrite
+	}
+	var path []byte
+	var flags uint32
+	body := cryptobyte.String(head[headerSize:])
+	return readString(&body, &path) && body.ReadUint32(&flags) && flags&changesFile != 0
+}

@@ -1,0 +1,186 @@
+package tee
+
+import (
+	"slices"
+	"time"
+)
+
+const (
+	// QueueLimit is the number of bytes of input that may wait in one lane of one leg.
+	QueueLimit = 1 << 20
+	// inputOverhead is about the memory of an input without its payload, in bytes.
+	inputOverhead = 256
+	// quiet is the pause after which a terminal's output counts as finished.
+	quiet = 50 * time.Millisecond
+)
+
+// Lane is a queue of inputs. Requests overtake data that a server does not read, as they do in SSH. Data never overtakes a
+// request, because sshd discards what arrives before its program has been requested.
+type Lane uint8
+
+// The lanes of a leg.
+const (
+	Data Lane = iota // data, its end, and the close of the channel
+	Requests
+	Lanes
+)
+
+// Reply is a server's reply to an input.
+type Reply uint8
+
+// The replies to an input.
+const (
+	NoReply Reply = iota // none is wanted, none has come yet, or the channel has ended
+	Accepted
+	Refused
+)
+
+// Input is something that the client has sent.
+type Input struct {
+	Lane   Lane
+	Size   int  // bytes of payload
+	Closes bool // it closes the channel
+	// Send is for the caller of NextInput. The tee never calls it.
+	Send func(leg int) Reply
+
+	at      time.Time
+	seen    [Streams]position // what the client had got when it sent this
+	marks   bool              // a terminal's comparison starts again here
+	replies [Legs]Reply
+}
+
+type lane struct {
+	ready   []*Input // the first one may be on its way
+	sending bool
+	bytes   int // including the leg's paced inputs
+}
+
+// HasRoom reports whether Add may be called for a lane.
+func (t *Tee) HasRoom(lane Lane) bool {
+	return t.legs[0].lanes[lane].bytes < QueueLimit && t.legs[1].lanes[lane].bytes < QueueLimit
+}
+
+// Add queues an input for all legs.
+func (t *Tee) Add(now time.Time, in *Input) {
+	primary, backup := t.roles()
+	in.at, in.marks = now, t.terminal
+	for s := range primary.outputs {
+		in.seen[s] = primary.outputs[s].position()
+		if in.marks {
+			primary.outputs[s].sum.Reset()
+		}
+	}
+	if in.Lane == Data && t.unanswered.IsZero() {
+		t.unanswered = now
+	}
+	if primary.live {
+		primary.lanes[in.Lane].bytes += in.Size + inputOverhead
+		primary.makeReady(in)
+	}
+	if backup.live {
+		backup.lanes[in.Lane].bytes += in.Size + inputOverhead
+		backup.paced = append(backup.paced, in)
+	}
+}
+
+// NextInput returns the input that the caller must now send to a leg, or nil. The caller then calls Sent.
+func (t *Tee) NextInput(leg int, which Lane) *Input {
+	l := &t.legs[leg]
+	lane := &l.lanes[which]
+	if lane.sending || len(lane.ready) == 0 {
+		return nil
+	}
+	if which == Data && len(l.lanes[Requests].ready) > 0 {
+		return nil
+	}
+	lane.sending = true
+	return lane.ready[0]
+}
+
+// Sent reports that the input from NextInput has been sent, and the server's reply.
+func (t *Tee) Sent(now time.Time, leg int, which Lane, reply Reply) {
+	l := &t.legs[leg]
+	if !l.live {
+		return
+	}
+	lane := &l.lanes[which]
+	in := pop(&lane.ready)
+	lane.sending, lane.bytes = false, lane.bytes-in.Size-inputOverhead
+	l.progressAt, l.stuckSince = now, time.Time{}
+	if which == Data {
+		l.fed += int64(in.Size)
+	}
+	if in.Closes && l.fed == 0 {
+		l.drop() // the server has nothing to store, and its program may run for long
+	}
+	in.replies[leg] = reply
+	if other := in.replies[1-leg]; reply != NoReply && other != NoReply {
+		if _, backup := t.roles(); reply != other {
+			backup.drop()
+		}
+	}
+}
+
+// ReplyTo returns the reply that the client gets for an input.
+func (t *Tee) ReplyTo(in *Input) Reply { return in.replies[t.primary] }
+
+// release makes the backup's first paced input ready if its time has come, and reports whether it has.
+func (t *Tee) release() bool {
+	_, backup := t.roles()
+	if len(backup.paced) == 0 || !t.mayRelease(backup.paced[0]) {
+		return false
+	}
+	in := pop(&backup.paced)
+	backup.makeReady(in)
+	if in.marks {
+		t.drifted = t.drifted || !backup.hasReached(in.seen)
+		t.differs = false
+		for s := range backup.outputs {
+			backup.outputs[s].count = in.seen[s].count
+			backup.outputs[s].sum.Reset()
+		}
+	}
+	return true
+}
+
+// mayRelease reports whether the backup has sent as much as the client had got before an input. Otherwise a slow backup
+// would get a password before its prompt, and discard it. A backup may never send as much, so the wait is bounded.
+func (t *Tee) mayRelease(in *Input) bool {
+	_, backup := t.roles()
+	reached := backup.hasReached(in.seen)
+	switch {
+	case t.differs && !t.terminal, reached && !t.differs:
+		return true
+	case reached && t.elapsed(backup.readAt, quiet):
+		return true // the terminal's longer output has ended too
+	case in.Closes && !t.terminal:
+		return false // a close would end the program; finish bounds the wait
+	}
+	slowsClient := backup.lanes[Data].bytes >= QueueLimit/2 || backup.lanes[Requests].bytes >= QueueLimit/2
+	return slowsClient || t.elapsed(in.at, t.lagLimit)
+}
+
+// owesReply reports whether the client has got a reply that the backup has not sent yet.
+func (t *Tee) owesReply() bool {
+	_, backup := t.roles()
+	isAnswered := func(in *Input) bool { return t.ReplyTo(in) != NoReply }
+	return slices.ContainsFunc(backup.lanes[Requests].ready, isAnswered) || slices.ContainsFunc(backup.paced, isAnswered)
+}
+
+func (l *leg) makeReady(in *Input) { l.lanes[in.Lane].ready = append(l.lanes[in.Lane].ready, in) }
+
+func (l *leg) hasInput() bool { return l.lanes[Data].bytes+l.lanes[Requests].bytes > 0 }
+
+func (l *leg) isFull() bool {
+	return l.lanes[Data].bytes >= QueueLimit || l.lanes[Requests].bytes >= QueueLimit
+}
+
+// pop removes the first input of a queue. An empty queue holds no memory.
+func pop(queue *[]*Input) *Input {
+	in := (*queue)[0]
+	(*queue)[0] = nil
+	if *queue = (*queue)[1:]; len(*queue) == 0 {
+		*queue = nil
+	}
+	return in
+}

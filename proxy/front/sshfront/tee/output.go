@@ -1,0 +1,154 @@
+package tee
+
+import (
+	"hash/maphash"
+	"time"
+)
+
+// Stream is an output of a channel.
+type Stream uint8
+
+// The outputs of a channel.
+const (
+	Stdout Stream = iota
+	Stderr
+	Streams
+)
+
+// Piece is a part of a server's output. It is not empty.
+type Piece struct {
+	Data []byte
+	// Key, if not nil, is compared instead of Data, and the client gets all of Data or none. All keys have one length.
+	Key []byte
+	// Unordered is a checksum of what is compared without regard to its order. Those of all pieces are added.
+	Unordered uint64
+}
+
+// output is one stream of one leg.
+type output struct {
+	count     int64 // bytes of data and keys that have been passed on or compared
+	sum       maphash.Hash
+	unordered uint64
+	held      Piece // what the caller has offered, and the tee has not counted yet
+	heldAt    time.Time
+	drained   bool
+}
+
+// position identifies the beginning of an output.
+type position struct {
+	count int64
+	sum   uint64
+}
+
+// Offer passes on a piece that a server has sent. The caller keeps the piece unchanged, and offers no other one for this
+// stream, while Holds is true.
+func (t *Tee) Offer(now time.Time, leg int, s Stream, piece Piece) {
+	l := &t.legs[leg]
+	if !l.live {
+		return
+	}
+	l.outputs[s].held, l.outputs[s].heldAt = piece, now
+	if leg == t.primary {
+		t.unanswered, t.aheadSince = time.Time{}, time.Time{}
+	}
+}
+
+// Holds reports whether the tee still needs the piece from Offer.
+func (t *Tee) Holds(leg int, s Stream) bool { return t.legs[leg].outputs[s].holds() }
+
+// NextOutput returns what the caller must now write to the client from a leg's piece, or nil. The caller then calls Written.
+func (t *Tee) NextOutput(now time.Time, leg int, s Stream) []byte {
+	l := &t.legs[leg]
+	out := &l.outputs[s]
+	isForClient := leg == t.primary && t.result == Open
+	mustWait := t.paused || t.writing[s]
+	if !isForClient || mustWait || !out.holds() {
+		return nil
+	}
+	data := out.held.Data
+	out.consume(len(out.compared()))
+	t.writing[s], l.readAt = true, now
+	return data
+}
+
+// Written reports that the data from NextOutput has been written.
+func (t *Tee) Written(s Stream) { t.writing[s] = false }
+
+// Drain reports that no piece follows on a stream, for whatever reason.
+func (t *Tee) Drain(leg int, s Stream) { t.legs[leg].outputs[s].drained = true }
+
+// compare consumes the backup's pieces as far as the primary has come.
+func (t *Tee) compare() {
+	primary, backup := t.roles()
+	beforeMark := len(backup.paced) > 0 && backup.paced[0].marks
+	for s := range backup.outputs {
+		out, goal := &backup.outputs[s], primary.outputs[s].position()
+		if beforeMark {
+			goal = backup.paced[0].seen[s]
+		}
+		if missing := min(goal.count-out.count, int64(len(out.compared()))); missing > 0 {
+			out.consume(int(missing))
+			backup.readAt, backup.progressAt = t.now, t.now
+		}
+		isOther := out.count == goal.count && out.position() != goal
+		isShorter := out.count < goal.count && out.drained && backup.eof
+		isLonger := t.eof && out.holds()
+		if isOther || isShorter || isLonger {
+			t.differs, t.drifted = true, true
+		}
+		// A terminal keeps what the backup has sent beyond the client's position, until the next input.
+		isUseless := t.differs && (!t.terminal || beforeMark)
+		if isUseless || t.result != Open {
+			backup.discard(t.now, Stream(s))
+		}
+	}
+}
+
+// isBehind reports whether the client has got more than the backup has sent.
+func (t *Tee) isBehind() bool {
+	primary, backup := t.roles()
+	return backup.outputs[Stdout].count < primary.outputs[Stdout].count ||
+		backup.outputs[Stderr].count < primary.outputs[Stderr].count
+}
+
+func (t *Tee) isWriting() bool { return t.writing[Stdout] || t.writing[Stderr] }
+
+func (l *leg) hasReached(goal [Streams]position) bool {
+	return l.outputs[Stdout].count >= goal[Stdout].count && l.outputs[Stderr].count >= goal[Stderr].count
+}
+
+func (l *leg) holdsOutput() bool { return l.outputs[Stdout].holds() || l.outputs[Stderr].holds() }
+
+func (l *leg) isDrained() bool { return l.outputs[Stdout].drained && l.outputs[Stderr].drained }
+
+func (l *leg) discard(now time.Time, s Stream) {
+	if out := &l.outputs[s]; out.holds() {
+		out.consume(len(out.compared()))
+		l.readAt = now
+	}
+}
+
+func (o *output) holds() bool { return len(o.held.Data) > 0 }
+
+func (o *output) position() position { return position{o.count, o.sum.Sum64()} }
+
+// compared returns the bytes of the held piece that count.
+func (o *output) compared() []byte {
+	if o.held.Key != nil {
+		return o.held.Key
+	}
+	return o.held.Data
+}
+
+// consume counts the first n compared bytes of the held piece.
+func (o *output) consume(n int) {
+	compared := o.compared()
+	_, _ = o.sum.Write(compared[:n]) // never fails
+	o.count += int64(n)
+	o.unordered += o.held.Unordered
+	if o.held.Key != nil || n == len(compared) {
+		o.held = Piece{} // a part of a key remains only if the outputs differ
+	} else {
+		o.held = Piece{Data: compared[n:]}
+	}
+}

@@ -18,11 +18,14 @@ import (
 type Cert struct{ tls.Certificate }
 
 // New returns a certificate for a name, with a new key. It is valid for a year.
-func New(name string) Cert {
+func New(name string) Cert { return NewUntil(name, time.Now().AddDate(1, 0, 0)) }
+
+// NewUntil is New for a certificate that expires at a time.
+func NewUntil(name string, end time.Time) Cert {
 	key := must(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
 	template := &x509.Certificate{
 		Subject: pkix.Name{CommonName: name}, DNSNames: []string{name}, IsCA: true, BasicConstraintsValid: true,
-		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().AddDate(1, 0, 0),
+		NotBefore: time.Now().Add(-time.Hour), NotAfter: end,
 	}
 	der := must(x509.CreateCertificate(rand.Reader, template, template, key.Public(), key))
 	return Cert{tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key, Leaf: must(x509.ParseCertificate(der))}}

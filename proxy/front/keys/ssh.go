@@ -33,6 +33,15 @@ type KnownServer struct {
 
 const sshPort = 22
 
+// LoadSSH reads and parses the files of a service with `ssh`.
+func LoadSSH(service *configs.Service) (*SSH, error) {
+	files, err := Read(service)
+	if err != nil {
+		return nil, err
+	}
+	return files.SSH()
+}
+
 func (f *Files) readSSH(service *configs.Service) error {
 	var r reader
 	readPrivate := func(key, path string) *File {

@@ -27,6 +27,15 @@ func (t *TLS) ForServers() *tls.Config {
 	return &tls.Config{RootCAs: t.ServerCAs, ServerName: t.ServerName}
 }
 
+// LoadTLS reads and parses the files of a service with `tls`.
+func LoadTLS(service *configs.Service) (*TLS, error) {
+	files, err := Read(service)
+	if err != nil {
+		return nil, err
+	}
+	return files.TLS()
+}
+
 func (f *Files) readTLS(config *configs.ServiceTLS) error {
 	var r reader
 	addPair := func(prefix, cert, key string) {

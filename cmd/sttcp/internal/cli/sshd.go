@@ -74,11 +74,7 @@ func findSSHService(cfg *configs.Config, args []string) (vip *configs.VirtualIP,
 }
 
 func sshdLines(vip *configs.VirtualIP, service *configs.Service, authorizedKeys string) (string, error) {
-	files, err := keys.Read(service)
-	if err != nil {
-		return "", err
-	}
-	parsed, err := files.SSH()
+	parsed, err := keys.LoadSSH(service)
 	if err != nil {
 		return "", err
 	}

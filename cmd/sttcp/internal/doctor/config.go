@@ -30,14 +30,15 @@ func (h *host) addresses() (out []vip.Addr) {
 type server struct {
 	configs.Server
 	service *configs.Service
+	vip     *configs.VirtualIP
 }
 
 func (s server) String() string { return "server " + s.Name + " of service " + s.service.Name }
 
 func (h *host) servers() (out []server) {
-	for _, s := range h.config().Services() {
+	for v, s := range h.config().Services() {
 		for _, x := range s.Servers {
-			out = append(out, server{x, s})
+			out = append(out, server{x, s, v})
 		}
 	}
 	return out

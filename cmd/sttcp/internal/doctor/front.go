@@ -1,12 +1,18 @@
 package doctor
 
 import (
+	"context"
 	"fmt"
+	"io"
 	"net"
 	"net/netip"
 	"time"
 
+	"sttcp/configs"
 	"sttcp/proxy/front/keys"
+	"sttcp/proxy/front/sshfront/login"
+	"sttcp/proxy/health"
+	"sttcp/proxy/protocol"
 )
 
 // This file has the checks for services with tls or ssh. Loading the configuration has shown that their keys can be used.
@@ -25,6 +31,92 @@ func certificates(h *host) (out []finding) {
 		}
 	}
 	return out
+}
+
+// handshakeTime is how long the checks wait for a server's program to complete its handshakes.
+const handshakeTime = 10 * time.Second
+
+// serverEncrypts checks whether the worker could make an encrypted connection to a server that replies.
+func serverEncrypts(s server) []finding {
+	switch {
+	case s.service.SSH != nil:
+		return []finding{sshServer(s)}
+	case s.service.HasStandIns():
+		return []finding{tlsServer(s)}
+	}
+	return nil
+}
+
+// tlsServer checks a server's certificate.
+func tlsServer(s server) finding {
+	parsed, err := keys.LoadTLS(s.service)
+	if err != nil {
+		return fail("", "service %s: %v", s.service.Name, err)
+	}
+	header := protocol.LocalHeader(s.service.ProxyProtocol, "")
+	err = health.Handshake(context.Background(), s.service.ServerAddr(s.Server), header, parsed.ForServers(), handshakeTime)
+	if err != nil {
+		return fail("correct its certificate, or tls.servers.ca and tls.servers.name; if it speaks plaintext, remove tls.servers",
+			"%s gets no clients (%v)", s, err)
+	}
+	return ok("%s has a certificate for %s", s, parsed.ServerName)
+}
+
+// sshServer checks a server's host key, and whether it accepts the login key.
+func sshServer(s server) finding {
+	parsed, err := keys.LoadSSH(s.service)
+	if err != nil {
+		return fail("", "service %s: %v", s.service.Name, err)
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), handshakeTime)
+	defer cancel()
+	var source netip.Addr
+	dial := func(ctx context.Context) (net.Conn, error) {
+		conn, err := dialAsGateway(ctx, s)
+		if err == nil {
+			source = conn.LocalAddr().(*net.TCPAddr).AddrPort().Addr().Unmap()
+		}
+		return conn, err
+	}
+	switch verdict, err := login.Probe(ctx, dial, s.service.ServerAddr(s.Server), parsed); {
+	case verdict == login.UnknownHostKey:
+		return fail("give it one of ssh.host_keys, or add its own key to the file ssh.known_hosts",
+			"%s gets no clients, because its host key is unknown (%v)", s, err)
+	case verdict == login.NoPublicKeys:
+		return warn("set PubkeyAuthentication yes in its sshd_config, or remove ssh.login_key",
+			"%s does not accept the login key, because it offers no logins by public key", s)
+	case verdict == login.LinesMissing: // no FAIL: passwords work, and the operator may have written other lines
+		return warn("append the output of `sttcp sshd-config "+s.service.Name+"` to its sshd_config, and reload sshd",
+			"%s may not accept the login key (ssh.login_key): it lacks the gateway's lines for connections from %s", s, source)
+	case verdict != login.Ready:
+		return warn("see the log of its sshd", "it is unknown whether %s accepts the gateway's logins (%v)", s, err)
+	case parsed.LoginKey == nil:
+		return ok("%s has a known host key; without ssh.login_key, nobody can log in by public key", s)
+	}
+	return ok("%s has a known host key, and the lines for the login key", s)
+}
+
+// dialAsGateway connects to a server and sends the service's PROXY header. It connects from the virtual IP if the
+// clients' connections do, and this host has the address now.
+func dialAsGateway(ctx context.Context, s server) (net.Conn, error) {
+	var dialer net.Dialer
+	for _, a := range s.vip.Addresses {
+		isSource := s.service.Source == configs.SourceVIP && a.Address.Is4() == s.Address.Is4()
+		if isSource && isOwnAddress(a.Address) {
+			dialer.LocalAddr = net.TCPAddrFromAddrPort(netip.AddrPortFrom(a.Address, 0))
+			break
+		}
+	}
+	conn, err := dialer.DialContext(ctx, "tcp", s.service.ServerAddr(s.Server).String())
+	if err == nil {
+		_, _ = io.WriteString(conn, protocol.LocalHeader(s.service.ProxyProtocol, "")) // the next write returns the error too
+	}
+	return conn, err
+}
+
+func isOwnAddress(a netip.Addr) bool {
+	link, _ := outgoing(a)
+	return link == "lo"
 }
 
 func (h *host) hasFront() bool {

@@ -34,6 +34,7 @@ func serverAnswers(h *host) []finding {
 			continue
 		}
 		out = append(out, ok("%s replies at %s", s, at))
+		out = append(out, serverEncrypts(s)...)
 		name, _ := outgoing(s.Address)
 		if l, err := net.InterfaceByName(name); err == nil && receives(s.Address, 100) && !receives(s.Address, l.MTU) {
 			out = append(out, warn("correct the MTU of the switches and tunnels on the way, or ip link set "+name+" mtu 1400",

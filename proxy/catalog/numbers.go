@@ -16,7 +16,7 @@ import (
 // numbers contains the numbers of services and servers in the plane's tables. They are stored on disk, so that
 // the next process knows to which service an existing connection belongs.
 type numbers struct {
-	Services map[string]uint16 `json:"services"` // key: name of the service
+	Services map[string]uint16 `json:"services"` // key: name of the service, or directKey
 	Servers  map[string]uint16 `json:"servers"`  // key: name of the service, and address and port of the server
 }
 
@@ -85,13 +85,16 @@ func Number(services []*Service, table Table, path string, log *slog.Logger) err
 	var names, keys []string
 	for _, s := range services {
 		names = append(names, s.Name)
+		if s.Config.EncryptsForServers() {
+			names = append(names, s.directKey())
+		}
 		for _, server := range s.Servers {
 			keys = append(keys, s.key(server))
 		}
 	}
 	now := numbers{number(names, was.Services, usedServices), number(keys, was.Servers, usedServers)}
 	for _, s := range services {
-		s.ID = now.Services[s.Name]
+		s.ID, s.DirectID = now.Services[s.Name], now.Services[s.directKey()]
 		for i, server := range s.Servers {
 			s.Servers[i].ID = now.Servers[s.key(server)]
 		}
@@ -101,6 +104,9 @@ func Number(services []*Service, table Table, path string, log *slog.Logger) err
 	}
 	return nil
 }
+
+// directKey returns the key of DirectID in numbers.Services. No service has a name with a space.
+func (s *Service) directKey() string { return s.Name + " direct" }
 
 // key returns a server's key in numbers.Servers.
 func (s *Service) key(server Server) string {

@@ -1,9 +1,116 @@
 package datapath
 
 import (
-	"errors"
+	"fmt"
+	"net/netip"
 	"os"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"sttcp/proxy/front/ticket"
 )
 
-// Tickets returns a new file for ticket.Open. The caller closes it.
-func (d *Datapath) Tickets() (*os.File, error) { return nil, errors.ErrUnsupported }
+// Front is what the worker does for a service. With each value except FrontNone, the plane lets the clients' packets pass,
+// and opens connections only for tickets (front.h).
+type Front uint8
+
+const (
+	// FrontNone is for a service whose clients are the plane's.
+	FrontNone = Front(planeFrontFRONT_NONE)
+	// FrontClients makes the worker the plane's client.
+	FrontClients = Front(planeFrontFRONT_CLIENTS)
+	// FrontStandIns also leads the legs to the worker, with a PROXY header of version 2. See ticket.StandIn.
+	FrontStandIns = Front(planeFrontFRONT_STAND_INS)
+	// FrontDirect is for the result of Service.Direct.
+	FrontDirect = Front(planeFrontFRONT_DIRECT)
+)
+
+const loopbackIndex = int(planeConstantC_LOOPBACK)
+
+// Tickets returns a new file for ticket.Open. The caller closes it. The tickets outlive the process and an upgrade.
+func (d *Datapath) Tickets() (*os.File, error) {
+	fd, err := unix.FcntlInt(uintptr(d.objs.Tickets.FD()), unix.F_DUPFD_CLOEXEC, 0)
+	if err != nil {
+		return nil, fmt.Errorf("open the tickets: %w", err)
+	}
+	return os.NewFile(uintptr(fd), "tickets"), nil
+}
+
+// Direct returns the service for the worker's direct connections to the servers of s. Each has one leg, at the server that
+// its ticket names, unless that is out. It has the source address and the PROXY header of s. The plane neither replicates
+// it nor reports its end.
+func (s *Service) Direct(id uint16) Service {
+	return Service{
+		ID: id, ParentID: s.ID, Front: FrontDirect, VirtualIP: s.VirtualIP, Servers: s.Servers, Legs: 1,
+		Source: s.Source, SourceAddr4: s.SourceAddr4, SourceAddr6: s.SourceAddr6, ProxyHeader: s.ProxyHeader,
+		MSS: s.MSS, LagLimit: s.LagLimit, KeepAlive: s.KeepAlive, Strictness: DifferencesUnchecked,
+	}
+}
+
+// useStandIns replaces the servers by their stand-ins.
+func (s *Service) useStandIns() {
+	s.Source, s.SourceAddr4, s.ProxyHeader = SourceVIP, ticket.LegSource, 2
+	s.Servers = slices.Clone(s.Servers)
+	for i := range s.Servers {
+		server := &s.Servers[i]
+		server.behind, server.Addr, server.Interface = server.Addr, ticket.StandIn(server.ID), loopbackIndex
+	}
+}
+
+// serverAddr returns the address and port of a leg's real server. It returns that of the stand-in, which refuses
+// connections, if the service no longer has the server.
+func (d *Datapath) serverAddr(e *planeEntry, leg int) netip.AddrPort {
+	_, at := addrPorts(&e.End[leg].To)
+	if Front(e.Front) != FrontStandIns {
+		return at
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for _, server := range d.services[e.Service].Servers {
+		if server.Addr == at.Addr() {
+			return netip.AddrPortFrom(server.behind, at.Port())
+		}
+	}
+	return at
+}
+
+func (e *planeEntry) hasFront() bool { return Front(e.Front) != FrontNone }
+func (e *planeEntry) isDirect() bool { return Front(e.Front) == FrontDirect }
+
+// isReplicated reports whether other gateways get the connection, like is_replicated in replicate.h.
+func (e *planeEntry) isReplicated() bool { return !e.hasFront() || Front(e.Front) == FrontClients }
+
+// callerTuple returns the addresses and ports of the real client's packets, like caller_of in table.h.
+func (e *planeEntry) callerTuple() planeTuple {
+	if e.hasFront() {
+		return e.Caller
+	}
+	return reverse(&e.End[client].To)
+}
+
+// caller returns the real client, and what it has connected to.
+func (e *planeEntry) caller() (from, to netip.AddrPort) {
+	tuple := e.callerTuple()
+	return addrPorts(&tuple)
+}
+
+// An orphan is a connection of another gateway's worker. After a takeover the plane resumes it, so that it notices a
+// stateful server that lacks data. Then the host answers a keep-alive with a RST, and the plane resets the servers.
+var orphans = netip.MustParsePrefix("127.79.0.0/16")
+
+const orphanKeepAlive = 500 * time.Millisecond
+
+// orphan gives the client of a connection an address that no socket has. This gateway's worker may use the original one.
+func (e *planeEntry) orphan(slot uint32) {
+	address := orphans.Addr().As4()
+	address[2], address[3] = byte(slot>>8), byte(slot)
+	end := &e.End[client]
+	end.To.Dst.Word, end.To.Dport = words(netip.AddrFrom4(address)), end.To.Sport // the door's port is privileged
+	end.Hop.Ifindex = uint32(loopbackIndex)
+}
+
+func (e *planeEntry) isOrphan() bool {
+	return e.hasFront() && orphans.Contains(addrOf(e.End[client].To.Dst.Word))
+}

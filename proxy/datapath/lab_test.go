@@ -275,7 +275,7 @@ func (l *lab) admit(t *testing.T, d *Datapath) {
 			return errors.Join(e, err)
 		})
 	}
-	l.gateway.do(t, func() error { return d.Steer(listeners) })
+	l.gateway.do(t, func() error { return d.Steer(listeners, nil) })
 }
 
 // pinDir returns a directory for pinned maps, which is removed after the test.

@@ -7,24 +7,34 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/link"
 	"golang.org/x/sys/unix"
 )
 
-// Steer assigns the SYNs to all services to these listening sockets, one for each IP version. It ends when all
-// processes have closed the sockets, or when Remove is called. Call it in the gateway's network namespace.
-func (d *Datapath) Steer(listeners []int) error {
-	for _, fd := range listeners {
-		family, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_DOMAIN)
-		if err == nil {
-			err = d.objs.Listeners.Put(uint32(flag(family == unix.AF_INET6)), uint64(fd))
-		}
-		if err != nil {
-			return fmt.Errorf("steer SYNs: add listener: %w", err)
-		}
+// Steer assigns the SYNs to all services to these listening sockets, one for each IP version. Those of services with a front
+// go to frontListeners. It ends when all processes have closed the sockets, or when Remove is called. Call it in the
+// gateway's network namespace.
+func (d *Datapath) Steer(listeners, frontListeners []int) error {
+	if err := errors.Join(putListeners(d.objs.Listeners, listeners), putListeners(d.objs.FrontListeners, frontListeners)); err != nil {
+		return fmt.Errorf("steer SYNs: add listener: %w", err)
 	}
 	if err := d.attachSteer(); err != nil {
 		return fmt.Errorf("steer SYNs: %w", err)
+	}
+	return nil
+}
+
+// putListeners writes each listening socket to the place of its IP version in a map.
+func putListeners(m *ebpf.Map, listeners []int) error {
+	for _, fd := range listeners {
+		family, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_DOMAIN)
+		if err == nil {
+			err = m.Put(uint32(flag(family == unix.AF_INET6)), uint64(fd))
+		}
+		if err != nil {
+			return err
+		}
 	}
 	return nil
 }

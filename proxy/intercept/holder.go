@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -178,7 +179,7 @@ func (in *Interceptor) Hold() error {
 	cmd.Args[0] = "sttcp"
 	cmd.ExtraFiles = []*os.File{socket}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // so that signals to this process's group do not end the holder
-	for _, listener := range in.listeners {
+	for _, listener := range slices.Concat(in.listeners, in.frontListeners) {
 		fd, err := unix.FcntlInt(uintptr(listener), unix.F_DUPFD_CLOEXEC, 0)
 		if err != nil {
 			return fmt.Errorf("start the holder of listeners: %w", err)

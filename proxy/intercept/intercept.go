@@ -10,13 +10,17 @@
 // missing on an interface, `steer` also leads the other packets of connections to the socket, because the host would
 // answer them with a RST.
 //
+// The SYNs of a service with a front go the same way to other listening sockets, at which the worker accepts them.
+//
 // A service can have an address that the host does not have. Then the SYNs also need policy routing, see Route.
 package intercept
 
 import (
 	"errors"
 	"fmt"
+	"math"
 	"net/netip"
+	"slices"
 	"sync"
 
 	"github.com/cilium/ebpf"
@@ -25,69 +29,70 @@ import (
 
 // Interceptor contains the listening sockets and the nftables table. They belong to the network namespace in which Open was called.
 type Interceptor struct {
-	path      string // path of the Unix socket of the holder, see Hold
-	listeners []int  // file descriptors of the listening sockets, one for each IP version
-	table     table
+	path           string // path of the Unix socket of the holder, see Hold
+	listeners      []int  // file descriptors of the listening sockets, one for each IP version
+	frontListeners []int  // the same for the sockets at which workers accept connections
+	table          table
 
 	mu          sync.Mutex    // guards the fields below; also held while routing rules are written or the holder starts
 	routed      []Destination // the destinations that need policy routing
 	isWithdrawn bool          // Withdraw has removed everything, and nothing may restore it
 }
 
-// Open gets the listening sockets of a former process from the holder. If there is no holder, it creates a socket for
-// each IP version that the host has. It attaches filter to the sockets. path is the path of the holder's Unix socket.
+// Open gets the listening sockets of a former process from the holder, and creates those that are missing, for each IP
+// version that the host has. It attaches filter to the sockets of the plane. path is the path of the holder's Unix socket.
 func Open(path string, filter *ebpf.Program) (*Interceptor, error) {
 	in := &Interceptor{path: path}
-	if in.takeOver(filter) {
+	in.takeOver(filter)
+	if len(in.listeners) > 0 && len(in.frontListeners) > 0 {
 		return in, nil
 	}
-	if err := endHolder(path); err != nil { // its listening sockets cannot be used
-		return nil, err
+	err := endHolder(path) // Hold starts one that has all sockets
+	if err == nil && len(in.listeners) == 0 {
+		in.listeners, err = listenAll(1, func(fd int) error { return prepare(fd, filter) })
 	}
-	for _, local := range []netip.Addr{netip.AddrFrom4([4]byte{127, 0, 0, 1}), netip.IPv6Loopback()} {
-		fd, err := listen(local, filter)
-		if errors.Is(err, unix.EAFNOSUPPORT) || errors.Is(err, unix.EADDRNOTAVAIL) {
-			continue // the host does not support IPv6
-		}
-		if err != nil {
-			return nil, errors.Join(fmt.Errorf("listen at %v: %w", local, err), in.Close())
-		}
-		in.listeners = append(in.listeners, fd)
+	if err == nil && len(in.frontListeners) == 0 {
+		in.frontListeners, err = listenAll(frontBacklog, prepareFront)
+	}
+	if err != nil {
+		return nil, errors.Join(err, in.Close())
 	}
 	return in, nil
 }
 
-// takeOver gets the listening sockets from the holder. It returns false if there is no holder, or if its
-// sockets cannot be used.
-func (in *Interceptor) takeOver(filter *ebpf.Program) bool {
+// takeOver gets those listening sockets from the holder that can be used, if there is a holder.
+func (in *Interceptor) takeOver(filter *ebpf.Program) {
 	listeners, holder, err := fetchListeners(in.path)
 	if err != nil {
-		return false
+		return
 	}
 	defer holder.Close()
 	for _, fd := range listeners {
-		if prepare(fd, filter) != nil {
+		switch {
+		case isFront(fd):
+			in.frontListeners = append(in.frontListeners, fd)
+		case prepare(fd, filter) == nil:
+			in.listeners = append(in.listeners, fd)
+		default:
 			_ = unix.Close(fd)
-			continue
 		}
-		in.listeners = append(in.listeners, fd)
 	}
-	return len(in.listeners) > 0
 }
 
 // Listeners returns the file descriptors of the listening sockets.
 func (in *Interceptor) Listeners() []int { return in.listeners }
 
-// FrontListeners returns the file descriptors of the listening sockets at which workers accept connections.
-func (in *Interceptor) FrontListeners() []int { return nil }
+// FrontListeners returns the file descriptors of the listening sockets at which workers accept connections, one for each
+// IP version. They do not block, and they stay open until Close.
+func (in *Interceptor) FrontListeners() []int { return in.frontListeners }
 
 // Close closes the listening sockets of this process. The holder keeps its copies open, and the table stays.
 func (in *Interceptor) Close() error {
 	var errs []error
-	for _, fd := range in.listeners {
+	for _, fd := range slices.Concat(in.listeners, in.frontListeners) {
 		errs = append(errs, unix.Close(fd))
 	}
-	in.listeners = nil
+	in.listeners, in.frontListeners = nil, nil
 	return errors.Join(errs...)
 }
 
@@ -97,9 +102,27 @@ func Remove(path string) error {
 	return errors.Join(err, removeTable(), endHolder(path))
 }
 
+// frontBacklog is the number of clients that can wait for a worker. The kernel limits it to net.core.somaxconn.
+const frontBacklog = math.MaxUint16
+
+// listenAll creates a listening socket for each IP version that the host has. It also returns them with an error.
+func listenAll(backlog int, prepare func(fd int) error) (listeners []int, err error) {
+	for _, local := range []netip.Addr{netip.AddrFrom4([4]byte{127, 0, 0, 1}), netip.IPv6Loopback()} {
+		fd, err := listen(local, backlog, prepare)
+		if errors.Is(err, unix.EAFNOSUPPORT) || errors.Is(err, unix.EADDRNOTAVAIL) {
+			continue // the host does not support IPv6
+		}
+		if err != nil {
+			return listeners, fmt.Errorf("listen at %v: %w", local, err)
+		}
+		listeners = append(listeners, fd)
+	}
+	return listeners, nil
+}
+
 // listen creates a listening socket at a loopback address and a port that the kernel chooses. Packets from the
-// network reach it only by TPROXY or `steer`. The filter is attached before the socket gets a packet.
-func listen(local netip.Addr, filter *ebpf.Program) (fd int, err error) {
+// network reach it only by TPROXY or `steer`. It calls prepare before the socket gets a packet.
+func listen(local netip.Addr, backlog int, prepare func(fd int) error) (fd int, err error) {
 	family, at := unix.AF_INET, unix.Sockaddr(&unix.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}})
 	if local.Is6() {
 		family, at = unix.AF_INET6, &unix.SockaddrInet6{Addr: local.As16()}
@@ -108,12 +131,12 @@ func listen(local netip.Addr, filter *ebpf.Program) (fd int, err error) {
 	if err != nil {
 		return 0, err
 	}
-	err = prepare(fd, filter)
+	err = prepare(fd)
 	if err == nil {
 		err = unix.Bind(fd, at)
 	}
 	if err == nil {
-		err = unix.Listen(fd, 1)
+		err = unix.Listen(fd, backlog)
 	}
 	if err != nil {
 		return 0, errors.Join(err, unix.Close(fd))
@@ -121,12 +144,31 @@ func listen(local netip.Addr, filter *ebpf.Program) (fd int, err error) {
 	return fd, nil
 }
 
-// prepare attaches the filter to a socket, and makes the socket transparent, because TPROXY ignores other sockets.
-// IP_TRANSPARENT has this effect on sockets of both IP versions.
+// prepare attaches the filter to a socket of the plane, and makes the socket transparent.
 func prepare(fd int, filter *ebpf.Program) error {
 	if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_ATTACH_BPF, filter.FD()); err != nil {
 		return fmt.Errorf("attach filter: %w", err)
 	}
+	return makeTransparent(fd)
+}
+
+// prepareFront prepares a socket of the workers. Its connections have the ports of services. Without SO_REUSEADDR, they
+// would keep other programs of the host, such as its own sshd, from listening at these ports.
+func prepareFront(fd int) error {
+	if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1); err != nil {
+		return fmt.Errorf("set SO_REUSEADDR: %w", err)
+	}
+	return makeTransparent(fd)
+}
+
+// isFront reports whether prepareFront has prepared a socket.
+func isFront(fd int) bool {
+	reuses, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR)
+	return err == nil && reuses != 0
+}
+
+// makeTransparent sets IP_TRANSPARENT, because TPROXY ignores other sockets. It has this effect for both IP versions.
+func makeTransparent(fd int) error {
 	if err := unix.SetsockoptInt(fd, unix.SOL_IP, unix.IP_TRANSPARENT, 1); err != nil {
 		return fmt.Errorf("set IP_TRANSPARENT (it needs CAP_NET_ADMIN): %w", err)
 	}

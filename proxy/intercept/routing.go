@@ -29,8 +29,9 @@ const (
 
 // Destination is an address and ports to which clients of a service connect.
 type Destination struct {
-	Address netip.Addr
-	Ports   configs.PortRange
+	Address  netip.Addr
+	Ports    configs.PortRange
+	HasFront bool // the worker accepts its connections, so all their packets go up the host's network stack
 }
 
 // Route makes this host receive the packets to these destinations. It removes the rules for all other

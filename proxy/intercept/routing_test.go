@@ -1,11 +1,8 @@
 package intercept
 
 import (
-	"net/netip"
 	"strings"
 	"testing"
-
-	"sttcp/configs"
 )
 
 // After Route, this host receives packets from other hosts to a service's port at the address `routed`. It
@@ -34,7 +31,7 @@ func TestRoute(t *testing.T) {
 	}
 	run(t, "ip netns exec "+l.gateway+" sysctl -w net.ipv4.ip_forward=1")
 	empty := state()
-	to := []Destination{{routed, configs.PortRange{First: 80, Last: 81}}, {netip.MustParseAddr("fd07::7"), configs.PortRange{First: 80, Last: 80}}}
+	to := []Destination{to("10.7.0.7", 80, 81), to("fd07::7", 80, 80)}
 	route(to, true)
 	applied := state()
 	for _, damage := range []string{"rule del pref 172", "rule del pref 173", "rule del pref 174", "-6 rule del pref 173", "route flush table 7973"} {

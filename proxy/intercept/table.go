@@ -52,7 +52,7 @@ type table struct {
 	rules []rule     // empty: there should be no table
 }
 
-// rule is a TPROXY rule for destinations of one IP version.
+// rule is a TPROXY rule for destinations of one IP version, which all have a front, or all have none.
 type rule struct {
 	to       []Destination
 	listener netip.AddrPort
@@ -68,12 +68,13 @@ type rule struct {
 // After an error, RestoreTable tries again. Until then, the plane's program `steer` leads the SYNs.
 func (in *Interceptor) SetDestinations(virtual, routed []Destination) error {
 	var rules []rule
-	for _, fd := range in.listeners {
+	for _, fd := range slices.Concat(in.listeners, in.frontListeners) {
 		listener, err := localAddr(fd)
 		if err != nil {
 			return err
 		}
-		rules = slices.Concat(rules, newRules(virtual, listener, true), newRules(routed, listener, false))
+		front := slices.Contains(in.frontListeners, fd)
+		rules = slices.Concat(rules, newRules(withFront(virtual, front), listener, true), newRules(withFront(routed, front), listener, false))
 	}
 	in.table.mu.Lock()
 	defer in.table.mu.Unlock()
@@ -93,6 +94,11 @@ func (in *Interceptor) RestoreTable() (restored bool, err error) {
 		return false, nil
 	}
 	return ensureTable(in.table.rules)
+}
+
+// withFront returns the destinations that have a front, or the others.
+func withFront(all []Destination, hasFront bool) []Destination {
+	return slices.DeleteFunc(slices.Clone(all), func(d Destination) bool { return d.HasFront != hasFront })
 }
 
 // newRules returns the rules for those destinations that have the listener's IP version.
@@ -209,7 +215,11 @@ func writeTable(rules []rule, withTimeout bool) error {
 		if err := conn.AddSet(set, r.elements()); err != nil {
 			return err
 		}
-		all := slices.Concat(r.match(set), r.tproxy(), setTimeout, []expr.Any{&expr.Counter{}})
+		all := slices.Concat(r.match(set), r.tproxy())
+		if !r.to[0].HasFront { // conntrack sees the whole connection to a front
+			all = append(all, setTimeout...)
+		}
+		all = append(all, &expr.Counter{})
 		conn.AddRule(&nftables.Rule{Table: t, Chain: chain, Exprs: all, UserData: r.comment()})
 	}
 	return conn.Flush()

@@ -100,6 +100,8 @@ static __always_inline int is_ip4(const struct address *a)
 	return !a->word[0] && !a->word[1] && a->word[2] == bpf_htonl(0xffff);
 }
 
+static __always_inline int is_loopback(const struct address *a) { return bpf_ntohl(a->word[3]) >> 24 == IN_LOOPBACKNET && is_ip4(a); }
+
 static __always_inline int is_same(const struct address *a, const struct address *b)
 {
 	return !((a->word[3] ^ b->word[3]) | (a->word[2] ^ b->word[2]) | (a->word[1] ^ b->word[1]) | (a->word[0] ^ b->word[0]));

@@ -31,5 +31,5 @@ the configuration; /usr/share/doc/sttcp/examples/explained.yaml has every key
 optional variables that override keys of the configuration, such as STTCP_NODE_NAME=g1
 .TP
 /usr/share/doc/sttcp/OPERATIONS.md
-how to operate the gateway
+how to operate the gateway; FRONT.md beside it describes TLS and SSH
 END

@@ -1,0 +1,55 @@
+// Package control contains what the supervisor tells a worker, and what the worker replies.
+//
+// A worker gets its Setup and some files when it starts. Afterwards it serves the gRPC service of control.proto, first to
+// the process that has started it, and then to each successor of that process.
+package control
+
+import (
+	"log/slog"
+	"net/netip"
+	"time"
+
+	"sttcp/configs"
+	"sttcp/proxy/front/keys"
+)
+
+//go:generate go tool protogen control.proto
+
+// Command is the command-line argument of a worker. A program that gets it must call worker.Run.
+const Command = "worker"
+
+// The file descriptors that a worker inherits.
+const (
+	SocketFD        = 3 + iota // its listening Unix socket
+	TicketsFD                  // the plane's tickets
+	FirstListenerFD            // the front listeners have this and the next numbers
+)
+
+// HeartbeatEvery is the interval of a worker's heartbeats.
+const HeartbeatEvery = time.Second
+
+// Setup is what stays the same for a worker's life. The worker reads it from its standard input, as JSON. It contains
+// private keys. Both sides are the same program, so its form may change freely.
+type Setup struct {
+	User      *User // nil: the worker keeps its user
+	Limits    configs.Worker
+	Listeners int // number of front listeners
+	LogLevel  slog.Level
+	Services  []ServiceSetup
+}
+
+// User is the identity of a worker.
+type User struct{ UID, GID int }
+
+// ServiceSetup describes a service with a front.
+type ServiceSetup struct {
+	Name         string
+	Destinations []netip.Addr
+	Ports        []configs.PortRange
+	Profile      string // see configs.Service
+	IsSSH        bool   // otherwise it has TLS
+	Keys         *keys.Files
+	LagLimit     time.Duration
+	KeepAlive    time.Duration
+	IdleTimeout  time.Duration // 0: none
+}

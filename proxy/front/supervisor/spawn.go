@@ -1,0 +1,157 @@
+package supervisor
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+
+	"sttcp/proxy/front/control"
+)
+
+// A worker has two files in Config.Dir, whose names are its process ID and one of these endings.
+const (
+	socketFile = ".sock"
+	outputFile = ".err" // its standard error, which has the cause of a crash
+)
+
+// unborn replaces the process ID in the names of files whose worker has not started yet.
+const unborn = 0
+
+func (s *Supervisor) path(pid int, ending string) string {
+	return filepath.Join(s.cfg.Dir, strconv.Itoa(pid)+ending)
+}
+
+func (s *Supervisor) removeFiles(pid int) {
+	_ = os.Remove(s.path(pid, outputFile)) // the next process removes what remains
+	_ = os.Remove(s.path(pid, socketFile))
+}
+
+// spawn starts a worker and watches it.
+func (s *Supervisor) spawn(listeners []*os.File, tickets *os.File) (*process, error) {
+	setup := s.cfg.Setup
+	setup.Listeners = len(listeners)
+	encoded, err := json.Marshal(setup)
+	if err != nil {
+		return nil, err
+	}
+	if err := os.MkdirAll(s.cfg.Dir, 0o700); err != nil {
+		return nil, err
+	}
+	s.removeFiles(unborn)
+	child, input, err := s.execute(append([]*os.File{tickets}, listeners...))
+	if err != nil {
+		return nil, err
+	}
+	// The worker exits if its input ends early. So it serves only if the next process can find it.
+	for _, ending := range []string{outputFile, socketFile} {
+		err = errors.Join(err, os.Rename(s.path(unborn, ending), s.path(child.Pid, ending)))
+	}
+	if err != nil {
+		encoded = nil
+	}
+	go func() {
+		_, _ = input.Write(encoded) // it fails if the worker has ended, which watch reports
+		_ = input.Close()
+	}()
+	p := s.follow(child, false)
+	return p, err
+}
+
+// execute starts this program as a worker, with the files of unborn. It returns the worker's standard input.
+func (s *Supervisor) execute(inherited []*os.File) (*os.Process, *os.File, error) {
+	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: s.path(unborn, socketFile), Net: "unix"})
+	if err != nil {
+		return nil, nil, err
+	}
+	l.SetUnlinkOnClose(false)
+	defer l.Close()
+	socket, err := l.File()
+	if err != nil {
+		return nil, nil, err
+	}
+	defer socket.Close()
+	output, err := os.OpenFile(s.path(unborn, outputFile), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return nil, nil, err
+	}
+	defer output.Close()
+	stdin, input, err := os.Pipe()
+	if err != nil {
+		return nil, nil, err
+	}
+	defer stdin.Close()
+	cmd := exec.Command("/proc/self/exe", control.Command)
+	cmd.Args[0], cmd.Dir = "sttcp", "/"
+	cmd.Env = slices.DeleteFunc(os.Environ(), func(variable string) bool { return !strings.HasPrefix(variable, "GO") }) // for Go's runtime
+	cmd.Stdin, cmd.Stderr = stdin, output
+	cmd.ExtraFiles = append([]*os.File{socket}, inherited...)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // it outlives this process and its terminal
+	if err := cmd.Start(); err != nil {
+		return nil, nil, errors.Join(err, input.Close())
+	}
+	return cmd.Process, input, nil
+}
+
+// adopt watches the workers that former processes have left, and removes the files of those that have ended.
+func (s *Supervisor) adopt() {
+	files, _ := os.ReadDir(s.cfg.Dir) // it does not exist if there has never been a worker
+	for _, file := range files {
+		name, isSocket := strings.CutSuffix(file.Name(), socketFile)
+		pid, err := strconv.Atoi(name)
+		isWatched := slices.ContainsFunc(s.processes(), func(p *process) bool { return p.Pid == pid })
+		if !isSocket || err != nil || isWatched {
+			continue
+		}
+		if pid <= unborn {
+			s.removeFiles(pid)
+			continue
+		}
+		// The handle comes first. If the socket listens afterwards, the worker has lived all the time, so the ID is its own.
+		handle, _ := os.FindProcess(pid) // it never fails on Linux
+		conn, err := net.Dial("unix", s.path(pid, socketFile))
+		if err == nil {
+			_ = conn.Close()
+		} else if errors.Is(err, unix.ECONNREFUSED) || errors.Is(err, os.ErrNotExist) {
+			_ = handle.Release()
+			_, _ = unix.Wait4(pid, nil, unix.WNOHANG, nil) // after a reload it is a child of this process
+			if output := s.output(pid); output != "" {
+				s.cfg.Log.Error("a worker of a former process has failed", "pid", pid, "error", output)
+			}
+			s.removeFiles(pid)
+			continue
+		}
+		s.follow(handle, true)
+	}
+}
+
+// output returns the beginning of what a worker has written to its standard error.
+func (s *Supervisor) output(pid int) string {
+	text, _ := os.ReadFile(s.path(pid, outputFile)) // it only adds to a message; the worker has limited its size
+	return strings.TrimSpace(string(text[:min(len(text), 2<<10)]))
+}
+
+// bury ends a worker if it still runs, and removes its files. It returns the cause with what is known about the end.
+func (s *Supervisor) bury(p *process, cause error) error {
+	if err := p.handle.Kill(); err != nil && !errors.Is(err, os.ErrProcessDone) {
+		return fmt.Errorf("process %d: %w; it cannot be killed (that needs CAP_KILL): %w", p.Pid, cause, err)
+	}
+	state, err := p.handle.Wait() // it fails if the worker is no child of this process
+	if err == nil && !errors.Is(cause, errSilent) {
+		cause = errors.New(state.String())
+	}
+	if output := s.output(p.Pid); output != "" {
+		cause = fmt.Errorf("%w: %s", cause, output)
+	}
+	s.removeFiles(p.Pid)
+	return fmt.Errorf("process %d: %w", p.Pid, cause)
+}

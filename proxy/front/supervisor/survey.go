@@ -1,0 +1,191 @@
+package supervisor
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"sttcp/proxy/datapath"
+	"sttcp/proxy/front/control"
+)
+
+// callTime limits the wait for a worker's answer. Afterwards nobody waits for this worker until its next heartbeat.
+const callTime = time.Second
+
+// ErrSlow means that a worker has not answered in time.
+var ErrSlow = errors.New("it does not answer")
+
+// Connection is a connection that the plane's table does not show.
+type Connection struct {
+	datapath.Connection        // without the ID of the service, sequence numbers, and the addresses of legs
+	ServiceName         string // the configuration may no longer have it
+}
+
+// Ended is the final state of a Connection, or of a client that was never admitted.
+type Ended struct {
+	Connection
+	End    string // see Ends
+	Detail string
+	At     time.Time
+}
+
+// Ends returns the names of all reasons for an end.
+func Ends() (names []string) {
+	for number := range control.End_name {
+		names = append(names, endName(control.End(number)))
+	}
+	return names
+}
+
+func endName(end control.End) string {
+	if _, isKnown := control.End_name[int32(end)]; !isKnown {
+		end = control.End_INTERNAL_ERROR
+	}
+	return strings.ToLower(end.String())
+}
+
+// slot returns the part of a connection's ID that names its worker. No slot of the plane's table has such a number.
+func (p *process) slot() uint32 { return datapath.MaxConnections + uint32(p.Pid) }
+
+// IsOfWorker reports whether an ID belongs to a Connection.
+func IsOfWorker(id datapath.ID) bool { return id.Slot >= datapath.MaxConnections }
+
+func (p *process) connection(c *control.Connection) Connection {
+	out := datapath.Connection{
+		ID: datapath.ID{Slot: p.slot(), Generation: c.GetSerial()}, State: datapath.StateOpen,
+		FromClient: c.GetFromClient(), ToClient: c.GetToClient(), Differs: c.GetDiffers(), Changes: int(c.GetFailovers()),
+		Age: time.Duration(c.GetAgeNanos()), Idle: time.Duration(c.GetIdleNanos()), Unproven: time.Duration(c.GetLagNanos()),
+	}
+	out.Client, _ = netip.ParseAddrPort(c.GetClient()) // an invalid address is shown as such
+	out.Destination, _ = netip.ParseAddrPort(c.GetDestination())
+	for i, leg := range c.GetLegs() {
+		out.Legs = append(out.Legs, datapath.Leg{Server: uint16(leg.GetServer()), Up: leg.GetUp()})
+		if uint32(i) == c.GetPrimary() {
+			out.Primary = i
+		}
+	}
+	return Connection{Connection: out, ServiceName: c.GetService()}
+}
+
+func (p *process) ended(e *control.Ended) Ended {
+	return Ended{Connection: p.connection(e.GetConnection()), End: endName(e.GetEnd()), Detail: e.GetDetail(), At: time.Unix(0, e.GetUnixNanos())}
+}
+
+// call calls a worker, unless it is slow. It returns nil if the worker has ended, because so have its connections.
+func (p *process) call(do func(context.Context) error) error {
+	if !p.isSlow.Load() {
+		ctx, cancel := context.WithTimeout(context.Background(), callTime)
+		defer cancel()
+		switch err := do(ctx); status.Code(err) {
+		case codes.OK, codes.Unavailable, codes.Canceled:
+			return nil
+		case codes.DeadlineExceeded:
+			p.isSlow.Store(true)
+		default:
+			return fmt.Errorf("worker %d: %w", p.Pid, err)
+		}
+	}
+	return fmt.Errorf("worker %d: %w", p.Pid, ErrSlow)
+}
+
+// Kill resets connections. It returns before they have ended.
+func (s *Supervisor) Kill(ids []datapath.ID) (err error) {
+	for _, p := range s.processes() {
+		chosen := &control.Serials{}
+		for _, id := range ids {
+			if id.Slot == p.slot() {
+				chosen.Serials = append(chosen.Serials, id.Generation)
+			}
+		}
+		if len(chosen.Serials) > 0 {
+			err = errors.Join(err, p.call(func(ctx context.Context) error { _, err := p.client.Kill(ctx, chosen); return err }))
+		}
+	}
+	return err
+}
+
+// Survey is the state of all workers.
+type Survey struct {
+	Workers     []Worker // oldest first
+	Connections []Connection
+	Pending     map[string]int              // by service: clients that have not finished their handshake or login
+	Traffic     map[string]datapath.Traffic // by service: of Connections, also ended ones
+	Restarts    uint64                      // how often this process's worker has failed
+	Failure     error                       // why none of this process accepts clients; nil if one does, or is starting first
+}
+
+// Worker is the state of a worker.
+type Worker struct {
+	PID     int
+	Phase   control.Phase
+	Clients int
+	Err     error // why its clients and connections are unknown
+}
+
+// Err returns why Connections is incomplete, or nil.
+func (s Survey) Err() (err error) {
+	for _, w := range s.Workers {
+		err = errors.Join(err, w.Err)
+	}
+	return err
+}
+
+// Survey asks all workers for their state. It takes at most callTime.
+func (s *Supervisor) Survey() Survey {
+	asked := s.processes()
+	listings, errs := make([]*control.Listing, len(asked)), make([]error, len(asked))
+	var calls sync.WaitGroup
+	for i, p := range asked {
+		calls.Go(func() {
+			errs[i] = p.call(func(ctx context.Context) (err error) {
+				listings[i], err = p.client.List(ctx, &control.Nothing{})
+				return err
+			})
+		})
+	}
+	calls.Wait()
+
+	out := Survey{Pending: map[string]int{}}
+	for i, p := range asked {
+		for _, c := range listings[i].GetConnections() {
+			out.Connections = append(out.Connections, p.connection(c))
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	out.Traffic, out.Restarts, out.Failure = maps.Clone(s.retired), s.restarts, s.failure
+	for _, p := range s.workers {
+		worker := Worker{PID: p.Pid, Phase: p.phase}
+		if i := slices.Index(asked, p); i >= 0 {
+			worker.Clients, worker.Err = int(listings[i].GetClients()), errs[i]
+			if listings[i] != nil && !p.hasDrained {
+				p.counts = listings[i].Services
+			}
+		}
+		if !p.isAdopted && p.phase != control.Phase_STARTING {
+			out.Failure = nil
+		}
+		for name := range s.services {
+			out.Pending[name] += int(p.counts[name].GetPending())
+			out.Traffic[name] = plus(out.Traffic[name], p.counts[name])
+		}
+		out.Workers = append(out.Workers, worker)
+	}
+	return out
+}
+
+func plus(sum datapath.Traffic, more *control.Counts) datapath.Traffic {
+	sum.Connections += more.GetAdmitted()
+	sum.FromClient += more.GetFromClient()
+	sum.ToClient += more.GetToClient()
+	return sum
+}

@@ -1,0 +1,241 @@
+package worker
+
+import (
+	"container/list"
+	"context"
+	"net"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"sttcp/proxy/front"
+	"sttcp/proxy/front/control"
+)
+
+// stage is the part of a client's life. It only increases.
+type stage uint8
+
+const (
+	inHandshake stage = iota
+	inLogin
+	admitted
+	aborted // the worker resets the connection
+	ended   // its goroutine has nothing left to do
+)
+
+// client is a front.Client.
+type client struct {
+	// These fields do not change after newClient.
+	worker  *worker
+	service *service
+	conn    *net.TCPConn
+	caller  front.Caller
+	serial  uint32
+	began   time.Time
+	ctx     context.Context // ends when the worker aborts the connection
+	cancel  context.CancelFunc
+
+	// worker.mu guards the other fields.
+	stage     stage
+	place     *list.Element      // in the crowd, while it is pending
+	timer     *time.Timer        // limits the stage
+	describe  func() front.State // nil unless the worker lists the connection
+	isInPlane bool               // the plane's table shows the connection, and the plane reports its end
+	abortedBy control.End        // in stage aborted
+}
+
+func (c *client) isPending() bool { return c.stage < admitted }
+
+// Conn implements front.Client.
+func (c *client) Conn() *net.TCPConn { return c.conn }
+
+// BeginLogin implements front.Client.
+func (c *client) BeginLogin() {
+	w := c.worker
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if c.stage == inHandshake {
+		w.advance(c, inLogin)
+		c.limit(w.limits.LoginTimeout, control.End_LOGIN_TIMEOUT)
+	}
+}
+
+// Admit implements front.Client.
+func (c *client) Admit(describe func() front.State) {
+	w := c.worker
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if !c.isPending() {
+		return
+	}
+	w.advance(c, admitted)
+	if c.describe, c.isInPlane = describe, describe == nil; c.isInPlane {
+		return
+	}
+	c.service.counts.admitted++
+	if c.service.IdleTimeout > 0 {
+		c.timer = time.AfterFunc(c.service.IdleTimeout, c.checkIdle)
+	}
+}
+
+// advance is the only writer of a client's stage. It ends the former stage's limit. The caller holds mu.
+func (w *worker) advance(c *client, next stage) {
+	if c.isPending() && next >= admitted {
+		w.pending.remove(c)
+	}
+	if c.stage < aborted && next >= aborted {
+		w.occupied--
+	}
+	c.timer.Stop()
+	c.stage = next
+}
+
+// abort resets a client, unless that has happened or it has ended. It does not wait. The caller holds mu.
+func (w *worker) abort(c *client, why control.End) {
+	if c.stage < aborted {
+		w.advance(c, aborted)
+		c.abortedBy = why
+		_ = c.conn.SetLinger(0) // now, because the Handler may close the socket when its context ends
+		c.cancel()
+		go reset(c.conn) // Close waits for those who read or write
+	}
+}
+
+// limit aborts the client if it is still in its present stage after a time. The caller holds mu.
+func (c *client) limit(after time.Duration, why control.End) {
+	limited := c.stage
+	c.timer = time.AfterFunc(after, func() {
+		c.worker.mu.Lock()
+		defer c.worker.mu.Unlock()
+		if c.stage == limited {
+			c.worker.abort(c, why)
+		}
+	})
+}
+
+// checkIdle aborts a listed connection after idle_timeout, or sets the timer to the time when that can be reached.
+func (c *client) checkIdle() {
+	left := c.service.IdleTimeout - time.Duration(c.connection(c.describe).IdleNanos)
+	c.worker.mu.Lock()
+	defer c.worker.mu.Unlock()
+	if left <= 0 {
+		c.worker.abort(c, control.End_IDLE_TIMEOUT)
+	} else if c.stage == admitted {
+		c.timer.Reset(left)
+	}
+}
+
+// ends contains the name of each reason that a Handler gives.
+var ends = map[front.Reason]control.End{
+	front.EndClosed: control.End_CLOSED, front.EndHandshakeFailed: control.End_HANDSHAKE_FAILED,
+	front.EndLoginRefused: control.End_LOGIN_REFUSED, front.EndNoServer: control.End_REFUSED,
+	front.EndServerLost: control.End_SERVER_LOST, front.EndAnswersDiffer: control.End_ANSWERS_DIFFER,
+	front.EndClientReset: control.End_CLIENT_RESET, front.EndAborted: control.End_KILLED,
+}
+
+// The keep-alives after the first one, as by default in Linux (tcp(7)).
+const (
+	probeEvery = 75 * time.Second
+	probes     = 9
+)
+
+// serve is the goroutine of a client.
+func (c *client) serve() {
+	defer c.cancel()
+	idle := c.service.KeepAlive
+	// It fails only if the socket is closed, which the Handler will notice.
+	_ = c.conn.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: idle, Interval: min(idle, probeEvery), Count: probes})
+	var end front.End
+	if c.ctx.Err() == nil {
+		c.contain(func() { end = c.service.handler.Serve(c.ctx, c) })
+	}
+	if end.Reason == front.EndClosed {
+		c.awaitDelivery()
+	}
+	_ = c.conn.Close()
+	c.finish(end)
+}
+
+// contain calls f. If f panics, it aborts the client.
+func (c *client) contain(f func()) {
+	c.service.contain(f, func() {
+		c.worker.mu.Lock()
+		defer c.worker.mu.Unlock()
+		c.worker.abort(c, control.End_INTERNAL_ERROR)
+	})
+}
+
+// deliverFor limits how long awaitDelivery waits. The kernel goes on afterwards.
+const deliverFor = time.Minute
+
+// awaitDelivery waits until the client has acknowledged all data. Until then the connection must count, because a gateway
+// that stops removes its virtual IP after the last one.
+func (c *client) awaitDelivery() {
+	if c.ctx.Err() != nil || c.conn.CloseWrite() != nil {
+		return
+	}
+	for began, pause := time.Now(), time.Millisecond; hasUnsentData(c.conn); pause = min(2*pause, 250*time.Millisecond) {
+		if time.Since(began) > deliverFor {
+			return
+		}
+		time.Sleep(pause) // an abort closes the socket
+	}
+}
+
+// hasUnsentData reports whether a socket is still open, and its peer has not acknowledged all data before its FIN.
+func hasUnsentData(conn *net.TCPConn) (has bool) {
+	raw, err := conn.SyscallConn()
+	if err != nil {
+		return false
+	}
+	_ = raw.Control(func(fd uintptr) { // it fails if the socket is closed
+		const fin = 1
+		if unacked, err := unix.IoctlGetInt(int(fd), unix.SIOCOUTQ); err == nil && unacked > fin {
+			info, err := unix.GetsockoptTCPInfo(int(fd), unix.SOL_TCP, unix.TCP_INFO)
+			has = err == nil && info.State != unix.BPF_TCP_CLOSE
+		}
+	})
+	return has
+}
+
+// finish removes the client, and reports its end unless the plane does.
+func (c *client) finish(end front.End) {
+	w := c.worker
+	w.mu.Lock()
+	describe, isInPlane := c.describe, c.isInPlane
+	w.mu.Unlock()
+	last := c.connection(describe)
+
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	report := &control.Ended{Connection: last, UnixNanos: time.Now().UnixNano(), End: ends[end.Reason], Detail: clean(end.Detail)}
+	if c.stage == aborted {
+		report.End, report.Detail = c.abortedBy, ""
+	}
+	w.advance(c, ended)
+	delete(w.clients, c.serial)
+	c.service.counts.fromClient += last.FromClient
+	c.service.counts.toClient += last.ToClient
+	if !isInPlane {
+		w.outbox.add(&control.Event{Kind: &control.Event_Ended{Ended: report}})
+	}
+}
+
+// connection returns the state of the client's connection. describe may be nil. It is the Handler's code, so the caller
+// must not hold mu.
+func (c *client) connection(describe func() front.State) *control.Connection {
+	var state front.State
+	if describe != nil {
+		c.contain(func() { state = describe() })
+	}
+	out := &control.Connection{
+		Serial: c.serial, Service: c.service.Name, Client: c.caller.From.String(), Destination: c.caller.To.String(),
+		Primary: uint32(state.Primary), Differs: state.Differs, Failovers: uint32(state.Failovers),
+		LagNanos: int64(state.Lag), AgeNanos: int64(time.Since(c.began)), IdleNanos: int64(state.Idle),
+		FromClient: state.FromClient, ToClient: state.ToClient,
+	}
+	for _, leg := range state.Legs {
+		out.Legs = append(out.Legs, &control.Leg{Server: uint32(leg.Server), Up: leg.Up})
+	}
+	return out
+}

@@ -1,0 +1,122 @@
+package worker
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"sttcp/proxy/front"
+	"sttcp/proxy/front/control"
+)
+
+// controlServer is a control.WorkerServer.
+type controlServer struct {
+	control.UnimplementedWorkerServer
+	*worker
+	following sync.Mutex // held by Follow; the stream of a process that has ended may still be open when the next one begins
+	exit      func()
+}
+
+// serveControl serves supervisors until the worker has drained, and one of them has got its last event.
+func (w *worker) serveControl(socket net.Listener) error {
+	server := grpc.NewServer()
+	control.RegisterWorkerServer(server, &controlServer{worker: w, exit: server.GracefulStop})
+	if err := server.Serve(socket); err != nil {
+		return fmt.Errorf("serve the supervisor: %w", err)
+	}
+	return nil
+}
+
+// Follow implements control.WorkerServer.
+func (s *controlServer) Follow(stream control.Worker_FollowServer) error {
+	s.following.Lock()
+	defer s.following.Unlock()
+	applied, closed := make(chan struct{}, 1), make(chan struct{})
+	go func() {
+		defer close(closed)
+		for {
+			settings, err := stream.Recv()
+			if err != nil {
+				return
+			}
+			s.apply(settings)
+			wake(applied)
+		}
+	}()
+	ticker := time.NewTicker(control.HeartbeatEvery)
+	defer ticker.Stop()
+	for {
+		var err error
+		select {
+		case <-closed:
+			return nil
+		case <-applied:
+			err = stream.Send(s.heartbeat())
+		case <-ticker.C:
+			err = stream.Send(s.heartbeat())
+		case <-s.outbox.filled:
+			err = s.outbox.flush(stream.Send)
+		case <-s.drained:
+			if err = s.outbox.flush(stream.Send); err == nil {
+				go s.exit() // it waits for this call
+				return nil
+			}
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// heartbeat needs mu, so a worker that can no longer accept clients falls silent.
+func (w *worker) heartbeat() *control.Event {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return &control.Event{Kind: &control.Event_Heartbeat{Heartbeat: &control.Heartbeat{Phase: w.phase, LostEvents: w.outbox.takeLost()}}}
+}
+
+// Kill implements control.WorkerServer.
+func (s *controlServer) Kill(_ context.Context, chosen *control.Serials) (*control.Nothing, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, serial := range chosen.Serials {
+		if c := s.clients[serial]; c != nil {
+			s.abort(c, control.End_KILLED)
+		}
+	}
+	return &control.Nothing{}, nil
+}
+
+// List implements control.WorkerServer.
+func (s *controlServer) List(context.Context, *control.Nothing) (*control.Listing, error) {
+	return s.listing(), nil
+}
+
+func (w *worker) listing() *control.Listing {
+	out := &control.Listing{Services: map[string]*control.Counts{}}
+	listed := map[*client]func() front.State{}
+	w.mu.Lock()
+	out.Clients = uint32(w.occupied)
+	for _, s := range w.services {
+		out.Services[s.Name] = &control.Counts{Admitted: s.counts.admitted, FromClient: s.counts.fromClient, ToClient: s.counts.toClient}
+	}
+	for _, c := range w.clients {
+		if c.isPending() {
+			out.Services[c.service.Name].Pending++
+		} else if c.describe != nil {
+			listed[c] = c.describe
+		}
+	}
+	w.mu.Unlock()
+	for c, describe := range listed {
+		conn := c.connection(describe)
+		out.Connections = append(out.Connections, conn)
+		out.Services[conn.Service].FromClient += conn.FromClient
+		out.Services[conn.Service].ToClient += conn.ToClient
+	}
+	return out
+}

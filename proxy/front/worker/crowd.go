@@ -1,0 +1,95 @@
+package worker
+
+import (
+	"container/heap"
+	"container/list"
+	"net/netip"
+)
+
+// crowd contains the clients that have not finished their handshake or login, by their origin. The zero value is empty.
+//
+// When room runs out, the oldest client of the origin with the most has to go. So a flood displaces only its own clients,
+// and even a client from the flood's origin has as much time as the flood needs to fill the room.
+type crowd struct {
+	size    int
+	origins map[netip.Prefix]*origin
+	ranking ranking
+}
+
+// origin is an IPv4 address or an IPv6 /64, because one host can use all addresses of that.
+type origin struct {
+	prefix  netip.Prefix
+	clients list.List // of *client, oldest first; never empty
+	rank    int       // index in the ranking
+}
+
+func originOf(address netip.Addr) netip.Prefix {
+	prefix, _ := address.Prefix(min(address.BitLen(), 64)) // the length is valid
+	return prefix
+}
+
+func (o *origin) oldest() *client { return o.clients.Front().Value.(*client) }
+
+func (cr *crowd) add(c *client) {
+	if cr.origins == nil {
+		cr.origins = map[netip.Prefix]*origin{}
+	}
+	cr.size++
+	prefix := originOf(c.caller.From.Addr())
+	if o := cr.origins[prefix]; o != nil {
+		c.place = o.clients.PushBack(c)
+		heap.Fix(&cr.ranking, o.rank)
+		return
+	}
+	o := &origin{prefix: prefix}
+	cr.origins[prefix] = o
+	c.place = o.clients.PushBack(c)
+	heap.Push(&cr.ranking, o)
+}
+
+// remove removes a client that the crowd contains.
+func (cr *crowd) remove(c *client) {
+	cr.size--
+	o := cr.origins[originOf(c.caller.From.Addr())]
+	if o.clients.Len() == 1 {
+		heap.Remove(&cr.ranking, o.rank)
+		delete(cr.origins, o.prefix)
+		return
+	}
+	o.clients.Remove(c.place)
+	heap.Fix(&cr.ranking, o.rank)
+}
+
+// worst returns the client that has to go first. The crowd must not be empty.
+func (cr *crowd) worst() *client { return cr.ranking[0].oldest() }
+
+// ranking is a heap.Interface. Its first origin has the most clients, and of such origins the oldest client.
+type ranking []*origin
+
+func (r ranking) Len() int { return len(r) }
+
+func (r ranking) Less(i, j int) bool {
+	if a, b := r[i].clients.Len(), r[j].clients.Len(); a != b {
+		return a > b
+	}
+	return r[i].oldest().began.Before(r[j].oldest().began)
+}
+
+func (r ranking) Swap(i, j int) {
+	r[i], r[j] = r[j], r[i]
+	r[i].rank, r[j].rank = i, j
+}
+
+func (r *ranking) Push(x any) {
+	o := x.(*origin)
+	o.rank = len(*r)
+	*r = append(*r, o)
+}
+
+func (r *ranking) Pop() any {
+	last := len(*r) - 1
+	o := (*r)[last]
+	(*r)[last] = nil
+	*r = (*r)[:last]
+	return o
+}

@@ -1,0 +1,122 @@
+package worker
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+
+	"google.golang.org/protobuf/proto"
+
+	"sttcp/proxy/front/control"
+)
+
+const (
+	outboxSize = 4096    // events that wait for a supervisor
+	maxText    = 4 << 10 // bytes of one text in an event
+)
+
+// outbox keeps events until a supervisor takes them. Its methods may be called concurrently, and never wait.
+type outbox struct {
+	filled chan struct{} // signals that there are events
+
+	mu     sync.Mutex // guards the fields below
+	events []*control.Event
+	lost   uint64 // since the last call of takeLost
+}
+
+func newOutbox() *outbox { return &outbox{filled: make(chan struct{}, 1)} }
+
+// add adds an event, or counts it as lost if the outbox is full.
+func (o *outbox) add(event *control.Event) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if len(o.events) >= outboxSize {
+		o.lost++
+		return
+	}
+	o.events = append(o.events, event)
+	wake(o.filled)
+}
+
+// addVital adds an event even if the outbox is full, unless it has an equal one. Only few such events may be possible.
+func (o *outbox) addVital(event *control.Event) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if !slices.ContainsFunc(o.events, func(other *control.Event) bool { return proto.Equal(event, other) }) {
+		o.events = append(o.events, event)
+		wake(o.filled)
+	}
+}
+
+// wake signals a channel with room for one signal.
+func wake(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
+// flush passes the events that wait now to send. It keeps those that were not sent. Only one call may run at a time.
+func (o *outbox) flush(send func(*control.Event) error) error {
+	o.mu.Lock()
+	events := o.events
+	o.events = nil
+	o.mu.Unlock()
+	for i, event := range events {
+		if err := send(event); err != nil {
+			o.mu.Lock()
+			defer o.mu.Unlock()
+			o.events = slices.Concat(events[i:], o.events)
+			wake(o.filled)
+			return err
+		}
+	}
+	return nil
+}
+
+func (o *outbox) takeLost() (lost uint64) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	lost, o.lost = o.lost, 0
+	return lost
+}
+
+// clean returns a text that fits an event. Protobuf refuses strings that are not UTF-8, and a stranger may have chosen it.
+func clean(text string) string { return strings.ToValidUTF8(text[:min(len(text), maxText)], "?") }
+
+// logHandler is a slog.Handler that puts records into an outbox. It turns values into text, and ignores groups.
+type logHandler struct {
+	outbox     *outbox
+	level      slog.Level
+	attributes []string // see control.Record
+}
+
+func (h *logHandler) Enabled(_ context.Context, level slog.Level) bool { return level >= h.level }
+
+func (h *logHandler) WithGroup(string) slog.Handler { return h }
+
+func (h *logHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	with := &logHandler{outbox: h.outbox, level: h.level, attributes: slices.Clone(h.attributes)}
+	for _, a := range attrs {
+		with.attributes = appendAttr(with.attributes, a)
+	}
+	return with
+}
+
+func (h *logHandler) Handle(_ context.Context, r slog.Record) error {
+	record := &control.Record{
+		UnixNanos: r.Time.UnixNano(), Level: int32(r.Level), Message: clean(r.Message), Attributes: slices.Clone(h.attributes),
+	}
+	r.Attrs(func(a slog.Attr) bool {
+		record.Attributes = appendAttr(record.Attributes, a)
+		return true
+	})
+	h.outbox.add(&control.Event{Kind: &control.Event_Record{Record: record}})
+	return nil
+}
+
+func appendAttr(to []string, a slog.Attr) []string {
+	return append(to, clean(a.Key), clean(a.Value.Resolve().String()))
+}

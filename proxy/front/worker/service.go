@@ -1,0 +1,165 @@
+package worker
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/netip"
+	"runtime"
+	"runtime/debug"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"sttcp/proxy/front"
+	"sttcp/proxy/front/control"
+	"sttcp/proxy/front/ticket"
+)
+
+// service is a front.Service.
+type service struct {
+	control.ServiceSetup
+	handler front.Handler
+	plane   dialer
+	outbox  *outbox
+	log     *slog.Logger
+
+	now    atomic.Pointer[view]                            // written by apply
+	turn   atomic.Uint32                                   // for control.Balance_BY_TURN
+	counts struct{ admitted, fromClient, toClient uint64 } // the bytes are those of ended connections; worker.mu guards it
+}
+
+// view contains a service's settings. It never changes.
+type view struct {
+	settings *control.Service // nil: the configuration no longer has the service
+	servers  []front.Server
+	changed  chan struct{} // closed when a later view has other servers
+}
+
+var errRemoved = errors.New("a reload has removed the service")
+
+func newService(setup control.ServiceSetup, plane dialer, out *outbox, log *slog.Logger) *service {
+	s := &service{ServiceSetup: setup, plane: plane, outbox: out, log: log.With("service", setup.Name)}
+	s.now.Store(&view{changed: make(chan struct{})})
+	return s
+}
+
+// apply replaces the settings. With nil, the open connections keep their servers. Only one call may run at a time.
+func (s *service) apply(settings *control.Service) {
+	former := s.now.Load()
+	next := &view{settings: settings, servers: former.servers, changed: former.changed}
+	if settings != nil {
+		next.servers = nil
+	}
+	for _, server := range settings.GetServers() {
+		address, _ := netip.ParseAddrPort(server.Address) // the supervisor has formatted it
+		next.servers = append(next.servers, front.Server{
+			ID: uint16(server.Id), Name: server.Name, Address: address, Mode: front.Mode(server.Mode),
+		})
+	}
+	if !slices.Equal(next.servers, former.servers) {
+		next.changed = make(chan struct{})
+		defer close(former.changed)
+	}
+	s.now.Store(next)
+}
+
+// settings returns the latest settings, or nil.
+func (s *service) settings() *control.Service { return s.now.Load().settings }
+
+func (s *service) hasServer(id uint16) bool {
+	return slices.ContainsFunc(s.settings().GetServers(), func(server *control.Server) bool { return server.Id == uint32(id) })
+}
+
+// Dial implements front.Service.
+func (s *service) Dial(ctx context.Context, caller front.Caller) (*net.TCPConn, error) {
+	settings := s.settings()
+	if settings == nil {
+		return nil, errRemoved
+	}
+	return s.plane.Dial(ctx, ticket.Ticket{Caller: caller, Service: uint16(settings.Id), Server: ticket.AnyServer})
+}
+
+// DialServer implements front.Service.
+func (s *service) DialServer(ctx context.Context, caller front.Caller, server uint16) (*net.TCPConn, error) {
+	settings := s.settings()
+	if settings == nil {
+		return nil, errRemoved
+	}
+	return s.plane.Dial(ctx, ticket.Ticket{Caller: caller, Service: uint16(settings.DirectId), Server: server})
+}
+
+// Servers implements front.Service.
+func (s *service) Servers() ([]front.Server, <-chan struct{}) {
+	now := s.now.Load()
+	return now.servers, now.changed
+}
+
+// Choose implements front.Service. Like the plane, it uses servers that are down only if none is up.
+func (s *service) Choose(caller front.Caller) []front.Server {
+	now := s.now.Load()
+	inMode := func(mode front.Mode) []front.Server {
+		return slices.DeleteFunc(slices.Clone(now.servers), func(server front.Server) bool { return server.Mode != mode })
+	}
+	usable := inMode(front.Up)
+	if len(usable) == 0 {
+		usable = inMode(front.Down)
+	}
+	if len(usable) == 0 {
+		return nil
+	}
+	first := 0
+	switch now.settings.GetBalance() {
+	case control.Balance_BY_SOURCE:
+		client := caller.From.Addr()
+		slices.SortFunc(usable, func(a, b front.Server) int { return cmp.Compare(rank(client, a), rank(client, b)) })
+	case control.Balance_BY_TURN:
+		first = int(s.turn.Add(1) % uint32(len(usable)))
+	default:
+		first = max(0, slices.IndexFunc(usable, func(x front.Server) bool { return uint32(x.ID) == now.settings.GetPrimary() }))
+	}
+	return slices.Concat(usable[first:], usable[:first])
+}
+
+// rank is a server's place for a client (rendezvous hashing). So the loss of a server affects only its own clients, and all
+// workers and gateways agree.
+func rank(client netip.Addr, server front.Server) uint64 {
+	sum := sha256.Sum256(append(client.AsSlice(), server.Name...))
+	return binary.BigEndian.Uint64(sum[:])
+}
+
+// Legs implements front.Service.
+func (s *service) Legs() int { return max(1, int(s.settings().GetLegs())) }
+
+// LagLimit implements front.Service.
+func (s *service) LagLimit() time.Duration { return s.ServiceSetup.LagLimit }
+
+// ReportMissedUpload implements front.Service.
+func (s *service) ReportMissedUpload(server uint16) {
+	missed := &control.MissedUpload{Service: s.Name, Server: uint32(server)}
+	s.outbox.addVital(&control.Event{Kind: &control.Event_MissedUpload{MissedUpload: missed}})
+}
+
+// Log implements front.Service.
+func (s *service) Log() *slog.Logger { return s.log }
+
+// contain calls f. If f panics, it logs that and calls abort, so that only one connection ends.
+func (s *service) contain(f, abort func()) {
+	defer func() {
+		cause := recover()
+		if cause == nil {
+			return
+		}
+		if _, isOfRuntime := cause.(runtime.Error); !isOfRuntime {
+			cause = fmt.Sprintf("a value of type %T", cause) // the value may contain payload
+		}
+		s.log.Error("a defect in the worker has ended a connection", "panic", cause, "stack", string(debug.Stack()))
+		abort()
+	}()
+	f()
+}

@@ -1,0 +1,161 @@
+// Package worker is the process that ends TLS and SSH. It accepts clients, bounds them, and passes each one to the
+// front.Handler of its service.
+//
+// The worker parses strangers' bytes, so it first gives up all that it does not need, see confine. It outlives the
+// gateway's process, and goes on with its last settings until the next one follows it. See package control.
+package worker
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"os/signal"
+	"sync"
+	"syscall"
+
+	"sttcp/configs"
+	"sttcp/proxy/front"
+	"sttcp/proxy/front/control"
+	"sttcp/proxy/front/ticket"
+)
+
+// NewHandler returns the Handler of a service.
+type NewHandler func(front.Service, control.ServiceSetup) (front.Handler, error)
+
+// standInHandler is a Handler that encrypts for the servers.
+type standInHandler interface {
+	ServeStandIn(ctx context.Context, conn *net.TCPConn, server uint16)
+}
+
+// dialer opens connections to the plane, as ticket.Book does.
+type dialer interface {
+	Dial(context.Context, ticket.Ticket) (*net.TCPConn, error)
+}
+
+// worker is the state of the process.
+type worker struct {
+	// These fields do not change after newWorker.
+	limits    configs.Worker
+	listeners []*net.TCPListener
+	services  []*service
+	outbox    *outbox
+	log       *slog.Logger
+	running   sync.WaitGroup // the loops that accept, and all connections
+	drained   chan struct{}  // closed when nothing runs any more, and the last event is in the outbox
+
+	mu         sync.Mutex // guards the fields below, service.counts, and the stages of clients
+	phase      control.Phase
+	clients    map[uint32]*client // by serial number
+	occupied   int                // number of clients that are not aborted
+	pending    crowd              // those of them that are not admitted
+	lastSerial uint32
+}
+
+// Run is the whole life of a worker that the supervisor has started. It returns nil after a drain.
+func Run(newHandler NewHandler) error {
+	// Only the supervisor ends a worker, although `killall -HUP sttcp` or a service manager signals all processes.
+	signal.Ignore(syscall.SIGHUP, syscall.SIGUSR2, syscall.SIGINT, syscall.SIGTERM)
+	var setup control.Setup
+	if err := json.NewDecoder(os.Stdin).Decode(&setup); err != nil {
+		return fmt.Errorf("read the worker's setup: %w", err)
+	}
+	socket, err := inheritListener(control.SocketFD)
+	if err != nil {
+		return err
+	}
+	var listeners []*net.TCPListener
+	for i := range setup.Listeners {
+		l, err := inheritListener(control.FirstListenerFD + i)
+		if err != nil {
+			return err
+		}
+		listeners = append(listeners, l.(*net.TCPListener))
+	}
+	tickets := os.NewFile(control.TicketsFD, "tickets")
+	book, err := ticket.Open(tickets)
+	if err = errors.Join(err, tickets.Close()); err != nil {
+		return err
+	}
+	if err := confine(setup.User); err != nil {
+		return err
+	}
+	w, err := newWorker(setup, listeners, book, newHandler)
+	if err != nil {
+		return err
+	}
+	return w.serveControl(socket)
+}
+
+func inheritListener(fd int) (net.Listener, error) {
+	file := os.NewFile(uintptr(fd), "listener")
+	defer file.Close()
+	l, err := net.FileListener(file)
+	if err != nil {
+		return nil, fmt.Errorf("use inherited socket %d: %w", fd, err)
+	}
+	return l, nil
+}
+
+func newWorker(setup control.Setup, listeners []*net.TCPListener, plane dialer, newHandler NewHandler) (*worker, error) {
+	w := &worker{
+		limits: setup.Limits, listeners: listeners, outbox: newOutbox(), drained: make(chan struct{}), clients: map[uint32]*client{},
+	}
+	w.log = slog.New(&logHandler{outbox: w.outbox, level: setup.LogLevel})
+	for _, each := range setup.Services {
+		s := newService(each, plane, w.outbox, w.log)
+		var err error
+		if s.handler, err = newHandler(s, each); err != nil {
+			return nil, fmt.Errorf("service %s: %w", each.Name, err)
+		}
+		w.services = append(w.services, s)
+	}
+	return w, nil
+}
+
+// apply puts settings into effect.
+func (w *worker) apply(settings *control.Settings) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	hasStandby := false
+	for _, s := range w.services {
+		s.apply(settings.Services[s.Name])
+		hasStandby = hasStandby || s.settings().GetIsStandby()
+	}
+	w.enter(settings.Phase)
+	if !hasStandby && w.phase < control.Phase_STOPPING {
+		return
+	}
+	for _, c := range w.clients {
+		if c.service.settings().GetIsStandby() {
+			w.abort(c, control.End_VIRTUAL_IP_MOVED)
+		} else if w.phase == control.Phase_ABORTING || w.phase == control.Phase_STOPPING && c.isPending() {
+			w.abort(c, control.End_KILLED)
+		}
+	}
+}
+
+// enter begins a later phase. The caller holds mu.
+func (w *worker) enter(phase control.Phase) {
+	former := w.phase
+	w.phase = max(former, phase)
+	switch {
+	case w.phase == former || former >= control.Phase_DRAINING:
+	case w.phase == control.Phase_ACCEPTING:
+		for _, l := range w.listeners {
+			w.running.Go(func() { w.accept(l) })
+		}
+	default:
+		for _, l := range w.listeners {
+			_ = l.Close() // other processes keep the socket and its queue
+		}
+		go func() {
+			w.running.Wait()
+			w.outbox.addVital(&control.Event{Kind: &control.Event_Last{Last: w.listing()}})
+			close(w.drained)
+		}()
+	}
+}

@@ -128,6 +128,7 @@ func (c *Controller) carryOut(g *group, effects []servers.Effect) {
 	}
 	for _, s := range g.services {
 		c.steerJoiner(s)
+		c.steerWorkers(s)
 	}
 	if legsChanged {
 		errs = append(errs, c.setServices())
@@ -148,6 +149,7 @@ var planeStates = map[servers.Mode]datapath.ServerState{
 // setServerMode sets how the plane uses a server. Like the following functions, it has the connections rechecked if some
 // may wait for the change. Otherwise the change would affect each connection only at its next packet.
 func (c *Controller) setServerMode(s *service, server int, mode servers.Mode) error {
+	s.modes[server] = mode
 	err := c.datapath.SetServer(s.Servers[server].ID, planeStates[mode])
 	c.joiner.SetServer(s.ID, s.Servers[server].ID, joinModes[mode])
 	if mode == servers.Full {
@@ -173,11 +175,15 @@ func (c *Controller) activate(s *service, server int) error {
 }
 
 func (c *Controller) freeze(s *service, on bool) error {
-	err := c.datapath.SetFrozen(s.ID, on)
+	id := s.ID
+	if s.Config.SSH != nil { // the plane has only the worker's connections to single servers
+		id = s.DirectID
+	}
+	err := c.datapath.SetFrozen(id, on)
 	if on {
 		return err
 	}
-	return errors.Join(err, c.datapath.Recheck(s.ID))
+	return errors.Join(err, c.datapath.Recheck(id))
 }
 
 // setGate opens or closes the gate of a stateful service. Clients that wait at it get their answers when it opens.

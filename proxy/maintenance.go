@@ -63,9 +63,11 @@ func (e *execution) drain(ctx context.Context) error {
 
 // leaveIdle makes idle connections drop their legs at the order's server if their other server can continue them. Otherwise
 // their clients would get the server's goodbye when it stops. Busy connections leave it at their next request, and the
-// Joiner handles those with a session.
+// Joiner handles those with a session, and the worker those of SSH.
 func (e *execution) leaveIdle(ctx context.Context, services []*service) error {
-	services = slices.DeleteFunc(slices.Clone(services), func(s *service) bool { return s.Config.Stateful || s.Config.HasSession() })
+	services = slices.DeleteFunc(slices.Clone(services), func(s *service) bool {
+		return s.Config.Stateful || s.Config.HasSession() || s.Config.SSH != nil
+	})
 	if len(services) > 0 && !sleep(ctx, restFor) { // a connection that has just got its last answer is idle then
 		return context.Cause(ctx)
 	}

@@ -106,7 +106,7 @@ func (e *execution) overrides(err error) bool { return e.order.Confirmed && erro
 // enforce passes the command to the group, and reports its cost.
 func (e *execution) enforce() error {
 	var cost []string
-	loads := e.c.loads(e.group, &tally{})
+	loads := e.c.loadsIn(e.c.censusWith(e.c.workers.Survey()), e.group, &tally{})
 	err := e.c.call(func() (err error) {
 		cost, err = e.c.command(e.group, e.command, loads)
 		return err

@@ -7,13 +7,21 @@ import (
 	"os"
 
 	"sttcp/cmd/sttcp/internal/cli"
+	"sttcp/proxy/front/control"
+	"sttcp/proxy/front/worker"
 	"sttcp/proxy/intercept"
 	"sttcp/takeover/guard"
 )
 
+// children contains the processes that a gateway starts, by their only argument.
+var children = map[string]func() error{
+	intercept.HoldCommand: func() error { return intercept.Hold(guard.Run) },
+	control.Command:       func() error { return worker.Run(worker.Handlers) },
+}
+
 func main() {
-	if len(os.Args) == 2 && os.Args[1] == intercept.HoldCommand { // a gateway has started this process to hold its listening socket
-		if err := intercept.Hold(guard.Run); err != nil {
+	if len(os.Args) == 2 && children[os.Args[1]] != nil {
+		if err := children[os.Args[1]](); err != nil {
 			fmt.Fprintln(os.Stderr, "sttcp:", err)
 			os.Exit(1)
 		}

@@ -28,6 +28,8 @@ const (
 	Refused           Kind = "refused"            // the host does not let new connections through
 	TableFull         Kind = "table_full"         // new connections find no free slot
 	PortTaken         Kind = "port_taken"         // new connections find no free source port
+	WorkerFailed      Kind = "worker_failed"      // the worker for TLS and SSH has ended or does not answer
+	WorkerFull        Kind = "worker_full"        // it has node.worker.max_connections clients
 	HostSetting       Kind = "host_setting"       // a setting keeps the gateway from working
 	ConfigWarning     Kind = "config_warning"     // the configuration has a warning
 )

@@ -20,6 +20,8 @@ type Service struct {
 	ProtectedConnections int  `json:"two_legs"`
 	HalfOpen             int  `json:"half_open"` // not counted in Connections: connections whose handshake is not complete
 	Frozen               bool `json:"frozen"`    // an operator has frozen the service
+	// Front is "tls" or "ssh" if the worker ends the encryption. Such connections end with the gateway's machine.
+	Front string `json:"front,omitempty"`
 
 	// The following counters start when the plane is first loaded.
 	Accepted uint64 `json:"accepted"`
@@ -46,6 +48,19 @@ type JoinCounts struct {
 	JournalBytes int               `json:"journal_bytes"` // memory of their journals and buffers
 }
 
+// Workers is the status of the processes that end TLS and SSH.
+type Workers struct {
+	Processes []Worker `json:"processes"` // oldest first
+	Restarts  uint64   `json:"restarts"`  // how often a worker has failed since the gateway's process started
+}
+
+// Worker is the status of a worker.
+type Worker struct {
+	PID     int    `json:"pid"`
+	State   string `json:"state"`   // starting, accepting, draining, stopping, aborting or silent
+	Clients int    `json:"clients"` // with those that have not finished their handshake or login
+}
+
 // Server is the status of a service's server.
 type Server struct {
 	Service   string        `json:"service"`
@@ -69,7 +84,8 @@ type Connection struct {
 	In      uint64 `json:"in"`      // number of bytes that the client has sent
 	Out     uint64 `json:"out"`     // number of bytes that were sent to the client
 	AgeMS   int64  `json:"age_ms"`
-	IdleMS  int64  `json:"idle_ms"` // time since the last packet
+	IdleMS  int64  `json:"idle_ms"`         // time since the last packet
+	Front   string `json:"front,omitempty"` // as in Service
 
 	// Protected is true if the connection would survive the loss of a server now. Otherwise Unprotected is the reason.
 	Protected   bool   `json:"protected"`

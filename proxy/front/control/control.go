@@ -16,7 +16,7 @@ import (
 //go:generate go tool protogen control.proto
 
 // Command is the command-line argument of a worker. A program that gets it must call worker.Run.
-const Command = "worker"
+const Command = "front-worker"
 
 // The file descriptors that a worker inherits.
 const (
@@ -46,8 +46,7 @@ type ServiceSetup struct {
 	Name         string
 	Destinations []netip.Addr
 	Ports        []configs.PortRange
-	Profile      string // see configs.Service
-	IsSSH        bool   // otherwise it has TLS
+	IsSSH        bool // otherwise it has TLS
 	Keys         *keys.Files
 	LagLimit     time.Duration
 	KeepAlive    time.Duration

@@ -37,9 +37,9 @@ func (s *Supervisor) removeFiles(pid int) {
 }
 
 // spawn starts a worker and watches it.
-func (s *Supervisor) spawn(listeners []*os.File, tickets *os.File) (*process, error) {
+func (s *Supervisor) spawn(inherited []*os.File) (*process, error) {
 	setup := s.cfg.Setup
-	setup.Listeners = len(listeners)
+	setup.Listeners = len(inherited) - 1
 	encoded, err := json.Marshal(setup)
 	if err != nil {
 		return nil, err
@@ -48,7 +48,7 @@ func (s *Supervisor) spawn(listeners []*os.File, tickets *os.File) (*process, er
 		return nil, err
 	}
 	s.removeFiles(unborn)
-	child, input, err := s.execute(append([]*os.File{tickets}, listeners...))
+	child, input, err := s.execute(inherited)
 	if err != nil {
 		return nil, err
 	}
@@ -100,6 +100,12 @@ func (s *Supervisor) execute(inherited []*os.File) (*os.Process, *os.File, error
 		return nil, nil, errors.Join(err, input.Close())
 	}
 	return cmd.Process, input, nil
+}
+
+// MayHaveWorkers reports whether a worker may run, also one of a former process if Start was not called.
+func (s *Supervisor) MayHaveWorkers() bool {
+	files, _ := os.ReadDir(s.cfg.Dir) // it does not exist if there has never been a worker
+	return len(files) > 0
 }
 
 // adopt watches the workers that former processes have left, and removes the files of those that have ended.

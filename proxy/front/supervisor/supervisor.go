@@ -81,24 +81,29 @@ func (s *Supervisor) Update(service string, change func(*control.Service)) {
 	}
 }
 
-// Start adopts the workers of former processes, and starts a new one in the background. The worker inherits the front
-// listeners and the plane's tickets. The supervisor closes none of them.
-func (s *Supervisor) Start(listeners []*os.File, tickets *os.File) {
+// Start adopts the workers of former processes, and starts a new one in the background. inherited contains the plane's
+// tickets and then the front listeners, unless Config.Setup is empty. The supervisor closes these files.
+func (s *Supervisor) Start(inherited []*os.File) {
 	s.adopt()
 	if !s.needsWorker() {
 		s.advanceAll(control.Phase_DRAINING, nil)
 		return
 	}
-	s.starter.Go(func() { s.keepWorker(listeners, tickets) })
+	s.starter.Go(func() {
+		s.keepWorker(inherited)
+		for _, file := range inherited {
+			_ = file.Close()
+		}
+	})
 }
 
 func (s *Supervisor) needsWorker() bool { return len(s.cfg.Setup.Services) > 0 }
 
 // keepWorker starts one worker after the other until s.ctx ends.
-func (s *Supervisor) keepWorker(listeners []*os.File, tickets *os.File) {
+func (s *Supervisor) keepWorker(inherited []*os.File) {
 	for pause := firstPause; ; pause = min(2*pause, longestPause) {
 		began := time.Now()
-		err := s.runWorker(listeners, tickets)
+		err := s.runWorker(inherited)
 		if s.ctx.Err() != nil {
 			return
 		}
@@ -116,8 +121,8 @@ func (s *Supervisor) keepWorker(listeners []*os.File, tickets *os.File) {
 }
 
 // runWorker starts a worker, and returns why it has ended. It returns earlier when s.ctx ends.
-func (s *Supervisor) runWorker(listeners []*os.File, tickets *os.File) error {
-	p, err := s.spawn(listeners, tickets)
+func (s *Supervisor) runWorker(inherited []*os.File) error {
+	p, err := s.spawn(inherited)
 	if err != nil {
 		return fmt.Errorf("start a worker: %w", err)
 	}

@@ -56,9 +56,6 @@ func endName(end control.End) string {
 // slot returns the part of a connection's ID that names its worker. No slot of the plane's table has such a number.
 func (p *process) slot() uint32 { return datapath.MaxConnections + uint32(p.Pid) }
 
-// IsOfWorker reports whether an ID belongs to a Connection.
-func IsOfWorker(id datapath.ID) bool { return id.Slot >= datapath.MaxConnections }
-
 func (p *process) connection(c *control.Connection) Connection {
 	out := datapath.Connection{
 		ID: datapath.ID{Slot: p.slot(), Generation: c.GetSerial()}, State: datapath.StateOpen,
@@ -137,6 +134,11 @@ func (s Survey) Err() (err error) {
 		err = errors.Join(err, w.Err)
 	}
 	return err
+}
+
+// Accepts reports whether a worker is known to accept clients.
+func (s Survey) Accepts() bool {
+	return slices.ContainsFunc(s.Workers, func(w Worker) bool { return w.Phase == control.Phase_ACCEPTING && w.Err == nil })
 }
 
 // Survey asks all workers for their state. It takes at most callTime.

@@ -6,8 +6,6 @@ import (
 	"net"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/control"
 )
@@ -149,9 +147,6 @@ func (c *client) serve() {
 	if c.ctx.Err() == nil {
 		c.contain(func() { end = c.service.handler.Serve(c.ctx, c) })
 	}
-	if end.Reason == front.EndClosed {
-		c.awaitDelivery()
-	}
 	_ = c.conn.Close()
 	c.finish(end)
 }
@@ -163,39 +158,6 @@ func (c *client) contain(f func()) {
 		defer c.worker.mu.Unlock()
 		c.worker.abort(c, control.End_INTERNAL_ERROR)
 	})
-}
-
-// deliverFor limits how long awaitDelivery waits. The kernel goes on afterwards.
-const deliverFor = time.Minute
-
-// awaitDelivery waits until the client has acknowledged all data. Until then the connection must count, because a gateway
-// that stops removes its virtual IP after the last one.
-func (c *client) awaitDelivery() {
-	if c.ctx.Err() != nil || c.conn.CloseWrite() != nil {
-		return
-	}
-	for began, pause := time.Now(), time.Millisecond; hasUnsentData(c.conn); pause = min(2*pause, 250*time.Millisecond) {
-		if time.Since(began) > deliverFor {
-			return
-		}
-		time.Sleep(pause) // an abort closes the socket
-	}
-}
-
-// hasUnsentData reports whether a socket is still open, and its peer has not acknowledged all data before its FIN.
-func hasUnsentData(conn *net.TCPConn) (has bool) {
-	raw, err := conn.SyscallConn()
-	if err != nil {
-		return false
-	}
-	_ = raw.Control(func(fd uintptr) { // it fails if the socket is closed
-		const fin = 1
-		if unacked, err := unix.IoctlGetInt(int(fd), unix.SIOCOUTQ); err == nil && unacked > fin {
-			info, err := unix.GetsockoptTCPInfo(int(fd), unix.SOL_TCP, unix.TCP_INFO)
-			has = err == nil && info.State != unix.BPF_TCP_CLOSE
-		}
-	})
-	return has
 }
 
 // finish removes the client, and reports its end unless the plane does.

@@ -48,6 +48,8 @@ func printStatus(w io.Writer, st admin.Status) {
 		func(w io.Writer) { printNodes(w, st.Nodes) },
 		func(w io.Writer) { printServices(w, st.Services) },
 		func(w io.Writer) { printJoins(w, st.Services) },
+		func(w io.Writer) { printFronts(w, st.Services) },
+		func(w io.Writer) { printWorkers(w, st.Workers) },
 		func(w io.Writer) { printServers(w, st.Servers) },
 		func(w io.Writer) { printPlane(w, st.Plane) },
 		func(w io.Writer) {
@@ -67,6 +69,9 @@ func printConnections(w io.Writer, c admin.Connections) {
 	var rows [][]any
 	for _, v := range c.Connections {
 		protected := formatProtection(v.Protected, v.Unverified, v.Unprotected) + formatJoin(v)
+		if v.Front != "" {
+			protected += "; front: " + v.Front + ", so it ends with the gateway's machine"
+		}
 		backup := ""
 		for _, l := range v.Legs {
 			if l.Server != v.Primary && l.Up {
@@ -114,6 +119,31 @@ func printJoins(w io.Writer, services []status.Service) {
 		rows = append(rows, []any{s.Name, s.Joins.Sessions, memory, s.Joins.Joined, strings.Join(failed, ",")})
 	}
 	table(w, "SERVICE|SESSIONS|JOURNALS|JOINS|FAILED JOINS", rows)
+}
+
+// printFronts prints the services whose encryption the worker ends.
+func printFronts(w io.Writer, services []status.Service) {
+	var rows [][]any
+	for _, s := range services {
+		if s.Front != "" {
+			rows = append(rows, []any{s.Name, s.Front, "no: its connections end with the gateway's machine, and at a switchover"})
+		}
+	}
+	table(w, "SERVICE|FRONT|WOULD SURVIVE THE GATEWAY", rows)
+}
+
+func printWorkers(w io.Writer, workers *status.Workers) {
+	if workers == nil {
+		return
+	}
+	var rows [][]any
+	for _, p := range workers.Processes {
+		rows = append(rows, []any{p.PID, p.State, p.Clients})
+	}
+	table(w, "WORKER|STATE|CLIENTS", rows)
+	if workers.Restarts > 0 {
+		fmt.Fprintf(w, "failed workers: %d; see sttcp events\n", workers.Restarts)
+	}
 }
 
 // formatProtection returns "yes", or the reason after "no". The reason of an unverified one speaks for itself.

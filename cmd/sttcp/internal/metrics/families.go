@@ -109,6 +109,17 @@ func families() []family {
 			"certificate_expiry_timestamp_seconds", "When the certificate that a key of the service names expires, as Unix time.",
 			gauge, labels("service", "key"), certificates,
 		},
+		{"service_front", "1 if the worker ends the encryption, so that connections end with this machine.", gauge, labels("service", "front"), fronts},
+
+		{
+			"workers", "Processes that end TLS and SSH, with those that drain after a reload.",
+			gauge, nil, workers(func(w *status.Workers) int { return len(w.Processes) }),
+		},
+		{"worker_clients", "Clients of all workers, also before the end of their handshake or login.", gauge, nil, workers(workerClients)},
+		{
+			"worker_restarts_total", "Workers that have crashed or hung.",
+			counter, nil, workers(func(w *status.Workers) int { return int(w.Restarts) }),
+		},
 
 		{
 			"server_state", "1 for the current state of the server: up, down, drained, in maintenance, stale or doubtful.",
@@ -263,4 +274,27 @@ func planeDrops(st *admin.Status, add add) {
 	for reason, n := range st.Plane.Dropped {
 		add(float64(n), reason)
 	}
+}
+
+func fronts(st *admin.Status, add add) {
+	for _, s := range st.Services {
+		if s.Front != "" {
+			add(1, s.Name, s.Front)
+		}
+	}
+}
+
+func workers(value func(*status.Workers) int) func(*admin.Status, add) {
+	return func(st *admin.Status, add add) {
+		if st.Workers != nil {
+			add(float64(value(st.Workers)))
+		}
+	}
+}
+
+func workerClients(w *status.Workers) (sum int) {
+	for _, p := range w.Processes {
+		sum += p.Clients
+	}
+	return sum
 }

@@ -38,9 +38,10 @@ func example() admin.Status {
 			{Name: "g3", Role: "gateway", Version: "1.1", Connected: true},
 		},
 		Services: []status.Service{{
-			Name: "web", Connections: 10, ProtectedConnections: 11, HalfOpen: 13, Accepted: 14, BytesIn: 1 << 40, BytesOut: 19, Ended: map[string]uint64{"client_closed": 25},
+			Name: "web", Front: "tls", Connections: 10, ProtectedConnections: 11, HalfOpen: 13, Accepted: 14, BytesIn: 1 << 40, BytesOut: 19, Ended: map[string]uint64{"client_closed": 25},
 			Joins: &status.JoinCounts{Joined: 40, Failed: map[string]uint64{"refused": 41}, Sessions: 42, JournalBytes: 43},
 		}},
+		Workers:      &status.Workers{Restarts: 45, Processes: []status.Worker{{PID: 2, Clients: 46}, {PID: 3, Clients: 1}}},
 		Certificates: []keys.Validity{{Service: "web", Key: "tls.cert", NotAfter: time.Unix(44, 0)}},
 		Servers:      []status.Server{{Service: "web", Name: "s1", Address: "10.9.0.11", State: "up", Since: time.Unix(2, 0), Healthy: true, Legs: 26, Primaries: 27}},
 		Plane:        &datapath.Counters{Packets: 30, Connections: 31, Switches: 32, CopiesLost: 33, EndsLost: 35, Dropped: map[string]uint64{"unknown": 34}},

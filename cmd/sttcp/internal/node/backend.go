@@ -81,7 +81,7 @@ func (b *backend) Status() admin.Status {
 		if counters, err := b.Counters(); err == nil {
 			st.Plane = &counters
 		}
-		st.Servers, st.Services = b.Servers(), b.Services()
+		st.Servers, st.Services, st.Workers = b.Servers(), b.Services(), b.Workers()
 		st.Findings = slices.Concat(st.Findings, frozen(st.Services), b.Findings())
 	}
 	st.Notes = status.Notes(st.Findings)

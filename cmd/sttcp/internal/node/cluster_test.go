@@ -58,8 +58,10 @@ func clustered(t *testing.T, c *fakeCluster) *backend {
 // quietProxy has no notes.
 type quietProxy struct{ fakeProxy }
 
-func (*quietProxy) Services() []status.Service { return []status.Service{{Name: "web"}} }
-func (*quietProxy) Findings() []status.Finding { return nil }
+func (*quietProxy) Services() []status.Service  { return []status.Service{{Name: "web"}} }
+func (*quietProxy) Workers() *status.Workers    { return nil }
+func (*quietProxy) AwaitWorker(context.Context) {}
+func (*quietProxy) Findings() []status.Finding  { return nil }
 
 func TestStatusInACluster(t *testing.T) {
 	c := newFakeCluster()

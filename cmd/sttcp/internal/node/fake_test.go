@@ -154,6 +154,9 @@ func (p *fakeProxy) Counters() (datapath.Counters, error) {
 	return datapath.Counters{Packets: 9}, nil
 }
 
+func (*fakeProxy) Workers() *status.Workers    { return nil }
+func (*fakeProxy) AwaitWorker(context.Context) {}
+
 func (p *fakeProxy) Findings() []status.Finding {
 	return []status.Finding{{Kind: status.Unprotected, Service: "web", Text: "service web would not survive"}}
 }

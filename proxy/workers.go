@@ -1,0 +1,226 @@
+package proxy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
+	"sttcp/configs"
+	"sttcp/proxy/datapath"
+	"sttcp/proxy/front/control"
+	"sttcp/proxy/front/supervisor"
+	"sttcp/proxy/servers"
+	"sttcp/proxy/status"
+)
+
+// This file connects the Controller with the workers, which end TLS and SSH. A TLS connection is in the plane's table like
+// any other. An SSH connection is not, so status and orders also ask the workers. Decisions about servers never do.
+
+// newSupervisor returns the supervisor of the workers.
+func (c *Controller) newSupervisor(setup control.Setup) *supervisor.Supervisor {
+	return supervisor.New(supervisor.Config{
+		Dir: filepath.Join(c.cfg.Node.RunDir, "front"), Setup: setup, Log: c.log,
+		Ended: c.logWorkerEnd, MissedUpload: c.reportMissedUpload,
+	})
+}
+
+func (c *Controller) hasFront() bool {
+	return slices.ContainsFunc(c.services, func(s *service) bool { return s.Config.HasFront() })
+}
+
+// startWorkers adopts the workers of former processes, and starts one if a service has a front.
+func (c *Controller) startWorkers() error {
+	if !c.hasFront() {
+		c.workers.Start(nil)
+		return nil
+	}
+	tickets, err := c.datapath.Tickets()
+	if err != nil {
+		return fmt.Errorf("start the worker: %w", err)
+	}
+	inherited := []*os.File{tickets}
+	for _, listener := range c.interceptor.FrontListeners() {
+		fd, err := unix.FcntlInt(uintptr(listener), unix.F_DUPFD_CLOEXEC, 0)
+		if err != nil {
+			return fmt.Errorf("start the worker: copy a listener: %w", err)
+		}
+		inherited = append(inherited, os.NewFile(uintptr(fd), "listener"))
+	}
+	c.workers.Start(inherited)
+	return nil
+}
+
+// workerStartTime limits AwaitWorker.
+const workerStartTime = 5 * time.Second
+
+// AwaitWorker waits until new clients of TLS and SSH get this process's keys. If that fails, the log and the findings say
+// why, and a former worker may go on. Call it after Start.
+func (c *Controller) AwaitWorker(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, workerStartTime)
+	defer cancel()
+	c.workers.AwaitReady(ctx)
+}
+
+// workerModes and workerBalances contain the workers' names for the plane's values.
+var (
+	workerModes = map[servers.Mode]control.Mode{
+		servers.Full: control.Mode_UP, servers.Failing: control.Mode_DOWN,
+		servers.Draining: control.Mode_DRAINED, servers.Out: control.Mode_OUT,
+	}
+	workerBalances = map[datapath.Balance]control.Balance{
+		datapath.BalancePrimary: control.Balance_BY_PRIMARY, datapath.BalanceRoundRobin: control.Balance_BY_TURN,
+		datapath.BalanceSource: control.Balance_BY_SOURCE,
+	}
+)
+
+// steerWorkers passes to the workers what the plane has got about a service. It does not wait for them. It runs in the loop.
+func (c *Controller) steerWorkers(s *service) {
+	if !s.Config.HasFront() {
+		return
+	}
+	c.workers.Update(s.Name, func(to *control.Service) {
+		to.Id, to.DirectId, to.Primary = uint32(s.ID), uint32(s.DirectID), uint32(c.datapath.Active(s.ID))
+		to.Legs, to.Balance, to.Servers = uint32(s.legs), workerBalances[s.balance()], nil
+		for i, server := range s.Servers {
+			to.Servers = append(to.Servers, &control.Server{
+				Id: uint32(server.ID), Name: server.Name, Address: s.ServerAddr(i).String(), Mode: workerModes[s.modes[i]],
+			})
+		}
+	})
+}
+
+// frontService returns the service with a name if it has a front, or nil.
+func (c *Controller) frontService(name string) *service {
+	if i := slices.IndexFunc(c.services, func(s *service) bool { return s.Name == name && s.Config.HasFront() }); i >= 0 {
+		return c.services[i]
+	}
+	return nil
+}
+
+func (c *Controller) logWorkerEnd(ended supervisor.Ended) {
+	if s := c.frontService(ended.ServiceName); s != nil {
+		ended.Service = s.ID
+		c.ends.AddFromWorker(s.Service, datapath.Ended{Connection: ended.Connection.Connection, At: ended.At}, ended.End, ended.Detail)
+	}
+}
+
+func (c *Controller) reportMissedUpload(service string, server uint16) {
+	if s := c.frontService(service); s != nil && s.Config.SSH != nil && s.Find(server) >= 0 {
+		c.report(s.group, servers.MissedUpload{Service: s.Index, Server: s.Find(server)})
+	}
+}
+
+// sshConnections returns the surveyed connections of the configured services with ssh.
+func (c *Controller) sshConnections(survey supervisor.Survey) (all []datapath.Connection) {
+	for _, conn := range survey.Connections {
+		if s := c.frontService(conn.ServiceName); s != nil && s.Config.SSH != nil {
+			conn.Service = s.ID
+			all = append(all, conn.Connection)
+		}
+	}
+	return all
+}
+
+// censusWith returns a census of the plane's connections and the surveyed ones.
+func (c *Controller) censusWith(survey supervisor.Survey) status.Census {
+	ssh := c.sshConnections(survey)
+	return func(yield func(datapath.Connection, int)) {
+		c.datapath.Census(yield)
+		for _, conn := range ssh {
+			yield(conn, 1)
+		}
+	}
+}
+
+// eachConnectionOf is like eachConnection, but includes SSH if one of some services has it. After an error about a worker,
+// do has got all other connections.
+func (c *Controller) eachConnectionOf(services []*service, do func(datapath.Connection)) error {
+	err := c.eachConnection(do)
+	if !slices.ContainsFunc(services, func(s *service) bool { return s.Config.SSH != nil }) {
+		return err
+	}
+	survey := c.workers.Survey()
+	for _, conn := range c.sshConnections(survey) {
+		do(conn)
+	}
+	return errors.Join(err, survey.Err())
+}
+
+// killInWorkers resets the SSH connections that isChosen selects, and returns their number.
+func (c *Controller) killInWorkers(isChosen func(datapath.Connection) bool) (chosen int, err error) {
+	survey := c.workers.Survey()
+	var ids []datapath.ID
+	for _, conn := range survey.Connections {
+		if isChosen(conn.Connection) {
+			ids = append(ids, conn.ID)
+		}
+	}
+	return len(ids), errors.Join(survey.Err(), c.workers.Kill(ids))
+}
+
+// hasUnsentData reports whether the kernel still has data for a client whose socket a worker has closed. The client would
+// not get them without the virtual IP.
+func (c *Controller) hasUnsentData() bool {
+	const fin = 1
+	if !c.hasFront() {
+		return false
+	}
+	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
+		sockets, _ := netlink.SocketDiagTCP(family) // a kernel without inet_diag cannot tell
+		for _, socket := range sockets {
+			local, _ := netip.AddrFromSlice(socket.ID.Source)
+			isOfFront := func(s *service) bool {
+				return s.Config.HasFront() && s.Config.HasPort(socket.ID.SourcePort) && slices.Contains(s.Destinations, local.Unmap())
+			}
+			if socket.State != unix.BPF_TCP_LISTEN && socket.WQueue > fin && slices.ContainsFunc(c.services, isOfFront) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// Workers returns the status of the workers, or nil if there are none and none has failed.
+func (c *Controller) Workers() *status.Workers {
+	survey := c.workers.Survey()
+	if len(survey.Workers) == 0 && survey.Restarts == 0 {
+		return nil
+	}
+	out := &status.Workers{Restarts: survey.Restarts}
+	for _, w := range survey.Workers {
+		state := strings.ToLower(w.Phase.String())
+		if w.Err != nil {
+			state = "silent"
+		}
+		out.Processes = append(out.Processes, status.Worker{PID: w.PID, State: state, Clients: w.Clients})
+	}
+	return out
+}
+
+// workerFindings returns what an operator should know about the workers.
+func workerFindings(survey supervisor.Survey, limits configs.Worker) (out []status.Finding) {
+	add := func(kind status.Kind, format string, args ...any) {
+		out = append(out, status.Finding{Kind: kind, Text: fmt.Sprintf(format, args...)})
+	}
+	if survey.Failure != nil {
+		cause, _, _ := strings.Cut(survey.Failure.Error(), "\n")
+		add(status.WorkerFailed, "the worker for tls and ssh has failed, so new clients wait or reach a former one: %q; see sttcp events", cause)
+	}
+	for _, w := range survey.Workers {
+		if w.Err != nil {
+			add(status.WorkerFailed, "%v, so its clients may wait, and its SSH connections are not shown; it is killed if it hangs", w.Err)
+		} else if w.Phase == control.Phase_ACCEPTING && w.Clients >= limits.MaxConnections {
+			add(status.WorkerFull, "the worker has %d clients and refuses further ones: raise node.worker.max_connections", w.Clients)
+		}
+	}
+	return out
+}

@@ -74,9 +74,9 @@ type view struct {
 	requests           [tee.Legs]<-chan *ssh.Request
 }
 
-// addChannel returns a new channel, or nil if the connection has too many.
+// addChannel returns a new channel, or nil if the connection has too many or has ended.
 func (c *connection) addChannel(kind string, primary int, hasBackup bool) *channel {
-	if c.slots >= MaxChannels {
+	if c.slots >= MaxChannels || c.clientLeft {
 		return nil
 	}
 	ch := &channel{conn: c, kind: kind, isSession: kind == "session", wake: make(chan struct{}, 1), primary: primary,
@@ -107,7 +107,9 @@ func (ch *channel) advance() {
 	ch.queueClose(now)
 	if primary := ch.tee.Primary(); primary != ch.primary {
 		ch.primary, ch.owesDrift = primary, ch.tee.Drifted()
-		c.promote(primary)
+		if ch.isSession { // a tunnel also changes servers if its target refuses
+			c.promote(primary)
+		}
 	}
 	for i := range c.legs {
 		ch.driveSide(i)
@@ -137,10 +139,12 @@ func (ch *channel) driveSide(i int) {
 		return
 	}
 	// Before the start it is not known how to read the output.
-	if !s.reading && (ch.started || s.requests == nil && ch.client != nil) {
+	isClosed := s.requests == nil && ch.client != nil
+	if !s.reading && (ch.started || isClosed) {
 		s.reading = true
+		isSFTP := ch.isSFTP
 		for stream := range tee.Streams {
-			ch.conn.spawn(func() { ch.readOutput(i, stream) })
+			ch.conn.spawn(func() { ch.readOutput(i, stream, isSFTP) })
 		}
 	}
 	if !s.closing && !ch.tee.Live(i) {

@@ -28,7 +28,8 @@ type reader struct {
 // next returns bytes that are valid until the next call, or nil at the end.
 func (r *reader) next() []byte {
 	want := min(max(4*r.last, minBuffer), maxBuffer)
-	if isFull := r.last == len(r.buffer); isFull && want > len(r.buffer) || want <= len(r.buffer)/4 {
+	isTooSmall, isTooLarge := r.last == len(r.buffer) && want > r.last, want <= len(r.buffer)/4
+	if isTooSmall || isTooLarge {
 		r.buffer = make([]byte, want)
 	}
 	if r.last, _ = r.from.Read(r.buffer); r.last == 0 { // the library returns 0 only with an error
@@ -94,12 +95,12 @@ func (ch *channel) queueClose(now time.Time) {
 }
 
 // readOutput offers one stream of a server to the tee, until it ends.
-func (ch *channel) readOutput(i int, stream tee.Stream) {
+func (ch *channel) readOutput(i int, stream tee.Stream, isSFTP bool) {
 	s := &ch.sides[i]
 	from := reader{from: s.channel}
 	if stream == tee.Stderr {
 		from.from = s.channel.Stderr()
-	} else if ch.isSFTP {
+	} else if isSFTP {
 		ch.readReplies(i)
 	}
 	for data := from.next(); data != nil; data = from.next() {

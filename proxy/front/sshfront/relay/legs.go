@@ -114,7 +114,7 @@ func (c *connection) removeLeg(i int, reason string) {
 	if c.hasBackup() {
 		c.log().Debug("SSH leg dropped", "server", c.serverName(i), "reason", reason)
 		c.promote(1 - i)
-	} else if !c.isOver() {
+	} else if !c.isOver() && !c.clientLeft {
 		c.fail(front.End{Reason: front.EndServerLost, Detail: reason})
 	}
 	l.up = false

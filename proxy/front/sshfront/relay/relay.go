@@ -41,16 +41,18 @@ type connection struct {
 	client  front.Client
 	peer    Peer
 	wake    chan struct{} // makes run check the state again
+	done    chan struct{} // is closed when run has returned
 
-	mu       sync.Mutex
-	legs     []*leg
-	primary  int // the leg for new channels
-	channels map[*channel]struct{}
-	slots    int  // channels that count against MaxChannels
-	asking   bool // a global request waits for the servers
-	broken   bool // the client must get an error for all of its connection
-	end      front.End
-	watch    watch
+	mu         sync.Mutex
+	legs       []*leg
+	primary    int // the leg for new channels
+	channels   map[*channel]struct{}
+	slots      int  // channels that count against MaxChannels
+	asking     bool // a global request waits for the servers
+	clientLeft bool
+	broken     bool // the client must get an error for all of its connection
+	end        front.End
+	watch      watch
 
 	activeAt             time.Time // of the last payload
 	fromClient, toClient uint64
@@ -60,7 +62,7 @@ type connection struct {
 // Serve relays between the client and one or two legs, of which the first is the primary. It calls client.Admit, and
 // closes all connections before it returns.
 func Serve(ctx context.Context, service front.Service, client front.Client, peer Peer, legs []Leg) front.End {
-	c := &connection{service: service, client: client, peer: peer, wake: make(chan struct{}, 1),
+	c := &connection{service: service, client: client, peer: peer, wake: make(chan struct{}, 1), done: make(chan struct{}),
 		channels: map[*channel]struct{}{}, activeAt: time.Now()}
 	for _, l := range legs {
 		c.legs = append(c.legs, &leg{Leg: l, up: true})
@@ -68,7 +70,10 @@ func Serve(ctx context.Context, service front.Service, client front.Client, peer
 	defer c.close()
 	defer context.AfterFunc(ctx, func() { c.abort(front.End{Reason: front.EndAborted}) })()
 	client.Admit(c.describe)
-	c.run()
+	c.spawn(c.run)
+	_ = peer.Conn.Wait()
+	c.locked(c.abandon)
+	<-c.done
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -77,6 +82,7 @@ func Serve(ctx context.Context, service front.Service, client front.Client, peer
 
 // run handles all that concerns the connection, until nothing is left to do for the client.
 func (c *connection) run() {
+	defer close(c.done)
 	var (
 		client  = c.peer // its Go channels are nil after their end
 		servers [tee.Legs]Peer
@@ -89,9 +95,9 @@ func (c *connection) run() {
 	changed := c.applyModes()
 	for {
 		c.mu.Lock()
-		asking, isIdle, isOver := c.asking, len(c.channels) == 0, c.isOver()
+		asking, isOver, isDone := c.asking, c.isOver(), c.clientLeft && len(c.channels) == 0
 		c.mu.Unlock()
-		if client.Requests == nil && isIdle && !asking {
+		if isDone {
 			return
 		}
 		if isOver && closing == nil {
@@ -137,6 +143,16 @@ func (c *connection) run() {
 		case <-c.wake:
 		}
 	}
+}
+
+// abandon ends all channels for a client whose connection has ended. The servers still get its input.
+func (c *connection) abandon() {
+	c.clientLeft = true
+	for ch := range c.channels {
+		ch.tee.Abandon()
+		ch.advance()
+	}
+	signal(c.wake)
 }
 
 // isOver reports whether the gateway has nothing more for the client.
@@ -213,8 +229,8 @@ func (c *connection) spawn(f func()) {
 func (c *connection) recover() {
 	if cause := recover(); cause != nil {
 		c.log().Error("panic in an SSH connection", "cause", fmt.Sprint(cause), "stack", string(debug.Stack()))
+		c.locked(func() { clear(c.channels) }) // they may never finish
 		c.abort(front.End{Reason: front.EndAborted, Detail: "internal error"})
-		c.locked(func() { clear(c.channels); c.asking = false })
 		signal(c.wake)
 	}
 }

@@ -132,6 +132,7 @@ func (t *Tee) release() bool {
 	}
 	in := pop(&backup.paced)
 	backup.makeReady(in)
+	backup.progressAt = t.now
 	if in.marks {
 		t.drifted = t.drifted || !backup.hasReached(in.seen)
 		t.differs = false

@@ -95,7 +95,7 @@ type leg struct {
 	fed     int64 // bytes of data sent
 
 	readAt     time.Time // of the last output
-	progressAt time.Time // of the last input sent, or of the last output that the client had got before
+	progressAt time.Time // of the last input released or sent, or of the last output that the client had got before
 	stuckSince time.Time
 }
 

@@ -1,0 +1,273 @@
+package relay
+
+import (
+	"errors"
+	"io"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/crypto/ssh"
+
+	"sttcp/proxy/front"
+)
+
+func differs(s front.State) bool { return s.Differs }
+
+func TestCommandSurvives(t *testing.T) {
+	for name, fault := range map[string]func(*bed, end){
+		"lost":     func(b *bed, _ end) { _ = b.servers[0].Conn.Close() },
+		"killed":   func(_ *bed, primary end) { primary.exit(137) },
+		"draining": func(b *bed, _ end) { b.setMode(0, front.Draining) },
+		"down":     func(b *bed, _ end) { b.setMode(0, front.Down) },
+		"out":      func(b *bed, _ end) { b.setMode(0, front.Out) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			b := newBed(t, 2, never)
+			client, servers := b.session("exec", "job")
+			servers[0].send("abc")
+			client.expect("abc")
+			client.send("input")
+			servers[1].send("abcdef")
+			fault(b, servers[0])
+			servers[1].expect("input")
+			servers[1].exit(7)
+			client.expectEnd("def", "", 7)
+			if s := b.state(); s.Primary != 1 || s.Failovers != 1 || s.ToClient != 6 {
+				t.Errorf("state %+v", s)
+			}
+			b.until("the old primary's end", func(s front.State) bool { return !s.Legs[0].Up || name == "killed" })
+			b.expectReason(front.EndClosed, true)
+		})
+	}
+}
+
+// TestSilentPrimary has a backup with only an error message to send. So only the probes can find the fault.
+func TestSilentPrimary(t *testing.T) {
+	b := newBed(t, 2, 400*time.Millisecond)
+	client, servers := b.session("exec", "job")
+	b.cables[0].cut()
+	_, err := io.WriteString(servers[1].Stderr(), "sorry")
+	b.no(err)
+	servers[1].exit(1)
+	client.expectEnd("", "sorry", 1)
+}
+
+func TestDifferentOutputIsAnError(t *testing.T) {
+	b := newBed(t, 2, never)
+	client, servers := b.session("exec", "job")
+	servers[0].send("abc")
+	servers[1].send("aXcdef")
+	b.until("the difference", differs)
+	b.no(b.servers[0].Conn.Close())
+	client.expectEnd("abc", lostLine, lostStatus)
+	servers[1].exit(0)
+	b.expectReason(front.EndAnswersDiffer, true)
+}
+
+// TestLossAfterExitStatus has a server that dies between the exit status and the rest of the output.
+func TestLossAfterExitStatus(t *testing.T) {
+	b := newBed(t, 1, never)
+	client, servers := b.session("exec", "job")
+	servers[0].sendStatus(0)
+	servers[0].send("abc")
+	client.expect("abc")
+	b.no(b.servers[0].Conn.Close())
+	client.expectEnd("", lostLine, lostStatus)
+	b.expectReason(front.EndServerLost, false)
+}
+
+func TestTerminalChangesServers(t *testing.T) {
+	b := newBed(t, 2, never)
+	client, servers := b.session("pty-req", "xterm", "shell", "")
+	servers[0].send("s1$ ")
+	servers[1].send("s2$ ")
+	client.expect("s1$ ")
+	b.no(b.servers[0].Conn.Close())
+	client.send("x")
+	servers[1].expect("x")
+	servers[1].send("x")
+	client.expect("x")
+	servers[1].exit(0)
+	client.expectEnd("", driftedLine, 0)
+}
+
+func TestBackupGetsInputAfterClientHasGone(t *testing.T) {
+	b := newBed(t, 2, never)
+	client, servers := b.session("exec", "scp -t file")
+	servers[0].send("go")
+	client.expect("go")
+	client.send("data")
+	servers[0].expect("data")
+	servers[0].exit(0)
+	client.expectEnd("", "", 0)
+	b.no(b.client.Conn.Close())
+	servers[1].send("go")
+	servers[1].expect("data")
+	servers[1].exit(0)
+	b.expectReason(front.EndClosed, true)
+	if len(b.missed) > 0 {
+		t.Error("a server is reported although it has the upload")
+	}
+}
+
+func TestMissedUpload(t *testing.T) {
+	const write, status = "\x00\x00\x00\x05\x06\x00\x00\x00\x01", "\x00\x00\x00\x09\x65\x00\x00\x00\x01\x00\x00\x00"
+	for name, c := range map[string]struct {
+		legs    int
+		program []string
+		backup  func(*bed, end)
+	}{
+		"sftp, away":      {1, []string{"subsystem", "sftp"}, func(*bed, end) {}},
+		"sftp, lost":      {2, []string{"subsystem", "sftp"}, func(b *bed, _ end) { _ = b.servers[1].Conn.Close() }},
+		"sftp, full disk": {2, []string{"subsystem", "sftp"}, func(_ *bed, e end) { e.expect(write); e.send(status + "\x04") }},
+		"scp, full disk":  {2, []string{"exec", "scp -r -t ."}, func(_ *bed, e end) { e.exit(1) }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			b := newBed(t, c.legs, never)
+			client, servers := b.session(c.program...)
+			client.send(write)
+			servers[0].expect(write)
+			servers[0].send(status + "\x00")
+			c.backup(b, servers[1])
+			servers[0].exit(0)
+			select {
+			case server := <-b.missed:
+				if server != 1 {
+					t.Error("the primary is reported")
+				}
+			case <-b.ended:
+				t.Error("no server is reported")
+			}
+		})
+	}
+}
+
+func TestReceivesFiles(t *testing.T) {
+	for command, want := range map[string]bool{"scp -t .": true, "/bin/scp -v -rt -- a": true, "scp -f t": false, "": false,
+		"rsync --server -a . x": true, "rsync --server --sender -a . x": false, "ls -t": false} {
+		if receivesFiles(command) != want {
+			t.Errorf("%q: want %v", command, want)
+		}
+	}
+}
+
+func TestLocalTunnelSurvives(t *testing.T) {
+	b := newBed(t, 2, never)
+	client, servers := b.open(b.client, "direct-tcpip", tunnelTo("127.0.0.1"), b.servers[:]...)
+	servers[0].send("a")
+	servers[1].send("ab")
+	client.expect("a")
+	b.no(b.servers[0].Conn.Close())
+	client.expect("b")
+}
+
+// TestTunnelToThirdHost needs that only the primary connects to the target, and that its loss is no clean end.
+func TestTunnelToThirdHost(t *testing.T) {
+	b := newBed(t, 2, never)
+	b.open(b.client, "direct-tcpip", tunnelTo("database"), b.servers[0])
+	if !b.state().Differs {
+		t.Error("the state promises that the tunnel survives")
+	}
+	b.no(b.servers[0].Conn.Close())
+	b.expectReason(front.EndServerLost, false)
+	if n := <-b.servers[1].Channels; n != nil {
+		t.Error("the backup has got the tunnel too")
+	}
+}
+
+func TestRefusedTunnel(t *testing.T) {
+	for reason, opens := range map[ssh.RejectionReason]bool{ssh.Prohibited: false, ssh.ConnectionFailed: true} {
+		t.Run(reason.String(), func(t *testing.T) {
+			b := newBed(t, 2, never)
+			go func() {
+				_, _, _ = (<-b.servers[1].Channels).Accept()
+				_ = (<-b.servers[0].Channels).Reject(reason, "no")
+			}()
+			_, _, err := b.client.Conn.OpenChannel("direct-tcpip", tunnelTo("localhost"))
+			if opens != (err == nil) || !opens && refusalOf(err).Reason != reason {
+				t.Errorf("got %v", err)
+			}
+		})
+	}
+}
+
+func TestOnlyPrimaryOpensChannels(t *testing.T) {
+	b := newBed(t, 2, never)
+	if _, _, err := b.servers[1].Conn.OpenChannel("auth-agent@openssh.com", nil); err == nil {
+		t.Error("the backup has reached the client")
+	}
+	server, clients := b.open(b.servers[0], "auth-agent@openssh.com", nil, b.client)
+	server.send("question")
+	clients[0].expect("question")
+	clients[0].send("answer")
+	b.no(clients[0].Close())
+	if got, _ := io.ReadAll(server); string(got) != "answer" {
+		t.Errorf("got %q", got)
+	}
+}
+
+func TestRemoteForward(t *testing.T) {
+	b := newBed(t, 2, never)
+	listen := func(address string) {
+		if ok, port, _ := b.client.Conn.SendRequest("tcpip-forward", true, ssh.Marshal(struct {
+			Address string
+			Port    uint32
+		}{address, 0})); !ok || len(port) != 4 {
+			t.Fatal("the port is refused")
+		}
+	}
+	if listen("localhost"); b.state().Differs {
+		t.Error("the backup has not got the primary's port")
+	}
+	if listen("busy"); !b.state().Differs {
+		t.Error("the state promises that the port survives")
+	}
+	b.no(b.servers[0].Conn.Close())
+	b.expectReason(front.EndServerLost, false)
+}
+
+func TestChannelsAreBounded(t *testing.T) {
+	b := newBed(t, 1, never)
+	for range MaxChannels {
+		b.session()
+	}
+	_, _, err := b.client.Conn.OpenChannel("session", nil)
+	if refusal, ok := errors.AsType[*ssh.OpenChannelError](err); !ok || refusal.Reason != ssh.ResourceShortage {
+		t.Errorf("got %v", err)
+	}
+}
+
+// TestInputIsBounded sends more than all windows and the queue can hold to servers that read nothing.
+func TestInputIsBounded(t *testing.T) {
+	const window, size = 2 << 20, 8 << 20
+	b := newBed(t, 2, never)
+	client, servers := b.session("exec", "job")
+	data := strings.Repeat("x", size)
+	go func() { _, _ = io.WriteString(client, data) }()
+	for read := 0; read < size; read += size / 64 {
+		b.until("a full queue", func(s front.State) bool { return s.FromClient >= uint64(min(read+window, size)) })
+		if ahead := int(b.state().FromClient) - read; ahead > 2*window {
+			t.Fatalf("the relay has read %d bytes more than the servers", ahead)
+		}
+		servers[0].expect(data[:size/64])
+		servers[1].expect(data[:size/64])
+	}
+}
+
+// TestClientLeavesWhileServerHangs has a channel that is never confirmed.
+func TestClientLeavesWhileServerHangs(t *testing.T) {
+	b := newBed(t, 1, 10*time.Millisecond)
+	b.cables[0].cut()
+	go func() { _, _, _ = b.client.Conn.OpenChannel("session", nil) }()
+	<-b.servers[0].Channels
+	b.expectReason(front.EndClosed, true)
+}
+
+func TestAbort(t *testing.T) {
+	b := newBed(t, 2, never)
+	b.session("exec", "job")
+	b.session()
+	b.abort()
+	b.expectReason(front.EndAborted, false)
+}

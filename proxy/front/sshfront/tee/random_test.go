@@ -1,0 +1,157 @@
+package tee
+
+import (
+	"bytes"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"testing"
+	"time"
+
+	"sttcp/e2e/lab/labtest"
+)
+
+// TestRandomSchedules runs programs that answer each input, on servers that lag, differ in one byte, and fail at any moment.
+// The client must get exactly one server's output, or an error. If the servers are equal, it must get the output.
+func TestRandomSchedules(t *testing.T) {
+	random, count := labtest.Rand(t), 3000
+	if os.Getenv("STTCP_FULL") == "1" {
+		count = 300_000
+	}
+	outcomes := map[string]int{}
+	for i := range count {
+		s := newSchedule(random)
+		s.run()
+		if err := s.check(); err != nil {
+			t.Fatalf("schedule %d (s%d %s, differ: %v): %v\n%v", i, s.victim+1, s.fault, s.differ, err, s.bed)
+		}
+		outcomes[fmt.Sprint(results[s.Result()], " from s", s.Primary()+1)]++
+	}
+	t.Log(outcomes)
+	for _, want := range []string{"complete from s1", "complete from s2", "outputs differ from s1"} {
+		if outcomes[want] == 0 {
+			t.Errorf("no schedule has ended %s", want)
+		}
+	}
+}
+
+type schedule struct {
+	*bed
+	random  *rand.Rand
+	outputs [Legs][Streams][]byte
+	sent    [Legs][Streams]int
+	typed   []byte
+	differ  bool
+	victim  int
+	fault   string
+	stopped [Legs]bool
+}
+
+// inputs is the number of bytes that the client sends. Each one lets a program send its share of the output.
+const inputs = 4
+
+func newSchedule(random *rand.Rand) *schedule {
+	faults := []string{"lost", "killed", "silent", "draining", "hangs", "nothing"}
+	s := &schedule{bed: newBed(), random: random, differ: random.IntN(2) == 0, victim: random.IntN(3) / 2,
+		fault: faults[random.IntN(len(faults))]}
+	for stream := range Streams {
+		output := make([]byte, 1+random.IntN(40))
+		for i := range output {
+			output[i] = byte('a' + random.IntN(26))
+		}
+		s.outputs[0][stream], s.outputs[1][stream] = output, slices.Clone(output)
+	}
+	if s.differ { // the last byte shows which server has sent the end
+		output := s.outputs[1][random.IntN(int(Streams))]
+		output[random.IntN(len(output))], output[len(output)-1] = '!', '!'
+	} else if random.IntN(2) == 0 {
+		s.SetTerminal() // with equal outputs it is exact too
+	}
+	return s
+}
+
+func (s *schedule) run() {
+	faultAt := s.random.IntN(300)
+	for step := 0; step < 20_000 && !s.Done(); step++ {
+		if step == faultAt {
+			s.strike()
+		}
+		leg, stream := s.random.IntN(Legs), Stream(s.random.IntN(int(Streams)))
+		switch s.random.IntN(8) {
+		case 0:
+			if len(s.typed) < inputs {
+				s.typed = append(s.typed, byte('0'+len(s.typed)))
+				s.input(Data, string(s.typed[len(s.typed)-1:]), 1)
+			}
+		case 1:
+			s.send(leg, Data)
+		case 2, 3:
+			s.produce(leg, stream)
+		case 4:
+			s.clock = s.clock.Add(lagLimit / 200)
+		default:
+			s.read(leg, stream)
+		}
+		s.Advance(s.clock)
+	}
+}
+
+func (s *schedule) strike() {
+	switch s.fault {
+	case "lost", "killed":
+		if !s.ended[s.victim] {
+			s.end(s.victim, ends[s.fault])
+		}
+	case "silent":
+		s.stopped[s.victim] = true
+		s.SetAversion(s.victim, Silent)
+	case "draining":
+		s.SetAversion(s.victim, Draining)
+	case "hangs":
+		s.stopped[s.victim] = true
+	}
+}
+
+// produce lets a server send some of the output that its input allows, or exit after all of it.
+func (s *schedule) produce(leg int, stream Stream) {
+	if s.ended[leg] || s.stopped[leg] {
+		return
+	}
+	output, from := s.outputs[leg][stream], s.sent[leg][stream]
+	to := min(from+1+s.random.IntN(8), len(output)*len(s.fed[leg])/inputs)
+	if to > from {
+		s.unread[leg][stream] = append(s.unread[leg][stream], Piece{Data: output[from:to]})
+		s.sent[leg][stream] = to
+	} else if s.sent[leg] == [Streams]int{len(s.outputs[leg][Stdout]), len(s.outputs[leg][Stderr])} {
+		s.end(leg, Succeeded)
+	}
+}
+
+func (s *schedule) check() error {
+	primary := s.Primary()
+	isSuccess := s.Result() == Complete && s.EndOf(primary) == Succeeded
+	for stream, got := range s.got {
+		want := s.outputs[primary][stream]
+		if !bytes.HasPrefix(want, got) || isSuccess && len(got) < len(want) {
+			return fmt.Errorf("WRONG output; the primary's is %q", want)
+		}
+	}
+	for leg, fed := range s.fed {
+		isHealthy := leg != s.victim || s.fault == "nothing"
+		if !bytes.HasPrefix(s.typed, fed) || isHealthy && isSuccess && len(fed) < inputs {
+			return fmt.Errorf("s%d has got wrong input", leg+1)
+		}
+	}
+	primaryStops := s.victim == 0 && s.stopped[0]
+	// A program that hangs on a server that answers is noticed only if the backup has more to print.
+	mayWait := primaryStops && (s.differ || s.fault == "hangs")
+	mayFail := s.victim == 0 && s.differ && s.EndOf(0) != Succeeded
+	switch {
+	case s.Result() == Open && !mayWait:
+		return fmt.Errorf("hang after %v", s.clock.Sub(time.Unix(1e9, 0)))
+	case s.Result() != Open && !isSuccess && !mayFail:
+		return fmt.Errorf("needless error")
+	}
+	return nil
+}

@@ -61,7 +61,6 @@ func TestDifferentOutputIsAnError(t *testing.T) {
 	b.until("the difference", differs)
 	b.no(b.servers[0].Conn.Close())
 	client.expectEnd("abc", lostLine, lostStatus)
-	servers[1].exit(0)
 	b.expectReason(front.EndAnswersDiffer, true)
 }
 

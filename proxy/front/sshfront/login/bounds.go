@@ -2,10 +2,13 @@ package login
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"maps"
+	"net"
 	"net/netip"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -21,8 +24,32 @@ const (
 	maxIdlers = 8
 	idleAfter = time.Second
 
+	// maxLoginBytes bounds what a client may send before it has logged in. While an attempt waits for the servers, the
+	// library would store 4 MiB.
+	maxLoginBytes = 128 << 10
+
 	warnEvery = time.Minute
 )
+
+var errLongLogin = errors.New("too much data before the login")
+
+// rationedConn fails after maxLoginBytes, unless it is free.
+type rationedConn struct {
+	net.Conn
+	isFree   atomic.Bool
+	received int
+}
+
+func (c *rationedConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	if c.isFree.Load() {
+		return n, err
+	}
+	if c.received += n; c.received > maxLoginBytes {
+		return 0, errLongLogin
+	}
+	return n, err
+}
 
 // origin is what the bounds regard as one client: an IPv4 address, or an IPv6 network of 64 bits.
 type origin netip.Prefix
@@ -35,6 +62,7 @@ func originOf(address netip.Addr) origin {
 // guesses slows down origins that try wrong secrets. It delays attempts and refuses none, so a user who shares an
 // address with an attacker can still log in.
 type guesses struct {
+	now     func() time.Time
 	mu      sync.Mutex
 	paidAt  map[origin]time.Time // when the origin has all its guesses again
 	sweptAt time.Time
@@ -42,7 +70,7 @@ type guesses struct {
 
 // take waits until an origin may try a secret. It returns false if ctx ends first.
 func (g *guesses) take(ctx context.Context, from origin) bool {
-	for !g.takeAt(from, time.Now()) {
+	for !g.tryTake(from) {
 		select {
 		case <-time.After(guessRecheck):
 		case <-ctx.Done():
@@ -52,13 +80,11 @@ func (g *guesses) take(ctx context.Context, from origin) bool {
 	return true
 }
 
-func (g *guesses) takeAt(from origin, now time.Time) bool {
+func (g *guesses) tryTake(from origin) bool {
 	const maxDebt = guessBurst * guessEvery
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.paidAt == nil {
-		g.paidAt = map[origin]time.Time{}
-	}
+	now := g.now()
 	if now.Sub(g.sweptAt) > maxDebt { // so the map has only the origins of the last minute
 		maps.DeleteFunc(g.paidAt, func(_ origin, paidAt time.Time) bool { return paidAt.Before(now) })
 		g.sweptAt = now
@@ -109,9 +135,6 @@ func (i *idlers) watch(from origin, release func()) (stop func()) {
 func (i *idlers) add(from origin, change int) bool {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	if i.count == nil {
-		i.count = map[origin]int{}
-	}
 	switch count := i.count[from] + change; {
 	case count > maxIdlers:
 		return false
@@ -133,9 +156,6 @@ type warnings struct {
 func (w *warnings) log(log *slog.Logger, message, server string, attributes ...any) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.loggedAt == nil {
-		w.loggedAt = map[[2]string]time.Time{}
-	}
 	if key := [2]string{message, server}; time.Since(w.loggedAt[key]) >= warnEvery {
 		w.loggedAt[key] = time.Now()
 		log.With("server", server).Warn(message, attributes...)

@@ -48,8 +48,14 @@ type Acceptor struct {
 
 // NewAcceptor returns the Acceptor of a service.
 func NewAcceptor(service front.Service, keys *keys.SSH) *Acceptor {
-	a := &Acceptor{service: service, keys: keys, methods: []string{methodPassword, methodInteractive}}
-	a.idlers.after = idleAfter
+	a := &Acceptor{
+		service:  service,
+		keys:     keys,
+		methods:  []string{methodPassword, methodInteractive},
+		guesses:  guesses{now: time.Now, paidAt: map[origin]time.Time{}},
+		idlers:   idlers{after: idleAfter, count: map[origin]int{}},
+		warnings: warnings{loggedAt: map[[2]string]time.Time{}},
+	}
 	if keys.LoginKey != nil {
 		a.methods = append(a.methods, methodPublicKey)
 	}
@@ -72,7 +78,9 @@ func (a *Acceptor) Accept(ctx context.Context, client front.Client) (relay.Peer,
 		Acceptor: a, ctx: loginCtx, client: client, caller: caller, origin: originOf(caller.From.Addr()),
 		legs: newLegs(a, caller), resume: func() {},
 	}
-	conn, channels, requests, err := ssh.NewServerConn(watchedConn{client.Conn(), cancel}, l.config())
+	socket := &rationedConn{Conn: client.Conn()}
+	conn, channels, requests, err := ssh.NewServerConn(watchedConn{socket, cancel}, l.config())
+	socket.isFree.Store(true)
 	l.resume()
 	switch {
 	case err == nil && l.legs.reply().outcome == admitted:
@@ -284,7 +292,11 @@ func (l *login) begin(meta ssh.ConnMetadata) bool {
 		l.abort(front.EndLoginRefused, "the client has changed the user")
 	}
 	if l.end == nil && len(l.legs.list) == 0 {
+		l.usedKeys = nil // new legs begin with the first step
 		l.legs.connect(l.ctx, user)
+		if len(l.legs.list) == 0 && l.ctx.Err() == nil {
+			l.abort(front.EndNoServer, "no server is available")
+		}
 		l.conclude()
 	}
 	return l.end == nil
@@ -316,10 +328,8 @@ func (l *login) conclude() outcome {
 	case last.outcome != lost:
 	case l.ctx.Err() != nil:
 		l.abort(front.EndLoginRefused, "the client has gone during an attempt")
-	case l.refusals > 0:
-		l.abort(front.EndLoginRefused, fmt.Sprintf("the server has ended the login after %d refusals", l.refusals))
-	default:
-		l.abort(front.EndNoServer, "no server is available for the login")
+	default: // sshd also closes the connection to refuse: after MaxAuthTries, and for an expired account
+		l.abort(front.EndLoginRefused, "the server has ended the login")
 	}
 	return last.outcome
 }

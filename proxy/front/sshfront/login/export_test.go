@@ -1,0 +1,23 @@
+package login
+
+import "time"
+
+// For the tests with a real sshd. They are in package login_test, because package rig imports this one.
+
+const (
+	MaxIdlers     = maxIdlers
+	MaxLoginBytes = maxLoginBytes
+	GuessBurst    = guessBurst
+	FlagTouched   = flagTouched
+)
+
+var NewSecurityKey = newSecurityKey
+
+// IdleAtOnce makes each wait for a client count as idle.
+func (a *Acceptor) IdleAtOnce() { a.idlers.after = 0 }
+
+// FreezeGuesses stops the clock by which origins regain guesses.
+func (a *Acceptor) FreezeGuesses() {
+	now := a.guesses.now()
+	a.guesses.now = func() time.Time { return now }
+}

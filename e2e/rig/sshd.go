@@ -119,6 +119,7 @@ mount --bind /dev/pts/ptmx /dev/ptmx
 mount -t tmpfs tmpfs /run
 mount -t tmpfs tmpfs /var/log
 mkdir /run/sshd
+touch /var/log/lastlog
 exec /usr/sbin/sshd -De -f "$0.conf"`
 
 	if err := createHome(SSHHome(h), keys.User.PublicKey()); err != nil {

@@ -308,6 +308,11 @@ func TestProbe(t *testing.T) {
 	g := b.startGateway(func(g *gateway) { anotherLoginKey(g.keys) })
 	b.wantLegs("another login key", g.legsOf(b.keys.ClientConfig()), "")
 	g.wantLog("sttcp sshd-config")
+	b.write("login.pub", lineOf(g.keys.LoginKey), b.servers...)
+	b.startSSHD(`TrustedUserCAKeys /srv/login.pub
+AuthorizedPrincipalsCommandUser %u
+AuthorizedPrincipalsCommand /usr/bin/cut -d " " -f 2 %h/.ssh/authorized_keys`, b.servers...)
+	b.wantLegs("the key as principal", g.legsOf(b.keys.ClientConfig()), "s1")
 	b.startSSHD("PubkeyAuthentication no", b.servers...)
 	want("no public keys", login.NoPublicKeys, usual)
 }

@@ -3,6 +3,7 @@ package datapath
 import (
 	"bufio"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -10,6 +11,7 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"sync/atomic"
 	"syscall"
 	"testing"
 
@@ -507,5 +509,66 @@ func TestOrphans(t *testing.T) {
 				t.Errorf("the servers read %v, want a reset", err)
 			}
 		})
+	}
+}
+
+// The worker cannot repeat a request that a stateful server lacks, so the successor must report this server.
+func TestOrphanHasMissed(t *testing.T) {
+	t.Parallel()
+	p := newPair(t, 64, func(s *Service) { s.Stateful = true })
+	w, next := newWorker(t, p.hosts[0], p.planes[0], FrontClients), p.planes[1]
+	newWorker(t, p.hosts[1], next, FrontClients)
+	p.echo(t)
+	if err := errors.Join(p.planes[0].SetActive(0, 0), next.SetActive(0, 0)); err != nil {
+		t.Fatal(err)
+	}
+	caller := callerAt(netip.AddrPortFrom(vip4, port), 40000)
+	c := w.dial(t, serviceTicket(caller))
+	echo(t, c, "both servers")
+	waitFor(t, func() bool { return len(connectionsOf(t, next, caller)) > 0 })
+	p.server[1].run(t, "nft 'table inet loss { chain in { type filter hook input priority 0; tcp flags & psh != 0 drop; }; }'")
+	echo(t, c, "only the first server")
+	p.move(t, 1)
+	maintain(t, next)
+	if err := next.Recheck(0); err != nil {
+		t.Fatal(err)
+	}
+	waitFor(t, func() bool { missed, _ := next.Missed(1); return missed == 1 })
+	if missed, _ := next.Missed(0); missed != 0 {
+		t.Errorf("the first server has missed %d connections", missed)
+	}
+}
+
+// A ticket waits for the lease. Meanwhile no other socket can use it.
+func TestTicketWaitsForLease(t *testing.T) {
+	t.Parallel()
+	l := newLab(t, true)
+	d := l.open(t, func(s *Service) { s.Leased = true })
+	w := newWorker(t, l.gateway, d, FrontClients)
+	l.echo(t)
+	books, err := view[planeTicketBook](d.objs.Tickets)
+	if err != nil {
+		t.Fatal(err)
+	}
+	book, caller := &books[0], callerAt(netip.AddrPortFrom(vip6, port), 40000)
+	page := &book.Ticket[(atomic.LoadUint64(&book.Serial)+1)%uint64(len(book.Ticket))]
+	done := make(chan error, 1)
+	go func() {
+		c, err := w.try(serviceTicket(caller))
+		if err == nil {
+			err = c.Close()
+		}
+		done <- err
+	}()
+	waitFor(t, func() bool { return atomic.LoadUint64(&page.Owner) > 1 })
+	owner := atomic.LoadUint64(&page.Owner)
+	address := netip.AddrFrom4([4]byte(binary.BigEndian.AppendUint32(nil, uint32(owner>>16))))
+	l.gateway.sendSyn(t, netip.AddrPortFrom(address, 0), ticket.Door)
+	waitFor(t, func() bool { return drops(t, d, "unknown") > 0 })
+	if found := connectionsOf(t, d, caller); len(found) > 0 {
+		t.Fatalf("without a lease the table has %+v", found)
+	}
+	if err := errors.Join(d.SetLease(1, 1<<63), <-done); err != nil { // the worker repeats its SYN
+		t.Fatal(err)
 	}
 }

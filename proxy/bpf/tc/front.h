@@ -12,7 +12,7 @@
 #define DOOR 0x7f4d0001       /* 127.77.0.1 */
 #define DOOR_PORT 4
 #define LEG_SOURCE 0x7f4d0002 /* 127.77.0.2, the source address of legs to stand-ins */
-#define TICKETS 4096
+#define TICKETS 4096          /* a power of two */
 #define ANY_SERVER 0xffff
 
 struct ticket_book {
@@ -53,10 +53,11 @@ static __always_inline bool is_martian(const struct __sk_buff *skb, const struct
 /* ticket_place returns the place in the book for the ticket of a packet's sender. */
 static __always_inline struct ticket *ticket_place(const struct tuple *tuple)
 {
-	__u32 zero = 0;
+	__u32 zero = 0, address = bpf_ntohl(tuple->src.word[3]);
 	struct ticket_book *book = bpf_map_lookup_elem(&tickets, &zero);
 
-	return book ? &book->ticket[bpf_ntohl(tuple->src.word[3]) % TICKETS] : 0;
+	asm volatile("" : "+r"(address)); /* the mask must come after the byte swap, or the verifier does not see it */
+	return book ? &book->ticket[address & (TICKETS - 1)] : 0;
 }
 
 /* read_ticket copies the ticket of the packet's sender to w->ticket. It returns false if there is none. */

@@ -69,6 +69,7 @@ type webDialog struct {
 	server  string     // that has given the last answer
 	// isNameless leaves the server's name out of the answers. Masks for each answer cannot keep up with a busy client.
 	isNameless bool
+	directives string // further ones for nginx
 }
 
 // proxiedPort is the port on which nginx requires the PROXY header.
@@ -90,7 +91,7 @@ func (d *webDialog) serve(ctx context.Context, h *lab.Host) (*lab.Process, error
 		name = ""
 	}
 	return rig.StartNginx(ctx, h, filepath.Join(h.Lab.Dir, "site"),
-		fmt.Sprintf(config, proxiedPort, name, h.File("requests"), h.File("uploads")))
+		fmt.Sprintf(config, proxiedPort, name, h.File("requests"), h.File("uploads"))+d.directives)
 }
 
 func (d *webDialog) login(*rig.Conn) error  { return nil }

@@ -58,12 +58,17 @@ var primaryFaults = []struct {
 
 // fileProtocols get a file.
 var fileProtocols = []struct {
-	name string
-	port uint16
-	get  func(*rig.Conn, *transfer) ([]byte, error)
+	name       string
+	port       uint16
+	get        func(*rig.Conn, *transfer) ([]byte, error)
+	serverPort int
+	front      func(rig.Site) string // returns the key tls; nil: the client does not encrypt
 }{
-	{"http", 80, getWithLength},
-	{"raw", 9000, getUntilFIN},
+	{"http", 80, getWithLength, 80, nil},
+	{"raw", 9000, getUntilFIN, 9000, nil},
+	{"https", 443, getWithLength, 80, rig.Site.Front},
+	{"raw-tls", 9443, getUntilFIN, 9000, rig.Site.Front},
+	{"https-to-servers", 444, getWithLength, 443, func(s rig.Site) string { return s.FrontTo(s) }},
 }
 
 // TestDownloads makes the primary fail during many downloads, each at another point. A client must get exactly one
@@ -139,12 +144,22 @@ func (d *transfer) file(server string) []byte {
 // run runs downloads in a new world. The fault happens to the primary when the last one has begun.
 func (t trial) run(test *testing.T, list []*transfer, fault func(*lab.Host) (func() error, error)) []*transfer {
 	w := newWorld(test, lab.Options{NoOffloads: t.loss > 0}) // with offloads, one frame has many segments
-	w.serveFiles(list)
+	site := w.newSite("site")
+	w.serveFiles(list, site)
 	keys := ""
 	if t.loss > 0 { // otherwise two lost SYNs make a server count as down, and the downloads have no backup at the fault
 		keys = "health: {fall: 5}"
 	}
-	w.start(rig.Config{Services: []rig.Service{{Name: "http", Ports: "80", Extra: keys}, {Name: "raw", Ports: "9000", Extra: keys}}})
+	var config rig.Config
+	for _, p := range fileProtocols {
+		s := rig.Service{Name: p.name, Ports: fmt.Sprint(p.port), Extra: keys,
+			Servers: []string{fmt.Sprint("s1:", p.serverPort), fmt.Sprint("s2:", p.serverPort)}}
+		if p.front != nil {
+			s.Extra += "\n" + p.front(site)
+		}
+		config.Services = append(config.Services, s)
+	}
+	w.start(config)
 	if t.loss > 0 {
 		for _, host := range []string{client, "s1", "s2"} {
 			w.no(w.lab.Host(host).DropRandom(t.loss))
@@ -153,7 +168,7 @@ func (t trial) run(test *testing.T, list []*transfer, fault func(*lab.Host) (fun
 	var downloads sync.WaitGroup
 	defer downloads.Wait()
 	for _, d := range list {
-		downloads.Go(func() { d.download(w) })
+		downloads.Go(func() { d.download(w, site) })
 	}
 	time.Sleep(fileTime)
 	primary, struck := w.busiestPrimary(), time.Now()
@@ -171,7 +186,7 @@ func (t trial) run(test *testing.T, list []*transfer, fault func(*lab.Host) (fun
 }
 
 // serveFiles starts nginx with the files of the downloads, and the test server, on both servers.
-func (w *world) serveFiles(list []*transfer) {
+func (w *world) serveFiles(list []*transfer, site rig.Site) {
 	w.Helper()
 	modified := time.Now() // the same on both servers, because nginx sends it
 	for _, name := range []string{"s1", "s2"} {
@@ -181,7 +196,8 @@ func (w *world) serveFiles(list []*transfer) {
 			path := fmt.Sprintf("%s/%d", h.File("site"), d.number)
 			w.no(errors.Join(os.WriteFile(path, d.file(name), 0o644), os.Chtimes(path, modified, modified)))
 		}
-		_, err := rig.StartNginx(w.ctx, h, h.File("site"), fmt.Sprintf("limit_rate %d; output_buffers 1 8k;", int(fileSize/fileTime.Seconds())))
+		slowly := fmt.Sprintf("limit_rate %d; output_buffers 1 8k;", int(fileSize/fileTime.Seconds()))
+		_, err := rig.StartNginx(w.ctx, h, h.File("site"), slowly+site.Nginx())
 		w.no(err)
 	}
 	w.serve(testServer(9000))
@@ -203,7 +219,7 @@ func (w *world) busiestPrimary() *lab.Host {
 }
 
 // download gets the file on a new connection, and records the result.
-func (d *transfer) download(w *world) {
+func (d *transfer) download(w *world, site rig.Site) {
 	time.Sleep(d.late)
 	defer func() { d.ended = time.Now() }()
 	ctx, cancel := context.WithTimeout(w.ctx, patience/3)
@@ -214,7 +230,10 @@ func (d *transfer) download(w *world) {
 		return
 	}
 	defer func() { _ = c.Close() }()
-	if d.err = c.SetDeadline(time.Now().Add(patience / 3)); d.err == nil {
+	if d.err = c.SetDeadline(time.Now().Add(patience / 3)); d.err == nil && protocol.front != nil {
+		d.err = c.Encrypt(site)
+	}
+	if d.err == nil {
 		d.got, d.err = protocol.get(c, d)
 	}
 }

@@ -3,6 +3,7 @@ package rig
 import (
 	"bufio"
 	"context"
+	"crypto/tls"
 	"fmt"
 	"net"
 	"net/http"
@@ -17,6 +18,7 @@ import (
 type Conn struct {
 	*net.TCPConn
 	Reader *bufio.Reader
+	tls    *tls.Conn // nil: plaintext
 }
 
 // Dial connects from a host.

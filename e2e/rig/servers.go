@@ -112,6 +112,11 @@ http {
 // StartHAProxy starts HAProxy for some ports of the servers with usual settings for TCP services: connections
 // may be idle for a long time, and a failed server is detected within two seconds.
 func StartHAProxy(ctx context.Context, h *lab.Host, ports []int, servers ...*lab.Host) (*lab.Process, error) {
+	return StartHAProxyWith(ctx, h, "", ports, servers...)
+}
+
+// StartHAProxyWith is StartHAProxy with further sections.
+func StartHAProxyWith(ctx context.Context, h *lab.Host, sections string, ports []int, servers ...*lab.Host) (*lab.Process, error) {
 	config := `global
   maxconn 4000
 defaults
@@ -124,7 +129,7 @@ defaults
   timeout client 1h
   timeout server 1h
   default-server check inter 1s fall 2 rise 2
-`
+` + sections
 	for _, port := range ports {
 		config += fmt.Sprintf("listen port%d\n  bind :::%[1]d v4v6\n", port)
 		for _, s := range servers {

@@ -1,0 +1,227 @@
+package e2e
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/rig"
+)
+
+// newSite makes a certificate, or renews the one with this label.
+func (w *world) newSite(label string) rig.Site {
+	w.Helper()
+	site, err := rig.NewSite(w.lab, label)
+	w.no(err)
+	return site
+}
+
+// dialTLS connects the client to a service with a site's certificate.
+func (w *world) dialTLS(site rig.Site, to netip.Addr, port int) *rig.Conn {
+	w.Helper()
+	c := w.dial(to, port)
+	w.no(c.Encrypt(site))
+	return c
+}
+
+// plainServers are the servers of a service whose port 443 leads to plaintext.
+var plainServers = []string{"s1:80", "s2:80"}
+
+// TestTLSPatchDay kills both servers in turn, and brings each one back. Two HTTPS connections must outlive them: the servers
+// get one in plaintext, and the other one encrypted. A reload renews the certificate in between.
+func TestTLSPatchDay(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	site, inner := w.newSite("site"), w.newSite("inner")
+	web := &webDialog{directives: inner.Nginx()}
+	w.serve(web.serve)
+	w.start(rig.Config{Services: []rig.Service{
+		{Name: "plain", Ports: "443", Servers: plainServers, Extra: webKeys + "\n" + site.Front()},
+		{Name: "again", Ports: "444", Servers: []string{"s1:443", "s2:443"}, Extra: webKeys + "\n" + site.FrontTo(inner)},
+	}})
+	var talks []*talk
+	for _, port := range []int{443, 444} {
+		talks = append(talks, w.converse(w.dialTLS(site, lab.VIP4, port), &webDialog{address: lab.VIP4}, usualPause))
+	}
+	waitJoined := func() {
+		for _, talk := range talks {
+			w.waitJoined(talk, "s1", "s2")
+		}
+	}
+	restart := func(host string) {
+		waitJoined()
+		w.no(w.lab.Host(host).KillAll())
+		for _, talk := range talks {
+			w.goesOn(talk)
+			w.waitLegs(talk.conn, other(host))
+		}
+		w.serveOn(host, web.serve)
+	}
+	for range rounds() {
+		restart("s1")
+		waitJoined()
+		site = w.newSite("site")
+		w.order("reload")
+		w.no(w.dialTLS(site, lab.VIP4, 443).Close())
+		restart("s2")
+	}
+	waitJoined()
+	for _, talk := range talks {
+		w.end(talk)
+	}
+	w.checkLeft()
+	w.checkNoErrors()
+}
+
+// TestTLSServersSeeTheClient checks the ways in which a server learns the client's address, and that the client's
+// network carries no plaintext.
+func TestTLSServersSeeTheClient(t *testing.T) {
+	t.Parallel()
+	const encryptedProxiedPort = 445
+	w := newWorld(t, lab.Options{})
+	site := w.newSite("site")
+	directives := fmt.Sprintf("%s listen %d ssl proxy_protocol; listen [::]:%[2]d ssl proxy_protocol;", site.Nginx(), encryptedProxiedPort)
+	w.serve((&webDialog{directives: directives}).serve)
+	w.route(clients4, "s1", "s2")
+	w.route(clients6, "s1", "s2")
+	ways := []struct {
+		serverPort int
+		keys       string
+	}{
+		{80, "source: client\n" + site.Front()},
+		{443, "source: client\n" + site.FrontTo(site)},
+		{proxiedPort, "proxy_protocol: v1\n" + site.Front()},
+		{encryptedProxiedPort, "proxy_protocol: v2\n" + site.FrontTo(site)},
+	}
+	const firstPort = 8440
+	var config rig.Config
+	for i := range 2 * len(ways) {
+		way := ways[i/2]
+		config.Services = append(config.Services, rig.Service{
+			Name: fmt.Sprint("way", i), Ports: fmt.Sprint(firstPort + i), IPv6: i%2 == 1, Extra: webKeys + "\n" + way.keys,
+			Servers: []string{fmt.Sprint("s1:", way.serverPort), fmt.Sprint("s2:", way.serverPort)},
+		})
+	}
+	w.start(config)
+	wire := labtest.Capture(t, w.lab.Host(client))
+	for i, s := range config.Services {
+		c := w.dialTLS(site, vip(s.IPv6), firstPort+i)
+		d := &webDialog{address: netip.MustParseAddrPort(c.LocalAddr().String()).Addr()}
+		if err := d.ask(c, 1); err != nil {
+			t.Errorf("%+v: %v", s, err)
+		}
+	}
+	for _, p := range wire.Packets() {
+		if bytes.Contains(p.Data(), []byte("HTTP/1.1")) {
+			t.Fatalf("the client has got plaintext: %v", p)
+		}
+	}
+}
+
+// TestTLSFalseServer gives one server a certificate that the gateway does not trust.
+func TestTLSFalseServer(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	site := w.newSite("site")
+	w.serveOn("s1", (&webDialog{directives: w.newSite("false").Nginx()}).serve)
+	w.serveOn("s2", (&webDialog{directives: site.Nginx()}).serve)
+	var err error
+	w.gw, err = rig.RunGateway(w.lab.Host("g1"), rig.Config{Services: []rig.Service{
+		{Name: "checked", Ports: "443", Extra: site.FrontTo(site)},
+		{Name: "unchecked", Ports: "444", Servers: []string{"s1:443", "s2:443"}, Extra: "health: {port: 80}\n" + site.FrontTo(site)},
+	}})
+	w.no(err)
+	w.waitStates("s1 down, s2 up, s1 up, s2 up")
+	w.until("the reason in the log", func() error { return w.logged("server state changed", "TLS handshake", "certificate") })
+	for _, port := range []int{443, 444} {
+		w.no((&webDialog{address: lab.VIP4}).ask(w.dialTLS(site, lab.VIP4, port), 1))
+	}
+	if requests, _ := os.ReadFile(w.lab.Host("s1").File("requests")); len(requests) > 0 {
+		t.Errorf("the false server has got: %s", requests)
+	}
+}
+
+// TestTLSStateful kills the primary of a stateful Redis under a writing client. The other server must have all writes.
+func TestTLSStateful(t *testing.T) {
+	t.Parallel()
+	const tlsPort = 6380
+	for name, serverPort := range map[string]int{"plaintext": redisPort, "encrypted": tlsPort} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			w := newWorld(t, lab.Options{})
+			site := w.newSite("site")
+			w.serve(func(ctx context.Context, h *lab.Host) (*lab.Process, error) {
+				return rig.StartRedisWith(ctx, h, site.Redis(tlsPort)...)
+			})
+			front := site.Front()
+			if serverPort == tlsPort {
+				front = site.FrontTo(site)
+			}
+			w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: fmt.Sprint(serverPort), Extra: "protocol: redis\n" + stateful + "\n" + front}}})
+			writer := &pipeline{name: "a"}
+			talk := begin(w.dialTLS(site, lab.VIP4, serverPort), writer.talk)
+			w.no(talk.reach(w.ctx, 10))
+			w.no(w.servers["s1"].Kill())
+			w.waitStates("s1 stale, s2 up")
+			w.goesOn(talk)
+			w.end(talk)
+			w.no(writer.check(w, "s2"))
+		})
+	}
+}
+
+// TestTLSIdleMemory measures the worker's memory for connections that are idle after large records in both directions.
+func TestTLSIdleMemory(t *testing.T) {
+	if !full() {
+		t.Skip("a measurement; STTCP_FULL=1 runs it")
+	}
+	const count, limit, size = 2000, 100 << 10, 64 << 10
+	for name, port := range map[string]int{"plaintext": 80, "encrypted": 443} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorld(t, lab.Options{})
+			site := w.newSite("site")
+			w.no(errors.Join(os.Mkdir(w.lab.Dir+"/site", 0o755), os.WriteFile(w.lab.Dir+"/site/file", make([]byte, size), 0o644)))
+			w.serve((&webDialog{directives: site.Nginx()}).serve)
+			front := site.Front()
+			if port == 443 {
+				front = site.FrontTo(site)
+			}
+			w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: fmt.Sprint(port), Extra: webKeys + "\n" + front}}})
+			before := w.workerMemory()
+			for range count {
+				c := w.dialTLS(site, lab.VIP4, port)
+				w.no(c.Send("GET /file HTTP/1.1\r\nHost: web\r\nContent-Length: %d\r\n\r\n%s", 3*size, strings.Repeat("x", 3*size-1)))
+				_, err := io.CopyN(io.Discard, c.Reader, size)
+				w.no(err)
+			}
+			each := (w.workerMemory() - before) / count
+			if t.Logf("%d KiB for each connection", each>>10); each > limit {
+				t.Errorf("the limit is %d KiB", limit>>10)
+			}
+		})
+	}
+}
+
+// workerMemory returns the resident memory of the only worker, in bytes. A worker's socket has its process ID as the name.
+func (w *world) workerMemory() int {
+	w.Helper()
+	sockets, _ := filepath.Glob(w.gw.Host.File("run/front/*.sock")) // the pattern is correct
+	if len(sockets) != 1 {
+		w.Fatalf("the workers' sockets are %q", sockets)
+	}
+	statm, err := os.ReadFile("/proc/" + strings.TrimSuffix(filepath.Base(sockets[0]), ".sock") + "/statm")
+	w.no(err)
+	var size, resident int
+	_, err = fmt.Sscan(string(statm), &size, &resident)
+	w.no(err)
+	return resident * os.Getpagesize()
+}

@@ -8,8 +8,9 @@ import (
 )
 
 const (
-	withTLS = "tls: {cert: /c, key: /k}"
-	withSSH = "ssh: {host_keys: [/h]}"
+	withTLS      = "tls: {cert: /c, key: /k}"
+	withStandIns = "tls: {cert: /c, key: /k, servers: {ca: /a, name: www}}"
+	withSSH      = "ssh: {host_keys: [/h]}"
 )
 
 func TestFrontRules(t *testing.T) {
@@ -39,8 +40,10 @@ func TestFrontWarnings(t *testing.T) {
 		svcWith(withSSH, "legs: 1"): {ends},
 		at443(withTLS):              {ends, fmt.Sprintf(plainToTLSPort, "web", "s1", 443), fmt.Sprintf(plainToTLSPort, "web", "s2", 443)},
 
-		at443("tls: {cert: /c, key: /k, servers: {ca: /a, name: www}}"): {ends},
-		svcWith(withTLS) + "    preempt: true\n":                        {ends, fmt.Sprintf(preemptsFront, "web")},
+		at443(withStandIns, "legs: 1"):           {ends, fmt.Sprintf(triesOneServer, "web")},
+		at443(withStandIns, "stateful: true"):    {ends, fmt.Sprintf(acknowledgesEarly, "web"), fmt.Sprintf(sharedState, "web")},
+		at443(withStandIns):                      {ends},
+		svcWith(withTLS) + "    preempt: true\n": {ends, fmt.Sprintf(preemptsFront, "web")},
 	} {
 		equal(t, text, parse(t, text).Warnings, want)
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"sync"
 	"sync/atomic"
 )
@@ -72,11 +73,14 @@ func (r *relay) forward(from, to stream) {
 		to.transport().awaitDelivery()
 		r.end(&failure{from, readErr})
 	case r.finished.Add(1) == int32(len(r.sides)):
-		r.end(nil)
+		r.end(nil, from, to)
 	default:
-		from.transport().awaitBreak() // a peer can vanish after its FIN, while the other one is silent
-		to.transport().awaitDelivery()
-		r.end(&failure{from, errBroken})
+		from.transport().awaitBreak()
+		if to.transport().awaitDelivery() {
+			r.end(&failure{from, errBroken})
+		} else {
+			r.end(&failure{from, errBroken}, to) // its stream is complete, so the kernel may go on trying
+		}
 	}
 }
 
@@ -96,12 +100,12 @@ func copyStream(from, to stream) (readErr, writeErr error) {
 	}
 }
 
-// end closes both sockets, which ends all waiting. Only its first call counts.
-func (r *relay) end(f *failure) {
+// end closes both sockets, which ends all waiting. It resets those that are not spared. Only its first call counts.
+func (r *relay) end(f *failure, spared ...stream) {
 	r.ended.Do(func() {
 		r.failure = f
 		for _, side := range r.sides {
-			if f == nil {
+			if slices.Contains(spared, side) {
 				closeInOrder(side.transport().tcp)
 			} else {
 				reset(side.transport().tcp)

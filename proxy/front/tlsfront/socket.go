@@ -120,25 +120,34 @@ func (s *socket) showsBreak(fd uintptr) bool {
 	return hasError || state[0].Revents&unix.POLLHUP != 0 && !s.hasSentFIN.Load()
 }
 
-// awaitBreak returns when isBroken holds.
-func (s *socket) awaitBreak() { _ = s.raw.Read(s.showsBreak) }
+// awaitBreak returns when isBroken holds. It is for a peer that has sent its FIN. If that peer has closed its socket, its
+// kernel soon forgets the connection, and answers a keep-alive by a RST. Otherwise a client that never closes could keep
+// its place in the worker, although its server has long ended the connection.
+func (s *socket) awaitBreak() {
+	_ = s.tcp.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: s.patience, Interval: -1, Count: -1})
+	_ = s.raw.Read(s.showsBreak) // both fail only if the socket is closed
+}
 
-// awaitDelivery returns when the peer has acknowledged all data, or has run out of patience. A RST would discard the
-// rest. The kernel has no event for an empty queue.
-func (s *socket) awaitDelivery() {
+// awaitDelivery returns true when the peer has acknowledged all data, and false if it stalls or breaks. A RST would discard
+// the rest. The kernel has no event for an empty queue.
+func (s *socket) awaitDelivery() bool {
 	const longestPause = 100 * time.Millisecond
 	var acked uint64
 	progressAt := time.Now()
 	for pause := time.Millisecond; !s.isBroken() && time.Since(progressAt) < s.patience; pause = min(2*pause, longestPause) {
 		info := s.info()
-		if info == nil || info.Unacked == 0 && info.Notsent_bytes == 0 {
-			return
+		if info == nil {
+			return false
+		}
+		if info.Unacked == 0 && info.Notsent_bytes == 0 {
+			return true
 		}
 		if info.Bytes_acked != acked {
 			acked, progressAt = info.Bytes_acked, time.Now()
 		}
 		time.Sleep(pause)
 	}
+	return false
 }
 
 // info returns nil if the socket is closed.

@@ -68,11 +68,14 @@ func TestLastDataPrecedeReset(t *testing.T) {
 	b.no(err)
 	newSocket(c.plane, hang).awaitDelivery()
 	reset(c.plane)
-	b.no(lab.Until(b.ctx, "data that wait for the client", func() error {
-		if info := newSocket(c.inner[0], 0).info(); info != nil && info.Notsent_bytes == 0 {
-			return errors.New("none")
-		}
-		return nil
+	b.no(lab.Until(b.ctx, "the handler to read the RST", func() (err error) {
+		newSocket(c.inner[1], 0).raw.Control(func(fd uintptr) {
+			state := []unix.PollFd{{Fd: int32(fd)}}
+			if unix.Poll(state, 0); state[0].Revents != unix.POLLHUP {
+				err = errors.New("it has not")
+			}
+		})
+		return err
 	}))
 	got, _, err := c.client.rest()
 	if b.wantReset(err); !bytes.Equal(got, data) {
@@ -118,6 +121,24 @@ func TestClientVanishesAfterItsEnd(t *testing.T) {
 	b.no(err)
 	reset(c.client.tcp)
 	b.wantEnd(c, front.EndClientReset)
+}
+
+// TestServerHasLongGone has a client that neither reads nor closes. The handler must let go, and lose none of the answer.
+func TestServerHasLongGone(t *testing.T) {
+	t.Parallel()
+	b := newBed(t, nil)
+	b.handler.patience = 5 * time.Millisecond // the first keep-alive takes a second
+	c := b.connect(www.Client())
+	b.no(c.inner[0].SetWriteBuffer(1 << 20))
+	newSocket(c.plane, 0).raw.Control(func(fd uintptr) { unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_LINGER2, 1) })
+	b.no(c.inner[1].SetKeepAliveConfig(net.KeepAliveConfig{Idle: time.Hour, Interval: time.Second}))
+	data := noise(256 << 10)
+	_, err := c.plane.Write(data)
+	b.no(errors.Join(err, c.plane.Close()))
+	b.wantEnd(c, front.EndServerLost)
+	if got, how, err := c.client.rest(); !bytes.Equal(got, data) || how != byCloseNotify || err != nil {
+		t.Errorf("got %d of %d bytes, ending %d, error %v", len(got), len(data), how, err)
+	}
 }
 
 // fill writes until all buffers on the way are full, and returns the number of bytes.

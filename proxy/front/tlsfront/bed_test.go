@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"sync"
 	"testing"
 	"time"
 
@@ -33,6 +34,7 @@ type bed struct {
 	abort    context.CancelFunc
 	handler  *Handler
 	listener *net.TCPListener
+	standIns sync.WaitGroup
 	dialed   chan *net.TCPConn // the handler gets these from Dial and DialServer
 }
 
@@ -125,8 +127,8 @@ func (p *peer) end(how ending) error {
 
 // rest reads the stream to its end.
 func (p *peer) rest() (data []byte, how ending, err error) {
-	if data, err = io.ReadAll(p); p.sawFIN {
-		how = byFIN
+	if data, err = io.ReadAll(p); !p.sawFIN {
+		how = byCloseNotify
 	}
 	return data, how, err
 }
@@ -193,7 +195,7 @@ func (b *bed) standIn(caller front.Caller, presented cert.Cert) (leg *net.TCPCon
 	leg, accepted := b.pair()
 	tcp, dialed := b.pair()
 	b.dialed <- dialed
-	go b.handler.ServeStandIn(b.ctx, accepted, 1)
+	b.standIns.Go(func() { b.handler.ServeStandIn(b.ctx, accepted, 1) })
 	_, err := leg.Write(protocol.ClientHeader(configs.ProxyV2, caller.From, caller.To))
 	b.no(err)
 	return leg, newPeer(tcp, tls.Server, presented.Server())

@@ -19,8 +19,8 @@ type encrypted struct {
 
 	received, sent int64 // bytes of plaintext
 	readErr        error // what has followed the last plaintext
-	// onEnd learns how the peer has ended its stream, before the relay passes that on. An error replaces the end.
-	onEnd func(how ending, received int64) error
+	// onEnd learns how the peer has ended its stream, before the relay passes that on.
+	onEnd func(how ending, received int64)
 	// endAfter returns how to end the stream to the peer.
 	endAfter func(sent int64) ending
 }
@@ -51,7 +51,7 @@ func (e *encrypted) read() (*chunk, error) {
 		}
 	}
 	if e.readErr == io.EOF {
-		return nil, e.reportEnd()
+		e.reportEnd()
 	}
 	return nil, e.readErr
 }
@@ -69,15 +69,12 @@ func (e *encrypted) decrypt(plain *chunk) {
 }
 
 // reportEnd calls onEnd. crypto/tls returns io.EOF for both endings, but after a close_notify it asks for no more input.
-func (e *encrypted) reportEnd() error {
+func (e *encrypted) reportEnd() {
 	how := byCloseNotify
 	if e.wire.inputErr != nil {
 		how = byFIN
 	}
-	if err := e.onEnd(how, e.received); err != nil {
-		return err
-	}
-	return io.EOF
+	e.onEnd(how, e.received)
 }
 
 // write sends all records of a chunk by one system call.

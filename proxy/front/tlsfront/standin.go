@@ -24,39 +24,43 @@ const connectTimeout = 10 * time.Second
 // before its certificate is verified. Any failure resets the leg, so the plane treats it as a failure of the server.
 func (h *Handler) ServeStandIn(ctx context.Context, leg *net.TCPConn, server uint16) {
 	resetOnClose(leg)
-	outer, err := h.connect(ctx, leg, server)
+	outer, caller, err := h.connect(ctx, leg, server)
 	if err != nil {
 		reset(leg)
 		h.service.Log().Debug("stand-in not connected", "server_id", server, "err", err) // the health checks report a lasting failure
 		return
 	}
-	h.relay(ctx, outer, newSocket(leg, h.patience))
+	ends := newEndings()
+	if shared, isOurClient := h.endings.Load(caller); isOurClient {
+		ends = shared.(*endings)
+	}
+	outer.onEnd = func(how ending, length int64) { ends.noteServer(outer, how, length) }
+	outer.endAfter = ends.forServer
+	if failed := h.relay(ctx, outer, newSocket(leg, h.patience)); failed != nil && failed.at != outer {
+		ends.forget(outer)
+	}
 }
 
 // connect opens the connection to a server for the caller that a leg names.
-func (h *Handler) connect(ctx context.Context, leg *net.TCPConn, server uint16) (*encrypted, error) {
+func (h *Handler) connect(ctx context.Context, leg *net.TCPConn, server uint16) (*encrypted, front.Caller, error) {
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { reset(leg) })()
 	caller, err := readCaller(leg)
 	if err != nil {
-		return nil, fmt.Errorf("read the PROXY header: %w", err)
+		return nil, caller, fmt.Errorf("read the PROXY header: %w", err)
 	}
-	found, _ := h.endings.Load(caller)
-	ends, _ := found.(*endings)
-
 	conn, err := h.service.DialServer(ctx, caller, server)
 	if err != nil {
-		return nil, fmt.Errorf("connect: %w", err)
+		return nil, caller, fmt.Errorf("connect: %w", err)
 	}
 	resetOnClose(conn)
 	outer, err := handshake(ctx, newSocket(conn, h.patience), tls.Client, h.configFor(server))
 	if err != nil {
 		reset(conn)
-		return nil, fmt.Errorf("shake hands: %w", err)
+		return nil, caller, fmt.Errorf("shake hands: %w", err)
 	}
-	outer.onEnd, outer.endAfter = ends.noteServer, ends.forServer
-	return outer, nil
+	return outer, caller, nil
 }
 
 // configFor returns the configuration for a server. Each has its own session, because all servers have the same name.

@@ -61,10 +61,13 @@ func (h *Handler) Serve(ctx context.Context, client front.Client) front.End {
 	}
 	client.Admit(nil)
 
-	caller, ends := front.CallerOf(conn), &endings{}
+	caller, ends := front.CallerOf(conn), newEndings()
 	h.endings.Store(caller, ends)
 	defer h.endings.CompareAndDelete(caller, ends)
 	outer.onEnd, outer.endAfter = ends.noteClient, ends.forClient
+	if h.keys.ServerCAs == nil { // a FIN is all that a server without TLS can say
+		outer.endAfter = func(int64) ending { return byCloseNotify }
+	}
 
 	plane, err := h.service.Dial(ctx, caller)
 	if err != nil {

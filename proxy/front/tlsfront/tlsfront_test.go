@@ -34,11 +34,13 @@ func (b *bed) wantReset(err error) {
 	}
 }
 
+func withPlainServers(k *keys.TLS) { k.ServerCAs = nil }
+
 func TestDataAndHalfClose(t *testing.T) {
 	random := labtest.Rand(t)
 	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
 		for _, how := range []ending{byCloseNotify, byFIN} {
-			b, config := newBed(t, nil), www.Client()
+			b, config := newBed(t, withPlainServers), www.Client()
 			config.MaxVersion = version
 			c := b.connect(config)
 			for range 10 {
@@ -126,7 +128,7 @@ func TestClientVanishesAfterItsEnd(t *testing.T) {
 // TestServerHasLongGone has a client that neither reads nor closes. The handler must let go, and lose none of the answer.
 func TestServerHasLongGone(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, nil)
+	b := newBed(t, withPlainServers)
 	b.handler.patience = 5 * time.Millisecond // the first keep-alive takes a second
 	c := b.connect(www.Client())
 	b.no(c.inner[0].SetWriteBuffer(1 << 20))
@@ -297,19 +299,27 @@ func TestEndingsPassThePlane(t *testing.T) {
 	}
 }
 
-func TestBareEndForAnotherWorkersClient(t *testing.T) {
+// TestDroppedLegDoesNotVouch lets a server leave in order. Its successor's leg is in another worker.
+func TestDroppedLegDoesNotVouch(t *testing.T) {
 	b := newBed(t, nil)
-	leg, server := b.standIn(stranger, www)
-	b.pass(server, leg, []byte("half"))
-	b.no(server.end(byFIN))
+	c := b.connect(www.Client())
+	leg, server := b.standIn(c.caller, www)
+	b.pass(server, leg, []byte("!"))
+	b.no(server.end(byCloseNotify))
 	_, err := io.ReadAll(leg)
-	b.wantReset(err)
+	b.no(err)
+	reset(leg)
+	b.standIns.Wait()
+	b.no(c.plane.CloseWrite())
+	if _, how, err := c.client.rest(); how != byFIN || err != nil {
+		t.Errorf("ending %d, error %v", how, err)
+	}
 }
 
 func TestEndingOfTwoServers(t *testing.T) {
-	var e endings
-	e.noteServer(byFIN, 400) // it has crashed
-	e.noteServer(byCloseNotify, 1000)
+	e := newEndings()
+	e.noteServer(&encrypted{}, byFIN, 400) // it has crashed
+	e.noteServer(&encrypted{}, byCloseNotify, 1000)
 	for length, want := range map[int64]ending{400: byFIN, 1000: byCloseNotify, 997: byCloseNotify} {
 		if got := e.forClient(length); got != want {
 			t.Errorf("after %d bytes: ending %d, want %d", length, got, want)

@@ -1,5 +1,6 @@
 // Command demo shows, with real kernels and unmodified web servers on this machine, that a
-// client's download goes on when a server or a gateway is lost, and that one connection outlives both servers.
+// client's download goes on when a server or a gateway is lost, that one connection outlives both servers,
+// and that HTTPS and SSH survive their server.
 // Its exit status is 0 only if every byte was right. `make demo` runs it.
 package main
 
@@ -46,9 +47,7 @@ type scene struct {
 }
 
 var scenes = []scene{
-	{"the server's program is killed", func(s *stage, server string) (func() error, error) {
-		return func() error { return s.startServer(server) }, s.servers[server].Kill()
-	}, 0},
+	{"the server's program is killed", (*stage).kill, 0},
 	{"the server's program hangs", func(s *stage, server string) (func() error, error) {
 		return s.servers[server].Cont, s.servers[server].Stop()
 	}, 0},
@@ -85,13 +84,16 @@ func run(ctx context.Context, keep bool) (err error) {
 	}
 	fmt.Printf("%-52s%s\n", "During the download", "longest pause")
 	for _, sc := range scenes {
-		if err := s.play(sc); err != nil {
+		if err := s.play(sc, s.dialWeb); err != nil {
 			return fmt.Errorf("%s: %w%s", sc.title, err, s.logs())
 		}
 	}
 	fmt.Print("Every download was complete and right, each on one TCP connection.\n\n")
 	if err := s.outlive(); err != nil {
 		return fmt.Errorf("one connection outlives both servers: %w%s", err, s.logs())
+	}
+	if err := s.encrypted(); err != nil {
+		return fmt.Errorf("encrypted connections: %w%s", err, s.logs())
 	}
 	if err := s.compare(); err != nil {
 		return fmt.Errorf("compare without a failure: %w%s", err, s.logs())
@@ -110,17 +112,23 @@ type stage struct {
 	servers  map[string]*lab.Process
 	gateways []*rig.Gateway
 	active   *rig.Gateway
+	site     rig.Site
+	keys     *rig.SSHKeys
 }
 
 func (s *stage) start() error {
-	err := errors.Join(file.WriteFile(s.lab.Dir+"/site/file"), small.WriteFile(s.lab.Dir+"/site/small"),
+	fronts, err := s.startFronts()
+	if err != nil {
+		return err
+	}
+	err = errors.Join(file.WriteFile(s.lab.Dir+"/site/file"), small.WriteFile(s.lab.Dir+"/site/small"),
 		s.startServer("s1"), s.startServer("s2"))
 	if err != nil {
 		return err
 	}
 	for _, host := range []string{"g1", "g2"} {
 		web := rig.Service{Name: "web", Ports: "80", Extra: "protocol: http"}
-		g, err := rig.RunGateway(s.lab.Host(host), rig.Config{Voters: []string{"g1", "g2"}, Services: []rig.Service{web}})
+		g, err := rig.RunGateway(s.lab.Host(host), rig.Config{Voters: []string{"g1", "g2"}, Services: append(fronts, web)})
 		if err != nil {
 			return err
 		}
@@ -134,6 +142,11 @@ func (s *stage) startServer(host string) (err error) {
 	return err
 }
 
+// kill kills a server's nginx.
+func (s *stage) kill(server string) (repair func() error, err error) {
+	return func() error { return s.startServer(server) }, s.servers[server].Kill()
+}
+
 // ready waits until one gateway is active, the other one is in sync, and both servers are up.
 func (s *stage) ready(ctx context.Context) (err error) {
 	if s.active, err = rig.Active(ctx, s.gateways); err != nil {
@@ -142,13 +155,14 @@ func (s *stage) ready(ctx context.Context) (err error) {
 	return s.active.WaitUp(ctx)
 }
 
-func (s *stage) play(sc scene) error {
+// play downloads the file on a connection that dial opens.
+func (s *stage) play(sc scene, dial func(context.Context) (c *rig.Conn, service string, err error)) error {
 	ctx, cancel := context.WithTimeout(s.ctx, time.Minute)
 	defer cancel()
 	if err := s.ready(ctx); err != nil {
 		return err
 	}
-	c, err := s.dial(ctx, vip)
+	c, service, err := dial(ctx)
 	if err != nil {
 		return err
 	}
@@ -163,7 +177,7 @@ func (s *stage) play(sc scene) error {
 	case err := <-done:
 		return fmt.Errorf("download ended early: %w", err)
 	}
-	server, err := s.active.Primary(ctx, "web")
+	server, err := s.active.Primary(ctx, service)
 	if err != nil {
 		return err
 	}
@@ -209,6 +223,11 @@ func (s *stage) dial(ctx context.Context, to netip.AddrPort) (*rig.Conn, error) 
 		context.AfterFunc(ctx, func() { _ = c.Close() })
 	}
 	return c, err
+}
+
+func (s *stage) dialWeb(ctx context.Context) (*rig.Conn, string, error) {
+	c, err := s.dial(ctx, vip)
+	return c, "web", err
 }
 
 // compare measures the cost of the gateway without faults. It measures the ways in turn, so that other load

@@ -11,6 +11,7 @@ import (
 	"sttcp/configs"
 	"sttcp/proxy/front/keys"
 	"sttcp/proxy/front/sshfront/login"
+	"sttcp/proxy/front/supervisor"
 	"sttcp/proxy/health"
 	"sttcp/proxy/protocol"
 )
@@ -126,6 +127,17 @@ func (h *host) hasFront() bool {
 		}
 	}
 	return false
+}
+
+// workerStarts checks whether the worker's user exists, and whether this process could start a worker as that user.
+func workerStarts(h *host) []finding {
+	if !h.hasFront() {
+		return nil
+	}
+	if _, err := supervisor.NewSetup(h.cfg); err != nil {
+		return []finding{fail("", "%v", err)}
+	}
+	return []finding{ok("the worker has its keys and its user")}
 }
 
 // loopback checks whether this host lets connections through on lo, where the worker reaches the plane. A failure is only a

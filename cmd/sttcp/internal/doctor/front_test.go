@@ -70,6 +70,13 @@ func TestServerCertificate(t *testing.T) {
 	check(cert.New("www"), "FAIL", "unknown authority")
 }
 
+func TestWorkerUser(t *testing.T) {
+	h := &host{cfg: withCertificate(t, cert.New("www"))}
+	expect(t, lines(workerStarts(h)...), "ok", "the worker")
+	h.cfg.Node.Worker.User = "no-such-user"
+	expect(t, lines(workerStarts(h)...), "FAIL", "node.worker.user", "useradd")
+}
+
 func TestLoopback(t *testing.T) {
 	cfg := withCertificate(t, cert.New("www"))
 	in(t, func() error {

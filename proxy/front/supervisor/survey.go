@@ -33,17 +33,9 @@ type Connection struct {
 // Ended is the final state of a Connection, or of a client that was never admitted.
 type Ended struct {
 	Connection
-	End    string // see Ends
+	End    string // a name of control.End, in lower case
 	Detail string
 	At     time.Time
-}
-
-// Ends returns the names of all reasons for an end.
-func Ends() (names []string) {
-	for number := range control.End_name {
-		names = append(names, endName(control.End(number)))
-	}
-	return names
 }
 
 func endName(end control.End) string {

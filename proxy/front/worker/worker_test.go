@@ -1,0 +1,397 @@
+package worker
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"pgregory.net/rapid"
+
+	"sttcp/configs"
+	"sttcp/proxy/front"
+	"sttcp/proxy/front/control"
+	"sttcp/proxy/front/ticket"
+)
+
+// patience only ends tests that hang.
+const patience = time.Minute
+
+// obedient is a Handler that does what each line says, and then repeats the line.
+type obedient struct{}
+
+func (obedient) Serve(_ context.Context, client front.Client) front.End {
+	conn, began := client.Conn(), time.Now()
+	for lines := bufio.NewScanner(conn); lines.Scan(); {
+		switch lines.Text() {
+		case "login":
+			client.BeginLogin()
+		case "plane":
+			client.Admit(nil)
+		case "list":
+			client.Admit(func() front.State { return front.State{FromClient: 3, ToClient: 5, Idle: time.Since(began)} })
+		case "busy":
+			client.Admit(func() front.State { return front.State{} })
+		case "panic":
+			panic("secret")
+		}
+		fmt.Fprintln(conn, lines.Text())
+	}
+	return front.End{Detail: "not UTF-8: \xff"}
+}
+
+// recorder is a dialer that only keeps the ticket.
+type recorder struct{ last ticket.Ticket }
+
+func (r *recorder) Dial(_ context.Context, t ticket.Ticket) (*net.TCPConn, error) {
+	r.last = t
+	return nil, nil
+}
+
+// bed is a worker with the service "one" on the loopback interface.
+type bed struct {
+	*testing.T
+	*worker
+	address netip.AddrPort
+	events  []*control.Event
+}
+
+func newBed(t *testing.T, change func(*control.Setup)) *bed {
+	t.Parallel()
+	l, err := net.ListenTCP("tcp4", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	b := &bed{T: t, address: l.Addr().(*net.TCPAddr).AddrPort()}
+	setup := control.Setup{
+		Limits: configs.Worker{MaxConnections: 100, MaxHandshakes: 100, HandshakeTimeout: time.Hour, LoginTimeout: time.Hour},
+		Services: []control.ServiceSetup{{
+			Name: "one", Destinations: []netip.Addr{b.address.Addr()}, KeepAlive: time.Hour,
+			Ports: []configs.PortRange{{First: b.address.Port(), Last: b.address.Port()}},
+		}},
+	}
+	change(&setup)
+	newHandler := func(front.Service, control.ServiceSetup) (front.Handler, error) { return obedient{}, nil }
+	if b.worker, err = newWorker(setup, []*net.TCPListener{l}, &recorder{}, newHandler); err != nil {
+		t.Fatal(err)
+	}
+	b.set(control.Phase_ACCEPTING, &control.Service{})
+	t.Cleanup(func() {
+		b.set(control.Phase_ABORTING, nil)
+		<-b.drained
+		if b.occupied+b.pending.size+len(b.clients)+len(b.pending.origins) != 0 {
+			t.Errorf("the worker still counts %d clients, %d pending", b.occupied, b.pending.size)
+		}
+	})
+	return b
+}
+
+func (b *bed) set(phase control.Phase, s *control.Service) {
+	b.apply(&control.Settings{Phase: phase, Services: map[string]*control.Service{"one": s}})
+}
+
+// connect connects from 127.0.0.HOST, and says some lines.
+func (b *bed) connect(host byte, lines ...string) net.Conn {
+	b.Helper()
+	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, host)}}
+	conn, err := dialer.Dial("tcp4", b.address.String())
+	if errors.Is(err, syscall.ECONNRESET) && len(lines) == 0 {
+		return nil
+	} else if err != nil {
+		b.Fatal(err)
+	}
+	b.Cleanup(func() { _ = conn.Close() })
+	_ = conn.SetDeadline(time.Now().Add(patience))
+	b.say(conn, lines...)
+	return conn
+}
+
+func (b *bed) say(conn net.Conn, lines ...string) {
+	b.Helper()
+	for _, line := range lines {
+		fmt.Fprintln(conn, line)
+		if _, err := io.ReadFull(conn, make([]byte, len(line)+1)); err != nil {
+			b.Fatalf("no answer to %q: %v", line, err)
+		}
+	}
+}
+
+// checkReset waits for a RST. conn is nil if that has come at once.
+func (b *bed) checkReset(conn net.Conn) {
+	b.Helper()
+	if conn == nil {
+		return
+	}
+	if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
+		b.Fatalf("the client got %v, want a reset", err)
+	}
+}
+
+// next waits for the next event.
+func (b *bed) next() (event *control.Event) {
+	b.Helper()
+	for len(b.events) == 0 {
+		select {
+		case <-b.outbox.filled:
+		case <-time.After(patience):
+			b.Fatal("no event")
+		}
+		_ = b.outbox.flush(func(e *control.Event) error { b.events = append(b.events, e); return nil })
+	}
+	event, b.events = b.events[0], b.events[1:]
+	return event
+}
+
+// checkAborted waits for a RST, and for the report about it.
+func (b *bed) checkAborted(conn net.Conn, want control.End) {
+	b.Helper()
+	b.checkReset(conn)
+	if got := b.next(); got.GetEnded() == nil || got.GetEnded().End != want {
+		b.Fatalf("got the event %v, want the end %v", got, want)
+	}
+}
+
+func TestFloodDisplacesItself(t *testing.T) {
+	b := newBed(t, func(s *control.Setup) { s.Limits.MaxHandshakes = 3 })
+	admitted, other := b.connect(2, "plane"), b.connect(1, "hello")
+	flood := []net.Conn{b.connect(2, "login"), b.connect(2, "hello")}
+	for i := range 10 {
+		flood = append(flood, b.connect(2, "hello"))
+		b.checkAborted(flood[i], control.End_CROWDED_OUT)
+	}
+	b.say(admitted, "hello")
+	b.say(other, "hello")
+}
+
+func TestFullWorker(t *testing.T) {
+	b := newBed(t, func(s *control.Setup) { s.Limits.MaxConnections = 2 })
+	first, pending := b.connect(1, "list"), b.connect(1, "hello")
+	second := b.connect(1, "plane")
+	b.checkAborted(pending, control.End_WORKER_FULL)
+	b.checkAborted(b.connect(1), control.End_WORKER_FULL)
+	b.say(second, "hello")
+	_ = first.Close()
+	if got := b.next().GetEnded(); got.GetEnd() != control.End_CLOSED || got.Detail != "not UTF-8: ?" {
+		t.Fatalf("got the end %v", got)
+	}
+	b.connect(1, "plane")
+}
+
+// TestTimeouts changes the limits while the worker runs, so that no client depends on being fast.
+func TestTimeouts(t *testing.T) {
+	b := newBed(t, func(*control.Setup) {})
+	change := func(f func()) {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		f()
+	}
+	change(func() { b.limits.LoginTimeout = time.Millisecond })
+	conn := b.connect(1, "hello")
+	fmt.Fprintln(conn, "login")
+	if _, err := io.ReadAll(conn); !errors.Is(err, syscall.ECONNRESET) || b.next().GetEnded().GetEnd() != control.End_LOGIN_TIMEOUT {
+		t.Errorf("a slow login has ended with %v", err)
+	}
+	change(func() { b.limits.HandshakeTimeout = time.Millisecond })
+	b.checkAborted(b.connect(1), control.End_HANDSHAKE_TIMEOUT)
+}
+
+func TestAdmissionEndsTimeout(t *testing.T) {
+	b := newBed(t, func(*control.Setup) {})
+	b.connect(1, "login", "plane")
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.clients[1].timer.Stop() {
+		t.Error("an admitted client still has a limit")
+	}
+}
+
+func TestIdleTimeout(t *testing.T) {
+	b := newBed(t, func(s *control.Setup) { s.Services[0].IdleTimeout = 20 * time.Millisecond })
+	busy, inPlane, idle := b.connect(1, "busy"), b.connect(1, "plane"), b.connect(1)
+	fmt.Fprintln(idle, "list")
+	if got := b.next().GetEnded(); got.GetEnd() != control.End_IDLE_TIMEOUT || got.Connection.Client != idle.LocalAddr().String() {
+		t.Fatalf("got the end %v", got)
+	}
+	b.say(busy, "hello")
+	b.say(inPlane, "hello")
+}
+
+func TestPanicEndsOneConnection(t *testing.T) {
+	b := newBed(t, func(*control.Setup) {})
+	other, conn := b.connect(1, "list"), b.connect(1, "list")
+	fmt.Fprintln(conn, "panic")
+	if line := b.next().GetRecord().String(); !strings.Contains(line, "obedient") || strings.Contains(line, "secret") {
+		t.Errorf("the log needs the stack, but not the value: %s", line)
+	}
+	b.checkAborted(conn, control.End_INTERNAL_ERROR)
+	b.say(other, "hello")
+}
+
+func TestPhases(t *testing.T) {
+	b := newBed(t, func(*control.Setup) {})
+	pending, listed, inPlane := b.connect(1, "hello"), b.connect(1, "list"), b.connect(1, "plane")
+	all := b.listing()
+	if n := all.Services["one"]; len(all.Connections) != 1 || all.Clients != 3 || n.Pending != 1 || n.ToClient != 5 {
+		t.Errorf("listing: %v", all)
+	}
+	b.set(control.Phase_DRAINING, nil)
+	b.set(control.Phase_ACCEPTING, nil) // too late
+	if _, err := net.Dial("tcp4", b.address.String()); err == nil {
+		t.Error("a draining worker listens")
+	}
+	b.say(pending, "hello")
+	b.set(control.Phase_STOPPING, nil)
+	b.checkAborted(pending, control.End_KILLED)
+	b.say(listed, "hello")
+	b.say(inPlane, "hello")
+	b.set(control.Phase_ABORTING, nil)
+	b.checkReset(inPlane)
+	b.checkAborted(listed, control.End_KILLED)
+	if n := b.next().GetLast().GetServices()["one"]; n.GetAdmitted() != 1 || n.FromClient != 3 {
+		t.Errorf("last counts: %v", n)
+	}
+}
+
+func TestStandby(t *testing.T) {
+	b := newBed(t, func(*control.Setup) {})
+	conn := b.connect(1, "list")
+	b.set(control.Phase_ACCEPTING, &control.Service{IsStandby: true})
+	b.checkAborted(conn, control.End_VIRTUAL_IP_MOVED)
+	b.connect(1, "hello") // after a takeover, a client can come before the settings
+}
+
+func TestOtherAddressIsReset(t *testing.T) {
+	b := newBed(t, func(s *control.Setup) { s.Services[0].Destinations = []netip.Addr{netip.MustParseAddr("10.9.0.100")} })
+	b.checkReset(b.connect(1))
+}
+
+// TestCrowd compares the heap with a search.
+func TestCrowd(t *testing.T) {
+	addresses := []string{"10.0.0.1", "10.0.0.2", "10.0.0.3", "fd00::1", "fd00::2", "fd00:0:0:1::1", "fe80::1%eth0"}
+	sameOrigin := map[string]string{"fd00::2": "fd00::1"}
+	rapid.Check(t, func(t *rapid.T) {
+		var cr crowd
+		var all []*client // oldest first
+		origins := map[*client]string{}
+		for step := range 60 {
+			if i := rapid.IntRange(-2*len(all)-1, len(all)-1).Draw(t, "removed"); i >= 0 {
+				cr.remove(all[i])
+				all = slices.Delete(all, i, i+1)
+			} else {
+				address := rapid.SampledFrom(addresses).Draw(t, "added")
+				c := &client{caller: front.Caller{From: netip.AddrPortFrom(netip.MustParseAddr(address), 1)}, began: time.Unix(int64(step), 0)}
+				all, origins[c] = append(all, c), cmp.Or(sameOrigin[address], address)
+				cr.add(c)
+			}
+			counts := map[string]int{}
+			for _, c := range all {
+				counts[origins[c]]++
+			}
+			byCount := func(a, b *client) int { return counts[origins[a]] - counts[origins[b]] }
+			if cr.size != len(all) || len(all) > 0 && cr.worst() != slices.MaxFunc(all, byCount) {
+				t.Fatalf("the crowd has %d clients of %d, or a wrong first one", cr.size, len(all))
+			}
+		}
+	})
+}
+
+func settingsWith(balance control.Balance, modes ...control.Mode) *control.Service {
+	s := &control.Service{Id: 7, DirectId: 8, Primary: 1, Balance: balance}
+	for i, mode := range modes {
+		s.Servers = append(s.Servers, &control.Server{Id: uint32(i), Name: string(rune('a' + i)), Address: "10.9.0.11:22", Mode: mode})
+	}
+	return s
+}
+
+func TestChoose(t *testing.T) {
+	const up, down, drained, out = control.Mode_UP, control.Mode_DOWN, control.Mode_DRAINED, control.Mode_OUT
+	s := newService(control.ServiceSetup{}, nil, nil, slog.Default())
+	choose := func(host byte, balance control.Balance, modes ...control.Mode) (names string) {
+		s.apply(settingsWith(balance, modes...))
+		for _, server := range s.Choose(front.Caller{From: netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, host}), 1)}) {
+			names += server.Name
+		}
+		return names
+	}
+	for want, modes := range map[string][]control.Mode{
+		"ba": {up, up}, "a": {up, down}, "b": {drained, up}, "bc": {out, down, down}, "": {out, drained},
+	} {
+		if got := choose(1, control.Balance_BY_PRIMARY, modes...); got != want {
+			t.Errorf("%v: got %q, want %q", modes, got, want)
+		}
+	}
+	if choose(1, control.Balance_BY_TURN, up, up)+choose(1, control.Balance_BY_TURN, up, up) != "baab" {
+		t.Error("the servers do not take turns")
+	}
+	primaries := map[byte]bool{}
+	for host := range byte(30) {
+		all := choose(host, control.Balance_BY_SOURCE, up, up, up)
+		primaries[all[0]] = true
+		if rest := choose(host, control.Balance_BY_SOURCE, up, down, up); rest != strings.ReplaceAll(all, "b", "") {
+			t.Errorf("the loss of b changes %s to %s", all, rest)
+		}
+	}
+	if len(primaries) != 3 {
+		t.Errorf("only %d servers are primaries", len(primaries))
+	}
+}
+
+func TestSettings(t *testing.T) {
+	plane := &recorder{}
+	s := newService(control.ServiceSetup{}, plane, nil, slog.Default())
+	changes := func(to *control.Service) bool {
+		_, changed := s.Servers()
+		s.apply(to)
+		select {
+		case <-changed:
+			return true
+		default:
+			return false
+		}
+	}
+	for mode, want := range []front.Mode{control.Mode_UP: front.Up, control.Mode_DOWN: front.Down, control.Mode_DRAINED: front.Draining, control.Mode_OUT: front.Out} {
+		if !changes(settingsWith(0, control.Mode(mode))) || changes(settingsWith(1, control.Mode(mode))) || s.now.Load().servers[0].Mode != want {
+			t.Errorf("mode %d arrives wrongly", mode)
+		}
+	}
+	if _, _ = s.Dial(t.Context(), front.Caller{}); plane.last != (ticket.Ticket{Service: 7, Server: ticket.AnyServer}) {
+		t.Errorf("Dial has the ticket %v", plane.last)
+	}
+	if _, _ = s.DialServer(t.Context(), front.Caller{}, 1); plane.last != (ticket.Ticket{Service: 8, Server: 1}) {
+		t.Errorf("DialServer has the ticket %v", plane.last)
+	}
+	if changes(nil) {
+		t.Error("the connections of a removed service lose their servers")
+	}
+	_, err := s.Dial(t.Context(), front.Caller{})
+	if _, directErr := s.DialServer(t.Context(), front.Caller{}, 1); err != errRemoved || directErr != errRemoved {
+		t.Error("a removed service uses its ID, which another one may have")
+	}
+}
+
+func TestFullOutboxKeepsMissedUploads(t *testing.T) {
+	out := newOutbox()
+	s := newService(control.ServiceSetup{Name: "one"}, nil, out, slog.New(&logHandler{outbox: out}))
+	for range outboxSize + 3 {
+		s.Log().Info("line")
+	}
+	for range 10 {
+		s.ReportMissedUpload(1)
+	}
+	_ = out.flush(func(*control.Event) error { return io.EOF })
+	var got []*control.Event
+	_ = out.flush(func(e *control.Event) error { got = append(got, e); return nil })
+	if lost := out.takeLost(); lost != 3 || len(got) != outboxSize+1 || got[outboxSize].GetMissedUpload().GetServer() != 1 {
+		t.Errorf("%d events were kept and %d lost", len(got), lost)
+	}
+}

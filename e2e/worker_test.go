@@ -1,0 +1,327 @@
+package e2e
+
+import (
+	"bufio"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+
+	"golang.org/x/crypto/ssh"
+	"golang.org/x/sys/unix"
+
+	"sttcp/cmd/admin"
+	"sttcp/e2e/lab"
+	"sttcp/e2e/rig"
+	"sttcp/e2e/rig/cert"
+	"sttcp/proxy/status"
+)
+
+// workerWorld has the test server behind the service "tls", and sshd behind the service "ssh".
+type workerWorld struct {
+	*world
+	config rig.Config
+	cert   cert.Cert
+	keys   *rig.SSHKeys
+	before string // the footprint of the gateway's host before its start
+}
+
+func newWorkerWorld(t *testing.T, extra string) *workerWorld {
+	t.Parallel()
+	w := &workerWorld{world: newWorld(t, lab.Options{})}
+	var err error
+	w.keys, err = rig.NewSSHKeys(w.lab.Dir)
+	w.no(err)
+	w.renew()
+	w.serve(testServer(7))
+	for _, host := range []string{"s1", "s2"} {
+		_, err := rig.StartSSHD(w.ctx, w.lab.Host(host), w.keys, "")
+		w.no(err)
+	}
+	const calm = "\nhealth: {timeout: 5s}\nlag: {limit: 20s}" // these tests lose no server by chance
+	w.config = rig.Config{Extra: extra, Services: []rig.Service{
+		{Name: "tls", Ports: "7", Extra: fmt.Sprintf("tls: {cert: %s/www.pem, key: %[1]s/www.key}", w.lab.Dir) + calm},
+		{Name: "ssh", Ports: "22", Extra: fmt.Sprintf("ssh: {host_keys: [%s], login_key: %s}", w.keys.Host.File, w.keys.Login.File) + calm},
+	}}
+	w.before = w.footprint()
+	w.start(w.config)
+	return w
+}
+
+// renew replaces the certificate on disk. New clients accept only the new one.
+func (w *workerWorld) renew() {
+	w.cert = cert.New("www")
+	w.no(w.cert.Write(w.lab.Dir + "/www"))
+}
+
+// mirror is an encrypted connection whose server sends back all that it gets.
+type mirror struct {
+	socket net.Conn
+	io.Writer
+	io.Closer
+	lines *bufio.Reader
+	ended func() error // returns how the connection has ended
+}
+
+func (w *workerWorld) dialTLS() *mirror {
+	w.Helper()
+	socket := w.dial(lab.VIP4, 7).TCPConn
+	conn := tls.Client(socket, w.cert.Client())
+	_, err := fmt.Fprintln(conn, "echo")
+	w.no(err)
+	m := &mirror{socket: socket, Writer: conn, Closer: conn, lines: bufio.NewReader(conn)}
+	m.ended = func() error { _, err := io.Copy(io.Discard, m.lines); return err }
+	w.reflect(m)
+	return m
+}
+
+func (w *workerWorld) dialSSH() *mirror {
+	w.Helper()
+	socket := w.dial(lab.VIP4, 22).TCPConn
+	conn, channels, requests, err := ssh.NewClientConn(socket, "gateway", w.keys.ClientConfig())
+	w.no(err)
+	session, err := ssh.NewClient(conn, channels, requests).NewSession()
+	w.no(err)
+	input, inErr := session.StdinPipe()
+	output, outErr := session.StdoutPipe()
+	w.no(errors.Join(inErr, outErr, session.Start("cat")))
+	m := &mirror{socket: socket, Writer: input, Closer: conn, lines: bufio.NewReader(output), ended: session.Wait}
+	w.reflect(m)
+	return m
+}
+
+func (w *workerWorld) dialBoth() []*mirror {
+	w.Helper()
+	return []*mirror{w.dialTLS(), w.dialSSH()}
+}
+
+// reflect checks that connections work.
+func (w *workerWorld) reflect(all ...*mirror) {
+	w.Helper()
+	for _, m := range all {
+		fmt.Fprintln(m, "hello")
+		if line, err := m.lines.ReadString('\n'); line != "hello\n" {
+			w.Fatalf("%v answers %q, %v; the gateway: %s", m.socket.RemoteAddr(), line, err, w.gw.Log())
+		}
+	}
+}
+
+// checkBroken checks that connections end with an error.
+func (w *workerWorld) checkBroken(all ...*mirror) {
+	w.Helper()
+	for _, m := range all {
+		if err := m.ended(); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
+			w.Errorf("the connection to %v has ended with %v", m.socket.RemoteAddr(), err)
+		}
+	}
+}
+
+// waitWorkers waits for the states of the workers, such as "draining accepting".
+func (w *workerWorld) waitWorkers(want string) (workers status.Workers) {
+	w.Helper()
+	w.no(w.gw.Until(w.ctx, "workers: "+want, func(st admin.Status) error {
+		if st.Workers == nil {
+			return errors.New("there are none")
+		}
+		workers = *st.Workers
+		var states []string
+		for _, p := range workers.Processes {
+			states = append(states, p.State)
+		}
+		if got := strings.Join(states, " "); got != want {
+			return fmt.Errorf("they are %s", got)
+		}
+		return nil
+	}))
+	return workers
+}
+
+// waitProtected waits until each service has a number of connections, all protected.
+func (w *workerWorld) waitProtected(n int) {
+	w.Helper()
+	w.no(w.gw.Until(w.ctx, "protected connections", func(st admin.Status) error {
+		for _, s := range st.Services {
+			if s.Connections != n || s.ProtectedConnections != n || s.Front != s.Name {
+				return fmt.Errorf("%+v", s)
+			}
+		}
+		return nil
+	}))
+}
+
+func (w *workerWorld) waitEnd(m *mirror, end string) {
+	w.Helper()
+	w.until("the end "+end, func() error { return w.logged("connection ended", "client="+m.socket.LocalAddr().String(), "end="+end) })
+}
+
+// TestWorkerOutlivesProcess keeps connections through a reload, an upgrade and a crash of the gateway's process. Then
+// they must still survive their server. With STTCP_FULL, the upgrade changes the layout of the plane's maps.
+func TestWorkerOutlivesProcess(t *testing.T) {
+	w := newWorkerWorld(t, "")
+	all := w.dialBoth()
+	w.renew()
+	w.order("reload")
+	all = append(all, w.dialBoth()...)
+	w.waitWorkers("draining accepting")
+
+	w.no(w.gw.Signal(unix.SIGUSR2))
+	w.ends()
+	w.reflect(all...)
+	if full() {
+		w.config.Program = buildOtherLayout(t)
+	}
+	w.start(w.config)
+	w.reflect(all...)
+
+	w.no(w.gw.Crash())
+	all = append(all, w.dialBoth()...)
+	w.no(w.gw.Restart())
+	w.waitWorkers("draining draining draining accepting")
+	w.waitProtected(3)
+
+	primary, err := w.gw.Primary(w.ctx, "ssh")
+	w.no(err)
+	w.no(w.lab.Host(primary).KillAll())
+	w.reflect(all...)
+	for _, m := range all {
+		w.no(m.Close())
+	}
+	w.waitWorkers("accepting")
+	w.waitEnd(all[1], "closed")
+	w.checkNoErrors()
+	w.stop()
+	w.checkGone(w.before)
+}
+
+// TestWorkerFails lets the worker hang and crash.
+func TestWorkerFails(t *testing.T) {
+	w := newWorkerWorld(t, "")
+	all := w.dialBoth()
+	pid := w.waitWorkers("accepting").Processes[0].PID
+	w.no(unix.Kill(pid, unix.SIGSTOP))
+	w.waitWorkers("silent")
+	st, err := w.gw.Admin.Status(w.ctx)
+	w.no(err)
+	if st.Services[0].Protected || !slices.ContainsFunc(st.Findings, func(f status.Finding) bool { return f.Kind == status.WorkerFailed }) {
+		t.Errorf("the status hides that the worker hangs: %+v", st)
+	}
+	waiting := tls.Client(w.dial(lab.VIP4, 7).TCPConn, w.cert.Client())
+	w.no(unix.Kill(pid, unix.SIGKILL))
+	w.no(waiting.Handshake())
+	w.checkBroken(all...)
+	w.no(waiting.Close())
+	w.checkLeft()
+	w.dialBoth()
+	if got := w.waitWorkers("accepting"); got.Restarts != 1 {
+		t.Errorf("workers: %+v", got)
+	}
+	w.no(w.logged("the worker has failed", "killed"))
+}
+
+// TestWorkerOrders checks that orders and the stop include the worker's connections.
+func TestWorkerOrders(t *testing.T) {
+	w := newWorkerWorld(t, "drain: 1h")
+	killed, kept := w.dialBoth(), w.dialBoth()
+	w.waitProtected(2)
+	for _, command := range []string{"status", "connections"} {
+		if text, err := w.gw.Command(w.ctx, command); err != nil || strings.Count(text, "with the gateway's machine") < 2 {
+			t.Errorf("sttcp %s: %v: %s", command, err, text)
+		}
+	}
+	if s := w.service("ssh"); s.Accepted != 2 || s.BytesIn != 12 || s.BytesOut != 12 {
+		t.Errorf("counters: %+v", s)
+	}
+	for _, m := range killed {
+		w.order("connections", "kill", m.socket.LocalAddr().String())
+		w.checkBroken(m)
+		w.waitEnd(m, "killed")
+	}
+
+	w.order("service", "freeze", "ssh")
+	fmt.Fprintln(kept[1], "frozen")
+	w.until("the input at the worker", func() error {
+		if s := w.service("ssh"); s.BytesIn != 19 {
+			return fmt.Errorf("%+v", s)
+		}
+		return nil
+	})
+	w.reflect(kept[0], kept[0], kept[0]) // time in which an answer could come
+	if s := w.service("ssh"); s.BytesOut != 12 {
+		t.Errorf("a frozen service answers: %+v", s)
+	}
+	w.order("service", "thaw", "ssh")
+	if line, err := kept[1].lines.ReadString('\n'); line != "frozen\n" {
+		t.Fatalf("after the thaw: %q, %v", line, err)
+	}
+
+	w.order("server", "drain", "s1", "--timeout", "1m")
+	w.no(w.lab.Host("s1").KillAll())
+	w.reflect(kept...)
+	if text, _ := w.gw.Command(w.ctx, "server", "drain", "ssh/s2", "--yes"); !strings.Contains(text, "not safe") {
+		t.Errorf("the drain of an SSH connection's last server: %s", text)
+	}
+
+	pid := w.waitWorkers("accepting").Processes[0].PID
+	w.no(w.gw.Signal(unix.SIGTERM))
+	w.waitWorkers("stopping")
+	w.reflect(kept...)
+	w.no(w.gw.Signal(unix.SIGTERM))
+	w.ends()
+	w.checkBroken(kept...)
+	w.no(w.logged("msg=stopped", "connections_cut=2"))
+	if unix.Kill(pid, 0) == nil {
+		t.Error("the worker outlives a stop")
+	}
+	w.checkGone(w.before)
+}
+
+// TestStopDeliversLastBytes stops the gateway when only its kernel has the rest of an answer.
+func TestStopDeliversLastBytes(t *testing.T) {
+	w := newWorkerWorld(t, "drain: 1h")
+	const size = 40_000
+	for host, setting := range map[string]string{client: "net.ipv4.tcp_rmem=4096 4096 4096", "g1": "net.ipv4.tcp_wmem=4096 1000000 1000000"} {
+		_, err := w.lab.Host(host).Run(w.ctx, "sysctl", "-w", setting)
+		w.no(err)
+	}
+	w.stop() // the listener has the old size
+	w.start(w.config)
+	socket := w.dial(lab.VIP4, 7)
+	conn := tls.Client(socket.TCPConn, w.cert.Client())
+	_, err := fmt.Fprintf(conn, "send %d 0s 1\n", size)
+	w.no(errors.Join(err, conn.CloseWrite(), socket.CloseWrite()))
+	w.until("the end in the plane", func() error { return w.logged("connection ended", "service=tls") })
+	w.no(w.gw.Signal(unix.SIGTERM))
+	w.until("the worker's end", func() error { return w.logged("a worker has ended") })
+	if got, err := io.ReadAll(conn); len(got) != size || err != nil {
+		t.Errorf("got %d bytes, %v", len(got), err)
+	}
+	w.ends()
+}
+
+// TestWorkerFlood has 1,000 handshakes that never finish, from the address of the real clients, and room for 300.
+func TestWorkerFlood(t *testing.T) {
+	w := newWorkerWorld(t, "log: {connections: abnormal}")
+	w.gw.Env = []string{"STTCP_NODE_WORKER_MAX_HANDSHAKES=300", "STTCP_NODE_WORKER_HANDSHAKE_TIMEOUT=1h"}
+	w.stop()
+	w.no(w.gw.Restart())
+	w.waitWorkers("accepting")
+	earlier := w.dialBoth()
+	for range 500 {
+		w.no(w.dial(lab.VIP4, 7).Send("\x16\x03\x01\x01"))
+		w.no(w.dial(lab.VIP4, 22).Send("SSH-2.0-flood\r"))
+	}
+	w.no(w.gw.Until(w.ctx, "a full crowd", func(st admin.Status) error {
+		a, b := st.Services[0], st.Services[1]
+		if a.HalfOpen+b.HalfOpen != 300 || a.Ended["crowded_out"]+b.Ended["crowded_out"] != 700 {
+			return fmt.Errorf("%+v", st.Services)
+		}
+		return nil
+	}))
+	w.dialBoth()
+	w.reflect(earlier...)
+}

@@ -56,7 +56,7 @@ func (s *stage) restart(ctx context.Context, server string, c *rig.Conn) error {
 	}
 	err := s.active.Until(ctx, server+" to be down", func(st admin.Status) error {
 		for _, known := range st.Servers {
-			if known.Name == server && known.Healthy {
+			if known.Service == "web" && known.Name == server && known.Healthy {
 				return errors.New("it counts as healthy")
 			}
 		}

@@ -27,6 +27,9 @@ const (
 	FrontDirect = Front(planeFrontFRONT_DIRECT)
 )
 
+// ErrorMark is the firewall mark that the plane gives an ICMP error about a connection between a client and the worker.
+const ErrorMark = uint32(planeConstantC_ERROR_MARK)
+
 const loopbackIndex = int(planeConstantC_LOOPBACK)
 
 // Tickets returns a new file for ticket.Open. The caller closes it. The tickets outlive the process and an upgrade.

@@ -50,7 +50,10 @@ func newWorker(t *testing.T, h *host, d *Datapath, kind Front) *worker {
 	var sockets []int
 	for _, local := range []string{"127.0.0.1:0", "[::1]:0"} {
 		ln := h.listen(t, netip.MustParseAddrPort(local), func(_, _ string, c syscall.RawConn) error {
-			return c.Control(func(fd uintptr) { sockets = append(sockets, int(fd)) })
+			return c.Control(func(fd uintptr) {
+				sockets = append(sockets, int(fd))
+				_ = unix.SetsockoptInt(int(fd), unix.SOL_IP, unix.IP_TRANSPARENT, 1) // TestWorkerLearnsMTU fails without it
+			})
 		})
 		w.listeners = append(w.listeners, ln)
 		go w.accept(ln)
@@ -104,6 +107,13 @@ func (w *worker) standIn(leg *net.TCPConn, server uint16) {
 		_ = c.CloseWrite()
 	}()
 	_, _ = io.Copy(leg, c)
+}
+
+// echo answers the next client itself.
+func (w *worker) echo() {
+	c := <-w.clients
+	defer c.Close()
+	_, _ = io.Copy(c, c)
 }
 
 func (w *worker) try(tk ticket.Ticket) (c *net.TCPConn, err error) {
@@ -394,11 +404,7 @@ func TestFrontChanges(t *testing.T) {
 		t.Fatal(err)
 	}
 	inner := w.dial(t, serviceTicket(callerAt(vip, 40000)))
-	go func() {
-		accepted := <-w.clients
-		defer accepted.Close()
-		_, _ = io.Copy(accepted, accepted)
-	}()
+	go w.echo()
 	all := []*net.TCPConn{plain, fronted, inner}
 	for _, c := range all {
 		echo(t, c, "with a front")
@@ -571,4 +577,30 @@ func TestTicketWaitsForLease(t *testing.T) {
 	if err := errors.Join(d.SetLease(1, 1<<63), <-done); err != nil { // the worker repeats its SYN
 		t.Fatal(err)
 	}
+}
+
+// The worker learns of a narrow path to a client, also at an address that the host does not have. It also learns of one
+// to a server, whose packets are larger than its own.
+func TestWorkerLearnsMTU(t *testing.T) {
+	t.Parallel()
+	l := newLab(t, true)
+	routed := netip.MustParseAddrPort(fmt.Sprint("10.73.7.7:", port))
+	d := l.open(t, func(s *Service) {
+		s.SourceAddr6, s.Servers = netip.MustParseAddr("fd73:1::1"), []Server{{Addr: netip.MustParseAddr("fd73:9::2")}}
+		if s.ID == 0 {
+			s.Destinations = []netip.Addr{routed.Addr()}
+		}
+	})
+	w := newWorker(t, l.gateway, d, FrontClients)
+	far, _ := l.narrow(t)
+	l.client.run(t, "ip route add 10.73.7.7 via 10.73.1.1")
+	l.gateway.run(t, fmt.Sprintf(`ip route add local default dev lo table 7
+		ip rule add to 10.73.7.7 ipproto tcp lookup 7
+		ip rule add fwmark %d lookup 7`, ErrorMark))
+	go w.echo()
+	transfer(t, far.dial(t, routed), 1<<20)
+
+	l.server[0] = far
+	l.echo(t)
+	transfer(t, w.dial(t, serviceTicket(callerAt(routed, 40000))), 1<<20)
 }

@@ -2,11 +2,13 @@ package intercept
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"net/netip"
 	"os"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -14,6 +16,7 @@ import (
 
 	"sttcp/configs"
 	"sttcp/proxy/catalog"
+	"sttcp/proxy/datapath"
 )
 
 // accept returns the next connection of a listening socket.
@@ -54,6 +57,10 @@ func TestFront(t *testing.T) {
 		return errors.Join(err, routing)
 	})
 	l.expect(t, true, "10.9.0.1:80")
+	lookup := fmt.Sprint("ip -n ", l.gateway, " route get 10.7.0.7 from 10.9.0.10 iif eth0 mark ", datapath.ErrorMark)
+	if got := run(t, lookup); !strings.HasPrefix(got, "local ") {
+		t.Errorf("an ICMP error for the worker has the route %s", got)
+	}
 	var clients, accepted []net.Conn
 	for _, destination := range []string{"10.9.0.1:22", "[fd09::1]:22", "10.7.0.7:22"} {
 		in(t, l.client, func() error {

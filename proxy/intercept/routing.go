@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
+	"sttcp/proxy/datapath"
 )
 
 // If a service's address does not belong to this host, the host would forward its SYNs. So rules send them to a
@@ -18,6 +19,7 @@ import (
 //
 //	172: from all iif lo goto 174                             this host's own connections, such as health checks
 //	173: from all to ADDRESS ipproto tcp dport PORT lookup 7973
+//	173: from all fwmark 0x57a60000 lookup 7973               with a front: ICMP errors for the worker
 //	174: from all nop
 //
 // The protocol number marks the rules and routes that belong to the gateway.
@@ -71,6 +73,7 @@ func key(r netlink.Rule) string { return fmt.Sprint(r.Priority, r.Dst, r.Dport) 
 // rules returns the routing rules for the destinations of one IP version. They do not apply to packets that
 // this host itself sends.
 func rules(family int, to []Destination) (out []netlink.Rule) {
+	hasFront := false
 	for _, d := range to {
 		if d.Address.Is4() != (family == unix.AF_INET) {
 			continue
@@ -80,6 +83,11 @@ func rules(family int, to []Destination) (out []netlink.Rule) {
 		r.IPProto = unix.IPPROTO_TCP
 		r.Dport = netlink.NewRulePortRange(d.Ports.First, d.Ports.Last)
 		r.Table = routingTable
+		out, hasFront = append(out, r), hasFront || d.HasFront
+	}
+	if hasFront {
+		r := newRule(family, rulePriority)
+		r.Mark, r.Table = datapath.ErrorMark, routingTable
 		out = append(out, r)
 	}
 	if len(out) == 0 {

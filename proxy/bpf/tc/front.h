@@ -14,6 +14,7 @@
 #define LEG_SOURCE 0x7f4d0002 /* 127.77.0.2, the source address of legs to stand-ins */
 #define TICKETS 4096          /* a power of two */
 #define ANY_SERVER 0xffff
+#define ERROR_MARK 0x57a60000 /* skb->mark of an ICMP error for the worker; a routing rule keeps it on this host */
 
 struct ticket_book {
 	__u64 serial; /* only the workers use it */

@@ -20,6 +20,7 @@
 
 #define OWN_PAYLOAD 128   /* maximum number of payload bytes that the plane itself can add; a power of two */
 
+#define IP6_MORE 20       /* number of bytes by which an IPv6 header is longer than an IPv4 header */
 #define IP_DF 0x4000
 #define IP_MF 0x2000
 #define IP_OFFSET 0x1fff  /* mask of the fragment offset, which counts units of 8 bytes */

@@ -1,0 +1,55 @@
+package proxy
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"sttcp/proxy/datapath"
+)
+
+// standbyKernel is a fakeKernel that records the services, and which of them are standby.
+type standbyKernel struct {
+	*fakeKernel
+	services []datapath.Service
+	standby  []uint16
+}
+
+func (k *standbyKernel) SetServices(all []datapath.Service) error { k.services = all; return nil }
+func (k *standbyKernel) SetStandby(id uint16, _ bool) error {
+	k.standby = append(k.standby, id)
+	return nil
+}
+
+// The direct service has a number of its own, which the next process keeps. It moves with its service, and its
+// connections are not counted.
+func TestDirectService(t *testing.T) {
+	runDir := t.TempDir()
+	first, fake := newFake(t, runDir)
+	first.finish(t)
+	withFront := strings.Replace(example, `compare: {mode: "off"}`, "ssh: {host_keys: [/key]}", 1)
+	second := start(t, withFront, runDir, fake)
+	second.finish(t)
+	id := second.services[1].DirectID
+
+	fake.connections = []datapath.Connection{{Service: id, IsDirect: true}}
+	p := start(t, withFront, runDir, fake)
+	defer p.finish(t)
+	if n := p.countConnections(); n != 0 || p.services[1].DirectID != id {
+		t.Errorf("%d connections are counted; the number is %d, and was %d", n, p.services[1].DirectID, id)
+	}
+	k := &standbyKernel{fakeKernel: fake}
+	err := p.call(func() error {
+		p.datapath = k
+		return p.setServices()
+	})
+	if err != nil || p.SetStandby("front", true) != nil {
+		t.Fatal(err)
+	}
+	if direct := k.services[2]; direct.ID != id || direct.ParentID != p.services[1].ID || direct.Front != datapath.FrontDirect {
+		t.Errorf("the direct service is %+v", direct)
+	}
+	if slices.Sort(k.standby); !slices.Equal(k.standby, []uint16{0, 1, 2, 3}) {
+		t.Errorf("the services %v are standby, want all four", k.standby)
+	}
+}

@@ -31,7 +31,15 @@ type workerWorld struct {
 	before string // the footprint of the gateway's host before its start
 }
 
+// newWorkerWorld starts the gateway with further keys.
 func newWorkerWorld(t *testing.T, extra string) *workerWorld {
+	w := prepareWorkerWorld(t, extra)
+	w.start(w.config)
+	return w
+}
+
+// prepareWorkerWorld starts only the servers.
+func prepareWorkerWorld(t *testing.T, extra string) *workerWorld {
 	t.Parallel()
 	w := &workerWorld{world: newWorld(t, lab.Options{})}
 	var err error
@@ -49,7 +57,6 @@ func newWorkerWorld(t *testing.T, extra string) *workerWorld {
 		{Name: "ssh", Ports: "22", Extra: fmt.Sprintf("ssh: {host_keys: [%s], login_key: %s}", w.keys.Host.File, w.keys.Login.File) + calm},
 	}}
 	w.before = w.footprint()
-	w.start(w.config)
 	return w
 }
 
@@ -282,13 +289,13 @@ func TestWorkerOrders(t *testing.T) {
 
 // TestStopDeliversLastBytes stops the gateway when only its kernel has the rest of an answer.
 func TestStopDeliversLastBytes(t *testing.T) {
-	w := newWorkerWorld(t, "drain: 1h")
+	w := prepareWorkerWorld(t, "drain: 1h")
 	const size = 40_000
-	for host, setting := range map[string]string{client: "net.ipv4.tcp_rmem=4096 4096 4096", "g1": "net.ipv4.tcp_wmem=4096 1000000 1000000"} {
+	buffers := map[string]string{client: "net.ipv4.tcp_rmem=4096 4096 4096", "g1": "net.ipv4.tcp_wmem=4096 1000000 1000000"}
+	for host, setting := range buffers {
 		_, err := w.lab.Host(host).Run(w.ctx, "sysctl", "-w", setting)
 		w.no(err)
 	}
-	w.stop() // the listener has the old size
 	w.start(w.config)
 	socket := w.dial(lab.VIP4, 7)
 	conn := tls.Client(socket.TCPConn, w.cert.Client())
@@ -305,11 +312,12 @@ func TestStopDeliversLastBytes(t *testing.T) {
 
 // TestWorkerFlood has 1,000 handshakes that never finish, from the address of the real clients, and room for 300.
 func TestWorkerFlood(t *testing.T) {
-	w := newWorkerWorld(t, "log: {connections: abnormal}")
-	w.gw.Env = []string{"STTCP_NODE_WORKER_MAX_HANDSHAKES=300", "STTCP_NODE_WORKER_HANDSHAKE_TIMEOUT=1h"}
-	w.stop()
-	w.no(w.gw.Restart())
-	w.waitWorkers("accepting")
+	w := prepareWorkerWorld(t, "")
+	file, err := w.config.Write(w.lab.Host("g1"))
+	w.no(err)
+	w.no(os.WriteFile(strings.TrimSuffix(file, "yaml")+"env",
+		[]byte("STTCP_NODE_WORKER_MAX_HANDSHAKES=300\nSTTCP_NODE_WORKER_HANDSHAKE_TIMEOUT=1h\n"), 0o600))
+	w.start(w.config)
 	earlier := w.dialBoth()
 	for range 500 {
 		w.no(w.dial(lab.VIP4, 7).Send("\x16\x03\x01\x01"))

@@ -106,7 +106,11 @@ func (e *execution) overrides(err error) bool { return e.order.Confirmed && erro
 // enforce passes the command to the group, and reports its cost.
 func (e *execution) enforce() error {
 	var cost []string
-	loads := e.c.loadsIn(e.c.censusWith(e.c.workers.Survey()), e.group, &tally{})
+	survey := e.c.surveyFor(e.group.services)
+	if err := survey.Err(); err != nil && !e.order.Confirmed {
+		return fmt.Errorf("%s %s: the cost for SSH connections is unknown: %w. Use --yes to go on", e.order.Action, e.order.Name, err)
+	}
+	loads := e.c.loadsIn(e.c.censusWith(survey), e.group, &tally{})
 	err := e.c.call(func() (err error) {
 		cost, err = e.c.command(e.group, e.command, loads)
 		return err

@@ -39,7 +39,7 @@ func (c *Controller) eachSurveyed(services []*service, do func(surveyed)) error 
 	if err != nil || len(services) == 0 {
 		return err
 	}
-	return c.eachConnectionOf(services, func(conn datapath.Connection) {
+	return c.eachConnectionWith(c.surveyFor(services), func(conn datapath.Connection) {
 		if s := states[conn.Service]; s != nil && len(conn.Legs) > 0 {
 			do(surveyed{Connection: conn, service: s, joins: status.ReportOf(c.joiner, s.Service, conn)})
 		}

@@ -14,7 +14,6 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"sttcp/configs"
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/front/control"
 	"sttcp/proxy/front/supervisor"
@@ -70,7 +69,7 @@ func (c *Controller) AwaitWorker(ctx context.Context) {
 	c.workers.AwaitReady(ctx)
 }
 
-// workerModes and workerBalances contain the workers' names for the plane's values.
+// workerModes and workerBalances contain the workers' names for modes and balancing rules.
 var (
 	workerModes = map[servers.Mode]control.Mode{
 		servers.Full: control.Mode_UP, servers.Failing: control.Mode_DOWN,
@@ -141,18 +140,21 @@ func (c *Controller) censusWith(survey supervisor.Survey) status.Census {
 	}
 }
 
-// eachConnectionOf is like eachConnection, but includes SSH if one of some services has it. After an error about a worker,
-// do has got all other connections.
-func (c *Controller) eachConnectionOf(services []*service, do func(datapath.Connection)) error {
-	err := c.eachConnection(do)
+// surveyFor returns what an order about some services must know of the workers. Only SSH makes it wait for them.
+func (c *Controller) surveyFor(services []*service) supervisor.Survey {
 	if !slices.ContainsFunc(services, func(s *service) bool { return s.Config.SSH != nil }) {
-		return err
+		return supervisor.Survey{}
 	}
-	survey := c.workers.Survey()
+	return c.workers.FullSurvey()
+}
+
+// eachConnectionWith is like eachConnection, but includes the surveyed connections. After an error about a worker, do has
+// got all others.
+func (c *Controller) eachConnectionWith(survey supervisor.Survey, do func(datapath.Connection)) error {
 	for _, conn := range c.sshConnections(survey) {
 		do(conn)
 	}
-	return errors.Join(err, survey.Err())
+	return errors.Join(c.eachConnection(do), survey.Err())
 }
 
 // killInWorkers resets the SSH connections that isChosen selects, and returns their number.
@@ -207,19 +209,21 @@ func (c *Controller) Workers() *status.Workers {
 }
 
 // workerFindings returns what an operator should know about the workers.
-func workerFindings(survey supervisor.Survey, limits configs.Worker) (out []status.Finding) {
+func workerFindings(survey supervisor.Survey) (out []status.Finding) {
 	add := func(kind status.Kind, format string, args ...any) {
 		out = append(out, status.Finding{Kind: kind, Text: fmt.Sprintf(format, args...)})
 	}
 	if survey.Failure != nil {
 		cause, _, _ := strings.Cut(survey.Failure.Error(), "\n")
-		add(status.WorkerFailed, "the worker for tls and ssh has failed, so new clients wait or reach a former one: %q; see sttcp events", cause)
+		add(status.WorkerFailed, "the worker for tls and ssh has failed, so new clients wait or reach a former one: "+
+			"%q; see sttcp events", cause)
 	}
 	for _, w := range survey.Workers {
 		if w.Err != nil {
 			add(status.WorkerFailed, "%v, so its clients may wait, and its SSH connections are not shown; it is killed if it hangs", w.Err)
-		} else if w.Phase == control.Phase_ACCEPTING && w.Clients >= limits.MaxConnections {
-			add(status.WorkerFull, "the worker has %d clients and refuses further ones: raise node.worker.max_connections", w.Clients)
+		} else if w.IsFull {
+			add(status.WorkerFull, "the worker has %d clients and refuses further ones: "+
+				"raise node.worker.max_connections, and the limit of open files (LimitNOFILE)", w.Clients)
 		}
 	}
 	return out

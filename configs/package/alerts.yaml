@@ -32,3 +32,6 @@ groups:
       - alert: SttcpCertificateExpires
         expr: sttcp_certificate_expiry_timestamp_seconds - time() < 7 * 86400
         annotations: {summary: "The certificate {{ $labels.key }} of service {{ $labels.service }} expires: renew it, and reload {{ $labels.instance }}."}
+      - alert: SttcpWorkerFails
+        expr: increase(sttcp_worker_restarts_total[10m]) > 0
+        annotations: {summary: "The worker for TLS and SSH on {{ $labels.instance }} has failed with its connections: see sttcp events."}

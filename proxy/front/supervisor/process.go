@@ -17,8 +17,11 @@ import (
 	"sttcp/proxy/front/control"
 )
 
-// maxListing limits a message of a worker, in bytes. It fits 200,000 connections.
-const maxListing = 64 << 20
+// The limits of a worker's messages, in bytes.
+const (
+	maxListing = 64 << 20 // fits 200,000 connections
+	maxEvent   = 128 << 10
+)
 
 var errSilent = errors.New("it hangs: its heartbeats have stopped")
 
@@ -97,7 +100,7 @@ func (s *Supervisor) countMissed(ctx context.Context, p *process) {
 
 // watch sends a worker its settings and handles its events, until the stream ends.
 func (s *Supervisor) watch(ctx context.Context, p *process) error {
-	stream, err := p.client.Follow(ctx)
+	stream, err := p.client.Follow(ctx, grpc.MaxCallRecvMsgSize(maxEvent))
 	if err != nil {
 		return err
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"os/user"
 	"strconv"
@@ -34,12 +35,32 @@ func NewSetup(cfg *configs.Config) (setup control.Setup, err error) {
 	if len(setup.Services) == 0 {
 		return setup, nil
 	}
+	var files unix.Rlimit
+	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &files); err != nil {
+		return setup, fmt.Errorf("read the limit of open files: %w", err)
+	}
 	setup.Limits = cfg.Node.Worker
+	setup.Limits.MaxConnections = min(setup.Limits.MaxConnections, clientsWithin(files.Max, cfg))
 	_ = setup.LogLevel.UnmarshalText([]byte(cfg.Log.Level)) // the configuration has been checked
 	if setup.User, err = findUser(cfg.Node.Worker.User); err != nil || setup.User == nil {
 		return setup, err
 	}
 	return setup, mayChangeUser()
+}
+
+// clientsWithin returns how many clients a worker can serve with a number of open files. With more, it could neither
+// accept a new client nor displace a flood.
+func clientsWithin(files uint64, cfg *configs.Config) int {
+	const own = 64 // files that belong to no client
+	perClient := 2 // the client's socket and that to the plane
+	for _, s := range cfg.Services() {
+		if s.HasStandIns() {
+			perClient = max(perClient, 2+2*s.Legs)
+		} else if s.SSH != nil {
+			perClient = max(perClient, 1+s.Legs)
+		}
+	}
+	return max(1, (int(min(files, math.MaxInt32))-own)/perClient)
 }
 
 // nobody is the worker's user if the host has no other. A container may have no list of users at all.

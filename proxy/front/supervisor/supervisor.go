@@ -62,7 +62,9 @@ type Supervisor struct {
 
 // New returns a Supervisor that has no workers yet.
 func New(cfg Config) *Supervisor {
-	s := &Supervisor{cfg: cfg, changed: make(chan struct{}), services: map[string]*control.Service{}, retired: map[string]datapath.Traffic{}}
+	s := &Supervisor{
+		cfg: cfg, changed: make(chan struct{}), services: map[string]*control.Service{}, retired: map[string]datapath.Traffic{},
+	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s
 }
@@ -132,7 +134,7 @@ func (s *Supervisor) runWorker(inherited []*os.File) error {
 		return accepts || p.end != nil
 	})
 	if accepts {
-		s.cfg.Log.Info("the worker accepts clients", "pid", p.Pid)
+		s.cfg.Log.Info("the worker accepts clients", "pid", p.Pid, "max_connections", s.cfg.Setup.Limits.MaxConnections)
 		s.advanceAll(control.Phase_DRAINING, p)
 	}
 	if !s.await(s.ctx, func() bool { return p.end != nil }) {

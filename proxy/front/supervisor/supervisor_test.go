@@ -282,6 +282,9 @@ func TestHungWorker(t *testing.T) {
 	for legs := range uint32(10_000) { // more than any buffer takes
 		s.Update("one", func(to *control.Service) { to.Legs = legs })
 	}
+	if got := s.FullSurvey(); got.Err() != nil || len(got.Connections) != 0 {
+		t.Errorf("after the worker's end: %+v", got)
+	}
 	if legs := ask[int](b, b.connect(), "legs"); legs != 9_999 {
 		t.Errorf("the next worker has %d legs", legs)
 	}
@@ -366,6 +369,18 @@ func TestConfinement(t *testing.T) {
 			if !strings.Contains(words, want) {
 				t.Errorf("thread %s lacks %q", thread.Name(), want)
 			}
+		}
+	}
+}
+
+func TestClientsFitOpenFiles(t *testing.T) {
+	for want, s := range map[int]configs.Service{
+		480: {Legs: 2, TLS: &configs.ServiceTLS{}},
+		320: {Legs: 2, SSH: &configs.SSH{}},
+		160: {Legs: 2, TLS: &configs.ServiceTLS{Servers: &configs.ServerTLS{}}},
+	} {
+		if got := clientsWithin(1024, &configs.Config{VirtualIPs: []configs.VirtualIP{{Services: []configs.Service{s}}}}); got != want {
+			t.Errorf("got %d clients, want %d", got, want)
 		}
 	}
 }

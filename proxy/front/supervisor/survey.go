@@ -18,8 +18,11 @@ import (
 	"sttcp/proxy/front/control"
 )
 
-// callTime limits the wait for a worker's answer. Afterwards nobody waits for this worker until its next heartbeat.
-const callTime = time.Second
+// Times for which a call waits for a worker.
+const (
+	brief   = time.Second                                    // after it, no brief call waits for this worker until its next heartbeat
+	patient = (defaultPatience + 2) * control.HeartbeatEvery // a worker that hangs is killed meanwhile
+)
 
 // ErrSlow means that a worker has not answered in time.
 var ErrSlow = errors.New("it does not answer")
@@ -66,13 +69,15 @@ func (p *process) connection(c *control.Connection) Connection {
 }
 
 func (p *process) ended(e *control.Ended) Ended {
-	return Ended{Connection: p.connection(e.GetConnection()), End: endName(e.GetEnd()), Detail: e.GetDetail(), At: time.Unix(0, e.GetUnixNanos())}
+	return Ended{
+		Connection: p.connection(e.GetConnection()), End: endName(e.GetEnd()), Detail: e.GetDetail(), At: time.Unix(0, e.GetUnixNanos()),
+	}
 }
 
-// call calls a worker, unless it is slow. It returns nil if the worker has ended, because so have its connections.
-func (p *process) call(do func(context.Context) error) error {
-	if !p.isSlow.Load() {
-		ctx, cancel := context.WithTimeout(context.Background(), callTime)
+// call calls a worker. It returns nil if the worker has ended, because so have its connections.
+func (p *process) call(limit time.Duration, do func(context.Context) error) error {
+	if limit > brief || !p.isSlow.Load() {
+		ctx, cancel := context.WithTimeout(context.Background(), limit)
 		defer cancel()
 		switch err := do(ctx); status.Code(err) {
 		case codes.OK, codes.Unavailable, codes.Canceled:
@@ -96,7 +101,10 @@ func (s *Supervisor) Kill(ids []datapath.ID) (err error) {
 			}
 		}
 		if len(chosen.Serials) > 0 {
-			err = errors.Join(err, p.call(func(ctx context.Context) error { _, err := p.client.Kill(ctx, chosen); return err }))
+			err = errors.Join(err, p.call(brief, func(ctx context.Context) error {
+				_, err := p.client.Kill(ctx, chosen)
+				return err
+			}))
 		}
 	}
 	return err
@@ -117,6 +125,7 @@ type Worker struct {
 	PID     int
 	Phase   control.Phase
 	Clients int
+	IsFull  bool  // it accepts clients, but has no room for them
 	Err     error // why its clients and connections are unknown
 }
 
@@ -133,14 +142,19 @@ func (s Survey) Accepts() bool {
 	return slices.ContainsFunc(s.Workers, func(w Worker) bool { return w.Phase == control.Phase_ACCEPTING && w.Err == nil })
 }
 
-// Survey asks all workers for their state. It takes at most callTime.
-func (s *Supervisor) Survey() Survey {
+// Survey asks all workers for their state. It takes at most a second.
+func (s *Supervisor) Survey() Survey { return s.survey(brief) }
+
+// FullSurvey is like Survey, but waits for a busy worker, and for the end of one that hangs.
+func (s *Supervisor) FullSurvey() Survey { return s.survey(patient) }
+
+func (s *Supervisor) survey(limit time.Duration) Survey {
 	asked := s.processes()
 	listings, errs := make([]*control.Listing, len(asked)), make([]error, len(asked))
 	var calls sync.WaitGroup
 	for i, p := range asked {
 		calls.Go(func() {
-			errs[i] = p.call(func(ctx context.Context) (err error) {
+			errs[i] = p.call(limit, func(ctx context.Context) (err error) {
 				listings[i], err = p.client.List(ctx, &control.Nothing{})
 				return err
 			})
@@ -168,6 +182,7 @@ func (s *Supervisor) Survey() Survey {
 		if !p.isAdopted && p.phase != control.Phase_STARTING {
 			out.Failure = nil
 		}
+		worker.IsFull = p.phase == control.Phase_ACCEPTING && worker.Clients >= s.cfg.Setup.Limits.MaxConnections
 		for name := range s.services {
 			out.Pending[name] += int(p.counts[name].GetPending())
 			out.Traffic[name] = plus(out.Traffic[name], p.counts[name])

@@ -131,16 +131,17 @@ var ends = map[front.Reason]control.End{
 	front.EndClientReset: control.End_CLIENT_RESET, front.EndAborted: control.End_KILLED,
 }
 
-// The keep-alives after the first one, as by default in Linux (tcp(7)).
+// The keep-alives after the first one are as by default in Linux (tcp(7)).
 const (
-	probeEvery = 75 * time.Second
-	probes     = 9
+	longestSilence = 32767 * time.Second // the most that TCP_KEEPIDLE accepts
+	probeEvery     = 75 * time.Second
+	probes         = 9
 )
 
 // serve is the goroutine of a client.
 func (c *client) serve() {
 	defer c.cancel()
-	idle := c.service.KeepAlive
+	idle := min(c.service.KeepAlive, longestSilence)
 	// It fails only if the socket is closed, which the Handler will notice.
 	_ = c.conn.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: idle, Interval: min(idle, probeEvery), Count: probes})
 	var end front.End

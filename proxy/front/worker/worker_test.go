@@ -289,7 +289,8 @@ func TestCrowd(t *testing.T) {
 				all = slices.Delete(all, i, i+1)
 			} else {
 				address := rapid.SampledFrom(addresses).Draw(t, "added")
-				c := &client{caller: front.Caller{From: netip.AddrPortFrom(netip.MustParseAddr(address), 1)}, began: time.Unix(int64(step), 0)}
+				from := netip.AddrPortFrom(netip.MustParseAddr(address), 1)
+				c := &client{caller: front.Caller{From: from}, began: time.Unix(int64(step), 0)}
 				all, origins[c] = append(all, c), cmp.Or(sameOrigin[address], address)
 				cr.add(c)
 			}
@@ -359,8 +360,10 @@ func TestSettings(t *testing.T) {
 			return false
 		}
 	}
-	for mode, want := range []front.Mode{control.Mode_UP: front.Up, control.Mode_DOWN: front.Down, control.Mode_DRAINED: front.Draining, control.Mode_OUT: front.Out} {
-		if !changes(settingsWith(0, control.Mode(mode))) || changes(settingsWith(1, control.Mode(mode))) || s.now.Load().servers[0].Mode != want {
+	for mode, want := range map[control.Mode]front.Mode{
+		control.Mode_UP: front.Up, control.Mode_DOWN: front.Down, control.Mode_DRAINED: front.Draining, control.Mode_OUT: front.Out,
+	} {
+		if !changes(settingsWith(0, mode)) || changes(settingsWith(1, mode)) || s.now.Load().servers[0].Mode != want {
 			t.Errorf("mode %d arrives wrongly", mode)
 		}
 	}

@@ -109,7 +109,10 @@ func families() []family {
 			"certificate_expiry_timestamp_seconds", "When the certificate that a key of the service names expires, as Unix time.",
 			gauge, labels("service", "key"), certificates,
 		},
-		{"service_front", "1 if the worker ends the encryption, so that connections end with this machine.", gauge, labels("service", "front"), fronts},
+		{
+			"service_front", "1 if the worker ends the encryption, so that connections end with this machine.",
+			gauge, labels("service", "front"), fronts,
+		},
 
 		{
 			"workers", "Processes that end TLS and SSH, with those that drain after a reload.",

@@ -304,6 +304,9 @@ func TestStopDeliversLastBytes(t *testing.T) {
 	w.until("the end in the plane", func() error { return w.logged("connection ended", "service=tls") })
 	w.no(w.gw.Signal(unix.SIGTERM))
 	w.until("the worker's end", func() error { return w.logged("a worker has ended") })
+	for range 20 { // the gateway must still run
+		w.service("tls")
+	}
 	if got, err := io.ReadAll(conn); len(got) != size || err != nil {
 		t.Errorf("got %d bytes, %v", len(got), err)
 	}

@@ -373,7 +373,7 @@ func TestConfinement(t *testing.T) {
 	}
 }
 
-func TestClientsFitOpenFiles(t *testing.T) {
+func TestClientsWithinOpenFiles(t *testing.T) {
 	for want, s := range map[int]configs.Service{
 		480: {Legs: 2, TLS: &configs.ServiceTLS{}},
 		320: {Legs: 2, SSH: &configs.SSH{}},

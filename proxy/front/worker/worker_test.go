@@ -100,7 +100,7 @@ func (b *bed) set(phase control.Phase, s *control.Service) {
 	b.apply(&control.Settings{Phase: phase, Services: map[string]*control.Service{"one": s}})
 }
 
-// connect connects from 127.0.0.HOST, and says some lines.
+// connect connects from 127.0.0.HOST, and sends some lines.
 func (b *bed) connect(host byte, lines ...string) net.Conn {
 	b.Helper()
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, host)}}
@@ -112,11 +112,11 @@ func (b *bed) connect(host byte, lines ...string) net.Conn {
 	}
 	b.Cleanup(func() { _ = conn.Close() })
 	_ = conn.SetDeadline(time.Now().Add(patience))
-	b.say(conn, lines...)
+	b.send(conn, lines...)
 	return conn
 }
 
-func (b *bed) say(conn net.Conn, lines ...string) {
+func (b *bed) send(conn net.Conn, lines ...string) {
 	b.Helper()
 	for _, line := range lines {
 		fmt.Fprintln(conn, line)
@@ -169,8 +169,8 @@ func TestFloodDisplacesItself(t *testing.T) {
 		flood = append(flood, b.connect(2, "hello"))
 		b.checkAborted(flood[i], control.End_CROWDED_OUT)
 	}
-	b.say(admitted, "hello")
-	b.say(other, "hello")
+	b.send(admitted, "hello")
+	b.send(other, "hello")
 }
 
 func TestFullWorker(t *testing.T) {
@@ -179,7 +179,7 @@ func TestFullWorker(t *testing.T) {
 	second := b.connect(1, "plane")
 	b.checkAborted(pending, control.End_WORKER_FULL)
 	b.checkAborted(b.connect(1), control.End_WORKER_FULL)
-	b.say(second, "hello")
+	b.send(second, "hello")
 	_ = first.Close()
 	if got := b.next().GetEnded(); got.GetEnd() != control.End_CLOSED || got.Detail != "not UTF-8: ?" {
 		t.Fatalf("got the end %v", got)
@@ -222,8 +222,8 @@ func TestIdleTimeout(t *testing.T) {
 	if got := b.next().GetEnded(); got.GetEnd() != control.End_IDLE_TIMEOUT || got.Connection.Client != idle.LocalAddr().String() {
 		t.Fatalf("got the end %v", got)
 	}
-	b.say(busy, "hello")
-	b.say(inPlane, "hello")
+	b.send(busy, "hello")
+	b.send(inPlane, "hello")
 }
 
 func TestPanicEndsOneConnection(t *testing.T) {
@@ -234,7 +234,7 @@ func TestPanicEndsOneConnection(t *testing.T) {
 		t.Errorf("the log needs the stack, but not the value: %s", line)
 	}
 	b.checkAborted(conn, control.End_INTERNAL_ERROR)
-	b.say(other, "hello")
+	b.send(other, "hello")
 }
 
 func TestPhases(t *testing.T) {
@@ -249,11 +249,11 @@ func TestPhases(t *testing.T) {
 	if _, err := net.Dial("tcp4", b.address.String()); err == nil {
 		t.Error("a draining worker listens")
 	}
-	b.say(pending, "hello")
+	b.send(pending, "hello")
 	b.set(control.Phase_STOPPING, nil)
 	b.checkAborted(pending, control.End_KILLED)
-	b.say(listed, "hello")
-	b.say(inPlane, "hello")
+	b.send(listed, "hello")
+	b.send(inPlane, "hello")
 	b.set(control.Phase_ABORTING, nil)
 	b.checkReset(inPlane)
 	b.checkAborted(listed, control.End_KILLED)

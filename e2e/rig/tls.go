@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"fmt"
 	"io"
+	"os"
 
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig/cert"
@@ -19,6 +20,7 @@ type Site struct {
 // NewSite writes a new certificate for the name "web". It replaces the files of a former site with the same label.
 func NewSite(l *lab.Lab, label string) (Site, error) {
 	s := Site{cert.New("web"), l.Dir + "/" + label}
+	_ = os.Symlink(s.path+".key", s.path+".pem.key") // where HAProxy looks; a former site has made the same link
 	return s, s.Write(s.path)
 }
 
@@ -45,7 +47,7 @@ func (s Site) Redis(port int) []string {
 
 // HAProxy returns a section for StartHAProxyWith that ends TLS on port 443, and sends the plaintext to a server's port 80.
 func (s Site) HAProxy(server *lab.Host) string {
-	return fmt.Sprintf("global\n  ssl-load-extra-del-ext\nlisten https\n  bind :443 ssl crt %s.pem\n  server %s %v:80\n",
+	return fmt.Sprintf("listen https\n  bind :443 ssl crt %s.pem\n  server %s %v:80\n",
 		s.path, server.Name, server.Addr4())
 }
 

@@ -94,7 +94,7 @@ func (a *Acceptor) Accept(ctx context.Context, client front.Client) (relay.Peer,
 	}
 }
 
-// login is the login of one client. Only the goroutine of Accept uses it.
+// login is the login of one client. It belongs to the goroutine of Accept, except for legs during a pause.
 type login struct {
 	*Acceptor
 	ctx    context.Context // ends when the client has gone, and closes the legs then
@@ -230,7 +230,9 @@ func (l *login) askAboutKey(meta ssh.ConnMetadata, key ssh.PublicKey) (*ssh.Perm
 }
 
 // tryProvenKey logs in for a client that has signed with a key.
-func (l *login) tryProvenKey(meta ssh.ConnMetadata, key ssh.PublicKey, _ *ssh.Permissions, algorithm string) (*ssh.Permissions, error) {
+func (l *login) tryProvenKey(
+	meta ssh.ConnMetadata, key ssh.PublicKey, _ *ssh.Permissions, algorithm string,
+) (*ssh.Permissions, error) {
 	certificate, err := vouch(l.keys.LoginKey, key, l.caller.From, time.Now())
 	if err != nil {
 		l.warnings.log(l.service.Log(), "cannot sign with the login key", "", "error", err)

@@ -215,7 +215,8 @@ func TestClientSeesServersBannerAndMethods(t *testing.T) {
 	}
 	// OpenSSH's client accepts the partial success with which the gateway changes its methods.
 	host, port, _ := net.SplitHostPort(withKey.address)
-	if out, err := b.client.Run(b.ctx, "ssh", append(b.keys.ClientOptions(), "-p", port, host, "echo hello")...); out != "welcome\nhello\n" {
+	out, err := b.client.Run(b.ctx, "ssh", append(b.keys.ClientOptions(), "-p", port, host, "echo hello")...)
+	if out != "welcome\nhello\n" {
 		t.Errorf("ssh: %q, %v", out, err)
 	}
 }

@@ -170,7 +170,7 @@ func (g *Group) status(v, i int) Status {
 	}
 	switch {
 	case p.LacksUpload:
-		return Status{State: Stale, Reason: "it has missed part of an FTP upload"}
+		return Status{State: Stale, Reason: "it has missed part of an upload"}
 	case g.order(v, i) == Drain && !g.cfg.Services[v].Stateful:
 		return Status{State: Drained, Reason: "by the operator"}
 	case g.order(v, i) == Maint && !g.cfg.Services[v].Stateful:

@@ -229,7 +229,7 @@ func TestAlerts(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, name := range regexp.MustCompile(`\bsttcp_\w+`).FindAll(rules, -1) {
-		if !bytes.Contains(metrics, append(name, '{')) {
+		if !regexp.MustCompile(string(name) + `[{ ]`).Match(metrics) {
 			t.Errorf("there is no metric %s", name)
 		}
 	}

@@ -286,6 +286,7 @@ func TestTicketRefused(t *testing.T) {
 	l.echo(t)
 	caller := callerAt(netip.AddrPortFrom(vip4, port), 40000)
 	otherPort := callerAt(netip.AddrPortFrom(vip4, 22), 40000)
+	l.server[0].listen(t, netip.MustParseAddrPort("0.0.0.0:22"), nil)
 	if err := errors.Join(d.SetServer(1, ServerOut), d.SetStandby(1, true)); err != nil {
 		t.Fatal(err)
 	}

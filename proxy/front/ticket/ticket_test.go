@@ -6,7 +6,6 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
-	"sync"
 	"testing"
 	"unsafe"
 
@@ -86,22 +85,18 @@ func TestObstacles(t *testing.T) {
 func TestWaitingTicketsStay(t *testing.T) {
 	book, host := newBook(t)
 	var issued [8]*page
-	var all sync.WaitGroup
 	for i := range issued {
-		all.Go(func() {
-			book.memory.serial.Store(uint64(i) * pages)
-			err := host.Do(func() (err error) {
-				issued[i], _, err = issueOne(t, book, uint16(i))
-				return err
-			})
-			if err != nil {
-				t.Error(err)
-			}
+		book.memory.serial.Store(uint64(i) * pages)
+		err := host.Do(func() (err error) {
+			issued[i], _, err = issueOne(t, book, uint16(i))
+			return err
 		})
+		if err != nil {
+			t.Fatal(err)
+		}
 	}
-	all.Wait()
 	for i, p := range issued {
-		if p != nil && p.service != uint16(i) {
+		if p.service != uint16(i) {
 			t.Errorf("ticket %d has replaced ticket %d", p.service, i)
 		}
 	}

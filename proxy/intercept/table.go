@@ -21,6 +21,7 @@ import (
 //	tcp flags syn / fin,syn,rst,ack  ip daddr . tcp dport { 10.9.0.100 . 80 }  fib daddr type local
 //	    tproxy ip to 127.0.0.1:PORT  ct timeout set "syn"  counter  comment "sttcp FINGERPRINT"
 //
+// Destinations with a front have rules of their own, with the port of the workers' socket and without the timeout.
 // The table drops nothing and sets no mark. Without the listening socket, a rule has no effect.
 const (
 	tableName  = "sttcp"
@@ -74,7 +75,8 @@ func (in *Interceptor) SetDestinations(virtual, routed []Destination) error {
 			return err
 		}
 		front := slices.Contains(in.frontListeners, fd)
-		rules = slices.Concat(rules, newRules(withFront(virtual, front), listener, true), newRules(withFront(routed, front), listener, false))
+		rules = append(rules, newRules(withFront(virtual, front), listener, true)...)
+		rules = append(rules, newRules(withFront(routed, front), listener, false)...)
 	}
 	in.table.mu.Lock()
 	defer in.table.mu.Unlock()

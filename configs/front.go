@@ -9,7 +9,8 @@ import (
 type Worker struct {
 	User             string        `json:"user" default:""` // empty: sttcp if the host has this user, otherwise nobody
 	MaxConnections   int           `json:"max_connections" default:"10000" min:"1"`
-	MaxHandshakes    int           `json:"max_handshakes" default:"2000" min:"1"` // clients that have not finished their handshake or login
+	MaxHandshakes    int           `json:"max_handshakes" default:"2000" min:"1"`          // clients that have not finished their handshake or login
+	MaxMemory        int           `json:"max_memory" default:"2147483648" min:"16777216"` // bytes
 	HandshakeTimeout time.Duration `json:"handshake_timeout" is:"duration" default:"10s" min:"100ms"`
 	LoginTimeout     time.Duration `json:"login_timeout" is:"duration" default:"2m" min:"1s"` // as sshd's LoginGraceTime
 }

@@ -106,6 +106,7 @@ type State struct {
 	FromClient uint64        // bytes of payload
 	ToClient   uint64
 	Failovers  int
+	Channels   int // of SSH; each one can hold megabytes
 }
 
 // Leg is the state of a connection at one server.

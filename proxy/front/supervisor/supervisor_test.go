@@ -117,7 +117,7 @@ func newBed(t *testing.T) *bed {
 		MissedUpload: func(service string, server uint16) { fmt.Fprintln(b, "missed", service, server) },
 		Setup: control.Setup{
 			User:   &nobody,
-			Limits: configs.Worker{MaxConnections: 10, MaxHandshakes: 10, HandshakeTimeout: time.Hour},
+			Limits: configs.Worker{MaxConnections: 10, MaxHandshakes: 10, MaxMemory: 1 << 30, HandshakeTimeout: time.Hour},
 			Services: []control.ServiceSetup{{
 				Name: "one", Destinations: []netip.Addr{at.Addr()}, Ports: []configs.PortRange{{First: at.Port(), Last: at.Port()}},
 			}},

@@ -87,6 +87,7 @@ func Run(newHandler NewHandler) error {
 	if err != nil {
 		return err
 	}
+	go w.boundMemory()
 	return w.serveControl(socket)
 }
 

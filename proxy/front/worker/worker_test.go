@@ -42,6 +42,8 @@ func (obedient) Serve(_ context.Context, client front.Client) front.End {
 			client.Admit(func() front.State { return front.State{FromClient: 3, ToClient: 5, Idle: time.Since(began)} })
 		case "busy":
 			client.Admit(func() front.State { return front.State{} })
+		case "channels":
+			client.Admit(func() front.State { return front.State{Channels: 2} })
 		case "panic":
 			panic("secret")
 		}
@@ -185,6 +187,27 @@ func TestFullWorker(t *testing.T) {
 		t.Fatalf("got the end %v", got)
 	}
 	b.connect(1, "plane")
+}
+
+func TestLackOfMemoryHitsHeaviestOrigin(t *testing.T) {
+	b := newBed(t, func(*control.Setup) {})
+	heavy := b.connect(2, "channels")
+	spared := []net.Conn{b.connect(2, "list"), b.connect(1, "channels"), b.connect(3, "plane"), b.connect(3, "plane"), b.connect(3, "list")}
+	b.shed()
+	b.checkReset(heavy)
+	for _, conn := range spared {
+		b.send(conn, "hello")
+	}
+}
+
+func TestMemoryIsBounded(t *testing.T) {
+	if lacksMemory(1 << 40) {
+		t.Error("a terabyte is not enough")
+	}
+	b := newBed(t, func(s *control.Setup) { s.Limits.MaxMemory = 1 })
+	conn := b.connect(1, "channels")
+	go b.boundMemory()
+	b.checkReset(conn)
 }
 
 // TestTimeouts changes the limits while the worker runs, so that no client depends on being fast.

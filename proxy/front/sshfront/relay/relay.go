@@ -251,7 +251,7 @@ func (c *connection) describe() front.State {
 	defer c.mu.Unlock()
 	now := time.Now()
 	state := front.State{Primary: c.primary, Idle: now.Sub(c.activeAt), FromClient: c.fromClient, ToClient: c.toClient,
-		Failovers: c.failovers}
+		Failovers: c.failovers, Channels: c.slots}
 	for _, l := range c.legs {
 		state.Legs = append(state.Legs, front.Leg{Server: l.Server, Up: l.up})
 		state.Differs = state.Differs || l.listensAlone

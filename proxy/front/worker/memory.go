@@ -1,0 +1,103 @@
+package worker
+
+import (
+	"cmp"
+	"net/netip"
+	"runtime"
+	"runtime/metrics"
+	"slices"
+	"time"
+
+	"sttcp/proxy/front"
+	"sttcp/proxy/front/control"
+)
+
+const (
+	memoryCheckEvery = 200 * time.Millisecond
+	// releaseTime lets aborted connections free their memory before the next check.
+	releaseTime = time.Second
+	// channelWeight is the weight of an SSH channel; a connection has 1. The library gives each channel a window of 2 MiB,
+	// and does not tell how much of it is in use. A stalled TLS connection holds about 128 KiB.
+	channelWeight = 16
+)
+
+// boundMemory sheds clients whenever the worker needs more than max_memory. It returns when the worker has drained.
+func (w *worker) boundMemory() {
+	for pause := memoryCheckEvery; ; {
+		select {
+		case <-w.drained:
+			return
+		case <-time.After(pause):
+		}
+		pause = memoryCheckEvery
+		if lacksMemory(w.limits.MaxMemory) {
+			w.shed()
+			pause = releaseTime
+		}
+	}
+}
+
+// lacksMemory reports whether the process exceeds a limit in bytes, and a collection does not free a quarter of that.
+func lacksMemory(limit int) bool {
+	if usedMemory() <= limit {
+		return false
+	}
+	runtime.GC()
+	return usedMemory() > limit/4*3
+}
+
+// usedMemory returns the bytes of all stacks and objects, including garbage.
+func usedMemory() int {
+	samples := []metrics.Sample{{Name: "/memory/classes/heap/objects:bytes"}, {Name: "/memory/classes/heap/stacks:bytes"}}
+	metrics.Read(samples)
+	return int(samples[0].Value.Uint64() + samples[1].Value.Uint64())
+}
+
+// load is a client with a measure of the memory that it can hold.
+type load struct {
+	client   *client
+	describe func() front.State // may be nil
+	weight   int
+}
+
+// shed aborts the heaviest clients of the heaviest origin, until that has lost half of its weight.
+func (w *worker) shed() {
+	loads := w.weigh()
+	weights := map[netip.Prefix]int{}
+	var heaviest netip.Prefix
+	for _, l := range loads {
+		from := originOf(l.client.caller.From.Addr())
+		if weights[from] += l.weight; weights[from] > weights[heaviest] {
+			heaviest = from
+		}
+	}
+	w.log.Warn("the worker lacks memory, and resets clients", "origin", heaviest.String(),
+		"remedy", "raise node.worker.max_memory, unless it is an attack")
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	left := weights[heaviest]
+	for _, l := range loads {
+		if left > weights[heaviest]/2 && originOf(l.client.caller.From.Addr()) == heaviest {
+			w.abort(l.client, control.End_WORKER_FULL)
+			left -= l.weight
+		}
+	}
+}
+
+// weigh returns the clients that are not aborted, the heaviest first.
+func (w *worker) weigh() (loads []load) {
+	w.mu.Lock()
+	for _, c := range w.clients {
+		if c.stage < aborted {
+			loads = append(loads, load{client: c, describe: c.describe, weight: 1})
+		}
+	}
+	w.mu.Unlock()
+	for i, l := range loads {
+		if l.describe != nil {
+			l.client.contain(func() { loads[i].weight += channelWeight * l.describe().Channels })
+		}
+	}
+	slices.SortFunc(loads, func(a, b load) int { return cmp.Compare(b.weight, a.weight) })
+	return loads
+}

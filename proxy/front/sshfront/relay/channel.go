@@ -1,6 +1,7 @@
 package relay
 
 import (
+	"context"
 	"encoding/binary"
 	"errors"
 	"slices"
@@ -247,6 +248,10 @@ func (ch *channel) serve(client ssh.Channel, requests <-chan *ssh.Request) {
 			ch.start()
 		}
 	})
+	if all := requests; all != nil {
+		// The library notices a closed socket only when it has passed on all requests. Until then, a write can wait for the window.
+		defer context.AfterFunc(ch.conn.aborted, func() { ssh.DiscardRequests(all) })()
+	}
 	var asked *ssh.Request // the client's request for ch.pending
 	sentEOF, closed := false, client == nil
 	for {

@@ -43,6 +43,9 @@ type connection struct {
 	wake    chan struct{} // makes run check the state again
 	done    chan struct{} // is closed when run has returned
 
+	aborted    context.Context // ends when abort has closed all connections
+	setAborted context.CancelFunc
+
 	mu         sync.Mutex
 	legs       []*leg
 	primary    int // the leg for new channels
@@ -67,6 +70,7 @@ func Serve(ctx context.Context, service front.Service, client front.Client, peer
 	for _, l := range legs {
 		c.legs = append(c.legs, &leg{Leg: l, up: true})
 	}
+	c.aborted, c.setAborted = context.WithCancel(context.Background())
 	defer c.close()
 	defer context.AfterFunc(ctx, func() { c.abort(front.End{Reason: front.EndAborted}) })()
 	client.Admit(c.describe)
@@ -195,6 +199,7 @@ func (c *connection) abort(end front.End) {
 	for _, l := range c.legs {
 		_ = l.Conn.Close()
 	}
+	c.setAborted()
 }
 
 func (c *connection) close() {

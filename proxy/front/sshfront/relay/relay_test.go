@@ -270,3 +270,23 @@ func TestAbort(t *testing.T) {
 	b.abort()
 	b.expectReason(front.EndAborted, false)
 }
+
+// TestAbortEndsCloggedConnection has a client that reads no output, and sends more requests than the library can queue. The
+// library then does not notice the close of the socket.
+func TestAbortEndsCloggedConnection(t *testing.T) {
+	const window, queued = 2 << 20, 16 // of the library
+	b := newBed(t, 1, never)
+	client, servers := b.session("exec", "job")
+	go func() { _, _ = servers[0].Write(make([]byte, window+1)) }()
+	b.until("a full window", func(s front.State) bool { return s.ToClient > window })
+	go func() { _, _ = client.SendRequest("unanswered", true, nil) }()
+	<-servers[0].requests
+	for range 2 * queued {
+		_, err := client.SendRequest("more", false, nil)
+		b.no(err)
+	}
+	_, _, err := b.servers[0].Conn.SendRequest(keepAlive, true, nil) // meanwhile the relay reads the requests
+	b.no(err)
+	b.abort()
+	b.expectReason(front.EndAborted, false)
+}

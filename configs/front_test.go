@@ -42,6 +42,8 @@ func TestFrontWarnings(t *testing.T) {
 
 		at443(withStandIns, "legs: 1"):           {ends, fmt.Sprintf(triesOneServer, "web")},
 		at443(withStandIns, "stateful: true"):    {ends, fmt.Sprintf(acknowledgesEarly, "web"), fmt.Sprintf(sharedState, "web")},
+		svcWith(withTLS, "source: client"):       {ends, fmt.Sprintf(plainToClient, "web")},
+		at443(withStandIns, "source: client"):    {ends},
 		at443(withStandIns):                      {ends},
 		svcWith(withTLS) + "    preempt: true\n": {ends, fmt.Sprintf(preemptsFront, "web")},
 	} {

@@ -188,7 +188,7 @@ func TestSSHFailovers(t *testing.T) {
 			if differ && fault.name != "killed" && !full() {
 				continue
 			}
-			t.Run(fmt.Sprintf("%s, differ=%v", fault.name, differ), func(t *testing.T) {
+			t.Run(fmt.Sprintf("%s differ %v", fault.name, differ), func(t *testing.T) {
 				parallelUnlessFull(t)
 				w := newSSHWorld(t)
 				w.meetFailover(w.startJobs(count, rand.New(rand.NewPCG(seed, 0)), differ), fault.act, differ)

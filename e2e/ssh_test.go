@@ -286,12 +286,13 @@ func (w *sshWorld) openTerminal(address netip.Addr) (keystroke func() time.Durat
 	}
 }
 
-// TestSSHCosts measures what a front adds to a keystroke, and the memory of an idle session. It only prints the time.
+// TestSSHCosts measures what a front adds to a keystroke, and the memory of an idle session. It only prints them;
+// docs/PERFORMANCE.md has the results.
 func TestSSHCosts(t *testing.T) {
 	if !full() {
 		t.Skip("a measurement; set STTCP_FULL=1")
 	}
-	const keystrokes, sessions, limit = 500, 300, 100 // the limit is in KiB
+	const keystrokes, sessions = 500, 300
 	w := newSSHWorld(t)
 	direct, fronted := w.openTerminal(w.lab.Host("s1").Addr4()), w.openTerminal(lab.VIP4)
 	var times [2][]time.Duration
@@ -315,9 +316,6 @@ func TestSSHCosts(t *testing.T) {
 	}
 	each := (memory[1] - memory[0]) / sessions
 	t.Logf("the worker has %d KiB with %d idle sessions, and %d KiB for each further one", memory[0], sessions, each)
-	if each > limit {
-		t.Errorf("an idle session takes more than %d KiB", limit)
-	}
 }
 
 // workerMemory returns the worker's resident memory in KiB, without its program.

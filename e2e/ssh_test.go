@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"golang.org/x/crypto/ssh"
+	"golang.org/x/sys/unix"
 
 	"sttcp/e2e/lab"
 	"sttcp/e2e/lab/labtest"
@@ -89,8 +90,10 @@ func (c *sshClient) finish(input string) ([]byte, error) {
 // sshJob is a client that meets a failover.
 type sshJob struct {
 	kind string
-	// begin returns when the client has logged in. approach returns at the job's random point; the job need not stop there.
+	// begin returns when the client has logged in. approach lets it run to its random point.
 	begin, approach func()
+	// resume lets it go on, and reports whether it is unfinished.
+	resume func() bool
 	// finish returns what has arrived, and the client's error.
 	finish func(survivor string) ([]byte, error)
 	// file returns what must arrive from or at a server.
@@ -120,12 +123,18 @@ func (w *sshWorld) command(n int, long content.Content, random *rand.Rand, diffe
 	c := w.startClient("ssh", lab.VIP4.String(), fmt.Sprintf(
 		"head -c %d long; head -c 1 bytes%d; tail -c +%d long | head -c -1; tail -c 1 bytes%[2]d", changed, n, changed+2))
 	var got bytes.Buffer
-	pause := random.Int64N(lastPause)
+	var rest []byte
+	var err error
+	pause, done := random.Int64N(lastPause), make(chan struct{})
 	return sshJob{kind: "command", file: file,
 		begin:    func() { _, _ = io.CopyN(&got, c.stdout, 1) },
 		approach: func() { _, _ = io.CopyN(&got, c.stdout, pause) },
+		resume: func() bool {
+			go func() { rest, err = c.finish(""); close(done) }()
+			return true
+		},
 		finish: func(string) ([]byte, error) {
-			rest, err := c.finish("")
+			<-done
 			return append(got.Bytes(), rest...), err
 		}}
 }
@@ -134,7 +143,14 @@ func (w *sshWorld) command(n int, long content.Content, random *rand.Rand, diffe
 func (w *sshWorld) copy(kind, command string, random *rand.Rand, file func(string) []byte, target func(string) string) sshJob {
 	const kilobits = copySize * 8 / 1000
 	c := w.startClient("sftp", "-b", "-", "-l", fmt.Sprint(kilobits/2+random.IntN(kilobits/2)), "-R", "4", lab.VIP4.String())
-	point := 1 + random.Int64N(copySize/4)
+	point := 1 + random.Int64N(copySize/2)
+	copied := func() int64 {
+		info, err := os.Stat(target("s1"))
+		if err != nil {
+			return 0
+		}
+		return info.Size()
+	}
 	return sshJob{kind: kind, file: file,
 		begin: func() {
 			_, _ = io.WriteString(c.stdin, "pwd\n")
@@ -143,11 +159,16 @@ func (w *sshWorld) copy(kind, command string, random *rand.Rand, file func(strin
 		approach: func() {
 			_, _ = io.WriteString(c.stdin, command+"\n")
 			_ = lab.Until(w.ctx, "a part of the copy", func() error { // finish reports a failure
-				if info, err := os.Stat(target("s1")); err != nil || info.Size() < point {
+				if copied() < point {
 					return errors.New("too short")
 				}
 				return nil
 			})
+			_ = c.cmd.Process.Signal(unix.SIGSTOP)
+		},
+		resume: func() bool {
+			defer func() { _ = c.cmd.Process.Signal(unix.SIGCONT) }()
+			return copied() < copySize
 		},
 		finish: func(survivor string) ([]byte, error) {
 			_, err := c.finish("ls -l long\n")
@@ -216,18 +237,30 @@ func (w *sshWorld) startJobs(count int, random *rand.Rand, differ bool) (jobs []
 	return jobs
 }
 
-// meetFailover lets the fault happen when all jobs have reached their points.
+// meetFailover lets the fault happen when all jobs have reached their points. A quarter of them run at that moment.
 func (w *sshWorld) meetFailover(jobs []sshJob, fault func(*lab.Host) (func() error, error), differ bool) {
 	primary := w.busiestPrimary()
 	var running sync.WaitGroup
-	for _, job := range jobs {
-		running.Go(job.approach)
+	for some := range slices.Chunk(jobs, 8) { // few at a time, or a loaded machine lets copies run past their points
+		for _, job := range some {
+			running.Go(job.approach)
+		}
+		running.Wait()
 	}
-	running.Wait()
+	outcomes := map[string]int{}
+	resume := func(jobs []sshJob) {
+		for _, job := range jobs {
+			if job.resume() {
+				outcomes[job.kind+" unfinished"]++
+			}
+		}
+	}
+	early := len(jobs) / 4
+	resume(jobs[:early])
 	undo, err := fault(primary)
 	w.no(err)
+	resume(jobs[early:])
 	var mu sync.Mutex
-	outcomes := map[string]int{}
 	for _, job := range jobs {
 		running.Go(func() {
 			outcome := w.checkJob(job, other(primary.Name), differ)
@@ -242,7 +275,7 @@ func (w *sshWorld) meetFailover(jobs []sshJob, fault func(*lab.Host) (func() err
 	}
 	running.Wait()
 	w.Log(outcomes)
-	if !differ {
+	if outcomes["upload unfinished"] > early {
 		states := map[string]string{"s1": "s1 stale, s2 up", "s2": "s1 up, s2 stale"}
 		w.waitStates(states[primary.Name]) // it has missed parts of the uploads
 	}

@@ -68,7 +68,7 @@ type sshClient struct {
 func (w *sshWorld) startClient(program string, args ...string) *sshClient {
 	options := append(w.keys.ClientOptions(), "-c", "aes128-gcm@openssh.com")
 	c := &sshClient{cmd: exec.CommandContext(w.ctx, program, append(options, args...)...)}
-	c.cmd.Stderr, c.cmd.WaitDelay = &c.stderr, time.Second
+	c.cmd.Stderr, c.cmd.WaitDelay = &c.stderr, patience
 	var inErr, outErr error
 	c.stdin, inErr = c.cmd.StdinPipe()
 	c.stdout, outErr = c.cmd.StdoutPipe()

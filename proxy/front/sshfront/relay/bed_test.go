@@ -90,7 +90,7 @@ func (c *cable) Write(p []byte) (int, error) {
 	return c.Conn.Write(p)
 }
 
-// newBed starts a relay with one or two legs. The servers accept all global requests.
+// newBed starts a relay with one or two legs. serveGlobalRequests answers for the servers.
 func newBed(t *testing.T, legs int, lagLimit time.Duration) *bed {
 	t.Parallel()
 	b := &bed{T: t, lagLimit: lagLimit, ended: make(chan front.End, 1), admitted: make(chan func() front.State, 1),
@@ -124,7 +124,7 @@ func newBed(t *testing.T, legs int, lagLimit time.Duration) *bed {
 	return b
 }
 
-// serveGlobalRequests listens on all ports but 0 and "busy". Only the first server can choose a port, or have the address "busy".
+// serveGlobalRequests accepts forwarded ports. Only the first server can choose a port, or have the address "busy".
 func serveGlobalRequests(server Peer, i int) {
 	for r := range server.Requests {
 		var forward struct {

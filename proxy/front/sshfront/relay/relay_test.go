@@ -237,9 +237,9 @@ func TestChannelsAreBounded(t *testing.T) {
 	}
 }
 
-// TestInputIsBounded sends more than all windows and the queue can hold to servers that read nothing.
+// TestInputIsBounded sends more than all windows and the queue can hold to servers that read slowly.
 func TestInputIsBounded(t *testing.T) {
-	const window, size = 2 << 20, 8 << 20
+	const window, size = 2 << 20, 6 << 20
 	b := newBed(t, 2, never)
 	client, servers := b.session("exec", "job")
 	data := strings.Repeat("x", size)

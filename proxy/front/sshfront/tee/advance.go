@@ -55,7 +55,8 @@ func (t *Tee) checkPrimary() {
 	primary, backup := t.roles()
 	isStuck, hangs := t.isStuck(primary, backup, t.isWriting()), t.primaryHangs()
 	isUnwanted := backup.live && primary.aversion > backup.aversion && !primary.hasExited()
-	hasEnded := primary.isDrained() && !t.isWriting()
+	// The reply to a request can be reported after the end of the program that it has started.
+	hasEnded := primary.isDrained() && !t.isWriting() && !primary.lanes[Requests].sending
 	hasDied := hasEnded && primary.hasDied()
 	isAtEOF := hasEnded && primary.eof
 

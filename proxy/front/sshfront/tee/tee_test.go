@@ -19,7 +19,7 @@ type bed struct {
 	clock   time.Time
 	unread  [Legs][Streams][]Piece // what the servers have sent
 	ended   [Legs]bool             // nothing follows unread
-	blocked [Legs]bool             // the server reads no data
+	blocked [Legs][Lanes]bool      // the server reads no data, or does not reply
 	refuses [Legs]bool             // the server refuses requests
 	sending [Legs][Lanes]*Input
 	got     [Streams][]byte // by the client
@@ -74,7 +74,7 @@ func (b *bed) send(leg int, lane Lane) bool {
 	if *in == nil {
 		*in = b.NextInput(leg, lane)
 	}
-	if *in == nil || lane == Data && b.blocked[leg] {
+	if *in == nil || b.blocked[leg][lane] {
 		return false
 	}
 	b.Sent(b.clock, leg, lane, (*in).Send(leg))
@@ -157,7 +157,9 @@ func (b *bed) do(line string) bool {
 		name, _ := strconv.ParseUint(text, 10, 64)
 		b.unread[leg][Stdout] = append(b.unread[leg][Stdout], Piece{Data: []byte(text), Key: []byte("name"), Unordered: name})
 	case "blocks":
-		b.blocked[leg] = true
+		b.blocked[leg][Data] = true
+	case "hesitates", "replies":
+		b.blocked[leg][Requests] = verb == "hesitates"
 	case "refuses":
 		b.refuses[leg] = true
 	default:

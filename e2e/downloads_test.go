@@ -25,6 +25,7 @@ const (
 	fileSize = 512 << 10 // bytes
 	// fileTime is about how long a server takes to send a file.
 	fileTime = 2 * time.Second
+	busiest  = 80 // downloads at a time, of all protocols
 	// primaryAway is how long a primary is cut off or paused if clients may need it back. It exceeds lag.limit.
 	primaryAway = 3 * time.Second
 )
@@ -79,7 +80,7 @@ func TestDownloads(t *testing.T) {
 	for _, trial := range trials {
 		want, atOnce, seed := trial.short, 7, random.Uint64()
 		if full() {
-			want, atOnce = trial.full, min(40, trial.full/len(primaryFaults)+3)
+			want, atOnce = trial.full, min(busiest/len(fileProtocols), trial.full/len(primaryFaults)+3)
 		}
 		t.Run(trial.name, func(t *testing.T) {
 			t.Parallel()

@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"sttcp/e2e/lab"
 	"sttcp/e2e/lab/labtest"
@@ -80,6 +81,30 @@ func TestTLSPatchDay(t *testing.T) {
 	}
 	w.checkLeft()
 	w.checkNoErrors()
+}
+
+// TestTLSNewClientsMeetACrash kills the primary while clients keep connecting. Each one must be served.
+func TestTLSNewClientsMeetACrash(t *testing.T) {
+	t.Parallel()
+	const clients = 160
+	w := newWorld(t, lab.Options{})
+	site := w.newSite("site")
+	w.serve((&webDialog{directives: site.Nginx(), isNameless: true}).serve)
+	w.start(rig.Config{Services: []rig.Service{
+		{Name: "plain", Ports: "443", Servers: plainServers, Extra: site.Front()},
+		{Name: "again", Ports: "444", Servers: []string{"s1:443", "s2:443"}, Extra: site.FrontTo(site)},
+	}})
+	w.forAll(clients, func(i int) error {
+		if i == clients/2 {
+			return w.lab.Host("s1").KillAll()
+		}
+		c, err := rig.Dial(w.ctx, w.lab.Host(client), netip.AddrPortFrom(lab.VIP4, uint16(443+i%2)))
+		if err != nil {
+			return err
+		}
+		defer c.Close()
+		return errors.Join(c.SetDeadline(time.Now().Add(patience)), c.Encrypt(site), (&webDialog{address: lab.VIP4}).ask(c, i))
+	})
 }
 
 // TestTLSServersSeeTheClient checks the ways in which a server learns the client's address, and that the client's

@@ -120,7 +120,7 @@ mount -t tmpfs tmpfs /run
 mount -t tmpfs tmpfs /var/log
 mkdir /run/sshd
 touch /var/log/lastlog
-exec /usr/sbin/sshd -De -f "$0.conf"`
+LANG=C.UTF-8 exec /usr/sbin/sshd -De -f "$0.conf"`
 
 	if err := createHome(SSHHome(h), keys.User.PublicKey()); err != nil {
 		return nil, fmt.Errorf("create home in %s: %w", h.Name, err)

@@ -172,6 +172,10 @@ func TestSameRightsAsDirectly_Options(t *testing.T) {
 		{lines: `tunnel="999" KEY`, user: "root", direct: all},
 		{lines: "cert-authority KEY", direct: none},
 		{lines: `principals="alice" KEY`, direct: none},
+		// If the command skipped a line that sshd accepts, a later one would grant its rights.
+		{lines: "restrict KEY M\xfcller in Latin-1\nKEY", direct: restricted},
+		{lines: "restrict,environment=\"NAME=M\xfcller\" KEY\nKEY", direct: restricted},
+		{lines: "restrict ssh-ed25519 \vBLOB\nKEY", direct: restricted, gateway: none},
 		{lines: lineOf(touched), methods: signing(touched), direct: all},
 		{lines: lineOf(untouched), methods: signing(untouched), direct: none},
 		{lines: "verify-required " + lineOf(touched), methods: signing(touched), direct: none},

@@ -48,8 +48,8 @@ func (e *endings) noteServer(server *encrypted, how ending, length int64) {
 	e.servers[server] = serverEnd{how, length}
 }
 
-// forget removes the ending of a server whose leg the plane has dropped.
-func (e *endings) forget(server *encrypted) {
+// dropServer removes the ending of a server whose leg the plane has dropped.
+func (e *endings) dropServer(server *encrypted) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	delete(e.servers, server)

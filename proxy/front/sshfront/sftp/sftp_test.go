@@ -46,7 +46,8 @@ func digest(version int, replies ...[]byte) (keys string, unordered uint64) {
 
 func TestDigest(t *testing.T) {
 	one := func(reply []byte) [][]byte { return [][]byte{reply} }
-	handle, free := packet(typeHandle, 1, "h"), func(n int) []byte { return packet(typeExtendedReply, slices.Repeat([]any{1, n}, 12)[:23]...) }
+	handle, ab, cd := packet(typeHandle, 1, "h"), names("a", "b"), names("c", "d")
+	free := func(n int) []byte { return packet(typeExtendedReply, slices.Repeat([]any{1, n}, 12)[:23]...) }
 	for name, c := range map[string]struct {
 		a, b    [][]byte
 		version int
@@ -64,9 +65,9 @@ func TestDigest(t *testing.T) {
 		"handle":               {one(handle), one(packet(typeHandle, 1, "i")), 3, false},
 		"free space":           {one(free(1)), one(free(2)), 3, true},
 		"other extensions":     {one(packet(typeExtendedReply, 1, "a")), one(packet(typeExtendedReply, 1, "b")), 3, false},
-		"order of names":       {[][]byte{names("a", "b"), names("c", "d")}, [][]byte{names("d", "a"), names("b", "c")}, 3, true},
+		"order of names":       {[][]byte{ab, cd}, [][]byte{names("d", "a"), names("b", "c")}, 3, true},
 		"names":                {one(names("a", "b")), one(names("a", "c")), 3, false},
-		"directories of names": {[][]byte{names("a", "b"), handle, names("c", "d")}, [][]byte{names("c", "d"), handle, names("a", "b")}, 3, false},
+		"directories of names": {[][]byte{ab, handle, cd}, [][]byte{cd, handle, ab}, 3, false},
 	} {
 		keysA, sumA := digest(c.version, c.a...)
 		keysB, sumB := digest(c.version, c.b...)

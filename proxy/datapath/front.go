@@ -47,18 +47,19 @@ func (d *Datapath) Tickets() (*os.File, error) {
 func (s *Service) Direct(id uint16) Service {
 	return Service{
 		ID: id, ParentID: s.ID, Front: FrontDirect, VirtualIP: s.VirtualIP, Servers: s.Servers, Legs: 1,
-		Source: s.Source, SourceAddr4: s.SourceAddr4, SourceAddr6: s.SourceAddr6, ProxyHeader: s.ProxyHeader,
+		Source: s.Source, ProxyHeader: s.ProxyHeader,
 		MSS: s.MSS, LagLimit: s.LagLimit, KeepAlive: s.KeepAlive, Strictness: DifferencesUnchecked,
 	}
 }
 
 // useStandIns replaces the servers by their stand-ins.
 func (s *Service) useStandIns() {
-	s.Source, s.SourceAddr4, s.ProxyHeader = SourceVIP, ticket.LegSource, 2
+	s.Source, s.ProxyHeader = SourceVIP, 2
 	s.Servers = slices.Clone(s.Servers)
 	for i := range s.Servers {
 		server := &s.Servers[i]
 		server.behind, server.Addr, server.Interface = server.Addr, ticket.StandIn(server.ID), loopbackIndex
+		server.Source = ticket.LegSource
 	}
 }
 

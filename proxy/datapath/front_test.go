@@ -587,7 +587,7 @@ func TestWorkerLearnsMTU(t *testing.T) {
 	l := newLab(t, true)
 	routed := netip.MustParseAddrPort(fmt.Sprint("10.73.7.7:", port))
 	d := l.open(t, func(s *Service) {
-		s.SourceAddr6, s.Servers = netip.MustParseAddr("fd73:1::1"), []Server{{Addr: netip.MustParseAddr("fd73:9::2")}}
+		s.Servers = []Server{{Addr: netip.MustParseAddr("fd73:9::2"), Source: netip.MustParseAddr("fd73:1::1")}}
 		if s.ID == 0 {
 			s.Destinations = []netip.Addr{routed.Addr()}
 		}

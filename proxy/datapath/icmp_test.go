@@ -100,12 +100,12 @@ func TestNarrowPathToServer(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
 	l.open(t, func(s *Service) {
-		s.SourceAddr4, s.SourceAddr6 = netip.MustParseAddr("10.73.1.1"), netip.MustParseAddr("fd73:1::1")
 		server := netip.MustParseAddr("10.73.9.2")
 		if s.Destinations[0].Is6() {
 			server = netip.MustParseAddr("fd73:9::2")
 		}
 		s.Servers = []Server{{ID: 0, Addr: server}}
+		useSources(s, netip.MustParseAddr("10.73.1.1"), netip.MustParseAddr("fd73:1::1"))
 	})
 	far, _ := l.narrow(t)
 	l.server[0] = far

@@ -246,7 +246,6 @@ func (l *lab) serve(t *testing.T, d *Datapath, change func(*Service)) {
 	for id, vip := range []netip.Addr{vip4, vip6} {
 		s := Service{
 			ID: uint16(id), Destinations: []netip.Addr{vip}, Ports: []configs.PortRange{{First: port, Last: port}}, Legs: 2,
-			SourceAddr4: netip.MustParseAddr("10.73.2.1"), SourceAddr6: netip.MustParseAddr("fd73:2::1"),
 		}
 		for i := range l.server {
 			a := netip.MustParseAddr(fmt.Sprintf([]string{"10.73.2.%d", "fd73:2::%d"}[id], 11+i))
@@ -255,10 +254,24 @@ func (l *lab) serve(t *testing.T, d *Datapath, change func(*Service)) {
 		if change != nil {
 			change(&s)
 		}
+		useSources(&s, netip.MustParseAddr("10.73.2.1"), netip.MustParseAddr("fd73:2::1"))
 		services = append(services, s)
 	}
 	if err := d.SetServices(services); err != nil {
 		t.Fatal(err)
+	}
+}
+
+// useSources gives the servers that have no source address the one of their IP version.
+func useSources(s *Service, ip4, ip6 netip.Addr) {
+	for i := range s.Servers {
+		switch server := &s.Servers[i]; {
+		case server.Source.IsValid():
+		case server.Addr.Is4():
+			server.Source = ip4
+		default:
+			server.Source = ip6
+		}
 	}
 }
 

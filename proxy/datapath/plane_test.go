@@ -478,9 +478,9 @@ func TestOwnHost(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
 	l.open(t, func(s *Service) {
-		s.Servers[0].Addr = s.SourceAddr4
+		s.Servers[0].Addr = netip.MustParseAddr("10.73.2.1")
 		if s.Destinations[0].Is6() {
-			s.Servers[0].Addr = s.SourceAddr6
+			s.Servers[0].Addr = netip.MustParseAddr("fd73:2::1")
 		}
 		s.Servers[0].Interface = 1 // index of the loopback interface
 	})

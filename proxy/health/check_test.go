@@ -51,7 +51,7 @@ func serve(t *testing.T, at string, handle func(net.Conn)) (addr netip.AddrPort,
 func TestRefused(t *testing.T) {
 	addr, stop := serve(t, "127.0.0.1:0", nil)
 	stop()
-	if err := Port(t.Context(), addr, patient); !errors.Is(err, unix.ECONNREFUSED) || !strings.HasPrefix(err.Error(), "connect: ") {
+	if err := Port(t.Context(), Path{To: addr}, patient); !errors.Is(err, unix.ECONNREFUSED) || !strings.HasPrefix(err.Error(), "connect: ") {
 		t.Errorf("got %v", err)
 	}
 }

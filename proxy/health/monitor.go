@@ -11,7 +11,6 @@ import (
 	"net/netip"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -25,8 +24,8 @@ import (
 type Gateway struct {
 	// Report passes an event to the service's group.
 	Report func(servers.Event)
-	// Source returns the source address for connections to servers of one IP version. If it is invalid, the kernel chooses.
-	Source func(ip4 bool) netip.Addr
+	// Source returns the source address for connections to a server. If it is invalid, the kernel chooses.
+	Source func(server netip.Addr) netip.Addr
 	// IsReachedElsewhere reports whether another gateway reaches the server with an index, and can take over.
 	IsReachedElsewhere func(server int) bool
 	// TLS is the configuration for servers that speak TLS, or nil.
@@ -56,7 +55,7 @@ func NewMonitor(s *catalog.Service, gateway Gateway) *Monitor {
 	keys := s.Config.Health
 	cfg := Config{
 		Interval: keys.Interval, Timeout: keys.Timeout, Rise: keys.Rise, Fall: keys.Fall,
-		Send: keys.Send, Expect: keys.Expect, Dialer: net.Dialer{Control: m.bindSource},
+		Send: keys.Send, Expect: keys.Expect, Dialer: Dialer(gateway.Source),
 	}
 	if keys.Port == 0 { // at another port, the check does not reach the service's program
 		cfg.Header, cfg.TLS = protocol.LocalHeader(s.Config.ProxyProtocol, keys.Send), gateway.TLS
@@ -85,6 +84,11 @@ func (m *Monitor) Run(ctx context.Context) {
 
 // CheckNow requests an additional check of a server, see Checker.CheckNow.
 func (m *Monitor) CheckNow(server int) { m.checker.CheckNow(server) }
+
+// Path returns the way on which the checks reach a port of a server.
+func (m *Monitor) Path(to netip.AddrPort) Path {
+	return Path{From: m.gateway.Source(to.Addr()), To: to}
+}
 
 // IsDown reports whether this gateway's checks find a server down.
 func (m *Monitor) IsDown(server int) bool { return m.states[server].isDown.Load() }
@@ -147,10 +151,8 @@ func classify(r Result) servers.Result {
 // watch keeps a connection to a stateful server open, and opens it again when it ends. The end of this
 // connection can mean that the program was restarted and has lost the data in its memory.
 func (m *Monitor) watch(ctx context.Context, server int) {
-	dialer := net.Dialer{
-		Control:         m.bindSource,
-		KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: time.Second, Count: 100},
-	}
+	dialer := Dialer(m.gateway.Source)
+	dialer.KeepAliveConfig = net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: time.Second, Count: 100}
 	opening := Config{Header: protocol.LocalHeader(m.service.Config.ProxyProtocol, ""), TLS: m.gateway.TLS}
 	for pause := time.Second; ctx.Err() == nil; {
 		began := time.Now()
@@ -174,25 +176,4 @@ func (m *Monitor) watch(ctx context.Context, server int) {
 		case <-time.After(pause):
 		}
 	}
-}
-
-// bindSource gives a socket the source address that Gateway.Source names. The kernel chooses the port in connect(2).
-func (m *Monitor) bindSource(network, _ string, socket syscall.RawConn) error {
-	from := m.gateway.Source(network == "tcp4")
-	if !from.IsValid() {
-		return nil
-	}
-	var err error
-	controlErr := socket.Control(func(fd uintptr) { err = bind(int(fd), from) })
-	return errors.Join(controlErr, err)
-}
-
-func bind(fd int, from netip.Addr) error {
-	if err := unix.SetsockoptInt(fd, unix.SOL_IP, unix.IP_BIND_ADDRESS_NO_PORT, 1); err != nil {
-		return err
-	}
-	if from.Is4() {
-		return unix.Bind(fd, &unix.SockaddrInet4{Addr: from.As4()})
-	}
-	return unix.Bind(fd, &unix.SockaddrInet6{Addr: from.As16()})
 }

@@ -3,7 +3,6 @@ package health
 import (
 	"context"
 	"errors"
-	"net/netip"
 	"sync"
 	"time"
 
@@ -21,25 +20,25 @@ const (
 // PortChecks finds out whether a server that has closed a connection still runs. Requests for the same port share
 // a check, but never one that began before them. The zero value is ready for use.
 type PortChecks struct {
-	mu      sync.Mutex                              // guards waiting
-	waiting map[netip.AddrPort][]func(refuses bool) // has a key for each port that is being checked
-	running sync.WaitGroup                          // counts the calls of serve
+	mu      sync.Mutex                    // guards waiting
+	waiting map[Path][]func(refuses bool) // has a key for each port that is being checked
+	running sync.WaitGroup                // counts the calls of serve
 
 	answering sync.RWMutex // held for reading while answers are called; guards closed
 	closed    bool
 }
 
 // Request returns at once. Another goroutine calls answer with the result: whether the port refuses connections.
-func (p *PortChecks) Request(addr netip.AddrPort, answer func(refuses bool)) {
+func (p *PortChecks) Request(path Path, answer func(refuses bool)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.waiting == nil {
-		p.waiting = map[netip.AddrPort][]func(bool){}
+		p.waiting = map[Path][]func(bool){}
 	}
-	waiting, isBeingChecked := p.waiting[addr]
-	p.waiting[addr] = append(waiting, answer)
+	waiting, isBeingChecked := p.waiting[path]
+	p.waiting[path] = append(waiting, answer)
 	if !isBeingChecked {
-		p.running.Go(func() { p.serve(addr) })
+		p.running.Go(func() { p.serve(path) })
 	}
 }
 
@@ -61,9 +60,9 @@ func (p *PortChecks) Close() {
 }
 
 // serve checks a port until no request waits.
-func (p *PortChecks) serve(addr netip.AddrPort) {
-	for answers := p.take(addr); len(answers) > 0; answers = p.take(addr) {
-		p.answer(answers, hasExited(addr))
+func (p *PortChecks) serve(path Path) {
+	for answers := p.take(path); len(answers) > 0; answers = p.take(path) {
+		p.answer(answers, hasExited(path))
 	}
 }
 
@@ -79,19 +78,25 @@ func (p *PortChecks) answer(answers []func(refuses bool), refuses bool) {
 }
 
 // take returns the requests for a port. If there are none, the caller must stop serving it.
-func (p *PortChecks) take(addr netip.AddrPort) []func(refuses bool) {
+func (p *PortChecks) take(path Path) []func(refuses bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	requests := p.waiting[addr]
-	if p.waiting[addr] = nil; len(requests) == 0 {
-		delete(p.waiting, addr)
+	requests := p.waiting[path]
+	if p.waiting[path] = nil; len(requests) == 0 {
+		delete(p.waiting, path)
 	}
 	return requests
 }
 
 // hasExited reports whether a port refuses connections, now or a moment later.
-func hasExited(addr netip.AddrPort) bool {
-	refuses := func() bool { return errors.Is(Port(context.Background(), addr, portTimeout), unix.ECONNREFUSED) }
+func hasExited(path Path) bool {
+	refuses := func() bool {
+		err := Port(context.Background(), path, portTimeout)
+		if errors.Is(err, unix.EADDRNOTAVAIL) { // the plane also serves while the host lacks the source address
+			err = Port(context.Background(), Path{To: path.To}, portTimeout)
+		}
+		return errors.Is(err, unix.ECONNREFUSED)
+	}
 	if refuses() {
 		return true
 	}

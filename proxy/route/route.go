@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"maps"
 	"net/netip"
-	"slices"
 	"strings"
 
 	"github.com/vishvananda/netlink"
@@ -113,29 +112,25 @@ func routeTo(server netip.Addr) (r route, err error) {
 	return r, err
 }
 
-// Source returns the source address of packets from the plane to a service's servers, for one IP version and
-// `source: vip`. It prefers a virtual IP in the servers' subnet. Without one, it returns the gateway's own
-// address in that subnet, because the servers may have no route to a virtual IP. In a cluster, or if the
-// servers are behind a router, it returns any virtual IP. The result is invalid if there is no such address.
-func (t *Table) Source(vip *configs.VirtualIP, s *configs.Service, ip4 bool) netip.Addr {
-	first := slices.IndexFunc(s.Servers, func(server configs.Server) bool { return server.Address.Is4() == ip4 })
-	if first < 0 {
-		return netip.Addr{}
-	}
-	toServers := t.routes[s.Servers[first].Address]
+// Source returns the source address of packets from the plane to a server, for `source: vip`. It prefers a virtual IP
+// in the server's subnet. Without one, it returns the gateway's own address in that subnet, because the server may have
+// no route to a virtual IP. In a cluster, or if the server is behind a router, it returns any virtual IP of the server's
+// IP version. The result is invalid if there is no such address.
+func (t *Table) Source(vip *configs.VirtualIP, server netip.Addr) netip.Addr {
+	toServer := t.routes[server]
 	var anyVirtual netip.Addr
 	for _, virtual := range vip.Addresses {
 		switch {
-		case virtual.Address.Is4() != ip4:
-		case toServers.network.Contains(virtual.Address):
+		case virtual.Address.Is4() != server.Is4():
+		case toServer.network.Contains(virtual.Address):
 			return virtual.Address
 		case !anyVirtual.IsValid():
 			anyVirtual = virtual.Address
 		}
 	}
 	movesWithTakeover := t.clustered && anyVirtual.IsValid()
-	if toServers.address.IsValid() && !movesWithTakeover {
-		return toServers.address
+	if toServer.address.IsValid() && !movesWithTakeover {
+		return toServer.address
 	}
 	return anyVirtual
 }

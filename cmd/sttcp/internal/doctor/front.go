@@ -8,7 +8,6 @@ import (
 	"net/netip"
 	"time"
 
-	"sttcp/configs"
 	"sttcp/proxy/front/keys"
 	"sttcp/proxy/front/sshfront/login"
 	"sttcp/proxy/front/supervisor"
@@ -38,24 +37,24 @@ func certificates(h *host) (out []finding) {
 const handshakeTime = 10 * time.Second
 
 // serverEncrypts checks whether the worker could make an encrypted connection to a server that replies.
-func serverEncrypts(s server) []finding {
+func serverEncrypts(s server, path health.Path) []finding {
 	switch {
 	case s.service.SSH != nil:
-		return []finding{sshServer(s)}
+		return []finding{sshServer(s, path)}
 	case s.service.HasStandIns():
-		return []finding{tlsServer(s)}
+		return []finding{tlsServer(s, path)}
 	}
 	return nil
 }
 
 // tlsServer checks a server's certificate.
-func tlsServer(s server) finding {
+func tlsServer(s server, path health.Path) finding {
 	parsed, err := keys.LoadTLS(s.service)
 	if err != nil {
 		return fail("", "service %s: %v", s.service.Name, err)
 	}
 	header := protocol.LocalHeader(s.service.ProxyProtocol, "")
-	err = health.Handshake(context.Background(), s.service.ServerAddr(s.Server), header, parsed.ForServers(), handshakeTime)
+	err = health.Handshake(context.Background(), path, header, parsed.ForServers(), handshakeTime)
 	if err != nil {
 		return fail("correct its certificate, or tls.servers.ca and tls.servers.name; if it speaks plaintext, remove tls.servers",
 			"%s gets no clients (%v)", s, err)
@@ -64,7 +63,7 @@ func tlsServer(s server) finding {
 }
 
 // sshServer checks a server's host key, and whether it accepts the login key.
-func sshServer(s server) finding {
+func sshServer(s server, path health.Path) finding {
 	parsed, err := keys.LoadSSH(s.service)
 	if err != nil {
 		return fail("", "service %s: %v", s.service.Name, err)
@@ -73,7 +72,7 @@ func sshServer(s server) finding {
 	defer cancel()
 	var source netip.Addr
 	dial := func(ctx context.Context) (net.Conn, error) {
-		conn, err := dialAsGateway(ctx, s)
+		conn, err := dialAsGateway(ctx, s, path)
 		if err == nil {
 			source = conn.LocalAddr().(*net.TCPAddr).AddrPort().Addr().Unmap()
 		}
@@ -97,18 +96,10 @@ func sshServer(s server) finding {
 	return ok("%s has a known host key, and the lines for the login key", s)
 }
 
-// dialAsGateway connects to a server and sends the service's PROXY header. It connects from the virtual IP if the
-// clients' connections do, and this host has the address now.
-func dialAsGateway(ctx context.Context, s server) (net.Conn, error) {
-	var dialer net.Dialer
-	for _, a := range s.vip.Addresses {
-		isSource := s.service.Source == configs.SourceVIP && a.Address.Is4() == s.Address.Is4()
-		if isSource && isOwnAddress(a.Address) {
-			dialer.LocalAddr = net.TCPAddrFromAddrPort(netip.AddrPortFrom(a.Address, 0))
-			break
-		}
-	}
-	conn, err := dialer.DialContext(ctx, "tcp", s.service.ServerAddr(s.Server).String())
+// dialAsGateway connects to a server and sends the service's PROXY header.
+func dialAsGateway(ctx context.Context, s server, path health.Path) (net.Conn, error) {
+	dialer := path.Dialer()
+	conn, err := dialer.DialContext(ctx, "tcp", path.To.String())
 	if err == nil {
 		_, _ = io.WriteString(conn, protocol.LocalHeader(s.service.ProxyProtocol, "")) // the next write returns the error too
 	}

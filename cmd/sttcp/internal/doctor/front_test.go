@@ -13,6 +13,7 @@ import (
 
 	"sttcp/configs"
 	"sttcp/e2e/rig/cert"
+	"sttcp/proxy/health"
 )
 
 func lines(found ...finding) string {
@@ -64,7 +65,7 @@ func TestServerCertificate(t *testing.T) {
 		}()
 		at := listener.Addr().(*net.TCPAddr).AddrPort()
 		s := server{Server: configs.Server{Name: "s1", Address: netip.MustParseAddr("127.0.0.1"), Port: at.Port()}, service: service(cfg)}
-		expect(t, lines(serverEncrypts(s)...), level, "server s1", text)
+		expect(t, lines(serverEncrypts(s, health.Path{To: s.service.ServerAddr(s.Server)})...), level, "server s1", text)
 	}
 	check(trusted, "ok", "has a certificate for www")
 	check(cert.New("www"), "FAIL", "unknown authority")

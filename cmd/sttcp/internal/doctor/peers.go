@@ -13,7 +13,9 @@ import (
 
 	"sttcp/cluster/link"
 	"sttcp/cmd/admin"
+	"sttcp/configs"
 	"sttcp/proxy/health"
+	"sttcp/proxy/route"
 	"sttcp/proxy/status"
 	"sttcp/takeover/announce"
 	"sttcp/takeover/vip"
@@ -22,19 +24,27 @@ import (
 // answerTime is how long the checks wait for a server or another node.
 var answerTime = time.Second
 
-// serverAnswers connects to each server, which also shows that the server has a route back to this host. Then it checks
-// whether packets of full size arrive there.
+// serverAnswers connects to each server, from the legs' source address if this host has it now. That also shows that the
+// server has a route back. Then it checks whether packets of full size arrive there.
 func serverAnswers(h *host) []finding {
+	routes, err := route.Read(h.config(), &route.Table{})
+	if err != nil {
+		return []finding{warn("", "cannot check the servers (%v)", err)}
+	}
 	var out []finding
 	for _, s := range h.servers() {
 		at := s.service.ServerAddr(s.Server)
-		if err := health.Port(context.Background(), at, answerTime); err != nil {
+		path := health.Path{To: at}
+		if source := routes.Source(s.vip, s.Address); s.service.Source == configs.SourceVIP && source.IsValid() && isOwnAddress(source) {
+			path.From = source
+		}
+		if err := health.Port(context.Background(), path, answerTime); err != nil {
 			cause, fix := explain(at, err)
 			out = append(out, warn(fix, "%s does not reply at %s (%s)", s, at, cause))
 			continue
 		}
 		out = append(out, ok("%s replies at %s", s, at))
-		out = append(out, serverEncrypts(s)...)
+		out = append(out, serverEncrypts(s, path)...)
 		name, _ := outgoing(s.Address)
 		if l, err := net.InterfaceByName(name); err == nil && receives(s.Address, 100) && !receives(s.Address, l.MTU) {
 			out = append(out, warn("correct the MTU of the switches and tunnels on the way, or ip link set "+name+" mtu 1400",

@@ -10,7 +10,6 @@ var removedKeys = map[string]string{
 	"cluster.isolation":                "a gateway connects to the virtual IP to find out whether another one serves it",
 	"virtual_ips.services.buffer":      "the gateway keeps no bytes",
 	"virtual_ips.services.fin_delay":   "a server that ends a connection alone is checked at once",
-	"virtual_ips.services.maxconn":     "all services share the gateway's table; limit connections at the servers",
 	"virtual_ips.services.maxhalfopen": "half-open connections have a table of their own",
 	"virtual_ips.services.timeout":     "use idle_timeout and keepalive",
 
@@ -20,7 +19,6 @@ var removedKeys = map[string]string{
 
 // removedValues are values of old versions, with their current meaning.
 var removedValues = map[string]map[string]string{
-	"virtual_ips.services.balance":       {"leastconn": "roundrobin"},
 	"virtual_ips.services.compare.mode":  {"length": "off"},
 	"virtual_ips.services.on_divergence": {"eject": "demote", "reset": "demote"},
 }

@@ -1,0 +1,75 @@
+package configs
+
+import (
+	"fmt"
+	"slices"
+)
+
+// Balance is the method that chooses the servers of a new connection.
+type Balance string
+
+// The methods, as in HAProxy.
+const (
+	BalanceUnwritten  Balance = "" // the number of legs and servers decides, see Service.BalanceWith
+	BalanceRoundRobin Balance = "roundrobin"
+	BalanceLeastConn  Balance = "leastconn"
+	BalanceSource     Balance = "source"  // hash of the client's address
+	BalancePrimary    Balance = "primary" // one primary for all connections; no file can contain it
+)
+
+// BalanceWith returns the method in force while new connections get a number of legs. This number is less than s.Legs
+// if the servers never agree.
+func (s *Service) BalanceWith(legs int) Balance {
+	switch {
+	case s.Stateful:
+		return BalancePrimary
+	case s.Balance != BalanceUnwritten:
+		return s.Balance
+	case legs == 1:
+		return BalanceRoundRobin
+	case len(s.Servers) == 2:
+		return BalancePrimary
+	}
+	return BalanceSource // all connections of a client have the same primary
+}
+
+// BalanceNote returns what an operator who knows HAProxy would not expect of a service's choice of servers, or "".
+func (s *Service) BalanceNote() string {
+	hasWeights := slices.ContainsFunc(s.Servers, func(x Server) bool { return x.Weight != s.Servers[0].Weight })
+	switch inForce := s.BalanceWith(s.Legs); {
+	case s.Stateful && s.Balance != BalanceUnwritten:
+		return "balance has no effect with stateful: true, where each server gets each connection"
+	case s.Stateful || s.Balance != BalanceUnwritten:
+		return ""
+	case inForce == BalanceSource:
+		return "without the key balance, the client's address chooses the two servers; " +
+			"if many clients share an address, write balance: roundrobin or leastconn"
+	case inForce == BalancePrimary && hasWeights:
+		return "without the key balance, all connections have the same primary; write balance: roundrobin to use the weights"
+	}
+	return ""
+}
+
+// balance checks that weights, backup servers and limits can have their effect.
+func (k *checker) balance(s located) {
+	const everyWrite = "needs stateful: false, since each stateful server gets each connection; "
+	for i, x := range s.Servers {
+		path := fmt.Sprintf("%s.servers[%d]", s.path, i)
+		if s.Stateful && x.Weight != 1 {
+			k.at(path+".weight", everyWrite+"remove it")
+		}
+		if s.Stateful && x.Backup {
+			k.at(path+".backup", everyWrite+"list the preferred primary first instead")
+		}
+	}
+	if s.SSH == nil {
+		return
+	}
+	const notForSSH = "does not count the clients of ssh; use the servers' maxconn or node.worker.max_connections instead"
+	if s.MaxConn > 0 {
+		k.at(s.path+".maxconn", notForSSH)
+	}
+	if s.MaxConnPerClient > 0 {
+		k.at(s.path+".maxconn_per_client", notForSSH)
+	}
+}

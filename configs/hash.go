@@ -9,7 +9,7 @@ import (
 
 // Hash returns 64 hexadecimal digits that are equal on all nodes with the same configuration. It ignores
 // what may differ between nodes: node, admin, log, the node's addresses in the cluster (gossip,
-// link, join), the paths of its secret and certificates, and the names of its interfaces.
+// link, join), the paths of its secret and certificates, the names of its interfaces, and its notify commands.
 func (c *Config) Hash() string {
 	same := *c // a shallow copy, so the lists that change below are cloned first
 	same.Node, same.Admin, same.Log = Node{}, Admin{}, Log{}
@@ -19,6 +19,7 @@ func (c *Config) Hash() string {
 	same.VirtualIPs = slices.Clone(c.VirtualIPs)
 	for i := range same.VirtualIPs {
 		v := &same.VirtualIPs[i]
+		v.Notify = nil
 		v.Addresses = slices.Clone(v.Addresses)
 		for a := range v.Addresses {
 			v.Addresses[a].Interface = ""

@@ -21,6 +21,10 @@ groups:
         expr: sttcp_virtual_ip_held == 1 and sttcp_virtual_ip_standbys == 0 and on (instance) sttcp_node_alive
         for: 1m
         annotations: {summary: "Connections to {{ $labels.virtual_ip }} would not survive the loss of {{ $labels.instance }}."}
+      - alert: SttcpNotifyFails
+        expr: sttcp_virtual_ip_notified == 0
+        for: 1m
+        annotations: {summary: "The notify command of {{ $labels.virtual_ip }} on {{ $labels.instance }} does not succeed: see sttcp events."}
       - alert: SttcpNodeDead
         expr: sttcp_node_alive == 0
         for: 5m

@@ -42,6 +42,7 @@ const (
 	MissingVotes    Kind = "missing_votes"     // a lease or a change of the voters waits for some nodes
 	LastMajority    Kind = "last_majority"     // the loss of one more voter stops stateful services
 	NodeUnconnected Kind = "node_unconnected"  // a living node cannot connect to this one
+	NotifyFailed    Kind = "notify_failed"     // the notify command of a virtual IP has failed
 	ConfigDiffers   Kind = "config_differs"    // a living node has another configuration
 )
 

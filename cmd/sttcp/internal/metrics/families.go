@@ -7,6 +7,7 @@ import (
 	"sttcp/cmd/admin"
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/status"
+	"sttcp/takeover/notify"
 )
 
 // add adds a value of a metric with its labels.
@@ -46,6 +47,14 @@ func families() []family {
 		{
 			"virtual_ip_missing_votes", "1 if this gateway's lease, or a change of the voters, waits for other nodes.",
 			gauge, ofVIP, vips(func(_ *admin.Status, v cluster.VirtualIP) float64 { return one(v.Obstacle != "") }),
+		},
+		{
+			"virtual_ip_notified", "1 if the notify command has succeeded for this gateway's present role.",
+			gauge, ofVIP, commands(func(s notify.Status) float64 { return one(s.Succeeded) }),
+		},
+		{
+			"virtual_ip_notify_failures_total", "Runs of the notify command that have failed.",
+			counter, ofVIP, commands(func(s notify.Status) float64 { return float64(s.Failures) }),
 		},
 
 		{"node_alive", "1 if the node is alive.", gauge, ofNode, nodes(func(n cluster.Node) float64 { return one(n.Alive) })},
@@ -300,4 +309,13 @@ func workerClients(w *status.Workers) (sum int) {
 		sum += p.Clients
 	}
 	return sum
+}
+
+// commands returns the values of a metric for each virtual IP with a notify command.
+func commands(value func(notify.Status) float64) func(*admin.Status, add) {
+	return func(st *admin.Status, add add) {
+		for _, s := range st.Notify {
+			add(value(s), s.VirtualIP)
+		}
+	}
 }

@@ -22,6 +22,7 @@ import (
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/front/keys"
 	"sttcp/proxy/status"
+	"sttcp/takeover/notify"
 )
 
 // example returns a status in which each number is different.
@@ -42,6 +43,7 @@ func example() admin.Status {
 			Joins: &status.JoinCounts{Joined: 40, Failed: map[string]uint64{"refused": 41}, Sessions: 42, JournalBytes: 43},
 		}},
 		Workers:      &status.Workers{Restarts: 45, Processes: []status.Worker{{PID: 2, Clients: 46}, {PID: 3, Clients: 1}}},
+		Notify:       []notify.Status{{VirtualIP: "front", Role: notify.Active, Succeeded: true, Failures: 47}},
 		Certificates: []keys.Validity{{Service: "web", Key: "tls.cert", NotAfter: time.Unix(44, 0)}},
 		Servers:      []status.Server{{Service: "web", Name: "s1", Address: "10.9.0.11", State: "up", Since: time.Unix(2, 0), Healthy: true, Legs: 26, Primaries: 27}},
 		Plane:        &datapath.Counters{Packets: 30, Connections: 31, Switches: 32, CopiesLost: 33, EndsLost: 35, Dropped: map[string]uint64{"unknown": 34}},

@@ -30,6 +30,7 @@ type backend struct {
 	problems func() []string // returns problems with this host's settings; may be nil
 
 	certificates []keys.Validity
+	notifiers    notifiers
 }
 
 // clusterView is the part of cluster.Member that the backend uses.
@@ -51,6 +52,7 @@ func (g *gateway) backend() admin.Backend {
 		problems: func() []string { return doctor.Problems(g.cfg) },
 
 		certificates: g.certificates,
+		notifiers:    g.notifiers,
 	}
 	if g.clustered != nil {
 		b.cluster = g.clustered.member
@@ -69,14 +71,14 @@ func (b *backend) Status() admin.Status {
 	st := admin.Status{
 		Node: b.cfg.Node.Name, Role: b.Role(),
 		Version: b.version, PID: os.Getpid(), Started: b.started, Starting: !b.served.Load(), LogLost: b.logLost(),
-		Certificates: b.certificates,
+		Certificates: b.certificates, Notify: b.notifiers.statuses(),
 	}
 	if b.cluster != nil {
 		st.VirtualIPs, st.Nodes = b.cluster.VirtualIPs(), b.cluster.Nodes()
 	} else if b.dataPath != nil {
 		st.VirtualIPs = b.ownVirtualIPs()
 	}
-	st.Findings = slices.Concat(b.aboutHost(), expiring(b.certificates, time.Now()), b.aboutGateways(st))
+	st.Findings = slices.Concat(b.aboutHost(), expiring(b.certificates, time.Now()), b.aboutGateways(st), failedCommands(st.Notify))
 	if b.dataPath != nil {
 		if counters, err := b.Counters(); err == nil {
 			st.Plane = &counters

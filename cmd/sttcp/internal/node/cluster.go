@@ -17,6 +17,7 @@ import (
 	"sttcp/proxy"
 	"sttcp/takeover/announce"
 	"sttcp/takeover/guard"
+	"sttcp/takeover/notify"
 	"sttcp/takeover/vip"
 )
 
@@ -26,6 +27,7 @@ type clusterGateway struct {
 	cfg       *configs.Config
 	log       *slog.Logger
 	announcer announcer
+	notifiers notifiers
 	member    *cluster.Member
 
 	mu          sync.Mutex
@@ -61,7 +63,10 @@ func (g *gateway) newCluster() error {
 		g.clustered = &clusterGateway{member: cluster.New(g.cfg, cluster.Options{Version: g.opt.Version, Log: g.log})}
 		return nil
 	}
-	c := &clusterGateway{Controller: p, cfg: g.cfg, log: g.log, announcer: g.announcer, silent: make([][]string, len(g.cfg.VirtualIPs))}
+	c := &clusterGateway{
+		Controller: p, cfg: g.cfg, log: g.log, announcer: g.announcer, notifiers: g.notifiers,
+		silent: make([][]string, len(g.cfg.VirtualIPs)),
+	}
 	foreign, err := vip.Foreign(vipAddrs(g.cfg))
 	if len(foreign) > 0 {
 		err = fmt.Errorf("virtual IP %v is in this host's network configuration: remove it there, "+
@@ -155,6 +160,7 @@ func (c *clusterGateway) Activate(i int, handover [][]byte) {
 		c.log.Error("cannot activate virtual IP completely", "virtual_ip", c.cfg.VirtualIPs[i].Name, "error", err)
 	}
 	c.announcer.Announce(c.addrs(i))
+	c.notifiers[i].Set(notify.Active)
 	go c.Resume(c.cfg.VirtualIPs[i].Name)
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -175,13 +181,21 @@ func (c *clusterGateway) StandBy(i int) {
 	err := c.Controller.SetLease(c.cfg.VirtualIPs[i].Name, 0)
 	_, e := vip.Remove(c.addrs(i))
 	err = errors.Join(err, e, c.SetStandby(c.cfg.VirtualIPs[i].Name, true))
+	c.notifiers[i].Set(notify.Standby)
 	if err != nil {
 		c.log.Error("cannot remove virtual IP completely", "virtual_ip", c.cfg.VirtualIPs[i].Name, "error", err)
 	}
 }
 
-// Announce announces a virtual IP again.
-func (c *clusterGateway) Announce(i int) { c.announcer.Repeat(c.addrs(i)) }
+// Announce announces a virtual IP again. It also repeats the notify command, because another gateway's may have run later.
+func (c *clusterGateway) Announce(i int) {
+	c.announcer.Repeat(c.addrs(i))
+	c.mu.Lock()
+	defer c.mu.Unlock() // so that StandBy sets its role afterwards
+	if slices.Contains(c.activeAddrs, c.addrs(i)[0]) {
+		c.notifiers[i].Set(notify.Active)
+	}
+}
 
 // RemoveNeighbours removes the host's neighbour entries for a virtual IP.
 func (c *clusterGateway) RemoveNeighbours(i int) {

@@ -1,0 +1,234 @@
+// Package notify runs an operator's command when this gateway's role for a virtual IP changes. The command can move the
+// address in a network without ARP, for example by a cloud's API.
+//
+// One command runs at a time for each virtual IP. A new role ends the command for the former one, because that could
+// take the address from the gateway that is active now. A command that fails is repeated.
+//
+// A file in node.run_dir identifies the last command that has succeeded, so that the next process does not repeat it.
+package notify
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"sttcp/configs"
+	"sttcp/takeover/store"
+)
+
+// Role is this gateway's role for a virtual IP. The command gets it as its last argument.
+type Role string
+
+// The roles.
+const (
+	Active  Role = "active"
+	Standby Role = "standby"
+	Stopped Role = "stopped" // the gateway has stopped, and no process follows
+)
+
+// Status is the state of a virtual IP's command.
+type Status struct {
+	VirtualIP string `json:"virtual_ip"`
+	Role      Role   `json:"role"`            // "" before the first one is known
+	Succeeded bool   `json:"succeeded"`       // the command has succeeded for this role
+	Error     string `json:"error,omitempty"` // why its last attempt for this role has failed
+	Failures  uint64 `json:"failures"`        // failed attempts of this process
+}
+
+// The pause before a failed command is repeated. It doubles with each failure.
+const (
+	firstPause   = 250 * time.Millisecond
+	longestPause = 10 * time.Second
+)
+
+// slotSize is the size of the file's slots in bytes: the smallest that a store can have.
+const slotSize = 4096
+
+// Notifier runs the command of one virtual IP. Its methods may be called concurrently. Those of nil do nothing.
+type Notifier struct {
+	cfg       configs.Notify
+	vip       string
+	variables []string
+	log       *slog.Logger
+	last      *store.Store // the fingerprint of the last command, if that has succeeded; only the current task uses it
+
+	mu       sync.Mutex // guards the following fields
+	status   Status
+	isClosed bool
+	cancel   context.CancelFunc // ends the current task
+	ended    chan struct{}      // closed when the current task and all earlier ones have ended
+}
+
+// Open returns the Notifier of a virtual IP, or nil if that has no command.
+func Open(node configs.Node, v *configs.VirtualIP, log *slog.Logger) (*Notifier, error) {
+	if v.Notify == nil {
+		return nil, nil
+	}
+	last, err := store.OpenSized(filepath.Join(node.RunDir, "notify-"+v.Name), slotSize)
+	if err != nil {
+		return nil, fmt.Errorf("prepare the notify command of virtual IP %s (you may delete the file): %w", v.Name, err)
+	}
+	n := &Notifier{
+		cfg: *v.Notify, vip: v.Name, variables: variables(node, v), log: log.With("virtual_ip", v.Name), last: last,
+		status: Status{VirtualIP: v.Name}, cancel: func() {}, ended: make(chan struct{}),
+	}
+	close(n.ended)
+	return n, nil
+}
+
+// variables returns the environment variables that describe a virtual IP to its command.
+func variables(node configs.Node, v *configs.VirtualIP) []string {
+	var addresses, interfaces []string
+	for _, a := range v.Addresses {
+		addresses, interfaces = append(addresses, a.Address.String()), append(interfaces, a.Interface)
+	}
+	return []string{
+		"VIP_NODE=" + node.Name,
+		"VIP_ADDRESSES=" + strings.Join(addresses, " "),
+		"VIP_INTERFACES=" + strings.Join(interfaces, " "),
+	}
+}
+
+// Begin sets the role with which this process begins. The command runs unless it has succeeded for a former process
+// with this role. Call Begin before Set. It does not wait.
+func (n *Notifier) Begin(role Role) {
+	n.replaceTask(role, func(ctx context.Context) {
+		if bytes.Equal(n.last.Content(), n.fingerprint(role)) {
+			n.record(ctx, nil)
+			return
+		}
+		n.runUntilSuccess(ctx, role)
+	})
+}
+
+// Set runs the command for a role, even if that is the present one. It does not wait.
+func (n *Notifier) Set(role Role) {
+	n.replaceTask(role, func(ctx context.Context) { n.runUntilSuccess(ctx, role) })
+}
+
+// Stop runs the command once for the role Stopped, and waits for it. It does nothing before Begin.
+func (n *Notifier) Stop() {
+	if n.Status().Role != "" {
+		<-n.replaceTask(Stopped, func(ctx context.Context) { n.attempt(ctx, Stopped) })
+	}
+}
+
+// Close ends a command that still runs. The next process repeats it.
+func (n *Notifier) Close() error {
+	if n == nil {
+		return nil
+	}
+	n.mu.Lock()
+	n.isClosed = true
+	n.cancel()
+	ended := n.ended
+	n.mu.Unlock()
+	<-ended
+	return n.last.Close()
+}
+
+// Status returns the state of the command.
+func (n *Notifier) Status() Status {
+	if n == nil {
+		return Status{}
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.status
+}
+
+// replaceTask ends the current task, and starts another when that has returned. It returns a channel that is closed at the
+// end of the new task.
+func (n *Notifier) replaceTask(role Role, task func(context.Context)) <-chan struct{} {
+	if n == nil {
+		return nil
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.isClosed {
+		return n.ended
+	}
+	n.cancel()
+	ctx, cancel := context.WithCancel(context.Background())
+	formerEnded, ended := n.ended, make(chan struct{})
+	n.cancel, n.ended = cancel, ended
+	n.status.Role, n.status.Succeeded, n.status.Error = role, false, ""
+	go func() {
+		defer close(ended)
+		<-formerEnded
+		task(ctx)
+	}()
+	return ended
+}
+
+func (n *Notifier) runUntilSuccess(ctx context.Context, role Role) {
+	for pause := firstPause; !n.attempt(ctx, role); pause = min(2*pause, longestPause) {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(pause):
+		}
+	}
+}
+
+// attempt runs the command once, and reports whether it has succeeded.
+func (n *Notifier) attempt(ctx context.Context, role Role) bool {
+	n.store(nil) // also if ctx has ended: the role has changed, so the former success does not count any more
+	began := time.Now()
+	output, err := execute(ctx, n.arguments(role), n.environment(), n.cfg.Timeout)
+	switch {
+	case ctx.Err() != nil:
+		return false
+	case err != nil:
+		n.log.Error("the notify command has failed", "role", role, "error", err, "output", output)
+	default:
+		n.store(n.fingerprint(role))
+		n.log.Info("the notify command has succeeded", "role", role, "took", time.Since(began))
+	}
+	n.record(ctx, err)
+	return err == nil
+}
+
+// record puts the result of an attempt into the status, unless its task was replaced.
+func (n *Notifier) record(ctx context.Context, err error) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	switch {
+	case ctx.Err() != nil:
+	case err != nil:
+		n.status.Error = err.Error()
+		n.status.Failures++
+	default:
+		n.status.Succeeded, n.status.Error = true, ""
+	}
+}
+
+func (n *Notifier) store(fingerprint []byte) {
+	if err := n.last.Write(fingerprint); err != nil {
+		n.log.Error("cannot store the result of the notify command", "error", err)
+	}
+}
+
+func (n *Notifier) arguments(role Role) []string {
+	return slices.Concat(n.cfg.Command, []string{n.vip, string(role)})
+}
+
+// environment returns the command's variables. It gets no socket of systemd, so that it cannot report for the gateway.
+func (n *Notifier) environment() []string {
+	inherited := slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "NOTIFY_SOCKET=") })
+	return append(inherited, n.variables...)
+}
+
+// fingerprint identifies the command for a role with its arguments and variables.
+func (n *Notifier) fingerprint(role Role) []byte {
+	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q", n.arguments(role), n.variables))
+	return sum[:]
+}

@@ -1,0 +1,168 @@
+package notify
+
+import (
+	"fmt"
+	"log/slog"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"go.uber.org/goleak"
+
+	"sttcp/configs"
+	"sttcp/e2e/lab"
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+// bed has a virtual IP whose command is a shell script. The script runs in dir, and appends to the file "calls".
+type bed struct {
+	*testing.T
+	dir string
+	vip configs.VirtualIP
+}
+
+func newBed(t *testing.T, script string) *bed {
+	t.Parallel()
+	dir := t.TempDir()
+	return &bed{T: t, dir: dir, vip: configs.VirtualIP{
+		Name:      "front",
+		Addresses: []configs.VIPAddress{{Address: lab.VIP4, Interface: "eth0"}, {Address: lab.VIP6, Interface: "eth1"}},
+		Notify:    &configs.Notify{Command: []string{"/bin/sh", "-c", `cd "$0"; ` + script, dir}, Timeout: time.Minute},
+	}}
+}
+
+func (b *bed) open() *Notifier {
+	b.Helper()
+	n, err := Open(configs.Node{Name: "g1", RunDir: b.dir}, &b.vip, slog.New(slog.NewTextHandler(b.Output(), nil)))
+	b.no(err)
+	return n
+}
+
+func (b *bed) no(err error) {
+	b.Helper()
+	if err != nil {
+		b.Fatal(err)
+	}
+}
+
+func (b *bed) read(file string) string {
+	content, _ := os.ReadFile(filepath.Join(b.dir, file)) // a missing file is empty
+	return strings.Join(strings.Fields(string(content)), " ")
+}
+
+func (b *bed) until(what string, holds func() bool) {
+	b.Helper()
+	b.no(lab.Until(b.Context(), what, func() error {
+		if holds() {
+			return nil
+		}
+		return fmt.Errorf("calls: %s", b.read("calls"))
+	}))
+}
+
+// expectSuccess waits until the command has succeeded, and checks all calls up to then.
+func (b *bed) expectSuccess(n *Notifier, calls string) {
+	b.Helper()
+	b.until("success", func() bool { return n.Status().Succeeded })
+	if got := b.read("calls"); got != calls {
+		b.Fatalf("calls: %q, want %q", got, calls)
+	}
+}
+
+func TestArgumentsAndVariables(t *testing.T) {
+	b := newBed(t, `echo "$@, $VIP_NODE, $VIP_ADDRESSES, $VIP_INTERFACES" >>calls`)
+	n := b.open()
+	defer n.Close()
+	n.Begin(Active)
+	b.expectSuccess(n, "front active, g1, 10.9.0.100 fd09::100, eth0 eth1")
+}
+
+// The next process repeats the command only if the role or the addresses have changed.
+func TestNextProcess(t *testing.T) {
+	b := newBed(t, `echo $2 >>calls`)
+	process := func(role Role, calls string) {
+		t.Helper()
+		n := b.open()
+		n.Begin(role)
+		b.expectSuccess(n, calls)
+		b.no(n.Close())
+	}
+	process(Active, "active")
+	process(Active, "active")
+	b.vip.Addresses[0].Address = netip.MustParseAddr("10.9.0.101")
+	process(Active, "active active")
+	process(Standby, "active active standby")
+
+	n := b.open()
+	defer n.Close()
+	n.Stop() // a start that fails has no role
+	n.Begin(Standby)
+	n.Stop()
+	b.expectSuccess(n, "active active standby stopped")
+}
+
+// A new role ends the former command with its children, even if they ignore SIGTERM.
+// The command runs although the role is the same as at its last success.
+func TestLatestRoleWins(t *testing.T) {
+	b := newBed(t, `trap "" TERM; exec 9>lock; flock -w 30 9 || echo overlap >>calls; echo $2 >>calls; [ $2 = active ] || sleep 100`)
+	n := b.open()
+	defer n.Close()
+	n.Begin(Active)
+	b.expectSuccess(n, "active")
+	n.Set(Standby)
+	b.until("the second call", func() bool { return b.read("calls") == "active standby" })
+	n.Set(Active)
+	b.expectSuccess(n, "active standby active")
+	if st := n.Status(); st.Failures != 0 {
+		t.Errorf("an ended command counts as a failure: %+v", st)
+	}
+}
+
+// A command that a reload has interrupted runs again, also if an earlier one for this role has succeeded.
+func TestInterruptedCommand(t *testing.T) {
+	b := newBed(t, `echo $2 >>calls; [ $(wc -l <calls) != 2 ] || sleep 100`)
+	n := b.open()
+	n.Begin(Active)
+	b.expectSuccess(n, "active")
+	n.Set(Active)
+	b.until("the second call", func() bool { return b.read("calls") == "active active" })
+	b.no(n.Close())
+	n = b.open()
+	defer n.Close()
+	n.Begin(Active)
+	b.expectSuccess(n, "active active active")
+}
+
+func TestFailureIsRepeated(t *testing.T) {
+	b := newBed(t, `[ -e repaired ] && echo $2 >>calls`)
+	n := b.open()
+	defer n.Close()
+	n.Begin(Active)
+	b.until("a failure", func() bool { return n.Status().Error == "exit status 1" })
+	b.no(os.WriteFile(filepath.Join(b.dir, "repaired"), nil, 0o600))
+	b.expectSuccess(n, "active")
+	if st := n.Status(); st.Failures == 0 || st.Error != "" {
+		t.Errorf("%+v", st)
+	}
+}
+
+func TestTimeout(t *testing.T) {
+	b := newBed(t, `sleep 100`)
+	b.vip.Notify.Timeout = 10 * time.Millisecond
+	n := b.open()
+	defer n.Close()
+	n.Begin(Active)
+	b.until("a timeout", func() bool { return strings.Contains(n.Status().Error, "notify.timeout") })
+	n.Stop() // it must not repeat the command
+}
+
+func TestOutputIsBounded(t *testing.T) {
+	output, err := execute(t.Context(), []string{"/bin/sh", "-c", "seq 20000; echo denied >&2; exit 3"}, nil, time.Minute)
+	if err == nil || len(output) > keptOutput || !strings.HasSuffix(output, "20000\ndenied") {
+		t.Errorf("%v: %s", err, output)
+	}
+}

@@ -89,6 +89,8 @@ func (e *planeEntry) unlock() { atomic.StoreUint32(&e.Lock, 0) }
 // unlockAll unlocks the entries that a killed process has left locked.
 func (d *Datapath) unlockAll() {
 	for i := range d.entries {
-		atomic.CompareAndSwapUint32(&d.entries[i].Lock, processLock, 0)
+		if e := &d.entries[i]; atomic.LoadUint32(&e.Lock) == processLock {
+			e.unlock()
+		}
 	}
 }

@@ -1,9 +1,6 @@
 package datapath
 
-import (
-	"container/heap"
-	"time"
-)
+import "container/heap"
 
 // timers has at most one timer for each slot. It is a heap (container/heap) with the earliest one first.
 type timers struct {
@@ -12,13 +9,15 @@ type timers struct {
 }
 
 type timer struct {
-	due  time.Time
+	due  uint32 // ms of the plane's clock; less than 24 days from now
 	slot uint32
 	kind CommandKind // what the plane is told then
 	of   uint32      // generation of the connection
 }
 
-func (t *timers) init(slots int) { t.place = make([]int32, slots) }
+func (t *timers) init(slots int) {
+	t.heap, t.place = outsideHeap[timer](slots)[:0], outsideHeap[int32](slots)
+}
 
 // set starts or replaces the timer of a slot.
 func (t *timers) set(next timer) {
@@ -38,15 +37,15 @@ func (t *timers) stop(slot uint32) {
 }
 
 // popDue removes and returns the earliest timer, if it has expired.
-func (t *timers) popDue(now time.Time) (due timer, ok bool) {
-	if len(t.heap) == 0 || t.heap[0].due.After(now) {
+func (t *timers) popDue(now uint32) (due timer, ok bool) {
+	if len(t.heap) == 0 || int32(t.heap[0].due-now) > 0 {
 		return due, false
 	}
 	return heap.Pop(t).(timer), true
 }
 
 func (t *timers) Len() int           { return len(t.heap) }
-func (t *timers) Less(i, j int) bool { return t.heap[i].due.Before(t.heap[j].due) }
+func (t *timers) Less(i, j int) bool { return int32(t.heap[i].due-t.heap[j].due) < 0 }
 
 func (t *timers) Swap(i, j int) {
 	t.heap[i], t.heap[j] = t.heap[j], t.heap[i]

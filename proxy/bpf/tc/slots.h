@@ -6,6 +6,7 @@
 #ifndef SLOTS_H
 #define SLOTS_H
 
+#include "flows.h"
 #include "send.h"
 
 #define WORD_SLOTS 64 /* slots in one struct slot_bits */
@@ -14,7 +15,6 @@
 /* Bit n of each word belongs to slot WORD_SLOTS * index + n. */
 struct slot_bits {
 	__u64 living;  /* the slot has a living connection */
-	__u64 foreign; /* another gateway opens connections in this slot; the process sets it */
 	__u64 touched; /* the entry has changed since the process has read it (proxy/datapath/index.go) */
 	__u64 changed; /* its replicated state has changed since the process has sent it to the other gateways */
 };
@@ -27,6 +27,27 @@ struct {
 	__type(value, struct slot_bits);
 } bitmaps SEC(".maps");
 
+/* The second level, with which nobody must read all words. Bit n belongs to the struct slot_bits at WORD_SLOTS * index + n. */
+struct summary {
+	__u64 full;             /* a search has found all its slots living or foreign, and that is still so */
+	__u64 touched, changed; /* it may have such bits */
+};
+
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(map_flags, BPF_F_MMAPABLE);
+	__uint(max_entries, 1);
+	__type(key, __u32);
+	__type(value, struct summary);
+} summaries SEC(".maps");
+
+static __always_inline struct summary *summary_of(__u32 slot)
+{
+	__u32 index = slot / WORD_SLOTS / WORD_SLOTS;
+
+	return bpf_map_lookup_elem(&summaries, &index);
+}
+
 static __always_inline struct slot_bits *bits_of(__u32 slot)
 {
 	__u32 index = slot / WORD_SLOTS;
@@ -35,6 +56,15 @@ static __always_inline struct slot_bits *bits_of(__u32 slot)
 }
 
 static __always_inline __u64 bit_of(__u32 slot) { return 1ull << (slot % WORD_SLOTS); }
+static __always_inline __u64 summary_bit_of(__u32 slot) { return bit_of(slot / WORD_SLOTS); }
+
+/* mark_slot sets a slot's bit in a word, and then the word's bit in its summary. The process clears them in the other order. */
+static __always_inline void mark_slot(__u32 slot, __u64 *word, __u64 *summary)
+{
+	__sync_fetch_and_or(word, bit_of(slot));
+	if (!(*summary & summary_bit_of(slot)))
+		__sync_fetch_and_or(summary, summary_bit_of(slot));
+}
 
 /* is_reusable reports whether an entry has no connection, or one that has ended. */
 static __always_inline bool is_reusable(const struct entry *e)
@@ -49,18 +79,22 @@ static __always_inline bool is_living_entry(const struct entry *e) { return !is_
 __noinline int note_slot(__u32 slot, const struct entry *e)
 {
 	struct slot_bits *bits = bits_of(slot);
+	struct summary *summary = summary_of(slot);
 	__u64 bit = bit_of(slot);
 
-	if (!bits || !e)
+	if (!bits || !summary || !e)
 		return 0;
 	bool was_living = bits->living & bit, lives = is_living_entry(e);
 
 	if (lives && !was_living)
 		__sync_fetch_and_or(&bits->living, bit);
-	if (was_living && !lives)
+	if (was_living && !lives) {
 		__sync_fetch_and_and(&bits->living, ~bit);
+		if (summary->full & summary_bit_of(slot))
+			__sync_fetch_and_and(&summary->full, ~summary_bit_of(slot));
+	}
 	if (!(bits->touched & bit))
-		__sync_fetch_and_or(&bits->touched, bit);
+		mark_slot(slot, &bits->touched, &summary->touched);
 	return 0;
 }
 
@@ -78,21 +112,51 @@ static __always_inline bool skip_slots(struct search *search, __u32 count)
 	return false;
 }
 
+/* available_slots returns the bits of a slot's word that are neither living nor foreign. */
+static __always_inline __u64 available_slots(__u32 slot, const struct slot_bits *bits, const struct globals *set)
+{
+	__u32 share = slot / WORD_SLOTS % (set->shares ?: 1);
+
+	asm volatile("" : "+r"(share)); /* the compiler must not remove the mask, which the verifier needs */
+	return ~(*(volatile __u64 *)&bits->living | set->foreign[share & (SERVICES - 1)]);
+}
+
+/* taken_slots returns how many slots a search can skip from this one on, because they are living or foreign. It marks a full word. */
+__noinline int taken_slots(__u32 slot)
+{
+	__u32 zero = 0, place = slot % WORD_SLOTS, word = slot / WORD_SLOTS % WORD_SLOTS;
+	const struct globals *set = bpf_map_lookup_elem(&global, &zero);
+	const struct slot_bits *bits = bits_of(slot);
+	struct summary *summary = summary_of(slot);
+
+	if (!set || !bits || !summary)
+		return 1;
+	if (!(~summary->full >> word))
+		return (WORD_SLOTS - word) * WORD_SLOTS - place;
+	__u64 available = available_slots(slot, bits, set);
+
+	if (!available && !(summary->full & summary_bit_of(slot))) {
+		__sync_fetch_and_or(&summary->full, summary_bit_of(slot));
+		if (available_slots(slot, bits, set)) /* a connection has just ended, and may not have seen the mark */
+			__sync_fetch_and_and(&summary->full, ~summary_bit_of(slot));
+	}
+	available >>= place;
+	return available ? !(available & 1) : WORD_SLOTS - place;
+}
+
 /* visit_slot is a step of take_slot(). It locks a free entry and ends the search, or remembers the oldest half-open one. */
 __noinline int visit_slot(struct search *search)
 {
 	if (!search)
 		return 1;
-	__u32 slot = search->next, place = slot % WORD_SLOTS;
-	const struct slot_bits *bits = bits_of(slot);
+	__u32 slot = search->next, taken = taken_slots(slot);
+
+	if (taken)
+		return skip_slots(search, taken);
 	struct entry *e = bpf_map_lookup_elem(&entries, &slot);
 
-	if (!bits || !e)
+	if (!e)
 		return 1;
-	__u64 available = ~(bits->living | bits->foreign) >> place;
-
-	if (!(available & 1))
-		return skip_slots(search, available ? 1 : WORD_SLOTS - place);
 	if (is_reusable(e) && entry_try_lock(e)) {
 		if (is_reusable(e)) {
 			search->slot = slot;

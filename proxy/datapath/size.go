@@ -1,0 +1,91 @@
+package datapath
+
+import (
+	"os"
+	"reflect"
+	"slices"
+	"sync/atomic"
+	"unsafe"
+
+	"github.com/cilium/ebpf"
+	"golang.org/x/sys/unix"
+)
+
+// BytesPerConnection is the most memory that a slot of the table takes, in the kernel and in the process together.
+const BytesPerConnection = 1024
+
+// sizesFor returns the number of values in each map that grows with the table, by name.
+func sizesFor(slots uint32) map[string]uint32 {
+	words := wordsFor(slots)
+	return map[string]uint32{
+		planeMapEntries: slots, planeMapFlows: flowBucketsFor(slots), planeMapBitmaps: words, planeMapSummaries: wordsFor(words),
+	}
+}
+
+// nextSize returns the number of slots with which a table continues. It grows at once. It shrinks in two steps, because
+// a connection keeps its slot: first the plane opens connections only in the wanted slots, and a later Open frees the others
+// if they are unused.
+func (d *Datapath) nextSize(former *ebpf.Map, was *description, now layout) (size uint32, err error) {
+	size, wanted := former.MaxEntries(), uint32(d.cfg.Connections)
+	if wanted >= size {
+		return wanted, nil
+	}
+	opensBeyond := was.Connections == 0 || was.Connections > d.cfg.Connections // the former program still runs
+	if opensBeyond || !reflect.DeepEqual(was.Layout, now) {
+		return size, nil
+	}
+	err = withValues(former, func(entries []planeEntry) error {
+		if !slices.ContainsFunc(entries[wanted:], func(e planeEntry) bool { return e.isNeeded() }) {
+			size = wanted
+		}
+		return nil
+	})
+	return size, err
+}
+
+// isNeeded reports whether an entry has a connection, or shows that a stateful server has missed data.
+func (e *planeEntry) isNeeded() bool {
+	if e.isHalfOpen() {
+		return elapsed(planeClock(), e.SeenAt) <= halfOpenFor
+	}
+	return e.isLive() || e.Stateful != 0 && (e.lacksData(0) || e.lacksData(1))
+}
+
+// forgetSlotsBeyond clears the bits that a larger table has left in the last word.
+func (d *Datapath) forgetSlotsBeyond() {
+	last, existing := &d.bits[len(d.bits)-1], bitOf(uint32(len(d.entries)-1))<<1-1
+	for _, word := range []*uint64{&last.Living, &last.Touched, &last.Changed} {
+		atomic.AndUint64(word, existing)
+	}
+}
+
+// Slots returns the size of the table. It is larger than Config.Connections until a table has shrunk.
+func (d *Datapath) Slots() int { return len(d.entries) }
+
+// withValues maps the values of an array into the process while f runs. T must be their type.
+func withValues[T any](m *ebpf.Map, f func(values []T) error) error {
+	b, err := memory(m)
+	if err != nil {
+		return err
+	}
+	defer unix.Munmap(b) //nolint:errcheck // cannot fail
+	return f(valuesIn[T](b))
+}
+
+func valuesIn[T any](b []byte) []T {
+	return unsafe.Slice((*T)(unsafe.Pointer(unsafe.SliceData(b))), uintptr(len(b))/unsafe.Sizeof(*new(T)))
+}
+
+// outsideHeap returns n values that remain until the process ends. T must contain no pointer. On the heap, a large array
+// would let several times its size in garbage pile up.
+func outsideHeap[T any](n int) []T {
+	size := n * int(unsafe.Sizeof(*new(T)))
+	if size < os.Getpagesize() {
+		return make([]T, n)
+	}
+	b, err := unix.Mmap(-1, 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS)
+	if err != nil {
+		return make([]T, n) // it works as well, or ends the process as any lack of memory does
+	}
+	return valuesIn[T](b)
+}

@@ -18,6 +18,7 @@ type Service struct {
 	// Servers are names of hosts, with ":PORT" if the server's port differs from the client's; default: s1 and s2.
 	Servers []string
 	IPv6    bool   // the virtual IP and the servers have IPv6 addresses
+	Domain  string // the file gives the servers as NAME.DOMAIN; "": by their addresses
 	Extra   string // further keys, one a line
 }
 
@@ -101,9 +102,12 @@ func (s Service) write(b *strings.Builder, l *lab.Lab) {
 	fmt.Fprintln(b, "        servers:")
 	for _, server := range s.Servers {
 		name, port, _ := strings.Cut(server, ":")
-		address := l.Host(name).Addr4()
-		if s.IPv6 {
-			address = l.Host(name).Addr6()
+		address := l.Host(name).Addr4().String()
+		switch {
+		case s.Domain != "":
+			address = name + "." + s.Domain
+		case s.IPv6:
+			address = l.Host(name).Addr6().String()
 		}
 		if port != "" {
 			port = ", port: " + port

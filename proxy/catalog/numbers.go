@@ -110,6 +110,9 @@ func (s *Service) directKey() string { return s.Name + " direct" }
 
 // key returns a server's key in numbers.Servers.
 func (s *Service) key(server Server) string {
+	if !server.Address.IsValid() {
+		return fmt.Sprintf("%s %s:%d", s.Name, server.Host, server.Port)
+	}
 	return fmt.Sprintf("%s %s", s.Name, netip.AddrPortFrom(server.Address, server.Port))
 }
 

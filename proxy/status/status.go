@@ -65,7 +65,8 @@ type Worker struct {
 type Server struct {
 	Service   string        `json:"service"`
 	Name      string        `json:"name"`
-	Address   string        `json:"address"`
+	Address   string        `json:"address"` // "" while its host name has none
+	HostName  string        `json:"host_name,omitempty"`
 	State     servers.State `json:"state"`
 	Reason    string        `json:"reason,omitempty"` // why the server is in this state
 	Since     time.Time     `json:"since"`            // time of the last change of the state

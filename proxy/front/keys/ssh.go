@@ -135,7 +135,7 @@ func (f *Files) knownKeys(address netip.AddrPort) (all []ssh.PublicKey) {
 	return all
 }
 
-// knownServers looks up each server of a service in a known_hosts file, by its address.
+// knownServers looks up each server of a service in a known_hosts file, by the address or host name in the configuration.
 func knownServers(file *File, service *configs.Service) (all []KnownServer, err error) {
 	verify, err := knownhosts.New(file.Path)
 	if err != nil {
@@ -143,22 +143,23 @@ func knownServers(file *File, service *configs.Service) (all []KnownServer, err 
 	}
 	for _, server := range service.Servers {
 		address := service.ServerAddr(server)
-		found := keysAt(file, verify, address)
+		found := keysAt(file, verify, server.Host, address.Port())
 		if found == nil { // as ssh does
-			found = keysAt(file, verify, netip.AddrPortFrom(server.Address, sshPort))
+			found = keysAt(file, verify, server.Host, sshPort)
 		}
 		if found == nil {
 			return nil, file.errorf("has no host key for the address of server %s; add it, and compare it with the server's own: "+
-				"ssh-keyscan -p %d %s >>%s", server.Name, address.Port(), server.Address, file.Path)
+				"ssh-keyscan -p %d %s >>%s", server.Name, address.Port(), server.Host, file.Path)
 		}
 		all = append(all, KnownServer{server.Address, server.Port, found})
 	}
 	return all, nil
 }
 
-// keysAt returns the host keys that a known_hosts file accepts for an address. verify belongs to this file.
-func keysAt(file *File, verify ssh.HostKeyCallback, address netip.AddrPort) (encoded [][]byte) {
-	try := func(key ssh.PublicKey) error { return verify(address.String(), net.TCPAddrFromAddrPort(address), key) }
+// keysAt returns the host keys that a known_hosts file accepts for a host. verify belongs to this file.
+func keysAt(file *File, verify ssh.HostKeyCallback, host string, port uint16) (encoded [][]byte) {
+	address := net.JoinHostPort(host, fmt.Sprint(port))
+	try := func(key ssh.PublicKey) error { return verify(address, &net.TCPAddr{}, key) }
 	stranger, _ := ssh.NewPublicKey(make(ed25519.PublicKey, ed25519.PublicKeySize)) // the type and size are valid
 	mismatch, ok := errors.AsType[*knownhosts.KeyError](try(stranger))              // it lists the lines for the address
 	if !ok {

@@ -1,11 +1,16 @@
 package cli
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
+	"os"
+	"path/filepath"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
 	"sttcp/proxy/front/keys"
@@ -15,8 +20,15 @@ const defaultConfig = "/etc/sttcp/sttcp.yaml"
 
 // configSource is where a command gets its configuration: the file that -c names, and the overrides by flags and environment.
 type configSource struct {
-	file  string
-	flags *pflag.FlagSet
+	file    string
+	flags   *pflag.FlagSet
+	content *configContent // nil until it has been read, or inherited from the former process
+}
+
+// configContent is all from which a configuration is made.
+type configContent struct {
+	Text      []byte
+	Overrides []configs.Override
 }
 
 // configFlags adds -c and the flags for overrides to a command.
@@ -27,16 +39,23 @@ func configFlags(cmd *cobra.Command) *configSource {
 	return s
 }
 
-// read returns the configuration, or all its errors.
+// read returns the configuration, or all its errors. Later calls check the same content again.
 func (s *configSource) read(host configs.Host) (*configs.Config, error) {
-	overrides, err := configs.ReadOverrides(s.file, s.flags)
-	if err != nil {
-		return nil, err
+	if s.content == nil {
+		overrides, err := configs.ReadOverrides(s.file, s.flags)
+		if err != nil {
+			return nil, err
+		}
+		text, err := os.ReadFile(s.file)
+		if err != nil {
+			return nil, fmt.Errorf("read configuration: %w", err)
+		}
+		s.content = &configContent{text, overrides}
 	}
 	if host.Files {
 		host.Keys = keys.Check
 	}
-	return configs.Load(s.file, host, overrides...)
+	return configs.Parse(s.file, s.content.Text, host, s.content.Overrides...)
 }
 
 // load reads the configuration for a command other than check. Of several errors, it returns the
@@ -60,4 +79,31 @@ func (s *configSource) arguments(cfg *configs.Config) []string {
 		}
 	}
 	return args
+}
+
+// bequeath returns a file in memory with the content that this process has read. The next program inherits it.
+func (s *configSource) bequeath() (*os.File, error) {
+	fd, err := unix.MemfdCreate("configuration", 0)
+	if err != nil {
+		return nil, fmt.Errorf("pass the configuration on: %w", err)
+	}
+	file := os.NewFile(uintptr(fd), "configuration")
+	if err = json.NewEncoder(file).Encode(s.content); err == nil {
+		_, err = file.Seek(0, io.SeekStart)
+	}
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("pass the configuration on: %w", err), file.Close())
+	}
+	return file, nil
+}
+
+// inherit reads the content from the descriptor of a file that bequeath has returned, and closes it.
+func (s *configSource) inherit(fd uint) error {
+	file := os.NewFile(uintptr(fd), "configuration")
+	defer file.Close()
+	_ = os.WriteFile("/proc/self/comm", []byte(filepath.Base(os.Args[0])), 0) // the kernel has named it after ownProgram
+	if err := json.NewDecoder(file).Decode(&s.content); err != nil {
+		return fmt.Errorf("read the configuration of the former process: %w", err)
+	}
+	return nil
 }

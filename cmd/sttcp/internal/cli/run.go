@@ -10,6 +10,9 @@ import (
 	"sttcp/configs"
 )
 
+// ownHost selects all checks of the host on which a configuration will run.
+var ownHost = configs.Host{Interfaces: true, Files: true}
+
 func (a *app) runCmd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "run [-c FILE]",
@@ -29,9 +32,16 @@ beside FILE with the extension .env; FILE itself. A reload keeps the overrides.`
 		Args: exactly(),
 	}
 	source := configFlags(cmd)
+	inherited := cmd.Flags().Uint(inheritFlag, 0, "read the former process's configuration from this `DESCRIPTOR`")
+	cmd.Flags().Lookup(inheritFlag).Hidden = true
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		if *inherited != 0 {
+			if err := source.inherit(*inherited); err != nil {
+				return err
+			}
+		}
 		o := node.Options{Version: Version(), Events: events.NewBuffer()}
-		cfg, err := source.load(configs.Host{Interfaces: true, Files: true})
+		cfg, err := source.load(ownHost)
 		if err != nil {
 			return err
 		}
@@ -40,6 +50,7 @@ beside FILE with the extension .env; FILE itself. A reload keeps the overrides.`
 		o.ConnLog, o.LogLost = node.NewLogger(cfg.Log, lines), lines.Lost
 		o.Log = slog.New(slog.NewMultiHandler(o.ConnLog.Handler(), o.Events.Handler()))
 		o.Next = nextProcess(source.arguments(cfg), o.Log, lines.Flush)
+		o.Again = sameProcess(source, source.arguments(cfg), lines.Flush)
 		return node.Run(cmd.Context(), cfg, o)
 	}
 	return cmd

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"sttcp/cmd/sttcp/internal/doctor"
+	"sttcp/cmd/sttcp/internal/names"
 	"sttcp/configs"
 	"sttcp/proxy/front/keys"
 	"sttcp/proxy/front/sshfront/login"
@@ -38,6 +39,7 @@ that key's options. Passwords need no change. SERVICE may be left out if only on
 		if err != nil {
 			return err
 		}
+		names.Resolve(cmd.Context(), cfg)
 		vip, service, err := findSSHService(cfg, args)
 		if err != nil {
 			return fmt.Errorf("%s: %w", source.file, err)

@@ -240,7 +240,11 @@ func printServers(w io.Writer, servers []status.Server) {
 		if s.Healthy {
 			checks = "pass"
 		}
-		rows = append(rows, []any{s.Service, s.Name, s.Address, s.State, formatTime(s.Since), checks, s.Legs, s.Primaries})
+		address := s.Address
+		if s.HostName != "" {
+			address = s.HostName + "=" + cmp.Or(s.Address, "?")
+		}
+		rows = append(rows, []any{s.Service, s.Name, address, s.State, formatTime(s.Since), checks, s.Legs, s.Primaries})
 	}
 	table(w, "SERVICE|SERVER|ADDRESS|STATE|SINCE|CHECKS|LEGS|PRIMARY FOR", rows)
 }

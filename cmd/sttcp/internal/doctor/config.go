@@ -35,10 +35,29 @@ type server struct {
 
 func (s server) String() string { return "server " + s.Name + " of service " + s.service.Name }
 
-func (h *host) servers() (out []server) {
+// servers returns the servers that have an address.
+func (h *host) servers() []server {
+	return slices.DeleteFunc(h.allServers(), func(s server) bool { return !s.Address.IsValid() })
+}
+
+func (h *host) allServers() (out []server) {
 	for v, s := range h.config().Services() {
 		for _, x := range s.Servers {
 			out = append(out, server{x, s, v})
+		}
+	}
+	return out
+}
+
+// hostNames checks the servers that the configuration gives by name.
+func hostNames(h *host) (out []finding) {
+	for _, s := range h.allServers() {
+		switch {
+		case !s.Address.IsValid():
+			out = append(out, fail("getent ahosts "+s.Host+" must list an address of the virtual IP's version that no other server has",
+				"%s: %s has no usable address", s, s.Host))
+		case s.HostName() != "":
+			out = append(out, ok("%s: %s has the address %s", s, s.Host, s.Address))
 		}
 	}
 	return out

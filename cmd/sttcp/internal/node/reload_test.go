@@ -115,7 +115,7 @@ func value(fixed []string, key string) string {
 // TestSystemdIsToldOfAReload checks the message to systemd before a reload, see Type=notify in
 // systemd.service(5).
 func TestSystemdIsToldOfAReload(t *testing.T) {
-	g := &gateway{reloading: true}
+	g := &gateway{successor: &Next{}}
 	if got := g.stopState(); !strings.HasPrefix(got, "RELOADING=1\nMONOTONIC_USEC=") {
 		t.Errorf("told %q", got)
 	}

@@ -54,7 +54,7 @@ func Read(cfg *configs.Config, former *Table) (*Table, error) {
 	}
 	for _, s := range cfg.Services() {
 		for _, server := range s.Servers {
-			if _, isKnown := t.routes[server.Address]; isKnown {
+			if _, isKnown := t.routes[server.Address]; isKnown || !server.Address.IsValid() {
 				continue
 			}
 			if t.routes[server.Address], err = routeTo(server.Address); err != nil {

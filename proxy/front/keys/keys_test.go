@@ -87,8 +87,8 @@ func withTLS(config configs.ServiceTLS) *configs.Service {
 
 func withSSH(config configs.SSH) *configs.Service {
 	return &configs.Service{Name: "ssh", SSH: &config, Ports: []configs.PortRange{{First: 22, Last: 23}}, Servers: []configs.Server{
-		{Name: "s1", Address: netip.MustParseAddr("10.9.0.11")},
-		{Name: "s2", Address: netip.MustParseAddr("fd09::12"), Port: 2222},
+		{Name: "s1", Host: "10.9.0.11", Address: netip.MustParseAddr("10.9.0.11")},
+		{Name: "s2", Host: "fd09::12", Address: netip.MustParseAddr("fd09::12"), Port: 2222},
 	}}
 }
 

@@ -115,11 +115,12 @@ demo-docker: DEPS += docker.io:/usr/sbin/dockerd docker-compose:/usr/bin/docker-
 demo-docker: deps build
 	unshare --mount --net --pid --fork --kill-child --mount-proc configs/docker/demo.sh
 
-# Compares direct connections, HAProxy, and the gateway with one leg, with two legs, with a session and with the gate.
+# Compares direct connections, DNAT, HAProxy, and the gateway with one leg, with two legs, with a session and with the gate.
 # BEFORE=PATH adds another build of sttcp to the same run. WAYS=REGEXP and FIGURES=REGEXP select columns and rows.
+# LONG=10m instead runs short connections for so long on each way, and prints each second's count.
 bench: deps build
 	$(GO) build -o bin/bench ./e2e/bench
-	STTCP_BIN=$(CURDIR)/$(BIN) bin/bench -columns '$(WAYS)' -rows '$(FIGURES)' $(if $(BEFORE),-before $(BEFORE))
+	STTCP_BIN=$(CURDIR)/$(BIN) bin/bench -columns '$(WAYS)' -rows '$(FIGURES)' $(if $(BEFORE),-before $(BEFORE)) $(if $(LONG),-long $(LONG))
 
 lint: generated linters
 

@@ -22,7 +22,7 @@ const (
 
 // Delay delays each frame on the first cable in both directions, for good. Call it once for a host, while the
 // host is not isolated. Frames keep their order. A relay in this process holds them, because not every kernel has
-// netem; it adds about a millisecond, and more on a busy machine.
+// netem; it adds about 0.1 ms, and more on a busy machine.
 //
 //	eth0 ==== s1.0 (relay) s1.relay ==== s1.switch, in the bridge
 func (h *Host) Delay(each time.Duration) error {
@@ -82,7 +82,7 @@ func forward(from, to *os.File, delay time.Duration) {
 	defer close(queue)
 	go func() {
 		for f := range queue {
-			time.Sleep(time.Until(f.due))
+			sleepUntil(f.due)
 			_, _ = to.Write(f.data) // an unplugged cable drops the frame
 		}
 	}()
@@ -98,5 +98,13 @@ func forward(from, to *os.File, delay time.Duration) {
 		case queue <- frame{bytes.Clone(buffer[:n]), time.Now().Add(delay)}:
 		default:
 		}
+	}
+}
+
+// sleepUntil is more exact than time.Sleep, which takes at least a millisecond in an idle process.
+func sleepUntil(due time.Time) {
+	for left := time.Until(due); left > 0; left = time.Until(due) {
+		pause := unix.NsecToTimespec(left.Nanoseconds())
+		_ = unix.Nanosleep(&pause, nil) // a signal ends it early
 	}
 }

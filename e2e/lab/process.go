@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -117,6 +118,18 @@ func threadStates(pid int) (states string) {
 		}
 	}
 	return states
+}
+
+// ProcessorTime returns how long the host's running programs have used a processor.
+func (h *Host) ProcessorTime() (total time.Duration, err error) {
+	pids, err := h.processes()
+	for _, pid := range pids {
+		const schedulerClock = 2 // CPUCLOCK_SCHED; clock_getcpuclockid(3) composes the same number
+		var used unix.Timespec
+		_ = unix.ClockGettime(int32(^pid<<3|schedulerClock), &used) // the process may have ended
+		total += time.Duration(used.Nano())
+	}
+	return total, err
 }
 
 // Cont continues what Stop has stopped.

@@ -1,0 +1,70 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// cost is processor time. The kernel handles a packet in the process that has sent it, so the work of the plane and of
+// DNAT counts for client and servers.
+type cost struct {
+	proxy    time.Duration // the processes between client and servers: HAProxy, or the gateway with its worker
+	programs time.Duration // these, the client and the servers; other load on the machine changes this least
+	machine  time.Duration // all but idle time: also the kernel's threads, the far client's cable, and strangers
+}
+
+// costOf returns the cost of a function that runs a client as a child process.
+func costOf(to target, run func() error) (cost, error) {
+	begin, err1 := readCost(to)
+	childrenBegin := childrenTime()
+	err2 := run()
+	client := childrenTime() - childrenBegin
+	end, err3 := readCost(to)
+	used := cost{end.proxy - begin.proxy, end.programs - begin.programs + client, end.machine - begin.machine}
+	return used, errors.Join(err1, err2, err3)
+}
+
+// readCost returns the cost so far, without the client.
+func readCost(to target) (total cost, err error) {
+	for _, h := range to.client.Lab.Hosts {
+		isServer := h.Name == "s1" || h.Name == "s2"
+		if !isServer && h.Name != to.host {
+			continue
+		}
+		used, err := h.ProcessorTime()
+		if err != nil {
+			return total, err
+		}
+		total.programs += used
+		if !isServer {
+			total.proxy = used
+		}
+	}
+	total.machine, err = machineTime()
+	return total, err
+}
+
+// childrenTime returns the processor time of the child processes that have ended.
+func childrenTime() time.Duration {
+	var usage unix.Rusage
+	_ = unix.Getrusage(unix.RUSAGE_CHILDREN, &usage) // the arguments are valid
+	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
+}
+
+// machineTime returns the time for which all processors together have worked, see proc_stat(5).
+func machineTime() (time.Duration, error) {
+	const tick = 10 * time.Millisecond
+	stat, err := os.ReadFile("/proc/stat")
+	if err != nil {
+		return 0, err
+	}
+	var user, nice, system, idle, iowait, irq, softirq time.Duration
+	if _, err := fmt.Sscanf(string(stat), "cpu %d %d %d %d %d %d %d", &user, &nice, &system, &idle, &iowait, &irq, &softirq); err != nil {
+		return 0, fmt.Errorf("read /proc/stat: %w", err)
+	}
+	return (user + nice + system + irq + softirq) * tick, nil
+}

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
@@ -42,32 +43,66 @@ type socket struct {
 	patience   time.Duration
 	source     *socket // where the data for this socket come from; nil during a handshake
 	hasSentFIN atomic.Bool
+
+	receiving, sending attempt
 }
 
 func newSocket(tcp *net.TCPConn, patience time.Duration) *socket {
 	raw, _ := tcp.SyscallConn() // fails only for a connection that the package net has not made
-	return &socket{tcp: tcp, raw: raw, patience: patience}
+	s := &socket{tcp: tcp, raw: raw, patience: patience}
+	s.receiving.try, s.sending.try = s.tryReceive, s.trySend
+	return s
+}
+
+// attempt has the arguments and results of a direction's system calls. A closure would allocate them for each call.
+type attempt struct {
+	try   func(fd uintptr) (isDone bool) // for syscall.RawConn
+	chunk *chunk                         // what has been received
+	data  []byte                         // what is yet to be sent
+	errno syscall.Errno
+}
+
+// transfer runs recvfrom or sendto, which never wait, without telling Go's scheduler. The kernel carries a packet through
+// the plane to both servers within the call. That takes so long that the scheduler would pass the processor to another
+// thread each time, and its monitor thread would never rest.
+func transfer(trap, fd uintptr, data []byte) (int, syscall.Errno) {
+	const flags = unix.MSG_DONTWAIT | unix.MSG_NOSIGNAL
+	n, _, errno := unix.RawSyscall6(trap, fd, uintptr(unsafe.Pointer(unsafe.SliceData(data))), uintptr(len(data)), flags, 0, 0)
+	if errno != 0 {
+		return 0, errno
+	}
+	return int(n), 0
+}
+
+func (s *socket) tryReceive(fd uintptr) (isDone bool) {
+	c := newChunk()
+	n, errno := transfer(unix.SYS_RECVFROM, fd, c.data[:chunkSize])
+	if n > 0 {
+		c.data, s.receiving.chunk = c.data[:n], c
+	} else {
+		c.release()
+	}
+	s.receiving.errno = errno
+	return errno != unix.EAGAIN
+}
+
+func (s *socket) trySend(fd uintptr) (isDone bool) {
+	n, errno := transfer(unix.SYS_SENDTO, fd, s.sending.data)
+	s.sending.data, s.sending.errno = s.sending.data[n:], errno
+	return true
 }
 
 // read waits for data, and only then takes a chunk. It returns io.EOF only after a FIN.
 func (s *socket) read() (*chunk, error) {
-	var c *chunk
-	var n int
-	var err error
-	waitErr := s.raw.Read(func(fd uintptr) bool {
-		c = newChunk()
-		if n, err = unix.Read(int(fd), c.data[:chunkSize]); n <= 0 {
-			c.release()
-		}
-		return err != unix.EAGAIN
-	})
+	waitErr := s.raw.Read(s.receiving.try)
+	c := s.receiving.chunk
+	s.receiving.chunk = nil
 	switch {
 	case waitErr != nil:
 		return nil, waitErr
-	case err != nil:
-		return nil, err
-	case n > 0:
-		c.data = c.data[:n]
+	case s.receiving.errno != 0:
+		return nil, s.receiving.errno
+	case c != nil:
 		return c, nil
 	case s.isBroken(): // Linux reports a RST once. If a write has got the error, a read returns 0 as after a FIN.
 		return nil, unix.ECONNRESET
@@ -80,8 +115,26 @@ func (s *socket) write(c *chunk) error {
 	return s.send(c.data)
 }
 
-// send waits for the peer without a limit, unless the source has broken.
+// send sends data. Usually the kernel takes them at once, so that no timer is needed.
 func (s *socket) send(data []byte) error {
+	s.sending.data = data
+	err := s.raw.Write(s.sending.try)
+	rest, errno := s.sending.data, s.sending.errno
+	s.sending.data = nil
+	switch {
+	case err != nil:
+		return err
+	case errno != 0 && errno != unix.EAGAIN:
+		return os.NewSyscallError("write", errno)
+	case len(rest) > 0:
+		return s.sendPatiently(rest)
+	}
+	return nil
+}
+
+// sendPatiently waits for the peer without a limit, unless the source has broken.
+func (s *socket) sendPatiently(data []byte) error {
+	defer func() { _ = s.tcp.SetWriteDeadline(time.Time{}) }() // or a later send would fail
 	for {
 		_ = s.tcp.SetWriteDeadline(time.Now().Add(s.patience)) // if the socket is closed, Write says so
 		n, err := s.tcp.Write(data)

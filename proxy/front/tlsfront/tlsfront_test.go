@@ -359,3 +359,15 @@ func FuzzRecordCutter(f *testing.F) {
 		}
 	})
 }
+
+// A send that has had to wait must not leave its deadline to the next one.
+func TestSendAfterWait(t *testing.T) {
+	b := newBed(t, withPlainServers)
+	ours, theirs := b.pair()
+	s, data := newSocket(ours, time.Millisecond), []byte("data")
+	b.no(s.sendPatiently(data))
+	<-time.After(10 * s.patience) // a longer time only makes the test sharper
+	b.no(s.send(data))
+	_, err := io.ReadFull(theirs, make([]byte, 2*len(data)))
+	b.no(err)
+}

@@ -99,3 +99,30 @@ func TestChangeWakesSleepingProcess(t *testing.T) {
 		t.Error("the change has not woken the process")
 	}
 }
+
+func TestPortCheckAwaitsOtherFIN(t *testing.T) {
+	const closedAt, grace = 1000, uint32(closeGrace / time.Millisecond)
+	for name, c := range map[string]struct {
+		meanwhile  func(*planeEntry)
+		early, all int // numbers of checks within the grace, and in all
+	}{
+		"one server closes":  {func(*planeEntry) {}, 0, 1},
+		"both servers close": {func(e *planeEntry) { e.Conn.Sent.Closed = 1 }, 0, 0},
+		"the slot is reused": {func(e *planeEntry) { e.Generation++ }, 0, 0},
+		"the answers differ": {func(e *planeEntry) { e.Conn.Proof.State = uint8(planeProofStatePROOF_DIFFERS) }, 1, 1},
+	} {
+		got := &recorder{checks: make(chan PortCheck, 3)}
+		r := &eventReader{d: &Datapath{entries: make([]planeEntry, 1)}, handler: got}
+		e := &r.d.entries[0]
+		e.Conn.State, e.Conn.Leg[0].State, e.Conn.Leg[0].ClosedAt = connOpen, uint8(planeLegStateLEG_SYN_SENT), closedAt
+		r.buffers.checks = []planeEvent{{}}
+		r.passChecks(closedAt, closeGrace)
+		c.meanwhile(e)
+		r.passChecks(closedAt+grace-1, closeGrace)
+		early := len(got.checks)
+		r.passChecks(closedAt+grace, closeGrace)
+		if early != c.early || len(got.checks) != c.all || r.holdsChecks() {
+			t.Errorf("%s: %d checks early and %d in all, want %d and %d; held: %v", name, early, len(got.checks), c.early, c.all, r.holdsChecks())
+		}
+	}
+}

@@ -14,7 +14,8 @@ COMPILE = GOGC=400 GOMEMLIMIT=2GiB $(GO)
 DEPS := gcc:/usr/bin/gcc libc6-dev:/usr/include/stdlib.h nftables:/usr/sbin/nft iproute2:/usr/sbin/ip nginx-light:/usr/sbin/nginx \
         redis-server:/usr/bin/redis-server ethtool:/usr/sbin/ethtool haproxy:/usr/sbin/haproxy wrk:/usr/bin/wrk vsftpd:/usr/sbin/vsftpd curl:/usr/bin/curl \
         clang:/usr/bin/clang llvm:/usr/bin/llvm-strip libbpf-dev:/usr/include/bpf/bpf_helpers.h postgresql:/usr/bin/pg_ctlcluster \
-        xinetd:/usr/sbin/xinetd inetutils-telnetd:/usr/sbin/telnetd openssh-server:/usr/sbin/sshd openssh-client:/usr/bin/ssh
+        xinetd:/usr/sbin/xinetd inetutils-telnetd:/usr/sbin/telnetd openssh-server:/usr/sbin/sshd openssh-client:/usr/bin/ssh \
+        frr:/usr/lib/frr/bgpd
 
 # Time and hash of the last commit. The time comes first, because a package's version must increase.
 VERSION ?= $(shell git log -1 --format=0.%cd.%h --date=format:%Y%m%d.%H%M%S)
@@ -47,6 +48,7 @@ install: build
 	configs/package/man.sh $(BIN) >$(to)/share/man/man8/sttcp.8
 	$(BIN) completion bash >$(to)/share/bash-completion/completions/sttcp
 	install -m 644 -D -t $(to)/share/doc/sttcp/examples configs/*.yaml configs/package/alerts.yaml
+	install -m 644 -D -t $(to)/share/doc/sttcp/examples/frr configs/frr/*.conf
 	install -m 644 docs/OPERATIONS.md docs/DATABASES.md docs/FRONT.md docs/SECURITY.md $(to)/share/doc/sttcp
 	install -m 644 LICENSE $(to)/share/doc/sttcp/copyright
 	install -d -m 700 $(DESTDIR)/etc/sttcp

@@ -73,10 +73,28 @@ func (v *virtualIP) replyToSuccessor(node string, term uint64) {
 	serving := v.serving
 	v.m.mu.Unlock()
 	if serving {
-		v.m.gateway.HandOver(v.number, uint64(boottime()+v.m.timing().Lease.Nanoseconds()), send)
+		v.m.gateway.HandOver(v.number, v.endOfPause(), send)
 	}
 	send(nil)
 }
+
+// followRoute tells the other gateways whether this one awaits the route, and prolongs a standby's pause while the active
+// gateway does. The packets may still reach this standby. If it forwarded them, the active gateway's state of the connections
+// would be out of date, and a server whose route has already moved would seem silent here. Only run calls it.
+func (v *virtualIP) followRoute() {
+	awaits := v.m.gateway.AwaitsRoute(v.number)
+	v.m.mu.Lock()
+	v.machine.SetAwaitsRoute(awaits)
+	mustPause := !v.serving && v.machine.PeerAwaitsRoute()
+	v.publish()
+	v.m.mu.Unlock()
+	if mustPause {
+		v.m.gateway.Pause(v.number, v.endOfPause())
+	}
+}
+
+// endOfPause returns the end of a pause that begins now, in nanoseconds of CLOCK_BOOTTIME.
+func (v *virtualIP) endOfPause() uint64 { return uint64(boottime() + v.m.timing().Lease.Nanoseconds()) }
 
 // addHandoverPart keeps a part of the predecessor's reply.
 func (v *virtualIP) addHandoverPart(part *link.HandoverPart) {

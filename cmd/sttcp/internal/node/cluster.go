@@ -172,6 +172,16 @@ func (c *clusterGateway) HandOver(i int, until uint64, yield func(batch []byte) 
 	c.Controller.HandOver(c.cfg.VirtualIPs[i].Name, until, yield)
 }
 
+// AwaitsRoute reports whether this gateway waits for the route to a virtual IP.
+func (c *clusterGateway) AwaitsRoute(i int) bool {
+	return c.Controller.AwaitsRoute(c.cfg.VirtualIPs[i].Name)
+}
+
+// Pause pauses the connections of a virtual IP.
+func (c *clusterGateway) Pause(i int, until uint64) {
+	c.Controller.Pause(c.cfg.VirtualIPs[i].Name, until)
+}
+
 // StandBy removes the virtual IP from the host, and makes the plane standby for it.
 func (c *clusterGateway) StandBy(i int) {
 	c.mu.Lock()

@@ -1,0 +1,288 @@
+package e2e
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"sttcp/cmd/admin"
+	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/rig"
+	"sttcp/proxy/status"
+)
+
+// routedVIP belongs to no network, as in configs/routed.yaml.
+var routedVIP = netip.MustParseAddr("10.6.0.100")
+
+// routed is a cluster whose gateways share no network with each other, the servers or the client.
+//
+//	rc ---- router ---- s1, s2, w1
+//	        |    |
+//	        g1   g2
+type routed struct {
+	*duo
+	router  *lab.Host
+	clients []*echoClient
+}
+
+// newRouted starts the servers and the nodes. keys are further keys of the virtual IP. The caller must provide its route.
+func newRouted(t *testing.T, isStateful bool, keys string) *routed {
+	t.Helper()
+	hosts := append(lab.Standard(client, "s1", "s2", "w1"),
+		lab.Spec{Name: "router", Number: 254, Networks: []int{lab.LAN, lab.Outside, 1, 2}, Router: true},
+		lab.Spec{Name: "g1", Number: 1, Networks: []int{1}, Router: true},
+		lab.Spec{Name: "g2", Number: 2, Networks: []int{2}, Router: true})
+	w := &world{T: t, ctx: patient(t), lab: labtest.New(t, lab.Options{Hosts: hosts}), servers: map[string]*lab.Process{}}
+	r := &routed{duo: &duo{world: w}, router: w.lab.Host("router")}
+	r.serve(testServer(echoPort))
+	nodes, service := []string{"g1", "g2"}, rig.Service{Name: "echo", Ports: fmt.Sprint(echoPort)}
+	if isStateful {
+		nodes, service.Extra = append(nodes, "w1"), "stateful: true"
+	}
+	for _, name := range nodes {
+		config := rig.Config{Voters: nodes, VIP: routedVIP, Services: []rig.Service{service}, Extra: "    " + keys}
+		g, err := rig.RunGateway(r.lab.Host(name), config)
+		r.no(err)
+		if name != "w1" {
+			r.gateways = append(r.gateways, g)
+		}
+	}
+	return r
+}
+
+// findActive waits until both gateways are in sync, and sets r.gw to the active one.
+func (r *routed) findActive() (standby *rig.Gateway) {
+	r.Helper()
+	var err error
+	r.gw, err = rig.Active(r.ctx, r.gateways)
+	r.no(err)
+	return r.gateways[1-slices.Index(r.gateways, r.gw)]
+}
+
+// routeTo points the router's route at a gateway.
+func (r *routed) routeTo(g *rig.Gateway) {
+	r.Helper()
+	r.no(r.router.IP("route replace %v via %v", routedVIP, g.Host.Addr4()))
+}
+
+// connect opens connections, and waits until the standby has them.
+func (r *routed) connect(n int) {
+	r.Helper()
+	r.waitStates("s1 up, s2 up")
+	r.clients = make([]*echoClient, n)
+	r.forAll(n-1, func(i int) error {
+		c, err := rig.Dial(r.ctx, r.lab.Host(client), netip.AddrPortFrom(routedVIP, echoPort))
+		if err != nil {
+			return err
+		}
+		r.Cleanup(func() { _ = c.Close() })
+		r.clients[i] = &echoClient{Conn: c, number: i}
+		return r.clients[i].ask()
+	})
+	r.clients[n-1] = &echoClient{Conn: r.dial(routedVIP, echoPort), number: n - 1}
+	r.no(r.clients[n-1].ask())
+	r.waitReplicated(r.gw, r.clients[n-1].Conn)
+}
+
+// count returns how often the gateways have logged a text.
+func (r *routed) count(text string) (n int) {
+	for _, g := range r.gateways {
+		n += strings.Count(g.Log(), text)
+	}
+	return n
+}
+
+// survive makes an event happen while every tenth client talks. Afterwards each client must get answers and have both its
+// legs at the gateway `to`, and the address must have moved so many times.
+func (r *routed) survive(name string, to *rig.Gateway, moves int, event func()) {
+	r.Helper()
+	takeovers := r.count("virtual IP taken")
+	ctx, stop := context.WithCancel(r.ctx)
+	defer stop()
+	var talking sync.WaitGroup
+	for i, c := range r.clients {
+		if c.longest = 0; i%10 == 0 {
+			talking.Go(func() { c.talk(ctx) })
+		}
+	}
+	event()
+	r.gw = to
+	r.no(to.Until(r.ctx, "a takeover", isActive(to.Host.Name)))
+	stop()
+	talking.Wait()
+	r.forAll(len(r.clients), func(i int) error { return errors.Join(r.clients[i].err, r.clients[i].ask()) })
+	r.waitStates("s1 up, s2 up")
+	r.no(to.Until(r.ctx, "protected connections", func(st admin.Status) error {
+		if n := st.Services[0].ProtectedConnections; n != len(r.clients) {
+			return fmt.Errorf("after the %s, %d of %d are protected", name, n, len(r.clients))
+		}
+		return nil
+	}))
+	if n := r.count("virtual IP taken") - takeovers; n != moves {
+		r.Fatalf("%s: the address has moved %d times, want %d", name, n, moves)
+	}
+	longest := slices.MaxFunc(r.clients, func(a, b *echoClient) int { return int(a.longest - b.longest) }).longest
+	r.Logf("%s: longest stall %v", name, longest)
+}
+
+func (r *routed) switchOver() {
+	r.Helper()
+	_, err := r.switchover()
+	r.no(err)
+}
+
+// die cuts the active gateway's machine off, and ends its programs. reboot starts the gateway anew on a clean host.
+func (r *routed) die() (reboot func()) {
+	r.Helper()
+	g := r.gw
+	repair, err := g.Host.Isolate()
+	r.no(errors.Join(err, g.Host.KillAll()))
+	return func() {
+		r.Helper()
+		_, err := g.Host.Run(r.ctx, "sh", "-ec", fmt.Sprintf("tc filter del dev eth0 ingress; ip link del sttcp-out; "+
+			"ip addr flush label sttcp; rm -r %s %s/*", g.Host.File("run"), g.Host.File("bpf")))
+		r.no(errors.Join(err, repair(), g.Restart()))
+	}
+}
+
+func hasLateRoute(st admin.Status) error {
+	if !slices.ContainsFunc(st.Findings, func(f status.Finding) bool { return f.Kind == status.RouteLate }) {
+		return fmt.Errorf("the findings are %v", st.Findings)
+	}
+	return nil
+}
+
+// TestLateRoute lets the route follow late: for the client and one server after a while, and for the other server later still.
+func TestLateRoute(t *testing.T) {
+	t.Parallel()
+	// The plane needs two seconds to give up a silent server. Health checks and the election need less.
+	const lateness = 2500 * time.Millisecond
+	for _, c := range []struct {
+		name                        string
+		isStateful, dies, isDefault bool
+	}{
+		{"switchover", false, false, true},
+		{"death", false, true, false},
+		{"stateful, switchover", true, false, false},
+		{"stateful, death", true, true, true},
+	} {
+		if !c.isDefault && !full() {
+			continue
+		}
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			r := newRouted(t, c.isStateful, "")
+			r.routeTo(r.gateways[0])
+			next := r.findActive()
+			r.routeTo(r.gw)
+			r.connect(50)
+			changes := r.count("to=down") + r.count("to=stale")
+			r.no(r.router.IP("route add %v via %v table 7\nrule add from %v table 7", routedVIP, r.gw.Host.Addr4(), r.lab.Host("s2").Addr4()))
+			r.survive(c.name, next, 1, func() {
+				if c.dies {
+					r.die()
+				} else {
+					r.switchOver()
+				}
+				r.no(next.Until(r.ctx, "a late route", hasLateRoute))
+				if full() {
+					_, err := next.Command(r.ctx, "reload")
+					r.no(err)
+					time.Sleep(lateness)
+				}
+				r.routeTo(next)
+				time.Sleep(lateness)
+				r.no(r.router.IP("route flush table 7"))
+			})
+			if r.count("to=down")+r.count("to=stale") != changes {
+				t.Error("a server has been down or stale")
+			}
+			r.checkNoErrors()
+		})
+	}
+}
+
+// TestRouteNeverFollows checks that the address returns to the gateway that has the route.
+func TestRouteNeverFollows(t *testing.T) {
+	t.Parallel()
+	r := newRouted(t, false, "route_timeout: 1s")
+	r.routeTo(r.gateways[0])
+	r.no(r.gateways[0].Until(r.ctx, "a takeover", isActive("g1")))
+	next := r.findActive()
+	r.connect(10)
+	r.survive("switchover", r.gw, 2, func() {
+		r.switchOver()
+		r.gw = next
+		r.until("the end of the wait", func() error { return r.logged("the route to the virtual IP has not followed") })
+	})
+}
+
+// TestBGP lets FRR move the route, with the examples in configs/frr. 1,000 connections survive a switchover and the death of the
+// active machine. STTCP_FULL=1 repeats both ten times, and then kills FRR on the active gateway.
+func TestBGP(t *testing.T) {
+	parallelUnlessFull(t)
+	r := newRouted(t, false, "")
+	r.startFRR(r.router, "router.conf")
+	for _, g := range r.gateways {
+		r.startFRR(g.Host, "gateway.conf")
+	}
+	r.awaitSessions()
+	r.until("the first route", func() error { return r.router.IP("route get %v", routedVIP) })
+	r.findActive()
+	r.connect(1000)
+	rounds := 1
+	if full() {
+		rounds = 10
+	}
+	for range rounds {
+		r.survive("switchover", r.findActive(), 1, r.switchOver)
+		next, dead := r.findActive(), r.gw
+		var reboot func()
+		r.survive("death", next, 1, func() { reboot = r.die() })
+		if full() {
+			reboot()
+			r.startFRR(dead.Host, "gateway.conf")
+			r.awaitSessions()
+		}
+	}
+	if full() {
+		r.survive("end of BGP", r.findActive(), 1, func() {
+			_, err := rig.Vtysh(r.ctx, r.gw.Host, "-c", "configure", "-c", "no router bgp")
+			r.no(err)
+		})
+	}
+}
+
+// startFRR starts FRR with an example. It replaces the addresses of g1 in a gateway's file by those of the host.
+func (r *routed) startFRR(h *lab.Host, example string) {
+	r.Helper()
+	content, err := os.ReadFile("../configs/frr/" + example)
+	r.no(err)
+	config := string(content)
+	if h != r.router {
+		neighbour := lab.IPv4(h.Networks[0], r.router.Number)
+		config = strings.NewReplacer("10.1.0.1\n", h.Addr4().String()+"\n", "10.1.0.254", neighbour.String()).Replace(config)
+	}
+	r.no(rig.StartFRR(r.ctx, h, config))
+}
+
+// awaitSessions waits until the router has BGP and BFD sessions with both gateways.
+func (r *routed) awaitSessions() {
+	r.Helper()
+	r.until("BGP and BFD", func() error {
+		time.Sleep(200 * time.Millisecond) // vtysh is expensive
+		out, err := rig.Vtysh(r.ctx, r.router, "-c", "show bgp neighbors")
+		if strings.Count(out, "BGP state = Established") != 2 || strings.Count(out, "Status: Up") != 2 {
+			return errors.Join(err, fmt.Errorf("the router's neighbours: %s", out))
+		}
+		return nil
+	})
+}

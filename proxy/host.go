@@ -37,6 +37,7 @@ func (c *Controller) PrepareHost() (missing []string, err error) {
 		missing = append(missing, "policy routing")
 	}
 	c.routes.Store(routes)
+	err = errors.Join(err, c.datapath.SetRoutes(routes.ForPlane))
 	if !routes.HasSameRoutes(former) {
 		err = errors.Join(err, c.call(c.setServices))
 	}

@@ -3,40 +3,44 @@
 package route
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
+	"math"
+	"net"
 	"net/netip"
 	"strings"
 
 	"github.com/vishvananda/netlink"
 
 	"sttcp/configs"
+	"sttcp/proxy/datapath"
 	"sttcp/takeover/announce"
 )
 
 // ownInterfaces is the prefix of the names of the plane's own interfaces.
 const ownInterfaces = "sttcp-"
 
-// headers is the length of the IPv4 and TCP headers without options, in bytes.
-const headers = 40
-
 // Table is what the gateway knows about the host's network at one moment. It does not change, so all goroutines may read it.
 type Table struct {
 	// Interfaces contains the indexes of the interfaces that need the plane: all except members of a bridge or bond.
 	Interfaces []int
-	// MSS is the largest segment for IPv4, in bytes, that fits the MTU of all interfaces to clients and servers.
-	MSS uint16
+	// ForPlane contains the host's addresses, and the routes with an MTU of their own.
+	ForPlane map[netip.Prefix]datapath.Route
 
-	routes    map[netip.Addr]route // by the server's address
-	clustered bool
+	routes           map[netip.Addr]route // by the server's address
+	clustered        bool
+	hasTooManyRoutes bool // the main routing table has had more than maxRoutes, so it is not read again
 }
 
 // route describes how the gateway reaches a server.
 type route struct {
 	index   int          // index of the interface
+	device  string       // its name
+	mtu     int          // bytes; 0: the server is on this host
 	network netip.Prefix // subnet that the server and the gateway share; invalid if there is a router between them
-	address netip.Addr   // the gateway's address in this subnet
+	address netip.Addr   // the gateway's address in this subnet, or the one that the kernel chooses behind a router
 }
 
 // Read looks up the interfaces and the routes to all servers. A server that has no route now keeps the one in the
@@ -46,7 +50,7 @@ func Read(cfg *configs.Config, former *Table) (*Table, error) {
 	if err != nil {
 		return nil, err
 	}
-	t := &Table{routes: map[netip.Addr]route{}, clustered: cfg.Cluster != nil}
+	t := &Table{routes: map[netip.Addr]route{}, clustered: cfg.Cluster != nil, hasTooManyRoutes: former.hasTooManyRoutes}
 	for _, link := range all {
 		if attrs := link.Attrs(); attrs.MasterIndex == 0 && !strings.HasPrefix(attrs.Name, ownInterfaces) {
 			t.Interfaces = append(t.Interfaces, attrs.Index)
@@ -62,13 +66,15 @@ func Read(cfg *configs.Config, former *Table) (*Table, error) {
 			}
 		}
 	}
-	t.MSS = t.findMSS(cfg, all)
+	if err := t.readForPlane(); err != nil {
+		return nil, err
+	}
 	return t, nil
 }
 
 // HasSameRoutes reports whether two tables give the same interfaces to servers, source addresses and MSS.
 func (t *Table) HasSameRoutes(other *Table) bool {
-	return t.MSS == other.MSS && maps.Equal(t.routes, other.routes)
+	return maps.Equal(t.routes, other.routes)
 }
 
 // InterfaceTo returns the index of the interface that leads to a server, or 0 if none is known.
@@ -97,61 +103,60 @@ func routeTo(server netip.Addr) (r route, err error) {
 	}
 	r.index = routes[0].LinkIndex
 	link, err := netlink.LinkByIndex(r.index)
-	if err != nil || len(routes[0].Gw) > 0 {
+	if err != nil {
 		return r, err
+	}
+	r.device = link.Attrs().Name
+	if link.Attrs().Flags&net.FlagLoopback == 0 {
+		r.mtu = lowerLimit(link.Attrs().MTU, ownMTU(routes[0], server))
+	}
+	if hasRouter := len(routes[0].Gw) > 0 || routes[0].Via != nil; hasRouter {
+		own, _ := netip.AddrFromSlice(routes[0].Src)
+		r.address = own.Unmap()
+		return r, nil
 	}
 	addrs, err := netlink.AddrList(link, netlink.FAMILY_ALL)
 	for _, a := range addrs {
-		own, ok := netip.AddrFromSlice(a.IP)
-		bits, _ := a.Mask.Size()
-		if network := netip.PrefixFrom(own.Unmap(), bits); ok && network.Contains(server) {
-			r.network, r.address = network, own.Unmap()
+		if network := prefixOf(a.IPNet); network.Contains(server) {
+			r.network, r.address = network, network.Addr()
 			break
 		}
 	}
 	return r, err
 }
 
-// Source returns the source address of packets from the plane to a server, for `source: vip`. It prefers a virtual IP
-// in the server's subnet. Without one, it returns the gateway's own address in that subnet, because the server may have
-// no route to a virtual IP. In a cluster, or if the server is behind a router, it returns any virtual IP of the server's
-// IP version. The result is invalid if there is no such address.
+// Source returns the source address of packets from the plane to a server, for `source: vip`. It is the first of these
+// that exists in the server's IP version, or invalid:
+//
+//  1. a virtual IP in the server's subnet;
+//  2. for a server behind a router, a virtual IP on the interface that leads there;
+//  3. without a cluster, the gateway's own address, because the server may have no route to a virtual IP;
+//  4. any virtual IP, because it moves with a takeover;
+//  5. the gateway's own address.
 func (t *Table) Source(vip *configs.VirtualIP, server netip.Addr) netip.Addr {
 	toServer := t.routes[server]
-	var anyVirtual netip.Addr
+	var onTheWay, anyVirtual netip.Addr
 	for _, virtual := range vip.Addresses {
 		switch {
 		case virtual.Address.Is4() != server.Is4():
+			continue
 		case toServer.network.Contains(virtual.Address):
 			return virtual.Address
-		case !anyVirtual.IsValid():
-			anyVirtual = virtual.Address
+		case !toServer.network.IsValid() && virtual.Interface == toServer.device:
+			onTheWay = cmp.Or(onTheWay, virtual.Address)
 		}
+		anyVirtual = cmp.Or(anyVirtual, virtual.Address)
 	}
-	movesWithTakeover := t.clustered && anyVirtual.IsValid()
-	if toServer.address.IsValid() && !movesWithTakeover {
-		return toServer.address
+	if t.clustered {
+		return cmp.Or(onTheWay, anyVirtual, toServer.address)
 	}
-	return anyVirtual
+	return cmp.Or(onTheWay, toServer.address, anyVirtual)
 }
 
-func (t *Table) findMSS(cfg *configs.Config, all []netlink.Link) uint16 {
-	toClients, toServers := map[string]bool{}, map[int]bool{}
-	for vip := range cfg.Services() {
-		for _, address := range vip.Addresses {
-			toClients[address.Interface] = true
-		}
-	}
-	for _, r := range t.routes {
-		toServers[r.index] = true
-	}
-	mtu := 1<<16 - 1
-	for _, link := range all {
-		if attrs := link.Attrs(); toClients[attrs.Name] || toServers[attrs.Index] {
-			mtu = min(mtu, attrs.MTU)
-		}
-	}
-	return uint16(mtu - headers)
+// MSS returns the largest segment, in bytes, that fits the route to a server. It returns 0 if the server is on this host, or
+// has no route.
+func (t *Table) MSS(server netip.Addr) uint16 {
+	return uint16(max(0, min(t.routes[server].mtu, math.MaxUint16)-headersFor(server)))
 }
 
 // WhyUnreachable returns why this host cannot send to a client that waits for an answer, with the remedy. It returns ""

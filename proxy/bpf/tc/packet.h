@@ -20,7 +20,7 @@
 
 #define OWN_PAYLOAD 128   /* maximum number of payload bytes that the plane itself can add; a power of two */
 
-#define IP6_MORE 20       /* number of bytes by which an IPv6 header is longer than an IPv4 header */
+#define IP6_MIN_MTU 1280  /* RFC 8200, 5 */
 #define IP_DF 0x4000
 #define IP_MF 0x2000
 #define IP_OFFSET 0x1fff  /* mask of the fragment offset, which counts units of 8 bytes */
@@ -331,13 +331,30 @@ static __always_inline void new_ip(struct packet *p, int ip4)
 	}
 }
 
+/* segment_size returns the length of the TCP header and the payload on the wire, where an offload may cut the packet. */
+static __always_inline __u32 segment_size(const struct __sk_buff *skb, const struct packet *p)
+{
+	__u32 piece = skb->gso_size;
+
+	return p->tcp_len + (piece && piece < p->payload ? piece : p->payload);
+}
+
+static __always_inline __u32 ip_header_size(const struct address *a)
+{
+	return is_ip4(a) ? sizeof(struct iphdr) : sizeof(struct ipv6hdr);
+}
+
 /* change_family resizes the packet for the header of the other IP version, if client and server
- * use different ones. */
+ * use different ones. Routers may fragment a packet that its IPv6 sender would not make smaller (RFC 7915, 5.1). */
 __noinline int change_family(struct __sk_buff *skb, struct packet *p, int ip4)
 {
 	if (!p || (p->ip_len == sizeof(p->ip4)) == !!ip4)
 		return 0;
 	new_ip(p, ip4);
+	if (ip4 && sizeof(p->ip6) + segment_size(skb, p) <= IP6_MIN_MTU) {
+		p->ip4.frag_off = 0;
+		p->ip4.id = bpf_get_prandom_u32();
+	}
 	return bpf_skb_change_proto(skb, ip4 ? bpf_htons(ETH_P_IP) : bpf_htons(ETH_P_IPV6), 0);
 }
 

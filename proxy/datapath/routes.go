@@ -1,0 +1,32 @@
+package datapath
+
+import (
+	"fmt"
+	"net/netip"
+)
+
+// Route is what the plane cannot find out about destinations by its own lookups in the routing table.
+type Route struct {
+	MTU     uint16 // bytes; that of the route itself, which the kernel applies only to its own sockets; 0: none
+	IsLocal bool   // this host has the address
+}
+
+// SetRoutes replaces the routes. The longest prefix that contains a destination applies. Connections notice a change within
+// a second. After an error, only some routes may have been replaced.
+func (d *Datapath) SetRoutes(routes map[netip.Prefix]Route) error {
+	allIP4 := routeKey(netip.PrefixFrom(netip.IPv4Unspecified(), 0))
+	want := map[planePrefix]planeHostRoute{allIP4: {}} // the default route of IPv6 would contain these addresses
+	for prefix, r := range routes {
+		want[routeKey(prefix)] = planeHostRoute{Mtu: r.MTU, IsLocal: flag(r.IsLocal)}
+	}
+	if err := replace(d.objs.HostRoutes, want); err != nil {
+		return fmt.Errorf("set routes: %w", err)
+	}
+	return nil
+}
+
+func routeKey(prefix netip.Prefix) (key planePrefix) {
+	key.Length = uint32(128 - prefix.Addr().BitLen() + prefix.Bits())
+	key.Address.Word = words(prefix.Masked().Addr())
+	return key
+}

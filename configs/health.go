@@ -1,0 +1,172 @@
+package configs
+
+import (
+	"encoding/hex"
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+	"unicode"
+	"unicode/utf8"
+
+	"golang.org/x/net/http/httpguts"
+)
+
+// Health describes the health checks. Without Send, Expect and HTTP, a completed TCP handshake is sufficient.
+type Health struct {
+	Port     uint16        `json:"port" min:"1" max:"65535"` // 0: the server's port
+	Interval time.Duration `json:"interval" is:"duration" default:"250ms" min:"1ms"`
+	Timeout  time.Duration `json:"timeout" is:"duration" default:"200ms" min:"1ms"`
+	Rise     int           `json:"rise" default:"2" min:"1"`
+	Fall     int           `json:"fall" default:"2" min:"1"`
+	Send     string        `json:"send" is:"bytes" default:""`
+	// Expect takes each byte of the answer for one character (ISO 8859-1). With HTTP it sees the body. nil: any answer will do.
+	Expect    *regexp.Regexp `json:"expect" is:"expected bytes" default:""`
+	SendHex   string         `json:"send_hex" is:"hex"`   // Load moves it to Send
+	ExpectHex string         `json:"expect_hex" is:"hex"` // Load moves it to Expect
+	HTTP      *HTTPCheck     `json:"http"`                // nil: the check is no HTTP request
+}
+
+// HTTPCheck is a health check by an HTTP request. The defaults are those of HAProxy's `option httpchk`.
+type HTTPCheck struct {
+	Method string   `json:"method" is:"method" default:"OPTIONS"`
+	Path   string   `json:"path" is:"target" default:"/"`
+	Host   string   `json:"host" is:"host header" default:""` // "": the request is HTTP/1.0 without this header
+	Status Statuses `json:"status" is:"statuses" default:"200-399"`
+}
+
+// Statuses is a set of HTTP status codes, such as "200-299,304".
+type Statuses string
+
+// Contains reports whether a status code is in the set.
+func (s Statuses) Contains(code int) bool {
+	ranges, _ := s.ranges()
+	return slices.ContainsFunc(ranges, func(r [2]int) bool { return r[0] <= code && code <= r[1] })
+}
+
+// ranges returns the first and the last code of each range. ok is false if one is malformed, or is no final status.
+func (s Statuses) ranges() (ranges [][2]int, ok bool) {
+	for part := range strings.SplitSeq(string(s), ",") {
+		from, to, isRange := strings.Cut(strings.TrimSpace(part), "-")
+		if !isRange {
+			to = from
+		}
+		first, _ := strconv.Atoi(from) // after an error it is out of range
+		last, _ := strconv.Atoi(to)
+		if first < 200 || last < first || last > 599 {
+			return nil, false
+		}
+		ranges = append(ranges, [2]int{first, last})
+	}
+	return ranges, true
+}
+
+// OnMarkedDown is what happens to the open connections of a server that the health checks find down.
+type OnMarkedDown string
+
+// The choices of OnMarkedDown.
+const (
+	MarkedDownNone     OnMarkedDown = "none"
+	MarkedDownShutdown OnMarkedDown = "shutdown_sessions" // those that no other server continues are reset
+)
+
+func isStatuses(s string) bool {
+	_, ok := Statuses(s).ranges()
+	return ok
+}
+
+func isMethod(s string) bool { return httpguts.ValidHeaderFieldName(s) } // both are tokens (RFC 9110, 9.1)
+
+// isTarget reports whether s can stand between the method and the version of an HTTP request.
+func isTarget(s string) bool {
+	needsEscape := func(r rune) bool { return r <= ' ' || r >= unicode.MaxASCII }
+	return (s == "*" || strings.HasPrefix(s, "/")) && !strings.ContainsFunc(s, needsEscape)
+}
+
+// parseHex returns the bytes for pairs of hexadecimal digits. It ignores white space.
+func parseHex(s string) (any, error) {
+	decoded, err := hex.DecodeString(strings.Join(strings.Fields(s), ""))
+	if err != nil || len(decoded) == 0 {
+		return nil, errFormat
+	}
+	return string(decoded), nil
+}
+
+// narrow returns the bytes that a text in double quotes stands for. YAML reads "\x80" as the character U+0080, which has
+// two bytes in UTF-8. narrow gives each character up to U+00FF one byte.
+func narrow(text string) string {
+	var out []byte
+	for _, r := range text {
+		if r <= unicode.MaxLatin1 {
+			out = append(out, byte(r))
+		} else {
+			out = utf8.AppendRune(out, r)
+		}
+	}
+	return string(out)
+}
+
+// parseExpectedBytes compiles a regular expression in which each byte is one character.
+func parseExpectedBytes(s string) (any, error) {
+	var ascii strings.Builder
+	for _, b := range []byte(s) {
+		if b <= unicode.MaxASCII {
+			ascii.WriteByte(b)
+		} else {
+			fmt.Fprintf(&ascii, `\x%02x`, b)
+		}
+	}
+	return parseExpect(ascii.String())
+}
+
+// inherit takes over a profile's health check, unless the service has one of its own.
+func (h *Health) inherit(from Health, given func(key string) bool) {
+	ownCheck := []string{"health.port", "health.send", "health.send_hex", "health.expect", "health.expect_hex", "health.http"}
+	if slices.ContainsFunc(ownCheck, given) {
+		return
+	}
+	h.Send, h.Expect = from.Send, from.Expect
+	if !given("health.interval") {
+		h.Interval = from.Interval
+	}
+	if !given("health.timeout") {
+		h.Timeout = from.Timeout
+	}
+}
+
+// health checks a service's keys about health checks, and moves the bytes in hex to Send and Expect.
+func (k *checker) health(s located) {
+	h, path := &s.Health, s.path+".health"
+	if s.Stateful && h.Port != 0 { // the checks must notice a restart of the program
+		k.at(path+".port", "cannot be another port with stateful: true; remove it")
+	}
+	if s.Stateful && s.OnMarkedDown == MarkedDownShutdown {
+		k.at(s.path+".on_marked_down", "shutdown_sessions needs stateful: false, since a server that loses a leg lacks data; remove it")
+	}
+	if h.SendHex != "" {
+		if h.Send != "" {
+			k.at(path+".send_hex", "cannot be given with send; remove one of them")
+		}
+		h.Send, h.SendHex = h.SendHex, ""
+	}
+	if h.ExpectHex != "" {
+		if h.Expect != nil {
+			k.at(path+".expect_hex", "cannot be given with expect; remove one of them")
+		}
+		h.Expect, h.ExpectHex = literal(h.ExpectHex), ""
+	}
+	if h.HTTP != nil && h.Send != "" {
+		k.at(path+".http", "sends its own request; remove send or send_hex")
+	}
+}
+
+// literal returns a value for Health.Expect that matches these bytes anywhere.
+func literal(bytes string) *regexp.Regexp {
+	var pattern strings.Builder
+	for _, b := range []byte(bytes) {
+		fmt.Fprintf(&pattern, `\x%02x`, b)
+	}
+	return regexp.MustCompile(pattern.String())
+}

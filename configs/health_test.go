@@ -1,0 +1,64 @@
+package configs
+
+import (
+	"strings"
+	"testing"
+	"time"
+)
+
+// TestBytesOfChecks checks each way to write bytes, and that WriteServices keeps them.
+func TestBytesOfChecks(t *testing.T) {
+	for keys, want := range map[string][2]string{
+		`send: "\x80\0\xff", expect: "\x80\xff"`:   {"\x80\x00\xff", `\x80\xff`},
+		`send: "\xc3\xa9\n", expect: '^\x80'`:      {"\xc3\xa9\n", `^\x80`},
+		`send: 'é', expect: 'é'`:                   {"\xc3\xa9", `\xc3\xa9`},
+		`send: "€", expect: "€"`:                   {"\xe2\x82\xac", `\xe2\x82\xac`},
+		`send: !!binary gAA=, expect: x`:           {"\x80\x00", `x`},
+		`send_hex: 0080 Ff, expect_hex: "2e 0a80"`: {"\x00\x80\xff", `\x2e\x0a\x80`},
+	} {
+		c := parse(t, svcWith("protocol: tcp", "health: {"+keys+"}"))
+		h := c.VirtualIPs[0].Services[0].Health
+		equal(t, keys, [2]string{h.Send, h.Expect.String()}, want)
+		var out strings.Builder
+		if err := c.WriteServices(&out); err != nil {
+			t.Fatal(err)
+		}
+		before, _, _ := strings.Cut(base, "      - name: web")
+		again := parse(t, before+"      "+strings.ReplaceAll(out.String(), "\n", "\n      "))
+		equal(t, keys+", written and read", again.VirtualIPs[0].Services[0].Health, h)
+	}
+}
+
+func TestHTTPCheck(t *testing.T) {
+	h := service(t, "protocol: redis", "health: {http: {}}").Health
+	equal(t, "defaults, without the profile's check", h, Health{
+		Interval: 250 * time.Millisecond, Timeout: time.Second, Rise: 2, Fall: 2,
+		HTTP: &HTTPCheck{Method: "OPTIONS", Path: "/", Status: "200-399"},
+	})
+	statuses := service(t, "health: {http: {status: '200-204, 401'}}").Health.HTTP.Status
+	for code, want := range map[int]bool{199: false, 200: true, 204: true, 205: false, 401: true, 503: false} {
+		if statuses.Contains(code) != want {
+			t.Errorf("%s contains %d: want %v", statuses, code, want)
+		}
+	}
+}
+
+func TestErrorsOfChecks(t *testing.T) {
+	for keys, want := range map[string]string{
+		"health: {send_hex: 123}":                           "health.send_hex: expected pairs of hexadecimal digits",
+		"health: {send: a, send_hex: 61}":                   "health.send_hex: cannot be given with send",
+		"health: {expect: a, expect_hex: 61}":               "health.expect_hex: cannot be given with expect",
+		"health: {send_hex: 61, http: {}}":                  "health.http: sends its own request",
+		"health: {http: {status: 2xx}}":                     "health.http.status: expected status codes",
+		"health: {http: {status: 299-200}}":                 "health.http.status: expected status codes",
+		"health: {http: {path: '/a b'}}":                    "health.http.path: expected a path without spaces",
+		"health: {http: {method: 'GET /'}}":                 "health.http.method: expected an HTTP method",
+		`health: {http: {host: "a\r\nb"}}`:                  "health.http.host: expected a host",
+		"stateful: true; on_marked_down: shutdown-sessions": "on_marked_down: shutdown_sessions needs stateful: false",
+	} {
+		_, err := Parse("f.yaml", []byte(svcWith(strings.Split(keys, "; ")...)), Host{})
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: got %v, want %s", keys, err, want)
+		}
+	}
+}

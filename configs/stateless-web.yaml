@@ -17,5 +17,4 @@ virtual_ips:
         compare:
           mask: ['(?m)^Date: [^\r\n]*']    # the servers' clocks may differ
         health:
-          send: "GET /healthz HTTP/1.0\r\n\r\n"
-          expect: '^HTTP/1\.[01] 200 '
+          http: {method: GET, path: /healthz, status: 200}

@@ -1,11 +1,25 @@
 package e2e
 
 import (
+	"context"
+	"errors"
 	"fmt"
+	"maps"
+	"net"
+	"net/http"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync/atomic"
 	"testing"
+	"time"
 
+	"golang.org/x/sys/unix"
+
+	"sttcp/cmd/admin"
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
+	"sttcp/proxy/status"
 )
 
 // TestHealthPort checks that the health checks use health.port, and clients the service's port.
@@ -26,4 +40,217 @@ func TestHealthPort(t *testing.T) {
 	_, err := check(w.ctx, w.lab.Host("s1"))
 	w.no(err)
 	w.waitStates("s1 up, s2 up")
+}
+
+const pagePort = 8008
+
+// page is a server's status page. It answers 200 or 503.
+type page struct {
+	passes atomic.Pointer[func(from netip.Addr) bool] // may block
+	checks atomic.Int32                               // number of answers to the virtual IP
+}
+
+func (p *page) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	from := netip.MustParseAddrPort(r.RemoteAddr).Addr()
+	if !(*p.passes.Load())(from) || r.URL.Path != "/up" {
+		w.WriteHeader(http.StatusServiceUnavailable)
+	}
+	if from == lab.VIP4 {
+		p.checks.Add(1)
+	}
+}
+
+func (p *page) set(passes func(from netip.Addr) bool) { p.passes.Store(&passes) }
+
+func always(netip.Addr) bool { return true }
+func never(netip.Addr) bool  { return false }
+
+// servePage starts a test server and a status page on a host.
+func (w *world) servePage(host string, passes func(from netip.Addr) bool) *page {
+	w.Helper()
+	w.serveOn(host, testServer(echoPort))
+	p := &page{}
+	p.set(passes)
+	server := &http.Server{Handler: p}
+	w.Cleanup(func() { _ = server.Close() })
+	w.no(w.lab.Host(host).Do(func() error {
+		listener, err := net.Listen("tcp4", fmt.Sprintf(":%d", pagePort))
+		if err == nil {
+			go server.Serve(listener)
+		}
+		return err
+	}))
+	return p
+}
+
+// pagedService returns a service whose health checks ask the status pages.
+func pagedService(healthKeys string, keys ...string) rig.Service {
+	health := fmt.Sprintf("health: {port: %d, http: {path: /up}, %s}", pagePort, healthKeys)
+	return rig.Service{Name: "echo", Ports: fmt.Sprint(echoPort), Extra: strings.Join(append(keys, health), "\n")}
+}
+
+// whoAnswers is answered by each test server with its name.
+const whoAnswers = "@s1 say s1\n@s2 say s2\n@s3 say s3"
+
+// servedBy returns the names of the servers that some new clients get, and "nobody" if one is refused.
+func (w *world) servedBy() string {
+	w.Helper()
+	names := map[string]bool{}
+	for range 6 {
+		c, err := rig.Dial(w.ctx, w.lab.Host(client), netip.AddrPortFrom(lab.VIP4, echoPort))
+		if errors.Is(err, unix.ECONNREFUSED) {
+			names["nobody"] = true
+			continue
+		}
+		w.no(err)
+		w.no(errors.Join(c.SetDeadline(time.Now().Add(patience)), c.Send(whoAnswers)))
+		name, err := c.ReadLine()
+		w.no(errors.Join(err, c.Close()))
+		names[name] = true
+	}
+	return strings.Join(slices.Sorted(maps.Keys(names)), " ")
+}
+
+func (w *world) wantServedBy(when, want string) {
+	w.Helper()
+	if got := w.servedBy(); got != want {
+		w.Fatalf("%s, clients are served by %s, want %s; the gateway's log: %s", when, got, want, w.gw.Log())
+	}
+}
+
+// TestFirstChecks checks what follows from the first check of a process, which is the only one here.
+func TestFirstChecks(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{}, "s3")
+	w.servePage("s1", always)
+	slow := w.servePage("s2", func(netip.Addr) bool { time.Sleep(300 * time.Millisecond); return false })
+	answers, letAnswer := context.WithCancel(w.ctx)
+	defer letAnswer()
+	w.servePage("s3", func(netip.Addr) bool { <-answers.Done(); return true })
+	c := rig.Config{Services: []rig.Service{pagedService("interval: 1h, timeout: 1h", "legs: 1")}}
+	var err error
+	w.gw, err = rig.RunGateway(w.lab.Host("g1"), c)
+	w.no(err)
+	w.until("the start", func() error { return w.logged("msg=ready") })
+	w.wantServedBy("when the gateway is ready", "s1")
+
+	slow.set(always)
+	c.Services[0].Servers = []string{"s1", "s2", "s3"}
+	_, err = c.Write(w.gw.Host)
+	w.no(err)
+	w.no(w.gw.Signal(unix.SIGHUP))
+	w.until("a passed check of s2", func() error {
+		if slow.checks.Load() < 2 {
+			return errors.New("it has had only the one of the former process")
+		}
+		return nil
+	})
+	w.wantServedBy("during a reload", "s1")
+	w.waitStates("s1 up, s2 down, s3 down") // a check that does not end delays `ready` only for a time
+	letAnswer()
+	w.waitStates("s1 up, s2 down, s3 up")
+	w.wantServedBy("after one passed check of the added server", "s1 s3")
+}
+
+// TestNoServerPasses checks that clients try servers that are silent to checks, but none that has answered "no".
+func TestNoServerPasses(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	first, second := w.servePage("s1", always), w.servePage("s2", always)
+	w.start(rig.Config{Services: []rig.Service{pagedService("interval: 50ms", "legs: 1")}})
+	first.set(never)
+	second.set(func(netip.Addr) bool { <-w.ctx.Done(); return false })
+	w.waitStates("s1 down, s2 down")
+	w.wantServedBy("with one silent server", "s2")
+	second.set(never)
+	w.no(w.gw.Until(w.ctx, "an outage", func(st admin.Status) error {
+		if !slices.ContainsFunc(st.Findings, func(f status.Finding) bool { return f.Kind == status.Outage }) {
+			return fmt.Errorf("findings: %v", st.Findings)
+		}
+		return nil
+	}))
+	w.wantServedBy("while both answer no", "nobody")
+}
+
+// TestShutdownSessions checks on_marked_down with idle connections: one with two legs fails over, and is reset when its
+// second server is down too, but not during a freeze.
+func TestShutdownSessions(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	first, second := w.servePage("s1", always), w.servePage("s2", always)
+	w.start(rig.Config{Services: []rig.Service{pagedService("interval: 50ms, timeout: 1m", "on_marked_down: shutdown_sessions")}})
+	c := w.dial(lab.VIP4, echoPort)
+	w.no(c.Ask("say one", "one"))
+	first.set(never)
+	w.waitStates("s1 down, s2 up")
+	w.no(c.Ask(whoAnswers, "s2"))
+
+	w.order("service", "freeze", "echo")
+	second.set(never)
+	w.waitStates("s1 down, s2 down")
+	second.set(always)
+	w.waitStates("s1 down, s2 up")
+	w.order("service", "thaw", "echo")
+	w.no(c.Ask(whoAnswers, "s2"))
+
+	second.set(never)
+	if _, err := c.ReadLine(); !errors.Is(err, unix.ECONNRESET) {
+		t.Errorf("the connection has got %v, want a reset", err)
+	}
+}
+
+// startPair starts two gateways, and returns them when the first one is active.
+func (w *world) startPair(service rig.Service) (active, standby *rig.Gateway) {
+	w.Helper()
+	var both []*rig.Gateway
+	nodes := []string{"g1", "g2"}
+	for _, name := range nodes {
+		g, err := rig.RunGateway(w.lab.Host(name), rig.Config{Voters: nodes, Services: []rig.Service{service}})
+		w.no(err)
+		both = append(both, g)
+	}
+	active, err := rig.Active(w.ctx, both)
+	w.no(err)
+	w.gw = active
+	return active, both[1-slices.Index(both, active)]
+}
+
+// TestLikeChecks checks that the virtual IP stays where it is if the servers refuse only the checks that come from it.
+func TestLikeChecks(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{}, "g2")
+	pages := []*page{w.servePage("s1", always), w.servePage("s2", always)}
+	active, _ := w.startPair(pagedService("interval: 50ms, rise: 1, fall: 1, timeout: 2s"))
+	for _, p := range pages {
+		p.set(func(from netip.Addr) bool { return from != lab.VIP4 })
+	}
+	w.waitStates("s1 down, s2 down")
+	enough := pages[0].checks.Load() + 50 // they take longer than the election waits before a handover
+	w.until("more checks", func() error {
+		if pages[0].checks.Load() < enough {
+			return errors.New("too few")
+		}
+		return nil
+	})
+	if w.logged("handing over") == nil {
+		t.Errorf("the gateway has handed over: %s", active.Log())
+	}
+}
+
+// TestHealthAfterTakeover checks that a server that admits only the virtual IP is up at once, and that another stays down.
+func TestHealthAfterTakeover(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{}, "g2")
+	first, second := w.servePage("s1", always), w.servePage("s2", always)
+	_, standby := w.startPair(pagedService("interval: 50ms, rise: 100000, timeout: 1m", "legs: 1"))
+	w.waitStates("s1 up, s2 up")
+	first.set(func(from netip.Addr) bool { return from == lab.VIP4 })
+	second.set(never)
+	w.waitStates("s1 up, s2 down")
+	w.no(standby.WaitStates(w.ctx, "s1 down, s2 down"))
+	second.set(always)
+	w.order("switchover", "front4")
+	w.gw = standby
+	w.waitStates("s1 up, s2 down")
+	w.wantServedBy("after the takeover", "s1")
 }

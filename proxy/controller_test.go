@@ -88,20 +88,30 @@ func TestOrders(t *testing.T) {
 	}
 }
 
-// TestDecisionsOfAnotherGateway checks that a server whose health checks fail only at the active gateway is up at a standby.
+// TestDecisionsOfAnotherGateway checks that a server whose health checks fail only at the active gateway is up at a standby,
+// unless the standby has never checked it.
 func TestDecisionsOfAnotherGateway(t *testing.T) {
-	p, _ := newFake(t, t.TempDir())
-	defer p.finish(t)
-	web := p.services[0]
-	p.report(web.group, servers.Health{Service: web.Index, Server: 0, Reason: "no answer"})
-	p.catchUp()
-	decisions := p.Decisions(web.vip.name)
-	if err := errors.Join(p.SetStandby(web.vip.name, true), p.ApplyDecisions(web.vip.name, decisions)); err != nil {
-		t.Fatal(err)
+	dir := t.TempDir()
+	fresh, k := newFake(t, dir)
+	web := fresh.services[0]
+	fresh.report(web.group, servers.Health{Service: web.Index, Server: 0, Reason: "no answer"})
+	fresh.catchUp()
+	decisions := fresh.Decisions(web.vip.name)
+	apply := func(standby *Controller, want servers.State) {
+		t.Helper()
+		if err := errors.Join(standby.SetStandby(web.vip.name, true), standby.ApplyDecisions(web.vip.name, decisions)); err != nil {
+			t.Fatal(err)
+		}
+		if got := standby.Servers()[0]; got.State != want {
+			t.Errorf("the server is %s, want %s, after the decisions %s", got.State, want, decisions)
+		}
 	}
-	if got := p.Servers()[0]; !strings.Contains(string(decisions), "no answer") || got.State != "up" {
-		t.Errorf("the server is %s after the decisions %s", got.State, decisions)
-	}
+	apply(fresh, servers.Down)
+	fresh.report(web.group, servers.Health{Service: web.Index, Server: 0, Up: true})
+	fresh.finish(t)
+	informed := next(t, dir, k)
+	defer informed.finish(t)
+	apply(informed, servers.Up)
 }
 
 // TestStandbyWritesDecisions checks that a standby stores the active gateway's decisions. It needs them if it

@@ -140,10 +140,11 @@ func (c *Controller) carryOut(g *group, effects []servers.Effect) {
 
 // planeStates contains the plane's name for each mode of a server.
 var planeStates = map[servers.Mode]datapath.ServerState{
-	servers.Full:     datapath.ServerUp,
-	servers.Failing:  datapath.ServerDown,
-	servers.Draining: datapath.ServerDrained,
-	servers.Out:      datapath.ServerOut,
+	servers.Full:      datapath.ServerUp,
+	servers.Failing:   datapath.ServerDown,
+	servers.Draining:  datapath.ServerDrained,
+	servers.Out:       datapath.ServerOut,
+	servers.Declining: datapath.ServerDrained, // the plane would try a server that is down
 }
 
 // setServerMode sets how the plane uses a server. Like the following functions, it has the connections rechecked if some

@@ -73,7 +73,7 @@ func (c *Controller) AwaitWorker(ctx context.Context) {
 var (
 	workerModes = map[servers.Mode]control.Mode{
 		servers.Full: control.Mode_UP, servers.Failing: control.Mode_DOWN,
-		servers.Draining: control.Mode_DRAINED, servers.Out: control.Mode_OUT,
+		servers.Draining: control.Mode_DRAINED, servers.Out: control.Mode_OUT, servers.Declining: control.Mode_DRAINED,
 	}
 	workerBalances = map[datapath.Balance]control.Balance{
 		datapath.BalancePrimary: control.Balance_BY_PRIMARY, datapath.BalanceRoundRobin: control.Balance_BY_TURN,

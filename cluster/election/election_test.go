@@ -341,6 +341,28 @@ func TestReach(t *testing.T) {
 	s.want("g1")
 }
 
+// TestServersAdmitOnlyVirtualIP checks that the preferred gateway returns although each standby is impaired.
+func TestServersAdmitOnlyVirtualIP(t *testing.T) {
+	s := newSimulation(t, "g1", "g2")
+	s.preempt = true
+	s.start("g2")
+	s.pass(settled)
+	s.start("g1")
+	for range 1000 {
+		for _, g := range s.all {
+			eligibility := Impaired
+			if g.address {
+				eligibility = Eligible
+			}
+			g.SetEligibility(s.now, eligibility, []string{"s1"})
+		}
+		s.pass(step)
+	}
+	if s.want("g1"); len(s.log) != 3 { // g2 takes over; then g1, and g2 is standby
+		t.Errorf("moves: %v", s.log)
+	}
+}
+
 // TestHandOverDoesNotHelp checks that the virtual IP does not move back and forth if no gateway
 // reaches a server while it is active.
 func TestHandOverDoesNotHelp(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"sttcp/proxy/datapath"
 	"sttcp/takeover/store"
@@ -98,11 +99,29 @@ func Number(services []*Service, table Table, path string, log *slog.Logger) err
 		for i, server := range s.Servers {
 			s.Servers[i].ID = now.Servers[s.key(server)]
 		}
+		s.setOrigins(was)
 	}
 	if err := now.write(path); err != nil {
 		log.Error("connections will not be known by service after the next start", "error", err)
 	}
 	return nil
+}
+
+// setOrigins compares a service's servers with those of the former process.
+func (s *Service) setOrigins(was numbers) {
+	isKept := func(server Server) bool {
+		_, isKnown := was.Servers[s.key(server)]
+		return isKnown
+	}
+	if !slices.ContainsFunc(s.Servers, isKept) {
+		return
+	}
+	for i, server := range s.Servers {
+		s.Servers[i].Origin = Added
+		if isKept(server) {
+			s.Servers[i].Origin = Kept
+		}
+	}
 }
 
 // directKey returns the key of DirectID in numbers.Services. No service has a name with a space.

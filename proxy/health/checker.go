@@ -6,7 +6,7 @@
 //
 // Regular checks run at an interval. A server is up after Rise successful checks in a row, and down after Fall
 // failed ones. CheckNow requests an additional check at once. It does not count towards Rise and Fall, because
-// these stand for a duration.
+// these stand for a duration. If nothing is known about a server, its first check decides.
 //
 // A check can also fail because this process got no CPU time, or because the host lacks resources. Such a result is
 // not reported, and the check is repeated.
@@ -24,30 +24,36 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"sttcp/configs"
 )
 
 // Config describes how servers are checked.
 type Config struct {
-	Interval, Timeout time.Duration  // time between the beginnings of two checks; time limit for a whole check
-	Rise, Fall        int            // number of consecutive successful or failed checks after which a server is up or down
-	Send              string         // text to send after connecting; "": nothing
-	Expect            *regexp.Regexp // must match within the first 16 KiB of the answer; nil: the answer is not read
-	Header            string         // PROXY header, which precedes all else
-	TLS               *tls.Config    // nil: plaintext
-	Dialer            net.Dialer     // opens the connections; its Control can set the source address
+	Interval, Timeout time.Duration      // time between the beginnings of two checks; time limit for a whole check
+	Rise, Fall        int                // number of consecutive successful or failed checks after which a server is up or down
+	Send              string             // text to send after connecting; "": nothing
+	Expect            *regexp.Regexp     // must match within the first 16 KiB of the answer; nil: any answer will do
+	HTTP              *configs.HTTPCheck // replaces Send, and Expect sees the body; nil: the check is no HTTP request
+	IsPaused          func() bool        // no check runs while it returns true; may be nil
+	Header            string             // PROXY header, which precedes all else
+	TLS               *tls.Config        // nil: plaintext
+	Dialer            net.Dialer         // opens the connections; its Control can set the source address
 }
 
 // ConnectsOnly reports whether a check is only a TCP handshake.
-func (c Config) ConnectsOnly() bool { return c.Send == "" && c.Expect == nil && c.TLS == nil }
+func (c Config) ConnectsOnly() bool { return c.Send == "" && !c.needsAnswer() && c.TLS == nil }
+
+func (c Config) needsAnswer() bool { return c.Expect != nil || c.HTTP != nil }
 
 // Result is the result of one check.
 type Result struct {
-	Server   int
-	Began    time.Time
-	Err      error  // nil if the check was successful
-	Captured string // text that the groups of Config.Expect have matched
-	Answered bool   // the check was successful, and the server's program has answered
-	Decided  bool   // the server is up (Err is nil) or down (Err is not nil) after this check; false: Rise or Fall is not reached
+	Server    int
+	Began     time.Time
+	Err       error  // nil if the check was successful
+	Captured  string // text that the groups of Config.Expect have matched
+	Answered  bool   // the check was successful, and the server's program has answered
+	IsRegular bool   // false: CheckNow has requested the check
 }
 
 // Checker checks the servers of one service.
@@ -102,7 +108,6 @@ const (
 )
 
 func (c *Checker) run(server int) {
-	count := counter{Config: c.cfg}
 	excused := 0
 	var earliest time.Time // for the next check
 	for next := time.Now(); ; {
@@ -114,14 +119,18 @@ func (c *Checker) run(server int) {
 		case <-c.requested[server]:
 			regular = false
 		}
+		if c.cfg.IsPaused != nil && c.cfg.IsPaused() {
+			next = time.Now().Add(c.cfg.Interval)
+			continue
+		}
 		time.Sleep(time.Until(earliest))
 		if !regular && len(c.requested[server]) > 0 {
 			<-c.requested[server] // this check also serves a request that has come meanwhile
 		}
-		r := Result{Server: server, Began: time.Now()}
+		r := Result{Server: server, Began: time.Now(), IsRegular: regular}
 		earliest = r.Began.Add(spacing)
 		r.Captured, r.Err = c.check(c.ctx, server)
-		r.Answered = r.Err == nil && c.cfg.Expect != nil
+		r.Answered = r.Err == nil && c.cfg.needsAnswer()
 		if c.ctx.Err() != nil {
 			return
 		}
@@ -134,7 +143,6 @@ func (c *Checker) run(server int) {
 			c.CheckNow(server)
 		} else {
 			excused = 0
-			r.Decided = count.add(r.Err == nil, regular)
 			c.report(r)
 		}
 	}
@@ -145,32 +153,4 @@ func isOwnFault(err error) bool {
 	return slices.ContainsFunc([]unix.Errno{
 		unix.EMFILE, unix.ENFILE, unix.ENOMEM, unix.ENOBUFS, unix.EADDRNOTAVAIL, unix.EADDRINUSE, unix.EPERM, unix.EACCES,
 	}, func(e unix.Errno) bool { return errors.Is(err, e) })
-}
-
-// counter counts consecutive checks with the same result.
-type counter struct {
-	Config
-	good, bad int
-	state     int // 1: up, -1: down, 0: undecided
-}
-
-// add counts a check. It returns true if the server's state (up or down) agrees with the result. A check that
-// CheckNow has requested does not count towards Rise or Fall, but interrupts the other count.
-func (c *counter) add(ok, regular bool) bool {
-	n := 0
-	if regular {
-		n = 1
-	}
-	if ok {
-		c.good, c.bad = c.good+n, 0
-	} else {
-		c.good, c.bad = 0, c.bad+n
-	}
-	switch {
-	case c.good >= c.Rise:
-		c.state = 1
-	case c.bad >= c.Fall:
-		c.state = -1
-	}
-	return c.state == 1 && ok || c.state == -1 && !ok
 }

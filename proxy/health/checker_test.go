@@ -7,7 +7,6 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -20,15 +19,14 @@ const ms = time.Millisecond
 var defaults = Config{Interval: 250 * ms, Timeout: 200 * ms, Rise: 2, Fall: 2}
 
 // play runs a checker of one server for the time d, with a simulated clock and server. It returns the times at
-// which checks began, and their results: + for success, - for failure, or U and D instead if the server is up
-// or down after the check.
+// which checks began, and their results: + for success and - for failure, or p and f for a requested check.
 func play(t *testing.T, d time.Duration, check func(ctx context.Context, n int) error, requests ...time.Duration) (begun []time.Duration, results string) {
 	synctest.Test(t, func(t *testing.T) {
 		start := time.Now()
 		c := New(defaults, make([]netip.AddrPort, 1), func(r Result) {
 			mark := "+-"[btoi(r.Err != nil)]
-			if r.Decided {
-				mark = "UD"[btoi(r.Err != nil)]
+			if !r.IsRegular {
+				mark = "pf"[btoi(r.Err != nil)]
 			}
 			results += string(mark)
 		})
@@ -70,10 +68,10 @@ func TestSchedule(t *testing.T) {
 		begun    []time.Duration
 		results  string
 	}{
-		{"by interval", passes, nil, []time.Duration{0, 250 * ms, 500 * ms}, "+UU"},
-		{"time-outs", silent, nil, []time.Duration{0, 250 * ms, 500 * ms}, "-D"},
-		{"requested, shared and spaced", passes, []time.Duration{100 * ms, 101 * ms, 102 * ms}, []time.Duration{0, 100 * ms, 125 * ms, 250 * ms, 500 * ms}, "+++UU"},
-		{"requested during a check", silent, []time.Duration{50 * ms}, []time.Duration{0, 200 * ms, 400 * ms}, "--D"},
+		{"by interval", passes, nil, []time.Duration{0, 250 * ms, 500 * ms}, "+++"},
+		{"time-outs", silent, nil, []time.Duration{0, 250 * ms, 500 * ms}, "--"},
+		{"requested, shared and spaced", passes, []time.Duration{100 * ms, 101 * ms, 102 * ms}, []time.Duration{0, 100 * ms, 125 * ms, 250 * ms, 500 * ms}, "+pp++"},
+		{"requested during a check", silent, []time.Duration{50 * ms}, []time.Duration{0, 200 * ms, 400 * ms}, "-f-"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			begun, results := play(t, 610*ms, tc.check, tc.requests...)
@@ -93,31 +91,34 @@ func TestOwnFaults(t *testing.T) {
 		}
 		return nil
 	})
-	if strings.Contains(results, "-") || !strings.Contains(results, "U") {
+	if strings.ContainsAny(results, "-f") || !strings.Contains(results, "+") {
 		t.Errorf("without descriptors: %s", results)
 	}
 	begun, results := play(t, 1900*ms, func(context.Context, int) error {
 		time.Sleep(400 * ms)
 		return errors.New("time-out")
 	})
-	if len(begun) != 5 || results != "-" {
+	if len(begun) != 5 || (results != "-" && results != "f") {
 		t.Errorf("starved: %d checks, %s", len(begun), results)
 	}
 }
 
 func TestCounter(t *testing.T) {
 	for _, tc := range []struct {
+		from         state
 		rise, fall   int
 		checks, want string // + and -: regular checks; p and f: requested checks that pass or fail
 	}{
-		{1, 1, "+-+-", "UDUD"}, {2, 2, "-+-+", "...."}, {2, 3, "++--+---+++", ".U..U..D.UU"},
-		{2, 2, "++f-+", ".U..U"}, {2, 2, "--p-", ".D.D"}, {2, 2, "ffffpppp", "........"},
+		{down, 1, 1, "+-+-", "UDUD"}, {up, 2, 2, "-+-+", ".U.U"}, {down, 2, 3, "++--+---+++", ".U..U..D.UU"},
+		{down, 2, 2, "++f-+", ".U..U"}, {up, 2, 2, "--p-", ".D.D"}, {up, 2, 2, "ffff", "...."}, {down, 2, 2, "pppp", "...."},
+		{guessedUp, 2, 2, "+-", "U."}, {guessedUp, 2, 2, "f++", "D.U"},
+		{guessedDown, 2, 2, "-p", "DU"}, {guessedDown, 2, 2, "--++", "DD.U"},
 	} {
-		c := counter{Config: Config{Rise: tc.rise, Fall: tc.fall}}
+		c := counter{state: tc.from}
 		got := ""
 		for _, check := range tc.checks {
 			ok := strings.ContainsRune("+p", check)
-			if decided := c.add(ok, strings.ContainsRune("+-", check)); !decided {
+			if decided := c.add(Config{Rise: tc.rise, Fall: tc.fall}, ok, strings.ContainsRune("+-", check)); !decided {
 				got += "."
 			} else {
 				got += string("DU"[btoi(ok)])
@@ -132,15 +133,8 @@ func TestCounter(t *testing.T) {
 // TestDownAndUp runs a checker with a real server that stops and starts again.
 func TestDownAndUp(t *testing.T) {
 	addr, stop := serve(t, "127.0.0.1:0", nil)
-	var mu sync.Mutex
 	results := make(chan Result, 1000)
-	c := New(Config{Interval: 5 * ms, Timeout: patient, Rise: 2, Fall: 2}, []netip.AddrPort{addr}, func(r Result) {
-		mu.Lock()
-		defer mu.Unlock()
-		if r.Decided {
-			results <- r
-		}
-	})
+	c := New(Config{Interval: 5 * ms, Timeout: patient, Rise: 2, Fall: 2}, []netip.AddrPort{addr}, func(r Result) { results <- r })
 	c.Run()
 	defer c.Close()
 	await := func(up bool) {

@@ -5,12 +5,10 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
-	"fmt"
 	"io"
 	"net"
 	"net/netip"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -28,6 +26,10 @@ type Gateway struct {
 	Source func(server netip.Addr) netip.Addr
 	// IsReachedElsewhere reports whether another gateway reaches the server with an index, and can take over.
 	IsReachedElsewhere func(server int) bool
+	// IsStandby reports whether another gateway is active. Source then leaves the choice to the kernel.
+	IsStandby func() bool
+	// HasCluster is true if the gateway is compared with others, see Monitor.IsUnreached.
+	HasCluster bool
 	// TLS is the configuration for servers that speak TLS, or nil.
 	TLS *tls.Config
 }
@@ -37,25 +39,18 @@ type Gateway struct {
 type Monitor struct {
 	service *catalog.Service
 	gateway Gateway
-	checker *Checker
+	checker *Checker // its checks take the legs' path
+	reacher *Checker // its checks come from the host's own address; it runs only on the active gateway of a cluster
 	states  []serverState
 }
 
-// serverState is what a Monitor knows about one server.
-type serverState struct {
-	isDown atomic.Bool
-	hang   hang
-	// confirmed is the beginning of the last check whose result agreed with the server's state, or nil.
-	confirmed atomic.Pointer[time.Time]
-}
-
-// NewMonitor returns the monitor of a service. All servers count as up until Run finds them down.
+// NewMonitor returns the monitor of a service. All servers count as up until Inherit or Run say otherwise.
 func NewMonitor(s *catalog.Service, gateway Gateway) *Monitor {
 	m := &Monitor{service: s, gateway: gateway, states: make([]serverState, len(s.Servers))}
 	keys := s.Config.Health
 	cfg := Config{
 		Interval: keys.Interval, Timeout: keys.Timeout, Rise: keys.Rise, Fall: keys.Fall,
-		Send: keys.Send, Expect: keys.Expect, Dialer: Dialer(gateway.Source),
+		Send: keys.Send, Expect: keys.Expect, HTTP: keys.HTTP, Dialer: Dialer(gateway.Source),
 	}
 	if keys.Port == 0 { // at another port, the check does not reach the service's program
 		cfg.Header, cfg.TLS = protocol.LocalHeader(s.Config.ProxyProtocol, keys.Send), gateway.TLS
@@ -65,12 +60,21 @@ func NewMonitor(s *catalog.Service, gateway Gateway) *Monitor {
 		addrs = append(addrs, netip.AddrPortFrom(server.Address, cmp.Or(keys.Port, s.ServerAddr(i).Port())))
 	}
 	m.checker = New(cfg, addrs, m.report)
+	cfg.Dialer, cfg.IsPaused = net.Dialer{}, gateway.IsStandby
+	m.reacher = New(cfg, addrs, m.countReach)
+	for i := range m.states {
+		m.states[i].finding = servers.Health{Service: s.Index, Server: i, Up: true}
+		m.states[i].reach.state = up
+	}
 	return m
 }
 
 // Run checks the servers until ctx ends. Call it once.
 func (m *Monitor) Run(ctx context.Context) {
 	m.checker.Run()
+	if m.gateway.HasCluster {
+		m.reacher.Run()
+	}
 	var watches sync.WaitGroup
 	if m.service.Config.Stateful {
 		for server := range m.states {
@@ -79,6 +83,7 @@ func (m *Monitor) Run(ctx context.Context) {
 	}
 	<-ctx.Done()
 	m.checker.Close()
+	m.reacher.Close()
 	watches.Wait()
 }
 
@@ -88,47 +93,6 @@ func (m *Monitor) CheckNow(server int) { m.checker.CheckNow(server) }
 // Path returns the way on which the checks reach a port of a server.
 func (m *Monitor) Path(to netip.AddrPort) Path {
 	return Path{From: m.gateway.Source(to.Addr()), To: to}
-}
-
-// IsDown reports whether this gateway's checks find a server down.
-func (m *Monitor) IsDown(server int) bool { return m.states[server].isDown.Load() }
-
-// IsConfirmed reports whether a check that began after a time has agreed with the server's state, and Report has got
-// this state. It is false while a server is on its way up or down, which takes several checks.
-func (m *Monitor) IsConfirmed(server int, since time.Time) bool {
-	confirmed := m.states[server].confirmed.Load()
-	return confirmed != nil && !confirmed.Before(since)
-}
-
-// report turns the result of a check into events.
-func (m *Monitor) report(r Result) {
-	if m.service.Config.Stateful {
-		m.gateway.Report(servers.Checked{
-			Service: m.service.Index, Server: r.Server, Began: r.Began, Result: classify(r), Identity: r.Captured,
-			Elsewhere: r.Err != nil && m.gateway.IsReachedElsewhere(r.Server),
-		})
-	}
-	if !r.Decided {
-		return
-	}
-	reason := m.whyDown(r)
-	isDown := reason != ""
-	m.states[r.Server].isDown.Store(isDown)
-	m.gateway.Report(servers.Health{
-		Service: m.service.Index, Server: r.Server, Up: !isDown, Reason: reason, Hangs: isDown && r.Err == nil,
-	})
-	m.states[r.Server].confirmed.Store(&r.Began)
-}
-
-// whyDown returns why a server counts as down after a health check, or "" if it is up.
-func (m *Monitor) whyDown(r Result) string {
-	switch {
-	case r.Err != nil:
-		return fmt.Sprintf("health check failed: %v", r.Err)
-	case !r.Answered && m.states[r.Server].hang.isRecent():
-		return "it accepts connections but does not answer them"
-	}
-	return ""
 }
 
 // classify returns what a check shows about a server. A server's kernel accepts connections even if the program

@@ -102,19 +102,20 @@ func (g *Group) emitFreeze(v int, on bool) {
 }
 
 func (g *Group) emitModes(v int) {
+	anyServes := g.serves(v, g.preferred(v))
 	for i := range g.servers {
-		if m := g.mode(v, i); m != g.emitted.modes[v][i] {
+		if m := g.mode(v, i, anyServes); m != g.emitted.modes[v][i] {
 			g.emitted.modes[v][i] = m
 			g.emit(Use{v, i, m})
 		}
 	}
 }
 
-// mode returns how the plane must use server i for service v.
-func (g *Group) mode(v, i int) Mode {
+// mode returns how the plane must use server i for service v. anyServes is true if a server can get new connections.
+func (g *Group) mode(v, i int, anyServes bool) Mode {
 	switch {
 	case !g.cfg.Services[v].Stateful:
-		return g.statelessMode(v, i)
+		return g.statelessMode(v, i, anyServes)
 	case g.stale(i) && i != g.joining:
 		return Out
 	case g.programDecisions(v, i).Down != "":

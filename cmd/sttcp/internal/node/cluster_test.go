@@ -62,6 +62,7 @@ type quietProxy struct{ fakeProxy }
 func (*quietProxy) Services() []status.Service  { return []status.Service{{Name: "web"}} }
 func (*quietProxy) Workers() *status.Workers    { return nil }
 func (*quietProxy) AwaitWorker(context.Context) {}
+func (*quietProxy) AwaitChecks(context.Context) {}
 func (*quietProxy) Findings() []status.Finding  { return nil }
 
 func TestStatusInACluster(t *testing.T) {

@@ -156,6 +156,7 @@ func (p *fakeProxy) Counters() (datapath.Counters, error) {
 
 func (*fakeProxy) Workers() *status.Workers    { return nil }
 func (*fakeProxy) AwaitWorker(context.Context) {}
+func (*fakeProxy) AwaitChecks(context.Context) {}
 
 func (p *fakeProxy) Findings() []status.Finding {
 	return []status.Finding{{Kind: status.Unprotected, Service: "web", Text: "service web would not survive"}}

@@ -1,0 +1,79 @@
+package proxy
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"sttcp/proxy/catalog"
+	"sttcp/proxy/datapath"
+	"sttcp/proxy/servers"
+)
+
+// This file carries the health of servers through starts, reloads and takeovers.
+
+// firstChecksTime limits AwaitChecks.
+const firstChecksTime = 3 * time.Second
+
+// AwaitChecks waits until each server has had its first health check, and the plane knows the result. Clients are served
+// meanwhile. Call it after Start.
+func (c *Controller) AwaitChecks(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, firstChecksTime)
+	defer cancel()
+	hasUnchecked := func(s *service) bool { return !s.health.KnowsAll() }
+	_ = poll(ctx, func() bool { return !slices.ContainsFunc(c.services, hasUnchecked) }) // slow checks count when they end
+	c.catchUp()
+}
+
+// addedServers returns the value of servers.Start.Added. A new server of a stateful service is stale instead.
+func (g *group) addedServers() (added []servers.Health) {
+	for _, s := range g.services {
+		for i, server := range s.Servers {
+			if server.Origin == catalog.Added && !s.Config.Stateful {
+				added = append(added, servers.Untested(s.Index, i))
+			}
+		}
+	}
+	return added
+}
+
+// holdBackAdded keeps clients from added servers between setServices and the groups' first effects.
+func (c *Controller) holdBackAdded() (err error) {
+	for _, g := range c.groups {
+		for _, added := range g.addedServers() {
+			err = errors.Join(err, c.datapath.SetServer(g.services[added.Service].Servers[added.Server].ID, datapath.ServerDrained))
+		}
+	}
+	return err
+}
+
+// passOnHealth makes the health checks continue from the decisions with which the process starts.
+func (g *group) passOnHealth() {
+	for _, s := range g.services {
+		for server := range s.Servers {
+			s.health.Inherit(g.state.Health(s.Index, server))
+		}
+	}
+}
+
+// noteHealthElsewhere tells the health checks what the decisions of another gateway say. It runs in the loop.
+func (g *group) noteHealthElsewhere() {
+	for _, s := range g.services {
+		for server := range s.Servers {
+			s.health.SetUpElsewhere(server, !g.state.IsDown(s.Index, server))
+		}
+	}
+}
+
+// applyOwnHealth replaces what another gateway has found about a group's servers by what this one is sure of. A stateful
+// server is not marked down, because it may pass the checks from the virtual IP. It runs in the loop.
+func (c *Controller) applyOwnHealth(g *group) {
+	for _, s := range g.services {
+		for server := range s.Servers {
+			if own, isSure := s.health.Finding(server); isSure && (own.Up || !s.Config.Stateful) {
+				c.step(g, own)
+			}
+		}
+	}
+}

@@ -1,0 +1,100 @@
+package health
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"regexp"
+	"strings"
+	"unicode/utf8"
+
+	"sttcp/configs"
+)
+
+// maxAnswer is the maximum number of bytes of an answer that a check reads.
+const maxAnswer = 16 << 10
+
+// errWrongAnswer is wrapped by the error of a check that the server's program has answered, but not as expected.
+var errWrongAnswer = errors.New("wrong answer")
+
+// converse sends the configured request, and reads the answer. It returns the text that the groups of Expect have matched.
+func converse(conn io.ReadWriter, cfg Config) (captured string, err error) {
+	request, read := cfg.Send, readExpected
+	if cfg.HTTP != nil {
+		request, read = httpRequest(cfg.HTTP), readResponse
+	}
+	if _, err := io.WriteString(conn, request); err != nil {
+		return "", fmt.Errorf("send: %w", err)
+	}
+	answer := &io.LimitedReader{R: conn, N: maxAnswer}
+	captured, err = read(answer, cfg)
+	if hasAnswered := answer.N < maxAnswer; err != nil && hasAnswered {
+		return "", fmt.Errorf("%w: %w", errWrongAnswer, err)
+	}
+	return captured, err
+}
+
+// readExpected reads until the answer matches cfg.Expect. It reads nothing without one.
+func readExpected(answer io.Reader, cfg Config) (captured string, err error) {
+	if cfg.Expect == nil {
+		return "", nil
+	}
+	got := make([]byte, 0, maxAnswer)
+	for len(got) < maxAnswer {
+		n, err := answer.Read(got[len(got):maxAnswer])
+		got = got[:len(got)+n]
+		if captured, matches := match(cfg.Expect, got); matches {
+			return captured, nil
+		}
+		if err != nil && len(got) < maxAnswer {
+			return "", fmt.Errorf("expect: no match in %d bytes (%.64q): %w", len(got), got, err)
+		}
+	}
+	return "", fmt.Errorf("expect: no match in the first %d bytes (%.64q)", len(got), got)
+}
+
+// match matches bytes as characters of ISO 8859-1. Package regexp reads UTF-8, in which \x80 would be two bytes.
+func match(expect *regexp.Regexp, answer []byte) (captured string, matches bool) {
+	text := make([]byte, 0, len(answer))
+	for _, b := range answer {
+		text = utf8.AppendRune(text, rune(b))
+	}
+	groups := expect.FindStringSubmatch(string(text))
+	if groups == nil {
+		return "", false
+	}
+	return strings.Join(groups[1:], " "), true
+}
+
+// httpRequest returns the request of an HTTP check. HTTP/1.1 needs a host (RFC 9112, 3.2).
+func httpRequest(c *configs.HTTPCheck) string {
+	if c.Host == "" {
+		return fmt.Sprintf("%s %s HTTP/1.0\r\n\r\n", c.Method, c.Path)
+	}
+	return fmt.Sprintf("%s %s HTTP/1.1\r\nHost: %s\r\nConnection: close\r\n\r\n", c.Method, c.Path, c.Host)
+}
+
+// readResponse checks the status of an HTTP response, and then its body as readExpected does. It skips interim responses.
+func readResponse(answer io.Reader, cfg Config) (captured string, err error) {
+	buffered := bufio.NewReader(answer)
+	for {
+		// The body is not closed, because that would read the rest of it. The caller closes the connection.
+		response, err := http.ReadResponse(buffered, &http.Request{Method: cfg.HTTP.Method})
+		switch {
+		case err != nil:
+			return "", fmt.Errorf("read HTTP response: %w", shortError{err})
+		case cfg.HTTP.Status.Contains(response.StatusCode):
+			return readExpected(response.Body, cfg)
+		case response.StatusCode >= http.StatusOK:
+			return "", fmt.Errorf("HTTP status %d, expected %s", response.StatusCode, cfg.HTTP.Status)
+		}
+	}
+}
+
+// shortError limits the text of an error that may quote a whole answer. The text goes into the log and the decisions.
+type shortError struct{ error }
+
+func (e shortError) Error() string { return fmt.Sprintf("%.128s", e.error.Error()) }
+func (e shortError) Unwrap() error { return e.error }

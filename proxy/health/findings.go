@@ -1,0 +1,174 @@
+package health
+
+import (
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"sttcp/configs"
+	"sttcp/proxy/catalog"
+	"sttcp/proxy/servers"
+)
+
+// This file contains what a Monitor concludes from the results of checks.
+
+// serverState is what a Monitor knows about one server.
+type serverState struct {
+	hang hang
+
+	mu      sync.Mutex     // guards the following fields
+	health  counter        // of the checks that take the legs' path
+	reach   counter        // of the checks from the host's own address; only in a cluster
+	finding servers.Health // the last one that was reported or inherited
+	// confirmed is the beginning of the last check whose result agreed with the server's state, or zero.
+	confirmed     time.Time
+	isKnown       bool // this process has checked the server, or continues the checks of a former one
+	isUpElsewhere bool // see SetUpElsewhere
+}
+
+// with calls do with the locked state of a server. do must not call the Gateway's Report.
+func (m *Monitor) with(server int, do func(*serverState)) {
+	s := &m.states[server]
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	do(s)
+}
+
+// Inherit continues from what the stored decisions say about a server. Call it before Run.
+func (m *Monitor) Inherit(former servers.Health) {
+	isKept := m.service.Servers[former.Server].Origin == catalog.Kept
+	m.with(former.Server, func(s *serverState) {
+		s.finding, s.isKnown = former, isKept
+		switch {
+		case !former.Up && isKept:
+			s.health.state = down
+		case !former.Up:
+			s.health.state = guessedDown
+		case isKept || m.service.Config.Stateful: // one lost check must not make a server stale
+			s.health.state = up
+		}
+	})
+}
+
+// SetUpElsewhere records whether a server is up in the decisions of the active gateway, while this one is a standby.
+func (m *Monitor) SetUpElsewhere(server int, isUp bool) {
+	m.with(server, func(s *serverState) { s.isUpElsewhere = isUp })
+}
+
+// TakeOver is called when this gateway becomes active. A server that has failed only the standby's checks may admit only
+// the virtual IP. So it is checked at once, and one passed check makes it up.
+func (m *Monitor) TakeOver() {
+	for server := range m.states {
+		m.with(server, func(s *serverState) {
+			if s.isUpElsewhere && s.health.state == down {
+				s.health = counter{state: guessedDown}
+				m.CheckNow(server)
+			}
+		})
+	}
+}
+
+// Finding returns what this gateway knows about a server. isSure is false if it knows nothing, or if the server is up but
+// has failed its last check.
+func (m *Monitor) Finding(server int) (finding servers.Health, isSure bool) {
+	m.with(server, func(s *serverState) {
+		finding = s.finding
+		isSure = s.health.state.isDown() || s.health.state == up && s.health.bad == 0
+	})
+	return finding, isSure
+}
+
+// IsDown reports whether this gateway's checks find a server down.
+func (m *Monitor) IsDown(server int) (isDown bool) {
+	m.with(server, func(s *serverState) { isDown = !s.finding.Up })
+	return isDown
+}
+
+// IsUnreached reports whether a server fails the checks from this host's own address. Only these can be compared between
+// gateways, because a standby does not have the virtual IP. It is false without a cluster.
+func (m *Monitor) IsUnreached(server int) (isUnreached bool) {
+	m.with(server, func(s *serverState) { isUnreached = s.reach.state.isDown() })
+	return isUnreached
+}
+
+// IsConfirmed reports whether a check that began after a time has agreed with the server's state, and Report has got
+// this state. It is false while a server is on its way up or down, which takes several checks.
+func (m *Monitor) IsConfirmed(server int, since time.Time) (isConfirmed bool) {
+	m.with(server, func(s *serverState) { isConfirmed = !s.confirmed.IsZero() && !s.confirmed.Before(since) })
+	return isConfirmed
+}
+
+// KnowsAll reports whether each server has had its first check, by this process or a former one, and Report has got
+// what follows from it.
+func (m *Monitor) KnowsAll() bool {
+	knowsAll := true
+	for server := range m.states {
+		m.with(server, func(s *serverState) { knowsAll = knowsAll && s.isKnown })
+	}
+	return knowsAll
+}
+
+// report turns the result of a check into events.
+func (m *Monitor) report(r Result) {
+	if m.service.Config.Stateful {
+		m.gateway.Report(servers.Checked{
+			Service: m.service.Index, Server: r.Server, Began: r.Began, Result: classify(r), Identity: r.Captured,
+			Elsewhere: r.Err != nil && m.gateway.IsReachedElsewhere(r.Server),
+		})
+	}
+	if m.gateway.IsStandby() { // the check came from the host's own address
+		m.countReach(r)
+	}
+	var agrees bool
+	var now state
+	m.with(r.Server, func(s *serverState) {
+		agrees = s.health.add(m.checker.cfg, r.Err == nil, r.IsRegular)
+		now = s.health.state
+	})
+	if agrees {
+		finding := m.findingOf(r)
+		finding.EndsSessions = now == down && m.endsSessions(r.Server)
+		m.with(r.Server, func(s *serverState) { s.finding = finding })
+		m.gateway.Report(finding)
+		m.with(r.Server, func(s *serverState) { s.confirmed = r.Began })
+	}
+	m.with(r.Server, func(s *serverState) { s.isKnown = true })
+}
+
+// countReach counts a check from the host's own address.
+func (m *Monitor) countReach(r Result) {
+	m.with(r.Server, func(s *serverState) { s.reach.add(m.checker.cfg, r.Err == nil, r.IsRegular) })
+}
+
+// findingOf returns a server's health after a check that agrees with its state.
+func (m *Monitor) findingOf(r Result) servers.Health {
+	finding := servers.Health{Service: m.service.Index, Server: r.Server}
+	switch {
+	case r.Err != nil:
+		finding.Reason, finding.Declines = fmt.Sprintf("health check failed: %v", r.Err), m.saysNo(r.Err)
+	case !r.Answered && m.states[r.Server].hang.isRecent():
+		finding.Reason, finding.Hangs = "it accepts connections but does not answer them", true
+	default:
+		finding.Up = true
+	}
+	return finding
+}
+
+// saysNo reports whether a check has failed because the server has answered that it wants no clients. A closed health.port
+// is such an answer. If the service's own port is closed, clients may try it, because they are refused too.
+func (m *Monitor) saysNo(err error) bool {
+	hasClosedHealthPort := m.service.Config.Health.Port != 0 && errors.Is(err, unix.ECONNREFUSED)
+	return hasClosedHealthPort || errors.Is(err, errWrongAnswer)
+}
+
+// endsSessions reports whether on_marked_down takes all connections from a server that is down. In a cluster the fault may
+// be this gateway's. Then the connections can go on at another gateway, or when the route to the virtual IP is back.
+func (m *Monitor) endsSessions(server int) bool {
+	if m.service.Config.OnMarkedDown != configs.MarkedDownShutdown || m.gateway.IsStandby() {
+		return false
+	}
+	return !m.gateway.HasCluster || m.IsUnreached(server) && !m.gateway.IsReachedElsewhere(server)
+}

@@ -1,0 +1,133 @@
+package health
+
+import (
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"sttcp/configs"
+	"sttcp/proxy/catalog"
+	"sttcp/proxy/servers"
+)
+
+// bench is a Monitor of one server, with Rise and Fall 2, that gets the results of checks from a script.
+type bench struct {
+	*Monitor
+	isStandby, isReachedElsewhere bool
+	reported                      []string
+}
+
+func newBench(cfg configs.Service, origin catalog.Origin, hasCluster bool) *bench {
+	b := &bench{}
+	cfg.Ports, cfg.Health.Rise, cfg.Health.Fall = []configs.PortRange{{First: 80, Last: 80}}, 2, 2
+	b.Monitor = NewMonitor(&catalog.Service{Config: &cfg, Servers: []catalog.Server{{Origin: origin}}}, Gateway{
+		Report: b.note, HasCluster: hasCluster,
+		IsStandby: func() bool { return b.isStandby }, IsReachedElsewhere: func(int) bool { return b.isReachedElsewhere },
+	})
+	return b
+}
+
+func (b *bench) note(event servers.Event) {
+	switch h, isHealth := event.(servers.Health); {
+	case !isHealth:
+	case h.Up:
+		b.reported = append(b.reported, "UP")
+	case h.EndsSessions:
+		b.reported = append(b.reported, "SHUTDOWN")
+	case h.Declines:
+		b.reported = append(b.reported, "NO")
+	default:
+		b.reported = append(b.reported, "DOWN")
+	}
+}
+
+// play carries out the words of a script, and returns them with what the Monitor has reported after each. A result with
+// "own-" is that of a check from the host's own address.
+func (b *bench) play(script string) string {
+	results := map[string]error{
+		"pass": nil, "silent": os.ErrDeadlineExceeded, "refused": unix.ECONNREFUSED, "wrong": fmt.Errorf("%w: 503", errWrongAnswer),
+	}
+	for word := range strings.FieldsSeq(script) {
+		if word == strings.ToUpper(word) {
+			continue
+		}
+		b.reported = append(b.reported, word)
+		switch result, isOwn := strings.CutPrefix(word, "own-"); {
+		case word == "was-up", word == "was-down":
+			b.Inherit(servers.Health{Up: word == "was-up"})
+		case word == "standby":
+			b.isStandby = true
+		case word == "up-elsewhere":
+			b.SetUpElsewhere(0, true)
+		case word == "takeover":
+			b.isStandby = false
+			b.TakeOver()
+		case word == "reached-elsewhere", word == "reached-nowhere":
+			b.isReachedElsewhere = word == "reached-elsewhere"
+		case word == "ask":
+			_, isSure := b.Finding(0)
+			b.reported = append(b.reported, strings.ToUpper(fmt.Sprintf("sure=%t,unreached=%t", isSure, b.IsUnreached(0))))
+		case isOwn:
+			b.countReach(Result{Err: results[result], IsRegular: true})
+		default:
+			b.report(Result{Err: results[result], IsRegular: true, Began: time.Now()})
+		}
+	}
+	return strings.Join(b.reported, " ")
+}
+
+// TestFindings plays scripts whose words in upper case are what the Monitor must report.
+func TestFindings(t *testing.T) {
+	var plain configs.Service
+	stateful := configs.Service{Stateful: true}
+	otherPort := configs.Service{Health: configs.Health{Port: 8008}}
+	shutdown := configs.Service{OnMarkedDown: configs.MarkedDownShutdown}
+	for _, tt := range []struct {
+		name       string
+		cfg        configs.Service
+		origin     catalog.Origin
+		hasCluster bool
+		script     string
+	}{
+		{"the first check decides", plain, catalog.Fresh, false, "was-up wrong NO pass pass UP"},
+		{"but not for a stateful server", stateful, catalog.Fresh, false, "was-up silent silent DOWN"},
+		{"down before a stop", plain, catalog.Fresh, false, "was-down pass UP"},
+		{"down before a reload", plain, catalog.Kept, false, "was-down pass pass UP"},
+		{"up before a reload", plain, catalog.Kept, false, "was-up refused refused DOWN"},
+		{"added", plain, catalog.Added, false, "was-down silent DOWN pass UP"},
+		{"closed health port", otherPort, catalog.Fresh, false, "silent DOWN refused NO"},
+		{"what a standby is sure of", plain, catalog.Fresh, true, "standby ask SURE=FALSE,UNREACHED=FALSE pass UP " +
+			"ask SURE=TRUE,UNREACHED=FALSE silent ask SURE=FALSE,UNREACHED=FALSE silent DOWN ask SURE=TRUE,UNREACHED=TRUE"},
+		{"only the own address counts for the election", plain, catalog.Fresh, true, "silent DOWN silent DOWN " +
+			"ask SURE=TRUE,UNREACHED=FALSE own-silent own-silent pass pass UP ask SURE=TRUE,UNREACHED=TRUE"},
+		{"down everywhere", plain, catalog.Fresh, true, "standby wrong NO takeover pass pass UP"},
+		{"down only at the standby", plain, catalog.Fresh, true, "standby up-elsewhere wrong NO takeover pass UP"},
+		{"shutdown", shutdown, catalog.Kept, false, "was-up silent silent SHUTDOWN pass pass UP"},
+		{"no shutdown by a standby's checks", shutdown, catalog.Fresh, true,
+			"standby up-elsewhere silent DOWN silent DOWN takeover silent DOWN silent SHUTDOWN"},
+		{"no shutdown for this gateway's fault", shutdown, catalog.Fresh, true,
+			"silent DOWN own-silent own-silent reached-elsewhere silent DOWN reached-nowhere silent SHUTDOWN"},
+	} {
+		if got := newBench(tt.cfg, tt.origin, tt.hasCluster).play(tt.script); got != tt.script {
+			t.Errorf("%s:\n got %s\nwant %s", tt.name, got, tt.script)
+		}
+	}
+}
+
+// TestConfirmed checks that only a new check that agrees with a server's state confirms it.
+func TestConfirmed(t *testing.T) {
+	b := newBench(configs.Service{}, catalog.Fresh, false)
+	since := time.Now()
+	for _, r := range []Result{{Began: since.Add(-time.Second)}, {Began: since, Err: unix.ECONNREFUSED}} {
+		if b.report(r); b.IsConfirmed(0, since) {
+			t.Errorf("%+v confirms the state", r)
+		}
+	}
+	if b.report(Result{Began: since}); !b.IsConfirmed(0, since) {
+		t.Error("the state is not confirmed")
+	}
+}

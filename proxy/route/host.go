@@ -44,7 +44,7 @@ func (t *Table) readForPlane() error {
 func routeMTUs() (map[netip.Prefix]uint16, error) {
 	all := map[netip.Prefix]uint16{}
 	for _, family := range []int{netlink.FAMILY_V4, netlink.FAMILY_V6} {
-		err := netlink.RouteListFilteredIter(family, nil, 0, func(r netlink.Route) bool {
+		err := netlink.RouteListFilteredIter(family, &netlink.Route{}, 0, func(r netlink.Route) bool {
 			to := prefixOf(r.Dst)
 			if _, hasBetter := all[to]; to.IsValid() && !hasBetter { // the kernel lists the lowest metric first
 				all[to] = uint16(min(ownMTU(r, to.Addr()), math.MaxUint16))

@@ -95,6 +95,7 @@ func loginSources(vip *configs.VirtualIP, service *configs.Service) (sources []n
 	for _, a := range vip.Addresses {
 		sources = append(sources, a.Address)
 	}
+	sources = append(sources, vip.Sources()...)
 	for _, server := range service.Servers {
 		if own, err := doctor.SourceTowards(server.Address); err == nil && !slices.Contains(sources, own) {
 			sources = append(sources, own)

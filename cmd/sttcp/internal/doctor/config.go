@@ -20,9 +20,7 @@ func (h *host) config() *configs.Config { return cmp.Or(h.cfg, &configs.Config{}
 // addresses returns the addresses of all virtual IPs.
 func (h *host) addresses() (out []vip.Addr) {
 	for _, v := range h.config().VirtualIPs {
-		for _, a := range v.Addresses {
-			out = append(out, vip.Addr(a))
-		}
+		out = append(out, vip.AddrsOf(&v)...)
 	}
 	return out
 }

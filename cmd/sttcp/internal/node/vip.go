@@ -71,9 +71,4 @@ func vipAddrs(cfg *configs.Config) (out []vip.Addr) {
 }
 
 // addrsOf returns the addresses of one virtual IP.
-func addrsOf(v configs.VirtualIP) (out []vip.Addr) {
-	for _, a := range v.Addresses {
-		out = append(out, vip.Addr(a))
-	}
-	return out
-}
+func addrsOf(v configs.VirtualIP) []vip.Addr { return vip.AddrsOf(&v) }

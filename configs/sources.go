@@ -1,0 +1,112 @@
+package configs
+
+import (
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+)
+
+const (
+	// PortsPerAddress is the number of connections that can have one source address towards the servers.
+	PortsPerAddress = 30720
+	// MaxSourceAddresses limits the source_addresses of a virtual IP, of both IP versions together.
+	MaxSourceAddresses = 127
+)
+
+// parseSourcePrefix accepts an address, or a prefix that stands for all its addresses.
+func parseSourcePrefix(s string) (any, error) {
+	host, _, hasLength := strings.Cut(s, "/")
+	parsed, err := parseAddress(host)
+	if err != nil {
+		return nil, errFormat
+	}
+	first := parsed.(netip.Addr)
+	if first.IsLoopback() || first.IsLinkLocalUnicast() {
+		return nil, errFormat
+	}
+	if !hasLength {
+		return netip.PrefixFrom(first, first.BitLen()), nil
+	}
+	p, err := netip.ParsePrefix(s)
+	switch {
+	case err != nil:
+		return nil, errFormat
+	case p != p.Masked():
+		return nil, fmt.Errorf("the gateway takes each address of a prefix, and this one begins at %s; write %s, or %s alone",
+			p.Masked().Addr(), p.Masked(), first)
+	}
+	return p, nil
+}
+
+// addressesIn returns the addresses of a prefix, but at most one more than MaxSourceAddresses.
+func addressesIn(p netip.Prefix) (all []netip.Addr) {
+	for a := p.Addr(); p.Contains(a) && len(all) <= MaxSourceAddresses; a = a.Next() {
+		all = append(all, a)
+	}
+	return all
+}
+
+// Sources returns each address of source_addresses.
+func (v *VirtualIP) Sources() (all []netip.Addr) {
+	for _, p := range v.SourceAddresses {
+		all = append(all, addressesIn(p)...)
+	}
+	return all
+}
+
+// has reports whether an address moves with the virtual IP.
+func (v *VirtualIP) has(a netip.Addr) bool {
+	return slices.ContainsFunc(v.Addresses, func(x VIPAddress) bool { return x.Address == a }) ||
+		slices.ContainsFunc(v.SourceAddresses, func(p netip.Prefix) bool { return p.Contains(a) })
+}
+
+// sourceAddresses checks the source_addresses of the virtual IP at path. seen maps the addresses so far to their keys.
+func (k *checker) sourceAddresses(path string, v *VirtualIP, seen map[string]string) {
+	if len(v.Sources()) > MaxSourceAddresses {
+		k.at(path+".source_addresses", "more than %d addresses; the gateway takes each address of a prefix, so give longer prefixes",
+			MaxSourceAddresses)
+		return
+	}
+	for i, p := range v.SourceAddresses {
+		path := fmt.Sprintf("%s.source_addresses[%d]", path, i)
+		isOfVersion := func(a VIPAddress) bool { return a.Address.Is4() == p.Addr().Is4() }
+		if !slices.ContainsFunc(v.Addresses, isOfVersion) {
+			k.at(path, "virtual IP %s has no address of this IP version; add one, or remove %s", v.Name, p)
+		}
+		for _, a := range addressesIn(p) {
+			if _, isDuplicate := seen[a.String()]; isDuplicate {
+				k.checkDuplicate(seen, path, a.String())
+				break
+			}
+			seen[a.String()] = path
+		}
+		if k.host.Interfaces {
+			k.checkHostAddresses(path, p)
+		}
+	}
+}
+
+// checkHostAddresses reports a prefix that contains the network or broadcast address of one of this host's IPv4 networks.
+func (k *checker) checkHostAddresses(path string, p netip.Prefix) {
+	own, _ := net.InterfaceAddrs() // without them there is nothing to report
+	for _, each := range own {
+		network, err := netip.ParsePrefix(each.String())
+		if err != nil {
+			continue
+		}
+		for _, a := range addressesIn(p) {
+			if network.Contains(a) && isNetworkOrBroadcast(netip.PrefixFrom(a, network.Bits())) {
+				k.at(path, "%s is the network or broadcast address of %s; give a prefix without it", a, network.Masked())
+				return
+			}
+		}
+	}
+}
+
+// isNetworkOrBroadcast reports whether a prefix's address is the first or last one of an IPv4 network with more than two.
+func isNetworkOrBroadcast(p netip.Prefix) bool {
+	isAtEdge := p.Addr() == p.Masked().Addr() || !p.Contains(p.Addr().Next())
+	return p.Addr().Is4() && p.Bits() < 31 && isAtEdge
+}

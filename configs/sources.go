@@ -62,6 +62,11 @@ func (v *VirtualIP) has(a netip.Addr) bool {
 		slices.ContainsFunc(v.SourceAddresses, func(p netip.Prefix) bool { return p.Contains(a) })
 }
 
+// HasAddress reports whether an address moves with any virtual IP.
+func (c *Config) HasAddress(a netip.Addr) bool {
+	return slices.ContainsFunc(c.VirtualIPs, func(v VirtualIP) bool { return v.has(a) })
+}
+
 // sourceAddresses checks the source_addresses of the virtual IP at path. seen maps the addresses so far to their keys.
 func (k *checker) sourceAddresses(path string, v *VirtualIP, seen map[string]string) {
 	if len(v.Sources()) > MaxSourceAddresses {
@@ -109,4 +114,41 @@ func (k *checker) checkHostAddresses(path string, p netip.Prefix) {
 func isNetworkOrBroadcast(p netip.Prefix) bool {
 	isAtEdge := p.Addr() == p.Masked().Addr() || !p.Contains(p.Addr().Next())
 	return p.Addr().Is4() && p.Bits() < 31 && isAtEdge
+}
+
+const tooFewPorts = "node.max_connections: %d connections need %d addresses towards the servers, with %d ports each, " +
+	"but the virtual IPs have %d, which is enough for %d; add %d to source_addresses"
+
+// warnOfPorts warns if the ports of all virtual IPs together cannot fill a table whose size the file gives.
+func (c *Config) warnOfPorts(warn func(format string, args ...any)) {
+	have := 0
+	for i := range c.VirtualIPs {
+		v := &c.VirtualIPs[i]
+		if slices.ContainsFunc(v.Services, func(s Service) bool { return s.Source == SourceClient }) {
+			return // its connections need no ports
+		}
+		have += v.sourceCount()
+	}
+	if need := (c.Node.MaxConnections + PortsPerAddress - 1) / PortsPerAddress; need > have && have > 0 {
+		warn(tooFewPorts, c.Node.MaxConnections, need, PortsPerAddress, have, have*PortsPerAddress, need-have)
+	}
+}
+
+// sourceCount returns the number of source addresses that each server of a virtual IP can have at most: one of the
+// virtual IP or the gateway, and the source_addresses of the server's IP version.
+func (v *VirtualIP) sourceCount() int {
+	sources := v.Sources()
+	count := map[bool]int{} // by Is4
+	for _, a := range sources {
+		count[a.Is4()]++
+	}
+	fewest := len(sources)
+	for _, s := range v.Services {
+		for _, server := range s.Servers {
+			if server.Address.IsValid() {
+				fewest = min(fewest, count[server.Address.Is4()])
+			}
+		}
+	}
+	return 1 + fewest
 }

@@ -3,6 +3,7 @@ package proxy
 import (
 	"context"
 	"errors"
+	"net/netip"
 	"time"
 
 	"sttcp/proxy/route"
@@ -42,6 +43,17 @@ func (c *Controller) PrepareHost() (missing []string, err error) {
 		err = errors.Join(err, c.call(c.setServices))
 	}
 	return missing, err
+}
+
+// ResetFrom resets the connections whose legs have one of these source addresses, which the host no longer has.
+func (c *Controller) ResetFrom(sources []netip.Addr) {
+	for _, source := range sources {
+		if count, err := c.datapath.ResetFrom(source); err != nil {
+			c.log.Error("failed to reset the connections of a removed address", "address", source, "error", err)
+		} else if count > 0 {
+			c.log.Warn("reset the connections of a removed address", "address", source, "connections", count)
+		}
+	}
 }
 
 // sendHeartbeats shows the plane that the process runs, until ctx ends.

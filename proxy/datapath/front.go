@@ -58,6 +58,7 @@ func (s *Service) useStandIns() {
 	s.Servers = slices.Clone(s.Servers)
 	for i := range s.Servers {
 		server := &s.Servers[i]
+		server.MoreSources = nil
 		server.behind, server.Addr, server.Interface = server.Addr, ticket.StandIn(server.ID), loopbackIndex
 		server.Source = ticket.LegSource
 	}

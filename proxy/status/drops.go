@@ -29,6 +29,12 @@ var (
 			return "set idle_timeout, or distribute clients over another virtual IP on separate gateways"
 		},
 	}
+	NoPort = Drop{
+		Counter: "no_port", Kind: NoFreePort, Message: "each port towards the servers is in use, so new connections are refused",
+		Remedy: func() string {
+			return "add source_addresses to the virtual IP, each for 30,720 connections, or set idle_timeout"
+		},
+	}
 	TakenPort = Drop{
 		Counter: "port_taken", Kind: PortTaken, Message: "new connections are refused, because no source port to their server is free",
 		Remedy: func() string {

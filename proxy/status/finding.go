@@ -27,6 +27,7 @@ const (
 	ClientUnreachable Kind = "client_unreachable" // the host cannot send to a client
 	Refused           Kind = "refused"            // the host does not let new connections through
 	TableFull         Kind = "table_full"         // new connections find no free slot
+	NoFreePort        Kind = "no_port"            // living connections have all ports of the source addresses
 	PortTaken         Kind = "port_taken"         // new connections find no free source port
 	WorkerFailed      Kind = "worker_failed"      // the worker for TLS and SSH has ended or does not answer
 	WorkerFull        Kind = "worker_full"        // it has node.worker.max_connections clients

@@ -7,7 +7,7 @@
 #ifndef FRONT_H
 #define FRONT_H
 
-#include "send.h"
+#include "ports.h"
 
 #define DOOR 0x7f4d0001       /* 127.77.0.1 */
 #define DOOR_PORT 4
@@ -89,7 +89,7 @@ static __always_inline void spend_ticket(const struct work *w)
 /* is_leg_to_stand_in reports whether packets with this tuple belong to a leg that lives or joins. */
 static __always_inline bool is_leg_to_stand_in(const struct tuple *tuple)
 {
-	__u32 slot = bpf_ntohs(tuple->sport) - first_port;
+	__u32 slot = slot_at(&tuple->src, tuple->sport);
 	const struct entry *e = bpf_map_lookup_elem(&entries, &slot);
 
 	if (!e || e->front != FRONT_STAND_INS)

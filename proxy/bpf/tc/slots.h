@@ -177,14 +177,14 @@ __noinline int visit_slot(struct search *search)
 
 static long next_visit(__u32 i, struct search **search) { return !!visit_slot(*search); }
 
-/* take_slot returns a locked entry for a new connection, and sets w->slot. It uses the slots in turn, so that a long time
- * passes before a port is used again. If it returns null, w->refusal is the reason. */
-static __always_inline struct entry *take_slot(struct work *w, struct globals *set, __u32 source)
+/* take_slot returns a locked entry for a new connection, and sets w->slot. It uses the slots in turn, so that a closed
+ * connection keeps its entry for long. If it returns null, w->refusal is the reason. */
+static __always_inline struct entry *take_slot(struct work *w, struct globals *set)
 {
 	struct search *search = &w->search;
 	struct entry *e;
 
-	*search = (struct search){.slots = source == SOURCE_CLIENT ? slots : ports, .now = w->now};
+	*search = (struct search){.slots = slots, .now = w->now};
 	search->left = search->slots;
 	search->next = set->next_slot % search->slots;
 	bpf_loop(search->slots, next_visit, &search, 0);

@@ -29,6 +29,7 @@ type clusterGateway struct {
 	announcer announcer
 	notifiers notifiers
 	member    *cluster.Member
+	placed    [][]vip.Addr // for each virtual IP: its addresses, on the interfaces that they had at the start
 
 	mu          sync.Mutex
 	activeAddrs []vip.Addr // addresses of the virtual IPs for which this gateway is active; guarded by mu
@@ -76,11 +77,12 @@ func (g *gateway) newCluster() error {
 		return err
 	}
 	for i, v := range g.cfg.VirtualIPs {
+		c.placed = append(c.placed, addrsOf(v))
 		active := c.HasAddress(i) // the previous process was active
 		if active {
 			c.activeAddrs = append(c.activeAddrs, c.addrs(i)...)
 		}
-		if err := p.SetStandby(v.Name, !active); err != nil {
+		if err := errors.Join(c.matchSources(i, active), p.SetStandby(v.Name, !active)); err != nil {
 			return err
 		}
 	}
@@ -131,11 +133,32 @@ func (g *gateway) leaveCluster() error {
 	return nil
 }
 
-func (c *clusterGateway) addrs(i int) []vip.Addr { return addrsOf(c.cfg.VirtualIPs[i]) }
+func (c *clusterGateway) addrs(i int) []vip.Addr { return c.placed[i] }
 
-// HasAddress reports whether the host has the virtual IP's addresses.
+// clientAddrs returns the addresses of a virtual IP without its source addresses.
+func (c *clusterGateway) clientAddrs(i int) []vip.Addr {
+	return c.placed[i][:len(c.cfg.VirtualIPs[i].Addresses)]
+}
+
+// matchSources gives the host the source addresses of a virtual IP if it is active for it, and removes them otherwise. A
+// reload may have added some, or the previous process was killed during a move.
+func (c *clusterGateway) matchSources(i int, isActive bool) error {
+	sources := c.addrs(i)[len(c.clientAddrs(i)):]
+	if len(sources) == 0 {
+		return nil
+	}
+	if !isActive {
+		_, err := vip.Remove(sources)
+		return err
+	}
+	added, err := vip.Ensure(sources)
+	c.announcer.Announce(added)
+	return err
+}
+
+// HasAddress reports whether the host has the virtual IP's addresses for clients.
 func (c *clusterGateway) HasAddress(i int) bool {
-	has, err := vip.Has(c.addrs(i))
+	has, err := vip.Has(c.clientAddrs(i))
 	if err != nil {
 		c.log.Error("cannot check whether the host has the virtual IP", "virtual_ip", c.cfg.VirtualIPs[i].Name, "error", err)
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
 	"reflect"
 	"strings"
 	"sync/atomic"
@@ -59,8 +60,10 @@ func clustered(t *testing.T, c *fakeCluster) *backend {
 // quietProxy has no notes.
 type quietProxy struct{ fakeProxy }
 
-func (*quietProxy) Services() []status.Service  { return []status.Service{{Name: "web"}} }
-func (*quietProxy) Workers() *status.Workers    { return nil }
+func (*quietProxy) Services() []status.Service { return []status.Service{{Name: "web"}} }
+func (*quietProxy) Workers() *status.Workers   { return nil }
+func (*quietProxy) ResetFrom([]netip.Addr)     {}
+
 func (*quietProxy) AwaitWorker(context.Context) {}
 func (*quietProxy) AwaitChecks(context.Context) {}
 func (*quietProxy) Findings() []status.Finding  { return nil }

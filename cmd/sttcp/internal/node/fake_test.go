@@ -154,7 +154,9 @@ func (p *fakeProxy) Counters() (datapath.Counters, error) {
 	return datapath.Counters{Packets: 9}, nil
 }
 
-func (*fakeProxy) Workers() *status.Workers    { return nil }
+func (*fakeProxy) Workers() *status.Workers { return nil }
+func (*fakeProxy) ResetFrom([]netip.Addr)   {}
+
 func (*fakeProxy) AwaitWorker(context.Context) {}
 func (*fakeProxy) AwaitChecks(context.Context) {}
 

@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"slices"
 
 	"sttcp/configs"
 	"sttcp/takeover/vip"
@@ -53,6 +54,7 @@ func (g *gateway) addresses() error {
 // does not prevent the start.
 func (g *gateway) formerAddresses() error {
 	removed, err := g.parts.others(vipAddrs(g.cfg))
+	g.lostAddrs = slices.DeleteFunc(slices.Clone(removed), g.cfg.HasAddress) // the others only change their interface
 	if len(removed) > 0 {
 		g.log.Info("removed virtual IPs of a previous configuration", "addresses", removed)
 	}

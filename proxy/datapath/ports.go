@@ -1,0 +1,375 @@
+package datapath
+
+import (
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"maps"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cilium/ebpf"
+)
+
+// This file keeps the banks and pools of the legs' ports, see ports.h.
+
+const (
+	bankPorts = uint32(planeConstantC_BANK_PORTS)
+	// A bank that no pool lists stays for bankKeptFor after its last living connection, for handshakes and closes.
+	bankKeptFor = time.Minute
+)
+
+// bank is the ports of one source address.
+type bank struct {
+	*planeBank // memory shared with the plane
+
+	neededAt time.Time // when a pool has last listed it, or a living connection has had one of its ports
+	newestAt uint32    // ms; when the newest connection of another gateway began; 0: there was none
+}
+
+// portBook contains the banks. Each has a pin of its own, because opening a map by its ID needs CAP_SYS_ADMIN.
+type portBook struct {
+	spec      *ebpf.MapSpec // of a bank
+	pinPrefix string        // contains the ID of the map `banks`, so that no other one gets these banks
+
+	mu    sync.Mutex
+	banks map[netip.Addr]*bank
+	pools [][]netip.Addr
+}
+
+// ports returns how many ports of each bank the plane uses.
+func (c *Config) ports() uint32 {
+	if c.fewerPorts > 0 {
+		return c.fewerPorts
+	}
+	return bankPorts
+}
+
+func (b *portBook) pin(a netip.Addr) string { return b.pinPrefix + hex.EncodeToString(a.AsSlice()) }
+
+// openBanks opens the banks that former processes have made for the map `banks`.
+func (d *Datapath) openBanks(spec *ebpf.CollectionSpec) error {
+	info, err := d.objs.Banks.Info()
+	if err != nil {
+		return fmt.Errorf("open the legs' ports: %w", err)
+	}
+	id, _ := info.ID() // each supported kernel has it
+	book := &d.ports
+	book.spec, book.banks = spec.Maps[planeMapBanks].InnerMap, map[netip.Addr]*bank{}
+	book.pinPrefix = filepath.Join(d.cfg.Dir, fmt.Sprintf("bank_%d_", id))
+	var key address
+	var bankID uint32
+	all := d.objs.Banks.Iterate()
+	for all.Next(&key, &bankID) {
+		a := addrOf(key.Word)
+		m, err := ebpf.LoadPinnedMap(book.pin(a), nil)
+		if err == nil {
+			book.banks[a], err = viewBank(m)
+			m.Close()
+		}
+		if err != nil {
+			return fmt.Errorf("open the ports of %v: %w", a, err)
+		}
+	}
+	return all.Err()
+}
+
+// unpinOtherBanks removes the pins of banks that the plane does not use: those of a former map `banks`, and one that a
+// killed process was just adding or removing.
+func (d *Datapath) unpinOtherBanks() error {
+	isUsed := map[string]bool{}
+	for a := range d.ports.banks {
+		isUsed[d.ports.pin(a)] = true
+	}
+	files, err := os.ReadDir(d.cfg.Dir)
+	for _, file := range files {
+		if pin := filepath.Join(d.cfg.Dir, file.Name()); strings.HasPrefix(file.Name(), "bank_") && !isUsed[pin] {
+			err = errors.Join(err, os.Remove(pin))
+		}
+	}
+	return err
+}
+
+func viewBank(m *ebpf.Map) (*bank, error) {
+	shared, err := view[planeBank](m)
+	if err != nil {
+		return nil, err
+	}
+	return &bank{planeBank: &shared[0], neededAt: time.Now()}, nil
+}
+
+// addBanks makes the missing banks of some addresses. The kernel waits for all processors each time, so they wait together.
+func (d *Datapath) addBanks(addresses []netip.Addr) error {
+	book := &d.ports
+	book.mu.Lock()
+	defer book.mu.Unlock()
+	var missing []netip.Addr
+	for _, a := range addresses {
+		if book.banks[a] == nil && !slices.Contains(missing, a) {
+			missing = append(missing, a)
+		}
+	}
+	made, errs := make([]*bank, len(missing)), make([]error, len(missing))
+	var making sync.WaitGroup
+	for i, a := range missing {
+		making.Go(func() { made[i], errs[i] = d.makeBank(a) })
+	}
+	making.Wait()
+	for i, a := range missing {
+		if errs[i] != nil {
+			errs[i] = fmt.Errorf("make the ports of %v: %w", a, errs[i])
+			continue
+		}
+		book.banks[a] = made[i]
+	}
+	return errors.Join(errs...)
+}
+
+func (d *Datapath) makeBank(a netip.Addr) (*bank, error) {
+	m, err := ebpf.NewMap(d.ports.spec)
+	if err != nil {
+		return nil, err
+	}
+	defer m.Close()
+	if err := m.Pin(d.ports.pin(a)); err != nil {
+		return nil, err
+	}
+	if err := d.objs.Banks.Put(address{Word: words(a)}, m); err != nil {
+		return nil, errors.Join(err, m.Unpin())
+	}
+	return viewBank(m)
+}
+
+// dropUnusedBanks removes the banks that nothing has needed for bankKeptFor. The next process frees their memory.
+func (d *Datapath) dropUnusedBanks(now time.Time) error {
+	book := &d.ports
+	book.mu.Lock()
+	defer book.mu.Unlock()
+	for _, pool := range book.pools {
+		for _, a := range pool {
+			book.banks[a].neededAt = now
+		}
+	}
+	for a, b := range book.banks {
+		if atomic.LoadUint32(&b.LivingCount) > 0 {
+			b.neededAt = now
+		}
+		if now.Sub(b.neededAt) < bankKeptFor {
+			continue
+		}
+		delete(book.banks, a)
+		if err := errors.Join(d.objs.Banks.Delete(address{Word: words(a)}), os.Remove(book.pin(a))); err != nil {
+			return fmt.Errorf("remove the ports of %v: %w", a, err)
+		}
+	}
+	return nil
+}
+
+// pool returns the source addresses of legs to a server.
+func (x *Server) pool() []netip.Addr { return append([]netip.Addr{x.Source}, x.MoreSources...) }
+
+// poolKey returns the key of a pool in the plane's map. It is never 0.
+func poolKey(pool []netip.Addr) uint32 { return max(1, crc32.ChecksumIEEE(fmt.Append(nil, pool))) }
+
+// addPools gives the plane the pools of some services, and their banks. It returns the pools by their keys.
+func (d *Datapath) addPools(services map[uint16]Service) (map[uint32]planePool, error) {
+	pools := map[uint32][]netip.Addr{}
+	for _, s := range services {
+		for _, server := range s.Servers {
+			if pool := server.pool(); s.Source == SourceVIP {
+				pools[poolKey(pool)] = pool
+			}
+		}
+	}
+	lists := slices.Collect(maps.Values(pools))
+	if err := d.addBanks(slices.Concat(lists...)); err != nil {
+		return nil, err
+	}
+	d.ports.mu.Lock()
+	d.ports.pools = lists
+	d.ports.mu.Unlock()
+	added := map[uint32]planePool{}
+	for key, addresses := range pools {
+		pool := planePool{Count: uint32(len(addresses))}
+		for i, a := range addresses {
+			pool.Address[i].Word = words(a)
+		}
+		if err := d.objs.Pools.Put(key, pool); err != nil {
+			return nil, fmt.Errorf("write source addresses: %w", err)
+		}
+		added[key] = pool
+	}
+	return added, nil
+}
+
+// freePortShare returns which part of the fullest pool's ports has no living connection, from 0 to 1.
+func (d *Datapath) freePortShare() float64 {
+	book := &d.ports
+	book.mu.Lock()
+	defer book.mu.Unlock()
+	free := 1.0
+	for _, pool := range book.pools {
+		var living uint32
+		for _, a := range pool {
+			living += atomic.LoadUint32(&book.banks[a].LivingCount)
+		}
+		free = min(free, 1-float64(living)/float64(uint32(len(pool))*d.cfg.ports()))
+	}
+	return free
+}
+
+// legPort is a port in a bank.
+type legPort struct {
+	bank   *bank
+	source netip.AddrPort
+}
+
+func (p legPort) place() uint32  { return uint32(p.source.Port() - firstPort) }
+func (p legPort) owner() *uint32 { return &p.bank.Port[p.place()].Owner }
+
+// mark is mark_port in ports.h.
+func (p legPort) mark(lives bool) {
+	word, bit := &p.bank.Living[p.place()/wordSlots], bitOf(p.place())
+	switch {
+	case lives && atomic.OrUint64(word, bit)&bit == 0:
+		atomic.AddUint32(&p.bank.LivingCount, 1)
+	case !lives && atomic.AndUint64(word, ^bit)&bit != 0:
+		atomic.AddUint32(&p.bank.LivingCount, ^uint32(0))
+	}
+}
+
+// bankedSources returns the different source addresses and ports of an entry's legs that belong into a bank.
+func (e *planeEntry) bankedSources() (all []netip.AddrPort) {
+	for l := range e.Server {
+		source, _ := addrPorts(&e.End[l].To)
+		if !e.hasFlow(l) && LegPorts.Contains(source.Port()) {
+			all = append(all, source)
+		}
+	}
+	return slices.Compact(all)
+}
+
+// portsOf returns the ports of an entry's legs, as far as their banks exist.
+func (d *Datapath) portsOf(e *planeEntry) (all []legPort) {
+	d.ports.mu.Lock()
+	defer d.ports.mu.Unlock()
+	for _, source := range e.bankedSources() {
+		if b := d.ports.banks[source.Addr()]; b != nil {
+			all = append(all, legPort{b, source})
+		}
+	}
+	return all
+}
+
+// addBanksOf makes the missing banks of a connection. Another gateway may use addresses that this one's pools lack.
+func (d *Datapath) addBanksOf(e *planeEntry) error {
+	var addresses []netip.Addr
+	for _, source := range e.bankedSources() {
+		addresses = append(addresses, source.Addr())
+	}
+	return d.addBanks(addresses)
+}
+
+// otherUser returns the connection in another slot that has not ended and has a port, or nil. It does not wait for that
+// entry's lock, because the caller may hold another one.
+func (d *Datapath) otherUser(p legPort, slot uint32) *planeEntry {
+	owner := atomic.LoadUint32(p.owner()) - 1
+	if owner == slot || int(owner) >= len(d.entries) {
+		return nil
+	}
+	if e := &d.entries[owner]; e.isLive() && slices.Contains(e.bankedSources(), p.source) {
+		return e
+	}
+	return nil
+}
+
+// hasLostPort reports whether this gateway has given a port of another gateway's connection to one of its own, because the
+// record has come late.
+func (d *Datapath) hasLostPort(slot uint32, e *planeEntry) bool {
+	return slices.ContainsFunc(d.portsOf(e), func(p legPort) bool {
+		other := d.otherUser(p, slot)
+		return other != nil && d.isForwardedHere(other)
+	})
+}
+
+// claimPorts makes the ports of a connection lead to its slot, and stores its numbers for the next one. Records can overtake
+// each other, so one that has ended leaves a port to a connection that has not.
+func (d *Datapath) claimPorts(slot uint32, e *planeEntry) {
+	for _, p := range d.portsOf(e) {
+		if !e.isLive() && d.otherUser(p, slot) != nil {
+			continue
+		}
+		atomic.StoreUint32(p.owner(), slot+1)
+		last := &p.bank.Port[p.place()].Last
+		last.Seq, last.Ts = e.LastSeq, e.LastTs
+		p.mark(e.isLiving())
+	}
+}
+
+// releasePorts frees the ports of a connection that the process is about to close or to overwrite.
+func (d *Datapath) releasePorts(slot uint32, e *planeEntry) {
+	for _, p := range d.portsOf(e) {
+		if atomic.LoadUint32(p.owner()) == slot+1 {
+			p.mark(false)
+		}
+	}
+}
+
+// avoidPortsAfter keeps the plane's search for a free port half a bank away from those of another gateway's newest
+// connection. If that gateway fails, the servers may have connections at the following ports of which this one has not heard.
+func (d *Datapath) avoidPortsAfter(e *planeEntry) {
+	ports := d.portsOf(e)
+	d.ports.mu.Lock()
+	defer d.ports.mu.Unlock()
+	for _, p := range ports {
+		const jitter = 1000 // ms; records arrive with different delays
+		if age := int32(p.bank.newestAt - e.OpenedAt); p.bank.newestAt != 0 && age > jitter {
+			continue
+		}
+		p.bank.newestAt = e.OpenedAt
+		atomic.StoreUint32(&p.bank.Next, p.place()+d.cfg.ports()/2)
+	}
+}
+
+// refillBanks enters the connections into new banks, in an upgrade that cannot reuse the former ones.
+func (d *Datapath) refillBanks() (err error) {
+	if d.entries, err = view[planeEntry](d.objs.Entries); err != nil {
+		return err
+	}
+	for slot := range d.entries {
+		e := &d.entries[slot]
+		if err := d.addBanksOf(e); err != nil {
+			return err
+		}
+		d.claimPorts(uint32(slot), e)
+	}
+	return nil
+}
+
+// ResetFrom resets the connections that have a leg from an address which the host has lost. Their servers could not
+// answer any more. It returns their number, and leaves those of other gateways alone.
+func (d *Datapath) ResetFrom(source netip.Addr) (int, error) {
+	d.ports.mu.Lock()
+	b := d.ports.banks[source]
+	d.ports.mu.Unlock()
+	if b == nil {
+		return 0, nil
+	}
+	var kills []pendingCommand
+	for place := range b.Port {
+		p := legPort{b, netip.AddrPortFrom(source, firstPort+uint16(place))}
+		if e := d.otherUser(p, noSlot); e != nil && d.serves(e.Service) {
+			kills = append(kills, pendingCommand{ID{atomic.LoadUint32(p.owner()) - 1, e.Generation}, Kill})
+		}
+	}
+	return len(kills), d.sendAll(kills)
+}
+
+const noSlot = 1<<32 - 1

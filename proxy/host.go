@@ -6,6 +6,9 @@ import (
 	"net/netip"
 	"time"
 
+	"sttcp/proxy/datapath"
+	"sttcp/proxy/intercept"
+	"sttcp/proxy/ipsec"
 	"sttcp/proxy/route"
 	"sttcp/proxy/status"
 )
@@ -18,14 +21,16 @@ const (
 )
 
 // PrepareHost attaches the plane to all interfaces, except members of a bridge or bond. It adds routing rules
-// for service addresses that the host does not have, and looks up the routes to servers. It returns what was
-// missing, as text for the log. Only one call may run at a time.
+// for service addresses that the host does not have and for IPsec policies, and looks up the routes to servers.
+// It returns what was missing, as text for the log. Only one call may run at a time.
 func (c *Controller) PrepareHost() (missing []string, err error) {
 	former := c.routes.Load()
 	routes, err := route.Read(c.cfg, former)
 	if err != nil {
 		return nil, err
 	}
+	ipsecErr := ipsec.Enforce(datapath.LookupInterface)
+	defer func() { err = errors.Join(ipsecErr, err) }()
 	without, err := c.datapath.Attach(routes.Interfaces)
 	for _, name := range without {
 		missing = append(missing, "plane on "+name)
@@ -120,6 +125,7 @@ func (c *Controller) restoreTable() error {
 func (c *Controller) updateDrops() error {
 	counters, err := c.datapath.Counters()
 	if err == nil {
+		counters.Dropped[intercept.Translations.Counter] = intercept.CountTranslated()
 		c.drops.Update(counters.Dropped)
 	}
 	return err

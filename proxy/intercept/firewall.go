@@ -37,13 +37,9 @@ func RefusingChains() (names []string, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("read the host's firewall: %w", err)
 	}
-	families := map[nftables.TableFamily]string{
-		nftables.TableFamilyINet: "inet", nftables.TableFamilyIPv4: "ip", nftables.TableFamilyIPv6: "ip6",
-	}
 	for _, c := range all {
-		family, ip := families[c.Table.Family]
-		early := c.Hooknum != nil && (*c.Hooknum == *nftables.ChainHookInput || *c.Hooknum == *nftables.ChainHookPrerouting)
-		if !ip || c.Hooknum != nil && !early {
+		name, meetsClients := ChainForClients(c)
+		if !meetsClients {
 			continue
 		}
 		rules, err := conn.GetRules(c.Table, c)
@@ -51,10 +47,19 @@ func RefusingChains() (names []string, err error) {
 			return nil, fmt.Errorf("read the host's firewall: %w", err)
 		}
 		if c.Policy != nil && *c.Policy == nftables.ChainPolicyDrop || slices.ContainsFunc(rules, refuses) {
-			names = append(names, fmt.Sprintf("%s %s %s", family, c.Table.Name, c.Name))
+			names = append(names, name)
 		}
 	}
 	return names, nil
+}
+
+// ChainForClients reports whether SYNs to this host may meet a chain, and returns its name for `nft list chain`.
+func ChainForClients(c *nftables.Chain) (name string, meetsClients bool) {
+	family, isIP := map[nftables.TableFamily]string{
+		nftables.TableFamilyINet: "inet", nftables.TableFamilyIPv4: "ip", nftables.TableFamilyIPv6: "ip6",
+	}[c.Table.Family]
+	isOnTheWay := c.Hooknum == nil || *c.Hooknum == *nftables.ChainHookInput || *c.Hooknum == *nftables.ChainHookPrerouting
+	return fmt.Sprintf("%s %s %s", family, c.Table.Name, c.Name), isIP && isOnTheWay
 }
 
 // refuses reports whether a rule drops or rejects packets, or changes their destination.

@@ -56,7 +56,8 @@ func Route(to []Destination) (added bool, err error) {
 			errs = append(errs, unless(err, unix.EEXIST))
 		}
 		for _, r := range has {
-			if r.Protocol == routingProtocol && !slices.ContainsFunc(want, func(w netlink.Rule) bool { return key(w) == key(r) }) {
+			isOwn := r.Protocol == routingProtocol && r.Priority >= rulePriority-1 // package ipsec has earlier rules
+			if isOwn && !slices.ContainsFunc(want, func(w netlink.Rule) bool { return key(w) == key(r) }) {
 				errs = append(errs, unless(netlink.RuleDel(&r), unix.ENOENT))
 			}
 		}

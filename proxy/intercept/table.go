@@ -16,7 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The gateway's nftables table has one chain with rules of this form:
+// The gateway's nftables table has a chain with rules of this form:
 //
 //	tcp flags syn / fin,syn,rst,ack  ip daddr . tcp dport { 10.9.0.100 . 80 }  fib daddr type local
 //	    tproxy ip to 127.0.0.1:PORT  ct timeout set "syn"  counter  comment "sttcp FINGERPRINT"
@@ -41,7 +41,7 @@ const (
 
 	// ruleFormat is part of the fingerprint. Increase it when the form of the rules changes, so that an upgrade
 	// rewrites them.
-	ruleFormat = 1
+	ruleFormat = 2
 )
 
 // policyType is the type of the timeout policy. A test replaces it with one that the kernel lacks.
@@ -186,8 +186,9 @@ func removeTable() error {
 	return nil
 }
 
-// writeTable replaces the table in one transaction. withTimeout adds the conntrack timeout policy.
-func writeTable(rules []rule, withTimeout bool) error {
+// writeTable replaces the table in one transaction. withConntrack adds what needs conntrack: the timeout policy,
+// and the chain that counts translated SYNs.
+func writeTable(rules []rule, withConntrack bool) error {
 	conn, err := nftables.New()
 	if err != nil {
 		return err
@@ -195,36 +196,52 @@ func writeTable(rules []rule, withTimeout bool) error {
 	t := newTable()
 	conn.DelTable(conn.AddTable(t)) // a deletion alone fails if there is no table
 	conn.AddTable(t)
-	chain := conn.AddChain(&nftables.Chain{
-		Name:     chainName,
-		Table:    t,
-		Type:     nftables.ChainTypeFilter,
-		Hooknum:  nftables.ChainHookPrerouting,
-		Priority: nftables.ChainPriorityRef(chainPriority),
-	})
+	addChain := func(name string) *nftables.Chain {
+		return conn.AddChain(&nftables.Chain{
+			Name:     name,
+			Table:    t,
+			Type:     nftables.ChainTypeFilter,
+			Hooknum:  nftables.ChainHookPrerouting,
+			Priority: nftables.ChainPriorityRef(chainPriority),
+		})
+	}
+	chain := addChain(chainName)
 	var setTimeout []expr.Any
-	if withTimeout {
+	var translated *nftables.Chain
+	if withConntrack {
 		conn.AddObj(&nftables.NamedObj{Table: t, Name: policyName, Type: policyType, Obj: &expr.CtTimeout{
 			L3Proto: unix.NFPROTO_INET, L4Proto: unix.IPPROTO_TCP, Policy: expr.CtStatePolicyTimeout{expr.CtStateTCPSYNSENT: synTimeout},
 		}})
 		setTimeout = []expr.Any{&expr.Objref{Type: int(policyType), Name: policyName}}
+		translated = addChain(translatedChain)
 	}
 	for i, r := range rules {
-		set := &nftables.Set{ // without an ID, AddSet takes one from a global variable that has no lock
-			ID: uint32(i + 1), Name: "__set%d", Table: t, Anonymous: true, Constant: true, Interval: true, Concatenation: true,
-			KeyType: nftables.MustConcatSetType(r.version().addressType, nftables.TypeInetService),
-		}
-		if err := conn.AddSet(set, r.elements()); err != nil {
+		set, err := r.addSet(conn, t, 2*i+1)
+		if err != nil {
 			return err
 		}
 		all := slices.Concat(r.match(set), r.tproxy())
-		if !r.to[0].HasFront { // conntrack sees the whole connection to a front
+		if withConntrack && !r.to[0].HasFront { // conntrack sees the whole connection to a front
 			all = append(all, setTimeout...)
+			if set, err = r.addSet(conn, t, 2*i+2); err != nil {
+				return err
+			}
+			conn.AddRule(&nftables.Rule{Table: t, Chain: translated, Exprs: r.countTranslated(set)})
 		}
 		all = append(all, &expr.Counter{})
 		conn.AddRule(&nftables.Rule{Table: t, Chain: chain, Exprs: all, UserData: r.comment()})
 	}
 	return conn.Flush()
+}
+
+// addSet adds a set with the rule's destinations, which one rule of the kernel can use. Without an ID, the library would take
+// one from a global variable that has no lock.
+func (r rule) addSet(conn *nftables.Conn, t *nftables.Table, id int) (*nftables.Set, error) {
+	set := &nftables.Set{
+		ID: uint32(id), Name: "__set%d", Table: t, Anonymous: true, Constant: true, Interval: true, Concatenation: true,
+		KeyType: nftables.MustConcatSetType(r.version().addressType, nftables.TypeInetService),
+	}
+	return set, conn.AddSet(set, r.elements())
 }
 
 // ipVersion contains what differs between the rules for IPv4 and IPv6.

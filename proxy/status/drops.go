@@ -73,10 +73,11 @@ func NewDrops(log *slog.Logger, dropped map[string]uint64, drops ...Drop) *Drops
 func (d *Drops) Update(dropped map[string]uint64) {
 	for i := range d.watched {
 		w := &d.watched[i]
-		if dropped[w.Counter] <= w.count {
+		hasGrown := dropped[w.Counter] > w.count
+		w.count = dropped[w.Counter] // a counter of nftables begins anew with its table
+		if !hasGrown {
 			continue
 		}
-		w.count = dropped[w.Counter]
 		remedy, now := w.Remedy(), time.Now()
 		if now.Sub(w.loggedAt) >= dropLoggedEvery {
 			w.loggedAt = now

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gopacket/gopacket"
 	"github.com/gopacket/gopacket/layers"
 	"go.uber.org/goleak"
 
@@ -160,6 +161,27 @@ func TestConflict(t *testing.T) {
 			t.Errorf("%v at the client: %v", a, err)
 		}
 		check(t, client.IP("addr del %v/%d dev eth0", a.IP(), a.IP().BitLen()))
+	}
+}
+
+// A host that answers for all addresses is no conflict, and does not hide one.
+func TestNetworkAnswersAll(t *testing.T) {
+	t.Parallel()
+	l := labtest.New(t, lab.Options{Hosts: lab.Standard("client", "g1", "s1")})
+	g1, client, network := l.Host("g1"), l.Host("client"), l.Host("s1")
+	check(t, network.IP("route add local 10.9.0.0/24 dev eth0 table local"))
+	check(t, network.Sysctl("net.ipv4.conf.all.arp_ignore=0", "net.ipv4.conf.eth0.arp_ignore=0"))
+	find := func() error { return FindConflict(t.Context(), []vip.Addr{lan4}) }
+	answers := labtest.Capture(t, g1)
+	check(t, g1.Do(find))
+	isAnswer := func(p gopacket.Packet) bool { return answered(p.Data()) == lab.VIP4 }
+	if !slices.ContainsFunc(answers.Packets(), isAnswer) {
+		t.Fatal("the network has not answered")
+	}
+	check(t, client.IP("addr add %v/32 dev eth0", lab.VIP4))
+	var conflict Conflict
+	if err := g1.Do(find); !errors.As(err, &conflict) || fmt.Sprint(conflict.From) != fmt.Sprint(address(t, client, "eth0")) {
+		t.Errorf("%v, want the client", err)
 	}
 }
 

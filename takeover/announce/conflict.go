@@ -5,7 +5,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"net"
+	"net/netip"
 	"slices"
 	"time"
 
@@ -56,6 +58,7 @@ func CheckConflict(addrs []vip.Addr) error {
 }
 
 // FindConflict asks for the addresses by ARP and neighbour discovery, and returns ErrConflict if another host answers.
+// A device that answers for any address does not count: the virtual switches of some clouds do that.
 // It uses packet sockets, because the kernel does not ask for its own addresses. The host's firewall has no effect on them.
 func FindConflict(ctx context.Context, addrs []vip.Addr) error {
 	v4 := slices.DeleteFunc(slices.Clone(addrs), func(a vip.Addr) bool { return a.IP().Is6() })
@@ -73,23 +76,92 @@ func ask(ctx context.Context, protocol uint16, addrs []vip.Addr) error {
 		return fmt.Errorf("look for other hosts with a virtual IP: %w", err)
 	}
 	defer w.close()
+	w.askFor(addrs...)
+	own, _ := net.Interfaces() // a second interface in the same network answers too
+	var conflicts []Conflict
+	decoysFor := map[vip.Addr][]vip.Addr{}
+	received := map[answer]bool{}
+	for deadline := time.Now().Add(conflictTime); ; {
+		got, inTime := w.nextAnswer(ctx, deadline)
+		if !inTime {
+			break
+		}
+		isOwn := slices.ContainsFunc(own, func(l net.Interface) bool { return bytes.Equal(l.HardwareAddr, got.from[:]) })
+		if isOwn || received[got] || len(received) == maxAnswers {
+			continue
+		}
+		received[got] = true
+		i := slices.IndexFunc(addrs, func(a vip.Addr) bool { return a.IP() == got.ip })
+		if i < 0 {
+			continue
+		}
+		conflicts = append(conflicts, Conflict{addrs[i], got.from[:]})
+		if _, hasAsked := decoysFor[addrs[i]]; !hasAsked {
+			decoysFor[addrs[i]] = decoys(addrs[i])
+			w.askFor(decoysFor[addrs[i]]...)
+			deadline = time.Now().Add(conflictTime)
+		}
+	}
+	for _, c := range conflicts {
+		hasIgnored := func(decoy vip.Addr) bool { return !received[answer{decoy.IP(), mac(c.From)}] }
+		if asked := decoysFor[c.Addr]; len(asked) == 0 || slices.ContainsFunc(asked, hasIgnored) {
+			return c
+		}
+	}
+	return nil
+}
+
+// answer is an ARP reply or a neighbour advertisement.
+type answer struct {
+	ip   netip.Addr // invalid for other frames
+	from mac
+}
+
+// maxAnswers limits the different answers that ask keeps.
+const maxAnswers = 1 << 14
+
+func (w *wire) askFor(addrs ...vip.Addr) {
 	for _, a := range addrs {
 		if d, err := w.device(a.Interface); err == nil && d.mac != (mac{}) {
 			_ = w.send(d, question(a.IP(), d.mac)) // no host can answer on an interface that is down
 		}
 	}
-	own, _ := net.Interfaces() // a second interface in the same network answers too
-	ctx, cancel := context.WithTimeout(ctx, conflictTime)
+}
+
+// nextAnswer receives a frame. It returns false if the time is over.
+func (w *wire) nextAnswer(ctx context.Context, deadline time.Time) (answer, bool) {
+	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
-	for frame := make([]byte, 128); ; {
-		n, _, err := w.out.Recvfrom(ctx, frame, 0)
-		if err != nil {
-			return nil // the time is over
-		}
-		ip, from := answered(frame[:n]), net.HardwareAddr(frame[6:12])
-		i := slices.IndexFunc(addrs, func(a vip.Addr) bool { return a.IP() == ip })
-		if i >= 0 && !slices.ContainsFunc(own, func(l net.Interface) bool { return bytes.Equal(l.HardwareAddr, from) }) {
-			return Conflict{addrs[i], from}
+	frame := make([]byte, 128)
+	n, _, err := w.out.Recvfrom(ctx, frame, 0)
+	if err != nil {
+		return answer{}, false
+	}
+	return answer{answered(frame[:n]), mac(frame[6:12])}, true
+}
+
+// decoyCount is the number of decoys. A host that has many addresses may have some of them by chance.
+const decoyCount = 4
+
+// decoys returns random addresses from the subnet of a virtual IP, or from around it. A device that answers for all of them
+// answers for any address. None is this host's own, because its DHCP client would take the answer for a conflict.
+func decoys(a vip.Addr) (out []vip.Addr) {
+	const hostBits = 8
+	subnet, taken := netip.PrefixFrom(a.IP(), a.IP().BitLen()-hostBits), map[netip.Addr]bool{a.IP(): true}
+	own, _ := net.InterfaceAddrs()
+	for _, address := range own {
+		p, err := netip.ParsePrefix(address.String())
+		taken[p.Addr()] = true
+		hasRoom := err == nil && p.Addr().BitLen()-p.Bits() >= 3
+		if hasRoom && p.Contains(a.IP()) && p.Bits() > subnet.Bits() {
+			subnet = p
 		}
 	}
+	for ip := subnet.Masked().Addr().Next(); subnet.Contains(ip.Next()); ip = ip.Next() { // without the first and the last
+		if !taken[ip] {
+			out = append(out, vip.Addr{Address: ip, Interface: a.Interface})
+		}
+	}
+	rand.Shuffle(len(out), func(i, j int) { out[i], out[j] = out[j], out[i] })
+	return out[:min(len(out), decoyCount)]
 }

@@ -11,12 +11,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Watcher calls a function whenever interfaces, addresses, routing rules or tc programs of a
+// Watcher calls a function whenever interfaces, addresses, routing rules, IPsec policies or tc programs of a
 // network namespace have changed. The function must read the current state itself, so that a lost
 // notification does no harm. A longer lifetime of an address is no change.
 type Watcher struct {
-	conn   *netlink.Conn
-	reader sync.WaitGroup
+	conn     *netlink.Conn
+	policies *netlink.Conn // nil if the kernel has no IPsec, or the process lacks CAP_NET_ADMIN
+	reader   sync.WaitGroup
 }
 
 // groups are the kernel's notification groups (linux/rtnetlink.h). golang.org/x/sys has no masks
@@ -25,7 +26,7 @@ const groups = unix.RTMGRP_LINK | unix.RTMGRP_TC | unix.RTMGRP_IPV4_IFADDR | uni
 	1<<(unix.RTNLGRP_IPV4_RULE-1) | 1<<(unix.RTNLGRP_IPV6_RULE-1)
 
 // Watch starts a Watcher for the network namespace of the calling thread. If a program has removed an
-// address, a routing rule or a tc program, changed gets the name of that program, otherwise "".
+// address, a routing rule or a tc program, changed gets the name of that program, otherwise "". Calls may be concurrent.
 func Watch(changed func(remover string)) (*Watcher, error) {
 	conn, err := netlink.Dial(unix.NETLINK_ROUTE, &netlink.Config{Groups: groups})
 	if err != nil {
@@ -47,7 +48,22 @@ func Watch(changed func(remover string)) (*Watcher, error) {
 			}
 		}
 	})
+	if w.policies, err = netlink.Dial(unix.NETLINK_XFRM, &netlink.Config{Groups: policyGroup}); err == nil {
+		w.reader.Go(func() { w.watchPolicies(changed) })
+	}
 	return w, nil
+}
+
+// policyGroup is XFRMGRP_POLICY in linux/xfrm.h.
+const policyGroup = 8
+
+func (w *Watcher) watchPolicies(changed func(remover string)) {
+	for {
+		if _, err := w.policies.Receive(); err != nil && !errors.Is(err, unix.ENOBUFS) { // the socket was closed
+			return
+		}
+		changed("")
+	}
 }
 
 // knownAddresses contains the addresses of which the kernel has sent a notification since it last removed one. The key
@@ -104,6 +120,9 @@ func remover(messages []netlink.Message) string {
 // Close stops the watcher. Afterwards the function is not called any more.
 func (w *Watcher) Close() error {
 	err := w.conn.Close()
+	if w.policies != nil {
+		err = errors.Join(err, w.policies.Close())
+	}
 	w.reader.Wait()
 	return err
 }

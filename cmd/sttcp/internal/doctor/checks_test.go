@@ -44,7 +44,7 @@ func TestSysctlChecks(t *testing.T) {
 		{rpFilter, keys{"net/ipv4/conf/all/rp_filter": "1", "net/ipv4/conf/eth0/rp_filter": "2"},
 			[]string{"warn rp_filter of eth1.5 is strict (net/ipv4/conf/all/rp_filter)"}},
 		{arpIgnore, keys{"net/ipv4/conf/all/arp_ignore": "0", "net/ipv4/conf/eth0/arp_ignore": "8"},
-			[]string{"FAIL arp_ignore of eth0 is 8: the kernel would not answer ARP requests for the virtual IPs: sysctl -w net/ipv4/conf/eth0/arp_ignore=0"}},
+			[]string{"FAIL arp_ignore of eth0 is 8: the kernel would not answer ARP requests for the virtual IPs: sysctl -w net/ipv4/conf/eth0/arp_ignore=1"}},
 		{arpIgnore, keys{}, []string{"ok   arp_ignore"}},
 		{localPorts, keys{"net/ipv4/ip_local_port_range": "32768\t60999"}, []string{"ok   "}},
 		{localPorts, keys{"net/ipv4/ip_local_port_range": "1024\t65535", "net/ipv4/ip_local_reserved_ports": "80,2048-32767"}, []string{"ok   "}},

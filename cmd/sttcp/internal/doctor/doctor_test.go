@@ -155,13 +155,13 @@ var badHosts = map[string]struct {
 	"rp_filter": {func(*configs.Config) error { return write("net/ipv4/conf/all/rp_filter", "1") },
 		[]string{"warn", "rp_filter of eth0 is strict", "sysctl -w net/ipv4/conf/eth0/rp_filter=2"}},
 	"arp_ignore": {func(*configs.Config) error { return write("net/ipv4/conf/all/arp_ignore", "8") },
-		[]string{"FAIL", "arp_ignore", "sysctl -w net/ipv4/conf/all/arp_ignore=0"}},
+		[]string{"FAIL", "arp_ignore", "sysctl -w net/ipv4/conf/all/arp_ignore=1"}},
 	"arp_ignore in the subnet": {func(*configs.Config) error { return write("net/ipv4/conf/all/arp_ignore", "2") },
 		[]string{"ok", "arp_ignore permits"}},
 	"arp_ignore outside the subnet": {func(c *configs.Config) error {
 		c.VirtualIPs[0].Addresses[0].Address = netip.MustParseAddr("10.8.0.100")
 		return errors.Join(write("net/ipv4/conf/all/arp_ignore", "2"), ip("addr add 10.8.0.100/32 dev eth0"))
-	}, []string{"FAIL", "arp_ignore of eth0 is 2", "sysctl -w net/ipv4/conf/all/arp_ignore=0"}},
+	}, []string{"FAIL", "arp_ignore of eth0 is 2", "sysctl -w net/ipv4/conf/all/arp_ignore=1"}},
 	"wrong interface": {func(c *configs.Config) error { c.VirtualIPs[0].Addresses[0].Interface = "peer"; return nil },
 		[]string{"warn", "10.9.0.100 is configured for peer", "interface: eth0"}},
 	"port range": {func(*configs.Config) error {

@@ -103,22 +103,6 @@ func explain(at netip.AddrPort, err error) (cause, fix string) {
 	return err.Error(), "start it, or check its firewall and its route back (on the server: ip route get ADDRESS OF THIS HOST)"
 }
 
-// sendSYN sends a SYN with a wrong checksum, which the receiver ignores. Other than connect(2), it returns EPERM
-// if this host's firewall drops the packet.
-func sendSYN(at netip.AddrPort) error {
-	network := "ip6:tcp"
-	if at.Addr().Is4() {
-		network = "ip4:tcp"
-	}
-	c, err := net.Dial(network, at.Addr().String())
-	if err != nil {
-		return nil // without CAP_NET_RAW the firewall cannot be tried
-	}
-	defer c.Close()
-	_, err = c.Write([]byte{0xff, 0xff, byte(at.Port() >> 8), byte(at.Port()), 12: 5 << 4, 13: 2, 19: 0})
-	return err
-}
-
 // nodesReply finds firewalls between the nodes of a cluster, and nodes with another secret. A node that refuses
 // the connection may not run yet.
 func nodesReply(h *host) (out []finding) {

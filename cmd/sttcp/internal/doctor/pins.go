@@ -10,6 +10,9 @@ import (
 // systemBPF is where hosts usually mount a bpffs.
 const systemBPF = "/sys/fs/bpf"
 
+// mountAdvice mounts no second bpffs, which would hide the pins of other programs.
+const mountAdvice = "mountpoint -q " + systemBPF + " || mount -t bpf bpf " + systemBPF
+
 // pins checks whether the plane can be pinned, so that it survives the process.
 func pins(h *host) []finding {
 	if h.cfg == nil {
@@ -37,7 +40,7 @@ func checkPins(dir string, mount func() error, private bool) finding {
 		}
 	} else if err == nil {
 		if err = mount(); err == nil && private {
-			return fail("mount -t bpf bpf "+systemBPF+" on the host, and start this process in the host's mount namespace "+
+			return fail(mountAdvice+" on the host, and start this process in the host's mount namespace "+
 				"(nsenter --net=, not ip netns exec)",
 				"node.bpf_dir %s is not on a bpffs, and a bpffs mounted by this process would disappear with it, "+
 					"together with the plane", dir)
@@ -46,7 +49,7 @@ func checkPins(dir string, mount func() error, private bool) finding {
 			return ok("node.bpf_dir %s is not on a bpffs, but one can be mounted", dir)
 		}
 	}
-	return fail("mount -t bpf bpf "+systemBPF+" (in a container: bring the host's "+systemBPF+" in), run as root, or change node.bpf_dir",
+	return fail(mountAdvice+" (in a container: bring the host's "+systemBPF+" in), run as root, or change node.bpf_dir",
 		"the plane cannot be pinned in node.bpf_dir %s (%v)", dir, err)
 }
 

@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
@@ -60,6 +61,7 @@ func rpFilter(h *host) []finding {
 
 // arpIgnore finds values with which the kernel does not answer ARP requests for a virtual IP: 8, and 2 if the
 // interface has no subnet that contains the virtual IP. The value 3 does no harm, because the address is also on lo.
+// The remedy is 1, because with 0 the host would also answer for addresses that it hides on lo.
 func arpIgnore(h *host) []finding {
 	if !h.usesVIP(unix.AF_INET) {
 		return nil
@@ -69,7 +71,7 @@ func arpIgnore(h *host) []finding {
 			return a.Interface == l && a.Address.Is4() && !slices.Contains(subnetLinks(a.Address), l)
 		}
 		if v, key := h.highest(l, "arp_ignore"); v == 8 || v == 2 && slices.ContainsFunc(h.addresses(), outside) {
-			return []finding{fail(set(key, 0), "arp_ignore of %s is %d: the kernel would not answer ARP requests for the "+
+			return []finding{fail(set(key, 1), "arp_ignore of %s is %d: the kernel would not answer ARP requests for the "+
 				"virtual IPs", l, v)}
 		}
 	}
@@ -110,11 +112,45 @@ func forwarding(h *host) []finding {
 		}
 		key := map[int]string{unix.AF_INET: "net/ipv4/ip_forward", unix.AF_INET6: conf("ipv6", "all", "forwarding")}[family]
 		if v, _ := h.sysctl(key); v == 0 {
-			out = append(out, warn(set(key, 1), "%s forwarding is off, and %s makes this host a router: "+
+			out = append(out, warn(h.enableForwarding(family, key), "%s forwarding is off, and %s makes this host a router: "+
 				"packets that do not belong to services will be dropped", name, why))
 		} else {
 			out = append(out, ok("%s forwarding is on", name))
 		}
 	}
 	return out
+}
+
+// enableForwarding returns the commands that set a key for forwarding without harm. A host that forwards IPv6 deletes the
+// routes that it has learnt from routers, and learns no others, unless accept_ra is 2.
+func (h *host) enableForwarding(family int, key string) string {
+	commands, notes := []string{}, "let the firewall's forward chain pass only what must pass"
+	links, _ := netlink.LinkList()
+	for _, l := range links {
+		name := l.Attrs().Name
+		accepts, _ := h.sysctl(conf("ipv6", name, "accept_ra"))
+		switch {
+		case family != unix.AF_INET6:
+		case accepts == 1 && (slices.Contains(h.links, name) || hasLearntRoute(name)):
+			commands = append(commands, set(conf("ipv6", name, "accept_ra"), 2))
+		case accepts == 0 && hasLearntRoute(name):
+			notes += "; first make the network manager keep learning routes on " + name + ", as IPv6AcceptRA=yes does"
+		}
+	}
+	return fmt.Sprintf("%s (%s)", strings.Join(append(commands, set(key, 1)), " && "), notes)
+}
+
+// hasLearntRoute reports whether an interface has a route from a router advertisement.
+func hasLearntRoute(link string) bool {
+	return slices.ContainsFunc(routesBy(link, unix.AF_INET6), func(r netlink.Route) bool { return r.Protocol == unix.RTPROT_RA })
+}
+
+// routesBy returns the routes of the main table that use an interface.
+func routesBy(name string, family int) []netlink.Route {
+	link, err := netlink.LinkByName(name)
+	if err != nil {
+		return nil
+	}
+	routes, _ := netlink.RouteList(link, family) // an interrupted list is still useful
+	return routes
 }

@@ -10,7 +10,6 @@ import (
 
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
-	"sttcp/cmd/sttcp/internal/doctor"
 	"sttcp/configs"
 	"sttcp/proxy"
 	"sttcp/proxy/front/keys"
@@ -49,7 +48,7 @@ func (g *gateway) backend() admin.Backend {
 		reload:   g.reload,
 		served:   &g.served,
 		logLost:  g.opt.LogLost,
-		problems: func() []string { return doctor.Problems(g.cfg) },
+		problems: g.problems,
 
 		certificates: g.certificates,
 		notifiers:    g.notifiers,

@@ -1,0 +1,192 @@
+package doctor
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net/netip"
+	"slices"
+
+	"github.com/ti-mo/conntrack"
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
+	"sttcp/configs"
+	"sttcp/proxy/ipsec"
+	"sttcp/proxy/route"
+)
+
+// The plane's packets do not pass the host's network stack. This file finds what an operator expects of that stack.
+
+// legSource returns the source address of legs to a server. It is invalid if they have the clients' addresses.
+func (h *host) legSource(s server) netip.Addr {
+	if h.routes == nil {
+		routes, _ := route.Read(h.config(), &route.Table{}) // serverAnswers reports the error
+		h.routes = cmp.Or(routes, &route.Table{})
+	}
+	if s.service.Source == configs.SourceClient {
+		return netip.Addr{}
+	}
+	return h.routes.Source(s.vip, s.Address)
+}
+
+// ipsecPolicies finds policies that concern the plane's packets. The connections of a front's clients are the host's own.
+func ipsecPolicies(h *host) (out []finding) {
+	const fix = "end the tunnel on another host, or give it an interface of its own (ip link add NAME type xfrm if_id N)"
+	policies, err := ipsec.Read()
+	if err != nil || len(policies) == 0 { // planePrograms reports missing capabilities
+		return nil
+	}
+	for v, s := range h.config().Services() {
+		if p, found := policyForClients(policies, v, s); found && !s.HasFront() {
+			out = append(out, warn(fix, "the plane cannot use IPsec, so service %s does not serve the clients of the policy `%v`", s.Name, p))
+		}
+	}
+	for _, s := range h.servers() {
+		if p, found := policyForServer(policies, s, h.legSource(s)); found && !isOwnAddress(s.Address) {
+			out = append(out, fail(fix, "the plane cannot use IPsec, which the policy `%v` demands for %s", p, s))
+		}
+	}
+	return out
+}
+
+func policyForClients(policies ipsec.Policies, v *configs.VirtualIP, s *configs.Service) (ipsec.Policy, bool) {
+	for _, a := range s.Destinations(v) {
+		for _, ports := range s.Ports {
+			if p, found := policies.Forbidding(ipsec.Host(a, ports), ipsec.Anywhere(a)); found {
+				return p, true
+			}
+		}
+	}
+	return ipsec.Policy{}, false
+}
+
+func policyForServer(policies ipsec.Policies, s server, source netip.Addr) (ipsec.Policy, bool) {
+	local, all := ipsec.Anywhere(s.Address), s.service.Ports
+	if source.IsValid() {
+		local = ipsec.Host(source, ipsec.AllPorts)
+	}
+	if s.Port != 0 {
+		all = []configs.PortRange{{First: s.Port, Last: s.Port}}
+	}
+	for _, ports := range all {
+		if p, found := policies.Forbidding(local, ipsec.Host(s.Address, ports)); found {
+			return p, true
+		}
+	}
+	return ipsec.Policy{}, false
+}
+
+// translatedServers finds NAT between this host and the servers. It applies to health checks, but not to legs.
+func translatedServers(h *host) (out []finding) {
+	if !h.firewall().hasNAT {
+		return nil
+	}
+	for _, s := range h.servers() {
+		from, to := h.legSource(s), s.service.ServerAddr(s.Server)
+		newFrom, newTo, err := translate(from, to)
+		switch {
+		case err != nil: // conntrack has no entry, so there is no NAT; other checks report missing routes
+		case newTo != to:
+			out = append(out, fail(fmt.Sprintf("give the server's own address and port, such as %v", newTo),
+				"this host translates %v to %v (DNAT), but not in the plane's packets, so clients do not reach %s", to, newTo, s))
+		case from.IsValid() && newFrom != from:
+			out = append(out, warn(fmt.Sprintf("route %v to the gateway on the server, then exempt that address from NAT", from),
+				"this host translates the source %v to %v (SNAT), but not in the plane's packets, so %s may pass its checks and "+
+					"serve no client", from, newFrom, s))
+		}
+	}
+	return out
+}
+
+// translate returns the addresses that this host gives a new connection of its own. It sends a SYN that the receiver
+// ignores, and asks conntrack what has become of it. If from is invalid, the kernel chooses.
+func translate(from netip.Addr, to netip.AddrPort) (newFrom netip.Addr, newTo netip.AddrPort, err error) {
+	table, err := conntrack.Dial(nil)
+	if err != nil {
+		return newFrom, newTo, err
+	}
+	defer table.Close()
+	port := uint16(61000 + rand.IntN(4000)) // above the ports that Linux gives to programs by default
+	if from, err = sendRaw(unix.IPPROTO_TCP, from, to.Addr(), ignoredSYN(port, to.Port())); err != nil {
+		return newFrom, newTo, err
+	}
+	query := conntrack.NewFlow(unix.IPPROTO_TCP, 0, from, to.Addr(), port, to.Port(), 0, 0)
+	flow, err := table.Get(query)
+	if err != nil {
+		return newFrom, newTo, err
+	}
+	if !flow.Status.SeenReply() { // otherwise the entry belongs to a real connection
+		_ = table.Delete(query) // it would expire anyway
+	}
+	reply := flow.TupleReply
+	return reply.IP.DestinationAddress, netip.AddrPortFrom(reply.IP.SourceAddress, reply.Proto.SourcePort), nil
+}
+
+// firewallRules finds rules that need all packets of a connection: NAT to a service's address, and limits of connections.
+func firewallRules(h *host) (out []finding) {
+	for v, s := range h.config().Services() {
+		if s.HasFront() {
+			continue
+		}
+		leadsToService := func(r firewallRule) bool {
+			port := cmp.Or(r.newPort, r.port)
+			return slices.Contains(s.Destinations(v), r.newAddress) && (port == 0 || s.HasPort(port))
+		}
+		limitsService := func(r firewallRule) bool { return r.limitsConnections && (r.port == 0 || s.HasPort(r.port)) }
+		if r, found := h.firewall().find(leadsToService); found {
+			out = append(out, warn("make the original address a virtual IP, or translate on another host",
+				"chain %s translates destinations to %v (DNAT), but the plane gets packets before it, so service %s does not serve "+
+					"these clients", r.chain, r.newAddress, s.Name))
+		}
+		if r, found := h.firewall().find(limitsService); found {
+			out = append(out, warn("set maxconn or maxconn_per_client, and name other ports in that rule",
+				"chain %s limits connections (ct count, connlimit), but conntrack sees only the SYNs of service %s, "+
+					"so the limit does not hold", r.chain, s.Name))
+		}
+	}
+	return out
+}
+
+// redirects warns if this host would advise servers to use another router, so that their answers pass the gateway by.
+// It does that when it forwards a packet, such as a ping, by the interface on which it has arrived.
+func redirects(h *host) (out []finding) {
+	const problem = "this host sends %s redirects on %s, after which the answers of %s pass the gateway by"
+	seen := map[string]bool{}
+	for _, s := range h.servers() {
+		isRouted := s.service.Listen.IsValid() || s.service.Source == configs.SourceClient
+		if !isRouted {
+			continue
+		}
+		link, _ := outgoing(s.Address)
+		key := fmt.Sprint(link, familyOf(s.Address))
+		if seen[key] || !h.leadsToClients(link, s) {
+			continue
+		}
+		seen[key] = true
+		if s.Address.Is6() && sendsRedirects6(s.Address) {
+			out = append(out, warn("drop them in an output chain of the firewall (nftables: icmpv6 type nd-redirect drop)",
+				problem, "ICMPv6", link, s))
+		}
+		if sends, _ := h.highest(link, "send_redirects"); s.Address.Is4() && sends != 0 {
+			out = append(out, warn(set(conf("ipv4", "all", "send_redirects"), 0)+" && "+set(conf("ipv4", link, "send_redirects"), 0),
+				problem, "ICMP", link, s))
+		}
+	}
+	return out
+}
+
+// leadsToClients reports whether the interface towards a server is also that of its virtual IP, or has a route to a router.
+func (h *host) leadsToClients(link string, s server) bool {
+	hasVirtualIP := slices.ContainsFunc(s.vip.Addresses, func(a configs.VIPAddress) bool { return a.Interface == link })
+	return hasVirtualIP || slices.ContainsFunc(routesBy(link, familyOf(s.Address)), func(r netlink.Route) bool { return r.Gw != nil })
+}
+
+// sendsRedirects6 reports whether the firewall lets redirects out; IPv6 has no sysctl for them. It sends one that is too
+// short, which the receiver ignores (RFC 4861, 8.1).
+func sendsRedirects6(to netip.Addr) bool {
+	const redirect = 137
+	_, err := sendRaw(unix.IPPROTO_ICMPV6, netip.Addr{}, to, []byte{redirect, 7: 0})
+	return !errors.Is(err, unix.EPERM)
+}

@@ -1,0 +1,158 @@
+package doctor
+
+import (
+	"encoding/binary"
+	"net/netip"
+	"os"
+	"os/exec"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"github.com/google/nftables/xt"
+
+	"sttcp/proxy/intercept"
+)
+
+// firewall is what the checks know about the host's nftables and iptables. They skip what they cannot read.
+type firewall struct {
+	hasNAT bool
+	rules  []firewallRule // those that new connections to this host may meet
+}
+
+type firewallRule struct {
+	chain             string // as `nft list chain` names it, or with the name of the program
+	port              uint16 // the destination port to which the rule is limited; 0: several, or any
+	limitsConnections bool
+	newAddress        netip.Addr // the destination after DNAT, if the rule has one
+	newPort           uint16     // 0: it stays
+}
+
+// firewall reads the firewall at its first call.
+func (h *host) firewall() *firewall {
+	if h.rules == nil {
+		h.rules = &firewall{}
+		h.rules.readNftables()
+		h.rules.readLegacy("iptables-legacy", "ip_tables_names")
+		h.rules.readLegacy("ip6tables-legacy", "ip6_tables_names")
+	}
+	return h.rules
+}
+
+func (f *firewall) find(matches func(firewallRule) bool) (firewallRule, bool) {
+	if i := slices.IndexFunc(f.rules, matches); i >= 0 {
+		return f.rules[i], true
+	}
+	return firewallRule{}, false
+}
+
+// readNftables also reads the rules of iptables-nft.
+func (f *firewall) readNftables() {
+	conn, err := nftables.New(nftables.AsLasting())
+	if err != nil {
+		return
+	}
+	defer conn.CloseLasting()
+	chains, _ := conn.ListChains()
+	for _, c := range chains {
+		f.hasNAT = f.hasNAT || c.Type == nftables.ChainTypeNAT
+		name, meetsClients := intercept.ChainForClients(c)
+		if !meetsClients {
+			continue
+		}
+		rules, _ := conn.GetRules(c.Table, c)
+		for _, r := range rules {
+			rule := firewallRule{chain: name}
+			rule.readExpressions(r.Exprs)
+			f.rules = append(f.rules, rule)
+		}
+	}
+}
+
+func (r *firewallRule) readExpressions(all []expr.Any) {
+	values := map[uint32][]byte{} // by register
+	for i, e := range all {
+		switch e := e.(type) {
+		case *expr.Immediate:
+			values[e.Register] = e.Data
+		case *expr.Cmp:
+			if i > 0 && e.Op == expr.CmpOpEq && loadsDestinationPort(all[i-1]) {
+				r.port = portOf(e.Data)
+			}
+		case *expr.NAT:
+			if e.Type == expr.NATTypeDestNAT {
+				r.newAddress, _ = netip.AddrFromSlice(values[e.RegAddrMin])
+				r.newPort = portOf(values[e.RegProtoMin])
+			}
+		case *expr.Connlimit:
+			r.limitsConnections = true
+		case *expr.Dynset:
+			r.readExpressions(e.Exprs)
+		case *expr.Match:
+			r.limitsConnections = r.limitsConnections || e.Name == "connlimit"
+			if tcp, isTCP := e.Info.(*xt.Tcp); isTCP && tcp.InvFlags == 0 && tcp.DstPorts[0] == tcp.DstPorts[1] {
+				r.port = tcp.DstPorts[0]
+			}
+		case *expr.Target:
+			if to, isNAT := e.Info.(*xt.NatRange2); isNAT && e.Name == "DNAT" {
+				r.newAddress, _ = netip.AddrFromSlice(to.MinIP)
+				r.newPort = to.MinPort
+			}
+		}
+	}
+}
+
+func loadsDestinationPort(e expr.Any) bool {
+	load, isLoad := e.(*expr.Payload)
+	return isLoad && load.Base == expr.PayloadBaseTransportHeader && load.Offset == 2
+}
+
+// portOf returns the port in a register, or 0 if that has none.
+func portOf(value []byte) uint16 {
+	if len(value) != 2 {
+		return 0
+	}
+	return binary.BigEndian.Uint16(value)
+}
+
+// readLegacy reads the rules of iptables-legacy, if a file in /proc/net shows that it has tables.
+func (f *firewall) readLegacy(program, file string) {
+	tables, _ := os.ReadFile("/proc/thread-self/net/" + file)
+	if len(tables) == 0 {
+		return
+	}
+	f.hasNAT = f.hasNAT || slices.Contains(strings.Fields(string(tables)), "nat")
+	saved, _ := exec.Command(program + "-save").Output()
+	for line := range strings.Lines(string(saved)) {
+		if rule, meetsClients := parseLegacy(line); meetsClients {
+			rule.chain += " of " + program
+			f.rules = append(f.rules, rule)
+		}
+	}
+}
+
+// parseLegacy reads a line of iptables-save, such as "-A INPUT -p tcp -m tcp --dport 80 -m connlimit ...".
+func parseLegacy(line string) (r firewallRule, meetsClients bool) {
+	words := strings.Fields(line)
+	for i := 1; i < len(words); i++ {
+		isNegated := i > 1 && words[i-2] == "!"
+		switch option, value := words[i-1], words[i]; {
+		case option == "-A" && i == 1:
+			r.chain = value
+		case option == "-m" && value == "connlimit":
+			r.limitsConnections = true
+		case option == "--dport" && !isNegated:
+			if port, err := strconv.ParseUint(value, 10, 16); err == nil {
+				r.port = uint16(port)
+			}
+		case option == "--to-destination":
+			r.newAddress, _ = netip.ParseAddr(value)
+			if to, err := netip.ParseAddrPort(value); err == nil {
+				r.newAddress, r.newPort = to.Addr(), to.Port()
+			}
+		}
+	}
+	return r, !slices.Contains([]string{"", "FORWARD", "OUTPUT", "POSTROUTING"}, r.chain)
+}

@@ -1,0 +1,215 @@
+package e2e
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/gopacket/gopacket/layers"
+	"golang.org/x/sys/unix"
+
+	"sttcp/cmd/admin"
+	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/rig"
+	"sttcp/proxy/status"
+)
+
+// waitFinding waits for a finding that contains a text.
+func (w *world) waitFinding(kind status.Kind, text string) {
+	w.Helper()
+	w.no(w.gw.Until(w.ctx, "the finding "+text, func(st admin.Status) error {
+		if slices.ContainsFunc(st.Findings, func(f status.Finding) bool { return f.Kind == kind && strings.Contains(f.Text, text) }) {
+			return nil
+		}
+		return fmt.Errorf("findings: %v", st.Findings)
+	}))
+}
+
+// knock begins a connection from the client, and does not wait long for an answer.
+func (w *world) knock(to netip.Addr, port uint16) {
+	soon, cancel := context.WithTimeout(w.ctx, 20*time.Millisecond)
+	defer cancel()
+	if c, err := w.lab.Host(client).Dial(soon, "tcp", netip.AddrPortFrom(to, port).String()); err == nil {
+		_ = c.Close()
+	}
+}
+
+// TestIPsecPolicy adds policies without keys for the client's network and for one server. The plane must send nothing there,
+// and serve other clients by the other server.
+func TestIPsecPolicy(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{}, "client")
+	w.serve(testServer(7))
+	w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "7"}, {Name: "svc6", Ports: "7", IPv6: true}}})
+	g1, s2 := w.lab.Host("g1"), w.lab.Host("s2")
+	forbidden := []string{clients4, clients6, s2.Addr4().String() + "/32", s2.Addr6().String() + "/128"}
+	for _, to := range forbidden {
+		w.no(g1.IP("xfrm policy add src %v dst %s dir out tmpl proto esp", vip(strings.Contains(to, ":")), to))
+	}
+	rules := func() string {
+		out, err := g1.Run(w.ctx, "sh", "-c", "ip rule; ip -6 rule")
+		w.no(err)
+		return out
+	}
+	w.until("a rule for each policy", func() error {
+		if all := rules(); strings.Count(all, "lookup 7974") != len(forbidden) {
+			return errors.New(all)
+		}
+		return nil
+	})
+	sent := labtest.Capture(t, g1)
+	for _, to := range []netip.Addr{lab.VIP4, lab.VIP6} {
+		w.knock(to, 7)
+		c, err := rig.Dial(w.ctx, w.lab.Host("client"), netip.AddrPortFrom(to, 7))
+		w.no(err)
+		w.no(errors.Join(c.SetDeadline(time.Now().Add(patience)), c.Ask("say hello", "hello"), c.Close()))
+	}
+	for _, p := range sent.Packets() {
+		if p.Layer(layers.LayerTypeTCP) == nil {
+			continue
+		}
+		from, to := p.NetworkLayer().NetworkFlow().Endpoints()
+		isForbidden := func(network string) bool {
+			return netip.MustParsePrefix(network).Contains(netip.MustParseAddr(to.String()))
+		}
+		if strings.HasSuffix(from.String(), "100") && slices.ContainsFunc(forbidden, isForbidden) {
+			t.Fatalf("plaintext has left: %v", p)
+		}
+	}
+	w.waitFinding(status.HostSetting, "IPsec, so service svc6 does not serve")
+
+	w.no(g1.IP("xfrm policy delete src %v dst %s dir out", lab.VIP4, clients4))
+	w.no(hangUp(w.dial(lab.VIP4, 7)))
+	_, err := w.gw.Command(w.ctx, "reload")
+	w.no(err)
+	w.until("the next process to name the policy", func() error { return w.logged("level=WARN", "demands for server s2") })
+	w.no(w.gw.Signal(unix.SIGTERM))
+	w.no(w.gw.Signal(unix.SIGINT)) // closes the connections that wait for s2
+	w.no(w.gw.Wait(w.ctx))
+	if left := rules(); strings.Contains(left, "173") {
+		t.Errorf("rules are left:\n%s", left)
+	}
+}
+
+// TestTranslatedClients checks that the gateway reports clients whom the host's DNAT leads to a service. The rule has
+// no address, so only the traffic shows it.
+func TestTranslatedClients(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	w.serve(testServer(7))
+	w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "7"}}})
+	_, err := w.lab.Host("g1").Run(w.ctx, "nft", "table ip t { chain c { type nat hook prerouting priority -100; tcp dport 8 dnat to :7; }; }")
+	w.no(err)
+	w.echoes(w.dial(lab.VIP4, 7))
+	if table, err := w.lab.Host("g1").Run(w.ctx, "nft", "list chain inet sttcp translated"); !strings.Contains(table, "packets 0 ") {
+		t.Errorf("a client without NAT counts: %s %v", table, err)
+	}
+	w.knock(lab.VIP4, 8)
+	w.waitFinding(status.Refused, "(DNAT)")
+}
+
+// TestNewInterfaces checks that the plane comes to each new interface, and that the gateway does not take this for a removal.
+func TestNewInterfaces(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	w.serve(testServer(7))
+	w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "7"}}})
+	g1 := w.lab.Host("g1")
+	for n := range 5 {
+		pod, err := w.lab.AddEmptyHost(fmt.Sprint("pod", n))
+		w.no(err)
+		w.no(g1.IP("link add pod%d up type veth peer name eth0 netns %s\naddr add 10.7.%[1]d.1/24 dev pod%[1]d", n, pod.Namespace))
+		w.no(pod.IP("link set eth0 up\naddr add 10.7.%d.2/24 dev eth0\nroute add default via 10.7.%[1]d.1", n))
+		c, err := rig.Dial(w.ctx, pod, netip.AddrPortFrom(lab.VIP4, 7))
+		w.no(err)
+		w.no(errors.Join(c.SetDeadline(time.Now().Add(patience)), c.Ask("say hello", "hello"), hangUp(c)))
+		w.no(g1.IP("link delete pod%d", n))
+	}
+	w.stop()
+	w.checkNoErrors()
+	if w.logged("restored objects") == nil {
+		t.Error("a new interface has caused a warning")
+	}
+}
+
+// notifying returns a configuration whose notify command appends its role to a file, and a function that waits for the
+// file's end. The command fails while the file "broken" exists.
+func (w *world) notifying(h *lab.Host, voters ...string) (c rig.Config, waitRoles func(last string) (all string)) {
+	script := fmt.Sprintf(`[ ! -e %s ] && echo $2 >>%s`, h.File("broken"), h.File("roles"))
+	c = rig.Config{
+		Voters: voters, Services: []rig.Service{{Name: "svc", Ports: "7"}},
+		Extra: fmt.Sprintf("    notify: {command: [/bin/sh, -c, %q, sh]}", script),
+	}
+	return c, func(last string) (all string) {
+		w.Helper()
+		w.until("the roles "+last+" on "+h.Name, func() error {
+			roles, _ := os.ReadFile(h.File("roles")) // it is missing at first
+			if all = strings.Join(strings.Fields(string(roles)), " "); !strings.HasSuffix(all, last) {
+				return errors.New(all)
+			}
+			return nil
+		})
+		return all
+	}
+}
+
+func TestNotifyAlone(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	w.serve(testServer(7))
+	g1 := w.lab.Host("g1")
+	c, waitRoles := w.notifying(g1)
+	w.no(os.WriteFile(g1.File("broken"), nil, 0o600))
+	w.start(c)
+	w.waitFinding(status.NotifyFailed, "role active")
+	w.no(os.Remove(g1.File("broken")))
+	waitSuccess := func() {
+		w.no(w.gw.Until(w.ctx, "the command's success", func(st admin.Status) error {
+			if !st.Notify[0].Succeeded {
+				return fmt.Errorf("%+v", st.Notify)
+			}
+			return nil
+		}))
+	}
+	waitSuccess()
+	_, err := w.gw.Command(w.ctx, "reload")
+	w.no(err)
+	waitSuccess()
+	w.stop()
+	if all := waitRoles("stopped"); all != "active stopped" {
+		t.Errorf("roles: %s", all)
+	}
+}
+
+func TestNotifyInCluster(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{}, "g2")
+	w.serve(testServer(7))
+	var gateways []*rig.Gateway
+	waitRoles := map[*rig.Gateway]func(string) string{}
+	for _, name := range []string{"g1", "g2"} {
+		c, wait := w.notifying(w.lab.Host(name), "g1", "g2")
+		g, err := rig.RunGateway(w.lab.Host(name), c)
+		w.no(err)
+		gateways, waitRoles[g] = append(gateways, g), wait
+	}
+	first, err := rig.Active(w.ctx, gateways)
+	w.no(err)
+	second := gateways[1-slices.Index(gateways, first)]
+	waitRoles[first]("active")
+	waitRoles[second]("standby")
+	_, err = first.Command(w.ctx, "switchover", "front4")
+	w.no(err)
+	waitRoles[first]("active standby")
+	waitRoles[second]("standby active")
+	w.no(second.Signal(unix.SIGTERM))
+	waitRoles[first]("active standby active")
+	waitRoles[second]("stopped")
+}

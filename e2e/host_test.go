@@ -213,3 +213,31 @@ func TestNotifyInCluster(t *testing.T) {
 	waitRoles[first]("active standby active")
 	waitRoles[second]("stopped")
 }
+
+// After a split, the gateway that stays active must run its command again, because the other one's may have run later.
+func TestNotifyAfterSplit(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{}, "g2")
+	w.serve(testServer(7))
+	var waitRoles []func(string) string
+	var gateways []*rig.Gateway
+	for _, name := range []string{"g1", "g2"} {
+		h := w.lab.Host(name)
+		c, wait := w.notifying(h, "g1", "g2")
+		_, err := h.Run(w.ctx, "nft", "table inet split { chain c { type filter hook input priority 0; th dport 7946-7947 drop; }; }")
+		w.no(err)
+		g, err := rig.RunGateway(h, c)
+		w.no(err)
+		gateways, waitRoles = append(gateways, g), append(waitRoles, wait)
+	}
+	for _, wait := range waitRoles {
+		wait("active")
+	}
+	for _, g := range gateways {
+		_, err := g.Host.Run(w.ctx, "nft", "delete table inet split")
+		w.no(err)
+	}
+	active, err := rig.Active(w.ctx, gateways)
+	w.no(err)
+	waitRoles[slices.Index(gateways, active)]("active active")
+}

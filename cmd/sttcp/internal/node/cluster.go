@@ -220,12 +220,13 @@ func (c *clusterGateway) StandBy(i int) {
 	}
 }
 
-// Announce announces a virtual IP again. It also repeats the notify command, because another gateway's may have run later.
-func (c *clusterGateway) Announce(i int) {
+// Announce announces a virtual IP again. Unless the overlap was planned, it also repeats the notify command, because the
+// other gateway's may have run later.
+func (c *clusterGateway) Announce(i int, wasPlanned bool) {
 	c.announcer.Repeat(c.addrs(i))
 	c.mu.Lock()
 	defer c.mu.Unlock() // so that StandBy sets its role afterwards
-	if slices.Contains(c.activeAddrs, c.addrs(i)[0]) {
+	if !wasPlanned && slices.Contains(c.activeAddrs, c.addrs(i)[0]) {
 		c.notifiers[i].Set(notify.Active)
 	}
 }

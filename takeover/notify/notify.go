@@ -90,7 +90,12 @@ func variables(node configs.Node, v *configs.VirtualIP) []string {
 	for _, a := range v.Addresses {
 		addresses, interfaces = append(addresses, a.Address.String()), append(interfaces, a.Interface)
 	}
+	var sources []string
+	for _, p := range v.SourceAddresses {
+		sources = append(sources, p.String())
+	}
 	return []string{
+		"VIP_SOURCE_ADDRESSES=" + strings.Join(sources, " "),
 		"VIP_NODE=" + node.Name,
 		"VIP_ADDRESSES=" + strings.Join(addresses, " "),
 		"VIP_INTERFACES=" + strings.Join(interfaces, " "),

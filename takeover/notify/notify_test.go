@@ -74,11 +74,12 @@ func (b *bed) expectSuccess(n *Notifier, calls string) {
 }
 
 func TestArgumentsAndVariables(t *testing.T) {
-	b := newBed(t, `echo "$@, $VIP_NODE, $VIP_ADDRESSES, $VIP_INTERFACES" >>calls`)
+	b := newBed(t, `echo "$@, $VIP_NODE, $VIP_ADDRESSES, $VIP_INTERFACES, $VIP_SOURCE_ADDRESSES" >>calls`)
+	b.vip.SourceAddresses = []netip.Prefix{netip.MustParsePrefix("10.9.0.128/28")}
 	n := b.open()
 	defer n.Close()
 	n.Begin(Active)
-	b.expectSuccess(n, "front active, g1, 10.9.0.100 fd09::100, eth0 eth1")
+	b.expectSuccess(n, "front active, g1, 10.9.0.100 fd09::100, eth0 eth1, 10.9.0.128/28")
 }
 
 // The next process repeats the command only if the role or the addresses have changed.

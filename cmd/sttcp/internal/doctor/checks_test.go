@@ -48,6 +48,7 @@ func TestSysctlChecks(t *testing.T) {
 		{arpIgnore, keys{}, []string{"ok   arp_ignore"}},
 		{localPorts, keys{"net/ipv4/ip_local_port_range": "32768\t60999"}, []string{"ok   "}},
 		{localPorts, keys{"net/ipv4/ip_local_port_range": "1024\t65535", "net/ipv4/ip_local_reserved_ports": "80,2048-32767"}, []string{"ok   "}},
+		{localPorts, keys{"net/ipv4/ip_local_port_range": "10000\t30000"}, []string{`ip_local_port_range="32768 60999"`}},
 		{forwarding, keys{}, nil}, // without a configuration, this host is not known to be a router
 	} {
 		h := &host{procSys: sysctls(t, c.keys), links: []string{"eth0", "eth1.5"}}

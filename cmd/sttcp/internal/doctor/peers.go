@@ -47,7 +47,7 @@ func serverAnswers(h *host) []finding {
 		out = append(out, serverEncrypts(s, path)...)
 		name, _ := outgoing(s.Address)
 		if l, err := net.InterfaceByName(name); err == nil && receives(s.Address, 100) && !receives(s.Address, l.MTU) {
-			out = append(out, warn("correct the MTU of the switches and tunnels on the way, or ip link set "+name+" mtu 1400",
+			out = append(out, warn("correct the MTU of the switches and tunnels on the way, or give the route to it a smaller mtu",
 				"packets of %d bytes to %s are lost, small ones are not", l.MTU, s))
 		}
 	}

@@ -78,6 +78,9 @@ func arpIgnore(h *host) []finding {
 	return []finding{ok("arp_ignore permits answers for the virtual IPs")}
 }
 
+// enoughPorts is the number of ports that the advice of localPorts leaves to other programs.
+const enoughPorts = 20_000
+
 // localPorts warns if the kernel can give programs on this host the ports from which the plane connects to
 // servers. Such a program could end a client's connection.
 func localPorts(h *host) []finding {
@@ -97,7 +100,11 @@ func localPorts(h *host) []finding {
 		return []finding{ok("no other program gets a port of the plane")}
 	}
 	all := strings.TrimPrefix(reserved+","+datapath.LegPorts.String(), ",")
-	return []finding{warn("sysctl -w net/ipv4/ip_local_reserved_ports="+all,
+	fix := "sysctl -w net/ipv4/ip_local_reserved_ports=" + all
+	if left := local.Last - last + first - local.First; left < enoughPorts {
+		fix = `sysctl -w net/ipv4/ip_local_port_range="32768 60999"`
+	}
+	return []finding{warn(fix,
 		"ip_local_port_range contains ports of the plane, %d-%d: other programs can disturb clients' connections", first, last)}
 }
 

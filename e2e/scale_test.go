@@ -5,9 +5,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
-	"os"
 	"strconv"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -150,19 +148,12 @@ func (w *world) longestPause(c net.Conn, failed <-chan struct{}) (longest time.D
 	return longest
 }
 
-// processorShares returns how many per cent of a core each process takes during a time.
+// processorShares returns how many per cent of a core each gateway takes during a time.
 func (w *world) processorShares(all []*rig.Gateway, during time.Duration) (shares []float64) {
 	used := func(g *rig.Gateway) float64 {
-		stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", g.PID))
+		total, err := g.Host.ProcessorTime()
 		w.no(err)
-		const utime, ticksPerSecond = 13, 100 // proc_pid_stat(5); stime follows
-		var ticks float64
-		for _, field := range strings.Fields(string(stat))[utime : utime+2] {
-			n, err := strconv.ParseFloat(field, 64)
-			w.no(err)
-			ticks += n
-		}
-		return ticks / ticksPerSecond
+		return total.Seconds()
 	}
 	for _, g := range all {
 		shares = append(shares, used(g))

@@ -146,6 +146,22 @@ func TestDelay(t *testing.T) {
 	}
 }
 
+func TestProcessorTime(t *testing.T) {
+	t.Parallel()
+	h := labtest.EmptyHost(t)
+	if used, err := h.ProcessorTime(); used != 0 || err != nil {
+		t.Fatalf("a host without programs has used %v: %v", used, err)
+	}
+	_, err := h.Start("sleep", exec.Command("sleep", "1h"))
+	check(t, err)
+	check(t, lab.Until(t.Context(), "the program's start to count", func() error {
+		if used, err := h.ProcessorTime(); used == 0 {
+			return errors.Join(errors.New("it has used no time"), err)
+		}
+		return nil
+	}))
+}
+
 // left lists the namespaces, mounts and files that remain of a lab.
 func left(t *testing.T, id string) string {
 	t.Helper()

@@ -14,6 +14,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"sttcp/configs"
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/front/control"
 	"sttcp/proxy/front/supervisor"
@@ -46,7 +47,11 @@ func (c *Controller) startWorkers() error {
 	if err != nil {
 		return fmt.Errorf("start the worker: %w", err)
 	}
-	inherited := []*os.File{tickets}
+	loads, err := c.datapath.Loads()
+	if err != nil {
+		return fmt.Errorf("start the worker: %w", errors.Join(err, tickets.Close()))
+	}
+	inherited := []*os.File{tickets, loads}
 	for _, listener := range c.interceptor.FrontListeners() {
 		fd, err := unix.FcntlInt(uintptr(listener), unix.F_DUPFD_CLOEXEC, 0)
 		if err != nil {
@@ -75,9 +80,9 @@ var (
 		servers.Full: control.Mode_UP, servers.Failing: control.Mode_DOWN,
 		servers.Draining: control.Mode_DRAINED, servers.Out: control.Mode_OUT, servers.Declining: control.Mode_DRAINED,
 	}
-	workerBalances = map[datapath.Balance]control.Balance{
-		datapath.BalancePrimary: control.Balance_BY_PRIMARY, datapath.BalanceRoundRobin: control.Balance_BY_TURN,
-		datapath.BalanceSource: control.Balance_BY_SOURCE,
+	workerBalances = map[configs.Balance]control.Balance{
+		configs.BalancePrimary: control.Balance_BY_PRIMARY, configs.BalanceRoundRobin: control.Balance_BY_TURN,
+		configs.BalanceSource: control.Balance_BY_SOURCE, configs.BalanceLeastConn: control.Balance_BY_LEGS,
 	}
 )
 
@@ -88,10 +93,11 @@ func (c *Controller) steerWorkers(s *service) {
 	}
 	c.workers.Update(s.Name, func(to *control.Service) {
 		to.Id, to.DirectId, to.Primary = uint32(s.ID), uint32(s.DirectID), uint32(c.datapath.Active(s.ID))
-		to.Legs, to.Balance, to.Servers = uint32(s.legs), workerBalances[s.balance()], nil
+		to.Legs, to.Balance, to.Servers = uint32(s.legs), workerBalances[s.Config.BalanceWith(s.legs)], nil
 		for i, server := range s.Servers {
 			to.Servers = append(to.Servers, &control.Server{
 				Id: uint32(server.ID), Name: server.Name, Address: s.ServerAddr(i).String(), Mode: workerModes[s.modes[i]],
+				Weight: uint32(server.Weight), IsBackup: server.Backup, MaxLegs: uint32(server.MaxConn),
 			})
 		}
 	})

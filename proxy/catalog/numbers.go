@@ -21,7 +21,7 @@ type numbers struct {
 	Servers  map[string]uint16 `json:"servers"`  // key: name of the service, and address and port of the server
 }
 
-// numbersSize is the size of a slot in the file, in bytes. It fits 1024 services and 1024 servers with the longest names.
+// numbersSize is the size of a slot in the file, in bytes. It fits all services and servers if a key has 80 bytes on average.
 const numbersSize = 256 << 10
 
 // formerFile is where builds before the store have kept the numbers. Their connections need them after an upgrade.

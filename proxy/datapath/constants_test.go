@@ -8,6 +8,7 @@ import (
 
 	"sttcp/configs"
 	"sttcp/proxy/compare"
+	"sttcp/proxy/front/loads"
 )
 
 // Packages that this one imports cannot use the constants that bpf2go generates. Their own must have the same values.
@@ -21,7 +22,8 @@ func TestConstantsMatchPlane(t *testing.T) {
 		"compare.GateWindow":        {compare.GateWindow, int(planeConstantC_GATE_WINDOW)},
 		"compare.BlockSize":         {compare.BlockSize, int(planeConstantC_BLOCK)},
 		"configs.MaxServices":       {configs.MaxServices, int(planeConstantC_SERVICES)},
-		"configs.MaxServers":        {configs.MaxServers, int(planeConstantC_SERVERS)},
+		"loads.Servers":             {loads.Servers, int(planeConstantC_SERVERS)},
+		"configs.MaxServers":        {configs.MaxServers, int(planeConstantC_SERVERS) / 2},
 		"configs.MaxServiceServers": {configs.MaxServiceServers, int(planeConstantC_SERVICE_SERVERS)},
 	} {
 		if values[0] != values[1] {

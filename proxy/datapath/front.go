@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cilium/ebpf"
 	"golang.org/x/sys/unix"
 
 	"sttcp/proxy/front/ticket"
@@ -33,12 +34,15 @@ const ErrorMark = uint32(planeConstantC_ERROR_MARK)
 const loopbackIndex = int(planeConstantC_LOOPBACK)
 
 // Tickets returns a new file for ticket.Open. The caller closes it. The tickets outlive the process and an upgrade.
-func (d *Datapath) Tickets() (*os.File, error) {
-	fd, err := unix.FcntlInt(uintptr(d.objs.Tickets.FD()), unix.F_DUPFD_CLOEXEC, 0)
+func (d *Datapath) Tickets() (*os.File, error) { return fileOf(d.objs.Tickets, "tickets") }
+
+// fileOf returns a new file for one of the plane's maps.
+func fileOf(m *ebpf.Map, name string) (*os.File, error) {
+	fd, err := unix.FcntlInt(uintptr(m.FD()), unix.F_DUPFD_CLOEXEC, 0)
 	if err != nil {
-		return nil, fmt.Errorf("open the tickets: %w", err)
+		return nil, fmt.Errorf("open the %s: %w", name, err)
 	}
-	return os.NewFile(uintptr(fd), "tickets"), nil
+	return os.NewFile(uintptr(fd), name), nil
 }
 
 // Direct returns the service for the worker's direct connections to the servers of s. Each has one leg, at the server that
@@ -49,6 +53,7 @@ func (s *Service) Direct(id uint16) Service {
 		ID: id, ParentID: s.ID, Front: FrontDirect, VirtualIP: s.VirtualIP, Servers: s.Servers, Legs: 1,
 		Source: s.Source, ProxyHeader: s.ProxyHeader,
 		MSS: s.MSS, LagLimit: s.LagLimit, KeepAlive: s.KeepAlive, Strictness: DifferencesUnchecked,
+		isExempt: s.Front == FrontStandIns,
 	}
 }
 

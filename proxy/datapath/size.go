@@ -19,6 +19,7 @@ func sizesFor(slots uint32) map[string]uint32 {
 	words := wordsFor(slots)
 	return map[string]uint32{
 		planeMapEntries: slots, planeMapFlows: flowBucketsFor(slots), planeMapBitmaps: words, planeMapSummaries: wordsFor(words),
+		planeMapCharges: slots, planeMapClients: (slots + clientCells - 1) / clientCells,
 	}
 }
 

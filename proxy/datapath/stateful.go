@@ -72,7 +72,7 @@ func (d *Datapath) nameTable() error {
 // client that the other server has. settling is the number of connections that have ended less than a second
 // ago and may still become such ones. The plane also counts while no process runs.
 func (d *Datapath) Missed(server uint16) (missed, settling int) {
-	if server > maxID {
+	if server > maxServerID {
 		return 0, 0
 	}
 	d.eachEnded(server, func(_ uint32, e *planeEntry, leg int, settled bool) {
@@ -88,7 +88,7 @@ func (d *Datapath) Missed(server uint16) (missed, settling int) {
 
 // ClearMissed resets the number of missed connections that Missed returns for a server.
 func (d *Datapath) ClearMissed(server uint16) {
-	if server > maxID {
+	if server > maxServerID {
 		return
 	}
 	d.eachEnded(server, func(slot uint32, ended *planeEntry, leg int, settled bool) {

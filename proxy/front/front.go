@@ -9,6 +9,7 @@
 //	keys        reads and checks certificates and keys
 //	worker      accepts clients, bounds them, and passes each one to a Handler
 //	ticket      the worker's way into the plane
+//	loads       the plane's counts of legs, for the choice of servers
 //	tlsfront    the Handler for TLS
 //	sshfront    the Handler for SSH
 package front

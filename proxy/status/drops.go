@@ -43,6 +43,20 @@ var (
 	}
 )
 
+// The configured limits, at which new connections wait.
+var (
+	FullServers = limitDrop("server_full", "new connections wait, because their servers have maxconn legs",
+		"add a server, or raise the servers' maxconn; sttcp status shows their legs")
+	FullService = limitDrop("service_full", "new connections wait, because their service has maxconn connections",
+		"raise maxconn, or set idle_timeout; sttcp status shows each service's connections")
+	FullClient = limitDrop("client_full", "new connections wait, because their client has maxconn_per_client connections",
+		"sttcp connections shows the clients; raise the limit if many share an address")
+)
+
+func limitDrop(counter, message, remedy string) Drop {
+	return Drop{Counter: counter, Kind: MaxConn, Message: message, Remedy: func() string { return remedy }}
+}
+
 // Drops turns the growth of counters into findings and warnings. One goroutine calls Update; all may call Findings.
 type Drops struct {
 	log     *slog.Logger

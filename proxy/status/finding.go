@@ -29,6 +29,7 @@ const (
 	TableFull         Kind = "table_full"         // new connections find no free slot
 	NoFreePort        Kind = "no_port"            // living connections have all ports of the source addresses
 	PortTaken         Kind = "port_taken"         // new connections find no free source port
+	MaxConn           Kind = "maxconn"            // new connections wait at a configured limit
 	WorkerFailed      Kind = "worker_failed"      // the worker for TLS and SSH has ended or does not answer
 	WorkerFull        Kind = "worker_full"        // it has node.worker.max_connections clients
 	HostSetting       Kind = "host_setting"       // a setting keeps the gateway from working

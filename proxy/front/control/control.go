@@ -22,6 +22,7 @@ const Command = "front-worker"
 const (
 	SocketFD        = 3 + iota // its listening Unix socket
 	TicketsFD                  // the plane's tickets
+	LoadsFD                    // the plane's counts of legs
 	FirstListenerFD            // the front listeners have this and the next numbers
 )
 

@@ -88,6 +88,7 @@ const (
 	Balance_BY_PRIMARY Balance = 0
 	Balance_BY_TURN    Balance = 1
 	Balance_BY_SOURCE  Balance = 2
+	Balance_BY_LEGS    Balance = 3
 )
 
 // Enum value maps for Balance.
@@ -96,11 +97,13 @@ var (
 		0: "BY_PRIMARY",
 		1: "BY_TURN",
 		2: "BY_SOURCE",
+		3: "BY_LEGS",
 	}
 	Balance_value = map[string]int32{
 		"BY_PRIMARY": 0,
 		"BY_TURN":    1,
 		"BY_SOURCE":  2,
+		"BY_LEGS":    3,
 	}
 )
 
@@ -501,6 +504,9 @@ type Server struct {
 	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	Address       string                 `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"` // ADDRESS:PORT
 	Mode          Mode                   `protobuf:"varint,4,opt,name=mode,proto3,enum=sttcp.front.Mode" json:"mode,omitempty"`
+	Weight        uint32                 `protobuf:"varint,5,opt,name=weight,proto3" json:"weight,omitempty"` // 0: it gets no new connections
+	IsBackup      bool                   `protobuf:"varint,6,opt,name=is_backup,json=isBackup,proto3" json:"is_backup,omitempty"`
+	MaxLegs       uint32                 `protobuf:"varint,7,opt,name=max_legs,json=maxLegs,proto3" json:"max_legs,omitempty"` // 0: no limit
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -561,6 +567,27 @@ func (x *Server) GetMode() Mode {
 		return x.Mode
 	}
 	return Mode_UP
+}
+
+func (x *Server) GetWeight() uint32 {
+	if x != nil {
+		return x.Weight
+	}
+	return 0
+}
+
+func (x *Server) GetIsBackup() bool {
+	if x != nil {
+		return x.IsBackup
+	}
+	return false
+}
+
+func (x *Server) GetMaxLegs() uint32 {
+	if x != nil {
+		return x.MaxLegs
+	}
+	return 0
 }
 
 type Event struct {
@@ -1281,12 +1308,15 @@ const file_control_proto_rawDesc = "" +
 	"\x04legs\x18\x05 \x01(\rR\x04legs\x12.\n" +
 	"\abalance\x18\x06 \x01(\x0e2\x14.sttcp.front.BalanceR\abalance\x12\x1d\n" +
 	"\n" +
-	"is_standby\x18\a \x01(\bR\tisStandby\"m\n" +
+	"is_standby\x18\a \x01(\bR\tisStandby\"\xbd\x01\n" +
 	"\x06Server\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
 	"\aaddress\x18\x03 \x01(\tR\aaddress\x12%\n" +
-	"\x04mode\x18\x04 \x01(\x0e2\x11.sttcp.front.ModeR\x04mode\"\x90\x02\n" +
+	"\x04mode\x18\x04 \x01(\x0e2\x11.sttcp.front.ModeR\x04mode\x12\x16\n" +
+	"\x06weight\x18\x05 \x01(\rR\x06weight\x12\x1b\n" +
+	"\tis_backup\x18\x06 \x01(\bR\bisBackup\x12\x19\n" +
+	"\bmax_legs\x18\a \x01(\rR\amaxLegs\"\x90\x02\n" +
 	"\x05Event\x126\n" +
 	"\theartbeat\x18\x01 \x01(\v2\x16.sttcp.front.HeartbeatH\x00R\theartbeat\x12-\n" +
 	"\x06record\x18\x02 \x01(\v2\x13.sttcp.front.RecordH\x00R\x06record\x12*\n" +
@@ -1356,12 +1386,13 @@ const file_control_proto_rawDesc = "" +
 	"\tACCEPTING\x10\x01\x12\f\n" +
 	"\bDRAINING\x10\x02\x12\f\n" +
 	"\bSTOPPING\x10\x03\x12\f\n" +
-	"\bABORTING\x10\x04*5\n" +
+	"\bABORTING\x10\x04*B\n" +
 	"\aBalance\x12\x0e\n" +
 	"\n" +
 	"BY_PRIMARY\x10\x00\x12\v\n" +
 	"\aBY_TURN\x10\x01\x12\r\n" +
-	"\tBY_SOURCE\x10\x02*.\n" +
+	"\tBY_SOURCE\x10\x02\x12\v\n" +
+	"\aBY_LEGS\x10\x03*.\n" +
 	"\x04Mode\x12\x06\n" +
 	"\x02UP\x10\x00\x12\b\n" +
 	"\x04DOWN\x10\x01\x12\v\n" +

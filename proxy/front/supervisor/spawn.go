@@ -39,7 +39,7 @@ func (s *Supervisor) removeFiles(pid int) {
 // spawn starts a worker and watches it.
 func (s *Supervisor) spawn(inherited []*os.File) (*process, error) {
 	setup := s.cfg.Setup
-	setup.Listeners = len(inherited) - 1
+	setup.Listeners = len(inherited) - (control.FirstListenerFD - control.TicketsFD)
 	encoded, err := json.Marshal(setup)
 	if err != nil {
 		return nil, err

@@ -84,7 +84,7 @@ func (s *Supervisor) Update(service string, change func(*control.Service)) {
 }
 
 // Start adopts the workers of former processes, and starts a new one in the background. inherited contains the plane's
-// tickets and then the front listeners, unless Config.Setup is empty. The supervisor closes these files.
+// tickets, its loads and the front listeners, unless Config.Setup is empty. The supervisor closes these files.
 func (s *Supervisor) Start(inherited []*os.File) {
 	s.adopt()
 	if !s.needsWorker() {

@@ -146,6 +146,8 @@ func (b *bed) start(legs uint32) *Supervisor {
 	tickets, err := os.Create(b.TempDir() + "/tickets")
 	b.no(err)
 	b.no(tickets.Truncate(1 << 20))
+	loads, err := os.Open(tickets.Name())
+	b.no(err)
 	raw, err := b.listener.SyscallConn()
 	b.no(err)
 	var fd int
@@ -153,7 +155,7 @@ func (b *bed) start(legs uint32) *Supervisor {
 	b.no(err)
 	s := New(b.cfg)
 	s.Update("one", func(to *control.Service) { to.Legs = legs })
-	s.Start([]*os.File{tickets, os.NewFile(uintptr(fd), "listener")})
+	s.Start([]*os.File{tickets, loads, os.NewFile(uintptr(fd), "listener")})
 	b.Cleanup(s.Detach)
 	s.AwaitReady(b.ctx)
 	b.no(b.ctx.Err())

@@ -1,10 +1,7 @@
 package worker
 
 import (
-	"cmp"
 	"context"
-	"crypto/sha256"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -25,12 +22,12 @@ import (
 type service struct {
 	control.ServiceSetup
 	handler front.Handler
-	plane   dialer
+	plane   dataPlane
 	outbox  *outbox
 	log     *slog.Logger
 
-	now    atomic.Pointer[view]                            // written by apply
-	turn   atomic.Uint32                                   // for control.Balance_BY_TURN
+	now    atomic.Pointer[view] // written by apply
+	turns  turns
 	counts struct{ admitted, fromClient, toClient uint64 } // the bytes are those of ended connections; worker.mu guards it
 }
 
@@ -43,7 +40,7 @@ type view struct {
 
 var errRemoved = errors.New("a reload has removed the service")
 
-func newService(setup control.ServiceSetup, plane dialer, out *outbox, log *slog.Logger) *service {
+func newService(setup control.ServiceSetup, plane dataPlane, out *outbox, log *slog.Logger) *service {
 	s := &service{ServiceSetup: setup, plane: plane, outbox: out, log: log.With("service", setup.Name)}
 	s.now.Store(&view{changed: make(chan struct{})})
 	return s
@@ -98,39 +95,6 @@ func (s *service) DialServer(ctx context.Context, caller front.Caller, server ui
 func (s *service) Servers() ([]front.Server, <-chan struct{}) {
 	now := s.now.Load()
 	return now.servers, now.changed
-}
-
-// Choose implements front.Service. Like the plane, it uses servers that are down only if none is up.
-func (s *service) Choose(caller front.Caller) []front.Server {
-	now := s.now.Load()
-	inMode := func(mode front.Mode) []front.Server {
-		return slices.DeleteFunc(slices.Clone(now.servers), func(server front.Server) bool { return server.Mode != mode })
-	}
-	usable := inMode(front.Up)
-	if len(usable) == 0 {
-		usable = inMode(front.Down)
-	}
-	if len(usable) == 0 {
-		return nil
-	}
-	first := 0
-	switch now.settings.GetBalance() {
-	case control.Balance_BY_SOURCE:
-		client := caller.From.Addr()
-		slices.SortFunc(usable, func(a, b front.Server) int { return cmp.Compare(rank(client, a), rank(client, b)) })
-	case control.Balance_BY_TURN:
-		first = int(s.turn.Add(1) % uint32(len(usable)))
-	default:
-		first = max(0, slices.IndexFunc(usable, func(x front.Server) bool { return uint32(x.ID) == now.settings.GetPrimary() }))
-	}
-	return slices.Concat(usable[first:], usable[:first])
-}
-
-// rank is a server's place for a client (rendezvous hashing). So the loss of a server affects only its own clients, and all
-// workers and gateways agree.
-func rank(client netip.Addr, server front.Server) uint64 {
-	sum := sha256.Sum256(append(client.AsSlice(), server.Name...))
-	return binary.BigEndian.Uint64(sum[:])
 }
 
 // Legs implements front.Service.

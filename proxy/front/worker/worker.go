@@ -20,6 +20,7 @@ import (
 	"sttcp/configs"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/control"
+	"sttcp/proxy/front/loads"
 	"sttcp/proxy/front/ticket"
 )
 
@@ -31,9 +32,16 @@ type standInHandler interface {
 	ServeStandIn(ctx context.Context, conn *net.TCPConn, server uint16)
 }
 
-// dialer opens connections to the plane, as ticket.Book does.
-type dialer interface {
+// dataPlane is what the worker uses of the plane: Dial of ticket.Book, and Legs of loads.Table.
+type dataPlane interface {
 	Dial(context.Context, ticket.Ticket) (*net.TCPConn, error)
+	Legs(server uint16) int
+}
+
+// sharedMemory is the real dataPlane.
+type sharedMemory struct {
+	*ticket.Book
+	*loads.Table
 }
 
 // worker is the state of the process.
@@ -80,10 +88,15 @@ func Run(newHandler NewHandler) error {
 	if err = errors.Join(err, tickets.Close()); err != nil {
 		return err
 	}
+	counts := os.NewFile(control.LoadsFD, "loads")
+	table, err := loads.Open(counts)
+	if err = errors.Join(err, counts.Close()); err != nil {
+		return err
+	}
 	if err := confine(setup.User); err != nil {
 		return err
 	}
-	w, err := newWorker(setup, listeners, book, newHandler)
+	w, err := newWorker(setup, listeners, sharedMemory{book, table}, newHandler)
 	if err != nil {
 		return err
 	}
@@ -101,7 +114,7 @@ func inheritListener(fd int) (net.Listener, error) {
 	return l, nil
 }
 
-func newWorker(setup control.Setup, listeners []*net.TCPListener, plane dialer, newHandler NewHandler) (*worker, error) {
+func newWorker(setup control.Setup, listeners []*net.TCPListener, plane dataPlane, newHandler NewHandler) (*worker, error) {
 	w := &worker{
 		limits: setup.Limits, listeners: listeners, outbox: newOutbox(), drained: make(chan struct{}), clients: map[uint32]*client{},
 	}

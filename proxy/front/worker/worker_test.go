@@ -52,8 +52,13 @@ func (obedient) Serve(_ context.Context, client front.Client) front.End {
 	return front.End{Detail: "not UTF-8: \xff"}
 }
 
-// recorder is a dialer that only keeps the ticket.
-type recorder struct{ last ticket.Ticket }
+// recorder is a dataPlane that only keeps the ticket.
+type recorder struct {
+	last ticket.Ticket
+	legs [8]int
+}
+
+func (r *recorder) Legs(server uint16) int { return r.legs[server] }
 
 func (r *recorder) Dial(_ context.Context, t ticket.Ticket) (*net.TCPConn, error) {
 	r.last = t
@@ -332,42 +337,9 @@ func TestCrowd(t *testing.T) {
 func settingsWith(balance control.Balance, modes ...control.Mode) *control.Service {
 	s := &control.Service{Id: 7, DirectId: 8, Primary: 1, Balance: balance}
 	for i, mode := range modes {
-		s.Servers = append(s.Servers, &control.Server{Id: uint32(i), Name: string(rune('a' + i)), Address: "10.9.0.11:22", Mode: mode})
+		s.Servers = append(s.Servers, &control.Server{Id: uint32(i), Name: string(rune('a' + i)), Address: "10.9.0.11:22", Mode: mode, Weight: 1})
 	}
 	return s
-}
-
-func TestChoose(t *testing.T) {
-	const up, down, drained, out = control.Mode_UP, control.Mode_DOWN, control.Mode_DRAINED, control.Mode_OUT
-	s := newService(control.ServiceSetup{}, nil, nil, slog.Default())
-	choose := func(host byte, balance control.Balance, modes ...control.Mode) (names string) {
-		s.apply(settingsWith(balance, modes...))
-		for _, server := range s.Choose(front.Caller{From: netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, host}), 1)}) {
-			names += server.Name
-		}
-		return names
-	}
-	for want, modes := range map[string][]control.Mode{
-		"ba": {up, up}, "a": {up, down}, "b": {drained, up}, "bc": {out, down, down}, "": {out, drained},
-	} {
-		if got := choose(1, control.Balance_BY_PRIMARY, modes...); got != want {
-			t.Errorf("%v: got %q, want %q", modes, got, want)
-		}
-	}
-	if choose(1, control.Balance_BY_TURN, up, up)+choose(1, control.Balance_BY_TURN, up, up) != "baab" {
-		t.Error("the servers do not take turns")
-	}
-	primaries := map[byte]bool{}
-	for host := range byte(30) {
-		all := choose(host, control.Balance_BY_SOURCE, up, up, up)
-		primaries[all[0]] = true
-		if rest := choose(host, control.Balance_BY_SOURCE, up, down, up); rest != strings.ReplaceAll(all, "b", "") {
-			t.Errorf("the loss of b changes %s to %s", all, rest)
-		}
-	}
-	if len(primaries) != 3 {
-		t.Errorf("only %d servers are primaries", len(primaries))
-	}
 }
 
 func TestSettings(t *testing.T) {

@@ -1,0 +1,393 @@
+/* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
+/* How many connections each server, service and client address has, and their limits (maxconn).
+ *
+ * Each slot has a charge, which says for whom it counts now. set_charge() is the only writer of charges and counts. It runs
+ * with the entry's lock, and in the kernel, so no killed process leaves half a change. After the process has written
+ * entries, it runs the program `recount` for them.
+ *
+ * Only living connections count towards a limit, so a flood of SYNs keeps no client out. At a limit the plane drops the
+ * SYN. If several handshakes compete for the last place, it drops the ACKs of the losers, as Linux does when a queue
+ * for accept(2) is full. In both cases the client's TCP retransmits, and no server's program has the connection yet. */
+#ifndef LOAD_H
+#define LOAD_H
+
+#include "slots.h"
+
+#define PERIOD_SHIFT 10 /* a half-open connection counts until the end of the 1024 ms in which it has opened */
+
+struct load {
+	__u32 living;  /* legs of a server, or connections of a service */
+	__u32 opening; /* a server's half-open legs of the current period; an estimate, which no limit uses */
+	__u32 period;
+	__u32 turn[LEGS]; /* see balance.h */
+	__u32 padding;
+};
+
+struct load_table {
+	struct load server[SERVERS]; /* first, because workers read it (proxy/front/loads) */
+	struct load service[SERVICES];
+};
+
+/* For whom a slot counts. Numbers of servers, services and cells begin at 1 here, and 0 is none. */
+struct charge {
+	__u64 client;       /* hash of the client's address and the service; 0: none */
+	__u16 server[LEGS];
+	__u16 service;      /* none while the connection is half-open */
+	__u8 period;        /* while it is half-open: the low bits of the period in which it has opened */
+	__u8 cell;          /* of the client's bucket */
+};
+
+/* A cell has the high bits of a client's hash, and a count in the low bits. It is free if the count is 0, so nothing is ever
+ * deleted. A client can have several cells. If other clients use all cells of its bucket, its connection is not counted. */
+#define CLIENT_CELLS 16
+#define CELL_COUNT 0xffffffull
+
+const volatile __u32 client_buckets = 1;
+
+struct client_bucket {
+	__u64 cell[CLIENT_CELLS];
+};
+
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(map_flags, BPF_F_MMAPABLE);
+	__uint(max_entries, 1);
+	__type(key, __u32);
+	__type(value, struct load_table);
+} loads SEC(".maps");
+
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(max_entries, 1);
+	__type(key, __u32);
+	__type(value, struct charge);
+} charges SEC(".maps"); /* indexed by slot */
+
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(max_entries, 1);
+	__type(key, __u32);
+	__type(value, struct client_bucket);
+} clients SEC(".maps"); /* as many cells as slots, rounded up */
+
+static __always_inline struct load_table *all_loads(void)
+{
+	__u32 zero = 0;
+
+	return bpf_map_lookup_elem(&loads, &zero);
+}
+
+static __always_inline __u32 period_of(__u32 time) { return time >> PERIOD_SHIFT; }
+
+static __always_inline __u32 opening_legs(const struct load *load, __u32 now)
+{
+	__s32 opening = load->opening; /* CPUs that race at the start of a period can make it negative */
+
+	return load->period == period_of(now) && opening > 0 ? opening : 0;
+}
+
+/* exceeds reports whether a count is above a limit. The limit 0 is none. */
+static __always_inline bool exceeds(__u32 count, __u32 limit) { return limit && count > limit; }
+
+/* ---- clients ---- */
+
+/* client_hash uses the secret key, so that nobody can choose an address that shares the count of another one. */
+static __always_inline __u64 client_hash(const struct globals *set, __u32 service, const struct address *address)
+{
+	__u64 sum = set->key.seed * (service + 1);
+
+	for (int i = 0; i < 4; i++)
+		sum += set->key.word[i] * address->word[i];
+	return (sum ^ sum >> 32) | (CELL_COUNT + 1);
+}
+
+static __always_inline struct client_bucket *client_bucket_of(__u64 client)
+{
+	__u32 index = (client & CELL_COUNT) % client_buckets;
+
+	return bpf_map_lookup_elem(&clients, &index);
+}
+
+static __always_inline bool is_cell_of(__u64 cell, __u64 client) { return (cell ^ client) <= CELL_COUNT; }
+
+/* client_load returns the number of a client's living connections. */
+__noinline int client_load(__u64 client)
+{
+	const struct client_bucket *bucket = client_bucket_of(client);
+	__u32 sum = 0;
+
+	for (int i = 0; bucket && i < CLIENT_CELLS; i++) {
+		__u64 cell = bucket->cell[i];
+
+		if (is_cell_of(cell, client))
+			sum += cell & CELL_COUNT;
+	}
+	return sum;
+}
+
+/* take_cell counts a connection of a client, and returns the cell's number. In its first round it takes no free cell. */
+__noinline int take_cell(__u64 client)
+{
+	struct client_bucket *bucket = client_bucket_of(client);
+
+	for (int i = 0; bucket && i < 2 * CLIENT_CELLS; i++) {
+		__u64 *cell = &bucket->cell[i % CLIENT_CELLS], was = *cell, count = was & CELL_COUNT;
+		bool fits = is_cell_of(was, client) || (i >= CLIENT_CELLS && !count);
+
+		if (fits && __sync_val_compare_and_swap(cell, was, (client & ~CELL_COUNT) | (count + 1)) == was)
+			return i % CLIENT_CELLS + 1;
+	}
+	return 0;
+}
+
+static __always_inline void leave_cell(const struct charge *charge)
+{
+	struct client_bucket *bucket = charge->cell ? client_bucket_of(charge->client) : 0;
+
+	if (bucket)
+		__sync_fetch_and_sub(&bucket->cell[masked(charge->cell - 1, CLIENT_CELLS)], 1);
+}
+
+/* ---- charges ---- */
+
+static __always_inline bool occupies_server(const struct conn *c, int l)
+{
+	return is_living(&c->leg[l]) || (is_joining(c) && c->join.leg == l);
+}
+
+/* is_counted reports whether an entry's connection counts. A limit for FTP's data connections would block the sessions
+ * that it has admitted. */
+static __always_inline bool is_counted(const struct entry *e, const struct globals *set)
+{
+	return !is_reusable(e) && e->ftp != FTP_DATA && !set->limits[e->service & (SERVICES - 1)].is_exempt;
+}
+
+/* find_charge finds for whom an entry must count if it is living, or else half-open. */
+__noinline int find_charge(struct charge *charge, const struct entry *e, const struct globals *set, int lives)
+{
+	if (!charge || !e || !set)
+		return 0;
+	__u32 service = e->service & (SERVICES - 1);
+
+	*charge = (struct charge){};
+	if (!is_counted(e, set))
+		return 0;
+	for (int l = 0; l < LEGS; l++)
+		if (occupies_server(&e->conn, l))
+			charge->server[l] = e->server[l] + 1;
+	if (!lives) {
+		charge->period = period_of(e->opened_at);
+		return 0;
+	}
+	charge->service = service + 1;
+	if (set->limits[service].per_client)
+		charge->client = client_hash(set, service, e->front == FRONT_NONE ? &e->end[CLIENT].to.dst : &e->caller.src);
+	return 0;
+}
+
+/* count_leg adds 1 or -1 to the load of a charge's server. */
+__noinline int count_leg(const struct charge *charge, __u32 l, int change, __u32 now)
+{
+	struct load_table *all = all_loads();
+
+	if (!all || !charge || !charge->server[l & 1])
+		return 0;
+	struct load *load = &all->server[masked(charge->server[l & 1] - 1, SERVERS)];
+
+	if (charge->service) {
+		__sync_fetch_and_add(&load->living, change);
+		return 0;
+	}
+	if (load->period != period_of(now)) {
+		load->opening = 0;
+		load->period = period_of(now);
+	}
+	if (charge->period == (__u8)period_of(now))
+		__sync_fetch_and_add(&load->opening, change);
+	return 0;
+}
+
+static __always_inline void count_service(const struct charge *charge, int change)
+{
+	struct load_table *all = all_loads();
+
+	if (all && charge->service)
+		__sync_fetch_and_add(&all->service[masked(charge->service - 1, SERVICES)].living, change);
+}
+
+static __always_inline bool is_same_stage(const struct charge *a, const struct charge *b)
+{
+	return a->service == b->service && a->period == b->period;
+}
+
+/* set_charge replaces a slot's charge. It changes only the counts that differ. The caller holds the entry's lock. */
+__noinline int set_charge(__u32 slot, struct charge *next, __u32 now)
+{
+	struct charge *was = bpf_map_lookup_elem(&charges, &slot);
+
+	if (!was || !next)
+		return 0;
+	for (int l = 0; l < LEGS; l++) {
+		if (was->server[l] == next->server[l] && is_same_stage(was, next))
+			continue;
+		count_leg(was, l, -1, now);
+		count_leg(next, l, 1, now);
+	}
+	if (was->service != next->service) {
+		count_service(was, -1);
+		count_service(next, 1);
+	}
+	next->cell = was->cell;
+	if (was->client != next->client) {
+		leave_cell(was);
+		next->cell = next->client ? take_cell(next->client) : 0;
+	}
+	*was = *next;
+	return 0;
+}
+
+/* ---- limits ---- */
+
+/* service_refusal returns the limit that a service would exceed with `more` connections of a client (a hash), or DROP_NONE. */
+__noinline int service_refusal(const struct globals *set, __u32 service, __u64 client, __u32 more)
+{
+	const struct load_table *all = all_loads();
+
+	if (!set || !all)
+		return DROP_NONE;
+	service = masked(service, SERVICES);
+	const struct limits *limits = &set->limits[service];
+
+	if (exceeds(all->service[service].living + more, limits->connections))
+		return DROP_SERVICE_FULL;
+	if (limits->per_client && exceeds(client_load(client) + more, limits->per_client))
+		return DROP_CLIENT_FULL;
+	return DROP_NONE;
+}
+
+static __always_inline bool overloads_server(const struct globals *set, const struct charge *charge, __u32 l)
+{
+	const struct load_table *all = all_loads();
+	__u32 id = masked(charge->server[l & 1] - 1, SERVERS);
+
+	return all && charge->server[l & 1] && exceeds(all->server[id].living, set->max_legs[id]);
+}
+
+/* ---- around a step ---- */
+
+#define RESERVED 0xff /* no outline: reserve_room() has charged the slot in advance */
+
+/* outline_of returns a number that changes when a step changes an entry's charge, unless it changes the server of a leg. */
+static __always_inline __u8 outline_of(const struct entry *e)
+{
+	return is_reusable(e) | is_half_open(e) << 1 | occupies_server(&e->conn, LEG0) << 2 | occupies_server(&e->conn, LEG1) << 3;
+}
+
+static __always_inline bool may_complete_handshake(const struct work *w, const struct entry *e)
+{
+	bool is_ack = w->from == CLIENT && (w->step.in.flags & (TCP_SYN | TCP_RST | TCP_ACK)) == TCP_ACK;
+
+	return is_ack && e->conn.state == CONN_OPEN && is_half_open(e);
+}
+
+/* reserve_joining_leg is the part of reserve_room() for COMMAND_JOIN. Only the joining server's limit applies. */
+__noinline int reserve_joining_leg(const struct work *w, struct charge *charge, const struct globals *set)
+{
+	if (!w || !charge || !set)
+		return DROP_NONE;
+	__u32 l = masked(w->step.command.leg, LEGS);
+
+	charge->server[l] = w->frame.server + 1;
+	set_charge(w->slot, charge, w->now);
+	return overloads_server(set, charge, l) ? DROP_SERVER_FULL : DROP_NONE;
+}
+
+/* reserve_room charges a slot before a step that may complete its handshake or begin a join. It counts first and checks
+ * afterwards, so two CPUs cannot both take the last place. It returns the limit that forbids the step, or DROP_NONE.
+ * settle_charge() must follow in both cases. */
+__noinline int reserve_room(struct work *w, const struct entry *e, const struct globals *set)
+{
+	if (!w || !e || !set)
+		return DROP_NONE;
+	struct charge charge = {};
+	bool joins = w->from == PROCESS && w->step.command.kind == COMMAND_JOIN;
+
+	w->outline = outline_of(e);
+	if (!joins && !may_complete_handshake(w, e))
+		return DROP_NONE;
+	w->outline = RESERVED;
+	find_charge(&charge, e, set, true);
+	if (!charge.service)
+		return DROP_NONE;
+	if (joins)
+		return reserve_joining_leg(w, &charge, set);
+	set_charge(w->slot, &charge, w->now);
+	if (overloads_server(set, &charge, LEG0) || overloads_server(set, &charge, LEG1))
+		return DROP_SERVER_FULL;
+	return service_refusal(set, e->service, charge.client, 0);
+}
+
+/* settle_charge updates a slot's charge after a step. Most steps change nothing, and read no further memory here. */
+__noinline int settle_charge(const struct work *w, const struct entry *e, const struct globals *set)
+{
+	if (!w || !e || w->outline == outline_of(e))
+		return 0;
+	struct charge charge = {};
+
+	find_charge(&charge, e, set, is_living_entry(e));
+	return set_charge(w->slot, &charge, w->now);
+}
+
+/* ---- for the process ---- */
+
+/* recount_slot updates a slot's charge. It locks the entry only if something has changed. */
+__noinline int recount_slot(__u32 slot)
+{
+	__u32 zero = 0;
+	const struct globals *set = bpf_map_lookup_elem(&global, &zero);
+	const struct charge *was = bpf_map_lookup_elem(&charges, &slot);
+	struct entry *e = bpf_map_lookup_elem(&entries, &slot);
+	struct slot_bits *bits = bits_of(slot);
+	struct summary *summary = summary_of(slot);
+	struct charge next = {};
+
+	if (!was || !e)
+		return 0;
+	find_charge(&next, e, set, is_living_entry(e));
+	bool has_same_servers = was->server[LEG0] == next.server[LEG0] && was->server[LEG1] == next.server[LEG1];
+
+	if (has_same_servers && is_same_stage(was, &next) && was->client == next.client)
+		return 0;
+	if (!entry_try_lock(e)) {
+		if (bits && summary)
+			mark_slot(slot, &bits->touched, &summary->touched); /* the process tries again */
+		return 0;
+	}
+	find_charge(&next, e, set, is_living_entry(e));
+	set_charge(slot, &next, bpf_ktime_get_ns() / 1000000);
+	entry_unlock(e);
+	return 0;
+}
+
+/* Some slots of one word of the bitmaps. */
+struct slot_word {
+	__u64 index, bits;
+};
+
+static long recount_bit(__u32 i, struct slot_word *word)
+{
+	if (word->bits & bit_of(i))
+		recount_slot(word->index * WORD_SLOTS + i);
+	return 0;
+}
+
+SEC("syscall")
+int recount(const struct slot_word *wanted)
+{
+	struct slot_word word = {wanted->index, wanted->bits};
+
+	bpf_loop(WORD_SLOTS, recount_bit, &word, 0);
+	return 0;
+}
+
+#endif

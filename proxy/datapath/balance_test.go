@@ -1,0 +1,430 @@
+package datapath
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"net"
+	"net/netip"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"sttcp/proxy/front/loads"
+	"sttcp/proxy/join"
+)
+
+// farm is a lab with one plane, whose first service has any number of servers. One host has all their addresses.
+type farm struct {
+	*lab
+	plane   *Datapath
+	service Service
+}
+
+func newFarm(t *testing.T) *farm {
+	l := newLab(t, true)
+	l.server[0].run(t, "ip route add local 10.74.0.0/16 dev lo")
+	l.gateway.run(t, "ip route add 10.74.0.0/16 via 10.73.2.11")
+	l.client.run(t, "ip route add local 10.75.0.0/16 dev lo")
+	l.gateway.run(t, "ip route add 10.75.0.0/16 via 10.73.1.2")
+	f := &farm{lab: l, plane: l.load(t, Config{Dir: pinDir(t), Connections: 2048})}
+	l.serve(t, f.plane, nil)
+	l.admit(t, f.plane)
+	l.echo(t)
+	f.service = f.plane.services[0]
+	return f
+}
+
+// set replaces the service. The servers get the last IDs, so that these differ from their indexes.
+func (f *farm) set(t *testing.T, s Service, servers ...Server) {
+	t.Helper()
+	s.Destinations, s.Ports, s.Servers = f.service.Destinations, f.service.Ports, slices.Clone(servers)
+	for i := range s.Servers {
+		x := &s.Servers[i]
+		x.ID, x.Name, x.Addr = farmID(i), fmt.Sprint("s", i), netip.AddrFrom4([4]byte{10, 74, 1, byte(i)})
+		x.Source = f.service.Servers[0].Source
+		f.setState(t, i, ServerUp)
+	}
+	if err := f.plane.SetServices([]Service{s}); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func farmID(index int) uint16 { return maxServerID - 1 - uint16(index) }
+
+func (f *farm) setState(t *testing.T, server int, state ServerState) {
+	t.Helper()
+	if err := f.plane.SetServer(farmID(server), state); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// begin connects from the client address with a number. The result arrives when the servers have answered a line.
+func (f *farm) begin(t *testing.T, client int) <-chan net.Conn {
+	from := &net.TCPAddr{IP: net.IPv4(10, 75, byte(client>>8), byte(client))}
+	served := make(chan net.Conn, 1)
+	go func() {
+		var c net.Conn
+		err := f.client.try(func() (err error) {
+			c, err = (&net.Dialer{LocalAddr: from, KeepAlive: -1}).DialContext(t.Context(), "tcp", service4.String())
+			return err
+		})
+		if err != nil {
+			close(served)
+			return
+		}
+		t.Cleanup(func() { abort(c) })
+		_, _ = c.Write([]byte{1})
+		if _, err := c.Read(make([]byte, 1)); err == nil {
+			served <- c
+		}
+		close(served)
+	}()
+	return served
+}
+
+func abort(c net.Conn) {
+	_ = c.(*net.TCPConn).SetLinger(0) // both fail only if it is closed already
+	_ = c.Close()
+}
+
+func served(t *testing.T, pending <-chan net.Conn) (c net.Conn) {
+	t.Helper()
+	select {
+	case c = <-pending:
+	case <-time.After(patience):
+	}
+	if c == nil {
+		t.Fatal("a connection is not served")
+	}
+	return c
+}
+
+// open opens n connections, one after the other, from as many addresses.
+func (f *farm) open(t *testing.T, n int) (all []net.Conn) {
+	t.Helper()
+	for client := range n {
+		all = append(all, served(t, f.begin(t, client+1)))
+	}
+	return all
+}
+
+// end resets connections, and waits until the plane has seen that.
+func (f *farm) end(t *testing.T, all ...net.Conn) {
+	t.Helper()
+	left := f.living() - len(all)
+	for _, c := range all {
+		abort(c)
+	}
+	waitFor(t, func() bool { return f.living() <= left })
+}
+
+func (f *farm) living() int { return int(atomic.LoadUint32(&f.plane.loads.Service[0].Living)) }
+
+// spread returns how many of some connections have their primary at each server, and how many their second leg.
+func (f *farm) spread(t *testing.T, all []net.Conn) (primaries, seconds []int) {
+	t.Helper()
+	isWanted := map[netip.AddrPort]bool{}
+	for _, c := range all {
+		isWanted[unmapped(c.LocalAddr())] = true
+	}
+	servers := len(f.plane.services[0].Servers)
+	primaries, seconds = make([]int, servers), make([]int, servers)
+	err := f.plane.Connections(func(c Connection) bool {
+		for i, leg := range c.Legs {
+			switch index := farmID(0) - leg.Server; {
+			case !isWanted[c.Client]:
+			case i == c.Primary:
+				primaries[index]++
+			default:
+				seconds[index]++
+			}
+		}
+		return true
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return primaries, seconds
+}
+
+// wantSpread opens as many connections as `primaries` says, and checks their servers. nil: any second legs will do.
+func (f *farm) wantSpread(t *testing.T, primaries, seconds []int) []net.Conn {
+	t.Helper()
+	n := 0
+	for _, each := range primaries {
+		n += each
+	}
+	all := f.open(t, n)
+	gotPrimaries, gotSeconds := f.spread(t, all)
+	if !slices.Equal(gotPrimaries, primaries) || seconds != nil && !slices.Equal(gotSeconds, seconds) {
+		t.Errorf("primaries %v and second legs %v, want %v and %v", gotPrimaries, gotSeconds, primaries, seconds)
+	}
+	return all
+}
+
+// waits begins a connection, and returns when the plane has dropped one of its packets for a reason.
+func (f *farm) waits(t *testing.T, client int, reason string) <-chan net.Conn {
+	t.Helper()
+	before, pending := drops(t, f.plane, reason), f.begin(t, client)
+	waitFor(t, func() bool { return drops(t, f.plane, reason) > before })
+	return pending
+}
+
+func TestChoiceOfServers(t *testing.T) {
+	t.Parallel()
+	f := newFarm(t)
+	oneLeg, twoLegs := Service{Legs: 1, Balance: BalanceRoundRobin}, Service{Legs: 2, Balance: BalanceRoundRobin}
+	backup, unused := Server{Tier: TierBackup}, Server{Tier: TierUnused}
+	run := func(name string, test func(t *testing.T)) {
+		t.Run(name, test)
+		waitFor(t, func() bool { return f.living() == 0 })
+		*f.plane.loads = planeLoadTable{} // each test begins at the first turn
+	}
+	run("weights", func(t *testing.T) {
+		f.set(t, oneLeg, Server{Weight: 4}, Server{Weight: 2}, Server{Weight: 1}, unused, backup)
+		f.wantSpread(t, []int{12, 6, 3, 0, 0}, nil)
+	})
+	run("a returning server gets no burst", func(t *testing.T) {
+		f.set(t, oneLeg, Server{}, Server{})
+		f.setState(t, 1, ServerDown)
+		f.wantSpread(t, []int{20, 0}, nil)
+		f.setState(t, 1, ServerUp)
+		f.wantSpread(t, []int{4, 5}, nil)
+	})
+	run("second legs spread too", func(t *testing.T) {
+		f.set(t, twoLegs, Server{}, Server{}, Server{}, Server{})
+		f.wantSpread(t, []int{5, 5, 5, 5}, []int{5, 5, 5, 5})
+	})
+	run("backup servers", func(t *testing.T) {
+		f.set(t, Service{Legs: 2, Balance: BalancePrimary}, backup, Server{}, Server{})
+		f.wantSpread(t, []int{0, 2, 0}, []int{0, 0, 2})
+		f.setState(t, 1, ServerDown)
+		f.wantSpread(t, []int{0, 0, 2}, []int{2, 0, 0})
+		f.setState(t, 2, ServerDown)
+		f.wantSpread(t, []int{2, 0, 0}, []int{0, 0, 0})
+	})
+	run("leastconn", func(t *testing.T) {
+		f.set(t, Service{Legs: 1, Balance: BalanceLeastConn}, Server{Weight: 1}, Server{Weight: 2}, Server{Weight: 1})
+		f.setState(t, 2, ServerDrained)
+		f.wantSpread(t, []int{4, 8, 0}, nil)
+		f.setState(t, 2, ServerUp)
+		f.wantSpread(t, []int{0, 0, 4}, nil)
+		f.wantSpread(t, []int{1, 2, 1}, nil)
+	})
+	run("leastconn with two legs", func(t *testing.T) {
+		f.set(t, Service{Legs: 2, Balance: BalanceLeastConn}, Server{}, Server{})
+		f.wantSpread(t, []int{5, 5}, []int{5, 5})
+	})
+	run("256 servers", func(t *testing.T) {
+		f.set(t, twoLegs, make([]Server, MaxServers)...)
+		each := slices.Repeat([]int{1}, MaxServers)
+		f.wantSpread(t, each, each)
+	})
+	run("source with weights", func(t *testing.T) {
+		const clients = 600
+		shares := []float64{0.1, 0.3, 0.6}
+		f.set(t, Service{Legs: 1, Balance: BalanceSource}, Server{Weight: 10}, Server{Weight: 30}, Server{Weight: 60})
+		primaries, _ := f.spread(t, f.open(t, clients))
+		for i, share := range shares { // the hash is the same in each run
+			if deviation := math.Sqrt(clients * share * (1 - share)); math.Abs(float64(primaries[i])-clients*share) > 3*deviation {
+				t.Errorf("primaries %v, want the shares %v", primaries, shares)
+			}
+		}
+	})
+}
+
+// At each limit a client waits, and is served when there is room.
+func TestLimits(t *testing.T) {
+	t.Parallel()
+	f := newFarm(t)
+	run := func(name string, test func(t *testing.T)) {
+		t.Run(name, test)
+		waitFor(t, func() bool { return f.living() == 0 })
+	}
+	run("server", func(t *testing.T) {
+		f.set(t, Service{Legs: 1, Balance: BalanceRoundRobin}, Server{MaxConn: 1}, Server{MaxConn: 3}, Server{Tier: TierBackup})
+		all := f.wantSpread(t, []int{1, 3, 0}, nil)
+		pending := f.waits(t, 9, "server_full")
+		f.end(t, all[0])
+		served(t, pending)
+	})
+	run("second leg", func(t *testing.T) {
+		f.set(t, Service{Legs: 2}, Server{}, Server{MaxConn: 1}, Server{Tier: TierBackup, MaxConn: 1})
+		f.wantSpread(t, []int{3, 0, 0}, []int{0, 1, 1})
+	})
+	run("stateful", func(t *testing.T) {
+		f.set(t, Service{Legs: 2, Stateful: true}, Server{}, Server{MaxConn: 1})
+		if err := f.plane.SetActive(0, farmID(0)); err != nil {
+			t.Fatal(err)
+		}
+		f.wantSpread(t, []int{1, 0}, []int{0, 1})
+		f.waits(t, 9, "service_full")
+	})
+	run("client, set later", func(t *testing.T) {
+		f.set(t, Service{Legs: 2}, Server{}, Server{})
+		first := served(t, f.begin(t, 1))
+		f.set(t, Service{Legs: 2, MaxConnPerClient: 2}, Server{}, Server{})
+		f.plane.refresh(nil)
+		served(t, f.begin(t, 1))
+		pending := f.waits(t, 1, "client_full")
+		served(t, f.begin(t, 2))
+		f.end(t, first)
+		served(t, pending)
+	})
+	run("half-open connections keep nobody out", func(t *testing.T) {
+		f.set(t, Service{Legs: 2, MaxConn: 2}, Server{MaxConn: 2}, Server{MaxConn: 2})
+		f.beginHandshakes(t, 20000, 20009)
+		before := drops(t, f.plane, "service_full") + drops(t, f.plane, "server_full")
+		f.open(t, 2)
+		if now := drops(t, f.plane, "service_full") + drops(t, f.plane, "server_full"); now != before {
+			t.Errorf("%d packets were dropped", now-before)
+		}
+	})
+	for reason, limited := range map[string]struct {
+		service Service
+		server  Server
+	}{
+		"service_full": {service: Service{Legs: 1, MaxConn: 3}},
+		"client_full":  {service: Service{Legs: 1, MaxConnPerClient: 3}},
+		"server_full":  {Service{Legs: 1}, Server{MaxConn: 3}},
+	} {
+		run("handshakes compete: "+reason, func(t *testing.T) {
+			f.set(t, limited.service, limited.server)
+			f.compete(t, reason)
+		})
+	}
+}
+
+// compete lets five clients open for three places before any of them has its SYN-ACK.
+func (f *farm) compete(t *testing.T, reason string) {
+	opened := func() uint64 {
+		counters, _ := f.plane.Counters()
+		return counters.Connections
+	}
+	f.client.run(t, `nft 'table inet late { chain in { type filter hook input priority 0; ip daddr 10.75.0.1 drop; }; }'`)
+	openedBefore, droppedBefore := opened(), drops(t, f.plane, reason)
+	results := make(chan net.Conn, 5)
+	for range cap(results) {
+		pending := f.begin(t, 1)
+		go func() { results <- <-pending }()
+	}
+	waitFor(t, func() bool { return opened() == openedBefore+5 })
+	f.client.run(t, "nft delete table inet late")
+	winners := []net.Conn{served(t, results), served(t, results), served(t, results)}
+	waitFor(t, func() bool { return drops(t, f.plane, reason) >= droppedBefore+2 })
+	if len(results) > 0 {
+		t.Fatal("more than three clients are served")
+	}
+	abort(winners[0])
+	abort(winners[1])
+	served(t, results)
+	served(t, results)
+}
+
+// wantCounts waits until the counts of a plane's first service, its first two servers and all clients are as given.
+func wantCounts(t *testing.T, d *Datapath, connections, legs0, legs1 int) {
+	t.Helper()
+	waitFor(t, func() bool {
+		d.refresh(nil)
+		var index uint32
+		var cells [clientCells]uint64
+		ofClients := 0
+		for all := d.objs.Clients.Iterate(); all.Next(&index, &cells); {
+			for _, cell := range cells {
+				ofClients += int(cell & 0xffffff)
+			}
+		}
+		got := []int{int(atomic.LoadUint32(&d.loads.Service[0].Living)), ofClients, d.Legs(0), d.Legs(1)}
+		return slices.Equal(got, []int{connections, connections, legs0, legs1})
+	})
+}
+
+// The counts follow connections through reused slots, a lost leg, a takeover and a new table.
+func TestCountsStayExact(t *testing.T) {
+	t.Parallel()
+	limited := func(s *Service) { s.MaxConnPerClient = 100 }
+	p := newPair(t, 16, limited)
+	p.echo(t)
+	var open []net.Conn
+	for i := range 40 {
+		c := p.client.dial(t, service4)
+		if echo(t, c, "hello"); i%10 == 0 {
+			open = append(open, c)
+		} else {
+			hangUp(t, c)
+		}
+	}
+	wantCounts(t, p.planes[0], 4, 4, 4)
+	wantCounts(t, p.planes[1], 4, 4, 4)
+
+	p.move(t, 1)
+	d := p.planes[1]
+	echo(t, open[0], "after the takeover")
+	abort(open[0])
+	if err := errors.Join(d.SetServer(1, ServerOut), d.Recheck(0)); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range open[1:] {
+		echo(t, c, "with one server")
+	}
+	wantCounts(t, d, 3, 3, 0)
+	wantCounts(t, p.planes[0], 3, 3, 0)
+
+	larger := d.cfg
+	larger.Connections, p.gateway = 1000, p.hosts[1]
+	d = p.load(t, larger)
+	wantCounts(t, d, 3, 3, 0)
+	abort(open[1])
+	wantCounts(t, d, 2, 2, 0)
+}
+
+// A worker reads the counts. A leg to a stand-in and the stand-in's own connection count once.
+func TestLoadsOfWorkers(t *testing.T) {
+	t.Parallel()
+	l := newLab(t, true)
+	d := l.open(t, func(s *Service) { s.Servers[0].MaxConn, s.Servers[1].MaxConn = 1, 1 })
+	w := newWorker(t, l.gateway, d, FrontStandIns)
+	l.echo(t)
+	file, err := d.Loads()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer file.Close()
+	table, err := loads.Open(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := w.dial(t, serviceTicket(callerAt(service4, 40000)))
+	echo(t, c, "hello")
+	waitFor(t, func() bool { return table.Legs(0) == 1 && table.Legs(1) == 1 && table.Legs(2) == 0 })
+	hangUp(t, c)
+	waitFor(t, func() bool { return table.Legs(0) == 0 && table.Legs(1) == 0 })
+}
+
+// The plane begins no join at a full server, and counts a leg that joins.
+func TestJoinObeysLimit(t *testing.T) {
+	t.Parallel()
+	l := newLab(t, true)
+	d := l.open(t, func(s *Service) { s.HasSession, s.Servers[1].MaxConn = true, 1 })
+	l.startServers(t, answerWithLogin)
+	joiner, results := l.startJoiner(t, d, 2)
+	joiner.SetServer(0, 0, join.Up)
+	joiner.SetServer(0, 1, join.Up)
+	login := func() *net.TCPConn {
+		c := l.client.dial(t, service4)
+		fmt.Fprintln(c, "login")
+		expectLine(t, c, "5")
+		return c
+	}
+	first := login()
+	waitFor(t, func() bool { return d.Legs(1) == 1 })
+	login()
+	waitFor(t, func() bool { return drops(t, d, "server_full") > 0 })
+	hangUp(t, first)
+	expectJoin(t, results, 1)
+	if d.Legs(0) != 1 || d.Legs(1) != 1 {
+		t.Errorf("the servers have %d and %d legs, want one each", d.Legs(0), d.Legs(1))
+	}
+}

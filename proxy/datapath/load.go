@@ -1,0 +1,86 @@
+package datapath
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"os"
+	"slices"
+	"sync/atomic"
+
+	"github.com/cilium/ebpf"
+)
+
+// Tier is when a server gets new connections.
+type Tier uint8
+
+// The values of Tier.
+const (
+	TierRegular = Tier(planeTierTIER_REGULAR)
+	TierBackup  = Tier(planeTierTIER_BACKUP) // it ranks after the regular servers that are up
+	TierUnused  = Tier(planeTierTIER_UNUSED) // never; it keeps the connections that it has
+)
+
+// clientCells is the number of clients that one element of the plane's map `clients` can count.
+const clientCells = uint32(planeConstantC_CLIENT_CELLS)
+
+// setMaxConns gives the plane the limits of a service and its servers (load.h). The caller holds mu.
+func (d *Datapath) setMaxConns(s *Service) {
+	limit := s.MaxConn
+	for _, server := range s.Servers {
+		if s.Stateful && server.MaxConn > 0 { // each connection needs a leg there, so this limits the service
+			limit, server.MaxConn = min(cmp.Or(limit, server.MaxConn), server.MaxConn), 0
+		}
+		if !s.isExempt {
+			atomic.StoreUint32(&d.globals.MaxLegs[server.ID], uint32(server.MaxConn))
+		}
+	}
+	was, now := &d.globals.Limits[s.ID], planeLimits{Connections: uint32(limit), PerClient: uint32(s.MaxConnPerClient)}
+	now.IsExempt = uint32(flag(s.isExempt))
+	countsOthers := (was.PerClient == 0) != (now.PerClient == 0) || was.IsExempt != now.IsExempt
+	if *was = now; countsOthers {
+		d.touchLiving()
+	}
+}
+
+// recount updates the plane's counts for some slots of word i of the bitmaps, whose entries the process may have written.
+func (d *Datapath) recount(i int, slots uint64) error {
+	if d.objs.Recount == nil {
+		return nil // a table without a kernel, in tests
+	}
+	if _, err := d.objs.Recount.Run(&ebpf.RunOptions{Context: [2]uint64{uint64(i), slots}}); err != nil {
+		return fmt.Errorf("count connections: %w", err)
+	}
+	return nil
+}
+
+func (d *Datapath) recountAll() error {
+	for i := range int(wordsFor(d.objs.Entries.MaxEntries())) {
+		if err := d.recount(i, math.MaxUint64); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// keepCountsTogether removes the maps of load.h from the former and the reused ones, unless all can be reused. They refer
+// to each other and to the table's size, so an upgrade does not convert them, but counts anew.
+func keepCountsTogether(former, reused map[string]*ebpf.Map) {
+	names := []string{planeMapLoads, planeMapCharges, planeMapClients}
+	if !slices.ContainsFunc(names, func(name string) bool { return reused[name] == nil }) {
+		return
+	}
+	for _, name := range names {
+		delete(former, name)
+		delete(reused, name)
+	}
+}
+
+// Legs returns the number of a server's living or joining legs, which its MaxConn limits. Connections of other gateways
+// count after the next round of Maintain.
+func (d *Datapath) Legs(server uint16) int {
+	return int(atomic.LoadUint32(&d.loads.Server[server&maxServerID].Living))
+}
+
+// Loads returns a new file for loads.Open. The caller closes it.
+func (d *Datapath) Loads() (*os.File, error) { return fileOf(d.objs.Loads, "loads") }

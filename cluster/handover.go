@@ -12,7 +12,7 @@ import (
 // time of a lease, and replies. The pause begins after the request, so the successor knows by its own clock how long
 // the state is still exact.
 
-// maxHandoverBatches limits the memory for a reply. A full table needs fewer, with its sessions.
+// maxHandoverBatches limits the memory for a reply. The connections that a predecessor sends need fewer, with their sessions.
 const maxHandoverBatches = 3072
 
 // handover is what a successor has got from its predecessor. Member.mu guards it.

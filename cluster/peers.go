@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -8,6 +9,7 @@ import (
 	"sttcp/cluster/link"
 	"sttcp/cluster/membership"
 	"sttcp/configs"
+	"sttcp/takeover/replica"
 )
 
 // peer is another node that gossip has found. The link keeps streams to it open.
@@ -18,8 +20,9 @@ type peer struct {
 
 // receiver is what this node has got on the current stream of updates from another one.
 type receiver struct {
-	states  map[string]state // the last ones, by the name of the virtual IP
-	sentAll bool             // the node has sent all its connections
+	states    map[string]state // the last ones, by the name of the virtual IP
+	sentAll   bool             // the node has sent all its connections
+	lacksRoom bool             // this gateway's table is too small for them
 }
 
 // nodeUp connects to a node that gossip has found. If the same process was silent only for a short time, its streams
@@ -74,7 +77,9 @@ func (m *Member) applyReceived(node string) {
 		if s, ok := received.states[v.cfg.Name]; ok {
 			v.setPeerState(node, s)
 		}
-		if received.sentAll {
+		if received.lacksRoom {
+			v.machine.SetLacksConnections(time.Now(), node)
+		} else if received.sentAll {
 			v.machine.SetPeerSentAll(time.Now(), node)
 		}
 	}
@@ -128,7 +133,7 @@ func (h handler) HandleUpdate(node string, update *link.Update) error {
 		h.update(node, func(r *receiver) { r.states = states })
 	case *link.Update_Connections:
 		if h.gateway != nil {
-			return h.gateway.Apply(kind.Connections)
+			return h.applyConnections(node, kind.Connections)
 		}
 	case *link.Update_SnapshotEnd:
 		h.update(node, func(r *receiver) { r.sentAll = true })
@@ -145,6 +150,21 @@ func (h handler) HandleUpdate(node string, update *link.Update) error {
 	case *link.Update_Confirmation:
 		h.noteConfirmation(node, kind.Confirmation)
 	}
+	return nil
+}
+
+// applyConnections applies a batch. If the table has no room for it, the stream goes on, but this gateway is not in sync.
+func (h handler) applyConnections(node string, batch []byte) error {
+	err := h.gateway.Apply(batch)
+	if !errors.Is(err, replica.ErrNoRoom) {
+		return err
+	}
+	h.update(node, func(r *receiver) {
+		if !r.lacksRoom {
+			h.log.Error("this gateway cannot keep all connections", "node", node, "error", err, "remedy", "raise node.max_connections")
+		}
+		r.lacksRoom = true
+	})
 	return nil
 }
 

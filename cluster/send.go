@@ -56,6 +56,8 @@ func (m *Member) sendUpdates() {
 	pause := time.NewTimer(0)
 	defer pause.Stop()
 	var woken <-chan struct{}
+	underWay := snapshots{}
+	defer underWay.stop()
 	for {
 		select {
 		case <-m.ctx.Done():
@@ -64,7 +66,7 @@ func (m *Member) sendUpdates() {
 		case <-woken:
 		case <-m.unsent:
 		}
-		r := m.nextRound()
+		r := m.nextRound(underWay)
 		interval := sleepEvery
 		if woken = m.gateway.Asleep(); r.isServing && woken == nil {
 			interval = idleEvery
@@ -74,17 +76,21 @@ func (m *Member) sendUpdates() {
 			r.changesTo.sendConnections(batch)
 			return true
 		})
-		pause.Reset(interval)
 		r.statesTo.send(r.states)
-		m.sendSnapshot(r.snapshotTo)
+		underWay.begin(r.snapshotTo, m.gateway)
+		if len(underWay) > 0 {
+			interval = changesEvery // also after the last batch, because a barrier may wait for it
+		}
+		underWay.advance(m.gateway)
+		pause.Reset(interval)
 		if len(r.barrierTo) > 0 {
 			r.barrierTo.send(&link.Update{Kind: &link.Update_Barrier{Barrier: &link.Barrier{Number: r.barrier}}})
 		}
 	}
 }
 
-// nextRound returns what is due now, and marks it as sent.
-func (m *Member) nextRound() (r round) {
+// nextRound returns what is due now, and marks it as sent. A barrier is due only after a snapshot.
+func (m *Member) nextRound(underWay snapshots) (r round) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	hasNewState := false
@@ -104,8 +110,9 @@ func (m *Member) nextRound() (r round) {
 		default:
 			r.changesTo = append(r.changesTo, s)
 		}
-		s.needsSnapshot = false
-		if s.isGateway && s.barrier < m.barrier {
+		_, awaitsSnapshot := underWay[s]
+		awaitsSnapshot, s.needsSnapshot = awaitsSnapshot || s.needsSnapshot, false
+		if s.isGateway && !awaitsSnapshot && s.barrier < m.barrier {
 			r.barrierTo, s.barrier = append(r.barrierTo, s), m.barrier
 		}
 	}
@@ -118,18 +125,6 @@ func (m *Member) nextRound() (r round) {
 		r.states = &link.Update{Kind: &link.Update_States{States: states}}
 	}
 	return r
-}
-
-// sendSnapshot sends all connections that this gateway serves.
-func (m *Member) sendSnapshot(to audience) {
-	if len(to) == 0 {
-		return
-	}
-	m.gateway.Snapshot(func(batch []byte) bool {
-		to.sendConnections(batch)
-		return true
-	})
-	to.send(&link.Update{Kind: &link.Update_SnapshotEnd{SnapshotEnd: &link.SnapshotEnd{}}})
 }
 
 // everyNode stands for all nodes in requestSnapshot.

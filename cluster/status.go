@@ -11,6 +11,8 @@ type Node struct {
 	ConfigMatches bool   `json:"config_matches"` // its configuration equals this node's
 	Self          bool   `json:"self"`
 	Connected     bool   `json:"connected"` // it has a stream to this node
+
+	MaxConnections int `json:"max_connections,omitempty"` // size of a gateway's connection table
 }
 
 // Nodes returns the status of this node and of all that were alive since its start, sorted by name. It leaves out
@@ -28,7 +30,7 @@ func (m *Member) Nodes() (out []Node) {
 		isSelf := n.Name == m.cfg.Node.Name
 		out = append(out, Node{
 			Name: n.Name, Role: string(n.Role), Version: n.Version, Alive: n.Alive, ConfigMatches: n.ConfigMatches,
-			Self: isSelf, Connected: isSelf || m.receivers[n.Name] != nil,
+			Self: isSelf, Connected: isSelf || m.receivers[n.Name] != nil, MaxConnections: n.MaxConnections,
 		})
 	}
 	return out

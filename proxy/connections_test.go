@@ -4,6 +4,7 @@ import (
 	"errors"
 	"log/slog"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -21,7 +22,7 @@ func TestUnprotected(t *testing.T) {
 	defer p.finish(t)
 	check := func(want string) {
 		t.Helper()
-		all := p.Connections()
+		all := slices.Collect(p.Connections)
 		if len(all) != 1 || all[0].Unprotected != want || all[0].Primary != "s1" || all[0].Client != "10.9.0.10:4000" {
 			t.Errorf("%+v, want one of s1 that is unprotected because %q", all, want)
 		}
@@ -40,7 +41,7 @@ func TestUnprotected(t *testing.T) {
 	k.connections[0].State = datapath.StateClosing
 	check("it is being closed")
 	k.connections[0].State = datapath.StateOpening
-	if all := p.Connections(); len(all) != 0 {
+	if all := slices.Collect(p.Connections); len(all) != 0 {
 		t.Errorf("%+v is listed, although its handshake is not complete", all)
 	}
 }

@@ -60,7 +60,7 @@ func serveOrders(p *Controller) {
 		if err != nil {
 			r.Error = err.Error()
 		}
-		r.Service, r.Servers, r.Connections = p.Services()[0], p.Servers(), p.Connections()
+		r.Service, r.Servers, r.Connections = p.Services()[0], p.Servers(), slices.Collect(p.Connections)
 		_ = out.Encode(r)
 	}
 }

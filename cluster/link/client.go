@@ -47,6 +47,12 @@ func (s *Sender[Message]) Send(message *Message) {
 	}
 }
 
+// Backlog returns the number of messages that wait for the node.
+func (s *Sender[Message]) Backlog() int { return len(s.queue) }
+
+// HasEnded reports whether the stream has ended.
+func (s *Sender[Message]) HasEnded() bool { return s.ctx.Err() != nil }
+
 // callee is a node to which this one opens streams.
 type callee struct {
 	opt           Options

@@ -34,13 +34,14 @@ const (
 
 // Node is a node that gossip has found. If its metadata are not readable, only Name and Alive are set.
 type Node struct {
-	Name          string
-	Alive         bool
-	Process       uint64 // changes when the node restarts
-	Link          string // address for streams, as host:port
-	Role          configs.Role
-	Version       string // version of its program
-	ConfigMatches bool   // its configuration equals this node's
+	Name           string
+	Alive          bool
+	Process        uint64 // changes when the node restarts
+	Link           string // address for streams, as host:port
+	Role           configs.Role
+	Version        string // version of its program
+	ConfigMatches  bool   // its configuration equals this node's
+	MaxConnections int    // size of its connection table; 0: it has none, or does not say
 }
 
 // Options are the parameters of Gossip besides the configuration.
@@ -83,10 +84,13 @@ func Start(ctx context.Context, cfg *configs.Config, opt Options) (*Gossip, erro
 		opt.Link = netip.AddrPortFrom(own, opt.Link.Port())
 	}
 	g := &Gossip{cfg: cfg, opt: opt, configHash: cfg.Hash()[:hashLength], nodes: map[string]Node{}}
-	g.meta, err = proto.Marshal(&Meta{
+	meta := &Meta{
 		Process: rand.Uint64(), Link: opt.Link.String(), Role: string(cfg.Node.Role), Version: opt.Version, ConfigHash: g.configHash,
-	})
-	if err != nil {
+	}
+	if cfg.Node.Role == configs.RoleGateway {
+		meta.MaxConnections = uint32(cfg.TableSize())
+	}
+	if g.meta, err = proto.Marshal(meta); err != nil {
 		return nil, fmt.Errorf("encode this node's metadata: %w", err)
 	}
 	if g.list, err = g.startMemberlist(own); err != nil {
@@ -207,6 +211,7 @@ func decodeNode(name string, encoded []byte, ownConfigHash string) (Node, error)
 	node.Link = meta.Link
 	node.Role = configs.Role(meta.Role)
 	node.Version = meta.Version
+	node.MaxConnections = int(meta.MaxConnections)
 	node.ConfigMatches = meta.ConfigHash == ownConfigHash
 	return node, nil
 }

@@ -35,9 +35,11 @@ type Meta struct {
 	// The version of the program.
 	Version string `protobuf:"bytes,4,opt,name=version,proto3" json:"version,omitempty"`
 	// The start of the configuration's hash.
-	ConfigHash    string `protobuf:"bytes,5,opt,name=config_hash,json=configHash,proto3" json:"config_hash,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	ConfigHash string `protobuf:"bytes,5,opt,name=config_hash,json=configHash,proto3" json:"config_hash,omitempty"`
+	// The size of a gateway's connection table.
+	MaxConnections uint32 `protobuf:"varint,6,opt,name=max_connections,json=maxConnections,proto3" json:"max_connections,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Meta) Reset() {
@@ -105,19 +107,27 @@ func (x *Meta) GetConfigHash() string {
 	return ""
 }
 
+func (x *Meta) GetMaxConnections() uint32 {
+	if x != nil {
+		return x.MaxConnections
+	}
+	return 0
+}
+
 var File_meta_proto protoreflect.FileDescriptor
 
 const file_meta_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"meta.proto\x12\x10sttcp.membership\"\x83\x01\n" +
+	"meta.proto\x12\x10sttcp.membership\"\xac\x01\n" +
 	"\x04Meta\x12\x18\n" +
 	"\aprocess\x18\x01 \x01(\x06R\aprocess\x12\x12\n" +
 	"\x04link\x18\x02 \x01(\tR\x04link\x12\x12\n" +
 	"\x04role\x18\x03 \x01(\tR\x04role\x12\x18\n" +
 	"\aversion\x18\x04 \x01(\tR\aversion\x12\x1f\n" +
 	"\vconfig_hash\x18\x05 \x01(\tR\n" +
-	"configHashB\x1aZ\x18sttcp/cluster/membershipb\x06proto3"
+	"configHash\x12'\n" +
+	"\x0fmax_connections\x18\x06 \x01(\rR\x0emaxConnectionsB\x1aZ\x18sttcp/cluster/membershipb\x06proto3"
 
 var (
 	file_meta_proto_rawDescOnce sync.Once

@@ -26,7 +26,7 @@ func TestClientRoundTrip(t *testing.T) {
 	if got, err := c.Servers(ctx); err != nil || !reflect.DeepEqual(got, f.Servers()) {
 		t.Errorf("servers %+v, %v", got, err)
 	}
-	if got, err := c.Connections(ctx, ConnFilter{}); err != nil || !reflect.DeepEqual(got.Connections, f.Connections()) {
+	if got, err := c.Connections(ctx, ConnFilter{}); err != nil || !reflect.DeepEqual(got.Connections, slices.Collect(f.Connections)) {
 		t.Errorf("connections %+v, %v", got, err)
 	}
 	got, err := c.Order(ctx, Order{Name: "s2", Op: servers.DrainServer}, nil)

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -23,21 +24,25 @@ type KillOrder struct {
 	Confirmed bool `json:"confirmed,omitempty"` // required if several connections match
 }
 
-// find returns the matching connections.
-func (f ConnFilter) find(b Backend) ([]status.Connection, error) {
+// find calls do for each matching connection.
+func (f ConnFilter) find(b Backend, do func(status.Connection)) error {
 	network, err := netip.ParsePrefix(f.Client)
 	if a, e := netip.ParseAddr(f.Client); e == nil {
 		network, err = netip.PrefixFrom(a, a.BitLen()), nil
 	}
 	client, e := netip.ParseAddrPort(f.Client)
 	if f.Client != "" && err != nil && e != nil {
-		return nil, fmt.Errorf("client %q is not ADDRESS, ADDRESS:PORT or ADDRESS/BITS", f.Client)
+		return fmt.Errorf("client %q is not ADDRESS, ADDRESS:PORT or ADDRESS/BITS", f.Client)
 	}
-	return slices.DeleteFunc(b.Connections(), func(c status.Connection) bool {
+	for c := range b.Connections {
 		at, _ := netip.ParseAddrPort(c.Client)
 		otherClient := f.Client != "" && at != client && !network.Contains(at.Addr())
-		return otherClient || (f.Service != "" && f.Service != c.Service) || !f.matchesServer(c)
-	}), nil
+		otherService := f.Service != "" && f.Service != c.Service
+		if !otherClient && !otherService && f.matchesServer(c) {
+			do(c)
+		}
+	}
+	return nil
 }
 
 func (f ConnFilter) matchesServer(c status.Connection) bool {
@@ -46,10 +51,23 @@ func (f ConnFilter) matchesServer(c status.Connection) bool {
 	})
 }
 
+// connections lists the first maxConnections by service and age. It never holds more than twice as many.
 func (s *Server) connections(_ context.Context, f ConnFilter) (out Connections, err error) {
-	all, err := f.find(s.backend)
-	out.Connections = list(all[:min(len(all), maxConnections)])
-	out.More = len(all) - len(out.Connections)
+	var first []status.Connection
+	trim := func() {
+		slices.SortFunc(first, func(a, b status.Connection) int {
+			return cmp.Or(cmp.Compare(a.Service, b.Service), cmp.Compare(b.AgeMS, a.AgeMS), cmp.Compare(a.ID, b.ID))
+		})
+		kept := min(len(first), maxConnections)
+		first, out.More = first[:kept], out.More+len(first)-kept
+	}
+	err = f.find(s.backend, func(c status.Connection) {
+		if first = append(first, c); len(first) == 2*maxConnections {
+			trim()
+		}
+	})
+	trim()
+	out.Connections = list(first)
 	return out, err
 }
 
@@ -57,18 +75,15 @@ func (s *Server) kill(ctx context.Context, o KillOrder) (int, error) {
 	if o.ConnFilter == (ConnFilter{}) {
 		return 0, errors.New("no filter given: set service, client or server")
 	}
-	found, err := o.find(s.backend)
+	var ids []uint64
+	err := o.find(s.backend, func(c status.Connection) { ids = append(ids, c.ID) })
 	switch {
 	case err != nil:
 		return 0, err
-	case len(found) == 0:
+	case len(ids) == 0:
 		return 0, errors.New("no open connection matches")
-	case len(found) > 1 && !o.Confirmed:
-		return 0, fmt.Errorf("%d connections match; use --yes to reset them all", len(found))
-	}
-	var ids []uint64
-	for _, c := range found {
-		ids = append(ids, c.ID)
+	case len(ids) > 1 && !o.Confirmed:
+		return 0, fmt.Errorf("%d connections match; use --yes to reset them all", len(ids))
 	}
 	if err := s.backend.Kill(ctx, ids); err != nil {
 		return 0, err

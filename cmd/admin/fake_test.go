@@ -8,6 +8,7 @@ import (
 	"io"
 	"log/slog"
 	"path/filepath"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -80,14 +81,14 @@ func (f *fake) list() []status.Server {
 	return out
 }
 
-func (f *fake) Connections() []status.Connection {
-	return []status.Connection{{
+func (f *fake) Connections(yield func(status.Connection) bool) {
+	slices.Values([]status.Connection{{
 		Service: "web", ID: 7, Client: "10.8.0.10:5000", Address: "10.9.0.100:80", Primary: "s1", In: 1, Out: 2,
 		Protected: true, Legs: []status.Leg{{Server: "s1", Up: true}, {Server: "s2"}},
 	}, {
 		Service: "web", ID: 8, Client: "[2001:db8::7]:5000", Address: "[2001:db8::100]:80", Primary: "s2",
 		Unprotected: "s1 is down", Legs: []status.Leg{{Server: "s2", Up: true}},
-	}}
+	}})(yield)
 }
 
 func (f *fake) Kill(_ context.Context, ids []uint64) error {

@@ -171,8 +171,8 @@ func (empty) Role() string { return "gateway" }
 func (empty) Status() Status {
 	return Status{VirtualIPs: make([]cluster.VirtualIP, 1)}
 }
-func (empty) Servers() []status.Server         { return nil }
-func (empty) Connections() []status.Connection { return make([]status.Connection, 1) }
+func (empty) Servers() []status.Server                       { return nil }
+func (empty) Connections(yield func(status.Connection) bool) { yield(status.Connection{}) }
 
 func TestListsAreNeverNull(t *testing.T) {
 	sock := serveUnix(t, empty{})

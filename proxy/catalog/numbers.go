@@ -72,17 +72,6 @@ func Number(services []*Service, table Table, path string, log *slog.Logger) err
 	if err != nil {
 		log.Error("connections of the former process are not known by service", "error", err)
 	}
-	usedServices, usedServers := map[uint16]bool{}, map[uint16]bool{}
-	err = table.Connections(func(c datapath.Connection) bool {
-		usedServices[c.Service] = true
-		for _, leg := range c.Legs {
-			usedServers[leg.Server] = true
-		}
-		return true
-	})
-	if err != nil {
-		return err
-	}
 	var names, keys []string
 	for _, s := range services {
 		names = append(names, s.Name)
@@ -91,6 +80,12 @@ func Number(services []*Service, table Table, path string, log *slog.Logger) err
 		}
 		for _, server := range s.Servers {
 			keys = append(keys, s.key(server))
+		}
+	}
+	var usedServices, usedServers map[uint16]bool
+	if hasNew(names, was.Services) || hasNew(keys, was.Servers) { // otherwise the start need not wait for a walk
+		if usedServices, usedServers, err = usedIn(table); err != nil {
+			return err
 		}
 	}
 	now := numbers{number(names, was.Services, usedServices), number(keys, was.Servers, usedServers)}
@@ -122,6 +117,26 @@ func (s *Service) setOrigins(was numbers) {
 			s.Servers[i].Origin = Kept
 		}
 	}
+}
+
+func hasNew(keys []string, have map[string]uint16) bool {
+	return slices.ContainsFunc(keys, func(key string) bool {
+		_, isKnown := have[key]
+		return !isKnown
+	})
+}
+
+// usedIn returns the IDs that the connections in a table have.
+func usedIn(table Table) (services, servers map[uint16]bool, err error) {
+	services, servers = map[uint16]bool{}, map[uint16]bool{}
+	err = table.Connections(func(c datapath.Connection) bool {
+		services[c.Service] = true
+		for _, leg := range c.Legs {
+			servers[leg.Server] = true
+		}
+		return true
+	})
+	return services, servers, err
 }
 
 // directKey returns the key of DirectID in numbers.Services. No service has a name with a space.

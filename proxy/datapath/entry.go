@@ -38,6 +38,11 @@ func (e *planeEntry) isLive() bool {
 // isLiving reports whether a connection is live and its handshake is complete, like is_living_entry in slots.h.
 func (e *planeEntry) isLiving() bool { return e.isLive() && !e.isHalfOpen() }
 
+// isInUse reports whether a connection is living, or may still complete its handshake.
+func (e *planeEntry) isInUse() bool {
+	return e.isLiving() || e.isHalfOpen() && elapsed(planeClock(), e.SeenAt) <= halfOpenFor
+}
+
 func (e *planeEntry) differs() bool { return compare.State(e.Conn.Proof.State) != compare.Equal }
 
 // isHalfOpen reports whether the client has not acknowledged the SYN-ACK yet, like is_half_open in table.h.

@@ -44,12 +44,9 @@ func (d *Datapath) nextSize(former *ebpf.Map, was *description, now layout) (siz
 	return size, err
 }
 
-// isNeeded reports whether an entry has a connection, or shows that a stateful server has missed data.
+// isNeeded reports whether an entry is in use, or shows that a stateful server has missed data.
 func (e *planeEntry) isNeeded() bool {
-	if e.isHalfOpen() {
-		return elapsed(planeClock(), e.SeenAt) <= halfOpenFor
-	}
-	return e.isLive() || e.Stateful != 0 && (e.lacksData(0) || e.lacksData(1))
+	return e.isInUse() || e.Stateful != 0 && (e.lacksData(0) || e.lacksData(1))
 }
 
 // forgetSlotsBeyond clears the bits that a larger table has left in the last word.

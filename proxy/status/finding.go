@@ -47,6 +47,7 @@ const (
 	NodeUnconnected Kind = "node_unconnected"  // a living node cannot connect to this one
 	NotifyFailed    Kind = "notify_failed"     // the notify command of a virtual IP has failed
 	ConfigDiffers   Kind = "config_differs"    // a living node has another configuration
+	TableTooSmall   Kind = "table_too_small"   // a living gateway has a smaller connection table than another one
 )
 
 // Notes returns the texts of findings.

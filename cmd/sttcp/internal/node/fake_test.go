@@ -148,7 +148,7 @@ func (p *fakeProxy) Services() []status.Service {
 
 func (p *fakeProxy) Servers() []status.Server { return make([]status.Server, 1) }
 
-func (p *fakeProxy) Connections() []status.Connection { return nil }
+func (p *fakeProxy) Connections(func(status.Connection) bool) {}
 
 func (p *fakeProxy) Counters() (datapath.Counters, error) {
 	return datapath.Counters{Packets: 9}, nil

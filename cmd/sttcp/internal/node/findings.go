@@ -36,7 +36,7 @@ func (b *backend) aboutGateways(st admin.Status) []status.Finding {
 			finding(status.NoCluster, "no second gateway: connections survive a restart of this process, but not of this host"),
 		}
 	}
-	return slices.Concat(unprotected(st.VirtualIPs, st.Nodes), b.lastMajority(st.Nodes), differing(st.Nodes))
+	return slices.Concat(unprotected(st.VirtualIPs, st.Nodes), b.lastMajority(st.Nodes), differing(st.Nodes), smallerTables(st.Nodes))
 }
 
 // unprotected returns findings about virtual IPs without an active gateway, or without a standby that
@@ -91,6 +91,18 @@ func differing(nodes []cluster.Node) (out []status.Finding) {
 		}
 		if !n.ConfigMatches && n.Version != "" && n.Alive {
 			out = append(out, finding(status.ConfigDiffers, "node %s: its configuration differs from this node's", n.Name))
+		}
+	}
+	return out
+}
+
+// smallerTables returns a finding for each living gateway that cannot keep all connections of another one.
+func smallerTables(nodes []cluster.Node) (out []status.Finding) {
+	gateways := slices.DeleteFunc(slices.Clone(nodes), func(n cluster.Node) bool { return !n.Alive || n.MaxConnections == 0 })
+	for _, n := range gateways {
+		if i := slices.IndexFunc(gateways, func(other cluster.Node) bool { return other.MaxConnections > n.MaxConnections }); i >= 0 {
+			const text = "node %s has room for %d connections, but node %s for %d: give all gateways the same node.max_connections"
+			out = append(out, finding(status.TableTooSmall, text, n.Name, n.MaxConnections, gateways[i].Name, gateways[i].MaxConnections))
 		}
 	}
 	return out

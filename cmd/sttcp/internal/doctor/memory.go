@@ -1,0 +1,72 @@
+package doctor
+
+import (
+	"io/fs"
+	"os"
+	"path"
+	"regexp"
+	"strconv"
+	"strings"
+
+	"sttcp/proxy/datapath"
+)
+
+// packagedUnit is the cgroup of the package's systemd unit.
+const packagedUnit = "/system.slice/sttcp.service"
+
+var (
+	totalMemoryLine = regexp.MustCompile(`(?m)^MemTotal: *(\d+) kB`)
+	cgroupLine      = regexp.MustCompile(`(?m)^0::(/.*)`)
+)
+
+// tableMemory checks whether the connection table fits into memory.
+func tableMemory(h *host) []finding {
+	if h.cfg == nil {
+		return nil
+	}
+	return checkTableMemory(h.cfg.TableSize(), os.DirFS("/"))
+}
+
+// checkTableMemory compares a table with the lowest limit. The kernel allocates the table at once and never swaps it. An
+// upgrade or a new size needs room for a second one.
+func checkTableMemory(connections int, root fs.FS) []finding {
+	const mib = 1 << 20
+	limit, name := lowestMemoryLimit(root)
+	need := connections * datapath.BytesPerConnection
+	const fix, what = "lower node.max_connections, or raise the limit (systemd: MemoryMax=)", "%d connections take %d MiB, and %s is %d MiB"
+	switch {
+	case limit == 0:
+		return nil
+	case need > limit:
+		return []finding{fail(fix, what, connections, need/mib, name, limit/mib)}
+	case 2*need > limit:
+		return []finding{warn(fix, what+"; an upgrade needs twice as much for a moment", connections, need/mib, name, limit/mib)}
+	}
+	return []finding{ok(what, connections, need/mib, name, limit/mib)}
+}
+
+// lowestMemoryLimit returns the host's memory in bytes, or a lower limit of a cgroup in which the gateway may run: that of this
+// process or of the systemd unit, or a parent. It returns 0 if none is known.
+func lowestMemoryLimit(root fs.FS) (limit int, name string) {
+	if kib, err := strconv.Atoi(matchIn(root, "proc/meminfo", totalMemoryLine)); err == nil {
+		limit, name = kib<<10, "the host's memory"
+	}
+	for _, group := range []string{matchIn(root, "proc/self/cgroup", cgroupLine), packagedUnit} {
+		for dir := path.Join("sys/fs/cgroup", group); strings.HasPrefix(dir, "sys/fs/cgroup"); dir = path.Dir(dir) {
+			text, _ := fs.ReadFile(root, dir+"/memory.max") // without a limit, it is missing or "max"
+			if bytes, err := strconv.Atoi(strings.TrimSpace(string(text))); err == nil && bytes < limit {
+				limit, name = bytes, "/"+dir+"/memory.max"
+			}
+		}
+	}
+	return limit, name
+}
+
+// matchIn returns the first group of a pattern in a file, or "".
+func matchIn(root fs.FS, file string, pattern *regexp.Regexp) string {
+	text, _ := fs.ReadFile(root, file) // a file that cannot be read has no match
+	if match := pattern.FindSubmatch(text); match != nil {
+		return string(match[1])
+	}
+	return ""
+}

@@ -1,0 +1,355 @@
+package datapath
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net/netip"
+	"os"
+	"regexp"
+	"runtime"
+	"runtime/debug"
+	"slices"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/cilium/ebpf"
+	"golang.org/x/sys/unix"
+
+	"sttcp/configs"
+)
+
+// synthetic is a gateway whose clients and servers are made-up packets (BPF_PROG_TEST_RUN). Its service has SourceClient,
+// with which a connection has the most flows.
+type synthetic struct {
+	*Datapath
+	t       *testing.T
+	host    *host
+	sent    []uint32 // by client: the bytes that it has sent
+	answers []uint32 // by client: its acknowledgement number
+	frame   [ethernetHeader + 40 + 1]byte
+}
+
+var syntheticServers = [2]netip.AddrPort{netip.MustParseAddrPort("10.73.2.11:80"), netip.MustParseAddrPort("10.73.2.12:80")}
+
+const (
+	syntheticISS              = 1000 // of all ends
+	flagSYN, flagRST, flagACK = 2, 4, 16
+	admittedMark              = 0x57a70000 // WAITING in open.h
+)
+
+func newSynthetic(t *testing.T, connections int) *synthetic {
+	t.Helper()
+	needRoot(t)
+	s := &synthetic{t: t, host: newHost(t)}
+	s.host.run(t, `ip link add sink up type veth peer name void && ip link set void up && ip addr add 10.0.0.1/24 dev sink &&
+		ip neigh add 10.0.0.2 lladdr 02:00:00:00:00:02 dev sink && ip route add default via 10.0.0.2`)
+	s.load(Config{Dir: pinDir(t), Connections: connections, Replicates: true})
+	return s
+}
+
+// load opens the plane as a new process would.
+func (s *synthetic) load(cfg Config) {
+	s.t.Helper()
+	s.host.do(s.t, func() (err error) {
+		s.Datapath, err = Open(cfg)
+		return err
+	})
+	d := s.Datapath
+	s.t.Cleanup(func() { d.Close() })
+	service := Service{
+		Destinations: []netip.Addr{vip4}, Ports: []configs.PortRange{{First: port, Last: port}}, Legs: 2, Source: SourceClient,
+		KeepAlive: time.Hour,
+	}
+	for i, at := range syntheticServers {
+		service.Servers = append(service.Servers, Server{ID: uint16(i), Name: at.String(), Addr: at.Addr(), Port: at.Port()})
+	}
+	if err := d.SetServices([]Service{service}); err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+func syntheticClient(n int) netip.AddrPort {
+	return netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 80, byte(n >> 23), byte(n >> 15)}), uint16(1<<15|n))
+}
+
+func tupleBetween(from, to netip.AddrPort) (t planeTuple) {
+	t.Src.Word, t.Sport, t.Dst.Word, t.Dport = words(from.Addr()), bigEndian(from.Port()), words(to.Addr()), bigEndian(to.Port())
+	return t
+}
+
+// send passes a segment with 0 or 1 bytes of payload to the plane. The plane does not read its checksums.
+func (s *synthetic) send(from, to netip.AddrPort, flags uint8, seq, ack uint32, payload int) error {
+	frame := s.frame[:ethernetHeader+40+payload]
+	ip, tcp := frame[ethernetHeader:], frame[ethernetHeader+20:]
+	binary.BigEndian.PutUint16(frame[12:], unix.ETH_P_IP)
+	ip[0], ip[3], ip[8], ip[9] = 0x45, byte(len(ip)), 64, unix.IPPROTO_TCP
+	*(*[4]byte)(ip[12:]), *(*[4]byte)(ip[16:]) = from.Addr().As4(), to.Addr().As4()
+	binary.BigEndian.PutUint32(tcp, uint32(from.Port())<<16|uint32(to.Port()))
+	binary.BigEndian.PutUint64(tcp[4:], uint64(seq)<<32|uint64(ack))
+	tcp[12], tcp[13], tcp[14] = 5<<4, flags, 0xff
+	run := ebpf.RunOptions{Data: frame}
+	if flags == flagSYN {
+		run.Context = [3]uint32{2: admittedMark} // struct __sk_buff up to its mark
+	}
+	_, err := s.objs.Plane.Run(&run)
+	return err
+}
+
+// entryOf returns the entry of a client, or nil.
+func (s *synthetic) entryOf(n int) *planeEntry {
+	if f := s.flows.find(tupleBetween(syntheticClient(n), service4)); f != noFlow {
+		return &s.entries[f.slot()]
+	}
+	return nil
+}
+
+var errRefused = errors.New("the plane has opened no connection")
+
+// connect opens the connection of the next client. Call it, as all methods that send, in the host's namespace.
+func (s *synthetic) connect() error {
+	n := len(s.sent)
+	from := syntheticClient(n)
+	syn := struct {
+		Tuple planeTuple
+		Seq   uint32
+	}{tupleBetween(from, service4), syntheticISS}
+	err := errors.Join(s.objs.Admitted.Put(&syn, make([]byte, s.objs.Admitted.ValueSize())), s.send(from, service4, flagSYN, syntheticISS, 0, 0))
+	for _, server := range syntheticServers {
+		err = errors.Join(err, s.send(server, from, flagSYN|flagACK, syntheticISS, syntheticISS+1, 0))
+	}
+	e := s.entryOf(n)
+	if e == nil {
+		return errors.Join(err, errRefused)
+	}
+	s.sent, s.answers = append(s.sent, 0), append(s.answers, e.Conn.Sent.Iss+1)
+	return errors.Join(err, s.send(from, service4, flagACK, syntheticISS+1, s.answers[n], 0))
+}
+
+// connectMore opens some connections.
+func (s *synthetic) connectMore(n int) {
+	s.t.Helper()
+	s.host.do(s.t, func() (err error) {
+		for i := 0; i < n && err == nil; i++ {
+			err = s.connect()
+		}
+		return err
+	})
+}
+
+// request sends a byte of a client, and the acknowledgements of both servers.
+func (s *synthetic) request(n int) error {
+	from, seq := syntheticClient(n), syntheticISS+1+s.sent[n]
+	s.sent[n]++
+	err := s.send(from, service4, flagACK, seq, s.answers[n], 1)
+	for _, server := range syntheticServers {
+		err = errors.Join(err, s.send(server, from, flagACK, syntheticISS+1, seq+1, 0))
+	}
+	return err
+}
+
+// wantServed checks that the plane passes a request of each of these clients, and acknowledges it.
+func (s *synthetic) wantServed(first, end int) {
+	s.t.Helper()
+	s.host.do(s.t, func() error {
+		for n := first; n < end; n++ {
+			if err, e := s.request(n), s.entryOf(n); err != nil || e == nil || e.Conn.Sent.Ack != syntheticISS+1+s.sent[n] {
+				return errors.Join(err, fmt.Errorf("client %d is not served", n))
+			}
+		}
+		return nil
+	})
+}
+
+// reset ends the connections of some clients.
+func (s *synthetic) reset(first, end int) {
+	s.t.Helper()
+	s.host.do(s.t, func() (err error) {
+		for n := first; n < end; n++ {
+			err = errors.Join(err, s.send(syntheticClient(n), service4, flagRST, syntheticISS+1+s.sent[n], 0, 0))
+		}
+		return err
+	})
+}
+
+func (s *synthetic) wantFull() {
+	s.t.Helper()
+	if err := s.host.try(s.connect); !errors.Is(err, errRefused) {
+		s.t.Fatalf("one more connection: %v, want a refusal", err)
+	}
+}
+
+func (s *synthetic) count() (all int) {
+	s.Census(func(_ Connection, n int) { all += n })
+	return all
+}
+
+// numberIn returns the number after a key in a file of /proc.
+func numberIn(t *testing.T, file, key string) int {
+	t.Helper()
+	text, err := os.ReadFile(file)
+	match := regexp.MustCompile(key + `:\s*(\d+)`).FindSubmatch(text)
+	if match == nil {
+		t.Fatalf("%s has no %s (%v)", file, key, err)
+	}
+	n, _ := strconv.Atoi(string(match[1]))
+	return n
+}
+
+// kernelMemory returns the bytes of all pinned maps.
+func (s *synthetic) kernelMemory() (bytes int) {
+	for _, m := range pinned(&s.objs.planeMaps) {
+		bytes += numberIn(s.t, fmt.Sprint("/proc/self/fdinfo/", m.FD()), "memlock")
+	}
+	return bytes
+}
+
+// processMemory returns the bytes of this process without garbage, and without the plane's maps.
+func processMemory(t *testing.T) int {
+	debug.FreeOSMemory()
+	return numberIn(t, "/proc/self/status", "RssAnon") << 10
+}
+
+// cost returns the processor time of a call in the host's namespace, with that of the plane.
+func (s *synthetic) cost(f func() error) (took time.Duration) {
+	s.t.Helper()
+	s.host.do(s.t, func() error {
+		runtime.LockOSThread()
+		defer runtime.UnlockOSThread()
+		var before, after unix.Timespec
+		err := errors.Join(unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &before), f(), unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &after))
+		took = time.Duration(after.Nano() - before.Nano())
+		return err
+	})
+	return took
+}
+
+// requests returns a function that sends 1,000 requests of random ones of the first clients.
+func (s *synthetic) requests(clients int) func() error {
+	return func() (err error) {
+		for range 1000 {
+			err = errors.Join(err, s.request(rand.IntN(clients)))
+		}
+		return err
+	}
+}
+
+// failover does what the controller does when a server goes down, while ten clients are active.
+func (s *synthetic) failover() (err error) {
+	for n := range 10 {
+		err = errors.Join(err, s.request(n))
+	}
+	s.count()
+	return errors.Join(err, s.SetServer(2, ServerDown), s.Recheck(0)) // no connection has this server, so the next round is the same
+}
+
+// takeover does what the controller does when the gateway becomes active, and passes the first packet.
+func (s *synthetic) takeover() error {
+	return errors.Join(s.SetStandby(0, true), s.SetStandby(0, false), s.Recheck(0), s.request(0))
+}
+
+// TestMillion compares a full table with one of a thousand connections. Only with STTCP_FULL=1 does it have a million, and
+// judge the times and the process's memory.
+func TestMillion(t *testing.T) {
+	const few = 1000
+	many, isFull := 10_000, os.Getenv("STTCP_FULL") != ""
+	if isFull {
+		many = 1_000_000
+	}
+	small := newSynthetic(t, few)
+	small.connectMore(few)
+	small.count()
+	before := processMemory(t)
+	large := newSynthetic(t, many)
+	large.connectMore(many)
+	t.Logf("the index reads all entries in %v", large.cost(func() error { large.count(); return nil }))
+	if n := large.count(); n != many {
+		t.Fatalf("%d of %d connections are open", n, many)
+	}
+	inKernel, inProcess := (large.kernelMemory()-small.kernelMemory())/(many-few), 0
+	if isFull {
+		inProcess = (processMemory(t)-before)/many - 8 // sent and answers are the test's
+	}
+	t.Logf("a connection takes %d bytes in the kernel, and %d in the process", inKernel, inProcess)
+	if inKernel+inProcess > BytesPerConnection {
+		t.Errorf("a connection takes more than %d bytes", BytesPerConnection)
+	}
+	large.wantServed(many-few, many)
+
+	compare := func(what string, work func(*synthetic) func() error) (growth float64) {
+		var costs [2][]time.Duration
+		for range 15 {
+			for i, s := range []*synthetic{small, large} {
+				s.count() // as Maintain would
+				costs[i] = append(costs[i], s.cost(work(s)))
+			}
+		}
+		median := func(all []time.Duration) time.Duration { return slices.Sorted(slices.Values(all))[len(all)/2] }
+		growth = float64(median(costs[1])) / float64(median(costs[0]))
+		t.Logf("%s: %v with %d connections, %v with %d (%.2f)", what, median(costs[0]), few, median(costs[1]), many, growth)
+		return growth
+	}
+	compare("a refusal", func(s *synthetic) func() error { return func() error { _ = s.connect(); return nil } })
+	worst := max(
+		compare("3,000 packets of 1,000 clients", func(s *synthetic) func() error { return s.requests(few) }),
+		compare("3,000 packets of all clients", func(s *synthetic) func() error { return s.requests(len(s.sent)) }),
+		compare("a failover", func(s *synthetic) func() error { return s.failover }),
+		compare("a takeover", func(s *synthetic) func() error { return s.takeover }),
+	)
+	if isFull && worst >= 2 {
+		t.Errorf("a cost has grown by the factor %.2f", worst)
+	}
+
+	large.wantFull()
+	large.reset(many/2, many/2+1) // the search has marked its word as full
+	large.connectMore(1)
+	large.wantFull()
+	t.Logf("the next process opens the table in %v", large.cost(func() error {
+		next, err := Open(large.cfg)
+		if err != nil {
+			return err
+		}
+		return next.Close()
+	}))
+}
+
+// A table grows at once, and shrinks when the connections in its last slots have ended. All connections go on.
+func TestResize(t *testing.T) {
+	t.Parallel()
+	s := newSynthetic(t, 70)
+	table := s.Table()
+	resize := func(connections, wantSlots int) {
+		t.Helper()
+		cfg := s.cfg
+		cfg.Connections = connections
+		if s.load(cfg); s.Slots() != wantSlots || s.Table() != table {
+			t.Fatalf("table %s has %d slots, want %s with %d", s.Table(), s.Slots(), table, wantSlots)
+		}
+	}
+	s.connectMore(70)
+	s.wantFull()
+	resize(200, 200)
+	s.connectMore(130)
+	s.wantFull()
+	s.wantServed(0, 200)
+
+	resize(100, 200)
+	s.reset(100, 199)
+	s.wantFull()
+	was, err := s.readDescription()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if size, err := s.nextSize(s.objs.Entries, was, was.Layout); size != 200 || err != nil {
+		t.Errorf("the table would shrink to %d slots, although the last one has a connection (%v)", size, err)
+	}
+	s.wantServed(199, 200)
+	s.reset(199, 200)
+	resize(100, 100)
+	s.wantServed(0, 100)
+	if n := s.count(); n != 100 {
+		t.Errorf("%d connections, want 100", n)
+	}
+}

@@ -277,3 +277,22 @@ func TestCloseCutsWhenTimeIsOver(t *testing.T) {
 	}
 	close(b.answer)
 }
+
+// crowded has more connections than an answer holds. The oldest comes last.
+type crowded struct{ empty }
+
+func (crowded) Connections(yield func(status.Connection) bool) {
+	for age := range int64(3*maxConnections + 1) {
+		yield(status.Connection{AgeMS: age})
+	}
+}
+
+func TestOldestConnectionsAreListed(t *testing.T) {
+	got, err := (&Server{backend: crowded{}}).connections(t.Context(), ConnFilter{})
+	if err != nil || len(got.Connections) != maxConnections || got.More != 2*maxConnections+1 {
+		t.Fatalf("%d connections and %d more: %v", len(got.Connections), got.More, err)
+	}
+	if first, last := got.Connections[0], got.Connections[maxConnections-1]; first.AgeMS != 3*maxConnections || last.AgeMS != 2*maxConnections+1 {
+		t.Errorf("ages from %d to %d", first.AgeMS, last.AgeMS)
+	}
+}

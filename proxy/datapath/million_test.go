@@ -44,8 +44,8 @@ func newSynthetic(t *testing.T, connections int) *synthetic {
 	t.Helper()
 	needRoot(t)
 	s := &synthetic{t: t, host: newHost(t)}
-	s.host.run(t, `ip link add sink up type veth peer name void && ip link set void up && ip addr add 10.0.0.1/24 dev sink &&
-		ip neigh add 10.0.0.2 lladdr 02:00:00:00:00:02 dev sink && ip route add default via 10.0.0.2`)
+	s.host.run(t, `ip link add sink up type veth peer name void && ip link set void up && ip addr add 10.0.0.1/24 dev sink`)
+	s.host.run(t, `ip neigh add 10.0.0.2 lladdr 02:00:00:00:00:02 dev sink && ip route add default via 10.0.0.2`)
 	s.load(Config{Dir: pinDir(t), Connections: connections, Replicates: true})
 	return s
 }

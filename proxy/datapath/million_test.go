@@ -27,8 +27,9 @@ type synthetic struct {
 	*Datapath
 	t       *testing.T
 	host    *host
-	sent    []uint32 // by client: the bytes that it has sent
-	answers []uint32 // by client: its acknowledgement number
+	sent    []uint32      // by client: the bytes that it has sent
+	answers []uint32      // by client: its acknowledgement number
+	inPlane time.Duration // how long the plane has run for all packets but SYNs
 	frame   [ethernetHeader + 40 + 1]byte
 }
 
@@ -80,21 +81,24 @@ func tupleBetween(from, to netip.AddrPort) (t planeTuple) {
 	return t
 }
 
-// send passes a segment with 0 or 1 bytes of payload to the plane. The plane does not read its checksums.
+// send passes a segment with 0 or 1 bytes of payload to the plane. The plane does not read its TCP checksum.
 func (s *synthetic) send(from, to netip.AddrPort, flags uint8, seq, ack uint32, payload int) error {
 	frame := s.frame[:ethernetHeader+40+payload]
 	ip, tcp := frame[ethernetHeader:], frame[ethernetHeader+20:]
 	binary.BigEndian.PutUint16(frame[12:], unix.ETH_P_IP)
 	ip[0], ip[3], ip[8], ip[9] = 0x45, byte(len(ip)), 64, unix.IPPROTO_TCP
 	*(*[4]byte)(ip[12:]), *(*[4]byte)(ip[16:]) = from.Addr().As4(), to.Addr().As4()
+	clear(ip[10:12])
+	binary.BigEndian.PutUint16(ip[10:], checksum(ip[:20]))
 	binary.BigEndian.PutUint32(tcp, uint32(from.Port())<<16|uint32(to.Port()))
 	binary.BigEndian.PutUint64(tcp[4:], uint64(seq)<<32|uint64(ack))
 	tcp[12], tcp[13], tcp[14] = 5<<4, flags, 0xff
-	run := ebpf.RunOptions{Data: frame}
 	if flags == flagSYN {
-		run.Context = [3]uint32{2: admittedMark} // struct __sk_buff up to its mark
+		_, err := s.objs.Plane.Run(&ebpf.RunOptions{Data: frame, Context: [3]uint32{2: admittedMark}}) // struct __sk_buff up to its mark
+		return err
 	}
-	_, err := s.objs.Plane.Run(&run)
+	_, took, err := s.objs.Plane.Benchmark(frame, 1, nil)
+	s.inPlane += took
 	return err
 }
 
@@ -226,14 +230,20 @@ func (s *synthetic) cost(f func() error) (took time.Duration) {
 	return took
 }
 
-// requests returns a function that sends 1,000 requests of random ones of the first clients.
-func (s *synthetic) requests(clients int) func() error {
-	return func() (err error) {
-		for range 1000 {
+func median(all []time.Duration) time.Duration { return slices.Sorted(slices.Values(all))[len(all)/2] }
+
+// packetCost returns the plane's time for a packet, in the median request of random ones of the first clients.
+func (s *synthetic) packetCost(clients int) time.Duration {
+	var all []time.Duration
+	s.host.do(s.t, func() (err error) {
+		for range 2000 {
+			before := s.inPlane
 			err = errors.Join(err, s.request(rand.IntN(clients)))
+			all = append(all, (s.inPlane-before)/3)
 		}
 		return err
-	}
+	})
+	return median(all)
 }
 
 // failover does what the controller does when a server goes down, while ten clients are active.
@@ -254,9 +264,9 @@ func (s *synthetic) takeover() error {
 // judge the times and the process's memory.
 func TestMillion(t *testing.T) {
 	const few = 1000
-	many, isFull := 10_000, os.Getenv("STTCP_FULL") != ""
+	many, rounds, isFull := 5000, 1, os.Getenv("STTCP_FULL") != ""
 	if isFull {
-		many = 1_000_000
+		many, rounds = 1_000_000, 15
 	}
 	small := newSynthetic(t, few)
 	small.connectMore(few)
@@ -277,42 +287,35 @@ func TestMillion(t *testing.T) {
 		t.Errorf("a connection takes more than %d bytes", BytesPerConnection)
 	}
 	large.wantServed(many-few, many)
+	large.wantFull()
+	for _, n := range []int{many - 1, few + 1} { // the search has marked their words as full
+		large.reset(n, n+1)
+		large.connectMore(1)
+	}
+	large.wantFull()
 
-	compare := func(what string, work func(*synthetic) func() error) (growth float64) {
+	compare := func(what string, costOf func(*synthetic) time.Duration) (growth float64) {
 		var costs [2][]time.Duration
-		for range 15 {
+		for range rounds {
 			for i, s := range []*synthetic{small, large} {
 				s.count() // as Maintain would
-				costs[i] = append(costs[i], s.cost(work(s)))
+				costs[i] = append(costs[i], costOf(s))
 			}
 		}
-		median := func(all []time.Duration) time.Duration { return slices.Sorted(slices.Values(all))[len(all)/2] }
 		growth = float64(median(costs[1])) / float64(median(costs[0]))
 		t.Logf("%s: %v with %d connections, %v with %d (%.2f)", what, median(costs[0]), few, median(costs[1]), many, growth)
 		return growth
 	}
-	compare("a refusal", func(s *synthetic) func() error { return func() error { _ = s.connect(); return nil } })
 	worst := max(
-		compare("3,000 packets of 1,000 clients", func(s *synthetic) func() error { return s.requests(few) }),
-		compare("3,000 packets of all clients", func(s *synthetic) func() error { return s.requests(len(s.sent)) }),
-		compare("a failover", func(s *synthetic) func() error { return s.failover }),
-		compare("a takeover", func(s *synthetic) func() error { return s.takeover }),
+		compare("a refusal", func(s *synthetic) time.Duration { return s.cost(func() error { _ = s.connect(); return nil }) }),
+		compare("a packet of 1,000 clients", func(s *synthetic) time.Duration { return s.packetCost(few) }),
+		compare("a packet of all clients", func(s *synthetic) time.Duration { return s.packetCost(len(s.sent)) }),
+		compare("a failover", func(s *synthetic) time.Duration { return s.cost(s.failover) }),
+		compare("a takeover", func(s *synthetic) time.Duration { return s.cost(s.takeover) }),
 	)
 	if isFull && worst >= 2 {
 		t.Errorf("a cost has grown by the factor %.2f", worst)
 	}
-
-	large.wantFull()
-	large.reset(many/2, many/2+1) // the search has marked its word as full
-	large.connectMore(1)
-	large.wantFull()
-	t.Logf("the next process opens the table in %v", large.cost(func() error {
-		next, err := Open(large.cfg)
-		if err != nil {
-			return err
-		}
-		return next.Close()
-	}))
 }
 
 // A table grows at once, and shrinks when the connections in its last slots have ended. All connections go on.

@@ -142,6 +142,7 @@ func (c *Controller) awaitRoute(ctx context.Context, v *virtualIP, wait *routeWa
 		}
 		sleep(ctx, askRouteEvery)
 	}
+	v.takeOverHealth()
 	if wasLate { // the answers to the first probes went elsewhere
 		c.recheck(v)
 	}

@@ -25,8 +25,9 @@ type serverState struct {
 	finding servers.Health // the last one that was reported or inherited
 	// confirmed is the beginning of the last check whose result agreed with the server's state, or zero.
 	confirmed     time.Time
-	isKnown       bool // this process has checked the server, or continues the checks of a former one
-	isUpElsewhere bool // see SetUpElsewhere
+	takenOverAt   time.Time // checks that began earlier came from another address, and do not count
+	isKnown       bool      // this process has checked the server, or continues the checks of a former one
+	isUpElsewhere bool      // see SetUpElsewhere
 }
 
 // with calls do with the locked state of a server. do must not call the Gateway's Report.
@@ -58,13 +59,13 @@ func (m *Monitor) SetUpElsewhere(server int, isUp bool) {
 	m.with(server, func(s *serverState) { s.isUpElsewhere = isUp })
 }
 
-// TakeOver is called when this gateway becomes active. A server that has failed only the standby's checks may admit only
+// TakeOver is called when Gateway.IsStandby may have become false. A server that has failed only the standby's checks may admit only
 // the virtual IP. So it is checked at once, and one passed check makes it up.
 func (m *Monitor) TakeOver() {
 	for server := range m.states {
 		m.with(server, func(s *serverState) {
-			if s.isUpElsewhere && s.health.state == down {
-				s.health = counter{state: guessedDown}
+			if s.isUpElsewhere && s.health.state.isDown() {
+				s.health, s.takenOverAt = counter{state: guessedDown}, time.Now()
 				m.CheckNow(server)
 			}
 		})
@@ -125,7 +126,7 @@ func (m *Monitor) report(r Result) {
 	var agrees bool
 	var now state
 	m.with(r.Server, func(s *serverState) {
-		agrees = s.health.add(m.checker.cfg, r.Err == nil, r.IsRegular)
+		agrees = !r.Began.Before(s.takenOverAt) && s.health.add(m.checker.cfg, r.Err == nil, r.IsRegular)
 		now = s.health.state
 	})
 	if agrees {

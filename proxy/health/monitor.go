@@ -26,7 +26,8 @@ type Gateway struct {
 	Source func(server netip.Addr) netip.Addr
 	// IsReachedElsewhere reports whether another gateway reaches the server with an index, and can take over.
 	IsReachedElsewhere func(server int) bool
-	// IsStandby reports whether another gateway is active. Source then leaves the choice to the kernel.
+	// IsStandby reports whether another gateway is active, or may still get the packets for the virtual IP. Source then
+	// leaves the choice to the kernel.
 	IsStandby func() bool
 	// HasCluster is true if the gateway is compared with others, see Monitor.IsUnreached.
 	HasCluster bool

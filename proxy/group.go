@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"sttcp/configs"
+	"sttcp/proxy/catalog"
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/servers"
 )
@@ -32,6 +33,7 @@ func (g *group) config() (cfg servers.Config) {
 		cfg.Services = append(cfg.Services, servers.Service{
 			Name: s.Name, Servers: s.ServerNames(), Stateful: s.Config.Stateful, Legs: s.Config.Legs,
 			HasSession:        s.Config.HasSession(),
+			HasWeightZero:     slices.ContainsFunc(s.Servers, func(server catalog.Server) bool { return server.Weight == 0 }),
 			Manual:            s.Config.Rejoin == configs.RejoinManual,
 			IgnoreDifferences: s.Config.OnDivergence == configs.DivergeIgnore,
 			Uncompared:        s.Config.Compare.Mode == configs.CompareOff,

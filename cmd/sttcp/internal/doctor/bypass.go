@@ -22,7 +22,7 @@ import (
 // legSource returns the source address of legs to a server. It is invalid if they have the clients' addresses.
 func (h *host) legSource(s server) netip.Addr {
 	if h.routes == nil {
-		routes, _ := route.Read(h.config(), &route.Table{}) // serverAnswers reports the error
+		routes, _ := route.Read(h.config(), &route.Table{}) // serverRoutes reports missing routes
 		h.routes = cmp.Or(routes, &route.Table{})
 	}
 	if s.service.Source == configs.SourceClient {

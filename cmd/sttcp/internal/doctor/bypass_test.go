@@ -32,10 +32,12 @@ func nft(kind, hook, rule string) string {
 // TestBypassed checks that doctor and the running gateway name what the plane bypasses, and nothing else.
 func TestBypassed(t *testing.T) {
 	const (
-		policy  = "ip xfrm policy add "
-		limit   = "limits connections"
-		toVIP   = "translates destinations to 10.9.0.100"
-		toOther = "translates 10.9.0.11:80 to 10.9.0.21:81 (DNAT)"
+		policy   = "ip xfrm policy add "
+		clamp    = "tcp flags syn tcp option maxseg size set "
+		bypassed = "clamps the MSS to 1300"
+		limit    = "limits connections"
+		toVIP    = "translates destinations to 10.9.0.100"
+		toOther  = "translates 10.9.0.11:80 to 10.9.0.21:81 (DNAT)"
 	)
 	cases := map[string]string{ // the command, and a part of the problem; "": there is none
 		policy + "src 10.9.0.0/24 dst 10.7.0.0/24 dir out tmpl proto esp":                   "does not serve the clients",
@@ -53,7 +55,18 @@ func TestBypassed(t *testing.T) {
 		nft("filter", "input", "tcp dport 22 ct count over 9 drop"):                         "",
 		nft("filter", "forward", "ct count over 9 drop"):                                    "",
 	}
+	for _, hook := range []string{"forward", "postrouting"} {
+		late := nft("filter", hook, clamp+"1300")
+		early := "nft 'table ip u { chain d { " + clamp + "%d; }; chain c { type filter hook prerouting priority 0; jump d; }; }'"
+		cases[late] = bypassed
+		cases[late+"; "+fmt.Sprintf(early, 1300)] = ""
+		cases[late+"; "+fmt.Sprintf(early, 1400)] = bypassed
+	}
+	cases[nft("filter", "forward", clamp+"rt mtu")] = ""
 	for _, iptables := range []string{"iptables-nft", "iptables-legacy -w"} {
+		mangle := iptables + " -t mangle -p tcp --syn -j TCPMSS "
+		cases[mangle+"-A FORWARD --set-mss 1300"] = bypassed
+		cases[mangle+"-A FORWARD --clamp-mss-to-pmtu; "+mangle+"-A PREROUTING --set-mss 1300"] = ""
 		cases[iptables+" -t nat -A OUTPUT -p tcp -d 10.9.0.11 -j DNAT --to 10.9.0.21:81"] = toOther
 		cases[iptables+" -t nat -A PREROUTING -p tcp --dport 8080 -j DNAT --to 10.9.0.100:80"] = toVIP
 		cases[iptables+" -A INPUT -p tcp --syn --dport 80 -m connlimit --connlimit-above 9 -j REJECT"] = limit

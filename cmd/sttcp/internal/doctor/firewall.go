@@ -19,6 +19,7 @@ import (
 // firewall is what the checks know about the host's nftables and iptables. They skip what they cannot read.
 type firewall struct {
 	hasNAT bool
+	clamps clamps
 	rules  []firewallRule // those that new connections to this host may meet
 }
 
@@ -33,7 +34,7 @@ type firewallRule struct {
 // firewall reads the firewall at its first call.
 func (h *host) firewall() *firewall {
 	if h.rules == nil {
-		h.rules = &firewall{}
+		h.rules = &firewall{clamps: clamps{jumps: map[string][]string{}}}
 		h.rules.readNftables()
 		h.rules.readLegacy("iptables-legacy", "ip_tables_names")
 		h.rules.readLegacy("ip6tables-legacy", "ip6_tables_names")
@@ -59,10 +60,11 @@ func (f *firewall) readNftables() {
 	for _, c := range chains {
 		f.hasNAT = f.hasNAT || c.Type == nftables.ChainTypeNAT
 		name, meetsClients := intercept.ChainForClients(c)
+		rules, _ := conn.GetRules(c.Table, c)
+		f.clamps.readChain(c, name, meetsClients, rules)
 		if !meetsClients {
 			continue
 		}
-		rules, _ := conn.GetRules(c.Table, c)
 		for _, r := range rules {
 			rule := firewallRule{chain: name}
 			rule.readExpressions(r.Exprs)
@@ -126,6 +128,7 @@ func (f *firewall) readLegacy(program, file string) {
 	f.hasNAT = f.hasNAT || slices.Contains(strings.Fields(string(tables)), "nat")
 	saved, _ := exec.Command(program + "-save").Output()
 	for line := range strings.Lines(string(saved)) {
+		f.clamps.readLegacy(line, program)
 		if rule, meetsClients := parseLegacy(line); meetsClients {
 			rule.chain += " of " + program
 			f.rules = append(f.rules, rule)

@@ -13,9 +13,7 @@ import (
 
 	"sttcp/cluster/link"
 	"sttcp/cmd/admin"
-	"sttcp/configs"
 	"sttcp/proxy/health"
-	"sttcp/proxy/route"
 	"sttcp/proxy/status"
 	"sttcp/takeover/announce"
 	"sttcp/takeover/vip"
@@ -27,15 +25,11 @@ var answerTime = time.Second
 // serverAnswers connects to each server, from the legs' source address if this host has it now. That also shows that the
 // server has a route back. Then it checks whether packets of full size arrive there.
 func serverAnswers(h *host) []finding {
-	routes, err := route.Read(h.config(), &route.Table{})
-	if err != nil {
-		return []finding{warn("", "cannot check the servers (%v)", err)}
-	}
 	var out []finding
 	for _, s := range h.servers() {
 		at := s.service.ServerAddr(s.Server)
 		path := health.Path{To: at}
-		if source := routes.Source(s.vip, s.Address); s.service.Source == configs.SourceVIP && source.IsValid() && isOwnAddress(source) {
+		if source := h.legSource(s); source.IsValid() && isOwnAddress(source) {
 			path.From = source
 		}
 		if err := health.Port(context.Background(), path, answerTime); err != nil {

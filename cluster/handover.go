@@ -85,7 +85,7 @@ func (v *virtualIP) followRoute() {
 	awaits := v.m.gateway.AwaitsRoute(v.number)
 	v.m.mu.Lock()
 	v.machine.SetAwaitsRoute(awaits)
-	mustPause := !v.serving && v.machine.PeerAwaitsRoute()
+	mustPause := !v.serving && v.machine.PeerAwaitsRoute(time.Now())
 	v.publish()
 	v.m.mu.Unlock()
 	if mustPause {

@@ -8,6 +8,7 @@ virtual_ips:
   - name: front
     # It belongs to no network. Clients and servers reach it by the announced route.
     addresses: [{address: 10.6.0.100, interface: eth0}]
+    source_addresses: [10.6.1.0/30]  # only for more connections than one address has ports for; FRR announces them too
     prefer: [g1, g2]
     services:
       - name: web

@@ -110,7 +110,7 @@ func (r *routed) survive(name string, to *rig.Gateway, moves int, event func()) 
 	var talking sync.WaitGroup
 	for i, c := range r.clients {
 		if c.longest = 0; i%10 == 0 {
-			talking.Go(func() { c.talk(ctx) })
+			talking.Go(func() { c.talkToLaggingServers(ctx) })
 		}
 	}
 	event()
@@ -133,6 +133,15 @@ func (r *routed) survive(name string, to *rig.Gateway, moves int, event func()) 
 	r.Logf("%s: longest stall %v", name, longest)
 }
 
+// talkToLaggingServers delays the two servers in turn. So at any moment one of them owes an answer.
+func (c *echoClient) talkToLaggingServers(ctx context.Context) {
+	for c.err == nil && ctx.Err() == nil {
+		if c.err = c.Send("@s%d wait 300ms", 1+(c.asked+c.number/10)%2); c.err == nil {
+			c.err = c.ask()
+		}
+	}
+}
+
 func (r *routed) switchOver() {
 	r.Helper()
 	_, err := r.switchover()
@@ -151,6 +160,15 @@ func (r *routed) die() (reboot func()) {
 			"ip addr flush label sttcp; rm -r %s %s/*", g.Host.File("run"), g.Host.File("bpf")))
 		r.no(errors.Join(err, repair(), g.Restart()))
 	}
+}
+
+// visit opens a new connection, and closes it.
+func (r *routed) visit() error {
+	c, err := rig.Dial(r.ctx, r.lab.Host(client), netip.AddrPortFrom(routedVIP, echoPort))
+	if err != nil {
+		return err
+	}
+	return c.Close()
 }
 
 func hasLateRoute(st admin.Status) error {
@@ -183,9 +201,10 @@ func TestLateRoute(t *testing.T) {
 			r.routeTo(r.gateways[0])
 			next := r.findActive()
 			r.routeTo(r.gw)
-			r.connect(50)
+			r.connect(100)
 			changes := r.count("to=down") + r.count("to=stale")
 			r.no(r.router.IP("route add %v via %v table 7\nrule add from %v table 7", routedVIP, r.gw.Host.Addr4(), r.lab.Host("s2").Addr4()))
+			visited := make(chan error, 1)
 			r.survive(c.name, next, 1, func() {
 				if c.dies {
 					r.die()
@@ -193,7 +212,12 @@ func TestLateRoute(t *testing.T) {
 					r.switchOver()
 				}
 				r.no(next.Until(r.ctx, "a late route", hasLateRoute))
-				if full() {
+				if !c.dies { // the former gateway must not send the SYN back to the router, which would report a loop
+					go func() { visited <- r.visit() }()
+				} else {
+					close(visited)
+				}
+				if full() && c.name == "switchover" {
 					_, err := next.Command(r.ctx, "reload")
 					r.no(err)
 					time.Sleep(lateness)
@@ -201,6 +225,7 @@ func TestLateRoute(t *testing.T) {
 				r.routeTo(next)
 				time.Sleep(lateness)
 				r.no(r.router.IP("route flush table 7"))
+				r.no(<-visited)
 			})
 			if r.count("to=down")+r.count("to=stale") != changes {
 				t.Error("a server has been down or stale")
@@ -210,7 +235,8 @@ func TestLateRoute(t *testing.T) {
 	}
 }
 
-// TestRouteNeverFollows checks that the address returns to the gateway that has the route.
+// TestRouteNeverFollows checks that the address goes to the gateway that has the route: after a switchover, and when the
+// route moves by itself.
 func TestRouteNeverFollows(t *testing.T) {
 	t.Parallel()
 	r := newRouted(t, false, "route_timeout: 1s")
@@ -223,19 +249,20 @@ func TestRouteNeverFollows(t *testing.T) {
 		r.gw = next
 		r.until("the end of the wait", func() error { return r.logged("the route to the virtual IP has not followed") })
 	})
+	r.survive("loss of the route", r.findActive(), 1, func() { r.routeTo(next) })
 }
 
 // TestBGP lets FRR move the route, with the examples in configs/frr. 1,000 connections survive a switchover and the death of the
-// active machine. STTCP_FULL=1 repeats both ten times, and then kills FRR on the active gateway.
+// active machine. STTCP_FULL=1 repeats both ten times, and then ends BGP on the active gateway.
 func TestBGP(t *testing.T) {
 	parallelUnlessFull(t)
-	r := newRouted(t, false, "")
+	r := newRouted(t, false, "source_addresses: [10.6.1.0/31]")
 	r.startFRR(r.router, "router.conf")
 	for _, g := range r.gateways {
 		r.startFRR(g.Host, "gateway.conf")
 	}
 	r.awaitSessions()
-	r.until("the first route", func() error { return r.router.IP("route get %v", routedVIP) })
+	r.until("the first routes", func() error { return r.router.IP("route get %v\nroute get 10.6.1.0\nroute get 10.6.1.1", routedVIP) })
 	r.findActive()
 	r.connect(1000)
 	rounds := 1

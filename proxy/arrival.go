@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"net/netip"
 	"slices"
 	"sync"
 	"time"
@@ -15,7 +17,7 @@ import (
 
 // In a routed network, packets reach a new active gateway only when the route to the virtual IP has followed. Until then all
 // servers would seem silent, or worse, only some of them. So after a takeover the gateway awaits the route: its health
-// checks still come from its own address, and its plane pauses while the route is late for any server.
+// checks still come from its own address, and the plane pauses each service with a server whose route is late.
 
 const (
 	askRouteEvery = 50 * time.Millisecond // between two rounds of questions to the servers
@@ -28,8 +30,23 @@ const (
 // routeWait is one wait for the route to a virtual IP.
 type routeWait struct {
 	deadline time.Time
-	late     []string // servers whose packets go elsewhere; the plane pauses while there are some
+	last     round // guarded by arrival.mu
 }
+
+// round is the result of one question to each server from each source address.
+type round struct {
+	late       map[*service]string // for each service that must pause: a server whose packets go elsewhere
+	someArrive bool
+	someSilent bool // a server does not reply to the gateway's own address either
+}
+
+// isComplete reports whether the route has followed, as far as the servers can show that.
+func (r round) isComplete() bool { return len(r.late) == 0 && (r.someArrive || !r.someSilent) }
+
+// isMissing reports whether servers work, but the packets of none arrive.
+func (r round) isMissing() bool { return len(r.late) > 0 && !r.someArrive }
+
+func (r round) lateServers() []string { return slices.Sorted(maps.Values(r.late)) }
 
 // arrival is what a gateway knows about the route to a virtual IP.
 type arrival struct {
@@ -54,10 +71,14 @@ func (a *arrival) changeRole(isActive bool, timeout time.Duration) {
 	}
 }
 
-func (a *arrival) current() *routeWait {
+// current returns the wait with its last round, or nil.
+func (a *arrival) current() (*routeWait, round) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.wait
+	if a.wait == nil {
+		return nil, round{}
+	}
+	return a.wait, a.wait.last
 }
 
 func (a *arrival) startAsking() {
@@ -68,7 +89,10 @@ func (a *arrival) startAsking() {
 }
 
 // AwaitsRoute reports whether this gateway has taken a virtual IP over, but does not know yet that the servers' packets arrive.
-func (c *Controller) AwaitsRoute(vip string) bool { return c.vips[vip].arrival.current() != nil }
+func (c *Controller) AwaitsRoute(vip string) bool {
+	wait, _ := c.vips[vip].arrival.current()
+	return wait != nil
+}
 
 // Pause makes the plane drop a virtual IP's packets until a time, in nanoseconds of CLOCK_BOOTTIME, or until this gateway takes
 // it over. The connections then stay as the next active gateway knows them.
@@ -82,11 +106,11 @@ func (c *Controller) Pause(vip string, until uint64) {
 
 // applyPause tells the plane until when it must pause. The caller holds arrival.mu.
 func (c *Controller) applyPause(v *virtualIP) {
-	until := v.arrival.yielding
-	if wait := v.arrival.wait; wait != nil && len(wait.late) > 0 {
-		until = max(until, datapath.BootTime()+uint64(pauseFor))
-	}
 	for _, s := range v.services {
+		until := v.arrival.yielding
+		if wait := v.arrival.wait; wait != nil && wait.last.late[s] != "" {
+			until = max(until, datapath.BootTime()+uint64(pauseFor))
+		}
 		c.datapath.Pause(s.ID, until)
 	}
 }
@@ -108,39 +132,44 @@ func (c *Controller) followRoute(ctx context.Context, v *virtualIP) {
 			return
 		case <-v.arrival.due:
 		}
-		if wait := v.arrival.current(); wait != nil {
+		if wait, _ := v.arrival.current(); wait != nil {
 			c.awaitRoute(ctx, v, wait)
 		}
 	}
 }
 
-// awaitRoute asks the servers until their packets arrive, the time is over, or this gateway's role changes.
+// awaitRoute asks the servers until their packets arrive, or this gateway's role changes. The deadline ends the wait for some
+// servers, but not for all: a gateway without the route can serve nobody, and hands over (see lacksRoute).
 func (c *Controller) awaitRoute(ctx context.Context, v *virtualIP, wait *routeWait) {
-	began, deadline, wasLate := time.Now(), wait.deadline, false
-	for {
-		found := c.askServers(ctx, v)
-		someArrive, late := len(found[health.Arrived]) > 0, found[health.Late]
-		if soon := time.Now().Add(v.routeTimeout / stragglersShare); someArrive && soon.Before(deadline) {
-			deadline = soon
+	began, stragglersEnd := time.Now(), time.Time{}
+	var wasLate, wasOverdue bool
+	for ; ; sleep(ctx, askRouteEvery) {
+		found, now := c.askServers(ctx, v), time.Now()
+		if found.someArrive && stragglersEnd.IsZero() {
+			stragglersEnd = now.Add(v.routeTimeout / stragglersShare)
 		}
-		hasArrived := len(late) == 0 && (someArrive || len(found[health.Unknown]) == 0)
-		isOver := hasArrived || time.Now().After(deadline)
-		if ctx.Err() != nil || !c.noteRound(v, wait, late, isOver) {
+		isOverdue := now.After(wait.deadline)
+		if found.someArrive {
+			isOverdue = now.After(stragglersEnd)
+		}
+		isOver := found.isComplete() || isOverdue && !found.isMissing()
+		if ctx.Err() != nil || !c.noteRound(v, wait, found, isOver) {
 			return
 		}
+		isLate := len(found.late) > 0
 		switch {
-		case isOver && len(late) > 0:
-			c.log.Error("the route to the virtual IP has not followed", "virtual_ip", v.name, "servers", late, "waited", time.Since(began))
-		case hasArrived && wasLate:
-			c.log.Info("the route to the virtual IP has followed", "virtual_ip", v.name, "waited", time.Since(began))
-		case len(late) > 0 && !wasLate:
-			c.log.Warn("waiting for the route to the virtual IP", "virtual_ip", v.name, "servers", late)
+		case isLate && !wasLate:
+			c.log.Warn("waiting for the route to the virtual IP", "virtual_ip", v.name, "servers", found.lateServers())
+		case isLate && isOverdue && !wasOverdue:
+			c.log.Error("the route to the virtual IP has not followed", "virtual_ip", v.name, "servers", found.lateServers())
+			wasOverdue = true
+		case found.isComplete() && wasLate:
+			c.log.Info("the route to the virtual IP has followed", "virtual_ip", v.name, "waited", now.Sub(began))
 		}
-		wasLate = wasLate || len(late) > 0
+		wasLate = wasLate || isLate
 		if isOver {
 			break
 		}
-		sleep(ctx, askRouteEvery)
 	}
 	v.takeOverHealth()
 	if wasLate { // the answers to the first probes went elsewhere
@@ -149,42 +178,79 @@ func (c *Controller) awaitRoute(ctx context.Context, v *virtualIP, wait *routeWa
 }
 
 // noteRound records a round's result, and pauses the plane or lets it go on. It returns false if the wait is no longer current.
-func (c *Controller) noteRound(v *virtualIP, wait *routeWait, late []string, isOver bool) bool {
+func (c *Controller) noteRound(v *virtualIP, wait *routeWait, found round, isOver bool) bool {
 	v.arrival.mu.Lock()
 	defer v.arrival.mu.Unlock()
 	if v.arrival.wait != wait {
 		return false
 	}
-	if wait.late = late; isOver {
+	if wait.last = found; isOver {
 		v.arrival.wait = nil
 	}
 	c.applyPause(v)
 	return true
 }
 
-// askServers checks for all servers at once whether their packets to the legs' source address arrive, and returns their names
-// by the result. It leaves out those for which the process cannot use that address.
-func (c *Controller) askServers(ctx context.Context, v *virtualIP) map[health.Arrival][]string {
-	found := map[health.Arrival][]string{}
+// askServers checks for all servers at once whether their packets to the legs' source addresses arrive.
+func (c *Controller) askServers(ctx context.Context, v *virtualIP) round {
+	found := round{late: map[*service]string{}}
 	var mu sync.Mutex
 	var asking sync.WaitGroup
+	ask := func(s *service, server int, source netip.Addr) {
+		result := s.health.CheckArrival(ctx, server, source)
+		mu.Lock()
+		defer mu.Unlock()
+		switch result {
+		case health.Arrived:
+			found.someArrive = true
+		case health.Late:
+			found.late[s] = s.FullName(server)
+		case health.Unknown:
+			found.someSilent = true
+		}
+	}
 	for _, s := range v.services {
 		for i, server := range s.Servers {
-			source := c.sourceOfLegs(s, server.Address)
-			if !source.IsValid() {
-				continue
+			for _, source := range c.routedSources(s, server.Address) {
+				asking.Go(func() { ask(s, i, source) })
 			}
-			asking.Go(func() {
-				result := s.health.CheckArrival(ctx, i, source)
-				mu.Lock()
-				defer mu.Unlock()
-				found[result] = append(found[result], s.FullName(i))
-			})
 		}
 	}
 	asking.Wait()
-	slices.Sort(found[health.Late])
 	return found
+}
+
+// routedSources returns one source address for each route that a server's legs need, if the process can use these addresses.
+func (c *Controller) routedSources(s *service, server netip.Addr) []netip.Addr {
+	first := c.sourceOfLegs(s, server)
+	if !first.IsValid() {
+		return nil
+	}
+	sources := []netip.Addr{first}
+	for _, prefix := range s.VIP.SourceAddresses {
+		if prefix.Addr().Is4() == server.Is4() {
+			sources = append(sources, prefix.Addr())
+		}
+	}
+	return sources
+}
+
+// lacksRoute reports whether no server's packets reach this active gateway at a virtual IP, although they reach its own address.
+// The route has not followed within route_timeout, or it has been withdrawn since.
+func (v *virtualIP) lacksRoute() bool {
+	if wait, last := v.arrival.current(); wait != nil {
+		return last.isMissing() && time.Now().After(wait.deadline)
+	}
+	isMisrouted := false
+	for _, s := range v.services {
+		for server := range s.Servers {
+			if !s.health.IsDown(server) {
+				return false
+			}
+			isMisrouted = isMisrouted || s.health.IsMisrouted(server)
+		}
+	}
+	return isMisrouted && !v.isStandby.Load()
 }
 
 // recheck makes the plane look at all connections of a virtual IP. Otherwise each one would continue only at its next packet.
@@ -201,14 +267,11 @@ func (c *Controller) recheck(v *virtualIP) {
 // routeFindings returns a finding for each virtual IP whose clients wait for its route.
 func (c *Controller) routeFindings() (findings []status.Finding) {
 	for _, cfg := range c.cfg.VirtualIPs {
-		a := &c.vips[cfg.Name].arrival
-		a.mu.Lock()
-		if a.wait != nil && len(a.wait.late) > 0 {
+		if _, last := c.vips[cfg.Name].arrival.current(); len(last.late) > 0 {
 			findings = append(findings, status.Finding{Kind: status.RouteLate, Text: fmt.Sprintf(
 				"clients of virtual IP %s wait, because the packets of server %s do not reach this gateway yet: "+
-					"check that notify or BGP has moved the route", cfg.Name, a.wait.late[0])})
+					"check that notify or BGP has moved the route", cfg.Name, last.lateServers()[0])})
 		}
-		a.mu.Unlock()
 	}
 	return findings
 }

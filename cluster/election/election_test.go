@@ -158,6 +158,19 @@ func TestProcessDeath(t *testing.T) {
 	s.want("g2")
 }
 
+// TestRestartWhileRouteIsLate checks that a standby lets the active gateway restart, although its address does not reply yet.
+func TestRestartWhileRouteIsLate(t *testing.T) {
+	s := started(t, "g1", "g2")
+	g1 := s.all["g1"]
+	g1.SetAwaitsRoute(true)
+	s.pass(heartbeat)
+	g1.process, g1.address = false, false
+	s.pass(restartTimeouts*timeout - heartbeat)
+	s.want()
+	s.pass(timeout)
+	s.want("g2")
+}
+
 // TestSilence checks that a standby takes over from an isolated gateway within the timeout, and
 // that the old one becomes standby when the network is repaired.
 func TestSilence(t *testing.T) {

@@ -28,6 +28,7 @@ type serverState struct {
 	takenOverAt   time.Time // checks that began earlier came from another address, and do not count
 	isKnown       bool      // this process has checked the server, or continues the checks of a former one
 	isUpElsewhere bool      // see SetUpElsewhere
+	isSilent      bool      // the last check on the legs' path got no reply
 }
 
 // with calls do with the locked state of a server. do must not call the Gateway's Report.
@@ -95,6 +96,12 @@ func (m *Monitor) IsUnreached(server int) (isUnreached bool) {
 	return isUnreached
 }
 
+// IsMisrouted reports whether a server is silent on the legs' path, but passes the checks from this host's own address.
+func (m *Monitor) IsMisrouted(server int) (isMisrouted bool) {
+	m.with(server, func(s *serverState) { isMisrouted = s.isSilent && !s.reach.state.isDown() })
+	return isMisrouted
+}
+
 // IsConfirmed reports whether a check that began after a time has agreed with the server's state, and Report has got
 // this state. It is false while a server is on its way up or down, which takes several checks.
 func (m *Monitor) IsConfirmed(server int, since time.Time) (isConfirmed bool) {
@@ -128,6 +135,7 @@ func (m *Monitor) report(r Result) {
 	m.with(r.Server, func(s *serverState) {
 		agrees = !r.Began.Before(s.takenOverAt) && s.health.add(m.checker.cfg, r.Err == nil, r.IsRegular)
 		now = s.health.state
+		s.isSilent = classify(r) == servers.Silent
 	})
 	if agrees {
 		finding := m.findingOf(r)

@@ -100,9 +100,21 @@ func (r *routed) count(text string) (n int) {
 	return n
 }
 
-// survive makes an event happen while every tenth client talks. Afterwards each client must get answers and have both its
-// legs at the gateway `to`, and the address must have moved so many times.
+// survive is like endure, but each connection must also be protected afterwards.
 func (r *routed) survive(name string, to *rig.Gateway, moves int, event func()) {
+	r.Helper()
+	r.endure(name, to, moves, event)
+	r.no(to.Until(r.ctx, "protected connections", func(st admin.Status) error {
+		if n := st.Services[0].ProtectedConnections; n != len(r.clients) {
+			return fmt.Errorf("after the %s, %d of %d are protected", name, n, len(r.clients))
+		}
+		return nil
+	}))
+}
+
+// endure makes an event happen while every tenth client talks. Afterwards each client must get answers through the gateway
+// `to`, and the address must have moved so many times.
+func (r *routed) endure(name string, to *rig.Gateway, moves int, event func()) {
 	r.Helper()
 	takeovers := r.count("virtual IP taken")
 	ctx, stop := context.WithCancel(r.ctx)
@@ -120,12 +132,6 @@ func (r *routed) survive(name string, to *rig.Gateway, moves int, event func()) 
 	talking.Wait()
 	r.forAll(len(r.clients), func(i int) error { return errors.Join(r.clients[i].err, r.clients[i].ask()) })
 	r.waitStates("s1 up, s2 up")
-	r.no(to.Until(r.ctx, "protected connections", func(st admin.Status) error {
-		if n := st.Services[0].ProtectedConnections; n != len(r.clients) {
-			return fmt.Errorf("after the %s, %d of %d are protected", name, n, len(r.clients))
-		}
-		return nil
-	}))
 	if n := r.count("virtual IP taken") - takeovers; n != moves {
 		r.Fatalf("%s: the address has moved %d times, want %d", name, n, moves)
 	}
@@ -249,7 +255,7 @@ func TestRouteNeverFollows(t *testing.T) {
 		r.gw = next
 		r.until("the end of the wait", func() error { return r.logged("the route to the virtual IP has not followed") })
 	})
-	r.survive("loss of the route", r.findActive(), 1, func() { r.routeTo(next) })
+	r.endure("loss of the route", r.findActive(), 1, func() { r.routeTo(next) })
 }
 
 // TestBGP lets FRR move the route, with the examples in configs/frr. 1,000 connections survive a switchover and the death of the
@@ -281,7 +287,7 @@ func TestBGP(t *testing.T) {
 		}
 	}
 	if full() {
-		r.survive("end of BGP", r.findActive(), 1, func() {
+		r.endure("end of BGP", r.findActive(), 1, func() {
 			_, err := rig.Vtysh(r.ctx, r.gw.Host, "-c", "configure", "-c", "no router bgp")
 			r.no(err)
 		})

@@ -163,7 +163,7 @@ func (r *routed) die() (reboot func()) {
 	return func() {
 		r.Helper()
 		_, err := g.Host.Run(r.ctx, "sh", "-ec", fmt.Sprintf("tc filter del dev eth0 ingress; ip link del sttcp-out; "+
-			"ip addr flush label sttcp; rm -r %s %s/*", g.Host.File("run"), g.Host.File("bpf")))
+			"ip addr flush label sttcp; rm -r %s; umount %s", g.Host.File("run"), g.Host.File("bpf")))
 		r.no(errors.Join(err, repair(), g.Restart()))
 	}
 }

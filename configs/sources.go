@@ -63,9 +63,7 @@ func (v *VirtualIP) has(a netip.Addr) bool {
 }
 
 // HasAddress reports whether an address moves with any virtual IP.
-func (c *Config) HasAddress(a netip.Addr) bool {
-	return slices.ContainsFunc(c.VirtualIPs, func(v VirtualIP) bool { return v.has(a) })
-}
+func (c *Config) HasAddress(a netip.Addr) bool { return c.vipOf(a) != nil }
 
 // sourceAddresses checks the source_addresses of the virtual IP at path. seen maps the addresses so far to their keys.
 func (k *checker) sourceAddresses(path string, v *VirtualIP, seen map[string]string) {

@@ -84,7 +84,8 @@ func TestOutageNotes(t *testing.T) {
 func TestDropsAreFound(t *testing.T) {
 	p, k := newFake(t, t.TempDir())
 	defer p.finish(t)
-	for counter, kind := range map[string]status.Kind{"table_full": status.TableFull, "port_taken": status.PortTaken} {
+	kinds := map[string]status.Kind{"table_full": status.TableFull, "port_taken": status.PortTaken, "no_port": status.NoFreePort}
+	for counter, kind := range kinds {
 		before := findingOf(p, kind)
 		k.dropped[counter]++
 		if err := p.updateDrops(); err != nil || before.Text != "" || findingOf(p, kind).Text == "" {

@@ -21,6 +21,8 @@ func TestConstantsMatchPlane(t *testing.T) {
 		"compare.Client":            {compare.Client, int(planeSenderCLIENT)},
 		"compare.GateWindow":        {compare.GateWindow, int(planeConstantC_GATE_WINDOW)},
 		"compare.BlockSize":         {compare.BlockSize, int(planeConstantC_BLOCK)},
+		"configs.PortsPerAddress":   {configs.PortsPerAddress, int(planeConstantC_BANK_PORTS)},
+		"the size of a pool":        {configs.MaxSourceAddresses + 1, int(planeConstantC_POOL_ADDRESSES)},
 		"configs.MaxServices":       {configs.MaxServices, int(planeConstantC_SERVICES)},
 		"loads.Servers":             {loads.Servers, int(planeConstantC_SERVERS)},
 		"configs.MaxServers":        {configs.MaxServers, int(planeConstantC_SERVERS) / 2},

@@ -406,12 +406,12 @@ func retransmitted(t *testing.T, c *net.TCPConn) (n uint32) {
 	return info.Total_retrans
 }
 
-// The plane has only 64 slots, so it uses each source port several times while the port is in TIME-WAIT at the
+// The plane has only 64 source ports, so it uses each one several times while it is in TIME-WAIT at the
 // servers. They must accept the first SYN.
 func TestPortsAreUsedAgain(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
-	d := l.open(t, nil)
+	d := l.openWithPorts(t, 64, nil)
 	l.startServers(t, func(c net.Conn) { fmt.Fprintln(c, "bye") })
 	versions(t, func(t *testing.T, vip netip.AddrPort) {
 		for i := range 300 {

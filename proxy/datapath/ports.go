@@ -245,6 +245,17 @@ func (p legPort) mark(lives bool) {
 	}
 }
 
+// sourceMode returns the mode that a connection's addresses show. Its service may have another one by now.
+func (e *planeEntry) sourceMode() SourceMode {
+	from, _ := e.caller()
+	for l := range e.Server {
+		if source, _ := addrPorts(&e.End[l].To); source == from {
+			return SourceClient
+		}
+	}
+	return SourceVIP
+}
+
 // bankedSources returns the different source addresses and ports of an entry's legs that belong into a bank.
 func (e *planeEntry) bankedSources() (all []netip.AddrPort) {
 	for l := range e.Server {

@@ -1,0 +1,262 @@
+package datapath
+
+import (
+	"errors"
+	"io"
+	"net"
+	"net/netip"
+	"path/filepath"
+	"syscall"
+	"testing"
+	"time"
+
+	"sttcp/proxy/compare"
+	"sttcp/proxy/join"
+)
+
+var (
+	firstSource  = netip.MustParseAddr("10.73.2.1")
+	secondSource = netip.MustParseAddr("10.73.2.104")
+)
+
+// openWithPorts is like open, for a plane whose source addresses have few ports. The gateway also has secondSource.
+func (l *lab) openWithPorts(t *testing.T, ports uint32, change func(*Service)) *Datapath {
+	t.Helper()
+	l.gateway.addr(t, "up", secondSource.String()+"/32")
+	d := l.load(t, Config{Dir: pinDir(t), Connections: 256, fewerPorts: ports})
+	l.serve(t, d, change)
+	l.admit(t, d)
+	return d
+}
+
+func withSecondSource(s *Service) {
+	for i := range s.Servers {
+		if s.Servers[i].Addr.Is4() {
+			s.Servers[i].MoreSources = []netip.Addr{secondSource}
+		}
+	}
+}
+
+func (l *lab) dialMany(t *testing.T, n int, to netip.AddrPort) (all []*net.TCPConn) {
+	t.Helper()
+	for range n {
+		c := l.client.dial(t, to)
+		echo(t, c, "hello")
+		all = append(all, c)
+	}
+	return all
+}
+
+// entryOfClient returns the entry of a client's connection.
+func entryOfClient(t *testing.T, d *Datapath, c net.Conn) planeEntry {
+	t.Helper()
+	for slot := range d.entries {
+		e := d.entries[slot].read()
+		if from, _ := e.caller(); e.isLive() && from == addrPort(c.LocalAddr()) {
+			return e
+		}
+	}
+	t.Fatalf("the table lacks %v", c.LocalAddr())
+	return planeEntry{}
+}
+
+func livingPorts(d *Datapath, source netip.Addr) uint32 { return d.ports.banks[source].LivingCount }
+
+// Each source address adds its ports, also if the next process adds it. A full address keeps no other virtual IP's clients
+// out, and the plane finds the one port that becomes free.
+func TestSourceAddressesAddPorts(t *testing.T) {
+	t.Parallel()
+	const ports = wordSlots + 6
+	l := newLab(t, true)
+	d := l.openWithPorts(t, ports, nil)
+	l.echo(t)
+	all := l.dialMany(t, ports, service4)
+	_, err := l.client.connect(service4)
+	wantRefusal(t, d, err, "no_port")
+	if free := d.freePortShare(); free != 0 {
+		t.Errorf("the share of free ports is %v", free)
+	}
+	all = append(all, l.dialMany(t, 3, netip.AddrPortFrom(vip6, port))...)
+
+	d = l.load(t, d.cfg)
+	l.serve(t, d, withSecondSource)
+	added := l.dialMany(t, ports, service4)
+	if _, err := l.client.connect(service4); !errors.Is(err, syscall.ECONNREFUSED) {
+		t.Fatalf("one more connection: %v, want a refusal", err)
+	}
+	for _, leaving := range []int{ports - 1, 3, wordSlots} {
+		hangUp(t, all[leaving])
+		waitFor(t, func() bool { return livingPorts(d, firstSource) < ports })
+		all[leaving] = l.dialMany(t, 1, service4)[0]
+	}
+
+	l.serve(t, d, nil) // the bank stays for its connections
+	later := time.Now().Add(2 * bankKeptFor)
+	if err := d.dropUnusedBanks(later); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range added {
+		echo(t, c, "still there")
+	}
+	if n, err := d.ResetFrom(secondSource); n != ports || err != nil {
+		t.Fatalf("%d connections are reset: %v", n, err)
+	}
+	for _, c := range added {
+		if _, err := c.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
+			t.Fatalf("a client of the removed address reads %v, want a reset", err)
+		}
+	}
+	err = d.dropUnusedBanks(later.Add(2 * bankKeptFor))
+	if pins, _ := filepath.Glob(d.ports.pinPrefix + "*"); err != nil || len(pins) != 2 {
+		t.Errorf("the banks %v remain (%v), want one for each IP version", pins, err)
+	}
+	for _, c := range all {
+		echo(t, c, "still there")
+	}
+}
+
+// The servers close first, so they are in TIME-WAIT when the only port is used again, from another slot.
+func TestPortKeepsItsNumbers(t *testing.T) {
+	t.Parallel()
+	l := newLab(t, true)
+	d := l.openWithPorts(t, 1, nil)
+	l.client.do(t, func() error { _, err := setSysctl("net/ipv4/tcp_timestamps", "0"); return err })
+	l.startServers(t, func(c net.Conn) { _, _ = io.CopyN(c, c, int64(len("hello\nbye\n"))) })
+	var lastSeq uint32
+	for round := range 30 {
+		c := l.dialMany(t, 1, service4)[0]
+		e := entryOfClient(t, d, c)
+		if first := e.Conn.Client.Iss + e.Conn.Leg[0].ToServer.After; round > 0 && !compare.Before(lastSeq, first) {
+			t.Fatalf("the servers get a SYN with %d, but remember %d", first, lastSeq)
+		}
+		lastSeq = e.LastSeq
+		echo(t, c, "bye")
+		if _, err := c.Read(make([]byte, 1)); err != io.EOF {
+			t.Fatalf("the client reads %v, want the end", err)
+		}
+		c.Close()
+		waitFor(t, func() bool { return livingPorts(d, firstSource) == 0 })
+	}
+}
+
+// A flood of SYNs takes all ports of a table that has many free slots. It displaces no living connection, and keeps no
+// client out.
+func TestFloodTakesAllPorts(t *testing.T) {
+	t.Parallel()
+	const ports, living = 40, 4
+	l := newLab(t, true)
+	d := l.openWithPorts(t, ports, nil)
+	l.echo(t)
+	all := l.dialMany(t, living, service4)
+	l.beginHandshakes(t, 2000, 2099)
+	all = append(all, l.dialMany(t, 2, service4)...)
+	for _, c := range all {
+		echo(t, c, "still there")
+	}
+	live := 0
+	for slot := range d.entries {
+		e := d.entries[slot].read()
+		live += int(flag(e.isLive()))
+	}
+	if live != ports {
+		t.Errorf("%d connections share %d ports", live, ports)
+	}
+}
+
+// A connection has a port for each source address that its servers need, here one of each IP version. A join takes
+// the port that is missing.
+func TestLegsWithDifferentSources(t *testing.T) {
+	t.Parallel()
+	l := newLab(t, true)
+	d := l.openWithPorts(t, 2, func(s *Service) {
+		s.HasSession = true
+		if s.ID == 0 {
+			s.Servers[1].Addr, s.Servers[1].Source = netip.MustParseAddr("10.73.2.12"), secondSource
+		} else {
+			s.Servers[0].Addr, s.Servers[0].Source = netip.MustParseAddr("10.73.2.11"), firstSource
+		}
+	})
+	l.startServers(t, answerWithLogin)
+	joiner, results := l.startJoiner(t, d, 2)
+	set := func(server uint16, state ServerState, mode join.Mode) {
+		if err := d.SetServer(server, state); err != nil {
+			t.Fatal(err)
+		}
+		joiner.SetServer(0, server, mode)
+	}
+	ask := func(c net.Conn) {
+		t.Helper()
+		if _, err := io.WriteString(c, "login\n"); err != nil {
+			t.Fatal(err)
+		}
+		expectLine(t, c, "5")
+	}
+	mixed := l.client.dial(t, netip.AddrPortFrom(vip6, port))
+	ask(mixed)
+	if e := entryOfClient(t, d, mixed); !e.hasLeg(0) || !e.hasLeg(1) || len(e.bankedSources()) != 2 {
+		t.Fatalf("the legs have the sources %v", e.bankedSources())
+	}
+	hangUp(t, mixed)
+
+	set(0, ServerUp, join.Up)
+	set(1, ServerOut, join.Out)
+	c := l.client.dial(t, service4)
+	ask(c)
+	set(1, ServerUp, join.Up)
+	expectJoin(t, results, 1)
+	if n := livingPorts(d, secondSource); n != 1 {
+		t.Errorf("the joined leg's address has %d living ports", n)
+	}
+	set(0, ServerOut, join.Out)
+	ask(c)
+	hangUp(t, c)
+	waitFor(t, func() bool { return livingPorts(d, firstSource)+livingPorts(d, secondSource) == 0 })
+}
+
+// A standby's ports follow the records, in whichever order the slots come. After a takeover, a late record takes no port
+// from a connection of this gateway.
+func TestRecordsClaimPorts(t *testing.T) {
+	d := tableOf(wordSlots)
+	template, b := d.entries[0], d.ports.banks[vip4]
+	clear(d.entries)
+	d.globals.Standby[0] = 1
+	const place, lives, hasEnded = 7, connResuming, connClosed
+	write := func(slot, place uint32, state uint8) {
+		e := template
+		e.Tenure, e.Conn.State, e.Conn.Client.Iss = otherTenure, state, slot<<16|place
+		e.End[0].To.Sport, e.End[1].To.Sport = bigEndian(firstPort+uint16(place)), bigEndian(firstPort+uint16(place))
+		d.write(slot, &e)
+	}
+	want := func(what string, slot, living uint32) {
+		t.Helper()
+		if owner := b.Port[place].Owner - 1; owner != slot || b.LivingCount != living {
+			t.Fatalf("%s: slot %d has the port and %d ports live, want %d and %d", what, owner, b.LivingCount, slot, living)
+		}
+	}
+	write(9, place, lives)
+	want("a new connection", 9, 1)
+	if b.Next != place+bankPorts/2 {
+		t.Errorf("the search begins at port %d, near the other gateway's %d", b.Next, place)
+	}
+	write(3, place, lives)
+	write(9, place, hasEnded)
+	want("the next connection overtakes the end", 3, 1)
+	write(3, place+1, lives)
+	want("the slot is used again", 3, 1)
+	write(4, place, lives)
+	d.globals.Standby[0], d.entries[4].Tenure = 0, d.globals.Tenure[0]
+	write(5, place, lives)
+	want("a late record", 4, 2)
+}
+
+// A standby whose configuration has another `source` makes no bank for each client's address.
+func TestRecordKeepsItsSourceMode(t *testing.T) {
+	d := tableOf(1)
+	e := d.entries[0]
+	e.End[0].To = planeTuple{}
+	e.End[1].To.Src, e.End[1].To.Sport = e.End[client].To.Dst, bigEndian(firstPort)
+	e.End[client].To.Dport, e.End[1].To.Dport = bigEndian(firstPort), bigEndian(port)
+	if !d.localize(&e) || len(e.bankedSources()) > 0 {
+		t.Errorf("the connection needs the banks of %v", e.bankedSources())
+	}
+}

@@ -98,29 +98,35 @@ func TestIPsecPolicy(t *testing.T) {
 	}
 }
 
-// TestTranslatedClients checks that the gateway reports clients whom the host's DNAT leads to a service. The rule has
-// no address, so only the traffic shows it.
-func TestTranslatedClients(t *testing.T) {
+// TestHostOfContainers has what a container runtime does to a host: new interfaces, and DNAT.
+func TestHostOfContainers(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, lab.Options{})
 	w.serve(testServer(7))
 	w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "7"}}})
+	w.addInterfaces()
+	w.translateClients()
+	w.checkNoErrors()
+	if w.logged("restored objects") == nil {
+		t.Error("a new interface has caused a warning")
+	}
+}
+
+// translateClients checks that the gateway reports clients whom the host's DNAT leads to a service. The rule has
+// no address, so only the traffic shows it.
+func (w *world) translateClients() {
 	_, err := w.lab.Host("g1").Run(w.ctx, "nft", "table ip t { chain c { type nat hook prerouting priority -100; tcp dport 8 dnat to :7; }; }")
 	w.no(err)
 	w.echoes(w.dial(lab.VIP4, 7))
 	if table, err := w.lab.Host("g1").Run(w.ctx, "nft", "list chain inet sttcp translated"); !strings.Contains(table, "packets 0 ") {
-		t.Errorf("a client without NAT counts: %s %v", table, err)
+		w.Errorf("a client without NAT counts: %s %v", table, err)
 	}
 	w.knock(lab.VIP4, 8)
 	w.waitFinding(status.Refused, "(DNAT)")
 }
 
-// TestNewInterfaces checks that the plane comes to each new interface, and that the gateway does not take this for a removal.
-func TestNewInterfaces(t *testing.T) {
-	t.Parallel()
-	w := newWorld(t, lab.Options{})
-	w.serve(testServer(7))
-	w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "7"}}})
+// addInterfaces checks that the plane comes to each new interface.
+func (w *world) addInterfaces() {
 	g1 := w.lab.Host("g1")
 	for n := range 5 {
 		pod, err := w.lab.AddEmptyHost(fmt.Sprint("pod", n))
@@ -131,11 +137,6 @@ func TestNewInterfaces(t *testing.T) {
 		w.no(err)
 		w.no(errors.Join(c.SetDeadline(time.Now().Add(patience)), c.Ask("say hello", "hello"), hangUp(c)))
 		w.no(g1.IP("link delete pod%d", n))
-	}
-	w.stop()
-	w.checkNoErrors()
-	if w.logged("restored objects") == nil {
-		t.Error("a new interface has caused a warning")
 	}
 }
 
@@ -188,6 +189,8 @@ func TestNotifyAlone(t *testing.T) {
 	}
 }
 
+// TestNotifyInCluster begins with a split. The gateway that stays active must run its command again, because the other
+// one's may have run later. A switchover must run each command only once.
 func TestNotifyInCluster(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, lab.Options{}, "g2")
@@ -195,49 +198,34 @@ func TestNotifyInCluster(t *testing.T) {
 	var gateways []*rig.Gateway
 	waitRoles := map[*rig.Gateway]func(string) string{}
 	for _, name := range []string{"g1", "g2"} {
-		c, wait := w.notifying(w.lab.Host(name), "g1", "g2")
-		g, err := rig.RunGateway(w.lab.Host(name), c)
-		w.no(err)
-		gateways, waitRoles[g] = append(gateways, g), wait
-	}
-	first, err := rig.Active(w.ctx, gateways)
-	w.no(err)
-	second := gateways[1-slices.Index(gateways, first)]
-	waitRoles[first]("active")
-	waitRoles[second]("standby")
-	_, err = first.Command(w.ctx, "switchover", "front4")
-	w.no(err)
-	waitRoles[first]("active standby")
-	waitRoles[second]("standby active")
-	w.no(second.Signal(unix.SIGTERM))
-	waitRoles[first]("active standby active")
-	waitRoles[second]("stopped")
-}
-
-// After a split, the gateway that stays active must run its command again, because the other one's may have run later.
-func TestNotifyAfterSplit(t *testing.T) {
-	t.Parallel()
-	w := newWorld(t, lab.Options{}, "g2")
-	w.serve(testServer(7))
-	var waitRoles []func(string) string
-	var gateways []*rig.Gateway
-	for _, name := range []string{"g1", "g2"} {
 		h := w.lab.Host(name)
 		c, wait := w.notifying(h, "g1", "g2")
 		_, err := h.Run(w.ctx, "nft", "table inet split { chain c { type filter hook input priority 0; th dport 7946-7947 drop; }; }")
 		w.no(err)
 		g, err := rig.RunGateway(h, c)
 		w.no(err)
-		gateways, waitRoles = append(gateways, g), append(waitRoles, wait)
+		gateways, waitRoles[g] = append(gateways, g), wait
 	}
-	for _, wait := range waitRoles {
-		wait("active")
+	for _, g := range gateways {
+		waitRoles[g]("active")
 	}
 	for _, g := range gateways {
 		_, err := g.Host.Run(w.ctx, "nft", "delete table inet split")
 		w.no(err)
 	}
-	active, err := rig.Active(w.ctx, gateways)
+	first, err := rig.Active(w.ctx, gateways)
 	w.no(err)
-	waitRoles[slices.Index(gateways, active)]("active active")
+	second := gateways[1-slices.Index(gateways, first)]
+	waitRoles[first]("active active")
+	waitRoles[second]("active standby")
+
+	_, err = first.Command(w.ctx, "switchover", "front4")
+	w.no(err)
+	waitRoles[first]("active standby")
+	waitRoles[second]("standby active")
+	w.no(second.Signal(unix.SIGTERM))
+	waitRoles[first]("active standby active")
+	if all := waitRoles[second]("stopped"); strings.Contains(all, "active active") {
+		t.Errorf("roles of the successor: %s", all)
+	}
 }

@@ -84,27 +84,29 @@ func TestEnforce(t *testing.T) {
 	enforce := func() string {
 		t.Helper()
 		must(t, h.Do(func() error { return Enforce("plane") }))
-		for _, p := range packets {
-			err := h.IP("route get %s from %s iif plane ipproto tcp sport %s dport 40000", p.to, p.from, p.port)
-			if (err != nil) != p.isStopped {
-				t.Errorf("%+v: %v\n%s", p, err, state())
-			}
-		}
 		return state()
 	}
 	empty, first := state(), enforce()
+	for _, p := range packets {
+		err := h.IP("route get %s from %s iif plane ipproto tcp sport %s dport 40000", p.to, p.from, p.port)
+		if (err != nil) != p.isStopped {
+			t.Errorf("%+v: %v\n%s", p, err, state())
+		}
+	}
 	if second := enforce(); second != first {
 		t.Errorf("the rules were written again:\n%s\n%s", first, second)
 	}
 	for _, change := range []string{
 		"rule del pref 160", "rule del pref 162", "route flush table 7974",
 		"rule add pref 160 from 10.9.0.0/24 to 10.8.0.0/24 iif plane lookup 7974 protocol 173",
-		"xfrm policy add src 10.9.0.0/24 dst 172.16.0.0/12 dir out tmpl proto esp",
 	} {
 		must(t, h.IP("%s", change))
-		enforce()
+		if now := enforce(); strings.ReplaceAll(now, "161:", "160:") != first {
+			t.Errorf("after %s:\n%s\nwant:\n%s", change, now, first)
+		}
 	}
-	if now := state(); !strings.Contains(now, "172.16.0.0/12") {
+	must(t, h.IP("xfrm policy add src 10.9.0.0/24 dst 172.16.0.0/12 dir out tmpl proto esp"))
+	if now := enforce(); !strings.Contains(now, "172.16.0.0/12") {
 		t.Errorf("the new policy is missing:\n%s", now)
 	}
 	must(t, h.Do(Remove))

@@ -32,6 +32,7 @@ func (g *group) config() (cfg servers.Config) {
 	for _, s := range g.services {
 		cfg.Services = append(cfg.Services, servers.Service{
 			Name: s.Name, Servers: s.ServerNames(), Stateful: s.Config.Stateful, Legs: s.Config.Legs,
+			Weightless:        s.weightless(),
 			HasSession:        s.Config.HasSession(),
 			HasWeightZero:     slices.ContainsFunc(s.Servers, func(server catalog.Server) bool { return server.Weight == 0 }),
 			Manual:            s.Config.Rejoin == configs.RejoinManual,
@@ -210,12 +211,14 @@ func (c *Controller) logState(s *service, change servers.StateChanged) {
 }
 
 func (c *Controller) logPrimary(g *group, change servers.PrimaryChanged) {
-	if len(g.services[0].Servers) > 2 {
-		return // each client has its own primary
-	}
 	var names []string
 	for _, s := range g.services {
-		names = append(names, s.Name)
+		if len(s.Servers) <= 2 && (s.Config.Stateful || s.Config.Balance == configs.BalanceUnwritten) {
+			names = append(names, s.Name)
+		}
+	}
+	if len(names) == 0 {
+		return // each connection has its own primary
 	}
 	c.log.Warn("primary changed", "services", names, "from", g.name(change.From), "to", g.name(change.To))
 }

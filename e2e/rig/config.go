@@ -20,6 +20,8 @@ type Service struct {
 	IPv6    bool   // the virtual IP and the servers have IPv6 addresses
 	Domain  string // the file gives the servers as NAME.DOMAIN; "": by their addresses
 	Extra   string // further keys, one a line
+	// ServerKeys has further keys of servers by their names, such as "weight: 3, backup: true".
+	ServerKeys map[string]string
 }
 
 // Config is the configuration of a gateway, or of a witness.
@@ -112,6 +114,6 @@ func (s Service) write(b *strings.Builder, l *lab.Lab) {
 		if port != "" {
 			port = ", port: " + port
 		}
-		fmt.Fprintf(b, "          - {name: %s, address: %q%s}\n", name, address, port)
+		fmt.Fprintf(b, "          - {name: %s, address: %q%s, %s}\n", name, address, port, s.ServerKeys[name])
 	}
 }

@@ -44,6 +44,9 @@ func (g *Group) Protection(service int, now time.Time) Protection {
 	if p, ok := g.outage(service); ok {
 		return p
 	}
+	if p, ok := g.weightProblem(service); ok {
+		return p
+	}
 	switch {
 	case len(g.servers) == 1:
 		return Protection{Reason: "it has one server", Help: "add a second one to servers"}
@@ -70,6 +73,29 @@ func (g *Group) outage(v int) (p Protection, ok bool) {
 	p.Out = true
 	p.Reason = "no server is up: " + strings.Join(all, ", ")
 	return p, true
+}
+
+// weightProblem returns that new connections lack a leg because a server that is up has no weight. ok is false if they do not.
+func (g *Group) weightProblem(v int) (p Protection, ok bool) {
+	s := &g.cfg.Services[v]
+	usable, unused := 0, ""
+	for i, name := range s.Servers {
+		switch {
+		case g.Status(v, i).State != Up:
+		case slices.Contains(s.Weightless, name):
+			unused = name
+		default:
+			usable++
+		}
+	}
+	if unused == "" || usable >= s.Legs {
+		return p, false
+	}
+	return Protection{
+		Out:    usable == 0,
+		Reason: fmt.Sprintf("%s has weight 0, and too few other servers are up", unused),
+		Help:   fmt.Sprintf("give %s a weight; with backup: true it is primary only if no other server is up", unused),
+	}, true
 }
 
 // primaryProblem returns why the clients of a stateful service wait for the primary. It returns false if they do not.

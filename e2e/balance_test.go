@@ -128,7 +128,8 @@ func TestBalanceKeys(t *testing.T) {
 	for port := range limits {
 		leaving = append(leaving, open(port, 3)[0])
 	}
-	w.no(w.gw.Restart()) // the counts outlive the process
+	w.no(w.gw.Crash()) // the counts outlive the process
+	w.no(w.gw.Restart())
 	served := make(chan error, len(limits))
 	for port := range limits {
 		go func() {

@@ -286,12 +286,12 @@ func TestLimits(t *testing.T) {
 		service Service
 		server  Server
 	}{
-		"service_full": {service: Service{Legs: 1, MaxConn: 3}},
+		"service_full": {service: Service{Legs: 2, MaxConn: 3}},
 		"client_full":  {service: Service{Legs: 1, MaxConnPerClient: 3}},
 		"server_full":  {Service{Legs: 1}, Server{MaxConn: 3}},
 	} {
 		run("handshakes compete: "+reason, func(t *testing.T) {
-			f.set(t, limited.service, limited.server)
+			f.set(t, limited.service, slices.Repeat([]Server{limited.server}, limited.service.Legs)...)
 			f.compete(t, reason)
 		})
 	}

@@ -49,17 +49,17 @@ static __always_inline __u32 hash_mix(__u32 x)
  * that are divided by weights, each is the lowest in proportion to its weight (weighted rendezvous hashing). */
 static __always_inline __u64 exponential(__u32 hash)
 {
-	__u64 whole = 0;
+	__u64 octaves = 0;
 
 	for (int bits = 16; bits; bits /= 2) {
 		if (~hash >> (32 - bits))
 			continue;
-		whole += bits;
+		octaves += bits;
 		hash <<= bits;
 	}
 	__u64 fraction = hash << 1;
 
-	return (whole << 32) + fraction - (fraction * (__u32)~fraction >> 32) * 5 / 16;
+	return (octaves << 32) + fraction - (fraction * (__u32)~fraction >> 32) * 5 / 16;
 }
 
 /* measure_of returns the part of a server's rank that depends on service.balance. legs includes the new one. */

@@ -121,15 +121,22 @@ func (s *synthetic) connect() error {
 		Seq   uint32
 	}{tupleBetween(from, service4), syntheticISS}
 	err := errors.Join(s.objs.Admitted.Put(&syn, make([]byte, s.objs.Admitted.ValueSize())), s.send(from, service4, flagSYN, syntheticISS, 0, 0))
-	for _, server := range syntheticServers {
-		err = errors.Join(err, s.send(server, from, flagSYN|flagACK, syntheticISS, syntheticISS+1, 0))
-	}
 	e := s.entryOf(n)
 	if e == nil {
 		return errors.Join(err, errRefused)
 	}
+	err = errors.Join(err, s.answer(e, flagSYN|flagACK, syntheticISS, syntheticISS+1))
 	s.sent, s.answers = append(s.sent, 0), append(s.answers, e.Conn.Sent.Iss+1)
 	return errors.Join(err, s.send(from, service4, flagACK, syntheticISS+1, s.answers[n], 0))
+}
+
+// answer sends a segment of both servers. ack is in the client's numbers.
+func (s *synthetic) answer(e *planeEntry, flags uint8, seq, ack uint32) (err error) {
+	for l := range e.Server {
+		source, server := addrPorts(&e.End[l].To)
+		err = errors.Join(err, s.send(server, source, flags, seq, ack+e.Conn.Leg[l].ToServer.After, 0))
+	}
+	return err
 }
 
 // connectMore opens some connections.
@@ -148,8 +155,8 @@ func (s *synthetic) request(n int) error {
 	from, seq := syntheticClient(n), syntheticISS+1+s.sent[n]
 	s.sent[n]++
 	err := s.send(from, service4, flagACK, seq, s.answers[n], 1)
-	for _, server := range syntheticServers {
-		err = errors.Join(err, s.send(server, from, flagACK, syntheticISS+1, seq+1, 0))
+	if e := s.entryOf(n); e != nil {
+		err = errors.Join(err, s.answer(e, flagACK, syntheticISS+1, seq+1))
 	}
 	return err
 }

@@ -5,6 +5,7 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"os"
 	"path/filepath"
 	"syscall"
 	"testing"
@@ -259,4 +260,51 @@ func TestRecordKeepsItsSourceMode(t *testing.T) {
 	if !d.localize(&e) || len(e.bankedSources()) > 0 {
 		t.Errorf("the connection needs the banks of %v", e.bankedSources())
 	}
+}
+
+// Synthetic clients fill all ports of 33 source addresses, and the plane finds the last free ones. Only with STTCP_FULL=1
+// are these a million.
+func TestManySourceAddresses(t *testing.T) {
+	const addresses, few = 33, 1000
+	ports := uint32(100)
+	if os.Getenv("STTCP_FULL") != "" {
+		ports = bankPorts
+	}
+	many := addresses * int(ports)
+	s := newSynthetic(t, few)
+	s.connectMore(few)
+	t.Logf("a packet with SourceClient: %v", s.packetCost(few))
+
+	s = newSynthetic(t, many+few)
+	s.load(Config{Dir: s.cfg.Dir, Connections: s.cfg.Connections, fewerPorts: ports})
+	service, pool := s.services[0], []netip.Addr{secondSource}
+	for len(pool) < addresses {
+		pool = append(pool, pool[len(pool)-1].Next())
+	}
+	service.Source = SourceVIP
+	for i := range service.Servers {
+		service.Servers[i].Source, service.Servers[i].MoreSources = pool[0], pool[1:]
+	}
+	if err := s.SetServices([]Service{service}); err != nil {
+		t.Fatal(err)
+	}
+	costOf := func(n int) time.Duration {
+		return s.cost(func() (err error) {
+			for range n {
+				err = errors.Join(err, s.connect())
+			}
+			return err
+		}) / time.Duration(n)
+	}
+	first := costOf(few)
+	t.Logf("a packet with SourceVIP: %v", s.packetCost(few))
+	s.connectMore(many - few - 100)
+	t.Logf("a connection: %v at first, %v for the last 100 of %d", first, costOf(100), many)
+	s.wantFull()
+	for _, n := range []int{0, many / 2} {
+		s.reset(n, n+1)
+		t.Logf("a connection for the only free port: %v", costOf(1))
+	}
+	s.wantFull()
+	s.wantServed(many-few, many+2)
 }

@@ -49,8 +49,8 @@ func (e *planeEntry) isNeeded() bool {
 	return e.isInUse() || e.Stateful != 0 && (e.lacksData(0) || e.lacksData(1))
 }
 
-// forgetSlotsBeyond clears the bits that a larger table has left in the last word.
-func (d *Datapath) forgetSlotsBeyond() {
+// clearSlotsBeyond clears the bits that a larger table has left in the last word.
+func (d *Datapath) clearSlotsBeyond() {
 	last, existing := &d.bits[len(d.bits)-1], bitOf(uint32(len(d.entries)-1))<<1-1
 	for _, word := range []*uint64{&last.Living, &last.Touched, &last.Changed} {
 		atomic.AndUint64(word, existing)

@@ -66,6 +66,10 @@ func families() []family {
 			"node_config_matches", "1 if the node has the same configuration as this one.",
 			gauge, ofNode, nodes(func(n cluster.Node) float64 { return one(n.ConfigMatches) }),
 		},
+		{
+			"node_max_connections", "Size of the node's connection table; 0 for a witness.",
+			gauge, ofNode, nodes(func(n cluster.Node) float64 { return float64(n.MaxConnections) }),
+		},
 
 		{
 			"service_connections", "Open connections.",

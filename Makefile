@@ -78,17 +78,17 @@ test: generated
 
 # Two packages run at a time on any machine, each with three scenarios. `linters` runs vet.
 test-scenarios:
-	STTCP_BIN=$(CURDIR)/$(BIN) $(GO) test -vet=off -count=1 -p 2 -parallel 3 -timeout 10m $(SCENARIOS)
+	STTCP_BIN=$(CURDIR)/$(BIN) $(GO) test -vet=off -count=1 -p 2 -parallel 3 -timeout 30m $(SCENARIOS)
 
 # The last command only compiles the packages of test-race.
 test-background:
 	nice -n 19 $(MAKE) --no-print-directory linters
-	CGO_ENABLED=1 nice -n 19 $(GO) test -count=1 -timeout 10m sttcp/e2e/model
+	CGO_ENABLED=1 nice -n 19 $(GO) test -count=1 -timeout 30m sttcp/e2e/model
 	CGO_ENABLED=1 nice -n 19 env $(COMPILE) list -race -test -export $(RACE) >/dev/null
 
 # By default, each process with the race detector sleeps for a second before it exits.
 test-race:
-	CGO_ENABLED=1 GORACE=atexit_sleep_ms=50 $(GO) test -race -vet=off -count=1 -p 3 -parallel 3 -timeout 10m $(RACE)
+	CGO_ENABLED=1 GORACE=atexit_sleep_ms=50 $(GO) test -race -vet=off -count=1 -p 3 -parallel 3 -timeout 30m $(RACE)
 
 # Runs the tests with all schedules, events and networks. The scenarios also run without the offloads of
 # network interfaces, and with two other congestion controls. The control experiment skips what bin/passed

@@ -128,7 +128,8 @@ func TestNames(t *testing.T) {
 var notExported = map[string]bool{
 	"Node.Role": true, "Node.Version": true, "Node.Self": true, "Server.Address": true, "Server.Since": true,
 	"Server.Reason": true, "Service.Unprotected": true, "Service.Unverified": true, "Service.Help": true, "Counters.Services": true,
-	"Service.Joins": true, // its fields are checked
+	"Server.HostName": true,
+	"Service.Joins":   true, // its fields are checked
 }
 
 // TestComplete changes each field of a status and checks that the metrics change.

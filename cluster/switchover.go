@@ -15,6 +15,7 @@ func (m *Member) Switchover(vip, to string) error {
 	if v == nil {
 		return fmt.Errorf("virtual IP %q is not configured", vip)
 	}
+	v.readDecisions() // the successor must not miss an order that has just been given
 	successor, err := v.nameSuccessor(to)
 	if err != nil {
 		return err

@@ -16,8 +16,10 @@ type standbyKernel struct {
 }
 
 func (k *standbyKernel) SetServices(all []datapath.Service) error { k.services = all; return nil }
-func (k *standbyKernel) SetStandby(id uint16, _ bool) error {
-	k.standby = append(k.standby, id)
+func (k *standbyKernel) SetStandby(id uint16, isStandby bool) error {
+	if isStandby {
+		k.standby = append(k.standby, id)
+	}
 	return nil
 }
 
@@ -33,17 +35,13 @@ func TestDirectService(t *testing.T) {
 	id := second.services[1].DirectID
 
 	fake.connections = []datapath.Connection{{Service: id, IsDirect: true}}
-	p := start(t, withFront, runDir, fake)
+	k := &standbyKernel{fakeKernel: fake}
+	p := start(t, withFront, runDir, k)
 	defer p.finish(t)
 	if n := p.countConnections(); n != 0 || p.services[1].DirectID != id {
 		t.Errorf("%d connections are counted; the number is %d, and was %d", n, p.services[1].DirectID, id)
 	}
-	k := &standbyKernel{fakeKernel: fake}
-	err := p.call(func() error {
-		p.datapath = k
-		return p.setServices()
-	})
-	if err != nil || p.SetStandby("front", true) != nil {
+	if err := p.SetStandby("front", true); err != nil {
 		t.Fatal(err)
 	}
 	if direct := k.services[2]; direct.ID != id || direct.ParentID != p.services[1].ID || direct.Front != datapath.FrontDirect {

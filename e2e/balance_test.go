@@ -150,3 +150,14 @@ func TestBalanceKeys(t *testing.T) {
 		w.no(<-served)
 	}
 }
+
+// A client that does not close after its servers have, for example because it has vanished, must not keep others out.
+func TestClosedServersAreFree(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	w.serve(testServer(7))
+	one := map[string]string{"s1": "maxconn: 1", "s2": "maxconn: 1"}
+	w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "7", Extra: "maxconn: 1\nmaxconn_per_client: 1", ServerKeys: one}}})
+	w.no(w.dial(lab.VIP4, 7).Send("end fin"))
+	w.echoes(w.dial(lab.VIP4, 7))
+}

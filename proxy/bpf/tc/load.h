@@ -150,16 +150,22 @@ static __always_inline void leave_cell(const struct charge *charge)
 
 /* ---- charges ---- */
 
+/* occupies_server reports whether a server's program has leg l, or will get it. A program that has closed is free at once,
+ * even if the client vanishes and never acknowledges the end. A parked connection keeps its place for the move. */
 static __always_inline bool occupies_server(const struct conn *c, int l)
 {
-	return is_living(&c->leg[l]) || (is_joining(c) && c->join.leg == l);
+	bool is_open = is_living(&c->leg[l]) && (!has_closed(&c->leg[l]) || is_parked(c));
+
+	return is_open || (is_joining(c) && c->join.leg == l);
 }
 
 /* is_counted reports whether an entry's connection counts. A limit for FTP's data connections would block the sessions
  * that it has admitted. */
 static __always_inline bool is_counted(const struct entry *e, const struct globals *set)
 {
-	return !is_reusable(e) && e->ftp != FTP_DATA && !set->limits[e->service & (SERVICES - 1)].is_exempt;
+	bool is_in_use = !is_reusable(e) && (occupies_server(&e->conn, LEG0) || occupies_server(&e->conn, LEG1));
+
+	return is_in_use && e->ftp != FTP_DATA && !set->limits[e->service & (SERVICES - 1)].is_exempt;
 }
 
 /* find_charge finds for whom an entry must count if it is living, or else half-open. */

@@ -122,6 +122,7 @@ func TestDrainLeavesIdleConnections(t *testing.T) {
 	w.serve(testServer(7))
 	w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "7"}}})
 	c := w.dial(lab.VIP4, 7)
+	w.no(c.SetKeepAlive(false)) // a keep-alive would make the plane drop the leg too
 	w.echoes(c)
 	drained, err := w.gw.Primary(w.ctx, "svc")
 	w.no(err)

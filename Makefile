@@ -49,7 +49,7 @@ install: build
 	$(BIN) completion bash >$(to)/share/bash-completion/completions/sttcp
 	install -m 644 -D -t $(to)/share/doc/sttcp/examples configs/*.yaml configs/package/alerts.yaml
 	install -m 644 -D -t $(to)/share/doc/sttcp/examples/frr configs/frr/*.conf
-	install -m 644 docs/OPERATIONS.md docs/DATABASES.md docs/FRONT.md docs/SECURITY.md $(to)/share/doc/sttcp
+	install -m 644 docs/{REFERENCE,RECIPES,TROUBLESHOOTING,DATABASES,FRONT,SECURITY}.md $(to)/share/doc/sttcp
 	install -m 644 LICENSE $(to)/share/doc/sttcp/copyright
 	install -d -m 700 $(DESTDIR)/etc/sttcp
 

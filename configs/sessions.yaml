@@ -1,5 +1,5 @@
 # Services whose open connections get a new leg when a server returns, so that both servers can be
-# serviced in turn. See "Sessions" in docs/OPERATIONS.md.
+# serviced in turn. See "Sessions" in docs/REFERENCE.md.
 node:
   name: g1
 virtual_ips:

@@ -90,7 +90,7 @@ func (w *world) waitUnhealthy(host string) {
 	})
 }
 
-// bringBack brings a stale Redis back as OPERATIONS.md describes. It returns the client's pause.
+// bringBack brings a stale Redis back as RECIPES.md describes. It returns the client's pause.
 func (w *world) bringBack(talk *talk, host string) time.Duration {
 	w.Helper()
 	w.until(host+" healthy", func() error { return w.healthy(host) })

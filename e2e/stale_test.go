@@ -135,7 +135,7 @@ func (w *world) copyData(from, to string) {
 	w.direct(to, "REPLICAOF", "NO", "ONE")
 }
 
-// TestReady brings a stale server back as OPERATIONS.md describes: freeze, copy, ready. Connections must stay
+// TestReady brings a stale server back as RECIPES.md describes: freeze, copy, ready. Connections must stay
 // open, and no write may reach a server before the copy is complete.
 func TestReady(t *testing.T) {
 	t.Parallel()

@@ -14,7 +14,7 @@ import (
 	"sttcp/e2e/rig"
 )
 
-// TestChangeVoters follows the recipes in docs/OPERATIONS.md while a client writes: it adds a gateway and removes the
+// TestChangeVoters follows the recipes in docs/RECIPES.md while a client writes: it adds a gateway and removes the
 // witness. Then the active gateway dies, so the lease needs the vote of the new node. The connection must continue, and
 // the stale server must get no write.
 func TestChangeVoters(t *testing.T) {

@@ -30,6 +30,6 @@ the configuration; /usr/share/doc/sttcp/examples/explained.yaml has every key
 /etc/sttcp/sttcp.env
 optional variables that override keys of the configuration, such as STTCP_NODE_NAME=g1
 .TP
-/usr/share/doc/sttcp/OPERATIONS.md
-how to operate the gateway; FRONT.md beside it describes TLS and SSH
+/usr/share/doc/sttcp/RECIPES.md
+tasks step by step; REFERENCE.md, TROUBLESHOOTING.md and FRONT.md are beside it
 END

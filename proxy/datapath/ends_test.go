@@ -88,9 +88,9 @@ func TestEndAfterChange(t *testing.T) {
 	}
 }
 
-// docs/OPERATIONS.md must explain each reason for which the plane drops packets.
+// docs/REFERENCE.md must explain each reason for which the plane drops packets.
 func TestDropsAreExplained(t *testing.T) {
-	text, err := os.ReadFile("../../docs/OPERATIONS.md")
+	text, err := os.ReadFile("../../docs/REFERENCE.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -100,7 +100,7 @@ func TestDropsAreExplained(t *testing.T) {
 	}
 	for reason := range reasons {
 		if !strings.Contains(string(text), "`"+reason+"`") {
-			t.Errorf("docs/OPERATIONS.md does not explain %s", reason)
+			t.Errorf("docs/REFERENCE.md does not explain %s", reason)
 		}
 	}
 }

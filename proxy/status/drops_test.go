@@ -41,7 +41,7 @@ func TestKindsAreExplained(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	text, err := os.ReadFile("../../docs/OPERATIONS.md")
+	text, err := os.ReadFile("../../docs/REFERENCE.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -53,7 +53,7 @@ func TestKindsAreExplained(t *testing.T) {
 	}
 	for _, kind := range kinds {
 		if !strings.Contains(section, "`"+kind[1]+"`") {
-			t.Errorf("the section Findings of docs/OPERATIONS.md does not explain %s", kind[1])
+			t.Errorf("the section Findings of docs/REFERENCE.md does not explain %s", kind[1])
 		}
 	}
 }

@@ -85,15 +85,15 @@ func TestEndsAreLimited(t *testing.T) {
 	}
 }
 
-// TestEndsAreExplained checks that docs/OPERATIONS.md explains each reason why a connection can end.
+// TestEndsAreExplained checks that docs/REFERENCE.md explains each reason why a connection can end.
 func TestEndsAreExplained(t *testing.T) {
-	text, err := os.ReadFile("../../docs/OPERATIONS.md")
+	text, err := os.ReadFile("../../docs/REFERENCE.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	for end := datapath.EndClientClosed; end <= datapath.EndIdleTimeout; end++ {
 		if word := endNames[end]; word == "" || !strings.Contains(string(text), "`"+word+"`") {
-			t.Errorf("docs/OPERATIONS.md does not explain end %d, %q", end, word)
+			t.Errorf("docs/REFERENCE.md does not explain end %d, %q", end, word)
 		}
 	}
 }

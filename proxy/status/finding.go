@@ -7,7 +7,7 @@ type Finding struct {
 	Text    string `json:"text"`              // the problem and its remedy, for people; the wording may change
 }
 
-// Kind is the kind of a finding. docs/OPERATIONS.md lists the values.
+// Kind is the kind of a finding. docs/REFERENCE.md lists the values.
 type Kind string
 
 // Findings about a service.

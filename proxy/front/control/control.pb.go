@@ -187,7 +187,7 @@ func (Mode) EnumDescriptor() ([]byte, []int) {
 	return file_control_proto_rawDescGZIP(), []int{2}
 }
 
-// End is why a connection has ended. Its name in lower case appears in the log, the metrics and docs/OPERATIONS.md.
+// End is why a connection has ended. Its name in lower case appears in the log, the metrics and docs/REFERENCE.md.
 type End int32
 
 const (

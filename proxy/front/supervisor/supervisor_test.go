@@ -396,13 +396,13 @@ func TestUser(t *testing.T) {
 }
 
 func TestEndsAreExplained(t *testing.T) {
-	text, err := os.ReadFile("../../../docs/OPERATIONS.md")
+	text, err := os.ReadFile("../../../docs/REFERENCE.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	for number := range control.End_name {
 		if name := endName(control.End(number)); !strings.Contains(string(text), "`"+name+"`") {
-			t.Errorf("docs/OPERATIONS.md does not explain the end %s", name)
+			t.Errorf("docs/REFERENCE.md does not explain the end %s", name)
 		}
 	}
 }

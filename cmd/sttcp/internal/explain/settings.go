@@ -1,0 +1,44 @@
+package explain
+
+import "sttcp/configs"
+
+// Settings are the effective keys of a service that decide how the gateway compares its answers.
+type Settings struct {
+	Service  string           `json:"service"`
+	Protocol configs.Protocol `json:"protocol"`
+	Masks    []string         `json:"masks"` // those of the profile, then the service's own
+	Boundary configs.Boundary `json:"boundary"`
+	Release  configs.Release  `json:"release"`
+	Stateful bool             `json:"stateful"`
+	Session  bool             `json:"session"` // a server can join the service's connections
+}
+
+// SettingsOf returns the settings of a service.
+func SettingsOf(s *configs.Service) Settings {
+	settings := Settings{
+		Service: s.Name, Protocol: s.Protocol, Boundary: s.Boundary, Release: s.Release, Stateful: s.Stateful,
+		Session: s.Session.Replay != "" && s.Session.Replay != configs.ReplayOff,
+	}
+	for _, mask := range s.Compare.Mask {
+		settings.Masks = append(settings.Masks, mask.String())
+	}
+	return settings
+}
+
+// Format says how bytes are shown.
+type Format string
+
+// The formats.
+const (
+	Auto Format = "" // text if the bytes look like text, and hex otherwise
+	Text Format = "text"
+	Hex  Format = "hex"
+)
+
+// Options say what a Comparison prints, and how.
+type Options struct {
+	Width  int  // of the terminal in columns; it is limited to 80..200
+	Color  bool // use the terminal's colours
+	Format Format
+	All    bool // show each exchange, and not only the first one with each kind of difference
+}

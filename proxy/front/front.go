@@ -56,6 +56,21 @@ func CallerAt(from, to net.Addr) Caller {
 	return Caller{From: unmap(from), To: unmap(to)}
 }
 
+// Origin is what limits regard as one client: an IPv4 address, or an IPv6 /64, because one host can use all of its addresses.
+type Origin struct{ netip.Prefix }
+
+// OriginOf returns the origin of a client's address.
+func OriginOf(address netip.Addr) Origin {
+	prefix, _ := address.Prefix(min(address.BitLen(), 64)) // the length suits the address
+	return Origin{prefix}
+}
+
+// Reset closes a connection by a RST.
+func Reset(conn *net.TCPConn) {
+	_ = conn.SetLinger(0) // both fail only if it is closed already
+	_ = conn.Close()
+}
+
 // Service is what a Handler knows about its service. All methods may be called concurrently.
 type Service interface {
 	// Dial opens a connection for a caller to the plane, which chooses the servers and compares their answers.

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+
+	"sttcp/proxy/front"
 )
 
 var (
@@ -108,7 +110,7 @@ func (r *relay) end(f *failure, spared ...stream) {
 			if slices.Contains(spared, side) {
 				closeInOrder(side.transport().tcp)
 			} else {
-				reset(side.transport().tcp)
+				front.Reset(side.transport().tcp)
 			}
 		}
 	})

@@ -213,12 +213,6 @@ func (s *socket) info() (info *unix.TCPInfo) {
 // part of a stream look like the whole.
 func resetOnClose(tcp *net.TCPConn) { _ = tcp.SetLinger(0) }
 
-// reset closes a connection by a RST.
-func reset(tcp *net.TCPConn) {
-	resetOnClose(tcp)
-	_ = tcp.Close()
-}
-
 // closeInOrder closes a connection, and lets the kernel deliver the rest.
 func closeInOrder(tcp *net.TCPConn) {
 	_ = tcp.SetLinger(-1)

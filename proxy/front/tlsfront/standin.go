@@ -26,7 +26,7 @@ func (h *Handler) ServeStandIn(ctx context.Context, leg *net.TCPConn, server uin
 	resetOnClose(leg)
 	outer, caller, err := h.connect(ctx, leg, server)
 	if err != nil {
-		reset(leg)
+		front.Reset(leg)
 		h.service.Log().Debug("stand-in not connected", "server_id", server, "err", err) // the health checks report a lasting failure
 		return
 	}
@@ -45,7 +45,7 @@ func (h *Handler) ServeStandIn(ctx context.Context, leg *net.TCPConn, server uin
 func (h *Handler) connect(ctx context.Context, leg *net.TCPConn, server uint16) (*encrypted, front.Caller, error) {
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
-	defer context.AfterFunc(ctx, func() { reset(leg) })()
+	defer context.AfterFunc(ctx, func() { front.Reset(leg) })()
 	caller, err := readCaller(leg)
 	if err != nil {
 		return nil, caller, fmt.Errorf("read the PROXY header: %w", err)
@@ -57,7 +57,7 @@ func (h *Handler) connect(ctx context.Context, leg *net.TCPConn, server uint16) 
 	resetOnClose(conn)
 	outer, err := handshake(ctx, newSocket(conn, h.patience), tls.Client, h.configFor(server))
 	if err != nil {
-		reset(conn)
+		front.Reset(conn)
 		return nil, caller, fmt.Errorf("shake hands: %w", err)
 	}
 	return outer, caller, nil

@@ -71,7 +71,7 @@ func (h *Handler) Serve(ctx context.Context, client front.Client) front.End {
 
 	plane, err := h.service.Dial(ctx, caller)
 	if err != nil {
-		reset(conn)
+		front.Reset(conn)
 		return endOf(ctx, front.EndNoServer, err)
 	}
 	switch failed := h.relay(ctx, outer, newSocket(plane, h.patience)); {

@@ -69,7 +69,7 @@ func TestLastDataPrecedeReset(t *testing.T) {
 	_, err := c.plane.Write(data)
 	b.no(err)
 	newSocket(c.plane, hang).awaitDelivery()
-	reset(c.plane)
+	front.Reset(c.plane)
 	b.no(lab.Until(b.ctx, "the handler to read the RST", func() (err error) {
 		newSocket(c.inner[1], 0).raw.Control(func(fd uintptr) {
 			state := []unix.PollFd{{Fd: int32(fd)}}
@@ -91,7 +91,7 @@ func TestResetIsNoEnd(t *testing.T) {
 	b := newBed(t, nil)
 	ours, theirs := b.pair()
 	s := newSocket(theirs, hang)
-	reset(ours)
+	front.Reset(ours)
 	s.awaitBreak()
 	b.wantReset(s.send([]byte("x")))
 	_, err := s.read()
@@ -100,7 +100,7 @@ func TestResetIsNoEnd(t *testing.T) {
 
 func TestClientFails(t *testing.T) {
 	for name, fail := range map[string]func(*call){
-		"reset":         func(c *call) { reset(c.client.tcp) },
+		"reset":         func(c *call) { front.Reset(c.client.tcp) },
 		"half a record": func(c *call) { c.client.tcp.Write([]byte{23, 3, 3, 0, 99, 1}); c.client.tcp.CloseWrite() },
 		"forged record": func(c *call) { c.client.tcp.Write(append([]byte{23, 3, 3, 0, 40}, noise(40)...)) },
 	} {
@@ -121,7 +121,7 @@ func TestClientVanishesAfterItsEnd(t *testing.T) {
 	b.no(c.client.CloseWrite())
 	_, err := io.ReadAll(c.plane)
 	b.no(err)
-	reset(c.client.tcp)
+	front.Reset(c.client.tcp)
 	b.wantEnd(c, front.EndClientReset)
 }
 
@@ -162,7 +162,7 @@ func TestStalledClient(t *testing.T) {
 	_, err := io.CopyN(io.Discard, c.client, int64(fill(c.plane)))
 	b.no(err)
 	fill(c.plane)
-	reset(c.plane)
+	front.Reset(c.plane)
 	b.wantEnd(c, front.EndServerLost)
 }
 
@@ -308,7 +308,7 @@ func TestDroppedLegDoesNotVouch(t *testing.T) {
 	b.no(server.end(byCloseNotify))
 	_, err := io.ReadAll(leg)
 	b.no(err)
-	reset(leg)
+	front.Reset(leg)
 	b.standIns.Wait()
 	b.no(c.plane.CloseWrite())
 	if _, how, err := c.client.rest(); how != byFIN || err != nil {

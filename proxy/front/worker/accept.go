@@ -46,7 +46,7 @@ func (w *worker) dispatch(conn *net.TCPConn) {
 	}
 	i := slices.IndexFunc(w.services, func(s *service) bool { return s.listensAt(caller.To) })
 	if i < 0 { // a reload has removed the service, or a local program has connected to the listener's own address
-		reset(conn)
+		front.Reset(conn)
 		return
 	}
 	c := w.newClient(conn, caller, w.services[i])
@@ -63,23 +63,17 @@ func (s *service) listensAt(to netip.AddrPort) bool {
 func (w *worker) serveStandIn(conn *net.TCPConn, server uint16) {
 	i := slices.IndexFunc(w.services, func(s *service) bool { return s.hasServer(server) })
 	if i < 0 {
-		reset(conn)
+		front.Reset(conn)
 		return
 	}
 	s := w.services[i]
 	handler, ok := s.handler.(standInHandler)
 	if !ok {
-		reset(conn)
+		front.Reset(conn)
 		return
 	}
 	defer conn.Close()
-	s.contain(func() { handler.ServeStandIn(context.Background(), conn, server) }, func() { reset(conn) })
-}
-
-// reset closes a connection by a RST.
-func reset(conn *net.TCPConn) {
-	_ = conn.SetLinger(0) // both fail only if it is closed already
-	_ = conn.Close()
+	s.contain(func() { handler.ServeStandIn(context.Background(), conn, server) }, func() { front.Reset(conn) })
 }
 
 // newClient adds a pending client. If that exceeds a limit, it aborts the pending client that crowds the others most.

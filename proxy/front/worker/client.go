@@ -95,7 +95,7 @@ func (w *worker) abort(c *client, why control.End) {
 		c.abortedBy = why
 		_ = c.conn.SetLinger(0) // now, because the Handler may close the socket when its context ends
 		c.cancel()
-		go reset(c.conn) // Close waits for those who read or write
+		go front.Reset(c.conn) // Close waits for those who read or write
 	}
 }
 

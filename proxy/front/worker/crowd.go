@@ -3,7 +3,8 @@ package worker
 import (
 	"container/heap"
 	"container/list"
-	"net/netip"
+
+	"sttcp/proxy/front"
 )
 
 // crowd contains the clients that have not finished their handshake or login, by their origin. The zero value is empty.
@@ -12,37 +13,32 @@ import (
 // and even a client from the flood's origin has as much time as the flood needs to fill the room.
 type crowd struct {
 	size    int
-	origins map[netip.Prefix]*origin
+	origins map[front.Origin]*origin
 	ranking ranking
 }
 
-// origin is an IPv4 address or an IPv6 /64, because one host can use all addresses of that.
+// origin contains the clients of one front.Origin.
 type origin struct {
-	prefix  netip.Prefix
+	id      front.Origin
 	clients list.List // of *client, oldest first; never empty
 	rank    int       // index in the ranking
-}
-
-func originOf(address netip.Addr) netip.Prefix {
-	prefix, _ := address.Prefix(min(address.BitLen(), 64)) // the length is valid
-	return prefix
 }
 
 func (o *origin) oldest() *client { return o.clients.Front().Value.(*client) }
 
 func (cr *crowd) add(c *client) {
 	if cr.origins == nil {
-		cr.origins = map[netip.Prefix]*origin{}
+		cr.origins = map[front.Origin]*origin{}
 	}
 	cr.size++
-	prefix := originOf(c.caller.From.Addr())
-	if o := cr.origins[prefix]; o != nil {
+	id := front.OriginOf(c.caller.From.Addr())
+	if o := cr.origins[id]; o != nil {
 		c.place = o.clients.PushBack(c)
 		heap.Fix(&cr.ranking, o.rank)
 		return
 	}
-	o := &origin{prefix: prefix}
-	cr.origins[prefix] = o
+	o := &origin{id: id}
+	cr.origins[id] = o
 	c.place = o.clients.PushBack(c)
 	heap.Push(&cr.ranking, o)
 }
@@ -50,10 +46,10 @@ func (cr *crowd) add(c *client) {
 // remove removes a client that the crowd contains.
 func (cr *crowd) remove(c *client) {
 	cr.size--
-	o := cr.origins[originOf(c.caller.From.Addr())]
+	o := cr.origins[front.OriginOf(c.caller.From.Addr())]
 	if o.clients.Len() == 1 {
 		heap.Remove(&cr.ranking, o.rank)
-		delete(cr.origins, o.prefix)
+		delete(cr.origins, o.id)
 		return
 	}
 	o.clients.Remove(c.place)

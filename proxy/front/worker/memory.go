@@ -2,7 +2,6 @@ package worker
 
 import (
 	"cmp"
-	"net/netip"
 	"runtime"
 	"runtime/metrics"
 	"slices"
@@ -63,10 +62,10 @@ type load struct {
 // shed aborts the heaviest clients of the heaviest origin, until that has lost half of its weight.
 func (w *worker) shed() {
 	loads := w.weigh()
-	weights := map[netip.Prefix]int{}
-	var heaviest netip.Prefix
+	weights := map[front.Origin]int{}
+	var heaviest front.Origin
 	for _, l := range loads {
-		from := originOf(l.client.caller.From.Addr())
+		from := front.OriginOf(l.client.caller.From.Addr())
 		if weights[from] += l.weight; weights[from] > weights[heaviest] {
 			heaviest = from
 		}
@@ -77,7 +76,7 @@ func (w *worker) shed() {
 	defer w.mu.Unlock()
 	left := weights[heaviest]
 	for _, l := range loads {
-		if left > weights[heaviest]/2 && originOf(l.client.caller.From.Addr()) == heaviest {
+		if left > weights[heaviest]/2 && front.OriginOf(l.client.caller.From.Addr()) == heaviest {
 			w.abort(l.client, control.End_WORKER_FULL)
 			left -= l.weight
 		}

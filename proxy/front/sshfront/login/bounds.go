@@ -6,10 +6,11 @@ import (
 	"log/slog"
 	"maps"
 	"net"
-	"net/netip"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"sttcp/proxy/front"
 )
 
 const (
@@ -51,25 +52,17 @@ func (c *rationedConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// origin is what the bounds regard as one client: an IPv4 address, or an IPv6 network of 64 bits.
-type origin netip.Prefix
-
-func originOf(address netip.Addr) origin {
-	prefix, _ := address.Prefix(min(address.BitLen(), 64)) // the length suits the address
-	return origin(prefix)
-}
-
 // guesses slows down origins that try wrong secrets. It delays attempts and refuses none, so a user who shares an
 // address with an attacker can still log in.
 type guesses struct {
 	now     func() time.Time
 	mu      sync.Mutex
-	paidAt  map[origin]time.Time // when the origin has all its guesses again
+	paidAt  map[front.Origin]time.Time // when the origin has all its guesses again
 	sweptAt time.Time
 }
 
 // take waits until an origin may try a secret. It returns false if ctx ends first.
-func (g *guesses) take(ctx context.Context, from origin) bool {
+func (g *guesses) take(ctx context.Context, from front.Origin) bool {
 	for !g.tryTake(from) {
 		select {
 		case <-time.After(guessRecheck):
@@ -80,13 +73,13 @@ func (g *guesses) take(ctx context.Context, from origin) bool {
 	return true
 }
 
-func (g *guesses) tryTake(from origin) bool {
+func (g *guesses) tryTake(from front.Origin) bool {
 	const maxDebt = guessBurst * guessEvery
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	now := g.now()
 	if now.Sub(g.sweptAt) > maxDebt { // so the map has only the origins of the last minute
-		maps.DeleteFunc(g.paidAt, func(_ origin, paidAt time.Time) bool { return paidAt.Before(now) })
+		maps.DeleteFunc(g.paidAt, func(_ front.Origin, paidAt time.Time) bool { return paidAt.Before(now) })
 		g.sweptAt = now
 	}
 	debt := max(0, g.paidAt[from].Sub(now)) + guessEvery
@@ -98,7 +91,7 @@ func (g *guesses) tryTake(from origin) bool {
 }
 
 // refund undoes a take.
-func (g *guesses) refund(to origin) {
+func (g *guesses) refund(to front.Origin) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if paidAt, hasDebt := g.paidAt[to]; hasDebt {
@@ -110,12 +103,12 @@ func (g *guesses) refund(to origin) {
 type idlers struct {
 	after time.Duration
 	mu    sync.Mutex
-	count map[origin]int
+	count map[front.Origin]int
 }
 
 // watch counts a login as idle when it has waited for a while, or calls release if its origin has enough idle ones.
 // When stop has returned, the login is not counted, and release does not run. stop may be called repeatedly.
-func (i *idlers) watch(from origin, release func()) (stop func()) {
+func (i *idlers) watch(from front.Origin, release func()) (stop func()) {
 	isCounted := make(chan bool, 1)
 	timer := time.AfterFunc(i.after, func() {
 		hasRoom := i.add(from, 1)
@@ -132,7 +125,7 @@ func (i *idlers) watch(from origin, release func()) (stop func()) {
 }
 
 // add changes the count of an origin, unless it would exceed maxIdlers.
-func (i *idlers) add(from origin, change int) bool {
+func (i *idlers) add(from front.Origin, change int) bool {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	switch count := i.count[from] + change; {

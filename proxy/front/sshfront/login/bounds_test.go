@@ -4,13 +4,15 @@ import (
 	"net/netip"
 	"testing"
 	"time"
+
+	"sttcp/proxy/front"
 )
 
 func TestGuessesAreRegainedAndForgotten(t *testing.T) {
 	now := time.Unix(1e9, 0)
-	g := guesses{now: func() time.Time { return now }, paidAt: map[origin]time.Time{}}
+	g := guesses{now: func() time.Time { return now }, paidAt: map[front.Origin]time.Time{}}
 	takeAll := func(address string) (count int) {
-		for count < 1000 && g.tryTake(originOf(netip.MustParseAddr(address))) {
+		for count < 1000 && g.tryTake(front.OriginOf(netip.MustParseAddr(address))) {
 			count++
 		}
 		return count

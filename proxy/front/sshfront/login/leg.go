@@ -217,9 +217,3 @@ func (c watchedConn) Write(b []byte) (int, error) {
 	}
 	return n, err
 }
-
-// reset closes a socket with a RST.
-func reset(conn *net.TCPConn) {
-	_ = conn.SetLinger(0)
-	_ = conn.Close()
-}

@@ -52,8 +52,8 @@ func NewAcceptor(service front.Service, keys *keys.SSH) *Acceptor {
 		service:  service,
 		keys:     keys,
 		methods:  []string{methodPassword, methodInteractive},
-		guesses:  guesses{now: time.Now, paidAt: map[origin]time.Time{}},
-		idlers:   idlers{after: idleAfter, count: map[origin]int{}},
+		guesses:  guesses{now: time.Now, paidAt: map[front.Origin]time.Time{}},
+		idlers:   idlers{after: idleAfter, count: map[front.Origin]int{}},
 		warnings: warnings{loggedAt: map[[2]string]time.Time{}},
 	}
 	if keys.LoginKey != nil {
@@ -71,11 +71,11 @@ func NewAcceptor(service front.Service, keys *keys.SSH) *Acceptor {
 func (a *Acceptor) Accept(ctx context.Context, client front.Client) (relay.Peer, []relay.Leg, *front.End) {
 	loginCtx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	defer context.AfterFunc(ctx, func() { reset(client.Conn()) })()
+	defer context.AfterFunc(ctx, func() { front.Reset(client.Conn()) })()
 
 	caller := front.CallerOf(client.Conn())
 	l := &login{
-		Acceptor: a, ctx: loginCtx, client: client, caller: caller, origin: originOf(caller.From.Addr()),
+		Acceptor: a, ctx: loginCtx, client: client, caller: caller, origin: front.OriginOf(caller.From.Addr()),
 		legs: newLegs(a, caller), resume: func() {},
 	}
 	socket := &rationedConn{Conn: client.Conn()}
@@ -86,7 +86,7 @@ func (a *Acceptor) Accept(ctx context.Context, client front.Client) (relay.Peer,
 	case err == nil && l.legs.reply().outcome == admitted:
 		return relay.Peer{Conn: conn, Channels: channels, Requests: requests}, l.legs.handOver(), nil
 	case ctx.Err() != nil:
-		reset(client.Conn())
+		front.Reset(client.Conn())
 		return relay.Peer{}, nil, &front.End{Reason: front.EndAborted}
 	default:
 		_ = client.Conn().Close()
@@ -100,7 +100,7 @@ type login struct {
 	ctx    context.Context // ends when the client has gone, and closes the legs then
 	client front.Client
 	caller front.Caller
-	origin origin
+	origin front.Origin
 	legs   *legs
 
 	preAuth  ssh.ServerPreAuthConn // nil during the key exchange

@@ -24,7 +24,12 @@ func parseHost(s string) (any, error) {
 }
 
 // HostName returns the server's host name, or "" if the file gives an IP address.
-func (x Server) HostName() string { return hostName.FindString(x.Host) }
+func (x Server) HostName() string {
+	if _, err := netip.ParseAddr(x.Host); err == nil {
+		return ""
+	}
+	return x.Host
+}
 
 // fillAddresses sets the Address of the servers for which the file gives one.
 func (c *Config) fillAddresses() {

@@ -193,7 +193,10 @@ func (w *world) acknowledge(k *client) {
 func (w *world) deliver(c, s int) bool {
 	k := &w.clients[c]
 	l := &k.legs[s]
-	if !k.open || !k.waiting || l.got || w.frozen[k.service] && !(k.legs[1-s].got && !k.legs[1-s].dropped) || w.mode[s] == Out {
+	isDue := k.open && k.waiting && !l.got
+	otherHasIt := k.legs[1-s].got && !k.legs[1-s].dropped
+	isHeld := w.frozen[k.service] && !otherHasIt
+	if !isDue || isHeld || w.mode[s] == Out {
 		return false
 	}
 	switch {
@@ -354,10 +357,14 @@ func (w *world) excuse() {
 	for _, r := range versions {
 		p := slices.Index(w.cfg.Servers, r.Primary)
 		b := 1 - p
-		switch primary, backup := &w.hosts[p], &w.hosts[b]; {
+		primary, backup := &w.hosts[p], &w.hosts[b]
+		isAnyInDoubt := w.unclean || w.missed[0] || w.missed[1]
+		primaryMayLack := primary.lost || r.Servers[p].Missed != nil
+		backupMayLack := backup.lost || r.Servers[b].Missed != nil || isAnyInDoubt
+		switch {
 		case r.Servers[b].Stale != nil:
 			w.confirmed &= primary.data | w.coming(p)
-		case (primary.lost || r.Servers[p].Missed != nil) && (backup.lost || w.unclean || w.missed[0] || w.missed[1] || r.Servers[b].Missed != nil):
+		case primaryMayLack && backupMayLack:
 			w.confirmed &= (primary.data | w.coming(p)) & (backup.data | w.coming(b))
 		}
 	}
@@ -765,7 +772,9 @@ func (w *world) join(c, s int) bool {
 	isAtBoundary := !k.waiting || k.answered
 	isReturning := w.mayJoin && w.group != nil && w.group.Returning() == s
 	hasSoleLeg := k.legs[1-s].on // like may_join in the plane, which resets a connection without any
-	if c == len(w.clients)-1 || !hasSoleLeg || !isAtBoundary || !isReturning || !w.reaches(s) || w.hosts[s].hung {
+	canJoin := c != len(w.clients)-1 && hasSoleLeg && isAtBoundary
+	isServerReady := isReturning && w.reaches(s) && !w.hosts[s].hung
+	if !canJoin || !isServerReady {
 		return false
 	}
 	if !w.frozen[k.service] {

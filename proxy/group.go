@@ -11,6 +11,7 @@ import (
 	"sttcp/proxy/catalog"
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/servers"
+	"sttcp/proxy/status"
 )
 
 // group contains services that have the same servers. The functions of this file carry out the decisions of
@@ -206,7 +207,7 @@ func (c *Controller) logState(s *service, change servers.StateChanged) {
 	if change.To == servers.Up {
 		level = slog.LevelInfo
 	}
-	c.log.Log(context.Background(), level, "server state changed",
+	c.log.Log(context.Background(), level, status.LogServerState,
 		"service", s.Name, "server", s.Servers[change.Server].Name, "from", change.From, "to", change.To, "reason", change.Reason)
 }
 

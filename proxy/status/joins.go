@@ -158,7 +158,7 @@ func (l *JoinLog) write(log *slog.Logger, services []*catalog.Service, now time.
 			}
 			about := log.With("service", s.Name, "server", s.ServerOf(datapath.Leg{Server: kind.server}))
 			if kind.failure == "" {
-				about.Info("server joined connections", "connections", n)
+				about.Info(LogJoin, "connections", n)
 			} else {
 				about.Warn("joins failed", "joins", n, "reason", kind.failure, "explanation", join.Reasons[kind.failure])
 			}

@@ -1,13 +1,15 @@
 // Package events stores the last events of a node: log lines of level info and higher.
 //
-// Events are numbered, so that a client that polls gets each one once. The numbers restart with
-// each process; a Mark therefore contains an ID of the process.
+// Events are numbered, so that a client that polls gets each one once. The next process reads them from a file, and
+// continues their numbers. A killed process cannot write its last events, so their numbers are used again. A Mark
+// therefore contains an ID of the process.
 package events
 
 import (
 	"crypto/rand"
 	"encoding/json"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -22,6 +24,7 @@ type Event struct {
 	Seq     uint64            `json:"seq"` // starts at 1, without gaps
 	Time    time.Time         `json:"time"`
 	Level   string            `json:"level"` // INFO, WARN, ERROR
+	Kind    Kind              `json:"kind,omitempty"`
 	Message string            `json:"message"`
 	Attrs   map[string]string `json:"attrs"`
 }
@@ -39,17 +42,19 @@ type Page struct {
 	Events []Event `json:"events"`
 }
 
-// Buffer stores the last events of a process. Its methods may be called concurrently.
+// Buffer stores the last events of a node. Its methods may be called concurrently.
 type Buffer struct {
-	id string
+	id      string
+	unsaved chan struct{} // signals that there are events to write to the file
 
-	mu   sync.Mutex
-	ring [maxEvents]Event
-	last uint64 // number of the last event; event n is in ring[(n-1)%maxEvents]
+	mu     sync.Mutex
+	events []Event // oldest first
+	last   uint64  // number of the last event
+	former []Mark  // the last event that the file has of each former process, oldest first
 }
 
 // NewBuffer returns an empty buffer. Its random ID tells readers that the events of another process have begun.
-func NewBuffer() *Buffer { return &Buffer{id: rand.Text()} }
+func NewBuffer() *Buffer { return &Buffer{id: rand.Text(), unsaved: make(chan struct{}, 1)} }
 
 // Handler returns a log handler that stores events in the buffer. It does not support groups.
 func (b *Buffer) Handler() slog.Handler {
@@ -75,35 +80,52 @@ func (b *Buffer) Write(line []byte) (int, error) {
 		return 0, err
 	}
 	e := Event{Level: attrs[slog.LevelKey], Message: attrs[slog.MessageKey], Attrs: attrs}
+	e.Kind = kinds[e.Message]
 	e.Time, _ = time.Parse(time.RFC3339Nano, attrs[slog.TimeKey])
 	delete(attrs, slog.LevelKey)
 	delete(attrs, slog.MessageKey)
 	delete(attrs, slog.TimeKey)
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	e.Seq = b.last + 1
-	b.ring[b.last%maxEvents] = e
-	b.last++
+	b.add(e)
 	return len(line), nil
 }
+
+// add gives an event the next number, and stores it. The caller holds mu.
+func (b *Buffer) add(e Event) {
+	b.last++
+	e.Seq = b.last
+	b.events = lastOf(append(b.events, e), maxEvents)
+	select {
+	case b.unsaved <- struct{}{}:
+	default:
+	}
+}
+
+func lastOf[T any](list []T, n int) []T { return list[max(0, len(list)-n):] }
 
 // Since returns the events after m.
 func (b *Buffer) Since(m Mark) Page {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	next := m.Seq // number of the last event before the page
-	if m.Log != b.id {
-		next = 0
-	}
-	p := Page{Mark: Mark{b.id, b.last}, Events: []Event{}}
-	if dropped := max(b.last, maxEvents) - maxEvents; next < dropped {
-		if m.Log != "" {
-			p.Missed = dropped - next
-		}
-		next = dropped
-	}
-	for ; next < b.last; next++ {
-		p.Events = append(p.Events, b.ring[next%maxEvents])
+	unread := b.last - b.lastRead(m)
+	stored := min(unread, uint64(len(b.events)))
+	p := Page{Mark: Mark{b.id, b.last}, Events: append([]Event{}, lastOf(b.events, int(stored))...)}
+	if m.Log != "" {
+		p.Missed = unread - stored
 	}
 	return p
 }
+
+// lastRead returns the number of the last event that a client with a Mark has read. The caller holds mu.
+func (b *Buffer) lastRead(m Mark) uint64 {
+	for _, end := range b.ends() {
+		if end.Log == m.Log {
+			return min(m.Seq, end.Seq)
+		}
+	}
+	return 0
+}
+
+// ends returns the last event of each known process, including this one. The caller holds mu.
+func (b *Buffer) ends() []Mark { return append(slices.Clip(b.former), Mark{b.id, b.last}) }

@@ -1,0 +1,101 @@
+package events
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"sttcp/takeover/store"
+)
+
+const (
+	fileSlot     = 512 << 10     // bytes; the file has two slots
+	maxContent   = fileSlot - 64 // bytes; if the events need more, the file lacks the oldest ones
+	maxProcesses = 100           // number of former processes whose Marks stay valid
+	// saveAfter is the time from an event until it is written. It limits the writes, and leaves the disk to the decisions
+	// about servers, for which clients wait just when there are events.
+	saveAfter = time.Second
+)
+
+// content is the content of the file, as JSON.
+type content struct {
+	Ends   []Mark  `json:"ends"`   // the last event of each process, oldest first
+	Events []Event `json:"events"` // without gaps, up to the last of Ends
+}
+
+// Keep puts the events of the file at path before those of the buffer, and from then on writes new events to the file. Call
+// it once, before the first call of Since. stop writes the remaining events and closes the file; its error is that of
+// the last write.
+func (b *Buffer) Keep(path string) (stop func() error, err error) {
+	file, err := store.OpenSized(path, fileSlot)
+	if err != nil {
+		return nil, err
+	}
+	if saved := file.Content(); saved != nil {
+		var former content
+		if err := json.Unmarshal(saved, &former); err != nil {
+			return nil, errors.Join(fmt.Errorf("read events from %s: %w", path, err), file.Close())
+		}
+		b.continueAfter(former)
+	}
+	stopped := make(chan struct{})
+	var writer sync.WaitGroup
+	writer.Go(func() {
+		for isDue := true; isDue; isDue = b.awaitUnsaved(stopped) { // the first write makes this process's Marks valid
+			_ = b.save(file) // to log the error would cause the next write; the next event repeats it
+		}
+	})
+	return func() error {
+		close(stopped)
+		writer.Wait()
+		return errors.Join(b.save(file), file.Close())
+	}, nil
+}
+
+// continueAfter puts the events of former processes before those of this one.
+func (b *Buffer) continueAfter(former content) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	own := b.events
+	b.events, b.former, b.last = lastOf(former.Events, maxEvents), lastOf(former.Ends, maxProcesses), 0
+	for _, end := range b.former {
+		b.last = max(b.last, end.Seq)
+	}
+	for _, e := range own {
+		b.add(e)
+	}
+}
+
+// awaitUnsaved waits until an event is due to be written. It returns false if stopped is closed before.
+func (b *Buffer) awaitUnsaved(stopped <-chan struct{}) bool {
+	select {
+	case <-b.unsaved:
+	case <-stopped:
+		return false
+	}
+	select {
+	case <-time.After(saveAfter):
+		return true
+	case <-stopped:
+		return false
+	}
+}
+
+// save writes as many of the last events as fit into the file.
+func (b *Buffer) save(file *store.Store) error {
+	b.mu.Lock()
+	c := content{Ends: b.ends(), Events: b.events} // add does not change stored events
+	b.mu.Unlock()
+	for {
+		encoded, err := json.Marshal(c)
+		if err != nil {
+			return fmt.Errorf("encode events: %w", err)
+		}
+		if len(encoded) <= maxContent || len(c.Events) == 0 {
+			return file.Write(encoded)
+		}
+		c.Events = lastOf(c.Events, len(c.Events)*3/4)
+	}
+}

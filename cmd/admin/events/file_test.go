@@ -1,0 +1,94 @@
+package events
+
+import (
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// process is the buffer of a process that has logged "start", and then begun to keep its events.
+type process struct {
+	*Buffer
+	*slog.Logger
+	stop func() error
+}
+
+func start(t *testing.T, path string) process {
+	t.Helper()
+	p := process{Buffer: NewBuffer()}
+	p.Logger = slog.New(p.Buffer.Handler())
+	p.Info("start")
+	var err error
+	if p.stop, err = p.Keep(path); err != nil {
+		t.Fatal(err)
+	}
+	return p
+}
+
+func (p process) mustStop(t *testing.T) {
+	t.Helper()
+	if err := p.stop(); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func (p process) expect(t *testing.T, since Mark, want string) {
+	t.Helper()
+	if page := p.Since(since); fmt.Sprint(messages(page)) != want || page.Missed != 0 {
+		t.Errorf("since %+v: got %v and %d missed, want %s", since, messages(page), page.Missed, want)
+	}
+}
+
+func TestEventsOutliveProcesses(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "events")
+	first := start(t, path)
+	read := first.Since(Mark{}).Mark
+	first.Info("stop")
+	first.mustStop(t)
+	start(t, path).mustStop(t)
+	third := start(t, path)
+	defer third.mustStop(t)
+	third.expect(t, Mark{}, "[1start 2stop 3start 4start]")
+	third.expect(t, read, "[2stop 3start 4start]")
+}
+
+// TestKilledProcess checks that a client gets all events of the next process, although it has read others with their numbers.
+func TestKilledProcess(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		path, atKill := filepath.Join(t.TempDir(), "events"), t.TempDir()
+		first := start(t, path)
+		defer first.mustStop(t)
+		first.Info("written")
+		time.Sleep(10 * saveAfter)
+		first.Info("lost")
+		if err := os.CopyFS(atKill, os.DirFS(filepath.Dir(path))); err != nil {
+			t.Fatal(err)
+		}
+		second := start(t, filepath.Join(atKill, "events"))
+		defer second.mustStop(t)
+		second.expect(t, Mark{}, "[1start 2written 3start]")
+		second.expect(t, first.Since(Mark{}).Mark, "[3start]")
+	})
+}
+
+func TestFileKeepsTheNewestThatFit(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "events")
+	first := start(t, path)
+	read := first.Since(Mark{}).Mark
+	for range maxEvents {
+		first.Info(strings.Repeat("x", maxText))
+	}
+	first.mustStop(t)
+	second := start(t, path)
+	defer second.mustStop(t)
+	page := second.Since(read)
+	n := uint64(len(page.Events))
+	if n < maxEvents/4 || page.Missed+n != maxEvents+1 || page.Events[0].Seq != page.Missed+2 {
+		t.Errorf("%d events from number %d, and %d missed", n, page.Events[0].Seq, page.Missed)
+	}
+}

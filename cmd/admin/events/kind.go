@@ -1,0 +1,31 @@
+package events
+
+import (
+	"sttcp/cluster"
+	"sttcp/proxy/status"
+)
+
+// Kind lets programs select events without reading their messages. Most events have none.
+type Kind string
+
+// The kinds of events, each with its attributes.
+const (
+	// Failover: connections continue with another primary. Attributes: service, from, to, connections.
+	Failover Kind = "failover"
+	// Join: open connections have got a new leg. Attributes: service, server, connections.
+	Join Kind = "join"
+	// Takeover: a virtual IP has another active gateway. Attributes: virtual_ip, to (empty if none is known), term;
+	// from, if `to` is another node.
+	Takeover Kind = "takeover"
+	// ServerState: a server has another state. Attributes: service, server, from, to, reason.
+	ServerState Kind = "server_state"
+)
+
+// kinds contains the Kind of each message that has one.
+var kinds = map[string]Kind{
+	status.LogFailover:       Failover,
+	status.LogJoin:           Join,
+	status.LogServerState:    ServerState,
+	cluster.LogTaken:         Takeover,
+	cluster.LogActiveChanged: Takeover,
+}

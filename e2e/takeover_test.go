@@ -1,10 +1,8 @@
 package e2e
 
 import (
-	"bytes"
 	"cmp"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"net"
@@ -221,27 +219,13 @@ func (d *duo) mac(g *rig.Gateway) (mac string) {
 	return mac
 }
 
-// waitReplicated waits until the standby has a connection of the active gateway. The status of a standby lists no
-// connections, so waitReplicated searches its table for the connection's two ports.
+// waitReplicated waits until the standby has a connection of the active gateway.
 func (d *duo) waitReplicated(active *rig.Gateway, c *rig.Conn) {
 	d.Helper()
-	table := d.table(d.gateways[1-slices.Index(d.gateways, active)])
-	defer table.Close()
-	var ports []byte
-	for _, end := range []net.Addr{c.RemoteAddr(), c.LocalAddr()} {
-		ports = binary.BigEndian.AppendUint16(ports, end.(*net.TCPAddr).AddrPort().Port())
-	}
+	standby := d.gateways[1-slices.Index(d.gateways, active)]
 	ctx, cancel := context.WithTimeout(d.ctx, patience)
 	defer cancel()
-	d.no(lab.Until(ctx, "the standby to get a connection", func() error {
-		entry := make([]byte, table.ValueSize())
-		for slot := range table.MaxEntries() {
-			if err := table.Lookup(slot, entry); err != nil || bytes.Contains(entry, ports) {
-				return err
-			}
-		}
-		return fmt.Errorf("its table lacks %v", c.LocalAddr())
-	}))
+	d.no(standby.WaitReplicated(ctx, c.LocalAddr().(*net.TCPAddr).AddrPort(), c.RemoteAddr().(*net.TCPAddr).AddrPort()))
 }
 
 // isActive returns a condition for rig.Gateway.Until: a gateway is active.

@@ -15,8 +15,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cilium/ebpf"
-
 	"sttcp/cmd/admin"
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
@@ -229,19 +227,10 @@ func moveBetween(t *testing.T, builds [2]string) {
 // entrySize returns the size of an entry in the gateway's pinned connection table, in bytes.
 func (w *world) entrySize() uint32 {
 	w.Helper()
-	table := w.table(w.gw)
+	table, err := w.gw.Table(w.ctx)
+	w.no(err)
 	defer table.Close()
 	return table.ValueSize()
-}
-
-// table opens a gateway's pinned connection table. The caller must close it.
-func (w *world) table(g *rig.Gateway) *ebpf.Map {
-	w.Helper()
-	status, err := g.Admin.Status(w.ctx)
-	w.no(err)
-	table, err := ebpf.LoadPinnedMap(fmt.Sprintf("/proc/%d/root%s", status.PID, g.Host.File("bpf/map_entries")), nil)
-	w.no(err)
-	return table
 }
 
 // checkProtected checks that the gateway lists a connection as protected.

@@ -33,7 +33,7 @@ type Config struct {
 	Interface string
 	Voters    []string // hosts of the cluster's nodes; none: no cluster
 	Timing    string   // of the cluster; default lan
-	Extra     string   // further keys
+	Extra     string   // further keys; without Services also virtual_ips
 	Program   string   // path of another build of the gateway; default: this one
 }
 
@@ -50,7 +50,9 @@ func (c Config) Write(h *lab.Host) (path string, err error) {
 	if !c.VIP.IsValid() {
 		c.VIP = lab.VIP4
 	}
-	b.WriteString("virtual_ips:\n")
+	if len(c.Services) > 0 {
+		b.WriteString("virtual_ips:\n")
+	}
 	for _, v := range []struct {
 		name, address string
 		ipv6          bool

@@ -1,15 +1,19 @@
 package rig
 
 import (
+	"bytes"
 	"cmp"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"net/netip"
 	"os/exec"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/cilium/ebpf"
 	"golang.org/x/sys/unix"
 
 	"sttcp/cmd/admin"
@@ -140,6 +144,35 @@ func (g *Gateway) Primary(ctx context.Context, service string) (name string, err
 		return nil
 	})
 	return name, err
+}
+
+// Table opens the gateway's pinned connection table. The caller must close it.
+func (g *Gateway) Table(ctx context.Context) (*ebpf.Map, error) {
+	status, err := g.Admin.Status(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return ebpf.LoadPinnedMap(fmt.Sprintf("/proc/%d/root%s", status.PID, g.Host.File("bpf/map_entries")), nil)
+}
+
+// WaitReplicated waits until a standby has a client's connection to a service. The status of a standby lists no
+// connections, so WaitReplicated searches its table for the connection's two ports.
+func (g *Gateway) WaitReplicated(ctx context.Context, client, service netip.AddrPort) error {
+	table, err := g.Table(ctx)
+	if err != nil {
+		return err
+	}
+	defer table.Close()
+	ports := binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint16(nil, service.Port()), client.Port())
+	return lab.Until(ctx, "the standby to get a connection", func() error {
+		entry := make([]byte, table.ValueSize())
+		for slot := range table.MaxEntries() {
+			if err := table.Lookup(slot, entry); err != nil || bytes.Contains(entry, ports) {
+				return err
+			}
+		}
+		return fmt.Errorf("its table lacks %v", client)
+	})
 }
 
 // Active waits until one gateway is active for all virtual IPs and all gateways are in sync, and returns it.

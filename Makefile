@@ -15,7 +15,7 @@ DEPS := gcc:/usr/bin/gcc libc6-dev:/usr/include/stdlib.h nftables:/usr/sbin/nft 
         redis-server:/usr/bin/redis-server ethtool:/usr/sbin/ethtool haproxy:/usr/sbin/haproxy wrk:/usr/bin/wrk vsftpd:/usr/sbin/vsftpd curl:/usr/bin/curl \
         clang:/usr/bin/clang llvm:/usr/bin/llvm-strip libbpf-dev:/usr/include/bpf/bpf_helpers.h postgresql:/usr/bin/pg_ctlcluster \
         xinetd:/usr/sbin/xinetd inetutils-telnetd:/usr/sbin/telnetd openssh-server:/usr/sbin/sshd openssh-client:/usr/bin/ssh \
-        frr:/usr/lib/frr/bgpd iptables:/usr/sbin/iptables-legacy
+        frr:/usr/lib/frr/bgpd iptables:/usr/sbin/iptables-legacy python3:/usr/bin/python3
 
 # Time and hash of the last commit. The time comes first, because a package's version must increase.
 VERSION ?= $(shell git log -1 --format=0.%cd.%h --date=format:%Y%m%d.%H%M%S)
@@ -99,7 +99,19 @@ test-full: deps build lint
 	STTCP_BIN=$(CURDIR)/$(BIN) STTCP_LAB=no-offload,cubic $(GO) test -count=1 -parallel 3 -timeout 20m sttcp/e2e
 	STTCP_BIN=$(CURDIR)/$(BIN) STTCP_LAB=bbr $(GO) test -count=1 -parallel 3 -timeout 20m sttcp/e2e
 	STTCP_BIN=$(CURDIR)/$(BIN) STTCP_PASSED=$(CURDIR)/bin/passed STTCP_FULL=1 $(GO) test -count=1 -parallel 3 -timeout 3h -v $(SCENARIOS) 2>&1 | grep -vE '^=== (RUN|PAUSE|CONT)'; exit $${PIPESTATUS[0]}
+	$(MAKE) applications
 	$(MAKE) demo-docker
+
+# Tries every application of docs/APPLICATIONS.md, and writes this document if all outcomes are those of the rows in
+# e2e/applications. With CI=true, a test that lacks root fails instead of being skipped.
+PYTHON_MODULES := /usr/lib/python3/dist-packages
+.PHONY: applications
+applications: DEPS += websocketd:/usr/bin/websocketd bc:/usr/bin/bc python3-websockets:$(PYTHON_MODULES)/websockets
+applications: DEPS += gunicorn:/usr/bin/gunicorn python3-django:$(PYTHON_MODULES)/django
+applications: DEPS += sendmail-bin:/usr/libexec/sendmail/sendmail dovecot-imapd:/usr/lib/dovecot/imap
+applications: deps build
+	CI=true STTCP_APPLICATIONS=all STTCP_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -parallel 3 -timeout 30m -run TestApplications sttcp/e2e/applications
+	$(GO) test -count=1 -run 'TestDocument|TestConfigurations' sttcp/e2e/applications -update
 
 # The plane's main tests, and a cluster over a VLAN and over a bond, on the kernels of Debian 12 and 13.
 # They run in virtual machines, which are slow without KVM.

@@ -1,0 +1,12 @@
+# Two web servers with the same files. A download continues at the next byte when its server dies.
+node: {name: g1}
+virtual_ips:
+  - name: front
+    addresses: [{address: 10.9.0.100/24, interface: eth0}]
+    services:
+      - name: web
+        ports: [80]
+        protocol: http          # masks the header Date, and lets a server that returns join the open connections
+        servers:
+          - {name: s1, address: 10.9.0.11}
+          - {name: s2, address: 10.9.0.12}

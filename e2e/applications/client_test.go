@@ -1,0 +1,104 @@
+package applications
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"strings"
+	"time"
+
+	"sttcp/e2e/lab"
+)
+
+const (
+	// stepPatience limits one step of a client. It only ends one that hangs.
+	stepPatience = 90 * time.Second
+	// pause lies between the steps of a client that works during a patch day. It only saves processor time.
+	pause = 50 * time.Millisecond
+)
+
+// errDisconnected means that the client's program has reported the loss of its connection.
+var errDisconnected = errors.New("the client got an error")
+
+// client is a program that uses one connection, one step at a time. testdata/trial.py is the other side.
+type client struct {
+	requests io.Writer
+	results  *os.File
+	reader   *bufio.Reader // of results
+	done     int           // number of steps
+	err      error         // why the client has stopped
+}
+
+// startClient starts the row's client. It connects in its first step. number tells the clients of a trial apart.
+func (t *trial) startClient(number int) *client {
+	t.Helper()
+	results, resultsEnd, err := os.Pipe()
+	t.no(err)
+	defer resultsEnd.Close()
+	t.Cleanup(func() { _ = results.Close() })
+
+	cmd := exec.Command("/usr/bin/python3", "-B", "testdata/"+t.row.script, lab.VIP4.String(), fmt.Sprint(t.port()), t.lab.Dir,
+		fmt.Sprint(number))
+	cmd.ExtraFiles = []*os.File{resultsEnd}
+	requests, err := cmd.StdinPipe()
+	t.no(err)
+	t.started(t.lab.Host("rc").Start("client", cmd))
+	return &client{requests: requests, results: results, reader: bufio.NewReader(results)}
+}
+
+// steps lets the client do n steps, unless it stops before.
+func (c *client) steps(n int) {
+	for ; n > 0 && c.err == nil; n-- {
+		if err := c.step(); err != nil {
+			c.err = fmt.Errorf("after %d steps: %w", c.done, err)
+			return
+		}
+		c.done++
+	}
+}
+
+func (c *client) step() error {
+	_, err := io.WriteString(c.requests, "step\n")
+	if err := errors.Join(err, c.results.SetReadDeadline(time.Now().Add(stepPatience))); err != nil {
+		return fmt.Errorf("request a step: %w", err)
+	}
+	line, err := c.reader.ReadString('\n')
+	if err != nil {
+		return fmt.Errorf("the client hangs or has crashed: %w", err)
+	}
+	switch result, detail, _ := strings.Cut(strings.TrimSpace(line), " "); result {
+	case "ok":
+		return nil
+	case "disconnected":
+		return fmt.Errorf("%w: %s", errDisconnected, detail)
+	default:
+		return fmt.Errorf("the client got a wrong answer: %s", detail)
+	}
+}
+
+// disconnected reports whether the client has stopped with an error that tells it to connect again.
+func (c *client) disconnected() bool { return errors.Is(c.err, errDisconnected) }
+
+// workDuring lets the client do steps while f runs. f must not use the client.
+func (c *client) workDuring(f func()) {
+	stop, stopped := make(chan struct{}), make(chan struct{})
+	go func() {
+		defer close(stopped)
+		for {
+			select {
+			case <-stop:
+				return
+			case <-time.After(pause):
+				c.steps(1)
+			}
+		}
+	}()
+	defer func() {
+		close(stop)
+		<-stopped
+	}()
+	f()
+}

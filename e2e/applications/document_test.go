@@ -1,0 +1,84 @@
+package applications
+
+import (
+	_ "embed"
+	"flag"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"text/template"
+)
+
+const documentPath = "../../docs/APPLICATIONS.md"
+
+var update = flag.Bool("update", false, "write docs/APPLICATIONS.md; `make applications` does so when all trials have passed")
+
+//go:embed testdata/document.tmpl
+var documentTemplate string
+
+// TestDocument checks that the document says what the rows say.
+func TestDocument(t *testing.T) {
+	want := document(t)
+	if *update {
+		if err := os.WriteFile(documentPath, []byte(want), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if got, err := os.ReadFile(documentPath); err != nil || string(got) != want {
+		t.Errorf("docs/APPLICATIONS.md is out of date; run `make applications` (error: %v)", err)
+	}
+}
+
+// TestConfigurations checks that each row's file is valid, and that configs/applications has no other files.
+func TestConfigurations(t *testing.T) {
+	unused, _ := filepath.Glob("../../configs/applications/*") // the pattern is correct
+	for _, r := range rows {
+		loadService(t, r)
+		unused = slices.DeleteFunc(unused, func(path string) bool { return path == r.configPath() })
+	}
+	if len(unused) > 0 {
+		t.Errorf("no row uses %v", unused)
+	}
+}
+
+// notInAnchor matches the characters of a heading that its anchor omits.
+var notInAnchor = regexp.MustCompile(`[^\w -]`)
+
+func document(t *testing.T) string {
+	var columns, applications []map[string]any
+	for _, f := range faults {
+		columns = append(columns, map[string]any{"name": f.name, "description": f.description})
+	}
+	for _, r := range rows {
+		var outcomes []outcome
+		for _, f := range faults {
+			outcomes = append(outcomes, f.expected(r))
+		}
+		applications = append(applications, map[string]any{
+			"name": r.name, "anchor": strings.ReplaceAll(notInAnchor.ReplaceAllString(strings.ToLower(r.name), ""), " ", "-"),
+			"server": r.server, "client": r.client, "use": r.use, "limits": r.limits, "outcomes": outcomes,
+			"config": r.config, "settings": strings.TrimSpace(r.settings), "settingsIn": r.settingsIn,
+		})
+	}
+	page := template.Must(template.New("").Option("missingkey=error").Funcs(template.FuncMap{"wrap": wrap}).Parse(documentTemplate))
+	var text strings.Builder
+	if err := page.Execute(&text, map[string]any{"faults": columns, "rows": applications}); err != nil {
+		t.Fatal(err)
+	}
+	return text.String()
+}
+
+// fullLine matches as many words as fit into a line of the document.
+var fullLine = regexp.MustCompile(`(.{1,125})(?: |$)`)
+
+// wrap breaks the lines of a text between words.
+func wrap(text string) string {
+	var lines []string
+	for line := range strings.SplitSeq(text, "\n") {
+		lines = append(lines, strings.TrimSuffix(fullLine.ReplaceAllString(line, "$1\n"), "\n"))
+	}
+	return strings.Join(lines, "\n")
+}

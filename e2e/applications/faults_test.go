@@ -1,0 +1,130 @@
+package applications
+
+import (
+	"errors"
+	"net/netip"
+	"os/exec"
+	"slices"
+
+	"sttcp/e2e/lab"
+	"sttcp/proxy/status"
+)
+
+// fault is a column of the document's table.
+type fault struct {
+	name         string
+	description  string // for the document
+	needsCluster bool
+	expected     func(row) outcome
+	cause        func(*trial) // it is called while the client waits between two steps
+}
+
+var faults = []fault{
+	{
+		name:        "server killed",
+		description: "All programs of the server whose answers the client gets are killed with SIGKILL.",
+		expected:    func(r row) outcome { return r.killed },
+		cause:       killServer,
+	},
+	{
+		name: "both serviced in turn",
+		description: "A patch day: each server is taken out, restarted and brought back with the gateway's commands, " +
+			"while the client goes on working.",
+		expected: func(r row) outcome { return r.serviced },
+		cause:    serviceBoth,
+	},
+	{
+		name:         "gateway lost",
+		description:  "The machine of the active gateway vanishes, in a cluster of two gateways and a witness.",
+		needsCluster: true,
+		expected:     func(r row) outcome { return r.gatewayLost },
+		cause:        loseGateway,
+	},
+}
+
+func killServer(t *trial) {
+	if t.want == survives && t.service.Legs > 1 { // the backup may still be on its way
+		t.waitConnections("protection", func(c status.Connection) error {
+			if !c.Protected && !c.Unverified {
+				return errors.New(c.Unprotected)
+			}
+			return nil
+		})
+	}
+	primary := t.primary()
+	t.no(primary.KillAll())
+	if t.row.afterKill != nil {
+		t.row.afterKill(t, t.other(primary))
+	}
+}
+
+func loseGateway(t *trial) {
+	lost := t.gateway
+	standby := t.gateways[1-slices.Index(t.gateways, lost)]
+	for _, c := range t.connections() {
+		if c.Front == "" { // the standby gets no connection that the gateway has ended
+			t.no(standby.WaitReplicated(t.ctx, netip.MustParseAddrPort(c.Client), netip.MustParseAddrPort(c.Address)))
+		}
+	}
+	_, err := lost.Host.Isolate() // first, so that the dying programs send nothing
+	t.no(err)
+	t.no(lost.Host.KillAll())
+	t.gateway = standby
+}
+
+func serviceBoth(t *trial) {
+	service := t.row.service
+	if service == nil {
+		service = serviceStateless
+	}
+	first := t.primary()
+	for _, server := range []*lab.Host{first, t.other(first)} {
+		t.client.workDuring(func() { service(t, server, t.other(server)) })
+		t.client.steps(stepsAround)
+	}
+}
+
+// orderTimeout is the --timeout of an order that must succeed.
+const orderTimeout = "--timeout=1m"
+
+// serviceStateless services a server that needs no copy of data.
+func serviceStateless(t *trial, server, _ *lab.Host) {
+	t.drain(server)
+	t.restart(server)
+	t.sttcp("server", "ready", t.nameOf(server), orderTimeout)
+}
+
+// drain waits until no connection needs a server. If the row says that it waits in vain, the operator ends the wait.
+func (t *trial) drain(server *lab.Host) {
+	if t.want != delaysDrain {
+		t.sttcp("server", "drain", t.nameOf(server), orderTimeout)
+		return
+	}
+	const stillWaiting = 3 // the exit status
+	out, err := t.gateway.Command(t.ctx, "server", "drain", t.nameOf(server), "--timeout=3s")
+	t.Log(out)
+	if exit, ok := errors.AsType[*exec.ExitError](err); !ok || exit.ExitCode() != stillWaiting {
+		t.no(err)
+		return
+	}
+	t.connections() // the wait has not ended them
+	t.drainWaited = true
+	t.sttcp("server", "maint", t.nameOf(server), "--yes")
+}
+
+// serviceStateful returns the function that services a server of a stateful service. restore gets the server stopped.
+// It must start it with the other one's data, and call freeze before it copies the last changes.
+func serviceStateful(restore func(t *trial, server, other *lab.Host, freeze func())) func(*trial, *lab.Host, *lab.Host) {
+	return func(t *trial, server, other *lab.Host) {
+		t.sttcp("server", "drain", t.nameOf(server), "--yes")
+		t.no(server.KillAll())
+		restore(t, server, other, func() { t.sttcp("service", "freeze", t.service.Name, orderTimeout) })
+		t.sttcp("server", "ready", t.nameOf(server), orderTimeout)
+	}
+}
+
+// restart kills a server's programs, and starts them again.
+func (t *trial) restart(server *lab.Host) {
+	t.no(server.KillAll())
+	t.row.start(t, server)
+}

@@ -1,0 +1,78 @@
+// Package applications tries real applications behind the gateway, and generates docs/APPLICATIONS.md.
+//
+// A row describes an application. Each of its three trials keeps one connection of a real client in use across a fault.
+// STTCP_APPLICATIONS=all also runs the rows that `make test` omits; `make applications` installs their programs.
+package applications
+
+import (
+	"os"
+	"slices"
+	"testing"
+
+	"sttcp/e2e/lab"
+)
+
+// rows are the applications, in the order of the document.
+var rows = slices.Concat(
+	webRows,
+)
+
+// row is an application with its configuration, and with the outcomes that the document promises. Texts are Markdown.
+type row struct {
+	name   string // the heading in the document
+	server string // the server's program
+	client string // the client's program
+	use    string // what the client does, in sentences
+	limits string // what cannot work and why, in sentences
+
+	// config is the gateway's file, below configs. Its first service has the servers 10.9.0.11 and 10.9.0.12 at the virtual
+	// IP 10.9.0.100. Files in /etc/sttcp are those in the lab's directory.
+	config string
+	// settings are the server's own settings that matter, and settingsIn is their place, such as "`nginx.conf`".
+	// The function start must use them.
+	settings, settingsIn string
+
+	killed, serviced, gatewayLost outcome
+
+	script     string // the client in testdata; see testdata/trial.py
+	inMakeTest bool   // the trials are quick, and DEPS of the Makefile has their programs
+	replicated bool   // s2 begins as a replica, which does not pass its health check
+
+	// prepare creates what the programs need before the first one starts. It may be nil.
+	prepare func(*trial)
+	// start starts the server's program on a host, and returns when it listens. s1 starts before s2.
+	start func(*trial, *lab.Host)
+	// service takes a server out, restarts it and brings it back, as the documents describe a patch day.
+	// The default is serviceStateless.
+	service func(t *trial, server, other *lab.Host)
+	// afterKill is what an operator or a cluster manager does when a server has died, such as a promotion. It may be nil.
+	afterKill func(t *trial, survivor *lab.Host)
+}
+
+// outcome is what a client experiences in a trial. A wrong answer or a hang is no outcome: it fails the test.
+type outcome string
+
+const (
+	// survives: the same connection gets the right answers before and after the fault.
+	survives outcome = "survives"
+	// reconnect: the client gets an error, and a new connection works.
+	reconnect outcome = "must reconnect"
+	// delaysDrain: `sttcp server drain` waits for the connection, which goes on. If the operator ends it, the client gets
+	// an error, and a new connection works.
+	delaysDrain outcome = "drain waits"
+)
+
+func TestApplications(t *testing.T) {
+	all := os.Getenv("STTCP_APPLICATIONS") == "all"
+	for _, r := range rows {
+		if !r.inMakeTest && !all {
+			continue
+		}
+		for _, f := range faults {
+			t.Run(r.name+"/"+f.name, func(t *testing.T) {
+				t.Parallel()
+				runTrial(t, r, f)
+			})
+		}
+	}
+}

@@ -1,0 +1,41 @@
+"""The client's side of a trial; client_test.go is the other side.
+
+A client is a generator function. It opens one connection, checks each answer with expect(), and yields after each step.
+A server or a gateway is lost while the client waits at its fifth yield. The client sets no timeouts, and never reconnects.
+"""
+
+import os
+import sys
+
+HOST = sys.argv[1]  # the virtual IP
+PORT = int(sys.argv[2])
+LAB = sys.argv[3]  # the lab's directory
+NUMBER = int(sys.argv[4])  # 1 for the client that meets the fault, 2 for the one that connects after its error
+
+
+class WrongAnswer(Exception):
+    """The connection works, but the answer is not what one server would have given."""
+
+
+def expect(got, wanted):
+    if got != wanted:
+        raise WrongAnswer(f"got {got!r:.200}, wanted {wanted!r:.200}")
+
+
+def run(client, errors=()):
+    """Does one step of the client for each line of input, and reports its result on file descriptor 3.
+
+    errors are the exceptions with which the client's library reports a lost connection, besides Python's own.
+    Any other exception ends the program, which fails the test.
+    """
+    os.set_inheritable(3, False)
+    results = os.fdopen(3, "w", buffering=1)
+    steps = client()
+    for _ in sys.stdin:
+        try:
+            next(steps)
+            print("ok", file=results)
+        except WrongAnswer as e:
+            print("wrong", e, file=results)
+        except (ConnectionError, EOFError, *errors) as e:
+            print("disconnected", repr(e), file=results)

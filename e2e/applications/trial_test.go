@@ -1,0 +1,304 @@
+package applications
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"sttcp/cmd/admin"
+	"sttcp/configs"
+	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/rig"
+	"sttcp/proxy/status"
+)
+
+const (
+	// patience limits a trial. It only ends one that hangs.
+	patience = 4 * time.Minute
+	// stepsAround is the number of the client's steps before a fault, and after it.
+	stepsAround = 5
+)
+
+// trial is one application that meets one fault. Its methods end the test after an unexpected error.
+//
+//	rc ---- router ---- g1, s1, s2; in a cluster also g2 and w1
+type trial struct {
+	*testing.T
+	row      row
+	want     outcome
+	ctx      context.Context
+	lab      *lab.Lab
+	s1, s2   *lab.Host
+	service  *configs.Service // from the row's file
+	gateways []*rig.Gateway
+	gateway  *rig.Gateway // the active one
+	client   *client
+	// drainWaited is true if the operator had to end the connection, because `drain` kept waiting for it.
+	drainWaited bool
+}
+
+// runTrial fails the test unless the application's client experiences the fault as the row says.
+func runTrial(test *testing.T, r row, f fault) {
+	t := newTrial(test, r, f)
+	t.client = t.startClient(1)
+	t.client.steps(stepsAround)
+	t.checkClientWorks("before the fault")
+	before := t.clientSockets()
+
+	f.cause(t)
+
+	t.client.steps(stepsAround)
+	if got := t.outcome(before); got != t.want {
+		t.Fatalf("the outcome is %q, but the row says %q; the client's error: %v", got, t.want, t.client.err)
+	}
+}
+
+// outcome returns what the client has experienced. before are its sockets before the fault.
+func (t *trial) outcome(before []string) outcome {
+	if t.client.err == nil {
+		if after := t.clientSockets(); !slices.Equal(before, after) {
+			t.Fatalf("the client has reconnected by itself: its sockets were %v, and are %v", before, after)
+		}
+		return survives
+	}
+	if !t.client.disconnected() {
+		t.Fatal(t.client.err)
+	}
+	t.Log(t.client.err)
+	second := t.startClient(2)
+	if second.steps(stepsAround); second.err != nil {
+		t.Fatalf("a new connection does not work: %v", second.err)
+	}
+	if t.drainWaited {
+		return delaysDrain
+	}
+	return reconnect
+}
+
+// newTrial starts the servers and the gateways.
+func newTrial(test *testing.T, r row, f fault) *trial {
+	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	test.Cleanup(cancel)
+	t := &trial{T: test, row: r, want: f.expected(r), ctx: ctx, service: loadService(test, r)}
+
+	nodes, voters := []string{"g1"}, []string(nil)
+	if f.needsCluster {
+		nodes = []string{"g1", "g2", "w1"}
+		voters = nodes
+	}
+	t.lab = labtest.New(test, lab.Options{Hosts: lab.Standard(append([]string{"rc", "router", "s1", "s2"}, nodes...)...)})
+	t.s1, t.s2 = t.lab.Host("s1"), t.lab.Host("s2")
+	if r.prepare != nil {
+		r.prepare(t)
+	}
+	r.start(t, t.s1)
+	r.start(t, t.s2)
+
+	config := rig.Config{Voters: voters, Extra: t.configText()}
+	for _, name := range nodes {
+		node, err := rig.RunGateway(t.lab.Host(name), config)
+		t.no(err)
+		if name != "w1" {
+			t.gateways = append(t.gateways, node)
+		}
+	}
+	t.gateway = t.gateways[0]
+	if f.needsCluster {
+		var err error
+		t.gateway, err = rig.Active(ctx, t.gateways)
+		t.no(err)
+	}
+	t.waitState(t.s1, "up")
+	if r.replicated {
+		t.waitState(t.s2, "down")
+	} else {
+		t.waitState(t.s2, "up")
+	}
+	return t
+}
+
+// configPath returns the path of a row's configuration file.
+func (r row) configPath() string { return filepath.Join("../../configs", r.config) }
+
+// loadService validates a row's configuration file, and returns its first service.
+func loadService(t *testing.T, r row) *configs.Service {
+	t.Helper()
+	c, err := configs.Load(r.configPath(), configs.Host{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return &c.VirtualIPs[0].Services[0]
+}
+
+// nodeKey matches the key `node` of a configuration file, if it has only the name.
+var nodeKey = regexp.MustCompile(`(?m)^node:(?: \{name: g1\}|\n  name: g1)$`)
+
+// configText returns the row's configuration file with the lab's paths, and without the key that rig writes.
+func (t *trial) configText() string {
+	text, err := os.ReadFile(t.row.configPath())
+	t.no(err)
+	return strings.ReplaceAll(nodeKey.ReplaceAllString(string(text), ""), "/etc/sttcp", t.lab.Dir)
+}
+
+// no ends the test if there is an error.
+func (t *trial) no(err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// started ends the test if a function of rig could not start its program.
+func (t *trial) started(_ *lab.Process, err error) {
+	t.Helper()
+	t.no(err)
+}
+
+// run runs a command in a host, and returns its output.
+func (t *trial) run(h *lab.Host, name string, args ...string) string {
+	t.Helper()
+	out, err := h.Run(t.ctx, name, args...)
+	t.no(err)
+	return out
+}
+
+// write writes a file, and creates its directory.
+func (t *trial) write(path, text string) {
+	t.Helper()
+	t.no(os.MkdirAll(filepath.Dir(path), 0o755))
+	t.no(os.WriteFile(path, []byte(text), 0o644))
+}
+
+// startScript runs a shell script that starts a server, and waits until this listens on a port. The script runs in the
+// directory h.File("server"), which outlasts a restart. It has its own host name, mounts and /run, and no name server.
+// $SETTINGS are the row's settings, and $TESTDATA is the directory testdata.
+func (t *trial) startScript(h *lab.Host, port int, script string) {
+	t.Helper()
+	const machine = `hostname "$0"
+mount -t tmpfs tmpfs /run
+echo "127.0.0.1 localhost $0.example.org $0" >/run/hosts
+mount --bind /run/hosts /etc/hosts
+mount --bind /dev/null /etc/resolv.conf
+`
+	cmd := exec.Command("unshare", "--mount", "--uts", "sh", "-ec", machine+script, h.Name)
+	cmd.Dir = h.File("server")
+	t.no(os.MkdirAll(cmd.Dir, 0o755))
+	testdata, err := filepath.Abs("testdata")
+	t.no(err)
+	cmd.Env = append(cmd.Environ(), "SETTINGS="+t.row.settings, "TESTDATA="+testdata, "PYTHONDONTWRITEBYTECODE=1")
+	t.started(h.Start("server", cmd))
+	t.no(h.WaitListen(t.ctx, port))
+}
+
+// nameOf returns the name of a host's server in the row's configuration.
+func (t *trial) nameOf(h *lab.Host) string {
+	if h == t.s1 {
+		return t.service.Servers[0].Name
+	}
+	return t.service.Servers[1].Name
+}
+
+// other returns the other server.
+func (t *trial) other(server *lab.Host) *lab.Host {
+	if server == t.s1 {
+		return t.s2
+	}
+	return t.s1
+}
+
+// sttcp runs a command at the active gateway.
+func (t *trial) sttcp(args ...string) {
+	t.Helper()
+	out, err := t.gateway.Command(t.ctx, args...)
+	t.no(err)
+	t.Logf("sttcp %s\n%s", strings.Join(args, " "), out)
+}
+
+// waitState waits until the active gateway reports a state of a server.
+func (t *trial) waitState(server *lab.Host, want string) {
+	t.Helper()
+	name := t.nameOf(server)
+	t.no(t.gateway.Until(t.ctx, name+" to be "+want, func(st admin.Status) error {
+		found := slices.ContainsFunc(st.Servers, func(s status.Server) bool { return s.Name == name && string(s.State) == want })
+		if !found || st.Starting {
+			return fmt.Errorf("the servers are %+v", st.Servers)
+		}
+		return nil
+	}))
+}
+
+// clientSockets returns the local addresses of the client's connections to the service, as its own kernel lists them.
+func (t *trial) clientSockets() (addresses []string) {
+	t.Helper()
+	service := fmt.Sprintf("%v:%d", lab.VIP4, t.port())
+	for line := range strings.Lines(t.run(t.lab.Host("rc"), "ss", "-Htn", "state", "established", "dst", service)) {
+		addresses = append(addresses, strings.Fields(line)[2])
+	}
+	if len(addresses) == 0 {
+		t.Fatalf("the client has no connection to %s", service)
+	}
+	slices.Sort(addresses)
+	return addresses
+}
+
+// port returns the port to which the client connects.
+func (t *trial) port() int { return int(t.service.Ports[0].First) }
+
+// waitConnections waits until the active gateway lists each of the client's connections, and cond returns nil for it.
+func (t *trial) waitConnections(what string, cond func(status.Connection) error) (found []status.Connection) {
+	t.Helper()
+	sockets := t.clientSockets()
+	t.no(lab.Until(t.ctx, what, func() error {
+		list, err := t.gateway.Admin.Connections(t.ctx, admin.ConnFilter{})
+		if err != nil {
+			return err
+		}
+		found = slices.DeleteFunc(list.Connections, func(c status.Connection) bool { return !slices.Contains(sockets, c.Client) })
+		if len(found) != len(sockets) {
+			return fmt.Errorf("of %v, the gateway lists %+v", sockets, found)
+		}
+		for _, c := range found {
+			if err := cond(c); err != nil {
+				return err
+			}
+		}
+		return nil
+	}))
+	return found
+}
+
+// connections returns the client's connections, as the active gateway lists them.
+func (t *trial) connections() []status.Connection {
+	t.Helper()
+	return t.waitConnections("the client's connections", func(status.Connection) error { return nil })
+}
+
+// primary returns the server whose answers the client's first connection gets.
+func (t *trial) primary() *lab.Host {
+	t.Helper()
+	switch name := t.connections()[0].Primary; name {
+	case t.nameOf(t.s1):
+		return t.s1
+	case t.nameOf(t.s2):
+		return t.s2
+	default:
+		t.Fatalf("the connection's primary is %q", name)
+		return nil
+	}
+}
+
+// checkClientWorks ends the test if the client has had an error.
+func (t *trial) checkClientWorks(when string) {
+	t.Helper()
+	if t.client.err != nil {
+		t.Fatalf("%s: %v", when, t.client.err)
+	}
+}

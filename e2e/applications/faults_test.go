@@ -38,7 +38,7 @@ var faults = []fault{
 		description:  "The machine of the active gateway vanishes, in a cluster of two gateways and a witness.",
 		needsCluster: true,
 		expected:     func(r row) outcome { return r.gatewayLost },
-		cause:        loseGateway,
+		cause:        killGateway,
 	},
 }
 
@@ -58,7 +58,7 @@ func killServer(t *trial) {
 	}
 }
 
-func loseGateway(t *trial) {
+func killGateway(t *trial) {
 	lost := t.gateway
 	standby := t.gateways[1-slices.Index(t.gateways, lost)]
 	for _, c := range t.connections() {

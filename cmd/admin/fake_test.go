@@ -54,7 +54,7 @@ func (f *fake) Status() Status {
 		VirtualIPs: []cluster.VirtualIP{{Name: "front", Active: f.active, Term: 1, Synced: []string{"g1"}}},
 		Nodes:      []cluster.Node{{Name: "g1", Role: "gateway", Alive: true, Version: "v1.2.3", ConfigMatches: true, Self: true, Connected: true}},
 		Services: []status.Service{{
-			Name: "web", Connections: 3, ProtectedConnections: 2, HalfOpen: 1, Frozen: f.frozen, Accepted: 9,
+			Name: "web", VirtualIP: "front", Connections: 3, ProtectedConnections: 2, HalfOpen: 1, Frozen: f.frozen, Accepted: 9,
 			BytesIn: 10, BytesOut: 20, Ended: map[string]uint64{"client_closed": 6}, Unprotected: "s2 is down", Help: "start it",
 		}},
 		Servers:  f.list(),

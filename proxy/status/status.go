@@ -14,6 +14,7 @@ import (
 // Service is the status of a service.
 type Service struct {
 	Name        string `json:"name"`
+	VirtualIP   string `json:"virtual_ip"` // the name of its virtual IP
 	Connections int    `json:"connections"`
 	// ProtectedConnections is the number of connections that would survive the loss of a server now. The
 	// JSON key has its old name, because scripts use it.

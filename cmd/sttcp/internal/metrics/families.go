@@ -1,6 +1,8 @@
 package metrics
 
 import (
+	"slices"
+
 	"github.com/prometheus/client_golang/prometheus"
 
 	"sttcp/cluster"
@@ -30,6 +32,7 @@ func families() []family {
 			"log_lines_lost_total", "Log lines that were dropped because their reader was too slow.",
 			counter, nil, func(st *admin.Status, add add) { add(float64(st.LogLost)) },
 		},
+		{"findings", "Problems that sttcp status reports, by kind.", gauge, labels("kind", "service"), findings},
 
 		{
 			"virtual_ip_held", "1 if this node serves the virtual IP.",
@@ -71,6 +74,10 @@ func families() []family {
 			gauge, ofNode, nodes(func(n cluster.Node) float64 { return float64(n.MaxConnections) }),
 		},
 
+		{
+			"service_active", "1 if this gateway serves the service. A standby also counts the connections that it knows.",
+			gauge, labels("service", "virtual_ip"), activeServices,
+		},
 		{
 			"service_connections", "Open connections.",
 			gauge, ofService, services(func(s status.Service) float64 { return float64(s.Connections) }),
@@ -201,6 +208,16 @@ func one(yes bool) float64 {
 
 func info(st *admin.Status, add add) { add(1, st.Node, st.Role, st.Version) }
 
+func findings(st *admin.Status, add add) {
+	counts := map[status.Finding]int{}
+	for _, f := range st.Findings {
+		counts[status.Finding{Kind: f.Kind, Service: f.Service}]++
+	}
+	for f, n := range counts {
+		add(float64(n), string(f.Kind), f.Service)
+	}
+}
+
 func vips(value func(*admin.Status, cluster.VirtualIP) float64) func(*admin.Status, add) {
 	return func(st *admin.Status, add add) {
 		for _, v := range st.VirtualIPs {
@@ -222,6 +239,13 @@ func services(value func(status.Service) float64) func(*admin.Status, add) {
 		for _, s := range st.Services {
 			add(value(s), s.Name)
 		}
+	}
+}
+
+func activeServices(st *admin.Status, add add) {
+	for _, s := range st.Services {
+		isHeld := func(v cluster.VirtualIP) bool { return v.Name == s.VirtualIP && v.Active == st.Node }
+		add(one(slices.ContainsFunc(st.VirtualIPs, isHeld)), s.Name, s.VirtualIP)
 	}
 }
 

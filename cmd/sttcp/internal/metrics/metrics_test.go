@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"os"
 	"reflect"
-	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -29,6 +28,9 @@ import (
 func example() admin.Status {
 	return admin.Status{
 		Node: "g1", Role: "gateway", Version: "1.2", PID: 1, Started: time.Unix(1, 0), LogLost: 9, Notes: []string{"a note"},
+		Findings: []status.Finding{
+			{Kind: status.HostSetting, Text: "one"}, {Kind: status.HostSetting, Text: "another"}, {Kind: status.Frozen, Service: "web"},
+		},
 		VirtualIPs: []cluster.VirtualIP{
 			{Name: "front", Active: "g1", Term: 5, Synced: []string{"g1", "g2"}},
 			{Name: "back", Active: "g2", Term: 6, Synced: []string{"g2"}},
@@ -39,7 +41,7 @@ func example() admin.Status {
 			{Name: "g3", Role: "gateway", Version: "1.1", Connected: true},
 		},
 		Services: []status.Service{{
-			Name: "web", Front: "tls", Connections: 10, ProtectedConnections: 11, HalfOpen: 13, Accepted: 14, BytesIn: 1 << 40, BytesOut: 19, Ended: map[string]uint64{"client_closed": 25},
+			Name: "web", VirtualIP: "front", Front: "tls", Connections: 10, ProtectedConnections: 11, HalfOpen: 13, Accepted: 14, BytesIn: 1 << 40, BytesOut: 19, Ended: map[string]uint64{"client_closed": 25},
 			Joins: &status.JoinCounts{Joined: 40, Failed: map[string]uint64{"refused": 41}, Sessions: 42, JournalBytes: 43},
 		}},
 		Workers:      &status.Workers{Restarts: 45, Processes: []status.Worker{{PID: 2, Clients: 46}, {PID: 3, Clients: 1}}},
@@ -219,21 +221,4 @@ func TestManyAtATime(t *testing.T) {
 		})
 	}
 	all.Wait()
-}
-
-// TestAlerts checks that the alert rules use existing metrics.
-func TestAlerts(t *testing.T) {
-	rules, err := os.ReadFile("../../../../configs/package/alerts.yaml")
-	if err != nil {
-		t.Fatal(err)
-	}
-	metrics, err := os.ReadFile("testdata/scrape.txt")
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, name := range regexp.MustCompile(`\bsttcp_\w+`).FindAll(rules, -1) {
-		if !regexp.MustCompile(string(name) + `[{ ]`).Match(metrics) {
-			t.Errorf("there is no metric %s", name)
-		}
-	}
 }

@@ -4,12 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"net/netip"
 	"reflect"
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"sttcp/configs"
@@ -316,4 +318,25 @@ func TestLeaseEndsDuringWrite(t *testing.T) {
 	if err := p.writeDecisions(); err != nil {
 		t.Error(err)
 	}
+}
+
+// TestPrimaryChangesMakeOneLine lets a group's primary go back and forth, as when the checks of many services fail in turn.
+func TestPrimaryChangesMakeOneLine(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, _ := newFake(t, t.TempDir())
+		defer p.finish(t)
+		var log strings.Builder
+		p.post(func() { p.log = slog.New(slog.NewTextHandler(&log, nil)) })
+		web := p.services[0]
+		for _, server := range []int{0, 1, 0} {
+			p.report(web.group, servers.Health{Service: web.Index, Server: server, Reason: "no answer"})
+			p.report(web.group, servers.Health{Service: web.Index, Server: server, Up: true})
+		}
+		time.Sleep(2 * primarySettles)
+		p.catchUp()
+		const want = `"primary changed" services=[web] from=s1 to=s2 changes=3`
+		if got := log.String(); strings.Count(got, "primary changed") != 1 || !strings.Contains(got, want) {
+			t.Errorf("the log lacks one line with %s:\n%s", want, got)
+		}
+	})
 }

@@ -21,11 +21,12 @@ type group struct {
 	vip      *virtualIP // of the first service, and in a cluster of all; constant
 
 	// The loop owns the other fields.
-	state        *servers.Group    // replaced when the decisions of another gateway arrive
-	firstEffects []servers.Effect  // effects of servers.New, which Intercept carries out
-	newest       servers.Decisions // they may not be on disk yet
-	counting     *tally            // of the state's latest count, or nil
-	lastReturn   *serverReturn     // of a stale server, or nil
+	state        *servers.Group           // replaced when the decisions of another gateway arrive
+	firstEffects []servers.Effect         // effects of servers.New, which Intercept carries out
+	newest       servers.Decisions        // they may not be on disk yet
+	counting     *tally                   // of the state's latest count, or nil
+	lastReturn   *serverReturn            // of a stale server, or nil
+	unlogged     []servers.PrimaryChanged // see notePrimary
 }
 
 // config returns the group's configuration for servers.New.
@@ -124,7 +125,7 @@ func (c *Controller) carryOut(g *group, effects []servers.Effect) {
 		case servers.StateChanged:
 			c.logState(g.services[e.Service], e)
 		case servers.PrimaryChanged:
-			c.logPrimary(g, e)
+			c.notePrimary(g, e)
 		case servers.LossAccepted:
 			c.log.Error("data may be lost: no other server has it either", "server", g.name(e.Server), "reason", e.Reason)
 		}
@@ -211,15 +212,40 @@ func (c *Controller) logState(s *service, change servers.StateChanged) {
 		"service", s.Name, "server", s.Servers[change.Server].Name, "from", change.From, "to", change.To, "reason", change.Reason)
 }
 
-func (c *Controller) logPrimary(g *group, change servers.PrimaryChanged) {
-	var names []string
+// primarySettles is the time for which changes of primaries are gathered for the log.
+const primarySettles = time.Second
+
+// notePrimary has a change of a group's primary logged soon. Changes come in bursts: each group of a failed server has its
+// own, and a group's primary goes back and forth while the checks of its services fail or pass one after the other.
+func (c *Controller) notePrimary(g *group, change servers.PrimaryChanged) {
+	isFirst := !slices.ContainsFunc(c.groups, func(g *group) bool { return len(g.unlogged) > 0 })
+	if g.unlogged = append(g.unlogged, change); isFirst {
+		time.AfterFunc(primarySettles, func() { c.post(c.logPrimaries) })
+	}
+}
+
+// logPrimaries logs one line for all groups whose primary has gone from the same server to the same one.
+func (c *Controller) logPrimaries() {
+	type way struct{ from, to string }
+	services, changes := map[way][]string{}, map[way]int{}
+	for _, g := range c.groups {
+		if names, n := g.servicesOfPrimary(), len(g.unlogged); n > 0 && len(names) > 0 {
+			w := way{g.name(g.unlogged[0].From), g.name(g.unlogged[n-1].To)}
+			services[w], changes[w] = append(services[w], names...), changes[w]+n
+		}
+		g.unlogged = nil
+	}
+	for w, names := range services {
+		c.log.Warn("primary changed", "services", names, "from", w.from, "to", w.to, "changes", changes[w])
+	}
+}
+
+// servicesOfPrimary returns the names of the services that use the group's primary. In the others, each connection has its own.
+func (g *group) servicesOfPrimary() (names []string) {
 	for _, s := range g.services {
 		if len(s.Servers) <= 2 && (s.Config.Stateful || s.Config.Balance == configs.BalanceUnwritten) {
 			names = append(names, s.Name)
 		}
 	}
-	if len(names) == 0 {
-		return // each connection has its own primary
-	}
-	c.log.Warn("primary changed", "services", names, "from", g.name(change.From), "to", g.name(change.To))
+	return names
 }

@@ -89,8 +89,7 @@ func (c *Controller) newExecution(o Order) (e *execution, err error) {
 		return nil, err
 	}
 	if e.group.vip.isStandby.Load() {
-		return nil, fmt.Errorf("%s %s: another gateway serves virtual IP %s; run the command there (see sttcp status)",
-			o.Action, o.Name, e.group.vip.name)
+		return nil, fmt.Errorf("%s %s: this gateway is a standby: %s", o.Action, o.Name, c.whereToOrder(e.group.vip))
 	}
 	return e, nil
 }
@@ -198,7 +197,7 @@ func (e *execution) waitFor(ctx context.Context, what string, services []*servic
 		case err != nil:
 			return rest, fmt.Errorf("wait %s: %w", what, err)
 		case e.group.vip.isStandby.Load(): // its connections are no longer listed here
-			return rest, fmt.Errorf("wait %s: another gateway has taken over virtual IP %s; repeat the command there", what, e.group.vip.name)
+			return rest, fmt.Errorf("wait %s: this gateway has become a standby: %s", what, e.c.whereToOrder(e.group.vip))
 		case rest.Count() == 0:
 			return rest, nil
 		case rest.Count() != reported && time.Since(reportedAt) >= progressEvery:

@@ -118,6 +118,11 @@ func (c *Client) Kill(ctx context.Context, o KillOrder) (int, error) {
 	return call[int](ctx, c, "kill", o)
 }
 
+// FailOver drops the primary leg of the only connection that matches f, and returns the result.
+func (c *Client) FailOver(ctx context.Context, f ConnFilter) (status.Failover, error) {
+	return call[status.Failover](ctx, c, "failover", f)
+}
+
 // Switchover hands a virtual IP over and returns its new status.
 func (c *Client) Switchover(ctx context.Context, o SwitchoverOrder) (cluster.VirtualIP, error) {
 	return call[cluster.VirtualIP](ctx, c, "switchover", o)

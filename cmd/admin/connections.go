@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"strings"
 
 	"sttcp/proxy/status"
 )
@@ -81,7 +82,7 @@ func (s *Server) kill(ctx context.Context, o KillOrder) (int, error) {
 	case err != nil:
 		return 0, err
 	case len(ids) == 0:
-		return 0, errors.New("no open connection matches")
+		return 0, s.errNoMatch()
 	case len(ids) > 1 && !o.Confirmed:
 		return 0, fmt.Errorf("%d connections match; use --yes to reset them all", len(ids))
 	}
@@ -90,4 +91,29 @@ func (s *Server) kill(ctx context.Context, o KillOrder) (int, error) {
 	}
 	s.o.Log.Info("connections killed", "service", o.Service, "client", o.Client, "server", o.Server, "connections", len(ids))
 	return len(ids), nil
+}
+
+// errNoMatch returns the error of an order whose filter matches no connection.
+func (s *Server) errNoMatch() error {
+	return errors.New(strings.Join(append([]string{"no open connection matches"}, s.backend.Status().Referrals()...), "; "))
+}
+
+// failOver drops the primary leg of the only connection that matches.
+func (s *Server) failOver(ctx context.Context, f ConnFilter) (done status.Failover, err error) {
+	var last status.Connection
+	matches := 0
+	err = f.find(s.backend, func(c status.Connection) { last, matches = c, matches+1 })
+	switch {
+	case err != nil:
+		return done, err
+	case matches == 0:
+		return done, s.errNoMatch()
+	case matches > 1:
+		return done, fmt.Errorf("%d connections match; name one of those that sttcp connections lists, such as %s", matches, last.Client)
+	}
+	if done, err = s.backend.FailOver(ctx, last.ID); err != nil {
+		return done, fmt.Errorf("fail over the connection of %s: %w", last.Client, err)
+	}
+	s.o.Log.Info("order carried out", "op", "failover", "service", done.Service, "client", done.Client)
+	return done, nil
 }

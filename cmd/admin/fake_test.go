@@ -91,6 +91,10 @@ func (f *fake) Connections(yield func(status.Connection) bool) {
 	}})(yield)
 }
 
+func (f *fake) FailOver(context.Context, uint64) (status.Failover, error) {
+	return status.Failover{}, nil
+}
+
 func (f *fake) Kill(_ context.Context, ids []uint64) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -89,6 +89,8 @@ type Service interface {
 	LagLimit() time.Duration
 	// ReportMissedUpload reports that a server lacks part of an upload that another server has.
 	ReportMissedUpload(server uint16)
+	// ReportFailover reports that a connection continues with another primary. from and to are names of servers.
+	ReportFailover(from, to string)
 	// Log returns the service's log. Secrets and payload must not reach it.
 	Log() *slog.Logger
 }

@@ -50,7 +50,7 @@ virtual_ips:
 	r, log := &recorder{}, slog.New(slog.DiscardHandler)
 	web := Service{Service: services[0], Health: health.NewMonitor(services[0], health.Gateway{})}
 	web.Report = func(e servers.Event) { r.events = append(r.events, e) }
-	o := New(r, []Service{web}, join.New(join.Config{}), status.NewEndLog(configs.LogConnectionsOff, log), log)
+	o := New(r, []Service{web}, join.New(join.Config{}), status.NewEndLog(configs.LogConnectionsOff, log), nil, log)
 
 	const first = 100
 	v := datapath.View{ID: connection}

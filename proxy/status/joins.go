@@ -1,11 +1,6 @@
 package status
 
 import (
-	"context"
-	"log/slog"
-	"sync"
-	"time"
-
 	"sttcp/proxy/catalog"
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/join"
@@ -102,79 +97,4 @@ func countJoins(joins Joins, service uint16) *JoinCounts {
 		counts.Failed[string(reason)] = counters.Failed[reason]
 	}
 	return counts
-}
-
-// joinLogEvery is the minimum time between two lines about the same service, server and result.
-const joinLogEvery = 10 * time.Second
-
-// JoinLog sums up the results of joins for the log, because a server that returns causes one for each connection. Its
-// methods may be called concurrently. The zero value is ready for use.
-type JoinLog struct {
-	mu   sync.Mutex
-	sums map[joinKind]joinSum
-}
-
-type joinKind struct {
-	service, server uint16
-	failure         join.Reason
-}
-
-type joinSum struct {
-	unlogged int
-	loggedAt time.Time
-}
-
-// Add counts a result.
-func (l *JoinLog) Add(r join.Result) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.sums == nil {
-		l.sums = map[joinKind]joinSum{}
-	}
-	kind := joinKind{r.Service, r.Server, r.Failure}
-	sum := l.sums[kind]
-	sum.unlogged++
-	l.sums[kind] = sum
-}
-
-// Run writes the sums that are due each second, until ctx ends.
-func (l *JoinLog) Run(ctx context.Context, log *slog.Logger, services []*catalog.Service) {
-	for tick := time.Tick(time.Second); ; {
-		select {
-		case <-ctx.Done():
-			l.write(log, services, time.Now().Add(joinLogEvery))
-			return
-		case now := <-tick:
-			l.write(log, services, now)
-		}
-	}
-}
-
-func (l *JoinLog) write(log *slog.Logger, services []*catalog.Service, now time.Time) {
-	for kind, n := range l.takeDue(now) {
-		for _, s := range services {
-			if s.ID != kind.service {
-				continue
-			}
-			about := log.With("service", s.Name, "server", s.ServerOf(datapath.Leg{Server: kind.server}))
-			if kind.failure == "" {
-				about.Info(LogJoin, "connections", n)
-			} else {
-				about.Warn("joins failed", "joins", n, "reason", kind.failure, "explanation", join.Reasons[kind.failure])
-			}
-		}
-	}
-}
-
-// takeDue returns the sums that may be logged now, and sets them to 0.
-func (l *JoinLog) takeDue(now time.Time) map[joinKind]int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	due := map[joinKind]int{}
-	for kind, sum := range l.sums {
-		if sum.unlogged > 0 && now.Sub(sum.loggedAt) >= joinLogEvery {
-			due[kind], l.sums[kind] = sum.unlogged, joinSum{loggedAt: now}
-		}
-	}
-	return due
 }

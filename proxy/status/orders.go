@@ -62,3 +62,15 @@ func (r *Remainder) List() []Remaining {
 		return cmp.Or(cmp.Compare(a.Service, b.Service), cmp.Compare(a.Reason, b.Reason))
 	})
 }
+
+// Failover is the result of a failover that an operator has ordered. Exactly one of its last three fields is set.
+type Failover struct {
+	Service string `json:"service"`
+	Client  string `json:"client"`
+	From    string `json:"from"` // the former primary
+	To      string `json:"to"`
+
+	Backup     string `json:"backup,omitempty"`      // the server that has joined the connection since
+	AwaitsJoin string `json:"awaits_join,omitempty"` // why none has yet
+	CannotJoin string `json:"cannot_join,omitempty"` // why none will
+}

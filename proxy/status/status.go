@@ -11,6 +11,9 @@ import (
 	"sttcp/proxy/servers"
 )
 
+// LogServerState is the message in the log about a change of Server.State. Package events knows it.
+const LogServerState = "server state changed"
+
 // Service is the status of a service.
 type Service struct {
 	Name        string `json:"name"`

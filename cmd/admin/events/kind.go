@@ -2,6 +2,7 @@ package events
 
 import (
 	"sttcp/cluster"
+	"sttcp/proxy/logsum"
 	"sttcp/proxy/status"
 )
 
@@ -23,8 +24,8 @@ const (
 
 // kinds contains the Kind of each message that has one.
 var kinds = map[string]Kind{
-	status.LogFailover:       Failover,
-	status.LogJoin:           Join,
+	logsum.Failovers.Message: Failover,
+	logsum.Joins.Message:     Join,
 	status.LogServerState:    ServerState,
 	cluster.LogTaken:         Takeover,
 	cluster.LogActiveChanged: Takeover,

@@ -85,12 +85,25 @@ INLINE bool is_irreplaceable(const struct conn *c, const struct step *s, __u32 l
 	return !s->policy.stateful && is_primary(c, l) && !can_replace(c, s);
 }
 
-/* leave_server carries out COMMAND_LEAVE. A primary goes only because its server is not up, or has closed it. */
-INLINE void leave_server(const struct conn *c, struct step *s, __u32 l)
+/* can_spare reports whether a connection can go on without leg l, and may drop it. */
+INLINE bool can_spare(const struct conn *c, const struct step *s, __u32 l)
 {
 	bool other_can_serve = has_two_legs(c) && !has_closed(other_leg(c, l)) && !is_irreplaceable(c, s, l);
 
-	if (s->policy.stateful || !other_can_serve)
+	return may_drop_alone(s) && other_can_serve;
+}
+
+/* fail_over carries out COMMAND_FAIL_OVER. */
+INLINE void fail_over(const struct conn *c, struct step *s, __u32 l)
+{
+	if (is_primary(c, l) && can_spare(c, s, l))
+		fail_leg(s, l, LOST_ORDERED);
+}
+
+/* leave_server carries out COMMAND_LEAVE. A primary goes only because its server is not up, or has closed it. */
+INLINE void leave_server(const struct conn *c, struct step *s, __u32 l)
+{
+	if (!can_spare(c, s, l))
 		return;
 	if (has_bit(s->policy.down, l & 1))
 		fail_leg(s, l, LOST_SILENT);

@@ -16,6 +16,7 @@ import (
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/control"
 	"sttcp/proxy/front/ticket"
+	"sttcp/proxy/logsum"
 )
 
 // service is a front.Service.
@@ -25,6 +26,7 @@ type service struct {
 	plane   dataPlane
 	outbox  *outbox
 	log     *slog.Logger
+	sums    *logsum.Log
 
 	now    atomic.Pointer[view] // written by apply
 	turns  turns
@@ -42,6 +44,7 @@ var errRemoved = errors.New("a reload has removed the service")
 
 func newService(setup control.ServiceSetup, plane dataPlane, out *outbox, log *slog.Logger) *service {
 	s := &service{ServiceSetup: setup, plane: plane, outbox: out, log: log.With("service", setup.Name)}
+	s.sums = logsum.New(s.log)
 	s.now.Store(&view{changed: make(chan struct{})})
 	return s
 }
@@ -107,6 +110,11 @@ func (s *service) LagLimit() time.Duration { return s.ServiceSetup.LagLimit }
 func (s *service) ReportMissedUpload(server uint16) {
 	missed := &control.MissedUpload{Service: s.Name, Server: uint32(server)}
 	s.outbox.addVital(&control.Event{Kind: &control.Event_MissedUpload{MissedUpload: missed}})
+}
+
+// ReportFailover implements front.Service.
+func (s *service) ReportFailover(from, to string) {
+	s.sums.Add(logsum.Failovers, "from", from, "to", to)
 }
 
 // Log implements front.Service.

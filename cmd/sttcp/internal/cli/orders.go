@@ -199,3 +199,38 @@ or all that match the flags. Several connections require --yes.`,
 		return err
 	})
 }
+
+func (a *app) failoverCmd() *cobra.Command {
+	var f admin.ConnFilter
+	cmd := &cobra.Command{
+		Use: "failover CLIENT", Short: "Try a failover with one connection, without touching a server",
+		Long: `Drop the primary leg of one connection, so that it continues with its backup, as if its server
+had failed. The server and all other connections are not affected. CLIENT is ADDRESS:PORT,
+or an ADDRESS that has only one connection.
+
+The command changes nothing unless the connection is protected. It refuses stateful services,
+FTP and SSH, where the server would miss writes. It waits for the failover and for a new backup.`,
+		Args: exactly("CLIENT"),
+	}
+	cmd.Flags().StringVar(&f.Service, "service", "", "consider only the connections of the service `NAME`")
+	return onNode(cmd, func(ctx context.Context, c *admin.Client, args []string) error {
+		f.Client = args[0]
+		done, err := c.FailOver(ctx, f)
+		if err == nil {
+			printFailover(a.out, done)
+		}
+		return err
+	})
+}
+
+func printFailover(w io.Writer, f status.Failover) {
+	fmt.Fprintf(w, "the connection of %s to service %s has failed over from %s to %s\n", f.Client, f.Service, f.From, f.To)
+	switch {
+	case f.Backup != "":
+		fmt.Fprintf(w, "%s has joined it as its new backup\n", f.Backup)
+	case f.AwaitsJoin != "":
+		fmt.Fprintf(w, "it still waits for a new backup: %s\n", f.AwaitsJoin)
+	default:
+		fmt.Fprintf(w, "it gets no new backup: %s\n", f.CannotJoin)
+	}
+}

@@ -36,7 +36,7 @@ func (a *app) connectionsCmd() *cobra.Command {
 	cmd := showCmd(a, "connections", "Show the open connections, and whether each would survive the loss of a server now",
 		func(c *admin.Client, ctx context.Context) (admin.Connections, error) { return c.Connections(ctx, f) }, printConnections)
 	filterFlags(cmd, &f)
-	cmd.AddCommand(a.killCmd())
+	cmd.AddCommand(a.killCmd(), a.failoverCmd())
 	return cmd
 }
 

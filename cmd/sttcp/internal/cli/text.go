@@ -43,6 +43,9 @@ func printStatus(w io.Writer, st admin.Status) {
 		starting = ", starting"
 	}
 	fmt.Fprintf(w, "node %s (%s), %s, process %d since %s%s\n", st.Node, st.Role, st.Version, st.PID, formatTime(st.Started), starting)
+	for _, referral := range st.Referrals() {
+		fmt.Fprintln(w, referral)
+	}
 	for _, print := range []func(io.Writer){
 		func(w io.Writer) { printVirtualIPs(w, st) },
 		func(w io.Writer) { printNodes(w, st.Nodes) },

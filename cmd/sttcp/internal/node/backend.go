@@ -82,11 +82,23 @@ func (b *backend) Status() admin.Status {
 		if counters, err := b.Counters(); err == nil {
 			st.Plane = &counters
 		}
+		st.StandbyOf = standbyOf(st)
 		st.Servers, st.Services, st.Workers = b.Servers(), b.Services(), b.Workers()
 		st.Findings = slices.Concat(st.Findings, frozen(st.Services), b.Findings())
 	}
 	st.Notes = status.Notes(st.Findings)
 	return st
+}
+
+// standbyOf returns the value of admin.Status.StandbyOf for a gateway.
+func standbyOf(st admin.Status) map[string]string {
+	others := map[string]string{}
+	for _, v := range st.VirtualIPs {
+		if v.Active != "" && v.Active != st.Node {
+			others[v.Name] = v.Active
+		}
+	}
+	return others
 }
 
 // ownVirtualIPs returns the virtual IPs of a node without a cluster. It is always active for them.

@@ -94,6 +94,7 @@ func (g *gateway) newCluster() error {
 			return c.member.Write(ctx, index(vip), decisions)
 		},
 		IsReachedElsewhere: func(vip, server string) bool { return c.member.ReachedElsewhere(index(vip), server) },
+		Active:             func(vip string) string { return c.member.VirtualIPs()[index(vip)].Active },
 		AwaitStandbys:      func(ctx context.Context) []string { return c.member.AwaitStandbys(ctx) },
 	})
 	c.member = cluster.New(g.cfg, cluster.Options{Version: g.opt.Version, Gateway: c, Log: g.log})

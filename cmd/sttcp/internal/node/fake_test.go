@@ -168,6 +168,10 @@ func (p *fakeProxy) Order(context.Context, proxy.Order) (status.Outcome, error) 
 	return status.Outcome{}, nil
 }
 
+func (p *fakeProxy) FailOver(context.Context, uint64) (status.Failover, error) {
+	return status.Failover{}, nil
+}
+
 func (p *fakeProxy) Kill(context.Context, []uint64) error { return nil }
 
 // testConfig returns a node with two addresses and temporary directories.

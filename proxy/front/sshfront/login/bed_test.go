@@ -239,9 +239,10 @@ func (g *gateway) Choose(front.Caller) (servers []front.Server) {
 	return servers
 }
 
-func (g *gateway) Legs() int                 { return g.legs }
-func (g *gateway) LagLimit() time.Duration   { return time.Duration(g.lagLimit.Load()) }
-func (g *gateway) ReportMissedUpload(uint16) {}
+func (g *gateway) Legs() int                  { return g.legs }
+func (g *gateway) ReportFailover(_, _ string) {}
+func (g *gateway) LagLimit() time.Duration    { return time.Duration(g.lagLimit.Load()) }
+func (g *gateway) ReportMissedUpload(uint16)  {}
 
 func (g *gateway) Log() *slog.Logger {
 	return slog.New(slog.NewTextHandler(g, &slog.HandlerOptions{Level: slog.LevelDebug}))

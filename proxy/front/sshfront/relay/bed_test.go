@@ -48,6 +48,7 @@ func (b *bed) Conn() *net.TCPConn                { return b.socket }
 func (b *bed) BeginLogin()                       {}
 func (b *bed) Admit(describe func() front.State) { b.admitted <- describe }
 func (b *bed) Legs() int                         { return 2 }
+func (b *bed) ReportFailover(_, _ string)        {}
 func (b *bed) LagLimit() time.Duration           { return b.lagLimit }
 func (b *bed) ReportMissedUpload(server uint16)  { b.missed <- server }
 func (b *bed) Log() *slog.Logger                 { return slog.Default() }

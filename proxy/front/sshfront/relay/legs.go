@@ -128,10 +128,14 @@ func (c *connection) removeLeg(i int, reason string) {
 
 // promote makes a leg the primary for new channels.
 func (c *connection) promote(i int) {
-	if c.primary != i && c.legs[i].up {
-		c.primary = i
-		c.failovers++
+	if c.primary == i || !c.legs[i].up {
+		return
 	}
+	if !c.isOver() && !c.clientLeft {
+		c.service.ReportFailover(c.serverName(c.primary), c.serverName(i))
+	}
+	c.primary = i
+	c.failovers++
 }
 
 func (c *connection) serverName(i int) string {

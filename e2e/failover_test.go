@@ -1,0 +1,161 @@
+package e2e
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	nodeevents "sttcp/cmd/admin/events"
+	"sttcp/e2e/lab"
+	"sttcp/e2e/rig"
+)
+
+// answers runs a command that must succeed, and whose output must contain all parts.
+func (w *world) answers(command string, parts ...string) {
+	w.Helper()
+	if out, err := w.gw.Command(w.ctx, strings.Fields(command)...); err != nil || !hasAll(out, parts) {
+		w.Fatalf("%s: %q (%v), want %q", command, out, err, parts)
+	}
+}
+
+// events returns the gateway's events of a kind.
+func (w *world) events(kind nodeevents.Kind) []nodeevents.Event {
+	w.Helper()
+	page, err := w.gw.Admin.Events(w.ctx, nodeevents.Mark{})
+	w.no(err)
+	return slices.DeleteFunc(page.Events, func(e nodeevents.Event) bool { return e.Kind != kind })
+}
+
+// waitEvent waits for an event of a kind with some attributes, each as KEY:VALUE.
+func (w *world) waitEvent(kind nodeevents.Kind, attrs ...string) {
+	w.Helper()
+	w.until(fmt.Sprint("an event ", kind, attrs), func() error {
+		all := w.events(kind)
+		if !slices.ContainsFunc(all, func(e nodeevents.Event) bool { return hasAll(fmt.Sprint(e.Attrs), attrs) }) {
+			return fmt.Errorf("there are only %+v", all)
+		}
+		return nil
+	})
+}
+
+// TestOrderedFailover makes a connection fail over there and back while its client talks, without and with TLS.
+func TestOrderedFailover(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	site, inner := w.newSite("site"), w.newSite("inner")
+	w.serve((&webDialog{directives: inner.Nginx()}).serve)
+	w.start(rig.Config{Services: []rig.Service{
+		{Name: "web", Ports: "80", Extra: webKeys},
+		{Name: "tls", Ports: "443", Extra: webKeys + "\n" + site.FrontTo(inner)},
+	}})
+	w.failOverAndBack("web", w.dial(lab.VIP4, 80))
+	w.failOverAndBack("tls", w.dialTLS(site, lab.VIP4, 443))
+	if changes := w.events(nodeevents.ServerState); len(changes) > 0 {
+		t.Errorf("a server was blamed: %+v", changes)
+	}
+	w.checkNoErrors()
+}
+
+func (w *world) failOverAndBack(service string, c *rig.Conn) {
+	w.Helper()
+	talk := w.converse(c, &webDialog{address: lab.VIP4}, usualPause)
+	for _, from := range []string{"s1", "s2"} {
+		w.waitJoined(talk, "s1", "s2")
+		w.answers("connections failover "+c.LocalAddr().String(), "from "+from+" to "+other(from), "new backup")
+		w.goesOn(talk)
+		w.waitEvent(nodeevents.Failover, "service:"+service, "from:"+from, "to:"+other(from), "connections:1")
+		w.waitEvent(nodeevents.Join, "service:"+service, "server:"+from)
+	}
+	w.end(talk)
+}
+
+// TestRefusedFailover orders failovers that would harm a client or a server. Each connection must keep its legs.
+func TestRefusedFailover(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	w.serve(testServer(7))
+	at7 := []string{"s1:7", "s2:7"}
+	w.start(rig.Config{Services: []rig.Service{
+		{Name: "plain", Ports: "7"},
+		{Name: "data", Ports: "8", Servers: at7, Extra: "stateful: true"},
+		{Name: "single", Ports: "9", Servers: at7[:1], Extra: "legs: 1"},
+	}})
+	refuses := func(c *rig.Conn, words string, legs ...string) {
+		t.Helper()
+		w.refused(words, "connections", "failover", c.LocalAddr().String())
+		w.echoes(c)
+		w.no(w.hasLegs(c, legs...))
+	}
+	plain, differing, data, single := w.dial(lab.VIP4, 7), w.dial(lab.VIP4, 7), w.dial(lab.VIP4, 8), w.dial(lab.VIP4, 9)
+	for _, c := range []*rig.Conn{plain, differing, data, single} {
+		w.echoes(c)
+	}
+	w.refused("4 connections match", "connections", "failover", w.lab.Host(client).Addr4().String())
+	refuses(data, "sttcp server drain data/s1", "s1", "s2")
+	refuses(single, "legs: 1", "s1")
+
+	w.answers("connections failover "+plain.LocalAddr().String(), "from s1 to s2", "no new backup: its service has no session")
+	refuses(plain, "it continues without s1 (ordered)", "s2")
+
+	w.no(differing.Ask("@s1 say one\n@s2 say two", "one"))
+	w.until("the difference", func() error { return w.logged("answers differ") })
+	refuses(differing, "sttcp compare plain", "s1", "s2")
+}
+
+// TestEventsOfFailovers kills the program of many connections' primary. A few events must count all of them, and outlive
+// the gateway's process.
+func TestEventsOfFailovers(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	w.serve(testServer(7))
+	w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "7"}}})
+	const connections = 50
+	var all []*rig.Conn
+	for range connections {
+		c := w.dial(lab.VIP4, 7)
+		w.echoes(c)
+		all = append(all, c)
+	}
+	w.no(w.lab.Host("s1").KillAll())
+	for _, c := range all {
+		w.echoes(c)
+	}
+	countsAll := func() error {
+		sum, failovers := 0, w.events(nodeevents.Failover)
+		for _, e := range failovers {
+			n, err := strconv.Atoi(e.Attrs["connections"])
+			w.no(err)
+			sum += n
+		}
+		if sum != connections || len(failovers) > connections/5 {
+			return fmt.Errorf("the events are %+v", failovers)
+		}
+		return nil
+	}
+	w.until("events of all failovers", countsAll)
+	w.waitEvent(nodeevents.Failover, "service:svc", "from:s1", "to:s2")
+	w.waitEvent(nodeevents.ServerState, "server:s1", "to:down")
+	w.order("reload")
+	w.no(countsAll())
+	w.no(w.gw.Crash())
+	w.restart("s1 down, s2 up")
+	w.no(countsAll())
+}
+
+// TestStandbyNamesActive checks what operators learn at both gateways of a switchover.
+func TestStandbyNamesActive(t *testing.T) {
+	t.Parallel()
+	d := newDuo(t, false)
+	var err error
+	d.gw, err = rig.Active(d.ctx, d.gateways)
+	d.no(err)
+	active := d.gateways[1-slices.Index(d.gateways, d.gw)].Host.Name
+	d.answers("switchover front4", "is served by "+active)
+	d.answers("status", "is a standby for virtual IP front4: the active gateway "+active)
+	d.answers("status --json", `"front4": "`+active)
+	d.refused(active+" is the active gateway", "server", "drain", "s1")
+	d.refused("the active gateway "+active, "connections", "failover", "10.8.0.1")
+	d.waitEvent(nodeevents.Takeover, "to:"+active)
+}

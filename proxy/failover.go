@@ -1,0 +1,112 @@
+package proxy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"sttcp/proxy/datapath"
+	"sttcp/proxy/join"
+	"sttcp/proxy/status"
+)
+
+// This file contains the order that makes one connection fail over.
+
+const (
+	protectionWait = 3 * time.Second  // limits the wait for a protected moment; masked answers differ until their verdict
+	proofWait      = 10 * time.Second // limits the wait until the backup has sent all that the client has
+	backupWait     = 5 * time.Second  // limits the wait for a new backup
+)
+
+var errEnded = errors.New("the connection has ended")
+
+// FailOver drops the primary leg of a connection, and waits a while for a new backup. id is status.Connection.ID. The plane
+// drops the leg only at a moment at which the proof is complete, so the client is never harmed.
+func (c *Controller) FailOver(ctx context.Context, id uint64) (status.Failover, error) {
+	var conn surveyed
+	err := c.eachSurveyed(c.services, func(each surveyed) {
+		if status.ConnectionID(each.ID) == id {
+			conn = each
+		}
+	})
+	if err != nil {
+		return status.Failover{}, err
+	}
+	s := conn.service
+	if s == nil {
+		return status.Failover{}, errEnded
+	}
+	if why := c.whyNoFailover(ctx, conn); why != "" {
+		return status.Failover{}, fmt.Errorf("nothing has changed, because %s", why)
+	}
+	from, to, err := c.dropPrimary(ctx, conn.ID)
+	if err != nil {
+		return status.Failover{}, err
+	}
+	done := status.Failover{Service: s.Name, Client: conn.Client.String(), From: s.ServerName(from), To: s.ServerName(to)}
+	ctx, cancel := context.WithTimeout(ctx, backupWait)
+	defer cancel()
+	_ = poll(ctx, func() bool { // after the timeout, the result says what the connection waits for
+		done.Backup, done.AwaitsJoin, done.CannotJoin = c.newBackup(conn)
+		return done.AwaitsJoin == ""
+	})
+	return done, nil
+}
+
+// whyNoFailover returns why the order is refused, or "".
+func (c *Controller) whyNoFailover(ctx context.Context, conn surveyed) (why string) {
+	if why = conn.service.WhyNoFailover(conn.Connection); why != "" {
+		return why
+	}
+	ctx, cancel := context.WithTimeout(ctx, protectionWait)
+	defer cancel()
+	_ = poll(ctx, func() bool { // after the timeout, the last reason counts
+		now, exists := c.datapath.Lookup(conn.ID)
+		if why = "it has ended"; exists {
+			why = conn.service.WhyUnprotected(now)
+		}
+		return why == "" || !exists
+	})
+	return why
+}
+
+// dropPrimary sends the command FailOver until the plane has carried it out. It returns the IDs of the former primary's
+// server and of the new one.
+func (c *Controller) dropPrimary(ctx context.Context, id datapath.ID) (from, to uint16, err error) {
+	before, _ := c.datapath.JoinState(join.ID(id)) // the loop notices if the connection has ended
+	leg := before.Primary
+	ctx, cancel := context.WithTimeout(ctx, proofWait)
+	defer cancel()
+	for {
+		if err := c.datapath.SendCommand(id, datapath.Command{Kind: datapath.FailOver, Leg: leg}); err != nil {
+			return 0, 0, err
+		}
+		hasTime := sleep(ctx, pollEvery)
+		now, exists := c.datapath.JoinState(join.ID(id))
+		switch {
+		case !exists:
+			return 0, 0, errEnded
+		case now.Primary != leg:
+			return before.Legs[leg].Server, now.Legs[now.Primary].Server, nil
+		case !hasTime:
+			return 0, 0, errors.New("it keeps its primary, because the backup has never been level with it; " +
+				"repeat the command between two answers")
+		}
+	}
+}
+
+// newBackup returns the last three fields of status.Failover for a connection that has failed over.
+func (c *Controller) newBackup(conn surveyed) (backup, awaitsJoin, cannotJoin string) {
+	joins := status.ReportOf(c.joiner, conn.service.Service, conn.Connection)
+	now, exists := c.datapath.JoinState(join.ID(conn.ID)) // after the report, so that it has a join that ends in between
+	switch leg := now.Legs[1-now.Primary]; {
+	case !exists || now.IsClosing:
+		return "", "", "it has been closed since"
+	case leg.IsLiving:
+		return conn.service.ServerName(leg.Server), "", ""
+	case joins.WhyCannotJoin() != "":
+		return "", "", joins.WhyCannotJoin()
+	}
+	return "", joins.WhyNotJoined(), ""
+}

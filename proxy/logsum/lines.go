@@ -1,0 +1,10 @@
+package logsum
+
+import "log/slog"
+
+// The lines that are summed up.
+var (
+	Failovers   = Line{slog.LevelWarn, "connections failed over", "connections"}
+	Joins       = Line{slog.LevelInfo, "server joined connections", "connections"}
+	FailedJoins = Line{slog.LevelWarn, "joins failed", "joins"}
+)

@@ -1,0 +1,88 @@
+// Package logsum logs what happens to many connections at once in a few lines, each with a count.
+package logsum
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+)
+
+// Each line with the same attributes follows its first case by gatherFor, burst times in a row. Further ones follow
+// each other by steadyEvery.
+const (
+	gatherFor   = 250 * time.Millisecond
+	burst       = 4
+	steadyEvery = 10 * time.Second
+)
+
+// Line is a line of the log, without the values of its attributes.
+type Line struct {
+	Level   slog.Level
+	Message string
+	Unit    string // the attribute that has the count
+}
+
+// Log sums up lines. Its methods may be called concurrently.
+type Log struct {
+	log *slog.Logger
+
+	mu   sync.Mutex
+	sums map[string]*sum // by message and attributes
+}
+
+type sum struct {
+	Line
+	attrs    []any
+	unlogged int
+	dueAt    time.Time // of the next line, if unlogged is not 0
+	restedAt time.Time // from this time on, a whole burst is permitted again
+}
+
+// New returns a Log that writes to log.
+func New(log *slog.Logger) *Log { return &Log{log: log, sums: map[string]*sum{}} }
+
+// Add counts one case of a line with some attributes. The Log keeps memory for each combination, so their values must
+// come from the configuration, and never from a connection.
+func (l *Log) Add(line Line, attrs ...any) {
+	key := fmt.Sprintln(line.Message, attrs)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	s := l.sums[key]
+	if s == nil {
+		s = &sum{Line: line, attrs: attrs, restedAt: time.Now()}
+		l.sums[key] = s
+	}
+	if s.unlogged++; s.unlogged > 1 {
+		return
+	}
+	delay := s.reserve(time.Now())
+	s.dueAt = time.Now().Add(delay)
+	time.AfterFunc(delay, func() { l.writeDue(time.Now()) })
+}
+
+// reserve returns the time until the next line may be written, and counts that line. This is a token bucket.
+func (s *sum) reserve(now time.Time) time.Duration {
+	debt := max(0, s.restedAt.Sub(now))
+	s.restedAt = now.Add(debt + steadyEvery)
+	return max(gatherFor, debt-(burst-1)*steadyEvery)
+}
+
+// Flush writes all sums at once. Call it before the process ends.
+func (l *Log) Flush() { l.writeDue(time.Now().Add(burst * steadyEvery)) }
+
+// writeDue logs the sums that are due at a time, and sets them to 0. It keeps their order, which timers do not: a join must
+// follow its failover.
+func (l *Log) writeDue(at time.Time) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, s := range slices.SortedFunc(maps.Values(l.sums), func(a, b *sum) int { return a.dueAt.Compare(b.dueAt) }) {
+		if s.unlogged > 0 && !s.dueAt.After(at) {
+			l.log.With(s.attrs...).Log(context.Background(), s.Level, s.Message, s.Unit, s.unlogged)
+			s.unlogged = 0
+		}
+	}
+}

@@ -76,7 +76,7 @@ func TestKilledProcess(t *testing.T) {
 	})
 }
 
-func TestFileKeepsTheNewestThatFit(t *testing.T) {
+func TestFullFileKeepsTheNewest(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "events")
 	first := start(t, path)
 	read := first.Since(Mark{}).Mark

@@ -17,11 +17,14 @@ DEPS := gcc:/usr/bin/gcc libc6-dev:/usr/include/stdlib.h nftables:/usr/sbin/nft 
         xinetd:/usr/sbin/xinetd inetutils-telnetd:/usr/sbin/telnetd openssh-server:/usr/sbin/sshd openssh-client:/usr/bin/ssh \
         frr:/usr/lib/frr/bgpd iptables:/usr/sbin/iptables-legacy python3:/usr/bin/python3
 
-# Time and hash of the last commit. The time comes first, because a package's version must increase.
-VERSION ?= $(shell git log -1 --format=0.%cd.%h --date=format:%Y%m%d.%H%M%S)
-PREFIX  ?= /usr/local
+# The first heading of CHANGELOG.md names the release. Any other build adds the time and hash of its commit.
+# VERSION=0.1.1 replaces both.
+release_version = $(or $(VERSION),$(shell awk '/^## / { print $$2; exit }' CHANGELOG.md))
+build_version   = $(or $(VERSION),$(release_version)+$(shell git log -1 --format=%cd.%h --date=format:%Y%m%d.%H%M%S))
+VERSION_SYMBOL := sttcp/cmd/sttcp/internal/cli.version
+PREFIX ?= /usr/local
 
-.PHONY: deps build install deb test test-scenarios test-background test-race test-full test-kernels demo demo-docker bench lint linters generated generate clean
+.PHONY: deps build install release test test-scenarios test-background test-race test-full test-kernels demo demo-docker bench lint linters generated generate clean
 
 deps:
 	@missing=""; for d in $(DEPS); do [ -e "$${d#*:}" ] || [ -e "/usr$${d#*:}" ] || missing="$$missing $${d%%:*}"; done; \
@@ -38,28 +41,31 @@ deps:
 
 build:
 	@mkdir -p bin
-	$(COMPILE) build -ldflags "-X sttcp/cmd/sttcp/internal/cli.version=$(VERSION)" -o $(BIN) ./cmd/sttcp
+	$(COMPILE) build -ldflags "-X $(VERSION_SYMBOL)=$(build_version)" -o $(BIN) ./cmd/sttcp
 
-to = $(DESTDIR)$(PREFIX)
 install: build
-	install -D $(BIN) $(to)/bin/sttcp
-	install -d $(to)/lib/systemd/system $(to)/share/man/man8 $(to)/share/bash-completion/completions
-	sed 's|/usr/bin|$(PREFIX)/bin|' configs/package/sttcp.service >$(to)/lib/systemd/system/sttcp.service
-	configs/package/man.sh $(BIN) >$(to)/share/man/man8/sttcp.8
-	$(BIN) completion bash >$(to)/share/bash-completion/completions/sttcp
-	install -m 644 -D -t $(to)/share/doc/sttcp/examples configs/*.yaml configs/package/alerts.yaml
-	install -m 644 -D -t $(to)/share/doc/sttcp/examples/frr configs/frr/*.conf
-	install -m 644 docs/{REFERENCE,RECIPES,TROUBLESHOOTING,DATABASES,FRONT,SECURITY}.md $(to)/share/doc/sttcp
-	install -m 644 LICENSE $(to)/share/doc/sttcp/copyright
-	install -d -m 700 $(DESTDIR)/etc/sttcp
+	GO=$(GO) configs/package/install.sh $(BIN) '$(DESTDIR)' '$(PREFIX)'
 
-deb: arch = $(shell dpkg --print-architecture)
-deb:
-	rm -rf bin/deb
-	$(MAKE) install DESTDIR=bin/deb PREFIX=/usr
-	install -D -t bin/deb/DEBIAN configs/package/{postinst,prerm,postrm}
-	sed 's/@VERSION@/$(VERSION)/; s/@ARCH@/$(arch)/' configs/package/control >bin/deb/DEBIAN/control
-	dpkg-deb --root-owner-group --build bin/deb bin/sttcp_$(VERSION)_$(arch).deb
+# Builds the packages and their checksums into dist. The same commit and version of Go give the same bytes.
+# `make release ARCHS=amd64 FORMATS=deb` builds only one package.
+ARCHS   ?= amd64 arm64
+FORMATS ?= deb rpm
+release: export SOURCE_DATE_EPOCH ?= $(shell git log -1 --format=%ct)
+release: export TZ = UTC
+release: export TREE = bin/release/tree
+release:
+	rm -rf dist && mkdir dist
+	set -e; for arch in $(ARCHS); do \
+	  rm -rf bin/release; \
+	  GOARCH=$$arch $(COMPILE) build -buildvcs=false -ldflags "-s -X $(VERSION_SYMBOL)=$(release_version)" -o bin/release/sttcp ./cmd/sttcp; \
+	  GO=$(GO) configs/package/install.sh bin/release/sttcp $$TREE /usr; \
+	  find $$TREE -exec touch -d @$$SOURCE_DATE_EPOCH {} +; \
+	  for format in $(FORMATS); do \
+	    ARCH=$$arch VERSION=$(release_version) $(GO) tool -modfile=configs/package/nfpm.mod \
+	      nfpm package --config configs/package/nfpm.yaml --packager $$format --target dist; \
+	  done; \
+	done
+	cd dist && export LC_ALL=C && sha256sum sttcp* >SHA256SUMS
 
 # Without root, tests that need it are skipped. The packages in SLOW run without the race detector:
 # they have no goroutines, or start the gateway as a separate process.
@@ -159,4 +165,4 @@ generate:
 	$(GO) generate ./...
 
 clean:
-	rm -rf bin
+	rm -rf bin dist

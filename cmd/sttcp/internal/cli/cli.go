@@ -35,6 +35,9 @@ func Run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	return (&app{out: stdout, err: stderr, redraw: time.Second, flush: func() {}}).run(ctx, args)
 }
 
+// Commands returns the tree of commands, as the source of the manual pages. They cannot be executed.
+func Commands() *cobra.Command { return new(app).root() }
+
 func (a *app) run(ctx context.Context, args []string) int {
 	root := a.root()
 	root.SetArgs(append([]string{}, args...)) // with nil, cobra would use os.Args
@@ -122,8 +125,7 @@ func exactly(names ...string) cobra.PositionalArgs {
 	}
 }
 
-// version is set by the linker in a release build: -ldflags "-X
-// sttcp/cmd/sttcp/internal/cli.version=v1.2.3".
+// version is set by the Makefile, through the linker.
 var version string
 
 // Version returns the version of this program: a release, or the commit.

@@ -1,0 +1,37 @@
+#!/bin/bash
+# Installs the program and all files that belong to it: install.sh PROGRAM DESTDIR PREFIX
+# This is the only list of these files: `make install` and the packages of `make release` both use it.
+# It runs in the top folder of the repository, and does not execute PROGRAM, which may be for another architecture.
+set -euo pipefail
+shopt -s nullglob
+umask 022
+program=$1 destdir=$2 prefix=$3
+to=$destdir$prefix
+doc=$to/share/doc/sttcp
+go=${GO:-go}
+
+copy() { install -m 644 -D -t "$@"; } # FOLDER FILE...
+
+install -D "$program" "$to/bin/sttcp"
+install -d -m 700 "$destdir/etc/sttcp"
+copy "$to/lib/systemd/system" configs/package/sttcp.service
+sed -i "s|/usr/bin|$prefix/bin|" "$to/lib/systemd/system/sttcp.service"
+
+"$go" run ./cmd/sttcp/internal/manual "$to/share" "$prefix/share/doc/sttcp"
+gzip -9nf "$to"/share/man/man8/sttcp*.8
+
+copy "$doc" CHANGELOG.md docs/*.md
+copy "$doc/examples" configs/*.yaml configs/package/alerts.yaml configs/package/*.json
+for folder in configs/{frr,applications}; do
+	find "$folder" -type f ! -name '*.go' | while read -r file; do
+		copy "$doc/examples/$(dirname "${file#configs/}")" "$file"
+	done
+done
+
+# The program is linked statically, so it comes with the licence of every module in it. Go has that of golang.org/x.
+install -m 644 LICENSE "$doc/copyright"
+copy "$doc/licenses/plane" proxy/bpf/LICENSE.*
+modules='{{with .Module}}{{if not .Main}}{{.Path}} {{.Dir}}{{end}}{{end}}'
+"$go" list -deps -f "$modules" ./cmd/sttcp | sort -u | while read -r module folder; do
+	copy "$doc/licenses/$module" "$folder"/{LICEN[CS]E,COPYING,NOTICE}*
+done

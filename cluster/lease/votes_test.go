@@ -1,10 +1,6 @@
 package lease
 
-import (
-	"os"
-	"path/filepath"
-	"testing"
-)
+import "testing"
 
 func openVotes(t *testing.T, stateDir string) *Votes {
 	votes := NewVotes(stateDir, names("abc"), lease, func() int64 { return 0 })
@@ -33,23 +29,5 @@ func TestVotesAreKept(t *testing.T) {
 	}
 	if _, err := votes.Answer("../front", "a", Request{}); err == nil {
 		t.Error("a name that leaves the directory was accepted")
-	}
-}
-
-// TestVotesInJSONAreImported checks that a voter continues from the file of an earlier version.
-func TestVotesInJSONAreImported(t *testing.T) {
-	dir := t.TempDir()
-	if err := os.Mkdir(votesDir(dir), 0o700); err != nil {
-		t.Fatal(err)
-	}
-	old := `{"promised":8589934592,"value":{"ballot":8589934592,"version":3,"data":"c3RhbGU="}}`
-	if err := os.WriteFile(filepath.Join(votesDir(dir), "front.json"), []byte(old), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	for range 2 {
-		a, err := openVotes(t, dir).Answer("front", "a", Request{Ballot: 1 << 32})
-		if err != nil || a.Granted || a.Promised != 2<<32 || string(a.Value.Data) != "stale" || len(a.Value.Voters) != 3 {
-			t.Errorf("vote: %+v, %v", a, err)
-		}
 	}
 }

@@ -1,23 +1,119 @@
 package configs
 
 import (
+	"bytes"
+	"compress/gzip"
+	"io"
 	"os"
 	"os/exec"
+	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 )
 
-// TestPostinst checks that an upgrade explains why the old program still runs if the configuration has an error.
-func TestPostinst(t *testing.T) {
-	script, err := os.ReadFile("package/postinst")
+// TestInstalledFiles checks the tree that `make install` installs and `make release` packs.
+func TestInstalledFiles(t *testing.T) {
+	root := t.TempDir()
+	install := exec.Command("sh", "-c", `umask 077; configs/package/install.sh /bin/true "$0" /opt`, root)
+	install.Dir = ".."
+	if out, err := install.CombinedOutput(); err != nil {
+		t.Fatalf("install.sh: %v\n%s", err, out)
+	}
+	for path, want := range map[string]os.FileMode{
+		"etc/sttcp":     os.ModeDir | 0o700,
+		"opt/bin/sttcp": 0o755,
+		"opt/share/bash-completion/completions/sttcp":                          0o644,
+		"opt/share/doc/sttcp/CHANGELOG.md":                                     0o644,
+		"opt/share/doc/sttcp/REFERENCE.md":                                     0o644,
+		"opt/share/doc/sttcp/copyright":                                        0o644,
+		"opt/share/doc/sttcp/examples/alerts.yaml":                             0o644,
+		"opt/share/doc/sttcp/examples/applications/http.yaml":                  0o644,
+		"opt/share/doc/sttcp/examples/explained.yaml":                          0o644,
+		"opt/share/doc/sttcp/licenses/github.com/hashicorp/memberlist/LICENSE": 0o644,
+		"opt/share/man/man8":                                                   os.ModeDir | 0o755,
+	} {
+		if info, err := os.Stat(filepath.Join(root, path)); err != nil {
+			t.Error(err)
+		} else if info.Mode() != want {
+			t.Errorf("%s has the mode %v, want %v", path, info.Mode(), want)
+		}
+	}
+	if unit := contents(t, root+"/opt/lib/systemd/system/sttcp.service"); !bytes.Contains(unit, []byte("=/opt/bin/sttcp run")) {
+		t.Errorf("the unit does not start the installed program:\n%s", unit)
+	}
+	checkManual(t, root+"/opt/share/man/man8", "sttcp")
+	drain := manualPage(t, root+"/opt/share/man/man8", "sttcp-server-drain")
+	for _, want := range []string{".SH OPTIONS", ".TP\n\\fB--timeout DURATION\\fP\n", "/opt/share/doc/sttcp/examples/explained.yaml"} {
+		if !strings.Contains(drain, want) {
+			t.Errorf("the page of server drain lacks %q:\n%s", want, drain)
+		}
+	}
+}
+
+// checkManual checks the page of a command, and the pages of the commands below it.
+func checkManual(t *testing.T, folder, name string) {
+	t.Helper()
+	page := manualPage(t, folder, name)
+	if !strings.Contains(page, ".SH FILES") {
+		t.Errorf("%s has no section FILES", name)
+	}
+	for _, reference := range regexp.MustCompile(`(`+name+`-[a-z-]+)\(8\)`).FindAllStringSubmatch(page, -1) {
+		checkManual(t, folder, reference[1])
+	}
+}
+
+func manualPage(t *testing.T, folder, name string) string {
+	t.Helper()
+	compressed, err := gzip.NewReader(bytes.NewReader(contents(t, filepath.Join(folder, name+".8.gz"))))
 	if err != nil {
 		t.Fatal(err)
 	}
-	const fakes = `systemctl() { [ "$1" != reload ]; }; sttcp() { echo unknown key; return 1; }` + "\n"
-	out, err := exec.Command("sh", "-c", fakes+strings.ReplaceAll(string(script), "/run/systemd/system", "/"), "postinst", "configure").CombinedOutput()
+	page, err := io.ReadAll(compressed)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(page)
+}
+
+// runScript runs a maintainer script on a host whose gateway is active. Its commands only print themselves, unless fakes
+// defines them again.
+func runScript(t *testing.T, fakes string, nameAndArgs ...string) string {
+	t.Helper()
+	const printing = `getent() { :; }; sttcp() { :; }; rm() { echo rm "$@"; }; systemctl() { [ "$1" = -q ] || echo "$@"; }`
+	paths := strings.NewReplacer("/run/systemd/system", "/", "/sys/fs/bpf/sttcp", "/nonexistent")
+	script := printing + "\n" + fakes + "\n" + paths.Replace(string(contents(t, "package/"+nameAndArgs[0])))
+	out, err := exec.Command("sh", append([]string{"-c", script}, nameAndArgs...)...).CombinedOutput()
+	if err != nil {
+		t.Errorf("%v: %v\n%s", nameAndArgs, err, out)
+	}
+	return strings.TrimSpace(string(out))
+}
+
+// TestMaintainerScripts checks what the scripts do with the arguments of dpkg (words) and of rpm (numbers).
+// Above all, no step of an upgrade may stop the gateway.
+func TestMaintainerScripts(t *testing.T) {
+	for want, calls := range map[string][]string{
+		"daemon-reload\nreload sttcp":                 {"postinst configure", "postinst configure 0.1.0-1", "postinst 1", "postinst 2"},
+		"disable --now sttcp":                         {"prerm remove", "prerm 0"},
+		"daemon-reload":                               {"postrm remove", "postrm 0"},
+		"rm -rf /etc/sttcp /run/sttcp /var/lib/sttcp": {"postrm purge"},
+		"": {"prerm upgrade 0.1.1-1", "prerm 1", "postrm upgrade 0.1.1-1", "postrm 1", "postinst abort-upgrade 0.1.1-1"},
+	} {
+		for _, call := range calls {
+			if got := runScript(t, "", strings.Fields(call)...); got != want {
+				t.Errorf("%s runs %q, want %q", call, got, want)
+			}
+		}
+	}
+}
+
+// TestPostinst checks that an upgrade explains why the old program still runs if the configuration has an error.
+func TestPostinst(t *testing.T) {
+	out := runScript(t, `sttcp() { echo unknown key; return 1; }`, "postinst", "configure")
 	for _, want := range []string{"unknown key", "the old program still runs", "systemctl reload sttcp"} {
-		if err != nil || !strings.Contains(string(out), want) {
-			t.Errorf("%q (%v), want %q", out, err, want)
+		if !strings.Contains(out, want) {
+			t.Errorf("%q, want %q", out, want)
 		}
 	}
 }

@@ -9,6 +9,7 @@ program=$1 destdir=$2 prefix=$3
 to=$destdir$prefix
 doc=$to/share/doc/sttcp
 go=${GO:-go}
+export CGO_ENABLED=0
 
 copy() { install -m 644 -D -t "$@"; } # FOLDER FILE...
 

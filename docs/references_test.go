@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"sttcp/docs/snippet"
 )
 
 var (
@@ -87,6 +89,15 @@ func TestLinksInDocuments(t *testing.T) {
 			} else if anchor != "" && !slices.Contains(anchors(string(content)), anchor) {
 				t.Errorf("%s links to #%s, but %s has no such heading", document, anchor, target)
 			}
+		}
+	}
+}
+
+// TestBlocksOfRecipesAreSteps finds a block that TestRecipes in e2e could not carry out, without the cost of its lab.
+func TestBlocksOfRecipesAreSteps(t *testing.T) {
+	for _, page := range []string{"RECIPES.md", "TROUBLESHOOTING.md"} {
+		if _, err := snippet.Steps(page); err != nil {
+			t.Error(err)
 		}
 	}
 }

@@ -26,6 +26,7 @@ var answerTime = time.Second
 // server has a route back. Then it checks whether packets of full size arrive there.
 func serverAnswers(h *host) []finding {
 	var out []finding
+	isProbed := map[netip.Addr]bool{} // Linux sends only six ICMP errors at once, and each probe of the size takes two
 	for _, s := range h.servers() {
 		at := s.service.ServerAddr(s.Server)
 		path := health.Path{To: at}
@@ -39,6 +40,10 @@ func serverAnswers(h *host) []finding {
 		}
 		out = append(out, ok("%s replies at %s", s, at))
 		out = append(out, serverEncrypts(s, path)...)
+		if isProbed[s.Address] {
+			continue
+		}
+		isProbed[s.Address] = true
 		name, _ := outgoing(s.Address)
 		if l, err := net.InterfaceByName(name); err == nil && receives(s.Address, 100) && !receives(s.Address, l.MTU) {
 			out = append(out, warn("correct the MTU of the switches and tunnels on the way, or give the route to it a smaller mtu",

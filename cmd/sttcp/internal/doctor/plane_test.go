@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -92,6 +93,25 @@ func TestNodesReply(t *testing.T) {
 		got := nodesReply(&host{cfg: cfg})
 		if len(got) != 2 || !strings.HasPrefix(got[0].String(), "ok ") || !strings.HasPrefix(got[1].String(), "warn no reply from another node's cluster.link 127.0.0.2:7947") {
 			t.Errorf("findings %v", got)
+		}
+		return nil
+	})
+}
+
+// TestServerOfManyServices checks that a server's limit of ICMP errors does not look like a loss of large packets.
+func TestServerOfManyServices(t *testing.T) {
+	defer func(was time.Duration) { answerTime = was }(answerTime)
+	answerTime = time.Second
+	servers := labtest.EmptyHost(t)
+	in(t, func() error {
+		if err := serve(t, servers); err != nil {
+			return err
+		}
+		cfg := example(t)
+		s := service(cfg)
+		s.Servers = slices.Repeat(s.Servers[:1], 8)
+		if got := fmt.Sprint(serverAnswers(newHost(cfg, "/proc/sys"))); strings.Contains(got, "are lost") {
+			t.Error(got)
 		}
 		return nil
 	})

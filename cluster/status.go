@@ -43,6 +43,8 @@ type VirtualIP struct {
 	Term   uint64   `json:"term"`    // increases with each takeover
 	Synced []string `json:"in_sync"` // gateways that know all connections, including the active one
 
+	// LessEligible has the gateways that lack a link to the clients or to all servers, while this one does not.
+	LessEligible []string `json:"less_eligible,omitempty"`
 	// Obstacle says what this gateway's lease or change of voters waits for, see lease.Candidate.Obstacle.
 	Obstacle string `json:"obstacle,omitempty"`
 }
@@ -68,6 +70,7 @@ func (m *Member) VirtualIPs() (out []VirtualIP) {
 			active = "" // this gateway waits for the lease
 		}
 		status := VirtualIP{Name: v.cfg.Name, Active: active, Term: v.machine.State().Term, Synced: v.machine.Synced()}
+		status.LessEligible = v.machine.LessEligible()
 		if v.lease != nil && v.machine.State().Active {
 			status.Obstacle = v.lease.Obstacle()
 		}

@@ -21,9 +21,11 @@ type Service struct {
 	Connections int    `json:"connections"`
 	// ProtectedConnections is the number of connections that would survive the loss of a server now. The
 	// JSON key has its old name, because scripts use it.
-	ProtectedConnections int  `json:"two_legs"`
-	HalfOpen             int  `json:"half_open"` // not counted in Connections: connections whose handshake is not complete
-	Frozen               bool `json:"frozen"`    // an operator has frozen the service
+	ProtectedConnections int `json:"two_legs"`
+	// UnprotectedConnections is the number of those that would not, without those that are being closed.
+	UnprotectedConnections int  `json:"unprotected_connections,omitempty"`
+	HalfOpen               int  `json:"half_open"` // not counted in Connections: connections whose handshake is not complete
+	Frozen                 bool `json:"frozen"`    // an operator has frozen the service
 	// Front is "tls" or "ssh" if the worker ends the encryption. Such connections end with the gateway's machine.
 	Front string `json:"front,omitempty"`
 

@@ -46,12 +46,15 @@ func printStatus(w io.Writer, st admin.Status) {
 	for _, referral := range st.Referrals() {
 		fmt.Fprintln(w, referral)
 	}
+	if st.Page != "" {
+		fmt.Fprintf(w, "status page: %s\n", st.Page)
+	}
 	for _, print := range []func(io.Writer){
 		func(w io.Writer) { printVirtualIPs(w, st) },
 		func(w io.Writer) { printNodes(w, st.Nodes) },
-		func(w io.Writer) { printServices(w, st.Services) },
+		func(w io.Writer) { printServices(w, st) },
+		func(w io.Writer) { printGatewayPrognoses(w, st.Prognoses) },
 		func(w io.Writer) { printJoins(w, st.Services) },
-		func(w io.Writer) { printFronts(w, st.Services) },
 		func(w io.Writer) { printWorkers(w, st.Workers) },
 		func(w io.Writer) { printServers(w, st.Servers) },
 		func(w io.Writer) { printPlane(w, st.Plane) },
@@ -124,15 +127,23 @@ func printJoins(w io.Writer, services []status.Service) {
 	table(w, "SERVICE|SESSIONS|JOURNALS|JOINS|FAILED JOINS", rows)
 }
 
-// printFronts prints the services whose encryption the worker ends.
-func printFronts(w io.Writer, services []status.Service) {
+func printGatewayPrognoses(w io.Writer, prognoses []admin.Prognoses) {
 	var rows [][]any
-	for _, s := range services {
-		if s.Front != "" {
-			rows = append(rows, []any{s.Name, s.Front, "no: its connections end with the gateway's machine, and at a switchover"})
-		}
+	for _, p := range prognoses {
+		rows = append(rows, []any{p.Service, formatPrognosis(p.Gateway)})
 	}
-	table(w, "SERVICE|FRONT|WOULD SURVIVE THE GATEWAY", rows)
+	table(w, "SERVICE|WOULD SURVIVE THE GATEWAY", rows)
+}
+
+// formatPrognosis returns "yes", or the reason after the short form. The reason of an unverified one begins with that word.
+func formatPrognosis(p admin.Prognosis) string {
+	switch p.Survives {
+	case admin.Yes:
+		return "yes"
+	case admin.Unverified:
+		return p.Reason
+	}
+	return fmt.Sprintf("%s: %s", p.Survives, p.Reason)
 }
 
 func printWorkers(w io.Writer, workers *status.Workers) {
@@ -223,12 +234,16 @@ func printPlane(w io.Writer, p *datapath.Counters) {
 	table(w, "PLANE|COUNT", rows)
 }
 
-func printServices(w io.Writer, services []status.Service) {
+func printServices(w io.Writer, st admin.Status) {
+	survives := map[string]string{}
+	for _, p := range st.Prognoses {
+		survives[p.Service] = formatPrognosis(p.Server)
+	}
 	var rows [][]any
-	for _, s := range services {
-		survives := formatProtection(s.Protected, s.Unverified, s.Unprotected)
+	for _, s := range st.Services {
 		rows = append(rows, []any{
-			s.Name, s.Connections, s.ProtectedConnections, s.HalfOpen, s.Accepted, formatSize(s.BytesIn), formatSize(s.BytesOut), survives,
+			s.Name, s.Connections, s.ProtectedConnections, s.HalfOpen, s.Accepted, formatSize(s.BytesIn), formatSize(s.BytesOut),
+			survives[s.Name],
 		})
 	}
 	table(w, "SERVICE|CONNECTIONS|PROTECTED|HALF OPEN|ACCEPTED|IN|OUT|WOULD SURVIVE A SERVER", rows)

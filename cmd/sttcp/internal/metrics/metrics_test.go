@@ -56,7 +56,7 @@ func example() admin.Status {
 func scraped(t *testing.T, status func() admin.Status, path string) (code int, ours string) {
 	t.Helper()
 	var log bytes.Buffer
-	s, err := Serve(status, "127.0.0.1:0", slog.New(slog.NewTextHandler(&log, nil)))
+	s, err := Serve(status, http.NotFoundHandler(), "127.0.0.1:0", slog.New(slog.NewTextHandler(&log, nil)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -130,8 +130,8 @@ func TestNames(t *testing.T) {
 var notExported = map[string]bool{
 	"Node.Role": true, "Node.Version": true, "Node.Self": true, "Server.Address": true, "Server.Since": true,
 	"Server.Reason": true, "Service.Unprotected": true, "Service.Unverified": true, "Service.Help": true, "Counters.Services": true,
-	"Server.HostName": true,
-	"Service.Joins":   true, // its fields are checked
+	"Server.HostName": true, "Service.UnprotectedConnections": true, "VirtualIP.LessEligible": true,
+	"Service.Joins": true, // its fields are checked
 }
 
 // TestComplete changes each field of a status and checks that the metrics change.
@@ -188,18 +188,18 @@ func other(t *testing.T, name string, v reflect.Value) reflect.Value {
 }
 
 func TestInUse(t *testing.T) {
-	s, err := Serve(example, "127.0.0.1:0", slog.New(slog.DiscardHandler))
+	s, err := Serve(example, http.NotFoundHandler(), "127.0.0.1:0", slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer s.Close()
-	if _, err := Serve(example, s.addr.String(), slog.New(slog.DiscardHandler)); err == nil || !strings.Contains(err.Error(), s.addr.String()) {
+	if _, err := Serve(example, http.NotFoundHandler(), s.addr.String(), slog.New(slog.DiscardHandler)); err == nil || !strings.Contains(err.Error(), s.addr.String()) {
 		t.Errorf("a port that is taken: %v", err)
 	}
 }
 
 func TestManyAtATime(t *testing.T) {
-	s, err := Serve(example, "127.0.0.1:0", slog.New(slog.DiscardHandler))
+	s, err := Serve(example, http.NotFoundHandler(), "127.0.0.1:0", slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}

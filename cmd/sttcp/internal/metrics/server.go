@@ -14,6 +14,7 @@ import (
 	"golang.org/x/net/netutil"
 
 	"sttcp/cmd/admin"
+	"sttcp/cmd/sttcp/internal/page"
 )
 
 // collector requests the status once for each scrape.
@@ -52,7 +53,7 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 	}
 }
 
-// Server serves /metrics.
+// Server serves /metrics and the status page.
 type Server struct {
 	http *http.Server
 	addr net.Addr
@@ -60,14 +61,15 @@ type Server struct {
 }
 
 // maxScrapes limits simultaneous scrapes; others get status 503. maxConnections leaves file
-// descriptors for other uses.
+// descriptors for other uses, and has room for scrapes beside the requests of the page.
 const (
 	maxScrapes     = 4
-	maxConnections = 16
+	maxConnections = 2 * page.MaxRequests
 )
 
 // Serve starts a server on address, HOST:PORT. It needs no authentication. status may be called concurrently.
-func Serve(status func() admin.Status, address string, log *slog.Logger) (*Server, error) {
+// statusPage gets the requests for all paths but /metrics.
+func Serve(status func() admin.Status, statusPage http.Handler, address string, log *slog.Logger) (*Server, error) {
 	all := prometheus.NewRegistry()
 	all.MustRegister(newCollector(status), collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	ln, err := net.Listen("tcp", address)
@@ -76,6 +78,7 @@ func Serve(status func() admin.Status, address string, log *slog.Logger) (*Serve
 	}
 	errorLog := slog.NewLogLogger(log.Handler(), slog.LevelWarn)
 	mux := http.NewServeMux()
+	mux.Handle("GET /", statusPage)
 	mux.Handle("GET /metrics", promhttp.HandlerFor(all, promhttp.HandlerOpts{
 		ErrorLog: errorLog, ErrorHandling: promhttp.ContinueOnError, MaxRequestsInFlight: maxScrapes,
 	}))
@@ -90,6 +93,15 @@ func Serve(status func() admin.Status, address string, log *slog.Logger) (*Serve
 		}
 	}()
 	return s, nil
+}
+
+// PageURL returns where a browser on this host finds the status page.
+func (s *Server) PageURL() string {
+	at := s.addr.(*net.TCPAddr)
+	if at.IP.IsUnspecified() {
+		return fmt.Sprintf("http://localhost:%d/", at.Port)
+	}
+	return fmt.Sprintf("http://%v/", at)
 }
 
 // Close stops the server at once. A scrape in progress fails, and Prometheus repeats it.

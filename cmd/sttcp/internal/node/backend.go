@@ -24,7 +24,8 @@ type backend struct {
 	started  time.Time
 	cluster  clusterView // nil without a cluster
 	reload   func() error
-	served   *atomic.Bool // the node has started
+	served   *atomic.Bool  // the node has started
+	pageURL  *atomic.Value // see gateway; may be nil
 	logLost  func() uint64
 	problems func() []string // returns problems with this host's settings; may be nil
 
@@ -47,6 +48,7 @@ func (g *gateway) backend() admin.Backend {
 		started:  g.started,
 		reload:   g.reload,
 		served:   &g.served,
+		pageURL:  &g.pageURL,
 		logLost:  g.opt.LogLost,
 		problems: g.problems,
 
@@ -87,6 +89,10 @@ func (b *backend) Status() admin.Status {
 		st.Findings = slices.Concat(st.Findings, frozen(st.Services), b.Findings())
 	}
 	st.Notes = status.Notes(st.Findings)
+	st.Prognoses = prognoses(b.cfg, st)
+	if b.pageURL != nil {
+		st.Page, _ = b.pageURL.Load().(string)
+	}
 	return st
 }
 

@@ -1,0 +1,119 @@
+package node
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"sttcp/cluster"
+	"sttcp/cmd/admin"
+	"sttcp/configs"
+	"sttcp/proxy/status"
+)
+
+// prognoses returns for each configured service whether it would survive a server, and the active gateway.
+func prognoses(cfg *configs.Config, st admin.Status) (out []admin.Prognoses) {
+	for configured, s := range cfg.Services() {
+		vip := find(st.VirtualIPs, func(v cluster.VirtualIP) bool { return v.Name == configured.Name })
+		service := find(st.Services, func(each status.Service) bool { return each.Name == s.Name })
+		p := admin.Prognoses{Service: s.Name, VirtualIP: configured.Name}
+		if knows := vip.Active == st.Node && !st.Starting && service.Name != ""; knows {
+			p.Server, p.Gateway = withoutServer(service), withoutGateway(cfg, st, vip, service)
+		} else {
+			p.Server = whyUnknown(st, vip)
+			p.Gateway = p.Server
+		}
+		out = append(out, p)
+	}
+	return out
+}
+
+// find returns the first element that matches, or the zero value.
+func find[T any](list []T, matches func(T) bool) (found T) {
+	if i := slices.IndexFunc(list, matches); i >= 0 {
+		return list[i]
+	}
+	return found
+}
+
+// whyUnknown returns the prognosis of a node that does not serve a virtual IP. Only the active gateway sees the connections.
+func whyUnknown(st admin.Status, vip cluster.VirtualIP) admin.Prognosis {
+	p := admin.Prognosis{Survives: admin.Unknown}
+	switch vip.Active {
+	case "":
+		p.Reason, p.Help = "this node knows of no active gateway", "run sttcp status on the gateways"
+	case st.Node:
+		p.Reason = "this gateway is starting or stopping"
+	default:
+		p.Reason = fmt.Sprintf("only the active gateway, %s, knows it", vip.Active)
+	}
+	return p
+}
+
+// withoutServer returns whether a service would survive the loss of a server.
+func withoutServer(s status.Service) admin.Prognosis {
+	switch {
+	case s.Unverified:
+		return admin.Prognosis{Survives: admin.Unverified, Reason: s.Unprotected, Help: s.Help}
+	case !s.Protected:
+		return admin.Prognosis{Survives: admin.No, Reason: s.Unprotected, Help: s.Help}
+	case s.UnprotectedConnections > 0:
+		return admin.Prognosis{
+			Survives: admin.Partly,
+			Reason:   fmt.Sprintf("new connections would survive, but %d of %d open ones would not", s.UnprotectedConnections, s.Connections),
+			Help:     "sttcp connections --service " + s.Name + " gives the reasons",
+		}
+	}
+	return admin.Prognosis{Survives: admin.Yes}
+}
+
+// withoutGateway returns whether a service would survive the loss of this gateway's machine, which serves its virtual IP.
+func withoutGateway(cfg *configs.Config, st admin.Status, vip cluster.VirtualIP, s status.Service) admin.Prognosis {
+	no := func(reason, help string) admin.Prognosis {
+		return admin.Prognosis{Survives: admin.No, Reason: reason, Help: help}
+	}
+	standby := vip.Standby(st.Nodes)
+	impaired := find(standby, func(name string) bool { return slices.Contains(vip.LessEligible, name) })
+	self := find(st.Nodes, func(n cluster.Node) bool { return n.Self })
+	differing := find(st.Nodes, func(n cluster.Node) bool {
+		return slices.Contains(standby, n.Name) && (!n.ConfigMatches || n.MaxConnections < self.MaxConnections)
+	})
+	switch {
+	case s.Front != "":
+		return no("its connections end with the gateway's machine and at a switchover, because their "+strings.ToUpper(s.Front)+" ends there", "")
+	case len(st.Nodes) == 0:
+		return no("there is no second gateway", "add one, as in the example cluster.yaml")
+	case len(standby) == 0:
+		return no("no second gateway is in sync", "start the other gateway; if it runs, see sttcp events there")
+	case needsLease(cfg, vip.Name) && !hasSpareVote(cfg.Cluster.Voters, st.Nodes):
+		return no("its virtual IP has a stateful service, and the other voters are no majority", "start the missing nodes of cluster.voters")
+	case impaired != "":
+		return admin.Prognosis{
+			Survives: admin.Unknown, Reason: fmt.Sprintf("the standby %s has no link to the clients, or reaches no server", impaired),
+			Help: "run sttcp doctor on " + impaired,
+		}
+	case differing.Name != "":
+		return admin.Prognosis{
+			Survives: admin.Unknown, Reason: fmt.Sprintf("the standby %s has another configuration", differing.Name),
+			Help: "give all gateways the same one, and reload them",
+		}
+	}
+	return admin.Prognosis{Survives: admin.Yes}
+}
+
+// needsLease reports whether a virtual IP has a stateful service. Without a lease, a gateway serves none of its services.
+func needsLease(cfg *configs.Config, vip string) bool {
+	services := find(cfg.VirtualIPs, func(v configs.VirtualIP) bool { return v.Name == vip }).Services
+	return slices.ContainsFunc(services, func(s configs.Service) bool { return s.Stateful })
+}
+
+// hasSpareVote reports whether the living voters are a majority without this node.
+func hasSpareVote(voters []string, nodes []cluster.Node) bool {
+	others := 0
+	for _, n := range nodes {
+		if n.Alive && !n.Self && slices.Contains(voters, n.Name) {
+			others++
+		}
+	}
+	return others > len(voters)/2
+}

@@ -1,0 +1,123 @@
+// Package page serves the status page: a few embedded files, and status.json, which the page's script polls.
+//
+// The page only reads, and its address has no authentication. So a snapshot names each part that it passes on, and the
+// time line has only known events, see timeline.go.
+package page
+
+import (
+	"embed"
+	"encoding/json"
+	"io/fs"
+	"net"
+	"net/http"
+	"net/netip"
+	"strings"
+	"sync"
+	"time"
+
+	"sttcp/cmd/admin"
+	"sttcp/cmd/admin/events"
+	"sttcp/proxy/status"
+)
+
+//go:embed static
+var static embed.FS
+
+// Source is the node that the page shows. admin.Backend has these methods.
+type Source interface {
+	Status() admin.Status
+	Connections(yield func(status.Connection) bool)
+}
+
+// MaxRequests limits the requests that the page handles at a time; others get status 503.
+const MaxRequests = 32
+
+// All viewers share a snapshot. It lasts for restFactor times as long as it took to make, within these limits, so that
+// viewers cannot keep a large gateway busy.
+const (
+	shortestRest = 200 * time.Millisecond
+	longestRest  = 2 * time.Second
+	restFactor   = 5
+)
+
+// policy lets the page load nothing but its own files, and lets no script turn text into markup.
+const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
+	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'"
+
+// Page is the handler of the status page.
+type Page struct {
+	source   Source
+	routes   *http.ServeMux
+	requests chan struct{} // has an element for each request in progress
+
+	mu       sync.Mutex
+	timeline timeline
+	encoded  []byte // the last snapshot
+	expires  time.Time
+}
+
+// New returns the page of a node. It calls source only while somebody views the page.
+func New(source Source, log *events.Buffer) *Page {
+	p := &Page{source: source, routes: http.NewServeMux(), requests: make(chan struct{}, MaxRequests), timeline: timeline{log: log}}
+	files, _ := fs.Sub(static, "static") // it fails only for an invalid name
+	p.routes.Handle("GET /", http.FileServerFS(files))
+	p.routes.HandleFunc("GET /status.json", p.serveSnapshot)
+	return p
+}
+
+// ServeHTTP implements http.Handler.
+func (p *Page) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	w.Header().Set("Content-Security-Policy", policy)
+	w.Header().Set("Cross-Origin-Resource-Policy", "same-origin")
+	w.Header().Set("X-Content-Type-Options", "nosniff")
+	w.Header().Set("Cache-Control", "no-store")
+	if !isDirect(r.Host) {
+		const text = "Open the status page by an IP address or as localhost. A proxy must send one of these in the header Host."
+		http.Error(w, text, http.StatusMisdirectedRequest)
+		return
+	}
+	select {
+	case p.requests <- struct{}{}:
+		defer func() { <-p.requests }()
+		p.routes.ServeHTTP(w, r)
+	default:
+		http.Error(w, "The status page has too many requests.", http.StatusServiceUnavailable)
+	}
+}
+
+// isDirect reports whether the value of a header Host needs no DNS. A stranger's web site could make its own name resolve to
+// this address, and then read the page through an operator's browser (DNS rebinding).
+func isDirect(host string) bool {
+	if name, _, err := net.SplitHostPort(host); err == nil {
+		host = name
+	}
+	_, err := netip.ParseAddr(strings.Trim(host, "[]"))
+	return err == nil || strings.EqualFold(host, "localhost")
+}
+
+func (p *Page) serveSnapshot(w http.ResponseWriter, _ *http.Request) {
+	encoded, err := p.current()
+	if err != nil {
+		http.Error(w, "encode the status: "+err.Error(), http.StatusInternalServerError)
+		return
+	}
+	w.Header().Set("Content-Type", "application/json")
+	_, _ = w.Write(encoded) // it fails if the viewer has left
+}
+
+// current returns the shared snapshot as JSON. It makes a new one if the last one has expired.
+func (p *Page) current() ([]byte, error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	began := time.Now()
+	if began.Before(p.expires) {
+		return p.encoded, nil
+	}
+	encoded, err := json.Marshal(newSnapshot(p.source, p.timeline.update()))
+	if err != nil {
+		return nil, err
+	}
+	rest := min(max(restFactor*time.Since(began), shortestRest), longestRest)
+	p.encoded, p.expires = encoded, time.Now().Add(rest)
+	return encoded, nil
+}

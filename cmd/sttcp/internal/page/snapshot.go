@@ -1,0 +1,198 @@
+package page
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"sttcp/cluster"
+	"sttcp/cmd/admin"
+	"sttcp/proxy/status"
+)
+
+// The page examines at most maxExamined connections, however many are open, and lists maxListed of them.
+const (
+	maxExamined = 1000
+	maxListed   = 50
+)
+
+// snapshot is the content of status.json. A key that `sttcp status --json` has too means the same there.
+type snapshot struct {
+	Time    time.Time `json:"time"`
+	Node    string    `json:"node"`
+	Role    string    `json:"role"`
+	Version string    `json:"version"`
+	Started time.Time `json:"started"`
+
+	Summary     summary             `json:"summary"`
+	Prognoses   []admin.Prognoses   `json:"prognoses,omitempty"`
+	Findings    []status.Finding    `json:"findings,omitempty"` // without those that a prognosis repeats
+	Gateways    []gateway           `json:"gateways,omitempty"`
+	Services    []status.Service    `json:"services,omitempty"`
+	Servers     []status.Server     `json:"servers,omitempty"`
+	Connections []status.Connection `json:"connections,omitempty"`
+	Timeline    []entry             `json:"timeline,omitempty"` // newest first
+}
+
+// tone selects the colour and the symbol of a statement.
+type tone string
+
+const (
+	good    tone = "good"
+	warning tone = "warning"
+	bad     tone = "bad"
+	neutral tone = "neutral"
+)
+
+// summary is the page's headline.
+type summary struct {
+	Tone   tone   `json:"tone"`
+	Title  string `json:"title"`
+	Detail string `json:"detail"`
+}
+
+// gateway is a node of the cluster.
+type gateway struct {
+	Name  string `json:"name"`
+	Tone  tone   `json:"tone"`
+	State string `json:"state"`
+}
+
+func newSnapshot(source Source, timeline []entry) snapshot {
+	st := source.Status()
+	isInPrognosis := func(f status.Finding) bool {
+		return slices.Contains([]status.Kind{status.Unprotected, status.Unverified, status.UnprotectedConnections, status.NoCluster}, f.Kind)
+	}
+	s := snapshot{
+		Time: time.Now(), Node: st.Node, Role: st.Role, Version: st.Version, Started: st.Started,
+		Summary: summarize(st), Prognoses: st.Prognoses, Findings: slices.DeleteFunc(slices.Clone(st.Findings), isInPrognosis),
+		Gateways: gateways(st), Services: st.Services, Servers: st.Servers, Timeline: timeline,
+	}
+	// A witness cannot list connections, and a standby would walk through all those of the active gateway to find none.
+	if slices.ContainsFunc(st.Services, func(s status.Service) bool { return s.Connections > 0 }) {
+		s.Connections = someConnections(source)
+	}
+	return s
+}
+
+// outages are the findings that mean that clients are not served now. They matter more than any prognosis.
+var outages = []status.Kind{
+	status.Outage, status.NoHealthyServer, status.NoActiveGateway, status.Unanswered, status.Frozen, status.RouteLate,
+	status.Refused, status.TableFull, status.NoFreePort, status.WorkerFull,
+}
+
+// summarize returns the most important thing to know about a node.
+func summarize(st admin.Status) summary {
+	if i := slices.IndexFunc(st.Findings, func(f status.Finding) bool { return slices.Contains(outages, f.Kind) }); i >= 0 {
+		return summary{bad, "Some clients are not being served", st.Findings[i].Text}
+	}
+	all, servers, gateways, unknown := len(st.Prognoses), 0, 0, 0
+	for _, p := range st.Prognoses {
+		switch p.Server.Survives {
+		case admin.Yes:
+			servers++
+		case admin.Unknown:
+			unknown++
+		}
+		if p.Gateway.Survives == admin.Yes {
+			gateways++
+		}
+	}
+	switch {
+	case all == 0:
+		return summary{neutral, "This node has no services", "Its configuration lists none."}
+	case unknown == all:
+		return summary{neutral, st.Node + " serves no clients now", "Would the services survive? " + capital(st.Prognoses[0].Server.Reason) + "."}
+	case servers == all && gateways == all:
+		return summary{good, share(all, all) + " would survive the loss of a server or a gateway", "Open connections would continue."}
+	}
+	s := summary{warning, share(servers, all) + " would survive the loss of a server", share(gateways, all) + " would survive the loss of a gateway."}
+	switch {
+	case servers == all:
+		s.Tone = good
+	case servers == 0:
+		s.Title = share(0, all) + " is protected against the loss of a server"
+	}
+	if gateways == 0 {
+		s.Detail = share(0, all) + " is protected against the loss of a gateway."
+	}
+	if unknown > 0 {
+		s.Detail += fmt.Sprintf(" This gateway cannot speak for %d of them.", unknown)
+	}
+	return s
+}
+
+// share returns the subject of a sentence about n of all services.
+func share(n, all int) string {
+	switch n {
+	case 0:
+		return "No service"
+	case all:
+		return "Every service"
+	}
+	return fmt.Sprintf("%d of %d services", n, all)
+}
+
+// gateways describes the nodes of the cluster, or the only gateway.
+func gateways(st admin.Status) (out []gateway) {
+	if len(st.Nodes) == 0 {
+		return []gateway{{st.Node, good, "active, without a cluster"}}
+	}
+	for _, n := range st.Nodes {
+		out = append(out, describeNode(n, st))
+	}
+	return out
+}
+
+func describeNode(n cluster.Node, st admin.Status) gateway {
+	var serves, lacks []string
+	for _, v := range st.VirtualIPs {
+		if v.Active == n.Name {
+			serves = append(serves, v.Name)
+		} else if !slices.Contains(v.Standby(st.Nodes), n.Name) {
+			lacks = append(lacks, v.Name)
+		}
+	}
+	switch {
+	case !n.Alive:
+		return gateway{n.Name, bad, "silent or stopped"}
+	case n.Role == admin.RoleWitness:
+		return gateway{n.Name, good, "witness"}
+	case len(serves) > 0 && len(serves) == len(st.VirtualIPs):
+		return gateway{n.Name, good, "active"}
+	case len(serves) > 0:
+		return gateway{n.Name, good, "active for " + strings.Join(serves, ", ")}
+	case st.Role == admin.RoleWitness: // it does not know who is in sync
+		return gateway{n.Name, neutral, "alive"}
+	case len(lacks) > 0:
+		return gateway{n.Name, warning, "standby, not in sync"}
+	}
+	return gateway{n.Name, good, "standby, in sync"}
+}
+
+// someConnections returns the unprotected ones among the examined connections, and then the oldest.
+func someConnections(source Source) (list []status.Connection) {
+	for c := range source.Connections {
+		if list = append(list, c); len(list) == maxExamined {
+			break
+		}
+	}
+	slices.SortFunc(list, func(a, b status.Connection) int {
+		switch {
+		case a.Protected == b.Protected:
+			return cmp.Or(cmp.Compare(b.AgeMS, a.AgeMS), cmp.Compare(a.ID, b.ID))
+		case a.Protected:
+			return 1
+		}
+		return -1
+	})
+	return list[:min(len(list), maxListed)]
+}
+
+// capital returns a phrase of the gateway's own, which begins with an ASCII letter, as the beginning of a sentence.
+func capital(phrase string) string {
+	n := min(1, len(phrase))
+	return strings.ToUpper(phrase[:n]) + phrase[n:]
+}

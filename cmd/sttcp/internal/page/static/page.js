@@ -1,0 +1,259 @@
+// Polls status.json and shows it. The gateway makes all prognoses; this script only withdraws them when it loses contact.
+// Data reach the document as text nodes and attribute values, never as markup.
+
+const pollEvery = 300; // ms between an answer and the next request
+const patience = 2000; // ms without an answer after which the page stops promising
+const graphSpan = 60_000; // ms that a graph shows
+const sampleEvery = 1000; // ms between two points of a graph
+
+// Elements
+
+const svgTags = new Set(["svg", "use", "path"]);
+
+// h returns an element. It leaves out children that are false, undefined or "".
+function h(tag, attributes, ...children) {
+  const element = svgTags.has(tag) ? document.createElementNS("http://www.w3.org/2000/svg", tag) : document.createElement(tag);
+  for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, value);
+  element.append(...children.flat().filter((child) => child || child === 0));
+  return element;
+}
+
+// patch gives a parent the wanted children. It keeps each node that is there already, and with it the reader's focus,
+// selection and scroll position. A node is known by its data-key, or else by its position.
+function patch(parent, wanted) {
+  const keyOf = (node, i) => `${node.nodeName} ${node.dataset?.key ?? i}`;
+  const present = new Map([...parent.childNodes].map((node, i) => [keyOf(node, i), node]));
+  const nodes = wanted.map((node, i) => adapt(present.get(keyOf(node, i)), node));
+  const kept = new Set(nodes);
+  for (const node of [...parent.childNodes]) if (!kept.has(node)) node.remove();
+  nodes.forEach((node, i) => {
+    if (parent.childNodes[i] !== node) parent.insertBefore(node, parent.childNodes[i] ?? null);
+  });
+}
+
+// adapt makes a present node equal to the wanted one, and returns it. Without a present node it returns the wanted one.
+function adapt(present, wanted) {
+  if (!present) return wanted;
+  if (present.isEqualNode(wanted)) return present;
+  if (present.nodeType === Node.TEXT_NODE) {
+    present.data = wanted.data;
+    return present;
+  }
+  for (const name of present.getAttributeNames()) if (!wanted.hasAttribute(name)) present.removeAttribute(name);
+  for (const { name, value } of wanted.attributes) present.setAttribute(name, value);
+  patch(present, [...wanted.childNodes]);
+  return present;
+}
+
+const show = (selector, ...children) => patch(document.querySelector(selector), [...h("div", {}, ...children).childNodes]);
+const symbol = (tone) => h("svg", { class: `symbol ${tone}`, "aria-hidden": true }, h("use", { href: `#${tone}` }));
+const remark = (text) => text && h("p", { class: "remark" }, text);
+const nothing = (text) => h("p", { class: "nothing" }, text);
+
+// statement returns a symbol with a short text beside it, and details below that text.
+const statement = (tone, text, ...details) =>
+  h("div", { class: "statement" }, symbol(tone), h("div", {}, h("p", { class: "claim" }, text), ...details));
+
+// table returns a table with a row for each item. A column is [heading, class, function that returns an item's cell].
+// The roles are explicit, because some browsers drop them when a narrow screen stacks the cells.
+function table(items, keyOf, columns) {
+  const heading = ([text, style]) => h("th", { role: "columnheader", class: style }, text);
+  const cell = (item, [text, style, content], i) =>
+    h(i ? "td" : "th", { role: i ? "cell" : "rowheader", class: style, "data-heading": text }, content(item));
+  const row = (item) => h("tr", { role: "row", "data-key": keyOf(item) }, columns.map((column, i) => cell(item, column, i)));
+  return h("table", { role: "table" }, h("thead", {}, h("tr", { role: "row" }, columns.map(heading))), h("tbody", {}, items.map(row)));
+}
+
+// Numbers
+
+const count = (n) => n.toLocaleString("en", { maximumFractionDigits: n < 10 ? 1 : 0 });
+const counted = (n, noun) => `${count(n)} ${noun}${n === 1 ? "" : "s"}`;
+const sum = (list, key) => list.reduce((total, item) => total + item[key], 0);
+
+function size(bytes) {
+  const units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
+  let unit = 0;
+  for (; bytes >= 1000 && unit < units.length - 1; unit++) bytes /= 1024;
+  return `${count(bytes)} ${units[unit]}`;
+}
+
+function age(ms) {
+  const [unit, length] = [["d", 86_400_000], ["h", 3_600_000], ["min", 60_000]].find(([, length]) => ms >= length) ?? ["s", 1000];
+  return `${Math.floor(ms / length)} ${unit}`;
+}
+
+// clock returns a time in the reader's zone, with the day unless that is today.
+function clock(time) {
+  const date = new Date(time);
+  const isToday = date.toDateString() === new Date().toDateString();
+  return date.toLocaleString("en-GB", isToday ? { timeStyle: "medium" } : { dateStyle: "medium", timeStyle: "medium" });
+}
+
+// Sections
+
+const survivals = {
+  yes: ["good", "Survives"],
+  partly: ["warning", "Survives in part"],
+  no: ["warning", "Does not survive"],
+  unverified: ["neutral", "Unverified"],
+  unknown: ["neutral", "Unknown"],
+};
+
+function prognosis({ survives, reason, help }) {
+  const fix = help && h("p", { class: "help" }, h("b", {}, "What to do "), help);
+  return statement(...survivals[survives], remark(reason), fix);
+}
+
+function showSummary({ tone, title, detail }) {
+  show("#summary", symbol(tone), h("div", {}, h("h1", {}, title), h("p", {}, detail)));
+}
+
+function showServices({ prognoses = [], services = [] }) {
+  function name(p) {
+    const s = services.find((s) => s.name === p.service);
+    const facts = s && p.server.survives !== "unknown" && [counted(s.connections, "connection"), s.front?.toUpperCase()];
+    return [h("p", { class: "name" }, p.service), remark(facts && facts.filter(Boolean).join(" · "))];
+  }
+  show("#services > div", table(prognoses, (p) => p.service, [
+    ["Service", "", name],
+    ["If a server fails", "server", (p) => prognosis(p.server)],
+    ["If the gateway fails", "gateway", (p) => prognosis(p.gateway)],
+  ]));
+}
+
+function showFindings({ findings = [] }) {
+  document.querySelector("#findings").hidden = findings.length === 0;
+  show("#findings > div", h("ul", {}, findings.map((f) => h("li", {}, statement("warning", f.text)))));
+}
+
+function showGateways({ gateways = [], node }) {
+  const name = (g) => [g.name, g.name === node && h("small", {}, " this node")];
+  const tile = (g) => h("li", { class: "card", "data-key": g.name }, statement(g.tone, name(g), remark(g.state)));
+  show("#gateways > div", h("ul", { class: "tiles" }, gateways.map(tile)));
+}
+
+const serverTones = { up: "good", down: "bad", stale: "bad", doubtful: "warning" };
+
+function showServers({ servers }) {
+  show("#servers > div", !servers ? nothing("This node checks no servers.") : table(servers, (s) => `${s.service}/${s.name}`, [
+    ["Service", "", (s) => s.service],
+    ["Server", "", (s) => [h("b", {}, s.name), " ", h("span", { class: "address" }, s.host_name ?? s.address)]],
+    ["State", "state", (s) => statement(serverTones[s.state] ?? "neutral", s.state, remark(s.reason))],
+    ["Connections", "number wide", (s) => count(s.legs)],
+    ["Primary for", "number wide", (s) => count(s.primaries)],
+  ]));
+}
+
+let counters; // the totals at the last sample
+let samples = []; // the rates per second since the sample before, oldest first
+
+// sample adds a point to the graphs. It adds none if the counters have restarted, or if the page has missed too much.
+function sample({ time, services = [] }) {
+  const keys = ["accepted", "bytes_in", "bytes_out"];
+  const now = { at: Date.parse(time), ...Object.fromEntries(keys.map((key) => [key, sum(services, key)])) };
+  const elapsed = now.at - counters?.at;
+  if (elapsed >= 0 && elapsed < sampleEvery) return;
+  const continues = elapsed > 0 && elapsed < graphSpan && keys.every((key) => now[key] >= counters[key]);
+  if (continues) {
+    const rates = keys.map((key) => [key, ((now[key] - counters[key]) * 1000) / elapsed]);
+    samples.push({ at: now.at, ...Object.fromEntries(rates) });
+  }
+  samples = samples.filter((s) => s.at <= now.at && now.at - s.at <= graphSpan);
+  counters = now;
+}
+
+function graph(key, label) {
+  const top = Math.max(1, ...samples.map((s) => s[key])) * 1.15;
+  const x = (s) => (100 - ((samples.at(-1).at - s.at) * 100) / graphSpan).toFixed(1);
+  const points = samples.map((s) => `${x(s)},${(29 - (s[key] * 29) / top).toFixed(1)}`).join(" ");
+  return h("svg", { class: "graph", viewBox: "0 0 100 30", preserveAspectRatio: "none", role: "img", "aria-label": label },
+    points && [h("path", { class: "area", d: `M${x(samples[0])},30 ${points} V30z` }), h("path", { class: "line", d: `M${points}` })]);
+}
+
+function showTraffic() {
+  function tile([title, key, format]) {
+    const highest = Math.max(0, ...samples.map((s) => s[key]));
+    const rate = samples.length ? [format(samples.at(-1)[key]), h("small", {}, "/s")] : "–";
+    return h("li", { class: "card" }, remark(title), h("p", { class: "rate" }, rate), graph(key, `at most ${format(highest)} a second`));
+  }
+  const rates = [["New connections", "accepted", count], ["From clients", "bytes_in", size], ["To clients", "bytes_out", size]];
+  show("#traffic > div", h("ul", { class: "tiles" }, rates.map(tile)));
+}
+
+function showConnections({ connections = [], services = [] }, hasContact) {
+  const all = sum(services, "connections");
+  const backup = (c) => c.legs?.find((leg) => leg.up && leg.server !== c.primary)?.server ?? "–";
+  function protection(c) {
+    if (!hasContact) return statement("neutral", "unknown");
+    if (c.protected) return statement("good", "yes");
+    const joins = c.cannot_join ? `cannot join: ${c.cannot_join}` : c.awaits_join && `waits for a join: ${c.awaits_join}`;
+    return statement(c.unverified ? "neutral" : "warning", c.unverified ? "unverified" : "no", remark(c.unprotected), remark(joins));
+  }
+  show("#listed", all > connections.length && `${connections.length} of ${count(all)}; sttcp connections lists more`);
+  show("#connections > div", !connections.length ? nothing("This node serves no connections.") : table(connections, (c) => c.client + c.address, [
+    ["Client", "", (c) => c.client],
+    ["Service", "", (c) => c.service],
+    ["Primary", "wide", (c) => c.primary],
+    ["Backup", "wide", backup],
+    ["Age", "number wide", (c) => age(c.age_ms)],
+    ["In", "number wide", (c) => size(c.in)],
+    ["Out", "number wide", (c) => size(c.out)],
+    ["Protected", "state", protection],
+  ]));
+}
+
+function showTimeline({ timeline }) {
+  const item = (e) => h("li", { "data-key": `${e.time} ${e.id}`, "data-kind": e.kind },
+    statement(e.tone, e.title, remark(e.detail)), h("time", { datetime: e.time }, clock(e.time)));
+  show("#timeline > div", timeline ? h("ol", {}, timeline.map(item)) : nothing("Nothing has happened yet."));
+}
+
+function showAll(status, hasContact) {
+  document.body.dataset.contact = hasContact ? "live" : "lost";
+  document.title = `${status.node}: ${status.summary.title}`;
+  show("#contact", hasContact ? "Live" : "No contact");
+  show("#node", status.node);
+  show("#version", `${status.role} ${status.node} · ${status.version} · process started ${clock(status.started)}`);
+  showSummary(status.summary);
+  showServices(status);
+  showFindings(status);
+  showGateways(status);
+  showServers(status);
+  showTraffic();
+  showConnections(status, hasContact);
+  showTimeline(status);
+}
+
+// withdrawn returns an old status without its promises.
+function withdrawn(status) {
+  const unknown = { survives: "unknown" };
+  const detail = `Its last answer came at ${clock(answeredAt)}, and all below is that old. If another gateway has taken over, open its page.`;
+  return {
+    ...status,
+    summary: { tone: "bad", title: `This page has lost contact with ${status.node}`, detail },
+    prognoses: status.prognoses?.map((p) => ({ ...p, server: unknown, gateway: unknown })),
+    gateways: status.gateways?.map((g) => ({ ...g, tone: "neutral", state: `was ${g.state}` })),
+    servers: status.servers?.map((s) => ({ ...s, state: `was ${s.state}` })),
+  };
+}
+
+let last; // the last status
+let answeredAt = 0;
+
+async function poll() {
+  try {
+    const response = await fetch("status.json", { signal: AbortSignal.timeout(patience) });
+    if (!response.ok) throw new Error(response.statusText);
+    const status = await response.json();
+    sample(status);
+    showAll(status, true);
+    [last, answeredAt] = [status, Date.now()];
+  } catch {
+    // A reload of the gateway refuses requests for a moment.
+    if (last && Date.now() - answeredAt >= patience) showAll(withdrawn(last), false);
+  } finally {
+    setTimeout(poll, pollEvery);
+  }
+}
+
+poll();

@@ -25,21 +25,33 @@ type KillOrder struct {
 	Confirmed bool `json:"confirmed,omitempty"` // required if several connections match
 }
 
+// selectClients returns a function that reports whether a client matches a filter such as ConnFilter.Client.
+func selectClients(filter string) (isChosen func(netip.AddrPort) bool, err error) {
+	if filter == "" {
+		return func(netip.AddrPort) bool { return true }, nil
+	}
+	if address, err := netip.ParseAddr(filter); err == nil {
+		return func(client netip.AddrPort) bool { return client.Addr() == address }, nil
+	}
+	if network, err := netip.ParsePrefix(filter); err == nil {
+		return func(client netip.AddrPort) bool { return network.Contains(client.Addr()) }, nil
+	}
+	if one, err := netip.ParseAddrPort(filter); err == nil {
+		return func(client netip.AddrPort) bool { return client == one }, nil
+	}
+	return nil, fmt.Errorf("client %q is not ADDRESS, ADDRESS:PORT or ADDRESS/BITS", filter)
+}
+
 // find calls do for each matching connection.
 func (f ConnFilter) find(b Backend, do func(status.Connection)) error {
-	network, err := netip.ParsePrefix(f.Client)
-	if a, e := netip.ParseAddr(f.Client); e == nil {
-		network, err = netip.PrefixFrom(a, a.BitLen()), nil
-	}
-	client, e := netip.ParseAddrPort(f.Client)
-	if f.Client != "" && err != nil && e != nil {
-		return fmt.Errorf("client %q is not ADDRESS, ADDRESS:PORT or ADDRESS/BITS", f.Client)
+	isChosen, err := selectClients(f.Client)
+	if err != nil {
+		return err
 	}
 	for c := range b.Connections {
 		at, _ := netip.ParseAddrPort(c.Client)
-		otherClient := f.Client != "" && at != client && !network.Contains(at.Addr())
 		otherService := f.Service != "" && f.Service != c.Service
-		if !otherClient && !otherService && f.matchesServer(c) {
+		if isChosen(at) && !otherService && f.matchesServer(c) {
 			do(c)
 		}
 	}

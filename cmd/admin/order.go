@@ -39,10 +39,7 @@ func (s *Server) serveOrder(w http.ResponseWriter, r *http.Request) {
 	}
 	w.Header().Set("Content-Type", streamType)
 	send := func(line orderLine) { // a client that does not read must not delay the order, for which other clients may wait
-		answer := http.NewResponseController(w)
-		_ = answer.SetWriteDeadline(time.Now().Add(5 * time.Second))
-		_ = json.NewEncoder(w).Encode(line) // an error means that the client has disconnected, which ends the request's context
-		_ = answer.Flush()
+		_ = sendLine(w, line, 5*time.Second) // an error means that the client has disconnected, which ends the request's context
 	}
 	var last orderLine
 	last.Ordered, err = s.order(r.Context(), o, func(p status.Progress) { send(orderLine{Progress: &p}) })

@@ -76,11 +76,6 @@ func syntheticClient(n int) netip.AddrPort {
 	return netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 80, byte(n >> 23), byte(n >> 15)}), uint16(1<<15|n))
 }
 
-func tupleBetween(from, to netip.AddrPort) (t planeTuple) {
-	t.Src.Word, t.Sport, t.Dst.Word, t.Dport = words(from.Addr()), bigEndian(from.Port()), words(to.Addr()), bigEndian(to.Port())
-	return t
-}
-
 // send passes a segment with 0 or 1 bytes of payload to the plane. The plane does not read its TCP checksum.
 func (s *synthetic) send(from, to netip.AddrPort, flags uint8, seq, ack uint32, payload int) error {
 	frame := s.frame[:ethernetHeader+40+payload]

@@ -50,13 +50,13 @@ func onNode(cmd *cobra.Command, f func(ctx context.Context, c *admin.Client, arg
 		}
 		c := admin.Dial(*socket, word)
 		defer c.Close()
-		return explain(f(cmd.Context(), c, args))
+		return withRemedy(f(cmd.Context(), c, args))
 	}
 	return cmd
 }
 
-// explain adds a remedy to a connection error.
-func explain(err error) error {
+// withRemedy adds a remedy to a connection error.
+func withRemedy(err error) error {
 	switch {
 	case errors.Is(err, admin.ErrToken):
 		return fmt.Errorf("%w: use --token-file FILE", err)

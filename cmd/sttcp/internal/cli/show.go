@@ -110,7 +110,7 @@ func (a *app) watch(ctx context.Context, show func(context.Context) ([]byte, err
 		case err != nil && first:
 			return err
 		case err != nil && !silent:
-			fmt.Fprintln(a.err, "sttcp:", explain(err))
+			fmt.Fprintln(a.err, "sttcp:", withRemedy(err))
 		}
 		silent = err != nil
 		if redraw && err == nil {

@@ -37,6 +37,9 @@ type Result struct {
 	Differing   int // exchanges with a difference that the service's masks do not cover
 }
 
+// Result returns what the Comparison has found so far. The command calls it after each batch of records, to know when to end.
+func (c *Comparison) Result() Result { return Result{Connections: c.conns} }
+
 // Advise prints the remaining exchanges and the advice. Call it once, after the last record. The error is the first
 // one of the writer.
 func (c *Comparison) Advise() (Result, error) {

@@ -21,6 +21,7 @@ import (
 	"sttcp/cmd/admin/events"
 	"sttcp/configs"
 	"sttcp/proxy"
+	"sttcp/proxy/capture"
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/status"
 	"sttcp/takeover/vip"
@@ -250,4 +251,8 @@ func nothingLeft(t *testing.T, cfg *configs.Config) {
 		return
 	}
 	l.Close()
+}
+
+func (p *fakeProxy) Capture(string, func(netip.AddrPort) bool) (*capture.Capture, error) {
+	return nil, errors.ErrUnsupported
 }

@@ -1,0 +1,72 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"strings"
+
+	"sttcp/cmd/admin"
+	"sttcp/cmd/sttcp/internal/explain"
+	"sttcp/configs"
+	"sttcp/proxy/capture"
+)
+
+// passiveReplies is a mask for FTP's replies to PASV and EPSV. They name each server's own port, and the gateway replaces them.
+const passiveReplies = `(?m)^22[79] (?P<masked>[^\r\n]*)`
+
+// serviceCapture implements admin.Capture.
+type serviceCapture struct {
+	*capture.Capture
+	service     *configs.Service
+	checkActive func() error
+}
+
+// Compare begins to capture a service's connections.
+func (b *backend) Compare(name string, isChosen func(client netip.AddrPort) bool) (admin.Capture, error) {
+	var names []string
+	for vip, service := range b.cfg.Services() {
+		if names = append(names, service.Name); service.Name != name {
+			continue
+		}
+		c := &serviceCapture{service: service, checkActive: func() error { return b.checkActive(vip.Name, name) }}
+		err := c.checkActive()
+		if err == nil {
+			c.Capture, err = b.Capture(name, isChosen)
+		}
+		return c, err
+	}
+	return nil, fmt.Errorf("unknown service %q; services: %s", name, strings.Join(names, ", "))
+}
+
+// checkActive returns an error unless the connections of a service pass this gateway.
+func (b *backend) checkActive(vip, service string) error {
+	if b.cluster == nil {
+		return nil
+	}
+	for _, v := range b.cluster.VirtualIPs() {
+		switch {
+		case v.Name != vip || v.Active == b.cfg.Node.Name:
+		case v.Active == "":
+			return fmt.Errorf("no gateway is active for service %s; sttcp status shows why", service)
+		default:
+			return fmt.Errorf("this gateway is standby for service %s; run the command on %s, which is active", service, v.Active)
+		}
+	}
+	return nil
+}
+
+func (c *serviceCapture) Settings() any {
+	settings := explain.SettingsOf(c.service)
+	if c.service.Profile == string(configs.ProtocolFTP) {
+		settings.Masks = append([]string{passiveReplies}, settings.Masks...)
+	}
+	return settings
+}
+
+func (c *serviceCapture) Next(ctx context.Context) ([]capture.Record, error) {
+	if err := c.checkActive(); err != nil {
+		return nil, err
+	}
+	return c.Capture.Next(ctx)
+}

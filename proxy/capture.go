@@ -1,0 +1,73 @@
+package proxy
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"sttcp/configs"
+	"sttcp/proxy/capture"
+	"sttcp/proxy/datapath"
+	"sttcp/proxy/servers"
+)
+
+// Capture begins to copy the streams of those connections of a service whose clients isChosen selects. The caller must
+// close the result. If there is nothing to compare, the error says why, and what to do.
+func (c *Controller) Capture(name string, isChosen func(client netip.AddrPort) bool) (*capture.Capture, error) {
+	i := slices.IndexFunc(c.services, func(s *service) bool { return s.Name == name })
+	if i < 0 {
+		return nil, fmt.Errorf("service %q: %w", name, ErrUnknown)
+	}
+	s := c.services[i]
+	if err := c.call(s.checkComparable); err != nil {
+		return nil, err
+	}
+	find := func(source, server netip.AddrPort) (datapath.Wiring, bool) {
+		w, ok := c.datapath.FindLeg(source, server)
+		return w, ok && w.Service == s.ID && !w.IsFTPData && isChosen(w.Client)
+	}
+	return capture.Start(s.legEnds(), c.datapath.Relay(), capture.Table{Find: find, ServerOf: s.ServerOf})
+}
+
+// checkComparable returns why the plane does not get two answers to the service's requests, or nil. It runs in the loop.
+func (s *service) checkComparable() error {
+	switch {
+	case s.Config.SSH != nil:
+		return fmt.Errorf("service %s has ssh, whose output only the worker sees; "+
+			"run the command on each server's own address, and compare the outputs with diff", s.Name)
+	case len(s.Servers) < 2:
+		return fmt.Errorf("service %s has one server, so there is no second answer; add another one to servers", s.Name)
+	case s.Config.Legs == 1:
+		return fmt.Errorf("service %s has legs: 1, so only one server answers each request; with legs: 2 both execute it", s.Name)
+	}
+	state, answering := s.state(), 0
+	for _, server := range state.States {
+		if server.State == servers.Up || server.State == servers.Doubtful { // a doubtful server still gets all requests
+			answering++
+		}
+	}
+	if answering < 2 || s.legs < 2 {
+		return fmt.Errorf("fewer than two servers answer for service %s: %s. To fix it: %s",
+			s.Name, state.Protection.Reason, state.Protection.Help)
+	}
+	return nil
+}
+
+// legEnds returns where the service's legs end. With stand-ins, these carry the plaintext.
+func (s *service) legEnds() (ends []capture.Server) {
+	all := s.Config.Ports[0]
+	for _, ports := range s.Config.Ports {
+		all = configs.PortRange{First: min(all.First, ports.First), Last: max(all.Last, ports.Last)}
+	}
+	for _, server := range s.Servers {
+		end := capture.Server{Addr: server.Address, Ports: all}
+		if server.Port != 0 {
+			end.Ports = configs.PortRange{First: server.Port, Last: server.Port}
+		}
+		if s.Config.HasStandIns() {
+			end.Addr = datapath.StandIn(server.ID)
+		}
+		ends = append(ends, end)
+	}
+	return ends
+}

@@ -1,0 +1,193 @@
+package capture
+
+import (
+	"sttcp/proxy/compare"
+	"sttcp/proxy/datapath"
+)
+
+// maxProxyHeader is the length of the longest PROXY header in bytes (HAProxy's proxy-protocol.txt, 2.1).
+const maxProxyHeader = 107
+
+// conn is a connection with two legs.
+type conn struct {
+	of       *follower
+	wiring   datapath.Wiring // as it was at the first segment
+	id       uint64
+	isOpen   bool   // Open is recorded; until then the connection waits for a place at which both servers' streams can begin
+	legs     [2]leg // in the order of wiring.Legs
+	requests stream // in the client's numbers, so that both legs contribute
+	isActive bool   // a segment has come since the last sweep
+}
+
+// leg is a leg of a conn.
+type leg struct {
+	path
+	answers stream // in the numbers on the wire
+	isCut   bool   // the gateway has reset the server
+
+	// While the connection is waiting:
+	hasSynAck bool
+	hasSent   bool   // the server has sent data
+	sent      uint32 // if hasSynAck or hasSent: the number after the server's last byte
+	last      place  // of the last segment to the server
+}
+
+// place is the numbers of a segment to a server.
+type place struct {
+	seq     uint32 // in the client's numbers
+	ack     uint32 // on the wire
+	isLevel bool   // the server has sent nothing after ack
+}
+
+// handle handles a segment of leg l.
+func (c *conn) handle(l int, s *segment) {
+	c.isActive = true
+	switch {
+	case c.isOpen:
+		c.follow(l, s)
+	case s.has(flagRST):
+		c.close()
+	case s.isToServer:
+		c.awaitLevel(l, s)
+	default:
+		c.noteAnswer(l, s)
+	}
+}
+
+// noteAnswer handles a server's segment while the connection is waiting. The streams of a new one begin after both SYN-ACKs.
+func (c *conn) noteAnswer(l int, s *segment) {
+	leg, other := &c.legs[l], &c.legs[1-l]
+	switch {
+	case s.has(flagSYN) && !leg.hasSent:
+		header := c.wiring.FirstRequest + c.wiring.ToServer[l] - s.ack
+		leg.hasSynAck, leg.sent = header <= maxProxyHeader && !c.wiring.HasJoined, s.seq+1
+		if leg.hasSynAck && other.hasSynAck && !other.hasSent {
+			c.begin(c.wiring.FirstRequest, [2]uint32{c.legs[0].sent, c.legs[1].sent}, false)
+		}
+	case len(s.data) > 0 && (!leg.hasSent || compare.Before(leg.sent, s.end())):
+		leg.hasSent, leg.sent, leg.last.isLevel = true, s.end(), false
+	}
+}
+
+// awaitLevel handles a segment to a server while the connection is waiting. The streams begin with a segment of the client
+// whose two copies acknowledge all that each server has sent, if that is equally much.
+func (c *conn) awaitLevel(l int, s *segment) {
+	if !s.has(flagACK) {
+		return
+	}
+	leg, other := &c.legs[l], &c.legs[1-l]
+	leg.last = place{seq: s.seq - c.wiring.ToServer[l], ack: s.ack, isLevel: !leg.hasSent || leg.sent == s.ack}
+	isSecondCopy := other.last.isLevel && other.last.seq == leg.last.seq
+	if !isSecondCopy || !leg.last.isLevel {
+		return
+	}
+	now, ok := c.of.table.Find(s.source, s.server) // a verdict may have shifted a stream since the first segment
+	if !ok || !c.isSameAs(now) {
+		c.close()
+		return
+	}
+	acks := [2]uint32{c.legs[0].last.ack, c.legs[1].last.ack}
+	isEquallyMuch := acks[0]+now.FromServer[0] == acks[1]+now.FromServer[1]
+	isTurnAfterDifference := now.HasDiffered && len(s.data) > 0 // the lengths say nothing any more
+	if !isEquallyMuch && !isTurnAfterDifference {
+		leg.last.isLevel = false
+		return
+	}
+	c.wiring = now
+	c.begin(leg.last.seq, acks, true)
+	c.follow(l, s)
+}
+
+// isSameAs reports whether the table still has this connection with the same legs.
+func (c *conn) isSameAs(now datapath.Wiring) bool {
+	return now.ID == c.wiring.ID && now.ToServer == c.wiring.ToServer
+}
+
+// begin records Open, and makes the streams begin at these numbers.
+func (c *conn) begin(request uint32, answers [2]uint32, isLate bool) {
+	c.isOpen = true
+	open := Record{Conn: c.id, Kind: Open, Client: c.wiring.Client.String(), Late: isLate}
+	c.requests = c.newStream(Client, request)
+	for l := range c.legs {
+		role := Backup
+		if l == c.wiring.Primary {
+			role = Primary
+		}
+		open.Servers[role] = c.of.table.ServerOf(c.wiring.Legs[l])
+		c.legs[l].answers = c.newStream(role, answers[l])
+	}
+	c.of.record(open)
+}
+
+func (c *conn) newStream(sender Stream, first uint32) stream {
+	return stream{next: first, emit: func(kind Kind, data []byte) {
+		c.of.record(Record{Conn: c.id, Kind: kind, Stream: sender, Data: data})
+	}}
+}
+
+// follow adds a segment of leg l to the streams.
+func (c *conn) follow(l int, s *segment) {
+	leg, other := &c.legs[l], &c.legs[1-l]
+	if s.has(flagSYN) || leg.isCut {
+		return
+	}
+	if s.isToServer && s.has(flagRST) {
+		leg.isCut = true
+		if other.isCut {
+			c.requests.end(Reset)
+		}
+	} else {
+		if other.isCut { // the connection goes on without the other server, so it was not the client's reset
+			other.answers.end(Gap)
+		}
+		c.addToStreams(l, s)
+	}
+	if leg.isOver() && other.isOver() {
+		c.close()
+	}
+}
+
+func (c *conn) addToStreams(l int, s *segment) {
+	p := piece{seq: s.seq, data: s.data}
+	switch {
+	case s.has(flagRST):
+		p.data, p.end = nil, Reset
+	case s.has(flagFIN):
+		p.end = Fin
+	}
+	sender, receiver, ack := &c.legs[l].answers, &c.requests, s.ack-c.wiring.ToServer[l]
+	if s.isToServer {
+		sender, receiver, ack = receiver, sender, s.ack
+		p.seq -= c.wiring.ToServer[l] // the PROXY header now lies before the stream
+	}
+	if s.has(flagACK) {
+		receiver.acknowledge(ack)
+	}
+	sender.add(p)
+}
+
+// isOver reports whether the server's stream gets no more bytes.
+func (l *leg) isOver() bool { return l.answers.hasEnded || l.isCut }
+
+// abandon closes a connection whose streams may have bytes that the capture has not seen.
+func (c *conn) abandon() {
+	if c.isOpen {
+		c.legs[0].answers.end(Gap)
+		c.legs[1].answers.end(Gap)
+	}
+	c.close()
+}
+
+// close records Close, and removes the connection. A later segment can make it a waiting one again.
+func (c *conn) close() {
+	if c.isOpen {
+		for _, s := range []*stream{&c.requests, &c.legs[0].answers, &c.legs[1].answers} {
+			if len(s.held) > 0 {
+				s.end(Gap)
+			}
+		}
+		c.of.record(Record{Conn: c.id, Kind: Close})
+	}
+	delete(c.of.conns, c.legs[0].path)
+	delete(c.of.conns, c.legs[1].path)
+}

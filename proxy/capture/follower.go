@@ -1,0 +1,106 @@
+package capture
+
+import (
+	"net/netip"
+
+	"sttcp/proxy/datapath"
+)
+
+// maxConns is the number of connections that a capture follows at a time.
+const maxConns = 64
+
+// Table is the plane's connection table, as far as it concerns a capture.
+type Table struct {
+	// Find returns the connection that has a leg between two addresses, or false if the capture must ignore it.
+	Find     func(source, server netip.AddrPort) (datapath.Wiring, bool)
+	ServerOf func(datapath.Leg) string // returns the name of a leg's server
+}
+
+// follower turns the segments of legs into records. It does no I/O and reads no clock.
+type follower struct {
+	table   Table
+	conns   map[path]*conn // each one by both its legs
+	lastID  uint64
+	records []Record // since the last call of flush
+}
+
+func newFollower(table Table) *follower { return &follower{table: table, conns: map[path]*conn{}} }
+
+func (f *follower) record(r Record) { f.records = append(f.records, r) }
+
+// flush returns the new records.
+func (f *follower) flush() (records []Record) {
+	records, f.records = f.records, nil
+	return records
+}
+
+func (f *follower) isFull() bool { return len(f.conns) >= 2*maxConns }
+
+// handle handles the next segment. It does not keep s.data.
+func (f *follower) handle(s *segment) {
+	c := f.conns[s.path]
+	if c != nil && s.has(flagSYN) { // another connection, or a joining leg, may have the addresses now
+		if now, ok := f.table.Find(s.source, s.server); !ok || !c.isSameAs(now) || now.HasJoined {
+			c.abandon()
+			c = nil
+		}
+	}
+	if c == nil {
+		c = f.add(s)
+	}
+	switch {
+	case c == nil:
+	case s.path == c.legs[0].path:
+		c.handle(0, s)
+	default:
+		c.handle(1, s)
+	}
+}
+
+// add returns a new conn for a segment, or nil if the capture does not follow its connection.
+func (f *follower) add(s *segment) *conn {
+	isSynAck := s.has(flagSYN) && !s.isToServer
+	if f.isFull() || !isSynAck && len(s.data) == 0 {
+		return nil
+	}
+	wiring, ok := f.table.Find(s.source, s.server)
+	// The table is ahead of the packets, so a short connection may have ended there already.
+	if !ok || !isSynAck && !canBeginLate(wiring) {
+		return nil
+	}
+	f.lastID++
+	c := &conn{of: f, wiring: wiring, id: f.lastID}
+	for l, leg := range wiring.Legs {
+		c.legs[l].path = path{leg.Source, leg.Addr}
+		if former := f.conns[c.legs[l].path]; former != nil {
+			former.abandon()
+		}
+		f.conns[c.legs[l].path] = c
+	}
+	return c
+}
+
+func canBeginLate(w datapath.Wiring) bool {
+	return w.State == datapath.StateOpen && w.Legs[0].Up && w.Legs[1].Up
+}
+
+// sweep makes room if there is none: it closes the connections that have had no segment since the last sweep.
+func (f *follower) sweep() {
+	if f.isFull() {
+		for _, c := range f.conns {
+			if !c.isActive {
+				c.close()
+			}
+		}
+	}
+	for _, c := range f.conns {
+		c.isActive = false
+	}
+}
+
+// missPackets handles the loss of packets, which may have belonged to any connection.
+func (f *follower) missPackets() {
+	for _, c := range f.conns {
+		c.abandon()
+	}
+}

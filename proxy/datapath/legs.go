@@ -1,0 +1,73 @@
+package datapath
+
+import (
+	"net/netip"
+	"sync/atomic"
+
+	"sttcp/proxy/compare"
+	"sttcp/proxy/front/ticket"
+)
+
+// Wiring is a connection with the sequence numbers by which its legs' packets on the wire can be read.
+type Wiring struct {
+	Connection
+	IsFTPData    bool
+	HasDiffered  bool   // a verdict has found a difference since the last boundary, so the streams may have other lengths
+	HasJoined    bool   // a leg is younger than the connection
+	FirstRequest uint32 // the client's number of its first byte
+	// For each of Legs: a client's byte has its number + ToServer on the wire, and the client sees a server's byte at
+	// its number + FromServer.
+	ToServer, FromServer [2]uint32
+}
+
+// FindLeg returns the connection that has a leg between two addresses, like find_entry in plane.c. It also finds a closed
+// connection, until a new one takes its slot or its port. It returns false unless the connection has had two legs.
+func (d *Datapath) FindLeg(source, server netip.AddrPort) (Wiring, bool) {
+	to := tupleBetween(source, server)
+	slot, ok := d.ownerOf(source)
+	if f := d.flows.find(reverse(&to)); f != noFlow {
+		slot, ok = f.slot(), true
+	}
+	if !ok {
+		return Wiring{}, false
+	}
+	e := d.entries[slot].read()
+	w := Wiring{
+		Connection: connection(slot, &e, e.SeenAt), FirstRequest: e.Conn.Client.Iss + 1,
+		IsFTPData: planeFtpRole(e.Ftp) == planeFtpRoleFTP_DATA, HasJoined: e.Conn.Join.Count != 0,
+	}
+	proof := compare.State(e.Conn.Proof.State)
+	w.HasDiffered = proof == compare.Differs || proof == compare.Diverged
+	if !e.isLive() {
+		w.State = StateClosed
+	}
+	for l, leg := range e.Conn.Leg {
+		w.ToServer[l], w.FromServer[l] = leg.ToServer.After, leg.FromServer.After
+	}
+	hasThisLeg := e.End[0].To == to || e.End[1].To == to
+	return w, hasThisLeg && len(w.Legs) == 2
+}
+
+// ownerOf returns the slot that has last taken a port of a bank, like slot_at in ports.h.
+func (d *Datapath) ownerOf(source netip.AddrPort) (slot uint32, ok bool) {
+	d.ports.mu.Lock()
+	defer d.ports.mu.Unlock()
+	b := d.ports.banks[source.Addr()]
+	if b == nil || !LegPorts.Contains(source.Port()) {
+		return 0, false
+	}
+	slot = atomic.LoadUint32(legPort{b, source}.owner()) - 1
+	return slot, int(slot) < len(d.entries)
+}
+
+func tupleBetween(from, to netip.AddrPort) (t planeTuple) {
+	t.Src.Word, t.Dst.Word = words(from.Addr()), words(to.Addr())
+	t.Sport, t.Dport = bigEndian(from.Port()), bigEndian(to.Port())
+	return t
+}
+
+// StandIn returns the address at which the legs to a server end if its service has FrontStandIns.
+func StandIn(server uint16) netip.Addr { return ticket.StandIn(server) }
+
+// Relay returns the indexes of the plane's veth pair. Its packets are not those on the wire: the process makes some of them.
+func (d *Datapath) Relay() []int { return []int{d.relay.in, d.relay.out} }

@@ -59,7 +59,7 @@ func document(t *testing.T) string {
 		}
 		applications = append(applications, map[string]any{
 			"name": r.name, "anchor": strings.ReplaceAll(notInAnchor.ReplaceAllString(strings.ToLower(r.name), ""), " ", "-"),
-			"server": r.server, "client": r.client, "use": r.use, "limits": r.limits, "outcomes": outcomes,
+			"server": r.server, "client": r.client, "use": r.use, "note": r.note, "limits": r.limits, "outcomes": outcomes,
 			"config": r.config, "settings": strings.TrimSpace(r.settings), "settingsIn": r.settingsIn,
 		})
 	}

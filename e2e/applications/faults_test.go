@@ -2,7 +2,6 @@ package applications
 
 import (
 	"errors"
-	"net/netip"
 	"os/exec"
 	"slices"
 
@@ -61,9 +60,9 @@ func killServer(t *trial) {
 func killGateway(t *trial) {
 	lost := t.gateway
 	standby := t.gateways[1-slices.Index(t.gateways, lost)]
-	for _, c := range t.connections() {
-		if c.Front == "" { // the standby gets no connection that the gateway has ended
-			t.no(standby.WaitReplicated(t.ctx, netip.MustParseAddrPort(c.Client), netip.MustParseAddrPort(c.Address)))
+	if t.connections()[0].Front == "" { // with a front, the client's connection ends in the active gateway
+		for _, s := range t.sockets() {
+			t.no(standby.WaitReplicated(t.ctx, s.local, s.remote))
 		}
 	}
 	_, err := lost.Host.Isolate() // first, so that the dying programs send nothing

@@ -15,6 +15,8 @@ import (
 // rows are the applications, in the order of the document.
 var rows = slices.Concat(
 	webRows,
+	mailRows,
+	loginRows,
 )
 
 // row is an application with its configuration, and with the outcomes that the document promises. Texts are Markdown.
@@ -23,6 +25,7 @@ type row struct {
 	server string // the server's program
 	client string // the client's program
 	use    string // what the client does, in sentences
+	note   string // the most important limit in a few words, for the table; it may be empty
 	limits string // what cannot work and why, in sentences
 
 	// config is the gateway's file, below configs. Its first service has the servers 10.9.0.11 and 10.9.0.12 at the virtual

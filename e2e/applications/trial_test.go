@@ -3,6 +3,7 @@ package applications
 import (
 	"context"
 	"fmt"
+	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -41,6 +42,7 @@ type trial struct {
 	gateways []*rig.Gateway
 	gateway  *rig.Gateway // the active one
 	client   *client
+	sshKeys  *rig.SSHKeys // only in rows with SSH
 	// drainWaited is true if the operator had to end the connection, because `drain` kept waiting for it.
 	drainWaited bool
 }
@@ -235,15 +237,29 @@ func (t *trial) waitState(server *lab.Host, want string) {
 	}))
 }
 
-// clientSockets returns the local addresses of the client's connections to the service, as its own kernel lists them.
+// socket is an established connection, as the client's own kernel lists it.
+type socket struct{ local, remote netip.AddrPort }
+
+// sockets returns all connections of the client, also the data connections of FTP.
+func (t *trial) sockets() (list []socket) {
+	t.Helper()
+	for line := range strings.Lines(t.run(t.lab.Host("rc"), "ss", "-Htn", "state", "established", "dst", lab.VIP4.String())) {
+		fields := strings.Fields(line)
+		list = append(list, socket{netip.MustParseAddrPort(fields[2]), netip.MustParseAddrPort(fields[3])})
+	}
+	return list
+}
+
+// clientSockets returns the local addresses of the client's connections to the service's port.
 func (t *trial) clientSockets() (addresses []string) {
 	t.Helper()
-	service := fmt.Sprintf("%v:%d", lab.VIP4, t.port())
-	for line := range strings.Lines(t.run(t.lab.Host("rc"), "ss", "-Htn", "state", "established", "dst", service)) {
-		addresses = append(addresses, strings.Fields(line)[2])
+	for _, s := range t.sockets() {
+		if int(s.remote.Port()) == t.port() {
+			addresses = append(addresses, s.local.String())
+		}
 	}
 	if len(addresses) == 0 {
-		t.Fatalf("the client has no connection to %s", service)
+		t.Fatal("the client has no connection to the service")
 	}
 	slices.Sort(addresses)
 	return addresses

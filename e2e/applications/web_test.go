@@ -20,6 +20,79 @@ var webRows = []row{
 		script: "downloads.py", inMakeTest: true,
 		prepare: writeFiles, start: startNginx,
 	},
+	{
+		name: "HTTPS", server: "nginx", client: "Python's http.client",
+		use:  "The client does the same as with HTTP. The gateway has the certificate, and ends TLS.",
+		note: "the gateway needs the key",
+		limits: "The state of TLS exists only in the active gateway, so a connection ends with this machine. Without the key `tls` " +
+			"it is the other way round: a connection survives the gateway, and ends with its server. Clients get HTTP/1.1, " +
+			"not HTTP/2. The limits of HTTP apply too.",
+		config:   "applications/https.yaml",
+		settings: "keepalive_time 24h;", settingsIn: "`nginx.conf`",
+		killed: survives, serviced: survives, gatewayLost: reconnect,
+		script: "downloads.py", inMakeTest: true,
+		prepare: func(t *trial) {
+			writeFiles(t)
+			_, err := rig.NewSite(t.lab, "www")
+			t.no(err)
+		},
+		start: startNginx,
+	},
+	{
+		name: "Django admin", server: "Django, gunicorn", client: "Python's http.client",
+		use: "A user logs in, adds records with a form, and reads their list, all on one keep-alive connection. " +
+			"Both servers share one database and one `SECRET_KEY`. The server is killed between two requests.",
+		note: "a request under way fails with its server",
+		limits: "A request that is under way when its server dies gets an error, because the gateway cannot know whether it was " +
+			"executed. Two legs do not help: the database would get each write twice, and each server would invent its own " +
+			"session ids and CSRF tokens. By default gunicorn closes a connection after each request, or with threads after " +
+			"two idle seconds.",
+		config:   "applications/django.yaml",
+		settings: "threads = 2\nkeepalive = 300", settingsIn: "`gunicorn.conf.py`",
+		killed: survives, serviced: survives, gatewayLost: survives,
+		script:  "admin_site.py",
+		prepare: createDjangoSite,
+		start:   func(t *trial, h *lab.Host) { startGunicorn(t, h, t.lab.Dir+"/site", "shop.wsgi") },
+	},
+	{
+		name: "Event stream", server: "gunicorn", client: "Python's http.client",
+		use:  "The client follows one endless response of server-sent events (SSE). Both servers get the events from the same feed.",
+		note: "both servers must send the same events",
+		limits: "An event with a server's own time or id needs a `compare.mask`. Comments that each server sends by its own timer " +
+			"make the streams differ. A server joins only between two responses, so never an open stream. Let the application " +
+			"end each stream after some minutes: a browser then asks again with `Last-Event-ID`, and `drain` can finish.",
+		config:   "applications/event-stream.yaml",
+		settings: "threads = 4", settingsIn: "`gunicorn.conf.py`",
+		killed: survives, serviced: delaysDrain, gatewayLost: survives,
+		script:  "events.py",
+		prepare: func(t *trial) { t.write(t.lab.Dir+"/feed", "") },
+		start:   func(t *trial, h *lab.Host) { startGunicorn(t, h, "$TESTDATA", "events_server") },
+	},
+	{
+		name: "WebSocket", server: "websocketd", client: "Python's websockets",
+		use:  "The client adds numbers to a total that exists only in its session, in the calculator `bc`.",
+		note: "a patch day executes all messages again",
+		limits: "A server can join only by executing all earlier messages again, and only while they fit into `session.limit`. " +
+			"If that would do harm, remove the key `session`; `drain` then waits for the connection. Servers that send pings by " +
+			"their own timers, or messages of other clients in their own order, differ. The connection then depends on its primary.",
+		config: "applications/websocket.yaml",
+		killed: survives, serviced: survives, gatewayLost: survives,
+		script: "calculator.py",
+		start:  func(t *trial, h *lab.Host) { t.startScript(h, 80, "exec websocketd --port 80 bc -q") },
+	},
+	{
+		name: "FTP", server: "vsftpd", client: "Python's ftplib",
+		use: "The client logs in, changes its directory, and downloads files in passive mode. The server or the gateway is lost " +
+			"in the middle of a file.",
+		note: "passive mode, without TLS",
+		limits: "The gateway refuses active mode, and cannot follow FTPS, which hides the port numbers. Both servers store each " +
+			"upload. A server that has missed one is stale until you have copied the files.",
+		config: "applications/ftp.yaml",
+		killed: survives, serviced: survives, gatewayLost: survives,
+		script: "ftp.py", inMakeTest: true,
+		prepare: writeFiles,
+		start:   func(t *trial, h *lab.Host) { t.started(rig.StartVsftpd(t.ctx, h, t.lab.Dir)) },
+	},
 }
 
 // files returns the directory of the files that clients download.
@@ -38,4 +111,20 @@ func writeFiles(t *trial) {
 
 func startNginx(t *trial, h *lab.Host) {
 	t.started(rig.StartNginx(t.ctx, h, t.files(), t.row.settings))
+}
+
+// createDjangoSite creates a project with the user anna. Both servers run it, so they share its SQLite database.
+func createDjangoSite(t *trial) {
+	t.run(t.s1, "sh", "-ec", `mkdir "$0"; cd "$0"
+/usr/bin/python3 -m django startproject shop .
+echo "ALLOWED_HOSTS = ['*']; DEBUG = False" >>shop/settings.py
+/usr/bin/python3 manage.py migrate
+DJANGO_SUPERUSER_PASSWORD=secret /usr/bin/python3 manage.py createsuperuser --noinput --username anna --email anna@example.org`,
+		t.lab.Dir+"/site")
+}
+
+// startGunicorn serves the WSGI application of a module in dir at port 8000.
+func startGunicorn(t *trial, h *lab.Host, dir, module string) {
+	t.startScript(h, 8000, fmt.Sprintf(`echo "$SETTINGS" >gunicorn.conf.py
+exec gunicorn --bind 0.0.0.0:8000 --preload --pythonpath "%s" %s`, dir, module))
 }

@@ -4,7 +4,7 @@ import http.client
 import socket
 import ssl
 
-from trial import HOST, LAB, PORT, expect, run
+from trial import HOST, LAB, PORT, expect, expect_read, run
 
 
 def connect():
@@ -18,13 +18,6 @@ def connect():
     return web
 
 
-def read(response, wanted):
-    got = response.read(len(wanted))
-    expect(got, wanted[: len(got)])
-    if len(got) < len(wanted):
-        raise EOFError("the response is shorter than its Content-Length")
-
-
 def client():
     small, large = (open(f"{LAB}/files/{name}", "rb").read() for name in ("small", "large"))
     web = connect()
@@ -36,12 +29,12 @@ def client():
         return response
 
     while True:
-        read(get("small", small), small)
+        expect_read(get("small", small), small)
         yield
         response = get("large", large)
-        read(response, large[:100_000])
+        expect_read(response, large[:100_000])
         yield
-        read(response, large[100_000:])
+        expect_read(response, large[100_000:])
         yield
 
 

@@ -22,6 +22,14 @@ def expect(got, wanted):
         raise WrongAnswer(f"got {got!r:.200}, wanted {wanted!r:.200}")
 
 
+def expect_read(stream, wanted):
+    """Reads bytes from a buffered stream. A right part of them, and then the end, is a lost connection."""
+    got = stream.read(len(wanted))
+    expect(got, wanted[: len(got)])
+    if len(got) < len(wanted):
+        raise EOFError(f"the stream has ended after {len(got)} of {len(wanted)} bytes")
+
+
 def run(client, errors=()):
     """Does one step of the client for each line of input, and reports its result on file descriptor 3.
 

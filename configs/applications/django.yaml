@@ -1,0 +1,13 @@
+# A web application whose servers share a database. Each request must be executed only once, so a connection has one server.
+node: {name: g1}
+virtual_ips:
+  - name: front
+    addresses: [{address: 10.9.0.100/24, interface: eth0}]
+    services:
+      - name: shop
+        ports: [8000]
+        protocol: http          # tells the gateway where a request ends, so that a connection can move between two requests
+        legs: 1
+        servers:
+          - {name: s1, address: 10.9.0.11}
+          - {name: s2, address: 10.9.0.12}

@@ -1,0 +1,12 @@
+# Server-sent events. Both servers must send the same events in the same order.
+node: {name: g1}
+virtual_ips:
+  - name: front
+    addresses: [{address: 10.9.0.100/24, interface: eth0}]
+    services:
+      - name: events
+        ports: [8000]
+        protocol: http          # masks the header Date
+        servers:
+          - {name: s1, address: 10.9.0.11}
+          - {name: s2, address: 10.9.0.12}

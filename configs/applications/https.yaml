@@ -1,0 +1,15 @@
+# Two web servers with the same files. The gateway ends TLS, and the servers get plain HTTP at port 80: docs/FRONT.md.
+node: {name: g1}
+virtual_ips:
+  - name: front
+    addresses: [{address: 10.9.0.100/24, interface: eth0}]
+    services:
+      - name: web
+        ports: [443]
+        protocol: http          # masks the header Date, and lets a server that returns join the open connections
+        tls:
+          cert: /etc/sttcp/www.pem # the certificate, and then its chain
+          key: /etc/sttcp/www.key
+        servers:
+          - {name: s1, address: 10.9.0.11, port: 80}
+          - {name: s2, address: 10.9.0.12, port: 80}

@@ -1,0 +1,12 @@
+# Two mail servers that both accept each mail.
+node: {name: g1}
+virtual_ips:
+  - name: front
+    addresses: [{address: 10.9.0.100/24, interface: eth0}]
+    services:
+      - name: mail
+        ports: [25]
+        protocol: smtp          # masks host names and queue ids, and lets a server that returns join between two mails
+        servers:
+          - {name: s1, address: 10.9.0.11}
+          - {name: s2, address: 10.9.0.12}

@@ -1,0 +1,15 @@
+# Two SSH servers with the same accounts, programs and host key. Both execute every command: docs/FRONT.md.
+# `sttcp sshd-config login` prints the lines for their sshd_config.
+node: {name: g1}
+virtual_ips:
+  - name: front
+    addresses: [{address: 10.9.0.100/24, interface: eth0}]
+    services:
+      - name: login
+        ports: [22]
+        ssh:
+          host_keys: [/etc/sttcp/ssh_host_ed25519_key] # a copy of the servers' key, so that clients see no change
+          login_key: /etc/sttcp/login_key              # ssh-keygen -t ed25519 -N '' -f /etc/sttcp/login_key
+        servers:
+          - {name: s1, address: 10.9.0.11}
+          - {name: s2, address: 10.9.0.12}

@@ -1,0 +1,15 @@
+# Two servers with the same accounts and programs. Both execute all that a user types.
+node: {name: g1}
+virtual_ips:
+  - name: front
+    addresses: [{address: 10.9.0.100/24, interface: eth0}]
+    services:
+      - name: terminal
+        ports: [23]
+        protocol: telnet
+        # A server that returns gets all that each user has typed, and executes it again. Remove this key if a command
+        # must not run twice.
+        session: {replay: all}
+        servers:
+          - {name: s1, address: 10.9.0.11}
+          - {name: s2, address: 10.9.0.12}

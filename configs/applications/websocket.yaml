@@ -1,0 +1,15 @@
+# WebSockets whose server keeps state only in the connection, and answers the same messages in the same way.
+node: {name: g1}
+virtual_ips:
+  - name: front
+    addresses: [{address: 10.9.0.100/24, interface: eth0}]
+    services:
+      - name: calculator
+        ports: [80]
+        protocol: http          # a connection begins as HTTP
+        # A server that returns gets all messages of each open connection, and executes them again. Remove this key if a
+        # message changes anything outside its connection.
+        session: {replay: all}
+        servers:
+          - {name: s1, address: 10.9.0.11}
+          - {name: s2, address: 10.9.0.12}

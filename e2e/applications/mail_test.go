@@ -1,0 +1,97 @@
+package applications
+
+import (
+	"fmt"
+	"os"
+
+	"sttcp/e2e/lab"
+)
+
+var mailRows = []row{
+	{
+		name: "SMTP", server: "sendmail", client: "Python's smtplib",
+		use: "The client sends mails on one connection, and looks for each one in the servers' queues. The server or the gateway " +
+			"is lost in the middle of a mail.",
+		note: "both servers accept each mail",
+		limits: "Each mail is in both queues. That suits servers that deliver to their own copies of the mailboxes. Relays would " +
+			"send each mail twice, so use `legs: 1` for them. The servers see the virtual IP as the sender: do not let them relay " +
+			"for this address. After `STARTTLS` the servers differ, and a connection depends on its primary.",
+		config: "applications/smtp.yaml",
+		killed: survives, serviced: survives, gatewayLost: survives,
+		script: "mails.py",
+		start: func(t *trial, h *lab.Host) {
+			t.startScript(h, 25, `D=$PWD H=$0; cd "$TESTDATA/../../control"; . testdata/sendmail.sh`)
+		},
+	},
+	{
+		name: "IMAP", server: "Dovecot", client: "Python's imaplib",
+		use: "The client logs in, selects its inbox, and reads mails. On the patch day, each server gets a copy of the other " +
+			"one's mailboxes during a freeze.",
+		note: "while the mailbox does not change",
+		limits: "Both servers must give each mail the same UID, so begin with a copy that includes `dovecot-uidlist`. The gateway " +
+			"must be able to read and repeat the login: it cannot with `STARTTLS`, or with a challenge such as CRAM-MD5. " +
+			"Use a network that you trust, or the key `tls` at port 993.",
+		config:   "applications/imap.yaml",
+		settings: dovecotSettings, settingsIn: "`dovecot.conf`",
+		killed: survives, serviced: survives, gatewayLost: survives,
+		script:  "imap_read.py",
+		prepare: createMailboxes, start: startDovecot, service: serviceStateful(restoreMailboxes),
+	},
+	{
+		name: "IMAP with new mail", server: "Dovecot", client: "Python's imaplib",
+		use:  "The client waits in `IDLE`. A mail arrives at both servers, and the client fetches it and marks it as seen.",
+		note: "both servers must get the same mails in the same order",
+		limits: "A server cannot join a connection whose mailbox has changed since its `SELECT`, because it would not know what " +
+			"the client was told. So `sttcp server ready` closes such a connection. A client that stays in `IDLE` delays the " +
+			"freeze. If a mail reaches one server much later than the other, the answers differ and the backup becomes doubtful.",
+		config:   "applications/imap.yaml",
+		settings: dovecotSettings, settingsIn: "`dovecot.conf`",
+		killed: survives, serviced: reconnect, gatewayLost: survives,
+		script:  "imap_idle.py",
+		prepare: createMailboxes, start: startDovecot, service: serviceStateful(restoreMailboxes),
+	},
+}
+
+const dovecotSettings = `ssl = no
+disable_plaintext_auth = no`
+
+// maildir returns the directory of a server's only mailbox.
+func maildir(h *lab.Host) string { return h.File("server/maildir") }
+
+// createMailboxes gives both servers the same mailbox with three mails.
+func createMailboxes(t *trial) {
+	for _, h := range []*lab.Host{t.s1, t.s2} {
+		t.write(maildir(h)+"/dovecot-uidlist", "3 V1700000000 N1\n")
+		for n := 1; n <= 3; n++ {
+			t.write(fmt.Sprintf("%s/cur/%d.mail:2,S", maildir(h), 1700000000+n), fmt.Sprintf("Subject: %d\r\n\r\nHello\r\n", n))
+		}
+		t.run(h, "sh", "-ec", `mkdir "$0/new" "$0/tmp"; chown -R nobody: "$0"`, maildir(h))
+	}
+}
+
+func startDovecot(t *trial, h *lab.Host) {
+	t.startScript(h, 143, `cat >dovecot.conf <<END
+$SETTINGS
+protocols = imap
+listen = *
+state_dir = $PWD/state
+log_path = /dev/stderr
+mail_location = maildir:$PWD/maildir
+passdb {
+  driver = static
+  args = password=secret
+}
+userdb {
+  driver = static
+  args = uid=nobody gid=nogroup home=$PWD/maildir
+}
+END
+exec dovecot -F -c dovecot.conf`)
+}
+
+func restoreMailboxes(t *trial, server, other *lab.Host, freeze func()) {
+	t.no(os.RemoveAll(maildir(server)))
+	freeze()
+	t.run(server, "cp", "-a", maildir(other), maildir(server))
+	startDovecot(t, server)
+}

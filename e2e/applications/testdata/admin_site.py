@@ -1,0 +1,42 @@
+"""Logs in to Django's admin site, and adds groups. Each group must be in the list exactly once."""
+
+import http.client
+import http.cookies
+import itertools
+import re
+import urllib.parse
+
+from trial import HOST, NUMBER, PORT, expect, run
+
+
+def client():
+    web = http.client.HTTPConnection(HOST, PORT)
+    web.connect()
+    web.auto_open = False
+    cookies = http.cookies.SimpleCookie()
+
+    def request(method, path, status, body=None):
+        headers = {
+            "Cookie": "; ".join(f"{name}={cookie.value}" for name, cookie in cookies.items()),
+            "Content-Type": "application/x-www-form-urlencoded",
+        }
+        web.request(method, "/admin/" + path, body, headers)
+        response = web.getresponse()
+        for header in response.headers.get_all("Set-Cookie", []):
+            cookies.load(header)
+        expect(response.status, status)
+        return response.read().decode()
+
+    def submit(path, **form):
+        form["csrfmiddlewaretoken"] = re.search('name="csrfmiddlewaretoken" value="(.*?)"', request("GET", path, 200))[1]
+        request("POST", path, 302, urllib.parse.urlencode(form))
+
+    submit("login/", username="anna", password="secret", next="/admin/")
+    for n in itertools.count(1):
+        submit("auth/group/add/", name=f"team-{NUMBER}-{n}")
+        page = request("GET", f"auth/group/?q=team-{NUMBER}-&all=", 200)
+        expect(sorted(map(int, re.findall(r">team-\d-(\d+)</a></th>", page))), list(range(1, n + 1)))
+        yield
+
+
+run(client)

@@ -8,6 +8,7 @@ virtual_ips:
         ports: [8000]
         protocol: http          # tells the gateway where a request ends, so that a connection can move between two requests
         legs: 1
+        health: {timeout: 5s}   # the check waits for a free thread, as any request does
         servers:
           - {name: s1, address: 10.9.0.11}
           - {name: s2, address: 10.9.0.12}

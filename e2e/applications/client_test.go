@@ -2,6 +2,7 @@ package applications
 
 import (
 	"bufio"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -84,21 +85,21 @@ func (c *client) disconnected() bool { return errors.Is(c.err, errDisconnected) 
 
 // workDuring lets the client do steps while f runs. f must not use the client.
 func (c *client) workDuring(f func()) {
-	stop, stopped := make(chan struct{}), make(chan struct{})
+	ctx, stop := context.WithCancel(context.Background())
+	defer stop() // if f ends the test, the client may be frozen: do not wait for its step
+	stopped := make(chan struct{})
 	go func() {
 		defer close(stopped)
 		for {
 			select {
-			case <-stop:
+			case <-ctx.Done():
 				return
 			case <-time.After(pause):
 				c.steps(1)
 			}
 		}
 	}()
-	defer func() {
-		close(stop)
-		<-stopped
-	}()
 	f()
+	stop()
+	<-stopped
 }

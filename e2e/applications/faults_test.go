@@ -93,9 +93,10 @@ func serviceStateless(t *trial, server, _ *lab.Host) {
 	t.sttcp("server", "ready", t.nameOf(server), orderTimeout)
 }
 
-// drain waits until no connection needs a server. If the row says that it waits in vain, the operator ends the wait.
+// drain waits until no connection needs a server. If the row says that the wait for a connection's last server
+// is in vain, the operator ends it.
 func (t *trial) drain(server *lab.Host) {
-	if t.want != delaysDrain {
+	if t.want != delaysDrain || t.hasLegAt(t.other(server)) {
 		t.sttcp("server", "drain", t.nameOf(server), orderTimeout)
 		return
 	}
@@ -109,6 +110,11 @@ func (t *trial) drain(server *lab.Host) {
 	t.connections() // the wait has not ended them
 	t.drainWaited = true
 	t.sttcp("server", "maint", t.nameOf(server), "--yes")
+}
+
+// hasLegAt reports whether a server takes part in the client's first connection.
+func (t *trial) hasLegAt(server *lab.Host) bool {
+	return slices.Contains(t.connections()[0].Legs, status.Leg{Server: t.nameOf(server), Up: true})
 }
 
 // serviceStateful returns the function that services a server of a stateful service. restore gets the server stopped.

@@ -15,7 +15,7 @@ var webRows = []row{
 		limits: "Both servers need the same files with the same times (`rsync -a`), because `Last-Modified` and `ETag` come from " +
 			"them. A response that differs between the servers depends on its primary until its end.",
 		config:   "applications/http.yaml",
-		settings: "keepalive_time 24h;", settingsIn: "`nginx.conf`",
+		settings: nginxSettings, settingsIn: "`nginx.conf`",
 		killed: survives, serviced: survives, gatewayLost: survives,
 		script: "downloads.py", inMakeTest: true,
 		prepare: writeFiles, start: startNginx,
@@ -24,11 +24,12 @@ var webRows = []row{
 		name: "HTTPS", server: "nginx", client: "Python's http.client",
 		use:  "The client does the same as with HTTP. The gateway has the certificate, and ends TLS.",
 		note: "the gateway needs the key",
-		limits: "The state of TLS exists only in the active gateway, so a connection ends with this machine. Without the key `tls` " +
-			"it is the other way round: a connection survives the gateway, and ends with its server. Clients get HTTP/1.1, " +
-			"not HTTP/2. The limits of HTTP apply too.",
+		limits: "The state of TLS exists only in the active gateway, so a connection ends with this machine. As behind HAProxy, " +
+			"the client notices that only when it sends something. In the middle of a download it needs a timeout or, as in the " +
+			"test, TCP keep-alives. Without the key `tls`, a connection survives the gateway, but ends with its server. " +
+			"Clients get HTTP/1.1, not HTTP/2. The limits of HTTP apply too.",
 		config:   "applications/https.yaml",
-		settings: "keepalive_time 24h;", settingsIn: "`nginx.conf`",
+		settings: nginxSettings, settingsIn: "`nginx.conf`",
 		killed: survives, serviced: survives, gatewayLost: reconnect,
 		script: "downloads.py", inMakeTest: true,
 		prepare: func(t *trial) {
@@ -94,6 +95,11 @@ var webRows = []row{
 		start:   func(t *trial, h *lab.Host) { t.started(rig.StartVsftpd(t.ctx, h, t.lab.Dir)) },
 	},
 }
+
+const nginxSettings = `# By default nginx itself closes a connection after 75 idle seconds, 1000 requests or an hour.
+keepalive_timeout 1h;
+keepalive_requests 1000000;
+keepalive_time 24h;`
 
 // files returns the directory of the files that clients download.
 func (t *trial) files() string { return t.lab.Dir + "/files" }

@@ -1,4 +1,4 @@
-"""Logs in to Django's admin site, and adds groups. Each group must be in the list exactly once."""
+"""Logs in to Django's admin site, and adds groups. A form that was executed twice would be refused."""
 
 import http.client
 import http.cookies
@@ -34,8 +34,8 @@ def client():
     submit("login/", username="anna", password="secret", next="/admin/")
     for n in itertools.count(1):
         submit("auth/group/add/", name=f"team-{NUMBER}-{n}")
-        page = request("GET", f"auth/group/?q=team-{NUMBER}-&all=", 200)
-        expect(sorted(map(int, re.findall(r">team-\d-(\d+)</a></th>", page))), list(range(1, n + 1)))
+        page = request("GET", f"auth/group/?q=team-{NUMBER}-", 200)
+        expect(re.findall(r"(?m)^\s*(\d+) groups?$", page), [str(n)])
         yield
 
 

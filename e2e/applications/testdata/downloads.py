@@ -12,6 +12,11 @@ def connect():
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 16384)  # the rest of a file stays at the servers
     sock.connect((HOST, PORT))
     if PORT == 443:
+        # A client that only reads would never learn that the gateway with its TLS state is gone.
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        sock.setsockopt(socket.SOL_TCP, socket.TCP_KEEPIDLE, 1)
+        sock.setsockopt(socket.SOL_TCP, socket.TCP_KEEPINTVL, 1)
+        sock.setsockopt(socket.SOL_TCP, socket.TCP_KEEPCNT, 120)
         sock = ssl.create_default_context(cafile=f"{LAB}/www.pem").wrap_socket(sock, server_hostname="web")
     web = http.client.HTTPConnection(HOST, PORT)
     web.sock, web.auto_open = sock, False

@@ -19,7 +19,7 @@ def client():
         expect_read(program.stdout, line + b"\r\n" + output + prompt)
 
     greeting = b""
-    while not greeting.endswith(b"\n" + prompt) and greeting != prompt:
+    while not greeting.endswith(prompt):
         if not (byte := program.stdout.read(1)):
             raise EOFError(f"no prompt after {greeting}")
         greeting += byte

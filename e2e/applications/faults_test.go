@@ -55,6 +55,10 @@ func killServer(t *trial) {
 	if t.row.afterKill != nil {
 		t.row.afterKill(t, t.other(primary))
 	}
+	if t.row.replicated { // a new connection needs the promoted replica
+		t.waitState(primary, "down")
+		t.waitState(t.other(primary), "up")
+	}
 }
 
 func killGateway(t *trial) {
@@ -123,7 +127,9 @@ func serviceStateful(restore func(t *trial, server, other *lab.Host, freeze func
 	return func(t *trial, server, other *lab.Host) {
 		t.sttcp("server", "drain", t.nameOf(server), "--yes")
 		t.no(server.KillAll())
+		t.no(t.gateway.WaitHealth(t.ctx, t.nameOf(server), false)) // so that the next result is about the new program
 		restore(t, server, other, func() { t.sttcp("service", "freeze", t.service.Name, orderTimeout) })
+		t.no(t.gateway.WaitHealth(t.ctx, t.nameOf(server), true)) // `ready` refuses a server before that
 		t.sttcp("server", "ready", t.nameOf(server), orderTimeout)
 	}
 }

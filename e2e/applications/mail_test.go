@@ -90,8 +90,8 @@ exec dovecot -F -c dovecot.conf`)
 }
 
 func restoreMailboxes(t *trial, server, other *lab.Host, freeze func()) {
-	t.no(os.RemoveAll(maildir(server)))
 	freeze()
+	t.no(os.RemoveAll(maildir(server)))
 	t.run(server, "cp", "-a", maildir(other), maildir(server))
 	startDovecot(t, server)
 }

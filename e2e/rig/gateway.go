@@ -146,6 +146,18 @@ func (g *Gateway) Primary(ctx context.Context, service string) (name string, err
 	return name, err
 }
 
+// WaitHealth waits for a result of a server's health checks.
+func (g *Gateway) WaitHealth(ctx context.Context, server string, healthy bool) error {
+	return g.Until(ctx, "a health check of "+server, func(st admin.Status) error {
+		for _, s := range st.Servers {
+			if s.Name == server && s.Healthy != healthy {
+				return fmt.Errorf("it is %+v", s)
+			}
+		}
+		return nil
+	})
+}
+
 // Table opens the gateway's pinned connection table. The caller must close it.
 func (g *Gateway) Table(ctx context.Context) (*ebpf.Map, error) {
 	status, err := g.Admin.Status(ctx)

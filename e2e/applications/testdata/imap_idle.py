@@ -1,6 +1,5 @@
 """Waits in IDLE for a new mail, fetches it, and marks it as seen."""
 
-import contextlib
 import imaplib
 import itertools
 import os
@@ -10,15 +9,14 @@ from trial import HOST, LAB, expect, run
 
 
 def deliver(n, mail):
-    """Does what a mail server on each machine would do."""
+    """Does what a mail server on each machine would do. A freeze waits for the end of IDLE, so no copy runs meanwhile."""
     name = f"{1700000000 + n}.mail"
     for server in "s1", "s2":
         maildir = f"{LAB}/{server}-server/maildir"
-        with contextlib.suppress(FileNotFoundError):  # the server is being serviced, and gets a copy later
-            with open(f"{maildir}/tmp/{name}", "wb") as file:
-                file.write(mail)
-            shutil.chown(f"{maildir}/tmp/{name}", "nobody")
-            os.rename(f"{maildir}/tmp/{name}", f"{maildir}/new/{name}")
+        with open(f"{maildir}/tmp/{name}", "wb") as file:
+            file.write(mail)
+        shutil.chown(f"{maildir}/tmp/{name}", "nobody")
+        os.rename(f"{maildir}/tmp/{name}", f"{maildir}/new/{name}")
 
 
 def client():

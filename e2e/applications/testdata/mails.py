@@ -7,10 +7,17 @@ import smtplib
 from trial import HOST, LAB, NUMBER, expect, run
 
 
+def read(path):
+    try:
+        return open(path).read()
+    except FileNotFoundError:  # a server that has left the connection removes its incomplete mail
+        return None
+
+
 def copies(text):
     """Returns how often a mail is in the queue of the server that has it most often."""
     queues = glob.glob(f"{LAB}/*-server/*.mail/queue")
-    return max([open(path).read() for path in glob.glob(f"{queue}/df*")].count(text) for queue in queues)
+    return max([read(path) for path in glob.glob(f"{queue}/df*")].count(text) for queue in queues)
 
 
 def client():

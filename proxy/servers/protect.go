@@ -176,7 +176,7 @@ func (g *Group) remedy(v, i int, st State) string {
 		return "repair " + server
 	case st == Doubtful:
 		return fmt.Sprintf("compare the data of %s with the primary's. If they differ: %s --yes. If they are the same: "+
-			"sttcp server ready %[1]s --yes. For text that may differ: compare.mask", server, copyData)
+			"sttcp server ready %[1]s --yes. To see what differs: sttcp compare %[3]s", server, copyData, g.cfg.Services[v].Name)
 	}
 	return ready
 }
@@ -190,7 +190,7 @@ func (g *Group) disagreement(v int, now time.Time) Protection {
 	case s.differs != nil && now.Sub(s.differs.Since) < differenceLimit:
 		return Protection{
 			Reason: fmt.Sprintf("the servers' answers differed at %s: %s", s.differs.Since.Format(time.TimeOnly), s.differs.Reason),
-			Help:   "make the servers give equal answers; for text that may differ: compare.mask",
+			Help:   fmt.Sprintf("sttcp compare %s shows what differs, and the key that covers it", g.cfg.Services[v].Name),
 		}
 	case g.cfg.Services[v].isUnverified():
 		return g.unverified(v)
@@ -218,6 +218,6 @@ func (g *Group) unverified(v int) Protection {
 	return Protection{
 		Unverified: true,
 		Reason:     fmt.Sprintf("unverified (%s, %s): %s", setting, seen, risk),
-		Help:       remedy + ", with compare.mask for text that may differ",
+		Help:       fmt.Sprintf("%s, with the masks that sttcp compare %s finds", remedy, c.Name),
 	}
 }

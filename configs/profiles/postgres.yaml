@@ -3,9 +3,8 @@ ports: [5432]
 first_bytes: '^(?:[GNS]$|[ERv]\x00)'
 compare:
   mask:
-    # BackendKeyData, between AuthenticationOk and ReadyForQuery: a process id and a secret key. These are 8 bytes,
-    # but fewer characters if some of them happen to be UTF-8.
-    - '(?s)R\x00\x00\x00\x08\x00\x00\x00\x00.*?K\x00\x00\x00\x0c(?P<masked>.{2,8}?)Z\x00\x00\x00\x05'
+    # BackendKeyData, between AuthenticationOk and ReadyForQuery: a process id and a secret key.
+    - '(?s)R\x00\x00\x00\x08\x00\x00\x00\x00.*?K\x00\x00\x00\x0c(?P<masked>.{8})Z\x00\x00\x00\x05'
 health:
   send: !!binary AAAACATSFjA= # GSSENCRequest, which needs no account
   expect: '^[GNE]'

@@ -57,6 +57,9 @@ func TestUnderMasks(t *testing.T) {
 		{name: "from in masked text", mask: id, a: "id=12‹3·;", b: "id=12‹45·;"},
 		{name: "from after the shorter text", mask: timings, a: "(1 ‹·secs).", b: "(1 ‹+ 2 ·secs)."},
 		{name: "not repeated yet", mask: `a(,a)*`, a: "a,‹›b", b: "a,‹›a", complete: true, differs: true},
+		{name: "bytes above 127", mask: `\xfe(?P<masked>.{2})\xff`, a: "éþÃ¤·ÿ", b: "éþ¡b·ÿ"},
+		{name: "bytes are counted", mask: `=(?P<masked>.{2});`, a: "=›Ã¤b;", b: "=›ab;", differs: true},
+		{name: "a mask in UTF-8", mask: `ä=(?P<masked>\d)`, a: "Ã¤=1·;", b: "Ã¤=2·;"},
 		{name: "may grow", mask: id, a: "id=1›2", b: "id=1›3;", differs: true},
 		{name: "silence does not end masked text", mask: id, a: "id=1›2", b: "id=1›3;", complete: true, differs: true},
 		{name: "longer than the reach", mask: `a\w*`, a: "a›1" + long + ";", b: "a›2" + long + ";", complete: true, differs: true},
@@ -88,7 +91,7 @@ func FuzzUnderMasks(f *testing.F) {
 	f.Add([]byte("a,b<1"), []byte("a,a,b<2>"), `(?P<masked>a*)(?P<masked>,?)`, uint8(0), false)
 	number := regexp.MustCompile(`<(?P<masked>\d*)>`)
 	f.Fuzz(func(t *testing.T, a, b []byte, expr string, context uint8, complete bool) {
-		text, n := [2][]byte{a, b}, min(int(context), commonPrefix(a, b))
+		text, n := [2][]byte{a, b}, min(int(context), CommonPrefix(a, b))
 		run := func(mask *regexp.Regexp) Match {
 			m := UnderMasks([]*regexp.Regexp{mask}, text, [2]int{n, n}, complete)
 			if min(m.Masked[0], m.Masked[1]) < n || !bytes.Equal(a[m.Masked[0]:m.Equal[0]], b[m.Masked[1]:m.Equal[1]]) {

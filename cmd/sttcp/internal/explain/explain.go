@@ -1,34 +1,63 @@
 // Package explain shows how the answers of a service's two servers differ, and finds the keys that cover the
 // difference, or the reason why none can. It is the pure half of `sttcp compare`: it reads no clock and only writes text.
+//
+// A conn cuts records into exchanges. diff finds the spans at which the answers of an exchange differ, and the class of
+// their values. Spans at the same place of several exchanges make a field. A field gets a mask, unless there is a cause
+// that a mask would hide. Package compare verifies each mask.
 package explain
 
 import (
+	"bytes"
+	"cmp"
 	"fmt"
 	"io"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
 
+	"sttcp/configs"
 	"sttcp/proxy/capture"
+)
+
+const (
+	maxConns    = 4096     // that are followed at once
+	maxBuffered = 64 << 20 // bytes of all connections that belong to no exchange yet
+	maxKinds    = 200      // of exchanges, by the places of their differences
+	maxShown    = 12       // kinds that are printed
+	// Exchanges are kept for the advice. Beyond half of these limits, only the first few of each kind are.
+	maxSamples     = 1000
+	maxSampleBytes = 16 << 20
+	samplesPerKind = 8
+	maxSentBytes   = 1 << 20 // of requests, in which values are searched that clients send back
+	firstBytes     = 64      // of a stream, which show its protocol
 )
 
 // Comparison follows the records of one service. Its memory is bounded. It is not safe for concurrent use.
 type Comparison struct {
-	out   io.Writer
-	conns int
-}
+	out      printer
+	settings Settings
+	rules    rules
 
-// New returns a Comparison that prints to out. It returns an error if a mask of the settings does not compile.
-func New(out io.Writer, settings Settings, options Options) (*Comparison, error) {
-	return &Comparison{out: out}, nil
-}
+	conns    map[uint64]*conn
+	records  int
+	buffered int
 
-// Add handles the next record, and prints the exchanges that it completes. It does not keep r.Data.
-func (c *Comparison) Add(r capture.Record) {
-	if r.Kind == capture.Open {
-		c.conns++
-	}
+	result      Result
+	masked      int              // exchanges that differ only in masked text
+	unknown     int              // bytes of one server for which the other one's are not known
+	gaps        int              // connections of which the capture has missed bytes of a server
+	recognised  configs.Protocol // the last one that a connection has shown
+	times       []pair           // answers with a time that was equal, in which the backup's was changed
+	unfollowed  int              // connections beyond maxConns
+	kinds       map[string]int
+	shown       int
+	samples     []*exchange
+	sampleBytes int
+	sent        []sentRequest
+	sentBytes   int
+	sentIsPart  bool // clients have sent bytes that are not in sent
 }
-
-// Tick prints the exchanges of the connections that have had no record since the previous call. Call it about twice a second.
-func (c *Comparison) Tick() {}
 
 // Result is what a Comparison has found.
 type Result struct {
@@ -37,12 +66,210 @@ type Result struct {
 	Differing   int // exchanges with a difference that the service's masks do not cover
 }
 
-// Result returns what the Comparison has found so far. The command calls it after each batch of records, to know when to end.
-func (c *Comparison) Result() Result { return Result{Connections: c.conns} }
+// New returns a Comparison that prints to out. It returns an error if a mask of the settings does not compile.
+func New(out io.Writer, settings Settings, options Options) (*Comparison, error) {
+	options.Width = min(max(options.Width, minWidth), maxWidth)
+	c := &Comparison{
+		out: printer{out: out, Options: options}, settings: settings, conns: map[uint64]*conn{}, kinds: map[string]int{},
+		rules: rules{boundary: settings.Boundary, release: settings.Release, stateful: settings.Stateful, now: options.Now},
+	}
+	for _, pattern := range settings.Masks {
+		mask, err := regexp.Compile(pattern)
+		if err != nil {
+			return nil, fmt.Errorf("compile a mask of service %s: %w", settings.Service, err)
+		}
+		c.rules.masks = append(c.rules.masks, mask)
+	}
+	return c, nil
+}
+
+// Add handles the next record, and prints the exchanges that it completes. It does not keep r.Data.
+func (c *Comparison) Add(r capture.Record) {
+	c.records++
+	conn := c.conns[r.Conn]
+	switch {
+	case conn == nil && r.Kind == capture.Open:
+		c.open(r)
+	case conn == nil, r.Kind == capture.Open, r.Stream < capture.Primary, r.Stream > capture.Client:
+	case r.Kind == capture.Close:
+		c.close(r.Conn)
+	default:
+		if r.Kind == capture.Data && c.buffered > maxBuffered {
+			r.Kind, r.Data = capture.Gap, nil
+		}
+		c.buffered -= conn.size
+		conn.add(r, c.records)
+		c.buffered += conn.size
+		c.drain(conn, whenLong)
+	}
+}
+
+func (c *Comparison) open(r capture.Record) {
+	if len(c.conns) == maxConns {
+		c.unfollowed++
+		return
+	}
+	c.result.Connections++
+	c.conns[r.Conn] = &conn{origin: &origin{client: r.Client, servers: r.Servers, late: r.Late}, record: c.records}
+}
+
+func (c *Comparison) close(id uint64) {
+	conn := c.conns[id]
+	c.drain(conn, atOnce)
+	c.sentIsPart = c.sentIsPart || conn.clientEnd == missed
+	if conn.servers[0].state == missed || conn.servers[1].state == missed {
+		c.gaps++
+	}
+	c.recognised = cmp.Or(conn.origin.protocol(), c.recognised)
+	delete(c.conns, id)
+}
+
+// Tick prints the exchanges that were complete at the previous call. Call it about twice a second.
+func (c *Comparison) Tick() {
+	for _, id := range slices.Sorted(maps.Keys(c.conns)) {
+		conn := c.conns[id]
+		for side := range conn.servers {
+			s := &conn.servers[side]
+			s.atTick = [2]int{s.atTick[1], s.length()}
+		}
+		c.drain(conn, whenSettled)
+	}
+}
+
+// Result returns what the comparison has found so far.
+func (c *Comparison) Result() Result { return c.result }
 
 // Advise prints the remaining exchanges and the advice. Call it once, after the last record. The error is the first
 // one of the writer.
 func (c *Comparison) Advise() (Result, error) {
-	_, err := fmt.Fprintf(c.out, "Watched %d connections.\n", c.conns)
-	return Result{Connections: c.conns}, err
+	for _, id := range slices.Sorted(maps.Keys(c.conns)) {
+		c.close(id)
+	}
+	c.printAdvice()
+	return c.result, c.out.err
+}
+
+func (c *Comparison) drain(conn *conn, when patience) {
+	c.buffered -= conn.size
+	for e := conn.next(c.rules, when); e != nil; e = conn.next(c.rules, when) {
+		c.handle(e)
+	}
+	c.buffered += conn.size
+}
+
+// handle counts an exchange, prints it if it is the first of its kind, and keeps it for the advice.
+func (c *Comparison) handle(e *exchange) {
+	c.keepRequest(e)
+	c.unknown += e.unknown[0] + e.unknown[1]
+	if e.ends() == [2]int{e.from, e.from} {
+		if c.out.All {
+			c.out.exchange(e, "not compared")
+		}
+		return
+	}
+	if e.offset == 0 {
+		c.result.Exchanges++
+	}
+	c.keepEqualTime(e)
+	if bytes.Equal(e.text[0], e.text[1]) {
+		if c.out.All {
+			c.out.exchange(e, "equal")
+		}
+		return
+	}
+	if e.origin.opaque {
+		c.countDiffering(e)
+		return
+	}
+	e.origin.opaque = isEncrypted(e)
+	e.spans = e.spansUnder(c.rules)
+	verdict := "the answers differ"
+	switch {
+	case slices.ContainsFunc(e.spans, func(s span) bool { return !s.covered }):
+		c.countDiffering(e)
+	case e.isBeyondReach(c.rules):
+		verdict = "the answers differ beyond the reach of masks"
+		c.countDiffering(e)
+	default:
+		verdict = "equal under the masks"
+		c.masked++
+	}
+	kind := verdict + e.kind()
+	if c.kinds[kind] > 0 || len(c.kinds) < maxKinds {
+		c.kinds[kind]++
+	}
+	if isNew := c.kinds[kind] == 1 && c.shown < maxShown; isNew || c.out.All {
+		c.shown++
+		c.out.exchange(e, verdict)
+	}
+	c.keepSample(e, c.kinds[kind])
+}
+
+// countDiffering counts an answer once, also if several of its pieces differ.
+func (c *Comparison) countDiffering(e *exchange) {
+	if e.offset == 0 || e.origin.differing != e.request.record {
+		c.result.Differing++
+	}
+	e.differs, e.origin.differing = true, e.request.record
+}
+
+// keepSample keeps an exchange for the advice if there is room. It is the nth of its kind.
+func (c *Comparison) keepSample(e *exchange, nth int) {
+	hasRoom := func(parts int) bool { return len(c.samples) < maxSamples/parts && c.sampleBytes < maxSampleBytes/parts }
+	isRare := 0 < nth && nth <= samplesPerKind
+	if isRare && hasRoom(1) || e.differs && hasRoom(2) {
+		c.samples = append(c.samples, e)
+		c.sampleBytes += len(e.text[0]) + len(e.text[1]) + len(e.request.data)
+	}
+}
+
+var clockText = regexp.MustCompile(`\b` + clockPattern)
+
+// keepEqualTime keeps the first answers that contain a time of day, as if the backup's clock had shown another second.
+func (c *Comparison) keepEqualTime(e *exchange) {
+	const maxSearched, maxKept = 200, 16
+	if c.result.Exchanges > maxSearched || len(c.times) == maxKept {
+		return
+	}
+	answer := e.answer(0)[:min(len(e.answer(0)), maskReach)]
+	for _, at := range clockText.FindAllIndex(answer, maxKept-len(c.times)) {
+		line := answer[bytes.LastIndexByte(answer[:at[0]], '\n')+1 : at[1]]
+		if bytes.Contains(e.answer(1), line) && !modifiedLabel.Match(line) {
+			changed := bytes.Clone(answer)
+			changed[at[1]-1] ^= 1 // a digit stays one
+			c.times = append(c.times, newPair(e.text[0][:e.from], answer, changed))
+		}
+	}
+}
+
+func (c *Comparison) keepRequest(e *exchange) {
+	const overhead = 64 // bytes of a sentRequest
+	isKept := c.sentBytes < maxSentBytes
+	if isKept && e.request.length > 0 {
+		c.sent = append(c.sent, sentRequest{e.request, e.origin})
+		c.sentBytes += len(e.request.data) + overhead
+	}
+	c.sentIsPart = c.sentIsPart || !isKept || len(e.request.data) < e.request.length
+}
+
+// spansUnder returns all differences of an exchange, including the bytes that only one answer has.
+func (e *exchange) spansUnder(r rules) []span {
+	spans, end := e.diff(r)
+	if end != e.ends() {
+		spans = append(spans, span{begin: end, end: e.ends()})
+	}
+	return spans
+}
+
+// kind returns a text that exchanges have in common if they differ at the same places.
+func (e *exchange) kind() string {
+	var keys []string
+	for i, s := range e.spans {
+		keys = append(keys, placeOf(e, e.spans[:i], s).key)
+		if s.class == nil && !s.covered {
+			break // what follows may not correspond
+		}
+	}
+	slices.Sort(keys)
+	return strings.Join(slices.Compact(keys), "\n")
 }

@@ -1,6 +1,10 @@
 package explain
 
-import "sttcp/configs"
+import (
+	"time"
+
+	"sttcp/configs"
+)
 
 // Settings are the effective keys of a service that decide how the gateway compares its answers.
 type Settings struct {
@@ -17,7 +21,7 @@ type Settings struct {
 func SettingsOf(s *configs.Service) Settings {
 	settings := Settings{
 		Service: s.Name, Protocol: s.Protocol, Boundary: s.Boundary, Release: s.Release, Stateful: s.Stateful,
-		Session: s.Session.Replay != "" && s.Session.Replay != configs.ReplayOff,
+		Session: s.HasSession(),
 	}
 	for _, mask := range s.Compare.Mask {
 		settings.Masks = append(settings.Masks, mask.String())
@@ -41,4 +45,6 @@ type Options struct {
 	Color  bool // use the terminal's colours
 	Format Format
 	All    bool // show each exchange, and not only the first one with each kind of difference
+	// Now is the time at which the watch begins. Numbers near it count as times, and other ones may be data.
+	Now time.Time
 }

@@ -1,0 +1,439 @@
+package explain
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+
+	"sttcp/configs"
+	"sttcp/proxy/capture"
+)
+
+const (
+	// maskReach is the number of an answer's bytes that masks see without the gate: HEAD in proxy/bpf/core/limits.h.
+	maskReach   = 16 << 10
+	maxFields   = 100 // that are examined
+	maxEvidence = 3   // examples of one cause
+)
+
+// firstRequests match the first bytes of a protocol's clients. Those of the servers alone are ambiguous.
+var firstRequests = map[configs.Protocol]*regexp.Regexp{
+	"ftp":      regexp.MustCompile(`\A(?i:USER|FEAT|SYST|OPTS|AUTH TLS)\b`),
+	"hl7":      regexp.MustCompile(`\A\x0bMSH`),
+	"http":     regexp.MustCompile(`\A[A-Z]+ [/*h]`),
+	"imap":     regexp.MustCompile(`\A\S+ (?i:CAPABILITY|LOGIN|AUTHENTICATE|ID|STARTTLS|NOOP|SELECT)\b`),
+	"modbus":   regexp.MustCompile(`(?s)\A.{1,2}\x00\x00\x00`),
+	"postgres": regexp.MustCompile(`(?s)\A\x00\x00.{1,2}(?:\x00\x03\x00|\x04.\x16)`),
+	"redis":    regexp.MustCompile(`\A\*\d+\r\n\$`),
+	"smtp":     regexp.MustCompile(`\A(?i:EHLO|HELO) `),
+	"telnet":   regexp.MustCompile(`\A\x{FFFD}{2}`),
+}
+
+var profiles = sync.OnceValue(configs.Profiles)
+
+// protocol returns the protocol that the first bytes of both sides show, or "".
+func (o *origin) protocol() configs.Protocol {
+	for _, name := range slices.Sorted(maps.Keys(firstRequests)) {
+		if firstRequests[name].Match(o.first[capture.Client]) && profiles()[name].FirstBytes.Match(o.first[capture.Primary]) {
+			return name
+		}
+	}
+	return ""
+}
+
+// advice is what follows from the samples.
+type advice struct {
+	protocol configs.Protocol // to name; "": no other one
+	rules    rules            // with this protocol
+	offers   []offer
+	causes   []*cause
+	evidence map[*cause][]string
+}
+
+// offer is a verified mask.
+type offer struct {
+	mask    *regexp.Regexp
+	comment string
+	doubt   string // what the operator must decide first; "": nothing
+}
+
+func (a *advice) addCause(c *cause, evidence string) {
+	known := a.evidence[c]
+	if known == nil {
+		a.causes = append(a.causes, c)
+	}
+	if len(known) < maxEvidence && !slices.Contains(known, evidence) {
+		a.evidence[c] = append(known, evidence)
+	}
+}
+
+// isBeyondReach reports whether the answers differ at a place of which the process gets no copy.
+func (e *exchange) isBeyondReach(r rules) bool {
+	last := e.spans[len(e.spans)-1]
+	return r.release != configs.ReleaseBoth && e.offset+max(last.end[0], last.end[1])-e.from > maskReach
+}
+
+// ownMasks returns the masks that the service has without a profile.
+func (c *Comparison) ownMasks() []*regexp.Regexp {
+	own := slices.Clone(c.rules.masks)
+	for _, profile := range profiles() {
+		for _, mask := range profile.Masks {
+			own = slices.DeleteFunc(own, func(m *regexp.Regexp) bool { return m.String() == mask.String() })
+		}
+	}
+	return own
+}
+
+// chooseProtocol returns a protocol whose profile recognises the traffic and covers more of it, with its rules.
+func (c *Comparison) chooseProtocol() (configs.Protocol, rules) {
+	uncovered := func(r rules) (n int) {
+		for _, e := range c.samples {
+			n += len(slices.DeleteFunc(e.spansUnder(r), func(s span) bool { return s.covered }))
+		}
+		return n
+	}
+	if c.recognised == "" || c.recognised == c.settings.Protocol {
+		return "", c.rules
+	}
+	profile, r := profiles()[c.recognised], c.rules
+	r.masks, r.boundary = slices.Concat(profile.Masks, c.ownMasks()), profile.Boundary
+	if profile.Release == configs.ReleaseBoth {
+		r.release = profile.Release
+	}
+	if uncovered(r) < uncovered(c.rules) {
+		return c.recognised, r
+	}
+	return "", c.rules
+}
+
+func (c *Comparison) advise() *advice {
+	a := &advice{evidence: map[*cause][]string{}}
+	a.protocol, a.rules = c.chooseProtocol()
+	// The order in which connections were cut into exchanges depends on ticks, but the advice must not.
+	slices.SortStableFunc(c.samples, func(x, y *exchange) int { return cmp.Compare(x.request.record, y.request.record) })
+	s := survey{advice: a, explained: map[*origin]*cause{}, random: map[*origin]place{}, lengths: map[string]bool{}}
+	for _, e := range c.samples {
+		s.add(e)
+	}
+	fields := fieldsOf(s.places)
+	for _, f := range fields[:min(len(fields), maxFields)] {
+		s.decide(f, c.sent)
+	}
+	return a
+}
+
+// survey finds the causes and the fields in exchanges.
+type survey struct {
+	*advice
+	places    []place
+	explained map[*origin]*cause // connections whose further differences follow from this cause
+	random    map[*origin]place  // the last random value of each connection
+	rejected  []rejection
+	lengths   map[string]bool // the keys of fields that give the length of other values
+}
+
+// rejection is a random value after which one server has failed.
+type rejection struct {
+	place
+	evidence string
+}
+
+func (s *survey) add(e *exchange) {
+	spans := e.spansUnder(s.rules)
+	isCovered := !slices.ContainsFunc(spans, func(s span) bool { return !s.covered })
+	if cause := causeOfExchange(e); cause != nil && !isCovered {
+		s.addExchangeCause(e, cause, spans)
+		return
+	}
+	if s.explained[e.origin] != nil {
+		return
+	}
+	var lengths []place
+	for i, span := range spans {
+		p := placeOf(e, spans[:i], span)
+		if !p.covered && p.isLength(spans[i+1:]) {
+			lengths = append(lengths, p)
+			continue
+		}
+		if s.places = append(s.places, p); p.isRandom() && e.head == 0 {
+			s.random[e.origin] = p
+		}
+		if p.class == nil && !p.covered {
+			return // what follows may not correspond, and the lengths are those of different data
+		}
+	}
+	for _, p := range lengths {
+		s.places, s.lengths[p.key] = append(s.places, p), true
+	}
+}
+
+func (s *survey) addExchangeCause(e *exchange, cause *cause, spans []span) {
+	hasFailed := cause == causeError || cause == causeClosed
+	earlier := s.explained[e.origin]
+	value, followsRandom := s.random[e.origin]
+	switch {
+	case earlier != nil && hasFailed:
+		s.addCause(earlier, "Then "+e.describeAnswers(e.from))
+	case earlier != nil:
+	case hasFailed && followsRandom && e.number-value.in.number <= 2:
+		s.rejected = append(s.rejected, rejection{value, e.describeAnswers(e.from)})
+		s.explained[e.origin] = causeChallenge
+	case hasFailed, cause == causeOrder:
+		s.addCause(cause, e.describeRequest()+e.describeAnswers(e.from))
+		if hasFailed && e.head == 0 { // except in HTTP, later answers depend on this one
+			s.explained[e.origin] = cause
+		}
+	case cause == causeChallenge && e.head > 0:
+		s.addCause(cause, fmt.Sprintf("%s sent %s.", e.origin.server(0), quote(httpChallenge.Find(e.answer(0)))))
+		s.explained[e.origin] = cause
+	default:
+		s.addCause(cause, e.describeRequest()+e.describeAnswers(max(e.from, spans[0].begin[0])))
+		s.explained[e.origin] = cause
+	}
+}
+
+func (e *exchange) describeRequest() string {
+	if e.offset > 0 {
+		return "Within an answer, "
+	}
+	if e.request.length == 0 {
+		return "Unasked, "
+	}
+	line, _, _ := bytes.Cut(e.request.data, []byte(" HTTP/1."))
+	return "After " + quote(line) + ", "
+}
+
+// describeAnswers returns what each server has sent from a position on.
+func (e *exchange) describeAnswers(from int) string {
+	var parts [2]string
+	for side, text := range e.text {
+		parts[side] = e.origin.server(side) + " sent " + quote(text[min(from, len(text)):])
+		if e.aborted[side] {
+			parts[side] = e.origin.server(side) + " closed the connection"
+		}
+	}
+	return parts[0] + ", and " + parts[1] + "."
+}
+
+// decide gives a field a mask or a cause.
+func (s *survey) decide(f *field, sent []sentRequest) {
+	first := f.places[0]
+	what := "The servers differ in " + f.describe() + "."
+	cause := causeOfPlace(first)
+	isLength := s.lengths[first.key]
+	if first.covered {
+		if evidence := f.findSentBack(sent); evidence != "" && len(first.value(0)) >= minUnique {
+			s.addCause(causeSentBack, "A mask hides "+f.describe()+". "+evidence)
+		}
+		return
+	}
+	if mayBeSentBack := cause == nil || cause == causeToken || cause == causeChallenge; mayBeSentBack && !isLength {
+		if evidence := f.findSentBack(sent); evidence != "" {
+			s.addCause(causeSentBack, what+" "+evidence)
+			return
+		}
+	}
+	for _, value := range s.rejected {
+		if slices.ContainsFunc(f.places, func(p place) bool { return p.in == value.in && p.span == value.span }) {
+			s.addCause(causeChallenge, what+" After the client's reply, "+value.evidence)
+			return
+		}
+	}
+	isIncidental := f.isIncidental()
+	mask := f.mask()
+	switch {
+	case cause != nil && cause != causeData:
+		s.addCause(cause, what)
+	case !isIncidental && !isLength && f.isRaced():
+		s.addCause(causeRace, what+" Each server gave the other one's values at another time.")
+	case isLength && mask == nil:
+	case cause != nil, mask == nil && !isIncidental:
+		s.addCause(causeData, first.in.describeRequest()+"the servers differ in "+f.describe()+".")
+	case mask == nil:
+		s.addCause(causeNoMask, what)
+	case isLength:
+		s.offers = append(s.offers, offer{mask, f.describe(), "It is the length of other values. If a server fails between " +
+			"the length and these values, the client gets a wrong length. Better give the values a fixed length."})
+	case s.rules.stateful && f.mayBeStoredTime():
+		s.offers = append(s.offers, offer{mask, f.describe(), "If the servers store it, they hold different data."})
+	case isIncidental:
+		s.offers = append(s.offers, offer{mask, f.describe(), ""})
+	default:
+		s.offers = append(s.offers, offer{mask, f.describe(), "If it is data, make the servers equal instead."})
+	}
+}
+
+func (c *Comparison) printAdvice() {
+	p := &c.out
+	if c.shown > 0 && !p.All {
+		p.prose("", "%c marks a difference, and %c one that a mask covers. Each kind of difference was shown once.", markDiffers, markMasked)
+		p.line("")
+	}
+	c.printSummary()
+	if c.result.Exchanges == 0 {
+		p.prose("", "Nothing was compared. Use the service while this command runs. A connection needs two legs: "+
+			"see `sttcp status` and `sttcp connections`.")
+		return
+	}
+	a := c.advise()
+	for _, cause := range a.causes {
+		p.line("")
+		p.prose("", "No mask can help. %s.", cause.title)
+		p.prose("  Seen:    ", "%s", strings.Join(a.evidence[cause], " "))
+		p.prose("  Why:     ", "%s", cause.why)
+		p.prose("  Instead: ", "%s", cause.remedy)
+	}
+	hasKeys := c.printKeys(a)
+	c.printEqualTime(a)
+	switch {
+	case hasKeys:
+		p.prose("Next: ", "Run this command again with all kinds of requests, also a login. Then try a failover with "+
+			"`sttcp connections failover CLIENT`.")
+	case len(a.causes) == 0 && c.result.Differing == 0:
+		c.printNextSteps()
+	}
+}
+
+// printEqualTime warns of a time that was equal, but that no mask would cover.
+func (c *Comparison) printEqualTime(a *advice) {
+	for _, p := range c.times {
+		if at := p.from + p.agreeing([2]int{p.from, p.from}); len(a.causes) == 0 && !p.isEqualUnder(a.rules.with(a.offers)) {
+			c.out.line("")
+			c.out.prose("", "A time was equal so far: %s. If it comes from the servers' clocks, it will differ now and then. "+
+				"Watch more answers, until a mask is offered for it.", quote(p.text[0][max(p.from, at+1-anchorBytes/3):at+1]))
+			return
+		}
+	}
+}
+
+func (c *Comparison) printNextSteps() {
+	p := &c.out
+	p.line("")
+	p.prose("", "The answers that were compared need no further keys. Other requests may still get different ones.")
+	p.prose("Next: ", "Try a failover of one connection with `sttcp connections failover CLIENT`.")
+	if c.settings.Session {
+		return
+	}
+	how := "describe the service's `session` (docs/REFERENCE.md)"
+	if c.recognised != "" && profiles()[c.recognised].HasSession && c.recognised != c.settings.Protocol {
+		how = fmt.Sprintf("set `protocol: %s`, which brings a session", c.recognised)
+	}
+	p.prose("      ", "For a patch day, an open connection must be able to get a new leg. For that, %s.", how)
+}
+
+func (c *Comparison) printSummary() {
+	p, r := &c.out, c.result
+	p.line("Watched %s with %s.", count(r.Connections, "connection"), count(r.Exchanges, "exchange"))
+	if r.Exchanges > 0 {
+		p.line("Different: %d. Equal only under the masks: %d.", r.Differing, c.masked)
+	}
+	if c.unknown > 0 {
+		p.prose("", "Not compared: %s of one server, because the other one's are not known. They are neither equal "+
+			"nor different.", count(c.unknown, "byte"))
+	}
+	if c.gaps > 0 {
+		p.prose("", "Not compared: the rest of %s, because bytes were missed.", count(c.gaps, "connection"))
+	}
+	if c.unfollowed > 0 {
+		p.prose("", "Not compared: %s, because %d were open already.", count(c.unfollowed, "connection"), maxConns)
+	}
+}
+
+// with returns the rules with the masks of some offers.
+func (r rules) with(offers []offer) rules {
+	r.masks = slices.Clone(r.masks)
+	for _, o := range offers {
+		r.masks = append(r.masks, o.mask)
+	}
+	return r
+}
+
+// verify returns how many of the differing samples the gateway would find equal under some rules, and whether it needs
+// the gate for that.
+func (c *Comparison) verify(r rules) (covered, total int, needsGate bool) {
+	for _, e := range c.samples {
+		if !e.differs {
+			continue
+		}
+		if total++; e.isEqualUnder(r) {
+			covered++
+			needsGate = needsGate || e.isBeyondReach(r)
+		}
+	}
+	return covered, total, needsGate
+}
+
+// printKeys prints the keys to add as YAML, and reports whether there are any.
+func (c *Comparison) printKeys(a *advice) bool {
+	p := &c.out
+	certain := slices.DeleteFunc(slices.Clone(a.offers), func(o offer) bool { return o.doubt != "" })
+	covered, total, _ := c.verify(a.rules.with(certain))
+	coveredByAll, _, needsGate := c.verify(a.rules.with(a.offers))
+	if a.protocol == "" && len(a.offers) == 0 && !needsGate {
+		return false
+	}
+	p.line("")
+	p.prose("", "Set these keys in service %s, and run `sttcp reload`:", escape([]byte(c.settings.Service)...))
+	p.line("")
+	if a.protocol != "" {
+		p.line("    protocol: %s", a.protocol)
+	}
+	if needsGate {
+		p.line("    release: both # otherwise masks see only the first %d KiB of an answer", maskReach>>10)
+	}
+	c.printMasks(a.offers, len(certain) > 0)
+	p.line("")
+	result := fmt.Sprintf("With these keys, the gateway's own comparison accepts %d of %s that it has kept.",
+		covered, count(total, "differing exchange"))
+	if len(certain) < len(a.offers) {
+		result += fmt.Sprintf(" With the masks in comments too, it accepts %d.", coveredByAll)
+	}
+	if coveredByAll < total {
+		result += " So these keys alone do not protect the service."
+	}
+	p.prose("", "%s", result)
+	if len(a.offers) > 0 {
+		seen := "No client sent one of these values back during this watch, but one could do so later."
+		if c.sentIsPart {
+			seen = "Only a part of the requests was searched for these values, so a client may send one back."
+		}
+		p.prose("", "A mask is your word that the text does not matter: after a failover, a client gets the other server's. %s", seen)
+	}
+	return true
+}
+
+// printMasks prints the key compare with the service's own masks and the offers. Doubtful ones are comments.
+func (c *Comparison) printMasks(offers []offer, hasCertain bool) {
+	if len(offers) == 0 {
+		return
+	}
+	p, own := &c.out, c.ownMasks()
+	if hasCertain || len(own) > 0 {
+		p.line("    compare:\n      mask:")
+	} else {
+		p.line("    # compare:\n    #   mask:")
+	}
+	for _, mask := range own {
+		p.line("        - %s", yamlString(mask.String()))
+	}
+	for _, o := range offers {
+		comment, sign := strings.ToUpper(o.comment[:1])+o.comment[1:]+".", ""
+		if o.doubt != "" {
+			comment, sign = comment+" Your decision. "+o.doubt, "# "
+		}
+		p.wrap("        # ", "        # ", comment)
+		p.line("        %s- %s", sign, yamlString(o.mask.String()))
+	}
+}
+
+func yamlString(text string) string {
+	if strings.ContainsFunc(text, func(r rune) bool { return r < ' ' || r > '~' }) {
+		return fmt.Sprintf("%+q", text)
+	}
+	return "'" + strings.ReplaceAll(text, "'", "''") + "'"
+}

@@ -1,0 +1,313 @@
+package explain
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/base64"
+	"encoding/hex"
+	"fmt"
+	"net/url"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"sttcp/proxy/protocol"
+)
+
+// cause is a reason for a difference that no mask may cover.
+type cause struct{ title, why, remedy string }
+
+const oneLeg = "`legs: 1`, with which the gateway balances and checks health, but a connection ends with its server"
+
+var (
+	causeTLS = &cause{"The connection is encrypted with TLS",
+		"Each server chooses its own keys, so all their bytes differ.",
+		"Add `tls` to the service, so that the gateway ends TLS and compares the plaintext (docs/FRONT.md). If the client " +
+			"asks for TLS within its protocol, switch that off on the servers. Otherwise use " + oneLeg + "."}
+	causeSSH = &cause{"The connection is SSH",
+		"Each server chooses its own keys, so all their bytes differ.",
+		"Add `ssh` to the service, so that the gateway ends SSH (docs/FRONT.md). Otherwise use " + oneLeg + "."}
+	causeChallenge = &cause{"The login has a challenge",
+		"Each server sends its own random value. The client computes its reply from the primary's, so the backup rejects it.",
+		"Use a login without a challenge: a plain password or trust, on a trusted network or behind `tls`. If the server " +
+			"has none, use " + oneLeg + "."}
+	causeMySQL = &cause{"The greeting of MySQL or MariaDB has a challenge", causeChallenge.why,
+		"Use the database's own replication (docs/DATABASES.md), and " + oneLeg + "."}
+	causeSentBack = &cause{"The client sends back a value that each server chooses for itself",
+		"The backup gets the primary's value, which it does not know. A mask would hide that until a failover.",
+		"Let both servers accept each other's values, by a common store or a common signing key; only then may you mask " +
+			"the value. Otherwise use `balance: source` and " + oneLeg + "."}
+	causeToken = &cause{"Each server chooses its own value of a kind that clients send back", causeSentBack.why, causeSentBack.remedy}
+	causeOrder = &cause{"The servers send the same things in another order",
+		"A mask compares place by place, so it cannot cover an order.",
+		"Let the server sort its answer, or give both the same seed for their hash tables. If these are messages of " +
+			"several clients, use the program's own replication, and " + oneLeg + "."}
+	causeRace = &cause{"Clients reach the two servers in another order",
+		"Each server hands out the same values, but to other clients. After a failover a client could get a value twice.",
+		"Let only one client write at a time, or use the program's own replication, and " + oneLeg + "."}
+	causeError = &cause{"Only one server reports an error",
+		"It has not done what the other one did.",
+		"Read its log. Give both servers the same accounts, permissions, files and settings."}
+	causeClosed = &cause{"Only one server closes the connection",
+		"It cannot continue a connection that it has closed.",
+		"Read its log. Give both servers the same accounts, limits and timeouts."}
+	causeCompressed = &cause{"Compressed bodies differ",
+		"One different byte changes all that follow, and a mask cannot see the text in them.",
+		"Switch compression off on both servers, and compare again. If the texts are equal, use the same version and " +
+			"level of the compressor, without a time stamp (gzip -n)."}
+	causeFiles = &cause{"The servers' files differ, or their times or inodes do",
+		"Clients send these values back to ask whether their copy is current, and to resume a download.",
+		"Copy the files with their times (rsync -a). Keep the inode out of the ETag (Apache: FileETag MTime Size; " +
+			"lighttpd: etag.use-inode = \"disable\")."}
+	causeVersions = &cause{"The servers run different versions",
+		"A client may rely on what the version offers.",
+		"Install the same version on both, or let them omit it (Apache: ServerTokens Prod; nginx: server_tokens off)."}
+	causeData = &cause{"The servers have different data or settings",
+		"After a failover a client would see the other data. A mask would only hide that.",
+		"Make the servers equal. If clients change the data, begin with equal copies and set `stateful: true`, or use the " +
+			"program's own replication and " + oneLeg + "."}
+	causeNoMask = &cause{"No narrow mask covers a value",
+		"A mask needs fixed text before the value, and a fixed end. A wider one would also cover data.",
+		"Let the servers omit the value or send the same one. Otherwise use " + oneLeg + "."}
+)
+
+func isEncrypted(e *exchange) bool { return encryptionOf(e) != nil }
+
+func encryptionOf(e *exchange) *cause {
+	switch {
+	case bytes.HasPrefix(e.origin.first[0], []byte("SSH-")):
+		return causeSSH
+	case protocol.IsServerHello(e.answer(0)), tlsRecord.Match(e.answer(0)) && tlsRecord.Match(e.request.data):
+		return causeTLS
+	}
+	return nil
+}
+
+var (
+	tlsRecord = regexp.MustCompile(`\A[\x14-\x17]\x03[\x01-\x03]`)
+	// saslChallenge matches a continuation with base64 in SMTP (RFC 4954), IMAP (RFC 9051) and POP3 (RFC 5034).
+	saslChallenge = regexp.MustCompile(`\A(?:334|\+) [A-Za-z0-9+/]{12,}=*\r\n\z`)
+	httpChallenge = regexp.MustCompile(`(?im)^(?:www|proxy)-authenticate: *(?:digest|ntlm|negotiate) [^\r\n]*`)
+	errorReply    = regexp.MustCompile(`\A(?:HTTP/1\.[01] [45]|[45]\d\d[ -]|-[A-Z]{3}|\S+ (?:NO|BAD) )|` +
+		`(?i:\A[^\n]{0,100}(?:error|denied|fail|invalid|refused|unauthori[sz]ed|forbidden))`)
+	compressedBody = regexp.MustCompile(`(?im)^content-encoding: *(?:gzip|deflate|br|zstd|compress)`)
+	wordPattern    = regexp.MustCompile(`[\w.-]+`)
+)
+
+// causeOfExchange returns a cause that explains all differences of an exchange, or nil.
+func causeOfExchange(e *exchange) *cause {
+	a, b := e.answer(0), e.answer(1)
+	isVNC := bytes.HasPrefix(e.origin.first[0], []byte("RFB 0")) && e.number <= 3 && (len(a) == 16 || len(a) == 20)
+	hasHTTPChallenge := e.head > 0 && httpChallenge.Match(b) && !bytes.Equal(httpChallenge.Find(a), httpChallenge.Find(b))
+	isRefused := errorReply.Match(a) != errorReply.Match(b)
+	switch {
+	case isEncrypted(e):
+		return encryptionOf(e)
+	case protocol.IsChallenge(a) && a[0] != 'R':
+		return causeMySQL
+	case protocol.IsChallenge(a), saslChallenge.Match(a) && saslChallenge.Match(b), isVNC, hasHTTPChallenge && !isRefused:
+		return causeChallenge
+	case e.aborted[0], e.aborted[1]:
+		return causeClosed
+	case isRefused:
+		return causeError
+	case haveSameWords(a[max(0, e.head-e.from):], b[len(responseHead.Find(b)):]):
+		return causeOrder
+	}
+	return nil
+}
+
+// haveSameWords reports whether two different texts consist of the same words.
+func haveSameWords(a, b []byte) bool {
+	if len(a) != len(b) || bytes.Equal(a, b) || !isText(a) {
+		return false
+	}
+	x, y := wordPattern.FindAll(a, -1), wordPattern.FindAll(b, -1)
+	if slices.EqualFunc(x, y, bytes.Equal) {
+		return false
+	}
+	slices.SortFunc(x, bytes.Compare)
+	slices.SortFunc(y, bytes.Compare)
+	return slices.EqualFunc(x, y, bytes.Equal)
+}
+
+var (
+	tokenLabel    = regexp.MustCompile(`(?i)csrf|xsrf|token|nonce|session|ticket|cursor|\bsid\b`)
+	secretLabel   = regexp.MustCompile(`(?i)challenge|salt|seed|authreq`)
+	checksumLabel = regexp.MustCompile(`(?i)md5|sha\d*\b|hash|checksum|digest|commit|revision|build`)
+	versionLabel  = regexp.MustCompile(`(?i)version|release`)
+	modifiedLabel = regexp.MustCompile(`(?i)modified|updated|mtime`)
+	// processLabel matches the names of numbers that describe a process or its speed, and not its data.
+	processLabel = regexp.MustCompile(`(?i)(?:\b|_)(?:pid|tid|age|port|ms|took)(?:\b|_)|process|thread|worker|time(?:[^o]|\z)|timing|` +
+		`elapsed|duration|latency|rusage|(?:request|trace|conn|connection)[ _-]?id`)
+)
+
+// causeOfPlace returns the cause that the surroundings of a difference show, or nil.
+func causeOfPlace(p place) *cause {
+	line := p.line()
+	near := line[max(0, len(line)-anchorBytes/2):]
+	isTime := slices.Contains(timeClasses, p.class)
+	switch header := p.header(); {
+	case header == "etag", header == "last-modified":
+		return causeFiles
+	case header == "set-cookie" && !isTime, header == "location", p.isRandom() && tokenLabel.Match(near):
+		return causeToken
+	case p.isRandom() && secretLabel.Match(near):
+		return causeChallenge
+	case p.in.head > 0 && p.begin[0] >= p.in.head && compressedBody.Match(p.in.text[0][p.in.from:p.in.head]):
+		return causeCompressed
+	case p.class == version, header == "server" && p.key != hostKey, !isTime && versionLabel.MatchString(p.label):
+		return causeVersions
+	case p.class == nil, checksumLabel.MatchString(p.label), modifiedLabel.MatchString(p.label):
+		return causeData
+	}
+	return nil
+}
+
+// isRandom reports whether the value could serve as a secret.
+func (p place) isRandom() bool {
+	const minLength = 6
+	isPlain := p.covered || p.class == nil || p.class == binaryTime || p.key == hostKey || slices.Contains(timeClasses, p.class)
+	return !isPlain && len(p.value(0)) >= minLength
+}
+
+// isLength reports whether the values are numbers that differ as much as the lengths of the values in later spans.
+func (p place) isLength(later []span) bool {
+	growth := 0
+	for _, s := range later {
+		growth += (s.end[1] - s.begin[1]) - (s.end[0] - s.begin[0])
+	}
+	a, errA := strconv.Atoi(string(p.value(0)))
+	b, errB := strconv.Atoi(string(p.value(1)))
+	return p.header() == "content-length" || errA == nil && errB == nil && growth != 0 && b-a == growth
+}
+
+// isRaced reports whether the servers have handed out mostly the same values, and each one was ahead at some time.
+func (f *field) isRaced() bool {
+	ofBackup := map[string]bool{}
+	for _, p := range f.places {
+		ofBackup[string(p.value(1))] = true
+	}
+	common, wasAhead := 0, map[int]bool{}
+	for _, p := range f.places {
+		if a, b := p.value(0), p.value(1); ofBackup[string(a)] {
+			common++
+			wasAhead[cmp.Or(cmp.Compare(len(a), len(b)), bytes.Compare(a, b))] = true
+		}
+	}
+	return 2*common > len(f.places) && wasAhead[-1] && wasAhead[1]
+}
+
+// isIncidental reports whether the field shows when or where an answer was made, and so is no data.
+func (f *field) isIncidental() bool {
+	p, c := f.places[0], f.class()
+	switch {
+	case f.isHost, c == binaryTime, slices.Contains(timeClasses, c):
+		return true
+	case processLabel.MatchString(p.label), c == number && unitSuffix.Match(p.following(16)):
+		return true
+	case c == uuid, c == hexID, c == token, c == binaryField && p.isRandom():
+		return p.header() != "" || p.in.isGreeting() || f.isAlwaysNew()
+	}
+	return false
+}
+
+// mayBeStoredTime reports whether the field is a time among the data of an answer.
+func (f *field) mayBeStoredTime() bool {
+	p, c := f.places[0], f.class()
+	isTime := c == binaryTime || slices.Contains(timeClasses, c)
+	return isTime && p.header() == "" && !p.in.isGreeting()
+}
+
+// isAlwaysNew reports whether the field has several places, and no value twice. Stored data would repeat.
+func (f *field) isAlwaysNew() bool {
+	values, requests := map[string]bool{}, map[string]bool{}
+	for _, p := range f.places {
+		values[string(p.value(0))], requests[string(p.in.request.data)] = true, true
+	}
+	return len(values) == len(f.places) && len(requests) < len(f.places)
+}
+
+// sentRequest is a request in which values are searched.
+type sentRequest struct {
+	request
+	origin *origin
+}
+
+// findSentBack returns evidence that a client has sent one of the field's values after it got it, or "".
+func (f *field) findSentBack(sent []sentRequest) string {
+	const maxPlaces = 16
+	for _, p := range f.places[:min(len(f.places), maxPlaces)] {
+		for _, form := range p.forms() {
+			if r := p.findLater(sent, form.text); r != nil {
+				at := bytes.Index(r.data, form.text)
+				line := r.data[max(bytes.LastIndexByte(r.data[:at], '\n')+1, at-anchorBytes/4):]
+				return fmt.Sprintf("A client sent the primary's value back%s: %s.", form.name, quote(line))
+			}
+		}
+	}
+	return ""
+}
+
+// form is a way in which a client can write a value.
+type form struct {
+	name string
+	text []byte
+}
+
+// minUnique is the length from which a value does not occur by chance.
+const minUnique = 6
+
+func (p place) forms() []form {
+	value := p.value(0)
+	if len(value) < minUnique {
+		return []form{{"", value}}
+	}
+	forms := []form{
+		{"", value},
+		{", URL-encoded", []byte(url.QueryEscape(string(value)))},
+		{", in hex", hex.AppendEncode(nil, value)},
+		{", in hex", []byte(strings.ToUpper(hex.EncodeToString(value)))},
+	}
+	for _, encoding := range []*base64.Encoding{base64.RawStdEncoding, base64.RawURLEncoding} {
+		for skipped := range 3 { // within a longer text, a group of three bytes can begin at any of these
+			groups := value[skipped:][:(len(value)-skipped)/3*3]
+			forms = append(forms, form{", in base64", encoding.AppendEncode(nil, groups)})
+		}
+		if decoded, err := encoding.AppendDecode(nil, bytes.TrimRight(value, "=")); err == nil {
+			forms = append(forms, form{", decoded", decoded})
+		}
+	}
+	if decoded, err := hex.AppendDecode(nil, value); err == nil {
+		forms = append(forms, form{", decoded", decoded})
+	}
+	return slices.DeleteFunc(forms, func(f form) bool { return len(f.text) < minUnique })
+}
+
+// findLater returns the first request after the place that contains a text. A short text counts only as a word of its own
+// on the same connection. No text counts that the client had sent before.
+func (p place) findLater(sent []sentRequest, text []byte) (found *sentRequest) {
+	isShort := len(text) < minUnique
+	for i, r := range sent {
+		isOwn := r.origin == p.in.origin
+		if len(text) == 0 || isShort && !isOwn || !bytes.Contains(r.data, text) {
+			continue
+		}
+		if isShort && !p.isBinary() && !slices.ContainsFunc(wordPattern.FindAll(r.data, -1), equalTo(text)) {
+			continue
+		}
+		isLater := r.record > p.in.request.record
+		if !isLater && isOwn {
+			return nil
+		}
+		if isLater && found == nil {
+			found = &sent[i]
+		}
+	}
+	return found
+}
+
+func equalTo(text []byte) func([]byte) bool {
+	return func(other []byte) bool { return bytes.Equal(text, other) }
+}

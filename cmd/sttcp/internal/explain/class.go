@@ -1,0 +1,132 @@
+package explain
+
+import (
+	"bytes"
+	"encoding/binary"
+	"regexp"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// class is a kind of value, with a pattern that also matches the values of tomorrow.
+type class struct {
+	name    string
+	pattern string
+	prefix  *regexp.Regexp // matches a value at the beginning of a text; nil if the class is not found by its pattern
+}
+
+func newClass(name, pattern string) *class {
+	return &class{name, pattern, regexp.MustCompile(`\A(?:` + pattern + `)`)}
+}
+
+const (
+	clockPattern = `\d\d?:\d\d:\d\d(?:[.,]\d+)?`
+	namePattern  = `[A-Z][a-z]{2,8}` // of a month or a day
+)
+
+var (
+	mailDate = newClass("a date", `(?:`+namePattern+`, +)?\d\d?[ /-][A-Z][a-z]{2}[ /-]\d{2,4}[ :]`+clockPattern)
+	unixDate = newClass("a date", `(?:`+namePattern+`,? )?`+namePattern+` +\d\d?,?(?: \d{4})?(?: at| --)? `+clockPattern)
+	isoDate  = newClass("a date", `\d{4}[/-]\d\d[/-]\d\d[T _]`+clockPattern)
+	clock    = newClass("a time", clockPattern)
+	uuid     = newClass("a UUID", `[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}`)
+	unixTime = newClass("a time", `[12]\d{9}(?:\d{3}){0,3}(?:\.\d+)?`)
+	address  = newClass("an address", `\d+\.\d+\.\d+\.\d+`)
+	version  = newClass("a version", `\d+\.\d+\.\d+`)
+	number   = newClass("a number", `\d+(?:\.\d+)?`)
+	hexID    = newClass("an id", `[0-9a-fA-F]{6,}`)
+	word     = newClass("a word", `\w+(?:[.-]\w+)*`)
+	token    = newClass("an id", `[\w+/@.-]{12,}=*`)
+
+	binaryTime  = &class{name: "a binary time"}
+	binaryField = &class{name: "a binary field"}
+
+	// timeClasses change by themselves, so a mask must not contain their values as literal text.
+	timeClasses = []*class{mailDate, unixDate, isoDate, clock, unixTime}
+	// textClasses are tried in this order.
+	textClasses = []*class{mailDate, unixDate, isoDate, clock, uuid, unixTime, address, version, number, hexID, token, word}
+)
+
+// maxValue is the length of the longest value in bytes.
+const maxValue = 256
+
+// lengthAt returns the length of the value that begins at a position, or 0. A value does not begin or end within a word,
+// but a unit may follow a number.
+func (c *class) lengthAt(text []byte, at int) int {
+	if at > 0 && isAlphanumeric(text[at-1]) {
+		return 0
+	}
+	value := c.prefix.Find(text[at:min(at+maxValue, len(text))])
+	rest := text[at+len(value):]
+	switch {
+	case c == token && !isRandom(value):
+		return 0
+	case c == number && unitSuffix.Match(rest[:min(len(rest), 16)]):
+	case c == isoDate: // a zone may follow
+	case len(rest) > 0 && isAlphanumeric(rest[0]):
+		return 0
+	}
+	return len(value)
+}
+
+var unitSuffix = regexp.MustCompile(`\A ?(?:[mun]?s|µs|[mu]?secs?|(?:milli)?seconds?)\b`)
+
+func isAlphanumeric(b byte) bool { return isDigit(b) || isLetter(b) }
+func isDigit(b byte) bool        { return '0' <= b && b <= '9' }
+func isLetter(b byte) bool       { return 'a' <= b|0x20 && b|0x20 <= 'z' }
+func isPrintable(b byte) bool    { return ' ' <= b && b <= '~' }
+
+// isRandom reports whether digits, small letters and capitals alternate more often than they do in names.
+func isRandom(value []byte) bool {
+	changes := 0
+	for i := 1; i < len(value); i++ {
+		const kindBits = 0x60 // of ASCII
+		if isAlphanumeric(value[i-1]) && isAlphanumeric(value[i]) && value[i-1]&kindBits != value[i]&kindBits {
+			changes++
+		}
+	}
+	return changes >= 4 && changes*5 >= len(value)
+}
+
+// isText reports whether data have no bytes that are unusual in a text. FIX, MLLP and terminals use a few control bytes.
+func isText(data []byte) bool {
+	const maxCutBytes = 3 // of characters at the edges of data
+	valid := bytes.ToValidUTF8(data, nil)
+	isUnusual := func(r rune) bool { return r < ' ' && !strings.ContainsRune("\r\n\t\x01\x0b\x1b\x1c", r) }
+	return len(data)-len(valid) <= min(maxCutBytes, len(data)/8) && !bytes.ContainsFunc(valid, isUnusual)
+}
+
+// isCurrent reports whether a number can be the time since 1970, in seconds or down to nanoseconds, of a clock that
+// differs from now by less than a day.
+func isCurrent(n uint64, now time.Time) bool {
+	const day = 24 * 60 * 60
+	for range 4 {
+		if seconds := int64(n); now.Unix()-day < seconds && seconds < now.Unix()+day {
+			return true
+		}
+		n /= 1000
+	}
+	return false
+}
+
+// areBinaryTimes reports whether two fields of 4 or 8 bytes contain the current time.
+func areBinaryTimes(a, b []byte, now time.Time) bool {
+	for _, order := range []binary.ByteOrder{binary.BigEndian, binary.LittleEndian} {
+		x, y := uint64(order.Uint32(a)), uint64(order.Uint32(b))
+		if len(a) == 8 {
+			x, y = order.Uint64(a), order.Uint64(b)
+		}
+		if isCurrent(x, now) && isCurrent(y, now) {
+			return true
+		}
+	}
+	return false
+}
+
+// isCurrentText reports whether a value of the class unixTime is the current time.
+func isCurrentText(value []byte, now time.Time) bool {
+	digits, _, _ := bytes.Cut(value, []byte("."))
+	n, err := strconv.ParseUint(string(digits), 10, 64)
+	return err == nil && isCurrent(n, now)
+}

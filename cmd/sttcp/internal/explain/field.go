@@ -1,0 +1,341 @@
+package explain
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+
+	"sttcp/proxy/compare"
+)
+
+const (
+	anchorWords  = 3           // of literal text before a value
+	anchorBytes  = 96          // within which these are searched
+	binaryAround = 4           // bytes of context before and after a binary field
+	hostKey      = "host name" // all places of the servers' names make one field
+	lineStart    = `(?m)^`
+	anyByte      = `[\x00-\xff]`
+)
+
+// place is one occurrence of a field.
+type place struct {
+	span
+	in     *exchange
+	anchor []string // the patterns of the words, values and signs before it in its line
+	label  string   // the last of these words, such as the name of a header
+	key    string   // equal for the places of one field
+}
+
+func (p place) value(side int) []byte { return p.in.value(p.span, side) }
+
+// line returns the primary's line up to the value.
+func (p place) line() []byte {
+	before := p.in.text[0][max(p.in.from, p.begin[0]-maxContext):p.begin[0]]
+	return before[bytes.LastIndexByte(before, '\n')+1:]
+}
+
+// header returns the lower-case name of the HTTP header in which the place lies, or "".
+func (p place) header() string {
+	name, _, found := bytes.Cut(p.line(), []byte(":"))
+	if !found || p.begin[0] >= p.in.head {
+		return ""
+	}
+	return string(bytes.ToLower(name))
+}
+
+func (p place) isBinary() bool { return p.class == binaryField || p.class == binaryTime }
+
+var labelPattern = regexp.MustCompile(`\A[A-Za-z][\w-]*`)
+
+// placeOf describes a span, given the earlier ones of its exchange.
+func placeOf(e *exchange, earlier []span, s span) place {
+	p := place{span: s, in: e}
+	if p.isBinary() {
+		p.key = fmt.Sprintf("%d bytes at %d", s.end[0]-s.begin[0], s.begin[0]-e.from)
+		return p
+	}
+	text := e.text[0][:s.begin[0]]
+	at := len(text) - min(len(p.line()), anchorBytes)
+	if at == 0 || text[at-1] == '\n' {
+		p.anchor = []string{lineStart}
+	}
+	var words []int // indexes in the anchor
+	afterValue := 0 // the number of words before the last value that differs
+	for at < len(text) {
+		pattern, length := variableAt(text, at, earlier)
+		if slices.ContainsFunc(earlier, func(s span) bool { return s.contains(at) }) {
+			afterValue = len(words)
+		}
+		if label := labelPattern.Find(text[at:]); length == 0 && label != nil {
+			p.label, words = string(label), append(words, len(p.anchor))
+			pattern, length = p.label, len(label)
+		} else if length == 0 {
+			pattern, length = literal(text[at]), 1
+		}
+		p.anchor, at = append(p.anchor, pattern), at+length
+	}
+	fromLabel := p.anchor
+	if len(words) > 0 {
+		fromLabel = p.anchor[words[len(words)-1]:]
+	}
+	if first := min(max(len(words)-anchorWords, afterValue), len(words)-1); first > 0 {
+		p.anchor = p.anchor[words[first]:]
+	}
+	switch {
+	case s.covered:
+		p.key = "masked " + strings.Join(fromLabel, "")
+	case s.class == nil:
+		p.key = "other text"
+	case (s.class == word || s.class == address) && p.isHostName():
+		p.key = hostKey
+	default:
+		p.key = strings.Join(fromLabel, "")
+	}
+	return p
+}
+
+var replyCode = regexp.MustCompile(`\A\d{3}[ -]`)
+
+// variableAt returns a pattern for the text at a position if that may be different next time, and the text's length.
+func variableAt(text []byte, at int, earlier []span) (pattern string, length int) {
+	for _, s := range earlier {
+		if s.contains(at) {
+			pattern = `[^\r\n]*?`
+			if s.class != nil && s.class.prefix != nil {
+				pattern = s.class.pattern
+			}
+			return pattern, s.end[0] - at
+		}
+	}
+	if isLineStart := at == 0 || text[at-1] == '\n'; isLineStart && replyCode.Match(text[at:]) {
+		return string(text[at : at+3]), 3
+	}
+	for _, c := range []*class{mailDate, unixDate, isoDate, clock, uuid, number, token} {
+		if n := c.lengthAt(text, at); n > 0 {
+			return c.pattern, n
+		}
+	}
+	return "", 0
+}
+
+// literal returns the pattern for one byte.
+func literal(b byte) string {
+	if isPrintable(b) {
+		return regexp.QuoteMeta(string(b))
+	}
+	return escape(b)
+}
+
+var (
+	hostLabel  = regexp.MustCompile(`(?i)(?:host|server|served-by|node|backend|instance|upstream|via)(?:[_-]?name)?\z`)
+	domainName = regexp.MustCompile(`\A(?:[\w-]+\.)+[a-z]{2,}\z`)
+)
+
+// isHostName reports whether both words are probably the names of the servers.
+func (p place) isHostName() bool {
+	containsName := func(side int) bool {
+		name := p.in.origin.servers[side]
+		return len(name) > 1 && bytes.Contains(p.value(side), []byte(name))
+	}
+	isLabelled := hostLabel.MatchString(p.label) && p.header() != "server"
+	isDomain := domainName.Match(p.value(0)) && domainName.Match(p.value(1))
+	isNumbered := shapeOf(p.value(0)) == shapeOf(p.value(1))
+	isSender := 0 < len(p.line()) && len(p.line()) <= len("250 ") // as in IRC and SMTP
+	switch {
+	case containsName(0) && containsName(1):
+		return true
+	case isDomain:
+		return isLabelled || isNumbered || isSender || p.in.isGreeting()
+	case isRandom(p.value(0)) && !isLabelled:
+		return false
+	}
+	return isLabelled || isNumbered && p.in.isGreeting()
+}
+
+func (e *exchange) isGreeting() bool { return e.number == 1 && e.request.length == 0 && !e.origin.late }
+
+// field is a value that differs at the same place of several exchanges.
+type field struct {
+	places []place
+	isHost bool
+}
+
+// fieldsOf groups places by their keys, in the order of their first occurrence. A word that is a host's name at one
+// place is one at all places.
+func fieldsOf(places []place) (fields []*field) {
+	hosts := map[string]bool{}
+	for _, p := range places {
+		if p.key == hostKey {
+			hosts[string(p.value(0))], hosts[string(p.value(1))] = true, true
+		}
+	}
+	byKey := map[string]*field{}
+	for _, p := range places {
+		if !p.covered && hosts[string(p.value(0))] && hosts[string(p.value(1))] {
+			p.key = hostKey
+		}
+		if byKey[p.key] == nil {
+			byKey[p.key] = &field{isHost: p.key == hostKey}
+			fields = append(fields, byKey[p.key])
+		}
+		byKey[p.key].places = append(byKey[p.key].places, p)
+	}
+	return fields
+}
+
+// class returns the first class that has all values of the field, or nil. An id may consist of digits by chance.
+func (f *field) class() *class {
+	first := f.places[0].class
+	if !slices.ContainsFunc(f.places, func(p place) bool { return p.class != first }) {
+		return first
+	}
+	if f.places[0].isBinary() {
+		return binaryField
+	}
+	for _, c := range textClasses {
+		if c == unixTime {
+			continue // some of the values are not the current time
+		}
+		lacks := func(p place) bool {
+			return len(c.prefix.Find(p.value(0))) < len(p.value(0)) || len(c.prefix.Find(p.value(1))) < len(p.value(1))
+		}
+		if !slices.ContainsFunc(f.places, lacks) {
+			return c
+		}
+	}
+	return nil
+}
+
+// mask returns a mask that covers the field at all its places, or nil if there is no narrow one.
+func (f *field) mask() *regexp.Regexp {
+	var pattern string
+	switch c := f.class(); {
+	case f.isHost:
+		pattern = f.hostPattern()
+	case c == nil:
+	case f.places[0].isBinary():
+		pattern = f.binaryPattern()
+	default:
+		pattern = f.textPattern(c)
+	}
+	mask, err := regexp.Compile(pattern)
+	if pattern == "" || err != nil || slices.ContainsFunc(f.places, func(p place) bool { return !p.isCoveredBy(mask) }) {
+		return nil
+	}
+	return mask
+}
+
+func (p place) isCoveredBy(mask *regexp.Regexp) bool {
+	match := compare.UnderMasks([]*regexp.Regexp{mask}, p.in.text, p.begin, true)
+	return match.Equal[0] >= p.end[0] && match.Equal[1] >= p.end[1]
+}
+
+// hostPattern lets each name stand for another one, and for nothing else.
+func (f *field) hostPattern() string {
+	names := map[string]bool{}
+	for _, p := range f.places {
+		names[regexp.QuoteMeta(string(p.value(0)))], names[regexp.QuoteMeta(string(p.value(1)))] = true, true
+	}
+	longestFirst := func(a, b string) int { return cmp.Or(len(b)-len(a), cmp.Compare(a, b)) }
+	return `\b(?P<masked>` + strings.Join(slices.SortedFunc(maps.Keys(names), longestFirst), "|") + `)`
+}
+
+// textPattern puts the class between the text that all places have before it, and the byte that they have after it.
+func (f *field) textPattern(c *class) string {
+	anchor, after := f.places[0].anchor, f.places[0].following(1)
+	for _, p := range f.places {
+		n := 0
+		for n < min(len(anchor), len(p.anchor)) && anchor[len(anchor)-1-n] == p.anchor[len(p.anchor)-1-n] {
+			n++
+		}
+		if anchor = anchor[len(anchor)-n:]; !bytes.Equal(after, p.following(1)) {
+			after = nil
+		}
+	}
+	isDistinct := c == uuid || slices.Contains(timeClasses, c)
+	if f.places[0].label == "" && !isDistinct && !slices.ContainsFunc(anchor, isReplyCode) {
+		return ""
+	}
+	pattern := strings.Join(anchor, "") + "(?P<masked>" + c.pattern + ")"
+	if len(after) > 0 {
+		pattern += literal(after[0])
+	}
+	return pattern
+}
+
+func isReplyCode(pattern string) bool { return replyCode.MatchString(pattern + " ") }
+
+// following returns up to n of the primary's bytes after the value.
+func (p place) following(n int) []byte {
+	rest := p.in.text[0][p.end[0]:]
+	return rest[:min(n, len(rest))]
+}
+
+// binaryPattern puts the field between the bytes around it. Those that vary may have any value, and are still compared.
+func (f *field) binaryPattern() string {
+	const minLiterals = 2
+	first, literals := f.places[0], 0
+	byteAt := func(distance int) string {
+		pattern := ""
+		for _, p := range f.places {
+			for side, text := range p.in.text {
+				i := p.begin[side] + distance
+				if i < p.in.from || i >= len(text) {
+					return ""
+				}
+				varies := slices.ContainsFunc(p.in.spans, func(s span) bool { return s.contains(p.begin[0] + distance) })
+				if next := fmt.Sprintf(`\x%02x`, text[i]); !varies && (pattern == "" || pattern == next) {
+					pattern = next
+				} else {
+					pattern = anyByte
+				}
+			}
+		}
+		if pattern != anyByte {
+			literals++
+		}
+		return pattern
+	}
+	width := len(first.value(0))
+	var before, after string
+	for distance := -binaryAround; distance < 0; distance++ {
+		before += byteAt(distance)
+	}
+	for distance := range binaryAround {
+		after += byteAt(width + distance)
+	}
+	if literals < minLiterals {
+		return ""
+	}
+	return fmt.Sprintf("%s(?P<masked>%s{%d})%s", before, anyByte, width, after)
+}
+
+// describe returns what the field is, with an example.
+func (f *field) describe() string {
+	p, name := f.places[0], "text"
+	if c := f.class(); c != nil {
+		name = c.name
+	}
+	switch {
+	case f.isHost:
+		name = "a host name"
+	case p.isBinary():
+		name += fmt.Sprintf(" at byte %d", p.in.offset+p.begin[0]-p.in.from)
+	case p.header() != "":
+		name += " in the header " + shorten(escape([]byte(p.header())...), anchorBytes)
+	case p.label != "":
+		name += " after " + quote([]byte(p.label))
+	}
+	return fmt.Sprintf("%s (%s and %s)", name, p.show(0), p.show(1))
+}
+
+func (p place) show(side int) string {
+	if p.isBinary() {
+		return shorten(fmt.Sprintf("0x%x", p.value(side)), 40)
+	}
+	return quote(p.value(side))
+}

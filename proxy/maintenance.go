@@ -118,6 +118,11 @@ func (e *execution) promote(ctx context.Context) error {
 
 // ready puts a server into use again, and waits until it has joined the connections that it can join.
 func (e *execution) ready(ctx context.Context) (err error) {
+	// A server that was started during the freeze may not have been checked yet.
+	isChecked := e.c.inLoop(func() bool { return !e.group.state.AwaitsCheck(e.command) })
+	if err := e.waitUntil(ctx, "until "+e.order.Name+" passes its health checks", isChecked); err != nil {
+		return fmt.Errorf("ready %s: %w", e.order.Name, err)
+	}
 	if wouldReturn := e.c.inLoop(func() bool { return e.group.state.WouldReturn(e.command) }); wouldReturn() {
 		err = e.bringBack(ctx)
 	} else {

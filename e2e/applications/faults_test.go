@@ -129,7 +129,6 @@ func serviceStateful(restore func(t *trial, server, other *lab.Host, freeze func
 		t.no(server.KillAll())
 		t.no(t.gateway.WaitHealth(t.ctx, t.nameOf(server), false)) // so that the next result is about the new program
 		restore(t, server, other, func() { t.sttcp("service", "freeze", t.service.Name, orderTimeout) })
-		t.no(t.gateway.WaitHealth(t.ctx, t.nameOf(server), true)) // `ready` refuses a server before that
 		t.sttcp("server", "ready", t.nameOf(server), orderTimeout)
 	}
 }

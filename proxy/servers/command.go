@@ -20,6 +20,8 @@ var (
 	ErrUnconfirmed = errors.New("needs a confirmation")
 )
 
+var errCheckFails = fmt.Errorf("%w: its health check fails; start it first", ErrNotReady)
+
 // Action is what an operator's command does.
 type Action string
 
@@ -204,7 +206,7 @@ func (g *Group) planReady(c Command) (plan, error) {
 	case r.Stale == nil:
 		return planClear, nil
 	case !g.isWorking(c.Target, time.Time{}):
-		return 0, fmt.Errorf("ready %s: %w: its health check fails; start it first", c.Name, ErrNotReady)
+		return 0, fmt.Errorf("ready %s: %w", c.Name, errCheckFails)
 	}
 	if freeze := g.toFreeze(); freeze != "" {
 		return 0, fmt.Errorf("ready %s: %w: it lacks data. Run %s, copy the primary's data to %[1]s, "+
@@ -218,6 +220,12 @@ func (g *Group) planReady(c Command) (plan, error) {
 func (g *Group) WouldReturn(c Command) bool {
 	p, err := g.plan(c)
 	return err == nil && p == planReturn
+}
+
+// AwaitsCheck reports whether a command would begin the return of a stale server, if this passed its health checks.
+func (g *Group) AwaitsCheck(c Command) bool {
+	_, err := g.plan(c)
+	return errors.Is(err, errCheckFails) && g.toFreeze() == ""
 }
 
 // IsDown reports whether the health checks find a server down for a service, whatever its state is.
@@ -245,7 +253,7 @@ func (g *Group) planPromote(c Command) (plan, error) {
 	case !g.stateful || g.activeServer() != None && g.whyUnreliable(g.primary()) == nil && g.isWorking(g.primary(), time.Time{}):
 		return 0, fmt.Errorf("promote %s: %w: the primary works; use sttcp server ready", c.Name, ErrNotReady)
 	case !g.isWorking(c.Target, time.Time{}):
-		return 0, fmt.Errorf("promote %s: %w: its health check fails; start it first", c.Name, ErrNotReady)
+		return 0, fmt.Errorf("promote %s: %w", c.Name, errCheckFails)
 	}
 	return planPromote, nil
 }

@@ -57,7 +57,7 @@ func TestUnderMasks(t *testing.T) {
 		{name: "from in masked text", mask: id, a: "id=12‹3·;", b: "id=12‹45·;"},
 		{name: "from after the shorter text", mask: timings, a: "(1 ‹·secs).", b: "(1 ‹+ 2 ·secs)."},
 		{name: "not repeated yet", mask: `a(,a)*`, a: "a,‹›b", b: "a,‹›a", complete: true, differs: true},
-		{name: "bytes above 127", mask: `\xfe(?P<masked>.{2})\xff`, a: "éþÃ¤·ÿ", b: "éþ¡b·ÿ"},
+		{name: "bytes above 127", mask: `\xfe(?P<masked>.{2})\xff`, a: "éþÃ¤·ÿ;", b: "éþ¡b·ÿ;"},
 		{name: "bytes are counted", mask: `=(?P<masked>.{2});`, a: "=›Ã¤b;", b: "=›ab;", differs: true},
 		{name: "a mask in UTF-8", mask: `ä=(?P<masked>\d)`, a: "Ã¤=1·;", b: "Ã¤=2·;"},
 		{name: "may grow", mask: id, a: "id=1›2", b: "id=1›3;", differs: true},

@@ -14,7 +14,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"sttcp/cmd/admin"
 	"sttcp/configs"
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
@@ -60,10 +59,10 @@ func TestPostgresPatchDay(t *testing.T) {
 			awaitAnswers()
 			w.sttcp("server", "drain", server, "--yes")
 			w.stopPostgres(server)
-			w.waitHealth(server, false)
+			w.no(w.gw.WaitHealth(w.ctx, server, false))
 			w.serveOn(server, rig.StartPostgres)
 			w.sql(server, "SELECT 1")
-			w.waitHealth(server, true)
+			w.no(w.gw.WaitHealth(w.ctx, server, true))
 			awaitAnswers()
 			counter.orders.Add(1)
 			w.sttcp("service", "freeze", "db", "--timeout", patience.String())
@@ -283,17 +282,4 @@ func (w *world) sttcp(args ...string) {
 	w.Helper()
 	_, err := w.gw.Command(w.ctx, args...)
 	w.no(err)
-}
-
-// waitHealth waits for a result of a server's health checks.
-func (w *world) waitHealth(server string, healthy bool) {
-	w.Helper()
-	w.no(w.gw.Until(w.ctx, "a health check of "+server, func(st admin.Status) error {
-		for _, s := range st.Servers {
-			if s.Name == server && s.Healthy != healthy {
-				return fmt.Errorf("it is %+v", s)
-			}
-		}
-		return nil
-	}))
 }

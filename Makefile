@@ -115,6 +115,10 @@ PYTHON_MODULES := /usr/lib/python3/dist-packages
 applications: DEPS += websocketd:/usr/bin/websocketd bc:/usr/bin/bc python3-websockets:$(PYTHON_MODULES)/websockets
 applications: DEPS += gunicorn:/usr/bin/gunicorn python3-django:$(PYTHON_MODULES)/django
 applications: DEPS += sendmail-bin:/usr/libexec/sendmail/sendmail dovecot-imapd:/usr/lib/dovecot/imap inetutils-telnet:/usr/bin/telnet
+applications: DEPS += python3-redis:$(PYTHON_MODULES)/redis python3-psycopg2:$(PYTHON_MODULES)/psycopg2
+applications: DEPS += mariadb-server:/usr/sbin/mariadbd python3-pymysql:$(PYTHON_MODULES)/pymysql openssl:/usr/bin/openssl
+applications: DEPS += mosquitto:/usr/sbin/mosquitto python3-paho-mqtt:$(PYTHON_MODULES)/paho python3-hl7:$(PYTHON_MODULES)/hl7
+applications: DEPS += python3-pymodbus:$(PYTHON_MODULES)/pymodbus python3-serial-asyncio:$(PYTHON_MODULES)/serial_asyncio
 applications: deps build
 	CI=true STTCP_APPLICATIONS=all STTCP_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -parallel 3 -timeout 30m -run TestApplications sttcp/e2e/applications
 	$(GO) test -count=1 -run 'TestDocument|TestConfigurations' sttcp/e2e/applications -update

@@ -17,6 +17,9 @@ var rows = slices.Concat(
 	webRows,
 	mailRows,
 	loginRows,
+	redisRows,
+	sqlRows,
+	deviceRows,
 )
 
 // row is an application with its configuration, and with the outcomes that the document promises. Texts are Markdown.

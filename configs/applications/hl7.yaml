@@ -1,0 +1,14 @@
+# Two receivers of HL7 messages over MLLP. Both get every message.
+node: {name: g1}
+virtual_ips:
+  - name: front
+    addresses: [{address: 10.9.0.100/24, interface: eth0}]
+    services:
+      - name: hl7
+        ports: [2575]
+        protocol: hl7           # masks the time and the id of an acknowledgement, and lets a receiver that returns join
+        release: both           # the sender gets an acknowledgement only when both receivers have given it
+        lag: {limit: 10s}       # the connection continues without a receiver that is slower
+        servers:
+          - {name: s1, address: 10.9.0.11}
+          - {name: s2, address: 10.9.0.12}

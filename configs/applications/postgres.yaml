@@ -1,0 +1,15 @@
+# Two PostgreSQL servers that both execute every statement. With streaming replication, use replicated-postgres.yaml instead.
+node: {name: g1}
+virtual_ips:
+  - name: front
+    addresses: [{address: 10.9.0.100/24, interface: eth0}]
+    services:
+      - name: postgres
+        ports: [5432]
+        protocol: postgres      # masks the process id and the cancel key, and replays the login at a server that returns
+        stateful: true
+        lag: {limit: 10s}       # a backup that is slower becomes stale, and needs a new copy of the data
+        health: {interval: 500ms, timeout: 5s} # each check starts a process at the server
+        servers:
+          - {name: s1, address: 10.9.0.11}
+          - {name: s2, address: 10.9.0.12}

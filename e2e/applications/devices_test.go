@@ -1,0 +1,71 @@
+package applications
+
+import "sttcp/e2e/lab"
+
+var deviceRows = []row{
+	{
+		name: "MQTT", server: "Mosquitto", client: "Paho",
+		use:  "A publisher sends numbered readings with QoS 1. A subscriber on another connection must get each one once, and in order.",
+		note: "one publisher at a time",
+		limits: "Messages of different publishers that arrive at the same moment can reach a subscriber in another order from each " +
+			"broker. The backup is then doubtful, and if the primary dies, all clients wait for an operator. So this suits only " +
+			"subscribers with one publisher at a time, and none of `$SYS`. Otherwise use `legs: 1` with one broker as " +
+			"`backup: true`, and let clients reconnect.\n\n" +
+			"The gateway cannot follow MQTT. So no broker can join an open connection, and `sttcp server ready` closes it. " +
+			"If you use retained messages or persistent sessions, copy `mosquitto.db` during the freeze; the test has none.",
+		config:   "applications/mqtt.yaml",
+		settings: "listener 1883\nallow_anonymous true", settingsIn: "`mosquitto.conf`",
+		killed: survives, serviced: reconnect, gatewayLost: survives,
+		script: "readings.py",
+		start:  startMosquitto, service: serviceStateful(restoreMosquitto),
+	},
+	{
+		name: "Modbus TCP", server: "pymodbus", client: "pymodbus",
+		use: "The client writes one holding register after the other, and polls all of them. On a patch day, the test copies the " +
+			"registers during a freeze.",
+		note: "no registers that change by themselves",
+		limits: "Both servers execute every write, so they must not drive the same actuator. Registers that change by themselves, " +
+			"such as measurements and clocks, differ between the servers and make the backup doubtful. For such devices use " +
+			"`legs: 1` and `stateful: false`.",
+		config: "applications/modbus.yaml",
+		killed: survives, serviced: survives, gatewayLost: survives,
+		script: "registers.py",
+		start:  startPython("registers_server.py"), service: serviceStateful(restoreModbus),
+	},
+	{
+		name: "HL7", server: "python-hl7", client: "python-hl7",
+		use:  "The client sends laboratory results over MLLP, and checks that each acknowledgement names its message.",
+		note: "both receivers get each message",
+		limits: "Both receivers get every message. If they write to one database, it must ignore a control id (MSH-10) that it " +
+			"already has; otherwise use `legs: 1`. A receiver does not get the messages that were sent while it was out. No receiver " +
+			"can join a connection that has used batches, MLLP release 2, or two acknowledgements for one message.",
+		config: "applications/hl7.yaml",
+		killed: survives, serviced: survives, gatewayLost: survives,
+		script: "results.py",
+		start:  startPython("results_server.py"),
+	},
+}
+
+// startPython returns a function that starts a server in testdata.
+func startPython(script string) func(*trial, *lab.Host) {
+	return func(t *trial, h *lab.Host) { t.startScript(h, t.port(), `exec /usr/bin/python3 "$TESTDATA"/`+script) }
+}
+
+func startMosquitto(t *trial, h *lab.Host) {
+	t.startScript(h, t.port(), `printf 'user root\n%s\n' "$SETTINGS" >mosquitto.conf; exec mosquitto -c mosquitto.conf`)
+}
+
+func restoreMosquitto(t *trial, server, _ *lab.Host, freeze func()) {
+	startMosquitto(t, server)
+	freeze()
+}
+
+func restoreModbus(t *trial, server, other *lab.Host, freeze func()) {
+	const copyRegisters = `import sys
+from pymodbus.client import ModbusTcpClient
+source, target = (ModbusTcpClient(host, timeout=60) for host in sys.argv[1:])
+assert not target.write_registers(0, source.read_holding_registers(0, 100, slave=1).registers, slave=1).isError()`
+	t.row.start(t, server)
+	freeze()
+	t.run(server, "/usr/bin/python3", "-c", copyRegisters, other.Addr4().String(), server.Addr4().String())
+}

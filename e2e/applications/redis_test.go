@@ -1,0 +1,126 @@
+package applications
+
+import (
+	"fmt"
+	"strings"
+
+	"sttcp/e2e/lab"
+	"sttcp/e2e/rig"
+)
+
+const (
+	redisUse = "The client selects a database. It counts, caches with an expiry, and changes a hash, a sorted set and a list, " +
+		"the list in a transaction. It reads everything back."
+	redisSettings = "repl-diskless-sync-delay 0"
+)
+
+var redisRows = []row{
+	{
+		name: "Redis", server: "Redis", client: "redis-py",
+		use: redisUse + " Both servers execute every command. On a patch day, the server that returns is a replica until it has " +
+			"the last write before a freeze.",
+		note: "no commands with random or timed answers",
+		limits: "Both servers must give the same answers. They do not for `SMEMBERS`, `KEYS`, `SCAN` and large hashes, because " +
+			"each Redis seeds its hash tables at random; use sorted sets, or `SORT`. They do not for `SPOP`, `RANDOMKEY`, `TIME`, " +
+			"`INFO` and `XADD *` either, and not always for `TTL`, for a key at the moment of its expiry, or for clients that write " +
+			"one key at the same time. After one such answer the backup is doubtful. If the primary then dies, all clients wait " +
+			"for an operator. Use [Redis's own replication](#redis-replicated) for such an application.",
+		config:   "applications/redis.yaml",
+		settings: redisSettings, settingsIn: "`redis.conf`",
+		killed: survives, serviced: survives, gatewayLost: survives,
+		script: "cache.py",
+		start:  startRedis, service: serviceStateful(restoreRedis),
+	},
+	{
+		name: "Redis, replicated", server: "Redis", client: "redis-py",
+		use: redisUse + " Only the writable server gets connections, so all commands may be used. A patch day follows " +
+			"[DATABASES.md](DATABASES.md#redis). After a crash, the test promotes the replica.",
+		note: "you promote the replica",
+		limits: "A crash ends the connections, because the replica may lack writes that clients have seen confirmed. The gateway " +
+			"does not promote the replica: you or Sentinel do. The pool of redis-py replaces an idle connection without an error, " +
+			"which the test's client forbids. A connection with `SUBSCRIBE` or " +
+			"[similar state](DATABASES.md#state-in-redis) cannot move on a patch day.",
+		config:   "replicated-redis.yaml",
+		settings: redisSettings, settingsIn: "`redis.conf`",
+		killed: reconnect, serviced: survives, gatewayLost: survives,
+		script: "cache.py", replicated: true,
+		start: startReplicatedRedis, service: serviceReplicatedRedis,
+		afterKill: func(t *trial, survivor *lab.Host) { t.redis(survivor, "replicaof", "no", "one") },
+	},
+}
+
+func startRedis(t *trial, h *lab.Host) {
+	t.started(rig.StartRedisWith(t.ctx, h, strings.Fields("--"+t.row.settings)...))
+}
+
+func startReplicatedRedis(t *trial, h *lab.Host) {
+	if h == t.s1 {
+		startRedis(t, h)
+	} else {
+		startRedisReplica(t, h)
+	}
+}
+
+// startRedisReplica starts a replica of the other server, and waits until it has copied the data.
+func startRedisReplica(t *trial, h *lab.Host) {
+	options := fmt.Sprintf("--%s --replicaof %v 6379", t.row.settings, t.other(h).Addr4())
+	t.started(rig.StartRedisWith(t.ctx, h, strings.Fields(options)...))
+	t.waitValue("the replica's link", "up", func() string { return t.redisReplication(h, "master_link_status") })
+}
+
+func restoreRedis(t *trial, server, _ *lab.Host, freeze func()) {
+	startRedisReplica(t, server)
+	freeze()
+	promoteRedis(t, server)
+}
+
+// serviceReplicatedRedis gets the writable server, and leaves it as a replica of the other one.
+func serviceReplicatedRedis(t *trial, server, other *lab.Host) {
+	t.sttcp("service", "freeze", t.service.Name, orderTimeout)
+	promoteRedis(t, other)
+	t.no(server.KillAll())
+	t.sttcp("service", "thaw", t.service.Name, orderTimeout)
+	startRedisReplica(t, server)
+}
+
+// promoteRedis makes a replica writable when it has all data. The service must be frozen.
+func promoteRedis(t *trial, replica *lab.Host) {
+	t.no(lab.Until(t.ctx, "the replica to have all data", func() error {
+		const offset = "master_repl_offset"
+		if want, got := t.redisReplication(t.other(replica), offset), t.redisReplication(replica, offset); got != want {
+			return fmt.Errorf("its offset is %s of %s", got, want)
+		}
+		return nil
+	}))
+	t.redis(replica, "replicaof", "no", "one")
+}
+
+// redis executes a command at a server, without the gateway.
+func (t *trial) redis(h *lab.Host, command ...string) string {
+	t.Helper()
+	return t.run(h, "redis-cli", append([]string{"-e"}, command...)...)
+}
+
+// redisReplication returns a field of INFO replication.
+func (t *trial) redisReplication(h *lab.Host, field string) string {
+	t.Helper()
+	info := t.redis(h, "info", "replication")
+	for line := range strings.Lines(info) {
+		if value, found := strings.CutPrefix(line, field+":"); found {
+			return strings.TrimSpace(value)
+		}
+	}
+	t.Fatalf("Redis reports no %s: %s", field, info)
+	return ""
+}
+
+// waitValue waits until get returns a value.
+func (t *trial) waitValue(what, want string, get func() string) {
+	t.Helper()
+	t.no(lab.Until(t.ctx, what+" to be "+want, func() error {
+		if got := get(); got != want {
+			return fmt.Errorf("it is %q", got)
+		}
+		return nil
+	}))
+}

@@ -1,0 +1,44 @@
+"""Publishes numbered readings by MQTT on one connection, and receives them on another one."""
+
+import itertools
+
+from paho.mqtt import client as mqtt
+
+from trial import HOST, NUMBER, PORT, expect, run
+
+
+def check(error):
+    if error:
+        raise ConnectionError(mqtt.error_string(error))
+
+
+def work_until(connection, is_done):
+    while not is_done():
+        check(connection.loop())
+
+
+def connect(name):
+    connection = mqtt.Client(f"{name}{NUMBER}")
+    connection.connect(HOST, PORT, keepalive=3600)
+    work_until(connection, connection.is_connected)
+    return connection
+
+
+def client():
+    sensor, display = connect("sensor"), connect("display")
+    subscriptions, readings = [], []
+    display.on_subscribe = lambda *_: subscriptions.append(True)
+    display.on_message = lambda _, __, message: readings.append((message.topic, message.payload))
+    display.subscribe("plant/#", qos=1)
+    work_until(display, lambda: subscriptions)
+    for i in itertools.count(1):
+        sent = sensor.publish("plant/pump", i, qos=1)
+        check(sent.rc)
+        work_until(sensor, sent.is_published)
+        work_until(display, lambda: readings)
+        expect(readings, [("plant/pump", b"%d" % i)])
+        readings.clear()
+        yield
+
+
+run(client)

@@ -4,8 +4,14 @@ import (
 	"fmt"
 	"io"
 	"net/netip"
+	"os"
+	"os/exec"
+	"regexp"
 	"strings"
+	"syscall"
 	"testing"
+
+	"golang.org/x/sys/unix"
 
 	"sttcp/cmd/admin"
 	"sttcp/e2e/lab"
@@ -129,4 +135,121 @@ func TestCaptureShowsBothAnswers(t *testing.T) {
 		t.Error("the gateway has logged payload")
 	}
 	w.checkNoErrors()
+}
+
+// startCompare starts `sttcp compare`, and waits until it watches. Each run needs its own name, which is that of its log.
+func (w *world) startCompare(name string, args ...string) *lab.Process {
+	w.Helper()
+	program, err := rig.Program()
+	w.no(err)
+	p, err := w.gw.Host.Start(name, exec.Command(program, append([]string{"compare", "-c", w.gw.File}, args...)...))
+	w.no(err)
+	w.until("the command to watch", func() error {
+		if !strings.Contains(p.Log(), "Watching service") {
+			return fmt.Errorf("it has printed %q", p.Log())
+		}
+		return nil
+	})
+	return p
+}
+
+// TestCompareLeadsToAMask puts the keys that the command prints into the configuration. A connection then survives its server.
+func TestCompareLeadsToAMask(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	w.serve(testServer(7000))
+	config := rig.Config{Services: []rig.Service{{Name: "app", Ports: "7000"}}}
+	w.start(config)
+	askName := func(c *rig.Conn) {
+		w.no(c.Send("name"))
+		_, err := c.ReadLine()
+		w.no(err)
+		w.no(c.Ask("say next", "next"))
+	}
+
+	command := w.startCompare("counted", "app", "--count", "3")
+	for range 3 {
+		c := w.dial(lab.VIP4, 7000)
+		askName(c)
+		w.no(c.Close())
+	}
+	w.no(command.Wait(w.ctx))
+	output := command.Log()
+	keys := regexp.MustCompile(`(?m)^ *compare:.*(\n +(mask:|- |#).*)*`).FindString(output)
+	if !hasAll(output, []string{"host=s1", "host=s2"}) || keys == "" {
+		t.Fatalf("the output lacks an answer or the keys:\n%s", output)
+	}
+	w.until("the hint", func() error { return w.logged("answers differ", "sttcp compare app") })
+	if help := w.service("app").Help; !strings.Contains(help, "sttcp compare app") {
+		t.Errorf("the help is %q", help)
+	}
+
+	command = w.startCompare("reloaded", "app")
+	indent := keys[:strings.Index(keys, "compare:")]
+	config.Services[0].Extra = strings.ReplaceAll("\n"+keys, "\n"+indent, "\n")
+	_, err := config.Write(w.gw.Host)
+	w.no(err)
+	w.order("reload")
+	if err := command.Wait(w.ctx); err == nil || !strings.Contains(command.Log(), "repeat the command") {
+		t.Errorf("after a reload: %v, %s", err, command.Log())
+	}
+	w.no(w.gw.WaitUp(w.ctx))
+
+	command = w.startCompare("interrupted", "app")
+	c := w.dial(lab.VIP4, 7000)
+	askName(c)
+	w.no(command.Signal(unix.SIGINT))
+	w.no(command.Wait(w.ctx))
+	w.until("a protected connection", func() error {
+		if s := w.service("app"); s.ProtectedConnections != 1 {
+			return fmt.Errorf("the service is %+v", s)
+		}
+		return nil
+	})
+	primary, err := w.gw.Primary(w.ctx, "app")
+	w.no(err)
+	w.no(w.lab.Host(primary).KillAll())
+	askName(c)
+	w.checkNoErrors()
+}
+
+// TestCompareSaysWhyNot checks the refusals of the command.
+func TestCompareSaysWhyNot(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	w.serve(testServer(7000))
+	servers := []string{"s1:7000", "s2:7000"}
+	w.start(rig.Config{Services: []rig.Service{
+		{Name: "app", Ports: "7000"},
+		{Name: "single", Ports: "7001", Servers: servers, Extra: "legs: 1"},
+	}})
+	w.order("server", "drain", "app/s2")
+	for service, want := range map[string]string{
+		"app":    "fewer than two servers answer for service app: s2 is drain",
+		"single": "has legs: 1",
+		"other":  "services: app, single",
+	} {
+		if _, err := w.gw.Command(w.ctx, "compare", service); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("service %s: got %v, want %q", service, err, want)
+		}
+	}
+
+	// An operator has opened the socket to all users.
+	socket, err := os.OpenFile(w.gw.Host.File("run/admin.sock"), unix.O_PATH, 0)
+	w.no(err)
+	defer socket.Close()
+	w.no(os.Chmod(socket.Name(), 0o666))
+	ask := func(name string) string {
+		curl := exec.CommandContext(w.ctx, "curl", "-sS", "--unix-socket", "/proc/self/fd/3", "http://node/v1/"+name)
+		curl.ExtraFiles = []*os.File{socket}
+		curl.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}
+		answer, err := curl.CombinedOutput()
+		if err != nil {
+			t.Fatalf("curl: %v: %s", err, answer)
+		}
+		return string(answer)
+	}
+	if status, streams := ask("status"), ask("compare"); !strings.Contains(status, `"g1"`) || !strings.Contains(streams, "only the owner") {
+		t.Errorf("another user has got %.80q and %q", status, streams)
+	}
 }

@@ -58,15 +58,22 @@ func (c *conn) handle(l int, s *segment) {
 func (c *conn) noteAnswer(l int, s *segment) {
 	leg, other := &c.legs[l], &c.legs[1-l]
 	switch {
+	case s.has(flagSYN) && !c.isFirstHandshake(l, s):
+		c.close() // the leg joins, and gets other numbers
 	case s.has(flagSYN) && !leg.hasSent:
-		header := c.wiring.FirstRequest + c.wiring.ToServer[l] - s.ack
-		leg.hasSynAck, leg.sent = header <= maxProxyHeader && !c.wiring.HasJoined, s.seq+1
-		if leg.hasSynAck && other.hasSynAck && !other.hasSent {
+		leg.hasSynAck, leg.sent = true, s.seq+1
+		if other.hasSynAck && !other.hasSent {
 			c.begin(c.wiring.FirstRequest, [2]uint32{c.legs[0].sent, c.legs[1].sent}, false)
 		}
 	case len(s.data) > 0 && (!leg.hasSent || compare.Before(leg.sent, s.end())):
 		leg.hasSent, leg.sent, leg.last.isLevel = true, s.end(), false
 	}
+}
+
+// isFirstHandshake reports whether a SYN-ACK expects the connection's first request, or the PROXY header before it.
+func (c *conn) isFirstHandshake(l int, synAck *segment) bool {
+	header := c.wiring.FirstRequest + c.wiring.ToServer[l] - synAck.ack
+	return header <= maxProxyHeader && !c.wiring.HasJoined
 }
 
 // awaitLevel handles a segment to a server while the connection is waiting. The streams begin with a segment of the client

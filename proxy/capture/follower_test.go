@@ -150,6 +150,11 @@ func TestStories(t *testing.T) {
 			ask(w, 10, [2]int{17, 20}, "ask")
 			w.fromServer(0, 13, 17, 0, "b")
 		}},
+		{"a server joins", "late C:ask", func(w *wire) {
+			w.fromServer(0, 64<<20, -1, flagSYN, "")
+			w.wiring.ToServer[0] += 64 << 20
+			ask(w, 10, [2]int{20, 20}, "ask")
+		}},
 		{"an old connection only receives", "late P:3", func(w *wire) {
 			w.fromServer(1, 0, 5, 0, "12")
 			w.fromServer(0, 0, 5, 0, "12")

@@ -2,6 +2,7 @@
 //
 //	say WORD                  answers WORD
 //	count WORD                answers the number and the CRC-32 of all WORDs so far, of all connections
+//	name                      answers "served by host=NAME today"
 //	privileged                answers whether the client's port is below 1024
 //	echo                      sends back everything that follows
 //	send BYTES DURATION SEED  sends that content, evenly spread over the duration
@@ -16,7 +17,7 @@
 //	cut fin|rst|hang OFFSET   like end, after OFFSET bytes of the next content
 //
 // Only the server called NAME executes a line that begins with "@NAME ". Two servers that get the same bytes
-// answer with the same bytes. Each line is printed to standard error as well.
+// answer with the same bytes, except to `name`. Each line is printed to standard error as well.
 package testsrv
 
 import (
@@ -135,6 +136,8 @@ func (c *conn) do(command, arg string) (err error) {
 		c.server.count++
 		c.server.sum = crc32.Update(c.server.sum, crc32.IEEETable, []byte(arg))
 		_, err = fmt.Fprintln(c, c.server.count, c.server.sum)
+	case "name":
+		_, err = fmt.Fprintf(c, "served by host=%s today\n", c.server.name)
 	case "privileged":
 		_, err = fmt.Fprintln(c, c.RemoteAddr().(*net.TCPAddr).Port < 1024)
 	case "echo":

@@ -1,0 +1,12 @@
+package node
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestCompareNamesTheActiveGateway(t *testing.T) {
+	if _, err := clustered(t, newFakeCluster()).Compare("web", nil); err == nil || !strings.Contains(err.Error(), "run the command on g2") {
+		t.Errorf("got %v", err)
+	}
+}

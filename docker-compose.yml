@@ -1,8 +1,20 @@
-# A client repeatedly downloads a file through two gateways from two unmodified servers, and checks
-# every byte. Kill a server or a gateway during a download, and watch the log:
+# Two gateways in front of two unmodified servers, and two clients. `client` repeatedly downloads a file and checks every
+# byte. `visitor` keeps one connection open, sends a request each second, and prints its own port.
 #
 #   docker compose up --build -d
-#   docker compose logs -f client g1 g2 &
+#   docker compose logs -f client visitor &
+#
+# Open the status page of g1, http://127.0.0.1:9781, or that of g2 at port 9782. Then do a patch day.
+# The visitor's port stays the same, so its connection outlives both servers:
+#
+#   for server in s1 s2; do
+#     docker compose exec g1 /sttcp server drain $server --timeout 1m
+#     docker compose restart $server
+#     docker compose exec g1 /sttcp server ready $server
+#   done
+#
+# Or kill a server or a gateway during a download:
+#
 #   docker compose kill s1        # a server;                             later: docker compose start s1
 #   docker compose kill g1        # a gateway: g2 continues everything;  later: docker compose start g1
 #   docker compose exec g2 /sttcp switchover front --to g1
@@ -26,6 +38,7 @@ services:
     <<: *gateway
     build: {context: ., dockerfile: configs/docker/Dockerfile}
     environment: {STTCP_NODE_NAME: g1}
+    ports: ["127.0.0.1:9781:9780"]  # the status page and the metrics, only for this host
     volumes:
       - /sys/fs/bpf/sttcp-g1:/bpf   # directory where the plane's maps are pinned
       - run1:/run/sttcp             # a volume, because a tmpfs is emptied when the container stops
@@ -35,6 +48,7 @@ services:
     <<: *gateway
     depends_on: [g1]                # g1 builds the image
     environment: {STTCP_NODE_NAME: g2}
+    ports: ["127.0.0.1:9782:9780"]
     volumes: ["/sys/fs/bpf/sttcp-g2:/bpf", "run2:/run/sttcp"]
     mac_address: "02:42:0a:09:00:02"
     networks: {lan: {ipv4_address: 10.9.0.2}}
@@ -48,7 +62,10 @@ services:
       - |
         seq 1 4000000 > /usr/share/nginx/html/big
         touch -d 2000-01-01 /usr/share/nginx/html/big
-        printf 'server { listen 80; root /usr/share/nginx/html; limit_rate 4m; }\n' > /etc/nginx/conf.d/default.conf
+        cat > /etc/nginx/conf.d/default.conf <<END
+        server { listen 80; root /usr/share/nginx/html; limit_rate 4m; }
+        server { listen 8080; keepalive_requests 1000000; keepalive_time 30d; return 200 hello; }
+        END
         exec nginx -g 'daemon off;'
     networks: {lan: {ipv4_address: 10.9.0.11}}
   s2:
@@ -63,11 +80,25 @@ services:
       - -c
       - |
         want=$$(seq 1 4000000 | sha256sum)
+        until curl -sI -m 1 -o /dev/null http://10.9.0.100/big; do sleep 1; done
         while sleep 1; do
           got=$$(curl -sS http://10.9.0.100/big | sha256sum)
           [ "$$got" = "$$want" ] && echo "whole: $$got" || echo "BROKEN: $$got"
         done
     networks: {lan: {ipv4_address: 10.9.0.10}}
+
+  visitor:
+    image: curlimages/curl
+    depends_on: [g1, s1, s2]
+    # If the connection ended, curl would fail, or open another one with another port.
+    command:
+      - sh
+      - -c
+      - |
+        until curl -s -m 1 -o /dev/null http://10.9.0.100:8080/; do sleep 1; done
+        exec curl -sS --rate 1/s -o /dev/null -w '%{stderr}status %{http_code} at port %{local_port}\n' \
+          'http://10.9.0.100:8080/[1-1000000]'
+    networks: {lan: {ipv4_address: 10.9.0.9}}
 
 volumes: {run1: {}, run2: {}}
 

@@ -1,7 +1,7 @@
 #!/bin/bash
-# Starts the containers of docker-compose.yml, kills servers and gateways during downloads, and checks that
-# the client gets every byte. `make demo-docker` runs this script in new mount, network and process
-# namespaces. The script starts a Docker engine there, which ends with them and leaves no files.
+# Runs the commands that docker-compose.yml suggests: a patch day, and kills of servers and gateways. It checks the status
+# pages, that the client gets every byte, and that the visitor keeps its connection. `make demo-docker` runs this script in new
+# mount, network and process namespaces. The script starts a Docker engine there, which ends with them and leaves no files.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 export COMPOSE_PROJECT_NAME=sttcp DOCKER_HOST=unix:///run/docker.sock
@@ -40,26 +40,68 @@ wait_for() { # WHAT COMMAND...
 	done
 }
 
-# protected_download succeeds if a download is in progress that would survive the loss of any container.
-protected_download() { # GATEWAY
+fail() { echo "FAIL: $*"; exit 1; }
+
+# protected succeeds if a download is in progress, and it and the visitor's connection would survive the loss of any container.
+protected() { # GATEWAY
 	local status
 	status=$(docker-compose exec -T "$1" /sttcp status)
-	[[ $status != *note:* && $status =~ web\ +1\ +1 ]]
+	[[ $status != *note:* && $status =~ web\ +1\ +1 && $status =~ shop\ +1\ +1 ]]
 }
 
-downloads() { docker-compose logs client | grep -c whole || true; }
-one_more() { (($(downloads) > $1)); }
+log_of() { docker logs "$(docker-compose ps -q "$1")" 2>&1; }
+prints_more() { (($(log_of "$1" | wc -l) > $2)); } # CONTAINER LINES
+
+# clients_continue waits until each client has got another answer.
+clients_continue() { # WHEN
+	local client
+	for client in client visitor; do
+		wait_for "answer for the $client $1" prints_more $client "$(log_of $client | wc -l)"
+	done
+}
+
+check_pages() {
+	local port
+	for port in 9781 9782; do
+		[[ $(curl -fsS "http://127.0.0.1:$port/") == *'<title>'* ]] || fail "port $port has no status page"
+	done
+}
+
+patch_day() {
+	local server
+	for server in s1 s2; do
+		docker-compose exec -T g1 /sttcp server drain $server --timeout 1m
+		docker-compose restart $server
+		docker-compose exec -T g1 /sttcp server ready $server
+	done
+	clients_continue "after the patch day"
+}
+
+kill_each() {
+	local pair victim
+	for pair in s1:g1 s2:g1 g1:g1 g2:g2; do # container to kill:gateway that is active before
+		victim=${pair%:*}
+		wait_for "protection" protected "${pair#*:}"
+		docker-compose kill "$victim"
+		clients_continue "without $victim"
+		docker-compose start "$victim"
+	done
+}
+
+check_clients() {
+	local downloads visits
+	downloads=$(log_of client) visits=$(log_of visitor)
+	printf 'client:\n%s\nvisitor:\n%s\n' "$(uniq -c <<<"$downloads")" "$(uniq -c <<<"$visits")"
+	[[ $downloads != *BROKEN* ]] || fail "a download was broken"
+	[[ $(uniq <<<"$visits") =~ ^status\ 200\ at\ port\ [0-9]+$ ]] || fail "the visitor has not kept its connection"
+}
 
 start_engine
 trap 'docker-compose down -t 0 -v; rmdir /sys/fs/cgroup/docker' EXIT
 make_images
 docker-compose up -d
-for kill in s1:g1 s2:g1 g1:g1 g2:g2; do # container to kill:gateway that is active before
-	wait_for "protected download" protected_download "${kill#*:}"
-	before=$(downloads)
-	docker-compose kill "${kill%:*}"
-	wait_for "download without ${kill%:*}" one_more "$before"
-	docker-compose start "${kill%:*}"
-done
-docker-compose logs --no-color client
-! docker-compose logs client | grep -q BROKEN
+wait_for "protection" protected g1
+check_pages
+patch_day
+kill_each
+check_clients

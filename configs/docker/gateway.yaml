@@ -2,6 +2,7 @@
 # The host's bpffs is mounted at /bpf in the containers, because AppArmor's default profile forbids
 # them to write below /sys.
 node: {bpf_dir: /bpf/sttcp}
+admin: {metrics: "0.0.0.0:9780"}   # Docker cannot publish a port on the loopback address of a container
 cluster:
   join: ["10.9.0.1:7946", "10.9.0.2:7946"]
   voters: [g1, g2]
@@ -12,6 +13,10 @@ virtual_ips:
     services:
       - name: web
         ports: [80]
-        servers:
+        servers: &both
           - {name: s1, address: 10.9.0.11}
           - {name: s2, address: 10.9.0.12}
+      - name: shop
+        ports: [8080]
+        protocol: http                 # a server that returns joins the open connections
+        servers: *both

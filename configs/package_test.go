@@ -30,6 +30,7 @@ func TestInstalledFiles(t *testing.T) {
 		"opt/share/doc/sttcp/examples/alerts.yaml":                             0o644,
 		"opt/share/doc/sttcp/examples/applications/http.yaml":                  0o644,
 		"opt/share/doc/sttcp/examples/explained.yaml":                          0o644,
+		"opt/share/doc/sttcp/examples/grafana.json":                            0o644,
 		"opt/share/doc/sttcp/licenses/github.com/hashicorp/memberlist/LICENSE": 0o644,
 		"opt/share/man/man8":                                                   os.ModeDir | 0o755,
 	} {

@@ -9,7 +9,7 @@ import (
 )
 
 // Switchover makes another gateway active for a virtual IP that this gateway serves. If to is "", it chooses the best
-// one. It returns when this gateway has stopped serving the virtual IP, or with an error after the time of a lease.
+// one. It returns when the other gateway serves the virtual IP, or with an error if none has taken over after the time of a lease.
 func (m *Member) Switchover(vip, to string) error {
 	v := m.vipNamed(vip)
 	if v == nil {
@@ -25,8 +25,16 @@ func (m *Member) Switchover(vip, to string) error {
 	if !v.waitForStandby(ctx) {
 		return fmt.Errorf("%s has not taken over virtual IP %s within %s", successor, vip, m.timing().Lease)
 	}
+	ctx, cancel = context.WithTimeout(m.ctx, serveWithin)
+	defer cancel()
+	if m.await(ctx, func() bool { return v.servingPeer != "" }) != nil {
+		return fmt.Errorf("this gateway has released virtual IP %s, but %s does not serve it yet; see sttcp status there", vip, successor)
+	}
 	return nil
 }
+
+// serveWithin limits the wait until a successor has got the connections and the lease.
+const serveWithin = 10 * time.Second
 
 // nameSuccessor begins a switchover to a gateway, or to the best one if to is "". It returns that gateway's name.
 func (v *virtualIP) nameSuccessor(to string) (string, error) {

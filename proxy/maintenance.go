@@ -11,6 +11,7 @@ import (
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/join"
 	"sttcp/proxy/servers"
+	"sttcp/proxy/status"
 )
 
 // This file contains the orders about servers.
@@ -202,19 +203,28 @@ func (e *execution) waitForBackups(ctx context.Context) error {
 	awaited := slices.DeleteFunc(slices.Clone(stateless), func(s *service) bool {
 		return e.order.Timeout == 0 && !(s.Config.HasSession() && s.Config.Legs == 2)
 	})
-	if len(awaited) == 0 {
+	if len(stateless) == 0 {
 		return nil
 	}
 	e.restartTimeout()
 	if err := e.waitUntilUp(ctx, awaited); err != nil {
 		return err
 	}
+	failing, err := e.findFailing(ctx, stateless)
+	if err != nil {
+		return err
+	}
+	if failing != nil {
+		e.conclude(status.Remainder{}, "Server %s fails the health checks of service %s, and gets connections when it passes them. "+
+			"To wait for that, repeat the command with --timeout.", name, failing.Name)
+		return nil
+	}
 	_, waitErr := e.waitFor(ctx, "until "+name+" has joined the open connections", awaited, whyJoining)
 	rest, err := e.c.survey(stateless, whyLacksBackup)
 	switch {
 	case rest.Count() > 0:
 		e.conclude(rest, "%d connections have no backup, so it is not safe yet to stop their server.", rest.Count())
-	case waitErr == nil && err == nil:
+	case waitErr == nil && err == nil && len(awaited) > 0: // only then has a new check found the server up
 		e.conclude(rest, "Server %s is up, and no connection waits for it: it is safe to go on.", name)
 	}
 	return cmp.Or(waitErr, err)
@@ -232,6 +242,27 @@ func (e *execution) waitUntilUp(ctx context.Context, services []*service) error 
 		}
 	}
 	return nil
+}
+
+// findFailing returns the first service for which the order's server is down, or nil. A server that has just been started
+// is still on its way up, so it waits for the checks.
+func (e *execution) findFailing(ctx context.Context, services []*service) (*service, error) {
+	server, since := e.command.Target, time.Now()
+	for _, s := range services {
+		isDown := e.c.inLoop(func() bool { return e.group.state.IsDown(s.Index, server) })
+		if !isDown() {
+			continue
+		}
+		s.health.CheckNow(server)
+		isConfirmed := func() bool { return s.health.IsConfirmed(server, since) }
+		if err := e.waitUntil(ctx, "until the health checks of "+e.order.Name+" agree", isConfirmed); err != nil {
+			return nil, err
+		}
+		if isDown() {
+			return s, nil
+		}
+	}
+	return nil, nil
 }
 
 // whyJoining selects the connections that may get the leg that they need.

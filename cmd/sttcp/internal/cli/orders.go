@@ -170,11 +170,14 @@ func (a *app) switchoverCmd() *cobra.Command {
 	to := cmd.Flags().String("to", "", "the `NODE` that takes over (default: the best one)")
 	yes := cmd.Flags().Bool("yes", false, "hand over although connections of services with tls or ssh end")
 	return onNode(cmd, func(ctx context.Context, c *admin.Client, args []string) error {
-		now, err := c.Switchover(ctx, admin.SwitchoverOrder{VIP: args[0], To: *to, Confirmed: *yes})
+		was, err := c.Status(ctx)
 		if err == nil {
-			fmt.Fprintf(a.out, "virtual IP %s is served by %s\n", now.Name, activeName(now))
+			_, err = c.Switchover(ctx, admin.SwitchoverOrder{VIP: args[0], To: *to, Confirmed: *yes})
 		}
-		return err
+		if err != nil {
+			return err
+		}
+		return a.reportCluster(ctx, c, was, args[0])
 	})
 }
 

@@ -1,0 +1,54 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"sttcp/cluster"
+	"sttcp/cmd/admin"
+)
+
+// syncTime limits how long a command waits until the gateways are in sync again.
+const syncTime = 10 * time.Second
+
+// reportCluster waits until the cluster has recovered from a reload or a switchover. Then it prints the gateways of the
+// virtual IP with a name, or of all if that is "". was is the status before the order.
+func (a *app) reportCluster(ctx context.Context, c *admin.Client, was admin.Status, name string) error {
+	if len(was.Nodes) == 0 {
+		return nil
+	}
+	isRecovering := func(now cluster.VirtualIP) bool {
+		return slices.ContainsFunc(was.VirtualIPs, func(before cluster.VirtualIP) bool {
+			lacksActive := before.Active != "" && now.Active == ""
+			return before.Name == now.Name && (lacksActive || len(now.Synced) < len(before.Synced))
+		})
+	}
+	for deadline := time.Now().Add(syncTime); ; time.Sleep(20 * time.Millisecond) {
+		now, err := c.Status(ctx)
+		if err != nil {
+			return err
+		}
+		named := slices.DeleteFunc(now.VirtualIPs, func(v cluster.VirtualIP) bool { return name != "" && v.Name != name })
+		if slices.ContainsFunc(named, isRecovering) && time.Now().Before(deadline) {
+			continue
+		}
+		for _, v := range named {
+			fmt.Fprintln(a.out, describeGateways(v, now.Nodes))
+		}
+		return nil
+	}
+}
+
+func describeGateways(v cluster.VirtualIP, nodes []cluster.Node) string {
+	standbys := v.Standby(nodes)
+	switch {
+	case v.Active == "":
+		return fmt.Sprintf("virtual IP %s has no active gateway yet; see sttcp status", v.Name)
+	case len(standbys) == 0:
+		return fmt.Sprintf("virtual IP %s is served by %s; no standby is in sync, see sttcp status", v.Name, v.Active)
+	}
+	return fmt.Sprintf("virtual IP %s is served by %s; standby in sync: %s", v.Name, v.Active, strings.Join(standbys, ", "))
+}

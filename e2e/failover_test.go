@@ -144,7 +144,7 @@ func TestEventsOfFailovers(t *testing.T) {
 	w.no(countsAll())
 }
 
-// TestStandbyNamesActive checks what operators learn at both gateways of a switchover.
+// TestStandbyNamesActive checks what operators learn at a gateway that hands over, and then reloads.
 func TestStandbyNamesActive(t *testing.T) {
 	t.Parallel()
 	d := newDuo(t, false)
@@ -152,10 +152,41 @@ func TestStandbyNamesActive(t *testing.T) {
 	d.gw, err = rig.Active(d.ctx, d.gateways)
 	d.no(err)
 	active := d.gateways[1-slices.Index(d.gateways, d.gw)].Host.Name
-	d.answers("switchover front4", "is served by "+active)
+	d.answers("switchover front4", "is served by "+active+"; standby in sync: "+d.gw.Host.Name)
 	d.answers("status", "is a standby for virtual IP front4: the active gateway "+active)
 	d.answers("status --json", `"front4": "`+active)
 	d.refused(active+" is the active gateway", "server", "drain", "s1")
 	d.refused("the active gateway "+active, "connections", "failover", "10.8.0.1")
 	d.waitEvent(nodeevents.Takeover, "to:"+active)
+	d.answers("reload", "is served by "+active+"; standby in sync: "+d.gw.Host.Name)
+}
+
+// TestReadyReportsSettledState orders a server back while it is dead, and again when it has just been started.
+func TestReadyReportsSettledState(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	w.serve(testServer(7))
+	w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "7", Extra: "health: {interval: 1s, rise: 3}"}}})
+	c := w.dial(lab.VIP4, 7)
+	w.echoes(c)
+	w.no(w.lab.Host("s1").KillAll())
+	w.echoes(c)
+	w.waitStates("s1 down, s2 up")
+	w.answers("server ready s1", "is down", "fails the health checks")
+	w.serveOn("s1", testServer(7))
+	w.answers("server ready s1", "is up", "1 connections have no backup")
+}
+
+// TestFailoverRepeatsNoInput checks that a server which has executed a session's input does not get it again.
+func TestFailoverRepeatsNoInput(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	w.serve(shellDialog{}.serve)
+	w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "23", Extra: "protocol: telnet\nsession: {replay: all}"}}})
+	talk := w.converse(w.dial(lab.VIP4, 23), shellDialog{}, usualPause)
+	w.waitJoined(talk, "s1", "s2")
+	w.answers("connections failover "+talk.conn.LocalAddr().String(), "from s1 to s2", "gets no new backup")
+	w.goesOn(talk)
+	w.no(w.hasLegs(talk.conn, "s2"))
+	w.end(talk)
 }

@@ -19,6 +19,7 @@ import (
 	"golang.org/x/crypto/ssh"
 	"golang.org/x/sys/unix"
 
+	nodeevents "sttcp/cmd/admin/events"
 	"sttcp/e2e/lab"
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
@@ -213,6 +214,9 @@ func TestSSHFailovers(t *testing.T) {
 				parallelUnlessFull(t)
 				w := newSSHWorld(t)
 				w.meetFailover(w.startJobs(count, rand.New(rand.NewPCG(seed, 0)), differ), fault.act, differ)
+				if !differ {
+					w.waitEvent(nodeevents.Failover)
+				}
 			})
 		}
 	}

@@ -19,6 +19,7 @@ import (
 	"sttcp/proxy/compare"
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/servers"
+	"sttcp/proxy/status"
 )
 
 // summary returns the state of each server, with the number of its legs and of those where it is the primary.
@@ -339,4 +340,18 @@ func TestPrimaryChangesMakeOneLine(t *testing.T) {
 			t.Errorf("the log lacks one line with %s:\n%s", want, got)
 		}
 	})
+}
+
+// TestFTPDoesNotFailOverAlone checks that an operator's failover cannot make a server miss uploads.
+func TestFTPDoesNotFailOverAlone(t *testing.T) {
+	former, k := newFake(t, t.TempDir())
+	former.finish(t)
+	p := start(t, strings.Replace(example, "ports: [80]", "ports: [21]", 1), t.TempDir(), k)
+	defer p.finish(t)
+	k.connections[0].Service = p.services[0].ID
+	k.events()
+	_, err := p.FailOver(t.Context(), status.ConnectionID(k.connections[0].ID))
+	if sent := k.events(); err == nil || !strings.Contains(err.Error(), "uploads") || len(sent) > 0 {
+		t.Errorf("got %v, and the plane %v", err, sent)
+	}
 }

@@ -152,13 +152,13 @@ func TestStandbyNamesActive(t *testing.T) {
 	d.gw, err = rig.Active(d.ctx, d.gateways)
 	d.no(err)
 	active := d.gateways[1-slices.Index(d.gateways, d.gw)].Host.Name
-	d.answers("switchover front4", "is served by "+active+"; standby in sync: "+d.gw.Host.Name)
+	d.answers("switchover front4", "is served by "+active, "standby in sync: "+d.gw.Host.Name)
 	d.answers("status", "is a standby for virtual IP front4: the active gateway "+active)
 	d.answers("status --json", `"front4": "`+active)
 	d.refused(active+" is the active gateway", "server", "drain", "s1")
 	d.refused("the active gateway "+active, "connections", "failover", "10.8.0.1")
 	d.waitEvent(nodeevents.Takeover, "to:"+active)
-	d.answers("reload", "is served by "+active+"; standby in sync: "+d.gw.Host.Name)
+	d.answers("reload", "is served by "+active, "standby in sync: "+d.gw.Host.Name)
 }
 
 // TestReadyReportsSettledState orders a server back while it is dead, and again when it has just been started.

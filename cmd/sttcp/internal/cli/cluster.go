@@ -1,8 +1,10 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"io"
 	"slices"
 	"strings"
 	"time"
@@ -36,19 +38,17 @@ func (a *app) reportCluster(ctx context.Context, c *admin.Client, was admin.Stat
 			continue
 		}
 		for _, v := range named {
-			fmt.Fprintln(a.out, describeGateways(v, now.Nodes))
+			printGateways(a.out, v, now.Nodes)
 		}
 		return nil
 	}
 }
 
-func describeGateways(v cluster.VirtualIP, nodes []cluster.Node) string {
-	standbys := v.Standby(nodes)
-	switch {
-	case v.Active == "":
-		return fmt.Sprintf("virtual IP %s has no active gateway yet; see sttcp status", v.Name)
-	case len(standbys) == 0:
-		return fmt.Sprintf("virtual IP %s is served by %s; no standby is in sync, see sttcp status", v.Name, v.Active)
+func printGateways(w io.Writer, v cluster.VirtualIP, nodes []cluster.Node) {
+	if v.Active == "" {
+		fmt.Fprintf(w, "virtual IP %s has no active gateway yet; see sttcp status\n", v.Name)
+		return
 	}
-	return fmt.Sprintf("virtual IP %s is served by %s; standby in sync: %s", v.Name, v.Active, strings.Join(standbys, ", "))
+	standbys := cmp.Or(strings.Join(v.Standby(nodes), ", "), "none; see sttcp status")
+	fmt.Fprintf(w, "virtual IP %s is served by %s\nstandby in sync: %s\n", v.Name, v.Active, standbys)
 }

@@ -15,7 +15,7 @@ DEPS := gcc:/usr/bin/gcc libc6-dev:/usr/include/stdlib.h nftables:/usr/sbin/nft 
         redis-server:/usr/bin/redis-server ethtool:/usr/sbin/ethtool haproxy:/usr/sbin/haproxy wrk:/usr/bin/wrk vsftpd:/usr/sbin/vsftpd curl:/usr/bin/curl \
         clang:/usr/bin/clang llvm:/usr/bin/llvm-strip libbpf-dev:/usr/include/bpf/bpf_helpers.h postgresql:/usr/bin/pg_ctlcluster \
         xinetd:/usr/sbin/xinetd inetutils-telnetd:/usr/sbin/telnetd openssh-server:/usr/sbin/sshd openssh-client:/usr/bin/ssh \
-        frr:/usr/lib/frr/bgpd iptables:/usr/sbin/iptables-legacy python3:/usr/bin/python3
+        frr:/usr/lib/frr/bgpd iptables:/usr/sbin/iptables-legacy openssl:/usr/bin/openssl python3:/usr/bin/python3
 
 # The first heading of CHANGELOG.md names the release. Any other build adds the time and hash of its commit.
 # VERSION=0.1.1 replaces both.

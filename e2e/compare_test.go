@@ -97,7 +97,8 @@ func TestCaptureShowsBothAnswers(t *testing.T) {
 			if got.open.Late != isLate || got.open.Client != c.LocalAddr().String() {
 				t.Errorf("service %s: the first record is %+v", s.Name, got.open)
 			}
-			if request := got.streams[capture.Client]; !strings.HasPrefix(request, "GET /who ") || !strings.HasSuffix(request, "\r\n\r\n") {
+			request := got.streams[capture.Client]
+			if !strings.HasPrefix(request, "GET /who ") || !strings.HasSuffix(request, "\r\n\r\n") {
 				t.Errorf("service %s: the request is %q", s.Name, request)
 			}
 			for role, name := range got.open.Servers {
@@ -105,7 +106,8 @@ func TestCaptureShowsBothAnswers(t *testing.T) {
 				if s.IPv6 {
 					address = w.lab.Host(name).Addr6()
 				}
-				if answer := got.streams[role]; !strings.HasPrefix(answer, "HTTP/1.1 200") || !strings.HasSuffix(answer, address.String()+".\n") {
+				answer := got.streams[role]
+				if !strings.HasPrefix(answer, "HTTP/1.1 200") || !strings.HasSuffix(answer, address.String()+".\n") {
 					t.Errorf("service %s: the answer of %s is %q", s.Name, name, answer)
 				}
 			}
@@ -130,6 +132,7 @@ func TestCaptureShowsBothAnswers(t *testing.T) {
 		w.no(short.Close())
 		check(until(hasAnswers), short, false)
 	}
+	w.no(w.logged("service=stateful", "doubtful"))
 	w.no(w.logged("comparison began", "service=tls", "uid=0"))
 	if w.logged(secret) == nil {
 		t.Error("the gateway has logged payload")
@@ -249,7 +252,8 @@ func TestCompareSaysWhyNot(t *testing.T) {
 		}
 		return string(answer)
 	}
-	if status, streams := ask("status"), ask("compare"); !strings.Contains(status, `"g1"`) || !strings.Contains(streams, "only the owner") {
+	status, streams := ask("status"), ask("compare")
+	if !strings.Contains(status, `"g1"`) || !strings.Contains(streams, "only the owner") {
 		t.Errorf("another user has got %.80q and %q", status, streams)
 	}
 }

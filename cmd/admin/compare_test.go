@@ -52,7 +52,8 @@ func TestComparisonsAreFewAndEndWithTheServer(t *testing.T) {
 		}
 		running = append(running, c)
 	}
-	if _, err := client.Compare(t.Context(), CompareRequest{}, new(string)); err == nil || !strings.Contains(err.Error(), "are running") {
+	_, err := client.Compare(t.Context(), CompareRequest{}, new(string))
+	if err == nil || !strings.Contains(err.Error(), "are running") {
 		t.Fatalf("one more: %v", err)
 	}
 	if err := s.Close(t.Context()); err != nil {

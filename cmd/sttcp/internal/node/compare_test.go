@@ -6,7 +6,8 @@ import (
 )
 
 func TestCompareNamesTheActiveGateway(t *testing.T) {
-	if _, err := clustered(t, newFakeCluster()).Compare("web", nil); err == nil || !strings.Contains(err.Error(), "run the command on g2") {
+	_, err := clustered(t, newFakeCluster()).Compare("web", nil)
+	if err == nil || !strings.Contains(err.Error(), "run the command on g2") {
 		t.Errorf("got %v", err)
 	}
 }

@@ -16,7 +16,8 @@ func (s *ServiceState) WhyNoFailover(c datapath.Connection) string {
 		return fmt.Sprintf("service %s is stateful, so its primary would miss this client's writes. All its connections fail over "+
 			"together: `sttcp server drain %s` does that, and makes the server stale", s.Name, primary)
 	case s.Config.Legs == 1 && s.Config.HasSession():
-		return fmt.Sprintf("service %s has legs: 1, so there is no backup. `sttcp server drain %s` moves its connections", s.Name, primary)
+		return fmt.Sprintf("service %s has legs: 1, so there is no backup. `sttcp server drain %s` moves its connections",
+			s.Name, primary)
 	case s.Config.Legs == 1:
 		return fmt.Sprintf("service %s has legs: 1, so there is no backup. Set legs: 2", s.Name)
 	case s.Config.SSH != nil, s.FTP.IsUsed():

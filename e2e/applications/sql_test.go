@@ -158,7 +158,8 @@ func (t *trial) psql(h *lab.Host, statements string) string {
 // createMariaDB gives both servers the same account and table.
 func createMariaDB(t *trial) {
 	t.write(t.lab.Dir+"/my.cnf", t.row.settings+"\nuser = root\ninnodb_log_file_size = 8M\ninnodb_flush_log_at_trx_commit = 2\n")
-	t.run(t.s1, "mariadb-install-db", "--defaults-file="+t.lab.Dir+"/my.cnf", "--datadir="+t.s1.File("mariadb"), "--skip-test-db")
+	t.run(t.s1, "mariadb-install-db", "--defaults-file="+t.lab.Dir+"/my.cnf", "--datadir="+t.s1.File("mariadb"),
+		"--skip-test-db", "--tmpdir="+t.lab.Dir)
 	startMariaDB(t, t.s1)
 	t.run(t.s1, "mariadb", "--no-defaults", "-S", t.s1.File("mariadb.sock"), "-e", `CREATE DATABASE shop;
 		CREATE TABLE shop.orders (id serial, client int, item text);
@@ -168,14 +169,15 @@ func createMariaDB(t *trial) {
 	t.run(t.s1, "cp", "-a", t.s1.File("mariadb"), t.s2.File("mariadb"))
 }
 
-// startMariaDB starts MariaDB on a machine that has the user app, whose password PAM checks.
+// startMariaDB starts MariaDB on a machine that has the user app, whose password PAM checks. Each server needs its
+// own tmpdir, because it deletes the temporary tables there when it starts.
 func startMariaDB(t *trial, h *lab.Host) {
 	t.startScript(h, t.port(), `
 { cat /etc/passwd; echo app:x:4711:4711::/:/bin/false; } >/run/passwd
 echo "app:$(openssl passwd -6 secret):19000:0:99999:7:::" >/run/shadow
 mount --bind /run/passwd /etc/passwd
 mount --bind /run/shadow /etc/shadow
-exec mariadbd --defaults-file=`+t.lab.Dir+`/my.cnf --datadir=`+h.File("mariadb")+` --socket=`+h.File("mariadb.sock"))
+exec mariadbd --defaults-file=`+t.lab.Dir+`/my.cnf --tmpdir=/run --datadir=`+h.File("mariadb")+` --socket=`+h.File("mariadb.sock"))
 }
 
 func restoreMariaDB(t *trial, server, other *lab.Host, freeze func()) {

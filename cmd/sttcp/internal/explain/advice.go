@@ -234,7 +234,11 @@ func (s *survey) decide(f *field, sent []sentRequest) {
 	}
 	if mayBeSentBack := cause == nil || cause == causeToken || cause == causeChallenge; mayBeSentBack && !isLength {
 		if evidence := f.findSentBack(sent); evidence != "" {
-			s.addCause(causeSentBack, what+" "+evidence)
+			cause = causeSentBack
+			if f.isHost {
+				cause = causeName
+			}
+			s.addCause(cause, what+" "+evidence)
 			return
 		}
 	}
@@ -338,6 +342,9 @@ func (c *Comparison) printSummary() {
 	}
 	if c.gaps > 0 {
 		p.prose("", "Not compared: the rest of %s, because bytes were missed.", count(c.gaps, "connection"))
+	}
+	if c.lacksKinds {
+		p.prose("", "The answers differ in so many ways that the advice covers only the first ones.")
 	}
 	if c.unfollowed > 0 {
 		p.prose("", "Not compared: %s, because %d were open already.", count(c.unfollowed, "connection"), maxConns)

@@ -38,6 +38,9 @@ var (
 		"The backup gets the primary's value, which it does not know. A mask would hide that until a failover.",
 		"Let both servers accept each other's values, by a common store or a common signing key; only then may you mask " +
 			"the value. Otherwise use `balance: source` and " + oneLeg + "."}
+	causeName = &cause{"The client sends back the name of its server",
+		"The backup gets the primary's name, which is not its own.",
+		"Give the program the same name on both servers."}
 	causeToken = &cause{"Each server chooses its own value of a kind that clients send back", causeSentBack.why, causeSentBack.remedy}
 	causeOrder = &cause{"The servers send the same things in another order",
 		"A mask compares place by place, so it cannot cover an order.",
@@ -286,23 +289,27 @@ func (p place) forms() []form {
 }
 
 // findLater returns the first request after the place that contains a text. A short text counts only as a word of its own
-// on the same connection. No text counts that the client had sent before.
+// on the same connection, and a very short one only in the next request. No text counts that the client had sent before.
 func (p place) findLater(sent []sentRequest, text []byte) (found *sentRequest) {
+	const minDistinct = 3
 	isShort := len(text) < minUnique
 	for i, r := range sent {
-		isOwn := r.origin == p.in.origin
-		if len(text) == 0 || isShort && !isOwn || !bytes.Contains(r.data, text) {
+		isOwn, isLater := r.origin == p.in.origin, r.record > p.in.request.record
+		if isShort && !isOwn {
 			continue
 		}
-		if isShort && !p.isBinary() && !slices.ContainsFunc(wordPattern.FindAll(r.data, -1), equalTo(text)) {
-			continue
+		contains := len(text) > 0 && bytes.Contains(r.data, text)
+		if contains && isShort && !p.isBinary() {
+			contains = slices.ContainsFunc(wordPattern.FindAll(r.data, -1), equalTo(text))
 		}
-		isLater := r.record > p.in.request.record
-		if !isLater && isOwn {
+		switch {
+		case contains && isOwn && !isLater:
 			return nil
-		}
-		if isLater && found == nil {
+		case contains && isLater && found == nil:
 			found = &sent[i]
+		}
+		if isLater && len(text) < minDistinct {
+			break
 		}
 	}
 	return found

@@ -48,8 +48,10 @@ var (
 	textClasses = []*class{mailDate, unixDate, isoDate, clock, uuid, unixTime, address, version, number, hexID, token, word}
 )
 
-// maxValue is the length of the longest value in bytes.
-const maxValue = 256
+const (
+	maxValue = 2 << 10 // bytes of the longest value, such as a signed token
+	maxLine  = 256     // bytes of a line that are examined
+)
 
 // lengthAt returns the length of the value that begins at a position, or 0. A value does not begin or end within a word,
 // but a unit may follow a number.

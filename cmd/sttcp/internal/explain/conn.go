@@ -225,8 +225,8 @@ func (c *conn) cutPrimary() int {
 	if i := slices.IndexFunc(c.turns, func(t turn) bool { return t.at[0] > primary.begin }); i >= 0 {
 		cut = min(cut, c.turns[i].at[0]-primary.begin)
 	}
-	line, _, hasEnd := bytes.Cut(primary.data[cut-1:min(len(primary.data), cut+maxValue)], []byte("\n"))
-	if hasEnd && isText(primary.data[max(0, cut-maxValue):cut+len(line)]) {
+	line, _, hasEnd := bytes.Cut(primary.data[cut-1:min(len(primary.data), cut+maxLine)], []byte("\n"))
+	if hasEnd && isText(primary.data[max(0, cut-maxLine):cut+len(line)]) {
 		cut += len(line)
 	}
 	return cut
@@ -263,7 +263,7 @@ func (c *conn) isUnfinished(p pair, s span) bool {
 	for side := range c.servers {
 		server := &c.servers[side]
 		isAtEnd := s.end[side] == p.from+len(server.data)
-		isShort := s.end[side]-s.begin[side] < maxValue
+		isShort := s.end[side]-s.begin[side] < maxLine
 		isUnexplained := s.class == nil && !s.covered
 		mayBeValue := isUnexplained && isShort && !bytes.HasSuffix(server.data, []byte("\n"))
 		hasLines := bytes.Contains(p.answer(1-side), []byte("\n")) && isText(p.answer(1-side))

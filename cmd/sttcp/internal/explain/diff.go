@@ -122,8 +122,13 @@ func (p pair) spanAt(at [2]int, room int, now time.Time) span {
 
 // valueAt finds two values of one class that contain the difference, and after which the texts agree.
 func (p pair) valueAt(at [2]int, room int) (span, bool) {
+	room = min(room, maxValue)
+	reach := min(room, maxShift)
+	for reach < room && isAlphanumeric(p.text[0][at[0]-reach-1]) { // a long token may begin with many equal bytes
+		reach++
+	}
 	for _, c := range textClasses {
-		for back := min(room, maxShift); back >= 0; back-- {
+		for back := reach; back >= 0; back-- {
 			s := span{begin: advance(at, -back), class: c}
 			a := c.lengthAt(p.text[0], s.begin[0])
 			if a == 0 || a < back {
@@ -195,7 +200,7 @@ func (p pair) linesAt(at [2]int, room int) span {
 
 // shapeOf returns the beginning of a line without its digits.
 func shapeOf(line []byte) string {
-	return string(slices.DeleteFunc(bytes.Clone(line[:min(len(line), maxValue)]), isDigit))
+	return string(slices.DeleteFunc(bytes.Clone(line[:min(len(line), maxLine)]), isDigit))
 }
 
 // bytesAt returns the span up to the next bytes that agree. It prefers two fields of the same width.

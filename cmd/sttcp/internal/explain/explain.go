@@ -28,6 +28,7 @@ const (
 	// Exchanges are kept for the advice. Beyond half of these limits, only the first few of each kind are.
 	maxSamples     = 1000
 	maxSampleBytes = 16 << 20
+	maxSampleSpans = 2000 // each one is verified with each mask
 	samplesPerKind = 8
 	maxSentBytes   = 1 << 20 // of requests, in which values are searched that clients send back
 	firstBytes     = 64      // of a stream, which show its protocol
@@ -54,6 +55,8 @@ type Comparison struct {
 	shown       int
 	samples     []*exchange
 	sampleBytes int
+	sampleSpans int
+	lacksKinds  bool // there was no room for the first exchange of a kind
 	sent        []sentRequest
 	sentBytes   int
 	sentIsPart  bool // clients have sent bytes that are not in sent
@@ -215,11 +218,17 @@ func (c *Comparison) countDiffering(e *exchange) {
 
 // keepSample keeps an exchange for the advice if there is room. It is the nth of its kind.
 func (c *Comparison) keepSample(e *exchange, nth int) {
-	hasRoom := func(parts int) bool { return len(c.samples) < maxSamples/parts && c.sampleBytes < maxSampleBytes/parts }
+	hasRoom := func(parts int) bool {
+		return len(c.samples) < maxSamples/parts && c.sampleBytes < maxSampleBytes/parts && c.sampleSpans < maxSampleSpans/parts
+	}
 	isRare := 0 < nth && nth <= samplesPerKind
-	if isRare && hasRoom(1) || e.differs && hasRoom(2) {
+	switch {
+	case isRare && hasRoom(1), e.differs && hasRoom(2):
 		c.samples = append(c.samples, e)
 		c.sampleBytes += len(e.text[0]) + len(e.text[1]) + len(e.request.data)
+		c.sampleSpans += len(e.spans)
+	case e.differs && nth <= 1:
+		c.lacksKinds = true
 	}
 }
 

@@ -90,7 +90,7 @@ func placeOf(e *exchange, earlier []span, s span) place {
 		p.key = "masked " + strings.Join(fromLabel, "")
 	case s.class == nil:
 		p.key = "other text"
-	case (s.class == word || s.class == address) && p.isHostName():
+	case slices.Contains([]*class{word, address, hexID, token}, s.class) && p.isHostName():
 		p.key = hostKey
 	default:
 		p.key = strings.Join(fromLabel, "")

@@ -275,7 +275,8 @@ func (s *survey) decide(f *field, sent []sentRequest) {
 func (c *Comparison) printAdvice() {
 	p := &c.out
 	if c.shown > 0 && !p.All {
-		p.prose("", "%c marks a difference, and %c one that a mask covers. Each kind of difference was shown once.", markDiffers, markMasked)
+		p.prose("", "%c marks a difference, and %c one that a mask covers. Each kind of difference was shown once.",
+			markDiffers, markMasked)
 		p.line("")
 	}
 	c.printSummary()

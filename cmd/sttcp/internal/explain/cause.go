@@ -101,15 +101,14 @@ var (
 // causeOfExchange returns a cause that explains all differences of an exchange, or nil.
 func causeOfExchange(e *exchange) *cause {
 	a, b := e.answer(0), e.answer(1)
-	isVNC := bytes.HasPrefix(e.origin.first[0], []byte("RFB 0")) && e.number <= 3 && (len(a) == 16 || len(a) == 20)
 	hasHTTPChallenge := e.head > 0 && httpChallenge.Match(b) && !bytes.Equal(httpChallenge.Find(a), httpChallenge.Find(b))
 	isRefused := errorReply.Match(a) != errorReply.Match(b)
 	switch {
 	case isEncrypted(e):
 		return encryptionOf(e)
-	case protocol.IsChallenge(a) && a[0] != 'R':
+	case protocol.IsChallenge(a) && e.request.length == 0: // PostgreSQL's follows a request
 		return causeMySQL
-	case protocol.IsChallenge(a), saslChallenge.Match(a) && saslChallenge.Match(b), isVNC, hasHTTPChallenge && !isRefused:
+	case protocol.IsChallenge(a), saslChallenge.Match(a) && saslChallenge.Match(b), isVNCChallenge(e), hasHTTPChallenge && !isRefused:
 		return causeChallenge
 	case e.aborted[0], e.aborted[1]:
 		return causeClosed
@@ -119,6 +118,13 @@ func causeOfExchange(e *exchange) *cause {
 		return causeOrder
 	}
 	return nil
+}
+
+// isVNCChallenge reports whether an answer is the challenge of RFC 6143, 7.2.2. In version 3.3 the security type precedes it.
+func isVNCChallenge(e *exchange) bool {
+	const challenge, securityType, lastOfHandshake = 16, 4, 3
+	hasLength := len(e.answer(0)) == challenge || len(e.answer(0)) == securityType+challenge
+	return bytes.HasPrefix(e.origin.first[0], []byte("RFB 0")) && e.number <= lastOfHandshake && hasLength
 }
 
 // haveSameWords reports whether two different texts consist of the same words.
@@ -150,7 +156,7 @@ var (
 func causeOfPlace(p place) *cause {
 	line := p.line()
 	near := line[max(0, len(line)-anchorBytes/2):]
-	isTime := slices.Contains(timeClasses, p.class)
+	isTime := p.class.isTime()
 	switch header := p.header(); {
 	case header == "etag", header == "last-modified":
 		return causeFiles
@@ -171,8 +177,9 @@ func causeOfPlace(p place) *cause {
 // isRandom reports whether the value could serve as a secret.
 func (p place) isRandom() bool {
 	const minLength = 6
-	isPlain := p.covered || p.class == nil || p.class == binaryTime || p.key == hostKey || slices.Contains(timeClasses, p.class)
-	return !isPlain && len(p.value(0)) >= minLength
+	isValue := !p.covered && p.class != nil
+	isPredictable := p.class.isTime() || p.key == hostKey
+	return isValue && !isPredictable && len(p.value(0)) >= minLength
 }
 
 // isLength reports whether the values are numbers that differ as much as the lengths of the values in later spans.
@@ -206,7 +213,7 @@ func (f *field) isRaced() bool {
 func (f *field) isIncidental() bool {
 	p, c := f.places[0], f.class()
 	switch {
-	case f.isHost, c == binaryTime, slices.Contains(timeClasses, c):
+	case f.isHost, c.isTime():
 		return true
 	case processLabel.MatchString(p.label), c == number && unitSuffix.Match(p.following(16)):
 		return true
@@ -218,9 +225,8 @@ func (f *field) isIncidental() bool {
 
 // mayBeStoredTime reports whether the field is a time among the data of an answer.
 func (f *field) mayBeStoredTime() bool {
-	p, c := f.places[0], f.class()
-	isTime := c == binaryTime || slices.Contains(timeClasses, c)
-	return isTime && p.header() == "" && !p.in.isGreeting()
+	p := f.places[0]
+	return f.class().isTime() && p.header() == "" && !p.in.isGreeting()
 }
 
 // isAlwaysNew reports whether the field has several places, and no value twice. Stored data would repeat.

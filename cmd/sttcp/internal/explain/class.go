@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -42,8 +43,7 @@ var (
 	binaryTime  = &class{name: "a binary time"}
 	binaryField = &class{name: "a binary field"}
 
-	// timeClasses change by themselves, so a mask must not contain their values as literal text.
-	timeClasses = []*class{mailDate, unixDate, isoDate, clock, unixTime}
+	timeClasses = []*class{mailDate, unixDate, isoDate, clock, unixTime, binaryTime}
 	// textClasses are tried in this order.
 	textClasses = []*class{mailDate, unixDate, isoDate, clock, uuid, unixTime, address, version, number, hexID, token, word}
 )
@@ -52,6 +52,9 @@ const (
 	maxValue = 2 << 10 // bytes of the longest value, such as a signed token
 	maxLine  = 256     // bytes of a line that are examined
 )
+
+// isTime reports whether the values come from a clock. c may be nil.
+func (c *class) isTime() bool { return slices.Contains(timeClasses, c) }
 
 // lengthAt returns the length of the value that begins at a position, or 0. A value does not begin or end within a word,
 // but a unit may follow a number.

@@ -29,6 +29,9 @@ const (
 	aborted                 // the server has closed or reset it first
 )
 
+// isOver reports whether all bytes of the stream are known.
+func (s streamState) isOver() bool { return s == ended || s == aborted }
+
 // stream contains the bytes of a server that belong to no exchange yet.
 type stream struct {
 	data   []byte
@@ -104,7 +107,7 @@ func (c *conn) add(r capture.Record, number int) {
 	case *state != flowing:
 	case r.Kind == capture.Gap:
 		*state = missed
-	case r.Kind != capture.Data && c.clientEnd <= missed:
+	case r.Kind != capture.Data && (c.clientEnd == flowing || c.clientEnd == missed):
 		*state = aborted
 	case r.Kind == capture.Reset:
 		*state = interrupted
@@ -194,8 +197,9 @@ func (c *conn) rest(when patience) *exchange {
 	short, long := c.servers[shorter].state, c.servers[1-shorter].state
 	var cut [2]int
 	var isAborted [2]bool
-	if isKnown := short == aborted || short == ended && long >= ended; isKnown && left[shorter] == 0 && left[1-shorter] > 0 {
-		isAborted[shorter] = short == aborted && (long < ended || len(c.turns) > 0)
+	lacksBytes := left[shorter] == 0 && left[1-shorter] > 0
+	if isFinal := short == aborted || short == ended && long.isOver(); lacksBytes && isFinal {
+		isAborted[shorter] = short == aborted && (!long.isOver() || len(c.turns) > 0)
 		cut[1-shorter], left = min(left[1-shorter], maxPiece), [2]int{}
 	}
 	for i := range c.turns {
@@ -268,7 +272,7 @@ func (c *conn) isUnfinished(p pair, s span) bool {
 		mayBeValue := isUnexplained && isShort && !bytes.HasSuffix(server.data, []byte("\n"))
 		hasLines := bytes.Contains(p.answer(1-side), []byte("\n")) && isText(p.answer(1-side))
 		hasPaused := server.state == flowing && server.isQuiet() && !hasLines
-		if isOver := server.state >= ended || hasPaused; isAtEnd && mayBeValue && !isOver {
+		if isOver := server.state.isOver() || hasPaused; isAtEnd && mayBeValue && !isOver {
 			return true
 		}
 	}

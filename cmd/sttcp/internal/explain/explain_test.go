@@ -48,7 +48,8 @@ const tick capture.Kind = "tick"
 
 var (
 	senders = map[string][]capture.Stream{
-		"client": {capture.Client}, "primary": {capture.Primary}, "backup": {capture.Backup}, "both": {capture.Primary, capture.Backup},
+		"client": {capture.Client}, "primary": {capture.Primary}, "backup": {capture.Backup},
+		"both": {capture.Primary, capture.Backup},
 	}
 	quotedBytes = regexp.MustCompile(`(?:(\d+)\*)?("(?:[^"\\]|\\.)*")`)
 )
@@ -155,7 +156,8 @@ func TestScripts(t *testing.T) {
 // adviceIn returns the advice without evidence and numbers. Where answers have nothing in common, a lag can move their ends.
 func adviceIn(out string) string {
 	_, advice, _ := strings.Cut(out, "Watched ")
-	return strings.Join(regexp.MustCompile(`(?m)^(?:No mask|Not compared|The answers|    \S|        [-#]).*`).FindAllString(advice, -1), "\n")
+	conclusions := regexp.MustCompile(`(?m)^(?:No mask|Not compared|The answers|    \S|        [-#]).*`)
+	return strings.Join(conclusions.FindAllString(advice, -1), "\n")
 }
 
 func checkWidth(t *testing.T, out string, width int) {
@@ -239,14 +241,16 @@ func exchangeRecords(conn uint64, request, primary, backup string) []capture.Rec
 // TestTomorrow derives a mask from two values, and applies it to two later ones.
 func TestTomorrow(t *testing.T) {
 	for _, values := range [][4]string{
-		{"Sat, 26 Dec 2026 11:00:01 GMT", "Sat, 26 Dec 2026 11:00:02 GMT", "Sun, 31 Jan 2027 23:59:59 GMT", "Mon, 1 Feb 2027 00:00:00 GMT"},
+		{"Sat, 26 Dec 2026 11:00:01 GMT", "Sat, 26 Dec 2026 11:00:02 GMT",
+			"Sun, 31 Jan 2027 23:59:59 GMT", "Mon, 1 Feb 2027 00:00:00 GMT"},
 		{"Sat Dec 26 11:00:01 2026", "Sat Dec 26 11:00:02 2026", "Sun Jan 31 23:59:59 2027", "Mon Feb  1 00:00:00 2027"},
 		{"2026-12-26T11:00:01.12Z", "2026-12-26T11:00:01.13Z", "2026-12-31T23:59:59.999Z", "2027-01-01T00:00:00Z"},
 		{"9:00:01", "9:00:02", "9:59:59", "10:00:00"},
 		{"1798282801", "1798282802", "1799999999", "1800000000"},
 		{"pid=98", "pid=99", "pid=7", "pid=4194303"},
 		{"took 3ms", "took 4ms", "took 0.5ms", "took 1200ms"},
-		{"\x00\x07\x6b\x2f\xa1\xf0\x00\x00", "\x00\x07\x6b\x2f\xa1\xf1\x00\x00", "\x00\x07\x6b\xc3\xa4\xff\x00\x00", "\x00\x07\x6c\x00\x00\x00\x00\x00"},
+		{"\x00\x07\x6b\x2f\xa1\xf0\x00\x00", "\x00\x07\x6b\x2f\xa1\xf1\x00\x00",
+			"\x00\x07\x6b\xc3\xa4\xff\x00\x00", "\x00\x07\x6c\x00\x00\x00\x00\x00"},
 	} {
 		records := func(a, b string) []capture.Record { return exchangeRecords(1, "get\n", "at "+a+"\n", "at "+b+"\n") }
 		out, _ := watch(t, settingsWith(t, ""), Options{}, records(values[0], values[1]))
@@ -307,7 +311,8 @@ func TestMemoryIsBounded(t *testing.T) {
 // streams count as equal. A byte 0xfe begins a record, and the next one chooses its kind.
 func FuzzComparison(f *testing.F) {
 	f.Add([]byte("\xfe\x02get\n\xfe\x00id=12 at 10:00:01\n\xfe\x01id=345 at 10:00:02\n\xfe\x02put 12\n\xfe\x03\xfe\x03\xfe\x05"))
-	f.Add([]byte("\xfe\x02GET / HTTP/1.1\r\n\r\n\xfe\x00HTTP/1.1 200 OK\r\nDate: 1\r\n\r\na\xfe\x01HTTP/1.1 200 OK\r\nDate: 22\r\n\r\nb"))
+	f.Add([]byte("\xfe\x02GET / HTTP/1.1\r\n\r\n\xfe\x00HTTP/1.1 200 OK\r\nDate: 1\r\n\r\na" +
+		"\xfe\x01HTTP/1.1 200 OK\r\nDate: 22\r\n\r\nb"))
 	f.Add([]byte("\xfe\x00\x00\x01\x02\xff\x1b[2J\x00\x00\x00\x00\xfe\x01\x00\x01\x02\x80\x1b[2J\x00\x00\x00\x00\xfe\x09"))
 	settings := settingsWith(f, "")
 	f.Fuzz(func(t *testing.T, input []byte) {

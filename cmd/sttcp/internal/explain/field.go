@@ -256,7 +256,7 @@ func (f *field) textPattern(c *class) string {
 			after = nil
 		}
 	}
-	isDistinct := c == uuid || slices.Contains(timeClasses, c)
+	isDistinct := c == uuid || c.isTime()
 	if f.places[0].label == "" && !isDistinct && !slices.ContainsFunc(anchor, isReplyCode) {
 		return ""
 	}

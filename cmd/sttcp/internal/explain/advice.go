@@ -95,6 +95,11 @@ func (c *Comparison) chooseProtocol() (configs.Protocol, rules) {
 		for _, e := range c.samples {
 			n += len(slices.DeleteFunc(e.spansUnder(r), func(s span) bool { return s.covered }))
 		}
+		for _, p := range c.times {
+			if !p.isEqualUnder(r) {
+				n++
+			}
+		}
 		return n
 	}
 	if c.recognised == "" || c.recognised == c.settings.Protocol {
@@ -308,9 +313,10 @@ func (c *Comparison) printAdvice() {
 func (c *Comparison) printEqualTime(a *advice) {
 	for _, p := range c.times {
 		if at := p.from + p.agreeing([2]int{p.from, p.from}); len(a.causes) == 0 && !p.isEqualUnder(a.rules.with(a.offers)) {
+			before := p.text[0][max(p.from, at+1-anchorBytes/3) : at+1]
 			c.out.line("")
 			c.out.prose("", "A time was equal so far: %s. If it comes from the servers' clocks, it will differ now and then. "+
-				"Watch more answers, until a mask is offered for it.", quote(p.text[0][max(p.from, at+1-anchorBytes/3):at+1]))
+				"Watch more answers, until a mask is offered for it.", quote(before[bytes.LastIndexByte(before, '\n')+1:]))
 			return
 		}
 	}
@@ -398,6 +404,9 @@ func (c *Comparison) printKeys(a *advice) bool {
 	p.line("")
 	result := fmt.Sprintf("With these keys, the gateway's own comparison accepts %d of %s that it has kept.",
 		covered, count(total, "differing exchange"))
+	if total == 0 {
+		result = "The profile covers a time that was equal so far, but will differ now and then."
+	}
 	if len(certain) < len(a.offers) {
 		result += fmt.Sprintf(" With the masks in comments too, it accepts %d.", coveredByAll)
 	}

@@ -24,7 +24,7 @@ const (
 	maxConns    = 4096     // that are followed at once
 	maxBuffered = 64 << 20 // bytes of all connections that belong to no exchange yet
 	maxKinds    = 200      // of exchanges, by the places of their differences
-	maxShown    = 12       // kinds that are printed
+	maxShown    = 12       // exchanges that are printed
 	// Exchanges are kept for the advice. Beyond half of these limits, only the first few of each kind are.
 	maxSamples     = 1000
 	maxSampleBytes = 16 << 20
@@ -53,6 +53,7 @@ type Comparison struct {
 	unfollowed  int              // connections beyond maxConns
 	kinds       map[string]int
 	shown       int
+	shownKeys   map[string]bool // of the places in the exchanges that were printed
 	samples     []*exchange
 	sampleBytes int
 	sampleSpans int
@@ -73,7 +74,8 @@ type Result struct {
 func New(out io.Writer, settings Settings, options Options) (*Comparison, error) {
 	options.Width = min(max(options.Width, minWidth), maxWidth)
 	c := &Comparison{
-		out: printer{out: out, Options: options}, settings: settings, conns: map[uint64]*conn{}, kinds: map[string]int{},
+		out: printer{out: out, Options: options}, settings: settings, conns: map[uint64]*conn{},
+		kinds: map[string]int{}, shownKeys: map[string]bool{},
 		rules: rules{boundary: settings.Boundary, release: settings.Release, stateful: settings.Stateful, now: options.Now},
 	}
 	for _, pattern := range settings.Masks {
@@ -160,7 +162,7 @@ func (c *Comparison) drain(conn *conn, when patience) {
 	c.buffered += conn.size
 }
 
-// handle counts an exchange, prints it if it is the first of its kind, and keeps it for the advice.
+// handle counts an exchange, prints it if it differs at a new place, and keeps it for the advice.
 func (c *Comparison) handle(e *exchange) {
 	c.keepRequest(e)
 	c.unknown += e.unknown[0] + e.unknown[1]
@@ -197,15 +199,25 @@ func (c *Comparison) handle(e *exchange) {
 		verdict = "equal under the masks"
 		c.masked++
 	}
-	kind := verdict + e.kind()
+	keys := e.keys(c.rules)
+	kind := strings.Join(keys, "\n")
 	if c.kinds[kind] > 0 || len(c.kinds) < maxKinds {
 		c.kinds[kind]++
 	}
-	if isNew := c.kinds[kind] == 1 && c.shown < maxShown; isNew || c.out.All {
-		c.shown++
+	isNew := slices.ContainsFunc(keys, func(key string) bool { return !c.shownKeys[key] })
+	if isNew && c.shown < maxShown || c.out.All {
+		c.noteShown(keys)
 		c.out.exchange(e, verdict)
 	}
 	c.keepSample(e, c.kinds[kind])
+}
+
+func (c *Comparison) noteShown(keys []string) {
+	if c.shown++; c.shown <= maxShown {
+		for _, key := range keys {
+			c.shownKeys[key] = true
+		}
+	}
 }
 
 // countDiffering counts an answer once, also if several of its pieces differ.
@@ -243,7 +255,7 @@ func (c *Comparison) keepEqualTime(e *exchange) {
 	answer := e.answer(0)[:min(len(e.answer(0)), maskReach)]
 	for _, at := range clockText.FindAllIndex(answer, maxKept-len(c.times)) {
 		line := answer[bytes.LastIndexByte(answer[:at[0]], '\n')+1 : at[1]]
-		if bytes.Contains(e.answer(1), line) && !modifiedLabel.Match(line) {
+		if bytes.Contains(e.answer(1), answer[at[0]:at[1]]) && !modifiedLabel.Match(line) {
 			changed := bytes.Clone(answer)
 			changed[at[1]-1] ^= 1 // a digit stays one
 			c.times = append(c.times, newPair(e.text[0][:e.from], answer, changed))
@@ -270,9 +282,14 @@ func (e *exchange) spansUnder(r rules) []span {
 	return spans
 }
 
-// kind returns a text that exchanges have in common if they differ at the same places.
-func (e *exchange) kind() string {
-	var keys []string
+// keys returns the sorted keys of the places at which the answers differ.
+func (e *exchange) keys(r rules) (keys []string) {
+	if cause := causeOfExchange(e); cause != nil {
+		keys = append(keys, cause.title)
+	}
+	if e.isBeyondReach(r) {
+		keys = append(keys, "beyond reach")
+	}
 	for i, s := range e.spans {
 		keys = append(keys, placeOf(e, e.spans[:i], s).key)
 		if s.class == nil && !s.covered {
@@ -280,5 +297,5 @@ func (e *exchange) kind() string {
 		}
 	}
 	slices.Sort(keys)
-	return strings.Join(slices.Compact(keys), "\n")
+	return slices.Compact(keys)
 }

@@ -186,9 +186,11 @@ func checkKeys(t *testing.T, s script, out string) {
 			keys += line
 		}
 	}
-	numbers := claim.FindStringSubmatch(out)
-	covered, _ := strconv.Atoi(numbers[1])
-	total, _ := strconv.Atoi(numbers[2])
+	var covered, total int
+	if numbers := claim.FindStringSubmatch(out); numbers != nil {
+		covered, _ = strconv.Atoi(numbers[1])
+		total, _ = strconv.Atoi(numbers[2])
+	}
 	if again, result := watch(t, settingsWith(t, keys), s.options, s.records); result.Differing != total-covered {
 		t.Errorf("with the offered keys, %d exchanges differ instead of %d:\n%s", result.Differing, total-covered, again)
 	}

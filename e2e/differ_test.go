@@ -133,3 +133,23 @@ func TestOneLegIsBalanced(t *testing.T) {
 	w.waitStates("s1 up, s2 up") // the controller answers this only after it has handled the observer's report
 	w.no(w.dial(lab.VIP4, 7000).Ask("@s1 say SSH-s1\n@s2 say SSH-s2", "SSH-s2"))
 }
+
+// TestMaskedAnswersStayProtected asks for the status right after each masked answer, when the process may not have sent its
+// verdict yet.
+func TestMaskedAnswersStayProtected(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	w.serve(testServer(7))
+	w.start(rig.Config{Services: []rig.Service{{Name: "masked", Ports: "7", Extra: `compare: {mask: ['host=\w+']}`}}})
+	c := w.dial(lab.VIP4, 7)
+	for range 300 {
+		w.no(c.Send("name"))
+		_, err := c.ReadLine()
+		w.no(err)
+		st, err := w.gw.Admin.Status(w.ctx)
+		w.no(err)
+		if st.Services[0].ProtectedConnections != 1 {
+			t.Fatalf("the connection does not count as protected: %v", st.Notes)
+		}
+	}
+}

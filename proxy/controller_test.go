@@ -67,7 +67,15 @@ func TestOrders(t *testing.T) {
 	if p.Services()[0].ProtectedConnections != 1 {
 		t.Error("a connection does not count as protected when its server is back")
 	}
-	k.connections[0].Differs = true
+	k.connections[0].Differs, k.connections[0].Disputed = true, true
+	if p.Services()[0].ProtectedConnections != 1 {
+		t.Error("a connection does not count as protected while the masks are applied")
+	}
+	k.connections[0].Unproven = time.Hour
+	if p.Services()[0].ProtectedConnections != 0 {
+		t.Error("a connection counts as protected though its verdict does not come")
+	}
+	k.connections[0].Disputed, k.connections[0].Unproven = false, 0
 	if n := p.Services()[0]; n.ProtectedConnections != 0 {
 		t.Error("a connection counts as protected though the answers differ")
 	}

@@ -45,6 +45,11 @@ func (e *planeEntry) isInUse() bool {
 
 func (e *planeEntry) differs() bool { return compare.State(e.Conn.Proof.State) != compare.Equal }
 
+// awaitsVerdict reports whether the client has bytes that the process has yet to compare under the masks.
+func (e *planeEntry) awaitsVerdict() bool {
+	return compare.State(e.Conn.Proof.State) == compare.Disputed && e.Conn.Proof.IsOwed != 0
+}
+
 // isHalfOpen reports whether the client has not acknowledged the SYN-ACK yet, like is_half_open in table.h.
 func (e *planeEntry) isHalfOpen() bool {
 	return e.Conn.State == connOpening || e.Conn.State == connOpen && e.Conn.Client.Acked == e.Conn.Sent.Iss

@@ -15,7 +15,7 @@ DEPS := gcc:/usr/bin/gcc libc6-dev:/usr/include/stdlib.h nftables:/usr/sbin/nft 
         redis-server:/usr/bin/redis-server ethtool:/usr/sbin/ethtool haproxy:/usr/sbin/haproxy wrk:/usr/bin/wrk vsftpd:/usr/sbin/vsftpd curl:/usr/bin/curl \
         clang:/usr/bin/clang llvm:/usr/bin/llvm-strip libbpf-dev:/usr/include/bpf/bpf_helpers.h postgresql:/usr/bin/pg_ctlcluster \
         xinetd:/usr/sbin/xinetd inetutils-telnetd:/usr/sbin/telnetd openssh-server:/usr/sbin/sshd openssh-client:/usr/bin/ssh \
-        frr:/usr/lib/frr/bgpd iptables:/usr/sbin/iptables-legacy openssl:/usr/bin/openssl python3:/usr/bin/python3
+        frr:/usr/lib/frr/bgpd iptables:/usr/sbin/iptables-legacy chromium:/usr/bin/chromium openssl:/usr/bin/openssl python3:/usr/bin/python3
 
 # The first heading of CHANGELOG.md names the release. Any other build adds the time and hash of its commit.
 # VERSION=0.1.1 replaces both.
@@ -24,7 +24,7 @@ build_version   = $(or $(VERSION),$(release_version)+$(shell git log -1 --format
 VERSION_SYMBOL := sttcp/cmd/sttcp/internal/cli.version
 PREFIX ?= /usr/local
 
-.PHONY: deps build install release test test-scenarios test-background test-race test-full test-kernels demo demo-docker bench lint linters generated generate clean
+.PHONY: deps build install release test test-scenarios test-background test-race test-full test-kernels demo demo-docker pictures bench lint linters generated generate clean
 
 deps:
 	@missing=""; for d in $(DEPS); do [ -e "$${d#*:}" ] || [ -e "/usr$${d#*:}" ] || missing="$$missing $${d%%:*}"; done; \
@@ -133,6 +133,12 @@ test-kernels: deps build
 demo: deps build
 	$(GO) build -o bin/demo ./e2e/demo
 	@STTCP_BIN=$(CURDIR)/$(BIN) bin/demo
+
+# Takes the pictures of the status page. The test fills the graphs first, which takes a minute.
+pictures: DEPS += fonts-inter:/usr/share/fonts/opentype/inter pngquant:/usr/bin/pngquant
+pictures: deps build
+	STTCP_BIN=$(CURDIR)/$(BIN) STTCP_PICTURES=$(CURDIR)/bin $(GO) test -count=1 -run '^TestStatusPage$$' ./e2e
+	for theme in light dark; do pngquant --force --strip --nofs --output docs/pictures/status-$$theme.png bin/status-$$theme.png || exit 1; done
 
 # Runs docker-compose.yml on a Docker engine of its own, which leaves no files.
 demo-docker: DEPS += docker.io:/usr/sbin/dockerd docker-compose:/usr/bin/docker-compose

@@ -12,6 +12,12 @@ import (
 	"sttcp/takeover/replica"
 )
 
+// The messages in the log about another node. The status page knows them.
+const (
+	LogNodeUp     = "node up"
+	LogNodeSilent = "node silent or stopped"
+)
+
 // peer is another node that gossip has found. The link keeps streams to it open.
 type peer struct {
 	membership.Node
@@ -44,7 +50,7 @@ func (m *Member) nodeUp(node membership.Node) {
 	for _, v := range m.vips {
 		v.machine.SetWitness(node.Name, node.Role == configs.RoleWitness)
 	}
-	m.log.Info("node up", "node", node.Name)
+	m.log.Info(LogNodeUp, "node", node.Name)
 	m.link.Connect(node.Name, node.Link)
 }
 
@@ -53,7 +59,7 @@ func (m *Member) nodeDown(node string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if known := m.peers[node]; known != nil && known.silentSince.IsZero() {
-		m.log.Warn("node silent or stopped", "node", node)
+		m.log.Warn(LogNodeSilent, "node", node)
 		known.silentSince = time.Now()
 	}
 	m.removeFromElections(node)

@@ -49,7 +49,9 @@ func TestStatusPage(t *testing.T) {
 	killed := time.Now()
 	w.no(w.servers[primary].Kill())
 	v.await("#timeline", "failed over")
-	t.Logf("the page showed the failover %s ms after the kill", v.run(fmt.Sprint("shownAt - ", killed.UnixMilli())))
+	const loggedAt = `Date.parse([...timeline.querySelectorAll("li")].find(e => e.innerText.includes("failed over")).lastChild.dateTime)`
+	afterKill := func(at string) string { return v.run(fmt.Sprint(at, " - ", killed.UnixMilli())) + " ms" }
+	t.Logf("after the kill, the gateway logged the failover in %s, and the page showed it in %s", afterKill(loggedAt), afterKill("shownAt"))
 	v.awaitPrognoses("web", "Does not survive", primary+" is down", "repair "+primary)
 	v.await("#summary", "No service is protected against the loss of a server")
 	v.takePictures("failed")

@@ -80,7 +80,7 @@ func withoutGateway(cfg *configs.Config, st admin.Status, vip cluster.VirtualIP,
 	})
 	switch {
 	case s.Front != "":
-		return no("its connections end with the gateway's machine and at a switchover, because their "+strings.ToUpper(s.Front)+" ends there", "")
+		return no("its "+strings.ToUpper(s.Front)+" ends in the gateway, so clients must connect again", "")
 	case len(st.Nodes) == 0:
 		return no("there is no second gateway", "add one, as in the example cluster.yaml")
 	case len(standby) == 0:

@@ -36,7 +36,7 @@ const MaxRequests = 32
 // viewers cannot keep a large gateway busy.
 const (
 	shortestRest = 200 * time.Millisecond
-	longestRest  = 2 * time.Second
+	longestRest  = 500 * time.Millisecond
 	restFactor   = 5
 )
 

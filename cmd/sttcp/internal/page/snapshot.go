@@ -9,6 +9,7 @@ import (
 
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
+	"sttcp/configs"
 	"sttcp/proxy/status"
 )
 
@@ -60,10 +61,14 @@ type gateway struct {
 	State string `json:"state"`
 }
 
+// prognosed are the findings that only repeat a prognosis.
+var prognosed = []status.Kind{status.Unprotected, status.Unverified, status.UnprotectedConnections, status.NoCluster}
+
 func newSnapshot(source Source, timeline []entry) snapshot {
 	st := source.Status()
 	isInPrognosis := func(f status.Finding) bool {
-		return slices.Contains([]status.Kind{status.Unprotected, status.Unverified, status.UnprotectedConnections, status.NoCluster}, f.Kind)
+		isAboutFront := func(s status.Service) bool { return f.Text == configs.FrontWarning(s.Name) }
+		return slices.Contains(prognosed, f.Kind) || slices.ContainsFunc(st.Services, isAboutFront)
 	}
 	s := snapshot{
 		Time: time.Now(), Node: st.Node, Role: st.Role, Version: st.Version, Started: st.Started,
@@ -88,51 +93,40 @@ func summarize(st admin.Status) summary {
 	if i := slices.IndexFunc(st.Findings, func(f status.Finding) bool { return slices.Contains(outages, f.Kind) }); i >= 0 {
 		return summary{bad, "Some clients are not being served", st.Findings[i].Text}
 	}
-	all, servers, gateways, unknown := len(st.Prognoses), 0, 0, 0
+	served, servers, gateways := 0, 0, 0
 	for _, p := range st.Prognoses {
-		switch p.Server.Survives {
-		case admin.Yes:
+		if p.Server.Survives != admin.Unknown {
+			served++
+		}
+		if p.Server.Survives == admin.Yes {
 			servers++
-		case admin.Unknown:
-			unknown++
 		}
 		if p.Gateway.Survives == admin.Yes {
 			gateways++
 		}
 	}
+	scope := ""
+	if served < len(st.Prognoses) {
+		scope = " of this gateway"
+	}
+	sentence := func(n int, loss string) string {
+		switch n {
+		case 0:
+			return fmt.Sprintf("No service%s is protected against the loss of %s", scope, loss)
+		case served:
+			return fmt.Sprintf("Every service%s would survive the loss of %s", scope, loss)
+		}
+		return fmt.Sprintf("%d of %d services%s would survive the loss of %s", n, served, scope, loss)
+	}
 	switch {
-	case all == 0:
-		return summary{neutral, "This node has no services", "Its configuration lists none."}
-	case unknown == all:
-		return summary{neutral, st.Node + " serves no clients now", "Would the services survive? " + capital(st.Prognoses[0].Server.Reason) + "."}
-	case servers == all && gateways == all:
-		return summary{good, share(all, all) + " would survive the loss of a server or a gateway", "Open connections would continue."}
+	case served == 0:
+		return summary{neutral, st.Node + " serves no clients now", "Only the active gateway knows whether a service would survive."}
+	case servers < served:
+		return summary{warning, sentence(servers, "a server"), sentence(gateways, "a gateway") + "."}
+	case gateways < served:
+		return summary{good, sentence(servers, "a server"), sentence(gateways, "a gateway") + "."}
 	}
-	s := summary{warning, share(servers, all) + " would survive the loss of a server", share(gateways, all) + " would survive the loss of a gateway."}
-	switch {
-	case servers == all:
-		s.Tone = good
-	case servers == 0:
-		s.Title = share(0, all) + " is protected against the loss of a server"
-	}
-	if gateways == 0 {
-		s.Detail = share(0, all) + " is protected against the loss of a gateway."
-	}
-	if unknown > 0 {
-		s.Detail += fmt.Sprintf(" This gateway cannot speak for %d of them.", unknown)
-	}
-	return s
-}
-
-// share returns the subject of a sentence about n of all services.
-func share(n, all int) string {
-	switch n {
-	case 0:
-		return "No service"
-	case all:
-		return "Every service"
-	}
-	return fmt.Sprintf("%d of %d services", n, all)
+	return summary{good, sentence(served, "a server or a gateway"), "Open connections would continue."}
 }
 
 // gateways describes the nodes of the cluster, or the only gateway.
@@ -189,10 +183,4 @@ func someConnections(source Source) (list []status.Connection) {
 		return -1
 	})
 	return list[:min(len(list), maxListed)]
-}
-
-// capital returns a phrase of the gateway's own, which begins with an ASCII letter, as the beginning of a sentence.
-func capital(phrase string) string {
-	n := min(1, len(phrase))
-	return strings.ToUpper(phrase[:n]) + phrase[n:]
 }

@@ -1,82 +1,118 @@
 package page
 
 import (
+	"maps"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
+	"sttcp/cluster"
 	"sttcp/cmd/admin/events"
+	"sttcp/proxy/logsum"
 	"sttcp/proxy/servers"
+	"sttcp/proxy/status"
 )
 
-// maxEntries is the length of the time line.
-const maxEntries = 100
+const (
+	maxEntries = 100 // the length of the time line
+	// Events within gatherFor become one entry if they differ only in their service, as those of a failed server do.
+	gatherFor = 5 * time.Second
+)
 
-// entry is an event in the time line.
+// entry is a line of the time line.
 type entry struct {
-	ID     uint64    `json:"id"`
-	Time   time.Time `json:"time"`
-	Kind   string    `json:"kind"` // failover, join, server or gateway
-	Tone   tone      `json:"tone"`
-	Title  string    `json:"title"`
-	Detail string    `json:"detail,omitempty"`
+	ID   uint64    `json:"id"`   // the number of its first event
+	Time time.Time `json:"time"` // of its first event
+	wording
+}
+
+type wording struct {
+	Tone   tone   `json:"tone"`
+	Title  string `json:"title"`
+	Detail string `json:"detail,omitempty"`
 }
 
 // wordings has the events that the time line shows, by their messages. $NAME stands for an attribute. Other events and other
 // attributes stay private, because they can contain what only root may read, such as the output of a notify command.
-var wordings = map[string]entry{
-	"connections failed over":                         {Kind: "failover", Tone: good, Title: "$connections failed over", Detail: "$service: from $from to $to"},
-	"server joined connections":                       {Kind: "join", Tone: good, Title: "$server joined $connections", Detail: "$service"},
-	"joins failed":                                    {Kind: "join", Tone: warning, Title: "$server could not join", Detail: "$service: $explanation"},
-	"server state changed":                            {Kind: "server", Tone: warning, Title: "$server is $to", Detail: "$service: $reason"},
-	"data may be lost: no other server has it either": {Kind: "server", Tone: bad, Title: "Data may be lost", Detail: "$server: $reason"},
-	"virtual IP taken":                                {Kind: "gateway", Tone: neutral, Title: "$to took $virtual_ip over", Detail: "term $term"},
-	"active gateway changed":                          {Kind: "gateway", Tone: neutral, Title: "$to took $virtual_ip over", Detail: "term $term"},
-	"virtual IP released":                             {Kind: "gateway", Tone: warning, Title: "This gateway released $virtual_ip"},
-	"node up":                                         {Kind: "gateway", Tone: good, Title: "$node is up"},
-	"node silent or stopped":                          {Kind: "gateway", Tone: bad, Title: "$node is silent or stopped"},
-	"ready":                                           {Kind: "gateway", Tone: neutral, Title: "This node is ready"},
+var wordings = map[string]wording{
+	logsum.Failovers.Message: {good, "$connections failed over", "$service: from $from to $to"},
+	logsum.Joins.Message:     {good, "$server joined $connections", "$service"},
+	status.LogServerState:    {warning, "$server is $to", "$service: $reason"},
+	cluster.LogTaken:         {neutral, "$to became active", "virtual IP $virtual_ip"},
+	cluster.LogActiveChanged: {neutral, "$to became active", "virtual IP $virtual_ip"},
+	cluster.LogNodeUp:        {good, "$node is up", ""},
+	cluster.LogNodeSilent:    {bad, "$node is silent or stopped", ""},
 }
 
-// timeline keeps the entries for the last events of a node.
+// incident contains events that differ only in their service and their number of connections.
+type incident struct {
+	events.Event // the first one, without these attributes
+	services     []string
+	connections  int
+}
+
+// timeline follows the events of a node.
 type timeline struct {
-	log     *events.Buffer
-	read    events.Mark
-	entries []entry // newest first
+	log       *events.Buffer
+	read      events.Mark
+	incidents []incident // newest first
 }
 
-// update reads the new events, and returns all entries. They are valid until the next call.
-func (t *timeline) update() []entry {
-	page := t.log.Since(t.read)
-	t.read = page.Mark
-	for _, event := range page.Events {
-		if e, isShown := entryOf(event); isShown {
-			t.entries = slices.Insert(t.entries[:min(len(t.entries), maxEntries-1)], 0, e)
+// update reads the new events, and returns all entries, newest first.
+func (t *timeline) update() (entries []entry) {
+	unread := t.log.Since(t.read)
+	t.read = unread.Mark
+	for _, event := range unread.Events {
+		if _, isShown := wordings[event.Message]; isShown {
+			t.add(event)
 		}
 	}
-	return t.entries
+	for _, each := range t.incidents {
+		entries = append(entries, entry{each.Seq, each.Time, each.describe()})
+	}
+	return entries
 }
 
-func entryOf(event events.Event) (e entry, isShown bool) {
-	attribute := func(name string) string {
-		value := event.Attrs[name]
-		switch {
-		case name != "connections":
-			return value
-		case value == "1":
-			return "1 connection"
-		}
-		return value + " connections"
+func (t *timeline) add(event events.Event) {
+	service := event.Attrs["service"]
+	connections, _ := strconv.Atoi(event.Attrs["connections"]) // most events have none
+	event.Attrs = maps.Clone(event.Attrs)
+	delete(event.Attrs, "service")
+	delete(event.Attrs, "connections")
+
+	i := slices.IndexFunc(t.incidents, func(each incident) bool {
+		isSame := each.Message == event.Message && maps.Equal(each.Attrs, event.Attrs)
+		isRepeated := slices.Contains(each.services, service) // it has happened again, and that is news
+		return isSame && !isRepeated && event.Time.Sub(each.Time) < gatherFor
+	})
+	if i < 0 {
+		i, t.incidents = 0, slices.Insert(t.incidents[:min(len(t.incidents), maxEntries-1)], 0, incident{Event: event})
 	}
-	e, isShown = wordings[event.Message]
-	if event.Kind == events.Takeover && event.Attrs["to"] == "" {
-		e.Tone, e.Title = warning, "No gateway is known to serve $virtual_ip"
+	t.incidents[i].services = append(t.incidents[i].services, service)
+	t.incidents[i].connections += connections
+}
+
+func (i incident) describe() wording {
+	w := wordings[i.Message]
+	switch to := i.Attrs["to"]; {
+	case i.Kind == events.Takeover && to == "":
+		w.Tone, w.Title = warning, "No active gateway is known"
+	case i.Kind == events.ServerState && to == string(servers.Up):
+		w.Tone, w.Detail = good, "$service"
 	}
-	e.ID, e.Time = event.Seq, event.Time
-	e.Title, e.Detail = os.Expand(e.Title, attribute), strings.TrimSuffix(os.Expand(e.Detail, attribute), ": ")
-	if event.Kind == events.ServerState && event.Attrs["to"] == string(servers.Up) {
-		e.Tone = good
+	return wording{w.Tone, os.Expand(w.Title, i.attribute), os.Expand(w.Detail, i.attribute)}
+}
+
+func (i incident) attribute(name string) string {
+	switch {
+	case name == "service":
+		return strings.Join(slices.Sorted(slices.Values(i.services)), ", ")
+	case name != "connections":
+		return i.Attrs[name]
+	case i.connections == 1:
+		return "1 connection"
 	}
-	return e, isShown
+	return strconv.Itoa(i.connections) + " connections"
 }

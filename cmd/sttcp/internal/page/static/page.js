@@ -2,7 +2,7 @@
 // Data reach the document as text nodes and attribute values, never as markup.
 
 const pollEvery = 300; // ms between an answer and the next request
-const patience = 2000; // ms without an answer after which the page stops promising
+const patience = 3000; // ms without an answer after which the page stops promising
 const graphSpan = 60_000; // ms that a graph shows
 const sampleEvery = 1000; // ms between two points of a graph
 
@@ -64,11 +64,18 @@ function table(items, keyOf, columns) {
   return h("table", { role: "table" }, h("thead", {}, h("tr", { role: "row" }, columns.map(heading))), h("tbody", {}, items.map(row)));
 }
 
-// Numbers
+// Values
 
 const count = (n) => n.toLocaleString("en", { maximumFractionDigits: n < 10 ? 1 : 0 });
 const counted = (n, noun) => `${count(n)} ${noun}${n === 1 ? "" : "s"}`;
 const sum = (list, key) => list.reduce((total, item) => total + item[key], 0);
+
+// groups returns a list for each key, with the items that have it.
+function groups(items, keyOf) {
+  const byKey = new Map(items.map((item) => [keyOf(item), []]));
+  for (const item of items) byKey.get(keyOf(item)).push(item);
+  return [...byKey.values()];
+}
 
 function size(bytes) {
   const units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
@@ -134,13 +141,17 @@ function showGateways({ gateways = [], node }) {
 
 const serverTones = { up: "good", down: "bad", stale: "bad", doubtful: "warning" };
 
-function showServers({ servers }) {
-  show("#servers > div", !servers ? nothing("This node checks no servers.") : table(servers, (s) => `${s.service}/${s.name}`, [
-    ["Service", "", (s) => s.service],
-    ["Server", "", (s) => [h("b", {}, s.name), " ", h("span", { class: "address" }, s.host_name ?? s.address)]],
-    ["State", "state", (s) => statement(serverTones[s.state] ?? "neutral", s.state, remark(s.reason))],
-    ["Connections", "number wide", (s) => count(s.legs)],
-    ["Primary for", "number wide", (s) => count(s.primaries)],
+// showServers shows a row for each server, with the sums of its services. It names them at each state that they find.
+function showServers({ servers = [] }) {
+  const address = (s) => s.host_name ?? s.address;
+  const state = (same) => statement(serverTones[same[0].state] ?? "neutral",
+    [same[0].state, h("small", {}, ` for ${same.map((s) => s.service).join(", ")}`)], remark(same[0].reason));
+  const keyOf = (s) => `${s.name} ${address(s)}`;
+  show("#servers > div", !servers.length ? nothing("This node checks no servers.") : table(groups(servers, keyOf), ([s]) => keyOf(s), [
+    ["Server", "", ([s]) => [h("b", {}, s.name), " ", h("span", { class: "address" }, address(s))]],
+    ["State", "state", (all) => groups(all, (s) => `${s.state} ${s.reason}`).map(state)],
+    ["Connections", "number", (all) => count(sum(all, "legs"))],
+    ["Primary for", "number", (all) => count(sum(all, "primaries"))],
   ]));
 }
 
@@ -158,7 +169,7 @@ function sample({ time, services = [] }) {
     const rates = keys.map((key) => [key, ((now[key] - counters[key]) * 1000) / elapsed]);
     samples.push({ at: now.at, ...Object.fromEntries(rates) });
   }
-  samples = samples.filter((s) => s.at <= now.at && now.at - s.at <= graphSpan);
+  samples = samples.filter((s) => s.at <= now.at && now.at - s.at <= graphSpan + 3 * sampleEvery); // the line begins beyond the edge
   counters = now;
 }
 
@@ -187,23 +198,24 @@ function showConnections({ connections = [], services = [] }, hasContact) {
     if (!hasContact) return statement("neutral", "unknown");
     if (c.protected) return statement("good", "yes");
     const joins = c.cannot_join ? `cannot join: ${c.cannot_join}` : c.awaits_join && `waits for a join: ${c.awaits_join}`;
-    return statement(c.unverified ? "neutral" : "warning", c.unverified ? "unverified" : "no", remark(c.unprotected), remark(joins));
+    const remarks = [c.unprotected, joins, c.join_failure && `its last join has failed: ${c.join_failure}`].map(remark);
+    return statement(c.unverified ? "neutral" : "warning", c.unverified ? "unverified" : "no", ...remarks);
   }
   show("#listed", all > connections.length && `${connections.length} of ${count(all)}; sttcp connections lists more`);
   show("#connections > div", !connections.length ? nothing("This node serves no connections.") : table(connections, (c) => c.client + c.address, [
-    ["Client", "", (c) => c.client],
+    ["Client", "", (c) => h("b", {}, c.client)],
     ["Service", "", (c) => c.service],
-    ["Primary", "wide", (c) => c.primary],
-    ["Backup", "wide", backup],
-    ["Age", "number wide", (c) => age(c.age_ms)],
-    ["In", "number wide", (c) => size(c.in)],
-    ["Out", "number wide", (c) => size(c.out)],
+    ["Primary", "", (c) => c.primary],
+    ["Backup", "", backup],
+    ["Age", "number", (c) => age(c.age_ms)],
+    ["In", "number", (c) => size(c.in)],
+    ["Out", "number", (c) => size(c.out)],
     ["Protected", "state", protection],
   ]));
 }
 
 function showTimeline({ timeline }) {
-  const item = (e) => h("li", { "data-key": `${e.time} ${e.id}`, "data-kind": e.kind },
+  const item = (e) => h("li", { "data-key": `${e.time} ${e.id}` },
     statement(e.tone, e.title, remark(e.detail)), h("time", { datetime: e.time }, clock(e.time)));
   show("#timeline > div", timeline ? h("ol", {}, timeline.map(item)) : nothing("Nothing has happened yet."));
 }

@@ -1,0 +1,67 @@
+package node
+
+import (
+	"strings"
+	"testing"
+
+	"sttcp/cluster"
+	"sttcp/cmd/admin"
+	"sttcp/configs"
+	"sttcp/proxy/status"
+)
+
+// TestPrognoses changes one thing at a time in a cluster whose service would survive both losses.
+func TestPrognoses(t *testing.T) {
+	var st admin.Status
+	var vip *cluster.VirtualIP
+	var web *status.Service
+	var standby, witness *cluster.Node
+	var neighbour *configs.Service // another service of the virtual IP
+	for _, c := range []struct {
+		name            string
+		change          func()
+		server, gateway string // the beginning of "SURVIVAL: REASON"
+	}{
+		{"nothing", func() {}, "yes", "yes"},
+		{"no backup", func() { web.Protected, web.Unprotected = false, "s2 is down" }, "no: s2 is down", "yes"},
+		{"unverified", func() { web.Protected, web.Unverified = false, true }, "unverified", "yes"},
+		{"open connections", func() { web.UnprotectedConnections = 1 }, "partly: new connections would survive, but 1 of 9", "yes"},
+		{"tls", func() { web.Front = "tls" }, "yes", "no: its TLS ends in the gateway"},
+		{"no cluster", func() { st.Nodes, vip.Synced = nil, []string{"g1"} }, "yes", "no: there is no second gateway"},
+		{"standby not in sync", func() { vip.Synced = []string{"g1"} }, "yes", "no: no second gateway is in sync"},
+		{"standby dead", func() { standby.Alive = false }, "yes", "no: no second gateway is in sync"},
+		{"standby unplugged", func() { vip.LessEligible = []string{"g2"} }, "yes", "unknown: the standby g2 has no link"},
+		{"other configuration", func() { standby.ConfigMatches = false }, "yes", "unknown: the standby g2 has another"},
+		{"smaller table", func() { standby.MaxConnections = 1 }, "yes", "unknown: the standby g2 has another"},
+		{"witness dead", func() { witness.Alive = false }, "yes", "yes"},
+		{"stateful", func() { neighbour.Stateful = true }, "yes", "yes"},
+		{"stateful, witness dead", func() { neighbour.Stateful, witness.Alive = true, false }, "yes", "no: its virtual IP has a stateful"},
+		{"on a standby", func() { vip.Active = "g2" }, "unknown: only the active gateway, g2,", "unknown"},
+		{"on a witness", func() { st.Node, st.Services = "w1", nil }, "unknown: only the active gateway, g1,", "unknown"},
+		{"nobody active", func() { vip.Active = "" }, "unknown: this node knows of no active gateway", "unknown"},
+		{"starting", func() { st.Starting = true }, "unknown: this gateway is starting", "unknown"},
+	} {
+		cfg := &configs.Config{
+			Cluster:    &configs.Cluster{Voters: []string{"g1", "g2", "w1"}},
+			VirtualIPs: []configs.VirtualIP{{Name: "front", Services: []configs.Service{{Name: "web"}, {Name: "db"}}}},
+		}
+		st = admin.Status{
+			Node:       "g1",
+			VirtualIPs: []cluster.VirtualIP{{Name: "front", Active: "g1", Synced: []string{"g1", "g2"}}},
+			Services:   []status.Service{{Name: "web", Protected: true, Connections: 9}},
+			Nodes: []cluster.Node{
+				{Name: "g1", Alive: true, ConfigMatches: true, MaxConnections: 9, Self: true},
+				{Name: "g2", Alive: true, ConfigMatches: true, MaxConnections: 9},
+				{Name: "w1", Alive: true, ConfigMatches: true},
+			},
+		}
+		vip, web, standby, witness, neighbour = &st.VirtualIPs[0], &st.Services[0], &st.Nodes[1], &st.Nodes[2], &cfg.VirtualIPs[0].Services[1]
+		c.change()
+		begins := func(p admin.Prognosis, want string) bool {
+			return strings.HasPrefix(string(p.Survives)+": "+p.Reason, want)
+		}
+		if got := prognoses(cfg, st)[0]; !begins(got.Server, c.server) || !begins(got.Gateway, c.gateway) {
+			t.Errorf("%s: got %+v, want %q and %q", c.name, got, c.server, c.gateway)
+		}
+	}
+}

@@ -81,9 +81,9 @@ func manualPage(t *testing.T, folder, name string) string {
 // defines them again.
 func runScript(t *testing.T, fakes string, nameAndArgs ...string) string {
 	t.Helper()
-	const printing = `getent() { :; }; sttcp() { :; }; rm() { echo rm "$@"; }; systemctl() { [ "$1" = -q ] || echo "$@"; }`
-	paths := strings.NewReplacer("/run/systemd/system", "/", "/sys/fs/bpf/sttcp", "/nonexistent")
-	script := printing + "\n" + fakes + "\n" + paths.Replace(string(contents(t, "package/"+nameAndArgs[0])))
+	const printing = `getent() { :; }; sttcp() { [ "$1" = check ] || echo sttcp "$@"; }
+		rm() { echo rm "$@"; }; systemctl() { [ "$1" = -q ] || echo "$@"; }`
+	script := printing + "\n" + fakes + "\n" + strings.ReplaceAll(string(contents(t, "package/"+nameAndArgs[0])), "/run/systemd/system", "/")
 	out, err := exec.Command("sh", append([]string{"-c", script}, nameAndArgs...)...).CombinedOutput()
 	if err != nil {
 		t.Errorf("%v: %v\n%s", nameAndArgs, err, out)
@@ -96,7 +96,7 @@ func runScript(t *testing.T, fakes string, nameAndArgs ...string) string {
 func TestMaintainerScripts(t *testing.T) {
 	for want, calls := range map[string][]string{
 		"daemon-reload\nreload sttcp":                 {"postinst configure", "postinst configure 0.1.0-1", "postinst 1", "postinst 2"},
-		"disable --now sttcp":                         {"prerm remove", "prerm 0"},
+		"disable --now sttcp\nsttcp cleanup":          {"prerm remove", "prerm 0"},
 		"daemon-reload":                               {"postrm remove", "postrm 0"},
 		"rm -rf /etc/sttcp /run/sttcp /var/lib/sttcp": {"postrm purge"},
 		"": {"prerm upgrade 0.1.1-1", "prerm 1", "postrm upgrade 0.1.1-1", "postrm 1", "postinst abort-upgrade 0.1.1-1"},

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net/netip"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -28,7 +27,7 @@ import (
 // newSupervisor returns the supervisor of the workers.
 func (c *Controller) newSupervisor(setup control.Setup) *supervisor.Supervisor {
 	return supervisor.New(supervisor.Config{
-		Dir: filepath.Join(c.cfg.Node.RunDir, "front"), Setup: setup, Log: c.log,
+		Dir: workersDir(c.cfg.Node), Setup: setup, Log: c.log,
 		Ended: c.logWorkerEnd, MissedUpload: c.reportMissedUpload,
 	})
 }

@@ -122,7 +122,7 @@ func threadStates(pid int) (states string) {
 
 // ProcessorTime returns how long the host's running programs have used a processor.
 func (h *Host) ProcessorTime() (total time.Duration, err error) {
-	pids, err := h.processes()
+	pids, err := h.Processes()
 	for _, pid := range pids {
 		const schedulerClock = 2 // CPUCLOCK_SCHED; clock_getcpuclockid(3) composes the same number
 		var used unix.Timespec
@@ -149,7 +149,7 @@ func (p *Process) Kill() error {
 
 // SignalAll sends a signal to all programs of the host.
 func (h *Host) SignalAll(sig unix.Signal) error {
-	pids, err := h.processes()
+	pids, err := h.Processes()
 	for _, pid := range pids {
 		_ = unix.Kill(pid, sig) // may have ended
 	}
@@ -168,7 +168,7 @@ func (h *Host) KillAll() error { return h.kill(func(int) bool { return true }) }
 func (h *Host) kill(match func(pid int) bool) error {
 	sig, killed := unix.SIGSTOP, map[int]bool{}
 	return Until(context.Background(), "the end of the processes", func() error {
-		pids, err := h.processes()
+		pids, err := h.Processes()
 		if _, gone := os.Stat("/run/netns/" + h.Namespace); err != nil && os.IsNotExist(gone) {
 			return nil // another test has removed the same dead lab
 		}
@@ -208,9 +208,9 @@ func prioritize(pid int) {
 	}
 }
 
-// processes lists the host's processes. It skips this process, because Do moves its threads between hosts.
+// Processes lists the host's processes. It skips this process, because Do moves its threads between hosts.
 // It also skips the command that makes the list, which runs in the host after Enter.
-func (h *Host) processes() (pids []int, err error) {
+func (h *Host) Processes() (pids []int, err error) {
 	list := exec.Command("ip", "netns", "pids", h.Namespace)
 	out, err := list.Output()
 	if err != nil {

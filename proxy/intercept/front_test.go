@@ -105,7 +105,7 @@ func TestHolderKeepsFrontListeners(t *testing.T) {
 	}
 	first := l.open(t, filter)
 	in(t, l.gateway, (&Interceptor{path: l.socket, listeners: first.listeners}).Hold)
-	defer in(t, l.gateway, func() error { return Remove(l.socket) })
+	defer in(t, l.gateway, func() error { return remove(l.socket) })
 	second := l.open(t, filter)
 	in(t, l.gateway, second.Hold)
 	third := l.open(t, filter)

@@ -146,6 +146,15 @@ func endHolder(path string) error {
 	return nil
 }
 
+// hasHolder reports whether a holder listens at path.
+func hasHolder(path string) bool {
+	c, err := net.DialTimeout("unix", path, holderTimeout)
+	if err == nil {
+		_ = c.Close()
+	}
+	return err == nil
+}
+
 // isNoHolder reports whether an error means that there is no holder.
 func isNoHolder(err error) bool {
 	return errors.Is(err, os.ErrNotExist) || errors.Is(err, unix.ECONNREFUSED)
@@ -155,11 +164,8 @@ func isNoHolder(err error) bool {
 func (in *Interceptor) Hold() error {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	if in.isWithdrawn {
+	if in.isWithdrawn || hasHolder(in.path) {
 		return nil
-	}
-	if c, err := net.DialTimeout("unix", in.path, holderTimeout); err == nil {
-		return c.Close()
 	}
 	if err := os.Remove(in.path); err != nil && !errors.Is(err, os.ErrNotExist) { // left by a holder that was killed
 		return fmt.Errorf("start the holder of listeners: %w", err)

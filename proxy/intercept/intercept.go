@@ -97,9 +97,23 @@ func (in *Interceptor) Close() error {
 }
 
 // Remove removes the nftables table and the policy routing, and ends the holder, also if a former process has created them.
-func Remove(path string) error {
-	_, err := Route(nil)
-	return errors.Join(err, removeTable(), endHolder(path))
+// It describes each of them that existed and is gone.
+func Remove(path string) (removed []string, err error) {
+	for _, part := range []struct {
+		name   string
+		exists bool
+		remove func() error
+	}{
+		{"the routing rules of services", hasRules(), func() error { _, err := Route(nil); return err }},
+		{"the nftables table inet " + tableName, hasTable(), removeTable},
+		{"the holder of the listening sockets", hasHolder(path), func() error { return endHolder(path) }},
+	} {
+		failure := part.remove()
+		if err = errors.Join(err, failure); part.exists && failure == nil {
+			removed = append(removed, part.name)
+		}
+	}
+	return removed, err
 }
 
 // frontBacklog is the number of clients that can wait for a worker. The kernel limits it to net.core.somaxconn.

@@ -86,8 +86,14 @@ func TestHolder(t *testing.T) {
 		t.Fatalf("no other holder replaces the one that was killed: %v", err)
 	}
 	defer silent.Close() // the holder serves Remove while this connection is still open
-	in(t, l.gateway, func() error { return errors.Join(Remove(l.socket), next.Close()) })
+	in(t, l.gateway, func() error { return errors.Join(remove(l.socket), next.Close()) })
 	if _, _, err := fetchListeners(l.socket); !isNoHolder(err) {
 		t.Errorf("the holder is still there: %v", err)
 	}
+}
+
+// remove is Remove without its description.
+func remove(path string) error {
+	_, err := Remove(path)
+	return err
 }

@@ -56,8 +56,7 @@ func Route(to []Destination) (added bool, err error) {
 			errs = append(errs, unless(err, unix.EEXIST))
 		}
 		for _, r := range has {
-			isOwn := r.Protocol == routingProtocol && r.Priority >= rulePriority-1 // package ipsec has earlier rules
-			if isOwn && !slices.ContainsFunc(want, func(w netlink.Rule) bool { return key(w) == key(r) }) {
+			if isOwn(r) && !slices.ContainsFunc(want, func(w netlink.Rule) bool { return key(w) == key(r) }) {
 				errs = append(errs, unless(netlink.RuleDel(&r), unix.ENOENT))
 			}
 		}
@@ -66,6 +65,14 @@ func Route(to []Destination) (added bool, err error) {
 		return added, fmt.Errorf("route services to this host: %w", err)
 	}
 	return added, nil
+}
+
+// isOwn reports whether Route has added a rule. Package ipsec has earlier rules with the same protocol.
+func isOwn(r netlink.Rule) bool { return r.Protocol == routingProtocol && r.Priority >= rulePriority-1 }
+
+func hasRules() bool {
+	all, _ := netlink.RuleList(netlink.FAMILY_ALL) // Route reports the error
+	return slices.ContainsFunc(all, isOwn)
 }
 
 // key returns a text that identifies one of the gateway's rules.

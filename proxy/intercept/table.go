@@ -169,6 +169,11 @@ func readTable() (rules []*nftables.Rule, exists bool, err error) {
 	return rules, true, nil
 }
 
+func hasTable() bool {
+	_, exists, _ := readTable() // removeTable reports the error
+	return exists
+}
+
 // removeTable removes the table, if there is one.
 func removeTable() error {
 	_, exists, err := readTable()

@@ -148,7 +148,7 @@ func TestTPROXY(t *testing.T) {
 	l.set(t, []Destination{to("10.9.0.1", 81, 81)}, nil)
 	l.expect(t, true, "10.9.0.1:81")
 	l.expect(t, false, "10.9.0.1:80", "[fd09::1]:80")
-	in(t, l.gateway, func() error { return Remove(l.socket) })
+	in(t, l.gateway, func() error { return remove(l.socket) })
 	if left := l.nft(t, "list ruleset"); left != "" {
 		t.Errorf("left on the host:\n%s", left)
 	}
@@ -233,7 +233,7 @@ func TestRestoreTable(t *testing.T) {
 func TestTableOutlivesProcess(t *testing.T) {
 	l := newTableLab(t)
 	in(t, l.gateway, l.Hold)
-	t.Cleanup(func() { in(t, l.gateway, func() error { return Remove(l.socket) }) })
+	t.Cleanup(func() { in(t, l.gateway, func() error { return remove(l.socket) }) })
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
 	}

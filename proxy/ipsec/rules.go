@@ -42,6 +42,16 @@ func Enforce(from string) error {
 // Remove removes what Enforce has added, also in a former process.
 func Remove() error { return setRules(nil, "") }
 
+// IsEnforced reports whether the kernel shows rules that Enforce has added.
+func IsEnforced() bool {
+	all, _ := netlink.RuleList(netlink.FAMILY_ALL)
+	return slices.ContainsFunc(all, isOwn)
+}
+
+func isOwn(r netlink.Rule) bool {
+	return r.Protocol == routingProtocol && firstPriority <= r.Priority && r.Priority <= endPriority
+}
+
 func setRules(all Policies, from string) error {
 	var errs []error
 	for _, anywhere := range []netip.Addr{netip.IPv4Unspecified(), netip.IPv6Unspecified()} {
@@ -64,9 +74,7 @@ func setRulesOf(version netip.Addr, want []netlink.Rule) error {
 	if err != nil {
 		return unless(err, unix.EAFNOSUPPORT, unix.EOPNOTSUPP) // the host does not support IPv6
 	}
-	has = slices.DeleteFunc(has, func(r netlink.Rule) bool {
-		return r.Protocol != routingProtocol || r.Priority < firstPriority || r.Priority > endPriority
-	})
+	has = slices.DeleteFunc(has, func(r netlink.Rule) bool { return !isOwn(r) })
 	switch {
 	case len(want) == 0 && len(has) == 0:
 		return nil

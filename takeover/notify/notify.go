@@ -49,6 +49,9 @@ const (
 	longestPause = 10 * time.Second
 )
 
+// FilePrefix and the name of a virtual IP form the name of its file in node.run_dir.
+const FilePrefix = "notify-"
+
 // slotSize is the size of the file's slots in bytes: the smallest that a store can have.
 const slotSize = 4096
 
@@ -72,7 +75,7 @@ func Open(node configs.Node, v *configs.VirtualIP, log *slog.Logger) (*Notifier,
 	if v.Notify == nil {
 		return nil, nil
 	}
-	last, err := store.OpenSized(filepath.Join(node.RunDir, "notify-"+v.Name), slotSize)
+	last, err := store.OpenSized(filepath.Join(node.RunDir, FilePrefix+v.Name), slotSize)
 	if err != nil {
 		return nil, fmt.Errorf("prepare the notify command of virtual IP %s (you may delete the file): %w", v.Name, err)
 	}

@@ -217,6 +217,22 @@ func (s *Supervisor) Abort() {
 	_ = os.Remove(s.cfg.Dir) // it does not exist if there has never been a worker
 }
 
+// AbortFormer is Abort for a process that starts no worker. It returns the process IDs of the workers that have ended.
+func AbortFormer(cfg Config) (pids []int, err error) {
+	s := New(cfg)
+	s.adopt()
+	workers := s.processes()
+	s.Abort()
+	for _, p := range workers {
+		if errors.Is(p.end, os.ErrPermission) {
+			err = errors.Join(err, fmt.Errorf("end a worker: %w", p.end))
+		} else {
+			pids = append(pids, p.Pid)
+		}
+	}
+	return pids, err
+}
+
 // detachTime limits how long Detach waits for events that are on their way. Clients of the plane wait meanwhile.
 const detachTime = 100 * time.Millisecond
 

@@ -31,15 +31,18 @@ func lockDir(dir string) (*os.File, error) {
 	return f, nil
 }
 
-// lockHost makes sure that only one gateway runs in this network namespace, to which an abstract socket belongs. It
-// ignores a socket of another user, who could otherwise prevent the start.
+// hostLock is the abstract socket at which a gateway listens. It belongs to the network namespace.
+const hostLock = "@sttcp"
+
+// lockHost makes sure that only one gateway runs in this network namespace. It ignores a socket of another user, who
+// could otherwise prevent the start.
 func lockHost() (unlock func(), err error) {
-	l, err := net.Listen("unix", "@sttcp")
+	l, err := net.Listen("unix", hostLock)
 	if err == nil {
 		return func() { _ = l.Close() }, nil
 	}
 	byRoot := true
-	if c, err := net.Dial("unix", "@sttcp"); err == nil {
+	if c, err := net.Dial("unix", hostLock); err == nil {
 		defer c.Close()
 		raw, _ := c.(*net.UnixConn).SyscallConn() // cannot fail: c is open
 		_ = raw.Control(func(fd uintptr) {

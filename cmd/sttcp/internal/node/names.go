@@ -37,10 +37,13 @@ func (k *knownNames) write(addresses configs.Addresses) error {
 	return nil
 }
 
+// namesFile is the file in node.run_dir with the addresses of host names.
+const namesFile = "names"
+
 // resolveNames gives the servers with host names their addresses. It asks the resolver only if the former process has not
 // known all names, because a name server that hangs would delay each reload.
 func (g *gateway) resolveNames() (err error) {
-	all, path := g.cfg.HostNames(), filepath.Join(g.cfg.Node.RunDir, "names")
+	all, path := g.cfg.HostNames(), filepath.Join(g.cfg.Node.RunDir, namesFile)
 	if len(all) == 0 {
 		return nil
 	}

@@ -1,0 +1,45 @@
+package cli
+
+import (
+	"fmt"
+	"log/slog"
+	"path/filepath"
+
+	"github.com/spf13/cobra"
+
+	"sttcp/cmd/sttcp/internal/node"
+	"sttcp/configs"
+)
+
+func (a *app) cleanupCmd() *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "cleanup [--run-dir DIR] [--bpf-dir DIR]",
+		Short: "Remove what a dead gateway has left on this host",
+		Long: `Remove what a gateway has left because its process has ended without a clean stop: the
+workers, the virtual IPs, the routing rules, the nftables table, the holder and the
+plane. The connections that the kernel still forwards end. To keep them, start the
+gateway instead.
+
+The command prints what it removes, and refuses while a gateway runs. It reads no
+configuration, so it runs no notify command. It keeps node.state_dir, which lists the
+stale servers.`,
+		Args: exactly(),
+	}
+	var dirs configs.Node
+	cmd.Flags().StringVar(&dirs.RunDir, "run-dir", "/run/sttcp", "the `DIR` that was the gateway's node.run_dir")
+	cmd.Flags().StringVar(&dirs.BPFDir, "bpf-dir", "/sys/fs/bpf/sttcp", "the `DIR` that was the gateway's node.bpf_dir")
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		if !filepath.IsAbs(dirs.RunDir) || !filepath.IsAbs(dirs.BPFDir) {
+			return usagef(cmd, "--run-dir and --bpf-dir need absolute paths")
+		}
+		removed, err := node.CleanUp(dirs, slog.New(slog.NewTextHandler(a.err, &slog.HandlerOptions{Level: slog.LevelWarn})))
+		for _, what := range removed {
+			fmt.Fprintln(a.out, "removed", what)
+		}
+		if len(removed) == 0 && err == nil {
+			fmt.Fprintln(a.out, "nothing to remove")
+		}
+		return err
+	}
+	return cmd
+}

@@ -1,0 +1,74 @@
+package node
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"sttcp/cmd/sttcp/internal/doctor"
+	"sttcp/configs"
+	"sttcp/proxy"
+	"sttcp/takeover/notify"
+	"sttcp/takeover/vip"
+)
+
+// CleanUp removes what a gateway has left on this host because its process has ended without a clean stop. It describes each
+// removed object, and continues after an error. It removes nothing while a gateway runs. Of node it needs only RunDir and
+// BPFDir, as absolute paths.
+func CleanUp(node configs.Node, log *slog.Logger) (removed []string, err error) {
+	if err := doctor.Capabilities(); err != nil {
+		return nil, err
+	}
+	lock, err := net.Listen("unix", hostLock) // unlike lockHost, this also yields to a gateway that does not run as root
+	if err != nil {
+		return nil, fmt.Errorf("a gateway runs on this host; stop it, and it cleans up by itself: %w", err)
+	}
+	defer lock.Close()
+	if _, err := os.Stat(node.RunDir); !errors.Is(err, fs.ErrNotExist) {
+		dir, err := lockDir(node.RunDir)
+		if errors.Is(err, ErrLocked) {
+			return nil, fmt.Errorf("a node runs with the directory %s; stop it, and it cleans up by itself", node.RunDir)
+		} else if err != nil {
+			return nil, err
+		}
+		defer dir.Close()
+	}
+	// The order is that of a clean stop. The workers need the virtual IPs to reset their clients. Without the plane, a host
+	// with a virtual IP would reset the connections that another gateway takes over.
+	collect := func(more []string, failure error) { removed, err = append(removed, more...), errors.Join(err, failure) }
+	collect(proxy.AbortWorkers(node, log))
+	collect(removeAllAddresses())
+	collect(proxy.Remove(node))
+	collect(removeRunFiles(node.RunDir))
+	return removed, err
+}
+
+// removeAllAddresses removes the addresses that any gateway has added to this host.
+func removeAllAddresses() (removed []string, err error) {
+	addrs, err := vip.RemoveOthers(nil)
+	for _, a := range addrs {
+		removed = append(removed, "the virtual IP "+a.String())
+	}
+	return removed, err
+}
+
+// removeRunFiles removes the files that would keep the next start from resolving host names and running notify commands.
+func removeRunFiles(runDir string) (removed []string, err error) {
+	files, _ := os.ReadDir(runDir) // it may not exist; otherwise CleanUp has opened it
+	for _, file := range files {
+		if file.Name() != namesFile && !strings.HasPrefix(file.Name(), notify.FilePrefix) {
+			continue
+		}
+		path := filepath.Join(runDir, file.Name())
+		failure := os.Remove(path)
+		if err = errors.Join(err, failure); failure == nil {
+			removed = append(removed, path)
+		}
+	}
+	return removed, err
+}

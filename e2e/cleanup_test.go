@@ -1,0 +1,87 @@
+package e2e
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"strings"
+	"testing"
+
+	"sttcp/e2e/lab"
+	"sttcp/e2e/rig"
+)
+
+// inventory returns the footprint of the gateway's host, and its interfaces, filters, processes and pins.
+func (w *world) inventory() string {
+	w.Helper()
+	h := w.lab.Host("g1")
+	const script = `ip -brief link; tc qdisc; for dev in $(ip -brief link | sed 's/[@ ].*//'); do tc filter show dev $dev ingress; done
+		ls -d "$1" "$1"/* 2>/dev/null || true`
+	kernel, err := h.Run(w.ctx, "sh", "-ec", script, "sh", h.File("bpf"))
+	w.no(err)
+	pids, err := h.Processes()
+	w.no(err)
+	return fmt.Sprintln(w.footprint(), kernel, "processes:", pids)
+}
+
+// cleanUp runs `sttcp cleanup` on the gateway's host.
+func (w *world) cleanUp(runDir, bpfDir string) (string, error) {
+	w.Helper()
+	program, err := rig.Program()
+	w.no(err)
+	return w.lab.Host("g1").Run(w.ctx, program, "cleanup", "--run-dir", runDir, "--bpf-dir", bpfDir)
+}
+
+// TestCleanupAfterCrash checks that `sttcp cleanup` leaves the host as it was before the gateway's start, with the objects of
+// others that resemble the gateway's.
+func TestCleanupAfterCrash(t *testing.T) {
+	w := prepareWorkerWorld(t, "")
+	h := w.lab.Host("g1")
+	runDir, bpfDir := h.File("run"), h.File("bpf")
+	w.no(h.IP("address add 192.0.2.7/32 dev lo label sttcp"))
+	w.no(h.IP("rule add priority 173 to 192.0.2.7 lookup 7"))
+	bystander, err := h.Start("sleep", exec.Command("sleep", "infinity"))
+	w.no(err)
+	before := w.inventory()
+
+	w.start(w.config)
+	all := w.dialBoth()
+	for _, dir := range []string{runDir, h.File("other")} {
+		if out, err := w.cleanUp(dir, bpfDir); err == nil || !strings.Contains(out+err.Error(), "a gateway runs") {
+			t.Fatalf("cleanup beside a running gateway: %q, %v", out, err)
+		}
+	}
+	w.no(w.gw.Crash())
+	w.reflect(all...)
+	w.no(os.Remove(w.gw.File))
+	w.no(os.WriteFile(fmt.Sprintf("%s/front/%d.sock", runDir, bystander.PID), nil, 0o600)) // a dead worker has had its ID
+	decisions, err := os.ReadFile(h.File("state/servers"))
+	w.no(err)
+
+	out, err := w.cleanUp(runDir, bpfDir)
+	w.no(err)
+	for _, what := range []string{"worker", "virtual IP " + lab.VIP4.String(), "routing rules", "nftables", "holder", "plane on", "pinned"} {
+		if !strings.Contains(out, "removed the "+what) {
+			t.Errorf("the output lacks %q:\n%s", what, out)
+		}
+	}
+	w.checkBroken(all...)
+	w.until("the host is as before", func() error { // the child processes need a moment to exit
+		if after := w.inventory(); after != before {
+			return fmt.Errorf("before:\n%s\nafter:\n%s", before, after)
+		}
+		return nil
+	})
+	if kept, err := os.ReadFile(h.File("state/servers")); string(kept) != string(decisions) {
+		t.Errorf("the decisions have changed: %v", err)
+	}
+
+	w.no(os.WriteFile(h.File("state/map_of_somebody"), nil, 0o600))
+	for _, dir := range []string{bpfDir, h.File("state")} {
+		if out, err := w.cleanUp(runDir, dir); err != nil || strings.TrimSpace(out) != "nothing to remove" {
+			t.Errorf("another cleanup with --bpf-dir %s: %q, %v", dir, out, err)
+		}
+	}
+	w.start(w.config)
+	w.dialBoth()
+}

@@ -1,0 +1,94 @@
+package datapath
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+)
+
+// Remove removes the plane and all its connections from the kernel.
+func (d *Datapath) Remove() error {
+	_, err := removeFromLinks(d.net)
+	if err = errors.Join(err, d.Close(), removeDir(d.cfg.Dir)); err != nil {
+		return fmt.Errorf("remove datapath: %w", err)
+	}
+	return nil
+}
+
+// Remove removes the plane that a former process of any version has left, and describes each removed object. dir is that
+// process's Config.Dir. A directory without the plane's pins stays.
+func Remove(dir string) (removed []string, err error) {
+	removed, err = removeFromLinks(&netlink.Handle{})
+	pins, pinErr := listPins(dir)
+	if len(pins) > 0 {
+		if pinErr = removeDir(dir); pinErr == nil {
+			removed = append(removed, "the pinned maps in "+dir)
+		}
+	}
+	if err = errors.Join(err, pinErr); err != nil {
+		return removed, fmt.Errorf("remove datapath: %w", err)
+	}
+	return removed, nil
+}
+
+// removeFromLinks detaches the plane from all interfaces, and then deletes its veth pair. It continues after an error.
+func removeFromLinks(h *netlink.Handle) (removed []string, err error) {
+	links, err := listLinks(h)
+	note := func(what string, failure error) {
+		if err = errors.Join(err, failure); failure == nil {
+			removed = append(removed, what)
+		}
+	}
+	for _, l := range links {
+		filter, listErr := findFilter(h, l.Attrs().Index)
+		if err = errors.Join(err, listErr); filter != nil {
+			note("the plane on "+l.Attrs().Name, detach(h, filter))
+		}
+	}
+	if i := slices.IndexFunc(links, func(l netlink.Link) bool { return l.Attrs().Name == relayOut }); i >= 0 {
+		note("the interfaces "+relayOut+" and "+relayIn, unlessGone(h.LinkDel(links[i])))
+	}
+	return removed, err
+}
+
+// pinKinds are the first words of the names of the plane's pins, such as map_entries.
+var pinKinds = []string{"map", "next", "bank", "link"}
+
+// listPins returns the paths of the plane's pins in a directory. One that is missing or not in a bpffs has none.
+func listPins(dir string) (pins []string, err error) {
+	canHavePins, err := isInBPFFS(dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	if !canHavePins {
+		return nil, err
+	}
+	files, err := os.ReadDir(dir)
+	for _, file := range files {
+		if kind, _, hasKind := strings.Cut(file.Name(), "_"); hasKind && slices.Contains(pinKinds, kind) {
+			pins = append(pins, filepath.Join(dir, file.Name()))
+		}
+	}
+	return pins, err
+}
+
+// removeDir removes the pins, the directory, and a bpffs that mountBPF has mounted there.
+func removeDir(dir string) error {
+	pins, err := listPins(dir)
+	for _, p := range pins {
+		err = errors.Join(err, os.Remove(p))
+	}
+	removed := os.Remove(dir)
+	if errors.Is(removed, unix.EBUSY) {
+		// Somebody may use the mount for a moment, such as a child process between fork and exec.
+		removed = errors.Join(os.NewSyscallError("unmount "+dir, unix.Unmount(dir, unix.MNT_DETACH)), os.Remove(dir))
+	}
+	return errors.Join(err, removed)
+}

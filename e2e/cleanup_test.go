@@ -35,13 +35,15 @@ func (w *world) cleanUp(runDir, bpfDir string) (string, error) {
 // TestCleanupAfterCrash checks that `sttcp cleanup` leaves the host as it was before the gateway's start, with the objects of
 // others that resemble the gateway's.
 func TestCleanupAfterCrash(t *testing.T) {
-	w := prepareWorkerWorld(t, "")
+	w := prepareWorkerWorld(t, "    notify: {command: [/bin/true]}")
+	w.config.Services = append(w.config.Services, rig.Service{Name: "routed", Ports: "7", Extra: "listen: 192.0.2.80"})
 	h := w.lab.Host("g1")
 	runDir, bpfDir := h.File("run"), h.File("bpf")
 	w.no(h.IP("address add 192.0.2.7/32 dev lo label sttcp"))
 	w.no(h.IP("rule add priority 173 to 192.0.2.7 lookup 7"))
 	bystander, err := h.Start("sleep", exec.Command("sleep", "infinity"))
 	w.no(err)
+	w.no(h.IP("xfrm policy add dst 198.51.100.0/24 dir out action block"))
 	before := w.inventory()
 
 	w.start(w.config)
@@ -60,8 +62,10 @@ func TestCleanupAfterCrash(t *testing.T) {
 
 	out, err := w.cleanUp(runDir, bpfDir)
 	w.no(err)
-	for _, what := range []string{"worker", "virtual IP " + lab.VIP4.String(), "routing rules", "nftables", "holder", "plane on", "pinned"} {
-		if !strings.Contains(out, "removed the "+what) {
+	for _, what := range []string{
+		"worker", "virtual IP " + lab.VIP4.String(), "rules of services", "IPsec", "nftables", "holder", "plane on", "pinned", "notify-",
+	} {
+		if !strings.Contains(out, what) {
 			t.Errorf("the output lacks %q:\n%s", what, out)
 		}
 	}

@@ -1,6 +1,8 @@
 package configs
 
 import (
+	"fmt"
+	"net"
 	"net/netip"
 	"regexp"
 	"slices"
@@ -15,6 +17,9 @@ var hostName = regexp.MustCompile(`^([a-z0-9_][a-z0-9_-]{0,62}\.)*[a-z_][a-z0-9_
 func parseHost(s string) (any, error) {
 	if name := strings.ToLower(s); len(name) <= 254 && hostName.MatchString(name) {
 		return name, nil
+	}
+	if host, port, _ := net.SplitHostPort(s); isHostPort(s) && host != "" {
+		return nil, fmt.Errorf("the port has a key of its own: {address: %s, port: %s}", host, port)
 	}
 	address, err := parseAddress(s)
 	if err != nil {

@@ -1,7 +1,6 @@
 package health
 
 import (
-	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -48,17 +47,11 @@ type Monitor struct {
 // NewMonitor returns the monitor of a service. All servers count as up until Inherit or Run say otherwise.
 func NewMonitor(s *catalog.Service, gateway Gateway) *Monitor {
 	m := &Monitor{service: s, gateway: gateway, states: make([]serverState, len(s.Servers))}
-	keys := s.Config.Health
-	cfg := Config{
-		Interval: keys.Interval, Timeout: keys.Timeout, Rise: keys.Rise, Fall: keys.Fall,
-		Send: keys.Send, Expect: keys.Expect, HTTP: keys.HTTP, Dialer: Dialer(gateway.Source),
-	}
-	if keys.Port == 0 { // at another port, the check does not reach the service's program
-		cfg.Header, cfg.TLS = protocol.LocalHeader(s.Config.ProxyProtocol, keys.Send), gateway.TLS
-	}
+	cfg := configOf(s.Config, gateway.TLS)
+	cfg.Dialer = Dialer(gateway.Source)
 	var addrs []netip.AddrPort
-	for i, server := range s.Servers {
-		addrs = append(addrs, netip.AddrPortFrom(server.Address, cmp.Or(keys.Port, s.ServerAddr(i).Port())))
+	for i := range s.Servers {
+		addrs = append(addrs, checkedAddr(s.Config, s.ServerAddr(i)))
 	}
 	m.checker = New(cfg, addrs, m.report)
 	cfg.Dialer, cfg.IsPaused = net.Dialer{}, gateway.IsStandby

@@ -22,17 +22,14 @@ import (
 // answerTime is how long the checks wait for a server or another node.
 var answerTime = time.Second
 
-// serverAnswers connects to each server, from the legs' source address if this host has it now. That also shows that the
-// server has a route back. Then it checks whether packets of full size arrive there.
+// serverAnswers connects to each server. From the legs' source address, that also shows that the server has a route back.
+// Then it checks whether packets of full size arrive there.
 func serverAnswers(h *host) []finding {
 	var out []finding
 	isProbed := map[netip.Addr]bool{} // Linux sends only six ICMP errors at once, and each probe of the size takes two
 	for _, s := range h.servers() {
-		at := s.service.ServerAddr(s.Server)
-		path := health.Path{To: at}
-		if source := h.legSource(s); source.IsValid() && isOwnAddress(source) {
-			path.From = source
-		}
+		path := h.pathTo(s)
+		at := path.To
 		if err := health.Port(context.Background(), path, answerTime); err != nil {
 			cause, fix := explain(at, err)
 			out = append(out, warn(fix, "%s does not reply at %s (%s)", s, at, cause))
@@ -51,6 +48,15 @@ func serverAnswers(h *host) []finding {
 		}
 	}
 	return out
+}
+
+// pathTo returns the way to a server's port, from the legs' source address if this host has it now.
+func (h *host) pathTo(s server) health.Path {
+	path := health.Path{To: s.service.ServerAddr(s.Server)}
+	if source := h.legSource(s); source.IsValid() && isOwnAddress(source) {
+		path.From = source
+	}
+	return path
 }
 
 // receives reports whether a host receives an unfragmented IP packet of this size. It sends a datagram to a port that

@@ -1,0 +1,56 @@
+package doctor
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"net"
+
+	"sttcp/configs"
+	"sttcp/proxy/front/keys"
+	"sttcp/proxy/health"
+)
+
+// healthChecks runs each health check that is more than a handshake with the server's port, which serverAnswers has made.
+func healthChecks(h *host) (out []finding) {
+	for _, s := range h.config().Services() {
+		expectsAnswer := s.Health.Expect != nil || s.Health.HTTP != nil
+		if expectsAnswer || s.Health.Port != 0 {
+			out = append(out, h.checkHealth(s)...)
+		}
+	}
+	return out
+}
+
+// checkHealth runs a service's health check at each server. Some servers may fail it on purpose, as replicas do, but not all.
+func (h *host) checkHealth(service *configs.Service) (out []finding) {
+	var encryption *tls.Config
+	if service.HasStandIns() {
+		parsed, err := keys.LoadTLS(service)
+		if err != nil {
+			return nil // tlsServer reports it
+		}
+		encryption = parsed.ForServers()
+	}
+	failures := 0
+	for _, s := range h.servers() {
+		if s.service != service {
+			continue
+		}
+		err := health.Service(context.Background(), service, h.pathTo(s), encryption, max(service.Health.Timeout, 3*answerTime))
+		var failed *net.OpError
+		hasNotConnected := errors.As(err, &failed) && failed.Op == "dial"
+		switch {
+		case err == nil:
+			out = append(out, ok("%s passes its health check", s))
+		case hasNotConnected && service.Health.Port == 0: // serverAnswers reports it
+		default:
+			failures++
+			out = append(out, warn("", "%s fails its health check (%v)", s, err))
+		}
+	}
+	if failures == len(service.Servers) {
+		out = append(out, fail("correct the key health, or the servers", "no server of service %s passes its health check", service.Name))
+	}
+	return out
+}

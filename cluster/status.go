@@ -12,7 +12,8 @@ type Node struct {
 	Self          bool   `json:"self"`
 	Connected     bool   `json:"connected"` // it has a stream to this node
 
-	MaxConnections int `json:"max_connections,omitempty"` // size of a gateway's connection table
+	MaxConnections int    `json:"max_connections,omitempty"` // size of a gateway's connection table
+	Namesake       string `json:"namesake,omitempty"`        // gossip address of another node that has the same name
 }
 
 // Nodes returns the status of this node and of all that were alive since its start, sorted by name. It leaves out
@@ -30,7 +31,7 @@ func (m *Member) Nodes() (out []Node) {
 		isSelf := n.Name == m.cfg.Node.Name
 		out = append(out, Node{
 			Name: n.Name, Role: string(n.Role), Version: n.Version, Alive: n.Alive, ConfigMatches: n.ConfigMatches,
-			Self: isSelf, Connected: isSelf || m.receivers[n.Name] != nil, MaxConnections: n.MaxConnections,
+			Self: isSelf, Connected: isSelf || m.receivers[n.Name] != nil, MaxConnections: n.MaxConnections, Namesake: n.Namesake,
 		})
 	}
 	return out

@@ -30,6 +30,7 @@ const (
 	hashLength   = 16                     // number of characters of the configuration's hash that a node publishes
 	joinEvery    = 500 * time.Millisecond // interval between attempts to join missing nodes
 	leaveTimeout = 500 * time.Millisecond // limits how long a node announces that it stops
+	conflictFor  = 20 * joinEvery         // how long a conflict of names counts; each attempt to join repeats it
 )
 
 // Node is a node that gossip has found. If its metadata are not readable, only Name and Alive are set.
@@ -42,6 +43,7 @@ type Node struct {
 	Version        string // version of its program
 	ConfigMatches  bool   // its configuration equals this node's
 	MaxConnections int    // size of its connection table; 0: it has none, or does not say
+	Namesake       string // gossip address of another node that has the same name; "": none
 }
 
 // Options are the parameters of Gossip besides the configuration.
@@ -65,8 +67,15 @@ type Gossip struct {
 	stopJoining context.CancelFunc
 	joining     sync.WaitGroup
 
-	mu    sync.Mutex
-	nodes map[string]Node // guarded by mu; all nodes that were ever alive, including this one
+	mu       sync.Mutex
+	nodes    map[string]Node // guarded by mu; all nodes that were ever alive, including this one
+	conflict conflict        // guarded by mu; the last one
+}
+
+// conflict is a second node that has claimed a name.
+type conflict struct {
+	name, address string
+	seenAt        time.Time
 }
 
 // Start listens at cluster.gossip, and joins the nodes of cluster.join in the background. ctx only limits the wait
@@ -194,7 +203,13 @@ func (g *Gossip) Address() string { return g.list.LocalNode().Address() }
 func (g *Gossip) Nodes() []Node {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return slices.SortedFunc(maps.Values(g.nodes), func(a, b Node) int { return strings.Compare(a.Name, b.Name) })
+	nodes := slices.SortedFunc(maps.Values(g.nodes), func(a, b Node) int { return strings.Compare(a.Name, b.Name) })
+	for i := range nodes {
+		if nodes[i].Name == g.conflict.name && time.Since(g.conflict.seenAt) < conflictFor {
+			nodes[i].Namesake = g.conflict.address
+		}
+	}
+	return nodes
 }
 
 // decodeNode returns the living node with a name and encoded metadata.
@@ -248,8 +263,11 @@ func (d delegate) NotifyLeave(member *memberlist.Node) {
 	}
 }
 
-// NotifyConflict logs that two nodes have the same name (memberlist.ConflictDelegate).
+// NotifyConflict records that two nodes have the same name (memberlist.ConflictDelegate).
 func (d delegate) NotifyConflict(existing, other *memberlist.Node) {
+	d.mu.Lock()
+	d.conflict = conflict{name: existing.Name, address: other.Address(), seenAt: time.Now()}
+	d.mu.Unlock()
 	d.opt.Log.Error("two nodes have the same name: change node.name of one of them",
 		"node", existing.Name, "first", existing.Address(), "second", other.Address())
 }

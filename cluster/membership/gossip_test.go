@@ -83,6 +83,18 @@ func TestUpAndDown(t *testing.T) {
 	}
 }
 
+// TestSameName checks that a node names the address of another one with its name.
+func TestSameName(t *testing.T) {
+	first := start(t, "w1", secret)
+	defer first.leave(t)
+	second := start(t, "w1", secret, first.Address())
+	defer second.leave(t)
+	first.expect(t, "two nodes have the same name")
+	if nodes := first.Nodes(); len(nodes) != 1 || nodes[0].Namesake != second.Address() {
+		t.Errorf("nodes: %+v", nodes)
+	}
+}
+
 // TestOtherSecret checks that the log reports a node with another secret.
 func TestOtherSecret(t *testing.T) {
 	first := start(t, "w1", secret)

@@ -46,6 +46,7 @@ const (
 	LastMajority    Kind = "last_majority"     // the loss of one more voter stops stateful services
 	NodeUnconnected Kind = "node_unconnected"  // a living node cannot connect to this one
 	NotifyFailed    Kind = "notify_failed"     // the notify command of a virtual IP has failed
+	SameName        Kind = "same_name"         // two nodes have the same name
 	ConfigDiffers   Kind = "config_differs"    // a living node has another configuration
 	TableTooSmall   Kind = "table_too_small"   // a living gateway has a smaller connection table than another one
 )

@@ -160,13 +160,14 @@ func notes(h *host) []finding {
 	return out
 }
 
-// levelOf returns levelFail for a finding about a service without a working server. If this host's firewall drops the
-// health checks, they prove nothing, because the plane's packets do not pass it.
+// levelOf returns levelFail for a service without a working server, and for two nodes with one name. If this host's firewall
+// drops the health checks, they prove nothing, because the plane's packets do not pass it.
 func (h *host) levelOf(found status.Finding) level {
 	cannotBeChecked := func(s server) bool {
 		return s.service.Name == found.Service && errors.Is(sendSYN(s.service.ServerAddr(s.Server)), unix.EPERM)
 	}
-	if found.Kind == status.Outage || found.Kind == status.NoHealthyServer && !slices.ContainsFunc(h.servers(), cannotBeChecked) {
+	failsAllChecks := found.Kind == status.NoHealthyServer && !slices.ContainsFunc(h.servers(), cannotBeChecked)
+	if found.Kind == status.Outage || found.Kind == status.SameName || failsAllChecks {
 		return levelFail
 	}
 	return levelWarn

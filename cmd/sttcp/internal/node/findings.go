@@ -36,7 +36,20 @@ func (b *backend) aboutGateways(st admin.Status) []status.Finding {
 			finding(status.NoCluster, "no second gateway: connections survive a restart of this process, but not of this host"),
 		}
 	}
-	return slices.Concat(unprotected(st.VirtualIPs, st.Nodes), b.lastMajority(st.Nodes), differing(st.Nodes), smallerTables(st.Nodes))
+	return slices.Concat(
+		namesakes(st.Nodes), unprotected(st.VirtualIPs, st.Nodes), b.lastMajority(st.Nodes), differing(st.Nodes), smallerTables(st.Nodes),
+	)
+}
+
+// namesakes returns a finding for each name that two nodes have.
+func namesakes(nodes []cluster.Node) (out []status.Finding) {
+	for _, n := range nodes {
+		if n.Namesake != "" {
+			const text = "the node at %s is called %s too: give each node its own node.name, or STTCP_NODE_NAME in /etc/sttcp/sttcp.env"
+			out = append(out, finding(status.SameName, text, n.Namesake, n.Name))
+		}
+	}
+	return out
 }
 
 // unprotected returns findings about virtual IPs without an active gateway, or without a standby that

@@ -17,8 +17,9 @@ import (
 )
 
 const (
-	maxComparisons = 2           // at a time
-	readerTimeout  = time.Minute // a comparison ends if its client reads nothing for so long
+	maxComparisons  = 2           // at a time
+	readerTimeout   = time.Minute // a comparison ends if its client reads nothing for so long
+	lastLineTimeout = time.Second // the same when the server closes
 )
 
 // CompareRequest asks for the streams of a service's connections.
@@ -94,9 +95,10 @@ func (s *Server) serveCompare(w http.ResponseWriter, r *http.Request) {
 	defer log.Info("comparison ended")
 	defer running.Close()
 
-	ctx, cancel := context.WithCancelCause(r.Context())
-	defer cancel(nil)
-	defer context.AfterFunc(s.closing, func() { cancel(errClosing) })()
+	ctx, cancel := s.untilClosing(r.Context())
+	defer cancel()
+	conn := ctx.Value(connKey{}).(net.Conn)
+	defer context.AfterFunc(s.closing, func() { time.AfterFunc(lastLineTimeout, func() { _ = conn.Close() }) })()
 	w.Header().Set("Content-Type", streamType)
 	for err = sendLine(w, running.Settings(), readerTimeout); err == nil; {
 		var line compareLine

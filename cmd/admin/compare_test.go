@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"sttcp/proxy/capture"
+	"sttcp/proxy/status"
 )
 
 // idleCapture has one record, and then waits for its end.
@@ -63,5 +64,50 @@ func TestComparisonsAreFewAndEndWithTheServer(t *testing.T) {
 		if _, err := c.Next(); err == nil || err.Error() != errClosing.Error() {
 			t.Errorf("after Close: %v", err)
 		}
+	}
+}
+
+// stuck is a node whose capture has more than a socket can hold, and whose failover waits.
+type stuck struct {
+	*fake
+	idleCapture
+	began chan struct{}
+}
+
+func (s *stuck) Compare(string, func(netip.AddrPort) bool) (Capture, error) { return s, nil }
+
+func (s *stuck) Next(context.Context) ([]capture.Record, error) {
+	return []capture.Record{{Kind: capture.Data, Data: make([]byte, 4<<20)}}, nil
+}
+
+func (s *stuck) FailOver(ctx context.Context, _ uint64) (status.Failover, error) {
+	close(s.began)
+	<-ctx.Done()
+	return status.Failover{}, ctx.Err()
+}
+
+// Neither `sttcp compare | less` nor a failover that waits may make the gateway's stop fail.
+func TestCloseEndsStuckRequests(t *testing.T) {
+	node := &stuck{fake: newFake(), began: make(chan struct{})}
+	s := serve(t, node, Options{Network: "unix", Address: t.TempDir() + "/admin.sock"})
+	client := dial(t, s.Addr().String(), "")
+	unread, err := client.Compare(t.Context(), CompareRequest{Service: "web"}, new(string))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer unread.Close()
+	failed := make(chan error, 1)
+	go func() {
+		_, err := client.FailOver(t.Context(), ConnFilter{Client: "10.8.0.10"})
+		failed <- err
+	}()
+	<-node.began
+	ctx, cancel := context.WithTimeout(t.Context(), readerTimeout/2)
+	defer cancel()
+	if err := s.Close(ctx); err != nil {
+		t.Error(err)
+	}
+	if err := <-failed; err == nil || !strings.Contains(err.Error(), errClosing.Error()) {
+		t.Errorf("the failover: %v", err)
 	}
 }

@@ -123,8 +123,10 @@ func (s *Server) failOver(ctx context.Context, f ConnFilter) (done status.Failov
 	case matches > 1:
 		return done, fmt.Errorf("%d connections match; name one of those that sttcp connections lists, such as %s", matches, last.Client)
 	}
+	ctx, cancel := s.untilClosing(ctx)
+	defer cancel()
 	if done, err = s.backend.FailOver(ctx, last.ID); err != nil {
-		return done, fmt.Errorf("fail over the connection of %s: %w", last.Client, err)
+		return done, fmt.Errorf("fail over the connection of %s: %w", last.Client, cmp.Or(context.Cause(ctx), err))
 	}
 	s.o.Log.Info("order carried out", "op", "failover", "service", done.Service, "client", done.Client)
 	return done, nil

@@ -52,14 +52,23 @@ func (s *Server) serveOrder(w http.ResponseWriter, r *http.Request) {
 // errClosing is the reason why orders stop waiting when the server closes.
 var errClosing = errors.New("the gateway's process is ending; repeat the command")
 
+// untilClosing returns a context that also ends when the server closes, with the cause errClosing.
+func (s *Server) untilClosing(ctx context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	stop := context.AfterFunc(s.closing, func() { cancel(errClosing) })
+	return ctx, func() {
+		stop()
+		cancel(nil)
+	}
+}
+
 // order carries out a command about a server or a service, and returns the servers that it names or has changed.
 func (s *Server) order(ctx context.Context, o Order, progress func(status.Progress)) (out Ordered, err error) {
 	if !slices.Contains(servers.Actions, o.Op) {
 		return out, fmt.Errorf("op %q is not one of %v", o.Op, servers.Actions)
 	}
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	defer context.AfterFunc(s.closing, func() { cancel(errClosing) })()
+	ctx, cancel := s.untilClosing(ctx)
+	defer cancel()
 	before := s.backend.Servers()
 	out.Outcome, err = s.backend.Order(ctx, proxy.Order{
 		Action: o.Op, Name: o.Name, Confirmed: o.Confirmed, Timeout: o.timeout(), Progress: progress,

@@ -93,8 +93,9 @@ func readResponse(answer io.Reader, cfg Config) (captured string, err error) {
 	}
 }
 
-// shortError limits the text of an error that may quote a whole answer. The text goes into the log and the decisions.
+// shortError limits the text of an error that may contain a whole answer. The text goes into the log and the decisions. It is
+// quoted, so that the status page leaves it out.
 type shortError struct{ error }
 
-func (e shortError) Error() string { return fmt.Sprintf("%.128s", e.error.Error()) }
+func (e shortError) Error() string { return fmt.Sprintf("%.128q", e.error.Error()) }
 func (e shortError) Unwrap() error { return e.error }

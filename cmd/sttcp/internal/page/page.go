@@ -117,6 +117,7 @@ func (p *Page) current() ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+	encoded = withoutQuotations(encoded)
 	rest := min(max(restFactor*time.Since(began), shortestRest), longestRest)
 	p.encoded, p.expires = encoded, time.Now().Add(rest)
 	return encoded, nil

@@ -22,7 +22,7 @@ type Service struct {
 	// ProtectedConnections is the number of connections that would survive the loss of a server now. The
 	// JSON key has its old name, because scripts use it.
 	ProtectedConnections int `json:"two_legs"`
-	// UnprotectedConnections is the number of those that would not, without those that are being closed.
+	// UnprotectedConnections is the number of those that would not, without those whose answers are complete.
 	UnprotectedConnections int  `json:"unprotected_connections,omitempty"`
 	HalfOpen               int  `json:"half_open"` // not counted in Connections: connections whose handshake is not complete
 	Frozen                 bool `json:"frozen"`    // an operator has frozen the service

@@ -7,9 +7,11 @@ import (
 	"strings"
 	"testing"
 
+	"sttcp/cmd/admin"
 	nodeevents "sttcp/cmd/admin/events"
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
+	"sttcp/proxy/status"
 )
 
 // answers runs a command that must succeed, and whose output must contain all parts.
@@ -189,4 +191,45 @@ func TestFailoverRepeatsNoInput(t *testing.T) {
 	w.goesOn(talk)
 	w.no(w.hasLegs(talk.conn, "s2"))
 	w.end(talk)
+}
+
+// TestFailoverNeedsWorkingBackup orders failovers while the health checks have not noticed that the backup is useless.
+func TestFailoverNeedsWorkingBackup(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	w.serve(testServer(7))
+	w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "7", Extra: "health: {interval: 1h}"}}})
+	silent, forgotten := w.dial(lab.VIP4, 7), w.dial(lab.VIP4, 7)
+	w.echoes(silent)
+	w.echoes(forgotten)
+	s2 := w.lab.Host("s2")
+	repair, err := s2.Unplug()
+	w.no(err)
+	w.refused("s2", "connections", "failover", silent.LocalAddr().String())
+	w.echoes(silent)
+
+	_, err = s2.Run(w.ctx, "ss", "--kill", "--tcp", "state", "established") // as a restart of the host does
+	w.no(err)
+	w.no(repair())
+	w.refused("s2", "connections", "failover", forgotten.LocalAddr().String())
+	w.echoes(forgotten)
+}
+
+// TestHalfClosedConnectionCounts checks the prognosis for a client that has sent its FIN, and waits for its only server.
+func TestHalfClosedConnectionCounts(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	w.serve(testServer(7))
+	w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "7"}}})
+	c := w.dial(lab.VIP4, 7)
+	w.echoes(c)
+	w.answers("connections failover "+c.LocalAddr().String(), "no new backup")
+	w.no(c.Send("wait 1h"))
+	w.no(c.CloseWrite())
+	w.awaitStatusOf(c, "the client's FIN", func(s status.Connection) bool { return s.Unprotected == "it is being closed" })
+	st, err := w.gw.Admin.Status(w.ctx)
+	w.no(err)
+	if got := st.Prognoses[0].Server; got.Survives != admin.Partly {
+		t.Errorf("the prognosis is %+v", got)
+	}
 }

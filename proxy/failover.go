@@ -22,7 +22,7 @@ const (
 var errEnded = errors.New("the connection has ended")
 
 // FailOver drops the primary leg of a connection, and waits a while for a new backup. id is status.Connection.ID. The plane
-// drops the leg only at a moment at which the proof is complete, so the client is never harmed.
+// drops the leg only at a moment at which the proof is complete, and the backup keeps up and has answered a probe.
 func (c *Controller) FailOver(ctx context.Context, id uint64) (status.Failover, error) {
 	var conn surveyed
 	err := c.eachSurveyed(c.services, func(each surveyed) {
@@ -40,7 +40,7 @@ func (c *Controller) FailOver(ctx context.Context, id uint64) (status.Failover, 
 	if why := c.whyNoFailover(ctx, conn); why != "" {
 		return status.Failover{}, fmt.Errorf("nothing has changed, because %s", why)
 	}
-	from, to, err := c.dropPrimary(ctx, conn.ID)
+	from, to, err := c.dropPrimary(ctx, s, conn.ID)
 	if err != nil {
 		return status.Failover{}, err
 	}
@@ -73,9 +73,10 @@ func (c *Controller) whyNoFailover(ctx context.Context, conn surveyed) (why stri
 
 // dropPrimary sends the command FailOver until the plane has carried it out. It returns the IDs of the former primary's
 // server and of the new one.
-func (c *Controller) dropPrimary(ctx context.Context, id datapath.ID) (from, to uint16, err error) {
+func (c *Controller) dropPrimary(ctx context.Context, s *status.ServiceState, id datapath.ID) (from, to uint16, err error) {
 	before, _ := c.datapath.JoinState(join.ID(id)) // the loop notices if the connection has ended
 	leg := before.Primary
+	backup := s.ServerName(before.Legs[1-leg].Server)
 	ctx, cancel := context.WithTimeout(ctx, proofWait)
 	defer cancel()
 	for {
@@ -89,9 +90,11 @@ func (c *Controller) dropPrimary(ctx context.Context, id datapath.ID) (from, to 
 			return 0, 0, errEnded
 		case now.Primary != leg:
 			return before.Legs[leg].Server, now.Legs[now.Primary].Server, nil
+		case !now.Legs[1-leg].IsLiving:
+			return 0, 0, fmt.Errorf("it keeps its primary, because it has lost its backup %s; sttcp connections gives the reason", backup)
 		case !hasTime:
-			return 0, 0, errors.New("it keeps its primary, because the backup has never been level with it; " +
-				"repeat the command between two answers")
+			return 0, 0, fmt.Errorf("it keeps its primary, because the backup %s does not answer, or has never been level with it; "+
+				"check sttcp servers, and repeat the command between two answers", backup)
 		}
 	}
 }

@@ -20,6 +20,7 @@ type world struct {
 	looking  timer  // makes the second gateway request the servers' numbers
 	keeper   keeper
 	attacker attacker
+	ordering timer     // repeats the command of an ordered failover
 	operator *operator // nil without a plan
 	scripts  map[int]*script
 	client   *client
@@ -45,6 +46,10 @@ func newWorld(s schedule, way int) *world {
 		w.plane = newPlane(w)
 		w.keeper.start(w)
 		w.attacker.start(w.plane)
+		if s.failoverAt > 0 {
+			w.ordering.run = w.failOver
+			w.set(&w.ordering, s.failoverAt)
+		}
 		if s.takeover.at > 0 {
 			w.second = newPlane(w)
 			w.looking.run = w.resume

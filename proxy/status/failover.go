@@ -7,8 +7,7 @@ import (
 	"sttcp/proxy/datapath"
 )
 
-// WhyNoFailover returns why no connection of the service may fail over alone, and what helps. It returns "" if they may.
-// c is the connection that an operator has named.
+// WhyNoFailover returns why a connection of the service may never fail over on order, and what helps. It returns "" if it may.
 func (s *ServiceState) WhyNoFailover(c datapath.Connection) string {
 	primary := s.Name + "/" + s.ServerOf(c.Legs[c.Primary])
 	switch {
@@ -23,6 +22,9 @@ func (s *ServiceState) WhyNoFailover(c datapath.Connection) string {
 	case s.Config.SSH != nil, s.FTP.IsUsed():
 		return fmt.Sprintf("its primary would miss this client's uploads, and become stale. "+
 			"While nobody uploads, `sttcp server drain %s` makes all connections fail over", primary)
+	case c.Restarted:
+		return "its bytes in flight at a takeover were not compared, so the client could get a mixture of two answers. " +
+			"Try a new connection"
 	}
 	return ""
 }

@@ -93,13 +93,6 @@ INLINE bool can_spare(const struct conn *c, const struct step *s, __u32 l)
 	return may_drop_alone(s) && other_can_serve;
 }
 
-/* fail_over carries out COMMAND_FAIL_OVER. */
-INLINE void fail_over(const struct conn *c, struct step *s, __u32 l)
-{
-	if (is_primary(c, l) && can_spare(c, s, l))
-		fail_leg(s, l, LOST_ORDERED);
-}
-
 /* leave_server carries out COMMAND_LEAVE. A primary goes only because its server is not up, or has closed it. */
 INLINE void leave_server(const struct conn *c, struct step *s, __u32 l)
 {

@@ -1,0 +1,61 @@
+//go:build cgo
+
+package model
+
+import "math/rand/v2"
+
+// Times of `sttcp connections failover`, in milliseconds, as in package proxy.
+const (
+	commandEvery = 25
+	proofWait    = 10_000
+)
+
+// newFailoverSchedule returns the schedule of newSchedule, in which an operator also orders a failover. That is often
+// shortly after a fault of the backup, which the health checks have not noticed yet.
+func newFailoverSchedule(seed uint64) schedule {
+	r, s := rand.New(rand.NewPCG(seed, 3)), newSchedule(seed)
+	s.failoverAt = 1 + oneOf(r, 0, s.faults[s.primary^1].at) + upTo(r, s.shortest()+100)
+	return s
+}
+
+// failOver sends the command until the plane has carried it out, like dropPrimary in package proxy. Unlike the real
+// process, it does not check first that the connection is protected.
+func (w *world) failOver() {
+	if w.hasFailedOverOnOrder() || w.now > w.failoverAt+proofWait || w.client.ended != 0 {
+		return
+	}
+	if p := w.serving(); !w.isProcessAway() {
+		p.command(commandFailOver, uint8(p.conn.primary))
+	}
+	w.set(&w.ordering, commandEvery)
+}
+
+func (w *world) hasFailedOverOnOrder() bool { return w.facts.orderedIn != [2]int{} }
+
+// signOfLife is the time in milliseconds within which a backup must have been reachable: a probe's answer counts for a
+// second, and the network may have delayed it.
+const signOfLife = 1100
+
+// checkOrdered checks a step that has dropped leg l on order. The client must not be worse off than before, as far as a
+// gateway can know: it cannot see that a program hangs while nobody waits for it.
+func (p *plane) checkOrdered(l uint8) {
+	w, backup := p.world, l^1
+	if !p.knows() {
+		return // a late copy of a SYN has opened a connection that no client has
+	}
+	w.facts.orderedIn[l] = w.client.round
+	fault := w.faults[backup]
+	isGone := fault.kind == cutOff && w.unreachable(backup) || fault.kind == reboots && !p.holds(backup)
+	switch {
+	case w.stateful:
+		w.violated("order: a stateful service loses s%d", l)
+	case p.conn.proof.spliced != 0:
+		w.violated("order: s%d is dropped, and the proof is not complete", l)
+	case p.conn.proof.restarted != 0:
+		w.violated("order: s%d is dropped, and bytes in flight at a takeover were not compared", l)
+	case p.step.policy.down&(1<<backup) != 0:
+		w.violated("order: s%d is dropped, and s%d is down", l, backup)
+	case isGone && w.now-fault.at > signOfLife:
+		w.violated("order: s%d is dropped, and s%d has been gone for %d ms", l, backup, w.now-fault.at)
+	}
+}

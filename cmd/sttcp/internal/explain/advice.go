@@ -53,6 +53,7 @@ type advice struct {
 	offers   []offer
 	causes   []*cause
 	evidence map[*cause][]string
+	withheld int // doubtful masks that are not offered, because their differences may follow from a cause
 }
 
 // offer is a verified mask.
@@ -60,6 +61,10 @@ type offer struct {
 	mask    *regexp.Regexp
 	comment string
 	doubt   string // what the operator must decide first; "": nothing
+}
+
+func (a *advice) certainOffers() []offer {
+	return slices.DeleteFunc(slices.Clone(a.offers), func(o offer) bool { return o.doubt != "" })
 }
 
 func (a *advice) addCause(c *cause, evidence string) {
@@ -125,9 +130,15 @@ func (c *Comparison) advise() *advice {
 	for _, e := range c.samples {
 		s.add(e)
 	}
+	for _, e := range c.samples {
+		s.addIgnoredReply(e.origin)
+	}
 	fields := fieldsOf(s.places)
 	for _, f := range fields[:min(len(fields), maxFields)] {
 		s.decide(f, c.sent)
+	}
+	if certain := a.certainOffers(); len(a.causes) > 0 {
+		a.offers, a.withheld = certain, len(a.offers)-len(certain)
 	}
 	return a
 }
@@ -137,12 +148,12 @@ type survey struct {
 	*advice
 	places    []place
 	explained map[*origin]*cause // connections whose further differences follow from this cause
-	random    map[*origin]place  // the last random value of each connection
+	random    map[*origin]place  // of each connection: the longest random value in the last answer that had one
 	rejected  []rejection
 	lengths   map[string]bool // the keys of fields that give the length of other values
 }
 
-// rejection is a random value after which one server has failed.
+// rejection is a random value after which one server has not accepted the client's reply.
 type rejection struct {
 	place
 	evidence string
@@ -166,7 +177,7 @@ func (s *survey) add(e *exchange) {
 			continue
 		}
 		if s.places = append(s.places, p); p.isRandom() && e.head == 0 {
-			s.random[e.origin] = p
+			s.noteRandom(p)
 		}
 		if p.class == nil && !p.covered {
 			return // what follows may not correspond, and the lengths are those of different data
@@ -177,16 +188,40 @@ func (s *survey) add(e *exchange) {
 	}
 }
 
+func (s *survey) noteRandom(p place) {
+	if last := s.random[p.in.origin]; last.in != p.in || len(p.value(0)) > len(last.value(0)) {
+		s.random[p.in.origin] = p
+	}
+}
+
+// challengeBefore returns the random value to which the request of a connection's nth exchange may reply.
+func (s *survey) challengeBefore(o *origin, nth int) (value place, found bool) {
+	const maxDistance = 2 // exchanges
+	value, found = s.random[o]
+	return value, found && nth-value.in.number <= maxDistance
+}
+
+// addIgnoredReply finds a challenge whose rejection was not seen. Servers delay that, and the client does not wait for it.
+func (s *survey) addIgnoredReply(o *origin) {
+	if o.ignored == nil || s.explained[o] != nil {
+		return
+	}
+	if value, found := s.challengeBefore(o, o.ignored.exchange); found {
+		evidence := fmt.Sprintf("The client replied with a digest, which only %s has answered: %s.", o.server(0), o.ignored.line)
+		s.rejected, s.explained[o] = append(s.rejected, rejection{value, evidence}), causeChallenge
+	}
+}
+
 func (s *survey) addExchangeCause(e *exchange, cause *cause, spans []span) {
 	hasFailed := cause == causeError || cause == causeClosed
 	earlier := s.explained[e.origin]
-	value, followsRandom := s.random[e.origin]
+	value, followsRandom := s.challengeBefore(e.origin, e.number)
 	switch {
 	case earlier != nil && hasFailed:
 		s.addCause(earlier, "Then "+e.describeAnswers(e.from))
 	case earlier != nil:
-	case hasFailed && followsRandom && e.number-value.in.number <= 2:
-		s.rejected = append(s.rejected, rejection{value, e.describeAnswers(e.from)})
+	case hasFailed && followsRandom:
+		s.rejected = append(s.rejected, rejection{value, "After the client's reply, " + e.describeAnswers(e.from)})
 		s.explained[e.origin] = causeChallenge
 	case hasFailed, cause == causeOrder:
 		s.addCause(cause, e.describeRequest()+e.describeAnswers(e.from))
@@ -231,9 +266,14 @@ func (s *survey) decide(f *field, sent []sentRequest) {
 	what := "The servers differ in " + f.describe() + "."
 	cause := causeOfPlace(first)
 	isLength := s.lengths[first.key]
+	rejected := slices.IndexFunc(s.rejected, func(r rejection) bool {
+		return slices.ContainsFunc(f.places, func(p place) bool { return p.in == r.in && p.span == r.span })
+	})
 	if first.covered {
 		if evidence := f.findSentBack(sent); evidence != "" && len(first.value(0)) >= minUnique {
 			s.addCause(causeSentBack, "A mask hides "+f.describe()+". "+evidence)
+		} else if rejected >= 0 {
+			s.addCause(causeChallenge, "A mask hides "+f.describe()+". "+s.rejected[rejected].evidence)
 		}
 		return
 	}
@@ -247,11 +287,9 @@ func (s *survey) decide(f *field, sent []sentRequest) {
 			return
 		}
 	}
-	for _, value := range s.rejected {
-		if slices.ContainsFunc(f.places, func(p place) bool { return p.in == value.in && p.span == value.span }) {
-			s.addCause(causeChallenge, what+" After the client's reply, "+value.evidence)
-			return
-		}
+	if rejected >= 0 {
+		s.addCause(causeChallenge, what+" "+s.rejected[rejected].evidence)
+		return
 	}
 	isIncidental := f.isIncidental()
 	mask := f.mask()
@@ -270,6 +308,9 @@ func (s *survey) decide(f *field, sent []sentRequest) {
 			"the length and these values, the client gets a wrong length. Better give the values a fixed length."})
 	case s.rules.stateful && f.mayBeStoredTime():
 		s.offers = append(s.offers, offer{mask, f.describe(), "If the servers store it, they hold different data."})
+	case f.mayBeStoredTime() && !f.followsClock():
+		s.offers = append(s.offers, offer{mask, f.describe(), "It may be a stored time, which a failover would change. " +
+			"If it is data, make the servers equal instead."})
 	case isIncidental:
 		s.offers = append(s.offers, offer{mask, f.describe(), ""})
 	default:
@@ -301,12 +342,23 @@ func (c *Comparison) printAdvice() {
 	hasKeys := c.printKeys(a)
 	c.printEqualTime(a)
 	switch {
+	case len(a.causes) > 0:
+		c.printAfterCauses(a)
 	case hasKeys:
 		p.prose("Next: ", "Run this command again with all kinds of requests, also a login. Then try a failover with "+
 			"`sttcp connections failover CLIENT`.")
-	case len(a.causes) == 0 && c.result.Differing == 0:
+	case c.result.Differing == 0:
 		c.printNextSteps()
 	}
+}
+
+func (c *Comparison) printAfterCauses(a *advice) {
+	next := "Change what \"Instead\" names, and run this command again."
+	if a.withheld > 0 {
+		next += fmt.Sprintf(" It has offered no mask for %s that may have the same cause.", count(a.withheld, "further difference"))
+	}
+	c.out.line("")
+	c.out.prose("Next: ", "%s", next)
 }
 
 // printEqualTime warns of a time that was equal, but that no mask would cover.
@@ -327,6 +379,10 @@ func (c *Comparison) printNextSteps() {
 	p.line("")
 	p.prose("", "The answers that were compared need no further keys. Other requests may still get different ones.")
 	p.prose("Next: ", "Try a failover of one connection with `sttcp connections failover CLIENT`.")
+	if !c.settings.Stateful {
+		p.prose("      ", "If clients change data that each server keeps for itself, set `stateful: true`. Otherwise a server "+
+			"that returns with old data serves them again.")
+	}
 	if c.settings.Session {
 		return
 	}
@@ -348,7 +404,8 @@ func (c *Comparison) printSummary() {
 			"nor different.", count(c.unknown, "byte"))
 	}
 	if c.gaps > 0 {
-		p.prose("", "Not compared: the rest of %s, because bytes were missed.", count(c.gaps, "connection"))
+		p.prose("", "Not compared: the rest of %s, because bytes were missed. That happens if a service is busier "+
+			"than this command can follow, and does not affect the gateway's own comparison.", count(c.gaps, "connection"))
 	}
 	if c.lacksKinds {
 		p.prose("", "The answers differ in so many ways that the advice covers only the first ones.")
@@ -385,14 +442,18 @@ func (c *Comparison) verify(r rules) (covered, total int, needsGate bool) {
 // printKeys prints the keys to add as YAML, and reports whether there are any.
 func (c *Comparison) printKeys(a *advice) bool {
 	p := &c.out
-	certain := slices.DeleteFunc(slices.Clone(a.offers), func(o offer) bool { return o.doubt != "" })
+	certain := a.certainOffers()
 	covered, total, _ := c.verify(a.rules.with(certain))
 	coveredByAll, _, needsGate := c.verify(a.rules.with(a.offers))
 	if a.protocol == "" && len(a.offers) == 0 && !needsGate {
 		return false
 	}
 	p.line("")
-	p.prose("", "Set these keys in service %s, and run `sttcp reload`:", escape([]byte(c.settings.Service)...))
+	lead := "Set these keys"
+	if len(certain) < len(a.offers) {
+		lead = "Decide on each mask in a comment. Then set these keys"
+	}
+	p.prose("", "%s in service %s, and run `sttcp reload`:", lead, escape([]byte(c.settings.Service)...))
 	p.line("")
 	if a.protocol != "" {
 		p.line("    protocol: %s", a.protocol)

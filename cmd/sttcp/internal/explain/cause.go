@@ -70,6 +70,9 @@ var (
 		"After a failover a client would see the other data. A mask would only hide that.",
 		"Make the servers equal. If clients change the data, begin with equal copies and set `stateful: true`, or use the " +
 			"program's own replication and " + oneLeg + "."}
+	causeNumber = &cause{"Each server answers with a bare number of its own",
+		"It may be a seed from which later bytes are computed, a challenge or data. A mask would hide each of these.",
+		"If the server or the client has a setting for the number, choose a fixed one. Otherwise use " + oneLeg + "."}
 	causeNoMask = &cause{"No narrow mask covers a value",
 		"A mask needs fixed text before the value, and a fixed end. A wider one would also cover data.",
 		"Let the servers omit the value or send the same one. Otherwise use " + oneLeg + "."}
@@ -95,6 +98,7 @@ var (
 	errorReply    = regexp.MustCompile(`\A(?:HTTP/1\.[01] [45]|[45]\d\d[ -]|-[A-Z]{3}|\S+ (?:NO|BAD) )|` +
 		`(?i:\A[^\n]{0,100}(?:error|denied|fail|invalid|refused|unauthori[sz]ed|forbidden))`)
 	compressedBody = regexp.MustCompile(`(?im)^content-encoding: *(?:gzip|deflate|br|zstd|compress)`)
+	hexDigest      = regexp.MustCompile(`\b(?:[0-9a-fA-F]{8}){4,16}\b`) // from MD5 to SHA-512
 	wordPattern    = regexp.MustCompile(`[\w.-]+`)
 )
 
@@ -116,9 +120,14 @@ func causeOfExchange(e *exchange) *cause {
 		return causeError
 	case haveSameWords(a[max(0, e.head-e.from):], b[len(responseHead.Find(b)):]):
 		return causeOrder
+	case len(a) == len(b) && isBareNumber(a, b) && e.request.length > 0:
+		return causeNumber
 	}
 	return nil
 }
+
+// isBareNumber reports whether two answers of the same length are nothing but a binary number of 32 or 64 bits.
+func isBareNumber(a, b []byte) bool { return (len(a) == 4 || len(a) == 8) && !(isText(a) && isText(b)) }
 
 // isVNCChallenge reports whether an answer is the challenge of RFC 6143, 7.2.2. In version 3.3 the security type precedes it.
 func isVNCChallenge(e *exchange) bool {
@@ -146,7 +155,8 @@ var (
 	secretLabel   = regexp.MustCompile(`(?i)challenge|salt|seed|authreq`)
 	checksumLabel = regexp.MustCompile(`(?i)md5|sha\d*\b|hash|checksum|digest|commit|revision|build`)
 	versionLabel  = regexp.MustCompile(`(?i)version|release`)
-	modifiedLabel = regexp.MustCompile(`(?i)modified|updated|mtime`)
+	modifiedLabel = regexp.MustCompile(`(?i)modif|updated|mtime`)
+	eventLabel    = regexp.MustCompile(`(?i:creat|_at\z|_on\z)|[a-z]At\z`) // of the time at which something has happened
 	// processLabel matches the names of numbers that describe a process or its speed, and not its data.
 	processLabel = regexp.MustCompile(`(?i)(?:\b|_)(?:pid|tid|age|port|ms|took)(?:\b|_)|process|thread|worker|time(?:[^o]|\z)|timing|` +
 		`elapsed|duration|latency|rusage|(?:request|trace|conn|connection)[ _-]?id`)
@@ -177,7 +187,7 @@ func causeOfPlace(p place) *cause {
 // isRandom reports whether the value could serve as a secret.
 func (p place) isRandom() bool {
 	const minLength = 6
-	isValue := !p.covered && p.class != nil
+	isValue := p.class != nil || p.covered && isRandom(p.value(0))
 	isPredictable := p.class.isTime() || p.key == hostKey
 	return isValue && !isPredictable && len(p.value(0)) >= minLength
 }
@@ -226,7 +236,27 @@ func (f *field) isIncidental() bool {
 // mayBeStoredTime reports whether the field is a time among the data of an answer.
 func (f *field) mayBeStoredTime() bool {
 	p := f.places[0]
-	return f.class().isTime() && p.header() == "" && !p.in.isGreeting()
+	isTime := f.class().isTime() || unixTime.lengthAt(p.value(0), 0) > 0
+	return isTime && p.header() == "" && !p.in.isGreeting()
+}
+
+// followsClock reports whether a repeated request has got another time, which is not named after an event.
+func (f *field) followsClock() bool {
+	if eventLabel.MatchString(f.places[0].label) {
+		return false
+	}
+	earlier := map[string]place{} // by its request
+	for i, p := range f.places {
+		if isInList := p.in.offset > 0 || i > 0 && p.in == f.places[i-1].in; isInList {
+			continue
+		}
+		request := string(p.in.request.data)
+		if q, found := earlier[request]; found && !bytes.Equal(p.value(0), q.value(0)) {
+			return true
+		}
+		earlier[request] = p
+	}
+	return false
 }
 
 // isAlwaysNew reports whether the field has several places, and no value twice. Stored data would repeat.

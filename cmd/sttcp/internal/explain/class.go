@@ -30,6 +30,8 @@ var (
 	mailDate = newClass("a date", `(?:`+namePattern+`, +)?\d\d?[ /-][A-Z][a-z]{2}[ /-]\d{2,4}[ :]`+clockPattern)
 	unixDate = newClass("a date", `(?:`+namePattern+`,? )?`+namePattern+` +\d\d?,?(?: \d{4})?(?: at| --)? `+clockPattern)
 	isoDate  = newClass("a date", `\d{4}[/-]\d\d[/-]\d\d[T _]`+clockPattern)
+	// bareDate is the basic format of ISO 8601, as in ASN.1 and HL7.
+	bareDate = newClass("a date", `(?:19|20)\d\d[01]\d[0-3]\dT?[0-2]\d[0-5]\d[0-6]\d(?:[.,]\d+)?`)
 	clock    = newClass("a time", clockPattern)
 	uuid     = newClass("a UUID", `[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}`)
 	unixTime = newClass("a time", `[12]\d{9}(?:\d{3}){0,3}(?:\.\d+)?`)
@@ -43,9 +45,9 @@ var (
 	binaryTime  = &class{name: "a binary time"}
 	binaryField = &class{name: "a binary field"}
 
-	timeClasses = []*class{mailDate, unixDate, isoDate, clock, unixTime, binaryTime}
+	timeClasses = []*class{mailDate, unixDate, isoDate, bareDate, clock, unixTime, binaryTime}
 	// textClasses are tried in this order.
-	textClasses = []*class{mailDate, unixDate, isoDate, clock, uuid, unixTime, address, version, number, hexID, token, word}
+	textClasses = []*class{mailDate, unixDate, isoDate, bareDate, clock, uuid, unixTime, address, version, number, hexID, token, word}
 )
 
 const (
@@ -68,7 +70,8 @@ func (c *class) lengthAt(text []byte, at int) int {
 	case c == token && !isRandom(value):
 		return 0
 	case c == number && unitSuffix.Match(rest[:min(len(rest), 16)]):
-	case c == isoDate: // a zone may follow
+	case c == isoDate, c == bareDate && !startsWithDigit(rest): // a zone may follow
+	case c == uuid: // its length is fixed, and in a binary protocol any byte may follow
 	case len(rest) > 0 && isAlphanumeric(rest[0]):
 		return 0
 	}
@@ -76,6 +79,8 @@ func (c *class) lengthAt(text []byte, at int) int {
 }
 
 var unitSuffix = regexp.MustCompile(`\A ?(?:[mun]?s|µs|[mu]?secs?|(?:milli)?seconds?)\b`)
+
+func startsWithDigit(text []byte) bool { return len(text) > 0 && isDigit(text[0]) }
 
 func isAlphanumeric(b byte) bool { return isDigit(b) || isLetter(b) }
 func isDigit(b byte) bool        { return '0' <= b && b <= '9' }

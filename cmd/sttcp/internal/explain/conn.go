@@ -82,6 +82,13 @@ type origin struct {
 	first     [3][]byte // the first bytes of each stream
 	opaque    bool      // it is encrypted, so its further bytes mean nothing
 	differing int       // the record of the last request whose answers differed
+	ignored   *reply    // to which only the primary has answered
+}
+
+// reply is the first line of a request, if that has a digest. The client may have computed this from a challenge.
+type reply struct {
+	exchange int    // its number
+	line     string // in quotes
 }
 
 // exchange is a request with both answers, or with a piece of long ones.

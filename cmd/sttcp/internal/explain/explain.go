@@ -167,6 +167,9 @@ func (c *Comparison) handle(e *exchange) {
 	c.keepRequest(e)
 	c.unknown += e.unknown[0] + e.unknown[1]
 	if e.ends() == [2]int{e.from, e.from} {
+		if line, _, _ := bytes.Cut(e.request.data, []byte("\n")); e.unknown[0] > 0 && hexDigest.Match(line) {
+			e.origin.ignored = &reply{e.number, quote(bytes.TrimSpace(line))}
+		}
 		if c.out.All {
 			c.out.exchange(e, "not compared")
 		}
@@ -290,12 +293,16 @@ func (e *exchange) keys(r rules) (keys []string) {
 	if e.isBeyondReach(r) {
 		keys = append(keys, "beyond reach")
 	}
+	var places []place
 	for i, s := range e.spans {
-		keys = append(keys, placeOf(e, e.spans[:i], s).key)
+		places = append(places, placeOf(e, e.spans[:i], s))
 		if s.class == nil && !s.covered {
 			break // what follows may not correspond
 		}
 	}
+	for _, f := range fieldsOf(places) {
+		keys = append(keys, f.places[0].key)
+	}
 	slices.Sort(keys)
-	return slices.Compact(keys)
+	return keys
 }

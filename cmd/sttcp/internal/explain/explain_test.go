@@ -260,7 +260,8 @@ func TestTomorrow(t *testing.T) {
 		if keys == nil {
 			t.Fatalf("no keys for %q:\n%s", values, out)
 		}
-		if again, result := watch(t, settingsWith(t, keys[1]), Options{}, records(values[2], values[3])); result.Differing > 0 {
+		settings := settingsWith(t, doubtful.ReplaceAllString(keys[1], "$1")) // a single time may be a stored one
+		if again, result := watch(t, settings, Options{}, records(values[2], values[3])); result.Differing > 0 {
 			t.Errorf("%s\ndo not cover %q:\n%s", keys[1], values[2:], again)
 		}
 	}

@@ -114,7 +114,7 @@ func variableAt(text []byte, at int, earlier []span) (pattern string, length int
 	if isLineStart := at == 0 || text[at-1] == '\n'; isLineStart && replyCode.Match(text[at:]) {
 		return string(text[at : at+3]), 3
 	}
-	for _, c := range []*class{mailDate, unixDate, isoDate, clock, uuid, number, token} {
+	for _, c := range []*class{mailDate, unixDate, isoDate, bareDate, clock, uuid, number, token} {
 		if n := c.lengthAt(text, at); n > 0 {
 			return c.pattern, n
 		}
@@ -145,6 +145,7 @@ func (p place) isHostName() bool {
 	isDomain := domainName.Match(p.value(0)) && domainName.Match(p.value(1))
 	isNumbered := shapeOf(p.value(0)) == shapeOf(p.value(1))
 	isSender := 0 < len(p.line()) && len(p.line()) <= len("250 ") // as in IRC and SMTP
+	isInAddress := bytes.HasSuffix(p.line(), []byte("@"))
 	switch {
 	case containsName(0) && containsName(1):
 		return true
@@ -153,7 +154,7 @@ func (p place) isHostName() bool {
 	case isRandom(p.value(0)) && !isLabelled:
 		return false
 	}
-	return isLabelled || isNumbered && p.in.isGreeting()
+	return isLabelled || (isNumbered || isInAddress) && p.in.isGreeting()
 }
 
 func (e *exchange) isGreeting() bool { return e.number == 1 && e.request.length == 0 && !e.origin.late }

@@ -238,7 +238,7 @@ func (s *survey) addExchangeCause(e *exchange, cause *cause, spans []span) {
 }
 
 func (e *exchange) describeRequest() string {
-	if e.offset > 0 {
+	if e.offset > 0 && !isUnaskedLine(e) {
 		return "Within an answer, "
 	}
 	if e.request.length == 0 {
@@ -271,7 +271,7 @@ func (s *survey) decide(f *field, sent []sentRequest) {
 	})
 	if first.covered {
 		if evidence := f.findSentBack(sent); evidence != "" && len(first.value(0)) >= minUnique {
-			s.addCause(causeSentBack, "A mask hides "+f.describe()+". "+evidence)
+			s.addCause(f.causeIfSentBack(), "A mask hides "+f.describe()+". "+evidence)
 		} else if rejected >= 0 {
 			s.addCause(causeChallenge, "A mask hides "+f.describe()+". "+s.rejected[rejected].evidence)
 		}
@@ -279,11 +279,7 @@ func (s *survey) decide(f *field, sent []sentRequest) {
 	}
 	if mayBeSentBack := cause == nil || cause == causeToken || cause == causeChallenge; mayBeSentBack && !isLength {
 		if evidence := f.findSentBack(sent); evidence != "" {
-			cause = causeSentBack
-			if f.isHost {
-				cause = causeName
-			}
-			s.addCause(cause, what+" "+evidence)
+			s.addCause(f.causeIfSentBack(), what+" "+evidence)
 			return
 		}
 	}

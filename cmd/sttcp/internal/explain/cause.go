@@ -73,6 +73,9 @@ var (
 	causeNumber = &cause{"Each server answers with a bare number of its own",
 		"It may be a seed from which later bytes are computed, a challenge or data. A mask would hide each of these.",
 		"If the server or the client has a setting for the number, choose a fixed one. Otherwise use " + oneLeg + "."}
+	causeUnasked = &cause{"Only one server sends a line that answers no request",
+		"It may come from a timer, such as a keepalive. Each server has its own, and the client's reply can forestall the other one.",
+		"Switch such messages off on both servers, or let the client send before a timer expires. Otherwise use " + oneLeg + "."}
 	causeNoMask = &cause{"No narrow mask covers a value",
 		"A mask needs fixed text before the value, and a fixed end. A wider one would also cover data.",
 		"Let the servers omit the value or send the same one. Otherwise use " + oneLeg + "."}
@@ -118,16 +121,30 @@ func causeOfExchange(e *exchange) *cause {
 		return causeClosed
 	case isRefused:
 		return causeError
+	case isUnaskedLine(e):
+		return causeUnasked
 	case haveSameWords(a[max(0, e.head-e.from):], b[len(responseHead.Find(b)):]):
 		return causeOrder
-	case len(a) == len(b) && isBareNumber(a, b) && e.request.length > 0:
+	case e.request.length > 0 && areBareNumbers(a, b):
 		return causeNumber
 	}
 	return nil
 }
 
-// isBareNumber reports whether two answers of the same length are nothing but a binary number of 32 or 64 bits.
-func isBareNumber(a, b []byte) bool { return (len(a) == 4 || len(a) == 8) && !(isText(a) && isText(b)) }
+// areBareNumbers reports whether two answers are nothing but a binary number of 32 or 64 bits.
+func areBareNumbers(a, b []byte) bool {
+	haveWidth := len(a) == len(b) && (len(a) == 4 || len(a) == 8)
+	return haveWidth && !(isText(a) && isText(b))
+}
+
+// isUnaskedLine reports whether an exchange is a single line that one server has sent after a pause, without a request.
+func isUnaskedLine(e *exchange) bool {
+	line := slices.Concat(e.answer(0), e.answer(1))
+	isOfOne := len(e.answer(0)) == 0 || len(e.answer(1)) == 0
+	isOneLine := isText(line) && bytes.IndexByte(line, '\n') == len(line)-1
+	isUnasked := e.afterPause && e.request.length == 0
+	return isUnasked && isOfOne && isOneLine
+}
 
 // isVNCChallenge reports whether an answer is the challenge of RFC 6143, 7.2.2. In version 3.3 the security type precedes it.
 func isVNCChallenge(e *exchange) bool {
@@ -272,6 +289,13 @@ func (f *field) isAlwaysNew() bool {
 type sentRequest struct {
 	request
 	origin *origin
+}
+
+func (f *field) causeIfSentBack() *cause {
+	if f.isHost {
+		return causeName
+	}
+	return causeSentBack
 }
 
 // findSentBack returns evidence that a client has sent one of the field's values after it got it, or "".

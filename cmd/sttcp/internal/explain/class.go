@@ -47,7 +47,9 @@ var (
 
 	timeClasses = []*class{mailDate, unixDate, isoDate, bareDate, clock, unixTime, binaryTime}
 	// textClasses are tried in this order.
-	textClasses = []*class{mailDate, unixDate, isoDate, bareDate, clock, uuid, unixTime, address, version, number, hexID, token, word}
+	textClasses = []*class{
+		mailDate, unixDate, isoDate, bareDate, clock, uuid, unixTime, address, version, number, hexID, token, word,
+	}
 )
 
 const (

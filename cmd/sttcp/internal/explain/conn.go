@@ -46,6 +46,9 @@ func (s *stream) length() int { return s.begin + len(s.data) }
 // isQuiet reports whether no bytes have come for the time between two ticks.
 func (s *stream) isQuiet() bool { return s.atTick[0] == s.length() }
 
+// isIdle reports whether the stream is quiet, and all its bytes belong to exchanges.
+func (s *stream) isIdle() bool { return s.isQuiet() && len(s.data) == 0 }
+
 // turn is what the client has sent between two bytes of the primary.
 type turn struct {
 	request
@@ -70,8 +73,9 @@ type conn struct {
 	context   []byte // the primary's last bytes
 	size      int    // bytes in servers and turns
 	exchanges int
-	offset    int // bytes of the current answer in earlier exchanges
-	record    int // the number of the record with which the last request began
+	hasPaused bool // both servers were idle after the last exchange
+	offset    int  // bytes of the current answer in earlier exchanges
+	record    int  // the number of the record with which the last request began
 }
 
 // origin describes the connection of an exchange.
@@ -94,14 +98,15 @@ type reply struct {
 // exchange is a request with both answers, or with a piece of long ones.
 type exchange struct {
 	pair
-	origin  *origin
-	number  int // from 1 in its connection
-	request request
-	offset  int    // bytes of the answer in earlier pieces
-	unknown [2]int // bytes after each text for which the other server's are not known
-	aborted [2]bool
-	spans   []span // under the service's masks
-	differs bool   // in spite of them
+	origin     *origin
+	number     int // from 1 in its connection
+	request    request
+	offset     int    // bytes of the answer in earlier pieces
+	afterPause bool   // both servers were idle before it
+	unknown    [2]int // bytes after each text for which the other server's are not known
+	aborted    [2]bool
+	spans      []span // under the service's masks
+	differs    bool   // in spite of them
 }
 
 // add records the bytes or the end of a stream. number counts the records of all connections.
@@ -318,6 +323,7 @@ func (c *conn) remove(cut [2]int, endsResponse bool) *exchange {
 		c.turns = c.turns[1:]
 	}
 	e.request.record, e.offset = c.record, c.offset
+	e.afterPause, c.hasPaused = c.hasPaused, false
 	c.offset += cut[0]
 	c.size -= cut[0] + cut[1]
 	c.context = bytes.Clone(e.text[0][max(0, len(e.text[0])-maxContext):])

@@ -138,6 +138,7 @@ func (c *Comparison) Tick() {
 			s.atTick = [2]int{s.atTick[1], s.length()}
 		}
 		c.drain(conn, whenSettled)
+		conn.hasPaused = conn.hasPaused || conn.servers[0].isIdle() && conn.servers[1].isIdle()
 	}
 }
 

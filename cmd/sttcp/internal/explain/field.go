@@ -170,17 +170,20 @@ type field struct {
 func fieldsOf(places []place) (fields []*field) {
 	hosts := map[string]bool{}
 	for _, p := range places {
-		if p.key == hostKey {
+		if p.key == hostKey || p.covered && p.isHostName() {
 			hosts[string(p.value(0))], hosts[string(p.value(1))] = true, true
 		}
 	}
 	byKey := map[string]*field{}
 	for _, p := range places {
-		if !p.covered && hosts[string(p.value(0))] && hosts[string(p.value(1))] {
+		isHost := hosts[string(p.value(0))] && hosts[string(p.value(1))]
+		if isHost && p.covered {
+			p.key = "masked " + hostKey
+		} else if isHost {
 			p.key = hostKey
 		}
 		if byKey[p.key] == nil {
-			byKey[p.key] = &field{isHost: p.key == hostKey}
+			byKey[p.key] = &field{isHost: isHost}
 			fields = append(fields, byKey[p.key])
 		}
 		byKey[p.key].places = append(byKey[p.key].places, p)

@@ -127,15 +127,10 @@ func (m *Member) nextRound(underWay snapshots) (r round) {
 	return r
 }
 
-// everyNode stands for all nodes in requestSnapshot.
-const everyNode = ""
-
-// requestSnapshot makes sendUpdates send all states and connections to a node again. The caller holds mu.
-func (m *Member) requestSnapshot(node string) {
+// requestSnapshots makes sendUpdates send all states and connections to all nodes again. The caller holds mu.
+func (m *Member) requestSnapshots() {
 	for _, s := range m.senders {
-		if node == everyNode || s.Node == node {
-			s.needsSnapshot = true
-		}
+		s.needsSnapshot = true
 	}
 	signal(m.unsent)
 }

@@ -110,3 +110,36 @@ func deadGatewayReturns(t *testing.T, isLate bool) {
 	d.waitAddress(second, unlimited)
 	d.no(c.Ask("say two", "two"))
 }
+
+// TestRestartBesideSuccessor checks that a process that inherits the address yields to a gateway that has taken over since.
+// Its former process has noticed no isolation. Each gateway is the former one once, because one wins if the terms are equal.
+func TestRestartBesideSuccessor(t *testing.T) {
+	t.Parallel()
+	t.Run("successor runs", func(t *testing.T) { restartBesideSuccessor(t, false) })
+	t.Run("successor restarts", func(t *testing.T) { restartBesideSuccessor(t, true) })
+}
+
+func restartBesideSuccessor(t *testing.T, successorRestarts bool) {
+	t.Parallel()
+	d := newDuo(t, false)
+	for range d.gateways {
+		first, second := d.roles()
+		c := d.dial(lab.VIP4, echoPort)
+		d.no(c.Ask("say one", "one"))
+		d.waitReplicated(first, c)
+		d.no(first.Crash())
+		repair, err := first.Host.Isolate()
+		d.no(err)
+		d.no(second.Until(d.ctx, "a takeover", isActive(second.Host.Name)))
+		d.no(c.Ask("say two", "two"))
+		if successorRestarts {
+			d.no(errors.Join(second.Crash(), second.Restart(), second.WaitUp(d.ctx)))
+		}
+		d.no(errors.Join(repair(), first.Restart(), first.WaitUp(d.ctx)))
+		if active, _ := d.roles(); active != second {
+			t.Fatalf("%s has taken the virtual IP back", active.Host.Name)
+		}
+		d.waitAddress(first, absent)
+		d.no(c.Ask("say three", "three"))
+	}
+}

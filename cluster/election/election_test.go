@@ -23,10 +23,11 @@ const (
 type gateway struct {
 	*Machine
 	name     string
-	process  bool // its process runs
-	host     bool // the host runs and replies at its addresses
-	cut      bool // it is isolated from the network
-	address  bool // it has the virtual IP
+	process  bool   // its process runs
+	host     bool   // the host runs and replies at its addresses
+	cut      bool   // it is isolated from the network
+	address  bool   // it has the virtual IP
+	term     uint64 // what its process has saved for the next one
 	lastSeen map[string]time.Time
 }
 
@@ -52,7 +53,8 @@ func newSimulation(t testing.TB, names ...string) *simulation {
 func (s *simulation) start(name string) {
 	g := s.all[name]
 	g.process, g.lastSeen = true, map[string]time.Time{}
-	g.Machine = New(Config{Self: name, Gateways: s.names, Preempt: s.preempt, Heartbeat: heartbeat, Timeout: timeout, CheckTime: checkTime}, g.address, s.now)
+	c := Config{Self: name, Gateways: s.names, Preempt: s.preempt, Heartbeat: heartbeat, Timeout: timeout, CheckTime: checkTime}
+	g.Machine = New(c, g.address, g.term, s.now)
 }
 
 // reach reports whether two hosts can exchange packets.
@@ -93,6 +95,7 @@ func (s *simulation) run(g *gateway) {
 		g.SetServerReply(s.now)
 	}
 	g.Tick(s.now)
+	g.term = g.State().Term
 	if active := g.State().Active; active != g.address {
 		g.address = active
 		s.log = append(s.log, fmt.Sprintf("%v %s active=%t term=%d", s.now.Sub(time.Unix(1e9, 0)), g.name, active, g.State().Term))
@@ -291,6 +294,39 @@ func TestTermOfSilentSuccessor(t *testing.T) {
 	}
 }
 
+// TestRestartBesideSuccessor checks that a process that inherits the address yields to a later takeover, whatever it knows of its
+// term. If the successor has no process, only a third gateway reports that takeover.
+func TestRestartBesideSuccessor(t *testing.T) {
+	for _, knowsTerm := range []bool{true, false} {
+		for _, successorRuns := range []bool{true, false} {
+			s := started(t, "g1", "g2", "g3")
+			g1 := s.all["g1"]
+			g1.cut, g1.process = true, false
+			s.pass(settled)
+			if !knowsTerm {
+				g1.term = 0
+			}
+			g1.cut, s.all["g2"].process = false, successorRuns
+			s.start("g1")
+			s.pass(settled)
+			s.want("g2")
+		}
+	}
+}
+
+// TestRestartWithoutTerm checks that the active gateway keeps the address and learns the term, if no other one claims them.
+func TestRestartWithoutTerm(t *testing.T) {
+	s := started(t, "g1", "g2", "g3")
+	g1 := s.all["g1"]
+	term := g1.term
+	g1.term = 0
+	s.start("g1")
+	s.pass(settled)
+	if g1.term != term || len(s.log) != 1 {
+		t.Errorf("term %d instead of %d, moves: %v", g1.term, term, s.log)
+	}
+}
+
 // TestCutOffStandby checks that an isolated standby never takes over.
 func TestCutOffStandby(t *testing.T) {
 	s := started(t, "g1", "g2")
@@ -420,19 +456,68 @@ func TestRandom(t *testing.T) {
 	}
 }
 
+// TestRandomRestarts cuts the active gateway off again and again, while random processes crash and restart. Its successor must
+// keep the virtual IP when it returns, and restarts alone must move nothing.
+func TestRandomRestarts(t *testing.T) {
+	for seed := range uint64(*schedules) {
+		r := rand.New(rand.NewPCG(seed, 0))
+		s := newSimulation(t, []string{"g1", "g2", "g3"}[:2+r.IntN(2)]...)
+		s.preempt, s.log = r.IntN(2) == 0, []string{fmt.Sprint("seed ", seed)}
+		for _, name := range s.names {
+			s.start(name)
+		}
+		for range 10 {
+			s.pass(stableTimeouts*timeout + settled) // with preempt, the preferred gateway gets the virtual IP by a handover
+			former := s.all[s.active()[0]]
+			moves := len(s.log)
+			s.restartSome(r)
+			if s.pass(settled); len(s.log) != moves {
+				t.Fatalf("a restart has moved the virtual IP:\n%s", strings.Join(s.log, "\n"))
+			}
+			former.cut, former.process = true, r.IntN(2) == 0
+			s.restartSome(r)
+			s.pass(settled)
+			successor := slices.DeleteFunc(s.active(), func(name string) bool { return name == former.name })[0]
+			term := s.all[successor].term
+			s.restartSome(r)
+			former.cut = false
+			if !former.process {
+				s.start(former.name)
+			}
+			s.restartSome(r)
+			s.pass(settled)
+			hasLaterTerm := func(name string) bool { return s.all[name].term > term }
+			if hasHandedOver := s.preempt && slices.ContainsFunc(s.names, hasLaterTerm); !hasHandedOver {
+				s.want(successor)
+			}
+		}
+	}
+}
+
+// restartSome restarts random processes, each after a pause that is shorter than the timeout.
+func (s *simulation) restartSome(r *rand.Rand) {
+	for range r.IntN(3) {
+		g := s.all[s.names[r.IntN(len(s.names))]]
+		g.process = false
+		s.pass(time.Duration(r.Int64N(int64(timeout / 2))))
+		s.start(g.name)
+		s.pass(time.Duration(r.Int64N(int64(timeout / 2))))
+	}
+}
+
 // disturb makes a random event happen to a random gateway.
 func (s *simulation) disturb(r *rand.Rand) {
 	g := s.all[s.names[r.IntN(len(s.names))]]
-	event := r.IntN(7)
+	event := r.IntN(8)
 	s.log = append(s.log, fmt.Sprintf("%v event %d at %s", s.now.Sub(time.Unix(1e9, 0)), event, g.name))
 	switch {
 	case event == 0:
 		g.cut = !g.cut
 	case event == 1 && g.host:
-		g.host, g.process, g.address = false, false, false
+		g.host, g.process, g.address, g.term = false, false, false, 0
 	case event == 2:
 		g.process = false
-	case !g.process:
+	case !g.process || event == 5:
 		g.host = true
 		s.start(g.name)
 	case event == 3:

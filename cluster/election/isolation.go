@@ -58,15 +58,12 @@ func (m *Machine) receivesAllGateways() bool {
 	return true
 }
 
-// hasMissedTakeover reports whether another gateway knows of a takeover that has happened during the isolation. The
-// term of a named successor is no such takeover.
-func (m *Machine) hasMissedTakeover() bool {
-	return m.WasIsolated() && m.self.Successor == "" && m.highestTerm() > m.self.Term
-}
+// hasMissedTakeover reports whether another gateway knows of a takeover that has happened during the isolation.
+func (m *Machine) hasMissedTakeover() bool { return m.WasIsolated() && m.isBehind() }
 
-// mayHaveSuccessor reports whether this active gateway must stand by after an isolation, because only a standby checks
-// whether the address replies. It first gives the other gateways Config.Timeout to connect.
+// mayHaveSuccessor reports whether this active gateway must stand by after an isolation or beside a later term, because only
+// a standby checks whether the address replies. It first gives the other gateways Config.Timeout to connect.
 func (m *Machine) mayHaveSuccessor(now time.Time) bool {
 	hasWaited := m.contact == returned && now.Sub(m.returnedAt) >= m.c.Timeout
-	return m.hasMissedTakeover() || hasWaited
+	return m.hasMissedTakeover() || hasWaited || m.staysBehind(now)
 }

@@ -31,10 +31,15 @@ func (m *Member) Nodes() (out []Node) {
 		isSelf := n.Name == m.cfg.Node.Name
 		out = append(out, Node{
 			Name: n.Name, Role: string(n.Role), Version: n.Version, Alive: n.Alive, ConfigMatches: n.ConfigMatches,
-			Self: isSelf, Connected: isSelf || m.receivers[n.Name] != nil, MaxConnections: n.MaxConnections, Namesake: n.Namesake,
+			Self: isSelf, Connected: m.isConnected(n.Name), MaxConnections: n.MaxConnections, Namesake: n.Namesake,
 		})
 	}
 	return out
+}
+
+// isConnected reports whether a node is this one, or has a stream to it. The caller holds mu.
+func (m *Member) isConnected(node string) bool {
+	return node == m.cfg.Node.Name || m.receivers[node] != nil
 }
 
 // VirtualIP is the status of a virtual IP as seen by this node.
@@ -46,6 +51,8 @@ type VirtualIP struct {
 
 	// LessEligible has the gateways that lack a link to the clients or to all servers, while this one does not.
 	LessEligible []string `json:"less_eligible,omitempty"`
+	// WithoutMajority has the gateways that reach too few voters to get the lease if this node failed.
+	WithoutMajority []string `json:"without_majority,omitempty"`
 	// Obstacle says what this gateway's lease or change of voters waits for, see lease.Candidate.Obstacle.
 	Obstacle string `json:"obstacle,omitempty"`
 }
@@ -71,7 +78,7 @@ func (m *Member) VirtualIPs() (out []VirtualIP) {
 			active = "" // this gateway waits for the lease
 		}
 		status := VirtualIP{Name: v.cfg.Name, Active: active, Term: v.machine.State().Term, Synced: v.machine.Synced()}
-		status.LessEligible = v.machine.LessEligible()
+		status.LessEligible, status.WithoutMajority = v.machine.LessEligible(), v.gatewaysWithoutMajority()
 		if v.lease != nil && v.machine.State().Active {
 			status.Obstacle = v.lease.Obstacle()
 		}

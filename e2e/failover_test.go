@@ -233,3 +233,24 @@ func TestHalfClosedConnectionCounts(t *testing.T) {
 		t.Errorf("the prognosis is %+v", got)
 	}
 }
+
+// TestStandbyWithoutWitness cuts the standby off from the witness. The active gateway reaches both, but has no successor.
+func TestStandbyWithoutWitness(t *testing.T) {
+	t.Parallel()
+	d := newDuo(t, true)
+	d.findActive()
+	awaitPrognosis := func(want string) {
+		t.Helper()
+		d.no(d.gw.Until(d.ctx, want, func(st admin.Status) error {
+			if got := fmt.Sprint(st.Prognoses[0].Gateway); !strings.Contains(got, want) {
+				return fmt.Errorf("the prognosis is %s", got)
+			}
+			return nil
+		}))
+	}
+	awaitPrognosis("{yes")
+	d.no(d.standby().Host.IP("route add blackhole %s", d.lab.Host("w1").Addr4()))
+	awaitPrognosis("too few voters")
+	d.no(d.standby().Host.IP("route delete blackhole %s", d.lab.Host("w1").Addr4()))
+	awaitPrognosis("{yes")
+}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"net"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -68,7 +69,15 @@ func (c *callee) dial() (*grpc.ClientConn, error) {
 	}
 	return grpc.NewClient("passthrough:///"+c.address, grpc.WithTransportCredentials(credentials.NewTLS(config)),
 		grpc.WithDisableServiceConfig(), grpc.WithDisableRetry(), grpc.WithIdleTimeout(0), grpc.WithNoProxy(),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxMessage)))
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxMessage)), grpc.WithContextDialer(dialWithKeepAlives))
+}
+
+// dialWithKeepAlives connects with TCP keep-alives. Without them, a node that has nothing to send never learns that the other
+// one has closed the stream during an outage.
+func dialWithKeepAlives(ctx context.Context, address string) (net.Conn, error) {
+	const every = 5 * time.Second
+	dialer := net.Dialer{KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: every, Interval: every}}
+	return dialer.DialContext(ctx, "tcp", address)
 }
 
 // stream describes the caller's side of a stream, on which it sends messages of type Out and receives those of type In.

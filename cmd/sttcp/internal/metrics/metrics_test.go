@@ -131,7 +131,8 @@ var notExported = map[string]bool{
 	"Node.Role": true, "Node.Version": true, "Node.Self": true, "Server.Address": true, "Server.Since": true,
 	"Server.Reason": true, "Service.Unprotected": true, "Service.Unverified": true, "Service.Help": true, "Counters.Services": true,
 	"Server.HostName": true, "Service.UnprotectedConnections": true, "VirtualIP.LessEligible": true, "Node.Namesake": true,
-	"Service.Joins": true, // its fields are checked
+	"VirtualIP.WithoutMajority": true,
+	"Service.Joins":             true, // its fields are checked
 }
 
 // TestComplete changes each field of a status and checks that the metrics change.

@@ -74,6 +74,7 @@ func withoutGateway(cfg *configs.Config, st admin.Status, vip cluster.VirtualIP,
 	}
 	standby := vip.Standby(st.Nodes)
 	impaired := find(standby, func(name string) bool { return slices.Contains(vip.LessEligible, name) })
+	cutOff := find(standby, func(name string) bool { return slices.Contains(vip.WithoutMajority, name) })
 	self := find(st.Nodes, func(n cluster.Node) bool { return n.Self })
 	differing := find(st.Nodes, func(n cluster.Node) bool {
 		return slices.Contains(standby, n.Name) && (!n.ConfigMatches || n.MaxConnections < self.MaxConnections)
@@ -87,6 +88,11 @@ func withoutGateway(cfg *configs.Config, st admin.Status, vip cluster.VirtualIP,
 		return no("no second gateway is in sync", "start the other gateway; if it runs, see sttcp events there")
 	case needsLease(cfg, vip.Name) && !hasSpareVote(cfg.Cluster.Voters, st.Nodes):
 		return no("its virtual IP has a stateful service, and the other voters are no majority", "start the missing nodes of cluster.voters")
+	case cutOff != "":
+		return admin.Prognosis{
+			Survives: admin.Unknown, Reason: fmt.Sprintf("the standby %s reaches too few voters to get the lease", cutOff),
+			Help: "run sttcp doctor on " + cutOff,
+		}
 	case impaired != "":
 		return admin.Prognosis{
 			Survives: admin.Unknown, Reason: fmt.Sprintf("the standby %s has no link to the clients, or reaches no server", impaired),

@@ -259,19 +259,28 @@ type duo struct {
 
 func newDuo(t *testing.T, stateful bool) *duo {
 	t.Helper()
-	nodes, extra, timing := []string{"g1", "g2"}, "", "lan"
+	nodes, extra := []string{"g1", "g2"}, ""
 	if stateful {
 		nodes, extra = append(nodes, "w1"), "stateful: true" // with a witness
 	}
 	if slow > 1 {
-		extra, timing = extra+"\nhealth: {interval: 1s, timeout: 5s}\nlag: {limit: 20s}", "{heartbeat: 2s, lease: 20s}"
+		extra += "\nhealth: {interval: 1s, timeout: 5s}\nlag: {limit: 20s}"
+	}
+	return newDuoFor(t, testServer(echoPort), rig.Service{Name: "echo", Ports: fmt.Sprint(echoPort), Extra: extra}, nodes...)
+}
+
+// newDuoFor is newDuo for any service. The nodes are g1, g2, and perhaps the witness w1.
+func newDuoFor(t *testing.T, server startServer, service rig.Service, nodes ...string) *duo {
+	t.Helper()
+	timing := "lan"
+	if slow > 1 {
+		timing = "{heartbeat: 2s, lease: 20s}"
 	}
 	d := &duo{world: newWorld(t, lab.Options{}, nodes[1:]...)}
 	d.ctx = longer(t, 20*time.Minute)
-	d.serve(testServer(echoPort))
+	d.serve(server)
 	for _, name := range nodes {
-		g, err := rig.RunGateway(d.lab.Host(name), rig.Config{Voters: nodes, Timing: timing,
-			Services: []rig.Service{{Name: "echo", Ports: fmt.Sprint(echoPort), Extra: extra}}})
+		g, err := rig.RunGateway(d.lab.Host(name), rig.Config{Voters: nodes, Timing: timing, Services: []rig.Service{service}})
 		d.no(err)
 		if name != "w1" {
 			d.gateways = append(d.gateways, g)

@@ -1,6 +1,7 @@
 package compare
 
 import (
+	"regexp"
 	"slices"
 
 	"sttcp/configs"
@@ -12,7 +13,12 @@ const (
 	maxCheckpoints = 64
 	// maxUnevenTurns is the number of the client's turns in a row after which answers of different lengths end the proof.
 	maxUnevenTurns = 16
+	// maxAsked is the number of requests whose places are kept until their answers are proven.
+	maxAsked = 1024
 )
+
+// withinHead matches the beginning of a response up to a place in its head.
+var withinHead = regexp.MustCompile(`\AHTTP/1\.[01] \d{3}(?:[^\r\n]*\r\n[^\r\n])*[^\r\n]*(?:\r\n?)?\z`)
 
 // checkpoint is a stream's digest up to a number.
 type checkpoint struct {
@@ -32,6 +38,7 @@ type boundaries struct {
 	shiftedIn   int                // number of the last response in which a mask has moved the twin; 0: none
 	checkpoints [2][]checkpoint
 	epoch       uint8
+	asked       []uint32 // the places at which a response can begin, see followsRequest
 
 	// BoundaryTurn:
 	turn   *Verdict // the last turn of the client at which both legs were level
@@ -41,6 +48,9 @@ type boundaries struct {
 func (b *boundaries) begin(rules *Rules, first *View) {
 	b.kind = rules.Boundary
 	b.nextRequest = first.FirstRequest
+	if b.kind == configs.BoundaryHTTP {
+		b.asked = []uint32{first.Same} // the request may have passed before the first view
+	}
 	if first.Joins != 0 {
 		b.nextRequest = first.JoinedRequest
 	} else if first.TakenOver {
@@ -68,7 +78,10 @@ func (b *boundaries) confirm(rules *Rules, v *View) {
 }
 
 // noteRequest records a segment of the client.
-func (b *boundaries) noteRequest(v *View) {
+func (b *boundaries) noteRequest(rules *Rules, v *View) {
+	if rules.Boundary == configs.BoundaryHTTP && v.Turn && v.Ack == v.Cursor[v.Source] {
+		b.noteAsked(v)
+	}
 	switch b.kind {
 	case configs.BoundaryHTTP:
 		part := chunk{seq: v.Seq, data: v.Data}.from(b.nextRequest)
@@ -85,6 +98,22 @@ func (b *boundaries) noteRequest(v *View) {
 			b.noteTurn(v)
 		}
 	}
+}
+
+// noteAsked records where the answer to a request begins, and forgets places that no mask can reach any more.
+func (b *boundaries) noteAsked(v *View) {
+	b.asked = slices.DeleteFunc(b.asked, func(at uint32) bool { return at == v.Ack || Before(at, v.Same-maskReachBefore) })
+	if len(b.asked) < maxAsked {
+		b.asked = append(b.asked, v.Ack)
+	}
+}
+
+// followsRequest is isInHead without the framer, for the byte after a text that begins at a number. A head is then a status line
+// with its headers, which comes right after a request of a client that had all earlier bytes, or begins the Conn.
+func (b *boundaries) followsRequest(text []byte, begin uint32) bool {
+	return slices.ContainsFunc(b.asked, func(at uint32) bool {
+		return at-begin < uint32(len(text)) && withinHead.Match(text[at-begin:])
+	})
 }
 
 // noteTurn records a boundary if the client sends while it has the source's whole answer, and the twin's is as long.

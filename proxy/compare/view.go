@@ -36,6 +36,7 @@ type View struct {
 	Proving    bool  // the plane still digests both streams
 	GateClosed bool
 	Tainted    bool // the client has bytes that the twin has sent differently, or may have
+	Uncompared bool // answers after Same have passed while no process applied masks, or a verdict has said so
 	TakenOver  bool
 
 	From   int    // the sender of the step's segment
@@ -56,6 +57,9 @@ type Verdict struct {
 	Floor  uint32    // end of the last bytes that differ, in the source's numbers
 	Source int
 	Epoch  uint8
+	// Uncompared is true if State is not Equal only because the gateway has missed a comparison. The connection counts
+	// like one whose answers differ, but that says nothing about the servers.
+	Uncompared bool
 }
 
 // Release is payload of the primary that the gate has held, and that the client may get now.

@@ -45,6 +45,7 @@ func (d *Datapath) SendVerdict(id ID, v compare.Verdict) error {
 	c.At = v.At
 	c.Sum = v.Sum
 	c.Floor = v.Floor
+	c.Uncompared = flag(v.Uncompared)
 	return d.sendFrame(id, &f)
 }
 

@@ -45,6 +45,9 @@ func (e *planeEntry) isInUse() bool {
 
 func (e *planeEntry) differs() bool { return compare.State(e.Conn.Proof.State) != compare.Equal }
 
+// isUncompared reports whether the answers count as different only because the gateway has missed a comparison.
+func (e *planeEntry) isUncompared() bool { return e.differs() && e.Conn.Proof.Uncompared != 0 }
+
 // awaitsVerdict reports whether the client has bytes that the process has yet to compare under the masks.
 func (e *planeEntry) awaitsVerdict() bool {
 	return compare.State(e.Conn.Proof.State) == compare.Disputed && e.Conn.Proof.IsOwed != 0

@@ -120,7 +120,10 @@ type recorder struct {
 func (r *recorder) View(v *View) {
 	kept := *v
 	kept.Data = bytes.Clone(v.Data)
-	r.views <- kept
+	select {
+	case r.views <- kept:
+	default: // most tests read no views, and these must not hold up the other events
+	}
 }
 
 func (r *recorder) Flush()                {}

@@ -36,7 +36,7 @@ func (s *ServiceState) WhyUnprotected(c datapath.Connection) string {
 		return ""
 	}
 	help := cmp.Or(protection.Help, s.Protection.Help, "try a new connection")
-	if c.Differs {
+	if c.Differs && !c.Uncompared {
 		help = fmt.Sprintf("`sttcp compare %s` shows the difference, and what covers it", s.Name)
 	}
 	return fmt.Sprintf("it is not protected: %s. What helps: %s", protection.Reason, help)

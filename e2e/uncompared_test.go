@@ -1,0 +1,145 @@
+package e2e
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"sttcp/cmd/admin"
+	"sttcp/e2e/lab"
+	"sttcp/e2e/rig"
+)
+
+// maskedWeb has two headers that differ in each response. The mask of the second one is for heads, like that of Date.
+var maskedWeb = rig.Service{Name: "web", Ports: "80", Extra: `protocol: http
+health: {timeout: 5s}
+compare: {mask: ['X-Id: \w+', '(?P<head>HTTP/1\.1 200)(?s:.*?)X-Head: (?P<masked>\w+)']}`}
+
+func serveMaskedWeb(ctx context.Context, h *lab.Host) (*lab.Process, error) {
+	return rig.StartNginx(ctx, h, "/nonexistent", `add_header X-Id $request_id; add_header X-Head $request_id; return 200 "ok\n";`)
+}
+
+// getPaced sends a number of requests, ten in a second.
+func getPaced(c *rig.Conn, requests int) error {
+	pace := time.NewTicker(100 * time.Millisecond)
+	defer pace.Stop()
+	for range requests {
+		response, err := c.Get("/")
+		if err != nil {
+			return err
+		}
+		if _, err := io.Copy(io.Discard, response.Body); err != nil {
+			return err
+		}
+		<-pace.C
+	}
+	return nil
+}
+
+// underRequests calls event while some clients send requests. Their connections stay open.
+func (w *world) underRequests(event func()) {
+	ctx, stop := context.WithCancel(w.ctx)
+	var clients sync.WaitGroup
+	defer clients.Wait()
+	defer stop()
+	for range 8 {
+		c := w.dial(lab.VIP4, 80)
+		w.no(getPaced(c, 1))
+		clients.Go(func() {
+			for ctx.Err() == nil {
+				if err := getPaced(c, 1); err != nil {
+					w.Error(err)
+					return
+				}
+			}
+		})
+	}
+	event()
+}
+
+// checkNoAlarm checks that neither the service nor a connection blames the servers.
+func (w *world) checkNoAlarm() {
+	w.Helper()
+	if web := w.service("web"); !web.Protected {
+		w.Errorf("the service is not protected: %s", web.Unprotected)
+	}
+	list, err := w.gw.Admin.Connections(w.ctx, admin.ConnFilter{})
+	w.no(err)
+	for _, c := range list.Connections {
+		if strings.Contains(c.Unprotected, "answers differ") {
+			w.Errorf("%s is not protected: %s", c.Client, c.Unprotected)
+		}
+	}
+}
+
+// checkSurvives checks that a connection is protected without a join, and goes on after its primary is killed.
+func (w *world) checkSurvives(c *rig.Conn) {
+	w.Helper()
+	var primary string
+	w.until("the protection", func() error {
+		list, err := w.gw.Admin.Connections(w.ctx, admin.ConnFilter{})
+		for _, listed := range list.Connections {
+			if listed.Client == c.LocalAddr().String() && listed.Protected && listed.Joins == 0 {
+				primary = listed.Primary
+				return nil
+			}
+		}
+		return fmt.Errorf("%+v, %v", list.Connections, err)
+	})
+	w.no(w.lab.Host(primary).KillAll())
+	w.no(getPaced(c, 2))
+}
+
+// TestMasksWithoutProcess lets masked answers pass during a reload, and while no process runs. The next process must compare
+// them.
+func TestMasksWithoutProcess(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	w.serve(serveMaskedWeb)
+	w.start(rig.Config{Services: []rig.Service{maskedWeb}})
+	c := w.dial(lab.VIP4, 80)
+	w.underRequests(func() {
+		w.order("reload")
+		w.waitStates("s1 up, s2 up")
+		w.no(getPaced(w.dial(lab.VIP4, 80), 10))
+		w.checkNoAlarm()
+		w.no(w.gw.Crash())
+		w.no(getPaced(c, 20)) // the plane misses the process after a second
+		w.restart("s1 up, s2 up")
+		w.no(getPaced(c, 5))
+	})
+	w.checkNoAlarm()
+	w.checkSurvives(c)
+}
+
+// TestMasksAfterTakeover cuts the active gateway off while masked answers pass. Its successor may not know the verdict on
+// the last answer of a busy client. It must not blame the servers for that, and must apply all masks to later answers.
+func TestMasksAfterTakeover(t *testing.T) {
+	t.Parallel()
+	d := newDuoFor(t, serveMaskedWeb, maskedWeb, "g1", "g2")
+	former, err := rig.Active(d.ctx, d.gateways)
+	d.no(err)
+	d.gw = former
+	d.waitStates("s1 up, s2 up")
+	d.underRequests(func() { // a reload must not make the successor distrust the backups
+		d.order("reload")
+		d.waitStates("s1 up, s2 up")
+	})
+	c := d.dial(lab.VIP4, 80)
+	d.underRequests(func() {
+		d.waitReplicated(former, d.dial(lab.VIP4, 80)) // it is the newest connection
+		_, err = d.isolate()
+		d.no(err)
+		d.gw = d.gateways[1-slices.Index(d.gateways, former)]
+		d.no(d.gw.Until(d.ctx, "a takeover", isActive(d.gw.Host.Name)))
+		d.waitStates("s1 up, s2 up")
+		d.no(getPaced(c, 10))
+	})
+	d.checkNoAlarm()
+	d.checkSurvives(c)
+}

@@ -24,7 +24,8 @@ func (c *Controller) Capture(name string, isChosen func(client netip.AddrPort) b
 	}
 	find := func(source, server netip.AddrPort) (datapath.Wiring, bool) {
 		w, ok := c.datapath.FindLeg(source, server)
-		return w, ok && w.Service == s.ID && !w.IsFTPData && isChosen(w.Client)
+		isOfService := ok && w.Service == s.ID
+		return w, isOfService && !w.IsFTPData && isChosen(w.Client)
 	}
 	return capture.Start(s.legEnds(), c.datapath.Relay(), capture.Table{Find: find, ServerOf: s.ServerOf})
 }

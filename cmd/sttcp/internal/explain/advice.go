@@ -176,10 +176,14 @@ func (s *survey) add(e *exchange) {
 			lengths = append(lengths, p)
 			continue
 		}
+		isSmallNumber := p.class == binaryField && !p.isRandom()
+		if isSmallNumber && slices.ContainsFunc(spans[i+1:], isUnexplained) {
+			continue // it may be the length of what follows
+		}
 		if s.places = append(s.places, p); p.isRandom() && e.head == 0 {
 			s.noteRandom(p)
 		}
-		if p.class == nil && !p.covered {
+		if isUnexplained(span) {
 			return // what follows may not correspond, and the lengths are those of different data
 		}
 	}
@@ -264,6 +268,7 @@ func (e *exchange) describeAnswers(from int) string {
 func (s *survey) decide(f *field, sent []sentRequest) {
 	first := f.places[0]
 	what := "The servers differ in " + f.describe() + "."
+	afterRequest := first.in.describeRequest() + "the servers differ in " + f.describe() + "."
 	cause := causeOfPlace(first)
 	isLength := s.lengths[first.key]
 	rejected := slices.IndexFunc(s.rejected, func(r rejection) bool {
@@ -277,7 +282,8 @@ func (s *survey) decide(f *field, sent []sentRequest) {
 		}
 		return
 	}
-	if mayBeSentBack := cause == nil || cause == causeToken || cause == causeChallenge; mayBeSentBack && !isLength {
+	mayBeSentBack := cause == nil || cause == causeToken || cause == causeChallenge
+	if mayBeSentBack && !isLength {
 		if evidence := f.findSentBack(sent); evidence != "" {
 			s.addCause(f.causeIfSentBack(), what+" "+evidence)
 			return
@@ -290,13 +296,15 @@ func (s *survey) decide(f *field, sent []sentRequest) {
 	isIncidental := f.isIncidental()
 	mask := f.mask()
 	switch {
+	case cause == causeUnknown:
+		s.addCause(cause, afterRequest)
 	case cause != nil && cause != causeData:
 		s.addCause(cause, what)
 	case !isIncidental && !isLength && f.isRaced():
 		s.addCause(causeRace, what+" Each server gave the other one's values at another time.")
 	case isLength && mask == nil:
 	case cause != nil, mask == nil && !isIncidental:
-		s.addCause(causeData, first.in.describeRequest()+"the servers differ in "+f.describe()+".")
+		s.addCause(causeData, afterRequest)
 	case mask == nil:
 		s.addCause(causeNoMask, what)
 	case isLength:

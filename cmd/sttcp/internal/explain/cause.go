@@ -70,6 +70,11 @@ var (
 		"After a failover a client would see the other data. A mask would only hide that.",
 		"Make the servers equal. If clients change the data, begin with equal copies and set `stateful: true`, or use the " +
 			"program's own replication and " + oneLeg + "."}
+	causeUnknown = &cause{"The answers differ in more than a value",
+		"The command cannot tell why. The servers may have different data or settings. Or their timing decides how they " +
+			"divide an answer into messages.",
+		"Repeat the request on one server's own address. If its answers are equal, make the servers' data and settings " +
+			"equal; if clients change the data, also set `stateful: true`. If they vary, use " + oneLeg + "."}
 	causeNumber = &cause{"Each server answers with a bare number of its own",
 		"It may be a seed from which later bytes are computed, a challenge or data. A mask would hide each of these.",
 		"If the server or the client has a setting for the number, choose a fixed one. Otherwise use " + oneLeg + "."}
@@ -195,8 +200,10 @@ func causeOfPlace(p place) *cause {
 		return causeCompressed
 	case p.class == version, header == "server" && p.key != hostKey, !isTime && versionLabel.MatchString(p.label):
 		return causeVersions
-	case p.class == nil, checksumLabel.MatchString(p.label), modifiedLabel.MatchString(p.label):
+	case checksumLabel.MatchString(p.label), modifiedLabel.MatchString(p.label):
 		return causeData
+	case p.class == nil:
+		return causeUnknown
 	}
 	return nil
 }
@@ -217,7 +224,9 @@ func (p place) isLength(later []span) bool {
 	}
 	a, errA := strconv.Atoi(string(p.value(0)))
 	b, errB := strconv.Atoi(string(p.value(1)))
-	return p.header() == "content-length" || errA == nil && errB == nil && growth != 0 && b-a == growth
+	areNumbers := errA == nil && errB == nil
+	followsGrowth := growth != 0 && b-a == growth
+	return p.header() == "content-length" || areNumbers && followsGrowth
 }
 
 // isRaced reports whether the servers have handed out mostly the same values, and each one was ahead at some time.
@@ -244,6 +253,8 @@ func (f *field) isIncidental() bool {
 		return true
 	case processLabel.MatchString(p.label), c == number && unitSuffix.Match(p.following(16)):
 		return true
+	case c == dottedID: // one that stays the same may be a version with a long build number
+		return f.isAlwaysNew()
 	case c == uuid, c == hexID, c == token, c == binaryField && p.isRandom():
 		return p.header() != "" || p.in.isGreeting() || f.isAlwaysNew()
 	}

@@ -36,7 +36,8 @@ var (
 	uuid     = newClass("a UUID", `[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}`)
 	unixTime = newClass("a time", `[12]\d{9}(?:\d{3}){0,3}(?:\.\d+)?`)
 	address  = newClass("an address", `\d+\.\d+\.\d+\.\d+`)
-	version  = newClass("a version", `\d+\.\d+\.\d+`)
+	version  = newClass("a version", `\d{1,5}\.\d{1,5}\.\d{1,5}`)
+	dottedID = newClass("an id", `\d+(?:\.\d+){2,}`) // such as a counter, a process and a time
 	number   = newClass("a number", `\d+(?:\.\d+)?`)
 	hexID    = newClass("an id", `[0-9a-fA-F]{6,}`)
 	word     = newClass("a word", `\w+(?:[.-]\w+)*`)
@@ -48,7 +49,7 @@ var (
 	timeClasses = []*class{mailDate, unixDate, isoDate, bareDate, clock, unixTime, binaryTime}
 	// textClasses are tried in this order.
 	textClasses = []*class{
-		mailDate, unixDate, isoDate, bareDate, clock, uuid, unixTime, address, version, number, hexID, token, word,
+		mailDate, unixDate, isoDate, bareDate, clock, uuid, unixTime, address, version, dottedID, number, hexID, token, word,
 	}
 )
 

@@ -210,7 +210,8 @@ func (c *conn) rest(when patience) *exchange {
 	var cut [2]int
 	var isAborted [2]bool
 	lacksBytes := left[shorter] == 0 && left[1-shorter] > 0
-	if isFinal := short == aborted || short == ended && long.isOver(); lacksBytes && isFinal {
+	isFinal := short == aborted || short == ended && long.isOver()
+	if lacksBytes && isFinal {
 		isAborted[shorter] = short == aborted && (!long.isOver() || len(c.turns) > 0)
 		cut[1-shorter], left = min(left[1-shorter], maxPiece), [2]int{}
 	}
@@ -266,7 +267,8 @@ func (c *conn) cutBackup(r rules, length int) (cut [2]int, isComplete bool) {
 	// A backup that keeps up had sent exactly its answer when the client sent again.
 	if i := slices.IndexFunc(c.turns, func(t turn) bool { return t.at[0] == primary.begin+length }); i >= 0 {
 		atTurn := c.turns[i].at[1] - backup.begin
-		if atTurn > 0 && cut[0] >= length && agreeingAt(atTurn) > agreeingAt(cut[1]) {
+		keepsUp := atTurn > 0 && agreeingAt(atTurn) >= min(len(next), minAgreeing) // fewer bytes agree by chance
+		if keepsUp && cut[0] >= length && agreeingAt(atTurn) > agreeingAt(cut[1]) {
 			cut = [2]int{length, atTurn}
 		}
 	}
@@ -280,11 +282,11 @@ func (c *conn) isUnfinished(p pair, s span) bool {
 		server := &c.servers[side]
 		isAtEnd := s.end[side] == p.from+len(server.data)
 		isShort := s.end[side]-s.begin[side] < maxLine
-		isUnexplained := s.class == nil && !s.covered
-		mayBeValue := isUnexplained && isShort && !bytes.HasSuffix(server.data, []byte("\n"))
+		mayBeValue := isUnexplained(s) && isShort && !bytes.HasSuffix(server.data, []byte("\n"))
 		hasLines := bytes.Contains(p.answer(1-side), []byte("\n")) && isText(p.answer(1-side))
 		hasPaused := server.state == flowing && server.isQuiet() && !hasLines
-		if isOver := server.state.isOver() || hasPaused; isAtEnd && mayBeValue && !isOver {
+		isOver := server.state.isOver() || hasPaused
+		if isAtEnd && mayBeValue && !isOver {
 			return true
 		}
 	}

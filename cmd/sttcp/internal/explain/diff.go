@@ -43,6 +43,9 @@ type span struct {
 // contains reports whether a position of the primary's text lies in the span.
 func (s span) contains(at int) bool { return s.begin[0] <= at && at < s.end[0] }
 
+// isUnexplained reports whether a difference is neither a value nor covered by a mask.
+func isUnexplained(s span) bool { return s.class == nil && !s.covered }
+
 // pair is what both servers have sent.
 type pair struct {
 	text [2][]byte

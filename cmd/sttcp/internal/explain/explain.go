@@ -297,7 +297,7 @@ func (e *exchange) keys(r rules) (keys []string) {
 	var places []place
 	for i, s := range e.spans {
 		places = append(places, placeOf(e, e.spans[:i], s))
-		if s.class == nil && !s.covered {
+		if isUnexplained(s) {
 			break // what follows may not correspond
 		}
 	}

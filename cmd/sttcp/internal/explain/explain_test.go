@@ -120,7 +120,8 @@ func watch(t testing.TB, settings Settings, options Options, records []capture.R
 	if err != nil || c.buffered != 0 {
 		t.Fatalf("error: %v; %d bytes count as buffered", err, c.buffered)
 	}
-	if i := strings.IndexFunc(out.String(), func(r rune) bool { return r != '\n' && (r < ' ' || r > '~') }); i >= 0 && !options.Color {
+	isUnprintable := func(r rune) bool { return r != '\n' && (r < ' ' || r > '~') }
+	if i := strings.IndexFunc(out.String(), isUnprintable); i >= 0 && !options.Color {
 		t.Fatalf("the output has a byte that is not printable: %q", out.String()[i:])
 	}
 	return out.String(), result
@@ -344,4 +345,19 @@ func FuzzComparison(f *testing.F) {
 			t.Errorf("the streams are %q and %q:\n%s", streams[0], streams[1], out)
 		}
 	})
+}
+
+func TestHostMaskDoesNotCoverData(t *testing.T) {
+	records := func(bodies ...string) []capture.Record {
+		const head = "HTTP/1.1 200 OK\r\nContent-Length: 8\r\nX-Served-By: "
+		return exchangeRecords(1, "GET / HTTP/1.1\r\n\r\n", head+"s1\r\n\r\n"+bodies[0], head+"s2\r\n\r\n"+bodies[1])
+	}
+	out, _ := watch(t, settingsWith(t, ""), Options{}, records("seat s1\n", "seat s1\n"))
+	keys := offeredKeys.FindStringSubmatch(out)
+	if keys == nil {
+		t.Fatalf("no keys:\n%s", out)
+	}
+	if again, result := watch(t, settingsWith(t, keys[1]), Options{}, records("seat s1\n", "seat s2\n")); result.Differing != 1 {
+		t.Errorf("%s\ncover the body:\n%s", keys[1], again)
+	}
 }

@@ -18,6 +18,7 @@ const (
 	binaryAround = 4           // bytes of context before and after a binary field
 	hostKey      = "host name" // all places of the servers' names make one field
 	lineStart    = `(?m)^`
+	wordStart    = `\b`
 	anyByte      = `[\x00-\xff]`
 )
 
@@ -27,6 +28,7 @@ type place struct {
 	in     *exchange
 	anchor []string // the patterns of the words, values and signs before it in its line
 	label  string   // the last of these words, such as the name of a header
+	lead   string   // the anchor from the label on
 	key    string   // equal for the places of one field
 }
 
@@ -85,15 +87,16 @@ func placeOf(e *exchange, earlier []span, s span) place {
 	if first := min(max(len(words)-anchorWords, afterValue), len(words)-1); first > 0 {
 		p.anchor = p.anchor[words[first]:]
 	}
+	p.lead = strings.Join(fromLabel, "")
 	switch {
 	case s.covered:
-		p.key = "masked " + strings.Join(fromLabel, "")
+		p.key = "masked " + p.lead
 	case s.class == nil:
 		p.key = "other text"
 	case slices.Contains([]*class{word, address, hexID, token}, s.class) && p.isHostName():
 		p.key = hostKey
 	default:
-		p.key = strings.Join(fromLabel, "")
+		p.key = p.lead
 	}
 	return p
 }
@@ -142,19 +145,28 @@ func (p place) isHostName() bool {
 		return len(name) > 1 && bytes.Contains(p.value(side), []byte(name))
 	}
 	isLabelled := hostLabel.MatchString(p.label) && p.header() != "server"
-	isDomain := domainName.Match(p.value(0)) && domainName.Match(p.value(1))
 	isNumbered := shapeOf(p.value(0)) == shapeOf(p.value(1))
 	isSender := 0 < len(p.line()) && len(p.line()) <= len("250 ") // as in IRC and SMTP
 	isInAddress := bytes.HasSuffix(p.line(), []byte("@"))
+	looksLikeHost := isLabelled || isNumbered || isSender
+	isGreeter := (isNumbered || isInAddress) && p.in.isGreeting()
 	switch {
 	case containsName(0) && containsName(1):
 		return true
-	case isDomain:
-		return isLabelled || isNumbered || isSender || p.in.isGreeting()
-	case isRandom(p.value(0)) && !isLabelled:
+	case p.isDomain():
+		return looksLikeHost || p.in.isGreeting()
+	case isGenerated(p.value(0)), isGenerated(p.value(1)):
 		return false
 	}
-	return isLabelled || (isNumbered || isInAddress) && p.in.isGreeting()
+	return isLabelled || isGreeter
+}
+
+func (p place) isDomain() bool { return domainName.Match(p.value(0)) && domainName.Match(p.value(1)) }
+
+// isGenerated reports whether a program has probably made up a name. It may choose another one at its next start.
+func isGenerated(name []byte) bool {
+	const maxChosen = 32 // bytes of a name that a person chooses
+	return isRandom(name) || len(name) > maxChosen
 }
 
 func (e *exchange) isGreeting() bool { return e.number == 1 && e.request.length == 0 && !e.origin.late }
@@ -238,25 +250,52 @@ func (p place) isCoveredBy(mask *regexp.Regexp) bool {
 	return match.Equal[0] >= p.end[0] && match.Equal[1] >= p.end[1]
 }
 
-// hostPattern lets each name stand for another one, and for nothing else.
+// hostPattern lets each name stand for another one, and for nothing else. It does so only after the text that preceded
+// the names, because they may occur in data too. A domain name outside a header is distinct enough by itself.
 func (f *field) hostPattern() string {
-	names := map[string]bool{}
+	names, anchors, byLead := map[string]bool{}, map[string]bool{}, map[string][]place{}
 	for _, p := range f.places {
 		names[regexp.QuoteMeta(string(p.value(0)))], names[regexp.QuoteMeta(string(p.value(1)))] = true, true
+		if p.isDomain() && p.header() == "" {
+			anchors[wordStart] = true
+		} else {
+			byLead[p.lead] = append(byLead[p.lead], p)
+		}
 	}
-	longestFirst := func(a, b string) int { return cmp.Or(len(b)-len(a), cmp.Compare(a, b)) }
-	return `\b(?P<masked>` + strings.Join(slices.SortedFunc(maps.Keys(names), longestFirst), "|") + `)`
+	for _, places := range byLead {
+		anchors[cmp.Or(strings.Join(commonAnchor(places), ""), wordStart)] = true
+	}
+	anchor := anyOf(anchors)
+	if len(anchors) > 1 {
+		anchor = "(?:" + anchor + ")"
+	}
+	return anchor + "(?P<masked>" + anyOf(names) + `)\b`
 }
 
-// textPattern puts the class between the text that all places have before it, and the byte that they have after it.
-func (f *field) textPattern(c *class) string {
-	anchor, after := f.places[0].anchor, f.places[0].following(1)
-	for _, p := range f.places {
+// anyOf joins patterns as alternatives.
+func anyOf(patterns map[string]bool) string {
+	longestFirst := func(a, b string) int { return cmp.Or(len(b)-len(a), cmp.Compare(a, b)) }
+	return strings.Join(slices.SortedFunc(maps.Keys(patterns), longestFirst), "|")
+}
+
+// commonAnchor returns the end that the anchors of all places share.
+func commonAnchor(places []place) []string {
+	anchor := places[0].anchor
+	for _, p := range places {
 		n := 0
 		for n < min(len(anchor), len(p.anchor)) && anchor[len(anchor)-1-n] == p.anchor[len(p.anchor)-1-n] {
 			n++
 		}
-		if anchor = anchor[len(anchor)-n:]; !bytes.Equal(after, p.following(1)) {
+		anchor = anchor[len(anchor)-n:]
+	}
+	return anchor
+}
+
+// textPattern puts the class between the text that all places have before it, and the byte that they have after it.
+func (f *field) textPattern(c *class) string {
+	anchor, after := commonAnchor(f.places), f.places[0].following(1)
+	for _, p := range f.places {
+		if !bytes.Equal(after, p.following(1)) {
 			after = nil
 		}
 	}

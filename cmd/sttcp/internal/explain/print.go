@@ -282,7 +282,8 @@ func (p *printer) rows(columns [2]column, rows [][2]cell) {
 	}
 	for i, row := range rows {
 		// A single row is as short as the note that it was omitted.
-		if isSingle := omitted == 0 && (i+1 == len(rows) || isWanted(i+1)); !isWanted(i) && !isSingle {
+		isSingle := omitted == 0 && (i+1 == len(rows) || isWanted(i+1))
+		if !isWanted(i) && !isSingle {
 			omitted++
 			continue
 		}

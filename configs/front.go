@@ -18,7 +18,7 @@ type Worker struct {
 // ServiceTLS makes the gateway end the TLS of a service's clients.
 type ServiceTLS struct {
 	Cert    string        `json:"cert" is:"path" need:"the file with the certificate and its chain, in PEM"`
-	Key     string        `json:"key" is:"path" need:"the file with the certificate's private key, in PEM"`
+	Key     string        `json:"key" is:"path" need:"the file with the certificate's private key, in PEM; that may be the same file"`
 	SNI     []Certificate `json:"sni"`     // further certificates, for clients that ask for one of their names
 	Clients *ClientTLS    `json:"clients"` // nil: clients are not asked for a certificate
 	Servers *ServerTLS    `json:"servers"` // nil: the servers get plaintext
@@ -27,7 +27,7 @@ type ServiceTLS struct {
 // Certificate names the files of a certificate.
 type Certificate struct {
 	Cert string `json:"cert" is:"path" need:"the file with the certificate and its chain, in PEM"`
-	Key  string `json:"key" is:"path" need:"the file with the certificate's private key, in PEM"`
+	Key  string `json:"key" is:"path" need:"the file with the certificate's private key, in PEM; that may be the same file"`
 }
 
 // Verify determines whether a client must have a certificate. The words are HAProxy's.

@@ -69,7 +69,7 @@ release:
 
 # Without root, tests that need it are skipped. The packages in SLOW run without the race detector:
 # they have no goroutines, or start the gateway as a separate process.
-SLOW := sttcp/proxy/servers sttcp/e2e sttcp/e2e/%
+SLOW := sttcp/proxy/servers sttcp/cmd/sttcp/internal/explain sttcp/e2e sttcp/e2e/%
 SCENARIOS = $(filter $(SLOW),$(filter-out sttcp/e2e/model,$(PACKAGES)))
 # The packages that take longest start first.
 LONGEST := sttcp/proxy/datapath sttcp/cmd/sttcp/internal/doctor

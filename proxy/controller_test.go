@@ -198,6 +198,23 @@ func TestStateful(t *testing.T) {
 	if err := <-done; err != nil || k.frozen[db.ID] {
 		t.Errorf("ready: %v", err)
 	}
+
+	// The servers differ while the order still runs.
+	differ := func(status.Progress) {
+		p.report(db.group, servers.Compared{Service: db.Index, Place: "at byte 0", Delivered: true})
+		p.catchUp()
+	}
+	out, err := p.Order(t.Context(), Order{Action: servers.ReadyServer, Name: "d1", Progress: differ})
+	if !out.Unfinished || !strings.Contains(fmt.Sprint(err), "d1 is doubtful") || !strings.Contains(err.Error(), "at byte 0") {
+		t.Errorf("ready of a server that is %s in the end: %+v, %v", state(0), out, err)
+	}
+	if _, err := p.Order(t.Context(), Order{Action: servers.FreezeService, Name: "db"}); err != nil {
+		t.Errorf("freeze: %v", err)
+	}
+	_, err = p.Order(t.Context(), Order{Action: servers.ReadyServer, Name: "d1"})
+	if !errors.Is(err, servers.ErrUnconfirmed) || !strings.Contains(err.Error(), "Service db is still frozen") {
+		t.Errorf("refused ready during a freeze: %v", err)
+	}
 }
 
 // answer passes a view with each server's first answer to the process, as the plane does.

@@ -119,6 +119,7 @@ func (e *execution) promote(ctx context.Context) error {
 
 // ready puts a server into use again, and waits until it has joined the connections that it can join.
 func (e *execution) ready(ctx context.Context) (err error) {
+	defer func() { err = e.withFrozen(err) }()
 	// A server that was started during the freeze may not have been checked yet.
 	isChecked := e.c.inLoop(func() bool { return !e.group.state.AwaitsCheck(e.command) })
 	if err := e.waitUntil(ctx, "until "+e.order.Name+" passes its health checks", isChecked); err != nil {
@@ -132,7 +133,54 @@ func (e *execution) ready(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	return e.unfinished(e.waitForBackups(ctx))
+	if err := e.confirmUp(ctx); err != nil {
+		return e.unfinished(err)
+	}
+	if err := e.waitForBackups(ctx); err != nil {
+		return e.unfinished(err)
+	}
+	return e.unfinished(e.confirmUp(ctx)) // the servers may have differed meanwhile
+}
+
+// withFrozen adds to an error which services of the order's group are frozen, because their clients go on waiting.
+func (e *execution) withFrozen(err error) error {
+	if err == nil {
+		return nil
+	}
+	_ = e.c.call(func() error { // after Close the error stays as it is
+		for _, s := range e.group.services {
+			if e.group.state.Frozen(s.Index) {
+				err = fmt.Errorf("%w. Service %s is still frozen: its clients wait; to give up, run sttcp service thaw %[2]s", err, s.Name)
+			}
+		}
+		return nil
+	})
+	return err
+}
+
+// readyRemedies say what to do about a stateful server that is not up after the order ready.
+var readyRemedies = map[servers.State]string{
+	servers.Down:  "Start it, and repeat this command",
+	servers.Stale: "Freeze its services, copy the data again, and repeat this command",
+	servers.Doubtful: "Remove the cause: for example, the server may still be a replica that refuses writes. " +
+		"Then freeze its services, copy the data again, and repeat this command with --yes",
+}
+
+// confirmUp returns an error with the reason and a remedy, unless the order's server is up for its stateful services.
+func (e *execution) confirmUp(ctx context.Context) error {
+	stateful := slices.DeleteFunc(e.concerned(), func(s *service) bool { return !s.Config.Stateful })
+	if _, err := e.findFailing(ctx, stateful); err != nil {
+		return err
+	}
+	return e.c.call(func() error {
+		for _, s := range stateful {
+			if now := e.group.state.Status(s.Index, e.command.Target); now.State != servers.Up {
+				return fmt.Errorf("server %s is %s for service %s (%s). %s",
+					e.order.Name, now.State, s.Name, now.Reason, readyRemedies[now.State])
+			}
+		}
+		return nil
+	})
 }
 
 // bringBack makes a stale server return. Its services are frozen, and it has a copy of the data. The server first gets the
@@ -191,7 +239,7 @@ func (e *execution) waitForReturn(ctx context.Context) error {
 			e.order.Name)
 	}
 	if r.closed.Count() == 0 {
-		e.conclude(r.closed, "Server %s is in sync, and no connection was closed.", e.order.Name)
+		e.conclude(r.closed, "No connection was closed.")
 	}
 	return nil
 }

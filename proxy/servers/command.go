@@ -208,7 +208,7 @@ func (g *Group) planReady(c Command) (plan, error) {
 	case !g.isWorking(c.Target, time.Time{}):
 		return 0, fmt.Errorf("ready %s: %w", c.Name, errCheckFails)
 	}
-	if freeze := g.toFreeze(); freeze != "" {
+	if freeze := g.toFreeze(None); freeze != "" {
 		return 0, fmt.Errorf("ready %s: %w: it lacks data. Run %s, copy the primary's data to %[1]s, "+
 			"and repeat this command, which ends the freeze",
 			c.Name, ErrNotReady, freeze)
@@ -225,7 +225,7 @@ func (g *Group) WouldReturn(c Command) bool {
 // AwaitsCheck reports whether a command would begin the return of a stale server, if this passed its health checks.
 func (g *Group) AwaitsCheck(c Command) bool {
 	_, err := g.plan(c)
-	return errors.Is(err, errCheckFails) && g.toFreeze() == ""
+	return errors.Is(err, errCheckFails) && g.toFreeze(None) == ""
 }
 
 // IsDown reports whether the health checks find a server down for a service, whatever its state is.
@@ -236,11 +236,11 @@ func (g *Group) IsDown(service, server int) bool {
 // Returning returns the stale server that is returning, or None. The plane already opens legs at it.
 func (g *Group) Returning() int { return g.joining }
 
-// toFreeze returns the commands that an operator must use to freeze the remaining stateful services.
-func (g *Group) toFreeze() string {
+// toFreeze returns the commands that an operator must use to freeze the remaining stateful services, except one or None.
+func (g *Group) toFreeze(except int) string {
 	var all []string
 	for v := range g.statefulServices() {
-		if !g.Frozen(v) {
+		if v != except && !g.Frozen(v) {
 			all = append(all, "sttcp service freeze "+g.cfg.Services[v].Name)
 		}
 	}
@@ -278,7 +278,11 @@ func (g *Group) Cost(c Command, loads [][]Load) ([]string, error) {
 		for _, l := range loads[c.Target] {
 			open = max(open, l.Legs+l.Without)
 		}
-		return []string{fmt.Sprintf("%d clients of service %s wait until sttcp service thaw %[2]s; some may give up.", open, name)}, nil
+		cost := []string{fmt.Sprintf("%d clients of service %s wait until sttcp service thaw %[2]s; some may give up.", open, name)}
+		if others := g.toFreeze(c.Target); others != "" && g.cfg.Services[c.Target].Stateful {
+			cost = append(cost, "Other stateful services on these servers are not frozen. Before you copy data, also run "+others+".")
+		}
+		return cost, nil
 	}
 	name := c.Name
 	data := g.sum(c.Target, loads)

@@ -160,7 +160,7 @@ func (g *Group) remedy(v, i int, st State) string {
 	reason := g.Status(v, i).Reason
 	ready := "sttcp server ready " + g.cfg.Services[v].Name + "/" + server
 	copyData := fmt.Sprintf("copy the data to %s; sttcp server ready %[1]s", server)
-	if freeze := g.toFreeze(); freeze != "" {
+	if freeze := g.toFreeze(None); freeze != "" {
 		copyData = freeze + "; " + copyData
 	}
 	switch {

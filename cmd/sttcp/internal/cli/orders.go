@@ -75,7 +75,7 @@ The command waits until no connection needs the server, and lists those that sti
 without a session it waits only with --timeout.`
 	aboutReady = `
 The command waits until every open connection that can join has a leg at the server, and lists the
-others. Those of a stateful service are closed.`
+others. Those of a stateful service are closed. It fails if a stateful server is not up in the end.`
 	aboutFreeze = `
 With a session, each connection first finishes its request or transaction. If some do not within the
 timeout, all continue, and the command lists them and fails. With --yes it then freezes nevertheless.`

@@ -341,7 +341,11 @@ func (c *Comparison) printAdvice() {
 		p.prose("", "No mask can help. %s.", cause.title)
 		p.prose("  Seen:    ", "%s", strings.Join(a.evidence[cause], " "))
 		p.prose("  Why:     ", "%s", cause.why)
-		p.prose("  Instead: ", "%s", cause.remedy)
+		remedy := cause.remedy
+		if c.settings.Stateful {
+			remedy = cmp.Or(statefulRemedies[cause], remedy)
+		}
+		p.prose("  Instead: ", "%s", remedy)
 	}
 	hasKeys := c.printKeys(a)
 	c.printEqualTime(a)
@@ -451,6 +455,9 @@ func (c *Comparison) printKeys(a *advice) bool {
 	coveredByAll, _, needsGate := c.verify(a.rules.with(a.offers))
 	if a.protocol == "" && len(a.offers) == 0 && !needsGate {
 		return false
+	}
+	if helpsNothing := total > 0 && coveredByAll == 0; helpsNothing && len(a.causes) > 0 {
+		return false // the causes come first
 	}
 	p.line("")
 	lead := "Set these keys"

@@ -86,6 +86,16 @@ var (
 		"Let the servers omit the value or send the same one. Otherwise use " + oneLeg + "."}
 )
 
+// statefulRemedies replace the remedies that advise `stateful: true`, for a service that has this key.
+var statefulRemedies = map[*cause]string{
+	causeData: "If the data differ, copy them to the backup (docs/RECIPES.md, \"Bring back a stale server\"). " + askDirectly,
+	causeUnknown: "Repeat the request on one server's own address. If its answers are equal, make the servers' data and " +
+		"settings equal. " + askDirectly,
+}
+
+const askDirectly = "Send requests about a server itself, such as INFO of Redis, only to its own address. If clients need " +
+	"answers that vary, use the program's own replication and " + oneLeg + "."
+
 func isEncrypted(e *exchange) bool { return encryptionOf(e) != nil }
 
 func encryptionOf(e *exchange) *cause {

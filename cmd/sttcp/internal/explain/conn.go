@@ -273,7 +273,9 @@ func (c *conn) cutBackup(r rules, length int) (cut [2]int, isComplete bool) {
 		}
 	}
 	mayGrow := len(spans) > 0 && cut[1] == len(backup.data) && !backup.isQuiet()
-	return cut, cut[0] >= length && !mayGrow
+	// If a lagging backup pauses near a difference, that seems to extend into the primary's next answers.
+	mayLag := backup.state == flowing && cut[0] > length && len(backup.data)-cut[1] < 2*minAgreeing
+	return cut, cut[0] >= length && !mayGrow && !mayLag
 }
 
 // isUnfinished reports whether a span reaches the end of a stream whose next bytes could show that it is a mere value.

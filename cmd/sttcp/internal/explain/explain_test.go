@@ -361,3 +361,28 @@ func TestHostMaskDoesNotCoverData(t *testing.T) {
 		t.Errorf("%s\ncover the body:\n%s", keys[1], again)
 	}
 }
+
+// TestBackupPausesWithinAnAnswer lets the backup pause after a binary difference, while the primary gives its next answer.
+func TestBackupPausesWithinAnAnswer(t *testing.T) {
+	const head, tail, next = "\x00\x01\x02\x03\x00\x00\x00\x00", "\x00mysql_native_password\x00", "\x07\x00\x00\x02\x00\x00\x00\x00"
+	data := func(stream capture.Stream, text string) capture.Record {
+		return capture.Record{Conn: 1, Kind: capture.Data, Stream: stream, Data: []byte(text)}
+	}
+	records := append(exchangeRecords(1, "\x01", head+"w_Sap0;wi'%$"+tail, head+"}F#xY46Ry+e@"+tail[:1]),
+		data(capture.Client, "\x02"), data(capture.Primary, next),
+		capture.Record{Kind: tick}, capture.Record{Kind: tick}, data(capture.Backup, tail[1:]+next))
+	if out, result := watch(t, settingsWith(t, ""), Options{}, records); result.Exchanges != 2 || strings.Contains(out, "Not compared") {
+		t.Errorf("the pause has moved the end of an answer:\n%s", out)
+	}
+}
+
+// TestAdviceForInfo has a stateful service answer like INFO of Redis: a mask could cover one value, but not the answer.
+func TestAdviceForInfo(t *testing.T) {
+	for _, backup := range []string{"digest:2b\r\n", "digest:1a\r\nslave0: s1, online\r\n"} { // other data; more than a value
+		records := exchangeRecords(1, "INFO\r\n", "process_id:7\r\ndigest:1a\r\n# Keyspace\r\n", "process_id:8\r\n"+backup+"# Keyspace\r\n")
+		out, _ := watch(t, settingsWith(t, "    stateful: true\n"), Options{}, records)
+		if regexp.MustCompile(`these keys|stateful:`).MatchString(out) || !strings.Contains(out, "No mask can help") {
+			t.Errorf("the advice has keys that do not help, or that are set:\n%s", out)
+		}
+	}
+}

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/cmd/admin"
+	"sttcp/docs/snippet"
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
 )
@@ -102,5 +103,43 @@ func hasNote(parts ...string) func(admin.Status) error {
 			return fmt.Errorf("the notes are: %s", strings.Join(st.Notes, "; "))
 		}
 		return nil
+	}
+}
+
+// TestRemoveStatefulCluster stops the nodes in the order of the recipe "Remove". The client of a stateful service must be served
+// during the drain, and then get a reset.
+func TestRemoveStatefulCluster(t *testing.T) {
+	t.Parallel()
+	steps, err := snippet.Steps("../docs/RECIPES.md")
+	w := newWorld(t, lab.Options{}, "g2", "w1")
+	w.no(err)
+	order := steps[slices.IndexFunc(steps, func(s snippet.Step) bool { return s.Section == "Remove" })].Machines
+	w.serve(testServer(7))
+	nodes := map[string]*rig.Gateway{}
+	for _, name := range order {
+		nodes[name], err = rig.RunGateway(w.lab.Host(name), rig.Config{
+			Voters: []string{"g1", "g2", "w1"}, Services: []rig.Service{{Name: "db", Ports: "7", Extra: "stateful: true"}}, Extra: "drain: 3s",
+		})
+		w.no(err)
+	}
+	w.gw, err = rig.Active(w.ctx, []*rig.Gateway{nodes["g1"], nodes["g2"]})
+	w.no(err)
+	if w.gw != nodes["g2"] { // in the recipe, g2 is active
+		nodes["g1"], nodes["g2"] = nodes["g2"], nodes["g1"]
+	}
+	w.waitStates("s1 up, s2 up")
+	client := w.dial(lab.VIP4, 7)
+	w.echoes(client)
+
+	for _, name := range order {
+		w.no(nodes[name].Signal(unix.SIGTERM))
+		if nodes[name] == w.gw {
+			w.until("stopping", func() error { return w.logged("msg=stopping") })
+			w.echoes(client)
+		}
+		w.no(nodes[name].Wait(w.ctx))
+	}
+	if _, err := client.ReadLine(); !errors.Is(err, unix.ECONNRESET) {
+		t.Errorf("the client gets %v instead of a reset; the gateway: %s", err, w.gw.Log())
 	}
 }

@@ -14,7 +14,7 @@ import (
 // This file contains the order that makes one connection fail over.
 
 const (
-	protectionWait = 3 * time.Second  // limits the wait for a protected moment; masked answers differ until their verdict
+	protectionWait = 3 * time.Second  // limits the wait for a protected moment, such as the next boundary
 	proofWait      = 10 * time.Second // limits the wait until the backup has sent all that the client has
 	backupWait     = 5 * time.Second  // limits the wait for a new backup
 )

@@ -58,6 +58,17 @@ func checkOwner(r *http.Request) (uid uint32, err error) {
 		return 0, errors.New("compare shows the clients' data, so it does not work over TCP; " +
 			"set admin.listen to a path, and run it on the gateway")
 	}
+	if uid, err = PeerUID(conn); err != nil {
+		return 0, err
+	}
+	if uid != 0 && int(uid) != os.Geteuid() {
+		return 0, errors.New("compare shows the clients' data, so only the owner of the admin socket may use it; run it as root")
+	}
+	return uid, nil
+}
+
+// PeerUID returns the user of the process at the other end of a connection (SO_PEERCRED in unix(7)).
+func PeerUID(conn *net.UnixConn) (uint32, error) {
 	raw, err := conn.SyscallConn()
 	if err != nil {
 		return 0, fmt.Errorf("identify the user: %w", err)
@@ -66,9 +77,6 @@ func checkOwner(r *http.Request) (uid uint32, err error) {
 	controlErr := raw.Control(func(fd uintptr) { peer, err = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED) })
 	if err = errors.Join(controlErr, err); err != nil {
 		return 0, fmt.Errorf("identify the user: %w", err)
-	}
-	if peer.Uid != 0 && int(peer.Uid) != os.Geteuid() {
-		return 0, errors.New("compare shows the clients' data, so only the owner of the admin socket may use it; run it as root")
 	}
 	return peer.Uid, nil
 }

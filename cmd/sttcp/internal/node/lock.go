@@ -7,6 +7,8 @@ import (
 	"os"
 
 	"golang.org/x/sys/unix"
+
+	"sttcp/cmd/admin"
 )
 
 // ErrLocked means that another process uses the directory.
@@ -44,11 +46,8 @@ func lockHost() (unlock func(), err error) {
 	byRoot := true
 	if c, err := net.Dial("unix", hostLock); err == nil {
 		defer c.Close()
-		raw, _ := c.(*net.UnixConn).SyscallConn() // cannot fail: c is open
-		_ = raw.Control(func(fd uintptr) {
-			owner, err := unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED)
-			byRoot = err != nil || owner.Uid == 0
-		})
+		owner, err := admin.PeerUID(c.(*net.UnixConn))
+		byRoot = err != nil || owner == 0
 	}
 	if byRoot {
 		return nil, fmt.Errorf("another gateway runs on this host, add the virtual IPs to its configuration: %w", err)

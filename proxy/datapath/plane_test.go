@@ -287,7 +287,7 @@ func TestRemove(t *testing.T) {
 	state := func() (s string) {
 		l.gateway.do(t, func() error {
 			for _, cmd := range []string{"ip -o link", "tc qdisc", "sysctl -a --pattern forwarding"} {
-				out, err := exec.Command("sh", "-c", cmd).CombinedOutput()
+				out, err := exec.Command("sh", "-c", cmd).Output() // ip warns of namespaces that other tests are making or removing
 				if err != nil {
 					return fmt.Errorf("%s: %w", cmd, err)
 				}

@@ -8,15 +8,15 @@ import (
 
 func TestSessionInForce(t *testing.T) {
 	for keys, want := range map[string]string{
-		"protocol: auto":                               "off  0 ",
-		"protocol: telnet":                             "off  0 ",
-		"protocol: ftp, session: {replay: off}":        "off  0 ",
-		"protocol: http":                               "nothing http 65536 move",
-		"protocol: imap, session: {limit: 2000}":       "login imap 2000 move",
-		"protocol: postgres":                           "login postgres 65536 close",
-		"session: {replay: login, framing: redis}":     "login redis 65536 close",
-		"protocol: redis, session: {on_failure: move}": "login redis 65536 move",
-		"protocol: http, session: {replay: all}":       "all  1048576 ",
+		"protocol: auto":                                  "off  0 ",
+		"protocol: telnet":                                "off  0 ",
+		"protocol: ftp, session: {replay: off}":           "off  0 ",
+		"protocol: http":                                  "nothing http 65536 move",
+		"protocol: imap, session: {limit: 2000}":          "login imap 2000 move",
+		"protocol: postgres":                              "login postgres 65536 close",
+		"session: {replay: login, framing: redis}":        "login redis 65536 close",
+		"protocol: redis, session: {on_failure: move}":    "login redis 65536 move",
+		"protocol: http, legs: 2, session: {replay: all}": "all  1048576 ",
 	} {
 		x := parse(t, base+"      - {name: b, listen: 10.8.0.1, ports: [80], "+keys+", "+two+"}\n").VirtualIPs[0].Services[1].Session
 		equal(t, keys, fmt.Sprintf("%s %s %d %s", x.Replay, x.Framing, x.Limit, x.OnFailure), want)

@@ -15,8 +15,7 @@ virtual_ips:
 
       - name: shop
         ports: [80]
-        protocol: http
-        legs: 1                        # no request is executed twice; a connection moves between two requests
+        protocol: http                 # one leg: a connection moves between two requests, or within a GET
         servers: *both
 
       - name: prices                   # a protocol of lines, with a greeting and answers of several lines

@@ -1,5 +1,6 @@
 # The smallest useful configuration. Clients connect to 10.9.0.100:80. Both servers serve every
-# connection, and clients do not notice when one of them fails. Everything else has a default;
+# connection, and clients do not notice when one of them fails. Both also execute every write, so
+# add `protocol: http` for a web application with a database. Everything else has a default;
 # explained.yaml has every key.
 node: {name: g1}
 virtual_ips:

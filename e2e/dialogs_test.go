@@ -60,8 +60,11 @@ func (w *world) goesOn(talk *talk) {
 	w.no(talk.reach(w.ctx, talk.value()+2))
 }
 
-// webKeys configure a service for webDialog.
-const webKeys = "protocol: http\n" + `compare: {mask: ['(?m)^X-Server: [^\r\n]*']}`
+// The keys of a service for webDialog: without the number of legs, and with two.
+const (
+	webProtocol = "protocol: http\n" + `compare: {mask: ['(?m)^X-Server: [^\r\n]*']}`
+	webKeys     = webProtocol + "\nlegs: 2"
+)
 
 // webDialog uses nginx. Each answer contains the number of the request, and the client's address as the server sees it.
 type webDialog struct {

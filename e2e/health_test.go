@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"os"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -40,6 +41,26 @@ func TestHealthPort(t *testing.T) {
 	_, err := check(w.ctx, w.lab.Host("s1"))
 	w.no(err)
 	w.waitStates("s1 up, s2 up")
+}
+
+// TestDeadApplicationBehindProxy lets nginx answer as it does without its application: with 502.
+func TestDeadApplicationBehindProxy(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	site := w.newSite("site")
+	w.serve(func(ctx context.Context, h *lab.Host) (*lab.Process, error) {
+		return rig.StartNginx(ctx, h, w.lab.Dir, site.Nginx()+fmt.Sprintf("if (-f %s) { return 502; } return 500;", h.File("dead")))
+	})
+	w.start(rig.Config{Services: []rig.Service{
+		{Name: "plain", Ports: "80", Extra: "protocol: http"},
+		{Name: "encrypted", Ports: "443", Extra: "protocol: http\n" + site.FrontTo(site)},
+	}})
+	w.waitStates("s1 up, s2 up, s1 up, s2 up")
+	dead := w.lab.Host("s1").File("dead")
+	w.no(os.WriteFile(dead, nil, 0o644))
+	w.waitStates("s1 down, s2 up, s1 down, s2 up")
+	w.no(os.Remove(dead))
+	w.waitStates("s1 up, s2 up, s1 up, s2 up")
 }
 
 const pagePort = 8008

@@ -291,7 +291,7 @@ func newWebClient(t *testing.T, keys string, hosts ...string) (*world, *webClien
 	for _, host := range hosts {
 		w.serveOn(host, c.serve)
 	}
-	w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "80", Servers: hosts, Extra: webKeys + "\n" + keys}}})
+	w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "80", Servers: hosts, Extra: webProtocol + "\n" + keys}}})
 	c.conn = w.dial(lab.VIP4, 80)
 	c.next()
 	return w, c
@@ -319,7 +319,7 @@ func (c *webClient) waitProtected(servers ...string) {
 func TestThirdServerJoins(t *testing.T) {
 	t.Parallel()
 	all := []string{"s1", "s2", "s3"}
-	w, c := newWebClient(t, "lag: {limit: 30s}", all...)
+	w, c := newWebClient(t, "legs: 2\nlag: {limit: 30s}", all...)
 	w.no(bulk.WriteFile(w.lab.Dir + "/site/bulk"))
 	w.no(c.upload(c.conn, "before"))
 	w.no(c.download(c.conn))
@@ -350,7 +350,7 @@ func TestThirdServerJoins(t *testing.T) {
 // health check passes all the time. The same server must get a new leg.
 func TestLaggingBackupIsReplaced(t *testing.T) {
 	t.Parallel()
-	w, c := newWebClient(t, "lag: {limit: 500ms}\nhealth: {port: 80, timeout: 5s}", "s1", "s2")
+	w, c := newWebClient(t, "legs: 2\nlag: {limit: 500ms}\nhealth: {port: 80, timeout: 5s}", "s1", "s2")
 	c.waitProtected("s1", "s2")
 	primary, backup := c.server, other(c.server)
 	w.no(w.servers[backup].Stop())
@@ -405,7 +405,7 @@ func TestClosedLegIsReplacedAfterCrash(t *testing.T) {
 // that server, and get it back when it restarts with the option.
 func TestJoinNeedsTheOptions(t *testing.T) {
 	t.Parallel()
-	w, c := newWebClient(t, "", "s1", "s2")
+	w, c := newWebClient(t, "legs: 2", "s1", "s2")
 	c.waitProtected("s1", "s2")
 	w.no(w.servers["s1"].Kill())
 	w.waitStates("s1 down, s2 up")

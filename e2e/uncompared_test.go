@@ -17,6 +17,7 @@ import (
 
 // maskedWeb has two headers that differ in each response. The mask of the second one is for heads, like that of Date.
 var maskedWeb = rig.Service{Name: "web", Ports: "80", Extra: `protocol: http
+legs: 2
 health: {timeout: 5s}
 compare: {mask: ['X-Id: \w+', '(?P<head>HTTP/1\.1 200)(?s:.*?)X-Head: (?P<masked>\w+)']}`}
 

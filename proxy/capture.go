@@ -39,7 +39,9 @@ func (s *service) checkComparable() error {
 	case len(s.Servers) < 2:
 		return fmt.Errorf("service %s has one server, so there is no second answer; add another one to servers", s.Name)
 	case s.Config.Legs == 1:
-		return fmt.Errorf("service %s has legs: 1, so only one server answers each request; with legs: 2 both execute it", s.Name)
+		return fmt.Errorf("service %s has legs: 1 (the default of protocol: http), so there is no second response; "+
+			"to compare, add a service with these servers at another port and legs: 2, and only read through it, "+
+			"because both servers then execute every write", s.Name)
 	}
 	state, answering := s.state(), 0
 	for _, server := range state.States {

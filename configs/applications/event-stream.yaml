@@ -7,6 +7,7 @@ virtual_ips:
       - name: events
         ports: [8000]
         protocol: http          # masks the header Date
+        legs: 2                 # a stream cannot be repeated, so both servers send it; both also execute every write
         servers:
           - {name: s1, address: 10.9.0.11}
           - {name: s2, address: 10.9.0.12}

@@ -6,7 +6,7 @@ virtual_ips:
     services:
       - name: web
         ports: [80]
-        protocol: http          # masks the header Date, and lets a server that returns join the open connections
+        protocol: http          # one leg: if its server fails, the other one repeats the request and continues the response
         servers:
           - {name: s1, address: 10.9.0.11}
           - {name: s2, address: 10.9.0.12}

@@ -6,7 +6,7 @@ virtual_ips:
     services:
       - name: web
         ports: [443]
-        protocol: http          # masks the header Date, and lets a server that returns join the open connections
+        protocol: http          # one leg: if its server fails, the other one repeats the request and continues the response
         tls:
           cert: /etc/sttcp/www.pem # the certificate, and then its chain
           key: /etc/sttcp/www.key

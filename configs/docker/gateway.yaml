@@ -19,4 +19,5 @@ virtual_ips:
       - name: shop
         ports: [8080]
         protocol: http                 # a server that returns joins the open connections
+        legs: 2                        # both servers execute every write; these have only static files
         servers: *both

@@ -10,6 +10,10 @@ groups:
         expr: sttcp_service_protected == 0
         for: 1m
         annotations: {summary: "Service {{ $labels.service }} would not survive the loss of a server: sttcp status says why."}
+      - alert: SttcpDuplicateWrites
+        expr: sttcp_findings{kind="duplicate_writes"} > 0
+        for: 1m
+        annotations: {summary: "Both servers of service {{ $labels.service }} execute every write: sttcp status says what to do."}
       - alert: SttcpServerOut
         expr: sttcp_server_state{state=~"stale|down"}
         for: 1m

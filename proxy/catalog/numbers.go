@@ -94,6 +94,8 @@ func Number(services []*Service, table Table, path string, log *slog.Logger) err
 		for i, server := range s.Servers {
 			s.Servers[i].ID = now.Servers[s.key(server)]
 		}
+		_, isKnown := was.Services[s.Name]
+		s.IsNew = !isKnown
 		s.setOrigins(was)
 	}
 	if err := now.write(path); err != nil {

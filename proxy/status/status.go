@@ -29,10 +29,12 @@ type Service struct {
 	// Front is "tls" or "ssh" if the worker ends the encryption. Such connections end with the gateway's machine.
 	Front string `json:"front,omitempty"`
 
-	// The following counters start when the plane is first loaded.
+	// The following counters start when the plane first gets the service.
 	Accepted uint64 `json:"accepted"`
 	BytesIn  uint64 `json:"bytes_in"`  // bytes that clients have sent
 	BytesOut uint64 `json:"bytes_out"` // bytes that were sent to clients
+	// DuplicateWrites is the number of unsafe HTTP requests that both servers of a stateless service have got.
+	DuplicateWrites uint64 `json:"duplicate_writes,omitempty"`
 	// Ended is the number of closed connections since the process started, by reason.
 	Ended map[string]uint64 `json:"ended"`
 

@@ -110,6 +110,10 @@ func families() []family {
 			"service_sent_bytes_total", "Bytes to clients.",
 			counter, ofService, services(func(s status.Service) float64 { return float64(s.BytesOut) }),
 		},
+		{
+			"service_duplicate_writes_total", "HTTP requests that are not safe, and that both servers of a stateless service have got.",
+			counter, ofService, services(func(s status.Service) float64 { return float64(s.DuplicateWrites) }),
+		},
 		{"service_connections_ended_total", "Closed connections by reason.", counter, labels("service", "reason"), ended},
 		{
 			"service_joins_total", "Legs that open connections have got.",

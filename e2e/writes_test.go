@@ -1,0 +1,121 @@
+package e2e
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"sttcp/e2e/lab"
+	"sttcp/e2e/rig"
+	"sttcp/proxy/status"
+)
+
+// serveShop starts nginx, which answers each request, whatever its method.
+func serveShop(ctx context.Context, h *lab.Host) (*lab.Process, error) {
+	return rig.StartNginx(ctx, h, filepath.Join(h.Lab.Dir, "site"), `location /order { return 200 "thank you\n"; }`)
+}
+
+// submit sends a request with a body to serveShop, and reads the response.
+func (w *world) submit(c *rig.Conn, method, body string) {
+	w.Helper()
+	_, err := fmt.Fprintf(c, "%s /order HTTP/1.1\r\nHost: shop\r\nContent-Length: %d\r\n\r\n%s", method, len(body), body)
+	w.no(err)
+	response, err := http.ReadResponse(c.Reader, &http.Request{Method: method})
+	w.no(err)
+	_, err = io.Copy(io.Discard, response.Body)
+	w.no(err)
+}
+
+// checkDuplicateWrites checks a service's counter, and whether the service has the finding.
+func (w *world) checkDuplicateWrites(service string, want uint64, wantsFinding bool) {
+	w.Helper()
+	st, err := w.gw.Admin.Status(w.ctx)
+	w.no(err)
+	hasFinding := slices.ContainsFunc(st.Findings, func(f status.Finding) bool {
+		return f.Kind == status.DuplicateWrites && f.Service == service && strings.Contains(f.Text, "both servers execute")
+	})
+	if got := w.service(service).DuplicateWrites; got != want || hasFinding != wantsFinding {
+		w.Errorf("service %s has %d duplicate writes, finding: %t; want %d, %t", service, got, hasFinding, want, wantsFinding)
+	}
+}
+
+// TestDuplicateWrites sends reads and then a write on one connection of each kind of service.
+func TestDuplicateWrites(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	site := w.newSite("site")
+	w.serve(serveShop)
+	cases := []struct {
+		name         string
+		port         int
+		keys         string
+		writes       uint64
+		wantsFinding bool
+	}{
+		{"auto", 80, "", 1, true},
+		{"opaque", 81, "protocol: tcp\ncompare: {mode: off}", 1, true},
+		{"gated", 82, "protocol: http\nlegs: 2\nrelease: both", 1, true},
+		{"tls", 443, site.Front(), 1, true},
+		{"acknowledged", 83, "acknowledge: [shared_state]", 1, false},
+		{"stateful", 84, "protocol: http\nstateful: true", 0, false},
+		{"http", 85, "protocol: http", 0, false},
+	}
+	var config rig.Config
+	for _, tt := range cases {
+		config.Services = append(config.Services, rig.Service{Name: tt.name, Ports: fmt.Sprint(tt.port), Servers: plainServers, Extra: tt.keys})
+	}
+	w.start(config)
+	for _, tt := range cases {
+		var c *rig.Conn
+		if tt.name == "tls" {
+			c = w.dialTLS(site, lab.VIP4, tt.port)
+		} else {
+			c = w.dial(lab.VIP4, tt.port)
+		}
+		w.submit(c, "GET", "POST /order HTTP/1.1\r\n\r\n")
+		w.checkDuplicateWrites(tt.name, 0, false)
+		w.submit(c, "POST", "one book")
+		w.submit(c, "GET", "")
+		w.checkDuplicateWrites(tt.name, tt.writes, tt.wantsFinding)
+	}
+	w.checkNoErrors()
+}
+
+// TestReloadEndsDuplicateWrites follows the finding's remedy while a connection is open.
+func TestReloadEndsDuplicateWrites(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	w.serve(serveShop)
+	config := rig.Config{Services: []rig.Service{{Name: "shop", Ports: "80"}}}
+	w.start(config)
+	older := w.dial(lab.VIP4, 80)
+	w.submit(older, "POST", "one book")
+
+	reload := func(s rig.Service) {
+		config.Services[0] = s
+		_, err := config.Write(w.gw.Host)
+		w.no(err)
+		w.order("reload")
+		w.no(w.gw.WaitUp(w.ctx))
+	}
+	reload(rig.Service{Name: "shop", Ports: "80", Extra: "protocol: http\nsession: {on_failure: close}"})
+	w.submit(older, "POST", "another one")
+	w.checkDuplicateWrites("shop", 2, true)
+
+	w.no(older.Close())
+	w.checkLeft()
+	newer := w.dial(lab.VIP4, 80)
+	w.submit(newer, "POST", "a third one")
+	w.checkDuplicateWrites("shop", 2, false)
+
+	w.no(newer.Close())
+	w.checkLeft()
+	reload(rig.Service{Name: "successor", Ports: "80"}) // it gets the ID of the former service
+	w.checkDuplicateWrites("successor", 0, false)
+	w.checkNoErrors()
+}

@@ -229,7 +229,7 @@ func TestHalfClosedConnectionCounts(t *testing.T) {
 	w.awaitStatusOf(c, "the client's FIN", func(s status.Connection) bool { return s.Unprotected == "it is being closed" })
 	st, err := w.gw.Admin.Status(w.ctx)
 	w.no(err)
-	if got := st.Prognoses[0].Server; got.Survives != admin.Partly {
+	if got := st.Prognoses[0].Server; got.Survives != status.SurvivalPartly {
 		t.Errorf("the prognosis is %+v", got)
 	}
 }

@@ -33,7 +33,7 @@ func TestStatusPage(t *testing.T) {
 	v := w.view(w.gw.Host)
 	v.awaitPrognoses("web", "Survives", "Survives")
 	v.awaitPrognoses("shop", "Survives", "Does not survive", "TLS")
-	v.await("#summary", "Every service would survive the loss of a server", "2 of 3 services would survive the loss of a gateway")
+	v.await("#summary", "Clients are being served", "server fails, the services would survive", "gateway fails, 2 of 3 services would survive")
 	v.await("#gateways", standby.Host.Name, "standby, in sync", "witness")
 	v.await("#connections", "10.8.0.10:")
 	v.checkKeyboard()
@@ -53,13 +53,13 @@ func TestStatusPage(t *testing.T) {
 	afterKill := func(at string) string { return v.run(fmt.Sprint(at, " - ", killed.UnixMilli())) + " ms" }
 	t.Logf("after the kill, the gateway logged the failover in %s, and the page showed it in %s", afterKill(loggedAt), afterKill("shownAt"))
 	v.awaitPrognoses("web", "Does not survive", primary+" is down", "repair "+primary)
-	v.await("#summary", "No service is protected against the loss of a server")
+	v.await("#summary", "Clients are being served", "server fails, the services would not survive")
 	v.takePictures("failed")
 	v.checkFits(phone)
 
 	w.serveIndex(primary)
 	v.await("#timeline", primary+" joined")
-	v.await("#summary", "Every service would survive the loss of a server")
+	v.await("#summary", "server fails, the services would survive")
 	if after := v.run(reader); after != before {
 		t.Errorf("updates have changed the focus, the selection or the position from %q to %q", before, after)
 	}
@@ -293,7 +293,7 @@ func (v *viewer) takePictures(name string) {
 	if name == "status" {
 		time.Sleep(time.Minute) // fills the graphs
 		v.run(`getSelection().empty(); document.activeElement.blur()`)
-		v.await("#summary", "Every service")
+		v.await("#summary", "server fails, the services would survive")
 	}
 	// A picture can take so long that the page would lose contact. So its requests wait, which keeps it as it is.
 	v.run(`var send = fetch, {promise: taken, resolve: goOn} = Promise.withResolvers();

@@ -79,7 +79,7 @@ func TestOrders(t *testing.T) {
 	if n := p.Services()[0]; n.ProtectedConnections != 0 {
 		t.Error("a connection counts as protected though the answers differ")
 	}
-	if notes := strings.Join(notesOf(p), "\n"); !strings.Contains(notes, "web: 1 open connections would not survive") {
+	if notes := strings.Join(notesOf(p), "\n"); !strings.Contains(notes, "new connections would survive, but 1 of 1 open ones would not") {
 		t.Errorf("notes: %s", notes)
 	}
 	order(servers.MaintServer, "web/s1", servers.ErrUnconfirmed)

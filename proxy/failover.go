@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"sttcp/proxy/catalog"
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/join"
 	"sttcp/proxy/status"
@@ -37,8 +38,11 @@ func (c *Controller) FailOver(ctx context.Context, id uint64) (status.Failover, 
 	if s == nil {
 		return status.Failover{}, errEnded
 	}
-	if why := c.whyNoFailover(ctx, conn); why != "" {
-		return status.Failover{}, fmt.Errorf("nothing has changed, because %s", why)
+	if err := checkOffersFailover(s.Service, s.ServerOf(conn.Legs[conn.Primary])); err != nil {
+		return status.Failover{}, fmt.Errorf("nothing has changed, because %w", err)
+	}
+	if err := c.awaitProtection(ctx, conn); err != nil {
+		return status.Failover{}, fmt.Errorf("nothing has changed, because %w", err)
 	}
 	from, to, err := c.dropPrimary(ctx, s, conn.ID)
 	if err != nil {
@@ -54,21 +58,42 @@ func (c *Controller) FailOver(ctx context.Context, id uint64) (status.Failover, 
 	return done, nil
 }
 
-// whyNoFailover returns why the order is refused, or "".
-func (c *Controller) whyNoFailover(ctx context.Context, conn surveyed) (why string) {
-	if why = conn.service.WhyNoFailover(conn.Connection); why != "" {
-		return why
+// checkOffersFailover returns why no connection of a service may leave its primary alone, and what to do instead.
+func checkOffersFailover(s *catalog.Service, primary string) error {
+	drain := fmt.Sprintf("`sttcp server drain %s/%s`", s.Name, primary)
+	switch {
+	case s.Config.Stateful:
+		return fmt.Errorf("service %s is stateful, so its primary would miss this client's writes. All its connections fail over "+
+			"together: %s does that, and makes the server stale", s.Name, drain)
+	case s.Config.Legs == 1 && s.Config.HasSession():
+		return fmt.Errorf("service %s has legs: 1, so there is no backup. %s moves its connections", s.Name, drain)
+	case s.Config.Legs == 1:
+		return fmt.Errorf("service %s has legs: 1, so there is no backup", s.Name)
+	case s.Config.SSH != nil, s.FTP.IsUsed():
+		return fmt.Errorf("its primary would miss this client's uploads, and become stale. "+
+			"While nobody uploads, %s makes all connections fail over", drain)
 	}
+	return nil
+}
+
+// awaitProtection waits for a moment at which a connection risks nothing. It tolerates a disputed response, because the
+// data plane waits for the verdict.
+func (c *Controller) awaitProtection(ctx context.Context, conn surveyed) error {
 	ctx, cancel := context.WithTimeout(ctx, protectionWait)
 	defer cancel()
-	_ = poll(ctx, func() bool { // after the timeout, the last reason counts
+	for {
 		now, exists := c.datapath.Lookup(conn.ID)
-		if why = "it has ended"; exists {
-			why = conn.service.WhyUnprotected(now)
+		if !exists {
+			return errEnded
 		}
-		return why == "" || !exists
-	})
-	return why
+		risk := conn.service.Risk(now, status.AnyServer, status.Disputed)
+		if !risk.Exists() {
+			return nil
+		}
+		if !sleep(ctx, pollEvery) {
+			return fmt.Errorf("it is not protected: %s. What helps: %s", risk.Sentence(), risk.Remedy())
+		}
+	}
 }
 
 // dropPrimary sends the command FailOver until the plane has carried it out. It returns the IDs of the former primary's

@@ -87,14 +87,43 @@ func (e *execution) leaveIdle(ctx context.Context, services []*service) error {
 	return cmp.Or(err, sendErr)
 }
 
+// toleratedByOperator are the risks that do not keep drain, maint and ready from calling a connection safe. The
+// configuration accepts the first, no wait would remove the second, and a closing connection fails over like an open one.
+var toleratedByOperator = []status.RiskKind{status.ServiceUnverified, status.DigestsRestarted, status.Closing}
+
+// riskOf returns what a connection risks if the order's server stops now.
+func (e *execution) riskOf(s *status.ServiceState, c datapath.Connection) status.Risk {
+	return s.Risk(c, s.Servers[e.command.Target].ID, toleratedByOperator...)
+}
+
 // whyNeedsServer selects the connections that would be lost with the order's server.
 func (e *execution) whyNeedsServer(c surveyed) string {
-	why := c.service.WhyNeeds(c.Connection, e.command.Target)
-	hasNewsOfJoins := c.joins.HasSession && (c.joins.Stage != join.NeedsNothing || c.joins.WhyCannotJoin() != "")
-	if why != "" && hasNewsOfJoins {
-		return why + "; " + c.joins.WhyNotJoined()
+	return c.explain(e.riskOf(c.service, c.Connection))
+}
+
+// costOfMaint returns what a maint does to the connections of each stateless service, and whether it closes any. For other
+// orders it returns nothing.
+func (e *execution) costOfMaint(census status.Census, loads [][]servers.Load) (cost []string, closesConnections bool) {
+	if e.order.Action != servers.MaintServer {
+		return nil, false
 	}
-	return why
+	stateless := slices.DeleteFunc(e.concerned(), func(s *service) bool { return s.Config.Stateful })
+	states, err := e.c.statesOf(stateless)
+	if err != nil {
+		return nil, false // the Controller is closed, so the order's next step fails
+	}
+	closed := map[uint16]int{}
+	census(func(c datapath.Connection, n int) {
+		if s := states[c.Service]; s != nil && e.riskOf(s, c).Exists() {
+			closed[s.ID] += n
+		}
+	})
+	for _, s := range stateless {
+		continuing := max(0, loads[s.Index][e.command.Target].Legs-closed[s.ID])
+		cost = append(cost, fmt.Sprintf("Service %s: %d connections continue without %s; %d that no other server can continue are closed.",
+			s.Name, continuing, s.Servers[e.command.Target].Name, closed[s.ID]))
+	}
+	return cost, len(closed) > 0
 }
 
 // concerned returns the services that an order about a server concerns.
@@ -268,10 +297,11 @@ func (e *execution) waitForBackups(ctx context.Context) error {
 		return nil
 	}
 	_, waitErr := e.waitFor(ctx, "until "+name+" has joined the open connections", awaited, whyJoining)
-	rest, err := e.c.survey(stateless, whyLacksBackup)
+	rest, err := e.c.survey(stateless, whyUnprotected)
 	switch {
 	case rest.Count() > 0:
-		e.conclude(rest, "%d connections have no backup, so it is not safe yet to stop their server.", rest.Count())
+		e.conclude(rest, "%d connections have no backup that could continue them, so it is not safe yet to stop their server.",
+			rest.Count())
 	case waitErr == nil && err == nil && len(awaited) > 0: // only then has a new check found the server up
 		e.conclude(rest, "Server %s is up, and no connection waits for it: it is safe to go on.", name)
 	}
@@ -321,16 +351,10 @@ func whyJoining(c surveyed) string {
 	return ""
 }
 
-// whyLacksBackup selects the connections that should have two legs, but have only one.
-func whyLacksBackup(c surveyed) string {
-	open := 0
-	for _, leg := range c.Legs {
-		if leg.Up && !leg.Ended {
-			open++
-		}
-	}
-	if c.State != datapath.StateOpen || c.service.Config.Legs < 2 || open == 2 && c.joins.Stage == join.NeedsNothing {
+// whyUnprotected selects the open connections that should have a backup, but would not survive the loss of a server.
+func whyUnprotected(c surveyed) string {
+	if c.State != datapath.StateOpen || c.service.Config.Legs == 1 {
 		return ""
 	}
-	return c.joins.WhyNotJoined()
+	return c.explain(c.service.Risk(c.Connection, status.AnyServer, status.ServiceUnverified, status.DigestsRestarted, status.Disputed))
 }

@@ -20,29 +20,16 @@ func reasons(outcome status.Outcome) string {
 	return strings.Join(all, "; ")
 }
 
-// TestDrainListsWhatWouldBeLost drains s1, the primary of a connection of a service without a session.
-func TestDrainListsWhatWouldBeLost(t *testing.T) {
-	for _, tc := range []struct {
-		want   string
-		change func(*Controller, *datapath.Connection)
-	}{
-		{"", func(*Controller, *datapath.Connection) {}},
-		{"", func(_ *Controller, c *datapath.Connection) { c.Legs[0].Up = false }},
-		{"", func(_ *Controller, c *datapath.Connection) { c.Primary, c.Differs = 1, true }},
-		{"it has no other server", func(_ *Controller, c *datapath.Connection) { c.Legs[1].Up = false }},
-		{"it has no other server", func(_ *Controller, c *datapath.Connection) { c.Legs[1].Ended = true }},
-		{"the servers' answers differ", func(_ *Controller, c *datapath.Connection) { c.Differs = true }},
-		{"no answer of its other server has been compared yet", func(_ *Controller, c *datapath.Connection) { c.Unconfirmed = true }},
-		{"its other server lags for longer than lag.limit", func(_ *Controller, c *datapath.Connection) { c.Unproven = time.Hour }},
-		{"its other server is not up", func(p *Controller, _ *datapath.Connection) {
-			p.report(p.services[0].group, servers.Health{Server: 1, Reason: "health check failed"})
-		}},
+// TestDrainOfNeedlessServer drains s1, which a connection has left, or which is only its useless backup.
+func TestDrainOfNeedlessServer(t *testing.T) {
+	for _, change := range []func(*datapath.Connection){
+		func(c *datapath.Connection) { c.Legs[0].Up = false },
+		func(c *datapath.Connection) { c.Primary, c.Differs = 1, true },
 	} {
 		p, k := newFake(t, t.TempDir())
-		tc.change(p, &k.connections[0])
-		outcome, err := p.Order(t.Context(), Order{Action: servers.DrainServer, Name: "web/s1"})
-		if isSafe := strings.Contains(outcome.Summary, "it is safe"); err != nil || reasons(outcome) != tc.want || isSafe != (tc.want == "") {
-			t.Errorf("%+v, %v; want the reason %q", outcome, err, tc.want)
+		change(&k.connections[0])
+		if objection := objectionOf(t, p, "drain"); objection != "" {
+			t.Errorf("%+v needs s1: %s", k.connections[0], objection)
 		}
 		p.finish(t)
 	}
@@ -55,7 +42,7 @@ func TestDrainWaits(t *testing.T) {
 	k.connections[0].Legs[1].Up = false
 	drain := Order{Action: servers.DrainServer, Name: "web/s1", Timeout: time.Millisecond}
 	outcome, err := p.Order(t.Context(), drain)
-	if !errors.Is(err, errTimeout) || !outcome.Unfinished || reasons(outcome) != "it has no other server" {
+	if !errors.Is(err, errTimeout) || !outcome.Unfinished || reasons(outcome) != "it continues without s2" {
 		t.Errorf("after the timeout: %+v, %v", outcome, err)
 	}
 	drain.Timeout = time.Minute

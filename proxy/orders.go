@@ -104,14 +104,16 @@ func (e *execution) overrides(err error) bool { return e.order.Confirmed && erro
 
 // enforce passes the command to the group, and reports its cost.
 func (e *execution) enforce() error {
-	var cost []string
 	survey := e.c.surveyFor(e.group.services)
 	if err := survey.Err(); err != nil && !e.order.Confirmed {
 		return fmt.Errorf("%s %s: the cost for SSH connections is unknown: %w. Use --yes to go on", e.order.Action, e.order.Name, err)
 	}
-	loads := e.c.loadsIn(e.c.censusWith(survey), e.group, &tally{})
-	err := e.c.call(func() (err error) {
-		cost, err = e.c.command(e.group, e.command, loads)
+	census := e.c.censusWith(survey)
+	loads := e.c.loadsIn(census, e.group, &tally{})
+	cost, closesConnections := e.costOfMaint(census, loads)
+	err := e.c.call(func() error {
+		costForServers, err := e.c.command(e.group, e.command, loads, closesConnections)
+		cost = append(costForServers, cost...)
 		return err
 	})
 	switch {
@@ -141,11 +143,11 @@ func (e *execution) unfinished(err error) error {
 }
 
 // command passes a command to a group, unless it needs a confirmation, and returns its cost. It runs in the loop.
-func (c *Controller) command(g *group, command servers.Command, loads [][]servers.Load) (cost []string, err error) {
+func (c *Controller) command(g *group, command servers.Command, loads [][]servers.Load, closesConnections bool) (cost []string, err error) {
 	if cost, err = g.state.Cost(command, loads); err != nil {
 		return nil, err
 	}
-	if !command.Confirmed && g.state.Closes(command, loads) {
+	if closesConnections && !command.Confirmed {
 		return cost, fmt.Errorf("%s %s: %w", command.Action, command.Name, servers.ErrUnconfirmed)
 	}
 	effects, err := g.state.Do(time.Now(), command)

@@ -316,7 +316,7 @@ func TestPatchDay(t *testing.T) {
 	g.send(t, testOrder{Action: servers.ReadyServer, Name: "s1"})
 	g.receive(t, "until s1 passes its health checks")
 	s1.setRole("serves")
-	if r := g.receive(t, ""); r.Error != "" || r.Servers[0].Legs != 1 || reasons(r.Outcome) != loginDiffers {
+	if r := g.receive(t, ""); r.Error != "" || r.Servers[0].Legs != 1 || reasons(r.Outcome) != "it has only one server; "+loginDiffers {
 		t.Fatalf("ready s1: %+v", r)
 	}
 
@@ -324,7 +324,7 @@ func TestPatchDay(t *testing.T) {
 	if !slices.ContainsFunc(r.Connections, func(c status.Connection) bool { return c.CannotJoin == loginDiffers }) {
 		t.Errorf("no connection has a reason: %+v", r.Connections)
 	}
-	if !r.Unfinished || !strings.Contains(reasons(r.Outcome), "it has no other server; "+loginDiffers) {
+	if !r.Unfinished || !strings.Contains(reasons(r.Outcome), "it has only one server; "+loginDiffers) {
 		t.Fatalf("drain s2 while a connection needs it: %+v", r)
 	}
 	if err := refused.Close(); err != nil {

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"sttcp/proxy/datapath"
+	"sttcp/proxy/join"
 	"sttcp/proxy/status"
 )
 
@@ -23,11 +24,20 @@ func (c surveyed) mayBeFollowedSoon() bool {
 	return c.joins.HasSession && !c.joins.IsFollowed && c.Idle < tapDelay
 }
 
+// explain returns the sentence of a risk, and why no join has removed it. It returns "" if there is no risk.
+func (c surveyed) explain(risk status.Risk) string {
+	hasNewsOfJoins := c.joins.HasSession && (c.joins.Stage != join.NeedsNothing || c.joins.WhyCannotJoin() != "")
+	if risk.Exists() && hasNewsOfJoins {
+		return risk.Sentence() + "; " + c.joins.WhyNotJoined()
+	}
+	return risk.Sentence()
+}
+
 // selector returns why a connection keeps an order from its aim, as a phrase for operators, or "" if it does not.
 type selector func(surveyed) (why string)
 
-// eachSurveyed calls do for the connections of some services.
-func (c *Controller) eachSurveyed(services []*service, do func(surveyed)) error {
+// statesOf returns a copy of the state of some services, by their IDs.
+func (c *Controller) statesOf(services []*service) (map[uint16]*status.ServiceState, error) {
 	states := map[uint16]*status.ServiceState{}
 	err := c.call(func() error {
 		for _, s := range services {
@@ -36,6 +46,12 @@ func (c *Controller) eachSurveyed(services []*service, do func(surveyed)) error 
 		}
 		return nil
 	})
+	return states, err
+}
+
+// eachSurveyed calls do for the connections of some services.
+func (c *Controller) eachSurveyed(services []*service, do func(surveyed)) error {
+	states, err := c.statesOf(services)
 	if err != nil || len(services) == 0 {
 		return err
 	}

@@ -328,7 +328,8 @@ func (g *Group) returnCost(c Command, loads [][]Load) []string {
 	return append(cost, "The freeze ends.")
 }
 
-// statelessCost returns the consequences of drain or maint for each stateless service that it concerns.
+// statelessCost returns the consequences of drain or maint for each stateless service that it concerns. Which connections
+// survive a maint is not known here.
 func (g *Group) statelessCost(c Command, loads [][]Load) (cost []string) {
 	for v := range g.concerned(c) {
 		s := &g.cfg.Services[v]
@@ -342,21 +343,12 @@ func (g *Group) statelessCost(c Command, loads [][]Load) (cost []string) {
 		case c.Action == DrainServer:
 			cost = append(cost, fmt.Sprintf("Service %s: %s gets no new connections; %d continue until they end.",
 				s.Name, s.Servers[c.Target], l.Legs))
-		default:
-			cost = append(cost, fmt.Sprintf("Service %s: %d connections continue without %s; "+
-				"%d that no other server can continue are closed.", s.Name, l.Legs-l.Only, s.Servers[c.Target], l.Only))
 		}
 		if !slices.ContainsFunc(g.allServers(), func(o int) bool { return o != c.Target && g.serves(v, o) }) {
 			cost = append(cost, fmt.Sprintf("Service %s has no other server that is up: new clients are refused.", s.Name))
 		}
 	}
 	return cost
-}
-
-// Closes reports whether a command is a maint that would close connections.
-func (g *Group) Closes(c Command, loads [][]Load) bool {
-	dependsOnTarget := func(service int) bool { return loads[service][c.Target].Only > 0 }
-	return c.Action == MaintServer && slices.ContainsFunc(g.Concerned(c), dependsOnTarget)
 }
 
 // whyLacksData returns the reason why server i may lack data.

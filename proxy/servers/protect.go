@@ -8,13 +8,17 @@ import (
 	"time"
 )
 
-// Protection describes whether a service's connections would survive the loss of any one server now.
+// Protection describes whether a service's connections would survive the loss of any one server now. With one leg, it
+// describes whether another server could take the clients.
 type Protection struct {
 	Protected  bool
 	Unverified bool   // nothing is known against it, but the configuration accepts that the answers differ
 	Out        bool   // clients get no service now
 	Reason     string // reason why a connection could end, or why clients get no service
 	Help       string // command or configuration key that solves the problem
+
+	// MayHaveReplica: the service has one leg, and another server answers its check with "no". A database's replica does so by design.
+	MayHaveReplica bool
 }
 
 const (
@@ -47,14 +51,16 @@ func (g *Group) Protection(service int, now time.Time) Protection {
 	if p, ok := g.weightProblem(service); ok {
 		return p
 	}
-	switch {
-	case len(g.servers) == 1:
+	if len(g.servers) == 1 {
 		return Protection{Reason: "it has one server", Help: "add a second one to servers"}
-	case s.Legs == 1:
-		return Protection{Reason: "one server takes part in each connection", Help: "legs: 2"}
 	}
 	if p, ok := g.backupProblem(service); ok {
+		declines := func(i int) bool { return g.programDecisions(service, i).Declines }
+		p.MayHaveReplica = s.Legs == 1 && slices.ContainsFunc(g.allServers(), declines)
 		return p
+	}
+	if s.Legs == 1 {
+		return Protection{Protected: true}
 	}
 	return g.disagreement(service, now)
 }
@@ -75,7 +81,7 @@ func (g *Group) outage(v int) (p Protection, ok bool) {
 	return p, true
 }
 
-// weightProblem returns that new connections lack a leg because a server that is up has no weight. ok is false if they do not.
+// weightProblem returns that a second server is missing because one that is up has no weight. ok is false if none is.
 func (g *Group) weightProblem(v int) (p Protection, ok bool) {
 	s := &g.cfg.Services[v]
 	usable, unused := 0, ""
@@ -88,7 +94,7 @@ func (g *Group) weightProblem(v int) (p Protection, ok bool) {
 			usable++
 		}
 	}
-	if unused == "" || usable >= s.Legs {
+	if unused == "" || usable >= 2 {
 		return p, false
 	}
 	return Protection{

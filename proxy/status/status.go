@@ -38,6 +38,8 @@ type Service struct {
 	// Ended is the number of closed connections since the process started, by reason.
 	Ended map[string]uint64 `json:"ended"`
 
+	// Prognosis is what the loss of a server would mean now. The next four fields repeat it; admin.Status.Prognoses shows it.
+	Prognosis Prognosis `json:"-"`
 	// Protected is true if the service would survive the loss of a server now. Otherwise Unprotected is the
 	// reason, and Help is a command or configuration key that helps.
 	Protected   bool   `json:"protected"`
@@ -96,10 +98,12 @@ type Connection struct {
 	IdleMS  int64  `json:"idle_ms"`         // time since the last packet
 	Front   string `json:"front,omitempty"` // as in Service
 
-	// Protected is true if the connection would survive the loss of a server now. Otherwise Unprotected is the reason.
-	Protected   bool   `json:"protected"`
-	Unprotected string `json:"unprotected,omitempty"`
-	Unverified  bool   `json:"unverified,omitempty"` // the only reason is that the configuration accepts answers that differ
+	// Protected is true if the connection would survive the loss of a server now. Otherwise Risk is the reason, and
+	// Unprotected is its sentence.
+	Protected   bool     `json:"protected"`
+	Risk        RiskKind `json:"risk,omitempty"`
+	Unprotected string   `json:"unprotected,omitempty"`
+	Unverified  bool     `json:"unverified,omitempty"` // the only reason is that the configuration accepts answers that differ
 
 	// CannotJoin is the reason why no server can join the connection now. If it is empty, a join can still fail.
 	CannotJoin  string `json:"cannot_join,omitempty"`

@@ -127,7 +127,7 @@ func printJoins(w io.Writer, services []status.Service) {
 	table(w, "SERVICE|SESSIONS|JOURNALS|JOINS|FAILED JOINS", rows)
 }
 
-func printGatewayPrognoses(w io.Writer, prognoses []admin.Prognoses) {
+func printGatewayPrognoses(w io.Writer, prognoses []status.Prognoses) {
 	var rows [][]any
 	for _, p := range prognoses {
 		rows = append(rows, []any{p.Service, formatPrognosis(p.Gateway)})
@@ -136,14 +136,14 @@ func printGatewayPrognoses(w io.Writer, prognoses []admin.Prognoses) {
 }
 
 // formatPrognosis returns "yes", or the reason after the short form. The reason of an unverified one begins with that word.
-func formatPrognosis(p admin.Prognosis) string {
+func formatPrognosis(p status.Prognosis) string {
 	switch p.Survives {
-	case admin.Yes:
+	case status.SurvivalYes:
 		return "yes"
-	case admin.Unverified:
+	case status.SurvivalUnverified:
 		return p.Reason
 	}
-	return fmt.Sprintf("%s: %s", p.Survives, p.Reason)
+	return strings.ReplaceAll(string(p.Survives), "_", " ") + ": " + p.Reason
 }
 
 func printWorkers(w io.Writer, workers *status.Workers) {

@@ -87,8 +87,12 @@ func families() []family {
 			gauge, ofService, services(func(s status.Service) float64 { return float64(s.ProtectedConnections) }),
 		},
 		{
-			"service_protected", "1 if the service survives the loss of a server now.",
-			gauge, ofService, services(func(s status.Service) float64 { return one(s.Protected) }),
+			"service_protected", "1 if the service survives the loss of a server now. Absent while its prognosis is one_leg.",
+			gauge, ofService, protected,
+		},
+		{
+			"service_prognosis", "1 for what would survive the loss of a server or of the gateway, as in sttcp status.",
+			gauge, labels("service", "loss", "survives"), prognoses,
 		},
 		{
 			"service_half_open", "Connections whose handshake is not complete.",
@@ -243,6 +247,22 @@ func services(value func(status.Service) float64) func(*admin.Status, add) {
 		for _, s := range st.Services {
 			add(value(s), s.Name)
 		}
+	}
+}
+
+// protected leaves out a service whose connections are meant to end with their server: 1 would be a promise, and 0 an alarm.
+func protected(st *admin.Status, add add) {
+	for _, s := range st.Services {
+		if s.Prognosis.Survives != status.SurvivalOneLeg {
+			add(one(s.Protected), s.Name)
+		}
+	}
+}
+
+func prognoses(st *admin.Status, add add) {
+	for _, p := range st.Prognoses {
+		add(1, p.Service, "server", string(p.Server.Survives))
+		add(1, p.Service, "gateway", string(p.Gateway.Survives))
 	}
 }
 

@@ -12,13 +12,13 @@ import (
 )
 
 // prognoses returns for each configured service whether it would survive a server, and the active gateway.
-func prognoses(cfg *configs.Config, st admin.Status) (out []admin.Prognoses) {
+func prognoses(cfg *configs.Config, st admin.Status) (out []status.Prognoses) {
 	for configured, s := range cfg.Services() {
 		vip := find(st.VirtualIPs, func(v cluster.VirtualIP) bool { return v.Name == configured.Name })
 		service := find(st.Services, func(each status.Service) bool { return each.Name == s.Name })
-		p := admin.Prognoses{Service: s.Name, VirtualIP: configured.Name}
+		p := status.Prognoses{Service: s.Name, VirtualIP: configured.Name}
 		if knows := vip.Active == st.Node && !st.Starting && service.Name != ""; knows {
-			p.Server, p.Gateway = withoutServer(service), withoutGateway(cfg, st, vip, service)
+			p.Server, p.Gateway = service.Prognosis, withoutGateway(cfg, st, vip, service)
 		} else {
 			p.Server = whyUnknown(st, vip)
 			p.Gateway = p.Server
@@ -37,8 +37,8 @@ func find[T any](list []T, matches func(T) bool) (found T) {
 }
 
 // whyUnknown returns the prognosis of a node that does not serve a virtual IP. Only the active gateway sees the connections.
-func whyUnknown(st admin.Status, vip cluster.VirtualIP) admin.Prognosis {
-	p := admin.Prognosis{Survives: admin.Unknown}
+func whyUnknown(st admin.Status, vip cluster.VirtualIP) status.Prognosis {
+	p := status.Prognosis{Survives: status.SurvivalUnknown}
 	switch vip.Active {
 	case "":
 		p.Reason, p.Help = "this node knows of no active gateway", "run sttcp status on the gateways"
@@ -50,27 +50,10 @@ func whyUnknown(st admin.Status, vip cluster.VirtualIP) admin.Prognosis {
 	return p
 }
 
-// withoutServer returns whether a service would survive the loss of a server.
-func withoutServer(s status.Service) admin.Prognosis {
-	switch {
-	case s.Unverified:
-		return admin.Prognosis{Survives: admin.Unverified, Reason: s.Unprotected, Help: s.Help}
-	case !s.Protected:
-		return admin.Prognosis{Survives: admin.No, Reason: s.Unprotected, Help: s.Help}
-	case s.UnprotectedConnections > 0:
-		return admin.Prognosis{
-			Survives: admin.Partly,
-			Reason:   fmt.Sprintf("new connections would survive, but %d of %d open ones would not", s.UnprotectedConnections, s.Connections),
-			Help:     "sttcp connections --service " + s.Name + " gives the reasons",
-		}
-	}
-	return admin.Prognosis{Survives: admin.Yes}
-}
-
 // withoutGateway returns whether a service would survive the loss of this gateway's machine, which serves its virtual IP.
-func withoutGateway(cfg *configs.Config, st admin.Status, vip cluster.VirtualIP, s status.Service) admin.Prognosis {
-	no := func(reason, help string) admin.Prognosis {
-		return admin.Prognosis{Survives: admin.No, Reason: reason, Help: help}
+func withoutGateway(cfg *configs.Config, st admin.Status, vip cluster.VirtualIP, s status.Service) status.Prognosis {
+	no := func(reason, help string) status.Prognosis {
+		return status.Prognosis{Survives: status.SurvivalNo, Reason: reason, Help: help}
 	}
 	standby := vip.Standby(st.Nodes)
 	impaired := find(standby, func(name string) bool { return slices.Contains(vip.LessEligible, name) })
@@ -89,22 +72,22 @@ func withoutGateway(cfg *configs.Config, st admin.Status, vip cluster.VirtualIP,
 	case needsLease(cfg, vip.Name) && !hasSpareVote(cfg.Cluster.Voters, st.Nodes):
 		return no("its virtual IP has a stateful service, and the other voters are no majority", "start the missing nodes of cluster.voters")
 	case cutOff != "":
-		return admin.Prognosis{
-			Survives: admin.Unknown, Reason: fmt.Sprintf("the standby %s reaches too few voters to get the lease", cutOff),
+		return status.Prognosis{
+			Survives: status.SurvivalUnknown, Reason: fmt.Sprintf("the standby %s reaches too few voters to get the lease", cutOff),
 			Help: "run sttcp doctor on " + cutOff,
 		}
 	case impaired != "":
-		return admin.Prognosis{
-			Survives: admin.Unknown, Reason: fmt.Sprintf("the standby %s has no link to the clients, or reaches no server", impaired),
+		return status.Prognosis{
+			Survives: status.SurvivalUnknown, Reason: fmt.Sprintf("the standby %s has no link to the clients, or reaches no server", impaired),
 			Help: "run sttcp doctor on " + impaired,
 		}
 	case differing.Name != "":
-		return admin.Prognosis{
-			Survives: admin.Unknown, Reason: fmt.Sprintf("the standby %s has another configuration", differing.Name),
+		return status.Prognosis{
+			Survives: status.SurvivalUnknown, Reason: fmt.Sprintf("the standby %s has another configuration", differing.Name),
 			Help: "give all gateways the same one, and reload them",
 		}
 	}
-	return admin.Prognosis{Survives: admin.Yes}
+	return status.Prognosis{Survives: status.SurvivalYes}
 }
 
 // needsLease reports whether a virtual IP has a stateful service. Without a lease, a gateway serves none of its services.

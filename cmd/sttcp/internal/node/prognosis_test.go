@@ -23,9 +23,7 @@ func TestPrognoses(t *testing.T) {
 		server, gateway string // the beginning of "SURVIVAL: REASON"
 	}{
 		{"nothing", func() {}, "yes", "yes"},
-		{"no backup", func() { web.Protected, web.Unprotected = false, "s2 is down" }, "no: s2 is down", "yes"},
-		{"unverified", func() { web.Protected, web.Unverified = false, true }, "unverified", "yes"},
-		{"open connections", func() { web.UnprotectedConnections = 1 }, "partly: new connections would survive, but 1 of 9", "yes"},
+		{"no backup", func() { web.Prognosis = status.Prognosis{Survives: status.SurvivalNo, Reason: "s2 is down"} }, "no: s2 is down", "yes"},
 		{"tls", func() { web.Front = "tls" }, "yes", "no: its TLS ends in the gateway"},
 		{"no cluster", func() { st.Nodes, vip.Synced = nil, []string{"g1"} }, "yes", "no: there is no second gateway"},
 		{"standby not in sync", func() { vip.Synced = []string{"g1"} }, "yes", "no: no second gateway is in sync"},
@@ -48,7 +46,7 @@ func TestPrognoses(t *testing.T) {
 		st = admin.Status{
 			Node:       "g1",
 			VirtualIPs: []cluster.VirtualIP{{Name: "front", Active: "g1", Synced: []string{"g1", "g2"}}},
-			Services:   []status.Service{{Name: "web", Protected: true, Connections: 9}},
+			Services:   []status.Service{{Name: "web", Prognosis: status.Prognosis{Survives: status.SurvivalYes}}},
 			Nodes: []cluster.Node{
 				{Name: "g1", Alive: true, ConfigMatches: true, MaxConnections: 9, Self: true},
 				{Name: "g2", Alive: true, ConfigMatches: true, MaxConnections: 9},
@@ -57,7 +55,7 @@ func TestPrognoses(t *testing.T) {
 		}
 		vip, web, standby, witness, neighbour = &st.VirtualIPs[0], &st.Services[0], &st.Nodes[1], &st.Nodes[2], &cfg.VirtualIPs[0].Services[1]
 		c.change()
-		begins := func(p admin.Prognosis, want string) bool {
+		begins := func(p status.Prognosis, want string) bool {
 			return strings.HasPrefix(string(p.Survives)+": "+p.Reason, want)
 		}
 		if got := prognoses(cfg, st)[0]; !begins(got.Server, c.server) || !begins(got.Gateway, c.gateway) {

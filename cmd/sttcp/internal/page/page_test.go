@@ -170,22 +170,25 @@ func TestTimeline(t *testing.T) {
 }
 
 func TestSummary(t *testing.T) {
-	service := func(server, gateway admin.Survival) admin.Prognoses {
-		return admin.Prognoses{Server: admin.Prognosis{Survives: server}, Gateway: admin.Prognosis{Survives: gateway}}
+	service := func(server, gateway status.Survival) status.Prognoses {
+		return status.Prognoses{Server: status.Prognosis{Survives: server}, Gateway: status.Prognosis{Survives: gateway}}
 	}
-	safe, alone, elsewhere := service(admin.Yes, admin.Yes), service(admin.Yes, admin.No), service(admin.Unknown, admin.Unknown)
+	const yes, no, unknown = status.SurvivalYes, status.SurvivalNo, status.SurvivalUnknown
+	safe, alone, elsewhere := service(yes, yes), service(yes, no), service(unknown, unknown)
+	const served = " Clients are being served If a server fails, "
 	for _, c := range []struct {
-		services []admin.Prognoses
+		services []status.Prognoses
 		finding  status.Kind
 		want     string
 	}{
-		{[]admin.Prognoses{safe, safe}, "", "good Every service would survive the loss of a server or a gateway"},
-		{[]admin.Prognoses{alone}, "", "good Every service would survive the loss of a server No service is protected"},
-		{[]admin.Prognoses{safe, service(admin.Partly, admin.Yes)}, "", "warning 1 of 2 services would survive the loss of a server"},
-		{[]admin.Prognoses{service(admin.Unverified, admin.Yes)}, "", "warning No service is protected against the loss of a server"},
-		{[]admin.Prognoses{safe, elsewhere}, "", "good Every service of this gateway would survive the loss of a server or a gateway"},
-		{[]admin.Prognoses{elsewhere}, "", "neutral g1 serves no clients now"},
-		{[]admin.Prognoses{safe}, status.TableFull, "bad Some clients are not being served"},
+		{[]status.Prognoses{safe, safe}, "", "good" + served + "the services would survive. If the gateway fails, the services would survive."},
+		{[]status.Prognoses{alone}, "", "good" + served + "the service would survive. If the gateway fails, the service would not survive."},
+		{[]status.Prognoses{safe, service(status.SurvivalPartly, yes)}, "", "warning" + served + "1 of 2 services would survive, and 1 would"},
+		{[]status.Prognoses{service(status.SurvivalUnverified, yes)}, "", "warning" + served + "the service may not survive"},
+		{[]status.Prognoses{service(status.SurvivalOneLeg, yes)}, "", "good" + served + "the service would lose that server's connections"},
+		{[]status.Prognoses{safe, elsewhere}, "", "good This gateway's clients are being served If a server fails, the service would"},
+		{[]status.Prognoses{elsewhere}, "", "neutral g1 serves no clients now"},
+		{[]status.Prognoses{safe}, status.TableFull, "bad Some clients are not being served"},
 	} {
 		s := summarize(admin.Status{Node: "g1", Prognoses: c.services, Findings: []status.Finding{{Kind: c.finding}}})
 		if got := fmt.Sprintln(s.Tone, s.Title, s.Detail); !strings.HasPrefix(got, c.want) {

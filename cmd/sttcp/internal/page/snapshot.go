@@ -28,7 +28,7 @@ type snapshot struct {
 	Started time.Time `json:"started"`
 
 	Summary     summary             `json:"summary"`
-	Prognoses   []admin.Prognoses   `json:"prognoses,omitempty"`
+	Prognoses   []status.Prognoses  `json:"prognoses,omitempty"`
 	Findings    []status.Finding    `json:"findings,omitempty"` // without those that a prognosis repeats
 	Gateways    []gateway           `json:"gateways,omitempty"`
 	Services    []status.Service    `json:"services,omitempty"`
@@ -88,45 +88,66 @@ var outages = []status.Kind{
 	status.Refused, status.TableFull, status.NoFreePort, status.WorkerFull,
 }
 
-// summarize returns the most important thing to know about a node.
+// summarize says first whether clients are served, and then what would survive.
 func summarize(st admin.Status) summary {
 	if i := slices.IndexFunc(st.Findings, func(f status.Finding) bool { return slices.Contains(outages, f.Kind) }); i >= 0 {
 		return summary{bad, "Some clients are not being served", st.Findings[i].Text}
 	}
-	served, servers, gateways := 0, 0, 0
+	var ofServer, ofGateway []status.Survival
 	for _, p := range st.Prognoses {
-		if p.Server.Survives != admin.Unknown {
-			served++
-		}
-		if p.Server.Survives == admin.Yes {
-			servers++
-		}
-		if p.Gateway.Survives == admin.Yes {
-			gateways++
+		if isServedHere := p.Server.Survives != status.SurvivalUnknown; isServedHere {
+			ofServer = append(ofServer, p.Server.Survives)
+			ofGateway = append(ofGateway, p.Gateway.Survives)
 		}
 	}
-	scope := ""
-	if served < len(st.Prognoses) {
-		scope = " of this gateway"
-	}
-	sentence := func(n int, loss string) string {
-		switch n {
-		case 0:
-			return fmt.Sprintf("No service%s is protected against the loss of %s", scope, loss)
-		case served:
-			return fmt.Sprintf("Every service%s would survive the loss of %s", scope, loss)
-		}
-		return fmt.Sprintf("%d of %d services%s would survive the loss of %s", n, served, scope, loss)
-	}
-	switch {
-	case served == 0:
+	if len(ofServer) == 0 {
 		return summary{neutral, st.Node + " serves no clients now", "Only the active gateway knows whether a service would survive."}
-	case servers < served:
-		return summary{warning, sentence(servers, "a server"), sentence(gateways, "a gateway") + "."}
-	case gateways < served:
-		return summary{good, sentence(servers, "a server"), sentence(gateways, "a gateway") + "."}
 	}
-	return summary{good, sentence(served, "a server or a gateway"), "Open connections would continue."}
+	out := summary{Tone: good, Title: "Clients are being served"}
+	if len(ofServer) < len(st.Prognoses) {
+		out.Title = "This gateway's clients are being served"
+	}
+	if slices.ContainsFunc(ofServer, func(s status.Survival) bool { return !s.IsAsConfigured() }) {
+		out.Tone = warning
+	}
+	out.Detail = fmt.Sprintf("If a server fails, %s. If the gateway fails, %s.", describeOutcomes(ofServer), describeOutcomes(ofGateway))
+	return out
+}
+
+// outcomes contains what a service does after a loss, as the predicate of a sentence, in the order of the headline.
+var outcomes = []struct {
+	survival  status.Survival
+	predicate string
+}{
+	{status.SurvivalYes, "would survive"},
+	{status.SurvivalOneLeg, "would lose that server's connections, as configured"},
+	{status.SurvivalPartly, "would survive in part"},
+	{status.SurvivalUnverified, "may not survive"},
+	{status.SurvivalUnknown, "may or may not survive"},
+	{status.SurvivalNo, "would not survive"},
+}
+
+// describeOutcomes returns a clause that says what becomes of some services, such as "2 services would survive, and 1 would not survive".
+func describeOutcomes(services []status.Survival) string {
+	counts := map[status.Survival]int{}
+	for _, survival := range services {
+		counts[survival]++
+	}
+	var clauses []string
+	for _, outcome := range outcomes {
+		switch n := counts[outcome.survival]; {
+		case n == 0:
+		case len(services) == 1:
+			return "the service " + outcome.predicate
+		case n == len(services):
+			return "the services " + outcome.predicate
+		case len(clauses) == 0:
+			clauses = append(clauses, fmt.Sprintf("%d of %d services %s", n, len(services), outcome.predicate))
+		default:
+			clauses = append(clauses, fmt.Sprintf("%d %s", n, outcome.predicate))
+		}
+	}
+	return strings.Join(clauses, ", and ")
 }
 
 // gateways describes the nodes of the cluster, or the only gateway.

@@ -100,6 +100,7 @@ function clock(time) {
 
 const survivals = {
   yes: ["good", "Survives"],
+  one_leg: ["good", "One leg, as configured"],
   partly: ["warning", "Survives in part"],
   no: ["warning", "Does not survive"],
   unverified: ["neutral", "Unverified"],
@@ -197,6 +198,7 @@ function showConnections({ connections = [], services = [] }, hasContact) {
   function protection(c) {
     if (!hasContact) return statement("neutral", "unknown");
     if (c.protected) return statement("good", "yes");
+    if (c.risk === "one_leg") return statement("neutral", "one leg, as configured");
     const joins = c.cannot_join ? `cannot join: ${c.cannot_join}` : c.awaits_join && `waits for a join: ${c.awaits_join}`;
     const remarks = [c.unprotected, joins, c.join_failure && `its last join has failed: ${c.join_failure}`].map(remark);
     return statement(c.unverified ? "neutral" : "warning", c.unverified ? "unverified" : "no", ...remarks);

@@ -1,0 +1,106 @@
+package proxy
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"sttcp/proxy/datapath"
+	"sttcp/proxy/servers"
+	"sttcp/proxy/status"
+)
+
+// TestCommandsAgreeAboutRisk asks each command whether a connection would survive the loss of its primary, s1.
+func TestCommandsAgreeAboutRisk(t *testing.T) {
+	type change func(*Controller, *datapath.Connection)
+	backupFails := func(p *Controller, _ *datapath.Connection) {
+		p.report(p.services[0].group, servers.Health{Server: 1, Reason: "health check failed"})
+	}
+	for _, tc := range []struct {
+		name      string
+		change    change
+		sentence  string
+		tolerates string // the commands that go on nevertheless
+	}{
+		{"nothing", func(*Controller, *datapath.Connection) {}, "", "connections drain maint failover"},
+		{"no backup", func(_ *Controller, c *datapath.Connection) { c.Legs = c.Legs[:1] }, "it has only one server", ""},
+		{"lost leg", func(_ *Controller, c *datapath.Connection) { c.Legs[1].Up = false }, "it continues without s2", ""},
+		{"closed leg", func(_ *Controller, c *datapath.Connection) { c.Legs[1].Ended = true }, "s2 has closed it", ""},
+		{"backup is down", backupFails, "s2 is down: health check failed", ""},
+		{"backup lags", func(_ *Controller, c *datapath.Connection) { c.Legs[1].Lag = time.Hour }, "s2 lags", ""},
+		{"proof lags", func(_ *Controller, c *datapath.Connection) { c.Unproven = time.Hour }, "s2 lags", ""},
+		{"difference", func(_ *Controller, c *datapath.Connection) { c.Differs = true }, "the servers' answers differ", ""},
+		{"unconfirmed", func(_ *Controller, c *datapath.Connection) { c.Unconfirmed = true }, "no response of s2 has been compared", ""},
+		{"dispute", func(_ *Controller, c *datapath.Connection) { c.Differs, c.Disputed = true, true }, "masks", "connections failover"},
+		{"restarted digests", func(_ *Controller, c *datapath.Connection) { c.Restarted = true }, "mixture", "connections drain maint"},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			t.Parallel() // a refused failover waits for protectionWait
+			var tolerates []string
+			for _, command := range []string{"connections", "drain", "maint", "failover"} {
+				p, k := newFake(t, t.TempDir())
+				tc.change(p, &k.connections[0])
+				objection := objectionOf(t, p, command)
+				p.finish(t)
+				if objection == "" {
+					tolerates = append(tolerates, command)
+				} else if command != "maint" && !strings.Contains(objection, tc.sentence) {
+					t.Errorf("%s says %q, want %q", command, objection, tc.sentence)
+				}
+			}
+			if got := strings.Join(tolerates, " "); got != tc.tolerates {
+				t.Errorf("it survives according to %q, want %q", got, tc.tolerates)
+			}
+		})
+	}
+}
+
+// objectionOf returns what a command says against the loss of web/s1, or "".
+func objectionOf(t *testing.T, p *Controller, command string) string {
+	t.Helper()
+	listed := slices.Collect(p.Connections)[0]
+	switch command {
+	case "drain":
+		outcome, err := p.Order(t.Context(), Order{Action: servers.DrainServer, Name: "web/s1"})
+		if isSafe := strings.Contains(outcome.Summary, "it is safe"); err != nil || isSafe != (reasons(outcome) == "") {
+			t.Errorf("drain: %+v, %v", outcome, err)
+		}
+		return reasons(outcome)
+	case "maint":
+		if _, err := p.Order(t.Context(), Order{Action: servers.MaintServer, Name: "web/s1"}); err != nil {
+			return err.Error()
+		}
+		return ""
+	case "failover":
+		if _, err := p.FailOver(t.Context(), listed.ID); !errors.Is(err, errEnded) { // the fake ends it when it gets the command
+			return err.Error()
+		}
+		return ""
+	}
+	if isCounted := p.Services()[0].ProtectedConnections == 1; isCounted != listed.Protected {
+		t.Errorf("the service counts it as protected: %v; but %+v", isCounted, listed)
+	}
+	return listed.Unprotected
+}
+
+// TestOneLegIsHealthy checks that legs: 1 is no finding while another server could take the clients, and promises nothing.
+func TestOneLegIsHealthy(t *testing.T) {
+	p, k := newFakeWith(t, strings.Replace(example, "ports: [80]", "ports: [80]\n        legs: 1", 1), t.TempDir())
+	defer p.finish(t)
+	k.connections[0].Legs = k.connections[0].Legs[:1]
+	check := func(want status.Survival) {
+		t.Helper()
+		web := p.Services()[0]
+		hasFinding := slices.ContainsFunc(p.Findings(), func(f status.Finding) bool { return f.Service == "web" })
+		if web.Prognosis.Survives != want || hasFinding == want.IsAsConfigured() || web.Protected || web.ProtectedConnections > 0 {
+			t.Errorf("%+v with the findings %q, want %s", web, notesOf(p), want)
+		}
+	}
+	check(status.SurvivalOneLeg)
+	p.report(p.services[0].group, servers.Health{Server: 1, Reason: "health check failed"})
+	check(status.SurvivalNo)
+	p.report(p.services[0].group, servers.Health{Server: 1, Reason: "it is a replica", Declines: true})
+	check(status.SurvivalOneLeg)
+}

@@ -1,0 +1,93 @@
+package status
+
+import (
+	"fmt"
+	"slices"
+
+	"sttcp/configs"
+)
+
+// Prognoses says what would become of a service's connections if a server or the active gateway were lost now.
+// `sttcp status` and the status page both show it as it is.
+type Prognoses struct {
+	Service   string    `json:"service"`
+	VirtualIP string    `json:"virtual_ip"`
+	Server    Prognosis `json:"server"`
+	Gateway   Prognosis `json:"gateway"`
+}
+
+// Prognosis says whether a service's connections would survive one kind of loss.
+type Prognosis struct {
+	Survives Survival `json:"survives"`
+	Reason   string   `json:"reason,omitempty"` // for people; never empty unless Survives is SurvivalYes
+	Help     string   `json:"help,omitempty"`   // a command or a change that helps, if there is one
+}
+
+// Survival is the short form of a Prognosis.
+type Survival string
+
+// The values of Survival.
+const (
+	SurvivalYes        Survival = "yes"
+	SurvivalOneLeg     Survival = "one_leg" // a connection ends with its server, as the configuration intends
+	SurvivalPartly     Survival = "partly"  // new connections would survive, but some open ones would not
+	SurvivalNo         Survival = "no"
+	SurvivalUnverified Survival = "unverified" // the configuration accepts answers that differ
+	SurvivalUnknown    Survival = "unknown"    // this node cannot know it
+)
+
+// IsAsConfigured reports whether a service has all the protection that its configuration can give.
+func (s Survival) IsAsConfigured() bool { return s == SurvivalYes || s == SurvivalOneLeg }
+
+// isProtected reports whether new connections would survive.
+func (s Survival) isProtected() bool { return s == SurvivalYes || s == SurvivalPartly }
+
+// prognosis returns what the loss of a server would mean for a service. Its status, findings and metrics follow from this.
+func (s *ServiceState) prognosis(n counts) Prognosis {
+	p := s.Protection
+	switch {
+	case s.Config.Legs == 1 && (p.Protected || p.MayHaveReplica):
+		return Prognosis{Survives: SurvivalOneLeg, Reason: s.describeOneLeg()}
+	case p.Unverified:
+		return Prognosis{Survives: SurvivalUnverified, Reason: p.Reason, Help: p.Help}
+	case !p.Protected:
+		return Prognosis{Survives: SurvivalNo, Reason: p.Reason, Help: p.Help}
+	case n.unprotected > 0:
+		return Prognosis{
+			Survives: SurvivalPartly,
+			Reason:   fmt.Sprintf("new connections would survive, but %d of %d open ones would not", n.unprotected, n.established),
+			Help:     "sttcp connections --service " + s.Name + " gives the reasons",
+		}
+	}
+	return Prognosis{Survives: SurvivalYes}
+}
+
+// describeOneLeg returns what becomes of the clients of a service with one leg when their server fails.
+func (s *ServiceState) describeOneLeg() string {
+	switch {
+	case !s.Protection.Protected:
+		return "a connection ends with its server, and new ones wait until another server passes its check"
+	case s.Config.Session.OnFailure == configs.FailureMove:
+		return "a request fails with its server; idle connections move to another one if they can"
+	}
+	return "a connection ends with its server, and new ones go to another one"
+}
+
+// finding returns a service's prognosis as a finding. ok is false if an operator need not do anything.
+func (s *ServiceState) finding(p Prognosis) (f Finding, ok bool) {
+	triesServersThatAreDown := slices.ContainsFunc(s.States, func(server ServerState) bool { return server.IsTried })
+	kind, problem := Unprotected, "would not survive the loss of a server"
+	switch {
+	case s.IsStandby || p.Survives.IsAsConfigured():
+		return Finding{}, false
+	case s.Protection.Out && triesServersThatAreDown:
+		kind, problem = NoHealthyServer, "has no healthy server, so new clients try those that are down"
+	case s.Protection.Out:
+		kind, problem = Outage, "cannot serve new clients"
+	case p.Survives == SurvivalUnverified:
+		kind, problem = Unverified, "may not survive the loss of a server"
+	case p.Survives == SurvivalPartly:
+		kind, problem = UnprotectedConnections, "would survive the loss of a server only in part"
+	}
+	return Finding{Kind: kind, Service: s.Name, Text: fmt.Sprintf("service %s %s: %s. To fix it: %s", s.Name, problem, p.Reason, p.Help)}, true
+}

@@ -62,3 +62,17 @@ func TestErrorsOfChecks(t *testing.T) {
 		}
 	}
 }
+
+// The status page shows the description to everybody, so it must not contain what a check sends.
+func TestDescribeHealth(t *testing.T) {
+	for want, h := range map[string]Health{
+		"TCP handshake at port 81 every 0s": {Port: 81},
+		"request and response every 0s":     {Send: "AUTH secret\r\n"},
+		"HTTP OPTIONS / every 0s":           {Send: "OPTIONS / HTTP/1.0\r\nCookie: secret\r\n\r\n"},
+		"HTTP GET /health every 0s":         {HTTP: &HTTPCheck{Method: "GET", Path: "/health?token=secret"}},
+	} {
+		if got := h.Describe(); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}

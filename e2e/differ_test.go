@@ -62,6 +62,11 @@ func TestShorterAnswer(t *testing.T) {
 		t.Fatalf("instead of a reset the client got %q, %v", line, err)
 	}
 	w.until("the end", func() error { return w.logged("connection ended", "end=answers_differ") })
+	st, err := w.gw.Admin.Status(w.ctx)
+	w.no(err)
+	if st.Services[0].FailedConnections != 1 || st.Servers[0].FailedConnections != 1 {
+		t.Errorf("the failure does not count for the service and for s1: %+v, %+v", st.Services, st.Servers)
+	}
 }
 
 // TestLongDifferentAnswer kills the primary more than 2 GiB after a difference, where sequence numbers no longer

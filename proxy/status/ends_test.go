@@ -26,7 +26,7 @@ func logEnds(t *testing.T, mode configs.LogConnections, ends ...datapath.Ended) 
 			for i := range e.Legs {
 				e.Legs[i].Server = web.Servers[i].ID
 			}
-			endLog.Add(web, e)
+			endLog.Add(web, e, false)
 		}
 		time.Sleep(2 * time.Second)
 	})
@@ -94,6 +94,35 @@ func TestEndsAreExplained(t *testing.T) {
 	for end := datapath.EndClientClosed; end <= datapath.EndIdleTimeout; end++ {
 		if word := endNames[end]; word == "" || !strings.Contains(string(text), "`"+word+"`") {
 			t.Errorf("docs/REFERENCE.md does not explain end %d, %q", end, word)
+		}
+	}
+}
+
+// TestFailedConnections checks which ends count as failures, and for which server.
+func TestFailedConnections(t *testing.T) {
+	const nobody = 0
+	for _, tc := range []struct {
+		end           datapath.End
+		changes       int
+		wasUnanswered bool
+		blamed        uint16
+	}{
+		{datapath.EndServerClosed, 0, false, nobody},
+		{datapath.EndServerClosed, 0, true, 1},
+		{datapath.EndClientClosed, 0, true, nobody},
+		{datapath.EndClientReset, 0, true, nobody},
+		{datapath.EndKilled, 0, true, nobody},
+		{datapath.EndServerReset, 1, true, 1},
+		{datapath.EndServersOut, 0, false, 1},
+		{datapath.EndDiffers, 1, false, 2},
+		{datapath.EndUnproven, 1, false, 2},
+	} {
+		e := ended(tc.end, datapath.Leg{Server: 1}, datapath.Leg{Server: 2})
+		e.Changes = tc.changes
+		ends := NewEndLog(configs.LogConnectionsOff, slog.New(slog.DiscardHandler))
+		ends.Add(&catalog.Service{}, e, tc.wasUnanswered)
+		if total := ends.failedAt(1) + ends.failedAt(2); total != ends.failedAt(tc.blamed) || total != uint64(min(1, tc.blamed)) {
+			t.Errorf("%+v: the failures are %v", tc, ends.failed)
 		}
 	}
 }

@@ -16,9 +16,12 @@ const LogServerState = "server state changed"
 
 // Service is the status of a service.
 type Service struct {
-	Name        string `json:"name"`
-	VirtualIP   string `json:"virtual_ip"` // the name of its virtual IP
-	Connections int    `json:"connections"`
+	Name        string   `json:"name"`
+	VirtualIP   string   `json:"virtual_ip"` // the name of its virtual IP
+	Addresses   []string `json:"addresses"`  // each with the ports, such as "10.9.0.100:80,443"
+	Legs        int      `json:"legs"`       // as configured
+	Check       string   `json:"check"`      // describes the health check, for people
+	Connections int      `json:"connections"`
 	// ProtectedConnections is the number of connections that would survive the loss of a server now. The
 	// JSON key has its old name, because scripts use it.
 	ProtectedConnections int `json:"two_legs"`
@@ -36,7 +39,8 @@ type Service struct {
 	// DuplicateWrites is the number of unsafe HTTP requests that both servers of a stateless service have got.
 	DuplicateWrites uint64 `json:"duplicate_writes,omitempty"`
 	// Ended is the number of closed connections since the process started, by reason.
-	Ended map[string]uint64 `json:"ended"`
+	Ended    map[string]uint64 `json:"ended"`
+	Outcomes                   // the sum of its servers'
 
 	// Prognosis is what the loss of a server would mean now. The next four fields repeat it; admin.Status.Prognoses shows it.
 	Prognosis Prognosis `json:"-"`
@@ -83,6 +87,13 @@ type Server struct {
 	Healthy   bool          `json:"healthy"`          // false while the health checks find the server down
 	Legs      int           `json:"legs"`             // number of connections that have a leg at this server
 	Primaries int           `json:"primaries"`        // number of connections of which this server is the primary
+	Outcomes
+}
+
+// Outcomes counts what the failures and drains of a server have meant for clients, since the daemon started.
+type Outcomes struct {
+	SavedRequests     uint64 `json:"saved_requests"`     // another server has answered or continued them
+	FailedConnections uint64 `json:"failed_connections"` // they have ended with an error, or without a complete response
 }
 
 // Connection is the status of an open connection.

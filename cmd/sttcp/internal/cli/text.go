@@ -243,10 +243,10 @@ func printServices(w io.Writer, st admin.Status) {
 	for _, s := range st.Services {
 		rows = append(rows, []any{
 			s.Name, s.Connections, s.ProtectedConnections, s.HalfOpen, s.Accepted, formatSize(s.BytesIn), formatSize(s.BytesOut),
-			survives[s.Name],
+			s.SavedRequests, s.FailedConnections, survives[s.Name],
 		})
 	}
-	table(w, "SERVICE|CONNECTIONS|PROTECTED|HALF OPEN|ACCEPTED|IN|OUT|WOULD SURVIVE A SERVER", rows)
+	table(w, "SERVICE|CONNECTIONS|PROTECTED|HALF OPEN|ACCEPTED|IN|OUT|SAVED|FAILED|WOULD SURVIVE A SERVER", rows)
 }
 
 // printServers prints the result of the health checks in addition to the state, because a stale
@@ -262,9 +262,11 @@ func printServers(w io.Writer, servers []status.Server) {
 		if s.HostName != "" {
 			address = s.HostName + "=" + cmp.Or(s.Address, "?")
 		}
-		rows = append(rows, []any{s.Service, s.Name, address, s.State, formatTime(s.Since), checks, s.Legs, s.Primaries})
+		rows = append(rows, []any{
+			s.Service, s.Name, address, s.State, formatTime(s.Since), checks, s.Legs, s.Primaries, s.SavedRequests, s.FailedConnections,
+		})
 	}
-	table(w, "SERVICE|SERVER|ADDRESS|STATE|SINCE|CHECKS|LEGS|PRIMARY FOR", rows)
+	table(w, "SERVICE|SERVER|ADDRESS|STATE|SINCE|CHECKS|LEGS|PRIMARY FOR|SAVED|FAILED", rows)
 }
 
 func printEvents(w io.Writer, p events.Page) {

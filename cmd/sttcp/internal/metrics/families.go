@@ -95,6 +95,18 @@ func families() []family {
 			gauge, labels("service", "loss", "survives"), prognoses,
 		},
 		{
+			"service_legs", "Servers that take part in each connection, as configured.",
+			gauge, ofService, services(func(s status.Service) float64 { return float64(s.Legs) }),
+		},
+		{
+			"service_saved_requests_total", "Requests that another server has answered or continued.",
+			counter, ofService, services(func(s status.Service) float64 { return float64(s.SavedRequests) }),
+		},
+		{
+			"service_failed_connections_total", "Connections that a server has ended with an error, or without a complete response.",
+			counter, ofService, services(func(s status.Service) float64 { return float64(s.FailedConnections) }),
+		},
+		{
 			"service_half_open", "Connections whose handshake is not complete.",
 			gauge, ofService, services(func(s status.Service) float64 { return float64(s.HalfOpen) }),
 		},
@@ -167,6 +179,14 @@ func families() []family {
 		{
 			"server_primaries", "Connections whose primary is the server.",
 			gauge, ofServer, servers(func(s status.Server) float64 { return float64(s.Primaries) }),
+		},
+		{
+			"server_saved_requests_total", "Requests to the server that another one has answered or continued.",
+			counter, ofServer, servers(func(s status.Server) float64 { return float64(s.SavedRequests) }),
+		},
+		{
+			"server_failed_connections_total", "Connections that have failed because of the server.",
+			counter, ofServer, servers(func(s status.Server) float64 { return float64(s.FailedConnections) }),
 		},
 
 		{

@@ -145,7 +145,9 @@ var notExported = map[string]bool{
 	"Server.HostName": true, "Service.UnprotectedConnections": true, "VirtualIP.LessEligible": true, "Node.Namesake": true,
 	"VirtualIP.WithoutMajority": true,
 	"Service.Prognosis":         true, // Status.Prognoses has it
-	"Service.Joins":             true, // its fields are checked
+	"Service.Addresses":         true, "Service.Check": true,
+	"Service.Outcomes": true, "Server.Outcomes": true, // their fields are checked
+	"Service.Joins": true, // its fields are checked
 }
 
 // TestComplete changes each field of a status and checks that the metrics change.
@@ -161,7 +163,8 @@ func TestComplete(t *testing.T) {
 		return fmt.Sprint(found)
 	}
 	was := tell()
-	for _, part := range []any{&st.VirtualIPs[0], &st.Nodes[0], &st.Services[0], st.Services[0].Joins, &st.Servers[0], st.Plane} {
+	service, server := &st.Services[0], &st.Servers[0]
+	for _, part := range []any{&st.VirtualIPs[0], &st.Nodes[0], service, service.Joins, &service.Outcomes, server, &server.Outcomes, st.Plane} {
 		v := reflect.ValueOf(part).Elem()
 		for i := range v.NumField() {
 			name := v.Type().Name() + "." + v.Type().Field(i).Name

@@ -117,13 +117,21 @@ function showSummary({ tone, title, detail }) {
 }
 
 function showServices({ prognoses = [], services = [] }) {
+  const serviceOf = (p) => services.find((s) => s.name === p.service);
   function name(p) {
-    const s = services.find((s) => s.name === p.service);
-    const facts = s && p.server.survives !== "unknown" && [counted(s.connections, "connection"), s.front?.toUpperCase()];
-    return [h("p", { class: "name" }, p.service), remark(facts && facts.filter(Boolean).join(" · "))];
+    const s = serviceOf(p);
+    const facts = s && [counted(s.legs, "leg"), s.front?.toUpperCase()].filter(Boolean);
+    return [h("p", { class: "name" }, p.service), ...(s ? [[...s.addresses, ...facts].join(" · "), `check: ${s.check}`].map(remark) : [])];
+  }
+  function clients(p) {
+    const s = serviceOf(p);
+    if (!s || p.server.survives === "unknown") return "–";
+    const saved = s.legs === 1 && `${counted(s.saved_requests, "request")} saved`;
+    return [h("p", {}, counted(s.connections, "connection")), remark(saved), remark(`${counted(s.failed_connections, "connection")} failed`)];
   }
   show("#services > div", table(prognoses, (p) => p.service, [
     ["Service", "", name],
+    ["Clients", "clients", clients],
     ["If a server fails", "server", (p) => prognosis(p.server)],
     ["If the gateway fails", "gateway", (p) => prognosis(p.gateway)],
   ]));
@@ -153,6 +161,8 @@ function showServers({ servers = [] }) {
     ["State", "state", (all) => groups(all, (s) => `${s.state} ${s.reason}`).map(state)],
     ["Connections", "number", (all) => count(sum(all, "legs"))],
     ["Primary for", "number", (all) => count(sum(all, "primaries"))],
+    ["Saved", "number", (all) => count(sum(all, "saved_requests"))],
+    ["Failed", "number", (all) => count(sum(all, "failed_connections"))],
   ]));
 }
 

@@ -276,3 +276,23 @@ func (h *Host) DropRandom(percent int) error {
 	}
 	return nil
 }
+
+// DropArriving makes the host drop the frames that arrive on its first cable and match an expression of nft(8), until repair
+// is called.
+func (h *Host) DropArriving(match string) (repair func() error, err error) {
+	nft := func(commands string) error {
+		_, err := h.Run(context.Background(), "nft", commands)
+		return err
+	}
+	const rules = "add table netdev lost; add chain netdev lost in { type filter hook ingress device eth0 priority 0; }; " +
+		"add rule netdev lost in %s drop"
+	return func() error { return nft("delete table netdev lost") }, nft(fmt.Sprintf(rules, match))
+}
+
+// Throttle limits the rate towards the host on its first cable, for good. The rate is that of tc(8), such as "2mbit". The
+// switch drops the frames that would wait for more than 50 ms.
+func (h *Host) Throttle(rate string) error {
+	_, err := h.Lab.net.Run(context.Background(), "tc", "qdisc", "add", "dev", h.port(0), "root",
+		"tbf", "rate", rate, "burst", "64k", "latency", "50ms")
+	return err
+}

@@ -1,6 +1,6 @@
 // Package rig runs servers and gateways as programs in the hosts of a lab, and has a client for
-// them. StartTestServer executes the calling program again as the test server (package testsrv). So
-// this program must call Main or ServeIfAsked first.
+// them. StartTestServer and StartWebApp execute the calling program again as a server (packages testsrv
+// and webapp). So this program must call ServeIfAsked first.
 package rig
 
 import (
@@ -22,10 +22,14 @@ import (
 // serverEnv makes this program run as the test server. It contains the name and the ports.
 const serverEnv = "STTCP_TEST_SERVER"
 
-// ServeIfAsked runs the test server and does not return, if StartTestServer has started this program.
+// ServeIfAsked runs a server and does not return, if StartTestServer or StartWebApp has started this program.
 func ServeIfAsked() {
 	if args := strings.Fields(os.Getenv(serverEnv)); len(args) > 1 {
 		fmt.Fprintln(os.Stderr, testsrv.Run(args[0], args[1:]...))
+		os.Exit(1)
+	}
+	if name, dir, isAsked := strings.Cut(os.Getenv(webAppEnv), " "); isAsked {
+		fmt.Fprintln(os.Stderr, runWebApp(name, dir))
 		os.Exit(1)
 	}
 }
@@ -115,7 +119,7 @@ func StartHAProxy(ctx context.Context, h *lab.Host, ports []int, servers ...*lab
 	return StartHAProxyWith(ctx, h, "", ports, servers...)
 }
 
-// StartHAProxyWith is StartHAProxy with further sections.
+// StartHAProxyWith is StartHAProxy with further sections. Lines before the first one belong to the section defaults.
 func StartHAProxyWith(ctx context.Context, h *lab.Host, sections string, ports []int, servers ...*lab.Host) (*lab.Process, error) {
 	config := `global
   maxconn 4000

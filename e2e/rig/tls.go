@@ -47,8 +47,12 @@ func (s Site) Redis(port int) []string {
 
 // HAProxy returns a section for StartHAProxyWith that ends TLS on port 443, and sends the plaintext to a server's port 80.
 func (s Site) HAProxy(server *lab.Host) string {
-	return fmt.Sprintf("listen https\n  bind :443 ssl crt %s.pem\n  server %s %v:80\n",
-		s.path, server.Name, server.Addr4())
+	return fmt.Sprintf("listen https\n  %s\n  server %s %v:80\n", s.HAProxyBind(443), server.Name, server.Addr4())
+}
+
+// HAProxyBind returns the line of a section of HAProxy that ends TLS on a port.
+func (s Site) HAProxyBind(port int) string {
+	return fmt.Sprintf("bind :%d ssl crt %s.pem", port, s.path)
 }
 
 // Encrypt does the handshake with a site. Afterwards the connection reads and writes within TLS.

@@ -145,7 +145,8 @@ demo-docker: DEPS += docker.io:/usr/sbin/dockerd docker-compose:/usr/bin/docker-
 demo-docker: deps build
 	unshare --mount --net --pid --fork --kill-child --mount-proc configs/docker/demo.sh
 
-# Compares direct connections, DNAT, HAProxy, and the gateway with one leg, with two legs, with a session and with the gate.
+# Compares direct connections, DNAT, HAProxy in both modes, and the gateway: with the defaults of `protocol: http`, with one
+# leg, with two legs, with a session and with the gate.
 # BEFORE=PATH adds another build of sttcp to the same run. WAYS=REGEXP and FIGURES=REGEXP select columns and rows.
 # LONG=10m instead runs short connections for so long on each way, and prints each second's count.
 bench: deps build

@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"net/netip"
@@ -214,6 +215,38 @@ func TestCompareLeadsToAMask(t *testing.T) {
 	w.no(w.lab.Host(primary).KillAll())
 	askName(c)
 	w.checkNoErrors()
+}
+
+// TestCompareNamesCausesInHTTP lets curl use nginx in three ways that no mask can mend.
+func TestCompareNamesCausesInHTTP(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	w.no(os.WriteFile(w.lab.Dir+"/list", []byte(strings.Repeat("one line of many\n", 2000)), 0o644))
+	buffers := map[string]string{"s1": "4k", "s2": "8k"}
+	w.serve(func(ctx context.Context, h *lab.Host) (*lab.Process, error) {
+		const config = `listen 81 http2;
+    location /order { return 200 "$request_id"; }
+    location /id { add_header X-Id $request_id; return 204; }
+    location /list { ssi on; ssi_types *; output_buffers 1 %s; }`
+		return rig.StartNginx(ctx, h, w.lab.Dir, fmt.Sprintf(config, buffers[h.Name]))
+	})
+	w.start(rig.Config{Services: []rig.Service{{Name: "web", Ports: "80, 81", Extra: "release: both"}}})
+	site := "http://" + lab.VIP4.String()
+	for cause, arguments := range map[string][]string{
+		"Both servers execute every write":                    {"-d", "one book", site + "/order"},
+		"The connection uses HTTP/2":                          {"--http2-prior-knowledge", site + ":81/id"},
+		"The servers cut the same body into different chunks": {site + "/list"},
+	} {
+		name := strings.ReplaceAll(cause[:15], " ", "-")
+		command := w.startCompare(name, "web", "--count", "1")
+		curl, err := w.lab.Host(client).Start("curl-"+name, exec.Command("curl", append([]string{"-sSf", "-o", "/dev/null"}, arguments...)...))
+		w.no(err)
+		w.no(curl.Wait(w.ctx))
+		w.no(command.Wait(w.ctx))
+		if output := command.Log(); !strings.Contains(output, cause) || strings.Count(output, "No mask can help") != 1 {
+			t.Errorf("the only cause should be %q:\n%s", cause, output)
+		}
+	}
 }
 
 // TestCompareSaysWhyNot checks the refusals of the command.

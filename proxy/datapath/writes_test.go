@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"sttcp/proxy/protocol"
 )
 
 // The data plane counts the unsafe HTTP requests that both servers get, and no command of another protocol.
@@ -25,6 +27,9 @@ func TestDuplicateWrites(t *testing.T) {
 		{"OPTIONS / HTTP/1.1\r\n\r\n", ok, false},
 		{"TRACE / HTTP/1.1\r\n\r\n", ok, false},
 		{"PROPFIND /dav HTTP/1.1\r\n\r\n", ok, false},
+		{"REPORT /dav HTTP/1.1\r\n\r\n", ok, false},
+		{"SEARCH /dav HTTP/1.1\r\n\r\n", ok, false},
+		{"QUERY /orders HTTP/1.1\r\n\r\n", ok, false},
 		{"PROPPATCH /dav HTTP/1.1\r\n\r\n", ok, true},
 		{"PATCH /order HTTP/1.1\r\nExpect: 100-continue\r\n\r\n", "HTTP/1.1 100 Continue\r\n\r\n", true},
 		{"the body of that request", ok, false},
@@ -70,6 +75,9 @@ func TestDuplicateWrites(t *testing.T) {
 		now := counters.Services[0].DuplicateWrites
 		if counted := now - before; counted > 1 || (counted == 1) != x.counts {
 			t.Errorf("%q has counted %d times", x.request, counted)
+		}
+		if strings.HasPrefix(x.response, "HTTP/") && protocol.IsWrite([]byte(x.request)) != x.counts {
+			t.Errorf("protocol.IsWrite disagrees about %q", x.request)
 		}
 		before = now
 	}

@@ -13,7 +13,7 @@ import (
 func DuplicateWriters(services []*catalog.Service, census Census, traffic map[uint16]datapath.Traffic) (out []Finding) {
 	for _, s := range services {
 		writes := traffic[s.ID].DuplicateWrites
-		if writes == 0 || s.Config.Stateful || s.Config.Acknowledges(configs.NoteSharedState) {
+		if writes == 0 || s.Config.AcceptsDuplicateWrites() {
 			continue
 		}
 		remedy := remedyForWrites(s, census)

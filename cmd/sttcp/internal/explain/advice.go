@@ -77,6 +77,16 @@ func (a *advice) addCause(c *cause, evidence string) {
 	}
 }
 
+// blame adds the cause of a difference in an exchange. Duplicate writes come first, if they can explain it.
+func (a *advice) blame(e *exchange, c *cause, evidence string) {
+	if a.hasCause(causeWrites) && e.isWrite() && slices.Contains(resultsOfWrites, c) {
+		c = causeWrites
+	}
+	a.addCause(c, evidence)
+}
+
+func (a *advice) hasCause(c *cause) bool { return slices.Contains(a.causes, c) }
+
 // isBeyondReach reports whether the answers differ at a place of which the process gets no copy.
 func (e *exchange) isBeyondReach(r rules) bool {
 	last := e.spans[len(e.spans)-1]
@@ -127,6 +137,9 @@ func (c *Comparison) advise() *advice {
 	// The order in which connections were cut into exchanges depends on ticks, but the advice must not.
 	slices.SortStableFunc(c.samples, func(x, y *exchange) int { return cmp.Compare(x.request.record, y.request.record) })
 	s := survey{advice: a, explained: map[*origin]*cause{}, random: map[*origin]place{}, lengths: map[string]bool{}}
+	if c.write != "" {
+		a.addCause(causeWrites, c.write)
+	}
 	for _, e := range c.samples {
 		s.add(e)
 	}
@@ -162,6 +175,10 @@ type rejection struct {
 func (s *survey) add(e *exchange) {
 	spans := e.spansUnder(s.rules)
 	isCovered := !slices.ContainsFunc(spans, func(s span) bool { return !s.covered })
+	if e.origin.batch != "" && !isCovered && !e.origin.isHTTP2 {
+		s.addCause(causeBatch, e.origin.batch)
+		return
+	}
 	if cause := causeOfExchange(e); cause != nil && !isCovered {
 		s.addExchangeCause(e, cause, spans)
 		return
@@ -228,10 +245,18 @@ func (s *survey) addExchangeCause(e *exchange, cause *cause, spans []span) {
 		s.rejected = append(s.rejected, rejection{value, "After the client's reply, " + e.describeAnswers(e.from)})
 		s.explained[e.origin] = causeChallenge
 	case hasFailed, cause == causeOrder:
-		s.addCause(cause, e.describeRequest()+e.describeAnswers(e.from))
+		s.blame(e, cause, e.describeRequest()+e.describeAnswers(e.from))
 		if hasFailed && e.head == 0 { // except in HTTP, later answers depend on this one
 			s.explained[e.origin] = cause
 		}
+	case cause == causeHTTP2:
+		s.addCause(cause, "The client sent "+quote([]byte(http2Preface))+".")
+		s.explained[e.origin] = cause
+	case cause == causeChunks:
+		sizes, _ := e.findOtherChunks()
+		s.addCause(cause, fmt.Sprintf("%s%s sent a chunk of %d bytes, and %s one of %d.",
+			e.describeRequest(), e.origin.server(0), sizes[0], e.origin.server(1), sizes[1]))
+		s.explained[e.origin] = cause
 	case cause == causeChallenge && e.head > 0:
 		s.addCause(cause, fmt.Sprintf("%s sent %s.", e.origin.server(0), quote(httpChallenge.Find(e.answer(0)))))
 		s.explained[e.origin] = cause
@@ -248,8 +273,12 @@ func (e *exchange) describeRequest() string {
 	if e.request.length == 0 {
 		return "Unasked, "
 	}
+	return "After " + e.quoteRequest() + ", "
+}
+
+func (e *exchange) quoteRequest() string {
 	line, _, _ := bytes.Cut(e.request.data, []byte(" HTTP/1."))
-	return "After " + quote(line) + ", "
+	return quote(line)
 }
 
 // describeAnswers returns what each server has sent from a position on.
@@ -297,14 +326,14 @@ func (s *survey) decide(f *field, sent []sentRequest) {
 	mask := f.mask()
 	switch {
 	case cause == causeUnknown:
-		s.addCause(cause, afterRequest)
+		s.blame(first.in, cause, afterRequest)
 	case cause != nil && cause != causeData:
 		s.addCause(cause, what)
 	case !isIncidental && !isLength && f.isRaced():
-		s.addCause(causeRace, what+" Each server gave the other one's values at another time.")
+		s.blame(first.in, causeRace, what+" Each server gave the other one's values at another time.")
 	case isLength && mask == nil:
 	case cause != nil, mask == nil && !isIncidental:
-		s.addCause(causeData, afterRequest)
+		s.blame(first.in, causeData, afterRequest)
 	case mask == nil:
 		s.addCause(causeNoMask, what)
 	case isLength:
@@ -330,7 +359,7 @@ func (c *Comparison) printAdvice() {
 		p.line("")
 	}
 	c.printSummary()
-	if c.result.Exchanges == 0 {
+	if c.result.Exchanges == 0 && c.write == "" {
 		p.prose("", "Nothing was compared. Use the service while this command runs. A connection needs two legs: "+
 			"see `sttcp status` and `sttcp connections`.")
 		return
@@ -349,6 +378,7 @@ func (c *Comparison) printAdvice() {
 	}
 	hasKeys := c.printKeys(a)
 	c.printEqualTime(a)
+	c.printAboutHTTP(a)
 	switch {
 	case len(a.causes) > 0:
 		c.printAfterCauses(a)
@@ -357,6 +387,21 @@ func (c *Comparison) printAdvice() {
 			"`sttcp connections failover CLIENT`.")
 	case c.result.Differing == 0:
 		c.printNextSteps()
+	}
+}
+
+// printAboutHTTP prints what the causes leave unsaid about a web application.
+func (c *Comparison) printAboutHTTP(a *advice) {
+	p := &c.out
+	if c.sawHTTP2 && !a.hasCause(causeHTTP2) {
+		p.line("")
+		p.prose("", "A connection used HTTP/2, in which this command recognises no write and no time. %s", causeHTTP2.why)
+	}
+	mayUseOneLeg := c.recognised == configs.ProtocolHTTP && !c.settings.Stateful
+	if mayUseOneLeg && len(a.causes) > 0 && !a.hasCause(causeWrites) && !a.hasCause(causeHTTP2) {
+		p.line("")
+		p.prose("", "With `protocol: http` and `legs: 1`, another server repeats a GET whose server fails. That needs "+
+			"equal responses only if the client has got a part of one.")
 	}
 }
 
@@ -388,8 +433,8 @@ func (c *Comparison) printNextSteps() {
 	p.prose("", "The answers that were compared need no further keys. Other requests may still get different ones.")
 	p.prose("Next: ", "Try a failover of one connection with `sttcp connections failover CLIENT`.")
 	if !c.settings.Stateful {
-		p.prose("      ", "If clients change data that each server keeps for itself, set `stateful: true`. Otherwise a server "+
-			"that returns with old data serves them again.")
+		p.prose("      ", "If clients change data that each server keeps for itself, set %s. Otherwise a server "+
+			"that returns with old data serves them again.", setStateful)
 	}
 	if c.settings.Session {
 		return
@@ -397,8 +442,16 @@ func (c *Comparison) printNextSteps() {
 	how := "describe the service's `session` (docs/REFERENCE.md)"
 	if c.recognised != "" && profiles()[c.recognised].HasSession && c.recognised != c.settings.Protocol {
 		how = fmt.Sprintf("set `protocol: %s`, which brings a session", c.recognised)
+		if c.losesLegWith(c.recognised) {
+			how += ". That also means one leg, unless you add " + setTwoLegs
+		}
 	}
 	p.prose("      ", "For a patch day, an open connection must be able to get a new leg. For that, %s.", how)
+}
+
+// losesLegWith reports whether the service would have one leg if it named a protocol, but not its legs.
+func (c *Comparison) losesLegWith(name configs.Protocol) bool {
+	return profiles()[name].Legs == 1 && !c.settings.Stateful
 }
 
 func (c *Comparison) printSummary() {
@@ -468,6 +521,9 @@ func (c *Comparison) printKeys(a *advice) bool {
 	p.line("")
 	if a.protocol != "" {
 		p.line("    protocol: %s", a.protocol)
+	}
+	if c.losesLegWith(a.protocol) && !a.hasCause(causeWrites) {
+		p.line("    legs: 2 # as now; %s", bothExecute)
 	}
 	if needsGate {
 		p.line("    release: both # otherwise masks see only the first %d KiB of an answer", maskReach>>10)

@@ -20,6 +20,14 @@ type cause struct{ title, why, remedy string }
 
 const oneLeg = "`legs: 1`, with which the gateway balances and checks health, but a connection ends with its server"
 
+// bothExecute is the price of two legs. Each advice that leads to them has it in the same line.
+const bothExecute = "both servers then execute every write"
+
+var (
+	setStateful = unbroken("`stateful: true` (" + bothExecute + ")")
+	setTwoLegs  = unbroken("`legs: 2` (" + bothExecute + ")")
+)
+
 var (
 	causeTLS = &cause{"The connection is encrypted with TLS",
 		"Each server chooses its own keys, so all their bytes differ.",
@@ -28,6 +36,25 @@ var (
 	causeSSH = &cause{"The connection is SSH",
 		"Each server chooses its own keys, so all their bytes differ.",
 		"Add `ssh` to the service, so that the gateway ends SSH (docs/FRONT.md). Otherwise use " + oneLeg + "."}
+	causeWrites = &cause{"Both servers execute every write",
+		"If they share a database or call another service, that gets each write twice. The second one then creates another " +
+			"record or fails, so the responses may differ too.",
+		"Set `protocol: http` and `legs: 1`. Each write is then executed once, and another server repeats a GET whose server " +
+			"fails. If each server has data of its own, add `acknowledge: [shared_state]` instead."}
+	causeHTTP2 = &cause{"The connection uses HTTP/2",
+		"Each server interleaves its frames by its own timing, and compresses headers such as Date, which no mask can read.",
+		"Let clients use HTTP/1.1: switch HTTP/2 off on the servers, or add `tls` to the service, which offers only HTTP/1.1. " +
+			"If they need HTTP/2, as for gRPC, use " + oneLeg + "."}
+	causeChunks = &cause{"The servers cut the same body into different chunks",
+		"The sizes of chunks are part of the stream, so one server cannot continue the other one's response. They depend on " +
+			"buffers and on timing.",
+		"Let the servers send a Content-Length. That may need compression or other filters to be switched off. If the sizes " +
+			"do not vary on one server, equal settings for buffers are enough."}
+	causeBatch = &cause{"The slower backup gets requests in batches",
+		"The client waits only for the primary. A backup that lags then has several requests at once, and executes them " +
+			"concurrently.",
+		"Set `release: both` in the service, and run `sttcp reload`. The client then gets a response only when both servers " +
+			"have sent it, so the slower one sets the pace."}
 	causeChallenge = &cause{"The login has a challenge",
 		"Each server sends its own random value. The client computes its reply from the primary's, so the backup rejects it.",
 		"Use a login without a challenge: a plain password or trust, on a trusted network or behind `tls`. If the server " +
@@ -68,13 +95,13 @@ var (
 		"Install the same version on both, or let them omit it (Apache: ServerTokens Prod; nginx: server_tokens off)."}
 	causeData = &cause{"The servers have different data or settings",
 		"After a failover a client would see the other data. A mask would only hide that.",
-		"Make the servers equal. If clients change the data, begin with equal copies and set `stateful: true`, or use the " +
+		"Make the servers equal. If clients change the data, begin with equal copies and set " + setStateful + ", or use the " +
 			"program's own replication and " + oneLeg + "."}
 	causeUnknown = &cause{"The answers differ in more than a value",
 		"The command cannot tell why. The servers may have different data or settings. Or their timing decides how they " +
 			"divide an answer into messages.",
 		"Repeat the request on one server's own address. If its answers are equal, make the servers' data and settings " +
-			"equal; if clients change the data, also set `stateful: true`. If they vary, use " + oneLeg + "."}
+			"equal; if clients change the data, also set " + setStateful + ". If they vary, use " + oneLeg + "."}
 	causeNumber = &cause{"Each server answers with a bare number of its own",
 		"It may be a seed from which later bytes are computed, a challenge or data. A mask would hide each of these.",
 		"If the server or the client has a setting for the number, choose a fixed one. Otherwise use " + oneLeg + "."}
@@ -128,6 +155,8 @@ func causeOfExchange(e *exchange) *cause {
 	switch {
 	case isEncrypted(e):
 		return encryptionOf(e)
+	case e.origin.isHTTP2:
+		return causeHTTP2
 	case protocol.IsChallenge(a) && e.request.length == 0: // PostgreSQL's follows a request
 		return causeMySQL
 	case protocol.IsChallenge(a), saslChallenge.Match(a) && saslChallenge.Match(b), isVNCChallenge(e), hasHTTPChallenge && !isRefused:
@@ -136,6 +165,8 @@ func causeOfExchange(e *exchange) *cause {
 		return causeClosed
 	case isRefused:
 		return causeError
+	case e.isCutDifferently():
+		return causeChunks
 	case isUnaskedLine(e):
 		return causeUnasked
 	case haveSameWords(a[max(0, e.head-e.from):], b[len(responseHead.Find(b)):]):

@@ -76,6 +76,8 @@ type conn struct {
 	hasPaused bool // both servers were idle after the last exchange
 	offset    int  // bytes of the current answer in earlier exchanges
 	record    int  // the number of the record with which the last request began
+
+	history *history // nil: there was no room for one
 }
 
 // origin describes the connection of an exchange.
@@ -85,8 +87,10 @@ type origin struct {
 	late      bool
 	first     [3][]byte // the first bytes of each stream
 	opaque    bool      // it is encrypted, so its further bytes mean nothing
-	differing int       // the record of the last request whose answers differed
-	ignored   *reply    // to which only the primary has answered
+	isHTTP2   bool
+	batch     string // evidence that the backup has got requests in batches, or ""
+	differing int    // the record of the last request whose answers differed
+	ignored   *reply // to which only the primary has answered
 }
 
 // reply is the first line of a request, if that has a digest. The client may have computed this from a challenge.
@@ -134,6 +138,9 @@ func (c *conn) add(r capture.Record, number int) {
 		c.size += len(r.Data)
 	}
 	c.origin.noteFirst(r)
+	if c.history != nil {
+		c.history.add(r)
+	}
 }
 
 func (o *origin) noteFirst(r capture.Record) {
@@ -151,6 +158,7 @@ func (c *conn) addRequest(data []byte, number int) {
 	c.size -= len(last.data)
 	last.extend(data, len(data))
 	c.size += len(last.data)
+	c.origin.isHTTP2 = c.origin.isHTTP2 || bytes.HasPrefix(last.data, []byte(http2Preface))
 }
 
 func (r *request) extend(data []byte, length int) {

@@ -49,8 +49,10 @@ type Comparison struct {
 	unknown     int              // bytes of one server for which the other one's are not known
 	gaps        int              // connections of which the capture has missed bytes of a server
 	recognised  configs.Protocol // the last one that a connection has shown
-	times       []pair           // answers with a time that was equal, in which the backup's was changed
-	unfollowed  int              // connections beyond maxConns
+	write       string           // evidence of the first HTTP request that is not safe, unless the operator accepts such
+	sawHTTP2    bool
+	times       []pair // answers with a time that was equal, in which the backup's was changed
+	unfollowed  int    // connections beyond maxConns
 	kinds       map[string]int
 	shown       int
 	shownKeys   map[string]bool // of the places in the exchanges that were printed
@@ -116,6 +118,9 @@ func (c *Comparison) open(r capture.Record) {
 	}
 	c.result.Connections++
 	c.conns[r.Conn] = &conn{origin: &origin{client: r.Client, servers: r.Servers, late: r.Late}, record: c.records}
+	if mayLag := c.rules.release != configs.ReleaseBoth; mayLag && len(c.conns) <= maxHistories {
+		c.conns[r.Conn].history = &history{}
+	}
 }
 
 func (c *Comparison) close(id uint64) {
@@ -126,6 +131,10 @@ func (c *Comparison) close(id uint64) {
 		c.gaps++
 	}
 	c.recognised = cmp.Or(conn.origin.protocol(), c.recognised)
+	c.sawHTTP2 = c.sawHTTP2 || conn.origin.isHTTP2
+	if conn.history != nil {
+		conn.origin.batch = conn.history.findBatch(conn.origin.server(1))
+	}
 	delete(c.conns, id)
 }
 
@@ -166,6 +175,7 @@ func (c *Comparison) drain(conn *conn, when patience) {
 // handle counts an exchange, prints it if it differs at a new place, and keeps it for the advice.
 func (c *Comparison) handle(e *exchange) {
 	c.keepRequest(e)
+	c.noteWrite(e)
 	c.unknown += e.unknown[0] + e.unknown[1]
 	if e.ends() == [2]int{e.from, e.from} {
 		if line, _, _ := bytes.Cut(e.request.data, []byte("\n")); e.unknown[0] > 0 && hexDigest.Match(line) {
@@ -214,6 +224,13 @@ func (c *Comparison) handle(e *exchange) {
 		c.out.exchange(e, verdict)
 	}
 	c.keepSample(e, c.kinds[kind])
+}
+
+// noteWrite keeps the first write that both servers have got, because even equal responses do not make it harmless.
+func (c *Comparison) noteWrite(e *exchange) {
+	if c.write == "" && !c.settings.AcceptsWrites && e.isWrite() {
+		c.write = fmt.Sprintf("%s and %s have both got %s.", e.origin.server(0), e.origin.server(1), e.quoteRequest())
+	}
 }
 
 func (c *Comparison) noteShown(keys []string) {

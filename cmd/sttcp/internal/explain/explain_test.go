@@ -142,6 +142,7 @@ func TestScripts(t *testing.T) {
 			out, _ := watch(t, settings, s.options, s.records)
 			checkWidth(t, out, max(s.options.Width, minWidth))
 			checkKeys(t, s, out)
+			checkPriceOfTwoLegs(t, out)
 			random := rand.New(rand.NewPCG(seed, 0))
 			for range 20 {
 				if other, _ := watch(t, settings, s.options, reschedule(random, s.records)); adviceIn(other) != adviceIn(out) {
@@ -159,6 +160,16 @@ func adviceIn(out string) string {
 	_, advice, _ := strings.Cut(out, "Watched ")
 	conclusions := regexp.MustCompile(`(?m)^(?:No mask|Not compared|The answers|    \S|        [-#]).*`)
 	return strings.Join(conclusions.FindAllString(advice, -1), "\n")
+}
+
+// checkPriceOfTwoLegs finds lines that advise two legs without saying what that does to writes.
+func checkPriceOfTwoLegs(t *testing.T, out string) {
+	twoLegs := regexp.MustCompile(`legs:\s+2.*|stateful:\s+true.*`)
+	for _, advice := range twoLegs.FindAllString(out, -1) {
+		if strings.Contains(advice, "\n") || !strings.Contains(advice, bothExecute) {
+			t.Errorf("this advice lacks its price: %s", advice)
+		}
+	}
 }
 
 func checkWidth(t *testing.T, out string, width int) {

@@ -43,10 +43,16 @@ func (p *printer) prose(lead, format string, args ...any) {
 	p.wrap(lead, strings.Repeat(" ", len(lead)), fmt.Sprintf(format, args...))
 }
 
+const noBreak = "\u00a0"
+
+// unbroken returns a phrase that wrap keeps in one line.
+func unbroken(phrase string) string { return strings.ReplaceAll(phrase, " ", noBreak) }
+
 // wrap prints text in lines. The first one begins with lead, and the others with indent.
 func (p *printer) wrap(lead, indent, text string) {
 	line := lead
 	for w := range strings.SplitSeq(text, " ") {
+		w = strings.ReplaceAll(w, noBreak, " ")
 		if len(line) > len(lead) && len(line)+len(w) > min(p.Width, proseWidth) {
 			p.line("%s", line)
 			line = indent

@@ -15,13 +15,16 @@ type Settings struct {
 	Release  configs.Release  `json:"release"`
 	Stateful bool             `json:"stateful"`
 	Session  bool             `json:"session"` // a server can join the service's connections
+
+	// AcceptsWrites is true if the operator knows that both servers execute every write.
+	AcceptsWrites bool `json:"accepts_writes"`
 }
 
 // SettingsOf returns the settings of a service.
 func SettingsOf(s *configs.Service) Settings {
 	settings := Settings{
 		Service: s.Name, Protocol: s.Protocol, Boundary: s.Boundary, Release: s.Release, Stateful: s.Stateful,
-		Session: s.HasSession(),
+		Session: s.HasSession(), AcceptsWrites: s.AcceptsDuplicateWrites(),
 	}
 	for _, mask := range s.Compare.Mask {
 		settings.Masks = append(settings.Masks, mask.String())

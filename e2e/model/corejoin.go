@@ -9,6 +9,7 @@ import "C"
 
 import (
 	"net/netip"
+	"time"
 
 	"sttcp/proxy/compare"
 	"sttcp/proxy/join"
@@ -47,6 +48,8 @@ func tapOf(c *conn, s *step, payload []byte) (tap join.Tap, isUrgent, exists boo
 	return join.Tap{
 		Kind:       join.TapKind(t.kind),
 		Segment:    join.Segment{Seq: uint32(t.seq), Data: payload[:s.effects.tap.len], FIN: t.flags&flagFIN != 0},
+		Skipped:    uint32(t.skipped),
+		Digest:     join.Digest{At: uint32(t.digest_at), Sum: uint64(t.digest)},
 		HasChanged: t.has_changed != 0,
 		Attempt:    uint8(t.attempt),
 		First:      [2]uint32{uint32(t.first_request), uint32(t.first_answer)},
@@ -64,6 +67,8 @@ func joinStateOf(c *conn) join.State {
 		IsDiverged:  compare.State(c.proof.state) == compare.Diverged,
 		HasProof:    c.join.count == 0 || c.proof.same != c.join.first_answer,
 		Ends:        [2]uint32{uint32(c.client.snd_nxt), uint32(c.sent.end)},
+		ClientAcked: uint32(c.client.acked),
+		Digest:      join.Digest{At: uint32(c.proof.stream[C.source_of(c)].cursor), Sum: uint64(C.client_digest(c))},
 		Hold:        join.Hold(c.hold),
 		Phase:       join.Phase(c.join.state),
 		Attempt:     uint8(c.join.attempt),
@@ -73,6 +78,8 @@ func joinStateOf(c *conn) join.State {
 	for l := range uint8(2) {
 		addr := netip.AddrPortFrom(netip.IPv4Unspecified(), uint16(l))
 		st.Legs[l] = join.Leg{Server: uint16(l), Addr: addr, IsLiving: hasLeg(c, l), HasClosed: hasClosed(c, l)}
+		st.Legs[l].HasReset = c.leg[l].close == C.CLOSE_RESET
+		st.Legs[l].IdleToFIN = time.Duration(max(0, int32(c.leg[l].closed_at-c.leg[l].data_at))) * time.Millisecond
 	}
 	return st
 }
@@ -83,5 +90,7 @@ func setJoinCommand(s *step, command join.Command, random uint32) {
 		kind: C.COMMAND_JOIN + u8(command.Kind), leg: u8(command.Leg), attempt: u8(command.Attempt),
 		request_end: u32(command.Ends[0]), answer_end: u32(command.Ends[1]),
 		replayed: u32(command.Replayed), received: u32(command.Received), random: u32(random), replaces: flag(command.Replaces),
+		room: u32(command.Room), sack_from: u32(command.SACK[0]), sack_to: u32(command.SACK[1]),
+		resumes: flag(command.Resumes), digest: u64(command.Digest),
 	}
 }

@@ -48,12 +48,13 @@ type boundaries struct {
 func (b *boundaries) begin(rules *Rules, first *View) {
 	b.kind = rules.Boundary
 	b.nextRequest = first.FirstRequest
-	if b.kind == configs.BoundaryHTTP {
+	if b.kind == configs.BoundaryHTTP && !first.Resumed {
 		b.asked = []uint32{first.Same} // the request may have passed before the first view
 	}
 	if first.Joins != 0 {
 		b.nextRequest = first.JoinedRequest
-	} else if first.TakenOver {
+	}
+	if first.Resumed || first.TakenOver && first.Joins == 0 {
 		b.dropFramer()
 	}
 }

@@ -22,12 +22,15 @@ type View struct {
 	Shift        [2]uint32 // by how much verdicts have moved each stream in total
 	Same         uint32    // both streams are equal from the last boundary up to here
 	Delivered    uint32    // end of the bytes that the plane has sent to the client
+	Acked        uint32    // the client has these up to here
+	Floor        uint32    // the twin can give it those from here on
 	Releasable   uint32    // the client may get the primary's bytes up to here
 	FirstAnswer  uint32    // number of the servers' first byte
 	FirstRequest uint32    // number of the client's first byte
 
 	Joins                       uint8  // changes when a new leg has joined; 0: none has
-	JoinedAnswer, JoinedRequest uint32 // where that leg began, which is a boundary
+	JoinedAnswer, JoinedRequest uint32 // where that leg began
+	Resumed                     bool   // that place lies within an exchange; otherwise it is a boundary
 
 	State      State
 	Primary    int
@@ -45,6 +48,8 @@ type View struct {
 	Seq    uint32 // number of Data's first byte
 	Data   []byte // a part of its payload, or nothing
 	Urgent uint16 // its urgent pointer, relative to Seq; 0: none
+
+	ForStranded bool // Data is the twin's, and the client may need it from the process
 }
 
 // Verdict is a command to the plane that moves a proof on.
@@ -60,9 +65,11 @@ type Verdict struct {
 	// Uncompared is true if State is not Equal only because the gateway has missed a comparison. The connection counts
 	// like one whose answers differ, but that says nothing about the servers.
 	Uncompared bool
+	// Keeps is true if the verdict says only that the process has the twin's bytes before Floor (COMMAND_KEPT).
+	Keeps bool
 }
 
-// Release is payload of the primary that the gate has held, and that the client may get now.
+// Release is payload that the client may get now: the gate has held it, or the client has lost it.
 type Release struct {
 	Leg    int
 	Seq    uint32

@@ -40,6 +40,9 @@ func (d *Datapath) SendVerdict(id ID, v compare.Verdict) error {
 	var f planeCommandFrame
 	c := &f.Command
 	c.Kind = uint8(verdictKinds[v.State])
+	if v.Keeps {
+		c.Kind = uint8(planeCommandKindCOMMAND_KEPT)
+	}
 	c.Leg = uint8(v.Source)
 	c.Epoch = v.Epoch
 	c.At = v.At
@@ -60,7 +63,7 @@ func (d *Datapath) sendFrame(id ID, f *planeCommandFrame) error {
 	return nil
 }
 
-// Release returns payload that the gate has held to the plane, which forwards it if it is the client's next.
+// Release passes payload to the plane, which forwards it if it is the client's next, or repeats earlier bytes.
 func (d *Datapath) Release(id ID, r compare.Release) error {
 	if err := d.inject(id, planeOriginORIGIN_RELEASED, r.Leg, injected{seq: r.Seq, data: r.Data, urgent: r.Urgent}); err != nil {
 		return fmt.Errorf("release held bytes of connection %v: %w", id, err)

@@ -25,7 +25,10 @@ func (b *Budget) Used() int { return int(b.used.Load()) }
 func (c *conn) size() int {
 	size := c.session.Size() + c.streams[session.Requests].ahead.size + c.streams[session.Answers].ahead.size + c.held.size
 	if a := c.attempt; a != nil {
-		size += len(a.replay.unacked) + len(a.replay.unmatched)
+		size += len(a.replay.unacked) + len(a.replay.unmatched) + a.replay.ahead.size
+	}
+	if r := c.resume(); r != nil {
+		size += r.backlog.Len()
 	}
 	return size
 }

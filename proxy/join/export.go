@@ -27,7 +27,7 @@ const (
 )
 
 // exportVersion is the version of the encoding of exported. Increase it with each change.
-const exportVersion = 1
+const exportVersion = 2
 
 // unreadable is the obstacle of a connection whose checkpoint Import has refused.
 const unreadable session.Obstacle = "the session keys or the gateway's version have changed since it began"
@@ -41,6 +41,8 @@ type exported struct {
 	reason  Reason
 	isTrial bool
 	joins   int
+
+	casualties casualties
 }
 
 func (e *exported) transcode(c *codec.Codec) {
@@ -56,7 +58,8 @@ func (e *exported) transcode(c *codec.Codec) {
 	codec.List(c, &e.barred, func(name *string) { codec.String(c, name) })
 	codec.String(c, &e.reason)
 	c.Bool(&e.isTrial)
-	c.Int(&e.joins)
+	c.Int(&e.joins, &e.casualties.count)
+	codec.Number(c, &e.casualties.at, math.MaxUint32)
 }
 
 func (q *queue) transcode(c *codec.Codec) {
@@ -73,6 +76,7 @@ func (q *queue) transcode(c *codec.Codec) {
 func (c *conn) checkpoint() Checkpoint {
 	e := exported{
 		session: c.session.Marshal(), streams: c.streams, held: c.held, reason: c.retry.reason, isTrial: c.isTrial, joins: c.joins,
+		casualties: c.casualties,
 	}
 	defer clear(e.session)
 	for _, id := range c.retry.barred {
@@ -126,6 +130,7 @@ func (j *Joiner) Import(id ID, serviceID uint16, checkpoint Checkpoint) error {
 	}
 	if st, _ := j.config.Plane.JoinState(id); st.IsUnsure {
 		c.held = queue{} // the plane must learn the client's numbers from the client's own segments
+		c.forgetDigests()
 	}
 	j.keepWithinBudget(c)
 	return nil
@@ -142,6 +147,7 @@ func (c *conn) restore(state []byte) error {
 		return err
 	}
 	c.session, c.streams, c.held, c.isTrial, c.joins = restored, e.streams, e.held, e.isTrial, e.joins
+	c.casualties = e.casualties
 	if _, isKnown := Reasons[e.reason]; isKnown {
 		c.retry.reason = e.reason
 	}

@@ -88,14 +88,14 @@ func TestReplayStopsAtRefusal(t *testing.T) {
 
 func TestReplayNeedsAllBytes(t *testing.T) {
 	r := rehearse(t, false, exchange("", "hello\n"))
-	if r.receive(Segment{Seq: 1, Data: []byte("ello\n")}) {
-		t.Error("bytes after a gap count")
-	}
-	r.pass(answerTimeout)
-	r.want(false, TimedOut)
+	r.receive(Segment{Seq: 1, Data: []byte("ello\n")})
+	r.pass(0)
+	r.want(false, "")
+	r.receive(Segment{Seq: 0, Data: []byte("h")})
+	r.pass(0)
+	r.want(true, "")
 }
 
-// A terminal gets its next input only at the same prompt, so a password never becomes a user name or a command.
 func TestReplayOfAllInputWaitsForPrompts(t *testing.T) {
 	login := []session.Exchange{exchange("", "login: "), exchange("a\n", "Password: "), exchange("b\n", "$ ")}
 	r := rehearse(t, true, login...)

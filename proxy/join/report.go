@@ -46,8 +46,9 @@ type Result struct {
 type Counters struct {
 	Joined       uint64
 	Failed       map[Reason]uint64
-	Sessions     int // connections that are followed now
-	JournalBytes int // their memory
+	Saved        map[uint16]uint64 // requests that another server has answered or continued, by the ID of the former one
+	Sessions     int               // connections that are followed now
+	JournalBytes int               // their memory
 }
 
 func (j *Joiner) count(c *conn, server uint16, failure Reason) {
@@ -70,6 +71,7 @@ func (j *Joiner) Counters(serviceID uint16) (Counters, bool) {
 		return Counters{}, false
 	}
 	counters := Counters{Joined: s.counters.Joined, Failed: maps.Clone(s.counters.Failed), Sessions: len(s.conns)}
+	counters.Saved = maps.Clone(s.counters.Saved)
 	for c := range s.conns {
 		counters.JournalBytes += c.session.Size()
 	}
@@ -95,8 +97,10 @@ type Report struct {
 	ID
 	Stage    Stage
 	Position session.Position
-	Obstacle session.Obstacle // why its session permits no join now; "": it does
-	Failure  Reason           // of the last join, if that has failed
+	Obstacle session.Obstacle // why no new leg could continue it now; "": nothing but its Position speaks against that
+	// Resumable means that it has open requests, and that another server may repeat them.
+	Resumable bool
+	Failure   Reason // of the last join, if that has failed
 	// IsSettled means that a freeze need not wait for it: it rests at a boundary, and is parked if it can be. A connection
 	// that cannot be followed is settled too.
 	IsSettled    bool
@@ -131,20 +135,32 @@ func (j *Joiner) Survey(serviceID uint16) (all []Report) {
 
 func (j *Joiner) report(c *conn) (Report, bool) {
 	st, exists := j.config.Plane.JoinState(c.id)
+	if exists {
+		c.noteState(&st)
+	}
 	r := Report{
-		ID: c.id, Stage: c.stage(c.need(&st)), Position: c.session.Position(), Obstacle: c.session.Obstacle(),
+		ID: c.id, Stage: c.stage(&st), Position: c.session.Position(), Obstacle: c.obstacle(&st), Resumable: c.mayResume(&st),
 		Failure: c.retry.reason, Joins: c.joins, JournalBytes: c.session.Size(),
 	}
 	rests := r.Position == session.AtBoundary && st.Ends == c.ends() && (st.Hold == Parked || !c.mustPark(&st))
-	r.IsSettled = rests || r.Position == session.Unknown || st.IsClosing
+	awaitsServer := st.Hold == Parked && st.primary().HasClosed
+	r.IsSettled = rests || awaitsServer || r.Position == session.Unknown || st.IsClosing
 	return r, exists
 }
 
-func (c *conn) stage(n need) Stage {
-	switch {
+// obstacle returns why no new leg could continue the connection now, or "".
+func (c *conn) obstacle(st *State) session.Obstacle {
+	if c.hasOpenRequests() && c.session.Position() != session.AtBoundary {
+		return c.resumeObstacle(st)
+	}
+	return c.session.Obstacle()
+}
+
+func (c *conn) stage(st *State) Stage {
+	switch n := c.need(st); {
 	case !n.isWanted:
 		return NeedsNothing
-	case c.session.Obstacle() != "", len(n.servers) == 0 && len(c.retry.barred) > 0:
+	case !c.mayJoin(st), len(n.servers) == 0 && len(c.retry.barred) > 0:
 		return CannotJoin
 	case c.attempt != nil:
 		return c.attempt.stage

@@ -41,6 +41,21 @@ func (q *queue) add(s Segment) {
 func (q *queue) isEmpty() bool   { return len(q.segments) == 0 }
 func (q *queue) first() *Segment { return &q.segments[0] }
 
+// firstRange returns the numbers of the first bytes that have no gap between them. Both are 0 if the queue is empty.
+func (q *queue) firstRange() (numbers [2]uint32) {
+	for i, s := range q.segments {
+		switch {
+		case i == 0:
+			numbers = [2]uint32{s.Seq, s.end()}
+		case compare.Before(numbers[1], s.Seq):
+			return numbers
+		case compare.Before(numbers[1], s.end()):
+			numbers[1] = s.end()
+		}
+	}
+	return numbers
+}
+
 func (q *queue) pop() Segment {
 	s := q.segments[0]
 	q.size -= len(s.Data)
@@ -57,6 +72,16 @@ type stream struct {
 	skipTo uint32 // if isSkipping: the plane was told to leave out the bytes before this number
 
 	isSkipping bool
+}
+
+// readTap passes a tap on. An empty segment stands for the end of the bytes that the plane has left out.
+func (st *stream) readTap(s *session.Session, d session.Direction, t *Tap) {
+	if len(t.Data) > 0 {
+		st.read(s, d, t.Segment)
+	}
+	if t.Skipped > 0 {
+		st.read(s, d, Segment{Seq: t.end() + t.Skipped})
+	}
 }
 
 // read passes a segment on, and the queued ones that can follow it.

@@ -1,0 +1,133 @@
+/* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
+/* The outline of an HTTP/1 message: where its head ends, and how long its body is (RFC 9112, 6.3). With it, the core
+ * leaves bodies out of the taps. A wrong outline makes the process miss bytes, and the connection then cannot move. It
+ * never changes what a client gets. */
+#ifndef OUTLINE_H
+#define OUTLINE_H
+
+#include "ftp.h"
+
+#define LONGEST_HEAD 2048 /* bytes in which the plane looks for the end of a head */
+#define LENGTH_DIGITS 9   /* of a Content-Length that lies within FAR */
+
+#define EACH_BYTE(b) (0x0101010101010101ull * (b))
+#define TEXT(a, b, c, d, e, f, g, h) (WORD(a, b, c, d) | (__u64)WORD(e, f, g, h) << 32)
+
+struct head {
+	__u8 text[LONGEST_HEAD + 32]; /* the surplus is for reading a field that begins near the end */
+	__u32 len, at; /* bytes in text; where the search for the next line goes on */
+	__u32 end;     /* of the head; 0: it was not found */
+	__u32 length;  /* of the body; 0: unknown */
+	__u32 closes;  /* the connection ends after this message (RFC 9112, 9.3) */
+};
+
+struct {
+	__uint(type, BPF_MAP_TYPE_PERCPU_ARRAY);
+	__uint(max_entries, 1);
+	__type(key, __u32);
+	__type(value, struct head);
+} heads SEC(".maps");
+
+static __always_inline __u64 text_at(const __u8 *text) { return *(const __u64 *)text; }
+
+/* lower_at returns eight bytes with all letters in lower case. It changes no digit, colon, hyphen or space. */
+static __always_inline __u64 lower_at(const __u8 *text) { return text_at(text) | EACH_BYTE(' '); }
+
+/* line_length returns the number of bytes up to and including the first line feed of eight, or 0 if there is none. */
+static __always_inline __u32 line_length(__u64 text)
+{
+	__u64 others = text ^ EACH_BYTE('\n');
+	__u64 feeds = (others - EACH_BYTE(1)) & ~others & EACH_BYTE(0x80);
+
+	return ((feeds & -feeds) >> 7) * 0x0102030405060708 >> 56;
+}
+
+/* read_length returns the number before the end of a line, or 0. */
+static __always_inline __u32 read_length(const __u8 *digits)
+{
+	__u32 length = 0;
+
+#pragma unroll
+	for (int i = 0; i <= LENGTH_DIGITS; i++) {
+		if (digits[i] < '0' || digits[i] > '9')
+			return digits[i] == '\r' ? length : 0;
+		length = length * 10 + digits[i] - '0';
+	}
+	return 0;
+}
+
+/* read_further reads eight more bytes of a head, or the beginning of its next line. */
+__noinline int read_further(struct head *head)
+{
+	if (!head)
+		return 0;
+	__u32 rest = line_length(text_at(head->text + masked(head->at, LONGEST_HEAD)));
+
+	head->at += rest ? rest : sizeof(__u64);
+	if (!rest || head->at >= head->len)
+		return 0;
+	const __u8 *line = head->text + masked(head->at, LONGEST_HEAD);
+	__u64 first = lower_at(line), second = lower_at(line + 8);
+
+	if (line[0] == '\r' && head->at + 2 <= head->len)
+		head->end = head->at + 2;
+	else if (first == TEXT('c', 'o', 'n', 't', 'e', 'n', 't', '-') && second == TEXT('l', 'e', 'n', 'g', 't', 'h', ':', ' '))
+		head->length = read_length(line + 16);
+	else if (first == TEXT('c', 'o', 'n', 'n', 'e', 'c', 't', 'i'))
+		head->closes = second == TEXT('o', 'n', ':', ' ', 'c', 'l', 'o', 's');
+	return 0;
+}
+
+static long next_of_head(__u32 i, struct head **head)
+{
+	struct head *h = *head;
+
+	read_further(h);
+	return h->end || h->at >= h->len;
+}
+
+static __always_inline bool is_status_line(__u64 text) { return text << 8 == TEXT(0, 'H', 'T', 'T', 'P', '/', '1', '.'); }
+
+/* is_upload reports whether a request has one of the methods that usually have a long body. */
+static __always_inline bool is_upload(__u32 text)
+{
+	return text == WORD('P', 'O', 'S', 'T') || text == WORD('P', 'U', 'T', ' ') || text == WORD('P', 'A', 'T', 'C');
+}
+
+/* may_begin_message reports whether the step's segment is long enough for a head, and continues a stream that is tapped. */
+static __always_inline bool may_begin_message(const struct conn *c, const struct step *s)
+{
+	__u32 next = s->from == CLIENT ? c->client.snd_nxt : c->sent.end;
+
+	return s->in.len >= sizeof(__u64) && s->in.seq == next && is_tapped(c, s);
+}
+
+/* read_outline sets the step's outline if its payload begins with a head. */
+__noinline int read_outline(struct __sk_buff *skb, struct work *w)
+{
+	__u32 zero = 0;
+	struct head *head = bpf_map_lookup_elem(&heads, &zero);
+
+	if (!head || !w || bpf_skb_load_bytes(skb, payload_offset(&w->packet), head->text, sizeof(__u64)))
+		return 0;
+	if (w->from == CLIENT ? !is_upload(text_at(head->text)) : !is_status_line(text_at(head->text)))
+		return 0;
+	head->len = w->step.in.len < LONGEST_HEAD ? w->step.in.len : LONGEST_HEAD;
+	if (bpf_skb_load_bytes(skb, payload_offset(&w->packet), head->text, masked(head->len - 1, LONGEST_HEAD) + 1))
+		return 0;
+	head->at = head->end = head->length = 0;
+	head->closes = head->text[sizeof("HTTP/1.") - 1] == '0';
+	bpf_loop(LONGEST_HEAD, next_of_head, &head, 0);
+
+	/* The response to a HEAD request has a length, but no body. The next response may follow in the same segment. */
+	bool response_follows = head->end < head->len && is_status_line(text_at(head->text + masked(head->end, LONGEST_HEAD)));
+	bool has_body = head->end && head->length && !response_follows;
+	struct outline *outline = &w->step.outline;
+
+	outline->head = has_body ? head->end : w->step.in.len;
+	outline->body = has_body ? head->length : 0;
+	outline->is_last = has_body && head->closes;
+	return 0;
+}
+
+#endif

@@ -1,0 +1,77 @@
+package compare
+
+import "time"
+
+const (
+	// maxBacklog limits a Backlog's bytes. A client lacks at most one window, and Linux offers up to 6 MiB by default.
+	maxBacklog = 32 << 20
+	// firstRepair and lastRepair are the shortest and the longest time that a Backlog waits for an acknowledgement.
+	firstRepair, lastRepair = 300 * time.Millisecond, time.Second
+	// firstBurst and lastBurst are the fewest and the most bytes that it has in flight.
+	firstBurst, lastBurst = 16 << 10, 128 << 10
+)
+
+// Backlog has bytes that the plane has sent to a client, that the client has not acknowledged, and that no server will
+// retransmit. It retransmits them as a simple TCP sender does: it waits for a timeout, goes back to the first
+// unacknowledged byte, and sends more with each acknowledgement (RFC 5681, 3.1).
+type Backlog struct {
+	acked uint32 // number of the first byte of data
+	data  []byte
+
+	sent    int // bytes of data that were sent since the last timeout
+	burst   int // bytes that may be in flight; 0 before the first timeout
+	timeout time.Duration
+	dueAt   time.Time // of the next timeout; zero: Repair begins the wait
+}
+
+// NewBacklog returns an empty Backlog for a client that has acknowledged the bytes before a number.
+func NewBacklog(acked uint32) *Backlog { return &Backlog{acked: acked, timeout: firstRepair} }
+
+// Len returns the number of bytes.
+func (b *Backlog) Len() int { return len(b.data) }
+
+// End returns the number after the last byte.
+func (b *Backlog) End() uint32 { return b.acked + uint32(len(b.data)) }
+
+// Add copies the bytes that continue the Backlog, as far as it has room. data begins at the number seq.
+func (b *Backlog) Add(seq uint32, data []byte) {
+	if old := int(int32(b.End() - seq)); 0 <= old && old < len(data) {
+		data = data[old:]
+		b.data = append(b.data, data[:min(len(data), maxBacklog-len(b.data))]...)
+	}
+}
+
+// Acked frees the bytes before a number.
+func (b *Backlog) Acked(acked uint32) {
+	n := int(int32(acked - b.acked))
+	if n <= 0 {
+		return
+	}
+	arrived := min(n, b.sent)
+	b.acked = acked
+	b.data = b.data[min(n, len(b.data)):]
+	b.sent -= arrived
+	b.burst = min(b.burst+arrived, lastBurst)
+	b.timeout = firstRepair
+	b.dueAt = time.Time{}
+}
+
+// Repair returns what the client must get now, of the bytes before the number proven. The releases are for a leg, and
+// refer to the Backlog's memory. again is when to call it next if no acknowledgement comes.
+func (b *Backlog) Repair(now time.Time, proven uint32, leg int) (releases []Release, again time.Time) {
+	if b.dueAt.IsZero() {
+		b.dueAt = now.Add(b.timeout)
+	}
+	if !now.Before(b.dueAt) {
+		b.sent = 0
+		b.burst = firstBurst
+		b.timeout = min(2*b.timeout, lastRepair)
+		b.dueAt = now.Add(b.timeout)
+	}
+	for end := min(len(b.data), b.burst, int(int32(proven-b.acked))); b.sent < end; {
+		part := b.data[b.sent:min(end, b.sent+firstBurst)]
+		releases = append(releases, Release{Leg: leg, Seq: b.acked + uint32(b.sent), Data: part})
+		b.sent += len(part)
+	}
+	return releases, b.dueAt
+}

@@ -1,0 +1,80 @@
+package compare
+
+import "time"
+
+// This file helps a client that has lost bytes of a source which is gone; see is_stranded in proxy/bpf/core/proof.h.
+
+const (
+	// keptEvery is how often the plane learns that the process still has the bytes. It is less than any lag.limit.
+	keptEvery = 50 * time.Millisecond
+	// strandedTimeout is how long the process keeps them for a client that acknowledges nothing. Linux retransmits as long.
+	strandedTimeout = 15 * time.Minute
+)
+
+// rescue keeps the twin's bytes that the client lacks, so that the twin can go on and complete the proof.
+type rescue struct {
+	*Backlog
+	kept       uint32    // the plane knows that the process has the bytes before this number
+	keptAt     time.Time // when it was told so last
+	acked      uint32    // the client's acknowledgement at progressAt
+	progressAt time.Time
+}
+
+// hasEqualFrom reports whether no verdict has passed over a difference after a number. The twin's bytes there would not
+// be the source's. The plane may not know the last verdict yet.
+func (c *Conn) hasEqualFrom(from uint32) bool {
+	hasMasked := c.offered.Floor != from && c.offered.Floor-from <= maxBacklog
+	return !hasMasked && c.finding == noFinding
+}
+
+// noteStranded keeps the payload of a view for the client, and frees what the client has acknowledged.
+func (c *Conn) noteStranded(v *View) {
+	if c.rescue != nil && (v.Epoch != c.view.Epoch || v.Source != c.view.Source) {
+		c.endRescue()
+	}
+	isUnproven := v.Tainted || Before(v.Same, v.Delivered)
+	hasNextByte := v.ForStranded && v.Acked-v.Seq < uint32(len(v.Data))
+	if c.rescue == nil && isUnproven && hasNextByte && v.Floor == v.Acked {
+		c.rescue = &rescue{Backlog: NewBacklog(v.Acked)}
+	}
+	if c.rescue == nil {
+		return
+	}
+	c.budget.Free += c.rescue.Len()
+	c.rescue.Acked(v.Acked)
+	if v.ForStranded && len(v.Data) <= c.budget.Free-c.rescue.Len() {
+		c.rescue.Add(v.Seq, v.Data)
+	}
+	c.budget.Free -= c.rescue.Len()
+}
+
+func (c *Conn) endRescue() {
+	if c.rescue != nil {
+		c.budget.Free += c.rescue.Len()
+		c.rescue = nil
+	}
+}
+
+// continueRescue tells the plane which bytes the process has, and sends the client the proven ones.
+func (c *Conn) continueRescue(now time.Time, r *Result) {
+	v, rescue := &c.view, c.rescue
+	if rescue.acked != v.Acked || rescue.progressAt.IsZero() {
+		rescue.acked = v.Acked
+		rescue.progressAt = now
+	}
+	isOver := rescue.Len() == 0 || !Before(v.Acked, v.Delivered) || now.Sub(rescue.progressAt) > strandedTimeout
+	if isOver || !v.Proving || !c.hasEqualFrom(v.Acked) {
+		c.endRescue()
+		return
+	}
+	r.Again = true
+	if r.Verdict == nil && (rescue.kept != rescue.End() || now.Sub(rescue.keptAt) >= keptEvery) {
+		rescue.kept = rescue.End()
+		rescue.keptAt = now
+		r.Verdict = &Verdict{Keeps: true, Floor: rescue.kept, Source: v.Source, Epoch: v.Epoch}
+	}
+	if !v.Tainted && Before(v.Acked, v.Same) {
+		repairs, _ := rescue.Repair(now, earlier(v.Same, v.Delivered), v.Primary)
+		r.Releases = append(r.Releases, repairs...)
+	}
+}

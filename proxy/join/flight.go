@@ -1,0 +1,166 @@
+package join
+
+import (
+	"time"
+
+	"sttcp/proxy/compare"
+	"sttcp/proxy/protocol/session"
+)
+
+// This file decides whether another server may repeat a connection's open requests. docs/design/resume.md has the rules.
+
+// Obstacles of a resume that only this package knows. They pass with the response.
+const (
+	undigested      session.Obstacle = "the gateway has missed some bytes of its response"
+	responseDiffers session.Obstacle = "another server has answered its request differently"
+	poisonous       session.Obstacle = "two servers have failed at its request"
+)
+
+// maxCasualties is the number of servers that may fail at a request while its client gets no byte (R4).
+const maxCasualties = 2
+
+// casualties counts the servers that have failed while they had the open requests, apart from the current primary.
+type casualties struct {
+	count int
+	at    uint32 // end of the answers at that time
+}
+
+// since returns the number of casualties since the client has got the byte before a number.
+func (k casualties) since(end uint32) int {
+	if k.at != end {
+		return 0
+	}
+	return k.count
+}
+
+func (k *casualties) add(end uint32) { *k = casualties{count: k.since(end) + 1, at: end} }
+
+// noteCasualty records that the joining server has failed. It counts if this server has got the open requests.
+func (c *conn) noteCasualty(st *State) {
+	if c.resume() != nil {
+		c.casualties.add(st.Ends[session.Answers])
+	}
+}
+
+// offsetOf returns the offset in the stream of answers for a number near its end. The session must have a Flight.
+func (c *conn) offsetOf(seq uint32) int64 {
+	return c.session.Flight().Answered + int64(int32(seq-c.streams[session.Answers].next))
+}
+
+// seqOf is the reverse of offsetOf, for any offset.
+func (c *conn) seqOf(offset int64) uint32 {
+	return c.streams[session.Answers].next + uint32(offset-c.session.Flight().Answered)
+}
+
+func (c *conn) hasOpenRequests() bool {
+	f := c.session.Flight()
+	return f != nil && len(f.Open) > 0
+}
+
+// noteAcked closes the exchanges whose responses the client has. A resume needs all that it has begun with.
+func (c *conn) noteAcked(acked uint32) {
+	if c.hasOpenRequests() && c.resume() == nil {
+		c.session.Flight().Acked(c.offsetOf(acked))
+	}
+}
+
+// noteState updates the open exchanges from the plane's state, which is newer than the last tap.
+func (c *conn) noteState(st *State) {
+	if !st.IsUnsure {
+		c.noteAcked(st.ClientAcked)
+		c.noteDigests(nil, &Tap{Digest: st.Digest})
+	}
+}
+
+// noteDigests records the digest at the start of each response. Usually that is the digest in the tap of its request. In a
+// pipeline, a response can begin within a tap, and the process digests the bytes before it.
+func (c *conn) noteDigests(plane Plane, t *Tap) {
+	if !c.hasOpenRequests() {
+		return
+	}
+	digest, open := t.Digest, c.session.Flight().Open
+	if c.running.At == t.Seq && compare.Before(digest.At, t.Seq) { // the tap is a later part of a large packet
+		digest = c.running
+	}
+	reaches := func(seq uint32) bool {
+		from, to := digest.At-t.Seq, seq-t.Seq
+		if t.Kind == TapAnswer && from < to && to <= uint32(len(t.Data)) {
+			digest.add(plane.Key(), t.Data[from:to])
+		}
+		return digest.At == seq
+	}
+	for i := range open {
+		if x := &open[i]; x.HasStart && !x.HasDigest && reaches(c.seqOf(x.Start)) {
+			x.Digest = digest.Sum
+			x.HasDigest = true
+		}
+	}
+	if !open[len(open)-1].HasStart && reaches(t.end()) {
+		c.running = digest
+	}
+}
+
+// forgetDigests records that the plane has begun its digest anew.
+func (c *conn) forgetDigests() {
+	if f := c.session.Flight(); f != nil {
+		for i := range f.Open {
+			f.Open[i].HasDigest = false
+		}
+	}
+}
+
+// hasGap reports whether the client may hold bytes behind some that have not passed the plane. Nothing can prove these.
+func hasGap(st *State) bool { return st.Digest.At != st.Ends[session.Answers] }
+
+// resumeObstacle returns why no other server may repeat the open requests, or "". There must be some.
+func (c *conn) resumeObstacle(st *State) session.Obstacle {
+	if obstacle := c.session.ResumeObstacle(); obstacle != "" || c.resume() != nil {
+		return obstacle
+	}
+	first := &c.session.Flight().Open[0]
+	failures := c.casualties.since(st.Ends[session.Answers])
+	if c.hasFailed {
+		failures++
+	}
+	switch {
+	case first.Differs:
+		return responseDiffers
+	case !first.HasDigest, c.hasFailed && hasGap(st):
+		return undigested
+	case failures >= maxCasualties:
+		return poisonous
+	}
+	return ""
+}
+
+// mayResume reports whether the connection has open requests that another server may repeat.
+func (c *conn) mayResume(st *State) bool { return c.hasOpenRequests() && c.resumeObstacle(st) == "" }
+
+// isCutOff reports whether a server that has closed the connection owes the client bytes that another one may send.
+// After a RST, its kernel retransmits nothing.
+func (c *conn) isCutOff(st *State) bool {
+	isIncomplete := c.session.Position() != session.AtBoundary && !c.session.EndsWithClose()
+	mayBeComplete := c.isBehind(st) && c.resume() == nil
+	return c.mayResume(st) && !mayBeComplete && (isIncomplete || st.primary().HasReset)
+}
+
+// isUnsettled reports whether packets or taps that are under way may still let a connection move whose server has closed it.
+func (c *conn) isUnsettled(st *State) bool {
+	if c.isBehind(st) {
+		return true
+	}
+	if !c.hasOpenRequests() {
+		return false
+	}
+	hasMoreToCome := c.session.Position() != session.AtBoundary
+	awaitsAck := c.session.Flight().Open[0].IsAnswered && hasMoreToCome
+	return awaitsAck || hasMoreToCome && hasGap(st)
+}
+
+// awaitRepair looks at a connection again whose resume may only wait for a retransmission or an acknowledgement. These
+// cause no tap.
+func (j *Joiner) awaitRepair(now time.Time, c *conn, st *State) {
+	if c.isUnsettled(st) {
+		j.wakeAt(c, now.Add(recheckLater))
+	}
+}

@@ -40,7 +40,8 @@ func TestAdviceWarnsOfDoubledWrites(t *testing.T) {
 		check(path, codeBlock.ReplaceAllString(text, ""))
 	}
 	parse(t, parser.SkipObjectResolution, func(path string, f *ast.File) {
-		if strings.HasSuffix(path, "_test.go") || strings.HasPrefix(path, "e2e/") || strings.Contains(path, "/explain/") {
+		testsItsOwnOutput := strings.Contains(path, "/explain/")
+		if strings.HasSuffix(path, "_test.go") || strings.HasPrefix(path, "e2e/") || testsItsOwnOutput {
 			return
 		}
 		ast.Inspect(f, func(node ast.Node) bool {

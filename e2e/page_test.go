@@ -21,6 +21,9 @@ import (
 
 const pageURL = "http://127.0.0.1:9780/"
 
+// survivesServer is the page's headline while both servers are up.
+const survivesServer = "server fails, 2 of 3 services would survive, and 1 would repeat safe requests"
+
 // The widths of a laptop and of a small phone, in CSS pixels.
 const laptop, phone = 1200, 360
 
@@ -32,8 +35,9 @@ func TestStatusPage(t *testing.T) {
 	standby, witness := w.startPageCluster()
 	v := w.view(w.gw.Host)
 	v.awaitPrognoses("web", "Survives", "Survives")
+	v.awaitPrognoses("api", "10.9.0.100:8080", "1 leg", "HTTP OPTIONS /", "requests saved", "Safe requests survive")
 	v.awaitPrognoses("shop", "Survives", "Does not survive", "TLS")
-	v.await("#summary", "Clients are being served", "server fails, the services would survive", "gateway fails, 2 of 3 services would survive")
+	v.await("#summary", "Clients are being served", survivesServer, "gateway fails, 2 of 3 services would survive")
 	v.await("#gateways", standby.Host.Name, "standby, in sync", "witness")
 	v.await("#connections", "10.8.0.10:")
 	v.checkKeyboard()
@@ -59,7 +63,7 @@ func TestStatusPage(t *testing.T) {
 
 	w.serveIndex(primary)
 	v.await("#timeline", primary+" joined")
-	v.await("#summary", "server fails, the services would survive")
+	v.await("#summary", survivesServer)
 	if after := v.run(reader); after != before {
 		t.Errorf("updates have changed the focus, the selection or the position from %q to %q", before, after)
 	}
@@ -102,7 +106,7 @@ func (w *world) startPageCluster() (standby, witness *rig.Gateway) {
 	config := rig.Config{Voters: []string{"g1", "g2", "w1"}, Timing: "{heartbeat: 1s, lease: 10s}", Services: []rig.Service{
 		{Name: "web", Ports: "80", Extra: "protocol: http\nlegs: 2"},
 		{Name: "shop", Ports: "443", Servers: []string{"s1:80", "s2:80"}, Extra: "protocol: http\nlegs: 2\n" + site.Front()},
-		{Name: "api", Ports: "8080", Servers: []string{"s1:80", "s2:80"}, Extra: "protocol: http\nlegs: 2"},
+		{Name: "api", Ports: "8080", Servers: []string{"s1:80", "s2:80"}, Extra: "protocol: http"},
 	}}
 	var nodes []*rig.Gateway
 	for _, name := range config.Voters {
@@ -293,7 +297,7 @@ func (v *viewer) takePictures(name string) {
 	if name == "status" {
 		time.Sleep(time.Minute) // fills the graphs
 		v.run(`getSelection().empty(); document.activeElement.blur()`)
-		v.await("#summary", "server fails, the services would survive")
+		v.await("#summary", survivesServer)
 	}
 	// A picture can take so long that the page would lose contact. So its requests wait, which keeps it as it is.
 	v.run(`var send = fetch, {promise: taken, resolve: goOn} = Promise.withResolvers();

@@ -86,7 +86,7 @@ func (c *Controller) awaitProtection(ctx context.Context, conn surveyed) error {
 		if !exists {
 			return errEnded
 		}
-		risk := conn.service.Risk(now, status.AnyServer, status.Disputed)
+		risk := conn.service.Risk(now, conn.joins, status.AnyServer, status.Disputed)
 		if !risk.Exists() {
 			return nil
 		}

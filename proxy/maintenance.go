@@ -92,13 +92,13 @@ func (e *execution) leaveIdle(ctx context.Context, services []*service) error {
 var toleratedByOperator = []status.RiskKind{status.ServiceUnverified, status.DigestsRestarted, status.Closing}
 
 // riskOf returns what a connection risks if the order's server stops now.
-func (e *execution) riskOf(s *status.ServiceState, c datapath.Connection) status.Risk {
-	return s.Risk(c, s.Servers[e.command.Target].ID, toleratedByOperator...)
+func (e *execution) riskOf(s *status.ServiceState, c datapath.Connection, joins status.JoinReport) status.Risk {
+	return s.Risk(c, joins, s.Servers[e.command.Target].ID, toleratedByOperator...)
 }
 
 // whyNeedsServer selects the connections that would be lost with the order's server.
 func (e *execution) whyNeedsServer(c surveyed) string {
-	return c.explain(e.riskOf(c.service, c.Connection))
+	return c.explain(e.riskOf(c.service, c.Connection, c.joins))
 }
 
 // costOfMaint returns what a maint does to the connections of each stateless service, and whether it closes any. For other
@@ -114,7 +114,7 @@ func (e *execution) costOfMaint(census status.Census, loads [][]servers.Load) (c
 	}
 	closed := map[uint16]int{}
 	census(func(c datapath.Connection, n int) {
-		if s := states[c.Service]; s != nil && e.riskOf(s, c).Exists() {
+		if s := states[c.Service]; s != nil && e.riskOf(s, c, status.JoinReport{}).Exists() { // no session can avert a maint
 			closed[s.ID] += n
 		}
 	})
@@ -348,6 +348,9 @@ func whyJoining(c surveyed) string {
 	if c.joins.IsUnderWay() {
 		return c.joins.WhyNotJoined()
 	}
+	if isCatchingUp := c.Unconfirmed && c.joins.Joins > 0; isCatchingUp {
+		return "its new leg is catching up"
+	}
 	return ""
 }
 
@@ -356,5 +359,6 @@ func whyUnprotected(c surveyed) string {
 	if c.State != datapath.StateOpen || c.service.Config.Legs == 1 {
 		return ""
 	}
-	return c.explain(c.service.Risk(c.Connection, status.AnyServer, status.ServiceUnverified, status.DigestsRestarted, status.Disputed))
+	tolerated := []status.RiskKind{status.ServiceUnverified, status.DigestsRestarted, status.Disputed}
+	return c.explain(c.service.Risk(c.Connection, c.joins, status.AnyServer, tolerated...))
 }

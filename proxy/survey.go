@@ -27,7 +27,7 @@ func (c surveyed) mayBeFollowedSoon() bool {
 // explain returns the sentence of a risk, and why no join has removed it. It returns "" if there is no risk.
 func (c surveyed) explain(risk status.Risk) string {
 	hasNewsOfJoins := c.joins.HasSession && (c.joins.Stage != join.NeedsNothing || c.joins.WhyCannotJoin() != "")
-	if risk.Exists() && hasNewsOfJoins {
+	if risk.Exists() && hasNewsOfJoins && !risk.Kind.ExplainsJoins() {
 		return risk.Sentence() + "; " + c.joins.WhyNotJoined()
 	}
 	return risk.Sentence()

@@ -40,6 +40,7 @@ func (j *Joiner) charge(c *conn) (fits bool) {
 		return true
 	}
 	c.charged += growth
+	c.service.counters.JournalBytes += growth
 	return j.config.Budget.Add(growth) || growth < 0
 }
 

@@ -133,6 +133,7 @@ func (j *Joiner) Import(id ID, serviceID uint16, checkpoint Checkpoint) error {
 		c.forgetDigests()
 	}
 	j.keepWithinBudget(c)
+	c.noteStanding()
 	return nil
 }
 

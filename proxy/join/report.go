@@ -49,6 +49,7 @@ type Counters struct {
 	Saved        map[uint16]uint64 // requests that another server has answered or continued, by the ID of the former one
 	Sessions     int               // connections that are followed now
 	JournalBytes int               // their memory
+	Standings    map[Standing]int  // with one leg: those sessions that have something against a move
 }
 
 func (j *Joiner) count(c *conn, server uint16, failure Reason) {
@@ -62,7 +63,8 @@ func (j *Joiner) count(c *conn, server uint16, failure Reason) {
 	}
 }
 
-// Counters returns the counters of a service. It reports whether the service has a session.
+// Counters returns the counters of a service. It reports whether the service has a session. Its cost does not
+// depend on the number of connections.
 func (j *Joiner) Counters(serviceID uint16) (Counters, bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -70,11 +72,11 @@ func (j *Joiner) Counters(serviceID uint16) (Counters, bool) {
 	if s == nil {
 		return Counters{}, false
 	}
-	counters := Counters{Joined: s.counters.Joined, Failed: maps.Clone(s.counters.Failed), Sessions: len(s.conns)}
-	counters.Saved = maps.Clone(s.counters.Saved)
-	for c := range s.conns {
-		counters.JournalBytes += c.session.Size()
-	}
+	counters := s.counters
+	counters.Sessions = len(s.conns)
+	counters.Failed = maps.Clone(counters.Failed)
+	counters.Saved = maps.Clone(counters.Saved)
+	counters.Standings = maps.Clone(counters.Standings)
 	return counters, true
 }
 

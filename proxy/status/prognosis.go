@@ -28,25 +28,32 @@ type Survival string
 
 // The values of Survival.
 const (
-	SurvivalYes        Survival = "yes"
-	SurvivalOneLeg     Survival = "one_leg" // a connection ends with its server, as the configuration intends
-	SurvivalPartly     Survival = "partly"  // new connections would survive, but some open ones would not
-	SurvivalNo         Survival = "no"
-	SurvivalUnverified Survival = "unverified" // the configuration accepts answers that differ
-	SurvivalUnknown    Survival = "unknown"    // this node cannot know it
+	SurvivalYes          Survival = "yes"
+	SurvivalSafeRequests Survival = "safe_requests" // one leg with resume: idle connections and safe requests would survive
+	SurvivalOneLeg       Survival = "one_leg"       // a connection ends with its server, as the configuration intends
+	SurvivalPartly       Survival = "partly"        // new connections would survive, but some open ones would not
+	SurvivalNo           Survival = "no"
+	SurvivalUnverified   Survival = "unverified" // the configuration accepts answers that differ
+	SurvivalUnknown      Survival = "unknown"    // this node cannot know it
 )
 
 // IsAsConfigured reports whether a service has all the protection that its configuration can give.
-func (s Survival) IsAsConfigured() bool { return s == SurvivalYes || s == SurvivalOneLeg }
+func (s Survival) IsAsConfigured() bool {
+	return s == SurvivalYes || s == SurvivalSafeRequests || s == SurvivalOneLeg
+}
 
 // isProtected reports whether new connections would survive.
-func (s Survival) isProtected() bool { return s == SurvivalYes || s == SurvivalPartly }
+func (s Survival) isProtected() bool {
+	return s == SurvivalYes || s == SurvivalSafeRequests || s == SurvivalPartly
+}
 
 // prognosis returns what the loss of a server would mean for a service. Its status, findings and metrics follow from this.
 func (s *ServiceState) prognosis(n counts) Prognosis {
 	p := s.Protection
 	switch {
-	case s.Config.Legs == 1 && (p.Protected || p.MayHaveReplica):
+	case s.Resumes && p.Protected:
+		return Prognosis{Survives: SurvivalSafeRequests, Reason: describeResume(n)}
+	case s.Config.Legs == 1 && !s.Resumes && (p.Protected || p.MayHaveReplica):
 		return Prognosis{Survives: SurvivalOneLeg, Reason: s.describeOneLeg()}
 	case p.Unverified:
 		return Prognosis{Survives: SurvivalUnverified, Reason: p.Reason, Help: p.Help}
@@ -60,6 +67,15 @@ func (s *ServiceState) prognosis(n counts) Prognosis {
 		}
 	}
 	return Prognosis{Survives: SurvivalYes}
+}
+
+// describeResume returns what becomes of the clients of a service that resumes when their server fails.
+func describeResume(n counts) string {
+	const rule = "idle connections move, and another server repeats GET, HEAD and OPTIONS; a write under way fails"
+	if n.unprotected > 0 {
+		return fmt.Sprintf("%s; %d of %d open connections would not survive now", rule, n.unprotected, n.established)
+	}
+	return rule
 }
 
 // describeOneLeg returns what becomes of the clients of a service with one leg when their server fails.

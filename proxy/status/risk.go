@@ -6,6 +6,8 @@ import (
 	"slices"
 
 	"sttcp/proxy/datapath"
+	"sttcp/proxy/join"
+	"sttcp/proxy/protocol/session"
 	"sttcp/proxy/servers"
 )
 
@@ -32,6 +34,16 @@ const (
 	DigestsRestarted   RiskKind = "digests_restarted"
 	ServiceUnprotected RiskKind = "service_unprotected"
 	ServiceUnverified  RiskKind = "service_unverified"
+
+	// The kinds of a connection with one leg that resumes.
+	NeedsTwoLegs  RiskKind = "needs_two_legs"
+	NoOtherServer RiskKind = "no_other_server"
+	NotFollowed   RiskKind = "not_followed"
+	UnsafeRequest RiskKind = "unsafe_request"
+	Obstacle      RiskKind = "obstacle"
+	NotRepeatable RiskKind = "not_repeatable"
+	MoveFailed    RiskKind = "move_failed"
+	NotMovedYet   RiskKind = "not_moved_yet"
 )
 
 // riskTexts contains the sentence and the remedy for each kind of risk. Risk.expand explains the variables.
@@ -52,13 +64,26 @@ var riskTexts = map[RiskKind]struct{ sentence, remedy string }{
 	},
 	ServiceUnprotected: {"$reason", "$help"},
 	ServiceUnverified:  {"$reason", "$help"},
+
+	NeedsTwoLegs: {
+		"$obstacle, so it needs legs: 2, with which both servers execute every write",
+		"use a service with legs: 2; both servers then execute every write",
+	},
+	NoOtherServer: {"no other server is up", "$help"},
+	NotFollowed:   {"the gateway does not follow its stream", "try a new connection"},
+	UnsafeRequest: {"an unsafe request is under way, which no other server may repeat", "wait for its response"},
+	Obstacle:      {"$obstacle", "try a new connection"},
+	NotRepeatable: {"a request is under way that no other server can repeat", "wait for its response"},
+	MoveFailed:    {"another server could not continue it: $failure", "see sttcp events"},
+	NotMovedYet:   {"it has not moved to another server yet", "`sttcp server drain` moves it"},
 }
 
 // Risk is why a connection may not survive the loss of a server. The zero value means that nothing speaks against it.
 type Risk struct {
-	Kind    RiskKind
-	service *ServiceState
-	other   datapath.Leg // the leg that would have to continue the connection, if there is one
+	Kind     RiskKind
+	service  *ServiceState
+	other    datapath.Leg // the leg that would have to continue the connection, if there is one
+	standing join.Standing
 }
 
 // AnyServer stands for the loss of either server of a connection.
@@ -66,20 +91,18 @@ const AnyServer = datapath.NoServer
 
 // Risk returns the first risk that a connection would run if the server with an ID were lost now. It passes over the
 // kinds that the caller tolerates.
-func (s *ServiceState) Risk(c datapath.Connection, without uint16, tolerated ...RiskKind) Risk {
+func (s *ServiceState) Risk(c datapath.Connection, joins JoinReport, without uint16, tolerated ...RiskKind) Risk {
 	if len(c.Legs) == 0 { // another gateway's record can describe such a connection
 		return Risk{Kind: NoBackup, service: s}
 	}
 	for _, lost := range legsAt(c, without) {
-		risk := Risk{service: s}
+		risk := Risk{service: s, standing: joins.Standing()}
 		if len(c.Legs) == 2 {
 			risk.other = c.Legs[1-lost]
 		}
-		for _, each := range s.conditions(c, lost == c.Primary, risk.other) {
-			if each.holds && !slices.Contains(tolerated, each.kind) {
-				risk.Kind = each.kind
-				return risk
-			}
+		risk.Kind = firstOf(s.conditions(c, joins, lost, risk.other), tolerated)
+		if risk.Exists() {
+			return risk
 		}
 	}
 	return Risk{}
@@ -102,19 +125,71 @@ type condition struct {
 	holds bool
 }
 
-// conditions returns all that can keep the other leg from continuing a connection, the most telling first.
-func (s *ServiceState) conditions(c datapath.Connection, losesPrimary bool, other datapath.Leg) []condition {
-	isClosing := c.State != datapath.StateOpen
-	if s.Config.Legs == 1 && (s.Config.HasSession() || !other.Up) { // with a session, a second leg is only on its way
-		return []condition{{Closing, isClosing}, {OneLeg, true}}
+// firstOf returns the kind of the first condition that holds and is not tolerated.
+func firstOf(conditions []condition, tolerated []RiskKind) RiskKind {
+	for _, each := range conditions {
+		if each.holds && !slices.Contains(tolerated, each.kind) {
+			return each.kind
+		}
 	}
+	return NoRisk
+}
+
+// conditions returns all that can end a connection which loses the leg with an index, the most telling first.
+func (s *ServiceState) conditions(c datapath.Connection, joins JoinReport, lost int, other datapath.Leg) []condition {
+	if s.Config.Legs == 1 && (s.Config.HasSession() || !other.Up) { // with a session, a second leg only catches up
+		return s.oneLegConditions(c, joins)
+	}
+	return s.backupConditions(c, lost == c.Primary, other)
+}
+
+// oneLegConditions returns all that can keep a connection from moving to another server.
+func (s *ServiceState) oneLegConditions(c datapath.Connection, joins JoinReport) []condition {
+	ofConnection := []condition{
+		{Closing, c.State != datapath.StateOpen},
+		{NeedsTwoLegs, isStream(joins.Obstacle)},
+		{OneLeg, !s.Resumes},
+		{NoOtherServer, !s.hasServerBeside(c.Legs[c.Primary])},
+		{NotFollowed, !joins.IsFollowed},
+	}
+	return slices.Concat(ofConnection, sessionConditions(joins.Standing()), []condition{{NotMovedYet, true}})
+}
+
+// sessionConditions returns what a session can have against a resume.
+func sessionConditions(standing join.Standing) []condition {
+	concernsOneResponse := slices.Contains([]join.Reason{join.Interrupted, join.NoBoundary, join.AnswerDiffers}, standing.Failure)
+	return []condition{
+		{UnsafeRequest, standing.Obstacle == session.UnsafeRequest},
+		{Obstacle, standing.Obstacle != ""},
+		{NotRepeatable, standing.IsBound},
+		{MoveFailed, standing.Failure != "" && !concernsOneResponse},
+	}
+}
+
+// isStream reports whether an obstacle is a WebSocket or an event stream.
+func isStream(obstacle session.Obstacle) bool {
+	return obstacle == session.Upgraded || obstacle == session.EventStream
+}
+
+// hasServerBeside reports whether another server than that of a leg takes new legs.
+func (s *ServiceState) hasServerBeside(leg datapath.Leg) bool {
+	for i, server := range s.Servers {
+		if server.ID != leg.Server && server.Weight > 0 && s.States[i].State == servers.Up {
+			return true
+		}
+	}
+	return false
+}
+
+// backupConditions returns all that can keep the other leg from continuing a connection.
+func (s *ServiceState) backupConditions(c datapath.Connection, losesPrimary bool, other datapath.Leg) []condition {
 	lag := other.Lag
 	if losesPrimary {
 		lag = max(lag, c.Unproven)
 	}
 	isUnequal := losesPrimary && c.Differs && !c.Disputed
 	return []condition{
-		{Closing, isClosing},
+		{Closing, c.State != datapath.StateOpen},
 		{Uncompared, isUnequal && c.Uncompared},
 		{Differs, isUnequal},
 		{NoBackup, len(c.Legs) == 1},
@@ -141,6 +216,11 @@ func (s *ServiceState) stateOf(leg datapath.Leg) servers.Status {
 // Exists reports whether there is a risk.
 func (r Risk) Exists() bool { return r.Kind != NoRisk }
 
+// ExplainsJoins reports whether the sentence of a risk also says why the connection gets no new leg.
+func (k RiskKind) ExplainsJoins() bool {
+	return slices.Contains([]RiskKind{NeedsTwoLegs, NoOtherServer, NotFollowed, UnsafeRequest, Obstacle, NotRepeatable, MoveFailed}, k)
+}
+
 // Sentence describes the risk for operators. It is "" if there is none.
 func (r Risk) Sentence() string { return os.Expand(riskTexts[r.Kind].sentence, r.expand) }
 
@@ -162,6 +242,10 @@ func (r Risk) expand(variable string) string {
 	case "state":
 		state := s.stateOf(r.other)
 		return string(state.State) + ": " + state.Reason
+	case "obstacle":
+		return string(r.standing.Obstacle)
+	case "failure":
+		return join.Reasons[r.standing.Failure]
 	case "lost":
 		if r.other.Lost != 0 {
 			return " (" + lostNames[r.other.Lost] + ")"
@@ -172,4 +256,5 @@ func (r Risk) expand(variable string) string {
 
 // toleratedByStatus are the risks with which a connection counts as protected. Each masked response is disputed for a
 // moment. And a connection does survive although its digests have restarted: that is the exception to P3 in docs/FAILURES.md.
-var toleratedByStatus = []RiskKind{Disputed, DigestsRestarted}
+// A connection that resumes moves when its server fails.
+var toleratedByStatus = []RiskKind{Disputed, DigestsRestarted, NotMovedYet}

@@ -115,6 +115,8 @@ type Connection struct {
 	Risk        RiskKind `json:"risk,omitempty"`
 	Unprotected string   `json:"unprotected,omitempty"`
 	Unverified  bool     `json:"unverified,omitempty"` // the only reason is that the configuration accepts answers that differ
+	// Resumes is why a connection with one leg is protected: "between requests" or "safe request".
+	Resumes string `json:"resumes,omitempty"`
 
 	// CannotJoin is the reason why no server can join the connection now. If it is empty, a join can still fail.
 	CannotJoin  string `json:"cannot_join,omitempty"`

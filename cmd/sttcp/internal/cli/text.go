@@ -95,9 +95,13 @@ func printConnections(w io.Writer, c admin.Connections) {
 	}
 }
 
-// formatJoin returns why a connection gets no new leg, as an addition to its protection, or "".
+// formatJoin returns how a connection would resume, or why it gets no new leg, as an addition to its protection, or "".
 func formatJoin(c status.Connection) string {
 	switch {
+	case c.Resumes != "":
+		return ": " + c.Resumes
+	case c.Risk.ExplainsJoins():
+		return ""
 	case c.AwaitsJoin != "":
 		return "; waits for a join: " + c.AwaitsJoin
 	case c.CannotJoin == "" && c.JoinFailure != "":

@@ -120,6 +120,7 @@ var outcomes = []struct {
 	predicate string
 }{
 	{status.SurvivalYes, "would survive"},
+	{status.SurvivalSafeRequests, "would repeat safe requests"},
 	{status.SurvivalOneLeg, "would lose that server's connections, as configured"},
 	{status.SurvivalPartly, "would survive in part"},
 	{status.SurvivalUnverified, "may not survive"},

@@ -100,6 +100,7 @@ function clock(time) {
 
 const survivals = {
   yes: ["good", "Survives"],
+  safe_requests: ["good", "Safe requests survive"],
   one_leg: ["good", "One leg, as configured"],
   partly: ["warning", "Survives in part"],
   no: ["warning", "Does not survive"],
@@ -207,10 +208,12 @@ function showConnections({ connections = [], services = [] }, hasContact) {
   const backup = (c) => c.legs?.find((leg) => leg.up && leg.server !== c.primary)?.server ?? "–";
   function protection(c) {
     if (!hasContact) return statement("neutral", "unknown");
-    if (c.protected) return statement("good", "yes");
+    if (c.protected) return statement("good", "yes", remark(c.resumes));
     if (c.risk === "one_leg") return statement("neutral", "one leg, as configured");
+    if (c.risk === "unsafe_request") return statement("neutral", "not now", remark(c.unprotected));
     const joins = c.cannot_join ? `cannot join: ${c.cannot_join}` : c.awaits_join && `waits for a join: ${c.awaits_join}`;
-    const remarks = [c.unprotected, joins, c.join_failure && `its last join has failed: ${c.join_failure}`].map(remark);
+    const isNews = !c.unprotected.includes(c.cannot_join ?? c.awaits_join);
+    const remarks = [c.unprotected, isNews && joins, c.join_failure && `its last join has failed: ${c.join_failure}`].map(remark);
     return statement(c.unverified ? "neutral" : "warning", c.unverified ? "unverified" : "no", ...remarks);
   }
   show("#listed", all > connections.length && `${connections.length} of ${count(all)}; sttcp connections lists more`);

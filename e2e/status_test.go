@@ -1,0 +1,70 @@
+package e2e
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"sttcp/e2e/lab"
+	"sttcp/e2e/rig"
+	"sttcp/proxy/status"
+)
+
+// TestStatusWithResume asks what each kind of connection with one leg risks, kills their server, and compares.
+func TestStatusWithResume(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	site := filepath.Join(w.lab.Dir, "site")
+	w.no(os.MkdirAll(site, 0o755))
+	w.no(bulk.WriteFile(filepath.Join(site, "bulk")))
+	w.serve(func(ctx context.Context, h *lab.Host) (*lab.Process, error) {
+		return rig.StartNginx(ctx, h, site, `
+			location /order { return 200 "thank you\n"; }
+			location /slow { limit_rate 1; return 200 "thank you\n"; }
+			location /events { default_type text/event-stream; alias `+site+`/bulk; }`)
+	})
+	w.start(rig.Config{Services: []rig.Service{{Name: "web", Ports: "80", Extra: "protocol: http\nbalance: source"}}})
+	idle, download, order, events := w.dial(lab.VIP4, 80), w.dial(lab.VIP4, 80), w.dial(lab.VIP4, 80), w.dial(lab.VIP4, 80)
+
+	w.submit(idle, "POST", "order")
+	first := w.awaitStatusOf(idle, "rest", func(c status.Connection) bool { return c.Resumes == "between requests" })
+	file, err := download.Get("/bulk") // the client reads the body later
+	w.no(err)
+	w.awaitStatusOf(download, "a safe request", func(c status.Connection) bool { return c.Resumes == "safe request" })
+	_, err = io.WriteString(order, "POST /slow HTTP/1.1\r\nHost: shop\r\nContent-Length: 0\r\n\r\n")
+	w.no(err)
+	w.awaitStatusOf(order, "an unsafe request", func(c status.Connection) bool { return c.Risk == status.UnsafeRequest })
+	_, err = events.Get("/events")
+	w.no(err)
+	w.awaitStatusOf(events, "an event stream", func(c status.Connection) bool { return c.Risk == status.NeedsTwoLegs })
+	w.waitFinding(status.StreamsWithOneLeg, "both servers then execute every write")
+	w.no(events.Close())
+	w.until("two of three protected connections", func() error {
+		if web := w.service("web"); web.Connections != 3 || web.ProtectedConnections != 2 || !web.Protected {
+			return fmt.Errorf("the service is %+v", web)
+		}
+		return nil
+	})
+	w.refused("3 that no other server can continue", "server", "maint", first.Primary)
+
+	w.no(w.servers[first.Primary].Kill())
+	w.no(bulk.Check(file.Body))
+	w.submit(idle, "POST", "order")
+	_, _ = io.Copy(io.Discard, order) // it ends with the server's FIN or RST
+	w.no(order.Close())
+	want := status.Outcomes{SavedRequests: 1, FailedConnections: 1}
+	w.until("the outcomes", func() error {
+		st, err := w.gw.Admin.Status(w.ctx)
+		w.no(err)
+		for _, server := range st.Servers {
+			if server.Name == first.Primary && server.Outcomes == want && st.Services[0].Outcomes == want {
+				return nil
+			}
+		}
+		return fmt.Errorf("the status has %+v and %+v", st.Services, st.Servers)
+	})
+	w.awaitStatusOf(idle, "the lack of servers", func(c status.Connection) bool { return c.Risk == status.NoOtherServer })
+}

@@ -1,0 +1,47 @@
+package join
+
+import "sttcp/proxy/protocol/session"
+
+// Standing is what a session has against a move to another server. The zero value means nothing. Few sessions differ in
+// it, so a service counts them by it, and the status need not visit each one.
+type Standing struct {
+	Obstacle session.Obstacle
+	IsBound  bool   // a request is under way that another server could not repeat
+	Failure  Reason // of the last join, if that has failed
+}
+
+// Standing returns what the connection's session has against a move.
+func (r Report) Standing() Standing {
+	return Standing{Obstacle: r.Obstacle, IsBound: r.Position != session.AtBoundary && !r.Resumable, Failure: r.Failure}
+}
+
+// noteStanding makes a connection count for its present standing. Only services with one leg count them. It follows each
+// tap, so it does not read the plane's state, which adds obstacles only after a server has failed.
+func (c *conn) noteStanding() {
+	if !c.service.hasLateLegs() {
+		return
+	}
+	var unread State
+	known := Report{Position: c.session.Position(), Obstacle: c.obstacle(&unread), Resumable: c.mayResume(&unread), Failure: c.retry.reason}
+	c.setStanding(known.Standing())
+}
+
+func (c *conn) setStanding(standing Standing) {
+	if standing == c.standing {
+		return
+	}
+	c.service.countStanding(c.standing, -1)
+	c.service.countStanding(standing, 1)
+	c.standing = standing
+}
+
+// countStanding changes the number of sessions that have something against a move.
+func (s *service) countStanding(standing Standing, change int) {
+	if standing == (Standing{}) {
+		return
+	}
+	s.counters.Standings[standing] += change
+	if s.counters.Standings[standing] == 0 {
+		delete(s.counters.Standings, standing)
+	}
+}

@@ -1,0 +1,96 @@
+package status
+
+import (
+	"slices"
+	"testing"
+
+	"sttcp/configs"
+	"sttcp/proxy/catalog"
+	"sttcp/proxy/datapath"
+	"sttcp/proxy/join"
+	"sttcp/proxy/protocol/session"
+	"sttcp/proxy/servers"
+)
+
+// resuming is a service with one leg and resume, and its only connection, which is at the server with the ID 1.
+type resuming struct {
+	service    ServiceState
+	connection datapath.Connection
+	report     join.Report
+	isFollowed bool
+}
+
+func newResuming() *resuming {
+	up := ServerState{Status: servers.Status{State: servers.Up}}
+	server := configs.Server{Weight: 1}
+	return &resuming{
+		service: ServiceState{
+			Service: &catalog.Service{
+				Config: &configs.Service{Legs: 1, Session: configs.Session{Replay: configs.ReplayNothing}}, VIP: &configs.VirtualIP{},
+				Servers: []catalog.Server{{Server: server, ID: 1}, {Server: server, ID: 2}},
+			},
+			Resumes: true, Protection: servers.Protection{Protected: true}, States: []ServerState{up, up},
+		},
+		connection: datapath.Connection{State: datapath.StateOpen, Legs: []datapath.Leg{{Server: 1, Up: true}}},
+		isFollowed: true,
+	}
+}
+
+func (r *resuming) Report(join.ID) (join.Report, bool) { return r.report, r.isFollowed }
+
+func (r *resuming) Counters(uint16) (join.Counters, bool) {
+	if !r.isFollowed {
+		return join.Counters{}, true
+	}
+	return join.Counters{Sessions: 1, Standings: map[join.Standing]int{r.report.Standing(): 1}}, true
+}
+
+func (r *resuming) census(yield func(datapath.Connection, int)) { yield(r.connection, 1) }
+
+// TestRiskWithResume checks that the list of connections, the service's count and the findings agree about a connection
+// with one leg, and that a drain never counts it as safe while it has its leg.
+func TestRiskWithResume(t *testing.T) {
+	safeRequest := join.Report{Position: session.AwaitsAnswer, Resumable: true}
+	for _, tc := range []struct {
+		change  func(*resuming)
+		risk    RiskKind
+		resumes string
+	}{
+		{func(*resuming) {}, NoRisk, "between requests"},
+		{func(r *resuming) { r.report = safeRequest }, NoRisk, "safe request"},
+		{func(r *resuming) { // a new leg catches up
+			r.report = safeRequest
+			r.connection.Legs = append(r.connection.Legs, datapath.Leg{Server: 2, Up: true})
+		}, NoRisk, "safe request"},
+		{func(r *resuming) { r.report.Obstacle = session.UnsafeRequest }, UnsafeRequest, ""},
+		{func(r *resuming) { r.report.Obstacle = session.Upgraded }, NeedsTwoLegs, ""},
+		{func(r *resuming) { r.report.Obstacle = session.EventStream }, NeedsTwoLegs, ""},
+		{func(r *resuming) { r.report.Obstacle = "it has carried urgent data" }, Obstacle, ""},
+		{func(r *resuming) { r.report.Position = session.NeedsClient }, NotRepeatable, ""},
+		{func(r *resuming) { r.report.Failure = join.OptionsDiffer }, MoveFailed, ""},
+		{func(r *resuming) { r.report.Failure = join.Interrupted }, NoRisk, "between requests"},
+		{func(r *resuming) { r.isFollowed = false }, NotFollowed, ""},
+		{func(r *resuming) { r.service.Resumes = false }, OneLeg, ""},
+		{func(r *resuming) { r.service.States[1].State = servers.Drained }, NoOtherServer, ""},
+		{func(r *resuming) { r.service.Servers[1].Weight = 0 }, NoOtherServer, ""},
+		{func(r *resuming) { r.connection.State = datapath.StateClosing }, Closing, ""},
+	} {
+		r := newResuming()
+		tc.change(r)
+		snapshot := Snapshot{r.service}
+		listed, _ := snapshot.Describer(r)(r.connection)
+		if listed.Risk != tc.risk || listed.Resumes != tc.resumes || listed.Protected != (listed.Unprotected == "") {
+			t.Errorf("%+v, want the risk %q and %q", listed, tc.risk, tc.resumes)
+		}
+		if n := snapshot.count(r.census, r)[0]; (n.protected == 1) != listed.Protected || n.protected+n.unprotected != 1 {
+			t.Errorf("risk %q: the service counts %+v", tc.risk, n)
+		}
+		isAboutStreams := func(f Finding) bool { return f.Kind == StreamsWithOneLeg }
+		if findings := snapshot.Findings(r.census, r); slices.ContainsFunc(findings, isAboutStreams) != (tc.risk == NeedsTwoLegs) {
+			t.Errorf("risk %q: the findings are %+v", tc.risk, findings)
+		}
+		if !r.service.Risk(r.connection, ReportOf(r, r.service.Service, r.connection), 1, Closing).Exists() {
+			t.Errorf("risk %q: its server may stop, although it still has its leg", tc.risk)
+		}
+	}
+}

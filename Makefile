@@ -114,6 +114,8 @@ PYTHON_MODULES := /usr/lib/python3/dist-packages
 .PHONY: applications
 applications: DEPS += websocketd:/usr/bin/websocketd bc:/usr/bin/bc python3-websockets:$(PYTHON_MODULES)/websockets
 applications: DEPS += gunicorn:/usr/bin/gunicorn python3-django:$(PYTHON_MODULES)/django
+applications: DEPS += wordpress:/usr/share/wordpress libapache2-mod-php:/usr/share/doc/libapache2-mod-php apache2:/usr/sbin/apache2
+applications: DEPS += wordpress-theme-twentytwentythree:/usr/share/wordpress/wp-content/themes/twentytwentythree php-cli:/usr/bin/php
 applications: DEPS += sendmail-bin:/usr/libexec/sendmail/sendmail dovecot-imapd:/usr/lib/dovecot/imap inetutils-telnet:/usr/bin/telnet
 applications: DEPS += python3-redis:$(PYTHON_MODULES)/redis python3-psycopg2:$(PYTHON_MODULES)/psycopg2
 applications: DEPS += mariadb-server:/usr/sbin/mariadbd python3-pymysql:$(PYTHON_MODULES)/pymysql openssl:/usr/bin/openssl

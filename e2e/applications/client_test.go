@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"sttcp/e2e/lab"
+	"sttcp/e2e/rig"
 )
 
 const (
@@ -24,17 +25,35 @@ const (
 // errDisconnected means that the client's program has reported the loss of its connection.
 var errDisconnected = errors.New("the client got an error")
 
-// client is a program that uses one connection, one step at a time. testdata/trial.py is the other side.
+// client is a program that keeps its connections, and uses them one step at a time.
 type client struct {
+	step func() error
+	done int   // number of steps
+	err  error // why the client has stopped
+}
+
+// script is a client in testdata. testdata/trial.py is the other side.
+type script struct {
 	requests io.Writer
 	results  *os.File
 	reader   *bufio.Reader // of results
-	done     int           // number of steps
-	err      error         // why the client has stopped
 }
 
 // startClient starts the row's client. It connects in its first step. number tells the clients of a trial apart.
 func (t *trial) startClient(number int) *client {
+	t.Helper()
+	if t.row.browse == nil {
+		return &client{step: t.startClientScript(number).step}
+	}
+	browser, err := rig.StartBrowser(t.ctx, t.lab.Host("rc"))
+	t.no(err)
+	t.Cleanup(browser.Close)
+	c := &client{}
+	c.step = func() error { return t.row.browse(t, browser, c.done+1) }
+	return c
+}
+
+func (t *trial) startClientScript(number int) *script {
 	t.Helper()
 	results, resultsEnd, err := os.Pipe()
 	t.no(err)
@@ -47,7 +66,7 @@ func (t *trial) startClient(number int) *client {
 	requests, err := cmd.StdinPipe()
 	t.no(err)
 	t.started(t.lab.Host("rc").Start("client", cmd))
-	return &client{requests: requests, results: results, reader: bufio.NewReader(results)}
+	return &script{requests: requests, results: results, reader: bufio.NewReader(results)}
 }
 
 // steps lets the client do n steps, unless it stops before.
@@ -61,12 +80,12 @@ func (c *client) steps(n int) {
 	}
 }
 
-func (c *client) step() error {
-	_, err := io.WriteString(c.requests, "step\n")
-	if err := errors.Join(err, c.results.SetReadDeadline(time.Now().Add(stepPatience))); err != nil {
+func (s *script) step() error {
+	_, err := io.WriteString(s.requests, "step\n")
+	if err := errors.Join(err, s.results.SetReadDeadline(time.Now().Add(stepPatience))); err != nil {
 		return fmt.Errorf("request a step: %w", err)
 	}
-	line, err := c.reader.ReadString('\n')
+	line, err := s.reader.ReadString('\n')
 	if err != nil {
 		return fmt.Errorf("the client hangs or has crashed: %w", err)
 	}

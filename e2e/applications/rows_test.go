@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"sttcp/e2e/lab"
+	"sttcp/e2e/rig"
 )
 
 // rows are the applications, in the order of the document.
@@ -40,10 +41,13 @@ type row struct {
 
 	killed, serviced, gatewayLost outcome
 
-	script     string // the client in testdata; see testdata/trial.py
-	inMakeTest bool   // the trials are quick, and DEPS of the Makefile has their programs
-	replicated bool   // s2 begins as a replica, which does not pass its health check
+	script     string   // the client in testdata; see testdata/trial.py
+	inMakeTest bool     // the trials are quick, and DEPS of the Makefile has their programs
+	replicated bool     // s2 begins as a replica, which does not pass its health check
+	hosts      []string // further standard hosts, such as that of a shared database
 
+	// browse does a step of a client that is a browser, and replaces script. The steps count from 1.
+	browse func(t *trial, b *rig.Browser, step int) error
 	// prepare creates what the programs need before the first one starts. It may be nil.
 	prepare func(*trial)
 	// start starts the server's program on a host, and returns when it listens. s1 starts before s2.

@@ -96,7 +96,7 @@ func newTrial(test *testing.T, r row, f fault) *trial {
 		nodes = []string{"g1", "g2", "w1"}
 		voters = nodes
 	}
-	t.lab = labtest.New(test, lab.Options{Hosts: lab.Standard(append([]string{"rc", "router", "s1", "s2"}, nodes...)...)})
+	t.lab = labtest.New(test, lab.Options{Hosts: lab.Standard(slices.Concat([]string{"rc", "router", "s1", "s2"}, nodes, r.hosts)...)})
 	t.s1, t.s2 = t.lab.Host("s1"), t.lab.Host("s2")
 	if r.prepare != nil {
 		r.prepare(t)

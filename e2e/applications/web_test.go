@@ -13,7 +13,8 @@ var webRows = []row{
 		name: "HTTP", server: "nginx", client: "Python's http.client",
 		use: "The client downloads files on one keep-alive connection. The server or the gateway is lost in the middle of a file.",
 		limits: "Both servers need the same files with the same times (`rsync -a`), because `Last-Modified` and `ETag` come from " +
-			"them. A response that differs between the servers depends on its primary until its end.",
+			"them. A response that differs between the servers ends with its server, once it has begun. The client waits while " +
+			"the other server sends the beginning of the file again, so `limit_rate` makes this pause long.",
 		config:   "applications/http.yaml",
 		settings: nginxSettings, settingsIn: "`nginx.conf`",
 		killed: survives, serviced: survives, gatewayLost: survives,
@@ -43,9 +44,10 @@ var webRows = []row{
 		name: "Django admin", server: "Django, gunicorn", client: "Python's http.client",
 		use: "A user logs in, adds records with a form, and reads their list, all on one keep-alive connection. " +
 			"Both servers share one database and one `SECRET_KEY`. The server is killed between two requests.",
-		note: "a request under way fails with its server",
-		limits: "A request that is under way when its server dies gets an error, because the gateway cannot know whether it was " +
-			"executed. Two legs do not help: the database would get each write twice, and each server would invent its own " +
+		note: "a write under way fails with its server",
+		limits: "A `POST` that is under way when its server dies gets an error, because the gateway cannot know whether it was " +
+			"executed. The other server repeats a `GET`, but cannot continue a form that has begun to arrive: its CSRF token " +
+			"differs. Two legs do not help: the database would get each write twice, and each server would invent its own " +
 			"session ids and CSRF tokens. By default gunicorn closes a connection after each request, or with threads after " +
 			"two idle seconds.",
 		config:   "applications/django.yaml",
@@ -55,12 +57,13 @@ var webRows = []row{
 		prepare: createDjangoSite,
 		start:   func(t *trial, h *lab.Host) { startGunicorn(t, h, t.lab.Dir+"/site", "shop.wsgi") },
 	},
+	wordPressRow,
 	{
 		name: "Event stream", server: "gunicorn", client: "Python's http.client",
 		use:  "The client follows one endless response of server-sent events (SSE). Both servers get the events from the same feed.",
-		note: "both servers must send the same events",
+		note: "two legs; both servers must send the same events",
 		limits: "An event with a server's own time or id needs a `compare.mask`. Comments that each server sends by its own timer " +
-			"make the streams differ. A server joins only between two responses, so never an open stream. Let the application " +
+			"make the streams differ. No server joins or resumes an open stream. Let the application " +
 			"end each stream after some minutes: a browser then asks again with `Last-Event-ID`, and `drain` can finish.",
 		config:   "applications/event-stream.yaml",
 		settings: "threads = 4", settingsIn: "`gunicorn.conf.py`",
@@ -72,7 +75,7 @@ var webRows = []row{
 	{
 		name: "WebSocket", server: "websocketd", client: "Python's websockets",
 		use:  "The client adds numbers to a total that exists only in its session, in the calculator `bc`.",
-		note: "a patch day executes all messages again",
+		note: "two legs; a patch day executes all messages again",
 		limits: "A server can join only by executing all earlier messages again, and only while they fit into `session.limit`. " +
 			"If that would do harm, remove the key `session`; `drain` then waits for the connection. Servers that send pings by " +
 			"their own timers, or messages of other clients in their own order, differ. The connection then depends on its primary.",

@@ -1,0 +1,15 @@
+# WordPress on two servers that share a database. One server executes each request.
+node: {name: g1}
+virtual_ips:
+  - name: front
+    addresses: [{address: 10.9.0.100/24, interface: eth0}]
+    services:
+      - name: blog
+        ports: [80]
+        protocol: http          # one leg: a write is executed once, and the other server repeats a read
+        health:
+          http: {path: /readme.html} # the usual check would run WordPress four times a second
+          timeout: 5s           # the check waits for a free process, as any request does
+        servers:
+          - {name: s1, address: 10.9.0.11}
+          - {name: s2, address: 10.9.0.12}

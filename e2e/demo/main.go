@@ -1,6 +1,6 @@
-// Command demo shows, with real kernels and unmodified web servers on this machine, that a
-// client's download goes on when a server or a gateway is lost, that one connection outlives both servers,
-// and that HTTPS and SSH survive their server.
+// Command demo shows both ways to survive a server, with real kernels and unmodified web servers on this machine. With one
+// leg, each write is executed once, and a download is resumed. With two legs, a download goes on when a server or a gateway is
+// lost, one connection outlives both servers, and HTTPS and SSH survive their server.
 // Its exit status is 0 only if every byte was right. `make demo` runs it.
 package main
 
@@ -23,10 +23,14 @@ import (
 	"sttcp/e2e/rig/content"
 )
 
-const intro = `A client downloads a file. Two gateways share the address that it connects to.
+const intro = `Two gateways share the address that a client connects to. A leg is a connection from a gateway to a server.
 
-    client ----+---- g1, g2  10.9.0.100:80 ----+---- s1  nginx
-                                               +---- s2  nginx
+    client ----+---- g1, g2  10.9.0.100 ----+---- s1  nginx
+                                            +---- s2  nginx
+
+`
+
+const twoLegsIntro = `TWO LEGS (port 8080, legs: 2). Both servers execute everything, so the backup is ready at once.
 
 `
 
@@ -35,7 +39,9 @@ const rate = 8 << 20 // bytes per second of a download
 var (
 	file  = content.Content{Seed: 1, Size: 3 * rate}
 	small = content.Content{Seed: 2, Size: 100}
-	vip   = netip.AddrPortFrom(lab.VIP4, 80)
+
+	oneLeg  = netip.AddrPortFrom(lab.VIP4, 80)   // the service "shop"
+	twoLegs = netip.AddrPortFrom(lab.VIP4, 8080) // the service "web"
 )
 
 // scene is a download with a fault.
@@ -46,11 +52,17 @@ type scene struct {
 	lasts time.Duration // time until the repair; 0: the repair follows after the download
 }
 
-var scenes = []scene{
-	{"the server's program is killed", (*stage).kill, 0},
-	{"the server's program hangs", func(s *stage, server string) (func() error, error) {
+var (
+	killed = scene{"the server's program is killed", (*stage).kill, 0}
+	hung   = scene{"the server's program hangs", func(s *stage, server string) (func() error, error) {
 		return s.servers[server].Cont, s.servers[server].Stop()
-	}, 0},
+	}, 0}
+)
+
+// scenes are those with two legs.
+var scenes = []scene{
+	killed,
+	hung,
 	{"the server's network is away for a second", func(s *stage, server string) (func() error, error) {
 		return s.lab.Host(server).Isolate()
 	}, time.Second},
@@ -82,7 +94,11 @@ func run(ctx context.Context, keep bool) (err error) {
 	if err := s.start(); err != nil {
 		return err
 	}
-	fmt.Printf("%-52s%s\n", "During the download", "longest pause")
+	if err := s.shop(); err != nil {
+		return fmt.Errorf("a web application with one leg: %w%s", err, s.logs())
+	}
+	fmt.Print(twoLegsIntro)
+	fmt.Printf("%-52s%s\n", "During a download", "longest pause")
 	for _, sc := range scenes {
 		if err := s.play(sc, s.dialWeb); err != nil {
 			return fmt.Errorf("%s: %w%s", sc.title, err, s.logs())
@@ -99,7 +115,7 @@ func run(ctx context.Context, keep bool) (err error) {
 		return fmt.Errorf("compare without a failure: %w%s", err, s.logs())
 	}
 	if keep {
-		fmt.Printf("\nTry `ip netns exec %s curl -O http://%v/file`. Ctrl-C removes everything.\n", l.Host("client").Namespace, vip)
+		fmt.Printf("\nTry `ip netns exec %s curl -O http://%v/file`. Ctrl-C removes everything.\n", l.Host("client").Namespace, oneLeg)
 		<-ctx.Done()
 	}
 	return nil
@@ -126,9 +142,11 @@ func (s *stage) start() error {
 	if err != nil {
 		return err
 	}
+	services := append(fronts,
+		rig.Service{Name: "shop", Ports: "80", Extra: "protocol: http"},
+		rig.Service{Name: "web", Ports: "8080", Servers: []string{"s1:80", "s2:80"}, Extra: "protocol: http\nlegs: 2"})
 	for _, host := range []string{"g1", "g2"} {
-		web := rig.Service{Name: "web", Ports: "80", Extra: "protocol: http"}
-		g, err := rig.RunGateway(s.lab.Host(host), rig.Config{Voters: []string{"g1", "g2"}, Services: append(fronts, web)})
+		g, err := rig.RunGateway(s.lab.Host(host), rig.Config{Voters: []string{"g1", "g2"}, Services: services})
 		if err != nil {
 			return err
 		}
@@ -138,7 +156,8 @@ func (s *stage) start() error {
 }
 
 func (s *stage) startServer(host string) (err error) {
-	s.servers[host], err = rig.StartNginx(s.ctx, s.lab.Host(host), s.lab.Dir+"/site", fmt.Sprintf("limit_rate %d; sendfile_max_chunk 64k;", rate))
+	const directives = "limit_rate %d; sendfile_max_chunk 64k; location /order { access_log %s; return 204; }"
+	s.servers[host], err = rig.StartNginx(s.ctx, s.lab.Host(host), s.lab.Dir+"/site", fmt.Sprintf(directives, rate, s.ordersFile()))
 	return err
 }
 
@@ -226,7 +245,7 @@ func (s *stage) dial(ctx context.Context, to netip.AddrPort) (*rig.Conn, error) 
 }
 
 func (s *stage) dialWeb(ctx context.Context) (*rig.Conn, string, error) {
-	c, err := s.dial(ctx, vip)
+	c, err := s.dial(ctx, twoLegs)
 	return c, "web", err
 }
 
@@ -244,20 +263,21 @@ func (s *stage) compare() error {
 	}
 	ways := []struct {
 		name string
-		addr netip.Addr
+		addr netip.AddrPort
 		conn *rig.Conn
 		took []time.Duration // duration of each request
 	}{
-		{name: "directly", addr: s1.Addr4()},
-		{name: "through HAProxy", addr: haproxy.Addr4()},
-		{name: "through the gateway, to both servers", addr: lab.VIP4},
+		{name: "directly", addr: netip.AddrPortFrom(s1.Addr4(), 80)},
+		{name: "through HAProxy", addr: netip.AddrPortFrom(haproxy.Addr4(), 80)},
+		{name: "through the gateway, with one leg", addr: oneLeg},
+		{name: "through the gateway, with two legs", addr: twoLegs},
 	}
 	for range 2000 {
 		for i := range ways {
 			w := &ways[i]
 			if w.conn == nil {
 				var err error
-				if w.conn, err = s.dial(ctx, netip.AddrPortFrom(w.addr, 80)); err != nil {
+				if w.conn, err = s.dial(ctx, w.addr); err != nil {
 					return fmt.Errorf("%s: %w", w.name, err)
 				}
 			}

@@ -18,7 +18,7 @@ func (s *stage) outlive() error {
 	if err := s.ready(ctx); err != nil {
 		return err
 	}
-	c, err := s.dial(ctx, vip)
+	c, err := s.dial(ctx, twoLegs)
 	if err != nil {
 		return err
 	}

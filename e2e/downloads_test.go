@@ -106,7 +106,8 @@ func TestDownloads(t *testing.T) {
 // transfer is one download.
 type transfer struct {
 	number   int
-	protocol int // index in fileProtocols
+	protocol int    // index in fileProtocols
+	host     string // of its client
 	late     time.Duration
 	original content.Content // the file of s1
 	// changed are the offsets at which the file of s2 differs: a random one, and the last one. The last byte shows
@@ -117,19 +118,27 @@ type transfer struct {
 	err          error
 	began, ended time.Time
 	met          bool // the fault has happened during the download
+	hasGap       bool // a capture shows that the gateway has missed bytes of the lost server
 }
 
 // plan returns count downloads of each protocol. They begin at random times within fileTime.
 func (t trial) plan(random *rand.Rand, count int) (list []*transfer) {
 	for i := range count * len(fileProtocols) {
-		d := &transfer{number: i, protocol: i % len(fileProtocols), late: time.Duration(random.Int64N(int64(fileTime))),
-			original: content.Content{Seed: random.Uint64(), Size: fileSize}}
-		if t.differ {
-			d.changed = []int64{random.Int64N(fileSize - 1), fileSize - 1}
-		}
+		d := t.newTransfer(random, i, fileSize)
+		d.protocol = i % len(fileProtocols)
 		list = append(list, d)
 	}
 	return list
+}
+
+// newTransfer returns a download with a random file and start.
+func (t trial) newTransfer(random *rand.Rand, number int, size int64) *transfer {
+	d := &transfer{number: number, host: client, late: time.Duration(random.Int64N(int64(fileTime))),
+		original: content.Content{Seed: random.Uint64(), Size: size}}
+	if t.differ {
+		d.changed = []int64{random.Int64N(size - 1), size - 1}
+	}
+	return d
 }
 
 // file returns the file of a server.
@@ -146,7 +155,8 @@ func (d *transfer) file(server string) []byte {
 func (t trial) run(test *testing.T, list []*transfer, fault func(*lab.Host) (func() error, error)) []*transfer {
 	w := newWorld(test, lab.Options{NoOffloads: t.loss > 0}) // with offloads, one frame has many segments
 	site := w.newSite("site")
-	w.serveFiles(list, site)
+	w.serveFiles(list, slowly+site.Nginx())
+	w.serve(testServer(9000))
 	keys := ""
 	if t.loss > 0 { // otherwise two lost SYNs make a server count as down, and the downloads have no backup at the fault
 		keys = "health: {fall: 5}"
@@ -186,8 +196,11 @@ func (t trial) run(test *testing.T, list []*transfer, fault func(*lab.Host) (fun
 	return list
 }
 
-// serveFiles starts nginx with the files of the downloads, and the test server, on both servers.
-func (w *world) serveFiles(list []*transfer, site rig.Site) {
+// slowly are the directives with which nginx needs fileTime for fileSize.
+var slowly = fmt.Sprintf("limit_rate %d; output_buffers 1 8k;", int(fileSize/fileTime.Seconds()))
+
+// serveFiles starts nginx with the files of the downloads and with further directives, on both servers.
+func (w *world) serveFiles(list []*transfer, directives string) {
 	w.Helper()
 	modified := time.Now() // the same on both servers, because nginx sends it
 	for _, name := range []string{"s1", "s2"} {
@@ -197,11 +210,9 @@ func (w *world) serveFiles(list []*transfer, site rig.Site) {
 			path := fmt.Sprintf("%s/%d", h.File("site"), d.number)
 			w.no(errors.Join(os.WriteFile(path, d.file(name), 0o644), os.Chtimes(path, modified, modified)))
 		}
-		slowly := fmt.Sprintf("limit_rate %d; output_buffers 1 8k;", int(fileSize/fileTime.Seconds()))
-		_, err := rig.StartNginx(w.ctx, h, h.File("site"), slowly+site.Nginx())
+		_, err := rig.StartNginx(w.ctx, h, h.File("site"), directives)
 		w.no(err)
 	}
-	w.serve(testServer(9000))
 }
 
 // busiestPrimary returns the server that is the primary of most connections.
@@ -226,7 +237,7 @@ func (d *transfer) download(w *world, site rig.Site) {
 	ctx, cancel := context.WithTimeout(w.ctx, patience/3)
 	defer cancel()
 	protocol := fileProtocols[d.protocol]
-	c, err := rig.Dial(ctx, w.lab.Host(client), netip.AddrPortFrom(lab.VIP4, protocol.port))
+	c, err := rig.Dial(ctx, w.lab.Host(d.host), netip.AddrPortFrom(lab.VIP4, protocol.port))
 	if d.began, d.err = time.Now(), err; err != nil {
 		return
 	}
@@ -245,7 +256,7 @@ func getWithLength(c *rig.Conn, d *transfer) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if r.StatusCode != http.StatusOK || r.ContentLength != fileSize {
+	if r.StatusCode != http.StatusOK || r.ContentLength != d.original.Size {
 		return nil, fmt.Errorf("%w answer: %s, %d bytes", content.ErrWrong, r.Status, r.ContentLength)
 	}
 	return io.ReadAll(r.Body)
@@ -257,16 +268,16 @@ func getUntilFIN(c *rig.Conn, d *transfer) ([]byte, error) {
 	for _, offset := range d.changed {
 		request += fmt.Sprintf("@s2 invert %d\n", offset)
 	}
-	if err := c.Send("%ssend %d %v %d\nend fin", request, fileSize, fileTime, d.original.Seed); err != nil {
+	if err := c.Send("%ssend %d %v %d\nend fin", request, d.original.Size, fileTime, d.original.Seed); err != nil {
 		return nil, err
 	}
 	return io.ReadAll(c.Reader)
 }
 
 // tally counts the results of downloads.
-type tally struct{ exact, errors, hangs, wrong int }
+type tally struct{ exact, errors, hangs, wrong, gaps int }
 
-func (t tally) all() int { return t.exact + t.errors + t.hangs + t.wrong }
+func (t tally) all() int { return t.exact + t.errors + t.hangs + t.wrong + t.gaps }
 
 // check checks the result of a download, and counts it if it has met the fault.
 func (t trial) check(test *testing.T, d *transfer, sum *tally) {
@@ -275,12 +286,15 @@ func (t trial) check(test *testing.T, d *transfer, sum *tally) {
 	}
 	first, second := d.file("s1"), d.file("s2")
 	isPrefix := bytes.HasPrefix(first, d.got) || bytes.HasPrefix(second, d.got)
-	isShort := d.err == nil && len(d.got) < fileSize
-	result := fmt.Sprintf("%s download %d: %d of %d bytes, error: %v", fileProtocols[d.protocol].name, d.number, len(d.got), fileSize, d.err)
+	isShort := d.err == nil && len(d.got) < len(first)
+	result := fmt.Sprintf("%s download %d: %d of %d bytes, error: %v", fileProtocols[d.protocol].name, d.number, len(d.got), len(first), d.err)
 	switch {
 	case !isPrefix || isShort || errors.Is(d.err, content.ErrWrong):
 		sum.wrong++
 		test.Errorf("WRONG: %s; equal to s1's file up to %d, to s2's up to %d", result, commonPrefix(d.got, first), commonPrefix(d.got, second))
+	case d.hasGap:
+		sum.gaps++
+		test.Logf("the gateway has missed bytes: %s", result)
 	case errors.Is(d.err, os.ErrDeadlineExceeded):
 		sum.hangs++
 		test.Errorf("hang: %s", result)

@@ -346,6 +346,7 @@ func (w *world) checkWire(wire *labtest.Captured, c *rig.Conn, checksums bool) {
 type segment struct {
 	*layers.TCP
 	src, dst    netip.AddrPort
+	length      int  // of the payload, of which a capture has only the beginning
 	badChecksum bool // false if the packet was truncated
 }
 
@@ -362,7 +363,9 @@ func (w *world) segments(wire *labtest.Captured) (list []segment) {
 		src, _ := netip.AddrFromSlice(flow.Src().Raw())
 		dst, _ := netip.AddrFromSlice(flow.Dst().Raw())
 		s := segment{TCP: tcp, src: netip.AddrPortFrom(src, uint16(tcp.SrcPort)), dst: netip.AddrPortFrom(dst, uint16(tcp.DstPort))}
-		if info := p.Metadata().CaptureInfo; info.CaptureLength == info.Length {
+		info := p.Metadata().CaptureInfo
+		s.length = len(tcp.Payload) + info.Length - info.CaptureLength
+		if info.CaptureLength == info.Length {
 			err := tcp.SetNetworkLayerForChecksum(p.NetworkLayer())
 			failed, result := tcp.VerifyChecksum()
 			s.badChecksum = err != nil || failed != nil || !result.Valid

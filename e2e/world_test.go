@@ -37,7 +37,7 @@ type world struct {
 // client is the host of all clients.
 const client = "rc"
 
-// newWorld creates the hosts of the world, and further standard hosts.
+// newWorld creates the hosts of the world, those of opt, and further standard hosts.
 func newWorld(t *testing.T, opt lab.Options, more ...string) *world {
 	t.Helper()
 	// STTCP_LAB=no-offload,cubic (or one of them) changes the lab of all scenarios.
@@ -53,7 +53,7 @@ func newWorld(t *testing.T, opt lab.Options, more ...string) *world {
 			opt.Interfaces = "link add eth%[1]d type bond mode active-backup miimon 100\nlink set card%[1]d master eth%[1]d"
 		}
 	}
-	opt.Hosts = lab.Standard(append(more, client, "router", "g1", "s1", "s2")...)
+	opt.Hosts = append(opt.Hosts, lab.Standard(append(more, client, "router", "g1", "s1", "s2")...)...)
 	return &world{T: t, ctx: patient(t), lab: labtest.New(t, opt), servers: map[string]*lab.Process{}}
 }
 

@@ -20,12 +20,13 @@ func TestStatusWithResume(t *testing.T) {
 	site := filepath.Join(w.lab.Dir, "site")
 	w.no(os.MkdirAll(site, 0o755))
 	w.no(bulk.WriteFile(filepath.Join(site, "bulk")))
-	w.serve(func(ctx context.Context, h *lab.Host) (*lab.Process, error) {
+	serveSite := func(ctx context.Context, h *lab.Host) (*lab.Process, error) {
 		return rig.StartNginx(ctx, h, site, `
 			location /order { return 200 "thank you\n"; }
 			location /slow { limit_rate 1; return 200 "thank you\n"; }
 			location /events { default_type text/event-stream; alias `+site+`/bulk; }`)
-	})
+	}
+	w.serve(serveSite)
 	w.start(rig.Config{Services: []rig.Service{{Name: "web", Ports: "80", Extra: "protocol: http\nbalance: source"}}})
 	idle, download, order, events := w.dial(lab.VIP4, 80), w.dial(lab.VIP4, 80), w.dial(lab.VIP4, 80), w.dial(lab.VIP4, 80)
 
@@ -51,6 +52,11 @@ func TestStatusWithResume(t *testing.T) {
 	w.refused("3 that no other server can continue", "server", "maint", first.Primary)
 
 	w.no(w.servers[first.Primary].Kill())
+	hasMoved := func(c status.Connection) bool { return c.Primary != first.Primary && c.Risk == status.NoOtherServer }
+	w.awaitStatusOf(idle, "its move to the last server", hasMoved)
+	w.awaitStatusOf(download, "its move to the last server", hasMoved)
+	w.serveOn(first.Primary, serveSite)
+	w.order("server", "ready", first.Primary, "--timeout", "10s") // it must not wait for the download
 	w.no(bulk.Check(file.Body))
 	w.submit(idle, "POST", "order")
 	_, _ = io.Copy(io.Discard, order) // it ends with the server's FIN or RST
@@ -66,5 +72,4 @@ func TestStatusWithResume(t *testing.T) {
 		}
 		return fmt.Errorf("the status has %+v and %+v", st.Services, st.Servers)
 	})
-	w.awaitStatusOf(idle, "the lack of servers", func(c status.Connection) bool { return c.Risk == status.NoOtherServer })
 }

@@ -348,8 +348,9 @@ func whyJoining(c surveyed) string {
 	if c.joins.IsUnderWay() {
 		return c.joins.WhyNotJoined()
 	}
-	if isCatchingUp := c.Unconfirmed && c.joins.Joins > 0; isCatchingUp {
-		return "its new leg is catching up"
+	hasNewBackup := c.joins.Joins > 0
+	if hasNewBackup && c.service.Risk(c.Connection, c.joins, status.AnyServer).Kind == status.Unconfirmed {
+		return "its new backup is catching up"
 	}
 	return ""
 }

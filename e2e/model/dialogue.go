@@ -22,6 +22,7 @@ const (
 	begins       // a transaction
 	queues
 	commits
+	writes // with HTTP: the request is not safe
 )
 
 // setsUpSession reports whether a journal may have requests with this verb.

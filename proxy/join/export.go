@@ -130,7 +130,7 @@ func (j *Joiner) Import(id ID, serviceID uint16, checkpoint Checkpoint) error {
 	}
 	if st, _ := j.config.Plane.JoinState(id); st.IsUnsure {
 		c.held = queue{} // the plane must learn the client's numbers from the client's own segments
-		c.forgetDigests()
+		c.dropDigests()
 	}
 	j.keepWithinBudget(c)
 	c.noteStanding()

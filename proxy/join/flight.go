@@ -79,7 +79,8 @@ func (c *conn) noteDigests(plane Plane, t *Tap) {
 		return
 	}
 	digest, open := t.Digest, c.session.Flight().Open
-	if c.running.At == t.Seq && compare.Before(digest.At, t.Seq) { // the tap is a later part of a large packet
+	isLaterPart := t.Kind == TapAnswer && c.running.At == t.Seq && compare.Before(digest.At, t.Seq) // of a large packet
+	if isLaterPart {
 		digest = c.running
 	}
 	reaches := func(seq uint32) bool {
@@ -100,8 +101,8 @@ func (c *conn) noteDigests(plane Plane, t *Tap) {
 	}
 }
 
-// forgetDigests records that the plane has begun its digest anew.
-func (c *conn) forgetDigests() {
+// dropDigests records that the plane has begun its digest anew.
+func (c *conn) dropDigests() {
 	if f := c.session.Flight(); f != nil {
 		for i := range f.Open {
 			f.Open[i].HasDigest = false

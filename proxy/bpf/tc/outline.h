@@ -94,14 +94,6 @@ static __always_inline bool is_upload(__u32 text)
 	return text == WORD('P', 'O', 'S', 'T') || text == WORD('P', 'U', 'T', ' ') || text == WORD('P', 'A', 'T', 'C');
 }
 
-/* may_begin_message reports whether the step's segment is long enough for a head, and continues a stream that is tapped. */
-static __always_inline bool may_begin_message(const struct conn *c, const struct step *s)
-{
-	__u32 next = s->from == CLIENT ? c->client.snd_nxt : c->sent.end;
-
-	return s->in.len >= sizeof(__u64) && s->in.seq == next && is_tapped(c, s);
-}
-
 /* read_outline sets the step's outline if its payload begins with a head. */
 __noinline int read_outline(struct __sk_buff *skb, struct work *w)
 {

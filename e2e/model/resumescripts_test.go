@@ -1,0 +1,99 @@
+//go:build cgo
+
+package model
+
+import (
+	"strings"
+	"testing"
+
+	"sttcp/configs"
+	"sttcp/e2e/mutate"
+	"sttcp/proxy/join"
+)
+
+// plainResumeSchedule returns a schedule with these outages and nothing else that fails: two short exchanges, a download
+// that takes half a minute, and a last request. The responses have masked text.
+func plainResumeSchedule(hasOneLeg bool, outages ...outage) schedule {
+	s := plainJoinSchedule(hasOneLeg, outages...)
+	s.plan.session.Replay, s.plan.session.Framing = configs.ReplayNothing, configs.FramingHTTP
+	s.boundary, s.masked = configs.BoundaryHTTP, true
+	short, download := exchange{request: 20, answer: 100, parts: 1}, exchange{request: 20, answer: 200_000, parts: 1}
+	s.exchanges = []exchange{short, short, download, short}
+	s.readEvery, s.capacity[clientEnd], s.shift[clientEnd] = 500, 3000, 0
+	return s
+}
+
+// TestResumeScripts plays named situations, each with several seeds. All outages fall into one download. The client is
+// served, and each outage is followed by a join.
+func TestResumeScripts(t *testing.T) {
+	reset := outage{cause: byFailure, failure: aborts, after: 1500, lasts: 500}
+	cut := outage{cause: byFailure, failure: cutOff, after: 1500, lasts: 4000}
+	drain := outage{cause: byDrain, failure: aborts, after: 1500, lasts: 100}
+	for name, s := range map[string]schedule{
+		"the only server is lost three times":         plainResumeSchedule(true, reset, cut, reset),
+		"both servers are drained in turn":            plainResumeSchedule(true, drain, drain),
+		"a second leg joins after each of two losses": plainResumeSchedule(false, reset, reset),
+	} {
+		t.Run(name, func(t *testing.T) {
+			for s.seed = range 10 {
+				joinsInDownload := 0
+				r := play(s, func(format string, args ...any) {
+					if format == switchedOnWithin {
+						joinsInDownload++
+					}
+				})
+				if r.err != nil || r.outcome != served || joinsInDownload < len(s.plan.outages) {
+					t.Errorf("seed %d: the outcome is %q after %d joins within the download: %v", s.seed, r.outcome, joinsInDownload, r.err)
+				}
+			}
+		})
+	}
+}
+
+// The plane does not rely on the process for J3.
+func TestResumeWaitsForClient(t *testing.T) {
+	for _, clientHasAll := range []bool{false, true} {
+		d := newSoleDrill(t)
+		d.step.policy.resumes = 1
+		command := d.replay()
+		d.answer(leg0, drillAnswer, drillAnswer+10, 0)
+		if clientHasAll {
+			d.acknowledge(drillAnswer+10, openWindow)
+		}
+		command.Ends[1] += 10
+		command.Resumes, command.Replaces = true, true
+		if d.order(command); (d.phase() == join.SwitchedOn) != clientHasAll {
+			t.Errorf("the client has all bytes: %v; the join is in phase %d", clientHasAll, d.phase())
+		}
+	}
+}
+
+// processMistakes each break a rule of resume in the process. The name begins with the rule whose check must find it.
+var processMistakes = map[string]mutate.Mutation{
+	"R1: each method is safe": {
+		File: "../../proxy/protocol/session/http.go", Old: "case f.requests.IsSafe():", New: "case true:",
+	},
+	"R3: the digests are not compared": {
+		File: "../../proxy/join/resume.go", Old: ", hasReachedGoal && r.digest != r.goal:", New: ":",
+	},
+	"R4: casualties do not count": {
+		File: "../../proxy/join/flight.go", Old: "failures >= maxCasualties", New: "failures < 0",
+	},
+}
+
+// TestMistakesOfProcess is TestMistakes for the Go packages. It compiles the model once for each mistake, so without
+// STTCP_FULL=1 it only checks that the mistakes still apply.
+func TestMistakesOfProcess(t *testing.T) {
+	for name, m := range processMistakes {
+		t.Run(name, func(t *testing.T) {
+			out, hasRun := m.Test(t, "^TestResumes$")
+			rule, _, _ := strings.Cut(name, " ")
+			_, finding, isFound := strings.Cut(out, "): "+rule)
+			if hasRun && !isFound {
+				t.Fatalf("the model does not find it:\n%s", out)
+			}
+			line, _, _ := strings.Cut(finding, "\n")
+			t.Log(line)
+		})
+	}
+}

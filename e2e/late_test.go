@@ -58,7 +58,7 @@ func TestLateLegAfterDrain(t *testing.T) {
 }
 
 // TestLateLegAfterKill kills the server of a connection with one leg. Between two requests the connection moves. With a
-// request under way it must end, because nobody knows whether the server has executed it.
+// write under way it must end, because nobody knows whether the server has executed it.
 func TestLateLegAfterKill(t *testing.T) {
 	t.Parallel()
 	w, c := newWebClient(t, "legs: 1", "s1", "s2")
@@ -75,7 +75,7 @@ func TestLateLegAfterKill(t *testing.T) {
 
 	server := w.servers[c.server]
 	w.no(server.Stop())
-	w.no(c.conn.Send("GET /n?i=%d HTTP/1.1\r\nHost: web\r\n\r", c.requests+1))
+	w.no(c.conn.Send("POST /n?i=%d HTTP/1.1\r\nHost: web\r\n\r", c.requests+1))
 	w.until("the request to reach the server", func() error {
 		sockets, err := server.Host.Run(w.ctx, "ss", "-Htn", "state", "established", "dst", lab.VIP4.String())
 		if err == nil && strings.HasPrefix(sockets, "0 ") {

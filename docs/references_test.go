@@ -28,6 +28,8 @@ var (
 func documents(t *testing.T) map[string]string {
 	t.Helper()
 	paths, _ := filepath.Glob("*.md") // the pattern is correct
+	designs, _ := filepath.Glob("design/*.md")
+	paths = append(paths, designs...)
 	texts := map[string]string{}
 	for _, path := range append(paths, "../README.md", "../CONTRIBUTING.md") {
 		text, err := os.ReadFile(path)

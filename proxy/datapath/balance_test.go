@@ -409,7 +409,7 @@ func TestJoinObeysLimit(t *testing.T) {
 	l := newLab(t, true)
 	d := l.open(t, func(s *Service) { s.HasSession, s.Servers[1].MaxConn = true, 1 })
 	l.startServers(t, answerWithLogin)
-	joiner, results := l.startJoiner(t, d, 2)
+	joiner, results := l.startJoiner(t, d, 2, loginSession)
 	joiner.SetServer(0, 0, join.Up)
 	joiner.SetServer(0, 1, join.Up)
 	login := func() *net.TCPConn {

@@ -442,7 +442,7 @@ func TestJoinStandIn(t *testing.T) {
 	d := l.open(t, func(s *Service) { s.HasSession = true })
 	w := newWorker(t, l.gateway, d, FrontStandIns)
 	l.startServers(t, answerWithLogin)
-	joiner, results := l.startJoiner(t, d, 2)
+	joiner, results := l.startJoiner(t, d, 2, loginSession)
 	set := func(server uint16, state ServerState, mode join.Mode) {
 		if err := d.SetServer(server, state); err != nil {
 			t.Fatal(err)

@@ -178,7 +178,7 @@ func TestLegsWithDifferentSources(t *testing.T) {
 		}
 	})
 	l.startServers(t, answerWithLogin)
-	joiner, results := l.startJoiner(t, d, 2)
+	joiner, results := l.startJoiner(t, d, 2, loginSession)
 	set := func(server uint16, state ServerState, mode join.Mode) {
 		if err := d.SetServer(server, state); err != nil {
 			t.Fatal(err)

@@ -153,9 +153,10 @@ func (c *conn) isUnsettled(st *State) bool {
 	if !c.hasOpenRequests() {
 		return false
 	}
-	hasMoreToCome := c.session.Position() != session.AtBoundary
-	awaitsAck := c.session.Flight().Open[0].IsAnswered && hasMoreToCome
-	return awaitsAck || hasMoreToCome && hasGap(st)
+	open := c.session.Flight().Open
+	awaitsAck := len(open) > 1 && open[0].IsAnswered // which may leave only safe requests
+	awaitsRepair := hasGap(st) && c.session.ResumeObstacle() == ""
+	return c.session.Position() != session.AtBoundary && (awaitsAck || awaitsRepair)
 }
 
 // awaitRepair looks at a connection again whose resume may only wait for a retransmission or an acknowledgement. These

@@ -1,0 +1,151 @@
+package datapath
+
+import (
+	"bufio"
+	"bytes"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/netip"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"sttcp/proxy/join"
+)
+
+func withResume(s *Service) {
+	s.Legs = 1
+	s.HasSession, s.MovesOnFailure, s.Resumes = true, true, true
+}
+
+// Each response is cut off in the middle once. The other server continues it, although its head is longer.
+func TestResume(t *testing.T) {
+	t.Parallel()
+	l := newLab(t, true)
+	d := l.open(t, withResume)
+	body := bytes.Repeat([]byte("0123456789abcde"), 100_000)
+	var requests atomic.Int32
+	l.startServers(t, func(c net.Conn) {
+		if _, err := http.ReadRequest(bufio.NewReader(c)); err != nil {
+			return
+		}
+		isRepeated := requests.Add(1)%2 == 0
+		fmt.Fprintf(c, "HTTP/1.1 200 OK\r\nX-Repeated: %v\r\nContent-Length: %d\r\n\r\n", isRepeated, len(body))
+		if isRepeated {
+			_, _ = c.Write(body)
+			_, _ = io.Copy(io.Discard, c)
+		} else {
+			_, _ = c.Write(body[:len(body)/2])
+		}
+	})
+	joiner, _ := l.startJoiner(t, d, 1, httpSession)
+	for server := range uint16(2) {
+		joiner.SetServer(0, server, join.Up)
+		joiner.SetServer(1, server, join.Up)
+	}
+	if err := d.Heartbeat(false); err != nil {
+		t.Fatal(err)
+	}
+	versions(t, func(t *testing.T, vip netip.AddrPort) {
+		c := l.client.dial(t, vip)
+		_ = c.SetDeadline(time.Now().Add(patience))
+		fmt.Fprint(c, "GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+		response, err := http.ReadResponse(bufio.NewReader(c), nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got, err := io.ReadAll(response.Body); err != nil || !bytes.Equal(got, body) {
+			t.Errorf("the client has got %d of %d bytes: %v", len(got), len(body), err)
+		}
+	})
+}
+
+// tapCounter adds up the bytes of answers that the process gets, and passes the sum on at the end of each connection.
+type tapCounter struct {
+	joinHandler
+	copied int
+	ends   chan int
+}
+
+func (h *tapCounter) Tap(t *join.Tap) {
+	if t.Kind == join.TapAnswer {
+		h.copied += len(t.Data)
+	}
+}
+
+func (h *tapCounter) Ended(Ended) {
+	h.ends <- h.copied
+	h.copied = 0
+}
+
+// The process gets no body whose length the head announces. If the head also announces the end of the connection, the
+// server's FIN passes. This process would never release it.
+func TestOutline(t *testing.T) {
+	t.Parallel()
+	l := newLab(t, true)
+	d := l.open(t, withResume)
+	responses := make(chan string, 1)
+	l.startServers(t, func(c net.Conn) {
+		if _, err := http.ReadRequest(bufio.NewReader(c)); err == nil {
+			_, _ = io.WriteString(c, <-responses)
+		}
+	})
+	counter := &tapCounter{ends: make(chan int, 1)}
+	l.handle(t, d, counter)
+	const length = 40_000
+	body := strings.Repeat("x", length)
+	for _, each := range []struct {
+		name, head, rest string
+		isSkipped, ends  bool
+	}{
+		{"keep-alive", "HTTP/1.1 200 OK\r\nServer: a\r\nContent-Length: 40000\r\nConnection: keep-alive\r\n\r\n", body, true, false},
+		{"close", "HTTP/1.1 404 No\r\nconnection: Close\r\ncontent-length: 40000\r\n\r\n", body, true, true},
+		{"HTTP/1.0", "HTTP/1.0 200 OK\r\nContent-Length: 40000\r\n\r\n", body, true, true},
+		{"cut short", "HTTP/1.0 200 OK\r\nContent-Length: 40001\r\n\r\n", body, true, false},
+		{"no length", "HTTP/1.0 200 OK\r\nX-Content-Length: 40000\r\n\r\n", body, false, false},
+		{"HEAD in a pipeline", "HTTP/1.1 200 OK\r\nContent-Length: 40000\r\n\r\n", "HTTP/1.1 204 OK\r\n\r\n", false, false},
+	} {
+		t.Run(each.name, func(t *testing.T) {
+			if err := d.Heartbeat(false); err != nil {
+				t.Fatal(err)
+			}
+			c := l.client.dial(t, netip.AddrPortFrom(vip4, port))
+			_ = c.SetDeadline(time.Now().Add(patience))
+			responses <- each.head + each.rest
+			fmt.Fprint(c, "GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+			if _, err := io.ReadFull(c, make([]byte, len(each.head+each.rest))); err != nil {
+				t.Fatal(err)
+			}
+			if isParked := awaitFIN(t, d); isParked == each.ends {
+				t.Errorf("the server's FIN parks the connection: %v", isParked)
+			}
+			_ = c.SetLinger(0)
+			_ = c.Close()
+			want := len(each.head)
+			if !each.isSkipped {
+				want += len(each.rest)
+			}
+			if copied := <-counter.ends; copied != want {
+				t.Errorf("the process gets %d bytes, want %d", copied, want)
+			}
+		})
+	}
+}
+
+// awaitFIN waits until the server of the only connection has closed it, and reports whether it is parked then.
+func awaitFIN(t *testing.T, d *Datapath) (isParked bool) {
+	t.Helper()
+	waitFor(t, func() (isDecided bool) {
+		_ = d.Connections(func(c Connection) bool {
+			st, _ := d.JoinState(join.ID(c.ID))
+			isParked = st.Hold == join.Parked
+			isDecided = isParked || st.IsClosing
+			return true
+		})
+		return isDecided
+	})
+	return isParked
+}

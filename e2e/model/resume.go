@@ -210,7 +210,8 @@ var resumeLimits = slices.Concat([]limit{
 	{"answers differ", 8, (*world).hadDifferenceUnderWay},
 	{"poisonous request", 13, (*world).hasFailedTwice},
 	{"bytes missed", 3, func(w *world) bool { return w.facts.crashed && w.facts.hadGap }},
-}, joinLimits[1:])
+	{restartUnnoticed, 2, (*world).wasRestartUnnoticed}, // a client that awaits a response sends nothing that would reveal a lost RST
+}, commonJoinLimits)
 
 // openRequests returns the indexes of the requests that the plane has forwarded, and whose responses the client lacks.
 // The gateway also counts one whose acknowledgement was lost.

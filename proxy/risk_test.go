@@ -85,10 +85,19 @@ func objectionOf(t *testing.T, p *Controller, command string) string {
 	return listed.Unprotected
 }
 
+// newFakeWeb is newFake with further keys for the service web, which has port 80.
+func newFakeWeb(t *testing.T, keys ...string) (*Controller, *fakeKernel) {
+	t.Helper()
+	const ports = "ports: [80]"
+	lines := strings.Join(append([]string{ports}, keys...), "\n        ")
+	p, k := newFakeWith(t, strings.Replace(example, ports, lines, 1), t.TempDir())
+	t.Cleanup(func() { p.finish(t) })
+	return p, k
+}
+
 // TestOneLegIsHealthy checks that legs: 1 is no finding while another server could take the clients, and promises nothing.
 func TestOneLegIsHealthy(t *testing.T) {
-	p, k := newFakeWith(t, strings.Replace(example, "ports: [80]", "ports: [80]\n        legs: 1", 1), t.TempDir())
-	defer p.finish(t)
+	p, k := newFakeWeb(t, "legs: 1")
 	k.connections[0].Legs = k.connections[0].Legs[:1]
 	check := func(want status.Survival) {
 		t.Helper()
@@ -103,4 +112,34 @@ func TestOneLegIsHealthy(t *testing.T) {
 	check(status.SurvivalNo)
 	p.report(p.services[0].group, servers.Health{Server: 1, Reason: "it is a replica", Declines: true})
 	check(status.SurvivalOneLeg)
+}
+
+// TestWebServerIsNoReplica checks that a web server whose check gets a 502 is a finding, also without resume.
+func TestWebServerIsNoReplica(t *testing.T) {
+	p, _ := newFakeWeb(t, "protocol: http", "session: {on_failure: close}")
+	p.report(p.services[0].group, servers.Health{Server: 1, Reason: "status 502", Declines: true})
+	if got := p.Services()[0].Prognosis; got.Survives != status.SurvivalNo {
+		t.Errorf("the prognosis is %+v", got)
+	}
+}
+
+// TestOnlyWrittenHTTPRepeats checks that the gateway repeats no request because of a guess.
+func TestOnlyWrittenHTTPRepeats(t *testing.T) {
+	for _, tc := range []struct {
+		keys    []string
+		repeats bool
+	}{
+		{nil, false},
+		{[]string{"legs: 1"}, false},
+		{[]string{"protocol: auto", "legs: 1", "boundary: http"}, false},
+		{[]string{"protocol: http", "session: {on_failure: close}"}, false},
+		{[]string{"protocol: http", `session: {replay: "off"}`}, false},
+		{[]string{"protocol: http"}, true},
+		{[]string{"session: {replay: nothing, framing: http}"}, true},
+	} {
+		p, _ := newFakeWeb(t, tc.keys...)
+		if got := p.forPlane(p.services[0]).Resumes; got != tc.repeats {
+			t.Errorf("%q: resume is %t", tc.keys, got)
+		}
+	}
 }

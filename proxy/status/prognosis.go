@@ -50,11 +50,12 @@ func (s Survival) isProtected() bool {
 // prognosis returns what the loss of a server would mean for a service. Its status, findings and metrics follow from this.
 func (s *ServiceState) prognosis(n counts) Prognosis {
 	p := s.Protection
+	awaitsPromotion := p.MayHaveReplica && s.Config.Session.Framing != configs.FramingHTTP // a web server that says "no" is broken
 	switch {
 	case s.Resumes && p.Protected:
-		return Prognosis{Survives: SurvivalSafeRequests, Reason: describeResume(n)}
-	case s.Config.Legs == 1 && !s.Resumes && (p.Protected || p.MayHaveReplica):
-		return Prognosis{Survives: SurvivalOneLeg, Reason: s.describeOneLeg()}
+		return Prognosis{Survives: SurvivalSafeRequests, Reason: describeResume(n) + describeOlder(n)}
+	case s.Config.Legs == 1 && !s.Resumes && (p.Protected || awaitsPromotion):
+		return Prognosis{Survives: SurvivalOneLeg, Reason: s.describeOneLeg() + describeOlder(n)}
 	case p.Unverified:
 		return Prognosis{Survives: SurvivalUnverified, Reason: p.Reason, Help: p.Help}
 	case !p.Protected:
@@ -76,6 +77,14 @@ func describeResume(n counts) string {
 		return fmt.Sprintf("%s; %d of %d open connections would not survive now", rule, n.unprotected, n.established)
 	}
 	return rule
+}
+
+// describeOlder returns a clause about the connections that have kept two legs through a reload to one leg, or "".
+func describeOlder(n counts) string {
+	if n.twoLegs == 0 {
+		return ""
+	}
+	return fmt.Sprintf("; %d older connections still have two legs, so both servers execute their writes", n.twoLegs)
 }
 
 // describeOneLeg returns what becomes of the clients of a service with one leg when their server fails.

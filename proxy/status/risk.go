@@ -92,7 +92,7 @@ const AnyServer = datapath.NoServer
 // Risk returns the first risk that a connection would run if the server with an ID were lost now. It passes over the
 // kinds that the caller tolerates.
 func (s *ServiceState) Risk(c datapath.Connection, joins JoinReport, without uint16, tolerated ...RiskKind) Risk {
-	if len(c.Legs) == 0 { // another gateway's record can describe such a connection
+	if !c.HasPrimary() {
 		return Risk{Kind: NoBackup, service: s}
 	}
 	for _, lost := range legsAt(c, without) {
@@ -137,7 +137,7 @@ func firstOf(conditions []condition, tolerated []RiskKind) RiskKind {
 
 // conditions returns all that can end a connection which loses the leg with an index, the most telling first.
 func (s *ServiceState) conditions(c datapath.Connection, joins JoinReport, lost int, other datapath.Leg) []condition {
-	if s.Config.Legs == 1 && (s.Config.HasSession() || !other.Up) { // with a session, a second leg only catches up
+	if s.Config.Legs == 1 && !c.HasTwoLegs() { // a connection keeps two legs through a reload to legs: 1
 		return s.oneLegConditions(c, joins)
 	}
 	return s.backupConditions(c, lost == c.Primary, other)
@@ -216,7 +216,7 @@ func (s *ServiceState) stateOf(leg datapath.Leg) servers.Status {
 // Exists reports whether there is a risk.
 func (r Risk) Exists() bool { return r.Kind != NoRisk }
 
-// ExplainsJoins reports whether the sentence of a risk also says why the connection gets no new leg.
+// ExplainsJoins reports whether the sentence of this kind of risk also says why the connection gets no new leg.
 func (k RiskKind) ExplainsJoins() bool {
 	return slices.Contains([]RiskKind{NeedsTwoLegs, NoOtherServer, NotFollowed, UnsafeRequest, Obstacle, NotRepeatable, MoveFailed}, k)
 }

@@ -2,6 +2,7 @@ package status
 
 import (
 	"slices"
+	"strings"
 	"testing"
 
 	"sttcp/configs"
@@ -47,6 +48,10 @@ func (r *resuming) Counters(uint16) (join.Counters, bool) {
 
 func (r *resuming) census(yield func(datapath.Connection, int)) { yield(r.connection, 1) }
 
+func (r *resuming) hasFindingAboutStreams() bool {
+	return slices.ContainsFunc(Snapshot{r.service}.Findings(r.census, nil, r), func(f Finding) bool { return f.Kind == StreamsWithOneLeg })
+}
+
 // TestRiskWithResume checks that the list of connections, the service's count and the findings agree about a connection
 // with one leg, and that a drain never counts it as safe while it has its leg.
 func TestRiskWithResume(t *testing.T) {
@@ -58,10 +63,9 @@ func TestRiskWithResume(t *testing.T) {
 	}{
 		{func(*resuming) {}, NoRisk, "between requests"},
 		{func(r *resuming) { r.report = safeRequest }, NoRisk, "safe request"},
-		{func(r *resuming) { // a new leg catches up
-			r.report = safeRequest
-			r.connection.Legs = append(r.connection.Legs, datapath.Leg{Server: 2, Up: true})
-		}, NoRisk, "safe request"},
+		{func(r *resuming) { // it has moved before
+			r.connection.Legs = append(r.connection.Legs, datapath.Leg{Server: 2})
+		}, NoRisk, "between requests"},
 		{func(r *resuming) { r.report.Obstacle = session.UnsafeRequest }, UnsafeRequest, ""},
 		{func(r *resuming) { r.report.Obstacle = session.Upgraded }, NeedsTwoLegs, ""},
 		{func(r *resuming) { r.report.Obstacle = session.EventStream }, NeedsTwoLegs, ""},
@@ -85,12 +89,45 @@ func TestRiskWithResume(t *testing.T) {
 		if n := snapshot.count(r.census, r)[0]; (n.protected == 1) != listed.Protected || n.protected+n.unprotected != 1 {
 			t.Errorf("risk %q: the service counts %+v", tc.risk, n)
 		}
-		isAboutStreams := func(f Finding) bool { return f.Kind == StreamsWithOneLeg }
-		if findings := snapshot.Findings(r.census, r); slices.ContainsFunc(findings, isAboutStreams) != (tc.risk == NeedsTwoLegs) {
-			t.Errorf("risk %q: the findings are %+v", tc.risk, findings)
+		if r.hasFindingAboutStreams() != (tc.risk == NeedsTwoLegs) {
+			t.Errorf("risk %q: the finding about streams is wrong", tc.risk)
 		}
 		if !r.service.Risk(r.connection, ReportOf(r, r.service.Service, r.connection), 1, Closing).Exists() {
 			t.Errorf("risk %q: its server may stop, although it still has its leg", tc.risk)
 		}
+	}
+}
+
+// TestOlderConnectionHasTwoLegs checks that a WebSocket which has kept two legs through a reload is judged by its backup.
+func TestOlderConnectionHasTwoLegs(t *testing.T) {
+	r := newResuming()
+	r.report.Obstacle = session.Upgraded
+	r.connection.Legs = append(r.connection.Legs, datapath.Leg{Server: 2, Up: true})
+	snapshot := Snapshot{r.service}
+	if listed, _ := snapshot.Describer(r)(r.connection); !listed.Protected || listed.Resumes != "" {
+		t.Errorf("%+v, want that its backup protects it", listed)
+	}
+	n := snapshot.count(r.census, r)[0]
+	if n.protected != 1 || r.hasFindingAboutStreams() {
+		t.Errorf("the service counts %+v", n)
+	}
+	if reason := r.service.prognosis(n).Reason; !strings.Contains(reason, "1 older connections still have two legs") {
+		t.Errorf("the prognosis hides it: %s", reason)
+	}
+	r.connection.Differs = true
+	if listed, _ := snapshot.Describer(r)(r.connection); listed.Risk != Differs {
+		t.Errorf("%+v, want the risk %q", listed, Differs)
+	}
+}
+
+func TestAcknowledgedStreams(t *testing.T) {
+	r := newResuming()
+	r.report.Obstacle = session.Upgraded
+	r.service.Config.Acknowledge = []configs.Note{configs.NoteNeedsTwoLegs}
+	if r.hasFindingAboutStreams() {
+		t.Error("the finding is still there")
+	}
+	if listed, _ := (Snapshot{r.service}).Describer(r)(r.connection); listed.Risk != NeedsTwoLegs {
+		t.Errorf("%+v, want the risk %q", listed, NeedsTwoLegs)
 	}
 }

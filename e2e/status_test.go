@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"sttcp/e2e/lab"
@@ -72,4 +73,20 @@ func TestStatusWithResume(t *testing.T) {
 		}
 		return fmt.Errorf("the status has %+v and %+v", st.Services, st.Servers)
 	})
+}
+
+// TestMaintWithResume checks that maint does to a download what it has announced: it resets it, and repeats nothing.
+func TestMaintWithResume(t *testing.T) {
+	t.Parallel()
+	v := newVisitor(t, "")
+	r := &fileRequest{}
+	server := v.download(r)
+	out, err := v.gw.Command(v.ctx, "server", "maint", server)
+	if err == nil || !strings.Contains(out, "1 are closed") || !strings.Contains(out, "sttcp server drain svc/"+server) {
+		t.Fatalf("maint without --yes: %s (%v)", out, err)
+	}
+	v.readPart(r)
+	v.order("server", "maint", server, "--yes")
+	v.checkResult(r, reset)
+	v.checkExecutions(r, 1)
 }

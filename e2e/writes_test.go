@@ -119,3 +119,27 @@ func TestReloadEndsDuplicateWrites(t *testing.T) {
 	w.checkDuplicateWrites("successor", 0, false)
 	w.checkNoErrors()
 }
+
+// TestDrainAfterReloadToOneLeg drains a server under a connection that has kept two legs. It must leave that server.
+func TestDrainAfterReloadToOneLeg(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	w.serve(serveShop)
+	config := rig.Config{Services: []rig.Service{{Name: "shop", Ports: "80"}}}
+	w.start(config)
+	older := w.dial(lab.VIP4, 80)
+	w.submit(older, "POST", "one book")
+
+	config.Services[0].Extra = "protocol: http"
+	_, err := config.Write(w.gw.Host)
+	w.no(err)
+	w.order("reload")
+	w.waitStates("s1 up, s2 up")
+	w.until("two legs", func() error { return w.protectedBy(older, "s1", "s2") })
+
+	w.order("server", "drain", "s1")
+	w.until("one leg", func() error { return w.hasLegs(older, "s2") })
+	w.submit(older, "POST", "another one")
+	w.checkDuplicateWrites("shop", 1, false)
+	w.checkNoErrors()
+}

@@ -63,18 +63,19 @@ func (e *execution) drain(ctx context.Context) error {
 }
 
 // leaveIdle makes idle connections drop their legs at the order's server if their other server can continue them. Otherwise
-// their clients would get the server's goodbye when it stops. Busy connections leave it at their next request, and the
-// Joiner handles those with a session, and the worker those of SSH.
+// their clients would get the server's goodbye when it stops. Busy connections leave it at their next request. The Joiner
+// handles a service with a session and two legs, and the worker one with SSH.
 func (e *execution) leaveIdle(ctx context.Context, services []*service) error {
 	services = slices.DeleteFunc(slices.Clone(services), func(s *service) bool {
-		return s.Config.Stateful || s.Config.HasSession() || s.Config.SSH != nil
+		joinerDropsLegs := s.Config.HasSession() && s.Config.Legs == 2
+		return s.Config.Stateful || joinerDropsLegs || s.Config.SSH != nil
 	})
 	if len(services) > 0 && !sleep(ctx, restFor) { // a connection that has just got its last answer is idle then
 		return context.Cause(ctx)
 	}
 	var sendErr error
 	err := e.c.eachSurveyed(services, func(c surveyed) {
-		if !isAtRest(c.Connection) || e.whyNeedsServer(c) != "" {
+		if !c.HasTwoLegs() || !isAtRest(c.Connection) || e.whyNeedsServer(c) != "" {
 			return
 		}
 		state, exists := e.c.datapath.JoinState(join.ID(c.ID))
@@ -119,11 +120,19 @@ func (e *execution) costOfMaint(census status.Census, loads [][]servers.Load) (c
 		}
 	})
 	for _, s := range stateless {
-		continuing := max(0, loads[s.Index][e.command.Target].Legs-closed[s.ID])
-		cost = append(cost, fmt.Sprintf("Service %s: %d connections continue without %s; %d that no other server can continue are closed.",
-			s.Name, continuing, s.Servers[e.command.Target].Name, closed[s.ID]))
+		cost = append(cost, describeMaint(s, e.command.Target, loads[s.Index][e.command.Target].Legs, closed[s.ID]))
 	}
 	return cost, len(closed) > 0
+}
+
+// describeMaint returns the cost of a maint for a service that has so many legs at the server, and loses so many connections.
+func describeMaint(s *service, server, legs, closed int) string {
+	name := s.Servers[server].Name
+	text := fmt.Sprintf("Service %s: %d connections continue without %s; ", s.Name, max(0, legs-closed), name)
+	if drainMovesThem := s.Config.Legs == 1 && s.Config.HasSession(); drainMovesThem && closed > 0 {
+		return text + fmt.Sprintf("%d are closed, because maint moves none. To move them, first run sttcp server drain %s/%s.", closed, s.Name, name)
+	}
+	return text + fmt.Sprintf("%d that no other server can continue are closed.", closed)
 }
 
 // concerned returns the services that an order about a server concerns.

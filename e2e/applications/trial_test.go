@@ -22,8 +22,8 @@ import (
 )
 
 const (
-	// patience limits a trial. It only ends one that hangs.
-	patience = 4 * time.Minute
+	// patience limits a trial. It only ends one that hangs. Several browsers on two cores need minutes.
+	patience = 10 * time.Minute
 	// stepsAround is the number of the client's steps before a fault, and after it.
 	stepsAround = 5
 )

@@ -11,7 +11,7 @@ import (
 
 var wordPressRow = row{
 	name: "WordPress", server: "Apache, PHP", client: "Chromium",
-	use: "A user logs in, writes a comment, and finds each of her comments once on the page, again and again. The browser " +
+	use: "A user logs in, writes comments, and finds each of them once on the page, again and again. The browser " +
 		"keeps all its connections. Both servers share one MariaDB, and the keys and salts of the configuration. " +
 		"The server is killed between two pages.",
 	note: "a write under way fails with its server",
@@ -95,23 +95,21 @@ func startApache(t *trial, h *lab.Host) {
 	t.startScript(h, 80, fmt.Sprintf("mount --bind %s/wordpress /etc/wordpress\nexec apache2 -DFOREGROUND -f %s", t.lab.Dir, h.File("apache2.conf")))
 }
 
-// browseWordPress is one step of the client: a new login, and a comment.
+// browseWordPress is one step of the client: a comment, at times after a new login.
 func browseWordPress(t *trial, b *rig.Browser, step int) error {
 	const (
-		logIn = `user_login.value = 'anna'; user_pass.value = 'secret'; document.getElementById('wp-submit').click()`
-		write = `comment.value = 'Remark %d.'; commentform.querySelector('[type=submit]').click()`
+		stepsPerLogin = 3
+		write         = `comment.value = 'Remark %d.'; commentform.querySelector('[type=submit]').click()`
 		// remarks is what the page shows of the comments, such as "1 2 3".
 		remarks = `[...document.body.innerText.matchAll(/Remark (\d+)\./g)].map(match => match[1]).join(' ')`
 	)
-	if err := b.Call("Network.clearBrowserCookies", rig.Params{}, nil); err != nil {
-		return err
-	}
-	for _, action := range []string{
-		fmt.Sprintf(`location = 'http://%v/wp-login.php?redirect_to=/%%3Fp=1'`, lab.VIP4), logIn, fmt.Sprintf(write, step),
-	} {
-		if err := t.loadPage(b, action); err != nil {
+	if step%stepsPerLogin == 1 {
+		if err := t.logInAnew(b); err != nil {
 			return err
 		}
+	}
+	if err := t.loadPage(b, fmt.Sprintf(write, step)); err != nil {
+		return err
 	}
 	want := "1"
 	for n := 2; n <= step; n++ {
@@ -122,6 +120,17 @@ func browseWordPress(t *trial, b *rig.Browser, step int) error {
 		err = fmt.Errorf("the page has the remarks %q, want %q", got, want)
 	}
 	return err
+}
+
+// logInAnew removes the cookies and logs in. The browser then shows the first post.
+func (t *trial) logInAnew(b *rig.Browser) error {
+	if err := b.Call("Network.clearBrowserCookies", rig.Params{}, nil); err != nil {
+		return err
+	}
+	if err := t.loadPage(b, fmt.Sprintf(`location = 'http://%v/wp-login.php?redirect_to=/%%3Fp=1'`, lab.VIP4)); err != nil {
+		return err
+	}
+	return t.loadPage(b, `user_login.value = 'anna'; user_pass.value = 'secret'; document.getElementById('wp-submit').click()`)
 }
 
 // loadPage runs JavaScript that leads to another page, and waits until the browser has loaded that page with all its parts.

@@ -316,6 +316,17 @@ func TestResume(t *testing.T) {
 	}
 }
 
+// TestDaemonEndsDuringResume: the data plane must not give the client the FIN of a server that is known to have died (R5).
+func TestDaemonEndsDuringResume(t *testing.T) {
+	t.Parallel()
+	v := newVisitor(t, "")
+	r := &fileRequest{query: "stall=1048576&lag=0&framing=close"}
+	v.kill(v.download(r))
+	v.waitRepeated(r)
+	v.no(v.gw.Crash())
+	v.checkResult(r, reset)
+}
+
 // TestResumePipelines kills the server of several requests. Another server repeats them only if all open ones are safe (R1).
 func TestResumePipelines(t *testing.T) {
 	t.Parallel()
@@ -431,6 +442,21 @@ func TestResumeNeedsProgress(t *testing.T) {
 		v.send(r)
 		v.checkResult(r, anyError)
 		v.checkExecutions(r, 2)
+	})
+	t.Run("the status knows that a second failure is the last", func(t *testing.T) {
+		t.Parallel()
+		v := newVisitor(t, "")
+		r := &fileRequest{query: "stall=head&lag=head"}
+		v.send(r)
+		v.killAndRestart(v.waitExecutor(r))
+		v.waitRepeated(r)
+		v.until("the connection to need its server", func() error {
+			conn, err := v.connection(v.conn)
+			if err == nil && conn.Protected {
+				err = fmt.Errorf("the connection is %+v", conn)
+			}
+			return err
+		})
 	})
 	t.Run("a long download", func(t *testing.T) {
 		t.Parallel()

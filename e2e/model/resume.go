@@ -198,7 +198,7 @@ func (w *world) checkEarlyEnd() {
 	got := c.in.inOrder()
 	isInBody := bytes.Contains(got[bytes.LastIndexByte(got, terminator)+1:], []byte("\r\n\r\n"))
 	isInLastBody := w.plan.endsWithClose && c.message == len(w.exchanges) && isInBody
-	couldKnow := !w.facts.lostTap && !w.wasProcessAway() && w.second == nil && !w.facts.restartedUnseen && !w.facts.hadGap
+	couldKnow := !w.facts.lostTap && !w.wasProcessAway() && w.second == nil && !w.facts.restartedUnseen
 	if w.plan.hasOneLeg && isInLastBody && couldKnow {
 		w.violated("R5: the client gets a FIN within a response without a length")
 	}

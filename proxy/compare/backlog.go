@@ -9,6 +9,8 @@ const (
 	firstRepair, lastRepair = 300 * time.Millisecond, time.Second
 	// firstBurst and lastBurst are the fewest and the most bytes that it has in flight.
 	firstBurst, lastBurst = 16 << 10, 128 << 10
+	// backlogTimeout is how long the bytes are kept for a client that acknowledges nothing. Linux retransmits as long.
+	backlogTimeout = 15 * time.Minute
 )
 
 // Backlog has bytes that the plane has sent to a client, that the client has not acknowledged, and that no server will
@@ -22,6 +24,8 @@ type Backlog struct {
 	burst   int // bytes that may be in flight; 0 before the first timeout
 	timeout time.Duration
 	dueAt   time.Time // of the next timeout; zero: Repair begins the wait
+
+	waitsSince time.Time // for the next acknowledgement; zero: IsAbandoned begins the wait
 }
 
 // NewBacklog returns an empty Backlog for a client that has acknowledged the bytes before a number.
@@ -54,6 +58,15 @@ func (b *Backlog) Acked(acked uint32) {
 	b.burst = min(b.burst+arrived, lastBurst)
 	b.timeout = firstRepair
 	b.dueAt = time.Time{}
+	b.waitsSince = time.Time{}
+}
+
+// IsAbandoned reports whether the client has acknowledged none of the bytes for too long.
+func (b *Backlog) IsAbandoned(now time.Time) bool {
+	if b.waitsSince.IsZero() || len(b.data) == 0 {
+		b.waitsSince = now
+	}
+	return now.Sub(b.waitsSince) > backlogTimeout
 }
 
 // Repair returns what the client must get now, of the bytes before the number proven. The releases are for a leg, and

@@ -4,26 +4,21 @@ import "time"
 
 // This file helps a client that has lost bytes of a source which is gone; see is_stranded in proxy/bpf/core/proof.h.
 
-const (
-	// keptEvery is how often the plane learns that the process still has the bytes. It is less than any lag.limit.
-	keptEvery = 50 * time.Millisecond
-	// strandedTimeout is how long the process keeps them for a client that acknowledges nothing. Linux retransmits as long.
-	strandedTimeout = 15 * time.Minute
-)
+// keptEvery is how often the plane learns that the process still has the bytes. It is less than any lag.limit.
+const keptEvery = 50 * time.Millisecond
 
 // rescue keeps the twin's bytes that the client lacks, so that the twin can go on and complete the proof.
 type rescue struct {
 	*Backlog
-	kept       uint32    // the plane knows that the process has the bytes before this number
-	keptAt     time.Time // when it was told so last
-	acked      uint32    // the client's acknowledgement at progressAt
-	progressAt time.Time
+	kept   uint32    // the plane knows that the process has the bytes before this number
+	keptAt time.Time // when it was told so last
 }
 
 // hasEqualFrom reports whether no verdict has passed over a difference after a number. The twin's bytes there would not
 // be the source's. The plane may not know the last verdict yet.
 func (c *Conn) hasEqualFrom(from uint32) bool {
-	hasMasked := c.offered.Floor != from && c.offered.Floor-from <= maxBacklog
+	hasVerdict := !c.offeredAt.IsZero()
+	hasMasked := hasVerdict && c.offered.Floor != from && c.offered.Floor-from <= maxBacklog
 	return !hasMasked && c.finding == noFinding
 }
 
@@ -58,11 +53,7 @@ func (c *Conn) endRescue() {
 // continueRescue tells the plane which bytes the process has, and sends the client the proven ones.
 func (c *Conn) continueRescue(now time.Time, r *Result) {
 	v, rescue := &c.view, c.rescue
-	if rescue.acked != v.Acked || rescue.progressAt.IsZero() {
-		rescue.acked = v.Acked
-		rescue.progressAt = now
-	}
-	isOver := rescue.Len() == 0 || !Before(v.Acked, v.Delivered) || now.Sub(rescue.progressAt) > strandedTimeout
+	isOver := rescue.Len() == 0 || !Before(v.Acked, v.Delivered) || rescue.IsAbandoned(now)
 	if isOver || !v.Proving || !c.hasEqualFrom(v.Acked) {
 		c.endRescue()
 		return

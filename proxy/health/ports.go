@@ -20,20 +20,21 @@ const (
 // PortChecks finds out whether a server that has closed a connection still runs. Requests for the same port share
 // a check, but never one that began before them. The zero value is ready for use.
 type PortChecks struct {
-	mu      sync.Mutex                    // guards waiting
-	waiting map[Path][]func(refuses bool) // has a key for each port that is being checked
-	running sync.WaitGroup                // counts the calls of serve
+	mu      sync.Mutex             // guards waiting
+	waiting map[Path][]func(error) // has a key for each port that is being checked
+	running sync.WaitGroup         // counts the calls of serve
 
 	answering sync.RWMutex // held for reading while answers are called; guards closed
 	closed    bool
 }
 
-// Request returns at once. Another goroutine calls answer with the result: whether the port refuses connections.
-func (p *PortChecks) Request(path Path, answer func(refuses bool)) {
+// Request returns at once. Another goroutine calls answer with the result of Port: nil if the port is open, ECONNREFUSED
+// if the program has exited, and another error if that is unknown.
+func (p *PortChecks) Request(path Path, answer func(error)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.waiting == nil {
-		p.waiting = map[Path][]func(bool){}
+		p.waiting = map[Path][]func(error){}
 	}
 	waiting, isBeingChecked := p.waiting[path]
 	p.waiting[path] = append(waiting, answer)
@@ -62,23 +63,23 @@ func (p *PortChecks) Close() {
 // serve checks a port until no request waits.
 func (p *PortChecks) serve(path Path) {
 	for answers := p.take(path); len(answers) > 0; answers = p.take(path) {
-		p.answer(answers, hasExited(path))
+		p.answer(answers, portTwice(path))
 	}
 }
 
-func (p *PortChecks) answer(answers []func(refuses bool), refuses bool) {
+func (p *PortChecks) answer(answers []func(error), result error) {
 	p.answering.RLock()
 	defer p.answering.RUnlock()
 	if p.closed {
 		return
 	}
 	for _, answer := range answers {
-		answer(refuses)
+		answer(result)
 	}
 }
 
 // take returns the requests for a port. If there are none, the caller must stop serving it.
-func (p *PortChecks) take(path Path) []func(refuses bool) {
+func (p *PortChecks) take(path Path) []func(error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	requests := p.waiting[path]
@@ -88,18 +89,18 @@ func (p *PortChecks) take(path Path) []func(refuses bool) {
 	return requests
 }
 
-// hasExited reports whether a port refuses connections, now or a moment later.
-func hasExited(path Path) bool {
-	refuses := func() bool {
+// portTwice checks a port now and, unless it refuses connections, a moment later.
+func portTwice(path Path) error {
+	connect := func() error {
 		err := Port(context.Background(), path, portTimeout)
 		if errors.Is(err, unix.EADDRNOTAVAIL) { // the plane also serves while the host lacks the source address
-			err = Port(context.Background(), Path{To: path.To}, portTimeout)
+			return Port(context.Background(), Path{To: path.To}, portTimeout)
 		}
-		return errors.Is(err, unix.ECONNREFUSED)
+		return err
 	}
-	if refuses() {
-		return true
+	if err := connect(); errors.Is(err, unix.ECONNREFUSED) {
+		return err
 	}
 	time.Sleep(exitDelay)
-	return refuses()
+	return connect()
 }

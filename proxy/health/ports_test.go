@@ -15,7 +15,7 @@ func TestNoAnswerAfterClose(t *testing.T) {
 	defer listener.Close()
 	var checks PortChecks
 	var isClosed atomic.Bool
-	checks.Request(Path{To: listener.Addr().(*net.TCPAddr).AddrPort()}, func(bool) {
+	checks.Request(Path{To: listener.Addr().(*net.TCPAddr).AddrPort()}, func(error) {
 		if isClosed.Load() {
 			t.Error("an answer came after Close")
 		}

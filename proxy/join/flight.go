@@ -137,6 +137,12 @@ func (c *conn) resumeObstacle(st *State) session.Obstacle {
 // mayResume reports whether the connection has open requests that another server may repeat.
 func (c *conn) mayResume(st *State) bool { return c.hasOpenRequests() && c.resumeObstacle(st) == "" }
 
+// couldResume reports whether the open requests could be repeated if the server failed now.
+func (c *conn) couldResume(st *State) bool {
+	wouldBePoisonous := c.resume() == nil && c.casualties.since(st.Ends[session.Answers])+1 >= maxCasualties
+	return c.mayResume(st) && !wouldBePoisonous
+}
+
 // isCutOff reports whether a server that has closed the connection owes the client bytes that another one may send.
 // After a RST, its kernel retransmits nothing.
 func (c *conn) isCutOff(st *State) bool {

@@ -141,7 +141,7 @@ func (j *Joiner) report(c *conn) (Report, bool) {
 		c.noteState(&st)
 	}
 	r := Report{
-		ID: c.id, Stage: c.stage(&st), Position: c.session.Position(), Obstacle: c.obstacle(&st), Resumable: c.mayResume(&st),
+		ID: c.id, Stage: c.stage(&st), Position: c.session.Position(), Obstacle: c.obstacle(&st), Resumable: c.couldResume(&st),
 		Failure: c.retry.reason, Joins: c.joins, JournalBytes: c.session.Size(),
 	}
 	rests := r.Position == session.AtBoundary && st.Ends == c.ends() && (st.Hold == Parked || !c.mustPark(&st))

@@ -21,8 +21,8 @@ func (c *conn) noteStanding() {
 	if !c.service.hasLateLegs() {
 		return
 	}
-	var unread State
-	known := Report{Position: c.session.Position(), Obstacle: c.obstacle(&unread), Resumable: c.mayResume(&unread), Failure: c.retry.reason}
+	unread := State{Ends: c.ends(), Digest: Digest{At: c.ends()[session.Answers]}}
+	known := Report{Position: c.session.Position(), Obstacle: c.obstacle(&unread), Resumable: c.couldResume(&unread), Failure: c.retry.reason}
 	c.setStanding(known.Standing())
 }
 

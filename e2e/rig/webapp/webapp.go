@@ -135,6 +135,7 @@ func (s Server) sendFile(w http.ResponseWriter, r *http.Request) {
 	header := w.Header()
 	header.Set("Content-Type", "application/octet-stream")
 	header.Set("X-Server", s.Name)
+	header.Set("Keep-Alive", "max=7")
 	header.Set("Set-Cookie", "session="+Secret)
 	switch query.Get("framing") {
 	case "":
@@ -145,6 +146,7 @@ func (s Server) sendFile(w http.ResponseWriter, r *http.Request) {
 	if isRepetition {
 		waitAt = query.Get("lag")
 		header.Set("X-Server", s.Name+", again")
+		header.Set("Keep-Alive", "max=100") // Apache counts the requests of a connection
 		for _, offset := range query["invert"] {
 			body = content.Invert(body, []int64{number(offset)})
 		}

@@ -13,6 +13,7 @@ func TestFlight(t *testing.T) {
 		isOff   = Obstacle("no flight")
 	)
 	long := "GET / HTTP/1.1\r\nCookie: " + strings.Repeat("a", MaxHead) + "\r\n\r\n"
+	large := "GET / HTTP/1.1\r\nCookie: " + strings.Repeat("a", MaxHead/2) + "\r\n\r\n"
 	for _, c := range []struct {
 		name     string
 		turns    []string
@@ -32,6 +33,7 @@ func TestFlight(t *testing.T) {
 		{"PUT", []string{"PUT / HTTP/1.1\r\n\r\n"}, 0, UnsafeRequest, ""},
 		{"a method in lower case", []string{"get / HTTP/1.1\r\n\r\n"}, 0, UnsafeRequest, ""},
 		{"long request", []string{long}, 0, headTooLong, ""},
+		{"more than session.limit", []string{strings.Repeat(large, 5)}, 0, headTooLong, ""},
 		{"a request after the client's last", []string{last + httpGet}, 0, isOff, ""},
 		{"a request before the server's goodbye", []string{httpGet + httpGet, goodbye}, len(goodbye), isOff, ""},
 		{"a request after it", []string{httpGet, goodbye, httpGet}, len(goodbye), isOff, ""},

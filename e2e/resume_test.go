@@ -6,10 +6,12 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/netip"
 	"os/exec"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -568,6 +570,39 @@ func (v *visitor) widenFirstFlight() (server string) {
 	v.conn = v.dial(lab.VIP4, 80)
 	v.order("server", "ready", "s2")
 	return "s1"
+}
+
+// TestResumeAfterLostSYNACK kills a server whose SYN-ACK has passed the gateway, but has not reached the client.
+func TestResumeAfterLostSYNACK(t *testing.T) {
+	t.Parallel()
+	v := newVisitor(t, "")
+	v.no(v.conn.Close())
+	v.checkLeft()
+	repair, err := v.lab.Host(client).DropArriving("tcp flags & syn == syn")
+	v.no(err)
+	connected := make(chan error, 1)
+	go func() {
+		var err error
+		v.conn, err = rig.Dial(v.ctx, v.lab.Host(client), netip.AddrPortFrom(lab.VIP4, 80))
+		connected <- err
+	}()
+	var server string
+	v.until("a server's SYN-ACK", func() error {
+		for server = range v.servers {
+			sockets, err := v.lab.Host(server).Run(v.ctx, "ss", "-Htn", "state", "syn-recv", "dport < 32768")
+			if err != nil || sockets != "" {
+				return err
+			}
+		}
+		return errors.New("no server has a half-open connection")
+	})
+	v.kill(server)
+	v.no(repair())
+	v.no(<-connected)
+	v.no(v.conn.SetDeadline(time.Now().Add(patience)))
+	r := &fileRequest{size: 600}
+	v.send(r)
+	v.checkResult(r, theFile)
 }
 
 // TestSecondLegJoinsADownload restarts both servers of a paused download with two legs in turn.

@@ -71,7 +71,7 @@ func TestResumeWaitsForClient(t *testing.T) {
 // processMistakes each break a rule of resume in the process. The name begins with the rule whose check must find it.
 var processMistakes = map[string]mutate.Mutation{
 	"R1: each method is safe": {
-		File: "../../proxy/protocol/session/http.go", Old: "case f.requests.IsSafe():", New: "case true:",
+		File: "../../proxy/protocol/session/http.go", Old: "case f.requests.IsRepeatable():", New: "case true:",
 	},
 	"R3: the digests are not compared": {
 		File: "../../proxy/join/resume.go", Old: ", hasReachedGoal && r.digest != r.goal:", New: ":",

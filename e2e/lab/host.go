@@ -264,12 +264,12 @@ func (h *Host) breakPort(port, fault, normal string) (repair func() error, err e
 }
 
 // DropRandom makes the first cable drop a percentage of the frames in both directions, for good.
-// With offloads, up to 64 KiB are lost with one frame.
+// With offloads, up to 64 KiB are lost with one frame. ARP is spared, because a host gives up after three requests.
 func (h *Host) DropRandom(percent int) error {
 	for _, hook := range []string{"ingress", "egress"} {
 		_, err := h.Lab.net.Run(context.Background(), "nft", fmt.Sprintf(
 			"add table netdev %[1]s; add chain netdev %[1]s %[2]s { type filter hook %[2]s device %[3]s priority 0; }; "+
-				"add rule netdev %[1]s %[2]s numgen random mod 100 < %[4]d drop", h.Name, hook, h.port(0), percent))
+				"add rule netdev %[1]s %[2]s ether type != arp numgen random mod 100 < %[4]d drop", h.Name, hook, h.port(0), percent))
 		if err != nil {
 			return err
 		}

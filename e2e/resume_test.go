@@ -185,6 +185,18 @@ func (v *visitor) waitFailedRepetition(r *fileRequest) {
 	})
 }
 
+// waitUnprotected waits until the status no longer promises that the connection survives its server.
+func (v *visitor) waitUnprotected() {
+	v.Helper()
+	v.until("the connection to need its server", func() error {
+		conn, err := v.connection(v.conn)
+		if err == nil && conn.Protected {
+			err = fmt.Errorf("the connection is %+v", conn)
+		}
+		return err
+	})
+}
+
 func (v *visitor) checkExecutions(r *fileRequest, want int) {
 	v.Helper()
 	if hosts := v.executors(r); len(hosts) != want {
@@ -323,7 +335,9 @@ func TestDaemonEndsDuringResume(t *testing.T) {
 	t.Parallel()
 	v := newVisitor(t, "")
 	r := &fileRequest{query: "stall=1048576&lag=0&framing=close"}
-	v.kill(v.download(r))
+	server := v.download(r)
+	v.waitUnprotected() // only the port tells a failure from the end of this response
+	v.kill(server)
 	v.waitRepeated(r)
 	v.no(v.gw.Crash())
 	v.checkResult(r, reset)
@@ -452,13 +466,7 @@ func TestResumeNeedsProgress(t *testing.T) {
 		v.send(r)
 		v.killAndRestart(v.waitExecutor(r))
 		v.waitRepeated(r)
-		v.until("the connection to need its server", func() error {
-			conn, err := v.connection(v.conn)
-			if err == nil && conn.Protected {
-				err = fmt.Errorf("the connection is %+v", conn)
-			}
-			return err
-		})
+		v.waitUnprotected()
 	})
 	t.Run("a long download", func(t *testing.T) {
 		t.Parallel()

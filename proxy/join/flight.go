@@ -14,6 +14,8 @@ const (
 	undigested      session.Obstacle = "the gateway has missed some bytes of its response"
 	responseDiffers session.Obstacle = "another server has answered its request differently"
 	poisonous       session.Obstacle = "two servers have failed at its request"
+	lastChance      session.Obstacle = "another server has failed at its request already"
+	withoutLength   session.Obstacle = "its response has no length, so the failure of a worker process would look like its end"
 )
 
 // maxCasualties is the number of servers that may fail at a request while its client gets no byte (R4).
@@ -137,10 +139,22 @@ func (c *conn) resumeObstacle(st *State) session.Obstacle {
 // mayResume reports whether the connection has open requests that another server may repeat.
 func (c *conn) mayResume(st *State) bool { return c.hasOpenRequests() && c.resumeObstacle(st) == "" }
 
-// couldResume reports whether the open requests could be repeated if the server failed now.
-func (c *conn) couldResume(st *State) bool {
-	wouldBePoisonous := c.resume() == nil && c.casualties.since(st.Ends[session.Answers])+1 >= maxCasualties
-	return c.mayResume(st) && !wouldBePoisonous
+// foreseenObstacle is resumeObstacle for a failure that has not happened yet.
+func (c *conn) foreseenObstacle(st *State) session.Obstacle {
+	switch obstacle := c.resumeObstacle(st); {
+	case obstacle != "" || c.resume() != nil:
+		return obstacle
+	case c.casualties.since(st.Ends[session.Answers])+1 >= maxCasualties:
+		return lastChance
+	case c.session.EndsWithClose():
+		return withoutLength
+	}
+	return ""
+}
+
+// wouldResume reports whether another server is sure to repeat the open requests if the server fails now.
+func (c *conn) wouldResume(st *State) bool {
+	return c.hasOpenRequests() && c.foreseenObstacle(st) == ""
 }
 
 // isCutOff reports whether a server that has closed the connection owes the client bytes that another one may send.

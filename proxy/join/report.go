@@ -141,7 +141,7 @@ func (j *Joiner) report(c *conn) (Report, bool) {
 		c.noteState(&st)
 	}
 	r := Report{
-		ID: c.id, Stage: c.stage(&st), Position: c.session.Position(), Obstacle: c.obstacle(&st), Resumable: c.couldResume(&st),
+		ID: c.id, Stage: c.stage(&st), Position: c.session.Position(), Obstacle: c.obstacle(&st), Resumable: c.wouldResume(&st),
 		Failure: c.retry.reason, Joins: c.joins, JournalBytes: c.session.Size(),
 	}
 	rests := r.Position == session.AtBoundary && st.Ends == c.ends() && (st.Hold == Parked || !c.mustPark(&st))
@@ -153,7 +153,7 @@ func (j *Joiner) report(c *conn) (Report, bool) {
 // obstacle returns why no new leg could continue the connection now, or "".
 func (c *conn) obstacle(st *State) session.Obstacle {
 	if c.hasOpenRequests() && c.session.Position() != session.AtBoundary {
-		return c.resumeObstacle(st)
+		return c.foreseenObstacle(st)
 	}
 	return c.session.Obstacle()
 }

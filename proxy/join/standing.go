@@ -22,7 +22,7 @@ func (c *conn) noteStanding() {
 		return
 	}
 	unread := State{Ends: c.ends(), Digest: Digest{At: c.ends()[session.Answers]}}
-	known := Report{Position: c.session.Position(), Obstacle: c.obstacle(&unread), Resumable: c.couldResume(&unread), Failure: c.retry.reason}
+	known := Report{Position: c.session.Position(), Obstacle: c.obstacle(&unread), Resumable: c.wouldResume(&unread), Failure: c.retry.reason}
 	c.setStanding(known.Standing())
 }
 

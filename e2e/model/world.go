@@ -189,8 +189,9 @@ func (w *world) travel(p *packet, end uint8, direction int) {
 	w.queue.add(event{at: at, packet: p})
 }
 
-// noteLoss records a lost packet, unless the reason is the fault of the server at this end.
+// noteLoss records a lost packet. It is no fault of the network if the reason is the fault of the server at this end.
 func (w *world) noteLoss(end uint8) {
+	w.facts.lostAtServer = w.facts.lostAtServer || end != clientEnd
 	w.facts.lostPacket = w.facts.lostPacket || w.away[end].has(w.now) || !w.unreachable(end)
 }
 

@@ -291,7 +291,7 @@ func TestResume(t *testing.T) {
 		{name: "on_failure close", keys: "session: {on_failure: close}", request: fileRequest{query: beforeHead},
 			want: serversFIN, executions: 1},
 
-		{name: "download", request: fileRequest{query: atPart}, want: theFile, executions: 2},
+		{name: "download", request: fileRequest{query: atPart + "&recount"}, want: theFile, executions: 2},
 		{name: "cut off", request: fileRequest{query: atPart}, fault: (*visitor).cutOff, want: theFile, executions: 2, isLong: true},
 		{name: "hung", request: fileRequest{query: atPart}, fault: (*visitor).hang, want: theFile, executions: 2, isLong: true},
 		{name: "after a reload", request: fileRequest{query: atPart}, fault: reloadAndKill, want: theFile, executions: 2},

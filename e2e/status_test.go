@@ -50,7 +50,7 @@ func TestStatusWithResume(t *testing.T) {
 		}
 		return nil
 	})
-	w.refused("3 that no other server can continue", "server", "maint", first.Primary)
+	w.refused("3 are closed, because maint moves none", "server", "maint", first.Primary)
 
 	w.no(w.servers[first.Primary].Kill())
 	hasMoved := func(c status.Connection) bool { return c.Primary != first.Primary && c.Risk == status.NoOtherServer }

@@ -14,6 +14,7 @@
 //	lag=OFFSET      a repetition waits there until Release
 //	invert=OFFSET   a repetition inverts this byte; the key may occur several times
 //	recut           a repetition cuts its chunks differently
+//	recount         a repetition has another Keep-Alive, as at Apache, which counts a connection's requests there
 //	login           a repetition sets another cookie
 //	poison          each execution ends the server's program
 //
@@ -146,7 +147,9 @@ func (s Server) sendFile(w http.ResponseWriter, r *http.Request) {
 	if isRepetition {
 		waitAt = query.Get("lag")
 		header.Set("X-Server", s.Name+", again")
-		header.Set("Keep-Alive", "max=100") // Apache counts the requests of a connection
+		if query.Has("recount") {
+			header.Set("Keep-Alive", "max=100")
+		}
 		for _, offset := range query["invert"] {
 			body = content.Invert(body, []int64{number(offset)})
 		}

@@ -17,6 +17,7 @@ import (
 	"sttcp/configs"
 	"sttcp/proxy/catalog"
 	"sttcp/proxy/compare"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/status"
@@ -53,7 +54,7 @@ func TestOrders(t *testing.T) {
 	order(servers.MaintServer, "web/s1", nil)
 	order(servers.DrainServer, "m2", nil)
 	web := p.services[0]
-	if k.servers[web.Servers[0].ID] != datapath.ServerOut || k.active[web.ID] != web.Servers[1].ID {
+	if k.servers[web.Servers[0].ID] != conn.ServerOut || k.active[web.ID] != web.Servers[1].ID {
 		t.Errorf("the kernel knows %v, active %v", k.servers, k.active)
 	}
 	if got := kinds(k.events()); !reflect.DeepEqual(got, []datapath.CommandKind{datapath.Recheck}) {
@@ -181,7 +182,7 @@ func TestStateful(t *testing.T) {
 		done <- err
 	}()
 	settle("the other server is active", func() bool { return k.Active(db.ID) == db.Servers[1].ID })
-	if err := <-done; err != nil || k.servers[db.Servers[0].ID] != datapath.ServerOut {
+	if err := <-done; err != nil || k.servers[db.Servers[0].ID] != conn.ServerOut {
 		t.Errorf("drain: %v", err)
 	}
 	if _, err := p.Order(t.Context(), Order{Action: servers.ReadyServer, Name: "d1"}); !errors.Is(err, servers.ErrNotReady) {

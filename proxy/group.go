@@ -9,6 +9,7 @@ import (
 
 	"sttcp/configs"
 	"sttcp/proxy/catalog"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/status"
@@ -144,12 +145,12 @@ func (c *Controller) carryOut(g *group, effects []servers.Effect) {
 }
 
 // planeStates contains the plane's name for each mode of a server.
-var planeStates = map[servers.Mode]datapath.ServerState{
-	servers.Full:      datapath.ServerUp,
-	servers.Failing:   datapath.ServerDown,
-	servers.Draining:  datapath.ServerDrained,
-	servers.Out:       datapath.ServerOut,
-	servers.Declining: datapath.ServerDrained, // the plane would try a server that is down
+var planeStates = map[servers.Mode]conn.ServerState{
+	servers.Full:      conn.ServerUp,
+	servers.Failing:   conn.ServerDown,
+	servers.Draining:  conn.ServerDrained,
+	servers.Out:       conn.ServerOut,
+	servers.Declining: conn.ServerDeclining,
 }
 
 // setServerMode sets how the plane uses a server. Like the following functions, it has the connections rechecked if some
@@ -157,7 +158,7 @@ var planeStates = map[servers.Mode]datapath.ServerState{
 func (c *Controller) setServerMode(s *service, server int, mode servers.Mode) error {
 	s.modes[server] = mode
 	err := c.datapath.SetServer(s.Servers[server].ID, planeStates[mode])
-	c.joiner.SetServer(s.ID, s.Servers[server].ID, joinModes[mode])
+	c.joiner.SetServer(s.ID, s.Servers[server].ID, planeStates[mode])
 	if mode == servers.Full {
 		return err
 	}

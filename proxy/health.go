@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"sttcp/proxy/catalog"
-	"sttcp/proxy/datapath"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/servers"
 )
 
@@ -42,7 +42,7 @@ func (g *group) addedServers() (added []servers.Health) {
 func (c *Controller) holdBackAdded() (err error) {
 	for _, g := range c.groups {
 		for _, added := range g.addedServers() {
-			err = errors.Join(err, c.datapath.SetServer(g.services[added.Service].Servers[added.Server].ID, datapath.ServerDrained))
+			err = errors.Join(err, c.datapath.SetServer(g.services[added.Service].Servers[added.Server].ID, conn.ServerDrained))
 		}
 	}
 	return err

@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 
 	"sttcp/configs"
-	"sttcp/proxy/datapath"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/servers"
 )
 
@@ -141,7 +141,7 @@ func TestOrderAfterCloseFails(t *testing.T) {
 	p, k := newFake(t, t.TempDir())
 	p.finish(t)
 	_, err := p.Order(t.Context(), Order{Action: servers.MaintServer, Name: "web/s1", Confirmed: true})
-	if !errors.Is(err, errClosed) || k.servers[p.services[0].Servers[0].ID] != datapath.ServerUp {
+	if !errors.Is(err, errClosed) || k.servers[p.services[0].Servers[0].ID] != conn.ServerUp {
 		t.Errorf("error %v, servers %v", err, k.servers)
 	}
 }

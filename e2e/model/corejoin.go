@@ -33,13 +33,13 @@ var (
 	_ = [1]struct{}{}[C.COMMAND_JOIN+join.Probe-C.COMMAND_PROBE]
 )
 
-func isParked(c *conn) bool { return c.hold == C.HOLD_PARKED }
-func isJoining(c *conn) bool {
+func isParked(c *coreConn) bool { return c.hold == C.HOLD_PARKED }
+func isJoining(c *coreConn) bool {
 	return c.join.state == C.JOIN_SYN_SENT || c.join.state == C.JOIN_REPLAYING
 }
 
 // tapOf returns the tap of a step with this payload, if it has one.
-func tapOf(c *conn, s *step, payload []byte) (tap join.Tap, isUrgent, exists bool) {
+func tapOf(c *coreConn, s *step, payload []byte) (tap join.Tap, isUrgent, exists bool) {
 	if !C.has_tap(c, s) {
 		return join.Tap{}, false, false
 	}
@@ -58,7 +58,7 @@ func tapOf(c *conn, s *step, payload []byte) (tap join.Tap, isUrgent, exists boo
 }
 
 // joinStateOf returns what a Joiner learns about a connection. The port of a server is the number of its leg.
-func joinStateOf(c *conn) join.State {
+func joinStateOf(c *coreConn) join.State {
 	isHalfOpen := c.state != connOpen || c.client.acked == c.sent.iss
 	st := join.State{
 		Primary:     int(c.primary),

@@ -32,7 +32,7 @@ type world struct {
 	outcome  string // see nameOutcome
 	failure  error  // first violation
 	trace    func(format string, args ...any)
-	witness  func(c *conn, s *step, got *packet) // called before each step; for tests
+	witness  func(c *coreConn, s *step, got *packet) // called before each step; for tests
 }
 
 const viaPlane = -1

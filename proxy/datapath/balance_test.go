@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"sttcp/proxy/conn"
 	"sttcp/proxy/front/loads"
-	"sttcp/proxy/join"
 )
 
 // farm is a lab with one plane, whose first service has any number of servers. One host has all their addresses.
@@ -44,7 +44,7 @@ func (f *farm) set(t *testing.T, s Service, servers ...Server) {
 		x := &s.Servers[i]
 		x.ID, x.Name, x.Addr = farmID(i), fmt.Sprint("s", i), netip.AddrFrom4([4]byte{10, 74, 1, byte(i)})
 		x.Source = f.service.Servers[0].Source
-		f.setState(t, i, ServerUp)
+		f.setState(t, i, conn.ServerUp)
 	}
 	if err := f.plane.SetServices([]Service{s}); err != nil {
 		t.Fatal(err)
@@ -53,7 +53,7 @@ func (f *farm) set(t *testing.T, s Service, servers ...Server) {
 
 func farmID(index int) uint16 { return maxServerID - 1 - uint16(index) }
 
-func (f *farm) setState(t *testing.T, server int, state ServerState) {
+func (f *farm) setState(t *testing.T, server int, state conn.ServerState) {
 	t.Helper()
 	if err := f.plane.SetServer(farmID(server), state); err != nil {
 		t.Fatal(err)
@@ -188,9 +188,9 @@ func TestChoiceOfServers(t *testing.T) {
 	})
 	run("a returning server gets no burst", func(t *testing.T) {
 		f.set(t, oneLeg, Server{}, Server{})
-		f.setState(t, 1, ServerDown)
+		f.setState(t, 1, conn.ServerDown)
 		f.wantSpread(t, []int{20, 0}, nil)
-		f.setState(t, 1, ServerUp)
+		f.setState(t, 1, conn.ServerUp)
 		f.wantSpread(t, []int{4, 5}, nil)
 	})
 	run("second legs spread too", func(t *testing.T) {
@@ -200,16 +200,16 @@ func TestChoiceOfServers(t *testing.T) {
 	run("backup servers", func(t *testing.T) {
 		f.set(t, Service{Legs: 2, Balance: BalancePrimary}, backup, Server{}, Server{})
 		f.wantSpread(t, []int{0, 2, 0}, []int{0, 0, 2})
-		f.setState(t, 1, ServerDown)
+		f.setState(t, 1, conn.ServerDown)
 		f.wantSpread(t, []int{0, 0, 2}, []int{2, 0, 0})
-		f.setState(t, 2, ServerDown)
+		f.setState(t, 2, conn.ServerDown)
 		f.wantSpread(t, []int{2, 0, 0}, []int{0, 0, 0})
 	})
 	run("leastconn", func(t *testing.T) {
 		f.set(t, Service{Legs: 1, Balance: BalanceLeastConn}, Server{Weight: 1}, Server{Weight: 2}, Server{Weight: 1})
-		f.setState(t, 2, ServerDrained)
+		f.setState(t, 2, conn.ServerDrained)
 		f.wantSpread(t, []int{4, 8, 0}, nil)
-		f.setState(t, 2, ServerUp)
+		f.setState(t, 2, conn.ServerUp)
 		f.wantSpread(t, []int{0, 0, 4}, nil)
 		f.wantSpread(t, []int{1, 2, 1}, nil)
 	})
@@ -363,7 +363,7 @@ func TestCountsStayExact(t *testing.T) {
 	d := p.planes[1]
 	echo(t, open[0], "after the takeover")
 	abort(open[0])
-	if err := errors.Join(d.SetServer(1, ServerOut), d.Recheck(0)); err != nil {
+	if err := errors.Join(d.SetServer(1, conn.ServerOut), d.Recheck(0)); err != nil {
 		t.Fatal(err)
 	}
 	for _, c := range open[1:] {
@@ -410,8 +410,8 @@ func TestJoinObeysLimit(t *testing.T) {
 	d := l.open(t, func(s *Service) { s.HasSession, s.Servers[1].MaxConn = true, 1 })
 	l.startServers(t, answerWithLogin)
 	joiner, results := l.startJoiner(t, d, 2, loginSession)
-	joiner.SetServer(0, 0, join.Up)
-	joiner.SetServer(0, 1, join.Up)
+	joiner.SetServer(0, 0, conn.ServerUp)
+	joiner.SetServer(0, 1, conn.ServerUp)
 	login := func() *net.TCPConn {
 		c := l.client.dial(t, service4)
 		fmt.Fprintln(c, "login")

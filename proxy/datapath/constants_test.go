@@ -8,12 +8,15 @@ import (
 
 	"sttcp/configs"
 	"sttcp/proxy/compare"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/front/loads"
 )
 
 // Packages that this one imports cannot use the constants that bpf2go generates. Their own must have the same values.
 func TestConstantsMatchPlane(t *testing.T) {
 	for name, values := range map[string][2]int{
+		"conn.ServerOut":            {int(conn.ServerOut), int(planeServerStateSERVER_OUT)},
+		"conn.ServerDeclining":      {int(conn.ServerDeclining), int(planeServerStateSERVER_DECLINING)},
 		"compare.Equal":             {int(compare.Equal), int(planeProofStatePROOF_EQUAL)},
 		"compare.Disputed":          {int(compare.Disputed), int(planeProofStatePROOF_DISPUTED)},
 		"compare.Differs":           {int(compare.Differs), int(planeProofStatePROOF_DIFFERS)},

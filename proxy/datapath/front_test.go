@@ -18,6 +18,7 @@ import (
 	"github.com/pires/go-proxyproto"
 	"golang.org/x/sys/unix"
 
+	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/ticket"
 	"sttcp/proxy/join"
@@ -202,14 +203,14 @@ func TestTicket(t *testing.T) {
 				c = w.dial(t, serviceTicket(caller))
 				expectLine(t, c, fmt.Sprintf("v1 %v %v", caller.From, vip))
 				l.cable(t, 0, false)
-				health := d.SetServer(0, ServerDown)
+				health := d.SetServer(0, conn.ServerDown)
 				echo(t, c, "the second server alone")
 				hangUp(t, c)
 				if ended := <-r.ended; ended.Changes != 1 {
 					t.Errorf("the end after a failover is reported as %+v", ended)
 				}
 				l.cable(t, 0, true)
-				if err := errors.Join(health, d.SetServer(0, ServerUp)); err != nil {
+				if err := errors.Join(health, d.SetServer(0, conn.ServerUp)); err != nil {
 					t.Fatal(err)
 				}
 			})
@@ -230,7 +231,7 @@ func TestDirect(t *testing.T) {
 	d := l.open(t, func(s *Service) { s.Source = SourceClient })
 	w := newWorker(t, l.gateway, d, FrontClients)
 	l.startServers(t, sendAddresses)
-	if err := d.SetServer(1, ServerDown); err != nil {
+	if err := d.SetServer(1, conn.ServerDown); err != nil {
 		t.Fatal(err)
 	}
 	versions(t, func(t *testing.T, vip netip.AddrPort) {
@@ -287,7 +288,7 @@ func TestTicketRefused(t *testing.T) {
 	caller := callerAt(netip.AddrPortFrom(vip4, port), 40000)
 	otherPort := callerAt(netip.AddrPortFrom(vip4, 22), 40000)
 	l.server[0].listen(t, netip.MustParseAddrPort("0.0.0.0:22"), nil)
-	if err := errors.Join(d.SetServer(1, ServerOut), d.SetStandby(1, true)); err != nil {
+	if err := errors.Join(d.SetServer(1, conn.ServerOut), d.SetStandby(1, true)); err != nil {
 		t.Fatal(err)
 	}
 	for what, tk := range map[string]ticket.Ticket{
@@ -443,14 +444,14 @@ func TestJoinStandIn(t *testing.T) {
 	w := newWorker(t, l.gateway, d, FrontStandIns)
 	l.startServers(t, answerWithLogin)
 	joiner, results := l.startJoiner(t, d, 2, loginSession)
-	set := func(server uint16, state ServerState, mode join.Mode) {
+	set := func(server uint16, state conn.ServerState) {
 		if err := d.SetServer(server, state); err != nil {
 			t.Fatal(err)
 		}
-		joiner.SetServer(1, server, mode)
+		joiner.SetServer(1, server, state)
 	}
-	set(0, ServerUp, join.Up)
-	set(1, ServerUp, join.Up)
+	set(0, conn.ServerUp)
+	set(1, conn.ServerUp)
 	caller := callerAt(netip.AddrPortFrom(vip6, port), 40000)
 	c := w.dial(t, serviceTicket(caller))
 	ask := func() {
@@ -460,9 +461,9 @@ func TestJoinStandIn(t *testing.T) {
 	}
 	ask()
 	for server := range uint16(2) {
-		set(server, ServerOut, join.Out)
+		set(server, conn.ServerOut)
 		ask()
-		set(server, ServerUp, join.Up)
+		set(server, conn.ServerUp)
 		expectJoin(t, results, server)
 		ask()
 	}

@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"sttcp/configs"
+	"sttcp/proxy/conn"
 )
 
 const dataPort = port + 1
@@ -120,11 +121,11 @@ func TestFTP(t *testing.T) {
 		}
 		l.cable(t, 0, false)
 		defer l.cable(t, 0, true)
-		if err := d.SetServer(0, ServerDown); err != nil {
+		if err := d.SetServer(0, conn.ServerDown); err != nil {
 			t.Fatal(err)
 		}
 		echo(t, c, "the second one alone")
-		if err := d.SetServer(0, ServerUp); err != nil {
+		if err := d.SetServer(0, conn.ServerUp); err != nil {
 			t.Fatal(err)
 		}
 	})
@@ -151,7 +152,7 @@ func TestReplyBeforeLongerOne(t *testing.T) {
 			}
 		}
 	}()
-	if err := d.SetServer(0, ServerDown); err != nil {
+	if err := d.SetServer(0, conn.ServerDown); err != nil {
 		t.Fatal(err)
 	}
 	expectLine(t, c, strings.TrimSpace(transferBegins))

@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
+	"sttcp/proxy/conn"
 )
 
 // synthetic is a gateway whose clients and servers are made-up packets (BPF_PROG_TEST_RUN). Its service has SourceClient,
@@ -254,7 +255,7 @@ func (s *synthetic) failover() (err error) {
 		err = errors.Join(err, s.request(n))
 	}
 	s.count()
-	return errors.Join(err, s.SetServer(2, ServerDown), s.Recheck(0)) // no connection has this server, so the next round is the same
+	return errors.Join(err, s.SetServer(2, conn.ServerDown), s.Recheck(0)) // no connection has this server, so the next round is the same
 }
 
 // takeover does what the controller does when the gateway becomes active, and passes the first packet.

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"sttcp/proxy/conn"
 )
 
 // tcpInfo returns the kernel's state of a connection.
@@ -59,7 +61,7 @@ func (l *lab) cutOff(t *testing.T, d *Datapath) {
 	t.Helper()
 	for i := range l.server {
 		l.cable(t, i, false)
-		if err := d.SetServer(uint16(i), ServerDown); err != nil {
+		if err := d.SetServer(uint16(i), conn.ServerDown); err != nil {
 			t.Fatal(err)
 		}
 	}

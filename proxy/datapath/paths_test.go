@@ -12,6 +12,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"sttcp/proxy/conn"
 )
 
 // ipVersions are those of a client, its primary and its backup. Each has a service with its own virtual IP and source
@@ -252,7 +254,7 @@ func TestTakeoverByTheHostOfBothEnds(t *testing.T) {
 	for _, c := range conns {
 		echo(t, c, "through this host")
 	}
-	if err := p.planes[1].SetServer(0, ServerOut); err != nil {
+	if err := p.planes[1].SetServer(0, conn.ServerOut); err != nil {
 		t.Fatal(err)
 	}
 	for _, c := range conns {

@@ -21,6 +21,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"sttcp/proxy/conn"
 )
 
 // echo starts an echo server on each server host.
@@ -96,13 +98,13 @@ func TestServerLost(t *testing.T) {
 			c := l.client.dial(t, vip)
 			echo(t, c, "both servers")
 			l.cable(t, 0, false)
-			health := d.SetServer(0, ServerDown)
+			health := d.SetServer(0, conn.ServerDown)
 			echo(t, c, "the second one alone")
 			if lost := <-r.lost; lost.Server != 0 {
 				t.Errorf("server %d was lost, want 0", lost.Server)
 			}
 			l.cable(t, 0, true)
-			if err := errors.Join(health, d.SetServer(0, ServerUp)); err != nil {
+			if err := errors.Join(health, d.SetServer(0, conn.ServerUp)); err != nil {
 				t.Fatal(err)
 			}
 		})
@@ -592,7 +594,7 @@ func TestManyServers(t *testing.T) {
 		t.Errorf("clients by heard server: %v, want some for each", heard)
 	}
 	for down := range uint16(len(l.server) - 1) {
-		if err := d.SetServer(down, ServerDown); err != nil {
+		if err := d.SetServer(down, conn.ServerDown); err != nil {
 			t.Fatal(err)
 		}
 		for from, now := range l.legsOf(t, d, clients) {

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"sttcp/proxy/compare"
-	"sttcp/proxy/join"
+	"sttcp/proxy/conn"
 )
 
 var (
@@ -179,11 +179,11 @@ func TestLegsWithDifferentSources(t *testing.T) {
 	})
 	l.startServers(t, answerWithLogin)
 	joiner, results := l.startJoiner(t, d, 2, loginSession)
-	set := func(server uint16, state ServerState, mode join.Mode) {
+	set := func(server uint16, state conn.ServerState) {
 		if err := d.SetServer(server, state); err != nil {
 			t.Fatal(err)
 		}
-		joiner.SetServer(0, server, mode)
+		joiner.SetServer(0, server, state)
 	}
 	ask := func(c net.Conn) {
 		t.Helper()
@@ -199,16 +199,16 @@ func TestLegsWithDifferentSources(t *testing.T) {
 	}
 	hangUp(t, mixed)
 
-	set(0, ServerUp, join.Up)
-	set(1, ServerOut, join.Out)
+	set(0, conn.ServerUp)
+	set(1, conn.ServerOut)
 	c := l.client.dial(t, service4)
 	ask(c)
-	set(1, ServerUp, join.Up)
+	set(1, conn.ServerUp)
 	expectJoin(t, results, 1)
 	if n := livingPorts(d, secondSource); n != 1 {
 		t.Errorf("the joined leg's address has %d living ports", n)
 	}
-	set(0, ServerOut, join.Out)
+	set(0, conn.ServerOut)
 	ask(c)
 	hangUp(t, c)
 	waitFor(t, func() bool { return livingPorts(d, firstSource)+livingPorts(d, secondSource) == 0 })

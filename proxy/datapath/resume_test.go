@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"sttcp/proxy/conn"
 	"sttcp/proxy/join"
 )
 
@@ -43,8 +44,8 @@ func TestResume(t *testing.T) {
 	})
 	joiner, _ := l.startJoiner(t, d, 1, httpSession)
 	for server := range uint16(2) {
-		joiner.SetServer(0, server, join.Up)
-		joiner.SetServer(1, server, join.Up)
+		joiner.SetServer(0, server, conn.ServerUp)
+		joiner.SetServer(1, server, conn.ServerUp)
 	}
 	if err := d.Heartbeat(false); err != nil {
 		t.Fatal(err)

@@ -9,6 +9,8 @@ import (
 	"os"
 	"testing"
 	"time"
+
+	"sttcp/proxy/conn"
 )
 
 // fill writes small segments until the connection accepts no more data, and returns the number of bytes.
@@ -38,7 +40,7 @@ func TestClientDoesNotRead(t *testing.T) {
 	r := l.events(t, d)
 	l.echo(t)
 	l.server[1].run(t, "sysctl -qw net.ipv4.tcp_rmem='4096 131072 131072'")
-	if err := errors.Join(d.SetServer(0, ServerUp), d.SetActive(0, 0)); err != nil {
+	if err := errors.Join(d.SetServer(0, conn.ServerUp), d.SetActive(0, 0)); err != nil {
 		t.Fatal(err)
 	}
 	c := l.client.dial(t, netip.AddrPortFrom(vip4, port))

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"sttcp/configs"
+	"sttcp/proxy/conn"
 )
 
 var service4 = netip.AddrPortFrom(vip4, port)
@@ -326,14 +327,14 @@ func TestCensusAndRecheck(t *testing.T) {
 	waits(t, all[5], "waiting")
 	want(1, n-1, n)
 
-	no(d.SetServer(0, ServerOut), d.SetActive(0, 1), d.Recheck(0))
+	no(d.SetServer(0, conn.ServerOut), d.SetActive(0, 1), d.Recheck(0))
 	expectLine(t, all[5], "waiting")
 	want(0, n, 0)
 	if left := withLeg(); left != n-1 {
 		t.Errorf("%d entries still have the leg, want all that rest", left)
 	}
 	l.cable(t, 0, true)
-	no(d.SetServer(0, ServerUp))
+	no(d.SetServer(0, conn.ServerUp))
 	waitFor(t, func() bool { return withLeg() == 0 })
 	want(0, n, 0)
 }

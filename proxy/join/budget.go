@@ -22,7 +22,7 @@ func (b *Budget) Add(n int) (fits bool) { return b.used.Add(int64(n)) <= int64(b
 func (b *Budget) Used() int { return int(b.used.Load()) }
 
 // size returns the bytes of a connection's journal and buffers.
-func (c *conn) size() int {
+func (c *tracked) size() int {
 	size := c.session.Size() + c.streams[session.Requests].ahead.size + c.streams[session.Answers].ahead.size + c.held.size
 	if a := c.attempt; a != nil {
 		size += len(a.replay.unacked) + len(a.replay.unmatched) + a.replay.ahead.size
@@ -34,7 +34,7 @@ func (c *conn) size() int {
 }
 
 // charge books a connection's current size. It returns false if the connection has grown beyond the budget.
-func (j *Joiner) charge(c *conn) (fits bool) {
+func (j *Joiner) charge(c *tracked) (fits bool) {
 	growth := c.size() - c.charged
 	if growth == 0 {
 		return true
@@ -46,7 +46,7 @@ func (j *Joiner) charge(c *conn) (fits bool) {
 
 // keepWithinBudget frees the memory of a connection that has grown beyond the budget. During a freeze, its held segments
 // go first, because the client retransmits them.
-func (j *Joiner) keepWithinBudget(c *conn) {
+func (j *Joiner) keepWithinBudget(c *tracked) {
 	if j.charge(c) {
 		return
 	}

@@ -73,7 +73,7 @@ func (q *queue) transcode(c *codec.Codec) {
 	c.Require(q.size <= maxQueued && len(q.segments) <= maxSegments)
 }
 
-func (c *conn) checkpoint() Checkpoint {
+func (c *tracked) checkpoint() Checkpoint {
 	e := exported{
 		session: c.session.Marshal(), streams: c.streams, held: c.held, reason: c.retry.reason, isTrial: c.isTrial, joins: c.joins,
 		casualties: c.casualties,
@@ -101,7 +101,7 @@ func (j *Joiner) Export(serviceID uint16, yield func(Checkpoint)) {
 	}
 }
 
-func (j *Joiner) connsOf(serviceID uint16) (all []*conn) {
+func (j *Joiner) connsOf(serviceID uint16) (all []*tracked) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if s := j.services[serviceID]; s != nil {
@@ -137,7 +137,7 @@ func (j *Joiner) Import(id ID, serviceID uint16, checkpoint Checkpoint) error {
 	return nil
 }
 
-func (c *conn) restore(state []byte) error {
+func (c *tracked) restore(state []byte) error {
 	var e exported
 	if err := codec.Decode(state, e.transcode); err != nil {
 		return err
@@ -162,7 +162,7 @@ func (c *conn) restore(state []byte) error {
 }
 
 // noteChange makes Changed return the connection's checkpoint when it rests.
-func (j *Joiner) noteChange(c *conn) {
+func (j *Joiner) noteChange(c *tracked) {
 	if !j.config.TracksChanges {
 		return
 	}
@@ -178,7 +178,7 @@ func (j *Joiner) noteChange(c *conn) {
 func (j *Joiner) Changed(maxCount, maxBytes int) (checkpoints []Checkpoint) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	j.changed = slices.DeleteFunc(j.changed, func(c *conn) (isDone bool) {
+	j.changed = slices.DeleteFunc(j.changed, func(c *tracked) (isDone bool) {
 		switch {
 		case c.isRemoved && c.isExported:
 			checkpoints = append(checkpoints, Checkpoint{Slot: c.id.Slot, First: c.first})

@@ -38,36 +38,36 @@ func (k casualties) since(end uint32) int {
 func (k *casualties) add(end uint32) { *k = casualties{count: k.since(end) + 1, at: end} }
 
 // noteCasualty records that the joining server has failed. It counts if this server has got the open requests.
-func (c *conn) noteCasualty(st *State) {
+func (c *tracked) noteCasualty(st *State) {
 	if c.resume() != nil {
 		c.casualties.add(st.Ends[session.Answers])
 	}
 }
 
 // offsetOf returns the offset in the stream of answers for a number near its end. The session must have a Flight.
-func (c *conn) offsetOf(seq uint32) int64 {
+func (c *tracked) offsetOf(seq uint32) int64 {
 	return c.session.Flight().Answered + int64(int32(seq-c.streams[session.Answers].next))
 }
 
 // seqOf is the reverse of offsetOf, for any offset.
-func (c *conn) seqOf(offset int64) uint32 {
+func (c *tracked) seqOf(offset int64) uint32 {
 	return c.streams[session.Answers].next + uint32(offset-c.session.Flight().Answered)
 }
 
-func (c *conn) hasOpenRequests() bool {
+func (c *tracked) hasOpenRequests() bool {
 	f := c.session.Flight()
 	return f != nil && len(f.Open) > 0
 }
 
 // noteAcked closes the exchanges whose responses the client has. A resume needs all that it has begun with.
-func (c *conn) noteAcked(acked uint32) {
+func (c *tracked) noteAcked(acked uint32) {
 	if c.hasOpenRequests() && c.resume() == nil {
 		c.session.Flight().Acked(c.offsetOf(acked))
 	}
 }
 
 // noteState updates the open exchanges from the plane's state, which is newer than the last tap.
-func (c *conn) noteState(st *State) {
+func (c *tracked) noteState(st *State) {
 	if !st.IsUnsure {
 		c.noteAcked(st.ClientAcked)
 		c.noteDigests(nil, &Tap{Digest: st.Digest})
@@ -76,7 +76,7 @@ func (c *conn) noteState(st *State) {
 
 // noteDigests records the digest at the start of each response. Usually that is the digest in the tap of its request. In a
 // pipeline, a response can begin within a tap, and the process digests the bytes before it.
-func (c *conn) noteDigests(plane Plane, t *Tap) {
+func (c *tracked) noteDigests(plane Plane, t *Tap) {
 	if !c.hasOpenRequests() {
 		return
 	}
@@ -104,7 +104,7 @@ func (c *conn) noteDigests(plane Plane, t *Tap) {
 }
 
 // dropDigests records that the plane has begun its digest anew.
-func (c *conn) dropDigests() {
+func (c *tracked) dropDigests() {
 	if f := c.session.Flight(); f != nil {
 		for i := range f.Open {
 			f.Open[i].HasDigest = false
@@ -116,7 +116,7 @@ func (c *conn) dropDigests() {
 func hasGap(st *State) bool { return st.Digest.At != st.Ends[session.Answers] }
 
 // resumeObstacle returns why no other server may repeat the open requests, or "". There must be some.
-func (c *conn) resumeObstacle(st *State) session.Obstacle {
+func (c *tracked) resumeObstacle(st *State) session.Obstacle {
 	if obstacle := c.session.ResumeObstacle(); obstacle != "" || c.resume() != nil {
 		return obstacle
 	}
@@ -137,10 +137,10 @@ func (c *conn) resumeObstacle(st *State) session.Obstacle {
 }
 
 // mayResume reports whether the connection has open requests that another server may repeat.
-func (c *conn) mayResume(st *State) bool { return c.hasOpenRequests() && c.resumeObstacle(st) == "" }
+func (c *tracked) mayResume(st *State) bool { return c.hasOpenRequests() && c.resumeObstacle(st) == "" }
 
 // foreseenObstacle is resumeObstacle for a failure that has not happened yet.
-func (c *conn) foreseenObstacle(st *State) session.Obstacle {
+func (c *tracked) foreseenObstacle(st *State) session.Obstacle {
 	switch obstacle := c.resumeObstacle(st); {
 	case obstacle != "" || c.resume() != nil:
 		return obstacle
@@ -153,20 +153,20 @@ func (c *conn) foreseenObstacle(st *State) session.Obstacle {
 }
 
 // wouldResume reports whether another server is sure to repeat the open requests if the server fails now.
-func (c *conn) wouldResume(st *State) bool {
+func (c *tracked) wouldResume(st *State) bool {
 	return c.hasOpenRequests() && c.foreseenObstacle(st) == ""
 }
 
 // isCutOff reports whether a server that has closed the connection owes the client bytes that another one may send.
 // After a RST, its kernel retransmits nothing.
-func (c *conn) isCutOff(st *State) bool {
+func (c *tracked) isCutOff(st *State) bool {
 	isIncomplete := c.session.Position() != session.AtBoundary && !c.session.EndsWithClose()
 	mayBeComplete := c.isBehind(st) && c.resume() == nil
 	return c.mayResume(st) && !mayBeComplete && (isIncomplete || st.primary().HasReset)
 }
 
 // isUnsettled reports whether packets or taps that are under way may still let a connection move whose server has closed it.
-func (c *conn) isUnsettled(st *State) bool {
+func (c *tracked) isUnsettled(st *State) bool {
 	if c.isBehind(st) {
 		return true
 	}
@@ -181,7 +181,7 @@ func (c *conn) isUnsettled(st *State) bool {
 
 // awaitRepair looks at a connection again whose resume may only wait for a retransmission or an acknowledgement. These
 // cause no tap.
-func (j *Joiner) awaitRepair(now time.Time, c *conn, st *State) {
+func (j *Joiner) awaitRepair(now time.Time, c *tracked, st *State) {
 	if c.isUnsettled(st) {
 		j.wakeAt(c, now.Add(recheckLater))
 	}

@@ -13,7 +13,7 @@ func TestExitTime(t *testing.T) {
 	rules := session.NewRules(&configs.Service{
 		Session: configs.Session{Replay: configs.ReplayNothing, Framing: configs.FramingHTTP, OnFailure: configs.FailureMove},
 	})
-	c := &conn{service: newService(Service{Servers: []uint16{1}, Rules: rules}), session: session.New(rules)}
+	c := &tracked{service: newService(Service{Servers: []uint16{1}, Rules: rules}), session: session.New(rules)}
 	now := time.Unix(1000, 0)
 	st := &State{Hold: Parked, Legs: [2]Leg{{Server: 1, HasClosed: true}}}
 	if got := c.exitTime(now, st); got != exitTime {

@@ -3,6 +3,8 @@ package join
 import (
 	"maps"
 	"testing"
+
+	"sttcp/proxy/conn"
 )
 
 func TestChooseByShare(t *testing.T) {
@@ -21,10 +23,10 @@ func TestChooseByShare(t *testing.T) {
 	} {
 		s := newService(Service{Servers: []uint16{1, 2, 3}, Shares: c.shares})
 		for _, each := range s.servers {
-			each.mode = Up
+			each.state = conn.ServerUp
 		}
 		st, got := &State{}, map[uint16]int{}
-		n := need{servers: (&conn{service: s}).candidates(st), replaces: c.replaces}
+		n := need{servers: (&tracked{service: s}).candidates(st), replaces: c.replaces}
 		for slot := range uint32(40) {
 			if chosen := n.choose(slot, st); chosen != nil {
 				got[chosen.id]++

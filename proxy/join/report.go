@@ -52,7 +52,7 @@ type Counters struct {
 	Standings    map[Standing]int  // with one leg: those sessions that have something against a move
 }
 
-func (j *Joiner) count(c *conn, server uint16, failure Reason) {
+func (j *Joiner) count(c *tracked, server uint16, failure Reason) {
 	if failure == "" {
 		c.service.counters.Joined++
 	} else {
@@ -135,7 +135,7 @@ func (j *Joiner) Survey(serviceID uint16) (all []Report) {
 	return all
 }
 
-func (j *Joiner) report(c *conn) (Report, bool) {
+func (j *Joiner) report(c *tracked) (Report, bool) {
 	st, exists := j.config.Plane.JoinState(c.id)
 	if exists {
 		c.noteState(&st)
@@ -151,14 +151,14 @@ func (j *Joiner) report(c *conn) (Report, bool) {
 }
 
 // obstacle returns why no new leg could continue the connection now, or "".
-func (c *conn) obstacle(st *State) session.Obstacle {
+func (c *tracked) obstacle(st *State) session.Obstacle {
 	if c.hasOpenRequests() && c.session.Position() != session.AtBoundary {
 		return c.foreseenObstacle(st)
 	}
 	return c.session.Obstacle()
 }
 
-func (c *conn) stage(st *State) Stage {
+func (c *tracked) stage(st *State) Stage {
 	switch n := c.need(st); {
 	case !n.isWanted:
 		return NeedsNothing

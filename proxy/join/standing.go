@@ -17,7 +17,7 @@ func (r Report) Standing() Standing {
 
 // noteStanding makes a connection count for its present standing. Only services with one leg count them. It follows each
 // tap, so it does not read the plane's state, which adds obstacles only after a server has failed.
-func (c *conn) noteStanding() {
+func (c *tracked) noteStanding() {
 	if !c.service.hasLateLegs() {
 		return
 	}
@@ -26,7 +26,7 @@ func (c *conn) noteStanding() {
 	c.setStanding(known.Standing())
 }
 
-func (c *conn) setStanding(standing Standing) {
+func (c *tracked) setStanding(standing Standing) {
 	if standing == c.standing {
 		return
 	}

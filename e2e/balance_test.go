@@ -20,7 +20,7 @@ import (
 // waitPrimaries waits until each server of a service is the primary of so many connections.
 func (w *world) waitPrimaries(service string, want map[string]int) {
 	w.Helper()
-	w.no(w.gw.Until(w.ctx, "the primaries of "+service, func(st admin.Status) error {
+	w.Must(w.Gateway.Until(w.Ctx, "the primaries of "+service, func(st admin.Status) error {
 		got := map[string]int{}
 		for _, server := range st.Servers {
 			if server.Service == service && server.Primaries > 0 {
@@ -37,7 +37,7 @@ func (w *world) waitPrimaries(service string, want map[string]int) {
 // waitLimit waits for the finding about a limit.
 func (w *world) waitLimit(words string) {
 	w.Helper()
-	w.no(w.gw.Until(w.ctx, "a finding", func(st admin.Status) error {
+	w.Must(w.Gateway.Until(w.Ctx, "a finding", func(st admin.Status) error {
 		if !slices.ContainsFunc(st.Findings, func(f status.Finding) bool { return f.Kind == status.MaxConn && strings.Contains(f.Text, words) }) {
 			return fmt.Errorf("none of %v has %q", st.Notes, words)
 		}
@@ -51,10 +51,10 @@ func TestBalanceKeys(t *testing.T) {
 	w := newWorld(t, lab.Options{})
 	w.serve(testServer(7000))
 	keys, err := rig.NewSSHKeys(t.TempDir())
-	w.no(err)
+	w.Must(err)
 	for _, name := range []string{"s1", "s2"} {
-		_, err := rig.StartSSHD(w.ctx, w.lab.Host(name), keys, "")
-		w.no(err)
+		_, err := rig.StartSSHD(w.Ctx, w.Lab.Host(name), keys, "")
+		w.Must(err)
 	}
 	site := w.newSite("site")
 	const weights, leastconn, backup, unused, fullServers, fullService, fullClient = 7001, 7002, 7003, 7004, 7005, 7006, 7007
@@ -78,7 +78,7 @@ func TestBalanceKeys(t *testing.T) {
 		},
 	}})
 	connect := func(port int) (*rig.Conn, error) {
-		c, err := rig.Dial(w.ctx, w.lab.Host(client), netip.AddrPortFrom(lab.VIP4, uint16(port)))
+		c, err := rig.Dial(w.Ctx, w.Lab.Host(client), netip.AddrPortFrom(lab.VIP4, uint16(port)))
 		if err != nil {
 			return nil, err
 		}
@@ -93,7 +93,7 @@ func TestBalanceKeys(t *testing.T) {
 	open := func(port, n int) (all []*rig.Conn) {
 		for range n {
 			c, err := connect(port)
-			w.no(err)
+			w.Must(err)
 			all = append(all, c)
 		}
 		return all
@@ -103,7 +103,7 @@ func TestBalanceKeys(t *testing.T) {
 	w.waitPrimaries("p7001", map[string]int{"s1": 6, "s2": 2})
 
 	alternating := open(leastconn, 4)
-	w.no(errors.Join(alternating[0].Close(), alternating[2].Close()))
+	w.Must(errors.Join(alternating[0].Close(), alternating[2].Close()))
 	w.waitPrimaries("p7002", map[string]int{"s1": 2})
 	open(leastconn, 2)
 	w.waitPrimaries("p7002", map[string]int{"s1": 2, "s2": 2})
@@ -119,7 +119,7 @@ func TestBalanceKeys(t *testing.T) {
 	for range 3 {
 		c := w.dial(lab.VIP4, 22)
 		_, _, _, err := ssh.NewClientConn(c, "gateway:22", keys.ClientConfig())
-		w.no(err)
+		w.Must(err)
 	}
 	w.waitPrimaries("ssh", map[string]int{"s1": 1, "s2": 2})
 
@@ -128,8 +128,8 @@ func TestBalanceKeys(t *testing.T) {
 	for port := range limits {
 		leaving = append(leaving, open(port, 3)[0])
 	}
-	w.no(w.gw.Crash()) // the counts outlive the process
-	w.no(w.gw.Restart())
+	w.Must(w.Gateway.Crash()) // the counts outlive the process
+	w.Must(w.Gateway.Restart())
 	served := make(chan error, len(limits))
 	for port := range limits {
 		go func() {
@@ -144,10 +144,10 @@ func TestBalanceKeys(t *testing.T) {
 		t.Fatalf("a client beyond a limit has not waited: %v", <-served)
 	}
 	for _, c := range leaving {
-		w.no(c.Close())
+		w.Must(c.Close())
 	}
 	for range limits {
-		w.no(<-served)
+		w.Must(<-served)
 	}
 }
 
@@ -158,6 +158,6 @@ func TestClosedServersAreFree(t *testing.T) {
 	w.serve(testServer(7))
 	one := map[string]string{"s1": "maxconn: 1", "s2": "maxconn: 1"}
 	w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "7", Extra: "maxconn: 1\nmaxconn_per_client: 1", ServerKeys: one}}})
-	w.no(w.dial(lab.VIP4, 7).Send("end fin"))
+	w.Must(w.dial(lab.VIP4, 7).Send("end fin"))
 	w.echoes(w.dial(lab.VIP4, 7))
 }

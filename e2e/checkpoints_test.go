@@ -8,7 +8,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -33,35 +32,27 @@ func lockedRedis(ctx context.Context, h *lab.Host) (*lab.Process, error) {
 	return rig.StartLockedRedis(ctx, h, loginPassword)
 }
 
-// newLoginDuo starts two gateways for Redis with a password, and returns when d.gw is the active one.
-func newLoginDuo(t *testing.T, timing string, service rig.Service) *duo {
+// newLoginDuo starts two gateways for Redis with a password, and returns when d.Gateway is the active one.
+func newLoginDuo(t *testing.T, timing string, service rig.Service) *world {
 	t.Helper()
-	d := &duo{world: newWorld(t, lab.Options{}, "g2", "s3")}
+	d := newWorld(t, lab.Options{}, "g2", "s3")
 	for _, host := range service.Servers {
 		d.serveOn(host, lockedRedis)
 	}
 	service.Name, service.Ports = "login", "6379"
-	for _, name := range []string{"g1", "g2"} {
-		g, err := rig.RunGateway(d.lab.Host(name), rig.Config{Voters: []string{"g1", "g2"}, Timing: timing, Services: []rig.Service{service}})
-		d.no(err)
-		d.gateways = append(d.gateways, g)
-	}
+	d.Must(d.Launch(rig.Config{Voters: []string{"g1", "g2"}, Timing: timing, Services: []rig.Service{service}}))
 	d.findActive()
 	return d
 }
 
-// findActive sets d.gw when both gateways are in sync and reach all servers.
-func (d *duo) findActive() {
-	d.Helper()
-	for _, g := range d.gateways {
-		d.no(g.WaitUp(d.ctx))
+// findActive sets d.Gateway when both gateways are in sync and reach all servers.
+func (w *world) findActive() {
+	w.Helper()
+	for _, g := range w.Gateways {
+		w.Must(g.WaitUp(w.Ctx))
 	}
-	var err error
-	d.gw, err = rig.Active(d.ctx, d.gateways)
-	d.no(err)
+	w.Must(w.WaitActive(w.Ctx))
 }
-
-func (d *duo) standby() *rig.Gateway { return d.gateways[1-slices.Index(d.gateways, d.gw)] }
 
 // askRedis sends a command, and checks its reply.
 func askRedis(c *rig.Conn, want string, words ...string) error {
@@ -82,8 +73,8 @@ func askRedis(c *rig.Conn, want string, words ...string) error {
 func (w *world) logIn() *rig.Conn {
 	w.Helper()
 	c := w.dialRedis()
-	w.no(askRedis(c, "OK", "AUTH", loginPassword))
-	w.no(askRedis(c, "OK", "CLIENT", "SETNAME", "alice"))
+	w.Must(askRedis(c, "OK", "AUTH", loginPassword))
+	w.Must(askRedis(c, "OK", "CLIENT", "SETNAME", "alice"))
 	return c
 }
 
@@ -105,8 +96,8 @@ func keepAskingName(c *rig.Conn, p *progress) error {
 // awaitStatusOf waits until the status of a connection meets a condition, and returns it.
 func (w *world) awaitStatusOf(c *rig.Conn, what string, holds func(status.Connection) bool) (found status.Connection) {
 	w.Helper()
-	w.until(what, func() error {
-		list, err := w.gw.Admin.Connections(w.ctx, admin.ConnFilter{})
+	w.Until(what, func() error {
+		list, err := w.Gateway.Admin.Connections(w.Ctx, admin.ConnFilter{})
 		for _, found = range list.Connections {
 			if found.Client == c.LocalAddr().String() && holds(found) {
 				return nil
@@ -121,18 +112,18 @@ func (w *world) awaitStatusOf(c *rig.Conn, what string, holds func(status.Connec
 // connection get an answer.
 func (w *world) restartPrimary(c *rig.Conn, ask func() error) {
 	w.Helper()
-	w.no(ask())
+	w.Must(ask())
 	before := w.awaitStatusOf(c, "a backup", func(s status.Connection) bool { return s.Protected && s.CannotJoin == "" })
-	w.no(w.servers[before.Primary].Kill())
-	w.no(ask()) // otherwise a quick restart could pass for a close on purpose, and an idle connection would keep the leg
+	w.Must(w.servers[before.Primary].Kill())
+	w.Must(ask()) // otherwise a quick restart could pass for a close on purpose, and an idle connection would keep the leg
 	w.serveOn(before.Primary, lockedRedis)
 	w.awaitStatusOf(c, "a join", func(s status.Connection) bool { return s.Joins > before.Joins })
-	w.no(ask())
+	w.Must(ask())
 }
 
 // answersAgain returns a function that waits for an answer to a request after its call.
 func (w *world) answersAgain(t *talk) func() error {
-	return func() error { return t.reach(w.ctx, t.value()+2) }
+	return func() error { return t.reach(w.Ctx, t.value()+2) }
 }
 
 // checkNoPassword checks the output of a gateway and its files.
@@ -140,8 +131,8 @@ func (w *world) checkNoPassword(g *rig.Gateway) {
 	w.Helper()
 	texts := map[string]string{"the log": g.Log()}
 	for _, command := range []string{"status", "connections", "servers"} {
-		out, err := g.Command(w.ctx, command, "--json")
-		w.no(err)
+		out, err := g.Command(w.Ctx, command, "--json")
+		w.Must(err)
 		texts[command] = out
 	}
 	for where, text := range texts {
@@ -150,7 +141,7 @@ func (w *world) checkNoPassword(g *rig.Gateway) {
 		}
 	}
 	for _, dir := range []string{"run", "state"} {
-		w.no(filepath.WalkDir(g.Host.File(dir), func(path string, entry fs.DirEntry, err error) error {
+		w.Must(filepath.WalkDir(g.Host.File(dir), func(path string, entry fs.DirEntry, err error) error {
 			if err != nil || !entry.Type().IsRegular() {
 				return err
 			}
@@ -169,18 +160,18 @@ func TestSessionSurvivesPlannedChanges(t *testing.T) {
 	t.Parallel()
 	d := newLoginDuo(t, patientTiming, rig.Service{Servers: []string{"s1", "s2", "s3"}, Extra: loginKeys + "\nsource: client"})
 	for server := range d.servers {
-		d.no(d.lab.Host(server).IP("route replace %s via %v", clients4, lab.VIP4))
+		d.Must(d.Lab.Host(server).IP("route replace %s via %v", clients4, lab.VIP4))
 	}
 	c := d.logIn()
 	talk := begin(c, keepAskingName)
 	for _, change := range []func() (func() error, error){d.upgrade, d.switchover, d.switchover} {
-		d.no(d.answersAgain(talk)())
+		d.Must(d.answersAgain(talk)())
 		_, err := change()
-		d.no(err)
+		d.Must(err)
 		d.findActive()
 		d.restartPrimary(c, d.answersAgain(talk))
 	}
-	for _, g := range d.gateways {
+	for _, g := range d.Gateways {
 		d.checkNoPassword(g)
 	}
 	d.end(talk)
@@ -197,21 +188,20 @@ func TestParkedSessionSurvivesPlannedChanges(t *testing.T) {
 	d.order("service", "freeze", "login")
 	answer := make(chan error, 1)
 	go func() { answer <- askName(c) }()
-	d.no(d.servers[former].Kill())
+	d.Must(d.servers[former].Kill())
 	for _, change := range []func() (func() error, error){d.upgrade, d.switchover} {
 		_, err := change()
-		d.no(err)
-		d.gw, err = rig.Active(d.ctx, d.gateways)
-		d.no(err)
+		d.Must(err)
+		d.Must(d.WaitActive(d.Ctx))
 	}
 	d.order("service", "thaw", "login")
-	d.no(<-answer)
+	d.Must(<-answer)
 }
 
 // awaitCheckpoints waits until the standby has the checkpoints of so many connections.
-func (d *duo) awaitCheckpoints(want int) {
-	d.Helper()
-	d.no(d.standby().Until(d.ctx, "the standby's checkpoints", func(st admin.Status) error {
+func (w *world) awaitCheckpoints(want int) {
+	w.Helper()
+	w.Must(w.Standby().Until(w.Ctx, "the standby's checkpoints", func(st admin.Status) error {
 		if got := st.Services[0].Joins.Sessions; got != want {
 			return fmt.Errorf("it has %d, want %d", got, want)
 		}
@@ -230,19 +220,19 @@ func TestSessionSurvivesCrash(t *testing.T) {
 	d.logIn() // checkpoints come in order, so this one shows that the first two are current
 	d.awaitCheckpoints(3)
 
-	d.no(d.gw.Stop()) // the plane goes on
-	d.no(askRedis(busy, "OK", "CLIENT", "SETNAME", "bob"))
+	d.Must(d.Gateway.Stop()) // the plane goes on
+	d.Must(askRedis(busy, "OK", "CLIENT", "SETNAME", "bob"))
 	_, err := d.isolate()
-	d.no(errors.Join(err, d.gw.Crash()))
-	d.gw = d.standby()
-	d.no(d.gw.Until(d.ctx, "a takeover", isActive(d.gw.Host.Name)))
+	d.Must(errors.Join(err, d.Gateway.Crash()))
+	d.Gateway = d.Standby()
+	d.Must(d.Gateway.Until(d.Ctx, "a takeover", isActive(d.Gateway.Host.Name)))
 
 	d.awaitStatusOf(busy, "an obstacle", func(s status.Connection) bool { return strings.Contains(s.CannotJoin, "missed") })
-	d.no(askRedis(busy, "bob", "CLIENT", "GETNAME"))
+	d.Must(askRedis(busy, "bob", "CLIENT", "GETNAME"))
 	for range 2 {
 		d.restartPrimary(resting, func() error { return askName(resting) })
 	}
-	d.checkNoPassword(d.gw)
+	d.checkNoPassword(d.Gateway)
 }
 
 // upgradeSession upgrades a gateway to another build while a connection goes on, so that the former ring buffer has taps
@@ -251,12 +241,12 @@ func upgradeSession(t *testing.T, builds [2]string) {
 	w := newWorld(t, lab.Options{})
 	w.serve(lockedRedis)
 	installed := filepath.Join(t.TempDir(), "sttcp")
-	w.no(os.Symlink(builds[0], installed))
+	w.Must(os.Symlink(builds[0], installed))
 	w.start(rig.Config{Program: installed, Services: []rig.Service{{Name: "login", Ports: "6379", Extra: loginKeys}}})
 	c := w.logIn()
-	w.no(errors.Join(w.gw.Signal(unix.SIGUSR2), w.gw.Wait(w.ctx)))
-	w.no(askRedis(c, "OK", "CLIENT", "SETNAME", "bob"))
-	w.no(errors.Join(os.Remove(installed), os.Symlink(builds[1], installed)))
+	w.Must(errors.Join(w.Gateway.Signal(unix.SIGUSR2), w.Gateway.Wait(w.Ctx)))
+	w.Must(askRedis(c, "OK", "CLIENT", "SETNAME", "bob"))
+	w.Must(errors.Join(os.Remove(installed), os.Symlink(builds[1], installed)))
 	w.restart("s1 up, s2 up")
 	w.restartPrimary(c, func() error { return askRedis(c, "bob", "CLIENT", "GETNAME") })
 }

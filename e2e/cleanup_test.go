@@ -14,13 +14,13 @@ import (
 // inventory returns the footprint of the gateway's host, and its interfaces, filters, processes and pins.
 func (w *world) inventory() string {
 	w.Helper()
-	h := w.lab.Host("g1")
+	h := w.Lab.Host("g1")
 	const script = `ip -brief link; tc qdisc; for dev in $(ip -brief link | sed 's/[@ ].*//'); do tc filter show dev $dev ingress; done
 		ls -d "$1" "$1"/* 2>/dev/null || true`
-	kernel, err := h.Run(w.ctx, "sh", "-ec", script, "sh", h.File("bpf"))
-	w.no(err)
+	kernel, err := h.Run(w.Ctx, "sh", "-ec", script, "sh", h.File("bpf"))
+	w.Must(err)
 	pids, err := h.Processes()
-	w.no(err)
+	w.Must(err)
 	return fmt.Sprintln(w.footprint(), kernel, "processes:", pids)
 }
 
@@ -28,8 +28,8 @@ func (w *world) inventory() string {
 func (w *world) cleanUp(runDir, bpfDir string) (string, error) {
 	w.Helper()
 	program, err := rig.Program()
-	w.no(err)
-	return w.lab.Host("g1").Run(w.ctx, program, "cleanup", "--run-dir", runDir, "--bpf-dir", bpfDir)
+	w.Must(err)
+	return w.Lab.Host("g1").Run(w.Ctx, program, "cleanup", "--run-dir", runDir, "--bpf-dir", bpfDir)
 }
 
 // TestCleanupAfterCrash checks that `sttcp cleanup` leaves the host as it was before the gateway's start, with the objects of
@@ -37,13 +37,13 @@ func (w *world) cleanUp(runDir, bpfDir string) (string, error) {
 func TestCleanupAfterCrash(t *testing.T) {
 	w := prepareWorkerWorld(t, "    notify: {command: [/bin/true]}")
 	w.config.Services = append(w.config.Services, rig.Service{Name: "routed", Ports: "7", Extra: "listen: 192.0.2.80"})
-	h := w.lab.Host("g1")
+	h := w.Lab.Host("g1")
 	runDir, bpfDir := h.File("run"), h.File("bpf")
-	w.no(h.IP("address add 192.0.2.7/32 dev lo label sttcp"))
-	w.no(h.IP("rule add priority 173 to 192.0.2.7 lookup 7"))
+	w.Must(h.IP("address add 192.0.2.7/32 dev lo label sttcp"))
+	w.Must(h.IP("rule add priority 173 to 192.0.2.7 lookup 7"))
 	bystander, err := h.Start("sleep", exec.Command("sleep", "infinity"))
-	w.no(err)
-	w.no(h.IP("xfrm policy add dst 198.51.100.0/24 dir out action block"))
+	w.Must(err)
+	w.Must(h.IP("xfrm policy add dst 198.51.100.0/24 dir out action block"))
 	before := w.inventory()
 
 	w.start(w.config)
@@ -53,15 +53,15 @@ func TestCleanupAfterCrash(t *testing.T) {
 			t.Fatalf("cleanup beside a running gateway: %q, %v", out, err)
 		}
 	}
-	w.no(w.gw.Crash())
+	w.Must(w.Gateway.Crash())
 	w.reflect(all...)
-	w.no(os.Remove(w.gw.File))
-	w.no(os.WriteFile(fmt.Sprintf("%s/front/%d.sock", runDir, bystander.PID), nil, 0o600)) // a dead worker has had its ID
+	w.Must(os.Remove(w.Gateway.File))
+	w.Must(os.WriteFile(fmt.Sprintf("%s/front/%d.sock", runDir, bystander.PID), nil, 0o600)) // a dead worker has had its ID
 	decisions, err := os.ReadFile(h.File("state/servers"))
-	w.no(err)
+	w.Must(err)
 
 	out, err := w.cleanUp(runDir, bpfDir)
-	w.no(err)
+	w.Must(err)
 	for _, what := range []string{
 		"worker", "virtual IP " + lab.VIP4.String(), "rules of services", "IPsec", "nftables", "holder", "plane on", "pinned", "notify-",
 	} {
@@ -70,7 +70,7 @@ func TestCleanupAfterCrash(t *testing.T) {
 		}
 	}
 	w.checkBroken(all...)
-	w.until("the host is as before", func() error { // the child processes need a moment to exit
+	w.Until("the host is as before", func() error { // the child processes need a moment to exit
 		if after := w.inventory(); after != before {
 			return fmt.Errorf("before:\n%s\nafter:\n%s", before, after)
 		}
@@ -80,7 +80,7 @@ func TestCleanupAfterCrash(t *testing.T) {
 		t.Errorf("the decisions have changed: %v", err)
 	}
 
-	w.no(os.WriteFile(h.File("state/map_of_somebody"), nil, 0o600))
+	w.Must(os.WriteFile(h.File("state/map_of_somebody"), nil, 0o600))
 	for _, dir := range []string{bpfDir, h.File("state")} {
 		if out, err := w.cleanUp(runDir, dir); err != nil || strings.TrimSpace(out) != "nothing to remove" {
 			t.Errorf("another cleanup with --bpf-dir %s: %q, %v", dir, out, err)

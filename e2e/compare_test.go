@@ -29,8 +29,8 @@ type captured struct {
 // capture begins to capture one client of a service. The result reads records until a condition holds.
 func (w *world) capture(service, client string) (until func(isComplete func(captured) bool) captured) {
 	w.Helper()
-	stream, err := w.gw.Admin.Compare(w.ctx, admin.CompareRequest{Service: service, Client: client}, new(any))
-	w.no(err)
+	stream, err := w.Gateway.Admin.Compare(w.Ctx, admin.CompareRequest{Service: service, Client: client}, new(any))
+	w.Must(err)
 	return func(isComplete func(captured) bool) (got captured) {
 		w.Helper()
 		for !isComplete(got) {
@@ -48,9 +48,9 @@ func (w *world) capture(service, client string) (until func(isComplete func(capt
 				got.streams[r.Stream] += string(r.Data)
 			}
 		}
-		w.no(stream.Close())
-		w.until("the end of the comparison", func() error {
-			if log := w.gw.Log(); strings.Count(log, "comparison began") != strings.Count(log, "comparison ended") {
+		w.Must(stream.Close())
+		w.Until("the end of the comparison", func() error {
+			if log := w.Gateway.Log(); strings.Count(log, "comparison began") != strings.Count(log, "comparison ended") {
 				return fmt.Errorf("the log is %s", log)
 			}
 			return nil
@@ -90,9 +90,9 @@ func TestCaptureShowsBothAnswers(t *testing.T) {
 		}
 		ask := func(c *rig.Conn, headers ...string) {
 			answer, err := c.Get("/who", headers...)
-			w.no(err)
+			w.Must(err)
 			_, err = io.Copy(io.Discard, answer.Body)
-			w.no(err)
+			w.Must(err)
 		}
 		check := func(got captured, c *rig.Conn, isLate bool) {
 			if got.open.Late != isLate || got.open.Client != c.LocalAddr().String() {
@@ -103,9 +103,9 @@ func TestCaptureShowsBothAnswers(t *testing.T) {
 				t.Errorf("service %s: the request is %q", s.Name, request)
 			}
 			for role, name := range got.open.Servers {
-				address := w.lab.Host(name).Addr4()
+				address := w.Lab.Host(name).Addr4()
 				if s.IPv6 {
-					address = w.lab.Host(name).Addr6()
+					address = w.Lab.Host(name).Addr6()
 				}
 				answer := got.streams[role]
 				if !strings.HasPrefix(answer, "HTTP/1.1 200") || !strings.HasSuffix(answer, address.String()+".\n") {
@@ -130,11 +130,11 @@ func TestCaptureShowsBothAnswers(t *testing.T) {
 		until = w.capture(s.Name, "")
 		short := dial()
 		ask(short, "Connection: close")
-		w.no(short.Close())
+		w.Must(short.Close())
 		check(until(hasAnswers), short, false)
 	}
-	w.no(w.logged("service=stateful", "doubtful"))
-	w.no(w.logged("comparison began", "service=tls", "uid=0"))
+	w.Must(w.logged("service=stateful", "doubtful"))
+	w.Must(w.logged("comparison began", "service=tls", "uid=0"))
 	if w.logged(secret) == nil {
 		t.Error("the gateway has logged payload")
 	}
@@ -145,10 +145,10 @@ func TestCaptureShowsBothAnswers(t *testing.T) {
 func (w *world) startCompare(name string, args ...string) *lab.Process {
 	w.Helper()
 	program, err := rig.Program()
-	w.no(err)
-	p, err := w.gw.Host.Start(name, exec.Command(program, append([]string{"compare", "-c", w.gw.File}, args...)...))
-	w.no(err)
-	w.until("the command to watch", func() error {
+	w.Must(err)
+	p, err := w.Gateway.Host.Start(name, exec.Command(program, append([]string{"compare", "-c", w.Gateway.File}, args...)...))
+	w.Must(err)
+	w.Until("the command to watch", func() error {
 		if !strings.Contains(p.Log(), "Watching service") {
 			return fmt.Errorf("it has printed %q", p.Log())
 		}
@@ -165,25 +165,25 @@ func TestCompareLeadsToAMask(t *testing.T) {
 	config := rig.Config{Services: []rig.Service{{Name: "app", Ports: "7000"}}}
 	w.start(config)
 	askName := func(c *rig.Conn) {
-		w.no(c.Send("name"))
+		w.Must(c.Send("name"))
 		_, err := c.ReadLine()
-		w.no(err)
-		w.no(c.Ask("say next", "next"))
+		w.Must(err)
+		w.Must(c.Ask("say next", "next"))
 	}
 
 	command := w.startCompare("counted", "app", "--count", "3")
 	for range 3 {
 		c := w.dial(lab.VIP4, 7000)
 		askName(c)
-		w.no(c.Close())
+		w.Must(c.Close())
 	}
-	w.no(command.Wait(w.ctx))
+	w.Must(command.Wait(w.Ctx))
 	output := command.Log()
 	keys := regexp.MustCompile(`(?m)^ *compare:.*(\n +(mask:|- |#).*)*`).FindString(output)
 	if !hasAll(output, []string{"host=s1", "host=s2"}) || keys == "" {
 		t.Fatalf("the output lacks an answer or the keys:\n%s", output)
 	}
-	w.until("the hint", func() error { return w.logged("answers differ", "sttcp compare app") })
+	w.Until("the hint", func() error { return w.logged("answers differ", "sttcp compare app") })
 	if help := w.service("app").Help; !strings.Contains(help, "sttcp compare app") {
 		t.Errorf("the help is %q", help)
 	}
@@ -191,28 +191,26 @@ func TestCompareLeadsToAMask(t *testing.T) {
 	command = w.startCompare("reloaded", "app")
 	indent := keys[:strings.Index(keys, "compare:")]
 	config.Services[0].Extra = strings.ReplaceAll("\n"+keys, "\n"+indent, "\n")
-	_, err := config.Write(w.gw.Host)
-	w.no(err)
-	w.order("reload")
-	if err := command.Wait(w.ctx); err == nil || !strings.Contains(command.Log(), "repeat the command") {
+	w.reload(config)
+	if err := command.Wait(w.Ctx); err == nil || !strings.Contains(command.Log(), "repeat the command") {
 		t.Errorf("after a reload: %v, %s", err, command.Log())
 	}
-	w.no(w.gw.WaitUp(w.ctx))
+	w.Must(w.Gateway.WaitUp(w.Ctx))
 
 	command = w.startCompare("interrupted", "app")
 	c := w.dial(lab.VIP4, 7000)
 	askName(c)
-	w.no(command.Signal(unix.SIGINT))
-	w.no(command.Wait(w.ctx))
-	w.until("a protected connection", func() error {
+	w.Must(command.Signal(unix.SIGINT))
+	w.Must(command.Wait(w.Ctx))
+	w.Until("a protected connection", func() error {
 		if s := w.service("app"); s.ProtectedConnections != 1 {
 			return fmt.Errorf("the service is %+v", s)
 		}
 		return nil
 	})
-	primary, err := w.gw.Primary(w.ctx, "app")
-	w.no(err)
-	w.no(w.lab.Host(primary).KillAll())
+	primary, err := w.Gateway.Primary(w.Ctx, "app")
+	w.Must(err)
+	w.Must(w.Lab.Host(primary).KillAll())
 	askName(c)
 	w.checkNoErrors()
 }
@@ -221,14 +219,14 @@ func TestCompareLeadsToAMask(t *testing.T) {
 func TestCompareNamesCausesInHTTP(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, lab.Options{})
-	w.no(os.WriteFile(w.lab.Dir+"/list", []byte(strings.Repeat("one line of many\n", 2000)), 0o644))
+	w.Must(os.WriteFile(w.Lab.Dir+"/list", []byte(strings.Repeat("one line of many\n", 2000)), 0o644))
 	buffers := map[string]string{"s1": "4k", "s2": "8k"}
 	w.serve(func(ctx context.Context, h *lab.Host) (*lab.Process, error) {
 		const config = `listen 81 http2;
     location /order { return 200 "$request_id"; }
     location /id { add_header X-Id $request_id; return 204; }
     location /list { ssi on; ssi_types *; output_buffers 1 %s; }`
-		return rig.StartNginx(ctx, h, w.lab.Dir, fmt.Sprintf(config, buffers[h.Name]))
+		return rig.StartNginx(ctx, h, w.Lab.Dir, fmt.Sprintf(config, buffers[h.Name]))
 	})
 	w.start(rig.Config{Services: []rig.Service{{Name: "web", Ports: "80, 81", Extra: "release: both"}}})
 	site := "http://" + lab.VIP4.String()
@@ -239,10 +237,10 @@ func TestCompareNamesCausesInHTTP(t *testing.T) {
 	} {
 		name := strings.ReplaceAll(cause[:15], " ", "-")
 		command := w.startCompare(name, "web", "--count", "1")
-		curl, err := w.lab.Host(client).Start("curl-"+name, exec.Command("curl", append([]string{"-sSf", "-o", "/dev/null"}, arguments...)...))
-		w.no(err)
-		w.no(curl.Wait(w.ctx))
-		w.no(command.Wait(w.ctx))
+		curl, err := w.Lab.Host(client).Start("curl-"+name, exec.Command("curl", append([]string{"-sSf", "-o", "/dev/null"}, arguments...)...))
+		w.Must(err)
+		w.Must(curl.Wait(w.Ctx))
+		w.Must(command.Wait(w.Ctx))
 		if output := command.Log(); !strings.Contains(output, cause) || strings.Count(output, "No mask can help") != 1 {
 			t.Errorf("the only cause should be %q:\n%s", cause, output)
 		}
@@ -265,18 +263,18 @@ func TestCompareSaysWhyNot(t *testing.T) {
 		"single": "has legs: 1",
 		"other":  "services: app, single",
 	} {
-		if _, err := w.gw.Command(w.ctx, "compare", service); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := w.Gateway.Command(w.Ctx, "compare", service); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("service %s: got %v, want %q", service, err, want)
 		}
 	}
 
 	// An operator has opened the socket to all users.
-	socket, err := os.OpenFile(w.gw.Host.File("run/admin.sock"), unix.O_PATH, 0)
-	w.no(err)
+	socket, err := os.OpenFile(w.Gateway.Host.File("run/admin.sock"), unix.O_PATH, 0)
+	w.Must(err)
 	defer socket.Close()
-	w.no(os.Chmod(socket.Name(), 0o666))
+	w.Must(os.Chmod(socket.Name(), 0o666))
 	ask := func(name string) string {
-		curl := exec.CommandContext(w.ctx, "curl", "-sS", "--unix-socket", "/proc/self/fd/3", "http://node/v1/"+name)
+		curl := exec.CommandContext(w.Ctx, "curl", "-sS", "--unix-socket", "/proc/self/fd/3", "http://node/v1/"+name)
 		curl.ExtraFiles = []*os.File{socket}
 		curl.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}
 		answer, err := curl.CombinedOutput()

@@ -57,7 +57,7 @@ func (w *world) converse(c *rig.Conn, d dialog, pause time.Duration) *talk {
 // goesOn waits until the client has the answer to a request that it has not sent yet.
 func (w *world) goesOn(talk *talk) {
 	w.Helper()
-	w.no(talk.reach(w.ctx, talk.value()+2))
+	w.Must(talk.reach(w.Ctx, talk.value()+2))
 }
 
 // The keys of a service for webDialog: without the number of legs, and with two.
@@ -146,11 +146,11 @@ var loggedRequest = regexp.MustCompile(`GET /n\?i=(\d+)`)
 func (w *world) executed(hosts ...string) (numbers []int) {
 	w.Helper()
 	for _, host := range hosts {
-		log, err := os.ReadFile(w.lab.Host(host).File("requests"))
-		w.no(err)
+		log, err := os.ReadFile(w.Lab.Host(host).File("requests"))
+		w.Must(err)
 		for _, match := range loggedRequest.FindAllSubmatch(log, -1) {
 			n, err := strconv.Atoi(string(match[1]))
-			w.no(err)
+			w.Must(err)
 			numbers = append(numbers, n)
 		}
 	}
@@ -237,7 +237,7 @@ func (d ftpDialog) dialData(c *rig.Conn) (*rig.Conn, error) {
 	if _, err := fmt.Sscanf(text, "Entering Passive Mode (%d,%d,%d,%d,%d,%d)", &ip[0], &ip[1], &ip[2], &ip[3], &high, &low); err != nil {
 		return nil, fmt.Errorf("read %q: %w", text, err)
 	}
-	data, err := rig.Dial(d.w.ctx, d.w.lab.Host(client), netip.AddrPortFrom(netip.AddrFrom4(ip), high<<8|low))
+	data, err := rig.Dial(d.w.Ctx, d.w.Lab.Host(client), netip.AddrPortFrom(netip.AddrFrom4(ip), high<<8|low))
 	if err != nil {
 		return nil, err
 	}

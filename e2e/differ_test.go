@@ -3,7 +3,6 @@ package e2e
 import (
 	"errors"
 	"io"
-	"slices"
 	"syscall"
 	"testing"
 
@@ -21,9 +20,9 @@ func differing(t *testing.T, primary, backup string) (*world, *rig.Conn) {
 	w.serve(testServer(7000))
 	w.start(rig.Config{Services: []rig.Service{{Name: "app", Ports: "7000"}}})
 	c := w.dial(lab.VIP4, 7000)
-	w.no(c.SetKeepAlive(false))
-	w.no(c.Send("@s1 %s\n@s2 %s", primary, backup))
-	w.until("the comparison", func() error { return w.logged("answers differ") })
+	w.Must(c.SetKeepAlive(false))
+	w.Must(c.Send("@s1 %s\n@s2 %s", primary, backup))
+	w.Until("the comparison", func() error { return w.logged("answers differ") })
 	return w, c
 }
 
@@ -35,12 +34,12 @@ func TestIrreplaceablePrimary(t *testing.T) {
 	want := content.Content{Seed: 1, Size: 300000}
 	received := make(chan error, 1)
 	go func() { received <- want.Check(io.LimitReader(c.Reader, want.Size)) }()
-	repair, err := w.lab.Host("s1").Unplug()
-	w.no(err)
+	repair, err := w.Lab.Host("s1").Unplug()
+	w.Must(err)
 	w.waitStates("s1 down, s2 up")
-	w.no(w.dial(lab.VIP4, 7000).Ask("say new", "new"))
-	w.no(repair())
-	w.no(<-received)
+	w.Must(w.dial(lab.VIP4, 7000).Ask("say new", "new"))
+	w.Must(repair())
+	w.Must(<-received)
 }
 
 // TestShorterAnswer takes the primary out after the backup has given another, shorter answer. The backup has
@@ -49,8 +48,8 @@ func TestShorterAnswer(t *testing.T) {
 	t.Parallel()
 	w, c := differing(t, "say accepted-please-wait", "say rejected")
 	_, err := c.ReadLine()
-	w.no(err)
-	w.until("a difference", func() error {
+	w.Must(err)
+	w.Until("a difference", func() error {
 		if w.service("app").ProtectedConnections > 0 {
 			return errors.New("the connection is protected")
 		}
@@ -61,9 +60,9 @@ func TestShorterAnswer(t *testing.T) {
 	if line, err := c.ReadLine(); !errors.Is(err, syscall.ECONNRESET) {
 		t.Fatalf("instead of a reset the client got %q, %v", line, err)
 	}
-	w.until("the end", func() error { return w.logged("connection ended", "end=answers_differ") })
-	st, err := w.gw.Admin.Status(w.ctx)
-	w.no(err)
+	w.Until("the end", func() error { return w.logged("connection ended", "end=answers_differ") })
+	st, err := w.Gateway.Admin.Status(w.Ctx)
+	w.Must(err)
 	if st.Services[0].FailedConnections != 1 || st.Servers[0].FailedConnections != 1 {
 		t.Errorf("the failure does not count for the service and for s1: %+v, %+v", st.Services, st.Servers)
 	}
@@ -76,9 +75,9 @@ func TestLongDifferentAnswer(t *testing.T) {
 	w, c := differing(t, "send 2400000000 0s 1", "send 2400000000 0s 2")
 	check := content.Content{Seed: 1, Size: 2400000000}.Checker()
 	_, err := io.CopyN(check, c.Reader, 2200000000)
-	w.no(err)
-	_, err = w.gw.Command(w.ctx, "server", "maint", "s1", "--yes")
-	w.no(errors.Join(err, w.servers["s1"].Kill()))
+	w.Must(err)
+	_, err = w.Gateway.Command(w.Ctx, "server", "maint", "s1", "--yes")
+	w.Must(errors.Join(err, w.servers["s1"].Kill()))
 	if _, err := io.Copy(check, c.Reader); errors.Is(err, content.ErrWrong) {
 		t.Fatal(err)
 	}
@@ -91,34 +90,32 @@ func TestTakeoverWithDifferentAnswers(t *testing.T) {
 	t.Parallel()
 	d := newDuo(t, false)
 	differ := func() {
-		var err error
-		d.gw, err = rig.Active(d.ctx, d.gateways)
-		d.no(err)
+		d.Must(d.WaitActive(d.Ctx))
 		d.waitStates("s1 up, s2 up")
-		d.no(d.dial(lab.VIP4, echoPort).Send("@s1 say one\n@s2 say two"))
-		d.until("the comparison", func() error { return d.logged("answers differ") })
+		d.Must(d.dial(lab.VIP4, echoPort).Send("@s1 say one\n@s2 say two"))
+		d.Until("the comparison", func() error { return d.logged("answers differ") })
 	}
 	differ()
 	_, err := d.switchover() // both gateways must have seen a difference
-	d.no(err)
+	d.Must(err)
 	differ()
 	var clients []*rig.Conn
 	for range 20 {
 		clients = append(clients, d.dial(lab.VIP4, echoPort))
 	}
 	for i := range 1000 {
-		d.no(clients[i%len(clients)].Ask("@s1 say one\n@s2 say two", "one"))
+		d.Must(clients[i%len(clients)].Ask("@s1 say one\n@s2 say two", "one"))
 	}
 	for _, c := range clients {
-		d.waitReplicated(d.gw, c)
+		d.waitReplicated(c)
 	}
 	_, err = d.isolateBoth()
-	d.no(err)
-	d.gw = d.gateways[1-slices.Index(d.gateways, d.gw)]
-	d.no(d.gw.Until(d.ctx, "a takeover", isActive(d.gw.Host.Name)))
+	d.Must(err)
+	d.Gateway = d.Standby()
+	d.Must(d.Gateway.Until(d.Ctx, "a takeover", isActive(d.Gateway.Host.Name)))
 	d.waitStates("s1 down, s2 up")
-	waiting, err := d.gw.Admin.Connections(d.ctx, admin.ConnFilter{Server: "s1"})
-	d.no(err)
+	waiting, err := d.Gateway.Admin.Connections(d.Ctx, admin.ConnFilter{Server: "s1"})
+	d.Must(err)
 	if n := len(waiting.Connections); n < len(clients) {
 		t.Errorf("%d connections wait for s1, want all %d", n, len(clients))
 	}
@@ -136,7 +133,7 @@ func TestOneLegIsBalanced(t *testing.T) {
 	t.Parallel()
 	w, _ := differing(t, "say SSH-s1", "say SSH-s2")
 	w.waitStates("s1 up, s2 up") // the controller answers this only after it has handled the observer's report
-	w.no(w.dial(lab.VIP4, 7000).Ask("@s1 say SSH-s1\n@s2 say SSH-s2", "SSH-s2"))
+	w.Must(w.dial(lab.VIP4, 7000).Ask("@s1 say SSH-s1\n@s2 say SSH-s2", "SSH-s2"))
 }
 
 // TestMaskedAnswersStayProtected asks for the status right after each masked answer, when the process may not have sent its
@@ -148,11 +145,11 @@ func TestMaskedAnswersStayProtected(t *testing.T) {
 	w.start(rig.Config{Services: []rig.Service{{Name: "masked", Ports: "7", Extra: `compare: {mask: ['host=\w+']}`}}})
 	c := w.dial(lab.VIP4, 7)
 	for range 300 {
-		w.no(c.Send("name"))
+		w.Must(c.Send("name"))
 		_, err := c.ReadLine()
-		w.no(err)
-		st, err := w.gw.Admin.Status(w.ctx)
-		w.no(err)
+		w.Must(err)
+		st, err := w.Gateway.Admin.Status(w.Ctx)
+		w.Must(err)
 		if st.Services[0].ProtectedConnections != 1 {
 			t.Fatalf("the connection does not count as protected: %v", st.Notes)
 		}

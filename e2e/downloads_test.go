@@ -173,7 +173,7 @@ func (t trial) run(test *testing.T, list []*transfer, fault func(*lab.Host) (fun
 	w.start(config)
 	if t.loss > 0 {
 		for _, host := range []string{client, "s1", "s2"} {
-			w.no(w.lab.Host(host).DropRandom(t.loss))
+			w.Must(w.Lab.Host(host).DropRandom(t.loss))
 		}
 	}
 	var downloads sync.WaitGroup
@@ -184,10 +184,10 @@ func (t trial) run(test *testing.T, list []*transfer, fault func(*lab.Host) (fun
 	time.Sleep(fileTime)
 	primary, struck := w.busiestPrimary(), time.Now()
 	undo, err := fault(primary)
-	w.no(err)
+	w.Must(err)
 	if undo != nil && !t.mustBeExact() { // a client waits for a primary that the backup cannot replace
 		time.Sleep(primaryAway)
-		w.no(undo())
+		w.Must(undo())
 	}
 	downloads.Wait()
 	for _, d := range list {
@@ -204,40 +204,40 @@ func (w *world) serveFiles(list []*transfer, directives string) {
 	w.Helper()
 	modified := time.Now() // the same on both servers, because nginx sends it
 	for _, name := range []string{"s1", "s2"} {
-		h := w.lab.Host(name)
-		w.no(os.Mkdir(h.File("site"), 0o755))
+		h := w.Lab.Host(name)
+		w.Must(os.Mkdir(h.File("site"), 0o755))
 		for _, d := range list {
 			path := fmt.Sprintf("%s/%d", h.File("site"), d.number)
-			w.no(errors.Join(os.WriteFile(path, d.file(name), 0o644), os.Chtimes(path, modified, modified)))
+			w.Must(errors.Join(os.WriteFile(path, d.file(name), 0o644), os.Chtimes(path, modified, modified)))
 		}
-		_, err := rig.StartNginx(w.ctx, h, h.File("site"), directives)
-		w.no(err)
+		_, err := rig.StartNginx(w.Ctx, h, h.File("site"), directives)
+		w.Must(err)
 	}
 }
 
 // busiestPrimary returns the server that is the primary of most connections.
 func (w *world) busiestPrimary() *lab.Host {
 	w.Helper()
-	servers, err := w.gw.Admin.Servers(w.ctx)
-	w.no(err)
+	servers, err := w.Gateway.Admin.Servers(w.Ctx)
+	w.Must(err)
 	primaries := map[string]int{}
 	for _, s := range servers {
 		primaries[s.Name] += s.Primaries
 	}
 	if primaries["s2"] > primaries["s1"] {
-		return w.lab.Host("s2")
+		return w.Lab.Host("s2")
 	}
-	return w.lab.Host("s1")
+	return w.Lab.Host("s1")
 }
 
 // download gets the file on a new connection, and records the result.
 func (d *transfer) download(w *world, site rig.Site) {
 	time.Sleep(d.late)
 	defer func() { d.ended = time.Now() }()
-	ctx, cancel := context.WithTimeout(w.ctx, patience/3)
+	ctx, cancel := context.WithTimeout(w.Ctx, patience/3)
 	defer cancel()
 	protocol := fileProtocols[d.protocol]
-	c, err := rig.Dial(ctx, w.lab.Host(d.host), netip.AddrPortFrom(lab.VIP4, protocol.port))
+	c, err := rig.Dial(ctx, w.Lab.Host(d.host), netip.AddrPortFrom(lab.VIP4, protocol.port))
 	if d.began, d.err = time.Now(), err; err != nil {
 		return
 	}

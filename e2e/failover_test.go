@@ -17,7 +17,7 @@ import (
 // answers runs a command that must succeed, and whose output must contain all parts.
 func (w *world) answers(command string, parts ...string) {
 	w.Helper()
-	if out, err := w.gw.Command(w.ctx, strings.Fields(command)...); err != nil || !hasAll(out, parts) {
+	if out, err := w.Gateway.Command(w.Ctx, strings.Fields(command)...); err != nil || !hasAll(out, parts) {
 		w.Fatalf("%s: %q (%v), want %q", command, out, err, parts)
 	}
 }
@@ -25,15 +25,15 @@ func (w *world) answers(command string, parts ...string) {
 // events returns the gateway's events of a kind.
 func (w *world) events(kind nodeevents.Kind) []nodeevents.Event {
 	w.Helper()
-	page, err := w.gw.Admin.Events(w.ctx, nodeevents.Mark{})
-	w.no(err)
+	page, err := w.Gateway.Admin.Events(w.Ctx, nodeevents.Mark{})
+	w.Must(err)
 	return slices.DeleteFunc(page.Events, func(e nodeevents.Event) bool { return e.Kind != kind })
 }
 
 // waitEvent waits for an event of a kind with some attributes, each as KEY:VALUE.
 func (w *world) waitEvent(kind nodeevents.Kind, attrs ...string) {
 	w.Helper()
-	w.until(fmt.Sprint("an event ", kind, attrs), func() error {
+	w.Until(fmt.Sprint("an event ", kind, attrs), func() error {
 		all := w.events(kind)
 		if !slices.ContainsFunc(all, func(e nodeevents.Event) bool { return hasAll(fmt.Sprint(e.Attrs), attrs) }) {
 			return fmt.Errorf("there are only %+v", all)
@@ -88,21 +88,21 @@ func TestRefusedFailover(t *testing.T) {
 		t.Helper()
 		w.refused(words, "connections", "failover", c.LocalAddr().String())
 		w.echoes(c)
-		w.no(w.hasLegs(c, legs...))
+		w.Must(w.hasLegs(c, legs...))
 	}
 	plain, differing, data, single := w.dial(lab.VIP4, 7), w.dial(lab.VIP4, 7), w.dial(lab.VIP4, 8), w.dial(lab.VIP4, 9)
 	for _, c := range []*rig.Conn{plain, differing, data, single} {
 		w.echoes(c)
 	}
-	w.refused("4 connections match", "connections", "failover", w.lab.Host(client).Addr4().String())
+	w.refused("4 connections match", "connections", "failover", w.Lab.Host(client).Addr4().String())
 	refuses(data, "sttcp server drain data/s1", "s1", "s2")
 	refuses(single, "legs: 1", "s1")
 
 	w.answers("connections failover "+plain.LocalAddr().String(), "from s1 to s2", "no new backup: its service has no session")
 	refuses(plain, "it continues without s1 (ordered)", "s2")
 
-	w.no(differing.Ask("@s1 say one\n@s2 say two", "one"))
-	w.until("the difference", func() error { return w.logged("answers differ") })
+	w.Must(differing.Ask("@s1 say one\n@s2 say two", "one"))
+	w.Until("the difference", func() error { return w.logged("answers differ") })
 	refuses(differing, "sttcp compare plain", "s1", "s2")
 }
 
@@ -120,7 +120,7 @@ func TestEventsOfFailovers(t *testing.T) {
 		w.echoes(c)
 		all = append(all, c)
 	}
-	w.no(w.lab.Host("s1").KillAll())
+	w.Must(w.Lab.Host("s1").KillAll())
 	for _, c := range all {
 		w.echoes(c)
 	}
@@ -128,7 +128,7 @@ func TestEventsOfFailovers(t *testing.T) {
 		sum, failovers := 0, w.events(nodeevents.Failover)
 		for _, e := range failovers {
 			n, err := strconv.Atoi(e.Attrs["connections"])
-			w.no(err)
+			w.Must(err)
 			sum += n
 		}
 		if sum != connections || len(failovers) > connections/5 {
@@ -136,31 +136,29 @@ func TestEventsOfFailovers(t *testing.T) {
 		}
 		return nil
 	}
-	w.until("events of all failovers", countsAll)
+	w.Until("events of all failovers", countsAll)
 	w.waitEvent(nodeevents.Failover, "service:svc", "from:s1", "to:s2")
 	w.waitEvent(nodeevents.ServerState, "server:s1", "to:down")
 	w.order("reload")
-	w.no(countsAll())
-	w.no(w.gw.Crash())
+	w.Must(countsAll())
+	w.Must(w.Gateway.Crash())
 	w.restart("s1 down, s2 up")
-	w.no(countsAll())
+	w.Must(countsAll())
 }
 
 // TestStandbyNamesActive checks what operators learn at a gateway that hands over, and then reloads.
 func TestStandbyNamesActive(t *testing.T) {
 	t.Parallel()
 	d := newDuo(t, false)
-	var err error
-	d.gw, err = rig.Active(d.ctx, d.gateways)
-	d.no(err)
-	active := d.gateways[1-slices.Index(d.gateways, d.gw)].Host.Name
-	d.answers("switchover front4", "is served by "+active, "standby in sync: "+d.gw.Host.Name)
+	d.Must(d.WaitActive(d.Ctx))
+	active := d.Standby().Host.Name
+	d.answers("switchover front4", "is served by "+active, "standby in sync: "+d.Gateway.Host.Name)
 	d.answers("status", "is a standby for virtual IP front4: the active gateway "+active)
 	d.answers("status --json", `"front4": "`+active)
 	d.refused(active+" is the active gateway", "server", "drain", "s1")
 	d.refused("the active gateway "+active, "connections", "failover", "10.8.0.1")
 	d.waitEvent(nodeevents.Takeover, "to:"+active)
-	d.answers("reload", "is served by "+active, "standby in sync: "+d.gw.Host.Name)
+	d.answers("reload", "is served by "+active, "standby in sync: "+d.Gateway.Host.Name)
 }
 
 // TestReadyReportsSettledState orders a server back while it is dead, and again when it has just been started.
@@ -171,7 +169,7 @@ func TestReadyReportsSettledState(t *testing.T) {
 	w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "7", Extra: "health: {interval: 1s, rise: 3}"}}})
 	c := w.dial(lab.VIP4, 7)
 	w.echoes(c)
-	w.no(w.lab.Host("s1").KillAll())
+	w.Must(w.Lab.Host("s1").KillAll())
 	w.echoes(c)
 	w.waitStates("s1 down, s2 up")
 	w.answers("server ready s1", "is down", "fails the health checks")
@@ -189,7 +187,7 @@ func TestFailoverRepeatsNoInput(t *testing.T) {
 	w.waitJoined(talk, "s1", "s2")
 	w.answers("connections failover "+talk.conn.LocalAddr().String(), "from s1 to s2", "gets no new backup")
 	w.goesOn(talk)
-	w.no(w.hasLegs(talk.conn, "s2"))
+	w.Must(w.hasLegs(talk.conn, "s2"))
 	w.end(talk)
 }
 
@@ -202,15 +200,15 @@ func TestFailoverNeedsWorkingBackup(t *testing.T) {
 	silent, forgotten := w.dial(lab.VIP4, 7), w.dial(lab.VIP4, 7)
 	w.echoes(silent)
 	w.echoes(forgotten)
-	s2 := w.lab.Host("s2")
+	s2 := w.Lab.Host("s2")
 	repair, err := s2.Unplug()
-	w.no(err)
+	w.Must(err)
 	w.refused("s2", "connections", "failover", silent.LocalAddr().String())
 	w.echoes(silent)
 
-	_, err = s2.Run(w.ctx, "ss", "--kill", "--tcp", "state", "established") // as a restart of the host does
-	w.no(err)
-	w.no(repair())
+	_, err = s2.Run(w.Ctx, "ss", "--kill", "--tcp", "state", "established") // as a restart of the host does
+	w.Must(err)
+	w.Must(repair())
 	w.refused("s2", "connections", "failover", forgotten.LocalAddr().String())
 	w.echoes(forgotten)
 }
@@ -224,11 +222,11 @@ func TestHalfClosedConnectionCounts(t *testing.T) {
 	c := w.dial(lab.VIP4, 7)
 	w.echoes(c)
 	w.answers("connections failover "+c.LocalAddr().String(), "no new backup")
-	w.no(c.Send("wait 1h"))
-	w.no(c.CloseWrite())
+	w.Must(c.Send("wait 1h"))
+	w.Must(c.CloseWrite())
 	w.awaitStatusOf(c, "the client's FIN", func(s status.Connection) bool { return s.Unprotected == "it is being closed" })
-	st, err := w.gw.Admin.Status(w.ctx)
-	w.no(err)
+	st, err := w.Gateway.Admin.Status(w.Ctx)
+	w.Must(err)
 	if got := st.Prognoses[0].Server; got.Survives != status.SurvivalPartly {
 		t.Errorf("the prognosis is %+v", got)
 	}
@@ -241,7 +239,7 @@ func TestStandbyWithoutWitness(t *testing.T) {
 	d.findActive()
 	awaitPrognosis := func(want string) {
 		t.Helper()
-		d.no(d.gw.Until(d.ctx, want, func(st admin.Status) error {
+		d.Must(d.Gateway.Until(d.Ctx, want, func(st admin.Status) error {
 			if got := fmt.Sprint(st.Prognoses[0].Gateway); !strings.Contains(got, want) {
 				return fmt.Errorf("the prognosis is %s", got)
 			}
@@ -249,8 +247,8 @@ func TestStandbyWithoutWitness(t *testing.T) {
 		}))
 	}
 	awaitPrognosis("{yes")
-	d.no(d.standby().Host.IP("route add blackhole %s", d.lab.Host("w1").Addr4()))
+	d.Must(d.Standby().Host.IP("route add blackhole %s", d.Lab.Host("w1").Addr4()))
 	awaitPrognosis("too few voters")
-	d.no(d.standby().Host.IP("route delete blackhole %s", d.lab.Host("w1").Addr4()))
+	d.Must(d.Standby().Host.IP("route delete blackhole %s", d.Lab.Host("w1").Addr4()))
 	awaitPrognosis("{yes")
 }

@@ -22,7 +22,7 @@ func (w *world) twoNames(voters ...string) rig.Config {
     addresses: [{address: %v/24, interface: eth0}]
     services:
       - {name: db, ports: [6379], stateful: true, servers: [{name: r1, address: %v}, {name: r2, address: %v}]}`,
-			lab.VIP4, w.lab.Host("s1").Addr4(), w.lab.Host("s2").Addr4()),
+			lab.VIP4, w.Lab.Host("s1").Addr4(), w.Lab.Host("s2").Addr4()),
 	}
 }
 
@@ -40,16 +40,9 @@ func TestGrow(t *testing.T) {
 		w.order("server", "ready", "web/s1")
 		return w, c
 	}
-	others := func(w *world) (g2, w1 *rig.Gateway) {
-		g2, err := rig.RunGateway(w.lab.Host("g2"), w.twoNames(voters...))
-		w.no(err)
-		w1, err = rig.RunGateway(w.lab.Host("w1"), w.twoNames(voters...))
-		w.no(err)
-		return g2, w1
-	}
 	restart := func(w *world, voters ...string) {
-		_, err := w.twoNames(voters...).Write(w.gw.Host)
-		w.no(errors.Join(err, w.gw.Signal(unix.SIGUSR2), w.gw.Wait(w.ctx), w.gw.Restart()))
+		w.Must(w.Gateway.Configure(w.twoNames(voters...)))
+		w.Must(errors.Join(w.Gateway.Signal(unix.SIGUSR2), w.Gateway.Wait(w.Ctx), w.Gateway.Restart()))
 	}
 	check := func(w *world, c *rig.Conn, key string) {
 		w.Helper()
@@ -62,31 +55,32 @@ func TestGrow(t *testing.T) {
 
 	t.Run("restart", func(t *testing.T) {
 		w, c := begin(t)
-		g2, w1 := others(w)
+		w.Must(w.Launch(w.twoNames(voters...), "g2", "w1"))
+		g2, w1 := w.Node("g2"), w.Node("w1")
 		restart(w, voters...)
-		_, err := rig.Active(w.ctx, []*rig.Gateway{w.gw, g2})
-		w.no(err)
+		_, err := rig.Active(w.Ctx, w.Gateways)
+		w.Must(err)
 		check(w, c, "cluster")
 
-		w.no(errors.Join(g2.Signal(unix.SIGTERM), g2.Wait(w.ctx), w1.Signal(unix.SIGTERM), w1.Wait(w.ctx)))
-		w.until("the loss of the majority", func() error { return w.logged("virtual IP released", "virtual_ip=data") })
+		w.Must(errors.Join(g2.Signal(unix.SIGTERM), g2.Wait(w.Ctx), w1.Signal(unix.SIGTERM), w1.Wait(w.Ctx)))
+		w.Until("the loss of the majority", func() error { return w.logged("virtual IP released", "virtual_ip=data") })
 		restart(w)
 		check(w, w.dialRedis(), "alone")
-		if _, err := os.Stat(w.gw.Host.File("state/votes")); err == nil {
+		if _, err := os.Stat(w.Gateway.Host.File("state/votes")); err == nil {
 			t.Error("the votes remain, so a later cluster would continue from an obsolete record")
 		}
 	})
 
 	t.Run("the new gateway is first", func(t *testing.T) {
 		w, c := begin(t)
-		w.no(c.Close())
+		w.Must(c.Close())
 		w.stop()
-		g1 := w.gw
-		w.gw, _ = others(w)
-		w.no(w.gw.Until(w.ctx, "a takeover", isActive("g2")))
-		_, err := w.twoNames(voters...).Write(g1.Host)
-		w.no(errors.Join(err, g1.Restart()))
-		w.until("a lease", func() error { return w.logged("virtual IP taken", "virtual_ip=data") })
+		g1 := w.Gateway
+		w.Must(w.Launch(w.twoNames(voters...), "g2", "w1"))
+		w.Gateway = w.Node("g2")
+		w.Must(w.Gateway.Until(w.Ctx, "a takeover", isActive("g2")))
+		w.Must(g1.Configure(w.twoNames(voters...)), g1.Restart())
+		w.Until("a lease", func() error { return w.logged("virtual IP taken", "virtual_ip=data") })
 		check(w, w.dialRedis(), "cluster")
 	})
 }
@@ -100,14 +94,14 @@ func TestOrderOutput(t *testing.T) {
 	w.set(w.dialRedis(), "first")
 	prints := func(want string, args ...string) {
 		t.Helper()
-		if out, err := w.gw.Command(w.ctx, args...); err != nil || !strings.Contains(out, want) {
+		if out, err := w.Gateway.Command(w.Ctx, args...); err != nil || !strings.Contains(out, want) {
 			t.Errorf("%q: %q (%v), want %q", args, out, err, want)
 		}
 	}
 	w.refused("can take over. Service web: 0 connections continue without s2", "server", "maint", "r2")
 	prints("server s2 of service web is in maintenance", "server", "maint", "r2", "--yes")
-	w.no(w.servers["s1"].Kill())
-	w.until("r1 to fail", func() error { return w.logged("server=r1", "to=stale") })
+	w.Must(w.servers["s1"].Kill())
+	w.Until("r1 to fail", func() error { return w.logged("server=r1", "to=stale") })
 	w.refused("will be lost. All other", "server", "promote", "r2")
 	prints("server r2 of service db is up", "server", "promote", "r2", "--yes")
 }

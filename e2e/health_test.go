@@ -30,16 +30,16 @@ func TestHealthPort(t *testing.T) {
 	w.serve(testServer(echoPort))
 	check := testServer(echoPort + 1)
 	for _, name := range []string{"s1", "s2"} {
-		_, err := check(w.ctx, w.lab.Host(name))
-		w.no(err)
+		_, err := check(w.Ctx, w.Lab.Host(name))
+		w.Must(err)
 	}
 	w.start(rig.Config{Services: []rig.Service{{Name: "echo", Ports: fmt.Sprint(echoPort), Extra: fmt.Sprintf("health: {port: %d}", echoPort+1)}}})
-	w.no(w.dial(lab.VIP4, echoPort).Ask("say hello", "hello"))
-	w.no(w.lab.Host("s1").KillAll())
+	w.Must(w.dial(lab.VIP4, echoPort).Ask("say hello", "hello"))
+	w.Must(w.Lab.Host("s1").KillAll())
 	w.serveOn("s1", testServer(echoPort))
 	w.waitStates("s1 down, s2 up")
-	_, err := check(w.ctx, w.lab.Host("s1"))
-	w.no(err)
+	_, err := check(w.Ctx, w.Lab.Host("s1"))
+	w.Must(err)
 	w.waitStates("s1 up, s2 up")
 }
 
@@ -49,17 +49,17 @@ func TestDeadApplicationBehindProxy(t *testing.T) {
 	w := newWorld(t, lab.Options{})
 	site := w.newSite("site")
 	w.serve(func(ctx context.Context, h *lab.Host) (*lab.Process, error) {
-		return rig.StartNginx(ctx, h, w.lab.Dir, site.Nginx()+fmt.Sprintf("if (-f %s) { return 502; } return 500;", h.File("dead")))
+		return rig.StartNginx(ctx, h, w.Lab.Dir, site.Nginx()+fmt.Sprintf("if (-f %s) { return 502; } return 500;", h.File("dead")))
 	})
 	w.start(rig.Config{Services: []rig.Service{
 		{Name: "plain", Ports: "80", Extra: "protocol: http"},
 		{Name: "encrypted", Ports: "443", Extra: "protocol: http\n" + site.FrontTo(site)},
 	}})
 	w.waitStates("s1 up, s2 up, s1 up, s2 up")
-	dead := w.lab.Host("s1").File("dead")
-	w.no(os.WriteFile(dead, nil, 0o644))
+	dead := w.Lab.Host("s1").File("dead")
+	w.Must(os.WriteFile(dead, nil, 0o644))
 	w.waitStates("s1 down, s2 up, s1 down, s2 up")
-	w.no(os.Remove(dead))
+	w.Must(os.Remove(dead))
 	w.waitStates("s1 up, s2 up, s1 up, s2 up")
 }
 
@@ -94,7 +94,7 @@ func (w *world) servePage(host string, passes func(from netip.Addr) bool) *page 
 	p.set(passes)
 	server := &http.Server{Handler: p}
 	w.Cleanup(func() { _ = server.Close() })
-	w.no(w.lab.Host(host).Do(func() error {
+	w.Must(w.Lab.Host(host).Do(func() error {
 		listener, err := net.Listen("tcp4", fmt.Sprintf(":%d", pagePort))
 		if err == nil {
 			go server.Serve(listener)
@@ -118,15 +118,15 @@ func (w *world) servedBy() string {
 	w.Helper()
 	names := map[string]bool{}
 	for range 6 {
-		c, err := rig.Dial(w.ctx, w.lab.Host(client), netip.AddrPortFrom(lab.VIP4, echoPort))
+		c, err := rig.Dial(w.Ctx, w.Lab.Host(client), netip.AddrPortFrom(lab.VIP4, echoPort))
 		if errors.Is(err, unix.ECONNREFUSED) {
 			names["nobody"] = true
 			continue
 		}
-		w.no(err)
-		w.no(errors.Join(c.SetDeadline(time.Now().Add(patience)), c.Send(whoAnswers)))
+		w.Must(err)
+		w.Must(errors.Join(c.SetDeadline(time.Now().Add(patience)), c.Send(whoAnswers)))
 		name, err := c.ReadLine()
-		w.no(errors.Join(err, c.Close()))
+		w.Must(errors.Join(err, c.Close()))
 		names[name] = true
 	}
 	return strings.Join(slices.Sorted(maps.Keys(names)), " ")
@@ -135,7 +135,7 @@ func (w *world) servedBy() string {
 func (w *world) wantServedBy(when, want string) {
 	w.Helper()
 	if got := w.servedBy(); got != want {
-		w.Fatalf("%s, clients are served by %s, want %s; the gateway's log: %s", when, got, want, w.gw.Log())
+		w.Fatalf("%s, clients are served by %s, want %s; the gateway's log: %s", when, got, want, w.Gateway.Log())
 	}
 }
 
@@ -145,22 +145,19 @@ func TestFirstChecks(t *testing.T) {
 	w := newWorld(t, lab.Options{}, "s3")
 	w.servePage("s1", always)
 	slow := w.servePage("s2", func(netip.Addr) bool { time.Sleep(300 * time.Millisecond); return false })
-	answers, letAnswer := context.WithCancel(w.ctx)
+	answers, letAnswer := context.WithCancel(w.Ctx)
 	defer letAnswer()
 	w.servePage("s3", func(netip.Addr) bool { <-answers.Done(); return true })
 	c := rig.Config{Services: []rig.Service{pagedService("interval: 1h, timeout: 1h", "legs: 1")}}
-	var err error
-	w.gw, err = rig.RunGateway(w.lab.Host("g1"), c)
-	w.no(err)
-	w.until("the start", func() error { return w.logged("msg=ready") })
+	w.Must(w.Launch(c))
+	w.Until("the start", func() error { return w.logged("msg=ready") })
 	w.wantServedBy("when the gateway is ready", "s1")
 
 	slow.set(always)
 	c.Services[0].Servers = []string{"s1", "s2", "s3"}
-	_, err = c.Write(w.gw.Host)
-	w.no(err)
-	w.no(w.gw.Signal(unix.SIGHUP))
-	w.until("a passed check of s2", func() error {
+	w.Must(w.Gateway.Configure(c))
+	w.Must(w.Gateway.Signal(unix.SIGHUP))
+	w.Until("a passed check of s2", func() error {
 		if slow.checks.Load() < 2 {
 			return errors.New("it has had only the one of the former process")
 		}
@@ -180,11 +177,11 @@ func TestNoServerPasses(t *testing.T) {
 	first, second := w.servePage("s1", always), w.servePage("s2", always)
 	w.start(rig.Config{Services: []rig.Service{pagedService("interval: 50ms", "legs: 1")}})
 	first.set(never)
-	second.set(func(netip.Addr) bool { <-w.ctx.Done(); return false })
+	second.set(func(netip.Addr) bool { <-w.Ctx.Done(); return false })
 	w.waitStates("s1 down, s2 down")
 	w.wantServedBy("with one silent server", "s2")
 	second.set(never)
-	w.no(w.gw.Until(w.ctx, "an outage", func(st admin.Status) error {
+	w.Must(w.Gateway.Until(w.Ctx, "an outage", func(st admin.Status) error {
 		if !slices.ContainsFunc(st.Findings, func(f status.Finding) bool { return f.Kind == status.Outage }) {
 			return fmt.Errorf("findings: %v", st.Findings)
 		}
@@ -201,10 +198,10 @@ func TestShutdownSessions(t *testing.T) {
 	first, second := w.servePage("s1", always), w.servePage("s2", always)
 	w.start(rig.Config{Services: []rig.Service{pagedService("interval: 50ms, timeout: 1m", "on_marked_down: shutdown_sessions")}})
 	c := w.dial(lab.VIP4, echoPort)
-	w.no(c.Ask("say one", "one"))
+	w.Must(c.Ask("say one", "one"))
 	first.set(never)
 	w.waitStates("s1 down, s2 up")
-	w.no(c.Ask(whoAnswers, "s2"))
+	w.Must(c.Ask(whoAnswers, "s2"))
 
 	w.order("service", "freeze", "echo")
 	second.set(never)
@@ -212,7 +209,7 @@ func TestShutdownSessions(t *testing.T) {
 	second.set(always)
 	w.waitStates("s1 down, s2 up")
 	w.order("service", "thaw", "echo")
-	w.no(c.Ask(whoAnswers, "s2"))
+	w.Must(c.Ask(whoAnswers, "s2"))
 
 	second.set(never)
 	if _, err := c.ReadLine(); !errors.Is(err, unix.ECONNRESET) {
@@ -223,17 +220,8 @@ func TestShutdownSessions(t *testing.T) {
 // startPair starts two gateways, and returns them when the first one is active.
 func (w *world) startPair(service rig.Service) (active, standby *rig.Gateway) {
 	w.Helper()
-	var both []*rig.Gateway
-	nodes := []string{"g1", "g2"}
-	for _, name := range nodes {
-		g, err := rig.RunGateway(w.lab.Host(name), rig.Config{Voters: nodes, Services: []rig.Service{service}})
-		w.no(err)
-		both = append(both, g)
-	}
-	active, err := rig.Active(w.ctx, both)
-	w.no(err)
-	w.gw = active
-	return active, both[1-slices.Index(both, active)]
+	w.Must(w.Launch(rig.Config{Voters: []string{"g1", "g2"}, Services: []rig.Service{service}}))
+	return w.roles()
 }
 
 // TestLikeChecks checks that the virtual IP stays where it is if the servers refuse only the checks that come from it.
@@ -247,7 +235,7 @@ func TestLikeChecks(t *testing.T) {
 	}
 	w.waitStates("s1 down, s2 down")
 	enough := pages[0].checks.Load() + 50 // they take longer than the election waits before a handover
-	w.until("more checks", func() error {
+	w.Until("more checks", func() error {
 		if pages[0].checks.Load() < enough {
 			return errors.New("too few")
 		}
@@ -268,10 +256,10 @@ func TestHealthAfterTakeover(t *testing.T) {
 	first.set(func(from netip.Addr) bool { return from == lab.VIP4 })
 	second.set(never)
 	w.waitStates("s1 up, s2 down")
-	w.no(standby.WaitStates(w.ctx, "s1 down, s2 down"))
+	w.Must(standby.WaitStates(w.Ctx, "s1 down, s2 down"))
 	second.set(always)
 	w.order("switchover", "front4")
-	w.gw = standby
+	w.Gateway = standby
 	w.waitStates("s1 up, s2 down")
 	w.wantServedBy("after the takeover", "s1")
 }

@@ -24,7 +24,7 @@ import (
 // waitFinding waits for a finding that contains a text.
 func (w *world) waitFinding(kind status.Kind, text string) {
 	w.Helper()
-	w.no(w.gw.Until(w.ctx, "the finding "+text, func(st admin.Status) error {
+	w.Must(w.Gateway.Until(w.Ctx, "the finding "+text, func(st admin.Status) error {
 		if slices.ContainsFunc(st.Findings, func(f status.Finding) bool { return f.Kind == kind && strings.Contains(f.Text, text) }) {
 			return nil
 		}
@@ -34,9 +34,9 @@ func (w *world) waitFinding(kind status.Kind, text string) {
 
 // knock begins a connection from the client, and does not wait long for an answer.
 func (w *world) knock(to netip.Addr, port uint16) {
-	soon, cancel := context.WithTimeout(w.ctx, 20*time.Millisecond)
+	soon, cancel := context.WithTimeout(w.Ctx, 20*time.Millisecond)
 	defer cancel()
-	if c, err := w.lab.Host(client).Dial(soon, "tcp", netip.AddrPortFrom(to, port).String()); err == nil {
+	if c, err := w.Lab.Host(client).Dial(soon, "tcp", netip.AddrPortFrom(to, port).String()); err == nil {
 		_ = c.Close()
 	}
 }
@@ -48,17 +48,17 @@ func TestIPsecPolicy(t *testing.T) {
 	w := newWorld(t, lab.Options{}, "client")
 	w.serve(testServer(7))
 	w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "7"}, {Name: "svc6", Ports: "7", IPv6: true}}})
-	g1, s2 := w.lab.Host("g1"), w.lab.Host("s2")
+	g1, s2 := w.Lab.Host("g1"), w.Lab.Host("s2")
 	forbidden := []string{clients4, clients6, s2.Addr4().String() + "/32", s2.Addr6().String() + "/128"}
 	for _, to := range forbidden {
-		w.no(g1.IP("xfrm policy add src %v dst %s dir out tmpl proto esp", vip(strings.Contains(to, ":")), to))
+		w.Must(g1.IP("xfrm policy add src %v dst %s dir out tmpl proto esp", vip(strings.Contains(to, ":")), to))
 	}
 	rules := func() string {
-		out, err := g1.Run(w.ctx, "sh", "-c", "ip rule; ip -6 rule")
-		w.no(err)
+		out, err := g1.Run(w.Ctx, "sh", "-c", "ip rule; ip -6 rule")
+		w.Must(err)
 		return out
 	}
-	w.until("a rule for each policy", func() error {
+	w.Until("a rule for each policy", func() error {
 		if all := rules(); strings.Count(all, "lookup 7974") != len(forbidden) {
 			return errors.New(all)
 		}
@@ -67,9 +67,9 @@ func TestIPsecPolicy(t *testing.T) {
 	sent := labtest.Capture(t, g1)
 	for _, to := range []netip.Addr{lab.VIP4, lab.VIP6} {
 		w.knock(to, 7)
-		c, err := rig.Dial(w.ctx, w.lab.Host("client"), netip.AddrPortFrom(to, 7))
-		w.no(err)
-		w.no(errors.Join(c.SetDeadline(time.Now().Add(patience)), c.Ask("say hello", "hello"), c.Close()))
+		c, err := rig.Dial(w.Ctx, w.Lab.Host("client"), netip.AddrPortFrom(to, 7))
+		w.Must(err)
+		w.Must(errors.Join(c.SetDeadline(time.Now().Add(patience)), c.Ask("say hello", "hello"), c.Close()))
 	}
 	for _, p := range sent.Packets() {
 		if p.Layer(layers.LayerTypeTCP) == nil {
@@ -85,14 +85,14 @@ func TestIPsecPolicy(t *testing.T) {
 	}
 	w.waitFinding(status.HostSetting, "IPsec, so service svc6 does not serve")
 
-	w.no(g1.IP("xfrm policy delete src %v dst %s dir out", lab.VIP4, clients4))
-	w.no(hangUp(w.dial(lab.VIP4, 7)))
-	_, err := w.gw.Command(w.ctx, "reload")
-	w.no(err)
-	w.until("the next process to name the policy", func() error { return w.logged("level=WARN", "demands for server s2") })
-	w.no(w.gw.Signal(unix.SIGTERM))
-	w.no(w.gw.Signal(unix.SIGINT)) // closes the connections that wait for s2
-	w.no(w.gw.Wait(w.ctx))
+	w.Must(g1.IP("xfrm policy delete src %v dst %s dir out", lab.VIP4, clients4))
+	w.Must(hangUp(w.dial(lab.VIP4, 7)))
+	_, err := w.Gateway.Command(w.Ctx, "reload")
+	w.Must(err)
+	w.Until("the next process to name the policy", func() error { return w.logged("level=WARN", "demands for server s2") })
+	w.Must(w.Gateway.Signal(unix.SIGTERM))
+	w.Must(w.Gateway.Signal(unix.SIGINT)) // closes the connections that wait for s2
+	w.Must(w.Gateway.Wait(w.Ctx))
 	if left := rules(); strings.Contains(left, "173") {
 		t.Errorf("rules are left:\n%s", left)
 	}
@@ -115,10 +115,10 @@ func TestHostOfContainers(t *testing.T) {
 // translateClients checks that the gateway reports clients whom the host's DNAT leads to a service. The rule has
 // no address, so only the traffic shows it.
 func (w *world) translateClients() {
-	_, err := w.lab.Host("g1").Run(w.ctx, "nft", "table ip t { chain c { type nat hook prerouting priority -100; tcp dport 8 dnat to :7; }; }")
-	w.no(err)
+	_, err := w.Lab.Host("g1").Run(w.Ctx, "nft", "table ip t { chain c { type nat hook prerouting priority -100; tcp dport 8 dnat to :7; }; }")
+	w.Must(err)
 	w.echoes(w.dial(lab.VIP4, 7))
-	if table, err := w.lab.Host("g1").Run(w.ctx, "nft", "list chain inet sttcp translated"); !strings.Contains(table, "packets 0 ") {
+	if table, err := w.Lab.Host("g1").Run(w.Ctx, "nft", "list chain inet sttcp translated"); !strings.Contains(table, "packets 0 ") {
 		w.Errorf("a client without NAT counts: %s %v", table, err)
 	}
 	w.knock(lab.VIP4, 8)
@@ -127,16 +127,16 @@ func (w *world) translateClients() {
 
 // addInterfaces checks that the plane comes to each new interface.
 func (w *world) addInterfaces() {
-	g1 := w.lab.Host("g1")
+	g1 := w.Lab.Host("g1")
 	for n := range 5 {
-		pod, err := w.lab.AddEmptyHost(fmt.Sprint("pod", n))
-		w.no(err)
-		w.no(g1.IP("link add pod%d up type veth peer name eth0 netns %s\naddr add 10.7.%[1]d.1/24 dev pod%[1]d", n, pod.Namespace))
-		w.no(pod.IP("link set eth0 up\naddr add 10.7.%d.2/24 dev eth0\nroute add default via 10.7.%[1]d.1", n))
-		c, err := rig.Dial(w.ctx, pod, netip.AddrPortFrom(lab.VIP4, 7))
-		w.no(err)
-		w.no(errors.Join(c.SetDeadline(time.Now().Add(patience)), c.Ask("say hello", "hello"), hangUp(c)))
-		w.no(g1.IP("link delete pod%d", n))
+		pod, err := w.Lab.AddEmptyHost(fmt.Sprint("pod", n))
+		w.Must(err)
+		w.Must(g1.IP("link add pod%d up type veth peer name eth0 netns %s\naddr add 10.7.%[1]d.1/24 dev pod%[1]d", n, pod.Namespace))
+		w.Must(pod.IP("link set eth0 up\naddr add 10.7.%d.2/24 dev eth0\nroute add default via 10.7.%[1]d.1", n))
+		c, err := rig.Dial(w.Ctx, pod, netip.AddrPortFrom(lab.VIP4, 7))
+		w.Must(err)
+		w.Must(errors.Join(c.SetDeadline(time.Now().Add(patience)), c.Ask("say hello", "hello"), hangUp(c)))
+		w.Must(g1.IP("link delete pod%d", n))
 	}
 }
 
@@ -150,7 +150,7 @@ func (w *world) notifying(h *lab.Host, voters ...string) (c rig.Config, waitRole
 	}
 	return c, func(last string) (all string) {
 		w.Helper()
-		w.until("the roles "+last+" on "+h.Name, func() error {
+		w.Until("the roles "+last+" on "+h.Name, func() error {
 			roles, _ := os.ReadFile(h.File("roles")) // it is missing at first
 			if all = strings.Join(strings.Fields(string(roles)), " "); !strings.HasSuffix(all, last) {
 				return errors.New(all)
@@ -165,14 +165,14 @@ func TestNotifyAlone(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, lab.Options{})
 	w.serve(testServer(7))
-	g1 := w.lab.Host("g1")
+	g1 := w.Lab.Host("g1")
 	c, waitRoles := w.notifying(g1)
-	w.no(os.WriteFile(g1.File("broken"), nil, 0o600))
+	w.Must(os.WriteFile(g1.File("broken"), nil, 0o600))
 	w.start(c)
 	w.waitFinding(status.NotifyFailed, "role active")
-	w.no(os.Remove(g1.File("broken")))
+	w.Must(os.Remove(g1.File("broken")))
 	waitSuccess := func() {
-		w.no(w.gw.Until(w.ctx, "the command's success", func(st admin.Status) error {
+		w.Must(w.Gateway.Until(w.Ctx, "the command's success", func(st admin.Status) error {
 			if !st.Notify[0].Succeeded {
 				return fmt.Errorf("%+v", st.Notify)
 			}
@@ -180,8 +180,8 @@ func TestNotifyAlone(t *testing.T) {
 		}))
 	}
 	waitSuccess()
-	_, err := w.gw.Command(w.ctx, "reload")
-	w.no(err)
+	_, err := w.Gateway.Command(w.Ctx, "reload")
+	w.Must(err)
 	waitSuccess()
 	w.stop()
 	if all := waitRoles("stopped"); all != "active stopped" {
@@ -195,35 +195,31 @@ func TestNotifyInCluster(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, lab.Options{}, "g2")
 	w.serve(testServer(7))
-	var gateways []*rig.Gateway
 	waitRoles := map[*rig.Gateway]func(string) string{}
 	for _, name := range []string{"g1", "g2"} {
-		h := w.lab.Host(name)
+		h := w.Lab.Host(name)
 		c, wait := w.notifying(h, "g1", "g2")
-		_, err := h.Run(w.ctx, "nft", "table inet split { chain c { type filter hook input priority 0; th dport 7946-7947 drop; }; }")
-		w.no(err)
-		g, err := rig.RunGateway(h, c)
-		w.no(err)
-		gateways, waitRoles[g] = append(gateways, g), wait
+		_, err := h.Run(w.Ctx, "nft", "table inet split { chain c { type filter hook input priority 0; th dport 7946-7947 drop; }; }")
+		w.Must(err)
+		w.Must(w.Launch(c, name))
+		waitRoles[w.Node(name)] = wait
 	}
-	for _, g := range gateways {
+	for _, g := range w.Gateways {
 		waitRoles[g]("active")
 	}
-	for _, g := range gateways {
-		_, err := g.Host.Run(w.ctx, "nft", "delete table inet split")
-		w.no(err)
+	for _, g := range w.Gateways {
+		_, err := g.Host.Run(w.Ctx, "nft", "delete table inet split")
+		w.Must(err)
 	}
-	first, err := rig.Active(w.ctx, gateways)
-	w.no(err)
-	second := gateways[1-slices.Index(gateways, first)]
+	first, second := w.roles()
 	waitRoles[first]("active active")
 	waitRoles[second]("active standby")
 
-	_, err = first.Command(w.ctx, "switchover", "front4")
-	w.no(err)
+	_, err := first.Command(w.Ctx, "switchover", "front4")
+	w.Must(err)
 	waitRoles[first]("active standby")
 	waitRoles[second]("standby active")
-	w.no(second.Signal(unix.SIGTERM))
+	w.Must(second.Signal(unix.SIGTERM))
 	waitRoles[first]("active standby active")
 	if all := waitRoles[second]("stopped"); strings.Contains(all, "active active") {
 		t.Errorf("roles of the successor: %s", all)

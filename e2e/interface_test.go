@@ -28,12 +28,12 @@ func TestInterfaceMadeAgain(t *testing.T) {
 		w.echoes(c)
 		conns = append(conns, c)
 	}
-	g1 := w.lab.Host("g1")
-	w.no(g1.IP("link delete eth0"))
-	w.no(g1.Plug())
+	g1 := w.Lab.Host("g1")
+	w.Must(g1.IP("link delete eth0"))
+	w.Must(g1.Plug())
 	for _, vip := range vips {
-		w.until("a new client to be served at "+vip.String(), func() error {
-			c, err := rig.Dial(w.ctx, w.lab.Host(client), netip.AddrPortFrom(vip, 7))
+		w.Until("a new client to be served at "+vip.String(), func() error {
+			c, err := rig.Dial(w.Ctx, w.Lab.Host(client), netip.AddrPortFrom(vip, 7))
 			if err != nil {
 				return err
 			}
@@ -41,11 +41,11 @@ func TestInterfaceMadeAgain(t *testing.T) {
 			return errors.Join(c.SetDeadline(time.Now().Add(patience)), c.Ask("say hello", "hello"))
 		})
 	}
-	w.no(w.gw.Crash())
+	w.Must(w.Gateway.Crash())
 	w.restart("s1 up, s2 up, s1 up, s2 up")
 	for _, c := range conns {
 		w.echoes(c)
-		w.no(hangUp(c))
+		w.Must(hangUp(c))
 	}
 	w.stop()
 }
@@ -55,13 +55,12 @@ func TestAddressComesLate(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, lab.Options{})
 	w.serve(testServer(7))
-	g1 := w.lab.Host("g1")
-	w.no(g1.IP("addr flush dev eth0"))
-	gw, err := rig.RunGateway(g1, rig.Config{Services: []rig.Service{{Name: "svc", Ports: "7"}}})
-	w.no(err)
-	w.no(gw.Until(w.ctx, "the start", func(admin.Status) error { return nil }))
-	w.no(g1.IP("addr add %v/24 dev eth0\nroute add default via 10.9.0.254", g1.Addr4()))
-	w.no(gw.WaitUp(w.ctx))
+	g1 := w.Lab.Host("g1")
+	w.Must(g1.IP("addr flush dev eth0"))
+	w.Must(w.Launch(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "7"}}}))
+	w.Must(w.Gateway.Until(w.Ctx, "the start", func(admin.Status) error { return nil }))
+	w.Must(g1.IP("addr add %v/24 dev eth0\nroute add default via 10.9.0.254", g1.Addr4()))
+	w.Must(w.WaitUp(w.Ctx))
 	w.echoes(w.dial(lab.VIP4, 7))
 }
 
@@ -71,11 +70,11 @@ func TestSmallerMTU(t *testing.T) {
 	w := newWorld(t, lab.Options{NoOffloads: true})
 	w.serve(testServer(7))
 	w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "7"}}})
-	w.no(w.lab.Host("g1").IP("link set eth0 mtu 1300"))
-	w.until("a download through the smaller MTU", func() error {
+	w.Must(w.Lab.Host("g1").IP("link set eth0 mtu 1300"))
+	w.Until("a download through the smaller MTU", func() error {
 		c := w.dial(lab.VIP4, 7)
 		defer c.Close()
-		w.no(c.SetDeadline(time.Now().Add(time.Second)))
+		w.Must(c.SetDeadline(time.Now().Add(time.Second)))
 		if err := c.Send("send %d 0s 0", 1<<20); err != nil {
 			return err
 		}

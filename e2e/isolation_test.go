@@ -3,7 +3,6 @@ package e2e
 import (
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"testing"
 
@@ -21,10 +20,10 @@ const (
 )
 
 // waitAddress waits until the virtual IP is in a state on a gateway's host.
-func (d *duo) waitAddress(g *rig.Gateway, want string) {
-	d.Helper()
-	d.until("an address that is "+want, func() error {
-		out, err := g.Host.Run(d.ctx, "ip", "address", "show", "dev", "eth0", "to", lab.VIP4.String())
+func (w *world) waitAddress(g *rig.Gateway, want string) {
+	w.Helper()
+	w.Until("an address that is "+want, func() error {
+		out, err := g.Host.Run(w.Ctx, "ip", "address", "show", "dev", "eth0", "to", lab.VIP4.String())
 		got := limited
 		switch {
 		case strings.TrimSpace(out) == "":
@@ -39,29 +38,20 @@ func (d *duo) waitAddress(g *rig.Gateway, want string) {
 	})
 }
 
-// roles returns the active gateway and the standby.
-func (d *duo) roles() (active, standby *rig.Gateway) {
-	d.Helper()
-	active, err := rig.Active(d.ctx, d.gateways)
-	d.no(err)
-	d.gw = active
-	return active, d.gateways[1-slices.Index(d.gateways, active)]
-}
-
 // TestIsolatedGatewayDies checks that the address leaves a host whose process dies during an isolation.
 func TestIsolatedGatewayDies(t *testing.T) {
 	t.Parallel()
 	d := newDuo(t, false)
 	first, second := d.roles()
 	repair, err := first.Host.Isolate()
-	d.no(err)
-	d.no(second.Until(d.ctx, "a takeover", isActive(second.Host.Name)))
+	d.Must(err)
+	d.Must(second.Until(d.Ctx, "a takeover", isActive(second.Host.Name)))
 	c := d.dial(lab.VIP4, echoPort)
 	d.waitAddress(first, limited)
-	d.no(first.Crash())
+	d.Must(first.Crash())
 	d.waitAddress(first, absent)
-	d.no(repair())
-	d.no(c.Ask("say hello", "hello"))
+	d.Must(repair())
+	d.Must(c.Ask("say hello", "hello"))
 }
 
 // TestIsolationEnds checks that the address stays without a process again when an isolation has ended, even if the process
@@ -70,16 +60,16 @@ func TestIsolationEnds(t *testing.T) {
 	t.Parallel()
 	d := newDuo(t, false)
 	first, second := d.roles()
-	d.no(errors.Join(second.Signal(unix.SIGTERM), second.Wait(d.ctx)))
+	d.Must(errors.Join(second.Signal(unix.SIGTERM), second.Wait(d.Ctx)))
 	c := d.dial(lab.VIP4, echoPort)
-	d.no(c.Ask("say one", "one"))
+	d.Must(c.Ask("say one", "one"))
 	repair, err := first.Host.Isolate()
-	d.no(err)
+	d.Must(err)
 	d.waitAddress(first, limited)
-	d.no(errors.Join(first.Crash(), repair(), first.Restart()))
-	d.until("a takeover after a check of the address", func() error { return d.logged("virtual IP taken") })
+	d.Must(errors.Join(first.Crash(), repair(), first.Restart()))
+	d.Until("a takeover after a check of the address", func() error { return d.logged("virtual IP taken") })
 	d.waitAddress(first, unlimited)
-	d.no(c.Ask("say two", "two"))
+	d.Must(c.Ask("say two", "two"))
 }
 
 // TestDeadGatewayReturns checks that the guard removes the address from a host whose process has died before its
@@ -95,20 +85,20 @@ func deadGatewayReturns(t *testing.T, isLate bool) {
 	d := newDuo(t, false)
 	first, second := d.roles()
 	if isLate {
-		d.no(first.Host.SignalAll(unix.SIGSTOP))
+		d.Must(first.Host.SignalAll(unix.SIGSTOP))
 	}
-	d.no(first.Crash())
+	d.Must(first.Crash())
 	repair, err := first.Host.Isolate()
-	d.no(err)
-	d.no(second.Until(d.ctx, "a takeover", isActive(second.Host.Name)))
+	d.Must(err)
+	d.Must(second.Until(d.Ctx, "a takeover", isActive(second.Host.Name)))
 	c := d.dial(lab.VIP4, echoPort)
-	d.no(c.Ask("say one", "one"))
+	d.Must(c.Ask("say one", "one"))
 	d.waitAddress(first, unlimited)
-	d.no(repair())
-	d.no(first.Host.SignalAll(unix.SIGCONT))
+	d.Must(repair())
+	d.Must(first.Host.SignalAll(unix.SIGCONT))
 	d.waitAddress(first, absent)
 	d.waitAddress(second, unlimited)
-	d.no(c.Ask("say two", "two"))
+	d.Must(c.Ask("say two", "two"))
 }
 
 // TestRestartBesideSuccessor checks that a process that inherits the address yields to a gateway that has taken over since.
@@ -122,24 +112,24 @@ func TestRestartBesideSuccessor(t *testing.T) {
 func restartBesideSuccessor(t *testing.T, successorRestarts bool) {
 	t.Parallel()
 	d := newDuo(t, false)
-	for range d.gateways {
+	for range d.Gateways {
 		first, second := d.roles()
 		c := d.dial(lab.VIP4, echoPort)
-		d.no(c.Ask("say one", "one"))
-		d.waitReplicated(first, c)
-		d.no(first.Crash())
+		d.Must(c.Ask("say one", "one"))
+		d.waitReplicated(c)
+		d.Must(first.Crash())
 		repair, err := first.Host.Isolate()
-		d.no(err)
-		d.no(second.Until(d.ctx, "a takeover", isActive(second.Host.Name)))
-		d.no(c.Ask("say two", "two"))
+		d.Must(err)
+		d.Must(second.Until(d.Ctx, "a takeover", isActive(second.Host.Name)))
+		d.Must(c.Ask("say two", "two"))
 		if successorRestarts {
-			d.no(errors.Join(second.Crash(), second.Restart(), second.WaitUp(d.ctx)))
+			d.Must(errors.Join(second.Crash(), second.Restart(), second.WaitUp(d.Ctx)))
 		}
-		d.no(errors.Join(repair(), first.Restart(), first.WaitUp(d.ctx)))
+		d.Must(errors.Join(repair(), first.Restart(), first.WaitUp(d.Ctx)))
 		if active, _ := d.roles(); active != second {
 			t.Fatalf("%s has taken the virtual IP back", active.Host.Name)
 		}
 		d.waitAddress(first, absent)
-		d.no(c.Ask("say three", "three"))
+		d.Must(c.Ask("say three", "three"))
 	}
 }

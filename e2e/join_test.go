@@ -16,6 +16,7 @@ import (
 
 	"sttcp/cmd/admin"
 	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 	"sttcp/proxy/join"
 	"sttcp/proxy/status"
@@ -57,7 +58,7 @@ func TestPatchDay(t *testing.T) {
 			began := time.Now()
 			for _, host := range slices.Repeat([]string{"s1", "s2"}, rounds()) {
 				w.waitJoined(talk, "s1", "s2")
-				w.no(w.lab.Host(host).KillAll())
+				w.Must(w.Lab.Host(host).KillAll())
 				w.goesOn(talk)
 				w.waitLegs(talk.conn, other(host))
 				if strings.Contains(app.keys, stateful) {
@@ -82,7 +83,7 @@ func TestPatchDay(t *testing.T) {
 // waitUnhealthy waits until a server fails its health checks.
 func (w *world) waitUnhealthy(host string) {
 	w.Helper()
-	w.until(host+"'s health checks to fail", func() error {
+	w.Until(host+"'s health checks to fail", func() error {
 		if w.healthy(host) == nil {
 			return errors.New("it still counts as healthy")
 		}
@@ -93,7 +94,7 @@ func (w *world) waitUnhealthy(host string) {
 // bringBack brings a stale Redis back as RECIPES.md describes. It returns the client's pause.
 func (w *world) bringBack(talk *talk, host string) time.Duration {
 	w.Helper()
-	w.until(host+" healthy", func() error { return w.healthy(host) })
+	w.Until(host+" healthy", func() error { return w.healthy(host) })
 	began := time.Now()
 	w.order("service", "freeze", "svc")
 	w.copyData(other(host), host)
@@ -105,9 +106,9 @@ func (w *world) bringBack(talk *talk, host string) time.Duration {
 // waitJoined waits until the only connection of a talk has legs at exactly these servers, and would survive the loss of one.
 func (w *world) waitJoined(talk *talk, servers ...string) {
 	w.Helper()
-	ctx, cancel := context.WithCancel(w.ctx)
+	ctx, cancel := context.WithCancel(w.Ctx)
 	defer cancel()
-	w.no(lab.Until(ctx, fmt.Sprintf("legs at %v", servers), func() error {
+	w.Must(lab.Until(ctx, fmt.Sprintf("legs at %v", servers), func() error {
 		if !talk.going() {
 			cancel()
 			return errors.Join(errOver, talk.err)
@@ -127,7 +128,7 @@ func (w *world) protectedBy(c *rig.Conn, servers ...string) error {
 
 // connection returns the status of a client's connection.
 func (w *world) connection(c *rig.Conn) (status.Connection, error) {
-	list, err := w.gw.Admin.Connections(w.ctx, admin.ConnFilter{Client: c.LocalAddr().String()})
+	list, err := w.Gateway.Admin.Connections(w.Ctx, admin.ConnFilter{Client: c.LocalAddr().String()})
 	if err != nil {
 		return status.Connection{}, err
 	}
@@ -181,10 +182,10 @@ func TestJoin(t *testing.T) {
 				if s.has("lossy") { // masked text that is lost on its way to the client would prevent the failover
 					turns.betweenRequests(func() {
 						w.waitJoined(talk, "s1", "s2")
-						w.no(w.servers[host].Kill())
+						w.Must(w.servers[host].Kill())
 					})
 				} else {
-					w.no(w.servers[host].Kill())
+					w.Must(w.servers[host].Kill())
 				}
 				w.goesOn(talk)
 				w.waitLegs(c, other(host))
@@ -227,10 +228,10 @@ func (s setting) startWeb(t *testing.T) (*world, *webDialog, *rig.Conn) {
 		port, keys = proxiedPort, keys+"\nproxy_protocol: v2"
 	}
 	if s.has("no-timestamps") {
-		w.no(w.lab.Host(client).Sysctl("net.ipv4.tcp_timestamps=0"))
+		w.Must(w.Lab.Host(client).Sysctl("net.ipv4.tcp_timestamps=0"))
 	}
 	if s.has("no-sack") {
-		w.no(w.lab.Host(client).Sysctl("net.ipv4.tcp_sack=0"))
+		w.Must(w.Lab.Host(client).Sysctl("net.ipv4.tcp_sack=0"))
 	}
 	if s.has("lossy") {
 		keys += "\nhealth: {timeout: 5s}\nlag: {limit: 30s}" // only the killed server is lost
@@ -241,8 +242,8 @@ func (s setting) startWeb(t *testing.T) (*world, *webDialog, *rig.Conn) {
 		d.address = localAddress(c)
 	}
 	if s.has("lossy") {
-		w.no(d.ask(c, 0)) // both handshakes are complete
-		w.no(w.lab.Host("g1").DropRandom(2))
+		w.Must(d.ask(c, 0)) // both handshakes are complete
+		w.Must(w.Lab.Host("g1").DropRandom(2))
 	}
 	return w, d, c
 }
@@ -251,19 +252,19 @@ func (s setting) startWeb(t *testing.T) (*world, *webDialog, *rig.Conn) {
 // Its kernel still has the former leg, whose addresses the new leg needs.
 func (w *world) vanishAndReturn(talk *talk, host string, start startServer) {
 	w.Helper()
-	repair, err := w.lab.Host(host).Isolate()
-	w.no(err)
-	w.no(w.servers[host].Kill())
+	repair, err := w.Lab.Host(host).Isolate()
+	w.Must(err)
+	w.Must(w.servers[host].Kill())
 	w.goesOn(talk)
 	w.waitLegs(talk.conn, other(host))
 	w.serveOn(host, start)
-	w.no(repair())
+	w.Must(repair())
 }
 
 // waitLegs waits until a connection has legs at exactly these servers.
 func (w *world) waitLegs(c *rig.Conn, servers ...string) {
 	w.Helper()
-	w.until(fmt.Sprintf("legs at %v", servers), func() error { return w.hasLegs(c, servers...) })
+	w.Until(fmt.Sprintf("legs at %v", servers), func() error { return w.hasLegs(c, servers...) })
 }
 
 // hasLegs returns nil if a connection has legs at exactly these servers.
@@ -306,13 +307,13 @@ func (c *webClient) ask(conn *rig.Conn, _ int) error {
 // next sends the next request, and checks the answer.
 func (c *webClient) next() {
 	c.w.Helper()
-	c.w.no(c.ask(c.conn, 0))
+	c.w.Must(c.ask(c.conn, 0))
 }
 
 // waitProtected waits until the connection has legs at exactly these servers, and would survive the loss of one.
 func (c *webClient) waitProtected(servers ...string) {
 	c.w.Helper()
-	c.w.until(fmt.Sprintf("legs at %v", servers), func() error { return c.w.protectedBy(c.conn, servers...) })
+	c.w.Until(fmt.Sprintf("legs at %v", servers), func() error { return c.w.protectedBy(c.conn, servers...) })
 }
 
 // TestThirdServerJoins kills both servers of an idle connection for good. Large transfers come before and after the join.
@@ -320,29 +321,29 @@ func TestThirdServerJoins(t *testing.T) {
 	t.Parallel()
 	all := []string{"s1", "s2", "s3"}
 	w, c := newWebClient(t, "legs: 2\nlag: {limit: 30s}", all...)
-	w.no(bulk.WriteFile(w.lab.Dir + "/site/bulk"))
-	w.no(c.upload(c.conn, "before"))
-	w.no(c.download(c.conn))
+	w.Must(bulk.WriteFile(w.Lab.Dir + "/site/bulk"))
+	w.Must(c.upload(c.conn, "before"))
+	w.Must(c.download(c.conn))
 	conn, err := w.connection(c.conn)
-	w.no(err)
+	w.Must(err)
 	first := livingLegs(conn)
 	c.waitProtected(first...)
 
-	w.no(w.servers[first[0]].Kill())
+	w.Must(w.servers[first[0]].Kill())
 	left := slices.DeleteFunc(all, func(host string) bool { return host == first[0] })
 	c.waitProtected(left...)
-	w.no(w.servers[first[1]].Kill())
-	w.no(c.download(c.conn))
-	w.no(c.upload(c.conn, "after"))
+	w.Must(w.servers[first[1]].Kill())
+	w.Must(c.download(c.conn))
+	w.Must(c.upload(c.conn, "after"))
 	c.next()
 
-	uploads := w.lab.Host(c.server).File("uploads") + "/up/"
+	uploads := w.Lab.Host(c.server).File("uploads") + "/up/"
 	if _, err := os.Stat(uploads + "before"); err == nil {
 		t.Errorf("%s has executed an upload from before its join", c.server)
 	}
 	file, err := os.Open(uploads + "after")
-	w.no(err)
-	w.no(errors.Join(bulk.Check(file), file.Close()))
+	w.Must(err)
+	w.Must(errors.Join(bulk.Check(file), file.Close()))
 	w.checkNoErrors()
 }
 
@@ -353,16 +354,16 @@ func TestLaggingBackupIsReplaced(t *testing.T) {
 	w, c := newWebClient(t, "legs: 2\nlag: {limit: 500ms}\nhealth: {port: 80, timeout: 5s}", "s1", "s2")
 	c.waitProtected("s1", "s2")
 	primary, backup := c.server, other(c.server)
-	w.no(w.servers[backup].Stop())
-	w.until("the loss of the backup", func() error {
+	w.Must(w.servers[backup].Stop())
+	w.Until("the loss of the backup", func() error {
 		for range 10 {
-			w.no(c.askWith(c.conn, 0, "Padding: "+strings.Repeat("x", 7000)))
+			w.Must(c.askWith(c.conn, 0, "Padding: "+strings.Repeat("x", 7000)))
 		}
 		return w.hasLegs(c.conn, primary)
 	})
-	w.no(w.servers[backup].Cont())
+	w.Must(w.servers[backup].Cont())
 	c.waitProtected("s1", "s2")
-	w.no(w.servers[primary].Kill())
+	w.Must(w.servers[primary].Kill())
 	c.next()
 	w.checkNoErrors()
 }
@@ -377,12 +378,12 @@ func TestClosedLegIsReplacedAfterCrash(t *testing.T) {
 	keys := "protocol: redis\nhealth: {fall: 100}"
 	w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: strconv.Itoa(redisPort), Extra: keys}}})
 	early, late := w.dialRedis(), w.dialRedis()
-	w.no(early.Ask(resp("SELECT", "1"), "+OK"))
-	w.no(late.Ask(resp("SELECT", "2"), "+OK"))
-	primary, err := w.gw.Primary(w.ctx, "svc")
-	w.no(err)
+	w.Must(early.Ask(resp("SELECT", "1"), "+OK"))
+	w.Must(late.Ask(resp("SELECT", "2"), "+OK"))
+	primary, err := w.Gateway.Primary(w.Ctx, "svc")
+	w.Must(err)
 
-	w.until("the early close", func() error {
+	w.Until("the early close", func() error {
 		for line := range strings.Lines(w.direct(primary, "CLIENT", "LIST")) {
 			if strings.Contains(line, " db=1 ") {
 				w.direct(primary, "CLIENT", "KILL", "ID", strings.TrimPrefix(strings.Fields(line)[0], "id="))
@@ -393,11 +394,11 @@ func TestClosedLegIsReplacedAfterCrash(t *testing.T) {
 		}
 		return nil
 	})
-	w.no(w.servers[primary].Kill())
+	w.Must(w.servers[primary].Kill())
 	w.waitLegs(late, other(primary))
 	w.serveOn(primary, rig.StartRedis)
-	w.until("the join", func() error { return w.protectedBy(early, "s1", "s2") })
-	w.no(w.servers[other(primary)].Kill())
+	w.Until("the join", func() error { return w.protectedBy(early, "s1", "s2") })
+	w.Must(w.servers[other(primary)].Kill())
 	w.set(early, "key")
 }
 
@@ -407,11 +408,11 @@ func TestJoinNeedsTheOptions(t *testing.T) {
 	t.Parallel()
 	w, c := newWebClient(t, "legs: 2", "s1", "s2")
 	c.waitProtected("s1", "s2")
-	w.no(w.servers["s1"].Kill())
+	w.Must(w.servers["s1"].Kill())
 	w.waitStates("s1 down, s2 up")
-	w.no(w.lab.Host("s1").Sysctl("net.ipv4.tcp_sack=0"))
+	w.Must(w.Lab.Host("s1").Sysctl("net.ipv4.tcp_sack=0"))
 	w.serveOn("s1", c.serve)
-	w.until("a failed join", func() error {
+	w.Until("a failed join", func() error {
 		if joins := w.service("svc").Joins; joins.Failed[string(join.OptionsDiffer)] == 0 {
 			return fmt.Errorf("the counters are %+v", joins)
 		}
@@ -423,12 +424,12 @@ func TestJoinNeedsTheOptions(t *testing.T) {
 		t.Error("the server without SACK has got a request")
 	}
 
-	w.no(w.servers["s1"].Kill())
+	w.Must(w.servers["s1"].Kill())
 	w.waitStates("s1 down, s2 up")
-	w.no(w.lab.Host("s1").Sysctl("net.ipv4.tcp_sack=1"))
+	w.Must(w.Lab.Host("s1").Sysctl("net.ipv4.tcp_sack=1"))
 	w.serveOn("s1", c.serve)
 	c.waitProtected("s1", "s2")
-	w.no(w.servers["s2"].Kill())
+	w.Must(w.servers["s2"].Kill())
 	c.next()
 }
 
@@ -445,8 +446,8 @@ func TestRefusedLoginIsTriedOnce(t *testing.T) {
 	w.serve(redisWith("secret"))
 	w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: strconv.Itoa(redisPort), Extra: "protocol: redis"}}})
 	refused, accepted := w.dialRedis(), w.dialRedis()
-	w.no(refused.Ask(resp("AUTH", "refused", "secret"), "+OK"))
-	w.no(accepted.Ask(resp("AUTH", "accepted", "secret"), "+OK"))
+	w.Must(refused.Ask(resp("AUTH", "refused", "secret"), "+OK"))
+	w.Must(accepted.Ask(resp("AUTH", "accepted", "secret"), "+OK"))
 	failedLogins := func(want int) error {
 		stats := w.direct("s1", "INFO", "errorstats")
 		_, count, _ := strings.Cut(stats, "errorstat_WRONGPASS:count=")
@@ -458,24 +459,24 @@ func TestRefusedLoginIsTriedOnce(t *testing.T) {
 		return nil
 	}
 
-	w.no(w.servers["s1"].Kill())
+	w.Must(w.servers["s1"].Kill())
 	w.waitStates("s1 down, s2 up")
 	w.serveOn("s1", redisWith("changed"))
-	w.until("the other user's join", func() error { return w.protectedBy(accepted, "s1", "s2") })
-	w.until("the refusal", func() error { return failedLogins(1) })
+	w.Until("the other user's join", func() error { return w.protectedBy(accepted, "s1", "s2") })
+	w.Until("the refusal", func() error { return failedLogins(1) })
 	// The other user's second join shows that the gateway had the time for a second try.
 	w.direct("s1", "CLIENT", "KILL", "USER", "accepted")
-	w.until("the other user's second join", func() error {
-		w.no(wantString(refused, resp("ACL", "WHOAMI"), "refused"))
-		w.no(wantString(accepted, resp("ACL", "WHOAMI"), "accepted"))
+	w.Until("the other user's second join", func() error {
+		w.Must(wantString(refused, resp("ACL", "WHOAMI"), "refused"))
+		w.Must(wantString(accepted, resp("ACL", "WHOAMI"), "accepted"))
 		if !strings.Contains(w.direct("s1", "CLIENT", "LIST"), "user=accepted") {
 			return errors.New("s1 has no client of this user")
 		}
 		return w.protectedBy(accepted, "s1", "s2")
 	})
-	w.no(failedLogins(1))
+	w.Must(failedLogins(1))
 	w.waitLegs(refused, "s2")
-	if strings.Contains(w.gw.Log(), "secret") {
+	if strings.Contains(w.Gateway.Log(), "secret") {
 		t.Error("the gateway has logged a password")
 	}
 }
@@ -494,13 +495,13 @@ func TestCrowdJoins(t *testing.T) {
 	}
 	waitProtected := func(want int) {
 		t.Helper()
-		err := lab.Until(longer(t, patience), fmt.Sprintf("%d protected connections", want), func() error {
+		err := lab.Until(labtest.Limit(t, patience).Ctx, fmt.Sprintf("%d protected connections", want), func() error {
 			if s := w.service("svc"); s.ProtectedConnections != want || s.Connections != size {
 				return fmt.Errorf("%d of %d are protected; joins: %+v", s.ProtectedConnections, s.Connections, s.Joins)
 			}
 			return nil
 		})
-		w.no(err)
+		w.Must(err)
 	}
 	w.serve(serve)
 	w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: strconv.Itoa(redisPort), Extra: "protocol: redis"}}})
@@ -515,14 +516,14 @@ func TestCrowdJoins(t *testing.T) {
 	})
 	waitProtected(size)
 
-	w.no(w.servers["s1"].Kill())
+	w.Must(w.servers["s1"].Kill())
 	waitProtected(0)
 	w.serveOn("s1", serve)
 	returned := time.Now()
 	waitProtected(size)
 	t.Logf("%d connections have their backups again after %v", size, time.Since(returned).Round(time.Millisecond))
 
-	w.no(w.servers["s2"].Kill())
+	w.Must(w.servers["s2"].Kill())
 	w.forAll(size, func(i int) error {
 		return errors.Join(crowd[i].SetDeadline(time.Now().Add(patience)), wantString(crowd[i], resp("CLIENT", "GETNAME"), strconv.Itoa(i)))
 	})

@@ -24,7 +24,7 @@ import (
 // command runs a command of the gateway's program, which must succeed or fail. It returns the output.
 func (w *world) command(command string, succeeds bool) string {
 	w.Helper()
-	out, err := w.gw.Command(w.ctx, strings.Fields(command)...)
+	out, err := w.Gateway.Command(w.Ctx, strings.Fields(command)...)
 	if (err == nil) != succeeds {
 		w.Fatalf("sttcp %s: want success %v, got %v:\n%s", command, succeeds, err, out)
 	}
@@ -49,31 +49,22 @@ func TestSwitchoverEndsFronts(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, lab.Options{}, "g2")
 	w.serve(testServer(echoPort))
-	site, nodes := w.newSite("www"), []string{"g1", "g2"}
-	var gateways []*rig.Gateway
-	for _, name := range nodes {
-		g, err := rig.RunGateway(w.lab.Host(name), rig.Config{Voters: nodes, Services: encryptedEcho(site)})
-		w.no(err)
-		gateways = append(gateways, g)
-	}
-	var err error
-	w.gw, err = rig.Active(w.ctx, gateways)
-	w.no(err)
-	w.no(w.gw.WaitUp(w.ctx))
+	site := w.newSite("www")
+	w.start(rig.Config{Voters: []string{"g1", "g2"}, Services: encryptedEcho(site)})
 	c := w.dialTLS(site, lab.VIP4, echoPort)
-	w.no(c.Ask("say one", "one"))
+	w.Must(c.Ask("say one", "one"))
 
 	w.wantOutput(w.command("switchover front4", false), "1 of service echo", "--yes")
-	w.no(c.Ask("say two", "two"))
+	w.Must(c.Ask("say two", "two"))
 
-	successor := gateways[1-slices.Index(gateways, w.gw)]
+	successor := w.Standby()
 	w.wantOutput(w.command("switchover front4 --yes", true), "virtual IP front4 is served by")
-	w.gw = successor
-	w.no(w.gw.Until(w.ctx, "a takeover", isActive(w.gw.Host.Name)))
+	w.Gateway = successor
+	w.Must(w.Gateway.Until(w.Ctx, "a takeover", isActive(w.Gateway.Host.Name)))
 	if err := c.Ask("say three", "three"); !errors.Is(err, syscall.ECONNRESET) && !errors.Is(err, syscall.EPIPE) {
 		t.Errorf("the client got no reset, but: %v", err)
 	}
-	w.no(w.dialTLS(site, lab.VIP4, echoPort).Ask("say four", "four"))
+	w.Must(w.dialTLS(site, lab.VIP4, echoPort).Ask("say four", "four"))
 }
 
 // TestRenewal begins with a certificate that expires soon. A reload with half of the new files must change nothing.
@@ -81,15 +72,15 @@ func TestRenewal(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, lab.Options{})
 	w.serve(testServer(echoPort))
-	path, old := w.lab.Dir+"/www", w.newSite("www")
+	path, old := w.Lab.Dir+"/www", w.newSite("www")
 	old.Cert = cert.NewUntil("web", time.Now().AddDate(0, 0, 1))
-	w.no(old.Write(path))
+	w.Must(old.Write(path))
 	w.start(rig.Config{Services: encryptedEcho(old)})
 	check := func(site rig.Site, wantFinding bool) admin.Status {
 		t.Helper()
-		w.no(w.dialTLS(site, lab.VIP4, echoPort).Ask("say hello", "hello"))
-		st, err := w.gw.Admin.Status(w.ctx)
-		w.no(err)
+		w.Must(w.dialTLS(site, lab.VIP4, echoPort).Ask("say hello", "hello"))
+		st, err := w.Gateway.Admin.Status(w.Ctx)
+		w.Must(err)
 		hasFinding := slices.ContainsFunc(st.Findings, func(f status.Finding) bool { return f.Kind == status.Certificate })
 		if hasFinding != wantFinding || len(st.Certificates) != 1 || !st.Certificates[0].NotAfter.Equal(site.Leaf.NotAfter) {
 			t.Fatalf("findings %v, certificates %v", st.Findings, st.Certificates)
@@ -97,16 +88,16 @@ func TestRenewal(t *testing.T) {
 		return st
 	}
 	before := check(old, true)
-	w.no(w.logged("level=WARN", "expires soon", path+".pem"))
+	w.Must(w.logged("level=WARN", "expires soon", path+".pem"))
 
 	renewed := w.newSite("new")
-	w.no(os.Rename(w.lab.Dir+"/new.pem", path+".pem"))
+	w.Must(os.Rename(w.Lab.Dir+"/new.pem", path+".pem"))
 	w.wantOutput(w.command("reload", false), "nothing has changed", "tls.key", "does not match")
 	if !check(old, true).Started.Equal(before.Started) {
 		t.Error("the refused reload has replaced the process")
 	}
 
-	w.no(os.Rename(w.lab.Dir+"/new.key", path+".key"))
+	w.Must(os.Rename(w.Lab.Dir+"/new.key", path+".key"))
 	w.wantOutput(w.command("reload", true), "runs with its current configuration")
 	check(renewed, false)
 }
@@ -116,14 +107,14 @@ func TestRenewal(t *testing.T) {
 func TestSSHDConfig(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, lab.Options{})
-	keys, err := rig.NewSSHKeys(w.lab.Dir)
-	w.no(err)
+	keys, err := rig.NewSSHKeys(w.Lab.Dir)
+	w.Must(err)
 	strangers, err := rig.NewSSHKeys(t.TempDir())
-	w.no(err)
+	w.Must(err)
 	serve := func(host string, keys rig.SSHKeys, lines string) {
-		w.no(w.lab.Host(host).KillAll())
-		_, err := rig.StartSSHD(w.ctx, w.lab.Host(host), &keys, lines)
-		w.no(err)
+		w.Must(w.Lab.Host(host).KillAll())
+		_, err := rig.StartSSHD(w.Ctx, w.Lab.Host(host), &keys, lines)
+		w.Must(err)
 	}
 	serve("s1", *keys, "")
 	serve("s2", *strangers, "")
@@ -134,8 +125,8 @@ func TestSSHDConfig(t *testing.T) {
 	w.wantOutput(report, "FAIL server s2", "ssh.known_hosts")
 
 	serve("s1", *keys, w.command("sshd-config files", true))
-	w.no(w.gw.WaitUp(w.ctx))
+	w.Must(w.Gateway.WaitUp(w.Ctx))
 	w.wantOutput(w.command("doctor", false), "ok   server s1", "the lines for the login key")
 	_, _, _, err = ssh.NewClientConn(w.dial(lab.VIP4, 22), "gateway", keys.ClientConfig())
-	w.no(err)
+	w.Must(err)
 }

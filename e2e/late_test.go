@@ -19,7 +19,7 @@ import (
 func (w *world) executedOnce(last int, hosts ...string) {
 	w.Helper()
 	var numbers []int
-	w.until("the servers' logs", func() error {
+	w.Until("the servers' logs", func() error {
 		if numbers = w.executed(hosts...); len(numbers) < last {
 			return fmt.Errorf("they have %d of %d requests", len(numbers), last)
 		}
@@ -42,12 +42,12 @@ func TestLateLegAfterDrain(t *testing.T) {
 	talk, began := w.converse(c.conn, c, 0), time.Now()
 	for _, host := range slices.Repeat([]string{first, other(first)}, rounds()) {
 		w.order("server", "drain", host)
-		w.no(w.servers[host].Signal(unix.SIGTERM)) // nginx logs its last request before it ends
-		w.no(w.servers[host].Wait(w.ctx))
+		w.Must(w.servers[host].Signal(unix.SIGTERM)) // nginx logs its last request before it ends
+		w.Must(w.servers[host].Wait(w.Ctx))
 		w.goesOn(talk)
 		w.waitUnhealthy(host)
 		w.serveOn(host, c.serve)
-		w.until(host+" healthy", func() error { return w.healthy(host) })
+		w.Until(host+" healthy", func() error { return w.healthy(host) })
 		w.order("server", "ready", host)
 		w.waitStates("s1 up, s2 up")
 	}
@@ -65,7 +65,7 @@ func TestLateLegAfterKill(t *testing.T) {
 	for range 2 * rounds() {
 		host := c.server
 		w.executedOnce(c.requests, "s1", "s2")
-		w.no(w.servers[host].Kill())
+		w.Must(w.servers[host].Kill())
 		c.next()
 		w.waitUnhealthy(host)
 		w.serveOn(host, c.serve)
@@ -74,16 +74,16 @@ func TestLateLegAfterKill(t *testing.T) {
 	w.executedOnce(c.requests, "s1", "s2")
 
 	server := w.servers[c.server]
-	w.no(server.Stop())
-	w.no(c.conn.Send("POST /n?i=%d HTTP/1.1\r\nHost: web\r\n\r", c.requests+1))
-	w.until("the request to reach the server", func() error {
-		sockets, err := server.Host.Run(w.ctx, "ss", "-Htn", "state", "established", "dst", lab.VIP4.String())
+	w.Must(server.Stop())
+	w.Must(c.conn.Send("POST /n?i=%d HTTP/1.1\r\nHost: web\r\n\r", c.requests+1))
+	w.Until("the request to reach the server", func() error {
+		sockets, err := server.Host.Run(w.Ctx, "ss", "-Htn", "state", "established", "dst", lab.VIP4.String())
 		if err == nil && strings.HasPrefix(sockets, "0 ") {
 			err = errors.New("its queue is empty")
 		}
 		return err
 	})
-	w.no(server.Kill())
+	w.Must(server.Kill())
 	if answer, err := io.ReadAll(c.conn.Reader); len(answer) > 0 || err != nil && !errors.Is(err, unix.ECONNRESET) {
 		t.Errorf("the client got %q (%v), want the end of the connection", answer, err)
 	}
@@ -96,12 +96,12 @@ func TestLateLegAtTheOnlyServer(t *testing.T) {
 	w, c := newWebClient(t, "legs: 1", "s1")
 	for range rounds() {
 		w.executedOnce(c.requests, "s1")
-		w.no(w.servers["s1"].Kill())
+		w.Must(w.servers["s1"].Kill())
 		w.waitStates("s1 down")
 		answered := make(chan error, 1)
 		go func() { answered <- c.ask(c.conn, 0) }()
 		w.serveOn("s1", c.serve)
-		w.no(<-answered)
+		w.Must(<-answered)
 	}
 	w.executedOnce(c.requests, "s1")
 	w.checkNoErrors()
@@ -117,15 +117,15 @@ func TestOrdinaryCloseIsNoFailure(t *testing.T) {
 		if rest, err := io.ReadAll(conn.Reader); len(rest) > 0 || err != nil {
 			t.Errorf("the client got %q (%v), want a FIN", rest, err)
 		}
-		w.no(conn.Close())
+		w.Must(conn.Close())
 	}
-	w.no(c.askWith(c.conn, 2, "Connection: close"))
+	w.Must(c.askWith(c.conn, 2, "Connection: close"))
 	wantEnd(c.conn)
 
 	idle := w.dial(lab.VIP4, 80)
 	r, err := idle.Get("/brief")
-	w.no(err)
-	w.no(r.Body.Close())
+	w.Must(err)
+	w.Must(r.Body.Close())
 	wantEnd(idle)
 	w.checkLeft()
 	w.checkNoErrors()

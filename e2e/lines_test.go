@@ -119,7 +119,7 @@ func (t lineTrial) newWorld(test *testing.T, list []*transfer) (*world, rig.Site
 	}
 	w := newWorld(test, opt)
 	for _, d := range list {
-		w.no(lines[d.number%len(lines)].lay(w.lab.Host(d.host)))
+		w.Must(lines[d.number%len(lines)].lay(w.Lab.Host(d.host)))
 	}
 	w.serveFiles(list, "sendfile on;")
 
@@ -150,8 +150,8 @@ func (t lineTrial) run(test *testing.T, list []*transfer, fault func(*lab.Host) 
 	w, site := t.newWorld(test, list)
 	var wire *labtest.Captured
 	if t.serverLoss > 0 {
-		wire = labtest.Capture(test, w.gw.Host)
-		w.no(errors.Join(w.lab.Host("s1").DropRandom(t.serverLoss), w.lab.Host("s2").DropRandom(t.serverLoss)))
+		wire = labtest.Capture(test, w.Gateway.Host)
+		w.Must(errors.Join(w.Lab.Host("s1").DropRandom(t.serverLoss), w.Lab.Host("s2").DropRandom(t.serverLoss)))
 	}
 	downloads := make([]sync.WaitGroup, len(list))
 	waitFor := func(matches func(*transfer) bool) {
@@ -170,7 +170,7 @@ func (t lineTrial) run(test *testing.T, list []*transfer, fault func(*lab.Host) 
 	primary := w.busiestPrimary()
 	struck := time.Now()
 	undo, err := fault(primary)
-	w.no(err)
+	w.Must(err)
 	if undo == nil {
 		waitFor(all) // the kernel of a killed server still fills gaps
 	}
@@ -184,7 +184,7 @@ func (t lineTrial) run(test *testing.T, list []*transfer, fault func(*lab.Host) 
 		waitFor(func(d *transfer) bool { return !d.hasGap })
 	}
 	if undo != nil {
-		w.no(undo())
+		w.Must(undo())
 	}
 	waitFor(all)
 	for _, d := range list {

@@ -7,7 +7,6 @@
 package e2e
 
 import (
-	"context"
 	"os"
 	"strconv"
 	"testing"
@@ -38,22 +37,4 @@ func parallelUnlessFull(t *testing.T) {
 	if !full() {
 		t.Parallel()
 	}
-}
-
-// patient returns the context for a scenario. With STTCP_FULL it lasts longer.
-func patient(t *testing.T) context.Context {
-	limit := patience
-	if full() {
-		limit = 20 * time.Minute
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), limit)
-	t.Cleanup(cancel)
-	return ctx
-}
-
-// longer returns a context for scenarios that need more time than patience.
-func longer(t *testing.T, limit time.Duration) context.Context {
-	ctx, cancel := context.WithTimeout(context.Background(), limit)
-	t.Cleanup(cancel)
-	return ctx
 }

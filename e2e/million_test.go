@@ -29,7 +29,7 @@ func TestMillionInCluster(t *testing.T) {
 	timed := func(what string, step func() error) {
 		t.Helper()
 		began := time.Now()
-		w.no(step())
+		w.Must(step())
 		t.Logf("%s: %v", what, time.Since(began))
 	}
 	hasAll := func(st admin.Status) error {
@@ -38,30 +38,25 @@ func TestMillionInCluster(t *testing.T) {
 		}
 		return nil
 	}
-	first, err := rig.StartGateway(w.ctx, w.lab.Host("g1"), config)
-	w.no(err)
-	w.no(first.Until(w.ctx, "a takeover", isActive("g1")))
+	w.Must(w.Start(w.Ctx, config, "g1"))
+	first := w.Gateway
+	w.Must(first.Until(w.Ctx, "a takeover", isActive("g1")))
 	client, err := w.dialQuiet()
-	w.no(err)
-	w.no(errors.Join(ping(client), first.Crash()))
-	w.no(first.Host.Do(func() error { return fillTable(first.Host.File("bpf"), slots, madeUp) }))
-	timed("a restart", func() error { return errors.Join(first.Restart(), first.Until(w.ctx, "all connections", hasAll)) })
+	w.Must(err)
+	w.Must(errors.Join(ping(client), first.Crash()))
+	w.Must(first.Host.Do(func() error { return fillTable(first.Host.File("bpf"), slots, madeUp) }))
+	timed("a restart", func() error { return errors.Join(first.Restart(), first.Until(w.Ctx, "all connections", hasAll)) })
 
-	var second *rig.Gateway
-	timed("a new standby's start, until it is in sync", func() (err error) {
-		if second, err = rig.RunGateway(w.lab.Host("g2"), config); err == nil {
-			_, err = rig.Active(w.ctx, []*rig.Gateway{first, second})
-		}
-		return err
-	})
-	t.Logf("idle: %.2f %% of a core for g1 and g2", w.processorShares([]*rig.Gateway{first, second}, 5*time.Second))
-	timed("sttcp connections", func() error { _, err := first.Command(w.ctx, "connections"); return err })
+	timed("a new standby's start, until it is in sync", func() error { return errors.Join(w.Launch(config, "g2"), w.WaitActive(w.Ctx)) })
+	second := w.Node("g2")
+	t.Logf("idle: %.2f %% of a core for g1 and g2", w.processorShares(w.Gateways, 5*time.Second))
+	timed("sttcp connections", func() error { _, err := first.Command(w.Ctx, "connections"); return err })
 	moved, paused := make(chan struct{}), make(chan time.Duration)
 	go func() { paused <- w.longestPause(client, moved) }()
-	_, err = first.Command(w.ctx, "switchover", "front4")
+	_, err = first.Command(w.Ctx, "switchover", "front4")
 	close(moved)
 	t.Logf("a busy client's longest pause at a switchover: %v", <-paused)
-	w.no(errors.Join(err, second.Until(w.ctx, "all connections", hasAll)))
+	w.Must(errors.Join(err, second.Until(w.Ctx, "all connections", hasAll)))
 }
 
 // fillTable writes connections to Redis into the last slots of a table whose process has ended. Their clients and servers

@@ -21,23 +21,23 @@ type nameServer struct{ hosts sync.Map } // name with the last dot -> *lab.Host
 
 // startNameServer starts a name server on the gateway's host. It also returns a program that runs the gateway with it.
 func (w *world) startNameServer() (server *nameServer, program string) {
-	g1 := w.lab.Host("g1")
+	g1 := w.Lab.Host("g1")
 	var socket net.PacketConn
-	w.no(g1.Do(func() (err error) { socket, err = net.ListenPacket("udp4", "127.0.0.1:53"); return err }))
+	w.Must(g1.Do(func() (err error) { socket, err = net.ListenPacket("udp4", "127.0.0.1:53"); return err }))
 	w.Cleanup(func() { _ = socket.Close() })
 	server = &nameServer{}
 	go server.serve(socket)
 
 	gateway, err := rig.Program()
-	w.no(err)
+	w.Must(err)
 	resolvConf, program := g1.File("resolv.conf"), g1.File("with-name-server")
-	w.no(os.WriteFile(resolvConf, []byte("nameserver 127.0.0.1\n"), 0o644))
+	w.Must(os.WriteFile(resolvConf, []byte("nameserver 127.0.0.1\n"), 0o644))
 	script := fmt.Sprintf(`#!/bin/sh
 exec unshare --mount sh -c 'mount --bind %s /etc/resolv.conf && exec "$@"' sh %s "$@"
 `, resolvConf, gateway)
 	write := exec.Command("install", "/dev/stdin", program) // a file that this process has written could be "busy" in a fork
 	write.Stdin = strings.NewReader(script)
-	w.no(write.Run())
+	w.Must(write.Run())
 	return server, program
 }
 
@@ -72,14 +72,12 @@ func TestHostNames(t *testing.T) {
 	w.serve(testServer(7))
 	w.serveOn("s3", testServer(7))
 	dns, program := w.startNameServer()
-	dns.hosts.Store("s1.test.", w.lab.Host("s1"))
-	var err error
+	dns.hosts.Store("s1.test.", w.Lab.Host("s1"))
 	config := rig.Config{Program: program, Services: []rig.Service{{Name: "svc", Ports: "7", Domain: "test."}}}
-	w.gw, err = rig.RunGateway(w.lab.Host("g1"), config)
-	w.no(err)
+	w.Must(w.Launch(config))
 	waitFor := func(want string) {
 		t.Helper()
-		w.no(w.gw.Until(w.ctx, want, func(st admin.Status) error {
+		w.Must(w.Gateway.Until(w.Ctx, want, func(st admin.Status) error {
 			var all []string
 			for _, s := range st.Servers {
 				all = append(all, fmt.Sprintf("%s=%s %s", s.HostName, s.Address, s.State))
@@ -93,24 +91,24 @@ func TestHostNames(t *testing.T) {
 	waitFor("s1.test.=10.9.0.11 up, s2.test.= down")
 	w.echoes(w.dial(lab.VIP4, 7))
 
-	file, err := os.ReadFile(w.gw.File)
-	w.no(err)
-	w.no(os.WriteFile(w.gw.File, []byte("an edit that nobody has reloaded"), 0o644))
-	dns.hosts.Store("s2.test.", w.lab.Host("s2"))
+	file, err := os.ReadFile(w.Gateway.File)
+	w.Must(err)
+	w.Must(os.WriteFile(w.Gateway.File, []byte("an edit that nobody has reloaded"), 0o644))
+	dns.hosts.Store("s2.test.", w.Lab.Host("s2"))
 	waitFor("s1.test.=10.9.0.11 up, s2.test.=10.9.0.12 up")
 	old := w.dial(lab.VIP4, 7)
 	w.echoes(old)
 
-	dns.hosts.Store("s1.test.", w.lab.Host("s3"))
-	w.no(w.lab.Host("s1").KillAll())
+	dns.hosts.Store("s1.test.", w.Lab.Host("s3"))
+	w.Must(w.Lab.Host("s1").KillAll())
 	waitFor("s1.test.=10.9.0.13 up, s2.test.=10.9.0.12 up")
 	w.echoes(old)
 
 	dns.hosts.Clear()
-	w.no(os.WriteFile(w.gw.File, file, 0o644))
+	w.Must(os.WriteFile(w.Gateway.File, file, 0o644))
 	w.order("reload")
 	waitFor("s1.test.=10.9.0.13 up, s2.test.=10.9.0.12 up")
-	w.no(w.lab.Host("s2").KillAll())
+	w.Must(w.Lab.Host("s2").KillAll())
 	w.echoes(w.dial(lab.VIP4, 7))
 }
 
@@ -122,12 +120,12 @@ func TestDrainLeavesIdleConnections(t *testing.T) {
 	w.serve(testServer(7))
 	w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "7"}}})
 	c := w.dial(lab.VIP4, 7)
-	w.no(c.SetKeepAlive(false)) // a keep-alive would make the plane drop the leg too
+	w.Must(c.SetKeepAlive(false)) // a keep-alive would make the plane drop the leg too
 	w.echoes(c)
-	drained, err := w.gw.Primary(w.ctx, "svc")
-	w.no(err)
+	drained, err := w.Gateway.Primary(w.Ctx, "svc")
+	w.Must(err)
 	w.order("server", "drain", drained)
-	w.no(w.gw.Until(w.ctx, "no leg at the drained server", func(st admin.Status) error {
+	w.Must(w.Gateway.Until(w.Ctx, "no leg at the drained server", func(st admin.Status) error {
 		for _, s := range st.Servers {
 			if s.Name == drained && s.Legs+s.Primaries > 0 {
 				return fmt.Errorf("%+v", s)

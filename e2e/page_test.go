@@ -10,12 +10,12 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 )
 
@@ -31,9 +31,9 @@ const laptop, phone = 1200, 360
 // gateways fail. With STTCP_PICTURES=DIRECTORY it takes pictures on the way.
 func TestStatusPage(t *testing.T) {
 	w := newWorld(t, lab.Options{}, "g2", "w1")
-	w.ctx = longer(t, 4*patience)
+	w.T = labtest.Limit(t, 4*patience)
 	standby, witness := w.startPageCluster()
-	v := w.view(w.gw.Host)
+	v := w.view(w.Gateway.Host)
 	v.awaitPrognoses("web", "Survives", "Survives")
 	v.awaitPrognoses("api", "10.9.0.100:8080", "1 leg", "HTTP OPTIONS /", "requests saved", "Safe requests survive")
 	v.awaitPrognoses("shop", "Survives", "Does not survive", "TLS")
@@ -46,12 +46,12 @@ func TestStatusPage(t *testing.T) {
 	v.run(`scrollTo(0, 0)`)
 	before := v.run(reader)
 
-	primary, err := w.gw.Primary(w.ctx, "web")
-	w.no(err)
+	primary, err := w.Gateway.Primary(w.Ctx, "web")
+	w.Must(err)
 	v.run(`var shownAt; new MutationObserver(() => { if (timeline.textContent.includes("failed over")) shownAt ??= Date.now() })
 		.observe(timeline, {childList: true, subtree: true})`)
 	killed := time.Now()
-	w.no(w.servers[primary].Kill())
+	w.Must(w.servers[primary].Kill())
 	v.await("#timeline", "failed over")
 	const loggedAt = `Date.parse([...timeline.querySelectorAll("li")].find(e => e.innerText.includes("failed over")).lastChild.dateTime)`
 	afterKill := func(at string) string { return v.run(fmt.Sprint(at, " - ", killed.UnixMilli())) + " ms" }
@@ -71,23 +71,22 @@ func TestStatusPage(t *testing.T) {
 	v.checkHostileTexts()
 	v.checkQuiet()
 
-	w.no(witness.Host.KillAll())
+	w.Must(witness.Host.KillAll())
 	v.await("#gateways", "silent or stopped")
 	v.awaitPrognoses("web", "Survives", "Survives") // stateless services need no majority
 
 	// A gateway that hangs does not even refuse the page's requests.
-	w.no(w.gw.Stop())
+	w.Must(w.Gateway.Stop())
 	v.await("#summary", "lost contact")
 	if text := v.run(`document.querySelector("main").innerText`); strings.Contains(strings.ToLower(text), "survive") {
 		t.Errorf("the page still promises something: %s", text)
 	}
 	v.takePictures("lost")
-	w.no(w.gw.Cont())
+	w.Must(w.Gateway.Cont())
 	v.await("#contact", "Live")
 
-	w.gw, err = rig.Active(w.ctx, []*rig.Gateway{w.gw, standby})
-	w.no(err)
-	if w.gw != standby { // it may have taken over meanwhile
+	w.Must(w.WaitActive(w.Ctx))
+	if w.Gateway != standby { // it may have taken over meanwhile
 		w.order("switchover", "front4", "--yes")
 	}
 	v.awaitPrognoses("web", "Unknown", "only the active gateway, "+standby.Host.Name)
@@ -95,12 +94,12 @@ func TestStatusPage(t *testing.T) {
 	v.takePictures("standby")
 }
 
-// startPageCluster starts two gateways and a witness with three services and their clients. The active gateway becomes w.gw.
+// startPageCluster starts two gateways and a witness with three services and their clients. The active gateway becomes w.Gateway.
 func (w *world) startPageCluster() (standby, witness *rig.Gateway) {
 	w.Helper()
-	site, err := rig.NewSite(w.lab, "shop")
-	w.no(err)
-	w.no(os.WriteFile(filepath.Join(w.lab.Dir, "index.html"), make([]byte, 24<<10), 0o644))
+	site, err := rig.NewSite(w.Lab, "shop")
+	w.Must(err)
+	w.Must(os.WriteFile(filepath.Join(w.Lab.Dir, "index.html"), make([]byte, 24<<10), 0o644))
 	w.serveIndex("s1")
 	w.serveIndex("s2")
 	config := rig.Config{Voters: []string{"g1", "g2", "w1"}, Timing: "{heartbeat: 1s, lease: 10s}", Services: []rig.Service{
@@ -108,21 +107,13 @@ func (w *world) startPageCluster() (standby, witness *rig.Gateway) {
 		{Name: "shop", Ports: "443", Servers: []string{"s1:80", "s2:80"}, Extra: "protocol: http\nlegs: 2\n" + site.Front()},
 		{Name: "api", Ports: "8080", Servers: []string{"s1:80", "s2:80"}, Extra: "protocol: http"},
 	}}
-	var nodes []*rig.Gateway
-	for _, name := range config.Voters {
-		node, err := rig.RunGateway(w.lab.Host(name), config)
-		w.no(err)
-		nodes = append(nodes, node)
-	}
-	w.gw, err = rig.Active(w.ctx, nodes[:2])
-	w.no(err)
-	w.no(w.gw.WaitUp(w.ctx))
+	w.start(config)
 	for port, clients := range map[int]int{80: 12, 443: 5, 8080: 3} {
 		for range clients {
 			c := w.dial(lab.VIP4, port)
-			w.no(c.SetDeadline(time.Time{}))
+			w.Must(c.SetDeadline(time.Time{}))
 			if port == 443 {
-				w.no(c.Encrypt(site))
+				w.Must(c.Encrypt(site))
 			}
 			go browse(w.Context(), func() error { return fetchIndex(c) })
 		}
@@ -130,13 +121,13 @@ func (w *world) startPageCluster() (standby, witness *rig.Gateway) {
 	if os.Getenv("STTCP_PICTURES") != "" {
 		go browse(w.Context(), w.visitOnce)
 	}
-	return nodes[1-slices.Index(nodes, w.gw)], nodes[2]
+	return w.Standby(), w.Node("w1")
 }
 
 func (w *world) serveIndex(host string) {
 	w.Helper()
 	w.serveOn(host, func(ctx context.Context, h *lab.Host) (*lab.Process, error) {
-		return rig.StartNginx(ctx, h, w.lab.Dir, "")
+		return rig.StartNginx(ctx, h, w.Lab.Dir, "")
 	})
 }
 
@@ -158,7 +149,7 @@ func fetchIndex(c *rig.Conn) error {
 
 // visitOnce makes one request on a new connection.
 func (w *world) visitOnce() error {
-	c, err := rig.Dial(w.ctx, w.lab.Host(client), netip.AddrPortFrom(lab.VIP4, 80))
+	c, err := rig.Dial(w.Ctx, w.Lab.Host(client), netip.AddrPortFrom(lab.VIP4, 80))
 	if err != nil {
 		return err
 	}
@@ -175,8 +166,8 @@ type viewer struct {
 // view opens the page of the node on a host.
 func (w *world) view(h *lab.Host) *viewer {
 	w.Helper()
-	browser, err := rig.StartBrowser(w.ctx, h)
-	w.no(err)
+	browser, err := rig.StartBrowser(w.Ctx, h)
+	w.Must(err)
 	w.Cleanup(browser.Close)
 	v := &viewer{w, browser}
 	for _, domain := range []string{"Log", "Runtime", "Network"} {
@@ -189,13 +180,13 @@ func (w *world) view(h *lab.Host) *viewer {
 
 func (v *viewer) call(method string, params rig.Params) {
 	v.Helper()
-	v.no(v.browser.Call(method, params, nil))
+	v.Must(v.browser.Call(method, params, nil))
 }
 
 func (v *viewer) run(expression string) string {
 	v.Helper()
 	value, err := v.browser.Evaluate(expression)
-	v.no(err)
+	v.Must(err)
 	return value
 }
 
@@ -207,7 +198,7 @@ func (v *viewer) resize(width int) {
 // await waits until the visible text of an element contains all parts, in this order.
 func (v *viewer) await(selector string, parts ...string) {
 	v.Helper()
-	v.until(fmt.Sprintf("%q in %s", parts, selector), func() error {
+	v.Until(fmt.Sprintf("%q in %s", parts, selector), func() error {
 		text, err := v.browser.Evaluate(fmt.Sprintf("document.querySelector(%q)?.innerText", selector))
 		rest := text
 		for _, part := range parts {
@@ -278,7 +269,7 @@ func (v *viewer) checkQuiet() {
 			v.Errorf("the browser's console has %s", event.Params)
 		case "Network.requestWillBeSent":
 			var sent struct{ Request struct{ URL string } }
-			v.no(json.Unmarshal(event.Params, &sent))
+			v.Must(json.Unmarshal(event.Params, &sent))
 			if !strings.HasPrefix(sent.Request.URL, pageURL) {
 				v.Errorf("the page has requested %s", sent.Request.URL)
 			}
@@ -316,8 +307,8 @@ func (v *viewer) takePictures(name string) {
 			height := json.Number(v.run(fmt.Sprintf("document.querySelector(%q).offsetTop", screen.end)))
 			clip := rig.Params{"x": 0, "y": 0, "width": screen.width, "height": height, "scale": 1.5}
 			var picture struct{ Data []byte }
-			v.no(v.browser.Call("Page.captureScreenshot", rig.Params{"clip": clip, "captureBeyondViewport": true}, &picture))
-			v.no(os.WriteFile(filepath.Join(directory, name+screen.suffix+"-"+theme+".png"), picture.Data, 0o644))
+			v.Must(v.browser.Call("Page.captureScreenshot", rig.Params{"clip": clip, "captureBeyondViewport": true}, &picture))
+			v.Must(os.WriteFile(filepath.Join(directory, name+screen.suffix+"-"+theme+".png"), picture.Data, 0o644))
 		}
 	}
 }

@@ -37,14 +37,14 @@ func TestPostgresPatchDay(t *testing.T) {
 		Extra: "protocol: postgres\nstateful: true\nlag: {limit: 30s}\nhealth: {timeout: 5s}"}}})
 
 	counter := &sqlCounter{db: rig.Postgres{Conn: w.dial(lab.VIP4, postgresPort)}}
-	w.no(counter.begin())
-	ctx, stop := context.WithCancel(w.ctx)
+	w.Must(counter.begin())
+	ctx, stop := context.WithCancel(w.Ctx)
 	defer stop()
 	ended := make(chan error, 1)
 	go func() { ended <- counter.run(ctx) }()
 	awaitAnswers := func() {
 		goal := counter.value.Load() + 20*counterStep
-		w.until("further answers", func() error {
+		w.Until("further answers", func() error {
 			if len(ended) > 0 {
 				w.Fatalf("the client has failed: %v", <-ended)
 			}
@@ -59,10 +59,10 @@ func TestPostgresPatchDay(t *testing.T) {
 			awaitAnswers()
 			w.sttcp("server", "drain", server, "--yes")
 			w.stopPostgres(server)
-			w.no(w.gw.WaitHealth(w.ctx, server, false))
+			w.Must(w.Gateway.WaitHealth(w.Ctx, server, false))
 			w.serveOn(server, rig.StartPostgres)
 			w.sql(server, "SELECT 1")
-			w.no(w.gw.WaitHealth(w.ctx, server, true))
+			w.Must(w.Gateway.WaitHealth(w.Ctx, server, true))
 			awaitAnswers()
 			counter.orders.Add(1)
 			w.sttcp("service", "freeze", "db", "--timeout", patience.String())
@@ -73,7 +73,7 @@ func TestPostgresPatchDay(t *testing.T) {
 	}
 	awaitAnswers()
 	stop()
-	w.no(<-ended)
+	w.Must(<-ended)
 	w.waitStates("s1 up, s2 up")
 	for _, server := range []string{"s1", "s2"} {
 		if got, want := w.sql(server, "SELECT n FROM counter"), fmt.Sprint(counter.value.Load()); got != want {
@@ -151,28 +151,27 @@ func TestPostgresPromotion(t *testing.T) {
 	w := newWorld(t, lab.Options{})
 	w.serveOn("s1", rig.StartPostgres)
 	w.sql("s1", "CREATE ROLE sttcp LOGIN PASSWORD 'secret'")
-	_, err := w.lab.Host("s1").Run(w.ctx, "pgbench", "-h", "127.0.0.1", "-U", "postgres", "-i", "-I", "dtGp", "postgres")
-	w.no(err)
+	_, err := w.Lab.Host("s1").Run(w.Ctx, "pgbench", "-h", "127.0.0.1", "-U", "postgres", "-i", "-I", "dtGp", "postgres")
+	w.Must(err)
 	w.startReplica("s2")
 	example, err := configs.Load("../configs/replicated-postgres.yaml", configs.Host{})
-	w.no(err)
+	w.Must(err)
 	check := example.VirtualIPs[0].Services[0].Health
-	w.gw, err = rig.RunGateway(w.lab.Host("g1"), rig.Config{Services: []rig.Service{{Name: "db", Ports: "5432",
-		Extra: fmt.Sprintf("protocol: postgres\nlegs: 1\nstateful: false\nhealth: {send: %q, expect: %q, timeout: 5s}", check.Send, check.Expect)}}})
-	w.no(err)
+	w.Must(w.Launch(rig.Config{Services: []rig.Service{{Name: "db", Ports: "5432",
+		Extra: fmt.Sprintf("protocol: postgres\nlegs: 1\nstateful: false\nhealth: {send: %q, expect: %q, timeout: 5s}", check.Send, check.Expect)}}}))
 	w.waitStates("s1 up, s2 down")
 
 	var benches []*lab.Process
 	for _, mode := range []string{"simple", "extended", "prepared"} {
-		bench, err := w.lab.Host(client).Start("pgbench-"+mode,
+		bench, err := w.Lab.Host(client).Start("pgbench-"+mode,
 			exec.Command("pgbench", "-h", lab.VIP4.String(), "-U", "postgres", "-n", "-c2", "-T3600", "-P1", "-M", mode, rate, "postgres"))
-		w.no(err)
+		w.Must(err)
 		benches = append(benches, bench)
 	}
 	awaitTransactions := func(server string) {
 		const busyClients = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'pgbench' AND query ~ '^(END|UPDATE)'"
 		goal := w.sqlNumber(server, "SELECT count(*) FROM pgbench_history") + transactions
-		w.until("transactions of all clients at "+server, func() error {
+		w.Until("transactions of all clients at "+server, func() error {
 			for _, bench := range benches {
 				if !bench.Running() {
 					w.Fatalf("pgbench has ended: %s", bench.Log())
@@ -217,14 +216,14 @@ func TestPostgresPromotion(t *testing.T) {
 // endPgbench lets pgbench finish its transactions, checks that none has failed, and returns their number.
 func (w *world) endPgbench(bench *lab.Process) int {
 	w.Helper()
-	w.no(bench.Signal(unix.SIGALRM)) // as at the end of its time
-	err := bench.Wait(w.ctx)
+	w.Must(bench.Signal(unix.SIGALRM)) // as at the end of its time
+	err := bench.Wait(w.Ctx)
 	summary := pgbenchSummary.FindStringSubmatch(bench.Log())
 	if err != nil || summary == nil {
 		w.Fatalf("pgbench has failed: %v: %s", err, bench.Log())
 	}
 	count, err := strconv.Atoi(summary[1])
-	w.no(err)
+	w.Must(err)
 	return count
 }
 
@@ -233,10 +232,10 @@ var pgbenchSummary = regexp.MustCompile(`actually processed: (\d+)\nnumber of fa
 // sql executes a query at a server without the gateway, as soon as the server accepts logins, and returns its value.
 func (w *world) sql(server, query string) string {
 	w.Helper()
-	h := w.lab.Host(server)
+	h := w.Lab.Host(server)
 	var db rig.Postgres
-	w.until("a login at "+server, func() (err error) {
-		if db.Conn, err = rig.Dial(w.ctx, h, netip.AddrPortFrom(h.Addr4(), postgresPort)); err != nil {
+	w.Until("a login at "+server, func() (err error) {
+		if db.Conn, err = rig.Dial(w.Ctx, h, netip.AddrPortFrom(h.Addr4(), postgresPort)); err != nil {
 			return err
 		}
 		if err := errors.Join(db.SetDeadline(time.Now().Add(patience)), db.Login("postgres")); err != nil {
@@ -245,31 +244,31 @@ func (w *world) sql(server, query string) string {
 		return nil
 	})
 	value, err := db.Query(query)
-	w.no(errors.Join(err, db.Close()))
+	w.Must(errors.Join(err, db.Close()))
 	return value
 }
 
 func (w *world) sqlNumber(server, query string) int {
 	w.Helper()
 	number, err := strconv.Atoi(w.sql(server, query))
-	w.no(err)
+	w.Must(err)
 	return number
 }
 
 // stopPostgres shuts a server down in the mode "fast", which sends each client a goodbye.
 func (w *world) stopPostgres(server string) {
 	w.Helper()
-	w.no(w.servers[server].Signal(unix.SIGINT))
-	w.no(w.servers[server].Wait(w.ctx))
+	w.Must(w.servers[server].Signal(unix.SIGINT))
+	w.Must(w.servers[server].Wait(w.Ctx))
 }
 
 // startReplica starts a replica of the other server, and waits until it has caught up.
 func (w *world) startReplica(server string) {
 	w.Helper()
 	w.serveOn(server, func(ctx context.Context, h *lab.Host) (*lab.Process, error) {
-		return rig.StartPostgresReplica(ctx, h, w.lab.Host(other(server)))
+		return rig.StartPostgresReplica(ctx, h, w.Lab.Host(other(server)))
 	})
-	w.until(server+" to be streaming", func() error {
+	w.Until(server+" to be streaming", func() error {
 		if state := w.sql(other(server), "SELECT state FROM pg_stat_replication"); state != "streaming" {
 			return fmt.Errorf("its state is %q", state)
 		}
@@ -280,6 +279,6 @@ func (w *world) startReplica(server string) {
 // sttcp runs a command of the gateway, which must succeed.
 func (w *world) sttcp(args ...string) {
 	w.Helper()
-	_, err := w.gw.Command(w.ctx, args...)
-	w.no(err)
+	_, err := w.Gateway.Command(w.Ctx, args...)
+	w.Must(err)
 }

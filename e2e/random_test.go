@@ -89,14 +89,14 @@ func (k *killer) revive(i int) {
 	k.order("service", "freeze", name)
 	k.restartServers(i)
 	// The last server in sync counts as stale too until its new program has passed a check.
-	k.until("no server of "+name+" stale", func() error {
-		servers, err := k.gw.Admin.Servers(k.ctx)
+	k.Until("no server of "+name+" stale", func() error {
+		servers, err := k.Gateway.Admin.Servers(k.Ctx)
 		for _, s := range servers {
 			if server := name + "/" + s.Name; s.Service == name && s.State == "stale" {
 				notHealthy := k.healthy(server)
 				if notHealthy == nil {
 					k.order("service", "freeze", name) // the return of the other server has ended the last freeze
-					_, notHealthy = k.gw.Command(k.ctx, "server", "ready", server)
+					_, notHealthy = k.Gateway.Command(k.Ctx, "server", "ready", server)
 				}
 				err = errors.Join(err, notHealthy)
 			}
@@ -116,10 +116,10 @@ func (k *killer) restartServers(i int) {
 			if s.Running() && kinds[i].clients > 1 {
 				continue
 			}
-			k.no(s.Kill())
+			k.Must(s.Kill())
 		}
-		s, err := rig.StartTestServer(k.ctx, k.lab.Host(host), kindPort(i))
-		k.no(err)
+		s, err := rig.StartTestServer(k.Ctx, k.Lab.Host(host), kindPort(i))
+		k.Must(err)
 		k.running[name] = s
 	}
 }
@@ -139,14 +139,14 @@ func (k *killer) round(number int) (kills, hits int) {
 	start := time.Now()
 	for _, kill := range k.plan(list) {
 		time.Sleep(time.Until(start.Add(kill.at))) // the random time of the kill
-		k.no(k.running[kill.name].Kill())
+		k.Must(k.running[kill.name].Kill())
 		if n := going(list, kill.kind); n > 0 {
 			kills, hits = kills+1, hits+n
 		}
 	}
 	for _, s := range list {
-		if err := s.end(k.ctx); err != nil {
-			k.Fatalf("round %d: %s %d: %v; the gateway: %s", number, kinds[s.kind].name, s.number, err, k.gw.Log())
+		if err := s.end(k.Ctx); err != nil {
+			k.Fatalf("round %d: %s %d: %v; the gateway: %s", number, kinds[s.kind].name, s.number, err, k.Gateway.Log())
 		}
 		k.stall = max(k.stall, s.talk.stall(start))
 	}
@@ -169,7 +169,7 @@ func (k *killer) begin() (list []stream) {
 		}
 	}
 	for _, s := range list {
-		k.no(s.reach(k.ctx, 1))
+		k.Must(s.reach(k.Ctx, 1))
 	}
 	return list
 }
@@ -197,8 +197,8 @@ func (k *killer) plan(list []stream) (plan []kill) {
 // primary returns a server that is the primary of a client of the service.
 func (k *killer) primary(service string) string {
 	k.Helper()
-	servers, err := k.gw.Admin.Servers(k.ctx)
-	k.no(err)
+	servers, err := k.Gateway.Admin.Servers(k.Ctx)
+	k.Must(err)
 	var hosts []string
 	for _, s := range servers {
 		if s.Service == service && s.Primaries > 0 {

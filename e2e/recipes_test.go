@@ -62,7 +62,7 @@ func TestRecipes(t *testing.T) {
 		o.follow(all[otherTasks:leftBehind])
 		leave()
 		_, err := o.shell("g1", "systemctl kill -s KILL sttcp")
-		o.no(err)
+		o.Must(err)
 		o.follow(all[leftBehind:])
 	})
 }
@@ -80,21 +80,21 @@ func newOperator(t *testing.T, more ...string) *operator {
 	if slices.Contains(more, "monitor") {
 		hosts = append(hosts, lab.Spec{Name: "monitor", Number: 30, Networks: []int{lab.LAN}})
 	}
-	o := &operator{world: &world{T: t, lab: labtest.New(t, lab.Options{Hosts: hosts})}, machines: map[string]*lab.Process{}}
+	o := &operator{world: worldOf(t, lab.Options{Hosts: hosts}), machines: map[string]*lab.Process{}}
 	program, err := rig.Program()
-	o.no(err)
-	o.ctx = longer(t, 4*patience)
-	for _, h := range o.lab.Hosts { // the client is first, because the servers need its key
-		boot := exec.Command("unshare", "--mount", "testdata/recipes/boot", h.Name, o.lab.Dir, program)
+	o.Must(err)
+	o.T = labtest.Limit(t, 4*patience)
+	for _, h := range o.Lab.Hosts { // the client is first, because the servers need its key
+		boot := exec.Command("unshare", "--mount", "testdata/recipes/boot", h.Name, o.Lab.Dir, program)
 		boot.Env = machineEnv
 		machine, err := h.Start("boot", boot)
-		o.no(err)
+		o.Must(err)
 		o.machines[h.Name] = machine
-		o.until(h.Name+" to boot", func() error {
+		o.Until(h.Name+" to boot", func() error {
 			if !machine.Running() {
 				t.Fatalf("%s does not boot", h.Name)
 			}
-			_, err := os.Stat(filepath.Join(o.lab.Dir, h.Name+".pid"))
+			_, err := os.Stat(filepath.Join(o.Lab.Dir, h.Name+".pid"))
 			return err
 		})
 	}
@@ -128,7 +128,7 @@ func (o *operator) follow(steps []snippet.Step) {
 // shell runs commands on a machine until one fails, and returns their output.
 func (o *operator) shell(machine, commands string) (string, error) {
 	target := strconv.Itoa(o.machines[machine].PID)
-	cmd := exec.CommandContext(o.ctx, "nsenter", "--target", target, "--mount", "--net", "bash", "-ec", commands)
+	cmd := exec.CommandContext(o.Ctx, "nsenter", "--target", target, "--mount", "--net", "bash", "-ec", commands)
 	cmd.Env, cmd.WaitDelay = machineEnv, time.Second
 	out, err := cmd.CombinedOutput()
 	if err != nil {
@@ -159,7 +159,7 @@ func (o *operator) runCommands(machine string, step snippet.Step) error {
 	if err := compare(); err == nil || !mayWait {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(o.ctx, patience/3)
+	ctx, cancel := context.WithTimeout(o.Ctx, patience/3)
 	defer cancel()
 	return lab.Until(ctx, "the output that the page shows", func() error {
 		if out, err = o.shell(machine, last); err != nil {
@@ -220,10 +220,10 @@ func nameOf(item any) any {
 // keepClientBusy opens one connection to the first application, and requests a page five times a second until leave is called.
 // The test fails unless each request gets its answer: the recipes promise that no connection is lost.
 func (o *operator) keepClientBusy() (leave func()) {
-	c, err := rig.Dial(o.ctx, o.lab.Host("client"), netip.AddrPortFrom(lab.VIP4, 80))
-	o.no(err)
-	deadline, _ := o.ctx.Deadline()
-	o.no(c.SetDeadline(deadline))
+	c, err := rig.Dial(o.Ctx, o.Lab.Host("client"), netip.AddrPortFrom(lab.VIP4, 80))
+	o.Must(err)
+	deadline, _ := o.Ctx.Deadline()
+	o.Must(c.SetDeadline(deadline))
 	stop, result := make(chan struct{}), make(chan error, 1)
 	go func() {
 		defer c.Close()
@@ -243,7 +243,7 @@ func (o *operator) keepClientBusy() (leave func()) {
 	return func() {
 		o.Helper()
 		close(stop)
-		o.no(<-result)
+		o.Must(<-result)
 	}
 }
 

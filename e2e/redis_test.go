@@ -173,8 +173,8 @@ func dump(w *world, host string) string {
 // direct executes a command on a host's Redis.
 func (w *world) direct(host string, args ...string) string {
 	w.Helper()
-	reply, err := w.lab.Host(host).Run(w.ctx, "redis-cli", args...)
-	w.no(err)
+	reply, err := w.Lab.Host(host).Run(w.Ctx, "redis-cli", args...)
+	w.Must(err)
 	return strings.TrimSpace(reply)
 }
 

@@ -21,43 +21,41 @@ func TestReload(t *testing.T) {
 	w.serve(testServer(7))
 	c := rig.Config{Services: []rig.Service{{Name: "svc", Ports: "7"}}}
 	w.start(c)
-	wire := labtest.Capture(t, w.lab.Host(client))
+	wire := labtest.Capture(t, w.Lab.Host(client))
 	talk := begin(w.dial(lab.VIP4, 7), questions)
-	w.no(talk.reach(w.ctx, 1))
-	was, err := w.gw.Admin.Status(w.ctx)
-	w.no(err)
+	w.Must(talk.reach(w.Ctx, 1))
+	was, err := w.Gateway.Admin.Status(w.Ctx)
+	w.Must(err)
 
-	right, err := os.ReadFile(w.gw.File)
-	w.no(err)
-	w.no(os.WriteFile(w.gw.File, append(right, "nonsense: 1\n"...), 0o600))
+	right, err := os.ReadFile(w.Gateway.File)
+	w.Must(err)
+	w.Must(os.WriteFile(w.Gateway.File, append(right, "nonsense: 1\n"...), 0o600))
 	w.refused("nonsense", "reload")
-	w.no(w.gw.Signal(unix.SIGHUP)) // reload without the command line's checks
-	w.until("a refusal", func() error { return w.logged("reload refused", "nonsense") })
-	if now, err := w.gw.Admin.Status(w.ctx); err != nil || !now.Started.Equal(was.Started) {
+	w.Must(w.Gateway.Signal(unix.SIGHUP)) // reload without the command line's checks
+	w.Until("a refusal", func() error { return w.logged("reload refused", "nonsense") })
+	if now, err := w.Gateway.Admin.Status(w.Ctx); err != nil || !now.Started.Equal(was.Started) {
 		t.Errorf("a file that is wrong: %+v, %v", now, err)
 	}
 
 	c.Services = append(c.Services, rig.Service{Name: "more", Ports: "8", Servers: []string{"s1:7", "s2:7"}})
-	_, err = c.Write(w.gw.Host)
-	w.no(err)
-	w.order("reload")
+	w.reload(c)
 	w.waitStates("s1 up, s2 up, s1 up, s2 up")
 	w.echoes(w.dial(lab.VIP4, 8))
-	w.no(talk.reach(w.ctx, talk.value()+1))
+	w.Must(talk.reach(w.Ctx, talk.value()+1))
 	// A server is replaced: existing connections continue with the other one.
-	text, err := os.ReadFile(w.gw.File)
-	w.no(err)
-	w.no(os.WriteFile(w.gw.File, bytes.ReplaceAll(text, []byte("name: s2"), []byte("name: s3")), 0o600))
+	text, err := os.ReadFile(w.Gateway.File)
+	w.Must(err)
+	w.Must(os.WriteFile(w.Gateway.File, bytes.ReplaceAll(text, []byte("name: s2"), []byte("name: s3")), 0o600))
 	w.order("reload")
 	w.waitStates("s1 up, s3 up, s1 up, s3 up")
 	w.end(talk)
 
-	now, err := w.gw.Admin.Status(w.ctx)
+	now, err := w.Gateway.Admin.Status(w.Ctx)
 	if err != nil || now.PID != was.PID || now.Started.Equal(was.Started) {
 		t.Errorf("was %+v, is %+v, %v", was, now, err)
 	}
 	for _, s := range w.segments(wire) {
-		if s.RST && s.dst.Addr() == w.lab.Host(client).Addr4() {
+		if s.RST && s.dst.Addr() == w.Lab.Host(client).Addr4() {
 			t.Errorf("a reset to the client: %+v", s)
 		}
 	}
@@ -69,17 +67,17 @@ func TestOverridesSurviveReload(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, lab.Options{})
 	w.serve(testServer(7))
-	host := w.lab.Host("g1")
+	host := w.Lab.Host("g1")
 	file, err := rig.Config{Services: []rig.Service{{Name: "svc", Ports: "7"}}}.Write(host)
-	w.no(err)
+	w.Must(err)
 	text, err := os.ReadFile(file)
-	w.no(err)
+	w.Must(err)
 	_, withoutNode, _ := bytes.Cut(text, []byte("\n"))
-	w.no(os.WriteFile(file, withoutNode, 0o600))
+	w.Must(os.WriteFile(file, withoutNode, 0o600))
 	variables := "STTCP_NODE_NAME=from-file\nSTTCP_NODE_RUN_DIR=" + host.File("run") + "\n"
-	w.no(os.WriteFile(host.File("sttcp.env"), []byte(variables), 0o600))
+	w.Must(os.WriteFile(host.File("sttcp.env"), []byte(variables), 0o600))
 
-	w.gw = &rig.Gateway{
+	w.Gateway = &rig.Gateway{
 		Process: &lab.Process{Host: host}, File: file, Admin: admin.Dial(host.File("run/admin.sock"), ""),
 		Flags: []string{"--node-name", "from-flag", "--set", "node.bpf_dir=" + host.File("bpf")},
 		Env:   []string{"STTCP_NODE_NAME=from-environment", "STTCP_NODE_STATE_DIR=" + host.File("state")},
@@ -89,7 +87,7 @@ func TestOverridesSurviveReload(t *testing.T) {
 	for range 2 { // the second process must pass them on as well
 		w.echoes(c)
 		w.order("reload") // refused if the name or a directory would change
-		if now, err := w.gw.Admin.Status(w.ctx); err != nil || now.Node != "from-flag" {
+		if now, err := w.Gateway.Admin.Status(w.Ctx); err != nil || now.Node != "from-flag" {
 			t.Fatalf("after a reload the node is %q, %v", now.Node, err)
 		}
 	}

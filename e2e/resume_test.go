@@ -44,13 +44,13 @@ func newVisitor(t *testing.T, keys string, more ...string) *visitor {
 	for _, host := range hosts {
 		w.serveOn(host, rig.StartWebApp)
 	}
-	w.no(w.lab.Host(client).Sysctl("net.ipv4.tcp_rmem=4096 262144 262144"))
+	w.Must(w.Lab.Host(client).Sysctl("net.ipv4.tcp_rmem=4096 262144 262144"))
 	w.start(rig.Config{
 		Services: []rig.Service{{Name: "svc", Ports: "80", Servers: hosts, Extra: webProtocol + "\n" + keys}},
 		Extra:    "log: {level: debug}",
 	})
 	t.Cleanup(func() {
-		w.checkHasNoCookie("the log", w.gw.Log())
+		w.checkHasNoCookie("the log", w.Gateway.Log())
 		w.checkNoErrors()
 	})
 	return &visitor{world: w, conn: w.dial(lab.VIP4, 80)}
@@ -99,7 +99,7 @@ func (v *visitor) send(requests ...*fileRequest) {
 		}
 	}
 	_, err := io.WriteString(v.conn, text.String())
-	v.no(err)
+	v.Must(err)
 }
 
 // readHead reads the head of a response, unless the client has it.
@@ -122,9 +122,9 @@ func (v *visitor) readHead(r *fileRequest) error {
 // readPart reads the next firstPart bytes of a response, and checks them.
 func (v *visitor) readPart(r *fileRequest) {
 	v.Helper()
-	v.no(v.readHead(r))
+	v.Must(v.readHead(r))
 	_, err := io.CopyN(r.got, r.body, firstPart)
-	v.no(err)
+	v.Must(err)
 }
 
 // readRest reads the rest of a response. It returns nil if the client has the file of the first execution.
@@ -152,7 +152,7 @@ func (v *visitor) executors(r *fileRequest) (hosts []string) {
 // waitExecutor waits until a server has begun a request, and returns its host.
 func (v *visitor) waitExecutor(r *fileRequest) string {
 	v.Helper()
-	v.until("an execution of "+r.String(), func() error {
+	v.Until("an execution of "+r.String(), func() error {
 		if len(v.executors(r)) == 0 {
 			return errors.New("no server has logged it")
 		}
@@ -164,7 +164,7 @@ func (v *visitor) waitExecutor(r *fileRequest) string {
 // waitRepeated waits until a second execution of a request has begun.
 func (v *visitor) waitRepeated(r *fileRequest) {
 	v.Helper()
-	v.until("a repetition of "+r.String(), func() error {
+	v.Until("a repetition of "+r.String(), func() error {
 		if hosts := v.executors(r); len(hosts) < 2 {
 			return fmt.Errorf("only %v has executed it", hosts)
 		}
@@ -176,7 +176,7 @@ func (v *visitor) waitRepeated(r *fileRequest) {
 func (v *visitor) waitFailedRepetition(r *fileRequest) {
 	v.Helper()
 	v.waitRepeated(r)
-	v.until("the new leg to fail", func() error {
+	v.Until("the new leg to fail", func() error {
 		conn, err := v.connection(v.conn)
 		if err == nil && conn.JoinFailure == "" {
 			err = fmt.Errorf("the connection is %+v", conn)
@@ -188,7 +188,7 @@ func (v *visitor) waitFailedRepetition(r *fileRequest) {
 // waitUnprotected waits until the status no longer promises that the connection survives its server.
 func (v *visitor) waitUnprotected() {
 	v.Helper()
-	v.until("the connection to need its server", func() error {
+	v.Until("the connection to need its server", func() error {
 		conn, err := v.connection(v.conn)
 		if err == nil && conn.Protected {
 			err = fmt.Errorf("the connection is %+v", conn)
@@ -214,18 +214,18 @@ func (v *visitor) download(r *fileRequest) (server string) {
 
 func (v *visitor) kill(host string) {
 	v.Helper()
-	v.no(v.servers[host].Kill())
+	v.Must(v.servers[host].Kill())
 }
 
 func (v *visitor) cutOff(host string) {
 	v.Helper()
-	_, err := v.lab.Host(host).Isolate()
-	v.no(err)
+	_, err := v.Lab.Host(host).Isolate()
+	v.Must(err)
 }
 
 func (v *visitor) hang(host string) {
 	v.Helper()
-	v.no(v.servers[host].Stop())
+	v.Must(v.servers[host].Stop())
 }
 
 // killAndRestart kills a server, and starts it again when the gateway has noticed that.
@@ -234,7 +234,7 @@ func (v *visitor) killAndRestart(host string) {
 	v.kill(host)
 	v.waitUnhealthy(host)
 	v.serveOn(host, rig.StartWebApp)
-	v.until(host+" healthy", func() error { return v.healthy(host) })
+	v.Until(host+" healthy", func() error { return v.healthy(host) })
 }
 
 // result is how a response ends for its client.
@@ -339,7 +339,7 @@ func TestDaemonEndsDuringResume(t *testing.T) {
 	v.waitUnprotected() // only the port tells a failure from the end of this response
 	v.kill(server)
 	v.waitRepeated(r)
-	v.no(v.gw.Crash())
+	v.Must(v.Gateway.Crash())
 	v.checkResult(r, reset)
 }
 
@@ -394,14 +394,14 @@ func TestResumeKeepsNewRequestsFromTwoServers(t *testing.T) {
 			get := &fileRequest{query: "lag=4096"}
 			post := &fileRequest{method: "POST", size: 600}
 			old := v.download(get)
-			wire := labtest.Capture(t, v.lab.Host(other(old)))
+			wire := labtest.Capture(t, v.Lab.Host(other(old)))
 			v.checkDrainWaits(old)
 			v.waitRepeated(get)
 			if !hasDaemon {
-				v.no(v.gw.Crash())
+				v.Must(v.Gateway.Crash())
 			}
 			v.send(post)
-			v.no(webapp.Release(v.lab.Dir))
+			v.Must(webapp.Release(v.Lab.Dir))
 			v.checkResult(get, theFile)
 			v.checkResult(post, theFile)
 			v.checkExecutions(post, 1)
@@ -418,7 +418,7 @@ func TestResumeKeepsNewRequestsFromTwoServers(t *testing.T) {
 func (v *visitor) checkDrainWaits(host string) {
 	v.Helper()
 	const stillWaiting = 3 // the exit status
-	out, err := v.gw.Command(v.ctx, "server", "drain", host, "--timeout=1s")
+	out, err := v.Gateway.Command(v.Ctx, "server", "drain", host, "--timeout=1s")
 	if exit, ok := errors.AsType[*exec.ExitError](err); !ok || exit.ExitCode() != stillWaiting {
 		v.Fatalf("the drain does not wait: %s (%v)", out, err)
 	}
@@ -443,7 +443,7 @@ func TestResumeKeepsTheOldLeg(t *testing.T) {
 		old := v.download(&r)
 		v.hang(old)
 		v.waitFailedRepetition(&r)
-		v.no(v.servers[old].Cont())
+		v.Must(v.servers[old].Cont())
 		v.checkResult(&r, theFile)
 	})
 }
@@ -495,7 +495,7 @@ func TestResumeEndsADrain(t *testing.T) {
 		first := v.download(r)
 		for _, host := range []string{first, other(first)} {
 			v.order("server", "drain", host)
-			v.no(v.hasLegs(v.conn, other(host)))
+			v.Must(v.hasLegs(v.conn, other(host)))
 			v.order("server", "ready", host)
 			v.readPart(r)
 		}
@@ -548,13 +548,13 @@ func TestResumeAfterLostFlight(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
 			v := newVisitor(t, "")
-			v.no(v.conn.Close())
+			v.Must(v.conn.Close())
 			old := v.widenFirstFlight()
-			repair, err := v.lab.Host(client).DropArriving(c.lost)
-			v.no(err)
+			repair, err := v.Lab.Host(client).DropArriving(c.lost)
+			v.Must(err)
 			r := &fileRequest{size: c.size}
 			v.send(r)
-			v.until("the flight", func() error {
+			v.Until("the flight", func() error {
 				conn, err := v.connection(v.conn)
 				if err == nil && conn.Out < c.sent {
 					err = fmt.Errorf("the gateway has passed %d bytes", conn.Out)
@@ -562,7 +562,7 @@ func TestResumeAfterLostFlight(t *testing.T) {
 				return err
 			})
 			c.fault(v, old)
-			v.no(repair())
+			v.Must(repair())
 			v.checkResult(r, theFile)
 		})
 	}
@@ -572,8 +572,8 @@ func TestResumeAfterLostFlight(t *testing.T) {
 // other server sends the usual 10. widenFirstFlight returns the first one.
 func (v *visitor) widenFirstFlight() (server string) {
 	v.Helper()
-	v.no(v.lab.Host("s1").IP("route replace 10.9.0.0/24 dev eth0 initcwnd 150\nlink set eth0 gso_max_segs 1"))
-	v.no(v.lab.Host(client).IP("route replace default via %v initrwnd 150", lab.IPv4(lab.Outside, 254)))
+	v.Must(v.Lab.Host("s1").IP("route replace 10.9.0.0/24 dev eth0 initcwnd 150\nlink set eth0 gso_max_segs 1"))
+	v.Must(v.Lab.Host(client).IP("route replace default via %v initrwnd 150", lab.IPv4(lab.Outside, 254)))
 	v.order("server", "drain", "s2")
 	v.conn = v.dial(lab.VIP4, 80)
 	v.order("server", "ready", "s2")
@@ -584,20 +584,20 @@ func (v *visitor) widenFirstFlight() (server string) {
 func TestResumeAfterLostSYNACK(t *testing.T) {
 	t.Parallel()
 	v := newVisitor(t, "")
-	v.no(v.conn.Close())
+	v.Must(v.conn.Close())
 	v.checkLeft()
-	repair, err := v.lab.Host(client).DropArriving("tcp flags & syn == syn")
-	v.no(err)
+	repair, err := v.Lab.Host(client).DropArriving("tcp flags & syn == syn")
+	v.Must(err)
 	connected := make(chan error, 1)
 	go func() {
 		var err error
-		v.conn, err = rig.Dial(v.ctx, v.lab.Host(client), netip.AddrPortFrom(lab.VIP4, 80))
+		v.conn, err = rig.Dial(v.Ctx, v.Lab.Host(client), netip.AddrPortFrom(lab.VIP4, 80))
 		connected <- err
 	}()
 	var server string
-	v.until("a server's SYN-ACK", func() error {
+	v.Until("a server's SYN-ACK", func() error {
 		for server = range v.servers {
-			sockets, err := v.lab.Host(server).Run(v.ctx, "ss", "-Htn", "state", "syn-recv", "dport < 32768")
+			sockets, err := v.Lab.Host(server).Run(v.Ctx, "ss", "-Htn", "state", "syn-recv", "dport < 32768")
 			if err != nil || sockets != "" {
 				return err
 			}
@@ -605,9 +605,9 @@ func TestResumeAfterLostSYNACK(t *testing.T) {
 		return errors.New("no server has a half-open connection")
 	})
 	v.kill(server)
-	v.no(repair())
-	v.no(<-connected)
-	v.no(v.conn.SetDeadline(time.Now().Add(patience)))
+	v.Must(repair())
+	v.Must(<-connected)
+	v.Must(v.conn.SetDeadline(time.Now().Add(patience)))
 	r := &fileRequest{size: 600}
 	v.send(r)
 	v.checkResult(r, theFile)
@@ -624,7 +624,7 @@ func TestSecondLegJoinsADownload(t *testing.T) {
 		for range longFile / firstPart { // more than the dead server's kernel can still deliver
 			v.readPart(r)
 		}
-		v.until("two legs", func() error { return v.protectedBy(v.conn, "s1", "s2") })
+		v.Until("two legs", func() error { return v.protectedBy(v.conn, "s1", "s2") })
 	}
 	v.checkResult(r, theFile)
 	v.checkExecutions(r, 4)
@@ -658,7 +658,7 @@ func TestResumeShowsNoCookie(t *testing.T) {
 	checkAll := func() {
 		for _, command := range []string{"status", "connections", "servers", "events"} {
 			for _, args := range [][]string{{command}, {command, "--json"}} {
-				out, _ := v.gw.Command(v.ctx, args...) // the exit status tells whether there are findings
+				out, _ := v.Gateway.Command(v.Ctx, args...) // the exit status tells whether there are findings
 				if out == "" || strings.Contains(out, "unknown flag") {
 					t.Errorf("sttcp %v prints %q", args, out)
 				}

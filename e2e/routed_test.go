@@ -14,7 +14,6 @@ import (
 
 	"sttcp/cmd/admin"
 	"sttcp/e2e/lab"
-	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 	"sttcp/proxy/status"
 )
@@ -28,7 +27,7 @@ var routedVIP = netip.MustParseAddr("10.6.0.100")
 //	        |    |
 //	        g1   g2
 type routed struct {
-	*duo
+	*world
 	router  *lab.Host
 	clients []*echoClient
 }
@@ -40,37 +39,21 @@ func newRouted(t *testing.T, isStateful bool, keys string) *routed {
 		lab.Spec{Name: "router", Number: 254, Networks: []int{lab.LAN, lab.Outside, 1, 2}, Router: true},
 		lab.Spec{Name: "g1", Number: 1, Networks: []int{1}, Router: true},
 		lab.Spec{Name: "g2", Number: 2, Networks: []int{2}, Router: true})
-	w := &world{T: t, ctx: patient(t), lab: labtest.New(t, lab.Options{Hosts: hosts}), servers: map[string]*lab.Process{}}
-	r := &routed{duo: &duo{world: w}, router: w.lab.Host("router")}
+	w := worldOf(t, lab.Options{Hosts: hosts})
+	r := &routed{world: w, router: w.Lab.Host("router")}
 	r.serve(testServer(echoPort))
 	nodes, service := []string{"g1", "g2"}, rig.Service{Name: "echo", Ports: fmt.Sprint(echoPort)}
 	if isStateful {
 		nodes, service.Extra = append(nodes, "w1"), "stateful: true"
 	}
-	for _, name := range nodes {
-		config := rig.Config{Voters: nodes, VIP: routedVIP, Services: []rig.Service{service}, Extra: "    " + keys}
-		g, err := rig.RunGateway(r.lab.Host(name), config)
-		r.no(err)
-		if name != "w1" {
-			r.gateways = append(r.gateways, g)
-		}
-	}
+	r.Must(r.Launch(rig.Config{Voters: nodes, VIP: routedVIP, Services: []rig.Service{service}, Extra: "    " + keys}))
 	return r
-}
-
-// findActive waits until both gateways are in sync, and sets r.gw to the active one.
-func (r *routed) findActive() (standby *rig.Gateway) {
-	r.Helper()
-	var err error
-	r.gw, err = rig.Active(r.ctx, r.gateways)
-	r.no(err)
-	return r.gateways[1-slices.Index(r.gateways, r.gw)]
 }
 
 // routeTo points the router's route at a gateway.
 func (r *routed) routeTo(g *rig.Gateway) {
 	r.Helper()
-	r.no(r.router.IP("route replace %v via %v", routedVIP, g.Host.Addr4()))
+	r.Must(r.router.IP("route replace %v via %v", routedVIP, g.Host.Addr4()))
 }
 
 // connect opens connections, and waits until the standby has them.
@@ -79,7 +62,7 @@ func (r *routed) connect(n int) {
 	r.waitStates("s1 up, s2 up")
 	r.clients = make([]*echoClient, n)
 	r.forAll(n-1, func(i int) error {
-		c, err := rig.Dial(r.ctx, r.lab.Host(client), netip.AddrPortFrom(routedVIP, echoPort))
+		c, err := rig.Dial(r.Ctx, r.Lab.Host(client), netip.AddrPortFrom(routedVIP, echoPort))
 		if err != nil {
 			return err
 		}
@@ -88,13 +71,13 @@ func (r *routed) connect(n int) {
 		return r.clients[i].ask()
 	})
 	r.clients[n-1] = &echoClient{Conn: r.dial(routedVIP, echoPort), number: n - 1}
-	r.no(r.clients[n-1].ask())
-	r.waitReplicated(r.gw, r.clients[n-1].Conn)
+	r.Must(r.clients[n-1].ask())
+	r.waitReplicated(r.clients[n-1].Conn)
 }
 
 // count returns how often the gateways have logged a text.
 func (r *routed) count(text string) (n int) {
-	for _, g := range r.gateways {
+	for _, g := range r.Gateways {
 		n += strings.Count(g.Log(), text)
 	}
 	return n
@@ -104,7 +87,7 @@ func (r *routed) count(text string) (n int) {
 func (r *routed) survive(name string, to *rig.Gateway, moves int, event func()) {
 	r.Helper()
 	r.endure(name, to, moves, event)
-	r.no(to.Until(r.ctx, "protected connections", func(st admin.Status) error {
+	r.Must(to.Until(r.Ctx, "protected connections", func(st admin.Status) error {
 		if n := st.Services[0].ProtectedConnections; n != len(r.clients) {
 			return fmt.Errorf("after the %s, %d of %d are protected", name, n, len(r.clients))
 		}
@@ -117,7 +100,7 @@ func (r *routed) survive(name string, to *rig.Gateway, moves int, event func()) 
 func (r *routed) endure(name string, to *rig.Gateway, moves int, event func()) {
 	r.Helper()
 	takeovers := r.count("virtual IP taken")
-	ctx, stop := context.WithCancel(r.ctx)
+	ctx, stop := context.WithCancel(r.Ctx)
 	defer stop()
 	var talking sync.WaitGroup
 	for i, c := range r.clients {
@@ -126,8 +109,8 @@ func (r *routed) endure(name string, to *rig.Gateway, moves int, event func()) {
 		}
 	}
 	event()
-	r.gw = to
-	r.no(to.Until(r.ctx, "a takeover", isActive(to.Host.Name)))
+	r.Gateway = to
+	r.Must(to.Until(r.Ctx, "a takeover", isActive(to.Host.Name)))
 	stop()
 	talking.Wait()
 	r.forAll(len(r.clients), func(i int) error { return errors.Join(r.clients[i].err, r.clients[i].ask()) })
@@ -151,26 +134,26 @@ func (c *echoClient) talkToLaggingServers(ctx context.Context) {
 func (r *routed) switchOver() {
 	r.Helper()
 	_, err := r.switchover()
-	r.no(err)
+	r.Must(err)
 }
 
 // die cuts the active gateway's machine off, and ends its programs. reboot starts the gateway anew on a clean host.
 func (r *routed) die() (reboot func()) {
 	r.Helper()
-	g := r.gw
+	g := r.Gateway
 	repair, err := g.Host.Isolate()
-	r.no(errors.Join(err, g.Host.KillAll()))
+	r.Must(errors.Join(err, g.Host.KillAll()))
 	return func() {
 		r.Helper()
-		_, err := g.Host.Run(r.ctx, "sh", "-ec", fmt.Sprintf("tc filter del dev eth0 ingress; ip link del sttcp-out; "+
+		_, err := g.Host.Run(r.Ctx, "sh", "-ec", fmt.Sprintf("tc filter del dev eth0 ingress; ip link del sttcp-out; "+
 			"ip addr flush label sttcp; rm -r %s; umount %s", g.Host.File("run"), g.Host.File("bpf")))
-		r.no(errors.Join(err, repair(), g.Restart()))
+		r.Must(errors.Join(err, repair(), g.Restart()))
 	}
 }
 
 // visit opens a new connection, and closes it.
 func (r *routed) visit() error {
-	c, err := rig.Dial(r.ctx, r.lab.Host(client), netip.AddrPortFrom(routedVIP, echoPort))
+	c, err := rig.Dial(r.Ctx, r.Lab.Host(client), netip.AddrPortFrom(routedVIP, echoPort))
 	if err != nil {
 		return err
 	}
@@ -204,12 +187,12 @@ func TestLateRoute(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
 			r := newRouted(t, c.isStateful, "")
-			r.routeTo(r.gateways[0])
-			next := r.findActive()
-			r.routeTo(r.gw)
+			r.routeTo(r.Gateways[0])
+			_, next := r.roles()
+			r.routeTo(r.Gateway)
 			r.connect(100)
 			changes := r.count("to=down") + r.count("to=stale")
-			r.no(r.router.IP("route add %v via %v table 7\nrule add from %v table 7", routedVIP, r.gw.Host.Addr4(), r.lab.Host("s2").Addr4()))
+			r.Must(r.router.IP("route add %v via %v table 7\nrule add from %v table 7", routedVIP, r.Gateway.Host.Addr4(), r.Lab.Host("s2").Addr4()))
 			visited := make(chan error, 1)
 			r.survive(c.name, next, 1, func() {
 				if c.dies {
@@ -217,21 +200,21 @@ func TestLateRoute(t *testing.T) {
 				} else {
 					r.switchOver()
 				}
-				r.no(next.Until(r.ctx, "a late route", hasLateRoute))
+				r.Must(next.Until(r.Ctx, "a late route", hasLateRoute))
 				if !c.dies { // the former gateway must not send the SYN back to the router, which would report a loop
 					go func() { visited <- r.visit() }()
 				} else {
 					close(visited)
 				}
 				if full() && c.name == "switchover" {
-					_, err := next.Command(r.ctx, "reload")
-					r.no(err)
+					_, err := next.Command(r.Ctx, "reload")
+					r.Must(err)
 					time.Sleep(lateness)
 				}
 				r.routeTo(next)
 				time.Sleep(lateness)
-				r.no(r.router.IP("route flush table 7"))
-				r.no(<-visited)
+				r.Must(r.router.IP("route flush table 7"))
+				r.Must(<-visited)
 			})
 			if r.count("to=down")+r.count("to=stale") != changes {
 				t.Error("a server has been down or stale")
@@ -246,16 +229,17 @@ func TestLateRoute(t *testing.T) {
 func TestRouteNeverFollows(t *testing.T) {
 	t.Parallel()
 	r := newRouted(t, false, "route_timeout: 1s")
-	r.routeTo(r.gateways[0])
-	r.no(r.gateways[0].Until(r.ctx, "a takeover", isActive("g1")))
-	next := r.findActive()
+	r.routeTo(r.Gateways[0])
+	r.Must(r.Gateways[0].Until(r.Ctx, "a takeover", isActive("g1")))
+	_, next := r.roles()
 	r.connect(10)
-	r.survive("switchover", r.gw, 2, func() {
+	r.survive("switchover", r.Gateway, 2, func() {
 		r.switchOver()
-		r.gw = next
-		r.until("the end of the wait", func() error { return r.logged("the route to the virtual IP has not followed") })
+		r.Gateway = next
+		r.Until("the end of the wait", func() error { return r.logged("the route to the virtual IP has not followed") })
 	})
-	r.endure("loss of the route", r.findActive(), 1, func() { r.routeTo(next) })
+	r.Must(r.WaitActive(r.Ctx))
+	r.endure("loss of the route", r.Standby(), 1, func() { r.routeTo(next) })
 }
 
 // TestBGP lets FRR move the route, with the examples in configs/frr. 1,000 connections survive a switchover and the death of the
@@ -264,20 +248,21 @@ func TestBGP(t *testing.T) {
 	parallelUnlessFull(t)
 	r := newRouted(t, false, "source_addresses: [10.6.1.0/31]")
 	r.startFRR(r.router, "router.conf")
-	for _, g := range r.gateways {
+	for _, g := range r.Gateways {
 		r.startFRR(g.Host, "gateway.conf")
 	}
 	r.awaitSessions()
-	r.until("the first routes", func() error { return r.router.IP("route get %v\nroute get 10.6.1.0\nroute get 10.6.1.1", routedVIP) })
-	r.findActive()
+	r.Until("the first routes", func() error { return r.router.IP("route get %v\nroute get 10.6.1.0\nroute get 10.6.1.1", routedVIP) })
+	r.Must(r.WaitActive(r.Ctx))
 	r.connect(1000)
 	rounds := 1
 	if full() {
 		rounds = 10
 	}
 	for range rounds {
-		r.survive("switchover", r.findActive(), 1, r.switchOver)
-		next, dead := r.findActive(), r.gw
+		r.Must(r.WaitActive(r.Ctx))
+		r.survive("switchover", r.Standby(), 1, r.switchOver)
+		dead, next := r.roles()
 		var reboot func()
 		r.survive("death", next, 1, func() { reboot = r.die() })
 		if full() {
@@ -287,9 +272,10 @@ func TestBGP(t *testing.T) {
 		}
 	}
 	if full() {
-		r.endure("end of BGP", r.findActive(), 1, func() {
-			_, err := rig.Vtysh(r.ctx, r.gw.Host, "-c", "configure", "-c", "no router bgp")
-			r.no(err)
+		r.Must(r.WaitActive(r.Ctx))
+		r.endure("end of BGP", r.Standby(), 1, func() {
+			_, err := rig.Vtysh(r.Ctx, r.Gateway.Host, "-c", "configure", "-c", "no router bgp")
+			r.Must(err)
 		})
 	}
 }
@@ -298,21 +284,21 @@ func TestBGP(t *testing.T) {
 func (r *routed) startFRR(h *lab.Host, example string) {
 	r.Helper()
 	content, err := os.ReadFile("../configs/frr/" + example)
-	r.no(err)
+	r.Must(err)
 	config := string(content)
 	if h != r.router {
 		neighbour := lab.IPv4(h.Networks[0], r.router.Number)
 		config = strings.NewReplacer("10.1.0.1\n", h.Addr4().String()+"\n", "10.1.0.254", neighbour.String()).Replace(config)
 	}
-	r.no(rig.StartFRR(r.ctx, h, config))
+	r.Must(rig.StartFRR(r.Ctx, h, config))
 }
 
 // awaitSessions waits until the router has BGP and BFD sessions with both gateways.
 func (r *routed) awaitSessions() {
 	r.Helper()
-	r.until("BGP and BFD", func() error {
+	r.Until("BGP and BFD", func() error {
 		time.Sleep(200 * time.Millisecond) // vtysh is expensive
-		out, err := rig.Vtysh(r.ctx, r.router, "-c", "show bgp neighbors")
+		out, err := rig.Vtysh(r.Ctx, r.router, "-c", "show bgp neighbors")
 		if strings.Count(out, "BGP state = Established") != 2 || strings.Count(out, "Status: Up") != 2 {
 			return errors.Join(err, fmt.Errorf("the router's neighbours: %s", out))
 		}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"slices"
 	"strconv"
 	"sync"
 	"testing"
@@ -37,21 +38,10 @@ func idleCrowd(t *testing.T, fault string, size int) {
 	w := newWorld(t, lab.Options{}, nodes[1:]...)
 	w.serve(rig.StartRedis)
 	for _, host := range []string{"s1", "s2"} {
-		_, err := w.lab.Host(host).Run(w.ctx, "redis-cli", "config", "set", "maxclients", strconv.Itoa(size+20))
-		w.no(err)
+		_, err := w.Lab.Host(host).Run(w.Ctx, "redis-cli", "config", "set", "maxclients", strconv.Itoa(size+20))
+		w.Must(err)
 	}
-	var gateways []*rig.Gateway
-	for _, name := range nodes {
-		g, err := rig.RunGateway(w.lab.Host(name), rig.Config{
-			Voters: nodes, Services: []rig.Service{{Name: "redis", Ports: strconv.Itoa(redisPort), Extra: stateful}},
-		})
-		w.no(err)
-		gateways = append(gateways, g)
-	}
-	var err error
-	w.gw, err = rig.Active(w.ctx, gateways[:2])
-	w.no(err)
-	w.waitStates("s1 up, s2 up")
+	w.start(rig.Config{Voters: nodes, Services: []rig.Service{{Name: "redis", Ports: strconv.Itoa(redisPort), Extra: stateful}}})
 	crowd := make([]net.Conn, size)
 	w.forAll(len(crowd), func(i int) (err error) {
 		if crowd[i], err = w.dialQuiet(); err != nil {
@@ -59,28 +49,28 @@ func idleCrowd(t *testing.T, fault string, size int) {
 		}
 		return ping(crowd[i])
 	})
-	w.no(w.gw.Until(w.ctx, "protected connections", func(st admin.Status) error {
+	w.Must(w.Gateway.Until(w.Ctx, "protected connections", func(st admin.Status) error {
 		if n := st.Services[0].ProtectedConnections; n != size {
 			return fmt.Errorf("%d are protected", n)
 		}
 		return nil
 	}))
 	if full() {
-		t.Logf("idle: %.2f %% of a core for g1, g2 and w1", w.processorShares(gateways, 15*time.Second))
+		t.Logf("idle: %.2f %% of a core for g1, g2 and w1", w.processorShares(slices.Concat(w.Gateways, w.Witnesses), 15*time.Second))
 	}
 
 	busy, err := w.dialQuiet()
-	w.no(err)
-	w.no(ping(busy))
-	primary, err := w.gw.Primary(w.ctx, "redis")
-	w.no(err)
+	w.Must(err)
+	w.Must(ping(busy))
+	primary, err := w.Gateway.Primary(w.Ctx, "redis")
+	w.Must(err)
 	failed, paused := make(chan struct{}), make(chan time.Duration)
 	go func() { paused <- w.longestPause(busy, failed) }()
 	if fault == "killed" {
-		w.no(w.servers[primary].Kill())
+		w.Must(w.servers[primary].Kill())
 	} else {
-		_, err = w.lab.Host(primary).Isolate()
-		w.no(err)
+		_, err = w.Lab.Host(primary).Isolate()
+		w.Must(err)
 	}
 	close(failed)
 	t.Logf("the busy client's longest pause: %v", <-paused)
@@ -89,7 +79,7 @@ func idleCrowd(t *testing.T, fault string, size int) {
 
 // dialQuiet connects to Redis without keep-alives and without a buffer.
 func (w *world) dialQuiet() (net.Conn, error) {
-	c, err := w.lab.Host(client).Dial(w.ctx, "tcp", netip.AddrPortFrom(lab.VIP4, redisPort).String())
+	c, err := w.Lab.Host(client).Dial(w.Ctx, "tcp", netip.AddrPortFrom(lab.VIP4, redisPort).String())
 	if err != nil {
 		return nil, err
 	}
@@ -152,7 +142,7 @@ func (w *world) longestPause(c net.Conn, failed <-chan struct{}) (longest time.D
 func (w *world) processorShares(all []*rig.Gateway, during time.Duration) (shares []float64) {
 	used := func(g *rig.Gateway) float64 {
 		total, err := g.Host.ProcessorTime()
-		w.no(err)
+		w.Must(err)
 		return total.Seconds()
 	}
 	for _, g := range all {

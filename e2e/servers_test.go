@@ -176,7 +176,7 @@ func runCases(t *testing.T, list []*faultCase) {
 			Extra: "health: {interval: 500ms}"})
 	}
 	w.start(rig.Config{Services: services})
-	results := runAll(w.ctx, list)
+	results := runAll(w.Ctx, list)
 	for i, f := range list {
 		t.Run(f.title(), func(t *testing.T) {
 			if err := results[i]; err != nil {
@@ -212,15 +212,15 @@ func (f *faultCase) serveOwn() {
 	f.Helper()
 	f.own = map[string]*lab.Process{}
 	for _, host := range []string{"s1", "s2"} {
-		s, err := rig.StartTestServer(f.ctx, f.lab.Host(host), f.port)
-		f.no(err)
+		s, err := rig.StartTestServer(f.Ctx, f.Lab.Host(host), f.port)
+		f.Must(err)
 		f.own[host] = s
 	}
 }
 
 // run runs the case. It may be called from any goroutine.
 func (f *faultCase) run(ctx context.Context) error {
-	c, err := rig.Dial(ctx, f.lab.Host(client), netip.AddrPortFrom(lab.VIP4, uint16(f.port)))
+	c, err := rig.Dial(ctx, f.Lab.Host(client), netip.AddrPortFrom(lab.VIP4, uint16(f.port)))
 	if err != nil {
 		return err
 	}
@@ -232,7 +232,7 @@ func (f *faultCase) run(ctx context.Context) error {
 	if err := c.Ask("say hello", "hello"); err != nil {
 		return err
 	}
-	if f.primary, err = f.gw.Primary(ctx, f.title()); err != nil {
+	if f.primary, err = f.Gateway.Primary(ctx, f.title()); err != nil {
 		return err
 	}
 	f.victim = f.primary
@@ -377,7 +377,7 @@ func (f *faultCase) leave(c *rig.Conn) error {
 
 // status returns the status of the case's service.
 func (f *faultCase) status(ctx context.Context) (status.Service, error) {
-	st, err := f.gw.Admin.Status(ctx)
+	st, err := f.Gateway.Admin.Status(ctx)
 	for _, s := range st.Services {
 		if err == nil && s.Name == f.title() {
 			return s, nil
@@ -389,7 +389,7 @@ func (f *faultCase) status(ctx context.Context) (status.Service, error) {
 // said returns the gateway's log lines about the service.
 func (f *faultCase) said() string {
 	var b strings.Builder
-	for line := range strings.Lines(f.gw.Log()) {
+	for line := range strings.Lines(f.Gateway.Log()) {
 		if strings.Contains(line, "service="+f.title()) || strings.Contains(line, "did not run") {
 			b.WriteString(line)
 		}

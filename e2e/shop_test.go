@@ -110,19 +110,19 @@ func newShop(t *testing.T, isEncrypted bool) *shop {
 	}
 	s.start(rig.Config{Services: []rig.Service{{Name: "shop", Ports: fmt.Sprint(shopPort), Servers: plainServers, Extra: keys}}})
 	var err error
-	s.haproxy, err = rig.StartHAProxyWith(s.ctx, s.lab.Host("haproxy"), fmt.Sprintf(haproxyAtItsBest, bind), []int{80})
-	s.no(err)
+	s.haproxy, err = rig.StartHAProxyWith(s.Ctx, s.Lab.Host("haproxy"), fmt.Sprintf(haproxyAtItsBest, bind), []int{80})
+	s.Must(err)
 	return s
 }
 
 // open starts the clients.
 func (s *shop) open(seed uint64, gateway, haproxy *ledger) {
-	ctx, stop := context.WithCancel(s.ctx)
+	ctx, stop := context.WithCancel(s.Ctx)
 	var running sync.WaitGroup
 	for i := range 2 * shoppers {
 		c := &shopper{shop: s, proxy: lab.VIP4, ledger: gateway, random: rand.New(rand.NewPCG(seed, uint64(i))), lastOrder: i * 1e6}
 		if i >= shoppers {
-			c.proxy = s.lab.Host("haproxy").Addr4()
+			c.proxy = s.Lab.Host("haproxy").Addr4()
 			c.ledger = haproxy
 		}
 		s.clients = append(s.clients, c)
@@ -141,13 +141,13 @@ func (s *shop) open(seed uint64, gateway, haproxy *ledger) {
 // meet makes a fault happen to a server. The repair follows only when the other server has ended all reads that it can end.
 func (s *shop) meet(fault func(*lab.Host) (func() error, error), host string) {
 	s.Helper()
-	undo, err := fault(s.lab.Host(host))
-	s.no(err)
+	undo, err := fault(s.Lab.Host(host))
+	s.Must(err)
 	s.waitUnhealthy(host)
 	s.waitHAProxy(host, "DOWN")
 	s.waitClients("the reads that are equal at both servers", requestKind.isEqualRead)
 	if undo != nil {
-		s.no(undo())
+		s.Must(undo())
 	} else {
 		s.serveOn(host, rig.StartWebApp)
 	}
@@ -159,7 +159,7 @@ func (s *shop) meet(fault func(*lab.Host) (func() error, error), host string) {
 // waitHAProxy waits until the last state of a server in HAProxy's log is UP or DOWN.
 func (s *shop) waitHAProxy(host, state string) {
 	s.Helper()
-	s.until("HAProxy to find "+host+" "+state, func() error {
+	s.Until("HAProxy to find "+host+" "+state, func() error {
 		reports := strings.Split(s.haproxy.Log(), "Server shop/"+host+" is ")
 		if last := reports[len(reports)-1]; !strings.HasPrefix(last, state) {
 			return fmt.Errorf("its log ends with %q", last)
@@ -172,7 +172,7 @@ func (s *shop) waitHAProxy(host, state string) {
 func (s *shop) waitClients(what string, matches func(requestKind) bool) {
 	s.Helper()
 	began := time.Now()
-	s.until(what, func() error {
+	s.Until(what, func() error {
 		for _, c := range s.clients {
 			if kind, since := c.current(); matches(kind) && since.Before(began) {
 				return fmt.Errorf("a client of %v waits for a %s since %v", c.proxy, kind, since)
@@ -188,7 +188,7 @@ func (s *shop) checkOrders() {
 	rows := map[int]int{}
 	for id := range strings.FieldsSeq(s.sql(rig.DatabaseHost, "SELECT string_agg(id::text, ' ') FROM orders")) {
 		order, err := strconv.Atoi(id)
-		s.no(err)
+		s.Must(err)
 		rows[order]++
 	}
 	for order, count := range rows {
@@ -284,7 +284,7 @@ func (c *shopper) connect() (err error) {
 	if c.conn != nil {
 		return nil
 	}
-	c.conn, err = rig.Dial(c.shop.ctx, c.shop.lab.Host(client), netip.AddrPortFrom(c.proxy, shopPort))
+	c.conn, err = rig.Dial(c.shop.Ctx, c.shop.Lab.Host(client), netip.AddrPortFrom(c.proxy, shopPort))
 	if err != nil || c.shop.site == nil {
 		return err
 	}

@@ -20,27 +20,24 @@ import (
 func TestSourceAddresses(t *testing.T) {
 	t.Parallel()
 	d := newDuo(t, false)
-	first, err := rig.Active(d.ctx, d.gateways)
-	d.no(err)
-	second := d.gateways[1-slices.Index(d.gateways, first)]
+	first, second := d.roles()
 	source := lab.VIP4.Next()
 	line := fmt.Appendf(nil, "    source_addresses: [%v]\n", source)
 	reload := func(old, new []byte, standby, active *rig.Gateway) {
 		t.Helper()
-		for _, d.gw = range []*rig.Gateway{standby, active} {
-			text, err := os.ReadFile(d.gw.File)
-			d.no(errors.Join(err, os.WriteFile(d.gw.File, bytes.Replace(text, old, new, 1), 0o644)))
+		for _, d.Gateway = range []*rig.Gateway{standby, active} {
+			text, err := os.ReadFile(d.Gateway.File)
+			d.Must(errors.Join(err, os.WriteFile(d.Gateway.File, bytes.Replace(text, old, new, 1), 0o644)))
 			d.order("reload")
 		}
-		now, err := rig.Active(d.ctx, d.gateways)
-		if d.no(err); now != active {
+		if now, _ := d.roles(); now != active {
 			t.Fatal("the reload has moved the virtual IP")
 		}
 	}
 	wantSourceAt := func(owners ...*rig.Gateway) {
 		t.Helper()
-		for _, g := range d.gateways {
-			d.until("the source address to move", func() error {
+		for _, g := range d.Gateways {
+			d.Until("the source address to move", func() error {
 				return g.Host.Do(func() error {
 					own, err := net.InterfaceAddrs()
 					has := slices.ContainsFunc(own, func(a net.Addr) bool { return a.String() == source.String()+"/32" })
@@ -59,24 +56,24 @@ func TestSourceAddresses(t *testing.T) {
 	var all []*rig.Conn
 	for range 40 {
 		all = append(all, d.dial(lab.VIP4, echoPort))
-		d.no(all[len(all)-1].Ask("say one", "one"))
+		d.Must(all[len(all)-1].Ask("say one", "one"))
 	}
-	_, err = d.switchover()
-	d.no(errors.Join(err, second.Until(d.ctx, "a takeover", isActive(second.Host.Name))))
+	_, err := d.switchover()
+	d.Must(errors.Join(err, second.Until(d.Ctx, "a takeover", isActive(second.Host.Name))))
 	wantSourceAt(second)
 	for _, c := range all {
-		d.no(c.Ask("say two", "two"))
+		d.Must(c.Ask("say two", "two"))
 	}
 
 	reload(line, nil, first, second)
 	wantSourceAt()
-	d.no(d.logged("reset the connections of a removed address", source.String()))
+	d.Must(d.logged("reset the connections of a removed address", source.String()))
 	bySource := map[netip.Addr]int{}
 	for _, c := range all {
 		if err := c.Ask("say three", "three"); errors.Is(err, unix.ECONNRESET) {
 			bySource[source]++
 		} else {
-			d.no(err)
+			d.Must(err)
 			bySource[lab.VIP4]++
 		}
 	}

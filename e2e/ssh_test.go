@@ -43,10 +43,10 @@ func newSSHWorld(t *testing.T) *sshWorld {
 	w := &sshWorld{world: newWorld(t, lab.Options{})}
 	var err error
 	w.keys, err = rig.NewSSHKeys(t.TempDir())
-	w.no(err)
+	w.Must(err)
 	for _, name := range []string{"s1", "s2"} {
-		_, err := rig.StartSSHD(w.ctx, w.lab.Host(name), w.keys, "")
-		w.no(err)
+		_, err := rig.StartSSHD(w.Ctx, w.Lab.Host(name), w.keys, "")
+		w.Must(err)
 	}
 	front := fmt.Sprintf("ssh: {host_keys: [%s], login_key: %s}", w.keys.Host.File, w.keys.Login.File)
 	w.start(rig.Config{Services: []rig.Service{{Name: "ssh", Ports: "22", Extra: front}}})
@@ -55,7 +55,7 @@ func newSSHWorld(t *testing.T) *sshWorld {
 
 // home returns the path of a file in the user's home on a server.
 func (w *sshWorld) home(server, name string) string {
-	return filepath.Join(rig.SSHHome(w.lab.Host(server)), name)
+	return filepath.Join(rig.SSHHome(w.Lab.Host(server)), name)
 }
 
 // sshClient is a running ssh or sftp.
@@ -68,12 +68,12 @@ type sshClient struct {
 
 func (w *sshWorld) startClient(program string, args ...string) *sshClient {
 	options := append(w.keys.ClientOptions(), "-c", "aes128-gcm@openssh.com")
-	c := &sshClient{cmd: exec.CommandContext(w.ctx, program, append(options, args...)...)}
+	c := &sshClient{cmd: exec.CommandContext(w.Ctx, program, append(options, args...)...)}
 	c.cmd.Stderr, c.cmd.WaitDelay = &c.stderr, patience
 	var inErr, outErr error
 	c.stdin, inErr = c.cmd.StdinPipe()
 	c.stdout, outErr = c.cmd.StdoutPipe()
-	w.no(errors.Join(inErr, outErr, w.lab.Host(client).Do(c.cmd.Start)))
+	w.Must(errors.Join(inErr, outErr, w.Lab.Host(client).Do(c.cmd.Start)))
 	return c
 }
 
@@ -119,7 +119,7 @@ func (w *sshWorld) command(n int, long content.Content, random *rand.Rand, diffe
 	file, changed := variants(long, random, differ)
 	for _, server := range []string{"s1", "s2"} {
 		data := file(server)
-		w.no(os.WriteFile(w.home(server, fmt.Sprint("bytes", n)), []byte{data[changed], data[len(data)-1]}, 0o644))
+		w.Must(os.WriteFile(w.home(server, fmt.Sprint("bytes", n)), []byte{data[changed], data[len(data)-1]}, 0o644))
 	}
 	c := w.startClient("ssh", lab.VIP4.String(), fmt.Sprintf(
 		"head -c %d long; head -c 1 bytes%d; tail -c +%d long | head -c -1; tail -c 1 bytes%[2]d", changed, n, changed+2))
@@ -159,7 +159,7 @@ func (w *sshWorld) copy(kind, command string, random *rand.Rand, file func(strin
 		},
 		approach: func() {
 			_, _ = io.WriteString(c.stdin, command+"\n")
-			_ = lab.Until(w.ctx, "a part of the copy", func() error { // finish reports a failure
+			_ = lab.Until(w.Ctx, "a part of the copy", func() error { // finish reports a failure
 				if copied() < point {
 					return errors.New("too short")
 				}
@@ -181,17 +181,17 @@ func (w *sshWorld) copy(kind, command string, random *rand.Rand, file func(strin
 func (w *sshWorld) upload(n int, random *rand.Rand) sshJob {
 	file, _ := variants(content.Content{Seed: random.Uint64(), Size: copySize}, random, false)
 	name := fmt.Sprint("up", n)
-	local := w.lab.Host(client).File(name)
-	w.no(os.WriteFile(local, file("s1"), 0o644))
+	local := w.Lab.Host(client).File(name)
+	w.Must(os.WriteFile(local, file("s1"), 0o644))
 	return w.copy("upload", "put "+local+" "+name, random, file, func(server string) string { return w.home(server, name) })
 }
 
 func (w *sshWorld) download(n int, random *rand.Rand) sshJob {
 	file, _ := variants(content.Content{Seed: random.Uint64(), Size: copySize}, random, true)
 	name := fmt.Sprint("down", n)
-	local := w.lab.Host(client).File(name)
+	local := w.Lab.Host(client).File(name)
 	for _, server := range []string{"s1", "s2"} {
-		w.no(os.WriteFile(w.home(server, name), file(server), 0o644))
+		w.Must(os.WriteFile(w.home(server, name), file(server), 0o644))
 	}
 	return w.copy("download", "get "+name+" "+local, random, file, func(string) string { return local })
 }
@@ -225,7 +225,7 @@ func TestSSHFailovers(t *testing.T) {
 // startJobs logs in one client after the other, so that no server falls behind during a login.
 func (w *sshWorld) startJobs(count int, random *rand.Rand, differ bool) (jobs []sshJob) {
 	long := content.Content{Seed: random.Uint64(), Size: longOutput}
-	w.no(errors.Join(long.WriteFile(w.home("s1", "long")), long.WriteFile(w.home("s2", "long"))))
+	w.Must(errors.Join(long.WriteFile(w.home("s1", "long")), long.WriteFile(w.home("s2", "long"))))
 	add := func(job sshJob) {
 		job.begin()
 		jobs = append(jobs, job)
@@ -262,7 +262,7 @@ func (w *sshWorld) meetFailover(jobs []sshJob, fault func(*lab.Host) (func() err
 	early := len(jobs) / 4
 	resume(jobs[:early])
 	undo, err := fault(primary)
-	w.no(err)
+	w.Must(err)
 	resume(jobs[early:])
 	var mu sync.Mutex
 	for _, job := range jobs {
@@ -275,7 +275,7 @@ func (w *sshWorld) meetFailover(jobs []sshJob, fault func(*lab.Host) (func() err
 	}
 	if undo != nil && differ { // a client waits for a primary that the backup cannot replace
 		time.Sleep(2 * primaryAway)
-		w.no(undo())
+		w.Must(undo())
 	}
 	running.Wait()
 	w.Log(outcomes)
@@ -294,7 +294,7 @@ func (w *sshWorld) checkJob(job sshJob, survivor string, differ bool) string {
 		if err == nil && bytes.Equal(got, file) {
 			return "exact"
 		}
-		mayFail := differ && w.ctx.Err() == nil
+		mayFail := differ && w.Ctx.Err() == nil
 		if err != nil && mayFail && bytes.HasPrefix(file, got) {
 			return "error"
 		}
@@ -306,19 +306,19 @@ func (w *sshWorld) checkJob(job sshJob, survivor string, differ bool) string {
 // openTerminal starts a program in a terminal that echoes, and returns a function that times one keystroke.
 func (w *sshWorld) openTerminal(address netip.Addr) (keystroke func() time.Duration) {
 	socket := w.dial(address, 22)
-	w.no(socket.SetDeadline(time.Time{}))
+	w.Must(socket.SetDeadline(time.Time{}))
 	conn, channels, requests, err := ssh.NewClientConn(socket.TCPConn, "", w.keys.ClientConfig())
-	w.no(err)
+	w.Must(err)
 	session, err := ssh.NewClient(conn, channels, requests).NewSession()
-	w.no(err)
+	w.Must(err)
 	stdin, inErr := session.StdinPipe()
 	stdout, outErr := session.StdoutPipe()
-	w.no(errors.Join(inErr, outErr, session.RequestPty("xterm", 24, 80, nil), session.Start("exec sleep 3600")))
+	w.Must(errors.Join(inErr, outErr, session.RequestPty("xterm", 24, 80, nil), session.Start("exec sleep 3600")))
 	return func() time.Duration {
 		key, start := []byte("x"), time.Now()
 		_, writeErr := stdin.Write(key)
 		_, readErr := stdout.Read(key)
-		w.no(errors.Join(writeErr, readErr))
+		w.Must(errors.Join(writeErr, readErr))
 		return time.Since(start)
 	}
 }
@@ -331,7 +331,7 @@ func TestSSHCosts(t *testing.T) {
 	}
 	const keystrokes, sessions = 500, 300
 	w := newSSHWorld(t)
-	direct, fronted := w.openTerminal(w.lab.Host("s1").Addr4()), w.openTerminal(lab.VIP4)
+	direct, fronted := w.openTerminal(w.Lab.Host("s1").Addr4()), w.openTerminal(lab.VIP4)
 	var times [2][]time.Duration
 	for range keystrokes {
 		for i, keystroke := range []func() time.Duration{direct, fronted} {
@@ -357,12 +357,12 @@ func TestSSHCosts(t *testing.T) {
 
 // workerMemory returns the worker's resident memory in KiB, without its program.
 func (w *sshWorld) workerMemory() (kibibytes int) {
-	st, err := w.gw.Admin.Status(w.ctx)
-	w.no(err)
+	st, err := w.Gateway.Admin.Status(w.Ctx)
+	w.Must(err)
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", st.Workers.Processes[0].PID))
-	w.no(err)
+	w.Must(err)
 	_, value, _ := strings.Cut(string(text), "RssAnon:")
 	_, err = fmt.Sscan(value, &kibibytes)
-	w.no(err)
+	w.Must(err)
 	return kibibytes
 }

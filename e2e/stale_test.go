@@ -29,32 +29,32 @@ func (w *world) write(name string) (*talk, *pipeline) {
 	w.Helper()
 	r := &pipeline{name: name}
 	talk := begin(w.dialRedis(), r.talk)
-	w.no(talk.reach(w.ctx, 10))
+	w.Must(talk.reach(w.Ctx, 10))
 	return talk, r
 }
 
 // end waits for the end of a client that must have succeeded.
 func (w *world) end(talk *talk) {
 	w.Helper()
-	if err := talk.end(w.ctx); err != nil {
-		w.Fatalf("the client: %v; the gateway: %s", err, w.gw.Log())
+	if err := talk.end(w.Ctx); err != nil {
+		w.Fatalf("the client: %v; the gateway: %s", err, w.Gateway.Log())
 	}
 }
 
 // crashS1 kills server s1 while a client is connected, and restarts it without data.
 func crashS1(w *world, talk *talk) {
 	w.Helper()
-	w.no(w.servers["s1"].Kill())
+	w.Must(w.servers["s1"].Kill())
 	w.waitStates("s1 stale, s2 up")
-	w.no(talk.reach(w.ctx, talk.value()+20))
+	w.Must(talk.reach(w.Ctx, talk.value()+20))
 	w.waitUnhealthy("s1") // s1 must have become stale earlier
 	w.serveOn("s1", rig.StartRedis)
-	w.until("s1 healthy", func() error { return w.healthy("s1") })
+	w.Until("s1 healthy", func() error { return w.healthy("s1") })
 }
 
 // healthy returns nil if the health checks of a server (NAME or SERVICE/NAME) succeed.
 func (w *world) healthy(name string) error {
-	servers, err := w.gw.Admin.Servers(w.ctx)
+	servers, err := w.Gateway.Admin.Servers(w.Ctx)
 	if err != nil {
 		return err
 	}
@@ -79,7 +79,7 @@ func TestStaleSurvivesRestart(t *testing.T) {
 	again, second := w.write("b")
 	w.end(again)
 
-	w.no(w.gw.Kill())
+	w.Must(w.Gateway.Kill())
 	w.restart("s1 stale, s2 up")
 	last, third := w.write("c")
 	if n := w.service("svc").ProtectedConnections; n != 0 {
@@ -90,7 +90,7 @@ func TestStaleSurvivesRestart(t *testing.T) {
 	if got := dump(w, "s1"); got != "" {
 		t.Errorf("the stale server was written to: %s", short(got))
 	}
-	w.no(sameData(dump(w, "s2"), merge(first, second, third).dump()))
+	w.Must(sameData(dump(w, "s2"), merge(first, second, third).dump()))
 	w.checkNoErrors()
 }
 
@@ -106,7 +106,7 @@ func merge(list ...*pipeline) model {
 // refused gives an order, and checks the gateway's refusal.
 func (w *world) refused(words string, args ...string) {
 	w.Helper()
-	out, err := w.gw.Command(w.ctx, args...)
+	out, err := w.Gateway.Command(w.Ctx, args...)
 	if err == nil || !strings.Contains(out, words) {
 		w.Errorf("%q: %q (%v), want a refusal with %q", args, out, err, words)
 	}
@@ -115,7 +115,7 @@ func (w *world) refused(words string, args ...string) {
 // order gives an order that must succeed.
 func (w *world) order(args ...string) {
 	w.Helper()
-	if _, err := w.gw.Command(w.ctx, args...); err != nil {
+	if _, err := w.Gateway.Command(w.Ctx, args...); err != nil {
 		w.Fatal(err)
 	}
 }
@@ -124,8 +124,8 @@ func (w *world) order(args ...string) {
 func (w *world) copyData(from, to string) {
 	w.Helper()
 	w.direct(from, "CONFIG", "SET", "repl-diskless-sync-delay", "0")
-	w.direct(to, "REPLICAOF", w.lab.Host(from).Addr4().String(), "6379")
-	w.until("the copy", func() error {
+	w.direct(to, "REPLICAOF", w.Lab.Host(from).Addr4().String(), "6379")
+	w.Until("the copy", func() error {
 		info := w.direct(to, "INFO", "replication")
 		if strings.Contains(info, "master_link_status:up") && strings.Contains(info, "master_sync_in_progress:0") {
 			return nil
@@ -147,21 +147,21 @@ func TestReady(t *testing.T) {
 
 	w.order("service", "freeze", "svc")
 	during := w.dialRedis()
-	w.no(during.Send("SET during 1"))
+	w.Must(during.Send("SET during 1"))
 	w.copyData("s2", "s1")
 	w.order("server", "ready", "s1")
 	w.waitStates("s1 up, s2 up")
 	if got, err := readReply(during); err == nil {
 		t.Errorf("a connection without s1 is answered with %q", got)
 	}
-	w.no(w.bothHold(before.model))
+	w.Must(w.bothHold(before.model))
 	last, after := w.write("after")
 	w.end(last)
-	w.no(w.bothHold(merge(before, after)))
+	w.Must(w.bothHold(merge(before, after)))
 
 	c := w.dialRedis()
 	w.set(c, "c")
-	w.no(w.servers["s2"].Kill()) // s1 is in sync again, so it can take over
+	w.Must(w.servers["s2"].Kill()) // s1 is in sync again, so it can take over
 	w.set(c, "last")
 	w.waitStates("s1 up, s2 stale")
 }
@@ -185,17 +185,17 @@ func TestReadyBehindASilentClient(t *testing.T) {
 	t.Parallel()
 	w, c := newStaleStore(t)
 
-	comeBack, err := w.lab.Host(client).Isolate()
-	w.no(err)
-	w.no(w.gw.Crash())
+	comeBack, err := w.Lab.Host(client).Isolate()
+	w.Must(err)
+	w.Must(w.Gateway.Crash())
 	w.restart("s1 stale, s2 up")
-	w.until("s1 healthy", func() error { return w.healthy("s1") })
+	w.Until("s1 healthy", func() error { return w.healthy("s1") })
 	w.order("service", "freeze", "svc")
 	w.copyData("s2", "s1")
 	w.order("server", "ready", "s1")
-	w.no(w.gw.Crash())
+	w.Must(w.Gateway.Crash())
 	w.restart("s1 up, s2 up")
-	w.no(comeBack())
+	w.Must(comeBack())
 	if err = c.Send("SET a 2"); err == nil {
 		var got string
 		if got, err = readReply(c); err == nil {
@@ -211,7 +211,7 @@ func TestReadyBehindASilentClient(t *testing.T) {
 func (w *world) set(c *rig.Conn, key string) {
 	w.Helper()
 	if err := c.Ask("SET "+key+" 1", "+OK"); err != nil {
-		w.Fatalf("%v; the gateway: %s", err, w.gw.Log())
+		w.Fatalf("%v; the gateway: %s", err, w.Gateway.Log())
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"sttcp/cmd/admin"
 	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/rig/content"
 )
@@ -54,27 +55,27 @@ func TestLongStalls(t *testing.T) {
 
 func stall(t *testing.T, way stalled) {
 	w := newWorld(t, lab.Options{})
-	w.ctx = longer(t, stallFor()+2*patience)
+	w.T = labtest.Limit(t, stallFor()+2*patience)
 	for _, host := range []string{client, "s1", "s2"} {
-		w.no(w.lab.Host(host).Sysctl("net.ipv4.tcp_retries2=5"))
+		w.Must(w.Lab.Host(host).Sysctl("net.ipv4.tcp_retries2=5"))
 	}
 	w.serve(testServer(9000))
 	w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "9000", Extra: stateful + shortLag()}}})
 	c := w.dial(lab.VIP4, 9000)
-	w.no(c.SetDeadline(time.Now().Add(stallFor() + patience/2)))
+	w.Must(c.SetDeadline(time.Now().Add(stallFor() + patience/2)))
 	done := make(chan error, 1)
 	go func() { done <- way.act(c, stallFor()) }()
 	select {
 	case err := <-done:
-		t.Fatalf("it has ended before the kill: %v; the gateway: %s", err, w.gw.Log())
+		t.Fatalf("it has ended before the kill: %v; the gateway: %s", err, w.Gateway.Log())
 	case <-time.After(stallFor() / 2): // the connection must survive this time
 	}
-	w.no(w.gw.Crash())
-	w.no(w.gw.Restart())
+	w.Must(w.Gateway.Crash())
+	w.Must(w.Gateway.Restart())
 	if err := <-done; err != nil {
-		t.Fatalf("%v; the gateway: %s", err, w.gw.Log())
+		t.Fatalf("%v; the gateway: %s", err, w.Gateway.Log())
 	}
-	w.no(hangUp(c))
+	w.Must(hangUp(c))
 	w.waitStates("s1 up, s2 up")
 	w.checkLeft()
 	w.stop()
@@ -156,10 +157,10 @@ func TestPrimaryPausesInDownload(t *testing.T) {
 	w.serve(testServer(9000))
 	w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "9000", Extra: "lag: {limit: 4s}"}}})
 	c, want := w.dial(lab.VIP4, 9000), content.Content{Seed: 1, Size: 1 << 20}
-	w.no(c.Send("@s1 cut hang %d\nsend %d 0s %d", want.Size/2, want.Size, want.Seed))
-	w.no(want.Check(io.LimitReader(c.Reader, want.Size)))
-	list, err := w.gw.Admin.Connections(w.ctx, admin.ConnFilter{Server: "s1"})
-	if w.no(err); len(list.Connections) != 1 || list.Connections[0].Primary != "s2" {
+	w.Must(c.Send("@s1 cut hang %d\nsend %d 0s %d", want.Size/2, want.Size, want.Seed))
+	w.Must(want.Check(io.LimitReader(c.Reader, want.Size)))
+	list, err := w.Gateway.Admin.Connections(w.Ctx, admin.ConnFilter{Server: "s1"})
+	if w.Must(err); len(list.Connections) != 1 || list.Connections[0].Primary != "s2" {
 		t.Errorf("connections with a leg at s1: %+v, want one whose primary is s2", list.Connections)
 	}
 }

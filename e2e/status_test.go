@@ -18,9 +18,9 @@ import (
 func TestStatusWithResume(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, lab.Options{})
-	site := filepath.Join(w.lab.Dir, "site")
-	w.no(os.MkdirAll(site, 0o755))
-	w.no(bulk.WriteFile(filepath.Join(site, "bulk")))
+	site := filepath.Join(w.Lab.Dir, "site")
+	w.Must(os.MkdirAll(site, 0o755))
+	w.Must(bulk.WriteFile(filepath.Join(site, "bulk")))
 	serveSite := func(ctx context.Context, h *lab.Host) (*lab.Process, error) {
 		return rig.StartNginx(ctx, h, site, `
 			location /order { return 200 "thank you\n"; }
@@ -34,17 +34,17 @@ func TestStatusWithResume(t *testing.T) {
 	w.submit(idle, "POST", "order")
 	first := w.awaitStatusOf(idle, "rest", func(c status.Connection) bool { return c.Resumes == "between requests" })
 	file, err := download.Get("/bulk") // the client reads the body later
-	w.no(err)
+	w.Must(err)
 	w.awaitStatusOf(download, "a safe request", func(c status.Connection) bool { return c.Resumes == "safe request" })
 	_, err = io.WriteString(order, "POST /slow HTTP/1.1\r\nHost: shop\r\nContent-Length: 0\r\n\r\n")
-	w.no(err)
+	w.Must(err)
 	w.awaitStatusOf(order, "an unsafe request", func(c status.Connection) bool { return c.Risk == status.UnsafeRequest })
 	_, err = events.Get("/events")
-	w.no(err)
+	w.Must(err)
 	w.awaitStatusOf(events, "an event stream", func(c status.Connection) bool { return c.Risk == status.NeedsTwoLegs })
 	w.waitFinding(status.StreamsWithOneLeg, "both servers then execute every write")
-	w.no(events.Close())
-	w.until("two of three protected connections", func() error {
+	w.Must(events.Close())
+	w.Until("two of three protected connections", func() error {
 		if web := w.service("web"); web.Connections != 3 || web.ProtectedConnections != 2 || !web.Protected {
 			return fmt.Errorf("the service is %+v", web)
 		}
@@ -52,20 +52,20 @@ func TestStatusWithResume(t *testing.T) {
 	})
 	w.refused("3 are closed, because maint moves none", "server", "maint", first.Primary)
 
-	w.no(w.servers[first.Primary].Kill())
+	w.Must(w.servers[first.Primary].Kill())
 	hasMoved := func(c status.Connection) bool { return c.Primary != first.Primary && c.Risk == status.NoOtherServer }
 	w.awaitStatusOf(idle, "its move to the last server", hasMoved)
 	w.awaitStatusOf(download, "its move to the last server", hasMoved)
 	w.serveOn(first.Primary, serveSite)
 	w.order("server", "ready", first.Primary, "--timeout", "10s") // it must not wait for the download
-	w.no(bulk.Check(file.Body))
+	w.Must(bulk.Check(file.Body))
 	w.submit(idle, "POST", "order")
 	_, _ = io.Copy(io.Discard, order) // it ends with the server's FIN or RST
-	w.no(order.Close())
+	w.Must(order.Close())
 	want := status.Outcomes{SavedRequests: 1, FailedConnections: 1}
-	w.until("the outcomes", func() error {
-		st, err := w.gw.Admin.Status(w.ctx)
-		w.no(err)
+	w.Until("the outcomes", func() error {
+		st, err := w.Gateway.Admin.Status(w.Ctx)
+		w.Must(err)
 		for _, server := range st.Servers {
 			if server.Name == first.Primary && server.Outcomes == want && st.Services[0].Outcomes == want {
 				return nil
@@ -81,7 +81,7 @@ func TestMaintWithResume(t *testing.T) {
 	v := newVisitor(t, "")
 	r := &fileRequest{}
 	server := v.download(r)
-	out, err := v.gw.Command(v.ctx, "server", "maint", server)
+	out, err := v.Gateway.Command(v.Ctx, "server", "maint", server)
 	if err == nil || !strings.Contains(out, "1 are closed") || !strings.Contains(out, "sttcp server drain svc/"+server) {
 		t.Fatalf("maint without --yes: %s (%v)", out, err)
 	}

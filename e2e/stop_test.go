@@ -24,8 +24,8 @@ func (w *world) footprint() string {
 		"ip -4 route show table all", "ip -6 route show table all", "ip -brief addr",
 	} {
 		args := strings.Fields(cmd)
-		out, err := w.lab.Host("g1").Run(w.ctx, args[0], args[1:]...)
-		w.no(err)
+		out, err := w.Lab.Host("g1").Run(w.Ctx, args[0], args[1:]...)
+		w.Must(err)
 		fmt.Fprintf(&all, "# %s\n%s", cmd, out)
 	}
 	return all.String()
@@ -52,7 +52,7 @@ func newEcho(t *testing.T, drain string) (w *world, before string) {
 func (w *world) echoes(c *rig.Conn) {
 	w.Helper()
 	if err := c.Ask("say hello", "hello"); err != nil {
-		w.Fatalf("%v; the gateway: %s", err, w.gw.Log())
+		w.Fatalf("%v; the gateway: %s", err, w.Gateway.Log())
 	}
 }
 
@@ -67,12 +67,12 @@ func (w *world) checkGone(before string) {
 // ends waits for the gateway's clean end. If it hangs, its goroutine stacks are printed.
 func (w *world) ends() {
 	w.Helper()
-	ctx, cancel := context.WithTimeout(w.ctx, patience/2)
+	ctx, cancel := context.WithTimeout(w.Ctx, patience/2)
 	defer cancel()
-	if err := w.gw.Wait(ctx); err != nil {
-		_ = w.gw.Signal(unix.SIGQUIT)
-		_ = w.gw.Wait(w.ctx)
-		w.Fatalf("the end of the gateway: %v; its log: %s", err, w.gw.Log())
+	if err := w.Gateway.Wait(ctx); err != nil {
+		_ = w.Gateway.Signal(unix.SIGQUIT)
+		_ = w.Gateway.Wait(w.Ctx)
+		w.Fatalf("the end of the gateway: %v; its log: %s", err, w.Gateway.Log())
 	}
 }
 
@@ -84,18 +84,18 @@ func TestStopDrains(t *testing.T) {
 	ends, stays := w.dial(lab.VIP4, 7), w.dial(lab.VIP4, 7)
 	w.echoes(ends)
 	w.echoes(stays)
-	w.no(w.gw.Signal(unix.SIGTERM))
-	w.until("stopping", func() error { return w.logged("msg=stopping") })
+	w.Must(w.Gateway.Signal(unix.SIGTERM))
+	w.Until("stopping", func() error { return w.logged("msg=stopping") })
 	w.echoes(ends)
 	w.echoes(stays)
-	w.no(hangUp(ends))
+	w.Must(hangUp(ends))
 
 	w.ends()
 	for _, parts := range [][]string{
 		{"connection ended", "client=" + stays.LocalAddr().String(), "end=killed"},
 		{"msg=stopped", "connections_cut=1"},
 	} {
-		w.no(w.logged(parts...))
+		w.Must(w.logged(parts...))
 	}
 	if got, err := stays.ReadLine(); err == nil {
 		t.Errorf("the client that was cut reads %q", got)
@@ -109,12 +109,12 @@ func TestStopWaitsForTheLast(t *testing.T) {
 	w, before := newEcho(t, "1h")
 	c := w.dial(lab.VIP4, 7)
 	w.echoes(c)
-	w.no(w.gw.Signal(unix.SIGTERM))
-	w.until("stopping", func() error { return w.logged("msg=stopping") })
+	w.Must(w.Gateway.Signal(unix.SIGTERM))
+	w.Until("stopping", func() error { return w.logged("msg=stopping") })
 	w.echoes(c)
-	w.no(hangUp(c))
+	w.Must(hangUp(c))
 	w.ends()
-	w.no(w.logged("msg=stopped", "connections_cut=0"))
+	w.Must(w.logged("msg=stopped", "connections_cut=0"))
 	w.checkGone(before)
 }
 
@@ -123,11 +123,11 @@ func TestSecondSignalCuts(t *testing.T) {
 	t.Parallel()
 	w, before := newEcho(t, "1h")
 	w.echoes(w.dial(lab.VIP4, 7))
-	w.no(w.gw.Signal(unix.SIGTERM))
-	w.until("stopping", func() error { return w.logged("msg=stopping") })
-	w.no(w.gw.Signal(unix.SIGTERM))
+	w.Must(w.Gateway.Signal(unix.SIGTERM))
+	w.Until("stopping", func() error { return w.logged("msg=stopping") })
+	w.Must(w.Gateway.Signal(unix.SIGTERM))
 	w.ends()
-	w.no(w.logged("msg=stopped", "connections_cut=1"))
+	w.Must(w.logged("msg=stopped", "connections_cut=1"))
 	w.checkGone(before)
 }
 
@@ -135,13 +135,13 @@ func TestSecondSignalCuts(t *testing.T) {
 func TestStartAfterKill(t *testing.T) {
 	t.Parallel()
 	w, before := newEcho(t, "1s")
-	w.no(w.gw.Host.KillAll()) // also the holder of the listening sockets
+	w.Must(w.Gateway.Host.KillAll()) // also the holder of the listening sockets
 	if w.footprint() == before {
 		t.Error("a killed gateway left nothing: its clients get resets now")
 	}
-	ctx, cancel := context.WithTimeout(w.ctx, 100*time.Millisecond)
+	ctx, cancel := context.WithTimeout(w.Ctx, 100*time.Millisecond)
 	defer cancel()
-	if _, err := rig.Dial(ctx, w.lab.Host(client), netip.AddrPortFrom(lab.VIP4, 7)); errors.Is(err, unix.ECONNREFUSED) {
+	if _, err := rig.Dial(ctx, w.Lab.Host(client), netip.AddrPortFrom(lab.VIP4, 7)); errors.Is(err, unix.ECONNREFUSED) {
 		t.Errorf("a new client does not wait for the next process: %v", err)
 	}
 	w.restart("s1 up, s2 up, s1 up, s2 up")
@@ -149,7 +149,7 @@ func TestStartAfterKill(t *testing.T) {
 	for _, vip := range []netip.Addr{lab.VIP4, lab.VIP6} {
 		c := w.dial(vip, 7)
 		w.echoes(c)
-		w.no(hangUp(c))
+		w.Must(hangUp(c))
 	}
 	w.stop()
 	w.checkGone(before)

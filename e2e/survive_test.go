@@ -189,36 +189,36 @@ func survive(t *testing.T, s setting, share float64) {
 	w.serve(ld.serve)
 	s.routes(w)
 	if s.has("far-client") {
-		w.no(w.lab.Host(client).Delay(20 * time.Millisecond))
+		w.Must(w.Lab.Host(client).Delay(20 * time.Millisecond))
 	}
 	if s.has("far-backup") {
-		w.no(w.lab.Host("s2").Delay(5 * time.Millisecond))
+		w.Must(w.Lab.Host("s2").Delay(5 * time.Millisecond))
 	}
 	w.start(rig.Config{Services: []rig.Service{s.service(w, ld)}})
 	if s.has("lossy") {
-		w.no(w.lab.Host(client).DropRandom(1))
+		w.Must(w.Lab.Host(client).DropRandom(1))
 	}
-	wire := labtest.Capture(t, w.lab.Host(client))
+	wire := labtest.Capture(t, w.Lab.Host(client))
 
 	talk := begin(w.dial(s.address(w), ld.port()), ld.talk)
-	primary, err := w.gw.Primary(w.ctx, "svc")
-	w.no(err)
+	primary, err := w.Gateway.Primary(w.Ctx, "svc")
+	w.Must(err)
 	victim, survivor := s.roles(primary)
-	w.no(talk.reach(w.ctx, ld.strike(share)))
+	w.Must(talk.reach(w.Ctx, ld.strike(share)))
 	struck := time.Now()
 	s.strike(w, victim)
 	if !talk.going() {
 		t.Fatalf("the client was done before the fault: %v", talk.err)
 	}
-	w.until("the loss of a server", w.unprotected)
-	if err := talk.end(w.ctx); err != nil {
-		t.Fatalf("the client: %v; the gateway: %s", err, w.gw.Log())
+	w.Until("the loss of a server", w.unprotected)
+	if err := talk.end(w.Ctx); err != nil {
+		t.Fatalf("the client: %v; the gateway: %s", err, w.Gateway.Log())
 	}
 	t.Logf("%s of %s: stall %v", s[1], s[2], talk.stall(struck).Round(time.Millisecond))
 
 	w.checkWire(wire, talk.conn, s.has("no-offload"))
 	s.checkStatus(w, victim)
-	w.no(ld.check(w, survivor))
+	w.Must(ld.check(w, survivor))
 	w.checkLeft()
 	w.checkNoErrors()
 	w.stop()
@@ -253,7 +253,7 @@ func (s setting) seen(c *rig.Conn) netip.Addr {
 
 // address returns the address to which clients connect: the virtual IP, or the routed address of a server.
 func (s setting) address(w *world) netip.Addr {
-	s1 := w.lab.Host("s1")
+	s1 := w.Lab.Host("s1")
 	switch {
 	case !s.has("routed"):
 		return vip(s.ipv6())
@@ -286,7 +286,7 @@ func (s setting) roles(primary string) (victim, survivor string) {
 // strike makes the fault happen: it kills or stops the program, unplugs the cable, or drops all frames.
 func (s setting) strike(w *world, victim string) {
 	w.Helper()
-	server, host := w.servers[victim], w.lab.Host(victim)
+	server, host := w.servers[victim], w.Lab.Host(victim)
 	var err error
 	switch s[1] {
 	case "kill":
@@ -298,7 +298,7 @@ func (s setting) strike(w *world, victim string) {
 	case "silent":
 		_, err = host.Isolate()
 	}
-	w.no(err)
+	w.Must(err)
 }
 
 // unprotected returns nil if the only connection has lost a leg.

@@ -17,6 +17,7 @@ import (
 
 	"sttcp/cmd/admin"
 	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 	"sttcp/proxy/status"
 )
@@ -36,25 +37,25 @@ type event struct {
 	stall time.Duration
 	moves bool // another gateway takes over
 	// act makes the event happen, and returns a function that undoes it.
-	act      func(*duo) (undo func() error, err error)
+	act      func(*world) (undo func() error, err error)
 	stateful bool // the service is stateful, and there is a witness
 }
 
 var events = []event{
-	{"killed", shortStall, false, (*duo).kill, false},
-	{"upgraded", shortStall, false, (*duo).upgrade, false},
-	{"cut off", longStall, true, (*duo).isolate, false},
-	{"stopped", shortStall, true, (*duo).shutdown, false},
-	{"switchover", shortStall, true, (*duo).switchover, false},
-	{"does not reach a server", longStall, true, (*duo).blockServer, false},
-	{"does not reach the router", 2 * longStall, true, (*duo).blockRouter, false},
-	{"server cut off", longStall, false, (*duo).isolateServer, false},
-	{"cut off with the primary server", 2 * longStall, true, (*duo).isolateBoth, false},
-	{"stateful, killed", longStall, true, (*duo).kill, true},            // the process is not restarted, so the other gateway takes over
-	{"stateful, upgraded", 3 * shortStall, false, (*duo).upgrade, true}, // the votes are written to disk
-	{"stateful, cut off", longStall, true, (*duo).isolate, true},
-	{"stateful, does not reach a server", longStall, true, (*duo).blockServer, true},
-	{"stateful, switchover", 3 * shortStall, true, (*duo).switchover, true}, // slower, because the voters write to disk
+	{"killed", shortStall, false, (*world).kill, false},
+	{"upgraded", shortStall, false, (*world).upgrade, false},
+	{"cut off", longStall, true, (*world).isolate, false},
+	{"stopped", shortStall, true, (*world).shutdown, false},
+	{"switchover", shortStall, true, (*world).switchover, false},
+	{"does not reach a server", longStall, true, (*world).blockServer, false},
+	{"does not reach the router", 2 * longStall, true, (*world).blockRouter, false},
+	{"server cut off", longStall, false, (*world).isolateServer, false},
+	{"cut off with the primary server", 2 * longStall, true, (*world).isolateBoth, false},
+	{"stateful, killed", longStall, true, (*world).kill, true},            // the process is not restarted, so the other gateway takes over
+	{"stateful, upgraded", 3 * shortStall, false, (*world).upgrade, true}, // the votes are written to disk
+	{"stateful, cut off", longStall, true, (*world).isolate, true},
+	{"stateful, does not reach a server", longStall, true, (*world).blockServer, true},
+	{"stateful, switchover", 3 * shortStall, true, (*world).switchover, true}, // slower, because the voters write to disk
 }
 
 // TestTakeover makes an event happen while clients communicate. All answers must be correct and in time.
@@ -83,41 +84,38 @@ func TestTakeover(t *testing.T) {
 func TestIsolatedGateway(t *testing.T) {
 	t.Parallel()
 	d := newDuo(t, false)
-	first, err := rig.Active(d.ctx, d.gateways)
-	d.no(err)
-	second := d.gateways[1-slices.Index(d.gateways, first)]
+	first, second := d.roles()
 	c := d.dial(lab.VIP4, echoPort)
 	for range 1000 {
-		d.no(c.Ask("say one", "one"))
+		d.Must(c.Ask("say one", "one"))
 	}
-	d.waitReplicated(first, c)
+	d.waitReplicated(c)
 	isolate := func(g *rig.Gateway) (repair func() error) {
 		t.Helper()
 		repair, err := g.Host.Isolate()
-		d.no(err)
-		d.gw = g
-		d.until("isolation", func() error { return d.logged("eligibility changed", "to=impaired") })
+		d.Must(err)
+		d.Gateway = g
+		d.Until("isolation", func() error { return d.logged("eligibility changed", "to=impaired") })
 		return repair
 	}
 	released := func() error { return d.logged("virtual IP released") }
 
 	repair := isolate(first)
-	d.no(second.Until(d.ctx, "a takeover", isActive(second.Host.Name)))
-	d.no(second.Crash())
-	d.no(repair())
-	d.until("a release", released)
-	d.no(c.Ask("say hello", "hello"))
-	d.no(second.Restart())
-	active, err := rig.Active(d.ctx, d.gateways)
-	if d.no(err); active != second {
+	d.Must(second.Until(d.Ctx, "a takeover", isActive(second.Host.Name)))
+	d.Must(second.Crash())
+	d.Must(repair())
+	d.Until("a release", released)
+	d.Must(c.Ask("say hello", "hello"))
+	d.Must(second.Restart())
+	if active, _ := d.roles(); active != second {
 		t.Fatalf("%s is active", active.Host.Name)
 	}
 
-	d.no(errors.Join(first.Signal(unix.SIGTERM), first.Wait(d.ctx)))
-	d.no(isolate(second)())
-	d.until("a release", released)
-	d.no(c.Ask("say hello", "hello"))
-	d.no(second.Until(d.ctx, "a takeover", isActive(second.Host.Name)))
+	d.Must(errors.Join(first.Signal(unix.SIGTERM), first.Wait(d.Ctx)))
+	d.Must(isolate(second)())
+	d.Until("a release", released)
+	d.Must(c.Ask("say hello", "hello"))
+	d.Must(second.Until(d.Ctx, "a takeover", isActive(second.Host.Name)))
 }
 
 // TestOutdatedNeighbourEntry checks that a standby finds the host of an active gateway whose process has failed,
@@ -130,16 +128,15 @@ func TestOutdatedNeighbourEntry(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			d := newDuo(t, false)
-			active, err := rig.Active(d.ctx, d.gateways)
-			d.no(err)
-			d.gw = d.gateways[1-slices.Index(d.gateways, active)]
-			mac, logStart := d.mac(active), len(d.gw.Log())
-			hasTakenOver := func() bool { return strings.Contains(d.gw.Log()[logStart:], "virtual IP taken") }
+			active, standby := d.roles()
+			d.Gateway = standby
+			mac, logStart := d.mac(active), len(d.Gateway.Log())
+			hasTakenOver := func() bool { return strings.Contains(d.Gateway.Log()[logStart:], "virtual IP taken") }
 
-			d.no(errors.Join(d.gw.Stop(), active.Crash())) // the standby must not check before it has the entry
-			d.no(errors.Join(d.gw.Host.IP("neigh replace %v dev eth0 %s", lab.VIP4, entry), d.gw.Cont()))
-			d.until("the standby's check", func() error {
-				now, err := d.gw.Host.Run(d.ctx, "ip", "neigh", "show", lab.VIP4.String())
+			d.Must(errors.Join(d.Gateway.Stop(), active.Crash())) // the standby must not check before it has the entry
+			d.Must(errors.Join(d.Gateway.Host.IP("neigh replace %v dev eth0 %s", lab.VIP4, entry), d.Gateway.Cont()))
+			d.Until("the standby's check", func() error {
+				now, err := d.Gateway.Host.Run(d.Ctx, "ip", "neigh", "show", lab.VIP4.String())
 				if err == nil && !strings.Contains(now, mac) && !hasTakenOver() {
 					err = fmt.Errorf("its entry is %q", now)
 				}
@@ -157,34 +154,31 @@ func TestOutdatedNeighbourEntry(t *testing.T) {
 func TestThereAndBack(t *testing.T) {
 	t.Parallel()
 	d := newDuo(t, false)
-	var err error
-	d.gw, err = rig.Active(d.ctx, d.gateways)
-	d.no(err)
+	d.Must(d.WaitActive(d.Ctx))
 	d.waitStates("s1 up, s2 up")
 	c := d.dial(lab.VIP4, echoPort)
 	for range 100 {
-		d.no(c.Ask("say one", "one"))
+		d.Must(c.Ask("say one", "one"))
 	}
-	d.waitReplicated(d.gw, c)
+	d.waitReplicated(c)
 
-	first := d.gw
+	first := d.Gateway
 	gateway, err := d.isolate()
-	d.no(err)
-	d.no(c.Ask("say two", "two"))
-	server, err := d.lab.Host("s1").Isolate()
-	d.no(err)
-	d.no(c.Ask("say three", "three"))
-	d.no(errors.Join(server(), gateway()))
-	d.gw, err = rig.Active(d.ctx, d.gateways)
-	d.no(err)
+	d.Must(err)
+	d.Must(c.Ask("say two", "two"))
+	server, err := d.Lab.Host("s1").Isolate()
+	d.Must(err)
+	d.Must(c.Ask("say three", "three"))
+	d.Must(errors.Join(server(), gateway()))
+	d.Must(d.WaitActive(d.Ctx))
 	d.waitStates("s1 up, s2 up")
 
 	_, err = d.isolate()
-	d.no(err)
+	d.Must(err)
 	began := time.Now()
-	d.no(c.Ask("say four", "four"))
-	if stall := time.Since(began); stall > 2*longStall || d.gw == first {
-		t.Errorf("the client waited %v, and %s had taken over", stall, d.gw.Host.Name)
+	d.Must(c.Ask("say four", "four"))
+	if stall := time.Since(began); stall > 2*longStall || d.Gateway == first {
+		t.Errorf("the client waited %v, and %s had taken over", stall, d.Gateway.Host.Name)
 	}
 }
 
@@ -193,23 +187,21 @@ func TestThereAndBack(t *testing.T) {
 func TestSuspendedGateway(t *testing.T) {
 	t.Parallel()
 	d := newDuo(t, false)
-	first, err := rig.Active(d.ctx, d.gateways)
-	d.no(err)
-	second := d.gateways[1-slices.Index(d.gateways, first)]
+	first, second := d.roles()
 	repair, err := first.Host.Isolate()
-	d.no(errors.Join(err, first.Stop()))
-	d.no(second.Until(d.ctx, "a takeover", isActive(second.Host.Name)))
+	d.Must(errors.Join(err, first.Stop()))
+	d.Must(second.Until(d.Ctx, "a takeover", isActive(second.Host.Name)))
 	c := d.dial(lab.VIP4, echoPort)
-	d.no(c.Ask("say hello", "hello"))
+	d.Must(c.Ask("say hello", "hello"))
 	mac := d.mac(first)
-	d.no(errors.Join(repair(), first.Cont(), d.lab.Host(client).IP("neigh replace %v dev eth0 lladdr %s nud reachable", lab.VIP4, mac)))
-	d.no(c.Ask("say again", "again"))
+	d.Must(errors.Join(repair(), first.Cont(), d.Lab.Host(client).IP("neigh replace %v dev eth0 lladdr %s nud reachable", lab.VIP4, mac)))
+	d.Must(c.Ask("say again", "again"))
 }
 
 // mac returns the MAC address of a gateway's host.
-func (d *duo) mac(g *rig.Gateway) (mac string) {
-	d.Helper()
-	d.no(g.Host.Do(func() error {
+func (w *world) mac(g *rig.Gateway) (mac string) {
+	w.Helper()
+	w.Must(g.Host.Do(func() error {
 		i, err := net.InterfaceByName("eth0")
 		if err == nil {
 			mac = i.HardwareAddr.String()
@@ -220,12 +212,11 @@ func (d *duo) mac(g *rig.Gateway) (mac string) {
 }
 
 // waitReplicated waits until the standby has a connection of the active gateway.
-func (d *duo) waitReplicated(active *rig.Gateway, c *rig.Conn) {
-	d.Helper()
-	standby := d.gateways[1-slices.Index(d.gateways, active)]
-	ctx, cancel := context.WithTimeout(d.ctx, patience)
+func (w *world) waitReplicated(c *rig.Conn) {
+	w.Helper()
+	ctx, cancel := context.WithTimeout(w.Ctx, patience)
 	defer cancel()
-	d.no(standby.WaitReplicated(ctx, c.LocalAddr().(*net.TCPAddr).AddrPort(), c.RemoteAddr().(*net.TCPAddr).AddrPort()))
+	w.Must(w.Standby().WaitReplicated(ctx, c.LocalAddr().(*net.TCPAddr).AddrPort(), c.RemoteAddr().(*net.TCPAddr).AddrPort()))
 }
 
 // isActive returns a condition for rig.Gateway.Until: a gateway is active.
@@ -251,13 +242,8 @@ func TestTakeoverInTurn(t *testing.T) {
 	}
 }
 
-// duo is a cluster of two gateways.
-type duo struct {
-	*world
-	gateways []*rig.Gateway
-}
-
-func newDuo(t *testing.T, stateful bool) *duo {
+// newDuo starts a cluster of two gateways for an echo service, and does not wait for it. A stateful one also has a witness.
+func newDuo(t *testing.T, stateful bool) *world {
 	t.Helper()
 	nodes, extra := []string{"g1", "g2"}, ""
 	if stateful {
@@ -270,37 +256,29 @@ func newDuo(t *testing.T, stateful bool) *duo {
 }
 
 // newDuoFor is newDuo for any service. The nodes are g1, g2, and perhaps the witness w1.
-func newDuoFor(t *testing.T, server startServer, service rig.Service, nodes ...string) *duo {
+func newDuoFor(t *testing.T, server startServer, service rig.Service, nodes ...string) *world {
 	t.Helper()
 	timing := "lan"
 	if slow > 1 {
 		timing = "{heartbeat: 2s, lease: 20s}"
 	}
-	d := &duo{world: newWorld(t, lab.Options{}, nodes[1:]...)}
-	d.ctx = longer(t, 20*time.Minute)
+	d := newWorld(t, lab.Options{}, nodes[1:]...)
+	d.T = labtest.Limit(t, 20*time.Minute)
 	d.serve(server)
-	for _, name := range nodes {
-		g, err := rig.RunGateway(d.lab.Host(name), rig.Config{Voters: nodes, Timing: timing, Services: []rig.Service{service}})
-		d.no(err)
-		if name != "w1" {
-			d.gateways = append(d.gateways, g)
-		}
-	}
+	d.Must(d.Launch(rig.Config{Voters: nodes, Timing: timing, Services: []rig.Service{service}}))
 	return d
 }
 
-func (d *duo) survive(e event, clients int) {
-	d.Helper()
-	before, err := rig.Active(d.ctx, d.gateways)
-	d.no(err)
-	d.gw = before
-	d.waitStates("s1 up, s2 up")
+func (w *world) survive(e event, clients int) {
+	w.Helper()
+	before, _ := w.roles()
+	w.waitStates("s1 up, s2 up")
 	all := make([]*echoClient, clients)
 	var opening sync.WaitGroup
 	failed := make(chan error, clients)
 	for i := range all {
 		opening.Go(func() {
-			c, err := rig.Dial(d.ctx, d.lab.Host(client), netip.AddrPortFrom(lab.VIP4, echoPort))
+			c, err := rig.Dial(w.Ctx, w.Lab.Host(client), netip.AddrPortFrom(lab.VIP4, echoPort))
 			if err != nil {
 				failed <- err
 				return
@@ -311,9 +289,9 @@ func (d *duo) survive(e event, clients int) {
 	}
 	opening.Wait()
 	for range all {
-		d.no(<-failed)
+		w.Must(<-failed)
 	}
-	ctx, stop := context.WithCancel(d.ctx)
+	ctx, stop := context.WithCancel(w.Ctx)
 	var talking sync.WaitGroup
 	for i, c := range all {
 		c.longest = 0 // ignore the waits while the connections were opened
@@ -321,29 +299,28 @@ func (d *duo) survive(e event, clients int) {
 			talking.Go(func() { c.talk(ctx) })
 		}
 	}
-	download := begin(d.dial(lab.VIP4, echoPort), downloads)
-	d.waitReplicated(before, download.conn) // it is the newest connection
-	d.no(download.reach(d.ctx, streamSize/5))
-	undo, err := e.act(d)
-	d.no(err)
+	download := begin(w.dial(lab.VIP4, echoPort), downloads)
+	w.waitReplicated(download.conn) // it is the newest connection
+	w.Must(download.reach(w.Ctx, streamSize/5))
+	undo, err := e.act(w)
+	w.Must(err)
 	time.Sleep(longStall) // let the clients communicate after the event
 	stop()
 	talking.Wait()
-	_ = d.dial(lab.VIP4, echoPort).Close() // the virtual IP accepts new connections
-	errs := []error{download.end(d.ctx)}
+	_ = w.dial(lab.VIP4, echoPort).Close() // the virtual IP accepts new connections
+	errs := []error{download.end(w.Ctx)}
 	var longest time.Duration
 	for _, c := range all {
 		errs = append(errs, c.err, c.ask())
 		longest = max(longest, c.longest)
 		_ = c.Close()
 	}
-	d.no(undo())
-	after, err := rig.Active(d.ctx, d.gateways)
-	d.no(err)
+	w.Must(undo())
+	after, _ := w.roles()
 	if err := errors.Join(errs...); err != nil || longest > e.stall || (after != before) != e.moves {
-		d.Fatalf("longest stall %v, %s was active, then %s: %v", longest, before.Host.Name, after.Host.Name, err)
+		w.Fatalf("longest stall %v, %s was active, then %s: %v", longest, before.Host.Name, after.Host.Name, err)
 	}
-	d.Logf("%s: longest stall %v", e.name, longest)
+	w.Logf("%s: longest stall %v", e.name, longest)
 }
 
 // echoClient is a client of an echo server.
@@ -380,35 +357,35 @@ func (c *echoClient) talk(ctx context.Context) {
 }
 
 // kill kills the gateway's process. undo restarts it, as systemd would do.
-func (d *duo) kill() (undo func() error, err error) {
-	g := d.gw
+func (w *world) kill() (undo func() error, err error) {
+	g := w.Gateway
 	return g.Restart, g.Crash()
 }
 
 // upgrade runs `sttcp reload`, as the Debian package does after an upgrade.
-func (d *duo) upgrade() (undo func() error, err error) {
-	_, err = d.gw.Command(d.ctx, "reload")
+func (w *world) upgrade() (undo func() error, err error) {
+	_, err = w.Gateway.Command(w.Ctx, "reload")
 	return func() error { return nil }, err
 }
 
-func (d *duo) isolate() (undo func() error, err error) {
-	return d.gw.Host.Isolate()
+func (w *world) isolate() (undo func() error, err error) {
+	return w.Gateway.Host.Isolate()
 }
 
-func (d *duo) shutdown() (undo func() error, err error) {
-	g := d.gw
-	return func() error { return errors.Join(g.Wait(d.ctx), g.Restart()) }, g.Signal(unix.SIGTERM)
+func (w *world) shutdown() (undo func() error, err error) {
+	g := w.Gateway
+	return func() error { return errors.Join(g.Wait(w.Ctx), g.Restart()) }, g.Signal(unix.SIGTERM)
 }
 
-func (d *duo) switchover() (undo func() error, err error) {
-	_, err = d.gw.Command(d.ctx, "switchover", "front4")
+func (w *world) switchover() (undo func() error, err error) {
+	_, err = w.Gateway.Command(w.Ctx, "switchover", "front4")
 	return func() error { return nil }, err
 }
 
 // isolateServer isolates the primary server.
-func (d *duo) isolateServer() (undo func() error, err error) {
+func (w *world) isolateServer() (undo func() error, err error) {
 	var primary status.Server
-	err = d.gw.Until(d.ctx, "the status", func(st admin.Status) error {
+	err = w.Gateway.Until(w.Ctx, "the status", func(st admin.Status) error {
 		// After the last outage, some connections may have another primary than the others.
 		primary = slices.MaxFunc(st.Servers, func(a, b status.Server) int { return cmp.Compare(a.Primaries, b.Primaries) })
 		return nil
@@ -416,41 +393,41 @@ func (d *duo) isolateServer() (undo func() error, err error) {
 	if err != nil {
 		return nil, err
 	}
-	return d.lab.Host(primary.Name).Isolate()
+	return w.Lab.Host(primary.Name).Isolate()
 }
 
 // isolateBoth isolates the active gateway and the primary server.
-func (d *duo) isolateBoth() (undo func() error, err error) {
-	server, err := d.isolateServer()
+func (w *world) isolateBoth() (undo func() error, err error) {
+	server, err := w.isolateServer()
 	if err != nil {
 		return nil, err
 	}
-	gateway, err := d.isolate()
+	gateway, err := w.isolate()
 	return func() error { return errors.Join(server(), gateway()) }, err
 }
 
 // blockServer makes the active gateway send frames for one server to a wrong MAC address, and waits for the
 // takeover.
-func (d *duo) blockServer() (undo func() error, err error) {
-	h, server := d.gw.Host, d.lab.Host("s2").Addr4()
-	next := d.gateways[1-slices.Index(d.gateways, d.gw)]
+func (w *world) blockServer() (undo func() error, err error) {
+	h, server := w.Gateway.Host, w.Lab.Host("s2").Addr4()
+	next := w.Standby()
 	err = h.IP("neigh replace %v dev eth0 lladdr 02:00:00:00:00:99 nud permanent", server)
 	if err == nil {
-		err = errors.Join(next.Until(d.ctx, "a takeover", isActive(next.Host.Name)), next.WaitUp(d.ctx)) // no server is stale
+		err = errors.Join(next.Until(w.Ctx, "a takeover", isActive(next.Host.Name)), next.WaitUp(w.Ctx)) // no server is stale
 	}
 	return func() error { return h.IP("neigh del %v dev eth0", server) }, err
 }
 
 // blockRouter drops the ARP replies of the router towards the clients, and waits for the takeover.
-func (d *duo) blockRouter() (undo func() error, err error) {
-	h, next := d.gw.Host, d.gateways[1-slices.Index(d.gateways, d.gw)]
-	_, err = h.Run(d.ctx, "nft", "add table netdev t; add chain netdev t in { type filter hook ingress device eth0 priority 0; }; "+
+func (w *world) blockRouter() (undo func() error, err error) {
+	h, next := w.Gateway.Host, w.Standby()
+	_, err = h.Run(w.Ctx, "nft", "add table netdev t; add chain netdev t in { type filter hook ingress device eth0 priority 0; }; "+
 		"add rule netdev t in arp saddr ip 10.9.0.254 drop")
 	if err == nil {
-		err = next.Until(d.ctx, "a takeover", isActive(next.Host.Name))
+		err = next.Until(w.Ctx, "a takeover", isActive(next.Host.Name))
 	}
 	return func() error {
-		_, err := h.Run(d.ctx, "nft", "delete table netdev t")
+		_, err := h.Run(w.Ctx, "nft", "delete table netdev t")
 		return err
 	}, err
 }

@@ -21,8 +21,8 @@ import (
 // newSite makes a certificate, or renews the one with this label.
 func (w *world) newSite(label string) rig.Site {
 	w.Helper()
-	site, err := rig.NewSite(w.lab, label)
-	w.no(err)
+	site, err := rig.NewSite(w.Lab, label)
+	w.Must(err)
 	return site
 }
 
@@ -30,7 +30,7 @@ func (w *world) newSite(label string) rig.Site {
 func (w *world) dialTLS(site rig.Site, to netip.Addr, port int) *rig.Conn {
 	w.Helper()
 	c := w.dial(to, port)
-	w.no(c.Encrypt(site))
+	w.Must(c.Encrypt(site))
 	return c
 }
 
@@ -60,7 +60,7 @@ func TestTLSPatchDay(t *testing.T) {
 	}
 	restart := func(host string) {
 		waitJoined()
-		w.no(w.lab.Host(host).KillAll())
+		w.Must(w.Lab.Host(host).KillAll())
 		for _, talk := range talks {
 			w.goesOn(talk)
 			w.waitLegs(talk.conn, other(host))
@@ -72,7 +72,7 @@ func TestTLSPatchDay(t *testing.T) {
 		waitJoined()
 		site = w.newSite("site")
 		w.order("reload")
-		w.no(w.dialTLS(site, lab.VIP4, 443).Close())
+		w.Must(w.dialTLS(site, lab.VIP4, 443).Close())
 		restart("s2")
 	}
 	waitJoined()
@@ -96,9 +96,9 @@ func TestTLSNewClientsMeetACrash(t *testing.T) {
 	}})
 	w.forAll(clients, func(i int) error {
 		if i == clients/2 {
-			return w.lab.Host("s1").KillAll()
+			return w.Lab.Host("s1").KillAll()
 		}
-		c, err := rig.Dial(w.ctx, w.lab.Host(client), netip.AddrPortFrom(lab.VIP4, uint16(443+i%2)))
+		c, err := rig.Dial(w.Ctx, w.Lab.Host(client), netip.AddrPortFrom(lab.VIP4, uint16(443+i%2)))
 		if err != nil {
 			return err
 		}
@@ -137,7 +137,7 @@ func TestTLSServersSeeTheClient(t *testing.T) {
 		})
 	}
 	w.start(config)
-	wire := labtest.Capture(t, w.lab.Host(client))
+	wire := labtest.Capture(t, w.Lab.Host(client))
 	for i, s := range config.Services {
 		c := w.dialTLS(site, vip(s.IPv6), firstPort+i)
 		d := &webDialog{address: netip.MustParseAddrPort(c.LocalAddr().String()).Addr()}
@@ -159,18 +159,16 @@ func TestTLSFalseServer(t *testing.T) {
 	site := w.newSite("site")
 	w.serveOn("s1", (&webDialog{directives: w.newSite("false").Nginx()}).serve)
 	w.serveOn("s2", (&webDialog{directives: site.Nginx()}).serve)
-	var err error
-	w.gw, err = rig.RunGateway(w.lab.Host("g1"), rig.Config{Services: []rig.Service{
+	w.Must(w.Launch(rig.Config{Services: []rig.Service{
 		{Name: "checked", Ports: "443", Extra: site.FrontTo(site)},
 		{Name: "unchecked", Ports: "444", Servers: []string{"s1:443", "s2:443"}, Extra: "health: {port: 80}\n" + site.FrontTo(site)},
-	}})
-	w.no(err)
+	}}))
 	w.waitStates("s1 down, s2 up, s1 up, s2 up")
-	w.until("the reason in the log", func() error { return w.logged("server state changed", "TLS handshake", "certificate") })
+	w.Until("the reason in the log", func() error { return w.logged("server state changed", "TLS handshake", "certificate") })
 	for _, port := range []int{443, 444} {
-		w.no((&webDialog{address: lab.VIP4}).ask(w.dialTLS(site, lab.VIP4, port), 1))
+		w.Must((&webDialog{address: lab.VIP4}).ask(w.dialTLS(site, lab.VIP4, port), 1))
 	}
-	if requests, _ := os.ReadFile(w.lab.Host("s1").File("requests")); len(requests) > 0 {
+	if requests, _ := os.ReadFile(w.Lab.Host("s1").File("requests")); len(requests) > 0 {
 		t.Errorf("the false server has got: %s", requests)
 	}
 }
@@ -194,12 +192,12 @@ func TestTLSStateful(t *testing.T) {
 			w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: fmt.Sprint(serverPort), Extra: "protocol: redis\n" + stateful + "\n" + front}}})
 			writer := &pipeline{name: "a"}
 			talk := begin(w.dialTLS(site, lab.VIP4, serverPort), writer.talk)
-			w.no(talk.reach(w.ctx, 10))
-			w.no(w.servers["s1"].Kill())
+			w.Must(talk.reach(w.Ctx, 10))
+			w.Must(w.servers["s1"].Kill())
 			w.waitStates("s1 stale, s2 up")
 			w.goesOn(talk)
 			w.end(talk)
-			w.no(writer.check(w, "s2"))
+			w.Must(writer.check(w, "s2"))
 		})
 	}
 }
@@ -218,7 +216,7 @@ func TestTLSIdleMemory(t *testing.T) {
 			port, size := tt.port, tt.size
 			w := newWorld(t, lab.Options{})
 			site := w.newSite("site")
-			w.no(errors.Join(os.Mkdir(w.lab.Dir+"/site", 0o755), os.WriteFile(w.lab.Dir+"/site/file", make([]byte, size), 0o644)))
+			w.Must(errors.Join(os.Mkdir(w.Lab.Dir+"/site", 0o755), os.WriteFile(w.Lab.Dir+"/site/file", make([]byte, size), 0o644)))
 			w.serve((&webDialog{directives: site.Nginx()}).serve)
 			front := site.Front()
 			if port == 443 {
@@ -228,9 +226,9 @@ func TestTLSIdleMemory(t *testing.T) {
 			before := w.workerMemory()
 			for range count {
 				c := w.dialTLS(site, lab.VIP4, port)
-				w.no(c.Send("GET /file HTTP/1.1\r\nHost: web\r\nContent-Length: %d\r\n\r\n%s", 3*size, strings.Repeat("x", 3*size-1)))
+				w.Must(c.Send("GET /file HTTP/1.1\r\nHost: web\r\nContent-Length: %d\r\n\r\n%s", 3*size, strings.Repeat("x", 3*size-1)))
 				_, err := io.CopyN(io.Discard, c.Reader, int64(size))
-				w.no(err)
+				w.Must(err)
 			}
 			each := (w.workerMemory() - before) / count
 			if t.Logf("%d KiB for each connection", each>>10); each > limit {
@@ -243,14 +241,14 @@ func TestTLSIdleMemory(t *testing.T) {
 // workerMemory returns the resident memory of the only worker, in bytes. A worker's socket has its process ID as the name.
 func (w *world) workerMemory() int {
 	w.Helper()
-	sockets, _ := filepath.Glob(w.gw.Host.File("run/front/*.sock")) // the pattern is correct
+	sockets, _ := filepath.Glob(w.Gateway.Host.File("run/front/*.sock")) // the pattern is correct
 	if len(sockets) != 1 {
 		w.Fatalf("the workers' sockets are %q", sockets)
 	}
 	statm, err := os.ReadFile("/proc/" + strings.TrimSuffix(filepath.Base(sockets[0]), ".sock") + "/statm")
-	w.no(err)
+	w.Must(err)
 	var size, resident int
 	_, err = fmt.Sscan(string(statm), &size, &resident)
-	w.no(err)
+	w.Must(err)
 	return resident * os.Getpagesize()
 }

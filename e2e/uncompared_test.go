@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -44,13 +43,13 @@ func getPaced(c *rig.Conn, requests int) error {
 
 // underRequests calls event while some clients send requests. Their connections stay open.
 func (w *world) underRequests(event func()) {
-	ctx, stop := context.WithCancel(w.ctx)
+	ctx, stop := context.WithCancel(w.Ctx)
 	var clients sync.WaitGroup
 	defer clients.Wait()
 	defer stop()
 	for range 8 {
 		c := w.dial(lab.VIP4, 80)
-		w.no(getPaced(c, 1))
+		w.Must(getPaced(c, 1))
 		clients.Go(func() {
 			for ctx.Err() == nil {
 				if err := getPaced(c, 1); err != nil {
@@ -69,8 +68,8 @@ func (w *world) checkNoAlarm() {
 	if web := w.service("web"); !web.Protected {
 		w.Errorf("the service is not protected: %s", web.Unprotected)
 	}
-	list, err := w.gw.Admin.Connections(w.ctx, admin.ConnFilter{})
-	w.no(err)
+	list, err := w.Gateway.Admin.Connections(w.Ctx, admin.ConnFilter{})
+	w.Must(err)
 	for _, c := range list.Connections {
 		if strings.Contains(c.Unprotected, "answers differ") {
 			w.Errorf("%s is not protected: %s", c.Client, c.Unprotected)
@@ -82,8 +81,8 @@ func (w *world) checkNoAlarm() {
 func (w *world) checkSurvives(c *rig.Conn) {
 	w.Helper()
 	var primary string
-	w.until("the protection", func() error {
-		list, err := w.gw.Admin.Connections(w.ctx, admin.ConnFilter{})
+	w.Until("the protection", func() error {
+		list, err := w.Gateway.Admin.Connections(w.Ctx, admin.ConnFilter{})
 		for _, listed := range list.Connections {
 			if listed.Client == c.LocalAddr().String() && listed.Protected && listed.Joins == 0 {
 				primary = listed.Primary
@@ -92,8 +91,8 @@ func (w *world) checkSurvives(c *rig.Conn) {
 		}
 		return fmt.Errorf("%+v, %v", list.Connections, err)
 	})
-	w.no(w.lab.Host(primary).KillAll())
-	w.no(getPaced(c, 2))
+	w.Must(w.Lab.Host(primary).KillAll())
+	w.Must(getPaced(c, 2))
 }
 
 // TestMasksWithoutProcess lets masked answers pass during a reload, and while no process runs. The next process must compare
@@ -107,12 +106,12 @@ func TestMasksWithoutProcess(t *testing.T) {
 	w.underRequests(func() {
 		w.order("reload")
 		w.waitStates("s1 up, s2 up")
-		w.no(getPaced(w.dial(lab.VIP4, 80), 10))
+		w.Must(getPaced(w.dial(lab.VIP4, 80), 10))
 		w.checkNoAlarm()
-		w.no(w.gw.Crash())
-		w.no(getPaced(c, 20)) // the plane misses the process after a second
+		w.Must(w.Gateway.Crash())
+		w.Must(getPaced(c, 20)) // the plane misses the process after a second
 		w.restart("s1 up, s2 up")
-		w.no(getPaced(c, 5))
+		w.Must(getPaced(c, 5))
 	})
 	w.checkNoAlarm()
 	w.checkSurvives(c)
@@ -123,23 +122,20 @@ func TestMasksWithoutProcess(t *testing.T) {
 func TestMasksAfterTakeover(t *testing.T) {
 	t.Parallel()
 	d := newDuoFor(t, serveMaskedWeb, maskedWeb, "g1", "g2")
-	former, err := rig.Active(d.ctx, d.gateways)
-	d.no(err)
-	d.gw = former
-	d.waitStates("s1 up, s2 up")
+	d.Must(d.WaitUp(d.Ctx))
 	d.underRequests(func() { // a reload must not make the successor distrust the backups
 		d.order("reload")
 		d.waitStates("s1 up, s2 up")
 	})
 	c := d.dial(lab.VIP4, 80)
 	d.underRequests(func() {
-		d.waitReplicated(former, d.dial(lab.VIP4, 80)) // it is the newest connection
-		_, err = d.isolate()
-		d.no(err)
-		d.gw = d.gateways[1-slices.Index(d.gateways, former)]
-		d.no(d.gw.Until(d.ctx, "a takeover", isActive(d.gw.Host.Name)))
+		d.waitReplicated(d.dial(lab.VIP4, 80)) // it is the newest connection
+		_, err := d.isolate()
+		d.Must(err)
+		d.Gateway = d.Standby()
+		d.Must(d.Gateway.Until(d.Ctx, "a takeover", isActive(d.Gateway.Host.Name)))
 		d.waitStates("s1 up, s2 up")
-		d.no(getPaced(c, 10))
+		d.Must(getPaced(c, 10))
 	})
 	d.checkNoAlarm()
 	d.checkSurvives(c)

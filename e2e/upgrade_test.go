@@ -9,7 +9,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -111,14 +110,14 @@ func reloadBetween(t *testing.T, builds [2]string) {
 	statelessPrimary := w.servers["s1"]
 	w.serve(testServer(statefulPort))
 	installed := filepath.Join(t.TempDir(), "sttcp")
-	w.no(os.Symlink(builds[0], installed))
+	w.Must(os.Symlink(builds[0], installed))
 	w.start(rig.Config{Program: installed, Services: []rig.Service{
 		{Name: "stateless", Ports: fmt.Sprint(statelessPort)},
 		{Name: "stateful", Ports: fmt.Sprint(statefulPort), Extra: "stateful: true"},
 	}})
 
 	differing := w.dial(lab.VIP4, statelessPort)
-	w.no(differing.Ask("@s1 say one\n@s2 say two", "one"))
+	w.Must(differing.Ask("@s1 say one\n@s2 say two", "one"))
 	var idle []*rig.Conn
 	busy := []*talk{begin(w.dial(lab.VIP4, statefulPort), endlessCount)}
 	for _, port := range []int{statelessPort, statefulPort} {
@@ -134,8 +133,8 @@ func reloadBetween(t *testing.T, builds [2]string) {
 			idle = append(idle, c)
 		}
 		for i, talk := range busy {
-			if err := talk.reach(w.ctx, talk.value()+10); err != nil {
-				t.Fatalf("client %d: %v; the gateway: %s", i, err, w.gw.Log())
+			if err := talk.reach(w.Ctx, talk.value()+10); err != nil {
+				t.Fatalf("client %d: %v; the gateway: %s", i, err, w.Gateway.Log())
 			}
 		}
 	}
@@ -147,7 +146,7 @@ func reloadBetween(t *testing.T, builds [2]string) {
 	for n := 1; n <= upgrades; n++ {
 		goOn()
 		size := w.entrySize()
-		w.no(errors.Join(os.Remove(installed), os.Symlink(builds[n%2], installed)))
+		w.Must(errors.Join(os.Remove(installed), os.Symlink(builds[n%2], installed)))
 		w.order("reload")
 		if w.entrySize() == size {
 			t.Fatalf("an entry still has %d bytes after upgrade %d", size, n)
@@ -165,9 +164,9 @@ func reloadBetween(t *testing.T, builds [2]string) {
 
 	// A program that dies with an unread request resets its connection. A FIN would count as an orderly end if the
 	// program took long to close its listening socket.
-	w.no(statelessPrimary.Stop())
-	w.no(differing.Send("say last"))
-	w.no(w.lab.Host("s1").KillAll())
+	w.Must(statelessPrimary.Stop())
+	w.Must(differing.Send("say last"))
+	w.Must(w.Lab.Host("s1").KillAll())
 	for _, c := range idle {
 		w.echoes(c)
 	}
@@ -182,43 +181,38 @@ func reloadBetween(t *testing.T, builds [2]string) {
 // moveBetween runs a cluster in the middle of a rolling upgrade: each gateway has another build. The virtual IP moves
 // there and back by handovers, which carry the exact state. Then the active gateway is cut off.
 func moveBetween(t *testing.T, builds [2]string) {
-	d := &duo{world: newWorld(t, lab.Options{}, "g2")}
+	d := newWorld(t, lab.Options{}, "g2")
 	d.serve(testServer(statelessPort))
 	nodes := []string{"g1", "g2"}
 	for i, name := range nodes {
-		g, err := rig.RunGateway(d.lab.Host(name), rig.Config{Program: builds[i], Voters: nodes,
-			Services: []rig.Service{{Name: "stateless", Ports: fmt.Sprint(statelessPort)}}})
-		d.no(err)
-		d.gateways = append(d.gateways, g)
+		services := []rig.Service{{Name: "stateless", Ports: fmt.Sprint(statelessPort)}}
+		d.Must(d.Launch(rig.Config{Program: builds[i], Voters: nodes, Services: services}, name))
 	}
-	var err error
-	d.gw, err = rig.Active(d.ctx, d.gateways)
-	d.no(err)
+	d.Must(d.WaitActive(d.Ctx))
 	d.waitStates("s1 up, s2 up")
 	idle, busy := d.dial(lab.VIP4, statelessPort), begin(d.dial(lab.VIP4, statelessPort), questions)
 	d.echoes(idle)
 	follow := func() {
-		d.gw = d.gateways[1-slices.Index(d.gateways, d.gw)]
-		d.no(d.gw.Until(d.ctx, "a takeover", isActive(d.gw.Host.Name)))
-		d.no(busy.reach(d.ctx, busy.value()+10))
+		d.Gateway = d.Standby()
+		d.Must(d.Gateway.Until(d.Ctx, "a takeover", isActive(d.Gateway.Host.Name)))
+		d.Must(busy.reach(d.Ctx, busy.value()+10))
 	}
 	for range 2 {
 		brief := d.dial(lab.VIP4, statelessPort)
 		d.echoes(brief)
-		_, err = d.switchover()
-		d.no(err)
+		_, err := d.switchover()
+		d.Must(err)
 		follow()
 		d.echoes(brief)
-		d.no(hangUp(brief))
-		d.until("the end", func() error { return d.logged("connection ended", "client="+brief.LocalAddr().String()) })
+		d.Must(hangUp(brief))
+		d.Until("the end", func() error { return d.logged("connection ended", "client="+brief.LocalAddr().String()) })
 		if d.logged("digests=restarted") == nil {
-			t.Errorf("%s has not got the exact state: %s", d.gw.Host.Name, d.gw.Log())
+			t.Errorf("%s has not got the exact state: %s", d.Gateway.Host.Name, d.Gateway.Log())
 		}
-		_, err = rig.Active(d.ctx, d.gateways)
-		d.no(err)
+		d.Must(d.WaitActive(d.Ctx))
 	}
-	_, err = d.gw.Host.Isolate()
-	d.no(err)
+	_, err := d.Gateway.Host.Isolate()
+	d.Must(err)
 	follow()
 	d.echoes(idle)
 	d.end(busy)
@@ -227,8 +221,8 @@ func moveBetween(t *testing.T, builds [2]string) {
 // entrySize returns the size of an entry in the gateway's pinned connection table, in bytes.
 func (w *world) entrySize() uint32 {
 	w.Helper()
-	table, err := w.gw.Table(w.ctx)
-	w.no(err)
+	table, err := w.Gateway.Table(w.Ctx)
+	w.Must(err)
 	defer table.Close()
 	return table.ValueSize()
 }
@@ -236,8 +230,8 @@ func (w *world) entrySize() uint32 {
 // checkProtected checks that the gateway lists a connection as protected.
 func (w *world) checkProtected(c *rig.Conn) {
 	w.Helper()
-	found, err := w.gw.Admin.Connections(w.ctx, admin.ConnFilter{Client: c.LocalAddr().String()})
-	w.no(err)
+	found, err := w.Gateway.Admin.Connections(w.Ctx, admin.ConnFilter{Client: c.LocalAddr().String()})
+	w.Must(err)
 	for _, listed := range found.Connections {
 		if listed.Address == c.RemoteAddr().String() && listed.Protected {
 			return
@@ -265,7 +259,7 @@ func endlessCount(c *rig.Conn, p *progress) error {
 // newConnections returns a client that opens, uses and closes one connection after the other, until it may end.
 func (w *world) newConnections(port int) func(*rig.Conn, *progress) error {
 	visit := func() error {
-		c, err := rig.Dial(w.ctx, w.lab.Host(client), netip.AddrPortFrom(lab.VIP4, uint16(port)))
+		c, err := rig.Dial(w.Ctx, w.Lab.Host(client), netip.AddrPortFrom(lab.VIP4, uint16(port)))
 		if err != nil {
 			return err
 		}

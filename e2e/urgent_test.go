@@ -21,21 +21,21 @@ func TestUrgentData(t *testing.T) {
 			w.serve(testServer(7000))
 			w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "7000", Extra: keys}}})
 			c := w.dial(lab.VIP4, 7000)
-			w.no(w.echoUrgent(c, 'a'))
-			primary, err := w.gw.Primary(w.ctx, "svc")
-			w.no(err)
+			w.Must(w.echoUrgent(c, 'a'))
+			primary, err := w.Gateway.Primary(w.Ctx, "svc")
+			w.Must(err)
 			// TCP keeps only one urgent byte, so the backup must have read the first one before the next arrives.
-			w.until("the backup's answer", func() error {
+			w.Until("the backup's answer", func() error {
 				if log := w.servers[other(primary)].Log(); !strings.Contains(log, "say after") {
 					return fmt.Errorf("its log is %q", log)
 				}
 				return nil
 			})
-			w.no(w.servers[primary].Stop())
-			w.no(w.echoUrgent(c, 'b')) // the backup has answered before it becomes the primary
-			w.no(w.servers[primary].Kill())
-			w.no(w.echoUrgent(c, 'c'))
-			w.no(hangUp(c))
+			w.Must(w.servers[primary].Stop())
+			w.Must(w.echoUrgent(c, 'b')) // the backup has answered before it becomes the primary
+			w.Must(w.servers[primary].Kill())
+			w.Must(w.echoUrgent(c, 'c'))
+			w.Must(hangUp(c))
 		})
 	}
 }
@@ -45,7 +45,7 @@ func (w *world) echoUrgent(c *rig.Conn, b byte) error {
 	if err := errors.Join(c.Send("say before\nurgent"), lab.SendUrgent(c.TCPConn, b), wantLine(c, "before")); err != nil {
 		return err
 	}
-	got, err := lab.ReceiveUrgent(w.ctx, c.TCPConn)
+	got, err := lab.ReceiveUrgent(w.Ctx, c.TCPConn)
 	if err != nil {
 		return err
 	}

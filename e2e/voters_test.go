@@ -27,28 +27,26 @@ func TestChangeVoters(t *testing.T) {
 		return rig.Config{Voters: voters, Services: []rig.Service{{Name: "db", Ports: "6379", Extra: "stateful: true"}}}
 	}
 	start := func(name string, voters []string) {
-		g, err := rig.RunGateway(w.lab.Host(name), config(voters))
-		w.no(err)
-		nodes[name] = g
+		w.Must(w.Launch(config(voters), name))
+		nodes[name] = w.Node(name)
 	}
 	reload := func(name string, voters []string) {
-		_, err := config(voters).Write(nodes[name].Host)
-		w.no(err)
-		_, err = nodes[name].Command(w.ctx, "reload")
-		w.no(err)
+		w.Must(nodes[name].Configure(config(voters)))
+		_, err := nodes[name].Command(w.Ctx, "reload")
+		w.Must(err)
 	}
 	awaitActive := func(gateways ...string) (standbys []string) {
 		var running []*rig.Gateway
 		for _, name := range gateways {
 			running = append(running, nodes[name])
 		}
-		active, err := rig.Active(w.ctx, running)
-		w.no(err)
-		w.gw = active
+		active, err := rig.Active(w.Ctx, running)
+		w.Must(err)
+		w.Gateway = active
 		return slices.DeleteFunc(gateways, func(name string) bool { return name == active.Host.Name })
 	}
 	awaitChange := func(to string) {
-		w.until("a change of the voters", func() error {
+		w.Until("a change of the voters", func() error {
 			for _, g := range nodes {
 				if strings.Contains(g.Log(), to) {
 					return nil
@@ -69,24 +67,24 @@ func TestChangeVoters(t *testing.T) {
 	w.waitStates("s1 stale, s2 up")
 
 	voters = append(voters, "g3")
-	for _, name := range []string{"w1", standbys[0], w.gw.Host.Name} {
+	for _, name := range []string{"w1", standbys[0], w.Gateway.Host.Name} {
 		reload(name, voters)
 	}
 	awaitActive("g1", "g2")
-	w.no(w.gw.Until(w.ctx, "a note about the missing node", hasNote("the voters are still g1, g2, w1", "in use on g3")))
+	w.Must(w.Gateway.Until(w.Ctx, "a note about the missing node", hasNote("the voters are still g1, g2, w1", "in use on g3")))
 	start("g3", voters)
 	awaitChange(`to="[g1 g2 g3 w1]"`)
 	standbys = awaitActive("g1", "g2", "g3")
 
 	voters = []string{"g1", "g2", "g3"}
-	for _, name := range append(standbys, w.gw.Host.Name) {
+	for _, name := range append(standbys, w.Gateway.Host.Name) {
 		reload(name, voters)
 	}
 	awaitChange(`to="[g1 g2 g3]"`)
-	w.no(errors.Join(nodes["w1"].Signal(unix.SIGTERM), nodes["w1"].Wait(w.ctx)))
+	w.Must(errors.Join(nodes["w1"].Signal(unix.SIGTERM), nodes["w1"].Wait(w.Ctx)))
 
 	standbys = awaitActive("g1", "g2", "g3")
-	w.no(w.gw.Crash())
+	w.Must(w.Gateway.Crash())
 	awaitActive(standbys...)
 	w.end(client)
 	w.set(w.dialRedis(), "after")
@@ -112,34 +110,26 @@ func TestRemoveStatefulCluster(t *testing.T) {
 	t.Parallel()
 	steps, err := snippet.Steps("../docs/RECIPES.md")
 	w := newWorld(t, lab.Options{}, "g2", "w1")
-	w.no(err)
+	w.Must(err)
 	order := steps[slices.IndexFunc(steps, func(s snippet.Step) bool { return s.Section == "Remove" })].Machines
 	w.serve(testServer(7))
-	nodes := map[string]*rig.Gateway{}
-	for _, name := range order {
-		nodes[name], err = rig.RunGateway(w.lab.Host(name), rig.Config{
-			Voters: []string{"g1", "g2", "w1"}, Services: []rig.Service{{Name: "db", Ports: "7", Extra: "stateful: true"}}, Extra: "drain: 3s",
-		})
-		w.no(err)
-	}
-	w.gw, err = rig.Active(w.ctx, []*rig.Gateway{nodes["g1"], nodes["g2"]})
-	w.no(err)
-	if w.gw != nodes["g2"] { // in the recipe, g2 is active
-		nodes["g1"], nodes["g2"] = nodes["g2"], nodes["g1"]
-	}
+	services := []rig.Service{{Name: "db", Ports: "7", Extra: "stateful: true"}}
+	w.Must(w.Launch(rig.Config{Voters: []string{"g1", "g2", "w1"}, Services: services, Extra: "drain: 3s"}, order...))
+	active, standby := w.roles()
+	nodes := map[string]*rig.Gateway{"g1": standby, "g2": active, "w1": w.Node("w1")} // as in the recipe
 	w.waitStates("s1 up, s2 up")
 	client := w.dial(lab.VIP4, 7)
 	w.echoes(client)
 
 	for _, name := range order {
-		w.no(nodes[name].Signal(unix.SIGTERM))
-		if nodes[name] == w.gw {
-			w.until("stopping", func() error { return w.logged("msg=stopping") })
+		w.Must(nodes[name].Signal(unix.SIGTERM))
+		if nodes[name] == w.Gateway {
+			w.Until("stopping", func() error { return w.logged("msg=stopping") })
 			w.echoes(client)
 		}
-		w.no(nodes[name].Wait(w.ctx))
+		w.Must(nodes[name].Wait(w.Ctx))
 	}
 	if _, err := client.ReadLine(); !errors.Is(err, unix.ECONNRESET) {
-		t.Errorf("the client gets %v instead of a reset; the gateway: %s", err, w.gw.Log())
+		t.Errorf("the client gets %v instead of a reset; the gateway: %s", err, w.Gateway.Log())
 	}
 }

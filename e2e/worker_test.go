@@ -43,17 +43,17 @@ func prepareWorkerWorld(t *testing.T, extra string) *workerWorld {
 	t.Parallel()
 	w := &workerWorld{world: newWorld(t, lab.Options{})}
 	var err error
-	w.keys, err = rig.NewSSHKeys(w.lab.Dir)
-	w.no(err)
+	w.keys, err = rig.NewSSHKeys(w.Lab.Dir)
+	w.Must(err)
 	w.renew()
 	w.serve(testServer(7))
 	for _, host := range []string{"s1", "s2"} {
-		_, err := rig.StartSSHD(w.ctx, w.lab.Host(host), w.keys, "")
-		w.no(err)
+		_, err := rig.StartSSHD(w.Ctx, w.Lab.Host(host), w.keys, "")
+		w.Must(err)
 	}
 	const calm = "\nhealth: {timeout: 5s}\nlag: {limit: 20s}" // these tests lose no server by chance
 	w.config = rig.Config{Extra: extra, Services: []rig.Service{
-		{Name: "tls", Ports: "7", Extra: fmt.Sprintf("tls: {cert: %s/www.pem, key: %[1]s/www.key}", w.lab.Dir) + calm},
+		{Name: "tls", Ports: "7", Extra: fmt.Sprintf("tls: {cert: %s/www.pem, key: %[1]s/www.key}", w.Lab.Dir) + calm},
 		{Name: "ssh", Ports: "22", Extra: fmt.Sprintf("ssh: {host_keys: [%s], login_key: %s}", w.keys.Host.File, w.keys.Login.File) + calm},
 	}}
 	w.before = w.footprint()
@@ -63,7 +63,7 @@ func prepareWorkerWorld(t *testing.T, extra string) *workerWorld {
 // renew replaces the certificate on disk. New clients accept only the new one.
 func (w *workerWorld) renew() {
 	w.cert = cert.New("www")
-	w.no(w.cert.Write(w.lab.Dir + "/www"))
+	w.Must(w.cert.Write(w.Lab.Dir + "/www"))
 }
 
 // mirror is an encrypted connection whose server sends back all that it gets.
@@ -80,7 +80,7 @@ func (w *workerWorld) dialTLS() *mirror {
 	socket := w.dial(lab.VIP4, 7).TCPConn
 	conn := tls.Client(socket, w.cert.Client())
 	_, err := fmt.Fprintln(conn, "echo")
-	w.no(err)
+	w.Must(err)
 	m := &mirror{socket: socket, Writer: conn, Closer: conn, lines: bufio.NewReader(conn)}
 	m.ended = func() error { _, err := io.Copy(io.Discard, m.lines); return err }
 	w.reflect(m)
@@ -91,12 +91,12 @@ func (w *workerWorld) dialSSH() *mirror {
 	w.Helper()
 	socket := w.dial(lab.VIP4, 22).TCPConn
 	conn, channels, requests, err := ssh.NewClientConn(socket, "gateway", w.keys.ClientConfig())
-	w.no(err)
+	w.Must(err)
 	session, err := ssh.NewClient(conn, channels, requests).NewSession()
-	w.no(err)
+	w.Must(err)
 	input, inErr := session.StdinPipe()
 	output, outErr := session.StdoutPipe()
-	w.no(errors.Join(inErr, outErr, session.Start("cat")))
+	w.Must(errors.Join(inErr, outErr, session.Start("cat")))
 	m := &mirror{socket: socket, Writer: input, Closer: conn, lines: bufio.NewReader(output), ended: session.Wait}
 	w.reflect(m)
 	return m
@@ -113,7 +113,7 @@ func (w *workerWorld) reflect(all ...*mirror) {
 	for _, m := range all {
 		fmt.Fprintln(m, "hello")
 		if line, err := m.lines.ReadString('\n'); line != "hello\n" {
-			w.Fatalf("%v answers %q, %v; the gateway: %s", m.socket.RemoteAddr(), line, err, w.gw.Log())
+			w.Fatalf("%v answers %q, %v; the gateway: %s", m.socket.RemoteAddr(), line, err, w.Gateway.Log())
 		}
 	}
 }
@@ -131,7 +131,7 @@ func (w *workerWorld) checkBroken(all ...*mirror) {
 // waitWorkers waits for the states of the workers, such as "draining accepting".
 func (w *workerWorld) waitWorkers(want string) (workers status.Workers) {
 	w.Helper()
-	w.no(w.gw.Until(w.ctx, "workers: "+want, func(st admin.Status) error {
+	w.Must(w.Gateway.Until(w.Ctx, "workers: "+want, func(st admin.Status) error {
 		if st.Workers == nil {
 			return errors.New("there are none")
 		}
@@ -151,7 +151,7 @@ func (w *workerWorld) waitWorkers(want string) (workers status.Workers) {
 // waitProtected waits until each service has a number of connections, all protected.
 func (w *workerWorld) waitProtected(n int) {
 	w.Helper()
-	w.no(w.gw.Until(w.ctx, "protected connections", func(st admin.Status) error {
+	w.Must(w.Gateway.Until(w.Ctx, "protected connections", func(st admin.Status) error {
 		for _, s := range st.Services {
 			if s.Connections != n || s.ProtectedConnections != n || s.Front != s.Name {
 				return fmt.Errorf("%+v", s)
@@ -163,7 +163,7 @@ func (w *workerWorld) waitProtected(n int) {
 
 func (w *workerWorld) waitEnd(m *mirror, end string) {
 	w.Helper()
-	w.until("the end "+end, func() error { return w.logged("connection ended", "client="+m.socket.LocalAddr().String(), "end="+end) })
+	w.Until("the end "+end, func() error { return w.logged("connection ended", "client="+m.socket.LocalAddr().String(), "end="+end) })
 }
 
 // TestWorkerOutlivesProcess keeps connections through a reload, an upgrade and a crash of the gateway's process. Then
@@ -176,7 +176,7 @@ func TestWorkerOutlivesProcess(t *testing.T) {
 	all = append(all, w.dialBoth()...)
 	w.waitWorkers("draining accepting")
 
-	w.no(w.gw.Signal(unix.SIGUSR2))
+	w.Must(w.Gateway.Signal(unix.SIGUSR2))
 	w.ends()
 	w.reflect(all...)
 	if full() {
@@ -185,18 +185,18 @@ func TestWorkerOutlivesProcess(t *testing.T) {
 	w.start(w.config)
 	w.reflect(all...)
 
-	w.no(w.gw.Crash())
+	w.Must(w.Gateway.Crash())
 	all = append(all, w.dialBoth()...)
-	w.no(w.gw.Restart())
+	w.Must(w.Gateway.Restart())
 	w.waitWorkers("draining draining draining accepting")
 	w.waitProtected(3)
 
-	primary, err := w.gw.Primary(w.ctx, "ssh")
-	w.no(err)
-	w.no(w.lab.Host(primary).KillAll())
+	primary, err := w.Gateway.Primary(w.Ctx, "ssh")
+	w.Must(err)
+	w.Must(w.Lab.Host(primary).KillAll())
 	w.reflect(all...)
 	for _, m := range all {
-		w.no(m.Close())
+		w.Must(m.Close())
 	}
 	w.waitWorkers("accepting")
 	w.waitEnd(all[1], "closed")
@@ -210,24 +210,24 @@ func TestWorkerFails(t *testing.T) {
 	w := newWorkerWorld(t, "")
 	all := w.dialBoth()
 	pid := w.waitWorkers("accepting").Processes[0].PID
-	w.no(unix.Kill(pid, unix.SIGSTOP))
+	w.Must(unix.Kill(pid, unix.SIGSTOP))
 	w.waitWorkers("silent")
-	st, err := w.gw.Admin.Status(w.ctx)
-	w.no(err)
+	st, err := w.Gateway.Admin.Status(w.Ctx)
+	w.Must(err)
 	if st.Services[0].Protected || !slices.ContainsFunc(st.Findings, func(f status.Finding) bool { return f.Kind == status.WorkerFailed }) {
 		t.Errorf("the status hides that the worker hangs: %+v", st)
 	}
 	waiting := tls.Client(w.dial(lab.VIP4, 7).TCPConn, w.cert.Client())
-	w.no(unix.Kill(pid, unix.SIGKILL))
-	w.no(waiting.Handshake())
+	w.Must(unix.Kill(pid, unix.SIGKILL))
+	w.Must(waiting.Handshake())
 	w.checkBroken(all...)
-	w.no(waiting.Close())
+	w.Must(waiting.Close())
 	w.checkLeft()
 	w.dialBoth()
 	if got := w.waitWorkers("accepting"); got.Restarts != 1 {
 		t.Errorf("workers: %+v", got)
 	}
-	w.no(w.logged("the worker has failed", "killed"))
+	w.Must(w.logged("the worker has failed", "killed"))
 }
 
 // TestWorkerOrders checks that orders and the stop include the worker's connections.
@@ -236,7 +236,7 @@ func TestWorkerOrders(t *testing.T) {
 	killed, kept := w.dialBoth(), w.dialBoth()
 	w.waitProtected(2)
 	for _, command := range []string{"status", "connections"} {
-		if text, err := w.gw.Command(w.ctx, command); err != nil || strings.Count(text, "with the gateway's machine") < 2 {
+		if text, err := w.Gateway.Command(w.Ctx, command); err != nil || strings.Count(text, "with the gateway's machine") < 2 {
 			t.Errorf("sttcp %s: %v: %s", command, err, text)
 		}
 	}
@@ -251,7 +251,7 @@ func TestWorkerOrders(t *testing.T) {
 
 	w.order("service", "freeze", "ssh")
 	fmt.Fprintln(kept[1], "frozen")
-	w.until("the input at the worker", func() error {
+	w.Until("the input at the worker", func() error {
 		if s := w.service("ssh"); s.BytesIn != 19 {
 			return fmt.Errorf("%+v", s)
 		}
@@ -267,20 +267,20 @@ func TestWorkerOrders(t *testing.T) {
 	}
 
 	w.order("server", "drain", "s1", "--timeout", "1m")
-	w.no(w.lab.Host("s1").KillAll())
+	w.Must(w.Lab.Host("s1").KillAll())
 	w.reflect(kept...)
-	if text, _ := w.gw.Command(w.ctx, "server", "drain", "ssh/s2", "--yes"); !strings.Contains(text, "not safe") {
+	if text, _ := w.Gateway.Command(w.Ctx, "server", "drain", "ssh/s2", "--yes"); !strings.Contains(text, "not safe") {
 		t.Errorf("the drain of an SSH connection's last server: %s", text)
 	}
 
 	pid := w.waitWorkers("accepting").Processes[0].PID
-	w.no(w.gw.Signal(unix.SIGTERM))
+	w.Must(w.Gateway.Signal(unix.SIGTERM))
 	w.waitWorkers("stopping")
 	w.reflect(kept...)
-	w.no(w.gw.Signal(unix.SIGTERM))
+	w.Must(w.Gateway.Signal(unix.SIGTERM))
 	w.ends()
 	w.checkBroken(kept...)
-	w.no(w.logged("msg=stopped", "connections_cut=2"))
+	w.Must(w.logged("msg=stopped", "connections_cut=2"))
 	if unix.Kill(pid, 0) == nil {
 		t.Error("the worker outlives a stop")
 	}
@@ -293,17 +293,17 @@ func TestStopDeliversLastBytes(t *testing.T) {
 	const size = 40_000
 	buffers := map[string]string{client: "net.ipv4.tcp_rmem=4096 4096 4096", "g1": "net.ipv4.tcp_wmem=4096 1000000 1000000"}
 	for host, setting := range buffers {
-		_, err := w.lab.Host(host).Run(w.ctx, "sysctl", "-w", setting)
-		w.no(err)
+		_, err := w.Lab.Host(host).Run(w.Ctx, "sysctl", "-w", setting)
+		w.Must(err)
 	}
 	w.start(w.config)
 	socket := w.dial(lab.VIP4, 7)
 	conn := tls.Client(socket.TCPConn, w.cert.Client())
 	_, err := fmt.Fprintf(conn, "send %d 0s 1\n", size)
-	w.no(errors.Join(err, conn.CloseWrite(), socket.CloseWrite()))
-	w.until("the end in the plane", func() error { return w.logged("connection ended", "service=tls") })
-	w.no(w.gw.Signal(unix.SIGTERM))
-	w.until("the worker's end", func() error { return w.logged("a worker has ended") })
+	w.Must(errors.Join(err, conn.CloseWrite(), socket.CloseWrite()))
+	w.Until("the end in the plane", func() error { return w.logged("connection ended", "service=tls") })
+	w.Must(w.Gateway.Signal(unix.SIGTERM))
+	w.Until("the worker's end", func() error { return w.logged("a worker has ended") })
 	for range 20 { // the gateway must still run
 		w.service("tls")
 	}
@@ -316,17 +316,17 @@ func TestStopDeliversLastBytes(t *testing.T) {
 // TestWorkerFlood has 1,000 handshakes that never finish, from the address of the real clients, and room for 300.
 func TestWorkerFlood(t *testing.T) {
 	w := prepareWorkerWorld(t, "")
-	file, err := w.config.Write(w.lab.Host("g1"))
-	w.no(err)
-	w.no(os.WriteFile(strings.TrimSuffix(file, "yaml")+"env",
+	file, err := w.config.Write(w.Lab.Host("g1"))
+	w.Must(err)
+	w.Must(os.WriteFile(strings.TrimSuffix(file, "yaml")+"env",
 		[]byte("STTCP_NODE_WORKER_MAX_HANDSHAKES=300\nSTTCP_NODE_WORKER_HANDSHAKE_TIMEOUT=1h\n"), 0o600))
 	w.start(w.config)
 	earlier := w.dialBoth()
 	for range 500 {
-		w.no(w.dial(lab.VIP4, 7).Send("\x16\x03\x01\x01"))
-		w.no(w.dial(lab.VIP4, 22).Send("SSH-2.0-flood\r"))
+		w.Must(w.dial(lab.VIP4, 7).Send("\x16\x03\x01\x01"))
+		w.Must(w.dial(lab.VIP4, 22).Send("SSH-2.0-flood\r"))
 	}
-	w.no(w.gw.Until(w.ctx, "a full crowd", func(st admin.Status) error {
+	w.Must(w.Gateway.Until(w.Ctx, "a full crowd", func(st admin.Status) error {
 		a, b := st.Services[0], st.Services[1]
 		if a.HalfOpen+b.HalfOpen != 300 || a.Ended["crowded_out"]+b.Ended["crowded_out"] != 700 {
 			return fmt.Errorf("%+v", st.Services)

@@ -20,17 +20,15 @@ import (
 	"sttcp/proxy/status"
 )
 
-// world is the environment of a scenario: a client behind a router, a gateway, and two servers.
+// world is the environment of a scenario: a client behind a router, a gateway or a cluster, and two servers.
 //
 //	rc ---- router ---- g1, s1, s2
 //	outside          lan
 //
 // Its methods end the test after an unexpected error.
 type world struct {
-	*testing.T
-	ctx     context.Context
-	lab     *lab.Lab
-	gw      *rig.Gateway
+	labtest.T
+	rig.Scene
 	servers map[string]*lab.Process // by host, for scenarios with one program per host
 }
 
@@ -54,15 +52,17 @@ func newWorld(t *testing.T, opt lab.Options, more ...string) *world {
 		}
 	}
 	opt.Hosts = append(opt.Hosts, lab.Standard(append(more, client, "router", "g1", "s1", "s2")...)...)
-	return &world{T: t, ctx: patient(t), lab: labtest.New(t, opt), servers: map[string]*lab.Process{}}
+	return worldOf(t, opt)
 }
 
-// no ends the test if there is an error.
-func (w *world) no(err error) {
-	w.Helper()
-	if err != nil {
-		w.Fatal(err)
+// worldOf creates a world with only the hosts of opt.
+func worldOf(t *testing.T, opt lab.Options) *world {
+	t.Helper()
+	limit := patience
+	if full() {
+		limit = 20 * time.Minute
 	}
+	return &world{T: labtest.Limit(t, limit), Scene: rig.Scene{Lab: labtest.New(t, opt)}, servers: map[string]*lab.Process{}}
 }
 
 // serve starts a server on both server hosts.
@@ -83,53 +83,59 @@ func testServer(port int) startServer {
 // serveOn starts a server on a host. It replaces one that has ended.
 func (w *world) serveOn(host string, start startServer) {
 	w.Helper()
-	p, err := start(w.ctx, w.lab.Host(host))
-	w.no(err)
+	p, err := start(w.Ctx, w.Lab.Host(host))
+	w.Must(err)
 	w.servers[host] = p
 }
 
-// start starts the gateway and waits until it is ready.
+// start starts the gateway, or all nodes of a cluster, and waits until all servers are up.
 func (w *world) start(c rig.Config) {
 	w.Helper()
-	g, err := rig.StartGateway(w.ctx, w.lab.Host("g1"), c)
-	w.no(err)
-	w.gw = g
+	w.Must(w.Start(w.Ctx, c))
+}
+
+// reload gives the gateway another configuration, with `sttcp reload`.
+func (w *world) reload(c rig.Config) {
+	w.Helper()
+	w.Must(w.Gateway.Configure(c))
+	w.order("reload")
+}
+
+// roles waits until the gateways are in sync, and returns them. The active one becomes w.Gateway.
+func (w *world) roles() (active, standby *rig.Gateway) {
+	w.Helper()
+	w.Must(w.WaitActive(w.Ctx))
+	return w.Gateway, w.Standby()
 }
 
 // restart restarts the gateway, and waits for the servers' states, such as "s1 stale, s2 up".
 func (w *world) restart(states string) {
 	w.Helper()
-	w.no(w.gw.Restart())
+	w.Must(w.Gateway.Restart())
 	w.waitStates(states)
 }
 
 // waitStates waits for the servers' states, such as "s1 stale, s2 up".
 func (w *world) waitStates(want string) {
 	w.Helper()
-	w.no(w.gw.WaitStates(w.ctx, want))
-}
-
-// until waits for a condition until the scenario's time is over.
-func (w *world) until(what string, cond func() error) {
-	w.Helper()
-	w.no(lab.Until(w.ctx, what, cond))
+	w.Must(w.Gateway.WaitStates(w.Ctx, want))
 }
 
 // dial connects the client. The connection is closed when the test ends.
 func (w *world) dial(to netip.Addr, port int) *rig.Conn {
 	w.Helper()
-	c, err := rig.Dial(w.ctx, w.lab.Host(client), netip.AddrPortFrom(to, uint16(port)))
-	w.no(err)
+	c, err := rig.Dial(w.Ctx, w.Lab.Host(client), netip.AddrPortFrom(to, uint16(port)))
+	w.Must(err)
 	w.Cleanup(func() { _ = c.Close() })
-	w.no(c.SetDeadline(time.Now().Add(patience)))
+	w.Must(c.SetDeadline(time.Now().Add(patience)))
 	return c
 }
 
 // service returns the status of a service.
 func (w *world) service(name string) status.Service {
 	w.Helper()
-	st, err := w.gw.Admin.Status(w.ctx)
-	w.no(err)
+	st, err := w.Gateway.Admin.Status(w.Ctx)
+	w.Must(err)
 	for _, s := range st.Services {
 		if s.Name == name {
 			return s
@@ -142,7 +148,7 @@ func (w *world) service(name string) status.Service {
 // checkLeft waits until the gateway has no connections.
 func (w *world) checkLeft() {
 	w.Helper()
-	w.no(w.gw.Until(w.ctx, "an idle gateway", func(st admin.Status) error {
+	w.Must(w.Gateway.Until(w.Ctx, "an idle gateway", func(st admin.Status) error {
 		for _, s := range st.Services {
 			if s.Connections != 0 {
 				return fmt.Errorf("service %s has %d connections", s.Name, s.Connections)
@@ -154,7 +160,7 @@ func (w *world) checkLeft() {
 
 // logged returns nil if a line of the gateway's log contains all parts.
 func (w *world) logged(parts ...string) error {
-	for line := range strings.Lines(w.gw.Log()) {
+	for line := range strings.Lines(w.Gateway.Log()) {
 		if hasAll(line, parts) {
 			return nil
 		}
@@ -174,7 +180,7 @@ func hasAll(line string, parts []string) bool {
 // checkNoErrors checks that the gateway's log has no errors, except for those that contain one of the words.
 func (w *world) checkNoErrors(but ...string) {
 	w.Helper()
-	for line := range strings.Lines(w.gw.Log()) {
+	for line := range strings.Lines(w.Gateway.Log()) {
 		expected := slices.ContainsFunc(but, func(words string) bool { return strings.Contains(line, words) })
 		if strings.Contains(line, "level=ERROR") && !expected {
 			w.Errorf("the gateway logged: %s", line)
@@ -185,7 +191,7 @@ func (w *world) checkNoErrors(but ...string) {
 // stop stops the gateway and checks that it ends cleanly.
 func (w *world) stop() {
 	w.Helper()
-	w.no(w.gw.Signal(unix.SIGTERM))
+	w.Must(w.Gateway.Signal(unix.SIGTERM))
 	w.ends()
 }
 
@@ -193,13 +199,13 @@ func (w *world) stop() {
 // answer clients, and the router needs it for a routed address.
 func (w *world) route(to string, hosts ...string) {
 	w.Helper()
-	g1 := w.lab.Host("g1")
+	g1 := w.Lab.Host("g1")
 	via := g1.Addr4()
 	if strings.Contains(to, ":") {
 		via = g1.Addr6()
 	}
 	for _, name := range hosts {
-		w.no(w.lab.Host(name).IP("route replace %s via %v", to, via))
+		w.Must(w.Lab.Host(name).IP("route replace %s via %v", to, via))
 	}
 }
 

@@ -24,18 +24,18 @@ func serveShop(ctx context.Context, h *lab.Host) (*lab.Process, error) {
 func (w *world) submit(c *rig.Conn, method, body string) {
 	w.Helper()
 	_, err := fmt.Fprintf(c, "%s /order HTTP/1.1\r\nHost: shop\r\nContent-Length: %d\r\n\r\n%s", method, len(body), body)
-	w.no(err)
+	w.Must(err)
 	response, err := http.ReadResponse(c.Reader, &http.Request{Method: method})
-	w.no(err)
+	w.Must(err)
 	_, err = io.Copy(io.Discard, response.Body)
-	w.no(err)
+	w.Must(err)
 }
 
 // checkDuplicateWrites checks a service's counter, and whether the service has the finding.
 func (w *world) checkDuplicateWrites(service string, want uint64, wantsFinding bool) {
 	w.Helper()
-	st, err := w.gw.Admin.Status(w.ctx)
-	w.no(err)
+	st, err := w.Gateway.Admin.Status(w.Ctx)
+	w.Must(err)
 	hasFinding := slices.ContainsFunc(st.Findings, func(f status.Finding) bool {
 		return f.Kind == status.DuplicateWrites && f.Service == service && strings.Contains(f.Text, "both servers execute")
 	})
@@ -86,36 +86,41 @@ func TestDuplicateWrites(t *testing.T) {
 	w.checkNoErrors()
 }
 
+// shopConfig returns the configuration of one service for serveShop.
+func shopConfig(name, keys string) rig.Config {
+	return rig.Config{Services: []rig.Service{{Name: name, Ports: "80", Extra: keys}}}
+}
+
+// newShopWorld starts a shop with the default keys, and returns a connection that has sent a write to both servers.
+func newShopWorld(t *testing.T) (*world, *rig.Conn) {
+	t.Helper()
+	w := newWorld(t, lab.Options{})
+	w.serve(serveShop)
+	w.start(shopConfig("shop", ""))
+	c := w.dial(lab.VIP4, 80)
+	w.submit(c, "POST", "one book")
+	return w, c
+}
+
 // TestReloadEndsDuplicateWrites follows the finding's remedy while a connection is open.
 func TestReloadEndsDuplicateWrites(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, lab.Options{})
-	w.serve(serveShop)
-	config := rig.Config{Services: []rig.Service{{Name: "shop", Ports: "80"}}}
-	w.start(config)
-	older := w.dial(lab.VIP4, 80)
-	w.submit(older, "POST", "one book")
-
-	reload := func(s rig.Service) {
-		config.Services[0] = s
-		_, err := config.Write(w.gw.Host)
-		w.no(err)
-		w.order("reload")
-		w.no(w.gw.WaitUp(w.ctx))
-	}
-	reload(rig.Service{Name: "shop", Ports: "80", Extra: "protocol: http\nsession: {on_failure: close}"})
+	w, older := newShopWorld(t)
+	w.reload(shopConfig("shop", "protocol: http\nsession: {on_failure: close}"))
+	w.Must(w.WaitUp(w.Ctx))
 	w.submit(older, "POST", "another one")
 	w.checkDuplicateWrites("shop", 2, true)
 
-	w.no(older.Close())
+	w.Must(older.Close())
 	w.checkLeft()
 	newer := w.dial(lab.VIP4, 80)
 	w.submit(newer, "POST", "a third one")
 	w.checkDuplicateWrites("shop", 2, false)
 
-	w.no(newer.Close())
+	w.Must(newer.Close())
 	w.checkLeft()
-	reload(rig.Service{Name: "successor", Ports: "80"}) // it gets the ID of the former service
+	w.reload(shopConfig("successor", "")) // it gets the ID of the former service
+	w.Must(w.WaitUp(w.Ctx))
 	w.checkDuplicateWrites("successor", 0, false)
 	w.checkNoErrors()
 }
@@ -123,22 +128,13 @@ func TestReloadEndsDuplicateWrites(t *testing.T) {
 // TestDrainAfterReloadToOneLeg drains a server under a connection that has kept two legs. It must leave that server.
 func TestDrainAfterReloadToOneLeg(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, lab.Options{})
-	w.serve(serveShop)
-	config := rig.Config{Services: []rig.Service{{Name: "shop", Ports: "80"}}}
-	w.start(config)
-	older := w.dial(lab.VIP4, 80)
-	w.submit(older, "POST", "one book")
-
-	config.Services[0].Extra = "protocol: http"
-	_, err := config.Write(w.gw.Host)
-	w.no(err)
-	w.order("reload")
+	w, older := newShopWorld(t)
+	w.reload(shopConfig("shop", "protocol: http"))
 	w.waitStates("s1 up, s2 up")
-	w.until("two legs", func() error { return w.protectedBy(older, "s1", "s2") })
+	w.Until("two legs", func() error { return w.protectedBy(older, "s1", "s2") })
 
 	w.order("server", "drain", "s1")
-	w.until("one leg", func() error { return w.hasLegs(older, "s2") })
+	w.Until("one leg", func() error { return w.hasLegs(older, "s2") })
 	w.submit(older, "POST", "another one")
 	w.checkDuplicateWrites("shop", 1, false)
 	w.checkNoErrors()

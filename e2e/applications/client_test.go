@@ -45,8 +45,8 @@ func (t *trial) startClient(number int) *client {
 	if t.row.browse == nil {
 		return &client{step: t.startClientScript(number).step}
 	}
-	browser, err := rig.StartBrowser(t.ctx, t.lab.Host("rc"))
-	t.no(err)
+	browser, err := rig.StartBrowser(t.Ctx, t.Lab.Host("rc"))
+	t.Must(err)
 	t.Cleanup(browser.Close)
 	c := &client{}
 	c.step = func() error { return t.row.browse(t, browser, c.done+1) }
@@ -56,16 +56,16 @@ func (t *trial) startClient(number int) *client {
 func (t *trial) startClientScript(number int) *script {
 	t.Helper()
 	results, resultsEnd, err := os.Pipe()
-	t.no(err)
+	t.Must(err)
 	defer resultsEnd.Close()
 	t.Cleanup(func() { _ = results.Close() })
 
-	cmd := exec.Command("/usr/bin/python3", "-B", "testdata/"+t.row.script, lab.VIP4.String(), fmt.Sprint(t.port()), t.lab.Dir,
+	cmd := exec.Command("/usr/bin/python3", "-B", "testdata/"+t.row.script, lab.VIP4.String(), fmt.Sprint(t.port()), t.Lab.Dir,
 		fmt.Sprint(number))
 	cmd.ExtraFiles = []*os.File{resultsEnd}
 	requests, err := cmd.StdinPipe()
-	t.no(err)
-	t.started(t.lab.Host("rc").Start("client", cmd))
+	t.Must(err)
+	t.started(t.Lab.Host("rc").Start("client", cmd))
 	return &script{requests: requests, results: results, reader: bufio.NewReader(results)}
 }
 

@@ -51,7 +51,7 @@ func killServer(t *trial) {
 		})
 	}
 	primary := t.primary()
-	t.no(primary.KillAll())
+	t.Must(primary.KillAll())
 	if t.row.afterKill != nil {
 		t.row.afterKill(t, t.other(primary))
 	}
@@ -62,17 +62,17 @@ func killServer(t *trial) {
 }
 
 func killGateway(t *trial) {
-	lost := t.gateway
-	standby := t.gateways[1-slices.Index(t.gateways, lost)]
+	lost := t.Gateway
+	standby := t.Standby()
 	if t.connections()[0].Front == "" { // with a front, the client's connection ends in the active gateway
 		for _, s := range t.sockets() {
-			t.no(standby.WaitReplicated(t.ctx, s.local, s.remote))
+			t.Must(standby.WaitReplicated(t.Ctx, s.local, s.remote))
 		}
 	}
 	_, err := lost.Host.Isolate() // first, so that the dying programs send nothing
-	t.no(err)
-	t.no(lost.Host.KillAll())
-	t.gateway = standby
+	t.Must(err)
+	t.Must(lost.Host.KillAll())
+	t.Gateway = standby
 }
 
 func serviceBoth(t *trial) {
@@ -105,10 +105,10 @@ func (t *trial) drain(server *lab.Host) {
 		return
 	}
 	const stillWaiting = 3 // the exit status
-	out, err := t.gateway.Command(t.ctx, "server", "drain", t.nameOf(server), "--timeout=3s")
+	out, err := t.Gateway.Command(t.Ctx, "server", "drain", t.nameOf(server), "--timeout=3s")
 	t.Log(out)
 	if exit, ok := errors.AsType[*exec.ExitError](err); !ok || exit.ExitCode() != stillWaiting {
-		t.no(err)
+		t.Must(err)
 		return
 	}
 	t.connections() // the wait has not ended them
@@ -126,8 +126,8 @@ func (t *trial) hasLegAt(server *lab.Host) bool {
 func serviceStateful(restore func(t *trial, server, other *lab.Host, freeze func())) func(*trial, *lab.Host, *lab.Host) {
 	return func(t *trial, server, other *lab.Host) {
 		t.sttcp("server", "drain", t.nameOf(server), "--yes")
-		t.no(server.KillAll())
-		t.no(t.gateway.WaitHealth(t.ctx, t.nameOf(server), false)) // so that the next result is about the new program
+		t.Must(server.KillAll())
+		t.Must(t.Gateway.WaitHealth(t.Ctx, t.nameOf(server), false)) // so that the next result is about the new program
 		restore(t, server, other, func() { t.sttcp("service", "freeze", t.service.Name, orderTimeout) })
 		t.sttcp("server", "ready", t.nameOf(server), orderTimeout)
 	}
@@ -135,6 +135,6 @@ func serviceStateful(restore func(t *trial, server, other *lab.Host, freeze func
 
 // restart kills a server's programs, and starts them again.
 func (t *trial) restart(server *lab.Host) {
-	t.no(server.KillAll())
+	t.Must(server.KillAll())
 	t.row.start(t, server)
 }

@@ -19,7 +19,7 @@ var loginRows = []row{
 		config: "applications/telnet.yaml",
 		killed: survives, serviced: survives, gatewayLost: survives,
 		script: "shell.py",
-		start:  func(t *trial, h *lab.Host) { t.started(rig.StartTelnetd(t.ctx, h)) },
+		start:  func(t *trial, h *lab.Host) { t.started(rig.StartTelnetd(t.Ctx, h)) },
 	},
 	{
 		name: "SSH", server: "OpenSSH", client: "ssh",
@@ -53,12 +53,12 @@ var loginRows = []row{
 
 // createSSHKeys creates the keys that the gateway's file names, and the file with the client's arguments.
 func createSSHKeys(t *trial) {
-	keys, err := rig.NewSSHKeys(t.lab.Dir)
-	t.no(err)
-	t.no(os.Link(keys.Host.File, t.lab.Dir+"/ssh_host_ed25519_key"))
-	t.no(os.Link(keys.Login.File, t.lab.Dir+"/login_key"))
-	t.write(t.lab.Dir+"/ssh-options", strings.Join(keys.ClientOptions(), "\n"))
+	keys, err := rig.NewSSHKeys(t.Lab.Dir)
+	t.Must(err)
+	t.Must(os.Link(keys.Host.File, t.Lab.Dir+"/ssh_host_ed25519_key"))
+	t.Must(os.Link(keys.Login.File, t.Lab.Dir+"/login_key"))
+	t.write(t.Lab.Dir+"/ssh-options", strings.Join(keys.ClientOptions(), "\n"))
 	t.sshKeys = keys
 }
 
-func startSSHD(t *trial, h *lab.Host) { t.started(rig.StartSSHD(t.ctx, h, t.sshKeys, "")) }
+func startSSHD(t *trial, h *lab.Host) { t.started(rig.StartSSHD(t.Ctx, h, t.sshKeys, "")) }

@@ -91,7 +91,7 @@ exec dovecot -F -c dovecot.conf`)
 
 func restoreMailboxes(t *trial, server, other *lab.Host, freeze func()) {
 	freeze()
-	t.no(os.RemoveAll(maildir(server)))
+	t.Must(os.RemoveAll(maildir(server)))
 	t.run(server, "cp", "-a", maildir(other), maildir(server))
 	startDovecot(t, server)
 }

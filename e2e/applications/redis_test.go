@@ -50,7 +50,7 @@ var redisRows = []row{
 }
 
 func startRedis(t *trial, h *lab.Host) {
-	t.started(rig.StartRedisWith(t.ctx, h, strings.Fields("--"+t.row.settings)...))
+	t.started(rig.StartRedisWith(t.Ctx, h, strings.Fields("--"+t.row.settings)...))
 }
 
 func startReplicatedRedis(t *trial, h *lab.Host) {
@@ -64,7 +64,7 @@ func startReplicatedRedis(t *trial, h *lab.Host) {
 // startRedisReplica starts a replica of the other server, and waits until it has copied the data.
 func startRedisReplica(t *trial, h *lab.Host) {
 	options := fmt.Sprintf("--%s --replicaof %v 6379", t.row.settings, t.other(h).Addr4())
-	t.started(rig.StartRedisWith(t.ctx, h, strings.Fields(options)...))
+	t.started(rig.StartRedisWith(t.Ctx, h, strings.Fields(options)...))
 	t.waitValue("the replica's link", "up", func() string { return t.redisReplication(h, "master_link_status") })
 }
 
@@ -78,20 +78,20 @@ func restoreRedis(t *trial, server, _ *lab.Host, freeze func()) {
 func serviceReplicatedRedis(t *trial, server, other *lab.Host) {
 	t.sttcp("service", "freeze", t.service.Name, orderTimeout)
 	promoteRedis(t, other)
-	t.no(server.KillAll())
+	t.Must(server.KillAll())
 	t.sttcp("service", "thaw", t.service.Name, orderTimeout)
 	startRedisReplica(t, server)
 }
 
 // promoteRedis makes a replica writable when it has all data. The service must be frozen.
 func promoteRedis(t *trial, replica *lab.Host) {
-	t.no(lab.Until(t.ctx, "the replica to have all data", func() error {
+	t.Until("the replica to have all data", func() error {
 		const offset = "master_repl_offset"
 		if want, got := t.redisReplication(t.other(replica), offset), t.redisReplication(replica, offset); got != want {
 			return fmt.Errorf("its offset is %s of %s", got, want)
 		}
 		return nil
-	}))
+	})
 	t.redis(replica, "replicaof", "no", "one")
 }
 
@@ -117,10 +117,10 @@ func (t *trial) redisReplication(h *lab.Host, field string) string {
 // waitValue waits until get returns a value.
 func (t *trial) waitValue(what, want string, get func() string) {
 	t.Helper()
-	t.no(lab.Until(t.ctx, what+" to be "+want, func() error {
+	t.Until(what+" to be "+want, func() error {
 		if got := get(); got != want {
 			return fmt.Errorf("it is %q", got)
 		}
 		return nil
-	}))
+	})
 }

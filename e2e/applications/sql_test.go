@@ -99,7 +99,7 @@ func createPostgres(t *trial) {
 }
 
 func startPostgres(t *trial, h *lab.Host) {
-	t.started(rig.StartPostgres(t.ctx, h))
+	t.started(rig.StartPostgres(t.Ctx, h))
 	waitPostgres(t, h)
 }
 
@@ -113,16 +113,16 @@ func startReplicatedPostgres(t *trial, h *lab.Host) {
 
 // startPostgresReplica starts a replica of the other server, and waits until it has caught up.
 func startPostgresReplica(t *trial, h *lab.Host) {
-	t.started(rig.StartPostgresReplica(t.ctx, h, t.other(h)))
+	t.started(rig.StartPostgresReplica(t.Ctx, h, t.other(h)))
 	waitPostgres(t, h)
 	t.waitValue("the replica", "streaming", func() string { return t.psql(t.other(h), "SELECT state FROM pg_stat_replication") })
 }
 
 func waitPostgres(t *trial, h *lab.Host) {
-	t.no(lab.Until(t.ctx, "PostgreSQL to accept logins", func() error {
-		_, err := h.Run(t.ctx, "pg_isready", "-h", "127.0.0.1", "-U", "postgres")
+	t.Until("PostgreSQL to accept logins", func() error {
+		_, err := h.Run(t.Ctx, "pg_isready", "-h", "127.0.0.1", "-U", "postgres")
 		return err
-	}))
+	})
 }
 
 // stopPostgres shuts a server down in the mode "fast", in which it sends all remaining WAL to its replica.
@@ -133,7 +133,7 @@ func stopPostgres(t *trial, h *lab.Host) {
 
 func restorePostgres(t *trial, server, other *lab.Host, freeze func()) {
 	data := postgresData(server)
-	t.no(os.RemoveAll(data))
+	t.Must(os.RemoveAll(data))
 	freeze()
 	t.run(server, "pg_basebackup", "-h", other.Addr4().String(), "-U", "postgres", "-D", data, "--checkpoint=fast", "--no-sync")
 	t.run(server, "chown", "-R", "postgres:", data)
@@ -157,15 +157,15 @@ func (t *trial) psql(h *lab.Host, statements string) string {
 
 // createMariaDB gives both servers the same account and table.
 func createMariaDB(t *trial) {
-	t.write(t.lab.Dir+"/my.cnf", t.row.settings+"\nuser = root\ninnodb_log_file_size = 8M\ninnodb_flush_log_at_trx_commit = 2\n")
-	t.run(t.s1, "mariadb-install-db", "--defaults-file="+t.lab.Dir+"/my.cnf", "--datadir="+t.s1.File("mariadb"),
-		"--skip-test-db", "--tmpdir="+t.lab.Dir)
+	t.write(t.Lab.Dir+"/my.cnf", t.row.settings+"\nuser = root\ninnodb_log_file_size = 8M\ninnodb_flush_log_at_trx_commit = 2\n")
+	t.run(t.s1, "mariadb-install-db", "--defaults-file="+t.Lab.Dir+"/my.cnf", "--datadir="+t.s1.File("mariadb"),
+		"--skip-test-db", "--tmpdir="+t.Lab.Dir)
 	startMariaDB(t, t.s1)
 	t.run(t.s1, "mariadb", "--no-defaults", "-S", t.s1.File("mariadb.sock"), "-e", `CREATE DATABASE shop;
 		CREATE TABLE shop.orders (id serial, client int, item text);
 		CREATE USER app IDENTIFIED VIA pam;
 		GRANT ALL ON shop.* TO app`)
-	t.no(t.s1.KillAll())
+	t.Must(t.s1.KillAll())
 	t.run(t.s1, "cp", "-a", t.s1.File("mariadb"), t.s2.File("mariadb"))
 }
 
@@ -177,7 +177,7 @@ func startMariaDB(t *trial, h *lab.Host) {
 echo "app:$(openssl passwd -6 secret):19000:0:99999:7:::" >/run/shadow
 mount --bind /run/passwd /etc/passwd
 mount --bind /run/shadow /etc/shadow
-exec mariadbd --defaults-file=`+t.lab.Dir+`/my.cnf --tmpdir=/run --datadir=`+h.File("mariadb")+` --socket=`+h.File("mariadb.sock"))
+exec mariadbd --defaults-file=`+t.Lab.Dir+`/my.cnf --tmpdir=/run --datadir=`+h.File("mariadb")+` --socket=`+h.File("mariadb.sock"))
 }
 
 func restoreMariaDB(t *trial, server, other *lab.Host, freeze func()) {

@@ -1,7 +1,6 @@
 package applications
 
 import (
-	"context"
 	"fmt"
 	"net/netip"
 	"os"
@@ -32,17 +31,14 @@ const (
 //
 //	rc ---- router ---- g1, s1, s2; in a cluster also g2 and w1
 type trial struct {
-	*testing.T
-	row      row
-	want     outcome
-	ctx      context.Context
-	lab      *lab.Lab
-	s1, s2   *lab.Host
-	service  *configs.Service // from the row's file
-	gateways []*rig.Gateway
-	gateway  *rig.Gateway // the active one
-	client   *client
-	sshKeys  *rig.SSHKeys // only in rows with SSH
+	labtest.T
+	rig.Scene
+	row     row
+	want    outcome
+	s1, s2  *lab.Host
+	service *configs.Service // from the row's file
+	client  *client
+	sshKeys *rig.SSHKeys // only in rows with SSH
 	// drainWaited is true if the operator had to end the connection, because `drain` kept waiting for it.
 	drainWaited bool
 }
@@ -87,36 +83,24 @@ func (t *trial) outcome(before []string) outcome {
 
 // newTrial starts the servers and the gateways.
 func newTrial(test *testing.T, r row, f fault) *trial {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
-	test.Cleanup(cancel)
-	t := &trial{T: test, row: r, want: f.expected(r), ctx: ctx, service: loadService(test, r)}
+	t := &trial{T: labtest.Limit(test, patience), row: r, want: f.expected(r), service: loadService(test, r)}
 
 	nodes, voters := []string{"g1"}, []string(nil)
 	if f.needsCluster {
 		nodes = []string{"g1", "g2", "w1"}
 		voters = nodes
 	}
-	t.lab = labtest.New(test, lab.Options{Hosts: lab.Standard(slices.Concat([]string{"rc", "router", "s1", "s2"}, nodes, r.hosts)...)})
-	t.s1, t.s2 = t.lab.Host("s1"), t.lab.Host("s2")
+	t.Lab = labtest.New(test, lab.Options{Hosts: lab.Standard(slices.Concat([]string{"rc", "router", "s1", "s2"}, nodes, r.hosts)...)})
+	t.s1, t.s2 = t.Lab.Host("s1"), t.Lab.Host("s2")
 	if r.prepare != nil {
 		r.prepare(t)
 	}
 	r.start(t, t.s1)
 	r.start(t, t.s2)
 
-	config := rig.Config{Voters: voters, Extra: t.configText()}
-	for _, name := range nodes {
-		node, err := rig.RunGateway(t.lab.Host(name), config)
-		t.no(err)
-		if name != "w1" {
-			t.gateways = append(t.gateways, node)
-		}
-	}
-	t.gateway = t.gateways[0]
+	t.Must(t.Launch(rig.Config{Voters: voters, Extra: t.configText()}))
 	if f.needsCluster {
-		var err error
-		t.gateway, err = rig.Active(ctx, t.gateways)
-		t.no(err)
+		t.Must(t.WaitActive(t.Ctx))
 	}
 	t.waitState(t.s1, "up")
 	if r.replicated {
@@ -146,37 +130,29 @@ var nodeKey = regexp.MustCompile(`(?m)^node:(?: \{name: g1\}|\n  name: g1)$`)
 // configText returns the row's configuration file with the lab's paths, and without the key that rig writes.
 func (t *trial) configText() string {
 	text, err := os.ReadFile(t.row.configPath())
-	t.no(err)
-	return strings.ReplaceAll(nodeKey.ReplaceAllString(string(text), ""), "/etc/sttcp", t.lab.Dir)
-}
-
-// no ends the test if there is an error.
-func (t *trial) no(err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
+	t.Must(err)
+	return strings.ReplaceAll(nodeKey.ReplaceAllString(string(text), ""), "/etc/sttcp", t.Lab.Dir)
 }
 
 // started ends the test if a function of rig could not start its program.
 func (t *trial) started(_ *lab.Process, err error) {
 	t.Helper()
-	t.no(err)
+	t.Must(err)
 }
 
 // run runs a command in a host, and returns its output.
 func (t *trial) run(h *lab.Host, name string, args ...string) string {
 	t.Helper()
-	out, err := h.Run(t.ctx, name, args...)
-	t.no(err)
+	out, err := h.Run(t.Ctx, name, args...)
+	t.Must(err)
 	return out
 }
 
 // write writes a file, and creates its directory.
 func (t *trial) write(path, text string) {
 	t.Helper()
-	t.no(os.MkdirAll(filepath.Dir(path), 0o755))
-	t.no(os.WriteFile(path, []byte(text), 0o644))
+	t.Must(os.MkdirAll(filepath.Dir(path), 0o755))
+	t.Must(os.WriteFile(path, []byte(text), 0o644))
 }
 
 // startScript runs a shell script that starts a server, and waits until this listens on a port. The script runs in the
@@ -192,12 +168,12 @@ mount --bind /dev/null /etc/resolv.conf
 `
 	cmd := exec.Command("unshare", "--mount", "--uts", "sh", "-ec", machine+script, h.Name)
 	cmd.Dir = h.File("server")
-	t.no(os.MkdirAll(cmd.Dir, 0o755))
+	t.Must(os.MkdirAll(cmd.Dir, 0o755))
 	testdata, err := filepath.Abs("testdata")
-	t.no(err)
+	t.Must(err)
 	cmd.Env = append(cmd.Environ(), "SETTINGS="+t.row.settings, "TESTDATA="+testdata, "PYTHONDONTWRITEBYTECODE=1")
 	t.started(h.Start("server", cmd))
-	t.no(h.WaitListen(t.ctx, port))
+	t.Must(h.WaitListen(t.Ctx, port))
 }
 
 // nameOf returns the name of a host's server in the row's configuration.
@@ -219,8 +195,8 @@ func (t *trial) other(server *lab.Host) *lab.Host {
 // sttcp runs a command at the active gateway.
 func (t *trial) sttcp(args ...string) {
 	t.Helper()
-	out, err := t.gateway.Command(t.ctx, args...)
-	t.no(err)
+	out, err := t.Gateway.Command(t.Ctx, args...)
+	t.Must(err)
 	t.Logf("sttcp %s\n%s", strings.Join(args, " "), out)
 }
 
@@ -228,7 +204,7 @@ func (t *trial) sttcp(args ...string) {
 func (t *trial) waitState(server *lab.Host, want string) {
 	t.Helper()
 	name := t.nameOf(server)
-	t.no(t.gateway.Until(t.ctx, name+" to be "+want, func(st admin.Status) error {
+	t.Must(t.Gateway.Until(t.Ctx, name+" to be "+want, func(st admin.Status) error {
 		found := slices.ContainsFunc(st.Servers, func(s status.Server) bool { return s.Name == name && string(s.State) == want })
 		if !found || st.Starting {
 			return fmt.Errorf("the servers are %+v", st.Servers)
@@ -243,7 +219,7 @@ type socket struct{ local, remote netip.AddrPort }
 // sockets returns all connections of the client, also the data connections of FTP.
 func (t *trial) sockets() (list []socket) {
 	t.Helper()
-	for line := range strings.Lines(t.run(t.lab.Host("rc"), "ss", "-Htn", "state", "established", "dst", lab.VIP4.String())) {
+	for line := range strings.Lines(t.run(t.Lab.Host("rc"), "ss", "-Htn", "state", "established", "dst", lab.VIP4.String())) {
 		fields := strings.Fields(line)
 		list = append(list, socket{netip.MustParseAddrPort(fields[2]), netip.MustParseAddrPort(fields[3])})
 	}
@@ -272,8 +248,8 @@ func (t *trial) port() int { return int(t.service.Ports[0].First) }
 func (t *trial) waitConnections(what string, cond func(status.Connection) error) (found []status.Connection) {
 	t.Helper()
 	sockets := t.clientSockets()
-	t.no(lab.Until(t.ctx, what, func() error {
-		list, err := t.gateway.Admin.Connections(t.ctx, admin.ConnFilter{})
+	t.Until(what, func() error {
+		list, err := t.Gateway.Admin.Connections(t.Ctx, admin.ConnFilter{})
 		if err != nil {
 			return err
 		}
@@ -287,7 +263,7 @@ func (t *trial) waitConnections(what string, cond func(status.Connection) error)
 			}
 		}
 		return nil
-	}))
+	})
 	return found
 }
 

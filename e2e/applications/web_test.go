@@ -35,8 +35,8 @@ var webRows = []row{
 		script: "downloads.py", inMakeTest: true,
 		prepare: func(t *trial) {
 			writeFiles(t)
-			_, err := rig.NewSite(t.lab, "www")
-			t.no(err)
+			_, err := rig.NewSite(t.Lab, "www")
+			t.Must(err)
 		},
 		start: startNginx,
 	},
@@ -55,7 +55,7 @@ var webRows = []row{
 		killed: survives, serviced: survives, gatewayLost: survives,
 		script:  "admin_site.py",
 		prepare: createDjangoSite,
-		start:   func(t *trial, h *lab.Host) { startGunicorn(t, h, t.lab.Dir+"/site", "shop.wsgi") },
+		start:   func(t *trial, h *lab.Host) { startGunicorn(t, h, t.Lab.Dir+"/site", "shop.wsgi") },
 	},
 	wordPressRow,
 	{
@@ -69,7 +69,7 @@ var webRows = []row{
 		settings: "threads = 4", settingsIn: "`gunicorn.conf.py`",
 		killed: survives, serviced: delaysDrain, gatewayLost: survives,
 		script:  "events.py",
-		prepare: func(t *trial) { t.write(t.lab.Dir+"/feed", "") },
+		prepare: func(t *trial) { t.write(t.Lab.Dir+"/feed", "") },
 		start:   func(t *trial, h *lab.Host) { startGunicorn(t, h, "$TESTDATA", "events_server") },
 	},
 	{
@@ -95,7 +95,7 @@ var webRows = []row{
 		killed: survives, serviced: survives, gatewayLost: survives,
 		script: "ftp.py", inMakeTest: true,
 		prepare: writeFiles,
-		start:   func(t *trial, h *lab.Host) { t.started(rig.StartVsftpd(t.ctx, h, t.lab.Dir)) },
+		start:   func(t *trial, h *lab.Host) { t.started(rig.StartVsftpd(t.Ctx, h, t.Lab.Dir)) },
 	},
 }
 
@@ -105,7 +105,7 @@ keepalive_requests 1000000;
 keepalive_time 24h;`
 
 // files returns the directory of the files that clients download.
-func (t *trial) files() string { return t.lab.Dir + "/files" }
+func (t *trial) files() string { return t.Lab.Dir + "/files" }
 
 // writeFiles writes the files "small" and "large". Their lines are numbered, so that no part equals another.
 func writeFiles(t *trial) {
@@ -119,7 +119,7 @@ func writeFiles(t *trial) {
 }
 
 func startNginx(t *trial, h *lab.Host) {
-	t.started(rig.StartNginx(t.ctx, h, t.files(), t.row.settings))
+	t.started(rig.StartNginx(t.Ctx, h, t.files(), t.row.settings))
 }
 
 // createDjangoSite creates a project with the user anna. Both servers run it, so they share its SQLite database.
@@ -129,7 +129,7 @@ func createDjangoSite(t *trial) {
 echo "ALLOWED_HOSTS = ['*']; DEBUG = False" >>shop/settings.py
 /usr/bin/python3 manage.py migrate
 DJANGO_SUPERUSER_PASSWORD=secret /usr/bin/python3 manage.py createsuperuser --noinput --username anna --email anna@example.org`,
-		t.lab.Dir+"/site")
+		t.Lab.Dir+"/site")
 }
 
 // startGunicorn serves the WSGI application of a module in dir at port 8000.

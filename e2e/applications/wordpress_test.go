@@ -53,17 +53,17 @@ wp_salt('nonce');`
 
 // installWordPress starts the database, and fills it.
 func installWordPress(t *trial) {
-	db := t.lab.Host(rig.DatabaseHost)
-	options := []string{"--no-defaults", "--user=root", "--datadir=" + db.File("mariadb"), "--tmpdir=" + t.lab.Dir,
+	db := t.Lab.Host(rig.DatabaseHost)
+	options := []string{"--no-defaults", "--user=root", "--datadir=" + db.File("mariadb"), "--tmpdir=" + t.Lab.Dir,
 		"--innodb-log-file-size=8M", "--innodb-flush-log-at-trx-commit=2", "--skip-name-resolve"}
 	t.run(db, "mariadb-install-db", append(options, "--skip-test-db")...)
 	t.started(db.Start("mariadb", exec.Command("mariadbd", append(options, "--socket="+db.File("mariadb.sock"))...)))
-	t.no(db.WaitListen(t.ctx, 3306))
+	t.Must(db.WaitListen(t.Ctx, 3306))
 	t.run(db, "mariadb", "--no-defaults", "-S", db.File("mariadb.sock"), "-e",
 		"CREATE DATABASE wordpress; GRANT ALL ON wordpress.* TO wordpress IDENTIFIED BY 'secret'")
 
-	t.write(t.lab.Dir+"/wordpress/config-default.php", fmt.Sprintf(wordPressConfig, db.Addr4(), lab.VIP4))
-	t.run(t.s1, "unshare", "--mount", "sh", "-ec", `mount --bind "$0" /etc/wordpress; php -r "$1"`, t.lab.Dir+"/wordpress", wordPressInstaller)
+	t.write(t.Lab.Dir+"/wordpress/config-default.php", fmt.Sprintf(wordPressConfig, db.Addr4(), lab.VIP4))
+	t.run(t.s1, "unshare", "--mount", "sh", "-ec", `mount --bind "$0" /etc/wordpress; php -r "$1"`, t.Lab.Dir+"/wordpress", wordPressInstaller)
 }
 
 const apacheConfig = `LoadModule mpm_prefork_module /usr/lib/apache2/modules/mod_mpm_prefork.so
@@ -92,7 +92,7 @@ Alias /wp-content /var/lib/wordpress/wp-content
 
 func startApache(t *trial, h *lab.Host) {
 	t.write(h.File("apache2.conf"), apacheConfig+t.row.settings+"\n")
-	t.startScript(h, 80, fmt.Sprintf("mount --bind %s/wordpress /etc/wordpress\nexec apache2 -DFOREGROUND -f %s", t.lab.Dir, h.File("apache2.conf")))
+	t.startScript(h, 80, fmt.Sprintf("mount --bind %s/wordpress /etc/wordpress\nexec apache2 -DFOREGROUND -f %s", t.Lab.Dir, h.File("apache2.conf")))
 }
 
 // browseWordPress is one step of the client: a comment, at times after a new login.
@@ -139,7 +139,7 @@ func (t *trial) loadPage(b *rig.Browser, action string) error {
 		text, _ := b.Evaluate("document.body.innerText") // only for the message
 		return fmt.Errorf("%w; the page says: %s", err, text)
 	}
-	return lab.Until(t.ctx, "the page after "+action, func() error {
+	return lab.Until(t.Ctx, "the page after "+action, func() error {
 		isLoaded, err := b.Evaluate("!window.isFormerPage && document.readyState == 'complete'")
 		if err == nil && isLoaded != "true" {
 			err = errors.New("it is not loaded")

@@ -52,7 +52,7 @@ type pool struct {
 // send executes a request on connection i, and records it. After an error it closes this connection.
 func (p *pool) send(i int, req request) (err error) {
 	if p.conns[i] == nil {
-		if p.conns[i], err = p.store.connect(p.lab.Host(clientHost), lab.VIP4, p.timeout); err != nil {
+		if p.conns[i], err = p.store.connect(p.Lab.Host(clientHost), lab.VIP4, p.timeout); err != nil {
 			return err
 		}
 		p.since[i] = p.freezes.Load()

@@ -20,12 +20,11 @@ const clientHost, witnessHost = "rc", "w1"
 
 // cluster is two gateways and a witness in front of two servers of a store. The clients are behind a router.
 type cluster struct {
-	*testing.T
-	store    store
-	lab      *lab.Lab
-	gateways []*rig.Gateway
-	servers  []*lab.Host
-	racing   atomic.Bool // the clients use the same key now
+	labtest.T
+	rig.Scene
+	store   store
+	servers []*lab.Host
+	racing  atomic.Bool // the clients use the same key now
 
 	// A connection that is older than a freeze and still works after the following `server ready` has joined that server.
 	freezes   atomic.Int64 // how many the operator has ordered
@@ -36,20 +35,14 @@ type cluster struct {
 func newCluster(t *testing.T, s store) *cluster {
 	nodes := []string{"g1", "g2", witnessHost}
 	l := labtest.New(t, lab.Options{Hosts: lab.Standard(append(nodes, clientHost, "router", "s1", "s2")...)})
-	c := &cluster{T: t, store: s, lab: l, servers: []*lab.Host{l.Host("s1"), l.Host("s2")}}
+	c := &cluster{T: labtest.T{T: t, Ctx: t.Context()}, Scene: rig.Scene{Lab: l}, store: s, servers: []*lab.Host{l.Host("s1"), l.Host("s2")}}
 	for _, h := range c.servers {
-		c.no(c.restart(h))
-		c.no(c.load(h, ""))
+		c.Must(c.restart(h))
+		c.Must(c.load(h, ""))
 	}
 	config := rig.Config{Voters: nodes, Extra: "log: {connections: 'off'}",
 		Services: []rig.Service{{Name: s.name, Ports: fmt.Sprint(s.port), Extra: "stateful: true\nprotocol: " + s.name + "\n" + s.keys}}}
-	for _, name := range nodes {
-		g, err := rig.RunGateway(l.Host(name), config)
-		c.no(err)
-		if name != witnessHost {
-			c.gateways = append(c.gateways, g)
-		}
-	}
+	c.Must(c.Launch(config))
 	t.Cleanup(c.logStatus)
 	return c
 }
@@ -61,29 +54,21 @@ func (c *cluster) logStatus() {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), patientTimeout)
 	defer cancel()
-	for _, g := range c.gateways {
+	for _, g := range c.Gateways {
 		status, err1 := g.Command(ctx, "status")
 		connections, err2 := g.Command(ctx, "connections")
 		c.Logf("%s%s%v", status, connections, errors.Join(err1, err2))
 	}
 }
 
-// no ends the test if there is an error.
-func (c *cluster) no(err error) {
-	c.Helper()
-	if err != nil {
-		c.Fatal(err)
-	}
-}
-
 // roles waits until the clients have a primary, and returns the roles.
 func (c *cluster) roles() roles {
 	c.Helper()
-	active, err := rig.Active(c.Context(), c.gateways)
-	c.no(err)
-	primary, err := active.Primary(c.Context(), c.store.name)
-	c.no(err)
-	return roles{cluster: c, primary: c.lab.Host(primary), backup: other(c.servers, c.lab.Host(primary)), active: active, standby: other(c.gateways, active)}
+	active, err := rig.Active(c.Ctx, c.Gateways)
+	c.Must(err)
+	primary, err := active.Primary(c.Ctx, c.store.name)
+	c.Must(err)
+	return roles{cluster: c, primary: c.Lab.Host(primary), backup: other(c.servers, c.Lab.Host(primary)), active: active, standby: other(c.Gateways, active)}
 }
 
 func other[T comparable](pair []T, one T) T { return pair[1-slices.Index(pair, one)] }
@@ -93,7 +78,7 @@ func (c *cluster) restart(h *lab.Host) error {
 	if err := h.KillAll(); err != nil {
 		return err
 	}
-	if _, err := c.store.start(c.Context(), h); err != nil {
+	if _, err := c.store.start(c.Ctx, h); err != nil {
 		return err
 	}
 	return c.directly(h, "a login", func(database) error { return nil })
@@ -101,7 +86,7 @@ func (c *cluster) restart(h *lab.Host) error {
 
 // directly uses a server without the gateway, until that succeeds.
 func (c *cluster) directly(h *lab.Host, what string, use func(database) error) error {
-	return lab.Until(c.Context(), what+" at "+h.Name, func() error {
+	return lab.Until(c.Ctx, what+" at "+h.Name, func() error {
 		db, err := c.store.connect(h, h.Addr4(), patientTimeout)
 		if err != nil {
 			return err
@@ -118,7 +103,7 @@ func (c *cluster) load(h *lab.Host, dump string) error {
 // dump returns the data of a server, when it has executed all requests that it has received.
 func (c *cluster) dump(h *lab.Host) (dump string, err error) {
 	err = c.directly(h, "a dump", func(db database) error {
-		sockets, err := h.Run(c.Context(), "ss", "-Htn", "state", "established", "state", "close-wait", fmt.Sprintf("sport = :%d", c.store.port))
+		sockets, err := h.Run(c.Ctx, "ss", "-Htn", "state", "established", "state", "close-wait", fmt.Sprintf("sport = :%d", c.store.port))
 		if err != nil {
 			return err
 		}
@@ -136,12 +121,12 @@ func (c *cluster) dump(h *lab.Host) (dump string, err error) {
 // operate does what an operator does until both servers are up. An order may fail only if the virtual IP moves.
 func (c *cluster) operate() {
 	c.Helper()
-	c.no(lab.Until(c.Context(), "both servers to be up", func() error {
-		g, err := rig.Active(c.Context(), c.gateways)
+	c.Until("both servers to be up", func() error {
+		g, err := rig.Active(c.Ctx, c.Gateways)
 		if err != nil {
 			return err
 		}
-		st, err := g.Admin.Status(c.Context())
+		st, err := g.Admin.Status(c.Ctx)
 		if err != nil {
 			return err
 		}
@@ -149,7 +134,7 @@ func (c *cluster) operate() {
 			return fmt.Errorf("%s is starting", st.Node)
 		}
 		if st.Services[0].Frozen { // by an attempt that has failed
-			_, err := g.Command(c.Context(), "service", "thaw", c.store.name)
+			_, err := g.Command(c.Ctx, "service", "thaw", c.store.name)
 			return errors.Join(errors.New("the service was frozen"), err)
 		}
 		for _, s := range st.Servers {
@@ -168,15 +153,15 @@ func (c *cluster) operate() {
 			return fmt.Errorf("the servers were %+v", st.Servers)
 		}
 		return nil
-	}))
+	})
 }
 
 // movedSince reports whether there has been a takeover since a status.
 func (c *cluster) movedSince(before admin.Status) bool {
-	g, err := rig.Active(c.Context(), c.gateways)
-	c.no(err)
-	now, err := g.Admin.Status(c.Context())
-	c.no(err)
+	g, err := rig.Active(c.Ctx, c.Gateways)
+	c.Must(err)
+	now, err := g.Admin.Status(c.Ctx)
+	c.Must(err)
 	return now.VirtualIPs[0].Term != before.VirtualIPs[0].Term
 }
 
@@ -186,11 +171,11 @@ func (c *cluster) attend(g *rig.Gateway, s, partner status.Server) (err error) {
 	case s.State == "down": // it has all data, and its health checks will soon succeed again
 	case partner.State == "up" && c.answers(): // until then the failover is not complete
 		c.Logf("bringing back %s, which is %s: %s", s.Name, s.State, s.Reason)
-		err = c.bringBack(g, c.lab.Host(s.Name))
+		err = c.bringBack(g, c.Lab.Host(s.Name))
 	case partner.State == "doubtful" && s.State == "stale" && s.Healthy:
 		// A doubtful server has answered no client, so s was the primary. It has all acknowledged writes on its disk.
 		c.Logf("promoting %s, which is %s: %s", s.Name, s.State, s.Reason)
-		_, err = g.Command(c.Context(), "server", "promote", s.Name, "--yes")
+		_, err = g.Command(c.Ctx, "server", "promote", s.Name, "--yes")
 	}
 	return err
 }
@@ -210,7 +195,7 @@ func (c *cluster) bringBack(g *rig.Gateway, h *lab.Host) error {
 		return err
 	}
 	freeze := c.freezes.Add(1)
-	if _, err := g.Command(c.Context(), "service", "freeze", c.store.name); err != nil {
+	if _, err := g.Command(c.Ctx, "service", "freeze", c.store.name); err != nil {
 		return err
 	}
 	dump, err := c.dump(other(c.servers, h))
@@ -220,7 +205,7 @@ func (c *cluster) bringBack(g *rig.Gateway, h *lab.Host) error {
 	if err := c.load(h, dump); err != nil {
 		return err
 	}
-	if _, err := g.Command(c.Context(), "server", "ready", h.Name); err != nil {
+	if _, err := g.Command(c.Ctx, "server", "ready", h.Name); err != nil {
 		return err
 	}
 	c.lastReady.Store(freeze)
@@ -229,7 +214,7 @@ func (c *cluster) bringBack(g *rig.Gateway, h *lab.Host) error {
 
 // waitStale waits until a server is stale, and its health checks have a result.
 func (c *cluster) waitStale(g *rig.Gateway, h *lab.Host, healthy bool) error {
-	ctx, cancel := context.WithTimeout(c.Context(), patientTimeout)
+	ctx, cancel := context.WithTimeout(c.Ctx, patientTimeout)
 	defer cancel()
 	return lab.Until(ctx, fmt.Sprintf("%s to be stale, healthy: %v", h.Name, healthy), func() error {
 		servers, err := g.Admin.Servers(ctx)

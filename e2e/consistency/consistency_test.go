@@ -136,23 +136,23 @@ func (c *cluster) play(r round, sum *tally) {
 	c.Log(r)
 	c.operate()
 	for _, server := range c.servers {
-		c.no(c.load(server, ""))
+		c.Must(c.load(server, ""))
 	}
 	h := newHistory()
 	stop := c.startClients(r, h)
 	defer stop()
-	c.no(served(c.Context(), h, "before the faults"))
+	c.Must(served(c.Ctx, h, "before the faults"))
 	before := c.roles()
 	failover := before.suffer(r, h)
 	c.operate()
-	c.no(served(c.Context(), h, "after the repair"))
+	c.Must(served(c.Ctx, h, "after the repair"))
 	after := c.roles()
 	joins := c.joins.Load()
 	if after.suffer(round{loss: primaryKilled}, h) && joins > 0 {
 		sum.rescues++
 	}
 	c.operate()
-	c.no(served(c.Context(), h, "after the second repair"))
+	c.Must(served(c.Ctx, h, "after the second repair"))
 	stop()
 	sum.joins += int(c.joins.Swap(0))
 	succeeded, failed := h.counts()
@@ -165,7 +165,7 @@ func (c *cluster) play(r round, sum *tally) {
 	}
 	c.Logf("%d operations succeeded, %d failed; primary %s, then %s; active %s, then %s", succeeded, failed,
 		before.primary.Name, after.primary.Name, before.active.Host.Name, after.active.Host.Name)
-	c.no(errors.Join(c.readAll(h), h.check()))
+	c.Must(errors.Join(c.readAll(h), h.check()))
 }
 
 // suffer causes the faults of a round and repairs them. It reports whether the clients were served without the lost
@@ -174,12 +174,12 @@ func (r roles) suffer(plan round, h *history) (survived bool) {
 	var repairs []func() error
 	begin := func(f fault) (repair func() error) {
 		repair, err := f.begin(r)
-		r.no(err)
+		r.Must(err)
 		r.Logf("%.4f %s", time.Since(h.began).Seconds(), f.name)
 		return repair
 	}
 	await := func(limit time.Duration) bool {
-		ctx, cancel := context.WithTimeout(r.Context(), limit)
+		ctx, cancel := context.WithTimeout(r.Ctx, limit)
 		defer cancel()
 		return served(ctx, h, "during the faults") == nil
 	}
@@ -192,13 +192,13 @@ func (r roles) suffer(plan round, h *history) (survived bool) {
 			repairs = append(repairs, repair)
 			continue
 		}
-		r.no(repair())
+		r.Must(repair())
 		await(time.Second) // the next fault comes even if the clients still wait
 	}
 	repairs = append(repairs, begin(plan.loss))
 	survived = await(patientTimeout)
 	for _, repair := range repairs {
-		r.no(repair())
+		r.Must(repair())
 	}
 	return survived
 }

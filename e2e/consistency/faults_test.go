@@ -32,7 +32,7 @@ var (
 
 // hiccups are short. They let one server fall behind the other one.
 var hiccups = []fault{backupPaused, backupPaused, primaryPaused, backupCutOff, primaryCutOff,
-	{"clients cut off", func(r roles) (func() error, error) { return r.lab.Host(clientHost).Isolate() }},
+	{"clients cut off", func(r roles) (func() error, error) { return r.Lab.Host(clientHost).Isolate() }},
 }
 
 // losses last until the other server has taken over.
@@ -46,7 +46,7 @@ var gatewayFaults = []fault{
 	{"active gateway parted from the primary", func(r roles) (func() error, error) { return part(r.active.Host, r.primary) }},
 	{"active gateway parted from the backup", func(r roles) (func() error, error) { return part(r.active.Host, r.backup) }},
 	{"active gateway parted from the other nodes", func(r roles) (func() error, error) {
-		return part(r.active.Host, r.standby.Host, r.lab.Host(witnessHost))
+		return part(r.active.Host, r.standby.Host, r.Lab.Host(witnessHost))
 	}},
 	{"standby cut off", func(r roles) (func() error, error) { return r.standby.Host.Isolate() }},
 	{"switchover", switchover},

@@ -87,9 +87,9 @@ func (s scenario) compare(t *testing.T) (errs []error) {
 		}
 	}
 	if len(errs) > 0 {
-		t.Logf("the gateway's log:\n%s", p.gateway.Log())
+		t.Logf("the gateway's log:\n%s", p.Gateway.Log())
 	}
-	if err := p.lab.Close(); err != nil {
+	if err := p.Lab.Close(); err != nil {
 		t.Fatal(err)
 	}
 	return errs

@@ -60,7 +60,7 @@ func TestData(t *testing.T) {
 					c.each, c.lead = 50, 15*time.Second
 				}
 				o := p.run(t, e, c)[s.client.name][viaGateway]
-				status, err := p.gateway.Command(t.Context(), "status")
+				status, err := p.Gateway.Command(t.Context(), "status")
 				t.Logf("| %v | %s | %s |\n%v\n%s%v", e, s.service.name, cell(o), o, status, err)
 				if o.wrong != nil || o.served == 0 {
 					t.Errorf("%v", o)
@@ -85,7 +85,7 @@ var dataEvents = []event{
 
 // restart kills a server's programs and restarts them at once.
 func restart(ctx context.Context, p *place, e event) error {
-	return errors.Join(p.lab.Host(e.victim).KillAll(), p.serve(ctx, e.victim))
+	return errors.Join(p.Lab.Host(e.victim).KillAll(), p.serve(ctx, e.victim))
 }
 
 // initdb creates a PostgreSQL database cluster.
@@ -100,7 +100,7 @@ func initdb(t *testing.T) string {
 }
 
 func startRedis(ctx context.Context, p *place, host string) error {
-	_, err := rig.StartRedis(ctx, p.lab.Host(host))
+	_, err := rig.StartRedis(ctx, p.Lab.Host(host))
 	return err
 }
 

@@ -82,13 +82,13 @@ func (e event) ways() []way {
 func nothing(context.Context, *place, event) error { return nil }
 
 // kill kills a server's programs for good.
-func kill(ctx context.Context, p *place, e event) error { return p.lab.Host(e.victim).KillAll() }
+func kill(ctx context.Context, p *place, e event) error { return p.Lab.Host(e.victim).KillAll() }
 
 // killAllButOne kills the servers one after another.
 func killAllButOne(ctx context.Context, p *place, e event) error {
 	rest := p.servers[:len(p.servers)-1]
 	for _, host := range rest {
-		if err := errors.Join(p.lab.Host(host).KillAll(), pause(ctx, e.lasts/time.Duration(len(rest)))); err != nil {
+		if err := errors.Join(p.Lab.Host(host).KillAll(), pause(ctx, e.lasts/time.Duration(len(rest)))); err != nil {
 			return err
 		}
 	}
@@ -97,13 +97,13 @@ func killAllButOne(ctx context.Context, p *place, e event) error {
 
 // hang stops a server's programs for some time. Its kernel continues.
 func hang(ctx context.Context, p *place, e event) error {
-	repair, err := p.lab.Host(e.victim).Pause()
+	repair, err := p.Lab.Host(e.victim).Pause()
 	return errors.Join(err, pause(ctx, e.lasts), repair())
 }
 
 // refuse makes a server refuse new connections for some time. Existing ones continue.
 func refuse(ctx context.Context, p *place, e event) error {
-	h := p.lab.Host(e.victim)
+	h := p.Lab.Host(e.victim)
 	_, err := h.Run(ctx, "nft", "add table inet refuse; add chain inet refuse in { type filter hook input priority 0; }; "+
 		"add rule inet refuse in tcp flags syn / syn,ack reject with tcp reset")
 	if err != nil {
@@ -117,13 +117,13 @@ func refuse(ctx context.Context, p *place, e event) error {
 // restartInTurn restarts the programs of one server, and a little later those of the
 // other one, as an operator does to upgrade them.
 func restartInTurn(ctx context.Context, p *place, e event) error {
-	restart := func(host string) error { return errors.Join(p.lab.Host(host).KillAll(), p.serve(ctx, host)) }
+	restart := func(host string) error { return errors.Join(p.Lab.Host(host).KillAll(), p.serve(ctx, host)) }
 	return errors.Join(restart("s1"), pause(ctx, e.lasts), restart("s2"))
 }
 
 // unplug unplugs a server's cable for some time.
 func unplug(ctx context.Context, p *place, e event) error {
-	repair, err := p.lab.Host(e.victim).Unplug()
+	repair, err := p.Lab.Host(e.victim).Unplug()
 	if err != nil {
 		return err
 	}
@@ -132,7 +132,7 @@ func unplug(ctx context.Context, p *place, e event) error {
 
 // unplugAll unplugs the cables of both servers.
 func unplugAll(ctx context.Context, p *place, e event) error {
-	repair, err := p.lab.Host("s2").Unplug()
+	repair, err := p.Lab.Host("s2").Unplug()
 	if err != nil {
 		return err
 	}
@@ -152,7 +152,7 @@ func rebootBoth(ctx context.Context, p *place, e event) error {
 func (p *place) reboot(ctx context.Context, lasts time.Duration, servers ...string) error {
 	var repairs []func() error
 	for _, name := range servers {
-		h := p.lab.Host(name)
+		h := p.Lab.Host(name)
 		// The kernel stays, and must soon forget the connections whose programs have ended.
 		err := h.Sysctl("net.ipv4.tcp_orphan_retries=1")
 		repair, failed := h.Unplug()
@@ -174,13 +174,13 @@ func (p *place) reboot(ctx context.Context, lasts time.Duration, servers ...stri
 // replaceCard gives a server's interface another MAC address, which the kernel announces, as at a card's
 // failover.
 func replaceCard(_ context.Context, p *place, e event) error {
-	h := p.lab.Host(e.victim)
+	h := p.Lab.Host(e.victim)
 	return errors.Join(h.Sysctl("net.ipv4.conf.eth0.arp_notify=1"), h.IP("link set eth0 address 02:00:00:00:99:01"))
 }
 
 // unplugClient unplugs the client's cable.
 func unplugClient(ctx context.Context, p *place, e event) error {
-	repair, err := p.lab.Host("client").Unplug()
+	repair, err := p.Lab.Host("client").Unplug()
 	if err != nil {
 		return err
 	}
@@ -189,7 +189,7 @@ func unplugClient(ctx context.Context, p *place, e event) error {
 
 // reloadFirewalls reloads the rulesets on the hosts of HAProxy and the gateway.
 func reloadFirewalls(ctx context.Context, p *place, _ event) error {
-	return errors.Join(p.machine.loadFirewall(ctx, p.lab.Host("haproxy")), p.machine.loadFirewall(ctx, p.lab.Host("g1")))
+	return errors.Join(p.machine.loadFirewall(ctx, p.Lab.Host("haproxy")), p.machine.loadFirewall(ctx, p.Lab.Host("g1")))
 }
 
 // tidyAway removes the gateway's addresses, rules and routes from its host, as a restarted network manager
@@ -203,7 +203,7 @@ func tidyAway(ctx context.Context, p *place, _ event) error {
 		return errors.New("the gateway has added nothing to its host")
 	}
 	for _, command := range remove {
-		if _, err := p.lab.Host("g1").Run(ctx, "ip", append([]string{p.family()}, strings.Fields(command)...)...); err != nil {
+		if _, err := p.Lab.Host("g1").Run(ctx, "ip", append([]string{p.family()}, strings.Fields(command)...)...); err != nil {
 			return err
 		}
 	}
@@ -213,18 +213,18 @@ func tidyAway(ctx context.Context, p *place, _ event) error {
 // changeSettings changes sysctls, as a new file in /etc/sysctl.d may do.
 func changeSettings(_ context.Context, p *place, _ event) error {
 	hardened := []string{"net.ipv4.conf.all.rp_filter=1", "net.ipv4.conf.all.arp_ignore=1", "net.ipv4.conf.all.accept_redirects=0", "net.ipv4.conf.all.accept_local=0"}
-	return errors.Join(p.lab.Host("haproxy").Sysctl(hardened...), p.lab.Host("g1").Sysctl(hardened...))
+	return errors.Join(p.Lab.Host("haproxy").Sysctl(hardened...), p.Lab.Host("g1").Sysctl(hardened...))
 }
 
 // hangProxies stops HAProxy and the gateway's process for some time.
 func hangProxies(ctx context.Context, p *place, e event) error {
-	err := errors.Join(p.haproxy.Stop(), p.gateway.Stop(), pause(ctx, e.lasts))
-	return errors.Join(err, p.haproxy.Cont(), p.gateway.Cont())
+	err := errors.Join(p.haproxy.Stop(), p.Gateway.Stop(), pause(ctx, e.lasts))
+	return errors.Join(err, p.haproxy.Cont(), p.Gateway.Cont())
 }
 
 // unplugProxies unplugs the cables of the hosts of HAProxy and the gateway for some time.
 func unplugProxies(ctx context.Context, p *place, e event) error {
-	repair, err := p.lab.Host("haproxy").Unplug()
+	repair, err := p.Lab.Host("haproxy").Unplug()
 	if err != nil {
 		return err
 	}
@@ -235,9 +235,9 @@ func unplugProxies(ctx context.Context, p *place, e event) error {
 // killProxies kills HAProxy and the gateway's process, kills a server while they are
 // away, and starts them again.
 func killProxies(ctx context.Context, p *place, e event) error {
-	if err := errors.Join(p.haproxy.Kill(), p.gateway.Crash()); err != nil {
+	if err := errors.Join(p.haproxy.Kill(), p.Gateway.Crash()); err != nil {
 		return err
 	}
-	err := errors.Join(pause(ctx, e.lasts/2), p.lab.Host(e.victim).KillAll(), pause(ctx, e.lasts/2))
-	return errors.Join(err, p.startHAProxy(ctx), p.gateway.Restart())
+	err := errors.Join(pause(ctx, e.lasts/2), p.Lab.Host(e.victim).KillAll(), pause(ctx, e.lasts/2))
+	return errors.Join(err, p.startHAProxy(ctx), p.Gateway.Restart())
 }

@@ -58,7 +58,7 @@ func TestFTP(t *testing.T) {
 func refusesActiveMode(t *testing.T, p *place) {
 	t.Helper()
 	const want = "500 Active mode does not work here: use passive mode"
-	out, err := p.lab.Host("client").Run(t.Context(), "sh", "-c", "curl -svm 25 --ftp-port - ftp://"+p.host(viaGateway, "").String()+"/file 2>&1 >/dev/null; true")
+	out, err := p.Lab.Host("client").Run(t.Context(), "sh", "-c", "curl -svm 25 --ftp-port - ftp://"+p.host(viaGateway, "").String()+"/file 2>&1 >/dev/null; true")
 	if err != nil || !strings.Contains(out, want) {
 		t.Errorf("a client in active mode does not see %q: %v\n%s", want, err, out)
 	}
@@ -66,7 +66,7 @@ func refusesActiveMode(t *testing.T, p *place) {
 
 // killServerAndGateway kills a server, and then the gateway's process.
 func killServerAndGateway(ctx context.Context, p *place, e event) error {
-	return errors.Join(p.lab.Host(e.victim).KillAll(), pause(ctx, time.Second/2), p.gateway.Crash(), p.gateway.Restart())
+	return errors.Join(p.Lab.Host(e.victim).KillAll(), pause(ctx, time.Second/2), p.Gateway.Crash(), p.Gateway.Restart())
 }
 
 // ftpClients lets the operator hold back new transfers. Each transfer holds the lock for reading.
@@ -77,7 +77,7 @@ type ftpClients struct{ sync.RWMutex }
 func (c *ftpClients) bringBack(ctx context.Context, p *place, host string) error {
 	c.Lock()
 	defer c.Unlock()
-	err := p.gateway.Until(ctx, "all sessions to end", func(st admin.Status) error {
+	err := p.Gateway.Until(ctx, "all sessions to end", func(st admin.Status) error {
 		if n := st.Services[0].Connections; n > 0 {
 			return fmt.Errorf("%d connections are open", n)
 		}
@@ -86,29 +86,29 @@ func (c *ftpClients) bringBack(ctx context.Context, p *place, host string) error
 	if err != nil {
 		return err
 	}
-	if _, err := p.gateway.Command(ctx, "server", "ready", host); err != nil {
+	if _, err := p.Gateway.Command(ctx, "server", "ready", host); err != nil {
 		return err
 	}
-	return p.gateway.WaitUp(ctx)
+	return p.Gateway.WaitUp(ctx)
 }
 
 // killInTurn kills one server, the gateway's process and the other server, each when all
 // connections would survive that.
 func (c *ftpClients) killInTurn(ctx context.Context, p *place, _ event) error {
 	restart := func(host string) error {
-		return errors.Join(p.lab.Host(host).KillAll(), pause(ctx, time.Second), p.serve(ctx, host),
+		return errors.Join(p.Lab.Host(host).KillAll(), pause(ctx, time.Second), p.serve(ctx, host),
 			c.bringBack(ctx, p, host), pause(ctx, time.Second), p.waitProtected(ctx))
 	}
-	gateway := func() error { return errors.Join(p.gateway.Crash(), p.gateway.Restart(), p.waitProtected(ctx)) }
+	gateway := func() error { return errors.Join(p.Gateway.Crash(), p.Gateway.Restart(), p.waitProtected(ctx)) }
 	return errors.Join(restart("s1"), gateway(), restart("s2"), gateway())
 }
 
 // waitProtected waits until all connections have legs at both servers.
 func (p *place) waitProtected(ctx context.Context) error {
-	if err := p.gateway.WaitUp(ctx); err != nil {
+	if err := p.Gateway.WaitUp(ctx); err != nil {
 		return err
 	}
-	return p.gateway.Until(ctx, "both servers to have all connections", func(st admin.Status) error {
+	return p.Gateway.Until(ctx, "both servers to have all connections", func(st admin.Status) error {
 		for _, s := range st.Services {
 			if !s.Protected || s.ProtectedConnections < s.Connections {
 				return fmt.Errorf("%d of %d connections of %s have both: %s", s.ProtectedConnections, s.Connections, s.Name, s.Unprotected)
@@ -123,10 +123,10 @@ func (c *ftpClients) transfer(_ context.Context, u *user) error {
 	c.RLock()
 	defer c.RUnlock()
 	const commands = `curl -sSm 60 "ftp://$0/file" | cmp - "$1/file" && curl -sSm 60 -T "$1/file" "ftp://$0/up/$2"`
-	cmd := exec.Command("sh", "-c", commands, u.place.host(u.way, u.victim).String(), u.place.lab.Dir, u.newID())
+	cmd := exec.Command("sh", "-c", commands, u.place.host(u.way, u.victim).String(), u.place.Lab.Dir, u.newID())
 	var said bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &said, &said
-	if err := u.place.lab.Host("client").Do(cmd.Start); err != nil {
+	if err := u.place.Lab.Host("client").Do(cmd.Start); err != nil {
 		return fmt.Errorf("start curl: %w", err)
 	}
 	if err := cmd.Wait(); err != nil {

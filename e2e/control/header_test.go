@@ -54,12 +54,12 @@ func TestProxyHeader(t *testing.T) {
 	}
 	wait := func(state string) {
 		t.Helper()
-		if err := p.gateway.WaitStates(ctx, strings.TrimSuffix(strings.Repeat("s1 "+state+", s2 up, ", len(clients)), ", ")); err != nil {
+		if err := p.Gateway.WaitStates(ctx, strings.TrimSuffix(strings.Repeat("s1 "+state+", s2 up, ", len(clients)), ", ")); err != nil {
 			t.Fatal(err)
 		}
 	}
 	ask()
-	if err := p.lab.Host("s1").KillAll(); err != nil {
+	if err := p.Lab.Host("s1").KillAll(); err != nil {
 		t.Fatal(err)
 	}
 	ask()

@@ -36,7 +36,7 @@ func TestOperator(t *testing.T) {
 		t.Helper()
 		list := ""
 		for deadline := time.Now().Add(10 * time.Second); time.Now().Before(deadline); time.Sleep(50 * time.Millisecond) {
-			if list, err = p.gateway.Command(ctx, "connections", "--client", p.lab.Host("client").Addr4().String()); err != nil {
+			if list, err = p.Gateway.Command(ctx, "connections", "--client", p.Lab.Host("client").Addr4().String()); err != nil {
 				t.Fatal(err)
 			}
 			missing := false
@@ -51,21 +51,21 @@ func TestOperator(t *testing.T) {
 	}
 	ask("before")
 	shown(" yes")
-	if err := p.lab.Host("s1").KillAll(); err != nil {
+	if err := p.Lab.Host("s1").KillAll(); err != nil {
 		t.Fatal(err)
 	}
 	ask("after")
 	shown(" s2 ", " no: ")
-	if out, err := p.gateway.Command(ctx, "connections", "kill", c.LocalAddr().String()); err != nil || out != "1 reset\n" {
+	if out, err := p.Gateway.Command(ctx, "connections", "kill", c.LocalAddr().String()); err != nil || out != "1 reset\n" {
 		t.Errorf("kill: %q, %v", out, err)
 	}
 	if _, err := c.ReadLine(); !errors.Is(err, unix.ECONNRESET) {
 		t.Errorf("the client got %v, want a reset", err)
 	}
 	want := "client=" + c.LocalAddr().String() + " address=10.9.0.100:7001 server=s2 backup=- end=killed"
-	for deadline := time.Now().Add(10 * time.Second); !strings.Contains(p.gateway.Log(), want); time.Sleep(50 * time.Millisecond) {
+	for deadline := time.Now().Add(10 * time.Second); !strings.Contains(p.Gateway.Log(), want); time.Sleep(50 * time.Millisecond) {
 		if time.Now().After(deadline) {
-			t.Fatalf("no %q in\n%s", want, p.gateway.Log())
+			t.Fatalf("no %q in\n%s", want, p.Gateway.Log())
 		}
 	}
 }

@@ -40,12 +40,11 @@ type service struct {
 
 // place is a lab with servers, HAProxy and a gateway.
 type place struct {
+	rig.Scene
 	network  network
 	machine  machine
-	lab      *lab.Lab
 	servers  []string // names of the servers' hosts
 	services []service
-	gateway  *rig.Gateway
 	haproxy  *lab.Process
 	away     atomic.Bool     // no server can be reached
 	scripted []*lab.Process  // test servers, whose logs have the requests
@@ -73,9 +72,9 @@ func (p *place) start(t *testing.T) {
 			specs[i].Networks = at
 		}
 	}
-	p.lab = labtest.New(t, lab.Options{Hosts: specs})
+	p.Lab = labtest.New(t, lab.Options{Hosts: specs})
 	ctx := context.Background()
-	err := errors.Join(p.machine.setUp(ctx, p.lab.Host("g1")), p.machine.setUp(ctx, p.lab.Host("haproxy")))
+	err := errors.Join(p.machine.setUp(ctx, p.Lab.Host("g1")), p.machine.setUp(ctx, p.Lab.Host("haproxy")))
 	if p.network.build != nil {
 		err = errors.Join(err, p.network.build(p))
 	}
@@ -95,7 +94,7 @@ func (p *place) start(t *testing.T) {
 // shortenQueues limits the kernels' buffers, so that they do not hide a stall.
 func (p *place) shortenQueues() error {
 	var errs []error
-	for _, h := range p.lab.Hosts {
+	for _, h := range p.Lab.Hosts {
 		errs = append(errs, h.Sysctl("net.ipv4.tcp_rmem=4096 131072 262144", "net.ipv4.tcp_wmem=4096 16384 262144"))
 	}
 	return errors.Join(errs...)
@@ -103,7 +102,7 @@ func (p *place) shortenQueues() error {
 
 // serve starts all services on a server, and waits until they listen.
 func (p *place) serve(ctx context.Context, host string) error {
-	h := p.lab.Host(host)
+	h := p.Lab.Host(host)
 	for _, s := range p.services {
 		if err := s.start(ctx, p, host); err != nil {
 			return fmt.Errorf("serve %s on %s: %w", s.name, host, err)
@@ -121,7 +120,7 @@ func (p *place) serve(ctx context.Context, host string) error {
 
 // dial connects the client.
 func (p *place) dial(ctx context.Context, to netip.Addr, port int) (*rig.Conn, error) {
-	return rig.Dial(ctx, p.lab.Host("client"), netip.AddrPortFrom(to, uint16(port)))
+	return rig.Dial(ctx, p.Lab.Host("client"), netip.AddrPortFrom(to, uint16(port)))
 }
 
 // startProxies starts HAProxy and the gateway, the latter with the smallest configuration.
@@ -136,8 +135,7 @@ func (p *place) startProxies(ctx context.Context) (err error) {
 	if _, err := p.additions(ctx); err != nil {
 		return err
 	}
-	p.gateway, err = rig.StartGateway(ctx, p.lab.Host("g1"), c)
-	return err
+	return p.Start(ctx, c)
 }
 
 func (p *place) startHAProxy(ctx context.Context) (err error) {
@@ -147,9 +145,9 @@ func (p *place) startHAProxy(ctx context.Context) (err error) {
 	}
 	var servers []*lab.Host
 	for _, name := range p.servers {
-		servers = append(servers, p.lab.Host(name))
+		servers = append(servers, p.Lab.Host(name))
 	}
-	p.haproxy, err = rig.StartHAProxy(ctx, p.lab.Host("haproxy"), ports, servers...)
+	p.haproxy, err = rig.StartHAProxy(ctx, p.Lab.Host("haproxy"), ports, servers...)
 	return err
 }
 
@@ -161,9 +159,9 @@ func (p *place) host(w way, victim string) netip.Addr {
 	}
 	switch w {
 	case direct:
-		return of(p.lab.Host(victim))
+		return of(p.Lab.Host(victim))
 	case viaHAProxy:
-		return of(p.lab.Host("haproxy"))
+		return of(p.Lab.Host("haproxy"))
 	}
 	if p.network.ipv6 {
 		return lab.VIP6
@@ -185,7 +183,7 @@ func (p *place) family() string {
 // additions returns commands of ip(8) that remove the gateway's additions to its host's addresses, rules and
 // routes. The first call records the state before the gateway's start.
 func (p *place) additions(ctx context.Context) (remove []string, err error) {
-	h, now := p.lab.Host("g1"), map[string]bool{}
+	h, now := p.Lab.Host("g1"), map[string]bool{}
 	for object, list := range map[string]string{"addr": "-o addr show", "rule": "rule show", "route": "route show table all"} {
 		out, err := h.Run(ctx, "ip", append([]string{p.family()}, strings.Fields(list)...)...)
 		if err != nil {

@@ -37,20 +37,20 @@ var networks = []network{
 	{name: "gateway-between", at: map[string][]int{"s1": {behind}, "s2": {behind}, "router": {lab.LAN, behind},
 		"g1": {lab.LAN, behind}, "haproxy": {lab.LAN, behind}}},
 	{name: "servers-route-by-gateway", at: map[string][]int{"client": {lab.Outside}, "router": {lab.LAN, lab.Outside}}, build: func(p *place) error {
-		return errors.Join(p.lab.Host("g1").Sysctl("net.ipv4.ip_forward=1"),
-			p.lab.Host("s1").IP("route replace default via 10.9.0.1"), p.lab.Host("s2").IP("route replace default via 10.9.0.1"))
+		return errors.Join(p.Lab.Host("g1").Sysctl("net.ipv4.ip_forward=1"),
+			p.Lab.Host("s1").IP("route replace default via 10.9.0.1"), p.Lab.Host("s2").IP("route replace default via 10.9.0.1"))
 	}},
 	{name: "vip-elsewhere", vip: netip.MustParseAddr("10.6.0.100"), at: map[string][]int{"client": {lab.Outside}, "router": {lab.LAN, lab.Outside}}, build: func(p *place) error {
-		return p.lab.Host("router").IP("addr add 10.6.0.254/24 dev eth0")
+		return p.Lab.Host("router").IP("addr add 10.6.0.254/24 dev eth0")
 	}},
 	{name: "own-address", vip: lab.IPv4(lab.LAN, 1)},
 	{name: "bridge", dev: "br0", build: func(p *place) error { return p.moveAddress("br0 type bridge", "link set eth0 master br0") }},
 	{name: "two-interfaces", at: map[string][]int{"g1": {lab.LAN, lab.LAN}}, build: func(p *place) error {
-		return p.lab.Host("g1").IP("addr del 10.9.0.1/24 dev eth1\naddr add 10.9.0.2/24 dev eth1")
+		return p.Lab.Host("g1").IP("addr del 10.9.0.1/24 dev eth1\naddr add 10.9.0.2/24 dev eth1")
 	}},
 	{name: "ipv6", ipv6: true},
 	{name: "small-mtu", at: map[string][]int{"client": {lab.Outside}, "router": {lab.LAN, lab.Outside}}, build: func(p *place) error {
-		return p.lab.Host("router").IP("route replace 10.8.0.0/24 dev eth1 mtu lock 1300")
+		return p.Lab.Host("router").IP("route replace 10.8.0.0/24 dev eth1 mtu lock 1300")
 	}},
 	{name: "macvlan", dev: "macvlan0", build: func(p *place) error {
 		return p.moveAddress("macvlan0 link eth0 type macvlan mode bridge", "link set eth0 up")
@@ -61,7 +61,7 @@ var networks = []network{
 				"link add vxlan0 type vxlan id 5 dstport 4789 group 239.1.1.1 dev eth0\nlink set vxlan0 up\naddr add %v/24 dev vxlan0", h.Number, h.Addr4())
 		})
 	}},
-	{name: "lossy", build: func(p *place) error { return p.lab.Host("client").DropRandom(1) }},
+	{name: "lossy", build: func(p *place) error { return p.Lab.Host("client").DropRandom(1) }},
 	{name: "bond", needs: "ip link add bond0 type bond", dev: "bond0", build: func(p *place) error {
 		return p.moveAddress("bond0 type bond mode active-backup miimon 100", "link set eth0 down\nlink set eth0 master bond0")
 	}},
@@ -75,7 +75,7 @@ var networks = []network{
 // everywhere changes all hosts.
 func (p *place) everywhere(change func(*lab.Host) error) error {
 	var errs []error
-	for _, h := range p.lab.Hosts {
+	for _, h := range p.Lab.Hosts {
 		errs = append(errs, change(h))
 	}
 	return errors.Join(errs...)
@@ -83,7 +83,7 @@ func (p *place) everywhere(change func(*lab.Host) error) error {
 
 // moveAddress moves the gateway's address to a new interface, such as a bridge with eth0 as a member.
 func (p *place) moveAddress(dev, join string) error {
-	return p.lab.Host("g1").IP("link add %s\naddr flush dev eth0\n%s\nlink set %s up\naddr add 10.9.0.1/24 dev %[3]s\nroute add default via 10.9.0.254",
+	return p.Lab.Host("g1").IP("link add %s\naddr flush dev eth0\n%s\nlink set %s up\naddr add 10.9.0.1/24 dev %[3]s\nroute add default via 10.9.0.254",
 		dev, join, p.network.dev)
 }
 

@@ -85,13 +85,13 @@ var (
 
 // startNginx serves the same files, with the same times, on both servers.
 func startNginx(ctx context.Context, p *place, host string) (err error) {
-	site := p.lab.Dir + "/site"
+	site := p.Lab.Dir + "/site"
 	if _, missing := os.Stat(site); missing != nil {
 		if err := errors.Join(page.WriteFile(site+"/page"), file.WriteFile(site+"/file")); err != nil {
 			return err
 		}
 	}
-	_, err = rig.StartNginx(ctx, p.lab.Host(host), site, "")
+	_, err = rig.StartNginx(ctx, p.Lab.Host(host), site, "")
 	return err
 }
 
@@ -109,15 +109,15 @@ mount --bind /dev/null /etc/resolv.conf
 func startScript(name string) func(context.Context, *place, string) error {
 	return func(ctx context.Context, p *place, host string) error {
 		cmd := exec.Command("unshare", "-mu", "sh", "-ec", prelude, name)
-		cmd.Env = append(os.Environ(), "D="+p.lab.Dir, "H="+host)
-		_, err := p.lab.Host(host).Start(name, cmd)
+		cmd.Env = append(os.Environ(), "D="+p.Lab.Dir, "H="+host)
+		_, err := p.Lab.Host(host).Start(name, cmd)
 		return err
 	}
 }
 
 // ssh returns the command of a client. The server runs cat for it.
 func ssh(p *place, addr string) []string {
-	return []string{"ssh", "-F", "none", "-i", p.lab.Dir + "/key", "-o", "UserKnownHostsFile=" + p.lab.Dir + "/known",
+	return []string{"ssh", "-F", "none", "-i", p.Lab.Dir + "/key", "-o", "UserKnownHostsFile=" + p.Lab.Dir + "/known",
 		"-o", "HostKeyAlias=server", "-o", "BatchMode=yes", "-o", "KexAlgorithms=curve25519-sha256", "root@" + addr, "cat"}
 }
 
@@ -189,7 +189,7 @@ func overProgram(command func(p *place, addr string) []string) func(context.Cont
 		cmd.Stderr = &complaints
 		in, err1 := cmd.StdinPipe()
 		out, err2 := cmd.StdoutPipe()
-		if err := errors.Join(err1, err2, u.place.lab.Host("client").Do(cmd.Start)); err != nil {
+		if err := errors.Join(err1, err2, u.place.Lab.Host("client").Do(cmd.Start)); err != nil {
 			return err
 		}
 		err := u.talk(in, bufio.NewScanner(out))

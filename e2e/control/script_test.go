@@ -59,7 +59,7 @@ func scripted() (services []service, clients []kind) {
 		clients = append(clients, kind{name: k.name, session: session, differs: k.chance})
 	}
 	services[0].start = func(ctx context.Context, p *place, host string) error { // one test server listens on all ports
-		s, err := rig.StartTestServer(ctx, p.lab.Host(host), ports...)
+		s, err := rig.StartTestServer(ctx, p.Lab.Host(host), ports...)
 		p.scripted = append(p.scripted, s)
 		return err
 	}
@@ -228,7 +228,7 @@ func privileged(port int) func(context.Context, *user) error {
 	return func(ctx context.Context, u *user) error {
 		d := net.Dialer{LocalAddr: &net.TCPAddr{Port: 512 + rand.IntN(512)}}
 		var c net.Conn
-		err := u.place.lab.Host("client").Do(func() (err error) {
+		err := u.place.Lab.Host("client").Do(func() (err error) {
 			c, err = d.DialContext(ctx, "tcp", netip.AddrPortFrom(u.place.host(u.way, u.victim), uint16(port)).String())
 			return err
 		})

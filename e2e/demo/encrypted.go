@@ -17,10 +17,10 @@ import (
 
 // startFronts makes the keys and starts sshd. It returns the services whose encryption the gateway ends.
 func (s *stage) startFronts() (services []rig.Service, err error) {
-	if s.site, err = rig.NewSite(s.lab, "www"); err != nil {
+	if s.site, err = rig.NewSite(s.Lab, "www"); err != nil {
 		return nil, err
 	}
-	if s.keys, err = rig.NewSSHKeys(s.lab.Dir); err != nil {
+	if s.keys, err = rig.NewSSHKeys(s.Lab.Dir); err != nil {
 		return nil, err
 	}
 	return []rig.Service{
@@ -30,7 +30,7 @@ func (s *stage) startFronts() (services []rig.Service, err error) {
 }
 
 func (s *stage) startSSHD(host string) error {
-	_, err := rig.StartSSHD(s.ctx, s.lab.Host(host), s.keys, "")
+	_, err := rig.StartSSHD(s.ctx, s.Lab.Host(host), s.keys, "")
 	return err
 }
 
@@ -59,7 +59,7 @@ func (s *stage) dialHTTPS(ctx context.Context) (*rig.Conn, string, error) {
 func (s *stage) keepShell() error {
 	ctx, cancel := context.WithTimeout(s.ctx, time.Minute)
 	defer cancel()
-	if err := s.ready(ctx); err != nil {
+	if err := s.WaitUp(ctx); err != nil {
 		return err
 	}
 	shell, err := s.openShell(ctx)
@@ -69,12 +69,12 @@ func (s *stage) keepShell() error {
 	if err := shell.ask("cd /etc; V=4711; echo ready", "ready"); err != nil {
 		return err
 	}
-	server, err := s.active.Primary(ctx, "ssh")
+	server, err := s.Gateway.Primary(ctx, "ssh")
 	if err != nil {
 		return err
 	}
 	began := time.Now()
-	if err := errors.Join(s.lab.Host(server).KillAll(), shell.ask("echo $V in $PWD", "4711 in /etc")); err != nil {
+	if err := errors.Join(s.Lab.Host(server).KillAll(), shell.ask("echo $V in $PWD", "4711 in /etc")); err != nil {
 		return err
 	}
 	fmt.Printf("  %-50s%10d ms\n", "the server of an SSH shell is killed", time.Since(began).Milliseconds())

@@ -64,10 +64,10 @@ var scenes = []scene{
 	killed,
 	hung,
 	{"the server's network is away for a second", func(s *stage, server string) (func() error, error) {
-		return s.lab.Host(server).Isolate()
+		return s.Lab.Host(server).Isolate()
 	}, time.Second},
 	{"the gateway is lost, and the other one takes over", func(s *stage, _ string) (func() error, error) {
-		return s.active.Host.Isolate()
+		return s.Gateway.Host.Isolate()
 	}, 0},
 }
 
@@ -90,7 +90,7 @@ func run(ctx context.Context, keep bool) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, l.Close()) }()
-	s := &stage{ctx: ctx, lab: l, servers: map[string]*lab.Process{}}
+	s := &stage{ctx: ctx, Scene: rig.Scene{Lab: l}, servers: map[string]*lab.Process{}}
 	if err := s.start(); err != nil {
 		return err
 	}
@@ -123,13 +123,11 @@ func run(ctx context.Context, keep bool) (err error) {
 
 // stage is a lab with a client, two gateways and two servers.
 type stage struct {
-	ctx      context.Context // ends with Ctrl-C
-	lab      *lab.Lab
-	servers  map[string]*lab.Process
-	gateways []*rig.Gateway
-	active   *rig.Gateway
-	site     rig.Site
-	keys     *rig.SSHKeys
+	rig.Scene
+	ctx     context.Context // ends with Ctrl-C
+	servers map[string]*lab.Process
+	site    rig.Site
+	keys    *rig.SSHKeys
 }
 
 func (s *stage) start() error {
@@ -137,7 +135,7 @@ func (s *stage) start() error {
 	if err != nil {
 		return err
 	}
-	err = errors.Join(file.WriteFile(s.lab.Dir+"/site/file"), small.WriteFile(s.lab.Dir+"/site/small"),
+	err = errors.Join(file.WriteFile(s.Lab.Dir+"/site/file"), small.WriteFile(s.Lab.Dir+"/site/small"),
 		s.startServer("s1"), s.startServer("s2"))
 	if err != nil {
 		return err
@@ -145,19 +143,12 @@ func (s *stage) start() error {
 	services := append(fronts,
 		rig.Service{Name: "shop", Ports: "80", Extra: "protocol: http"},
 		rig.Service{Name: "web", Ports: "8080", Servers: []string{"s1:80", "s2:80"}, Extra: "protocol: http\nlegs: 2"})
-	for _, host := range []string{"g1", "g2"} {
-		g, err := rig.RunGateway(s.lab.Host(host), rig.Config{Voters: []string{"g1", "g2"}, Services: services})
-		if err != nil {
-			return err
-		}
-		s.gateways = append(s.gateways, g)
-	}
-	return nil
+	return s.Launch(rig.Config{Voters: []string{"g1", "g2"}, Services: services})
 }
 
 func (s *stage) startServer(host string) (err error) {
 	const directives = "limit_rate %d; sendfile_max_chunk 64k; location /order { access_log %s; return 204; }"
-	s.servers[host], err = rig.StartNginx(s.ctx, s.lab.Host(host), s.lab.Dir+"/site", fmt.Sprintf(directives, rate, s.ordersFile()))
+	s.servers[host], err = rig.StartNginx(s.ctx, s.Lab.Host(host), s.Lab.Dir+"/site", fmt.Sprintf(directives, rate, s.ordersFile()))
 	return err
 }
 
@@ -166,19 +157,11 @@ func (s *stage) kill(server string) (repair func() error, err error) {
 	return func() error { return s.startServer(server) }, s.servers[server].Kill()
 }
 
-// ready waits until one gateway is active, the other one is in sync, and both servers are up.
-func (s *stage) ready(ctx context.Context) (err error) {
-	if s.active, err = rig.Active(ctx, s.gateways); err != nil {
-		return err
-	}
-	return s.active.WaitUp(ctx)
-}
-
 // play downloads the file on a connection that dial opens.
 func (s *stage) play(sc scene, dial func(context.Context) (c *rig.Conn, service string, err error)) error {
 	ctx, cancel := context.WithTimeout(s.ctx, time.Minute)
 	defer cancel()
-	if err := s.ready(ctx); err != nil {
+	if err := s.WaitUp(ctx); err != nil {
 		return err
 	}
 	c, service, err := dial(ctx)
@@ -196,7 +179,7 @@ func (s *stage) play(sc scene, dial func(context.Context) (c *rig.Conn, service 
 	case err := <-done:
 		return fmt.Errorf("download ended early: %w", err)
 	}
-	server, err := s.active.Primary(ctx, service)
+	server, err := s.Gateway.Primary(ctx, service)
 	if err != nil {
 		return err
 	}
@@ -237,7 +220,7 @@ func download(r io.Reader, begun chan<- bool, pause *time.Duration) error {
 
 // dial connects the client. The connection ends with ctx.
 func (s *stage) dial(ctx context.Context, to netip.AddrPort) (*rig.Conn, error) {
-	c, err := rig.Dial(ctx, s.lab.Host("client"), to)
+	c, err := rig.Dial(ctx, s.Lab.Host("client"), to)
 	if err == nil {
 		context.AfterFunc(ctx, func() { _ = c.Close() })
 	}
@@ -254,11 +237,11 @@ func (s *stage) dialWeb(ctx context.Context) (*rig.Conn, string, error) {
 func (s *stage) compare() error {
 	ctx, cancel := context.WithTimeout(s.ctx, time.Minute)
 	defer cancel()
-	s1, haproxy := s.lab.Host("s1"), s.lab.Host("haproxy")
+	s1, haproxy := s.Lab.Host("s1"), s.Lab.Host("haproxy")
 	if _, err := rig.StartHAProxy(ctx, haproxy, []int{80}, s1); err != nil {
 		return err
 	}
-	if err := s.ready(ctx); err != nil {
+	if err := s.WaitUp(ctx); err != nil {
 		return err
 	}
 	ways := []struct {
@@ -298,7 +281,7 @@ func (s *stage) compare() error {
 
 // logs returns the gateways' logs for an error message.
 func (s *stage) logs() (text string) {
-	for _, g := range s.gateways {
+	for _, g := range s.Gateways {
 		text += fmt.Sprintf("\nlog of %s: %s", g.Host.Name, g.Log())
 	}
 	return text

@@ -15,7 +15,7 @@ import (
 func (s *stage) outlive() error {
 	ctx, cancel := context.WithTimeout(s.ctx, time.Minute)
 	defer cancel()
-	if err := s.ready(ctx); err != nil {
+	if err := s.WaitUp(ctx); err != nil {
 		return err
 	}
 	c, err := s.dial(ctx, twoLegs)
@@ -54,7 +54,7 @@ func (s *stage) restart(ctx context.Context, server string, c *rig.Conn) error {
 	if err := s.servers[server].Kill(); err != nil {
 		return err
 	}
-	err := s.active.Until(ctx, server+" to be down", func(st admin.Status) error {
+	err := s.Gateway.Until(ctx, server+" to be down", func(st admin.Status) error {
 		for _, known := range st.Servers {
 			if known.Service == "web" && known.Name == server && known.Healthy {
 				return errors.New("it counts as healthy")
@@ -74,7 +74,7 @@ func (s *stage) restart(ctx context.Context, server string, c *rig.Conn) error {
 // waitProtected waits until a connection would survive the loss of a server.
 func (s *stage) waitProtected(ctx context.Context, c *rig.Conn) error {
 	return lab.Until(ctx, "the connection to have a backup", func() error {
-		list, err := s.active.Admin.Connections(ctx, admin.ConnFilter{Client: c.LocalAddr().String()})
+		list, err := s.Gateway.Admin.Connections(ctx, admin.ConnFilter{Client: c.LocalAddr().String()})
 		if err == nil && (len(list.Connections) != 1 || !list.Connections[0].Protected) {
 			err = fmt.Errorf("the gateway reports %+v", list.Connections)
 		}

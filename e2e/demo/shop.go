@@ -40,14 +40,14 @@ func (s *stage) dialShop(ctx context.Context) (*rig.Conn, string, error) {
 }
 
 // ordersFile returns the path of the file that stands for a database. Both servers add a line for each order.
-func (s *stage) ordersFile() string { return s.lab.Dir + "/orders" }
+func (s *stage) ordersFile() string { return s.Lab.Dir + "/orders" }
 
 // placeOrders sends orders on one connection, and kills its server between two of them.
 func (s *stage) placeOrders() error {
 	const orders = 20
 	ctx, cancel := context.WithTimeout(s.ctx, time.Minute)
 	defer cancel()
-	if err := s.ready(ctx); err != nil {
+	if err := s.WaitUp(ctx); err != nil {
 		return err
 	}
 	c, service, err := s.dialShop(ctx)
@@ -57,7 +57,7 @@ func (s *stage) placeOrders() error {
 	if err := s.order(ctx, c, 1, orders/2); err != nil {
 		return err
 	}
-	server, err := s.active.Primary(ctx, service)
+	server, err := s.Gateway.Primary(ctx, service)
 	if err != nil {
 		return err
 	}

@@ -35,18 +35,11 @@ func TestMain(m *testing.M) {
 	select {}
 }
 
-func check(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 // listen makes a host send back what it receives on port 7.
 func listen(t *testing.T, h *lab.Host) {
 	t.Helper()
 	var ln net.Listener
-	check(t, h.Do(func() (err error) {
+	labtest.Must(t, h.Do(func() (err error) {
 		ln, err = net.Listen("tcp", ":7")
 		return err
 	}))
@@ -65,7 +58,7 @@ func listen(t *testing.T, h *lab.Host) {
 func dial(t *testing.T, h *lab.Host, to netip.Addr) net.Conn {
 	t.Helper()
 	c, err := h.Dial(t.Context(), "tcp", netip.AddrPortFrom(to, 7).String())
-	check(t, err)
+	labtest.Must(t, err)
 	t.Cleanup(func() { _ = c.Close() })
 	return c
 }
@@ -89,14 +82,14 @@ func TestNetwork(t *testing.T) {
 	for _, addr := range []netip.Addr{s1.Addr4(), s1.Addr6()} {
 		for _, fault := range []func() (func() error, error){s1.Unplug, s1.Isolate} {
 			c := dial(t, rc, addr)
-			check(t, answers(c, 10*time.Second))
+			labtest.Must(t, answers(c, 10*time.Second))
 			repair, err := fault()
-			check(t, err)
+			labtest.Must(t, err)
 			if err := answers(c, 150*time.Millisecond); !errors.Is(err, os.ErrDeadlineExceeded) {
 				t.Fatalf("read over a broken cable: %v", err)
 			}
-			check(t, repair())
-			check(t, answers(c, 10*time.Second))
+			labtest.Must(t, repair())
+			labtest.Must(t, answers(c, 10*time.Second))
 		}
 	}
 	packets := seen.Packets()
@@ -109,7 +102,7 @@ func TestNetwork(t *testing.T) {
 	if opened != 4 {
 		t.Errorf("captured %d SYNs of 4 connections", opened)
 	}
-	check(t, rc.DropRandom(99))
+	labtest.Must(t, rc.DropRandom(99))
 	if err := answers(dial(t, s1, s1.Addr4()), 10*time.Second); err != nil {
 		t.Error(err)
 	}
@@ -125,24 +118,24 @@ func TestDelay(t *testing.T) {
 	l := labtest.New(t, lab.Options{Hosts: lab.Standard("client", "s1")})
 	s1 := l.Host("s1")
 	listen(t, s1)
-	check(t, s1.Delay(delay))
+	labtest.Must(t, s1.Delay(delay))
 	for _, fault := range []func() (func() error, error){s1.Unplug, s1.Isolate} {
 		c := dial(t, l.Host("client"), s1.Addr4())
 		began := time.Now()
-		check(t, answers(c, 10*time.Second))
+		labtest.Must(t, answers(c, 10*time.Second))
 		if took := time.Since(began); took < 2*delay { // a busy machine cannot make it shorter
 			t.Errorf("a round trip took only %v", took)
 		}
 		sent := content.Content{Size: 1 << 20}
 		go func() { _, _ = io.Copy(c, sent.Reader()) }() // an error shows as missing data
-		check(t, sent.Check(c))
+		labtest.Must(t, sent.Check(c))
 		repair, err := fault()
-		check(t, err)
+		labtest.Must(t, err)
 		if err := answers(c, 10*delay); !errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Fatalf("read over a broken cable: %v", err)
 		}
-		check(t, repair())
-		check(t, answers(c, 10*time.Second))
+		labtest.Must(t, repair())
+		labtest.Must(t, answers(c, 10*time.Second))
 	}
 }
 
@@ -153,8 +146,8 @@ func TestProcessorTime(t *testing.T) {
 		t.Fatalf("a host without programs has used %v: %v", used, err)
 	}
 	_, err := h.Start("sleep", exec.Command("sleep", "1h"))
-	check(t, err)
-	check(t, lab.Until(t.Context(), "the program's start to count", func() error {
+	labtest.Must(t, err)
+	labtest.Must(t, lab.Until(t.Context(), "the program's start to count", func() error {
 		if used, err := h.ProcessorTime(); used == 0 {
 			return errors.Join(errors.New("it has used no time"), err)
 		}
@@ -166,9 +159,9 @@ func TestProcessorTime(t *testing.T) {
 func left(t *testing.T, id string) string {
 	t.Helper()
 	names, err := filepath.Glob("/run/netns/" + id + "-*")
-	check(t, err)
+	labtest.Must(t, err)
 	mounts, err := os.ReadFile("/proc/self/mounts")
-	check(t, err)
+	labtest.Must(t, err)
 	if strings.Contains(string(mounts), id+"/") {
 		names = append(names, "mounts")
 	}
@@ -184,23 +177,23 @@ func TestProcesses(t *testing.T) {
 	l := labtest.New(t, lab.Options{Hosts: lab.Standard("s1")})
 	s1 := l.Host("s1")
 	p, err := s1.Start("family", exec.Command("sh", "-c", "echo hello; sleep 1000 & sleep 1000"))
-	check(t, err)
-	check(t, lab.Until(t.Context(), "output", func() error {
+	labtest.Must(t, err)
+	labtest.Must(t, lab.Until(t.Context(), "output", func() error {
 		if p.Log() != "hello\n" {
 			return errors.New(p.Log())
 		}
 		return nil
 	}))
-	check(t, p.Kill())
+	labtest.Must(t, p.Kill())
 	pids, err := exec.Command("ip", "netns", "pids", s1.Namespace).Output()
 	if p.Running() || err != nil || strings.Trim(string(pids), "\n") != "" {
 		t.Errorf("processes %q are left, %v", pids, err)
 	}
-	check(t, os.Mkdir(l.Dir+"/bpf", 0o755))
-	check(t, unix.Mount("none", l.Dir+"/bpf", "tmpfs", 0, ""))
+	labtest.Must(t, os.Mkdir(l.Dir+"/bpf", 0o755))
+	labtest.Must(t, unix.Mount("none", l.Dir+"/bpf", "tmpfs", 0, ""))
 	_, err = s1.Start("other", exec.Command("sleep", "1000"))
-	check(t, err)
-	check(t, l.Close())
+	labtest.Must(t, err)
+	labtest.Must(t, l.Close())
 	if what := left(t, filepath.Base(l.Dir)); what != "" {
 		t.Errorf("Close leaves %s", what)
 	}
@@ -217,7 +210,7 @@ func TestKilledMaker(t *testing.T) {
 	maker := exec.CommandContext(ctx, "/proc/self/exe")
 	maker.Env = append(os.Environ(), "LAB_TEST_MAKER=1")
 	out, err := maker.StdoutPipe()
-	check(t, errors.Join(err, maker.Start()))
+	labtest.Must(t, errors.Join(err, maker.Start()))
 	var id, failed string
 	if _, err := fmt.Fscan(out, &id, &failed); err != nil || failed != "<nil>" {
 		t.Fatalf("the other process: %s, %v", failed, err)
@@ -226,7 +219,7 @@ func TestKilledMaker(t *testing.T) {
 	if left(t, id) == "" {
 		t.Fatal("the lab of a living process was removed")
 	}
-	check(t, maker.Process.Kill())
+	labtest.Must(t, maker.Process.Kill())
 	_ = maker.Wait() // killed
 	labtest.New(t, lab.Options{})
 	if what := left(t, id); what != "" {

@@ -31,8 +31,8 @@ type Gateway struct {
 	program string // see Config.Program
 }
 
-// RunGateway starts a gateway without waiting until it is ready.
-func RunGateway(h *lab.Host, c Config) (*Gateway, error) {
+// runNode starts a gateway or a witness without waiting until it is ready.
+func runNode(h *lab.Host, c Config) (*Gateway, error) {
 	file, err := c.Write(h)
 	if err != nil {
 		return nil, fmt.Errorf("configure gateway: %w", err)
@@ -41,13 +41,10 @@ func RunGateway(h *lab.Host, c Config) (*Gateway, error) {
 	return g, g.Restart()
 }
 
-// StartGateway starts a gateway, and waits until it is ready and all servers are up.
-func StartGateway(ctx context.Context, h *lab.Host, c Config) (*Gateway, error) {
-	g, err := RunGateway(h, c)
-	if err != nil {
-		return nil, err
-	}
-	return g, g.WaitUp(ctx)
+// Configure replaces the gateway's configuration file. The gateway reads it at its next reload or start.
+func (g *Gateway) Configure(c Config) error {
+	_, err := c.Write(g.Host)
+	return err
 }
 
 // Restart starts the gateway again after it has ended.

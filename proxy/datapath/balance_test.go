@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"sttcp/e2e/lab/labtest"
 	"sttcp/proxy/conn"
 	"sttcp/proxy/front/loads"
 )
@@ -117,7 +118,7 @@ func (f *farm) end(t *testing.T, all ...net.Conn) {
 	for _, c := range all {
 		abort(c)
 	}
-	waitFor(t, func() bool { return f.living() <= left })
+	labtest.WaitFor(t, func() bool { return f.living() <= left })
 }
 
 func (f *farm) living() int { return int(atomic.LoadUint32(&f.plane.loads.Service[0].Living)) }
@@ -168,7 +169,7 @@ func (f *farm) wantSpread(t *testing.T, primaries, seconds []int) []net.Conn {
 func (f *farm) waits(t *testing.T, client int, reason string) <-chan net.Conn {
 	t.Helper()
 	before, pending := drops(t, f.plane, reason), f.begin(t, client)
-	waitFor(t, func() bool { return drops(t, f.plane, reason) > before })
+	labtest.WaitFor(t, func() bool { return drops(t, f.plane, reason) > before })
 	return pending
 }
 
@@ -179,7 +180,7 @@ func TestChoiceOfServers(t *testing.T) {
 	backup, unused := Server{Tier: TierBackup}, Server{Tier: TierUnused}
 	run := func(name string, test func(t *testing.T)) {
 		t.Run(name, test)
-		waitFor(t, func() bool { return f.living() == 0 })
+		labtest.WaitFor(t, func() bool { return f.living() == 0 })
 		*f.plane.loads = planeLoadTable{} // each test begins at the first turn
 	}
 	run("weights", func(t *testing.T) {
@@ -241,7 +242,7 @@ func TestLimits(t *testing.T) {
 	f := newFarm(t)
 	run := func(name string, test func(t *testing.T)) {
 		t.Run(name, test)
-		waitFor(t, func() bool { return f.living() == 0 })
+		labtest.WaitFor(t, func() bool { return f.living() == 0 })
 	}
 	run("server", func(t *testing.T) {
 		f.set(t, Service{Legs: 1, Balance: BalanceRoundRobin}, Server{MaxConn: 1}, Server{MaxConn: 3}, Server{Tier: TierBackup})
@@ -310,10 +311,10 @@ func (f *farm) compete(t *testing.T, reason string) {
 		pending := f.begin(t, 1)
 		go func() { results <- <-pending }()
 	}
-	waitFor(t, func() bool { return opened() == openedBefore+5 })
+	labtest.WaitFor(t, func() bool { return opened() == openedBefore+5 })
 	f.client.run(t, "nft delete table inet late")
 	winners := []net.Conn{served(t, results), served(t, results), served(t, results)}
-	waitFor(t, func() bool { return drops(t, f.plane, reason) >= droppedBefore+2 })
+	labtest.WaitFor(t, func() bool { return drops(t, f.plane, reason) >= droppedBefore+2 })
 	if len(results) > 0 {
 		t.Fatal("more than three clients are served")
 	}
@@ -326,7 +327,7 @@ func (f *farm) compete(t *testing.T, reason string) {
 // wantCounts waits until the counts of a plane's first service, its first two servers and all clients are as given.
 func wantCounts(t *testing.T, d *Datapath, connections, legs0, legs1 int) {
 	t.Helper()
-	waitFor(t, func() bool {
+	labtest.WaitFor(t, func() bool {
 		d.refresh(nil)
 		var index uint32
 		var cells [clientCells]uint64
@@ -398,9 +399,9 @@ func TestLoadsOfWorkers(t *testing.T) {
 	}
 	c := w.dial(t, serviceTicket(callerAt(service4, 40000)))
 	echo(t, c, "hello")
-	waitFor(t, func() bool { return table.Legs(0) == 1 && table.Legs(1) == 1 && table.Legs(2) == 0 })
+	labtest.WaitFor(t, func() bool { return table.Legs(0) == 1 && table.Legs(1) == 1 && table.Legs(2) == 0 })
 	hangUp(t, c)
-	waitFor(t, func() bool { return table.Legs(0) == 0 && table.Legs(1) == 0 })
+	labtest.WaitFor(t, func() bool { return table.Legs(0) == 0 && table.Legs(1) == 0 })
 }
 
 // The plane begins no join at a full server, and counts a leg that joins.
@@ -419,9 +420,9 @@ func TestJoinObeysLimit(t *testing.T) {
 		return c
 	}
 	first := login()
-	waitFor(t, func() bool { return d.Legs(1) == 1 })
+	labtest.WaitFor(t, func() bool { return d.Legs(1) == 1 })
 	login()
-	waitFor(t, func() bool { return drops(t, d, "server_full") > 0 })
+	labtest.WaitFor(t, func() bool { return drops(t, d, "server_full") > 0 })
 	hangUp(t, first)
 	expectJoin(t, results, 1)
 	if d.Legs(0) != 1 || d.Legs(1) != 1 {

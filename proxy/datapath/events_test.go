@@ -9,6 +9,8 @@ import (
 	"github.com/cilium/ebpf/asm"
 	"github.com/cilium/ebpf/ringbuf"
 	"golang.org/x/sys/unix"
+
+	"sttcp/e2e/lab/labtest"
 )
 
 // Polling would hide a lost wake-up from all other tests, so this one waits without it.
@@ -91,7 +93,7 @@ func TestChangeWakesSleepingProcess(t *testing.T) {
 	l.echo(t)
 	l.events(t, d)
 	var woken <-chan struct{}
-	waitFor(t, func() bool { woken = d.Asleep(); return woken != nil })
+	labtest.WaitFor(t, func() bool { woken = d.Asleep(); return woken != nil })
 	l.client.dial(t, service4)
 	select {
 	case <-woken:

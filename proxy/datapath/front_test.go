@@ -18,6 +18,7 @@ import (
 	"github.com/pires/go-proxyproto"
 	"golang.org/x/sys/unix"
 
+	"sttcp/e2e/lab/labtest"
 	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/ticket"
@@ -351,7 +352,7 @@ func TestStandInIsClosed(t *testing.T) {
 	wantRefused(t, "a user's connection to a stand-in", err)
 
 	l.gateway.sendSyn(t, netip.AddrPortFrom(ticket.LegSource, firstPort+9), standIn)
-	waitFor(t, func() bool { return drops(t, d, "unknown") > 0 }) // the answer has not reached the user
+	labtest.WaitFor(t, func() bool { return drops(t, d, "unknown") > 0 }) // the answer has not reached the user
 	l.gateway.run(t, "test -z \"$(ss -Hnt state syn-recv)\"")
 
 	l.gateway.listen(t, netip.AddrPortFrom(netip.IPv4Unspecified(), port), nil)
@@ -398,7 +399,7 @@ func TestFrontChanges(t *testing.T) {
 	if err := errors.Join(closed.SetLinger(0), closed.Close()); err != nil {
 		t.Fatal(err)
 	}
-	waitFor(t, func() bool { return len(connectionsOf(t, d, callerAt(vip, 40000))) == 0 })
+	labtest.WaitFor(t, func() bool { return len(connectionsOf(t, d, callerAt(vip, 40000))) == 0 })
 
 	w := newWorker(t, l.gateway, d, FrontClients)
 	fronted, err := l.client.dialFrom(t, 40000, vip)
@@ -425,7 +426,7 @@ func TestFrontChanges(t *testing.T) {
 	for _, c := range all {
 		fmt.Fprintln(c, "without the plane")
 	}
-	waitFor(t, func() bool { return retransmitted(t, plain) > 0 && retransmitted(t, inner) > 0 })
+	labtest.WaitFor(t, func() bool { return retransmitted(t, plain) > 0 && retransmitted(t, inner) > 0 })
 	if _, err := d.Attach(interfaces); err != nil {
 		t.Fatal(err)
 	}
@@ -490,7 +491,7 @@ func TestOrphans(t *testing.T) {
 			caller := callerAt(netip.AddrPortFrom(vip4, port), 40000)
 			echo(t, w.dial(t, directTicket(caller, 0)), "not replicated")
 			echo(t, w.dial(t, serviceTicket(caller)), "replicated")
-			waitFor(t, func() bool { return len(connectionsOf(t, next, caller)) > 0 })
+			labtest.WaitFor(t, func() bool { return len(connectionsOf(t, next, caller)) > 0 })
 			for b := range p.planes[0].Snapshot {
 				apply(t, next, [][]byte{b})
 			}
@@ -512,7 +513,7 @@ func TestOrphans(t *testing.T) {
 			if err := next.Recheck(0); err != nil {
 				t.Fatal(err)
 			}
-			waitFor(t, func() bool { return len(connectionsOf(t, next, caller)) == 0 && len(ends) == 2 })
+			labtest.WaitFor(t, func() bool { return len(connectionsOf(t, next, caller)) == 0 && len(ends) == 2 })
 			if err := errors.Join(<-ends, <-ends); !errors.Is(err, unix.ECONNRESET) {
 				t.Errorf("the servers read %v, want a reset", err)
 			}
@@ -533,7 +534,7 @@ func TestOrphanHasMissed(t *testing.T) {
 	caller := callerAt(netip.AddrPortFrom(vip4, port), 40000)
 	c := w.dial(t, serviceTicket(caller))
 	echo(t, c, "both servers")
-	waitFor(t, func() bool { return len(connectionsOf(t, next, caller)) > 0 })
+	labtest.WaitFor(t, func() bool { return len(connectionsOf(t, next, caller)) > 0 })
 	p.server[1].run(t, "nft 'table inet loss { chain in { type filter hook input priority 0; tcp flags & psh != 0 drop; }; }'")
 	echo(t, c, "only the first server")
 	p.move(t, 1)
@@ -541,7 +542,7 @@ func TestOrphanHasMissed(t *testing.T) {
 	if err := next.Recheck(0); err != nil {
 		t.Fatal(err)
 	}
-	waitFor(t, func() bool { missed, _ := next.Missed(1); return missed == 1 })
+	labtest.WaitFor(t, func() bool { missed, _ := next.Missed(1); return missed == 1 })
 	if missed, _ := next.Missed(0); missed != 0 {
 		t.Errorf("the first server has missed %d connections", missed)
 	}
@@ -568,11 +569,11 @@ func TestTicketWaitsForLease(t *testing.T) {
 		}
 		done <- err
 	}()
-	waitFor(t, func() bool { return atomic.LoadUint64(&page.Owner) > 1 })
+	labtest.WaitFor(t, func() bool { return atomic.LoadUint64(&page.Owner) > 1 })
 	owner := atomic.LoadUint64(&page.Owner)
 	address := netip.AddrFrom4([4]byte(binary.BigEndian.AppendUint32(nil, uint32(owner>>16))))
 	l.gateway.sendSyn(t, netip.AddrPortFrom(address, 0), ticket.Door)
-	waitFor(t, func() bool { return drops(t, d, "unknown") > 0 })
+	labtest.WaitFor(t, func() bool { return drops(t, d, "unknown") > 0 })
 	if found := connectionsOf(t, d, caller); len(found) > 0 {
 		t.Fatalf("without a lease the table has %+v", found)
 	}

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"sttcp/e2e/lab/labtest"
 	"sttcp/proxy/conn"
 )
 
@@ -89,7 +90,7 @@ func TestOutage(t *testing.T) {
 		if _, err := l.client.connect(vip); !errors.Is(err, syscall.EHOSTUNREACH) && !errors.Is(err, syscall.ENETUNREACH) {
 			t.Errorf("a new client got %v, want unreachable", err)
 		}
-		waitFor(t, func() bool { info := tcpInfo(t, busy); return info.Backoff < info.Retransmits })
+		labtest.WaitFor(t, func() bool { info := tcpInfo(t, busy); return info.Backoff < info.Retransmits })
 		l.cable(t, 0, true)
 		l.cable(t, 1, true)
 		expectLine(t, busy, "meanwhile")
@@ -111,7 +112,7 @@ func TestNewClientWaits(t *testing.T) {
 		_, err := l.client.connect(vip)
 		connected <- err
 	}()
-	waitFor(t, func() (waits bool) {
+	labtest.WaitFor(t, func() (waits bool) {
 		err := d.Connections(func(c Connection) bool {
 			waits = c.State == StateOpening && c.Age > unreachableAfter+2*unreachableEvery
 			return !waits

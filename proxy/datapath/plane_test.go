@@ -22,6 +22,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"sttcp/e2e/lab/labtest"
 	"sttcp/proxy/conn"
 )
 
@@ -216,8 +217,8 @@ func TestKillUnansweredHandshake(t *testing.T) {
 		}
 		return found
 	}
-	waitFor(t, func() bool { return kill() == 1 })
-	waitFor(t, func() bool { return kill() == 0 })
+	labtest.WaitFor(t, func() bool { return kill() == 1 })
+	labtest.WaitFor(t, func() bool { return kill() == 0 })
 }
 
 // transfer sends size random bytes to an echo server and checks that the same bytes return.

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"sttcp/e2e/lab/labtest"
 	"sttcp/proxy/compare"
 	"sttcp/proxy/conn"
 )
@@ -87,7 +88,7 @@ func TestSourceAddressesAddPorts(t *testing.T) {
 	}
 	for _, leaving := range []int{ports - 1, 3, wordSlots} {
 		hangUp(t, all[leaving])
-		waitFor(t, func() bool { return livingPorts(d, firstSource) < ports })
+		labtest.WaitFor(t, func() bool { return livingPorts(d, firstSource) < ports })
 		all[leaving] = l.dialMany(t, 1, service4)[0]
 	}
 
@@ -136,7 +137,7 @@ func TestPortKeepsItsNumbers(t *testing.T) {
 			t.Fatalf("the client reads %v, want the end", err)
 		}
 		c.Close()
-		waitFor(t, func() bool { return livingPorts(d, firstSource) == 0 })
+		labtest.WaitFor(t, func() bool { return livingPorts(d, firstSource) == 0 })
 	}
 }
 
@@ -211,7 +212,7 @@ func TestLegsWithDifferentSources(t *testing.T) {
 	set(0, conn.ServerOut)
 	ask(c)
 	hangUp(t, c)
-	waitFor(t, func() bool { return livingPorts(d, firstSource)+livingPorts(d, secondSource) == 0 })
+	labtest.WaitFor(t, func() bool { return livingPorts(d, firstSource)+livingPorts(d, secondSource) == 0 })
 }
 
 // A standby's ports follow the records, in whichever order the slots come. After a takeover, a late record takes no port

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"sttcp/e2e/lab/labtest"
 	"sttcp/proxy/conn"
 	"sttcp/proxy/join"
 )
@@ -139,7 +140,7 @@ func TestOutline(t *testing.T) {
 // awaitFIN waits until the server of the only connection has closed it, and reports whether it is parked then.
 func awaitFIN(t *testing.T, d *Datapath) (isParked bool) {
 	t.Helper()
-	waitFor(t, func() (isDecided bool) {
+	labtest.WaitFor(t, func() (isDecided bool) {
 		_ = d.Connections(func(c Connection) bool {
 			st, _ := d.JoinState(join.ID(c.ID))
 			isParked = st.Hold == join.Parked

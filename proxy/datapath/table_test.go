@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"sttcp/configs"
+	"sttcp/e2e/lab/labtest"
 	"sttcp/proxy/conn"
 )
 
@@ -71,7 +72,7 @@ func age(t *testing.T, d *Datapath, slots int, by time.Duration) {
 	t.Helper()
 	for slot := range uint32(slots) {
 		e := &d.entries[slot]
-		waitFor(t, e.lock)
+		labtest.WaitFor(t, e.lock)
 		e.SeenAt -= uint32(by.Milliseconds())
 		e.Conn.Client.CheckedAt -= uint32(by.Milliseconds())
 		e.unlock()
@@ -251,7 +252,7 @@ func TestCrowdedTableProbesEarly(t *testing.T) {
 	for range len(d.entries) - 1 {
 		echo(t, l.client.dial(t, service4), "hello")
 	}
-	waitFor(t, func() bool {
+	labtest.WaitFor(t, func() bool {
 		round()
 		return !d.livingSlots().has(0)
 	})
@@ -301,15 +302,9 @@ func TestCensusAndRecheck(t *testing.T) {
 	l := newLab(t, true)
 	d := l.open(t, func(s *Service) { s.Stateful = true })
 	l.echo(t)
-	no := func(errs ...error) {
-		t.Helper()
-		if err := errors.Join(errs...); err != nil {
-			t.Fatal(err)
-		}
-	}
 	want := func(busy, resting, legs int) {
 		t.Helper()
-		waitFor(t, func() bool { b, r, n := census(d); return b == busy && r == resting && n == legs })
+		labtest.WaitFor(t, func() bool { b, r, n := census(d); return b == busy && r == resting && n == legs })
 	}
 	withLeg := func() (n int) {
 		for slot := range d.entries {
@@ -319,7 +314,7 @@ func TestCensusAndRecheck(t *testing.T) {
 		}
 		return n
 	}
-	no(d.SetActive(0, 0))
+	labtest.Must(t, d.SetActive(0, 0))
 	all := l.fillTable(t, d)
 	n := len(all)
 	want(0, n, n)
@@ -327,15 +322,15 @@ func TestCensusAndRecheck(t *testing.T) {
 	waits(t, all[5], "waiting")
 	want(1, n-1, n)
 
-	no(d.SetServer(0, conn.ServerOut), d.SetActive(0, 1), d.Recheck(0))
+	labtest.Must(t, d.SetServer(0, conn.ServerOut), d.SetActive(0, 1), d.Recheck(0))
 	expectLine(t, all[5], "waiting")
 	want(0, n, 0)
 	if left := withLeg(); left != n-1 {
 		t.Errorf("%d entries still have the leg, want all that rest", left)
 	}
 	l.cable(t, 0, true)
-	no(d.SetServer(0, conn.ServerUp))
-	waitFor(t, func() bool { return withLeg() == 0 })
+	labtest.Must(t, d.SetServer(0, conn.ServerUp))
+	labtest.WaitFor(t, func() bool { return withLeg() == 0 })
 	want(0, n, 0)
 }
 
@@ -391,7 +386,7 @@ func TestOtherGatewayKeepsHandshakes(t *testing.T) {
 	const handshakes = 40
 	otherOpens(1)
 	l.beginHandshakes(t, 2000, 2000+handshakes-1)
-	waitFor(t, func() bool { return halfOpen() == handshakes })
+	labtest.WaitFor(t, func() bool { return halfOpen() == handshakes })
 	otherOpens(3)
 	echo(t, l.client.dial(t, service4), "hello")
 	if n := halfOpen(); n != handshakes {

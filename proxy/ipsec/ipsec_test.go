@@ -24,19 +24,12 @@ xfrm policy add src 10.5.0.0/16 dst 10.9.0.0/24 dir in tmpl proto esp
 xfrm policy add src 10.9.0.0/24 dst 10.6.1.0/24 dir out priority 5
 xfrm policy add src 10.9.0.0/24 dst 10.6.0.0/16 dir out priority 5 tmpl proto esp`
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func newHost(t *testing.T) *lab.Host {
 	t.Parallel()
 	h := labtest.EmptyHost(t)
-	must(t, h.Sysctl("net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1", "net.ipv4.conf.all.rp_filter=0",
+	labtest.Must(t, h.Sysctl("net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1", "net.ipv4.conf.all.rp_filter=0",
 		"net.ipv4.conf.default.rp_filter=0"))
-	must(t, h.IP("link add plane up type veth peer name eth0\nlink set eth0 up\naddr add 10.9.0.1/24 dev eth0\n"+
+	labtest.Must(t, h.IP("link add plane up type veth peer name eth0\nlink set eth0 up\naddr add 10.9.0.1/24 dev eth0\n"+
 		"route add default dev eth0\nroute add ::/0 dev eth0\n"+policies))
 	return h
 }
@@ -63,7 +56,7 @@ var packets = []struct {
 
 func TestForbidding(t *testing.T) {
 	var all Policies
-	must(t, newHost(t).Do(func() (err error) { all, err = Read(); return err }))
+	labtest.Must(t, newHost(t).Do(func() (err error) { all, err = Read(); return err }))
 	for _, p := range packets {
 		port := netip.MustParseAddrPort("0.0.0.0:" + p.port).Port()
 		local := Host(netip.MustParseAddr(p.from), configs.PortRange{First: port, Last: port})
@@ -78,12 +71,12 @@ func TestEnforce(t *testing.T) {
 	h := newHost(t)
 	state := func() string {
 		out, err := h.Run(t.Context(), "sh", "-c", "ip rule; ip -6 rule; ip route show table all proto 173")
-		must(t, err)
+		labtest.Must(t, err)
 		return out
 	}
 	enforce := func() string {
 		t.Helper()
-		must(t, h.Do(func() error { return Enforce("plane") }))
+		labtest.Must(t, h.Do(func() error { return Enforce("plane") }))
 		return state()
 	}
 	empty, first := state(), enforce()
@@ -100,16 +93,16 @@ func TestEnforce(t *testing.T) {
 		"rule del pref 160", "rule del pref 162", "route flush table 7974",
 		"rule add pref 160 from 10.9.0.0/24 to 10.8.0.0/24 iif plane lookup 7974 protocol 173",
 	} {
-		must(t, h.IP("%s", change))
+		labtest.Must(t, h.IP("%s", change))
 		if now := enforce(); strings.ReplaceAll(now, "161:", "160:") != first {
 			t.Errorf("after %s:\n%s\nwant:\n%s", change, now, first)
 		}
 	}
-	must(t, h.IP("xfrm policy add src 10.9.0.0/24 dst 172.16.0.0/12 dir out tmpl proto esp"))
+	labtest.Must(t, h.IP("xfrm policy add src 10.9.0.0/24 dst 172.16.0.0/12 dir out tmpl proto esp"))
 	if now := enforce(); !strings.Contains(now, "172.16.0.0/12") {
 		t.Errorf("the new policy is missing:\n%s", now)
 	}
-	must(t, h.Do(Remove))
+	labtest.Must(t, h.Do(Remove))
 	if now := state(); now != empty {
 		t.Errorf("left:\n%s", now)
 	}

@@ -2,7 +2,6 @@ package announce
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -52,40 +51,26 @@ func burst(ends *atomic.Int64) func(int) time.Duration {
 // settings.
 func announcer(t *testing.T, h *lab.Host, pause func(int) time.Duration, addrs ...vip.Addr) *Announcer {
 	t.Helper()
-	check(t, h.Sysctl("net.ipv4.conf.all.arp_announce=2"))
+	labtest.Must(t, h.Sysctl("net.ipv4.conf.all.arp_announce=2"))
 	var a *Announcer
-	check(t, h.Do(func() (err error) {
+	labtest.Must(t, h.Do(func() (err error) {
 		if _, err = vip.Ensure(addrs); err == nil {
 			a, err = New(addrs, logger(t))
 		}
 		return err
 	}))
 	a.pause = pause
-	t.Cleanup(func() { check(t, a.Close()) })
+	t.Cleanup(func() { labtest.Must(t, a.Close()) })
 	return a
 }
 
 func logger(t *testing.T) *slog.Logger { return slog.New(slog.NewTextHandler(t.Output(), nil)) }
 
-func check(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func run(t *testing.T, h *lab.Host, args ...string) string {
 	t.Helper()
 	out, err := h.Run(t.Context(), args[0], args[1:]...)
-	check(t, err)
+	labtest.Must(t, err)
 	return out
-}
-
-func until(t *testing.T, what string, cond func() error) {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-	defer cancel()
-	check(t, lab.Until(ctx, what, cond))
 }
 
 // learn adds a neighbour entry to host h: ip has the MAC address at.
@@ -97,7 +82,7 @@ func learn(t *testing.T, h *lab.Host, ip netip.Addr, dev string, at net.Hardware
 // knows waits until a neighbour entry of host h has the MAC address at for ip.
 func knows(t *testing.T, h *lab.Host, ip netip.Addr, at net.HardwareAddr) {
 	t.Helper()
-	until(t, fmt.Sprintf("%v at %v in %s", ip, at, h.Name), func() error {
+	labtest.Limit(t, 10*time.Second).Until(fmt.Sprintf("%v at %v in %s", ip, at, h.Name), func() error {
 		out, err := h.Run(t.Context(), "ip", "neigh", "show", "to", ip.String())
 		if err == nil && !strings.Contains(out, at.String()) {
 			err = fmt.Errorf("it is %q", out)
@@ -123,7 +108,7 @@ func sent(t *testing.T, seen *labtest.Captured, ip netip.Addr) (n int) {
 // address returns the MAC address of an interface.
 func address(t *testing.T, h *lab.Host, dev string) (at net.HardwareAddr) {
 	t.Helper()
-	check(t, h.Do(func() error {
+	labtest.Must(t, h.Do(func() error {
 		i, err := net.InterfaceByName(dev)
 		if err == nil {
 			at = i.HardwareAddr
@@ -155,12 +140,12 @@ func TestConflict(t *testing.T) {
 	l := labtest.New(t, lab.Options{Hosts: lab.Standard("client", "g1")})
 	g1, client := l.Host("g1"), l.Host("client")
 	for _, a := range []vip.Addr{lan4, lan6} {
-		check(t, g1.Do(func() error { return CheckConflict([]vip.Addr{lan4, lan6}) }))
-		check(t, client.IP("addr add %v/%d dev eth0 nodad", a.IP(), a.IP().BitLen()))
+		labtest.Must(t, g1.Do(func() error { return CheckConflict([]vip.Addr{lan4, lan6}) }))
+		labtest.Must(t, client.IP("addr add %v/%d dev eth0 nodad", a.IP(), a.IP().BitLen()))
 		if err := g1.Do(func() error { return CheckConflict([]vip.Addr{lan4, lan6}) }); err == nil || !strings.Contains(err.Error(), "another host has virtual IP "+a.String()) {
 			t.Errorf("%v at the client: %v", a, err)
 		}
-		check(t, client.IP("addr del %v/%d dev eth0", a.IP(), a.IP().BitLen()))
+		labtest.Must(t, client.IP("addr del %v/%d dev eth0", a.IP(), a.IP().BitLen()))
 	}
 }
 
@@ -169,16 +154,16 @@ func TestNetworkAnswersAll(t *testing.T) {
 	t.Parallel()
 	l := labtest.New(t, lab.Options{Hosts: lab.Standard("client", "g1", "s1")})
 	g1, client, network := l.Host("g1"), l.Host("client"), l.Host("s1")
-	check(t, network.IP("route add local 10.9.0.0/24 dev eth0 table local"))
-	check(t, network.Sysctl("net.ipv4.conf.all.arp_ignore=0", "net.ipv4.conf.eth0.arp_ignore=0"))
+	labtest.Must(t, network.IP("route add local 10.9.0.0/24 dev eth0 table local"))
+	labtest.Must(t, network.Sysctl("net.ipv4.conf.all.arp_ignore=0", "net.ipv4.conf.eth0.arp_ignore=0"))
 	find := func() error { return FindConflict(t.Context(), []vip.Addr{lan4}) }
 	answers := labtest.Capture(t, g1)
-	check(t, g1.Do(find))
+	labtest.Must(t, g1.Do(find))
 	isAnswer := func(p gopacket.Packet) bool { return answered(p.Data()) == lab.VIP4 }
 	if !slices.ContainsFunc(answers.Packets(), isAnswer) {
 		t.Fatal("the network has not answered")
 	}
-	check(t, client.IP("addr add %v/32 dev eth0", lab.VIP4))
+	labtest.Must(t, client.IP("addr add %v/32 dev eth0", lab.VIP4))
 	var conflict Conflict
 	if err := g1.Do(find); !errors.As(err, &conflict) || fmt.Sprint(conflict.From) != fmt.Sprint(address(t, client, "eth0")) {
 		t.Errorf("%v, want the client", err)
@@ -190,22 +175,22 @@ func TestNetworkAnswersAll(t *testing.T) {
 func TestLaterConflict(t *testing.T) {
 	l := labtest.New(t, lab.Options{Hosts: append(lab.Standard("client"), lab.Spec{Name: "g1", Number: 1, Networks: []int{lab.LAN}})})
 	g1, client, both := l.Host("g1"), l.Host("client"), []vip.Addr{lan4, lan6}
-	check(t, g1.Sysctl("net.ipv4.conf.all.arp_ignore=0"))
-	check(t, g1.IP("link add one up type veth peer name two"))
-	check(t, g1.IP("link set two up"))
-	check(t, g1.Do(func() error { _, err := vip.Ensure(both); return err }))
+	labtest.Must(t, g1.Sysctl("net.ipv4.conf.all.arp_ignore=0"))
+	labtest.Must(t, g1.IP("link add one up type veth peer name two"))
+	labtest.Must(t, g1.IP("link set two up"))
+	labtest.Must(t, g1.Do(func() error { _, err := vip.Ensure(both); return err }))
 	find := func() error {
 		return FindConflict(t.Context(), append(both, vip.Addr{Address: lab.VIP4, Interface: "one"}))
 	}
-	check(t, g1.Do(find))
+	labtest.Must(t, g1.Do(find))
 	for _, a := range both {
-		check(t, client.IP("addr add %v/%d dev eth0 nodad", a.IP(), a.IP().BitLen()))
+		labtest.Must(t, client.IP("addr add %v/%d dev eth0 nodad", a.IP(), a.IP().BitLen()))
 		want := fmt.Sprintf("another host has virtual IP %v (hardware address %v)", a, address(t, client, "eth0"))
 		if err := g1.Do(find); !errors.Is(err, ErrConflict) || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v, want %s", err, want)
 		}
-		check(t, g1.Do(func() error { return CheckConflict(both) })) // a restart must not fail
-		check(t, client.IP("addr del %v/%d dev eth0", a.IP(), a.IP().BitLen()))
+		labtest.Must(t, g1.Do(func() error { return CheckConflict(both) })) // a restart must not fail
+		labtest.Must(t, client.IP("addr del %v/%d dev eth0", a.IP(), a.IP().BitLen()))
 	}
 }
 
@@ -221,7 +206,7 @@ func TestTrafficMoves(t *testing.T) {
 	}
 	for _, a := range []vip.Addr{lan4, lan6} {
 		c, err := client.Dial(t.Context(), "udp", netip.AddrPortFrom(a.Address, 9).String())
-		check(t, err)
+		labtest.Must(t, err)
 		defer c.Close()
 		var took []time.Duration
 		for i := range 50 {
@@ -241,7 +226,7 @@ func TestTrafficMoves(t *testing.T) {
 // listen opens UDP port 9 on a host.
 func listen(t *testing.T, h *lab.Host) (c net.PacketConn) {
 	t.Helper()
-	check(t, h.Do(func() (err error) {
+	labtest.Must(t, h.Do(func() (err error) {
 		c, err = net.ListenPacket("udp", ":9")
 		return err
 	}))
@@ -254,8 +239,8 @@ func reach(t *testing.T, c net.Conn, at net.PacketConn, what byte) {
 	t.Helper()
 	for range 100 {
 		_, err := c.Write([]byte{what})
-		check(t, err)
-		check(t, at.SetReadDeadline(time.Now().Add(20*time.Millisecond)))
+		labtest.Must(t, err)
+		labtest.Must(t, at.SetReadDeadline(time.Now().Add(20*time.Millisecond)))
 		for b := []byte{0}; err == nil; { // skip late bytes of earlier calls
 			if _, _, err = at.ReadFrom(b); err == nil && b[0] == what {
 				return
@@ -281,12 +266,12 @@ func TestRepeatAndStop(t *testing.T) {
 		}
 	}
 	a.Announce([]vip.Addr{lan4, lan6})
-	until(t, "repetitions by ARP", more(lab.VIP4))
-	until(t, "repetitions by NDP", more(lab.VIP6))
+	labtest.Limit(t, 10*time.Second).Until("repetitions by ARP", more(lab.VIP4))
+	labtest.Limit(t, 10*time.Second).Until("repetitions by NDP", more(lab.VIP6))
 	a.Stop([]vip.Addr{lan4})
 	n := sent(t, seen, lab.VIP4)
 	for range 2 {
-		until(t, "repetitions of the other address", more(lab.VIP6))
+		labtest.Limit(t, 10*time.Second).Until("repetitions of the other address", more(lab.VIP6))
 	}
 	onItsWay := len(claims(lab.VIP4, mac{})) // the round that is just being sent can follow at any time
 	if after := sent(t, seen, lab.VIP4); after > n+onItsWay {
@@ -306,7 +291,7 @@ func TestAgain(t *testing.T) {
 	if n4 != 4 || n6 != 0 {
 		t.Errorf("%d frames of the announced address and %d of the other, want 4 and 0", n4, n6)
 	}
-	check(t, a.Close())
+	labtest.Must(t, a.Close())
 	a.Repeat([]vip.Addr{lan4})
 	a.Announce([]vip.Addr{lan4})
 	if n := sent(t, seen, lab.VIP4); n != 4 {
@@ -325,7 +310,7 @@ func TestLinkComesBack(t *testing.T) {
 		return func() error { return g1.IP("link set eth0 up") }, g1.IP("link set eth0 down")
 	}
 	for _, fail := range []func() (func() error, error){g1.Unplug, down} {
-		until(t, "the end of both schedules", func() error {
+		labtest.Limit(t, 10*time.Second).Until("the end of both schedules", func() error {
 			if n := ends.Load(); n < 2 {
 				return fmt.Errorf("%d ended", n)
 			}
@@ -333,8 +318,8 @@ func TestLinkComesBack(t *testing.T) {
 		})
 		ends.Store(0)
 		repair, err := fail()
-		check(t, err)
-		until(t, "the announcer to notice the failure", func() error {
+		labtest.Must(t, err)
+		labtest.Limit(t, 10*time.Second).Until("the announcer to notice the failure", func() error {
 			a.mu.Lock()
 			defer a.mu.Unlock()
 			if a.devices["eth0"].up {
@@ -345,7 +330,7 @@ func TestLinkComesBack(t *testing.T) {
 		for _, ip := range []netip.Addr{lab.VIP4, lab.VIP6} {
 			learn(t, client, ip, "eth0", address(t, l.Host("g2"), "eth0"))
 		}
-		check(t, repair())
+		labtest.Must(t, repair())
 		knows(t, client, lab.VIP4, address(t, g1, "eth0"))
 		knows(t, client, lab.VIP6, address(t, g1, "eth0"))
 	}
@@ -358,11 +343,11 @@ func TestInterfaceIsMadeAgain(t *testing.T) {
 	client, g1 := l.Host("client"), l.Host("g1")
 	later := vip.Addr{Address: netip.MustParseAddr("10.7.0.100"), Interface: "late0"}
 	var a *Announcer
-	check(t, g1.Do(func() (err error) {
+	labtest.Must(t, g1.Do(func() (err error) {
 		a, err = New([]vip.Addr{later}, logger(t))
 		return err
 	}))
-	t.Cleanup(func() { check(t, a.Close()) })
+	t.Cleanup(func() { labtest.Must(t, a.Close()) })
 	a.pause = never
 	a.Announce([]vip.Addr{later})
 	for _, mac := range []string{"02:00:00:00:00:01", "02:00:00:00:00:02"} {
@@ -371,7 +356,7 @@ func TestInterfaceIsMadeAgain(t *testing.T) {
 		learn(t, client, later.Address, "late0", address(t, g1, "eth0"))
 		run(t, g1, "ip", "link", "set", "late0", "up")
 		at, err := net.ParseMAC(mac)
-		check(t, err)
+		labtest.Must(t, err)
 		knows(t, client, later.Address, at)
 		run(t, g1, "ip", "link", "delete", "late0")
 	}

@@ -1,7 +1,6 @@
 package notify
 
 import (
-	"fmt"
 	"log/slog"
 	"net/netip"
 	"os"
@@ -14,13 +13,14 @@ import (
 
 	"sttcp/configs"
 	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // bed has a virtual IP whose command is a shell script. The script runs in dir, and appends to the file "calls".
 type bed struct {
-	*testing.T
+	labtest.T
 	dir string
 	vip configs.VirtualIP
 }
@@ -28,25 +28,20 @@ type bed struct {
 func newBed(t *testing.T, script string) *bed {
 	t.Parallel()
 	dir := t.TempDir()
-	return &bed{T: t, dir: dir, vip: configs.VirtualIP{
+	b := &bed{T: labtest.Limit(t, time.Minute), dir: dir, vip: configs.VirtualIP{
 		Name:      "front",
 		Addresses: []configs.VIPAddress{{Address: lab.VIP4, Interface: "eth0"}, {Address: lab.VIP6, Interface: "eth1"}},
 		Notify:    &configs.Notify{Command: []string{"/bin/sh", "-c", `cd "$0"; ` + script, dir}, Timeout: time.Minute},
 	}}
+	t.Cleanup(func() { t.Log("calls:", b.read("calls")) })
+	return b
 }
 
 func (b *bed) open() *Notifier {
 	b.Helper()
 	n, err := Open(configs.Node{Name: "g1", RunDir: b.dir}, &b.vip, slog.New(slog.NewTextHandler(b.Output(), nil)))
-	b.no(err)
+	b.Must(err)
 	return n
-}
-
-func (b *bed) no(err error) {
-	b.Helper()
-	if err != nil {
-		b.Fatal(err)
-	}
 }
 
 func (b *bed) read(file string) string {
@@ -54,20 +49,10 @@ func (b *bed) read(file string) string {
 	return strings.Join(strings.Fields(string(content)), " ")
 }
 
-func (b *bed) until(what string, holds func() bool) {
-	b.Helper()
-	b.no(lab.Until(b.Context(), what, func() error {
-		if holds() {
-			return nil
-		}
-		return fmt.Errorf("calls: %s", b.read("calls"))
-	}))
-}
-
 // expectSuccess waits until the command has succeeded, and checks all calls up to then.
 func (b *bed) expectSuccess(n *Notifier, calls string) {
 	b.Helper()
-	b.until("success", func() bool { return n.Status().Succeeded })
+	labtest.WaitFor(b, func() bool { return n.Status().Succeeded })
 	if got := b.read("calls"); got != calls {
 		b.Fatalf("calls: %q, want %q", got, calls)
 	}
@@ -90,7 +75,7 @@ func TestNextProcess(t *testing.T) {
 		n := b.open()
 		n.Begin(role)
 		b.expectSuccess(n, calls)
-		b.no(n.Close())
+		b.Must(n.Close())
 	}
 	process(Active, "active")
 	process(Active, "active")
@@ -115,7 +100,7 @@ func TestLatestRoleWins(t *testing.T) {
 	n.Begin(Active)
 	b.expectSuccess(n, "active")
 	n.Set(Standby)
-	b.until("the second call", func() bool { return b.read("calls") == "active standby" })
+	labtest.WaitFor(b, func() bool { return b.read("calls") == "active standby" })
 	n.Set(Active)
 	b.expectSuccess(n, "active standby active")
 	if st := n.Status(); st.Failures != 0 {
@@ -130,8 +115,8 @@ func TestInterruptedCommand(t *testing.T) {
 	n.Begin(Active)
 	b.expectSuccess(n, "active")
 	n.Set(Active)
-	b.until("the second call", func() bool { return b.read("calls") == "active active" })
-	b.no(n.Close())
+	labtest.WaitFor(b, func() bool { return b.read("calls") == "active active" })
+	b.Must(n.Close())
 	n = b.open()
 	defer n.Close()
 	n.Begin(Active)
@@ -143,8 +128,8 @@ func TestFailureIsRepeated(t *testing.T) {
 	n := b.open()
 	defer n.Close()
 	n.Begin(Active)
-	b.until("a failure", func() bool { return n.Status().Error == "exit status 1" })
-	b.no(os.WriteFile(filepath.Join(b.dir, "repaired"), nil, 0o600))
+	labtest.WaitFor(b, func() bool { return n.Status().Error == "exit status 1" })
+	b.Must(os.WriteFile(filepath.Join(b.dir, "repaired"), nil, 0o600))
 	b.expectSuccess(n, "active")
 	if st := n.Status(); st.Failures == 0 || st.Error != "" {
 		t.Errorf("%+v", st)
@@ -157,7 +142,7 @@ func TestTimeout(t *testing.T) {
 	n := b.open()
 	defer n.Close()
 	n.Begin(Active)
-	b.until("a timeout", func() bool { return strings.Contains(n.Status().Error, "notify.timeout") })
+	labtest.WaitFor(b, func() bool { return strings.Contains(n.Status().Error, "notify.timeout") })
 	n.Stop() // it must not repeat the command
 }
 

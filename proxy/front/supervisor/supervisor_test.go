@@ -18,7 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
-	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/control"
@@ -84,8 +84,7 @@ func (o obedient) Serve(_ context.Context, client front.Client) front.End {
 
 // bed is a host on which one supervisor follows the other.
 type bed struct {
-	*testing.T
-	ctx      context.Context
+	labtest.T
 	cfg      Config
 	listener *net.TCPListener
 
@@ -104,12 +103,15 @@ func newBed(t *testing.T) *bed {
 		t.Skip("needs root")
 	}
 	t.Parallel()
-	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
-	t.Cleanup(cancel)
-	b := &bed{T: t, ctx: ctx}
+	b := &bed{T: labtest.Limit(t, time.Minute)}
+	t.Cleanup(func() {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		t.Log(b.seen.String())
+	})
 	var err error
 	b.listener, err = net.ListenTCP("tcp4", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
-	b.no(err)
+	b.Must(err)
 	at := b.listener.Addr().(*net.TCPAddr).AddrPort()
 	b.cfg = Config{
 		Dir: t.TempDir() + "/front", Log: slog.New(slog.NewTextHandler(b, nil)),
@@ -133,42 +135,35 @@ func newBed(t *testing.T) *bed {
 	return b
 }
 
-func (b *bed) no(err error) {
-	b.Helper()
-	if err != nil {
-		b.Fatal(err)
-	}
-}
-
 // start starts the supervisor of a new process, whose service has a number of legs.
 func (b *bed) start(legs uint32) *Supervisor {
 	b.Helper()
 	tickets, err := os.Create(b.TempDir() + "/tickets")
-	b.no(err)
-	b.no(tickets.Truncate(1 << 20))
+	b.Must(err)
+	b.Must(tickets.Truncate(1 << 20))
 	loads, err := os.Open(tickets.Name())
-	b.no(err)
+	b.Must(err)
 	raw, err := b.listener.SyscallConn()
-	b.no(err)
+	b.Must(err)
 	var fd int
-	b.no(raw.Control(func(listener uintptr) { fd, err = unix.FcntlInt(listener, unix.F_DUPFD_CLOEXEC, 0) }))
-	b.no(err)
+	b.Must(raw.Control(func(listener uintptr) { fd, err = unix.FcntlInt(listener, unix.F_DUPFD_CLOEXEC, 0) }))
+	b.Must(err)
 	s := New(b.cfg)
 	s.Update("one", func(to *control.Service) { to.Legs = legs })
 	s.Start([]*os.File{tickets, loads, os.NewFile(uintptr(fd), "listener")})
 	b.Cleanup(s.Detach)
-	s.AwaitReady(b.ctx)
-	b.no(b.ctx.Err())
+	s.AwaitReady(b.Ctx)
+	b.Must(b.Ctx.Err())
 	return s
 }
 
 func (b *bed) connect() net.Conn {
 	b.Helper()
 	conn, err := net.Dial("tcp4", b.listener.Addr().String())
-	b.no(err)
+	b.Must(err)
 	b.Cleanup(func() { _ = conn.Close() })
-	deadline, _ := b.ctx.Deadline()
-	b.no(conn.SetDeadline(deadline))
+	deadline, _ := b.Ctx.Deadline()
+	b.Must(conn.SetDeadline(deadline))
 	return conn
 }
 
@@ -176,26 +171,14 @@ func ask[T any](b *bed, conn net.Conn, line string) (answer T) {
 	b.Helper()
 	fmt.Fprintln(conn, line)
 	_, err := fmt.Fscanln(conn, &answer)
-	b.no(err)
+	b.Must(err)
 	return answer
-}
-
-func (b *bed) until(what string, holds func() bool) {
-	b.Helper()
-	b.no(lab.Until(b.ctx, what, func() error {
-		if holds() {
-			return nil
-		}
-		b.mu.Lock()
-		defer b.mu.Unlock()
-		return errors.New(b.seen.String())
-	}))
 }
 
 func (b *bed) see(texts ...string) {
 	b.Helper()
 	for _, text := range texts {
-		b.until(text, func() bool {
+		labtest.WaitFor(b, func() bool {
 			b.mu.Lock()
 			defer b.mu.Unlock()
 			return strings.Contains(b.seen.String(), text)
@@ -206,7 +189,7 @@ func (b *bed) see(texts ...string) {
 // awaitGone waits until a process has neither life nor a zombie.
 func (b *bed) awaitGone(pid int) {
 	b.Helper()
-	b.until("the end of the worker", func() bool { return unix.Kill(pid, 0) != nil })
+	labtest.WaitFor(b, func() bool { return unix.Kill(pid, 0) != nil })
 }
 
 func TestSuccession(t *testing.T) {
@@ -217,7 +200,7 @@ func TestSuccession(t *testing.T) {
 	first.Detach()
 
 	ask[int](b, short, "report")
-	b.no(short.Close())
+	b.Must(short.Close())
 	between := b.connect()
 	ask[int](b, between, "pid")
 
@@ -235,12 +218,12 @@ func TestSuccession(t *testing.T) {
 			t.Error("a worker can name a primary that is no leg")
 		}
 		if c.Client.String() == between.LocalAddr().String() {
-			b.no(second.Kill([]datapath.ID{c.ID}))
+			b.Must(second.Kill([]datapath.ID{c.ID}))
 		}
 	}
 	b.see("ended one killed")
 	ask[int](b, old, "pid")
-	b.no(old.Close())
+	b.Must(old.Close())
 	b.awaitGone(oldPID)
 	b.see("a worker has ended after its last connection")
 	if got := second.Survey(); got.Traffic["one"] != survey.Traffic["one"] || got.Restarts != 0 {
@@ -258,7 +241,7 @@ func TestLastFrontIsRemoved(t *testing.T) {
 	if workers := b.start(1).Survey().Workers; len(workers) != 1 || workers[0].Phase != control.Phase_DRAINING {
 		t.Errorf("workers: %+v", workers)
 	}
-	b.no(conn.Close())
+	b.Must(conn.Close())
 	b.awaitGone(pid)
 }
 
@@ -271,7 +254,7 @@ func TestCrashedWorker(t *testing.T) {
 	b.awaitGone(pid)
 	ask[int](b, b.connect(), "pid")
 	b.see("the worker has failed", "panic: a defect")
-	b.until("one restart", func() bool { got := s.Survey(); return got.Restarts == 1 && got.Failure == nil && got.Accepts() })
+	labtest.WaitFor(b, func() bool { got := s.Survey(); return got.Restarts == 1 && got.Failure == nil && got.Accepts() })
 }
 
 func TestHungWorker(t *testing.T) {
@@ -279,8 +262,8 @@ func TestHungWorker(t *testing.T) {
 	b.cfg.patience = 4
 	s := b.start(1)
 	pid := ask[int](b, b.connect(), "pid")
-	b.no(unix.Kill(pid, unix.SIGSTOP))
-	b.until("a survey without the worker", func() bool { got := s.Survey(); return errors.Is(got.Err(), ErrSlow) && !got.Accepts() })
+	b.Must(unix.Kill(pid, unix.SIGSTOP))
+	labtest.WaitFor(b, func() bool { got := s.Survey(); return errors.Is(got.Err(), ErrSlow) && !got.Accepts() })
 	for legs := range uint32(10_000) { // more than any buffer takes
 		s.Update("one", func(to *control.Service) { to.Legs = legs })
 	}
@@ -312,10 +295,10 @@ func TestDeadWorkerIsNotAdopted(t *testing.T) {
 	b := newBed(t)
 	other := exec.Command("cat")
 	input, err := other.StdinPipe()
-	b.no(errors.Join(err, other.Start(), os.Mkdir(b.cfg.Dir, 0o700)))
-	b.no(unix.Mknod(New(b.cfg).path(other.Process.Pid, socketFile), unix.S_IFSOCK|0o600, 0))
+	b.Must(errors.Join(err, other.Start(), os.Mkdir(b.cfg.Dir, 0o700)))
+	b.Must(unix.Mknod(New(b.cfg).path(other.Process.Pid, socketFile), unix.S_IFSOCK|0o600, 0))
 	b.start(1).Abort()
-	b.no(errors.Join(input.Close(), other.Wait()))
+	b.Must(errors.Join(input.Close(), other.Wait()))
 }
 
 func TestAbort(t *testing.T) {
@@ -326,7 +309,7 @@ func TestAbort(t *testing.T) {
 	s = b.start(1)
 	conn := b.connect()
 	pid := ask[int](b, conn, "pid")
-	b.no(unix.Kill(hung, unix.SIGSTOP))
+	b.Must(unix.Kill(hung, unix.SIGSTOP))
 	s.Abort()
 	if unix.Kill(pid, 0) == nil || unix.Kill(hung, 0) == nil {
 		t.Error("a worker remains")
@@ -339,9 +322,9 @@ func TestAbort(t *testing.T) {
 func TestConfinement(t *testing.T) {
 	b := newBed(t)
 	stray, err := unix.Open("/etc/passwd", unix.O_RDONLY, 0)
-	b.no(err)
+	b.Must(err)
 	high, err := unix.FcntlInt(uintptr(stray), unix.F_DUPFD, 100) // without FD_CLOEXEC, and not replaced by the worker's files
-	b.no(errors.Join(err, unix.Close(stray)))
+	b.Must(errors.Join(err, unix.Close(stray)))
 	defer unix.Close(high)
 	b.start(1)
 	conn := b.connect()
@@ -355,14 +338,14 @@ func TestConfinement(t *testing.T) {
 		t.Errorf("the worker has %s", file)
 	}
 	var memory unix.Stat_t
-	if b.no(unix.Stat(dir+"mem", &memory)); memory.Uid != 0 {
+	if b.Must(unix.Stat(dir+"mem", &memory)); memory.Uid != 0 {
 		t.Error("the worker's user can read its memory")
 	}
 	threads, err := os.ReadDir(dir + "task")
-	b.no(err)
+	b.Must(err)
 	for _, thread := range threads {
 		text, err := os.ReadFile(dir + "task/" + thread.Name() + "/status")
-		b.no(err)
+		b.Must(err)
 		words := strings.Join(strings.Fields(string(text)), " ")
 		for _, want := range []string{
 			"Uid: 65534 65534 65534 65534", "Gid: 65534 65534 65534 65534", "Groups: NStgid:",

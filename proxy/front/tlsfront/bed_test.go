@@ -14,6 +14,7 @@ import (
 	"go.uber.org/goleak"
 
 	"sttcp/configs"
+	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig/cert"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/keys"
@@ -29,8 +30,7 @@ var www = cert.New("www")
 
 // bed is a handler with real sockets on loopback. The test plays the client, the plane and the servers.
 type bed struct {
-	*testing.T
-	ctx      context.Context
+	labtest.T
 	abort    context.CancelFunc
 	handler  *Handler
 	listener *net.TCPListener
@@ -39,8 +39,9 @@ type bed struct {
 }
 
 func newBed(t *testing.T, change func(*keys.TLS)) *bed {
-	b := &bed{T: t, dialed: make(chan *net.TCPConn, 1)}
-	b.ctx, b.abort = context.WithCancel(t.Context())
+	b := &bed{T: labtest.Limit(t, time.Minute), dialed: make(chan *net.TCPConn, 1)}
+	b.Ctx, b.abort = context.WithCancel(b.Ctx)
+	context.AfterFunc(t.Context(), b.abort)
 	k := &keys.TLS{Certificates: []tls.Certificate{www.Certificate}, ServerCAs: www.Pool(), ServerName: "www"}
 	if change != nil {
 		change(k)
@@ -48,25 +49,18 @@ func newBed(t *testing.T, change func(*keys.TLS)) *bed {
 	b.handler = New(service{bed: b}, k)
 	var err error
 	b.listener, err = net.ListenTCP("tcp", net.TCPAddrFromAddrPort(netip.MustParseAddrPort("127.0.0.1:0")))
-	b.no(err)
+	b.Must(err)
 	t.Cleanup(func() { b.listener.Close() })
 	return b
-}
-
-func (b *bed) no(err error) {
-	b.Helper()
-	if err != nil {
-		b.Fatal(err)
-	}
 }
 
 // pair returns the test's and the handler's end of a new connection.
 func (b *bed) pair() (ours, theirs *net.TCPConn) {
 	ours, err := net.DialTCP("tcp", nil, b.listener.Addr().(*net.TCPAddr))
-	b.no(err)
+	b.Must(err)
 	theirs, err = b.listener.AcceptTCP()
-	b.no(err)
-	b.no(ours.SetDeadline(time.Now().Add(hang)))
+	b.Must(err)
+	b.Must(ours.SetDeadline(time.Now().Add(hang)))
 	b.Cleanup(func() { ours.Close(); theirs.Close() })
 	return ours, theirs
 }
@@ -150,7 +144,7 @@ func (b *bed) begin(config *tls.Config) *call {
 	c.plane, c.inner[1] = b.pair()
 	c.client, c.caller = newPeer(tcp, tls.Client, config), front.CallerOf(c.inner[0])
 	b.dialed <- c.inner[1]
-	go func() { c.ended <- b.handler.Serve(b.ctx, client{c.inner[0]}) }()
+	go func() { c.ended <- b.handler.Serve(b.Ctx, client{c.inner[0]}) }()
 	return c
 }
 
@@ -170,8 +164,8 @@ func (b *bed) pass(from io.Writer, to io.Reader, data []byte) {
 	go func() { _, err := from.Write(data); written <- err }()
 	got := make([]byte, len(data))
 	_, err := io.ReadFull(to, got)
-	b.no(err)
-	b.no(<-written)
+	b.Must(err)
+	b.Must(<-written)
 	if string(got) != string(data) {
 		b.Fatalf("%d bytes have changed on their way", len(data))
 	}
@@ -195,8 +189,8 @@ func (b *bed) standIn(caller front.Caller, presented cert.Cert) (leg *net.TCPCon
 	leg, accepted := b.pair()
 	tcp, dialed := b.pair()
 	b.dialed <- dialed
-	b.standIns.Go(func() { b.handler.ServeStandIn(b.ctx, accepted, 1) })
+	b.standIns.Go(func() { b.handler.ServeStandIn(b.Ctx, accepted, 1) })
 	_, err := leg.Write(protocol.ClientHeader(configs.ProxyV2, caller.From, caller.To))
-	b.no(err)
+	b.Must(err)
 	return leg, newPeer(tcp, tls.Server, presented.Server())
 }

@@ -13,7 +13,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
-	"sttcp/e2e/lab"
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig/cert"
 	"sttcp/e2e/rig/content"
@@ -47,11 +46,11 @@ func TestDataAndHalfClose(t *testing.T) {
 				b.pass(c.client, c.plane, noise(1+random.IntN(3*chunkSize)))
 				b.pass(c.plane, c.client, noise(1+random.IntN(3*chunkSize)))
 			}
-			b.no(c.client.end(how))
+			b.Must(c.client.end(how))
 			_, err := io.ReadAll(c.plane)
-			b.no(err)
+			b.Must(err)
 			b.pass(c.plane, c.client, noise(chunkSize))
-			b.no(c.plane.Close())
+			b.Must(c.plane.Close())
 			if _, got, err := c.client.rest(); got != byCloseNotify || err != nil {
 				t.Errorf("the client has got no close_notify: %v", err)
 			}
@@ -64,13 +63,13 @@ func TestDataAndHalfClose(t *testing.T) {
 func TestLastDataPrecedeReset(t *testing.T) {
 	b := newBed(t, nil)
 	c := b.connect(www.Client())
-	b.no(c.inner[0].SetWriteBuffer(1 << 20))
+	b.Must(c.inner[0].SetWriteBuffer(1 << 20))
 	data := noise(256 << 10)
 	_, err := c.plane.Write(data)
-	b.no(err)
+	b.Must(err)
 	newSocket(c.plane, hang).awaitDelivery()
 	front.Reset(c.plane)
-	b.no(lab.Until(b.ctx, "the handler to read the RST", func() (err error) {
+	b.Until("the handler to read the RST", func() (err error) {
 		newSocket(c.inner[1], 0).raw.Control(func(fd uintptr) {
 			state := []unix.PollFd{{Fd: int32(fd)}}
 			if unix.Poll(state, 0); state[0].Revents != unix.POLLHUP {
@@ -78,7 +77,7 @@ func TestLastDataPrecedeReset(t *testing.T) {
 			}
 		})
 		return err
-	}))
+	})
 	got, _, err := c.client.rest()
 	if b.wantReset(err); !bytes.Equal(got, data) {
 		t.Errorf("got %d of %d bytes", len(got), len(data))
@@ -118,9 +117,9 @@ func TestClientFails(t *testing.T) {
 func TestClientVanishesAfterItsEnd(t *testing.T) {
 	b := newBed(t, nil)
 	c := b.connect(www.Client())
-	b.no(c.client.CloseWrite())
+	b.Must(c.client.CloseWrite())
 	_, err := io.ReadAll(c.plane)
-	b.no(err)
+	b.Must(err)
 	front.Reset(c.client.tcp)
 	b.wantEnd(c, front.EndClientReset)
 }
@@ -131,12 +130,12 @@ func TestServerHasLongGone(t *testing.T) {
 	b := newBed(t, withPlainServers)
 	b.handler.patience = 5 * time.Millisecond // the first keep-alive takes a second
 	c := b.connect(www.Client())
-	b.no(c.inner[0].SetWriteBuffer(1 << 20))
+	b.Must(c.inner[0].SetWriteBuffer(1 << 20))
 	newSocket(c.plane, 0).raw.Control(func(fd uintptr) { unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_LINGER2, 1) })
-	b.no(c.inner[1].SetKeepAliveConfig(net.KeepAliveConfig{Idle: time.Hour, Interval: time.Second}))
+	b.Must(c.inner[1].SetKeepAliveConfig(net.KeepAliveConfig{Idle: time.Hour, Interval: time.Second}))
 	data := noise(256 << 10)
 	_, err := c.plane.Write(data)
-	b.no(errors.Join(err, c.plane.Close()))
+	b.Must(errors.Join(err, c.plane.Close()))
 	b.wantEnd(c, front.EndServerLost)
 	if got, how, err := c.client.rest(); !bytes.Equal(got, data) || how != byCloseNotify || err != nil {
 		t.Errorf("got %d of %d bytes, ending %d, error %v", len(got), len(data), how, err)
@@ -160,7 +159,7 @@ func TestStalledClient(t *testing.T) {
 	b.handler.patience = 5 * time.Millisecond
 	c := b.connect(www.Client())
 	_, err := io.CopyN(io.Discard, c.client, int64(fill(c.plane)))
-	b.no(err)
+	b.Must(err)
 	fill(c.plane)
 	front.Reset(c.plane)
 	b.wantEnd(c, front.EndServerLost)
@@ -183,7 +182,7 @@ func TestCrashResets(t *testing.T) {
 	for side := range 2 {
 		b := newBed(t, nil)
 		c := b.connect(www.Client())
-		b.no(c.inner[side].Close())
+		b.Must(c.inner[side].Close())
 		_, err := io.ReadAll([]io.Reader{c.client, c.plane}[side])
 		b.wantReset(err)
 	}
@@ -267,7 +266,7 @@ func TestFalseServer(t *testing.T) {
 		b := newBed(t, func(k *keys.TLS) { k.ServerCAs = tt.trusted.Pool() })
 		leg, server := b.standIn(stranger, tt.presented)
 		_, err := leg.Write([]byte("secret"))
-		b.no(err)
+		b.Must(err)
 		if n, err := server.Read(make([]byte, 9)); n > 0 || err == nil {
 			t.Errorf("false %s: the server has got the request", name)
 		}
@@ -288,9 +287,9 @@ func TestEndingsPassThePlane(t *testing.T) {
 			in, out *net.TCPConn
 			to      *peer
 		}{{c.client, c.plane, leg, server}, {server, leg, c.plane, c.client}} {
-			b.no(way.from.end(how))
+			b.Must(way.from.end(how))
 			_, err := io.ReadAll(way.in)
-			b.no(errors.Join(err, way.out.CloseWrite()))
+			b.Must(errors.Join(err, way.out.CloseWrite()))
 			if _, got, err := way.to.rest(); got != how || err != nil {
 				t.Errorf("ending %d has become %d: %v", how, got, err)
 			}
@@ -305,12 +304,12 @@ func TestDroppedLegDoesNotVouch(t *testing.T) {
 	c := b.connect(www.Client())
 	leg, server := b.standIn(c.caller, www)
 	b.pass(server, leg, []byte("!"))
-	b.no(server.end(byCloseNotify))
+	b.Must(server.end(byCloseNotify))
 	_, err := io.ReadAll(leg)
-	b.no(err)
+	b.Must(err)
 	front.Reset(leg)
 	b.standIns.Wait()
-	b.no(c.plane.CloseWrite())
+	b.Must(c.plane.CloseWrite())
 	if _, how, err := c.client.rest(); how != byFIN || err != nil {
 		t.Errorf("ending %d, error %v", how, err)
 	}
@@ -365,9 +364,9 @@ func TestSendAfterWait(t *testing.T) {
 	b := newBed(t, withPlainServers)
 	ours, theirs := b.pair()
 	s, data := newSocket(ours, time.Millisecond), []byte("data")
-	b.no(s.sendPatiently(data))
+	b.Must(s.sendPatiently(data))
 	<-time.After(10 * s.patience) // a longer time only makes the test sharper
-	b.no(s.send(data))
+	b.Must(s.send(data))
 	_, err := io.ReadFull(theirs, make([]byte, 2*len(data)))
-	b.no(err)
+	b.Must(err)
 }

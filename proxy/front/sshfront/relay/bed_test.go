@@ -3,6 +3,7 @@ package relay
 import (
 	"context"
 	"crypto/ed25519"
+	"fmt"
 	"io"
 	"log/slog"
 	"net"
@@ -14,6 +15,7 @@ import (
 	"go.uber.org/goleak"
 	"golang.org/x/crypto/ssh"
 
+	"sttcp/e2e/lab/labtest"
 	"sttcp/proxy/front"
 )
 
@@ -25,7 +27,7 @@ const never = time.Hour
 // bed is a relay between a client and two servers on loopback. The test plays all three. It is the relay's front.Service and
 // front.Client.
 type bed struct {
-	*testing.T
+	labtest.T
 	front.Service // the methods that the relay does not use
 
 	client   Peer
@@ -94,7 +96,7 @@ func (c *cable) Write(p []byte) (int, error) {
 // newBed starts a relay with one or two legs. serveGlobalRequests answers for the servers.
 func newBed(t *testing.T, legs int, lagLimit time.Duration) *bed {
 	t.Parallel()
-	b := &bed{T: t, lagLimit: lagLimit, ended: make(chan front.End, 1), admitted: make(chan func() front.State, 1),
+	b := &bed{T: labtest.Limit(t, time.Minute), lagLimit: lagLimit, ended: make(chan front.End, 1), admitted: make(chan func() front.State, 1),
 		missed: make(chan uint16, 9), modes: []front.Server{{ID: 0}, {ID: 1}}, changed: make(chan struct{})}
 	var peer Peer
 	var socket *cable
@@ -141,14 +143,14 @@ func serveGlobalRequests(server Peer, i int) {
 // connect returns both ends of a new SSH connection, and the server's socket.
 func (b *bed) connect() (client, server Peer, socket *cable) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	b.no(err)
+	b.Must(err)
 	defer func() { _ = listener.Close() }()
 	near, err := net.Dial("tcp", listener.Addr().String())
-	b.no(err)
+	b.Must(err)
 	far, err := listener.Accept()
-	b.no(err)
+	b.Must(err)
 	key, err := ssh.NewSignerFromKey(ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)))
-	b.no(err)
+	b.Must(err)
 	config := &ssh.ServerConfig{NoClientAuth: true}
 	config.AddHostKey(key)
 	socket = &cable{Conn: far}
@@ -160,17 +162,10 @@ func (b *bed) connect() (client, server Peer, socket *cable) {
 	}()
 	client.Conn, client.Channels, client.Requests, err = ssh.NewClientConn(near, "",
 		&ssh.ClientConfig{HostKeyCallback: ssh.FixedHostKey(key.PublicKey())})
-	b.no(err)
-	b.no(<-failed)
+	b.Must(err)
+	b.Must(<-failed)
 	b.Cleanup(func() { client.close(); server.close() })
 	return client, server, socket
-}
-
-func (b *bed) no(err error) {
-	b.Helper()
-	if err != nil {
-		b.Fatal(err)
-	}
 }
 
 // end is one end of a channel.
@@ -193,7 +188,7 @@ func (b *bed) open(from Peer, kind string, extra []byte, at ...Peer) (near end, 
 		})
 	}
 	channel, requests, err := from.Conn.OpenChannel(kind, extra)
-	b.no(err)
+	b.Must(err)
 	accepting.Wait()
 	return end{channel, b, requests}, far
 }
@@ -230,7 +225,7 @@ func tunnelTo(host string) []byte {
 func (e end) send(text string) {
 	e.bed.Helper()
 	_, err := io.WriteString(e, text)
-	e.bed.no(err)
+	e.bed.Must(err)
 }
 
 func (e end) expect(want string) {
@@ -244,13 +239,13 @@ func (e end) expect(want string) {
 func (e end) sendStatus(status uint32) {
 	e.bed.Helper()
 	_, err := e.SendRequest("exit-status", false, ssh.Marshal(struct{ N uint32 }{status}))
-	e.bed.no(err)
+	e.bed.Must(err)
 }
 
 func (e end) exit(status uint32) {
 	e.bed.Helper()
 	e.sendStatus(status)
-	e.bed.no(e.Close())
+	e.bed.Must(e.Close())
 }
 
 // expectEnd reads the rest of a session.
@@ -265,14 +260,15 @@ func (e end) expectEnd(stdout, stderr string, status byte) {
 	}
 }
 
-// until waits for a state of the connection.
-func (b *bed) until(what string, holds func(front.State) bool) {
+// waitState waits for a state of the connection.
+func (b *bed) waitState(what string, holds func(front.State) bool) {
 	b.Helper()
-	for start := time.Now(); !holds(b.state()); time.Sleep(time.Millisecond) {
-		if time.Since(start) > time.Minute {
-			b.Fatalf("waited in vain for %s: %+v", what, b.state())
+	b.Until(what, func() error {
+		if now := b.state(); !holds(now) {
+			return fmt.Errorf("the state is %+v", now)
 		}
-	}
+		return nil
+	})
 }
 
 // expectReason closes the client's connection after the gateway has, or at once if byClient is set.

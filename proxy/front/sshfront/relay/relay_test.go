@@ -36,7 +36,7 @@ func TestCommandSurvives(t *testing.T) {
 			if s := b.state(); s.Primary != 1 || s.Failovers != 1 || s.ToClient != 6 {
 				t.Errorf("state %+v", s)
 			}
-			b.until("the old primary's end", func(s front.State) bool { return !s.Legs[0].Up || name == "killed" })
+			b.waitState("the old primary's end", func(s front.State) bool { return !s.Legs[0].Up || name == "killed" })
 			b.expectReason(front.EndClosed, true)
 		})
 	}
@@ -48,7 +48,7 @@ func TestSilentPrimary(t *testing.T) {
 	client, servers := b.session("exec", "job")
 	b.cables[0].cut()
 	_, err := io.WriteString(servers[1].Stderr(), "sorry")
-	b.no(err)
+	b.Must(err)
 	servers[1].exit(1)
 	client.expectEnd("", "sorry", 1)
 }
@@ -58,8 +58,8 @@ func TestDifferentOutputIsAnError(t *testing.T) {
 	client, servers := b.session("exec", "job")
 	servers[0].send("abc")
 	servers[1].send("aXcdef")
-	b.until("the difference", differs)
-	b.no(b.servers[0].Conn.Close())
+	b.waitState("the difference", differs)
+	b.Must(b.servers[0].Conn.Close())
 	client.expectEnd("abc", lostLine, lostStatus)
 	b.expectReason(front.EndAnswersDiffer, true)
 }
@@ -71,7 +71,7 @@ func TestLossAfterExitStatus(t *testing.T) {
 	servers[0].sendStatus(0)
 	servers[0].send("abc")
 	client.expect("abc")
-	b.no(b.servers[0].Conn.Close())
+	b.Must(b.servers[0].Conn.Close())
 	client.expectEnd("", lostLine, lostStatus)
 	b.expectReason(front.EndServerLost, false)
 }
@@ -82,7 +82,7 @@ func TestTerminalChangesServers(t *testing.T) {
 	servers[0].send("s1$ ")
 	servers[1].send("s2$ ")
 	client.expect("s1$ ")
-	b.no(b.servers[0].Conn.Close())
+	b.Must(b.servers[0].Conn.Close())
 	client.send("x")
 	servers[1].expect("x")
 	servers[1].send("x")
@@ -100,7 +100,7 @@ func TestBackupGetsInputAfterClientHasGone(t *testing.T) {
 	servers[0].expect("data")
 	servers[0].exit(0)
 	client.expectEnd("", "", 0)
-	b.no(b.client.Conn.Close())
+	b.Must(b.client.Conn.Close())
 	servers[1].send("go")
 	servers[1].expect("data")
 	servers[1].exit(0)
@@ -157,7 +157,7 @@ func TestLocalTunnelSurvives(t *testing.T) {
 	servers[0].send("a")
 	servers[1].send("ab")
 	client.expect("a")
-	b.no(b.servers[0].Conn.Close())
+	b.Must(b.servers[0].Conn.Close())
 	client.expect("b")
 }
 
@@ -168,7 +168,7 @@ func TestTunnelToThirdHost(t *testing.T) {
 	if !b.state().Differs {
 		t.Error("the state promises that the tunnel survives")
 	}
-	b.no(b.servers[0].Conn.Close())
+	b.Must(b.servers[0].Conn.Close())
 	b.expectReason(front.EndServerLost, false)
 	if n := <-b.servers[1].Channels; n != nil {
 		t.Error("the backup has got the tunnel too")
@@ -200,7 +200,7 @@ func TestOnlyPrimaryOpensChannels(t *testing.T) {
 	server.send("question")
 	clients[0].expect("question")
 	clients[0].send("answer")
-	b.no(clients[0].Close())
+	b.Must(clients[0].Close())
 	if got, _ := io.ReadAll(server); string(got) != "answer" {
 		t.Errorf("got %q", got)
 	}
@@ -222,7 +222,7 @@ func TestRemoteForward(t *testing.T) {
 	if listen("busy"); !b.state().Differs {
 		t.Error("the state promises that the port survives")
 	}
-	b.no(b.servers[0].Conn.Close())
+	b.Must(b.servers[0].Conn.Close())
 	b.expectReason(front.EndServerLost, false)
 }
 
@@ -245,7 +245,7 @@ func TestInputIsBounded(t *testing.T) {
 	data := strings.Repeat("x", size)
 	go func() { _, _ = io.WriteString(client, data) }()
 	for read := 0; read < size; read += size / 64 {
-		b.until("a full queue", func(s front.State) bool { return s.FromClient >= uint64(min(read+window, size)) })
+		b.waitState("a full queue", func(s front.State) bool { return s.FromClient >= uint64(min(read+window, size)) })
 		if ahead := int(b.state().FromClient) - read; ahead > 2*window {
 			t.Fatalf("the relay has read %d bytes more than the servers", ahead)
 		}
@@ -278,15 +278,15 @@ func TestAbortEndsCloggedConnection(t *testing.T) {
 	b := newBed(t, 1, never)
 	client, servers := b.session("exec", "job")
 	go func() { _, _ = servers[0].Write(make([]byte, window+1)) }()
-	b.until("a full window", func(s front.State) bool { return s.ToClient > window })
+	b.waitState("a full window", func(s front.State) bool { return s.ToClient > window })
 	go func() { _, _ = client.SendRequest("unanswered", true, nil) }()
 	<-servers[0].requests
 	for range 2 * queued {
 		_, err := client.SendRequest("more", false, nil)
-		b.no(err)
+		b.Must(err)
 	}
 	_, _, err := b.servers[0].Conn.SendRequest(keepAlive, true, nil) // meanwhile the relay reads the requests
-	b.no(err)
+	b.Must(err)
 	b.abort()
 	b.expectReason(front.EndAborted, false)
 }

@@ -1,0 +1,91 @@
+package rig
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"sttcp/e2e/lab"
+)
+
+// Scene is a lab with the nodes that run in it: one gateway, or the gateways and witnesses of a cluster. Only Lab is set at first.
+type Scene struct {
+	Lab       *lab.Lab
+	Gateways  []*Gateway // in the order of their start
+	Witnesses []*Gateway
+	// Gateway is the one that gets the operator's commands: the first one, and after WaitActive the active one.
+	Gateway *Gateway
+}
+
+// Launch starts nodes on hosts, and does not wait for them. The default hosts are the configuration's voters, or g1 if it has
+// none. A new node replaces a former one of its host, which must have ended.
+func (s *Scene) Launch(c Config, hosts ...string) error {
+	if hosts == nil {
+		hosts = c.Voters
+	}
+	if hosts == nil {
+		hosts = []string{"g1"}
+	}
+	for _, name := range hosts {
+		node, err := runNode(s.Lab.Host(name), c)
+		if err != nil {
+			return fmt.Errorf("start the node on %s: %w", name, err)
+		}
+		s.add(node)
+	}
+	return nil
+}
+
+func (s *Scene) add(node *Gateway) {
+	hasSameHost := func(other *Gateway) bool { return other.Host == node.Host }
+	if role(node.Host.Name) == "witness" {
+		s.Witnesses = append(slices.DeleteFunc(s.Witnesses, hasSameHost), node)
+		return
+	}
+	s.Gateways = append(slices.DeleteFunc(s.Gateways, hasSameHost), node)
+	if s.Gateway == nil || hasSameHost(s.Gateway) {
+		s.Gateway = node
+	}
+}
+
+// Start is Launch, and then WaitUp.
+func (s *Scene) Start(ctx context.Context, c Config, hosts ...string) error {
+	if err := s.Launch(c, hosts...); err != nil {
+		return err
+	}
+	return s.WaitUp(ctx)
+}
+
+// WaitUp waits until a gateway serves with all servers up, and any other gateways are in sync.
+func (s *Scene) WaitUp(ctx context.Context) error {
+	if len(s.Gateways) > 1 {
+		if err := s.WaitActive(ctx); err != nil {
+			return err
+		}
+	}
+	return s.Gateway.WaitUp(ctx)
+}
+
+// WaitActive waits until one gateway of a cluster is active for all virtual IPs, and all are in sync. That one becomes s.Gateway.
+func (s *Scene) WaitActive(ctx context.Context) error {
+	active, err := Active(ctx, s.Gateways)
+	if err == nil {
+		s.Gateway = active
+	}
+	return err
+}
+
+// Standby returns the first gateway that is not s.Gateway.
+func (s *Scene) Standby() *Gateway {
+	return s.Gateways[slices.IndexFunc(s.Gateways, func(g *Gateway) bool { return g != s.Gateway })]
+}
+
+// Node returns the gateway or witness of a host, nil if there is none.
+func (s *Scene) Node(host string) *Gateway {
+	for _, node := range slices.Concat(s.Gateways, s.Witnesses) {
+		if node.Host.Name == host {
+			return node
+		}
+	}
+	return nil
+}

@@ -28,27 +28,27 @@ func ReleaseTime(timing configs.Timing) time.Duration {
 }
 
 // applyLifetime limits, renews or lifts the lifetime of the address. Only run calls it.
-func (v *virtualIP) applyLifetime() {
-	v.m.mu.Lock()
-	needsLimit := v.lease != nil || v.machine.WasIsolated()
-	v.m.mu.Unlock()
-	hasLimit := !v.limitedAt.IsZero()
+func (e *Election) applyLifetime() {
+	e.m.mu.Lock()
+	needsLimit := e.lease != nil || e.machine.WasIsolated()
+	e.m.mu.Unlock()
+	hasLimit := !e.limitedAt.IsZero()
 	switch {
-	case !v.serving:
-		v.limitedAt = time.Time{}
-	case needsLimit && time.Since(v.limitedAt) >= v.m.timing().Heartbeat:
-		v.limitedAt = time.Now()
-		v.m.gateway.SetLifetime(v.number, lifetime(v.m.timing()))
+	case !e.serving:
+		e.limitedAt = time.Time{}
+	case needsLimit && time.Since(e.limitedAt) >= e.m.timing().Heartbeat:
+		e.limitedAt = time.Now()
+		e.gateway.SetLifetime(lifetime(e.m.timing()))
 	case !needsLimit && hasLimit:
-		v.limitedAt = time.Time{}
-		v.m.gateway.SetLifetime(v.number, Unlimited)
+		e.limitedAt = time.Time{}
+		e.gateway.SetLifetime(Unlimited)
 	}
 }
 
 // inheritLifetime continues after a process that has limited the lifetime of a stateless virtual IP: it was isolated.
-func (v *virtualIP) inheritLifetime() {
-	if v.serving && v.lease == nil && v.m.gateway.HasLifetime(v.number) {
-		v.machine.SetIsolated()
-		v.limitedAt = time.Now().Add(-v.m.timing().Heartbeat) // due for renewal
+func (e *Election) inheritLifetime() {
+	if e.serving && e.lease == nil && e.gateway.HasLifetime() {
+		e.machine.SetIsolated()
+		e.limitedAt = time.Now().Add(-e.m.timing().Heartbeat) // due for renewal
 	}
 }

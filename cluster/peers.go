@@ -47,8 +47,8 @@ func (m *Member) nodeUp(node membership.Node) {
 		m.link.Disconnect(node.Name)
 	}
 	m.peers[node.Name] = &peer{Node: node}
-	for _, v := range m.vips {
-		v.machine.SetWitness(node.Name, node.Role == configs.RoleWitness)
+	for _, e := range m.elections {
+		e.machine.SetWitness(node.Name, node.Role == configs.RoleWitness)
 	}
 	m.log.Info(LogNodeUp, "node", node.Name)
 	m.link.Connect(node.Name, node.Link)
@@ -67,8 +67,8 @@ func (m *Member) nodeDown(node string) {
 
 // removeFromElections removes a node from the elections of all virtual IPs. The caller holds mu.
 func (m *Member) removeFromElections(node string) {
-	for _, v := range m.vips {
-		v.machine.RemovePeer(time.Now(), node)
+	for _, e := range m.elections {
+		e.machine.RemovePeer(time.Now(), node)
 	}
 	m.notify()
 }
@@ -79,14 +79,14 @@ func (m *Member) applyReceived(node string) {
 	if received == nil {
 		return
 	}
-	for _, v := range m.vips {
-		if s, ok := received.states[v.cfg.Name]; ok {
-			v.setPeerState(node, s)
+	for _, e := range m.elections {
+		if s, ok := received.states[e.cfg.Name]; ok {
+			e.setPeerState(node, s)
 		}
 		if received.lacksRoom {
-			v.machine.SetLacksConnections(time.Now(), node)
+			e.machine.SetLacksConnections(time.Now(), node)
 		} else if received.sentAll {
-			v.machine.SetPeerSentAll(time.Now(), node)
+			e.machine.SetPeerSentAll(time.Now(), node)
 		}
 	}
 }
@@ -138,18 +138,18 @@ func (h handler) HandleUpdate(node string, update *link.Update) error {
 		}
 		h.update(node, func(r *receiver) { r.states = states })
 	case *link.Update_Connections:
-		if h.gateway != nil {
+		if h.replication != nil {
 			return h.applyConnections(node, kind.Connections)
 		}
 	case *link.Update_SnapshotEnd:
 		h.update(node, func(r *receiver) { r.sentAll = true })
 	case *link.Update_HandoverRequest:
-		if v := h.vipNamed(kind.HandoverRequest.VirtualIp); v != nil {
-			v.replyToSuccessor(node, kind.HandoverRequest.Term)
+		if e := h.Election(kind.HandoverRequest.VirtualIp); e != nil {
+			e.replyToSuccessor(node, kind.HandoverRequest.Term)
 		}
 	case *link.Update_HandoverPart:
-		if v := h.vipNamed(kind.HandoverPart.VirtualIp); v != nil {
-			v.addHandoverPart(kind.HandoverPart)
+		if e := h.Election(kind.HandoverPart.VirtualIp); e != nil {
+			e.addHandoverPart(kind.HandoverPart)
 		}
 	case *link.Update_Barrier:
 		h.confirm(node, kind.Barrier)
@@ -161,7 +161,7 @@ func (h handler) HandleUpdate(node string, update *link.Update) error {
 
 // applyConnections applies a batch. If the table has no room for it, the stream goes on, but this gateway is not in sync.
 func (h handler) applyConnections(node string, batch []byte) error {
-	err := h.gateway.Apply(batch)
+	err := h.replication.Apply(batch)
 	if !errors.Is(err, replica.ErrNoRoom) {
 		return err
 	}

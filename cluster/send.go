@@ -68,20 +68,21 @@ func (m *Member) sendUpdates() {
 		}
 		r := m.nextRound(underWay)
 		interval := sleepEvery
-		if woken = m.gateway.Asleep(); r.isServing && woken == nil {
+		woken = m.replication.Asleep()
+		if r.isServing && woken == nil {
 			interval = idleEvery
 		}
-		m.gateway.Changes(func(batch []byte) bool {
+		m.replication.Changes(func(batch []byte) bool {
 			interval = changesEvery
 			r.changesTo.sendConnections(batch)
 			return true
 		})
 		r.statesTo.send(r.states)
-		underWay.begin(r.snapshotTo, m.gateway)
+		underWay.begin(r.snapshotTo, m.replication)
 		if len(underWay) > 0 {
 			interval = changesEvery // also after the last batch, because a barrier may wait for it
 		}
-		underWay.advance(m.gateway)
+		underWay.advance(m.replication)
 		pause.Reset(interval)
 		if len(r.barrierTo) > 0 {
 			r.barrierTo.send(&link.Update{Kind: &link.Update_Barrier{Barrier: &link.Barrier{Number: r.barrier}}})
@@ -94,10 +95,10 @@ func (m *Member) nextRound(underWay snapshots) (r round) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	hasNewState := false
-	for _, v := range m.vips {
-		r.isServing = r.isServing || v.serving
-		hasNewState = hasNewState || v.isUnsent
-		v.isUnsent = false
+	for _, e := range m.elections {
+		r.isServing = r.isServing || e.serving
+		hasNewState = hasNewState || e.isUnsent
+		e.isUnsent = false
 	}
 	for _, s := range m.senders {
 		if hasNewState || s.needsSnapshot {
@@ -111,16 +112,18 @@ func (m *Member) nextRound(underWay snapshots) (r round) {
 			r.changesTo = append(r.changesTo, s)
 		}
 		_, awaitsSnapshot := underWay[s]
-		awaitsSnapshot, s.needsSnapshot = awaitsSnapshot || s.needsSnapshot, false
+		awaitsSnapshot = awaitsSnapshot || s.needsSnapshot
+		s.needsSnapshot = false
 		if s.isGateway && !awaitsSnapshot && s.barrier < m.barrier {
-			r.barrierTo, s.barrier = append(r.barrierTo, s), m.barrier
+			r.barrierTo = append(r.barrierTo, s)
+			s.barrier = m.barrier
 		}
 	}
 	r.barrier = m.barrier
 	if len(r.statesTo) > 0 {
 		states := &link.States{}
-		for _, v := range m.vips {
-			states.States = append(states.States, encodeState(v.cfg.Name, v.state()))
+		for _, e := range m.elections {
+			states.States = append(states.States, encodeState(e.cfg.Name, e.state()))
 		}
 		r.states = &link.Update{Kind: &link.Update_States{States: states}}
 	}

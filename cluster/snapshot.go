@@ -20,18 +20,18 @@ type snapshot struct {
 }
 
 // begin begins a snapshot for each stream, in place of one that is under way.
-func (all snapshots) begin(to audience, gateway Gateway) {
+func (all snapshots) begin(to audience, from Replication) {
 	for _, s := range to {
 		if former, has := all[s]; has {
 			former.stop()
 		}
-		next, stop := iter.Pull(gateway.Snapshot)
+		next, stop := iter.Pull(from.Snapshot)
 		all[s] = snapshot{next, stop}
 	}
 }
 
 // advance sends the next batches of each snapshot. After the last one it sends the sessions, and the end.
-func (all snapshots) advance(gateway Gateway) {
+func (all snapshots) advance(from Replication) {
 	var completed audience
 	for s, each := range all {
 		if s.HasEnded() {
@@ -43,7 +43,7 @@ func (all snapshots) advance(gateway Gateway) {
 		}
 	}
 	if len(completed) > 0 {
-		gateway.Sessions(func(batch []byte) bool {
+		from.Sessions(func(batch []byte) bool {
 			completed.sendConnections(batch)
 			return true
 		})

@@ -20,7 +20,7 @@ import (
 // manyBatches is more than may wait on a stream.
 const manyBatches = 6000
 
-// crowded is a Gateway with a long snapshot.
+// crowded is a Replication with a long snapshot.
 type crowded struct {
 	standby
 	read, rounds atomic.Int64 // batches of the snapshot; calls of Changes
@@ -83,7 +83,7 @@ func openLink(t *testing.T, m *Member, name string, events link.Handler) string 
 func TestSnapshotWaitsForSlowNode(t *testing.T) {
 	t.Parallel()
 	active, gateway, slow := newHandler(t), &crowded{}, slowNode{newHandler(t), make(chan *link.Update)}
-	active.gateway = gateway
+	active.replication = gateway
 	active.barrier++
 	openLink(t, active.Member, "g1", active)
 	active.nodeUp(membership.Node{Name: "g2", Role: configs.RoleGateway, Link: openLink(t, slow.Member, "g2", slow)})
@@ -125,7 +125,7 @@ func TestSnapshotWaitsForSlowNode(t *testing.T) {
 	}
 }
 
-// small is a Gateway whose table has no room.
+// small is a Replication whose table has no room.
 type small struct{ standby }
 
 func (small) Apply([]byte) error { return replica.ErrNoRoom }
@@ -133,7 +133,7 @@ func (small) Apply([]byte) error { return replica.ErrNoRoom }
 // A standby that has left out a connection keeps its stream, but is no longer in sync.
 func TestSmallTableIsNotInSync(t *testing.T) {
 	h := newHandler(t)
-	h.gateway = small{}
+	h.replication = small{}
 	end := &link.Update{Kind: &link.Update_SnapshotEnd{}}
 	for i, step := range []struct {
 		update   *link.Update
@@ -147,7 +147,7 @@ func TestSmallTableIsNotInSync(t *testing.T) {
 		if err := h.HandleUpdate("g2", step.update); err != nil {
 			t.Fatal(err)
 		}
-		if got := h.vips[0].machine.State().Synced; got != step.isSynced {
+		if got := h.elections[0].machine.State().Synced; got != step.isSynced {
 			t.Errorf("after update %d: in sync is %v", i, got)
 		}
 	}

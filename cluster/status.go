@@ -72,24 +72,38 @@ func (v VirtualIP) Standby(nodes []Node) (out []string) {
 func (m *Member) VirtualIPs() (out []VirtualIP) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for _, v := range m.vips {
-		active := v.machine.Active()
-		if active == m.cfg.Node.Name && !v.serving {
-			active = "" // this gateway waits for the lease
+	for _, e := range m.elections {
+		status := VirtualIP{
+			Name: e.cfg.Name, Active: e.active(), Term: e.machine.State().Term, Synced: e.machine.Synced(),
+			LessEligible: e.machine.LessEligible(), WithoutMajority: e.gatewaysWithoutMajority(),
 		}
-		status := VirtualIP{Name: v.cfg.Name, Active: active, Term: v.machine.State().Term, Synced: v.machine.Synced()}
-		status.LessEligible, status.WithoutMajority = v.machine.LessEligible(), v.gatewaysWithoutMajority()
-		if v.lease != nil && v.machine.State().Active {
-			status.Obstacle = v.lease.Obstacle()
+		if e.lease != nil && e.machine.State().Active {
+			status.Obstacle = e.lease.Obstacle()
 		}
 		out = append(out, status)
 	}
 	return out
 }
 
-// ReachedElsewhere reports whether another gateway that can take over reaches the server, see election.Machine.
-func (m *Member) ReachedElsewhere(vip int, server string) bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.vips[vip].machine.ReachedElsewhere(server)
+// Active returns the name of the active gateway, or "" if none is known.
+func (e *Election) Active() string {
+	e.m.mu.Lock()
+	defer e.m.mu.Unlock()
+	return e.active()
+}
+
+// active is Active for a caller that holds Member.mu.
+func (e *Election) active() string {
+	active := e.machine.Active()
+	if waitsForLease := active == e.m.cfg.Node.Name && !e.serving; waitsForLease {
+		return ""
+	}
+	return active
+}
+
+// IsReachedElsewhere reports whether another gateway that can take over reaches the server, see election.Machine.
+func (e *Election) IsReachedElsewhere(server string) bool {
+	e.m.mu.Lock()
+	defer e.m.mu.Unlock()
+	return e.machine.ReachedElsewhere(server)
 }

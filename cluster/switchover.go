@@ -11,23 +11,23 @@ import (
 // Switchover makes another gateway active for a virtual IP that this gateway serves. If to is "", it chooses the best
 // one. It returns when the other gateway serves the virtual IP, or with an error if none has taken over after the time of a lease.
 func (m *Member) Switchover(vip, to string) error {
-	v := m.vipNamed(vip)
-	if v == nil {
+	e := m.Election(vip)
+	if e == nil {
 		return fmt.Errorf("virtual IP %q is not configured", vip)
 	}
-	v.readDecisions() // the successor must not miss an order that has just been given
-	successor, err := v.nameSuccessor(to)
+	e.readDecisions() // the successor must not miss an order that has just been given
+	successor, err := e.nameSuccessor(to)
 	if err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(m.ctx, m.timing().Lease)
 	defer cancel()
-	if !v.waitForStandby(ctx) {
+	if !e.waitForStandby(ctx) {
 		return fmt.Errorf("%s has not taken over virtual IP %s within %s", successor, vip, m.timing().Lease)
 	}
 	ctx, cancel = context.WithTimeout(m.ctx, serveWithin)
 	defer cancel()
-	if m.await(ctx, func() bool { return v.servingPeer != "" }) != nil {
+	if m.await(ctx, func() bool { return e.peers[e.machine.Active()].hasAddress() }) != nil {
 		return fmt.Errorf("this gateway has released virtual IP %s, but %s does not serve it yet; see sttcp status there", vip, successor)
 	}
 	return nil
@@ -37,13 +37,13 @@ func (m *Member) Switchover(vip, to string) error {
 const serveWithin = 10 * time.Second
 
 // nameSuccessor begins a switchover to a gateway, or to the best one if to is "". It returns that gateway's name.
-func (v *virtualIP) nameSuccessor(to string) (string, error) {
-	v.m.mu.Lock()
-	defer v.m.mu.Unlock()
-	vip, self := v.cfg.Name, v.m.cfg.Node.Name
-	ready := v.machine.Successors()
-	if !v.serving {
-		return "", fmt.Errorf("virtual IP %s is served by %s, not by this gateway", vip, cmp.Or(v.machine.Active(), "no gateway"))
+func (e *Election) nameSuccessor(to string) (string, error) {
+	e.m.mu.Lock()
+	defer e.m.mu.Unlock()
+	vip, self := e.cfg.Name, e.m.cfg.Node.Name
+	ready := e.machine.Successors()
+	if !e.serving {
+		return "", fmt.Errorf("virtual IP %s is served by %s, not by this gateway", vip, cmp.Or(e.machine.Active(), "no gateway"))
 	}
 	if len(ready) == 0 {
 		return "", fmt.Errorf("no other gateway knows the connections of virtual IP %s", vip)
@@ -52,19 +52,19 @@ func (v *virtualIP) nameSuccessor(to string) (string, error) {
 	if !slices.Contains(ready, to) {
 		return "", fmt.Errorf("%s cannot take over virtual IP %s; candidates: %v", to, vip, ready)
 	}
-	prefersSelf := slices.Index(candidates(v.cfg.Prefer, v.m.cfg.Cluster.Voters), to) > slices.Index(v.cfg.Prefer, self)
-	if v.cfg.Preempt && prefersSelf {
+	prefersSelf := slices.Index(candidates(e.cfg.Prefer, e.m.cfg.Cluster.Voters), to) > slices.Index(e.cfg.Prefer, self)
+	if e.cfg.Preempt && prefersSelf {
 		return "", fmt.Errorf("virtual IP %s prefers %s to %s and would return (preempt: true): "+
 			"stop this gateway, or set preempt: false", vip, self, to)
 	}
-	v.machine.RequestSwitchover(time.Now(), to)
-	v.m.notify()
+	e.machine.RequestSwitchover(time.Now(), to)
+	e.m.notify()
 	return to, nil
 }
 
 // waitForStandby waits until this gateway has stopped serving the virtual IP, and returns false if ctx ends first.
-func (v *virtualIP) waitForStandby(ctx context.Context) bool {
-	return v.m.await(ctx, func() bool { return !v.serving }) == nil
+func (e *Election) waitForStandby(ctx context.Context) bool {
+	return e.m.await(ctx, func() bool { return !e.serving }) == nil
 }
 
 // HandOver hands all virtual IPs over to other gateways. It returns the names of those that this
@@ -72,18 +72,18 @@ func (v *virtualIP) waitForStandby(ctx context.Context) bool {
 // connections yet, HandOver waits for it until ctx ends.
 func (m *Member) HandOver(ctx context.Context) (moved []string) {
 	m.mu.Lock()
-	var wait []*virtualIP
-	for _, v := range m.vips {
-		v.machine.Resign(time.Now())
-		if v.serving && v.machine.HasEligiblePeer() {
-			wait = append(wait, v)
+	var wait []*Election
+	for _, e := range m.elections {
+		e.machine.Resign(time.Now())
+		if e.serving && e.machine.HasEligiblePeer() {
+			wait = append(wait, e)
 		}
 	}
 	m.notify()
 	m.mu.Unlock()
-	for _, v := range wait {
-		if v.waitForStandby(ctx) {
-			moved = append(moved, v.cfg.Name)
+	for _, e := range wait {
+		if e.waitForStandby(ctx) {
+			moved = append(moved, e.cfg.Name)
 		}
 	}
 	return moved

@@ -12,30 +12,30 @@ import (
 // since from one that it has replaced. So each virtual IP has a file in node.run_dir with the term, as 8 bytes, little-endian.
 // The file need not outlast the address, which a reboot removes. So no takeover waits for a disk, as it would with package store.
 
-func (v *virtualIP) termPath() string { return filepath.Join(v.m.cfg.Node.RunDir, "term-"+v.cfg.Name) }
+func (e *Election) termPath() string { return filepath.Join(e.m.cfg.Node.RunDir, "term-"+e.cfg.Name) }
 
 // loadTerm sets savedTerm. Without a valid file it remains 0, with which this gateway yields to every other active one.
-func (v *virtualIP) loadTerm() {
-	content, err := os.ReadFile(v.termPath())
+func (e *Election) loadTerm() {
+	content, err := os.ReadFile(e.termPath())
 	if err == nil {
-		_, err = binary.Decode(content, binary.LittleEndian, &v.savedTerm)
+		_, err = binary.Decode(content, binary.LittleEndian, &e.savedTerm)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		v.m.log.Error("cannot read the term of the previous process", "file", v.termPath(), "error", err)
+		e.m.log.Error("cannot read the term of the previous process", "file", e.termPath(), "error", err)
 	}
 }
 
 // saveTerm writes a new term for the next process. After an error that one finds an earlier term. Only run calls it.
-func (v *virtualIP) saveTerm(term uint64) {
-	if term == v.savedTerm {
+func (e *Election) saveTerm(term uint64) {
+	if term == e.savedTerm {
 		return
 	}
-	v.savedTerm = term
-	file, err := os.OpenFile(v.termPath(), os.O_WRONLY|os.O_CREATE, 0o600) // not truncated, because the process may die here
+	e.savedTerm = term
+	file, err := os.OpenFile(e.termPath(), os.O_WRONLY|os.O_CREATE, 0o600) // not truncated, because the process may die here
 	if err == nil {
 		err = errors.Join(binary.Write(file, binary.LittleEndian, term), file.Close())
 	}
 	if err != nil {
-		v.m.log.Error("cannot save the term for the next process", "virtual_ip", v.cfg.Name, "error", err)
+		e.m.log.Error("cannot save the term for the next process", "virtual_ip", e.cfg.Name, "error", err)
 	}
 }

@@ -27,7 +27,7 @@ const (
 	stragglersShare = 4
 )
 
-// routeWait is one wait for the route to a virtual IP.
+// routeWait is one wait for the route to the virtual IP.
 type routeWait struct {
 	deadline time.Time
 	last     round // guarded by arrival.mu
@@ -48,7 +48,7 @@ func (r round) isMissing() bool { return len(r.late) > 0 && !r.someArrive }
 
 func (r round) lateServers() []string { return slices.Sorted(maps.Values(r.late)) }
 
-// arrival is what a gateway knows about the route to a virtual IP.
+// arrival is what a gateway knows about the route to the virtual IP.
 type arrival struct {
 	due chan struct{} // signals followRoute that the host has the address
 
@@ -88,44 +88,46 @@ func (a *arrival) startAsking() {
 	}
 }
 
-// AwaitsRoute reports whether this gateway has taken a virtual IP over, but does not know yet that the servers' packets arrive.
-func (c *Controller) AwaitsRoute(vip string) bool {
-	wait, _ := c.vips[vip].arrival.current()
+// AwaitsRoute reports whether this gateway has taken the virtual IP over, but does not know yet that the servers' packets arrive.
+func (v *VirtualIP) AwaitsRoute() bool {
+	wait, _ := v.arrival.current()
 	return wait != nil
 }
 
-// Pause makes the plane drop a virtual IP's packets until a time, in nanoseconds of CLOCK_BOOTTIME, or until this gateway takes
+// isReached reports whether the servers' packets to the virtual IP reach this gateway, as far as it knows.
+func (v *VirtualIP) isReached() bool { return !v.isStandby.Load() && !v.AwaitsRoute() }
+
+// Pause makes the plane drop the virtual IP's packets until a time, in nanoseconds of CLOCK_BOOTTIME, or until this gateway takes
 // it over. The connections then stay as the next active gateway knows them.
-func (c *Controller) Pause(vip string, until uint64) {
-	v := c.vips[vip]
+func (v *VirtualIP) Pause(until uint64) {
 	v.arrival.mu.Lock()
 	defer v.arrival.mu.Unlock()
 	v.arrival.yielding = until
-	c.applyPause(v)
+	v.applyPause()
 }
 
 // applyPause tells the plane until when it must pause. The caller holds arrival.mu.
-func (c *Controller) applyPause(v *virtualIP) {
+func (v *VirtualIP) applyPause() {
 	for _, s := range v.services {
 		until := v.arrival.yielding
 		if wait := v.arrival.wait; wait != nil && wait.last.late[s] != "" {
 			until = max(until, datapath.BootTime()+uint64(pauseFor))
 		}
-		c.datapath.Pause(s.ID, until)
+		v.c.datapath.Pause(s.ID, until)
 	}
 }
 
 // inheritRouteWait goes on waiting if the former process has left the plane of an active gateway paused.
-func (c *Controller) inheritRouteWait(v *virtualIP) {
-	isPaused := slices.ContainsFunc(v.services, func(s *service) bool { return c.datapath.IsPaused(s.ID) })
+func (v *VirtualIP) inheritRouteWait() {
+	isPaused := slices.ContainsFunc(v.services, func(s *service) bool { return v.c.datapath.IsPaused(s.ID) })
 	if isPaused && !v.isStandby.Load() {
-		v.arrival.changeRole(true, v.routeTimeout)
+		v.arrival.changeRole(true, v.cfg.RouteTimeout)
 		v.arrival.startAsking()
 	}
 }
 
-// followRoute awaits the route to a virtual IP after each takeover, until ctx ends.
-func (c *Controller) followRoute(ctx context.Context, v *virtualIP) {
+// followRoute awaits the route to the virtual IP after each takeover, until ctx ends.
+func (v *VirtualIP) followRoute(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -133,38 +135,40 @@ func (c *Controller) followRoute(ctx context.Context, v *virtualIP) {
 		case <-v.arrival.due:
 		}
 		if wait, _ := v.arrival.current(); wait != nil {
-			c.awaitRoute(ctx, v, wait)
+			v.awaitRoute(ctx, wait)
 		}
 	}
 }
 
 // awaitRoute asks the servers until their packets arrive, or this gateway's role changes. The deadline ends the wait for some
 // servers, but not for all: a gateway without the route can serve nobody, and hands over (see lacksRoute).
-func (c *Controller) awaitRoute(ctx context.Context, v *virtualIP, wait *routeWait) {
-	began, stragglersEnd := time.Now(), time.Time{}
+func (v *VirtualIP) awaitRoute(ctx context.Context, wait *routeWait) {
+	began := time.Now()
+	var stragglersEnd time.Time
 	var wasLate, wasOverdue bool
 	for ; ; sleep(ctx, askRouteEvery) {
-		found, now := c.askServers(ctx, v), time.Now()
+		found := v.askServers(ctx)
+		now := time.Now()
 		if found.someArrive && stragglersEnd.IsZero() {
-			stragglersEnd = now.Add(v.routeTimeout / stragglersShare)
+			stragglersEnd = now.Add(v.cfg.RouteTimeout / stragglersShare)
 		}
 		isOverdue := now.After(wait.deadline)
 		if found.someArrive {
 			isOverdue = now.After(stragglersEnd)
 		}
 		isOver := found.isComplete() || isOverdue && !found.isMissing()
-		if ctx.Err() != nil || !c.noteRound(v, wait, found, isOver) {
+		if ctx.Err() != nil || !v.noteRound(wait, found, isOver) {
 			return
 		}
 		isLate := len(found.late) > 0
 		switch {
 		case isLate && !wasLate:
-			c.log.Warn("waiting for the route to the virtual IP", "virtual_ip", v.name, "servers", found.lateServers())
+			v.c.log.Warn("waiting for the route to the virtual IP", "virtual_ip", v.cfg.Name, "servers", found.lateServers())
 		case isLate && isOverdue && !wasOverdue:
-			c.log.Error("the route to the virtual IP has not followed", "virtual_ip", v.name, "servers", found.lateServers())
+			v.c.log.Error("the route to the virtual IP has not followed", "virtual_ip", v.cfg.Name, "servers", found.lateServers())
 			wasOverdue = true
 		case found.isComplete() && wasLate:
-			c.log.Info("the route to the virtual IP has followed", "virtual_ip", v.name, "waited", now.Sub(began))
+			v.c.log.Info("the route to the virtual IP has followed", "virtual_ip", v.cfg.Name, "waited", now.Sub(began))
 		}
 		wasLate = wasLate || isLate
 		if isOver {
@@ -173,26 +177,27 @@ func (c *Controller) awaitRoute(ctx context.Context, v *virtualIP, wait *routeWa
 	}
 	v.takeOverHealth()
 	if wasLate { // the answers to the first probes went elsewhere
-		c.recheck(v)
+		v.recheck()
 	}
 }
 
 // noteRound records a round's result, and pauses the plane or lets it go on. It returns false if the wait is no longer current.
-func (c *Controller) noteRound(v *virtualIP, wait *routeWait, found round, isOver bool) bool {
+func (v *VirtualIP) noteRound(wait *routeWait, found round, isOver bool) bool {
 	v.arrival.mu.Lock()
 	defer v.arrival.mu.Unlock()
 	if v.arrival.wait != wait {
 		return false
 	}
-	if wait.last = found; isOver {
+	wait.last = found
+	if isOver {
 		v.arrival.wait = nil
 	}
-	c.applyPause(v)
+	v.applyPause()
 	return true
 }
 
 // askServers checks for all servers at once whether their packets to the legs' source addresses arrive.
-func (c *Controller) askServers(ctx context.Context, v *virtualIP) round {
+func (v *VirtualIP) askServers(ctx context.Context) round {
 	found := round{late: map[*service]string{}}
 	var mu sync.Mutex
 	var asking sync.WaitGroup
@@ -211,7 +216,7 @@ func (c *Controller) askServers(ctx context.Context, v *virtualIP) round {
 	}
 	for _, s := range v.services {
 		for i, server := range s.Servers {
-			for _, source := range c.routedSources(s, server.Address) {
+			for _, source := range v.routedSources(s, server.Address) {
 				asking.Go(func() { ask(s, i, source) })
 			}
 		}
@@ -221,13 +226,13 @@ func (c *Controller) askServers(ctx context.Context, v *virtualIP) round {
 }
 
 // routedSources returns one source address for each route that a server's legs need, if the process can use these addresses.
-func (c *Controller) routedSources(s *service, server netip.Addr) []netip.Addr {
-	first := c.sourceOfLegs(s, server)
+func (v *VirtualIP) routedSources(s *service, server netip.Addr) []netip.Addr {
+	first := v.c.sourceOfLegs(s, server)
 	if !first.IsValid() {
 		return nil
 	}
 	sources := []netip.Addr{first}
-	for _, prefix := range s.VIP.SourceAddresses {
+	for _, prefix := range v.cfg.SourceAddresses {
 		if prefix.Addr().Is4() == server.Is4() {
 			sources = append(sources, prefix.Addr())
 		}
@@ -235,9 +240,9 @@ func (c *Controller) routedSources(s *service, server netip.Addr) []netip.Addr {
 	return sources
 }
 
-// lacksRoute reports whether no server's packets reach this active gateway at a virtual IP, although they reach its own address.
+// lacksRoute reports whether no server's packets reach this active gateway at the virtual IP, although they reach its own address.
 // The route has not followed within route_timeout, or it has been withdrawn since.
-func (v *virtualIP) lacksRoute() bool {
+func (v *VirtualIP) lacksRoute() bool {
 	if wait, last := v.arrival.current(); wait != nil {
 		return last.isMissing() && time.Now().After(wait.deadline)
 	}
@@ -253,25 +258,24 @@ func (v *virtualIP) lacksRoute() bool {
 	return isMisrouted && !v.isStandby.Load()
 }
 
-// recheck makes the plane look at all connections of a virtual IP. Otherwise each one would continue only at its next packet.
-func (c *Controller) recheck(v *virtualIP) {
+// recheck makes the plane look at all connections of the virtual IP. Otherwise each one would continue only at its next packet.
+func (v *VirtualIP) recheck() {
 	var err error
 	for _, s := range v.services {
-		err = errors.Join(err, c.datapath.Recheck(s.ID))
+		err = errors.Join(err, v.c.datapath.Recheck(s.ID))
 	}
 	if err != nil {
-		c.log.Error("some connections will continue only at their next packet", "virtual_ip", v.name, "error", err)
+		v.c.log.Error("some connections will continue only at their next packet", "virtual_ip", v.cfg.Name, "error", err)
 	}
 }
 
-// routeFindings returns a finding for each virtual IP whose clients wait for its route.
-func (c *Controller) routeFindings() (findings []status.Finding) {
-	for _, cfg := range c.cfg.VirtualIPs {
-		if _, last := c.vips[cfg.Name].arrival.current(); len(last.late) > 0 {
-			findings = append(findings, status.Finding{Kind: status.RouteLate, Text: fmt.Sprintf(
-				"clients of virtual IP %s wait, because the packets of server %s do not reach this gateway yet: "+
-					"check that notify or BGP has moved the route", cfg.Name, last.lateServers()[0])})
-		}
+// routeFindings returns a finding if the clients wait for the route.
+func (v *VirtualIP) routeFindings() []status.Finding {
+	_, last := v.arrival.current()
+	if len(last.late) == 0 {
+		return nil
 	}
-	return findings
+	return []status.Finding{{Kind: status.RouteLate, Text: fmt.Sprintf(
+		"clients of virtual IP %s wait, because the packets of server %s do not reach this gateway yet: "+
+			"check that notify or BGP has moved the route", v.cfg.Name, last.lateServers()[0])}}
 }

@@ -110,10 +110,10 @@ func TestDecisionsOfAnotherGateway(t *testing.T) {
 	web := fresh.services[0]
 	fresh.report(web.group, servers.Health{Service: web.Index, Server: 0, Reason: "no answer"})
 	fresh.catchUp()
-	decisions := fresh.Decisions(web.vip.name)
+	decisions := fresh.VirtualIP("front").Decisions()
 	apply := func(standby *Controller, want servers.State) {
 		t.Helper()
-		if err := errors.Join(standby.SetStandby(web.vip.name, true), standby.ApplyDecisions(web.vip.name, decisions)); err != nil {
+		if err := errors.Join(standby.VirtualIP("front").SetStandby(true), standby.VirtualIP("front").ApplyDecisions(decisions)); err != nil {
 			t.Fatal(err)
 		}
 		if got := standby.Servers()[0]; got.State != want {
@@ -135,7 +135,7 @@ func TestStandbyWritesDecisions(t *testing.T) {
 	defer p.finish(t)
 	p.cfg.Cluster, p.vips["front"].groups = &configs.Cluster{}, p.groups[2:] // only the stateful service
 	<-p.unsaved
-	err := errors.Join(p.SetStandby("front", true), p.ApplyDecisions("front", p.Decisions("front")))
+	err := errors.Join(p.VirtualIP("front").SetStandby(true), p.VirtualIP("front").ApplyDecisions(p.VirtualIP("front").Decisions()))
 	if err != nil || len(p.unsaved) == 0 {
 		t.Errorf("no write was requested: %v", err)
 	}
@@ -329,13 +329,13 @@ func TestNamesOfOneMachine(t *testing.T) {
 func TestLeaseEndsDuringWrite(t *testing.T) {
 	p, _ := newFake(t, t.TempDir())
 	ends := false
-	p.SetCluster(Cluster{Store: func(context.Context, string, []byte) error {
+	p.VirtualIP("front").SetElection(fakeElection{store: func(context.Context, []byte) error {
 		if ends {
-			return errors.Join(errors.New("no lease"), p.SetLease("front", 0))
+			return errors.Join(errors.New("no lease"), p.VirtualIP("front").SetLease(0))
 		}
 		return errors.New("no majority")
 	}})
-	if err := p.Lead("front", 1, nil, true); err != nil {
+	if err := p.VirtualIP("front").Lead(1, nil, true); err != nil {
 		t.Fatal(err)
 	}
 	if err := p.writeDecisions(); err == nil {

@@ -81,14 +81,18 @@ func (g *group) formerDecisions(byService map[string]servers.Decisions) (former 
 	return former
 }
 
-// publishDecisions encodes a virtual IP's newest decisions for Decisions. It runs in the loop.
-func (c *Controller) publishDecisions(vip *virtualIP) {
-	encoded, err := encodeDecisions(vip.groups)
+// publishDecisions encodes the newest decisions for Decisions. It runs in the loop.
+func (v *VirtualIP) publishDecisions() {
+	encoded, err := encodeDecisions(v.groups)
 	if err != nil {
-		c.log.Error("cannot encode the decisions about servers for other gateways", "error", err)
+		v.c.log.Error("cannot encode the decisions about servers for other gateways", "error", err)
 	}
-	vip.decisions.Store(&encoded)
+	v.decisions.Store(&encoded)
 }
+
+// Stored returns the decisions that the former process has stored, in the form of VirtualIP.Decisions, or nil. Call it
+// before Start.
+func (c *Controller) Stored() []byte { return c.store.Content() }
 
 // writeDecisionsSoon makes keepDecisions write the newest decisions.
 func (c *Controller) writeDecisionsSoon() {
@@ -161,7 +165,7 @@ func (c *Controller) storeAtVoters(g *group) error {
 	c.catchUp() // Lead may be in progress, and the decisions are the standby's until it has ended
 	ctx, cancel := context.WithTimeout(context.Background(), votersTimeout)
 	defer cancel()
-	err := c.cluster.Store(ctx, g.vip.name, c.Decisions(g.vip.name))
+	err := g.vip.election.Store(ctx, g.vip.Decisions())
 	if !g.leads() {
 		return nil // after a switchover the successor decides
 	}

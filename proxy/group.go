@@ -19,7 +19,7 @@ import (
 // servers.Group about these servers. They run in the loop, except for postResult.
 type group struct {
 	services []*service // in the same order as in servers.Config; constant
-	vip      *virtualIP // of the first service, and in a cluster of all; constant
+	vip      *VirtualIP // of the first service, and in a cluster of all; constant
 
 	// The loop owns the other fields.
 	state        *servers.Group           // replaced when the decisions of another gateway arrive
@@ -113,7 +113,7 @@ func (c *Controller) carryOut(g *group, effects []servers.Effect) {
 			err = c.datapath.SendCommand(datapath.ID(e.Conn), datapath.Command{Kind: datapath.PortOpen, Leg: e.Server})
 		case servers.Write:
 			g.newest = e.Decisions
-			c.publishDecisions(g.vip)
+			g.vip.publishDecisions()
 			c.writeDecisionsSoon()
 		case servers.Check:
 			time.AfterFunc(e.After, func() { g.services[e.Service].health.CheckNow(e.Server) })

@@ -80,7 +80,7 @@ func (c *Controller) applyOwnHealth(g *group) {
 
 // takeOverHealth tells the health checks that they may come from the virtual IP from now on: at a takeover, and again when
 // the wait for its route has ended.
-func (v *virtualIP) takeOverHealth() {
+func (v *VirtualIP) takeOverHealth() {
 	for _, s := range v.services {
 		s.health.TakeOver()
 	}

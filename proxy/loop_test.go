@@ -21,12 +21,23 @@ func TestLeasePathDoesNotWaitForTheLoop(t *testing.T) {
 		release := make(chan struct{})
 		defer close(release)
 		p.post(func() { <-release })
-		err := errors.Join(p.SetStandby("front", false), p.SetLease("front", 1), p.SetLease("front", 0))
-		if _, others := p.Unreached("front"); err != nil || !others || len(p.Decisions("front")) == 0 {
-			t.Errorf("error %v, reaches servers: %v, decisions %q", err, others, p.Decisions("front"))
+		err := errors.Join(p.VirtualIP("front").SetStandby(false), p.VirtualIP("front").SetLease(1), p.VirtualIP("front").SetLease(0))
+		if _, others := p.VirtualIP("front").Unreached(); err != nil || !others || len(p.VirtualIP("front").Decisions()) == 0 {
+			t.Errorf("error %v, reaches servers: %v, decisions %q", err, others, p.VirtualIP("front").Decisions())
 		}
 	})
 }
+
+// fakeElection is an Election without other gateways.
+type fakeElection struct {
+	store func(ctx context.Context, decisions []byte) error
+}
+
+func (e fakeElection) Store(ctx context.Context, decisions []byte) error {
+	return e.store(ctx, decisions)
+}
+func (fakeElection) IsReachedElsewhere(string) bool { return false }
+func (fakeElection) Active() string                 { return "" }
 
 // newLeader returns a Controller that has the lease. Its write of the first decisions waits for the voters until
 // finishWrite is called.
@@ -34,8 +45,8 @@ func newLeader(t *testing.T) (p *Controller, k *fakeKernel, finishWrite func()) 
 	p, k = newFake(t, t.TempDir())
 	voters, written := make(chan struct{}), make(chan error)
 	p.cfg.Cluster = &configs.Cluster{}
-	p.SetCluster(Cluster{Store: func(context.Context, string, []byte) error { <-voters; return nil }})
-	if err := p.Lead("front", 1, nil, true); err != nil {
+	p.VirtualIP("front").SetElection(fakeElection{store: func(context.Context, []byte) error { <-voters; return nil }})
+	if err := p.VirtualIP("front").Lead(1, nil, true); err != nil {
 		t.Fatal(err)
 	}
 	go func() { written <- p.writeDecisions() }()
@@ -67,7 +78,7 @@ func TestWriteOfFormerLeaseDoesNotCount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, _, finishWrite := newLeader(t)
 		defer p.finish(t)
-		if err := errors.Join(p.SetLease("front", 0), p.Lead("front", 2, nil, true)); err != nil {
+		if err := errors.Join(p.VirtualIP("front").SetLease(0), p.VirtualIP("front").Lead(2, nil, true)); err != nil {
 			t.Fatal(err)
 		}
 		finishWrite()
@@ -95,8 +106,8 @@ func TestVotersDoNotGetDecisionsOfStandby(t *testing.T) {
 		p, k := newFake(t, t.TempDir())
 		defer p.finish(t)
 		p.cfg.Cluster = &configs.Cluster{}
-		ofStandby := p.Decisions("front")
-		p.SetCluster(Cluster{Store: func(_ context.Context, _ string, decisions []byte) error {
+		ofStandby := p.VirtualIP("front").Decisions()
+		p.VirtualIP("front").SetElection(fakeElection{store: func(_ context.Context, decisions []byte) error {
 			if bytes.Equal(decisions, ofStandby) {
 				t.Error("the voters get the decisions from before the lease")
 			}
@@ -107,7 +118,7 @@ func TestVotersDoNotGetDecisionsOfStandby(t *testing.T) {
 			go func() { written <- p.storeAtVoters(p.services[2].group) }()
 			synctest.Wait()
 		}}
-		if err := errors.Join(p.Lead("front", 1, nil, true), <-written); err != nil {
+		if err := errors.Join(p.VirtualIP("front").Lead(1, nil, true), <-written); err != nil {
 			t.Fatal(err)
 		}
 	})

@@ -89,7 +89,7 @@ func (c *Controller) newExecution(o Order) (e *execution, err error) {
 		return nil, err
 	}
 	if e.group.vip.isStandby.Load() {
-		return nil, fmt.Errorf("%s %s: this gateway is a standby: %s", o.Action, o.Name, c.whereToOrder(e.group.vip))
+		return nil, fmt.Errorf("%s %s: this gateway is a standby: %s", o.Action, o.Name, e.group.vip.whereToOrder())
 	}
 	return e, nil
 }
@@ -199,7 +199,7 @@ func (e *execution) waitFor(ctx context.Context, what string, services []*servic
 		case err != nil:
 			return rest, fmt.Errorf("wait %s: %w", what, err)
 		case e.group.vip.isStandby.Load(): // its connections are no longer listed here
-			return rest, fmt.Errorf("wait %s: this gateway has become a standby: %s", what, e.c.whereToOrder(e.group.vip))
+			return rest, fmt.Errorf("wait %s: this gateway has become a standby: %s", what, e.group.vip.whereToOrder())
 		case rest.Count() == 0:
 			return rest, nil
 		case rest.Count() != reported && time.Since(reportedAt) >= progressEvery:

@@ -41,7 +41,7 @@ func TestDirectService(t *testing.T) {
 	if n := p.countConnections(); n != 0 || p.services[1].DirectID != id {
 		t.Errorf("%d connections are counted; the number is %d, and was %d", n, p.services[1].DirectID, id)
 	}
-	if err := p.SetStandby("front", true); err != nil {
+	if err := p.VirtualIP("front").SetStandby(true); err != nil {
 		t.Fatal(err)
 	}
 	if direct := k.services[2]; direct.ID != id || direct.ParentID != p.services[1].ID || direct.Front != datapath.FrontDirect {

@@ -7,7 +7,7 @@ import (
 	"sttcp/proxy/join"
 )
 
-// This file carries sessions from one process to the next. For other gateways, see cluster.go.
+// This file carries sessions from one process to the next. For other gateways, see standbys.go.
 
 // restoreSessions continues the sessions that the former process has left. Call it before the observer runs: the plane's
 // ring buffer has the taps that have come since.
@@ -19,22 +19,12 @@ func (c *Controller) restoreSessions() {
 	if err != nil {
 		c.log.Warn("open connections cannot get new legs", "error", err)
 	}
-	for name, vip := range c.vips {
+	for _, vip := range c.vips {
 		if !vip.isStandby.Load() {
-			c.ContinueSessions(name)
+			vip.continueSessions()
 		}
 	}
 	c.hasSessions = true
-}
-
-// ContinueSessions makes the joiner follow a virtual IP's connections from their checkpoints. For a takeover, call it
-// after SetStandby and ApplyHandover, before the address is added.
-func (c *Controller) ContinueSessions(vip string) {
-	for _, s := range c.vips[vip].services {
-		if err := c.keeper.Serve(s.ID); err != nil {
-			c.log.Warn("open connections cannot get new legs", "service", s.Config.Name, "error", err)
-		}
-	}
 }
 
 // leavePlane closes the datapath, and leaves the connections and their sessions to the next process.

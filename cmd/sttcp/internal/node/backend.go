@@ -55,8 +55,8 @@ func (g *gateway) backend() admin.Backend {
 		certificates: g.certificates,
 		notifiers:    g.notifiers,
 	}
-	if g.clustered != nil {
-		b.cluster = g.clustered.member
+	if g.member != nil {
+		b.cluster = g.member
 	}
 	return b
 }

@@ -1,12 +1,10 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
-	"slices"
 	"sync"
 	"time"
 
@@ -21,19 +19,18 @@ import (
 	"sttcp/takeover/vip"
 )
 
-// clusterGateway implements cluster.Gateway: it serves virtual IPs while this gateway is active for them.
-type clusterGateway struct {
-	*proxy.Controller
-	cfg       *configs.Config
+// virtualIP implements cluster.Gateway: it serves a virtual IP while this gateway is active for it.
+type virtualIP struct {
+	*proxy.VirtualIP
+	cfg       *configs.VirtualIP
 	log       *slog.Logger
 	announcer announcer
-	notifiers notifiers
-	member    *cluster.Member
-	placed    [][]vip.Addr // for each virtual IP: its addresses, on the interfaces that they had at the start
+	notifier  *notify.Notifier // nil without a command
+	addrs     []vip.Addr       // those for clients, then the source addresses; on the interfaces that they had at the start
 
-	mu          sync.Mutex
-	activeAddrs []vip.Addr // addresses of the virtual IPs for which this gateway is active; guarded by mu
-	silent      [][]string // for each virtual IP: routers that do not reply, see announce.SilentRouters; guarded by mu
+	mu       sync.Mutex // guards the fields below
+	isActive bool       // the host must have addrs
+	silent   []string   // routers that do not reply, see announce.SilentRouters
 }
 
 // handOverLimit limits how long a clean stop waits until other gateways have taken over.
@@ -61,12 +58,8 @@ func (g *gateway) newCluster() error {
 	case g.cfg.Cluster == nil:
 		return nil
 	case !isGateway: // a witness
-		g.clustered = &clusterGateway{member: cluster.New(g.cfg, cluster.Options{Version: g.opt.Version, Log: g.log})}
+		g.member = cluster.New(g.cfg, cluster.Options{Version: g.opt.Version, Log: g.log})
 		return nil
-	}
-	c := &clusterGateway{
-		Controller: p, cfg: g.cfg, log: g.log, announcer: g.announcer, notifiers: g.notifiers,
-		silent: make([][]string, len(g.cfg.VirtualIPs)),
 	}
 	foreign, err := vip.Foreign(vipAddrs(g.cfg))
 	if len(foreign) > 0 {
@@ -76,40 +69,34 @@ func (g *gateway) newCluster() error {
 	if err != nil {
 		return err
 	}
-	for i, v := range g.cfg.VirtualIPs {
-		c.placed = append(c.placed, addrsOf(v))
-		active := c.HasAddress(i) // the previous process was active
-		if active {
-			c.activeAddrs = append(c.activeAddrs, c.addrs(i)...)
+	gateways := map[string]cluster.Gateway{}
+	for i, cfg := range g.cfg.VirtualIPs {
+		v := &virtualIP{
+			VirtualIP: p.VirtualIP(cfg.Name), cfg: &g.cfg.VirtualIPs[i], addrs: addrsOf(cfg),
+			log: g.log.With("virtual_ip", cfg.Name), announcer: g.announcer, notifier: g.notifiers[i],
 		}
-		if err := errors.Join(c.matchSources(i, active), p.SetStandby(v.Name, !active)); err != nil {
+		v.isActive = v.HasAddress() // the previous process was active
+		if err := errors.Join(v.matchSources(), v.SetStandby(!v.isActive)); err != nil {
 			return err
 		}
+		g.vips = append(g.vips, v)
+		gateways[cfg.Name] = v
 	}
-	index := func(name string) int {
-		return slices.IndexFunc(g.cfg.VirtualIPs, func(v configs.VirtualIP) bool { return v.Name == name })
+	g.member = cluster.New(g.cfg, cluster.Options{Version: g.opt.Version, Log: g.log, Gateways: gateways, Replication: p.Replication()})
+	p.Replication().SetStandbys(g.member)
+	for _, v := range g.vips {
+		v.SetElection(g.member.Election(v.cfg.Name))
 	}
-	p.SetCluster(proxy.Cluster{
-		Store: func(ctx context.Context, vip string, decisions []byte) error {
-			return c.member.Write(ctx, index(vip), decisions)
-		},
-		IsReachedElsewhere: func(vip, server string) bool { return c.member.ReachedElsewhere(index(vip), server) },
-		Active:             func(vip string) string { return c.member.VirtualIPs()[index(vip)].Active },
-		AwaitStandbys:      func(ctx context.Context) []string { return c.member.AwaitStandbys(ctx) },
-	})
-	c.member = cluster.New(g.cfg, cluster.Options{Version: g.opt.Version, Gateway: c, Log: g.log})
-	g.clustered = c
-	return c.member.BeginVotes(p.Stored())
+	return g.member.BeginVotes(p.Stored())
 }
 
 // joinCluster starts the election for the virtual IPs. A clean stop first hands them over. If no
 // other gateway takes over, this one remains a member until its connections have ended.
 func (g *gateway) joinCluster() error {
-	if g.clustered == nil {
+	if g.member == nil {
 		return lease.RemoveVotes(g.cfg.Node.StateDir)
 	}
-	m := g.clustered.member
-	if err := m.Start(g.starting); err != nil {
+	if err := g.member.Start(g.starting); err != nil {
 		return err
 	}
 	g.done.add("hand over", func(context.Context) error {
@@ -118,7 +105,7 @@ func (g *gateway) joinCluster() error {
 		}
 		soon, cancel := context.WithTimeout(context.Background(), handOverLimit)
 		defer cancel()
-		if moved := m.HandOver(soon); len(moved) > 0 {
+		if moved := g.member.HandOver(soon); len(moved) > 0 {
 			g.log.Info("virtual IPs handed over", "virtual_ips", moved)
 		}
 		return nil
@@ -128,173 +115,130 @@ func (g *gateway) joinCluster() error {
 
 // leaveCluster adds the clean-up step that closes the connections to other nodes.
 func (g *gateway) leaveCluster() error {
-	if g.clustered != nil {
-		g.done.add("leave the cluster", func(context.Context) error { return g.clustered.member.Close() })
+	if g.member != nil {
+		g.done.add("leave the cluster", func(context.Context) error { return g.member.Close() })
 	}
 	return nil
 }
 
-func (c *clusterGateway) addrs(i int) []vip.Addr { return c.placed[i] }
+// clientAddrs returns the addresses without the source addresses.
+func (v *virtualIP) clientAddrs() []vip.Addr { return v.addrs[:len(v.cfg.Addresses)] }
 
-// clientAddrs returns the addresses of a virtual IP without its source addresses.
-func (c *clusterGateway) clientAddrs(i int) []vip.Addr {
-	return c.placed[i][:len(c.cfg.VirtualIPs[i].Addresses)]
-}
-
-// matchSources gives the host the source addresses of a virtual IP if it is active for it, and removes them otherwise. A
-// reload may have added some, or the previous process was killed during a move.
-func (c *clusterGateway) matchSources(i int, isActive bool) error {
-	sources := c.addrs(i)[len(c.clientAddrs(i)):]
+// matchSources gives the host the source addresses if it is active, and removes them otherwise. A reload may have added
+// some, or the previous process was killed during a move.
+func (v *virtualIP) matchSources() error {
+	sources := v.addrs[len(v.clientAddrs()):]
 	if len(sources) == 0 {
 		return nil
 	}
-	if !isActive {
+	if !v.isActive {
 		_, err := vip.Remove(sources)
 		return err
 	}
 	added, err := vip.Ensure(sources)
-	c.announcer.Announce(added)
+	v.announcer.Announce(added)
 	return err
 }
 
-// HasAddress reports whether the host has the virtual IP's addresses for clients.
-func (c *clusterGateway) HasAddress(i int) bool {
-	has, err := vip.Has(c.clientAddrs(i))
+// HasAddress reports whether the host has the addresses for clients.
+func (v *virtualIP) HasAddress() bool {
+	has, err := vip.Has(v.clientAddrs())
 	if err != nil {
-		c.log.Error("cannot check whether the host has the virtual IP", "virtual_ip", c.cfg.VirtualIPs[i].Name, "error", err)
+		v.log.Error("cannot check whether the host has the virtual IP", "error", err)
 	}
 	return has
 }
 
-// Activate makes the plane take over the connections, then adds the virtual IP to the host and announces it.
-func (c *clusterGateway) Activate(i int, handover [][]byte) {
-	err := c.SetStandby(c.cfg.VirtualIPs[i].Name, false)
-	var inexact error
-	for _, batch := range handover {
-		inexact = cmp.Or(inexact, c.ApplyHandover(batch))
-	}
-	if inexact != nil {
-		c.log.Warn("digests begin anew after the handover", "virtual_ip", c.cfg.VirtualIPs[i].Name, "error", inexact)
-	}
-	c.ContinueSessions(c.cfg.VirtualIPs[i].Name)
+// Activate makes the data plane take over the connections, then adds the addresses to the host and announces them.
+func (v *virtualIP) Activate(handover [][]byte) {
+	err := v.TakeOver(handover)
 	if err == nil {
-		_, err = vip.Ensure(c.addrs(i))
+		_, err = vip.Ensure(v.addrs)
 	}
 	if err != nil {
-		c.log.Error("cannot activate virtual IP completely", "virtual_ip", c.cfg.VirtualIPs[i].Name, "error", err)
+		v.log.Error("cannot activate virtual IP completely", "error", err)
 	}
-	c.announcer.Announce(c.addrs(i))
-	c.notifiers[i].Set(notify.Active)
-	go c.Resume(c.cfg.VirtualIPs[i].Name)
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.activeAddrs = append(c.activeAddrs, c.addrs(i)...)
+	v.announcer.Announce(v.addrs)
+	v.notifier.Set(notify.Active)
+	go v.Resume()
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.isActive = true
 }
 
-// HandOver pauses the connections of a virtual IP, and yields their exact state.
-func (c *clusterGateway) HandOver(i int, until uint64, yield func(batch []byte) bool) {
-	c.Controller.HandOver(c.cfg.VirtualIPs[i].Name, until, yield)
-}
-
-// AwaitsRoute reports whether this gateway waits for the route to a virtual IP.
-func (c *clusterGateway) AwaitsRoute(i int) bool {
-	return c.Controller.AwaitsRoute(c.cfg.VirtualIPs[i].Name)
-}
-
-// Pause pauses the connections of a virtual IP.
-func (c *clusterGateway) Pause(i int, until uint64) {
-	c.Controller.Pause(c.cfg.VirtualIPs[i].Name, until)
-}
-
-// StandBy removes the virtual IP from the host, and makes the plane standby for it.
-func (c *clusterGateway) StandBy(i int) {
-	c.mu.Lock()
-	defer c.mu.Unlock() // so that restore does not add the addresses again
-	c.activeAddrs = slices.DeleteFunc(c.activeAddrs, func(a vip.Addr) bool { return slices.Contains(c.addrs(i), a) })
-	c.announcer.Stop(c.addrs(i))
-	err := c.Controller.SetLease(c.cfg.VirtualIPs[i].Name, 0)
-	_, e := vip.Remove(c.addrs(i))
-	err = errors.Join(err, e, c.SetStandby(c.cfg.VirtualIPs[i].Name, true))
-	c.notifiers[i].Set(notify.Standby)
-	if err != nil {
-		c.log.Error("cannot remove virtual IP completely", "virtual_ip", c.cfg.VirtualIPs[i].Name, "error", err)
+// StandBy removes the addresses from the host, and makes the data plane a standby.
+func (v *virtualIP) StandBy() {
+	v.mu.Lock()
+	defer v.mu.Unlock() // so that restore does not add the addresses again
+	v.isActive = false
+	v.announcer.Stop(v.addrs)
+	leaseErr := v.SetLease(0)
+	_, removeErr := vip.Remove(v.addrs)
+	standbyErr := v.SetStandby(true)
+	v.notifier.Set(notify.Standby)
+	if err := errors.Join(leaseErr, removeErr, standbyErr); err != nil {
+		v.log.Error("cannot remove virtual IP completely", "error", err)
 	}
 }
 
-// Announce announces a virtual IP again. Unless the overlap was planned, it also repeats the notify command, because the
+// Announce announces the addresses again. Unless the overlap was planned, it also repeats the notify command, because the
 // other gateway's may have run later.
-func (c *clusterGateway) Announce(i int, wasPlanned bool) {
-	c.announcer.Repeat(c.addrs(i))
-	c.mu.Lock()
-	defer c.mu.Unlock() // so that StandBy sets its role afterwards
-	if !wasPlanned && slices.Contains(c.activeAddrs, c.addrs(i)[0]) {
-		c.notifiers[i].Set(notify.Active)
+func (v *virtualIP) Announce(wasPlanned bool) {
+	v.announcer.Repeat(v.addrs)
+	v.mu.Lock()
+	defer v.mu.Unlock() // so that StandBy sets its role afterwards
+	if !wasPlanned && v.isActive {
+		v.notifier.Set(notify.Active)
 	}
 }
 
-// RemoveNeighbours removes the host's neighbour entries for a virtual IP.
-func (c *clusterGateway) RemoveNeighbours(i int) {
-	if err := announce.RemoveNeighbours(c.addrs(i)); err != nil {
-		c.log.Error("the check of the virtual IP may miss the active gateway", "virtual_ip", c.cfg.VirtualIPs[i].Name, "error", err)
+// RemoveNeighbours removes the host's neighbour entries for the addresses.
+func (v *virtualIP) RemoveNeighbours() {
+	if err := announce.RemoveNeighbours(v.addrs); err != nil {
+		v.log.Error("the check of the virtual IP may miss the active gateway", "error", err)
 	}
 }
 
-// Decisions returns this gateway's decisions about the servers of a virtual IP.
-func (c *clusterGateway) Decisions(i int) []byte {
-	return c.Controller.Decisions(c.cfg.VirtualIPs[i].Name)
-}
-
-// ApplyDecisions applies the active gateway's decisions about the servers of a virtual IP.
-func (c *clusterGateway) ApplyDecisions(i int, decisions []byte) error {
-	return c.Controller.ApplyDecisions(c.cfg.VirtualIPs[i].Name, decisions)
-}
-
-// Lead makes this gateway decide about the servers of stateful services.
-func (c *clusterGateway) Lead(i int, ballot uint64, decisions []byte, inSync bool) {
-	if err := c.Controller.Lead(c.cfg.VirtualIPs[i].Name, ballot, decisions, inSync); err != nil {
-		c.log.Error("cannot serve stateful services", "virtual_ip", c.cfg.VirtualIPs[i].Name, "error", err)
-	}
-}
-
-// SetLease lets the plane answer clients of stateful services until the lease expires.
-func (c *clusterGateway) SetLease(i int, until uint64) {
-	if err := c.Controller.SetLease(c.cfg.VirtualIPs[i].Name, until); err != nil {
-		c.log.Error("cannot extend lease", "virtual_ip", c.cfg.VirtualIPs[i].Name, "error", err)
-	}
-}
-
-// HasLifetime reports whether the kernel will remove the virtual IP's addresses.
-func (c *clusterGateway) HasLifetime(i int) bool {
-	expires, err := vip.Expires(c.addrs(i))
+// HasLifetime reports whether the kernel will remove the addresses.
+func (v *virtualIP) HasLifetime() bool {
+	expires, err := vip.Expires(v.addrs)
 	if err != nil {
-		c.log.Error("cannot read the lifetime of the virtual IP", "virtual_ip", c.cfg.VirtualIPs[i].Name, "error", err)
+		v.log.Error("cannot read the lifetime of the virtual IP", "error", err)
 	}
 	return expires
 }
 
-// SetLifetime makes the kernel remove the virtual IP's addresses after a time, or never.
-func (c *clusterGateway) SetLifetime(i int, lifetime time.Duration) {
+// SetLifetime makes the kernel remove the addresses after a time, or never.
+func (v *virtualIP) SetLifetime(lifetime time.Duration) {
 	if lifetime == cluster.Unlimited {
 		lifetime = vip.Forever
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock() // so that restore does not add the addresses at the same time
-	if err := vip.EnsureFor(c.addrs(i), lifetime); err != nil {
-		c.log.Error("cannot set the lifetime of the virtual IP", "virtual_ip", c.cfg.VirtualIPs[i].Name, "error", err)
+	v.mu.Lock()
+	defer v.mu.Unlock() // so that restore does not add the addresses at the same time
+	if err := vip.EnsureFor(v.addrs, lifetime); err != nil {
+		v.log.Error("cannot set the lifetime of the virtual IP", "error", err)
 	}
 }
 
-// Eligibility returns how well this gateway could serve a virtual IP now, and the hosts that it does not reach.
-func (c *clusterGateway) Eligibility(i int) (election.Eligibility, []string) {
-	if !c.announcer.Up(c.addrs(i)) {
+// Eligibility returns how well this gateway could serve the virtual IP now, and the hosts that it does not reach.
+func (v *virtualIP) Eligibility() (election.Eligibility, []string) {
+	if !v.announcer.Up(v.addrs) {
 		return election.Ineligible, nil
 	}
-	unreached, others := c.Unreached(c.cfg.VirtualIPs[i].Name)
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	unreached = append(unreached, c.silent[i]...)
+	unreached, others := v.Unreached()
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	unreached = append(unreached, v.silent...)
 	if !others {
 		return election.Impaired, unreached
 	}
 	return election.Eligible, unreached
+}
+
+// checkRouters finds the routers that do not reply, for Eligibility.
+func (v *virtualIP) checkRouters() {
+	silent := announce.SilentRouters(v.addrs) // before the lock, because a takeover waits for it
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.silent = silent
 }

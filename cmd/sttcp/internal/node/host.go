@@ -8,7 +8,6 @@ import (
 	"sync"
 	"time"
 
-	"sttcp/takeover/announce"
 	"sttcp/takeover/vip"
 )
 
@@ -89,7 +88,10 @@ func (g *gateway) restoreLoop(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-routers.C:
-			if g.checkRouters(); last == "" {
+			for _, v := range g.vips {
+				v.checkRouters()
+			}
+			if last == "" {
 				continue // after an error, the loop tries again at this interval too
 			}
 		case <-sweep.C:
@@ -118,29 +120,20 @@ func (g *gateway) restoreLoop(ctx context.Context) {
 
 const checkRoutersEvery = time.Second
 
-// checkRouters finds the routers that do not reply, for the elections of a cluster.
-func (g *gateway) checkRouters() {
-	if g.clustered == nil {
-		return
-	}
-	silent := make([][]string, len(g.cfg.VirtualIPs))
-	for i := range silent { // before the lock, because a takeover waits for it
-		silent[i] = announce.SilentRouters(g.clustered.addrs(i))
-	}
-	g.clustered.mu.Lock()
-	defer g.clustered.mu.Unlock()
-	g.clustered.silent = silent
-}
-
 // restore attaches the plane where it is missing, then adds missing virtual IPs, so that no packet passes the plane by.
 func (g *gateway) restore() (restored []string, err error) {
 	restored, err = g.proxy.PrepareHost()
 	errs := []error{err}
-	all := vipAddrs(g.cfg)
-	if g.clustered != nil {
-		g.clustered.mu.Lock()
-		defer g.clustered.mu.Unlock()
-		all = g.clustered.activeAddrs
+	var all []vip.Addr
+	if g.member == nil {
+		all = vipAddrs(g.cfg)
+	}
+	for _, v := range g.vips {
+		v.mu.Lock()
+		defer v.mu.Unlock() // so that StandBy removes the addresses afterwards
+		if v.isActive {
+			all = append(all, v.addrs...)
+		}
 	}
 	for _, a := range all { // an error does not prevent the others
 		added, err := g.parts.ensure([]vip.Addr{a})

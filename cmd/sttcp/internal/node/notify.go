@@ -29,7 +29,7 @@ func (g *gateway) openNotifiers() error {
 // beginRoles passes the first roles to the commands. In a cluster, Activate and StandBy pass the later ones.
 func (g *gateway) beginRoles() error {
 	for i, n := range g.notifiers {
-		if g.clustered == nil || g.clustered.HasAddress(i) {
+		if g.member == nil || g.vips[i].HasAddress() {
 			n.Begin(notify.Active)
 		} else {
 			n.Begin(notify.Standby)

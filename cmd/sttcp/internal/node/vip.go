@@ -25,7 +25,7 @@ func (g *gateway) addresses() error {
 	all := vipAddrs(g.cfg)
 	var added []vip.Addr
 	var err error
-	if g.clustered == nil {
+	if g.member == nil {
 		if err := g.parts.check(all); err != nil {
 			return err
 		}
@@ -37,7 +37,7 @@ func (g *gateway) addresses() error {
 		switch {
 		case g.detached:
 			return nil
-		case g.served.Load() || g.clustered != nil: // in a cluster, even a failed start removes all addresses, because the plane stops
+		case g.served.Load() || g.member != nil: // in a cluster, even a failed start removes all addresses, because the plane stops
 			added = all
 		}
 		removed, err := g.parts.remove(added)

@@ -1,0 +1,224 @@
+package proxy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"sttcp/configs"
+	"sttcp/proxy/servers"
+)
+
+// VirtualIP is a virtual IP with its services. In a cluster, the election says through its methods whether this gateway
+// serves it. Only Lead and ApplyDecisions wait for the loop, so nothing delays the election or the renewal of a lease.
+type VirtualIP struct {
+	c        *Controller
+	cfg      *configs.VirtualIP
+	services []*service
+	groups   []*group // those whose first service belongs to this virtual IP
+	election Election // nil without a cluster
+	arrival  arrival
+
+	isStandby atomic.Bool            // another gateway serves it; written by SetStandby
+	hasLease  atomic.Bool            // set by Lead, cleared by SetLease
+	decisions atomic.Pointer[[]byte] // written by the loop, see Decisions
+}
+
+// Election is the part of cluster.Election that a virtual IP uses. The loop never calls these methods, so they may wait
+// for a lock that a caller of the VirtualIP holds.
+type Election interface {
+	// Store stores decisions on a majority of the voters. They take effect only after it has succeeded.
+	Store(ctx context.Context, decisions []byte) error
+	// IsReachedElsewhere reports whether another gateway reaches a server, as named by Unreached, and can take over.
+	IsReachedElsewhere(server string) bool
+	// Active returns the name of the active gateway, or "" if none is known.
+	Active() string
+}
+
+// VirtualIP returns the virtual IP with a name, or nil if it is not configured.
+func (c *Controller) VirtualIP(name string) *VirtualIP { return c.vips[name] }
+
+// SetElection connects the virtual IP to a cluster. Call it before Controller.Start and Lead.
+func (v *VirtualIP) SetElection(election Election) { v.election = election }
+
+// whereToOrder tells the operator of a standby which gateway takes the commands about the virtual IP.
+func (v *VirtualIP) whereToOrder() string {
+	if active := v.election.Active(); active != "" {
+		return fmt.Sprintf("%s is the active gateway of virtual IP %s; run the command there", active, v.cfg.Name)
+	}
+	return fmt.Sprintf("no gateway is active for virtual IP %s now; see sttcp status", v.cfg.Name)
+}
+
+// leads reports whether this gateway has the lease to decide about the group's stateful services.
+func (g *group) leads() bool { return g.vip.hasLease.Load() && g.isStateful() }
+
+// isPassive reports whether another gateway decides about the group's servers.
+func (c *Controller) isPassive(g *group) bool {
+	return c.cfg.Cluster != nil && g.isStateful() && !g.leads()
+}
+
+// SetStandby sets whether another gateway is active for the virtual IP. The error joins those of its services.
+func (v *VirtualIP) SetStandby(standby bool) (err error) {
+	c := v.c
+	if v.isStandby.Load() != standby { // first, so that no health check comes from the virtual IP too early
+		v.arrival.changeRole(!standby, v.cfg.RouteTimeout)
+	}
+	wasStandby := v.isStandby.Swap(standby)
+	for _, s := range v.services {
+		err = errors.Join(err, c.setStandby(s, standby))
+		if standby {
+			c.keeper.StandBy(s.ID, func() { c.joiner.SetStandby(s.ID, true) })
+		} else {
+			c.joiner.SetStandby(s.ID, false)
+		}
+	}
+	if wasStandby && !standby {
+		v.takeOverHealth()
+	}
+	return err
+}
+
+// HandOver pauses the connections until a time, in nanoseconds of CLOCK_BOOTTIME, and yields their exact state and their
+// sessions in batches for the successor's TakeOver.
+func (v *VirtualIP) HandOver(until uint64, yield func(batch []byte) bool) {
+	var ids []uint16
+	for _, s := range v.services {
+		ids = append(ids, s.ID)
+	}
+	v.Pause(until)
+	v.c.datapath.HandOver(ids, until, yield)
+	if err := v.c.datapath.FlushEvents(); err != nil { // the sessions need the last taps before the pause
+		v.c.log.Warn("busy connections cannot get new legs after the handover", "virtual_ip", v.cfg.Name, "error", err)
+	}
+	v.c.keeper.Export(ids, yield)
+}
+
+// TakeOver makes this gateway serve the connections and their sessions. Call it before the address is added to this host.
+// handover has the batches of the predecessor's HandOver, or none. The error is that of SetStandby.
+func (v *VirtualIP) TakeOver(handover [][]byte) error {
+	err := v.SetStandby(false)
+	if inexact := v.c.replication.applyHandover(handover); inexact != nil {
+		v.c.log.Warn("digests begin anew after the handover", "virtual_ip", v.cfg.Name, "error", inexact)
+	}
+	v.continueSessions()
+	return err
+}
+
+// continueSessions makes the joiner follow the connections from their checkpoints.
+func (v *VirtualIP) continueSessions() {
+	for _, s := range v.services {
+		if err := v.c.keeper.Serve(s.ID); err != nil {
+			v.c.log.Warn("open connections cannot get new legs", "service", s.Config.Name, "error", err)
+		}
+	}
+}
+
+// Resume makes the plane continue the connections after a takeover, and begins to ask whether the route has
+// followed. Call it when the address has been announced.
+func (v *VirtualIP) Resume() {
+	v.arrival.startAsking()
+	v.recheck()
+}
+
+// Decisions returns the newest decisions about the servers, as JSON. Another gateway passes them to
+// ApplyDecisions or Lead. The caller must not change them.
+func (v *VirtualIP) Decisions() []byte { return *v.decisions.Load() }
+
+// ApplyDecisions replaces a standby's decisions about the servers by those of the active gateway. If they
+// cannot be decoded, it returns an error and changes nothing.
+func (v *VirtualIP) ApplyDecisions(encoded []byte) error {
+	byService, err := decodeDecisions(encoded)
+	if err != nil {
+		return err
+	}
+	return v.c.call(func() error {
+		for _, g := range v.groups {
+			if v.isStandby.Load() && !g.leads() {
+				decisions := g.formerDecisions(byService)
+				v.continueFrom(g, decisions, servers.Start{Ballot: decisions.Ballot, Plane: decisions.Plane, Active: decisions.Primary})
+			}
+		}
+		v.c.writeDecisionsSoon() // this gateway may run without the cluster later
+		return nil
+	})
+}
+
+// Lead makes this gateway decide about the servers of stateful services, under the ballot of its lease.
+// encoded contains the decisions of the former gateway. inSync is false if this gateway may not know all connections; then
+// only the primary counts as in sync. The plane answers clients only after SetLease. If the decisions cannot be decoded,
+// Lead returns an error and changes nothing.
+func (v *VirtualIP) Lead(ballot uint64, encoded []byte, inSync bool) error {
+	byService, err := decodeDecisions(encoded)
+	if err != nil {
+		return err
+	}
+	return v.c.call(func() error {
+		v.hasLease.Store(true)
+		for _, g := range v.groups {
+			if !g.isStateful() {
+				continue
+			}
+			decisions, start := g.formerDecisions(byService), g.start(v.c.datapath)
+			start.Ballot = ballot
+			if inSync && decisions.Plane != "" {
+				start.Plane = decisions.Plane
+				decisions.Ballot = ballot // the voters that have granted the lease have stored these decisions
+			}
+			if start.Active == "" || v.isStandby.Load() {
+				start.Active = decisions.Primary
+			}
+			v.continueFrom(g, decisions, start)
+		}
+		return nil
+	})
+}
+
+// continueFrom makes a group continue from the decisions of another gateway. It runs in the loop.
+func (v *VirtualIP) continueFrom(g *group, decisions servers.Decisions, start servers.Start) {
+	state, effects := servers.New(g.config(), decisions, start, time.Now())
+	g.state = state
+	g.newest = state.Decisions()
+	g.counting = nil
+	g.noteHealthElsewhere()
+	v.publishDecisions()
+	if v.c.isPassive(g) {
+		return
+	}
+	v.c.carryOut(g, effects)
+	v.c.applyOwnHealth(g)
+}
+
+// SetLease sets the time until which the plane may answer clients of stateful services, in nanoseconds of
+// CLOCK_BOOTTIME. 0 ends the lease, and this gateway stops deciding about their servers.
+func (v *VirtualIP) SetLease(until uint64) (err error) {
+	if until == 0 {
+		v.hasLease.Store(false)
+	}
+	for _, s := range v.services {
+		if s.Config.Stateful {
+			err = errors.Join(err, v.c.datapath.SetLease(s.ID, until))
+		}
+	}
+	return err
+}
+
+// Unreached returns the names of the servers that fail the health checks from this host's own address.
+// others is true if at least one server passes these checks, or those that take the legs' path. A missing route counts as a
+// further name, so that the gateway hands over.
+func (v *VirtualIP) Unreached() (names []string, others bool) {
+	for _, s := range v.services {
+		for server := range s.Servers {
+			isUnreached := s.health.IsUnreached(server)
+			if isUnreached {
+				names = append(names, s.FullName(server))
+			}
+			others = others || !isUnreached || !s.health.IsDown(server)
+		}
+	}
+	if v.lacksRoute() {
+		names = append(names, "route to the virtual IP")
+	}
+	return names, others
+}

@@ -161,3 +161,53 @@ func TestClosedServersAreFree(t *testing.T) {
 	w.Must(w.dial(lab.VIP4, 7).Send("end fin"))
 	w.echoes(w.dial(lab.VIP4, 7))
 }
+
+// With `balance: source`, a client has one server, whoever chooses it: the data plane for a new connection, the daemon for
+// one that a drain moves, and the worker for SSH.
+func TestSourceHasOneServer(t *testing.T) {
+	t.Parallel()
+	hosts := []string{"s1", "s2", "s3", "s4"}
+	w := newWorld(t, lab.Options{}, "s3", "s4")
+	web := &webClient{webDialog: webDialog{address: lab.VIP4}, w: w}
+	keys, err := rig.NewSSHKeys(t.TempDir())
+	w.Must(err)
+	for _, host := range hosts {
+		w.serveOn(host, web.serve)
+		_, err := rig.StartSSHD(w.Ctx, w.Lab.Host(host), keys, "")
+		w.Must(err)
+	}
+	const bySource = "legs: 1\nbalance: source\n"
+	sshKeys := fmt.Sprintf("ssh: {host_keys: [%s], login_key: %s}", keys.Host.File, keys.Login.File)
+	w.start(rig.Config{Services: []rig.Service{
+		{Name: "svc", Ports: "80", Servers: hosts, Extra: bySource + webProtocol},
+		{Name: "ssh", Ports: "22", Servers: hosts, Extra: bySource + sshKeys},
+	}})
+	serverOfSSH := func() (server string) {
+		c := w.dial(lab.VIP4, 22)
+		session, _, _, err := ssh.NewClientConn(c, "gateway:22", keys.ClientConfig())
+		w.Must(err)
+		w.Until("the SSH connection", func() error {
+			shown, err := w.connection(c)
+			server = shown.Primary
+			return err
+		})
+		w.Must(session.Close())
+		return server
+	}
+
+	var open []*rig.Conn
+	for range hosts[1:] {
+		for range 3 {
+			open = append(open, w.dial(lab.VIP4, 80))
+		}
+		servers := map[string]int{serverOfSSH(): 1}
+		for _, c := range open {
+			w.Must(web.ask(c, 0))
+			servers[web.server]++
+		}
+		if len(servers) != 1 {
+			t.Fatalf("the client's connections are at the servers %v", servers)
+		}
+		w.order("server", "drain", web.server)
+	}
+}

@@ -13,7 +13,6 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"sttcp/configs"
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/front/control"
 	"sttcp/proxy/front/supervisor"
@@ -73,18 +72,6 @@ func (c *Controller) AwaitWorker(ctx context.Context) {
 	c.workers.AwaitReady(ctx)
 }
 
-// workerModes and workerBalances contain the workers' names for modes and balancing rules.
-var (
-	workerModes = map[servers.Mode]control.Mode{
-		servers.Full: control.Mode_UP, servers.Failing: control.Mode_DOWN,
-		servers.Draining: control.Mode_DRAINED, servers.Out: control.Mode_OUT, servers.Declining: control.Mode_DRAINED,
-	}
-	workerBalances = map[configs.Balance]control.Balance{
-		configs.BalancePrimary: control.Balance_BY_PRIMARY, configs.BalanceRoundRobin: control.Balance_BY_TURN,
-		configs.BalanceSource: control.Balance_BY_SOURCE, configs.BalanceLeastConn: control.Balance_BY_LEGS,
-	}
-)
-
 // steerWorkers passes to the workers what the plane has got about a service. It does not wait for them. It runs in the loop.
 func (c *Controller) steerWorkers(s *service) {
 	if !s.Config.HasFront() {
@@ -92,10 +79,10 @@ func (c *Controller) steerWorkers(s *service) {
 	}
 	c.workers.Update(s.Name, func(to *control.Service) {
 		to.Id, to.DirectId, to.Primary = uint32(s.ID), uint32(s.DirectID), uint32(c.datapath.Active(s.ID))
-		to.Legs, to.Balance, to.Servers = uint32(s.legs), workerBalances[s.Config.BalanceWith(s.legs)], nil
+		to.Legs, to.Balance, to.Servers = uint32(s.legs), string(s.Config.BalanceWith(s.legs)), nil
 		for i, server := range s.Servers {
 			to.Servers = append(to.Servers, &control.Server{
-				Id: uint32(server.ID), Name: server.Name, Address: s.ServerAddr(i).String(), Mode: workerModes[s.modes[i]],
+				Id: uint32(server.ID), Name: server.Name, Address: s.ServerAddr(i).String(), State: uint32(planeStates[s.modes[i]]),
 				Weight: uint32(server.Weight), IsBackup: server.Backup, MaxLegs: uint32(server.MaxConn),
 			})
 		}

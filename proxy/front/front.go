@@ -20,6 +20,8 @@ import (
 	"net"
 	"net/netip"
 	"time"
+
+	"sttcp/proxy/conn"
 )
 
 // Handler serves the clients of one service.
@@ -100,19 +102,8 @@ type Server struct {
 	ID      uint16 // number in the plane's tables
 	Name    string
 	Address netip.AddrPort
-	Mode    Mode
+	State   conn.ServerState
 }
-
-// Mode is how connections may use a server.
-type Mode uint8
-
-// The modes of a server.
-const (
-	Up       Mode = iota
-	Down          // its health checks fail; a connection leaves it if another server can continue
-	Draining      // an operator wants connections to leave it if another server can continue
-	Out           // connections must leave it at once
-)
 
 // State is the state of a connection that the plane's table does not show.
 type State struct {

@@ -4,36 +4,51 @@ import (
 	"maps"
 	"testing"
 
+	"sttcp/configs"
 	"sttcp/proxy/conn"
 )
 
-func TestChooseByShare(t *testing.T) {
-	full := func() bool { return true }
-	one, three, backup := Share{Weight: 1}, Share{Weight: 3}, Share{Weight: 1, IsBackup: true}
-	for name, c := range map[string]struct {
-		shares   map[uint16]Share
+// loadedPlane is a data plane in which each server has one leg.
+type loadedPlane struct{ Plane }
+
+func (loadedPlane) Legs(uint16) int { return 1 }
+
+func TestChoose(t *testing.T) {
+	one, three := configs.Server{Weight: 1}, configs.Server{Weight: 3}
+	backup, full := configs.Server{Weight: 1, Backup: true}, configs.Server{Weight: 1, MaxConn: 1}
+	j := New(Config{Plane: loadedPlane{}})
+	for name, test := range map[string]struct {
+		keys     map[uint16]configs.Server
 		replaces bool
+		failing  uint16
+		waitedAt uint16
 		want     map[uint16]int
 	}{
-		"weights":                      {map[uint16]Share{1: one, 2: three, 3: {}}, false, map[uint16]int{1: 10, 2: 30}},
-		"a backup server comes last":   {map[uint16]Share{1: backup, 2: one, 3: {}}, false, map[uint16]int{2: 40}},
-		"a second leg may use it":      {map[uint16]Share{1: backup, 2: {Weight: 1, IsFull: full}, 3: {}}, false, map[uint16]int{1: 40}},
-		"the only leg waits for room":  {map[uint16]Share{1: backup, 2: {Weight: 1, IsFull: full}, 3: {}}, true, nil},
-		"unless no other server is up": {map[uint16]Share{1: backup, 2: {}, 3: {}}, true, map[uint16]int{1: 40}},
+		"weights":                      {keys: map[uint16]configs.Server{1: one, 2: three, 3: {}}, want: map[uint16]int{1: 10, 2: 30}},
+		"a backup server comes last":   {keys: map[uint16]configs.Server{1: backup, 2: one, 3: {}}, want: map[uint16]int{2: 40}},
+		"a second leg may use it":      {keys: map[uint16]configs.Server{1: backup, 2: full, 3: {}}, want: map[uint16]int{1: 40}},
+		"the only leg waits for room":  {keys: map[uint16]configs.Server{1: backup, 2: full, 3: {}}, replaces: true},
+		"unless no other server is up": {keys: map[uint16]configs.Server{1: backup, 2: {}, 3: {}}, replaces: true, want: map[uint16]int{1: 40}},
+		"joins fail at a server":       {keys: map[uint16]configs.Server{3: backup}, failing: 1, want: map[uint16]int{2: 40}},
+		"it has waited at a server":    {waitedAt: 2, want: map[uint16]int{2: 40}},
 	} {
-		s := newService(Service{Servers: []uint16{1, 2, 3}, Shares: c.shares})
+		s := newService(Service{Servers: []uint16{1, 2, 3}, ServerKeys: test.keys, Balance: configs.BalanceRoundRobin})
 		for _, each := range s.servers {
 			each.state = conn.ServerUp
+			if each.id == test.failing {
+				each.failures = 1
+			}
 		}
-		st, got := &State{}, map[uint16]int{}
-		n := need{servers: (&tracked{service: s}).candidates(st), replaces: c.replaces}
-		for slot := range uint32(40) {
-			if chosen := n.choose(slot, st); chosen != nil {
+		c, st, got := &tracked{service: s, waitedAt: s.server(test.waitedAt)}, &State{}, map[uint16]int{}
+		n := need{servers: c.candidates(st), replaces: test.replaces}
+		for range 40 {
+			if chosen := j.choose(c, st, n); chosen != nil {
+				c.takeTurn(n, chosen)
 				got[chosen.id]++
 			}
 		}
-		if !maps.Equal(got, c.want) {
-			t.Errorf("%s: joins by server %v, want %v", name, got, c.want)
+		if !maps.Equal(got, test.want) {
+			t.Errorf("%s: joins by server %v, want %v", name, got, test.want)
 		}
 	}
 }

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
 /* The choice of a new connection's servers. Each server that can get a leg has a rank, and the lowest rank wins: first
- * for the primary, then among the others for the second leg. proxy/front/worker/choose.go does the same for SSH. */
+ * for the primary, then among the others for the second leg. proxy/balance does the same for joins and SSH. */
 #ifndef BALANCE_H
 #define BALANCE_H
 

@@ -82,111 +82,6 @@ func (Phase) EnumDescriptor() ([]byte, []int) {
 	return file_control_proto_rawDescGZIP(), []int{0}
 }
 
-type Balance int32
-
-const (
-	Balance_BY_PRIMARY Balance = 0
-	Balance_BY_TURN    Balance = 1
-	Balance_BY_SOURCE  Balance = 2
-	Balance_BY_LEGS    Balance = 3
-)
-
-// Enum value maps for Balance.
-var (
-	Balance_name = map[int32]string{
-		0: "BY_PRIMARY",
-		1: "BY_TURN",
-		2: "BY_SOURCE",
-		3: "BY_LEGS",
-	}
-	Balance_value = map[string]int32{
-		"BY_PRIMARY": 0,
-		"BY_TURN":    1,
-		"BY_SOURCE":  2,
-		"BY_LEGS":    3,
-	}
-)
-
-func (x Balance) Enum() *Balance {
-	p := new(Balance)
-	*p = x
-	return p
-}
-
-func (x Balance) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (Balance) Descriptor() protoreflect.EnumDescriptor {
-	return file_control_proto_enumTypes[1].Descriptor()
-}
-
-func (Balance) Type() protoreflect.EnumType {
-	return &file_control_proto_enumTypes[1]
-}
-
-func (x Balance) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
-}
-
-// Deprecated: Use Balance.Descriptor instead.
-func (Balance) EnumDescriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{1}
-}
-
-// Mode has the numbers of front.Mode.
-type Mode int32
-
-const (
-	Mode_UP      Mode = 0
-	Mode_DOWN    Mode = 1
-	Mode_DRAINED Mode = 2
-	Mode_OUT     Mode = 3
-)
-
-// Enum value maps for Mode.
-var (
-	Mode_name = map[int32]string{
-		0: "UP",
-		1: "DOWN",
-		2: "DRAINED",
-		3: "OUT",
-	}
-	Mode_value = map[string]int32{
-		"UP":      0,
-		"DOWN":    1,
-		"DRAINED": 2,
-		"OUT":     3,
-	}
-)
-
-func (x Mode) Enum() *Mode {
-	p := new(Mode)
-	*p = x
-	return p
-}
-
-func (x Mode) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (Mode) Descriptor() protoreflect.EnumDescriptor {
-	return file_control_proto_enumTypes[2].Descriptor()
-}
-
-func (Mode) Type() protoreflect.EnumType {
-	return &file_control_proto_enumTypes[2]
-}
-
-func (x Mode) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
-}
-
-// Deprecated: Use Mode.Descriptor instead.
-func (Mode) EnumDescriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{2}
-}
-
 // End is why a connection has ended. Its name in lower case appears in the log, the metrics and docs/REFERENCE.md.
 type End int32
 
@@ -257,11 +152,11 @@ func (x End) String() string {
 }
 
 func (End) Descriptor() protoreflect.EnumDescriptor {
-	return file_control_proto_enumTypes[3].Descriptor()
+	return file_control_proto_enumTypes[1].Descriptor()
 }
 
 func (End) Type() protoreflect.EnumType {
-	return &file_control_proto_enumTypes[3]
+	return &file_control_proto_enumTypes[1]
 }
 
 func (x End) Number() protoreflect.EnumNumber {
@@ -270,7 +165,7 @@ func (x End) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use End.Descriptor instead.
 func (End) EnumDescriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{3}
+	return file_control_proto_rawDescGZIP(), []int{1}
 }
 
 type Nothing struct {
@@ -413,8 +308,8 @@ type Service struct {
 	Servers       []*Server              `protobuf:"bytes,3,rep,name=servers,proto3" json:"servers,omitempty"`
 	Primary       uint32                 `protobuf:"varint,4,opt,name=primary,proto3" json:"primary,omitempty"` // ID of the server that new connections prefer
 	Legs          uint32                 `protobuf:"varint,5,opt,name=legs,proto3" json:"legs,omitempty"`
-	Balance       Balance                `protobuf:"varint,6,opt,name=balance,proto3,enum=sttcp.front.Balance" json:"balance,omitempty"`
 	IsStandby     bool                   `protobuf:"varint,7,opt,name=is_standby,json=isStandby,proto3" json:"is_standby,omitempty"` // another gateway serves it, so the worker resets its clients
+	Balance       string                 `protobuf:"bytes,8,opt,name=balance,proto3" json:"balance,omitempty"`                       // configs.Balance
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -484,13 +379,6 @@ func (x *Service) GetLegs() uint32 {
 	return 0
 }
 
-func (x *Service) GetBalance() Balance {
-	if x != nil {
-		return x.Balance
-	}
-	return Balance_BY_PRIMARY
-}
-
 func (x *Service) GetIsStandby() bool {
 	if x != nil {
 		return x.IsStandby
@@ -498,13 +386,20 @@ func (x *Service) GetIsStandby() bool {
 	return false
 }
 
+func (x *Service) GetBalance() string {
+	if x != nil {
+		return x.Balance
+	}
+	return ""
+}
+
 type Server struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            uint32                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	Address       string                 `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"` // ADDRESS:PORT
-	Mode          Mode                   `protobuf:"varint,4,opt,name=mode,proto3,enum=sttcp.front.Mode" json:"mode,omitempty"`
-	Weight        uint32                 `protobuf:"varint,5,opt,name=weight,proto3" json:"weight,omitempty"` // 0: it gets no new connections
+	State         uint32                 `protobuf:"varint,4,opt,name=state,proto3" json:"state,omitempty"`    // conn.ServerState
+	Weight        uint32                 `protobuf:"varint,5,opt,name=weight,proto3" json:"weight,omitempty"`  // 0: it gets no new connections
 	IsBackup      bool                   `protobuf:"varint,6,opt,name=is_backup,json=isBackup,proto3" json:"is_backup,omitempty"`
 	MaxLegs       uint32                 `protobuf:"varint,7,opt,name=max_legs,json=maxLegs,proto3" json:"max_legs,omitempty"` // 0: no limit
 	unknownFields protoimpl.UnknownFields
@@ -562,11 +457,11 @@ func (x *Server) GetAddress() string {
 	return ""
 }
 
-func (x *Server) GetMode() Mode {
+func (x *Server) GetState() uint32 {
 	if x != nil {
-		return x.Mode
+		return x.State
 	}
-	return Mode_UP
+	return 0
 }
 
 func (x *Server) GetWeight() uint32 {
@@ -1299,21 +1194,21 @@ const file_control_proto_rawDesc = "" +
 	"\bservices\x18\x02 \x03(\v2#.sttcp.front.Settings.ServicesEntryR\bservices\x1aQ\n" +
 	"\rServicesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12*\n" +
-	"\x05value\x18\x02 \x01(\v2\x14.sttcp.front.ServiceR\x05value:\x028\x01\"\xe2\x01\n" +
+	"\x05value\x18\x02 \x01(\v2\x14.sttcp.front.ServiceR\x05value:\x028\x01\"\xd2\x01\n" +
 	"\aService\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x1b\n" +
 	"\tdirect_id\x18\x02 \x01(\rR\bdirectId\x12-\n" +
 	"\aservers\x18\x03 \x03(\v2\x13.sttcp.front.ServerR\aservers\x12\x18\n" +
 	"\aprimary\x18\x04 \x01(\rR\aprimary\x12\x12\n" +
-	"\x04legs\x18\x05 \x01(\rR\x04legs\x12.\n" +
-	"\abalance\x18\x06 \x01(\x0e2\x14.sttcp.front.BalanceR\abalance\x12\x1d\n" +
+	"\x04legs\x18\x05 \x01(\rR\x04legs\x12\x1d\n" +
 	"\n" +
-	"is_standby\x18\a \x01(\bR\tisStandby\"\xbd\x01\n" +
+	"is_standby\x18\a \x01(\bR\tisStandby\x12\x18\n" +
+	"\abalance\x18\b \x01(\tR\abalanceJ\x04\b\x06\x10\a\"\xac\x01\n" +
 	"\x06Server\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
-	"\aaddress\x18\x03 \x01(\tR\aaddress\x12%\n" +
-	"\x04mode\x18\x04 \x01(\x0e2\x11.sttcp.front.ModeR\x04mode\x12\x16\n" +
+	"\aaddress\x18\x03 \x01(\tR\aaddress\x12\x14\n" +
+	"\x05state\x18\x04 \x01(\rR\x05state\x12\x16\n" +
 	"\x06weight\x18\x05 \x01(\rR\x06weight\x12\x1b\n" +
 	"\tis_backup\x18\x06 \x01(\bR\bisBackup\x12\x19\n" +
 	"\bmax_legs\x18\a \x01(\rR\amaxLegs\"\x90\x02\n" +
@@ -1386,18 +1281,7 @@ const file_control_proto_rawDesc = "" +
 	"\tACCEPTING\x10\x01\x12\f\n" +
 	"\bDRAINING\x10\x02\x12\f\n" +
 	"\bSTOPPING\x10\x03\x12\f\n" +
-	"\bABORTING\x10\x04*B\n" +
-	"\aBalance\x12\x0e\n" +
-	"\n" +
-	"BY_PRIMARY\x10\x00\x12\v\n" +
-	"\aBY_TURN\x10\x01\x12\r\n" +
-	"\tBY_SOURCE\x10\x02\x12\v\n" +
-	"\aBY_LEGS\x10\x03*.\n" +
-	"\x04Mode\x12\x06\n" +
-	"\x02UP\x10\x00\x12\b\n" +
-	"\x04DOWN\x10\x01\x12\v\n" +
-	"\aDRAINED\x10\x02\x12\a\n" +
-	"\x03OUT\x10\x03*\x92\x02\n" +
+	"\bABORTING\x10\x04*\x92\x02\n" +
 	"\x03End\x12\x12\n" +
 	"\x0eINTERNAL_ERROR\x10\x00\x12\n" +
 	"\n" +
@@ -1434,60 +1318,56 @@ func file_control_proto_rawDescGZIP() []byte {
 	return file_control_proto_rawDescData
 }
 
-var file_control_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
+var file_control_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
 var file_control_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_control_proto_goTypes = []any{
 	(Phase)(0),           // 0: sttcp.front.Phase
-	(Balance)(0),         // 1: sttcp.front.Balance
-	(Mode)(0),            // 2: sttcp.front.Mode
-	(End)(0),             // 3: sttcp.front.End
-	(*Nothing)(nil),      // 4: sttcp.front.Nothing
-	(*Serials)(nil),      // 5: sttcp.front.Serials
-	(*Settings)(nil),     // 6: sttcp.front.Settings
-	(*Service)(nil),      // 7: sttcp.front.Service
-	(*Server)(nil),       // 8: sttcp.front.Server
-	(*Event)(nil),        // 9: sttcp.front.Event
-	(*Heartbeat)(nil),    // 10: sttcp.front.Heartbeat
-	(*Record)(nil),       // 11: sttcp.front.Record
-	(*MissedUpload)(nil), // 12: sttcp.front.MissedUpload
-	(*Ended)(nil),        // 13: sttcp.front.Ended
-	(*Listing)(nil),      // 14: sttcp.front.Listing
-	(*Counts)(nil),       // 15: sttcp.front.Counts
-	(*Connection)(nil),   // 16: sttcp.front.Connection
-	(*Leg)(nil),          // 17: sttcp.front.Leg
-	nil,                  // 18: sttcp.front.Settings.ServicesEntry
-	nil,                  // 19: sttcp.front.Listing.ServicesEntry
+	(End)(0),             // 1: sttcp.front.End
+	(*Nothing)(nil),      // 2: sttcp.front.Nothing
+	(*Serials)(nil),      // 3: sttcp.front.Serials
+	(*Settings)(nil),     // 4: sttcp.front.Settings
+	(*Service)(nil),      // 5: sttcp.front.Service
+	(*Server)(nil),       // 6: sttcp.front.Server
+	(*Event)(nil),        // 7: sttcp.front.Event
+	(*Heartbeat)(nil),    // 8: sttcp.front.Heartbeat
+	(*Record)(nil),       // 9: sttcp.front.Record
+	(*MissedUpload)(nil), // 10: sttcp.front.MissedUpload
+	(*Ended)(nil),        // 11: sttcp.front.Ended
+	(*Listing)(nil),      // 12: sttcp.front.Listing
+	(*Counts)(nil),       // 13: sttcp.front.Counts
+	(*Connection)(nil),   // 14: sttcp.front.Connection
+	(*Leg)(nil),          // 15: sttcp.front.Leg
+	nil,                  // 16: sttcp.front.Settings.ServicesEntry
+	nil,                  // 17: sttcp.front.Listing.ServicesEntry
 }
 var file_control_proto_depIdxs = []int32{
 	0,  // 0: sttcp.front.Settings.phase:type_name -> sttcp.front.Phase
-	18, // 1: sttcp.front.Settings.services:type_name -> sttcp.front.Settings.ServicesEntry
-	8,  // 2: sttcp.front.Service.servers:type_name -> sttcp.front.Server
-	1,  // 3: sttcp.front.Service.balance:type_name -> sttcp.front.Balance
-	2,  // 4: sttcp.front.Server.mode:type_name -> sttcp.front.Mode
-	10, // 5: sttcp.front.Event.heartbeat:type_name -> sttcp.front.Heartbeat
-	11, // 6: sttcp.front.Event.record:type_name -> sttcp.front.Record
-	13, // 7: sttcp.front.Event.ended:type_name -> sttcp.front.Ended
-	12, // 8: sttcp.front.Event.missed_upload:type_name -> sttcp.front.MissedUpload
-	14, // 9: sttcp.front.Event.last:type_name -> sttcp.front.Listing
-	0,  // 10: sttcp.front.Heartbeat.phase:type_name -> sttcp.front.Phase
-	16, // 11: sttcp.front.Ended.connection:type_name -> sttcp.front.Connection
-	3,  // 12: sttcp.front.Ended.end:type_name -> sttcp.front.End
-	16, // 13: sttcp.front.Listing.connections:type_name -> sttcp.front.Connection
-	19, // 14: sttcp.front.Listing.services:type_name -> sttcp.front.Listing.ServicesEntry
-	17, // 15: sttcp.front.Connection.legs:type_name -> sttcp.front.Leg
-	7,  // 16: sttcp.front.Settings.ServicesEntry.value:type_name -> sttcp.front.Service
-	15, // 17: sttcp.front.Listing.ServicesEntry.value:type_name -> sttcp.front.Counts
-	6,  // 18: sttcp.front.Worker.Follow:input_type -> sttcp.front.Settings
-	4,  // 19: sttcp.front.Worker.List:input_type -> sttcp.front.Nothing
-	5,  // 20: sttcp.front.Worker.Kill:input_type -> sttcp.front.Serials
-	9,  // 21: sttcp.front.Worker.Follow:output_type -> sttcp.front.Event
-	14, // 22: sttcp.front.Worker.List:output_type -> sttcp.front.Listing
-	4,  // 23: sttcp.front.Worker.Kill:output_type -> sttcp.front.Nothing
-	21, // [21:24] is the sub-list for method output_type
-	18, // [18:21] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	16, // 1: sttcp.front.Settings.services:type_name -> sttcp.front.Settings.ServicesEntry
+	6,  // 2: sttcp.front.Service.servers:type_name -> sttcp.front.Server
+	8,  // 3: sttcp.front.Event.heartbeat:type_name -> sttcp.front.Heartbeat
+	9,  // 4: sttcp.front.Event.record:type_name -> sttcp.front.Record
+	11, // 5: sttcp.front.Event.ended:type_name -> sttcp.front.Ended
+	10, // 6: sttcp.front.Event.missed_upload:type_name -> sttcp.front.MissedUpload
+	12, // 7: sttcp.front.Event.last:type_name -> sttcp.front.Listing
+	0,  // 8: sttcp.front.Heartbeat.phase:type_name -> sttcp.front.Phase
+	14, // 9: sttcp.front.Ended.connection:type_name -> sttcp.front.Connection
+	1,  // 10: sttcp.front.Ended.end:type_name -> sttcp.front.End
+	14, // 11: sttcp.front.Listing.connections:type_name -> sttcp.front.Connection
+	17, // 12: sttcp.front.Listing.services:type_name -> sttcp.front.Listing.ServicesEntry
+	15, // 13: sttcp.front.Connection.legs:type_name -> sttcp.front.Leg
+	5,  // 14: sttcp.front.Settings.ServicesEntry.value:type_name -> sttcp.front.Service
+	13, // 15: sttcp.front.Listing.ServicesEntry.value:type_name -> sttcp.front.Counts
+	4,  // 16: sttcp.front.Worker.Follow:input_type -> sttcp.front.Settings
+	2,  // 17: sttcp.front.Worker.List:input_type -> sttcp.front.Nothing
+	3,  // 18: sttcp.front.Worker.Kill:input_type -> sttcp.front.Serials
+	7,  // 19: sttcp.front.Worker.Follow:output_type -> sttcp.front.Event
+	12, // 20: sttcp.front.Worker.List:output_type -> sttcp.front.Listing
+	2,  // 21: sttcp.front.Worker.Kill:output_type -> sttcp.front.Nothing
+	19, // [19:22] is the sub-list for method output_type
+	16, // [16:19] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_control_proto_init() }
@@ -1507,7 +1387,7 @@ func file_control_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_control_proto_rawDesc), len(file_control_proto_rawDesc)),
-			NumEnums:      4,
+			NumEnums:      2,
 			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   1,

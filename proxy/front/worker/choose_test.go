@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"sttcp/configs"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/control"
 )
@@ -24,24 +26,24 @@ func chooser(plane *recorder) func(client int, settings *control.Service) string
 }
 
 func TestChoose(t *testing.T) {
-	const up, down, drained, out = control.Mode_UP, control.Mode_DOWN, control.Mode_DRAINED, control.Mode_OUT
+	const up, down, drained, out = conn.ServerUp, conn.ServerDown, conn.ServerDrained, conn.ServerOut
 	choose := chooser(&recorder{})
-	for want, modes := range map[string][]control.Mode{
+	for want, states := range map[string][]conn.ServerState{
 		"ba": {up, up}, "a": {up, down}, "b": {drained, up}, "bc": {out, down, down}, "": {out, drained},
 	} {
-		if got := choose(1, settingsWith(control.Balance_BY_PRIMARY, modes...)); got != want {
-			t.Errorf("%v: got %q, want %q", modes, got, want)
+		if got := choose(1, settingsWith(configs.BalancePrimary, states...)); got != want {
+			t.Errorf("%v: got %q, want %q", states, got, want)
 		}
 	}
-	inTurn, choose := settingsWith(control.Balance_BY_TURN, up, up), chooser(&recorder{})
+	inTurn, choose := settingsWith(configs.BalanceRoundRobin, up, up), chooser(&recorder{})
 	if choose(1, inTurn)+choose(1, inTurn) != "abba" {
 		t.Error("the servers do not take turns")
 	}
 	primaries := map[byte]bool{}
 	for host := range 30 {
-		all := choose(host, settingsWith(control.Balance_BY_SOURCE, up, up, up))
+		all := choose(host, settingsWith(configs.BalanceSource, up, up, up))
 		primaries[all[0]] = true
-		if rest := choose(host, settingsWith(control.Balance_BY_SOURCE, up, down, up)); rest != strings.ReplaceAll(all, "b", "") {
+		if rest := choose(host, settingsWith(configs.BalanceSource, up, down, up)); rest != strings.ReplaceAll(all, "b", "") {
 			t.Errorf("the loss of b changes %s to %s", all, rest)
 		}
 	}
@@ -52,8 +54,8 @@ func TestChoose(t *testing.T) {
 
 func TestChooseByWeight(t *testing.T) {
 	const clients = 1000
-	for balance, spread := range map[control.Balance]int{control.Balance_BY_TURN: 0, control.Balance_BY_LEGS: 0, control.Balance_BY_SOURCE: 40} {
-		plane, settings := &recorder{}, settingsWith(balance, control.Mode_UP, control.Mode_UP, control.Mode_UP)
+	for balance, spread := range map[configs.Balance]int{configs.BalanceRoundRobin: 0, configs.BalanceLeastConn: 0, configs.BalanceSource: 40} {
+		plane, settings := &recorder{}, settingsWith(balance, conn.ServerUp, conn.ServerUp, conn.ServerUp)
 		settings.Servers[0].Weight, settings.Servers[2].Weight = 4, 0
 		choose := chooser(plane)
 		for client := range clients {
@@ -66,7 +68,7 @@ func TestChooseByWeight(t *testing.T) {
 }
 
 func TestChooseWithBackupAndLimits(t *testing.T) {
-	settings := settingsWith(control.Balance_BY_LEGS, control.Mode_UP, control.Mode_UP, control.Mode_UP)
+	settings := settingsWith(configs.BalanceLeastConn, conn.ServerUp, conn.ServerUp, conn.ServerUp)
 	settings.Servers[0].IsBackup, settings.Servers[1].MaxLegs, settings.Servers[2].MaxLegs = true, 2, 5
 	for want, legs := range map[string][8]int{"cba": {0, 1, 0}, "bca": {0, 1, 4}, "ca": {0, 2, 4}, "b": {0, 2, 5}} {
 		if got := chooser(&recorder{legs: legs})(1, settings); got != want {

@@ -10,9 +10,12 @@ import (
 	"runtime"
 	"runtime/debug"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
+	"sttcp/proxy/balance"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/control"
 	"sttcp/proxy/front/ticket"
@@ -28,9 +31,11 @@ type service struct {
 	log     *slog.Logger
 	sums    *logsum.Log
 
-	now    atomic.Pointer[view] // written by apply
-	turns  turns
+	now    atomic.Pointer[view]                            // written by apply
 	counts struct{ admitted, fromClient, toClient uint64 } // the bytes are those of ended connections; worker.mu guards it
+
+	turnsMu sync.Mutex
+	turns   balance.Turns
 }
 
 // view contains a service's settings. It never changes.
@@ -59,7 +64,7 @@ func (s *service) apply(settings *control.Service) {
 	for _, server := range settings.GetServers() {
 		address, _ := netip.ParseAddrPort(server.Address) // the supervisor has formatted it
 		next.servers = append(next.servers, front.Server{
-			ID: uint16(server.Id), Name: server.Name, Address: address, Mode: front.Mode(server.Mode),
+			ID: uint16(server.Id), Name: server.Name, Address: address, State: conn.ServerState(server.State),
 		})
 	}
 	if !slices.Equal(next.servers, former.servers) {

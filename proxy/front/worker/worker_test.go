@@ -19,6 +19,7 @@ import (
 	"pgregory.net/rapid"
 
 	"sttcp/configs"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/control"
 	"sttcp/proxy/front/ticket"
@@ -334,10 +335,10 @@ func TestCrowd(t *testing.T) {
 	})
 }
 
-func settingsWith(balance control.Balance, modes ...control.Mode) *control.Service {
-	s := &control.Service{Id: 7, DirectId: 8, Primary: 1, Balance: balance}
-	for i, mode := range modes {
-		s.Servers = append(s.Servers, &control.Server{Id: uint32(i), Name: string(rune('a' + i)), Address: "10.9.0.11:22", Mode: mode, Weight: 1})
+func settingsWith(balance configs.Balance, states ...conn.ServerState) *control.Service {
+	s := &control.Service{Id: 7, DirectId: 8, Primary: 1, Balance: string(balance)}
+	for i, state := range states {
+		s.Servers = append(s.Servers, &control.Server{Id: uint32(i), Name: string(rune('a' + i)), Address: "10.9.0.11:22", State: uint32(state), Weight: 1})
 	}
 	return s
 }
@@ -355,11 +356,10 @@ func TestSettings(t *testing.T) {
 			return false
 		}
 	}
-	for mode, want := range map[control.Mode]front.Mode{
-		control.Mode_UP: front.Up, control.Mode_DOWN: front.Down, control.Mode_DRAINED: front.Draining, control.Mode_OUT: front.Out,
-	} {
-		if !changes(settingsWith(0, mode)) || changes(settingsWith(1, mode)) || s.now.Load().servers[0].Mode != want {
-			t.Errorf("mode %d arrives wrongly", mode)
+	for state := range conn.ServerDeclining + 1 {
+		hasChanged := changes(settingsWith(configs.BalancePrimary, state))
+		if !hasChanged || changes(settingsWith(configs.BalanceSource, state)) || s.now.Load().servers[0].State != state {
+			t.Errorf("the state %v arrives wrongly", state)
 		}
 	}
 	if _, _ = s.Dial(t.Context(), front.Caller{}); plane.last != (ticket.Ticket{Service: 7, Server: ticket.AnyServer}) {

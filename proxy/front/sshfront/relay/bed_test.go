@@ -16,6 +16,7 @@ import (
 	"golang.org/x/crypto/ssh"
 
 	"sttcp/e2e/lab/labtest"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 )
 
@@ -42,7 +43,7 @@ type bed struct {
 	missed   chan uint16
 
 	mu      sync.Mutex
-	modes   []front.Server
+	known   []front.Server
 	changed chan struct{}
 }
 
@@ -58,14 +59,14 @@ func (b *bed) Log() *slog.Logger                 { return slog.Default() }
 func (b *bed) Servers() ([]front.Server, <-chan struct{}) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.modes, b.changed
+	return b.known, b.changed
 }
 
-func (b *bed) setMode(server int, mode front.Mode) {
+func (b *bed) setState(server int, state conn.ServerState) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.modes = slices.Clone(b.modes)
-	b.modes[server].Mode = mode
+	b.known = slices.Clone(b.known)
+	b.known[server].State = state
 	close(b.changed)
 	b.changed = make(chan struct{})
 }
@@ -97,7 +98,7 @@ func (c *cable) Write(p []byte) (int, error) {
 func newBed(t *testing.T, legs int, lagLimit time.Duration) *bed {
 	t.Parallel()
 	b := &bed{T: labtest.Limit(t, time.Minute), lagLimit: lagLimit, ended: make(chan front.End, 1), admitted: make(chan func() front.State, 1),
-		missed: make(chan uint16, 9), modes: []front.Server{{ID: 0}, {ID: 1}}, changed: make(chan struct{})}
+		missed: make(chan uint16, 9), known: []front.Server{{ID: 0}, {ID: 1}}, changed: make(chan struct{})}
 	var peer Peer
 	var socket *cable
 	b.client, peer, socket = b.connect()

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/sshfront/tee"
 )
@@ -18,7 +19,7 @@ const (
 type leg struct {
 	Leg
 	up           bool
-	mode         front.Mode
+	state        conn.ServerState
 	listensAlone bool // it has a forwarded port that the other leg lacks
 	probing      bool // a probe has no answer yet
 	missed       int  // probes that the other leg has answered since then
@@ -42,9 +43,9 @@ func (l *leg) aversion() tee.Aversion {
 	switch {
 	case !l.up || l.missed >= probesPerLimit:
 		return tee.Silent
-	case l.mode == front.Down:
+	case l.state == conn.ServerDown:
 		return tee.Down
-	case l.mode == front.Draining:
+	case l.state != conn.ServerUp:
 		return tee.Draining
 	}
 	return tee.Wanted
@@ -58,17 +59,17 @@ func (l *leg) answers() bool {
 
 func (c *connection) hasBackup() bool { return len(c.legs) == tee.Legs && c.legs[0].up && c.legs[1].up }
 
-// applyModes reads the servers' modes, and returns a Go channel that is closed when they change.
-func (c *connection) applyModes() <-chan struct{} {
+// applyServerStates reads the servers' states, and returns a Go channel that is closed when they change.
+func (c *connection) applyServerStates() <-chan struct{} {
 	servers, changed := c.service.Servers()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for i, l := range c.legs {
-		l.mode = front.Draining // a reload has removed the server
+		l.state = conn.ServerDrained // a reload has removed the server
 		if at := slices.IndexFunc(servers, func(s front.Server) bool { return s.ID == l.Server }); at >= 0 {
-			l.mode = servers[at].Mode
+			l.state = servers[at].State
 		}
-		if l.mode == front.Out {
+		if l.state == conn.ServerOut {
 			c.removeLeg(i, "out")
 		}
 	}

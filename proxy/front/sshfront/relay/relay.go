@@ -96,7 +96,7 @@ func (c *connection) run() {
 	for i, l := range c.legs {
 		servers[i] = l.Peer
 	}
-	changed := c.applyModes()
+	changed := c.applyServerStates()
 	for {
 		c.mu.Lock()
 		asking, isOver, isDone := c.asking, c.isOver(), c.clientLeft && len(c.channels) == 0
@@ -141,7 +141,7 @@ func (c *connection) run() {
 		case n := <-servers[1].Channels:
 			c.openForServer(1, &servers[1], n)
 		case <-changed:
-			changed = c.applyModes()
+			changed = c.applyServerStates()
 		case <-closing:
 			_ = c.peer.Conn.Close()
 		case <-c.wake:

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/crypto/ssh"
 
+	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 )
 
@@ -18,9 +19,9 @@ func TestCommandSurvives(t *testing.T) {
 	for name, fault := range map[string]func(*bed, end){
 		"lost":     func(b *bed, _ end) { _ = b.servers[0].Conn.Close() },
 		"killed":   func(_ *bed, primary end) { primary.exit(137) },
-		"draining": func(b *bed, _ end) { b.setMode(0, front.Draining) },
-		"down":     func(b *bed, _ end) { b.setMode(0, front.Down) },
-		"out":      func(b *bed, _ end) { b.setMode(0, front.Out) },
+		"draining": func(b *bed, _ end) { b.setState(0, conn.ServerDrained) },
+		"down":     func(b *bed, _ end) { b.setState(0, conn.ServerDown) },
+		"out":      func(b *bed, _ end) { b.setState(0, conn.ServerOut) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := newBed(t, 2, never)

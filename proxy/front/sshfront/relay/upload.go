@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"sttcp/proxy/front"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/front/sshfront/sftp"
 	"sttcp/proxy/front/sshfront/tee"
 )
@@ -83,7 +83,7 @@ func (c *connection) reportMissed(i int) {
 	}
 	servers, _ := c.service.Servers()
 	for _, s := range servers {
-		wasDue := len(servers) == tee.Legs || s.Mode == front.Down // of more servers, a healthy one may not have been chosen
+		wasDue := len(servers) == tee.Legs || s.State == conn.ServerDown // of more servers, a healthy one may not have been chosen
 		if wasDue && s.ID != c.legs[0].Server {
 			c.service.ReportMissedUpload(s.ID)
 		}

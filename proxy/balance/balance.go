@@ -1,0 +1,188 @@
+// Package balance ranks the servers for a new leg. It is the Go form of proxy/bpf/tc/balance.h, for the legs that the data
+// plane does not choose: those of joins, and those of SSH. The arithmetic is the same to the last bit, so a client gets the
+// same server from both. TestRankAgrees in proxy/datapath compares them.
+//
+// Only the data plane also counts half-open legs.
+package balance
+
+import (
+	"cmp"
+	"encoding/binary"
+	"hash/crc32"
+	"math/bits"
+	"net/netip"
+	"slices"
+
+	"sttcp/configs"
+	"sttcp/proxy/conn"
+)
+
+// Role is what a new leg will be for its connection.
+type Role uint8
+
+// The values of Role.
+const (
+	Primary Role = iota // it waits for room at a regular server, as in HAProxy
+	Second              // it passes over servers that are full
+)
+
+// Request describes the leg that needs a server.
+type Request struct {
+	Method configs.Balance
+	Client netip.Addr
+	Role   Role
+	// Primary is the index of the service's primary or, for a second leg, of the connection's. Ties go to the servers after it.
+	Primary int
+}
+
+// Candidate is a server with its present state and load.
+type Candidate struct {
+	configs.Server
+	Index int // among the servers of the service
+	State conn.ServerState
+	Legs  int // number of its legs
+}
+
+// IsFull reports whether the server has as many legs as it may.
+func (c Candidate) IsFull() bool { return c.MaxConn > 0 && c.Legs >= c.MaxConn }
+
+// Rank returns the candidates that can get the leg, the best one first. If that one is full, the leg must wait. Servers that
+// are down count only if none is up, because the health checks may be wrong. Rank changes none of its arguments.
+func Rank(r Request, candidates []Candidate, turns *Turns) []Candidate {
+	ranked := r.usable(candidates, conn.ServerUp)
+	if len(ranked) == 0 {
+		ranked = r.usable(candidates, conn.ServerDown)
+	}
+	ranks := make(map[int]uint64, len(ranked))
+	for _, c := range ranked {
+		ranks[c.Index] = r.rank(c, turns.wait(r.Role, c))
+	}
+	slices.SortFunc(ranked, func(a, b Candidate) int { return cmp.Compare(ranks[a.Index], ranks[b.Index]) })
+	return ranked
+}
+
+// Pick returns the servers for a new connection, and takes their turns (pick_legs). The first one is for the primary, and the
+// next one for the second leg; the others can replace them. If the primary must wait for room, Pick returns only that server.
+// r.Role must be Primary.
+func Pick(r Request, candidates []Candidate, turns *Turns) []Candidate {
+	ranked := Rank(r, candidates, turns)
+	if len(ranked) == 0 {
+		return nil
+	}
+	first := ranked[0]
+	if first.IsFull() {
+		return []Candidate{first}
+	}
+	turns.Take(r.Role, first)
+
+	r.Role = Second
+	r.Primary = first.Index
+	others := Rank(r, ranked[1:], turns)
+	if len(others) > 0 {
+		turns.Take(r.Role, others[0])
+	}
+	return append([]Candidate{first}, others...)
+}
+
+// usable returns the candidates in a state that may get the leg.
+func (r Request) usable(candidates []Candidate, state conn.ServerState) (usable []Candidate) {
+	for _, c := range candidates {
+		isPassedOver := c.Weight == 0 || r.Role == Second && c.IsFull()
+		if c.State == state && !isPassedOver {
+			usable = append(usable, c)
+		}
+	}
+	return usable
+}
+
+// A rank consists of these parts, from the highest bits to the lowest ones.
+const (
+	rankIsBackup = 1 << 62
+	rankIsFull   = 1 << 61
+	measureShift = 8 // the bits below the measure break a tie
+)
+
+// rank returns a number that is lower for a better server (rank_server).
+func (r Request) rank(c Candidate, wait uint32) uint64 {
+	favourite := r.Primary + 1
+	if r.Role == Primary && r.Method == configs.BalancePrimary {
+		favourite = r.Primary
+	}
+	rank := r.measure(c, wait)<<measureShift | uint64(uint8(c.Index-favourite))
+	if c.Backup {
+		rank |= rankIsBackup
+	}
+	if c.IsFull() {
+		rank |= rankIsFull
+	}
+	return rank
+}
+
+// measure returns the part of a rank that depends on the method (measure_of).
+func (r Request) measure(c Candidate, wait uint32) uint64 {
+	perWeight := func(n uint64) uint64 { return n << 8 / uint64(c.Weight) }
+	switch r.Method {
+	case configs.BalanceRoundRobin:
+		return uint64(wait)
+	case configs.BalanceLeastConn:
+		return perWeight(uint64(c.Legs+1))<<waitBits | uint64(wait)
+	case configs.BalanceSource:
+		return perWeight(exponential(mix(fold(r.Client) ^ ServerHash(c.Name))))
+	}
+	return 0
+}
+
+// ServerHash returns the number by which `balance: source` knows the server with a name.
+func ServerHash(name string) uint32 { return crc32.ChecksumIEEE([]byte(name)) }
+
+// fold combines the four words of an address, as the data plane stores them.
+func fold(address netip.Addr) (folded uint32) {
+	bytes := address.As16()
+	for word := range slices.Chunk(bytes[:], 4) {
+		folded ^= binary.NativeEndian.Uint32(word)
+	}
+	return folded
+}
+
+// mix distributes the bits of a number (last step of MurmurHash3).
+func mix(x uint32) uint32 {
+	x = (x ^ x>>16) * 0x85ebca6b
+	x = (x ^ x>>13) * 0xc2b2ae35
+	return x ^ x>>16
+}
+
+// exponential returns about -log2(1 - hash / 2^32), with 32 bits after the point. Of several such numbers that are divided
+// by weights, each is the lowest in proportion to its weight (weighted rendezvous hashing).
+func exponential(hash uint32) uint64 {
+	octaves := min(bits.LeadingZeros32(^hash), 31)
+	fraction := hash << octaves << 1
+	curve := (uint64(fraction) * uint64(^fraction) >> 32) * 5 / 16
+	return uint64(octaves)<<32 + uint64(fraction) - curve
+}
+
+const (
+	stride   = 1 << 16 // a turn costs stride / weight
+	waitBits = 20
+)
+
+// Turns contains the virtual times by which the servers of a service take turns: stride scheduling (Waldspurger and Weihl,
+// 1995). Each role has its own. The zero value is ready for use. Take must not run concurrently with another use.
+type Turns [2]struct {
+	present uint32
+	next    [configs.MaxServiceServers]uint32 // by Candidate.Index
+}
+
+// wait returns the virtual time until a server's turn. A server that has missed turns gets only the next one.
+func (t *Turns) wait(role Role, c Candidate) uint32 {
+	wait := t[role].next[c.Index] - t[role].present
+	if hasMissedTurns := wait>>waitBits != 0; hasMissedTurns {
+		return 0
+	}
+	return wait
+}
+
+// Take records that a server from Rank has got a leg.
+func (t *Turns) Take(role Role, c Candidate) {
+	t[role].present += t.wait(role, c)
+	t[role].next[c.Index] = t[role].present + stride/uint32(c.Weight)
+}

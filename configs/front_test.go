@@ -21,7 +21,8 @@ func TestFrontRules(t *testing.T) {
 		"stateful: true is not possible with ssh":  {withSSH, "stateful: true"},
 		"protocol: http is not possible with ssh":  {withSSH, "protocol: http"},
 		"session: has no effect with ssh":          {withSSH, "session: {replay: all}"},
-		"compare: has no effect with ssh":          {withSSH, "compare: {mode: off}"},
+		"compare: has no effect with ssh":          {withSSH, "compare: {mask: [a]}"},
+		"unchecked is not possible with ssh":       {withSSH, "on_divergence: unchecked"},
 		"release: has no effect with ssh":          {withSSH, "release: both"},
 		"ssh.host_keys: is empty; give the server": {"ssh: {host_keys: []}"},
 	} {

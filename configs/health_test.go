@@ -9,12 +9,11 @@ import (
 // TestBytesOfChecks checks each way to write bytes, and that WriteServices keeps them.
 func TestBytesOfChecks(t *testing.T) {
 	for keys, want := range map[string][2]string{
-		`send: "\x80\0\xff", expect: "\x80\xff"`:   {"\x80\x00\xff", `\x80\xff`},
-		`send: "\xc3\xa9\n", expect: '^\x80'`:      {"\xc3\xa9\n", `^\x80`},
-		`send: 'é', expect: 'é'`:                   {"\xc3\xa9", `\xc3\xa9`},
-		`send: "€", expect: "€"`:                   {"\xe2\x82\xac", `\xe2\x82\xac`},
-		`send: !!binary gAA=, expect: x`:           {"\x80\x00", `x`},
-		`send_hex: 0080 Ff, expect_hex: "2e 0a80"`: {"\x00\x80\xff", `\x2e\x0a\x80`},
+		`send: "\x80\0\xff", expect: "\x80\xff"`: {"\x80\x00\xff", `\x80\xff`},
+		`send: "\xc3\xa9\n", expect: '^\x80'`:    {"\xc3\xa9\n", `^\x80`},
+		`send: 'é', expect: 'é'`:                 {"\xc3\xa9", `\xc3\xa9`},
+		`send: "€", expect: "€"`:                 {"\xe2\x82\xac", `\xe2\x82\xac`},
+		`send: !!binary gAA=, expect: x`:         {"\x80\x00", `x`},
 	} {
 		c := parse(t, svcWith("protocol: tcp", "health: {"+keys+"}"))
 		h := c.VirtualIPs[0].Services[0].Health
@@ -45,10 +44,10 @@ func TestHTTPCheck(t *testing.T) {
 
 func TestErrorsOfChecks(t *testing.T) {
 	for keys, want := range map[string]string{
-		"health: {send_hex: 123}":                           "health.send_hex: expected pairs of hexadecimal digits",
-		"health: {send: a, send_hex: 61}":                   "health.send_hex: cannot be given with send",
-		"health: {expect: a, expect_hex: 61}":               "health.expect_hex: cannot be given with expect",
-		"health: {send_hex: 61, http: {}}":                  "health.http: sends its own request",
+		"health: {send_hex: 123}":                           "; write the bytes as send: ",
+		"health: {expect_hex: 61}":                          "; write the bytes as expect: ",
+		"compare: {mode: off}":                              "compare.mode: unknown key; known here: mask; instead of mode: off, give",
+		"health: {send: a, http: {}}":                       "health.http: sends its own request",
 		"health: {http: {status: 2xx}}":                     "health.http.status: expected status codes",
 		"health: {http: {status: 299-200}}":                 "health.http.status: expected status codes",
 		"health: {http: {path: '/a b'}}":                    "health.http.path: expected a path without spaces",

@@ -14,7 +14,7 @@ import (
 )
 
 // masks match the parts of answers that differ between two web servers: the time and their names.
-const masks = `compare: {mode: exact, mask: ['(?m)^Date: [^\r\n]*', '(?m)^X-Server: [^\r\n]*']}`
+const masks = `compare: {mask: ['(?m)^Date: [^\r\n]*', '(?m)^X-Server: [^\r\n]*']}`
 
 // keepAlive sends many small requests to nginx on one connection. Each answer contains the number of the
 // request as the client and the server count it, so a lost or repeated request is noticed. It also contains

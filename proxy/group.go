@@ -40,7 +40,7 @@ func (g *group) config() (cfg servers.Config) {
 			HasWeightZero:     slices.ContainsFunc(s.Servers, func(server catalog.Server) bool { return server.Weight == 0 }),
 			Manual:            s.Config.Rejoin == configs.RejoinManual,
 			IgnoreDifferences: s.Config.OnDivergence == configs.DivergeIgnore,
-			Uncompared:        s.Config.Compare.Mode == configs.CompareOff,
+			Uncompared:        s.Config.OnDivergence == configs.DivergeUnchecked,
 		})
 	}
 	cfg.Servers = cfg.Services[0].Servers

@@ -80,7 +80,7 @@ func TestProofEndsWithItsConnection(t *testing.T) {
 	}
 }
 
-// With compare.mode off, the plane needs no verdict. The difference still counts.
+// With on_divergence: unchecked, the plane needs no verdict. The difference still counts.
 func TestAnswersNotCompared(t *testing.T) {
 	_, r := observeAnswers(t, `ports: [25], compare: {mode: "off"}`, compare.Diverged, "x", "y")
 	isDifference := func(e servers.Event) bool {

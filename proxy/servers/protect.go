@@ -204,14 +204,14 @@ func (g *Group) disagreement(v int, now time.Time) Protection {
 	return Protection{Protected: true}
 }
 
-// unverified returns what the operator risks with on_divergence: ignore or compare.mode: off.
+// unverified returns what the operator risks with on_divergence: ignore or unchecked.
 func (g *Group) unverified(v int) Protection {
 	c := &g.cfg.Services[v]
 	ignored := g.services[v].ignored
-	setting, remedy := "on_divergence: ignore", "on_divergence: demote"
+	setting := "on_divergence: ignore"
 	risk := "a failover ends connections whose answers differ"
 	if c.Uncompared {
-		setting, remedy = "compare.mode: off", "compare.mode: exact"
+		setting = "on_divergence: unchecked"
 		risk = "a failover can give a client a mixture of two answers"
 	}
 	if c.Stateful {
@@ -224,6 +224,6 @@ func (g *Group) unverified(v int) Protection {
 	return Protection{
 		Unverified: true,
 		Reason:     fmt.Sprintf("unverified (%s, %s): %s", setting, seen, risk),
-		Help:       fmt.Sprintf("%s, with the masks that sttcp compare %s finds", remedy, c.Name),
+		Help:       fmt.Sprintf("on_divergence: demote, with the masks that sttcp compare %s finds", c.Name),
 	}
 }

@@ -39,7 +39,7 @@ func (w *world) waitLimit(words string) {
 	w.Helper()
 	w.Must(w.Gateway.Until(w.Ctx, "a finding", func(st admin.Status) error {
 		if !slices.ContainsFunc(st.Findings, func(f status.Finding) bool { return f.Kind == status.MaxConn && strings.Contains(f.Text, words) }) {
-			return fmt.Errorf("none of %v has %q", st.Notes, words)
+			return fmt.Errorf("none of %v has %q", st.Findings, words)
 		}
 		return nil
 	}))

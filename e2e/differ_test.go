@@ -151,7 +151,7 @@ func TestMaskedAnswersStayProtected(t *testing.T) {
 		st, err := w.Gateway.Admin.Status(w.Ctx)
 		w.Must(err)
 		if st.Services[0].ProtectedConnections != 1 {
-			t.Fatalf("the connection does not count as protected: %v", st.Notes)
+			t.Fatalf("the connection does not count as protected: %v", st.Findings)
 		}
 	}
 }

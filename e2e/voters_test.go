@@ -13,6 +13,7 @@ import (
 	"sttcp/docs/snippet"
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
+	"sttcp/proxy/status"
 )
 
 // TestChangeVoters follows the recipes in docs/RECIPES.md while a client writes: it adds a gateway and removes the
@@ -97,8 +98,8 @@ func TestChangeVoters(t *testing.T) {
 // hasNote returns a condition: a note of the status contains all parts.
 func hasNote(parts ...string) func(admin.Status) error {
 	return func(st admin.Status) error {
-		if !slices.ContainsFunc(st.Notes, func(note string) bool { return hasAll(note, parts) }) {
-			return fmt.Errorf("the notes are: %s", strings.Join(st.Notes, "; "))
+		if !slices.ContainsFunc(st.Findings, func(f status.Finding) bool { return hasAll(f.Text, parts) }) {
+			return fmt.Errorf("the findings are %q", st.Findings)
 		}
 		return nil
 	}

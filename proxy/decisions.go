@@ -19,7 +19,7 @@ const (
 type saved struct {
 	Services  []string            `json:"services"`
 	Names     map[string][]string `json:"names"` // each service's names for the servers; Decisions has those of the first service
-	Decisions json.RawMessage     `json:"record"`
+	Decisions json.RawMessage     `json:"decisions"`
 }
 
 // encodeDecisions encodes the groups' newest decisions for decodeDecisions. It runs in the loop.

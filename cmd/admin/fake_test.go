@@ -60,7 +60,6 @@ func (f *fake) Status() Status {
 		Servers:  f.list(),
 		Plane:    &datapath.Counters{Packets: 1, Switches: 2, Dropped: map[string]uint64{"no_connection": 3}},
 		Findings: []status.Finding{{Kind: status.ConfigWarning, Text: "service web: shared state not verified"}},
-		Notes:    []string{"service web: shared state not verified"},
 	}
 }
 

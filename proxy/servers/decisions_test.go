@@ -33,7 +33,7 @@ func TestDecisions(t *testing.T) {
 		"unknown order":   strings.Replace(good, `"drain"`, `"dry"`, 1),
 		"unknown primary": strings.Replace(good, `"primary":"s2"`, `"primary":"s3"`, 1),
 		"server twice":    strings.Replace(good, `"name":"s1"`, `"name":"s2"`, 1),
-		"no server":       `{"epoch":0,"number":0,"primary":"","servers":null}`,
+		"no server":       `{"ballot":0,"number":0,"primary":"","servers":null}`,
 	} {
 		if _, err := Decode([]byte(bad)); err == nil || !strings.HasPrefix(err.Error(), "decode decisions about servers: ") {
 			t.Errorf("%s: %v", name, err)

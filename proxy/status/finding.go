@@ -52,11 +52,3 @@ const (
 	ConfigDiffers   Kind = "config_differs"    // a living node has another configuration
 	TableTooSmall   Kind = "table_too_small"   // a living gateway has a smaller connection table than another one
 )
-
-// Notes returns the texts of findings.
-func Notes(findings []Finding) (notes []string) {
-	for _, f := range findings {
-		notes = append(notes, f.Text)
-	}
-	return notes
-}

@@ -59,8 +59,8 @@ func printStatus(w io.Writer, st admin.Status) {
 		func(w io.Writer) { printServers(w, st.Servers) },
 		func(w io.Writer) { printPlane(w, st.Plane) },
 		func(w io.Writer) {
-			for _, note := range st.Notes {
-				fmt.Fprintf(w, "note: %s\n", note)
+			for _, finding := range st.Findings {
+				fmt.Fprintf(w, "note: %s\n", finding.Text)
 			}
 		},
 	} {

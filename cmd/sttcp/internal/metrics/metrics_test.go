@@ -27,7 +27,7 @@ import (
 // example returns a status in which each number is different.
 func example() admin.Status {
 	return admin.Status{
-		Node: "g1", Role: "gateway", Version: "1.2", PID: 1, Started: time.Unix(1, 0), LogLost: 9, Notes: []string{"a note"},
+		Node: "g1", Role: "gateway", Version: "1.2", PID: 1, Started: time.Unix(1, 0), LogLost: 9,
 		Findings: []status.Finding{
 			{Kind: status.HostSetting, Text: "one"}, {Kind: status.HostSetting, Text: "another"}, {Kind: status.Frozen, Service: "web"},
 		},

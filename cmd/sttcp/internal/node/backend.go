@@ -13,7 +13,6 @@ import (
 	"sttcp/configs"
 	"sttcp/proxy"
 	"sttcp/proxy/front/keys"
-	"sttcp/proxy/status"
 )
 
 // backend implements the admin interface. Its fields are constant.
@@ -88,7 +87,6 @@ func (b *backend) Status() admin.Status {
 		st.Servers, st.Services, st.Workers = b.Servers(), b.Services(), b.Workers()
 		st.Findings = slices.Concat(st.Findings, frozen(st.Services), b.Findings())
 	}
-	st.Notes = status.Notes(st.Findings)
 	st.Prognoses = prognoses(b.cfg, st)
 	if b.pageURL != nil {
 		st.Page, _ = b.pageURL.Load().(string)

@@ -57,7 +57,7 @@ func clustered(t *testing.T, c *fakeCluster) *backend {
 	return &backend{dataPath: &quietProxy{}, cfg: cfg, served: served, cluster: c, logLost: func() uint64 { return 0 }}
 }
 
-// quietProxy has no notes.
+// quietProxy has no findings.
 type quietProxy struct{ fakeProxy }
 
 func (*quietProxy) Services() []status.Service { return []status.Service{{Name: "web"}} }
@@ -77,13 +77,13 @@ func TestStatusInACluster(t *testing.T) {
 	if len(st.Services) != 1 || len(st.Servers) != 1 {
 		t.Errorf("services %+v, servers %+v", st.Services, st.Servers)
 	}
-	if len(st.Notes) > 0 {
-		t.Errorf("notes %q", st.Notes)
+	if len(st.Findings) > 0 {
+		t.Errorf("findings %q", st.Findings)
 	}
 }
 
-// TestNotesInACluster checks that the status has a note for each gap in the protection of connections.
-func TestNotesInACluster(t *testing.T) {
+// TestFindingsInACluster checks that the status has a finding for each gap in the protection of connections.
+func TestFindingsInACluster(t *testing.T) {
 	for want, change := range map[string]func(*fakeCluster){
 		"virtual IP front: no gateway is active":         func(c *fakeCluster) { c.vips[0].Active = "" },
 		"virtual IP front: no second gateway is in sync": func(c *fakeCluster) { c.vips[0].Synced = []string{"g2"} },
@@ -94,8 +94,8 @@ func TestNotesInACluster(t *testing.T) {
 	} {
 		c := newFakeCluster()
 		change(c)
-		if notes := clustered(t, c).Status().Notes; len(notes) != 1 || !strings.Contains(notes[0], want) {
-			t.Errorf("notes %q, want %q", notes, want)
+		if findings := clustered(t, c).Status().Findings; len(findings) != 1 || !strings.Contains(findings[0].Text, want) {
+			t.Errorf("findings %q, want %q", findings, want)
 		}
 	}
 }
@@ -105,12 +105,12 @@ func TestLastMajority(t *testing.T) {
 	c := newFakeCluster()
 	b := clustered(t, c)
 	b.cfg.VirtualIPs[0].Services[0].Stateful = true
-	if notes := b.Status().Notes; len(notes) > 0 {
-		t.Errorf("all voters are alive: notes %q", notes)
+	if findings := b.Status().Findings; len(findings) > 0 {
+		t.Errorf("all voters are alive: findings %q", findings)
 	}
 	c.nodes[2].Alive = false
-	if notes := b.Status().Notes; len(notes) != 1 || !strings.Contains(notes[0], "only 2 of 3 voters are alive") {
-		t.Errorf("a voter is dead: notes %q", notes)
+	if findings := b.Status().Findings; len(findings) != 1 || !strings.Contains(findings[0].Text, "only 2 of 3 voters are alive") {
+		t.Errorf("a voter is dead: findings %q", findings)
 	}
 }
 

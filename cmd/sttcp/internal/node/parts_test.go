@@ -15,6 +15,7 @@ import (
 
 	"sttcp/cluster"
 	"sttcp/configs"
+	"sttcp/proxy/status"
 )
 
 func TestLockDir(t *testing.T) {
@@ -58,8 +59,8 @@ func TestBackendStatus(t *testing.T) {
 		"service ssh is frozen: its clients wait until `sttcp service thaw ssh`",
 		"service web would not survive",
 	}
-	if !slices.Equal(st.Notes, want) {
-		t.Errorf("notes:\n%s", strings.Join(st.Notes, "\n"))
+	if !slices.EqualFunc(st.Findings, want, func(f status.Finding, text string) bool { return f.Text == text }) {
+		t.Errorf("findings %q", st.Findings)
 	}
 	if len(cfg.Warnings) != 1 {
 		t.Error("the configuration was changed")

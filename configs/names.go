@@ -78,7 +78,7 @@ func (c *Config) SetAddresses(addresses Addresses) {
 	}
 }
 
-// CanUse reports whether Load would accept an address in place of a host name. others has the addresses of other names.
+// CanUse reports whether Parse would accept an address in place of a host name. others has the addresses of other names.
 func (c *Config) CanUse(name string, address netip.Addr, others Addresses) bool {
 	if _, err := parseAddress(address.String()); err != nil || c.vipOf(address) != nil {
 		return false

@@ -20,11 +20,11 @@ func loadWithFlags(t *testing.T, path string, args ...string) (*Config, error) {
 	if err := flags.Parse(args); err != nil {
 		t.Fatal(err)
 	}
-	overrides, err := ReadOverrides(path, flags)
+	file, err := ReadFile(path, flags)
 	if err != nil {
 		return nil, err
 	}
-	return Load(path, Host{}, overrides...)
+	return Parse(path, file.Text, Host{}, file.Overrides...)
 }
 
 // invocation is the circumstances of a command that reads the example of a cluster.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"os"
 	"os/exec"
 	"regexp"
 	"strconv"
@@ -154,7 +155,9 @@ func TestPostgresPromotion(t *testing.T) {
 	_, err := w.Lab.Host("s1").Run(w.Ctx, "pgbench", "-h", "127.0.0.1", "-U", "postgres", "-i", "-I", "dtGp", "postgres")
 	w.Must(err)
 	w.startReplica("s2")
-	example, err := configs.Load("../configs/replicated-postgres.yaml", configs.Host{})
+	text, err := os.ReadFile("../configs/replicated-postgres.yaml")
+	w.Must(err)
+	example, err := configs.Parse("example", text, configs.Host{})
 	w.Must(err)
 	check := example.VirtualIPs[0].Services[0].Health
 	w.Must(w.Launch(rig.Config{Services: []rig.Service{{Name: "db", Ports: "5432",

@@ -51,7 +51,11 @@ func TestMain(m *testing.M) {
 func runGateway(file string) error {
 	signals := make(chan os.Signal, 1)
 	signal.Notify(signals, unix.SIGTERM, unix.SIGUSR2)
-	cfg, err := configs.Load(file, configs.Host{Interfaces: true, Files: true})
+	text, err := os.ReadFile(file)
+	if err != nil {
+		return err
+	}
+	cfg, err := configs.Parse(file, text, configs.Host{Interfaces: true, Files: true})
 	if err != nil {
 		return err
 	}

@@ -117,7 +117,11 @@ func (r row) configPath() string { return filepath.Join("../../configs", r.confi
 // loadService validates a row's configuration file, and returns its first service.
 func loadService(t *testing.T, r row) *configs.Service {
 	t.Helper()
-	c, err := configs.Load(r.configPath(), configs.Host{})
+	text, err := os.ReadFile(r.configPath())
+	if err != nil {
+		t.Fatal(err)
+	}
+	c, err := configs.Parse(r.configPath(), text, configs.Host{})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -22,13 +22,7 @@ const defaultConfig = "/etc/sttcp/sttcp.yaml"
 type configSource struct {
 	file    string
 	flags   *pflag.FlagSet
-	content *configContent // nil until it has been read, or inherited from the former process
-}
-
-// configContent is all from which a configuration is made.
-type configContent struct {
-	Text      []byte
-	Overrides []configs.Override
+	content *configs.File // nil until it has been read, or inherited from the former process
 }
 
 // configFlags adds -c and the flags for overrides to a command.
@@ -42,15 +36,11 @@ func configFlags(cmd *cobra.Command) *configSource {
 // read returns the configuration, or all its errors. Later calls check the same content again.
 func (s *configSource) read(host configs.Host) (*configs.Config, error) {
 	if s.content == nil {
-		overrides, err := configs.ReadOverrides(s.file, s.flags)
+		content, err := configs.ReadFile(s.file, s.flags)
 		if err != nil {
 			return nil, err
 		}
-		text, err := os.ReadFile(s.file)
-		if err != nil {
-			return nil, fmt.Errorf("read configuration: %w", err)
-		}
-		s.content = &configContent{text, overrides}
+		s.content = content
 	}
 	if host.Files {
 		host.Keys = keys.Check

@@ -29,7 +29,7 @@ func TestDirectService(t *testing.T) {
 	runDir := t.TempDir()
 	first, fake := newFake(t, runDir)
 	first.finish(t)
-	withFront := strings.Replace(example, `compare: {mode: "off"}`, "ssh: {host_keys: [/key]}", 1)
+	withFront := strings.Replace(example, `on_divergence: unchecked`, "ssh: {host_keys: [/key]}", 1)
 	second := start(t, withFront, runDir, fake)
 	second.finish(t)
 	id := second.services[1].DirectID

@@ -82,7 +82,7 @@ func TestProofEndsWithItsConnection(t *testing.T) {
 
 // With on_divergence: unchecked, the plane needs no verdict. The difference still counts.
 func TestAnswersNotCompared(t *testing.T) {
-	_, r := observeAnswers(t, `ports: [25], compare: {mode: "off"}`, compare.Diverged, "x", "y")
+	_, r := observeAnswers(t, `ports: [25], on_divergence: unchecked`, compare.Diverged, "x", "y")
 	isDifference := func(e servers.Event) bool {
 		compared, ok := e.(servers.Compared)
 		return ok && !compared.Equal

@@ -47,30 +47,32 @@ var (
 	noCode     = regexp.MustCompile(`(?s)//[^\n]*|/\*.*?\*/|"[^"\n]*"`)
 )
 
-// TestGlossary finds declarations, and names in the plane, that contain a word that the glossary has retired. It skips words
-// that are retired in one sense only, which the glossary explains in brackets.
-func TestGlossary(t *testing.T) {
-	text, err := os.ReadFile("GLOSSARY.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, table, _ := strings.Cut(string(text), "## Retired words")
-	retired := map[string]string{}
-	for _, row := range regexp.MustCompile(`(?m)^\| (.+) \| (.+) \|$`).FindAllStringSubmatch(table, -1)[1:] {
-		if strings.HasSuffix(row[1], ")") {
-			continue
-		}
-		for w := range strings.SplitSeq(row[1], ", ") {
-			retired[w] = row[2]
-		}
-	}
-	if len(retired) < 10 {
-		t.Fatalf("GLOSSARY.md retires only %v", retired)
-	}
+// retired has the words that no name may contain, each with what to say instead.
+var retired = map[string]string{
+	"fit": "eligible", "unfit": "ineligible", "fitness": "eligibility",
+	"master": "active gateway",
+	"whole":  "in sync",
+	"hear":   "receive", "tell": "send, report", "say": "send, report", "speak": "send, report",
+	"lose": "remove, drop", "forget": "remove, drop",
+	"tend": "restore, repair",
+	"heed": "handle a signal", "obey": "apply a decision",
+	"look":     "check again",
+	"judge":    "check progress, compare",
+	"undoer":   "cleanup",
+	"sorry":    "error page",
+	"farewell": "stop state",
+	"bid":      "request a lease",
+	"rival":    "active peer",
+	"vacant":   "unanswered",
+	"troubles": "server problems",
+}
+
+// TestRetiredWords finds declarations, and names in the data plane, that contain a retired word.
+func TestRetiredWords(t *testing.T) {
 	checkName := func(path, name string) {
 		for _, w := range word.FindAllString(name, -1) {
 			if better := retired[strings.ToLower(w)]; better != "" {
-				t.Errorf("%s declares %s; the glossary says: %s", path, name, better)
+				t.Errorf("%s declares %s; say instead: %s", path, name, better)
 			}
 		}
 	}

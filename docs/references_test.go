@@ -24,7 +24,7 @@ var (
 	notInAnchor = regexp.MustCompile(`[^\w -]`)
 )
 
-// documents returns the texts that describe the present, by their paths. Those in decisions describe their own date.
+// documents returns the texts of all documents by their paths.
 func documents(t *testing.T) map[string]string {
 	t.Helper()
 	paths, _ := filepath.Glob("*.md") // the pattern is correct
@@ -97,7 +97,7 @@ func TestLinksInDocuments(t *testing.T) {
 
 // TestBlocksOfRecipesAreSteps finds a block that TestRecipes in e2e could not carry out, without the cost of its lab.
 func TestBlocksOfRecipesAreSteps(t *testing.T) {
-	for _, page := range []string{"RECIPES.md", "TROUBLESHOOTING.md"} {
+	for _, page := range snippet.PagesWithSteps {
 		if _, err := snippet.Steps(page); err != nil {
 			t.Error(err)
 		}

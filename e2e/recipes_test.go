@@ -24,17 +24,19 @@ import (
 	"sttcp/e2e/rig"
 )
 
-// TestRecipes carries out every block of RECIPES.md and TROUBLESHOOTING.md as it is written, on machines with files of their own.
-// Each command must succeed, and print what the page shows. Only four programs are stand-ins, in testdata/recipes/bin:
-// apt, systemctl, journalctl, and ssh between the machines.
+// TestRecipes carries out every block of the tutorial, the recipes and TROUBLESHOOTING.md as it is written, on machines with files
+// of their own. Each command must succeed, and print what the page shows. Only four programs are stand-ins, in
+// testdata/recipes/bin: apt, systemctl, journalctl, and ssh between the machines.
 func TestRecipes(t *testing.T) {
 	t.Parallel()
-	recipes, err := snippet.Steps("../docs/RECIPES.md")
-	troubles, otherErr := snippet.Steps("../docs/TROUBLESHOOTING.md")
-	if err := errors.Join(err, otherErr); err != nil {
-		t.Fatal(err)
+	var all []snippet.Step
+	for _, page := range snippet.PagesWithSteps {
+		steps, err := snippet.Steps("../docs/" + page)
+		if err != nil {
+			t.Fatal(err)
+		}
+		all = append(all, steps...)
 	}
-	all := slices.Concat(recipes, troubles)
 	at := func(section string) int {
 		i := slices.IndexFunc(all, func(s snippet.Step) bool { return s.Section == section })
 		if i < 0 {

@@ -6,6 +6,9 @@ import (
 	"strings"
 )
 
+// PagesWithSteps are the pages in docs whose blocks are all steps. Each one continues the one before it.
+var PagesWithSteps = []string{"TUTORIAL.md", "RECIPES.md", "TROUBLESHOOTING.md"}
+
 // Step is a block that an operator carries out. Its first line is a comment in one of these forms:
 //
 //	# on g1                                  shell commands

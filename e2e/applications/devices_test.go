@@ -8,7 +8,7 @@ var deviceRows = []row{
 		use:  "A publisher sends numbered readings with QoS 1. A subscriber on another connection must get each one once, and in order.",
 		note: "one publisher at a time",
 		limits: "Messages of different publishers that arrive at the same moment can reach a subscriber in another order from each " +
-			"broker. The backup is then doubtful, and if the primary dies, all clients wait for an operator. So this suits only " +
+			"broker. The backup has then diverged, and if the primary dies, all clients wait for an operator. So this suits only " +
 			"subscribers with one publisher at a time, and none of `$SYS`. Otherwise use `legs: 1` with one broker as " +
 			"`backup: true`, and let clients reconnect.\n\n" +
 			"The gateway cannot follow MQTT. So no broker can join an open connection, and `sttcp server ready` closes it. " +
@@ -21,11 +21,11 @@ var deviceRows = []row{
 	},
 	{
 		name: "Modbus TCP", server: "pymodbus", client: "pymodbus",
-		use: "The client writes one holding register after the other, and polls all of them. On a patch day, the test copies the " +
+		use: "The client writes one holding register after the other, and polls all of them. In a rolling restart, the test copies the " +
 			"registers during a freeze.",
 		note: "no registers that change by themselves",
 		limits: "Both servers execute every write, so they must not drive the same actuator. Registers that change by themselves, " +
-			"such as measurements and clocks, differ between the servers and make the backup doubtful. For such devices use " +
+			"such as measurements and clocks, differ between the servers and make the backup diverge. For such devices use " +
 			"`legs: 1` and `stateful: false`.",
 		config: "applications/modbus.yaml",
 		killed: survives, serviced: survives, gatewayLost: survives,

@@ -52,7 +52,7 @@ func document(t *testing.T) string {
 	for _, f := range faults {
 		columns = append(columns, map[string]any{"name": f.name, "description": f.description})
 	}
-	for _, r := range rows {
+	for i, r := range rows {
 		var outcomes []outcome
 		for _, f := range faults {
 			outcomes = append(outcomes, f.expected(r))
@@ -61,6 +61,7 @@ func document(t *testing.T) string {
 			"name": r.name, "anchor": strings.ReplaceAll(notInAnchor.ReplaceAllString(strings.ToLower(r.name), ""), " ", "-"),
 			"server": r.server, "client": r.client, "use": r.use, "note": r.note, "limits": r.limits, "outcomes": outcomes,
 			"config": r.config, "settings": strings.TrimSpace(r.settings), "settingsIn": r.settingsIn,
+			"settingsAsFor": withSameSettings(r, rows[:i]),
 		})
 	}
 	page := template.Must(template.New("").Option("missingkey=error").Funcs(template.FuncMap{"wrap": wrap}).Parse(documentTemplate))
@@ -69,6 +70,16 @@ func document(t *testing.T) string {
 		t.Fatal(err)
 	}
 	return text.String()
+}
+
+// withSameSettings returns the name of the first of some rows whose servers have the settings of r, or "".
+func withSameSettings(r row, others []row) string {
+	for _, other := range others {
+		if r.settings != "" && other.settings == r.settings {
+			return other.name
+		}
+	}
+	return ""
 }
 
 // fullLine matches as many words as fit into a line of the document.

@@ -21,13 +21,13 @@ type fault struct {
 var faults = []fault{
 	{
 		name:        "server killed",
-		description: "All programs of the server whose answers the client gets are killed with SIGKILL.",
+		description: "All programs of the server whose responses the client gets are killed with SIGKILL.",
 		expected:    func(r row) outcome { return r.killed },
 		cause:       killServer,
 	},
 	{
 		name: "both serviced in turn",
-		description: "A patch day: each server is taken out, restarted and brought back with the gateway's commands, " +
+		description: "A rolling restart: each server is taken out, restarted and brought back with the gateway's commands, " +
 			"while the client goes on working.",
 		expected: func(r row) outcome { return r.serviced },
 		cause:    serviceBoth,

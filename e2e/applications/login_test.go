@@ -12,7 +12,7 @@ var loginRows = []row{
 	{
 		name: "Telnet", server: "telnetd", client: "telnet",
 		use:  "A user works in a shell, whose directory and variable exist only in the session.",
-		note: "a patch day executes all input again",
+		note: "a rolling restart executes all input again",
 		limits: "Both servers execute every command, and a server that joins executes all earlier ones again. If that would do " +
 			"harm, remove the key `session`; `drain` then waits for the connection. While a command prints something else on each " +
 			"server, such as the host name, the connection depends on its primary until the next keystroke.",
@@ -25,10 +25,8 @@ var loginRows = []row{
 		name: "SSH", server: "OpenSSH", client: "ssh",
 		use: "A user logs in with a key, and works in a shell with a terminal. The gateway has the host key, and both servers " +
 			"have the lines that `sttcp sshd-config` prints.",
-		note: "the gateway needs the host key; both servers execute every command",
-		limits: "A server that returns does not join an open connection, and a connection ends with the gateway's machine, which " +
-			"alone has its keys. Both servers execute every command, so administrators should use the servers' own addresses. " +
-			"[FRONT.md](FRONT.md#ssh) has the steps of the setup.",
+		note:   "the gateway needs the host key; both servers execute every command",
+		limits: "Those of [SSH termination](TERMINATION.md#ssh). Administrators should use the servers' own addresses.",
 		config: "applications/ssh.yaml",
 		killed: survives, serviced: delaysDrain, gatewayLost: reconnect,
 		script: "shell.py", inMakeTest: true,
@@ -36,10 +34,9 @@ var loginRows = []row{
 	},
 	{
 		name: "SFTP", server: "OpenSSH", client: "sftp",
-		use:  "The client changes its directory and downloads files. The server or the gateway is lost between two files.",
-		note: "the gateway needs the host key",
-		limits: "The limits of SSH apply. A server that has missed an upload is stale until you have copied the files. A failover " +
-			"in the middle of a listing is an error if the servers list the directory in different orders.",
+		use:    "The client changes its directory and downloads files. The server or the gateway is lost between two files.",
+		note:   "the gateway needs the host key",
+		limits: "Those of [SSH](#ssh). A server that has missed an upload is stale until you have copied the files.",
 		config: "applications/ssh.yaml",
 		killed: survives, serviced: delaysDrain, gatewayLost: reconnect,
 		script: "sftp.py",

@@ -25,7 +25,7 @@ var mailRows = []row{
 	},
 	{
 		name: "IMAP", server: "Dovecot", client: "Python's imaplib",
-		use: "The client logs in, selects its inbox, and reads mails. On the patch day, each server gets a copy of the other " +
+		use: "The client logs in, selects its inbox, and reads mails. In the rolling restart, each server gets a copy of the other " +
 			"one's mailboxes during a freeze.",
 		note: "while the mailbox does not change",
 		limits: "Both servers must give each mail the same UID, so begin with a copy that includes `dovecot-uidlist`. The gateway " +
@@ -43,7 +43,7 @@ var mailRows = []row{
 		note: "both servers must get the same mails in the same order",
 		limits: "A server cannot join a connection whose mailbox has changed since its `SELECT`, because it would not know what " +
 			"the client was told. So `sttcp server ready` closes such a connection. A client that stays in `IDLE` delays the " +
-			"freeze. If a mail reaches one server much later than the other, the answers differ and the backup becomes doubtful.",
+			"freeze. If a mail reaches one server much later than the other, the responses differ and the backup diverges.",
 		config:   "applications/imap.yaml",
 		settings: dovecotSettings, settingsIn: "`dovecot.conf`",
 		killed: survives, serviced: reconnect, gatewayLost: survives,

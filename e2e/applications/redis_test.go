@@ -17,13 +17,13 @@ const (
 var redisRows = []row{
 	{
 		name: "Redis", server: "Redis", client: "redis-py",
-		use: redisUse + " Both servers execute every command. On a patch day, the server that returns is a replica until it has " +
+		use: redisUse + " Both servers execute every command. In a rolling restart, the server that returns is a replica until it has " +
 			"the last write before a freeze.",
-		note: "no commands with random or timed answers",
-		limits: "Both servers must give the same answers. They do not for `SMEMBERS`, `KEYS`, `SCAN` and large hashes, because " +
+		note: "no commands with random or timed responses",
+		limits: "Both servers must give the same responses. They do not for `SMEMBERS`, `KEYS`, `SCAN` and large hashes, because " +
 			"each Redis seeds its hash tables at random; use sorted sets, or `SORT`. They do not for `SPOP`, `RANDOMKEY`, `TIME`, " +
 			"`INFO` and `XADD *` either, and not always for `TTL`, for a key at the moment of its expiry, or for clients that write " +
-			"one key at the same time. After one such answer the backup is doubtful. If the primary then dies, all clients wait " +
+			"one key at the same time. After one such response the backup has diverged. If the primary then dies, all clients wait " +
 			"for an operator. Use [Redis's own replication](#redis-replicated) for such an application.",
 		config:   "applications/redis.yaml",
 		settings: redisSettings, settingsIn: "`redis.conf`",
@@ -33,13 +33,13 @@ var redisRows = []row{
 	},
 	{
 		name: "Redis, replicated", server: "Redis", client: "redis-py",
-		use: redisUse + " Only the writable server gets connections, so all commands may be used. A patch day follows " +
+		use: redisUse + " Only the writable server gets connections, so all commands may be used. A rolling restart follows " +
 			"[DATABASES.md](DATABASES.md#redis). After a crash, the test promotes the replica.",
 		note: "you promote the replica",
 		limits: "A crash ends the connections, because the replica may lack writes that clients have seen confirmed. The gateway " +
 			"does not promote the replica: you or Sentinel do. The pool of redis-py replaces an idle connection without an error, " +
 			"which the test's client forbids. A connection with `SUBSCRIBE` or " +
-			"[similar state](DATABASES.md#state-in-redis) cannot move on a patch day.",
+			"[similar state](DATABASES.md#state-in-redis) cannot move in a rolling restart.",
 		config:   "replicated-redis.yaml",
 		settings: redisSettings, settingsIn: "`redis.conf`",
 		killed: reconnect, serviced: survives, gatewayLost: survives,

@@ -18,14 +18,14 @@ const (
 var sqlRows = []row{
 	{
 		name: "PostgreSQL", server: "PostgreSQL", client: "psycopg2",
-		use:  ordersUse + " Both servers execute every statement. On a patch day, `pg_basebackup` copies the data during a freeze.",
+		use:  ordersUse + " Both servers execute every statement. In a rolling restart, `pg_basebackup` copies the data during a freeze.",
 		note: "no `now()` or `random()`; no TLS or SCRAM",
-		limits: "Both servers must give the same answers. Each has its own `now()` and `random()`, so the application must supply " +
+		limits: "Both servers must give the same responses. Each has its own `now()` and `random()`, so the application must supply " +
 			"times and UUIDs. Clients that insert at the same moment may get ids from a sequence in different orders. After one " +
-			"such answer the backup is doubtful. If the primary then dies, all clients wait for an operator. Most applications " +
+			"such response the backup has diverged. If the primary then dies, all clients wait for an operator. Most applications " +
 			"with an ORM or a pool therefore need [PostgreSQL's own replication](#postgresql-replicated).\n\n" +
 			"The password crosses the network in the clear, because two servers never agree on `scram-sha-256`, `md5` or TLS. " +
-			"Clients wait while the data are copied. Do not copy by `pg_dump`, which changes the tables' OIDs in the answers, " +
+			"Clients wait while the data are copied. Do not copy by `pg_dump`, which changes the tables' OIDs in the responses, " +
 			"or by promoting a replica, whose sequences skip numbers.",
 		config:   "applications/postgres.yaml",
 		settings: postgresSettings, settingsIn: postgresSettingsIn,
@@ -49,11 +49,11 @@ var sqlRows = []row{
 	},
 	{
 		name: "PostgreSQL, replicated", server: "PostgreSQL", client: "psycopg2",
-		use: ordersUse + " Only the writable server gets connections, so times, sequences and locks work as usual. A patch day " +
+		use: ordersUse + " Only the writable server gets connections, so times, sequences and locks work as usual. A rolling restart " +
 			"follows [DATABASES.md](DATABASES.md#postgresql). After a crash, the test promotes the replica.",
 		note: "you promote the replica; no TLS or SCRAM",
 		limits: "A crash ends the connections, because the replica may lack commits that clients have seen confirmed. The gateway " +
-			"does not promote the replica: you or Patroni do. A connection moves on a patch day only if its login can be " +
+			"does not promote the replica: you or Patroni do. A connection moves in a rolling restart only if its login can be " +
 			"replayed, which rules out `scram-sha-256`, `md5` and TLS. `LISTEN`, temporary tables and " +
 			"[similar state](DATABASES.md#state-in-postgresql) keep it from moving too.",
 		config:   "replicated-postgres.yaml",
@@ -66,7 +66,7 @@ var sqlRows = []row{
 	{
 		name: "MariaDB", server: "MariaDB", client: "PyMySQL",
 		use: ordersUse + " Both servers execute every statement. The account has a password that PAM checks: " +
-			"`CREATE USER app IDENTIFIED VIA pam`. On a patch day, `mariadb-dump` copies the data during a freeze.",
+			"`CREATE USER app IDENTIFIED VIA pam`. In a rolling restart, `mariadb-dump` copies the data during a freeze.",
 		note: "only with a clear-text login by PAM",
 		limits: "**MariaDB's usual logins cannot work with two legs.** With `mysql_native_password` or `ed25519`, the client signs " +
 			"a random challenge of the primary. The backup refuses this login, and is stale from then on. With PAM the password " +

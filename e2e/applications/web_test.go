@@ -13,8 +13,7 @@ var webRows = []row{
 		name: "HTTP", server: "nginx", client: "Python's http.client",
 		use: "The client downloads files on one keep-alive connection. The server or the gateway is lost in the middle of a file.",
 		limits: "Both servers need the same files with the same times (`rsync -a`), because `Last-Modified` and `ETag` come from " +
-			"them. A response that differs between the servers ends with its server, once it has begun. The client waits while " +
-			"the other server sends the beginning of the file again, so `limit_rate` makes this pause long.",
+			"them. `limit_rate` makes the pause of a [resume](FAILURES.md#limits-of-resume) long.",
 		config:   "applications/http.yaml",
 		settings: nginxSettings, settingsIn: "`nginx.conf`",
 		killed: survives, serviced: survives, gatewayLost: survives,
@@ -23,12 +22,10 @@ var webRows = []row{
 	},
 	{
 		name: "HTTPS", server: "nginx", client: "Python's http.client",
-		use:  "The client does the same as with HTTP. The gateway has the certificate, and ends TLS.",
+		use:  "The client does the same as with HTTP. The gateway has the certificate, and terminates TLS.",
 		note: "the gateway needs the key",
-		limits: "The state of TLS exists only in the active gateway, so a connection ends with this machine. As behind HAProxy, " +
-			"the client notices that only when it sends something. In the middle of a download it needs a timeout or, as in the " +
-			"test, TCP keep-alives. Without the key `tls`, a connection survives the gateway, but ends with its server. " +
-			"Clients get HTTP/1.1, not HTTP/2. The limits of HTTP apply too.",
+		limits: "Those of [HTTP](#http), and [of termination](TERMINATION.md). The test's client notices the loss of the gateway " +
+			"by TCP keep-alives.",
 		config:   "applications/https.yaml",
 		settings: nginxSettings, settingsIn: "`nginx.conf`",
 		killed: survives, serviced: survives, gatewayLost: reconnect,
@@ -75,7 +72,7 @@ var webRows = []row{
 	{
 		name: "WebSocket", server: "websocketd", client: "Python's websockets",
 		use:  "The client adds numbers to a total that exists only in its session, in the calculator `bc`.",
-		note: "two legs; a patch day executes all messages again",
+		note: "two legs; a rolling restart executes all messages again",
 		limits: "A server can join only by executing all earlier messages again, and only while they fit into `session.limit`. " +
 			"If that would do harm, remove the key `session`; `drain` then waits for the connection. Servers that send pings by " +
 			"their own timers, or messages of other clients in their own order, differ. The connection then depends on its primary.",

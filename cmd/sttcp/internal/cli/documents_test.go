@@ -11,10 +11,10 @@ import (
 	"sttcp/docs/snippet"
 )
 
-// documentedCode returns the code in all documents that describe the present.
+// documentedCode returns the code in all documents.
 func documentedCode(t *testing.T) (all []snippet.Snippet) {
 	t.Helper()
-	for _, pattern := range []string{"*.md", "docs/*.md"} {
+	for _, pattern := range []string{"*.md", "docs/*.md", "docs/design/*.md"} {
 		paths, _ := filepath.Glob("../../../../" + pattern) // the pattern is correct
 		for _, path := range paths {
 			snippets, err := snippet.Read(path)

@@ -3,7 +3,7 @@
 // compares keyed checksums.
 //
 // The package is pure: it has no goroutine, socket or clock. The caller reports events, calls Advance, and then asks what
-// to do. docs/ARCHITECTURE.md has the rules in prose.
+// to do. docs/design/termination.md has the rules in prose.
 package tee
 
 import (

@@ -29,6 +29,7 @@ type receiver struct {
 	states    map[string]state // the last ones, by the name of the virtual IP
 	sentAll   bool             // the node has sent all its connections
 	lacksRoom bool             // this gateway's table is too small for them
+	batches   replica.Reader   // only the stream's handler uses it, without a lock
 }
 
 // nodeUp connects to a node that gossip has found. If the same process was silent only for a short time, its streams
@@ -160,8 +161,15 @@ func (h handler) HandleUpdate(node string, update *link.Update) error {
 }
 
 // applyConnections applies a batch. If the table has no room for it, the stream goes on, but this gateway is not in sync.
-func (h handler) applyConnections(node string, batch []byte) error {
-	err := h.replication.Apply(batch)
+func (h handler) applyConnections(node string, encoded []byte) error {
+	h.mu.Lock()
+	received := h.receivers[node]
+	h.mu.Unlock()
+	batch, err := received.batches.Decode(encoded)
+	if err != nil {
+		return err
+	}
+	err = h.replication.Apply(batch)
 	if !errors.Is(err, replica.ErrNoRoom) {
 		return err
 	}

@@ -19,7 +19,8 @@ type snapshot struct {
 	stop func()
 }
 
-// begin begins a snapshot for each stream, in place of one that is under way.
+// begin begins a snapshot for each stream, in place of one that is under way. It sends the first batch at once, because
+// the changes need its layout.
 func (all snapshots) begin(to audience, from Replication) {
 	for _, s := range to {
 		if former, has := all[s]; has {
@@ -27,6 +28,7 @@ func (all snapshots) begin(to audience, from Replication) {
 		}
 		next, stop := iter.Pull(from.Snapshot)
 		all[s] = snapshot{next, stop}
+		all[s].sendSome(audience{s}, 1)
 	}
 }
 

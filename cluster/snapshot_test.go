@@ -128,7 +128,7 @@ func TestSnapshotWaitsForSlowNode(t *testing.T) {
 // small is a Replication whose table has no room.
 type small struct{ standby }
 
-func (small) Apply([]byte) error { return replica.ErrNoRoom }
+func (small) Apply(*replica.Batch) error { return replica.ErrNoRoom }
 
 // A standby that has left out a connection keeps its stream, but is no longer in sync.
 func TestSmallTableIsNotInSync(t *testing.T) {
@@ -141,7 +141,7 @@ func TestSmallTableIsNotInSync(t *testing.T) {
 	}{
 		{statesUpdate(state{State: election.State{Active: true, Term: 3, Eligibility: election.Eligible}}), false},
 		{end, true},
-		{&link.Update{Kind: &link.Update_Connections{}}, false},
+		{&link.Update{Kind: &link.Update_Connections{Connections: replica.Append(nil, &replica.Batch{})}}, false},
 		{end, false},
 	} {
 		if err := h.HandleUpdate("g2", step.update); err != nil {

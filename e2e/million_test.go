@@ -1,9 +1,13 @@
 package e2e
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"maps"
+	"math/bits"
 	"net/netip"
+	"slices"
 	"testing"
 	"time"
 
@@ -71,19 +75,42 @@ func fillTable(dir string, slots, connections int) error {
 		Destinations: []netip.Addr{lab.VIP4}, Ports: []configs.PortRange{{First: redisPort, Last: redisPort}},
 		Source: datapath.SourceClient, Legs: 2, Servers: []datapath.Server{{Addr: lab.VIP4}},
 	}})
-	record := replica.NewConnRecord()
-	record.State, record.Proof.State = replica.ConnState_CONN_STATE_OPEN, replica.ProofState_PROOF_STATE_EQUAL
-	record.Destination.Set(netip.AddrPortFrom(lab.VIP4, redisPort))
+	layout := &replica.Layout{}
+	for _, name := range slices.Sorted(maps.Keys(fieldsOfSlot(0))) {
+		layout.Fields = append(layout.Fields, &replica.Field{Name: name, Constants: map[uint64]string{1: "CONN_OPEN", 2: "LEG_ESTABLISHED"}})
+	}
 	for slot := slots - connections; slot < slots && err == nil; slot++ {
-		from := netip.AddrPortFrom(netip.AddrFrom4([4]byte{198, 18, 0, byte(slot >> 15)}), uint16(1<<15|slot))
-		record.Slot, record.FromClient.InitialSeq, record.ToClient.InitialSeq = uint32(slot), ^uint32(slot), ^uint32(slot)
-		record.Client.Set(from)
-		for l, leg := range record.Legs {
-			leg.State, leg.Close = replica.LegState_LEG_STATE_ESTABLISHED, replica.LegClose_LEG_CLOSE_NONE
-			leg.Source.Set(from)
-			leg.Server.Set(netip.AddrPortFrom(netip.AddrFrom4([4]byte{198, 19, 0, byte(1 + l)}), redisPort))
+		record, values := &replica.Record{Slot: uint32(slot)}, fieldsOfSlot(uint32(slot))
+		for _, field := range layout.Fields {
+			record.Values = append(record.Values, values[field.Name])
 		}
-		err = d.Apply(replica.Append(nil, &replica.Batch{Connections: []*replica.ConnRecord{record}}))
+		err = d.Replication().Apply(&replica.Batch{Layout: layout, Records: []*replica.Record{record}})
 	}
 	return err
+}
+
+// fieldsOfSlot returns the values of one of fillTable's records, by name.
+func fieldsOfSlot(slot uint32) map[string]uint64 {
+	values := map[string]uint64{
+		"conn.state": 1, "conn.leg[0].state": 2, "conn.leg[1].state": 2, "conn.client.iss": uint64(^slot), "conn.sent.iss": uint64(^slot),
+	}
+	set := func(address, port string, at netip.AddrPort) { // both are in network byte order
+		bytes := at.Addr().As16()
+		values[address+".word[2]"] = uint64(binary.LittleEndian.Uint32(bytes[8:]))
+		values[address+".word[3]"] = uint64(binary.LittleEndian.Uint32(bytes[12:]))
+		values[port] = uint64(bits.ReverseBytes16(at.Port()))
+	}
+	at := func(a, b, c, d byte, port uint16) netip.AddrPort {
+		return netip.AddrPortFrom(netip.AddrFrom4([4]byte{a, b, c, d}), port)
+	}
+	from := at(198, 18, 0, byte(slot>>15), uint16(1<<15|slot))
+	for end, packets := range map[string]struct{ from, to netip.AddrPort }{
+		"end[0].to": {from, at(198, 19, 0, 1, redisPort)},
+		"end[1].to": {from, at(198, 19, 0, 2, redisPort)},
+		"end[2].to": {netip.AddrPortFrom(lab.VIP4, redisPort), from},
+	} {
+		set(end+".src", end+".sport", packets.from)
+		set(end+".dst", end+".dport", packets.to)
+	}
+	return values
 }

@@ -5,6 +5,7 @@ import (
 
 	"sttcp/proxy/checkpoint"
 	"sttcp/proxy/join"
+	"sttcp/takeover/replica"
 )
 
 // This file carries sessions from one process to the next. For other gateways, see standbys.go.
@@ -12,8 +13,12 @@ import (
 // restoreSessions continues the sessions that the former process has left. Call it before the observer runs: the plane's
 // ring buffer has the taps that have come since.
 func (c *Controller) restoreSessions() {
-	err := c.datapath.Unstash(func(batch []byte) error {
-		_, err := c.keeper.Apply(batch)
+	var stash replica.Reader
+	err := c.datapath.Unstash(func(encoded []byte) error {
+		batch, err := stash.Decode(encoded)
+		if err == nil {
+			c.keeper.Apply(batch)
+		}
 		return err
 	})
 	if err != nil {

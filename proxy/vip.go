@@ -88,7 +88,7 @@ func (v *VirtualIP) HandOver(until uint64, yield func(batch []byte) bool) {
 		ids = append(ids, s.ID)
 	}
 	v.Pause(until)
-	v.c.datapath.HandOver(ids, until, yield)
+	v.c.replication.table.HandOver(ids, until, yield)
 	if err := v.c.datapath.FlushEvents(); err != nil { // the sessions need the last taps before the pause
 		v.c.log.Warn("busy connections cannot get new legs after the handover", "virtual_ip", v.cfg.Name, "error", err)
 	}

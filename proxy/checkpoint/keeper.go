@@ -123,23 +123,21 @@ func (k *Keeper) remove(slot uint32) {
 	}
 }
 
-// Apply keeps the checkpoints in a batch of another Keeper. The table must have their connections already. If the batch is
-// one of connections, Apply does nothing and returns false. After an error it has changed nothing.
-func (k *Keeper) Apply(encoded []byte) (hasSessions bool, err error) {
-	batch, err := replica.DecodeSessions(encoded)
-	if batch == nil {
-		return false, err
+// Apply keeps the checkpoints in a batch of another Keeper, and erases them there. The table must have their connections
+// already.
+func (k *Keeper) Apply(batch *replica.Batch) {
+	if len(batch.Sessions) == 0 && !batch.EndsSnapshot {
+		return // without the lock, for which a batch of connections must not wait
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	for _, part := range batch.Parts {
+	for _, part := range batch.Sessions {
 		k.applyPart(part)
 		clear(part.Data)
 	}
 	if batch.EndsSnapshot {
 		k.removeEnded()
 	}
-	return true, nil
 }
 
 func (k *Keeper) applyPart(part *replica.SessionPart) {
@@ -203,7 +201,7 @@ func (k *Keeper) Snapshot(yield func(batch []byte) bool) {
 	served := slices.Collect(maps.Keys(k.served))
 	k.mu.Unlock()
 	k.Export(served, yield)
-	yield(replica.EncodeSessions(&replica.SessionBatch{EndsSnapshot: true}))
+	yield(replica.Append(nil, &replica.Batch{EndsSnapshot: true}))
 }
 
 // Export yields batches with the current sessions of some services that this gateway serves.

@@ -79,10 +79,12 @@ func (g *gateway) exchange(slot uint32, request string) {
 	g.sent[slot] = sent
 }
 
-func (g *gateway) apply(batch []byte) bool {
-	if hasSessions, err := g.Apply(batch); !hasSessions || err != nil {
-		g.Errorf("apply: %v, %v", hasSessions, err)
+func (g *gateway) apply(encoded []byte) bool {
+	batch, err := new(replica.Reader).Decode(encoded)
+	if err != nil {
+		g.Fatal(err)
 	}
+	g.Apply(batch)
 	return true
 }
 
@@ -227,9 +229,13 @@ func FuzzApply(f *testing.F) {
 		f.Add(batch)
 		return true
 	})
-	f.Fuzz(func(t *testing.T, batch []byte) {
+	f.Fuzz(func(t *testing.T, encoded []byte) {
+		batch, err := new(replica.Reader).Decode(encoded)
+		if err != nil {
+			return
+		}
 		g := newGateway(t, memory, 4096)
-		_, _ = g.Apply(batch)
+		g.Apply(batch)
 		if g.budget.Used() > memory {
 			t.Errorf("%d bytes are in use", g.budget.Used())
 		}

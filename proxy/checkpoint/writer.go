@@ -37,7 +37,7 @@ func (w *writer) add(checkpoint join.Checkpoint) {
 // flush yields the collected parts, if there are any.
 func (w *writer) flush() {
 	if len(w.parts) > 0 && !w.isStopped {
-		w.isStopped = !w.yield(replica.EncodeSessions(&replica.SessionBatch{Parts: w.parts}))
+		w.isStopped = !w.yield(replica.Append(nil, &replica.Batch{Sessions: w.parts}))
 	}
 	w.parts, w.size = nil, 0
 }

@@ -492,22 +492,18 @@ func TestOrphans(t *testing.T) {
 			echo(t, w.dial(t, directTicket(caller, 0)), "not replicated")
 			echo(t, w.dial(t, serviceTicket(caller)), "replicated")
 			labtest.WaitFor(t, func() bool { return len(connectionsOf(t, next, caller)) > 0 })
-			for b := range p.planes[0].Snapshot {
-				apply(t, next, [][]byte{b})
-			}
+			apply(t, next, slices.Collect(p.planes[0].replication.Snapshot))
 			if found := connectionsOf(t, next, caller); len(found) != 1 || len(found[0].Legs) != 2 {
 				t.Fatalf("the standby has %+v, want one connection with two legs", found)
 			}
 			var exact [][]byte
 			if isHandover {
 				next.key = p.planes[0].key
-				p.planes[0].HandOver([]uint16{0}, 1<<63, func(b []byte) bool { exact = append(exact, b); return true })
+				exact = handOver(p.planes[0], 1<<63)
 			}
 			p.move(t, 1)
-			for _, b := range exact {
-				if err := next.ApplyHandover(b); err != nil {
-					t.Fatal(err)
-				}
+			if err := receive(slices.Values(exact), next.replication.ApplyHandover); err != nil {
+				t.Fatal(err)
 			}
 			maintain(t, next)
 			if err := next.Recheck(0); err != nil {

@@ -22,13 +22,14 @@ func (s *Service) address() netip.AddrPort {
 }
 
 // addHistories adds records for the services that this gateway serves: for all, or for those with news.
-func (d *Datapath) addHistories(b *batch, all bool) {
+func (r *Replication) addHistories(b *batch, all bool) {
+	d := r.d
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	isNews := func(at, told uint32) bool { return at != told && (told == 0 || elapsed(at, told) >= historyEvery) }
 	for id := range d.services {
 		c := &d.globals.Comparison[id]
-		told := d.told[id]
+		told := r.told[id]
 		h := history{atomic.LoadUint32(&c.DifferedAt), atomic.LoadUint32(&c.ShiftedAt)}
 		isDue := all && h != history{} || isNews(h.differed, told.differed) || isNews(h.shifted, told.shifted)
 		if !isDue || !d.serves(id) {
@@ -41,7 +42,7 @@ func (d *Datapath) addHistories(b *batch, all bool) {
 			}}})
 		}
 		if !all {
-			d.told[id] = h
+			r.told[id] = h
 		}
 	}
 }
@@ -54,7 +55,8 @@ func ageOf(now, at uint32) uint32 {
 	return max(1, uint32(elapsed(now, at).Milliseconds()))
 }
 
-func (d *Datapath) applyHistory(record *replica.History, now uint32) {
+func (r *Replication) applyHistory(record *replica.History, now uint32) {
+	d := r.d
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	s, ok := d.serviceAt(record.Service.AddrPort())

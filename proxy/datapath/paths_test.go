@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -244,11 +245,7 @@ func TestTakeoverByTheHostOfBothEnds(t *testing.T) {
 	for _, c := range conns {
 		echo(t, c, "through the other gateway")
 	}
-	for b := range p.planes[0].Snapshot {
-		if err := p.planes[1].Apply(b); err != nil {
-			t.Fatal(err)
-		}
-	}
+	apply(t, p.planes[1], slices.Collect(p.planes[0].replication.Snapshot))
 	standby.run(t, strings.ReplaceAll(moving, "VERB", "add"))
 	p.move(t, 1)
 	for _, c := range conns {

@@ -227,7 +227,7 @@ func TestRecordsClaimPorts(t *testing.T) {
 		e := template
 		e.Tenure, e.Conn.State, e.Conn.Client.Iss = otherTenure, state, slot<<16|place
 		e.End[0].To.Sport, e.End[1].To.Sport = bigEndian(firstPort+uint16(place)), bigEndian(firstPort+uint16(place))
-		d.write(slot, &e)
+		d.replication.write(slot, &e)
 	}
 	want := func(what string, slot, living uint32) {
 		t.Helper()
@@ -258,7 +258,7 @@ func TestRecordKeepsItsSourceMode(t *testing.T) {
 	e.End[0].To = planeTuple{}
 	e.End[1].To.Src, e.End[1].To.Sport = e.End[client].To.Dst, bigEndian(firstPort)
 	e.End[client].To.Dport, e.End[1].To.Dport = bigEndian(firstPort), bigEndian(port)
-	if !d.localize(&e) || len(e.bankedSources()) > 0 {
+	if !d.replication.localize(&e) || len(e.bankedSources()) > 0 {
 		t.Errorf("the connection needs the banks of %v", e.bankedSources())
 	}
 }

@@ -373,7 +373,7 @@ func TestOtherGatewayKeepsHandshakes(t *testing.T) {
 	otherOpens := func(slot uint32) {
 		e := planeEntry{Service: 1, Tenure: otherTenure}
 		e.Conn.State = connResuming
-		d.write(slot, &e)
+		d.replication.write(slot, &e)
 	}
 	halfOpen := func() (n int) {
 		d.Census(func(c Connection, _ int) {
@@ -412,7 +412,7 @@ func TestSearchAvoidsOtherGateway(t *testing.T) {
 func TestSnapshotCorrectsLivingBit(t *testing.T) {
 	d := tableOf(wordSlots)
 	d.setLiving(7, false)
-	if _, slots := d.inventory(); !slotSet(slots).has(7) {
+	if !slotSet(d.replication.inventory().Slots).has(7) {
 		t.Error("the inventory lacks the connection")
 	}
 }

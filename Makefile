@@ -165,7 +165,7 @@ linters:
 # Fails if the generated files in the repository do not match their sources. It compares bytes, so it needs the version
 # of clang that has compiled the committed plane: that of Debian 12.
 CLANG_VERSION := 14.0.6
-made = proxy/datapath/plane_bpfel.go proxy/datapath/plane_bpfel.o $(shell git ls-files '*.pb.go')
+made = proxy/conn/generated.go proxy/datapath/plane_bpfel.go proxy/datapath/plane_bpfel.o $(shell git ls-files '*.pb.go')
 generated: deps
 	@have=$$(clang -dumpversion); [ "$$have" = $(CLANG_VERSION) ] || { \
 	  echo "clang is version $$have, but the committed plane was compiled by $(CLANG_VERSION), and other versions emit other bytes."; \

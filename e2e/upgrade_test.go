@@ -64,16 +64,19 @@ func buildOtherLayout(t *testing.T) string {
 		no(os.WriteFile(path, []byte(strings.Replace(string(source), change.old, change.new, 1)), 0o600))
 	}
 
-	// Run the package's own go:generate line, with the changed source and another place for its output.
+	// Run the package's own go:generate lines, with the changed source and another place for their output.
 	datapath, err := filepath.Abs("../proxy/datapath")
 	no(err)
 	gen, err := os.ReadFile(filepath.Join(datapath, "gen.go"))
 	no(err)
-	_, generate, _ := strings.Cut(string(gen), "//go:generate ")
-	generate = strings.NewReplacer("/bpf2go ", "/bpf2go -output-dir "+dir+" ", "../bpf/", dir+"/").Replace(generate)
-	run(datapath, strings.Fields(generate)...)
+	moved := strings.NewReplacer(
+		"/bpf2go ", "/bpf2go -output-dir "+dir+" ", "plane_bpfel.o", dir+"/plane_bpfel.o", "../bpf", dir, "../conn", dir,
+	)
+	for _, generate := range strings.Split(string(gen), "//go:generate ")[1:] {
+		run(datapath, strings.Fields(moved.Replace(generate))...)
+	}
 
-	replace := map[string]string{}
+	replace := map[string]string{filepath.Join(datapath, "../conn/generated.go"): filepath.Join(dir, "generated.go")}
 	for _, name := range []string{"plane_bpfel.go", "plane_bpfel.o"} {
 		replace[filepath.Join(datapath, name)] = filepath.Join(dir, name)
 	}

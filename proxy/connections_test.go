@@ -11,7 +11,7 @@ import (
 
 	"sttcp/configs"
 	"sttcp/e2e/lab/labtest"
-	"sttcp/proxy/datapath"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/status"
 )
@@ -34,13 +34,13 @@ func TestUnprotected(t *testing.T) {
 	p.report(p.services[0].group, servers.Health{Service: p.services[0].Index, Server: 1, Reason: "health check failed"})
 	check("s2 is down: health check failed")
 	leg := &k.connections[0].Legs[1]
-	leg.Up, leg.Lost = false, datapath.LostSilent
+	leg.Up, leg.Lost = false, conn.LostSilent
 	check("it continues without s2 (silent)")
 	k.connections[0].Legs = k.connections[0].Legs[:1]
 	check("it has only one server")
-	k.connections[0].State = datapath.StateClosing
+	k.connections[0].State = conn.StateClosing
 	check("it is being closed")
-	k.connections[0].State = datapath.StateOpening
+	k.connections[0].State = conn.StateOpening
 	if all := slices.Collect(p.Connections); len(all) != 0 {
 		t.Errorf("%+v is listed, although its handshake is not complete", all)
 	}
@@ -52,7 +52,7 @@ func TestUnansweredIsNoted(t *testing.T) {
 	p, k := newFake(t, t.TempDir())
 	defer p.finish(t)
 	c := &k.connections[0]
-	c.State, c.Age = datapath.StateOpening, time.Minute
+	c.State, c.Age = conn.StateOpening, time.Minute
 	for l := range c.Legs {
 		c.Legs[l].Sent = 0
 	}

@@ -16,7 +16,6 @@ import (
 
 	"sttcp/configs"
 	"sttcp/proxy/catalog"
-	"sttcp/proxy/compare"
 	"sttcp/proxy/conn"
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/servers"
@@ -57,7 +56,7 @@ func TestOrders(t *testing.T) {
 	if k.servers[web.Servers[0].ID] != conn.ServerOut || k.active[web.ID] != web.Servers[1].ID {
 		t.Errorf("the kernel knows %v, active %v", k.servers, k.active)
 	}
-	if got := kinds(k.events()); !reflect.DeepEqual(got, []datapath.CommandKind{datapath.Recheck}) {
+	if got := kinds(k.events()); !reflect.DeepEqual(got, []conn.CommandKind{conn.CommandRecheck}) {
 		t.Errorf("the connection got %v", got)
 	}
 	if n := p.Services()[0]; n.ProtectedConnections != 0 || n.Protected || n.Help != "sttcp server ready web/s1" {
@@ -219,17 +218,16 @@ func TestStateful(t *testing.T) {
 }
 
 // answer passes a view with each server's first answer to the process, as the plane does.
-func answer(p *Controller, service int, state compare.State, a, b string) {
+func answer(p *Controller, service int, state conn.ProofState, a, b string) {
 	const first = 100
-	v := datapath.View{ID: datapath.ID{Slot: 7, Generation: 3}, Service: p.services[service].ID}
-	v.View = compare.View{FirstAnswer: first, Same: first, Seq: first, Cursor: [2]uint32{first, first}, Proving: true}
-	v.From, v.FirstRequest, v.Data = compare.Client, first, []byte("GET / HTTP/1.1\r\n\r\n")
+	v := conn.View{ID: conn.ID{Slot: 7, Generation: 3}, Service: p.services[service].ID, FirstAnswer: first, Same: first, Seq: first, Cursor: [2]uint32{first, first}, Proving: true}
+	v.From, v.FirstRequest, v.Data = conn.Client, first, []byte("GET / HTTP/1.1\r\n\r\n")
 	p.observer.View(&v)
 	v.Delivered, v.Releasable = first+uint32(len(a)), first+uint32(len(a))
 	for leg, text := range []string{a, b} {
 		v.From, v.Data, v.Cursor[leg] = leg, []byte(text), first+uint32(len(text))
 		if leg == 1 {
-			v.State, v.Proving = state, state != compare.Diverged
+			v.State, v.Proving = state, state != conn.ProofDiverged
 		}
 		p.observer.View(&v)
 	}
@@ -240,10 +238,11 @@ func TestAnswers(t *testing.T) {
 	const response = "HTTP/1.1 200 OK\r\nDate: %s\r\nContent-Length: 9\r\n\r\n%s"
 	p, k := newFake(t, t.TempDir())
 	text := fmt.Sprintf(response, "Mon", "a")
-	answer(p, 0, compare.Disputed, text, fmt.Sprintf(response, "Tue", "a"))
+	answer(p, 0, conn.ProofDisputed, text, fmt.Sprintf(response, "Tue", "a"))
 	// The mask for Date applies only in the head, so the verdict ends there.
-	if end := 100 + uint32(len(text)-len("a")); len(k.verdicts) != 1 || k.verdicts[0].State != compare.Equal || k.verdicts[0].At != [2]uint32{end, end} {
-		t.Errorf("a masked difference: the plane was told %+v", k.verdicts)
+	verdicts := k.events()
+	if end := 100 + uint32(len(text)-len("a")); len(verdicts) != 1 || verdicts[0].Kind != conn.CommandSame || verdicts[0].At != [2]uint32{end, end} {
+		t.Errorf("a masked difference: the plane was told %+v", verdicts)
 	}
 }
 
@@ -253,9 +252,9 @@ func TestOneLeg(t *testing.T) {
 	for text, want := range map[string]int{"\x16\x03\x03 hello": 1, "SSH-2.0-OpenSSH\r\n": 1, "220 hello\r\n": 2} {
 		p, k := newFake(t, t.TempDir())
 		web := p.services[0]
-		answer(p, 0, compare.Equal, text, text)
+		answer(p, 0, conn.ProofEqual, text, text)
 		for range 5 {
-			p.observer.Lost(datapath.Lost{ID: k.connections[0].ID, Service: web.ID, Leg: 1, Server: web.Servers[1].ID, Why: datapath.LostEnded})
+			p.observer.Lost(conn.Lost{ID: k.connections[0].ID, Service: web.ID, Leg: 1, Server: web.Servers[1].ID, Why: conn.LostEnded})
 		}
 		p.catchUp()
 		if web.legs != want || strings.Count(fmt.Sprint(notesOf(p)), "service web") != 2-want {
@@ -274,10 +273,10 @@ func TestCheckPort(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	at := netip.MustParseAddrPort(l.Addr().String())
-	check := func(want ...datapath.CommandKind) {
+	check := func(want ...conn.CommandKind) {
 		t.Helper()
-		p.observer.CheckPort(datapath.PortCheck{Addr: at, Leg: 1})
-		p.observer.CheckPort(datapath.PortCheck{Addr: at, Leg: 1})
+		p.observer.CheckPort(conn.PortCheck{Addr: at, Leg: 1})
+		p.observer.CheckPort(conn.PortCheck{Addr: at, Leg: 1})
 		var got []told
 		for len(got) < len(want) && sleep(ctx, time.Millisecond) {
 			got = append(got, k.events()...)
@@ -286,11 +285,11 @@ func TestCheckPort(t *testing.T) {
 			t.Errorf("the plane was told %+v, want %v", got, want)
 		}
 	}
-	check(datapath.PortOpen, datapath.PortOpen)
+	check(conn.CommandPortOpen, conn.CommandPortOpen)
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
 	}
-	check(datapath.PortRefuses, datapath.PortRefuses)
+	check(conn.CommandPortRefuses, conn.CommandPortRefuses)
 }
 
 // Two services can have different names for the same machine. Orders and notes use those of the service.

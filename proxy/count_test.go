@@ -5,14 +5,14 @@ import (
 	"testing"
 
 	"sttcp/proxy/catalog"
-	"sttcp/proxy/datapath"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/servers"
 )
 
 // A connection without legs once crashed the gateway that had just taken over.
 func TestCountWithoutLegs(t *testing.T) {
-	counted := tally{acked: map[datapath.ID]uint32{}}
-	counted.add(nil, &catalog.Service{}, datapath.Connection{State: datapath.StateOpen}, 1)
+	counted := tally{acked: map[conn.ID]uint32{}}
+	counted.add(nil, &catalog.Service{}, conn.Conn{State: conn.StateOpen}, 1)
 	if len(counted.acked) != 0 {
 		t.Errorf("recorded acknowledgements: %v, want none", counted.acked)
 	}
@@ -21,8 +21,8 @@ func TestCountWithoutLegs(t *testing.T) {
 // A FIN may be the regular end of a connection, but a reset is a sign of a restart.
 func TestCountTellsFINFromReset(t *testing.T) {
 	s, loads := &catalog.Service{Servers: []catalog.Server{{ID: 1}, {ID: 2}}}, make([]servers.Load, 2)
-	legs := []datapath.Leg{{Server: 1, Up: true, Ended: true, Closed: true}, {Server: 2, Up: true, Ended: true}}
-	new(tally).add(loads, s, datapath.Connection{State: datapath.StateOpen, Legs: legs}, 3)
+	legs := []conn.Leg{{Server: 1, Up: true, Ended: true, Closed: true}, {Server: 2, Up: true, Ended: true}}
+	new(tally).add(loads, s, conn.Conn{State: conn.StateOpen, Legs: legs}, 3)
 	if want := []servers.Load{{Without: 3, Closed: 3}, {Without: 3}}; !slices.Equal(loads, want) {
 		t.Errorf("loads: %+v, want %+v", loads, want)
 	}
@@ -32,12 +32,12 @@ func TestCountTellsFINFromReset(t *testing.T) {
 // the tally must not compare one class with another.
 func TestCountOfLackingData(t *testing.T) {
 	s, counting := &catalog.Service{Servers: []catalog.Server{{ID: 1}, {ID: 2}}}, &tally{}
-	lacking := func(id datapath.ID, first, second uint32) int {
-		loads, legs := make([]servers.Load, 2), []datapath.Leg{{Server: 1, Up: true, Acked: first}, {Server: 2, Up: true, Acked: second}}
-		counting.add(loads, s, datapath.Connection{ID: id, State: datapath.StateOpen, Legs: legs}, 1)
+	lacking := func(id conn.ID, first, second uint32) int {
+		loads, legs := make([]servers.Load, 2), []conn.Leg{{Server: 1, Up: true, Acked: first}, {Server: 2, Up: true, Acked: second}}
+		counting.add(loads, s, conn.Conn{ID: id, State: conn.StateOpen, Legs: legs}, 1)
 		return loads[0].Lacking + loads[1].Lacking
 	}
-	one, class := datapath.ID{Generation: 1}, datapath.ID{}
+	one, class := conn.ID{Generation: 1}, conn.ID{}
 	got := []int{lacking(one, 20, 10), lacking(one, 30, 20), lacking(class, 1, 1), lacking(class, 0, 0)}
 	if want := []int{1, 0, 0, 0}; !slices.Equal(got, want) {
 		t.Errorf("lacking: %v, want %v", got, want)
@@ -49,7 +49,7 @@ func TestHalfOpenCountsAsWithout(t *testing.T) {
 	p, k := newFake(t, t.TempDir())
 	defer p.finish(t)
 	c := &k.connections[0]
-	c.State, c.Legs = datapath.StateOpening, c.Legs[:1]
+	c.State, c.Legs = conn.StateOpening, c.Legs[:1]
 	if loads := p.loads(p.services[0].group, &tally{})[0]; loads[0] != (servers.Load{}) || loads[1] != (servers.Load{Without: 1}) {
 		t.Errorf("%+v", loads)
 	}

@@ -7,8 +7,7 @@ import (
 	"time"
 
 	"sttcp/proxy/catalog"
-	"sttcp/proxy/datapath"
-	"sttcp/proxy/join"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/status"
 )
 
@@ -98,24 +97,24 @@ func (c *Controller) awaitProtection(ctx context.Context, conn surveyed) error {
 
 // dropPrimary sends the command FailOver until the plane has carried it out. It returns the IDs of the former primary's
 // server and of the new one.
-func (c *Controller) dropPrimary(ctx context.Context, s *status.ServiceState, id datapath.ID) (from, to uint16, err error) {
-	before, _ := c.datapath.JoinState(join.ID(id)) // the loop notices if the connection has ended
+func (c *Controller) dropPrimary(ctx context.Context, s *status.ServiceState, id conn.ID) (from, to uint16, err error) {
+	before, _ := c.datapath.Progress(id) // the loop notices if the connection has ended
 	leg := before.Primary
 	backup := s.ServerName(before.Legs[1-leg].Server)
 	ctx, cancel := context.WithTimeout(ctx, proofWait)
 	defer cancel()
 	for {
-		if err := c.datapath.SendCommand(id, datapath.Command{Kind: datapath.FailOver, Leg: leg}); err != nil {
+		if err := c.datapath.SendCommand(id, conn.Command{Kind: conn.CommandFailOver, Leg: leg}); err != nil {
 			return 0, 0, err
 		}
 		hasTime := sleep(ctx, pollEvery)
-		now, exists := c.datapath.JoinState(join.ID(id))
+		now, exists := c.datapath.Progress(id)
 		switch {
 		case !exists:
 			return 0, 0, errEnded
 		case now.Primary != leg:
 			return before.Legs[leg].Server, now.Legs[now.Primary].Server, nil
-		case !now.Legs[1-leg].IsLiving:
+		case !now.Legs[1-leg].Up:
 			return 0, 0, fmt.Errorf("it keeps its primary, because it has lost its backup %s; sttcp connections gives the reason", backup)
 		case !hasTime:
 			return 0, 0, fmt.Errorf("it keeps its primary, because the backup %s does not answer, or has never been level with it; "+
@@ -126,12 +125,12 @@ func (c *Controller) dropPrimary(ctx context.Context, s *status.ServiceState, id
 
 // newBackup returns the last three fields of status.Failover for a connection that has failed over.
 func (c *Controller) newBackup(conn surveyed) (backup, awaitsJoin, cannotJoin string) {
-	joins := status.ReportOf(c.joiner, conn.service.Service, conn.Connection)
-	now, exists := c.datapath.JoinState(join.ID(conn.ID)) // after the report, so that it has a join that ends in between
+	joins := status.ReportOf(c.joiner, conn.service.Service, conn.Conn)
+	now, exists := c.datapath.Progress(conn.ID) // after the report, so that it has a join that ends in between
 	switch leg := now.Legs[1-now.Primary]; {
 	case !exists || now.IsClosing:
 		return "", "", "it has been closed since"
-	case leg.IsLiving:
+	case leg.Up:
 		return conn.service.ServerName(leg.Server), "", ""
 	case joins.WhyCannotJoin() != "":
 		return "", "", joins.WhyCannotJoin()

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"sttcp/proxy/datapath"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/join"
 	"sttcp/proxy/protocol/session"
 )
@@ -45,7 +45,7 @@ func (e *execution) freeze(ctx context.Context) error {
 
 // whyUnsettled selects the connections for which a freeze must wait.
 func whyUnsettled(c surveyed) string {
-	if c.State == datapath.StateOpening || c.joins.IsSettled || !c.joins.IsFollowed && !c.mayBeFollowedSoon() {
+	if c.State == conn.StateOpening || c.joins.IsSettled || !c.joins.IsFollowed && !c.mayBeFollowedSoon() {
 		return ""
 	}
 	return c.joins.WhyUnsettled()
@@ -54,7 +54,7 @@ func whyUnsettled(c surveyed) string {
 // whyStuck selects the connections of a frozen service that cannot get a new leg.
 func whyStuck(c surveyed) string {
 	switch {
-	case c.State != datapath.StateOpen || c.mayBeFollowedSoon():
+	case c.State != conn.StateOpen || c.mayBeFollowedSoon():
 		return ""
 	case c.joins.WhyCannotJoin() == "" && c.joins.Position == session.NeedsClient:
 		return c.joins.WhyUnsettled()
@@ -121,7 +121,7 @@ func whyJoiningInFreeze(c surveyed) string {
 
 // whyNotMoved selects the connections with one leg that should be at another server.
 func whyNotMoved(c surveyed) string {
-	if c.State != datapath.StateOpen || c.joins.Stage == join.NeedsNothing && c.service.IsUp(c.Legs[c.Primary]) {
+	if c.State != conn.StateOpen || c.joins.Stage == join.NeedsNothing && c.service.IsUp(c.Legs[c.Primary]) {
 		return ""
 	}
 	return c.joins.WhyNotJoined()

@@ -110,7 +110,7 @@ func (c *Controller) carryOut(g *group, effects []servers.Effect) {
 			s.legs = e.Number
 			c.joiner.SetLegs(s.ID, e.Number)
 		case servers.ConfirmClose: // the index of a stateful server is also the index of its leg
-			err = c.datapath.SendCommand(datapath.ID(e.Conn), datapath.Command{Kind: datapath.PortOpen, Leg: e.Server})
+			err = c.datapath.SendCommand(e.Conn, conn.Command{Kind: conn.CommandPortOpen, Leg: e.Server})
 		case servers.Write:
 			g.newest = e.Decisions
 			g.vip.publishDecisions()

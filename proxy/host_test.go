@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"sttcp/proxy/datapath"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/status"
 )
@@ -42,7 +42,7 @@ func TestSilentRouterIsNoted(t *testing.T) {
 	p, k := newFake(t, t.TempDir())
 	defer p.finish(t)
 	c := &k.connections[0]
-	c.State, c.Age, c.Legs[0].Sent = datapath.StateOpening, time.Minute, 1
+	c.State, c.Age, c.Legs[0].Sent = conn.StateOpening, time.Minute, 1
 	l.run(t, "ip -n NS-g route add default via 10.9.0.253")
 	l.run(t, "ip -n NS-g neigh add 10.9.0.253 dev eth0 nud failed")
 	l.run(t, "ip -n NS-g neigh add 10.9.0.10 dev eth0 nud failed")

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"sttcp/proxy/datapath"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/join"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/status"
@@ -75,13 +75,13 @@ func (e *execution) leaveIdle(ctx context.Context, services []*service) error {
 	}
 	var sendErr error
 	err := e.c.eachSurveyed(services, func(c surveyed) {
-		if !c.HasTwoLegs() || !isAtRest(c.Connection) || e.whyNeedsServer(c) != "" {
+		if !c.HasTwoLegs() || !isAtRest(c.Conn) || e.whyNeedsServer(c) != "" {
 			return
 		}
-		state, exists := e.c.datapath.JoinState(join.ID(c.ID))
+		state, exists := e.c.datapath.Progress(c.ID)
 		for i, leg := range state.Legs {
-			if exists && leg.IsLiving && leg.Server == c.service.Servers[e.command.Target].ID {
-				sendErr = cmp.Or(sendErr, e.c.datapath.SendJoinCommand(join.ID(c.ID), join.Command{Kind: join.Leave, Leg: i}))
+			if exists && leg.Up && leg.Server == c.service.Servers[e.command.Target].ID {
+				sendErr = cmp.Or(sendErr, e.c.datapath.SendCommand(c.ID, conn.Command{Kind: conn.CommandLeave, Leg: i}))
 			}
 		}
 	})
@@ -93,13 +93,13 @@ func (e *execution) leaveIdle(ctx context.Context, services []*service) error {
 var toleratedByOperator = []status.RiskKind{status.ServiceUnverified, status.DigestsRestarted, status.Closing}
 
 // riskOf returns what a connection risks if the order's server stops now.
-func (e *execution) riskOf(s *status.ServiceState, c datapath.Connection, joins status.JoinReport) status.Risk {
+func (e *execution) riskOf(s *status.ServiceState, c conn.Conn, joins status.JoinReport) status.Risk {
 	return s.Risk(c, joins, s.Servers[e.command.Target].ID, toleratedByOperator...)
 }
 
 // whyNeedsServer selects the connections that would be lost with the order's server.
 func (e *execution) whyNeedsServer(c surveyed) string {
-	return c.explain(e.riskOf(c.service, c.Connection, c.joins))
+	return c.explain(e.riskOf(c.service, c.Conn, c.joins))
 }
 
 // costOfMaint returns what a maint does to the connections of each stateless service, and whether it closes any. For other
@@ -114,7 +114,7 @@ func (e *execution) costOfMaint(census status.Census, loads [][]servers.Load) (c
 		return nil, false // the Controller is closed, so the order's next step fails
 	}
 	closed := map[uint16]int{}
-	census(func(c datapath.Connection, n int) {
+	census(func(c conn.Conn, n int) {
 		if s := states[c.Service]; s != nil && e.riskOf(s, c, status.JoinReport{}).Exists() { // no session can avert a maint
 			closed[s.ID] += n
 		}
@@ -358,7 +358,7 @@ func whyJoining(c surveyed) string {
 		return c.joins.WhyNotJoined()
 	}
 	hasNewBackup := c.joins.Joins > 0
-	if hasNewBackup && c.service.Risk(c.Connection, c.joins, status.AnyServer).Kind == status.Unconfirmed {
+	if hasNewBackup && c.service.Risk(c.Conn, c.joins, status.AnyServer).Kind == status.Unconfirmed {
 		return "its new backup is catching up"
 	}
 	return ""
@@ -366,9 +366,9 @@ func whyJoining(c surveyed) string {
 
 // whyUnprotected selects the open connections that should have a backup, but would not survive the loss of a server.
 func whyUnprotected(c surveyed) string {
-	if c.State != datapath.StateOpen || c.service.Config.Legs == 1 {
+	if c.State != conn.StateOpen || c.service.Config.Legs == 1 {
 		return ""
 	}
 	tolerated := []status.RiskKind{status.ServiceUnverified, status.DigestsRestarted, status.Disputed}
-	return c.explain(c.service.Risk(c.Connection, c.joins, status.AnyServer, tolerated...))
+	return c.explain(c.service.Risk(c.Conn, c.joins, status.AnyServer, tolerated...))
 }

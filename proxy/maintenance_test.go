@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"sttcp/proxy/datapath"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/status"
 )
@@ -22,9 +22,9 @@ func reasons(outcome status.Outcome) string {
 
 // TestDrainOfNeedlessServer drains s1, which a connection has left, or which is only its useless backup.
 func TestDrainOfNeedlessServer(t *testing.T) {
-	for _, change := range []func(*datapath.Connection){
-		func(c *datapath.Connection) { c.Legs[0].Up = false },
-		func(c *datapath.Connection) { c.Primary, c.Differs = 1, true },
+	for _, change := range []func(*conn.Conn){
+		func(c *conn.Conn) { c.Legs[0].Up = false },
+		func(c *conn.Conn) { c.Primary, c.Differs = 1, true },
 	} {
 		p, k := newFake(t, t.TempDir())
 		change(&k.connections[0])

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"sttcp/proxy/datapath"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/status"
 )
@@ -50,21 +50,21 @@ func (c *Controller) closeUnjoined(ctx context.Context, r *serverReturn) {
 		isLatest := r.group.lastReturn == r && r.group.state == r.state
 		return isLatest && r.state.Returning() == r.server && !c.isPassive(r.group)
 	})
-	wasClosed := map[datapath.ID]bool{}
+	wasClosed := map[conn.ID]bool{}
 	began, progressAt, fewest := time.Now(), time.Now(), 0
 	for goesOn() {
 		joining, walkedAt := 0, time.Now()
-		err := c.eachSurveyed(r.group.statefulServices(), func(conn surveyed) {
-			mayJoin := whyJoiningInFreeze(conn) != "" || conn.mayBeFollowedSoon()
+		err := c.eachSurveyed(r.group.statefulServices(), func(connection surveyed) {
+			mayJoin := whyJoiningInFreeze(connection) != "" || connection.mayBeFollowedSoon()
 			switch {
-			case hasOpenLeg(conn.Connection, conn.service.Servers[r.server].ID):
+			case hasOpenLeg(connection.Conn, connection.service.Servers[r.server].ID):
 			case mayJoin && walkedAt.Sub(progressAt) < joinFor:
 				joining++
-			case conn.hasJustJoined(c, r.server):
-			case isAtRest(conn.Connection) || time.Since(began) > closeFor:
-				if c.datapath.SendCommand(conn.ID, datapath.Command{Kind: datapath.Kill}) == nil && !wasClosed[conn.ID] {
-					wasClosed[conn.ID] = true
-					r.closed.Add(conn.service.Name, conn.joins.WhyNotJoined(), conn.Client)
+			case connection.hasJustJoined(c, r.server):
+			case isAtRest(connection.Conn) || time.Since(began) > closeFor:
+				if c.datapath.SendCommand(connection.ID, conn.Command{Kind: conn.CommandKill}) == nil && !wasClosed[connection.ID] {
+					wasClosed[connection.ID] = true
+					r.closed.Add(connection.service.Name, connection.joins.WhyNotJoined(), connection.Client)
 				}
 			}
 		})

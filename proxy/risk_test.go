@@ -7,15 +7,15 @@ import (
 	"testing"
 	"time"
 
-	"sttcp/proxy/datapath"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/status"
 )
 
 // TestCommandsAgreeAboutRisk asks each command whether a connection would survive the loss of its primary, s1.
 func TestCommandsAgreeAboutRisk(t *testing.T) {
-	type change func(*Controller, *datapath.Connection)
-	backupFails := func(p *Controller, _ *datapath.Connection) {
+	type change func(*Controller, *conn.Conn)
+	backupFails := func(p *Controller, _ *conn.Conn) {
 		p.report(p.services[0].group, servers.Health{Server: 1, Reason: "health check failed"})
 	}
 	for _, tc := range []struct {
@@ -24,17 +24,17 @@ func TestCommandsAgreeAboutRisk(t *testing.T) {
 		sentence  string
 		tolerates string // the commands that go on nevertheless
 	}{
-		{"nothing", func(*Controller, *datapath.Connection) {}, "", "connections drain maint failover"},
-		{"no backup", func(_ *Controller, c *datapath.Connection) { c.Legs = c.Legs[:1] }, "it has only one server", ""},
-		{"lost leg", func(_ *Controller, c *datapath.Connection) { c.Legs[1].Up = false }, "it continues without s2", ""},
-		{"closed leg", func(_ *Controller, c *datapath.Connection) { c.Legs[1].Ended = true }, "s2 has closed it", ""},
+		{"nothing", func(*Controller, *conn.Conn) {}, "", "connections drain maint failover"},
+		{"no backup", func(_ *Controller, c *conn.Conn) { c.Legs = c.Legs[:1] }, "it has only one server", ""},
+		{"lost leg", func(_ *Controller, c *conn.Conn) { c.Legs[1].Up = false }, "it continues without s2", ""},
+		{"closed leg", func(_ *Controller, c *conn.Conn) { c.Legs[1].Ended = true }, "s2 has closed it", ""},
 		{"backup is down", backupFails, "s2 is down: health check failed", ""},
-		{"backup lags", func(_ *Controller, c *datapath.Connection) { c.Legs[1].Lag = time.Hour }, "s2 lags", ""},
-		{"proof lags", func(_ *Controller, c *datapath.Connection) { c.Unproven = time.Hour }, "s2 lags", ""},
-		{"difference", func(_ *Controller, c *datapath.Connection) { c.Differs = true }, "the servers' answers differ", ""},
-		{"unconfirmed", func(_ *Controller, c *datapath.Connection) { c.Unconfirmed = true }, "no response of s2 has been compared", ""},
-		{"dispute", func(_ *Controller, c *datapath.Connection) { c.Differs, c.Disputed = true, true }, "masks", "connections failover"},
-		{"restarted digests", func(_ *Controller, c *datapath.Connection) { c.Restarted = true }, "mixture", "connections drain maint"},
+		{"backup lags", func(_ *Controller, c *conn.Conn) { c.Legs[1].Lag = time.Hour }, "s2 lags", ""},
+		{"proof lags", func(_ *Controller, c *conn.Conn) { c.Unproven = time.Hour }, "s2 lags", ""},
+		{"difference", func(_ *Controller, c *conn.Conn) { c.Differs = true }, "the servers' answers differ", ""},
+		{"unconfirmed", func(_ *Controller, c *conn.Conn) { c.Unconfirmed = true }, "no response of s2 has been compared", ""},
+		{"dispute", func(_ *Controller, c *conn.Conn) { c.Differs, c.Disputed = true, true }, "masks", "connections failover"},
+		{"restarted digests", func(_ *Controller, c *conn.Conn) { c.Restarted = true }, "mixture", "connections drain maint"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel() // a refused failover waits for protectionWait

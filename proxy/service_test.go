@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"sttcp/proxy/conn"
 	"sttcp/proxy/datapath"
 )
 
@@ -34,7 +35,7 @@ func TestDirectService(t *testing.T) {
 	second.finish(t)
 	id := second.services[1].DirectID
 
-	fake.connections = []datapath.Connection{{Service: id, IsDirect: true}}
+	fake.connections = []conn.Conn{{Service: id, IsDirect: true}}
 	k := &standbyKernel{fakeKernel: fake}
 	p := start(t, withFront, runDir, k)
 	defer p.finish(t)
@@ -44,7 +45,7 @@ func TestDirectService(t *testing.T) {
 	if err := p.VirtualIP("front").SetStandby(true); err != nil {
 		t.Fatal(err)
 	}
-	if direct := k.services[2]; direct.ID != id || direct.ParentID != p.services[1].ID || direct.Front != datapath.FrontDirect {
+	if direct := k.services[2]; direct.ID != id || direct.ParentID != p.services[1].ID || direct.Front != conn.FrontDirect {
 		t.Errorf("the direct service is %+v", direct)
 	}
 	if slices.Sort(k.standby); !slices.Equal(k.standby, []uint16{0, 1, 2, 3}) {

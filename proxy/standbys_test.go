@@ -3,12 +3,12 @@ package proxy
 import (
 	"testing"
 
-	"sttcp/proxy/join"
+	"sttcp/proxy/conn"
 )
 
 // Only a round that has begun after the question counts, and only for the version that was asked about.
 func TestConfirmations(t *testing.T) {
-	c, early, late := newConfirmations(), join.ID{Slot: 1}, join.ID{Slot: 2}
+	c, early, late := newConfirmations(), conn.ID{Slot: 1}, conn.ID{Slot: 2}
 	if c.isConfirmed(early, 7) || len(c.wanted) == 0 {
 		t.Fatal("the first question asks for no round")
 	}

@@ -4,14 +4,14 @@ import (
 	"context"
 	"time"
 
-	"sttcp/proxy/datapath"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/join"
 	"sttcp/proxy/status"
 )
 
 // surveyed is a connection with all that an order needs to know about it.
 type surveyed struct {
-	datapath.Connection
+	conn.Conn
 	service *status.ServiceState
 	joins   status.JoinReport // a moment younger than Connection
 }
@@ -55,9 +55,9 @@ func (c *Controller) eachSurveyed(services []*service, do func(surveyed)) error 
 	if err != nil || len(services) == 0 {
 		return err
 	}
-	return c.eachConnectionWith(c.surveyFor(services), func(conn datapath.Connection) {
-		if s := states[conn.Service]; s != nil && len(conn.Legs) > 0 {
-			do(surveyed{Connection: conn, service: s, joins: status.ReportOf(c.joiner, s.Service, conn)})
+	return c.eachConnectionWith(c.surveyFor(services), func(connection conn.Conn) {
+		if s := states[connection.Service]; s != nil && len(connection.Legs) > 0 {
+			do(surveyed{Conn: connection, service: s, joins: status.ReportOf(c.joiner, s.Service, connection)})
 		}
 	})
 }

@@ -5,42 +5,42 @@ import (
 	"strings"
 	"testing"
 
-	"sttcp/proxy/datapath"
+	"sttcp/proxy/conn"
 )
 
 func TestMissedUpload(t *testing.T) {
 	const dataPort = 30000
 	const (
-		kept   = datapath.Why(0)
-		absent = datapath.Why(99)
-		lost   = datapath.LostReset
+		kept   = conn.LostReason(0)
+		absent = conn.LostReason(99)
+		lost   = conn.LostReset
 	)
 	for _, c := range []struct {
 		name, keys string
 		port       uint16
 		sent       uint64
-		legs       [2]datapath.Why
+		legs       [2]conn.LostReason
 		want       string
 	}{
-		{"both have it", "", dataPort, 1, [2]datapath.Why{kept, kept}, "up up"},
-		{"a leg is lost", "", dataPort, 1, [2]datapath.Why{lost, kept}, "stale up"},
-		{"a leg is absent", "", dataPort, 1, [2]datapath.Why{kept, absent}, "up stale"},
-		{"it has failed", "", dataPort, 1, [2]datapath.Why{lost, absent}, "up up"},
-		{"a download", "", dataPort, 0, [2]datapath.Why{lost, kept}, "up up"},
-		{"the control connection", "", 21, 1, [2]datapath.Why{lost, kept}, "up up"},
-		{"one leg", ", legs: 1", dataPort, 1, [2]datapath.Why{kept, absent}, "up up"},
+		{"both have it", "", dataPort, 1, [2]conn.LostReason{kept, kept}, "up up"},
+		{"a leg is lost", "", dataPort, 1, [2]conn.LostReason{lost, kept}, "stale up"},
+		{"a leg is absent", "", dataPort, 1, [2]conn.LostReason{kept, absent}, "up stale"},
+		{"it has failed", "", dataPort, 1, [2]conn.LostReason{lost, absent}, "up up"},
+		{"a download", "", dataPort, 0, [2]conn.LostReason{lost, kept}, "up up"},
+		{"the control connection", "", 21, 1, [2]conn.LostReason{lost, kept}, "up up"},
+		{"one leg", ", legs: 1", dataPort, 1, [2]conn.LostReason{kept, absent}, "up up"},
 	} {
 		_, k := newFake(t, t.TempDir())
 		dir, config := t.TempDir(), example+`      - {name: files, ports: [21], servers: [{name: f1, address: 10.9.0.31}, {name: f2, address: 10.9.0.32}]`+c.keys+"}\n"
 		p := start(t, config, dir, k)
 		files := p.services[len(p.services)-1]
-		ended := datapath.Connection{Service: files.ID, FromClient: c.sent, Destination: netip.AddrPortFrom(files.Destinations[0], c.port)}
+		ended := conn.Conn{Service: files.ID, FromClient: c.sent, Destination: netip.AddrPortFrom(files.Destinations[0], c.port)}
 		for i, why := range c.legs {
 			if why != absent {
-				ended.Legs = append(ended.Legs, datapath.Leg{Server: files.Servers[i].ID, Up: why == kept, Lost: why})
+				ended.Legs = append(ended.Legs, conn.Leg{Server: files.Servers[i].ID, Up: why == kept, Lost: why})
 			}
 		}
-		p.observer.Ended(datapath.Ended{Connection: ended})
+		p.observer.Ended(conn.Ended{Conn: ended})
 		p.finish(t)
 
 		after := start(t, config, dir, k)

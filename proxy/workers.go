@@ -13,7 +13,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"sttcp/proxy/datapath"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/front/control"
 	"sttcp/proxy/front/supervisor"
 	"sttcp/proxy/servers"
@@ -100,7 +100,7 @@ func (c *Controller) frontService(name string) *service {
 func (c *Controller) logWorkerEnd(ended supervisor.Ended) {
 	if s := c.frontService(ended.ServiceName); s != nil {
 		ended.Service = s.ID
-		c.ends.AddFromWorker(s.Service, datapath.Ended{Connection: ended.Connection.Connection, At: ended.At}, ended.End, ended.Detail)
+		c.ends.AddFromWorker(s.Service, conn.Ended{Conn: ended.Connection.Conn, At: ended.At}, ended.End, ended.Detail)
 	}
 }
 
@@ -111,11 +111,11 @@ func (c *Controller) reportMissedUpload(service string, server uint16) {
 }
 
 // sshConnections returns the surveyed connections of the configured services with ssh.
-func (c *Controller) sshConnections(survey supervisor.Survey) (all []datapath.Connection) {
-	for _, conn := range survey.Connections {
-		if s := c.frontService(conn.ServiceName); s != nil && s.Config.SSH != nil {
-			conn.Service = s.ID
-			all = append(all, conn.Connection)
+func (c *Controller) sshConnections(survey supervisor.Survey) (all []conn.Conn) {
+	for _, connection := range survey.Connections {
+		if s := c.frontService(connection.ServiceName); s != nil && s.Config.SSH != nil {
+			connection.Service = s.ID
+			all = append(all, connection.Conn)
 		}
 	}
 	return all
@@ -124,10 +124,10 @@ func (c *Controller) sshConnections(survey supervisor.Survey) (all []datapath.Co
 // censusWith returns a census of the plane's connections and the surveyed ones.
 func (c *Controller) censusWith(survey supervisor.Survey) status.Census {
 	ssh := c.sshConnections(survey)
-	return func(yield func(datapath.Connection, int)) {
+	return func(yield func(conn.Conn, int)) {
 		c.datapath.Census(yield)
-		for _, conn := range ssh {
-			yield(conn, 1)
+		for _, connection := range ssh {
+			yield(connection, 1)
 		}
 	}
 }
@@ -142,20 +142,20 @@ func (c *Controller) surveyFor(services []*service) supervisor.Survey {
 
 // eachConnectionWith is like eachConnection, but includes the surveyed connections. After an error about a worker, do has
 // got all others.
-func (c *Controller) eachConnectionWith(survey supervisor.Survey, do func(datapath.Connection)) error {
-	for _, conn := range c.sshConnections(survey) {
-		do(conn)
+func (c *Controller) eachConnectionWith(survey supervisor.Survey, do func(conn.Conn)) error {
+	for _, connection := range c.sshConnections(survey) {
+		do(connection)
 	}
 	return errors.Join(c.eachConnection(do), survey.Err())
 }
 
 // killInWorkers resets the SSH connections that isChosen selects, and returns their number.
-func (c *Controller) killInWorkers(isChosen func(datapath.Connection) bool) (chosen int, err error) {
+func (c *Controller) killInWorkers(isChosen func(conn.Conn) bool) (chosen int, err error) {
 	survey := c.workers.Survey()
-	var ids []datapath.ID
-	for _, conn := range survey.Connections {
-		if isChosen(conn.Connection) {
-			ids = append(ids, conn.ID)
+	var ids []conn.ID
+	for _, connection := range survey.Connections {
+		if isChosen(connection.Conn) {
+			ids = append(ids, connection.ID)
 		}
 	}
 	return len(ids), errors.Join(survey.Err(), c.workers.Kill(ids))

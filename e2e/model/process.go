@@ -8,6 +8,7 @@ import (
 
 	"sttcp/configs"
 	"sttcp/proxy/compare"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/servers"
 )
 
@@ -28,7 +29,7 @@ type process struct {
 	rules  compare.Rules
 	budget compare.Budget
 	proof  *compare.Conn
-	views  []compare.View // the plane's events that the process has not read yet
+	views  []conn.View // the plane's events that the process has not read yet
 
 	reading, rechecking timer
 	port                [2]timer

@@ -8,7 +8,7 @@ import (
 
 	"sttcp/configs"
 	"sttcp/e2e/mutate"
-	"sttcp/proxy/join"
+	"sttcp/proxy/conn"
 )
 
 // plainResumeSchedule returns a schedule with these outages and nothing else that fails: two short exchanges, a download
@@ -62,7 +62,7 @@ func TestResumeWaitsForClient(t *testing.T) {
 		}
 		command.Ends[1] += 10
 		command.Resumes, command.Replaces = true, true
-		if d.order(command); (d.phase() == join.SwitchedOn) != clientHasAll {
+		if d.order(command); (d.phase() == conn.JoinSwitchedOn) != clientHasAll {
 			t.Errorf("the client has all bytes: %v; the join is in phase %d", clientHasAll, d.phase())
 		}
 	}

@@ -1,15 +1,15 @@
 package capture
 
 import (
-	"sttcp/proxy/compare"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/datapath"
 )
 
 // maxProxyHeader is the length of the longest PROXY header in bytes (HAProxy's proxy-protocol.txt, 2.1).
 const maxProxyHeader = 107
 
-// conn is a connection with two legs.
-type conn struct {
+// followed is a connection with two legs.
+type followed struct {
 	of       *follower
 	wiring   datapath.Wiring // as it was at the first segment
 	id       uint64
@@ -40,7 +40,7 @@ type place struct {
 }
 
 // handle handles a segment of leg l.
-func (c *conn) handle(l int, s *segment) {
+func (c *followed) handle(l int, s *segment) {
 	c.isActive = true
 	switch {
 	case c.isOpen:
@@ -55,7 +55,7 @@ func (c *conn) handle(l int, s *segment) {
 }
 
 // noteAnswer handles a server's segment while the connection is waiting. The streams of a new one begin after both SYN-ACKs.
-func (c *conn) noteAnswer(l int, s *segment) {
+func (c *followed) noteAnswer(l int, s *segment) {
 	leg, other := &c.legs[l], &c.legs[1-l]
 	switch {
 	case s.has(flagSYN) && !c.isFirstHandshake(l, s):
@@ -65,20 +65,20 @@ func (c *conn) noteAnswer(l int, s *segment) {
 		if other.hasSynAck && !other.hasSent {
 			c.begin(c.wiring.FirstRequest, [2]uint32{c.legs[0].sent, c.legs[1].sent}, false)
 		}
-	case len(s.data) > 0 && (!leg.hasSent || compare.Before(leg.sent, s.end())):
+	case len(s.data) > 0 && (!leg.hasSent || conn.Before(leg.sent, s.end())):
 		leg.hasSent, leg.sent, leg.last.isLevel = true, s.end(), false
 	}
 }
 
 // isFirstHandshake reports whether a SYN-ACK expects the connection's first request, or the PROXY header before it.
-func (c *conn) isFirstHandshake(l int, synAck *segment) bool {
+func (c *followed) isFirstHandshake(l int, synAck *segment) bool {
 	header := c.wiring.FirstRequest + c.wiring.ToServer[l] - synAck.ack
 	return header <= maxProxyHeader && !c.wiring.HasJoined
 }
 
 // awaitLevel handles a segment to a server while the connection is waiting. The streams begin with a segment of the client
 // whose two copies acknowledge all that each server has sent, if that is equally much.
-func (c *conn) awaitLevel(l int, s *segment) {
+func (c *followed) awaitLevel(l int, s *segment) {
 	if !s.has(flagACK) {
 		return
 	}
@@ -106,12 +106,12 @@ func (c *conn) awaitLevel(l int, s *segment) {
 }
 
 // isSameAs reports whether the table still has this connection with the same legs.
-func (c *conn) isSameAs(now datapath.Wiring) bool {
+func (c *followed) isSameAs(now datapath.Wiring) bool {
 	return now.ID == c.wiring.ID && now.ToServer == c.wiring.ToServer
 }
 
 // begin records Open, and makes the streams begin at these numbers.
-func (c *conn) begin(request uint32, answers [2]uint32, isLate bool) {
+func (c *followed) begin(request uint32, answers [2]uint32, isLate bool) {
 	c.isOpen = true
 	open := Record{Conn: c.id, Kind: Open, Client: c.wiring.Client.String(), Late: isLate}
 	c.requests = c.newStream(Client, request)
@@ -126,14 +126,14 @@ func (c *conn) begin(request uint32, answers [2]uint32, isLate bool) {
 	c.of.record(open)
 }
 
-func (c *conn) newStream(sender Stream, first uint32) stream {
+func (c *followed) newStream(sender Stream, first uint32) stream {
 	return stream{next: first, emit: func(kind Kind, data []byte) {
 		c.of.record(Record{Conn: c.id, Kind: kind, Stream: sender, Data: data})
 	}}
 }
 
 // follow adds a segment of leg l to the streams.
-func (c *conn) follow(l int, s *segment) {
+func (c *followed) follow(l int, s *segment) {
 	leg, other := &c.legs[l], &c.legs[1-l]
 	if s.has(flagSYN) || leg.isCut {
 		return
@@ -154,7 +154,7 @@ func (c *conn) follow(l int, s *segment) {
 	}
 }
 
-func (c *conn) addToStreams(l int, s *segment) {
+func (c *followed) addToStreams(l int, s *segment) {
 	p := piece{seq: s.seq, data: s.data}
 	switch {
 	case s.has(flagRST):
@@ -177,7 +177,7 @@ func (c *conn) addToStreams(l int, s *segment) {
 func (l *leg) isOver() bool { return l.answers.hasEnded || l.isCut }
 
 // abandon closes a connection whose streams may have bytes that the capture has not seen.
-func (c *conn) abandon() {
+func (c *followed) abandon() {
 	if c.isOpen {
 		c.legs[0].answers.end(Gap)
 		c.legs[1].answers.end(Gap)
@@ -186,7 +186,7 @@ func (c *conn) abandon() {
 }
 
 // close records Close, and removes the connection. A later segment can make it a waiting one again.
-func (c *conn) close() {
+func (c *followed) close() {
 	if c.isOpen {
 		for _, s := range []*stream{&c.requests, &c.legs[0].answers, &c.legs[1].answers} {
 			if len(s.held) > 0 {

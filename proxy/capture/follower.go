@@ -3,6 +3,7 @@ package capture
 import (
 	"net/netip"
 
+	"sttcp/proxy/conn"
 	"sttcp/proxy/datapath"
 )
 
@@ -13,18 +14,18 @@ const maxConns = 64
 type Table struct {
 	// Find returns the connection that has a leg between two addresses, or false if the capture must ignore it.
 	Find     func(source, server netip.AddrPort) (datapath.Wiring, bool)
-	ServerOf func(datapath.Leg) string // returns the name of a leg's server
+	ServerOf func(conn.Leg) string // returns the name of a leg's server
 }
 
 // follower turns the segments of legs into records. It does no I/O and reads no clock.
 type follower struct {
 	table   Table
-	conns   map[path]*conn // each one by both its legs
+	conns   map[path]*followed // each one by both its legs
 	lastID  uint64
 	records []Record // since the last call of flush
 }
 
-func newFollower(table Table) *follower { return &follower{table: table, conns: map[path]*conn{}} }
+func newFollower(table Table) *follower { return &follower{table: table, conns: map[path]*followed{}} }
 
 func (f *follower) record(r Record) { f.records = append(f.records, r) }
 
@@ -58,7 +59,7 @@ func (f *follower) handle(s *segment) {
 }
 
 // add returns a new conn for a segment, or nil if the capture does not follow its connection.
-func (f *follower) add(s *segment) *conn {
+func (f *follower) add(s *segment) *followed {
 	isSynAck := s.has(flagSYN) && !s.isToServer
 	if f.isFull() || !isSynAck && len(s.data) == 0 {
 		return nil
@@ -69,7 +70,7 @@ func (f *follower) add(s *segment) *conn {
 		return nil
 	}
 	f.lastID++
-	c := &conn{of: f, wiring: wiring, id: f.lastID}
+	c := &followed{of: f, wiring: wiring, id: f.lastID}
 	for l, leg := range wiring.Legs {
 		c.legs[l].path = path{leg.Source, leg.Addr}
 		if former := f.conns[c.legs[l].path]; former != nil {
@@ -81,7 +82,7 @@ func (f *follower) add(s *segment) *conn {
 }
 
 func canBeginLate(w datapath.Wiring) bool {
-	return w.State == datapath.StateOpen && w.Legs[0].Up && w.Legs[1].Up
+	return w.State == conn.StateOpen && w.Legs[0].Up && w.Legs[1].Up
 }
 
 // sweep makes room if there is none: it closes the connections that have had no segment since the last sweep.

@@ -10,6 +10,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"sttcp/proxy/conn"
 	"sttcp/proxy/datapath"
 )
 
@@ -25,9 +26,9 @@ func newWire(firstRequest uint32, firstAnswer [2]uint32) *wire {
 	w.wiring = datapath.Wiring{
 		FirstRequest: firstRequest, ToServer: [2]uint32{1000, 1 << 31}, FromServer: [2]uint32{-firstAnswer[0], -firstAnswer[1]},
 	}
-	w.wiring.State, w.wiring.Primary = datapath.StateOpen, 1
+	w.wiring.State, w.wiring.Primary = conn.StateOpen, 1
 	for _, server := range []string{"10.9.0.11:80", "10.9.0.12:80"} {
-		w.wiring.Legs = append(w.wiring.Legs, datapath.Leg{Addr: netip.MustParseAddrPort(server), Up: true})
+		w.wiring.Legs = append(w.wiring.Legs, conn.Leg{Addr: netip.MustParseAddrPort(server), Up: true})
 	}
 	w.follower = newFollower(Table{
 		Find: func(source, _ netip.AddrPort) (datapath.Wiring, bool) {
@@ -36,7 +37,7 @@ func newWire(firstRequest uint32, firstAnswer [2]uint32) *wire {
 			found.Legs[0].Source, found.Legs[1].Source = source, source
 			return found, true
 		},
-		ServerOf: func(leg datapath.Leg) string { return leg.Addr.String() },
+		ServerOf: func(leg conn.Leg) string { return leg.Addr.String() },
 	})
 	return w
 }
@@ -97,7 +98,7 @@ func TestStories(t *testing.T) {
 			ask(w, 0, [2]int{}, "ask")
 		}},
 		{"the table has ended a short connection", "open P:a P:fin B:b B:fin close", func(w *wire) {
-			w.wiring.State = datapath.StateClosed
+			w.wiring.State = conn.StateClosed
 			w.shakeHands(0)
 			w.fromServer(1, 0, 0, flagFIN, "a")
 			w.fromServer(0, 0, 0, flagFIN, "b")

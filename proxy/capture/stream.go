@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"slices"
 
-	"sttcp/proxy/compare"
+	"sttcp/proxy/conn"
 )
 
 // Limits of what a stream keeps behind a hole. It has a gap if more arrives.
@@ -32,7 +32,7 @@ type stream struct {
 func (s *stream) add(p piece) {
 	switch {
 	case s.hasEnded, len(p.data) == 0 && p.end == "":
-	case compare.Before(s.next, p.seq):
+	case conn.Before(s.next, p.seq):
 		s.hold(p)
 	default:
 		s.append(p)
@@ -70,7 +70,7 @@ func (s *stream) append(p piece) {
 
 func (s *stream) appendHeld() {
 	for {
-		i := slices.IndexFunc(s.held, func(p piece) bool { return !compare.Before(s.next, p.seq) })
+		i := slices.IndexFunc(s.held, func(p piece) bool { return !conn.Before(s.next, p.seq) })
 		if i < 0 {
 			return
 		}
@@ -83,7 +83,7 @@ func (s *stream) appendHeld() {
 // acknowledge handles the receiver's acknowledgement. The sender never repeats acknowledged bytes, so those that the capture
 // has not seen are missed for good.
 func (s *stream) acknowledge(ack uint32) {
-	if compare.Before(s.next, ack) {
+	if conn.Before(s.next, ack) {
 		s.end(Gap)
 	}
 }

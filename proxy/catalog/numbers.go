@@ -10,7 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 
-	"sttcp/proxy/datapath"
+	"sttcp/proxy/conn"
 	"sttcp/takeover/store"
 )
 
@@ -61,7 +61,7 @@ func (n numbers) write(path string) error {
 
 // Table is the part of datapath.Datapath that Number uses.
 type Table interface {
-	Connections(yield func(datapath.Connection) bool) error
+	Connections(yield func(conn.Conn) bool) error
 }
 
 // Number gives services and servers their IDs, and stores them in the file at path. Those that the file knows keep
@@ -131,7 +131,7 @@ func hasNew(keys []string, have map[string]uint16) bool {
 // usedIn returns the IDs that the connections in a table have.
 func usedIn(table Table) (services, servers map[uint16]bool, err error) {
 	services, servers = map[uint16]bool{}, map[uint16]bool{}
-	err = table.Connections(func(c datapath.Connection) bool {
+	err = table.Connections(func(c conn.Conn) bool {
 		services[c.Service] = true
 		for _, leg := range c.Legs {
 			servers[leg.Server] = true

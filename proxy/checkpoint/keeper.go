@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"sttcp/proxy/conn"
 	"sttcp/proxy/join"
 	"sttcp/takeover/replica"
 )
@@ -28,13 +29,13 @@ const (
 // Joiner is the part of join.Joiner that this package uses.
 type Joiner interface {
 	Export(service uint16, yield func(join.Checkpoint))
-	Import(id join.ID, service uint16, checkpoint join.Checkpoint) error
+	Import(id conn.ID, service uint16, checkpoint join.Checkpoint) error
 	Changed(maxCount, maxBytes int) []join.Checkpoint
 }
 
 // Table is the part of datapath.Datapath that this package uses.
 type Table interface {
-	Find(slot uint32, first [2]uint32) (id join.ID, service uint16, isLive bool)
+	Find(slot uint32, first [2]uint32) (id conn.ID, service uint16, isLive bool)
 }
 
 // Keeper keeps the checkpoints of the services that this gateway does not serve. At first it serves none. Its methods

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"sttcp/configs"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/join"
 	"sttcp/proxy/protocol/session"
 	"sttcp/takeover/replica"
@@ -22,12 +23,12 @@ type table struct {
 	ended map[uint32]bool
 }
 
-func (t table) Find(slot uint32, numbers [2]uint32) (join.ID, uint16, bool) {
-	return join.ID{Slot: slot}, service, numbers == first && !t.ended[slot]
+func (t table) Find(slot uint32, numbers [2]uint32) (conn.ID, uint16, bool) {
+	return conn.ID{Slot: slot}, service, numbers == first && !t.ended[slot]
 }
 
-func (table) JoinState(join.ID) (join.State, bool)        { return join.State{}, true }
-func (table) SendJoinCommand(join.ID, join.Command) error { return nil }
+func (table) Progress(conn.ID) (conn.Progress, bool)  { return conn.Progress{}, true }
+func (table) SendCommand(conn.ID, conn.Command) error { return nil }
 
 // gateway has a joiner for a service that replays all input.
 type gateway struct {
@@ -70,9 +71,9 @@ func (g *gateway) exchange(slot uint32, request string) {
 	sent := g.sent[slot]
 	for d, data := range []string{request, "$ "} {
 		next := [2]uint32{first[0] + sent[0], first[1] + sent[1]}
-		g.joiner.Tap(&join.Tap{
-			ID: join.ID{Slot: slot}, Service: service, Kind: []join.TapKind{join.TapRequest, join.TapAnswer}[d],
-			Segment: join.Segment{Seq: next[d], Data: []byte(data)}, First: first, Acked: next,
+		g.joiner.Tap(&conn.Tap{
+			ID: conn.ID{Slot: slot}, Service: service, Kind: []conn.TapKind{conn.TapRequest, conn.TapAnswer}[d],
+			Segment: conn.Segment{Seq: next[d], Data: []byte(data)}, First: first, Acked: next,
 		})
 		sent[d] += uint32(len(data))
 	}
@@ -104,7 +105,7 @@ func (g *gateway) wantKept(want int) {
 // wantObstacle checks that a connection is followed, and has an obstacle with these words, or none.
 func (g *gateway) wantObstacle(slot uint32, words string) {
 	g.Helper()
-	report, isFollowed := g.joiner.Report(join.ID{Slot: slot})
+	report, isFollowed := g.joiner.Report(conn.ID{Slot: slot})
 	if got := string(report.Obstacle); !isFollowed || !strings.Contains(got, words) || words == "" && got != "" {
 		g.Fatalf("slot %d: followed: %v, obstacle %q, want %q", slot, isFollowed, got, words)
 	}
@@ -118,8 +119,8 @@ func TestOnlyRestingConnectionsGetCheckpoints(t *testing.T) {
 		active.sendChanges(standby)
 	}
 	standby.wantKept(1)
-	active.joiner.Ended(join.ID{Slot: 1})
-	active.joiner.Ended(join.ID{Slot: 2})
+	active.joiner.Ended(conn.ID{Slot: 1})
+	active.joiner.Ended(conn.ID{Slot: 2})
 	active.sendChanges(standby)
 	standby.wantKept(0)
 	if active.budget.Used() != 0 || standby.budget.Used() != 0 {
@@ -177,7 +178,7 @@ func TestIncompleteCheckpointIsDropped(t *testing.T) {
 	active.exchange(1, strings.Repeat("x", 2*batchSize))
 	standby.apply(active.All()[0])
 	standby.serve()
-	if _, isFollowed := standby.joiner.Report(join.ID{Slot: 1}); isFollowed || standby.budget.Used() != 0 {
+	if _, isFollowed := standby.joiner.Report(conn.ID{Slot: 1}); isFollowed || standby.budget.Used() != 0 {
 		t.Errorf("followed: %v; %d bytes are in use", isFollowed, standby.budget.Used())
 	}
 }
@@ -187,7 +188,7 @@ func TestSnapshotRemovesEndedConnections(t *testing.T) {
 	active.exchange(1, "login")
 	active.Snapshot(standby.apply)
 	standby.wantKept(1)
-	active.joiner.Ended(join.ID{Slot: 1})
+	active.joiner.Ended(conn.ID{Slot: 1})
 	standby.table.ended[1] = true
 	active.Snapshot(standby.apply)
 	standby.wantKept(0)

@@ -1,6 +1,10 @@
 package compare
 
-import "time"
+import (
+	"time"
+
+	"sttcp/proxy/conn"
+)
 
 const (
 	// maxBacklog limits a Backlog's bytes. A client lacks at most one window, and Linux offers up to 6 MiB by default.
@@ -71,7 +75,7 @@ func (b *Backlog) IsAbandoned(now time.Time) bool {
 
 // Repair returns what the client must get now, of the bytes before the number proven. The releases are for a leg, and
 // refer to the Backlog's memory. again is when to call it next if no acknowledgement comes.
-func (b *Backlog) Repair(now time.Time, proven uint32, leg int) (releases []Release, again time.Time) {
+func (b *Backlog) Repair(now time.Time, proven uint32, leg int) (releases []conn.Release, again time.Time) {
 	if b.dueAt.IsZero() {
 		b.dueAt = now.Add(b.timeout)
 	}
@@ -83,7 +87,7 @@ func (b *Backlog) Repair(now time.Time, proven uint32, leg int) (releases []Rele
 	}
 	for end := min(len(b.data), b.burst, int(int32(proven-b.acked))); b.sent < end; {
 		part := b.data[b.sent:min(end, b.sent+firstBurst)]
-		releases = append(releases, Release{Leg: leg, Seq: b.acked + uint32(b.sent), Data: part})
+		releases = append(releases, conn.Release{Leg: leg, Seq: b.acked + uint32(b.sent), Data: part})
 		b.sent += len(part)
 	}
 	return releases, b.dueAt

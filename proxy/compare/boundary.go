@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"sttcp/configs"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/protocol"
 )
 
@@ -41,11 +42,11 @@ type boundaries struct {
 	asked       []uint32 // the places at which a response can begin, see followsRequest
 
 	// BoundaryTurn:
-	turn   *Verdict // the last turn of the client at which both legs were level
+	turn   *conn.Command // the last turn of the client at which both legs were level
 	uneven int
 }
 
-func (b *boundaries) begin(rules *Rules, first *View) {
+func (b *boundaries) begin(rules *Rules, first *conn.View) {
 	b.kind = rules.Boundary
 	b.nextRequest = first.FirstRequest
 	if b.kind == configs.BoundaryHTTP && !first.Resumed {
@@ -70,7 +71,7 @@ func (b *boundaries) dropFramer() {
 func (b *boundaries) mayCome() bool { return b.kind != configs.BoundaryNone }
 
 // confirm gives boundaries up if a server's first bytes show another protocol than the port suggests.
-func (b *boundaries) confirm(rules *Rules, v *View) {
+func (b *boundaries) confirm(rules *Rules, v *conn.View) {
 	isFirst := v.Seq == v.FirstAnswer && v.Same == v.FirstAnswer
 	needsCheck := b.kind == configs.BoundaryTurn && rules.FirstBytes != nil // the HTTP framer checks every byte itself
 	if isFirst && needsCheck && !rules.FirstBytes.Match(v.Data) {
@@ -79,7 +80,7 @@ func (b *boundaries) confirm(rules *Rules, v *View) {
 }
 
 // noteRequest records a segment of the client.
-func (b *boundaries) noteRequest(rules *Rules, v *View) {
+func (b *boundaries) noteRequest(rules *Rules, v *conn.View) {
 	if rules.Boundary == configs.BoundaryHTTP && v.Turn && v.Ack == v.Cursor[v.Source] {
 		b.noteAsked(v)
 	}
@@ -95,15 +96,15 @@ func (b *boundaries) noteRequest(rules *Rules, v *View) {
 		b.requests.Write(part.data)
 		b.nextRequest = part.end()
 	case configs.BoundaryTurn:
-		if v.Turn && v.State != Equal {
+		if v.Turn && v.State != conn.ProofEqual {
 			b.noteTurn(v)
 		}
 	}
 }
 
 // noteAsked records where the answer to a request begins, and forgets places that no mask can reach any more.
-func (b *boundaries) noteAsked(v *View) {
-	b.asked = slices.DeleteFunc(b.asked, func(at uint32) bool { return at == v.Ack || Before(at, v.Same-maskReachBefore) })
+func (b *boundaries) noteAsked(v *conn.View) {
+	b.asked = slices.DeleteFunc(b.asked, func(at uint32) bool { return at == v.Ack || conn.Before(at, v.Same-maskReachBefore) })
 	if len(b.asked) < maxAsked {
 		b.asked = append(b.asked, v.Ack)
 	}
@@ -118,12 +119,12 @@ func (b *boundaries) followsRequest(text []byte, begin uint32) bool {
 }
 
 // noteTurn records a boundary if the client sends while it has the source's whole answer, and the twin's is as long.
-func (b *boundaries) noteTurn(v *View) {
+func (b *boundaries) noteTurn(v *conn.View) {
 	if v.Ack != v.Cursor[v.Source] {
 		return
 	}
 	if v.Ack == v.Cursor[1-v.Source] {
-		b.turn = &Verdict{State: Equal, At: v.Cursor, Sum: v.Sum, Floor: v.Ack, Source: v.Source, Epoch: v.Epoch}
+		b.turn = &conn.Command{Kind: conn.CommandSame, At: v.Cursor, Sum: v.Sum, Floor: v.Ack, Leg: v.Source, Epoch: v.Epoch}
 		b.uneven = 0
 	} else if b.uneven++; b.uneven == maxUnevenTurns {
 		b.kind = configs.BoundaryNone
@@ -175,12 +176,12 @@ func (b *boundaries) noteShift() {
 }
 
 // noteCursors keeps the streams' digests while the answers differ, because a boundary needs those at its place.
-func (b *boundaries) noteCursors(v *View) {
-	if b.turn != nil && (!Before(v.Same, b.turn.At[0]) || v.Epoch != b.turn.Epoch) {
+func (b *boundaries) noteCursors(v *conn.View) {
+	if b.turn != nil && (!conn.Before(v.Same, b.turn.At[0]) || v.Epoch != b.turn.Epoch) {
 		b.turn = nil
 	}
 	for l, all := range b.checkpoints {
-		if v.State == Equal || v.Epoch != b.epoch || b.kind != configs.BoundaryHTTP {
+		if v.State == conn.ProofEqual || v.Epoch != b.epoch || b.kind != configs.BoundaryHTTP {
 			all = all[:0]
 		}
 		if next := (checkpoint{v.Cursor[l], v.Sum[l]}); len(all) == 0 || all[len(all)-1] != next {
@@ -192,7 +193,7 @@ func (b *boundaries) noteCursors(v *View) {
 }
 
 // nextBoundary returns the verdict for the latest boundary after Same, or nil if none is known yet.
-func (c *Conn) nextBoundary() *Verdict {
+func (c *Conn) nextBoundary() *conn.Command {
 	b := &c.bounds
 	v := &c.view
 	if b.kind != configs.BoundaryHTTP {
@@ -205,9 +206,9 @@ func (c *Conn) nextBoundary() *Verdict {
 	source, sourceLost := c.responseEnds(v.Source)
 	twin, twinLost := c.responseEnds(1 - v.Source)
 	for i := min(len(source), len(twin)) - 1; i >= 0; i-- {
-		verdict := c.verdict(Equal)
+		verdict := c.verdict(conn.CommandSame)
 		verdict.At[v.Source], verdict.At[1-v.Source], verdict.Floor = source[i], twin[i], source[i]
-		clientHasIt := v.Source == v.Primary || !Before(v.Delivered, source[i])
+		clientHasIt := v.Source == v.Primary || !conn.Before(v.Delivered, source[i])
 		if clientHasIt && c.findSums(verdict) {
 			return verdict
 		}
@@ -221,7 +222,7 @@ func (c *Conn) nextBoundary() *Verdict {
 // responseEnds returns the ends of a server's responses after Same, and whether no further one can be found.
 func (c *Conn) responseEnds(leg int) (ends []uint32, lost bool) {
 	framer := c.bounds.responses
-	for from, to := c.view.Same, c.view.Cursor[leg]; Before(from, to) && !framer.Lost(); {
+	for from, to := c.view.Same, c.view.Cursor[leg]; conn.Before(from, to) && !framer.Lost(); {
 		part, unseen := c.copies[leg].next(from, to)
 		n, ended := c.bounds.frame(&framer, part.data, unseen)
 		if from += uint32(n); ended {
@@ -233,10 +234,10 @@ func (c *Conn) responseEnds(leg int) (ends []uint32, lost bool) {
 }
 
 // findSums sets a verdict's digests from checkpoints and copies. It returns false if bytes for that are missing.
-func (c *Conn) findSums(verdict *Verdict) bool {
+func (c *Conn) findSums(verdict *conn.Command) bool {
 	for l, at := range verdict.At {
 		all := c.bounds.checkpoints[l]
-		i := slices.IndexFunc(all, func(p checkpoint) bool { return !Before(p.at, at) })
+		i := slices.IndexFunc(all, func(p checkpoint) bool { return !conn.Before(p.at, at) })
 		if i < 0 {
 			return false
 		}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"sttcp/configs"
+	"sttcp/proxy/conn"
 )
 
 // equalExchanges returns a function that passes a Conn the views of a request and of two equal answers from nginx. The
@@ -17,10 +18,10 @@ func equalExchanges() (c *Conn, next func()) {
 	answer := [][]byte{[]byte("HTTP/1.1 200 OK\r\nServer: nginx/1.22.1\r\nDate: Sat, 26 Dec 2026 09:00:00 GMT\r\n" +
 		"Content-Type: application/octet-stream\r\nContent-Length: 1024\r\nLast-Modified: Sat, 26 Dec 2026 08:00:00 GMT\r\n" +
 		"Connection: keep-alive\r\nETag: \"6b2f7a10-400\"\r\nAccept-Ranges: bytes\r\n\r\n"), []byte(strings.Repeat("x", 1024))}
-	v, nextRequest := &View{Proving: true}, uint32(0)
-	c = NewConn(&Rules{Boundary: configs.BoundaryHTTP, Masks: idMask}, new(Key), &Budget{Free: fullBudget}, v)
+	v, nextRequest := &conn.View{Proving: true}, uint32(0)
+	c = NewConn(&Rules{Boundary: configs.BoundaryHTTP, Masks: idMask}, new(conn.Key), &Budget{Free: fullBudget}, v)
 	return c, func() {
-		v.From, v.Seq, v.Data = Client, nextRequest, request
+		v.From, v.Seq, v.Data = conn.Client, nextRequest, request
 		nextRequest += uint32(len(request))
 		c.Observe(v)
 		for _, segment := range answer {

@@ -1,6 +1,10 @@
 package compare
 
-import "time"
+import (
+	"time"
+
+	"sttcp/proxy/conn"
+)
 
 // This file helps a client that has lost bytes of a source which is gone; see is_stranded in proxy/bpf/core/proof.h.
 
@@ -23,11 +27,11 @@ func (c *Conn) hasEqualFrom(from uint32) bool {
 }
 
 // noteStranded keeps the payload of a view for the client, and frees what the client has acknowledged.
-func (c *Conn) noteStranded(v *View) {
+func (c *Conn) noteStranded(v *conn.View) {
 	if c.rescue != nil && (v.Epoch != c.view.Epoch || v.Source != c.view.Source) {
 		c.endRescue()
 	}
-	isUnproven := v.Tainted || Before(v.Same, v.Delivered)
+	isUnproven := v.Tainted || conn.Before(v.Same, v.Delivered)
 	hasNextByte := v.ForStranded && v.Acked-v.Seq < uint32(len(v.Data))
 	if c.rescue == nil && isUnproven && hasNextByte && v.Floor == v.Acked {
 		c.rescue = &rescue{Backlog: NewBacklog(v.Acked)}
@@ -53,7 +57,7 @@ func (c *Conn) endRescue() {
 // continueRescue tells the plane which bytes the process has, and sends the client the proven ones.
 func (c *Conn) continueRescue(now time.Time, r *Result) {
 	v, rescue := &c.view, c.rescue
-	isOver := rescue.Len() == 0 || !Before(v.Acked, v.Delivered) || rescue.IsAbandoned(now)
+	isOver := rescue.Len() == 0 || !conn.Before(v.Acked, v.Delivered) || rescue.IsAbandoned(now)
 	if isOver || !v.Proving || !c.hasEqualFrom(v.Acked) {
 		c.endRescue()
 		return
@@ -62,9 +66,9 @@ func (c *Conn) continueRescue(now time.Time, r *Result) {
 	if r.Verdict == nil && (rescue.kept != rescue.End() || now.Sub(rescue.keptAt) >= keptEvery) {
 		rescue.kept = rescue.End()
 		rescue.keptAt = now
-		r.Verdict = &Verdict{Keeps: true, Floor: rescue.kept, Source: v.Source, Epoch: v.Epoch}
+		r.Verdict = &conn.Command{Kind: conn.CommandKept, Floor: rescue.kept, Leg: v.Source, Epoch: v.Epoch}
 	}
-	if !v.Tainted && Before(v.Acked, v.Same) {
+	if !v.Tainted && conn.Before(v.Acked, v.Same) {
 		repairs, _ := rescue.Repair(now, earlier(v.Same, v.Delivered), v.Primary)
 		r.Releases = append(r.Releases, repairs...)
 	}

@@ -132,7 +132,7 @@ func (f *farm) spread(t *testing.T, all []net.Conn) (primaries, seconds []int) {
 	}
 	servers := len(f.plane.services[0].Servers)
 	primaries, seconds = make([]int, servers), make([]int, servers)
-	err := f.plane.Connections(func(c Connection) bool {
+	err := f.plane.Connections(func(c conn.Conn) bool {
 		for i, leg := range c.Legs {
 			switch index := farmID(0) - leg.Server; {
 			case !isWanted[c.Client]:
@@ -386,7 +386,7 @@ func TestLoadsOfWorkers(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
 	d := l.open(t, func(s *Service) { s.Servers[0].MaxConn, s.Servers[1].MaxConn = 1, 1 })
-	w := newWorker(t, l.gateway, d, FrontStandIns)
+	w := newWorker(t, l.gateway, d, conn.FrontStandIns)
 	l.echo(t)
 	file, err := d.Loads()
 	if err != nil {

@@ -4,56 +4,35 @@ import (
 	"cmp"
 	"encoding/binary"
 	"fmt"
+	"math/rand/v2"
 	"net/netip"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
 
-	"sttcp/proxy/compare"
+	"sttcp/proxy/conn"
 )
 
 const (
 	ethernetHeader = 14
 	// commandSize is the length of a command's frame. The plane replaces its contents by a packet, so there must be
 	// room for the largest headers: Ethernet, IPv6, and TCP with all options.
-	commandSize = ethernetHeader + max(ip6Header+60, int(unsafe.Sizeof(planeCommandFrame{})))
+	commandSize = ethernetHeader + max(ip6Header+60, int(unsafe.Sizeof(conn.RawCommandFrame{})))
 	// etherTypeCommand is the Ethernet type of a command's frame.
 	etherTypeCommand = uint16(planeConstantC_ETH_P_COMMAND)
 )
 
-// SendCommand sends the plane a command about a connection. The plane ignores it if the connection has ended. An error
-// means that the command could not be sent. nil does not confirm that it had an effect.
-func (d *Datapath) SendCommand(id ID, c Command) error {
-	var f planeCommandFrame
-	f.Command.Kind, f.Command.Leg = uint8(c.Kind), uint8(c.Leg)
-	return d.sendFrame(id, &f)
-}
-
-var verdictKinds = map[compare.State]planeCommandKind{
-	compare.Equal:    planeCommandKindCOMMAND_SAME,
-	compare.Differs:  planeCommandKindCOMMAND_DIFFERS,
-	compare.Diverged: planeCommandKindCOMMAND_DIVERGED,
-}
-
-// SendVerdict sends the plane a verdict about a connection's answers. The plane ignores one that is out of date.
-func (d *Datapath) SendVerdict(id ID, v compare.Verdict) error {
-	var f planeCommandFrame
-	c := &f.Command
-	c.Kind = uint8(verdictKinds[v.State])
-	if v.Keeps {
-		c.Kind = uint8(planeCommandKindCOMMAND_KEPT)
+// SendCommand sends the plane a command about a connection. The plane ignores it if the connection has ended, or if it is
+// out of date. An error means that the command could not be sent, or that the connection cannot reach the server of a
+// CommandJoin. nil does not confirm that it had an effect.
+func (d *Datapath) SendCommand(id conn.ID, command conn.Command) error {
+	f := &conn.RawCommandFrame{Slot: id.Slot, Generation: id.Generation, Command: command.Encode()}
+	if command.Kind == conn.CommandJoin {
+		f.Command.Random = rand.Uint32()
+		if err := d.addressLeg(id, command, f); err != nil {
+			return fmt.Errorf("address a new leg of connection %v: %w", id, err)
+		}
 	}
-	c.Leg = uint8(v.Source)
-	c.Epoch = v.Epoch
-	c.At = v.At
-	c.Sum = v.Sum
-	c.Floor = v.Floor
-	c.Uncompared = flag(v.Uncompared)
-	return d.sendFrame(id, &f)
-}
-
-func (d *Datapath) sendFrame(id ID, f *planeCommandFrame) error {
-	f.Slot, f.Generation = id.Slot, id.Generation
 	var frame [commandSize]byte
 	binary.BigEndian.PutUint16(frame[12:], etherTypeCommand)
 	copy(frame[ethernetHeader:], unsafe.Slice((*byte)(unsafe.Pointer(f)), unsafe.Sizeof(*f)))
@@ -64,8 +43,8 @@ func (d *Datapath) sendFrame(id ID, f *planeCommandFrame) error {
 }
 
 // Release passes payload to the plane, which forwards it if it is the client's next, or repeats earlier bytes.
-func (d *Datapath) Release(id ID, r compare.Release) error {
-	if err := d.inject(id, planeOriginORIGIN_RELEASED, r.Leg, injected{seq: r.Seq, data: r.Data, urgent: r.Urgent}); err != nil {
+func (d *Datapath) Release(id conn.ID, r conn.Release) error {
+	if err := d.inject(id, conn.OriginReleased, r.Leg, injected{seq: r.Seq, data: r.Data, urgent: r.Urgent}); err != nil {
 		return fmt.Errorf("release held bytes of connection %v: %w", id, err)
 	}
 	return nil
@@ -81,12 +60,12 @@ type injected struct {
 
 // inject passes the plane a segment as if an end of the connection had sent it. The kernel cuts it to size and computes
 // the checksums.
-func (d *Datapath) inject(id ID, origin planeOrigin, end int, segment injected) error {
+func (d *Datapath) inject(id conn.ID, origin conn.Origin, end int, segment injected) error {
 	e := d.entries[id.Slot].read()
 	if e.Generation != id.Generation {
 		return nil
 	}
-	gateway, sender := addrPorts(&e.End[end].To)
+	gateway, sender := e.End[end].To.AddrPorts()
 	headers := packetHeaders(sender, gateway, segment)
 	ip := len(headers) - releaseHeader
 	offloads := offload{
@@ -116,7 +95,7 @@ func (e *planeEntry) segmentSize() int {
 }
 
 // relayEthernetHeader returns the Ethernet header of a packet for the plane. Its first byte is the packet's origin.
-func relayEthernetHeader(origin planeOrigin, packet []byte) []byte {
+func relayEthernetHeader(origin conn.Origin, packet []byte) []byte {
 	b := make([]byte, ethernetHeader)
 	b[0] = byte(origin)
 	binary.BigEndian.PutUint16(b[12:], etherType(packet))

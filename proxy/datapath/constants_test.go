@@ -15,15 +15,9 @@ import (
 // Packages that this one imports cannot use the constants that bpf2go generates. Their own must have the same values.
 func TestConstantsMatchPlane(t *testing.T) {
 	for name, values := range map[string][2]int{
-		"conn.ServerOut":            {int(conn.ServerOut), int(planeServerStateSERVER_OUT)},
-		"conn.ServerDeclining":      {int(conn.ServerDeclining), int(planeServerStateSERVER_DECLINING)},
-		"compare.Equal":             {int(compare.Equal), int(planeProofStatePROOF_EQUAL)},
-		"compare.Disputed":          {int(compare.Disputed), int(planeProofStatePROOF_DISPUTED)},
-		"compare.Differs":           {int(compare.Differs), int(planeProofStatePROOF_DIFFERS)},
-		"compare.Diverged":          {int(compare.Diverged), int(planeProofStatePROOF_DIVERGED)},
-		"compare.Client":            {compare.Client, int(planeSenderCLIENT)},
+		"conn.Client":               {conn.Client, int(planeSenderCLIENT)},
 		"compare.GateWindow":        {compare.GateWindow, int(planeConstantC_GATE_WINDOW)},
-		"compare.BlockSize":         {compare.BlockSize, int(planeConstantC_BLOCK)},
+		"conn.BlockSize":            {conn.BlockSize, int(planeConstantC_BLOCK)},
 		"configs.PortsPerAddress":   {configs.PortsPerAddress, int(planeConstantC_BANK_PORTS)},
 		"the size of a pool":        {configs.MaxSourceAddresses + 1, int(planeConstantC_POOL_ADDRESSES)},
 		"configs.MaxServices":       {configs.MaxServices, int(planeConstantC_SERVICES)},

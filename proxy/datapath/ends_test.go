@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"sttcp/proxy/conn"
 )
 
 // The plane reports each closed connection to the process exactly once, with the reason.
@@ -21,18 +23,18 @@ func TestEnds(t *testing.T) {
 	if _, err := l.client.connect(vip); err == nil {
 		t.Fatal("connected although nothing listens on the servers")
 	}
-	if e := <-r.ended; e.End != EndRefused || e.Client.Addr() != netip.MustParseAddr("10.73.1.2") {
+	if e := <-r.ended; e.End != conn.EndRefused || e.Client.Addr() != netip.MustParseAddr("10.73.1.2") {
 		t.Errorf("%+v was reported, want a refusal", e)
 	}
 	l.echo(t)
 	ends := map[string]struct {
-		want End
+		want conn.EndReason
 		do   func(*net.TCPConn)
 	}{
-		"the client closes": {EndClientClosed, func(c *net.TCPConn) { c.Close() }},
-		"the client resets": {EndClientReset, func(c *net.TCPConn) { _ = c.SetLinger(0); c.Close() }},
-		"an operator kills": {EndKilled, func(c *net.TCPConn) {
-			_ = d.Connections(func(x Connection) bool { return d.SendCommand(x.ID, Command{Kind: Kill}) == nil })
+		"the client closes": {conn.EndClientClosed, func(c *net.TCPConn) { c.Close() }},
+		"the client resets": {conn.EndClientReset, func(c *net.TCPConn) { _ = c.SetLinger(0); c.Close() }},
+		"an operator kills": {conn.EndKilled, func(c *net.TCPConn) {
+			_ = d.Connections(func(x conn.Conn) bool { return d.SendCommand(x.ID, conn.Command{Kind: conn.CommandKill}) == nil })
 		}},
 	}
 	for name, x := range ends {
@@ -80,7 +82,7 @@ func TestEndAfterChange(t *testing.T) {
 	_, _ = io.Copy(io.Discard, c)
 	c.Close()
 	e := <-r.ended
-	if e.End != EndServerClosed || e.Changes != 1 || len(e.Legs) != 2 || e.Legs[0].Lost != LostSilent || e.Legs[1].Lost != 0 {
+	if e.End != conn.EndServerClosed || e.Changes != 1 || len(e.Legs) != 2 || e.Legs[0].Lost != conn.LostSilent || e.Legs[1].Lost != 0 {
 		t.Errorf("%+v was reported, want a close by the server after a change", e)
 	}
 	if (e.Stall - waited).Abs() > time.Second/2 {
@@ -127,8 +129,8 @@ func TestFlood(t *testing.T) {
 	for range 3 {
 		echo(t, l.client.dial(t, vip), "hello")
 	}
-	err := d.Connections(func(c Connection) bool {
-		if c.State != StateOpening {
+	err := d.Connections(func(c conn.Conn) bool {
+		if c.State != conn.StateOpening {
 			open++
 		}
 		return true

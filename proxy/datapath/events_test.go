@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/e2e/lab/labtest"
+	"sttcp/proxy/conn"
 )
 
 // Polling would hide a lost wake-up from all other tests, so this one waits without it.
@@ -111,13 +112,13 @@ func TestPortCheckAwaitsOtherFIN(t *testing.T) {
 		"one server closes":  {func(*planeEntry) {}, 0, 1},
 		"both servers close": {func(e *planeEntry) { e.Conn.Sent.Closed = 1 }, 0, 0},
 		"the slot is reused": {func(e *planeEntry) { e.Generation++ }, 0, 0},
-		"the answers differ": {func(e *planeEntry) { e.Conn.Proof.State = uint8(planeProofStatePROOF_DIFFERS) }, 1, 1},
+		"the answers differ": {func(e *planeEntry) { e.Conn.Proof.State = conn.ProofDiffers }, 1, 1},
 	} {
-		got := &recorder{checks: make(chan PortCheck, 3)}
+		got := &recorder{checks: make(chan conn.PortCheck, 3)}
 		r := &eventReader{d: &Datapath{entries: make([]planeEntry, 1)}, handler: got}
 		e := &r.d.entries[0]
-		e.Conn.State, e.Conn.Leg[0].State, e.Conn.Leg[0].ClosedAt = connOpen, uint8(planeLegStateLEG_SYN_SENT), closedAt
-		r.buffers.checks = []planeEvent{{}}
+		e.Conn.State, e.Conn.Leg[0].State, e.Conn.Leg[0].ClosedAt = conn.ConnOpen, conn.LegSynSent, closedAt
+		r.buffers.checks = []conn.RawEvent{{}}
 		r.passChecks(closedAt, closeGrace)
 		c.meanwhile(e)
 		r.passChecks(closedAt+grace-1, closeGrace)

@@ -4,6 +4,8 @@ import (
 	"sync/atomic"
 
 	"github.com/cilium/ebpf"
+
+	"sttcp/proxy/conn"
 )
 
 // This file is the process's side of flows.h, which explains the structure.
@@ -47,7 +49,7 @@ type flowTable struct {
 }
 
 // hash is hash_tuple in flows.h.
-func (t *flowTable) hash(tuple *planeTuple) uint64 {
+func (t *flowTable) hash(tuple *conn.RawTuple) uint64 {
 	sum := t.key[8] * (uint64(tuple.Sport) | uint64(tuple.Dport)<<16)
 	for i := range tuple.Src.Word {
 		sum += t.key[i]*uint64(tuple.Src.Word[i]) + t.key[4+i]*uint64(tuple.Dst.Word[i])
@@ -64,13 +66,13 @@ func (t *flowTable) cell(hash uint64, i int) *uint32 {
 }
 
 // find returns the flow of packets with a tuple, or noFlow.
-func (t *flowTable) find(tuple planeTuple) flow {
+func (t *flowTable) find(tuple conn.RawTuple) flow {
 	hash := t.hash(&tuple)
 	for i := range 2 * bucketCells {
 		cell := atomic.LoadUint32(t.cell(hash, i))
 		f := flow(cell % (1 << flowBits))
 		hasTag := f != noFlow && cell == f.cell(hash)
-		if hasTag && reverse(&t.entries[f.slot()].End[f.end()].To) == tuple {
+		if hasTag && t.entries[f.slot()].End[f.end()].To.Reverse() == tuple {
 			return f
 		}
 	}
@@ -78,7 +80,7 @@ func (t *flowTable) find(tuple planeTuple) flow {
 }
 
 // swap replaces a flow in the buckets of a tuple. Either flow may be noFlow. It returns false if `from` is not there.
-func (t *flowTable) swap(tuple planeTuple, from, to flow) bool {
+func (t *flowTable) swap(tuple conn.RawTuple, from, to flow) bool {
 	hash := t.hash(&tuple)
 	for i := range 2 * bucketCells {
 		cell := t.cell(hash, i)
@@ -92,7 +94,7 @@ func (t *flowTable) swap(tuple planeTuple, from, to flow) bool {
 // add adds the flows of the connection in a slot. They replace those of other connections with the same tuples.
 func (t *flowTable) add(slot uint32, e *planeEntry) {
 	for end := range e.End {
-		if tuple := reverse(&e.End[end].To); e.hasFlow(end) && !t.swap(tuple, t.find(tuple), flowOf(slot, end)) {
+		if tuple := e.End[end].To.Reverse(); e.hasFlow(end) && !t.swap(tuple, t.find(tuple), flowOf(slot, end)) {
 			t.swap(tuple, noFlow, flowOf(slot, end))
 		}
 	}
@@ -102,7 +104,7 @@ func (t *flowTable) add(slot uint32, e *planeEntry) {
 func (t *flowTable) remove(slot uint32, e *planeEntry) {
 	for end := range e.End {
 		if e.Generation > 0 && e.hasFlow(end) {
-			t.swap(reverse(&e.End[end].To), flowOf(slot, end), noFlow)
+			t.swap(e.End[end].To.Reverse(), flowOf(slot, end), noFlow)
 		}
 	}
 }
@@ -114,7 +116,7 @@ func fillFlows(flows, entries *ebpf.Map, key flowKey) error {
 			t := flowTable{buckets, key, entries}
 			for _, wantsLive := range []bool{false, true} {
 				for slot := range entries {
-					if e := &entries[slot]; e.Generation > 0 && e.isLive() == wantsLive {
+					if e := &entries[slot]; e.Generation > 0 && e.IsLive() == wantsLive {
 						t.add(uint32(slot), e)
 					}
 				}

@@ -10,22 +10,8 @@ import (
 	"github.com/cilium/ebpf"
 	"golang.org/x/sys/unix"
 
+	"sttcp/proxy/conn"
 	"sttcp/proxy/front/ticket"
-)
-
-// Front is what the worker does for a service. With each value except FrontNone, the plane lets the clients' packets pass,
-// and opens connections only for tickets (front.h).
-type Front uint8
-
-const (
-	// FrontNone is for a service whose clients are the plane's.
-	FrontNone = Front(planeFrontFRONT_NONE)
-	// FrontClients makes the worker the plane's client.
-	FrontClients = Front(planeFrontFRONT_CLIENTS)
-	// FrontStandIns also leads the legs to the worker, with a PROXY header of version 2. See ticket.StandIn.
-	FrontStandIns = Front(planeFrontFRONT_STAND_INS)
-	// FrontDirect is for the result of Service.Direct.
-	FrontDirect = Front(planeFrontFRONT_DIRECT)
 )
 
 // ErrorMark is the firewall mark that the plane gives an ICMP error about a connection between a client and the worker.
@@ -50,10 +36,10 @@ func fileOf(m *ebpf.Map, name string) (*os.File, error) {
 // it nor reports its end.
 func (s *Service) Direct(id uint16) Service {
 	return Service{
-		ID: id, ParentID: s.ID, Front: FrontDirect, VirtualIP: s.VirtualIP, Servers: s.Servers, Legs: 1,
+		ID: id, ParentID: s.ID, Front: conn.FrontDirect, VirtualIP: s.VirtualIP, Servers: s.Servers, Legs: 1,
 		Source: s.Source, ProxyHeader: s.ProxyHeader,
-		MSS: s.MSS, LagLimit: s.LagLimit, KeepAlive: s.KeepAlive, Strictness: DifferencesUnchecked,
-		isExempt: s.Front == FrontStandIns,
+		MSS: s.MSS, LagLimit: s.LagLimit, KeepAlive: s.KeepAlive, Strictness: conn.DifferencesUnchecked,
+		isExempt: s.Front == conn.FrontStandIns,
 	}
 }
 
@@ -72,8 +58,8 @@ func (s *Service) useStandIns() {
 // serverAddr returns the address and port of a leg's real server. It returns that of the stand-in, which refuses
 // connections, if the service no longer has the server.
 func (d *Datapath) serverAddr(e *planeEntry, leg int) netip.AddrPort {
-	_, at := addrPorts(&e.End[leg].To)
-	if Front(e.Front) != FrontStandIns {
+	_, at := e.End[leg].To.AddrPorts()
+	if e.Front != conn.FrontStandIns {
 		return at
 	}
 	d.mu.Lock()
@@ -86,25 +72,8 @@ func (d *Datapath) serverAddr(e *planeEntry, leg int) netip.AddrPort {
 	return at
 }
 
-func (e *planeEntry) hasFront() bool { return Front(e.Front) != FrontNone }
-func (e *planeEntry) isDirect() bool { return Front(e.Front) == FrontDirect }
-
 // isReplicated reports whether other gateways get the connection, like is_replicated in replicate.h.
-func (e *planeEntry) isReplicated() bool { return !e.hasFront() || Front(e.Front) == FrontClients }
-
-// callerTuple returns the addresses and ports of the real client's packets, like caller_of in table.h.
-func (e *planeEntry) callerTuple() planeTuple {
-	if e.hasFront() {
-		return e.Caller
-	}
-	return reverse(&e.End[client].To)
-}
-
-// caller returns the real client, and what it has connected to.
-func (e *planeEntry) caller() (from, to netip.AddrPort) {
-	tuple := e.callerTuple()
-	return addrPorts(&tuple)
-}
+func (e *planeEntry) isReplicated() bool { return !e.HasFront() || e.Front == conn.FrontClients }
 
 // An orphan is a connection of another gateway's worker. After a takeover the plane resumes it, so that it notices a
 // stateful server that lacks data. Then the host answers a keep-alive with a RST, and the plane resets the servers.
@@ -116,11 +85,11 @@ const orphanKeepAlive = 500 * time.Millisecond
 func (e *planeEntry) orphan(slot uint32) {
 	address := orphans.Addr().As4()
 	address[2], address[3] = byte(slot>>8), byte(slot)
-	end := &e.End[client]
-	end.To.Dst.Word, end.To.Dport = words(netip.AddrFrom4(address)), end.To.Sport // the door's port is privileged
+	end := &e.End[conn.Client]
+	end.To.Dst.Word, end.To.Dport = conn.WordsOf(netip.AddrFrom4(address)), end.To.Sport // the door's port is privileged
 	end.Hop.Ifindex = uint32(loopbackIndex)
 }
 
 func (e *planeEntry) isOrphan() bool {
-	return e.hasFront() && orphans.Contains(addrOf(e.End[client].To.Dst.Word))
+	return e.HasFront() && orphans.Contains(conn.AddrOf(e.End[conn.Client].To.Dst.Word))
 }

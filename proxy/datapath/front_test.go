@@ -22,7 +22,6 @@ import (
 	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/ticket"
-	"sttcp/proxy/join"
 )
 
 // directOf is what the tests add to the ID of a service to get that of its direct service.
@@ -38,7 +37,7 @@ type worker struct {
 }
 
 // newWorker gives the services of a plane a front and direct services, and starts a worker on the plane's host.
-func newWorker(t *testing.T, h *host, d *Datapath, kind Front) *worker {
+func newWorker(t *testing.T, h *host, d *Datapath, kind conn.Front) *worker {
 	t.Helper()
 	file, err := d.Tickets()
 	if err != nil {
@@ -65,7 +64,7 @@ func newWorker(t *testing.T, h *host, d *Datapath, kind Front) *worker {
 	return w
 }
 
-func (w *worker) setFront(t *testing.T, kind Front) {
+func (w *worker) setFront(t *testing.T, kind conn.Front) {
 	t.Helper()
 	var all []Service
 	for id := range uint16(2) {
@@ -148,7 +147,7 @@ func callerAt(vip netip.AddrPort, from uint16) front.Caller {
 }
 
 func serviceTicket(caller front.Caller) ticket.Ticket {
-	return ticket.Ticket{Caller: caller, Service: uint16(flag(caller.To.Addr().Is6())), Server: ticket.AnyServer}
+	return ticket.Ticket{Caller: caller, Service: uint16(conn.Flag(caller.To.Addr().Is6())), Server: ticket.AnyServer}
 }
 
 func directTicket(caller front.Caller, server uint16) ticket.Ticket {
@@ -156,9 +155,9 @@ func directTicket(caller front.Caller, server uint16) ticket.Ticket {
 }
 
 // connectionsOf returns the connections of a caller.
-func connectionsOf(t *testing.T, d *Datapath, caller front.Caller) (found []Connection) {
+func connectionsOf(t *testing.T, d *Datapath, caller front.Caller) (found []conn.Conn) {
 	t.Helper()
-	err := d.Connections(func(c Connection) bool {
+	err := d.Connections(func(c conn.Conn) bool {
 		if c.Client == caller.From && c.Destination == caller.To {
 			found = append(found, c)
 		}
@@ -180,9 +179,9 @@ func wantRefused(t *testing.T, what string, err error) {
 // A connection of the worker has two legs and survives a server. Servers, the table and the log see the real client.
 func TestTicket(t *testing.T) {
 	t.Parallel()
-	for name, kind := range map[string]Front{"clients": FrontClients, "stand-ins": FrontStandIns} {
+	for name, kind := range map[string]conn.Front{"clients": conn.FrontClients, "stand-ins": conn.FrontStandIns} {
 		t.Run(name, func(t *testing.T) {
-			l := newLab(t, kind == FrontClients)
+			l := newLab(t, kind == conn.FrontClients)
 			d := l.open(t, func(s *Service) { s.ProxyHeader = 1 })
 			w, r := newWorker(t, l.gateway, d, kind), l.events(t, d)
 			l.greet(t)
@@ -230,7 +229,7 @@ func TestDirect(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
 	d := l.open(t, func(s *Service) { s.Source = SourceClient })
-	w := newWorker(t, l.gateway, d, FrontClients)
+	w := newWorker(t, l.gateway, d, conn.FrontClients)
 	l.startServers(t, sendAddresses)
 	if err := d.SetServer(1, conn.ServerDown); err != nil {
 		t.Fatal(err)
@@ -243,10 +242,10 @@ func TestDirect(t *testing.T) {
 			echo(t, c, "direct")
 		}
 		found := connectionsOf(t, d, caller)
-		if len(found) != 2 || slices.ContainsFunc(found, func(c Connection) bool { return !c.IsDirect || len(c.Legs) != 1 }) {
+		if len(found) != 2 || slices.ContainsFunc(found, func(c conn.Conn) bool { return !c.IsDirect || len(c.Legs) != 1 }) {
 			t.Errorf("the table has %+v, want two direct connections", found)
 		}
-		d.Census(func(c Connection, _ int) { t.Errorf("the census has %+v", c) })
+		d.Census(func(c conn.Conn, _ int) { t.Errorf("the census has %+v", c) })
 	})
 	if counters, err := d.Counters(); err != nil || counters.Connections != 0 {
 		t.Errorf("%d connections are counted: %v", counters.Connections, err)
@@ -258,7 +257,7 @@ func TestCallerChooses(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
 	d := l.open(t, func(s *Service) { s.Legs, s.Balance = 1, BalanceSource })
-	w := newWorker(t, l.gateway, d, FrontClients)
+	w := newWorker(t, l.gateway, d, conn.FrontClients)
 	l.echo(t)
 	used := map[uint16]bool{}
 	for i := range 8 {
@@ -284,7 +283,7 @@ func TestTicketRefused(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
 	d := l.open(t, nil)
-	w := newWorker(t, l.gateway, d, FrontClients)
+	w := newWorker(t, l.gateway, d, conn.FrontClients)
 	l.echo(t)
 	caller := callerAt(netip.AddrPortFrom(vip4, port), 40000)
 	otherPort := callerAt(netip.AddrPortFrom(vip4, 22), 40000)
@@ -306,7 +305,7 @@ func TestTicketRefused(t *testing.T) {
 	}
 	_, err := l.gateway.connect(ticket.Door)
 	wantRefused(t, "no ticket", err)
-	w.setFront(t, FrontNone)
+	w.setFront(t, conn.FrontNone)
 	_, err = w.try(serviceTicket(caller))
 	wantRefused(t, "a service without a front", err)
 }
@@ -345,7 +344,7 @@ func TestStandInIsClosed(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
 	d := l.open(t, nil)
-	w := newWorker(t, l.gateway, d, FrontStandIns)
+	w := newWorker(t, l.gateway, d, conn.FrontStandIns)
 	l.echo(t)
 	standIn, vip := netip.AddrPortFrom(ticket.StandIn(0), port), netip.AddrPortFrom(vip4, port)
 	_, err := l.gateway.connect(standIn)
@@ -401,7 +400,7 @@ func TestFrontChanges(t *testing.T) {
 	}
 	labtest.WaitFor(t, func() bool { return len(connectionsOf(t, d, callerAt(vip, 40000))) == 0 })
 
-	w := newWorker(t, l.gateway, d, FrontClients)
+	w := newWorker(t, l.gateway, d, conn.FrontClients)
 	fronted, err := l.client.dialFrom(t, 40000, vip)
 	if err != nil {
 		t.Fatal(err)
@@ -430,7 +429,7 @@ func TestFrontChanges(t *testing.T) {
 	if _, err := d.Attach(interfaces); err != nil {
 		t.Fatal(err)
 	}
-	w.setFront(t, FrontNone)
+	w.setFront(t, conn.FrontNone)
 	for _, c := range all {
 		expectLine(t, c, "without the plane")
 		echo(t, c, "without a front")
@@ -442,7 +441,7 @@ func TestJoinStandIn(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
 	d := l.open(t, func(s *Service) { s.HasSession = true })
-	w := newWorker(t, l.gateway, d, FrontStandIns)
+	w := newWorker(t, l.gateway, d, conn.FrontStandIns)
 	l.startServers(t, answerWithLogin)
 	joiner, results := l.startJoiner(t, d, 2, loginSession)
 	set := func(server uint16, state conn.ServerState) {
@@ -468,8 +467,8 @@ func TestJoinStandIn(t *testing.T) {
 		expectJoin(t, results, server)
 		ask()
 	}
-	found := slices.DeleteFunc(connectionsOf(t, d, caller), func(c Connection) bool { return c.IsDirect })
-	state, _ := d.JoinState(join.ID(found[0].ID))
+	found := slices.DeleteFunc(connectionsOf(t, d, caller), func(c conn.Conn) bool { return c.IsDirect })
+	state, _ := d.Progress(conn.ID(found[0].ID))
 	if got, want := state.Legs[0].Addr, netip.AddrPortFrom(netip.MustParseAddr("fd73:2::11"), port); got != want {
 		t.Errorf("a port check goes to %v, want %v", got, want)
 	}
@@ -481,8 +480,8 @@ func TestOrphans(t *testing.T) {
 	for _, isHandover := range []bool{false, true} {
 		t.Run(fmt.Sprintf("handover=%v", isHandover), func(t *testing.T) {
 			p := newPair(t, 64, nil)
-			w, next := newWorker(t, p.hosts[0], p.planes[0], FrontClients), p.planes[1]
-			newWorker(t, p.hosts[1], next, FrontClients)
+			w, next := newWorker(t, p.hosts[0], p.planes[0], conn.FrontClients), p.planes[1]
+			newWorker(t, p.hosts[1], next, conn.FrontClients)
 			ends := make(chan error, 3)
 			p.startServers(t, func(c net.Conn) {
 				_, err := io.Copy(c, struct{ io.Reader }{c})
@@ -521,8 +520,8 @@ func TestOrphans(t *testing.T) {
 func TestOrphanHasMissed(t *testing.T) {
 	t.Parallel()
 	p := newPair(t, 64, func(s *Service) { s.Stateful = true })
-	w, next := newWorker(t, p.hosts[0], p.planes[0], FrontClients), p.planes[1]
-	newWorker(t, p.hosts[1], next, FrontClients)
+	w, next := newWorker(t, p.hosts[0], p.planes[0], conn.FrontClients), p.planes[1]
+	newWorker(t, p.hosts[1], next, conn.FrontClients)
 	p.echo(t)
 	if err := errors.Join(p.planes[0].SetActive(0, 0), next.SetActive(0, 0)); err != nil {
 		t.Fatal(err)
@@ -549,7 +548,7 @@ func TestTicketWaitsForLease(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
 	d := l.open(t, func(s *Service) { s.Leased = true })
-	w := newWorker(t, l.gateway, d, FrontClients)
+	w := newWorker(t, l.gateway, d, conn.FrontClients)
 	l.echo(t)
 	books, err := view[planeTicketBook](d.objs.Tickets)
 	if err != nil {
@@ -590,7 +589,7 @@ func TestWorkerLearnsMTU(t *testing.T) {
 			s.Destinations = []netip.Addr{routed.Addr()}
 		}
 	})
-	w := newWorker(t, l.gateway, d, FrontClients)
+	w := newWorker(t, l.gateway, d, conn.FrontClients)
 	far, _ := l.narrow(t)
 	l.client.run(t, "ip route add 10.73.7.7 via 10.73.1.1")
 	l.gateway.run(t, fmt.Sprintf(`ip route add local default dev lo table 7

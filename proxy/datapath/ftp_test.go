@@ -71,17 +71,17 @@ func answerLines(c net.Conn, answer func(string) string) {
 // packets is a PacketHandler that stores the packets from the plane.
 type packets struct {
 	*recorder
-	all chan Packet
+	all chan conn.Packet
 }
 
-func (p packets) Packet(x Packet) { p.all <- x.Clone() }
+func (p packets) Packet(x conn.Packet) { p.all <- x.Clone() }
 
 // openFTP opens the plane with FTP servers. It also returns a channel with the packets that the test must rewrite.
-func (l *lab) openFTP(t *testing.T) (*Datapath, <-chan Packet) {
+func (l *lab) openFTP(t *testing.T) (*Datapath, <-chan conn.Packet) {
 	t.Helper()
 	d := l.open(t, func(s *Service) { s.FTPPort, s.DataPorts = port, configs.PortRange{First: dataPort, Last: dataPort} })
 	l.serveFTP(t)
-	h := packets{newRecorder(), make(chan Packet, 100)}
+	h := packets{newRecorder(), make(chan conn.Packet, 100)}
 	l.handle(t, d, h)
 	return d, h.all
 }
@@ -96,7 +96,7 @@ func TestFTP(t *testing.T) {
 		if _, err := io.WriteString(c, "PASV\n"); err != nil {
 			t.Fatal(err)
 		}
-		data := DataConnection{vip.Addr(), vip.Addr(), dataPort}
+		data := conn.DataConnection{Client: vip.Addr(), Destination: vip.Addr(), Port: dataPort}
 		text := "227 what the client gets instead\n"
 		for range 2 {
 			p := <-all
@@ -104,7 +104,7 @@ func TestFTP(t *testing.T) {
 				t.Errorf("packet from leg %d: %q %+v", p.From, p.Payload, p)
 			}
 			data.Client = p.Client.Addr()
-			if err := errors.Join(d.ExpectData(data, DataPorts{Control: p.ID, Ports: [2]uint16{dataPortOf(0), dataPortOf(1)}}), d.ForwardRewritten(p, []byte(text))); err != nil {
+			if err := errors.Join(d.ExpectData(data, conn.DataPorts{Control: p.ID, Ports: [2]uint16{dataPortOf(0), dataPortOf(1)}}), d.ForwardRewritten(p, []byte(text))); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -166,8 +166,8 @@ func TestReplied(t *testing.T) {
 	e.Conn.Client.RequestAt, e.Conn.Client.Turn = 1000, 50
 	e.Conn.Leg[0].DataAt, e.Conn.Leg[0].DataEnd = 1000, 120
 	e.Conn.Leg[1].DataAt, e.Conn.Leg[1].DataEnd = 1000, 50
-	var p Packet
-	p.update(&e)
+	var p conn.Packet
+	e.describe(&p)
 	if p.Replied != [2]bool{true, false} {
 		t.Errorf("replied: %v", p.Replied)
 	}

@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"sttcp/proxy/conn"
 	"sttcp/takeover/replica"
 )
 
@@ -26,7 +27,7 @@ func (r *Replication) addHistories(b *batch, all bool) {
 	d := r.d
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	isNews := func(at, told uint32) bool { return at != told && (told == 0 || elapsed(at, told) >= historyEvery) }
+	isNews := func(at, told uint32) bool { return at != told && (told == 0 || conn.Elapsed(at, told) >= historyEvery) }
 	for id := range d.services {
 		c := &d.globals.Comparison[id]
 		told := r.told[id]
@@ -52,7 +53,7 @@ func ageOf(now, at uint32) uint32 {
 	if at == 0 {
 		return 0
 	}
-	return max(1, uint32(elapsed(now, at).Milliseconds()))
+	return max(1, uint32(conn.Elapsed(now, at).Milliseconds()))
 }
 
 func (r *Replication) applyHistory(record *replica.History, now uint32) {

@@ -4,13 +4,13 @@ import (
 	"net/netip"
 	"sync/atomic"
 
-	"sttcp/proxy/compare"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/front/ticket"
 )
 
 // Wiring is a connection with the sequence numbers by which its legs' packets on the wire can be read.
 type Wiring struct {
-	Connection
+	conn.Conn
 	IsFTPData    bool
 	HasDiffered  bool   // a verdict has found a difference since the last boundary, so the streams may have other lengths
 	HasJoined    bool   // a leg is younger than the connection
@@ -23,9 +23,9 @@ type Wiring struct {
 // FindLeg returns the connection that has a leg between two addresses, like find_entry in plane.c. It also finds a closed
 // connection, until a new one takes its slot or its port. It returns false unless the connection has had two legs.
 func (d *Datapath) FindLeg(source, server netip.AddrPort) (Wiring, bool) {
-	to := tupleBetween(source, server)
+	to := conn.TupleBetween(source, server)
 	slot, ok := d.ownerOf(source)
-	if f := d.flows.find(reverse(&to)); f != noFlow {
+	if f := d.flows.find(to.Reverse()); f != noFlow {
 		slot, ok = f.slot(), true
 	}
 	if !ok {
@@ -33,13 +33,13 @@ func (d *Datapath) FindLeg(source, server netip.AddrPort) (Wiring, bool) {
 	}
 	e := d.entries[slot].read()
 	w := Wiring{
-		Connection: connection(slot, &e, e.SeenAt), FirstRequest: e.Conn.Client.Iss + 1,
-		IsFTPData: planeFtpRole(e.Ftp) == planeFtpRoleFTP_DATA, HasJoined: e.Conn.Join.Count != 0,
+		Conn: e.Decode(slot, e.SeenAt), FirstRequest: e.Conn.Client.Iss + 1,
+		IsFTPData: e.Ftp == conn.FtpData, HasJoined: e.Conn.Join.Count != 0,
 	}
-	proof := compare.State(e.Conn.Proof.State)
-	w.HasDiffered = proof == compare.Differs || proof == compare.Diverged
-	if !e.isLive() {
-		w.State = StateClosed
+	proof := e.Conn.Proof.State
+	w.HasDiffered = proof == conn.ProofDiffers || proof == conn.ProofDiverged
+	if !e.IsLive() {
+		w.State = conn.StateClosed
 	}
 	for l, leg := range e.Conn.Leg {
 		w.ToServer[l], w.FromServer[l] = leg.ToServer.After, leg.FromServer.After
@@ -58,12 +58,6 @@ func (d *Datapath) ownerOf(source netip.AddrPort) (slot uint32, ok bool) {
 	}
 	slot = atomic.LoadUint32(legPort{b, source}.owner()) - 1
 	return slot, int(slot) < len(d.entries)
-}
-
-func tupleBetween(from, to netip.AddrPort) (t planeTuple) {
-	t.Src.Word, t.Dst.Word = words(from.Addr()), words(to.Addr())
-	t.Sport, t.Dport = bigEndian(from.Port()), bigEndian(to.Port())
-	return t
 }
 
 // StandIn returns the address at which the legs to a server end if its service has FrontStandIns.

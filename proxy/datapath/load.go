@@ -9,6 +9,8 @@ import (
 	"sync/atomic"
 
 	"github.com/cilium/ebpf"
+
+	"sttcp/proxy/conn"
 )
 
 // Tier is when a server gets new connections.
@@ -36,7 +38,7 @@ func (d *Datapath) setMaxConns(s *Service) {
 		}
 	}
 	was, now := &d.globals.Limits[s.ID], planeLimits{Connections: uint32(limit), PerClient: uint32(s.MaxConnPerClient)}
-	now.IsExempt = uint32(flag(s.isExempt))
+	now.IsExempt = uint32(conn.Flag(s.isExempt))
 	countsOthers := (was.PerClient == 0) != (now.PerClient == 0) || was.IsExempt != now.IsExempt
 	if *was = now; countsOthers {
 		d.touchLiving()

@@ -100,7 +100,7 @@ func (s *synthetic) send(from, to netip.AddrPort, flags uint8, seq, ack uint32, 
 
 // entryOf returns the entry of a client, or nil.
 func (s *synthetic) entryOf(n int) *planeEntry {
-	if f := s.flows.find(tupleBetween(syntheticClient(n), service4)); f != noFlow {
+	if f := s.flows.find(conn.TupleBetween(syntheticClient(n), service4)); f != noFlow {
 		return &s.entries[f.slot()]
 	}
 	return nil
@@ -113,9 +113,9 @@ func (s *synthetic) connect() error {
 	n := len(s.sent)
 	from := syntheticClient(n)
 	syn := struct {
-		Tuple planeTuple
+		Tuple conn.RawTuple
 		Seq   uint32
-	}{tupleBetween(from, service4), syntheticISS}
+	}{conn.TupleBetween(from, service4), syntheticISS}
 	err := errors.Join(s.objs.Admitted.Put(&syn, make([]byte, s.objs.Admitted.ValueSize())), s.send(from, service4, flagSYN, syntheticISS, 0, 0))
 	e := s.entryOf(n)
 	if e == nil {
@@ -129,7 +129,7 @@ func (s *synthetic) connect() error {
 // answer sends a segment of both servers. ack is in the client's numbers.
 func (s *synthetic) answer(e *planeEntry, flags uint8, seq, ack uint32) (err error) {
 	for l := range e.Server {
-		source, server := addrPorts(&e.End[l].To)
+		source, server := e.End[l].To.AddrPorts()
 		err = errors.Join(err, s.send(server, source, flags, seq, ack+e.Conn.Leg[l].ToServer.After, 0))
 	}
 	return err
@@ -189,7 +189,7 @@ func (s *synthetic) wantFull() {
 }
 
 func (s *synthetic) count() (all int) {
-	s.Census(func(_ Connection, n int) { all += n })
+	s.Census(func(_ conn.Conn, n int) { all += n })
 	return all
 }
 

@@ -113,8 +113,8 @@ func TestNewClientWaits(t *testing.T) {
 		connected <- err
 	}()
 	labtest.WaitFor(t, func() (waits bool) {
-		err := d.Connections(func(c Connection) bool {
-			waits = c.State == StateOpening && c.Age > unreachableAfter+2*unreachableEvery
+		err := d.Connections(func(c conn.Conn) bool {
+			waits = c.State == conn.StateOpening && c.Age > unreachableAfter+2*unreachableEvery
 			return !waits
 		})
 		return err == nil && waits

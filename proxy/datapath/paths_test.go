@@ -174,7 +174,7 @@ func TestEveryPacketArrives(t *testing.T) {
 			}
 			running.Wait()
 			for _, c := range listed(t, l.plane) {
-				if c.State == StateOpen && !(c.Legs[0].Up && c.Legs[1].Up) {
+				if c.State == conn.StateOpen && !(c.Legs[0].Up && c.Legs[1].Up) {
 					t.Errorf("IP versions %s: the connection has lost a leg: %+v", ipVersions[c.Service], c.Legs)
 				}
 			}
@@ -182,9 +182,9 @@ func TestEveryPacketArrives(t *testing.T) {
 	}
 }
 
-func listed(t *testing.T, d *Datapath) (all []Connection) {
+func listed(t *testing.T, d *Datapath) (all []conn.Conn) {
 	t.Helper()
-	if err := d.Connections(func(c Connection) bool { all = append(all, c); return true }); err != nil {
+	if err := d.Connections(func(c conn.Conn) bool { all = append(all, c); return true }); err != nil {
 		t.Fatal(err)
 	}
 	return all

@@ -114,13 +114,13 @@ func TestServerLost(t *testing.T) {
 
 // recorder is a Handler that stores the plane's events for a test.
 type recorder struct {
-	views  chan View
-	checks chan PortCheck
-	lost   chan Lost
-	ended  chan Ended
+	views  chan conn.View
+	checks chan conn.PortCheck
+	lost   chan conn.Lost
+	ended  chan conn.Ended
 }
 
-func (r *recorder) View(v *View) {
+func (r *recorder) View(v *conn.View) {
 	kept := *v
 	kept.Data = bytes.Clone(v.Data)
 	select {
@@ -129,10 +129,10 @@ func (r *recorder) View(v *View) {
 	}
 }
 
-func (r *recorder) Flush()                {}
-func (r *recorder) CheckPort(c PortCheck) { r.checks <- c }
-func (r *recorder) Lost(l Lost)           { r.lost <- l }
-func (r *recorder) Ended(e Ended)         { r.ended <- e }
+func (r *recorder) Flush()                     {}
+func (r *recorder) CheckPort(c conn.PortCheck) { r.checks <- c }
+func (r *recorder) Lost(l conn.Lost)           { r.lost <- l }
+func (r *recorder) Ended(e conn.Ended)         { r.ended <- e }
 
 func (l *lab) events(t *testing.T, d *Datapath) *recorder {
 	t.Helper()
@@ -142,7 +142,7 @@ func (l *lab) events(t *testing.T, d *Datapath) *recorder {
 }
 
 func newRecorder() *recorder {
-	return &recorder{make(chan View, 1000), make(chan PortCheck, 1000), make(chan Lost, 1000), make(chan Ended, 1000)}
+	return &recorder{make(chan conn.View, 1000), make(chan conn.PortCheck, 1000), make(chan conn.Lost, 1000), make(chan conn.Ended, 1000)}
 }
 
 // handle passes the plane's events to h until the test ends.
@@ -183,8 +183,8 @@ func TestKill(t *testing.T) {
 	versions(t, func(t *testing.T, vip netip.AddrPort) {
 		c := l.client.dial(t, vip)
 		echo(t, c, "hello")
-		err := d.Connections(func(x Connection) bool {
-			if err := d.SendCommand(x.ID, Command{Kind: Kill}); err != nil {
+		err := d.Connections(func(x conn.Conn) bool {
+			if err := d.SendCommand(x.ID, conn.Command{Kind: conn.CommandKill}); err != nil {
 				t.Error(err)
 			}
 			return true
@@ -208,9 +208,9 @@ func TestKillUnansweredHandshake(t *testing.T) {
 	}
 	l.beginHandshakes(t, 2000, 2000)
 	kill := func() (found int) {
-		err := d.Connections(func(x Connection) bool {
+		err := d.Connections(func(x conn.Conn) bool {
 			found++
-			return d.SendCommand(x.ID, Command{Kind: Kill}) == nil
+			return d.SendCommand(x.ID, conn.Command{Kind: conn.CommandKill}) == nil
 		})
 		if err != nil {
 			t.Fatal(err)
@@ -279,7 +279,7 @@ func TestGoesOnWithoutProcess(t *testing.T) {
 	d = l.load(t, Config{Dir: dir, Connections: 64})
 	echo(t, c, "with the next one")
 	n := 0
-	if err := d.Connections(func(Connection) bool { n++; return true }); err != nil || n != 1 {
+	if err := d.Connections(func(conn.Conn) bool { n++; return true }); err != nil || n != 1 {
 		t.Errorf("%d connections (%v), want 1", n, err)
 	}
 }
@@ -384,8 +384,8 @@ func TestOtherFamily(t *testing.T) {
 				transfer(t, l.client.dial(t, vip), 5<<20)
 				c := l.client.dial(t, vip)
 				echo(t, c, "hello")
-				err := d.Connections(func(x Connection) bool {
-					return errors.Join(d.SendCommand(x.ID, Command{Kind: Kill})) == nil
+				err := d.Connections(func(x conn.Conn) bool {
+					return errors.Join(d.SendCommand(x.ID, conn.Command{Kind: conn.CommandKill})) == nil
 				})
 				if err != nil {
 					t.Fatal(err)
@@ -560,7 +560,7 @@ func TestBalance(t *testing.T) {
 		echo(t, l.client.dial(t, netip.AddrPortFrom(vip4, port)), "hello")
 	}
 	servers := map[uint16]int{}
-	err := d.Connections(func(c Connection) bool {
+	err := d.Connections(func(c conn.Conn) bool {
 		servers[c.Legs[c.Primary].Server]++
 		return true
 	})
@@ -621,7 +621,7 @@ func (l *lab) legsOf(t *testing.T, d *Datapath, clients []netip.Addr) map[netip.
 			}
 			defer c.Close()
 			echo(t, c, "hello")
-			return d.Connections(func(x Connection) bool {
+			return d.Connections(func(x conn.Conn) bool {
 				if x.Client.String() != c.LocalAddr().String() {
 					return true
 				}

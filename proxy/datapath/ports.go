@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"github.com/cilium/ebpf"
+
+	"sttcp/proxy/conn"
 )
 
 // This file keeps the banks and pools of the legs' ports, see ports.h.
@@ -68,7 +70,7 @@ func (d *Datapath) openBanks(spec *ebpf.CollectionSpec) error {
 	var bankID uint32
 	all := d.objs.Banks.Iterate()
 	for all.Next(&key, &bankID) {
-		a := addrOf(key.Word)
+		a := conn.AddrOf(key.Word)
 		m, err := ebpf.LoadPinnedMap(book.pin(a), nil)
 		if err == nil {
 			book.banks[a], err = viewBank(m)
@@ -141,7 +143,7 @@ func (d *Datapath) makeBank(a netip.Addr) (*bank, error) {
 	if err := m.Pin(d.ports.pin(a)); err != nil {
 		return nil, err
 	}
-	if err := d.objs.Banks.Put(address{Word: words(a)}, m); err != nil {
+	if err := d.objs.Banks.Put(address{Word: conn.WordsOf(a)}, m); err != nil {
 		return nil, errors.Join(err, m.Unpin())
 	}
 	return viewBank(m)
@@ -165,7 +167,7 @@ func (d *Datapath) dropUnusedBanks(now time.Time) error {
 			continue
 		}
 		delete(book.banks, a)
-		if err := errors.Join(d.objs.Banks.Delete(address{Word: words(a)}), os.Remove(book.pin(a))); err != nil {
+		if err := errors.Join(d.objs.Banks.Delete(address{Word: conn.WordsOf(a)}), os.Remove(book.pin(a))); err != nil {
 			return fmt.Errorf("remove the ports of %v: %w", a, err)
 		}
 	}
@@ -199,7 +201,7 @@ func (d *Datapath) addPools(services map[uint16]Service) (map[uint32]planePool, 
 	for key, addresses := range pools {
 		pool := planePool{Count: uint32(len(addresses))}
 		for i, a := range addresses {
-			pool.Address[i].Word = words(a)
+			pool.Address[i].Word = conn.WordsOf(a)
 		}
 		if err := d.objs.Pools.Put(key, pool); err != nil {
 			return nil, fmt.Errorf("write source addresses: %w", err)
@@ -247,9 +249,9 @@ func (p legPort) mark(lives bool) {
 
 // sourceMode returns the mode that a connection's addresses show. Its service may have another one by now.
 func (e *planeEntry) sourceMode() SourceMode {
-	from, _ := e.caller()
+	from, _ := e.CallerAddrs()
 	for l := range e.Server {
-		if source, _ := addrPorts(&e.End[l].To); source == from {
+		if source, _ := e.End[l].To.AddrPorts(); source == from {
 			return SourceClient
 		}
 	}
@@ -259,7 +261,7 @@ func (e *planeEntry) sourceMode() SourceMode {
 // bankedSources returns the different source addresses and ports of an entry's legs that belong into a bank.
 func (e *planeEntry) bankedSources() (all []netip.AddrPort) {
 	for l := range e.Server {
-		source, _ := addrPorts(&e.End[l].To)
+		source, _ := e.End[l].To.AddrPorts()
 		if !e.hasFlow(l) && LegPorts.Contains(source.Port()) {
 			all = append(all, source)
 		}
@@ -295,7 +297,7 @@ func (d *Datapath) otherUser(p legPort, slot uint32) *planeEntry {
 	if owner == slot || int(owner) >= len(d.entries) {
 		return nil
 	}
-	if e := &d.entries[owner]; e.isLive() && slices.Contains(e.bankedSources(), p.source) {
+	if e := &d.entries[owner]; e.IsLive() && slices.Contains(e.bankedSources(), p.source) {
 		return e
 	}
 	return nil
@@ -314,7 +316,7 @@ func (d *Datapath) hasLostPort(slot uint32, e *planeEntry) bool {
 // each other, so one that has ended leaves a port to a connection that has not.
 func (d *Datapath) claimPorts(slot uint32, e *planeEntry) {
 	for _, p := range d.portsOf(e) {
-		if !e.isLive() && d.otherUser(p, slot) != nil {
+		if !e.IsLive() && d.otherUser(p, slot) != nil {
 			continue
 		}
 		atomic.StoreUint32(p.owner(), slot+1)
@@ -377,7 +379,7 @@ func (d *Datapath) ResetFrom(source netip.Addr) (int, error) {
 	for place := range b.Port {
 		p := legPort{b, netip.AddrPortFrom(source, firstPort+uint16(place))}
 		if e := d.otherUser(p, noSlot); e != nil && d.serves(e.Service) {
-			kills = append(kills, pendingCommand{ID{atomic.LoadUint32(p.owner()) - 1, e.Generation}, Kill})
+			kills = append(kills, pendingCommand{conn.ID{Slot: atomic.LoadUint32(p.owner()) - 1, Generation: e.Generation}, conn.CommandKill})
 		}
 	}
 	return len(kills), d.sendAll(kills)

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"sttcp/e2e/lab/labtest"
-	"sttcp/proxy/compare"
 	"sttcp/proxy/conn"
 )
 
@@ -54,7 +53,7 @@ func entryOfClient(t *testing.T, d *Datapath, c net.Conn) planeEntry {
 	t.Helper()
 	for slot := range d.entries {
 		e := d.entries[slot].read()
-		if from, _ := e.caller(); e.isLive() && from == addrPort(c.LocalAddr()) {
+		if from, _ := e.CallerAddrs(); e.IsLive() && from == addrPort(c.LocalAddr()) {
 			return e
 		}
 	}
@@ -128,7 +127,7 @@ func TestPortKeepsItsNumbers(t *testing.T) {
 	for round := range 30 {
 		c := l.dialMany(t, 1, service4)[0]
 		e := entryOfClient(t, d, c)
-		if first := e.Conn.Client.Iss + e.Conn.Leg[0].ToServer.After; round > 0 && !compare.Before(lastSeq, first) {
+		if first := e.Conn.Client.Iss + e.Conn.Leg[0].ToServer.After; round > 0 && !conn.Before(lastSeq, first) {
 			t.Fatalf("the servers get a SYN with %d, but remember %d", first, lastSeq)
 		}
 		lastSeq = e.LastSeq
@@ -158,7 +157,7 @@ func TestFloodTakesAllPorts(t *testing.T) {
 	live := 0
 	for slot := range d.entries {
 		e := d.entries[slot].read()
-		live += int(flag(e.isLive()))
+		live += int(conn.Flag(e.IsLive()))
 	}
 	if live != ports {
 		t.Errorf("%d connections share %d ports", live, ports)
@@ -195,7 +194,7 @@ func TestLegsWithDifferentSources(t *testing.T) {
 	}
 	mixed := l.client.dial(t, netip.AddrPortFrom(vip6, port))
 	ask(mixed)
-	if e := entryOfClient(t, d, mixed); !e.hasLeg(0) || !e.hasLeg(1) || len(e.bankedSources()) != 2 {
+	if e := entryOfClient(t, d, mixed); !e.HasLeg(0) || !e.HasLeg(1) || len(e.bankedSources()) != 2 {
 		t.Fatalf("the legs have the sources %v", e.bankedSources())
 	}
 	hangUp(t, mixed)
@@ -222,11 +221,11 @@ func TestRecordsClaimPorts(t *testing.T) {
 	template, b := d.entries[0], d.ports.banks[vip4]
 	clear(d.entries)
 	d.globals.Standby[0] = 1
-	const place, lives, hasEnded = 7, connResuming, connClosed
-	write := func(slot, place uint32, state uint8) {
+	const place, lives, hasEnded = 7, conn.ConnResuming, conn.ConnClosed
+	write := func(slot, place uint32, state conn.ConnState) {
 		e := template
 		e.Tenure, e.Conn.State, e.Conn.Client.Iss = otherTenure, state, slot<<16|place
-		e.End[0].To.Sport, e.End[1].To.Sport = bigEndian(firstPort+uint16(place)), bigEndian(firstPort+uint16(place))
+		e.End[0].To.Sport, e.End[1].To.Sport = conn.BigEndian(firstPort+uint16(place)), conn.BigEndian(firstPort+uint16(place))
 		d.replication.write(slot, &e)
 	}
 	want := func(what string, slot, living uint32) {
@@ -255,9 +254,9 @@ func TestRecordsClaimPorts(t *testing.T) {
 func TestRecordKeepsItsSourceMode(t *testing.T) {
 	d := tableOf(1)
 	e := d.entries[0]
-	e.End[0].To = planeTuple{}
-	e.End[1].To.Src, e.End[1].To.Sport = e.End[client].To.Dst, bigEndian(firstPort)
-	e.End[client].To.Dport, e.End[1].To.Dport = bigEndian(firstPort), bigEndian(port)
+	e.End[0].To = conn.RawTuple{}
+	e.End[1].To.Src, e.End[1].To.Sport = e.End[conn.Client].To.Dst, conn.BigEndian(firstPort)
+	e.End[conn.Client].To.Dport, e.End[1].To.Dport = conn.BigEndian(firstPort), conn.BigEndian(port)
 	if !d.replication.localize(&e) || len(e.bankedSources()) > 0 {
 		t.Errorf("the connection needs the banks of %v", e.bankedSources())
 	}

@@ -15,7 +15,6 @@ import (
 
 	"sttcp/e2e/lab/labtest"
 	"sttcp/proxy/conn"
-	"sttcp/proxy/join"
 )
 
 func withResume(s *Service) {
@@ -72,13 +71,13 @@ type tapCounter struct {
 	ends   chan int
 }
 
-func (h *tapCounter) Tap(t *join.Tap) {
-	if t.Kind == join.TapAnswer {
+func (h *tapCounter) Tap(t *conn.Tap) {
+	if t.Kind == conn.TapAnswer {
 		h.copied += len(t.Data)
 	}
 }
 
-func (h *tapCounter) Ended(Ended) {
+func (h *tapCounter) Ended(conn.Ended) {
 	h.ends <- h.copied
 	h.copied = 0
 }
@@ -141,9 +140,9 @@ func TestOutline(t *testing.T) {
 func awaitFIN(t *testing.T, d *Datapath) (isParked bool) {
 	t.Helper()
 	labtest.WaitFor(t, func() (isDecided bool) {
-		_ = d.Connections(func(c Connection) bool {
-			st, _ := d.JoinState(join.ID(c.ID))
-			isParked = st.Hold == join.Parked
+		_ = d.Connections(func(c conn.Conn) bool {
+			st, _ := d.Progress(c.ID)
+			isParked = st.Hold == conn.HoldParked
 			isDecided = isParked || st.IsClosing
 			return true
 		})

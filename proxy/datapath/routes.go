@@ -3,6 +3,8 @@ package datapath
 import (
 	"fmt"
 	"net/netip"
+
+	"sttcp/proxy/conn"
 )
 
 // Route is what the plane cannot find out about destinations by its own lookups in the routing table.
@@ -17,7 +19,7 @@ func (d *Datapath) SetRoutes(routes map[netip.Prefix]Route) error {
 	allIP4 := routeKey(netip.PrefixFrom(netip.IPv4Unspecified(), 0))
 	want := map[planePrefix]planeHostRoute{allIP4: {}} // the default route of IPv6 would contain these addresses
 	for prefix, r := range routes {
-		want[routeKey(prefix)] = planeHostRoute{Mtu: r.MTU, IsLocal: flag(r.IsLocal)}
+		want[routeKey(prefix)] = planeHostRoute{Mtu: r.MTU, IsLocal: conn.Flag(r.IsLocal)}
 	}
 	if err := replace(d.objs.HostRoutes, want); err != nil {
 		return fmt.Errorf("set routes: %w", err)
@@ -27,6 +29,6 @@ func (d *Datapath) SetRoutes(routes map[netip.Prefix]Route) error {
 
 func routeKey(prefix netip.Prefix) (key planePrefix) {
 	key.Length = uint32(128 - prefix.Addr().BitLen() + prefix.Bits())
-	key.Address.Word = words(prefix.Masked().Addr())
+	key.Address.Word = conn.WordsOf(prefix.Masked().Addr())
 	return key
 }

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"sttcp/proxy/compare"
+	"sttcp/proxy/conn"
 )
 
 // settle is how long after the end of a connection the servers' last acknowledgements can arrive.
@@ -34,7 +34,7 @@ func (d *Datapath) SetFrozen(service uint16, frozen bool) error {
 	if service > maxID {
 		return fmt.Errorf("freeze service %d: the number must be at most %d", service, maxID)
 	}
-	d.globals.Frozen[service] = flag(frozen)
+	d.globals.Frozen[service] = conn.Flag(frozen)
 	return nil
 }
 
@@ -43,7 +43,7 @@ func (d *Datapath) SetFrozen(service uint16, frozen bool) error {
 func (d *Datapath) SetGate(service uint16, open bool) (wasOpen bool) {
 	c := &d.globals.Comparison[service&maxID]
 	wasOpen = c.GateOpen != 0
-	c.GateOpen = flag(open)
+	c.GateOpen = conn.Flag(open)
 	return wasOpen
 }
 
@@ -93,7 +93,7 @@ func (d *Datapath) ClearMissed(server uint16) {
 	}
 	d.eachEnded(server, func(slot uint32, ended *planeEntry, leg int, settled bool) {
 		if settled && ended.lacksData(leg) {
-			d.evictEnded(ID{slot, ended.Generation}, leg)
+			d.evictEnded(conn.ID{Slot: slot, Generation: ended.Generation}, leg)
 		}
 	})
 	atomic.StoreUint32(&d.globals.Missed[server], 0)
@@ -102,19 +102,21 @@ func (d *Datapath) ClearMissed(server uint16) {
 // dropEnded makes Missed ignore all closed connections of a server, also those that have not settled. The server
 // returns with a copy of the data, which contains what it has missed.
 func (d *Datapath) dropEnded(server uint16) {
-	d.eachEnded(server, func(slot uint32, ended *planeEntry, leg int, _ bool) { d.evictEnded(ID{slot, ended.Generation}, leg) })
+	d.eachEnded(server, func(slot uint32, ended *planeEntry, leg int, _ bool) {
+		d.evictEnded(conn.ID{Slot: slot, Generation: ended.Generation}, leg)
+	})
 	atomic.StoreUint32(&d.globals.Missed[server], 0)
 }
 
 // evictEnded records that the server of a closed connection's leg was not meant to get all data.
-func (d *Datapath) evictEnded(id ID, leg int) {
+func (d *Datapath) evictEnded(id conn.ID, leg int) {
 	e := &d.entries[id.Slot]
 	if !e.lock() {
 		return
 	}
 	defer e.unlock()
 	if e.Generation == id.Generation {
-		e.Conn.Leg[leg].State = uint8(planeLegStateLEG_EVICTED)
+		e.Conn.Leg[leg].State = conn.LegEvicted
 	}
 }
 
@@ -123,8 +125,8 @@ func (d *Datapath) evictEnded(id ID, leg int) {
 func (d *Datapath) eachEnded(server uint16, do func(slot uint32, e *planeEntry, leg int, settled bool)) {
 	d.refresh(func(slot uint32, e *planeEntry, now uint32) {
 		for l := range e.Conn.Leg {
-			if !e.isLive() && e.Server[l] == server && e.wasInSync(l) {
-				do(slot, e, l, elapsed(now, e.SeenAt) >= settle)
+			if !e.IsLive() && e.Server[l] == server && e.wasInSync(l) {
+				do(slot, e, l, conn.Elapsed(now, e.SeenAt) >= settle)
 			}
 		}
 	})
@@ -132,7 +134,7 @@ func (d *Datapath) eachEnded(server uint16, do func(slot uint32, e *planeEntry, 
 
 // mayHaveMissed reports whether a server lacks data of a closed connection, or may still be working on them.
 func (e *planeEntry) mayHaveMissed(leg int, now uint32) bool {
-	return e.lacksData(leg) || e.wasInSync(leg) && e.owesAnswer(leg) && elapsed(now, e.SeenAt) < settle
+	return e.lacksData(leg) || e.wasInSync(leg) && e.owesAnswer(leg) && conn.Elapsed(now, e.SeenAt) < settle
 }
 
 // lacksData reports whether a server lacks data of the client that the other one has, like lacking_legs in conn.h.
@@ -143,11 +145,11 @@ func (e *planeEntry) lacksData(leg int) bool {
 		requested = c.Client.Fin - 1
 	}
 	has := c.Leg[leg].RcvNxt
-	return e.wasInSync(0) && e.wasInSync(1) && compare.Before(has, c.Leg[1-leg].RcvNxt) && compare.Before(has, requested)
+	return e.wasInSync(0) && e.wasInSync(1) && conn.Before(has, c.Leg[1-leg].RcvNxt) && conn.Before(has, requested)
 }
 
 // owesAnswer reports whether a leg's server has sent less of the answer than the client has.
 func (e *planeEntry) owesAnswer(leg int) bool {
 	wasRefused := e.Conn.Sent.Iss == 0
-	return !wasRefused && compare.Before(e.Conn.Leg[leg].SndNxt, e.Conn.Sent.End)
+	return !wasRefused && conn.Before(e.Conn.Leg[leg].SndNxt, e.Conn.Sent.End)
 }

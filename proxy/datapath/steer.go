@@ -10,6 +10,8 @@ import (
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/link"
 	"golang.org/x/sys/unix"
+
+	"sttcp/proxy/conn"
 )
 
 // Steer assigns the SYNs to all services to these listening sockets, one for each IP version. Those of services with a front
@@ -30,7 +32,7 @@ func putListeners(m *ebpf.Map, listeners []int) error {
 	for _, fd := range listeners {
 		family, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_DOMAIN)
 		if err == nil {
-			err = m.Put(uint32(flag(family == unix.AF_INET6)), uint64(fd))
+			err = m.Put(uint32(conn.Flag(family == unix.AF_INET6)), uint64(fd))
 		}
 		if err != nil {
 			return err

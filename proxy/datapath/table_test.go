@@ -199,7 +199,7 @@ func (l *lab) vanish(t *testing.T, c net.Conn) {
 	l.client.run(t, fmt.Sprintf(`nft 'table inet f { chain in { type filter hook input priority 0; tcp dport %d drop; }; }'`, addrPort(c.LocalAddr()).Port()))
 }
 
-func wantEnd(t *testing.T, r *recorder, c net.Conn, want End) {
+func wantEnd(t *testing.T, r *recorder, c net.Conn, want conn.EndReason) {
 	t.Helper()
 	select {
 	case e := <-r.ended:
@@ -223,7 +223,7 @@ func TestKeepAlives(t *testing.T) {
 	echo(t, silent, "hello")
 	echo(t, vanished, "hello")
 	l.vanish(t, vanished)
-	wantEnd(t, r, vanished, EndClientVanished)
+	wantEnd(t, r, vanished, conn.EndClientVanished)
 	echo(t, silent, "still there")
 }
 
@@ -256,7 +256,7 @@ func TestCrowdedTableProbesEarly(t *testing.T) {
 		round()
 		return !d.livingSlots().has(0)
 	})
-	wantEnd(t, r, vanished, EndClientVanished)
+	wantEnd(t, r, vanished, conn.EndClientVanished)
 	echo(t, l.client.dial(t, service4), "in the free slot")
 }
 
@@ -273,7 +273,7 @@ func TestIdleTimeout(t *testing.T) {
 	for deadline := time.Now().Add(patience); len(r.ended) == 0 && time.Now().Before(deadline); time.Sleep(50 * time.Millisecond) {
 		echo(t, busy, "hello")
 	}
-	wantEnd(t, r, idle, EndIdleTimeout)
+	wantEnd(t, r, idle, conn.EndIdleTimeout)
 	if _, err := idle.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
 		t.Errorf("the idle client reads %v, want a reset", err)
 	}
@@ -282,7 +282,7 @@ func TestIdleTimeout(t *testing.T) {
 
 // census returns how many connections Census yields one by one, how many in classes, and how many have a leg at server 0.
 func census(d *Datapath) (busy, resting, legs int) {
-	d.Census(func(c Connection, n int) {
+	d.Census(func(c conn.Conn, n int) {
 		if c.Client.IsValid() {
 			busy += n
 		} else {
@@ -308,7 +308,7 @@ func TestCensusAndRecheck(t *testing.T) {
 	}
 	withLeg := func() (n int) {
 		for slot := range d.entries {
-			if e := d.entries[slot].read(); e.hasLeg(0) {
+			if e := d.entries[slot].read(); e.HasLeg(0) {
 				n++
 			}
 		}
@@ -371,13 +371,13 @@ func TestOtherGatewayKeepsHandshakes(t *testing.T) {
 		t.Fatal(err)
 	}
 	otherOpens := func(slot uint32) {
-		e := planeEntry{Service: 1, Tenure: otherTenure}
-		e.Conn.State = connResuming
+		e := planeEntry{conn.RawEntry{Service: 1, Tenure: otherTenure}}
+		e.Conn.State = conn.ConnResuming
 		d.replication.write(slot, &e)
 	}
 	halfOpen := func() (n int) {
-		d.Census(func(c Connection, _ int) {
-			if c.State == StateOpening {
+		d.Census(func(c conn.Conn, _ int) {
+			if c.State == conn.StateOpening {
 				n++
 			}
 		})

@@ -1,6 +1,10 @@
 package datapath
 
-import "container/heap"
+import (
+	"container/heap"
+
+	"sttcp/proxy/conn"
+)
 
 // timers has at most one timer for each slot. It is a heap (container/heap) with the earliest one first.
 type timers struct {
@@ -11,8 +15,8 @@ type timers struct {
 type timer struct {
 	due  uint32 // ms of the plane's clock; less than 24 days from now
 	slot uint32
-	kind CommandKind // what the plane is told then
-	of   uint32      // generation of the connection
+	kind conn.CommandKind // what the plane is told then
+	of   uint32           // generation of the connection
 }
 
 func (t *timers) init(slots int) {

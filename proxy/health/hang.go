@@ -4,8 +4,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"sttcp/proxy/compare"
-	"sttcp/proxy/datapath"
+	"sttcp/proxy/conn"
 )
 
 // A server whose program hangs still accepts connections, because its kernel does that. Only a health check with
@@ -30,9 +29,9 @@ func (h *hang) isRecent() bool {
 
 // NoteLost counts a leg that the plane has dropped, if its server has not answered for lag.limit. It ignores stateful
 // services, whose group decides about a server that lags.
-func (m *Monitor) NoteLost(lost datapath.Lost) {
+func (m *Monitor) NoteLost(lost conn.Lost) {
 	server := m.service.Find(lost.Server)
-	hasNotAnswered := lost.Why == datapath.LostLags && lost.Age >= m.service.Config.Lag.Limit && !lost.Differs
+	hasNotAnswered := lost.Why == conn.LostLags && lost.Age >= m.service.Config.Lag.Limit && !lost.Differs
 	if server < 0 || !hasNotAnswered || m.service.Config.Stateful {
 		return
 	}
@@ -43,9 +42,9 @@ func (m *Monitor) NoteLost(lost datapath.Lost) {
 }
 
 // NoteEnded begins the count anew for each server that has given the whole answer on a closed connection.
-func (m *Monitor) NoteEnded(c datapath.Connection) {
+func (m *Monitor) NoteEnded(c conn.Conn) {
 	for _, leg := range c.Legs {
-		hasAnswered := leg.Lost == 0 && c.ToClient > 0 && !compare.Before(leg.Sent, c.AnswerEnd-1)
+		hasAnswered := leg.Lost == 0 && c.ToClient > 0 && !conn.Before(leg.Sent, c.AnswerEnd-1)
 		if server := m.service.Find(leg.Server); server >= 0 && hasAnswered {
 			m.states[server].hang.lags.Store(0)
 		}

@@ -8,7 +8,7 @@ import (
 
 	"sttcp/configs"
 	"sttcp/proxy/catalog"
-	"sttcp/proxy/datapath"
+	"sttcp/proxy/conn"
 )
 
 // TestHungServer checks that a server is down although it accepts connections, if several connections in a row
@@ -19,7 +19,7 @@ func testHungServer(t *testing.T) {
 	cfg := &configs.Service{Lag: configs.Lag{Limit: time.Second}, Ports: []configs.PortRange{{First: 80, Last: 80}}}
 	m := NewMonitor(&catalog.Service{Config: cfg, Servers: []catalog.Server{{ID: 7}, {ID: 8}}}, Gateway{})
 	down := func() bool { return !m.findingOf(Result{Server: 1}).Up }
-	lost := datapath.Lost{Server: 8, Why: datapath.LostLags, Age: cfg.Lag.Limit}
+	lost := conn.Lost{Server: 8, Why: conn.LostLags, Age: cfg.Lag.Limit}
 	other := lost
 	other.Age = 0
 	for range hungAfter {
@@ -30,12 +30,12 @@ func testHungServer(t *testing.T) {
 	if down() {
 		t.Error("a server that has given other answers is down")
 	}
-	m.NoteEnded(datapath.Connection{ToClient: 2000, Legs: []datapath.Leg{{Server: 7}, {Server: 8}}})
+	m.NoteEnded(conn.Conn{ToClient: 2000, Legs: []conn.Leg{{Server: 7}, {Server: 8}}})
 	m.NoteLost(lost)
 	if down() {
 		t.Error("a server that has answered in between is down")
 	}
-	m.NoteEnded(datapath.Connection{ToClient: 2000, Legs: []datapath.Leg{{Server: 7}, {Server: 8, Sent: ^uint32(99)}}}) // it lacks 100 bytes
+	m.NoteEnded(conn.Conn{ToClient: 2000, Legs: []conn.Leg{{Server: 7}, {Server: 8, Sent: ^uint32(99)}}}) // it lacks 100 bytes
 	m.NoteLost(lost)
 	m.NoteLost(lost)
 	if !down() || !m.findingOf(Result{}).Up {

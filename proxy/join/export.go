@@ -5,6 +5,7 @@ import (
 	"math"
 	"slices"
 
+	"sttcp/proxy/conn"
 	"sttcp/proxy/protocol/codec"
 	"sttcp/proxy/protocol/session"
 )
@@ -64,7 +65,7 @@ func (e *exported) transcode(c *codec.Codec) {
 
 func (q *queue) transcode(c *codec.Codec) {
 	q.size = 0
-	codec.List(c, &q.segments, func(s *Segment) {
+	codec.List(c, &q.segments, func(s *conn.Segment) {
 		codec.Number(c, &s.Seq, math.MaxUint32)
 		c.Bytes(&s.Data)
 		c.Bool(&s.FIN)
@@ -114,7 +115,7 @@ func (j *Joiner) connsOf(serviceID uint16) (all []*tracked) {
 
 // Import continues a connection from its checkpoint, of which it keeps no reference. It ignores a service without a
 // session. After an error the connection cannot join.
-func (j *Joiner) Import(id ID, serviceID uint16, checkpoint Checkpoint) error {
+func (j *Joiner) Import(id conn.ID, serviceID uint16, checkpoint Checkpoint) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	s := j.services[serviceID]
@@ -128,7 +129,7 @@ func (j *Joiner) Import(id ID, serviceID uint16, checkpoint Checkpoint) error {
 		c.session.Abandon(unreadable)
 		return fmt.Errorf("continue the session in slot %d: %w", id.Slot, err)
 	}
-	if st, _ := j.config.Plane.JoinState(id); st.IsUnsure {
+	if st, _ := j.config.Plane.Progress(id); st.IsUnsure {
 		c.held = queue{} // the plane must learn the client's numbers from the client's own segments
 		c.dropDigests()
 	}

@@ -3,7 +3,7 @@ package join
 import (
 	"time"
 
-	"sttcp/proxy/compare"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/protocol/session"
 )
 
@@ -38,7 +38,7 @@ func (k casualties) since(end uint32) int {
 func (k *casualties) add(end uint32) { *k = casualties{count: k.since(end) + 1, at: end} }
 
 // noteCasualty records that the joining server has failed. It counts if this server has got the open requests.
-func (c *tracked) noteCasualty(st *State) {
+func (c *tracked) noteCasualty(st *conn.Progress) {
 	if c.resume() != nil {
 		c.casualties.add(st.Ends[session.Answers])
 	}
@@ -67,28 +67,28 @@ func (c *tracked) noteAcked(acked uint32) {
 }
 
 // noteState updates the open exchanges from the plane's state, which is newer than the last tap.
-func (c *tracked) noteState(st *State) {
+func (c *tracked) noteState(st *conn.Progress) {
 	if !st.IsUnsure {
 		c.noteAcked(st.ClientAcked)
-		c.noteDigests(nil, &Tap{Digest: st.Digest})
+		c.noteDigests(nil, &conn.Tap{Digest: st.Digest})
 	}
 }
 
 // noteDigests records the digest at the start of each response. Usually that is the digest in the tap of its request. In a
 // pipeline, a response can begin within a tap, and the process digests the bytes before it.
-func (c *tracked) noteDigests(plane Plane, t *Tap) {
+func (c *tracked) noteDigests(plane Plane, t *conn.Tap) {
 	if !c.hasOpenRequests() {
 		return
 	}
 	digest, open := t.Digest, c.session.Flight().Open
-	isLaterPart := t.Kind == TapAnswer && c.running.At == t.Seq && compare.Before(digest.At, t.Seq) // of a large packet
+	isLaterPart := t.Kind == conn.TapAnswer && c.running.At == t.Seq && conn.Before(digest.At, t.Seq) // of a large packet
 	if isLaterPart {
 		digest = c.running
 	}
 	reaches := func(seq uint32) bool {
 		from, to := digest.At-t.Seq, seq-t.Seq
-		if t.Kind == TapAnswer && from < to && to <= uint32(len(t.Data)) {
-			digest.add(plane.Key(), t.Data[from:to])
+		if t.Kind == conn.TapAnswer && from < to && to <= uint32(len(t.Data)) {
+			digest.Add(plane.Key(), t.Data[from:to])
 		}
 		return digest.At == seq
 	}
@@ -98,7 +98,7 @@ func (c *tracked) noteDigests(plane Plane, t *Tap) {
 			x.HasDigest = true
 		}
 	}
-	if !open[len(open)-1].HasStart && reaches(t.end()) {
+	if !open[len(open)-1].HasStart && reaches(t.End()) {
 		c.running = digest
 	}
 }
@@ -113,10 +113,10 @@ func (c *tracked) dropDigests() {
 }
 
 // hasGap reports whether the client may hold bytes behind some that have not passed the plane. Nothing can prove these.
-func hasGap(st *State) bool { return st.Digest.At != st.Ends[session.Answers] }
+func hasGap(st *conn.Progress) bool { return st.Digest.At != st.Ends[session.Answers] }
 
 // resumeObstacle returns why no other server may repeat the open requests, or "". There must be some.
-func (c *tracked) resumeObstacle(st *State) session.Obstacle {
+func (c *tracked) resumeObstacle(st *conn.Progress) session.Obstacle {
 	if obstacle := c.session.ResumeObstacle(); obstacle != "" || c.resume() != nil {
 		return obstacle
 	}
@@ -137,10 +137,12 @@ func (c *tracked) resumeObstacle(st *State) session.Obstacle {
 }
 
 // mayResume reports whether the connection has open requests that another server may repeat.
-func (c *tracked) mayResume(st *State) bool { return c.hasOpenRequests() && c.resumeObstacle(st) == "" }
+func (c *tracked) mayResume(st *conn.Progress) bool {
+	return c.hasOpenRequests() && c.resumeObstacle(st) == ""
+}
 
 // foreseenObstacle is resumeObstacle for a failure that has not happened yet.
-func (c *tracked) foreseenObstacle(st *State) session.Obstacle {
+func (c *tracked) foreseenObstacle(st *conn.Progress) session.Obstacle {
 	switch obstacle := c.resumeObstacle(st); {
 	case obstacle != "" || c.resume() != nil:
 		return obstacle
@@ -153,20 +155,20 @@ func (c *tracked) foreseenObstacle(st *State) session.Obstacle {
 }
 
 // wouldResume reports whether another server is sure to repeat the open requests if the server fails now.
-func (c *tracked) wouldResume(st *State) bool {
+func (c *tracked) wouldResume(st *conn.Progress) bool {
 	return c.hasOpenRequests() && c.foreseenObstacle(st) == ""
 }
 
 // isCutOff reports whether a server that has closed the connection owes the client bytes that another one may send.
 // After a RST, its kernel retransmits nothing.
-func (c *tracked) isCutOff(st *State) bool {
+func (c *tracked) isCutOff(st *conn.Progress) bool {
 	isIncomplete := c.session.Position() != session.AtBoundary && !c.session.EndsWithClose()
 	mayBeComplete := c.isBehind(st) && c.resume() == nil
-	return c.mayResume(st) && !mayBeComplete && (isIncomplete || st.primary().HasReset)
+	return c.mayResume(st) && !mayBeComplete && (isIncomplete || st.PrimaryLeg().WasReset())
 }
 
 // isUnsettled reports whether packets or taps that are under way may still let a connection move whose server has closed it.
-func (c *tracked) isUnsettled(st *State) bool {
+func (c *tracked) isUnsettled(st *conn.Progress) bool {
 	if c.isBehind(st) {
 		return true
 	}
@@ -181,7 +183,7 @@ func (c *tracked) isUnsettled(st *State) bool {
 
 // awaitRepair looks at a connection again whose resume may only wait for a retransmission or an acknowledgement. These
 // cause no tap.
-func (j *Joiner) awaitRepair(now time.Time, c *tracked, st *State) {
+func (j *Joiner) awaitRepair(now time.Time, c *tracked, st *conn.Progress) {
 	if c.isUnsettled(st) {
 		j.wakeAt(c, now.Add(recheckLater))
 	}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"sttcp/configs"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/protocol/session"
 )
 
@@ -15,7 +16,7 @@ func TestExitTime(t *testing.T) {
 	})
 	c := &tracked{service: newService(Service{Servers: []uint16{1}, Rules: rules}), session: session.New(rules)}
 	now := time.Unix(1000, 0)
-	st := &State{Hold: Parked, Legs: [2]Leg{{Server: 1, HasClosed: true}}}
+	st := &conn.Progress{Hold: conn.HoldParked, Legs: [2]conn.Leg{{Server: 1, Ended: true, Closed: true}}}
 	if got := c.exitTime(now, st); got != exitTime {
 		t.Errorf("the first FIN waits for %v", got)
 	}

@@ -39,7 +39,7 @@ func TestChoose(t *testing.T) {
 				each.failures = 1
 			}
 		}
-		c, st, got := &tracked{service: s, waitedAt: s.server(test.waitedAt)}, &State{}, map[uint16]int{}
+		c, st, got := &tracked{service: s, waitedAt: s.server(test.waitedAt)}, &conn.Progress{}, map[uint16]int{}
 		n := need{servers: c.candidates(st), replaces: test.replaces}
 		for range 40 {
 			if chosen := j.choose(c, st, n); chosen != nil {

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"sttcp/proxy/conn"
 	"sttcp/proxy/protocol/session"
 )
 
@@ -46,7 +47,7 @@ func (r *rehearsal) serve(want, answer string) {
 		r.Fatalf("the server gets %q, want %q", got, want)
 	}
 	r.noteAcked(r.written)
-	r.receive(Segment{Seq: r.received, Data: []byte(answer)})
+	r.receive(conn.Segment{Seq: r.received, Data: []byte(answer)})
 	r.pass(0)
 }
 
@@ -88,10 +89,10 @@ func TestReplayStopsAtRefusal(t *testing.T) {
 
 func TestReplayNeedsAllBytes(t *testing.T) {
 	r := rehearse(t, false, exchange("", "hello\n"))
-	r.receive(Segment{Seq: 1, Data: []byte("ello\n")})
+	r.receive(conn.Segment{Seq: 1, Data: []byte("ello\n")})
 	r.pass(0)
 	r.want(false, "")
-	r.receive(Segment{Seq: 0, Data: []byte("h")})
+	r.receive(conn.Segment{Seq: 0, Data: []byte("h")})
 	r.pass(0)
 	r.want(true, "")
 }

@@ -3,6 +3,7 @@ package join
 import (
 	"maps"
 
+	"sttcp/proxy/conn"
 	"sttcp/proxy/protocol/session"
 )
 
@@ -37,7 +38,7 @@ var Reasons = map[Reason]string{
 
 // Result is the end of a join.
 type Result struct {
-	ID
+	conn.ID
 	Service, Server uint16
 	Failure         Reason // "": the leg is switched on
 }
@@ -96,7 +97,7 @@ const (
 
 // Report describes a connection. It contains no payload.
 type Report struct {
-	ID
+	conn.ID
 	Stage    Stage
 	Position session.Position
 	Obstacle session.Obstacle // why no new leg could continue it now; "": nothing but its Position speaks against that
@@ -112,7 +113,7 @@ type Report struct {
 
 // Report describes a connection. It returns false if the Joiner does not follow it: its service has no session, it is an
 // FTP data connection, or its first tap has not arrived.
-func (j *Joiner) Report(id ID) (Report, bool) {
+func (j *Joiner) Report(id conn.ID) (Report, bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if c := j.find(id); c != nil {
@@ -136,7 +137,7 @@ func (j *Joiner) Survey(serviceID uint16) (all []Report) {
 }
 
 func (j *Joiner) report(c *tracked) (Report, bool) {
-	st, exists := j.config.Plane.JoinState(c.id)
+	st, exists := j.config.Plane.Progress(c.id)
 	if exists {
 		c.noteState(&st)
 	}
@@ -144,21 +145,21 @@ func (j *Joiner) report(c *tracked) (Report, bool) {
 		ID: c.id, Stage: c.stage(&st), Position: c.session.Position(), Obstacle: c.obstacle(&st), Resumable: c.wouldResume(&st),
 		Failure: c.retry.reason, Joins: c.joins, JournalBytes: c.session.Size(),
 	}
-	rests := r.Position == session.AtBoundary && st.Ends == c.ends() && (st.Hold == Parked || !c.mustPark(&st))
-	awaitsServer := st.Hold == Parked && st.primary().HasClosed
+	rests := r.Position == session.AtBoundary && st.Ends == c.ends() && (st.Hold == conn.HoldParked || !c.mustPark(&st))
+	awaitsServer := st.Hold == conn.HoldParked && st.PrimaryLeg().Ended
 	r.IsSettled = rests || awaitsServer || r.Position == session.Unknown || st.IsClosing
 	return r, exists
 }
 
 // obstacle returns why no new leg could continue the connection now, or "".
-func (c *tracked) obstacle(st *State) session.Obstacle {
+func (c *tracked) obstacle(st *conn.Progress) session.Obstacle {
 	if c.hasOpenRequests() && c.session.Position() != session.AtBoundary {
 		return c.foreseenObstacle(st)
 	}
 	return c.session.Obstacle()
 }
 
-func (c *tracked) stage(st *State) Stage {
+func (c *tracked) stage(st *conn.Progress) Stage {
 	switch n := c.need(st); {
 	case !n.isWanted:
 		return NeedsNothing

@@ -1,6 +1,10 @@
 package join
 
-import "sttcp/proxy/protocol/session"
+import (
+	"sttcp/proxy/protocol/session"
+
+	"sttcp/proxy/conn"
+)
 
 // Standing is what a session has against a move to another server. The zero value means nothing. Few sessions differ in
 // it, so a service counts them by it, and the status need not visit each one.
@@ -21,7 +25,7 @@ func (c *tracked) noteStanding() {
 	if !c.service.hasLateLegs() {
 		return
 	}
-	unread := State{Ends: c.ends(), Digest: Digest{At: c.ends()[session.Answers]}}
+	unread := conn.Progress{Ends: c.ends(), Digest: conn.Digest{At: c.ends()[session.Answers]}}
 	known := Report{Position: c.session.Position(), Obstacle: c.obstacle(&unread), Resumable: c.wouldResume(&unread), Failure: c.retry.reason}
 	c.setStanding(known.Standing())
 }

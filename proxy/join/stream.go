@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"slices"
 
-	"sttcp/proxy/compare"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/protocol/session"
 )
 
@@ -20,13 +20,13 @@ const (
 
 // queue contains copies of segments in the order of their numbers.
 type queue struct {
-	segments []Segment
+	segments []conn.Segment
 	size     int // bytes
 }
 
 // add copies a segment into the queue, unless it has an equal or longer one, or is full.
-func (q *queue) add(s Segment) {
-	i, isKnown := slices.BinarySearchFunc(q.segments, s.Seq, func(other Segment, seq uint32) int { return int(int32(other.Seq - seq)) })
+func (q *queue) add(s conn.Segment) {
+	i, isKnown := slices.BinarySearchFunc(q.segments, s.Seq, func(other conn.Segment, seq uint32) int { return int(int32(other.Seq - seq)) })
 	if isKnown && len(q.segments[i].Data) >= len(s.Data) && (q.segments[i].FIN || !s.FIN) {
 		return
 	}
@@ -38,25 +38,25 @@ func (q *queue) add(s Segment) {
 	q.size += len(s.Data)
 }
 
-func (q *queue) isEmpty() bool   { return len(q.segments) == 0 }
-func (q *queue) first() *Segment { return &q.segments[0] }
+func (q *queue) isEmpty() bool        { return len(q.segments) == 0 }
+func (q *queue) first() *conn.Segment { return &q.segments[0] }
 
 // firstRange returns the numbers of the first bytes that have no gap between them. Both are 0 if the queue is empty.
 func (q *queue) firstRange() (numbers [2]uint32) {
 	for i, s := range q.segments {
 		switch {
 		case i == 0:
-			numbers = [2]uint32{s.Seq, s.end()}
-		case compare.Before(numbers[1], s.Seq):
+			numbers = [2]uint32{s.Seq, s.End()}
+		case conn.Before(numbers[1], s.Seq):
 			return numbers
-		case compare.Before(numbers[1], s.end()):
-			numbers[1] = s.end()
+		case conn.Before(numbers[1], s.End()):
+			numbers[1] = s.End()
 		}
 	}
 	return numbers
 }
 
-func (q *queue) pop() Segment {
+func (q *queue) pop() conn.Segment {
 	s := q.segments[0]
 	q.size -= len(s.Data)
 	if q.segments = q.segments[1:]; q.isEmpty() {
@@ -75,17 +75,17 @@ type stream struct {
 }
 
 // readTap passes a tap on. An empty segment stands for the end of the bytes that the plane has left out.
-func (st *stream) readTap(s *session.Session, d session.Direction, t *Tap) {
+func (st *stream) readTap(s *session.Session, d session.Direction, t *conn.Tap) {
 	if len(t.Data) > 0 {
 		st.read(s, d, t.Segment)
 	}
 	if t.Skipped > 0 {
-		st.read(s, d, Segment{Seq: t.end() + t.Skipped})
+		st.read(s, d, conn.Segment{Seq: t.End() + t.Skipped})
 	}
 }
 
 // read passes a segment on, and the queued ones that can follow it.
-func (st *stream) read(s *session.Session, d session.Direction, segment Segment) {
+func (st *stream) read(s *session.Session, d session.Direction, segment conn.Segment) {
 	if !st.pass(s, d, segment) {
 		st.ahead.add(segment)
 		return
@@ -96,7 +96,7 @@ func (st *stream) read(s *session.Session, d session.Direction, segment Segment)
 }
 
 // pass passes the new part of a segment on. It returns false if the session needs bytes that lie before the segment.
-func (st *stream) pass(s *session.Session, d session.Direction, segment Segment) bool {
+func (st *stream) pass(s *session.Session, d session.Direction, segment conn.Segment) bool {
 	if gap := int(int32(segment.Seq - st.next)); gap > 0 {
 		if gap > s.Opaque(d) {
 			return false
@@ -105,7 +105,7 @@ func (st *stream) pass(s *session.Session, d session.Direction, segment Segment)
 	}
 	if old := int(st.next - segment.Seq); old < len(segment.Data) {
 		s.Read(d, segment.Data[old:])
-		st.next = segment.end()
+		st.next = segment.End()
 	}
 	return true
 }
@@ -117,13 +117,13 @@ func (st *stream) skip(s *session.Session, d session.Direction, to uint32) {
 
 // catchUp gives up waiting for bytes that the receiver has acknowledged, because no tap will bring them.
 func (st *stream) catchUp(s *session.Session, d session.Direction, acked uint32) {
-	for compare.Before(st.next, acked) {
-		if st.ahead.isEmpty() || compare.Before(acked, st.ahead.first().Seq) {
+	for conn.Before(st.next, acked) {
+		if st.ahead.isEmpty() || conn.Before(acked, st.ahead.first().Seq) {
 			st.skip(s, d, acked)
 			return
 		}
 		segment := st.ahead.pop()
-		if compare.Before(st.next, segment.Seq) {
+		if conn.Before(st.next, segment.Seq) {
 			st.skip(s, d, segment.Seq)
 		}
 		st.read(s, d, segment)
@@ -132,7 +132,7 @@ func (st *stream) catchUp(s *session.Session, d session.Direction, acked uint32)
 
 // planSkip reports whether the plane should be told to leave out the bytes before st.skipTo.
 func (st *stream) planSkip(s *session.Session, d session.Direction) bool {
-	st.isSkipping = st.isSkipping && compare.Before(st.next, st.skipTo)
+	st.isSkipping = st.isSkipping && conn.Before(st.next, st.skipTo)
 	opaque := s.Opaque(d)
 	if st.isSkipping || opaque < minSkip {
 		return false

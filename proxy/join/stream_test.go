@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"sttcp/configs"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/protocol/session"
 )
 
@@ -22,20 +23,22 @@ const (
 
 var upload = []byte(uploadHead + strings.Repeat("x", 100000))
 
-func part(from, to int) Segment { return Segment{Seq: firstByte + uint32(from), Data: upload[from:to]} }
+func part(from, to int) conn.Segment {
+	return conn.Segment{Seq: firstByte + uint32(from), Data: upload[from:to]}
+}
 
 // Segments come in any order, twice, and cut differently. Those of the body may be missing.
 func TestStreamPutsSegmentsInOrder(t *testing.T) {
 	for seed := range uint64(200) {
 		random, s, st := rand.New(rand.NewPCG(seed, 0)), newHTTPSession(), stream{next: firstByte}
-		segments := []Segment{part(len(upload)-9, len(upload))}
+		segments := []conn.Segment{part(len(upload)-9, len(upload))}
 		for from := 0; from < len(uploadHead); from += 5 {
 			segments = append(segments, part(from, from+5), part(from, from+1+random.IntN(12)))
 		}
 		for _, i := range random.Perm(len(segments)) {
 			st.read(s, session.Requests, segments[i])
 		}
-		if s.Position() != session.AwaitsAnswer || st.next != part(0, len(upload)).end() || !st.ahead.isEmpty() {
+		if s.Position() != session.AwaitsAnswer || st.next != part(0, len(upload)).End() || !st.ahead.isEmpty() {
 			t.Fatalf("seed %d: position %d, obstacle %q, %d segments are left", seed, s.Position(), s.Obstacle(), len(st.ahead.segments))
 		}
 	}
@@ -45,11 +48,11 @@ func TestStreamNoticesMissedBytes(t *testing.T) {
 	s, st := newHTTPSession(), stream{next: firstByte}
 	st.read(s, session.Requests, part(0, 10))
 	st.read(s, session.Requests, part(11, len(uploadHead)))
-	st.catchUp(s, session.Requests, part(0, 10).end())
+	st.catchUp(s, session.Requests, part(0, 10).End())
 	if s.Position() != session.NeedsClient {
 		t.Fatalf("a byte that the client will retransmit leads to the position %d", s.Position())
 	}
-	st.catchUp(s, session.Requests, part(0, 11).end())
+	st.catchUp(s, session.Requests, part(0, 11).End())
 	if s.Position() != session.Unknown {
 		t.Errorf("a byte that only the server has got leads to the position %d", s.Position())
 	}
@@ -58,7 +61,7 @@ func TestStreamNoticesMissedBytes(t *testing.T) {
 func TestStreamSkipsLongBody(t *testing.T) {
 	s, st := newHTTPSession(), stream{next: firstByte}
 	st.read(s, session.Requests, part(0, len(uploadHead)))
-	if !st.planSkip(s, session.Requests) || st.skipTo != part(0, len(upload)).end() {
+	if !st.planSkip(s, session.Requests) || st.skipTo != part(0, len(upload)).End() {
 		t.Fatalf("the plane is not told to leave out the body: %+v", st)
 	}
 	if st.planSkip(s, session.Requests) {

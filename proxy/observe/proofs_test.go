@@ -7,8 +7,7 @@ import (
 
 	"sttcp/configs"
 	"sttcp/proxy/catalog"
-	"sttcp/proxy/compare"
-	"sttcp/proxy/datapath"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/health"
 	"sttcp/proxy/join"
 	"sttcp/proxy/servers"
@@ -18,23 +17,23 @@ import (
 // recorder records what an Observer sends to the plane and to the group.
 type recorder struct {
 	Kernel
-	verdicts []compare.Verdict
+	verdicts []conn.Command
 	events   []servers.Event
 }
 
-func (r *recorder) Key() *compare.Key { return &compare.Key{} }
+func (r *recorder) Key() *conn.Key { return &conn.Key{} }
 
-func (r *recorder) Release(datapath.ID, compare.Release) error { return nil }
+func (r *recorder) Release(conn.ID, conn.Release) error { return nil }
 
-func (r *recorder) SendVerdict(_ datapath.ID, v compare.Verdict) error {
+func (r *recorder) SendCommand(_ conn.ID, v conn.Command) error {
 	r.verdicts = append(r.verdicts, v)
 	return nil
 }
 
-var connection = datapath.ID{Slot: 7, Generation: 3}
+var connection = conn.ID{Slot: 7, Generation: 3}
 
 // observeAnswers returns an Observer of one service with these keys, which has seen each server's first answer.
-func observeAnswers(t *testing.T, keys string, state compare.State, answers ...string) (*Observer, *recorder) {
+func observeAnswers(t *testing.T, keys string, state conn.ProofState, answers ...string) (*Observer, *recorder) {
 	t.Helper()
 	cfg, err := configs.Parse("example", []byte(`
 node: {name: g1}
@@ -53,15 +52,14 @@ virtual_ips:
 	o := New(r, []Service{web}, join.New(join.Config{}), status.NewEndLog(configs.LogConnectionsOff, log), nil, log)
 
 	const first = 100
-	v := datapath.View{ID: connection}
-	v.View = compare.View{FirstAnswer: first, Same: first, Seq: first, Cursor: [2]uint32{first, first}, Proving: true}
-	v.From, v.FirstRequest, v.Data = compare.Client, first, []byte("GET / HTTP/1.1\r\n\r\n")
+	v := conn.View{ID: connection, FirstAnswer: first, Same: first, Seq: first, Cursor: [2]uint32{first, first}, Proving: true}
+	v.From, v.FirstRequest, v.Data = conn.Client, first, []byte("GET / HTTP/1.1\r\n\r\n")
 	o.View(&v)
 	v.Delivered, v.Releasable = first+uint32(len(answers[0])), first+uint32(len(answers[0]))
 	for leg, text := range answers {
 		v.From, v.Data, v.Cursor[leg] = leg, []byte(text), first+uint32(len(text))
 		if leg == 1 {
-			v.State, v.Proving = state, state != compare.Diverged
+			v.State, v.Proving = state, state != conn.ProofDiverged
 		}
 		o.View(&v)
 	}
@@ -70,11 +68,11 @@ virtual_ips:
 }
 
 func TestProofEndsWithItsConnection(t *testing.T) {
-	o, _ := observeAnswers(t, "ports: [80]", compare.Disputed, "HTTP/1.1 200 OK\r\nDate: Mon", "HTTP/1.1 200 OK\r\nDate: Tue")
+	o, _ := observeAnswers(t, "ports: [80]", conn.ProofDisputed, "HTTP/1.1 200 OK\r\nDate: Mon", "HTTP/1.1 200 OK\r\nDate: Tue")
 	if len(o.proofs) != 1 || o.budget.Free == copyMemory {
 		t.Errorf("%d proofs and %d bytes are kept of an open connection", len(o.proofs), copyMemory-o.budget.Free)
 	}
-	o.Ended(datapath.Ended{Connection: datapath.Connection{ID: connection}})
+	o.Ended(conn.Ended{Conn: conn.Conn{ID: connection}})
 	if len(o.proofs) != 0 || o.budget.Free != copyMemory {
 		t.Errorf("%d proofs and %d bytes are kept of connections that have ended", len(o.proofs), copyMemory-o.budget.Free)
 	}
@@ -82,7 +80,7 @@ func TestProofEndsWithItsConnection(t *testing.T) {
 
 // With on_divergence: unchecked, the plane needs no verdict. The difference still counts.
 func TestAnswersNotCompared(t *testing.T) {
-	_, r := observeAnswers(t, `ports: [25], on_divergence: unchecked`, compare.Diverged, "x", "y")
+	_, r := observeAnswers(t, `ports: [25], on_divergence: unchecked`, conn.ProofDiverged, "x", "y")
 	isDifference := func(e servers.Event) bool {
 		compared, ok := e.(servers.Compared)
 		return ok && !compared.Equal

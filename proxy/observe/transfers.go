@@ -3,15 +3,15 @@ package observe
 import (
 	"slices"
 
-	"sttcp/proxy/datapath"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/servers"
 )
 
 // Packet passes a packet of an FTP control connection to the ftp.Rewriter.
-func (o *Observer) Packet(p datapath.Packet) { o.ftp.Packet(p) }
+func (o *Observer) Packet(p conn.Packet) { o.ftp.Packet(p) }
 
 // noteTransfer passes the state of an FTP data connection to the ftp.Rewriter. It ignores other connections.
-func (o *Observer) noteTransfer(s *service, c datapath.Connection) {
+func (o *Observer) noteTransfer(s *service, c conn.Conn) {
 	if s.FTP.IsData(c.Destination.Port()) {
 		c.Differs = c.Differs && !s.dataRules.Unchecked
 		o.ftp.NoteData(c)
@@ -19,7 +19,7 @@ func (o *Observer) noteTransfer(s *service, c datapath.Connection) {
 }
 
 // findTransfer calls noteTransfer for a connection that is still in the table.
-func (o *Observer) findTransfer(s *service, id datapath.ID) {
+func (o *Observer) findTransfer(s *service, id conn.ID) {
 	if !s.FTP.IsUsed() {
 		return
 	}
@@ -37,7 +37,7 @@ func (o *Observer) reportRejectedUpload(serviceID, serverID uint16) {
 
 // reportMissedUpload reports the servers that have missed part of an FTP upload, if a closed connection has carried one.
 // A stateful service has its own rules for missed data, and with one leg each upload reaches only one server.
-func (s *service) reportMissedUpload(c datapath.Connection) {
+func (s *service) reportMissedUpload(c conn.Conn) {
 	isMirrored := !s.Config.Stateful && s.Config.Legs == 2
 	isUpload := c.FromClient > 0 && s.FTP.IsData(c.Destination.Port())
 	if !isMirrored || !isUpload {
@@ -50,13 +50,13 @@ func (s *service) reportMissedUpload(c datapath.Connection) {
 
 // missingUpload returns the servers that should have got an upload, but did not take part until its end. It returns
 // none if no server did, because the client has then got an error.
-func (s *service) missingUpload(c datapath.Connection) (missing []int) {
-	tookPart := func(l datapath.Leg) bool { return l.Lost == 0 }
+func (s *service) missingUpload(c conn.Conn) (missing []int) {
+	tookPart := func(l conn.Leg) bool { return l.Lost == 0 }
 	if !slices.ContainsFunc(c.Legs, tookPart) {
 		return nil
 	}
 	for i, server := range s.Servers {
-		leg := slices.IndexFunc(c.Legs, func(l datapath.Leg) bool { return l.Server == server.ID })
+		leg := slices.IndexFunc(c.Legs, func(l conn.Leg) bool { return l.Server == server.ID })
 		// Of more than two servers, a healthy one may just not have been chosen.
 		wasDue := len(s.Servers) == 2 || s.Health.IsDown(i)
 		if leg < 0 && wasDue || leg >= 0 && !tookPart(c.Legs[leg]) {

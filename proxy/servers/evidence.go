@@ -5,6 +5,8 @@ import (
 	"iter"
 	"slices"
 	"time"
+
+	"sttcp/proxy/conn"
 )
 
 // report is a problem that the plane has reported, and about which the group has not decided yet.
@@ -116,7 +118,7 @@ func (e Report) apply(g *Group) {
 // mayBeDying reports whether the server's program may be exiting, because it has closed a connection. If the
 // program has several processes, its port stays open until the last one has exited.
 func (e Report) mayBeDying() bool {
-	return e.Problem == HasEnded || e.Problem == HasMissed && e.Conn != ConnID{}
+	return e.Problem == HasEnded || e.Problem == HasMissed && e.Conn != conn.ID{}
 }
 
 // setMissed records that a server lacks data. decide() then decides whether it becomes stale.

@@ -3,6 +3,8 @@ package servers
 import (
 	"testing"
 	"time"
+
+	"sttcp/proxy/conn"
 )
 
 // Each event goes through all reports, so the thousands of a dying program must not pile up. Another problem still counts.
@@ -11,7 +13,7 @@ func TestReportsAreBounded(t *testing.T) {
 	now := time.Unix(1e9, 0)
 	g, _ := New(Config{Servers: names, Services: []Service{{Name: "db", Servers: names, Legs: 2, Stateful: true}}}, Decisions{}, Start{}, now)
 	for slot := range uint32(10 * maxReports) {
-		g.Step(now, Report{Problem: HasEnded, Conn: ConnID{Slot: slot}})
+		g.Step(now, Report{Problem: HasEnded, Conn: conn.ID{Slot: slot}})
 	}
 	g.Step(now, Report{Problem: IsSilent})
 	if n := len(g.program(0, 0).reports); n != maxReports+1 {

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"sttcp/proxy/conn"
 )
 
 // world simulates two stateful servers with two services, their clients, the plane, and the gateway's process
@@ -303,7 +305,7 @@ func (w *world) end(c int) {
 }
 
 func (w *world) report(v, s, c int, t Problem) {
-	r := Report{v, s, t, ConnID{Slot: uint32(c)}}
+	r := Report{v, s, t, conn.ID{Slot: uint32(c)}}
 	if w.group != nil && w.now.Sub(w.reported[r]) > 50*time.Millisecond {
 		w.reported[r] = w.now
 		w.inbox = append(w.inbox, r)

@@ -12,11 +12,11 @@ import (
 
 	"sttcp/configs"
 	"sttcp/proxy/catalog"
-	"sttcp/proxy/datapath"
+	"sttcp/proxy/conn"
 )
 
 // logEnds passes closed connections to an EndLog, and returns the lines that it logs about them.
-func logEnds(t *testing.T, mode configs.LogConnections, ends ...datapath.Ended) string {
+func logEnds(t *testing.T, mode configs.LogConnections, ends ...conn.Ended) string {
 	t.Helper()
 	var log bytes.Buffer
 	web := &catalog.Service{Name: "web", Servers: []catalog.Server{{Server: configs.Server{Name: "s1"}}, {Server: configs.Server{Name: "s2"}, ID: 1}}}
@@ -40,18 +40,18 @@ func logEnds(t *testing.T, mode configs.LogConnections, ends ...datapath.Ended) 
 	return log.String()
 }
 
-func ended(end datapath.End, legs ...datapath.Leg) datapath.Ended {
-	return datapath.Ended{End: end, Connection: datapath.Connection{
+func ended(end conn.EndReason, legs ...conn.Leg) conn.Ended {
+	return conn.Ended{End: end, Conn: conn.Conn{
 		Client: netip.MustParseAddrPort("10.9.0.10:4000"), Destination: netip.MustParseAddrPort("10.9.0.100:80"), Legs: legs,
 		FromClient: 10, ToClient: 2000, Age: 1500 * time.Millisecond,
 	}}
 }
 
 func TestEndsAreLogged(t *testing.T) {
-	normal := ended(datapath.EndClientClosed, datapath.Leg{}, datapath.Leg{})
-	changed := ended(datapath.EndServerClosed, datapath.Leg{Lost: datapath.LostSilent}, datapath.Leg{})
+	normal := ended(conn.EndClientClosed, conn.Leg{}, conn.Leg{})
+	changed := ended(conn.EndServerClosed, conn.Leg{Lost: conn.LostSilent}, conn.Leg{})
 	changed.Primary, changed.Changes, changed.Stall = 1, 1, 900*time.Millisecond
-	refused := ended(datapath.EndRefused)
+	refused := ended(conn.EndRefused)
 	lines := []string{
 		`service=web client=10.9.0.10:4000 address=10.9.0.100:80 server=s1 backup=s2 end=client_closed duration=1.5s bytes_in=10 bytes_out=2000 changes=0 stall=0s`,
 		`service=web client=10.9.0.10:4000 address=10.9.0.100:80 server=s2 backup=- end=server_closed duration=1.5s bytes_in=10 bytes_out=2000 changes=1 stall=900ms lost=s1:silent`,
@@ -75,9 +75,9 @@ func TestEndsAreLogged(t *testing.T) {
 // TestEndsAreLimited checks the limit of log lines in a second, and the line that says how many connections it
 // has left out.
 func TestEndsAreLimited(t *testing.T) {
-	many := make([]datapath.Ended, linesPerSecond+5)
+	many := make([]conn.Ended, linesPerSecond+5)
 	for i := range many {
-		many[i] = ended(datapath.EndClientClosed)
+		many[i] = ended(conn.EndClientClosed)
 	}
 	out := logEnds(t, configs.LogConnectionsAll, many...)
 	if n := strings.Count(out, "\n"); n != linesPerSecond+1 || !strings.Contains(out, "connections=5") {
@@ -91,7 +91,7 @@ func TestEndsAreExplained(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for end := datapath.EndClientClosed; end <= datapath.EndIdleTimeout; end++ {
+	for end := conn.EndClientClosed; end <= conn.EndIdleTimeout; end++ {
 		if word := endNames[end]; word == "" || !strings.Contains(string(text), "`"+word+"`") {
 			t.Errorf("docs/REFERENCE.md does not explain end %d, %q", end, word)
 		}
@@ -102,22 +102,22 @@ func TestEndsAreExplained(t *testing.T) {
 func TestFailedConnections(t *testing.T) {
 	const nobody = 0
 	for _, tc := range []struct {
-		end           datapath.End
+		end           conn.EndReason
 		changes       int
 		wasUnanswered bool
 		blamed        uint16
 	}{
-		{datapath.EndServerClosed, 0, false, nobody},
-		{datapath.EndServerClosed, 0, true, 1},
-		{datapath.EndClientClosed, 0, true, nobody},
-		{datapath.EndClientReset, 0, true, nobody},
-		{datapath.EndKilled, 0, true, nobody},
-		{datapath.EndServerReset, 1, true, 1},
-		{datapath.EndServersOut, 0, false, 1},
-		{datapath.EndDiffers, 1, false, 2},
-		{datapath.EndUnproven, 1, false, 2},
+		{conn.EndServerClosed, 0, false, nobody},
+		{conn.EndServerClosed, 0, true, 1},
+		{conn.EndClientClosed, 0, true, nobody},
+		{conn.EndClientReset, 0, true, nobody},
+		{conn.EndKilled, 0, true, nobody},
+		{conn.EndServerReset, 1, true, 1},
+		{conn.EndServersOut, 0, false, 1},
+		{conn.EndDiffers, 1, false, 2},
+		{conn.EndUnproven, 1, false, 2},
 	} {
-		e := ended(tc.end, datapath.Leg{Server: 1}, datapath.Leg{Server: 2})
+		e := ended(tc.end, conn.Leg{Server: 1}, conn.Leg{Server: 2})
 		e.Changes = tc.changes
 		ends := NewEndLog(configs.LogConnectionsOff, slog.New(slog.DiscardHandler))
 		ends.Add(&catalog.Service{}, e, tc.wasUnanswered)

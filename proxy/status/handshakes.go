@@ -8,7 +8,7 @@ import (
 
 	"sttcp/configs"
 	"sttcp/proxy/catalog"
-	"sttcp/proxy/datapath"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/route"
 )
 
@@ -23,10 +23,10 @@ const (
 func Handshakes(services []*catalog.Service, census Census) (out []Finding) {
 	unanswered, sources := map[uint16]int{}, map[uint16]netip.Addr{} // by the ID of the service
 	var answered []netip.Addr                                        // clients that have not replied to a server's SYN-ACK
-	census(func(c datapath.Connection, n int) {
+	census(func(c conn.Conn, n int) {
 		switch {
-		case c.State != datapath.StateOpening || c.Age <= unansweredAfter || len(c.Legs) == 0:
-		case !slices.ContainsFunc(c.Legs, func(leg datapath.Leg) bool { return leg.Sent != 0 }):
+		case c.State != conn.StateOpening || c.Age <= unansweredAfter || len(c.Legs) == 0:
+		case !slices.ContainsFunc(c.Legs, func(leg conn.Leg) bool { return leg.Sent != 0 }):
 			unanswered[c.Service] += n
 			sources[c.Service] = c.Legs[0].Source.Addr()
 		case len(answered) < maxLookups:

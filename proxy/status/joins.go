@@ -2,14 +2,14 @@ package status
 
 import (
 	"sttcp/proxy/catalog"
-	"sttcp/proxy/datapath"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/join"
 	"sttcp/proxy/protocol/session"
 )
 
 // Joins is the part of join.Joiner that this package reads.
 type Joins interface {
-	Report(join.ID) (join.Report, bool)
+	Report(conn.ID) (join.Report, bool)
 	Counters(service uint16) (join.Counters, bool)
 }
 
@@ -21,10 +21,10 @@ type JoinReport struct {
 }
 
 // ReportOf returns what is known about the joins of a service's connection.
-func ReportOf(joins Joins, s *catalog.Service, c datapath.Connection) JoinReport {
+func ReportOf(joins Joins, s *catalog.Service, c conn.Conn) JoinReport {
 	r := JoinReport{HasSession: s.Config.HasSession()}
 	if r.HasSession {
-		r.Report, r.IsFollowed = joins.Report(join.ID(c.ID))
+		r.Report, r.IsFollowed = joins.Report(c.ID)
 	}
 	return r
 }

@@ -5,6 +5,7 @@ import (
 	"os"
 	"slices"
 
+	"sttcp/proxy/conn"
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/join"
 	"sttcp/proxy/protocol/session"
@@ -82,7 +83,7 @@ var riskTexts = map[RiskKind]struct{ sentence, remedy string }{
 type Risk struct {
 	Kind     RiskKind
 	service  *ServiceState
-	other    datapath.Leg // the leg that would have to continue the connection, if there is one
+	other    conn.Leg // the leg that would have to continue the connection, if there is one
 	standing join.Standing
 }
 
@@ -91,7 +92,7 @@ const AnyServer = datapath.NoServer
 
 // Risk returns the first risk that a connection would run if the server with an ID were lost now. It passes over the
 // kinds that the caller tolerates.
-func (s *ServiceState) Risk(c datapath.Connection, joins JoinReport, without uint16, tolerated ...RiskKind) Risk {
+func (s *ServiceState) Risk(c conn.Conn, joins JoinReport, without uint16, tolerated ...RiskKind) Risk {
 	if !c.HasPrimary() {
 		return Risk{Kind: NoBackup, service: s}
 	}
@@ -109,13 +110,13 @@ func (s *ServiceState) Risk(c datapath.Connection, joins JoinReport, without uin
 }
 
 // legsAt returns the indexes of the legs that a connection would lose with a server, the primary first.
-func legsAt(c datapath.Connection, server uint16) []int {
+func legsAt(c conn.Conn, server uint16) []int {
 	legs := []int{c.Primary, 1 - c.Primary}[:len(c.Legs)]
 	if server == AnyServer {
 		return legs
 	}
 	return slices.DeleteFunc(legs, func(i int) bool {
-		return c.State == datapath.StateOpening || c.Legs[i].Server != server || !c.Legs[i].IsOpen()
+		return c.State == conn.StateOpening || c.Legs[i].Server != server || !c.Legs[i].IsOpen()
 	})
 }
 
@@ -136,7 +137,7 @@ func firstOf(conditions []condition, tolerated []RiskKind) RiskKind {
 }
 
 // conditions returns all that can end a connection which loses the leg with an index, the most telling first.
-func (s *ServiceState) conditions(c datapath.Connection, joins JoinReport, lost int, other datapath.Leg) []condition {
+func (s *ServiceState) conditions(c conn.Conn, joins JoinReport, lost int, other conn.Leg) []condition {
 	if s.Config.Legs == 1 && !c.HasTwoLegs() { // a connection keeps two legs through a reload to legs: 1
 		return s.oneLegConditions(c, joins)
 	}
@@ -144,9 +145,9 @@ func (s *ServiceState) conditions(c datapath.Connection, joins JoinReport, lost 
 }
 
 // oneLegConditions returns all that can keep a connection from moving to another server.
-func (s *ServiceState) oneLegConditions(c datapath.Connection, joins JoinReport) []condition {
+func (s *ServiceState) oneLegConditions(c conn.Conn, joins JoinReport) []condition {
 	ofConnection := []condition{
-		{Closing, c.State != datapath.StateOpen},
+		{Closing, c.State != conn.StateOpen},
 		{NeedsTwoLegs, isStream(joins.Obstacle)},
 		{OneLeg, !s.Resumes},
 		{NoOtherServer, !s.hasServerBeside(c.Legs[c.Primary])},
@@ -172,7 +173,7 @@ func isStream(obstacle session.Obstacle) bool {
 }
 
 // hasServerBeside reports whether another server than that of a leg takes new legs.
-func (s *ServiceState) hasServerBeside(leg datapath.Leg) bool {
+func (s *ServiceState) hasServerBeside(leg conn.Leg) bool {
 	for i, server := range s.Servers {
 		if server.ID != leg.Server && server.Weight > 0 && s.States[i].State == servers.Up {
 			return true
@@ -182,14 +183,14 @@ func (s *ServiceState) hasServerBeside(leg datapath.Leg) bool {
 }
 
 // backupConditions returns all that can keep the other leg from continuing a connection.
-func (s *ServiceState) backupConditions(c datapath.Connection, losesPrimary bool, other datapath.Leg) []condition {
+func (s *ServiceState) backupConditions(c conn.Conn, losesPrimary bool, other conn.Leg) []condition {
 	lag := other.Lag
 	if losesPrimary {
 		lag = max(lag, c.Unproven)
 	}
 	isUnequal := losesPrimary && c.Differs && !c.Disputed
 	return []condition{
-		{Closing, c.State != datapath.StateOpen},
+		{Closing, c.State != conn.StateOpen},
 		{Uncompared, isUnequal && c.Uncompared},
 		{Differs, isUnequal},
 		{NoBackup, len(c.Legs) == 1},
@@ -206,7 +207,7 @@ func (s *ServiceState) backupConditions(c datapath.Connection, losesPrimary bool
 }
 
 // stateOf returns the state of a leg's server. One that a reload has removed counts as drained.
-func (s *ServiceState) stateOf(leg datapath.Leg) servers.Status {
+func (s *ServiceState) stateOf(leg conn.Leg) servers.Status {
 	if server := s.Find(leg.Server); server >= 0 {
 		return s.States[server].Status
 	}

@@ -7,7 +7,7 @@ import (
 
 	"sttcp/configs"
 	"sttcp/proxy/catalog"
-	"sttcp/proxy/datapath"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/join"
 	"sttcp/proxy/protocol/session"
 	"sttcp/proxy/servers"
@@ -16,7 +16,7 @@ import (
 // resuming is a service with one leg and resume, and its only connection, which is at the server with the ID 1.
 type resuming struct {
 	service    ServiceState
-	connection datapath.Connection
+	connection conn.Conn
 	report     join.Report
 	isFollowed bool
 }
@@ -32,12 +32,12 @@ func newResuming() *resuming {
 			},
 			Resumes: true, Protection: servers.Protection{Protected: true}, States: []ServerState{up, up},
 		},
-		connection: datapath.Connection{State: datapath.StateOpen, Legs: []datapath.Leg{{Server: 1, Up: true}}},
+		connection: conn.Conn{State: conn.StateOpen, Legs: []conn.Leg{{Server: 1, Up: true}}},
 		isFollowed: true,
 	}
 }
 
-func (r *resuming) Report(join.ID) (join.Report, bool) { return r.report, r.isFollowed }
+func (r *resuming) Report(conn.ID) (join.Report, bool) { return r.report, r.isFollowed }
 
 func (r *resuming) Counters(uint16) (join.Counters, bool) {
 	if !r.isFollowed {
@@ -46,7 +46,7 @@ func (r *resuming) Counters(uint16) (join.Counters, bool) {
 	return join.Counters{Sessions: 1, Standings: map[join.Standing]int{r.report.Standing(): 1}}, true
 }
 
-func (r *resuming) census(yield func(datapath.Connection, int)) { yield(r.connection, 1) }
+func (r *resuming) census(yield func(conn.Conn, int)) { yield(r.connection, 1) }
 
 func (r *resuming) hasFindingAboutStreams() bool {
 	return slices.ContainsFunc(Snapshot{r.service}.Findings(r.census, nil, r), func(f Finding) bool { return f.Kind == StreamsWithOneLeg })
@@ -64,7 +64,7 @@ func TestRiskWithResume(t *testing.T) {
 		{func(*resuming) {}, NoRisk, "between requests"},
 		{func(r *resuming) { r.report = safeRequest }, NoRisk, "safe request"},
 		{func(r *resuming) { // it has moved before
-			r.connection.Legs = append(r.connection.Legs, datapath.Leg{Server: 2})
+			r.connection.Legs = append(r.connection.Legs, conn.Leg{Server: 2})
 		}, NoRisk, "between requests"},
 		{func(r *resuming) { r.report.Obstacle = session.UnsafeRequest }, UnsafeRequest, ""},
 		{func(r *resuming) { r.report.Obstacle = session.Upgraded }, NeedsTwoLegs, ""},
@@ -77,7 +77,7 @@ func TestRiskWithResume(t *testing.T) {
 		{func(r *resuming) { r.service.Resumes = false }, OneLeg, ""},
 		{func(r *resuming) { r.service.States[1].State = servers.Drained }, NoOtherServer, ""},
 		{func(r *resuming) { r.service.Servers[1].Weight = 0 }, NoOtherServer, ""},
-		{func(r *resuming) { r.connection.State = datapath.StateClosing }, Closing, ""},
+		{func(r *resuming) { r.connection.State = conn.StateClosing }, Closing, ""},
 	} {
 		r := newResuming()
 		tc.change(r)
@@ -102,7 +102,7 @@ func TestRiskWithResume(t *testing.T) {
 func TestOlderConnectionHasTwoLegs(t *testing.T) {
 	r := newResuming()
 	r.report.Obstacle = session.Upgraded
-	r.connection.Legs = append(r.connection.Legs, datapath.Leg{Server: 2, Up: true})
+	r.connection.Legs = append(r.connection.Legs, conn.Leg{Server: 2, Up: true})
 	snapshot := Snapshot{r.service}
 	if listed, _ := snapshot.Describer(r)(r.connection); !listed.Protected || listed.Resumes != "" {
 		t.Errorf("%+v, want that its backup protects it", listed)

@@ -7,7 +7,7 @@ package status
 import (
 	"time"
 
-	"sttcp/proxy/datapath"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/servers"
 )
 
@@ -134,4 +134,4 @@ type Leg struct {
 }
 
 // ConnectionID converts a connection's ID to the form in Connection.
-func ConnectionID(id datapath.ID) uint64 { return uint64(id.Generation)<<32 | uint64(id.Slot) }
+func ConnectionID(id conn.ID) uint64 { return uint64(id.Generation)<<32 | uint64(id.Slot) }

@@ -19,6 +19,7 @@ import (
 
 	"sttcp/configs"
 	"sttcp/e2e/lab/labtest"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/control"
@@ -218,7 +219,7 @@ func TestSuccession(t *testing.T) {
 			t.Error("a worker can name a primary that is no leg")
 		}
 		if c.Client.String() == between.LocalAddr().String() {
-			b.Must(second.Kill([]datapath.ID{c.ID}))
+			b.Must(second.Kill([]conn.ID{c.ID}))
 		}
 	}
 	b.see("ended one killed")

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"sttcp/proxy/conn"
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/front/control"
 )
@@ -29,8 +30,8 @@ var ErrSlow = errors.New("it does not answer")
 
 // Connection is a connection that the plane's table does not show.
 type Connection struct {
-	datapath.Connection        // without the ID of the service, sequence numbers, and the addresses of legs
-	ServiceName         string // the configuration may no longer have it
+	conn.Conn          // without the ID of the service, sequence numbers, and the addresses of legs
+	ServiceName string // the configuration may no longer have it
 }
 
 // Ended is the final state of a Connection, or of a client that was never admitted.
@@ -52,20 +53,20 @@ func endName(end control.End) string {
 func (p *process) slot() uint32 { return datapath.MaxConnections + uint32(p.Pid) }
 
 func (p *process) connection(c *control.Connection) Connection {
-	out := datapath.Connection{
-		ID: datapath.ID{Slot: p.slot(), Generation: c.GetSerial()}, State: datapath.StateOpen,
+	out := conn.Conn{
+		ID: conn.ID{Slot: p.slot(), Generation: c.GetSerial()}, State: conn.StateOpen,
 		FromClient: c.GetFromClient(), ToClient: c.GetToClient(), Differs: c.GetDiffers(), Changes: int(c.GetFailovers()),
 		Age: time.Duration(c.GetAgeNanos()), Idle: time.Duration(c.GetIdleNanos()), Unproven: time.Duration(c.GetLagNanos()),
 	}
 	out.Client, _ = netip.ParseAddrPort(c.GetClient()) // an invalid address is shown as such
 	out.Destination, _ = netip.ParseAddrPort(c.GetDestination())
 	for i, leg := range c.GetLegs() {
-		out.Legs = append(out.Legs, datapath.Leg{Server: uint16(leg.GetServer()), Up: leg.GetUp()})
+		out.Legs = append(out.Legs, conn.Leg{Server: uint16(leg.GetServer()), Up: leg.GetUp()})
 		if uint32(i) == c.GetPrimary() {
 			out.Primary = i
 		}
 	}
-	return Connection{Connection: out, ServiceName: c.GetService()}
+	return Connection{Conn: out, ServiceName: c.GetService()}
 }
 
 func (p *process) ended(e *control.Ended) Ended {
@@ -92,7 +93,7 @@ func (p *process) call(limit time.Duration, do func(context.Context) error) erro
 }
 
 // Kill resets connections. It returns before they have ended.
-func (s *Supervisor) Kill(ids []datapath.ID) (err error) {
+func (s *Supervisor) Kill(ids []conn.ID) (err error) {
 	for _, p := range s.processes() {
 		chosen := &control.Serials{}
 		for _, id := range ids {

@@ -9,14 +9,14 @@ import (
 	"time"
 
 	"sttcp/configs"
-	"sttcp/proxy/datapath"
+	"sttcp/proxy/conn"
 )
 
 // fakeKernel replaces the plane, and records the calls.
 type fakeKernel struct {
 	returned []returned
 	expected []expected
-	events   []datapath.Command
+	events   []conn.Command
 	joins    uint8 // what Refresh reports
 }
 
@@ -26,26 +26,26 @@ type returned struct {
 }
 
 type expected struct {
-	datapath.DataConnection
-	datapath.DataPorts
+	conn.DataConnection
+	conn.DataPorts
 }
 
-func (k *fakeKernel) ForwardRewritten(p datapath.Packet, payload []byte) error {
+func (k *fakeKernel) ForwardRewritten(p conn.Packet, payload []byte) error {
 	k.returned = append(k.returned, returned{p.From, string(payload)})
 	return nil
 }
 
-func (k *fakeKernel) ExpectData(c datapath.DataConnection, to datapath.DataPorts) error {
+func (k *fakeKernel) ExpectData(c conn.DataConnection, to conn.DataPorts) error {
 	k.expected = append(k.expected, expected{c, to})
 	return nil
 }
 
-func (k *fakeKernel) SendCommand(_ datapath.ID, e datapath.Command) error {
+func (k *fakeKernel) SendCommand(_ conn.ID, e conn.Command) error {
 	k.events = append(k.events, e)
 	return nil
 }
 
-func (k *fakeKernel) Refresh(p *datapath.Packet) bool {
+func (k *fakeKernel) Refresh(p *conn.Packet) bool {
 	p.Joins = k.joins
 	return true
 }
@@ -58,9 +58,9 @@ func newRewriter() (*Rewriter, *fakeKernel) {
 }
 
 // packet returns a packet of a control connection with two legs. The primary is leg 1.
-func packet(from int, requestEnd uint32, text string) datapath.Packet {
-	return datapath.Packet{
-		ID: datapath.ID{Slot: 7, Generation: 1}, Service: service, From: from, RequestEnd: requestEnd, Payload: []byte(text), Legs: [2]bool{true, true}, Primary: 1,
+func packet(from int, requestEnd uint32, text string) conn.Packet {
+	return conn.Packet{
+		ID: conn.ID{Slot: 7, Generation: 1}, Service: service, From: from, RequestEnd: requestEnd, Payload: []byte(text), Legs: [2]bool{true, true}, Primary: 1,
 		Servers: [2]uint16{0, 1}, Client: netip.MustParseAddrPort("10.9.0.10:4000"), Destination: netip.MustParseAddrPort("10.9.0.100:21"),
 	}
 }
@@ -77,7 +77,7 @@ func TestBothServersPorts(t *testing.T) {
 		t.Fatalf("the reply of one server was returned: %v", k.returned)
 	}
 	r.Packet(packet(0, 50, reply0))
-	if len(k.expected) != 1 || k.expected[0].DataPorts != (datapath.DataPorts{Control: datapath.ID{Slot: 7, Generation: 1}, Ports: [2]uint16{9999, 10100}, Primary: 1}) {
+	if len(k.expected) != 1 || k.expected[0].DataPorts != (conn.DataPorts{Control: conn.ID{Slot: 7, Generation: 1}, Ports: [2]uint16{9999, 10100}, Primary: 1}) {
 		t.Fatalf("expected data connections: %+v", k.expected)
 	}
 	c := k.expected[0].DataConnection
@@ -125,7 +125,7 @@ func TestOneServerNamesNoPort(t *testing.T) {
 	}
 	r.exchanges[p.ID].since = time.Now().Add(-portTimeout)
 	r.flush()
-	if len(k.returned) != 1 || k.expected[0].Ports != [2]uint16{0, 10100} || !slices.Equal(k.events, []datapath.Command{{Kind: datapath.Fails, Leg: 0}}) {
+	if len(k.returned) != 1 || k.expected[0].Ports != [2]uint16{0, 10100} || !slices.Equal(k.events, []conn.Command{{Kind: conn.CommandFails, Leg: 0}}) {
 		t.Errorf("returned %v, expected %+v, events %+v", k.returned, k.expected, k.events)
 	}
 }
@@ -146,7 +146,7 @@ func TestReplyOfKnownLength(t *testing.T) {
 
 func TestActiveModeIsRefused(t *testing.T) {
 	r, k := newRewriter()
-	r.Packet(packet(datapath.FromClient, 50, "PORT 10,9,0,10,1,2\r\n"))
+	r.Packet(packet(conn.Client, 50, "PORT 10,9,0,10,1,2\r\n"))
 	r.Packet(packet(0, 50, "500 Unknown command.\r\n"))
 	r.Packet(packet(1, 50, "500 'NONE': command not understood.\r\n"))
 	r.Packet(packet(0, 60, "500 Unknown command.\r\n")) // this reply is for another command, so it must not change
@@ -154,7 +154,7 @@ func TestActiveModeIsRefused(t *testing.T) {
 	if len(k.returned) != 5 {
 		t.Fatalf("returned %v", k.returned)
 	}
-	if got := k.returned[0]; got != (returned{datapath.FromClient, "NONE 10,9,0,10,1,2\r\n"}) {
+	if got := k.returned[0]; got != (returned{conn.Client, "NONE 10,9,0,10,1,2\r\n"}) {
 		t.Errorf("the servers get %v", got)
 	}
 	if a, b := k.returned[1].text, k.returned[2].text; a != b || !strings.HasPrefix(a, "500 Active mode does not work here") {
@@ -188,7 +188,7 @@ func TestLastWords(t *testing.T) {
 	rest := packet(1, 50, "priv_sock_get_result\r\n")
 	rest.Seq, rest.Early = uint32(len("500 OOPS: ")), true
 	r.Packet(rest)
-	if want := []datapath.Command{{Kind: datapath.Fails, Leg: 1}}; !slices.Equal(k.events, want) {
+	if want := []conn.Command{{Kind: conn.CommandFails, Leg: 1}}; !slices.Equal(k.events, want) {
 		t.Errorf("the plane was events %v, want %v", k.events, want)
 	}
 	if len(k.returned) != 1 || !strings.HasPrefix(k.returned[0].text, "229 ") || k.expected[0].Ports != [2]uint16{9999, 0} {

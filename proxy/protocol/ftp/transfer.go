@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"sttcp/proxy/datapath"
+	"sttcp/proxy/conn"
 )
 
 // sweepEvery is how often the Rewriter forgets transfers. It keeps each one for at least this long after its
@@ -27,10 +27,10 @@ const (
 
 // transfer joins a data connection with the replies about it. They can arrive in any order.
 type transfer struct {
-	control  datapath.ID
+	control  conn.ID
 	service  uint16
 	servers  [2]uint16 // of the control connection's legs
-	joins    uint8     // of the control connection, see datapath.Packet
+	joins    uint8     // of the control connection, see conn.Packet
 	outcomes [2]outcome
 	source   int  // the only leg whose bytes the client has downloaded, or noLeg
 	isUpload bool // the client has sent data
@@ -40,16 +40,16 @@ type transfer struct {
 
 // NoteData records the state of a data connection. Call it when the answers differ, when a leg is lost, and when the
 // connection has ended. It ignores other connections.
-func (r *Rewriter) NoteData(c datapath.Connection) {
+func (r *Rewriter) NoteData(c conn.Conn) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	t := r.transfers[datapath.DataConnection{Client: c.Client.Addr(), Destination: c.Destination.Addr(), Port: c.Destination.Port()}]
+	t := r.transfers[conn.DataConnection{Client: c.Client.Addr(), Destination: c.Destination.Addr(), Port: c.Destination.Port()}]
 	if t == nil || len(c.Legs) == 0 {
 		return
 	}
 	t.isUpload = c.FromClient > 0
 	t.source = noLeg
-	hasLostLeg := len(c.Legs) == 1 || slices.ContainsFunc(c.Legs, func(l datapath.Leg) bool { return l.Lost != 0 })
+	hasLostLeg := len(c.Legs) == 1 || slices.ContainsFunc(c.Legs, func(l conn.Leg) bool { return l.Lost != 0 })
 	if !t.isUpload && (c.Differs || hasLostLeg) {
 		t.source = slices.Index(t.servers[:], c.Legs[c.Primary].Server)
 	}
@@ -57,7 +57,7 @@ func (r *Rewriter) NoteData(c datapath.Connection) {
 }
 
 // beginTransfer records the data connection that a control connection's next transfer uses.
-func (r *Rewriter) beginTransfer(p *datapath.Packet, data datapath.DataConnection) {
+func (r *Rewriter) beginTransfer(p *conn.Packet, data conn.DataConnection) {
 	t := &transfer{control: p.ID, service: p.Service, servers: p.Servers, joins: p.Joins, source: noLeg}
 	r.transfers[data] = t
 	r.latest[p.ID] = t
@@ -65,7 +65,7 @@ func (r *Rewriter) beginTransfer(p *datapath.Packet, data datapath.DataConnectio
 
 // noteReply records a reply that ends a transfer. An error counts here only after the other server's 226;
 // an earlier one counts when its server loses the leg.
-func (r *Rewriter) noteReply(p *datapath.Packet) {
+func (r *Rewriter) noteReply(p *conn.Packet) {
 	switch t := r.latest[p.ID]; {
 	case t == nil:
 	case endsTransfer(p.Payload):
@@ -76,7 +76,7 @@ func (r *Rewriter) noteReply(p *datapath.Packet) {
 }
 
 // setOutcome records a server's first outcome of a control connection's latest transfer.
-func (r *Rewriter) setOutcome(control datapath.ID, leg int, o outcome) {
+func (r *Rewriter) setOutcome(control conn.ID, leg int, o outcome) {
 	if t := r.latest[control]; t != nil && t.outcomes[leg] == pending {
 		t.outcomes[leg] = o
 		r.reportMissed(t)
@@ -94,7 +94,7 @@ func (r *Rewriter) reportMissed(t *transfer) {
 
 // isUnfounded reports whether a reply confirms a download that the client has got from the other server, which has not
 // confirmed it. The client may have only a part of that server's file.
-func (r *Rewriter) isUnfounded(reply *datapath.Packet) bool {
+func (r *Rewriter) isUnfounded(reply *conn.Packet) bool {
 	if reply == nil || !endsTransfer(reply.Payload) {
 		return false
 	}
@@ -103,20 +103,20 @@ func (r *Rewriter) isUnfounded(reply *datapath.Packet) bool {
 }
 
 // resetIfAlone resets a control connection on which only the given leg, whose reply is unfounded, can still answer.
-func (r *Rewriter) resetIfAlone(p *datapath.Packet, leg int) {
+func (r *Rewriter) resetIfAlone(p *conn.Packet, leg int) {
 	if p.Legs[1-leg] && !p.Ended[1-leg] {
 		return
 	}
 	delete(r.exchanges, p.ID)
 	r.log.Warn("resetting an FTP session: the server that sent a download was lost before it confirmed it", "client", p.Client)
-	if err := r.kernel.SendCommand(p.ID, datapath.Command{Kind: datapath.Kill}); err != nil {
+	if err := r.kernel.SendCommand(p.ID, conn.Command{Kind: conn.CommandKill}); err != nil {
 		r.log.Error("cannot reset an FTP session", "client", p.Client, "error", err)
 	}
 }
 
 // sweep forgets the transfers of sessions that have ended or begun another one.
 func (r *Rewriter) sweep() {
-	maps.DeleteFunc(r.latest, func(id datapath.ID, _ *transfer) bool { return !r.kernel.Refresh(&datapath.Packet{ID: id}) })
+	maps.DeleteFunc(r.latest, func(id conn.ID, _ *transfer) bool { return !r.kernel.Refresh(&conn.Packet{ID: id}) })
 	for data, t := range r.transfers {
 		if t.isOld {
 			delete(r.transfers, data)

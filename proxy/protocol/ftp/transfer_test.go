@@ -7,14 +7,14 @@ import (
 	"testing"
 	"time"
 
-	"sttcp/proxy/datapath"
+	"sttcp/proxy/conn"
 )
 
 // session is a control connection on which both servers have named a port. Leg l has server l, and leg 1 is the primary.
 type session struct {
 	*Rewriter
 	k        *fakeKernel
-	data     datapath.Connection
+	data     conn.Conn
 	stale    []uint16
 	isLost   bool // the control connection has lost leg 1
 	hasEnded bool // the server of leg 1 has closed the control connection
@@ -27,7 +27,7 @@ func newSession() *session {
 	s.Packet(packet(0, 50, reply0))
 	s.Packet(packet(1, 50, reply1))
 	c := s.k.expected[0].DataConnection
-	s.data = datapath.Connection{Client: netip.AddrPortFrom(c.Client, 4001), Destination: c.Address(), Legs: []datapath.Leg{{Server: 0}, {Server: 1}}, Primary: 1}
+	s.data = conn.Conn{Client: netip.AddrPortFrom(c.Client, 4001), Destination: c.Address(), Legs: []conn.Leg{{Server: 0}, {Server: 1}}, Primary: 1}
 	s.k.returned = nil
 	return s
 }
@@ -45,7 +45,7 @@ func (s *session) play(steps string) {
 			s.data.Differs = true
 			s.NoteData(s.data)
 		case "data-lost":
-			s.data.Legs[0].Lost = datapath.LostLags
+			s.data.Legs[0].Lost = conn.LostLags
 			s.NoteData(s.data)
 		case "control-lost":
 			s.isLost = true
@@ -72,10 +72,10 @@ func (s *session) play(steps string) {
 }
 
 func TestOnlyItsSourceConfirmsADownload(t *testing.T) {
-	kill, drop := []datapath.Command{{Kind: datapath.Kill}}, []datapath.Command{{Kind: datapath.Fails, Leg: 0}}
+	kill, drop := []conn.Command{{Kind: conn.CommandKill}}, []conn.Command{{Kind: conn.CommandFails, Leg: 0}}
 	for _, c := range []struct {
 		steps, forwarded string
-		commands         []datapath.Command
+		commands         []conn.Command
 	}{
 		{"download control-lost 0:226", "226", nil},
 		{"differs control-lost 0:226", "", kill},

@@ -1,4 +1,4 @@
-package compare
+package conn
 
 import "encoding/binary"
 
@@ -39,4 +39,17 @@ func (k *Key) sumBlock(block *[BlockSize]byte, seq uint32) (sum uint64) {
 	factor := (uint64(seq/BlockSize) + k.Seed) * 0x9e3779b97f4a7c15
 	factor = (factor ^ factor>>32) * 0xd6e8feb86659fd93
 	return sum * ((factor ^ factor>>32) | 1)
+}
+
+// Digest is the plane's digest of the bytes that the client gets, up to a number (client_digest in proxy/bpf/core/proof.h).
+// Only the difference of two has a meaning.
+type Digest struct {
+	At  uint32
+	Sum uint64
+}
+
+// Add moves the digest over the bytes that follow it.
+func (d *Digest) Add(key *Key, data []byte) {
+	d.Sum += key.Sum(d.At, data)
+	d.At += uint32(len(data))
 }

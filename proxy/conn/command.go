@@ -1,0 +1,54 @@
+package conn
+
+// Command is what the daemon sends the data plane about a connection. Each kind uses only some fields:
+//
+//	PortOpen, PortRefuses, Fails, FailOver, Leave   Leg
+//	Same, Differs, Diverged (the verdicts)          Leg, Epoch, At, Sum, Floor, Uncompared
+//	Kept                                            Leg, Epoch, Floor
+//	Join                                            Attempt, Leg, Server, Room
+//	Acknowledge                                     Attempt, Received, Room, SACK
+//	SwitchOn                                        Attempt, Ends, Replayed, Received, Replaces, Resumes, Digest
+//	CancelJoin                                      Attempt
+//	Park                                            Ends; or Attempt, Resumes
+//	SkipRequests, SkipAnswers                       Ends
+type Command struct {
+	Kind CommandKind
+	Leg  int // in a verdict: View.Source
+
+	Epoch uint8     // View.Epoch
+	At    [2]uint32 // where the legs' streams correspond, or begin to differ
+	Sum   [2]uint64 // each stream's digest up to At
+	Floor uint32    // end of the last bytes that differ, in the numbers of Leg
+	// Uncompared is true if the responses count as different only because the gateway has missed a comparison. That says
+	// nothing about the servers.
+	Uncompared bool
+
+	Attempt            uint8 // number of the join
+	Server             uint16
+	Ends               [2]uint32 // of the requests and of the responses
+	Replayed, Received uint32    // bytes that the joining server has got, and those of its own that the daemon has taken
+	Room               uint32    // bytes that it may send after these
+	SACK               [2]uint32 // offsets of its bytes that the daemon has behind a gap
+	Replaces           bool      // the former leg goes
+	Resumes            bool      // the new leg begins within an exchange
+	Digest             uint64    // the Sum of the Digest there
+}
+
+// Encode returns the command for the data plane. For CommandJoin, the caller adds a random number and the way to Server.
+func (c *Command) Encode() RawCommand {
+	return RawCommand{
+		Kind: c.Kind, Leg: uint8(c.Leg),
+		Epoch: c.Epoch, At: c.At, Sum: c.Sum, Floor: c.Floor, Uncompared: Flag(c.Uncompared),
+		Attempt: c.Attempt, RequestEnd: c.Ends[0], AnswerEnd: c.Ends[1], Replayed: c.Replayed, Received: c.Received,
+		Room: c.Room, SackFrom: c.SACK[0], SackTo: c.SACK[1],
+		Replaces: Flag(c.Replaces), Resumes: Flag(c.Resumes), Digest: c.Digest,
+	}
+}
+
+// Flag returns a truth value as the data plane stores it.
+func Flag(b bool) uint8 {
+	if b {
+		return 1
+	}
+	return 0
+}

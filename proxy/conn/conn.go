@@ -1,0 +1,131 @@
+package conn
+
+import (
+	"net/netip"
+	"time"
+)
+
+// ID identifies a connection. The generation distinguishes connections that use the same slot one after another.
+type ID struct{ Slot, Generation uint32 }
+
+// State is the state of a connection.
+type State uint8
+
+// The states of a connection, in this order.
+const (
+	StateOpening State = iota // the handshake is not complete
+	StateOpen
+	StateClosing // the client or the server has sent a FIN
+	StateClosed
+)
+
+// Conn is a connection in the plane's table.
+type Conn struct {
+	ID
+	Service     uint16
+	State       State
+	IsDirect    bool           // a connection of the worker to one server, see FrontDirect
+	Client      netip.AddrPort // the real client, also behind a front
+	Destination netip.AddrPort
+	Legs        []Leg
+	Primary     int    // index in Legs of the server whose answers the client gets
+	FromClient  uint64 // payload bytes that the client has sent
+	ToClient    uint64
+	Age         time.Duration // time since the client's SYN
+	Idle        time.Duration // time since the last packet
+	Differs     bool          // the servers' answers differ since the last boundary, or cannot be compared
+	Disputed    bool          // with Differs: masks may cover the difference, and Unproven is the time without a verdict
+	Uncompared  bool          // with Differs: the gateway has missed a comparison, and knows of no difference
+	Unproven    time.Duration // how long the client has had bytes for which the proof makes no progress
+	Unconfirmed bool          // the backup has yet to show that its numbers fit after a takeover, or to catch up after a resume
+	Restarted   bool          // the digests began anew after a takeover; bytes in flight at that moment were not compared
+	RequestEnd  uint32        // sequence number after the last byte that the client has sent
+	AnswerEnd   uint32        // sequence number after the last byte that the plane has sent to the client
+	Changes     int           // how often the primary has changed
+	Stall       time.Duration // longest time that the client waited for an acknowledgement or data
+}
+
+// HasPrimary reports whether Primary is an index in Legs. It need not be while the connection opens, or in another gateway's record.
+func (c Conn) HasPrimary() bool { return c.Primary < len(c.Legs) }
+
+// HasTwoLegs reports whether two servers get the client's bytes.
+func (c Conn) HasTwoLegs() bool { return len(c.Legs) == 2 && c.Legs[0].Up && c.Legs[1].Up }
+
+// Leg is the part of a connection between the gateway and one server.
+type Leg struct {
+	Server uint16
+	Addr   netip.AddrPort // address and port of the server
+	Source netip.AddrPort // address from which the server gets its packets
+	Up     bool           // false if the connection continues without this server
+	Acked  uint32         // sequence number up to which the server has acknowledged the client's data
+	Sent   uint32         // sequence number after the last byte that the server has sent
+	Ended  bool           // the server has closed or reset the connection
+	Closed bool           // the server has ended the connection by a FIN, and has not reset it
+	Lag    time.Duration  // how long the server has kept the client waiting while the other one went on
+	Lost   LostReason     // reason why the plane has dropped the leg; 0: it has not, or the process has ordered it
+
+	IdleToFIN time.Duration // with Ended: from the server's last data to its FIN
+}
+
+// IsOpen reports whether the server still takes part in the connection, and has not ended it.
+func (l Leg) IsOpen() bool { return l.Up && !l.Ended }
+
+// WasReset reports whether the server has reset the connection.
+func (l Leg) WasReset() bool { return l.Ended && !l.Closed }
+
+// Decode returns the connection in a slot. now is a time of the data plane's clock, in ms.
+func (e *RawEntry) Decode(slot, now uint32) Conn {
+	c := Conn{
+		ID: ID{slot, e.Generation}, Service: e.Service, Primary: int(e.Conn.Primary),
+		FromClient: e.FromClient, ToClient: e.ToClient, Age: Elapsed(now, e.OpenedAt), Idle: Elapsed(now, e.SeenAt),
+		RequestEnd: e.Conn.Client.SndNxt, AnswerEnd: e.Conn.Sent.End, Restarted: e.Conn.Proof.Restarted != 0,
+		Changes: int(e.Conn.Changes), Stall: time.Duration(e.Stall) * time.Millisecond,
+	}
+	c.Client, c.Destination = e.CallerAddrs()
+	c.IsDirect = e.IsDirect()
+	proof := &e.Conn.Proof
+	c.Differs = e.Differs()
+	c.Disputed = e.AwaitsVerdict()
+	c.Uncompared = e.IsUncompared()
+	catchesUp := proof.IsResumed != 0 && proof.IsOwed != 0 && proof.Same == e.Conn.Join.FirstAnswer
+	c.Unconfirmed = !c.Differs && (proof.Tainted != 0 || catchesUp)
+	if proof.IsOwed != 0 {
+		c.Unproven = Elapsed(now, proof.SameAt)
+	}
+	switch {
+	case e.IsHalfOpen():
+	case e.IsClosing():
+		c.State = StateClosing
+	default:
+		c.State = StateOpen
+	}
+	for l := range e.Conn.Leg {
+		if e.Conn.Leg[l].State == LegNone {
+			continue // the connection never had this leg, or the server has refused it
+		}
+		if l == int(e.Conn.Primary) {
+			c.Primary = len(c.Legs)
+		}
+		c.Legs = append(c.Legs, e.decodeLeg(l, now))
+	}
+	return c
+}
+
+func (e *RawEntry) decodeLeg(l int, now uint32) Leg {
+	raw := &e.Conn.Leg[l]
+	leg := Leg{
+		Server: e.Server[l], Up: e.HasLeg(l), Acked: raw.RcvNxt, Sent: raw.SndNxt,
+		Ended: raw.Close != CloseNone, Closed: raw.Close == CloseFin,
+	}
+	leg.Source, leg.Addr = e.End[l].To.AddrPorts()
+	if leg.Ended {
+		leg.IdleToFIN = Elapsed(raw.ClosedAt, raw.DataAt)
+	}
+	if raw.Lag != LagNone {
+		leg.Lag = Elapsed(now, raw.BehindAt)
+	}
+	if !leg.Up {
+		leg.Lost = e.Reported[l]
+	}
+	return leg
+}

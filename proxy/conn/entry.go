@@ -1,0 +1,62 @@
+package conn
+
+import (
+	"net/netip"
+	"time"
+)
+
+// Client is the index of the client in RawEntry.End, and its value in View.From and Packet.From. The legs are 0 and 1.
+const Client = 2
+
+// HasLeg reports whether the server of leg l gets packets, like is_living in conn.h.
+func (e *RawEntry) HasLeg(l int) bool { return e.Conn.Leg[l].State >= LegSynSent }
+
+// IsLive reports whether a connection has begun and not ended.
+func (e *RawEntry) IsLive() bool {
+	s := e.Conn.State
+	return s == ConnOpening || s == ConnOpen || s == ConnResuming
+}
+
+// Differs reports whether the responses differ since the last boundary, or cannot be compared.
+func (e *RawEntry) Differs() bool { return e.Conn.Proof.State != ProofEqual }
+
+// IsUncompared reports whether the answers count as different only because the gateway has missed a comparison.
+func (e *RawEntry) IsUncompared() bool { return e.Differs() && e.Conn.Proof.Uncompared != 0 }
+
+// AwaitsVerdict reports whether the client has bytes that the process has yet to compare under the masks.
+func (e *RawEntry) AwaitsVerdict() bool {
+	return e.Conn.Proof.State == ProofDisputed && e.Conn.Proof.IsOwed != 0
+}
+
+// IsHalfOpen reports whether the client has not acknowledged the SYN-ACK yet, like is_half_open in table.h.
+func (e *RawEntry) IsHalfOpen() bool {
+	return e.Conn.State == ConnOpening || e.Conn.State == ConnOpen && e.Conn.Client.Acked == e.Conn.Sent.Iss
+}
+
+// IsClosing reports whether the client has sent a FIN, or is getting one.
+func (e *RawEntry) IsClosing() bool { return e.Conn.Client.Closed != 0 || e.Conn.Sent.Closed != 0 }
+
+// HasFront reports whether the worker is the connection's client.
+func (e *RawEntry) HasFront() bool { return e.Front != FrontNone }
+
+// IsDirect reports whether the worker has chosen the connection's only server.
+func (e *RawEntry) IsDirect() bool { return e.Front == FrontDirect }
+
+// CallerTuple returns the addresses and ports of the real client's packets, like caller_of in table.h.
+func (e *RawEntry) CallerTuple() RawTuple {
+	if e.HasFront() {
+		return e.Caller
+	}
+	return e.End[Client].To.Reverse()
+}
+
+// CallerAddrs returns the real client, and what it has connected to.
+func (e *RawEntry) CallerAddrs() (from, to netip.AddrPort) {
+	tuple := e.CallerTuple()
+	return tuple.AddrPorts()
+}
+
+// Elapsed returns the time between two readings of the plane's clock, or 0 if `at` is the later one.
+func Elapsed(now, at uint32) time.Duration {
+	return time.Duration(max(0, int32(now-at))) * time.Millisecond
+}

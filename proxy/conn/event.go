@@ -1,0 +1,60 @@
+package conn
+
+import (
+	"net/netip"
+	"time"
+)
+
+// ID returns the connection that the event concerns.
+func (event *RawEvent) ID() ID { return ID{event.Slot, event.Generation} }
+
+// Payload returns the event's payload. rest is what follows the event's structs, and may end with padding.
+func (event *RawEvent) Payload(rest []byte) []byte { return rest[:min(len(rest), int(event.Len))] }
+
+// PortCheck requests a check whether a server's port accepts connections.
+type PortCheck struct {
+	ID
+	Service uint16
+	Leg     int
+	Server  uint16
+	Addr    netip.AddrPort
+	Port    uint16 // port to which the client has connected
+}
+
+// Lost reports that a connection has lost a leg. On a stateful service, the client then waits until the server's state
+// is ServerOut, the process sends CommandPortOpen, or the server continues. Until then the plane repeats the report.
+type Lost struct {
+	ID
+	Service uint16
+	Leg     int
+	Server  uint16
+	Why     LostReason
+	Age     time.Duration // time since the client's SYN
+	Differs bool          // the servers' answers have differed
+}
+
+// Lost decodes an event of the kind EventLost. e is the entry of its connection.
+func (event *RawEvent) Lost(e *RawEntry) Lost {
+	return Lost{
+		ID:      event.ID(),
+		Service: event.Service,
+		Leg:     int(event.Leg),
+		Server:  e.Server[event.Leg],
+		Why:     LostReason(event.Why),
+		Age:     Elapsed(e.SeenAt, e.OpenedAt),
+		Differs: e.Differs(),
+	}
+}
+
+// Failover reports that a client gets the bytes of another server from now on. The proof has permitted that.
+type Failover struct {
+	Service  uint16
+	From, To uint16 // IDs of servers
+}
+
+// Ended is the final state of a closed connection.
+type Ended struct {
+	Conn
+	End EndReason
+	At  time.Time
+}

@@ -1,0 +1,65 @@
+package conn
+
+import "net/netip"
+
+// Progress is how far a connection's streams, its hold and its last join have got. Unlike Conn, it has both legs at
+// the indexes that commands use.
+type Progress struct {
+	Client, Destination netip.AddrPort
+	Legs                [2]Leg
+	Primary             int
+
+	IsClosing  bool      // the client has sent a FIN, or is getting one
+	IsUnsure   bool      // the handshake, a takeover or a change of the primary is not complete
+	IsDiverged bool      // the backup's answers differ, and will never be proven equal again
+	HasProof   bool      // the newest leg has given an equal answer
+	Ends       [2]uint32 // after the last byte that the plane has forwarded, for each session.Direction
+
+	ClientAcked uint32 // the client has the answers up to here
+	Digest      Digest // up to the first byte that has not passed the plane; only if the service resumes
+
+	Hold        HoldState
+	Join        JoinState
+	Attempt     uint8  // number of the last join
+	ReplayAcked uint32 // the joining server has so many bytes
+	ReplayEdge  uint32 // and has room for so many in total
+}
+
+// Progress returns the connection's progress as of its last packet.
+func (e *RawEntry) Progress() Progress {
+	c := &e.Conn
+	source := &c.Proof.Stream[(c.Primary^c.Proof.Spliced)&1]
+	isTakenOver := c.State == ConnResuming || c.Takeover == TakeoverEstimated
+	p := Progress{
+		Legs:        [2]Leg{e.decodeLeg(0, e.SeenAt), e.decodeLeg(1, e.SeenAt)},
+		Primary:     int(c.Primary & 1),
+		IsClosing:   e.IsClosing(),
+		IsUnsure:    e.IsHalfOpen() || isTakenOver || c.Proof.Spliced != 0,
+		IsDiverged:  c.Proof.State == ProofDiverged,
+		HasProof:    c.Join.Count == 0 || c.Proof.Same != c.Join.FirstAnswer,
+		Ends:        [2]uint32{c.Client.SndNxt, c.Sent.End},
+		ClientAcked: c.Client.Acked,
+		Digest:      Digest{At: source.Cursor, Sum: source.Sum + c.Proof.ClientOffset},
+		Hold:        c.Hold,
+		Join:        c.Join.State,
+		Attempt:     c.Join.Attempt,
+		ReplayAcked: c.Join.Acked - c.Join.Iss - 1,
+		ReplayEdge:  c.Join.Edge - c.Join.Iss - 1,
+	}
+	p.Client, p.Destination = e.CallerAddrs()
+	return p
+}
+
+// PrimaryLeg returns the leg whose responses the client gets.
+func (p *Progress) PrimaryLeg() *Leg { return &p.Legs[p.Primary] }
+
+// BackupLeg returns the other leg. It is not Up if the connection has only one.
+func (p *Progress) BackupLeg() *Leg { return &p.Legs[1-p.Primary] }
+
+// HasLegAt reports whether a server gets the connection's packets.
+func (p *Progress) HasLegAt(server uint16) bool {
+	return p.Legs[0].Up && p.Legs[0].Server == server || p.Legs[1].Up && p.Legs[1].Server == server
+}
+
+// IsRunning reports whether a join has begun and not ended.
+func (s JoinState) IsRunning() bool { return s == JoinSynSent || s == JoinReplaying }

@@ -1,0 +1,25 @@
+package conn
+
+// Before reports whether sequence number a is before b. The numbers wrap around (RFC 9293, 3.4).
+func Before(a, b uint32) bool { return int32(a-b) < 0 }
+
+// Segment is a part of a stream, with the sequence numbers that the client sees.
+type Segment struct {
+	Seq  uint32
+	Data []byte
+	FIN  bool // the stream ends after Data
+}
+
+// End returns the number after the last byte of Data.
+func (s Segment) End() uint32 { return s.Seq + uint32(len(s.Data)) }
+
+// Release is payload that the client may get now: the gate has held it, or the client has lost it.
+type Release struct {
+	Leg    int
+	Seq    uint32
+	Data   []byte // at most MaxRelease bytes
+	Urgent uint16 // urgent pointer, relative to Seq; 0: none
+}
+
+// MaxRelease is the most payload that fits an IP packet with all headers.
+const MaxRelease = 65000

@@ -1,0 +1,35 @@
+package conn
+
+// Tap is the payload of a step of the plane (struct tap in proxy/bpf/core/tap.h). Arrays have an element for each
+// session.Direction.
+type Tap struct {
+	ID
+	Service uint16
+	Kind    TapKind
+	Segment
+	Skipped    uint32    // number of bytes after Data that the plane has left out
+	Digest     Digest    // before the step; only if the service resumes
+	Urgent     bool      // the segment has an urgent pointer
+	HasChanged bool      // the connection's hold or join has changed
+	Attempt    uint8     // number of the last join
+	First      [2]uint32 // number of each stream's first byte
+	Acked      [2]uint32 // each stream's receiver has it up to here
+}
+
+// Tap decodes an event of the kind EventTap from the parts that follow it. The result refers to payload.
+func (event *RawEvent) Tap(t *RawTap, payload []byte) Tap {
+	const fin, urg = 0x01, 0x20 // RFC 9293, 3.1
+	return Tap{
+		ID:         event.ID(),
+		Service:    event.Service,
+		Kind:       t.Kind,
+		Segment:    Segment{Seq: t.Seq + event.Offset, Data: event.Payload(payload), FIN: t.Flags&fin != 0},
+		Skipped:    t.Skipped,
+		Digest:     Digest{At: t.DigestAt, Sum: t.Digest},
+		Urgent:     t.Flags&urg != 0,
+		HasChanged: t.HasChanged != 0,
+		Attempt:    t.Attempt,
+		First:      [2]uint32{t.FirstRequest, t.FirstAnswer},
+		Acked:      [2]uint32{t.RequestsAcked, t.AnswersAcked},
+	}
+}

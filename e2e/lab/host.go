@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 
 	"github.com/vishvananda/netns"
@@ -95,10 +96,10 @@ var interfaceSysctls = []string{
 	"net.ipv6.conf.%s.keep_addr_on_down=1",
 }
 
-func (l *Lab) addHost(s Spec) error {
+func (l *Lab) addHost(s Spec) (*Host, error) {
 	h, err := l.addNamespace(s.Name)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	h.Spec = s
 	l.Hosts = append(l.Hosts, h)
@@ -112,26 +113,13 @@ func (l *Lab) addHost(s Spec) error {
 	if cc := l.opt.CongestionControl; cc != "" {
 		settings = append(settings, "net.ipv4.tcp_congestion_control="+cc)
 	}
-	return errors.Join(h.Sysctl(settings...), h.IP("link set lo up"), h.Plug())
+	return h, errors.Join(h.Sysctl(settings...), h.IP("link set lo up"), h.Plug())
 }
 
 // Plug creates the host's interfaces and connects them to the networks, with addresses and routes.
 func (h *Host) Plug() error {
-	for i, network := range h.Networks {
-		port, dev := h.port(i), fmt.Sprintf("eth%d", i)
-		card, build := dev, ""
-		if h.Lab.opt.Interfaces != "" {
-			card = fmt.Sprintf("card%d", i)
-			build = fmt.Sprintf(h.Lab.opt.Interfaces+"\nlink set card%[1]d up\n", i)
-		}
-		_ = h.Lab.net.IP("link add net%d up type bridge mcast_snooping 0", network) // fails if there is one
-		err := errors.Join(
-			h.Lab.net.IP("link add %s up master net%d type veth peer name %s netns %s", port, network, card, h.Namespace),
-			h.IP(build+"addr add %v/24 dev %s\naddr add %v/64 dev %[2]s nodad\nlink set %[2]s up", IPv4(network, h.Number), dev, IPv6(network, h.Number)))
-		if err == nil && h.Lab.opt.NoOffloads {
-			err = errors.Join(h.noOffloads(dev), h.Lab.net.noOffloads(port))
-		}
-		if err != nil {
+	for i := range h.Networks {
+		if err := h.plug(i); err != nil {
 			return err
 		}
 	}
@@ -139,6 +127,34 @@ func (h *Host) Plug() error {
 		return nil
 	}
 	return h.IP("route add default via %v\nroute add default via %v", IPv4(h.Networks[0], routerNumber), IPv6(h.Networks[0], routerNumber))
+}
+
+// Connect gives the host an interface in a further network. Its default routes stay.
+func (h *Host) Connect(network int) error {
+	h.Networks = append(slices.Clip(h.Networks), network)
+	if err := h.plug(len(h.Networks) - 1); err != nil {
+		return err
+	}
+	return h.Lab.waitCables()
+}
+
+// plug creates interface i with its addresses, and connects it to its network.
+func (h *Host) plug(i int) error {
+	network, port, dev := h.Networks[i], h.port(i), fmt.Sprintf("eth%d", i)
+	card, build := dev, ""
+	if h.Lab.opt.Interfaces != "" {
+		card = fmt.Sprintf("card%d", i)
+		build = fmt.Sprintf(h.Lab.opt.Interfaces+"\nlink set card%[1]d up\n", i)
+	}
+	_ = h.Lab.net.IP("link add net%d up type bridge mcast_snooping 0", network) // fails if there is one
+	err := errors.Join(
+		h.Lab.net.IP("link add %s up master net%d type veth peer name %s netns %s", port, network, card, h.Namespace),
+		h.IP(build+"addr add %v/24 dev %s\naddr add %v/64 dev %[2]s nodad\nlink set %[2]s up",
+			IPv4(network, h.Number), dev, IPv6(network, h.Number)))
+	if err == nil && h.Lab.opt.NoOffloads {
+		err = errors.Join(h.noOffloads(dev), h.Lab.net.noOffloads(port))
+	}
+	return err
 }
 
 // port returns the name of the bridge port to which interface i is connected.

@@ -83,10 +83,23 @@ func (l *Lab) build() (err error) {
 	}
 	_ = l.net.Sysctl("net.bridge.bridge-nf-call-iptables=0", "net.bridge.bridge-nf-call-ip6tables=0") // fails if br_netfilter is not loaded
 	for _, s := range l.opt.Hosts {
-		if err := l.addHost(s); err != nil {
+		if _, err := l.addHost(s); err != nil {
 			return fmt.Errorf("add %s: %w", s.Name, err)
 		}
 	}
+	return l.waitCables()
+}
+
+// AddHost adds a host to a lab that has at least one.
+func (l *Lab) AddHost(s Spec) (*Host, error) {
+	h, err := l.addHost(s)
+	if err != nil {
+		return nil, fmt.Errorf("add %s: %w", s.Name, err)
+	}
+	return h, l.waitCables()
+}
+
+func (l *Lab) waitCables() error {
 	return Until(context.Background(), "all cables to carry packets", func() error {
 		err := l.net.running()
 		for _, h := range l.Hosts {

@@ -26,9 +26,9 @@ type farm struct {
 func newFarm(t *testing.T) *farm {
 	l := newLab(t, true)
 	l.server[0].run(t, "ip route add local 10.74.0.0/16 dev lo")
-	l.gateway.run(t, "ip route add 10.74.0.0/16 via 10.73.2.11")
+	l.gateway.run(t, "ip route add 10.74.0.0/16 via 10.2.0.11")
 	l.client.run(t, "ip route add local 10.75.0.0/16 dev lo")
-	l.gateway.run(t, "ip route add 10.75.0.0/16 via 10.73.1.2")
+	l.gateway.run(t, "ip route add 10.75.0.0/16 via 10.1.0.2")
 	f := &farm{lab: l, plane: l.load(t, Config{Dir: pinDir(t), Connections: 2048})}
 	l.serve(t, f.plane, nil)
 	l.admit(t, f.plane)
@@ -67,7 +67,7 @@ func (f *farm) begin(t *testing.T, client int) <-chan net.Conn {
 	served := make(chan net.Conn, 1)
 	go func() {
 		var c net.Conn
-		err := f.client.try(func() (err error) {
+		err := f.client.Do(func() (err error) {
 			c, err = (&net.Dialer{LocalAddr: from, KeepAlive: -1}).DialContext(t.Context(), "tcp", service4.String())
 			return err
 		})

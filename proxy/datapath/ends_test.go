@@ -23,7 +23,7 @@ func TestEnds(t *testing.T) {
 	if _, err := l.client.connect(vip); err == nil {
 		t.Fatal("connected although nothing listens on the servers")
 	}
-	if e := <-r.ended; e.End != conn.EndRefused || e.Client.Addr() != netip.MustParseAddr("10.73.1.2") {
+	if e := <-r.ended; e.End != conn.EndRefused || e.Client.Addr() != netip.MustParseAddr("10.1.0.2") {
 		t.Errorf("%+v was reported, want a refusal", e)
 	}
 	l.echo(t)
@@ -75,7 +75,7 @@ func TestEndAfterChange(t *testing.T) {
 	}
 	c := l.client.dial(t, netip.AddrPortFrom(vip4, port))
 	echo(t, c, "first")
-	l.cable(t, 0, false)
+	l.server[0].unplug(t)
 	began := time.Now()
 	echo(t, c, "after")
 	waited := time.Since(began)
@@ -113,10 +113,10 @@ func TestFlood(t *testing.T) {
 	l := newLab(t, true)
 	d := l.open(t, nil)
 	l.echo(t)
-	l.client.addr(t, "up", "10.73.1.66/24")
-	l.client.run(t, `nft 'table inet f { chain in { type filter hook input priority 0; ip daddr 10.73.1.66 drop; }; }'`)
+	l.client.addr(t, "eth0", "10.1.0.66/24")
+	l.client.run(t, `nft 'table inet f { chain in { type filter hook input priority 0; ip daddr 10.1.0.66 drop; }; }'`)
 	vip := netip.AddrPortFrom(vip4, port)
-	flooder := net.Dialer{Timeout: 10 * time.Millisecond, LocalAddr: &net.TCPAddr{IP: net.IPv4(10, 73, 1, 66)}}
+	flooder := net.Dialer{Timeout: 10 * time.Millisecond, LocalAddr: &net.TCPAddr{IP: net.IPv4(10, 1, 0, 66)}}
 	for range 2 * len(d.entries) {
 		l.client.do(t, func() error {
 			if c, err := flooder.Dial("tcp", vip.String()); err == nil {

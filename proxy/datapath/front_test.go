@@ -120,7 +120,7 @@ func (w *worker) echo() {
 func (w *worker) try(tk ticket.Ticket) (c *net.TCPConn, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
-	err = w.host.try(func() (err error) {
+	err = w.host.Do(func() (err error) {
 		c, err = w.book.Dial(ctx, tk)
 		return err
 	})
@@ -139,9 +139,9 @@ func (w *worker) dial(t *testing.T, tk ticket.Ticket) *net.TCPConn {
 
 // callerAt returns a connection of the lab's client from a port to a virtual IP.
 func callerAt(vip netip.AddrPort, from uint16) front.Caller {
-	address := netip.MustParseAddr("10.73.1.2")
+	address := netip.MustParseAddr("10.1.0.2")
 	if vip.Addr().Is6() {
-		address = netip.MustParseAddr("fd73:1::2")
+		address = netip.MustParseAddr("fd01::2")
 	}
 	return front.Caller{From: netip.AddrPortFrom(address, from), To: vip}
 }
@@ -202,14 +202,14 @@ func TestTicket(t *testing.T) {
 
 				c = w.dial(t, serviceTicket(caller))
 				expectLine(t, c, fmt.Sprintf("v1 %v %v", caller.From, vip))
-				l.cable(t, 0, false)
+				l.server[0].unplug(t)
 				health := d.SetServer(0, conn.ServerDown)
 				echo(t, c, "the second server alone")
 				hangUp(t, c)
 				if ended := <-r.ended; ended.Changes != 1 {
 					t.Errorf("the end after a failover is reported as %+v", ended)
 				}
-				l.cable(t, 0, true)
+				l.server[0].replug(t)
 				if err := errors.Join(health, d.SetServer(0, conn.ServerUp)); err != nil {
 					t.Fatal(err)
 				}
@@ -372,9 +372,9 @@ func TestLoopbackAddressFromNetwork(t *testing.T) {
 	l.echo(t)
 	l.client.run(t, `sysctl -qw net.ipv4.conf.all.route_localnet=1
 		ip route del table local 127.0.0.0/8
-		ip route add 127.77.0.1 via 10.73.1.1`)
+		ip route add 127.77.0.1 via 10.1.0.1`)
 	echo(t, l.client.dial(t, netip.AddrPortFrom(vip4, port)), "the client knows the gateway's MAC address")
-	l.client.sendSyn(t, netip.MustParseAddrPort("10.73.1.2:0"), ticket.Door)
+	l.client.sendSyn(t, netip.MustParseAddrPort("10.1.0.2:0"), ticket.Door)
 	echo(t, l.client.dial(t, netip.AddrPortFrom(vip4, port)), "the SYN has arrived")
 	if n := drops(t, d, "unknown"); n > 0 {
 		t.Errorf("the plane has handled %d packets to the door", n)
@@ -469,7 +469,7 @@ func TestJoinStandIn(t *testing.T) {
 	}
 	found := slices.DeleteFunc(connectionsOf(t, d, caller), func(c conn.Conn) bool { return c.IsDirect })
 	state, _ := d.Progress(conn.ID(found[0].ID))
-	if got, want := state.Legs[0].Addr, netip.AddrPortFrom(netip.MustParseAddr("fd73:2::11"), port); got != want {
+	if got, want := state.Legs[0].Addr, netip.AddrPortFrom(netip.MustParseAddr("fd02::11"), port); got != want {
 		t.Errorf("a port check goes to %v, want %v", got, want)
 	}
 }
@@ -582,18 +582,18 @@ func TestTicketWaitsForLease(t *testing.T) {
 func TestWorkerLearnsMTU(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
-	routed := netip.MustParseAddrPort(fmt.Sprint("10.73.7.7:", port))
+	routed := netip.MustParseAddrPort(fmt.Sprint("10.7.0.7:", port))
 	d := l.open(t, func(s *Service) {
-		s.Servers = []Server{{Addr: netip.MustParseAddr("fd73:9::2"), Source: netip.MustParseAddr("fd73:1::1")}}
+		s.Servers = []Server{{Addr: netip.MustParseAddr("fd09::2"), Source: netip.MustParseAddr("fd01::1")}}
 		if s.ID == 0 {
 			s.Destinations = []netip.Addr{routed.Addr()}
 		}
 	})
 	w := newWorker(t, l.gateway, d, conn.FrontClients)
 	far, _ := l.narrow(t)
-	l.client.run(t, "ip route add 10.73.7.7 via 10.73.1.1")
+	l.client.run(t, "ip route add 10.7.0.7 via 10.1.0.1")
 	l.gateway.run(t, fmt.Sprintf(`ip route add local default dev lo table 7
-		ip rule add to 10.73.7.7 ipproto tcp lookup 7
+		ip rule add to 10.7.0.7 ipproto tcp lookup 7
 		ip rule add fwmark %d lookup 7`, ErrorMark))
 	go w.echo()
 	transfer(t, far.dial(t, routed), 1<<20)

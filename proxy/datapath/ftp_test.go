@@ -119,8 +119,8 @@ func TestFTP(t *testing.T) {
 		for i := range 3 {
 			echo(t, c, fmt.Sprint("both servers go on ", i))
 		}
-		l.cable(t, 0, false)
-		defer l.cable(t, 0, true)
+		l.server[0].unplug(t)
+		defer l.server[0].replug(t)
 		if err := d.SetServer(0, conn.ServerDown); err != nil {
 			t.Fatal(err)
 		}
@@ -139,7 +139,7 @@ func TestReplyBeforeLongerOne(t *testing.T) {
 	d, all := l.openFTP(t)
 	c := l.client.dial(t, netip.AddrPortFrom(vip4, port))
 	echo(t, c, "hello")
-	l.cable(t, 0, false)
+	l.server[0].unplug(t)
 	if _, err := io.WriteString(c, "RETR\n"); err != nil {
 		t.Fatal(err)
 	}

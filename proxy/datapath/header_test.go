@@ -38,7 +38,7 @@ func TestProxyHeader(t *testing.T) {
 		for version := 1; version <= 2; version++ {
 			t.Run(fmt.Sprintf("v%d,offloads=%v", version, offloads), func(t *testing.T) {
 				l := newLab(t, offloads)
-				l.client.addr(t, "up", "10.73.1.205/24")
+				l.client.addr(t, "eth0", "10.1.0.205/24")
 				l.open(t, func(s *Service) { s.ProxyHeader = version })
 				l.greet(t)
 				versions(t, func(t *testing.T, vip netip.AddrPort) {

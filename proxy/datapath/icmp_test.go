@@ -9,6 +9,9 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	netlab "sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
 )
 
 // run runs shell commands on the host, one for each line.
@@ -47,29 +50,20 @@ func TestRefusedByICMP(t *testing.T) {
 	})
 }
 
-// narrow adds a host `far` behind the lab's client, with addresses 10.73.9.2 and fd73:9::2. The path there has
+// narrow adds a host `far` behind the lab's client, with addresses 10.9.0.2 and fd09::2. The path there has
 // a smaller MTU than the interfaces at both ends. `router` is the router before that part of the path.
 func (l *lab) narrow(t *testing.T) (far, router *host) {
 	t.Helper()
-	far, router = newHost(t), newHost(t)
-	l.client.do(t, func() error { return veth("narrow", 100, router) })
-	router.do(t, func() error { return veth("far", 100, far) })
-	l.client.addr(t, "narrow", "10.73.8.1/24", "fd73:8::1/64")
-	router.addr(t, "up", "10.73.8.2/24", "fd73:8::2/64")
-	router.addr(t, "far", "10.73.9.1/24", "fd73:9::1/64")
-	far.addr(t, "up", "10.73.9.2/24", "fd73:9::2/64")
-	l.client.run(t, `sysctl -w net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1
-		ip link set narrow mtu 1300
-		ip route add 10.73.9.0/24 via 10.73.8.2
-		ip route add fd73:9::/64 via fd73:8::2`)
-	router.run(t, `sysctl -w net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1
-		ip link set dev up mtu 1300
-		ip route add default via 10.73.8.1
-		ip route add default via fd73:8::1`)
-	far.run(t, `ip route add default via 10.73.9.1
-		ip route add default via fd73:9::1`)
-	l.gateway.run(t, `ip route add 10.73.9.0/24 via 10.73.1.2
-		ip route add fd73:9::/64 via fd73:1::2`)
+	const narrowNet, farNet = 8, 9
+	labtest.Must(t, l.client.Connect(narrowNet), l.client.Sysctl("net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1"))
+	router = l.add(t, netlab.Spec{Name: "router", Number: 254, Networks: []int{narrowNet, farNet}, Router: true})
+	far = l.add(t, netlab.Spec{Name: "far", Number: 2, Networks: []int{farNet}})
+	l.client.run(t, `ip link set eth1 mtu 1300
+		ip route add 10.9.0.0/24 via 10.8.0.254
+		ip route add fd09::/64 via fd08::254`)
+	router.run(t, "ip link set eth0 mtu 1300")
+	router.routeVia(t, l.client, "0.0.0.0/0", "::/0")
+	l.gateway.routeVia(t, l.client, "10.9.0.0/24", "fd09::/64")
 	return far, router
 }
 
@@ -100,12 +94,12 @@ func TestNarrowPathToServer(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
 	l.open(t, func(s *Service) {
-		server := netip.MustParseAddr("10.73.9.2")
+		server := netip.MustParseAddr("10.9.0.2")
 		if s.Destinations[0].Is6() {
-			server = netip.MustParseAddr("fd73:9::2")
+			server = netip.MustParseAddr("fd09::2")
 		}
 		s.Servers = []Server{{ID: 0, Addr: server}}
-		useSources(s, netip.MustParseAddr("10.73.1.1"), netip.MustParseAddr("fd73:1::1"))
+		useSources(s, netip.MustParseAddr("10.1.0.1"), netip.MustParseAddr("fd01::1"))
 	})
 	far, _ := l.narrow(t)
 	l.server[0] = far

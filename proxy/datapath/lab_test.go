@@ -7,18 +7,17 @@ import (
 	"net"
 	"net/netip"
 	"os"
-	"os/exec"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
 
-	"sttcp/configs"
-	"sttcp/e2e/lab/labtest"
-
-	"github.com/vishvananda/netlink"
-	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
+
+	"sttcp/configs"
+	netlab "sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
 )
 
 // patience is how long a test waits for an expected event before it fails.
@@ -31,174 +30,107 @@ func needRoot(t *testing.T) {
 	}
 }
 
-// host is a machine without cables. It is removed when the test ends.
+// host is a machine of the lab, with methods that end the test after an error.
 type host struct {
-	try func(f func() error) error // calls f in the host's network namespace, and returns its error
-	ns  netns.NsHandle             // to move interfaces into the host
+	*netlab.Host
+	repair func() error // see unplug
 }
 
+// newHost returns a machine without cables.
 func newHost(t *testing.T) *host {
 	t.Helper()
-	empty := labtest.EmptyHost(t)
-	ns, err := netns.GetFromName(empty.Namespace)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { ns.Close() })
-	return &host{try: empty.Do, ns: ns}
+	return &host{Host: labtest.EmptyHost(t)}
 }
 
 // do calls f in the host's network namespace. Sockets that f creates belong to this namespace.
 func (h *host) do(t *testing.T, f func() error) {
 	t.Helper()
-	if err := h.try(f); err != nil {
-		t.Fatal(err)
-	}
+	labtest.Must(t, h.Do(f))
 }
 
+// addr adds addresses to an interface, and sets it up.
 func (h *host) addr(t *testing.T, dev string, addrs ...string) {
 	t.Helper()
-	h.do(t, func() error {
-		if _, err := setSysctl("net/ipv6/conf/"+dev+"/accept_dad", "0"); err != nil {
-			return err
+	commands := "link set " + dev + " up"
+	for _, a := range addrs {
+		commands += "\naddr add " + a + " dev " + dev
+		if strings.Contains(a, ":") {
+			commands += " nodad"
 		}
-		l, err := netlink.LinkByName(dev)
-		if err != nil {
-			return err
-		}
-		if err := netlink.LinkSetUp(l); err != nil {
-			return err
-		}
-		for _, a := range addrs {
-			parsed, err := netlink.ParseAddr(a)
-			if err != nil {
-				return err
-			}
-			if parsed.IP.To4() == nil {
-				parsed.Flags = unix.IFA_F_NODAD
-			}
-			if err := netlink.AddrAdd(l, parsed); err != nil {
-				return fmt.Errorf("add %s: %w", a, err)
-			}
-		}
-		return nil
-	})
+	}
+	labtest.Must(t, h.IP("%s", commands))
 }
 
-// offloads switches the segmentation and checksum offloads of a network device on or off.
-func (h *host) offloads(t *testing.T, dev string, on bool) {
-	t.Helper()
-	word := map[bool]string{true: "on", false: "off"}[on]
-	h.do(t, func() error {
-		out, err := exec.Command("ethtool", "-K", dev, "tso", word, "gso", word, "gro", word, "tx", word, "rx", word).CombinedOutput()
-		if err != nil {
-			return fmt.Errorf("ethtool: %w: %s", err, out)
-		}
-		return nil
-	})
-}
+// The lab's networks.
+const clientNet, serverNet = 1, 2
 
-// lab is a network with a client, a gateway and two servers. The client is in another subnet than the servers.
-// The virtual IP is 10.73.1.100 and fd73:1::100.
+// lab has a client, a gateway and two servers. The gateway's eth0 is in clientNet with the virtual IP, its eth1 in serverNet.
 type lab struct {
+	*netlab.Lab
 	client, gateway *host
-	net             *host // network namespace of the bridge that connects the gateway and the servers
 	server          []*host
 }
 
 func newLab(t *testing.T, offloads bool) *lab {
 	t.Helper()
-	needRoot(t)
-	l := &lab{client: newHost(t), gateway: newHost(t), net: newHost(t)}
-	l.net.do(t, func() error {
-		br := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "br0"}}
-		return errors.Join(netlink.LinkAdd(br), netlink.LinkSetUp(br))
-	})
-	l.gateway.do(t, func() error { return veth("c0", 100, l.client) })
-	l.client.addr(t, "up", "10.73.1.2/24", "fd73:1::2/64")
-	l.gateway.addr(t, "c0", "10.73.1.1/24", "fd73:1::1/64", "10.73.1.100/32", "fd73:1::100/128")
-	l.client.offloads(t, "up", offloads)
-	l.gateway.offloads(t, "c0", offloads)
-	l.plug(t, "g", 100, l.gateway, offloads)
-	l.gateway.addr(t, "up", "10.73.2.1/24", "fd73:2::1/64")
-	l.addServer(t, offloads)
-	l.addServer(t, offloads)
+	client := netlab.Spec{Name: "client", Number: 2, Networks: []int{clientNet}}
+	l := &lab{Lab: labtest.New(t, netlab.Options{Hosts: []netlab.Spec{client}, NoOffloads: !offloads})}
+	l.client = &host{Host: l.Host("client")}
+	l.gateway = l.addGateway(t, 1)
+	l.addServer(t)
+	l.addServer(t)
 	return l
 }
 
-// plug connects a host to the bridge.
-func (l *lab) plug(t *testing.T, name string, index int, h *host, offloads bool) {
+func (l *lab) add(t *testing.T, s netlab.Spec) *host {
 	t.Helper()
-	l.net.do(t, func() error {
-		if err := veth(name, index, h); err != nil {
-			return err
-		}
-		port, err := netlink.LinkByName(name)
-		if err != nil {
-			return err
-		}
-		br, err := netlink.LinkByName("br0")
-		return errors.Join(err, netlink.LinkSetMaster(port, br), netlink.LinkSetUp(port))
-	})
-	l.net.offloads(t, name, offloads)
-	h.offloads(t, "up", offloads)
+	h, err := l.AddHost(s)
+	labtest.Must(t, err)
+	return &host{Host: h}
 }
 
-func (l *lab) addServer(t *testing.T, offloads bool) {
+// addGateway adds a host that has the virtual IP, and whose own addresses end in a number.
+func (l *lab) addGateway(t *testing.T, number int) *host {
 	t.Helper()
-	h, i := newHost(t), len(l.server)
+	h := l.add(t, netlab.Spec{Name: fmt.Sprint("g", number), Number: number, Networks: []int{clientNet, serverNet}})
+	h.addr(t, "eth0", vip4.String(), vip6.String())
+	return h
+}
+
+func (l *lab) addServer(t *testing.T) {
+	t.Helper()
+	i := len(l.server)
+	h := l.add(t, netlab.Spec{Name: fmt.Sprint("s", i), Number: 11 + i, Networks: []int{serverNet}})
+	h.routeVia(t, l.gateway, "10.1.0.0/24", "fd01::/64")
 	l.server = append(l.server, h)
-	l.plug(t, fmt.Sprintf("s%d", i), 101+i, h, offloads)
-	h.addr(t, "up", fmt.Sprintf("10.73.2.%d/24", 11+i), fmt.Sprintf("fd73:2::%d/64", 11+i))
-	h.do(t, func() error {
-		for _, to := range []string{"10.73.1.0/24", "fd73:1::/64"} {
-			_, dst, _ := net.ParseCIDR(to)
-			gw := net.ParseIP("10.73.2.1")
-			if dst.IP.To4() == nil {
-				gw = net.ParseIP("fd73:2::1")
-			}
-			if err := netlink.RouteAdd(&netlink.Route{Dst: dst, Gw: gw}); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
 }
 
-// veth connects this host to a peer by a veth pair. The peer's interface is called "up". The two interface
-// indexes must differ: otherwise the kernel takes the link for a physical one, and checks its carrier only once
-// a second (linkwatch_urgent_event).
-func veth(name string, index int, peer *host) error {
-	err := netlink.LinkAdd(&netlink.Veth{
-		LinkAttrs: netlink.LinkAttrs{Name: name, Index: index}, PeerName: "up", PeerNamespace: netlink.NsFd(peer.ns),
-	})
-	if err != nil {
-		return fmt.Errorf("make veth %s: %w", name, err)
-	}
-	return nil
-}
-
-// cable connects a server's network cable, or disconnects it if `in` is false.
-func (l *lab) cable(t *testing.T, server int, in bool) {
+// routeVia makes a host send packets for an IPv4 and an IPv6 destination to a neighbour in its first network.
+func (h *host) routeVia(t *testing.T, next *host, to4, to6 any) {
 	t.Helper()
-	l.net.do(t, func() error {
-		port, err := netlink.LinkByName(fmt.Sprintf("s%d", server))
-		if err != nil {
-			return err
-		}
-		if in {
-			return netlink.LinkSetUp(port)
-		}
-		return netlink.LinkSetDown(port)
-	})
+	via4, via6 := netlab.IPv4(h.Networks[0], next.Number), netlab.IPv6(h.Networks[0], next.Number)
+	labtest.Must(t, h.IP("route replace %v via %v\nroute replace %v via %v", to4, via4, to6, via6))
+}
+
+// unplug pulls the host's cable, until replug is called.
+func (h *host) unplug(t *testing.T) {
+	t.Helper()
+	var err error
+	h.repair, err = h.Unplug()
+	labtest.Must(t, err)
+}
+
+func (h *host) replug(t *testing.T) {
+	t.Helper()
+	labtest.Must(t, h.repair())
 }
 
 // port is the service's port. Legs can have the same number as their source port.
 const port = firstPort + 2
 
 var (
-	vip4 = netip.MustParseAddr("10.73.1.100")
-	vip6 = netip.MustParseAddr("fd73:1::100")
+	vip4 = netlab.IPv4(clientNet, 100)
+	vip6 = netlab.IPv6(clientNet, 100)
 )
 
 // open loads the plane on the gateway, and configures a service for IPv4 and one for IPv6.
@@ -229,7 +161,7 @@ func (l *lab) load(t *testing.T, cfg Config) *Datapath {
 func (l *lab) interfaces(t *testing.T) []int {
 	t.Helper()
 	var all []int
-	for _, name := range []string{"lo", "c0", "up"} {
+	for _, name := range []string{"lo", "eth0", "eth1"} {
 		i, err := net.InterfaceByName(name)
 		if err != nil {
 			t.Error(err)
@@ -248,13 +180,13 @@ func (l *lab) serve(t *testing.T, d *Datapath, change func(*Service)) {
 			ID: uint16(id), Destinations: []netip.Addr{vip}, Ports: []configs.PortRange{{First: port, Last: port}}, Legs: 2,
 		}
 		for i := range l.server {
-			a := netip.MustParseAddr(fmt.Sprintf([]string{"10.73.2.%d", "fd73:2::%d"}[id], 11+i))
+			a := netip.MustParseAddr(fmt.Sprintf([]string{"10.2.0.%d", "fd02::%d"}[id], 11+i))
 			s.Servers = append(s.Servers, Server{ID: uint16(i), Name: fmt.Sprintf("s%d", i), Addr: a})
 		}
 		if change != nil {
 			change(&s)
 		}
-		useSources(&s, netip.MustParseAddr("10.73.2.1"), netip.MustParseAddr("fd73:2::1"))
+		useSources(&s, netip.MustParseAddr("10.2.0.1"), netip.MustParseAddr("fd02::1"))
 		services = append(services, s)
 	}
 	if err := d.SetServices(services); err != nil {
@@ -329,7 +261,7 @@ func (h *host) dial(t *testing.T, to netip.AddrPort) *net.TCPConn {
 func (h *host) connect(to netip.AddrPort) (*net.TCPConn, error) {
 	d := net.Dialer{Timeout: patience, KeepAlive: -1}
 	var c net.Conn
-	err := h.try(func() (err error) {
+	err := h.Do(func() (err error) {
 		c, err = d.Dial("tcp", to.String())
 		return err
 	})

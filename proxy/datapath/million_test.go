@@ -34,7 +34,7 @@ type synthetic struct {
 	frame   [ethernetHeader + 40 + 1]byte
 }
 
-var syntheticServers = [2]netip.AddrPort{netip.MustParseAddrPort("10.73.2.11:80"), netip.MustParseAddrPort("10.73.2.12:80")}
+var syntheticServers = [2]netip.AddrPort{netip.MustParseAddrPort("10.2.0.11:80"), netip.MustParseAddrPort("10.2.0.12:80")}
 
 const (
 	syntheticISS              = 1000 // of all ends
@@ -183,7 +183,7 @@ func (s *synthetic) reset(first, end int) {
 
 func (s *synthetic) wantFull() {
 	s.t.Helper()
-	if err := s.host.try(s.connect); !errors.Is(err, errRefused) {
+	if err := s.host.Do(s.connect); !errors.Is(err, errRefused) {
 		s.t.Fatalf("one more connection: %v, want a refusal", err)
 	}
 }

@@ -61,7 +61,7 @@ func TestLostSynAck(t *testing.T) {
 func (l *lab) cutOff(t *testing.T, d *Datapath) {
 	t.Helper()
 	for i := range l.server {
-		l.cable(t, i, false)
+		l.server[i].unplug(t)
 		if err := d.SetServer(uint16(i), conn.ServerDown); err != nil {
 			t.Fatal(err)
 		}
@@ -86,13 +86,13 @@ func TestOutage(t *testing.T) {
 		if err = errors.Join(err, idle.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: time.Second, Count: 2})); err != nil {
 			t.Fatal(err)
 		}
-		l.gateway.run(t, "ip neigh flush dev up") // otherwise the kernel needs up to a minute to notice
+		l.gateway.run(t, "ip neigh flush dev eth1") // otherwise the kernel needs up to a minute to notice
 		if _, err := l.client.connect(vip); !errors.Is(err, syscall.EHOSTUNREACH) && !errors.Is(err, syscall.ENETUNREACH) {
 			t.Errorf("a new client got %v, want unreachable", err)
 		}
 		labtest.WaitFor(t, func() bool { info := tcpInfo(t, busy); return info.Backoff < info.Retransmits })
-		l.cable(t, 0, true)
-		l.cable(t, 1, true)
+		l.server[0].replug(t)
+		l.server[1].replug(t)
 		expectLine(t, busy, "meanwhile")
 		echo(t, idle, "afterwards")
 	})
@@ -119,8 +119,8 @@ func TestNewClientWaits(t *testing.T) {
 		})
 		return err == nil && waits
 	})
-	l.cable(t, 0, true)
-	l.cable(t, 1, true)
+	l.server[0].replug(t)
+	l.server[1].replug(t)
 	if err := <-connected; err != nil {
 		t.Error(err)
 	}

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	netlab "sttcp/e2e/lab"
 	"sttcp/proxy/conn"
 )
 
@@ -24,9 +25,9 @@ var ipVersions = []string{"444", "446", "464", "666", "664", "646"}
 // inVersion returns the address with a number in the lab's network 1 (clients) or 2 (servers).
 func inVersion(version byte, network, number int) netip.Addr {
 	if version == '4' {
-		return netip.MustParseAddr(fmt.Sprintf("10.73.%d.%d", network, number))
+		return netlab.IPv4(network, number)
 	}
-	return netip.MustParseAddr(fmt.Sprintf("fd73:%d::%d", network, number))
+	return netlab.IPv6(network, number)
 }
 
 // pathLab is a lab with a service for each of ipVersions. Its ends send large packets without checksums, as to a network card.
@@ -41,11 +42,7 @@ func newPathLab(t *testing.T) *pathLab {
 	t.Helper()
 	l := &pathLab{lab: newLab(t, true)}
 	l.far, _ = l.narrow(t)
-	l.gateway.run(t, "ethtool -K c0 tx off; ethtool -K up tx off")
-	for _, h := range append(l.server, l.client) {
-		h.run(t, "ethtool -K up gro off")
-	}
-	l.net.run(t, "ethtool -K g gro off")
+	l.gateway.run(t, "ethtool -K eth0 tx off; ethtool -K eth1 tx off")
 	l.plane = l.load(t, Config{Dir: pinDir(t), Connections: 256})
 	var services []Service
 	for id, version := range ipVersions {
@@ -56,8 +53,8 @@ func newPathLab(t *testing.T) *pathLab {
 			})
 		}
 		services = append(services, s)
-		l.gateway.addr(t, "c0", netip.PrefixFrom(s.Destinations[0], s.Destinations[0].BitLen()).String())
-		l.gateway.addr(t, "up", inVersion('4', 2, 110+id).String()+"/32", inVersion('6', 2, 110+id).String()+"/128")
+		l.gateway.addr(t, "eth0", netip.PrefixFrom(s.Destinations[0], s.Destinations[0].BitLen()).String())
+		l.gateway.addr(t, "eth1", inVersion('4', 2, 110+id).String()+"/32", inVersion('6', 2, 110+id).String()+"/128")
 	}
 	if err := l.plane.SetServices(services); err != nil {
 		t.Fatal(err)
@@ -85,15 +82,15 @@ func (l *pathLab) narrowRoute(t *testing.T, to *host, device string, network, nu
 	to.filter(t, "meta length > 1300 drop")
 }
 
-func (l *pathLab) narrowToClient(t *testing.T)  { l.narrowRoute(t, l.client, "c0", 1, 2) }
-func (l *pathLab) narrowToPrimary(t *testing.T) { l.narrowRoute(t, l.server[0], "up", 2, 11) }
-func (l *pathLab) narrowToBackup(t *testing.T)  { l.narrowRoute(t, l.server[1], "up", 2, 12) }
+func (l *pathLab) narrowToClient(t *testing.T)  { l.narrowRoute(t, l.client, "eth0", 1, 2) }
+func (l *pathLab) narrowToPrimary(t *testing.T) { l.narrowRoute(t, l.server[0], "eth1", 2, 11) }
+func (l *pathLab) narrowToBackup(t *testing.T)  { l.narrowRoute(t, l.server[1], "eth1", 2, 12) }
 
 // unlockedRoute is like narrowToClient, for a route whose MTU only the process can read.
 func (l *pathLab) unlockedRoute(t *testing.T) {
 	t.Helper()
 	setRoutes(t, l.plane, map[netip.Prefix]Route{
-		netip.MustParsePrefix("10.73.1.0/24"): {MTU: 1300}, netip.MustParsePrefix("fd73:1::/64"): {MTU: 1300},
+		netip.MustParsePrefix("10.1.0.0/24"): {MTU: 1300}, netip.MustParsePrefix("fd01::/64"): {MTU: 1300},
 	})
 	t.Cleanup(func() { setRoutes(t, l.plane, nil) })
 	l.client.filter(t, "meta length > 1300 drop")
@@ -115,8 +112,8 @@ func (l *pathLab) clamp(t *testing.T) {
 // belowIPv6 makes the path to the far client narrower for IPv4 than IPv6 permits.
 func (l *pathLab) belowIPv6(t *testing.T) {
 	t.Helper()
-	l.client.run(t, "ip route add 10.73.9.2 via 10.73.8.2 mtu lock 1000")
-	t.Cleanup(func() { l.client.run(t, "ip route del 10.73.9.2") })
+	l.client.run(t, "ip route add 10.9.0.2 via 10.8.0.254 mtu lock 1000")
+	t.Cleanup(func() { l.client.run(t, "ip route del 10.9.0.2") })
 }
 
 // Large segments arrive in both directions, between all IP versions, wherever and whenever the path becomes narrow.
@@ -223,18 +220,18 @@ func echoBulk(c net.Conn) error {
 // knows the MSS that the former one's firewall has set.
 func TestTakeoverByTheHostOfBothEnds(t *testing.T) {
 	t.Parallel()
-	own4, own6 := inVersion('4', 2, 2), inVersion('6', 2, 2)
+	own4, own6 := inVersion('4', 2, secondGateway), inVersion('6', 2, secondGateway)
 	p := newPair(t, 64, func(s *Service) {
 		if s.Servers[1].Addr = own4; s.Destinations[0].Is6() {
 			s.Servers[1].Addr = own6
 		}
 	})
 	standby := p.hosts[1]
-	moving := `ip address VERB 10.73.1.100/32 dev c0; ip address VERB fd73:1::100/128 dev c0 nodad
-		ip address VERB 10.73.2.100/32 dev lo; ip address VERB fd73:2::100/128 dev lo nodad`
+	moving := `ip address VERB 10.1.0.100/32 dev eth0; ip address VERB fd01::100/128 dev eth0 nodad
+		ip address VERB 10.2.0.100/32 dev lo; ip address VERB fd02::100/128 dev lo nodad`
 	standby.run(t, strings.ReplaceAll(moving, "VERB", "del"))
-	standby.run(t, `ip route add 10.73.1.100 via 10.73.2.1; ip route add fd73:1::100 via fd73:2::1 src fd73:2::2
-		ip route add 10.73.2.100 via 10.73.2.1; ip route add fd73:2::100 via fd73:2::1`)
+	standby.run(t, `ip route add 10.1.0.100 via 10.2.0.1; ip route add fd01::100 via fd02::1 src fd02::3
+		ip route add 10.2.0.100 via 10.2.0.1; ip route add fd02::100 via fd02::1`)
 	setRoutes(t, p.planes[1], map[netip.Prefix]Route{
 		netip.PrefixFrom(own4, 32): {IsLocal: true}, netip.PrefixFrom(own6, 128): {IsLocal: true},
 	})

@@ -98,13 +98,13 @@ func TestServerLost(t *testing.T) {
 		versions(t, func(t *testing.T, vip netip.AddrPort) {
 			c := l.client.dial(t, vip)
 			echo(t, c, "both servers")
-			l.cable(t, 0, false)
+			l.server[0].unplug(t)
 			health := d.SetServer(0, conn.ServerDown)
 			echo(t, c, "the second one alone")
 			if lost := <-r.lost; lost.Server != 0 {
 				t.Errorf("server %d was lost, want 0", lost.Server)
 			}
-			l.cable(t, 0, true)
+			l.server[0].replug(t)
 			if err := errors.Join(health, d.SetServer(0, conn.ServerUp)); err != nil {
 				t.Fatal(err)
 			}
@@ -376,7 +376,7 @@ func TestOtherFamily(t *testing.T) {
 			l := newLab(t, offloads)
 			d := l.open(t, func(s *Service) {
 				for i := range s.Servers {
-					s.Servers[i].Addr = netip.MustParseAddr(fmt.Sprintf([]string{"fd73:2::%d", "10.73.2.%d"}[s.ID], 11+i))
+					s.Servers[i].Addr = netip.MustParseAddr(fmt.Sprintf([]string{"fd02::%d", "10.2.0.%d"}[s.ID], 11+i))
 				}
 			})
 			l.echo(t)
@@ -457,7 +457,7 @@ func TestNoResetWithoutPlane(t *testing.T) {
 		}
 		c := l.client.dial(t, vip)
 		echo(t, c, "hello")
-		for _, name := range []string{"c0", "up"} {
+		for _, name := range []string{"eth0", "eth1"} {
 			l.gateway.run(t, "tc qdisc del dev "+name+" clsact")
 			if _, err := fmt.Fprintln(c, "again"); err != nil {
 				t.Error(err)
@@ -484,9 +484,9 @@ func TestOwnHost(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
 	l.open(t, func(s *Service) {
-		s.Servers[0].Addr = netip.MustParseAddr("10.73.2.1")
+		s.Servers[0].Addr = netip.MustParseAddr("10.2.0.1")
 		if s.Destinations[0].Is6() {
-			s.Servers[0].Addr = netip.MustParseAddr("fd73:2::1")
+			s.Servers[0].Addr = netip.MustParseAddr("fd02::1")
 		}
 		s.Servers[0].Interface = 1 // index of the loopback interface
 	})
@@ -504,7 +504,7 @@ func TestOwnHost(t *testing.T) {
 func TestCopiesReachOwnHost(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
-	own := [][]string{{"10.73.1.1", "10.73.2.1"}, {"fd73:1::1", "fd73:2::1"}} // for each service
+	own := [][]string{{"10.1.0.1", "10.2.0.1"}, {"fd01::1", "fd02::1"}} // for each service
 	l.open(t, func(s *Service) {
 		for i := range s.Servers {
 			s.Servers[i].Addr, s.Servers[i].Interface = netip.MustParseAddr(own[s.ID][i]), 1 // index of the loopback interface
@@ -575,14 +575,14 @@ func TestManyServers(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
 	for range 3 {
-		l.addServer(t, true)
+		l.addServer(t)
 	}
 	d := l.open(t, func(s *Service) { s.Balance = BalanceSource })
 	l.echo(t)
 	clients := make([]netip.Addr, 40)
 	for i := range clients {
-		clients[i] = netip.AddrFrom4([4]byte{10, 73, 1, byte(10 + i)})
-		l.client.addr(t, "up", clients[i].String()+"/24")
+		clients[i] = netip.AddrFrom4([4]byte{10, 1, 0, byte(10 + i)})
+		l.client.addr(t, "eth0", clients[i].String()+"/24")
 	}
 	before, heard := l.legsOf(t, d, clients), map[uint16]int{}
 	for from, legs := range before {

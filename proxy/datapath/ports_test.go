@@ -16,14 +16,14 @@ import (
 )
 
 var (
-	firstSource  = netip.MustParseAddr("10.73.2.1")
-	secondSource = netip.MustParseAddr("10.73.2.104")
+	firstSource  = netip.MustParseAddr("10.2.0.1")
+	secondSource = netip.MustParseAddr("10.2.0.104")
 )
 
 // openWithPorts is like open, for a plane whose source addresses have few ports. The gateway also has secondSource.
 func (l *lab) openWithPorts(t *testing.T, ports uint32, change func(*Service)) *Datapath {
 	t.Helper()
-	l.gateway.addr(t, "up", secondSource.String()+"/32")
+	l.gateway.addr(t, "eth1", secondSource.String()+"/32")
 	d := l.load(t, Config{Dir: pinDir(t), Connections: 256, fewerPorts: ports})
 	l.serve(t, d, change)
 	l.admit(t, d)
@@ -172,9 +172,9 @@ func TestLegsWithDifferentSources(t *testing.T) {
 	d := l.openWithPorts(t, 2, func(s *Service) {
 		s.HasSession = true
 		if s.ID == 0 {
-			s.Servers[1].Addr, s.Servers[1].Source = netip.MustParseAddr("10.73.2.12"), secondSource
+			s.Servers[1].Addr, s.Servers[1].Source = netip.MustParseAddr("10.2.0.12"), secondSource
 		} else {
-			s.Servers[0].Addr, s.Servers[0].Source = netip.MustParseAddr("10.73.2.11"), firstSource
+			s.Servers[0].Addr, s.Servers[0].Source = netip.MustParseAddr("10.2.0.11"), firstSource
 		}
 	})
 	l.startServers(t, answerWithLogin)

@@ -34,7 +34,7 @@ func (h *host) dialFrom(t *testing.T, from int, to netip.AddrPort) (c *net.TCPCo
 		return errors.Join(control, err)
 	}
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{Port: from}, Timeout: patience, KeepAlive: -1, Control: reuse}
-	err = h.try(func() error {
+	err = h.Do(func() error {
 		conn, err := dialer.Dial("tcp", to.String())
 		if err != nil {
 			return err
@@ -318,7 +318,7 @@ func TestCensusAndRecheck(t *testing.T) {
 	all := l.fillTable(t, d)
 	n := len(all)
 	want(0, n, n)
-	l.cable(t, 0, false)
+	l.server[0].unplug(t)
 	waits(t, all[5], "waiting")
 	want(1, n-1, n)
 
@@ -328,7 +328,7 @@ func TestCensusAndRecheck(t *testing.T) {
 	if left := withLeg(); left != n-1 {
 		t.Errorf("%d entries still have the leg, want all that rest", left)
 	}
-	l.cable(t, 0, true)
+	l.server[0].replug(t)
 	labtest.Must(t, d.SetServer(0, conn.ServerUp))
 	labtest.WaitFor(t, func() bool { return withLeg() == 0 })
 	want(0, n, 0)

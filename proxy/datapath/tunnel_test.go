@@ -63,8 +63,8 @@ func TestTunnel(t *testing.T) {
 	l.echo(t)
 	far := newHost(t)
 	tunnel(t, far, l.gateway)
-	far.addr(t, "tun", "10.73.7.2/24", "fd73:7::2/64")
-	l.gateway.addr(t, "tun", "10.73.7.1/24", "fd73:7::1/64")
+	far.addr(t, "tun", "10.7.0.2/24", "fd07::2/64")
+	l.gateway.addr(t, "tun", "10.7.0.1/24", "fd07::1/64")
 	far.run(t, `ip route add default dev tun
 		ip -6 route add default dev tun`)
 	l.gateway.do(t, func() error {

@@ -42,6 +42,11 @@ func TestLostSynAck(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
 	l.open(t, nil)
+	// The delays fix the order: the client's repeated SYN, the repeated SYN-ACKs of both servers, the client's ACK. If a
+	// server's timer came first, the client would measure a second also without the gateway.
+	for _, h := range append(l.server, l.client) {
+		labtest.Must(t, h.Delay(100*time.Millisecond))
+	}
 	ends := make(chan net.Conn, 3)
 	l.startServers(t, func(c net.Conn) {
 		ends <- c

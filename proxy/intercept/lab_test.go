@@ -2,7 +2,6 @@ package intercept
 
 import (
 	"errors"
-	"fmt"
 	"net/netip"
 	"os"
 	"os/exec"
@@ -18,7 +17,10 @@ import (
 )
 
 // lab has a client and a gateway in one network. Each is a network namespace, which is removed after the test.
-type lab struct{ client, gateway, socket string }
+type lab struct {
+	*netlab.Lab
+	client, gateway, socket string
+}
 
 // TestMain runs the holder if Hold has started this test binary as one.
 func TestMain(m *testing.M) {
@@ -36,31 +38,10 @@ var routed = netip.MustParseAddr("10.7.0.7")
 
 func newLab(t *testing.T) lab {
 	t.Helper()
-	l := lab{client: newHost(t), gateway: newHost(t), socket: filepath.Join(t.TempDir(), "holder")}
-	cable(t, "eth0", 10, l.client, l.gateway)
-	for ns, host := range map[string]string{l.client: "10", l.gateway: "1"} {
-		run(t, "ip -n "+ns+" addr add 10.9.0."+host+"/24 dev eth0")
-		run(t, "ip -n "+ns+" addr add fd09::"+host+"/64 dev eth0 nodad")
-		run(t, "ip -n "+ns+" link set eth0 up")
-	}
-	run(t, "ip -n "+l.gateway+" route add default via 10.9.0.254")
-	return l
-}
-
-// newHost returns the name of the network namespace of a new host without cables.
-func newHost(t *testing.T) string {
-	t.Helper()
-	return labtest.EmptyHost(t).Namespace
-}
-
-// cable connects two hosts by a veth pair whose IPv6 works at once. For this the ends have different indexes, index
-// and index+1, and do not detect duplicate addresses.
-func cable(t *testing.T, name string, index int, a, b string) {
-	t.Helper()
-	run(t, fmt.Sprintf("ip -n %s link add %s index %d type veth peer name %[2]s index %[4]d netns %s", a, name, index, index+1, b))
-	for _, ns := range []string{a, b} {
-		in(t, ns, func() error { return os.WriteFile("/proc/sys/net/ipv6/conf/"+name+"/accept_dad", []byte("0"), 0) })
-	}
+	gateway := netlab.Spec{Name: "gateway", Number: 1, Networks: []int{netlab.LAN}}
+	hosts := labtest.New(t, netlab.Options{Hosts: append(netlab.Standard("client"), gateway)})
+	return lab{Lab: hosts, client: hosts.Host("client").Namespace, gateway: hosts.Host("gateway").Namespace,
+		socket: filepath.Join(t.TempDir(), "holder")}
 }
 
 func run(t *testing.T, command string) string {

@@ -15,6 +15,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
+	netlab "sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
 )
 
 // The program `steer` is not loaded in these tests, so only TPROXY can lead a SYN to the listening sockets.
@@ -179,19 +181,11 @@ func TestConntrackTimeout(t *testing.T) {
 // The host still forwards SYNs to a virtual IP that it does not have, and those that its firewall redirects.
 func TestForwardedSYNs(t *testing.T) {
 	l := newTableLab(t)
-	server := newHost(t)
-	cable(t, "eth1", 20, l.gateway, server)
-	for ns, host := range map[string]string{l.gateway: "1", server: "100"} {
-		run(t, "ip -n "+ns+" addr add 10.7.0."+host+"/24 dev eth1")
-		run(t, "ip -n "+ns+" addr add fd07::"+host+"/64 dev eth1 nodad")
-		run(t, "ip -n "+ns+" link set eth1 up")
-	}
-	run(t, "ip -n "+server+" route add default via 10.7.0.1")
-	run(t, "ip -n "+server+" route add default via fd07::1")
-	in(t, l.gateway, func() error {
-		on := []byte("1")
-		return errors.Join(os.WriteFile("/proc/sys/net/ipv4/ip_forward", on, 0), os.WriteFile("/proc/sys/net/ipv6/conf/all/forwarding", on, 0))
-	})
+	gateway := l.Host("gateway")
+	server, err := l.AddHost(netlab.Spec{Name: "server", Number: 100, Networks: []int{7}})
+	labtest.Must(t, err)
+	labtest.Must(t, gateway.Connect(7), gateway.Sysctl("net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1"),
+		server.IP("route replace default via 10.7.0.1\nroute replace default via fd07::1"))
 	l.set(t, []Destination{to("10.7.0.100", 80, 80), to("fd07::100", 80, 80), to("10.9.0.1", 80, 80)}, nil)
 	l.nft(t, "add table ip n; add chain ip n pre { type nat hook prerouting priority dstnat; }; add rule ip n pre ip daddr 10.9.0.1 dnat to 10.7.0.100")
 	l.expect(t, false, "10.7.0.100:80", "[fd07::100]:80", "10.9.0.1:80") // the server refuses them

@@ -30,7 +30,7 @@ var otherLayout = []struct{ file, old, new string }{
 	{"core/conn.h", "\tCONN_OPENING,\n\tCONN_OPEN,", "\tCONN_OPEN,\n\tCONN_OPENING,"},
 	{"core/conn.h", "\tLEG_SYN_SENT,", "\tLEG_SYN_SENT = 7,"},
 	{"core/conn.h", "CLOSE_FIN, CLOSE_RESET }", "CLOSE_RESET, CLOSE_FIN }"},
-	{"tc/table.h", "SERVER_DOWN, SERVER_DRAINED, SERVER_OUT }", "SERVER_OUT, SERVER_DOWN, SERVER_DRAINED }"},
+	{"tc/table.h", "\tSERVER_DOWN,", "\tSERVER_DOWN = 7,"},
 	{"tc/table.h", "struct globals {", "struct globals { __u64 added;"},
 	{"tc/table.h", "struct service {", "struct service { __u32 added;"},
 }

@@ -134,7 +134,7 @@ func (g *generator) writeStructs() error {
 func (g *generator) withEnums(t btf.Type, enum string) btf.Type {
 	switch t := t.(type) {
 	case *btf.Struct:
-		body := find(g.headers, `(?ms)^struct `+t.Name+` \{$(.*?)^\}`)
+		body := find(g.headers, `(?ms)^struct `+t.Name+` \{(.*?)^\}`)
 		for i, field := range t.Members {
 			t.Members[i].Type = g.withEnums(field.Type, find(body, `\b`+field.Name+`(?:\[\w+\])?; */\* enum (\w+)`))
 		}

@@ -13,6 +13,7 @@ import (
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/health"
 	"sttcp/proxy/status"
+	"sttcp/proxy/wait"
 )
 
 // In a routed network, packets reach a new active gateway only when the route to the virtual IP has followed. Until then all
@@ -142,22 +143,22 @@ func (v *VirtualIP) followRoute(ctx context.Context) {
 
 // awaitRoute asks the servers until their packets arrive, or this gateway's role changes. The deadline ends the wait for some
 // servers, but not for all: a gateway without the route can serve nobody, and hands over (see lacksRoute).
-func (v *VirtualIP) awaitRoute(ctx context.Context, wait *routeWait) {
+func (v *VirtualIP) awaitRoute(ctx context.Context, current *routeWait) {
 	began := time.Now()
 	var stragglersEnd time.Time
 	var wasLate, wasOverdue bool
-	for ; ; sleep(ctx, askRouteEvery) {
+	for ; ; wait.Sleep(ctx, askRouteEvery) {
 		found := v.askServers(ctx)
 		now := time.Now()
 		if found.someArrive && stragglersEnd.IsZero() {
 			stragglersEnd = now.Add(v.cfg.RouteTimeout / stragglersShare)
 		}
-		isOverdue := now.After(wait.deadline)
+		isOverdue := now.After(current.deadline)
 		if found.someArrive {
 			isOverdue = now.After(stragglersEnd)
 		}
 		isOver := found.isComplete() || isOverdue && !found.isMissing()
-		if ctx.Err() != nil || !v.noteRound(wait, found, isOver) {
+		if ctx.Err() != nil || !v.noteRound(current, found, isOver) {
 			return
 		}
 		isLate := len(found.late) > 0
@@ -227,7 +228,7 @@ func (v *VirtualIP) askServers(ctx context.Context) round {
 
 // routedSources returns one source address for each route that a server's legs need, if the process can use these addresses.
 func (v *VirtualIP) routedSources(s *service, server netip.Addr) []netip.Addr {
-	first := v.c.sourceOfLegs(s, server)
+	first := s.sourceOfLegs(server)
 	if !first.IsValid() {
 		return nil
 	}

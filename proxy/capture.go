@@ -8,7 +8,8 @@ import (
 	"sttcp/configs"
 	"sttcp/proxy/capture"
 	"sttcp/proxy/datapath"
-	"sttcp/proxy/servers"
+	"sttcp/proxy/ops"
+	"sttcp/proxy/state"
 )
 
 // Capture begins to copy the streams of those connections of a service whose clients isChosen selects. The caller must
@@ -16,10 +17,10 @@ import (
 func (c *Controller) Capture(name string, isChosen func(client netip.AddrPort) bool) (*capture.Capture, error) {
 	i := slices.IndexFunc(c.services, func(s *service) bool { return s.Name == name })
 	if i < 0 {
-		return nil, fmt.Errorf("service %q: %w", name, ErrUnknown)
+		return nil, fmt.Errorf("service %q: %w", name, ops.ErrUnknown)
 	}
 	s := c.services[i]
-	if err := c.call(s.checkComparable); err != nil {
+	if err := checkComparable(s.published.Load()); err != nil {
 		return nil, err
 	}
 	find := func(source, server netip.AddrPort) (datapath.Wiring, bool) {
@@ -30,8 +31,8 @@ func (c *Controller) Capture(name string, isChosen func(client netip.AddrPort) b
 	return capture.Start(s.legEnds(), c.datapath.Relay(), capture.Table{Find: find, ServerOf: s.ServerOf})
 }
 
-// checkComparable returns why the plane does not get two answers to the service's requests, or nil. It runs in the loop.
-func (s *service) checkComparable() error {
+// checkComparable returns why the plane does not get two answers to the service's requests, or nil.
+func checkComparable(s *state.Service) error {
 	switch {
 	case s.Config.SSH != nil:
 		return fmt.Errorf("service %s has ssh, whose output only the worker sees; "+
@@ -43,15 +44,15 @@ func (s *service) checkComparable() error {
 			"to compare, add a service with these servers at another port and legs: 2, and only read through it, "+
 			"because both servers then execute every write", s.Name)
 	}
-	state, answering := s.state(), 0
-	for _, server := range state.States {
-		if server.State == servers.Up || server.State == servers.Doubtful { // a doubtful server still gets all requests
+	answering := 0
+	for _, server := range s.States {
+		if server.IsUp() {
 			answering++
 		}
 	}
-	if answering < 2 || s.legs < 2 {
+	if answering < 2 || s.Legs < 2 {
 		return fmt.Errorf("fewer than two servers answer for service %s: %s. To fix it: %s",
-			s.Name, state.Protection.Reason, state.Protection.Help)
+			s.Name, s.Protection.Reason, s.Protection.Help)
 	}
 	return nil
 }

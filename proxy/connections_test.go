@@ -22,7 +22,7 @@ func TestUnprotected(t *testing.T) {
 	defer p.finish(t)
 	check := func(want string) {
 		t.Helper()
-		all := slices.Collect(p.Connections)
+		all := slices.Collect(reporterOf(p).Connections)
 		if len(all) != 1 || all[0].Unprotected != want || all[0].Primary != "s1" || all[0].Client != "10.9.0.10:4000" {
 			t.Errorf("%+v, want one of s1 that is unprotected because %q", all, want)
 		}
@@ -31,7 +31,7 @@ func TestUnprotected(t *testing.T) {
 	k.connections[0].Differs = true
 	check("the servers' answers differ")
 	k.connections[0].Differs = false
-	p.report(p.services[0].group, servers.Health{Service: p.services[0].Index, Server: 1, Reason: "health check failed"})
+	p.services[0].group.report(servers.Health{Service: p.services[0].Index, Server: 1, Reason: "health check failed"})
 	check("s2 is down: health check failed")
 	leg := &k.connections[0].Legs[1]
 	leg.Up, leg.Lost = false, conn.LostSilent
@@ -41,7 +41,7 @@ func TestUnprotected(t *testing.T) {
 	k.connections[0].State = conn.StateClosing
 	check("it is being closed")
 	k.connections[0].State = conn.StateOpening
-	if all := slices.Collect(p.Connections); len(all) != 0 {
+	if all := slices.Collect(reporterOf(p).Connections); len(all) != 0 {
 		t.Errorf("%+v is listed, although its handshake is not complete", all)
 	}
 }
@@ -69,7 +69,7 @@ func TestUnansweredIsNoted(t *testing.T) {
 		t.Errorf("with source: client, notes: %s", got)
 	}
 	var log strings.Builder
-	p.catchUp()
+	p.loop.catchUp()
 	logHandshakes := p.handshakeLogger()
 	p.log = slog.New(slog.NewTextHandler(&log, nil))
 	if err := errors.Join(logHandshakes(), logHandshakes()); err != nil || strings.Count(log.String(), "have not answered") != 1 {
@@ -96,7 +96,7 @@ func TestKillConnection(t *testing.T) {
 	other := k.connections[0]
 	other.Slot++
 	k.connections = append(k.connections, other)
-	if err := p.Kill(t.Context(), []uint64{status.ConnectionID(other.ID)}); err != nil {
+	if err := p.Operations().Kill(t.Context(), []uint64{status.ConnectionID(other.ID)}); err != nil {
 		t.Fatal(err)
 	}
 	if len(k.connections) != 1 || k.connections[0].ID == other.ID {

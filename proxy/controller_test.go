@@ -18,14 +18,16 @@ import (
 	"sttcp/proxy/catalog"
 	"sttcp/proxy/conn"
 	"sttcp/proxy/datapath"
+	"sttcp/proxy/ops"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/status"
+	"sttcp/proxy/wait"
 )
 
 // summary returns the state of each server, with the number of its legs and of those where it is the primary.
 func summary(p *Controller) string {
 	var b strings.Builder
-	for _, s := range p.Servers() {
+	for _, s := range reporterOf(p).Servers() {
 		fmt.Fprintf(&b, "%s/%s %s %d/%d, ", s.Service, s.Name, s.State, s.Legs, s.Primaries)
 	}
 	return strings.TrimSuffix(b.String(), ", ")
@@ -37,18 +39,18 @@ func TestOrders(t *testing.T) {
 	if got, want := summary(p), "web/s1 up 1/1, web/s2 up 1/0, mail/s1 up 0/0, mail/m2 up 0/0, db/d1 up 0/0, db/d2 up 0/0"; got != want {
 		t.Errorf("servers %s, want %s", got, want)
 	}
-	if n := p.Services()[0]; n.Connections != 1 || n.ProtectedConnections != 1 || !n.Protected {
+	if n := reporterOf(p).Services()[0]; n.Connections != 1 || n.ProtectedConnections != 1 || !n.Protected {
 		t.Errorf("%d connections, %d protected: %s", n.Connections, n.ProtectedConnections, n.Unprotected)
 	}
 	order := func(a servers.Action, name string, want error) {
 		t.Helper()
-		if _, err := p.Order(t.Context(), Order{Action: a, Name: name}); !errors.Is(err, want) {
+		if _, err := p.Operations().Run(t.Context(), ops.Operation{Action: a, Name: name}); !errors.Is(err, want) {
 			t.Errorf("%s %s: %v, want %v", a, name, err, want)
 		}
 	}
-	order(servers.MaintServer, "s1", errAmbiguous)
-	order(servers.MaintServer, "s9", ErrUnknown)
-	order(servers.FreezeService, "files", ErrUnknown)
+	order(servers.MaintServer, "s1", ops.ErrAmbiguous)
+	order(servers.MaintServer, "s9", ops.ErrUnknown)
+	order(servers.FreezeService, "files", ops.ErrUnknown)
 	k.events()
 	order(servers.MaintServer, "web/s1", nil)
 	order(servers.DrainServer, "m2", nil)
@@ -59,24 +61,24 @@ func TestOrders(t *testing.T) {
 	if got := kinds(k.events()); !reflect.DeepEqual(got, []conn.CommandKind{conn.CommandRecheck}) {
 		t.Errorf("the connection got %v", got)
 	}
-	if n := p.Services()[0]; n.ProtectedConnections != 0 || n.Protected || n.Help != "sttcp server ready web/s1" {
+	if n := reporterOf(p).Services()[0]; n.ProtectedConnections != 0 || n.Protected || n.Help != "sttcp server ready web/s1" {
 		t.Errorf("a service counts as protected though one of its servers is out: %+v", n)
 	}
 
 	order(servers.ReadyServer, "web/s1", nil)
-	if p.Services()[0].ProtectedConnections != 1 {
+	if reporterOf(p).Services()[0].ProtectedConnections != 1 {
 		t.Error("a connection does not count as protected when its server is back")
 	}
 	k.connections[0].Differs, k.connections[0].Disputed = true, true
-	if p.Services()[0].ProtectedConnections != 1 {
+	if reporterOf(p).Services()[0].ProtectedConnections != 1 {
 		t.Error("a connection does not count as protected while the masks are applied")
 	}
 	k.connections[0].Unproven = time.Hour
-	if p.Services()[0].ProtectedConnections != 0 {
+	if reporterOf(p).Services()[0].ProtectedConnections != 0 {
 		t.Error("a connection counts as protected though its verdict does not come")
 	}
 	k.connections[0].Disputed, k.connections[0].Unproven = false, 0
-	if n := p.Services()[0]; n.ProtectedConnections != 0 {
+	if n := reporterOf(p).Services()[0]; n.ProtectedConnections != 0 {
 		t.Error("a connection counts as protected though the answers differ")
 	}
 	if notes := strings.Join(notesOf(p), "\n"); !strings.Contains(notes, "new connections would survive, but 1 of 1 open ones would not") {
@@ -107,20 +109,20 @@ func TestDecisionsOfAnotherGateway(t *testing.T) {
 	dir := t.TempDir()
 	fresh, k := newFake(t, dir)
 	web := fresh.services[0]
-	fresh.report(web.group, servers.Health{Service: web.Index, Server: 0, Reason: "no answer"})
-	fresh.catchUp()
+	web.group.report(servers.Health{Service: web.Index, Server: 0, Reason: "no answer"})
+	fresh.loop.catchUp()
 	decisions := fresh.VirtualIP("front").Decisions()
 	apply := func(standby *Controller, want servers.State) {
 		t.Helper()
 		if err := errors.Join(standby.VirtualIP("front").SetStandby(true), standby.VirtualIP("front").ApplyDecisions(decisions)); err != nil {
 			t.Fatal(err)
 		}
-		if got := standby.Servers()[0]; got.State != want {
+		if got := reporterOf(standby).Servers()[0]; got.State != want {
 			t.Errorf("the server is %s, want %s, after the decisions %s", got.State, want, decisions)
 		}
 	}
 	apply(fresh, servers.Down)
-	fresh.report(web.group, servers.Health{Service: web.Index, Server: 0, Up: true})
+	web.group.report(servers.Health{Service: web.Index, Server: 0, Up: true})
 	fresh.finish(t)
 	informed := next(t, dir, k)
 	defer informed.finish(t)
@@ -133,9 +135,9 @@ func TestStandbyWritesDecisions(t *testing.T) {
 	p, _ := newFake(t, t.TempDir())
 	defer p.finish(t)
 	p.cfg.Cluster, p.vips["front"].groups = &configs.Cluster{}, p.groups[2:] // only the stateful service
-	<-p.unsaved
+	<-p.archive.unsaved
 	err := errors.Join(p.VirtualIP("front").SetStandby(true), p.VirtualIP("front").ApplyDecisions(p.VirtualIP("front").Decisions()))
-	if err != nil || len(p.unsaved) == 0 {
+	if err != nil || len(p.archive.unsaved) == 0 {
 		t.Errorf("no write was requested: %v", err)
 	}
 }
@@ -148,9 +150,9 @@ func TestStateful(t *testing.T) {
 	db := p.services[2]
 	answer := func() { // sends successful health checks, and writes decisions to disk
 		for i := range db.Servers {
-			p.report(db.group, servers.Checked{Service: db.Index, Server: i, Began: time.Now(), Result: servers.Answered})
+			db.group.report(servers.Checked{Service: db.Index, Server: i, Began: time.Now(), Result: servers.Answered})
 		}
-		if err := p.writeDecisions(); err != nil {
+		if err := p.archive.write(); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -163,18 +165,18 @@ func TestStateful(t *testing.T) {
 			answer()
 		}
 	}
-	state := func(i int) servers.State { return p.snapshot()[2].States[i].State }
+	state := func(i int) servers.State { return db.group.State()[db.Index].States[i].State }
 	if k.Active(db.ID) != datapath.NoServer {
 		t.Error("a server is active before the disk knows that connections may be open")
 	}
 	settle("the first server is active", func() bool { return k.Active(db.ID) == db.Servers[0].ID })
 
-	if _, err := p.Order(t.Context(), Order{Action: servers.DrainServer, Name: "d1"}); !errors.Is(err, servers.ErrUnconfirmed) || !strings.Contains(err.Error(), "will be stale") {
+	if _, err := p.Operations().Run(t.Context(), ops.Operation{Action: servers.DrainServer, Name: "d1"}); !errors.Is(err, servers.ErrUnconfirmed) || !strings.Contains(err.Error(), "will be stale") {
 		t.Errorf("drain without a confirmation: %v", err)
 	}
 	done := make(chan error)
 	go func() {
-		_, err := p.Order(t.Context(), Order{Action: servers.DrainServer, Name: "d1", Confirmed: true})
+		_, err := p.Operations().Run(t.Context(), ops.Operation{Action: servers.DrainServer, Name: "d1", Confirmed: true})
 		if state(0) != servers.Stale {
 			t.Errorf("after the order to drain it, the server is %s", state(0))
 		}
@@ -184,14 +186,14 @@ func TestStateful(t *testing.T) {
 	if err := <-done; err != nil || k.servers[db.Servers[0].ID] != conn.ServerOut {
 		t.Errorf("drain: %v", err)
 	}
-	if _, err := p.Order(t.Context(), Order{Action: servers.ReadyServer, Name: "d1"}); !errors.Is(err, servers.ErrNotReady) {
+	if _, err := p.Operations().Run(t.Context(), ops.Operation{Action: servers.ReadyServer, Name: "d1"}); !errors.Is(err, servers.ErrNotReady) {
 		t.Errorf("ready without a copy of the data: %v", err)
 	}
-	if _, err := p.Order(t.Context(), Order{Action: servers.FreezeService, Name: "db"}); err != nil || !k.frozen[db.ID] {
+	if _, err := p.Operations().Run(t.Context(), ops.Operation{Action: servers.FreezeService, Name: "db"}); err != nil || !k.frozen[db.ID] {
 		t.Errorf("freeze: %v", err)
 	}
 	go func() {
-		_, err := p.Order(t.Context(), Order{Action: servers.ReadyServer, Name: "d1"})
+		_, err := p.Operations().Run(t.Context(), ops.Operation{Action: servers.ReadyServer, Name: "d1"})
 		done <- err
 	}()
 	settle("the server is back", func() bool { return state(0) == servers.Up })
@@ -200,18 +202,18 @@ func TestStateful(t *testing.T) {
 	}
 
 	// The servers differ while the order still runs.
-	differ := func(status.Progress) {
-		p.report(db.group, servers.Compared{Service: db.Index, Place: "at byte 0", Delivered: true})
-		p.catchUp()
+	differ := func(ops.Progress) {
+		db.group.report(servers.Compared{Service: db.Index, Place: "at byte 0", Delivered: true})
+		p.loop.catchUp()
 	}
-	out, err := p.Order(t.Context(), Order{Action: servers.ReadyServer, Name: "d1", Progress: differ})
+	out, err := p.Operations().Run(t.Context(), ops.Operation{Action: servers.ReadyServer, Name: "d1", Progress: differ})
 	if !out.Unfinished || !strings.Contains(fmt.Sprint(err), "d1 is doubtful") || !strings.Contains(err.Error(), "at byte 0") {
 		t.Errorf("ready of a server that is %s in the end: %+v, %v", state(0), out, err)
 	}
-	if _, err := p.Order(t.Context(), Order{Action: servers.FreezeService, Name: "db"}); err != nil {
+	if _, err := p.Operations().Run(t.Context(), ops.Operation{Action: servers.FreezeService, Name: "db"}); err != nil {
 		t.Errorf("freeze: %v", err)
 	}
-	_, err = p.Order(t.Context(), Order{Action: servers.ReadyServer, Name: "d1"})
+	_, err = p.Operations().Run(t.Context(), ops.Operation{Action: servers.ReadyServer, Name: "d1"})
 	if !errors.Is(err, servers.ErrUnconfirmed) || !strings.Contains(err.Error(), "Service db is still frozen") {
 		t.Errorf("refused ready during a freeze: %v", err)
 	}
@@ -256,7 +258,7 @@ func TestOneLeg(t *testing.T) {
 		for range 5 {
 			p.observer.Lost(conn.Lost{ID: k.connections[0].ID, Service: web.ID, Leg: 1, Server: web.Servers[1].ID, Why: conn.LostEnded})
 		}
-		p.catchUp()
+		p.loop.catchUp()
 		if web.legs != want || strings.Count(fmt.Sprint(notesOf(p)), "service web") != 2-want {
 			t.Errorf("%q: %d legs, want %d; notes %q", text, web.legs, want, notesOf(p))
 		}
@@ -278,7 +280,7 @@ func TestCheckPort(t *testing.T) {
 		p.observer.CheckPort(conn.PortCheck{Addr: at, Leg: 1})
 		p.observer.CheckPort(conn.PortCheck{Addr: at, Leg: 1})
 		var got []told
-		for len(got) < len(want) && sleep(ctx, time.Millisecond) {
+		for len(got) < len(want) && wait.Sleep(ctx, time.Millisecond) {
 			got = append(got, k.events()...)
 		}
 		if !slices.Equal(kinds(got), want) || len(got) > 0 && got[0].Leg != 1 {
@@ -300,13 +302,13 @@ func TestNamesOfOneMachine(t *testing.T) {
 	if web.group != db.group {
 		t.Fatal("the services do not share their servers")
 	}
-	if err := p.writeDecisions(); err != nil {
+	if err := p.archive.write(); err != nil {
 		t.Fatal(err)
 	}
 	for _, name := range []string{"web/s1", "db/s1", "d1"} {
-		_, err := p.Order(t.Context(), Order{Action: servers.DrainServer, Name: name})
+		_, err := p.Operations().Run(t.Context(), ops.Operation{Action: servers.DrainServer, Name: name})
 		switch {
-		case name == "web/s1" && err != nil, name == "db/s1" && !errors.Is(err, ErrUnknown),
+		case name == "web/s1" && err != nil, name == "db/s1" && !errors.Is(err, ops.ErrUnknown),
 			name == "d1" && (err == nil || strings.Contains(err.Error(), "s1")):
 			t.Errorf("drain %s: %v", name, err)
 		}
@@ -314,7 +316,7 @@ func TestNamesOfOneMachine(t *testing.T) {
 	if got := summary(p); !strings.HasPrefix(got, "web/s1 drained") || !strings.Contains(got, "db/d1 up") {
 		t.Error(got)
 	}
-	if _, err := p.Order(t.Context(), Order{Action: servers.ReadyServer, Name: "web/s1"}); err != nil {
+	if _, err := p.Operations().Run(t.Context(), ops.Operation{Action: servers.ReadyServer, Name: "web/s1"}); err != nil {
 		t.Error(err)
 	}
 	for _, n := range notesOf(p) {
@@ -337,11 +339,11 @@ func TestLeaseEndsDuringWrite(t *testing.T) {
 	if err := p.VirtualIP("front").Lead(1, nil, true); err != nil {
 		t.Fatal(err)
 	}
-	if err := p.writeDecisions(); err == nil {
+	if err := p.archive.write(); err == nil {
 		t.Error("a write without a majority has succeeded")
 	}
 	ends = true
-	if err := p.writeDecisions(); err != nil {
+	if err := p.archive.write(); err != nil {
 		t.Error(err)
 	}
 }
@@ -352,14 +354,14 @@ func TestPrimaryChangesMakeOneLine(t *testing.T) {
 		p, _ := newFake(t, t.TempDir())
 		defer p.finish(t)
 		var log strings.Builder
-		p.post(func() { p.log = slog.New(slog.NewTextHandler(&log, nil)) })
+		p.loop.post(func() { p.primaries.log = slog.New(slog.NewTextHandler(&log, nil)) })
 		web := p.services[0]
 		for _, server := range []int{0, 1, 0} {
-			p.report(web.group, servers.Health{Service: web.Index, Server: server, Reason: "no answer"})
-			p.report(web.group, servers.Health{Service: web.Index, Server: server, Up: true})
+			web.group.report(servers.Health{Service: web.Index, Server: server, Reason: "no answer"})
+			web.group.report(servers.Health{Service: web.Index, Server: server, Up: true})
 		}
 		time.Sleep(2 * primarySettles)
-		p.catchUp()
+		p.loop.catchUp()
 		const want = `"primary changed" services=[web] from=s1 to=s2 changes=3`
 		if got := log.String(); strings.Count(got, "primary changed") != 1 || !strings.Contains(got, want) {
 			t.Errorf("the log lacks one line with %s:\n%s", want, got)
@@ -375,7 +377,7 @@ func TestFTPDoesNotFailOverAlone(t *testing.T) {
 	defer p.finish(t)
 	k.connections[0].Service = p.services[0].ID
 	k.events()
-	_, err := p.FailOver(t.Context(), status.ConnectionID(k.connections[0].ID))
+	_, err := p.Operations().FailOver(t.Context(), status.ConnectionID(k.connections[0].ID))
 	if sent := k.events(); err == nil || !strings.Contains(err.Error(), "uploads") || len(sent) > 0 {
 		t.Errorf("got %v, and the plane %v", err, sent)
 	}

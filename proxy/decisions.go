@@ -5,9 +5,11 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"time"
 
 	"sttcp/proxy/servers"
+	"sttcp/takeover/store"
 )
 
 const (
@@ -32,7 +34,8 @@ func encodeDecisions(groups []*group) ([]byte, error) {
 		}
 		one := saved{Decisions: encoded, Names: map[string][]string{}}
 		for _, s := range g.services {
-			one.Services, one.Names[s.Name] = append(one.Services, s.Name), s.ServerNames()
+			one.Services = append(one.Services, s.Name)
+			one.Names[s.Name] = s.ServerNames()
 		}
 		all = append(all, one)
 	}
@@ -92,77 +95,97 @@ func (v *VirtualIP) publishDecisions() {
 
 // Stored returns the decisions that the former process has stored, in the form of VirtualIP.Decisions, or nil. Call it
 // before Start.
-func (c *Controller) Stored() []byte { return c.store.Content() }
+func (c *Controller) Stored() []byte { return c.archive.store.Content() }
 
-// writeDecisionsSoon makes keepDecisions write the newest decisions.
-func (c *Controller) writeDecisionsSoon() {
+// archive keeps the decisions about all servers on disk, and in a cluster at a majority of the voters.
+type archive struct {
+	c       *Controller
+	store   *store.Store
+	unsaved chan struct{} // signals run that there are decisions to write
+}
+
+// openArchive opens the file of the decisions.
+func openArchive(c *Controller) (*archive, error) {
+	file, err := store.Open(filepath.Join(c.cfg.Node.StateDir, "servers"))
+	if errors.Is(err, store.ErrDamaged) {
+		return nil, fmt.Errorf("%w: check which servers have the same data, and remove the file; all servers will count as in sync", err)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return &archive{c: c, store: file, unsaved: make(chan struct{}, 1)}, nil
+}
+
+// writeSoon makes run write the newest decisions.
+func (a *archive) writeSoon() {
 	select {
-	case c.unsaved <- struct{}{}:
+	case a.unsaved <- struct{}{}:
 	default:
 	}
 }
 
-// keepDecisions writes the decisions whenever they have changed, until ctx ends.
-func (c *Controller) keepDecisions(ctx context.Context) {
+// run writes the decisions whenever they have changed, until ctx ends.
+func (a *archive) run(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-c.unsaved:
+		case <-a.unsaved:
 		}
-		if err := c.writeDecisions(); err != nil {
-			c.log.Error("decisions about servers cannot be written to disk; changes of stateful services' servers wait", "error", err)
-			time.AfterFunc(writeRetry, c.writeDecisionsSoon)
+		if err := a.write(); err != nil {
+			a.c.log.Error("decisions about servers cannot be written to disk; changes of stateful services' servers wait", "error", err)
+			time.AfterFunc(writeRetry, a.writeSoon)
 		}
 	}
 }
 
-// writeLastDecisions writes the decisions that keepDecisions has left unwritten when it ended, if there are any.
-func (c *Controller) writeLastDecisions() error {
-	c.catchUp()
+// writeLast writes the decisions that run has left unwritten when it ended, if there are any.
+func (a *archive) writeLast() error {
+	a.c.loop.catchUp()
 	select {
-	case <-c.unsaved:
-		return c.writeDecisions()
+	case <-a.unsaved:
+		return a.write()
 	default:
 		return nil
 	}
 }
 
-// writeDecisions writes the newest decisions to disk, and in a cluster to a majority of the voters. Then the groups
+// write writes the newest decisions to disk, and in a cluster to a majority of the voters. Then the groups
 // continue with the decisions that had to wait for this.
-func (c *Controller) writeDecisions() error {
+func (a *archive) write() error {
 	var encoded []byte
-	states, numbers := make([]*servers.Group, len(c.groups)), make([]uint64, len(c.groups))
-	err := c.call(func() (err error) {
-		for i, g := range c.groups {
-			states[i], numbers[i] = g.state, g.newest.Number
+	states, numbers := make([]*servers.Group, len(a.c.groups)), make([]uint64, len(a.c.groups))
+	err := a.c.loop.call(func() (err error) {
+		for i, g := range a.c.groups {
+			states[i] = g.state
+			numbers[i] = g.newest.Number
 		}
-		encoded, err = encodeDecisions(c.groups)
+		encoded, err = encodeDecisions(a.c.groups)
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	if err := c.store.Write(encoded); err != nil {
+	if err := a.store.Write(encoded); err != nil {
 		return err
 	}
 	var errs []error
-	for i, g := range c.groups {
-		if err := c.storeAtVoters(g); err != nil {
+	for i, g := range a.c.groups {
+		if err := g.storeAtVoters(); err != nil {
 			errs = append(errs, err)
 			continue
 		}
-		c.postResult(g, states[i], servers.Stored{Number: numbers[i]})
+		g.postResult(states[i], servers.Stored{Number: numbers[i]})
 	}
 	return errors.Join(errs...)
 }
 
 // storeAtVoters stores the decisions of the group's virtual IP on a majority of the voters, if this gateway has the lease.
-func (c *Controller) storeAtVoters(g *group) error {
+func (g *group) storeAtVoters() error {
 	if !g.leads() {
 		return nil
 	}
-	c.catchUp() // Lead may be in progress, and the decisions are the standby's until it has ended
+	g.c.loop.catchUp() // Lead may be in progress, and the decisions are the standby's until it has ended
 	ctx, cancel := context.WithTimeout(context.Background(), votersTimeout)
 	defer cancel()
 	err := g.vip.election.Store(ctx, g.vip.Decisions())

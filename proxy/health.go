@@ -9,6 +9,7 @@ import (
 	"sttcp/proxy/catalog"
 	"sttcp/proxy/conn"
 	"sttcp/proxy/servers"
+	"sttcp/proxy/wait"
 )
 
 // This file carries the health of servers through starts, reloads and takeovers.
@@ -22,8 +23,8 @@ func (c *Controller) AwaitChecks(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, firstChecksTime)
 	defer cancel()
 	hasUnchecked := func(s *service) bool { return !s.health.KnowsAll() }
-	_ = poll(ctx, func() bool { return !slices.ContainsFunc(c.services, hasUnchecked) }) // slow checks count when they end
-	c.catchUp()
+	_ = wait.Poll(ctx, func() bool { return !slices.ContainsFunc(c.services, hasUnchecked) }) // slow checks count when they end
+	c.loop.catchUp()
 }
 
 // addedServers returns the value of servers.Start.Added. A new server of a stateful service is stale instead.
@@ -38,12 +39,10 @@ func (g *group) addedServers() (added []servers.Health) {
 	return added
 }
 
-// holdBackAdded keeps clients from added servers between setServices and the groups' first effects.
-func (c *Controller) holdBackAdded() (err error) {
-	for _, g := range c.groups {
-		for _, added := range g.addedServers() {
-			err = errors.Join(err, c.datapath.SetServer(g.services[added.Service].Servers[added.Server].ID, conn.ServerDrained))
-		}
+// holdBackAdded keeps clients from added servers between setServices and the group's first effects.
+func (g *group) holdBackAdded() (err error) {
+	for _, added := range g.addedServers() {
+		err = errors.Join(err, g.c.datapath.SetServer(g.services[added.Service].Servers[added.Server].ID, conn.ServerDrained))
 	}
 	return err
 }
@@ -66,13 +65,13 @@ func (g *group) noteHealthElsewhere() {
 	}
 }
 
-// applyOwnHealth replaces what another gateway has found about a group's servers by what this one is sure of. A stateful
+// applyOwnHealth replaces what another gateway has found about the group's servers by what this one is sure of. A stateful
 // server is not marked down, because it may pass the checks from the virtual IP. It runs in the loop.
-func (c *Controller) applyOwnHealth(g *group) {
+func (g *group) applyOwnHealth() {
 	for _, s := range g.services {
 		for server := range s.Servers {
 			if own, isSure := s.health.Finding(server); isSure && (own.Up || !s.Config.Stateful) {
-				c.step(g, own)
+				g.step(own)
 			}
 		}
 	}

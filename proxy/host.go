@@ -11,6 +11,7 @@ import (
 	"sttcp/proxy/ipsec"
 	"sttcp/proxy/route"
 	"sttcp/proxy/status"
+	"sttcp/proxy/wait"
 )
 
 const (
@@ -45,7 +46,7 @@ func (c *Controller) PrepareHost() (missing []string, err error) {
 	c.routes.Store(routes)
 	err = errors.Join(err, c.datapath.SetRoutes(routes.ForPlane))
 	if !routes.HasSameRoutes(former) {
-		err = errors.Join(err, c.call(c.setServices))
+		err = errors.Join(err, c.loop.call(c.setServices))
 	}
 	return missing, err
 }
@@ -98,7 +99,7 @@ type chore struct {
 // repeat does chores at an interval until ctx ends. It logs an error only if it differs from the chore's last one.
 func (c *Controller) repeat(ctx context.Context, interval time.Duration, chores ...chore) {
 	lastErrors := make([]string, len(chores))
-	for sleep(ctx, interval) {
+	for wait.Sleep(ctx, interval) {
 		for i, each := range chores {
 			text := ""
 			if err := each.do(); err != nil {
@@ -139,7 +140,7 @@ func (c *Controller) handshakeLogger() func() error {
 			return nil
 		}
 		next = time.Now().Add(handshakesEvery)
-		for _, finding := range status.Handshakes(c.catalog(), c.datapath.Census) {
+		for _, finding := range status.Handshakes(c.source().InTable(latestOf(c.services))) {
 			c.log.Warn("new connections get no answer", "problem", finding.Text)
 			next = time.Now().Add(handshakesPause)
 		}

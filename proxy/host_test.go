@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"sttcp/proxy/conn"
+	"sttcp/proxy/ops"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/status"
 )
@@ -66,15 +67,15 @@ func TestOutageNotes(t *testing.T) {
 	expect := func(want status.Kind) {
 		t.Helper()
 		if findingOf(p, want).Service != "web" {
-			t.Errorf("findings: %+v; want %s", p.Findings(), want)
+			t.Errorf("findings: %+v; want %s", reporterOf(p).Findings(), want)
 		}
 	}
 	for i := range web.Servers {
-		p.report(web.group, servers.Health{Service: web.Index, Server: i, Reason: "health check failed"})
+		web.group.report(servers.Health{Service: web.Index, Server: i, Reason: "health check failed"})
 	}
 	expect(status.NoHealthyServer)
 	for _, name := range []string{"web/s1", "web/s2"} {
-		if _, err := p.Order(t.Context(), Order{Action: servers.MaintServer, Name: name, Confirmed: true}); err != nil {
+		if _, err := p.Operations().Run(t.Context(), ops.Operation{Action: servers.MaintServer, Name: name, Confirmed: true}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -89,7 +90,7 @@ func TestDropsAreFound(t *testing.T) {
 		before := findingOf(p, kind)
 		k.dropped[counter]++
 		if err := p.updateDrops(); err != nil || before.Text != "" || findingOf(p, kind).Text == "" {
-			t.Errorf("%s: before %q, then %+v, %v", counter, before.Text, p.Findings(), err)
+			t.Errorf("%s: before %q, then %+v, %v", counter, before.Text, reporterOf(p).Findings(), err)
 		}
 	}
 }

@@ -24,6 +24,7 @@ import (
 	netlab "sttcp/e2e/lab"
 	"sttcp/e2e/lab/labtest"
 	"sttcp/proxy/intercept"
+	"sttcp/proxy/wait"
 )
 
 // gatewayFile is an environment variable with the path of a configuration file. If it is set, the test binary
@@ -305,7 +306,7 @@ func TestInterception(t *testing.T) {
 	l.run(t, "ip netns exec NS-g nft flush ruleset")
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
-	if err := poll(ctx, func() bool { return counted() != "" }); err != nil {
+	if err := wait.Poll(ctx, func() bool { return counted() != "" }); err != nil {
 		t.Errorf("wait for the restored table: %v", err)
 	}
 	byRule("after a reload of the firewall")

@@ -4,11 +4,14 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"slices"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"sttcp/configs"
 	"sttcp/proxy/conn"
+	"sttcp/proxy/ops"
 	"sttcp/proxy/servers"
 )
 
@@ -20,7 +23,7 @@ func TestLeasePathDoesNotWaitForTheLoop(t *testing.T) {
 		defer p.finish(t)
 		release := make(chan struct{})
 		defer close(release)
-		p.post(func() { <-release })
+		p.loop.post(func() { <-release })
 		err := errors.Join(p.VirtualIP("front").SetStandby(false), p.VirtualIP("front").SetLease(1), p.VirtualIP("front").SetLease(0))
 		if _, others := p.VirtualIP("front").Unreached(); err != nil || !others || len(p.VirtualIP("front").Decisions()) == 0 {
 			t.Errorf("error %v, reaches servers: %v, decisions %q", err, others, p.VirtualIP("front").Decisions())
@@ -39,6 +42,37 @@ func (e fakeElection) Store(ctx context.Context, decisions []byte) error {
 func (fakeElection) IsReachedElsewhere(string) bool { return false }
 func (fakeElection) Active() string                 { return "" }
 
+func TestStatusDoesNotWaitForTheLoop(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, _ := newFake(t, t.TempDir())
+		defer p.finish(t)
+		blocked := make(chan struct{})
+		defer close(blocked)
+		p.loop.post(func() { <-blocked })
+		r := p.Reporter()
+		if !r.Services()[0].Protected || len(r.Servers()) == 0 || len(r.Findings()) == 0 || len(slices.Collect(r.Connections)) != 1 {
+			t.Errorf("services %+v, findings %+v", r.Services(), r.Findings())
+		}
+	})
+}
+
+// The published state of an idle service must change when its last difference no longer counts.
+func TestDifferencesExpire(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, _ := newFake(t, t.TempDir())
+		defer p.finish(t)
+		for _, isProtected := range []bool{false, false, true} {
+			if !isProtected {
+				p.services[0].group.report(servers.Compared{Place: "byte 7"})
+			}
+			time.Sleep(6 * time.Minute)
+			if got := reporterOf(p).Services()[0]; got.Protected != isProtected {
+				t.Errorf("want protected %t: %+v", isProtected, got)
+			}
+		}
+	})
+}
+
 // newLeader returns a Controller that has the lease. Its write of the first decisions waits for the voters until
 // finishWrite is called.
 func newLeader(t *testing.T) (p *Controller, k *fakeKernel, finishWrite func()) {
@@ -49,14 +83,14 @@ func newLeader(t *testing.T) (p *Controller, k *fakeKernel, finishWrite func()) 
 	if err := p.VirtualIP("front").Lead(1, nil, true); err != nil {
 		t.Fatal(err)
 	}
-	go func() { written <- p.writeDecisions() }()
+	go func() { written <- p.archive.write() }()
 	synctest.Wait()
 	return p, k, func() {
 		close(voters)
 		if err := <-written; err != nil {
 			t.Error(err)
 		}
-		p.catchUp()
+		p.loop.catchUp()
 	}
 }
 
@@ -65,8 +99,8 @@ func TestLoopDoesNotWaitForVoters(t *testing.T) {
 		p, _, finishWrite := newLeader(t)
 		defer p.finish(t)
 		defer finishWrite()
-		p.report(p.services[0].group, servers.Health{Server: 1, Reason: "no answer"})
-		if got := p.Servers()[1].State; got != servers.Down {
+		p.services[0].group.report(servers.Health{Server: 1, Reason: "no answer"})
+		if got := reporterOf(p).Servers()[1].State; got != servers.Down {
 			t.Errorf("the server is %s", got)
 		}
 	})
@@ -115,7 +149,7 @@ func TestVotersDoNotGetDecisionsOfStandby(t *testing.T) {
 		}})
 		written := make(chan error, 1)
 		p.datapath = pausedKernel{k, func() {
-			go func() { written <- p.storeAtVoters(p.services[2].group) }()
+			go func() { written <- p.services[2].group.storeAtVoters() }()
 			synctest.Wait()
 		}}
 		if err := errors.Join(p.VirtualIP("front").Lead(1, nil, true), <-written); err != nil {
@@ -129,15 +163,15 @@ func TestDetachWritesLastDecisions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
 		p, k := newFake(t, dir)
-		p.parts.start(p.keepDecisions)
+		p.parts.start(p.archive.run)
 		p.parts.start(func(ctx context.Context) {
 			<-ctx.Done()
-			p.report(p.services[2].group, servers.Compared{Place: "byte 7", Delivered: true})
+			p.services[2].group.report(servers.Compared{Place: "byte 7", Delivered: true})
 		})
 		synctest.Wait()
 		p.Detach()
 		p.loop.end()
-		if err := p.store.Close(); err != nil {
+		if err := p.archive.store.Close(); err != nil {
 			t.Fatal(err)
 		}
 		after := next(t, dir, k)
@@ -151,7 +185,7 @@ func TestDetachWritesLastDecisions(t *testing.T) {
 func TestOrderAfterCloseFails(t *testing.T) {
 	p, k := newFake(t, t.TempDir())
 	p.finish(t)
-	_, err := p.Order(t.Context(), Order{Action: servers.MaintServer, Name: "web/s1", Confirmed: true})
+	_, err := p.Operations().Run(t.Context(), ops.Operation{Action: servers.MaintServer, Name: "web/s1", Confirmed: true})
 	if !errors.Is(err, errClosed) || k.servers[p.services[0].Servers[0].ID] != conn.ServerUp {
 		t.Errorf("error %v, servers %v", err, k.servers)
 	}

@@ -7,12 +7,12 @@ import (
 	"time"
 
 	"sttcp/proxy/conn"
+	"sttcp/proxy/ops"
 	"sttcp/proxy/servers"
-	"sttcp/proxy/status"
 )
 
 // reasons returns the reasons of the connections that an order lists.
-func reasons(outcome status.Outcome) string {
+func reasons(outcome ops.Outcome) string {
 	var all []string
 	for _, r := range outcome.Remaining {
 		all = append(all, r.Reason)
@@ -40,18 +40,18 @@ func TestDrainWaits(t *testing.T) {
 	p, k := newFake(t, t.TempDir())
 	defer p.finish(t)
 	k.connections[0].Legs[1].Up = false
-	drain := Order{Action: servers.DrainServer, Name: "web/s1", Timeout: time.Millisecond}
-	outcome, err := p.Order(t.Context(), drain)
-	if !errors.Is(err, errTimeout) || !outcome.Unfinished || reasons(outcome) != "it continues without s2" {
+	drain := ops.Operation{Action: servers.DrainServer, Name: "web/s1", Timeout: time.Millisecond}
+	outcome, err := p.Operations().Run(t.Context(), drain)
+	if !errors.Is(err, ops.ErrTimeout) || !outcome.Unfinished || reasons(outcome) != "it continues without s2" {
 		t.Errorf("after the timeout: %+v, %v", outcome, err)
 	}
 	drain.Timeout = time.Minute
-	drain.Progress = func(progress status.Progress) {
+	drain.Progress = func(progress ops.Progress) {
 		if progress.Waiting == "until no connection needs web/s1: 1 to go" {
 			k.connections = nil
 		}
 	}
-	if outcome, err := p.Order(t.Context(), drain); err != nil || !strings.Contains(outcome.Summary, "it is safe") {
+	if outcome, err := p.Operations().Run(t.Context(), drain); err != nil || !strings.Contains(outcome.Summary, "it is safe") {
 		t.Errorf("after the connection's end: %+v, %v", outcome, err)
 	}
 }

@@ -15,8 +15,11 @@ import (
 	"testing"
 	"time"
 
+	"sttcp/proxy/ops"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/status"
+	"sttcp/proxy/survey"
+	"sttcp/proxy/wait"
 )
 
 // The tests of this file give orders to a gateway with the real plane. Its service has requests and answers of one line.
@@ -33,7 +36,7 @@ type testOrder struct {
 type reply struct {
 	Waiting string // only in progress
 
-	status.Outcome
+	ops.Outcome
 	Error       string
 	Service     status.Service
 	Servers     []status.Server
@@ -49,18 +52,18 @@ func serveOrders(p *Controller) {
 		if err != nil {
 			return
 		}
-		progress := func(news status.Progress) {
+		progress := func(news ops.Progress) {
 			if news.Waiting != "" {
 				_ = out.Encode(reply{Waiting: news.Waiting})
 			}
 		}
 		if o.Action != "" {
-			r.Outcome, err = p.Order(context.Background(), Order{o.Action, o.Name, o.Confirmed, o.Timeout, progress})
+			r.Outcome, err = p.Operations().Run(context.Background(), ops.Operation{Action: o.Action, Name: o.Name, Confirmed: o.Confirmed, Timeout: o.Timeout, Progress: progress})
 		}
 		if err != nil {
 			r.Error = err.Error()
 		}
-		r.Service, r.Servers, r.Connections = p.Services()[0], p.Servers(), slices.Collect(p.Connections)
+		r.Service, r.Servers, r.Connections = reporterOf(p).Services()[0], reporterOf(p).Servers(), slices.Collect(reporterOf(p).Connections)
 		_ = out.Encode(r)
 	}
 }
@@ -115,8 +118,10 @@ func (g *gateway) must(t *testing.T, action servers.Action, name string) reply {
 func (g *gateway) until(t *testing.T, what string, holds func(reply) bool) {
 	t.Helper()
 	var last reply
-	if err := wait(t.Context(), what, func() bool { last = g.try(t, testOrder{}); return holds(last) }); err != nil {
-		t.Fatalf("%v: %+v", err, last)
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	defer cancel()
+	if err := wait.Poll(ctx, func() bool { last = g.try(t, testOrder{}); return holds(last) }); err != nil {
+		t.Fatalf("wait %s: %v: %+v", what, err, last)
 	}
 }
 
@@ -128,7 +133,7 @@ func (g *gateway) untilFollowed(t *testing.T, n int) {
 
 // lists reports whether an order lists a client's connection.
 func lists(r reply, c net.Conn) bool {
-	return slices.ContainsFunc(r.Remaining, func(row status.Remaining) bool { return slices.Contains(row.Clients, c.LocalAddr().String()) })
+	return slices.ContainsFunc(r.Remaining, func(row survey.Remaining) bool { return slices.Contains(row.Clients, c.LocalAddr().String()) })
 }
 
 // lineServer answers "who" with its name, "role" with its role, and other lines with themselves.
@@ -343,7 +348,7 @@ func TestDrainLeavesIdleConnections(t *testing.T) {
 	g := l.gatewayWith(t, "lag: {limit: 20s}", "health: {timeout: 20s}", "release: both")
 	c := l.dial(t)
 	echo(t, c, "before")
-	g.until(t, "until the connection is idle", func(r reply) bool { return r.Connections[0].IdleMS > 2*restFor.Milliseconds() })
+	g.until(t, "until the connection is idle", func(r reply) bool { return r.Connections[0].IdleMS > 2*survey.RestFor.Milliseconds() })
 	g.must(t, servers.DrainServer, "s1")
 	g.until(t, "until the connection has left s1", func(r reply) bool { return r.Servers[0].Legs == 0 })
 	echo(t, c, "after")

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"sttcp/proxy/conn"
+	"sttcp/proxy/ops"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/status"
 )
@@ -16,7 +17,7 @@ import (
 func TestCommandsAgreeAboutRisk(t *testing.T) {
 	type change func(*Controller, *conn.Conn)
 	backupFails := func(p *Controller, _ *conn.Conn) {
-		p.report(p.services[0].group, servers.Health{Server: 1, Reason: "health check failed"})
+		p.services[0].group.report(servers.Health{Server: 1, Reason: "health check failed"})
 	}
 	for _, tc := range []struct {
 		name      string
@@ -60,26 +61,26 @@ func TestCommandsAgreeAboutRisk(t *testing.T) {
 // objectionOf returns what a command says against the loss of web/s1, or "".
 func objectionOf(t *testing.T, p *Controller, command string) string {
 	t.Helper()
-	listed := slices.Collect(p.Connections)[0]
+	listed := slices.Collect(reporterOf(p).Connections)[0]
 	switch command {
 	case "drain":
-		outcome, err := p.Order(t.Context(), Order{Action: servers.DrainServer, Name: "web/s1"})
+		outcome, err := p.Operations().Run(t.Context(), ops.Operation{Action: servers.DrainServer, Name: "web/s1"})
 		if isSafe := strings.Contains(outcome.Summary, "it is safe"); err != nil || isSafe != (reasons(outcome) == "") {
 			t.Errorf("drain: %+v, %v", outcome, err)
 		}
 		return reasons(outcome)
 	case "maint":
-		if _, err := p.Order(t.Context(), Order{Action: servers.MaintServer, Name: "web/s1"}); err != nil {
+		if _, err := p.Operations().Run(t.Context(), ops.Operation{Action: servers.MaintServer, Name: "web/s1"}); err != nil {
 			return err.Error()
 		}
 		return ""
 	case "failover":
-		if _, err := p.FailOver(t.Context(), listed.ID); !errors.Is(err, errEnded) { // the fake ends it when it gets the command
+		if _, err := p.Operations().FailOver(t.Context(), listed.ID); !errors.Is(err, ops.ErrEnded) { // the fake ends it when it gets the command
 			return err.Error()
 		}
 		return ""
 	}
-	if isCounted := p.Services()[0].ProtectedConnections == 1; isCounted != listed.Protected {
+	if isCounted := reporterOf(p).Services()[0].ProtectedConnections == 1; isCounted != listed.Protected {
 		t.Errorf("the service counts it as protected: %v; but %+v", isCounted, listed)
 	}
 	return listed.Unprotected
@@ -101,24 +102,24 @@ func TestOneLegIsHealthy(t *testing.T) {
 	k.connections[0].Legs = k.connections[0].Legs[:1]
 	check := func(want status.Survival) {
 		t.Helper()
-		web := p.Services()[0]
-		hasFinding := slices.ContainsFunc(p.Findings(), func(f status.Finding) bool { return f.Service == "web" })
+		web := reporterOf(p).Services()[0]
+		hasFinding := slices.ContainsFunc(reporterOf(p).Findings(), func(f status.Finding) bool { return f.Service == "web" })
 		if web.Prognosis.Survives != want || hasFinding == want.IsAsConfigured() || web.Protected || web.ProtectedConnections > 0 {
 			t.Errorf("%+v with the findings %q, want %s", web, notesOf(p), want)
 		}
 	}
 	check(status.SurvivalOneLeg)
-	p.report(p.services[0].group, servers.Health{Server: 1, Reason: "health check failed"})
+	p.services[0].group.report(servers.Health{Server: 1, Reason: "health check failed"})
 	check(status.SurvivalNo)
-	p.report(p.services[0].group, servers.Health{Server: 1, Reason: "it is a replica", Declines: true})
+	p.services[0].group.report(servers.Health{Server: 1, Reason: "it is a replica", Declines: true})
 	check(status.SurvivalOneLeg)
 }
 
 // TestWebServerIsNoReplica checks that a web server whose check gets a 502 is a finding, also without resume.
 func TestWebServerIsNoReplica(t *testing.T) {
 	p, _ := newFakeWeb(t, "protocol: http", "session: {on_failure: close}")
-	p.report(p.services[0].group, servers.Health{Server: 1, Reason: "status 502", Declines: true})
-	if got := p.Services()[0].Prognosis; got.Survives != status.SurvivalNo {
+	p.services[0].group.report(servers.Health{Server: 1, Reason: "status 502", Declines: true})
+	if got := reporterOf(p).Services()[0].Prognosis; got.Survives != status.SurvivalNo {
 		t.Errorf("the prognosis is %+v", got)
 	}
 }
@@ -138,7 +139,7 @@ func TestOnlyWrittenHTTPRepeats(t *testing.T) {
 		{[]string{"session: {replay: nothing, framing: http}"}, true},
 	} {
 		p, _ := newFakeWeb(t, tc.keys...)
-		if got := p.forPlane(p.services[0]).Resumes; got != tc.repeats {
+		if got := p.services[0].forPlane().Resumes; got != tc.repeats {
 			t.Errorf("%q: resume is %t", tc.keys, got)
 		}
 	}

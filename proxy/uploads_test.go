@@ -45,7 +45,7 @@ func TestMissedUpload(t *testing.T) {
 
 		after := start(t, config, dir, k)
 		var got []string
-		for _, s := range after.Servers() {
+		for _, s := range reporterOf(after).Servers() {
 			if s.Service == "files" {
 				got = append(got, string(s.State))
 			}

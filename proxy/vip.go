@@ -43,8 +43,8 @@ func (c *Controller) VirtualIP(name string) *VirtualIP { return c.vips[name] }
 // SetElection connects the virtual IP to a cluster. Call it before Controller.Start and Lead.
 func (v *VirtualIP) SetElection(election Election) { v.election = election }
 
-// whereToOrder tells the operator of a standby which gateway takes the commands about the virtual IP.
-func (v *VirtualIP) whereToOrder() string {
+// whereActive tells the operator of a standby which gateway takes the commands about the virtual IP.
+func (v *VirtualIP) whereActive() string {
 	if active := v.election.Active(); active != "" {
 		return fmt.Sprintf("%s is the active gateway of virtual IP %s; run the command there", active, v.cfg.Name)
 	}
@@ -52,11 +52,11 @@ func (v *VirtualIP) whereToOrder() string {
 }
 
 // leads reports whether this gateway has the lease to decide about the group's stateful services.
-func (g *group) leads() bool { return g.vip.hasLease.Load() && g.isStateful() }
+func (g *group) leads() bool { return g.vip.hasLease.Load() && g.catalog.IsStateful() }
 
 // isPassive reports whether another gateway decides about the group's servers.
-func (c *Controller) isPassive(g *group) bool {
-	return c.cfg.Cluster != nil && g.isStateful() && !g.leads()
+func (g *group) isPassive() bool {
+	return g.c.cfg.Cluster != nil && g.catalog.IsStateful() && !g.leads()
 }
 
 // SetStandby sets whether another gateway is active for the virtual IP. The error joins those of its services.
@@ -67,7 +67,7 @@ func (v *VirtualIP) SetStandby(standby bool) (err error) {
 	}
 	wasStandby := v.isStandby.Swap(standby)
 	for _, s := range v.services {
-		err = errors.Join(err, c.setStandby(s, standby))
+		err = errors.Join(err, s.setStandby(standby))
 		if standby {
 			c.keeper.StandBy(s.ID, func() { c.joiner.SetStandby(s.ID, true) })
 		} else {
@@ -133,14 +133,14 @@ func (v *VirtualIP) ApplyDecisions(encoded []byte) error {
 	if err != nil {
 		return err
 	}
-	return v.c.call(func() error {
+	return v.c.loop.call(func() error {
 		for _, g := range v.groups {
 			if v.isStandby.Load() && !g.leads() {
 				decisions := g.formerDecisions(byService)
-				v.continueFrom(g, decisions, servers.Start{Ballot: decisions.Ballot, Plane: decisions.Plane, Active: decisions.Primary})
+				g.continueFrom(decisions, servers.Start{Ballot: decisions.Ballot, Plane: decisions.Plane, Active: decisions.Primary})
 			}
 		}
-		v.c.writeDecisionsSoon() // this gateway may run without the cluster later
+		v.c.archive.writeSoon() // this gateway may run without the cluster later
 		return nil
 	})
 }
@@ -154,13 +154,13 @@ func (v *VirtualIP) Lead(ballot uint64, encoded []byte, inSync bool) error {
 	if err != nil {
 		return err
 	}
-	return v.c.call(func() error {
+	return v.c.loop.call(func() error {
 		v.hasLease.Store(true)
 		for _, g := range v.groups {
-			if !g.isStateful() {
+			if !g.catalog.IsStateful() {
 				continue
 			}
-			decisions, start := g.formerDecisions(byService), g.start(v.c.datapath)
+			decisions, start := g.formerDecisions(byService), g.start()
 			start.Ballot = ballot
 			if inSync && decisions.Plane != "" {
 				start.Plane = decisions.Plane
@@ -169,25 +169,26 @@ func (v *VirtualIP) Lead(ballot uint64, encoded []byte, inSync bool) error {
 			if start.Active == "" || v.isStandby.Load() {
 				start.Active = decisions.Primary
 			}
-			v.continueFrom(g, decisions, start)
+			g.continueFrom(decisions, start)
 		}
 		return nil
 	})
 }
 
-// continueFrom makes a group continue from the decisions of another gateway. It runs in the loop.
-func (v *VirtualIP) continueFrom(g *group, decisions servers.Decisions, start servers.Start) {
-	state, effects := servers.New(g.config(), decisions, start, time.Now())
-	g.state = state
-	g.newest = state.Decisions()
+// continueFrom makes the group continue from the decisions of another gateway. It runs in the loop.
+func (g *group) continueFrom(decisions servers.Decisions, start servers.Start) {
+	var effects []servers.Effect
+	g.state, effects = servers.New(g.catalog, decisions, start, time.Now())
+	g.newest = g.state.Decisions()
 	g.counting = nil
 	g.noteHealthElsewhere()
-	v.publishDecisions()
-	if v.c.isPassive(g) {
+	g.vip.publishDecisions()
+	if g.isPassive() {
+		g.publish()
 		return
 	}
-	v.c.carryOut(g, effects)
-	v.c.applyOwnHealth(g)
+	g.carryOut(effects)
+	g.applyOwnHealth()
 }
 
 // SetLease sets the time until which the plane may answer clients of stateful services, in nanoseconds of

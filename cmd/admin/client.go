@@ -14,6 +14,7 @@ import (
 
 	"sttcp/cluster"
 	"sttcp/cmd/admin/events"
+	"sttcp/proxy/ops"
 	"sttcp/proxy/status"
 )
 
@@ -119,8 +120,8 @@ func (c *Client) Kill(ctx context.Context, o KillOrder) (int, error) {
 }
 
 // FailOver drops the primary leg of the only connection that matches f, and returns the result.
-func (c *Client) FailOver(ctx context.Context, f ConnFilter) (status.Failover, error) {
-	return call[status.Failover](ctx, c, "failover", f)
+func (c *Client) FailOver(ctx context.Context, f ConnFilter) (ops.Failover, error) {
+	return call[ops.Failover](ctx, c, "failover", f)
 }
 
 // Switchover hands a virtual IP over and returns its new status.

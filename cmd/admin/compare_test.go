@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"sttcp/proxy/capture"
-	"sttcp/proxy/status"
+	"sttcp/proxy/ops"
 )
 
 // idleCapture has one record, and then waits for its end.
@@ -80,10 +80,10 @@ func (s *stuck) Next(context.Context) ([]capture.Record, error) {
 	return []capture.Record{{Kind: capture.Data, Data: make([]byte, 4<<20)}}, nil
 }
 
-func (s *stuck) FailOver(ctx context.Context, _ uint64) (status.Failover, error) {
+func (s *stuck) FailOver(ctx context.Context, _ uint64) (ops.Failover, error) {
 	close(s.began)
 	<-ctx.Done()
-	return status.Failover{}, ctx.Err()
+	return ops.Failover{}, ctx.Err()
 }
 
 // Neither `sttcp compare | less` nor a failover that waits may make the gateway's stop fail.

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"sttcp/proxy/ops"
 	"sttcp/proxy/status"
 )
 
@@ -111,7 +112,7 @@ func (s *Server) errNoMatch() error {
 }
 
 // failOver drops the primary leg of the only connection that matches.
-func (s *Server) failOver(ctx context.Context, f ConnFilter) (done status.Failover, err error) {
+func (s *Server) failOver(ctx context.Context, f ConnFilter) (done ops.Failover, err error) {
 	var last status.Connection
 	matches := 0
 	err = f.find(s.backend, func(c status.Connection) { last, matches = c, matches+1 })

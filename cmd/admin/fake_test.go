@@ -17,8 +17,8 @@ import (
 
 	"sttcp/cluster"
 	"sttcp/cmd/admin/events"
-	"sttcp/proxy"
 	"sttcp/proxy/datapath"
+	"sttcp/proxy/ops"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/status"
 )
@@ -90,8 +90,8 @@ func (f *fake) Connections(yield func(status.Connection) bool) {
 	}})(yield)
 }
 
-func (f *fake) FailOver(context.Context, uint64) (status.Failover, error) {
-	return status.Failover{}, nil
+func (f *fake) FailOver(context.Context, uint64) (ops.Failover, error) {
+	return ops.Failover{}, nil
 }
 
 func (f *fake) Kill(_ context.Context, ids []uint64) error {
@@ -101,9 +101,9 @@ func (f *fake) Kill(_ context.Context, ids []uint64) error {
 	return nil
 }
 
-func (f *fake) Order(_ context.Context, o proxy.Order) (status.Outcome, error) {
+func (f *fake) Run(_ context.Context, o ops.Operation) (ops.Outcome, error) {
 	cost, err := f.order(o.Action, o.Name, o.Confirmed)
-	return status.Outcome{Cost: cost}, err
+	return ops.Outcome{Cost: cost}, err
 }
 
 func (f *fake) order(op servers.Action, name string, confirmed bool) ([]string, error) {
@@ -123,7 +123,7 @@ func (f *fake) set(name string, state servers.State) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.state[name] == "" {
-		return fmt.Errorf("server %q: %w", name, proxy.ErrUnknown)
+		return fmt.Errorf("server %q: %w", name, ops.ErrUnknown)
 	}
 	f.calls = append(f.calls, name+" "+string(state))
 	f.state[name] = state
@@ -134,7 +134,7 @@ func (f *fake) freeze(name string, on bool) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if name != "web" {
-		return fmt.Errorf("service %q: %w", name, proxy.ErrUnknown)
+		return fmt.Errorf("service %q: %w", name, ops.ErrUnknown)
 	}
 	f.frozen = on
 	return nil
@@ -156,7 +156,7 @@ func (f *fake) Switchover(o SwitchoverOrder) error {
 	defer f.mu.Unlock()
 	switch {
 	case vip != "front":
-		return fmt.Errorf("virtual IP %q: %w", vip, proxy.ErrUnknown)
+		return fmt.Errorf("virtual IP %q: %w", vip, ops.ErrUnknown)
 	case to == "g1":
 		return errors.New("hand over front: g1 has it")
 	}

@@ -10,9 +10,8 @@ import (
 	"slices"
 	"time"
 
-	"sttcp/proxy"
+	"sttcp/proxy/ops"
 	"sttcp/proxy/servers"
-	"sttcp/proxy/status"
 )
 
 // streamType is the media type of an answer with several lines of JSON. A client that accepts it gets the progress of an
@@ -21,7 +20,7 @@ const streamType = "application/x-ndjson"
 
 // orderLine is a line of such an answer. The last line has no Progress.
 type orderLine struct {
-	Progress *status.Progress `json:"progress,omitempty"`
+	Progress *ops.Progress `json:"progress,omitempty"`
 	Ordered
 	Error string `json:"error,omitempty"`
 }
@@ -42,7 +41,7 @@ func (s *Server) serveOrder(w http.ResponseWriter, r *http.Request) {
 		_ = sendLine(w, line, 5*time.Second) // an error means that the client has disconnected, which ends the request's context
 	}
 	var last orderLine
-	last.Ordered, err = s.order(r.Context(), o, func(p status.Progress) { send(orderLine{Progress: &p}) })
+	last.Ordered, err = s.order(r.Context(), o, func(p ops.Progress) { send(orderLine{Progress: &p}) })
 	if err != nil {
 		last.Error = err.Error()
 	}
@@ -63,14 +62,14 @@ func (s *Server) untilClosing(ctx context.Context) (context.Context, context.Can
 }
 
 // order carries out a command about a server or a service, and returns the servers that it names or has changed.
-func (s *Server) order(ctx context.Context, o Order, progress func(status.Progress)) (out Ordered, err error) {
+func (s *Server) order(ctx context.Context, o Order, progress func(ops.Progress)) (out Ordered, err error) {
 	if !slices.Contains(servers.Actions, o.Op) {
 		return out, fmt.Errorf("op %q is not one of %v", o.Op, servers.Actions)
 	}
 	ctx, cancel := s.untilClosing(ctx)
 	defer cancel()
 	before := s.backend.Servers()
-	out.Outcome, err = s.backend.Order(ctx, proxy.Order{
+	out.Outcome, err = s.backend.Run(ctx, ops.Operation{
 		Action: o.Op, Name: o.Name, Confirmed: o.Confirmed, Timeout: o.timeout(), Progress: progress,
 	})
 	if err != nil && !out.Unfinished {
@@ -89,8 +88,8 @@ func (o Order) timeout() time.Duration { return time.Duration(max(0, o.TimeoutMS
 
 // Order sends an order about a server or a service, and returns its result, also beside an error of the order. Meanwhile
 // it calls progress, which may be nil.
-func (c *Client) Order(ctx context.Context, o Order, progress func(status.Progress)) (Ordered, error) {
-	ctx, cancel := context.WithTimeout(ctx, 2*max(o.timeout(), proxy.LongestDefaultTimeout)+timeout) // an order can wait twice
+func (c *Client) Order(ctx context.Context, o Order, progress func(ops.Progress)) (Ordered, error) {
+	ctx, cancel := context.WithTimeout(ctx, 2*max(o.timeout(), ops.LongestDefaultTimeout)+timeout) // an order can wait twice
 	defer cancel()
 	body, err := c.send(ctx, "order", streamType, o)
 	if err != nil {

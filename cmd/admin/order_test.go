@@ -6,9 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"sttcp/proxy"
+	"sttcp/proxy/ops"
 	"sttcp/proxy/servers"
-	"sttcp/proxy/status"
 )
 
 // waiting is a node whose orders report their timeout as progress, and then wait until their context ends.
@@ -17,11 +16,11 @@ type waiting struct {
 	ended chan struct{}
 }
 
-func (w waiting) Order(ctx context.Context, o proxy.Order) (status.Outcome, error) {
+func (w waiting) Run(ctx context.Context, o ops.Operation) (ops.Outcome, error) {
 	defer close(w.ended)
-	o.Progress(status.Progress{Waiting: o.Timeout.String()})
+	o.Progress(ops.Progress{Waiting: o.Timeout.String()})
 	<-ctx.Done()
-	return status.Outcome{Unfinished: true}, context.Cause(ctx)
+	return ops.Outcome{Unfinished: true}, context.Cause(ctx)
 }
 
 var longDrain = Order{Name: "s1", Op: servers.DrainServer, TimeoutMS: time.Hour.Milliseconds()}
@@ -32,7 +31,7 @@ func TestOrderStopsWaitingWithItsClient(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	got := ""
-	_, err := dial(t, serveUnix(t, node), "").Order(ctx, longDrain, func(p status.Progress) { got = p.Waiting; cancel() })
+	_, err := dial(t, serveUnix(t, node), "").Order(ctx, longDrain, func(p ops.Progress) { got = p.Waiting; cancel() })
 	if err == nil || got != "1h0m0s" {
 		t.Errorf("progress %q, error %v", got, err)
 	}
@@ -43,7 +42,7 @@ func TestOrderStopsWaitingWithItsClient(t *testing.T) {
 func TestOrderDoesNotDelayClose(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "admin.sock")
 	s := serve(t, waiting{newFake(), make(chan struct{})}, Options{Network: "unix", Address: path})
-	done, err := dial(t, path, "").Order(t.Context(), longDrain, func(status.Progress) {
+	done, err := dial(t, path, "").Order(t.Context(), longDrain, func(ops.Progress) {
 		if err := s.Close(t.Context()); err != nil {
 			t.Error(err)
 		}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"sttcp/configs"
+	"sttcp/proxy/catalog"
 	"sttcp/proxy/conn"
 	"sttcp/proxy/join"
 	"sttcp/proxy/protocol/session"
@@ -45,7 +46,8 @@ func newGateway(t *testing.T, memory, journalLimit int) *gateway {
 	rules := session.NewRules(&configs.Service{Session: configs.Session{Replay: configs.ReplayAll, Limit: journalLimit}})
 	budget := &join.Budget{Limit: memory}
 	g.joiner = join.New(join.Config{
-		Plane: g.table, Services: []join.Service{{ID: service, Rules: rules, Legs: 2}}, Budget: budget, TracksChanges: true,
+		Plane: g.table, Services: []*catalog.Service{{ID: service, Session: rules, Config: &configs.Service{Legs: 2}}},
+		Budget: budget, TracksChanges: true,
 	})
 	g.Keeper = NewKeeper(g.joiner, g.table, budget)
 	return g

@@ -2,6 +2,7 @@ package conn
 
 import (
 	"net/netip"
+	"slices"
 	"time"
 )
 
@@ -50,6 +51,11 @@ func (c Conn) HasPrimary() bool { return c.Primary < len(c.Legs) }
 
 // HasTwoLegs reports whether two servers get the client's bytes.
 func (c Conn) HasTwoLegs() bool { return len(c.Legs) == 2 && c.Legs[0].Up && c.Legs[1].Up }
+
+// HasOpenLeg reports whether the connection has an open leg at the server with an ID.
+func (c Conn) HasOpenLeg(server uint16) bool {
+	return slices.ContainsFunc(c.Legs, func(leg Leg) bool { return leg.Server == server && leg.IsOpen() })
+}
 
 // Leg is the part of a connection between the gateway and one server.
 type Leg struct {

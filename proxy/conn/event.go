@@ -58,3 +58,12 @@ type Ended struct {
 	End EndReason
 	At  time.Time
 }
+
+// lostNames contains the names, in the log, of the reasons why a connection has lost a leg.
+var lostNames = map[LostReason]string{
+	LostSilent: "silent", LostLags: "lags", LostRefused: "refused", LostEnded: "ended",
+	LostReset: "reset", LostMissed: "missed", LostDiffers: "differs", LostOrdered: "ordered",
+}
+
+// String returns the reason's name in the log.
+func (r LostReason) String() string { return lostNames[r] }

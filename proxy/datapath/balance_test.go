@@ -410,9 +410,9 @@ func TestJoinObeysLimit(t *testing.T) {
 	l := newLab(t, true)
 	d := l.open(t, func(s *Service) { s.HasSession, s.Servers[1].MaxConn = true, 1 })
 	l.startServers(t, answerWithLogin)
-	joiner, results := l.startJoiner(t, d, 2, loginSession)
-	joiner.SetServer(0, 0, conn.ServerUp)
-	joiner.SetServer(0, 1, conn.ServerUp)
+	set, results := l.startJoiner(t, d, 2, loginSession)
+	set(0, conn.ServerUp)
+	set(1, conn.ServerUp)
 	login := func() *net.TCPConn {
 		c := l.client.dial(t, service4)
 		fmt.Fprintln(c, "login")

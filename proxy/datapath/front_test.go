@@ -443,13 +443,7 @@ func TestJoinStandIn(t *testing.T) {
 	d := l.open(t, func(s *Service) { s.HasSession = true })
 	w := newWorker(t, l.gateway, d, conn.FrontStandIns)
 	l.startServers(t, answerWithLogin)
-	joiner, results := l.startJoiner(t, d, 2, loginSession)
-	set := func(server uint16, state conn.ServerState) {
-		if err := d.SetServer(server, state); err != nil {
-			t.Fatal(err)
-		}
-		joiner.SetServer(1, server, state)
-	}
+	set, results := l.startJoiner(t, d, 2, loginSession)
 	set(0, conn.ServerUp)
 	set(1, conn.ServerUp)
 	caller := callerAt(netip.AddrPortFrom(vip6, port), 40000)

@@ -178,13 +178,7 @@ func TestLegsWithDifferentSources(t *testing.T) {
 		}
 	})
 	l.startServers(t, answerWithLogin)
-	joiner, results := l.startJoiner(t, d, 2, loginSession)
-	set := func(server uint16, state conn.ServerState) {
-		if err := d.SetServer(server, state); err != nil {
-			t.Fatal(err)
-		}
-		joiner.SetServer(0, server, state)
-	}
+	set, results := l.startJoiner(t, d, 2, loginSession)
 	ask := func(c net.Conn) {
 		t.Helper()
 		if _, err := io.WriteString(c, "login\n"); err != nil {

@@ -42,11 +42,9 @@ func TestResume(t *testing.T) {
 			_, _ = c.Write(body[:len(body)/2])
 		}
 	})
-	joiner, _ := l.startJoiner(t, d, 1, httpSession)
-	for server := range uint16(2) {
-		joiner.SetServer(0, server, conn.ServerUp)
-		joiner.SetServer(1, server, conn.ServerUp)
-	}
+	set, _ := l.startJoiner(t, d, 1, httpSession)
+	set(0, conn.ServerUp)
+	set(1, conn.ServerUp)
 	if err := d.Heartbeat(false); err != nil {
 		t.Fatal(err)
 	}

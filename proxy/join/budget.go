@@ -50,7 +50,7 @@ func (j *Joiner) keepWithinBudget(c *tracked) {
 	if j.charge(c) {
 		return
 	}
-	if c.service.freeze == Frozen && !c.held.isEmpty() {
+	if c.service.IsFrozen && !c.held.isEmpty() {
 		c.held = queue{}
 	} else {
 		c.session.Abandon(overBudget)

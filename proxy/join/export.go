@@ -81,7 +81,9 @@ func (c *tracked) checkpoint() Checkpoint {
 	}
 	defer clear(e.session)
 	for _, id := range c.retry.barred {
-		e.barred = append(e.barred, c.service.ServerNames[id])
+		if i := c.service.Find(id); i >= 0 {
+			e.barred = append(e.barred, c.service.FullName(i))
+		}
 	}
 	c.isExported, c.exportedBars = true, len(c.retry.barred)
 	return Checkpoint{Slot: c.id.Slot, First: c.first, State: codec.Encode(e.transcode)}
@@ -144,7 +146,7 @@ func (c *tracked) restore(state []byte) error {
 		return err
 	}
 	defer clear(e.session)
-	restored, err := session.Unmarshal(c.service.Rules, e.session)
+	restored, err := session.Unmarshal(c.service.Session, e.session)
 	if err != nil {
 		return err
 	}
@@ -153,9 +155,9 @@ func (c *tracked) restore(state []byte) error {
 	if _, isKnown := Reasons[e.reason]; isKnown {
 		c.retry.reason = e.reason
 	}
-	for id, name := range c.service.ServerNames {
-		if slices.Contains(e.barred, name) {
-			c.retry.bar(id)
+	for i, each := range c.service.Servers {
+		if slices.Contains(e.barred, c.service.FullName(i)) {
+			c.retry.bar(each.ID)
 		}
 	}
 	c.exportedBars = len(c.retry.barred)

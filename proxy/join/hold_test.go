@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"sttcp/configs"
+	"sttcp/proxy/catalog"
 	"sttcp/proxy/conn"
 	"sttcp/proxy/protocol/session"
 )
@@ -14,7 +15,7 @@ func TestExitTime(t *testing.T) {
 	rules := session.NewRules(&configs.Service{
 		Session: configs.Session{Replay: configs.ReplayNothing, Framing: configs.FramingHTTP, OnFailure: configs.FailureMove},
 	})
-	c := &tracked{service: newService(Service{Servers: []uint16{1}, Rules: rules}), session: session.New(rules)}
+	c := &tracked{service: newService(&catalog.Service{Config: &configs.Service{}, Servers: []catalog.Server{{ID: 1}}, Session: rules}), session: session.New(rules)}
 	now := time.Unix(1000, 0)
 	st := &conn.Progress{Hold: conn.HoldParked, Legs: [2]conn.Leg{{Server: 1, Ended: true, Closed: true}}}
 	if got := c.exitTime(now, st); got != exitTime {

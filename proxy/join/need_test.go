@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"sttcp/configs"
+	"sttcp/proxy/catalog"
 	"sttcp/proxy/conn"
 )
 
@@ -32,10 +33,18 @@ func TestChoose(t *testing.T) {
 		"joins fail at a server":       {keys: map[uint16]configs.Server{3: backup}, failing: 1, want: map[uint16]int{2: 40}},
 		"it has waited at a server":    {waitedAt: 2, want: map[uint16]int{2: 40}},
 	} {
-		s := newService(Service{Servers: []uint16{1, 2, 3}, ServerKeys: test.keys, Balance: configs.BalanceRoundRobin})
-		for _, each := range s.servers {
-			each.state = conn.ServerUp
-			if each.id == test.failing {
+		described := &catalog.Service{Config: &configs.Service{Balance: configs.BalanceRoundRobin}}
+		for _, id := range []uint16{1, 2, 3} {
+			keys, isGiven := test.keys[id]
+			if !isGiven {
+				keys = one
+			}
+			described.Servers = append(described.Servers, catalog.Server{Server: keys, ID: id})
+		}
+		s := newService(described)
+		for i, each := range s.servers {
+			s.States[i].Use = conn.ServerUp
+			if each.ID == test.failing {
 				each.failures = 1
 			}
 		}
@@ -44,7 +53,7 @@ func TestChoose(t *testing.T) {
 		for range 40 {
 			if chosen := j.choose(c, st, n); chosen != nil {
 				c.takeTurn(n, chosen)
-				got[chosen.id]++
+				got[chosen.ID]++
 			}
 		}
 		if !maps.Equal(got, test.want) {

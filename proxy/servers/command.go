@@ -4,10 +4,11 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"iter"
 	"slices"
 	"strings"
 	"time"
+
+	"sttcp/proxy/catalog"
 )
 
 // If a command is refused, its error wraps one of these.
@@ -81,12 +82,12 @@ func (g *Group) carryOut(p plan, c Command) {
 	i := c.Target
 	switch p {
 	case planOrder:
-		if g.ConcernsData(c) {
+		if g.concernsData(c) {
 			g.changeNow(func(d *Decisions) { d.Servers[i].Order = Order(c.Action) })
 			return
 		}
-		for v := range g.concerned(c) {
-			g.setFound(v, i, func(p *ProgramDecisions) { p.Order = Order(c.Action) })
+		for _, s := range g.concerned(c) {
+			g.setFound(s.Index, i, func(p *ProgramDecisions) { p.Order = Order(c.Action) })
 		}
 	case planLeave:
 		g.servers[i].leaving = Order(c.Action)
@@ -101,44 +102,30 @@ func (g *Group) carryOut(p plan, c Command) {
 	case planPromote:
 		g.promote(i)
 	case planFreeze:
-		name := g.cfg.Services[i].Name
+		name := g.catalog[i].Name
 		g.changeNow(func(d *Decisions) { d.Frozen[name] = cmp.Or(d.Frozen[name], g.now) })
 	case planThaw:
-		g.changeNow(func(d *Decisions) { delete(d.Frozen, g.cfg.Services[i].Name) })
+		g.changeNow(func(d *Decisions) { delete(d.Frozen, g.catalog[i].Name) })
 	}
 }
 
 func (g *Group) clearOrder(c Command) {
 	g.changeNow(func(d *Decisions) { d.Servers[c.Target].Order = NoOrder })
-	for v := range g.concerned(c) {
-		g.setFound(v, c.Target, func(p *ProgramDecisions) { p.Waits, p.LacksUpload, p.Order = false, false, NoOrder })
-		g.services[v] = service{}
+	for _, s := range g.concerned(c) {
+		g.setFound(s.Index, c.Target, func(p *ProgramDecisions) {
+			p.Waits = false
+			p.LacksUpload = false
+			p.Order = NoOrder
+		})
+		g.services[s.Index] = service{}
 	}
 }
 
-// Names reports whether a command about a server concerns the server with this name in this service.
-func (c Command) Names(service, server string) bool {
-	return c.Name == server || c.Name == service+"/"+server
-}
+// concerned returns the services that a command about a server concerns.
+func (g *Group) concerned(c Command) []*catalog.Service { return g.catalog.Concerned(c.Target, c.Name) }
 
-// ConcernsData reports whether a command about a server concerns a stateful service.
-func (g *Group) ConcernsData(c Command) bool {
-	return slices.ContainsFunc(g.cfg.Services, func(s Service) bool { return s.Stateful && c.Names(s.Name, s.Servers[c.Target]) })
-}
-
-// concerned yields the index of each service that a command about a server concerns.
-func (g *Group) concerned(c Command) iter.Seq[int] {
-	return func(yield func(int) bool) {
-		for v, s := range g.cfg.Services {
-			if (g.ConcernsData(c) || c.Names(s.Name, s.Servers[c.Target])) && !yield(v) {
-				return
-			}
-		}
-	}
-}
-
-// Concerned returns the index of each service that a command about a server concerns.
-func (g *Group) Concerned(c Command) []int { return slices.Collect(g.concerned(c)) }
+// concernsData reports whether a command about a server concerns a stateful service.
+func (g *Group) concernsData(c Command) bool { return g.catalog.NamesData(c.Target, c.Name) }
 
 // order returns the operator's order about server i for service v.
 func (g *Group) order(v, i int) Order {
@@ -150,7 +137,7 @@ func (g *Group) promote(i int) {
 	g.lastActive = i
 	g.emit(Close{i})
 	g.changeWhenStored(func(r *Decisions) {
-		r.Primary = g.cfg.Servers[i]
+		r.Primary = g.names[i]
 		for o := range r.Servers {
 			if r.Servers[o].Stale == nil {
 				r.Servers[o].Doubtful, r.Servers[o].Missed = nil, nil
@@ -176,7 +163,7 @@ func (g *Group) plan(c Command) (plan, error) {
 		return g.planReady(c)
 	case c.Action == PromoteServer:
 		return g.planPromote(c)
-	case !g.ConcernsData(c) || g.stale(c.Target):
+	case !g.concernsData(c) || g.stale(c.Target):
 		return planOrder, nil
 	case !g.replaceable(c.Target):
 		return 0, fmt.Errorf("%s %s: %w", c.Action, c.Name, ErrLastServer)
@@ -188,7 +175,7 @@ func (g *Group) plan(c Command) (plan, error) {
 func (g *Group) replaceable(i int) bool {
 	p := g.primary()
 	if i != p {
-		return g.decided.Servers[p].Missed == nil && g.isWorking(p, time.Time{})
+		return g.decided.Servers[p].Missed == nil && g.IsWorking(p)
 	}
 	return slices.ContainsFunc(g.allServers(), func(o int) bool { return o != i && g.canSucceed(o, time.Time{}) })
 }
@@ -196,7 +183,7 @@ func (g *Group) replaceable(i int) bool {
 func (g *Group) planReady(c Command) (plan, error) {
 	r := &g.decided.Servers[c.Target]
 	switch {
-	case !g.ConcernsData(c):
+	case !g.concernsData(c):
 		return planClear, nil
 	case r.Stale == nil && r.Missed != nil:
 		return 0, fmt.Errorf("ready %s: %w: it lacks data (%s); sttcp server promote %[1]s makes it primary with the data "+
@@ -205,7 +192,7 @@ func (g *Group) planReady(c Command) (plan, error) {
 		return planTrust, nil
 	case r.Stale == nil:
 		return planClear, nil
-	case !g.isWorking(c.Target, time.Time{}):
+	case !g.IsWorking(c.Target):
 		return 0, fmt.Errorf("ready %s: %w", c.Name, errCheckFails)
 	}
 	if freeze := g.toFreeze(None); freeze != "" {
@@ -216,17 +203,13 @@ func (g *Group) planReady(c Command) (plan, error) {
 	return planReturn, nil
 }
 
-// WouldReturn reports whether a command would now begin the return of a stale server.
-func (g *Group) WouldReturn(c Command) bool {
-	p, err := g.plan(c)
-	return err == nil && p == planReturn
+// MayReturn reports whether a server is stale, and lacks nothing for its return but passing checks and the operator's word.
+func (g *Group) MayReturn(server int) bool {
+	return g.next == nil && g.stale(server) && g.toFreeze(None) == ""
 }
 
-// AwaitsCheck reports whether a command would begin the return of a stale server, if this passed its health checks.
-func (g *Group) AwaitsCheck(c Command) bool {
-	_, err := g.plan(c)
-	return errors.Is(err, errCheckFails) && g.toFreeze(None) == ""
-}
+// IsWorking reports whether a server has passed its last check for all stateful services.
+func (g *Group) IsWorking(server int) bool { return g.worksSince(server, time.Time{}) }
 
 // IsDown reports whether the health checks find a server down for a service, whatever its state is.
 func (g *Group) IsDown(service, server int) bool {
@@ -241,7 +224,7 @@ func (g *Group) toFreeze(except int) string {
 	var all []string
 	for v := range g.statefulServices() {
 		if v != except && !g.Frozen(v) {
-			all = append(all, "sttcp service freeze "+g.cfg.Services[v].Name)
+			all = append(all, "sttcp service freeze "+g.catalog[v].Name)
 		}
 	}
 	return strings.Join(all, "; ")
@@ -250,9 +233,9 @@ func (g *Group) toFreeze(except int) string {
 // planPromote allows to promote a server only if the primary does not work.
 func (g *Group) planPromote(c Command) (plan, error) {
 	switch {
-	case !g.stateful || g.activeServer() != None && g.whyUnreliable(g.primary()) == nil && g.isWorking(g.primary(), time.Time{}):
+	case !g.stateful || g.activeServer() != None && g.whyUnreliable(g.primary()) == nil && g.IsWorking(g.primary()):
 		return 0, fmt.Errorf("promote %s: %w: the primary works; use sttcp server ready", c.Name, ErrNotReady)
-	case !g.isWorking(c.Target, time.Time{}):
+	case !g.IsWorking(c.Target):
 		return 0, fmt.Errorf("promote %s: %w", c.Name, errCheckFails)
 	}
 	return planPromote, nil
@@ -267,19 +250,19 @@ func (g *Group) Cost(c Command, loads [][]Load) ([]string, error) {
 	}
 	switch p {
 	case planThaw:
-		if !g.cfg.Services[c.Target].Stateful {
+		if !g.catalog[c.Target].Config.Stateful {
 			return nil, nil
 		}
 		return []string{"Data that was copied during the freeze will be out of date. Use sttcp server ready instead, " +
 			"which ends the freeze."}, nil
 	case planFreeze:
 		open := 0
-		name := g.cfg.Services[c.Target].Name
+		name := g.catalog[c.Target].Name
 		for _, l := range loads[c.Target] {
 			open = max(open, l.Legs+l.Without)
 		}
 		cost := []string{fmt.Sprintf("%d clients of service %s wait until sttcp service thaw %[2]s; some may give up.", open, name)}
-		if others := g.toFreeze(c.Target); others != "" && g.cfg.Services[c.Target].Stateful {
+		if others := g.toFreeze(c.Target); others != "" && g.catalog[c.Target].Config.Stateful {
 			cost = append(cost, "Other stateful services on these servers are not frozen. Before you copy data, also run "+others+".")
 		}
 		return cost, nil
@@ -316,8 +299,9 @@ func (g *Group) returnCost(c Command, loads [][]Load) []string {
 	cost := []string{fmt.Sprintf("The data must have been copied to %s after %s, when the freeze began.",
 		c.Name, g.frozenSince().Format(time.TimeOnly))}
 	for v := range g.statefulServices() {
-		s, without := &g.cfg.Services[v], loads[v][c.Target].Without
-		if s.HasSession {
+		s := g.catalog[v]
+		without := loads[v][c.Target].Without
+		if s.Config.HasSession() {
 			cost = append(cost, fmt.Sprintf("Service %s: %d connections do not include %s. It joins them; those that it cannot join "+
 				"are closed.", s.Name, without, c.Name))
 		} else {
@@ -331,20 +315,19 @@ func (g *Group) returnCost(c Command, loads [][]Load) []string {
 // statelessCost returns the consequences of drain or maint for each stateless service that it concerns. Which connections
 // survive a maint is not known here.
 func (g *Group) statelessCost(c Command, loads [][]Load) (cost []string) {
-	for v := range g.concerned(c) {
-		s := &g.cfg.Services[v]
-		l := loads[v][c.Target]
+	for _, s := range g.concerned(c) {
+		l := loads[s.Index][c.Target]
 		switch {
-		case s.Stateful:
+		case s.Config.Stateful:
 			continue
-		case c.Action == DrainServer && (s.HasSession || s.Legs == 2):
+		case c.Action == DrainServer && (s.Config.HasSession() || s.Config.Legs == 2):
 			cost = append(cost, fmt.Sprintf("Service %s: %s gets no new connections; %d open ones leave it if they can.",
-				s.Name, s.Servers[c.Target], l.Legs))
+				s.Name, s.Servers[c.Target].Name, l.Legs))
 		case c.Action == DrainServer:
 			cost = append(cost, fmt.Sprintf("Service %s: %s gets no new connections; %d continue until they end.",
-				s.Name, s.Servers[c.Target], l.Legs))
+				s.Name, s.Servers[c.Target].Name, l.Legs))
 		}
-		if !slices.ContainsFunc(g.allServers(), func(o int) bool { return o != c.Target && g.serves(v, o) }) {
+		if !slices.ContainsFunc(g.allServers(), func(o int) bool { return o != c.Target && g.serves(s.Index, o) }) {
 			cost = append(cost, fmt.Sprintf("Service %s has no other server that is up: new clients are refused.", s.Name))
 		}
 	}
@@ -362,7 +345,7 @@ func (g *Group) whyLacksData(i int) string {
 // frozenSince returns the time since when all stateful services are frozen.
 func (g *Group) frozenSince() (since time.Time) {
 	for v := range g.statefulServices() {
-		since = later(since, g.decided.Frozen[g.cfg.Services[v].Name])
+		since = later(since, g.decided.Frozen[g.catalog[v].Name])
 	}
 	return since
 }

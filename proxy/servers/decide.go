@@ -90,11 +90,11 @@ func (g *Group) mustBecomeStale(i int) bool {
 	case g.suspected(p), primary != nil && g.decided.Servers[i].Missed == nil:
 		return false
 	case lost == nil:
-		return g.servers[i].leaving != NoOrder && g.isWorking(p, time.Time{})
+		return g.servers[i].leaving != NoOrder && g.IsWorking(p)
 	case primary != nil:
-		return g.isWorking(p, later(lost.Since, primary.Since))
+		return g.worksSince(p, later(lost.Since, primary.Since))
 	}
-	return g.isWorking(p, lost.Since)
+	return g.worksSince(p, lost.Since)
 }
 
 // makeStale makes server i stale, and `primary` the primary server. Both take effect when the decision is on disk.
@@ -106,7 +106,7 @@ func (g *Group) makeStale(i, primary int) {
 		why = lost.Reason
 	}
 	g.changeWhenStored(func(r *Decisions) {
-		r.Primary = g.cfg.Servers[primary]
+		r.Primary = g.names[primary]
 		s := &r.Servers[i]
 		s.Stale = &Note{why, g.now}
 		s.Doubtful = nil
@@ -133,7 +133,7 @@ func (g *Group) lastInSync(i int) bool {
 // has these data.
 func (g *Group) keepLastServer(i int) {
 	g.servers[i].leaving = NoOrder
-	if missed := g.decided.Servers[i].Missed; missed != nil && g.isWorking(i, missed.Since) {
+	if missed := g.decided.Servers[i].Missed; missed != nil && g.worksSince(i, missed.Since) {
 		g.acceptLoss(i)
 	}
 }
@@ -145,8 +145,8 @@ func (g *Group) acceptLoss(i int) {
 
 // inSync returns the decisions about a server that counts as in sync with its current data.
 func (g *Group) inSync(i int) ServerDecisions {
-	r := ServerDecisions{Name: g.cfg.Servers[i], Services: map[string]ProgramDecisions{}}
-	for v, s := range g.cfg.Services {
+	r := ServerDecisions{Name: g.names[i], Services: map[string]ProgramDecisions{}}
+	for v, s := range g.catalog {
 		p := g.programDecisions(v, i)
 		if p.Identity = g.program(v, i).identity; p != (ProgramDecisions{}) {
 			r.Services[s.Name] = p
@@ -177,5 +177,5 @@ func (g *Group) findSuccessor() {
 // problem with it, and it has passed its checks since the given time.
 func (g *Group) canSucceed(i int, since time.Time) bool {
 	r := &g.decided.Servers[i]
-	return r.Stale == nil && r.Doubtful == nil && g.whyUnreliable(i) == nil && !g.suspected(i) && g.isWorking(i, since)
+	return r.Stale == nil && r.Doubtful == nil && g.whyUnreliable(i) == nil && !g.suspected(i) && g.worksSince(i, since)
 }

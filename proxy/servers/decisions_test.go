@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"sttcp/configs"
 )
 
 func TestDecisions(t *testing.T) {
@@ -58,7 +60,7 @@ func TestOtherServers(t *testing.T) {
 		{[]string{"s3", "s4"}, true, "s3", []bool{true, true}}, // one of them may be s2 with another name
 		{[]string{"s1", "s3"}, false, "s1", []bool{false, false}},
 	} {
-		got := decided.adaptTo(&Config{Servers: c.servers, Services: []Service{{Name: "db", Stateful: c.stateful}}}, now)
+		got := decided.adaptTo(groupOf(c.servers, configs.Service{Name: "db", Stateful: c.stateful}), now)
 		if got.Primary != c.primary || (got.Servers[0].Stale != nil) != c.stale[0] || (got.Servers[1].Stale != nil) != c.stale[1] {
 			t.Errorf("%v: %+v", c.servers, got)
 		}

@@ -46,7 +46,7 @@ func (g *Group) revoke(i int) {
 	if g.next == nil {
 		return
 	}
-	promoted := g.next.Primary == g.cfg.Servers[i] && g.makesStale()
+	promoted := g.next.Primary == g.names[i] && g.makesStale()
 	if promoted || g.stale(i) && g.next.Servers[i].Stale == nil {
 		g.changeWhenStored(func(*Decisions) {})
 		g.revoked = promoted
@@ -94,7 +94,7 @@ func (e Report) apply(g *Group) {
 	if e.Problem == HasEndedEarly {
 		g.services[e.Service].early++
 	}
-	if !g.cfg.Services[e.Service].Stateful || g.stale(e.Server) {
+	if !g.catalog[e.Service].Config.Stateful || g.stale(e.Server) {
 		return
 	}
 	p := g.program(e.Service, e.Server)
@@ -152,13 +152,14 @@ func (g *Group) explain(v int, symptom string) string {
 }
 
 func (e Compared) apply(g *Group) {
-	s, c := &g.services[e.Service], &g.cfg.Services[e.Service]
+	s := &g.services[e.Service]
+	config := g.catalog[e.Service].Config
 	switch {
 	case e.Equal:
 		s.early = 0
-	case c.isUnverified():
+	case isUnverified(config):
 		s.ignored++
-	case !c.Stateful:
+	case !config.Stateful:
 		s.differs = &Note{e.Place, g.now}
 	case e.Delivered:
 		g.barBackups(&Note{g.explain(e.Service, e.Place), g.now})
@@ -187,8 +188,8 @@ func (g *Group) barBackups(why *Note) {
 // statefulServices yields the index of each stateful service.
 func (g *Group) statefulServices() iter.Seq[int] {
 	return func(yield func(int) bool) {
-		for v, s := range g.cfg.Services {
-			if s.Stateful && !yield(v) {
+		for v, s := range g.catalog {
+			if s.Config.Stateful && !yield(v) {
 				return
 			}
 		}
@@ -215,9 +216,9 @@ func (g *Group) program(service, server int) *program { return &g.servers[server
 
 func (g *Group) stale(i int) bool { return g.decided.Servers[i].Stale != nil }
 
-// isWorking reports whether all stateful programs of a server have passed a check that began at `since` or
+// worksSince reports whether all stateful programs of a server have passed a check that began at `since` or
 // later, and have not failed one after that.
-func (g *Group) isWorking(i int, since time.Time) bool {
+func (g *Group) worksSince(i int, since time.Time) bool {
 	for v := range g.statefulServices() {
 		if p := g.program(v, i); p.answered.Before(since) || !p.answered.After(p.failed) {
 			return false
@@ -228,7 +229,7 @@ func (g *Group) isWorking(i int, since time.Time) bool {
 
 // hasData reports whether a server has all data and passes its checks.
 func (g *Group) hasData(i int) bool {
-	return !g.stale(i) && g.decided.Servers[i].Missed == nil && g.isWorking(i, time.Time{})
+	return !g.stale(i) && g.decided.Servers[i].Missed == nil && g.IsWorking(i)
 }
 
 // whyUnreliable returns the reason why a server must not be used for clients, or nil if there is none.

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"sttcp/configs"
 	"sttcp/proxy/conn"
 )
 
@@ -11,7 +12,7 @@ import (
 func TestReportsAreBounded(t *testing.T) {
 	names := []string{"s1", "s2"}
 	now := time.Unix(1e9, 0)
-	g, _ := New(Config{Servers: names, Services: []Service{{Name: "db", Servers: names, Legs: 2, Stateful: true}}}, Decisions{}, Start{}, now)
+	g, _ := New(groupOf(names, configs.Service{Name: "db", Legs: 2, Stateful: true}), Decisions{}, Start{}, now)
 	for slot := range uint32(10 * maxReports) {
 		g.Step(now, Report{Problem: HasEnded, Conn: conn.ID{Slot: slot}})
 	}

@@ -49,7 +49,7 @@ func (d *doubtProgress) noteStored(number uint64) {
 // emitGate opens or closes the gate of a stateful service, if that is due.
 func (g *Group) emitGate(v int, open bool) {
 	gate := Gate{v, g.doubt.state == doubtOnDisk}
-	if last := g.emitted.gates[v]; g.cfg.Services[v].Stateful && gate.Open == open && (last == nil || *last != gate) {
+	if last := g.emitted.gates[v]; g.catalog[v].Config.Stateful && gate.Open == open && (last == nil || *last != gate) {
 		g.emitted.gates[v] = &gate
 		g.emit(gate)
 	}

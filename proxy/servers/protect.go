@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"sttcp/configs"
 )
 
 // Protection describes whether a service's connections would survive the loss of any one server now. With one leg, it
@@ -16,6 +18,9 @@ type Protection struct {
 	Out        bool   // clients get no service now
 	Reason     string // reason why a connection could end, or why clients get no service
 	Help       string // command or configuration key that solves the problem
+
+	// Until is when this changes without an event, because a difference no longer counts. Zero: never.
+	Until time.Time
 
 	// MayHaveReplica: the service has one leg, and another server answers its check with "no". A database's replica does so by design.
 	MayHaveReplica bool
@@ -39,9 +44,9 @@ const differenceLimit = 10 * time.Minute
 
 // Protection returns whether a service is protected, or the first reason that it finds against that.
 func (g *Group) Protection(service int, now time.Time) Protection {
-	s := &g.cfg.Services[service]
+	s := g.catalog[service].Config
 	if s.Stateful {
-		if p, ok := g.primaryProblem(s.Servers); ok {
+		if p, ok := g.primaryProblem(g.catalog[service].ServerNames()); ok {
 			return p
 		}
 	}
@@ -68,7 +73,7 @@ func (g *Group) Protection(service int, now time.Time) Protection {
 // outage returns why a service has no server. ok is false if it has one.
 func (g *Group) outage(v int) (p Protection, ok bool) {
 	var all []string
-	for i, name := range g.cfg.Services[v].Servers {
+	for i, name := range g.catalog[v].ServerNames() {
 		st := g.Status(v, i)
 		if st.State == Up || st.State == Doubtful {
 			return p, false
@@ -83,13 +88,12 @@ func (g *Group) outage(v int) (p Protection, ok bool) {
 
 // weightProblem returns that a second server is missing because one that is up has no weight. ok is false if none is.
 func (g *Group) weightProblem(v int) (p Protection, ok bool) {
-	s := &g.cfg.Services[v]
 	usable, unused := 0, ""
-	for i, name := range s.Servers {
+	for i, server := range g.catalog[v].Servers {
 		switch {
 		case g.Status(v, i).State != Up:
-		case slices.Contains(s.Weightless, name):
-			unused = name
+		case server.Weight == 0:
+			unused = server.Name
 		default:
 			usable++
 		}
@@ -136,7 +140,7 @@ func (g *Group) primaryProblem(names []string) (Protection, bool) {
 
 // advice returns what an operator can do if no server can become primary.
 func (g *Group) advice(names []string) string {
-	works := slices.IndexFunc(g.allServers(), func(i int) bool { return g.isWorking(i, time.Time{}) })
+	works := slices.IndexFunc(g.allServers(), func(i int) bool { return g.IsWorking(i) })
 	if works < 0 {
 		return "repair the servers"
 	}
@@ -146,7 +150,7 @@ func (g *Group) advice(names []string) string {
 // backupProblem returns why no backup could replace the primary. It returns false if one could.
 func (g *Group) backupProblem(v int) (Protection, bool) {
 	var first Protection
-	for i, name := range g.cfg.Services[v].Servers {
+	for i, name := range g.catalog[v].ServerNames() {
 		st := g.Status(v, i)
 		if i == g.active(v) {
 			continue
@@ -162,9 +166,9 @@ func (g *Group) backupProblem(v int) (Protection, bool) {
 }
 
 func (g *Group) remedy(v, i int, st State) string {
-	server := g.cfg.Services[v].Servers[i]
+	server := g.catalog[v].Servers[i].Name
 	reason := g.Status(v, i).Reason
-	ready := "sttcp server ready " + g.cfg.Services[v].Name + "/" + server
+	ready := "sttcp server ready " + g.catalog[v].Name + "/" + server
 	copyData := fmt.Sprintf("copy the data to %s; sttcp server ready %[1]s", server)
 	if freeze := g.toFreeze(None); freeze != "" {
 		copyData = freeze + "; " + copyData
@@ -182,7 +186,7 @@ func (g *Group) remedy(v, i int, st State) string {
 		return "repair " + server
 	case st == Doubtful:
 		return fmt.Sprintf("compare the data of %s with the primary's. If they differ: %s --yes. If they are the same: "+
-			"sttcp server ready %[1]s --yes. To see what differs: sttcp compare %[3]s", server, copyData, g.cfg.Services[v].Name)
+			"sttcp server ready %[1]s --yes. To see what differs: sttcp compare %[3]s", server, copyData, g.catalog[v].Name)
 	}
 	return ready
 }
@@ -196,21 +200,28 @@ func (g *Group) disagreement(v int, now time.Time) Protection {
 	case s.differs != nil && now.Sub(s.differs.Since) < differenceLimit:
 		return Protection{
 			Reason: fmt.Sprintf("the servers' answers differed at %s: %s", s.differs.Since.Format(time.TimeOnly), s.differs.Reason),
-			Help:   fmt.Sprintf("sttcp compare %s shows what differs, and the key that covers it", g.cfg.Services[v].Name),
+			Help:   fmt.Sprintf("sttcp compare %s shows what differs, and the key that covers it", g.catalog[v].Name),
+			Until:  s.differs.Since.Add(differenceLimit),
 		}
-	case g.cfg.Services[v].isUnverified():
+	case isUnverified(g.catalog[v].Config):
 		return g.unverified(v)
 	}
 	return Protection{Protected: true}
 }
 
+// isUnverified reports whether the operator has accepted that the servers' responses may differ.
+func isUnverified(s *configs.Service) bool {
+	return s.OnDivergence == configs.DivergeIgnore || s.OnDivergence == configs.DivergeUnchecked
+}
+
 // unverified returns what the operator risks with on_divergence: ignore or unchecked.
 func (g *Group) unverified(v int) Protection {
-	c := &g.cfg.Services[v]
+	c := g.catalog[v].Config
 	ignored := g.services[v].ignored
 	setting := "on_divergence: ignore"
 	risk := "a failover ends connections whose answers differ"
-	if c.Uncompared {
+	isUnchecked := c.OnDivergence == configs.DivergeUnchecked
+	if isUnchecked {
 		setting = "on_divergence: unchecked"
 		risk = "a failover can give a client a mixture of two answers"
 	}
@@ -218,7 +229,7 @@ func (g *Group) unverified(v int) Protection {
 		risk = lostWrites
 	}
 	seen := fmt.Sprintf("differences so far: %d", ignored)
-	if c.Uncompared && ignored == 0 {
+	if isUnchecked && ignored == 0 {
 		seen = "differences are not looked for"
 	}
 	return Protection{

@@ -3,6 +3,8 @@ package servers
 import (
 	"slices"
 	"time"
+
+	"sttcp/proxy/conn"
 )
 
 // State is the state of a server for a service as operators see it.
@@ -30,19 +32,22 @@ type emitted struct {
 	active  []int // indexed by service
 	frozen  []bool
 	legs    []int
-	gates   []*Gate  // nil: none was emitted
-	modes   [][]Mode // indexed by service and server
+	gates   []*Gate              // nil: none was emitted
+	uses    [][]conn.ServerState // indexed by service and server
 	status  [][]Status
 }
 
+// noState is no state of a server.
+const noState = ^conn.ServerState(0)
+
 // nothingEmitted returns an impossible state, so that the first step emits effects for everything.
 func (g *Group) nothingEmitted() emitted {
-	s := emitted{primary: g.primary(), gates: make([]*Gate, len(g.cfg.Services))}
-	for range g.cfg.Services {
+	s := emitted{primary: g.primary(), gates: make([]*Gate, len(g.catalog))}
+	for range g.catalog {
 		s.active = append(s.active, len(g.servers))
 		s.frozen = append(s.frozen, false)
 		s.legs = append(s.legs, 0)
-		s.modes = append(s.modes, slices.Repeat([]Mode{noMode}, len(g.servers)))
+		s.uses = append(s.uses, slices.Repeat([]conn.ServerState{noState}, len(g.servers)))
 		s.status = append(s.status, slices.Repeat([]Status{{State: Up, Since: g.now}}, len(g.servers)))
 	}
 	return s
@@ -51,24 +56,30 @@ func (g *Group) nothingEmitted() emitted {
 // Status returns the state of a server for one service.
 func (g *Group) Status(service, server int) Status { return g.emitted.status[service][server] }
 
+// Use returns what the last effect Use has said about a server for one service.
+func (g *Group) Use(service, server int) conn.ServerState { return g.emitted.uses[service][server] }
+
+// Legs returns the number of the last effect Legs for a service.
+func (g *Group) Legs(service int) int { return g.emitted.legs[service] }
+
 // emitChanges emits effects for everything that has changed since the previous step. A server becomes active
 // only after all other changes.
 func (g *Group) emitChanges() {
-	for v := range g.cfg.Services {
+	for v := range g.catalog {
 		if g.active(v) == None {
 			g.emitActive(v, None)
 		}
 		g.emitFreeze(v, true)
 		g.emitGate(v, false)
 	}
-	for v := range g.cfg.Services {
-		g.emitModes(v)
+	for v := range g.catalog {
+		g.emitUses(v)
 		if n := g.legs(v); n != g.emitted.legs[v] {
 			g.emitted.legs[v] = n
 			g.emit(Legs{v, n})
 		}
 	}
-	for v := range g.cfg.Services {
+	for v := range g.catalog {
 		g.emitGate(v, true)
 		g.emitActive(v, g.active(v))
 		g.emitFreeze(v, false)
@@ -81,7 +92,7 @@ func (g *Group) emitChanges() {
 }
 
 func (g *Group) active(v int) int {
-	if g.cfg.Services[v].Stateful {
+	if g.catalog[v].Config.Stateful {
 		return g.activeServer()
 	}
 	return g.preferred(v)
@@ -101,33 +112,33 @@ func (g *Group) emitFreeze(v int, on bool) {
 	}
 }
 
-func (g *Group) emitModes(v int) {
+func (g *Group) emitUses(v int) {
 	anyServes := g.serves(v, g.preferred(v))
 	for i := range g.servers {
-		if m := g.mode(v, i, anyServes); m != g.emitted.modes[v][i] {
-			g.emitted.modes[v][i] = m
+		if m := g.serverState(v, i, anyServes); m != g.emitted.uses[v][i] {
+			g.emitted.uses[v][i] = m
 			g.emit(Use{v, i, m})
 		}
 	}
 }
 
-// mode returns how the plane must use server i for service v. anyServes is true if a server can get new connections.
-func (g *Group) mode(v, i int, anyServes bool) Mode {
+// serverState returns what server i must get of service v. anyServes is true if a server can get new connections.
+func (g *Group) serverState(v, i int, anyServes bool) conn.ServerState {
 	switch {
-	case !g.cfg.Services[v].Stateful:
-		return g.statelessMode(v, i, anyServes)
+	case !g.catalog[v].Config.Stateful:
+		return g.statelessState(v, i, anyServes)
 	case g.stale(i) && i != g.joining:
-		return Out
+		return conn.ServerOut
 	case g.programDecisions(v, i).Down != "":
-		return Failing
+		return conn.ServerDown
 	}
-	return Full
+	return conn.ServerUp
 }
 
 // legs returns the number of servers for new connections. It is 1 for a stateless service whose servers never
 // give equal answers.
 func (g *Group) legs(v int) int {
-	if s := g.cfg.Services[v]; s.Stateful || !g.disagrees(v) {
+	if s := g.catalog[v].Config; s.Stateful || !g.disagrees(v) {
 		return s.Legs
 	}
 	return 1
@@ -140,7 +151,7 @@ func (g *Group) disagrees(v int) bool {
 
 // Frozen reports whether an operator has frozen a service.
 func (g *Group) Frozen(v int) bool {
-	_, ok := g.decided.Frozen[g.cfg.Services[v].Name]
+	_, ok := g.decided.Frozen[g.catalog[v].Name]
 	return ok
 }
 
@@ -151,7 +162,8 @@ func (g *Group) emitStatus(v int) {
 			g.emit(StateChanged{v, i, was.State, now.State, now.Reason})
 			was.Since = g.now
 		}
-		was.State, was.Reason = now.State, now.Reason
+		was.State = now.State
+		was.Reason = now.Reason
 	}
 }
 
@@ -159,7 +171,7 @@ func (g *Group) emitStatus(v int) {
 func (g *Group) status(v, i int) Status {
 	r := &g.decided.Servers[i]
 	p := g.programDecisions(v, i)
-	if g.cfg.Services[v].Stateful {
+	if g.catalog[v].Config.Stateful {
 		switch {
 		case r.Stale != nil:
 			return Status{State: Stale, Reason: r.Stale.Reason}
@@ -172,9 +184,9 @@ func (g *Group) status(v, i int) Status {
 	switch {
 	case p.LacksUpload:
 		return Status{State: Stale, Reason: "it has missed part of an upload"}
-	case g.order(v, i) == Drain && !g.cfg.Services[v].Stateful:
+	case g.order(v, i) == Drain && !g.catalog[v].Config.Stateful:
 		return Status{State: Drained, Reason: "by the operator"}
-	case g.order(v, i) == Maint && !g.cfg.Services[v].Stateful:
+	case g.order(v, i) == Maint && !g.catalog[v].Config.Stateful:
 		return Status{State: InMaint, Reason: "by the operator"}
 	case p.Down != "":
 		return Status{State: Down, Reason: p.Down}

@@ -8,20 +8,24 @@ import (
 	"strings"
 	"time"
 
+	"sttcp/configs"
+	"sttcp/proxy/catalog"
 	"sttcp/proxy/conn"
 )
+
+var serverNames = []string{"s1", "s2"}
 
 // world simulates two stateful servers with two services, their clients, the plane, and the gateway's process
 // with a Group. Each method for an event makes one event happen, or returns false if it is impossible now.
 type world struct {
-	rng   *rand.Rand
-	now   time.Time
-	cfg   Config
-	calm  int  // average number of steps between two faults; 0: there are no faults
-	kinds uint // bit k: the schedule can have the fault with index k, see fault()
-	busy  int  // how often of 10 times the process does not run although it could
-	smart bool // health checks capture a text that identifies the program's start
-	err   error
+	rng      *rand.Rand
+	now      time.Time
+	services catalog.Group
+	calm     int  // average number of steps between two faults; 0: there are no faults
+	kinds    uint // bit k: the schedule can have the fault with index k, see fault()
+	busy     int  // how often of 10 times the process does not run although it could
+	smart    bool // health checks capture a text that identifies the program's start
+	err      error
 
 	verbose bool
 	log     []string
@@ -35,7 +39,7 @@ type world struct {
 	confirmed uint64 // bit w: a client has the answer to write w, which must not be lost any more
 
 	// State of the plane. It remains when the process ends.
-	mode    [2]Mode
+	mode    [2]conn.ServerState
 	active  [2]int // for each service: the active server, or None
 	frozen  [2]bool
 	open    [2]bool // for each service: the gate is open
@@ -97,7 +101,7 @@ func newWorld(seed uint64, verbose bool) *world {
 	w := &world{verbose: verbose, rng: rand.New(rand.NewPCG(seed, 17)), now: time.Unix(1e9, 0), closing: None, seen: map[string]int{}, reported: map[Report]time.Time{}}
 	w.smart, w.calm, w.kinds = w.rng.IntN(2) == 0, 5+w.rng.IntN(40), uint(w.rng.Uint32()|w.rng.Uint32())
 	w.busy = w.rng.IntN(9)
-	w.cfg = Config{Servers: []string{"s1", "s2"}, Services: []Service{{Name: "db", Servers: []string{"s1", "s2"}, Stateful: true, Legs: 2}, {Name: "api", Servers: []string{"s1", "s2"}, Stateful: true, Legs: 2}}}
+	w.services = groupOf(serverNames, configs.Service{Name: "db", Stateful: true, Legs: 2}, configs.Service{Name: "api", Stateful: true, Legs: 2})
 	for s := range w.hosts {
 		w.hosts[s].up = true
 	}
@@ -143,14 +147,14 @@ func (w *world) connect(c int) bool {
 	}
 	v := w.rng.IntN(2)
 	for s := range w.hosts {
-		if w.mode[s] != Out && !w.reaches(s) {
+		if w.mode[s] != conn.ServerOut && !w.reaches(s) {
 			w.report(v, s, c, pick(w.hosts[s].cut, IsSilent, HasRefused))
 			return true
 		}
 	}
 	*k = client{open: true, service: v}
 	for s := range k.legs {
-		k.legs[s] = leg{on: w.mode[s] != Out, dropped: w.mode[s] == Out}
+		k.legs[s] = leg{on: w.mode[s] != conn.ServerOut, dropped: w.mode[s] == conn.ServerOut}
 	}
 	w.logf("client %d connects", c)
 	return true
@@ -187,7 +191,7 @@ func (w *world) request(c int) bool {
 func (w *world) acknowledge(k *client) {
 	for s, l := range k.legs {
 		if !l.got && w.disk.Servers[s].Stale == nil && w.disk.Servers[1-s].Stale == nil {
-			w.fail("the plane acknowledges a request that %s lacks, but %[1]s is in sync on disk", w.cfg.Servers[s])
+			w.fail("the plane acknowledges a request that %s lacks, but %[1]s is in sync on disk", serverNames[s])
 		}
 	}
 }
@@ -198,7 +202,7 @@ func (w *world) deliver(c, s int) bool {
 	isDue := k.open && k.waiting && !l.got
 	otherHasIt := k.legs[1-s].got && !k.legs[1-s].dropped
 	isHeld := w.frozen[k.service] && !otherHasIt
-	if !isDue || isHeld || w.mode[s] == Out {
+	if !isDue || isHeld || w.mode[s] == conn.ServerOut {
 		return false
 	}
 	switch {
@@ -220,7 +224,7 @@ func (w *world) deliver(c, s int) bool {
 	return true
 }
 
-func (w *world) primary() int { return max(0, slices.Index(w.cfg.Servers, w.disk.Primary)) }
+func (w *world) primary() int { return max(0, slices.Index(serverNames, w.disk.Primary)) }
 
 func (w *world) execute(c, s int) bool {
 	k, h := &w.clients[c], &w.hosts[s]
@@ -260,7 +264,7 @@ func (w *world) answer(c int) bool {
 		return false
 	}
 	l := k.legs[s]
-	if !l.on && w.mode[1-s] == Out {
+	if !l.on && w.mode[1-s] == conn.ServerOut {
 		w.logf("client %d has no leg at the primary: reset", c)
 		w.end(c)
 		return true
@@ -295,7 +299,7 @@ func (w *world) end(c int) {
 		if l.on {
 			w.hosts[s].kernel |= l.pending(k.write)
 		}
-		if k.waiting && !l.got && o.got && !l.dropped && w.mode[s] != Out {
+		if k.waiting && !l.got && o.got && !l.dropped && w.mode[s] != conn.ServerOut {
 			w.missed[s] = true
 			w.report(k.service, s, c, HasMissed)
 		}
@@ -357,7 +361,7 @@ func (w *world) excuse() {
 		versions = append(versions, w.group.decided)
 	}
 	for _, r := range versions {
-		p := slices.Index(w.cfg.Servers, r.Primary)
+		p := slices.Index(serverNames, r.Primary)
 		b := 1 - p
 		primary, backup := &w.hosts[p], &w.hosts[b]
 		isAnyInDoubt := w.unclean || w.missed[0] || w.missed[1]
@@ -429,7 +433,7 @@ func (w *world) heal(s int) bool {
 // boot starts the gateway's host. Its connection table is empty.
 func (w *world) boot() {
 	w.logf("the gateway boots")
-	w.mode, w.active, w.frozen, w.missed = [2]Mode{}, [2]int{None, None}, [2]bool{}, [2]bool{}
+	w.mode, w.active, w.frozen, w.missed = [2]conn.ServerState{}, [2]int{None, None}, [2]bool{}, [2]bool{}
 	w.open = [2]bool{}
 	w.planes++
 	w.startProcess("")
@@ -439,7 +443,7 @@ func (w *world) startProcess(active string) {
 	var effects []Effect
 	w.inbox, w.checks, w.counts, w.closing = nil, nil, nil, None
 	clear(w.reported)
-	w.group, effects = New(w.cfg, w.disk, Start{Plane: fmt.Sprint("p", w.planes), Active: active}, w.now)
+	w.group, effects = New(w.services, w.disk, Start{Plane: fmt.Sprint("p", w.planes), Active: active}, w.now)
 	if !w.diskUsed {
 		w.disk = w.group.Decisions() // the checks of this test need the servers' names
 		w.diskUsed = true
@@ -471,7 +475,7 @@ func (w *world) restartProcess() bool {
 	w.logf("the process starts")
 	active := ""
 	if w.active[0] != None && w.active[0] == w.active[1] {
-		active = w.cfg.Servers[w.active[0]]
+		active = serverNames[w.active[0]]
 	}
 	w.startProcess(active)
 	return true
@@ -544,7 +548,7 @@ func (w *world) process() bool {
 func (w *world) checkBarred() {
 	g := w.group
 	backup := 1 - g.primary()
-	isPromoted := g.next != nil && g.next.Primary == g.cfg.Servers[backup]
+	isPromoted := g.next != nil && g.next.Primary == g.names[backup]
 	if isPromoted || g.successor != None || g.canSucceed(backup, time.Time{}) {
 		w.fail("s%d can take over after a difference that a client has got", backup+1)
 	}
@@ -613,11 +617,11 @@ func (w *world) use(e Use) {
 	if e.Service != 0 {
 		return // the simulated servers have one mode for both services
 	}
-	if e.Mode == Out && w.disk.Servers[e.Server].Stale == nil {
+	if e.State == conn.ServerOut && w.disk.Servers[e.Server].Stale == nil {
 		w.fail("s%d is Out before the decision is on disk", e.Server+1)
 	}
-	w.mode[e.Server] = e.Mode
-	if e.Mode != Out {
+	w.mode[e.Server] = e.State
+	if e.State != conn.ServerOut {
 		return
 	}
 	w.missed, w.unclean, w.hosts[e.Server].lost = [2]bool{}, false, false
@@ -821,7 +825,7 @@ func (w *world) repair() bool {
 }
 
 func (w *world) command(c Command) bool {
-	c.Name = w.cfg.Servers[c.Target]
+	c.Name = serverNames[c.Target]
 	if _, err := w.group.Cost(c, w.loads()); err != nil && !errors.Is(err, ErrLastServer) && !errors.Is(err, ErrNotReady) {
 		w.fail("cost: %v", err)
 	}
@@ -844,7 +848,7 @@ func (w *world) command(c Command) bool {
 // executed all requests.
 func (w *world) copyData(s int) bool {
 	p := w.primary()
-	if s == p || !w.frozen[0] || !w.frozen[1] || w.mode[s] != Out || w.hosts[p].kernel != 0 || !w.hosts[p].up {
+	if s == p || !w.frozen[0] || !w.frozen[1] || w.mode[s] != conn.ServerOut || w.hosts[p].kernel != 0 || !w.hosts[p].up {
 		return false
 	}
 	for _, c := range w.clients {

@@ -10,6 +10,7 @@ import (
 	"sttcp/proxy/catalog"
 	"sttcp/proxy/conn"
 	"sttcp/proxy/route"
+	"sttcp/proxy/survey"
 )
 
 const (
@@ -20,10 +21,10 @@ const (
 )
 
 // Handshakes returns the reasons why clients wait for a SYN-ACK. It may ask the kernel for routes.
-func Handshakes(services []*catalog.Service, census Census) (out []Finding) {
+func Handshakes(connections *survey.Survey) (out []Finding) {
 	unanswered, sources := map[uint16]int{}, map[uint16]netip.Addr{} // by the ID of the service
 	var answered []netip.Addr                                        // clients that have not replied to a server's SYN-ACK
-	census(func(c conn.Conn, n int) {
+	connections.Census(func(c conn.Conn, n int) {
 		switch {
 		case c.State != conn.StateOpening || c.Age <= unansweredAfter || len(c.Legs) == 0:
 		case !slices.ContainsFunc(c.Legs, func(leg conn.Leg) bool { return leg.Sent != 0 }):
@@ -39,9 +40,9 @@ func Handshakes(services []*catalog.Service, census Census) (out []Finding) {
 			break
 		}
 	}
-	for _, s := range services {
+	for _, s := range connections.Services {
 		if n := unanswered[s.ID]; n > 0 {
-			out = append(out, Finding{Kind: Unanswered, Service: s.Name, Text: describeUnanswered(s, n, sources[s.ID])})
+			out = append(out, Finding{Kind: Unanswered, Service: s.Name, Text: describeUnanswered(s.Service, n, sources[s.ID])})
 		}
 	}
 	return out

@@ -4,13 +4,15 @@ import (
 	"fmt"
 
 	"sttcp/configs"
+	"sttcp/proxy/state"
+	"sttcp/proxy/survey"
 )
 
 // This file has the findings that a service's number of legs does not suit its clients.
 
 // duplicateWrites returns the finding that two servers have executed so many unsafe HTTP requests. ok is false if there were
 // none, if there will be no further ones, or if the operator accepts them.
-func (s *ServiceState) duplicateWrites(n counts, writes uint64) (f Finding, ok bool) {
+func duplicateWrites(s *state.Service, n counts, writes uint64) (f Finding, ok bool) {
 	hasEnded := s.Config.Legs == 1 && n.twoLegs == 0
 	if writes == 0 || hasEnded || s.Config.AcceptsDuplicateWrites() {
 		return Finding{}, false
@@ -26,11 +28,11 @@ func (s *ServiceState) duplicateWrites(n counts, writes uint64) (f Finding, ok b
 
 // streamsWithOneLeg returns the finding that WebSockets or event streams would end with their server. ok is false if there
 // are none, or if the operator accepts that.
-func (s *ServiceState) streamsWithOneLeg(n counts) (f Finding, ok bool) {
+func streamsWithOneLeg(s *state.Service, n counts) (f Finding, ok bool) {
 	if n.streams == 0 || s.Config.Acknowledges(configs.NoteNeedsTwoLegs) {
 		return Finding{}, false
 	}
 	text := fmt.Sprintf("service %s: %d WebSockets or event streams would end with their server. To keep them, %s. "+
-		"If their clients reconnect, add acknowledge: [%s]", s.Name, n.streams, riskTexts[NeedsTwoLegs].remedy, configs.NoteNeedsTwoLegs)
+		"If their clients reconnect, add acknowledge: [%s]", s.Name, n.streams, survey.TwoLegsRemedy, configs.NoteNeedsTwoLegs)
 	return Finding{Kind: StreamsWithOneLeg, Service: s.Name, Text: text}, true
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"sttcp/configs"
+	"sttcp/proxy/state"
 )
 
 // Prognoses says what would become of a service's connections if a server or the active gateway were lost now.
@@ -47,15 +48,15 @@ func (s Survival) isProtected() bool {
 	return s == SurvivalYes || s == SurvivalSafeRequests || s == SurvivalPartly
 }
 
-// prognosis returns what the loss of a server would mean for a service. Its status, findings and metrics follow from this.
-func (s *ServiceState) prognosis(n counts) Prognosis {
+// prognosisOf returns what the loss of a server would mean for a service. Its status, findings and metrics follow from this.
+func prognosisOf(s *state.Service, n counts) Prognosis {
 	p := s.Protection
 	awaitsPromotion := p.MayHaveReplica && s.Config.Session.Framing != configs.FramingHTTP // a web server that says "no" is broken
 	switch {
-	case s.Resumes && p.Protected:
+	case s.Resumes() && p.Protected:
 		return Prognosis{Survives: SurvivalSafeRequests, Reason: describeResume(n) + describeOlder(n)}
-	case s.Config.Legs == 1 && !s.Resumes && (p.Protected || awaitsPromotion):
-		return Prognosis{Survives: SurvivalOneLeg, Reason: s.describeOneLeg() + describeOlder(n)}
+	case s.Config.Legs == 1 && !s.Resumes() && (p.Protected || awaitsPromotion):
+		return Prognosis{Survives: SurvivalOneLeg, Reason: describeOneLeg(s) + describeOlder(n)}
 	case p.Unverified:
 		return Prognosis{Survives: SurvivalUnverified, Reason: p.Reason, Help: p.Help}
 	case !p.Protected:
@@ -88,7 +89,7 @@ func describeOlder(n counts) string {
 }
 
 // describeOneLeg returns what becomes of the clients of a service with one leg when their server fails.
-func (s *ServiceState) describeOneLeg() string {
+func describeOneLeg(s *state.Service) string {
 	switch {
 	case !s.Protection.Protected:
 		return "a connection ends with its server, and new ones wait until another server passes its check"
@@ -98,9 +99,9 @@ func (s *ServiceState) describeOneLeg() string {
 	return "a connection ends with its server, and new ones go to another one"
 }
 
-// finding returns a service's prognosis as a finding. ok is false if an operator need not do anything.
-func (s *ServiceState) finding(p Prognosis) (f Finding, ok bool) {
-	triesServersThatAreDown := slices.ContainsFunc(s.States, func(server ServerState) bool { return server.IsTried })
+// findingOf returns a service's prognosis as a finding. ok is false if an operator need not do anything.
+func findingOf(s *state.Service, p Prognosis) (f Finding, ok bool) {
+	triesServersThatAreDown := slices.ContainsFunc(s.States, func(server state.Server) bool { return server.IsTried })
 	kind, problem := Unprotected, "would not survive the loss of a server"
 	switch {
 	case s.IsStandby || p.Survives.IsAsConfigured():

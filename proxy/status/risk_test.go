@@ -1,7 +1,6 @@
 package status
 
 import (
-	"slices"
 	"strings"
 	"testing"
 
@@ -11,26 +10,31 @@ import (
 	"sttcp/proxy/join"
 	"sttcp/proxy/protocol/session"
 	"sttcp/proxy/servers"
+	"sttcp/proxy/state"
+	"sttcp/proxy/survey"
 )
 
 // resuming is a service with one leg and resume, and its only connection, which is at the server with the ID 1.
 type resuming struct {
-	service    ServiceState
+	service    state.Service
 	connection conn.Conn
 	report     join.Report
 	isFollowed bool
 }
 
 func newResuming() *resuming {
-	up := ServerState{Status: servers.Status{State: servers.Up}}
+	up := state.Server{Status: servers.Status{State: servers.Up}}
 	server := configs.Server{Weight: 1}
+	config := &configs.Service{
+		Legs: 1, Session: configs.Session{Replay: configs.ReplayNothing, Framing: configs.FramingHTTP, OnFailure: configs.FailureMove},
+	}
 	return &resuming{
-		service: ServiceState{
+		service: state.Service{
 			Service: &catalog.Service{
-				Config: &configs.Service{Legs: 1, Session: configs.Session{Replay: configs.ReplayNothing}}, VIP: &configs.VirtualIP{},
+				Config: config, Session: session.NewRules(config), VIP: &configs.VirtualIP{},
 				Servers: []catalog.Server{{Server: server, ID: 1}, {Server: server, ID: 2}},
 			},
-			Resumes: true, Protection: servers.Protection{Protected: true}, States: []ServerState{up, up},
+			Protection: servers.Protection{Protected: true}, States: []state.Server{up, up},
 		},
 		connection: conn.Conn{State: conn.StateOpen, Legs: []conn.Leg{{Server: 1, Up: true}}},
 		isFollowed: true,
@@ -46,10 +50,27 @@ func (r *resuming) Counters(uint16) (join.Counters, bool) {
 	return join.Counters{Sessions: 1, Standings: map[join.Standing]int{r.report.Standing(): 1}}, true
 }
 
-func (r *resuming) census(yield func(conn.Conn, int)) { yield(r.connection, 1) }
+func (r *resuming) Census(yield func(conn.Conn, int)) { yield(r.connection, 1) }
+
+func (r *resuming) Connections(yield func(conn.Conn) bool) error {
+	yield(r.connection)
+	return nil
+}
+
+func (r *resuming) SendCommand(conn.ID, conn.Command) error { return nil }
+
+func (r *resuming) survey() *survey.Survey {
+	return survey.Source{Table: r, Joins: r}.InTable([]*state.Service{&r.service})
+}
+
+func (r *resuming) surveyed() (only survey.Connection) {
+	_ = r.survey().Each(func(c survey.Connection) { only = c }) // Connections has no error
+	return only
+}
 
 func (r *resuming) hasFindingAboutStreams() bool {
-	return slices.ContainsFunc(Snapshot{r.service}.Findings(r.census, nil, r), func(f Finding) bool { return f.Kind == StreamsWithOneLeg })
+	_, has := streamsWithOneLeg(&r.service, count(r.survey(), r)[0])
+	return has
 }
 
 // TestRiskWithResume checks that the list of connections, the service's count and the findings agree about a connection
@@ -58,41 +79,40 @@ func TestRiskWithResume(t *testing.T) {
 	safeRequest := join.Report{Position: session.AwaitsAnswer, Resumable: true}
 	for _, tc := range []struct {
 		change  func(*resuming)
-		risk    RiskKind
+		risk    survey.RiskKind
 		resumes string
 	}{
-		{func(*resuming) {}, NoRisk, "between requests"},
-		{func(r *resuming) { r.report = safeRequest }, NoRisk, "safe request"},
+		{func(*resuming) {}, survey.NoRisk, "between requests"},
+		{func(r *resuming) { r.report = safeRequest }, survey.NoRisk, "safe request"},
 		{func(r *resuming) { // it has moved before
 			r.connection.Legs = append(r.connection.Legs, conn.Leg{Server: 2})
-		}, NoRisk, "between requests"},
-		{func(r *resuming) { r.report.Obstacle = session.UnsafeRequest }, UnsafeRequest, ""},
-		{func(r *resuming) { r.report.Obstacle = session.Upgraded }, NeedsTwoLegs, ""},
-		{func(r *resuming) { r.report.Obstacle = session.EventStream }, NeedsTwoLegs, ""},
-		{func(r *resuming) { r.report.Obstacle = "it has carried urgent data" }, Obstacle, ""},
-		{func(r *resuming) { r.report.Position = session.NeedsClient }, NotRepeatable, ""},
-		{func(r *resuming) { r.report.Failure = join.OptionsDiffer }, MoveFailed, ""},
-		{func(r *resuming) { r.report.Failure = join.Interrupted }, NoRisk, "between requests"},
-		{func(r *resuming) { r.isFollowed = false }, NotFollowed, ""},
-		{func(r *resuming) { r.service.Resumes = false }, OneLeg, ""},
-		{func(r *resuming) { r.service.States[1].State = servers.Drained }, NoOtherServer, ""},
-		{func(r *resuming) { r.service.Servers[1].Weight = 0 }, NoOtherServer, ""},
-		{func(r *resuming) { r.connection.State = conn.StateClosing }, Closing, ""},
+		}, survey.NoRisk, "between requests"},
+		{func(r *resuming) { r.report.Obstacle = session.UnsafeRequest }, survey.UnsafeRequest, ""},
+		{func(r *resuming) { r.report.Obstacle = session.Upgraded }, survey.NeedsTwoLegs, ""},
+		{func(r *resuming) { r.report.Obstacle = session.EventStream }, survey.NeedsTwoLegs, ""},
+		{func(r *resuming) { r.report.Obstacle = "it has carried urgent data" }, survey.Obstacle, ""},
+		{func(r *resuming) { r.report.Position = session.NeedsClient }, survey.NotRepeatable, ""},
+		{func(r *resuming) { r.report.Failure = join.OptionsDiffer }, survey.MoveFailed, ""},
+		{func(r *resuming) { r.report.Failure = join.Interrupted }, survey.NoRisk, "between requests"},
+		{func(r *resuming) { r.isFollowed = false }, survey.NotFollowed, ""},
+		{func(r *resuming) { r.service.Session = nil }, survey.OneLeg, ""},
+		{func(r *resuming) { r.service.States[1].State = servers.Drained }, survey.NoOtherServer, ""},
+		{func(r *resuming) { r.service.Servers[1].Weight = 0 }, survey.NoOtherServer, ""},
+		{func(r *resuming) { r.connection.State = conn.StateClosing }, survey.Closing, ""},
 	} {
 		r := newResuming()
 		tc.change(r)
-		snapshot := Snapshot{r.service}
-		listed, _ := snapshot.Describer(r)(r.connection)
+		listed := describe(r.surveyed())
 		if listed.Risk != tc.risk || listed.Resumes != tc.resumes || listed.Protected != (listed.Unprotected == "") {
 			t.Errorf("%+v, want the risk %q and %q", listed, tc.risk, tc.resumes)
 		}
-		if n := snapshot.count(r.census, r)[0]; (n.protected == 1) != listed.Protected || n.protected+n.unprotected != 1 {
+		if n := count(r.survey(), r)[0]; (n.protected == 1) != listed.Protected || n.protected+n.unprotected != 1 {
 			t.Errorf("risk %q: the service counts %+v", tc.risk, n)
 		}
-		if r.hasFindingAboutStreams() != (tc.risk == NeedsTwoLegs) {
+		if r.hasFindingAboutStreams() != (tc.risk == survey.NeedsTwoLegs) {
 			t.Errorf("risk %q: the finding about streams is wrong", tc.risk)
 		}
-		if !r.service.Risk(r.connection, ReportOf(r, r.service.Service, r.connection), 1, Closing).Exists() {
+		if !r.surveyed().Risk(1, survey.Closing).Exists() {
 			t.Errorf("risk %q: its server may stop, although it still has its leg", tc.risk)
 		}
 	}
@@ -103,20 +123,19 @@ func TestOlderConnectionHasTwoLegs(t *testing.T) {
 	r := newResuming()
 	r.report.Obstacle = session.Upgraded
 	r.connection.Legs = append(r.connection.Legs, conn.Leg{Server: 2, Up: true})
-	snapshot := Snapshot{r.service}
-	if listed, _ := snapshot.Describer(r)(r.connection); !listed.Protected || listed.Resumes != "" {
+	if listed := describe(r.surveyed()); !listed.Protected || listed.Resumes != "" {
 		t.Errorf("%+v, want that its backup protects it", listed)
 	}
-	n := snapshot.count(r.census, r)[0]
+	n := count(r.survey(), r)[0]
 	if n.protected != 1 || r.hasFindingAboutStreams() {
 		t.Errorf("the service counts %+v", n)
 	}
-	if reason := r.service.prognosis(n).Reason; !strings.Contains(reason, "1 older connections still have two legs") {
+	if reason := prognosisOf(&r.service, n).Reason; !strings.Contains(reason, "1 older connections still have two legs") {
 		t.Errorf("the prognosis hides it: %s", reason)
 	}
 	r.connection.Differs = true
-	if listed, _ := snapshot.Describer(r)(r.connection); listed.Risk != Differs {
-		t.Errorf("%+v, want the risk %q", listed, Differs)
+	if listed := describe(r.surveyed()); listed.Risk != survey.Differs {
+		t.Errorf("%+v, want the risk %q", listed, survey.Differs)
 	}
 }
 
@@ -127,7 +146,7 @@ func TestAcknowledgedStreams(t *testing.T) {
 	if r.hasFindingAboutStreams() {
 		t.Error("the finding is still there")
 	}
-	if listed, _ := (Snapshot{r.service}).Describer(r)(r.connection); listed.Risk != NeedsTwoLegs {
-		t.Errorf("%+v, want the risk %q", listed, NeedsTwoLegs)
+	if listed := describe(r.surveyed()); listed.Risk != survey.NeedsTwoLegs {
+		t.Errorf("%+v, want the risk %q", listed, survey.NeedsTwoLegs)
 	}
 }

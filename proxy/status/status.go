@@ -1,5 +1,5 @@
 // Package status contains what a gateway tells operators: the status of services, servers and connections, findings,
-// and the log of closed connections. It reads snapshots of the controller, and decides nothing.
+// and the log of closed connections. It reads the published state and surveys of the connections, and decides nothing.
 //
 // Scripts depend on the JSON keys: keep them and their meaning.
 package status
@@ -9,6 +9,7 @@ import (
 
 	"sttcp/proxy/conn"
 	"sttcp/proxy/servers"
+	"sttcp/proxy/survey"
 )
 
 // LogServerState is the message in the log about a change of Server.State. Package events knows it.
@@ -111,10 +112,10 @@ type Connection struct {
 
 	// Protected is true if the connection would survive the loss of a server now. Otherwise Risk is the reason, and
 	// Unprotected is its sentence.
-	Protected   bool     `json:"protected"`
-	Risk        RiskKind `json:"risk,omitempty"`
-	Unprotected string   `json:"unprotected,omitempty"`
-	Unverified  bool     `json:"unverified,omitempty"` // the only reason is that the configuration accepts answers that differ
+	Protected   bool            `json:"protected"`
+	Risk        survey.RiskKind `json:"risk,omitempty"`
+	Unprotected string          `json:"unprotected,omitempty"`
+	Unverified  bool            `json:"unverified,omitempty"` // the only reason is that the configuration accepts answers that differ
 	// Resumes is why a connection with one leg is protected: "between requests" or "safe request".
 	Resumes string `json:"resumes,omitempty"`
 

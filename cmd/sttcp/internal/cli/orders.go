@@ -14,9 +14,8 @@ import (
 
 	"sttcp/cmd/admin"
 	"sttcp/configs"
-	"sttcp/proxy"
+	"sttcp/proxy/ops"
 	"sttcp/proxy/servers"
-	"sttcp/proxy/status"
 )
 
 // onNode adds the flags that select a node, and makes the command run f with a client of this node.
@@ -105,19 +104,19 @@ func (a *app) serviceCmd() *cobra.Command {
 func (a *app) orderCmd(op servers.Action, short, long string) *cobra.Command {
 	cmd := &cobra.Command{Use: string(op) + " NAME", Short: short, Args: exactly("NAME"), Long: short + "." + long + aboutExit}
 	yes := cmd.Flags().Bool("yes", false, "carry out an order that closes connections, makes a server stale or may lose data")
-	timeout := cmd.Flags().Duration("timeout", 0, fmt.Sprintf("wait at most this `DURATION` (default %v)", proxy.DefaultTimeout(op)))
+	timeout := cmd.Flags().Duration("timeout", 0, fmt.Sprintf("wait at most this `DURATION` (default %v)", ops.DefaultTimeout(op)))
 	return onNode(cmd, func(ctx context.Context, c *admin.Client, args []string) error {
 		if cmd.Flags().Changed("timeout") && *timeout < time.Millisecond {
 			return usagef(cmd, "--timeout must be at least 1ms")
 		}
 		order := admin.Order{Name: args[0], Op: op, Confirmed: *yes, TimeoutMS: timeout.Milliseconds()}
 		hasPrintedCost := false
-		done, err := c.Order(ctx, order, func(p status.Progress) {
+		done, err := c.Order(ctx, order, func(p ops.Progress) {
 			hasPrintedCost = hasPrintedCost || len(p.Cost) > 0
 			printProgress(a.out, p)
 		})
 		if !hasPrintedCost { // a node of an older version sends no progress
-			printProgress(a.out, status.Progress{Cost: done.Cost})
+			printProgress(a.out, ops.Progress{Cost: done.Cost})
 		}
 		printOrdered(a.out, done)
 		switch {
@@ -134,7 +133,7 @@ func (a *app) orderCmd(op servers.Action, short, long string) *cobra.Command {
 	})
 }
 
-func printProgress(w io.Writer, p status.Progress) {
+func printProgress(w io.Writer, p ops.Progress) {
 	for _, line := range p.Cost {
 		fmt.Fprintln(w, line)
 	}
@@ -226,7 +225,7 @@ FTP and SSH, where the server would miss writes. It waits for the failover and f
 	})
 }
 
-func printFailover(w io.Writer, f status.Failover) {
+func printFailover(w io.Writer, f ops.Failover) {
 	fmt.Fprintf(w, "the connection of %s to service %s has failed over from %s to %s\n", f.Client, f.Service, f.From, f.To)
 	switch {
 	case f.Backup != "":

@@ -17,6 +17,7 @@ import (
 	"sttcp/cmd/admin/events"
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/status"
+	"sttcp/proxy/survey"
 )
 
 // table prints rows in aligned columns. It prints nothing if there are no rows.
@@ -106,7 +107,7 @@ func formatJoin(c status.Connection) string {
 		return "; waits for a join: " + c.AwaitsJoin
 	case c.CannotJoin == "" && c.JoinFailure != "":
 		return "; its last join has failed: " + c.JoinFailure
-	case c.CannotJoin == "", c.CannotJoin == status.NoSession && c.Protected:
+	case c.CannotJoin == "", c.CannotJoin == survey.NoSession && c.Protected:
 		return ""
 	}
 	return "; cannot join: " + c.CannotJoin

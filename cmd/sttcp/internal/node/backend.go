@@ -11,8 +11,8 @@ import (
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
 	"sttcp/configs"
-	"sttcp/proxy"
 	"sttcp/proxy/front/keys"
+	"sttcp/proxy/ops"
 )
 
 // backend implements the admin interface. Its fields are constant.
@@ -118,7 +118,7 @@ func (b *backend) ownVirtualIPs() (out []cluster.VirtualIP) {
 func (b *backend) Switchover(o admin.SwitchoverOrder) error {
 	switch {
 	case !slices.ContainsFunc(b.cfg.VirtualIPs, func(v configs.VirtualIP) bool { return v.Name == o.VIP }):
-		return fmt.Errorf("virtual IP %q: %w", o.VIP, proxy.ErrUnknown)
+		return fmt.Errorf("virtual IP %q: %w", o.VIP, ops.ErrUnknown)
 	case b.cluster == nil:
 		return fmt.Errorf("hand over virtual IP %s: this node has no cluster, so there is no other gateway", o.VIP)
 	}

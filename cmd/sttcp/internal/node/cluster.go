@@ -53,7 +53,7 @@ func (g *gateway) suspendGuard() error {
 
 // newCluster creates the cluster member if the configuration has a cluster.
 func (g *gateway) newCluster() error {
-	p, isGateway := g.proxy.(*proxy.Controller)
+	p, isGateway := g.proxy.(controlled)
 	switch {
 	case g.cfg.Cluster == nil:
 		return nil

@@ -13,7 +13,7 @@ import (
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
 	"sttcp/configs"
-	"sttcp/proxy"
+	"sttcp/proxy/ops"
 	"sttcp/proxy/status"
 )
 
@@ -140,7 +140,7 @@ func TestSwitchover(t *testing.T) {
 	alone := *m
 	alone.cluster = nil
 	for _, b := range []*backend{m, &alone} {
-		if err := b.Switchover(admin.SwitchoverOrder{VIP: "back"}); !errors.Is(err, proxy.ErrUnknown) {
+		if err := b.Switchover(admin.SwitchoverOrder{VIP: "back"}); !errors.Is(err, ops.ErrUnknown) {
 			t.Errorf("unknown virtual IP: %v", err)
 		}
 	}

@@ -20,9 +20,9 @@ import (
 
 	"sttcp/cmd/admin/events"
 	"sttcp/configs"
-	"sttcp/proxy"
 	"sttcp/proxy/capture"
 	"sttcp/proxy/datapath"
+	"sttcp/proxy/ops"
 	"sttcp/proxy/status"
 	"sttcp/takeover/vip"
 )
@@ -165,12 +165,12 @@ func (p *fakeProxy) Findings() []status.Finding {
 	return []status.Finding{{Kind: status.Unprotected, Service: "web", Text: "service web would not survive"}}
 }
 
-func (p *fakeProxy) Order(context.Context, proxy.Order) (status.Outcome, error) {
-	return status.Outcome{}, nil
+func (p *fakeProxy) Run(context.Context, ops.Operation) (ops.Outcome, error) {
+	return ops.Outcome{}, nil
 }
 
-func (p *fakeProxy) FailOver(context.Context, uint64) (status.Failover, error) {
-	return status.Failover{}, nil
+func (p *fakeProxy) FailOver(context.Context, uint64) (ops.Failover, error) {
+	return ops.Failover{}, nil
 }
 
 func (p *fakeProxy) Kill(context.Context, []uint64) error { return nil }

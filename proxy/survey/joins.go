@@ -1,13 +1,13 @@
-package status
+package survey
 
 import (
-	"sttcp/proxy/catalog"
 	"sttcp/proxy/conn"
 	"sttcp/proxy/join"
 	"sttcp/proxy/protocol/session"
+	"sttcp/proxy/state"
 )
 
-// Joins is the part of join.Joiner that this package reads.
+// Joins is the part of join.Joiner that surveys and the status read.
 type Joins interface {
 	Report(conn.ID) (join.Report, bool)
 	Counters(service uint16) (join.Counters, bool)
@@ -20,11 +20,11 @@ type JoinReport struct {
 	IsFollowed bool // otherwise Report is empty
 }
 
-// ReportOf returns what is known about the joins of a service's connection.
-func ReportOf(joins Joins, s *catalog.Service, c conn.Conn) JoinReport {
+// Report returns what is known about the joins of a service's connection.
+func (source Source) Report(s *state.Service, id conn.ID) JoinReport {
 	r := JoinReport{HasSession: s.Config.HasSession()}
 	if r.HasSession {
-		r.Report, r.IsFollowed = joins.Report(c.ID)
+		r.Report, r.IsFollowed = source.Joins.Report(id)
 	}
 	return r
 }
@@ -82,19 +82,4 @@ func (r JoinReport) WhyUnsettled() string {
 // IsUnderWay reports whether the connection needs a leg, and may get it without an operator.
 func (r JoinReport) IsUnderWay() bool {
 	return r.Stage == join.Waiting || r.Stage == join.Connecting || r.Stage == join.InReplay || r.Stage == join.Replayed
-}
-
-// countJoins returns the numbers of a service, or nil if it has no session. Failed has all reasons.
-func countJoins(joins Joins, service uint16) *JoinCounts {
-	counters, hasSession := joins.Counters(service)
-	if !hasSession {
-		return nil
-	}
-	counts := &JoinCounts{
-		Joined: counters.Joined, Failed: map[string]uint64{}, Sessions: counters.Sessions, JournalBytes: counters.JournalBytes,
-	}
-	for reason := range join.Reasons {
-		counts.Failed[string(reason)] = counters.Failed[reason]
-	}
-	return counts
 }

@@ -1,4 +1,4 @@
-package proxy
+package ops
 
 import (
 	"context"
@@ -8,10 +8,13 @@ import (
 
 	"sttcp/proxy/catalog"
 	"sttcp/proxy/conn"
+	"sttcp/proxy/state"
 	"sttcp/proxy/status"
+	"sttcp/proxy/survey"
+	"sttcp/proxy/wait"
 )
 
-// This file contains the order that makes one connection fail over.
+// This file contains the operations about single connections.
 
 const (
 	protectionWait = 3 * time.Second  // limits the wait for a protected moment, such as the next boundary
@@ -19,39 +22,65 @@ const (
 	backupWait     = 5 * time.Second  // limits the wait for a new backup
 )
 
-var errEnded = errors.New("the connection has ended")
+// ErrEnded means that a connection does not exist, or no longer.
+var ErrEnded = errors.New("the connection has ended")
+
+// states returns the current state of all services.
+func (r *Runner) states() (all []*state.Service) {
+	for _, g := range r.groups {
+		all = append(all, g.State()...)
+	}
+	return all
+}
+
+// Kill resets connections, both for the client and for the servers. Each ID is a status.Connection.ID. Kill returns when
+// they are closed, or with an error after stepTimeout.
+func (r *Runner) Kill(ctx context.Context, ids []uint64) error {
+	chosen := map[uint64]bool{}
+	for _, id := range ids {
+		chosen[id] = true
+	}
+	isChosen := func(id conn.ID) bool { return chosen[status.ConnectionID(id)] }
+	return awaitStep(ctx, "until the connections are closed", func() bool {
+		connections := r.source.Brief(r.states())
+		inTable, tableErr := connections.KillInTable(isChosen)
+		inWorkers, workerErr := connections.KillInWorkers(isChosen)
+		return errors.Join(tableErr, workerErr) == nil && inTable+inWorkers == 0
+	})
+}
 
 // FailOver drops the primary leg of a connection, and waits a while for a new backup. id is status.Connection.ID. The plane
 // drops the leg only at a moment at which the proof is complete, and the backup keeps up and has answered a probe.
-func (c *Controller) FailOver(ctx context.Context, id uint64) (status.Failover, error) {
-	var conn surveyed
-	err := c.eachSurveyed(c.services, func(each surveyed) {
+func (r *Runner) FailOver(ctx context.Context, id uint64) (Failover, error) {
+	var c survey.Connection
+	err := r.source.Full(r.states()).Walk(func(each survey.Connection) bool {
 		if status.ConnectionID(each.ID) == id {
-			conn = each
+			c = each
 		}
+		return c.Service == nil
 	})
 	if err != nil {
-		return status.Failover{}, err
+		return Failover{}, err
 	}
-	s := conn.service
+	s := c.Service
 	if s == nil {
-		return status.Failover{}, errEnded
+		return Failover{}, ErrEnded
 	}
-	if err := checkOffersFailover(s.Service, s.ServerOf(conn.Legs[conn.Primary])); err != nil {
-		return status.Failover{}, fmt.Errorf("nothing has changed, because %w", err)
+	if err := checkOffersFailover(s.Service, s.ServerOf(c.Legs[c.Primary])); err != nil {
+		return Failover{}, fmt.Errorf("nothing has changed, because %w", err)
 	}
-	if err := c.awaitProtection(ctx, conn); err != nil {
-		return status.Failover{}, fmt.Errorf("nothing has changed, because %w", err)
+	if err := r.awaitProtection(ctx, c); err != nil {
+		return Failover{}, fmt.Errorf("nothing has changed, because %w", err)
 	}
-	from, to, err := c.dropPrimary(ctx, s, conn.ID)
+	from, to, err := r.dropPrimary(ctx, s, c.ID)
 	if err != nil {
-		return status.Failover{}, err
+		return Failover{}, err
 	}
-	done := status.Failover{Service: s.Name, Client: conn.Client.String(), From: s.ServerName(from), To: s.ServerName(to)}
+	done := Failover{Service: s.Name, Client: c.Client.String(), From: s.ServerName(from), To: s.ServerName(to)}
 	ctx, cancel := context.WithTimeout(ctx, backupWait)
 	defer cancel()
-	_ = poll(ctx, func() bool { // after the timeout, the result says what the connection waits for
-		done.Backup, done.AwaitsJoin, done.CannotJoin = c.newBackup(conn)
+	_ = wait.Poll(ctx, func() bool { // after the timeout, the result says what the connection waits for
+		done.Backup, done.AwaitsJoin, done.CannotJoin = r.newBackup(c)
 		return done.AwaitsJoin == ""
 	})
 	return done, nil
@@ -77,19 +106,20 @@ func checkOffersFailover(s *catalog.Service, primary string) error {
 
 // awaitProtection waits for a moment at which a connection risks nothing. It tolerates a disputed response, because the
 // data plane waits for the verdict.
-func (c *Controller) awaitProtection(ctx context.Context, conn surveyed) error {
+func (r *Runner) awaitProtection(ctx context.Context, c survey.Connection) error {
 	ctx, cancel := context.WithTimeout(ctx, protectionWait)
 	defer cancel()
 	for {
-		now, exists := c.datapath.Lookup(conn.ID)
+		now, exists := r.plane.Lookup(c.ID)
 		if !exists {
-			return errEnded
+			return ErrEnded
 		}
-		risk := conn.service.Risk(now, conn.joins, status.AnyServer, status.Disputed)
+		c.Conn = now
+		risk := c.Risk(survey.AnyServer, survey.Disputed)
 		if !risk.Exists() {
 			return nil
 		}
-		if !sleep(ctx, pollEvery) {
+		if !wait.Sleep(ctx, wait.PollEvery) {
 			return fmt.Errorf("it is not protected: %s. What helps: %s", risk.Sentence(), risk.Remedy())
 		}
 	}
@@ -97,21 +127,21 @@ func (c *Controller) awaitProtection(ctx context.Context, conn surveyed) error {
 
 // dropPrimary sends the command FailOver until the plane has carried it out. It returns the IDs of the former primary's
 // server and of the new one.
-func (c *Controller) dropPrimary(ctx context.Context, s *status.ServiceState, id conn.ID) (from, to uint16, err error) {
-	before, _ := c.datapath.Progress(id) // the loop notices if the connection has ended
+func (r *Runner) dropPrimary(ctx context.Context, s *state.Service, id conn.ID) (from, to uint16, err error) {
+	before, _ := r.plane.Progress(id) // the loop notices if the connection has ended
 	leg := before.Primary
 	backup := s.ServerName(before.Legs[1-leg].Server)
 	ctx, cancel := context.WithTimeout(ctx, proofWait)
 	defer cancel()
 	for {
-		if err := c.datapath.SendCommand(id, conn.Command{Kind: conn.CommandFailOver, Leg: leg}); err != nil {
+		if err := r.plane.SendCommand(id, conn.Command{Kind: conn.CommandFailOver, Leg: leg}); err != nil {
 			return 0, 0, err
 		}
-		hasTime := sleep(ctx, pollEvery)
-		now, exists := c.datapath.Progress(id)
+		hasTime := wait.Sleep(ctx, wait.PollEvery)
+		now, exists := r.plane.Progress(id)
 		switch {
 		case !exists:
-			return 0, 0, errEnded
+			return 0, 0, ErrEnded
 		case now.Primary != leg:
 			return before.Legs[leg].Server, now.Legs[now.Primary].Server, nil
 		case !now.Legs[1-leg].Up:
@@ -123,15 +153,15 @@ func (c *Controller) dropPrimary(ctx context.Context, s *status.ServiceState, id
 	}
 }
 
-// newBackup returns the last three fields of status.Failover for a connection that has failed over.
-func (c *Controller) newBackup(conn surveyed) (backup, awaitsJoin, cannotJoin string) {
-	joins := status.ReportOf(c.joiner, conn.service.Service, conn.Conn)
-	now, exists := c.datapath.Progress(conn.ID) // after the report, so that it has a join that ends in between
+// newBackup returns the last three fields of Failover for a connection that has failed over.
+func (r *Runner) newBackup(c survey.Connection) (backup, awaitsJoin, cannotJoin string) {
+	joins := r.source.Report(c.Service, c.ID)
+	now, exists := r.plane.Progress(c.ID) // after the report, so that it has a join that ends in between
 	switch leg := now.Legs[1-now.Primary]; {
 	case !exists || now.IsClosing:
 		return "", "", "it has been closed since"
 	case leg.Up:
-		return conn.service.ServerName(leg.Server), "", ""
+		return c.Service.ServerName(leg.Server), "", ""
 	case joins.WhyCannotJoin() != "":
 		return "", "", joins.WhyCannotJoin()
 	}

@@ -1,4 +1,4 @@
-package status
+package survey
 
 import (
 	"cmp"
@@ -10,6 +10,7 @@ import (
 	"sttcp/proxy/join"
 	"sttcp/proxy/protocol/session"
 	"sttcp/proxy/servers"
+	"sttcp/proxy/state"
 )
 
 // This file answers one question for the status and for all commands: would a connection survive the loss of a server now?
@@ -68,7 +69,7 @@ var riskTexts = map[RiskKind]struct{ sentence, remedy string }{
 
 	NeedsTwoLegs: {
 		"$obstacle, so it needs legs: 2, with which both servers execute every write",
-		"use a service with legs: 2; both servers then execute every write",
+		TwoLegsRemedy,
 	},
 	NoOtherServer: {"no other server is up", "$help"},
 	NotFollowed:   {"the gateway does not follow its stream", "try a new connection"},
@@ -82,7 +83,7 @@ var riskTexts = map[RiskKind]struct{ sentence, remedy string }{
 // Risk is why a connection may not survive the loss of a server. The zero value means that nothing speaks against it.
 type Risk struct {
 	Kind     RiskKind
-	service  *ServiceState
+	service  *state.Service
 	other    conn.Leg // the leg that would have to continue the connection, if there is one
 	standing join.Standing
 }
@@ -90,18 +91,18 @@ type Risk struct {
 // AnyServer stands for the loss of either server of a connection.
 const AnyServer = datapath.NoServer
 
-// Risk returns the first risk that a connection would run if the server with an ID were lost now. It passes over the
+// Risk returns the first risk that the connection would run if the server with an ID were lost now. It passes over the
 // kinds that the caller tolerates.
-func (s *ServiceState) Risk(c conn.Conn, joins JoinReport, without uint16, tolerated ...RiskKind) Risk {
+func (c Connection) Risk(without uint16, tolerated ...RiskKind) Risk {
 	if !c.HasPrimary() {
-		return Risk{Kind: NoBackup, service: s}
+		return Risk{Kind: NoBackup, service: c.Service}
 	}
-	for _, lost := range legsAt(c, without) {
-		risk := Risk{service: s, standing: joins.Standing()}
+	for _, lost := range c.legsAt(without) {
+		risk := Risk{service: c.Service, standing: c.Joins.Standing()}
 		if len(c.Legs) == 2 {
 			risk.other = c.Legs[1-lost]
 		}
-		risk.Kind = firstOf(s.conditions(c, joins, lost, risk.other), tolerated)
+		risk.Kind = firstOf(c.conditions(lost, risk.other), tolerated)
 		if risk.Exists() {
 			return risk
 		}
@@ -110,7 +111,7 @@ func (s *ServiceState) Risk(c conn.Conn, joins JoinReport, without uint16, toler
 }
 
 // legsAt returns the indexes of the legs that a connection would lose with a server, the primary first.
-func legsAt(c conn.Conn, server uint16) []int {
+func (c Connection) legsAt(server uint16) []int {
 	legs := []int{c.Primary, 1 - c.Primary}[:len(c.Legs)]
 	if server == AnyServer {
 		return legs
@@ -137,23 +138,23 @@ func firstOf(conditions []condition, tolerated []RiskKind) RiskKind {
 }
 
 // conditions returns all that can end a connection which loses the leg with an index, the most telling first.
-func (s *ServiceState) conditions(c conn.Conn, joins JoinReport, lost int, other conn.Leg) []condition {
-	if s.Config.Legs == 1 && !c.HasTwoLegs() { // a connection keeps two legs through a reload to legs: 1
-		return s.oneLegConditions(c, joins)
+func (c Connection) conditions(lost int, other conn.Leg) []condition {
+	if c.Service.Config.Legs == 1 && !c.HasTwoLegs() { // a connection keeps two legs through a reload to legs: 1
+		return c.oneLegConditions()
 	}
-	return s.backupConditions(c, lost == c.Primary, other)
+	return c.backupConditions(lost == c.Primary, other)
 }
 
 // oneLegConditions returns all that can keep a connection from moving to another server.
-func (s *ServiceState) oneLegConditions(c conn.Conn, joins JoinReport) []condition {
+func (c Connection) oneLegConditions() []condition {
 	ofConnection := []condition{
 		{Closing, c.State != conn.StateOpen},
-		{NeedsTwoLegs, isStream(joins.Obstacle)},
-		{OneLeg, !s.Resumes},
-		{NoOtherServer, !s.hasServerBeside(c.Legs[c.Primary])},
-		{NotFollowed, !joins.IsFollowed},
+		{NeedsTwoLegs, IsStream(c.Joins.Obstacle)},
+		{OneLeg, !c.Service.Resumes()},
+		{NoOtherServer, !hasServerBeside(c.Service, c.Legs[c.Primary])},
+		{NotFollowed, !c.Joins.IsFollowed},
 	}
-	return slices.Concat(ofConnection, sessionConditions(joins.Standing()), []condition{{NotMovedYet, true}})
+	return slices.Concat(ofConnection, sessionConditions(c.Joins.Standing()), []condition{{NotMovedYet, true}})
 }
 
 // sessionConditions returns what a session can have against a resume.
@@ -167,13 +168,21 @@ func sessionConditions(standing join.Standing) []condition {
 	}
 }
 
-// isStream reports whether an obstacle is a WebSocket or an event stream.
-func isStream(obstacle session.Obstacle) bool {
+// HindersResume reports whether a session has anything against a resume.
+func HindersResume(standing join.Standing) bool {
+	return firstOf(sessionConditions(standing), nil) != NoRisk
+}
+
+// TwoLegsRemedy is the remedy for NeedsTwoLegs.
+const TwoLegsRemedy = "use a service with legs: 2; both servers then execute every write"
+
+// IsStream reports whether an obstacle is a WebSocket or an event stream.
+func IsStream(obstacle session.Obstacle) bool {
 	return obstacle == session.Upgraded || obstacle == session.EventStream
 }
 
 // hasServerBeside reports whether another server than that of a leg takes new legs.
-func (s *ServiceState) hasServerBeside(leg conn.Leg) bool {
+func hasServerBeside(s *state.Service, leg conn.Leg) bool {
 	for i, server := range s.Servers {
 		if server.ID != leg.Server && server.Weight > 0 && s.States[i].State == servers.Up {
 			return true
@@ -183,7 +192,8 @@ func (s *ServiceState) hasServerBeside(leg conn.Leg) bool {
 }
 
 // backupConditions returns all that can keep the other leg from continuing a connection.
-func (s *ServiceState) backupConditions(c conn.Conn, losesPrimary bool, other conn.Leg) []condition {
+func (c Connection) backupConditions(losesPrimary bool, other conn.Leg) []condition {
+	s := c.Service
 	lag := other.Lag
 	if losesPrimary {
 		lag = max(lag, c.Unproven)
@@ -196,7 +206,7 @@ func (s *ServiceState) backupConditions(c conn.Conn, losesPrimary bool, other co
 		{NoBackup, len(c.Legs) == 1},
 		{LegLost, !other.Up},
 		{ServiceUnprotected, s.Config.Stateful && !s.Protection.Protected && !s.Protection.Unverified},
-		{OtherServerNotUp, s.stateOf(other).State != servers.Up},
+		{OtherServerNotUp, s.Server(other.Server).State != servers.Up},
 		{OtherServerClosed, other.Ended},
 		{Unconfirmed, losesPrimary && c.Unconfirmed},
 		{OtherServerLags, lag > s.Config.Lag.Limit},
@@ -204,14 +214,6 @@ func (s *ServiceState) backupConditions(c conn.Conn, losesPrimary bool, other co
 		{Disputed, losesPrimary && c.Differs},
 		{DigestsRestarted, losesPrimary && c.Restarted},
 	}
-}
-
-// stateOf returns the state of a leg's server. One that a reload has removed counts as drained.
-func (s *ServiceState) stateOf(leg conn.Leg) servers.Status {
-	if server := s.Find(leg.Server); server >= 0 {
-		return s.States[server].Status
-	}
-	return servers.Status{State: servers.Drained, Reason: "it is no longer in the configuration"}
 }
 
 // Exists reports whether there is a risk.
@@ -241,21 +243,16 @@ func (r Risk) expand(variable string) string {
 	case "other":
 		return s.ServerOf(r.other)
 	case "state":
-		state := s.stateOf(r.other)
-		return string(state.State) + ": " + state.Reason
+		other := s.Server(r.other.Server)
+		return string(other.State) + ": " + other.Reason
 	case "obstacle":
 		return string(r.standing.Obstacle)
 	case "failure":
 		return join.Reasons[r.standing.Failure]
 	case "lost":
 		if r.other.Lost != 0 {
-			return " (" + lostNames[r.other.Lost] + ")"
+			return " (" + r.other.Lost.String() + ")"
 		}
 	}
 	return ""
 }
-
-// toleratedByStatus are the risks with which a connection counts as protected. Each masked response is disputed for a
-// moment. And a connection does survive although its digests have restarted: that is the exception to P3 in docs/FAILURES.md.
-// A connection that resumes moves when its server fails.
-var toleratedByStatus = []RiskKind{Disputed, DigestsRestarted, NotMovedYet}

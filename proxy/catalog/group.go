@@ -1,0 +1,51 @@
+package catalog
+
+import "slices"
+
+// Group contains the services that have the same servers, by Service.Index. A server has the same index in all of them.
+type Group []*Service
+
+// IsStateful reports whether the group has a stateful service.
+func (g Group) IsStateful() bool { return slices.ContainsFunc(g, isStateful) }
+
+// Stateful returns the group's stateful services.
+func (g Group) Stateful() (services []*Service) {
+	for _, s := range g {
+		if isStateful(s) {
+			services = append(services, s)
+		}
+	}
+	return services
+}
+
+func isStateful(s *Service) bool { return s.Config.Stateful }
+
+// Find returns the service with an ID, or nil.
+func (g Group) Find(id uint16) *Service {
+	if i := slices.IndexFunc(g, func(s *Service) bool { return s.ID == id }); i >= 0 {
+		return g[i]
+	}
+	return nil
+}
+
+// ServerName returns the name of the server with an index: in the first stateful service, or else in the first service.
+func (g Group) ServerName(server int) string {
+	return g[max(0, slices.IndexFunc(g, isStateful))].Servers[server].Name
+}
+
+// IsNamed reports whether an operator's name, SERVER or SERVICE/SERVER, means the service's server with an index.
+func (s *Service) IsNamed(server int, name string) bool {
+	return name == s.Servers[server].Name || name == s.FullName(server)
+}
+
+// NamesData reports whether an operator's name for the server with an index includes a stateful service.
+func (g Group) NamesData(server int, name string) bool {
+	return slices.ContainsFunc(g.Stateful(), func(s *Service) bool { return s.IsNamed(server, name) })
+}
+
+// Concerned returns the services that an operator's name for the server with an index concerns. If it includes a stateful
+// service, these are all, because the server leaves or returns as a whole.
+func (g Group) Concerned(server int, name string) []*Service {
+	isWhole := g.NamesData(server, name)
+	return slices.DeleteFunc(slices.Clone(g), func(s *Service) bool { return !isWhole && !s.IsNamed(server, name) })
+}

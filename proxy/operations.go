@@ -1,0 +1,77 @@
+package proxy
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"sttcp/proxy/catalog"
+	"sttcp/proxy/health"
+	"sttcp/proxy/ops"
+	"sttcp/proxy/servers"
+	"sttcp/proxy/state"
+	"sttcp/proxy/survey"
+)
+
+// Operations returns the runner of operators' commands.
+func (c *Controller) Operations() *ops.Runner {
+	groups := make([]ops.Group, len(c.groups))
+	for i, g := range c.groups {
+		groups[i] = g
+	}
+	return ops.NewRunner(groups, c.source(), c.datapath)
+}
+
+// The following methods implement ops.Group. They must not run in the loop.
+
+func (g *group) Catalog() catalog.Group { return g.catalog }
+
+func (g *group) Health(service int) *health.Monitor { return g.services[service].health }
+
+func (g *group) WhereActive() string { return g.vip.whereActive() }
+
+func (g *group) State() []*state.Service {
+	g.c.loop.catchUp()
+	return latestOf(g.services)
+}
+
+func (g *group) Do(command servers.Command, connections *survey.Survey, closesSome bool) (result ops.Result, err error) {
+	loads := g.loads(connections.Census, &tally{})
+	err = g.c.loop.call(func() (err error) {
+		result.Cost, err = g.state.Cost(command, loads)
+		if err != nil {
+			return err
+		}
+		if closesSome && !command.Confirmed {
+			return fmt.Errorf("%s %s: %w", command.Action, command.Name, servers.ErrUnconfirmed)
+		}
+		formerReturn := g.lastReturn
+		effects, err := g.state.Do(time.Now(), command)
+		g.carryOut(effects)
+		if g.lastReturn != formerReturn {
+			result.Returned = g.lastReturn
+		}
+		return err
+	})
+	return result, err
+}
+
+var errBusy = errors.New("another command about it is running; wait for it, or interrupt it")
+
+func (g *group) Assign(service int, task state.Task) (end func(), err error) {
+	s := g.services[service]
+	replace := func(former, next state.Task) error {
+		return g.c.loop.call(func() error {
+			if s.task != former {
+				return fmt.Errorf("service %s: %w", s.Name, errBusy)
+			}
+			s.task = next
+			g.publish()
+			return nil
+		})
+	}
+	if err := replace(state.Task{}, task); err != nil {
+		return nil, err
+	}
+	return func() { _ = replace(task, state.Task{}) }, nil // after Close, the next daemon begins without tasks
+}

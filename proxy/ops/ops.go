@@ -1,0 +1,254 @@
+// Package ops carries out operators' commands: drain, maint, ready and promote for a server (server.go), freeze and thaw
+// for a service (service.go), and kill and failover for connections (connection.go).
+//
+// An operation runs in its caller's goroutine. It asks the group of its server for a decision, and then waits until the
+// published state and the surveyed connections show that it has reached its aim.
+package ops
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"sttcp/proxy/catalog"
+	"sttcp/proxy/conn"
+	"sttcp/proxy/health"
+	"sttcp/proxy/servers"
+	"sttcp/proxy/state"
+	"sttcp/proxy/survey"
+)
+
+var (
+	// ErrUnknown means that the configuration has nothing with the given name.
+	ErrUnknown = errors.New("not configured")
+	// ErrAmbiguous means that a server's name needs its service.
+	ErrAmbiguous = errors.New("several services have a server with this name")
+	// ErrTimeout means that an operation has not reached its aim in time.
+	ErrTimeout = errors.New("timed out")
+)
+
+// Group is what the controller offers operations about the services that have the same servers. Its methods may be
+// called concurrently.
+type Group interface {
+	Catalog() catalog.Group
+	// State returns the state of the services, by their index, after all events that were reported before the call.
+	State() []*state.Service
+	// Health returns the health checks of the service with an index.
+	Health(service int) *health.Monitor
+	// Do passes a command to the group. If that needs a confirmation and lacks it, the result has only the cost.
+	// connections are those of all its services. closesSome means that the command needs a confirmation in any case.
+	Do(command servers.Command, connections *survey.Survey, closesSome bool) (Result, error)
+	// Assign gives the joiner a task for the service with an index, until the caller calls end. A service has one at a time.
+	Assign(service int, task state.Task) (end func(), err error)
+	// WhereActive tells an operator which gateway takes the commands about the group, for which this one is a standby.
+	WhereActive() string
+}
+
+// Result is what a group has made of a command.
+type Result struct {
+	Cost []string // what clients or servers lose, in sentences
+	// Returned is nil unless the command has begun the return of a stale server. When that has ended or is cancelled,
+	// it gets the connections that were closed because the server could not join them.
+	Returned <-chan survey.Remainder
+}
+
+// Plane is the part of the data plane that operations use.
+type Plane interface {
+	Lookup(conn.ID) (conn.Conn, bool)
+	Progress(conn.ID) (conn.Progress, bool)
+	SendCommand(conn.ID, conn.Command) error
+}
+
+// Runner runs the operations of a gateway. Its methods may be called concurrently.
+type Runner struct {
+	groups []Group
+	source survey.Source
+	plane  Plane
+}
+
+// NewRunner returns the runner for all groups of a gateway.
+func NewRunner(groups []Group, source survey.Source, plane Plane) *Runner {
+	return &Runner{groups: groups, source: source, plane: plane}
+}
+
+// Operation is an operator's command about a service or a server.
+type Operation struct {
+	Action    servers.Action
+	Name      string // of the service or the server; a server's name can be SERVICE/SERVER
+	Confirmed bool
+	// Timeout limits how long the operation waits for connections to settle, join, move or end. With 0 it is DefaultTimeout,
+	// and the operation does not wait for the connections of a service without a session, because they may stay for days.
+	Timeout  time.Duration
+	Progress func(Progress) // is called by the goroutine that calls Runner.Run; may be nil
+}
+
+// LongestDefaultTimeout is the highest result of DefaultTimeout.
+const LongestDefaultTimeout = 30 * time.Second
+
+// DefaultTimeout returns the default of Operation.Timeout. It is shorter for operations during which clients wait.
+func DefaultTimeout(action servers.Action) time.Duration {
+	if isAboutService(action) {
+		return 10 * time.Second
+	}
+	return LongestDefaultTimeout
+}
+
+func isAboutService(action servers.Action) bool {
+	return action == servers.FreezeService || action == servers.ThawService
+}
+
+// execution is an operation that is running.
+type execution struct {
+	Operation
+	*Runner
+	group    Group
+	target   int       // index of the server or the service in the group
+	deadline time.Time // of the waits that depend on clients or servers
+	outcome  Outcome
+}
+
+// Run carries out an operation, and waits until it has reached its aim. If the operation needs a confirmation and lacks
+// it, Run changes nothing, and the error contains the consequences. After an error, Outcome.Unfinished says whether the
+// operation is in force.
+func (r *Runner) Run(ctx context.Context, o Operation) (Outcome, error) {
+	e, err := r.newExecution(o)
+	if err != nil {
+		return Outcome{}, err
+	}
+	switch o.Action {
+	case servers.FreezeService:
+		err = e.freeze(ctx)
+	case servers.ThawService:
+		err = e.thaw(ctx)
+	case servers.DrainServer:
+		err = e.drain(ctx)
+	case servers.MaintServer:
+		err = e.takeOut(ctx)
+	case servers.ReadyServer:
+		err = e.ready(ctx)
+	case servers.PromoteServer:
+		err = e.promote(ctx)
+	}
+	return e.outcome, err
+}
+
+func (r *Runner) newExecution(o Operation) (*execution, error) {
+	find := r.findServer
+	if isAboutService(o.Action) {
+		find = r.findService
+	}
+	group, target, err := find(o.Name)
+	if err != nil {
+		return nil, err
+	}
+	e := &execution{Operation: o, Runner: r, group: group, target: target}
+	if e.isStandby() {
+		return nil, fmt.Errorf("%s %s: this gateway is a standby: %s", o.Action, o.Name, group.WhereActive())
+	}
+	e.restartTimeout()
+	return e, nil
+}
+
+// findService returns the group of a service, and the service's index in it.
+func (r *Runner) findService(name string) (Group, int, error) {
+	for _, g := range r.groups {
+		if i := slices.IndexFunc(g.Catalog(), func(s *catalog.Service) bool { return s.Name == name }); i >= 0 {
+			return g, i, nil
+		}
+	}
+	return nil, 0, fmt.Errorf("service %q: %w", name, ErrUnknown)
+}
+
+// findServer returns the group of a server, and the server's index in it.
+func (r *Runner) findServer(name string) (found Group, server int, err error) {
+	for _, g := range r.groups {
+		for i := range g.Catalog()[0].Servers {
+			if len(g.Catalog().Concerned(i, name)) == 0 {
+				continue
+			}
+			if found != nil {
+				return nil, 0, fmt.Errorf("server %q: %w; use SERVICE/%[1]s", name, ErrAmbiguous)
+			}
+			found = g
+			server = i
+		}
+	}
+	if found == nil {
+		return nil, 0, fmt.Errorf("server %q: %w", name, ErrUnknown)
+	}
+	return found, server, nil
+}
+
+// now returns the current state of one of the group's services.
+func (e *execution) now(s *catalog.Service) *state.Service { return e.group.State()[s.Index] }
+
+func (e *execution) isStandby() bool { return e.group.State()[0].IsStandby }
+
+// survey returns a new survey of some of the group's services.
+func (e *execution) survey(services ...*catalog.Service) *survey.Survey {
+	all := e.group.State()
+	var chosen []*state.Service
+	for _, s := range services {
+		chosen = append(chosen, all[s.Index])
+	}
+	return e.source.Full(chosen)
+}
+
+// enforce passes the command to the group, and reports its cost.
+func (e *execution) enforce() (Result, error) {
+	connections := e.survey(e.group.Catalog()...)
+	if err := connections.Workers.Err(); err != nil && !e.Confirmed {
+		return Result{}, fmt.Errorf("%s %s: the cost for SSH connections is unknown: %w. Use --yes to go on", e.Action, e.Name, err)
+	}
+	costForClients, closesSome := e.costOfMaint(connections)
+	command := servers.Command{Action: e.Action, Target: e.target, Name: e.Name, Confirmed: e.Confirmed}
+	result, err := e.group.Do(command, connections, closesSome)
+	cost := slices.Concat(result.Cost, costForClients)
+	switch {
+	case errors.Is(err, servers.ErrUnconfirmed):
+		return result, fmt.Errorf("%w. %s Use --yes to confirm", err, strings.Join(cost, " "))
+	case err != nil:
+		return result, err
+	}
+	e.outcome.Cost = cost
+	e.report(Progress{Cost: cost})
+	return result, nil
+}
+
+func (e *execution) report(p Progress) {
+	if e.Progress != nil {
+		e.Progress(p)
+	}
+}
+
+// unfinished marks the operation as unfinished if err is not nil, and returns err with this fact.
+func (e *execution) unfinished(err error) error {
+	if err == nil {
+		return nil
+	}
+	e.outcome.Unfinished = true
+	return fmt.Errorf("the command is in force; %w", err)
+}
+
+// conclude adds a sentence to the summary of the outcome, and the connections that it mentions.
+func (e *execution) conclude(rest survey.Remainder, format string, args ...any) {
+	e.outcome.Remaining = append(e.outcome.Remaining, rest.List()...)
+	e.outcome.Summary = strings.TrimSpace(e.outcome.Summary + " " + fmt.Sprintf(format, args...))
+}
+
+// only returns those services for which a condition holds.
+func only(services []*catalog.Service, holds func(*catalog.Service) bool) []*catalog.Service {
+	return slices.DeleteFunc(slices.Clone(services), func(s *catalog.Service) bool { return !holds(s) })
+}
+
+// restartTimeout gives the following waits the operation's whole timeout. An operation does that at most twice.
+func (e *execution) restartTimeout() {
+	e.deadline = time.Now().Add(cmp.Or(e.Timeout, DefaultTimeout(e.Action)))
+}
+
+// overrides reports whether the operator wants to go on although a wait has failed.
+func (e *execution) overrides(err error) bool { return e.Confirmed && errors.Is(err, ErrTimeout) }

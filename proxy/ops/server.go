@@ -1,0 +1,382 @@
+package ops
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"sttcp/proxy/catalog"
+	"sttcp/proxy/conn"
+	"sttcp/proxy/join"
+	"sttcp/proxy/servers"
+	"sttcp/proxy/state"
+	"sttcp/proxy/survey"
+	"sttcp/proxy/wait"
+)
+
+// This file contains the operations about a server. "The server" is the one that the operation names.
+
+// concerned returns the services that the operation concerns.
+func (e *execution) concerned() []*catalog.Service {
+	return e.group.Catalog().Concerned(e.target, e.Name)
+}
+
+// namesData reports whether the operation names the server of a stateful service.
+func (e *execution) namesData() bool { return e.group.Catalog().NamesData(e.target, e.Name) }
+
+// server returns the current state of the server for a service.
+func (e *execution) server(s *catalog.Service) state.Server { return e.now(s).States[e.target] }
+
+// isStale reports whether the server is stale for a service that the operation names.
+func (e *execution) isStale() bool {
+	return slices.ContainsFunc(e.group.State(), func(s *state.Service) bool {
+		return s.IsNamed(e.target, e.Name) && s.States[e.target].State == servers.Stale
+	})
+}
+
+func isStateful(s *catalog.Service) bool  { return s.Config.Stateful }
+func isStateless(s *catalog.Service) bool { return !s.Config.Stateful }
+func hasSession(s *catalog.Service) bool  { return s.Config.HasSession() }
+
+// getsNewBackups reports whether the joiner gives a stateless service's connections a second leg.
+func getsNewBackups(s *catalog.Service) bool { return hasSession(s) && s.Config.Legs == 2 }
+
+// awaited returns the services for whose connections the operation waits: all if it has a timeout, otherwise those that
+// the gateway can bring to an end by itself.
+func (e *execution) awaited(services []*catalog.Service, endsByItself func(*catalog.Service) bool) []*catalog.Service {
+	if e.Timeout != 0 {
+		return services
+	}
+	return only(services, endsByItself)
+}
+
+// takeOut carries out drain or maint as far as the group decides about it.
+func (e *execution) takeOut(ctx context.Context) error {
+	if _, err := e.enforce(); err != nil {
+		return err
+	}
+	hasDecided := func() bool { return !e.group.State()[0].IsDeciding }
+	if err := awaitStep(ctx, "until another server has replaced "+e.Name, hasDecided); err != nil {
+		return e.unfinished(err)
+	}
+	if e.namesData() && !e.isStale() {
+		return fmt.Errorf("%s %s: the command was cancelled: %w", e.Action, e.Name, servers.ErrLastServer)
+	}
+	return nil
+}
+
+// drain takes the server out, and waits until no connection needs it.
+func (e *execution) drain(ctx context.Context) error {
+	if err := e.takeOut(ctx); err != nil {
+		return err
+	}
+	all := e.concerned()
+	if err := e.leaveIdle(ctx, all); err != nil {
+		return e.unfinished(err)
+	}
+	awaited := e.awaited(all, hasSession)
+	_, waitErr := e.awaitNone(ctx, "until no connection needs "+e.Name, e.whyNeedsServer, awaited...)
+	if waitErr != nil && !errors.Is(waitErr, ErrTimeout) {
+		return e.unfinished(waitErr)
+	}
+	rest, err := e.survey(all...).Select(e.whyNeedsServer)
+	switch {
+	case err != nil:
+		return e.unfinished(err)
+	case rest.Count() == 0:
+		e.conclude(rest, "No connection needs %s: it is safe to stop it.", e.Name)
+		return nil
+	case waitErr == nil && len(awaited) == len(all):
+		waitErr = errors.New("a connection has just begun to need the server")
+	}
+	e.conclude(rest, "It is not safe to stop %s yet: these connections would be lost. "+
+		"To wait for them, repeat the command with --timeout.", e.Name)
+	return e.unfinished(waitErr)
+}
+
+// leaveIdle makes idle connections drop their legs at the server if their other server can continue them. Otherwise their
+// clients would get the server's goodbye when it stops. Busy connections leave it at their next request. The joiner
+// handles a service with a session and two legs, and the worker one with SSH.
+func (e *execution) leaveIdle(ctx context.Context, services []*catalog.Service) error {
+	services = only(services, func(s *catalog.Service) bool { return isStateless(s) && !getsNewBackups(s) && s.Config.SSH == nil })
+	if len(services) > 0 && !wait.Sleep(ctx, survey.RestFor) { // a connection that has just got its last response is idle then
+		return context.Cause(ctx)
+	}
+	var sendErr error
+	err := e.survey(services...).Each(func(c survey.Connection) {
+		if !c.HasTwoLegs() || !c.IsAtRest() || e.whyNeedsServer(c) != "" {
+			return
+		}
+		now, exists := e.plane.Progress(c.ID)
+		for i, leg := range now.Legs {
+			if exists && leg.Up && leg.Server == c.Service.Servers[e.target].ID {
+				sendErr = cmp.Or(sendErr, e.plane.SendCommand(c.ID, conn.Command{Kind: conn.CommandLeave, Leg: i}))
+			}
+		}
+	})
+	return cmp.Or(err, sendErr)
+}
+
+// riskOf returns what a connection risks if the server stops now. It tolerates three kinds. The configuration accepts the
+// first, no wait would remove the second, and a closing connection fails over like an open one.
+func (e *execution) riskOf(c survey.Connection) survey.Risk {
+	return c.Risk(c.Service.Servers[e.target].ID, survey.ServiceUnverified, survey.DigestsRestarted, survey.Closing)
+}
+
+// whyNeedsServer selects the connections that would be lost with the server.
+func (e *execution) whyNeedsServer(c survey.Connection) string { return c.Explain(e.riskOf(c)) }
+
+// costOfMaint returns what a maint does to the connections of each stateless service, and whether it closes any. For other
+// operations it returns nothing.
+func (e *execution) costOfMaint(connections *survey.Survey) (cost []string, closesSome bool) {
+	if e.Action != servers.MaintServer {
+		return nil, false
+	}
+	legs, closed := map[uint16]int{}, map[uint16]int{} // by the ID of the service
+	connections.Census(func(c conn.Conn, n int) {
+		s := connections.Service(c.Service)
+		if s == nil || c.State == conn.StateOpening || !c.HasOpenLeg(s.Servers[e.target].ID) {
+			return
+		}
+		legs[s.ID] += n
+		if e.riskOf(survey.Connection{Conn: c, Service: s}).Exists() { // no session can avert a maint
+			closed[s.ID] += n
+		}
+	})
+	for _, s := range only(e.concerned(), isStateless) {
+		cost = append(cost, describeMaint(s, e.target, legs[s.ID], closed[s.ID]))
+		closesSome = closesSome || closed[s.ID] > 0
+	}
+	return cost, closesSome
+}
+
+// describeMaint returns the cost of a maint for a service that has so many legs at a server, and loses so many connections.
+func describeMaint(s *catalog.Service, server, legs, closed int) string {
+	text := fmt.Sprintf("Service %s: %d connections continue without %s; ", s.Name, legs-closed, s.Servers[server].Name)
+	drainMovesThem := s.Config.Legs == 1 && hasSession(s)
+	if drainMovesThem && closed > 0 {
+		return text + fmt.Sprintf("%d are closed, because maint moves none. To move them, first run sttcp server drain %s.",
+			closed, s.FullName(server))
+	}
+	return text + fmt.Sprintf("%d that no other server can continue are closed.", closed)
+}
+
+// promote makes the server primary although it lacks data.
+func (e *execution) promote(ctx context.Context) error {
+	if _, err := e.enforce(); err != nil {
+		return err
+	}
+	isInSync := func() bool { return !e.isStale() }
+	return e.unfinished(awaitStep(ctx, "until "+e.Name+" is in sync", isInSync))
+}
+
+// ready puts the server into use again, and waits until it has joined the connections that it can join.
+func (e *execution) ready(ctx context.Context) (err error) {
+	defer func() { err = e.withFrozen(err) }()
+	// A server that was started during the freeze may not have been checked yet.
+	needsNoCheck := func() bool { return !e.mayReturn() || e.server(e.concerned()[0]).IsWorking }
+	if err := e.await(ctx, "until "+e.Name+" passes its health checks", needsNoCheck); err != nil {
+		return fmt.Errorf("ready %s: %w", e.Name, err)
+	}
+	if e.mayReturn() {
+		err = e.bringBack(ctx)
+	} else {
+		_, err = e.enforce()
+	}
+	if err != nil {
+		return err
+	}
+	if err := e.confirmUp(ctx); err != nil {
+		return e.unfinished(err)
+	}
+	if err := e.awaitBackups(ctx); err != nil {
+		return e.unfinished(err)
+	}
+	return e.unfinished(e.confirmUp(ctx)) // the servers may have differed meanwhile
+}
+
+// mayReturn reports whether the server is stale, and all stateful services are frozen for the copy of its data.
+func (e *execution) mayReturn() bool { return e.namesData() && e.server(e.concerned()[0]).MayReturn }
+
+// withFrozen adds to an error which services of the group are frozen, because their clients go on waiting.
+func (e *execution) withFrozen(err error) error {
+	if err == nil {
+		return nil
+	}
+	for _, s := range e.group.State() {
+		if s.IsFrozen {
+			err = fmt.Errorf("%w. Service %s is still frozen: its clients wait; to give up, run sttcp service thaw %[2]s", err, s.Name)
+		}
+	}
+	return err
+}
+
+// readyRemedies say what to do about a stateful server that is not up after ready.
+var readyRemedies = map[servers.State]string{
+	servers.Down:  "Start it, and repeat this command",
+	servers.Stale: "Freeze its services, copy the data again, and repeat this command",
+	servers.Doubtful: "Remove the cause: for example, the server may still be a replica that refuses writes. " +
+		"Then freeze its services, copy the data again, and repeat this command with --yes",
+}
+
+// confirmUp returns an error with the reason and a remedy, unless the server is up for its stateful services.
+func (e *execution) confirmUp(ctx context.Context) error {
+	stateful := only(e.concerned(), isStateful)
+	if _, err := e.findFailing(ctx, stateful); err != nil {
+		return err
+	}
+	for _, s := range stateful {
+		if now := e.server(s); now.State != servers.Up {
+			return fmt.Errorf("server %s is %s for service %s (%s). %s", e.Name, now.State, s.Name, now.Reason, readyRemedies[now.State])
+		}
+	}
+	return nil
+}
+
+// bringBack makes a stale server return. Its services are frozen, and it has a copy of the data. The server first gets the
+// logins of the open connections, which changes nothing that a failure would have to undo.
+func (e *execution) bringBack(ctx context.Context) error {
+	stateful := e.group.Catalog().Stateful()
+	for _, s := range stateful { // the data plane would report a server that still counts as down at the first request
+		isUp := func() bool { return !e.group.Health(s.Index).IsDown(e.target) && !e.server(s).IsDown }
+		if err := e.await(ctx, "until "+e.Name+" passes its health checks", isUp); err != nil {
+			return fmt.Errorf("ready %s: %w", e.Name, err)
+		}
+	}
+	withSession := only(stateful, hasSession)
+	for _, s := range withSession {
+		end, err := e.group.Assign(s.Index, state.Task{Kind: state.Replay, Server: s.Servers[e.target].ID})
+		if err != nil {
+			return err
+		}
+		defer end()
+	}
+	rest, err := e.awaitNone(ctx, "until "+e.Name+" has the logins of the open connections", whyNotReplayed, withSession...)
+	if err != nil && !e.overrides(err) {
+		e.conclude(rest, "Server %s is still stale, and the freeze goes on. It has not got the sessions of these connections. "+
+			"With --yes, the command closes them.", e.Name)
+		return fmt.Errorf("ready %s: %w", e.Name, err)
+	}
+	result, err := e.enforce()
+	if err != nil || result.Returned == nil {
+		return err
+	}
+	return e.awaitReturn(ctx, result.Returned)
+}
+
+// whyNotReplayed selects the connections whose logins a returning server is still to get.
+func whyNotReplayed(c survey.Connection) string {
+	if c.Joins.Stage == join.Replayed {
+		return ""
+	}
+	return survey.WhyJoiningInFreeze(c)
+}
+
+// awaitReturn waits for the end of the server's return, and lists the connections that it has closed.
+func (e *execution) awaitReturn(ctx context.Context, returned <-chan survey.Remainder) error {
+	hasEnded := func() bool { return len(returned) > 0 }
+	if err := awaitStep(ctx, "until "+e.Name+" is in sync", hasEnded); err != nil {
+		return e.unfinished(err)
+	}
+	closed := <-returned
+	if closed.Count() > 0 {
+		e.conclude(closed, "Server %s could not join %d connections of stateful services, so they were closed.", e.Name, closed.Count())
+	}
+	if e.isStale() {
+		return fmt.Errorf("ready %s: its return was cancelled, because it has failed or the freeze has ended; copy the data again", e.Name)
+	}
+	if closed.Count() == 0 {
+		e.conclude(closed, "No connection was closed.")
+	}
+	return nil
+}
+
+// awaitBackups waits until the server is up for its stateless services, and has joined the connections that it can.
+func (e *execution) awaitBackups(ctx context.Context) error {
+	stateless := only(e.concerned(), isStateless)
+	if len(stateless) == 0 {
+		return nil
+	}
+	awaited := e.awaited(stateless, getsNewBackups)
+	e.restartTimeout()
+	if err := e.awaitUp(ctx, awaited); err != nil {
+		return err
+	}
+	failing, err := e.findFailing(ctx, stateless)
+	if err != nil {
+		return err
+	}
+	if failing != nil {
+		e.conclude(survey.Remainder{}, "Server %s fails the health checks of service %s, and gets connections when it passes them. "+
+			"To wait for that, repeat the command with --timeout.", e.Name, failing.Name)
+		return nil
+	}
+	_, waitErr := e.awaitNone(ctx, "until "+e.Name+" has joined the open connections", whyJoining, awaited...)
+	rest, err := e.survey(stateless...).Select(whyUnprotected)
+	switch {
+	case rest.Count() > 0:
+		e.conclude(rest, "%d connections have no backup that could continue them, so it is not safe yet to stop their server.",
+			rest.Count())
+	case waitErr == nil && err == nil && len(awaited) > 0: // only then has a new check found the server up
+		e.conclude(rest, "Server %s is up, and no connection waits for it: it is safe to go on.", e.Name)
+	}
+	return cmp.Or(waitErr, err)
+}
+
+// awaitUp waits until a new health check has found the server up for some services.
+func (e *execution) awaitUp(ctx context.Context, services []*catalog.Service) error {
+	since := time.Now()
+	for _, s := range services {
+		checks := e.group.Health(s.Index)
+		checks.CheckNow(e.target)
+		isUp := func() bool { return checks.IsConfirmed(e.target, since) && e.server(s).State == servers.Up }
+		if err := e.await(ctx, "until "+e.Name+" passes its health checks for service "+s.Name, isUp); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// findFailing returns the first service for which the server is down, or nil. A server that has just been started is still
+// on its way up, so it waits for the checks.
+func (e *execution) findFailing(ctx context.Context, services []*catalog.Service) (*catalog.Service, error) {
+	since := time.Now()
+	for _, s := range services {
+		if !e.server(s).IsDown {
+			continue
+		}
+		checks := e.group.Health(s.Index)
+		checks.CheckNow(e.target)
+		isConfirmed := func() bool { return checks.IsConfirmed(e.target, since) }
+		if err := e.await(ctx, "until the health checks of "+e.Name+" agree", isConfirmed); err != nil {
+			return nil, err
+		}
+		if e.server(s).IsDown {
+			return s, nil
+		}
+	}
+	return nil, nil
+}
+
+// whyJoining selects the connections that may get the leg that they need.
+func whyJoining(c survey.Connection) string {
+	if c.Joins.IsUnderWay() {
+		return c.Joins.WhyNotJoined()
+	}
+	hasNewBackup := c.Joins.Joins > 0
+	if hasNewBackup && c.Risk(survey.AnyServer).Kind == survey.Unconfirmed {
+		return "its new backup is catching up"
+	}
+	return ""
+}
+
+// whyUnprotected selects the open connections that should have a backup, but would not survive the loss of a server.
+func whyUnprotected(c survey.Connection) string {
+	if c.State != conn.StateOpen || c.Service.Config.Legs == 1 {
+		return ""
+	}
+	return c.Explain(c.Risk(survey.AnyServer, survey.ServiceUnverified, survey.DigestsRestarted, survey.Disputed))
+}

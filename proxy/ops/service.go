@@ -1,0 +1,146 @@
+package ops
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"sttcp/proxy/catalog"
+	"sttcp/proxy/conn"
+	"sttcp/proxy/join"
+	"sttcp/proxy/protocol/session"
+	"sttcp/proxy/state"
+	"sttcp/proxy/survey"
+)
+
+// This file contains the operations about a service.
+
+// freeze freezes a service. If it has a session, its connections first stop at their next boundaries.
+func (e *execution) freeze(ctx context.Context) error {
+	s := e.group.Catalog()[e.target]
+	if s.Config.HasSession() && !e.now(s).IsFrozen {
+		end, err := e.group.Assign(s.Index, state.Task{Kind: state.Settle})
+		if err != nil {
+			return err
+		}
+		defer end()
+		rest, err := e.awaitNone(ctx, "until all connections are at a boundary", whyUnsettled, s)
+		if err != nil && !e.overrides(err) {
+			e.conclude(rest, "Service %s is not frozen, and its clients continue. These connections have not reached a boundary. "+
+				"With --yes, the freeze stops them where they are.", s.Name)
+			return fmt.Errorf("freeze %s: %w", s.Name, err)
+		}
+	}
+	if _, err := e.enforce(); err != nil {
+		return err
+	}
+	if err := awaitStep(ctx, "until all requests are answered", e.isQuiet(s)); err != nil || !s.Config.HasSession() {
+		return e.unfinished(err)
+	}
+	rest, err := e.survey(s).Select(whyStuck)
+	if rest.Count() > 0 {
+		e.conclude(rest, "No other server can join these connections during the freeze.")
+	}
+	return e.unfinished(err)
+}
+
+// isQuiet returns a function that reports whether the servers of a frozen service have neither received nor sent data for
+// survey.RestFor. The function must be called repeatedly.
+func (e *execution) isQuiet(s *catalog.Service) func() bool {
+	var last uint64
+	since := time.Now()
+	return func() bool {
+		sum := uint64(1)
+		err := e.survey(s).Each(func(c survey.Connection) {
+			if s.Config.SSH != nil { // its legs have no sequence numbers
+				sum += c.ToClient
+			}
+			for _, leg := range c.Legs {
+				sum += uint64(leg.Acked) + uint64(leg.Sent)
+			}
+		})
+		if err != nil || sum != last {
+			last = sum
+			since = time.Now()
+		}
+		return time.Since(since) >= survey.RestFor
+	}
+}
+
+// whyUnsettled selects the connections for which a freeze must wait.
+func whyUnsettled(c survey.Connection) string {
+	if c.State == conn.StateOpening || c.Joins.IsSettled || !c.Joins.IsFollowed && !c.MayBeFollowedSoon() {
+		return ""
+	}
+	return c.Joins.WhyUnsettled()
+}
+
+// whyStuck selects the connections of a frozen service that cannot get a new leg.
+func whyStuck(c survey.Connection) string {
+	switch {
+	case c.State != conn.StateOpen || c.MayBeFollowedSoon():
+		return ""
+	case c.Joins.WhyCannotJoin() == "" && c.Joins.Position == session.NeedsClient:
+		return c.Joins.WhyUnsettled()
+	}
+	return c.Joins.WhyCannotJoin()
+}
+
+// thaw ends a freeze. If the service has a session and one leg, its connections first move to servers that are up.
+func (e *execution) thaw(ctx context.Context) error {
+	s := e.group.Catalog()[e.target]
+	if !s.Config.HasSession() || s.Config.Stateful || s.Config.Legs != 1 {
+		_, err := e.enforce()
+		return err
+	}
+	if err := e.confirmHealth(ctx, s); err != nil && !e.overrides(err) {
+		return fmt.Errorf("thaw %s: %w; a freeze stays in force: repeat the command, or add --yes", s.Name, err)
+	}
+	end, err := e.group.Assign(s.Index, state.Task{Kind: state.Move})
+	if err != nil {
+		return err
+	}
+	defer end()
+	e.restartTimeout()
+	_, err = e.awaitNone(ctx, "until the connections have moved", survey.WhyJoiningInFreeze, s)
+	if err != nil && !errors.Is(err, ErrTimeout) {
+		return fmt.Errorf("thaw %s: %w; a freeze stays in force", s.Name, err)
+	}
+	rest, surveyErr := e.survey(s).Select(whyNotMoved)
+	if _, err := e.enforce(); err != nil {
+		return err
+	}
+	if rest.Count() > 0 {
+		e.conclude(rest, "Service %s continues, but these connections stay at a server that is not up, or that has closed them.", s.Name)
+		return e.unfinished(fmt.Errorf("%d connections %w", rest.Count(), errNotMoved))
+	}
+	return e.unfinished(surveyErr)
+}
+
+var errNotMoved = errors.New("have not moved")
+
+// confirmHealth has a service's servers checked, and waits until a new check has confirmed the state of each one. The
+// operator may just have changed their roles.
+func (e *execution) confirmHealth(ctx context.Context, s *catalog.Service) error {
+	checks := e.group.Health(s.Index)
+	since := time.Now()
+	for server := range s.Servers {
+		checks.CheckNow(server)
+	}
+	for server := range s.Servers {
+		isConfirmed := func() bool { return checks.IsConfirmed(server, since) }
+		if err := e.await(ctx, "until the health checks of "+s.Servers[server].Name+" agree", isConfirmed); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// whyNotMoved selects the connections with one leg that should be at another server.
+func whyNotMoved(c survey.Connection) string {
+	if c.State != conn.StateOpen || c.Joins.Stage == join.NeedsNothing && c.Service.Server(c.Legs[c.Primary].Server).IsUp() {
+		return ""
+	}
+	return c.Joins.WhyNotJoined()
+}

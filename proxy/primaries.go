@@ -1,0 +1,64 @@
+package proxy
+
+import (
+	"log/slog"
+	"time"
+
+	"sttcp/configs"
+	"sttcp/proxy/catalog"
+	"sttcp/proxy/servers"
+)
+
+// primarySettles is the time for which changes of primaries are gathered for the log.
+const primarySettles = time.Second
+
+// primaryLog logs the changes of the groups' primaries. They come in bursts: each group of a failed server has its own, and
+// a group's primary goes back and forth while the checks of its services fail or pass one after the other. Its methods run
+// in the loop.
+type primaryLog struct {
+	loop     *loop
+	log      *slog.Logger
+	groups   []*group // those with changes, in the order of their first
+	unlogged map[*group][]servers.PrimaryChanged
+}
+
+// note has a change logged soon.
+func (l *primaryLog) note(g *group, change servers.PrimaryChanged) {
+	if len(l.groups) == 0 {
+		l.unlogged = map[*group][]servers.PrimaryChanged{}
+		time.AfterFunc(primarySettles, func() { l.loop.post(l.flush) })
+	}
+	if len(l.unlogged[g]) == 0 {
+		l.groups = append(l.groups, g)
+	}
+	l.unlogged[g] = append(l.unlogged[g], change)
+}
+
+// flush logs one line for all groups whose primary has gone from the same server to the same one.
+func (l *primaryLog) flush() {
+	type way struct{ from, to string }
+	services := map[way][]string{}
+	counts := map[way]int{}
+	for _, g := range l.groups {
+		changes := l.unlogged[g]
+		if names := usersOfPrimary(g.catalog); len(names) > 0 {
+			w := way{g.catalog.ServerName(changes[0].From), g.catalog.ServerName(changes[len(changes)-1].To)}
+			services[w] = append(services[w], names...)
+			counts[w] += len(changes)
+		}
+	}
+	l.groups = nil
+	for w, names := range services {
+		l.log.Warn("primary changed", "services", names, "from", w.from, "to", w.to, "changes", counts[w])
+	}
+}
+
+// usersOfPrimary returns the names of the services that use their group's primary. In the others, each connection has its own.
+func usersOfPrimary(group catalog.Group) (names []string) {
+	for _, s := range group {
+		if len(s.Servers) <= 2 && (s.Config.Stateful || s.Config.Balance == configs.BalanceUnwritten) {
+			names = append(names, s.Name)
+		}
+	}
+	return names
+}

@@ -1,0 +1,111 @@
+// Package state is what the controller's loop has decided about each service.
+//
+// The loop publishes a new Service after each step, when the data plane has got the step's effects. The joiner and the
+// workers get each one. The status and operations read the latest. A published Service never changes, so all goroutines
+// may read it.
+package state
+
+import (
+	"slices"
+	"time"
+
+	"sttcp/proxy/catalog"
+	"sttcp/proxy/conn"
+	"sttcp/proxy/servers"
+)
+
+// Service is the state of a service at one moment.
+type Service struct {
+	*catalog.Service
+	States     []Server // in the order of Servers
+	Legs       int      // of a new connection; less than configured if the servers can never give equal responses
+	Protection servers.Protection
+	Task       Task
+	IsFrozen   bool // the data plane forwards no new data of clients
+	IsDeciding bool // a decision about its group waits for a health check, or for the disk
+	IsStandby  bool // another gateway serves the virtual IP
+}
+
+// Server is the state of one server of a service.
+type Server struct {
+	servers.Status                  // as operators see it
+	Use            conn.ServerState // what it gets
+	IsDown         bool             // its health checks fail, whatever its status is
+	IsTried        bool             // it is down, but gets new clients because no server is up
+	IsWorking      bool             // see servers.Group.IsWorking
+	MayReturn      bool             // see servers.Group.MayReturn
+}
+
+// Task is what an operation wants the joiner to do with a service's connections. The zero value is nothing.
+type Task struct {
+	Kind   TaskKind
+	Server uint16 // for Replay and SwitchOn: the ID of the server that returns
+}
+
+// TaskKind is the kind of a Task.
+type TaskKind uint8
+
+// The kinds of a Task.
+const (
+	NoTask TaskKind = iota
+	// Settle: each connection stops at its next boundary, before a freeze. With one leg it is parked there.
+	Settle
+	// Replay: the connections of a stateful service log in at Task.Server. Their new legs stay invisible.
+	Replay
+	// SwitchOn: the same, and the legs are switched on. The service must be frozen, and the server must not be out.
+	SwitchOn
+	// Move: the connections of a service with one leg move if their server is not up, or has closed them.
+	Move
+)
+
+// Joins reports whether the task gives connections new legs.
+func (t Task) Joins() bool { return t.Kind != NoTask && t.Kind != Settle }
+
+// Of returns the state of one of a group's services. task is that of a running operation; the return of a stale server
+// goes before it.
+func Of(s *catalog.Service, g *servers.Group, task Task, now time.Time) *Service {
+	if returning := g.Returning(); returning != servers.None && s.Config.Stateful {
+		task = Task{Kind: SwitchOn, Server: s.Servers[returning].ID}
+	}
+	states := make([]Server, len(s.Servers))
+	for i := range states {
+		states[i] = Server{
+			Status: g.Status(s.Index, i), Use: g.Use(s.Index, i),
+			IsDown: g.IsDown(s.Index, i), IsTried: g.IsTried(s.Index, i), IsWorking: g.IsWorking(i), MayReturn: g.MayReturn(i),
+		}
+	}
+	return &Service{
+		Service: s, States: states, Legs: g.Legs(s.Index), Protection: g.Protection(s.Index, now),
+		Task: task, IsFrozen: g.Frozen(s.Index), IsDeciding: g.Deciding(),
+	}
+}
+
+// Undecided returns the state of a service about which nothing has been decided yet. All its servers are down.
+func Undecided(s *catalog.Service) *Service {
+	return &Service{Service: s, Legs: s.Config.Legs, States: slices.Repeat([]Server{{Use: conn.ServerDown}}, len(s.Servers))}
+}
+
+// StopsClients reports whether the service is frozen, or on its way to a freeze.
+func (s *Service) StopsClients() bool { return s.IsFrozen || s.Task.Kind == Settle }
+
+// Resumes reports whether the service has one leg, and another server repeats a safe request.
+func (s *Service) Resumes() bool {
+	return s.Config.Legs == 1 && s.Session != nil && s.Session.Resumes()
+}
+
+// removed is the state of a server that a reload has removed.
+var removed = Server{
+	Status: servers.Status{State: servers.Drained, Reason: "it is no longer in the configuration"},
+	Use:    conn.ServerDrained,
+}
+
+// Server returns the state of the server with an ID. One that a reload has removed counts as drained.
+func (s *Service) Server(id uint16) Server {
+	if i := s.Find(id); i >= 0 {
+		return s.States[i]
+	}
+	return removed
+}
+
+// IsUp reports whether the server passes its checks, and has not been taken out. It gets all requests then.
+func (s Server) IsUp() bool { return s.State == servers.Up || s.State == servers.Doubtful }

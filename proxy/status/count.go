@@ -1,0 +1,112 @@
+package status
+
+import (
+	"slices"
+
+	"sttcp/proxy/conn"
+	"sttcp/proxy/join"
+	"sttcp/proxy/survey"
+)
+
+// counts contains the numbers of a service's connections.
+type counts struct {
+	halfOpen    int
+	established int // open or closing
+	protected   int
+	unprotected int // of those that are closing, only those whose primary may still answer
+	streams     int // WebSockets and event streams that have one leg
+
+	twoLegs          int // established ones whose requests reach two servers
+	protectedTwoLegs int
+}
+
+// unhindered stands for the sessions of a census, whose classes have no IDs. subtractSessions then corrects the counts.
+var unhindered = survey.JoinReport{HasSession: true, IsFollowed: true}
+
+// add counts n connections like c.
+func (sum *counts) add(c survey.Connection, n int) {
+	if c.State == conn.StateOpening {
+		sum.halfOpen += n
+		return
+	}
+	sum.established += n
+	withoutSession := c
+	c.Joins = unhindered
+	risk := c.Risk(survey.AnyServer, toleratedByStatus...)
+	if c.HasTwoLegs() {
+		sum.twoLegs += n
+	}
+	switch {
+	case !risk.Exists() && c.HasTwoLegs():
+		sum.protected += n
+		sum.protectedTwoLegs += n
+	case !risk.Exists():
+		sum.protected += n
+	case risk.Kind != survey.Closing || withoutSession.Risk(c.Legs[c.Primary].Server, toleratedWhileClosing...).Exists():
+		sum.unprotected += n
+	}
+}
+
+// subtractSessions counts those connections of a service with one leg as unprotected whose sessions could not resume, or
+// are not followed. It does not know which class they are in, so it assumes the worst: that they have one leg, and have
+// counted as protected.
+func (sum *counts) subtractSessions(sessions join.Counters) {
+	hindered := max(0, sum.established-sessions.Sessions)
+	for standing, n := range sessions.Standings {
+		if survey.HindersResume(standing) {
+			hindered += n
+		}
+		if survey.IsStream(standing.Obstacle) {
+			sum.streams += n
+		}
+	}
+	sum.streams = min(sum.streams, sum.established-sum.twoLegs)
+	hindered = min(hindered, sum.protected-sum.protectedTwoLegs)
+	sum.protected -= hindered
+	sum.unprotected += hindered
+}
+
+// toleratedByStatus are the risks with which a connection counts as protected. Each masked response is disputed for a
+// moment. And a connection does survive although its digests have restarted: that is the exception to P3 in docs/FAILURES.md.
+// A connection that resumes moves when its server fails.
+var toleratedByStatus = []survey.RiskKind{survey.Disputed, survey.DigestsRestarted, survey.NotMovedYet}
+
+// toleratedWhileClosing are the risks with which a closing connection counts neither as protected nor as unprotected. Others
+// still matter, because a client may send its FIN right after its request, long before the end of the response.
+var toleratedWhileClosing = slices.Concat(toleratedByStatus, []survey.RiskKind{survey.Closing, survey.OtherServerClosed})
+
+// count counts the connections by the ID of their service.
+func count(connections *survey.Survey, joins survey.Joins) map[uint16]counts {
+	all := map[uint16]counts{}
+	connections.Census(func(c conn.Conn, n int) {
+		if s := connections.Service(c.Service); s != nil {
+			sum := all[c.Service]
+			sum.add(survey.Connection{Conn: c, Service: s}, n)
+			all[c.Service] = sum
+		}
+	})
+	for _, s := range connections.Services {
+		if s.Config.Legs == 1 {
+			sum := all[s.ID]
+			sessions, _ := joins.Counters(s.ID) // without a session there are none
+			sum.subtractSessions(sessions)
+			all[s.ID] = sum
+		}
+	}
+	return all
+}
+
+// countJoins returns the numbers of a service, or nil if it has no session. Failed has all reasons.
+func countJoins(joins survey.Joins, service uint16) *JoinCounts {
+	counters, hasSession := joins.Counters(service)
+	if !hasSession {
+		return nil
+	}
+	counts := &JoinCounts{
+		Joined: counters.Joined, Failed: map[string]uint64{}, Sessions: counters.Sessions, JournalBytes: counters.JournalBytes,
+	}
+	for reason := range join.Reasons {
+		counts.Failed[string(reason)] = counters.Failed[reason]
+	}
+	return counts
+}

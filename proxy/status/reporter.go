@@ -1,0 +1,218 @@
+package status
+
+import (
+	"log/slog"
+	"net"
+	"slices"
+	"strings"
+
+	"sttcp/proxy/catalog"
+	"sttcp/proxy/conn"
+	"sttcp/proxy/datapath"
+	"sttcp/proxy/join"
+	"sttcp/proxy/servers"
+	"sttcp/proxy/state"
+	"sttcp/proxy/survey"
+)
+
+// Gateway contains what a Reporter reads. Its functions must not wait for the controller's loop.
+type Gateway struct {
+	survey.Source
+	// States returns a copy of the latest state of each service, in the order of the configuration.
+	States func() []*state.Service
+	// IsHealthy reports whether this gateway's own health checks do not find a service's server down.
+	IsHealthy func(s *catalog.Service, server int) bool
+	// RouteFindings returns the virtual IPs whose clients wait for a route.
+	RouteFindings func() []Finding
+	Counters      func() (datapath.Counters, error)
+	Ends          *EndLog
+	Drops         *Drops
+	Log           *slog.Logger
+}
+
+// Reporter makes the status of a gateway. Its methods may be called concurrently.
+type Reporter struct{ gateway Gateway }
+
+// NewReporter returns the reporter of a gateway.
+func NewReporter(gateway Gateway) *Reporter { return &Reporter{gateway} }
+
+// survey surveys all services. Those with TLS or SSH are out of service while no worker accepts clients.
+func (r *Reporter) survey() *survey.Survey {
+	connections := r.gateway.Brief(r.gateway.States())
+	for _, s := range connections.Services {
+		if s.Config.HasFront() && !connections.Workers.Accepts() {
+			s.Protection = servers.Protection{Out: true, Reason: "no worker accepts its clients", Help: "see sttcp events"}
+		}
+	}
+	return connections
+}
+
+// Counters returns the data plane's counters. They start when it is first loaded.
+func (r *Reporter) Counters() (datapath.Counters, error) { return r.gateway.Counters() }
+
+// traffic returns the data plane's counters by the ID of the service. It logs an error.
+func (r *Reporter) traffic() map[uint16]datapath.Traffic {
+	counters, err := r.Counters()
+	if err != nil {
+		r.gateway.Log.Error("cannot read the counters of services", "error", err)
+	}
+	return counters.Services
+}
+
+// Services returns the status of all services, in the order of the configuration.
+func (r *Reporter) Services() []Service {
+	connections := r.survey()
+	counted := count(connections, r.gateway.Joins)
+	traffic := r.traffic()
+	out := make([]Service, 0, len(connections.Services))
+	for _, s := range connections.Services {
+		n := counted[s.ID]
+		inTable := traffic[s.ID]
+		inWorkers := connections.Workers.Traffic[s.Name]
+		prognosis := prognosisOf(s, n)
+		service := Service{
+			Name: s.Name, VirtualIP: s.VIP.Name, Addresses: addressesOf(s), Legs: s.Config.Legs, Check: s.Config.Health.Describe(),
+			Frozen:      s.IsFrozen,
+			Connections: n.established, ProtectedConnections: n.protected, UnprotectedConnections: n.unprotected,
+			HalfOpen:  n.halfOpen + connections.Workers.Pending[s.Name],
+			Accepted:  inTable.Connections + inWorkers.Connections,
+			BytesIn:   inTable.FromClient + inWorkers.FromClient,
+			BytesOut:  inTable.ToClient + inWorkers.ToClient,
+			Ended:     r.gateway.Ends.countsOf(s.ID),
+			Prognosis: prognosis, Protected: prognosis.Survives.isProtected(), Unverified: prognosis.Survives == SurvivalUnverified,
+			Joins: countJoins(r.gateway.Joins, s.ID), Front: frontOf(s), DuplicateWrites: inTable.DuplicateWrites,
+		}
+		for _, each := range r.outcomes(s) {
+			service.SavedRequests += each.SavedRequests
+			service.FailedConnections += each.FailedConnections
+		}
+		if !service.Protected {
+			service.Unprotected = prognosis.Reason
+			service.Help = prognosis.Help
+		}
+		out = append(out, service)
+	}
+	return out
+}
+
+// Servers returns the status of all servers, in the order of the configuration.
+func (r *Reporter) Servers() (out []Server) {
+	connections := r.survey()
+	legs, primaries := map[uint16]int{}, map[uint16]int{}
+	connections.Census(func(c conn.Conn, n int) {
+		for i, leg := range c.Legs {
+			if leg.Up {
+				legs[leg.Server] += n
+			}
+			if i == c.Primary {
+				primaries[leg.Server] += n
+			}
+		}
+	})
+	for _, s := range connections.Services {
+		outcomes := r.outcomes(s)
+		for i, server := range s.Servers {
+			now := s.States[i]
+			address, _ := server.Address.MarshalText() // it never fails
+			out = append(out, Server{
+				Service: s.Name, Name: server.Name, Address: string(address), HostName: server.HostName(),
+				State: now.State, Reason: now.Reason, Since: now.Since, Healthy: r.gateway.IsHealthy(s.Service, i),
+				Legs: legs[server.ID], Primaries: primaries[server.ID], Outcomes: outcomes[i],
+			})
+		}
+	}
+	return out
+}
+
+// outcomes returns the outcomes of a service's servers.
+func (r *Reporter) outcomes(s *state.Service) (all []Outcomes) {
+	sessions, _ := r.gateway.Joins.Counters(s.ID) // without a session nothing is saved
+	for _, server := range s.Servers {
+		all = append(all, Outcomes{SavedRequests: sessions.Saved[server.ID], FailedConnections: r.gateway.Ends.failedAt(server.ID)})
+	}
+	return all
+}
+
+// Findings returns why new connections fail now, and the services that cannot serve clients, have less protection than
+// their configuration gives, or have the wrong number of legs for their clients.
+func (r *Reporter) Findings() []Finding {
+	connections := r.survey()
+	out := slices.Concat(Handshakes(connections), r.gateway.Drops.Findings(), r.gateway.RouteFindings(), workerFindings(connections.Workers))
+	counted := count(connections, r.gateway.Joins)
+	traffic := r.traffic()
+	for _, s := range connections.Services {
+		n := counted[s.ID]
+		if finding, ok := duplicateWrites(s, n, traffic[s.ID].DuplicateWrites); ok {
+			out = append(out, finding)
+		}
+		if finding, ok := findingOf(s, prognosisOf(s, n)); ok {
+			out = append(out, finding)
+		}
+		if finding, ok := streamsWithOneLeg(s, n); ok {
+			out = append(out, finding)
+		}
+	}
+	return out
+}
+
+// Connections yields the connections whose handshake is complete, in no order. A caller that stops early does not pay for
+// the others.
+func (r *Reporter) Connections(yield func(Connection) bool) {
+	err := r.survey().Walk(func(c survey.Connection) bool { return c.State == conn.StateOpening || yield(describe(c)) })
+	if err != nil {
+		r.gateway.Log.Error("cannot list connections", "error", err)
+	}
+}
+
+// describe describes a connection for operators.
+func describe(c survey.Connection) Connection {
+	s := c.Service
+	joins := c.Joins
+	risk := c.Risk(survey.AnyServer, toleratedByStatus...)
+	out := Connection{
+		ID: ConnectionID(c.ID), Service: s.Name, Client: c.Client.String(), Address: c.Destination.String(),
+		In: c.FromClient, Out: c.ToClient, AgeMS: c.Age.Milliseconds(), IdleMS: c.Idle.Milliseconds(),
+		Protected: !risk.Exists(), Risk: risk.Kind, Unprotected: risk.Sentence(), Unverified: risk.Kind == survey.ServiceUnverified,
+		CannotJoin: joins.WhyCannotJoin(), JoinFailure: join.Reasons[joins.Failure], Joins: joins.Joins, Front: frontOf(s),
+	}
+	if s.Resumes() && out.Protected && !c.HasTwoLegs() {
+		out.Resumes = "between requests"
+		if joins.Resumable {
+			out.Resumes = "safe request"
+		}
+	}
+	if joins.Stage != join.NeedsNothing && out.CannotJoin == "" {
+		out.AwaitsJoin = joins.WhyNotJoined()
+	}
+	for i, leg := range c.Legs {
+		name := s.ServerOf(leg)
+		if i == c.Primary {
+			out.Primary = name
+		}
+		out.Legs = append(out.Legs, Leg{Server: name, Up: leg.Up})
+	}
+	return out
+}
+
+// addressesOf returns the value of Service.Addresses.
+func addressesOf(s *state.Service) (all []string) {
+	var ports []string
+	for _, r := range s.Config.Ports {
+		ports = append(ports, r.String())
+	}
+	for _, address := range s.Destinations {
+		all = append(all, net.JoinHostPort(address.String(), strings.Join(ports, ",")))
+	}
+	return all
+}
+
+// frontOf returns the value of Service.Front.
+func frontOf(s *state.Service) string {
+	switch {
+	case s.Config.TLS != nil:
+		return "tls"
+	case s.Config.SSH != nil:
+		return "ssh"
+	}
+	return ""
+}

@@ -1,0 +1,46 @@
+package status
+
+import (
+	"fmt"
+	"strings"
+
+	"sttcp/proxy/front/supervisor"
+)
+
+// Workers returns the status of the workers, or nil if there are none and none has failed.
+func (r *Reporter) Workers() *Workers {
+	found := r.gateway.Workers.Survey()
+	if len(found.Workers) == 0 && found.Restarts == 0 {
+		return nil
+	}
+	out := &Workers{Restarts: found.Restarts}
+	for _, w := range found.Workers {
+		state := strings.ToLower(w.Phase.String())
+		if w.Err != nil {
+			state = "silent"
+		}
+		out.Processes = append(out.Processes, Worker{PID: w.PID, State: state, Clients: w.Clients})
+	}
+	return out
+}
+
+// workerFindings returns what an operator should know about the workers.
+func workerFindings(found supervisor.Survey) (out []Finding) {
+	add := func(kind Kind, format string, args ...any) {
+		out = append(out, Finding{Kind: kind, Text: fmt.Sprintf(format, args...)})
+	}
+	if found.Failure != nil {
+		cause, _, _ := strings.Cut(found.Failure.Error(), "\n")
+		add(WorkerFailed, "the worker for tls and ssh has failed, so new clients wait or reach a former one: "+
+			"%q; see sttcp events", cause)
+	}
+	for _, w := range found.Workers {
+		if w.Err != nil {
+			add(WorkerFailed, "%v, so its clients may wait, and its SSH connections are not shown; it is killed if it hangs", w.Err)
+		} else if w.IsFull {
+			add(WorkerFull, "the worker has %d clients and refuses further ones: "+
+				"raise node.worker.max_connections, and the limit of open files (LimitNOFILE)", w.Clients)
+		}
+	}
+	return out
+}

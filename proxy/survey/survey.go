@@ -1,0 +1,178 @@
+// Package survey tells the status and the operations which connections a gateway has, and what each one risks.
+//
+// The data plane's table has most connections. Those of SSH are in the workers. A Survey lists both in the same form,
+// each with the state of its service and with the joiner's report.
+package survey
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"sttcp/proxy/conn"
+	"sttcp/proxy/front/supervisor"
+	"sttcp/proxy/state"
+	"sttcp/proxy/wait"
+)
+
+// Table is the part of the data plane that this package uses.
+type Table interface {
+	Connections(yield func(conn.Conn) bool) error
+	Census(yield func(c conn.Conn, n int))
+	SendCommand(conn.ID, conn.Command) error
+}
+
+// Source contains the parts of a gateway that know about connections.
+type Source struct {
+	Table   Table
+	Workers *supervisor.Supervisor
+	Joins   Joins
+}
+
+// Survey is a view of the connections of some services. It has the services and the workers' connections as they were
+// when it was made. It reads the data plane's connections and the joiner's reports when it yields them.
+type Survey struct {
+	Services []*state.Service
+	Workers  supervisor.Survey
+
+	source Source
+	byID   map[uint16]*state.Service
+}
+
+// Brief returns a survey for the status. It waits for the workers for at most a second.
+func (source Source) Brief(services []*state.Service) *Survey {
+	return source.newSurvey(services, source.Workers.Survey())
+}
+
+// Full returns a survey for an operation. If a service has SSH, it waits for a busy worker. Otherwise it asks none.
+func (source Source) Full(services []*state.Service) *Survey {
+	if !slices.ContainsFunc(services, hasSSH) {
+		return source.InTable(services)
+	}
+	return source.newSurvey(services, source.Workers.FullSurvey())
+}
+
+// InTable returns a survey that asks no worker, and so lacks the connections of SSH.
+func (source Source) InTable(services []*state.Service) *Survey {
+	return source.newSurvey(services, supervisor.Survey{})
+}
+
+func hasSSH(s *state.Service) bool { return s.Config.SSH != nil }
+
+func (source Source) newSurvey(services []*state.Service, workers supervisor.Survey) *Survey {
+	byID := make(map[uint16]*state.Service, len(services))
+	for _, s := range services {
+		byID[s.ID] = s
+	}
+	return &Survey{Services: services, Workers: workers, source: source, byID: byID}
+}
+
+// Service returns the surveyed service with an ID, or nil.
+func (v *Survey) Service(id uint16) *state.Service { return v.byID[id] }
+
+// inWorkers returns the connections of the surveyed services with SSH.
+func (v *Survey) inWorkers() (all []conn.Conn) {
+	for _, c := range v.Workers.Connections {
+		i := slices.IndexFunc(v.Services, func(s *state.Service) bool { return s.Name == c.ServiceName && hasSSH(s) })
+		if i >= 0 {
+			c.Service = v.Services[i].ID
+			all = append(all, c.Conn)
+		}
+	}
+	return all
+}
+
+// inTable yields the data plane's connections, also those of services that are not surveyed. It leaves out those of a
+// service for which this gateway is a standby, and direct connections, which belong to a worker.
+func (v *Survey) inTable(yield func(conn.Conn) bool) error {
+	return v.source.Table.Connections(func(c conn.Conn) bool {
+		s := v.byID[c.Service]
+		isStandby := s != nil && s.IsStandby
+		return isStandby || c.IsDirect || yield(c)
+	})
+}
+
+// Census yields connections, each with the number of those for which it stands, without a walk. It includes services that
+// are not surveyed. See datapath.Datapath.Census.
+func (v *Survey) Census(yield func(c conn.Conn, n int)) {
+	v.source.Table.Census(yield)
+	for _, c := range v.inWorkers() {
+		yield(c, 1)
+	}
+}
+
+// Walk yields each connection of the surveyed services that has a leg, until yield returns false. After an error about a
+// worker, it has yielded all others.
+func (v *Survey) Walk(yield func(Connection) bool) error {
+	wantsMore := func(c conn.Conn) bool {
+		s := v.byID[c.Service]
+		if s == nil || len(c.Legs) == 0 {
+			return true
+		}
+		return yield(Connection{Conn: c, Service: s, Joins: v.source.Report(s, c.ID)})
+	}
+	for _, c := range v.inWorkers() {
+		if !wantsMore(c) {
+			return nil
+		}
+	}
+	return errors.Join(v.inTable(wantsMore), v.Workers.Err())
+}
+
+// Each is like Walk, for a caller that wants all connections.
+func (v *Survey) Each(do func(Connection)) error {
+	if len(v.Services) == 0 {
+		return nil
+	}
+	return v.Walk(func(c Connection) bool {
+		do(c)
+		return true
+	})
+}
+
+// Selector returns why it selects a connection, as a phrase for operators, or "" if it does not.
+type Selector func(Connection) (why string)
+
+// Select returns the selected connections of the surveyed services.
+func (v *Survey) Select(why Selector) (selected Remainder, err error) {
+	err = v.Each(func(c Connection) {
+		if reason := why(c); reason != "" {
+			selected.Add(c, reason)
+		}
+	})
+	return selected, err
+}
+
+// KillInTable resets the chosen ones of the data plane's connections, and returns their number. It sends no command after
+// an error.
+func (v *Survey) KillInTable(isChosen func(conn.ID) bool) (chosen int, err error) {
+	walkErr := v.inTable(func(c conn.Conn) bool {
+		if !isChosen(c.ID) {
+			return true
+		}
+		chosen++
+		if err == nil {
+			err = v.source.Table.SendCommand(c.ID, conn.Command{Kind: conn.CommandKill})
+		}
+		return true
+	})
+	return chosen, errors.Join(walkErr, err)
+}
+
+// KillInWorkers resets the chosen ones of the workers' connections, and returns their number.
+func (v *Survey) KillInWorkers(isChosen func(conn.ID) bool) (chosen int, err error) {
+	var ids []conn.ID
+	for _, c := range v.Workers.Connections {
+		if isChosen(c.ID) {
+			ids = append(ids, c.ID)
+		}
+	}
+	return len(ids), errors.Join(v.Workers.Err(), v.source.Workers.Kill(ids))
+}
+
+// Pause waits before the next walk, so long that many connections leave time for other work. It returns false if ctx has
+// ended before.
+func Pause(ctx context.Context, walkBegan time.Time) bool {
+	return wait.Sleep(ctx, max(wait.PollEvery, 2*time.Since(walkBegan)))
+}

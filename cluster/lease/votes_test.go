@@ -1,6 +1,12 @@
 package lease
 
-import "testing"
+import (
+	"errors"
+	"path/filepath"
+	"testing"
+
+	"sttcp/takeover/store"
+)
 
 func openVotes(t *testing.T, stateDir string) *Votes {
 	votes := NewVotes(stateDir, names("abc"), lease, func() int64 { return 0 })
@@ -29,5 +35,20 @@ func TestVotesAreKept(t *testing.T) {
 	}
 	if _, err := votes.Answer("../front", "a", Request{}); err == nil {
 		t.Error("a name that leaves the directory was accepted")
+	}
+}
+
+// The votes of a later build count, although its file has further fields.
+func TestVotesOfLaterBuild(t *testing.T) {
+	dir := t.TempDir()
+	file, err := store.Open(filepath.Join(dir, "votes", "front.votes"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := errors.Join(file.Write([]byte(`{"added":1,"promised":9,"value":{"added":2}}`)), file.Close()); err != nil {
+		t.Fatal(err)
+	}
+	if a, err := openVotes(t, dir).Answer("front", "a", Request{Ballot: 8}); err != nil || a.Granted || a.Promised != 9 {
+		t.Errorf("%+v, %v", a, err)
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
 	"sttcp/configs"
@@ -116,6 +117,17 @@ func TestStrangersTakeNoMemory(t *testing.T) {
 	const encrypted = 10 // memberlist's type of encrypted messages
 	if taken, err := c.Write(slices.Concat([]byte{encrypted, 1, 0, 0, 0}, make([]byte, 16<<20-1))); err == nil {
 		t.Errorf("the node has taken %d bytes", taken)
+	}
+}
+
+func TestMetaOfLaterBuild(t *testing.T) {
+	meta, err := proto.Marshal(&Meta{Link: "10.0.0.1:7947"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	meta = protowire.AppendVarint(protowire.AppendTag(meta, 99, protowire.VarintType), 1)
+	if node, err := decodeNode("g1", meta, ""); err != nil || node.Link != "10.0.0.1:7947" {
+		t.Errorf("%+v, %v", node, err)
 	}
 }
 

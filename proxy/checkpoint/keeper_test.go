@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/encoding/protowire"
+
 	"sttcp/configs"
 	"sttcp/proxy/catalog"
 	"sttcp/proxy/conn"
@@ -128,6 +130,22 @@ func TestOnlyRestingConnectionsGetCheckpoints(t *testing.T) {
 	if active.budget.Used() != 0 || standby.budget.Used() != 0 {
 		t.Errorf("%d and %d bytes are still in use", active.budget.Used(), standby.budget.Used())
 	}
+}
+
+// A later build may add a variable to a checkpoint, and a field to a batch. The stash has the same batches.
+func TestCheckpointOfLaterBuild(t *testing.T) {
+	active, standby := newPair(t)
+	active.exchange(1, "login")
+	w := writer{yield: func(batch []byte) bool {
+		return standby.apply(protowire.AppendVarint(protowire.AppendTag(batch, 99, protowire.VarintType), 1))
+	}}
+	active.joiner.Export(service, func(checkpoint join.Checkpoint) {
+		checkpoint.State = append(checkpoint.State, 7)
+		w.add(checkpoint)
+	})
+	w.flush()
+	standby.serve()
+	standby.wantObstacle(1, "")
 }
 
 func TestRateIsLimited(t *testing.T) {

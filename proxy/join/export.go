@@ -27,7 +27,8 @@ const (
 	resting                 // it has changed before that call
 )
 
-// exportVersion is the version of the encoding of exported. Increase it with each change.
+// exportVersion is the version of the encoding of exported. Increase it with each change, except for a further
+// variable at the end that a gateway can do without.
 const exportVersion = 2
 
 // unreadable is the obstacle of a connection whose checkpoint Import has refused.

@@ -27,11 +27,14 @@ func TestDecisions(t *testing.T) {
 		t.Errorf("%s: %+v, %v", b, got, err)
 	}
 	good := string(b)
+	ofLaterBuild := strings.NewReplacer(`"number"`, `"added":{"a":[1]},"number"`, `"name"`, `"added":1,"name"`, `"down"`, `"added":"","down"`)
+	if got, err := Decode([]byte(ofLaterBuild.Replace(good))); err != nil || !reflect.DeepEqual(got, r) {
+		t.Errorf("with unknown fields: %+v, %v", got, err)
+	}
 	for name, bad := range map[string]string{
 		"empty":           "",
 		"cut":             good[:len(good)-1],
 		"more":            good + "{}",
-		"unknown key":     strings.Replace(good, `"plane"`, `"plain"`, 1),
 		"unknown order":   strings.Replace(good, `"drain"`, `"dry"`, 1),
 		"unknown primary": strings.Replace(good, `"primary":"s2"`, `"primary":"s3"`, 1),
 		"server twice":    strings.Replace(good, `"name":"s1"`, `"name":"s2"`, 1),

@@ -60,8 +60,7 @@ func Run(runDir string) {
 	path := filepath.Join(runDir, fileName)
 	watches := map[netip.Addr]*watch{} // the key is the first address of the virtual IP
 	for {
-		var vips []VirtualIP
-		err := unlessSuspended(path, func(file io.Reader) error { return json.NewDecoder(file).Decode(&vips) })
+		vips, err := readList(path)
 		if errors.Is(err, unix.EWOULDBLOCK) {
 			clear(watches)
 			awaitEndOfProcess(path)
@@ -82,6 +81,13 @@ func Run(runDir string) {
 		round.Wait()
 		time.Sleep(pause)
 	}
+}
+
+// readList returns what the last process has passed to Suspend. That may be a later build than the guard. The error is
+// EWOULDBLOCK if a process runs.
+func readList(path string) (vips []VirtualIP, err error) {
+	err = unlessSuspended(path, func(file io.Reader) error { return json.NewDecoder(file).Decode(&vips) })
+	return vips, err
 }
 
 // awaitEndOfProcess returns as soon as no process locks the file.

@@ -2,6 +2,7 @@ package guard
 
 import (
 	"io"
+	"os"
 	"path/filepath"
 	"testing"
 	"time"
@@ -48,5 +49,15 @@ func TestSuspend(t *testing.T) {
 	}
 	if err := act(); err != nil {
 		t.Errorf("the guard does not act without a process: %v", err)
+	}
+}
+
+func TestListOfLaterBuild(t *testing.T) {
+	path := filepath.Join(t.TempDir(), fileName)
+	if err := os.WriteFile(path, []byte(`[{"added":1,"patience":7}]`), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if vips, err := readList(path); err != nil || len(vips) != 1 || vips[0].Patience != 7 {
+		t.Errorf("%+v, %v", vips, err)
 	}
 }

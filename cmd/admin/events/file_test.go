@@ -1,6 +1,8 @@
 package events
 
 import (
+	"bytes"
+	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -9,6 +11,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"sttcp/takeover/store"
 )
 
 // process is the buffer of a process that has logged "start", and then begun to keep its events.
@@ -55,6 +59,22 @@ func TestEventsOutliveProcesses(t *testing.T) {
 	defer third.mustStop(t)
 	third.expect(t, Mark{}, "[1start 2stop 3start 4start]")
 	third.expect(t, read, "[2stop 3start 4start]")
+}
+
+func TestFileOfLaterBuild(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "events")
+	start(t, path).mustStop(t)
+	file, err := store.OpenSized(path, fileSlot)
+	if err != nil {
+		t.Fatal(err)
+	}
+	later := bytes.ReplaceAll(file.Content(), []byte(`{"`), []byte(`{"added":"","`))
+	if err := errors.Join(file.Write(later), file.Close()); err != nil {
+		t.Fatal(err)
+	}
+	second := start(t, path)
+	defer second.mustStop(t)
+	second.expect(t, Mark{}, "[1start 2start]")
 }
 
 // TestKilledProcess checks that a client gets all events of the next process, although it has read others with their numbers.

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/encoding/protowire"
 
 	"sttcp/configs"
 	"sttcp/e2e/lab/labtest"
@@ -230,6 +231,17 @@ func TestSuccession(t *testing.T) {
 	if got := second.Survey(); got.Traffic["one"] != survey.Traffic["one"] || got.Restarts != 0 {
 		t.Errorf("after the old worker's end: %+v", got)
 	}
+}
+
+// After an upgrade, a worker gets its settings from a later build.
+func TestSettingsOfLaterBuild(t *testing.T) {
+	b := newBed(t)
+	b.start(1).Update("one", func(to *control.Service) {
+		to.Legs = 2
+		to.ProtoReflect().SetUnknown(protowire.AppendVarint(protowire.AppendTag(nil, 99, protowire.VarintType), 1))
+	})
+	client := b.connect()
+	labtest.WaitFor(b, func() bool { return ask[int](b, client, "legs") == 2 })
 }
 
 func TestLastFrontIsRemoved(t *testing.T) {

@@ -1,5 +1,8 @@
 // Package codec turns the state of a framer into bytes and back. One function lists the fields for both directions, so
 // the two cannot disagree.
+//
+// Variables have no names. A later build may add some after the last one, and Decode skips them. Any other change needs a
+// new version of the encoding.
 package codec
 
 import (
@@ -28,7 +31,8 @@ func Encode(transcode func(*Codec)) []byte {
 // Decode sets the variables that transcode lists. They keep no reference to data. After an error they must not be used.
 func Decode(data []byte, transcode func(*Codec)) error {
 	c := Codec{data: data, reads: true}
-	if transcode(&c); c.malformed || len(c.data) > 0 {
+	transcode(&c)
+	if c.malformed {
 		return errors.New("the state is malformed")
 	}
 	return nil

@@ -33,7 +33,7 @@ func newFarm(t *testing.T) *farm {
 	l.serve(t, f.plane, nil)
 	l.admit(t, f.plane)
 	l.echo(t)
-	f.service = f.plane.services[0]
+	f.service = f.plane.services.byID[0]
 	return f
 }
 
@@ -121,7 +121,7 @@ func (f *farm) end(t *testing.T, all ...net.Conn) {
 	labtest.WaitFor(t, func() bool { return f.living() <= left })
 }
 
-func (f *farm) living() int { return int(atomic.LoadUint32(&f.plane.loads.Service[0].Living)) }
+func (f *farm) living() int { return int(atomic.LoadUint32(&f.plane.table.loads.Service[0].Living)) }
 
 // spread returns how many of some connections have their primary at each server, and how many their second leg.
 func (f *farm) spread(t *testing.T, all []net.Conn) (primaries, seconds []int) {
@@ -130,7 +130,7 @@ func (f *farm) spread(t *testing.T, all []net.Conn) (primaries, seconds []int) {
 	for _, c := range all {
 		isWanted[unmapped(c.LocalAddr())] = true
 	}
-	servers := len(f.plane.services[0].Servers)
+	servers := len(f.plane.services.byID[0].Servers)
 	primaries, seconds = make([]int, servers), make([]int, servers)
 	err := f.plane.Connections(func(c conn.Conn) bool {
 		for i, leg := range c.Legs {
@@ -181,7 +181,7 @@ func TestChoiceOfServers(t *testing.T) {
 	run := func(name string, test func(t *testing.T)) {
 		t.Run(name, test)
 		labtest.WaitFor(t, func() bool { return f.living() == 0 })
-		*f.plane.loads = planeLoadTable{} // each test begins at the first turn
+		*f.plane.table.loads = planeLoadTable{} // each test begins at the first turn
 	}
 	run("weights", func(t *testing.T) {
 		f.set(t, oneLeg, Server{Weight: 4}, Server{Weight: 2}, Server{Weight: 1}, unused, backup)
@@ -267,7 +267,7 @@ func TestLimits(t *testing.T) {
 		f.set(t, Service{Legs: 2}, Server{}, Server{})
 		first := served(t, f.begin(t, 1))
 		f.set(t, Service{Legs: 2, MaxConnPerClient: 2}, Server{}, Server{})
-		f.plane.refresh(nil)
+		f.plane.index.refresh(nil)
 		served(t, f.begin(t, 1))
 		pending := f.waits(t, 1, "client_full")
 		served(t, f.begin(t, 2))
@@ -328,7 +328,7 @@ func (f *farm) compete(t *testing.T, reason string) {
 func wantCounts(t *testing.T, d *Datapath, connections, legs0, legs1 int) {
 	t.Helper()
 	labtest.WaitFor(t, func() bool {
-		d.refresh(nil)
+		d.index.refresh(nil)
 		var index uint32
 		var cells [clientCells]uint64
 		ofClients := 0
@@ -337,7 +337,7 @@ func wantCounts(t *testing.T, d *Datapath, connections, legs0, legs1 int) {
 				ofClients += int(cell & 0xffffff)
 			}
 		}
-		got := []int{int(atomic.LoadUint32(&d.loads.Service[0].Living)), ofClients, d.Legs(0), d.Legs(1)}
+		got := []int{int(atomic.LoadUint32(&d.table.loads.Service[0].Living)), ofClients, d.Legs(0), d.Legs(1)}
 		return slices.Equal(got, []int{connections, connections, legs0, legs1})
 	})
 }

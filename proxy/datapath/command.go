@@ -29,15 +29,24 @@ func (d *Datapath) SendCommand(id conn.ID, command conn.Command) error {
 	f := &conn.RawCommandFrame{Slot: id.Slot, Generation: id.Generation, Command: command.Encode()}
 	if command.Kind == conn.CommandJoin {
 		f.Command.Random = rand.Uint32()
-		if err := d.addressLeg(id, command, f); err != nil {
+		if err := d.services.addressLeg(id, command, f); err != nil {
 			return fmt.Errorf("address a new leg of connection %v: %w", id, err)
 		}
 	}
+	return d.relay.sendFrame(f)
+}
+
+// sendCommand sends a command that consists only of its kind.
+func (r *relay) sendCommand(id conn.ID, kind conn.CommandKind) error {
+	return r.sendFrame(&conn.RawCommandFrame{Slot: id.Slot, Generation: id.Generation, Command: conn.RawCommand{Kind: kind}})
+}
+
+func (r *relay) sendFrame(f *conn.RawCommandFrame) error {
 	var frame [commandSize]byte
 	binary.BigEndian.PutUint16(frame[12:], etherTypeCommand)
 	copy(frame[ethernetHeader:], unsafe.Slice((*byte)(unsafe.Pointer(f)), unsafe.Sizeof(*f)))
-	if err := d.relay.send(offload{}, frame[:]); err != nil {
-		return fmt.Errorf("send command about connection %v to the plane: %w", id, err)
+	if err := r.send(offload{}, frame[:]); err != nil {
+		return fmt.Errorf("send command about connection %v to the plane: %w", conn.ID{Slot: f.Slot, Generation: f.Generation}, err)
 	}
 	return nil
 }
@@ -61,7 +70,7 @@ type injected struct {
 // inject passes the plane a segment as if an end of the connection had sent it. The kernel cuts it to size and computes
 // the checksums.
 func (d *Datapath) inject(id conn.ID, origin conn.Origin, end int, segment injected) error {
-	e := d.entries[id.Slot].read()
+	e := d.table.entries[id.Slot].read()
 	if e.Generation != id.Generation {
 		return nil
 	}

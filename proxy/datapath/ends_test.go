@@ -117,7 +117,7 @@ func TestFlood(t *testing.T) {
 	l.client.run(t, `nft 'table inet f { chain in { type filter hook input priority 0; ip daddr 10.1.0.66 drop; }; }'`)
 	vip := netip.AddrPortFrom(vip4, port)
 	flooder := net.Dialer{Timeout: 10 * time.Millisecond, LocalAddr: &net.TCPAddr{IP: net.IPv4(10, 1, 0, 66)}}
-	for range 2 * len(d.entries) {
+	for range 2 * len(d.table.entries) {
 		l.client.do(t, func() error {
 			if c, err := flooder.Dial("tcp", vip.String()); err == nil {
 				return fmt.Errorf("%v is connected", c.LocalAddr())

@@ -59,12 +59,3 @@ func (e *planeEntry) read() planeEntry {
 }
 
 func (e *planeEntry) unlock() { atomic.StoreUint32(&e.Lock, 0) }
-
-// unlockAll unlocks the entries that a killed process has left locked.
-func (d *Datapath) unlockAll() {
-	for i := range d.entries {
-		if e := &d.entries[i]; atomic.LoadUint32(&e.Lock) == processLock {
-			e.unlock()
-		}
-	}
-}

@@ -8,7 +8,7 @@ import (
 
 // The process must not see an entry that the plane has rewritten only in part.
 func TestReadIsConsistent(t *testing.T) {
-	e := &newLab(t, true).open(t, nil).entries[0]
+	e := &newLab(t, true).open(t, nil).table.entries[0]
 	var writer sync.WaitGroup
 	t.Cleanup(writer.Wait)
 	writer.Go(func() {

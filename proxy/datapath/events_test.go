@@ -68,7 +68,7 @@ func TestEventWakesSleepingProcess(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer r.close()
-	d.setSleeping(true)
+	d.events.setSleeping(true)
 	woken := make(chan error, 1)
 	go func() { woken <- r.wait(time.Hour) }()
 	if _, err := l.client.connect(netip.AddrPortFrom(vip4, port)); err == nil {
@@ -115,10 +115,10 @@ func TestPortCheckAwaitsOtherFIN(t *testing.T) {
 		"the answers differ": {func(e *planeEntry) { e.Conn.Proof.State = conn.ProofDiffers }, 1, 1},
 	} {
 		got := &recorder{checks: make(chan conn.PortCheck, 3)}
-		r := &eventReader{d: &Datapath{entries: make([]planeEntry, 1)}, handler: got}
-		e := &r.d.entries[0]
+		r := &eventReader{table: &table{entries: make([]planeEntry, 1)}, handler: got}
+		e := &r.table.entries[0]
 		e.Conn.State, e.Conn.Leg[0].State, e.Conn.Leg[0].ClosedAt = conn.ConnOpen, conn.LegSynSent, closedAt
-		r.buffers.checks = []conn.RawEvent{{}}
+		r.checks = []conn.RawEvent{{}}
 		r.passChecks(closedAt, closeGrace)
 		c.meanwhile(e)
 		r.passChecks(closedAt+grace-1, closeGrace)

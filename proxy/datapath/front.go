@@ -57,14 +57,14 @@ func (s *Service) useStandIns() {
 
 // serverAddr returns the address and port of a leg's real server. It returns that of the stand-in, which refuses
 // connections, if the service no longer has the server.
-func (d *Datapath) serverAddr(e *planeEntry, leg int) netip.AddrPort {
+func (book *serviceBook) serverAddr(e *planeEntry, leg int) netip.AddrPort {
 	_, at := e.End[leg].To.AddrPorts()
 	if e.Front != conn.FrontStandIns {
 		return at
 	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	for _, server := range d.services[e.Service].Servers {
+	book.mu.Lock()
+	defer book.mu.Unlock()
+	for _, server := range book.byID[e.Service].Servers {
 		if server.Addr == at.Addr() {
 			return netip.AddrPortFrom(server.behind, at.Port())
 		}

@@ -68,7 +68,7 @@ func (w *worker) setFront(t *testing.T, kind conn.Front) {
 	t.Helper()
 	var all []Service
 	for id := range uint16(2) {
-		s := w.plane.services[id]
+		s := w.plane.services.byID[id]
 		s.Front = kind
 		all = append(all, s, s.Direct(id+directOf))
 	}
@@ -236,7 +236,7 @@ func TestDirect(t *testing.T) {
 	}
 	versions(t, func(t *testing.T, vip netip.AddrPort) {
 		caller := callerAt(vip, 40000)
-		for _, server := range d.services[serviceTicket(caller).Service].Servers {
+		for _, server := range d.services.byID[serviceTicket(caller).Service].Servers {
 			c := w.dial(t, directTicket(caller, server.ID))
 			expectLine(t, c, fmt.Sprint(caller.From, server.Addr))
 			echo(t, c, "direct")

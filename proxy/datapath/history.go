@@ -25,19 +25,19 @@ func (s *Service) address() netip.AddrPort {
 // addHistories adds records for the services that this gateway serves: for all, or for those with news.
 func (r *Replication) addHistories(b *batch, all bool) {
 	d := r.d
-	d.mu.Lock()
-	defer d.mu.Unlock()
+	d.services.mu.Lock()
+	defer d.services.mu.Unlock()
 	isNews := func(at, told uint32) bool { return at != told && (told == 0 || conn.Elapsed(at, told) >= historyEvery) }
-	for id := range d.services {
-		c := &d.globals.Comparison[id]
+	for id := range d.services.byID {
+		c := &d.table.globals.Comparison[id]
 		told := r.told[id]
 		h := history{atomic.LoadUint32(&c.DifferedAt), atomic.LoadUint32(&c.ShiftedAt)}
 		isDue := all && h != history{} || isNews(h.differed, told.differed) || isNews(h.shifted, told.shifted)
-		if !isDue || !d.serves(id) {
+		if !isDue || !d.table.serves(id) {
 			continue
 		}
 		now, err := monotonic()
-		if s := d.services[id]; err == nil && len(s.Destinations) > 0 {
+		if s := d.services.byID[id]; err == nil && len(s.Destinations) > 0 {
 			b.add(&replica.Batch{Histories: []*replica.History{{
 				Service: replica.NewEndpoint(s.address()), DifferedAge: ageOf(now, h.differed), ShiftedAge: ageOf(now, h.shifted),
 			}}})
@@ -58,9 +58,9 @@ func ageOf(now, at uint32) uint32 {
 
 func (r *Replication) applyHistory(record *replica.History, now uint32) {
 	d := r.d
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	s, ok := d.serviceAt(record.Service.AddrPort())
+	d.services.mu.Lock()
+	defer d.services.mu.Unlock()
+	s, ok := d.services.at(record.Service.AddrPort())
 	if !ok {
 		return
 	}
@@ -69,6 +69,6 @@ func (r *Replication) applyHistory(record *replica.History, now uint32) {
 			atomic.StoreUint32(at, (now-age)|1)
 		}
 	}
-	keepLatest(&d.globals.Comparison[s.ID].DifferedAt, record.DifferedAge)
-	keepLatest(&d.globals.Comparison[s.ID].ShiftedAt, record.ShiftedAge)
+	keepLatest(&d.table.globals.Comparison[s.ID].DifferedAt, record.DifferedAge)
+	keepLatest(&d.table.globals.Comparison[s.ID].ShiftedAt, record.ShiftedAge)
 }

@@ -2,7 +2,6 @@ package datapath
 
 import (
 	"net/netip"
-	"sync/atomic"
 
 	"sttcp/proxy/conn"
 	"sttcp/proxy/front/ticket"
@@ -24,14 +23,14 @@ type Wiring struct {
 // connection, until a new one takes its slot or its port. It returns false unless the connection has had two legs.
 func (d *Datapath) FindLeg(source, server netip.AddrPort) (Wiring, bool) {
 	to := conn.TupleBetween(source, server)
-	slot, ok := d.ownerOf(source)
-	if f := d.flows.find(to.Reverse()); f != noFlow {
+	slot, ok := d.ports.ownerOf(source)
+	if f := d.table.flows.find(to.Reverse()); f != noFlow {
 		slot, ok = f.slot(), true
 	}
 	if !ok {
 		return Wiring{}, false
 	}
-	e := d.entries[slot].read()
+	e := d.table.entries[slot].read()
 	w := Wiring{
 		Conn: e.Decode(slot, e.SeenAt), FirstRequest: e.Conn.Client.Iss + 1,
 		IsFTPData: e.Ftp == conn.FtpData, HasJoined: e.Conn.Join.Count != 0,
@@ -46,18 +45,6 @@ func (d *Datapath) FindLeg(source, server netip.AddrPort) (Wiring, bool) {
 	}
 	hasThisLeg := e.End[0].To == to || e.End[1].To == to
 	return w, hasThisLeg && len(w.Legs) == 2
-}
-
-// ownerOf returns the slot that has last taken a port of a bank, like slot_at in ports.h.
-func (d *Datapath) ownerOf(source netip.AddrPort) (slot uint32, ok bool) {
-	d.ports.mu.Lock()
-	defer d.ports.mu.Unlock()
-	b := d.ports.banks[source.Addr()]
-	if b == nil || !LegPorts.Contains(source.Port()) {
-		return 0, false
-	}
-	slot = atomic.LoadUint32(legPort{b, source}.owner()) - 1
-	return slot, int(slot) < len(d.entries)
 }
 
 // StandIn returns the address at which the legs to a server end if its service has FrontStandIns.

@@ -27,38 +27,38 @@ const (
 const clientCells = uint32(planeConstantC_CLIENT_CELLS)
 
 // setMaxConns gives the plane the limits of a service and its servers (load.h). The caller holds mu.
-func (d *Datapath) setMaxConns(s *Service) {
+func (book *serviceBook) setMaxConns(s *Service) {
 	limit := s.MaxConn
 	for _, server := range s.Servers {
 		if s.Stateful && server.MaxConn > 0 { // each connection needs a leg there, so this limits the service
 			limit, server.MaxConn = min(cmp.Or(limit, server.MaxConn), server.MaxConn), 0
 		}
 		if !s.isExempt {
-			atomic.StoreUint32(&d.globals.MaxLegs[server.ID], uint32(server.MaxConn))
+			atomic.StoreUint32(&book.table.globals.MaxLegs[server.ID], uint32(server.MaxConn))
 		}
 	}
-	was, now := &d.globals.Limits[s.ID], planeLimits{Connections: uint32(limit), PerClient: uint32(s.MaxConnPerClient)}
+	was, now := &book.table.globals.Limits[s.ID], planeLimits{Connections: uint32(limit), PerClient: uint32(s.MaxConnPerClient)}
 	now.IsExempt = uint32(conn.Flag(s.isExempt))
 	countsOthers := (was.PerClient == 0) != (now.PerClient == 0) || was.IsExempt != now.IsExempt
 	if *was = now; countsOthers {
-		d.touchLiving()
+		book.table.marks.touchLiving()
 	}
 }
 
 // recount updates the plane's counts for some slots of word i of the bitmaps, whose entries the process may have written.
-func (d *Datapath) recount(i int, slots uint64) error {
-	if d.objs.Recount == nil {
+func recount(program *ebpf.Program, i int, slots uint64) error {
+	if program == nil {
 		return nil // a table without a kernel, in tests
 	}
-	if _, err := d.objs.Recount.Run(&ebpf.RunOptions{Context: [2]uint64{uint64(i), slots}}); err != nil {
+	if _, err := program.Run(&ebpf.RunOptions{Context: [2]uint64{uint64(i), slots}}); err != nil {
 		return fmt.Errorf("count connections: %w", err)
 	}
 	return nil
 }
 
-func (d *Datapath) recountAll() error {
-	for i := range int(wordsFor(d.objs.Entries.MaxEntries())) {
-		if err := d.recount(i, math.MaxUint64); err != nil {
+func recountAll(objs *planeObjects) error {
+	for i := range int(wordsFor(objs.Entries.MaxEntries())) {
+		if err := recount(objs.Recount, i, math.MaxUint64); err != nil {
 			return err
 		}
 	}
@@ -81,7 +81,7 @@ func keepCountsTogether(former, reused map[string]*ebpf.Map) {
 // Legs returns the number of a server's living or joining legs, which its MaxConn limits. Connections of other gateways
 // count after the next round of Maintain.
 func (d *Datapath) Legs(server uint16) int {
-	return int(atomic.LoadUint32(&d.loads.Server[server&maxServerID].Living))
+	return int(atomic.LoadUint32(&d.table.loads.Server[server&maxServerID].Living))
 }
 
 // Loads returns a new file for loads.Open. The caller closes it.

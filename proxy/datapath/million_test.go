@@ -100,8 +100,8 @@ func (s *synthetic) send(from, to netip.AddrPort, flags uint8, seq, ack uint32, 
 
 // entryOf returns the entry of a client, or nil.
 func (s *synthetic) entryOf(n int) *planeEntry {
-	if f := s.flows.find(conn.TupleBetween(syntheticClient(n), service4)); f != noFlow {
-		return &s.entries[f.slot()]
+	if f := s.table.flows.find(conn.TupleBetween(syntheticClient(n), service4)); f != noFlow {
+		return &s.table.entries[f.slot()]
 	}
 	return nil
 }
@@ -344,11 +344,11 @@ func TestResize(t *testing.T) {
 	resize(100, 200)
 	s.reset(100, 199)
 	s.wantFull()
-	was, err := s.readDescription()
+	was, err := s.pins.readDescription()
 	if err != nil {
 		t.Fatal(err)
 	}
-	if size, err := s.nextSize(s.objs.Entries, was, was.Layout); size != 200 || err != nil {
+	if size, err := nextSize(s.objs.Entries, uint32(s.cfg.Connections), was, was.Layout); size != 200 || err != nil {
 		t.Errorf("the table would shrink to %d slots, although the last one has a connection (%v)", size, err)
 	}
 	s.wantServed(199, 200)

@@ -189,8 +189,8 @@ func listed(t *testing.T, d *Datapath) (all []conn.Conn) {
 
 // expireHops saves the second after which the plane would look at the routes again.
 func (l *pathLab) expireHops() {
-	for slot := range l.plane.entries {
-		if e := &l.plane.entries[slot]; e.lock() {
+	for slot := range l.plane.table.entries {
+		if e := &l.plane.table.entries[slot]; e.lock() {
 			for i := range e.End {
 				e.End[i].Hop.Until = planeClock() - hopExpired
 			}
@@ -257,7 +257,7 @@ func TestTakeoverByTheHostOfBothEnds(t *testing.T) {
 		}
 	}
 	for _, c := range listed(t, p.planes[1]) {
-		if e := p.planes[1].entries[c.Slot].read(); e.Conn.Client.Mss != 1200 {
+		if e := p.planes[1].table.entries[c.Slot].read(); e.Conn.Client.Mss != 1200 {
 			t.Errorf("a joining server would get the MSS %d, want 1200", e.Conn.Client.Mss)
 		}
 	}

@@ -129,6 +129,9 @@ func (r *recorder) View(v *conn.View) {
 	}
 }
 
+func (r *recorder) Tap(*conn.Tap)              {}
+func (r *recorder) Packet(conn.Packet)         {}
+func (r *recorder) FailedOver(conn.Failover)   {}
 func (r *recorder) Flush()                     {}
 func (r *recorder) CheckPort(c conn.PortCheck) { r.checks <- c }
 func (r *recorder) Lost(l conn.Lost)           { r.lost <- l }
@@ -655,7 +658,7 @@ func TestForgotten(t *testing.T) {
 	}
 	l.client.dial(t, netip.AddrPortFrom(vip4, port))
 	both := []net.Conn{<-accepted, <-accepted}
-	d.entries[0] = planeEntry{}
+	d.table.entries[0] = planeEntry{}
 	for _, c := range both {
 		if err := c.SetDeadline(time.Now().Add(patience)); err != nil {
 			t.Fatal(err)

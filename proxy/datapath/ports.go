@@ -38,8 +38,12 @@ type bank struct {
 
 // portBook contains the banks. Each has a pin of its own, because opening a map by its ID needs CAP_SYS_ADMIN.
 type portBook struct {
-	spec      *ebpf.MapSpec // of a bank
-	pinPrefix string        // contains the ID of the map `banks`, so that no other one gets these banks
+	bankMap, poolMap *ebpf.Map
+	entries          []planeEntry // of the table
+	perBank          uint32       // number of ports that the data plane uses in each bank
+	dir              string
+	spec             *ebpf.MapSpec // of a bank
+	pinPrefix        string        // contains the ID of the map `banks`, so that no other one gets these banks
 
 	mu    sync.Mutex
 	banks map[netip.Addr]*bank
@@ -54,21 +58,24 @@ func (c *Config) ports() uint32 {
 	return bankPorts
 }
 
-func (b *portBook) pin(a netip.Addr) string { return b.pinPrefix + hex.EncodeToString(a.AsSlice()) }
+func (book *portBook) pin(a netip.Addr) string {
+	return book.pinPrefix + hex.EncodeToString(a.AsSlice())
+}
 
-// openBanks opens the banks that former processes have made for the map `banks`.
-func (d *Datapath) openBanks(spec *ebpf.CollectionSpec) error {
-	info, err := d.objs.Banks.Info()
+// openPorts opens the banks that former processes have made for the map `banks`.
+func openPorts(cfg *Config, objs *planeMaps, spec *ebpf.CollectionSpec) (*portBook, error) {
+	info, err := objs.Banks.Info()
 	if err != nil {
-		return fmt.Errorf("open the legs' ports: %w", err)
+		return nil, fmt.Errorf("open the legs' ports: %w", err)
 	}
 	id, _ := info.ID() // each supported kernel has it
-	book := &d.ports
-	book.spec, book.banks = spec.Maps[planeMapBanks].InnerMap, map[netip.Addr]*bank{}
-	book.pinPrefix = filepath.Join(d.cfg.Dir, fmt.Sprintf("bank_%d_", id))
+	book := &portBook{
+		bankMap: objs.Banks, poolMap: objs.Pools, perBank: cfg.ports(), dir: cfg.Dir, spec: spec.Maps[planeMapBanks].InnerMap,
+		pinPrefix: filepath.Join(cfg.Dir, fmt.Sprintf("bank_%d_", id)), banks: map[netip.Addr]*bank{},
+	}
 	var key address
 	var bankID uint32
-	all := d.objs.Banks.Iterate()
+	all := objs.Banks.Iterate()
 	for all.Next(&key, &bankID) {
 		a := conn.AddrOf(key.Word)
 		m, err := ebpf.LoadPinnedMap(book.pin(a), nil)
@@ -77,22 +84,22 @@ func (d *Datapath) openBanks(spec *ebpf.CollectionSpec) error {
 			m.Close()
 		}
 		if err != nil {
-			return fmt.Errorf("open the ports of %v: %w", a, err)
+			return nil, fmt.Errorf("open the ports of %v: %w", a, err)
 		}
 	}
-	return all.Err()
+	return book, all.Err()
 }
 
 // unpinOtherBanks removes the pins of banks that the plane does not use: those of a former map `banks`, and one that a
 // killed process was just adding or removing.
-func (d *Datapath) unpinOtherBanks() error {
+func (book *portBook) unpinOtherBanks() error {
 	isUsed := map[string]bool{}
-	for a := range d.ports.banks {
-		isUsed[d.ports.pin(a)] = true
+	for a := range book.banks {
+		isUsed[book.pin(a)] = true
 	}
-	files, err := os.ReadDir(d.cfg.Dir)
+	files, err := os.ReadDir(book.dir)
 	for _, file := range files {
-		if pin := filepath.Join(d.cfg.Dir, file.Name()); strings.HasPrefix(file.Name(), "bank_") && !isUsed[pin] {
+		if pin := filepath.Join(book.dir, file.Name()); strings.HasPrefix(file.Name(), "bank_") && !isUsed[pin] {
 			err = errors.Join(err, os.Remove(pin))
 		}
 	}
@@ -108,8 +115,7 @@ func viewBank(m *ebpf.Map) (*bank, error) {
 }
 
 // addBanks makes the missing banks of some addresses. The kernel waits for all processors each time, so they wait together.
-func (d *Datapath) addBanks(addresses []netip.Addr) error {
-	book := &d.ports
+func (book *portBook) addBanks(addresses []netip.Addr) error {
 	book.mu.Lock()
 	defer book.mu.Unlock()
 	var missing []netip.Addr
@@ -121,7 +127,7 @@ func (d *Datapath) addBanks(addresses []netip.Addr) error {
 	made, errs := make([]*bank, len(missing)), make([]error, len(missing))
 	var making sync.WaitGroup
 	for i, a := range missing {
-		making.Go(func() { made[i], errs[i] = d.makeBank(a) })
+		making.Go(func() { made[i], errs[i] = book.makeBank(a) })
 	}
 	making.Wait()
 	for i, a := range missing {
@@ -134,24 +140,23 @@ func (d *Datapath) addBanks(addresses []netip.Addr) error {
 	return errors.Join(errs...)
 }
 
-func (d *Datapath) makeBank(a netip.Addr) (*bank, error) {
-	m, err := ebpf.NewMap(d.ports.spec)
+func (book *portBook) makeBank(a netip.Addr) (*bank, error) {
+	m, err := ebpf.NewMap(book.spec)
 	if err != nil {
 		return nil, err
 	}
 	defer m.Close()
-	if err := m.Pin(d.ports.pin(a)); err != nil {
+	if err := m.Pin(book.pin(a)); err != nil {
 		return nil, err
 	}
-	if err := d.objs.Banks.Put(address{Word: conn.WordsOf(a)}, m); err != nil {
+	if err := book.bankMap.Put(address{Word: conn.WordsOf(a)}, m); err != nil {
 		return nil, errors.Join(err, m.Unpin())
 	}
 	return viewBank(m)
 }
 
 // dropUnusedBanks removes the banks that nothing has needed for bankKeptFor. The next process frees their memory.
-func (d *Datapath) dropUnusedBanks(now time.Time) error {
-	book := &d.ports
+func (book *portBook) dropUnusedBanks(now time.Time) error {
 	book.mu.Lock()
 	defer book.mu.Unlock()
 	for _, pool := range book.pools {
@@ -167,7 +172,7 @@ func (d *Datapath) dropUnusedBanks(now time.Time) error {
 			continue
 		}
 		delete(book.banks, a)
-		if err := errors.Join(d.objs.Banks.Delete(address{Word: conn.WordsOf(a)}), os.Remove(book.pin(a))); err != nil {
+		if err := errors.Join(book.bankMap.Delete(address{Word: conn.WordsOf(a)}), os.Remove(book.pin(a))); err != nil {
 			return fmt.Errorf("remove the ports of %v: %w", a, err)
 		}
 	}
@@ -181,7 +186,7 @@ func (x *Server) pool() []netip.Addr { return append([]netip.Addr{x.Source}, x.M
 func poolKey(pool []netip.Addr) uint32 { return max(1, crc32.ChecksumIEEE(fmt.Append(nil, pool))) }
 
 // addPools gives the plane the pools of some services, and their banks. It returns the pools by their keys.
-func (d *Datapath) addPools(services map[uint16]Service) (map[uint32]planePool, error) {
+func (book *portBook) addPools(services map[uint16]Service) (map[uint32]planePool, error) {
 	pools := map[uint32][]netip.Addr{}
 	for _, s := range services {
 		for _, server := range s.Servers {
@@ -191,19 +196,19 @@ func (d *Datapath) addPools(services map[uint16]Service) (map[uint32]planePool, 
 		}
 	}
 	lists := slices.Collect(maps.Values(pools))
-	if err := d.addBanks(slices.Concat(lists...)); err != nil {
+	if err := book.addBanks(slices.Concat(lists...)); err != nil {
 		return nil, err
 	}
-	d.ports.mu.Lock()
-	d.ports.pools = lists
-	d.ports.mu.Unlock()
+	book.mu.Lock()
+	book.pools = lists
+	book.mu.Unlock()
 	added := map[uint32]planePool{}
 	for key, addresses := range pools {
 		pool := planePool{Count: uint32(len(addresses))}
 		for i, a := range addresses {
 			pool.Address[i].Word = conn.WordsOf(a)
 		}
-		if err := d.objs.Pools.Put(key, pool); err != nil {
+		if err := book.poolMap.Put(key, pool); err != nil {
 			return nil, fmt.Errorf("write source addresses: %w", err)
 		}
 		added[key] = pool
@@ -211,9 +216,8 @@ func (d *Datapath) addPools(services map[uint16]Service) (map[uint32]planePool, 
 	return added, nil
 }
 
-// freePortShare returns which part of the fullest pool's ports has no living connection, from 0 to 1.
-func (d *Datapath) freePortShare() float64 {
-	book := &d.ports
+// freeShare returns which part of the fullest pool's ports has no living connection, from 0 to 1.
+func (book *portBook) freeShare() float64 {
 	book.mu.Lock()
 	defer book.mu.Unlock()
 	free := 1.0
@@ -222,9 +226,16 @@ func (d *Datapath) freePortShare() float64 {
 		for _, a := range pool {
 			living += atomic.LoadUint32(&book.banks[a].LivingCount)
 		}
-		free = min(free, 1-float64(living)/float64(uint32(len(pool))*d.cfg.ports()))
+		free = min(free, 1-float64(living)/float64(uint32(len(pool))*book.perBank))
 	}
 	return free
+}
+
+// bankOf returns the bank of a source address, or nil.
+func (book *portBook) bankOf(source netip.Addr) *bank {
+	book.mu.Lock()
+	defer book.mu.Unlock()
+	return book.banks[source]
 }
 
 // legPort is a port in a bank.
@@ -270,11 +281,11 @@ func (e *planeEntry) bankedSources() (all []netip.AddrPort) {
 }
 
 // portsOf returns the ports of an entry's legs, as far as their banks exist.
-func (d *Datapath) portsOf(e *planeEntry) (all []legPort) {
-	d.ports.mu.Lock()
-	defer d.ports.mu.Unlock()
+func (book *portBook) portsOf(e *planeEntry) (all []legPort) {
+	book.mu.Lock()
+	defer book.mu.Unlock()
 	for _, source := range e.bankedSources() {
-		if b := d.ports.banks[source.Addr()]; b != nil {
+		if b := book.banks[source.Addr()]; b != nil {
 			all = append(all, legPort{b, source})
 		}
 	}
@@ -282,41 +293,32 @@ func (d *Datapath) portsOf(e *planeEntry) (all []legPort) {
 }
 
 // addBanksOf makes the missing banks of a connection. Another gateway may use addresses that this one's pools lack.
-func (d *Datapath) addBanksOf(e *planeEntry) error {
+func (book *portBook) addBanksOf(e *planeEntry) error {
 	var addresses []netip.Addr
 	for _, source := range e.bankedSources() {
 		addresses = append(addresses, source.Addr())
 	}
-	return d.addBanks(addresses)
+	return book.addBanks(addresses)
 }
 
 // otherUser returns the connection in another slot that has not ended and has a port, or nil. It does not wait for that
 // entry's lock, because the caller may hold another one.
-func (d *Datapath) otherUser(p legPort, slot uint32) *planeEntry {
+func (book *portBook) otherUser(p legPort, slot uint32) *planeEntry {
 	owner := atomic.LoadUint32(p.owner()) - 1
-	if owner == slot || int(owner) >= len(d.entries) {
+	if owner == slot || int(owner) >= len(book.entries) {
 		return nil
 	}
-	if e := &d.entries[owner]; e.IsLive() && slices.Contains(e.bankedSources(), p.source) {
+	if e := &book.entries[owner]; e.IsLive() && slices.Contains(e.bankedSources(), p.source) {
 		return e
 	}
 	return nil
 }
 
-// hasLostPort reports whether this gateway has given a port of another gateway's connection to one of its own, because the
-// record has come late.
-func (d *Datapath) hasLostPort(slot uint32, e *planeEntry) bool {
-	return slices.ContainsFunc(d.portsOf(e), func(p legPort) bool {
-		other := d.otherUser(p, slot)
-		return other != nil && d.isForwardedHere(other)
-	})
-}
-
-// claimPorts makes the ports of a connection lead to its slot, and stores its numbers for the next one. Records can overtake
+// claim makes the ports of a connection lead to its slot, and stores its numbers for the next one. Records can overtake
 // each other, so one that has ended leaves a port to a connection that has not.
-func (d *Datapath) claimPorts(slot uint32, e *planeEntry) {
-	for _, p := range d.portsOf(e) {
-		if !e.IsLive() && d.otherUser(p, slot) != nil {
+func (book *portBook) claim(slot uint32, e *planeEntry) {
+	for _, p := range book.portsOf(e) {
+		if !e.IsLive() && book.otherUser(p, slot) != nil {
 			continue
 		}
 		atomic.StoreUint32(p.owner(), slot+1)
@@ -326,42 +328,42 @@ func (d *Datapath) claimPorts(slot uint32, e *planeEntry) {
 	}
 }
 
-// releasePorts frees the ports of a connection that the process is about to close or to overwrite.
-func (d *Datapath) releasePorts(slot uint32, e *planeEntry) {
-	for _, p := range d.portsOf(e) {
+// release frees the ports of a connection that the process is about to close or to overwrite.
+func (book *portBook) release(slot uint32, e *planeEntry) {
+	for _, p := range book.portsOf(e) {
 		if atomic.LoadUint32(p.owner()) == slot+1 {
 			p.mark(false)
 		}
 	}
 }
 
-// avoidPortsAfter keeps the plane's search for a free port half a bank away from those of another gateway's newest
+// avoidAfter keeps the plane's search for a free port half a bank away from those of another gateway's newest
 // connection. If that gateway fails, the servers may have connections at the following ports of which this one has not heard.
-func (d *Datapath) avoidPortsAfter(e *planeEntry) {
-	ports := d.portsOf(e)
-	d.ports.mu.Lock()
-	defer d.ports.mu.Unlock()
+func (book *portBook) avoidAfter(e *planeEntry) {
+	ports := book.portsOf(e)
+	book.mu.Lock()
+	defer book.mu.Unlock()
 	for _, p := range ports {
 		const jitter = 1000 // ms; records arrive with different delays
 		if age := int32(p.bank.newestAt - e.OpenedAt); p.bank.newestAt != 0 && age > jitter {
 			continue
 		}
 		p.bank.newestAt = e.OpenedAt
-		atomic.StoreUint32(&p.bank.Next, p.place()+d.cfg.ports()/2)
+		atomic.StoreUint32(&p.bank.Next, p.place()+book.perBank/2)
 	}
 }
 
-// refillBanks enters the connections into new banks, in an upgrade that cannot reuse the former ones.
-func (d *Datapath) refillBanks() (err error) {
-	if d.entries, err = view[planeEntry](d.objs.Entries); err != nil {
+// refill enters the connections into new banks, in an upgrade that cannot reuse the former ones.
+func (book *portBook) refill(entries *ebpf.Map) (err error) {
+	if book.entries, err = view[planeEntry](entries); err != nil {
 		return err
 	}
-	for slot := range d.entries {
-		e := &d.entries[slot]
-		if err := d.addBanksOf(e); err != nil {
+	for slot := range book.entries {
+		e := &book.entries[slot]
+		if err := book.addBanksOf(e); err != nil {
 			return err
 		}
-		d.claimPorts(uint32(slot), e)
+		book.claim(uint32(slot), e)
 	}
 	return nil
 }
@@ -369,20 +371,28 @@ func (d *Datapath) refillBanks() (err error) {
 // ResetFrom resets the connections that have a leg from an address which the host has lost. Their servers could not
 // answer any more. It returns their number, and leaves those of other gateways alone.
 func (d *Datapath) ResetFrom(source netip.Addr) (int, error) {
-	d.ports.mu.Lock()
-	b := d.ports.banks[source]
-	d.ports.mu.Unlock()
+	b := d.ports.bankOf(source)
 	if b == nil {
 		return 0, nil
 	}
 	var kills []pendingCommand
 	for place := range b.Port {
 		p := legPort{b, netip.AddrPortFrom(source, firstPort+uint16(place))}
-		if e := d.otherUser(p, noSlot); e != nil && d.serves(e.Service) {
+		if e := d.ports.otherUser(p, noSlot); e != nil && d.table.serves(e.Service) {
 			kills = append(kills, pendingCommand{conn.ID{Slot: atomic.LoadUint32(p.owner()) - 1, Generation: e.Generation}, conn.CommandKill})
 		}
 	}
-	return len(kills), d.sendAll(kills)
+	return len(kills), d.relay.sendAll(kills)
 }
 
 const noSlot = 1<<32 - 1
+
+// ownerOf returns the slot that has last taken a port of a bank, like slot_at in ports.h.
+func (book *portBook) ownerOf(source netip.AddrPort) (slot uint32, ok bool) {
+	b := book.bankOf(source.Addr())
+	if b == nil || !LegPorts.Contains(source.Port()) {
+		return 0, false
+	}
+	slot = atomic.LoadUint32(legPort{b, source}.owner()) - 1
+	return slot, int(slot) < len(book.entries)
+}

@@ -51,8 +51,8 @@ func (l *lab) dialMany(t *testing.T, n int, to netip.AddrPort) (all []*net.TCPCo
 // entryOfClient returns the entry of a client's connection.
 func entryOfClient(t *testing.T, d *Datapath, c net.Conn) planeEntry {
 	t.Helper()
-	for slot := range d.entries {
-		e := d.entries[slot].read()
+	for slot := range d.table.entries {
+		e := d.table.entries[slot].read()
 		if from, _ := e.CallerAddrs(); e.IsLive() && from == addrPort(c.LocalAddr()) {
 			return e
 		}
@@ -74,7 +74,7 @@ func TestSourceAddressesAddPorts(t *testing.T) {
 	all := l.dialMany(t, ports, service4)
 	_, err := l.client.connect(service4)
 	wantRefusal(t, d, err, "no_port")
-	if free := d.freePortShare(); free != 0 {
+	if free := d.ports.freeShare(); free != 0 {
 		t.Errorf("the share of free ports is %v", free)
 	}
 	all = append(all, l.dialMany(t, 3, netip.AddrPortFrom(vip6, port))...)
@@ -93,7 +93,7 @@ func TestSourceAddressesAddPorts(t *testing.T) {
 
 	l.serve(t, d, nil) // the bank stays for its connections
 	later := time.Now().Add(2 * bankKeptFor)
-	if err := d.dropUnusedBanks(later); err != nil {
+	if err := d.ports.dropUnusedBanks(later); err != nil {
 		t.Fatal(err)
 	}
 	for _, c := range added {
@@ -107,7 +107,7 @@ func TestSourceAddressesAddPorts(t *testing.T) {
 			t.Fatalf("a client of the removed address reads %v, want a reset", err)
 		}
 	}
-	err = d.dropUnusedBanks(later.Add(2 * bankKeptFor))
+	err = d.ports.dropUnusedBanks(later.Add(2 * bankKeptFor))
 	if pins, _ := filepath.Glob(d.ports.pinPrefix + "*"); err != nil || len(pins) != 2 {
 		t.Errorf("the banks %v remain (%v), want one for each IP version", pins, err)
 	}
@@ -155,8 +155,8 @@ func TestFloodTakesAllPorts(t *testing.T) {
 		echo(t, c, "still there")
 	}
 	live := 0
-	for slot := range d.entries {
-		e := d.entries[slot].read()
+	for slot := range d.table.entries {
+		e := d.table.entries[slot].read()
 		live += int(conn.Flag(e.IsLive()))
 	}
 	if live != ports {
@@ -212,9 +212,9 @@ func TestLegsWithDifferentSources(t *testing.T) {
 // from a connection of this gateway.
 func TestRecordsClaimPorts(t *testing.T) {
 	d := tableOf(wordSlots)
-	template, b := d.entries[0], d.ports.banks[vip4]
-	clear(d.entries)
-	d.globals.Standby[0] = 1
+	template, b := d.table.entries[0], d.ports.banks[vip4]
+	clear(d.table.entries)
+	d.table.globals.Standby[0] = 1
 	const place, lives, hasEnded = 7, conn.ConnResuming, conn.ConnClosed
 	write := func(slot, place uint32, state conn.ConnState) {
 		e := template
@@ -239,7 +239,7 @@ func TestRecordsClaimPorts(t *testing.T) {
 	write(3, place+1, lives)
 	want("the slot is used again", 3, 1)
 	write(4, place, lives)
-	d.globals.Standby[0], d.entries[4].Tenure = 0, d.globals.Tenure[0]
+	d.table.globals.Standby[0], d.table.entries[4].Tenure = 0, d.table.globals.Tenure[0]
 	write(5, place, lives)
 	want("a late record", 4, 2)
 }
@@ -247,7 +247,7 @@ func TestRecordsClaimPorts(t *testing.T) {
 // A standby whose configuration has another `source` makes no bank for each client's address.
 func TestRecordKeepsItsSourceMode(t *testing.T) {
 	d := tableOf(1)
-	e := d.entries[0]
+	e := d.table.entries[0]
 	e.End[0].To = conn.RawTuple{}
 	e.End[1].To.Src, e.End[1].To.Sport = e.End[conn.Client].To.Dst, conn.BigEndian(firstPort)
 	e.End[conn.Client].To.Dport, e.End[1].To.Dport = conn.BigEndian(firstPort), conn.BigEndian(port)
@@ -271,7 +271,7 @@ func TestManySourceAddresses(t *testing.T) {
 
 	s = newSynthetic(t, many+few)
 	s.load(Config{Dir: s.cfg.Dir, Connections: s.cfg.Connections, fewerPorts: ports})
-	service, pool := s.services[0], []netip.Addr{secondSource}
+	service, pool := s.services.byID[0], []netip.Addr{secondSource}
 	for len(pool) < addresses {
 		pool = append(pool, pool[len(pool)-1].Next())
 	}

@@ -33,7 +33,7 @@ func TestRankAgrees(t *testing.T) {
 				f.compareRanks(t, random, request, candidates)
 			})
 			labtest.WaitFor(t, func() bool { return f.living() == 0 })
-			*f.plane.loads = planeLoadTable{} // both begin at the first turn
+			*f.plane.table.loads = planeLoadTable{} // both begin at the first turn
 		}
 	}
 }
@@ -54,7 +54,7 @@ func (f *farm) setRandomServers(t *testing.T, random *rand.Rand, s Service) (can
 		}
 		servers = append(servers, server)
 		candidates = append(candidates, balance.Candidate{Server: keys, Index: i})
-		f.plane.loads.Server[farmID(i)].Living = random.Uint32N(8)
+		f.plane.table.loads.Server[farmID(i)].Living = random.Uint32N(8)
 	}
 	f.set(t, s, servers...)
 	return candidates

@@ -4,7 +4,6 @@ import (
 	"os"
 	"reflect"
 	"slices"
-	"sync/atomic"
 	"unsafe"
 
 	"github.com/cilium/ebpf"
@@ -26,12 +25,12 @@ func sizesFor(slots uint32) map[string]uint32 {
 // nextSize returns the number of slots with which a table continues. It grows at once. It shrinks in two steps, because
 // a connection keeps its slot: first the plane opens connections only in the wanted slots, and a later Open frees the others
 // if they are unused.
-func (d *Datapath) nextSize(former *ebpf.Map, was *description, now layout) (size uint32, err error) {
-	size, wanted := former.MaxEntries(), uint32(d.cfg.Connections)
+func nextSize(former *ebpf.Map, wanted uint32, was *description, now layout) (size uint32, err error) {
+	size = former.MaxEntries()
 	if wanted >= size {
 		return wanted, nil
 	}
-	opensBeyond := was.Connections == 0 || was.Connections > d.cfg.Connections // the former program still runs
+	opensBeyond := was.Connections == 0 || was.Connections > int(wanted) // the former program still runs
 	if opensBeyond || !reflect.DeepEqual(was.Layout, now) {
 		return size, nil
 	}
@@ -49,16 +48,8 @@ func (e *planeEntry) isNeeded() bool {
 	return e.isInUse() || e.Stateful != 0 && (e.lacksData(0) || e.lacksData(1))
 }
 
-// clearSlotsBeyond clears the bits that a larger table has left in the last word.
-func (d *Datapath) clearSlotsBeyond() {
-	last, existing := &d.bits[len(d.bits)-1], bitOf(uint32(len(d.entries)-1))<<1-1
-	for _, word := range []*uint64{&last.Living, &last.Touched, &last.Changed} {
-		atomic.AndUint64(word, existing)
-	}
-}
-
 // Slots returns the size of the table. It is larger than Config.Connections until a table has shrunk.
-func (d *Datapath) Slots() int { return len(d.entries) }
+func (d *Datapath) Slots() int { return len(d.table.entries) }
 
 // withValues maps the values of an array into the process while f runs. T must be their type.
 func withValues[T any](m *ebpf.Map, f func(values []T) error) error {

@@ -2,8 +2,6 @@ package datapath
 
 import (
 	"fmt"
-	"os"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -16,16 +14,16 @@ const settle = time.Second
 // Active returns the server whose answers the clients of a stateful service get, or NoServer. The plane keeps
 // this state while no process runs. It changes it to NoServer if the active server may have lost data.
 func (d *Datapath) Active(service uint16) uint16 {
-	if service > maxID || d.globals.Silence[service].Slot != 0 {
+	if service > maxID || d.table.globals.Silence[service].Slot != 0 {
 		return NoServer
 	}
-	return d.globals.Active[service] - 1
+	return d.table.globals.Active[service] - 1
 }
 
 // activate stores the active server. The caller has checked the service's number.
-func (d *Datapath) activate(service, server uint16) {
-	d.globals.Active[service] = server + 1 // NoServer is stored as 0
-	d.globals.Silence[service].Slot = 0
+func (t *table) activate(service, server uint16) {
+	t.globals.Active[service] = server + 1 // NoServer is stored as 0
+	t.globals.Silence[service].Slot = 0
 }
 
 // SetFrozen starts or ends a freeze of a stateful service. During a freeze the plane forwards no new data of
@@ -34,39 +32,21 @@ func (d *Datapath) SetFrozen(service uint16, frozen bool) error {
 	if service > maxID {
 		return fmt.Errorf("freeze service %d: the number must be at most %d", service, maxID)
 	}
-	d.globals.Frozen[service] = conn.Flag(frozen)
+	d.table.globals.Frozen[service] = conn.Flag(frozen)
 	return nil
 }
 
 // SetGate opens the gate of a stateful service, because its backup is doubtful on disk, or closes it again. The
 // setting survives the process. It returns the former one.
 func (d *Datapath) SetGate(service uint16, open bool) (wasOpen bool) {
-	c := &d.globals.Comparison[service&maxID]
+	c := &d.table.globals.Comparison[service&maxID]
 	wasOpen = c.GateOpen != 0
 	c.GateOpen = conn.Flag(open)
 	return wasOpen
 }
 
 // Table returns the name of the connection table, which is unique among all tables on all hosts.
-func (d *Datapath) Table() string { return d.table }
-
-// nameTable derives the name from the boot ID and the map's ID, which are never reused together.
-func (d *Datapath) nameTable() error {
-	boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
-	if err != nil {
-		return fmt.Errorf("name table of connections: %w", err)
-	}
-	info, err := d.objs.Entries.Info()
-	if err != nil {
-		return fmt.Errorf("name table of connections: %w", err)
-	}
-	id, ok := info.ID()
-	if !ok {
-		return fmt.Errorf("name table of connections: the kernel gives maps no numbers")
-	}
-	d.table = fmt.Sprintf("%s-%d", strings.TrimSpace(string(boot)), id)
-	return nil
-}
+func (d *Datapath) Table() string { return d.name }
 
 // Missed returns the number of closed connections on which a stateful server has not acknowledged data of the
 // client that the other server has. settling is the number of connections that have ended less than a second
@@ -75,7 +55,7 @@ func (d *Datapath) Missed(server uint16) (missed, settling int) {
 	if server > maxServerID {
 		return 0, 0
 	}
-	d.eachEnded(server, func(_ uint32, e *planeEntry, leg int, settled bool) {
+	d.index.eachEnded(server, func(_ uint32, e *planeEntry, leg int, settled bool) {
 		switch lacks := e.lacksData(leg); {
 		case settled && lacks:
 			missed++
@@ -83,7 +63,7 @@ func (d *Datapath) Missed(server uint16) (missed, settling int) {
 			settling++
 		}
 	})
-	return missed + int(atomic.LoadUint32(&d.globals.Missed[server])), settling // last, because entries move there
+	return missed + int(atomic.LoadUint32(&d.table.globals.Missed[server])), settling // last, because entries move there
 }
 
 // ClearMissed resets the number of missed connections that Missed returns for a server.
@@ -91,26 +71,26 @@ func (d *Datapath) ClearMissed(server uint16) {
 	if server > maxServerID {
 		return
 	}
-	d.eachEnded(server, func(slot uint32, ended *planeEntry, leg int, settled bool) {
+	d.index.eachEnded(server, func(slot uint32, ended *planeEntry, leg int, settled bool) {
 		if settled && ended.lacksData(leg) {
-			d.evictEnded(conn.ID{Slot: slot, Generation: ended.Generation}, leg)
+			d.table.evictEnded(conn.ID{Slot: slot, Generation: ended.Generation}, leg)
 		}
 	})
-	atomic.StoreUint32(&d.globals.Missed[server], 0)
+	atomic.StoreUint32(&d.table.globals.Missed[server], 0)
 }
 
 // dropEnded makes Missed ignore all closed connections of a server, also those that have not settled. The server
 // returns with a copy of the data, which contains what it has missed.
 func (d *Datapath) dropEnded(server uint16) {
-	d.eachEnded(server, func(slot uint32, ended *planeEntry, leg int, _ bool) {
-		d.evictEnded(conn.ID{Slot: slot, Generation: ended.Generation}, leg)
+	d.index.eachEnded(server, func(slot uint32, ended *planeEntry, leg int, _ bool) {
+		d.table.evictEnded(conn.ID{Slot: slot, Generation: ended.Generation}, leg)
 	})
-	atomic.StoreUint32(&d.globals.Missed[server], 0)
+	atomic.StoreUint32(&d.table.globals.Missed[server], 0)
 }
 
 // evictEnded records that the server of a closed connection's leg was not meant to get all data.
-func (d *Datapath) evictEnded(id conn.ID, leg int) {
-	e := &d.entries[id.Slot]
+func (t *table) evictEnded(id conn.ID, leg int) {
+	e := &t.entries[id.Slot]
 	if !e.lock() {
 		return
 	}
@@ -122,8 +102,8 @@ func (d *Datapath) evictEnded(id conn.ID, leg int) {
 
 // eachEnded calls do for the leg of a server on each closed connection on which some server may have missed data. Connections
 // that are no longer in the table are in globals.Missed.
-func (d *Datapath) eachEnded(server uint16, do func(slot uint32, e *planeEntry, leg int, settled bool)) {
-	d.refresh(func(slot uint32, e *planeEntry, now uint32) {
+func (x *index) eachEnded(server uint16, do func(slot uint32, e *planeEntry, leg int, settled bool)) {
+	x.refresh(func(slot uint32, e *planeEntry, now uint32) {
 		for l := range e.Conn.Leg {
 			if !e.IsLive() && e.Server[l] == server && e.wasInSync(l) {
 				do(slot, e, l, conn.Elapsed(now, e.SeenAt) >= settle)

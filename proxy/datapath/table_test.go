@@ -49,7 +49,7 @@ func (h *host) dialFrom(t *testing.T, from int, to netip.AddrPort) (c *net.TCPCo
 // fillTable opens a connection in each slot.
 func (l *lab) fillTable(t *testing.T, d *Datapath) (all []*net.TCPConn) {
 	t.Helper()
-	for range d.entries {
+	for range d.table.entries {
 		c := l.client.dial(t, service4)
 		echo(t, c, "hello")
 		all = append(all, c)
@@ -71,12 +71,12 @@ func wantRefusal(t *testing.T, d *Datapath, err error, reason string) {
 func age(t *testing.T, d *Datapath, slots int, by time.Duration) {
 	t.Helper()
 	for slot := range uint32(slots) {
-		e := &d.entries[slot]
+		e := &d.table.entries[slot]
 		labtest.WaitFor(t, e.lock)
 		e.SeenAt -= uint32(by.Milliseconds())
 		e.Conn.Client.CheckedAt -= uint32(by.Milliseconds())
 		e.unlock()
-		d.touch(slot)
+		d.table.marks.touch(slot)
 	}
 }
 
@@ -237,24 +237,24 @@ func TestCrowdedTableProbesEarly(t *testing.T) {
 	round := func() {
 		t.Helper()
 		age(t, d, 1, time.Minute)
-		d.noteCrowding()
-		d.refresh(nil)
-		if err := d.sendAll(d.expiredTimers()); err != nil {
+		d.index.noteCrowding(d.ports.freeShare())
+		d.index.refresh(nil)
+		if err := d.relay.sendAll(d.index.expiredTimers()); err != nil {
 			t.Fatal(err)
 		}
 	}
 	vanished := l.client.dial(t, service4)
 	echo(t, vanished, "hello")
 	l.vanish(t, vanished)
-	if round(); d.entries[0].read().Conn.Client.KeepAlives != 0 {
+	if round(); d.table.entries[0].read().Conn.Client.KeepAlives != 0 {
 		t.Fatal("the client gets a keep-alive after a minute, although the table is almost empty")
 	}
-	for range len(d.entries) - 1 {
+	for range len(d.table.entries) - 1 {
 		echo(t, l.client.dial(t, service4), "hello")
 	}
 	labtest.WaitFor(t, func() bool {
 		round()
-		return !d.livingSlots().has(0)
+		return !d.table.marks.livingSlots().has(0)
 	})
 	wantEnd(t, r, vanished, conn.EndClientVanished)
 	echo(t, l.client.dial(t, service4), "in the free slot")
@@ -307,8 +307,8 @@ func TestCensusAndRecheck(t *testing.T) {
 		labtest.WaitFor(t, func() bool { b, r, n := census(d); return b == busy && r == resting && n == legs })
 	}
 	withLeg := func() (n int) {
-		for slot := range d.entries {
-			if e := d.entries[slot].read(); e.HasLeg(0) {
+		for slot := range d.table.entries {
+			if e := d.table.entries[slot].read(); e.HasLeg(0) {
 				n++
 			}
 		}
@@ -344,13 +344,13 @@ func TestSlotsFollowVirtualIPs(t *testing.T) {
 		if err := d.SetStandby(1, standby); err != nil {
 			t.Fatal(err)
 		}
-		for range len(d.entries) / 2 {
+		for range len(d.table.entries) / 2 {
 			echo(t, l.client.dial(t, service4), "hello")
 		}
 		if _, err := l.client.connect(service4); !errors.Is(err, syscall.ECONNREFUSED) {
 			t.Fatalf("one more connection: %v, want a refusal", err)
 		}
-		for slot := range d.livingSlots().all() {
+		for slot := range d.table.marks.livingSlots().all() {
 			if standby && slot%2 != 0 {
 				t.Errorf("slot %d is used, which belongs to the other virtual IP", slot)
 			}
@@ -400,8 +400,8 @@ func TestSearchAvoidsOtherGateway(t *testing.T) {
 	d := tableOf(slots)
 	for opened := range uint32(3 * slots) {
 		slot := opened % slots
-		d.avoidSlotsAfter(slot)
-		if ahead := (d.globals.NextSlot - slot) % slots; ahead < slots/4 || ahead > slots*3/4 {
+		d.table.avoidSlotsAfter(slot)
+		if ahead := (d.table.globals.NextSlot - slot) % slots; ahead < slots/4 || ahead > slots*3/4 {
 			t.Fatalf("the search begins %d slots after slot %d", ahead, slot)
 		}
 	}
@@ -411,7 +411,7 @@ func TestSearchAvoidsOtherGateway(t *testing.T) {
 // connection all the same, or the other gateways would close it.
 func TestSnapshotCorrectsLivingBit(t *testing.T) {
 	d := tableOf(wordSlots)
-	d.setLiving(7, false)
+	d.table.marks.setLiving(7, false)
 	if !slotSet(d.replication.inventory().Slots).has(7) {
 		t.Error("the inventory lacks the connection")
 	}

@@ -1,0 +1,143 @@
+package datapath
+
+import (
+	"crypto/rand"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/cilium/ebpf"
+	"github.com/vishvananda/netlink"
+
+	"sttcp/proxy/conn"
+)
+
+// loader loads the programs once, and takes over the maps that a former daemon has pinned.
+type loader struct {
+	cfg   Config
+	pins  pinStore
+	net   *netlink.Handle
+	relay *relay
+
+	// The results of load:
+	objs      planeObjects
+	name      string // see Datapath.Table
+	flowKey   flowKey
+	ports     *portBook
+	inherited [][]byte // the taps in the ring buffer that an upgrade has replaced
+}
+
+// load loads the plane's programs. It reuses the pinned maps if their layout and size fit, and otherwise converts them.
+func (l *loader) load(spec *ebpf.CollectionSpec) error {
+	if err := l.pins.finish(); err != nil {
+		return err
+	}
+	was, err := l.pins.readDescription()
+	if err != nil {
+		return err
+	}
+	now, size := layoutOf(spec), uint32(l.cfg.Connections)
+	former, reused := map[string]*ebpf.Map{}, map[string]*ebpf.Map{}
+	for name := range now.Maps {
+		m, err := ebpf.LoadPinnedMap(l.pins.pin(name), nil)
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		if err != nil {
+			return fmt.Errorf("open pinned map %s: %w", name, err)
+		}
+		defer m.Close()
+		if was == nil {
+			continue // the map has outlived its table
+		}
+		former[name] = m
+	}
+	if was != nil {
+		l.name = was.Table
+		l.flowKey = was.FlowKey
+		if size, err = nextSize(former[planeMapEntries], size, was, now); err != nil {
+			return err
+		}
+	}
+	sizes := sizesFor(size)
+	for name, values := range sizes {
+		spec.Maps[name].MaxEntries = values
+	}
+	for name, m := range former {
+		isResized := sizes[name] != 0 && size != former[planeMapEntries].MaxEntries()
+		if was.Layout.isReusable(name, now) && !isResized {
+			reused[name] = m
+		}
+	}
+	keepCountsTogether(former, reused)
+	if reused[planeMapFlows] == nil {
+		if err := binary.Read(rand.Reader, binary.NativeEndian, &l.flowKey); err != nil {
+			return fmt.Errorf("make key of flows: %w", err)
+		}
+	}
+	if err := l.setConstants(spec); err != nil {
+		return err
+	}
+	if err := spec.LoadAndAssign(&l.objs, &ebpf.CollectionOptions{MapReplacements: reused}); err != nil {
+		return fmt.Errorf("load programs (Linux 6.1 or newer is needed, and memory for %d connections): %w", size, err)
+	}
+	if l.ports, err = openPorts(&l.cfg, &l.objs.planeMaps, spec); err != nil {
+		return err
+	}
+	if was == nil {
+		if l.name, err = nameTable(l.objs.Entries); err != nil {
+			return err
+		}
+	} else if reused[planeMapEntries] == nil {
+		return l.upgrade(former, reused, was.Layout, now)
+	}
+	if err := l.preparePins(reused, now); err != nil {
+		return err
+	}
+	return l.pins.finish()
+}
+
+// preparePins prepares the pins of the maps that are not reused.
+func (l *loader) preparePins(reused map[string]*ebpf.Map, now layout) error {
+	return l.pins.prepare(&l.objs.planeMaps, reused, description{l.name, now, l.cfg.Connections, l.flowKey})
+}
+
+func (l *loader) setConstants(spec *ebpf.CollectionSpec) error {
+	now, err := monotonic()
+	if err != nil {
+		return err
+	}
+	return errors.Join(
+		spec.Variables[planeVarSlots].Set(uint32(l.cfg.Connections)),
+		spec.Variables[planeVarFlowBuckets].Set(spec.Maps[planeMapFlows].MaxEntries),
+		spec.Variables[planeVarClientBuckets].Set(spec.Maps[planeMapClients].MaxEntries),
+		spec.Variables[planeVarFlowKey].Set(l.flowKey),
+		spec.Variables[planeVarFirstPort].Set(uint32(firstPort)),
+		spec.Variables[planeVarPorts].Set(l.cfg.ports()),
+		spec.Variables[planeVarReplicates].Set(uint32(conn.Flag(l.cfg.Replicates))),
+		spec.Variables[planeVarRelayIn].Set(uint32(l.relay.in)),
+		spec.Variables[planeVarRelayOut].Set(uint32(l.relay.out)),
+		spec.Variables[planeVarWallClock].Set(uint32(time.Now().UnixMilli())-now),
+	)
+}
+
+// nameTable derives the name from the boot ID and the map's ID, which are never reused together.
+func nameTable(entries *ebpf.Map) (string, error) {
+	boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
+	if err != nil {
+		return "", fmt.Errorf("name table of connections: %w", err)
+	}
+	info, err := entries.Info()
+	if err != nil {
+		return "", fmt.Errorf("name table of connections: %w", err)
+	}
+	id, ok := info.ID()
+	if !ok {
+		return "", fmt.Errorf("name table of connections: the kernel gives maps no numbers")
+	}
+	return fmt.Sprintf("%s-%d", strings.TrimSpace(string(boot)), id), nil
+}

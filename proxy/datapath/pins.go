@@ -1,0 +1,166 @@
+package datapath
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/cilium/ebpf"
+	"golang.org/x/sys/unix"
+)
+
+// pinStore is the directory on a bpffs in which the maps remain while no daemon runs.
+type pinStore string
+
+// pinned returns the maps that remain in the kernel when the process ends, by name.
+func pinned(m *planeMaps) map[string]*ebpf.Map {
+	return map[string]*ebpf.Map{
+		planeMapAddresses: m.Addresses, planeMapAdmitted: m.Admitted, planeMapCounters: m.Counters, planeMapDestinations: m.Destinations,
+		planeMapEntries:        m.Entries,
+		planeMapFlows:          m.Flows,
+		planeMapGlobal:         m.Global,
+		planeMapServices:       m.Services,
+		planeMapDataPorts:      m.DataPorts,
+		planeMapServiceTraffic: m.ServiceTraffic,
+		planeMapHostRoutes:     m.HostRoutes,
+		planeMapInterfaces:     m.Interfaces,
+		planeMapListeners:      m.Listeners,
+		planeMapFrontListeners: m.FrontListeners,
+		planeMapTickets:        m.Tickets,
+		planeMapBanks:          m.Banks,
+		planeMapPools:          m.Pools,
+		planeMapLoads:          m.Loads,
+		planeMapCharges:        m.Charges,
+		planeMapClients:        m.Clients,
+		planeMapBitmaps:        m.Bitmaps,
+		planeMapSummaries:      m.Summaries,
+		planeMapEvents:         m.Events, // contains packets that the former process has not handled yet
+	}
+}
+
+func (pins pinStore) pin(name string) string { return filepath.Join(string(pins), "map_"+name) }
+
+// nextPin returns the path at which a new map waits until all are pinned.
+func (pins pinStore) nextPin(name string) string { return filepath.Join(string(pins), "next_"+name) }
+
+// description is the content of the pinned map `description`.
+type description struct {
+	Table  string // see Datapath.Table; an upgrade keeps it, because the new table has all connections
+	Layout layout
+
+	Connections int // Config.Connections of the last process
+	FlowKey     flowKey
+}
+
+const descriptionMap = "description"
+
+// readDescription returns the description of the pinned maps, or nil if there is no connection table.
+func (pins pinStore) readDescription() (*description, error) {
+	if _, err := os.Stat(pins.pin(planeMapEntries)); errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	var b []byte
+	var was description
+	m, err := ebpf.LoadPinnedMap(pins.pin(descriptionMap), nil)
+	if err == nil {
+		defer m.Close()
+		b, err = m.LookupBytes(uint32(0))
+	}
+	if err == nil {
+		err = json.Unmarshal(b, &was)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("the connection table has no description: %w; stop the version that made it, "+
+			"or remove %s with its connections", err, string(pins))
+	}
+	return &was, nil
+}
+
+// prepare pins the new maps, and their description last. From then on finish makes them the current ones.
+func (pins pinStore) prepare(all *planeMaps, have map[string]*ebpf.Map, now description) error {
+	for name, m := range pinned(all) {
+		if have[name] != nil {
+			continue
+		}
+		if err := m.Pin(pins.nextPin(name)); err != nil {
+			return fmt.Errorf("pin map %s: %w", name, err)
+		}
+	}
+	b, err := json.Marshal(now)
+	if err != nil {
+		return fmt.Errorf("describe maps: %w", err)
+	}
+	m, err := ebpf.NewMap(&ebpf.MapSpec{
+		Type:       ebpf.Array,
+		KeySize:    4,
+		ValueSize:  uint32(len(b)),
+		MaxEntries: 1,
+		Contents:   []ebpf.MapKV{{Key: uint32(0), Value: b}},
+	})
+	if err != nil {
+		return fmt.Errorf("describe maps: %w", err)
+	}
+	defer m.Close()
+	return m.Pin(pins.nextPin(descriptionMap))
+}
+
+// finish completes what prepare has begun, also in a process that was killed. It removes an incomplete set.
+func (pins pinStore) finish() error {
+	_, incomplete := os.Stat(pins.nextPin(descriptionMap))
+	finish := func(name string) (err error) {
+		if incomplete != nil {
+			err = os.Remove(pins.nextPin(name))
+		} else {
+			err = os.Rename(pins.nextPin(name), pins.pin(name))
+		}
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return fmt.Errorf("pin map %s: %w", name, err)
+		}
+		return nil
+	}
+	for name := range pinned(&planeMaps{}) {
+		if err := finish(name); err != nil {
+			return err
+		}
+	}
+	return finish(descriptionMap)
+}
+
+// systemBPF is where most hosts have mounted a bpffs.
+const systemBPF = "/sys/fs/bpf"
+
+// ensureDir creates the directory for pins, and mounts a bpffs there if necessary.
+func ensureDir(dir string) error {
+	if strings.HasPrefix(filepath.Clean(dir), systemBPF+"/") {
+		if err := mountBPF(systemBPF); err != nil {
+			return err
+		}
+	}
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return fmt.Errorf("make directory of pins: %w", err)
+	}
+	return mountBPF(dir)
+}
+
+// mountBPF mounts a bpffs at a directory, unless there is one.
+func mountBPF(dir string) error {
+	if isMounted, err := isInBPFFS(dir); isMounted || err != nil {
+		return err
+	}
+	if err := unix.Mount("bpf", dir, "bpf", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "mode=0700"); err != nil {
+		return fmt.Errorf("mount bpffs at %s: %w", dir, err)
+	}
+	return nil
+}
+
+func isInBPFFS(dir string) (bool, error) {
+	var st unix.Statfs_t
+	if err := unix.Statfs(dir, &st); err != nil {
+		return false, fmt.Errorf("stat %s: %w", dir, err)
+	}
+	return st.Type == unix.BPF_FS_MAGIC, nil
+}

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 
 	"sttcp/configs"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/front/supervisor"
 	"sttcp/proxy/intercept"
@@ -29,7 +30,7 @@ func workersDir(node configs.Node) string { return filepath.Join(node.RunDir, "f
 // AbortWorkers ends the workers of former processes, which reset their clients. No Controller may run.
 func AbortWorkers(node configs.Node, log *slog.Logger) (removed []string, err error) {
 	pids, err := supervisor.AbortFormer(supervisor.Config{
-		Dir: workersDir(node), Log: log, Ended: func(supervisor.Ended) {},
+		Dir: workersDir(node), Log: log, Ended: func(string, conn.Ended) {},
 		MissedUpload: func(service string, _ uint16) {
 			log.Warn("a server lacks part of an upload: compare the files of the servers", "service", service)
 		},

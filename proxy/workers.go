@@ -92,7 +92,7 @@ func (w *workers) follow(s *state.Service) {
 		to.Servers = nil
 		for i, server := range s.Servers {
 			to.Servers = append(to.Servers, &control.Server{
-				Id: uint32(server.ID), Name: server.Name, Address: s.ServerAddr(i).String(), State: uint32(s.States[i].Use),
+				Id: uint32(server.ID), Name: server.Name, Address: s.ServerAddr(i).String(), State: s.States[i].Use.String(),
 				Weight: uint32(server.Weight), IsBackup: server.Backup, MaxLegs: uint32(server.MaxConn),
 			})
 		}
@@ -114,10 +114,10 @@ func (w *workers) service(name string) *service {
 	return nil
 }
 
-func (w *workers) logEnd(ended supervisor.Ended) {
-	if s := w.service(ended.ServiceName); s != nil {
+func (w *workers) logEnd(service string, ended conn.Ended) {
+	if s := w.service(service); s != nil {
 		ended.Service = s.ID
-		w.c.ends.AddFromWorker(s.Service, conn.Ended{Conn: ended.Connection.Conn, At: ended.At}, ended.End, ended.Detail)
+		w.c.ends.Add(s.Service, ended, false)
 	}
 }
 

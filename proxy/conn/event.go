@@ -55,8 +55,9 @@ type Failover struct {
 // Ended is the final state of a closed connection.
 type Ended struct {
 	Conn
-	End EndReason
-	At  time.Time
+	End    EndReason
+	At     time.Time
+	Detail string // from a worker, for the log; without secrets or payload
 }
 
 // lostNames contains the names, in the log, of the reasons why a connection has lost a leg.

@@ -3,8 +3,13 @@ package conn
 // IsFailing reports whether the server's health checks fail.
 func (s ServerState) IsFailing() bool { return s == ServerDown || s == ServerDeclining }
 
-// String returns the state's name in lower case, such as "drained".
-func (s ServerState) String() string {
-	names := [...]string{ServerUp: "up", ServerDown: "down", ServerDrained: "drained", ServerOut: "out", ServerDeclining: "declining"}
-	return names[s]
+// serverStateNames contains the name of each state. Workers of former builds get these names, so they must not change.
+var serverStateNames = map[ServerState]string{
+	ServerUp: "up", ServerDown: "down", ServerDrained: "drained", ServerOut: "out", ServerDeclining: "declining",
 }
+
+// String returns the state's name in lower case, such as "drained".
+func (s ServerState) String() string { return serverStateNames[s] }
+
+// ServerStateNamed returns the state with a name. An unknown name gives ServerDrained, which ends no connection.
+func ServerStateNamed(name string) ServerState { return named(serverStateNames, name, ServerDrained) }

@@ -21,13 +21,14 @@ import (
 	"net/netip"
 	"time"
 
+	"sttcp/proxy/catalog"
 	"sttcp/proxy/conn"
 )
 
 // Handler serves the clients of one service.
 type Handler interface {
 	// Serve returns when the client's connection has ended and nothing is left to do for it. When ctx ends, it must
-	// reset all its sockets and return at once.
+	// reset all its sockets and return at once, with conn.EndKilled.
 	Serve(ctx context.Context, client Client) End
 }
 
@@ -38,9 +39,9 @@ type Client interface {
 	Conn() *net.TCPConn
 	// BeginLogin reports that the key exchange of SSH is complete. The client now has the longer time for a login.
 	BeginLogin()
-	// Admit reports that the handshake and the login are complete, so their bounds no longer apply. describe returns
-	// the connection's state, and may be called concurrently. It is nil if the plane's table shows the connection.
-	Admit(describe func() State)
+	// Admit reports that the handshake and the login are complete, so their bounds no longer apply. describe is nil if
+	// the data plane's table shows the connection.
+	Admit(describe Describe)
 }
 
 // Caller contains the addresses of a client's connection to the gateway.
@@ -80,11 +81,14 @@ type Service interface {
 	// DialServer opens a connection for a caller to the server with an ID. The plane gives it the service's source
 	// address and PROXY header.
 	DialServer(ctx context.Context, caller Caller, server uint16) (*net.TCPConn, error)
-	// Servers returns the servers, and a channel that is closed when they change. The caller must not modify the slice.
-	Servers() (servers []Server, changed <-chan struct{})
+	// Servers returns the servers, and a channel that is closed when they or their states change. The caller must not
+	// modify the slice.
+	Servers() (servers []catalog.Server, changed <-chan struct{})
+	// StateOf returns the state of the server with an ID. One that a reload has removed counts as drained.
+	StateOf(server uint16) conn.ServerState
 	// Choose returns the servers for a new connection in the order in which to try them. The first ones that answer
 	// get its legs, and the very first is the primary.
-	Choose(caller Caller) []Server
+	Choose(caller Caller) []catalog.Server
 	// Legs returns the number of servers for a new connection.
 	Legs() int
 	// LagLimit returns lag.limit.
@@ -97,50 +101,13 @@ type Service interface {
 	Log() *slog.Logger
 }
 
-// Server is a server of a service.
-type Server struct {
-	ID      uint16 // number in the plane's tables
-	Name    string
-	Address netip.AddrPort
-	State   conn.ServerState
-}
-
-// State is the state of a connection that the plane's table does not show.
-type State struct {
-	Legs       []Leg
-	Primary    int           // index in Legs
-	Differs    bool          // the backup could not continue what the client has got
-	Lag        time.Duration // for how long the backup has been behind
-	Idle       time.Duration // time since the last payload
-	FromClient uint64        // bytes of payload
-	ToClient   uint64
-	Failovers  int
-	Channels   int // of SSH; each one can hold megabytes
-}
-
-// Leg is the state of a connection at one server.
-type Leg struct {
-	Server uint16
-	Up     bool
-}
+// Describe returns the state of a connection that the data plane's table does not show: its legs, primary, bytes, idle time
+// and failovers, and whether it differs or is unproven. channels is the number of its SSH channels, each of which can hold
+// megabytes. It may be called concurrently.
+type Describe func() (state conn.Conn, channels int)
 
 // End is the way in which a connection has ended.
 type End struct {
-	Reason Reason
+	Reason conn.EndReason
 	Detail string // for the log; without secrets or payload
 }
-
-// Reason is why a connection has ended.
-type Reason uint8
-
-// The reasons for an end.
-const (
-	EndClosed          Reason = iota // the client or its server has closed it
-	EndHandshakeFailed               // the client has not completed the handshake
-	EndLoginRefused                  // the client has not logged in
-	EndNoServer                      // no server has accepted it
-	EndServerLost                    // its server was lost, and no other one could continue
-	EndAnswersDiffer                 // its primary was lost, and the backup's output differs
-	EndClientReset                   // the client has vanished or broken the protocol
-	EndAborted                       // the context of Serve has ended
-)

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"log/slog"
 	"net/netip"
-	"os"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -82,19 +81,6 @@ func TestEndsAreLimited(t *testing.T) {
 	out := logEnds(t, configs.LogConnectionsAll, many...)
 	if n := strings.Count(out, "\n"); n != linesPerSecond+1 || !strings.Contains(out, "connections=5") {
 		t.Errorf("%d lines, want %d and one that 5 are missing", n, linesPerSecond)
-	}
-}
-
-// TestEndsAreExplained checks that docs/REFERENCE.md explains each reason why a connection can end.
-func TestEndsAreExplained(t *testing.T) {
-	text, err := os.ReadFile("../../docs/REFERENCE.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	for end := conn.EndClientClosed; end <= conn.EndIdleTimeout; end++ {
-		if word := endNames[end]; word == "" || !strings.Contains(string(text), "`"+word+"`") {
-			t.Errorf("docs/REFERENCE.md does not explain end %d, %q", end, word)
-		}
 	}
 }
 

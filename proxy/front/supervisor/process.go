@@ -143,7 +143,7 @@ func (s *Supervisor) handle(p *process, event *control.Event) {
 	case *control.Event_Record:
 		s.writeRecord(p, e.Record)
 	case *control.Event_Ended:
-		s.cfg.Ended(p.ended(e.Ended))
+		s.cfg.Ended(e.Ended.GetConnection().GetService(), p.ended(e.Ended))
 	case *control.Event_MissedUpload:
 		s.cfg.MissedUpload(e.MissedUpload.GetService(), uint16(e.MissedUpload.GetServer()))
 	case *control.Event_Last:

@@ -18,6 +18,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"sttcp/proxy/conn"
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/front/control"
 )
@@ -36,7 +37,7 @@ type Config struct {
 	Log   *slog.Logger
 
 	// The supervisor calls these functions concurrently, from Start until Detach or Abort returns.
-	Ended        func(Ended)
+	Ended        func(service string, ended conn.Ended) // also of a client that was never admitted; without the ID of the service
 	MissedUpload func(service string, server uint16)
 
 	patience int // 0: defaultPatience

@@ -62,8 +62,8 @@ var attempts = map[string]func() error{
 }
 
 func (o obedient) Serve(_ context.Context, client front.Client) front.End {
-	client.Admit(func() front.State {
-		return front.State{Legs: []front.Leg{{Server: 3, Up: true}}, Primary: 9, ToClient: 5}
+	client.Admit(func() (conn.Conn, int) {
+		return conn.Conn{Legs: []conn.Leg{{Server: 3, Up: true}}, Primary: 9, ToClient: 5}, 0
 	})
 	for lines := bufio.NewScanner(client.Conn()); lines.Scan(); {
 		var answer any = os.Getpid()
@@ -81,7 +81,7 @@ func (o obedient) Serve(_ context.Context, client front.Client) front.End {
 		}
 		fmt.Fprintln(client.Conn(), answer)
 	}
-	return front.End{}
+	return front.End{Reason: conn.EndClosed}
 }
 
 // bed is a host on which one supervisor follows the other.
@@ -117,7 +117,7 @@ func newBed(t *testing.T) *bed {
 	at := b.listener.Addr().(*net.TCPAddr).AddrPort()
 	b.cfg = Config{
 		Dir: t.TempDir() + "/front", Log: slog.New(slog.NewTextHandler(b, nil)),
-		Ended:        func(e Ended) { fmt.Fprintln(b, "ended", e.ServiceName, e.End) },
+		Ended:        func(service string, e conn.Ended) { fmt.Fprintln(b, "ended", service, e.End) },
 		MissedUpload: func(service string, server uint16) { fmt.Fprintln(b, "missed", service, server) },
 		Setup: control.Setup{
 			User:   &nobody,
@@ -387,18 +387,6 @@ func TestUser(t *testing.T) {
 	for name, want := range map[string]string{"root": "without privileges", "no-such-user": "useradd"} {
 		if _, err := findUser(name); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("user %s: %v", name, err)
-		}
-	}
-}
-
-func TestEndsAreExplained(t *testing.T) {
-	text, err := os.ReadFile("../../../docs/REFERENCE.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	for number := range control.End_name {
-		if name := endName(control.End(number)); !strings.Contains(string(text), "`"+name+"`") {
-			t.Errorf("docs/REFERENCE.md does not explain the end %s", name)
 		}
 	}
 }

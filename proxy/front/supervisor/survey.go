@@ -7,7 +7,6 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -34,21 +33,6 @@ type Connection struct {
 	ServiceName string // the configuration may no longer have it
 }
 
-// Ended is the final state of a Connection, or of a client that was never admitted.
-type Ended struct {
-	Connection
-	End    string // a name of control.End, in lower case
-	Detail string
-	At     time.Time
-}
-
-func endName(end control.End) string {
-	if _, isKnown := control.End_name[int32(end)]; !isKnown {
-		end = control.End_INTERNAL_ERROR
-	}
-	return strings.ToLower(end.String())
-}
-
 // slot returns the part of a connection's ID that names its worker. No slot of the plane's table has such a number.
 func (p *process) slot() uint32 { return datapath.MaxConnections + uint32(p.Pid) }
 
@@ -69,9 +53,9 @@ func (p *process) connection(c *control.Connection) Connection {
 	return Connection{Conn: out, ServiceName: c.GetService()}
 }
 
-func (p *process) ended(e *control.Ended) Ended {
-	return Ended{
-		Connection: p.connection(e.GetConnection()), End: endName(e.GetEnd()), Detail: e.GetDetail(), At: time.Unix(0, e.GetUnixNanos()),
+func (p *process) ended(e *control.Ended) conn.Ended {
+	return conn.Ended{
+		Conn: p.connection(e.GetConnection()).Conn, End: conn.EndNamed(e.GetEnd()), Detail: e.GetDetail(), At: time.Unix(0, e.GetUnixNanos()),
 	}
 }
 

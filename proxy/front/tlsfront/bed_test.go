@@ -16,6 +16,7 @@ import (
 	"sttcp/configs"
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig/cert"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/keys"
 	"sttcp/proxy/protocol"
@@ -82,9 +83,9 @@ func (s service) DialServer(context.Context, front.Caller, uint16) (*net.TCPConn
 
 type client struct{ conn *net.TCPConn }
 
-func (c client) Conn() *net.TCPConn     { return c.conn }
-func (client) BeginLogin()              {}
-func (client) Admit(func() front.State) {}
+func (c client) Conn() *net.TCPConn { return c.conn }
+func (client) BeginLogin()          {}
+func (client) Admit(front.Describe) {}
 
 // peer is the test's end of a TLS connection.
 type peer struct {
@@ -172,7 +173,7 @@ func (b *bed) pass(from io.Writer, to io.Reader, data []byte) {
 }
 
 // wantEnd waits for the end of Serve.
-func (b *bed) wantEnd(c *call, want front.Reason) {
+func (b *bed) wantEnd(c *call, want conn.EndReason) {
 	b.Helper()
 	select {
 	case end := <-c.ended:

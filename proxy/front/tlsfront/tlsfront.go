@@ -16,6 +16,7 @@ import (
 	"sync"
 	"time"
 
+	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/keys"
 )
@@ -54,14 +55,14 @@ func New(service front.Service, keys *keys.TLS) *Handler {
 
 // Serve implements front.Handler. No server hears of a client before its handshake is complete.
 func (h *Handler) Serve(ctx context.Context, client front.Client) front.End {
-	conn := client.Conn()
-	outer, err := handshake(ctx, newSocket(conn, h.patience), tls.Server, h.forClients)
+	accepted := client.Conn()
+	outer, err := handshake(ctx, newSocket(accepted, h.patience), tls.Server, h.forClients)
 	if err != nil {
-		return endOf(ctx, front.EndHandshakeFailed, err)
+		return endOf(ctx, conn.EndHandshakeFailed, err)
 	}
 	client.Admit(nil)
 
-	caller, ends := front.CallerOf(conn), newEndings()
+	caller, ends := front.CallerOf(accepted), newEndings()
 	h.endings.Store(caller, ends)
 	defer h.endings.CompareAndDelete(caller, ends)
 	outer.onEnd, outer.endAfter = ends.noteClient, ends.forClient
@@ -71,16 +72,16 @@ func (h *Handler) Serve(ctx context.Context, client front.Client) front.End {
 
 	plane, err := h.service.Dial(ctx, caller)
 	if err != nil {
-		front.Reset(conn)
-		return endOf(ctx, front.EndNoServer, err)
+		front.Reset(accepted)
+		return endOf(ctx, conn.EndRefused, err)
 	}
 	switch failed := h.relay(ctx, outer, newSocket(plane, h.patience)); {
 	case failed == nil:
-		return front.End{Reason: front.EndClosed}
+		return front.End{Reason: conn.EndClosed}
 	case failed.at == outer:
-		return endOf(ctx, front.EndClientReset, failed.err)
+		return endOf(ctx, conn.EndClientReset, failed.err)
 	default:
-		return endOf(ctx, front.EndServerLost, failed.err)
+		return endOf(ctx, conn.EndServerLost, failed.err)
 	}
 }
 
@@ -93,9 +94,9 @@ func (h *Handler) relay(ctx context.Context, a, b stream) *failure {
 }
 
 // endOf describes an end by an error. An error of a handshake can quote a client's long lists.
-func endOf(ctx context.Context, reason front.Reason, err error) front.End {
+func endOf(ctx context.Context, reason conn.EndReason, err error) front.End {
 	if ctx.Err() != nil {
-		return front.End{Reason: front.EndAborted}
+		return front.End{Reason: conn.EndKilled}
 	}
 	return front.End{Reason: reason, Detail: fmt.Sprintf("%.200s", err)}
 }

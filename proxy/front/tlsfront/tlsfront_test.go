@@ -16,6 +16,7 @@ import (
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig/cert"
 	"sttcp/e2e/rig/content"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/keys"
 	"sttcp/proxy/protocol"
@@ -54,7 +55,7 @@ func TestDataAndHalfClose(t *testing.T) {
 			if _, got, err := c.client.rest(); got != byCloseNotify || err != nil {
 				t.Errorf("the client has got no close_notify: %v", err)
 			}
-			b.wantEnd(c, front.EndClosed)
+			b.wantEnd(c, conn.EndClosed)
 		}
 	}
 }
@@ -82,7 +83,7 @@ func TestLastDataPrecedeReset(t *testing.T) {
 	if b.wantReset(err); !bytes.Equal(got, data) {
 		t.Errorf("got %d of %d bytes", len(got), len(data))
 	}
-	b.wantEnd(c, front.EndServerLost)
+	b.wantEnd(c, conn.EndServerLost)
 }
 
 // TestResetIsNoEnd lets a write take the error of a RST.
@@ -109,7 +110,7 @@ func TestClientFails(t *testing.T) {
 			fail(c)
 			_, err := io.ReadAll(c.plane)
 			b.wantReset(err)
-			b.wantEnd(c, front.EndClientReset)
+			b.wantEnd(c, conn.EndClientReset)
 		})
 	}
 }
@@ -121,7 +122,7 @@ func TestClientVanishesAfterItsEnd(t *testing.T) {
 	_, err := io.ReadAll(c.plane)
 	b.Must(err)
 	front.Reset(c.client.tcp)
-	b.wantEnd(c, front.EndClientReset)
+	b.wantEnd(c, conn.EndClientReset)
 }
 
 // TestServerHasLongGone has a client that neither reads nor closes. The handler must let go, and lose none of the answer.
@@ -136,7 +137,7 @@ func TestServerHasLongGone(t *testing.T) {
 	data := noise(256 << 10)
 	_, err := c.plane.Write(data)
 	b.Must(errors.Join(err, c.plane.Close()))
-	b.wantEnd(c, front.EndServerLost)
+	b.wantEnd(c, conn.EndServerLost)
 	if got, how, err := c.client.rest(); !bytes.Equal(got, data) || how != byCloseNotify || err != nil {
 		t.Errorf("got %d of %d bytes, ending %d, error %v", len(got), len(data), how, err)
 	}
@@ -162,15 +163,15 @@ func TestStalledClient(t *testing.T) {
 	b.Must(err)
 	fill(c.plane)
 	front.Reset(c.plane)
-	b.wantEnd(c, front.EndServerLost)
+	b.wantEnd(c, conn.EndServerLost)
 }
 
 func TestAbort(t *testing.T) {
 	b := newBed(t, nil)
 	open, unfinished := b.connect(www.Client()), b.begin(www.Client())
 	b.abort()
-	b.wantEnd(open, front.EndAborted)
-	b.wantEnd(unfinished, front.EndAborted)
+	b.wantEnd(open, conn.EndKilled)
+	b.wantEnd(unfinished, conn.EndKilled)
 	_, _, err := open.client.rest()
 	b.wantReset(err)
 	_, err = io.ReadAll(open.plane)
@@ -248,7 +249,7 @@ func TestClientCertificates(t *testing.T) {
 			}
 			c := b.begin(config)
 			c.client.Write([]byte("?"))
-			if b.wantEnd(c, front.EndHandshakeFailed); len(b.dialed) == 0 {
+			if b.wantEnd(c, conn.EndHandshakeFailed); len(b.dialed) == 0 {
 				t.Error("the plane has heard of a refused client")
 			}
 		}
@@ -294,7 +295,7 @@ func TestEndingsPassThePlane(t *testing.T) {
 				t.Errorf("ending %d has become %d: %v", how, got, err)
 			}
 		}
-		b.wantEnd(c, front.EndClosed)
+		b.wantEnd(c, conn.EndClosed)
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"sttcp/configs"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/control"
 	"sttcp/proxy/front/ticket"
@@ -21,12 +22,12 @@ const acceptPause = 100 * time.Millisecond
 func (w *worker) accept(l *net.TCPListener) {
 	hasFailed := false
 	for {
-		conn, err := l.AcceptTCP()
+		socket, err := l.AcceptTCP()
 		switch {
 		case errors.Is(err, net.ErrClosed):
 			return
 		case err == nil:
-			w.dispatch(conn)
+			w.dispatch(socket)
 		case !hasFailed:
 			w.log.Error("the worker cannot accept clients", "error", err)
 			fallthrough
@@ -38,18 +39,18 @@ func (w *worker) accept(l *net.TCPListener) {
 }
 
 // dispatch starts to serve a connection. It does not wait.
-func (w *worker) dispatch(conn *net.TCPConn) {
-	caller := front.CallerOf(conn)
+func (w *worker) dispatch(socket *net.TCPConn) {
+	caller := front.CallerOf(socket)
 	if server, isStandIn := ticket.ServerOf(caller.To.Addr()); isStandIn {
-		w.running.Go(func() { w.serveStandIn(conn, server) })
+		w.running.Go(func() { w.serveStandIn(socket, server) })
 		return
 	}
 	i := slices.IndexFunc(w.services, func(s *service) bool { return s.listensAt(caller.To) })
 	if i < 0 { // a reload has removed the service, or a local program has connected to the listener's own address
-		front.Reset(conn)
+		front.Reset(socket)
 		return
 	}
-	c := w.newClient(conn, caller, w.services[i])
+	c := w.newClient(socket, caller, w.services[i])
 	w.running.Go(c.serve)
 }
 
@@ -60,25 +61,25 @@ func (s *service) listensAt(to netip.AddrPort) bool {
 
 // serveStandIn serves a leg of the plane. It needs no bound and no abort, because it begins and ends with a client's
 // connection. That one may belong to another worker.
-func (w *worker) serveStandIn(conn *net.TCPConn, server uint16) {
+func (w *worker) serveStandIn(socket *net.TCPConn, server uint16) {
 	i := slices.IndexFunc(w.services, func(s *service) bool { return s.hasServer(server) })
 	if i < 0 {
-		front.Reset(conn)
+		front.Reset(socket)
 		return
 	}
 	s := w.services[i]
 	handler, ok := s.handler.(standInHandler)
 	if !ok {
-		front.Reset(conn)
+		front.Reset(socket)
 		return
 	}
-	defer conn.Close()
-	s.contain(func() { handler.ServeStandIn(context.Background(), conn, server) }, func() { front.Reset(conn) })
+	defer socket.Close()
+	s.contain(func() { handler.ServeStandIn(context.Background(), socket, server) }, func() { front.Reset(socket) })
 }
 
 // newClient adds a pending client. If that exceeds a limit, it aborts the pending client that crowds the others most.
-func (w *worker) newClient(conn *net.TCPConn, caller front.Caller, s *service) *client {
-	c := &client{worker: w, service: s, conn: conn, caller: caller, began: time.Now()}
+func (w *worker) newClient(socket *net.TCPConn, caller front.Caller, s *service) *client {
+	c := &client{worker: w, service: s, conn: socket, caller: caller, began: time.Now()}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -89,14 +90,14 @@ func (w *worker) newClient(conn *net.TCPConn, caller front.Caller, s *service) *
 	w.clients[c.serial] = c
 	w.occupied++
 	w.pending.add(c)
-	c.limit(w.limits.HandshakeTimeout, control.End_HANDSHAKE_TIMEOUT)
+	c.limit(w.limits.HandshakeTimeout, conn.EndHandshakeTimeout)
 	switch {
 	case w.phase >= control.Phase_STOPPING:
-		w.abort(c, control.End_KILLED)
+		w.abort(c, conn.EndKilled)
 	case w.occupied > w.limits.MaxConnections:
-		w.abort(w.pending.worst(), control.End_WORKER_FULL)
+		w.abort(w.pending.worst(), conn.EndWorkerFull)
 	case w.pending.size > w.limits.MaxHandshakes:
-		w.abort(w.pending.worst(), control.End_CROWDED_OUT)
+		w.abort(w.pending.worst(), conn.EndCrowdedOut)
 	}
 	return c
 }

@@ -3,19 +3,21 @@ package worker
 import (
 	"sttcp/configs"
 	"sttcp/proxy/balance"
+	"sttcp/proxy/catalog"
 	"sttcp/proxy/front"
 )
 
 // Choose implements front.Service. It leaves out servers that are full, unless the primary must wait for one.
-func (s *service) Choose(caller front.Caller) (order []front.Server) {
+func (s *service) Choose(caller front.Caller) (order []catalog.Server) {
 	now := s.now.Load()
-	request := balance.Request{Method: configs.Balance(now.settings.GetBalance()), Client: caller.From.Addr()}
+	if now.settings == nil {
+		return nil
+	}
+	request := balance.Request{Method: configs.Balance(now.settings.Balance), Client: caller.From.Addr()}
 	var candidates []balance.Candidate
-	for i, server := range now.settings.GetServers() {
-		keys := configs.Server{Name: server.Name, Weight: int(server.Weight), Backup: server.IsBackup, MaxConn: int(server.MaxLegs)}
-		legs := s.plane.Legs(now.servers[i].ID)
-		candidates = append(candidates, balance.Candidate{Server: keys, Index: i, State: now.servers[i].State, Legs: legs})
-		if server.Id == now.settings.Primary {
+	for i, server := range now.servers {
+		candidates = append(candidates, balance.Candidate{Server: server.Server, Index: i, State: now.states[i], Legs: s.plane.Legs(server.ID)})
+		if uint32(server.ID) == now.settings.Primary {
 			request.Primary = i
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"net"
 	"time"
 
+	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/control"
 )
@@ -35,11 +36,11 @@ type client struct {
 
 	// worker.mu guards the other fields.
 	stage     stage
-	place     *list.Element      // in the crowd, while it is pending
-	timer     *time.Timer        // limits the stage
-	describe  func() front.State // nil unless the worker lists the connection
-	isInPlane bool               // the plane's table shows the connection, and the plane reports its end
-	abortedBy control.End        // in stage aborted
+	place     *list.Element  // in the crowd, while it is pending
+	timer     *time.Timer    // limits the stage
+	describe  front.Describe // nil unless the worker lists the connection
+	isInPlane bool           // the plane's table shows the connection, and the plane reports its end
+	abortedBy conn.EndReason // in stage aborted
 }
 
 func (c *client) isPending() bool { return c.stage < admitted }
@@ -54,12 +55,12 @@ func (c *client) BeginLogin() {
 	defer w.mu.Unlock()
 	if c.stage == inHandshake {
 		w.advance(c, inLogin)
-		c.limit(w.limits.LoginTimeout, control.End_LOGIN_TIMEOUT)
+		c.limit(w.limits.LoginTimeout, conn.EndLoginTimeout)
 	}
 }
 
 // Admit implements front.Client.
-func (c *client) Admit(describe func() front.State) {
+func (c *client) Admit(describe front.Describe) {
 	w := c.worker
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -67,7 +68,9 @@ func (c *client) Admit(describe func() front.State) {
 		return
 	}
 	w.advance(c, admitted)
-	if c.describe, c.isInPlane = describe, describe == nil; c.isInPlane {
+	c.describe = describe
+	c.isInPlane = describe == nil
+	if c.isInPlane {
 		return
 	}
 	c.service.counts.admitted++
@@ -89,7 +92,7 @@ func (w *worker) advance(c *client, next stage) {
 }
 
 // abort resets a client, unless that has happened or it has ended. It does not wait. The caller holds mu.
-func (w *worker) abort(c *client, why control.End) {
+func (w *worker) abort(c *client, why conn.EndReason) {
 	if c.stage < aborted {
 		w.advance(c, aborted)
 		c.abortedBy = why
@@ -100,7 +103,7 @@ func (w *worker) abort(c *client, why control.End) {
 }
 
 // limit aborts the client if it is still in its present stage after a time. The caller holds mu.
-func (c *client) limit(after time.Duration, why control.End) {
+func (c *client) limit(after time.Duration, why conn.EndReason) {
 	limited := c.stage
 	c.timer = time.AfterFunc(after, func() {
 		c.worker.mu.Lock()
@@ -117,18 +120,10 @@ func (c *client) checkIdle() {
 	c.worker.mu.Lock()
 	defer c.worker.mu.Unlock()
 	if left <= 0 {
-		c.worker.abort(c, control.End_IDLE_TIMEOUT)
+		c.worker.abort(c, conn.EndIdleTimeout)
 	} else if c.stage == admitted {
 		c.timer.Reset(left)
 	}
-}
-
-// ends contains the name of each reason that a Handler gives.
-var ends = map[front.Reason]control.End{
-	front.EndClosed: control.End_CLOSED, front.EndHandshakeFailed: control.End_HANDSHAKE_FAILED,
-	front.EndLoginRefused: control.End_LOGIN_REFUSED, front.EndNoServer: control.End_REFUSED,
-	front.EndServerLost: control.End_SERVER_LOST, front.EndAnswersDiffer: control.End_ANSWERS_DIFFER,
-	front.EndClientReset: control.End_CLIENT_RESET, front.EndAborted: control.End_KILLED,
 }
 
 // The keep-alives after the first one are as by default in Linux (tcp(7)).
@@ -157,7 +152,7 @@ func (c *client) contain(f func()) {
 	c.service.contain(f, func() {
 		c.worker.mu.Lock()
 		defer c.worker.mu.Unlock()
-		c.worker.abort(c, control.End_INTERNAL_ERROR)
+		c.worker.abort(c, conn.EndInternalError)
 	})
 }
 
@@ -171,10 +166,10 @@ func (c *client) finish(end front.End) {
 
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	report := &control.Ended{Connection: last, UnixNanos: time.Now().UnixNano(), End: ends[end.Reason], Detail: clean(end.Detail)}
 	if c.stage == aborted {
-		report.End, report.Detail = c.abortedBy, ""
+		end = front.End{Reason: c.abortedBy}
 	}
+	report := &control.Ended{Connection: last, UnixNanos: time.Now().UnixNano(), End: end.Reason.String(), Detail: clean(end.Detail)}
 	w.advance(c, ended)
 	delete(w.clients, c.serial)
 	c.service.counts.fromClient += last.FromClient
@@ -186,15 +181,15 @@ func (c *client) finish(end front.End) {
 
 // connection returns the state of the client's connection. describe may be nil. It is the Handler's code, so the caller
 // must not hold mu.
-func (c *client) connection(describe func() front.State) *control.Connection {
-	var state front.State
+func (c *client) connection(describe front.Describe) *control.Connection {
+	var state conn.Conn
 	if describe != nil {
-		c.contain(func() { state = describe() })
+		c.contain(func() { state, _ = describe() })
 	}
 	out := &control.Connection{
 		Serial: c.serial, Service: c.service.Name, Client: c.caller.From.String(), Destination: c.caller.To.String(),
-		Primary: uint32(state.Primary), Differs: state.Differs, Failovers: uint32(state.Failovers),
-		LagNanos: int64(state.Lag), AgeNanos: int64(time.Since(c.began)), IdleNanos: int64(state.Idle),
+		Primary: uint32(state.Primary), Differs: state.Differs, Failovers: uint32(state.Changes),
+		LagNanos: int64(state.Unproven), AgeNanos: int64(time.Since(c.began)), IdleNanos: int64(state.Idle),
 		FromClient: state.FromClient, ToClient: state.ToClient,
 	}
 	for _, leg := range state.Legs {

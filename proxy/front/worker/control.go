@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/control"
 )
@@ -86,7 +87,7 @@ func (s *controlServer) Kill(_ context.Context, chosen *control.Serials) (*contr
 	defer s.mu.Unlock()
 	for _, serial := range chosen.Serials {
 		if c := s.clients[serial]; c != nil {
-			s.abort(c, control.End_KILLED)
+			s.abort(c, conn.EndKilled)
 		}
 	}
 	return &control.Nothing{}, nil
@@ -105,7 +106,7 @@ func (s *controlServer) List(ctx context.Context, _ *control.Nothing) (*control.
 
 func (w *worker) listing() *control.Listing {
 	out := &control.Listing{Services: map[string]*control.Counts{}}
-	listed := map[*client]func() front.State{}
+	listed := map[*client]front.Describe{}
 	w.mu.Lock()
 	out.Clients = uint32(w.occupied)
 	for _, s := range w.services {

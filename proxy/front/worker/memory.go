@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
+	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
-	"sttcp/proxy/front/control"
 )
 
 const (
@@ -55,7 +55,7 @@ func usedMemory() int {
 // load is a client with a measure of the memory that it can hold.
 type load struct {
 	client   *client
-	describe func() front.State // may be nil
+	describe front.Describe // may be nil
 	weight   int
 }
 
@@ -77,7 +77,7 @@ func (w *worker) shed() {
 	left := weights[heaviest]
 	for _, l := range loads {
 		if left > weights[heaviest]/2 && front.OriginOf(l.client.caller.From.Addr()) == heaviest {
-			w.abort(l.client, control.End_WORKER_FULL)
+			w.abort(l.client, conn.EndWorkerFull)
 			left -= l.weight
 		}
 	}
@@ -94,7 +94,10 @@ func (w *worker) weigh() (loads []load) {
 	w.mu.Unlock()
 	for i, l := range loads {
 		if l.describe != nil {
-			l.client.contain(func() { loads[i].weight += channelWeight * l.describe().Channels })
+			l.client.contain(func() {
+				_, channels := l.describe()
+				loads[i].weight += channelWeight * channels
+			})
 		}
 	}
 	slices.SortFunc(loads, func(a, b load) int { return cmp.Compare(b.weight, a.weight) })

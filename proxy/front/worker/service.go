@@ -14,7 +14,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"sttcp/configs"
 	"sttcp/proxy/balance"
+	"sttcp/proxy/catalog"
 	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/control"
@@ -41,8 +43,9 @@ type service struct {
 // view contains a service's settings. It never changes.
 type view struct {
 	settings *control.Service // nil: the configuration no longer has the service
-	servers  []front.Server
-	changed  chan struct{} // closed when a later view has other servers
+	servers  []catalog.Server
+	states   []conn.ServerState // in the order of servers
+	changed  chan struct{}      // closed when a later view has other servers or states
 }
 
 var errRemoved = errors.New("a reload has removed the service")
@@ -57,21 +60,28 @@ func newService(setup control.ServiceSetup, plane dataPlane, out *outbox, log *s
 // apply replaces the settings. With nil, the open connections keep their servers. Only one call may run at a time.
 func (s *service) apply(settings *control.Service) {
 	former := s.now.Load()
-	next := &view{settings: settings, servers: former.servers, changed: former.changed}
+	next := &view{settings: settings, servers: former.servers, states: former.states, changed: former.changed}
 	if settings != nil {
-		next.servers = nil
+		next.servers, next.states = decodeServers(settings.Servers)
 	}
-	for _, server := range settings.GetServers() {
-		address, _ := netip.ParseAddrPort(server.Address) // the supervisor has formatted it
-		next.servers = append(next.servers, front.Server{
-			ID: uint16(server.Id), Name: server.Name, Address: address, State: conn.ServerState(server.State),
-		})
-	}
-	if !slices.Equal(next.servers, former.servers) {
+	if !slices.Equal(next.servers, former.servers) || !slices.Equal(next.states, former.states) {
 		next.changed = make(chan struct{})
 		defer close(former.changed)
 	}
 	s.now.Store(next)
+}
+
+// decodeServers returns the servers of a message, and their states. Each server has its port.
+func decodeServers(sent []*control.Server) (servers []catalog.Server, states []conn.ServerState) {
+	for _, server := range sent {
+		address, _ := netip.ParseAddrPort(server.Address) // the supervisor has formatted it
+		servers = append(servers, catalog.Server{ID: uint16(server.Id), Server: configs.Server{
+			Name: server.Name, Address: address.Addr(), Port: address.Port(),
+			Weight: int(server.Weight), Backup: server.IsBackup, MaxConn: int(server.MaxLegs),
+		}})
+		states = append(states, conn.ServerStateNamed(server.State))
+	}
+	return servers, states
 }
 
 // settings returns the latest settings, or nil.
@@ -100,9 +110,18 @@ func (s *service) DialServer(ctx context.Context, caller front.Caller, server ui
 }
 
 // Servers implements front.Service.
-func (s *service) Servers() ([]front.Server, <-chan struct{}) {
+func (s *service) Servers() ([]catalog.Server, <-chan struct{}) {
 	now := s.now.Load()
 	return now.servers, now.changed
+}
+
+// StateOf implements front.Service.
+func (s *service) StateOf(server uint16) conn.ServerState {
+	now := s.now.Load()
+	if i := slices.IndexFunc(now.servers, func(each catalog.Server) bool { return each.ID == server }); i >= 0 {
+		return now.states[i]
+	}
+	return conn.ServerDrained
 }
 
 // Legs implements front.Service.

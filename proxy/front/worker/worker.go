@@ -18,6 +18,7 @@ import (
 	"syscall"
 
 	"sttcp/configs"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/control"
 	"sttcp/proxy/front/loads"
@@ -145,9 +146,9 @@ func (w *worker) apply(settings *control.Settings) {
 	}
 	for _, c := range w.clients {
 		if c.service.settings().GetIsStandby() {
-			w.abort(c, control.End_VIRTUAL_IP_MOVED)
+			w.abort(c, conn.EndVirtualIPMoved)
 		} else if w.phase == control.Phase_ABORTING || w.phase == control.Phase_STOPPING && c.isPending() {
-			w.abort(c, control.End_KILLED)
+			w.abort(c, conn.EndKilled)
 		}
 	}
 }

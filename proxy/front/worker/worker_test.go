@@ -32,25 +32,25 @@ const patience = time.Minute
 type obedient struct{}
 
 func (obedient) Serve(_ context.Context, client front.Client) front.End {
-	conn, began := client.Conn(), time.Now()
-	for lines := bufio.NewScanner(conn); lines.Scan(); {
+	socket, began := client.Conn(), time.Now()
+	for lines := bufio.NewScanner(socket); lines.Scan(); {
 		switch lines.Text() {
 		case "login":
 			client.BeginLogin()
 		case "plane":
 			client.Admit(nil)
 		case "list":
-			client.Admit(func() front.State { return front.State{FromClient: 3, ToClient: 5, Idle: time.Since(began)} })
+			client.Admit(func() (conn.Conn, int) { return conn.Conn{FromClient: 3, ToClient: 5, Idle: time.Since(began)}, 0 })
 		case "busy":
-			client.Admit(func() front.State { return front.State{} })
+			client.Admit(func() (conn.Conn, int) { return conn.Conn{}, 0 })
 		case "channels":
-			client.Admit(func() front.State { return front.State{Channels: 2} })
+			client.Admit(func() (conn.Conn, int) { return conn.Conn{}, 2 })
 		case "panic":
 			panic("secret")
 		}
-		fmt.Fprintln(conn, lines.Text())
+		fmt.Fprintln(socket, lines.Text())
 	}
-	return front.End{Detail: "not UTF-8: \xff"}
+	return front.End{Reason: conn.EndClosed, Detail: "not UTF-8: \xff"}
 }
 
 // recorder is a dataPlane that only keeps the ticket.
@@ -112,35 +112,35 @@ func (b *bed) set(phase control.Phase, s *control.Service) {
 func (b *bed) connect(host byte, lines ...string) net.Conn {
 	b.Helper()
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, host)}}
-	conn, err := dialer.Dial("tcp4", b.address.String())
+	socket, err := dialer.Dial("tcp4", b.address.String())
 	if errors.Is(err, syscall.ECONNRESET) && len(lines) == 0 {
 		return nil
 	} else if err != nil {
 		b.Fatal(err)
 	}
-	b.Cleanup(func() { _ = conn.Close() })
-	_ = conn.SetDeadline(time.Now().Add(patience))
-	b.send(conn, lines...)
-	return conn
+	b.Cleanup(func() { _ = socket.Close() })
+	_ = socket.SetDeadline(time.Now().Add(patience))
+	b.send(socket, lines...)
+	return socket
 }
 
-func (b *bed) send(conn net.Conn, lines ...string) {
+func (b *bed) send(socket net.Conn, lines ...string) {
 	b.Helper()
 	for _, line := range lines {
-		fmt.Fprintln(conn, line)
-		if _, err := io.ReadFull(conn, make([]byte, len(line)+1)); err != nil {
+		fmt.Fprintln(socket, line)
+		if _, err := io.ReadFull(socket, make([]byte, len(line)+1)); err != nil {
 			b.Fatalf("no answer to %q: %v", line, err)
 		}
 	}
 }
 
-// checkReset waits for a RST. conn is nil if that has come at once.
-func (b *bed) checkReset(conn net.Conn) {
+// checkReset waits for a RST. socket is nil if that has come at once.
+func (b *bed) checkReset(socket net.Conn) {
 	b.Helper()
-	if conn == nil {
+	if socket == nil {
 		return
 	}
-	if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
+	if _, err := socket.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
 		b.Fatalf("the client got %v, want a reset", err)
 	}
 }
@@ -161,10 +161,10 @@ func (b *bed) next() (event *control.Event) {
 }
 
 // checkAborted waits for a RST, and for the report about it.
-func (b *bed) checkAborted(conn net.Conn, want control.End) {
+func (b *bed) checkAborted(socket net.Conn, want conn.EndReason) {
 	b.Helper()
-	b.checkReset(conn)
-	if got := b.next(); got.GetEnded() == nil || got.GetEnded().End != want {
+	b.checkReset(socket)
+	if got := b.next(); got.GetEnded() == nil || got.GetEnded().End != want.String() {
 		b.Fatalf("got the event %v, want the end %v", got, want)
 	}
 }
@@ -175,7 +175,7 @@ func TestFloodDisplacesItself(t *testing.T) {
 	flood := []net.Conn{b.connect(2, "login"), b.connect(2, "hello")}
 	for i := range 10 {
 		flood = append(flood, b.connect(2, "hello"))
-		b.checkAborted(flood[i], control.End_CROWDED_OUT)
+		b.checkAborted(flood[i], conn.EndCrowdedOut)
 	}
 	b.send(admitted, "hello")
 	b.send(other, "hello")
@@ -185,11 +185,11 @@ func TestFullWorker(t *testing.T) {
 	b := newBed(t, func(s *control.Setup) { s.Limits.MaxConnections = 2 })
 	first, pending := b.connect(1, "list"), b.connect(1, "hello")
 	second := b.connect(1, "plane")
-	b.checkAborted(pending, control.End_WORKER_FULL)
-	b.checkAborted(b.connect(1), control.End_WORKER_FULL)
+	b.checkAborted(pending, conn.EndWorkerFull)
+	b.checkAborted(b.connect(1), conn.EndWorkerFull)
 	b.send(second, "hello")
 	_ = first.Close()
-	if got := b.next().GetEnded(); got.GetEnd() != control.End_CLOSED || got.Detail != "not UTF-8: ?" {
+	if got := b.next().GetEnded(); got.GetEnd() != conn.EndClosed.String() || got.Detail != "not UTF-8: ?" {
 		t.Fatalf("got the end %v", got)
 	}
 	b.connect(1, "plane")
@@ -201,8 +201,8 @@ func TestLackOfMemoryHitsHeaviestOrigin(t *testing.T) {
 	spared := []net.Conn{b.connect(2, "list"), b.connect(1, "channels"), b.connect(3, "plane"), b.connect(3, "plane"), b.connect(3, "list")}
 	b.shed()
 	b.checkReset(heavy)
-	for _, conn := range spared {
-		b.send(conn, "hello")
+	for _, socket := range spared {
+		b.send(socket, "hello")
 	}
 }
 
@@ -211,9 +211,9 @@ func TestMemoryIsBounded(t *testing.T) {
 		t.Error("a terabyte is not enough")
 	}
 	b := newBed(t, func(s *control.Setup) { s.Limits.MaxMemory = 1 })
-	conn := b.connect(1, "channels")
+	socket := b.connect(1, "channels")
 	go b.boundMemory()
-	b.checkReset(conn)
+	b.checkReset(socket)
 }
 
 // TestTimeouts changes the limits while the worker runs, so that no client depends on being fast.
@@ -225,13 +225,13 @@ func TestTimeouts(t *testing.T) {
 		f()
 	}
 	change(func() { b.limits.LoginTimeout = time.Millisecond })
-	conn := b.connect(1, "hello")
-	fmt.Fprintln(conn, "login")
-	if _, err := io.ReadAll(conn); !errors.Is(err, syscall.ECONNRESET) || b.next().GetEnded().GetEnd() != control.End_LOGIN_TIMEOUT {
+	socket := b.connect(1, "hello")
+	fmt.Fprintln(socket, "login")
+	if _, err := io.ReadAll(socket); !errors.Is(err, syscall.ECONNRESET) || b.next().GetEnded().GetEnd() != conn.EndLoginTimeout.String() {
 		t.Errorf("a slow login has ended with %v", err)
 	}
 	change(func() { b.limits.HandshakeTimeout = time.Millisecond })
-	b.checkAborted(b.connect(1), control.End_HANDSHAKE_TIMEOUT)
+	b.checkAborted(b.connect(1), conn.EndHandshakeTimeout)
 }
 
 func TestAdmissionEndsTimeout(t *testing.T) {
@@ -248,7 +248,7 @@ func TestIdleTimeout(t *testing.T) {
 	b := newBed(t, func(s *control.Setup) { s.Services[0].IdleTimeout = 20 * time.Millisecond })
 	busy, inPlane, idle := b.connect(1, "busy"), b.connect(1, "plane"), b.connect(1)
 	fmt.Fprintln(idle, "list")
-	if got := b.next().GetEnded(); got.GetEnd() != control.End_IDLE_TIMEOUT || got.Connection.Client != idle.LocalAddr().String() {
+	if got := b.next().GetEnded(); got.GetEnd() != conn.EndIdleTimeout.String() || got.Connection.Client != idle.LocalAddr().String() {
 		t.Fatalf("got the end %v", got)
 	}
 	b.send(busy, "hello")
@@ -257,12 +257,12 @@ func TestIdleTimeout(t *testing.T) {
 
 func TestPanicEndsOneConnection(t *testing.T) {
 	b := newBed(t, func(*control.Setup) {})
-	other, conn := b.connect(1, "list"), b.connect(1, "list")
-	fmt.Fprintln(conn, "panic")
+	other, socket := b.connect(1, "list"), b.connect(1, "list")
+	fmt.Fprintln(socket, "panic")
 	if line := b.next().GetRecord().String(); !strings.Contains(line, "obedient") || strings.Contains(line, "secret") {
 		t.Errorf("the log needs the stack, but not the value: %s", line)
 	}
-	b.checkAborted(conn, control.End_INTERNAL_ERROR)
+	b.checkAborted(socket, conn.EndInternalError)
 	b.send(other, "hello")
 }
 
@@ -280,12 +280,12 @@ func TestPhases(t *testing.T) {
 	}
 	b.send(pending, "hello")
 	b.set(control.Phase_STOPPING, nil)
-	b.checkAborted(pending, control.End_KILLED)
+	b.checkAborted(pending, conn.EndKilled)
 	b.send(listed, "hello")
 	b.send(inPlane, "hello")
 	b.set(control.Phase_ABORTING, nil)
 	b.checkReset(inPlane)
-	b.checkAborted(listed, control.End_KILLED)
+	b.checkAborted(listed, conn.EndKilled)
 	if n := b.next().GetLast().GetServices()["one"]; n.GetAdmitted() != 1 || n.FromClient != 3 {
 		t.Errorf("last counts: %v", n)
 	}
@@ -293,9 +293,9 @@ func TestPhases(t *testing.T) {
 
 func TestStandby(t *testing.T) {
 	b := newBed(t, func(*control.Setup) {})
-	conn := b.connect(1, "list")
+	socket := b.connect(1, "list")
 	b.set(control.Phase_ACCEPTING, &control.Service{IsStandby: true})
-	b.checkAborted(conn, control.End_VIRTUAL_IP_MOVED)
+	b.checkAborted(socket, conn.EndVirtualIPMoved)
 	b.connect(1, "hello") // after a takeover, a client can come before the settings
 }
 
@@ -338,7 +338,7 @@ func TestCrowd(t *testing.T) {
 func settingsWith(balance configs.Balance, states ...conn.ServerState) *control.Service {
 	s := &control.Service{Id: 7, DirectId: 8, Primary: 1, Balance: string(balance)}
 	for i, state := range states {
-		s.Servers = append(s.Servers, &control.Server{Id: uint32(i), Name: string(rune('a' + i)), Address: "10.9.0.11:22", State: uint32(state), Weight: 1})
+		s.Servers = append(s.Servers, &control.Server{Id: uint32(i), Name: string(rune('a' + i)), Address: "10.9.0.11:22", State: state.String(), Weight: 1})
 	}
 	return s
 }
@@ -356,11 +356,22 @@ func TestSettings(t *testing.T) {
 			return false
 		}
 	}
-	for state := range conn.ServerDeclining + 1 {
-		hasChanged := changes(settingsWith(configs.BalancePrimary, state))
-		if !hasChanged || changes(settingsWith(configs.BalanceSource, state)) || s.now.Load().servers[0].State != state {
-			t.Errorf("the state %v arrives wrongly", state)
+	// A worker outlives an upgrade, so the names are fixed, and a later build may send another one.
+	for _, sent := range []struct {
+		name string
+		want conn.ServerState
+	}{
+		{"up", conn.ServerUp}, {"drained", conn.ServerDrained}, {"down", conn.ServerDown}, {"out", conn.ServerOut},
+		{"declining", conn.ServerDeclining}, {"unknown", conn.ServerDrained},
+	} {
+		settings := settingsWith(configs.BalancePrimary, conn.ServerUp)
+		settings.Servers[0].State = sent.name
+		if !changes(settings) || changes(settings) || s.StateOf(0) != sent.want {
+			t.Errorf("the state %s arrives as %v", sent.name, s.StateOf(0))
 		}
+	}
+	if changes(settingsWith(configs.BalanceSource, conn.ServerDrained)) || s.StateOf(1) != conn.ServerDrained {
+		t.Error("another method changes the servers, or a removed server is not drained")
 	}
 	if _, _ = s.Dial(t.Context(), front.Caller{}); plane.last != (ticket.Ticket{Service: 7, Server: ticket.AnyServer}) {
 		t.Errorf("Dial has the ticket %v", plane.last)

@@ -18,9 +18,12 @@ import (
 
 	"golang.org/x/crypto/ssh"
 
+	"sttcp/configs"
 	"sttcp/e2e/lab"
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
+	"sttcp/proxy/catalog"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/keys"
 	"sttcp/proxy/front/sshfront/login"
@@ -230,14 +233,17 @@ func (g *gateway) DialServer(ctx context.Context, _ front.Caller, server uint16)
 	return conn.(*net.TCPConn), nil
 }
 
-func (g *gateway) Servers() ([]front.Server, <-chan struct{}) { return g.Choose(front.Caller{}), nil }
+func (g *gateway) Servers() ([]catalog.Server, <-chan struct{}) { return g.Choose(front.Caller{}), nil }
 
-func (g *gateway) Choose(front.Caller) (servers []front.Server) {
+func (g *gateway) Choose(front.Caller) (servers []catalog.Server) {
 	for id, h := range g.bed.servers {
-		servers = append(servers, front.Server{ID: uint16(id), Name: h.Name, Address: sshAddress(h)})
+		at := sshAddress(h)
+		servers = append(servers, catalog.Server{ID: uint16(id), Server: configs.Server{Name: h.Name, Address: at.Addr(), Port: at.Port()}})
 	}
 	return servers
 }
+
+func (g *gateway) StateOf(uint16) conn.ServerState { return conn.ServerUp }
 
 func (g *gateway) Legs() int                  { return g.legs }
 func (g *gateway) ReportFailover(_, _ string) {}
@@ -250,9 +256,9 @@ func (g *gateway) Log() *slog.Logger {
 
 type client struct{ conn *net.TCPConn }
 
-func (c client) Conn() *net.TCPConn       { return c.conn }
-func (c client) BeginLogin()              {}
-func (c client) Admit(func() front.State) {}
+func (c client) Conn() *net.TCPConn   { return c.conn }
+func (c client) BeginLogin()          {}
+func (c client) Admit(front.Describe) {}
 
 func newKey() ssh.Signer {
 	_, private, err := ed25519.GenerateKey(nil)

@@ -5,10 +5,12 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/netip"
 	"slices"
 
 	"golang.org/x/crypto/ssh"
 
+	"sttcp/proxy/catalog"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/sshfront/relay"
 )
@@ -86,7 +88,7 @@ func (q querySigner) SignWithAlgorithm(random io.Reader, data []byte, _ string) 
 // leg is a login at one server. The library drives a login by callbacks, so each leg has a goroutine, which sends one
 // reply when it has connected, and one for each step.
 type leg struct {
-	server  front.Server
+	server  catalog.Server
 	ctx     context.Context // its end closes the socket
 	drop    context.CancelFunc
 	steps   chan step // has room for one
@@ -127,7 +129,7 @@ func (l *leg) logIn(a *Acceptor, caller front.Caller, user string) (relay.Peer, 
 		return relay.Peer{}, fmt.Errorf("connect: %w", err)
 	}
 	l.detach = context.AfterFunc(l.ctx, func() { _ = socket.Close() })
-	config := clientConfig(user, a.keys.ServerKeys(l.server.Address))
+	config := clientConfig(user, a.keys.ServerKeys(netip.AddrPortFrom(l.server.Address, l.server.Port)))
 	config.BannerCallback = func(text string) error {
 		if len(l.banner)+len(text) <= maxBanner {
 			l.banner += text

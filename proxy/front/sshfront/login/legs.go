@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"sttcp/proxy/catalog"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/sshfront/relay"
 )
@@ -59,7 +60,7 @@ func (s *legs) connect(ctx context.Context, user string) {
 	s.dropDissenters()
 }
 
-func (s *legs) start(ctx context.Context, server front.Server, user string) {
+func (s *legs) start(ctx context.Context, server catalog.Server, user string) {
 	l := &leg{server: server, steps: make(chan step, 1), replies: s.replies, reply: reply{outcome: pending}}
 	l.ctx, l.drop = context.WithCancel(ctx)
 	s.list = append(s.list, l)

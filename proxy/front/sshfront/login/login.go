@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/crypto/ssh"
 
+	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/keys"
 	"sttcp/proxy/front/sshfront/relay"
@@ -79,15 +80,15 @@ func (a *Acceptor) Accept(ctx context.Context, client front.Client) (relay.Peer,
 		legs: newLegs(a, caller), resume: func() {},
 	}
 	socket := &rationedConn{Conn: client.Conn()}
-	conn, channels, requests, err := ssh.NewServerConn(watchedConn{socket, cancel}, l.config())
+	peer, channels, requests, err := ssh.NewServerConn(watchedConn{socket, cancel}, l.config())
 	socket.isFree.Store(true)
 	l.resume()
 	switch {
 	case err == nil && l.legs.reply().outcome == admitted:
-		return relay.Peer{Conn: conn, Channels: channels, Requests: requests}, l.legs.handOver(), nil
+		return relay.Peer{Conn: peer, Channels: channels, Requests: requests}, l.legs.handOver(), nil
 	case ctx.Err() != nil:
 		front.Reset(client.Conn())
-		return relay.Peer{}, nil, &front.End{Reason: front.EndAborted}
+		return relay.Peer{}, nil, &front.End{Reason: conn.EndKilled}
 	default:
 		_ = client.Conn().Close()
 		return relay.Peer{}, nil, l.failure()
@@ -291,13 +292,13 @@ func (l *login) begin(meta ssh.ConnMetadata) bool {
 		l.user = &user
 	}
 	if *l.user != user { // sshd does not allow it either
-		l.abort(front.EndLoginRefused, "the client has changed the user")
+		l.abort(conn.EndLoginRefused, "the client has changed the user")
 	}
 	if l.end == nil && len(l.legs.list) == 0 {
 		l.usedKeys = nil // new legs begin with the first step
 		l.legs.connect(l.ctx, user)
 		if len(l.legs.list) == 0 && l.ctx.Err() == nil {
-			l.abort(front.EndNoServer, "no server is available")
+			l.abort(conn.EndRefused, "no server is available")
 		}
 		l.conclude()
 	}
@@ -329,9 +330,9 @@ func (l *login) conclude() outcome {
 	switch {
 	case last.outcome != lost:
 	case l.ctx.Err() != nil:
-		l.abort(front.EndLoginRefused, "the client has gone during an attempt")
+		l.abort(conn.EndLoginRefused, "the client has gone during an attempt")
 	default: // sshd also closes the connection to refuse: after MaxAuthTries, and for an expired account
-		l.abort(front.EndLoginRefused, "the server has ended the login")
+		l.abort(conn.EndLoginRefused, "the server has ended the login")
 	}
 	return last.outcome
 }
@@ -339,14 +340,14 @@ func (l *login) conclude() outcome {
 // demandMore returns the error that asks the client for one of a server's methods.
 func (l *login) demandMore(methods []string) error {
 	if len(l.passable(methods)) == 0 {
-		l.abort(front.EndLoginRefused, fmt.Sprintf("the gateway can pass on none of the server's methods %.100q", methods))
+		l.abort(conn.EndLoginRefused, fmt.Sprintf("the gateway can pass on none of the server's methods %.100q", methods))
 		return errRefused
 	}
 	return &ssh.PartialSuccessError{Next: l.offer(methods)}
 }
 
 // abort ends the login. The library cannot send a reason with its disconnect, so the client gets it as a banner.
-func (l *login) abort(reason front.Reason, detail string) {
+func (l *login) abort(reason conn.EndReason, detail string) {
 	if l.end != nil {
 		return
 	}
@@ -362,8 +363,8 @@ func (l *login) failure() *front.End {
 	case l.end != nil:
 		return l.end
 	case l.preAuth == nil:
-		return &front.End{Reason: front.EndHandshakeFailed, Detail: "no key exchange"}
+		return &front.End{Reason: conn.EndHandshakeFailed, Detail: "no key exchange"}
 	default:
-		return &front.End{Reason: front.EndLoginRefused, Detail: fmt.Sprintf("%d refusals", l.refusals)}
+		return &front.End{Reason: conn.EndLoginRefused, Detail: fmt.Sprintf("%d refusals", l.refusals)}
 	}
 }

@@ -17,7 +17,7 @@ import (
 
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
-	"sttcp/proxy/front"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/front/keys"
 	"sttcp/proxy/front/sshfront/login"
 )
@@ -113,7 +113,7 @@ func TestServerLostDuringLogin(t *testing.T) {
 	}
 	killAll := func() { check(errors.Join(s2.KillAll(), s3.KillAll())) }
 	b.wantLegs("all killed", g.legsOf(b.withHook(killAll)["password"]), "")
-	if r := g.try(b.keys.ClientConfig()); r.end == nil || r.end.Reason != front.EndNoServer {
+	if r := g.try(b.keys.ClientConfig()); r.end == nil || r.end.Reason != conn.EndRefused {
 		t.Errorf("without servers: %+v, want EndNoServer", r)
 	}
 	g.awaitSockets(0)
@@ -230,7 +230,7 @@ func TestWrongPasswordsDelayOnlyTheirAddress(t *testing.T) {
 	const maxAuthTries = 6 // sshd's
 	tries := 0
 	endless := ssh.RetryableAuthMethod(answering(func() string { tries++; return "barley" }), 0)
-	if r := g.try(b.as(rig.SSHUser, endless)); tries != maxAuthTries || r.end.Reason != front.EndLoginRefused {
+	if r := g.try(b.as(rig.SSHUser, endless)); tries != maxAuthTries || r.end.Reason != conn.EndLoginRefused {
 		t.Errorf("%d tries and %+v, want %d and EndLoginRefused", tries, r.end, maxAuthTries)
 	}
 	g.try(b.as(rig.SSHUser, ssh.RetryableAuthMethod(ssh.Password("barley"), login.GuessBurst-maxAuthTries-1)))

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/crypto/ssh"
 
 	"sttcp/e2e/lab/labtest"
+	"sttcp/proxy/catalog"
 	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 )
@@ -38,35 +39,45 @@ type bed struct {
 	lagLimit time.Duration
 	abort    func()
 	ended    chan front.End
-	admitted chan func() front.State
-	state    func() front.State
+	admitted chan front.Describe
+	describe front.Describe
 	missed   chan uint16
 
 	mu      sync.Mutex
-	known   []front.Server
+	states  [2]conn.ServerState
 	changed chan struct{}
 }
 
-func (b *bed) Conn() *net.TCPConn                { return b.socket }
-func (b *bed) BeginLogin()                       {}
-func (b *bed) Admit(describe func() front.State) { b.admitted <- describe }
-func (b *bed) Legs() int                         { return 2 }
-func (b *bed) ReportFailover(_, _ string)        {}
-func (b *bed) LagLimit() time.Duration           { return b.lagLimit }
-func (b *bed) ReportMissedUpload(server uint16)  { b.missed <- server }
-func (b *bed) Log() *slog.Logger                 { return slog.Default() }
+func (b *bed) Conn() *net.TCPConn               { return b.socket }
+func (b *bed) BeginLogin()                      {}
+func (b *bed) Admit(describe front.Describe)    { b.admitted <- describe }
+func (b *bed) Legs() int                        { return 2 }
+func (b *bed) ReportFailover(_, _ string)       {}
+func (b *bed) LagLimit() time.Duration          { return b.lagLimit }
+func (b *bed) ReportMissedUpload(server uint16) { b.missed <- server }
+func (b *bed) Log() *slog.Logger                { return slog.Default() }
 
-func (b *bed) Servers() ([]front.Server, <-chan struct{}) {
+func (b *bed) Servers() ([]catalog.Server, <-chan struct{}) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.known, b.changed
+	return []catalog.Server{{ID: 0}, {ID: 1}}, b.changed
+}
+
+func (b *bed) StateOf(server uint16) conn.ServerState {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.states[server]
+}
+
+func (b *bed) state() conn.Conn {
+	state, _ := b.describe()
+	return state
 }
 
 func (b *bed) setState(server int, state conn.ServerState) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.known = slices.Clone(b.known)
-	b.known[server].State = state
+	b.states[server] = state
 	close(b.changed)
 	b.changed = make(chan struct{})
 }
@@ -97,8 +108,8 @@ func (c *cable) Write(p []byte) (int, error) {
 // newBed starts a relay with one or two legs. serveGlobalRequests answers for the servers.
 func newBed(t *testing.T, legs int, lagLimit time.Duration) *bed {
 	t.Parallel()
-	b := &bed{T: labtest.Limit(t, time.Minute), lagLimit: lagLimit, ended: make(chan front.End, 1), admitted: make(chan func() front.State, 1),
-		missed: make(chan uint16, 9), known: []front.Server{{ID: 0}, {ID: 1}}, changed: make(chan struct{})}
+	b := &bed{T: labtest.Limit(t, time.Minute), lagLimit: lagLimit, ended: make(chan front.End, 1), admitted: make(chan front.Describe, 1),
+		missed: make(chan uint16, 9), changed: make(chan struct{})}
 	var peer Peer
 	var socket *cable
 	b.client, peer, socket = b.connect()
@@ -124,7 +135,7 @@ func newBed(t *testing.T, legs int, lagLimit time.Duration) *bed {
 		cancel()
 		<-done
 	})
-	b.state = <-b.admitted
+	b.describe = <-b.admitted
 	return b
 }
 
@@ -262,7 +273,7 @@ func (e end) expectEnd(stdout, stderr string, status byte) {
 }
 
 // waitState waits for a state of the connection.
-func (b *bed) waitState(what string, holds func(front.State) bool) {
+func (b *bed) waitState(what string, holds func(conn.Conn) bool) {
 	b.Helper()
 	b.Until(what, func() error {
 		if now := b.state(); !holds(now) {
@@ -273,13 +284,13 @@ func (b *bed) waitState(what string, holds func(front.State) bool) {
 }
 
 // expectReason closes the client's connection after the gateway has, or at once if byClient is set.
-func (b *bed) expectReason(want front.Reason, byClient bool) {
+func (b *bed) expectReason(want conn.EndReason, byClient bool) {
 	b.Helper()
 	if !byClient {
 		_ = b.client.Conn.Wait()
 	}
 	_ = b.client.Conn.Close()
 	if got := <-b.ended; got.Reason != want {
-		b.Errorf("the connection ended with %+v, want reason %d", got, want)
+		b.Errorf("the connection ended with %+v, want %v", got, want)
 	}
 }

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/crypto/ssh"
 
+	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/sshfront/tee"
 )
@@ -433,9 +434,9 @@ func (ch *channel) closeClient(result tee.Result) {
 		if !isLost {
 			return
 		}
-		reason := front.EndServerLost
+		reason := conn.EndServerLost
 		if result == tee.OutputsDiffer {
-			reason = front.EndAnswersDiffer
+			reason = conn.EndDiffers
 		}
 		c.fail(front.End{Reason: reason, Detail: "a channel could not continue"})
 		if !ch.isSession {

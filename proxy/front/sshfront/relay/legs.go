@@ -1,7 +1,6 @@
 package relay
 
 import (
-	"slices"
 	"time"
 
 	"sttcp/proxy/conn"
@@ -61,14 +60,11 @@ func (c *connection) hasBackup() bool { return len(c.legs) == tee.Legs && c.legs
 
 // applyServerStates reads the servers' states, and returns a Go channel that is closed when they change.
 func (c *connection) applyServerStates() <-chan struct{} {
-	servers, changed := c.service.Servers()
+	_, changed := c.service.Servers()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for i, l := range c.legs {
-		l.state = conn.ServerDrained // a reload has removed the server
-		if at := slices.IndexFunc(servers, func(s front.Server) bool { return s.ID == l.Server }); at >= 0 {
-			l.state = servers[at].State
-		}
+		l.state = c.service.StateOf(l.Server)
 		if l.state == conn.ServerOut {
 			c.removeLeg(i, "out")
 		}
@@ -116,12 +112,12 @@ func (c *connection) removeLeg(i int, reason string) {
 		c.log().Debug("SSH leg dropped", "server", c.serverName(i), "reason", reason)
 		c.promote(1 - i)
 	} else if !c.isOver() && !c.clientLeft {
-		c.fail(front.End{Reason: front.EndServerLost, Detail: reason})
+		c.fail(front.End{Reason: conn.EndServerLost, Detail: reason})
 	}
 	l.up = false
 	c.spawn(func() { _ = l.Conn.Close() })
 	if l.listensAlone {
-		c.fail(front.End{Reason: front.EndServerLost, Detail: "only this server had the forwarded port"})
+		c.fail(front.End{Reason: conn.EndServerLost, Detail: "only this server had the forwarded port"})
 		c.failTunnel()
 	}
 	signal(c.wake)

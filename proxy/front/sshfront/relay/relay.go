@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/crypto/ssh"
 
+	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/sshfront/tee"
 )
@@ -66,13 +67,13 @@ type connection struct {
 // closes all connections before it returns.
 func Serve(ctx context.Context, service front.Service, client front.Client, peer Peer, legs []Leg) front.End {
 	c := &connection{service: service, client: client, peer: peer, wake: make(chan struct{}, 1), done: make(chan struct{}),
-		channels: map[*channel]struct{}{}, activeAt: time.Now()}
+		channels: map[*channel]struct{}{}, activeAt: time.Now(), end: front.End{Reason: conn.EndClosed}}
 	for _, l := range legs {
 		c.legs = append(c.legs, &leg{Leg: l, up: true})
 	}
 	c.aborted, c.setAborted = context.WithCancel(context.Background())
 	defer c.close()
-	defer context.AfterFunc(ctx, func() { c.abort(front.End{Reason: front.EndAborted}) })()
+	defer context.AfterFunc(ctx, func() { c.abort(front.End{Reason: conn.EndKilled}) })()
 	client.Admit(c.describe)
 	c.spawn(c.run)
 	_ = peer.Conn.Wait()
@@ -171,7 +172,7 @@ func (c *connection) isOver() bool {
 
 // fail records the first reason why the client has got an error.
 func (c *connection) fail(end front.End) {
-	if c.end.Reason == front.EndClosed {
+	if c.end.Reason == conn.EndClosed {
 		c.end = end
 	}
 }
@@ -235,7 +236,7 @@ func (c *connection) recover() {
 	if cause := recover(); cause != nil {
 		c.log().Error("panic in an SSH connection", "cause", fmt.Sprint(cause), "stack", string(debug.Stack()))
 		c.locked(func() { clear(c.channels) }) // they may never finish
-		c.abort(front.End{Reason: front.EndAborted, Detail: "internal error"})
+		c.abort(front.End{Reason: conn.EndKilled, Detail: "internal error"})
 		signal(c.wake)
 	}
 }
@@ -251,24 +252,24 @@ func (c *connection) log() *slog.Logger {
 	return c.service.Log().With("client", c.peer.Conn.RemoteAddr().String())
 }
 
-func (c *connection) describe() front.State {
+func (c *connection) describe() (state conn.Conn, channels int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := time.Now()
-	state := front.State{Primary: c.primary, Idle: now.Sub(c.activeAt), FromClient: c.fromClient, ToClient: c.toClient,
-		Failovers: c.failovers, Channels: c.slots}
+	state = conn.Conn{Primary: c.primary, Idle: now.Sub(c.activeAt), FromClient: c.fromClient, ToClient: c.toClient,
+		Changes: c.failovers}
 	for _, l := range c.legs {
-		state.Legs = append(state.Legs, front.Leg{Server: l.Server, Up: l.up})
+		state.Legs = append(state.Legs, conn.Leg{Server: l.Server, Up: l.up})
 		state.Differs = state.Differs || l.listensAlone
 	}
 	for ch := range c.channels {
 		if ch.tee.Result() == tee.Open {
 			state.Differs = state.Differs || !ch.tee.Protected()
-			state.Lag = max(state.Lag, ch.tee.Lag(now))
+			state.Unproven = max(state.Unproven, ch.tee.Lag(now))
 		}
 	}
 	state.Differs = state.Differs && c.hasBackup()
-	return state
+	return state, c.slots
 }
 
 // signal wakes the goroutine that receives from a Go channel with room for one.

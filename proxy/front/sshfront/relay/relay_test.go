@@ -10,10 +10,9 @@ import (
 	"golang.org/x/crypto/ssh"
 
 	"sttcp/proxy/conn"
-	"sttcp/proxy/front"
 )
 
-func differs(s front.State) bool { return s.Differs }
+func differs(s conn.Conn) bool { return s.Differs }
 
 func TestCommandSurvives(t *testing.T) {
 	for name, fault := range map[string]func(*bed, end){
@@ -34,11 +33,11 @@ func TestCommandSurvives(t *testing.T) {
 			servers[1].expect("input")
 			servers[1].exit(7)
 			client.expectEnd("def", "", 7)
-			if s := b.state(); s.Primary != 1 || s.Failovers != 1 || s.ToClient != 6 {
+			if s := b.state(); s.Primary != 1 || s.Changes != 1 || s.ToClient != 6 {
 				t.Errorf("state %+v", s)
 			}
-			b.waitState("the old primary's end", func(s front.State) bool { return !s.Legs[0].Up || name == "killed" })
-			b.expectReason(front.EndClosed, true)
+			b.waitState("the old primary's end", func(s conn.Conn) bool { return !s.Legs[0].Up || name == "killed" })
+			b.expectReason(conn.EndClosed, true)
 		})
 	}
 }
@@ -62,7 +61,7 @@ func TestDifferentOutputIsAnError(t *testing.T) {
 	b.waitState("the difference", differs)
 	b.Must(b.servers[0].Conn.Close())
 	client.expectEnd("abc", lostLine, lostStatus)
-	b.expectReason(front.EndAnswersDiffer, true)
+	b.expectReason(conn.EndDiffers, true)
 }
 
 // TestLossAfterExitStatus has a server that dies between the exit status and the rest of the output.
@@ -74,7 +73,7 @@ func TestLossAfterExitStatus(t *testing.T) {
 	client.expect("abc")
 	b.Must(b.servers[0].Conn.Close())
 	client.expectEnd("", lostLine, lostStatus)
-	b.expectReason(front.EndServerLost, false)
+	b.expectReason(conn.EndServerLost, false)
 }
 
 func TestTerminalChangesServers(t *testing.T) {
@@ -105,7 +104,7 @@ func TestBackupGetsInputAfterClientHasGone(t *testing.T) {
 	servers[1].send("go")
 	servers[1].expect("data")
 	servers[1].exit(0)
-	b.expectReason(front.EndClosed, true)
+	b.expectReason(conn.EndClosed, true)
 	if len(b.missed) > 0 {
 		t.Error("a server is reported although it has the upload")
 	}
@@ -170,7 +169,7 @@ func TestTunnelToThirdHost(t *testing.T) {
 		t.Error("the state promises that the tunnel survives")
 	}
 	b.Must(b.servers[0].Conn.Close())
-	b.expectReason(front.EndServerLost, false)
+	b.expectReason(conn.EndServerLost, false)
 	if n := <-b.servers[1].Channels; n != nil {
 		t.Error("the backup has got the tunnel too")
 	}
@@ -224,7 +223,7 @@ func TestRemoteForward(t *testing.T) {
 		t.Error("the state promises that the port survives")
 	}
 	b.Must(b.servers[0].Conn.Close())
-	b.expectReason(front.EndServerLost, false)
+	b.expectReason(conn.EndServerLost, false)
 }
 
 func TestChannelsAreBounded(t *testing.T) {
@@ -246,7 +245,7 @@ func TestInputIsBounded(t *testing.T) {
 	data := strings.Repeat("x", size)
 	go func() { _, _ = io.WriteString(client, data) }()
 	for read := 0; read < size; read += size / 64 {
-		b.waitState("a full queue", func(s front.State) bool { return s.FromClient >= uint64(min(read+window, size)) })
+		b.waitState("a full queue", func(s conn.Conn) bool { return s.FromClient >= uint64(min(read+window, size)) })
 		if ahead := int(b.state().FromClient) - read; ahead > 2*window {
 			t.Fatalf("the relay has read %d bytes more than the servers", ahead)
 		}
@@ -261,7 +260,7 @@ func TestClientLeavesWhileServerHangs(t *testing.T) {
 	b.cables[0].cut()
 	go func() { _, _, _ = b.client.Conn.OpenChannel("session", nil) }()
 	<-b.servers[0].Channels
-	b.expectReason(front.EndClosed, true)
+	b.expectReason(conn.EndClosed, true)
 }
 
 func TestAbort(t *testing.T) {
@@ -269,7 +268,7 @@ func TestAbort(t *testing.T) {
 	b.session("exec", "job")
 	b.session()
 	b.abort()
-	b.expectReason(front.EndAborted, false)
+	b.expectReason(conn.EndKilled, false)
 }
 
 // TestAbortEndsCloggedConnection has a client that reads no output, and sends more requests than the library can queue. The
@@ -279,7 +278,7 @@ func TestAbortEndsCloggedConnection(t *testing.T) {
 	b := newBed(t, 1, never)
 	client, servers := b.session("exec", "job")
 	go func() { _, _ = servers[0].Write(make([]byte, window+1)) }()
-	b.waitState("a full window", func(s front.State) bool { return s.ToClient > window })
+	b.waitState("a full window", func(s conn.Conn) bool { return s.ToClient > window })
 	go func() { _, _ = client.SendRequest("unanswered", true, nil) }()
 	<-servers[0].requests
 	for range 2 * queued {
@@ -289,5 +288,5 @@ func TestAbortEndsCloggedConnection(t *testing.T) {
 	_, _, err := b.servers[0].Conn.SendRequest(keepAlive, true, nil) // meanwhile the relay reads the requests
 	b.Must(err)
 	b.abort()
-	b.expectReason(front.EndAborted, false)
+	b.expectReason(conn.EndKilled, false)
 }

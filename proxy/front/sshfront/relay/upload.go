@@ -83,7 +83,8 @@ func (c *connection) reportMissed(i int) {
 	}
 	servers, _ := c.service.Servers()
 	for _, s := range servers {
-		wasDue := len(servers) == tee.Legs || s.State == conn.ServerDown // of more servers, a healthy one may not have been chosen
+		isDown := c.service.StateOf(s.ID) == conn.ServerDown
+		wasDue := len(servers) == tee.Legs || isDown // of more servers, a healthy one may not have been chosen
 		if wasDue && s.ID != c.legs[0].Server {
 			c.service.ReportMissedUpload(s.ID)
 		}

@@ -1,0 +1,46 @@
+package conn
+
+// The ends that only a worker reports. It also uses some of the data plane's.
+const (
+	EndClosed          EndReason = 128 + iota // the client or its server has closed the connection
+	EndServerLost                             // its server was lost, and no other one could continue
+	EndHandshakeFailed                        // the client has not completed the handshake of TLS or SSH
+	EndHandshakeTimeout
+	EndLoginRefused // the client has not logged in
+	EndLoginTimeout
+	EndCrowdedOut // too many clients were in their handshake or login
+	EndWorkerFull // the worker had too many clients, or lacked memory
+	EndVirtualIPMoved
+	EndInternalError // a defect in the worker
+)
+
+// endNames contains the name of each end: in the log, in the metrics, and in the messages of workers. docs/REFERENCE.md
+// explains them.
+var endNames = map[EndReason]string{
+	EndClientClosed: "client_closed", EndServerClosed: "server_closed", EndClientReset: "client_reset",
+	EndServerReset: "server_reset", EndRefused: "refused", EndServersOut: "servers_out",
+	EndDiffers: "answers_differ", EndUnproven: "unproven", EndKilled: "killed",
+	EndClientVanished: "client_vanished", EndIdleTimeout: "idle_timeout",
+
+	EndClosed: "closed", EndServerLost: "server_lost",
+	EndHandshakeFailed: "handshake_failed", EndHandshakeTimeout: "handshake_timeout",
+	EndLoginRefused: "login_refused", EndLoginTimeout: "login_timeout",
+	EndCrowdedOut: "crowded_out", EndWorkerFull: "worker_full",
+	EndVirtualIPMoved: "virtual_ip_moved", EndInternalError: "internal_error",
+}
+
+// String returns the end's name, such as "client_closed".
+func (e EndReason) String() string { return endNames[e] }
+
+// EndNamed returns the end with a name. An unknown name gives EndInternalError.
+func EndNamed(name string) EndReason { return named(endNames, name, EndInternalError) }
+
+// named returns the value that has a name, or `otherwise`.
+func named[T comparable](names map[T]string, name string, otherwise T) T {
+	for value, each := range names {
+		if each == name {
+			return value
+		}
+	}
+	return otherwise
+}

@@ -35,7 +35,21 @@ var otherLayout = []struct{ file, old, new string }{
 	{"tc/table.h", "struct service {", "struct service { __u32 added;"},
 }
 
-// buildOtherLayout builds the gateway with otherLayout, and returns the program's path. It changes no file of the project.
+// furtherFields lists the changes of the Go source for the other build. Each adds a field to something that the gateway stores
+// or sends: the decisions, a standby's record, a checkpoint, the votes, the description of the pinned maps, and the
+// configuration that a reload passes on.
+var furtherFields = []struct{ file, old, new string }{
+	{"proxy/servers/decisions.go", "type Decisions struct {", "type Decisions struct { Added int;"},
+	{"proxy/decisions.go", "type saved struct {", "type saved struct { Added int;"},
+	{"proxy/datapath/records.go", "var replicatedParts = strings.Fields(`", "var replicatedParts = strings.Fields(`conn.added "},
+	{"proxy/protocol/codec/codec.go", "return c.data", "return append(c.data, 7)"},
+	{"cluster/lease/voter.go", "type saved struct {", "type saved struct { Added int;"},
+	{"proxy/datapath/layout.go", "type layout struct {", "type layout struct { Added int;"},
+	{"configs/load.go", "type File struct {", "type File struct { Added int;"},
+}
+
+// buildOtherLayout builds the gateway with otherLayout and furtherFields, and returns the program's path. It changes
+// no file of the project.
 func buildOtherLayout(t *testing.T) string {
 	t.Helper()
 	no := func(err error) {
@@ -52,16 +66,20 @@ func buildOtherLayout(t *testing.T) string {
 			t.Fatalf("%v: %v: %s", args, err, out)
 		}
 	}
+	edit := func(from, to, old, new string) {
+		t.Helper()
+		source, err := os.ReadFile(from)
+		no(err)
+		if !strings.Contains(string(source), old) {
+			t.Fatalf("%s lacks %q: update the changes for the other build", from, old)
+		}
+		no(os.WriteFile(to, []byte(strings.Replace(string(source), old, new, 1)), 0o600))
+	}
 	dir := t.TempDir()
 	no(os.CopyFS(dir, os.DirFS("../proxy/bpf")))
 	for _, change := range otherLayout {
 		path := filepath.Join(dir, change.file)
-		source, err := os.ReadFile(path)
-		no(err)
-		if !strings.Contains(string(source), change.old) {
-			t.Fatalf("%s lacks %q: update otherLayout", change.file, change.old)
-		}
-		no(os.WriteFile(path, []byte(strings.Replace(string(source), change.old, change.new, 1)), 0o600))
+		edit(path, path, change.old, change.new)
 	}
 
 	// Run the package's own go:generate lines, with the changed source and another place for their output.
@@ -80,6 +98,11 @@ func buildOtherLayout(t *testing.T) string {
 	for _, name := range []string{"plane_bpfel.go", "plane_bpfel.o"} {
 		replace[filepath.Join(datapath, name)] = filepath.Join(dir, name)
 	}
+	for i, change := range furtherFields {
+		path, changed := filepath.Join(datapath, "../..", change.file), filepath.Join(dir, fmt.Sprint(i, ".go"))
+		edit(path, changed, change.old, change.new)
+		replace[path] = changed
+	}
 	overlay, err := json.Marshal(struct{ Replace map[string]string }{replace})
 	no(err)
 	no(os.WriteFile(dir+"/overlay.json", overlay, 0o600))
@@ -87,7 +110,7 @@ func buildOtherLayout(t *testing.T) string {
 	return dir + "/sttcp"
 }
 
-// TestUpgradeToOtherLayout upgrades between this build and one whose connection table has another layout.
+// TestUpgradeToOtherLayout upgrades between this build and a later one, which has another layout and further fields.
 func TestUpgradeToOtherLayout(t *testing.T) {
 	t.Parallel()
 	own, err := rig.Program()
@@ -100,10 +123,10 @@ func TestUpgradeToOtherLayout(t *testing.T) {
 	builds := [2]string{own, buildOtherLayout(t)}
 	t.Run("reload", func(t *testing.T) { reloadBetween(t, builds) })
 	t.Run("session", func(t *testing.T) { upgradeSession(t, builds) })
-	t.Run("cluster", func(t *testing.T) { moveBetween(t, builds) })
+	t.Run("cluster", func(t *testing.T) { upgradeCluster(t, builds) })
 }
 
-const statelessPort, statefulPort = 9000, 9001
+const statelessPort, statefulPort, drainedPort = 9000, 9001, 9002
 
 // reloadBetween reloads a gateway back and forth between two builds, under checked traffic. No connection may fail or
 // lose its backup. At the end the primary is killed, which shows that the proofs have survived too.
@@ -181,44 +204,100 @@ func reloadBetween(t *testing.T, builds [2]string) {
 	}
 }
 
-// moveBetween runs a cluster in the middle of a rolling upgrade: each gateway has another build. The virtual IP moves
-// there and back by handovers, which carry the exact state. Then the active gateway is cut off.
-func moveBetween(t *testing.T, builds [2]string) {
-	d := newWorld(t, lab.Options{}, "g2")
-	d.serve(testServer(statelessPort))
-	nodes := []string{"g1", "g2"}
-	for i, name := range nodes {
-		services := []rig.Service{{Name: "stateless", Ports: fmt.Sprint(statelessPort)}}
-		d.Must(d.Launch(rig.Config{Program: builds[i], Voters: nodes, Services: services}, name))
+// upgradeCluster upgrades a cluster to the other build under checked traffic, one node after the other, and back. While the
+// gateways have different builds, one hands over, and the other is cut off. So each build continues the other's exact state,
+// its records and its decisions. No connection may fail.
+func upgradeCluster(t *testing.T, builds [2]string) {
+	w := newWorld(t, lab.Options{}, "g2", "w1")
+	config := rig.Config{Voters: []string{"g1", "w1", "g2"}, Services: []rig.Service{
+		{Name: "stateless", Ports: fmt.Sprint(statelessPort)},
+		{Name: "stateful", Ports: fmt.Sprint(statefulPort), Extra: "stateful: true"},
+		{Name: "drained", Ports: fmt.Sprint(drainedPort)},
+	}}
+	for _, port := range []int{statelessPort, statefulPort, drainedPort} {
+		w.serve(testServer(port))
 	}
-	d.Must(d.WaitActive(d.Ctx))
-	d.waitStates("s1 up, s2 up")
-	idle, busy := d.dial(lab.VIP4, statelessPort), begin(d.dial(lab.VIP4, statelessPort), questions)
-	d.echoes(idle)
-	follow := func() {
-		d.Gateway = d.Standby()
-		d.Must(d.Gateway.Until(d.Ctx, "a takeover", isActive(d.Gateway.Host.Name)))
-		d.Must(busy.reach(d.Ctx, busy.value()+10))
+	installed := t.TempDir()
+	for _, node := range config.Voters {
+		config.Program = filepath.Join(installed, node)
+		w.Must(os.Symlink(builds[0], config.Program))
+		w.Must(w.Launch(config, node))
 	}
-	for range 2 {
-		brief := d.dial(lab.VIP4, statelessPort)
-		d.echoes(brief)
-		_, err := d.switchover()
-		d.Must(err)
-		follow()
-		d.echoes(brief)
-		d.Must(hangUp(brief))
-		d.Until("the end", func() error { return d.logged("connection ended", "client="+brief.LocalAddr().String()) })
-		if d.logged("digests=restarted") == nil {
-			t.Errorf("%s has not got the exact state: %s", d.Gateway.Host.Name, d.Gateway.Log())
+	w.Must(w.WaitUp(w.Ctx))
+	w.order("server", "drain", "drained/s2")
+
+	idle := []*rig.Conn{w.dial(lab.VIP4, statelessPort), w.dial(lab.VIP4, statefulPort)}
+	busy := []*talk{begin(w.dial(lab.VIP4, statelessPort), questions), begin(w.dial(lab.VIP4, statefulPort), endlessCount)}
+	// goOn waits until the cluster is in sync and has kept its decisions. It adds connections, and sees the busy ones go on.
+	goOn := func() {
+		w.Helper()
+		w.Must(w.WaitActive(w.Ctx))
+		w.waitStates("s1 up, s2 up, s1 up, s2 up, s1 up, s2 drained")
+		for _, port := range []int{statelessPort, statefulPort} {
+			c := w.dial(lab.VIP4, port)
+			w.echoes(c)
+			w.waitReplicated(c)
+			idle = append(idle, c)
 		}
-		d.Must(d.WaitActive(d.Ctx))
+		for _, talk := range busy {
+			w.Must(talk.reach(w.Ctx, talk.value()+10))
+		}
 	}
-	_, err := d.Gateway.Host.Isolate()
-	d.Must(err)
-	follow()
-	d.echoes(idle)
-	d.end(busy)
+	for _, build := range []string{builds[1], builds[0]} {
+		for _, node := range config.Voters {
+			goOn()
+			program := filepath.Join(installed, node)
+			w.Must(errors.Join(os.Remove(program), os.Symlink(build, program)))
+			_, err := w.Node(node).Command(w.Ctx, "reload")
+			w.Must(err)
+			if hasMixedGateways := node == "g1"; hasMixedGateways {
+				goOn()
+				w.handOverExactly()
+				goOn()
+				w.cutOffUntilTakeover()
+			}
+		}
+	}
+	goOn()
+	for _, c := range idle {
+		w.echoes(c)
+	}
+	for _, talk := range busy {
+		w.end(talk)
+	}
+}
+
+// handOverExactly makes the standby active by a switchover, and checks that it has got the exact state of a connection.
+func (w *world) handOverExactly() {
+	w.Helper()
+	c := w.dial(lab.VIP4, statelessPort)
+	w.echoes(c)
+	_, err := w.switchover()
+	w.Must(err)
+	w.followTakeover()
+	w.echoes(c)
+	w.Must(hangUp(c))
+	client := "client=" + c.LocalAddr().String()
+	w.Until("the end", func() error { return w.logged("connection ended", client) })
+	if w.logged(client, "digests=restarted") == nil {
+		w.Errorf("%s has not got the exact state: %s", w.Gateway.Host.Name, w.Gateway.Log())
+	}
+}
+
+// cutOffUntilTakeover isolates the active gateway until the standby has taken over.
+func (w *world) cutOffUntilTakeover() {
+	w.Helper()
+	repair, err := w.isolate()
+	w.Must(err)
+	w.followTakeover()
+	w.Must(repair())
+}
+
+// followTakeover waits until the standby is active, and makes it w.Gateway.
+func (w *world) followTakeover() {
+	w.Helper()
+	w.Gateway = w.Standby()
+	w.Must(w.Gateway.Until(w.Ctx, "a takeover", isActive(w.Gateway.Host.Name)))
 }
 
 // entrySize returns the size of an entry in the gateway's pinned connection table, in bytes.

@@ -125,6 +125,26 @@ func TestSnapshotWaitsForSlowNode(t *testing.T) {
 	}
 }
 
+// The first batch of a snapshot has the layout. So it must precede all changes, even if the stream has no room for more.
+func TestSnapshotBeginsAtOnce(t *testing.T) {
+	t.Parallel()
+	active, slow := newHandler(t), slowNode{newHandler(t), make(chan *link.Update)}
+	openLink(t, active.Member, "g1", active)
+	active.nodeUp(membership.Node{Name: "g2", Role: configs.RoleGateway, Link: openLink(t, slow.Member, "g2", slow)})
+	var to audience
+	for len(to) == 0 {
+		<-active.unsent // the opening of the stream signals it
+		to = active.nextRound(nil).snapshotTo
+	}
+	underWay := snapshots{}
+	defer underWay.stop()
+	underWay.begin(to, &crowded{})
+	to.sendConnections([]byte("change"))
+	if first := <-slow.updates; string(first.GetConnections()) == "change" {
+		t.Error("a change precedes the snapshot")
+	}
+}
+
 // small is a Replication whose table has no room.
 type small struct{ standby }
 

@@ -12,6 +12,7 @@ import (
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
 	"sttcp/proxy/status"
+	"sttcp/proxy/survey"
 )
 
 // TestStatusWithResume asks what each kind of connection with one leg risks, kills their server, and compares.
@@ -38,10 +39,10 @@ func TestStatusWithResume(t *testing.T) {
 	w.awaitStatusOf(download, "a safe request", func(c status.Connection) bool { return c.Resumes == "safe request" })
 	_, err = io.WriteString(order, "POST /slow HTTP/1.1\r\nHost: shop\r\nContent-Length: 0\r\n\r\n")
 	w.Must(err)
-	w.awaitStatusOf(order, "an unsafe request", func(c status.Connection) bool { return c.Risk == status.UnsafeRequest })
+	w.awaitStatusOf(order, "an unsafe request", func(c status.Connection) bool { return c.Risk == survey.UnsafeRequest })
 	_, err = events.Get("/events")
 	w.Must(err)
-	w.awaitStatusOf(events, "an event stream", func(c status.Connection) bool { return c.Risk == status.NeedsTwoLegs })
+	w.awaitStatusOf(events, "an event stream", func(c status.Connection) bool { return c.Risk == survey.NeedsTwoLegs })
 	w.waitFinding(status.StreamsWithOneLeg, "both servers then execute every write")
 	w.Must(events.Close())
 	w.Until("two of three protected connections", func() error {
@@ -53,7 +54,7 @@ func TestStatusWithResume(t *testing.T) {
 	w.refused("3 are closed, because maint moves none", "server", "maint", first.Primary)
 
 	w.Must(w.servers[first.Primary].Kill())
-	hasMoved := func(c status.Connection) bool { return c.Primary != first.Primary && c.Risk == status.NoOtherServer }
+	hasMoved := func(c status.Connection) bool { return c.Primary != first.Primary && c.Risk == survey.NoOtherServer }
 	w.awaitStatusOf(idle, "its move to the last server", hasMoved)
 	w.awaitStatusOf(download, "its move to the last server", hasMoved)
 	w.serveOn(first.Primary, serveSite)

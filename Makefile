@@ -1,5 +1,5 @@
-# `make demo` shows what the gateway does, `make test` checks everything. Both install missing
-# Debian packages.
+# `make demo` shows what the gateway does. `make check` runs what needs neither root nor a package, `make test` runs every
+# test in its short form, and `make test-full` in its long form. Each target installs the Debian packages that it needs.
 SHELL := /bin/bash
 GO    ?= go
 BIN   := bin/sttcp
@@ -10,13 +10,6 @@ export GOFLAGS := $(filter-out -trimpath,$(shell $(GO) env GOFLAGS)) -trimpath
 # Compilers and linters need less processor time if they collect garbage less often. Tests keep the defaults.
 COMPILE = GOGC=400 GOMEMLIMIT=2GiB $(GO)
 
-# PACKAGE:FILE. deps installs a package if this file of it is missing.
-DEPS := gcc:/usr/bin/gcc libc6-dev:/usr/include/stdlib.h nftables:/usr/sbin/nft iproute2:/usr/sbin/ip nginx-light:/usr/sbin/nginx \
-        redis-server:/usr/bin/redis-server ethtool:/usr/sbin/ethtool haproxy:/usr/sbin/haproxy wrk:/usr/bin/wrk vsftpd:/usr/sbin/vsftpd curl:/usr/bin/curl \
-        clang:/usr/bin/clang llvm:/usr/bin/llvm-strip libbpf-dev:/usr/include/bpf/bpf_helpers.h postgresql:/usr/bin/pg_ctlcluster \
-        xinetd:/usr/sbin/xinetd inetutils-telnetd:/usr/sbin/telnetd openssh-server:/usr/sbin/sshd openssh-client:/usr/bin/ssh \
-        frr:/usr/lib/frr/bgpd iptables:/usr/sbin/iptables-legacy chromium:/usr/bin/chromium openssl:/usr/bin/openssl python3:/usr/bin/python3
-
 # The first heading of CHANGELOG.md names the release. Any other build adds the time and hash of its commit.
 # VERSION=0.1.1 replaces both.
 release_version = $(or $(VERSION),$(shell awk '/^## / { print $$2; exit }' CHANGELOG.md))
@@ -24,20 +17,16 @@ build_version   = $(or $(VERSION),$(release_version)+$(shell git log -1 --format
 VERSION_SYMBOL := sttcp/cmd/sttcp/internal/cli.version
 PREFIX ?= /usr/local
 
-.PHONY: deps build install release test test-scenarios test-background test-race test-full test-kernels demo demo-docker pictures bench lint linters generated generate clean
+.PHONY: build install release check test test-scenarios test-background test-race test-generated test-fuzz test-kernels \
+        applications demo demo-docker pictures bench vet lint format generate clean
 
-deps:
-	@missing=""; for d in $(DEPS); do [ -e "$${d#*:}" ] || [ -e "/usr$${d#*:}" ] || missing="$$missing $${d%%:*}"; done; \
-	if [ -n "$$missing" ]; then \
-	  [ "$$(id -u)" = 0 ] || { echo "missing packages:$$missing (run as root: apt-get install$$missing)"; exit 1; }; \
-	  echo "installing$$missing"; \
-	  export DEBIAN_FRONTEND=noninteractive; \
-	  printf '#!/bin/sh\nexit 101\n' > /tmp/sttcp-policy-rc.d && chmod +x /tmp/sttcp-policy-rc.d; \
-	  made=; [ -e /usr/sbin/policy-rc.d ] || { cp /tmp/sttcp-policy-rc.d /usr/sbin/policy-rc.d; made=1; }; \
-	  { apt-get update -qq && apt-get install -y -qq --no-install-recommends $$missing; } >/tmp/sttcp-apt.log 2>&1; rc=$$?; \
-	  [ -z "$$made" ] || rm -f /usr/sbin/policy-rc.d; \
-	  [ $$rc = 0 ] || { tail -20 /tmp/sttcp-apt.log; exit $$rc; }; \
-	fi
+# `$(INSTALL) PACKAGE...` installs the Debian packages that are missing.
+INSTALL       := @e2e/install-packages
+DEMO_PACKAGES := iproute2 nginx-light haproxy openssh-server
+BPF_PACKAGES  := clang llvm libbpf-dev
+CGO_PACKAGES  := gcc libc6-dev
+TEST_PACKAGES := $(DEMO_PACKAGES) $(BPF_PACKAGES) $(CGO_PACKAGES) nftables iptables ethtool procps frr curl openssl python3 chromium \
+                 redis-server postgresql vsftpd xinetd inetutils-telnetd openssh-client
 
 build:
 	@mkdir -p bin
@@ -67,106 +56,150 @@ release:
 	done
 	cd dist && export LC_ALL=C && sha256sum sttcp* >SHA256SUMS
 
-# Without root, tests that need it are skipped. The packages in SLOW run without the race detector:
-# they have no goroutines, or start the gateway as a separate process.
-SLOW := sttcp/proxy/servers sttcp/cmd/sttcp/internal/explain sttcp/e2e sttcp/e2e/%
-SCENARIOS = $(filter $(SLOW),$(filter-out sttcp/e2e/model,$(PACKAGES)))
-# The packages that take longest start first.
-LONGEST := sttcp/proxy/datapath sttcp/cmd/sttcp/internal/doctor
-RACE = $(LONGEST) $(filter-out $(SLOW) $(LONGEST),$(PACKAGES))
+# With -short, the tests that need root or a package are skipped. The model needs gcc, so it is not compiled.
+check: vet
+	$(GO) test -short -vet=off ./...
 
-# The scenarios mostly wait, but their timers are real. Work without timers runs beside them with the lowest
-# priority, so it gets only the processor time that they leave. `generated` comes first, because it rewrites sources.
-test: generated
-	@$(MAKE) --no-print-directory build
+# The scenarios start the gateway as a separate process. They and the packages without goroutines gain nothing from the race detector.
+SCENARIOS   = $(filter-out sttcp/e2e/model,$(filter sttcp/e2e sttcp/e2e/%,$(PACKAGES)))
+SEQUENTIAL := $(addprefix sttcp/,docs cluster/election cluster/lease cmd/sttcp/internal/explain proxy/servers \
+                proxy/protocol/session proxy/front/keys proxy/front/sshfront/tee)
+# The packages that take longest start first.
+LONGEST    := sttcp/proxy/datapath sttcp/proxy sttcp/cmd/sttcp/internal/doctor
+CONCURRENT  = $(LONGEST) $(filter-out sttcp/e2e sttcp/e2e/% $(SEQUENTIAL) $(LONGEST),$(PACKAGES))
+
+TEST = STTCP_BIN=$(CURDIR)/$(BIN) $(GO) test -vet=off -count=1
+# By default, each process with the race detector sleeps for a second before it exits.
+TEST_RACE = CGO_ENABLED=1 GORACE=atexit_sleep_ms=50 $(TEST) -race
+
+# The scenarios mostly wait, but their timers are real. So the work without timers runs beside them with a lower priority.
+test: build
+	$(INSTALL) $(TEST_PACKAGES)
 	@$(MAKE) --no-print-directory -j2 test-scenarios test-background
 	@$(MAKE) --no-print-directory test-race
 
-# Two packages run at a time on any machine, each with three scenarios. `linters` runs vet.
 test-scenarios:
-	STTCP_BIN=$(CURDIR)/$(BIN) $(GO) test -vet=off -count=1 -p 2 -parallel 3 -timeout 30m $(SCENARIOS)
+	$(TEST) -p 2 -parallel 5 -timeout 30m $(SCENARIOS)
 
-# The last command only compiles the packages of test-race.
+# With a still lower priority, this work would starve beside other busy programs. The last command only compiles for test-race.
 test-background:
-	nice -n 19 $(MAKE) --no-print-directory linters
-	CGO_ENABLED=1 nice -n 19 $(GO) test -count=1 -timeout 30m sttcp/e2e/model
-	CGO_ENABLED=1 nice -n 19 env $(COMPILE) list -race -test -export $(RACE) >/dev/null
+	nice -n 5 $(MAKE) --no-print-directory vet
+	nice -n 5 env $(TEST) -p 1 $(SEQUENTIAL)
+	CGO_ENABLED=1 nice -n 5 env $(TEST) -timeout 30m sttcp/e2e/model
+	@CGO_ENABLED=1 nice -n 5 env $(COMPILE) list -race -test -export $(CONCURRENT) >/dev/null
 
-# By default, each process with the race detector sleeps for a second before it exits.
 test-race:
-	CGO_ENABLED=1 GORACE=atexit_sleep_ms=50 $(GO) test -race -vet=off -count=1 -p 3 -parallel 3 -timeout 30m $(RACE)
+	@$(TEST_RACE) -p 3 -parallel 4 -timeout 30m $(CONCURRENT)
 
-# Runs the tests with all schedules, events and networks. The scenarios also run without the offloads of
-# network interfaces, and with two other congestion controls. The control experiment skips what bin/passed
-# lists, so that an interrupted run can be repeated. `make clean` deletes this list.
-test-full: deps build lint
-	CGO_ENABLED=1 STTCP_FULL=1 $(GO) test -count=1 -timeout 3h -v sttcp/e2e/model
-	CGO_ENABLED=1 $(GO) test -race -count=1 -timeout 20m $(RACE)
-	STTCP_BIN=$(CURDIR)/$(BIN) STTCP_LAB=no-offload,cubic $(GO) test -count=1 -parallel 3 -timeout 20m sttcp/e2e
-	STTCP_BIN=$(CURDIR)/$(BIN) STTCP_LAB=bbr $(GO) test -count=1 -parallel 3 -timeout 20m sttcp/e2e
-	STTCP_BIN=$(CURDIR)/$(BIN) STTCP_PASSED=$(CURDIR)/bin/passed STTCP_FULL=1 $(GO) test -count=1 -parallel 3 -timeout 3h -v $(SCENARIOS) 2>&1 | grep -vE '^=== (RUN|PAUSE|CONT)'; exit $${PIPESTATUS[0]}
-	$(MAKE) applications
-	$(MAKE) demo-docker
+# Each part of test-full also runs alone. `make -k test-full` continues after a part has failed.
+FULL_PARTS := $(addprefix test-full-,model packages scenarios networks control consistency)
+.PHONY: test-full $(FULL_PARTS)
+test-full: lint test-generated test-fuzz $(FULL_PARTS) applications demo-docker test-kernels
+
+# All schedules of the model, and the mistakes that it must find.
+test-full-model:
+	$(INSTALL) $(CGO_PACKAGES) iproute2
+	STTCP_FULL=1 CGO_ENABLED=1 $(TEST) -timeout 2h -v sttcp/e2e/model
+
+# The large simulations, and tables with a million connections. They judge times, so one package runs at a time.
+test-full-packages:
+	$(INSTALL) $(TEST_PACKAGES)
+	@STTCP_FULL=1 $(TEST) -p 1 -parallel 3 -timeout 1h $(SEQUENTIAL) $(CONCURRENT)
+
+test-full-scenarios: build
+	$(INSTALL) $(TEST_PACKAGES)
+	STTCP_FULL=1 $(TEST) -parallel 3 -timeout 4h -v sttcp/e2e
+
+# The short scenarios without the offloads of network interfaces, and with two other congestion controls.
+test-full-networks: build
+	$(INSTALL) $(TEST_PACKAGES)
+	STTCP_LAB=no-offload,cubic $(TEST) -parallel 4 -timeout 30m sttcp/e2e
+	STTCP_LAB=bbr $(TEST) -parallel 4 -timeout 30m sttcp/e2e
+
+# The control experiment skips what bin/passed lists, so an interrupted run can be continued. `make clean` deletes this list.
+test-full-control: build
+	$(INSTALL) $(TEST_PACKAGES) inetutils-telnet sendmail-bin sendmail-cf m4 python3-pyftpdlib
+	STTCP_FULL=1 STTCP_PASSED=$(CURDIR)/bin/passed $(TEST) -parallel 3 -timeout 3h -v sttcp/e2e/control
+
+test-full-consistency: build
+	$(INSTALL) iproute2 nftables redis-server postgresql
+	STTCP_FULL=1 $(TEST) -timeout 1h -v sttcp/e2e/consistency
+
+# Runs each fuzzer for a moment. Go saves an input that fails in the package's testdata/fuzz.
+FUZZTIME ?= 10s
+test-fuzz:
+	@git grep -o '^func Fuzz[[:alnum:]_]*' -- '*_test.go' | while IFS=': ' read -r file _ name; do \
+	  echo "$$name in $$file"; \
+	  out=$$($(GO) test -vet=off -run '^$$' -fuzz "^$$name\$$" -fuzztime $(FUZZTIME) ./$${file%/*} 2>&1) || { echo "$$out"; exit 1; }; \
+	done
 
 # Tries every application of docs/APPLICATIONS.md, and writes this document if all outcomes are those of the rows in
 # e2e/applications. With CI=true, a test that lacks root fails instead of being skipped.
-PYTHON_MODULES := /usr/lib/python3/dist-packages
-.PHONY: applications
-applications: DEPS += websocketd:/usr/bin/websocketd bc:/usr/bin/bc python3-websockets:$(PYTHON_MODULES)/websockets
-applications: DEPS += gunicorn:/usr/bin/gunicorn python3-django:$(PYTHON_MODULES)/django
-applications: DEPS += wordpress:/usr/share/wordpress libapache2-mod-php:/usr/share/doc/libapache2-mod-php apache2:/usr/sbin/apache2
-applications: DEPS += wordpress-theme-twentytwentythree:/usr/share/wordpress/wp-content/themes/twentytwentythree php-cli:/usr/bin/php
-applications: DEPS += sendmail-bin:/usr/libexec/sendmail/sendmail dovecot-imapd:/usr/lib/dovecot/imap inetutils-telnet:/usr/bin/telnet
-applications: DEPS += python3-redis:$(PYTHON_MODULES)/redis python3-psycopg2:$(PYTHON_MODULES)/psycopg2
-applications: DEPS += mariadb-server:/usr/sbin/mariadbd python3-pymysql:$(PYTHON_MODULES)/pymysql openssl:/usr/bin/openssl
-applications: DEPS += mosquitto:/usr/sbin/mosquitto python3-paho-mqtt:$(PYTHON_MODULES)/paho python3-hl7:$(PYTHON_MODULES)/hl7
-applications: DEPS += python3-pymodbus:$(PYTHON_MODULES)/pymodbus python3-serial-asyncio:$(PYTHON_MODULES)/serial_asyncio
-applications: deps build
-	CI=true STTCP_APPLICATIONS=all STTCP_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -parallel 3 -timeout 30m -run TestApplications sttcp/e2e/applications
+applications: build
+	$(INSTALL) $(TEST_PACKAGES) websocketd bc python3-websockets gunicorn python3-django wordpress wordpress-theme-twentytwentythree \
+	  apache2 libapache2-mod-php php-cli sendmail-bin dovecot-imapd inetutils-telnet python3-redis python3-psycopg2 mariadb-server \
+	  python3-pymysql mosquitto python3-paho-mqtt python3-hl7 python3-pymodbus python3-serial-asyncio
+	CI=true STTCP_APPLICATIONS=all $(TEST) -parallel 3 -timeout 30m -run TestApplications sttcp/e2e/applications
 	$(GO) test -count=1 -run 'TestDocument|TestConfigurations' sttcp/e2e/applications -update
 
 # The plane's main tests, and a cluster over a VLAN and over a bond, on the kernels of Debian 12 and 13.
 # They run in virtual machines, which are slow without KVM.
-test-kernels: deps build
+test-kernels: build
+	$(INSTALL) iproute2 nftables ethtool
 	CGO_ENABLED=0 $(GO) test -c -o bin/datapath.test ./proxy/datapath
 	CGO_ENABLED=0 $(GO) test -c -o bin/e2e.test ./e2e
 	for kernel in 6.1 6.12; do CPUS=1 e2e/on-kernel $$kernel e2e/kernels.sh || exit 1; done
 
-demo: deps build
+demo: build
+	$(INSTALL) $(DEMO_PACKAGES)
 	$(GO) build -o bin/demo ./e2e/demo
 	@STTCP_BIN=$(CURDIR)/$(BIN) bin/demo
 
 # Takes the pictures of the status page. The test fills the graphs first, which takes a minute.
-pictures: DEPS += fonts-inter:/usr/share/fonts/opentype/inter pngquant:/usr/bin/pngquant
-pictures: deps build
-	STTCP_BIN=$(CURDIR)/$(BIN) STTCP_PICTURES=$(CURDIR)/bin $(GO) test -count=1 -run '^TestStatusPage$$' ./e2e
+pictures: build
+	$(INSTALL) iproute2 nginx-light chromium fonts-inter pngquant
+	STTCP_PICTURES=$(CURDIR)/bin $(TEST) -run '^TestStatusPage$$' ./e2e
 	for theme in light dark; do pngquant --force --strip --nofs --output docs/pictures/status-$$theme.png bin/status-$$theme.png || exit 1; done
 
 # Runs docker-compose.yml on a Docker engine of its own, which leaves no files.
-demo-docker: DEPS += docker.io:/usr/sbin/dockerd docker-compose:/usr/bin/docker-compose
-demo-docker: deps build
+demo-docker: build
+	$(INSTALL) docker.io docker-compose iproute2 nginx-light curl
 	unshare --mount --net --pid --fork --kill-child --mount-proc configs/docker/demo.sh
 
 # Compares direct connections, DNAT, HAProxy in both modes, and the gateway: with the defaults of `protocol: http`, with one
 # leg, with two legs, with a session and with the gate.
 # BEFORE=PATH adds another build of sttcp to the same run. WAYS=REGEXP and FIGURES=REGEXP select columns and rows.
 # LONG=10m instead runs short connections for so long on each way, and prints each second's count.
-bench: deps build
+bench: build
+	$(INSTALL) iproute2 nftables nginx-light haproxy wrk
 	$(GO) build -o bin/bench ./e2e/bench
 	STTCP_BIN=$(CURDIR)/$(BIN) bin/bench -columns '$(WAYS)' -rows '$(FIGURES)' $(if $(BEFORE),-before $(BEFORE)) $(if $(LONG),-long $(LONG))
 
-lint: generated linters
-
-linters:
+vet:
 	@out=$$(gofmt -l $$(git ls-files -co --exclude-standard '*.go')); [ -z "$$out" ] || { echo "gofmt would change:"; echo "$$out"; exit 1; }
 	$(COMPILE) vet ./...
 	$(COMPILE) tool staticcheck ./...
+
+# golangci-lint takes minutes to compile, so `make check` and `make test` only run vet.
+GOLANGCI_LINT := github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
+C_FILES = $(shell git ls-files '*.c' '*.h')
+lint:
+	$(INSTALL) clang-format $(CGO_PACKAGES)
+	CGO_ENABLED=1 $(COMPILE) run $(GOLANGCI_LINT) run
+	@clang-format --dry-run --Werror $(C_FILES)
+
+# The object file has the C sources' line numbers, so run `make generate` afterwards if one of them has changed.
+format:
+	$(INSTALL) clang-format
+	$(GO) fmt ./...
+	@clang-format -i $(C_FILES)
 
 # Fails if the generated files in the repository do not match their sources. It compares bytes, so it needs the version
 # of clang that has compiled the committed plane: that of Debian 12.
 CLANG_VERSION := 14.0.6
 made = proxy/conn/generated.go proxy/datapath/plane_bpfel.go proxy/datapath/plane_bpfel.o $(shell git ls-files '*.pb.go')
-generated: deps
+test-generated:
+	$(INSTALL) $(BPF_PACKAGES)
 	@have=$$(clang -dumpversion); [ "$$have" = $(CLANG_VERSION) ] || { \
 	  echo "clang is version $$have, but the committed plane was compiled by $(CLANG_VERSION), and other versions emit other bytes."; \
 	  echo "Put clang $(CLANG_VERSION) first in PATH (Debian: apt-get install clang-14; PATH=/usr/lib/llvm-14/bin:\$$PATH)."; \
@@ -175,6 +208,7 @@ generated: deps
 	[ "$$was" = "$$(sha256sum $(made))" ] || { echo "go generate changes what is committed"; exit 1; }
 
 generate:
+	$(INSTALL) $(BPF_PACKAGES)
 	$(GO) generate ./...
 
 clean:

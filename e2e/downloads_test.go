@@ -75,6 +75,7 @@ var fileProtocols = []struct {
 // TestDownloads makes the primary fail during many downloads, each at another point. A client must get exactly one
 // server's file, or an error. If the files are equal and the network drops nothing, it must get the file.
 func TestDownloads(t *testing.T) {
+	labtest.NeedRoot(t)
 	t.Parallel()
 	random := labtest.Rand(t)
 	for _, trial := range trials {

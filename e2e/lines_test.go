@@ -65,6 +65,7 @@ var lineTrials = []lineTrial{
 // client must get exactly one server's file, or an error. If the files are equal, it must get the file, unless a capture
 // shows that the gateway has missed bytes of the lost server.
 func TestDownloadsOnBadLines(t *testing.T) {
+	labtest.NeedRoot(t)
 	t.Parallel()
 	random := labtest.Rand(t)
 	for _, trial := range lineTrials {

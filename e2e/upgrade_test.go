@@ -16,6 +16,7 @@ import (
 
 	"sttcp/cmd/admin"
 	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 )
 
@@ -112,13 +113,11 @@ func buildOtherLayout(t *testing.T) string {
 
 // TestUpgradeToOtherLayout upgrades between this build and a later one, which has another layout and further fields.
 func TestUpgradeToOtherLayout(t *testing.T) {
+	labtest.NeedRoot(t)
 	t.Parallel()
 	own, err := rig.Program()
 	if err != nil {
 		t.Fatal(err)
-	}
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
 	}
 	builds := [2]string{own, buildOtherLayout(t)}
 	t.Run("reload", func(t *testing.T) { reloadBetween(t, builds) })

@@ -23,13 +23,6 @@ import (
 // patience is how long a test waits for an expected event before it fails.
 const patience = 20 * time.Second
 
-func needRoot(t *testing.T) {
-	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Skip("needs root to load eBPF programs")
-	}
-}
-
 // host is a machine of the lab, with methods that end the test after an error.
 type host struct {
 	*netlab.Host

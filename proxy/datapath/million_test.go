@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
+	"sttcp/e2e/lab/labtest"
 	"sttcp/proxy/conn"
 )
 
@@ -44,7 +45,7 @@ const (
 
 func newSynthetic(t *testing.T, connections int) *synthetic {
 	t.Helper()
-	needRoot(t)
+	labtest.NeedRoot(t)
 	s := &synthetic{t: t, host: newHost(t)}
 	s.host.run(t, `ip link add sink up type veth peer name void && ip link set void up && ip addr add 10.0.0.1/24 dev sink`)
 	s.host.run(t, `ip neigh add 10.0.0.2 lladdr 02:00:00:00:00:02 dev sink && ip route add default via 10.0.0.2`)

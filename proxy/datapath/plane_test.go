@@ -688,7 +688,7 @@ func TestRedispatch(t *testing.T) {
 }
 
 func TestSupported(t *testing.T) {
-	needRoot(t)
+	labtest.NeedRoot(t)
 	dir := t.TempDir() // the tests of doctor call Supported at the same time
 	t.Setenv("TMPDIR", dir)
 	mounts := func() int {
@@ -708,9 +708,7 @@ func TestSupported(t *testing.T) {
 
 // Another process can use the directory of the pins for a moment. That must not keep the mount.
 func TestBusyMountIsRemoved(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
+	labtest.NeedRoot(t)
 	dir := pinDir(t)
 	if err := errors.Join(os.Mkdir(dir, 0o700), mountBPF(dir)); err != nil {
 		t.Fatal(err)

@@ -7,12 +7,14 @@ import (
 
 	"github.com/cilium/ebpf/link"
 	"golang.org/x/sys/unix"
+
+	"sttcp/e2e/lab/labtest"
 )
 
 // After a restart, a container has a new network namespace but still the pins of the old one. The program
 // `steer` must be attached to the new namespace.
 func TestSteerInNewNamespace(t *testing.T) {
-	needRoot(t)
+	labtest.NeedRoot(t)
 	dir := pinDir(t)
 	for range 2 {
 		newHost(t).do(t, func() error {

@@ -11,6 +11,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"sttcp/e2e/lab/labtest"
 )
 
 const (
@@ -154,9 +156,7 @@ func TestDamaged(t *testing.T) {
 
 // TestFullDisk fills a real file system. An existing file can still be opened and written, but a new one is refused.
 func TestFullDisk(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root to mount a file system")
-	}
+	labtest.NeedRoot(t)
 	dir := t.TempDir()
 	if err := unix.Mount("tmpfs", dir, "tmpfs", 0, "size=1m"); err != nil {
 		t.Fatal(err)

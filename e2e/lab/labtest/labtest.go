@@ -14,13 +14,25 @@ import (
 	"sttcp/e2e/lab"
 )
 
+// NeedRoot skips a test that runs with -short or without root. With CI=true, the lack of root fails the test.
+func NeedRoot(t testing.TB) {
+	t.Helper()
+	switch {
+	case testing.Short():
+		t.Skip("-short omits the tests that need root")
+	case os.Geteuid() == 0:
+	case os.Getenv("CI") == "true":
+		t.Fatal("the test needs root")
+	default:
+		t.Skip("the test needs root")
+	}
+}
+
 // New builds a lab that is closed when the test ends. If the test has failed, New logs the output
-// of the lab's programs. Without root the test is skipped, or fails if CI=true.
+// of the lab's programs. It calls NeedRoot.
 func New(t testing.TB, opt lab.Options) *lab.Lab {
 	t.Helper()
-	if os.Geteuid() != 0 && os.Getenv("CI") != "true" {
-		t.Skip("network namespaces need root")
-	}
+	NeedRoot(t)
 	l, err := lab.New(opt)
 	if err != nil {
 		t.Fatal(err)

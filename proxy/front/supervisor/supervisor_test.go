@@ -101,9 +101,7 @@ func (b *bed) Write(line []byte) (int, error) {
 }
 
 func newBed(t *testing.T) *bed {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
+	labtest.NeedRoot(t)
 	t.Parallel()
 	b := &bed{T: labtest.Limit(t, time.Minute)}
 	t.Cleanup(func() {

@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"sttcp/e2e/lab/labtest"
 )
 
 // TestCheckPins checks directories on a bpffs, and others where one can or cannot be mounted.
@@ -37,12 +39,7 @@ func TestCheckPins(t *testing.T) {
 // bpffs mounts a bpffs that is not in the file system tree, and returns a path to it.
 func bpffs(t *testing.T) string {
 	t.Helper()
-	if os.Geteuid() != 0 {
-		if os.Getenv("CI") == "true" {
-			t.Fatal("needs root to mount a bpffs")
-		}
-		t.Skip("needs root to mount a bpffs")
-	}
+	labtest.NeedRoot(t)
 	fs, err := unix.Fsopen("bpf", unix.FSOPEN_CLOEXEC)
 	if err == nil {
 		defer unix.Close(fs) //nolint:errcheck // nothing was written

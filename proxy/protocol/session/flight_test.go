@@ -45,6 +45,13 @@ func TestFlight(t *testing.T) {
 			if f := s.Flight(); f != nil {
 				f.Acked(int64(c.acked))
 				obstacle = s.ResumeObstacle()
+				kept := 0
+				for i := range f.Open {
+					kept += f.Open[i].length()
+				}
+				if f.kept != kept {
+					t.Errorf("%d bytes count against the limit, but the open exchanges have %d", f.kept, kept)
+				}
 				for i := 0; i < len(f.Open) && obstacle == ""; i++ {
 					requests += string(f.Open[i].Request)
 				}

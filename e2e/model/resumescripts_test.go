@@ -74,7 +74,7 @@ var processMistakes = map[string]mutate.Mutation{
 		File: "../../proxy/protocol/session/http.go", Old: "case f.requests.IsRepeatable():", New: "case true:",
 	},
 	"R3: the digests are not compared": {
-		File: "../../proxy/join/resume.go", Old: ", hasReachedGoal && r.digest != r.goal:", New: ":",
+		File: "../../proxy/join/resume.go", Old: "&& r.digest != r.goal", New: "&& false",
 	},
 	"R4: casualties do not count": {
 		File: "../../proxy/join/flight.go", Old: "failures >= maxCasualties", New: "failures < 0",

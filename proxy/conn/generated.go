@@ -222,7 +222,7 @@ type Strictness uint8
 const (
 	DifferencesCount     Strictness = 0
 	DifferencesIgnored   Strictness = 1 // a stateful backup stays in sync (on_divergence: ignore)
-	DifferencesUnchecked Strictness = 2 // and any answer may continue any other one (compare.mode: off)
+	DifferencesUnchecked Strictness = 2 // and any answer may continue any other one (on_divergence: unchecked)
 )
 
 // TakeoverState is enum takeover_state.

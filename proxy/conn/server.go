@@ -13,3 +13,13 @@ func (s ServerState) String() string { return serverStateNames[s] }
 
 // ServerStateNamed returns the state with a name. An unknown name gives ServerDrained, which ends no connection.
 func ServerStateNamed(name string) ServerState { return named(serverStateNames, name, ServerDrained) }
+
+// PortState is the result of a check whether a server's program still accepts connections.
+type PortState uint8
+
+// The values of PortState.
+const (
+	PortSilent  PortState = iota // the check has failed in another way, so nothing is known
+	PortOpen                     // the program runs
+	PortRefuses                  // it has exited
+)

@@ -6,6 +6,8 @@ import (
 	"sync"
 	"time"
 
+	"sttcp/proxy/conn"
+
 	"golang.org/x/sys/unix"
 )
 
@@ -20,21 +22,20 @@ const (
 // PortChecks finds out whether a server that has closed a connection still runs. Requests for the same port share
 // a check, but never one that began before them. The zero value is ready for use.
 type PortChecks struct {
-	mu      sync.Mutex             // guards waiting
-	waiting map[Path][]func(error) // has a key for each port that is being checked
-	running sync.WaitGroup         // counts the calls of serve
+	mu      sync.Mutex                      // guards waiting
+	waiting map[Path][]func(conn.PortState) // has a key for each port that is being checked
+	running sync.WaitGroup                  // counts the calls of serve
 
 	answering sync.RWMutex // held for reading while answers are called; guards closed
 	closed    bool
 }
 
-// Request returns at once. Another goroutine calls answer with the result of Port: nil if the port is open, ECONNREFUSED
-// if the program has exited, and another error if that is unknown.
-func (p *PortChecks) Request(path Path, answer func(error)) {
+// Request returns at once. Another goroutine calls answer.
+func (p *PortChecks) Request(path Path, answer func(conn.PortState)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.waiting == nil {
-		p.waiting = map[Path][]func(error){}
+		p.waiting = map[Path][]func(conn.PortState){}
 	}
 	waiting, isBeingChecked := p.waiting[path]
 	p.waiting[path] = append(waiting, answer)
@@ -67,40 +68,48 @@ func (p *PortChecks) serve(path Path) {
 	}
 }
 
-func (p *PortChecks) answer(answers []func(error), result error) {
+func (p *PortChecks) answer(answers []func(conn.PortState), state conn.PortState) {
 	p.answering.RLock()
 	defer p.answering.RUnlock()
 	if p.closed {
 		return
 	}
 	for _, answer := range answers {
-		answer(result)
+		answer(state)
 	}
 }
 
 // take returns the requests for a port. If there are none, the caller must stop serving it.
-func (p *PortChecks) take(path Path) []func(error) {
+func (p *PortChecks) take(path Path) []func(conn.PortState) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	requests := p.waiting[path]
-	if p.waiting[path] = nil; len(requests) == 0 {
+	p.waiting[path] = nil
+	if len(requests) == 0 {
 		delete(p.waiting, path)
 	}
 	return requests
 }
 
 // portTwice checks a port now and, unless it refuses connections, a moment later.
-func portTwice(path Path) error {
-	connect := func() error {
-		err := Port(context.Background(), path, portTimeout)
-		if errors.Is(err, unix.EADDRNOTAVAIL) { // the plane also serves while the host lacks the source address
-			return Port(context.Background(), Path{To: path.To}, portTimeout)
-		}
-		return err
-	}
-	if err := connect(); errors.Is(err, unix.ECONNREFUSED) {
-		return err
+func portTwice(path Path) conn.PortState {
+	if portOnce(path) == conn.PortRefuses {
+		return conn.PortRefuses
 	}
 	time.Sleep(exitDelay)
-	return connect()
+	return portOnce(path)
+}
+
+func portOnce(path Path) conn.PortState {
+	err := Port(context.Background(), path, portTimeout)
+	if errors.Is(err, unix.EADDRNOTAVAIL) { // the plane also serves while the host lacks the source address
+		err = Port(context.Background(), Path{To: path.To}, portTimeout)
+	}
+	switch {
+	case err == nil:
+		return conn.PortOpen
+	case errors.Is(err, unix.ECONNREFUSED):
+		return conn.PortRefuses
+	}
+	return conn.PortSilent
 }

@@ -4,6 +4,8 @@ import (
 	"net"
 	"sync/atomic"
 	"testing"
+
+	"sttcp/proxy/conn"
 )
 
 // A check that runs during Close answers before Close returns, or never.
@@ -15,7 +17,7 @@ func TestNoAnswerAfterClose(t *testing.T) {
 	defer listener.Close()
 	var checks PortChecks
 	var isClosed atomic.Bool
-	checks.Request(Path{To: listener.Addr().(*net.TCPAddr).AddrPort()}, func(error) {
+	checks.Request(Path{To: listener.Addr().(*net.TCPAddr).AddrPort()}, func(conn.PortState) {
 		if isClosed.Load() {
 			t.Error("an answer came after Close")
 		}

@@ -37,6 +37,15 @@ func (k casualties) since(end uint32) int {
 
 func (k *casualties) add(end uint32) { *k = casualties{count: k.since(end) + 1, at: end} }
 
+// isPoisonous reports whether too many servers have failed at the open requests, while the client has the responses up to end.
+func (k casualties) isPoisonous(end uint32, primaryFails bool) bool {
+	failures := k.since(end)
+	if primaryFails {
+		failures++
+	}
+	return failures >= maxCasualties
+}
+
 // noteCasualty records that the joining server has failed. It counts if this server has got the open requests.
 func (c *tracked) noteCasualty(st *conn.Progress) {
 	if c.resume() != nil {
@@ -115,22 +124,18 @@ func (c *tracked) dropDigests() {
 // hasGap reports whether the client may hold bytes behind some that have not passed the plane. Nothing can prove these.
 func hasGap(st *conn.Progress) bool { return st.Digest.At != st.Ends[session.Answers] }
 
-// resumeObstacle returns why no other server may repeat the open requests, or "". There must be some.
-func (c *tracked) resumeObstacle(st *conn.Progress) session.Obstacle {
+// resumeObstacle returns why no other server may repeat the open requests, or "". There must be some. end is that of the
+// responses that the data plane has forwarded.
+func (c *tracked) resumeObstacle(end uint32, hasGap bool) session.Obstacle {
 	if obstacle := c.session.ResumeObstacle(); obstacle != "" || c.resume() != nil {
 		return obstacle
 	}
-	first := &c.session.Flight().Open[0]
-	failures := c.casualties.since(st.Ends[session.Answers])
-	if c.hasFailed {
-		failures++
-	}
-	switch {
+	switch first := &c.session.Flight().Open[0]; {
 	case first.Differs:
 		return responseDiffers
-	case !first.HasDigest, c.hasFailed && hasGap(st):
+	case !first.HasDigest, c.hasFailed && hasGap:
 		return undigested
-	case failures >= maxCasualties:
+	case c.casualties.isPoisonous(end, c.hasFailed):
 		return poisonous
 	}
 	return ""
@@ -138,25 +143,20 @@ func (c *tracked) resumeObstacle(st *conn.Progress) session.Obstacle {
 
 // mayResume reports whether the connection has open requests that another server may repeat.
 func (c *tracked) mayResume(st *conn.Progress) bool {
-	return c.hasOpenRequests() && c.resumeObstacle(st) == ""
+	return c.hasOpenRequests() && c.resumeObstacle(st.Ends[session.Answers], hasGap(st)) == ""
 }
 
 // foreseenObstacle is resumeObstacle for a failure that has not happened yet.
-func (c *tracked) foreseenObstacle(st *conn.Progress) session.Obstacle {
-	switch obstacle := c.resumeObstacle(st); {
+func (c *tracked) foreseenObstacle(end uint32, hasGap bool) session.Obstacle {
+	switch obstacle := c.resumeObstacle(end, hasGap); {
 	case obstacle != "" || c.resume() != nil:
 		return obstacle
-	case c.casualties.since(st.Ends[session.Answers])+1 >= maxCasualties:
+	case c.casualties.isPoisonous(end, true):
 		return lastChance
 	case c.session.EndsWithClose():
 		return withoutLength
 	}
 	return ""
-}
-
-// wouldResume reports whether another server is sure to repeat the open requests if the server fails now.
-func (c *tracked) wouldResume(st *conn.Progress) bool {
-	return c.hasOpenRequests() && c.foreseenObstacle(st) == ""
 }
 
 // isCutOff reports whether a server that has closed the connection owes the client bytes that another one may send.

@@ -21,7 +21,7 @@ func TestExitTime(t *testing.T) {
 	if got := c.exitTime(now, st); got != exitTime {
 		t.Errorf("the first FIN waits for %v", got)
 	}
-	c.parking = parking{since: now.Add(-exitTime), port: portOpen, checkedAt: now}
+	c.parking = parking{since: now.Add(-exitTime), cause: stillRuns, checkedAt: now}
 	new(Joiner).noteParking(now, c, st)
 	if got := c.exitTime(now.Add(time.Second), st); got != 0 {
 		t.Errorf("the next FIN waits for %v", got)

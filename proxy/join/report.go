@@ -141,22 +141,28 @@ func (j *Joiner) report(c *tracked) (Report, bool) {
 	if exists {
 		c.noteState(&st)
 	}
-	r := Report{
-		ID: c.id, Stage: c.stage(&st), Position: c.session.Position(), Obstacle: c.obstacle(&st), Resumable: c.wouldResume(&st),
-		Failure: c.retry.reason, Joins: c.joins, JournalBytes: c.session.Size(),
-	}
+	r := c.describe(st.Ends[session.Answers], hasGap(&st))
+	r.Stage = c.stage(&st)
+	r.JournalBytes = c.session.Size()
 	rests := r.Position == session.AtBoundary && st.Ends == c.ends() && (st.Hold == conn.HoldParked || !c.mustPark(&st))
 	awaitsServer := st.Hold == conn.HoldParked && st.PrimaryLeg().Ended
 	r.IsSettled = rests || awaitsServer || r.Position == session.Unknown || st.IsClosing
 	return r, exists
 }
 
-// obstacle returns why no new leg could continue the connection now, or "".
-func (c *tracked) obstacle(st *conn.Progress) session.Obstacle {
-	if c.hasOpenRequests() && c.session.Position() != session.AtBoundary {
-		return c.foreseenObstacle(st)
+// describe returns the part of a Report that says whether a new leg could continue the connection if its server failed now.
+// The arguments are those of resumeObstacle.
+func (c *tracked) describe(end uint32, hasGap bool) Report {
+	r := Report{ID: c.id, Position: c.session.Position(), Obstacle: c.session.Obstacle(), Failure: c.retry.reason, Joins: c.joins}
+	if !c.hasOpenRequests() {
+		return r
 	}
-	return c.session.Obstacle()
+	foreseen := c.foreseenObstacle(end, hasGap)
+	r.Resumable = foreseen == ""
+	if r.Position != session.AtBoundary {
+		r.Obstacle = foreseen
+	}
+	return r
 }
 
 func (c *tracked) stage(st *conn.Progress) Stage {

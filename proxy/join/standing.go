@@ -2,8 +2,6 @@ package join
 
 import (
 	"sttcp/proxy/protocol/session"
-
-	"sttcp/proxy/conn"
 )
 
 // Standing is what a session has against a move to another server. The zero value means nothing. Few sessions differ in
@@ -25,9 +23,8 @@ func (c *tracked) noteStanding() {
 	if !c.service.hasLateLegs() {
 		return
 	}
-	unread := conn.Progress{Ends: c.ends(), Digest: conn.Digest{At: c.ends()[session.Answers]}}
-	known := Report{Position: c.session.Position(), Obstacle: c.obstacle(&unread), Resumable: c.wouldResume(&unread), Failure: c.retry.reason}
-	c.setStanding(known.Standing())
+	const hasGap = false
+	c.setStanding(c.describe(c.ends()[session.Answers], hasGap).Standing())
 }
 
 func (c *tracked) setStanding(standing Standing) {

@@ -160,6 +160,25 @@ func TestOnlyTheLabMakesNamespaces(t *testing.T) {
 	})
 }
 
+// TestVocabularyComesFirst checks that package conn imports none of ours, and that the datapath does not import its users.
+func TestVocabularyComesFirst(t *testing.T) {
+	forbidden := map[string]*regexp.Regexp{
+		"proxy/conn":     regexp.MustCompile(`^"sttcp/`),
+		"proxy/datapath": regexp.MustCompile(`^"sttcp/proxy/(join|compare)"`),
+	}
+	parse(t, parser.ImportsOnly, func(path string, f *ast.File) {
+		pattern := forbidden[filepath.Dir(path)]
+		if pattern == nil || strings.HasSuffix(path, "_test.go") {
+			return
+		}
+		for _, i := range f.Imports {
+			if pattern.MatchString(i.Path.Value) {
+				t.Errorf("%s imports %s", path, i.Path.Value)
+			}
+		}
+	})
+}
+
 // TestPartsOfProxy checks that the packages in the folder proxy do not import the controller.
 func TestPartsOfProxy(t *testing.T) {
 	parse(t, parser.ImportsOnly, func(path string, f *ast.File) {

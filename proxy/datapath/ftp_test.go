@@ -68,7 +68,7 @@ func answerLines(c net.Conn, answer func(string) string) {
 	}
 }
 
-// packets is a PacketHandler that stores the packets from the plane.
+// packets is a Handler that stores the packets from the plane.
 type packets struct {
 	*recorder
 	all chan conn.Packet

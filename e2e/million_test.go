@@ -15,6 +15,7 @@ import (
 	"sttcp/configs"
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
+	"sttcp/proxy/catalog"
 	"sttcp/proxy/datapath"
 	"sttcp/takeover/replica"
 )
@@ -73,7 +74,8 @@ func fillTable(dir string, slots, connections int) error {
 	defer d.Close()
 	err = d.SetServices([]datapath.Service{{
 		Destinations: []netip.Addr{lab.VIP4}, Ports: []configs.PortRange{{First: redisPort, Last: redisPort}},
-		Source: datapath.SourceClient, Legs: 2, Servers: []datapath.Server{{Addr: lab.VIP4}},
+		Source: datapath.SourceClient, Legs: 2,
+		Servers: []datapath.Server{{Server: catalog.Server{Server: configs.Server{Address: lab.VIP4, Weight: 1}}}},
 	}})
 	layout := &replica.Layout{}
 	for _, name := range slices.Sorted(maps.Keys(fieldsOfSlot(0))) {

@@ -14,6 +14,7 @@ import (
 	"slices"
 
 	"sttcp/configs"
+	"sttcp/proxy/catalog"
 	"sttcp/proxy/conn"
 )
 
@@ -37,7 +38,7 @@ type Request struct {
 
 // Candidate is a server with its present state and load.
 type Candidate struct {
-	configs.Server
+	catalog.Server
 	Index int // among the servers of the service
 	State conn.ServerState
 	Legs  int // number of its legs

@@ -11,7 +11,9 @@ import (
 	"testing"
 	"time"
 
+	"sttcp/configs"
 	"sttcp/e2e/lab/labtest"
+	"sttcp/proxy/catalog"
 	"sttcp/proxy/conn"
 	"sttcp/proxy/front/loads"
 )
@@ -37,14 +39,24 @@ func newFarm(t *testing.T) *farm {
 	return f
 }
 
+// The keys of servers.
+var (
+	regular = weighted(1)
+	backup  = configs.Server{Weight: 1, Backup: true}
+)
+
+func weighted(weight int) configs.Server { return configs.Server{Weight: weight} }
+func limitedTo(legs int) configs.Server  { return configs.Server{Weight: 1, MaxConn: legs} }
+
 // set replaces the service. The servers get the last IDs, so that these differ from their indexes.
-func (f *farm) set(t *testing.T, s Service, servers ...Server) {
+func (f *farm) set(t *testing.T, s Service, servers ...configs.Server) {
 	t.Helper()
-	s.Destinations, s.Ports, s.Servers = f.service.Destinations, f.service.Ports, slices.Clone(servers)
-	for i := range s.Servers {
-		x := &s.Servers[i]
-		x.ID, x.Name, x.Addr = farmID(i), fmt.Sprint("s", i), netip.AddrFrom4([4]byte{10, 74, 1, byte(i)})
-		x.Source = f.service.Servers[0].Source
+	s.Destinations = f.service.Destinations
+	s.Ports = f.service.Ports
+	for i, keys := range servers {
+		keys.Name = fmt.Sprint("s", i)
+		keys.Address = netip.AddrFrom4([4]byte{10, 74, 1, byte(i)})
+		s.Servers = append(s.Servers, Server{Server: catalog.Server{Server: keys, ID: farmID(i)}, Source: f.service.Servers[0].Source})
 		f.setState(t, i, conn.ServerUp)
 	}
 	if err := f.plane.SetServices([]Service{s}); err != nil {
@@ -176,30 +188,29 @@ func (f *farm) waits(t *testing.T, client int, reason string) <-chan net.Conn {
 func TestChoiceOfServers(t *testing.T) {
 	t.Parallel()
 	f := newFarm(t)
-	oneLeg, twoLegs := Service{Legs: 1, Balance: BalanceRoundRobin}, Service{Legs: 2, Balance: BalanceRoundRobin}
-	backup, unused := Server{Tier: TierBackup}, Server{Tier: TierUnused}
+	oneLeg, twoLegs := Service{Legs: 1, Balance: configs.BalanceRoundRobin}, Service{Legs: 2, Balance: configs.BalanceRoundRobin}
 	run := func(name string, test func(t *testing.T)) {
 		t.Run(name, test)
 		labtest.WaitFor(t, func() bool { return f.living() == 0 })
 		*f.plane.table.loads = planeLoadTable{} // each test begins at the first turn
 	}
 	run("weights", func(t *testing.T) {
-		f.set(t, oneLeg, Server{Weight: 4}, Server{Weight: 2}, Server{Weight: 1}, unused, backup)
+		f.set(t, oneLeg, weighted(4), weighted(2), weighted(1), weighted(0), backup)
 		f.wantSpread(t, []int{12, 6, 3, 0, 0}, nil)
 	})
 	run("a returning server gets no burst", func(t *testing.T) {
-		f.set(t, oneLeg, Server{}, Server{})
+		f.set(t, oneLeg, regular, regular)
 		f.setState(t, 1, conn.ServerDown)
 		f.wantSpread(t, []int{20, 0}, nil)
 		f.setState(t, 1, conn.ServerUp)
 		f.wantSpread(t, []int{4, 5}, nil)
 	})
 	run("second legs spread too", func(t *testing.T) {
-		f.set(t, twoLegs, Server{}, Server{}, Server{}, Server{})
+		f.set(t, twoLegs, regular, regular, regular, regular)
 		f.wantSpread(t, []int{5, 5, 5, 5}, []int{5, 5, 5, 5})
 	})
 	run("backup servers", func(t *testing.T) {
-		f.set(t, Service{Legs: 2, Balance: BalancePrimary}, backup, Server{}, Server{})
+		f.set(t, Service{Legs: 2, Balance: configs.BalancePrimary}, backup, regular, regular)
 		f.wantSpread(t, []int{0, 2, 0}, []int{0, 0, 2})
 		f.setState(t, 1, conn.ServerDown)
 		f.wantSpread(t, []int{0, 0, 2}, []int{2, 0, 0})
@@ -207,7 +218,7 @@ func TestChoiceOfServers(t *testing.T) {
 		f.wantSpread(t, []int{2, 0, 0}, []int{0, 0, 0})
 	})
 	run("leastconn", func(t *testing.T) {
-		f.set(t, Service{Legs: 1, Balance: BalanceLeastConn}, Server{Weight: 1}, Server{Weight: 2}, Server{Weight: 1})
+		f.set(t, Service{Legs: 1, Balance: configs.BalanceLeastConn}, weighted(1), weighted(2), weighted(1))
 		f.setState(t, 2, conn.ServerDrained)
 		f.wantSpread(t, []int{4, 8, 0}, nil)
 		f.setState(t, 2, conn.ServerUp)
@@ -215,18 +226,18 @@ func TestChoiceOfServers(t *testing.T) {
 		f.wantSpread(t, []int{1, 2, 1}, nil)
 	})
 	run("leastconn with two legs", func(t *testing.T) {
-		f.set(t, Service{Legs: 2, Balance: BalanceLeastConn}, Server{}, Server{})
+		f.set(t, Service{Legs: 2, Balance: configs.BalanceLeastConn}, regular, regular)
 		f.wantSpread(t, []int{5, 5}, []int{5, 5})
 	})
 	run("256 servers", func(t *testing.T) {
-		f.set(t, twoLegs, make([]Server, MaxServers)...)
+		f.set(t, twoLegs, slices.Repeat([]configs.Server{regular}, MaxServers)...)
 		each := slices.Repeat([]int{1}, MaxServers)
 		f.wantSpread(t, each, each)
 	})
 	run("source with weights", func(t *testing.T) {
 		const clients = 600
 		shares := []float64{0.1, 0.3, 0.6}
-		f.set(t, Service{Legs: 1, Balance: BalanceSource}, Server{Weight: 10}, Server{Weight: 30}, Server{Weight: 60})
+		f.set(t, Service{Legs: 1, Balance: configs.BalanceSource}, weighted(10), weighted(30), weighted(60))
 		primaries, _ := f.spread(t, f.open(t, clients))
 		for i, share := range shares { // the hash is the same in each run
 			if deviation := math.Sqrt(clients * share * (1 - share)); math.Abs(float64(primaries[i])-clients*share) > 3*deviation {
@@ -245,18 +256,18 @@ func TestLimits(t *testing.T) {
 		labtest.WaitFor(t, func() bool { return f.living() == 0 })
 	}
 	run("server", func(t *testing.T) {
-		f.set(t, Service{Legs: 1, Balance: BalanceRoundRobin}, Server{MaxConn: 1}, Server{MaxConn: 3}, Server{Tier: TierBackup})
+		f.set(t, Service{Legs: 1, Balance: configs.BalanceRoundRobin}, limitedTo(1), limitedTo(3), backup)
 		all := f.wantSpread(t, []int{1, 3, 0}, nil)
 		pending := f.waits(t, 9, "server_full")
 		f.end(t, all[0])
 		served(t, pending)
 	})
 	run("second leg", func(t *testing.T) {
-		f.set(t, Service{Legs: 2}, Server{}, Server{MaxConn: 1}, Server{Tier: TierBackup, MaxConn: 1})
+		f.set(t, Service{Legs: 2}, regular, limitedTo(1), configs.Server{Weight: 1, Backup: true, MaxConn: 1})
 		f.wantSpread(t, []int{3, 0, 0}, []int{0, 1, 1})
 	})
 	run("stateful", func(t *testing.T) {
-		f.set(t, Service{Legs: 2, Stateful: true}, Server{}, Server{MaxConn: 1})
+		f.set(t, Service{Legs: 2, Stateful: true}, regular, limitedTo(1))
 		if err := f.plane.SetActive(0, farmID(0)); err != nil {
 			t.Fatal(err)
 		}
@@ -264,9 +275,9 @@ func TestLimits(t *testing.T) {
 		f.waits(t, 9, "service_full")
 	})
 	run("client, set later", func(t *testing.T) {
-		f.set(t, Service{Legs: 2}, Server{}, Server{})
+		f.set(t, Service{Legs: 2}, regular, regular)
 		first := served(t, f.begin(t, 1))
-		f.set(t, Service{Legs: 2, MaxConnPerClient: 2}, Server{}, Server{})
+		f.set(t, Service{Legs: 2, MaxConnPerClient: 2}, regular, regular)
 		f.plane.index.refresh(nil)
 		served(t, f.begin(t, 1))
 		pending := f.waits(t, 1, "client_full")
@@ -275,7 +286,7 @@ func TestLimits(t *testing.T) {
 		served(t, pending)
 	})
 	run("half-open connections keep nobody out", func(t *testing.T) {
-		f.set(t, Service{Legs: 2, MaxConn: 2}, Server{MaxConn: 2}, Server{MaxConn: 2})
+		f.set(t, Service{Legs: 2, MaxConn: 2}, limitedTo(2), limitedTo(2))
 		f.beginHandshakes(t, 20000, 20009)
 		before := drops(t, f.plane, "service_full") + drops(t, f.plane, "server_full")
 		f.open(t, 2)
@@ -285,14 +296,14 @@ func TestLimits(t *testing.T) {
 	})
 	for reason, limited := range map[string]struct {
 		service Service
-		server  Server
+		server  configs.Server
 	}{
-		"service_full": {service: Service{Legs: 2, MaxConn: 3}},
-		"client_full":  {service: Service{Legs: 1, MaxConnPerClient: 3}},
-		"server_full":  {Service{Legs: 1}, Server{MaxConn: 3}},
+		"service_full": {Service{Legs: 2, MaxConn: 3}, regular},
+		"client_full":  {Service{Legs: 1, MaxConnPerClient: 3}, regular},
+		"server_full":  {Service{Legs: 1}, limitedTo(3)},
 	} {
 		run("handshakes compete: "+reason, func(t *testing.T) {
-			f.set(t, limited.service, slices.Repeat([]Server{limited.server}, limited.service.Legs)...)
+			f.set(t, limited.service, slices.Repeat([]configs.Server{limited.server}, limited.service.Legs)...)
 			f.compete(t, reason)
 		})
 	}

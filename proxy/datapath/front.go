@@ -50,7 +50,7 @@ func (s *Service) useStandIns() {
 	for i := range s.Servers {
 		server := &s.Servers[i]
 		server.MoreSources = nil
-		server.behind, server.Addr, server.Interface = server.Addr, ticket.StandIn(server.ID), loopbackIndex
+		server.behind, server.Address, server.Interface = server.Address, ticket.StandIn(server.ID), loopbackIndex
 		server.Source = ticket.LegSource
 	}
 }
@@ -65,7 +65,7 @@ func (book *serviceBook) serverAddr(e *planeEntry, leg int) netip.AddrPort {
 	book.mu.Lock()
 	defer book.mu.Unlock()
 	for _, server := range book.byID[e.Service].Servers {
-		if server.Addr == at.Addr() {
+		if server.Address == at.Addr() {
 			return netip.AddrPortFrom(server.behind, at.Port())
 		}
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/pires/go-proxyproto"
 	"golang.org/x/sys/unix"
 
+	"sttcp/configs"
 	"sttcp/e2e/lab/labtest"
 	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
@@ -238,7 +239,7 @@ func TestDirect(t *testing.T) {
 		caller := callerAt(vip, 40000)
 		for _, server := range d.services.byID[serviceTicket(caller).Service].Servers {
 			c := w.dial(t, directTicket(caller, server.ID))
-			expectLine(t, c, fmt.Sprint(caller.From, server.Addr))
+			expectLine(t, c, fmt.Sprint(caller.From, server.Address))
 			echo(t, c, "direct")
 		}
 		found := connectionsOf(t, d, caller)
@@ -256,7 +257,7 @@ func TestDirect(t *testing.T) {
 func TestCallerChooses(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
-	d := l.open(t, func(s *Service) { s.Legs, s.Balance = 1, BalanceSource })
+	d := l.open(t, func(s *Service) { s.Legs, s.Balance = 1, configs.BalanceSource })
 	w := newWorker(t, l.gateway, d, conn.FrontClients)
 	l.echo(t)
 	used := map[uint16]bool{}
@@ -578,7 +579,8 @@ func TestWorkerLearnsMTU(t *testing.T) {
 	l := newLab(t, true)
 	routed := netip.MustParseAddrPort(fmt.Sprint("10.7.0.7:", port))
 	d := l.open(t, func(s *Service) {
-		s.Servers = []Server{{Addr: netip.MustParseAddr("fd09::2"), Source: netip.MustParseAddr("fd01::1")}}
+		s.Servers = []Server{serverAt(0, netip.MustParseAddr("fd09::2"))}
+		s.Servers[0].Source = netip.MustParseAddr("fd01::1")
 		if s.ID == 0 {
 			s.Destinations = []netip.Addr{routed.Addr()}
 		}

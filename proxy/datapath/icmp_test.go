@@ -98,7 +98,7 @@ func TestNarrowPathToServer(t *testing.T) {
 		if s.Destinations[0].Is6() {
 			server = netip.MustParseAddr("fd09::2")
 		}
-		s.Servers = []Server{{ID: 0, Addr: server}}
+		s.Servers = []Server{serverAt(0, server)}
 		useSources(s, netip.MustParseAddr("10.1.0.1"), netip.MustParseAddr("fd01::1"))
 	})
 	far, _ := l.narrow(t)

@@ -18,6 +18,7 @@ import (
 	"sttcp/configs"
 	netlab "sttcp/e2e/lab"
 	"sttcp/e2e/lab/labtest"
+	"sttcp/proxy/catalog"
 )
 
 // patience is how long a test waits for an expected event before it fails.
@@ -174,7 +175,7 @@ func (l *lab) serve(t *testing.T, d *Datapath, change func(*Service)) {
 		}
 		for i := range l.server {
 			a := netip.MustParseAddr(fmt.Sprintf([]string{"10.2.0.%d", "fd02::%d"}[id], 11+i))
-			s.Servers = append(s.Servers, Server{ID: uint16(i), Name: fmt.Sprintf("s%d", i), Addr: a})
+			s.Servers = append(s.Servers, serverAt(i, a))
 		}
 		if change != nil {
 			change(&s)
@@ -187,12 +188,18 @@ func (l *lab) serve(t *testing.T, d *Datapath, change func(*Service)) {
 	}
 }
 
+// serverAt returns a server with the usual keys.
+func serverAt(id int, address netip.Addr) Server {
+	keys := configs.Server{Name: fmt.Sprint("s", id), Address: address, Weight: 1}
+	return Server{Server: catalog.Server{Server: keys, ID: uint16(id)}}
+}
+
 // useSources gives the servers that have no source address the one of their IP version.
 func useSources(s *Service, ip4, ip6 netip.Addr) {
 	for i := range s.Servers {
 		switch server := &s.Servers[i]; {
 		case server.Source.IsValid():
-		case server.Addr.Is4():
+		case server.Address.Is4():
 			server.Source = ip4
 		default:
 			server.Source = ip6

@@ -13,16 +13,6 @@ import (
 	"sttcp/proxy/conn"
 )
 
-// Tier is when a server gets new connections.
-type Tier uint8
-
-// The values of Tier.
-const (
-	TierRegular = Tier(planeTierTIER_REGULAR)
-	TierBackup  = Tier(planeTierTIER_BACKUP) // it ranks after the regular servers that are up
-	TierUnused  = Tier(planeTierTIER_UNUSED) // never; it keeps the connections that it has
-)
-
 // clientCells is the number of clients that one element of the plane's map `clients` can count.
 const clientCells = uint32(planeConstantC_CLIENT_CELLS)
 

@@ -67,7 +67,9 @@ func (s *synthetic) load(cfg Config) {
 		KeepAlive: time.Hour,
 	}
 	for i, at := range syntheticServers {
-		service.Servers = append(service.Servers, Server{ID: uint16(i), Name: at.String(), Addr: at.Addr(), Port: at.Port()})
+		server := serverAt(i, at.Addr())
+		server.Port = at.Port()
+		service.Servers = append(service.Servers, server)
 	}
 	if err := d.SetServices([]Service{service}); err != nil {
 		s.t.Fatal(err)

@@ -48,9 +48,9 @@ func newPathLab(t *testing.T) *pathLab {
 	for id, version := range ipVersions {
 		s := Service{ID: uint16(id), Destinations: []netip.Addr{inVersion(version[0], 1, 110+id)}, Legs: 2}
 		for i := range l.server {
-			s.Servers = append(s.Servers, Server{
-				ID: uint16(i), Addr: inVersion(version[1+i], 2, 11+i), Source: inVersion(version[1+i], 2, 110+id),
-			})
+			server := serverAt(i, inVersion(version[1+i], 2, 11+i))
+			server.Source = inVersion(version[1+i], 2, 110+id)
+			s.Servers = append(s.Servers, server)
 		}
 		services = append(services, s)
 		l.gateway.addr(t, "eth0", netip.PrefixFrom(s.Destinations[0], s.Destinations[0].BitLen()).String())
@@ -222,8 +222,8 @@ func TestTakeoverByTheHostOfBothEnds(t *testing.T) {
 	t.Parallel()
 	own4, own6 := inVersion('4', 2, secondGateway), inVersion('6', 2, secondGateway)
 	p := newPair(t, 64, func(s *Service) {
-		if s.Servers[1].Addr = own4; s.Destinations[0].Is6() {
-			s.Servers[1].Addr = own6
+		if s.Servers[1].Address = own4; s.Destinations[0].Is6() {
+			s.Servers[1].Address = own6
 		}
 	})
 	standby := p.hosts[1]

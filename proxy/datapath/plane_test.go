@@ -22,6 +22,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"sttcp/configs"
 	"sttcp/e2e/lab/labtest"
 	"sttcp/proxy/conn"
 )
@@ -379,7 +380,7 @@ func TestOtherFamily(t *testing.T) {
 			l := newLab(t, offloads)
 			d := l.open(t, func(s *Service) {
 				for i := range s.Servers {
-					s.Servers[i].Addr = netip.MustParseAddr(fmt.Sprintf([]string{"fd02::%d", "10.2.0.%d"}[s.ID], 11+i))
+					s.Servers[i].Address = netip.MustParseAddr(fmt.Sprintf([]string{"fd02::%d", "10.2.0.%d"}[s.ID], 11+i))
 				}
 			})
 			l.echo(t)
@@ -487,9 +488,9 @@ func TestOwnHost(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
 	l.open(t, func(s *Service) {
-		s.Servers[0].Addr = netip.MustParseAddr("10.2.0.1")
+		s.Servers[0].Address = netip.MustParseAddr("10.2.0.1")
 		if s.Destinations[0].Is6() {
-			s.Servers[0].Addr = netip.MustParseAddr("fd02::1")
+			s.Servers[0].Address = netip.MustParseAddr("fd02::1")
 		}
 		s.Servers[0].Interface = 1 // index of the loopback interface
 	})
@@ -510,7 +511,7 @@ func TestCopiesReachOwnHost(t *testing.T) {
 	own := [][]string{{"10.1.0.1", "10.2.0.1"}, {"fd01::1", "fd02::1"}} // for each service
 	l.open(t, func(s *Service) {
 		for i := range s.Servers {
-			s.Servers[i].Addr, s.Servers[i].Interface = netip.MustParseAddr(own[s.ID][i]), 1 // index of the loopback interface
+			s.Servers[i].Address, s.Servers[i].Interface = netip.MustParseAddr(own[s.ID][i]), 1 // index of the loopback interface
 		}
 	})
 	l.server = []*host{l.gateway}
@@ -557,7 +558,7 @@ func TestFirewallDecides(t *testing.T) {
 func TestBalance(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
-	d := l.open(t, func(s *Service) { s.Legs, s.Balance = 1, BalanceRoundRobin })
+	d := l.open(t, func(s *Service) { s.Legs, s.Balance = 1, configs.BalanceRoundRobin })
 	l.echo(t)
 	for range 4 {
 		echo(t, l.client.dial(t, netip.AddrPortFrom(vip4, port)), "hello")
@@ -580,7 +581,7 @@ func TestManyServers(t *testing.T) {
 	for range 3 {
 		l.addServer(t)
 	}
-	d := l.open(t, func(s *Service) { s.Balance = BalanceSource })
+	d := l.open(t, func(s *Service) { s.Balance = configs.BalanceSource })
 	l.echo(t)
 	clients := make([]netip.Addr, 40)
 	for i := range clients {
@@ -677,7 +678,7 @@ func TestForgotten(t *testing.T) {
 func TestRedispatch(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
-	l.open(t, func(s *Service) { s.Legs, s.Balance = 1, BalanceRoundRobin })
+	l.open(t, func(s *Service) { s.Legs, s.Balance = 1, configs.BalanceRoundRobin })
 	l.server[0] = newHost(t) // so that echo() starts no program on the service's first server
 	l.echo(t)
 	versions(t, func(t *testing.T, vip netip.AddrPort) {

@@ -32,7 +32,7 @@ func (l *lab) openWithPorts(t *testing.T, ports uint32, change func(*Service)) *
 
 func withSecondSource(s *Service) {
 	for i := range s.Servers {
-		if s.Servers[i].Addr.Is4() {
+		if s.Servers[i].Address.Is4() {
 			s.Servers[i].MoreSources = []netip.Addr{secondSource}
 		}
 	}
@@ -172,9 +172,9 @@ func TestLegsWithDifferentSources(t *testing.T) {
 	d := l.openWithPorts(t, 2, func(s *Service) {
 		s.HasSession = true
 		if s.ID == 0 {
-			s.Servers[1].Addr, s.Servers[1].Source = netip.MustParseAddr("10.2.0.12"), secondSource
+			s.Servers[1].Address, s.Servers[1].Source = netip.MustParseAddr("10.2.0.12"), secondSource
 		} else {
-			s.Servers[0].Addr, s.Servers[0].Source = netip.MustParseAddr("10.2.0.11"), firstSource
+			s.Servers[0].Address, s.Servers[0].Source = netip.MustParseAddr("10.2.0.11"), firstSource
 		}
 	})
 	l.startServers(t, answerWithLogin)

@@ -11,6 +11,7 @@ import (
 	"sttcp/configs"
 	"sttcp/e2e/lab/labtest"
 	"sttcp/proxy/balance"
+	"sttcp/proxy/catalog"
 	"sttcp/proxy/conn"
 )
 
@@ -18,14 +19,11 @@ import (
 func TestRankAgrees(t *testing.T) {
 	t.Parallel()
 	f := newFarm(t)
-	for method, inPlane := range map[configs.Balance]Balance{
-		configs.BalancePrimary: BalancePrimary, configs.BalanceRoundRobin: BalanceRoundRobin,
-		configs.BalanceLeastConn: BalanceLeastConn, configs.BalanceSource: BalanceSource,
-	} {
+	for method := range planeBalances {
 		for seed := range uint64(8) {
 			t.Run(fmt.Sprint(method, seed), func(t *testing.T) {
 				random := rand.New(rand.NewPCG(seed, 0))
-				candidates := f.setRandomServers(t, random, Service{Legs: 2, Balance: inPlane})
+				candidates := f.setRandomServers(t, random, Service{Legs: 2, Balance: method})
 				request := balance.Request{Method: method, Primary: random.IntN(len(candidates))}
 				if err := f.plane.SetActive(0, farmID(request.Primary)); err != nil {
 					t.Fatal(err)
@@ -40,20 +38,14 @@ func TestRankAgrees(t *testing.T) {
 
 // setRandomServers gives a service servers with random keys and loads.
 func (f *farm) setRandomServers(t *testing.T, random *rand.Rand, s Service) (candidates []balance.Candidate) {
-	var servers []Server
+	var servers []configs.Server
 	for i := range 3 + random.IntN(6) {
 		keys := configs.Server{
 			Name: fmt.Sprint("s", i), Weight: []int{0, 1, 1, 1, 2, 3, 7, 256}[random.IntN(8)],
 			Backup: random.IntN(5) == 0, MaxConn: []int{0, 0, 8, 20}[random.IntN(4)],
 		}
-		server := Server{Weight: keys.Weight, MaxConn: keys.MaxConn}
-		if keys.Weight == 0 {
-			server.Tier = TierUnused
-		} else if keys.Backup {
-			server.Tier = TierBackup
-		}
-		servers = append(servers, server)
-		candidates = append(candidates, balance.Candidate{Server: keys, Index: i})
+		servers = append(servers, keys)
+		candidates = append(candidates, balance.Candidate{Server: catalog.Server{Server: keys}, Index: i})
 		f.plane.table.loads.Server[farmID(i)].Living = random.Uint32N(8)
 	}
 	f.set(t, s, servers...)

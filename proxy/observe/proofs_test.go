@@ -47,9 +47,9 @@ virtual_ips:
 	}
 	services, _ := catalog.New(cfg)
 	r, log := &recorder{}, slog.New(slog.DiscardHandler)
-	web := Service{Service: services[0], Health: health.NewMonitor(services[0], health.Gateway{})}
+	web := &Service{Service: services[0], Health: health.NewMonitor(services[0], health.Gateway{})}
 	web.Report = func(e servers.Event) { r.events = append(r.events, e) }
-	o := New(r, []Service{web}, join.New(join.Config{}), status.NewEndLog(configs.LogConnectionsOff, log), nil, log)
+	o := New(r, []*Service{web}, join.New(join.Config{}), status.NewEndLog(configs.LogConnectionsOff, log), nil, log)
 
 	const first = 100
 	v := conn.View{ID: connection, FirstAnswer: first, Same: first, Seq: first, Cursor: [2]uint32{first, first}, Proving: true}

@@ -11,7 +11,7 @@ import (
 func (o *Observer) Packet(p conn.Packet) { o.ftp.Packet(p) }
 
 // noteTransfer passes the state of an FTP data connection to the ftp.Rewriter. It ignores other connections.
-func (o *Observer) noteTransfer(s *service, c conn.Conn) {
+func (o *Observer) noteTransfer(s *Service, c conn.Conn) {
 	if s.FTP.IsData(c.Destination.Port()) {
 		c.Differs = c.Differs && !s.dataRules.Unchecked
 		o.ftp.NoteData(c)
@@ -19,7 +19,7 @@ func (o *Observer) noteTransfer(s *service, c conn.Conn) {
 }
 
 // findTransfer calls noteTransfer for a connection that is still in the table.
-func (o *Observer) findTransfer(s *service, id conn.ID) {
+func (o *Observer) findTransfer(s *Service, id conn.ID) {
 	if !s.FTP.IsUsed() {
 		return
 	}
@@ -37,7 +37,7 @@ func (o *Observer) reportRejectedUpload(serviceID, serverID uint16) {
 
 // reportMissedUpload reports the servers that have missed part of an FTP upload, if a closed connection has carried one.
 // A stateful service has its own rules for missed data, and with one leg each upload reaches only one server.
-func (s *service) reportMissedUpload(c conn.Conn) {
+func (s *Service) reportMissedUpload(c conn.Conn) {
 	isMirrored := !s.Config.Stateful && s.Config.Legs == 2
 	isUpload := c.FromClient > 0 && s.FTP.IsData(c.Destination.Port())
 	if !isMirrored || !isUpload {
@@ -50,7 +50,7 @@ func (s *service) reportMissedUpload(c conn.Conn) {
 
 // missingUpload returns the servers that should have got an upload, but did not take part until its end. It returns
 // none if no server did, because the client has then got an error.
-func (s *service) missingUpload(c conn.Conn) (missing []int) {
+func (s *Service) missingUpload(c conn.Conn) (missing []int) {
 	tookPart := func(l conn.Leg) bool { return l.Lost == 0 }
 	if !slices.ContainsFunc(c.Legs, tookPart) {
 		return nil

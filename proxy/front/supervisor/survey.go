@@ -55,7 +55,8 @@ func (p *process) connection(c *control.Connection) Connection {
 
 func (p *process) ended(e *control.Ended) conn.Ended {
 	return conn.Ended{
-		Conn: p.connection(e.GetConnection()).Conn, End: conn.EndNamed(e.GetEnd()), Detail: e.GetDetail(), At: time.Unix(0, e.GetUnixNanos()),
+		Conn: p.connection(e.GetConnection()).Conn, At: time.Unix(0, e.GetUnixNanos()),
+		End: conn.EndNamed(e.GetEnd()), Detail: e.GetDetail(),
 	}
 }
 

@@ -16,7 +16,8 @@ func (s *service) Choose(caller front.Caller) (order []catalog.Server) {
 	request := balance.Request{Method: configs.Balance(now.settings.Balance), Client: caller.From.Addr()}
 	var candidates []balance.Candidate
 	for i, server := range now.servers {
-		candidates = append(candidates, balance.Candidate{Server: server.Server, Index: i, State: now.states[i], Legs: s.plane.Legs(server.ID)})
+		legs := s.plane.Legs(server.ID)
+		candidates = append(candidates, balance.Candidate{Server: server, Index: i, State: now.states[i], Legs: legs})
 		if uint32(server.ID) == now.settings.Primary {
 			request.Primary = i
 		}
@@ -24,7 +25,7 @@ func (s *service) Choose(caller front.Caller) (order []catalog.Server) {
 	s.turnsMu.Lock()
 	defer s.turnsMu.Unlock()
 	for _, picked := range balance.Pick(request, candidates, &s.turns) {
-		order = append(order, now.servers[picked.Index])
+		order = append(order, picked.Server)
 	}
 	return order
 }

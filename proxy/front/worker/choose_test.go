@@ -54,7 +54,9 @@ func TestChoose(t *testing.T) {
 
 func TestChooseByWeight(t *testing.T) {
 	const clients = 1000
-	for balance, spread := range map[configs.Balance]int{configs.BalanceRoundRobin: 0, configs.BalanceLeastConn: 0, configs.BalanceSource: 40} {
+	for balance, spread := range map[configs.Balance]int{
+		configs.BalanceRoundRobin: 0, configs.BalanceLeastConn: 0, configs.BalanceSource: 40,
+	} {
 		plane, settings := &recorder{}, settingsWith(balance, conn.ServerUp, conn.ServerUp, conn.ServerUp)
 		settings.Servers[0].Weight, settings.Servers[2].Weight = 4, 0
 		choose := chooser(plane)

@@ -338,7 +338,9 @@ func TestCrowd(t *testing.T) {
 func settingsWith(balance configs.Balance, states ...conn.ServerState) *control.Service {
 	s := &control.Service{Id: 7, DirectId: 8, Primary: 1, Balance: string(balance)}
 	for i, state := range states {
-		s.Servers = append(s.Servers, &control.Server{Id: uint32(i), Name: string(rune('a' + i)), Address: "10.9.0.11:22", State: state.String(), Weight: 1})
+		s.Servers = append(s.Servers, &control.Server{
+			Id: uint32(i), Name: string(rune('a' + i)), Address: "10.9.0.11:22", State: state.String(), Weight: 1,
+		})
 	}
 	return s
 }

@@ -69,6 +69,52 @@ func TestTestsInDocumentsExist(t *testing.T) {
 	}
 }
 
+// codeName matches what can only be a name in the code: group.report, statelessState, ServerUp or drop_leg.
+var codeName = regexp.MustCompile(`^(\w+(\.\w+)+|\w*[a-z][A-Z]\w*|[a-z]+(_[a-z]+)+)(\(\))?$`)
+
+// TestNamesInDocumentsExist finds functions, types and keys that the contributors' documents name, but the code has lost.
+func TestNamesInDocumentsExist(t *testing.T) {
+	known := namesInCode(t)
+	designs, _ := filepath.Glob("design/*.md") // the pattern is correct
+	for _, document := range append(designs, "ARCHITECTURE.md", "../CONTRIBUTING.md") {
+		snippets, err := snippet.Read(document)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, s := range snippets {
+			isUnknown := func(name string) bool { return !known[name] }
+			if codeName.MatchString(s.Text) && slices.ContainsFunc(identifier.FindAllString(s.Text, -1), isUnknown) {
+				t.Errorf("%s mentions %s, which does not exist", s.Place, s.Text)
+			}
+		}
+	}
+}
+
+// namesInCode returns the identifiers of Go and C, and the words in Go's literals, which include the configuration's keys.
+func namesInCode(t *testing.T) map[string]bool {
+	known := map[string]bool{}
+	add := func(text string) {
+		for _, name := range identifier.FindAllString(text, -1) {
+			known[name] = true
+		}
+	}
+	sources, _ := filepath.Glob("../proxy/bpf/*/*.[ch]") // the pattern is correct
+	for _, path := range sources {
+		add(readC(t, path))
+	}
+	parse(t, parser.SkipObjectResolution, func(_ string, f *ast.File) {
+		for node := range ast.Preorder(f) {
+			switch node := node.(type) {
+			case *ast.Ident:
+				add(node.Name)
+			case *ast.BasicLit:
+				add(node.Value)
+			}
+		}
+	})
+	return known
+}
+
 // anchors returns the anchors of a Markdown text's headings.
 func anchors(text string) (out []string) {
 	for _, match := range heading.FindAllStringSubmatch(text, -1) {

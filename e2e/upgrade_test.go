@@ -208,6 +208,13 @@ func reloadBetween(t *testing.T, builds [2]string) {
 // its records and its decisions. No connection may fail.
 func upgradeCluster(t *testing.T, builds [2]string) {
 	w := newWorld(t, lab.Options{}, "g2", "w1")
+	const steps = 6 // reloads, each with its patience
+	w.T = labtest.Limit(t, steps*patience)
+	dial := func(port int) *rig.Conn {
+		c := w.dial(lab.VIP4, port)
+		w.Must(c.SetDeadline(time.Now().Add(steps * patience)))
+		return c
+	}
 	config := rig.Config{Voters: []string{"g1", "w1", "g2"}, Services: []rig.Service{
 		{Name: "stateless", Ports: fmt.Sprint(statelessPort)},
 		{Name: "stateful", Ports: fmt.Sprint(statefulPort), Extra: "stateful: true"},
@@ -223,17 +230,17 @@ func upgradeCluster(t *testing.T, builds [2]string) {
 		w.Must(w.Launch(config, node))
 	}
 	w.Must(w.WaitUp(w.Ctx))
-	w.order("server", "drain", "drained/s2")
+	decided := "up" // the state of s2 in the last service
 
-	idle := []*rig.Conn{w.dial(lab.VIP4, statelessPort), w.dial(lab.VIP4, statefulPort)}
-	busy := []*talk{begin(w.dial(lab.VIP4, statelessPort), questions), begin(w.dial(lab.VIP4, statefulPort), endlessCount)}
+	var idle []*rig.Conn
+	busy := []*talk{begin(dial(statelessPort), questions), begin(dial(statefulPort), endlessCount)}
 	// goOn waits until the cluster is in sync and has kept its decisions. It adds connections, and sees the busy ones go on.
 	goOn := func() {
 		w.Helper()
 		w.Must(w.WaitActive(w.Ctx))
-		w.waitStates("s1 up, s2 up, s1 up, s2 up, s1 up, s2 drained")
+		w.waitStates("s1 up, s2 up, s1 up, s2 up, s1 up, s2 " + decided)
 		for _, port := range []int{statelessPort, statefulPort} {
-			c := w.dial(lab.VIP4, port)
+			c := dial(port)
 			w.echoes(c)
 			w.waitReplicated(c)
 			idle = append(idle, c)
@@ -241,6 +248,13 @@ func upgradeCluster(t *testing.T, builds [2]string) {
 		for _, talk := range busy {
 			w.Must(talk.reach(w.Ctx, talk.value()+10))
 		}
+	}
+	// decide makes a decision that the standby can learn only from the other build.
+	decide := func(command, state string) {
+		w.Helper()
+		w.order("server", command, "drained/s2")
+		decided = state
+		goOn()
 	}
 	for _, build := range []string{builds[1], builds[0]} {
 		for _, node := range config.Voters {
@@ -251,8 +265,10 @@ func upgradeCluster(t *testing.T, builds [2]string) {
 			w.Must(err)
 			if hasMixedGateways := node == "g1"; hasMixedGateways {
 				goOn()
+				decide("drain", "drained")
 				w.handOverExactly()
 				goOn()
+				decide("ready", "up")
 				w.cutOffUntilTakeover()
 			}
 		}

@@ -31,6 +31,7 @@ func TestGrow(t *testing.T) {
 	t.Parallel()
 	voters := []string{"g1", "g2", "w1"}
 	begin := func(t *testing.T) (*world, *rig.Conn) {
+		t.Parallel()
 		w := newWorld(t, lab.Options{}, "g2", "w1")
 		w.serve(rig.StartRedis)
 		w.start(w.twoNames())
@@ -65,6 +66,7 @@ func TestGrow(t *testing.T) {
 		w.Must(errors.Join(g2.Signal(unix.SIGTERM), g2.Wait(w.Ctx), w1.Signal(unix.SIGTERM), w1.Wait(w.Ctx)))
 		w.Until("the loss of the majority", func() error { return w.logged("virtual IP released", "virtual_ip=data") })
 		restart(w)
+		w.waitStates("s1 up, s2 up, r1 stale, r2 up") // until then no host has the virtual IP, and a client gives up ARP after 3 s
 		check(w, w.dialRedis(), "alone")
 		if _, err := os.Stat(w.Gateway.Host.File("state/votes")); err == nil {
 			t.Error("the votes remain, so a later cluster would continue from an obsolete record")

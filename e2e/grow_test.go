@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 )
 
@@ -18,6 +19,7 @@ import (
 func (w *world) twoNames(voters ...string) rig.Config {
 	return rig.Config{
 		Voters: voters, VIP: lab.VIP4.Next(), Services: []rig.Service{{Name: "web", Ports: "6379"}},
+		Timing: "{heartbeat: 200ms, lease: 4s}", // a stalled machine must not move only one of the addresses
 		Extra: fmt.Sprintf(`  - name: data
     addresses: [{address: %v/24, interface: eth0}]
     services:
@@ -63,8 +65,9 @@ func TestGrow(t *testing.T) {
 		w.Must(err)
 		check(w, c, "cluster")
 
-		w.Must(errors.Join(g2.Signal(unix.SIGTERM), g2.Wait(w.Ctx), w1.Signal(unix.SIGTERM), w1.Wait(w.Ctx)))
-		w.Until("the loss of the majority", func() error { return w.logged("virtual IP released", "virtual_ip=data") })
+		logStart := len(w.Gateway.Log()) // a slow start may have released the address before
+		w.Must(g2.Signal(unix.SIGTERM), g2.Wait(w.Ctx), w1.Signal(unix.SIGTERM), w1.Wait(w.Ctx))
+		labtest.WaitFor(w, func() bool { return strings.Contains(w.Gateway.Log()[logStart:], `released" virtual_ip=data`) })
 		restart(w)
 		w.waitStates("s1 up, s2 up, r1 stale, r2 up") // until then no host has the virtual IP, and a client gives up ARP after 3 s
 		check(w, w.dialRedis(), "alone")

@@ -77,9 +77,9 @@ func fillTable(dir string, slots, connections int) error {
 		Source: datapath.SourceClient, Legs: 2,
 		Servers: []datapath.Server{{Server: catalog.Server{Server: configs.Server{Address: lab.VIP4, Weight: 1}}}},
 	}})
-	layout := &replica.Layout{}
+	layout, constants := &replica.Layout{}, map[uint64]string{1: "CONN_OPEN", 2: "LEG_ESTABLISHED"}
 	for _, name := range slices.Sorted(maps.Keys(fieldsOfSlot(0))) {
-		layout.Fields = append(layout.Fields, &replica.Field{Name: name, Constants: map[uint64]string{1: "CONN_OPEN", 2: "LEG_ESTABLISHED"}})
+		layout.Fields = append(layout.Fields, &replica.Field{Name: name, Constants: constants})
 	}
 	for slot := slots - connections; slot < slots && err == nil; slot++ {
 		record, values := &replica.Record{Slot: uint32(slot)}, fieldsOfSlot(uint32(slot))

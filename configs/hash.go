@@ -12,7 +12,9 @@ import (
 // link, join), the paths of its secret and certificates, the names of its interfaces, and its notify commands.
 func (c *Config) Hash() string {
 	same := *c // a shallow copy, so the lists that change below are cloned first
-	same.Node, same.Admin, same.Log = Node{}, Admin{}, Log{}
+	same.Node = Node{}
+	same.Admin = Admin{}
+	same.Log = Log{}
 	if c.Cluster != nil {
 		same.Cluster = &Cluster{Voters: c.Cluster.Voters, Timing: c.Cluster.Timing}
 	}

@@ -45,7 +45,8 @@ func (m *Machine) updateContact(now time.Time) {
 	case reachesNobody:
 		m.contact = isolated
 	case m.contact == isolated && reachesSomebody:
-		m.contact, m.returnedAt = returned, now
+		m.contact = returned
+		m.returnedAt = now
 	}
 }
 

@@ -45,12 +45,16 @@ func (v *Voter) Answer(now int64, node string, r Request) (Answer, error) {
 			v.until = now
 		}
 	case sameBallot || r.Ballot > v.state.Promised && free:
-		granted, v.until = true, now+int64(v.lease)
+		granted = true
+		v.until = now + int64(v.lease)
 		if !sameBallot {
-			v.state.Promised, v.state.Grantee, v.dirty = r.Ballot, node, true
+			v.state.Promised = r.Ballot
+			v.state.Grantee = node
+			v.dirty = true
 		}
 		if r.Value != nil && r.Value.compare(v.state.Value) > 0 {
-			v.state.Value, v.dirty = *r.Value, true
+			v.state.Value = *r.Value
+			v.dirty = true
 		}
 	}
 	if err := v.save(); err != nil {

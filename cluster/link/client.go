@@ -94,7 +94,8 @@ func (s stream[Out, In]) keepOpen(ctx context.Context, to *callee) {
 		began := time.Now()
 		err := s.run(ctx, to)
 		if hasWorked := time.Since(began) > 2*to.opt.Timeout; hasWorked { // an attempt to open it ends much earlier
-			pause, failingSince = firstPause, time.Now()
+			pause = firstPause
+			failingSince = time.Now()
 			to.reported.Store(false)
 		}
 		isOutage := ctx.Err() == nil && time.Since(failingSince) > to.opt.Timeout

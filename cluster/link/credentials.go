@@ -125,7 +125,8 @@ func newCertificate(name string, ca *x509.Certificate, key crypto.Signer) (tls.C
 
 // issue signs the certificate c. It is valid from 1970 to 9999, because a node's clock may be wrong.
 func issue(c, by *x509.Certificate, public crypto.PublicKey, key crypto.Signer) (*x509.Certificate, error) {
-	c.NotBefore, c.NotAfter = time.Unix(0, 0), time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC)
+	c.NotBefore = time.Unix(0, 0)
+	c.NotAfter = time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC)
 	der, err := x509.CreateCertificate(rand.Reader, c, by, public, key)
 	if err != nil {
 		return nil, err

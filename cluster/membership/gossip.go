@@ -127,9 +127,13 @@ func (g *Gossip) startMemberlist(own netip.Addr) (*memberlist.Memberlist, error)
 	c.Keyring = keys
 	c.Logger = logger
 	c.Transport = sockets
-	c.Delegate, c.Events, c.Conflict = delegate{g}, delegate{g}, delegate{g}
-	c.BindAddr, c.BindPort = at.Addr().String(), sockets.GetAutoBindPort()
-	c.AdvertiseAddr, c.AdvertisePort = own.String(), c.BindPort
+	c.Delegate = delegate{g}
+	c.Events = delegate{g}
+	c.Conflict = delegate{g}
+	c.BindAddr = at.Addr().String()
+	c.BindPort = sockets.GetAutoBindPort()
+	c.AdvertiseAddr = own.String()
+	c.AdvertisePort = c.BindPort
 	list, err := memberlist.Create(c)
 	if err != nil {
 		return nil, fmt.Errorf("start gossip: %w", errors.Join(err, sockets.Shutdown()))
@@ -141,7 +145,8 @@ func (g *Gossip) startMemberlist(own netip.Addr) (*memberlist.Memberlist, error)
 // alarm does little harm, because a standby checks whether the virtual IP still replies before it takes over.
 func timing(t configs.Timing) *memberlist.Config {
 	c := memberlist.DefaultLANConfig()
-	c.ProbeInterval, c.ProbeTimeout = t.Heartbeat, t.Heartbeat/2
+	c.ProbeInterval = t.Heartbeat
+	c.ProbeTimeout = t.Heartbeat / 2
 	c.SuspicionMult = max(1, int(t.Lease/t.Heartbeat)-4)
 	c.GossipInterval = t.Heartbeat / 2
 	c.TCPTimeout = t.Lease // a longer attempt to join during an outage would delay the next one

@@ -76,7 +76,8 @@ func (s *Server) connections(_ context.Context, f ConnFilter) (out Connections, 
 		first, out.More = first[:kept], out.More+len(first)-kept
 	}
 	err = f.find(s.backend, func(c status.Connection) {
-		if first = append(first, c); len(first) == 2*maxConnections {
+		first = append(first, c)
+		if len(first) == 2*maxConnections {
 			trim()
 		}
 	})

@@ -67,7 +67,8 @@ func compile(schemas []string) ([]byte, error) {
 // generate runs a plugin and writes the files that it returns.
 func generate(plugin string, request []byte) error {
 	cmd := exec.Command("go", "tool", plugin)
-	cmd.Stdin, cmd.Stderr = bytes.NewReader(request), os.Stderr
+	cmd.Stdin = bytes.NewReader(request)
+	cmd.Stderr = os.Stderr
 	output, err := cmd.Output()
 	if err != nil {
 		return err

@@ -60,7 +60,8 @@ func Steps(path string) ([]Step, error) {
 func (s Step) Missing(got string) string {
 	rest := strings.Split(got, "\n")
 	for want := range strings.Lines(s.Output) {
-		if want = squeeze(want); want == "" {
+		want = squeeze(want)
+		if want == "" {
 			continue
 		}
 		pattern := regexp.MustCompile("^" + strings.ReplaceAll(regexp.QuoteMeta(want), `\.\.\.`, ".*") + "$")

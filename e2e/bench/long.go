@@ -51,7 +51,8 @@ func countSeconds(ctx context.Context, to target, length time.Duration) (counts 
 		var total int
 		total, err = openedBy(to.client)
 		counts = append(counts, float64(total-former)/time.Since(since).Seconds())
-		former, since = total, time.Now()
+		former = total
+		since = time.Now()
 		fmt.Printf("%s, second %d: %.0f\n", to.name, len(counts), counts[len(counts)-1])
 	}
 	return counts, errors.Join(err, <-ended)

@@ -210,7 +210,8 @@ func download(r io.Reader, begun chan<- bool, pause *time.Duration) error {
 		if _, err := io.CopyN(check, r, min(part, file.Size-check.Bytes)); err != nil {
 			return fmt.Errorf("after %d of %d bytes: %w", check.Bytes, file.Size, err)
 		}
-		*pause, last = max(*pause, time.Since(last)), time.Now()
+		*pause = max(*pause, time.Since(last))
+		last = time.Now()
 		if check.Bytes/part == file.Size/part/3 {
 			close(begun)
 		}

@@ -37,7 +37,8 @@ func (s *stage) outlive() error {
 				cancel()
 				return errors.Join(err, <-restarted)
 			}
-			answers, pause = answers+1, max(pause, time.Since(began))
+			answers = answers + 1
+			pause = max(pause, time.Since(began))
 			time.Sleep(10 * time.Millisecond)
 		}
 		if err := <-restarted; err != nil {

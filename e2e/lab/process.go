@@ -35,7 +35,8 @@ func (h *Host) Start(name string, cmd *exec.Cmd) (*Process, error) {
 		return nil, err
 	}
 	defer log.Close()
-	cmd.Stdout, cmd.Stderr = log, log
+	cmd.Stdout = log
+	cmd.Stderr = log
 	// The kernel sends Pdeathsig when the thread that started the program ends. Threads on which Do
 	// has run do not end before this process.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: unix.SIGKILL}
@@ -181,7 +182,8 @@ func (h *Host) kill(match func(pid int) bool) error {
 		}
 		// A process leaves the list with its first thread. Its sockets and locks remain until its last thread has ended.
 		maps.DeleteFunc(killed, func(pid int, _ bool) bool { return strings.Trim(threadStates(pid), "ZX") == "" })
-		if sig = unix.SIGKILL; len(killed) > 0 {
+		sig = unix.SIGKILL
+		if len(killed) > 0 {
 			return fmt.Errorf("%d are left", len(killed))
 		}
 		return err

@@ -80,7 +80,8 @@ func (b *Browser) openTab(ctx context.Context) error {
 
 // Close closes the pipes, which ends the browser.
 func (b *Browser) Close() {
-	_, _ = b.commands.Close(), b.messages.Close()
+	_ = b.commands.Close()
+	_ = b.messages.Close()
 }
 
 // Call sends a command to the tab, and decodes its answer into result unless that is nil.

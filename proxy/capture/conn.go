@@ -61,12 +61,15 @@ func (c *followed) noteAnswer(l int, s *segment) {
 	case s.has(flagSYN) && !c.isFirstHandshake(l, s):
 		c.close() // the leg joins, and gets other numbers
 	case s.has(flagSYN) && !leg.hasSent:
-		leg.hasSynAck, leg.sent = true, s.seq+1
+		leg.hasSynAck = true
+		leg.sent = s.seq + 1
 		if other.hasSynAck && !other.hasSent {
 			c.begin(c.wiring.FirstRequest, [2]uint32{c.legs[0].sent, c.legs[1].sent}, false)
 		}
 	case len(s.data) > 0 && (!leg.hasSent || conn.Before(leg.sent, s.end())):
-		leg.hasSent, leg.sent, leg.last.isLevel = true, s.end(), false
+		leg.hasSent = true
+		leg.sent = s.end()
+		leg.last.isLevel = false
 	}
 }
 
@@ -158,7 +161,8 @@ func (c *followed) addToStreams(l int, s *segment) {
 	p := piece{seq: s.seq, data: s.data}
 	switch {
 	case s.has(flagRST):
-		p.data, p.end = nil, Reset
+		p.data = nil
+		p.end = Reset
 	case s.has(flagFIN):
 		p.end = Fin
 	}

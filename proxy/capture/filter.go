@@ -36,7 +36,8 @@ func filter(servers []Server, ignoredInterfaces []int) []bpf.Instruction {
 		bpf.LoadAbsolute{Off: 6, Size: 1},
 		bpf.LoadConstant{Dst: bpf.RegX, Val: ip6Header},
 	}
-	ip4, ip6 = append(ip4, storeEnds(12, 16)...), append(ip6, storeEnds(20, 36)...)
+	ip4 = append(ip4, storeEnds(12, 16)...)
+	ip6 = append(ip6, storeEnds(20, 36)...)
 	ip4 = append(ip4, bpf.Jump{Skip: uint32(len(ip6))})
 
 	program := []bpf.Instruction{bpf.LoadExtension{Num: bpf.ExtInterfaceIndex}}

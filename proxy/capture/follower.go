@@ -31,7 +31,8 @@ func (f *follower) record(r Record) { f.records = append(f.records, r) }
 
 // flush returns the new records.
 func (f *follower) flush() (records []Record) {
-	records, f.records = f.records, nil
+	records = f.records
+	f.records = nil
 	return records
 }
 

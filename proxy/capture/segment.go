@@ -52,8 +52,11 @@ func parse(packet []byte, isToServer bool) (s segment, ok bool) {
 	}
 	s.source = netip.AddrPortFrom(from, binary.BigEndian.Uint16(tcp))
 	s.server = netip.AddrPortFrom(to, binary.BigEndian.Uint16(tcp[2:]))
-	s.seq, s.ack = binary.BigEndian.Uint32(tcp[4:]), binary.BigEndian.Uint32(tcp[8:])
-	s.isToServer, s.flags, s.data = isToServer, tcp[13], tcp[header:]
+	s.seq = binary.BigEndian.Uint32(tcp[4:])
+	s.ack = binary.BigEndian.Uint32(tcp[8:])
+	s.isToServer = isToServer
+	s.flags = tcp[13]
+	s.data = tcp[header:]
 	if !isToServer {
 		s.source, s.server = s.server, s.source
 	}
@@ -69,11 +72,15 @@ func parseIP(packet []byte) (from, to netip.Addr, tcp []byte) {
 		if packet[9] != unix.IPPROTO_TCP || isFragment {
 			return from, to, nil
 		}
-		from, to = netip.AddrFrom4([4]byte(packet[12:])), netip.AddrFrom4([4]byte(packet[16:]))
-		header, length = int(packet[0]&0xf)*4, int(binary.BigEndian.Uint16(packet[2:]))
+		from = netip.AddrFrom4([4]byte(packet[12:]))
+		to = netip.AddrFrom4([4]byte(packet[16:]))
+		header = int(packet[0]&0xf) * 4
+		length = int(binary.BigEndian.Uint16(packet[2:]))
 	case len(packet) >= ip6Header && packet[0]>>4 == 6 && packet[6] == unix.IPPROTO_TCP:
-		from, to = netip.AddrFrom16([16]byte(packet[8:])), netip.AddrFrom16([16]byte(packet[24:]))
-		header, length = ip6Header, ip6Header+int(binary.BigEndian.Uint16(packet[4:]))
+		from = netip.AddrFrom16([16]byte(packet[8:]))
+		to = netip.AddrFrom16([16]byte(packet[24:]))
+		header = ip6Header
+		length = ip6Header + int(binary.BigEndian.Uint16(packet[4:]))
 	}
 	if header > length || length > len(packet) {
 		return from, to, nil

@@ -91,7 +91,8 @@ func (s *stream) acknowledge(ack uint32) {
 // end gives the stream its last record, unless it has one.
 func (s *stream) end(kind Kind) {
 	if !s.hasEnded {
-		s.hasEnded, s.held = true, nil
+		s.hasEnded = true
+		s.held = nil
 		s.emit(kind, nil)
 	}
 }

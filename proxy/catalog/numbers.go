@@ -90,7 +90,8 @@ func Number(services []*Service, table Table, path string, log *slog.Logger) err
 	}
 	now := numbers{number(names, was.Services, usedServices), number(keys, was.Servers, usedServers)}
 	for _, s := range services {
-		s.ID, s.DirectID = now.Services[s.Name], now.Services[s.directKey()]
+		s.ID = now.Services[s.Name]
+		s.DirectID = now.Services[s.directKey()]
 		for i, server := range s.Servers {
 			s.Servers[i].ID = now.Servers[s.key(server)]
 		}
@@ -130,7 +131,8 @@ func hasNew(keys []string, have map[string]uint16) bool {
 
 // usedIn returns the IDs that the connections in a table have.
 func usedIn(table Table) (services, servers map[uint16]bool, err error) {
-	services, servers = map[uint16]bool{}, map[uint16]bool{}
+	services = map[uint16]bool{}
+	servers = map[uint16]bool{}
 	err = table.Connections(func(c conn.Conn) bool {
 		services[c.Service] = true
 		for _, leg := range c.Legs {

@@ -81,7 +81,8 @@ func (k *Keeper) Serve(service uint16) error {
 		delete(k.kept, slot)
 		if id, _, isLive := k.table.Find(slot, each.First); isLive && each.isComplete() {
 			if err := k.joiner.Import(id, service, each.Checkpoint); err != nil {
-				first, refused = cmp.Or(first, err), refused+1
+				first = cmp.Or(first, err)
+				refused = refused + 1
 			}
 		}
 		clear(each.State)
@@ -171,7 +172,8 @@ func (k *Keeper) Count(service uint16) (checkpoints, size int) {
 	defer k.mu.Unlock()
 	for _, each := range k.kept {
 		if each.service == service {
-			checkpoints, size = checkpoints+1, size+each.size
+			checkpoints = checkpoints + 1
+			size = size + each.size
 		}
 	}
 	return checkpoints, size

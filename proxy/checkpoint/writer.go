@@ -28,7 +28,8 @@ func (w *writer) add(checkpoint join.Checkpoint) {
 			Slot: checkpoint.Slot, FromClient: checkpoint.First[0], ToClient: checkpoint.First[1],
 			Size: uint32(size), Offset: uint32(offset), Data: data,
 		})
-		if w.size += partHeader + len(data); w.size >= batchSize {
+		w.size += partHeader + len(data)
+		if w.size >= batchSize {
 			w.flush()
 		}
 	}
@@ -39,5 +40,6 @@ func (w *writer) flush() {
 	if len(w.parts) > 0 && !w.isStopped {
 		w.isStopped = !w.yield(replica.Append(nil, &replica.Batch{Sessions: w.parts}))
 	}
-	w.parts, w.size = nil, 0
+	w.parts = nil
+	w.size = 0
 }

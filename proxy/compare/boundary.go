@@ -65,7 +65,8 @@ func (b *boundaries) dropFramer() {
 	if b.kind == configs.BoundaryHTTP {
 		b.kind = configs.BoundaryNone
 	}
-	b.turn, b.atEnd = nil, false
+	b.turn = nil
+	b.atEnd = false
 }
 
 func (b *boundaries) mayCome() bool { return b.kind != configs.BoundaryNone }
@@ -139,7 +140,8 @@ func (b *boundaries) noteProven(data []byte, unseen int) {
 	for len(data)+unseen > 0 {
 		var n int
 		n, b.atEnd = b.frame(&b.responses, data, unseen)
-		data, unseen = data[min(n, len(data)):], max(0, unseen-n)
+		data = data[min(n, len(data)):]
+		unseen = max(0, unseen-n)
 	}
 	b.requests.Remove(b.responses.Count())
 	if b.responses.Lost() {
@@ -207,7 +209,9 @@ func (c *Conn) nextBoundary() *conn.Command {
 	twin, twinLost := c.responseEnds(1 - v.Source)
 	for i := min(len(source), len(twin)) - 1; i >= 0; i-- {
 		verdict := c.verdict(conn.CommandSame)
-		verdict.At[v.Source], verdict.At[1-v.Source], verdict.Floor = source[i], twin[i], source[i]
+		verdict.At[v.Source] = source[i]
+		verdict.At[1-v.Source] = twin[i]
+		verdict.Floor = source[i]
 		clientHasIt := v.Source == v.Primary || !conn.Before(v.Delivered, source[i])
 		if clientHasIt && c.findSums(verdict) {
 			return verdict
@@ -225,7 +229,8 @@ func (c *Conn) responseEnds(leg int) (ends []uint32, lost bool) {
 	for from, to := c.view.Same, c.view.Cursor[leg]; conn.Before(from, to) && !framer.Lost(); {
 		part, unseen := c.copies[leg].next(from, to)
 		n, ended := c.bounds.frame(&framer, part.data, unseen)
-		if from += uint32(n); ended {
+		from += uint32(n)
+		if ended {
 			ends = append(ends, from)
 		}
 	}

@@ -27,7 +27,8 @@ func (k *Key) Sum(seq uint32, data []byte) (sum uint64) {
 		var block [BlockSize]byte
 		copy(block[skip:], data[:n])
 		sum += k.sumBlock(&block, seq)
-		seq, data = seq+uint32(n), data[n:]
+		seq = seq + uint32(n)
+		data = data[n:]
 	}
 	return sum
 }

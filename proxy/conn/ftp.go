@@ -30,7 +30,8 @@ type Packet struct {
 
 // Clone returns a copy of the packet that remains valid after the handler of the event has returned.
 func (p Packet) Clone() Packet {
-	p.Headers, p.Payload = slices.Clone(p.Headers), slices.Clone(p.Payload)
+	p.Headers = slices.Clone(p.Headers)
+	p.Payload = slices.Clone(p.Payload)
 	return p
 }
 

@@ -45,12 +45,15 @@ func (s *Service) Direct(id uint16) Service {
 
 // useStandIns replaces the servers by their stand-ins.
 func (s *Service) useStandIns() {
-	s.Source, s.ProxyHeader = SourceVIP, 2
+	s.Source = SourceVIP
+	s.ProxyHeader = 2
 	s.Servers = slices.Clone(s.Servers)
 	for i := range s.Servers {
 		server := &s.Servers[i]
 		server.MoreSources = nil
-		server.behind, server.Address, server.Interface = server.Address, ticket.StandIn(server.ID), loopbackIndex
+		server.behind = server.Address
+		server.Address = ticket.StandIn(server.ID)
+		server.Interface = loopbackIndex
 		server.Source = ticket.LegSource
 	}
 }
@@ -84,9 +87,12 @@ const orphanKeepAlive = 500 * time.Millisecond
 // orphan gives the client of a connection an address that no socket has. This gateway's worker may use the original one.
 func (e *planeEntry) orphan(slot uint32) {
 	address := orphans.Addr().As4()
-	address[2], address[3] = byte(slot>>8), byte(slot)
+	address[2] = byte(slot >> 8)
+	address[3] = byte(slot)
 	end := &e.End[conn.Client]
-	end.To.Dst.Word, end.To.Dport = conn.WordsOf(netip.AddrFrom4(address)), end.To.Sport // the door's port is privileged
+	// the door's port is privileged
+	end.To.Dst.Word = conn.WordsOf(netip.AddrFrom4(address))
+	end.To.Dport = end.To.Sport
 	end.Hop.Ifindex = uint32(loopbackIndex)
 }
 

@@ -25,7 +25,8 @@ func (d *Datapath) FindLeg(source, server netip.AddrPort) (Wiring, bool) {
 	to := conn.TupleBetween(source, server)
 	slot, ok := d.ports.ownerOf(source)
 	if f := d.table.flows.find(to.Reverse()); f != noFlow {
-		slot, ok = f.slot(), true
+		slot = f.slot()
+		ok = true
 	}
 	if !ok {
 		return Wiring{}, false
@@ -41,7 +42,8 @@ func (d *Datapath) FindLeg(source, server netip.AddrPort) (Wiring, bool) {
 		w.State = conn.StateClosed
 	}
 	for l, leg := range e.Conn.Leg {
-		w.ToServer[l], w.FromServer[l] = leg.ToServer.After, leg.FromServer.After
+		w.ToServer[l] = leg.ToServer.After
+		w.FromServer[l] = leg.FromServer.After
 	}
 	hasThisLeg := e.End[0].To == to || e.End[1].To == to
 	return w, hasThisLeg && len(w.Legs) == 2

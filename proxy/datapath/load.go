@@ -21,7 +21,8 @@ func (book *serviceBook) setMaxConns(s *Service) {
 	limit := s.MaxConn
 	for _, server := range s.Servers {
 		if s.Stateful && server.MaxConn > 0 { // each connection needs a leg there, so this limits the service
-			limit, server.MaxConn = min(cmp.Or(limit, server.MaxConn), server.MaxConn), 0
+			limit = min(cmp.Or(limit, server.MaxConn), server.MaxConn)
+			server.MaxConn = 0
 		}
 		if !s.isExempt {
 			atomic.StoreUint32(&book.table.globals.MaxLegs[server.ID], uint32(server.MaxConn))
@@ -30,7 +31,8 @@ func (book *serviceBook) setMaxConns(s *Service) {
 	was, now := &book.table.globals.Limits[s.ID], planeLimits{Connections: uint32(limit), PerClient: uint32(s.MaxConnPerClient)}
 	now.IsExempt = uint32(conn.Flag(s.isExempt))
 	countsOthers := (was.PerClient == 0) != (now.PerClient == 0) || was.IsExempt != now.IsExempt
-	if *was = now; countsOthers {
+	*was = now
+	if countsOthers {
 		book.table.marks.touchLiving()
 	}
 }

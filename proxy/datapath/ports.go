@@ -323,7 +323,8 @@ func (book *portBook) claim(slot uint32, e *planeEntry) {
 		}
 		atomic.StoreUint32(p.owner(), slot+1)
 		last := &p.bank.Port[p.place()].Last
-		last.Seq, last.Ts = e.LastSeq, e.LastTs
+		last.Seq = e.LastSeq
+		last.Ts = e.LastTs
 		p.mark(e.isLiving())
 	}
 }

@@ -20,7 +20,8 @@ type timer struct {
 }
 
 func (t *timers) init(slots int) {
-	t.heap, t.place = outsideHeap[timer](slots)[:0], outsideHeap[int32](slots)
+	t.heap = outsideHeap[timer](slots)[:0]
+	t.place = outsideHeap[int32](slots)
 }
 
 // set starts or replaces the timer of a slot.
@@ -53,7 +54,8 @@ func (t *timers) Less(i, j int) bool { return int32(t.heap[i].due-t.heap[j].due)
 
 func (t *timers) Swap(i, j int) {
 	t.heap[i], t.heap[j] = t.heap[j], t.heap[i]
-	t.place[t.heap[i].slot], t.place[t.heap[j].slot] = int32(i+1), int32(j+1)
+	t.place[t.heap[i].slot] = int32(i + 1)
+	t.place[t.heap[j].slot] = int32(j + 1)
 }
 
 func (t *timers) Push(x any) {
@@ -63,6 +65,7 @@ func (t *timers) Push(x any) {
 
 func (t *timers) Pop() any {
 	last := t.heap[len(t.heap)-1]
-	t.heap, t.place[last.slot] = t.heap[:len(t.heap)-1], 0
+	t.heap = t.heap[:len(t.heap)-1]
+	t.place[last.slot] = 0
 	return last
 }

@@ -23,7 +23,8 @@ var errWrongAnswer = errors.New("wrong answer")
 func converse(conn io.ReadWriter, cfg Config) (captured string, err error) {
 	request, read := cfg.Send, readExpected
 	if cfg.HTTP != nil {
-		request, read = httpRequest(cfg.HTTP), readResponse
+		request = httpRequest(cfg.HTTP)
+		read = readResponse
 	}
 	if _, err := io.WriteString(conn, request); err != nil {
 		return "", fmt.Errorf("send: %w", err)

@@ -43,7 +43,8 @@ func (m *Monitor) with(server int, do func(*serverState)) {
 func (m *Monitor) Inherit(former servers.Health) {
 	isKept := m.service.Servers[former.Server].Origin == catalog.Kept
 	m.with(former.Server, func(s *serverState) {
-		s.finding, s.isKnown = former, isKept
+		s.finding = former
+		s.isKnown = isKept
 		switch {
 		case !former.Up && isKept:
 			s.health.state = down
@@ -66,7 +67,8 @@ func (m *Monitor) TakeOver() {
 	for server := range m.states {
 		m.with(server, func(s *serverState) {
 			if s.isUpElsewhere && s.health.state.isDown() {
-				s.health, s.takenOverAt = counter{state: guessedDown}, time.Now()
+				s.health = counter{state: guessedDown}
+				s.takenOverAt = time.Now()
 				m.CheckNow(server)
 			}
 		})
@@ -157,9 +159,11 @@ func (m *Monitor) findingOf(r Result) servers.Health {
 	finding := servers.Health{Service: m.service.Index, Server: r.Server}
 	switch {
 	case r.Err != nil:
-		finding.Reason, finding.Declines = fmt.Sprintf("health check failed: %v", r.Err), m.saysNo(r.Err)
+		finding.Reason = fmt.Sprintf("health check failed: %v", r.Err)
+		finding.Declines = m.saysNo(r.Err)
 	case !r.Answered && m.states[r.Server].hang.isRecent():
-		finding.Reason, finding.Hangs = "it accepts connections but does not answer them", true
+		finding.Reason = "it accepts connections but does not answer them"
+		finding.Hangs = true
 	default:
 		finding.Up = true
 	}

@@ -54,7 +54,8 @@ func NewMonitor(s *catalog.Service, gateway Gateway) *Monitor {
 		addrs = append(addrs, checkedAddr(s.Config, s.ServerAddr(i)))
 	}
 	m.checker = New(cfg, addrs, m.report)
-	cfg.Dialer, cfg.IsPaused = net.Dialer{}, gateway.IsStandby
+	cfg.Dialer = net.Dialer{}
+	cfg.IsPaused = gateway.IsStandby
 	m.reacher = New(cfg, addrs, m.countReach)
 	for i := range m.states {
 		m.states[i].finding = servers.Health{Service: s.Index, Server: i, Up: true}

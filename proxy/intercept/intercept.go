@@ -92,7 +92,8 @@ func (in *Interceptor) Close() error {
 	for _, fd := range slices.Concat(in.listeners, in.frontListeners) {
 		errs = append(errs, unix.Close(fd))
 	}
-	in.listeners, in.frontListeners = nil, nil
+	in.listeners = nil
+	in.frontListeners = nil
 	return errors.Join(errs...)
 }
 
@@ -139,7 +140,8 @@ func listenAll(backlog int, prepare func(fd int) error) (listeners []int, err er
 func listen(local netip.Addr, backlog int, prepare func(fd int) error) (fd int, err error) {
 	family, at := unix.AF_INET, unix.Sockaddr(&unix.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}})
 	if local.Is6() {
-		family, at = unix.AF_INET6, &unix.SockaddrInet6{Addr: local.As16()}
+		family = unix.AF_INET6
+		at = &unix.SockaddrInet6{Addr: local.As16()}
 	}
 	fd, err = unix.Socket(family, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, unix.IPPROTO_TCP)
 	if err != nil {

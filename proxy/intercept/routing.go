@@ -91,11 +91,13 @@ func rules(family int, to []Destination) (out []netlink.Rule) {
 		r.IPProto = unix.IPPROTO_TCP
 		r.Dport = netlink.NewRulePortRange(d.Ports.First, d.Ports.Last)
 		r.Table = routingTable
-		out, hasFront = append(out, r), hasFront || d.HasFront
+		out = append(out, r)
+		hasFront = hasFront || d.HasFront
 	}
 	if hasFront {
 		r := newRule(family, rulePriority)
-		r.Mark, r.Table = datapath.ErrorMark, routingTable
+		r.Mark = datapath.ErrorMark
+		r.Table = routingTable
 		out = append(out, r)
 	}
 	if len(out) == 0 {

@@ -80,7 +80,8 @@ func (in *Interceptor) SetDestinations(virtual, routed []Destination) error {
 	}
 	in.table.mu.Lock()
 	defer in.table.mu.Unlock()
-	if in.table.rules = rules; len(rules) == 0 {
+	in.table.rules = rules
+	if len(rules) == 0 {
 		return removeTable()
 	}
 	_, err := ensureTable(rules)
@@ -109,7 +110,8 @@ func newRules(all []Destination, listener netip.AddrPort, ifLocal bool) (rules [
 	seen := map[Destination]bool{}
 	for _, d := range all {
 		if d.Address.Is4() == listener.Addr().Is4() && !seen[d] {
-			to, seen[d] = append(to, d), true
+			to = append(to, d)
+			seen[d] = true
 		}
 	}
 	for part := range slices.Chunk(to, perRule) {

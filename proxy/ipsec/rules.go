@@ -66,7 +66,8 @@ func setRules(all Policies, from string) error {
 // setRulesOf makes the kernel have exactly these rules for the IP version of an address.
 func setRulesOf(version netip.Addr, want []netlink.Rule) error {
 	end := newRule(version)
-	end.Priority, end.Type = endPriority, unix.FR_ACT_NOP
+	end.Priority = endPriority
+	end.Type = unix.FR_ACT_NOP
 	prohibit := &netlink.Route{
 		Dst: ipNet(Anywhere(version).Addresses), Table: prohibitedTable, Type: unix.RTN_PROHIBIT, Protocol: routingProtocol,
 	}
@@ -127,7 +128,9 @@ func (all Policies) rules(version netip.Addr, from string) (out []netlink.Rule) 
 			continue
 		}
 		r := newRule(version)
-		r.IifName, r.Sport, r.Dport = from, portRange(p.Local.Ports), portRange(p.Remote.Ports)
+		r.IifName = from
+		r.Sport = portRange(p.Local.Ports)
+		r.Dport = portRange(p.Remote.Ports)
 		if p.ForbidsPlaintext {
 			r.Table = prohibitedTable
 		} else {
@@ -136,7 +139,8 @@ func (all Policies) rules(version netip.Addr, from string) (out []netlink.Rule) 
 		for _, r.Src = range networks(p.Local.Addresses) {
 			for _, r.Dst = range networks(p.Remote.Addresses) {
 				if !seen[selectorOf(r)] {
-					out, seen[selectorOf(r)] = append(out, r), true
+					out = append(out, r)
+					seen[selectorOf(r)] = true
 				}
 			}
 		}
@@ -153,7 +157,8 @@ func isSame(a, b netlink.Rule) bool { return selectorOf(a) == selectorOf(b) && a
 
 func newRule(version netip.Addr) netlink.Rule {
 	r := netlink.NewRule()
-	r.Family, r.Protocol = nl.GetIPFamily(version.AsSlice()), routingProtocol
+	r.Family = nl.GetIPFamily(version.AsSlice())
+	r.Protocol = routingProtocol
 	return *r
 }
 

@@ -54,7 +54,8 @@ func (j *Joiner) keepWithinBudget(c *tracked) {
 		c.held = queue{}
 	} else {
 		c.session.Abandon(overBudget)
-		c.streams[session.Requests].ahead, c.streams[session.Answers].ahead = queue{}, queue{}
+		c.streams[session.Requests].ahead = queue{}
+		c.streams[session.Answers].ahead = queue{}
 		j.markDue(c)
 	}
 	j.charge(c)

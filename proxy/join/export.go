@@ -86,7 +86,8 @@ func (c *tracked) checkpoint() Checkpoint {
 			e.barred = append(e.barred, c.service.FullName(i))
 		}
 	}
-	c.isExported, c.exportedBars = true, len(c.retry.barred)
+	c.isExported = true
+	c.exportedBars = len(c.retry.barred)
 	return Checkpoint{Slot: c.id.Slot, First: c.first, State: codec.Encode(e.transcode)}
 }
 
@@ -151,7 +152,11 @@ func (c *tracked) restore(state []byte) error {
 	if err != nil {
 		return err
 	}
-	c.session, c.streams, c.held, c.isTrial, c.joins = restored, e.streams, e.held, e.isTrial, e.joins
+	c.session = restored
+	c.streams = e.streams
+	c.held = e.held
+	c.isTrial = e.isTrial
+	c.joins = e.joins
 	c.casualties = e.casualties
 	if _, isKnown := Reasons[e.reason]; isKnown {
 		c.retry.reason = e.reason
@@ -193,7 +198,8 @@ func (j *Joiner) Changed(maxCount, maxBytes int) (checkpoints []Checkpoint) {
 		default:
 			checkpoint := c.checkpoint()
 			checkpoints = append(checkpoints, checkpoint)
-			maxCount, maxBytes = maxCount-1, maxBytes-len(checkpoint.State)
+			maxCount = maxCount - 1
+			maxBytes = maxBytes - len(checkpoint.State)
 		}
 		c.change = unchanged
 		return true

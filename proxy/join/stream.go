@@ -59,7 +59,8 @@ func (q *queue) firstRange() (numbers [2]uint32) {
 func (q *queue) pop() conn.Segment {
 	s := q.segments[0]
 	q.size -= len(s.Data)
-	if q.segments = q.segments[1:]; q.isEmpty() {
+	q.segments = q.segments[1:]
+	if q.isEmpty() {
 		q.segments = nil
 	}
 	return s
@@ -137,6 +138,7 @@ func (st *stream) planSkip(s *session.Session, d session.Direction) bool {
 	if st.isSkipping || opaque < minSkip {
 		return false
 	}
-	st.skipTo, st.isSkipping = st.next+uint32(min(opaque, maxSkip)), true
+	st.skipTo = st.next + uint32(min(opaque, maxSkip))
+	st.isSkipping = true
 	return true
 }

@@ -24,7 +24,8 @@ func (t *Table) readForPlane() error {
 	t.ForPlane = map[netip.Prefix]datapath.Route{}
 	if !t.hasTooManyRoutes {
 		all, err := routeMTUs()
-		if t.hasTooManyRoutes = errors.Is(err, errTooManyRoutes); err != nil && !t.hasTooManyRoutes {
+		t.hasTooManyRoutes = errors.Is(err, errTooManyRoutes)
+		if err != nil && !t.hasTooManyRoutes {
 			return fmt.Errorf("list routes: %w", err)
 		}
 		maps.Copy(t.ForPlane, narrowRoutes(all))

@@ -66,7 +66,8 @@ const (
 // Do executes a command and returns its effects. It refuses a command with an error, which wraps ErrLastServer,
 // ErrNotReady or ErrUnconfirmed if that is the cause. The decisions then stay as they are.
 func (g *Group) Do(now time.Time, c Command) ([]Effect, error) {
-	g.now, g.pause = now, 0
+	g.now = now
+	g.pause = 0
 	p, err := g.plan(c)
 	if err != nil {
 		return nil, err
@@ -140,7 +141,8 @@ func (g *Group) promote(i int) {
 		r.Primary = g.names[i]
 		for o := range r.Servers {
 			if r.Servers[o].Stale == nil {
-				r.Servers[o].Doubtful, r.Servers[o].Missed = nil, nil
+				r.Servers[o].Doubtful = nil
+				r.Servers[o].Missed = nil
 				r.Servers[o].Stale = &Note{"another server was promoted by the operator and has other data", g.now}
 			}
 		}

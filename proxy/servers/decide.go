@@ -148,7 +148,8 @@ func (g *Group) inSync(i int) ServerDecisions {
 	r := ServerDecisions{Name: g.names[i], Services: map[string]ProgramDecisions{}}
 	for v, s := range g.catalog {
 		p := g.programDecisions(v, i)
-		if p.Identity = g.program(v, i).identity; p != (ProgramDecisions{}) {
+		p.Identity = g.program(v, i).identity
+		if p != (ProgramDecisions{}) {
 			r.Services[s.Name] = p
 		}
 	}

@@ -36,7 +36,8 @@ func (d *doubtProgress) noteWrite(r *Decisions) {
 	case !r.hasDoubt():
 		d.state = noDoubt
 	case d.state == noDoubt:
-		d.state, d.number = doubtWritten, r.Number
+		d.state = doubtWritten
+		d.number = r.Number
 	}
 }
 

@@ -107,13 +107,17 @@ func findingOf(s *state.Service, p Prognosis) (f Finding, ok bool) {
 	case s.IsStandby || p.Survives.IsAsConfigured():
 		return Finding{}, false
 	case s.Protection.Out && triesServersThatAreDown:
-		kind, problem = NoHealthyServer, "has no healthy server, so new clients try those that are down"
+		kind = NoHealthyServer
+		problem = "has no healthy server, so new clients try those that are down"
 	case s.Protection.Out:
-		kind, problem = Outage, "cannot serve new clients"
+		kind = Outage
+		problem = "cannot serve new clients"
 	case p.Survives == SurvivalUnverified:
-		kind, problem = Unverified, "may not survive the loss of a server"
+		kind = Unverified
+		problem = "may not survive the loss of a server"
 	case p.Survives == SurvivalPartly:
-		kind, problem = UnprotectedConnections, "would survive the loss of a server only in part"
+		kind = UnprotectedConnections
+		problem = "would survive the loss of a server only in part"
 	}
 	return Finding{Kind: kind, Service: s.Name, Text: fmt.Sprintf("service %s %s: %s. To fix it: %s", s.Name, problem, p.Reason, p.Help)}, true
 }

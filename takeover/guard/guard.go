@@ -137,7 +137,8 @@ func (w *watch) check(path string, v VirtualIP) {
 // other host counts from the first question on, because a short outage can be over by then.
 func (w *watch) mustYield(now time.Time, hasConflict, isRouter bool, patience time.Duration) bool {
 	if !hasConflict {
-		w.wasAlone, w.conflictSince = true, time.Time{}
+		w.wasAlone = true
+		w.conflictSince = time.Time{}
 		return false
 	}
 	if w.conflictSince.IsZero() {

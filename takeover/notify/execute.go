@@ -28,7 +28,10 @@ func execute(ctx context.Context, arguments, environment []string, timeout time.
 
 	var out tail
 	cmd := exec.CommandContext(ctx, arguments[0], arguments[1:]...)
-	cmd.Env, cmd.Dir, cmd.Stdout, cmd.Stderr = environment, "/", &out, &out
+	cmd.Env = environment
+	cmd.Dir = "/"
+	cmd.Stdout = &out
+	cmd.Stderr = &out
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	wasEnded := false
 	cmd.Cancel = func() error {

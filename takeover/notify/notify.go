@@ -91,7 +91,8 @@ func Open(node configs.Node, v *configs.VirtualIP, log *slog.Logger) (*Notifier,
 func variables(node configs.Node, v *configs.VirtualIP) []string {
 	var addresses, interfaces []string
 	for _, a := range v.Addresses {
-		addresses, interfaces = append(addresses, a.Address.String()), append(interfaces, a.Interface)
+		addresses = append(addresses, a.Address.String())
+		interfaces = append(interfaces, a.Interface)
 	}
 	var sources []string
 	for _, p := range v.SourceAddresses {
@@ -167,8 +168,11 @@ func (n *Notifier) replaceTask(role Role, task func(context.Context)) <-chan str
 	n.cancel()
 	ctx, cancel := context.WithCancel(context.Background())
 	formerEnded, ended := n.ended, make(chan struct{})
-	n.cancel, n.ended = cancel, ended
-	n.status.Role, n.status.Succeeded, n.status.Error = role, false, ""
+	n.cancel = cancel
+	n.ended = ended
+	n.status.Role = role
+	n.status.Succeeded = false
+	n.status.Error = ""
 	go func() {
 		defer close(ended)
 		<-formerEnded
@@ -215,7 +219,8 @@ func (n *Notifier) record(ctx context.Context, err error) {
 		n.status.Error = err.Error()
 		n.status.Failures++
 	default:
-		n.status.Succeeded, n.status.Error = true, ""
+		n.status.Succeeded = true
+		n.status.Error = ""
 	}
 }
 

@@ -228,7 +228,8 @@ func (a Addr) family() int {
 // message returns the common part of all requests about an address (rtnetlink(7)).
 func (a Addr) message(index int) []nl.NetlinkRequestData {
 	m := nl.NewIfAddrmsg(a.family())
-	m.Index, m.Prefixlen = uint32(index), uint8(a.IP().BitLen())
+	m.Index = uint32(index)
+	m.Prefixlen = uint8(a.IP().BitLen())
 	if a.IP().Is6() {
 		m.IfAddrmsg.Flags = unix.IFA_F_NODAD
 	}

@@ -59,7 +59,9 @@ func (b *Buffer) continueAfter(former content) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	own := b.events
-	b.events, b.former, b.last = lastOf(former.Events, maxEvents), lastOf(former.Ends, maxProcesses), 0
+	b.events = lastOf(former.Events, maxEvents)
+	b.former = lastOf(former.Ends, maxProcesses)
+	b.last = 0
 	for _, end := range b.former {
 		b.last = max(b.last, end.Seq)
 	}

@@ -197,7 +197,8 @@ func (c *conn) receive(arg string) error {
 				time.Sleep(time.Duration(float64(done)/c.rate*float64(time.Second)) - time.Since(start))
 			}
 			n, err := io.CopyN(w, c.r, min(4<<10, size-done))
-			if done += n; err != nil {
+			done += n
+			if err != nil {
 				return // the client gets a wrong hash, or the connection has ended
 			}
 		}
@@ -233,7 +234,8 @@ func (c *conn) send(arg string) error {
 			due = min(last, int64(float64(what.Size)*passed.Seconds()/over.Seconds()))
 		}
 		n, err := io.CopyN(c, stream, due-sent)
-		if sent += n; err != nil {
+		sent += n
+		if err != nil {
 			return err
 		}
 		if sent < last {

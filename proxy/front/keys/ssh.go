@@ -83,7 +83,8 @@ func (f *Files) SSH() (*SSH, error) {
 		if err != nil {
 			return nil, err
 		}
-		parsed.HostKeys, own = append(parsed.HostKeys, signer), append(own, signer.PublicKey())
+		parsed.HostKeys = append(parsed.HostKeys, signer)
+		own = append(own, signer.PublicKey())
 	}
 	if f.LoginKey != nil {
 		var err error

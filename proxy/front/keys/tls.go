@@ -46,10 +46,12 @@ func (f *Files) readTLS(config *configs.ServiceTLS) error {
 		addPair(fmt.Sprintf("tls.sni[%d]", i), further.Cert, further.Key)
 	}
 	if config.Clients != nil {
-		f.ClientCAs, f.ClientsVerify = r.read("tls.clients.ca", config.Clients.CA), config.Clients.Verify
+		f.ClientCAs = r.read("tls.clients.ca", config.Clients.CA)
+		f.ClientsVerify = config.Clients.Verify
 	}
 	if config.Servers != nil {
-		f.ServerCAs, f.ServerName = r.read("tls.servers.ca", config.Servers.CA), config.Servers.Name
+		f.ServerCAs = r.read("tls.servers.ca", config.Servers.CA)
+		f.ServerName = config.Servers.Name
 	}
 	if r.err != nil {
 		return r.err

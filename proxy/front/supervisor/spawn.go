@@ -91,9 +91,11 @@ func (s *Supervisor) execute(inherited []*os.File) (*os.Process, *os.File, error
 	}
 	defer stdin.Close()
 	cmd := exec.Command("/proc/self/exe", control.Command)
-	cmd.Args[0], cmd.Dir = "sttcp", "/"
+	cmd.Args[0] = "sttcp"
+	cmd.Dir = "/"
 	cmd.Env = slices.DeleteFunc(os.Environ(), func(variable string) bool { return !strings.HasPrefix(variable, "GO") }) // for Go's runtime
-	cmd.Stdin, cmd.Stderr = stdin, output
+	cmd.Stdin = stdin
+	cmd.Stderr = output
 	cmd.ExtraFiles = append([]*os.File{socket}, inherited...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // it outlives this process and its terminal
 	if err := cmd.Start(); err != nil {

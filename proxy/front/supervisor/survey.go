@@ -156,11 +156,14 @@ func (s *Supervisor) survey(limit time.Duration) Survey {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	out.Traffic, out.Restarts, out.Failure = maps.Clone(s.retired), s.restarts, s.failure
+	out.Traffic = maps.Clone(s.retired)
+	out.Restarts = s.restarts
+	out.Failure = s.failure
 	for _, p := range s.workers {
 		worker := Worker{PID: p.Pid, Phase: p.phase}
 		if i := slices.Index(asked, p); i >= 0 {
-			worker.Clients, worker.Err = int(listings[i].GetClients()), errs[i]
+			worker.Clients = int(listings[i].GetClients())
+			worker.Err = errs[i]
 			if listings[i] != nil && !p.hasDrained {
 				p.counts = listings[i].Services
 			}

@@ -159,9 +159,11 @@ func (p *page) claim(replaces bool) bool {
 
 // write fills a claimed page. The owner comes last, because it makes the ticket valid.
 func (p *page) write(t Ticket, owner uint64) {
-	p.from, p.to = t.Caller.From.Addr().As16(), t.Caller.To.Addr().As16()
+	p.from = t.Caller.From.Addr().As16()
+	p.to = t.Caller.To.Addr().As16()
 	binary.BigEndian.PutUint16(p.fromPort[:], t.Caller.From.Port())
 	binary.BigEndian.PutUint16(p.toPort[:], t.Caller.To.Port())
-	p.service, p.server = t.Service, t.Server
+	p.service = t.Service
+	p.server = t.Server
 	p.owner.Store(owner)
 }

@@ -134,9 +134,11 @@ func (w *wire) Read(p []byte) (int, error) {
 		return 0, errNoInput
 	}
 	n := copy(p, w.records.cut(w.unread[:min(len(p), len(w.unread))]))
-	if w.unread = w.unread[n:]; len(w.unread) == 0 {
+	w.unread = w.unread[n:]
+	if len(w.unread) == 0 {
 		w.input.release()
-		w.input, w.unread = nil, nil
+		w.input = nil
+		w.unread = nil
 	}
 	return n, nil
 }
@@ -185,8 +187,10 @@ func (r *recordCutter) cut(data []byte) []byte {
 		return data[:n]
 	}
 	n := copy(r.header[r.filled:], data)
-	if r.filled += n; r.filled == len(r.header) {
-		r.filled, r.left = 0, int(binary.BigEndian.Uint16(r.header[3:]))
+	r.filled += n
+	if r.filled == len(r.header) {
+		r.filled = 0
+		r.left = int(binary.BigEndian.Uint16(r.header[3:]))
 	}
 	return data[:n]
 }

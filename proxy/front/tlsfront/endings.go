@@ -64,7 +64,8 @@ func (e *endings) forClient(length int64) ending {
 	for _, end := range e.servers {
 		distance := max(length-end.length, end.length-length)
 		if distance < least || distance == least && end.how == byCloseNotify {
-			how, least = end.how, distance
+			how = end.how
+			least = distance
 		}
 	}
 	return how

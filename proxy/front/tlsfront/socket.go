@@ -50,7 +50,8 @@ type socket struct {
 func newSocket(tcp *net.TCPConn, patience time.Duration) *socket {
 	raw, _ := tcp.SyscallConn() // fails only for a connection that the package net has not made
 	s := &socket{tcp: tcp, raw: raw, patience: patience}
-	s.receiving.try, s.sending.try = s.tryReceive, s.trySend
+	s.receiving.try = s.tryReceive
+	s.sending.try = s.trySend
 	return s
 }
 
@@ -88,7 +89,8 @@ func (s *socket) tryReceive(fd uintptr) (isDone bool) {
 
 func (s *socket) trySend(fd uintptr) (isDone bool) {
 	n, errno := transfer(unix.SYS_SENDTO, fd, s.sending.data)
-	s.sending.data, s.sending.errno = s.sending.data[n:], errno
+	s.sending.data = s.sending.data[n:]
+	s.sending.errno = errno
 	return true
 }
 
@@ -196,7 +198,8 @@ func (s *socket) awaitDelivery() bool {
 			return true
 		}
 		if info.Bytes_acked != acked {
-			acked, progressAt = info.Bytes_acked, time.Now()
+			acked = info.Bytes_acked
+			progressAt = time.Now()
 		}
 		time.Sleep(pause)
 	}

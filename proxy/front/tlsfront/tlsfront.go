@@ -65,7 +65,8 @@ func (h *Handler) Serve(ctx context.Context, client front.Client) front.End {
 	caller, ends := front.CallerOf(accepted), newEndings()
 	h.endings.Store(caller, ends)
 	defer h.endings.CompareAndDelete(caller, ends)
-	outer.onEnd, outer.endAfter = ends.noteClient, ends.forClient
+	outer.onEnd = ends.noteClient
+	outer.endAfter = ends.forClient
 	if h.keys.ServerCAs == nil { // a FIN is all that a server without TLS can say
 		outer.endAfter = func(int64) ending { return byCloseNotify }
 	}

@@ -73,7 +73,8 @@ func (r ranking) Less(i, j int) bool {
 
 func (r ranking) Swap(i, j int) {
 	r[i], r[j] = r[j], r[i]
-	r[i].rank, r[j].rank = i, j
+	r[i].rank = i
+	r[j].rank = j
 }
 
 func (r *ranking) Push(x any) {

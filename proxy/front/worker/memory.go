@@ -66,7 +66,8 @@ func (w *worker) shed() {
 	var heaviest front.Origin
 	for _, l := range loads {
 		from := front.OriginOf(l.client.caller.From.Addr())
-		if weights[from] += l.weight; weights[from] > weights[heaviest] {
+		weights[from] += l.weight
+		if weights[from] > weights[heaviest] {
 			heaviest = from
 		}
 	}

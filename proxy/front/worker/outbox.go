@@ -79,7 +79,8 @@ func (o *outbox) flush(send func(*control.Event) error) error {
 func (o *outbox) takeLost() (lost uint64) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	lost, o.lost = o.lost, 0
+	lost = o.lost
+	o.lost = 0
 	return lost
 }
 

@@ -41,7 +41,8 @@ func Decode(data []byte, transcode func(*Codec)) error {
 // Require makes Decode fail unless a condition holds for what has been read.
 func (c *Codec) Require(condition bool) {
 	if c.reads && !condition {
-		c.malformed, c.data = true, nil
+		c.malformed = true
+		c.data = nil
 	}
 }
 
@@ -56,7 +57,8 @@ func Number[T ~uint8 | ~uint32 | ~uint64 | ~int | ~int64](c *Codec, number *T, l
 		*number = 0
 		return
 	}
-	*number, c.data = T(value), c.data[size:]
+	*number = T(value)
+	c.data = c.data[size:]
 }
 
 // Int transcodes numbers that are not negative.
@@ -89,7 +91,8 @@ func (c *Codec) Bytes(slices ...*[]byte) {
 		case size == 0:
 			*slice = nil
 		default:
-			*slice, c.data = bytes.Clone(c.data[:size]), c.data[size:]
+			*slice = bytes.Clone(c.data[:size])
+			c.data = c.data[size:]
 		}
 	}
 }

@@ -82,18 +82,21 @@ func (b *backlog) advance(n int) {
 	b.start += n
 	switch {
 	case b.isEmpty():
-		b.data, b.start = emptied(b.data), 0
+		b.data = emptied(b.data)
+		b.start = 0
 	case b.start > len(b.data)/2:
 		rest := copy(b.data, b.data[b.start:])
 		clear(b.data[rest:])
-		b.data, b.start = b.data[:rest], 0
+		b.data = b.data[:rest]
+		b.start = 0
 	}
 }
 
 func (b *backlog) wipe() { b.data, b.start = emptied(b.data), 0 }
 
 func (b *backlog) transcode(c *codec.Codec) {
-	b.data, b.start = b.data[b.start:], 0
+	b.data = b.data[b.start:]
+	b.start = 0
 	c.Bytes(&b.data)
 	for rest := b.data; len(rest) > 0; {
 		d := digestAt(rest)

@@ -34,7 +34,8 @@ const (
 
 // readCommand consumes at most one line. If that is complete, the queue has it too, and the caller must reset d.command.
 func (d *dialogue) readCommand(s *Session, data []byte) (n int, complete bool) {
-	if n, complete = d.command.addUntil("\n", data, longestText); !complete {
+	n, complete = d.command.addUntil("\n", data, longestText)
+	if !complete {
 		return n, false
 	}
 	line := d.command.text
@@ -69,7 +70,8 @@ func (d *dialogue) readReply(s *Session, data []byte, handle func(s *Session, co
 	d.line.reset()
 	isLast := separator == ' ' || separator == '\r'
 	if d.code == 0 {
-		if d.code = code; code < 100 || code > 599 || !isLast && separator != '-' {
+		d.code = code
+		if code < 100 || code > 599 || !isLast && separator != '-' {
 			s.Abandon(malformed)
 			return n
 		}

@@ -118,7 +118,8 @@ func announcedLiteral(line []byte) (size int, waits, found bool) {
 // cutCommand returns the parts of a command. It leaves out the prefix UID.
 func cutCommand(line []byte) (tag, verb, arguments []byte) {
 	tag, line = cutWord(line)
-	if verb, arguments = cutWord(line); isOneOf(verb, "UID") {
+	verb, arguments = cutWord(line)
+	if isOneOf(verb, "UID") {
 		verb, arguments = cutWord(arguments)
 	}
 	return tag, verb, arguments
@@ -263,9 +264,11 @@ func (f *imapFramer) complete(s *Session, tag, status, text []byte) {
 		f.changed = true
 	}
 	if isOnlyCommand {
-		f.input, f.literals[Requests] = imapCommand, 0
+		f.input = imapCommand
+		f.literals[Requests] = 0
 	}
-	f.facts, f.response = nil, emptied(f.response)
+	f.facts = nil
+	f.response = emptied(f.response)
 	f.commands.pop()
 }
 
@@ -331,7 +334,8 @@ func (f *imapFramer) recordSelect(s *Session, text []byte) {
 			s.forbid(imapMailboxUnknown)
 		}
 	}
-	f.selected, f.changed = true, false
+	f.selected = true
+	f.changed = false
 	s.record(keyMailbox, f.exchange(s, string(f.facts), imapAccess.Find(text)))
 }
 

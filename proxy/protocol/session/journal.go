@@ -70,7 +70,10 @@ func (s *Session) extend(key string, e Exchange) {
 	}
 	j := &s.journal
 	j.lastID++
-	e.ID, e.key, e.Request, e.Answer = j.lastID, key, bytes.Clone(e.Request), bytes.Clone(e.Answer)
+	e.ID = j.lastID
+	e.key = key
+	e.Request = bytes.Clone(e.Request)
+	e.Answer = bytes.Clone(e.Answer)
 	j.exchanges = append(j.exchanges, e)
 	s.grow(e.size())
 }
@@ -107,7 +110,8 @@ func (s *Session) removeKey(key string) { s.remove(func(other string) bool { ret
 
 // grow accounts for a change of the journal's size.
 func (s *Session) grow(bytes int) {
-	if s.journal.size += bytes; s.journal.size > s.rules.config.Limit {
+	s.journal.size += bytes
+	if s.journal.size > s.rules.config.Limit {
 		s.forbid(journalFull)
 	}
 }
@@ -142,7 +146,8 @@ func (j *journal) wipe() {
 		clear(e.Request)
 		clear(e.Answer)
 	}
-	j.exchanges, j.size = nil, 0
+	j.exchanges = nil
+	j.size = 0
 	j.epoch++
 }
 

@@ -44,7 +44,8 @@ type pendingLogin struct {
 func newMessages(r *Rules, format messageFormat) framer {
 	f := &messageFramer{format: format}
 	if r.config.Greeting {
-		f.requested, f.logins = 1, []pendingLogin{{}}
+		f.requested = 1
+		f.logins = []pendingLogin{{}}
 	}
 	return f
 }
@@ -174,7 +175,8 @@ func (f *messageFramer) addByLength(s *Session, d Direction, data []byte) (n int
 		}
 		length |= int(digit) << (8 * i)
 	}
-	if f.remaining[d] = length + field.Adjust; f.remaining[d] < 0 {
+	f.remaining[d] = length + field.Adjust
+	if f.remaining[d] < 0 {
 		s.Abandon(malformed)
 	}
 	return n, f.remaining[d] == 0
@@ -248,7 +250,8 @@ func (f *messageFramer) opaque(d Direction) int {
 }
 
 func (f *messageFramer) skip(s *Session, d Direction, n int) {
-	if f.remaining[d] -= n; f.remaining[d] == 0 {
+	f.remaining[d] -= n
+	if f.remaining[d] == 0 {
 		f.endMessage(s, d)
 	}
 }

@@ -127,7 +127,10 @@ func (p *pgState) executed(s *Session, tag []byte) {
 		s.remove(func(key string) bool { return strings.HasPrefix(key, pgStatementKey) })
 	case "DISCARD ALL":
 		s.remove(func(key string) bool { return key != "" })
-		p.traits, p.listens, p.unreplayable, p.uncommitted = 0, false, false, nil
+		p.traits = 0
+		p.listens = false
+		p.unreplayable = false
+		p.uncommitted = nil
 	}
 }
 
@@ -158,7 +161,9 @@ func (p *pgState) complete(s *Session, request digest) {
 			return
 		}
 		text, _ := cutString(rest)
-		p.unnamed, p.unnamedTraits, p.unnamedSQL = pgUnnamedParsed, request.traits, append(emptied(p.unnamedSQL), text...)
+		p.unnamed = pgUnnamedParsed
+		p.unnamedTraits = request.traits
+		p.unnamedSQL = append(emptied(p.unnamedSQL), text...)
 	case pgBind:
 		p.bound = append(p.bound[:0], request.text...)
 		if len(rest) == 0 {
@@ -230,18 +235,21 @@ func (p *pgState) endText(s *Session, text []byte, traits sqlTraits) {
 	case len(text) == 0 || !hasFixedStatements(text):
 		p.unreplayable = true
 	case tags.set == tags.all && traits&sqlSetsLocal == 0 && !sqlMomentary.Match(text):
-		if p.uncommitted = append(append(p.uncommitted, text...), 0); len(p.uncommitted) > s.rules.config.Limit {
+		p.uncommitted = append(append(p.uncommitted, text...), 0)
+		if len(p.uncommitted) > s.rules.config.Limit {
 			p.uncommitted = nil
 			s.forbid(journalFull)
 		}
 	case isSingle && tags.prepare == 1:
 		name, ok := statementName(sqlPrepare, text)
-		if p.unreplayable = p.unreplayable || !ok; ok {
+		p.unreplayable = p.unreplayable || !ok
+		if ok {
 			p.recordStatement(s, name, pgQueryOf(text), pgMessage(pgCommandComplete, []byte("PREPARE\x00")))
 		}
 	case isSingle && tags.deallocate == 1:
 		name, ok := statementName(sqlDeallocate, text)
-		if p.unreplayable = p.unreplayable || !ok; ok {
+		p.unreplayable = p.unreplayable || !ok
+		if ok {
 			p.closeStatement(s, name)
 		}
 	default:
@@ -251,19 +259,23 @@ func (p *pgState) endText(s *Session, text []byte, traits sqlTraits) {
 
 // ready handles a ReadyForQuery with its transaction status.
 func (p *pgState) ready(s *Session, status byte) {
-	if p.inTransaction = status != 'I'; !p.inTransaction {
+	p.inTransaction = status != 'I'
+	if !p.inTransaction {
 		// Some statements commit by themselves, so an error need not have undone an earlier SET.
 		if p.failed && len(p.uncommitted) > 0 {
-			p.unreplayable, p.uncommitted = true, nil
+			p.unreplayable = true
+			p.uncommitted = nil
 		}
 		p.commit(s)
-		p.hasSavepoint, p.changedLiterals = false, false
+		p.hasSavepoint = false
+		p.changedLiterals = false
 	}
 	abandonsUnnamed := p.failed && p.unnamed == pgUnnamedParsed
 	if p.unnamed == pgUnnamedBound || abandonsUnnamed {
 		p.unnamed = pgUnnamedUsed
 	}
-	p.failed, p.tags = false, pgTags{}
+	p.failed = false
+	p.tags = pgTags{}
 }
 
 // commit adds the transaction's SET statements to the journal. Each becomes a Query, also if it came by Execute.

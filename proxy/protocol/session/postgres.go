@@ -88,7 +88,8 @@ func (r *pgReader) body() []byte    { return r.message[pgHeaderSize:] }
 // readHeader consumes the beginning of data. ok is false if the length is impossible.
 func (r *pgReader) readHeader(data []byte) (n int, ok bool) {
 	n = min(len(data), pgHeaderSize-len(r.message))
-	if r.message = append(r.message, data[:n]...); !r.hasHeader() {
+	r.message = append(r.message, data[:n]...)
+	if !r.hasHeader() {
 		return n, true
 	}
 	length := int(int32(binary.BigEndian.Uint32(r.message[1:])))
@@ -247,7 +248,8 @@ func (f *pgFramer) endRequest(s *Session) {
 	default:
 		f.endCommand(s, request)
 	}
-	r.message, f.stringsEnded = emptied(r.message), 0
+	r.message = emptied(r.message)
+	f.stringsEnded = 0
 }
 
 func (f *pgFramer) endStartup(s *Session) {
@@ -456,7 +458,9 @@ func (f *pgFramer) answer(s *Session, request digest) (fits bool) {
 			s.forbid(pgCopyFailed)
 		}
 		f.state.fail(request)
-		f.copies, f.skips, f.inBatch = false, !endsBatch, true
+		f.copies = false
+		f.skips = !endsBatch
+		f.inBatch = true
 		return true
 	case pgReadyForQuery:
 		if !endsBatch || len(body) != 1 {
@@ -464,13 +468,16 @@ func (f *pgFramer) answer(s *Session, request digest) (fits bool) {
 		}
 		f.state.complete(s, request)
 		f.state.ready(s, body[0])
-		f.skips, f.inBatch, f.ignoredEnd = false, false, false
+		f.skips = false
+		f.inBatch = false
+		f.ignoredEnd = false
 		f.backlog.removeFirst()
 		return true
 	case pgCommandComplete:
 		tag, _ := cutString(body)
 		f.state.executed(s, tag)
-		completes, f.ignoredEnd = pgExecute, false
+		completes = pgExecute
+		f.ignoredEnd = false
 	case pgEmptyQuery, pgPortalSuspended:
 		completes = pgExecute
 	case pgRowDescription, pgNoData:
@@ -507,7 +514,8 @@ func (f *pgFramer) opaque(d Direction) int {
 
 func (f *pgFramer) skip(s *Session, d Direction, n int) {
 	if d == Requests {
-		if f.requests.rest -= n; f.requests.isComplete() {
+		f.requests.rest -= n
+		if f.requests.isComplete() {
 			f.endRequest(s)
 		}
 	} else if f.answers.rest -= n; f.answers.isComplete() {

@@ -67,7 +67,8 @@ func (r *respReader) endLine(d Direction) (ok bool) {
 	length, ok := respLength(r.line)
 	switch kind {
 	case '$', '!', '=':
-		r.body, r.afterBody = length, true
+		r.body = length
+		r.afterBody = true
 	case '*', '~', '>':
 		r.values += length - 1
 	case '%':
@@ -138,7 +139,8 @@ func (w *redisWords) cut() (word []byte) {
 	if w.isInline {
 		w.rest = bytes.TrimLeft(w.rest, spaces)
 		end := max(bytes.IndexAny(w.rest, spaces), 0)
-		word, w.rest = w.rest[:end], w.rest[end:]
+		word = w.rest[:end]
+		w.rest = w.rest[end:]
 		return word
 	}
 	start := bytes.IndexByte(w.rest, '\n') + 1
@@ -147,7 +149,8 @@ func (w *redisWords) cut() (word []byte) {
 	}
 	length, _ := respLength(w.rest[:start]) // respReader has checked it
 	end := min(start+length, len(w.rest))
-	word, w.rest = w.rest[start:end], w.rest[min(end+len("\r\n"), len(w.rest)):]
+	word = w.rest[start:end]
+	w.rest = w.rest[min(end+len("\r\n"), len(w.rest)):]
 	return word
 }
 

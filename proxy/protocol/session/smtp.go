@@ -50,12 +50,14 @@ func (f *smtpFramer) read(s *Session, d Direction, data []byte) (n int) {
 		n = f.readMail(s, data)
 	case f.input == smtpResponse:
 		var complete bool
-		if n, complete = f.response.addUntil("\n", data, longestText); complete {
+		n, complete = f.response.addUntil("\n", data, longestText)
+		if complete {
 			f.input = smtpNothing
 		}
 	default:
 		var complete bool
-		if n, complete = f.readCommand(s, data); complete {
+		n, complete = f.readCommand(s, data)
+		if complete {
 			f.beginCommand(s)
 			f.command.reset()
 		}

@@ -116,7 +116,9 @@ func (q *sqlScanner) endWord(beforeSpace bool) {
 	default:
 		q.previous = sqlAfterOther
 	}
-	q.word, q.afterSymbol, q.afterComment = q.word[:0], false, false
+	q.word = q.word[:0]
+	q.afterSymbol = false
+	q.afterComment = false
 }
 
 func (q *sqlScanner) traitsOfWord() sqlTraits {

@@ -80,7 +80,8 @@ func (a *app) compare(ctx context.Context, node *admin.Client, c comparison) err
 		return err
 	}
 	defer stream.Close()
-	c.options.Width, c.options.Color = widthOf(a.out), isTerminal(a.out) && os.Getenv("NO_COLOR") == ""
+	c.options.Width = widthOf(a.out)
+	c.options.Color = isTerminal(a.out) && os.Getenv("NO_COLOR") == ""
 	c.options.Now = time.Now()
 	found, err := explain.New(a.out, settings, c.options)
 	if err != nil {

@@ -46,8 +46,10 @@ beside FILE with the extension .env; FILE itself. A reload keeps the overrides.`
 			return err
 		}
 		lines := node.NewLogWriter(a.err)
-		a.err, a.flush = lines, lines.Flush
-		o.ConnLog, o.LogLost = node.NewLogger(cfg.Log, lines), lines.Lost
+		a.err = lines
+		a.flush = lines.Flush
+		o.ConnLog = node.NewLogger(cfg.Log, lines)
+		o.LogLost = lines.Lost
 		o.Log = slog.New(slog.NewMultiHandler(o.ConnLog.Handler(), o.Events.Handler()))
 		o.Next = nextProcess(source.arguments(cfg), o.Log, lines.Flush)
 		o.Again = sameProcess(source, source.arguments(cfg), lines.Flush)

@@ -64,7 +64,9 @@ func findSSHService(cfg *configs.Config, args []string) (vip *configs.VirtualIP,
 		if len(args) > 0 && s.Name == args[0] {
 			return v, s, nil
 		}
-		vip, service, names = v, s, append(names, s.Name)
+		vip = v
+		service = s
+		names = append(names, s.Name)
 	}
 	switch {
 	case len(names) == 0:

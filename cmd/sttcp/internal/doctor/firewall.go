@@ -153,7 +153,8 @@ func parseLegacy(line string) (r firewallRule, meetsClients bool) {
 		case option == "--to-destination":
 			r.newAddress, _ = netip.ParseAddr(value)
 			if to, err := netip.ParseAddrPort(value); err == nil {
-				r.newAddress, r.newPort = to.Addr(), to.Port()
+				r.newAddress = to.Addr()
+				r.newPort = to.Port()
 			}
 		}
 	}

@@ -49,13 +49,15 @@ func checkTableMemory(connections int, root fs.FS) []finding {
 // process or of the systemd unit, or a parent. It returns 0 if none is known.
 func lowestMemoryLimit(root fs.FS) (limit int, name string) {
 	if kib, err := strconv.Atoi(matchIn(root, "proc/meminfo", totalMemoryLine)); err == nil {
-		limit, name = kib<<10, "the host's memory"
+		limit = kib << 10
+		name = "the host's memory"
 	}
 	for _, group := range []string{matchIn(root, "proc/self/cgroup", cgroupLine), packagedUnit} {
 		for dir := path.Join("sys/fs/cgroup", group); strings.HasPrefix(dir, "sys/fs/cgroup"); dir = path.Dir(dir) {
 			text, _ := fs.ReadFile(root, dir+"/memory.max") // without a limit, it is missing or "max"
 			if bytes, err := strconv.Atoi(strings.TrimSpace(string(text))); err == nil && bytes < limit {
-				limit, name = bytes, "/"+dir+"/memory.max"
+				limit = bytes
+				name = "/" + dir + "/memory.max"
 			}
 		}
 	}

@@ -25,7 +25,9 @@ func ignoredSYN(from, to uint16) []byte {
 func sendRaw(protocol int, from, to netip.Addr, payload []byte) (source netip.Addr, err error) {
 	network, level, transparent := "ip6", unix.SOL_IPV6, unix.IPV6_TRANSPARENT
 	if to.Is4() {
-		network, level, transparent = "ip4", unix.SOL_IP, unix.IP_TRANSPARENT
+		network = "ip4"
+		level = unix.SOL_IP
+		transparent = unix.IP_TRANSPARENT
 	}
 	dialer := net.Dialer{LocalAddr: &net.IPAddr{IP: from.AsSlice()}, Control: func(_, _ string, c syscall.RawConn) error {
 		return c.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), level, transparent, 1) }) // otherwise bind(2) fails

@@ -37,7 +37,8 @@ func conf(family, link, key string) string { return "net/" + family + "/conf/" +
 func (h *host) highest(link, key string) (value int, culprit string) {
 	for _, l := range []string{"all", link} {
 		if v, _ := h.sysctl(conf("ipv4", l, key)); v > value {
-			value, culprit = v, conf("ipv4", l, key)
+			value = v
+			culprit = conf("ipv4", l, key)
 		}
 	}
 	return value, culprit

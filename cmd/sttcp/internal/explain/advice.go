@@ -121,7 +121,8 @@ func (c *Comparison) chooseProtocol() (configs.Protocol, rules) {
 		return "", c.rules
 	}
 	profile, r := profiles()[c.recognised], c.rules
-	r.masks, r.boundary = slices.Concat(profile.Masks, c.ownMasks()), profile.Boundary
+	r.masks = slices.Concat(profile.Masks, c.ownMasks())
+	r.boundary = profile.Boundary
 	if profile.Release == configs.ReleaseBoth {
 		r.release = profile.Release
 	}
@@ -197,7 +198,8 @@ func (s *survey) add(e *exchange) {
 		if isSmallNumber && slices.ContainsFunc(spans[i+1:], isUnexplained) {
 			continue // it may be the length of what follows
 		}
-		if s.places = append(s.places, p); p.isRandom() && e.head == 0 {
+		s.places = append(s.places, p)
+		if p.isRandom() && e.head == 0 {
 			s.noteRandom(p)
 		}
 		if isUnexplained(span) {
@@ -205,7 +207,8 @@ func (s *survey) add(e *exchange) {
 		}
 	}
 	for _, p := range lengths {
-		s.places, s.lengths[p.key] = append(s.places, p), true
+		s.places = append(s.places, p)
+		s.lengths[p.key] = true
 	}
 }
 
@@ -229,7 +232,8 @@ func (s *survey) addIgnoredReply(o *origin) {
 	}
 	if value, found := s.challengeBefore(o, o.ignored.exchange); found {
 		evidence := fmt.Sprintf("The client replied with a digest, which only %s has answered: %s.", o.server(0), o.ignored.line)
-		s.rejected, s.explained[o] = append(s.rejected, rejection{value, evidence}), causeChallenge
+		s.rejected = append(s.rejected, rejection{value, evidence})
+		s.explained[o] = causeChallenge
 	}
 }
 
@@ -569,7 +573,8 @@ func (c *Comparison) printMasks(offers []offer, hasCertain bool) {
 	for _, o := range offers {
 		comment, sign := strings.ToUpper(o.comment[:1])+o.comment[1:]+".", ""
 		if o.doubt != "" {
-			comment, sign = comment+" Your decision. "+o.doubt, "# "
+			comment = comment + " Your decision. " + o.doubt
+			sign = "# "
 		}
 		p.wrap("        # ", "        # ", comment)
 		p.line("        %s- %s", sign, yamlString(o.mask.String()))

@@ -332,7 +332,8 @@ func (f *field) followsClock() bool {
 func (f *field) isAlwaysNew() bool {
 	values, requests := map[string]bool{}, map[string]bool{}
 	for _, p := range f.places {
-		values[string(p.value(0))], requests[string(p.in.request.data)] = true, true
+		values[string(p.value(0))] = true
+		requests[string(p.in.request.data)] = true
 	}
 	return len(values) == len(f.places) && len(requests) < len(f.places)
 }

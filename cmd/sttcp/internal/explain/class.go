@@ -128,7 +128,8 @@ func areBinaryTimes(a, b []byte, now time.Time) bool {
 	for _, order := range []binary.ByteOrder{binary.BigEndian, binary.LittleEndian} {
 		x, y := uint64(order.Uint32(a)), uint64(order.Uint32(b))
 		if len(a) == 8 {
-			x, y = order.Uint64(a), order.Uint64(b)
+			x = order.Uint64(a)
+			y = order.Uint64(b)
 		}
 		if isCurrent(x, now) && isCurrent(y, now) {
 			return true

@@ -194,7 +194,8 @@ func (c *conn) next(r rules, when patience) *exchange {
 	}
 	if !isFramed {
 		var isComplete bool
-		if cut, isComplete = c.cutBackup(r, cut[0]); !isComplete && when == whenSettled {
+		cut, isComplete = c.cutBackup(r, cut[0])
+		if !isComplete && when == whenSettled {
 			return nil
 		}
 	}
@@ -221,14 +222,18 @@ func (c *conn) rest(when patience) *exchange {
 	isFinal := short == aborted || short == ended && long.isOver()
 	if lacksBytes && isFinal {
 		isAborted[shorter] = short == aborted && (!long.isOver() || len(c.turns) > 0)
-		cut[1-shorter], left = min(left[1-shorter], maxPiece), [2]int{}
+		cut[1-shorter] = min(left[1-shorter], maxPiece)
+		left = [2]int{}
 	}
 	for i := range c.turns {
 		c.turns[i].at[0] = -1 // all requests belong to this exchange
 	}
 	e := c.remove(cut, false)
-	e.unknown, e.aborted = left, isAborted
-	c.servers[0].data, c.servers[1].data, c.size = nil, nil, 0
+	e.unknown = left
+	e.aborted = isAborted
+	c.servers[0].data = nil
+	c.servers[1].data = nil
+	c.size = 0
 	return e
 }
 
@@ -236,7 +241,8 @@ func (c *conn) rest(when patience) *exchange {
 func (c *conn) cutResponses() (cut [2]int, found bool) {
 	for side := range c.servers {
 		data, framer := c.servers[side].data, c.servers[side].framer
-		if cut[side], found = framer.Read(&c.requests, data[:min(len(data), maxPiece)]); !found {
+		cut[side], found = framer.Read(&c.requests, data[:min(len(data), maxPiece)])
+		if !found {
 			return cut, false
 		}
 	}
@@ -328,14 +334,17 @@ func (c *conn) remove(cut [2]int, endsResponse bool) *exchange {
 	e := &exchange{pair: newPair(c.context, primary.data[:cut[0]], backup.data[:cut[1]]), origin: c.origin, number: c.exchanges}
 	for len(c.turns) > 0 && c.turns[0].at[0] < primary.begin+cut[0] {
 		if e.request.length == 0 {
-			c.record, c.offset = c.turns[0].record, 0
+			c.record = c.turns[0].record
+			c.offset = 0
 		}
 		e.request.extend(c.turns[0].data, c.turns[0].length)
 		c.size -= len(c.turns[0].data)
 		c.turns = c.turns[1:]
 	}
-	e.request.record, e.offset = c.record, c.offset
-	e.afterPause, c.hasPaused = c.hasPaused, false
+	e.request.record = c.record
+	e.offset = c.offset
+	e.afterPause = c.hasPaused
+	c.hasPaused = false
 	c.offset += cut[0]
 	c.size -= cut[0] + cut[1]
 	c.context = bytes.Clone(e.text[0][max(0, len(e.text[0])-maxContext):])
@@ -348,7 +357,8 @@ func (c *conn) remove(cut [2]int, endsResponse bool) *exchange {
 			n, _ := s.framer.Read(&c.requests, data)
 			data = data[n:]
 		}
-		s.data, s.begin = s.data[cut[side]:], s.begin+cut[side]
+		s.data = s.data[cut[side]:]
+		s.begin = s.begin + cut[side]
 		if len(s.data) == 0 {
 			s.data = nil // an idle connection keeps no buffer
 		}

@@ -82,14 +82,16 @@ func (p pair) diff(r rules) (spans []span, end [2]int) {
 			return spans, at
 		}
 		var s span
-		if s.begin, s.end, s.covered = compare.Cover(r.masksFor(at[0] < p.head), p.text, floor, at); s.covered {
+		s.begin, s.end, s.covered = compare.Cover(r.masksFor(at[0] < p.head), p.text, floor, at)
+		if s.covered {
 			s.begin = advance(at, -min(at[0]-s.begin[0], at[0]-floor[0]))
 		} else if uncovered++; uncovered > maxSpans {
 			s = span{begin: at, end: p.ends()}
 		} else {
 			s = p.spanAt(at, at[0]-floor[0], r.now)
 		}
-		spans, floor = append(spans, s), s.end
+		spans = append(spans, s)
+		floor = s.end
 	}
 }
 
@@ -177,12 +179,15 @@ func (p pair) linesAt(at [2]int, room int) span {
 	for side, text := range p.text {
 		next := line[side]
 		for l := range bytes.Lines(text[next:]) {
-			starts[side], shapes[side] = append(starts[side], next), append(shapes[side], shapeOf(l))
-			if next += len(l); len(starts[side]) == maxShift {
+			starts[side] = append(starts[side], next)
+			shapes[side] = append(shapes[side], shapeOf(l))
+			next += len(l)
+			if len(starts[side]) == maxShift {
 				break
 			}
 		}
-		starts[side], shapes[side] = append(starts[side], next), append(shapes[side], "")
+		starts[side] = append(starts[side], next)
+		shapes[side] = append(shapes[side], "")
 	}
 	for distance := 1; shapes[0][1] != shapes[1][1] && distance < maxShift; distance++ {
 		for i := max(0, distance-len(starts[1])+1); i <= min(distance, len(starts[0])-1); i++ {

@@ -102,7 +102,8 @@ func (c *Comparison) Add(r capture.Record) {
 		c.close(r.Conn)
 	default:
 		if r.Kind == capture.Data && c.buffered > maxBuffered {
-			r.Kind, r.Data = capture.Gap, nil
+			r.Kind = capture.Gap
+			r.Data = nil
 		}
 		c.buffered -= conn.size
 		conn.add(r, c.records)
@@ -246,7 +247,8 @@ func (c *Comparison) countDiffering(e *exchange) {
 	if e.offset == 0 || e.origin.differing != e.request.record {
 		c.result.Differing++
 	}
-	e.differs, e.origin.differing = true, e.request.record
+	e.differs = true
+	e.origin.differing = e.request.record
 }
 
 // keepSample keeps an exchange for the advice if there is room. It is the nth of its kind.

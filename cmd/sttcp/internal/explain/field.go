@@ -73,12 +73,16 @@ func placeOf(e *exchange, earlier []span, s span) place {
 			afterValue = len(words)
 		}
 		if label := labelPattern.Find(text[at:]); length == 0 && label != nil {
-			p.label, words = string(label), append(words, len(p.anchor))
-			pattern, length = p.label, len(label)
+			p.label = string(label)
+			words = append(words, len(p.anchor))
+			pattern = p.label
+			length = len(label)
 		} else if length == 0 {
-			pattern, length = literal(text[at]), 1
+			pattern = literal(text[at])
+			length = 1
 		}
-		p.anchor, at = append(p.anchor, pattern), at+length
+		p.anchor = append(p.anchor, pattern)
+		at = at + length
 	}
 	fromLabel := p.anchor
 	if len(words) > 0 {
@@ -183,7 +187,8 @@ func fieldsOf(places []place) (fields []*field) {
 	hosts := map[string]bool{}
 	for _, p := range places {
 		if p.key == hostKey || p.covered && p.isHostName() {
-			hosts[string(p.value(0))], hosts[string(p.value(1))] = true, true
+			hosts[string(p.value(0))] = true
+			hosts[string(p.value(1))] = true
 		}
 	}
 	byKey := map[string]*field{}
@@ -255,7 +260,8 @@ func (p place) isCoveredBy(mask *regexp.Regexp) bool {
 func (f *field) hostPattern() string {
 	names, anchors, byLead := map[string]bool{}, map[string]bool{}, map[string][]place{}
 	for _, p := range f.places {
-		names[regexp.QuoteMeta(string(p.value(0)))], names[regexp.QuoteMeta(string(p.value(1)))] = true, true
+		names[regexp.QuoteMeta(string(p.value(0)))] = true
+		names[regexp.QuoteMeta(string(p.value(1)))] = true
 		if p.isDomain() && p.header() == "" {
 			anchors[wordStart] = true
 		} else {

@@ -32,7 +32,8 @@ func (e *exchange) isCutDifferently() bool {
 // findOtherChunks returns the sizes of the first two chunks that cut the same data differently.
 func (e *exchange) findOtherChunks() (sizes [2]int, found bool) {
 	for _, s := range e.spans {
-		if sizes, found = e.otherChunksAt(s); found && !s.covered {
+		sizes, found = e.otherChunksAt(s)
+		if found && !s.covered {
 			return sizes, true
 		}
 		if isUnexplained(s) {

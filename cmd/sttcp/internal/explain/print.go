@@ -131,7 +131,8 @@ func (c column) cells(begin, end int) (cells []cell) {
 		if !c.isHex {
 			next = c.endOfRow(begin, end)
 		}
-		cells, begin = append(cells, cell{begin, next}), next
+		cells = append(cells, cell{begin, next})
+		begin = next
 	}
 	return cells
 }
@@ -139,7 +140,8 @@ func (c column) cells(begin, end int) (cells []cell) {
 func (c column) endOfRow(begin, end int) int {
 	used := 0
 	for i := begin; i < end; i++ {
-		if used += len(escape(c.data[i])); used > c.width {
+		used += len(escape(c.data[i]))
+		if used > c.width {
 			return i
 		}
 		if c.data[i] == '\n' {
@@ -252,7 +254,8 @@ func alignRows(e *exchange, columns [2]column) (rows [][2]cell) {
 				block[i][side] = at
 			}
 		}
-		rows, begin = append(rows, block...), end
+		rows = append(rows, block...)
+		begin = end
 	}
 	for i, s := range e.spans {
 		equalEnd := len(e.text[0])

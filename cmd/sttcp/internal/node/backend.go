@@ -74,7 +74,8 @@ func (b *backend) Status() admin.Status {
 		Certificates: b.certificates, Notify: b.notifiers.statuses(),
 	}
 	if b.cluster != nil {
-		st.VirtualIPs, st.Nodes = b.cluster.VirtualIPs(), b.cluster.Nodes()
+		st.VirtualIPs = b.cluster.VirtualIPs()
+		st.Nodes = b.cluster.Nodes()
 	} else if b.dataPath != nil {
 		st.VirtualIPs = b.ownVirtualIPs()
 	}
@@ -84,7 +85,9 @@ func (b *backend) Status() admin.Status {
 			st.Plane = &counters
 		}
 		st.StandbyOf = standbyOf(st)
-		st.Servers, st.Services, st.Workers = b.Servers(), b.Services(), b.Workers()
+		st.Servers = b.Servers()
+		st.Services = b.Services()
+		st.Workers = b.Workers()
 		st.Findings = slices.Concat(st.Findings, frozen(st.Services), b.Findings())
 	}
 	st.Prognoses = prognoses(b.cfg, st)

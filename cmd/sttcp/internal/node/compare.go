@@ -26,7 +26,8 @@ type serviceCapture struct {
 func (b *backend) Compare(name string, isChosen func(client netip.AddrPort) bool) (admin.Capture, error) {
 	var names []string
 	for vip, service := range b.cfg.Services() {
-		if names = append(names, service.Name); service.Name != name {
+		names = append(names, service.Name)
+		if service.Name != name {
 			continue
 		}
 		c := &serviceCapture{service: service, checkActive: func() error { return b.checkActive(vip.Name, name) }}

@@ -18,7 +18,8 @@ func prognoses(cfg *configs.Config, st admin.Status) (out []status.Prognoses) {
 		service := find(st.Services, func(each status.Service) bool { return each.Name == s.Name })
 		p := status.Prognoses{Service: s.Name, VirtualIP: configured.Name}
 		if knows := vip.Active == st.Node && !st.Starting && service.Name != ""; knows {
-			p.Server, p.Gateway = service.Prognosis, withoutGateway(cfg, st, vip, service)
+			p.Server = service.Prognosis
+			p.Gateway = withoutGateway(cfg, st, vip, service)
 		} else {
 			p.Server = whyUnknown(st, vip)
 			p.Gateway = p.Server
@@ -41,7 +42,8 @@ func whyUnknown(st admin.Status, vip cluster.VirtualIP) status.Prognosis {
 	p := status.Prognosis{Survives: status.SurvivalUnknown}
 	switch vip.Active {
 	case "":
-		p.Reason, p.Help = "this node knows of no active gateway", "run sttcp status on the gateways"
+		p.Reason = "this node knows of no active gateway"
+		p.Help = "run sttcp status on the gateways"
 	case st.Node:
 		p.Reason = "this gateway is starting or stopping"
 	default:

@@ -119,6 +119,7 @@ func (p *Page) current() ([]byte, error) {
 	}
 	encoded = withoutQuotations(encoded)
 	rest := min(max(restFactor*time.Since(began), shortestRest), longestRest)
-	p.encoded, p.expires = encoded, time.Now().Add(rest)
+	p.encoded = encoded
+	p.expires = time.Now().Add(rest)
 	return encoded, nil
 }

@@ -191,7 +191,8 @@ func describeNode(n cluster.Node, st admin.Status) gateway {
 // someConnections returns the unprotected ones among the examined connections, and then the oldest.
 func someConnections(source Source) (list []status.Connection) {
 	for c := range source.Connections {
-		if list = append(list, c); len(list) == maxExamined {
+		list = append(list, c)
+		if len(list) == maxExamined {
 			break
 		}
 	}

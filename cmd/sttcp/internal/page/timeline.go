@@ -88,7 +88,8 @@ func (t *timeline) add(event events.Event) {
 		return isSame && !isRepeated && event.Time.Sub(each.Time) < gatherFor
 	})
 	if i < 0 {
-		i, t.incidents = 0, slices.Insert(t.incidents[:min(len(t.incidents), maxEntries-1)], 0, incident{Event: event})
+		i = 0
+		t.incidents = slices.Insert(t.incidents[:min(len(t.incidents), maxEntries-1)], 0, incident{Event: event})
 	}
 	t.incidents[i].services = append(t.incidents[i].services, service)
 	t.incidents[i].connections += connections
@@ -98,9 +99,11 @@ func (i incident) describe() wording {
 	w := wordings[i.Message]
 	switch to := i.Attrs["to"]; {
 	case i.Kind == events.Takeover && to == "":
-		w.Tone, w.Title = warning, "No active gateway is known"
+		w.Tone = warning
+		w.Title = "No active gateway is known"
 	case i.Kind == events.ServerState && to == string(servers.Up):
-		w.Tone, w.Detail = good, "$service"
+		w.Tone = good
+		w.Detail = "$service"
 	}
 	return wording{w.Tone, os.Expand(w.Title, i.attribute), os.Expand(w.Detail, i.attribute)}
 }

@@ -46,7 +46,8 @@ func (c *rationedConn) Read(b []byte) (int, error) {
 	if c.isFree.Load() {
 		return n, err
 	}
-	if c.received += n; c.received > maxLoginBytes {
+	c.received += n
+	if c.received > maxLoginBytes {
 		return 0, errLongLogin
 	}
 	return n, err

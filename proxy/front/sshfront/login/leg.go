@@ -163,7 +163,8 @@ func (l *leg) nextAttempt(state *ssh.ClientAuthContext) (ssh.AuthMethod, error) 
 	} else if len(state.PartialSuccessMethods) > l.partials {
 		result = partial
 	}
-	l.knowsKey, l.partials = false, len(state.PartialSuccessMethods)
+	l.knowsKey = false
+	l.partials = len(state.PartialSuccessMethods)
 	s, err := l.replyAndWait(reply{outcome: result, methods: state.AllowedMethods})
 	if err != nil {
 		return nil, err
@@ -191,7 +192,8 @@ func (l *leg) replyAndWait(r reply) (step, error) {
 }
 
 func (l *leg) send(r reply) {
-	r.banner, l.banner = l.banner, ""
+	r.banner = l.banner
+	l.banner = ""
 	select {
 	case l.replies <- legReply{l, r}:
 	case <-l.ctx.Done():

@@ -50,7 +50,8 @@ func (s *legs) connect(ctx context.Context, user string) {
 		for _, server := range candidates[:count] {
 			s.start(ctx, server, user)
 		}
-		if candidates = candidates[count:]; len(candidates) > 0 {
+		candidates = candidates[count:]
+		if len(candidates) > 0 {
 			s.await(ctx, service.LagLimit(), hasEnough)
 		}
 	}

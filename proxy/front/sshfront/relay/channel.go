@@ -216,19 +216,26 @@ func (ch *channel) openSide(i int, open opener) tee.Reply {
 	s := &ch.sides[i]
 	if err == nil {
 		ch.update(func(time.Time) {
-			s.channel, s.requests, s.settled, s.opening = channel, requests, make(chan struct{}), false
+			s.channel = channel
+			s.requests = requests
+			s.settled = make(chan struct{})
+			s.opening = false
 		})
 		return tee.Accepted
 	}
 	end, reply := tee.Lost, tee.NoReply
 	if refusal, ok := errors.AsType[*ssh.OpenChannelError](err); ok {
-		end, reply = tee.Failed, tee.Refused
+		end = tee.Failed
+		reply = tee.Refused
 		if ch.kind == "direct-tcpip" && refusal.Reason == ssh.ConnectionFailed {
-			end, reply = tee.Killed, tee.NoReply // the backup may reach its own target
+			// the backup may reach its own target
+			end = tee.Killed
+			reply = tee.NoReply
 		}
 	}
 	ch.update(func(time.Time) {
-		s.refusal, s.opening = err, false
+		s.refusal = err
+		s.opening = false
 		ch.tee.Drain(i, tee.Stdout)
 		ch.tee.Drain(i, tee.Stderr)
 		ch.tee.SetEnd(i, end)
@@ -242,7 +249,8 @@ func (ch *channel) serve(client ssh.Channel, requests <-chan *ssh.Request) {
 	ch.update(func(time.Time) {
 		ch.client = client
 		if client == nil {
-			ch.closed, ch.inputEnded = true, true
+			ch.closed = true
+			ch.inputEnded = true
 			ch.tee.Abandon()
 		}
 		if client == nil || !ch.isSession {

@@ -32,7 +32,8 @@ func (r *reader) next() []byte {
 	if isTooSmall || isTooLarge {
 		r.buffer = make([]byte, want)
 	}
-	if r.last, _ = r.from.Read(r.buffer); r.last == 0 { // the library returns 0 only with an error
+	r.last, _ = r.from.Read(r.buffer)
+	if r.last == 0 { // the library returns 0 only with an error
 		return nil
 	}
 	return r.buffer[:r.last]
@@ -64,7 +65,8 @@ func (ch *channel) addData(data []byte) {
 		ch.changed.Wait()
 	}
 	now := time.Now()
-	c.fromClient, c.activeAt = c.fromClient+uint64(len(data)), now
+	c.fromClient = c.fromClient + uint64(len(data))
+	c.activeAt = now
 	ch.tee.Add(now, in)
 	ch.advance()
 	c.watchSoon(now)
@@ -109,7 +111,8 @@ func (ch *channel) readOutput(i int, stream tee.Stream, isSFTP bool) {
 	var isFirst bool
 	ch.update(func(time.Time) {
 		ch.tee.Drain(i, stream)
-		isFirst, s.settling = !s.settling, true
+		isFirst = !s.settling
+		s.settling = true
 	})
 	if isFirst {
 		ch.settle(i)
@@ -154,7 +157,8 @@ func (ch *channel) awaitVerdict(i int, stream tee.Stream, piece tee.Piece) []byt
 	for ; ch.tee.Holds(i, stream); ch.changed.Wait() {
 		now = time.Now()
 		if data := ch.tee.NextOutput(now, i, stream); data != nil {
-			c.toClient, c.activeAt = c.toClient+uint64(len(data)), now
+			c.toClient = c.toClient + uint64(len(data))
+			c.activeAt = now
 			ch.advance()
 			return data
 		}

@@ -193,7 +193,8 @@ func (c *connection) awaitAnswer(l *leg) {
 		return
 	}
 	c.locked(func() {
-		l.probing, l.missed = false, 0
+		l.probing = false
+		l.missed = 0
 		if c.legs[0].probing || c.legs[1].probing {
 			return
 		}

@@ -94,7 +94,8 @@ func (d *Digester) Digest(reply []byte) (key []byte, unordered uint64) {
 	}
 	var sum uint64
 	if essence, names, ok := d.reduce(kind, body); ok {
-		sum, unordered = maphash.Comparable(seed, [3]uint64{uint64(kind), uint64(idOf(reply)), essence}), names
+		sum = maphash.Comparable(seed, [3]uint64{uint64(kind), uint64(idOf(reply)), essence})
+		unordered = names
 	} else {
 		sum = maphash.Bytes(seed, reply)
 	}

@@ -30,14 +30,17 @@ func (w *Writes) Request(data []byte) {
 	for len(data) > 0 {
 		if w.skip > 0 {
 			n := min(w.skip, len(data))
-			w.skip, data = w.skip-n, data[n:]
+			w.skip = w.skip - n
+			data = data[n:]
 			continue
 		}
 		n := min(w.headSize()-len(w.head), len(data))
-		w.head, data = append(w.head, data[:n]...), data[n:]
+		w.head = append(w.head, data[:n]...)
+		data = data[n:]
 		if len(w.head) == w.headSize() {
 			w.note()
-			w.skip, w.head = w.packetSize()-len(w.head), w.head[:0]
+			w.skip = w.packetSize() - len(w.head)
+			w.head = w.head[:0]
 		}
 	}
 }

@@ -13,7 +13,9 @@ const (
 
 // Advance applies the rules. The caller calls it after each event, and at Deadline.
 func (t *Tee) Advance(now time.Time) {
-	t.now, t.deadline, t.paused = now, time.Time{}, false
+	t.now = now
+	t.deadline = time.Time{}
+	t.paused = false
 	primary, backup := t.roles()
 	if backup.live {
 		for t.compare(); t.release(); {
@@ -115,7 +117,9 @@ func (t *Tee) passOnDeath() {
 	primary, backup := t.roles()
 	switch {
 	case primary.end == Killed:
-		t.result, t.eof = Complete, true // the server itself reports the signal
+		// the server itself reports the signal
+		t.result = Complete
+		t.eof = true
 	case backup.live && t.readiness() == unable:
 		t.result = OutputsDiffer
 	default:
@@ -163,7 +167,8 @@ func (t *Tee) failOver() {
 		backup.makeReady(in)
 	}
 	backup.paced = nil
-	t.primary, t.awaitedSince = 1-t.primary, time.Time{}
+	t.primary = 1 - t.primary
+	t.awaitedSince = time.Time{}
 }
 
 // finish lets the servers handle the rest of their input after the channel has ended for the client.
@@ -190,7 +195,9 @@ func (l *leg) hasDied() bool { return l.end == Killed || l.end == Lost }
 
 // drop ends the use of a leg, and frees its queues.
 func (l *leg) drop() {
-	l.live, l.paced, l.lanes = false, nil, [Lanes]lane{}
+	l.live = false
+	l.paced = nil
+	l.lanes = [Lanes]lane{}
 	for s := range l.outputs {
 		l.outputs[s].held = Piece{}
 	}

@@ -63,7 +63,8 @@ func (t *Tee) HasRoom(lane Lane) bool {
 // Add queues an input for all legs.
 func (t *Tee) Add(now time.Time, in *Input) {
 	primary, backup := t.roles()
-	in.at, in.marks = now, t.terminal
+	in.at = now
+	in.marks = t.terminal
 	for s := range primary.outputs {
 		in.seen[s] = primary.outputs[s].position()
 		if in.marks {
@@ -105,8 +106,10 @@ func (t *Tee) Sent(now time.Time, leg int, which Lane, reply Reply) {
 	}
 	lane := &l.lanes[which]
 	in := pop(&lane.ready)
-	lane.sending, lane.bytes = false, lane.bytes-in.Size-inputOverhead
-	l.progressAt, l.stuckSince = now, time.Time{}
+	lane.sending = false
+	lane.bytes = lane.bytes - in.Size - inputOverhead
+	l.progressAt = now
+	l.stuckSince = time.Time{}
 	if which == Data {
 		l.fed += int64(in.Size)
 	}
@@ -180,7 +183,8 @@ func (l *leg) isFull() bool {
 func pop(queue *[]*Input) *Input {
 	in := (*queue)[0]
 	(*queue)[0] = nil
-	if *queue = (*queue)[1:]; len(*queue) == 0 {
+	*queue = (*queue)[1:]
+	if len(*queue) == 0 {
 		*queue = nil
 	}
 	return in

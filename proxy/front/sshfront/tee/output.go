@@ -47,9 +47,11 @@ func (t *Tee) Offer(now time.Time, leg int, s Stream, piece Piece) {
 	if !l.live {
 		return
 	}
-	l.outputs[s].held, l.outputs[s].heldAt = piece, now
+	l.outputs[s].held = piece
+	l.outputs[s].heldAt = now
 	if leg == t.primary {
-		t.unanswered, t.aheadSince = time.Time{}, time.Time{}
+		t.unanswered = time.Time{}
+		t.aheadSince = time.Time{}
 	}
 }
 
@@ -67,7 +69,8 @@ func (t *Tee) NextOutput(now time.Time, leg int, s Stream) []byte {
 	}
 	data := out.held.Data
 	out.consume(len(out.compared()))
-	t.writing[s], l.readAt = true, now
+	t.writing[s] = true
+	l.readAt = now
 	return data
 }
 
@@ -88,13 +91,15 @@ func (t *Tee) compare() {
 		}
 		if missing := min(goal.count-out.count, int64(len(out.compared()))); missing > 0 {
 			out.consume(int(missing))
-			backup.readAt, backup.progressAt = t.now, t.now
+			backup.readAt = t.now
+			backup.progressAt = t.now
 		}
 		isOther := out.count == goal.count && out.position() != goal
 		isShorter := out.count < goal.count && out.drained && backup.eof
 		isLonger := t.eof && out.holds()
 		if isOther || isShorter || isLonger {
-			t.differs, t.drifted = true, true
+			t.differs = true
+			t.drifted = true
 		}
 		// A terminal keeps what the backup has sent beyond the client's position, until the next input.
 		isUseless := t.differs && (!t.terminal || beforeMark)

@@ -105,7 +105,8 @@ func New(now time.Time, config Config) *Tee {
 	seed := maphash.MakeSeed()
 	for i := range t.legs {
 		l := &t.legs[i]
-		l.live, l.progressAt = i == config.Primary || config.HasBackup, now
+		l.live = i == config.Primary || config.HasBackup
+		l.progressAt = now
 		for s := range l.outputs {
 			l.outputs[s].sum.SetSeed(seed)
 		}

@@ -53,12 +53,6 @@ var furtherFields = []struct{ file, old, new string }{
 // no file of the project.
 func buildOtherLayout(t *testing.T) string {
 	t.Helper()
-	no := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	run := func(dir string, args ...string) {
 		t.Helper()
 		cmd := exec.CommandContext(t.Context(), args[0], args[1:]...)
@@ -70,14 +64,14 @@ func buildOtherLayout(t *testing.T) string {
 	edit := func(from, to, old, new string) {
 		t.Helper()
 		source, err := os.ReadFile(from)
-		no(err)
+		labtest.Must(t, err)
 		if !strings.Contains(string(source), old) {
 			t.Fatalf("%s lacks %q: update the changes for the other build", from, old)
 		}
-		no(os.WriteFile(to, []byte(strings.Replace(string(source), old, new, 1)), 0o600))
+		labtest.Must(t, os.WriteFile(to, []byte(strings.Replace(string(source), old, new, 1)), 0o600))
 	}
 	dir := t.TempDir()
-	no(os.CopyFS(dir, os.DirFS("../proxy/bpf")))
+	labtest.Must(t, os.CopyFS(dir, os.DirFS("../proxy/bpf")))
 	for _, change := range otherLayout {
 		path := filepath.Join(dir, change.file)
 		edit(path, path, change.old, change.new)
@@ -85,9 +79,9 @@ func buildOtherLayout(t *testing.T) string {
 
 	// Run the package's own go:generate lines, with the changed source and another place for their output.
 	datapath, err := filepath.Abs("../proxy/datapath")
-	no(err)
+	labtest.Must(t, err)
 	gen, err := os.ReadFile(filepath.Join(datapath, "gen.go"))
-	no(err)
+	labtest.Must(t, err)
 	moved := strings.NewReplacer(
 		"/bpf2go ", "/bpf2go -output-dir "+dir+" ", "plane_bpfel.o", dir+"/plane_bpfel.o", "../bpf", dir, "../conn", dir,
 	)
@@ -105,8 +99,8 @@ func buildOtherLayout(t *testing.T) string {
 		replace[path] = changed
 	}
 	overlay, err := json.Marshal(struct{ Replace map[string]string }{replace})
-	no(err)
-	no(os.WriteFile(dir+"/overlay.json", overlay, 0o600))
+	labtest.Must(t, err)
+	labtest.Must(t, os.WriteFile(dir+"/overlay.json", overlay, 0o600))
 	run(".", "go", "build", "-trimpath", "-overlay", dir+"/overlay.json", "-o", dir+"/sttcp", "sttcp/cmd/sttcp")
 	return dir + "/sttcp"
 }

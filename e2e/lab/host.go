@@ -146,8 +146,8 @@ func (h *Host) plug(i int) error {
 		card = fmt.Sprintf("card%d", i)
 		build = fmt.Sprintf(h.Lab.opt.Interfaces+"\nlink set card%[1]d up\n", i)
 	}
-	_ = h.Lab.net.IP("link add net%d up type bridge mcast_snooping 0", network) // fails if there is one
 	err := errors.Join(
+		h.Lab.addBridge(network),
 		h.Lab.net.IP("link add %s up master net%d type veth peer name %s netns %s", port, network, card, h.Namespace),
 		h.IP(build+"addr add %v/24 dev %s\naddr add %v/64 dev %[2]s nodad\nlink set %[2]s up",
 			IPv4(network, h.Number), dev, IPv6(network, h.Number)))
@@ -155,6 +155,15 @@ func (h *Host) plug(i int) error {
 		err = errors.Join(h.noOffloads(dev), h.Lab.net.noOffloads(port))
 	}
 	return err
+}
+
+// addBridge gives a network its switch, unless it has one.
+func (l *Lab) addBridge(network int) error {
+	if slices.Contains(l.bridges, network) {
+		return nil
+	}
+	l.bridges = append(l.bridges, network)
+	return l.net.IP("link add net%d up type bridge mcast_snooping 0", network)
 }
 
 // port returns the name of the bridge port to which interface i is connected.

@@ -24,6 +24,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
 )
 
@@ -48,8 +49,12 @@ type Lab struct {
 
 	opt     Options
 	net     *Host      // namespace with the bridges
+	bridges []int      // the networks that have one
 	sockets []*os.File // of the relays that delay cables
 }
+
+// namespaceDir has a file for each named network namespace, see ip-netns(8).
+const namespaceDir = "/run/netns/"
 
 // labs counts the labs of this process.
 var labs atomic.Int64
@@ -172,10 +177,10 @@ func (l *Lab) Close() error {
 
 func remove(id string) error {
 	var errs []error
-	list, _ := filepath.Glob("/run/netns/" + id + "-*") // the pattern is correct
+	list, _ := filepath.Glob(namespaceDir + id + "-*") // the pattern is correct
 	for _, path := range list {
 		h := Host{Namespace: filepath.Base(path)}
-		errs = append(errs, h.KillAll(), exec.Command("ip", "netns", "delete", h.Namespace).Run())
+		errs = append(errs, h.KillAll(), netns.DeleteNamed(h.Namespace))
 	}
 	dir := filepath.Join(os.TempDir(), id)
 	_ = unix.Unmount(dir, unix.MNT_DETACH) // fails if it was never mounted

@@ -3,6 +3,7 @@ package lab
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"os"
@@ -170,7 +171,7 @@ func (h *Host) kill(match func(pid int) bool) error {
 	sig, killed := unix.SIGSTOP, map[int]bool{}
 	return Until(context.Background(), "the end of the processes", func() error {
 		pids, err := h.Processes()
-		if _, gone := os.Stat("/run/netns/" + h.Namespace); err != nil && os.IsNotExist(gone) {
+		if errors.Is(err, os.ErrNotExist) {
 			return nil // another test has removed the same dead lab
 		}
 		for _, pid := range pids {
@@ -211,19 +212,22 @@ func prioritize(pid int) {
 }
 
 // Processes lists the host's processes. It skips this process, because Do moves its threads between hosts.
-// It also skips the command that makes the list, which runs in the host after Enter.
 func (h *Host) Processes() (pids []int, err error) {
-	list := exec.Command("ip", "netns", "pids", h.Namespace)
-	out, err := list.Output()
+	own, err := os.Stat(namespaceDir + h.Namespace)
 	if err != nil {
 		return nil, fmt.Errorf("list processes of %s: %w", h.Namespace, err)
 	}
-	for _, field := range strings.Fields(string(out)) {
-		pid, err := strconv.Atoi(field)
-		if err != nil {
-			return nil, fmt.Errorf("list processes of %s: %w", h.Namespace, err)
+	entries, err := os.ReadDir("/proc")
+	if err != nil {
+		return nil, fmt.Errorf("list processes of %s: %w", h.Namespace, err)
+	}
+	for _, entry := range entries {
+		pid, err := strconv.Atoi(entry.Name())
+		if err != nil || pid == os.Getpid() {
+			continue
 		}
-		if pid != os.Getpid() && pid != list.Process.Pid {
+		its, err := os.Stat("/proc/" + entry.Name() + "/ns/net") // fails if the process has ended
+		if err == nil && os.SameFile(own, its) {
 			pids = append(pids, pid)
 		}
 	}

@@ -80,7 +80,7 @@ func TestDownloads(t *testing.T) {
 	random := labtest.Rand(t)
 	for _, trial := range trials {
 		want, atOnce, seed := trial.short, 7, random.Uint64()
-		if full() {
+		if labtest.Full() {
 			want, atOnce = trial.full, min(busiest/len(fileProtocols), trial.full/len(primaryFaults)+3)
 		}
 		t.Run(trial.name, func(t *testing.T) {

@@ -24,7 +24,7 @@ import (
 
 // rounds returns how often both servers are lost in turn.
 func rounds() int {
-	if full() {
+	if labtest.Full() {
 		return 10
 	}
 	return 1
@@ -160,7 +160,7 @@ var joinSettings = []string{
 func TestJoin(t *testing.T) {
 	t.Parallel()
 	list := settings(joinSettings)
-	if full() {
+	if labtest.Full() {
 		list = append(list, settings(strings.Fields(strings.Join(joinSettings, " ")))...)
 	}
 	for _, s := range list {
@@ -486,7 +486,7 @@ func TestRefusedLoginIsTriedOnce(t *testing.T) {
 func TestCrowdJoins(t *testing.T) {
 	parallelUnlessFull(t)
 	size := 200
-	if full() {
+	if labtest.Full() {
 		size = 10_000
 	}
 	w := newWorld(t, lab.Options{})

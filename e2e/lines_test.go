@@ -70,7 +70,7 @@ func TestDownloadsOnBadLines(t *testing.T) {
 	random := labtest.Rand(t)
 	for _, trial := range lineTrials {
 		want, atOnce := trial.short, 2*len(lines)
-		if full() {
+		if labtest.Full() {
 			want, atOnce = trial.full, trial.atOnce
 		}
 		seed := random.Uint64()

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 )
 
@@ -29,12 +30,9 @@ var slow = func() time.Duration {
 // patience limits one scenario, or one client of a long one. It only ends tests that hang.
 var patience = 90 * time.Second * slow
 
-// full reports whether STTCP_FULL requests all combinations.
-func full() bool { return os.Getenv("STTCP_FULL") == "1" }
-
 // parallelUnlessFull lets a test run at the same time as others. With STTCP_FULL it runs alone, for tight limits of stalls.
 func parallelUnlessFull(t *testing.T) {
-	if !full() {
+	if !labtest.Full() {
 		t.Parallel()
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"sttcp/cmd/admin"
 	"sttcp/configs"
 	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 	"sttcp/proxy/catalog"
 	"sttcp/proxy/datapath"
@@ -23,7 +24,7 @@ import (
 // TestMillionInCluster gives a gateway a million made-up connections and a real one. A new standby must get them all, and take
 // them over. The test logs how long each step takes.
 func TestMillionInCluster(t *testing.T) {
-	if !full() {
+	if !labtest.Full() {
 		t.Skip("needs 2 GiB; set STTCP_FULL=1")
 	}
 	const madeUp, slots = 1_000_000, 1 << 20

@@ -17,6 +17,7 @@ import (
 
 	"sttcp/configs"
 	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 )
 
@@ -26,7 +27,7 @@ const postgresPort = 5432
 func TestPostgresPatchDay(t *testing.T) {
 	parallelUnlessFull(t)
 	rounds := 1
-	if full() {
+	if labtest.Full() {
 		rounds = 10
 	}
 	w := newWorld(t, lab.Options{})
@@ -146,7 +147,7 @@ func (c *sqlCounter) increase() error {
 func TestPostgresPromotion(t *testing.T) {
 	parallelUnlessFull(t)
 	transactions, rate := 30, "-R30" // between two changes; per second and pgbench
-	if full() {
+	if labtest.Full() {
 		transactions, rate = 5000, "-R1000"
 	}
 	w := newWorld(t, lab.Options{})

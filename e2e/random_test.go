@@ -38,7 +38,7 @@ const stateful = "stateful: true"
 func TestRandomKills(t *testing.T) {
 	t.Parallel()
 	kills := 2 * len(kinds)
-	if full() {
+	if labtest.Full() {
 		kills = 200
 	}
 	k := newKiller(t, labtest.Rand(t))

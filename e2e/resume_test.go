@@ -308,7 +308,7 @@ func TestResume(t *testing.T) {
 		{name: "no length after POST", request: fileRequest{method: "POST", query: atPart + "&framing=close"}, want: reset, executions: 1},
 		{name: "differs before the response", request: fileRequest{query: beforeHead + "&login"}, want: theFile, executions: 2, isLong: true},
 	} {
-		if c.isLong && !full() {
+		if c.isLong && !labtest.Full() {
 			continue
 		}
 		t.Run(c.name, func(t *testing.T) {
@@ -512,7 +512,7 @@ func TestResumeEndsADrain(t *testing.T) {
 		v.order("server", "drain", old)
 		v.checkExecutions(r, 1)
 	})
-	if !full() {
+	if !labtest.Full() {
 		return
 	}
 	t.Run("a GET without a response", func(t *testing.T) {
@@ -542,7 +542,7 @@ func TestResumeAfterLostFlight(t *testing.T) {
 		{"the head", 300 << 10, payload, 10 << 10, (*visitor).cutOff, true},
 		{"more than the new server's window", 300 << 10, payload + " quota over 30 kbytes", 100 << 10, (*visitor).cutOff, false},
 	} {
-		if c.isLong && !full() {
+		if c.isLong && !labtest.Full() {
 			continue
 		}
 		t.Run(c.name, func(t *testing.T) {
@@ -632,7 +632,7 @@ func TestSecondLegJoinsADownload(t *testing.T) {
 
 // TestResumeBeyondOneGiB kills a server that has sent more than a leg can lag.
 func TestResumeBeyondOneGiB(t *testing.T) {
-	if !full() {
+	if !labtest.Full() {
 		t.Skip("it keeps both cores busy; STTCP_FULL=1 runs it")
 	}
 	for _, sent := range []int64{1200 << 20, 4200 << 20} { // the second one is beyond a lap of the sequence numbers

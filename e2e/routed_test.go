@@ -14,6 +14,7 @@ import (
 
 	"sttcp/cmd/admin"
 	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 	"sttcp/proxy/status"
 )
@@ -181,7 +182,7 @@ func TestLateRoute(t *testing.T) {
 		{"stateful, switchover", true, false, false},
 		{"stateful, death", true, true, true},
 	} {
-		if !c.isDefault && !full() {
+		if !c.isDefault && !labtest.Full() {
 			continue
 		}
 		t.Run(c.name, func(t *testing.T) {
@@ -206,7 +207,7 @@ func TestLateRoute(t *testing.T) {
 				} else {
 					close(visited)
 				}
-				if full() && c.name == "switchover" {
+				if labtest.Full() && c.name == "switchover" {
 					_, err := next.Command(r.Ctx, "reload")
 					r.Must(err)
 					time.Sleep(lateness)
@@ -256,7 +257,7 @@ func TestBGP(t *testing.T) {
 	r.Must(r.WaitActive(r.Ctx))
 	r.connect(1000)
 	rounds := 1
-	if full() {
+	if labtest.Full() {
 		rounds = 10
 	}
 	for range rounds {
@@ -265,13 +266,13 @@ func TestBGP(t *testing.T) {
 		dead, next := r.roles()
 		var reboot func()
 		r.survive("death", next, 1, func() { reboot = r.die() })
-		if full() {
+		if labtest.Full() {
 			reboot()
 			r.startFRR(dead.Host, "gateway.conf")
 			r.awaitSessions()
 		}
 	}
-	if full() {
+	if labtest.Full() {
 		r.Must(r.WaitActive(r.Ctx))
 		r.endure("end of BGP", r.Standby(), 1, func() {
 			_, err := rig.Vtysh(r.Ctx, r.Gateway.Host, "-c", "configure", "-c", "no router bgp")

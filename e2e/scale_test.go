@@ -13,6 +13,7 @@ import (
 
 	"sttcp/cmd/admin"
 	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 )
 
@@ -21,7 +22,7 @@ import (
 // 19,900 connections, which fit a limit of 20,000 open files.
 func TestIdleCrowd(t *testing.T) {
 	sizes, faults := []int{500}, []string{"killed"}
-	if full() {
+	if labtest.Full() {
 		sizes, faults = []int{100, 19_900}, []string{"killed", "cut off"}
 	}
 	for _, fault := range faults {
@@ -55,7 +56,7 @@ func idleCrowd(t *testing.T, fault string, size int) {
 		}
 		return nil
 	}))
-	if full() {
+	if labtest.Full() {
 		t.Logf("idle: %.2f %% of a core for g1, g2 and w1", w.processorShares(slices.Concat(w.Gateways, w.Witnesses), 15*time.Second))
 	}
 

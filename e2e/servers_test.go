@@ -121,7 +121,7 @@ func casesOf(r *rand.Rand, list []serverFault, sample bool) (out []*faultCase) {
 		who := m.who
 		if who == nil {
 			who = []string{"both"}
-		} else if sample && !full() {
+		} else if sample && !labtest.Full() {
 			who = who[r.IntN(len(who)):][:1]
 		}
 		for _, role := range who {

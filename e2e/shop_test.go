@@ -57,7 +57,7 @@ func TestWebApplication(t *testing.T) {
 	for _, isEncrypted := range []bool{false, true} {
 		scenes, faults := 1, len(primaryFaults)
 		switch {
-		case full():
+		case labtest.Full():
 			scenes, faults = 2, 50
 		case isEncrypted:
 			faults = 1

@@ -201,13 +201,13 @@ func (w *sshWorld) download(n int, random *rand.Rand) sshJob {
 func TestSSHFailovers(t *testing.T) {
 	parallelUnlessFull(t)
 	random, count := labtest.Rand(t), 2
-	if full() {
+	if labtest.Full() {
 		count = 34 // of each kind, for each of the three faults
 	}
 	for _, differ := range []bool{false, true} {
 		for _, fault := range primaryFaults {
 			seed := random.Uint64()
-			if differ && fault.name != "killed" && !full() {
+			if differ && fault.name != "killed" && !labtest.Full() {
 				continue
 			}
 			t.Run(fmt.Sprintf("%s differ %v", fault.name, differ), func(t *testing.T) {
@@ -326,7 +326,7 @@ func (w *sshWorld) openTerminal(address netip.Addr) (keystroke func() time.Durat
 // TestSSHCosts measures what a front adds to a keystroke, and the memory of an idle session. It only prints them;
 // docs/PERFORMANCE.md has the results.
 func TestSSHCosts(t *testing.T) {
-	if !full() {
+	if !labtest.Full() {
 		t.Skip("a measurement; set STTCP_FULL=1")
 	}
 	const keystrokes, sessions = 500, 300

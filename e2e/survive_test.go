@@ -171,7 +171,7 @@ func TestSurvive(t *testing.T) {
 	t.Parallel()
 	r := labtest.Rand(t)
 	list := settings(scenarios)
-	if full() {
+	if labtest.Full() {
 		list = product()
 	}
 	for _, s := range append(list, settings(more)...) {

@@ -62,11 +62,11 @@ var events = []event{
 func TestTakeover(t *testing.T) {
 	parallelUnlessFull(t)
 	clients, runs := 100, 1
-	if full() {
+	if labtest.Full() {
 		clients, runs = 1000, 20
 	}
 	for _, e := range events {
-		if !full() { // allow longer stalls, because other tests run at the same time
+		if !labtest.Full() { // allow longer stalls, because other tests run at the same time
 			e.stall = 2 * longStall
 		}
 		t.Run(e.name, func(t *testing.T) {

@@ -205,7 +205,7 @@ func TestTLSStateful(t *testing.T) {
 // TestTLSIdleMemory measures the worker's memory for connections that are idle after one request.
 // With TLS to the servers, a connection that has carried long records exceeds the limit: see docs/PERFORMANCE.md.
 func TestTLSIdleMemory(t *testing.T) {
-	if !full() {
+	if !labtest.Full() {
 		t.Skip("a measurement; STTCP_FULL=1 runs it")
 	}
 	const count, limit = 1500, 100 << 10

@@ -159,7 +159,7 @@ func reloadBetween(t *testing.T, builds [2]string) {
 	}
 
 	upgrades := 2
-	if full() {
+	if labtest.Full() {
 		upgrades = 21
 	}
 	for n := 1; n <= upgrades; n++ {

@@ -17,6 +17,7 @@ import (
 
 	"sttcp/cmd/admin"
 	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/rig/cert"
 	"sttcp/proxy/status"
@@ -179,7 +180,7 @@ func TestWorkerOutlivesProcess(t *testing.T) {
 	w.Must(w.Gateway.Signal(unix.SIGUSR2))
 	w.ends()
 	w.reflect(all...)
-	if full() {
+	if labtest.Full() {
 		w.config.Program = buildOtherLayout(t)
 	}
 	w.start(w.config)

@@ -59,7 +59,7 @@ func newWorld(t *testing.T, opt lab.Options, more ...string) *world {
 func worldOf(t *testing.T, opt lab.Options) *world {
 	t.Helper()
 	limit := patience
-	if full() {
+	if labtest.Full() {
 		limit = 20 * time.Minute
 	}
 	return &world{T: labtest.Limit(t, limit), Scene: rig.Scene{Lab: labtest.New(t, opt)}, servers: map[string]*lab.Process{}}

@@ -223,7 +223,7 @@ func duration(t *testing.T) time.Duration {
 		}
 		return d
 	}
-	if os.Getenv("STTCP_FULL") == "1" {
+	if labtest.Full() {
 		return 20 * time.Minute
 	}
 	return 15 * time.Second

@@ -43,9 +43,6 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// full reports whether STTCP_FULL requests all scenarios.
-func full() bool { return os.Getenv("STTCP_FULL") == "1" }
-
 // TestControl runs events in different networks and with different hosts. All kinds of clients take part in
 // each scenario.
 func TestControl(t *testing.T) {
@@ -116,18 +113,20 @@ func scenarios(t *testing.T) (list []scenario) {
 			t.Run(name, func(t *testing.T) { t.Skip("this kernel cannot do that: `make test-kernels`") })
 			return false
 		}
-		return worse == "" || full() || len(named) > 0
+		return worse == "" || labtest.Full() || len(named) > 0
 	}
 	networks := slices.DeleteFunc(slices.Clone(networks), func(n network) bool { return !usable(n.name, n.needs, n.worse) })
 	machines := slices.DeleteFunc(slices.Clone(machines), func(m machine) bool { return !usable(m.name, "", m.worse) })
-	events := slices.DeleteFunc(slices.Clone(events), func(e event) bool { return !usable(e.what, "", e.worse) || !e.sample && !full() && len(named) == 0 })
+	events := slices.DeleteFunc(slices.Clone(events), func(e event) bool {
+		return !usable(e.what, "", e.worse) || !e.sample && !labtest.Full() && len(named) == 0
+	})
 	var rows [][]int
 	switch {
 	case len(named) > 0:
 		for i := range len(networks) * len(machines) * len(events) {
 			rows = append(rows, []int{i % len(networks), i / len(networks) % len(machines), i / len(networks) / len(machines)})
 		}
-	case full():
+	case labtest.Full():
 		seed, _ := strconv.ParseUint(os.Getenv("STTCP_SEED"), 10, 64) // default 0
 		long := func(e event) bool { return e.lasts >= time.Minute }
 		slices.SortStableFunc(events, func(a, b event) int { return cmp.Compare(a.lasts, b.lasts) })
@@ -186,7 +185,7 @@ func (s scenario) pass(t *testing.T) {
 func TestManyServers(t *testing.T) {
 	services, clients := scripted()
 	for _, servers := range []int{3, 5} {
-		if servers > 3 && !full() {
+		if servers > 3 && !labtest.Full() {
 			continue
 		}
 		t.Run(fmt.Sprint(servers), func(t *testing.T) {

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 )
 
@@ -41,12 +42,12 @@ var dataServers = []struct {
 // get a lower number than before, whatever happens to a server. With STTCP_FULL=1 it prints the results of 50
 // clients for each program as Markdown.
 func TestData(t *testing.T) {
-	if full() {
+	if labtest.Full() {
 		t.Setenv("INITDB", initdb(t))
 	}
 	for _, s := range dataServers {
 		for _, e := range dataEvents {
-			if !full() && (!e.sample || s.service.name != "redis") {
+			if !labtest.Full() && (!e.sample || s.service.name != "redis") {
 				continue
 			}
 			t.Run(e.String()+"/"+s.service.name, func(t *testing.T) {
@@ -56,7 +57,7 @@ func TestData(t *testing.T) {
 				}
 				p := newPlace(t, []service{s.service})
 				c := crowd{kinds: []kind{s.client}, ways: []way{viaGateway}, each: 10, lead: time.Second}
-				if full() {
+				if labtest.Full() {
 					c.each, c.lead = 50, 15*time.Second
 				}
 				o := p.run(t, e, c)[s.client.name][viaGateway]

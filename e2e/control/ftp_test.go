@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"sttcp/cmd/admin"
+	"sttcp/e2e/lab/labtest"
 )
 
 // ftpServers behave differently: vsftpd has a process for each connection and writes some replies in pieces,
@@ -28,7 +29,7 @@ func TestFTP(t *testing.T) {
 	for _, s := range ftpServers {
 		var clients ftpClients
 		events := []event{{what: "killed", victim: "s1", happen: killServerAndGateway}}
-		if full() {
+		if labtest.Full() {
 			events = []event{
 				{what: "killed-in-turn", victim: "s1", lasts: 12 * time.Second, happen: clients.killInTurn},
 				{what: "hung", victim: "s1", lasts: 15 * time.Second, happen: hang},

@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/rig/content"
 )
@@ -36,7 +37,7 @@ var realServers = []realServer{
 // TestRealServers prints, as Markdown, what 50 clients of each real server saw. It runs one scenario at a
 // time, because health checks fail on an overloaded machine.
 func TestRealServers(t *testing.T) {
-	if !full() {
+	if !labtest.Full() {
 		t.Skip("STTCP_FULL=1 runs it")
 	}
 	for _, program := range []string{"nginx", "sshd", "ssh", "telnetd", "telnet", "xinetd", "sendmail", "m4"} {

@@ -16,6 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/rig/content"
 )
@@ -46,7 +47,7 @@ var scriptClients = []struct {
 func scripted() (services []service, clients []kind) {
 	var ports []int
 	for i, k := range scriptClients {
-		if k.chance && !full() {
+		if k.chance && !labtest.Full() {
 			continue
 		}
 		port := 7001 + i

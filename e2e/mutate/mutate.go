@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"sttcp/e2e/lab/labtest"
 )
 
 // Mutation replaces some text in a source file.
@@ -27,7 +29,7 @@ func (m Mutation) Test(t *testing.T, pattern string) (output string, hasRun bool
 	if n := strings.Count(string(source), m.Old); n != 1 {
 		t.Fatalf("%s contains %q %d times", m.File, m.Old, n)
 	}
-	if os.Getenv("STTCP_FULL") == "" {
+	if !labtest.Full() {
 		return "", false
 	}
 	overlay := writeOverlay(t, m.File, strings.Replace(string(source), m.Old, m.New, 1))

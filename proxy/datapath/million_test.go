@@ -270,7 +270,7 @@ func (s *synthetic) takeover() error {
 // judge the times and the process's memory.
 func TestMillion(t *testing.T) {
 	const few = 1000
-	many, rounds, isFull := 5000, 1, os.Getenv("STTCP_FULL") != ""
+	many, rounds, isFull := 5000, 1, labtest.Full()
 	if isFull {
 		many, rounds = 1_000_000, 15
 	}

@@ -5,7 +5,6 @@ import (
 	"io"
 	"net"
 	"net/netip"
-	"os"
 	"path/filepath"
 	"syscall"
 	"testing"
@@ -261,7 +260,7 @@ func TestRecordKeepsItsSourceMode(t *testing.T) {
 func TestManySourceAddresses(t *testing.T) {
 	const addresses, few = 33, 1000
 	ports := uint32(100)
-	if os.Getenv("STTCP_FULL") != "" {
+	if labtest.Full() {
 		ports = bankPorts
 	}
 	many := addresses * int(ports)

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"sttcp/e2e/lab/labtest"
 )
 
 // step makes one random event happen. `faults` determines whether this can be a fault.
@@ -79,7 +81,7 @@ func (w *world) recover() {
 // STTCP_FULL 100,000.
 func TestRandom(t *testing.T) {
 	first, runs := uint64(time.Now().UnixNano()), uint64(1000)
-	if os.Getenv("STTCP_FULL") != "" {
+	if labtest.Full() {
 		runs = 100_000
 	}
 	if n, err := strconv.ParseUint(os.Getenv("STTCP_SEED"), 10, 64); err == nil {

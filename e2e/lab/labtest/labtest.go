@@ -28,6 +28,9 @@ func NeedRoot(t testing.TB) {
 	}
 }
 
+// Full reports whether STTCP_FULL=1 requests the long form of the tests.
+func Full() bool { return os.Getenv("STTCP_FULL") == "1" }
+
 // New builds a lab that is closed when the test ends. If the test has failed, New logs the output
 // of the lab's programs. It calls NeedRoot.
 func New(t testing.TB, opt lab.Options) *lab.Lab {

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"testing"
 	"time"
@@ -16,7 +15,7 @@ import (
 // The client must get exactly one server's output, or an error. If the servers are equal, it must get the output.
 func TestRandomSchedules(t *testing.T) {
 	random, count := labtest.Rand(t), 3000
-	if os.Getenv("STTCP_FULL") == "1" {
+	if labtest.Full() {
 		count = 300_000
 	}
 	outcomes := map[string]int{}

@@ -45,7 +45,8 @@ func (p *plane) checkOrdered(l uint8) {
 	}
 	w.facts.orderedIn[l] = w.client.round
 	fault := w.faults[backup]
-	isGone := fault.kind == cutOff && w.unreachable(backup) || fault.kind == reboots && !p.holds(backup)
+	hasForgotten := fault.kind == reboots && w.servers[backup].spoiled == w.client.round && !p.holds(backup)
+	isGone := fault.kind == cutOff && w.unreachable(backup) || hasForgotten
 	switch {
 	case w.stateful:
 		w.violated("order: a stateful service loses s%d", l)

@@ -147,7 +147,7 @@ func (p *process) checkPort(leg uint8) {
 func (p *process) recheck() {
 	w, c := p.plane.world, &p.plane.conn
 	over := int32(w.clock(clientEnd)-uint32(c.waiting_since)) - lagLimit
-	if c.state != connOpen || c.waits == 0 || over > recheckFor {
+	if !entryOf(c).IsLive() || c.waits == 0 || over > recheckFor {
 		return
 	}
 	w.set(&p.rechecking, recheckEvery)

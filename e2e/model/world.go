@@ -191,7 +191,6 @@ func (w *world) travel(p *packet, end uint8, direction int) {
 
 // noteLoss records a lost packet. It is no fault of the network if the reason is the fault of the server at this end.
 func (w *world) noteLoss(end uint8) {
-	w.facts.lostAtServer = w.facts.lostAtServer || end != clientEnd
 	w.facts.lostPacket = w.facts.lostPacket || w.away[end].has(w.now) || !w.unreachable(end)
 }
 

@@ -15,7 +15,7 @@ type View struct {
 	Delivered    uint32    // end of the bytes that the plane has sent to the client
 	Acked        uint32    // the client has these up to here
 	Floor        uint32    // the twin can give it those from here on
-	Releasable   uint32    // the client may get the primary's bytes up to here
+	Releasable   uint32    // the client may get the source's bytes up to here
 	FirstAnswer  uint32    // number of the servers' first byte
 	FirstRequest uint32    // number of the client's first byte
 

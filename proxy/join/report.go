@@ -144,8 +144,9 @@ func (j *Joiner) report(c *tracked) (Report, bool) {
 	r := c.describe(st.Ends[session.Answers], hasGap(&st))
 	r.Stage = c.stage(&st)
 	r.JournalBytes = c.session.Size()
-	rests := r.Position == session.AtBoundary && st.Ends == c.ends() && (st.Hold == conn.HoldParked || !c.mustPark(&st))
-	awaitsServer := st.Hold == conn.HoldParked && st.PrimaryLeg().Ended
+	isParked := st.Hold == conn.HoldParked && !c.parking.isEnding
+	rests := r.Position == session.AtBoundary && st.Ends == c.ends() && (isParked || !c.mustPark(&st))
+	awaitsServer := isParked && st.PrimaryLeg().Ended
 	r.IsSettled = rests || awaitsServer || r.Position == session.Unknown || st.IsClosing
 	return r, exists
 }

@@ -85,6 +85,15 @@ INLINE bool is_irreplaceable(const struct conn *c, const struct step *s, __u32 l
 	return !s->policy.stateful && is_primary(c, l) && !can_replace(c, s);
 }
 
+/* must_leave reports whether leg l goes because its server is not up. A drained server stays if the other one has
+ * closed, because only it can still answer. */
+INLINE bool must_leave(const struct conn *c, const struct step *s, __u32 l)
+{
+	bool is_needed = has_bit(s->policy.drained, l & 1) && has_closed(other_leg(c, l));
+
+	return is_down(s, l) && !is_needed;
+}
+
 /* can_spare reports whether a connection can go on without leg l, and may drop it. */
 INLINE bool can_spare(const struct conn *c, const struct step *s, __u32 l)
 {
@@ -114,7 +123,7 @@ INLINE void leave_down_server(const struct conn *c, struct step *s)
 	bool in_download = seq_after(c->sent.end, c->client.turn + DOWNLOAD);
 	bool is_due = s->found.is_turn || (s->found.proved && is_primary(c, l) && !in_download);
 
-	if (!is_down(s, l) || !has_two_legs(c))
+	if (!must_leave(c, s, l) || !has_two_legs(c))
 		return;
 	if (is_due && !is_irreplaceable(c, s, l))
 		fail_leg(s, l, LOST_SILENT);

@@ -142,7 +142,7 @@ applications: build
 	CI=true STTCP_APPLICATIONS=all $(TEST) -parallel 3 -timeout 30m -run TestApplications sttcp/e2e/applications
 	$(GO) test -count=1 -run 'TestDocument|TestConfigurations' sttcp/e2e/applications -update
 
-# The plane's main tests, and a cluster over a VLAN and over a bond, on the kernels of Debian 12 and 13.
+# The data plane's main tests, and a cluster over a VLAN and over a bond, on the kernels of Debian 12 and 13.
 # They run in virtual machines, which are slow without KVM.
 test-kernels: build
 	$(INSTALL) iproute2 nftables ethtool
@@ -195,13 +195,13 @@ format:
 	@clang-format -i $(C_FILES)
 
 # Fails if the generated files in the repository do not match their sources. It compares bytes, so it needs the version
-# of clang that has compiled the committed plane: that of Debian 12.
+# of clang that has compiled the committed data plane: that of Debian 12.
 CLANG_VERSION := 14.0.6
 made = proxy/conn/generated.go proxy/datapath/plane_bpfel.go proxy/datapath/plane_bpfel.o $(shell git ls-files '*.pb.go')
 test-generated:
 	$(INSTALL) $(BPF_PACKAGES)
 	@have=$$(clang -dumpversion); [ "$$have" = $(CLANG_VERSION) ] || { \
-	  echo "clang is version $$have, but the committed plane was compiled by $(CLANG_VERSION), and other versions emit other bytes."; \
+	  echo "clang is version $$have, but the committed data plane was compiled by $(CLANG_VERSION), and other versions emit other bytes."; \
 	  echo "Put clang $(CLANG_VERSION) first in PATH (Debian: apt-get install clang-14; PATH=/usr/lib/llvm-14/bin:\$$PATH)."; \
 	  echo "To move the project to $$have: change CLANG_VERSION in the Makefile, and run make generate test-kernels."; exit 1; }
 	@was=$$(sha256sum $(made)); $(COMPILE) generate ./... || exit 1; \

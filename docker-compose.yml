@@ -40,7 +40,7 @@ services:
     environment: {STTCP_NODE_NAME: g1}
     ports: ["127.0.0.1:9781:9780"]  # the status page and the metrics, only for this host
     volumes:
-      - /sys/fs/bpf/sttcp-g1:/bpf   # directory where the plane's maps are pinned
+      - /sys/fs/bpf/sttcp-g1:/bpf   # directory where the data plane's maps are pinned
       - run1:/run/sttcp             # a volume, because a tmpfs is emptied when the container stops
     mac_address: "02:42:0a:09:00:01"  # stays the same after a restart, so that ARP entries remain valid
     networks: {lan: {ipv4_address: 10.9.0.1}}

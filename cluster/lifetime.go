@@ -6,8 +6,8 @@ import (
 	"sttcp/configs"
 )
 
-// An address usually stays on its host when the process dies, because the plane still forwards. In two cases another
-// gateway must get it instead: the plane needs a lease, or the gateway was isolated and may have a successor. Then the
+// An address usually stays on its host when the process dies, because the data plane still forwards. In two cases another
+// gateway must get it instead: the data plane needs a lease, or the gateway was isolated and may have a successor. Then the
 // address has a lifetime, which the process renews.
 
 // Unlimited is the lifetime of an address that stays without a process.

@@ -8,7 +8,7 @@ import (
 )
 
 // A gateway sends changed connections at the interval changesEvery. While it finds none, it looks for them at the
-// interval idleEvery. If it serves no virtual IP, or the plane will wake it, it looks only once in sleepEvery.
+// interval idleEvery. If it serves no virtual IP, or the data plane will wake it, it looks only once in sleepEvery.
 const (
 	changesEvery = 2 * time.Millisecond
 	idleEvery    = 10 * time.Millisecond

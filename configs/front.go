@@ -111,7 +111,7 @@ func (k *checker) frontFiles(s located) {
 	}
 }
 
-// sshFront refuses the keys that only the plane obeys. It does not compare the connections of a service with ssh.
+// sshFront refuses the keys that only the data plane obeys. It does not compare the connections of a service with ssh.
 func (k *checker) sshFront(s located) {
 	if s.Stateful {
 		k.at(s.path+".stateful", "true is not possible with ssh, where a client gets the primary's output at once; remove it")

@@ -220,7 +220,7 @@ func TestSessionSurvivesCrash(t *testing.T) {
 	d.logIn() // checkpoints come in order, so this one shows that the first two are current
 	d.awaitCheckpoints(3)
 
-	d.Must(d.Gateway.Stop()) // the plane goes on
+	d.Must(d.Gateway.Stop()) // the data plane goes on
 	d.Must(askRedis(busy, "OK", "CLIENT", "SETNAME", "bob"))
 	_, err := d.isolate()
 	d.Must(errors.Join(err, d.Gateway.Crash()))

@@ -41,7 +41,7 @@ func (w *world) knock(to netip.Addr, port uint16) {
 	}
 }
 
-// TestIPsecPolicy adds policies without keys for the client's network and for one server. The plane must send nothing there,
+// TestIPsecPolicy adds policies without keys for the client's network and for one server. The data plane must send nothing there,
 // and serve other clients by the other server.
 func TestIPsecPolicy(t *testing.T) {
 	t.Parallel()
@@ -125,7 +125,7 @@ func (w *world) translateClients() {
 	w.waitFinding(status.Refused, "(DNAT)")
 }
 
-// addInterfaces checks that the plane comes to each new interface.
+// addInterfaces checks that the data plane comes to each new interface.
 func (w *world) addInterfaces() {
 	g1 := w.Lab.Host("g1")
 	for n := range 5 {

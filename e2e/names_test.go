@@ -120,7 +120,7 @@ func TestDrainLeavesIdleConnections(t *testing.T) {
 	w.serve(testServer(7))
 	w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "7"}}})
 	c := w.dial(lab.VIP4, 7)
-	w.Must(c.SetKeepAlive(false)) // a keep-alive would make the plane drop the leg too
+	w.Must(c.SetKeepAlive(false)) // a keep-alive would make the data plane drop the leg too
 	w.echoes(c)
 	drained, err := w.Gateway.Primary(w.Ctx, "svc")
 	w.Must(err)

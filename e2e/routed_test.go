@@ -171,7 +171,7 @@ func hasLateRoute(st admin.Status) error {
 // TestLateRoute lets the route follow late: for the client and one server after a while, and for the other server later still.
 func TestLateRoute(t *testing.T) {
 	t.Parallel()
-	// The plane needs two seconds to give up a silent server. Health checks and the election need less.
+	// The data plane needs two seconds to give up a silent server. Health checks and the election need less.
 	const lateness = 2500 * time.Millisecond
 	for _, c := range []struct {
 		name                        string

@@ -149,7 +149,7 @@ func stallBoth(c *rig.Conn, long time.Duration) error {
 	return <-sent
 }
 
-// TestPrimaryPausesInDownload checks that the backup continues a download before the plane gives up a primary that
+// TestPrimaryPausesInDownload checks that the backup continues a download before the data plane gives up a primary that
 // pauses. The connection keeps both servers.
 func TestPrimaryPausesInDownload(t *testing.T) {
 	t.Parallel()

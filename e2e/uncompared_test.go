@@ -109,7 +109,7 @@ func TestMasksWithoutProcess(t *testing.T) {
 		w.Must(getPaced(w.dial(lab.VIP4, 80), 10))
 		w.checkNoAlarm()
 		w.Must(w.Gateway.Crash())
-		w.Must(getPaced(c, 20)) // the plane misses the process after a second
+		w.Must(getPaced(c, 20)) // the data plane misses the process after a second
 		w.restart("s1 up, s2 up")
 		w.Must(getPaced(c, 5))
 	})

@@ -20,7 +20,7 @@ import (
 	"sttcp/e2e/rig"
 )
 
-// otherLayout lists the changes of the plane's source for the other build. They move each field of a connection, change
+// otherLayout lists the changes of the data plane's source for the other build. They move each field of a connection, change
 // the sizes of the structs, and renumber enums.
 var otherLayout = []struct{ file, old, new string }{
 	{"tc/table.h", "struct entry {", "struct entry { __u8 added[64];"},

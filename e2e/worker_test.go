@@ -168,7 +168,7 @@ func (w *workerWorld) waitEnd(m *mirror, end string) {
 }
 
 // TestWorkerOutlivesProcess keeps connections through a reload, an upgrade and a crash of the gateway's process. Then
-// they must still survive their server. With STTCP_FULL, the upgrade changes the layout of the plane's maps.
+// they must still survive their server. With STTCP_FULL, the upgrade changes the layout of the data plane's maps.
 func TestWorkerOutlivesProcess(t *testing.T) {
 	w := newWorkerWorld(t, "")
 	all := w.dialBoth()
@@ -302,7 +302,7 @@ func TestStopDeliversLastBytes(t *testing.T) {
 	conn := tls.Client(socket.TCPConn, w.cert.Client())
 	_, err := fmt.Fprintf(conn, "send %d 0s 1\n", size)
 	w.Must(errors.Join(err, conn.CloseWrite(), socket.CloseWrite()))
-	w.Until("the end in the plane", func() error { return w.logged("connection ended", "service=tls") })
+	w.Until("the end in the data plane", func() error { return w.logged("connection ended", "service=tls") })
 	w.Must(w.Gateway.Signal(unix.SIGTERM))
 	w.Until("the worker's end", func() error { return w.logged("a worker has ended") })
 	for range 20 { // the gateway must still run

@@ -18,11 +18,11 @@ import (
 
 // In a routed network, packets reach a new active gateway only when the route to the virtual IP has followed. Until then all
 // servers would seem silent, or worse, only some of them. So after a takeover the gateway awaits the route: its health
-// checks still come from its own address, and the plane pauses each service with a server whose route is late.
+// checks still come from its own address, and the data plane pauses each service with a server whose route is late.
 
 const (
 	askRouteEvery = 50 * time.Millisecond // between two rounds of questions to the servers
-	// pauseFor is how long the plane pauses for a late route unless the process renews that. It outlasts a round and a reload.
+	// pauseFor is how long the data plane pauses for a late route unless the process renews that. It outlasts a round and a reload.
 	pauseFor = 4 * time.Second
 	// Once one server's packets arrive, the others get this fraction of route_timeout. One of them may lack the route for good.
 	stragglersShare = 4
@@ -53,7 +53,7 @@ func (r round) lateServers() []string { return slices.Sorted(maps.Values(r.late)
 type arrival struct {
 	due chan struct{} // signals followRoute that the host has the address
 
-	mu       sync.Mutex // also held while the plane's pause changes
+	mu       sync.Mutex // also held while the data plane's pause changes
 	wait     *routeWait // nil if this gateway does not await the route
 	yielding uint64     // end of the pause in favour of another gateway, in nanoseconds of CLOCK_BOOTTIME; 0: none
 }
@@ -98,7 +98,7 @@ func (v *VirtualIP) AwaitsRoute() bool {
 // isReached reports whether the servers' packets to the virtual IP reach this gateway, as far as it knows.
 func (v *VirtualIP) isReached() bool { return !v.isStandby.Load() && !v.AwaitsRoute() }
 
-// Pause makes the plane drop the virtual IP's packets until a time, in nanoseconds of CLOCK_BOOTTIME, or until this gateway takes
+// Pause makes the data plane drop the virtual IP's packets until a time, in nanoseconds of CLOCK_BOOTTIME, or until this gateway takes
 // it over. The connections then stay as the next active gateway knows them.
 func (v *VirtualIP) Pause(until uint64) {
 	v.arrival.mu.Lock()
@@ -107,7 +107,7 @@ func (v *VirtualIP) Pause(until uint64) {
 	v.applyPause()
 }
 
-// applyPause tells the plane until when it must pause. The caller holds arrival.mu.
+// applyPause tells the data plane until when it must pause. The caller holds arrival.mu.
 func (v *VirtualIP) applyPause() {
 	for _, s := range v.services {
 		until := v.arrival.yielding
@@ -118,7 +118,7 @@ func (v *VirtualIP) applyPause() {
 	}
 }
 
-// inheritRouteWait goes on waiting if the former process has left the plane of an active gateway paused.
+// inheritRouteWait goes on waiting if the former process has left the data plane of an active gateway paused.
 func (v *VirtualIP) inheritRouteWait() {
 	isPaused := slices.ContainsFunc(v.services, func(s *service) bool { return v.c.datapath.IsPaused(s.ID) })
 	if isPaused && !v.isStandby.Load() {
@@ -182,7 +182,7 @@ func (v *VirtualIP) awaitRoute(ctx context.Context, current *routeWait) {
 	}
 }
 
-// noteRound records a round's result, and pauses the plane or lets it go on. It returns false if the wait is no longer current.
+// noteRound records a round's result, and pauses the data plane or lets it go on. It returns false if the wait is no longer current.
 func (v *VirtualIP) noteRound(wait *routeWait, found round, isOver bool) bool {
 	v.arrival.mu.Lock()
 	defer v.arrival.mu.Unlock()
@@ -259,7 +259,7 @@ func (v *VirtualIP) lacksRoute() bool {
 	return isMisrouted && !v.isStandby.Load()
 }
 
-// recheck makes the plane look at all connections of the virtual IP. Otherwise each one would continue only at its next packet.
+// recheck makes the data plane look at all connections of the virtual IP. Otherwise each one would continue only at its next packet.
 func (v *VirtualIP) recheck() {
 	var err error
 	for _, s := range v.services {

@@ -31,7 +31,7 @@ func (c *Controller) Capture(name string, isChosen func(client netip.AddrPort) b
 	return capture.Start(s.legEnds(), c.datapath.Relay(), capture.Table{Find: find, ServerOf: s.ServerOf})
 }
 
-// checkComparable returns why the plane does not get two answers to the service's requests, or nil.
+// checkComparable returns why the data plane does not get two answers to the service's requests, or nil.
 func checkComparable(s *state.Service) error {
 	switch {
 	case s.Config.SSH != nil:

@@ -219,7 +219,7 @@ func TestStateful(t *testing.T) {
 	}
 }
 
-// answer passes a view with each server's first answer to the process, as the plane does.
+// answer passes a view with each server's first answer to the process, as the data plane does.
 func answer(p *Controller, service int, state conn.ProofState, a, b string) {
 	const first = 100
 	v := conn.View{ID: conn.ID{Slot: 7, Generation: 3}, Service: p.services[service].ID, FirstAnswer: first, Same: first, Seq: first, Cursor: [2]uint32{first, first}, Proving: true}
@@ -244,7 +244,7 @@ func TestAnswers(t *testing.T) {
 	// The mask for Date applies only in the head, so the verdict ends there.
 	verdicts := k.events()
 	if end := 100 + uint32(len(text)-len("a")); len(verdicts) != 1 || verdicts[0].Kind != conn.CommandSame || verdicts[0].At != [2]uint32{end, end} {
-		t.Errorf("a masked difference: the plane was told %+v", verdicts)
+		t.Errorf("a masked difference: the data plane was told %+v", verdicts)
 	}
 }
 
@@ -284,7 +284,7 @@ func TestCheckPort(t *testing.T) {
 			got = append(got, k.events()...)
 		}
 		if !slices.Equal(kinds(got), want) || len(got) > 0 && got[0].Leg != 1 {
-			t.Errorf("the plane was told %+v, want %v", got, want)
+			t.Errorf("the data plane was told %+v, want %v", got, want)
 		}
 	}
 	check(conn.CommandPortOpen, conn.CommandPortOpen)
@@ -379,6 +379,6 @@ func TestFTPDoesNotFailOverAlone(t *testing.T) {
 	k.events()
 	_, err := p.Operations().FailOver(t.Context(), status.ConnectionID(k.connections[0].ID))
 	if sent := k.events(); err == nil || !strings.Contains(err.Error(), "uploads") || len(sent) > 0 {
-		t.Errorf("got %v, and the plane %v", err, sent)
+		t.Errorf("got %v, and the data plane %v", err, sent)
 	}
 }

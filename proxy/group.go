@@ -68,7 +68,7 @@ func (g *group) carryOut(effects []servers.Effect) {
 	}
 	g.publish()
 	if err := errors.Join(errs...); err != nil {
-		g.c.log.Error("failed to change the plane's servers", "error", err)
+		g.c.log.Error("failed to change the data plane's servers", "error", err)
 	}
 }
 

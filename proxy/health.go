@@ -17,7 +17,7 @@ import (
 // firstChecksTime limits AwaitChecks.
 const firstChecksTime = 3 * time.Second
 
-// AwaitChecks waits until each server has had its first health check, and the plane knows the result. Clients are served
+// AwaitChecks waits until each server has had its first health check, and the data plane knows the result. Clients are served
 // meanwhile. Call it after Start.
 func (c *Controller) AwaitChecks(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, firstChecksTime)

@@ -15,13 +15,13 @@ import (
 )
 
 const (
-	heartbeatEvery  = 200 * time.Millisecond // how often the process shows the plane that it runs
+	heartbeatEvery  = 200 * time.Millisecond // how often the process shows the data plane that it runs
 	inspectEvery    = time.Second            // how often inspectHost looks for problems
 	handshakesEvery = 5 * time.Second        // how often it looks for clients that wait for a SYN-ACK
 	handshakesPause = time.Minute            // time for which it does not look for them after a warning
 )
 
-// PrepareHost attaches the plane to all interfaces, except members of a bridge or bond. It adds routing rules
+// PrepareHost attaches the data plane to all interfaces, except members of a bridge or bond. It adds routing rules
 // for service addresses that the host does not have and for IPsec policies, and looks up the routes to servers.
 // It returns what was missing, as text for the log. Only one call may run at a time.
 func (c *Controller) PrepareHost() (missing []string, err error) {
@@ -34,7 +34,7 @@ func (c *Controller) PrepareHost() (missing []string, err error) {
 	defer func() { err = errors.Join(ipsecErr, err) }()
 	without, err := c.datapath.Attach(routes.Interfaces)
 	for _, name := range without {
-		missing = append(missing, "plane on "+name)
+		missing = append(missing, "data plane on "+name)
 	}
 	if err != nil {
 		return missing, err
@@ -62,7 +62,7 @@ func (c *Controller) ResetFrom(sources []netip.Addr) {
 	}
 }
 
-// sendHeartbeats shows the plane that the process runs, until ctx ends.
+// sendHeartbeats shows the data plane that the process runs, until ctx ends.
 func (c *Controller) sendHeartbeats(ctx context.Context) {
 	heartbeat := chore{what: "send heartbeat", do: func() error { return c.datapath.Heartbeat(!c.reachesServer()) }}
 	c.repeat(ctx, heartbeatEvery, heartbeat)

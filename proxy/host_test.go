@@ -59,7 +59,7 @@ func TestSilentRouterIsNoted(t *testing.T) {
 }
 
 // TestOutageNotes checks that failing health checks alone do not count as an outage of a stateless service, because
-// the plane continues to use its servers.
+// the data plane continues to use its servers.
 func TestOutageNotes(t *testing.T) {
 	p, _ := newFake(t, t.TempDir())
 	defer p.finish(t)

@@ -10,7 +10,7 @@ import (
 // carries out the effects, and publishes the result (package state). Other goroutines read what it has published, and
 // reach it by post and call. A function that uses its state says "It runs in the loop".
 //
-// The loop waits for nobody. It only steps state machines and writes to the plane. Disk, netlink, nftables, counts of
+// The loop waits for nobody. It only steps state machines and writes to the data plane. Disk, netlink, nftables, counts of
 // connections and other nodes are the work of other goroutines, which post their results. So any goroutine may wait
 // for the loop, whatever locks it holds.
 type loop struct {

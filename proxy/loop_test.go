@@ -158,7 +158,7 @@ func TestVotersDoNotGetDecisionsOfStandby(t *testing.T) {
 	})
 }
 
-// The observer handles the plane's last events while Detach waits for it. The next process must know what follows from them.
+// The observer handles the data plane's last events while Detach waits for it. The next process must know what follows from them.
 func TestDetachWritesLastDecisions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()

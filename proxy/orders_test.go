@@ -22,7 +22,7 @@ import (
 	"sttcp/proxy/wait"
 )
 
-// The tests of this file give orders to a gateway with the real plane. Its service has requests and answers of one line.
+// The tests of this file give orders to a gateway with the real data plane. Its service has requests and answers of one line.
 
 // testOrder is an Order as JSON. Without an action, it asks for the status.
 type testOrder struct {

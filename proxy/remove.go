@@ -41,7 +41,7 @@ func AbortWorkers(node configs.Node, log *slog.Logger) (removed []string, err er
 	return removed, err
 }
 
-// Remove removes the plane, the interception and the routing rules of former processes. No Controller may run.
+// Remove removes the data plane, the interception and the routing rules of former processes. No Controller may run.
 func Remove(node configs.Node) (removed []string, err error) {
 	return removeFromHost(node, func() ([]string, error) { return datapath.Remove(node.BPFDir) })
 }

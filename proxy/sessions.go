@@ -10,7 +10,7 @@ import (
 
 // This file carries sessions from one process to the next. For other gateways, see standbys.go.
 
-// restoreSessions continues the sessions that the former process has left. Call it before the observer runs: the plane's
+// restoreSessions continues the sessions that the former process has left. Call it before the observer runs: the data plane's
 // ring buffer has the taps that have come since.
 func (c *Controller) restoreSessions() {
 	var stash replica.Reader

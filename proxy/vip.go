@@ -115,7 +115,7 @@ func (v *VirtualIP) continueSessions() {
 	}
 }
 
-// Resume makes the plane continue the connections after a takeover, and begins to ask whether the route has
+// Resume makes the data plane continue the connections after a takeover, and begins to ask whether the route has
 // followed. Call it when the address has been announced.
 func (v *VirtualIP) Resume() {
 	v.arrival.startAsking()
@@ -147,7 +147,7 @@ func (v *VirtualIP) ApplyDecisions(encoded []byte) error {
 
 // Lead makes this gateway decide about the servers of stateful services, under the ballot of its lease.
 // encoded contains the decisions of the former gateway. inSync is false if this gateway may not know all connections; then
-// only the primary counts as in sync. The plane answers clients only after SetLease. If the decisions cannot be decoded,
+// only the primary counts as in sync. The data plane answers clients only after SetLease. If the decisions cannot be decoded,
 // Lead returns an error and changes nothing.
 func (v *VirtualIP) Lead(ballot uint64, encoded []byte, inSync bool) error {
 	byService, err := decodeDecisions(encoded)
@@ -191,7 +191,7 @@ func (g *group) continueFrom(decisions servers.Decisions, start servers.Start) {
 	g.applyOwnHealth()
 }
 
-// SetLease sets the time until which the plane may answer clients of stateful services, in nanoseconds of
+// SetLease sets the time until which the data plane may answer clients of stateful services, in nanoseconds of
 // CLOCK_BOOTTIME. 0 ends the lease, and this gateway stops deciding about their servers.
 func (v *VirtualIP) SetLease(until uint64) (err error) {
 	if until == 0 {

@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// cost is processor time. The kernel handles a packet in the process that has sent it, so the work of the plane and of
+// cost is processor time. The kernel handles a packet in the process that has sent it, so the work of the data plane and of
 // DNAT counts for client and servers.
 type cost struct {
 	proxy    time.Duration // the processes between client and servers: HAProxy, or the gateway with its worker

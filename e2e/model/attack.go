@@ -3,7 +3,7 @@
 package model
 
 // attacker sends packets with the connection's addresses and ports, but with guessed numbers, which are often
-// close. If an endpoint would not accept a packet, it must not change the plane's state.
+// close. If an endpoint would not accept a packet, it must not change the data plane's state.
 type attacker struct {
 	plane *plane
 	next  timer

@@ -1,4 +1,4 @@
-// Package model tests the plane's core (proxy/bpf/core) with a simulated client and two simulated servers. The real
+// Package model tests the data plane's core (proxy/bpf/core) with a simulated client and two simulated servers. The real
 // packages servers and compare take the process's part.
 //
 // The model checks the rules P1 to P5 (docs/ARCHITECTURE.md) after every packet, and the bytes that the client has at

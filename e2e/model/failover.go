@@ -18,7 +18,7 @@ func newFailoverSchedule(seed uint64) schedule {
 	return s
 }
 
-// failOver sends the command until the plane has carried it out, like dropPrimary in package proxy. Unlike the real
+// failOver sends the command until the data plane has carried it out, like dropPrimary in package proxy. Unlike the real
 // process, it does not check first that the connection is protected.
 func (w *world) failOver() {
 	if w.hasFailedOverOnOrder() || w.now > w.failoverAt+proofWait || w.client.ended != 0 {

@@ -29,7 +29,7 @@ type process struct {
 	rules  compare.Rules
 	budget compare.Budget
 	proof  *compare.Conn
-	views  []conn.View // the plane's events that the process has not read yet
+	views  []conn.View // the data plane's events that the process has not read yet
 
 	reading, rechecking timer
 	port                [2]timer
@@ -73,7 +73,7 @@ func (w *world) soon(t *timer, delay int64) {
 	}
 }
 
-// noteEffects receives the events of the plane's last step.
+// noteEffects receives the events of the data plane's last step.
 func (p *process) noteEffects(got *packet) {
 	w, c, effects := p.plane.world, &p.plane.conn, &p.plane.step.effects
 	if effects.report != 0 && w.lostViews > 0 && w.random.IntN(1000) < w.lostViews {
@@ -95,7 +95,7 @@ func (p *process) noteEffects(got *packet) {
 	w.keeper.noteReports(p.plane)
 }
 
-// read passes the plane's views to package compare, and carries out the result.
+// read passes the data plane's views to package compare, and carries out the result.
 func (p *process) read() {
 	w := p.plane.world
 	if w.isProcessAway() || p.plane.isStopped() {
@@ -130,7 +130,7 @@ func (p *process) read() {
 	}
 }
 
-// checkPort tells the plane whether a server that has closed the connection still runs.
+// checkPort tells the data plane whether a server that has closed the connection still runs.
 func (p *process) checkPort(leg uint8) {
 	w := p.plane.world
 	w.facts.seemedIntended[leg] = w.isProcessAway() || w.servers[leg].listening
@@ -143,7 +143,7 @@ func (p *process) checkPort(leg uint8) {
 	}
 }
 
-// recheck makes the plane decide about a wait that has lasted too long, like Maintain in proxy/datapath.
+// recheck makes the data plane decide about a wait that has lasted too long, like Maintain in proxy/datapath.
 func (p *process) recheck() {
 	w, c := p.plane.world, &p.plane.conn
 	over := int32(w.clock(clientEnd)-uint32(c.waiting_since)) - lagLimit

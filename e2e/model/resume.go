@@ -213,7 +213,7 @@ var resumeLimits = slices.Concat([]limit{
 	{restartUnnoticed, 2, (*world).wasRestartUnnoticed}, // a client that awaits a response sends nothing that would reveal a lost RST
 }, commonJoinLimits)
 
-// openRequests returns the indexes of the requests that the plane has forwarded, and whose responses the client lacks.
+// openRequests returns the indexes of the requests that the data plane has forwarded, and whose responses the client lacks.
 // The gateway also counts one whose acknowledgement was lost.
 func (w *world) openRequests(end uint32) (from, to int) {
 	to, isAtBeginning := w.script(1).requestAt(int(end - w.client.iss - 1))

@@ -50,7 +50,7 @@ func TestResumeScripts(t *testing.T) {
 	}
 }
 
-// The plane does not rely on the process for J3.
+// The data plane does not rely on the process for J3.
 func TestResumeWaitsForClient(t *testing.T) {
 	for _, clientHasAll := range []bool{false, true} {
 		d := newSoleDrill(t)

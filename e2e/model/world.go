@@ -65,7 +65,7 @@ func newWorld(s schedule, way int) *world {
 	return w
 }
 
-// clock returns the timestamp clock of an endpoint or the plane.
+// clock returns the timestamp clock of an endpoint or the data plane.
 func (w *world) clock(node uint8) uint32 { return w.clocks[node] + uint32(w.now) }
 
 func (w *world) logf(format string, args ...any) {
@@ -217,7 +217,7 @@ func (w *world) arrive(p *packet) {
 	w.release(p)
 }
 
-// forward acts as a router instead of the plane.
+// forward acts as a router instead of the data plane.
 func (w *world) forward(p *packet) {
 	p.to = clientEnd
 	if p.from == clientEnd {

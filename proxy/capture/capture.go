@@ -23,7 +23,7 @@ const (
 )
 
 // Capture reads the packets of a service's legs from a packet socket (packet(7)). The socket gets a server's packets before
-// the plane does, and the client's after the plane has sent them. It is not safe for concurrent use.
+// the data plane does, and the client's after the data plane has sent them. It is not safe for concurrent use.
 type Capture struct {
 	socket   *socket.Conn
 	follower *follower

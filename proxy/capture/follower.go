@@ -10,7 +10,7 @@ import (
 // maxConns is the number of connections that a capture follows at a time.
 const maxConns = 64
 
-// Table is the plane's connection table, as far as it concerns a capture.
+// Table is the data plane's connection table, as far as it concerns a capture.
 type Table struct {
 	// Find returns the connection that has a leg between two addresses, or false if the capture must ignore it.
 	Find     func(source, server netip.AddrPort) (datapath.Wiring, bool)

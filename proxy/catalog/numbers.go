@@ -14,7 +14,7 @@ import (
 	"sttcp/takeover/store"
 )
 
-// numbers contains the numbers of services and servers in the plane's tables. They are stored on disk, so that
+// numbers contains the numbers of services and servers in the data plane's tables. They are stored on disk, so that
 // the next process knows to which service an existing connection belongs.
 type numbers struct {
 	Services map[string]uint16 `json:"services"` // key: name of the service, or directKey

@@ -20,7 +20,7 @@ const service = 4
 
 var first = [2]uint32{1<<32 - 3, 77}
 
-// table is a plane in which each slot has an open connection that needs no leg, until it has ended.
+// table is a data plane in which each slot has an open connection that needs no leg, until it has ended.
 type table struct {
 	join.Plane
 	ended map[uint32]bool

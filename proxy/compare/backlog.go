@@ -17,7 +17,7 @@ const (
 	backlogTimeout = 15 * time.Minute
 )
 
-// Backlog has bytes that the plane has sent to a client, that the client has not acknowledged, and that no server will
+// Backlog has bytes that the data plane has sent to a client, that the client has not acknowledged, and that no server will
 // retransmit. It retransmits them as a simple TCP sender does: it waits for a timeout, goes back to the first
 // unacknowledged byte, and sends more with each acknowledgement (RFC 5681, 3.1).
 type Backlog struct {

@@ -12,7 +12,7 @@ import (
 )
 
 // equalExchanges returns a function that passes a Conn the views of a request and of two equal answers from nginx. The
-// plane sends no view of the second answer.
+// data plane sends no view of the second answer.
 func equalExchanges() (c *Conn, next func()) {
 	request := []byte("GET /small HTTP/1.1\r\nHost: web\r\n\r\n")
 	answer := [][]byte{[]byte("HTTP/1.1 200 OK\r\nServer: nginx/1.22.1\r\nDate: Sat, 26 Dec 2026 09:00:00 GMT\r\n" +

@@ -20,7 +20,7 @@ const (
 	StateClosed
 )
 
-// Conn is a connection in the plane's table.
+// Conn is a connection in the data plane's table.
 type Conn struct {
 	ID
 	Service     uint16
@@ -41,7 +41,7 @@ type Conn struct {
 	Unconfirmed bool          // the backup has yet to show that its numbers fit after a takeover, or to catch up after a resume
 	Restarted   bool          // the digests began anew after a takeover; bytes in flight at that moment were not compared
 	RequestEnd  uint32        // sequence number after the last byte that the client has sent
-	AnswerEnd   uint32        // sequence number after the last byte that the plane has sent to the client
+	AnswerEnd   uint32        // sequence number after the last byte that the data plane has sent to the client
 	Changes     int           // how often the primary has changed
 	Stall       time.Duration // longest time that the client waited for an acknowledgement or data
 }
@@ -68,7 +68,7 @@ type Leg struct {
 	Ended  bool           // the server has closed or reset the connection
 	Closed bool           // the server has ended the connection by a FIN, and has not reset it
 	Lag    time.Duration  // how long the server has kept the client waiting while the other one went on
-	Lost   LostReason     // reason why the plane has dropped the leg; 0: it has not, or the process has ordered it
+	Lost   LostReason     // reason why the data plane has dropped the leg; 0: it has not, or the process has ordered it
 
 	IdleToFIN time.Duration // with Ended: from the server's last data to its FIN
 }

@@ -42,7 +42,7 @@ func (k *Key) sumBlock(block *[BlockSize]byte, seq uint32) (sum uint64) {
 	return sum * ((factor ^ factor>>32) | 1)
 }
 
-// Digest is the plane's digest of the bytes that the client gets, up to a number (client_digest in proxy/bpf/core/proof.h).
+// Digest is the data plane's digest of the bytes that the client gets, up to a number (client_digest in proxy/bpf/core/proof.h).
 // Only the difference of two has a meaning.
 type Digest struct {
 	At  uint32

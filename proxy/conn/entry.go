@@ -56,7 +56,7 @@ func (e *RawEntry) CallerAddrs() (from, to netip.AddrPort) {
 	return tuple.AddrPorts()
 }
 
-// Elapsed returns the time between two readings of the plane's clock, or 0 if `at` is the later one.
+// Elapsed returns the time between two readings of the data plane's clock, or 0 if `at` is the later one.
 func Elapsed(now, at uint32) time.Duration {
 	return time.Duration(max(0, int32(now-at))) * time.Millisecond
 }

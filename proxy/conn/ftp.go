@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// Packet is a packet of an FTP control connection that the process may have to rewrite. The plane does not
+// Packet is a packet of an FTP control connection that the process may have to rewrite. The data plane does not
 // forward it. Unless the daemon forwards it, the sender retransmits it.
 type Packet struct {
 	ID
@@ -20,7 +20,7 @@ type Packet struct {
 	Legs                [2]bool   // whether each leg exists
 	Ended               [2]bool   // whether each server has closed or reset the connection
 	Replied             [2]bool   // whether each server has sent data since the client's last data
-	Early               bool      // the plane has not forwarded an earlier packet of this server yet
+	Early               bool      // the data plane has not forwarded an earlier packet of this server yet
 	Length              int       // number of bytes that the rewritten reply must have; 0: any number
 	Primary             int       // leg of the primary
 	Joins               uint8     // changes when a new leg has joined

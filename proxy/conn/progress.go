@@ -13,10 +13,10 @@ type Progress struct {
 	IsUnsure   bool      // the handshake, a takeover or a change of the primary is not complete
 	IsDiverged bool      // the backup's answers differ, and will never be proven equal again
 	HasProof   bool      // the newest leg has given an equal answer
-	Ends       [2]uint32 // after the last byte that the plane has forwarded, for each session.Direction
+	Ends       [2]uint32 // after the last byte that the data plane has forwarded, for each session.Direction
 
 	ClientAcked uint32 // the client has the answers up to here
-	Digest      Digest // up to the first byte that has not passed the plane; only if the service resumes
+	Digest      Digest // up to the first byte that has not passed the data plane; only if the service resumes
 
 	Hold        HoldState
 	Join        JoinState

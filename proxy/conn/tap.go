@@ -1,13 +1,13 @@
 package conn
 
-// Tap is the payload of a step of the plane (struct tap in proxy/bpf/core/tap.h). Arrays have an element for each
+// Tap is the payload of a step of the data plane (struct tap in proxy/bpf/core/tap.h). Arrays have an element for each
 // session.Direction.
 type Tap struct {
 	ID
 	Service uint16
 	Kind    TapKind
 	Segment
-	Skipped    uint32    // number of bytes after Data that the plane has left out
+	Skipped    uint32    // number of bytes after Data that the data plane has left out
 	Digest     Digest    // before the step; only if the service resumes
 	Urgent     bool      // the segment has an urgent pointer
 	HasChanged bool      // the connection's hold or join has changed

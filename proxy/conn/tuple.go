@@ -24,7 +24,7 @@ func (t *RawTuple) Reverse() RawTuple {
 	return RawTuple{Src: t.Dst, Dst: t.Src, Sport: t.Dport, Dport: t.Sport}
 }
 
-// WordsOf returns an address in the plane's format.
+// WordsOf returns an address in the data plane's format.
 func WordsOf(a netip.Addr) (w [4]uint32) {
 	if !a.IsValid() {
 		return w

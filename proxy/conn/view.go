@@ -1,6 +1,6 @@
 package conn
 
-// View is the state of a proof after a step of the plane, with the step's payload (struct view in
+// View is the state of a proof after a step of the data plane, with the step's payload (struct view in
 // proxy/bpf/core/view.h). Sequence numbers are those that the client sees. Arrays have an element for each leg.
 // A connection's views arrive in order, but some can be missing.
 type View struct {
@@ -9,10 +9,10 @@ type View struct {
 	FTPData bool // this is an FTP data connection
 
 	Sum, SameSum [2]uint64 // each stream's digest up to Cursor, and up to Same
-	Cursor       [2]uint32 // the plane has digested each stream up to here
+	Cursor       [2]uint32 // the data plane has digested each stream up to here
 	Shift        [2]uint32 // by how much verdicts have moved each stream in total
 	Same         uint32    // both streams are equal from the last boundary up to here
-	Delivered    uint32    // end of the bytes that the plane has sent to the client
+	Delivered    uint32    // end of the bytes that the data plane has sent to the client
 	Acked        uint32    // the client has these up to here
 	Floor        uint32    // the twin can give it those from here on
 	Releasable   uint32    // the client may get the source's bytes up to here
@@ -27,7 +27,7 @@ type View struct {
 	Primary    int
 	Source     int   // the leg whose bytes the client has; the other one is its twin
 	Epoch      uint8 // changes when earlier digests lose their meaning
-	Proving    bool  // the plane still digests both streams
+	Proving    bool  // the data plane still digests both streams
 	GateClosed bool
 	Tainted    bool // the client has bytes that the twin has sent differently, or may have
 	Uncompared bool // answers after Same have passed while no process applied masks, or a verdict has said so

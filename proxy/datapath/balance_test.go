@@ -18,7 +18,7 @@ import (
 	"sttcp/proxy/front/loads"
 )
 
-// farm is a lab with one plane, whose first service has any number of servers. One host has all their addresses.
+// farm is a lab with one data plane, whose first service has any number of servers. One host has all their addresses.
 type farm struct {
 	*lab
 	plane   *Datapath
@@ -123,7 +123,7 @@ func (f *farm) open(t *testing.T, n int) (all []net.Conn) {
 	return all
 }
 
-// end resets connections, and waits until the plane has seen that.
+// end resets connections, and waits until the data plane has seen that.
 func (f *farm) end(t *testing.T, all ...net.Conn) {
 	t.Helper()
 	left := f.living() - len(all)
@@ -177,7 +177,7 @@ func (f *farm) wantSpread(t *testing.T, primaries, seconds []int) []net.Conn {
 	return all
 }
 
-// waits begins a connection, and returns when the plane has dropped one of its packets for a reason.
+// waits begins a connection, and returns when the data plane has dropped one of its packets for a reason.
 func (f *farm) waits(t *testing.T, client int, reason string) <-chan net.Conn {
 	t.Helper()
 	before, pending := drops(t, f.plane, reason), f.begin(t, client)
@@ -335,7 +335,7 @@ func (f *farm) compete(t *testing.T, reason string) {
 	served(t, results)
 }
 
-// wantCounts waits until the counts of a plane's first service, its first two servers and all clients are as given.
+// wantCounts waits until the counts of a data plane's first service, its first two servers and all clients are as given.
 func wantCounts(t *testing.T, d *Datapath, connections, legs0, legs1 int) {
 	t.Helper()
 	labtest.WaitFor(t, func() bool {
@@ -415,7 +415,7 @@ func TestLoadsOfWorkers(t *testing.T) {
 	labtest.WaitFor(t, func() bool { return table.Legs(0) == 0 && table.Legs(1) == 0 })
 }
 
-// The plane begins no join at a full server, and counts a leg that joins.
+// The data plane begins no join at a full server, and counts a leg that joins.
 func TestJoinObeysLimit(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)

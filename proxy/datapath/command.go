@@ -15,14 +15,14 @@ import (
 
 const (
 	ethernetHeader = 14
-	// commandSize is the length of a command's frame. The plane replaces its contents by a packet, so there must be
+	// commandSize is the length of a command's frame. The data plane replaces its contents by a packet, so there must be
 	// room for the largest headers: Ethernet, IPv6, and TCP with all options.
 	commandSize = ethernetHeader + max(ip6Header+60, int(unsafe.Sizeof(conn.RawCommandFrame{})))
 	// etherTypeCommand is the Ethernet type of a command's frame.
 	etherTypeCommand = uint16(planeConstantC_ETH_P_COMMAND)
 )
 
-// SendCommand sends the plane a command about a connection. The plane ignores it if the connection has ended, or if it is
+// SendCommand sends the data plane a command about a connection. The data plane ignores it if the connection has ended, or if it is
 // out of date. An error means that the command could not be sent, or that the connection cannot reach the server of a
 // CommandJoin. nil does not confirm that it had an effect.
 func (d *Datapath) SendCommand(id conn.ID, command conn.Command) error {
@@ -46,12 +46,12 @@ func (r *relay) sendFrame(f *conn.RawCommandFrame) error {
 	binary.BigEndian.PutUint16(frame[12:], etherTypeCommand)
 	copy(frame[ethernetHeader:], unsafe.Slice((*byte)(unsafe.Pointer(f)), unsafe.Sizeof(*f)))
 	if err := r.send(offload{}, frame[:]); err != nil {
-		return fmt.Errorf("send command about connection %v to the plane: %w", conn.ID{Slot: f.Slot, Generation: f.Generation}, err)
+		return fmt.Errorf("send command about connection %v to the data plane: %w", conn.ID{Slot: f.Slot, Generation: f.Generation}, err)
 	}
 	return nil
 }
 
-// Release passes payload to the plane, which forwards it if it is the client's next, or repeats earlier bytes.
+// Release passes payload to the data plane, which forwards it if it is the client's next, or repeats earlier bytes.
 func (d *Datapath) Release(id conn.ID, r conn.Release) error {
 	if err := d.inject(id, conn.OriginReleased, r.Leg, injected{seq: r.Seq, data: r.Data, urgent: r.Urgent}); err != nil {
 		return fmt.Errorf("release held bytes of connection %v: %w", id, err)
@@ -59,7 +59,7 @@ func (d *Datapath) Release(id conn.ID, r conn.Release) error {
 	return nil
 }
 
-// injected is a segment that the process passes to the plane.
+// injected is a segment that the process passes to the data plane.
 type injected struct {
 	seq, ack uint32
 	data     []byte
@@ -67,7 +67,7 @@ type injected struct {
 	isLast   bool   // it has a FIN
 }
 
-// inject passes the plane a segment as if an end of the connection had sent it. The kernel cuts it to size and computes
+// inject passes the data plane a segment as if an end of the connection had sent it. The kernel cuts it to size and computes
 // the checksums.
 func (d *Datapath) inject(id conn.ID, origin conn.Origin, end int, segment injected) error {
 	e := d.table.entries[id.Slot].read()
@@ -103,7 +103,7 @@ func (e *planeEntry) segmentSize() int {
 	return max(smallest, int(size)) - (releaseHeader - tcpHeader)
 }
 
-// relayEthernetHeader returns the Ethernet header of a packet for the plane. Its first byte is the packet's origin.
+// relayEthernetHeader returns the Ethernet header of a packet for the data plane. Its first byte is the packet's origin.
 func relayEthernetHeader(origin conn.Origin, packet []byte) []byte {
 	b := make([]byte, ethernetHeader)
 	b[0] = byte(origin)
@@ -112,7 +112,7 @@ func relayEthernetHeader(origin conn.Origin, packet []byte) []byte {
 }
 
 const (
-	releaseHeader = tcpHeader + 12 // has room for timestamps, which the plane fills in
+	releaseHeader = tcpHeader + 12 // has room for timestamps, which the data plane fills in
 	tcpChecksum   = 16             // offset in the TCP header
 
 	tcpFIN, tcpPSH, tcpACK, tcpURG = 0x01, 0x08, 0x10, 0x20

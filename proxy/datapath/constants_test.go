@@ -26,7 +26,7 @@ func TestConstantsMatchPlane(t *testing.T) {
 		"configs.MaxServiceServers": {configs.MaxServiceServers, int(planeConstantC_SERVICE_SERVERS)},
 	} {
 		if values[0] != values[1] {
-			t.Errorf("%s is %d, but the plane has %d", name, values[0], values[1])
+			t.Errorf("%s is %d, but the data plane has %d", name, values[0], values[1])
 		}
 	}
 }

@@ -13,7 +13,7 @@ import (
 	"sttcp/proxy/conn"
 )
 
-// The plane reports each closed connection to the process exactly once, with the reason.
+// The data plane reports each closed connection to the process exactly once, with the reason.
 func TestEnds(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
@@ -90,7 +90,7 @@ func TestEndAfterChange(t *testing.T) {
 	}
 }
 
-// docs/REFERENCE.md must explain each reason for which the plane drops packets.
+// docs/REFERENCE.md must explain each reason for which the data plane drops packets.
 func TestDropsAreExplained(t *testing.T) {
 	text, err := os.ReadFile("../../docs/REFERENCE.md")
 	if err != nil {

@@ -23,7 +23,7 @@ func (e *planeEntry) isInUse() bool {
 	return e.isLiving() || e.IsHalfOpen() && conn.Elapsed(planeClock(), e.SeenAt) <= halfOpenFor
 }
 
-// hasFlow reports whether packets of an end need an entry in the plane's map `flows`, like has_flow in open.h.
+// hasFlow reports whether packets of an end need an entry in the data plane's map `flows`, like has_flow in open.h.
 func (e *planeEntry) hasFlow(end int) bool {
 	if end == conn.Client {
 		return true
@@ -32,10 +32,10 @@ func (e *planeEntry) hasFlow(end int) bool {
 	return to.Dport != 0 && (SourceMode(e.Source) == SourceClient || conn.BigEndian(to.Sport) < privileged)
 }
 
-// processLock is the value of an entry's lock while the process holds it. The plane uses 1.
+// processLock is the value of an entry's lock while the process holds it. The data plane uses 1.
 const processLock = 2
 
-// lock locks an entry against the plane. It fails if the plane does not unlock the entry in time.
+// lock locks an entry against the data plane. It fails if the data plane does not unlock the entry in time.
 func (e *planeEntry) lock() bool {
 	for range 1000 {
 		if atomic.CompareAndSwapUint32(&e.Lock, 0, processLock) {

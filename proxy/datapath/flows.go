@@ -41,7 +41,7 @@ func flowBucketsFor(slots uint32) uint32 {
 	return 2*uint32(len(planeEntry{}.End))*slots/uint32(bucketCells) + 1
 }
 
-// flowTable leads from the tuple of a packet to its flow. The plane uses the same memory at the same time.
+// flowTable leads from the tuple of a packet to its flow. The data plane uses the same memory at the same time.
 type flowTable struct {
 	buckets []planeFlowBucket
 	key     flowKey

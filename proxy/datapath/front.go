@@ -14,7 +14,7 @@ import (
 	"sttcp/proxy/front/ticket"
 )
 
-// ErrorMark is the firewall mark that the plane gives an ICMP error about a connection between a client and the worker.
+// ErrorMark is the firewall mark that the data plane gives an ICMP error about a connection between a client and the worker.
 const ErrorMark = uint32(planeConstantC_ERROR_MARK)
 
 const loopbackIndex = int(planeConstantC_LOOPBACK)
@@ -22,7 +22,7 @@ const loopbackIndex = int(planeConstantC_LOOPBACK)
 // Tickets returns a new file for ticket.Open. The caller closes it. The tickets outlive the process and an upgrade.
 func (d *Datapath) Tickets() (*os.File, error) { return fileOf(d.objs.Tickets, "tickets") }
 
-// fileOf returns a new file for one of the plane's maps.
+// fileOf returns a new file for one of the data plane's maps.
 func fileOf(m *ebpf.Map, name string) (*os.File, error) {
 	fd, err := unix.FcntlInt(uintptr(m.FD()), unix.F_DUPFD_CLOEXEC, 0)
 	if err != nil {
@@ -32,7 +32,7 @@ func fileOf(m *ebpf.Map, name string) (*os.File, error) {
 }
 
 // Direct returns the service for the worker's direct connections to the servers of s. Each has one leg, at the server that
-// its ticket names, unless that is out. It has the source address and the PROXY header of s. The plane neither replicates
+// its ticket names, unless that is out. It has the source address and the PROXY header of s. The data plane neither replicates
 // it nor reports its end.
 func (s *Service) Direct(id uint16) Service {
 	return Service{
@@ -78,8 +78,8 @@ func (book *serviceBook) serverAddr(e *planeEntry, leg int) netip.AddrPort {
 // isReplicated reports whether other gateways get the connection, like is_replicated in replicate.h.
 func (e *planeEntry) isReplicated() bool { return !e.HasFront() || e.Front == conn.FrontClients }
 
-// An orphan is a connection of another gateway's worker. After a takeover the plane resumes it, so that it notices a
-// stateful server that lacks data. Then the host answers a keep-alive with a RST, and the plane resets the servers.
+// An orphan is a connection of another gateway's worker. After a takeover the data plane resumes it, so that it notices a
+// stateful server that lacks data. Then the host answers a keep-alive with a RST, and the data plane resets the servers.
 var orphans = netip.MustParsePrefix("127.79.0.0/16")
 
 const orphanKeepAlive = 500 * time.Millisecond

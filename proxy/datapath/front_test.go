@@ -28,7 +28,7 @@ import (
 // directOf is what the tests add to the ID of a service to get that of its direct service.
 const directOf = 2
 
-// worker does what the real one does with the plane, but without encryption.
+// worker does what the real one does with the data plane, but without encryption.
 type worker struct {
 	host      *host
 	plane     *Datapath
@@ -37,7 +37,7 @@ type worker struct {
 	clients   chan net.Conn // accepted at a virtual IP
 }
 
-// newWorker gives the services of a plane a front and direct services, and starts a worker on the plane's host.
+// newWorker gives the services of a data plane a front and direct services, and starts a worker on the data plane's host.
 func newWorker(t *testing.T, h *host, d *Datapath, kind conn.Front) *worker {
 	t.Helper()
 	file, err := d.Tickets()
@@ -330,7 +330,7 @@ func (h *host) sendSyn(t *testing.T, from, to netip.AddrPort) (fd int) {
 	return fd
 }
 
-// drops returns how many packets the plane has dropped for a reason.
+// drops returns how many packets the data plane has dropped for a reason.
 func drops(t *testing.T, d *Datapath, reason string) uint64 {
 	t.Helper()
 	counters, err := d.Counters()
@@ -378,11 +378,11 @@ func TestLoopbackAddressFromNetwork(t *testing.T) {
 	l.client.sendSyn(t, netip.MustParseAddrPort("10.1.0.2:0"), ticket.Door)
 	echo(t, l.client.dial(t, netip.AddrPortFrom(vip4, port)), "the SYN has arrived")
 	if n := drops(t, d, "unknown"); n > 0 {
-		t.Errorf("the plane has handled %d packets to the door", n)
+		t.Errorf("the data plane has handled %d packets to the door", n)
 	}
 }
 
-// Connections continue when their service gets or loses its front, and while the plane is missing.
+// Connections continue when their service gets or loses its front, and while the data plane is missing.
 func TestFrontChanges(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
@@ -424,7 +424,7 @@ func TestFrontChanges(t *testing.T) {
 		}
 	}
 	for _, c := range all {
-		fmt.Fprintln(c, "without the plane")
+		fmt.Fprintln(c, "without the data plane")
 	}
 	labtest.WaitFor(t, func() bool { return retransmitted(t, plain) > 0 && retransmitted(t, inner) > 0 })
 	if _, err := d.Attach(interfaces); err != nil {
@@ -432,7 +432,7 @@ func TestFrontChanges(t *testing.T) {
 	}
 	w.setFront(t, conn.FrontNone)
 	for _, c := range all {
-		expectLine(t, c, "without the plane")
+		expectLine(t, c, "without the data plane")
 		echo(t, c, "without a front")
 	}
 }

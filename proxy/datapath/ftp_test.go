@@ -68,7 +68,7 @@ func answerLines(c net.Conn, answer func(string) string) {
 	}
 }
 
-// packets is a Handler that stores the packets from the plane.
+// packets is a Handler that stores the packets from the data plane.
 type packets struct {
 	*recorder
 	all chan conn.Packet
@@ -76,7 +76,7 @@ type packets struct {
 
 func (p packets) Packet(x conn.Packet) { p.all <- x.Clone() }
 
-// openFTP opens the plane with FTP servers. It also returns a channel with the packets that the test must rewrite.
+// openFTP opens the data plane with FTP servers. It also returns a channel with the packets that the test must rewrite.
 func (l *lab) openFTP(t *testing.T) (*Datapath, <-chan conn.Packet) {
 	t.Helper()
 	d := l.open(t, func(s *Service) { s.FTPPort, s.DataPorts = port, configs.PortRange{First: dataPort, Last: dataPort} })

@@ -60,7 +60,7 @@ func TestProxyHeader(t *testing.T) {
 	}
 }
 
-// The first packet with the PROXY header is lost on the way to each server. The plane must send the header again.
+// The first packet with the PROXY header is lost on the way to each server. The data plane must send the header again.
 func TestProxyHeaderLost(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)

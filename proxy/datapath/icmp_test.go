@@ -27,7 +27,7 @@ func (h *host) run(t *testing.T, commands string) {
 	})
 }
 
-// A firewall rejects connections to a server by ICMP. The plane must use the other server at once, or refuse
+// A firewall rejects connections to a server by ICMP. The data plane must use the other server at once, or refuse
 // the client if both servers are rejected.
 func TestRefusedByICMP(t *testing.T) {
 	l := newLab(t, true)
@@ -78,7 +78,7 @@ func TestNarrowPathToClient(t *testing.T) {
 	})
 }
 
-// The client uses no path MTU discovery, so a router fragments its packets. The plane must reassemble them.
+// The client uses no path MTU discovery, so a router fragments its packets. The data plane must reassemble them.
 func TestFragments(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)

@@ -127,7 +127,7 @@ var (
 	vip6 = netlab.IPv6(clientNet, 100)
 )
 
-// open loads the plane on the gateway, and configures a service for IPv4 and one for IPv6.
+// open loads the data plane on the gateway, and configures a service for IPv4 and one for IPv6.
 func (l *lab) open(t *testing.T, change func(*Service)) *Datapath {
 	t.Helper()
 	d := l.load(t, Config{Dir: pinDir(t), Connections: 64})
@@ -136,7 +136,7 @@ func (l *lab) open(t *testing.T, change func(*Service)) *Datapath {
 	return d
 }
 
-// load loads the plane on the gateway and attaches it to the interfaces, without services.
+// load loads the data plane on the gateway and attaches it to the interfaces, without services.
 func (l *lab) load(t *testing.T, cfg Config) *Datapath {
 	t.Helper()
 	var d *Datapath
@@ -151,7 +151,7 @@ func (l *lab) load(t *testing.T, cfg Config) *Datapath {
 	return d
 }
 
-// interfaces returns the indexes of the gateway's interfaces, except the plane's own. Call it in the gateway's namespace.
+// interfaces returns the indexes of the gateway's interfaces, except the data plane's own. Call it in the gateway's namespace.
 func (l *lab) interfaces(t *testing.T) []int {
 	t.Helper()
 	var all []int

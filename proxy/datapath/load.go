@@ -13,10 +13,10 @@ import (
 	"sttcp/proxy/conn"
 )
 
-// clientCells is the number of clients that one element of the plane's map `clients` can count.
+// clientCells is the number of clients that one element of the data plane's map `clients` can count.
 const clientCells = uint32(planeConstantC_CLIENT_CELLS)
 
-// setMaxConns gives the plane the limits of a service and its servers (load.h). The caller holds mu.
+// setMaxConns gives the data plane the limits of a service and its servers (load.h). The caller holds mu.
 func (book *serviceBook) setMaxConns(s *Service) {
 	limit := s.MaxConn
 	for _, server := range s.Servers {
@@ -37,7 +37,7 @@ func (book *serviceBook) setMaxConns(s *Service) {
 	}
 }
 
-// recount updates the plane's counts for some slots of word i of the bitmaps, whose entries the process may have written.
+// recount updates the data plane's counts for some slots of word i of the bitmaps, whose entries the process may have written.
 func recount(program *ebpf.Program, i int, slots uint64) error {
 	if program == nil {
 		return nil // a table without a kernel, in tests

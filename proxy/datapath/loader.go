@@ -31,7 +31,7 @@ type loader struct {
 	inherited [][]byte // the taps in the ring buffer that an upgrade has replaced
 }
 
-// load loads the plane's programs. It reuses the pinned maps if their layout and size fit, and otherwise converts them.
+// load loads the data plane's programs. It reuses the pinned maps if their layout and size fit, and otherwise converts them.
 func (l *loader) load(spec *ebpf.CollectionSpec) error {
 	if err := l.pins.finish(); err != nil {
 		return err

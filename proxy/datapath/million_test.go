@@ -31,7 +31,7 @@ type synthetic struct {
 	host    *host
 	sent    []uint32      // by client: the bytes that it has sent
 	answers []uint32      // by client: its acknowledgement number
-	inPlane time.Duration // how long the plane has run for all packets but SYNs
+	inPlane time.Duration // how long the data plane has run for all packets but SYNs
 	frame   [ethernetHeader + 40 + 1]byte
 }
 
@@ -53,7 +53,7 @@ func newSynthetic(t *testing.T, connections int) *synthetic {
 	return s
 }
 
-// load opens the plane as a new process would.
+// load opens the data plane as a new process would.
 func (s *synthetic) load(cfg Config) {
 	s.t.Helper()
 	s.host.do(s.t, func() (err error) {
@@ -80,7 +80,7 @@ func syntheticClient(n int) netip.AddrPort {
 	return netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 80, byte(n >> 23), byte(n >> 15)}), uint16(1<<15|n))
 }
 
-// send passes a segment with 0 or 1 bytes of payload to the plane. The plane does not read its TCP checksum.
+// send passes a segment with 0 or 1 bytes of payload to the data plane. The data plane does not read its TCP checksum.
 func (s *synthetic) send(from, to netip.AddrPort, flags uint8, seq, ack uint32, payload int) error {
 	frame := s.frame[:ethernetHeader+40+payload]
 	ip, tcp := frame[ethernetHeader:], frame[ethernetHeader+20:]
@@ -109,7 +109,7 @@ func (s *synthetic) entryOf(n int) *planeEntry {
 	return nil
 }
 
-var errRefused = errors.New("the plane has opened no connection")
+var errRefused = errors.New("the data plane has opened no connection")
 
 // connect opens the connection of the next client. Call it, as all methods that send, in the host's namespace.
 func (s *synthetic) connect() error {
@@ -160,7 +160,7 @@ func (s *synthetic) request(n int) error {
 	return err
 }
 
-// wantServed checks that the plane passes a request of each of these clients, and acknowledges it.
+// wantServed checks that the data plane passes a request of each of these clients, and acknowledges it.
 func (s *synthetic) wantServed(first, end int) {
 	s.t.Helper()
 	s.host.do(s.t, func() error {
@@ -216,13 +216,13 @@ func (s *synthetic) kernelMemory() (bytes int) {
 	return bytes
 }
 
-// processMemory returns the bytes of this process without garbage, and without the plane's maps.
+// processMemory returns the bytes of this process without garbage, and without the data plane's maps.
 func processMemory(t *testing.T) int {
 	debug.FreeOSMemory()
 	return numberIn(t, "/proc/self/status", "RssAnon") << 10
 }
 
-// cost returns the processor time of a call in the host's namespace, with that of the plane.
+// cost returns the processor time of a call in the host's namespace, with that of the data plane.
 func (s *synthetic) cost(f func() error) (took time.Duration) {
 	s.t.Helper()
 	s.host.do(s.t, func() error {
@@ -238,7 +238,7 @@ func (s *synthetic) cost(f func() error) (took time.Duration) {
 
 func median(all []time.Duration) time.Duration { return slices.Sorted(slices.Values(all))[len(all)/2] }
 
-// packetCost returns the plane's time for a packet, in the median request of random ones of the first clients.
+// packetCost returns the data plane's time for a packet, in the median request of random ones of the first clients.
 func (s *synthetic) packetCost(clients int) time.Duration {
 	var all []time.Duration
 	s.host.do(s.t, func() (err error) {

@@ -187,7 +187,7 @@ func listed(t *testing.T, d *Datapath) (all []conn.Conn) {
 	return all
 }
 
-// expireHops saves the second after which the plane would look at the routes again.
+// expireHops saves the second after which the data plane would look at the routes again.
 func (l *pathLab) expireHops() {
 	for slot := range l.plane.table.entries {
 		if e := &l.plane.table.entries[slot]; e.lock() {
@@ -216,7 +216,7 @@ func echoBulk(c net.Conn) error {
 	return err
 }
 
-// A client and a server run on the standby's host, so they are on the plane's own host after a takeover. The new gateway also
+// A client and a server run on the standby's host, so they are on the data plane's own host after a takeover. The new gateway also
 // knows the MSS that the former one's firewall has set.
 func TestTakeoverByTheHostOfBothEnds(t *testing.T) {
 	t.Parallel()

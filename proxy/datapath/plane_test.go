@@ -113,7 +113,7 @@ func TestServerLost(t *testing.T) {
 	})
 }
 
-// recorder is a Handler that stores the plane's events for a test.
+// recorder is a Handler that stores the data plane's events for a test.
 type recorder struct {
 	views  chan conn.View
 	checks chan conn.PortCheck
@@ -149,7 +149,7 @@ func newRecorder() *recorder {
 	return &recorder{make(chan conn.View, 1000), make(chan conn.PortCheck, 1000), make(chan conn.Lost, 1000), make(chan conn.Ended, 1000)}
 }
 
-// handle passes the plane's events to h until the test ends.
+// handle passes the data plane's events to h until the test ends.
 func (l *lab) handle(t *testing.T, d *Datapath, h Handler) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -302,13 +302,13 @@ func TestRemove(t *testing.T) {
 			}
 			return nil
 		})
-		return strings.ReplaceAll(s, "qlen 1000", "") // the kernel changes this value when the plane is attached
+		return strings.ReplaceAll(s, "qlen 1000", "") // the kernel changes this value when the data plane is attached
 	}
 	before := state()
 	dir := pinDir(t)
 	d := l.load(t, Config{Dir: dir, Connections: 64})
 	if state() == before {
-		t.Error("the plane is not there")
+		t.Error("the data plane is not there")
 	}
 	if err := d.Remove(); err != nil {
 		t.Fatal(err)
@@ -353,7 +353,7 @@ func TestRefused(t *testing.T) {
 	})
 }
 
-// Connections to ports without a service reach the gateway's host, as if there were no plane.
+// Connections to ports without a service reach the gateway's host, as if there were no data plane.
 func TestForeign(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
@@ -416,7 +416,7 @@ func retransmitted(t *testing.T, c *net.TCPConn) (n uint32) {
 	return info.Total_retrans
 }
 
-// The plane has only 64 source ports, so it uses each one several times while it is in TIME-WAIT at the
+// The data plane has only 64 source ports, so it uses each one several times while it is in TIME-WAIT at the
 // servers. They must accept the first SYN.
 func TestPortsAreUsedAgain(t *testing.T) {
 	t.Parallel()
@@ -445,7 +445,7 @@ func TestPortsAreUsedAgain(t *testing.T) {
 	}
 }
 
-// If another program removes the plane from an interface, packets of connections reach the host's network
+// If another program removes the data plane from an interface, packets of connections reach the host's network
 // stack. The host must not answer them with a RST. It must still refuse connections to other ports.
 func TestNoResetWithoutPlane(t *testing.T) {
 	t.Parallel()
@@ -473,7 +473,7 @@ func TestNoResetWithoutPlane(t *testing.T) {
 			l.gateway.do(t, func() error {
 				missing, err := d.Attach(l.interfaces(t))
 				if !slices.Equal(missing, []string{name}) {
-					t.Errorf("the plane was missing on %v, want %s", missing, name)
+					t.Errorf("the data plane was missing on %v, want %s", missing, name)
 				}
 				return err
 			})
@@ -503,7 +503,7 @@ func TestOwnHost(t *testing.T) {
 }
 
 // A server on the gateway's own host gets the copies of packets, which take the way through the relay. Here both
-// servers are there, so the plane copies each packet of the client for one of them. Retransmissions would hide
+// servers are there, so the data plane copies each packet of the client for one of them. Retransmissions would hide
 // lost copies, so the test counts the packets that the host takes for another host's.
 func TestCopiesReachOwnHost(t *testing.T) {
 	t.Parallel()
@@ -521,7 +521,7 @@ func TestCopiesReachOwnHost(t *testing.T) {
 	l.gateway.run(t, "nft list table netdev t | tee /dev/stderr | grep -q 'packets 0 '")
 }
 
-// If the client's port is below 1024, the port from which the plane connects to the servers is too. Some
+// If the client's port is below 1024, the port from which the data plane connects to the servers is too. Some
 // servers accept only such ports.
 func TestPrivilegedPort(t *testing.T) {
 	t.Parallel()
@@ -642,7 +642,7 @@ func (l *lab) legsOf(t *testing.T, d *Datapath, clients []netip.Addr) map[netip.
 	return out
 }
 
-// If the plane has no entry for a connection any more, it answers the server's packets with a RST. Otherwise
+// If the data plane has no entry for a connection any more, it answers the server's packets with a RST. Otherwise
 // the server would keep the connection for ever.
 func TestForgotten(t *testing.T) {
 	t.Parallel()
@@ -674,7 +674,7 @@ func TestForgotten(t *testing.T) {
 	}
 }
 
-// If a server refuses a connection with one leg, the plane sends the SYN to the other server.
+// If a server refuses a connection with one leg, the data plane sends the SYN to the other server.
 func TestRedispatch(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)

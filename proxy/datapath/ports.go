@@ -30,7 +30,7 @@ const (
 
 // bank is the ports of one source address.
 type bank struct {
-	*planeBank // memory shared with the plane
+	*planeBank // memory shared with the data plane
 
 	neededAt time.Time // when a pool has last listed it, or a living connection has had one of its ports
 	newestAt uint32    // ms; when the newest connection of another gateway began; 0: there was none
@@ -50,7 +50,7 @@ type portBook struct {
 	pools [][]netip.Addr
 }
 
-// ports returns how many ports of each bank the plane uses.
+// ports returns how many ports of each bank the data plane uses.
 func (c *Config) ports() uint32 {
 	if c.fewerPorts > 0 {
 		return c.fewerPorts
@@ -90,7 +90,7 @@ func openPorts(cfg *Config, objs *planeMaps, spec *ebpf.CollectionSpec) (*portBo
 	return book, all.Err()
 }
 
-// unpinOtherBanks removes the pins of banks that the plane does not use: those of a former map `banks`, and one that a
+// unpinOtherBanks removes the pins of banks that the data plane does not use: those of a former map `banks`, and one that a
 // killed process was just adding or removing.
 func (book *portBook) unpinOtherBanks() error {
 	isUsed := map[string]bool{}
@@ -182,10 +182,10 @@ func (book *portBook) dropUnusedBanks(now time.Time) error {
 // pool returns the source addresses of legs to a server.
 func (x *Server) pool() []netip.Addr { return append([]netip.Addr{x.Source}, x.MoreSources...) }
 
-// poolKey returns the key of a pool in the plane's map. It is never 0.
+// poolKey returns the key of a pool in the data plane's map. It is never 0.
 func poolKey(pool []netip.Addr) uint32 { return max(1, crc32.ChecksumIEEE(fmt.Append(nil, pool))) }
 
-// addPools gives the plane the pools of some services, and their banks. It returns the pools by their keys.
+// addPools gives the data plane the pools of some services, and their banks. It returns the pools by their keys.
 func (book *portBook) addPools(services map[uint16]Service) (map[uint32]planePool, error) {
 	pools := map[uint32][]netip.Addr{}
 	for _, s := range services {
@@ -338,7 +338,7 @@ func (book *portBook) release(slot uint32, e *planeEntry) {
 	}
 }
 
-// avoidAfter keeps the plane's search for a free port half a bank away from those of another gateway's newest
+// avoidAfter keeps the data plane's search for a free port half a bank away from those of another gateway's newest
 // connection. If that gateway fails, the servers may have connections at the following ports of which this one has not heard.
 func (book *portBook) avoidAfter(e *planeEntry) {
 	ports := book.portsOf(e)

@@ -19,7 +19,7 @@ var (
 	secondSource = netip.MustParseAddr("10.2.0.104")
 )
 
-// openWithPorts is like open, for a plane whose source addresses have few ports. The gateway also has secondSource.
+// openWithPorts is like open, for a data plane whose source addresses have few ports. The gateway also has secondSource.
 func (l *lab) openWithPorts(t *testing.T, ports uint32, change func(*Service)) *Datapath {
 	t.Helper()
 	l.gateway.addr(t, "eth1", secondSource.String()+"/32")
@@ -63,7 +63,7 @@ func entryOfClient(t *testing.T, d *Datapath, c net.Conn) planeEntry {
 func livingPorts(d *Datapath, source netip.Addr) uint32 { return d.ports.banks[source].LivingCount }
 
 // Each source address adds its ports, also if the next process adds it. A full address keeps no other virtual IP's clients
-// out, and the plane finds the one port that becomes free.
+// out, and the data plane finds the one port that becomes free.
 func TestSourceAddressesAddPorts(t *testing.T) {
 	t.Parallel()
 	const ports = wordSlots + 6
@@ -255,7 +255,7 @@ func TestRecordKeepsItsSourceMode(t *testing.T) {
 	}
 }
 
-// Synthetic clients fill all ports of 33 source addresses, and the plane finds the last free ones. Only with STTCP_FULL=1
+// Synthetic clients fill all ports of 33 source addresses, and the data plane finds the last free ones. Only with STTCP_FULL=1
 // are these a million.
 func TestManySourceAddresses(t *testing.T) {
 	const addresses, few = 33, 1000

@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Remove removes the plane and all its connections from the kernel.
+// Remove removes the data plane and all its connections from the kernel.
 func (d *Datapath) Remove() error {
 	_, err := removeFromLinks(d.net)
 	if err = errors.Join(err, d.Close(), removeDir(d.cfg.Dir)); err != nil {
@@ -22,8 +22,8 @@ func (d *Datapath) Remove() error {
 	return nil
 }
 
-// Remove removes the plane that a former process of any version has left, and describes each removed object. dir is that
-// process's Config.Dir. A directory without the plane's pins stays.
+// Remove removes the data plane that a former process of any version has left, and describes each removed object. dir is that
+// process's Config.Dir. A directory without the data plane's pins stays.
 func Remove(dir string) (removed []string, err error) {
 	removed, err = removeFromLinks(&netlink.Handle{})
 	pins, pinErr := listPins(dir)
@@ -38,7 +38,7 @@ func Remove(dir string) (removed []string, err error) {
 	return removed, nil
 }
 
-// removeFromLinks detaches the plane from all interfaces, and then deletes its veth pair. It continues after an error.
+// removeFromLinks detaches the data plane from all interfaces, and then deletes its veth pair. It continues after an error.
 func removeFromLinks(h *netlink.Handle) (removed []string, err error) {
 	links, err := listLinks(h)
 	note := func(what string, failure error) {
@@ -49,7 +49,7 @@ func removeFromLinks(h *netlink.Handle) (removed []string, err error) {
 	for _, l := range links {
 		filter, listErr := findFilter(h, l.Attrs().Index)
 		if err = errors.Join(err, listErr); filter != nil {
-			note("the plane on "+l.Attrs().Name, detach(h, filter))
+			note("the data plane on "+l.Attrs().Name, detach(h, filter))
 		}
 	}
 	if i := slices.IndexFunc(links, func(l netlink.Link) bool { return l.Attrs().Name == relayOut }); i >= 0 {
@@ -58,10 +58,10 @@ func removeFromLinks(h *netlink.Handle) (removed []string, err error) {
 	return removed, err
 }
 
-// pinKinds are the first words of the names of the plane's pins, such as map_entries.
+// pinKinds are the first words of the names of the data plane's pins, such as map_entries.
 var pinKinds = []string{"map", "next", "bank", "link"}
 
-// listPins returns the paths of the plane's pins in a directory. One that is missing or not in a bpffs has none.
+// listPins returns the paths of the data plane's pins in a directory. One that is missing or not in a bpffs has none.
 func listPins(dir string) (pins []string, err error) {
 	canHavePins, err := isInBPFFS(dir)
 	if errors.Is(err, fs.ErrNotExist) {

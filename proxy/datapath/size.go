@@ -23,7 +23,7 @@ func sizesFor(slots uint32) map[string]uint32 {
 }
 
 // nextSize returns the number of slots with which a table continues. It grows at once. It shrinks in two steps, because
-// a connection keeps its slot: first the plane opens connections only in the wanted slots, and a later Open frees the others
+// a connection keeps its slot: first the data plane opens connections only in the wanted slots, and a later Open frees the others
 // if they are unused.
 func nextSize(former *ebpf.Map, wanted uint32, was *description, now layout) (size uint32, err error) {
 	size = former.MaxEntries()

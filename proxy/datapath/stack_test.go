@@ -6,7 +6,7 @@ import (
 	"github.com/cilium/ebpf/asm"
 )
 
-// frame describes a function of the plane as the verifier counts it: its stack in bytes, and the functions that it calls.
+// frame describes a function of the data plane as the verifier counts it: its stack in bytes, and the functions that it calls.
 type frame struct {
 	stack int
 	calls map[string]bool

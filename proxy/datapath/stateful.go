@@ -11,7 +11,7 @@ import (
 // settle is how long after the end of a connection the servers' last acknowledgements can arrive.
 const settle = time.Second
 
-// Active returns the server whose answers the clients of a stateful service get, or NoServer. The plane keeps
+// Active returns the server whose answers the clients of a stateful service get, or NoServer. The data plane keeps
 // this state while no process runs. It changes it to NoServer if the active server may have lost data.
 func (d *Datapath) Active(service uint16) uint16 {
 	if service > maxID || d.table.globals.Silence[service].Slot != 0 {
@@ -26,7 +26,7 @@ func (t *table) activate(service, server uint16) {
 	t.globals.Silence[service].Slot = 0
 }
 
-// SetFrozen starts or ends a freeze of a stateful service. During a freeze the plane forwards no new data of
+// SetFrozen starts or ends a freeze of a stateful service. During a freeze the data plane forwards no new data of
 // clients, and their window is 0.
 func (d *Datapath) SetFrozen(service uint16, frozen bool) error {
 	if service > maxID {
@@ -50,7 +50,7 @@ func (d *Datapath) Table() string { return d.name }
 
 // Missed returns the number of closed connections on which a stateful server has not acknowledged data of the
 // client that the other server has. settling is the number of connections that have ended less than a second
-// ago and may still become such ones. The plane also counts while no process runs.
+// ago and may still become such ones. The data plane also counts while no process runs.
 func (d *Datapath) Missed(server uint16) (missed, settling int) {
 	if server > maxServerID {
 		return 0, 0

@@ -41,7 +41,7 @@ func putListeners(m *ebpf.Map, listeners []int) error {
 	return nil
 }
 
-// attachSteer attaches the plane's program `steer` to the network namespace. It removes the attachment of a
+// attachSteer attaches the data plane's program `steer` to the network namespace. It removes the attachment of a
 // former process, which may be to another namespace if the gateway runs in a container.
 func (d *Datapath) attachSteer() error {
 	ns, err := os.Open("/proc/thread-self/ns/net")

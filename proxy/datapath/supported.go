@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Supported checks whether the kernel has everything that the plane needs. It loads the plane in a new network namespace.
+// Supported checks whether the kernel has everything that the data plane needs. It loads the data plane in a new network namespace.
 func Supported() error {
 	done := make(chan error)
 	go func() {
@@ -40,8 +40,8 @@ func trySupport() error {
 	return errors.Join(d.attachSteer(), d.Remove())
 }
 
-// ProgramsBefore returns the names of other tc programs that get an interface's packets before the plane. If
-// one of them accepts, drops or redirects a packet, the plane does not get it.
+// ProgramsBefore returns the names of other tc programs that get an interface's packets before the data plane. If
+// one of them accepts, drops or redirects a packet, the data plane does not get it.
 func ProgramsBefore(ifindex int) (names []string, err error) {
 	filters, err := netlink.FilterList(&netlink.GenericLink{LinkAttrs: netlink.LinkAttrs{Index: ifindex}}, netlink.HANDLE_MIN_INGRESS)
 	if err != nil {

@@ -68,7 +68,7 @@ func (t *table) touchAll() {
 	}
 }
 
-// noteWritten updates a slot's bits after the process has changed its entry, as note_slot in slots.h does for the plane.
+// noteWritten updates a slot's bits after the process has changed its entry, as note_slot in slots.h does for the data plane.
 func (t *table) noteWritten(slot uint32) {
 	t.marks.setLiving(slot, t.entries[slot].isLiving())
 	t.marks.touch(slot)
@@ -101,7 +101,7 @@ func (t *table) serverState(id uint16) conn.ServerState {
 	return conn.ServerState(t.globals.Server[id&maxServerID])
 }
 
-// withoutEvicted marks the legs whose servers are out. The plane drops them at the connection's next packet or recheck.
+// withoutEvicted marks the legs whose servers are out. The data plane drops them at the connection's next packet or recheck.
 func (t *table) withoutEvicted(c conn.Conn) conn.Conn {
 	for i, leg := range c.Legs {
 		if t.serverState(leg.Server) == conn.ServerOut {

@@ -13,9 +13,9 @@ type timers struct {
 }
 
 type timer struct {
-	due  uint32 // ms of the plane's clock; less than 24 days from now
+	due  uint32 // ms of the data plane's clock; less than 24 days from now
 	slot uint32
-	kind conn.CommandKind // what the plane is told then
+	kind conn.CommandKind // what the data plane is told then
 	of   uint32           // generation of the connection
 }
 

@@ -55,7 +55,7 @@ func (h *host) tun(t *testing.T) *os.File {
 	return f
 }
 
-// The plane handles packets that arrive without an Ethernet header, as from a tunnel.
+// The data plane handles packets that arrive without an Ethernet header, as from a tunnel.
 func TestTunnel(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)

@@ -8,8 +8,8 @@
 //	control     the messages between the supervisor and a worker
 //	keys        reads and checks certificates and keys
 //	worker      accepts clients, bounds them, and passes each one to a Handler
-//	ticket      the worker's way into the plane
-//	loads       the plane's counts of legs, for the choice of servers
+//	ticket      the worker's way into the data plane
+//	loads       the data plane's counts of legs, for the choice of servers
 //	tlsfront    the Handler for TLS
 //	sshfront    the Handler for SSH
 package front
@@ -76,9 +76,9 @@ func Reset(conn *net.TCPConn) {
 
 // Service is what a Handler knows about its service. All methods may be called concurrently.
 type Service interface {
-	// Dial opens a connection for a caller to the plane, which chooses the servers and compares their answers.
+	// Dial opens a connection for a caller to the data plane, which chooses the servers and compares their answers.
 	Dial(ctx context.Context, caller Caller) (*net.TCPConn, error)
-	// DialServer opens a connection for a caller to the server with an ID. The plane gives it the service's source
+	// DialServer opens a connection for a caller to the server with an ID. The data plane gives it the service's source
 	// address and PROXY header.
 	DialServer(ctx context.Context, caller Caller, server uint16) (*net.TCPConn, error)
 	// Servers returns the servers, and a channel that is closed when they or their states change. The caller must not

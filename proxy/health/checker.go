@@ -1,5 +1,5 @@
 // Package health finds out whether servers work. A service's Monitor runs the checks, keeps a connection open to each
-// stateful server, and notices servers that hang. PortChecks answers the plane when a server has closed a connection.
+// stateful server, and notices servers that hang. PortChecks answers the data plane when a server has closed a connection.
 //
 // A check is a TCP handshake. If configured, it also verifies the server by a TLS handshake, sends a request, and
 // expects an answer.

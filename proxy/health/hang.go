@@ -27,7 +27,7 @@ func (h *hang) isRecent() bool {
 	return at != nil && time.Since(*at) < hungFor
 }
 
-// NoteLost counts a leg that the plane has dropped, if its server has not answered for lag.limit. It ignores stateful
+// NoteLost counts a leg that the data plane has dropped, if its server has not answered for lag.limit. It ignores stateful
 // services, whose group decides about a server that lags.
 func (m *Monitor) NoteLost(lost conn.Lost) {
 	server := m.service.Find(lost.Server)

@@ -102,7 +102,7 @@ func portTwice(path Path) conn.PortState {
 
 func portOnce(path Path) conn.PortState {
 	err := Port(context.Background(), path, portTimeout)
-	if errors.Is(err, unix.EADDRNOTAVAIL) { // the plane also serves while the host lacks the source address
+	if errors.Is(err, unix.EADDRNOTAVAIL) { // the data plane also serves while the host lacks the source address
 		err = Port(context.Background(), Path{To: path.To}, portTimeout)
 	}
 	switch {

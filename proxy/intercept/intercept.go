@@ -1,12 +1,12 @@
-// Package intercept leads the SYNs of new connections through the firewall of the gateway's host to the plane.
+// Package intercept leads the SYNs of new connections through the firewall of the gateway's host to the data plane.
 //
-// The plane handles packets before the host's network stack gets them, so the host's firewall does not see them. Only the
+// The data plane handles packets before the host's network stack gets them, so the host's firewall does not see them. Only the
 // first SYN of a connection goes up the network stack. If the firewall accepts it, it arrives at a listening socket of
-// this package. The socket's filter records the SYN for the plane and drops it, so the socket never accepts a connection.
+// this package. The socket's filter records the SYN for the data plane and drops it, so the socket never accepts a connection.
 //
-// A TPROXY rule in the nftables table `inet sttcp` leads the SYNs to this socket, see SetDestinations. The plane's
+// A TPROXY rule in the nftables table `inet sttcp` leads the SYNs to this socket, see SetDestinations. The data plane's
 // program `steer` (sk_lookup) is the fallback. It gets the SYNs while a reload of the firewall has removed the table,
-// and on a bridge whose packets meet the firewall, where the kernel forgets the rule's choice. While the plane is
+// and on a bridge whose packets meet the firewall, where the kernel forgets the rule's choice. While the data plane is
 // missing on an interface, `steer` also leads the other packets of connections to the socket, because the host would
 // answer them with a RST.
 //
@@ -40,7 +40,7 @@ type Interceptor struct {
 }
 
 // Open gets the listening sockets of a former process from the holder, and creates those that are missing, for each IP
-// version that the host has. It attaches filter to the sockets of the plane. path is the path of the holder's Unix socket.
+// version that the host has. It attaches filter to the sockets of the data plane. path is the path of the holder's Unix socket.
 func Open(path string, filter *ebpf.Program) (*Interceptor, error) {
 	in := &Interceptor{path: path}
 	in.takeOver(filter)
@@ -160,7 +160,7 @@ func listen(local netip.Addr, backlog int, prepare func(fd int) error) (fd int, 
 	return fd, nil
 }
 
-// prepare attaches the filter to a socket of the plane, and makes the socket transparent.
+// prepare attaches the filter to a socket of the data plane, and makes the socket transparent.
 func prepare(fd int, filter *ebpf.Program) error {
 	if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_ATTACH_BPF, filter.FD()); err != nil {
 		return fmt.Errorf("attach filter: %w", err)

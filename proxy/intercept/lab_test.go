@@ -63,7 +63,7 @@ func in(t *testing.T, name string, f func() error) {
 	}
 }
 
-// counter is a socket filter that counts packets and drops them. It replaces the plane's filter in these tests.
+// counter is a socket filter that counts packets and drops them. It replaces the data plane's filter in these tests.
 type counter struct {
 	*ebpf.Program
 	packets *ebpf.Map

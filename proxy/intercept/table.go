@@ -66,7 +66,7 @@ type rule struct {
 // virtual IP, routed those that Route brings to this host. Destinations may repeat, but must not overlap otherwise.
 // Without destinations, it removes the table. It leaves a table alone that has these rules already.
 //
-// After an error, RestoreTable tries again. Until then, the plane's program `steer` leads the SYNs.
+// After an error, RestoreTable tries again. Until then, the data plane's program `steer` leads the SYNs.
 func (in *Interceptor) SetDestinations(virtual, routed []Destination) error {
 	var rules []rule
 	for _, fd := range slices.Concat(in.listeners, in.frontListeners) {

@@ -11,7 +11,7 @@ import (
 	"sttcp/proxy/status"
 )
 
-// The plane gets packets before the host's DNAT, so it does not serve a client whom only DNAT leads to a service.
+// The data plane gets packets before the host's DNAT, so it does not serve a client whom only DNAT leads to a service.
 // A second chain of the table counts the SYNs of these clients, for each rule without a front:
 //
 //	ct status dnat  iif != lo  tcp flags syn / fin,syn,rst,ack  ip daddr . tcp dport { 10.9.0.100 . 80 }  counter
@@ -25,14 +25,14 @@ const (
 // Translations is the finding about these clients. CountTranslated returns its counter.
 var Translations = status.Drop{
 	Counter: "translated", Kind: status.Refused,
-	Message: "this host translates the destination of new connections to a service (DNAT), and the plane cannot serve these",
+	Message: "this host translates the destination of new connections to a service (DNAT), and the data plane cannot serve these",
 	Remedy: func() string {
 		return "make the original address a virtual IP and the original port one of the service's, or translate on another host"
 	},
 }
 
 // countTranslated returns the expressions that count translated SYNs to a destination in set. The host's own connections are
-// translated before the plane gets them on lo.
+// translated before the data plane gets them on lo.
 func (r rule) countTranslated(set *nftables.Set) []expr.Any {
 	const value = unix.NFT_REG_1
 	number := binaryutil.NativeEndian.PutUint32

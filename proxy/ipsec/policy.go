@@ -1,7 +1,7 @@
-// Package ipsec keeps the plane from sending plaintext where the host's IPsec policies forbid it.
+// Package ipsec keeps the data plane from sending plaintext where the host's IPsec policies forbid it.
 //
-// The plane sends its packets directly to an interface, so the kernel neither encrypts them nor checks a policy. But the
-// plane looks up their routes, so routing rules can stop them: see Enforce.
+// The data plane sends its packets directly to an interface, so the kernel neither encrypts them nor checks a policy. But the
+// data plane looks up their routes, so routing rules can stop them: see Enforce.
 //
 // The functions use the network namespace of the calling thread, and need CAP_NET_ADMIN.
 package ipsec
@@ -92,7 +92,7 @@ func (all Policies) Forbidding(local, remote End) (Policy, bool) {
 	return Policy{}, false
 }
 
-// Read returns the policies that would apply to the plane's packets if the host itself sent and received them. A kernel
+// Read returns the policies that would apply to the data plane's packets if the host itself sent and received them. A kernel
 // without IPsec has none.
 func Read() (Policies, error) {
 	request := nl.NewNetlinkRequest(nl.XFRM_MSG_GETPOLICY, unix.NLM_F_DUMP)
@@ -141,7 +141,7 @@ func parse(message []byte) (p Policy, applies bool, err error) {
 			for template := range slices.Chunk(a.Value, nl.SizeofXfrmUserTmpl) {
 				p.ForbidsPlaintext = p.ForbidsPlaintext || nl.DeserializeXfrmUserTmpl(template).Optional == 0
 			}
-		case nl.XFRMA_MARK, nl.XFRMA_IF_ID: // both begin with their value; the plane's packets have neither
+		case nl.XFRMA_MARK, nl.XFRMA_IF_ID: // both begin with their value; the data plane's packets have neither
 			if nl.NativeEndian().Uint32(a.Value) != 0 {
 				return p, false, nil
 			}

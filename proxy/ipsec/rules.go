@@ -14,7 +14,7 @@ import (
 	"sttcp/configs"
 )
 
-// Each outgoing policy becomes a routing rule that only the plane's lookups meet:
+// Each outgoing policy becomes a routing rule that only the data plane's lookups meet:
 //
 //	160: from LOCAL to REMOTE iif sttcp-in goto 162       an exception
 //	160: from LOCAL to REMOTE iif sttcp-in lookup 7974    the table has one route: prohibit default

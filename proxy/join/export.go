@@ -134,7 +134,7 @@ func (j *Joiner) Import(id conn.ID, serviceID uint16, checkpoint Checkpoint) err
 		return fmt.Errorf("continue the session in slot %d: %w", id.Slot, err)
 	}
 	if st, _ := j.config.Plane.Progress(id); st.IsUnsure {
-		c.held = queue{} // the plane must learn the client's numbers from the client's own segments
+		c.held = queue{} // the data plane must learn the client's numbers from the client's own segments
 		c.dropDigests()
 	}
 	j.keepWithinBudget(c)

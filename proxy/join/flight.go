@@ -75,7 +75,7 @@ func (c *tracked) noteAcked(acked uint32) {
 	}
 }
 
-// noteState updates the open exchanges from the plane's state, which is newer than the last tap.
+// noteState updates the open exchanges from the data plane's state, which is newer than the last tap.
 func (c *tracked) noteState(st *conn.Progress) {
 	if !st.IsUnsure {
 		c.noteAcked(st.ClientAcked)
@@ -112,7 +112,7 @@ func (c *tracked) noteDigests(plane Plane, t *conn.Tap) {
 	}
 }
 
-// dropDigests records that the plane has begun its digest anew.
+// dropDigests records that the data plane has begun its digest anew.
 func (c *tracked) dropDigests() {
 	if f := c.session.Flight(); f != nil {
 		for i := range f.Open {
@@ -121,7 +121,7 @@ func (c *tracked) dropDigests() {
 	}
 }
 
-// hasGap reports whether the client may hold bytes behind some that have not passed the plane. Nothing can prove these.
+// hasGap reports whether the client may hold bytes behind some that have not passed the data plane. Nothing can prove these.
 func hasGap(st *conn.Progress) bool { return st.Digest.At != st.Ends[session.Answers] }
 
 // resumeObstacle returns why no other server may repeat the open requests, or "". There must be some. end is that of the

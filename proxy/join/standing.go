@@ -18,7 +18,7 @@ func (r Report) Standing() Standing {
 }
 
 // noteStanding makes a connection count for its present standing. Only services with one leg count them. It follows each
-// tap, so it does not read the plane's state, which adds obstacles only after a server has failed.
+// tap, so it does not read the data plane's state, which adds obstacles only after a server has failed.
 func (c *tracked) noteStanding() {
 	if !c.service.hasLateLegs() {
 		return

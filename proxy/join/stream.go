@@ -14,7 +14,7 @@ const (
 	maxQueued = 1 << 20
 	// maxSegments limits the segments in a queue in the same way.
 	maxSegments = 1024
-	// minSkip is the length of a body from which the plane is told to leave it out, and maxSkip the most in one command.
+	// minSkip is the length of a body from which the data plane is told to leave it out, and maxSkip the most in one command.
 	minSkip, maxSkip = 64 << 10, 1 << 29
 )
 
@@ -70,12 +70,12 @@ func (q *queue) pop() conn.Segment {
 type stream struct {
 	next   uint32 // number of the first byte that the session has not got
 	ahead  queue  // segments after a gap
-	skipTo uint32 // if isSkipping: the plane was told to leave out the bytes before this number
+	skipTo uint32 // if isSkipping: the data plane was told to leave out the bytes before this number
 
 	isSkipping bool
 }
 
-// readTap passes a tap on. An empty segment stands for the end of the bytes that the plane has left out.
+// readTap passes a tap on. An empty segment stands for the end of the bytes that the data plane has left out.
 func (st *stream) readTap(s *session.Session, d session.Direction, t *conn.Tap) {
 	if len(t.Data) > 0 {
 		st.read(s, d, t.Segment)
@@ -131,7 +131,7 @@ func (st *stream) catchUp(s *session.Session, d session.Direction, acked uint32)
 	}
 }
 
-// planSkip reports whether the plane should be told to leave out the bytes before st.skipTo.
+// planSkip reports whether the data plane should be told to leave out the bytes before st.skipTo.
 func (st *stream) planSkip(s *session.Session, d session.Direction) bool {
 	st.isSkipping = st.isSkipping && conn.Before(st.next, st.skipTo)
 	opaque := s.Opaque(d)

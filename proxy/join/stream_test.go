@@ -62,9 +62,9 @@ func TestStreamSkipsLongBody(t *testing.T) {
 	s, st := newHTTPSession(), stream{next: firstByte}
 	st.read(s, session.Requests, part(0, len(uploadHead)))
 	if !st.planSkip(s, session.Requests) || st.skipTo != part(0, len(upload)).End() {
-		t.Fatalf("the plane is not told to leave out the body: %+v", st)
+		t.Fatalf("the data plane is not told to leave out the body: %+v", st)
 	}
 	if st.planSkip(s, session.Requests) {
-		t.Error("the plane is told twice")
+		t.Error("the data plane is told twice")
 	}
 }

@@ -14,7 +14,7 @@ import (
 	"sttcp/proxy/status"
 )
 
-// recorder records what an Observer sends to the plane and to the group.
+// recorder records what an Observer sends to the data plane and to the group.
 type recorder struct {
 	Kernel
 	verdicts []conn.Command
@@ -78,7 +78,7 @@ func TestProofEndsWithItsConnection(t *testing.T) {
 	}
 }
 
-// With on_divergence: unchecked, the plane needs no verdict. The difference still counts.
+// With on_divergence: unchecked, the data plane needs no verdict. The difference still counts.
 func TestAnswersNotCompared(t *testing.T) {
 	_, r := observeAnswers(t, `ports: [25], on_divergence: unchecked`, conn.ProofDiverged, "x", "y")
 	isDifference := func(e servers.Event) bool {
@@ -86,6 +86,6 @@ func TestAnswersNotCompared(t *testing.T) {
 		return ok && !compared.Equal
 	}
 	if len(r.verdicts) != 0 || !slices.ContainsFunc(r.events, isDifference) {
-		t.Errorf("the plane got %+v, the group %+v", r.verdicts, r.events)
+		t.Errorf("the data plane got %+v, the group %+v", r.verdicts, r.events)
 	}
 }

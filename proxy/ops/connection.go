@@ -49,7 +49,7 @@ func (r *Runner) Kill(ctx context.Context, ids []uint64) error {
 	})
 }
 
-// FailOver drops the primary leg of a connection, and waits a while for a new backup. id is status.Connection.ID. The plane
+// FailOver drops the primary leg of a connection, and waits a while for a new backup. id is status.Connection.ID. The data plane
 // drops the leg only at a moment at which the proof is complete, and the backup keeps up and has answered a probe.
 func (r *Runner) FailOver(ctx context.Context, id uint64) (Failover, error) {
 	var c survey.Connection
@@ -125,7 +125,7 @@ func (r *Runner) awaitProtection(ctx context.Context, c survey.Connection) error
 	}
 }
 
-// dropPrimary sends the command FailOver until the plane has carried it out. It returns the IDs of the former primary's
+// dropPrimary sends the command FailOver until the data plane has carried it out. It returns the IDs of the former primary's
 // server and of the new one.
 func (r *Runner) dropPrimary(ctx context.Context, s *state.Service, id conn.ID) (from, to uint16, err error) {
 	before, _ := r.plane.Progress(id) // the loop notices if the connection has ended

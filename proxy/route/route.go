@@ -1,5 +1,5 @@
 // Package route reads the host's network: the interfaces, the routes to servers and clients, and what follows from
-// them, namely the plane's source addresses and its MSS. It changes nothing.
+// them, namely the data plane's source addresses and its MSS. It changes nothing.
 package route
 
 import (
@@ -19,12 +19,12 @@ import (
 	"sttcp/takeover/announce"
 )
 
-// ownInterfaces is the prefix of the names of the plane's own interfaces.
+// ownInterfaces is the prefix of the names of the data plane's own interfaces.
 const ownInterfaces = "sttcp-"
 
 // Table is what the gateway knows about the host's network at one moment. It does not change, so all goroutines may read it.
 type Table struct {
-	// Interfaces contains the indexes of the interfaces that need the plane: all except members of a bridge or bond.
+	// Interfaces contains the indexes of the interfaces that need the data plane: all except members of a bridge or bond.
 	Interfaces []int
 	// ForPlane contains the host's addresses, and the routes with an MTU of their own.
 	ForPlane map[netip.Prefix]datapath.Route
@@ -125,7 +125,7 @@ func routeTo(server netip.Addr) (r route, err error) {
 	return r, err
 }
 
-// Source returns the source address of packets from the plane to a server, for `source: vip`. It is the first of these
+// Source returns the source address of packets from the data plane to a server, for `source: vip`. It is the first of these
 // that exists in the server's IP version, or invalid:
 //
 //  1. a virtual IP in the server's subnet;

@@ -76,6 +76,6 @@ func TestRead(t *testing.T) {
 		}
 	}
 	if _, ok := table.ForPlane[netip.MustParsePrefix("10.1.0.0/24")]; ok {
-		t.Error("the plane gets a route that changes nothing")
+		t.Error("the data plane gets a route that changes nothing")
 	}
 }

@@ -218,7 +218,7 @@ func (g *Group) IsDown(service, server int) bool {
 	return g.programDecisions(service, server).Down != ""
 }
 
-// Returning returns the stale server that is returning, or None. The plane already opens legs at it.
+// Returning returns the stale server that is returning, or None. The data plane already opens legs at it.
 func (g *Group) Returning() int { return g.joining }
 
 // toFreeze returns the commands that an operator must use to freeze the remaining stateful services, except one or None.

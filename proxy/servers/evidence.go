@@ -9,11 +9,11 @@ import (
 	"sttcp/proxy/conn"
 )
 
-// report is a problem that the plane has reported, and about which the group has not decided yet.
+// report is a problem that the data plane has reported, and about which the group has not decided yet.
 type report struct {
 	Report
-	at   time.Time // time when the plane reported the problem first
-	last time.Time // time when the plane reported the problem last
+	at   time.Time // time when the data plane reported the problem first
+	last time.Time // time when the data plane reported the problem last
 }
 
 // suspicion records that a program may have been restarted, and then has lost the data in its memory.
@@ -87,7 +87,7 @@ func (g *Group) identify(e Checked) {
 }
 
 // maxReports limits the reports that a program keeps. One that dies causes a report for each connection, and more of the
-// same kind prove nothing. The plane repeats a report while its connection waits, so one that is ignored comes again.
+// same kind prove nothing. The data plane repeats a report while its connection waits, so one that is ignored comes again.
 const maxReports = 64
 
 func (e Report) apply(g *Group) {
@@ -260,7 +260,7 @@ var problemText = [...]string{
 	HasRefused: "it refuses connections", HasEnded: "it closed connections", HasEndedEarly: "it closed connections",
 }
 
-// confirms reports whether the health checks confirm a problem that the plane has reported. If the primary is
+// confirms reports whether the health checks confirm a problem that the data plane has reported. If the primary is
 // slow but answers checks, it stays in use, and clients wait as they would without a gateway. If a backup is
 // slow, it must not delay clients.
 func (g *Group) confirms(r report) bool {
@@ -277,7 +277,7 @@ func (g *Group) confirms(r report) bool {
 	return failed
 }
 
-// settleReports drops reports that no longer matter, because the server works or the plane has stopped
+// settleReports drops reports that no longer matter, because the server works or the data plane has stopped
 // repeating the report.
 func (g *Group) settleReports() {
 	for v := range g.statefulServices() {

@@ -26,7 +26,7 @@ type Status struct {
 	Since  time.Time
 }
 
-// emitted is the state that all effects so far have produced in the plane and the log.
+// emitted is the state that all effects so far have produced in the data plane and the log.
 type emitted struct {
 	primary int
 	active  []int // indexed by service

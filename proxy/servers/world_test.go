@@ -15,7 +15,7 @@ import (
 
 var serverNames = []string{"s1", "s2"}
 
-// world simulates two stateful servers with two services, their clients, the plane, and the gateway's process
+// world simulates two stateful servers with two services, their clients, the data plane, and the gateway's process
 // with a Group. Each method for an event makes one event happen, or returns false if it is impossible now.
 type world struct {
 	rng      *rand.Rand
@@ -38,7 +38,7 @@ type world struct {
 	written   int    // number of writes that clients have sent
 	confirmed uint64 // bit w: a client has the answer to write w, which must not be lost any more
 
-	// State of the plane. It remains when the process ends.
+	// State of the data plane. It remains when the process ends.
 	mode    [2]conn.ServerState
 	active  [2]int // for each service: the active server, or None
 	frozen  [2]bool
@@ -83,7 +83,7 @@ type client struct {
 
 // leg is the connection between the gateway and one server.
 type leg struct {
-	on, dropped bool // on: the leg is open; dropped: the plane has closed it
+	on, dropped bool // on: the leg is open; dropped: the data plane has closed it
 	got, done   bool // got: the request is in the server's kernel; done: the program has executed it
 	lacks       uint64
 	queue       uint64 // writes of earlier requests that are in the server's kernel but not executed
@@ -164,10 +164,10 @@ func (w *world) request(c int) bool {
 	k := &w.clients[c]
 	free := k.open && (!k.waiting || k.answered)
 	for _, l := range k.legs {
-		free = free && (!k.waiting || l.got || l.dropped) // the plane has acknowledged the previous request
+		free = free && (!k.waiting || l.got || l.dropped) // the data plane has acknowledged the previous request
 	}
 	if free && !k.legs[0].on && !k.legs[1].on {
-		w.end(c) // no leg is left, so the plane resets the connection
+		w.end(c) // no leg is left, so the data plane resets the connection
 		return true
 	}
 	if !free {
@@ -186,12 +186,12 @@ func (w *world) request(c int) bool {
 	return true
 }
 
-// acknowledge checks the plane's acknowledgement of a client's request: each server must have the request, or
+// acknowledge checks the data plane's acknowledgement of a client's request: each server must have the request, or
 // be marked as stale on disk. After an operator has promoted a server, data of the other one may be lost.
 func (w *world) acknowledge(k *client) {
 	for s, l := range k.legs {
 		if !l.got && w.disk.Servers[s].Stale == nil && w.disk.Servers[1-s].Stale == nil {
-			w.fail("the plane acknowledges a request that %s lacks, but %[1]s is in sync on disk", serverNames[s])
+			w.fail("the data plane acknowledges a request that %s lacks, but %[1]s is in sync on disk", serverNames[s])
 		}
 	}
 }
@@ -346,7 +346,7 @@ func (w *world) crash(s int) bool {
 	return true
 }
 
-// suspend does what the plane does while no process runs: if all connections of the active server have ended,
+// suspend does what the data plane does while no process runs: if all connections of the active server have ended,
 // no server is active.
 func (w *world) suspend(s int) {
 	if w.group == nil && !w.hosts[s].up && w.active[0] == s {
@@ -777,7 +777,7 @@ func (w *world) join(c, s int) bool {
 	k := &w.clients[c]
 	isAtBoundary := !k.waiting || k.answered
 	isReturning := w.mayJoin && w.group != nil && w.group.Returning() == s
-	hasSoleLeg := k.legs[1-s].on // like may_join in the plane, which resets a connection without any
+	hasSoleLeg := k.legs[1-s].on // like may_join in the data plane, which resets a connection without any
 	canJoin := c != len(w.clients)-1 && hasSoleLeg && isAtBoundary
 	isServerReady := isReturning && w.reaches(s) && !w.hosts[s].hung
 	if !canJoin || !isServerReady {

@@ -13,7 +13,7 @@ const (
 	dropLoggedEvery = time.Minute
 )
 
-// Drop describes a counter of the plane that grows when new connections fail.
+// Drop describes a counter of the data plane that grows when new connections fail.
 type Drop struct {
 	Counter string // key in datapath.Counters.Dropped
 	Kind    Kind
@@ -21,7 +21,7 @@ type Drop struct {
 	Remedy  func() string // called after the counter has grown; may be slow
 }
 
-// The plane's own reasons to drop the SYN of a new connection.
+// The data plane's own reasons to drop the SYN of a new connection.
 var (
 	FullTable = Drop{
 		Counter: "table_full", Kind: TableFull, Message: "the connection table is full, so new connections are refused",

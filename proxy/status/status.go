@@ -33,7 +33,7 @@ type Service struct {
 	// Front is "tls" or "ssh" if the worker ends the encryption. Such connections end with the gateway's machine.
 	Front string `json:"front,omitempty"`
 
-	// The following counters start when the plane first gets the service.
+	// The following counters start when the data plane first gets the service.
 	Accepted uint64 `json:"accepted"`
 	BytesIn  uint64 `json:"bytes_in"`  // bytes that clients have sent
 	BytesOut uint64 `json:"bytes_out"` // bytes that were sent to clients

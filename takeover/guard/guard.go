@@ -1,6 +1,6 @@
 // Package guard removes a virtual IP from a gateway without a process, if another host has it too.
 //
-// A gateway whose process has died keeps its addresses, because its plane still forwards. If its host is then cut off,
+// A gateway whose process has died keeps its addresses, because its data plane still forwards. If its host is then cut off,
 // another gateway takes over, and no process notices that after the return. The guard does. It runs in a child process
 // that survives the gateway's process, and asks for the addresses by ARP and neighbour discovery while no process runs.
 //

@@ -2,7 +2,7 @@
 /* Drops legs and changes the primary.
  *
  * The servers of a stateful service keep the same data. A server that lacks data must not answer any client, so the
- * plane never drops such a leg by itself. It reports the leg, and the client waits until one of these happens:
+ * data plane never drops such a leg by itself. It reports the leg, and the client waits until one of these happens:
  *
  *   - The process makes the server stale for all connections (policy.evicted).
  *   - The process finds that the server works (COMMAND_PORT_OPEN). Then the server's FIN or RST counts.

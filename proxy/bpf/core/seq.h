@@ -16,7 +16,7 @@ INLINE bool time_after(__u32 a, __u32 b) { return (__s32)(a - b) > 0; }
 INLINE __u32 time_max(__u32 a, __u32 b) { return time_after(a, b) ? a : b; }
 INLINE __u32 time_min(__u32 a, __u32 b) { return time_after(a, b) ? b : a; }
 
-/* A seqmap translates the sequence numbers of one direction of a leg, like nf_conntrack_seqadj. The plane can insert
+/* A seqmap translates the sequence numbers of one direction of a leg, like nf_conntrack_seqadj. The data plane can insert
  * bytes at one place of the stream: the PROXY header, or the growth of an FTP reply.
  *
  *   sender    ......... at .........

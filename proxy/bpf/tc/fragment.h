@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
 /* Fragments of TCP segments to the gateway's own addresses. Clients without path MTU discovery
- * send them. The plane needs whole segments, so it reassembles them as the host would.
+ * send them. The data plane needs whole segments, so it reassembles them as the host would.
  * Datagrams that are not for a service continue up the host's network stack. IPv6 needs no
  * reassembly here, because its clients use path MTU discovery. */
 #ifndef FRAGMENT_H

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* Services with a front. The worker ends their clients' TCP and encryption, so the plane lets these packets pass.
+/* Services with a front. The worker ends their clients' TCP and encryption, so the data plane lets these packets pass.
  *
- * The plane's client is then the worker. It writes a ticket and connects to the door on lo (proxy/front/ticket). The ticket
+ * The data plane's client is then the worker. It writes a ticket and connects to the door on lo (proxy/front/ticket). The ticket
  * names the service and the caller, which is the real client's connection. If the servers need encryption too, the legs
  * lead back to the worker, which stands in for each server at an address on lo. */
 #ifndef FRONT_H
@@ -21,7 +21,7 @@ struct ticket_book {
 	struct ticket ticket[TICKETS]; /* indexed by the low bits of the owner's address */
 };
 
-/* Workers write this memory, so the plane checks a copy of each ticket. */
+/* Workers write this memory, so the data plane checks a copy of each ticket. */
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(map_flags, BPF_F_MMAPABLE);

@@ -5,7 +5,7 @@
  * with the entry's lock, and in the kernel, so no killed process leaves half a change. After the process has written
  * entries, it runs the program `recount` for them.
  *
- * Only living connections count towards a limit, so a flood of SYNs keeps no client out. At a limit the plane drops the
+ * Only living connections count towards a limit, so a flood of SYNs keeps no client out. At a limit the data plane drops the
  * SYN. If several handshakes compete for the last place, it drops the ACKs of the losers, as Linux does when a queue
  * for accept(2) is full. In both cases the client's TCP retransmits, and no server's program has the connection yet. */
 #ifndef LOAD_H

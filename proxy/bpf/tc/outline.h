@@ -7,7 +7,7 @@
 
 #include "ftp.h"
 
-#define LONGEST_HEAD 2048 /* bytes in which the plane looks for the end of a head */
+#define LONGEST_HEAD 2048 /* bytes in which the data plane looks for the end of a head */
 #define LENGTH_DIGITS 9   /* of a Content-Length that lies within FAR */
 
 #define EACH_BYTE(b) (0x0101010101010101ull * (b))

@@ -18,7 +18,7 @@
 #define TCP_WORDS_MAX 15
 #define TCP_CHECK 16      /* offset of the checksum in the TCP header */
 
-#define OWN_PAYLOAD 128   /* maximum number of payload bytes that the plane itself can add; a power of two */
+#define OWN_PAYLOAD 128   /* maximum number of payload bytes that the data plane itself can add; a power of two */
 
 #define IP6_MIN_MTU 1280  /* RFC 8200, 5 */
 #define IP_DF 0x4000
@@ -48,8 +48,8 @@ struct packet {
 	};
 	__be32 tcp[16];  /* current TCP header, followed by zeros */
 	__be32 next[16]; /* new TCP header, which compose_tcp_header() builds */
-	__u32 own_len;   /* length of `own`, the payload that the plane adds to a segment without other payload */
-	__u8 own[OWN_PAYLOAD] __attribute__((aligned(4))); /* the plane's own payload, followed by zeros */
+	__u32 own_len;   /* length of `own`, the payload that the data plane adds to a segment without other payload */
+	__u8 own[OWN_PAYLOAD] __attribute__((aligned(4))); /* the data plane's own payload, followed by zeros */
 };
 
 /* checksum_fold adds both halves of a 64-bit sum and the carry (ones' complement sum, RFC 1071). */
@@ -378,7 +378,7 @@ static __always_inline long store_ip(struct __sk_buff *skb, struct packet *p, __
 	return bpf_skb_store_bytes(skb, 0, &p->eth, sizeof(p->eth) + sizeof(p->ip6), 0);
 }
 
-/* store_own writes the plane's own payload and returns its checksum. */
+/* store_own writes the data plane's own payload and returns its checksum. */
 __noinline int store_own(struct __sk_buff *skb, const struct packet *p, __u32 at)
 {
 	if (!p)

@@ -10,7 +10,7 @@
 #include "send.h"
 
 #define WORD_SLOTS 64 /* slots in one struct slot_bits */
-#define CANDIDATES 32 /* half-open connections that the plane passes in search of a free slot, before it replaces the oldest */
+#define CANDIDATES 32 /* half-open connections that the data plane passes in search of a free slot, before it replaces the oldest */
 
 /* Bit n of each word belongs to slot WORD_SLOTS * index + n. */
 struct slot_bits {

@@ -21,8 +21,8 @@ const Command = "front-worker"
 // The file descriptors that a worker inherits.
 const (
 	SocketFD        = 3 + iota // its listening Unix socket
-	TicketsFD                  // the plane's tickets
-	LoadsFD                    // the plane's counts of legs
+	TicketsFD                  // the data plane's tickets
+	LoadsFD                    // the data plane's counts of legs
 	FirstListenerFD            // the front listeners have this and the next numbers
 )
 

@@ -1,4 +1,4 @@
-// Package loads lets a worker read how many legs each server has. The plane counts them (proxy/bpf/tc/load.h), so the
+// Package loads lets a worker read how many legs each server has. The data plane counts them (proxy/bpf/tc/load.h), so the
 // numbers include those of all workers.
 package loads
 

@@ -52,7 +52,7 @@ func NewSetup(cfg *configs.Config) (setup control.Setup, err error) {
 // accept a new client nor displace a flood.
 func clientsWithin(files uint64, cfg *configs.Config) int {
 	const own = 64 // files that belong to no client
-	perClient := 2 // the client's socket and that to the plane
+	perClient := 2 // the client's socket and that to the data plane
 	for _, s := range cfg.Services() {
 		if s.HasStandIns() {
 			perClient = max(perClient, 2+2*s.Legs)

@@ -84,7 +84,7 @@ func (s *Supervisor) Update(service string, change func(*control.Service)) {
 	}
 }
 
-// Start adopts the workers of former processes, and starts a new one in the background. inherited contains the plane's
+// Start adopts the workers of former processes, and starts a new one in the background. inherited contains the data plane's
 // tickets, its loads and the front listeners, unless Config.Setup is empty. The supervisor closes these files.
 func (s *Supervisor) Start(inherited []*os.File) {
 	s.adopt()
@@ -234,7 +234,7 @@ func AbortFormer(cfg Config) (pids []int, err error) {
 	return pids, err
 }
 
-// detachTime limits how long Detach waits for events that are on their way. Clients of the plane wait meanwhile.
+// detachTime limits how long Detach waits for events that are on their way. Clients of the data plane wait meanwhile.
 const detachTime = 100 * time.Millisecond
 
 // Detach leaves the workers to the next process.

@@ -27,13 +27,13 @@ const (
 // ErrSlow means that a worker has not answered in time.
 var ErrSlow = errors.New("it does not answer")
 
-// Connection is a connection that the plane's table does not show.
+// Connection is a connection that the data plane's table does not show.
 type Connection struct {
 	conn.Conn          // without the ID of the service, sequence numbers, and the addresses of legs
 	ServiceName string // the configuration may no longer have it
 }
 
-// slot returns the part of a connection's ID that names its worker. No slot of the plane's table has such a number.
+// slot returns the part of a connection's ID that names its worker. No slot of the data plane's table has such a number.
 func (p *process) slot() uint32 { return datapath.MaxConnections + uint32(p.Pid) }
 
 func (p *process) connection(c *control.Connection) Connection {

@@ -1,8 +1,8 @@
-// Package ticket is the worker's way into the plane.
+// Package ticket is the worker's way into the data plane.
 //
 // The worker has no capability, so it cannot connect from a client's address. Instead it writes a ticket to memory that
-// it shares with the plane, and connects to the Door. The ticket names the worker's socket, the real client and the
-// service. The plane opens one connection for it (proxy/bpf/tc/front.h), and refuses each SYN without a ticket.
+// it shares with the data plane, and connects to the Door. The ticket names the worker's socket, the real client and the
+// service. The data plane opens one connection for it (proxy/bpf/tc/front.h), and refuses each SYN without a ticket.
 package ticket
 
 import (
@@ -23,21 +23,21 @@ import (
 	"sttcp/proxy/front"
 )
 
-// AnyServer lets the plane choose the servers of a connection.
+// AnyServer lets the data plane choose the servers of a connection.
 const AnyServer uint16 = 1<<16 - 1
 
-// Ticket describes a connection that the plane must open.
+// Ticket describes a connection that the data plane must open.
 type Ticket struct {
 	Caller  front.Caller
 	Service uint16 // catalog.Service.ID with AnyServer, otherwise catalog.Service.DirectID
 	Server  uint16 // ID of the only server, or AnyServer
 }
 
-// The addresses of the plane on the loopback interface.
+// The addresses of the data plane on the loopback interface.
 var (
 	// Door is the address to which the worker connects.
 	Door = netip.MustParseAddrPort("127.77.0.1:4")
-	// LegSource is the address from which the plane connects to stand-ins.
+	// LegSource is the address from which the data plane connects to stand-ins.
 	LegSource = netip.MustParseAddr("127.77.0.2")
 )
 
@@ -105,8 +105,8 @@ func Open(file *os.File) (*Book, error) {
 	return book, nil
 }
 
-// Dial opens a connection to the plane. It returns when a server has accepted it. The error wraps ECONNREFUSED if all
-// servers refuse it, or if the plane does not serve the service. Silent servers keep it waiting until ctx ends.
+// Dial opens a connection to the data plane. It returns when a server has accepted it. The error wraps ECONNREFUSED if all
+// servers refuse it, or if the data plane does not serve the service. Silent servers keep it waiting until ctx ends.
 func (b *Book) Dial(ctx context.Context, t Ticket) (*net.TCPConn, error) {
 	var issued *page
 	var owner uint64
@@ -116,10 +116,10 @@ func (b *Book) Dial(ctx context.Context, t Ticket) (*net.TCPConn, error) {
 	}}
 	conn, err := dialer.DialContext(ctx, "tcp4", Door.String())
 	if issued != nil {
-		issued.owner.CompareAndSwap(owner, free) // unless the plane has done that
+		issued.owner.CompareAndSwap(owner, free) // unless the data plane has done that
 	}
 	if err != nil {
-		return nil, fmt.Errorf("connect to the plane: %w", err)
+		return nil, fmt.Errorf("connect to the data plane: %w", err)
 	}
 	return conn.(*net.TCPConn), nil
 }

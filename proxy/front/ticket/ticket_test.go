@@ -15,7 +15,7 @@ import (
 	"sttcp/e2e/lab/labtest"
 )
 
-// These tests have no plane. Those in proxy/datapath show that it understands the tickets.
+// These tests have no data plane. Those in proxy/datapath show that it understands the tickets.
 
 // newBook returns a book in a plain file, and a host for its sockets.
 func newBook(t *testing.T) (*Book, *lab.Host) {

@@ -29,7 +29,7 @@ const hang = 20 * time.Second
 
 var www = cert.New("www")
 
-// bed is a handler with real sockets on loopback. The test plays the client, the plane and the servers.
+// bed is a handler with real sockets on loopback. The test plays the client, the data plane and the servers.
 type bed struct {
 	labtest.T
 	abort    context.CancelFunc
@@ -133,7 +133,7 @@ type call struct {
 	client *peer
 	plane  *net.TCPConn
 	caller front.Caller
-	inner  [2]*net.TCPConn // the handler's sockets to the client and to the plane
+	inner  [2]*net.TCPConn // the handler's sockets to the client and to the data plane
 	ended  chan front.End
 }
 
@@ -185,7 +185,7 @@ func (b *bed) wantEnd(c *call, want conn.EndReason) {
 	}
 }
 
-// standIn starts ServeStandIn for a caller, and returns the plane's end of the leg and the server's end.
+// standIn starts ServeStandIn for a caller, and returns the data plane's end of the leg and the server's end.
 func (b *bed) standIn(caller front.Caller, presented cert.Cert) (leg *net.TCPConn, server *peer) {
 	leg, accepted := b.pair()
 	tcp, dialed := b.pair()

@@ -13,14 +13,14 @@ const (
 	byCloseNotify
 )
 
-// endings carries the endings of one client's connection past the plane, which has only a FIN for both kinds. So a
+// endings carries the endings of one client's connection past the data plane, which has only a FIN for both kinds. So a
 // client gets close_notify only if its server has sent one, and the other way round.
 //
 // After a reload, the new worker gets the legs that join, but not the client. An unknown ending counts as byFIN.
 type endings struct {
 	mu      sync.Mutex
 	client  ending
-	servers map[*encrypted]serverEnd // of the legs that the plane has not dropped
+	servers map[*encrypted]serverEnd // of the legs that the data plane has not dropped
 }
 
 type serverEnd struct {
@@ -48,14 +48,14 @@ func (e *endings) noteServer(server *encrypted, how ending, length int64) {
 	e.servers[server] = serverEnd{how, length}
 }
 
-// dropServer removes the ending of a server whose leg the plane has dropped.
+// dropServer removes the ending of a server whose leg the data plane has dropped.
 func (e *endings) dropServer(server *encrypted) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	delete(e.servers, server)
 }
 
-// forClient returns the ending of the server whose FIN the plane has passed on. That is the one whose stream is nearest
+// forClient returns the ending of the server whose FIN the data plane has passed on. That is the one whose stream is nearest
 // in length to the client's. Masked text can make the lengths differ.
 func (e *endings) forClient(length int64) ending {
 	e.mu.Lock()

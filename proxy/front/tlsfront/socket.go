@@ -64,7 +64,7 @@ type attempt struct {
 }
 
 // transfer runs recvfrom or sendto, which never wait, without telling Go's scheduler. The kernel carries a packet through
-// the plane to both servers within the call. That takes so long that the scheduler would pass the processor to another
+// the data plane to both servers within the call. That takes so long that the scheduler would pass the processor to another
 // thread each time, and its monitor thread would never rest.
 func transfer(trap, fd uintptr, data []byte) (int, syscall.Errno) {
 	const flags = unix.MSG_DONTWAIT | unix.MSG_NOSIGNAL

@@ -20,8 +20,8 @@ import (
 // connectTimeout limits the time in which a stand-in gets its PROXY header, connects, and completes the handshake.
 const connectTimeout = 10 * time.Second
 
-// ServeStandIn encrypts a leg of the plane for the server with an ID, and closes the leg. The server gets no byte of it
-// before its certificate is verified. Any failure resets the leg, so the plane treats it as a failure of the server.
+// ServeStandIn encrypts a leg of the data plane for the server with an ID, and closes the leg. The server gets no byte of it
+// before its certificate is verified. Any failure resets the leg, so the data plane treats it as a failure of the server.
 func (h *Handler) ServeStandIn(ctx context.Context, leg *net.TCPConn, server uint16) {
 	resetOnClose(leg)
 	outer, caller, err := h.connect(ctx, leg, server)
@@ -76,7 +76,7 @@ func (h *Handler) configFor(server uint16) *tls.Config {
 
 // readCaller reads a PROXY header of version 2, and no byte after it (HAProxy's proxy-protocol.txt, 2.2).
 func readCaller(r io.Reader) (front.Caller, error) {
-	const fixed, longest = 16, 16 + 36 // the fixed part ends with the length of the rest; the plane sends only addresses
+	const fixed, longest = 16, 16 + 36 // the fixed part ends with the length of the rest; the data plane sends only addresses
 	raw := make([]byte, longest)
 	if _, err := io.ReadFull(r, raw[:fixed]); err != nil {
 		return front.Caller{}, err

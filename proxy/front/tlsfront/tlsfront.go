@@ -1,7 +1,7 @@
-// Package tlsfront ends the TLS of a service's clients, and passes the plaintext to the plane. There it is an ordinary
+// Package tlsfront ends the TLS of a service's clients, and passes the plaintext to the data plane. There it is an ordinary
 // connection, with the proof, the gate and joins.
 //
-// If the servers speak TLS too, the plane's legs lead to stand-ins. A stand-in encrypts one leg for its server:
+// If the servers speak TLS too, the data plane's legs lead to stand-ins. A stand-in encrypts one leg for its server:
 //
 //	client ==TLS== Serve --- plane -+- ServeStandIn ==TLS== server 1
 //	                                +- ServeStandIn ==TLS== server 2

@@ -60,7 +60,7 @@ func TestDataAndHalfClose(t *testing.T) {
 	}
 }
 
-// TestLastDataPrecedeReset resets the plane's connection while the client's window is closed.
+// TestLastDataPrecedeReset resets the data plane's connection while the client's window is closed.
 func TestLastDataPrecedeReset(t *testing.T) {
 	b := newBed(t, nil)
 	c := b.connect(www.Client())
@@ -250,7 +250,7 @@ func TestClientCertificates(t *testing.T) {
 			c := b.begin(config)
 			c.client.Write([]byte("?"))
 			if b.wantEnd(c, conn.EndHandshakeFailed); len(b.dialed) == 0 {
-				t.Error("the plane has heard of a refused client")
+				t.Error("the data plane has heard of a refused client")
 			}
 		}
 	}

@@ -59,7 +59,7 @@ func (s *service) listensAt(to netip.AddrPort) bool {
 	return hasPort && slices.Contains(s.Destinations, to.Addr().WithZone(""))
 }
 
-// serveStandIn serves a leg of the plane. It needs no bound and no abort, because it begins and ends with a client's
+// serveStandIn serves a leg of the data plane. It needs no bound and no abort, because it begins and ends with a client's
 // connection. That one may belong to another worker.
 func (w *worker) serveStandIn(socket *net.TCPConn, server uint16) {
 	i := slices.IndexFunc(w.services, func(s *service) bool { return s.hasServer(server) })

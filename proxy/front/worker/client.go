@@ -39,7 +39,7 @@ type client struct {
 	place     *list.Element  // in the crowd, while it is pending
 	timer     *time.Timer    // limits the stage
 	describe  front.Describe // nil unless the worker lists the connection
-	isInPlane bool           // the plane's table shows the connection, and the plane reports its end
+	isInPlane bool           // the data plane's table shows the connection, and the data plane reports its end
 	abortedBy conn.EndReason // in stage aborted
 }
 
@@ -156,7 +156,7 @@ func (c *client) contain(f func()) {
 	})
 }
 
-// finish removes the client, and reports its end unless the plane does.
+// finish removes the client, and reports its end unless the data plane does.
 func (c *client) finish(end front.End) {
 	w := c.worker
 	w.mu.Lock()

@@ -33,7 +33,7 @@ type standInHandler interface {
 	ServeStandIn(ctx context.Context, conn *net.TCPConn, server uint16)
 }
 
-// dataPlane is what the worker uses of the plane: Dial of ticket.Book, and Legs of loads.Table.
+// dataPlane is what the worker uses of the data plane: Dial of ticket.Book, and Legs of loads.Table.
 type dataPlane interface {
 	Dial(context.Context, ticket.Ticket) (*net.TCPConn, error)
 	Legs(server uint16) int

@@ -12,7 +12,7 @@ import (
 	"sttcp/proxy/conn"
 )
 
-// fakeKernel replaces the plane, and records the calls.
+// fakeKernel replaces the data plane, and records the calls.
 type fakeKernel struct {
 	returned []returned
 	expected []expected
@@ -189,7 +189,7 @@ func TestLastWords(t *testing.T) {
 	rest.Seq, rest.Early = uint32(len("500 OOPS: ")), true
 	r.Packet(rest)
 	if want := []conn.Command{{Kind: conn.CommandFails, Leg: 1}}; !slices.Equal(k.events, want) {
-		t.Errorf("the plane was events %v, want %v", k.events, want)
+		t.Errorf("the data plane was events %v, want %v", k.events, want)
 	}
 	if len(k.returned) != 1 || !strings.HasPrefix(k.returned[0].text, "229 ") || k.expected[0].Ports != [2]uint16{9999, 0} {
 		t.Errorf("returned %v, expected %v", k.returned, k.expected)
@@ -226,7 +226,7 @@ func TestErrorOfOneServer(t *testing.T) {
 		r.exchanges[p.ID].since = time.Now().Add(-errorTimeout)
 		r.flush()
 		if fails := len(k.events) == 1; fails != replied || len(k.returned) == 1 == replied {
-			t.Errorf("other server has replied: %v: the plane was events %v, and returned %v", replied, k.events, k.returned)
+			t.Errorf("other server has replied: %v: the data plane was events %v, and returned %v", replied, k.events, k.returned)
 		}
 	}
 }

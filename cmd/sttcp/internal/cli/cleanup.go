@@ -17,7 +17,7 @@ func (a *app) cleanupCmd() *cobra.Command {
 		Short: "Remove what a dead gateway has left on this host",
 		Long: `Remove what a gateway has left because its process has ended without a clean stop: the
 workers, the virtual IPs, the routing rules, the nftables table, the holder and the
-plane. The connections that the kernel still forwards end. To keep them, start the
+data plane. The connections that the kernel still forwards end. To keep them, start the
 gateway instead.
 
 The command prints what it removes, and refuses while a gateway runs. It reads no

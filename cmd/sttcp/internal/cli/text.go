@@ -217,7 +217,7 @@ func printNodes(w io.Writer, nodes []cluster.Node) {
 	table(w, "NODE|ROLE|STATE|CONFIGURATION|VERSION", rows)
 }
 
-// printPlane prints the plane's counters that are not zero.
+// printPlane prints the data plane's counters that are not zero.
 func printPlane(w io.Writer, p *datapath.Counters) {
 	if p == nil {
 		return
@@ -236,7 +236,7 @@ func printPlane(w io.Writer, p *datapath.Counters) {
 	for _, reason := range slices.Sorted(maps.Keys(p.Dropped)) {
 		add("dropped: "+reason, p.Dropped[reason])
 	}
-	table(w, "PLANE|COUNT", rows)
+	table(w, "DATA PLANE|COUNT", rows)
 }
 
 func printServices(w io.Writer, st admin.Status) {

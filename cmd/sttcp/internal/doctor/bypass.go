@@ -17,7 +17,7 @@ import (
 	"sttcp/proxy/route"
 )
 
-// The plane's packets do not pass the host's network stack. This file finds what an operator expects of that stack.
+// The data plane's packets do not pass the host's network stack. This file finds what an operator expects of that stack.
 
 // legSource returns the source address of legs to a server. It is invalid if they have the clients' addresses.
 func (h *host) legSource(s server) netip.Addr {
@@ -31,7 +31,7 @@ func (h *host) legSource(s server) netip.Addr {
 	return h.routes.Source(s.vip, s.Address)
 }
 
-// ipsecPolicies finds policies that concern the plane's packets. The connections of a front's clients are the host's own.
+// ipsecPolicies finds policies that concern the data plane's packets. The connections of a front's clients are the host's own.
 func ipsecPolicies(h *host) (out []finding) {
 	const fix = "end the tunnel on another host, or give it an interface of its own (ip link add NAME type xfrm if_id N)"
 	policies, err := ipsec.Read()
@@ -40,12 +40,12 @@ func ipsecPolicies(h *host) (out []finding) {
 	}
 	for v, s := range h.config().Services() {
 		if p, found := policyForClients(policies, v, s); found && !s.HasFront() {
-			out = append(out, warn(fix, "the plane cannot use IPsec, so service %s does not serve the clients of the policy `%v`", s.Name, p))
+			out = append(out, warn(fix, "the data plane cannot use IPsec, so service %s does not serve the clients of the policy `%v`", s.Name, p))
 		}
 	}
 	for _, s := range h.servers() {
 		if p, found := policyForServer(policies, s, h.legSource(s)); found && !isOwnAddress(s.Address) {
-			out = append(out, fail(fix, "the plane cannot use IPsec, which the policy `%v` demands for %s", p, s))
+			out = append(out, fail(fix, "the data plane cannot use IPsec, which the policy `%v` demands for %s", p, s))
 		}
 	}
 	return out
@@ -90,10 +90,10 @@ func translatedServers(h *host) (out []finding) {
 		case err != nil: // conntrack has no entry, so there is no NAT; other checks report missing routes
 		case newTo != to:
 			out = append(out, fail(fmt.Sprintf("give the server's own address and port, such as %v", newTo),
-				"this host translates %v to %v (DNAT), but not in the plane's packets, so clients do not reach %s", to, newTo, s))
+				"this host translates %v to %v (DNAT), but not in the data plane's packets, so clients do not reach %s", to, newTo, s))
 		case from.IsValid() && newFrom != from:
 			out = append(out, warn(fmt.Sprintf("route %v to the gateway on the server, then exempt that address from NAT", from),
-				"this host translates the source %v to %v (SNAT), but not in the plane's packets, so %s may pass its checks and "+
+				"this host translates the source %v to %v (SNAT), but not in the data plane's packets, so %s may pass its checks and "+
 					"serve no client", from, newFrom, s))
 		}
 	}
@@ -137,7 +137,7 @@ func firewallRules(h *host) (out []finding) {
 		limitsService := func(r firewallRule) bool { return r.limitsConnections && (r.port == 0 || s.HasPort(r.port)) }
 		if r, found := h.firewall().find(leadsToService); found {
 			out = append(out, warn("make the original address a virtual IP, or translate on another host",
-				"chain %s translates destinations to %v (DNAT), but the plane gets packets before it, so service %s does not serve "+
+				"chain %s translates destinations to %v (DNAT), but the data plane gets packets before it, so service %s does not serve "+
 					"these clients", r.chain, r.newAddress, s.Name))
 		}
 		if r, found := h.firewall().find(limitsService); found {

@@ -29,7 +29,7 @@ func nft(kind, hook, rule string) string {
 	return fmt.Sprintf("nft 'table inet t { chain c { type %s hook %s priority 0; %s; }; }'", kind, hook, rule)
 }
 
-// TestBypassed checks that doctor and the running gateway name what the plane bypasses, and nothing else.
+// TestBypassed checks that doctor and the running gateway name what the data plane bypasses, and nothing else.
 func TestBypassed(t *testing.T) {
 	const (
 		policy   = "ip xfrm policy add "

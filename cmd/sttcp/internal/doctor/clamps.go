@@ -12,8 +12,8 @@ import (
 	"github.com/google/nftables/xt"
 )
 
-// clamps are the firewall's rules that set the MSS of SYNs to a number. The plane honours those that a client's SYN meets on
-// its way to this host. Rules that take the number from the route do not count, because the plane does the same.
+// clamps are the firewall's rules that set the MSS of SYNs to a number. The data plane honours those that a client's SYN meets on
+// its way to this host. Rules that take the number from the route do not count, because the data plane does the same.
 type clamps struct {
 	rules    []clamp
 	entrance []string            // the chains at the hooks prerouting and input
@@ -25,7 +25,7 @@ type clamp struct {
 	mss   uint16
 }
 
-// bypassedClamps finds clamps that no SYN of the plane meets, unless there is one at least as low that SYNs do meet.
+// bypassedClamps finds clamps that no SYN of the data plane meets, unless there is one at least as low that SYNs do meet.
 func bypassedClamps(h *host) (out []finding) {
 	c := &h.firewall().clamps
 	met := c.chainsThatSYNsMeet()
@@ -33,7 +33,7 @@ func bypassedClamps(h *host) (out []finding) {
 		replacesIt := func(other clamp) bool { return slices.Contains(met, other.chain) && other.mss <= rule.mss }
 		if !slices.ContainsFunc(c.rules, replacesIt) {
 			fix := fmt.Sprintf("clamp the clients' SYNs in a prerouting chain too (nftables: tcp flags syn tcp option maxseg size set %d)", rule.mss)
-			out = append(out, warn(fix, "chain %s clamps the MSS to %d, but the plane's packets do not pass it", rule.chain, rule.mss))
+			out = append(out, warn(fix, "chain %s clamps the MSS to %d, but the data plane's packets do not pass it", rule.chain, rule.mss))
 		}
 	}
 	return out

@@ -166,7 +166,7 @@ var badHosts = map[string]struct {
 		[]string{"warn", "10.9.0.100 is configured for peer", "interface: eth0"}},
 	"port range": {func(*configs.Config) error {
 		return errors.Join(write("net/ipv4/ip_local_port_range", "10000 65535"), write("net/ipv4/ip_local_reserved_ports", "8080,10000-32766"))
-	}, []string{"warn", "ports of the plane, 10000-32767", "sysctl -w net/ipv4/ip_local_reserved_ports=8080,10000-32766,2048-32767"}},
+	}, []string{"warn", "ports of the data plane, 10000-32767", "sysctl -w net/ipv4/ip_local_reserved_ports=8080,10000-32766,2048-32767"}},
 	"interface down": {func(*configs.Config) error { return ip("link set eth0 down") },
 		[]string{"FAIL", "interface eth0 is down", "ip link set eth0 up"}},
 	"no carrier": {func(*configs.Config) error { return ip("link set peer down") },

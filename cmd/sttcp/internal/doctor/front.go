@@ -131,7 +131,7 @@ func workerStarts(h *host) []finding {
 	return []finding{ok("the worker has its keys and its user")}
 }
 
-// loopback checks whether this host lets connections through on lo, where the worker reaches the plane. A failure is only a
+// loopback checks whether this host lets connections through on lo, where the worker reaches the data plane. A failure is only a
 // warning, because a firewall can refuse this connection and still accept the worker's.
 func loopback(h *host) []finding {
 	if !h.hasFront() {
@@ -144,7 +144,7 @@ func loopback(h *host) []finding {
 	return []finding{ok("the firewall lets connections on loopback through")}
 }
 
-// connectOnLoopback connects two addresses other than 127.0.0.1, as the worker does. The plane uses neither of them.
+// connectOnLoopback connects two addresses other than 127.0.0.1, as the worker does. The data plane uses neither of them.
 func connectOnLoopback() error {
 	listener, err := net.Listen("tcp", "127.77.0.3:0")
 	if err != nil {

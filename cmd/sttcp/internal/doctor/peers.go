@@ -161,7 +161,7 @@ func notes(h *host) []finding {
 }
 
 // levelOf returns levelFail for a service without a working server, and for two nodes with one name. If this host's firewall
-// drops the health checks, they prove nothing, because the plane's packets do not pass it.
+// drops the health checks, they prove nothing, because the data plane's packets do not pass it.
 func (h *host) levelOf(found status.Finding) level {
 	cannotBeChecked := func(s server) bool {
 		return s.service.Name == found.Service && errors.Is(sendSYN(s.service.ServerAddr(s.Server)), unix.EPERM)

@@ -13,7 +13,7 @@ const systemBPF = "/sys/fs/bpf"
 // mountAdvice mounts no second bpffs, which would hide the pins of other programs.
 const mountAdvice = "mountpoint -q " + systemBPF + " || mount -t bpf bpf " + systemBPF
 
-// pins checks whether the plane can be pinned, so that it survives the process.
+// pins checks whether the data plane can be pinned, so that it survives the process.
 func pins(h *host) []finding {
 	if h.cfg == nil {
 		return []finding{checkPins(systemBPF, mountBPF, privateMounts())}
@@ -43,14 +43,14 @@ func checkPins(dir string, mount func() error, private bool) finding {
 			return fail(mountAdvice+" on the host, and start this process in the host's mount namespace "+
 				"(nsenter --net=, not ip netns exec)",
 				"node.bpf_dir %s is not on a bpffs, and a bpffs mounted by this process would disappear with it, "+
-					"together with the plane", dir)
+					"together with the data plane", dir)
 		}
 		if err == nil {
 			return ok("node.bpf_dir %s is not on a bpffs, but one can be mounted", dir)
 		}
 	}
 	return fail(mountAdvice+" (in a container: bring the host's "+systemBPF+" in), run as root, or change node.bpf_dir",
-		"the plane cannot be pinned in node.bpf_dir %s (%v)", dir, err)
+		"the data plane cannot be pinned in node.bpf_dir %s (%v)", dir, err)
 }
 
 // mountBPF checks whether a bpffs can be mounted. It does not attach it to the file system.

@@ -27,7 +27,7 @@ func TestCheckPins(t *testing.T) {
 		{tmp, can, false, "ok   node.bpf_dir " + tmp + " is not on a bpffs, but one can be mounted"},
 		{tmp + "/a/b", can, false, "ok   "},
 		{tmp, can, true, "FAIL node.bpf_dir " + tmp + " is not on a bpffs, and a bpffs mounted by this process would disappear with it"},
-		{tmp, cannot, false, "FAIL the plane cannot be pinned in node.bpf_dir " + tmp + " (not permitted): mountpoint -q"},
+		{tmp, cannot, false, "FAIL the data plane cannot be pinned in node.bpf_dir " + tmp + " (not permitted): mountpoint -q"},
 		{fs + "/none/here", cannot, true, "ok   node.bpf_dir " + fs + "/none/here is on a bpffs"},
 	} {
 		if got := checkPins(c.dir, c.mount, c.own).String(); !strings.HasPrefix(got, c.want) {

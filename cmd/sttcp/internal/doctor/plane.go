@@ -32,24 +32,24 @@ func Capabilities() error {
 		strings.Join(slices.Sorted(maps.Keys(has)), ", "))
 }
 
-// planePrograms checks whether the kernel loads and attaches the plane's programs. The trial needs its own network
+// planePrograms checks whether the kernel loads and attaches the data plane's programs. The trial needs its own network
 // namespace, and therefore CAP_SYS_ADMIN, which a gateway does not need.
 func planePrograms(*host) []finding {
 	if err := Capabilities(); err != nil {
 		return []finding{fail("", "%v", err)}
 	}
 	if !capable(unix.CAP_SYS_ADMIN) {
-		return []finding{ok("this process has the capabilities of a gateway (loading the plane is not tried without CAP_SYS_ADMIN)")}
+		return []finding{ok("this process has the capabilities of a gateway (loading the data plane is not tried without CAP_SYS_ADMIN)")}
 	}
 	if err := datapath.Supported(); err != nil {
 		return []finding{fail("modprobe -a veth sch_ingress cls_bpf; use Linux 6.1 or newer with CONFIG_BPF_SYSCALL, "+
 			"CONFIG_BPF_JIT and CONFIG_NET_CLS_BPF",
-			"the plane does not load (%v)", err)}
+			"the data plane does not load (%v)", err)}
 	}
-	return []finding{ok("the plane loads")}
+	return []finding{ok("the data plane loads")}
 }
 
-// foreignPrograms finds tc and XDP programs, such as those of Cilium, that get packets before the plane and do not
+// foreignPrograms finds tc and XDP programs, such as those of Cilium, that get packets before the data plane and do not
 // pass them on.
 func foreignPrograms(h *host) []finding {
 	var out []finding
@@ -68,11 +68,11 @@ func foreignPrograms(h *host) []finding {
 		if len(ahead) > 0 {
 			out = append(out, warn("remove it, or make it pass packets of services on (TC_ACT_UNSPEC, TCX_NEXT, "+
 				"XDP_PASS) (tc filter show dev "+name+" ingress; bpftool net)",
-				"%s gets the packets of %s before the plane", strings.Join(ahead, ", "), name))
+				"%s gets the packets of %s before the data plane", strings.Join(ahead, ", "), name))
 		}
 	}
 	if out == nil {
-		out = append(out, ok("no other tc or XDP program comes before the plane"))
+		out = append(out, ok("no other tc or XDP program comes before the data plane"))
 	}
 	return out
 }
@@ -92,7 +92,7 @@ func conntrackRoom(h *host) []finding {
 	return []finding{ok("connection tracking has room (%d of %d)", n, most)}
 }
 
-// planeLinks finds virtual IPs and servers behind a member of a bridge or bond. The plane receives
+// planeLinks finds virtual IPs and servers behind a member of a bridge or bond. The data plane receives
 // packets only from the bridge or bond itself.
 func planeLinks(h *host) []finding {
 	var out []finding
@@ -112,7 +112,7 @@ func planeLinks(h *host) []finding {
 		}
 	}
 	if out == nil {
-		out = append(out, ok("the plane reaches virtual IPs and servers"))
+		out = append(out, ok("the data plane reaches virtual IPs and servers"))
 	}
 	return out
 }

@@ -52,10 +52,10 @@ func TestPlaneOfAGoodHost(t *testing.T) {
 		if !good || strings.Contains(out, "warn") {
 			t.Errorf("not good:\n%s", out)
 		}
-		expect(t, out, "ok", "the plane loads")
+		expect(t, out, "ok", "the data plane loads")
 		expect(t, out, "ok", "server s2 of service web replies at [fd09::12]:80")
 		expect(t, out, "ok", "node.bpf_dir /sys/fs/bpf", "bpffs")
-		expect(t, out, "ok", "the plane reaches virtual IPs and servers")
+		expect(t, out, "ok", "the data plane reaches virtual IPs and servers")
 		return nil
 	})
 }
@@ -71,7 +71,7 @@ func TestPlaneOfAnotherHost(t *testing.T) {
 		}
 		cfg.VirtualIPs[0].Addresses[0].Interface = "br7"
 		out, _ := report(cfg)
-		expect(t, out, "warn", "u32 (priority 1) gets the packets of eth0 before the plane", "tc filter show dev eth0 ingress")
+		expect(t, out, "warn", "u32 (priority 1) gets the packets of eth0 before the data plane", "tc filter show dev eth0 ingress")
 		expect(t, out, "warn", "server s2 of service web does not reply at [fd09::12]:80")
 		return nil
 	})
@@ -173,7 +173,7 @@ func TestCapabilities(t *testing.T) {
 		in(t, func() error { // capabilities belong to the thread, which ends afterwards
 			data := [2]unix.CapUserData{{Effective: uint32(caps), Permitted: uint32(caps)}, {Effective: uint32(caps >> 32), Permitted: uint32(caps >> 32)}}
 			err := unix.Capset(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &data[0])
-			if got := fmt.Sprint(planePrograms(nil)); !strings.HasPrefix(got, want) || strings.Contains(got, "the plane loads") {
+			if got := fmt.Sprint(planePrograms(nil)); !strings.HasPrefix(got, want) || strings.Contains(got, "the data plane loads") {
 				t.Errorf("capabilities %#x: %s, want %s", caps, got, want)
 			}
 			return err

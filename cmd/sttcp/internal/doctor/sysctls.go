@@ -82,7 +82,7 @@ func arpIgnore(h *host) []finding {
 // enoughPorts is the number of ports that the advice of localPorts leaves to other programs.
 const enoughPorts = 20_000
 
-// localPorts warns if the kernel can give programs on this host the ports from which the plane connects to
+// localPorts warns if the kernel can give programs on this host the ports from which the data plane connects to
 // servers. Such a program could end a client's connection.
 func localPorts(h *host) []finding {
 	read := func(key string) string {
@@ -98,7 +98,7 @@ func localPorts(h *host) []finding {
 		_, _ = fmt.Sscanf(ports, "%d-%d", &r.First, &r.Last)
 		return r.First <= first && last <= r.Last
 	}) {
-		return []finding{ok("no other program gets a port of the plane")}
+		return []finding{ok("no other program gets a port of the data plane")}
 	}
 	all := strings.TrimPrefix(reserved+","+datapath.LegPorts.String(), ",")
 	fix := "sysctl -w net/ipv4/ip_local_reserved_ports=" + all
@@ -106,7 +106,7 @@ func localPorts(h *host) []finding {
 		fix = `sysctl -w net/ipv4/ip_local_port_range="32768 60999"`
 	}
 	return []finding{warn(fix,
-		"ip_local_port_range contains ports of the plane, %d-%d: other programs can disturb clients' connections", first, last)}
+		"ip_local_port_range contains ports of the data plane, %d-%d: other programs can disturb clients' connections", first, last)}
 }
 
 // forwarding checks IP forwarding if other hosts use this one as a router. Packets of services do not need

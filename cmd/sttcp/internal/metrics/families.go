@@ -190,26 +190,26 @@ func families() []family {
 		},
 
 		{
-			"plane_packets_total", "Packets of services that the plane has handled.",
+			"data_plane_packets_total", "Packets of services that the data plane has handled.",
 			counter, nil, counters(func(p *datapath.Counters) uint64 { return p.Packets }),
 		},
 		{
-			"plane_connections_total", "Connections that the plane has opened.",
+			"data_plane_connections_total", "Connections that the data plane has opened.",
 			counter, nil, counters(func(p *datapath.Counters) uint64 { return p.Connections }),
 		},
 		{
-			"plane_switches_total", "Connections that continued with their other server.",
+			"data_plane_switches_total", "Connections that continued with their other server.",
 			counter, nil, counters(func(p *datapath.Counters) uint64 { return p.Switches }),
 		},
 		{
-			"plane_copies_lost_total", "Parts of answers that were not compared because a buffer was full.",
+			"data_plane_copies_lost_total", "Parts of answers that were not compared because a buffer was full.",
 			counter, nil, counters(func(p *datapath.Counters) uint64 { return p.CopiesLost }),
 		},
 		{
-			"plane_ends_lost_total", "Closed connections that were neither logged nor counted because a buffer was full.",
+			"data_plane_ends_lost_total", "Closed connections that were neither logged nor counted because a buffer was full.",
 			counter, nil, counters(func(p *datapath.Counters) uint64 { return p.EndsLost }),
 		},
-		{"plane_dropped_packets_total", "Packets that the plane has dropped.", counter, labels("reason"), planeDrops},
+		{"data_plane_dropped_packets_total", "Packets that the data plane has dropped.", counter, labels("reason"), planeDrops},
 	}
 }
 

@@ -86,7 +86,7 @@ func TestWrongQueries(t *testing.T) {
 		{`sum by (service) (sttcp_server_legs)`, "{{server}}", "no label server"},
 		{`sttcp_workers`, "{{ $labels.service }}", "no label service"},
 		{`rate(sttcp_workers[1m])`, "", "no counter"},
-		{`sttcp_plane_packets_total`, "", "needs rate"},
+		{`sttcp_data_plane_packets_total`, "", "needs rate"},
 	} {
 		if err := checkQuery(t, c.query, c.text); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: %v, want %q", c.query, err, c.want)

@@ -38,7 +38,7 @@ func CleanUp(node configs.Node, log *slog.Logger) (removed []string, err error) 
 		}
 		defer dir.Close()
 	}
-	// The order is that of a clean stop. The workers need the virtual IPs to reset their clients. Without the plane, a host
+	// The order is that of a clean stop. The workers need the virtual IPs to reset their clients. Without the data plane, a host
 	// with a virtual IP would reset the connections that another gateway takes over.
 	collect := func(more []string, failure error) { removed, err = append(removed, more...), errors.Join(err, failure) }
 	collect(proxy.AbortWorkers(node, log))

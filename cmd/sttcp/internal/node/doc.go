@@ -1,15 +1,15 @@
 // Package node runs a node from its start to a clean stop: `sttcp run`.
 //
 // The start is a list of steps. Each one adds a clean-up step, and a clean stop or a failed start runs these
-// in reverse order. If the process is killed, the plane and the virtual IPs remain on the host, so that
+// in reverse order. If the process is killed, the data plane and the virtual IPs remain on the host, so that
 // connections continue. The next start uses them.
 //
 // The order of the steps matters:
 //
 //  1. Lock run_dir and state_dir, so that no other node uses their files.
-//  2. Remove virtual IPs that are no longer in the configuration, while the plane still knows their services.
-//  3. Watch the host's interfaces, then attach the plane to them, so that no interface is missed.
-//  4. Add the virtual IPs to the host. Without the plane, the kernel would reset existing connections.
+//  2. Remove virtual IPs that are no longer in the configuration, while the data plane still knows their services.
+//  3. Watch the host's interfaces, then attach the data plane to them, so that no interface is missed.
+//  4. Add the virtual IPs to the host. Without the data plane, the kernel would reset existing connections.
 //  5. Open the admin interface and the metrics, so that operators see the whole start and stop.
 //  6. Start the proxy: it checks servers and accepts new connections.
 package node

@@ -14,7 +14,7 @@ import (
 // The gateway needs objects on the host: programs on interfaces, routing rules and virtual IPs. Other
 // software can remove them, for example when it recreates an interface. This file restores them.
 
-// watchHost starts to watch the host's network. This happens before the plane lists the interfaces,
+// watchHost starts to watch the host's network. This happens before the data plane lists the interfaces,
 // so that it misses none.
 func (g *gateway) watchHost() error {
 	w, err := g.parts.watch(func(remover string) {
@@ -33,7 +33,7 @@ func (g *gateway) watchHost() error {
 // interfaceLimit limits how long a start waits for an interface of the configuration.
 const interfaceLimit = 30 * time.Second
 
-// ensure adds addresses to the host. It waits for missing interfaces, and attaches the plane to them first.
+// ensure adds addresses to the host. It waits for missing interfaces, and attaches the data plane to them first.
 func (g *gateway) ensure(all []vip.Addr) (added []vip.Addr, err error) {
 	for limit := time.After(interfaceLimit); ; {
 		more, err := g.parts.ensure(all)
@@ -120,7 +120,7 @@ func (g *gateway) restoreLoop(ctx context.Context) {
 
 const checkRoutersEvery = time.Second
 
-// restore attaches the plane where it is missing, then adds missing virtual IPs, so that no packet passes the plane by.
+// restore attaches the data plane where it is missing, then adds missing virtual IPs, so that no packet passes the data plane by.
 func (g *gateway) restore() (restored []string, err error) {
 	restored, err = g.proxy.PrepareHost()
 	errs := []error{err}

@@ -13,7 +13,7 @@ import (
 )
 
 // TestStartWaitsForAnInterface checks that a start waits for a missing interface, and attaches the
-// plane to it before it adds a virtual IP.
+// data plane to it before it adds a virtual IP.
 func TestStartWaitsForAnInterface(t *testing.T) {
 	cfg, w, l := testConfig(t), &world{gone: true}, &logs{}
 	sig, wait := start(t, cfg, w, l)

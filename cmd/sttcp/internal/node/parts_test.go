@@ -51,7 +51,7 @@ func TestBackendStatus(t *testing.T) {
 		t.Errorf("virtual IPs: %+v", st.VirtualIPs)
 	}
 	if len(st.Services) != 2 || len(st.Servers) != 1 || st.Plane.Packets != 9 {
-		t.Errorf("services %+v, servers %+v, plane %+v", st.Services, st.Servers, st.Plane)
+		t.Errorf("services %+v, servers %+v, data plane %+v", st.Services, st.Servers, st.Plane)
 	}
 	want := []string{
 		"service web: shared state not verified",

@@ -37,7 +37,7 @@ func (g *gateway) addresses() error {
 		switch {
 		case g.detached:
 			return nil
-		case g.served.Load() || g.member != nil: // in a cluster, even a failed start removes all addresses, because the plane stops
+		case g.served.Load() || g.member != nil: // in a cluster, even a failed start removes all addresses, because the data plane stops
 			added = all
 		}
 		removed, err := g.parts.remove(added)

@@ -30,7 +30,7 @@ import (
 	"sttcp/proxy/front/sshfront/relay"
 )
 
-// bed has a client, a gateway without the plane, and servers with OpenSSH.
+// bed has a client, a gateway without the data plane, and servers with OpenSSH.
 type bed struct {
 	t       *testing.T
 	ctx     context.Context

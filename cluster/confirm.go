@@ -44,7 +44,7 @@ func (m *Member) confirm(node string, barrier *link.Barrier) {
 	m.sendTo(node, &link.Update{Kind: &link.Update_Confirmation{Confirmation: barrier}})
 }
 
-// noteConfirmation records that a node has reached a barrier. It ignores the barriers of a former process.
+// noteConfirmation records that a node has reached a barrier. It ignores the barriers of a former daemon.
 func (m *Member) noteConfirmation(node string, barrier *link.Barrier) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

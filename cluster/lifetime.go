@@ -6,25 +6,25 @@ import (
 	"sttcp/configs"
 )
 
-// An address usually stays on its host when the process dies, because the data plane still forwards. In two cases another
+// An address usually stays on its host when the daemon dies, because the data plane still forwards. In two cases another
 // gateway must get it instead: the data plane needs a lease, or the gateway was isolated and may have a successor. Then the
-// address has a lifetime, which the process renews.
+// address has a lifetime, which the daemon renews.
 
-// Unlimited is the lifetime of an address that stays without a process.
+// Unlimited is the lifetime of an address that stays without a daemon.
 const Unlimited time.Duration = 0
 
 // expiryDelay is how much later than requested the kernel may remove an address.
 const expiryDelay = 2 * time.Second
 
-// lifetime returns the limited lifetime of an address. It leaves time for a restart of the process.
+// lifetime returns the limited lifetime of an address. It leaves time for a restart of the daemon.
 func lifetime(timing configs.Timing) time.Duration { return timing.Lease + time.Second }
 
 // ReleaseTime returns the longest time for which a gateway that has noticed its isolation keeps a virtual IP after its
-// return, whether its process runs or not.
+// return, whether its daemon runs or not.
 func ReleaseTime(timing configs.Timing) time.Duration {
-	withProcess := arpInterval + timing.Heartbeat + timing.Lease
-	withoutProcess := lifetime(timing) + expiryDelay
-	return max(withProcess, withoutProcess)
+	withDaemon := arpInterval + timing.Heartbeat + timing.Lease
+	withoutDaemon := lifetime(timing) + expiryDelay
+	return max(withDaemon, withoutDaemon)
 }
 
 // applyLifetime limits, renews or lifts the lifetime of the address. Only run calls it.
@@ -45,7 +45,7 @@ func (e *Election) applyLifetime() {
 	}
 }
 
-// inheritLifetime continues after a process that has limited the lifetime of a stateless virtual IP: it was isolated.
+// inheritLifetime continues after a daemon that has limited the lifetime of a stateless virtual IP: it was isolated.
 func (e *Election) inheritLifetime() {
 	if e.serving && e.lease == nil && e.gateway.HasLifetime() {
 		e.machine.SetIsolated()

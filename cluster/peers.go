@@ -32,7 +32,7 @@ type receiver struct {
 	batches   replica.Reader   // only the stream's handler uses it, without a lock
 }
 
-// nodeUp connects to a node that gossip has found. If the same process was silent only for a short time, its streams
+// nodeUp connects to a node that gossip has found. If the same daemon was silent only for a short time, its streams
 // are kept.
 func (m *Member) nodeUp(node membership.Node) {
 	m.mu.Lock()

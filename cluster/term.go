@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 )
 
-// A process that inherits the address must also inherit the term. Otherwise it could not tell a gateway that has taken over
+// A daemon that inherits the address must also inherit the term. Otherwise it could not tell a gateway that has taken over
 // since from one that it has replaced. So each virtual IP has a file in node.run_dir with the term, as 8 bytes, little-endian.
 // The file need not outlast the address, which a reboot removes. So no takeover waits for a disk, as it would with package store.
 
@@ -21,21 +21,21 @@ func (e *Election) loadTerm() {
 		_, err = binary.Decode(content, binary.LittleEndian, &e.savedTerm)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		e.m.log.Error("cannot read the term of the previous process", "file", e.termPath(), "error", err)
+		e.m.log.Error("cannot read the term of the previous daemon", "file", e.termPath(), "error", err)
 	}
 }
 
-// saveTerm writes a new term for the next process. After an error that one finds an earlier term. Only run calls it.
+// saveTerm writes a new term for the next daemon. After an error that one finds an earlier term. Only run calls it.
 func (e *Election) saveTerm(term uint64) {
 	if term == e.savedTerm {
 		return
 	}
 	e.savedTerm = term
-	file, err := os.OpenFile(e.termPath(), os.O_WRONLY|os.O_CREATE, 0o600) // not truncated, because the process may die here
+	file, err := os.OpenFile(e.termPath(), os.O_WRONLY|os.O_CREATE, 0o600) // not truncated, because the daemon may die here
 	if err == nil {
 		err = errors.Join(binary.Write(file, binary.LittleEndian, term), file.Close())
 	}
 	if err != nil {
-		e.m.log.Error("cannot save the term for the next process", "virtual_ip", e.cfg.Name, "error", err)
+		e.m.log.Error("cannot save the term for the next daemon", "virtual_ip", e.cfg.Name, "error", err)
 	}
 }

@@ -128,7 +128,7 @@ func TestBalanceKeys(t *testing.T) {
 	for port := range limits {
 		leaving = append(leaving, open(port, 3)[0])
 	}
-	w.Must(w.Gateway.Crash()) // the counts outlive the process
+	w.Must(w.Gateway.Crash()) // the counts outlive the daemon
 	w.Must(w.Gateway.Restart())
 	served := make(chan error, len(limits))
 	for port := range limits {

@@ -236,7 +236,7 @@ func TestSessionSurvivesCrash(t *testing.T) {
 }
 
 // upgradeSession upgrades a gateway to another build while a connection goes on, so that the former ring buffer has taps
-// that no process has read. The connection must still get a new leg.
+// that no daemon has read. The connection must still get a new leg.
 func upgradeSession(t *testing.T, builds [2]string) {
 	w := newWorld(t, lab.Options{})
 	w.serve(lockedRedis)

@@ -136,7 +136,7 @@ func TestOneLegIsBalanced(t *testing.T) {
 	w.Must(w.dial(lab.VIP4, 7000).Ask("@s1 say SSH-s1\n@s2 say SSH-s2", "SSH-s2"))
 }
 
-// TestMaskedAnswersStayProtected asks for the status right after each masked answer, when the process may not have sent its
+// TestMaskedAnswersStayProtected asks for the status right after each masked answer, when the daemon may not have sent its
 // verdict yet.
 func TestMaskedAnswersStayProtected(t *testing.T) {
 	t.Parallel()

@@ -107,7 +107,7 @@ func TestRefusedFailover(t *testing.T) {
 }
 
 // TestEventsOfFailovers kills the program of many connections' primary. A few events must count all of them, and outlive
-// the gateway's process.
+// the daemon.
 func TestEventsOfFailovers(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, lab.Options{})

@@ -139,7 +139,7 @@ func (w *world) wantServedBy(when, want string) {
 	}
 }
 
-// TestFirstChecks checks what follows from the first check of a process, which is the only one here.
+// TestFirstChecks checks what follows from the first check of a daemon, which is the only one here.
 func TestFirstChecks(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, lab.Options{}, "s3")
@@ -159,7 +159,7 @@ func TestFirstChecks(t *testing.T) {
 	w.Must(w.Gateway.Signal(unix.SIGHUP))
 	w.Until("a passed check of s2", func() error {
 		if slow.checks.Load() < 2 {
-			return errors.New("it has had only the one of the former process")
+			return errors.New("it has had only the one of the former daemon")
 		}
 		return nil
 	})

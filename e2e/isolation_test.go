@@ -38,7 +38,7 @@ func (w *world) waitAddress(g *rig.Gateway, want string) {
 	})
 }
 
-// TestIsolatedGatewayDies checks that the address leaves a host whose process dies during an isolation.
+// TestIsolatedGatewayDies checks that the address leaves a host whose daemon dies during an isolation.
 func TestIsolatedGatewayDies(t *testing.T) {
 	t.Parallel()
 	d := newDuo(t, false)
@@ -54,7 +54,7 @@ func TestIsolatedGatewayDies(t *testing.T) {
 	d.Must(c.Ask("say hello", "hello"))
 }
 
-// TestIsolationEnds checks that the address stays without a process again when an isolation has ended, even if the process
+// TestIsolationEnds checks that the address stays without a daemon again when an isolation has ended, even if the daemon
 // has restarted meanwhile.
 func TestIsolationEnds(t *testing.T) {
 	t.Parallel()
@@ -72,7 +72,7 @@ func TestIsolationEnds(t *testing.T) {
 	d.Must(c.Ask("say two", "two"))
 }
 
-// TestDeadGatewayReturns checks that the guard removes the address from a host whose process has died before its
+// TestDeadGatewayReturns checks that the guard removes the address from a host whose daemon has died before its
 // isolation, when this host returns beside a successor.
 func TestDeadGatewayReturns(t *testing.T) {
 	t.Parallel()
@@ -101,8 +101,8 @@ func deadGatewayReturns(t *testing.T, isLate bool) {
 	d.Must(c.Ask("say two", "two"))
 }
 
-// TestRestartBesideSuccessor checks that a process that inherits the address yields to a gateway that has taken over since.
-// Its former process has noticed no isolation. Each gateway is the former one once, because one wins if the terms are equal.
+// TestRestartBesideSuccessor checks that a daemon that inherits the address yields to a gateway that has taken over since.
+// Its former daemon has noticed no isolation. Each gateway is the former one once, because one wins if the terms are equal.
 func TestRestartBesideSuccessor(t *testing.T) {
 	t.Parallel()
 	t.Run("successor runs", func(t *testing.T) { restartBesideSuccessor(t, false) })

@@ -94,7 +94,7 @@ func TestRenewal(t *testing.T) {
 	w.Must(os.Rename(w.Lab.Dir+"/new.pem", path+".pem"))
 	w.wantOutput(w.command("reload", false), "nothing has changed", "tls.key", "does not match")
 	if !check(old, true).Started.Equal(before.Started) {
-		t.Error("the refused reload has replaced the process")
+		t.Error("the refused reload has replaced the daemon")
 	}
 
 	w.Must(os.Rename(w.Lab.Dir+"/new.key", path+".key"))

@@ -65,7 +65,7 @@ func TestMillionInCluster(t *testing.T) {
 	w.Must(errors.Join(err, second.Until(w.Ctx, "all connections", hasAll)))
 }
 
-// fillTable writes connections to Redis into the last slots of a table whose process has ended. Their clients and servers
+// fillTable writes connections to Redis into the last slots of a table whose daemon has ended. Their clients and servers
 // are in networks without a route.
 func fillTable(dir string, slots, connections int) error {
 	d, err := datapath.Open(datapath.Config{Dir: dir, Connections: slots, Replicates: true})

@@ -62,7 +62,7 @@ func TestReload(t *testing.T) {
 }
 
 // TestOverridesSurviveReload starts a gateway whose file has no key node. Flags, the environment and the environment file
-// give its values. The next process must get them too, and the command `reload` must find the node by them.
+// give its values. The next daemon must get them too, and the command `reload` must find the node by them.
 func TestOverridesSurviveReload(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, lab.Options{})
@@ -84,7 +84,7 @@ func TestOverridesSurviveReload(t *testing.T) {
 	}
 	w.restart("s1 up, s2 up")
 	c := w.dial(lab.VIP4, 7)
-	for range 2 { // the second process must pass them on as well
+	for range 2 { // the second daemon must pass them on as well
 		w.echoes(c)
 		w.order("reload") // refused if the name or a directory would change
 		if now, err := w.Gateway.Admin.Status(w.Ctx); err != nil || now.Node != "from-flag" {

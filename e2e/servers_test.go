@@ -66,7 +66,7 @@ var slowServers = []serverFault{
 	{name: "thinks for a second", who: either, says: "@VICTIM wait 1s\nsay hi", gets: word("hi")},
 }
 
-// dying contains faults of a whole process, with full and empty queues.
+// dying contains faults of a whole daemon, with full and empty queues.
 var dying = []serverFault{
 	{name: "killed, queues full, download", who: either, says: "send 60000000 0s 1", gets: beginning(60000000),
 		at: 1 << 20, stall: true, strike: kill9},

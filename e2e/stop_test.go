@@ -142,7 +142,7 @@ func TestStartAfterKill(t *testing.T) {
 	ctx, cancel := context.WithTimeout(w.Ctx, 100*time.Millisecond)
 	defer cancel()
 	if _, err := rig.Dial(ctx, w.Lab.Host(client), netip.AddrPortFrom(lab.VIP4, 7)); errors.Is(err, unix.ECONNREFUSED) {
-		t.Errorf("a new client does not wait for the next process: %v", err)
+		t.Errorf("a new client does not wait for the next daemon: %v", err)
 	}
 	w.restart("s1 up, s2 up, s1 up, s2 up")
 	w.route(clients6, "s1", "s2")

@@ -24,7 +24,7 @@ import (
 
 const (
 	echoPort = 9000
-	// shortStall is the longest wait for an answer when a gateway hands over, or when its process dies.
+	// shortStall is the longest wait for an answer when a gateway hands over, or when its daemon dies.
 	shortStall = 300 * time.Millisecond
 	// longStall is the longest wait when a gateway becomes silent: one second until this is detected, and the
 	// client's next retransmission.
@@ -51,7 +51,7 @@ var events = []event{
 	{"does not reach the router", 2 * longStall, true, (*world).blockRouter, false},
 	{"server cut off", longStall, false, (*world).isolateServer, false},
 	{"cut off with the primary server", 2 * longStall, true, (*world).isolateBoth, false},
-	{"stateful, killed", longStall, true, (*world).kill, true},            // the process is not restarted, so the other gateway takes over
+	{"stateful, killed", longStall, true, (*world).kill, true},            // the daemon is not restarted, so the other gateway takes over
 	{"stateful, upgraded", 3 * shortStall, false, (*world).upgrade, true}, // the votes are written to disk
 	{"stateful, cut off", longStall, true, (*world).isolate, true},
 	{"stateful, does not reach a server", longStall, true, (*world).blockServer, true},
@@ -80,7 +80,7 @@ func TestTakeover(t *testing.T) {
 }
 
 // TestIsolatedGateway checks that a gateway that was isolated releases the virtual IP, if a successor has the
-// address but its process has failed. Without a successor, the gateway continues its connections.
+// address but its daemon has failed. Without a successor, the gateway continues its connections.
 func TestIsolatedGateway(t *testing.T) {
 	t.Parallel()
 	d := newDuo(t, false)
@@ -118,7 +118,7 @@ func TestIsolatedGateway(t *testing.T) {
 	d.Must(second.Until(d.Ctx, "a takeover", isActive(second.Host.Name)))
 }
 
-// TestOutdatedNeighbourEntry checks that a standby finds the host of an active gateway whose process has failed,
+// TestOutdatedNeighbourEntry checks that a standby finds the host of an active gateway whose daemon has failed,
 // whatever its own neighbour entry for the virtual IP says. A gateway that was isolated has missed the announcements.
 func TestOutdatedNeighbourEntry(t *testing.T) {
 	t.Parallel()
@@ -356,7 +356,7 @@ func (c *echoClient) talk(ctx context.Context) {
 	}
 }
 
-// kill kills the gateway's process. undo restarts it, as systemd would do.
+// kill kills the daemon. undo restarts it, as systemd would do.
 func (w *world) kill() (undo func() error, err error) {
 	g := w.Gateway
 	return g.Restart, g.Crash()

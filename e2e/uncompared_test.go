@@ -95,9 +95,9 @@ func (w *world) checkSurvives(c *rig.Conn) {
 	w.Must(getPaced(c, 2))
 }
 
-// TestMasksWithoutProcess lets masked answers pass during a reload, and while no process runs. The next process must compare
+// TestMasksWithoutDaemon lets masked answers pass during a reload, and while no daemon runs. The next daemon must compare
 // them.
-func TestMasksWithoutProcess(t *testing.T) {
+func TestMasksWithoutDaemon(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, lab.Options{})
 	w.serve(serveMaskedWeb)
@@ -109,7 +109,7 @@ func TestMasksWithoutProcess(t *testing.T) {
 		w.Must(getPaced(w.dial(lab.VIP4, 80), 10))
 		w.checkNoAlarm()
 		w.Must(w.Gateway.Crash())
-		w.Must(getPaced(c, 20)) // the data plane misses the process after a second
+		w.Must(getPaced(c, 20)) // the data plane misses the daemon after a second
 		w.restart("s1 up, s2 up")
 		w.Must(getPaced(c, 5))
 	})

@@ -167,9 +167,9 @@ func (w *workerWorld) waitEnd(m *mirror, end string) {
 	w.Until("the end "+end, func() error { return w.logged("connection ended", "client="+m.socket.LocalAddr().String(), "end="+end) })
 }
 
-// TestWorkerOutlivesProcess keeps connections through a reload, an upgrade and a crash of the gateway's process. Then
+// TestWorkerOutlivesDaemon keeps connections through a reload, an upgrade and a crash of the daemon. Then
 // they must still survive their server. With STTCP_FULL, the upgrade changes the layout of the data plane's maps.
-func TestWorkerOutlivesProcess(t *testing.T) {
+func TestWorkerOutlivesDaemon(t *testing.T) {
 	w := newWorkerWorld(t, "")
 	all := w.dialBoth()
 	w.renew()

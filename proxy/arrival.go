@@ -22,7 +22,7 @@ import (
 
 const (
 	askRouteEvery = 50 * time.Millisecond // between two rounds of questions to the servers
-	// pauseFor is how long the data plane pauses for a late route unless the process renews that. It outlasts a round and a reload.
+	// pauseFor is how long the data plane pauses for a late route unless the daemon renews that. It outlasts a round and a reload.
 	pauseFor = 4 * time.Second
 	// Once one server's packets arrive, the others get this fraction of route_timeout. One of them may lack the route for good.
 	stragglersShare = 4
@@ -118,7 +118,7 @@ func (v *VirtualIP) applyPause() {
 	}
 }
 
-// inheritRouteWait goes on waiting if the former process has left the data plane of an active gateway paused.
+// inheritRouteWait goes on waiting if the former daemon has left the data plane of an active gateway paused.
 func (v *VirtualIP) inheritRouteWait() {
 	isPaused := slices.ContainsFunc(v.services, func(s *service) bool { return v.c.datapath.IsPaused(s.ID) })
 	if isPaused && !v.isStandby.Load() {
@@ -226,7 +226,7 @@ func (v *VirtualIP) askServers(ctx context.Context) round {
 	return found
 }
 
-// routedSources returns one source address for each route that a server's legs need, if the process can use these addresses.
+// routedSources returns one source address for each route that a server's legs need, if the daemon can use these addresses.
 func (v *VirtualIP) routedSources(s *service, server netip.Addr) []netip.Addr {
 	first := s.sourceOfLegs(server)
 	if !first.IsValid() {

@@ -90,12 +90,12 @@ func TestOrders(t *testing.T) {
 	k.connections[0].Legs[0].Up = true
 	order(servers.MaintServer, "web/s1", nil)
 
-	// The next process continues with the same orders, primary and numbers.
+	// The next daemon continues with the same orders, primary and numbers.
 	p.finish(t)
 	after := next(t, dir, k)
 	defer after.finish(t)
 	if got, want := summary(after), "web/s1 in maintenance 1/1, web/s2 up 1/0, mail/s1 up 0/0, mail/m2 drained 0/0, db/d1 up 0/0, db/d2 up 0/0"; got != want {
-		t.Errorf("servers of the next process: %s, want %s", got, want)
+		t.Errorf("servers of the next daemon: %s, want %s", got, want)
 	}
 	isKept := func(now, was catalog.Server) bool { return now.ID == was.ID && now.Origin == catalog.Kept }
 	if k.active[web.ID] != web.Servers[1].ID || !slices.EqualFunc(after.services[0].Servers, web.Servers, isKept) {
@@ -219,7 +219,7 @@ func TestStateful(t *testing.T) {
 	}
 }
 
-// answer passes a view with each server's first answer to the process, as the data plane does.
+// answer passes a view with each server's first answer to the daemon, as the data plane does.
 func answer(p *Controller, service int, state conn.ProofState, a, b string) {
 	const first = 100
 	v := conn.View{ID: conn.ID{Slot: 7, Generation: 3}, Service: p.services[service].ID, FirstAnswer: first, Same: first, Seq: first, Cursor: [2]uint32{first, first}, Proving: true}

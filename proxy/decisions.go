@@ -93,7 +93,7 @@ func (v *VirtualIP) publishDecisions() {
 	v.decisions.Store(&encoded)
 }
 
-// Stored returns the decisions that the former process has stored, in the form of VirtualIP.Decisions, or nil. Call it
+// Stored returns the decisions that the former daemon has stored, in the form of VirtualIP.Decisions, or nil. Call it
 // before Start.
 func (c *Controller) Stored() []byte { return c.archive.store.Content() }
 

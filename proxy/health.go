@@ -47,7 +47,7 @@ func (g *group) holdBackAdded() (err error) {
 	return err
 }
 
-// passOnHealth makes the health checks continue from the decisions with which the process starts.
+// passOnHealth makes the health checks continue from the decisions with which the daemon starts.
 func (g *group) passOnHealth() {
 	for _, s := range g.services {
 		for server := range s.Servers {

@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	heartbeatEvery  = 200 * time.Millisecond // how often the process shows the data plane that it runs
+	heartbeatEvery  = 200 * time.Millisecond // how often the daemon shows the data plane that it runs
 	inspectEvery    = time.Second            // how often inspectHost looks for problems
 	handshakesEvery = 5 * time.Second        // how often it looks for clients that wait for a SYN-ACK
 	handshakesPause = time.Minute            // time for which it does not look for them after a warning
@@ -62,7 +62,7 @@ func (c *Controller) ResetFrom(sources []netip.Addr) {
 	}
 }
 
-// sendHeartbeats shows the data plane that the process runs, until ctx ends.
+// sendHeartbeats shows the data plane that the daemon runs, until ctx ends.
 func (c *Controller) sendHeartbeats(ctx context.Context) {
 	heartbeat := chore{what: "send heartbeat", do: func() error { return c.datapath.Heartbeat(!c.reachesServer()) }}
 	c.repeat(ctx, heartbeatEvery, heartbeat)

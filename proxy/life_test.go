@@ -48,7 +48,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// runGateway runs a gateway until it gets a signal. SIGUSR2 leaves the connections to the next process, SIGTERM ends them.
+// runGateway runs a gateway until it gets a signal. SIGUSR2 leaves the connections to the next daemon, SIGTERM ends them.
 func runGateway(file string) error {
 	signals := make(chan os.Signal, 1)
 	signal.Notify(signals, unix.SIGTERM, unix.SIGUSR2)
@@ -148,7 +148,7 @@ func (l *lab) serveWith(t *testing.T, host string, handle func(net.Conn)) {
 	})
 }
 
-// gateway starts a gateway process and waits until it is ready.
+// gateway starts a daemon and waits until it is ready.
 func (l *lab) gateway(t *testing.T) *gateway {
 	t.Helper()
 	return l.gatewayWith(t)
@@ -204,7 +204,7 @@ func (g *gateway) expect(t *testing.T, line string) {
 	}
 }
 
-// end sends a signal and waits until the process has ended.
+// end sends a signal and waits until the daemon has ended.
 func (g *gateway) end(t *testing.T, s syscall.Signal, line string) {
 	t.Helper()
 	if err := g.cmd.Process.Signal(s); err != nil {
@@ -243,7 +243,7 @@ func echo(t *testing.T, c net.Conn, line string) {
 	}
 }
 
-// TestLife checks that a connection survives when the gateway's process is killed and then a server is lost.
+// TestLife checks that a connection survives when the daemon is killed and then a server is lost.
 // After a clean stop, nothing of the gateway must be left on the host.
 func TestLife(t *testing.T) {
 	l := newLab(t)
@@ -253,15 +253,15 @@ func TestLife(t *testing.T) {
 	c := l.dial(t)
 	echo(t, c, "served")
 	g.end(t, unix.SIGKILL, "")
-	echo(t, c, "the process was killed")
+	echo(t, c, "the daemon was killed")
 	echo(t, l.dial(t), "new clients are served without it")
 	l.run(t, "ip -n NS-s1 link set eth0 down")
 	echo(t, c, "a server is lost as well")
 	g = l.gateway(t)
-	echo(t, c, "the next process runs")
+	echo(t, c, "the next daemon runs")
 	echo(t, l.dial(t), "and serves new clients")
 	g.end(t, unix.SIGUSR2, "left 3")
-	echo(t, c, "the process has left the connections")
+	echo(t, c, "the daemon has left the connections")
 	g = l.gateway(t)
 	g.end(t, unix.SIGTERM, "cut 3")
 	if err := c.SetDeadline(time.Now().Add(10 * time.Second)); err != nil {
@@ -280,8 +280,8 @@ func TestLife(t *testing.T) {
 	}
 }
 
-// TestInterception checks that new connections come in by the TPROXY rule, also while no process runs, and by sk_lookup
-// while the table is missing. The process must restore the table.
+// TestInterception checks that new connections come in by the TPROXY rule, also while no daemon runs, and by sk_lookup
+// while the table is missing. The daemon must restore the table.
 func TestInterception(t *testing.T) {
 	l := newLab(t)
 	l.serve(t, "s1")
@@ -311,11 +311,11 @@ func TestInterception(t *testing.T) {
 	}
 	byRule("after a reload of the firewall")
 	g.end(t, unix.SIGKILL, "")
-	byRule("without a process")
+	byRule("without a daemon")
 	l.run(t, "ip netns exec NS-g nft flush ruleset")
-	echo(t, l.dial(t), "without a process and a table")
+	echo(t, l.dial(t), "without a daemon and a table")
 	g = l.gateway(t)
-	byRule("with the next process")
+	byRule("with the next daemon")
 	g.end(t, unix.SIGTERM, "cut 5")
 	if counted() != "" {
 		t.Error("the rule is left after a clean stop")

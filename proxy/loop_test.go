@@ -158,7 +158,7 @@ func TestVotersDoNotGetDecisionsOfStandby(t *testing.T) {
 	})
 }
 
-// The observer handles the data plane's last events while Detach waits for it. The next process must know what follows from them.
+// The observer handles the data plane's last events while Detach waits for it. The next daemon must know what follows from them.
 func TestDetachWritesLastDecisions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
@@ -177,7 +177,7 @@ func TestDetachWritesLastDecisions(t *testing.T) {
 		after := next(t, dir, k)
 		defer after.finish(t)
 		if backup := after.services[2].group.state.Decisions().Servers[1]; backup.Doubtful == nil {
-			t.Errorf("the next process trusts the backup: %+v", backup)
+			t.Errorf("the next daemon trusts the backup: %+v", backup)
 		}
 	})
 }

@@ -125,7 +125,7 @@ func (g *gateway) until(t *testing.T, what string, holds func(reply) bool) {
 	}
 }
 
-// untilFollowed waits until the process has got the first taps of so many connections.
+// untilFollowed waits until the daemon has got the first taps of so many connections.
 func (g *gateway) untilFollowed(t *testing.T, n int) {
 	t.Helper()
 	g.until(t, "until the connections are followed", func(r reply) bool { return r.Service.Joins.Sessions == n })

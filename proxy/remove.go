@@ -15,7 +15,7 @@ import (
 	"sttcp/proxy/ipsec"
 )
 
-// This file removes what outlives a process. Its functions need only the directories of a node. They continue after an
+// This file removes what outlives a daemon. Its functions need only the directories of a node. They continue after an
 // error, and describe each object that they have removed.
 
 // numbersPath returns the path of the file that stores the IDs of services and servers.
@@ -27,7 +27,7 @@ func holderPath(node configs.Node) string { return filepath.Join(node.RunDir, "h
 // workersDir returns the directory of the workers' sockets.
 func workersDir(node configs.Node) string { return filepath.Join(node.RunDir, "front") }
 
-// AbortWorkers ends the workers of former processes, which reset their clients. No Controller may run.
+// AbortWorkers ends the workers of former daemons, which reset their clients. No Controller may run.
 func AbortWorkers(node configs.Node, log *slog.Logger) (removed []string, err error) {
 	pids, err := supervisor.AbortFormer(supervisor.Config{
 		Dir: workersDir(node), Log: log, Ended: func(string, conn.Ended) {},
@@ -41,7 +41,7 @@ func AbortWorkers(node configs.Node, log *slog.Logger) (removed []string, err er
 	return removed, err
 }
 
-// Remove removes the data plane, the interception and the routing rules of former processes. No Controller may run.
+// Remove removes the data plane, the interception and the routing rules of former daemons. No Controller may run.
 func Remove(node configs.Node) (removed []string, err error) {
 	return removeFromHost(node, func() ([]string, error) { return datapath.Remove(node.BPFDir) })
 }

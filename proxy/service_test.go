@@ -24,7 +24,7 @@ func (k *standbyKernel) SetStandby(id uint16, isStandby bool) error {
 	return nil
 }
 
-// The direct service has a number of its own, which the next process keeps. It moves with its service, and its
+// The direct service has a number of its own, which the next daemon keeps. It moves with its service, and its
 // connections are not counted.
 func TestDirectService(t *testing.T) {
 	runDir := t.TempDir()

@@ -8,9 +8,9 @@ import (
 	"sttcp/takeover/replica"
 )
 
-// This file carries sessions from one process to the next. For other gateways, see standbys.go.
+// This file carries sessions from one daemon to the next. For other gateways, see standbys.go.
 
-// restoreSessions continues the sessions that the former process has left. Call it before the observer runs: the data plane's
+// restoreSessions continues the sessions that the former daemon has left. Call it before the observer runs: the data plane's
 // ring buffer has the taps that have come since.
 func (c *Controller) restoreSessions() {
 	var stash replica.Reader
@@ -32,10 +32,10 @@ func (c *Controller) restoreSessions() {
 	c.hasSessions = true
 }
 
-// leavePlane closes the datapath, and leaves the connections and their sessions to the next process.
+// leavePlane closes the datapath, and leaves the connections and their sessions to the next daemon.
 func (c *Controller) leavePlane() error {
 	var err error
-	if c.hasSessions { // otherwise those of the former process are still there
+	if c.hasSessions { // otherwise those of the former daemon are still there
 		err = c.datapath.Stash(c.keeper.All())
 	}
 	return errors.Join(err, c.datapath.Close())

@@ -51,7 +51,7 @@ func TestMissedUpload(t *testing.T) {
 			}
 		}
 		if after.finish(t); strings.Join(got, " ") != c.want {
-			t.Errorf("%s: the next process has %v, want %s", c.name, got, c.want)
+			t.Errorf("%s: the next daemon has %v, want %s", c.name, got, c.want)
 		}
 	}
 }

@@ -70,7 +70,7 @@ func (w *workers) start() error {
 // workerStartTime limits AwaitWorker.
 const workerStartTime = 5 * time.Second
 
-// AwaitWorker waits until new clients of TLS and SSH get this process's keys. If that fails, the log and the findings say
+// AwaitWorker waits until new clients of TLS and SSH get this daemon's keys. If that fails, the log and the findings say
 // why, and a former worker may go on. Call it after Start.
 func (c *Controller) AwaitWorker(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, workerStartTime)

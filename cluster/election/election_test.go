@@ -23,11 +23,11 @@ const (
 type gateway struct {
 	*Machine
 	name     string
-	process  bool   // its process runs
+	daemon   bool   // its daemon runs
 	host     bool   // the host runs and replies at its addresses
 	cut      bool   // it is isolated from the network
 	address  bool   // it has the virtual IP
-	term     uint64 // what its process has saved for the next one
+	term     uint64 // what its daemon has saved for the next one
 	lastSeen map[string]time.Time
 }
 
@@ -49,10 +49,10 @@ func newSimulation(t testing.TB, names ...string) *simulation {
 	return s
 }
 
-// start starts a gateway's process.
+// start starts a gateway's daemon.
 func (s *simulation) start(name string) {
 	g := s.all[name]
-	g.process, g.lastSeen = true, map[string]time.Time{}
+	g.daemon, g.lastSeen = true, map[string]time.Time{}
 	c := Config{Self: name, Gateways: s.names, Preempt: s.preempt, Heartbeat: heartbeat, Timeout: timeout, CheckTime: checkTime}
 	g.Machine = New(c, g.address, g.term, s.now)
 }
@@ -64,7 +64,7 @@ func reach(a, b *gateway) bool { return a == b || a.host && b.host && !a.cut && 
 func (s *simulation) pass(d time.Duration) {
 	for end := s.now.Add(d); s.now.Before(end); s.now = s.now.Add(step) {
 		for _, name := range slices.Backward(s.names) { // in reverse order, to give the least preferred gateway an advantage
-			if g := s.all[name]; g.process {
+			if g := s.all[name]; g.daemon {
 				s.run(g)
 			}
 		}
@@ -77,7 +77,7 @@ func (s *simulation) run(g *gateway) {
 		p := s.all[name]
 		switch {
 		case p == g:
-		case p.process && reach(p, g):
+		case p.daemon && reach(p, g):
 			state := p.State()
 			state.Active = p.address
 			g.SetPeerState(s.now, name, state)
@@ -145,16 +145,16 @@ func TestStart(t *testing.T) {
 	}
 }
 
-// TestProcessDeath checks that the virtual IP moves when a host fails, but not when only a process does.
-func TestProcessDeath(t *testing.T) {
+// TestDaemonDeath checks that the virtual IP moves when a host fails, but not when only a daemon does.
+func TestDaemonDeath(t *testing.T) {
 	s := started(t, "g1", "g2")
-	s.all["g1"].process = false
+	s.all["g1"].daemon = false
 	s.pass(time.Hour)
 	s.want("g1")
 	s.start("g1")
 	s.pass(settled)
 	s.want("g1")
-	s.all["g1"].process = false
+	s.all["g1"].daemon = false
 	s.pass(settled)
 	s.all["g1"].host = false
 	s.pass(heartbeat)
@@ -167,7 +167,7 @@ func TestRestartWhileRouteIsLate(t *testing.T) {
 	g1 := s.all["g1"]
 	g1.SetAwaitsRoute(true)
 	s.pass(heartbeat)
-	g1.process, g1.address = false, false
+	g1.daemon, g1.address = false, false
 	s.pass(restartTimeouts*timeout - heartbeat)
 	s.want()
 	s.pass(timeout)
@@ -189,14 +189,14 @@ func TestSilence(t *testing.T) {
 }
 
 // TestReturnToSilentSuccessor checks that a gateway that was isolated releases the address if a successor
-// has it whose process has failed.
+// has it whose daemon has failed.
 func TestReturnToSilentSuccessor(t *testing.T) {
 	s := started(t, "g1", "g2")
 	g1, g2 := s.all["g1"], s.all["g2"]
 	g1.cut = true
 	g1.SetEligibility(s.now, Impaired, nil)
 	s.pass(settled)
-	g2.process, g1.cut = false, false
+	g2.daemon, g1.cut = false, false
 	g1.SetEligibility(s.now, Eligible, nil)
 	s.pass(time.Minute)
 	s.want("g2")
@@ -205,7 +205,7 @@ func TestReturnToSilentSuccessor(t *testing.T) {
 	s.want("g1")
 }
 
-// TestReturnToStandby checks that a gateway that was isolated releases the address beside a successor without a process,
+// TestReturnToStandby checks that a gateway that was isolated releases the address beside a successor without a daemon,
 // although it receives a third gateway. That one may have restarted, and know nothing of the successor.
 func TestReturnToStandby(t *testing.T) {
 	for _, restarts := range []string{"", "g1", "g3"} {
@@ -215,7 +215,7 @@ func TestReturnToStandby(t *testing.T) {
 		g1.SetEligibility(s.now, Impaired, nil)
 		s.pass(settled)
 		s.want("g1", "g2")
-		g2.process, g1.cut = false, false
+		g2.daemon, g1.cut = false, false
 		if restarts != "" {
 			s.start(restarts)
 		}
@@ -238,7 +238,7 @@ func TestReturnWithFailingHealthChecks(t *testing.T) {
 	g1.cut = true
 	g1.SetEligibility(s.now, Impaired, nil)
 	s.pass(settled)
-	g2.process, g1.cut = false, false
+	g2.daemon, g1.cut = false, false
 	s.pass(settled)
 	s.want("g2")
 	g2.host = false
@@ -275,13 +275,13 @@ func TestIsolationWithoutSuccessor(t *testing.T) {
 }
 
 // TestTermOfSilentSuccessor checks that a gateway does not use its successor's term again, even if it has received
-// only one state of the successor. The host of a failed process still retransmits that state.
+// only one state of the successor. The host of a failed daemon still retransmits that state.
 func TestTermOfSilentSuccessor(t *testing.T) {
 	s := started(t, "g1", "g2")
 	g1, g2 := s.all["g1"], s.all["g2"]
 	g1.cut = true
 	s.pass(settled)
-	g2.process, g1.cut = false, false
+	g2.daemon, g1.cut = false, false
 	g1.SetPeerState(s.now, "g2", g2.State())
 	g1.RemovePeer(s.now, "g2")
 	s.pass(settled)
@@ -294,19 +294,19 @@ func TestTermOfSilentSuccessor(t *testing.T) {
 	}
 }
 
-// TestRestartBesideSuccessor checks that a process that inherits the address yields to a later takeover, whatever it knows of its
-// term. If the successor has no process, only a third gateway reports that takeover.
+// TestRestartBesideSuccessor checks that a daemon that inherits the address yields to a later takeover, whatever it knows of its
+// term. If the successor has no daemon, only a third gateway reports that takeover.
 func TestRestartBesideSuccessor(t *testing.T) {
 	for _, knowsTerm := range []bool{true, false} {
 		for _, successorRuns := range []bool{true, false} {
 			s := started(t, "g1", "g2", "g3")
 			g1 := s.all["g1"]
-			g1.cut, g1.process = true, false
+			g1.cut, g1.daemon = true, false
 			s.pass(settled)
 			if !knowsTerm {
 				g1.term = 0
 			}
-			g1.cut, s.all["g2"].process = false, successorRuns
+			g1.cut, s.all["g2"].daemon = false, successorRuns
 			s.start("g1")
 			s.pass(settled)
 			s.want("g2")
@@ -456,7 +456,7 @@ func TestRandom(t *testing.T) {
 	}
 }
 
-// TestRandomRestarts cuts the active gateway off again and again, while random processes crash and restart. Its successor must
+// TestRandomRestarts cuts the active gateway off again and again, while random daemons crash and restart. Its successor must
 // keep the virtual IP when it returns, and restarts alone must move nothing.
 func TestRandomRestarts(t *testing.T) {
 	for seed := range uint64(*schedules) {
@@ -474,14 +474,14 @@ func TestRandomRestarts(t *testing.T) {
 			if s.pass(settled); len(s.log) != moves {
 				t.Fatalf("a restart has moved the virtual IP:\n%s", strings.Join(s.log, "\n"))
 			}
-			former.cut, former.process = true, r.IntN(2) == 0
+			former.cut, former.daemon = true, r.IntN(2) == 0
 			s.restartSome(r)
 			s.pass(settled)
 			successor := slices.DeleteFunc(s.active(), func(name string) bool { return name == former.name })[0]
 			term := s.all[successor].term
 			s.restartSome(r)
 			former.cut = false
-			if !former.process {
+			if !former.daemon {
 				s.start(former.name)
 			}
 			s.restartSome(r)
@@ -494,11 +494,11 @@ func TestRandomRestarts(t *testing.T) {
 	}
 }
 
-// restartSome restarts random processes, each after a pause that is shorter than the timeout.
+// restartSome restarts random daemons, each after a pause that is shorter than the timeout.
 func (s *simulation) restartSome(r *rand.Rand) {
 	for range r.IntN(3) {
 		g := s.all[s.names[r.IntN(len(s.names))]]
-		g.process = false
+		g.daemon = false
 		s.pass(time.Duration(r.Int64N(int64(timeout / 2))))
 		s.start(g.name)
 		s.pass(time.Duration(r.Int64N(int64(timeout / 2))))
@@ -514,10 +514,10 @@ func (s *simulation) disturb(r *rand.Rand) {
 	case event == 0:
 		g.cut = !g.cut
 	case event == 1 && g.host:
-		g.host, g.process, g.address, g.term = false, false, false, 0
+		g.host, g.daemon, g.address, g.term = false, false, false, 0
 	case event == 2:
-		g.process = false
-	case !g.process || event == 5:
+		g.daemon = false
+	case !g.daemon || event == 5:
 		g.host = true
 		s.start(g.name)
 	case event == 3:
@@ -530,14 +530,14 @@ func (s *simulation) disturb(r *rand.Rand) {
 }
 
 // check fails if several gateways that reach each other are active, or if none is although one could serve.
-// It does not count gateways without a process: they keep the address until they are repaired.
+// It does not count gateways without a daemon: they keep the address until they are repaired.
 func (s *simulation) check(seed uint64) {
 	active, served, able := 0, false, false
 	for _, name := range s.names {
 		if g := s.all[name]; !g.cut && g.host {
-			able = able || g.process && g.State().Eligibility > Ineligible
+			able = able || g.daemon && g.State().Eligibility > Ineligible
 			served = served || g.address
-			if g.process && g.address {
+			if g.daemon && g.address {
 				active++
 			}
 		}

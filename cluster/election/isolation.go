@@ -12,10 +12,10 @@ const (
 )
 
 // WasIsolated reports whether this active gateway is or was isolated, and does not know yet whether another one has taken
-// over. Meanwhile its host must not keep the address without a process.
+// over. Meanwhile its host must not keep the address without a daemon.
 func (m *Machine) WasIsolated() bool { return m.contact != inContact }
 
-// SetIsolated tells a new machine that the previous process has ended while WasIsolated was true.
+// SetIsolated tells a new machine that the previous daemon has ended while WasIsolated was true.
 func (m *Machine) SetIsolated() { m.contact = isolated }
 
 // SetWitness records whether a node in Config.Gateways is a witness, which never takes over. An unknown node is none.
@@ -33,7 +33,7 @@ func (m *Machine) SetServerReply(now time.Time) {
 }
 
 // updateContact follows an isolation to its end. Only the states of all other gateways show that none has the address: a
-// standby does not know about a successor whose process has died at once.
+// standby does not know about a successor whose daemon has died at once.
 func (m *Machine) updateContact(now time.Time) {
 	seemsIsolated := len(m.peers) == 0 && m.self.Eligibility == Impaired
 	m.hasServerReplied = m.hasServerReplied && seemsIsolated

@@ -76,7 +76,7 @@ func Reach(cfg *configs.Config, address string, timeout time.Duration) error {
 }
 
 // fromSecrets derives a certificate authority (CA) from each secret (HKDF, RFC 5869). The first CA issues the
-// certificate of this process. Certificates of other nodes may be from any of the CAs.
+// certificate of this daemon. Certificates of other nodes may be from any of the CAs.
 func fromSecrets(secrets [][]byte, self string) (Credentials, error) {
 	pool := x509.NewCertPool()
 	var own tls.Certificate

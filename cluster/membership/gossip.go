@@ -37,7 +37,7 @@ const (
 type Node struct {
 	Name           string
 	Alive          bool
-	Process        uint64 // changes when the node restarts
+	Daemon         uint64 // changes when the node restarts
 	Link           string // address for streams, as host:port
 	Role           configs.Role
 	Version        string // version of its program
@@ -94,7 +94,7 @@ func Start(ctx context.Context, cfg *configs.Config, opt Options) (*Gossip, erro
 	}
 	g := &Gossip{cfg: cfg, opt: opt, configHash: cfg.Hash()[:hashLength], nodes: map[string]Node{}}
 	meta := &Meta{
-		Process: rand.Uint64(), Link: opt.Link.String(), Role: string(cfg.Node.Role), Version: opt.Version, ConfigHash: g.configHash,
+		Daemon: rand.Uint64(), Link: opt.Link.String(), Role: string(cfg.Node.Role), Version: opt.Version, ConfigHash: g.configHash,
 	}
 	if cfg.Node.Role == configs.RoleGateway {
 		meta.MaxConnections = uint32(cfg.TableSize())
@@ -227,7 +227,7 @@ func decodeNode(name string, encoded []byte, ownConfigHash string) (Node, error)
 	if _, err := netip.ParseAddrPort(meta.Link); err != nil {
 		return node, fmt.Errorf("address of its link: %w", err)
 	}
-	node.Process = meta.Process
+	node.Daemon = meta.Daemon
 	node.Link = meta.Link
 	node.Role = configs.Role(meta.Role)
 	node.Version = meta.Version

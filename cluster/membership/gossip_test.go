@@ -133,7 +133,7 @@ func TestMetaOfLaterBuild(t *testing.T) {
 
 // FuzzMeta checks that only a node with the address of a link is accepted.
 func FuzzMeta(f *testing.F) {
-	valid, err := proto.Marshal(&Meta{Process: 1, Link: "10.0.0.1:7947", Role: "gateway"})
+	valid, err := proto.Marshal(&Meta{Daemon: 1, Link: "10.0.0.1:7947", Role: "gateway"})
 	if err != nil {
 		f.Fatal(err)
 	}

@@ -129,7 +129,7 @@ func (c *Client) Switchover(ctx context.Context, o SwitchoverOrder) (cluster.Vir
 	return call[cluster.VirtualIP](ctx, c, "switchover", o)
 }
 
-// Reload makes the node continue in a new process with the current configuration.
+// Reload makes the node continue in a new daemon with the current configuration.
 func (c *Client) Reload(ctx context.Context) error {
 	_, err := call[struct{}](ctx, c, "reload", nil)
 	return err

@@ -67,7 +67,7 @@ func checkOwner(r *http.Request) (uid uint32, err error) {
 	return uid, nil
 }
 
-// PeerUID returns the user of the process at the other end of a connection (SO_PEERCRED in unix(7)).
+// PeerUID returns the user of the daemon at the other end of a connection (SO_PEERCRED in unix(7)).
 func PeerUID(conn *net.UnixConn) (uint32, error) {
 	raw, err := conn.SyscallConn()
 	if err != nil {
@@ -159,7 +159,7 @@ func (c *Comparison) Next() ([]capture.Record, error) {
 	var line compareLine
 	switch err := c.lines.Decode(&line); {
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
-		return nil, errors.New("the gateway's process has ended, or this command has read too slowly; repeat the command")
+		return nil, errors.New("the daemon has ended, or this command has read too slowly; repeat the command")
 	case err != nil:
 		return nil, fmt.Errorf("read the captured streams: %w", err)
 	case line.Error != "":

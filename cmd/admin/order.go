@@ -49,7 +49,7 @@ func (s *Server) serveOrder(w http.ResponseWriter, r *http.Request) {
 }
 
 // errClosing is the reason why orders stop waiting when the server closes.
-var errClosing = errors.New("the gateway's process is ending; repeat the command")
+var errClosing = errors.New("the daemon is ending; repeat the command")
 
 // untilClosing returns a context that also ends when the server closes, with the cause errClosing.
 func (s *Server) untilClosing(ctx context.Context) (context.Context, context.CancelFunc) {

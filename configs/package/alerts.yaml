@@ -5,7 +5,7 @@ groups:
       - alert: SttcpDown
         expr: up{job="sttcp"} == 0
         for: 1m
-        annotations: {summary: "The process of {{ $labels.instance }} does not run, or its metrics' port was taken when it started."}
+        annotations: {summary: "The daemon of {{ $labels.instance }} does not run, or its metrics' port was taken when it started."}
       - alert: SttcpUnprotected
         expr: sttcp_service_protected == 0
         for: 1m

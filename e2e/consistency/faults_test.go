@@ -57,7 +57,7 @@ func (c *cluster) kill(h *lab.Host) (repair func() error, err error) {
 	return func() error { return c.restart(h) }, h.KillAll()
 }
 
-// crash kills the process of a gateway.
+// crash kills the daemon of a gateway.
 func crash(g *rig.Gateway) (repair func() error, err error) {
 	return func() error {
 		if g.Running() {

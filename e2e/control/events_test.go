@@ -216,7 +216,7 @@ func changeSettings(_ context.Context, p *place, _ event) error {
 	return errors.Join(p.Lab.Host("haproxy").Sysctl(hardened...), p.Lab.Host("g1").Sysctl(hardened...))
 }
 
-// hangProxies stops HAProxy and the gateway's process for some time.
+// hangProxies stops HAProxy and the daemon for some time.
 func hangProxies(ctx context.Context, p *place, e event) error {
 	err := errors.Join(p.haproxy.Stop(), p.Gateway.Stop(), pause(ctx, e.lasts))
 	return errors.Join(err, p.haproxy.Cont(), p.Gateway.Cont())
@@ -232,7 +232,7 @@ func unplugProxies(ctx context.Context, p *place, e event) error {
 	return errors.Join(unplug(ctx, p, e), repair())
 }
 
-// killProxies kills HAProxy and the gateway's process, kills a server while they are
+// killProxies kills HAProxy and the daemon, kills a server while they are
 // away, and starts them again.
 func killProxies(ctx context.Context, p *place, e event) error {
 	if err := errors.Join(p.haproxy.Kill(), p.Gateway.Crash()); err != nil {

@@ -22,7 +22,7 @@ var ftpServers = []struct{ name, script, check, packages string }{
 	{"pyftpdlib", "pyftpdlib.sh", "command -v curl && /usr/bin/python3 -c 'import pyftpdlib'", "python3-pyftpdlib, curl"},
 }
 
-// TestFTP makes eight clients download and upload files, while servers and the gateway's process
+// TestFTP makes eight clients download and upload files, while servers and the daemon
 // are killed in turn, or a server hangs or is cut off. Each transfer uses a new connection, for which the two servers choose
 // different ports. No transfer may be lost.
 func TestFTP(t *testing.T) {
@@ -65,7 +65,7 @@ func refusesActiveMode(t *testing.T, p *place) {
 	}
 }
 
-// killServerAndGateway kills a server, and then the gateway's process.
+// killServerAndGateway kills a server, and then the daemon.
 func killServerAndGateway(ctx context.Context, p *place, e event) error {
 	return errors.Join(p.Lab.Host(e.victim).KillAll(), pause(ctx, time.Second/2), p.Gateway.Crash(), p.Gateway.Restart())
 }
@@ -93,7 +93,7 @@ func (c *ftpClients) bringBack(ctx context.Context, p *place, host string) error
 	return p.Gateway.WaitUp(ctx)
 }
 
-// killInTurn kills one server, the gateway's process and the other server, each when all
+// killInTurn kills one server, the daemon and the other server, each when all
 // connections would survive that.
 func (c *ftpClients) killInTurn(ctx context.Context, p *place, _ event) error {
 	restart := func(host string) error {

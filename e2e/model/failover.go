@@ -19,12 +19,12 @@ func newFailoverSchedule(seed uint64) schedule {
 }
 
 // failOver sends the command until the data plane has carried it out, like dropPrimary in package proxy. Unlike the real
-// process, it does not check first that the connection is protected.
+// daemon, it does not check first that the connection is protected.
 func (w *world) failOver() {
 	if w.hasFailedOverOnOrder() || w.now > w.failoverAt+proofWait || w.client.ended != 0 {
 		return
 	}
-	if p := w.serving(); !w.isProcessAway() {
+	if p := w.serving(); !w.isDaemonAway() {
 		p.command(commandFailOver, uint8(p.conn.primary))
 	}
 	w.set(&w.ordering, commandEvery)

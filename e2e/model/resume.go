@@ -92,7 +92,7 @@ func (s *schedule) planPoison(r *rand.Rand) {
 	p := s.plan
 	p.poison = &poison{index: r.IntN(len(s.exchanges)), sends: oneOf(r, 0, 10), restart: oneOf[int64](r, 1, 100, 1000)}
 	p.outages = nil
-	s.processAway, s.takeover = span{}, takeover{}
+	s.daemonAway, s.takeover = span{}, takeover{}
 }
 
 // newRequests returns the script of a resume schedule. Each request names its index.
@@ -198,7 +198,7 @@ func (w *world) checkEarlyEnd() {
 	got := c.in.inOrder()
 	isInBody := bytes.Contains(got[bytes.LastIndexByte(got, terminator)+1:], []byte("\r\n\r\n"))
 	isInLastBody := w.plan.endsWithClose && c.message == len(w.exchanges) && isInBody
-	couldKnow := !w.facts.lostTap && !w.wasProcessAway() && w.second == nil && !w.facts.restartedUnseen
+	couldKnow := !w.facts.lostTap && !w.wasDaemonAway() && w.second == nil && !w.facts.restartedUnseen
 	if w.plan.hasOneLeg && isInLastBody && couldKnow {
 		w.violated("R5: the client gets a FIN within a response without a length")
 	}

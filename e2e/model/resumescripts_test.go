@@ -50,7 +50,7 @@ func TestResumeScripts(t *testing.T) {
 	}
 }
 
-// The data plane does not rely on the process for J3.
+// The data plane does not rely on the daemon for J3.
 func TestResumeWaitsForClient(t *testing.T) {
 	for _, clientHasAll := range []bool{false, true} {
 		d := newSoleDrill(t)
@@ -68,8 +68,8 @@ func TestResumeWaitsForClient(t *testing.T) {
 	}
 }
 
-// processMistakes each break a rule of resume in the process. The name begins with the rule whose check must find it.
-var processMistakes = map[string]mutate.Mutation{
+// daemonMistakes each break a rule of resume in the daemon. The name begins with the rule whose check must find it.
+var daemonMistakes = map[string]mutate.Mutation{
 	"R1: each method is safe": {
 		File: "../../proxy/protocol/session/http.go", Old: "case f.requests.IsRepeatable():", New: "case true:",
 	},
@@ -81,10 +81,10 @@ var processMistakes = map[string]mutate.Mutation{
 	},
 }
 
-// TestMistakesOfProcess is TestMistakes for the Go packages. It compiles the model once for each mistake, so without
+// TestMistakesOfDaemon is TestMistakes for the Go packages. It compiles the model once for each mistake, so without
 // STTCP_FULL=1 it only checks that the mistakes still apply.
-func TestMistakesOfProcess(t *testing.T) {
-	for name, m := range processMistakes {
+func TestMistakesOfDaemon(t *testing.T) {
+	for name, m := range daemonMistakes {
 		t.Run(name, func(t *testing.T) {
 			out, hasRun := m.Test(t, "^TestResumes$")
 			rule, _, _ := strings.Cut(name, " ")

@@ -227,7 +227,7 @@ func (w *world) forward(p *packet) {
 }
 
 func (w *world) describe(p *packet) string {
-	names := [...]string{"s0", "s1", "client", "process", "plane"}
+	names := [...]string{"s0", "s1", "client", "daemon", "plane"}
 	text := names[p.from] + " > " + names[p.to] + ": "
 	if p.forged {
 		text = "forged " + text

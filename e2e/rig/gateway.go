@@ -20,7 +20,7 @@ import (
 	"sttcp/e2e/lab"
 )
 
-// Gateway is a gateway process in a host. It may have ended.
+// Gateway is a daemon in a host. It may have ended.
 type Gateway struct {
 	*lab.Process
 	File  string // its configuration
@@ -59,7 +59,7 @@ func (g *Gateway) Restart() error {
 	return err
 }
 
-// Crash kills the gateway's process, but not the child process that holds the listening sockets.
+// Crash kills the daemon, but not the child process that holds the listening sockets.
 func (g *Gateway) Crash() error {
 	err := g.Signal(unix.SIGKILL)
 	_ = g.Wait(context.Background()) // it was killed

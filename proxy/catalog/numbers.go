@@ -15,7 +15,7 @@ import (
 )
 
 // numbers contains the numbers of services and servers in the data plane's tables. They are stored on disk, so that
-// the next process knows to which service an existing connection belongs.
+// the next daemon knows to which service an existing connection belongs.
 type numbers struct {
 	Services map[string]uint16 `json:"services"` // key: name of the service, or directKey
 	Servers  map[string]uint16 `json:"servers"`  // key: name of the service, and address and port of the server
@@ -70,7 +70,7 @@ type Table interface {
 func Number(services []*Service, table Table, path string, log *slog.Logger) error {
 	was, err := readNumbers(path)
 	if err != nil {
-		log.Error("connections of the former process are not known by service", "error", err)
+		log.Error("connections of the former daemon are not known by service", "error", err)
 	}
 	var names, keys []string
 	for _, s := range services {
@@ -105,7 +105,7 @@ func Number(services []*Service, table Table, path string, log *slog.Logger) err
 	return nil
 }
 
-// setOrigins compares a service's servers with those of the former process.
+// setOrigins compares a service's servers with those of the former daemon.
 func (s *Service) setOrigins(was numbers) {
 	isKept := func(server Server) bool {
 		_, isKnown := was.Servers[s.key(server)]

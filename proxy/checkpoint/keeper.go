@@ -1,4 +1,4 @@
-// Package checkpoint carries the sessions of connections to other gateways and to the next process.
+// Package checkpoint carries the sessions of connections to other gateways and to the next daemon.
 //
 // A session is in one of two places. While this gateway serves its service, the joiner follows it (package join).
 // Otherwise the Keeper has its last checkpoint, which it does not read. Checkpoints contain passwords, so the caller must
@@ -216,7 +216,7 @@ func (k *Keeper) Export(services []uint16, yield func(batch []byte) bool) {
 	w.flush()
 }
 
-// All returns batches with the sessions of all services, served or not, for Apply in the next process.
+// All returns batches with the sessions of all services, served or not, for Apply in the next daemon.
 func (k *Keeper) All() (batches [][]byte) {
 	k.mu.Lock()
 	defer k.mu.Unlock()

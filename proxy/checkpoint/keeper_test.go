@@ -175,7 +175,7 @@ func TestOldCheckpointShowsGap(t *testing.T) {
 	standby.wantObstacle(2, "missed")
 }
 
-// A journal that is longer than a batch goes to a standby, to its next process, to that one's joiner, and back to its keeper.
+// A journal that is longer than a batch goes to a standby, to its next daemon, to that one's joiner, and back to its keeper.
 func TestLongJournalStaysExact(t *testing.T) {
 	active, standby := newPair(t)
 	active.exchange(1, strings.Repeat("0123456789", replica.MaxBatchSize/8))

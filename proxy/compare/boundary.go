@@ -60,7 +60,7 @@ func (b *boundaries) begin(rules *Rules, first *conn.View) {
 	}
 }
 
-// dropFramer records that bytes have passed which the process cannot place. The client's turns stay boundaries.
+// dropFramer records that bytes have passed which the daemon cannot place. The client's turns stay boundaries.
 func (b *boundaries) dropFramer() {
 	if b.kind == configs.BoundaryHTTP {
 		b.kind = configs.BoundaryNone
@@ -132,7 +132,7 @@ func (b *boundaries) noteTurn(v *conn.View) {
 	}
 }
 
-// noteProven passes proven bytes to the framer: data, or the number of bytes that the process has not seen.
+// noteProven passes proven bytes to the framer: data, or the number of bytes that the daemon has not seen.
 func (b *boundaries) noteProven(data []byte, unseen int) {
 	if b.kind != configs.BoundaryHTTP {
 		return

@@ -1,6 +1,6 @@
-// Package compare is the process's part of the proof that two servers have sent the same bytes.
+// Package compare is the daemon's part of the proof that two servers have sent the same bytes.
 //
-// The data plane compares both streams by their digests (proxy/bpf/core/proof.h). It needs the process in three cases:
+// The data plane compares both streams by their digests (proxy/bpf/core/proof.h). It needs the daemon in three cases:
 //
 //   - The digests differ. A Conn compares its copies of the bytes under the service's masks.
 //   - The answers differ. A Conn looks for the next boundary, from which the proof can begin anew.

@@ -8,13 +8,13 @@ import (
 
 // This file helps a client that has lost bytes of a source which is gone; see is_stranded in proxy/bpf/core/proof.h.
 
-// keptEvery is how often the data plane learns that the process still has the bytes. It is less than any lag.limit.
+// keptEvery is how often the data plane learns that the daemon still has the bytes. It is less than any lag.limit.
 const keptEvery = 50 * time.Millisecond
 
 // rescue keeps the twin's bytes that the client lacks, so that the twin can go on and complete the proof.
 type rescue struct {
 	*Backlog
-	kept   uint32    // the data plane knows that the process has the bytes before this number
+	kept   uint32    // the data plane knows that the daemon has the bytes before this number
 	keptAt time.Time // when it was told so last
 }
 
@@ -54,7 +54,7 @@ func (c *Conn) endRescue() {
 	}
 }
 
-// continueRescue tells the data plane which bytes the process has, and sends the client the proven ones.
+// continueRescue tells the data plane which bytes the daemon has, and sends the client the proven ones.
 func (c *Conn) continueRescue(now time.Time, r *Result) {
 	v, rescue := &c.view, c.rescue
 	isOver := rescue.Len() == 0 || !conn.Before(v.Acked, v.Delivered) || rescue.IsAbandoned(now)

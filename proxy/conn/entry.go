@@ -23,7 +23,7 @@ func (e *RawEntry) Differs() bool { return e.Conn.Proof.State != ProofEqual }
 // IsUncompared reports whether the answers count as different only because the gateway has missed a comparison.
 func (e *RawEntry) IsUncompared() bool { return e.Differs() && e.Conn.Proof.Uncompared != 0 }
 
-// AwaitsVerdict reports whether the client has bytes that the process has yet to compare under the masks.
+// AwaitsVerdict reports whether the client has bytes that the daemon has yet to compare under the masks.
 func (e *RawEntry) AwaitsVerdict() bool {
 	return e.Conn.Proof.State == ProofDisputed && e.Conn.Proof.IsOwed != 0
 }

@@ -22,7 +22,7 @@ type PortCheck struct {
 }
 
 // Lost reports that a connection has lost a leg. On a stateful service, the client then waits until the server's state
-// is ServerOut, the process sends CommandPortOpen, or the server continues. Until then the data plane repeats the report.
+// is ServerOut, the daemon sends CommandPortOpen, or the server continues. Until then the data plane repeats the report.
 type Lost struct {
 	ID
 	Service uint16

@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// Packet is a packet of an FTP control connection that the process may have to rewrite. The data plane does not
+// Packet is a packet of an FTP control connection that the daemon may have to rewrite. The data plane does not
 // forward it. Unless the daemon forwards it, the sender retransmits it.
 type Packet struct {
 	ID

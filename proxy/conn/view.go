@@ -30,7 +30,7 @@ type View struct {
 	Proving    bool  // the data plane still digests both streams
 	GateClosed bool
 	Tainted    bool // the client has bytes that the twin has sent differently, or may have
-	Uncompared bool // answers after Same have passed while no process applied masks, or a verdict has said so
+	Uncompared bool // answers after Same have passed while no daemon applied masks, or a verdict has said so
 	TakenOver  bool
 
 	From   int    // the sender of the step's segment
@@ -40,7 +40,7 @@ type View struct {
 	Data   []byte // a part of its payload, or nothing
 	Urgent uint16 // its urgent pointer, relative to Seq; 0: none
 
-	ForStranded bool // Data is the twin's, and the client may need it from the process
+	ForStranded bool // Data is the twin's, and the client may need it from the daemon
 }
 
 // View decodes an event of the kind EventView from the parts that follow it. The result refers to payload.

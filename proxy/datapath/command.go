@@ -59,7 +59,7 @@ func (d *Datapath) Release(id conn.ID, r conn.Release) error {
 	return nil
 }
 
-// injected is a segment that the process passes to the data plane.
+// injected is a segment that the daemon passes to the data plane.
 type injected struct {
 	seq, ack uint32
 	data     []byte

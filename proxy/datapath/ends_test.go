@@ -13,7 +13,7 @@ import (
 	"sttcp/proxy/conn"
 )
 
-// The data plane reports each closed connection to the process exactly once, with the reason.
+// The data plane reports each closed connection to the daemon exactly once, with the reason.
 func TestEnds(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)

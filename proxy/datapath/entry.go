@@ -32,13 +32,13 @@ func (e *planeEntry) hasFlow(end int) bool {
 	return to.Dport != 0 && (SourceMode(e.Source) == SourceClient || conn.BigEndian(to.Sport) < privileged)
 }
 
-// processLock is the value of an entry's lock while the process holds it. The data plane uses 1.
-const processLock = 2
+// daemonLock is the value of an entry's lock while the daemon holds it. The data plane uses 1.
+const daemonLock = 2
 
 // lock locks an entry against the data plane. It fails if the data plane does not unlock the entry in time.
 func (e *planeEntry) lock() bool {
 	for range 1000 {
-		if atomic.CompareAndSwapUint32(&e.Lock, 0, processLock) {
+		if atomic.CompareAndSwapUint32(&e.Lock, 0, daemonLock) {
 			return true
 		}
 		runtime.Gosched()
@@ -47,7 +47,7 @@ func (e *planeEntry) lock() bool {
 }
 
 // read returns a consistent copy of an entry: two equal ones, between which the entry was not locked. It does not
-// take the lock, because the connection would stop if the process were suspended or killed meanwhile.
+// take the lock, because the connection would stop if the daemon were suspended or killed meanwhile.
 func (e *planeEntry) read() planeEntry {
 	for {
 		first := *e

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// The process must not see an entry that the data plane has rewritten only in part.
+// The daemon must not see an entry that the data plane has rewritten only in part.
 func TestReadIsConsistent(t *testing.T) {
 	e := &newLab(t, true).open(t, nil).table.entries[0]
 	var writer sync.WaitGroup

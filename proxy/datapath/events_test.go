@@ -58,8 +58,8 @@ func TestWakeUpEndsWait(t *testing.T) {
 	}
 }
 
-// No connection waits for the event about an end, so it wakes only a process that does not poll.
-func TestEventWakesSleepingProcess(t *testing.T) {
+// No connection waits for the event about an end, so it wakes only a daemon that does not poll.
+func TestEventWakesSleepingDaemon(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
 	d := l.open(t, nil)
@@ -80,12 +80,12 @@ func TestEventWakesSleepingProcess(t *testing.T) {
 			t.Error(err)
 		}
 	case <-time.After(30 * time.Second):
-		t.Error("the event has not woken the process")
+		t.Error("the event has not woken the daemon")
 	}
 }
 
 // A new connection on one leg causes no event, but the other gateways must get it at once.
-func TestChangeWakesSleepingProcess(t *testing.T) {
+func TestChangeWakesSleepingDaemon(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
 	d := l.load(t, Config{Dir: pinDir(t), Connections: 64, Replicates: true})
@@ -99,7 +99,7 @@ func TestChangeWakesSleepingProcess(t *testing.T) {
 	select {
 	case <-woken:
 	case <-time.After(patience):
-		t.Error("the change has not woken the process")
+		t.Error("the change has not woken the daemon")
 	}
 }
 

@@ -8,7 +8,7 @@ import (
 	"sttcp/proxy/conn"
 )
 
-// This file is the process's side of flows.h, which explains the structure.
+// This file is the daemon's side of flows.h, which explains the structure.
 
 const (
 	bucketCells = len(planeFlowBucket{}.Cell)

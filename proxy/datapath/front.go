@@ -19,7 +19,7 @@ const ErrorMark = uint32(planeConstantC_ERROR_MARK)
 
 const loopbackIndex = int(planeConstantC_LOOPBACK)
 
-// Tickets returns a new file for ticket.Open. The caller closes it. The tickets outlive the process and an upgrade.
+// Tickets returns a new file for ticket.Open. The caller closes it. The tickets outlive the daemon and an upgrade.
 func (d *Datapath) Tickets() (*os.File, error) { return fileOf(d.objs.Tickets, "tickets") }
 
 // fileOf returns a new file for one of the data plane's maps.

@@ -37,7 +37,7 @@ func (book *serviceBook) setMaxConns(s *Service) {
 	}
 }
 
-// recount updates the data plane's counts for some slots of word i of the bitmaps, whose entries the process may have written.
+// recount updates the data plane's counts for some slots of word i of the bitmaps, whose entries the daemon may have written.
 func recount(program *ebpf.Program, i int, slots uint64) error {
 	if program == nil {
 		return nil // a table without a kernel, in tests

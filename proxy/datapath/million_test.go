@@ -53,7 +53,7 @@ func newSynthetic(t *testing.T, connections int) *synthetic {
 	return s
 }
 
-// load opens the data plane as a new process would.
+// load opens the data plane as a new daemon would.
 func (s *synthetic) load(cfg Config) {
 	s.t.Helper()
 	s.host.do(s.t, func() (err error) {
@@ -267,7 +267,7 @@ func (s *synthetic) takeover() error {
 }
 
 // TestMillion compares a full table with one of a thousand connections. Only with STTCP_FULL=1 does it have a million, and
-// judge the times and the process's memory.
+// judge the times and the daemon's memory.
 func TestMillion(t *testing.T) {
 	const few = 1000
 	many, rounds, isFull := 5000, 1, labtest.Full()
@@ -288,7 +288,7 @@ func TestMillion(t *testing.T) {
 	if isFull {
 		inProcess = (processMemory(t)-before)/many - 8 // sent and answers are the test's
 	}
-	t.Logf("a connection takes %d bytes in the kernel, and %d in the process", inKernel, inProcess)
+	t.Logf("a connection takes %d bytes in the kernel, and %d in the daemon", inKernel, inProcess)
 	if inKernel+inProcess > BytesPerConnection {
 		t.Errorf("a connection takes more than %d bytes", BytesPerConnection)
 	}

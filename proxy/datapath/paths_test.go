@@ -86,7 +86,7 @@ func (l *pathLab) narrowToClient(t *testing.T)  { l.narrowRoute(t, l.client, "et
 func (l *pathLab) narrowToPrimary(t *testing.T) { l.narrowRoute(t, l.server[0], "eth1", 2, 11) }
 func (l *pathLab) narrowToBackup(t *testing.T)  { l.narrowRoute(t, l.server[1], "eth1", 2, 12) }
 
-// unlockedRoute is like narrowToClient, for a route whose MTU only the process can read.
+// unlockedRoute is like narrowToClient, for a route whose MTU only the daemon can read.
 func (l *pathLab) unlockedRoute(t *testing.T) {
 	t.Helper()
 	setRoutes(t, l.plane, map[netip.Prefix]Route{

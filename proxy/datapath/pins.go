@@ -16,7 +16,7 @@ import (
 // pinStore is the directory on a bpffs in which the maps remain while no daemon runs.
 type pinStore string
 
-// pinned returns the maps that remain in the kernel when the process ends, by name.
+// pinned returns the maps that remain in the kernel when the daemon ends, by name.
 func pinned(m *planeMaps) map[string]*ebpf.Map {
 	return map[string]*ebpf.Map{
 		planeMapAddresses: m.Addresses, planeMapAdmitted: m.Admitted, planeMapCounters: m.Counters, planeMapDestinations: m.Destinations,
@@ -38,7 +38,7 @@ func pinned(m *planeMaps) map[string]*ebpf.Map {
 		planeMapClients:        m.Clients,
 		planeMapBitmaps:        m.Bitmaps,
 		planeMapSummaries:      m.Summaries,
-		planeMapEvents:         m.Events, // contains packets that the former process has not handled yet
+		planeMapEvents:         m.Events, // contains packets that the former daemon has not handled yet
 	}
 }
 
@@ -52,7 +52,7 @@ type description struct {
 	Table  string // see Datapath.Table; an upgrade keeps it, because the new table has all connections
 	Layout layout
 
-	Connections int // Config.Connections of the last process
+	Connections int // Config.Connections of the last daemon
 	FlowKey     flowKey
 }
 
@@ -108,7 +108,7 @@ func (pins pinStore) prepare(all *planeMaps, have map[string]*ebpf.Map, now desc
 	return m.Pin(pins.nextPin(descriptionMap))
 }
 
-// finish completes what prepare has begun, also in a process that was killed. It removes an incomplete set.
+// finish completes what prepare has begun, also in a daemon that was killed. It removes an incomplete set.
 func (pins pinStore) finish() error {
 	_, incomplete := os.Stat(pins.nextPin(descriptionMap))
 	finish := func(name string) (err error) {

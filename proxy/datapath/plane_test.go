@@ -163,7 +163,7 @@ func (l *lab) handle(t *testing.T, d *Datapath, h Handler) {
 	})
 }
 
-// The process gets a copy of the answer that comes first. It needs none of the other one if that is equal.
+// The daemon gets a copy of the answer that comes first. It needs none of the other one if that is equal.
 func TestAnswersAreCopied(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
@@ -266,7 +266,7 @@ func TestTransfer(t *testing.T) {
 	})
 }
 
-func TestGoesOnWithoutProcess(t *testing.T) {
+func TestGoesOnWithoutDaemon(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
 	dir := pinDir(t)
@@ -275,7 +275,7 @@ func TestGoesOnWithoutProcess(t *testing.T) {
 	l.admit(t, d)
 	l.echo(t)
 	c := l.client.dial(t, netip.AddrPortFrom(vip4, port))
-	echo(t, c, "with the process")
+	echo(t, c, "with the daemon")
 	if err := d.Close(); err != nil {
 		t.Fatal(err)
 	}

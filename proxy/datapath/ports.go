@@ -62,7 +62,7 @@ func (book *portBook) pin(a netip.Addr) string {
 	return book.pinPrefix + hex.EncodeToString(a.AsSlice())
 }
 
-// openPorts opens the banks that former processes have made for the map `banks`.
+// openPorts opens the banks that former daemons have made for the map `banks`.
 func openPorts(cfg *Config, objs *planeMaps, spec *ebpf.CollectionSpec) (*portBook, error) {
 	info, err := objs.Banks.Info()
 	if err != nil {
@@ -91,7 +91,7 @@ func openPorts(cfg *Config, objs *planeMaps, spec *ebpf.CollectionSpec) (*portBo
 }
 
 // unpinOtherBanks removes the pins of banks that the data plane does not use: those of a former map `banks`, and one that a
-// killed process was just adding or removing.
+// killed daemon was just adding or removing.
 func (book *portBook) unpinOtherBanks() error {
 	isUsed := map[string]bool{}
 	for a := range book.banks {
@@ -155,7 +155,7 @@ func (book *portBook) makeBank(a netip.Addr) (*bank, error) {
 	return viewBank(m)
 }
 
-// dropUnusedBanks removes the banks that nothing has needed for bankKeptFor. The next process frees their memory.
+// dropUnusedBanks removes the banks that nothing has needed for bankKeptFor. The next daemon frees their memory.
 func (book *portBook) dropUnusedBanks(now time.Time) error {
 	book.mu.Lock()
 	defer book.mu.Unlock()
@@ -329,7 +329,7 @@ func (book *portBook) claim(slot uint32, e *planeEntry) {
 	}
 }
 
-// release frees the ports of a connection that the process is about to close or to overwrite.
+// release frees the ports of a connection that the daemon is about to close or to overwrite.
 func (book *portBook) release(slot uint32, e *planeEntry) {
 	for _, p := range book.portsOf(e) {
 		if atomic.LoadUint32(p.owner()) == slot+1 {

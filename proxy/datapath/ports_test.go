@@ -62,7 +62,7 @@ func entryOfClient(t *testing.T, d *Datapath, c net.Conn) planeEntry {
 
 func livingPorts(d *Datapath, source netip.Addr) uint32 { return d.ports.banks[source].LivingCount }
 
-// Each source address adds its ports, also if the next process adds it. A full address keeps no other virtual IP's clients
+// Each source address adds its ports, also if the next daemon adds it. A full address keeps no other virtual IP's clients
 // out, and the data plane finds the one port that becomes free.
 func TestSourceAddressesAddPorts(t *testing.T) {
 	t.Parallel()

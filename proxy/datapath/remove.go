@@ -22,8 +22,8 @@ func (d *Datapath) Remove() error {
 	return nil
 }
 
-// Remove removes the data plane that a former process of any version has left, and describes each removed object. dir is that
-// process's Config.Dir. A directory without the data plane's pins stays.
+// Remove removes the data plane that a former daemon of any version has left, and describes each removed object. dir is that
+// daemon's Config.Dir. A directory without the data plane's pins stays.
 func Remove(dir string) (removed []string, err error) {
 	removed, err = removeFromLinks(&netlink.Handle{})
 	pins, pinErr := listPins(dir)

@@ -62,7 +62,7 @@ func TestResume(t *testing.T) {
 	})
 }
 
-// tapCounter adds up the bytes of answers that the process gets, and passes the sum on at the end of each connection.
+// tapCounter adds up the bytes of answers that the daemon gets, and passes the sum on at the end of each connection.
 type tapCounter struct {
 	joinHandler
 	copied int
@@ -80,8 +80,8 @@ func (h *tapCounter) Ended(conn.Ended) {
 	h.copied = 0
 }
 
-// The process gets no body whose length the head announces. If the head also announces the end of the connection, the
-// server's FIN passes. This process would never release it.
+// The daemon gets no body whose length the head announces. If the head also announces the end of the connection, the
+// server's FIN passes. This daemon would never release it.
 func TestOutline(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
@@ -128,7 +128,7 @@ func TestOutline(t *testing.T) {
 				want += len(each.rest)
 			}
 			if copied := <-counter.ends; copied != want {
-				t.Errorf("the process gets %d bytes, want %d", copied, want)
+				t.Errorf("the daemon gets %d bytes, want %d", copied, want)
 			}
 		})
 	}

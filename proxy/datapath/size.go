@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// BytesPerConnection is the most memory that a slot of the table takes, in the kernel and in the process together.
+// BytesPerConnection is the most memory that a slot of the table takes, in the kernel and in the daemon together.
 const BytesPerConnection = 1024
 
 // sizesFor returns the number of values in each map that grows with the table, by name.
@@ -51,7 +51,7 @@ func (e *planeEntry) isNeeded() bool {
 // Slots returns the size of the table. It is larger than Config.Connections until a table has shrunk.
 func (d *Datapath) Slots() int { return len(d.table.entries) }
 
-// withValues maps the values of an array into the process while f runs. T must be their type.
+// withValues maps the values of an array into the daemon while f runs. T must be their type.
 func withValues[T any](m *ebpf.Map, f func(values []T) error) error {
 	b, err := memory(m)
 	if err != nil {
@@ -65,7 +65,7 @@ func valuesIn[T any](b []byte) []T {
 	return unsafe.Slice((*T)(unsafe.Pointer(unsafe.SliceData(b))), uintptr(len(b))/unsafe.Sizeof(*new(T)))
 }
 
-// outsideHeap returns n values that remain until the process ends. T must contain no pointer. On the heap, a large array
+// outsideHeap returns n values that remain until the daemon ends. T must contain no pointer. On the heap, a large array
 // would let several times its size in garbage pile up.
 func outsideHeap[T any](n int) []T {
 	size := n * int(unsafe.Sizeof(*new(T)))
@@ -74,7 +74,7 @@ func outsideHeap[T any](n int) []T {
 	}
 	b, err := unix.Mmap(-1, 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS)
 	if err != nil {
-		return make([]T, n) // it works as well, or ends the process as any lack of memory does
+		return make([]T, n) // it works as well, or ends the daemon as any lack of memory does
 	}
 	return valuesIn[T](b)
 }

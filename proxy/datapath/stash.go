@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The stash is a pinned array in which a process leaves batches for the next one. They contain passwords, so they must
+// The stash is a pinned array in which a daemon leaves batches for the next one. They contain passwords, so they must
 // not reach a disk: the kernel never swaps a map's memory. Each batch follows its length, and the length 0 ends them.
 const (
 	stashMap    = "stash"
@@ -19,7 +19,7 @@ const (
 	stashLength = 4    // bytes of a batch's length
 )
 
-// Stash leaves batches, none of them empty, for Unstash in the next process. Remove removes them.
+// Stash leaves batches, none of them empty, for Unstash in the next daemon. Remove removes them.
 func (d *Datapath) Stash(batches [][]byte) error {
 	if len(batches) == 0 {
 		return nil
@@ -54,7 +54,7 @@ func (pins pinStore) stash(batches [][]byte) error {
 	return m.Pin(pins.pin(stashMap))
 }
 
-// Unstash passes the batches that the former process has left to apply, and erases them. A batch is valid until apply
+// Unstash passes the batches that the former daemon has left to apply, and erases them. A batch is valid until apply
 // returns. The error joins those of apply.
 func (d *Datapath) Unstash(apply func(batch []byte) error) error {
 	if err := d.pins.unstash(apply); err != nil && !errors.Is(err, fs.ErrNotExist) {

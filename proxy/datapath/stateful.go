@@ -12,7 +12,7 @@ import (
 const settle = time.Second
 
 // Active returns the server whose answers the clients of a stateful service get, or NoServer. The data plane keeps
-// this state while no process runs. It changes it to NoServer if the active server may have lost data.
+// this state while no daemon runs. It changes it to NoServer if the active server may have lost data.
 func (d *Datapath) Active(service uint16) uint16 {
 	if service > maxID || d.table.globals.Silence[service].Slot != 0 {
 		return NoServer
@@ -37,7 +37,7 @@ func (d *Datapath) SetFrozen(service uint16, frozen bool) error {
 }
 
 // SetGate opens the gate of a stateful service, because its backup is doubtful on disk, or closes it again. The
-// setting survives the process. It returns the former one.
+// setting survives the daemon. It returns the former one.
 func (d *Datapath) SetGate(service uint16, open bool) (wasOpen bool) {
 	c := &d.table.globals.Comparison[service&maxID]
 	wasOpen = c.GateOpen != 0
@@ -50,7 +50,7 @@ func (d *Datapath) Table() string { return d.name }
 
 // Missed returns the number of closed connections on which a stateful server has not acknowledged data of the
 // client that the other server has. settling is the number of connections that have ended less than a second
-// ago and may still become such ones. The data plane also counts while no process runs.
+// ago and may still become such ones. The data plane also counts while no daemon runs.
 func (d *Datapath) Missed(server uint16) (missed, settling int) {
 	if server > maxServerID {
 		return 0, 0

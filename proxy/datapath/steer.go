@@ -15,7 +15,7 @@ import (
 )
 
 // Steer assigns the SYNs to all services to these listening sockets, one for each IP version. Those of services with a front
-// go to frontListeners. It ends when all processes have closed the sockets, or when Remove is called. Call it in the
+// go to frontListeners. It ends when all daemons have closed the sockets, or when Remove is called. Call it in the
 // gateway's network namespace.
 func (d *Datapath) Steer(listeners, frontListeners []int) error {
 	if err := errors.Join(putListeners(d.objs.Listeners, listeners), putListeners(d.objs.FrontListeners, frontListeners)); err != nil {
@@ -42,7 +42,7 @@ func putListeners(m *ebpf.Map, listeners []int) error {
 }
 
 // attachSteer attaches the data plane's program `steer` to the network namespace. It removes the attachment of a
-// former process, which may be to another namespace if the gateway runs in a container.
+// former daemon, which may be to another namespace if the gateway runs in a container.
 func (d *Datapath) attachSteer() error {
 	ns, err := os.Open("/proc/thread-self/ns/net")
 	if err != nil {

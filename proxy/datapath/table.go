@@ -49,10 +49,10 @@ func (t *table) repair() {
 	t.marks.clearFullMarks()
 }
 
-// unlockAll unlocks the entries that a killed process has left locked.
+// unlockAll unlocks the entries that a killed daemon has left locked.
 func (t *table) unlockAll() {
 	for i := range t.entries {
-		if e := &t.entries[i]; atomic.LoadUint32(&e.Lock) == processLock {
+		if e := &t.entries[i]; atomic.LoadUint32(&e.Lock) == daemonLock {
 			e.unlock()
 		}
 	}
@@ -68,7 +68,7 @@ func (t *table) touchAll() {
 	}
 }
 
-// noteWritten updates a slot's bits after the process has changed its entry, as note_slot in slots.h does for the data plane.
+// noteWritten updates a slot's bits after the daemon has changed its entry, as note_slot in slots.h does for the data plane.
 func (t *table) noteWritten(slot uint32) {
 	t.marks.setLiving(slot, t.entries[slot].isLiving())
 	t.marks.touch(slot)
@@ -111,8 +111,8 @@ func (t *table) withoutEvicted(c conn.Conn) conn.Conn {
 	return c
 }
 
-// view maps the memory of an eBPF array into the process. T must have the size of the array's values, a multiple
-// of 8. The mapping remains until the process ends, because other goroutines may still read it after Close.
+// view maps the memory of an eBPF array into the daemon. T must have the size of the array's values, a multiple
+// of 8. The mapping remains until the daemon ends, because other goroutines may still read it after Close.
 func view[T any](m *ebpf.Map) ([]T, error) {
 	var t T
 	if uintptr(m.ValueSize()) != unsafe.Sizeof(t) {

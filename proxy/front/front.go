@@ -4,7 +4,7 @@
 // without privileges, ends the encryption, and the servers' answers are compared in the clear. The packages in this
 // folder are:
 //
-//	supervisor  starts and watches the workers; it runs in the gateway's process
+//	supervisor  starts and watches the workers; it runs in the daemon
 //	control     the messages between the supervisor and a worker
 //	keys        reads and checks certificates and keys
 //	worker      accepts clients, bounds them, and passes each one to a Handler

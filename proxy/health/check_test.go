@@ -132,7 +132,7 @@ func TestLeavesNothing(t *testing.T) {
 		}
 		c.Close()
 	}
-	if seen > 10 || calls != 20 { // the kernel completes a handshake if this process is slow
+	if seen > 10 || calls != 20 { // the kernel completes a handshake if this daemon is slow
 		t.Errorf("the server saw %d of 20 checks; control was called %d times", seen, calls)
 	}
 }

@@ -8,7 +8,7 @@
 // failed ones. CheckNow requests an additional check at once. It does not count towards Rise and Fall, because
 // these stand for a duration. If nothing is known about a server, its first check decides.
 //
-// A check can also fail because this process got no CPU time, or because the host lacks resources. Such a result is
+// A check can also fail because this daemon got no CPU time, or because the host lacks resources. Such a result is
 // not reported, and the check is repeated.
 package health
 
@@ -102,7 +102,7 @@ func (c *Checker) CheckNow(server int) {
 }
 
 const (
-	maxExcused = 3                     // maximum number of consecutive failures that are ignored because this process was too slow
+	maxExcused = 3                     // maximum number of consecutive failures that are ignored because this daemon was too slow
 	slack      = 50 * time.Millisecond // a failed check that took longer than Config.Timeout by more than this was too slow
 	spacing    = 25 * time.Millisecond // minimum interval between two checks
 )

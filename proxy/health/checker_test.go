@@ -83,7 +83,7 @@ func TestSchedule(t *testing.T) {
 }
 
 // TestOwnFaults checks that two kinds of failures are not reported: those for which this host lacks resources,
-// and the first three while this process is too slow.
+// and the first three while this daemon is too slow.
 func TestOwnFaults(t *testing.T) {
 	_, results := play(t, time.Second, func(_ context.Context, n int) error {
 		if n < 10 {

@@ -26,7 +26,7 @@ type serverState struct {
 	// confirmed is the beginning of the last check whose result agreed with the server's state, or zero.
 	confirmed     time.Time
 	takenOverAt   time.Time // checks that began earlier came from another address, and do not count
-	isKnown       bool      // this process has checked the server, or continues the checks of a former one
+	isKnown       bool      // this daemon has checked the server, or continues the checks of a former one
 	isUpElsewhere bool      // see SetUpElsewhere
 	isSilent      bool      // the last check on the legs' path got no reply
 }
@@ -111,7 +111,7 @@ func (m *Monitor) IsConfirmed(server int, since time.Time) (isConfirmed bool) {
 	return isConfirmed
 }
 
-// KnowsAll reports whether each server has had its first check, by this process or a former one, and Report has got
+// KnowsAll reports whether each server has had its first check, by this daemon or a former one, and Report has got
 // what follows from it.
 func (m *Monitor) KnowsAll() bool {
 	knowsAll := true

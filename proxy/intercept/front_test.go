@@ -92,7 +92,7 @@ func TestFront(t *testing.T) {
 	}
 }
 
-// The next process gets the same front listeners, with the clients that wait there. It replaces the holder of a build that
+// The next daemon gets the same front listeners, with the clients that wait there. It replaces the holder of a build that
 // had none.
 func TestHolderKeepsFrontListeners(t *testing.T) {
 	l, filter := newLab(t), newCounter(t)

@@ -17,7 +17,7 @@ import (
 )
 
 // The holder is a child process of the gateway that keeps the listening sockets open. So
-// new connections are admitted while no gateway process runs. The next gateway process gets the sockets from
+// new connections are admitted while no daemon runs. The next daemon gets the sockets from
 // the holder by a Unix socket.
 
 // HoldCommand is the command-line argument of the holder. A program that gets it must call Hold.
@@ -26,14 +26,14 @@ const HoldCommand = "hold-listeners"
 // firstInherited is the file descriptor of the holder's Unix socket. The listening sockets have the next numbers.
 const firstInherited = 3
 
-// holderTimeout limits how long a gateway process waits for the holder. A holder that has just been started on a
+// holderTimeout limits how long a daemon waits for the holder. A holder that has just been started on a
 // busy host needs a while.
 const holderTimeout = 5 * time.Second
 
 // end is the message that ends the holder.
 var end = []byte("end")
 
-// Hold runs the holder. It returns when a gateway process has called Remove. Unless alongside is nil, Hold starts it
+// Hold runs the holder. It returns when a daemon has called Remove. Unless alongside is nil, Hold starts it
 // in a goroutine, with the directory of the holder's Unix socket.
 func Hold(alongside func(dir string)) error {
 	listeners := inherited()
@@ -58,7 +58,7 @@ func Hold(alongside func(dir string)) error {
 		if err != nil {
 			return fmt.Errorf("hold listeners: %w", err)
 		}
-		go func() { // a process that is stopped with its connection open must not delay the next one
+		go func() { // a daemon that is stopped with its connection open must not delay the next one
 			if sendListeners(c, listeners) {
 				_ = unixListener.Close()
 			}
@@ -88,7 +88,7 @@ func inherited() (listeners []int) {
 	return listeners
 }
 
-// sendListeners sends the listening sockets to a gateway process. It returns true if that process replies `end`.
+// sendListeners sends the listening sockets to a daemon. It returns true if that daemon replies `end`.
 func sendListeners(c *net.UnixConn, listeners []int) (ended bool) {
 	defer c.Close()
 	if _, _, err := c.WriteMsgUnix([]byte{0}, unix.UnixRights(listeners...), nil); err != nil {
@@ -160,7 +160,7 @@ func isNoHolder(err error) bool {
 	return errors.Is(err, os.ErrNotExist) || errors.Is(err, unix.ECONNREFUSED)
 }
 
-// Hold starts a holder with this process's listening sockets, unless there is one already, or Withdraw was called.
+// Hold starts a holder with this daemon's listening sockets, unless there is one already, or Withdraw was called.
 func (in *Interceptor) Hold() error {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -184,7 +184,7 @@ func (in *Interceptor) Hold() error {
 	cmd := exec.Command("/proc/self/exe", HoldCommand)
 	cmd.Args[0] = "sttcp"
 	cmd.ExtraFiles = []*os.File{socket}
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // so that signals to this process's group do not end the holder
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // so that signals to this daemon's group do not end the holder
 	for _, listener := range slices.Concat(in.listeners, in.frontListeners) {
 		fd, err := unix.FcntlInt(uintptr(listener), unix.F_DUPFD_CLOEXEC, 0)
 		if err != nil {
@@ -197,6 +197,6 @@ func (in *Interceptor) Hold() error {
 	if err := cmd.Start(); err != nil {
 		return fmt.Errorf("start the holder of listeners: %w", err)
 	}
-	go cmd.Wait() //nolint:errcheck // the holder ends after this process, or when Remove is called
+	go cmd.Wait() //nolint:errcheck // the holder ends after this daemon, or when Remove is called
 	return nil
 }

@@ -39,7 +39,7 @@ type Interceptor struct {
 	isWithdrawn bool          // Withdraw has removed everything, and nothing may restore it
 }
 
-// Open gets the listening sockets of a former process from the holder, and creates those that are missing, for each IP
+// Open gets the listening sockets of a former daemon from the holder, and creates those that are missing, for each IP
 // version that the host has. It attaches filter to the sockets of the data plane. path is the path of the holder's Unix socket.
 func Open(path string, filter *ebpf.Program) (*Interceptor, error) {
 	in := &Interceptor{path: path}
@@ -86,7 +86,7 @@ func (in *Interceptor) Listeners() []int { return in.listeners }
 // IP version. They do not block, and they stay open until Close.
 func (in *Interceptor) FrontListeners() []int { return in.frontListeners }
 
-// Close closes the listening sockets of this process. The holder keeps its copies open, and the table stays.
+// Close closes the listening sockets of this daemon. The holder keeps its copies open, and the table stays.
 func (in *Interceptor) Close() error {
 	var errs []error
 	for _, fd := range slices.Concat(in.listeners, in.frontListeners) {
@@ -97,7 +97,7 @@ func (in *Interceptor) Close() error {
 	return errors.Join(errs...)
 }
 
-// Remove removes the nftables table and the policy routing, and ends the holder, also if a former process has created them.
+// Remove removes the nftables table and the policy routing, and ends the holder, also if a former daemon has created them.
 // It describes each of them that existed and is gone.
 func Remove(path string) (removed []string, err error) {
 	for _, part := range []struct {

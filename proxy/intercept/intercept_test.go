@@ -21,7 +21,7 @@ func (l lab) open(t *testing.T, filter counter) (a *Interceptor) {
 	return a
 }
 
-// While no gateway process runs, the holder's sockets still admit new connections. The next process gets the same sockets.
+// While no daemon runs, the holder's sockets still admit new connections. The next daemon gets the same sockets.
 func TestHolder(t *testing.T) {
 	l, filter := newLab(t), newCounter(t)
 	a := l.open(t, filter)
@@ -67,7 +67,7 @@ func TestHolder(t *testing.T) {
 	admits()
 	next := l.open(t, filter)
 	if len(next.Listeners()) != 2 {
-		t.Error("the next process has other listeners")
+		t.Error("the next daemon has other listeners")
 	}
 	admits()
 	_, holder, err := fetchListeners(l.socket)

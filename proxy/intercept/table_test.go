@@ -223,8 +223,8 @@ func TestRestoreTable(t *testing.T) {
 	l.expect(t, false, "10.9.0.1:81")
 }
 
-// The next process uses the table and the sockets of the former one, also if these are not transparent yet.
-func TestTableOutlivesProcess(t *testing.T) {
+// The next daemon uses the table and the sockets of the former one, also if these are not transparent yet.
+func TestTableOutlivesDaemon(t *testing.T) {
 	l := newTableLab(t)
 	in(t, l.gateway, l.Hold)
 	t.Cleanup(func() { in(t, l.gateway, func() error { return remove(l.socket) }) })

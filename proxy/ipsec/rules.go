@@ -30,7 +30,7 @@ const (
 )
 
 // Enforce makes route lookups fail for packets that must not leave as plaintext, if their input interface is `from`.
-// The rules stay when the process ends.
+// The rules stay when the daemon ends.
 func Enforce(from string) error {
 	all, err := Read()
 	if err != nil {
@@ -39,7 +39,7 @@ func Enforce(from string) error {
 	return setRules(all, from)
 }
 
-// Remove removes what Enforce has added, also in a former process.
+// Remove removes what Enforce has added, also in a former daemon.
 func Remove() error { return setRules(nil, "") }
 
 // IsEnforced reports whether the kernel shows rules that Enforce has added.

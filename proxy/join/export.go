@@ -10,7 +10,7 @@ import (
 	"sttcp/proxy/protocol/session"
 )
 
-// Checkpoint is what another process or gateway needs to go on following a connection. If the connection has gone on
+// Checkpoint is what another daemon or gateway needs to go on following a connection. If the connection has gone on
 // since, the next tap shows a gap, so an old checkpoint is never taken for a current one.
 type Checkpoint struct {
 	Slot  uint32

@@ -84,7 +84,7 @@ func (c *tracked) noteState(st *conn.Progress) {
 }
 
 // noteDigests records the digest at the start of each response. Usually that is the digest in the tap of its request. In a
-// pipeline, a response can begin within a tap, and the process digests the bytes before it.
+// pipeline, a response can begin within a tap, and the daemon digests the bytes before it.
 func (c *tracked) noteDigests(plane Plane, t *conn.Tap) {
 	if !c.hasOpenRequests() {
 		return

@@ -43,7 +43,7 @@ type Result struct {
 	Failure         Reason // "": the leg is switched on
 }
 
-// Counters are the numbers of a service since the process has started.
+// Counters are the numbers of a service since the daemon has started.
 type Counters struct {
 	Joined       uint64
 	Failed       map[Reason]uint64
@@ -107,7 +107,7 @@ type Report struct {
 	// IsSettled means that a freeze need not wait for it: it rests at a boundary, and is parked if it can be. A connection
 	// that cannot be followed is settled too.
 	IsSettled    bool
-	Joins        int // number of legs that have joined since this process follows it
+	Joins        int // number of legs that have joined since this daemon follows it
 	JournalBytes int
 }
 

@@ -71,7 +71,7 @@ func (s *sum) reserve(now time.Time) time.Duration {
 	return max(gatherFor, debt-(burst-1)*steadyEvery)
 }
 
-// Flush writes all sums at once. Call it before the process ends.
+// Flush writes all sums at once. Call it before the daemon ends.
 func (l *Log) Flush() { l.writeDue(time.Now().Add(burst * steadyEvery)) }
 
 // writeDue logs the sums that are due at a time, and sets them to 0. It keeps their order, which timers do not: a join must

@@ -20,7 +20,7 @@ type report struct {
 type suspicion struct {
 	since  time.Time // zero: there is no suspicion
 	active bool      // the server stays active until the group knows whether it was restarted
-	// identity is the text that health checks had captured before the process started. It is empty if there is a
+	// identity is the text that health checks had captured before the daemon started. It is empty if there is a
 	// sign of a restart, which the same text must not outweigh.
 	identity string
 }

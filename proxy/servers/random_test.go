@@ -20,7 +20,7 @@ func (w *world) step(faults bool) {
 		return
 	}
 	actions := []func() bool{
-		w.process, w.process, w.process, w.write, w.write, w.check, w.countConnections, w.countConnections, w.closeIdle,
+		w.daemon, w.daemon, w.daemon, w.write, w.write, w.check, w.countConnections, w.countConnections, w.closeIdle,
 		func() bool { return w.connect(c) }, func() bool { return w.request(c) }, func() bool { return w.deliver(c, s) },
 		func() bool { return w.deliver(c, s) }, func() bool { return w.execute(c, s) }, func() bool { return w.answer(c) },
 		func() bool { return w.executeOrphans(s) },
@@ -39,10 +39,10 @@ func (w *world) step(faults bool) {
 func (w *world) fault(s, c int) {
 	faults := []func() bool{
 		func() bool { return w.crash(s) }, func() bool { return w.crash(s) }, func() bool { return w.hang(s) }, func() bool { return w.cut(s) },
-		func() bool { return w.vanish(c) }, func() bool { return w.vanish(c) }, w.killProcess, w.differ, w.operate, w.operate, w.crashMachine, w.stop,
+		func() bool { return w.vanish(c) }, func() bool { return w.vanish(c) }, w.killDaemon, w.differ, w.operate, w.operate, w.crashMachine, w.stop,
 	}
 	repairs := []func() bool{
-		func() bool { return w.start(s) }, func() bool { return w.start(1 - s) }, func() bool { return w.heal(s) }, func() bool { return w.heal(1 - s) }, w.restartProcess,
+		func() bool { return w.start(s) }, func() bool { return w.start(1 - s) }, func() bool { return w.heal(s) }, func() bool { return w.heal(1 - s) }, w.restartDaemon,
 	}
 	if w.rng.IntN(2) == 0 {
 		repairs[w.rng.IntN(len(repairs))]()
@@ -55,7 +55,7 @@ func (w *world) fault(s, c int) {
 func (w *world) recover() {
 	w.logf("all faults end")
 	w.calm = 0
-	w.restartProcess()
+	w.restartDaemon()
 	for s := range w.hosts {
 		w.heal(s)
 		w.heal(s)

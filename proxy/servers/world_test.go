@@ -15,7 +15,7 @@ import (
 
 var serverNames = []string{"s1", "s2"}
 
-// world simulates two stateful servers with two services, their clients, the data plane, and the gateway's process
+// world simulates two stateful servers with two services, their clients, the data plane, and the daemon
 // with a Group. Each method for an event makes one event happen, or returns false if it is impossible now.
 type world struct {
 	rng      *rand.Rand
@@ -23,7 +23,7 @@ type world struct {
 	services catalog.Group
 	calm     int  // average number of steps between two faults; 0: there are no faults
 	kinds    uint // bit k: the schedule can have the fault with index k, see fault()
-	busy     int  // how often of 10 times the process does not run although it could
+	busy     int  // how often of 10 times the daemon does not run although it could
 	smart    bool // health checks capture a text that identifies the program's start
 	err      error
 
@@ -38,7 +38,7 @@ type world struct {
 	written   int    // number of writes that clients have sent
 	confirmed uint64 // bit w: a client has the answer to write w, which must not be lost any more
 
-	// State of the data plane. It remains when the process ends.
+	// State of the data plane. It remains when the daemon ends.
 	mode    [2]conn.ServerState
 	active  [2]int // for each service: the active server, or None
 	frozen  [2]bool
@@ -47,8 +47,8 @@ type world struct {
 	unclean bool    // the gateway has crashed and lost its connections, and no backup has become stale since
 	missed  [2]bool // for each server: it lacks data of a closed connection
 
-	// State of the process.
-	group   *Group // nil: no process runs
+	// State of the daemon.
+	group   *Group // nil: no daemon runs
 	inbox   []Event
 	checks  []Check
 	counts  []Count
@@ -66,9 +66,9 @@ type host struct {
 	up, hung, cut bool
 	life          int    // how often the server's program has started
 	data, kernel  uint64 // data: writes that the program has executed; kernel: writes of closed connections that it has not read yet
-	standing      bool   // the process has a connection open to the server (Plane.watch)
+	standing      bool   // the daemon has a connection open to the server (Plane.watch)
 	copied        bool   // the server has got a copy of the data since the freeze began
-	noticed       bool   // the process has noticed that the program has exited
+	noticed       bool   // the daemon has noticed that the program has exited
 	lost          bool   // the server has crashed, and the group has not decided about that yet
 }
 
@@ -346,7 +346,7 @@ func (w *world) crash(s int) bool {
 	return true
 }
 
-// suspend does what the data plane does while no process runs: if all connections of the active server have ended,
+// suspend does what the data plane does while no daemon runs: if all connections of the active server have ended,
 // no server is active.
 func (w *world) suspend(s int) {
 	if w.group == nil && !w.hosts[s].up && w.active[0] == s {
@@ -377,7 +377,7 @@ func (w *world) excuse() {
 	w.confirmed &= w.hosts[0].data | w.hosts[1].data | w.coming(0) | w.coming(1)
 }
 
-// disconnect ends the connection that Plane.watch keeps open, if the process can notice that now.
+// disconnect ends the connection that Plane.watch keeps open, if the daemon can notice that now.
 func (w *world) disconnect(s int) {
 	if h := &w.hosts[s]; w.group != nil && h.standing && !h.cut {
 		h.standing = false
@@ -385,7 +385,7 @@ func (w *world) disconnect(s int) {
 	}
 }
 
-// start starts a server, but only after the process has noticed its exit, because a real start takes longer than that.
+// start starts a server, but only after the daemon has noticed its exit, because a real start takes longer than that.
 func (w *world) start(s int) bool {
 	h := &w.hosts[s]
 	if h.up || w.group != nil && !h.cut && !h.noticed {
@@ -428,7 +428,7 @@ func (w *world) heal(s int) bool {
 	return h.hung && w.hang(s) || h.cut && w.cut(s)
 }
 
-// ---- the process ----
+// ---- the daemon ----
 
 // boot starts the gateway's host. Its connection table is empty.
 func (w *world) boot() {
@@ -436,10 +436,10 @@ func (w *world) boot() {
 	w.mode, w.active, w.frozen, w.missed = [2]conn.ServerState{}, [2]int{None, None}, [2]bool{}, [2]bool{}
 	w.open = [2]bool{}
 	w.planes++
-	w.startProcess("")
+	w.startDaemon("")
 }
 
-func (w *world) startProcess(active string) {
+func (w *world) startDaemon(active string) {
 	var effects []Effect
 	w.inbox, w.checks, w.counts, w.closing = nil, nil, nil, None
 	clear(w.reported)
@@ -451,11 +451,11 @@ func (w *world) startProcess(active string) {
 	w.carryOut(effects)
 }
 
-func (w *world) killProcess() bool {
+func (w *world) killDaemon() bool {
 	if w.group == nil || !w.smart {
 		return false
 	}
-	w.logf("the process dies")
+	w.logf("the daemon dies")
 	if n := len(w.writes); n > 0 && w.rng.IntN(2) == 0 {
 		w.disk = w.writes[n-1]
 	}
@@ -468,16 +468,16 @@ func (w *world) killProcess() bool {
 	return true
 }
 
-func (w *world) restartProcess() bool {
+func (w *world) restartDaemon() bool {
 	if w.group != nil {
 		return false
 	}
-	w.logf("the process starts")
+	w.logf("the daemon starts")
 	active := ""
 	if w.active[0] != None && w.active[0] == w.active[1] {
 		active = serverNames[w.active[0]]
 	}
-	w.startProcess(active)
+	w.startDaemon(active)
 	return true
 }
 
@@ -486,7 +486,7 @@ func (w *world) crashMachine() bool {
 	if !w.smart {
 		return false
 	}
-	w.killProcess()
+	w.killDaemon()
 	w.logf("the gateway crashes")
 	for c := range w.clients {
 		if w.clients[c].open {
@@ -519,7 +519,7 @@ func (w *world) stop() bool {
 	return true
 }
 
-func (w *world) process() bool {
+func (w *world) daemon() bool {
 	if w.group == nil || len(w.inbox) == 0 || w.calm > 0 && w.rng.IntN(10) < w.busy {
 		return false
 	}
@@ -528,7 +528,7 @@ func (w *world) process() bool {
 	switch e := ev.(type) {
 	case Checked:
 		w.hosts[e.Server].noticed = w.hosts[e.Server].noticed || e.Result == Refused
-	case Disconnected: // the process notices the exit, even if the program already runs again
+	case Disconnected: // the daemon notices the exit, even if the program already runs again
 		w.hosts[e.Server].noticed = w.hosts[e.Server].noticed || w.smart && e.Service == 1
 	}
 	backup := w.group.decided.Servers[1-w.group.primary()]
@@ -538,7 +538,7 @@ func (w *world) process() bool {
 		w.checkBarred()
 	}
 	if w.verbose && len(effects) > 0 {
-		w.logf("process: %s", describe(ev))
+		w.logf("daemon: %s", describe(ev))
 	}
 	w.carryOut(effects)
 	return true
@@ -564,10 +564,10 @@ func describe(x any) string {
 	return strings.TrimPrefix(text, "servers.")
 }
 
-// carryOut carries out effects. Sometimes the process dies before it has carried out all of them.
+// carryOut carries out effects. Sometimes the daemon dies before it has carried out all of them.
 func (w *world) carryOut(effects []Effect) {
 	for _, e := range effects {
-		if w.calm > 0 && w.rng.IntN(500) == 0 && w.killProcess() {
+		if w.calm > 0 && w.rng.IntN(500) == 0 && w.killDaemon() {
 			return
 		}
 		if _, ok := e.(Check); !ok && w.verbose {

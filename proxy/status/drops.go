@@ -74,7 +74,7 @@ type watchedDrop struct {
 	grewAt  time.Time
 }
 
-// NewDrops watches counters. dropped contains their current values, which a former process has reported.
+// NewDrops watches counters. dropped contains their current values, which a former daemon has reported.
 func NewDrops(log *slog.Logger, dropped map[string]uint64, drops ...Drop) *Drops {
 	d := &Drops{log: log}
 	for _, drop := range drops {

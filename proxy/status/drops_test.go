@@ -22,7 +22,7 @@ func TestDrops(t *testing.T) {
 				t.Errorf("%s: want %d findings and %d lines, got %v and:\n%s", when, findings, lines, got, &log)
 			}
 		}
-		expect("drops of the former process", 0, 0)
+		expect("drops of the former daemon", 0, 0)
 		dropped["table_full"]++
 		expect("a new drop", 1, 1)
 		time.Sleep(dropShownFor)

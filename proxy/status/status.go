@@ -39,7 +39,7 @@ type Service struct {
 	BytesOut uint64 `json:"bytes_out"` // bytes that were sent to clients
 	// DuplicateWrites is the number of unsafe HTTP requests that both servers of a stateless service have got.
 	DuplicateWrites uint64 `json:"duplicate_writes,omitempty"`
-	// Ended is the number of closed connections since the process started, by reason.
+	// Ended is the number of closed connections since the daemon started, by reason.
 	Ended    map[string]uint64 `json:"ended"`
 	Outcomes                   // the sum of its servers'
 
@@ -55,7 +55,7 @@ type Service struct {
 	Joins *JoinCounts `json:"joins,omitempty"` // nil if the service has no session
 }
 
-// JoinCounts contains the numbers of a service with a session. The counters start with the process.
+// JoinCounts contains the numbers of a service with a session. The counters start with the daemon.
 type JoinCounts struct {
 	Joined       uint64            `json:"joined"`        // legs that open connections have got
 	Failed       map[string]uint64 `json:"failed"`        // joins that have failed, by reason
@@ -66,7 +66,7 @@ type JoinCounts struct {
 // Workers is the status of the processes that end TLS and SSH.
 type Workers struct {
 	Processes []Worker `json:"processes"` // oldest first
-	Restarts  uint64   `json:"restarts"`  // how often a worker has failed since the gateway's process started
+	Restarts  uint64   `json:"restarts"`  // how often a worker has failed since the daemon started
 }
 
 // Worker is the status of a worker.
@@ -123,7 +123,7 @@ type Connection struct {
 	CannotJoin  string `json:"cannot_join,omitempty"`
 	AwaitsJoin  string `json:"awaits_join,omitempty"`  // why a connection that needs a new leg, and can join, has not got it yet
 	JoinFailure string `json:"join_failure,omitempty"` // why its last join has failed, if it has
-	Joins       int    `json:"joins,omitempty"`        // number of legs that have joined since this process follows it
+	Joins       int    `json:"joins,omitempty"`        // number of legs that have joined since this daemon follows it
 
 	Legs []Leg `json:"legs"`
 }

@@ -1,10 +1,10 @@
-// Package guard removes a virtual IP from a gateway without a process, if another host has it too.
+// Package guard removes a virtual IP from a gateway without a daemon, if another host has it too.
 //
-// A gateway whose process has died keeps its addresses, because its data plane still forwards. If its host is then cut off,
-// another gateway takes over, and no process notices that after the return. The guard does. It runs in a child process
-// that survives the gateway's process, and asks for the addresses by ARP and neighbour discovery while no process runs.
+// A gateway whose daemon has died keeps its addresses, because its data plane still forwards. If its host is then cut off,
+// another gateway takes over, and no daemon notices that after the return. The guard does. It runs in a child process
+// that survives the daemon, and asks for the addresses by ARP and neighbour discovery while no daemon runs.
 //
-// The process lists the virtual IPs in the file "guard" of node.run_dir, and locks that file while it runs.
+// The daemon lists the virtual IPs in the file "guard" of node.run_dir, and locks that file while it runs.
 package guard
 
 import (
@@ -39,7 +39,7 @@ type VirtualIP struct {
 }
 
 // Suspend stops the guard until the caller closes the result or dies. Afterwards the guard watches vips, which may be
-// empty. Call it before you look for addresses of the previous process.
+// empty. Call it before you look for addresses of the previous daemon.
 func Suspend(runDir string, vips []VirtualIP) (io.Closer, error) {
 	file, err := os.OpenFile(filepath.Join(runDir, fileName), os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {
@@ -63,7 +63,7 @@ func Run(runDir string) {
 		vips, err := readList(path)
 		if errors.Is(err, unix.EWOULDBLOCK) {
 			clear(watches)
-			awaitEndOfProcess(path)
+			awaitEndOfDaemon(path)
 			continue
 		}
 		var round sync.WaitGroup
@@ -83,23 +83,23 @@ func Run(runDir string) {
 	}
 }
 
-// readList returns what the last process has passed to Suspend. That may be a later build than the guard. The error is
-// EWOULDBLOCK if a process runs.
+// readList returns what the last daemon has passed to Suspend. That may be a later build than the guard. The error is
+// EWOULDBLOCK if a daemon runs.
 func readList(path string) (vips []VirtualIP, err error) {
 	err = unlessSuspended(path, func(file io.Reader) error { return json.NewDecoder(file).Decode(&vips) })
 	return vips, err
 }
 
-// awaitEndOfProcess returns as soon as no process locks the file.
-func awaitEndOfProcess(path string) {
+// awaitEndOfDaemon returns as soon as no daemon locks the file.
+func awaitEndOfDaemon(path string) {
 	if file, err := os.Open(path); err == nil {
 		_ = unix.Flock(int(file.Fd()), unix.LOCK_SH) // the caller tries the lock again
 		_ = file.Close()
 	}
 }
 
-// unlessSuspended calls do with the open file, and keeps a starting process waiting meanwhile. It returns EWOULDBLOCK if
-// a process runs.
+// unlessSuspended calls do with the open file, and keeps a starting daemon waiting meanwhile. It returns EWOULDBLOCK if
+// a daemon runs.
 func unlessSuspended(path string, do func(file io.Reader) error) error {
 	file, err := os.Open(path)
 	if err != nil {
@@ -112,7 +112,7 @@ func unlessSuspended(path string, do func(file io.Reader) error) error {
 	return do(file)
 }
 
-// watch is what the guard has seen of one virtual IP since the process has died.
+// watch is what the guard has seen of one virtual IP since the daemon has died.
 type watch struct {
 	wasAlone      bool      // once no other host has answered
 	conflictSince time.Time // since when another host answers; zero if none does

@@ -31,24 +31,24 @@ func TestMustYield(t *testing.T) {
 	}
 }
 
-// TestSuspend checks that the guard acts only while no process runs.
+// TestSuspend checks that the guard acts only while no daemon runs.
 func TestSuspend(t *testing.T) {
 	dir := t.TempDir()
 	act := func() error {
 		return unlessSuspended(filepath.Join(dir, fileName), func(io.Reader) error { return nil })
 	}
-	process, err := Suspend(dir, nil)
+	daemon, err := Suspend(dir, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if act() == nil {
-		t.Error("the guard acts beside a process")
+		t.Error("the guard acts beside a daemon")
 	}
-	if err := process.Close(); err != nil {
+	if err := daemon.Close(); err != nil {
 		t.Fatal(err)
 	}
 	if err := act(); err != nil {
-		t.Errorf("the guard does not act without a process: %v", err)
+		t.Errorf("the guard does not act without a daemon: %v", err)
 	}
 }
 

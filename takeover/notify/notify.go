@@ -4,7 +4,7 @@
 // One command runs at a time for each virtual IP. A new role ends the command for the former one, because that could
 // take the address from the gateway that is active now. A command that fails is repeated.
 //
-// A file in node.run_dir identifies the last command that has succeeded, so that the next process does not repeat it.
+// A file in node.run_dir identifies the last command that has succeeded, so that the next daemon does not repeat it.
 package notify
 
 import (
@@ -31,7 +31,7 @@ type Role string
 const (
 	Active  Role = "active"
 	Standby Role = "standby"
-	Stopped Role = "stopped" // the gateway has stopped, and no process follows
+	Stopped Role = "stopped" // the gateway has stopped, and no daemon follows
 )
 
 // Status is the state of a virtual IP's command.
@@ -40,7 +40,7 @@ type Status struct {
 	Role      Role   `json:"role"`            // "" before the first one is known
 	Succeeded bool   `json:"succeeded"`       // the command has succeeded for this role
 	Error     string `json:"error,omitempty"` // why its last attempt for this role has failed
-	Failures  uint64 `json:"failures"`        // failed attempts of this process
+	Failures  uint64 `json:"failures"`        // failed attempts of this daemon
 }
 
 // The pause before a failed command is repeated. It doubles with each failure.
@@ -106,7 +106,7 @@ func variables(node configs.Node, v *configs.VirtualIP) []string {
 	}
 }
 
-// Begin sets the role with which this process begins. The command runs unless it has succeeded for a former process
+// Begin sets the role with which this daemon begins. The command runs unless it has succeeded for a former daemon
 // with this role. Call Begin before Set. It does not wait.
 func (n *Notifier) Begin(role Role) {
 	n.replaceTask(role, func(ctx context.Context) {
@@ -130,7 +130,7 @@ func (n *Notifier) Stop() {
 	}
 }
 
-// Close ends a command that still runs. The next process repeats it.
+// Close ends a command that still runs. The next daemon repeats it.
 func (n *Notifier) Close() error {
 	if n == nil {
 		return nil

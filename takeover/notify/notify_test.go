@@ -67,21 +67,21 @@ func TestArgumentsAndVariables(t *testing.T) {
 	b.expectSuccess(n, "front active, g1, 10.9.0.100 fd09::100, eth0 eth1, 10.9.0.128/28")
 }
 
-// The next process repeats the command only if the role or the addresses have changed.
-func TestNextProcess(t *testing.T) {
+// The next daemon repeats the command only if the role or the addresses have changed.
+func TestNextDaemon(t *testing.T) {
 	b := newBed(t, `echo $2 >>calls`)
-	process := func(role Role, calls string) {
+	daemon := func(role Role, calls string) {
 		t.Helper()
 		n := b.open()
 		n.Begin(role)
 		b.expectSuccess(n, calls)
 		b.Must(n.Close())
 	}
-	process(Active, "active")
-	process(Active, "active")
+	daemon(Active, "active")
+	daemon(Active, "active")
 	b.vip.Addresses[0].Address = netip.MustParseAddr("10.9.0.101")
-	process(Active, "active active")
-	process(Standby, "active active standby")
+	daemon(Active, "active active")
+	daemon(Standby, "active active standby")
 
 	n := b.open()
 	defer n.Close()

@@ -2,7 +2,7 @@
 // such as which servers lack data. After Write has returned, the content is safe.
 //
 // Open allocates the whole file, and Write only overwrites it. So Write also works if the disk is full, except on a
-// copy-on-write file system. Open each file when the process starts, and keep it open.
+// copy-on-write file system. Open each file when the daemon starts, and keep it open.
 //
 // The file has two slots with the same content. If a write to one slot is interrupted, the other one is still valid.
 package store
@@ -105,7 +105,7 @@ func (s *Store) load(f *os.File) error {
 	if err := s.read(all); err != nil {
 		return err
 	}
-	return f.Sync() // the previous process may have ended between its last write and Sync
+	return f.Sync() // the previous daemon may have ended between its last write and Sync
 }
 
 // create fills a new file with zeros, so that later writes need no free space on the disk.

@@ -7,7 +7,7 @@
 // is off, because another gateway may still have the address.
 //
 // The addresses have a protocol number (IFA_PROTO, Linux 5.18), which `ip addr` shows. It distinguishes them
-// from an administrator's addresses, even after the process was killed and restarted.
+// from an administrator's addresses, even after the daemon was killed and restarted.
 //
 // The functions use the network namespace of the calling thread and store nothing in memory. Calls for the same
 // address must not be concurrent.
@@ -66,7 +66,7 @@ func Ensure(addrs []Addr) (added []Addr, err error) {
 	return added, nil
 }
 
-// Remove removes the addresses that Ensure has added, in this process or an earlier one, and returns them. It
+// Remove removes the addresses that Ensure has added, in this daemon or an earlier one, and returns them. It
 // continues after an error.
 func Remove(addrs []Addr) (removed []netip.Addr, err error) {
 	return removeIf(func(f found) bool { return slices.ContainsFunc(addrs, func(a Addr) bool { return a.IP() == f.ip }) })
@@ -106,7 +106,7 @@ func EnsureFor(addrs []Addr, d time.Duration) error {
 	return errors.Join(errs...)
 }
 
-// Has reports whether the host has all these addresses, added by Ensure in this process or an earlier one.
+// Has reports whether the host has all these addresses, added by Ensure in this daemon or an earlier one.
 func Has(addrs []Addr) (bool, error) {
 	for _, a := range addrs {
 		links, err := a.places()
@@ -138,7 +138,7 @@ func Foreign(addrs []Addr) (out []Addr, err error) {
 	return out, nil
 }
 
-// RemoveOthers removes all addresses that Ensure has added, in this process or an earlier one, except for
+// RemoveOthers removes all addresses that Ensure has added, in this daemon or an earlier one, except for
 // addrs. It returns those that it has removed, and continues after an error.
 func RemoveOthers(addrs []Addr) (removed []netip.Addr, err error) {
 	keep := map[found]bool{}
@@ -186,7 +186,7 @@ func ensure(a Addr) (added bool, err error) {
 		switch err := add(link, a, math.MaxUint32, unix.NLM_F_EXCL); {
 		case err == nil:
 			added = true
-		case !errors.Is(err, os.ErrExist): // ErrExist: another process has just added it
+		case !errors.Is(err, os.ErrExist): // ErrExist: another daemon has just added it
 			return added, fmt.Errorf("add it to %s: %w", link.Attrs().Name, hint(err, link))
 		}
 	}

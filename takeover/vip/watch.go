@@ -16,7 +16,7 @@ import (
 // notification does no harm. A longer lifetime of an address is no change.
 type Watcher struct {
 	conn     *netlink.Conn
-	policies *netlink.Conn // nil if the kernel has no IPsec, or the process lacks CAP_NET_ADMIN
+	policies *netlink.Conn // nil if the kernel has no IPsec, or the daemon lacks CAP_NET_ADMIN
 	reader   sync.WaitGroup
 }
 

@@ -1,8 +1,8 @@
 // Package events stores the last events of a node: log lines of level info and higher.
 //
-// Events are numbered, so that a client that polls gets each one once. The next process reads them from a file, and
-// continues their numbers. A killed process cannot write its last events, so their numbers are used again. A Mark
-// therefore contains an ID of the process.
+// Events are numbered, so that a client that polls gets each one once. The next daemon reads them from a file, and
+// continues their numbers. A killed daemon cannot write its last events, so their numbers are used again. A Mark
+// therefore contains an ID of the daemon.
 package events
 
 import (
@@ -31,7 +31,7 @@ type Event struct {
 
 // Mark is the position up to which a client has read. The zero Mark is the beginning.
 type Mark struct {
-	Log string `json:"log"`  // ID of the process's buffer
+	Log string `json:"log"`  // ID of the daemon's buffer
 	Seq uint64 `json:"last"` // number of the last event read
 }
 
@@ -50,10 +50,10 @@ type Buffer struct {
 	mu     sync.Mutex
 	events []Event // oldest first
 	last   uint64  // number of the last event
-	former []Mark  // the last event that the file has of each former process, oldest first
+	former []Mark  // the last event that the file has of each former daemon, oldest first
 }
 
-// NewBuffer returns an empty buffer. Its random ID tells readers that the events of another process have begun.
+// NewBuffer returns an empty buffer. Its random ID tells readers that the events of another daemon have begun.
 func NewBuffer() *Buffer { return &Buffer{id: rand.Text(), unsaved: make(chan struct{}, 1)} }
 
 // Handler returns a log handler that stores events in the buffer. It does not support groups.
@@ -127,5 +127,5 @@ func (b *Buffer) lastRead(m Mark) uint64 {
 	return 0
 }
 
-// ends returns the last event of each known process, including this one. The caller holds mu.
+// ends returns the last event of each known daemon, including this one. The caller holds mu.
 func (b *Buffer) ends() []Mark { return append(slices.Clip(b.former), Mark{b.id, b.last}) }

@@ -11,9 +11,9 @@ import (
 )
 
 const (
-	fileSlot     = 512 << 10     // bytes; the file has two slots
-	maxContent   = fileSlot - 64 // bytes; if the events need more, the file lacks the oldest ones
-	maxProcesses = 100           // number of former processes whose Marks stay valid
+	fileSlot   = 512 << 10     // bytes; the file has two slots
+	maxContent = fileSlot - 64 // bytes; if the events need more, the file lacks the oldest ones
+	maxDaemons = 100           // number of former daemons whose Marks stay valid
 	// saveAfter is the time from an event until it is written. It limits the writes, and leaves the disk to the decisions
 	// about servers, for which clients wait just when there are events.
 	saveAfter = time.Second
@@ -21,7 +21,7 @@ const (
 
 // content is the content of the file, as JSON.
 type content struct {
-	Ends   []Mark  `json:"ends"`   // the last event of each process, oldest first
+	Ends   []Mark  `json:"ends"`   // the last event of each daemon, oldest first
 	Events []Event `json:"events"` // without gaps, up to the last of Ends
 }
 
@@ -43,7 +43,7 @@ func (b *Buffer) Keep(path string) (stop func() error, err error) {
 	stopped := make(chan struct{})
 	var writer sync.WaitGroup
 	writer.Go(func() {
-		for isDue := true; isDue; isDue = b.awaitUnsaved(stopped) { // the first write makes this process's Marks valid
+		for isDue := true; isDue; isDue = b.awaitUnsaved(stopped) { // the first write makes this daemon's Marks valid
 			_ = b.save(file) // to log the error would cause the next write; the next event repeats it
 		}
 	})
@@ -54,13 +54,13 @@ func (b *Buffer) Keep(path string) (stop func() error, err error) {
 	}, nil
 }
 
-// continueAfter puts the events of former processes before those of this one.
+// continueAfter puts the events of former daemons before those of this one.
 func (b *Buffer) continueAfter(former content) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	own := b.events
 	b.events = lastOf(former.Events, maxEvents)
-	b.former = lastOf(former.Ends, maxProcesses)
+	b.former = lastOf(former.Ends, maxDaemons)
 	b.last = 0
 	for _, end := range b.former {
 		b.last = max(b.last, end.Seq)

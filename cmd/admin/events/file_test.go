@@ -15,16 +15,16 @@ import (
 	"sttcp/takeover/store"
 )
 
-// process is the buffer of a process that has logged "start", and then begun to keep its events.
-type process struct {
+// daemon is the buffer of a daemon that has logged "start", and then begun to keep its events.
+type daemon struct {
 	*Buffer
 	*slog.Logger
 	stop func() error
 }
 
-func start(t *testing.T, path string) process {
+func start(t *testing.T, path string) daemon {
 	t.Helper()
-	p := process{Buffer: NewBuffer()}
+	p := daemon{Buffer: NewBuffer()}
 	p.Logger = slog.New(p.Buffer.Handler())
 	p.Info("start")
 	var err error
@@ -34,21 +34,21 @@ func start(t *testing.T, path string) process {
 	return p
 }
 
-func (p process) mustStop(t *testing.T) {
+func (p daemon) mustStop(t *testing.T) {
 	t.Helper()
 	if err := p.stop(); err != nil {
 		t.Fatal(err)
 	}
 }
 
-func (p process) expect(t *testing.T, since Mark, want string) {
+func (p daemon) expect(t *testing.T, since Mark, want string) {
 	t.Helper()
 	if page := p.Since(since); fmt.Sprint(messages(page)) != want || page.Missed != 0 {
 		t.Errorf("since %+v: got %v and %d missed, want %s", since, messages(page), page.Missed, want)
 	}
 }
 
-func TestEventsOutliveProcesses(t *testing.T) {
+func TestEventsOutliveDaemons(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "events")
 	first := start(t, path)
 	read := first.Since(Mark{}).Mark
@@ -77,8 +77,8 @@ func TestFileOfLaterBuild(t *testing.T) {
 	second.expect(t, Mark{}, "[1start 2start]")
 }
 
-// TestKilledProcess checks that a client gets all events of the next process, although it has read others with their numbers.
-func TestKilledProcess(t *testing.T) {
+// TestKilledDaemon checks that a client gets all events of the next daemon, although it has read others with their numbers.
+func TestKilledDaemon(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		path, atKill := filepath.Join(t.TempDir(), "events"), t.TempDir()
 		first := start(t, path)

@@ -4,8 +4,8 @@
  * The servers of a stateful service keep the same data. A server that lacks data must not answer any client, so the
  * data plane never drops such a leg by itself. It reports the leg, and the client waits until one of these happens:
  *
- *   - The process makes the server stale for all connections (policy.evicted).
- *   - The process finds that the server works (COMMAND_PORT_OPEN). Then the server's FIN or RST counts.
+ *   - The daemon makes the server stale for all connections (policy.evicted).
+ *   - The daemon finds that the server works (COMMAND_PORT_OPEN). Then the server's FIN or RST counts.
  *   - The server continues. */
 #ifndef CORE_FAILOVER_H
 #define CORE_FAILOVER_H
@@ -59,7 +59,7 @@ INLINE void apply_failures(struct conn *c, struct step *s)
 	s->found.failed = 0;
 }
 
-/* apply_policy drops the legs whose servers the process has taken out, and makes a stateful service's active server the primary. */
+/* apply_policy drops the legs whose servers the daemon has taken out, and makes a stateful service's active server the primary. */
 FUNCTION apply_policy(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);

@@ -5,7 +5,7 @@
  * a flow here is a cell of 4 bytes that names the entry. A tuple's keyed hash selects two buckets, and a new flow takes the
  * first empty cell in the order a0, b0, a1, b1, ... At most half of all cells are taken, so in practice it always finds one.
  *
- * The process reads and writes the same cells (proxy/datapath/flows.go). An upgrade keeps them if the map's type is the same.
+ * The daemon reads and writes the same cells (proxy/datapath/flows.go). An upgrade keeps them if the map's type is the same.
  * So rename `cell` if you change the hash or the meaning of a cell. */
 #ifndef FLOWS_H
 #define FLOWS_H
@@ -19,7 +19,7 @@
 #define NO_FLOW 0         /* also an empty cell */
 _Static_assert(sizeof(struct tuple) == 4 * FLOW_KEY_WORDS, "the hash covers a tuple");
 
-/* Constants that the process sets when it loads the program. */
+/* Constants that the daemon sets when it loads the program. */
 const volatile __u32 flow_buckets = 1;
 const volatile __u64 flow_key[FLOW_KEY_WORDS]; /* secret, so that no client can fill a bucket */
 

@@ -2,7 +2,7 @@
 /* How many connections each server, service and client address has, and their limits (maxconn).
  *
  * Each slot has a charge, which says for whom it counts now. set_charge() is the only writer of charges and counts. It runs
- * with the entry's lock, and in the kernel, so no killed process leaves half a change. After the process has written
+ * with the entry's lock, and in the kernel, so no killed daemon leaves half a change. After the daemon has written
  * entries, it runs the program `recount` for them.
  *
  * Only living connections count towards a limit, so a flood of SYNs keeps no client out. At a limit the data plane drops the
@@ -316,7 +316,7 @@ __noinline int reserve_room(struct work *w, const struct entry *e, const struct 
 	if (!w || !e || !set)
 		return DROP_NONE;
 	struct charge charge = {};
-	bool joins = w->from == PROCESS && w->step.command.kind == COMMAND_JOIN;
+	bool joins = w->from == DAEMON && w->step.command.kind == COMMAND_JOIN;
 
 	w->outline = outline_of(e);
 	if (!joins && !may_complete_handshake(w, e))
@@ -344,7 +344,7 @@ __noinline int settle_charge(const struct work *w, const struct entry *e, const 
 	return set_charge(w->slot, &charge, w->now);
 }
 
-/* ---- for the process ---- */
+/* ---- for the daemon ---- */
 
 /* recount_slot updates a slot's charge. It locks the entry only if something has changed. */
 __noinline int recount_slot(__u32 slot)
@@ -366,7 +366,7 @@ __noinline int recount_slot(__u32 slot)
 		return 0;
 	if (!entry_try_lock(e)) {
 		if (bits && summary)
-			mark_slot(slot, &bits->touched, &summary->touched); /* the process tries again */
+			mark_slot(slot, &bits->touched, &summary->touched); /* the daemon tries again */
 		return 0;
 	}
 	find_charge(&next, e, set, is_living_entry(e));

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
 /* The outline of an HTTP/1 message: where its head ends, and how long its body is (RFC 9112, 6.3). With it, the core
- * leaves bodies out of the taps. A wrong outline makes the process miss bytes, and the connection then cannot move. Or
+ * leaves bodies out of the taps. A wrong outline makes the daemon miss bytes, and the connection then cannot move. Or
  * it lets a server's FIN pass at once, as on a direct connection. */
 #ifndef OUTLINE_H
 #define OUTLINE_H

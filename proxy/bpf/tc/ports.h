@@ -3,7 +3,7 @@
  *
  * Each source address has a bank of ports, and a server's pool lists the source addresses that lead to it. A port names the
  * slot that has taken it last, so a server's packet finds its connection. Nothing returns a port: it is free when that slot's
- * connection has ended or has other ports. The process makes the banks, and enters the connections of other gateways
+ * connection has ended or has other ports. The daemon makes the banks, and enters the connections of other gateways
  * (proxy/datapath/ports.go). Legs with the client's own port or a privileged one use no bank (open.h). */
 #ifndef PORTS_H
 #define PORTS_H
@@ -56,7 +56,7 @@ struct {
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(map_flags, BPF_F_NO_PREALLOC);
-	__uint(max_entries, 2 * SERVERS); /* the process adds the new ones before it removes the former ones */
+	__uint(max_entries, 2 * SERVERS); /* the daemon adds the new ones before it removes the former ones */
 	__type(key, __u32);
 	__type(value, struct pool);
 } pools SEC(".maps"); /* the key is a hash of the addresses, so a key never changes its meaning */
@@ -251,7 +251,7 @@ __noinline int take_port(struct work *w, __u32 pool, int is_ftp)
 	struct port_search *search = &w->port_search;
 	struct pool_visit visit = {w, bpf_map_lookup_elem(&pools, &pool)};
 
-	w->refusal = DROP_LOCKED; /* the process has just replaced the service, or the free ports are busy for a moment */
+	w->refusal = DROP_LOCKED; /* the daemon has just replaced the service, or the free ports are busy for a moment */
 	if (!visit.pool)
 		return false;
 	search->addresses = is_ftp ? 1 : visit.pool->count;

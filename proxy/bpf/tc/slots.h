@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* Slots of the connection table: which ones are free, and which ones the process must read.
+/* Slots of the connection table: which ones are free, and which ones the daemon must read.
  *
  * A connection is living from the client's acknowledgement of the SYN-ACK until its end. Nothing takes a slot from a
- * living connection. The free list is a bitmap, because the process also fills slots, with the connections of other gateways. */
+ * living connection. The free list is a bitmap, because the daemon also fills slots, with the connections of other gateways. */
 #ifndef SLOTS_H
 #define SLOTS_H
 
@@ -15,8 +15,8 @@
 /* Bit n of each word belongs to slot WORD_SLOTS * index + n. */
 struct slot_bits {
 	__u64 living;  /* the slot has a living connection */
-	__u64 touched; /* the entry has changed since the process has read it (proxy/datapath/index.go) */
-	__u64 changed; /* its replicated state has changed since the process has sent it to the other gateways */
+	__u64 touched; /* the entry has changed since the daemon has read it (proxy/datapath/index.go) */
+	__u64 changed; /* its replicated state has changed since the daemon has sent it to the other gateways */
 };
 
 struct {
@@ -58,7 +58,7 @@ static __always_inline struct slot_bits *bits_of(__u32 slot)
 static __always_inline __u64 bit_of(__u32 slot) { return 1ull << (slot % WORD_SLOTS); }
 static __always_inline __u64 summary_bit_of(__u32 slot) { return bit_of(slot / WORD_SLOTS); }
 
-/* mark_slot sets a slot's bit in a word, and then the word's bit in its summary. The process clears them in the other order. */
+/* mark_slot sets a slot's bit in a word, and then the word's bit in its summary. The daemon clears them in the other order. */
 static __always_inline void mark_slot(__u32 slot, __u64 *word, __u64 *summary)
 {
 	__sync_fetch_and_or(word, bit_of(slot));

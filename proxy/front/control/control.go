@@ -1,7 +1,7 @@
 // Package control contains what the supervisor tells a worker, and what the worker replies.
 //
 // A worker gets its Setup and some files when it starts. Afterwards it serves the gRPC service of control.proto, first to
-// the process that has started it, and then to each successor of that process.
+// the daemon that has started it, and then to each successor of that daemon.
 package control
 
 import (

@@ -1,6 +1,6 @@
 // Package keys reads and checks the certificates and keys of a service with a front.
 //
-// The worker can open no file. So the gateway's process calls Read and passes the Files on, and the worker parses them.
+// The worker can open no file. So the daemon calls Read and passes the Files on, and the worker parses them.
 // Each error is a *configs.FileError, which names the key of the configuration, the file and the remedy.
 package keys
 

@@ -30,7 +30,7 @@ type process struct {
 	// These fields do not change after follow.
 	Pid       int
 	handle    *os.Process
-	isAdopted bool // a former process has started it
+	isAdopted bool // a former daemon has started it
 	client    control.WorkerClient
 	interrupt context.CancelCauseFunc // ends the watch
 	unsent    chan struct{}           // signals that its settings have changed
@@ -43,7 +43,7 @@ type process struct {
 	phase      control.Phase              // as it has reported
 	counts     map[string]*control.Counts // of its latest listing
 	hasDrained bool                       // it has sent its last event
-	isDetached bool                       // it is left to the next process
+	isDetached bool                       // it is left to the next daemon
 	end        error                      // why the watch has ended; written once
 }
 
@@ -82,7 +82,7 @@ func (s *Supervisor) follow(handle *os.Process, isAdopted bool) *process {
 }
 
 // countMissed interrupts the watch of a worker that hangs. It counts ticks, because the time also passes while this
-// process or the whole host is suspended.
+// daemon or the whole host is suspended.
 func (s *Supervisor) countMissed(ctx context.Context, p *process) {
 	ticker := time.NewTicker(control.HeartbeatEvery)
 	defer ticker.Stop()

@@ -16,7 +16,7 @@ import (
 	"sttcp/proxy/front/keys"
 )
 
-// NewSetup returns the setup of a configuration's worker. It reads the keys, and checks that this process can give the
+// NewSetup returns the setup of a configuration's worker. It reads the keys, and checks that this daemon can give the
 // worker its user. An error names the remedy. Without a service that has a front, the setup is empty.
 func NewSetup(cfg *configs.Config) (setup control.Setup, err error) {
 	for vip, s := range cfg.Services() {
@@ -66,7 +66,7 @@ func clientsWithin(files uint64, cfg *configs.Config) int {
 // nobody is the worker's user if the host has no other. A container may have no list of users at all.
 var nobody = control.User{UID: 65534, GID: 65534}
 
-// findUser returns the user for node.worker.user, or nil if the worker keeps that of this process.
+// findUser returns the user for node.worker.user, or nil if the worker keeps that of this daemon.
 func findUser(configured string) (*control.User, error) {
 	isRoot := os.Geteuid() == 0
 	if configured == "" && !isRoot {
@@ -89,15 +89,15 @@ func findUser(configured string) (*control.User, error) {
 	return &control.User{UID: uid, GID: gid}, nil
 }
 
-// mayChangeUser returns an error if this process cannot start and end a worker of another user.
+// mayChangeUser returns an error if this daemon cannot start and end a worker of another user.
 func mayChangeUser() error {
 	const needed = 1<<unix.CAP_SETUID | 1<<unix.CAP_SETGID | 1<<unix.CAP_KILL
 	var sets [2]unix.CapUserData
 	if err := unix.Capget(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &sets[0]); err != nil {
-		return fmt.Errorf("read the capabilities of this process: %w", err)
+		return fmt.Errorf("read the capabilities of this daemon: %w", err)
 	}
 	if sets[0].Effective&needed != needed {
-		return errors.New("the worker for tls and ssh runs as another user, so this process needs CAP_SETUID, CAP_SETGID and CAP_KILL: " +
+		return errors.New("the worker for tls and ssh runs as another user, so this daemon needs CAP_SETUID, CAP_SETGID and CAP_KILL: " +
 			"add them to CapabilityBoundingSet or to the container, and run systemctl restart sttcp, which keeps the connections")
 	}
 	return nil

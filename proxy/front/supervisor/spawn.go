@@ -32,7 +32,7 @@ func (s *Supervisor) path(pid int, ending string) string {
 }
 
 func (s *Supervisor) removeFiles(pid int) {
-	_ = os.Remove(s.path(pid, outputFile)) // the next process removes what remains
+	_ = os.Remove(s.path(pid, outputFile)) // the next daemon removes what remains
 	_ = os.Remove(s.path(pid, socketFile))
 }
 
@@ -52,7 +52,7 @@ func (s *Supervisor) spawn(inherited []*os.File) (*process, error) {
 	if err != nil {
 		return nil, err
 	}
-	// The worker exits if its input ends early. So it serves only if the next process can find it.
+	// The worker exits if its input ends early. So it serves only if the next daemon can find it.
 	for _, ending := range []string{outputFile, socketFile} {
 		err = errors.Join(err, os.Rename(s.path(unborn, ending), s.path(child.Pid, ending)))
 	}
@@ -97,20 +97,20 @@ func (s *Supervisor) execute(inherited []*os.File) (*os.Process, *os.File, error
 	cmd.Stdin = stdin
 	cmd.Stderr = output
 	cmd.ExtraFiles = append([]*os.File{socket}, inherited...)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // it outlives this process and its terminal
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // it outlives this daemon and its terminal
 	if err := cmd.Start(); err != nil {
 		return nil, nil, errors.Join(err, input.Close())
 	}
 	return cmd.Process, input, nil
 }
 
-// MayHaveWorkers reports whether a worker may run, also one of a former process if Start was not called.
+// MayHaveWorkers reports whether a worker may run, also one of a former daemon if Start was not called.
 func (s *Supervisor) MayHaveWorkers() bool {
 	files, _ := os.ReadDir(s.cfg.Dir) // it does not exist if there has never been a worker
 	return len(files) > 0
 }
 
-// adopt watches the workers that former processes have left, and removes the files of those that have ended.
+// adopt watches the workers that former daemons have left, and removes the files of those that have ended.
 func (s *Supervisor) adopt() {
 	files, _ := os.ReadDir(s.cfg.Dir) // it does not exist if there has never been a worker
 	for _, file := range files {
@@ -131,9 +131,9 @@ func (s *Supervisor) adopt() {
 			_ = conn.Close()
 		} else if errors.Is(err, unix.ECONNREFUSED) || errors.Is(err, os.ErrNotExist) {
 			_ = handle.Release()
-			_, _ = unix.Wait4(pid, nil, unix.WNOHANG, nil) // after a reload it is a child of this process
+			_, _ = unix.Wait4(pid, nil, unix.WNOHANG, nil) // after a reload it is a child of this daemon
 			if output := s.output(pid); output != "" {
-				s.cfg.Log.Error("a worker of a former process has failed", "pid", pid, "error", output)
+				s.cfg.Log.Error("a worker of a former daemon has failed", "pid", pid, "error", output)
 			}
 			s.removeFiles(pid)
 			continue
@@ -153,7 +153,7 @@ func (s *Supervisor) bury(p *process, cause error) error {
 	if err := p.handle.Kill(); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return fmt.Errorf("process %d: %w; it cannot be killed (that needs CAP_KILL): %w", p.Pid, cause, err)
 	}
-	state, err := p.handle.Wait() // it fails if the worker is no child of this process
+	state, err := p.handle.Wait() // it fails if the worker is no child of this daemon
 	if err == nil && !errors.Is(cause, errSilent) {
 		cause = errors.New(state.String())
 	}

@@ -1,7 +1,7 @@
-// Package supervisor starts and watches the workers. It runs in the gateway's process.
+// Package supervisor starts and watches the workers. It runs in the daemon.
 //
-// Each process of the gateway starts a worker of its own, and starts another one if that crashes or hangs. It also adopts
-// the workers of former processes, and drains them as soon as its own accepts clients.
+// Each daemon starts a worker of its own, and starts another one if that crashes or hangs. It also adopts
+// the workers of former daemons, and drains them as soon as its own accepts clients.
 //
 // A worker may have fallen to an attacker. So the supervisor checks what it gets, and waits for a worker only briefly.
 package supervisor
@@ -33,7 +33,7 @@ const (
 // Config describes the workers.
 type Config struct {
 	Dir   string        // for the workers' sockets and output
-	Setup control.Setup // without services, the supervisor only drains the workers of former processes
+	Setup control.Setup // without services, the supervisor only drains the workers of former daemons
 	Log   *slog.Logger
 
 	// The supervisor calls these functions concurrently, from Start until Detach or Abort returns.
@@ -58,7 +58,7 @@ type Supervisor struct {
 	workers  []*process                  // oldest first
 	retired  map[string]datapath.Traffic // of the workers that have ended, by service
 	restarts uint64
-	failure  error // why this process's latest worker has ended or has not started
+	failure  error // why this daemon's latest worker has ended or has not started
 }
 
 // New returns a Supervisor that has no workers yet.
@@ -84,7 +84,7 @@ func (s *Supervisor) Update(service string, change func(*control.Service)) {
 	}
 }
 
-// Start adopts the workers of former processes, and starts a new one in the background. inherited contains the data plane's
+// Start adopts the workers of former daemons, and starts a new one in the background. inherited contains the data plane's
 // tickets, its loads and the front listeners, unless Config.Setup is empty. The supervisor closes these files.
 func (s *Supervisor) Start(inherited []*os.File) {
 	s.adopt()
@@ -182,7 +182,7 @@ func (s *Supervisor) await(ctx context.Context, holds func() bool) bool {
 	}
 }
 
-// AwaitReady waits until new clients reach only this process's worker, or that has failed, or ctx ends.
+// AwaitReady waits until new clients reach only this daemon's worker, or that has failed, or ctx ends.
 func (s *Supervisor) AwaitReady(ctx context.Context) {
 	s.await(ctx, func() bool {
 		formerAccepts := slices.ContainsFunc(s.workers, func(p *process) bool { return p.isAdopted && p.phase < control.Phase_DRAINING })
@@ -209,7 +209,7 @@ const abortTime = 2 * time.Second
 
 var errNotAborted = errors.New("it has not reset its clients in time")
 
-// Abort resets all clients and ends all workers, also those of former processes if Start was not called.
+// Abort resets all clients and ends all workers, also those of former daemons if Start was not called.
 func (s *Supervisor) Abort() {
 	s.stopStarting()
 	s.adopt()
@@ -218,7 +218,7 @@ func (s *Supervisor) Abort() {
 	_ = os.Remove(s.cfg.Dir) // it does not exist if there has never been a worker
 }
 
-// AbortFormer is Abort for a process that starts no worker. It returns the process IDs of the workers that have ended.
+// AbortFormer is Abort for a daemon that starts no worker. It returns the process IDs of the workers that have ended.
 func AbortFormer(cfg Config) (pids []int, err error) {
 	s := New(cfg)
 	s.adopt()
@@ -237,7 +237,7 @@ func AbortFormer(cfg Config) (pids []int, err error) {
 // detachTime limits how long Detach waits for events that are on their way. Clients of the data plane wait meanwhile.
 const detachTime = 100 * time.Millisecond
 
-// Detach leaves the workers to the next process.
+// Detach leaves the workers to the next daemon.
 func (s *Supervisor) Detach() {
 	s.stopStarting()
 	s.change(func() {

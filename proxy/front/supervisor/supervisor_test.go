@@ -135,7 +135,7 @@ func newBed(t *testing.T) *bed {
 	return b
 }
 
-// start starts the supervisor of a new process, whose service has a number of legs.
+// start starts the supervisor of a new daemon, whose service has a number of legs.
 func (b *bed) start(legs uint32) *Supervisor {
 	b.Helper()
 	tickets, err := os.Create(b.TempDir() + "/tickets")

@@ -102,8 +102,8 @@ type Survey struct {
 	Connections []Connection
 	Pending     map[string]int              // by service: clients that have not finished their handshake or login
 	Traffic     map[string]datapath.Traffic // by service: of Connections, also ended ones
-	Restarts    uint64                      // how often this process's worker has failed
-	Failure     error                       // why none of this process accepts clients; nil if one does, or is starting first
+	Restarts    uint64                      // how often this daemon's worker has failed
+	Failure     error                       // why none of this daemon accepts clients; nil if one does, or is starting first
 }
 
 // Worker is the state of a worker.

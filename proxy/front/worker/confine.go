@@ -46,7 +46,7 @@ func confine(user *control.User) error {
 	return nil
 }
 
-// closeStrayFiles closes what the gateway's process has inherited and passed on unawares. Go opens all its own files with
+// closeStrayFiles closes what the daemon has inherited and passed on unawares. Go opens all its own files with
 // FD_CLOEXEC.
 func closeStrayFiles() error {
 	open, err := os.ReadDir("/proc/self/fd")

@@ -18,7 +18,7 @@ import (
 type controlServer struct {
 	control.UnimplementedWorkerServer
 	*worker
-	following sync.Mutex    // held by Follow; the stream of a process that has ended may still be open when the next one begins
+	following sync.Mutex    // held by Follow; the stream of a daemon that has ended may still be open when the next one begins
 	listTurn  chan struct{} // full while List runs
 	exit      func()
 }

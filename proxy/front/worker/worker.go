@@ -2,7 +2,7 @@
 // front.Handler of its service.
 //
 // The worker parses strangers' bytes, so it first gives up all that it does not need, see confine. It outlives the
-// gateway's process, and goes on with its last settings until the next one follows it. See package control.
+// daemon, and goes on with its last settings until the next one follows it. See package control.
 package worker
 
 import (

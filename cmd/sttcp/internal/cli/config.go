@@ -22,7 +22,7 @@ const defaultConfig = "/etc/sttcp/sttcp.yaml"
 type configSource struct {
 	file    string
 	flags   *pflag.FlagSet
-	content *configs.File // nil until it has been read, or inherited from the former process
+	content *configs.File // nil until it has been read, or inherited from the former daemon
 }
 
 // configFlags adds -c and the flags for overrides to a command.
@@ -71,7 +71,7 @@ func (s *configSource) arguments(cfg *configs.Config) []string {
 	return args
 }
 
-// bequeath returns a file in memory with the content that this process has read. The next program inherits it.
+// bequeath returns a file in memory with the content that this daemon has read. The next program inherits it.
 func (s *configSource) bequeath() (*os.File, error) {
 	fd, err := unix.MemfdCreate("configuration", 0)
 	if err != nil {
@@ -93,7 +93,7 @@ func (s *configSource) inherit(fd uint) error {
 	defer file.Close()
 	_ = os.WriteFile("/proc/self/comm", []byte(filepath.Base(os.Args[0])), 0) // the kernel has named it after ownProgram
 	if err := json.NewDecoder(file).Decode(&s.content); err != nil {
-		return fmt.Errorf("read the configuration of the former process: %w", err)
+		return fmt.Errorf("read the configuration of the former daemon: %w", err)
 	}
 	return nil
 }

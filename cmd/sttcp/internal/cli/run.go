@@ -22,7 +22,7 @@ services, it logs "ready" and notifies systemd (Type=notify).
 
 SIGTERM and SIGINT stop the node after its connections have ended, or after the time
 of "drain" in the configuration. A second signal closes the connections at once.
-SIGHUP reloads the configuration. SIGUSR2 stops the process but keeps the connections
+SIGHUP reloads the configuration. SIGUSR2 stops the daemon but keeps the connections
 for the next one.
 
 Flags and environment variables override the file's keys outside virtual_ips, so all
@@ -32,7 +32,7 @@ beside FILE with the extension .env; FILE itself. A reload keeps the overrides.`
 		Args: exactly(),
 	}
 	source := configFlags(cmd)
-	inherited := cmd.Flags().Uint(inheritFlag, 0, "read the former process's configuration from this `DESCRIPTOR`")
+	inherited := cmd.Flags().Uint(inheritFlag, 0, "read the former daemon's configuration from this `DESCRIPTOR`")
 	cmd.Flags().Lookup(inheritFlag).Hidden = true
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if *inherited != 0 {
@@ -51,8 +51,8 @@ beside FILE with the extension .env; FILE itself. A reload keeps the overrides.`
 		o.ConnLog = node.NewLogger(cfg.Log, lines)
 		o.LogLost = lines.Lost
 		o.Log = slog.New(slog.NewMultiHandler(o.ConnLog.Handler(), o.Events.Handler()))
-		o.Next = nextProcess(source.arguments(cfg), o.Log, lines.Flush)
-		o.Again = sameProcess(source, source.arguments(cfg), lines.Flush)
+		o.Next = nextDaemon(source.arguments(cfg), o.Log, lines.Flush)
+		o.Again = sameDaemon(source, source.arguments(cfg), lines.Flush)
 		return node.Run(cmd.Context(), cfg, o)
 	}
 	return cmd

@@ -13,7 +13,7 @@ const systemBPF = "/sys/fs/bpf"
 // mountAdvice mounts no second bpffs, which would hide the pins of other programs.
 const mountAdvice = "mountpoint -q " + systemBPF + " || mount -t bpf bpf " + systemBPF
 
-// pins checks whether the data plane can be pinned, so that it survives the process.
+// pins checks whether the data plane can be pinned, so that it survives the daemon.
 func pins(h *host) []finding {
 	if h.cfg == nil {
 		return []finding{checkPins(systemBPF, mountBPF, privateMounts())}

@@ -35,7 +35,7 @@ const filesSection = `
 : Optional variables that override keys of the configuration, such as STTCP_NODE_NAME=g1.
 
 /run/sttcp
-: The admin socket, and what the next process needs to continue the connections.
+: The admin socket, and what the next daemon needs to continue the connections.
 
 /var/lib/sttcp
 : What must survive a power loss: the list of stale servers, and the votes of a cluster.

@@ -1,6 +1,6 @@
 // Package names finds the addresses of the servers that the configuration gives by host name.
 //
-// A process never changes a server's address. When a name has another one, the node repeats its start with the same
+// A daemon never changes a server's address. When a name has another one, the node repeats its start with the same
 // configuration, as at a reload. So all parts treat the new address like one that an operator has written.
 package names
 

@@ -36,7 +36,7 @@ type virtualIP struct {
 // handOverLimit limits how long a clean stop waits until other gateways have taken over.
 const handOverLimit = 2 * time.Second
 
-// suspendGuard stops the guard while this process runs, and tells it which virtual IPs other gateways may take over.
+// suspendGuard stops the guard while this daemon runs, and tells it which virtual IPs other gateways may take over.
 func (g *gateway) suspendGuard() error {
 	var guarded []guard.VirtualIP
 	if g.cfg.Cluster != nil {
@@ -75,7 +75,7 @@ func (g *gateway) newCluster() error {
 			VirtualIP: p.VirtualIP(cfg.Name), cfg: &g.cfg.VirtualIPs[i], addrs: addrsOf(cfg),
 			log: g.log.With("virtual_ip", cfg.Name), announcer: g.announcer, notifier: g.notifiers[i],
 		}
-		v.isActive = v.HasAddress() // the previous process was active
+		v.isActive = v.HasAddress() // the previous daemon was active
 		if err := errors.Join(v.matchSources(), v.SetStandby(!v.isActive)); err != nil {
 			return err
 		}
@@ -125,7 +125,7 @@ func (g *gateway) leaveCluster() error {
 func (v *virtualIP) clientAddrs() []vip.Addr { return v.addrs[:len(v.cfg.Addresses)] }
 
 // matchSources gives the host the source addresses if it is active, and removes them otherwise. A reload may have added
-// some, or the previous process was killed during a move.
+// some, or the previous daemon was killed during a move.
 func (v *virtualIP) matchSources() error {
 	sources := v.addrs[len(v.clientAddrs()):]
 	if len(sources) == 0 {

@@ -17,7 +17,7 @@ import (
 	"sttcp/takeover/vip"
 )
 
-// CleanUp removes what a gateway has left on this host because its process has ended without a clean stop. It describes each
+// CleanUp removes what a gateway has left on this host because its daemon has ended without a clean stop. It describes each
 // removed object, and continues after an error. It removes nothing while a gateway runs. Of node it needs only RunDir and
 // BPFDir, as absolute paths.
 func CleanUp(node configs.Node, log *slog.Logger) (removed []string, err error) {

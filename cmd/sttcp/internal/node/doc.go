@@ -1,7 +1,7 @@
 // Package node runs a node from its start to a clean stop: `sttcp run`.
 //
 // The start is a list of steps. Each one adds a clean-up step, and a clean stop or a failed start runs these
-// in reverse order. If the process is killed, the data plane and the virtual IPs remain on the host, so that
+// in reverse order. If the daemon is killed, the data plane and the virtual IPs remain on the host, so that
 // connections continue. The next start uses them.
 //
 // The order of the steps matters:

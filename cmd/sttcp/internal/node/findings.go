@@ -33,7 +33,7 @@ func (b *backend) aboutHost() (out []status.Finding) {
 func (b *backend) aboutGateways(st admin.Status) []status.Finding {
 	if b.cluster == nil {
 		return []status.Finding{
-			finding(status.NoCluster, "no second gateway: connections survive a restart of this process, but not of this host"),
+			finding(status.NoCluster, "no second gateway: connections survive a restart of this daemon, but not of this host"),
 		}
 	}
 	return slices.Concat(
@@ -65,7 +65,7 @@ func unprotected(vips []cluster.VirtualIP, nodes []cluster.Node) (out []status.F
 				"for stateful services a majority of cluster.voters must run, and in a new cluster all of them", v.Name))
 		case len(v.Standby(nodes)) == 0:
 			found := finding(status.NoStandby, "virtual IP %s: no second gateway is in sync: "+
-				"connections survive a restart of the process on %s, but not of that host", v.Name, v.Active)
+				"connections survive a restart of the daemon on %s, but not of that host", v.Name, v.Active)
 			couldBeStandby := func(n cluster.Node) bool { return n.Alive && n.Role != admin.RoleWitness && n.Name != v.Active }
 			if slices.ContainsFunc(nodes, couldBeStandby) {
 				found.Text += ". If this lasts, see sttcp events on all nodes: a firewall may drop TCP to cluster.link"

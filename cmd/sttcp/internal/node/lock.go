@@ -14,7 +14,7 @@ import (
 // ErrLocked means that another process uses the directory.
 var ErrLocked = errors.New("another process uses it: stop that process, or configure other directories for this node")
 
-// lockDir creates a directory and locks it. The lock ends when the result is closed, or with the process.
+// lockDir creates a directory and locks it. The lock ends when the result is closed, or with the daemon.
 func lockDir(dir string) (*os.File, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("create directory: %w", err)

@@ -34,7 +34,7 @@ type LogWriter struct {
 	lost    atomic.Uint64
 }
 
-// NewLogWriter returns a LogWriter that writes to w until the process ends.
+// NewLogWriter returns a LogWriter that writes to w until the daemon ends.
 func NewLogWriter(w io.Writer) *LogWriter {
 	l := &LogWriter{waiting: make(chan func(), maxWaiting), to: w}
 	go func() {
@@ -59,7 +59,7 @@ func (l *LogWriter) Write(line []byte) (int, error) {
 // Lost returns the number of dropped lines.
 func (l *LogWriter) Lost() uint64 { return l.lost.Load() }
 
-// Flush waits up to flushTime until all queued lines are written. Call it before the process ends.
+// Flush waits up to flushTime until all queued lines are written. Call it before the daemon ends.
 func (l *LogWriter) Flush() {
 	limit, written := time.After(flushTime), make(chan struct{})
 	select {

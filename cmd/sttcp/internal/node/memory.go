@@ -24,7 +24,7 @@ func tuneCollector() {
 	}
 }
 
-// forbidCoreDumps keeps the process's memory, which contains the clients' passwords, out of core dumps. Only a process
+// forbidCoreDumps keeps the daemon's memory, which contains the clients' passwords, out of core dumps. Only a process
 // with CAP_SYS_PTRACE can then read it. See PR_SET_DUMPABLE in prctl(2).
 func forbidCoreDumps() error {
 	if err := unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0); err != nil {

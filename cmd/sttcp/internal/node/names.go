@@ -16,10 +16,10 @@ import (
 	"sttcp/takeover/store"
 )
 
-// knownNames contains the addresses of the servers' host names. A file in run_dir carries them to the next process, which
+// knownNames contains the addresses of the servers' host names. A file in run_dir carries them to the next daemon, which
 // then needs no name server.
 type knownNames struct {
-	addresses configs.Addresses // those of this process
+	addresses configs.Addresses // those of this daemon
 	file      *store.Store
 }
 
@@ -40,7 +40,7 @@ func (k *knownNames) write(addresses configs.Addresses) error {
 // namesFile is the file in node.run_dir with the addresses of host names.
 const namesFile = "names"
 
-// resolveNames gives the servers with host names their addresses. It asks the resolver only if the former process has not
+// resolveNames gives the servers with host names their addresses. It asks the resolver only if the former daemon has not
 // known all names, because a name server that hangs would delay each reload.
 func (g *gateway) resolveNames() (err error) {
 	all, path := g.cfg.HostNames(), filepath.Join(g.cfg.Node.RunDir, namesFile)
@@ -84,7 +84,7 @@ func (g *gateway) watchNames() error {
 	return nil
 }
 
-// followNames replaces the process when a server needs another address. It logs an error only if it differs from the last one.
+// followNames replaces the daemon when a server needs another address. It logs an error only if it differs from the last one.
 func (g *gateway) followNames(ctx context.Context) {
 	watcher := names.NewWatcher(g.cfg, g.names.addresses)
 	for lastError := ""; ; {

@@ -55,7 +55,7 @@ func TestBackendStatus(t *testing.T) {
 	}
 	want := []string{
 		"service web: shared state not verified",
-		"no second gateway: connections survive a restart of this process, but not of this host",
+		"no second gateway: connections survive a restart of this daemon, but not of this host",
 		"service ssh is frozen: its clients wait until `sttcp service thaw ssh`",
 		"service web would not survive",
 	}

@@ -12,7 +12,7 @@ import (
 	"sttcp/configs"
 )
 
-// reloading runs a node whose fake next process records the calls.
+// reloading runs a node whose fake next daemon records the calls.
 func reloading(t *testing.T, cfg *configs.Config, w *world, l *logs) (sig chan os.Signal, wait func() error) {
 	t.Helper()
 	w.next = Next{Check: func([]string) error { return w.do("check") }, Exec: func() error { return w.do("exec") }}
@@ -21,7 +21,7 @@ func reloading(t *testing.T, cfg *configs.Config, w *world, l *logs) (sig chan o
 
 const left = "new proxy\nintercept\nensure " + both + "\nannounce " + both + "\nstart proxy\ncheck\nleave\nclose proxy"
 
-// TestReload checks that a reload leaves the connections to the next process, and executes it.
+// TestReload checks that a reload leaves the connections to the next daemon, and executes it.
 func TestReload(t *testing.T) {
 	for name, ask := range map[string]func(*testing.T, *configs.Config, chan os.Signal){
 		"by signal": func(_ *testing.T, _ *configs.Config, sig chan os.Signal) { sig <- syscall.SIGHUP },
@@ -45,7 +45,7 @@ func TestReload(t *testing.T) {
 	}
 }
 
-// TestReloadIsRefused checks that the process continues if the next one could not run.
+// TestReloadIsRefused checks that the daemon continues if the next one could not run.
 func TestReloadIsRefused(t *testing.T) {
 	cfg, w, l := testConfig(t), &world{fails: "check"}, &logs{}
 	sig, wait := reloading(t, cfg, w, l)

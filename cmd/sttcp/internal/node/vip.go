@@ -50,7 +50,7 @@ func (g *gateway) addresses() error {
 	return err
 }
 
-// formerAddresses removes virtual IPs that a process with another configuration has left. An error
+// formerAddresses removes virtual IPs that a daemon with another configuration has left. An error
 // does not prevent the start.
 func (g *gateway) formerAddresses() error {
 	removed, err := g.parts.others(vipAddrs(g.cfg))

@@ -240,7 +240,7 @@ function showAll(status, hasContact) {
   document.title = `${status.node}: ${status.summary.title}`;
   show("#contact", hasContact ? "Live" : "No contact");
   show("#node", status.node);
-  show("#version", `${status.role} ${status.node} · ${status.version} · process started ${clock(status.started)}`);
+  show("#version", `${status.role} ${status.node} · ${status.version} · daemon started ${clock(status.started)}`);
   showSummary(status.summary);
   showServices(status);
   showFindings(status);

@@ -12,7 +12,7 @@ import (
 	"sttcp/proxy/servers"
 )
 
-// Times of the process, in milliseconds, as in package proxy.
+// Times of the daemon, in milliseconds, as in package proxy.
 const (
 	wakeTakes    = 1
 	pollEvery    = 20
@@ -23,19 +23,19 @@ const (
 
 var masks = []*regexp.Regexp{regexp.MustCompile(`<[0-9]*>`)}
 
-// process simulates what a gateway's process does for a connection. Package compare carries the proof on.
-type process struct {
+// daemon simulates what a gateway's daemon does for a connection. Package compare carries the proof on.
+type daemon struct {
 	plane  *plane
 	rules  compare.Rules
 	budget compare.Budget
 	proof  *compare.Conn
-	views  []conn.View // the data plane's events that the process has not read yet
+	views  []conn.View // the data plane's events that the daemon has not read yet
 
 	reading, rechecking timer
 	port                [2]timer
 }
 
-func (p *process) start(plane *plane) {
+func (p *daemon) start(plane *plane) {
 	w := plane.world
 	p.plane, p.budget.Free = plane, 1<<20
 	p.rules = compare.Rules{Boundary: w.boundary, Strict: w.stateful}
@@ -51,16 +51,16 @@ func (p *process) start(plane *plane) {
 	}
 }
 
-// clear ends the process's knowledge of the connection.
-func (p *process) clear() {
+// clear ends the daemon's knowledge of the connection.
+func (p *daemon) clear() {
 	if p.proof != nil {
 		p.proof.Close()
 	}
 	p.proof, p.views = nil, p.views[:0]
 }
 
-// end ends the process.
-func (p *process) end() {
+// end ends the daemon.
+func (p *daemon) end() {
 	if p.clear(); p.plane.joiner != nil {
 		p.plane.joiner.end()
 	}
@@ -74,13 +74,13 @@ func (w *world) soon(t *timer, delay int64) {
 }
 
 // noteEffects receives the events of the data plane's last step.
-func (p *process) noteEffects(got *packet) {
+func (p *daemon) noteEffects(got *packet) {
 	w, c, effects := p.plane.world, &p.plane.conn, &p.plane.step.effects
 	if effects.report != 0 && w.lostViews > 0 && w.random.IntN(1000) < w.lostViews {
 		w.facts.lostView = true
 	} else if effects.report != 0 {
 		p.views = append(p.views, viewOf(c, &p.plane.step, got.data))
-		if w.soon(&p.reading, pollEvery); effects.report == wakesProcess {
+		if w.soon(&p.reading, pollEvery); effects.report == wakesDaemon {
 			w.soon(&p.reading, wakeTakes)
 		}
 	}
@@ -96,9 +96,9 @@ func (p *process) noteEffects(got *packet) {
 }
 
 // read passes the data plane's views to package compare, and carries out the result.
-func (p *process) read() {
+func (p *daemon) read() {
 	w := p.plane.world
-	if w.isProcessAway() || p.plane.isStopped() {
+	if w.isDaemonAway() || p.plane.isStopped() {
 		p.clear()
 		return
 	}
@@ -116,7 +116,7 @@ func (p *process) read() {
 		w.soon(&p.reading, pollEvery)
 	}
 	if d := r.Difference; d != nil {
-		w.logf("%7d process: %+v", w.now, *d)
+		w.logf("%7d daemon: %+v", w.now, *d)
 		w.keeper.step(servers.Compared{Place: d.Place, Delivered: d.Delivered})
 	}
 	if j := p.plane.joiner; j != nil {
@@ -131,11 +131,11 @@ func (p *process) read() {
 }
 
 // checkPort tells the data plane whether a server that has closed the connection still runs.
-func (p *process) checkPort(leg uint8) {
+func (p *daemon) checkPort(leg uint8) {
 	w := p.plane.world
-	w.facts.seemedIntended[leg] = w.isProcessAway() || w.servers[leg].listening
+	w.facts.seemedIntended[leg] = w.isDaemonAway() || w.servers[leg].listening
 	switch {
-	case w.isProcessAway():
+	case w.isDaemonAway():
 	case w.servers[leg].listening || w.unreachable(leg):
 		p.plane.command(commandPortOpen, leg)
 	default:
@@ -144,19 +144,19 @@ func (p *process) checkPort(leg uint8) {
 }
 
 // recheck makes the data plane decide about a wait that has lasted too long, like Maintain in proxy/datapath.
-func (p *process) recheck() {
+func (p *daemon) recheck() {
 	w, c := p.plane.world, &p.plane.conn
 	over := int32(w.clock(clientEnd)-uint32(c.waiting_since)) - lagLimit
 	if !entryOf(c).IsLive() || c.waits == 0 || over > recheckFor {
 		return
 	}
 	w.set(&p.rechecking, recheckEvery)
-	if over >= 0 && !w.isProcessAway() {
+	if over >= 0 && !w.isDaemonAway() {
 		p.plane.command(commandRecheck, 0)
 	}
 }
 
-func (w *world) isProcessAway() bool { return w.processAway.has(w.now) }
+func (w *world) isDaemonAway() bool { return w.daemonAway.has(w.now) }
 
-// time returns the simulated time for the process's packages.
+// time returns the simulated time for the daemon's packages.
 func (w *world) time() time.Time { return time.UnixMilli(1_000_000 + w.now) }

@@ -22,8 +22,8 @@ virtual_ips:
 	return c.VirtualIPs[0].Services[0].Compare.Mask
 }
 
-// TestMasks checks the masks with the output of real servers. «a¦b» is a in one answer and b in the other one. A
-// mask must match before an answer counts as complete, or the gate would delay each one.
+// TestMasks checks the masks with the output of real servers. «a¦b» is a in one response and b in the other one. A
+// mask must match before a response counts as complete, or the gate would delay each one.
 func TestMasks(t *testing.T) {
 	const (
 		login = "R\x00\x00\x00\x08\x00\x00\x00\x00S\x00\x00\x00\x11TimeZone\x00UTC\x00"
@@ -32,8 +32,8 @@ func TestMasks(t *testing.T) {
 		msh   = "\x0bMSH|^~\\&|HIS|MAIN|LAB|WARD|2026010112000«1¦2»||"
 	)
 	for _, c := range []struct {
-		profile, answers string
-		equal            bool
+		profile, responses string
+		equal              bool
 	}{
 		{"http", "HTTP/1.1 200 OK\r\nServer: a\r\nDate: 10:00:0«1¦2» GMT\r\n\r\nbodyHTTP/1.1 204\r\ndate: «9¦10»\r\n\r\n", true},
 		{"http", "HTTP/1.1 200 OK\r\n\r\nDate: «1¦2»\r\n\r\n", false},
@@ -64,7 +64,7 @@ func TestMasks(t *testing.T) {
 		{"hl7", msh + "ORU^R01|1|P|2.4\r\x1c\r", false},
 	} {
 		var text [2][]byte
-		for rest := c.answers; rest != ""; {
+		for rest := c.responses; rest != ""; {
 			var same, a, b string
 			same, rest, _ = strings.Cut(rest, "«")
 			a, rest, _ = strings.Cut(rest, "¦")
@@ -73,7 +73,7 @@ func TestMasks(t *testing.T) {
 		}
 		m := compare.UnderMasks(masksOf(t, c.profile), text, [2]int{}, !c.equal)
 		if isEqual := m.Equal == [2]int{len(text[0]), len(text[1])}; isEqual != c.equal {
-			t.Errorf("%s: %q: got %+v", c.profile, c.answers, m)
+			t.Errorf("%s: %q: got %+v", c.profile, c.responses, m)
 		}
 	}
 }

@@ -60,7 +60,7 @@ func TestReplayAllIsExplained(t *testing.T) {
 }
 
 func TestWriteOwnFraming(t *testing.T) {
-	c := parse(t, svcWith("protocol: tcp", "session: {replay: login, keep: [a], framing: length, length: {size: 2}, answer_end: b}"))
+	c := parse(t, svcWith("protocol: tcp", "session: {replay: login, keep: [a], framing: length, length: {size: 2}, response_end: b}"))
 	var out strings.Builder
 	if err := c.WriteServices(&out); err != nil {
 		t.Fatal(err)

@@ -18,7 +18,7 @@ virtual_ips:
         protocol: http                 # one leg: a connection moves between two requests, or within a GET
         servers: *both
 
-      - name: prices                   # a protocol of lines, with a greeting and answers of several lines
+      - name: prices                   # a protocol of lines, with a greeting and responses of several lines
         ports: [7000]
         protocol: request-reply
         servers: *both
@@ -28,7 +28,7 @@ virtual_ips:
           keep: ['^CURRENCY ']
           framing: lines
           greeting: true
-          answer_end: '^(OK|ERROR)'
+          response_end: '^(OK|ERROR)'
 
       - name: meters                   # a binary protocol, with two bytes of length before each message
         ports: [7001]

@@ -109,7 +109,7 @@ func (w *world) awaitStatusOf(c *rig.Conn, what string, holds func(status.Connec
 }
 
 // restartPrimary restarts the primary server of a connection, and waits until a new leg has joined. ask must make the
-// connection get an answer.
+// connection get a response.
 func (w *world) restartPrimary(c *rig.Conn, ask func() error) {
 	w.Helper()
 	w.Must(ask())
@@ -121,7 +121,7 @@ func (w *world) restartPrimary(c *rig.Conn, ask func() error) {
 	w.Must(ask())
 }
 
-// answersAgain returns a function that waits for an answer to a request after its call.
+// answersAgain returns a function that waits for a response to a request after its call.
 func (w *world) answersAgain(t *talk) func() error {
 	return func() error { return t.reach(w.Ctx, t.value()+2) }
 }
@@ -186,8 +186,8 @@ func TestParkedSessionSurvivesPlannedChanges(t *testing.T) {
 	c := d.logIn()
 	former := d.awaitStatusOf(c, "a session", func(s status.Connection) bool { return s.CannotJoin == "" }).Primary
 	d.order("service", "freeze", "login")
-	answer := make(chan error, 1)
-	go func() { answer <- askName(c) }()
+	response := make(chan error, 1)
+	go func() { response <- askName(c) }()
 	d.Must(d.servers[former].Kill())
 	for _, change := range []func() (func() error, error){d.upgrade, d.switchover} {
 		_, err := change()
@@ -195,7 +195,7 @@ func TestParkedSessionSurvivesPlannedChanges(t *testing.T) {
 		d.Must(d.WaitActive(d.Ctx))
 	}
 	d.order("service", "thaw", "login")
-	d.Must(<-answer)
+	d.Must(<-response)
 }
 
 // awaitCheckpoints waits until the standby has the checkpoints of so many connections.

@@ -59,9 +59,9 @@ func (w *world) capture(service, client string) (until func(isComplete func(capt
 	}
 }
 
-// TestCaptureShowsBothAnswers captures a short new connection, and an older one whose answers have differed, for each way in
+// TestCaptureShowsBothResponses captures a short new connection, and an older one whose responses have differed, for each way in
 // which a leg can reach its server.
-func TestCaptureShowsBothAnswers(t *testing.T) {
+func TestCaptureShowsBothResponses(t *testing.T) {
 	t.Parallel()
 	const secret = "s3cr3t"
 	w := newWorld(t, lab.Options{})
@@ -89,9 +89,9 @@ func TestCaptureShowsBothAnswers(t *testing.T) {
 			return w.dial(vip(s.IPv6), port)
 		}
 		ask := func(c *rig.Conn, headers ...string) {
-			answer, err := c.Get("/who", headers...)
+			response, err := c.Get("/who", headers...)
 			w.Must(err)
-			_, err = io.Copy(io.Discard, answer.Body)
+			_, err = io.Copy(io.Discard, response.Body)
 			w.Must(err)
 		}
 		check := func(got captured, c *rig.Conn, isLate bool) {
@@ -107,31 +107,31 @@ func TestCaptureShowsBothAnswers(t *testing.T) {
 				if s.IPv6 {
 					address = w.Lab.Host(name).Addr6()
 				}
-				answer := got.streams[role]
-				if !strings.HasPrefix(answer, "HTTP/1.1 200") || !strings.HasSuffix(answer, address.String()+".\n") {
-					t.Errorf("service %s: the answer of %s is %q", s.Name, name, answer)
+				response := got.streams[role]
+				if !strings.HasPrefix(response, "HTTP/1.1 200") || !strings.HasSuffix(response, address.String()+".\n") {
+					t.Errorf("service %s: the response of %s is %q", s.Name, name, response)
 				}
 			}
 		}
-		hasAnswers := func(got captured) bool {
+		hasResponses := func(got captured) bool {
 			return strings.HasSuffix(got.streams[capture.Primary], ".\n") && strings.HasSuffix(got.streams[capture.Backup], ".\n")
 		}
 
 		until := w.capture(s.Name, "")
 		older := dial()
 		ask(older)
-		check(until(hasAnswers), older, false)
+		check(until(hasResponses), older, false)
 
 		until = w.capture(s.Name, older.LocalAddr().String())
 		ask(dial())
 		ask(older)
-		check(until(hasAnswers), older, true)
+		check(until(hasResponses), older, true)
 
 		until = w.capture(s.Name, "")
 		short := dial()
 		ask(short, "Connection: close")
 		w.Must(short.Close())
-		check(until(hasAnswers), short, false)
+		check(until(hasResponses), short, false)
 	}
 	w.Must(w.logged("service=stateful", "doubtful"))
 	w.Must(w.logged("comparison began", "service=tls", "uid=0"))
@@ -181,9 +181,9 @@ func TestCompareLeadsToAMask(t *testing.T) {
 	output := command.Log()
 	keys := regexp.MustCompile(`(?m)^ *compare:.*(\n +(mask:|- |#).*)*`).FindString(output)
 	if !hasAll(output, []string{"host=s1", "host=s2"}) || keys == "" {
-		t.Fatalf("the output lacks an answer or the keys:\n%s", output)
+		t.Fatalf("the output lacks a response or the keys:\n%s", output)
 	}
-	w.Until("the hint", func() error { return w.logged("answers differ", "sttcp compare app") })
+	w.Until("the hint", func() error { return w.logged("responses differ", "sttcp compare app") })
 	if help := w.service("app").Help; !strings.Contains(help, "sttcp compare app") {
 		t.Errorf("the help is %q", help)
 	}
@@ -277,11 +277,11 @@ func TestCompareSaysWhyNot(t *testing.T) {
 		curl := exec.CommandContext(w.Ctx, "curl", "-sS", "--unix-socket", "/proc/self/fd/3", "http://node/v1/"+name)
 		curl.ExtraFiles = []*os.File{socket}
 		curl.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}
-		answer, err := curl.CombinedOutput()
+		response, err := curl.CombinedOutput()
 		if err != nil {
-			t.Fatalf("curl: %v: %s", err, answer)
+			t.Fatalf("curl: %v: %s", err, response)
 		}
-		return string(answer)
+		return string(response)
 	}
 	status, streams := ask("status"), ask("compare")
 	if !strings.Contains(status, `"g1"`) || !strings.Contains(streams, "only the owner") {

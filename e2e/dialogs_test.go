@@ -22,7 +22,7 @@ import (
 	"sttcp/e2e/rig/content"
 )
 
-// dialog is the client of a protocol, with its server. The client checks every answer. The answers depend on all that
+// dialog is the client of a protocol, with its server. The client checks every response. The responses depend on all that
 // the session contains, so the client notices a server that has joined without it.
 type dialog interface {
 	// serve starts the server's program on a host.
@@ -30,11 +30,11 @@ type dialog interface {
 	// login begins the session, and logout ends it.
 	login(c *rig.Conn) error
 	logout(c *rig.Conn) error
-	// ask sends request number n, which counts from 1, and checks the answer.
+	// ask sends request number n, which counts from 1, and checks the response.
 	ask(c *rig.Conn, n int) error
 }
 
-// converse begins a dialog that goes on until its end is requested. The client pauses after each answer.
+// converse begins a dialog that goes on until its end is requested. The client pauses after each response.
 func (w *world) converse(c *rig.Conn, d dialog, pause time.Duration) *talk {
 	w.Helper()
 	talk := begin(c, func(c *rig.Conn, p *progress) error {
@@ -54,7 +54,7 @@ func (w *world) converse(c *rig.Conn, d dialog, pause time.Duration) *talk {
 	return talk
 }
 
-// goesOn waits until the client has the answer to a request that it has not sent yet.
+// goesOn waits until the client has the response to a request that it has not sent yet.
 func (w *world) goesOn(talk *talk) {
 	w.Helper()
 	w.Must(talk.reach(w.Ctx, talk.value()+2))
@@ -66,11 +66,11 @@ const (
 	webKeys     = webProtocol + "\nlegs: 2"
 )
 
-// webDialog uses nginx. Each answer contains the number of the request, and the client's address as the server sees it.
+// webDialog uses nginx. Each response contains the number of the request, and the client's address as the server sees it.
 type webDialog struct {
 	address netip.Addr // that the servers must see
-	server  string     // that has given the last answer
-	// isNameless leaves the server's name out of the answers. Masks for each answer cannot keep up with a busy client.
+	server  string     // that has given the last response
+	// isNameless leaves the server's name out of the responses. Masks for each response cannot keep up with a busy client.
 	isNameless bool
 	directives string // further ones for nginx
 }
@@ -110,7 +110,7 @@ func (d *webDialog) askWith(c *rig.Conn, n int, headers ...string) error {
 	}
 	body, err := io.ReadAll(r.Body)
 	if want := fmt.Sprintf("%d %v\n", n, d.address); err != nil || string(body) != want {
-		return fmt.Errorf("the answer is %s %q (%v), want %q", r.Status, body, err, want)
+		return fmt.Errorf("the response is %s %q (%v), want %q", r.Status, body, err, want)
 	}
 	d.server = r.Header.Get("X-Server")
 	return nil
@@ -135,7 +135,7 @@ func (d *webDialog) upload(c *rig.Conn, name string) error {
 	}
 	r, err := http.ReadResponse(c.Reader, nil)
 	if err == nil && r.StatusCode != http.StatusCreated {
-		err = fmt.Errorf("the answer to the upload is %s", r.Status)
+		err = fmt.Errorf("the response to the upload is %s", r.Status)
 	}
 	return err
 }
@@ -357,7 +357,7 @@ func resp(words ...string) string {
 	return strings.TrimSuffix(command, "\n")
 }
 
-// wantString sends a command whose answer is a bulk string.
+// wantString sends a command whose response is a bulk string.
 func wantString(c *rig.Conn, command, want string) error {
 	if err := c.Ask(command, fmt.Sprintf("$%d", len(want))); err != nil {
 		return err

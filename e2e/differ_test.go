@@ -13,7 +13,7 @@ import (
 )
 
 // differing returns a connection on which the primary s1 and the backup s2 have got different requests. The
-// gateway has found that their answers differ.
+// gateway has found that their responses differ.
 func differing(t *testing.T, primary, backup string) (*world, *rig.Conn) {
 	t.Helper()
 	w := newWorld(t, lab.Options{})
@@ -22,11 +22,11 @@ func differing(t *testing.T, primary, backup string) (*world, *rig.Conn) {
 	c := w.dial(lab.VIP4, 7000)
 	w.Must(c.SetKeepAlive(false))
 	w.Must(c.Send("@s1 %s\n@s2 %s", primary, backup))
-	w.Until("the comparison", func() error { return w.logged("answers differ") })
+	w.Until("the comparison", func() error { return w.logged("responses differ") })
 	return w, c
 }
 
-// TestIrreplaceablePrimary cuts the primary off within an answer that the backup cannot continue. As on a direct
+// TestIrreplaceablePrimary cuts the primary off within a response that the backup cannot continue. As on a direct
 // connection, the client must get the rest when the primary returns.
 func TestIrreplaceablePrimary(t *testing.T) {
 	t.Parallel()
@@ -42,9 +42,9 @@ func TestIrreplaceablePrimary(t *testing.T) {
 	w.Must(<-received)
 }
 
-// TestShorterAnswer takes the primary out after the backup has given another, shorter answer. The backup has
+// TestShorterResponse takes the primary out after the backup has given another, shorter response. The backup has
 // nothing more to send, so only a RST keeps the client from waiting for ever.
-func TestShorterAnswer(t *testing.T) {
+func TestShorterResponse(t *testing.T) {
 	t.Parallel()
 	w, c := differing(t, "say accepted-please-wait", "say rejected")
 	_, err := c.ReadLine()
@@ -60,7 +60,7 @@ func TestShorterAnswer(t *testing.T) {
 	if line, err := c.ReadLine(); !errors.Is(err, syscall.ECONNRESET) {
 		t.Fatalf("instead of a reset the client got %q, %v", line, err)
 	}
-	w.Until("the end", func() error { return w.logged("connection ended", "end=answers_differ") })
+	w.Until("the end", func() error { return w.logged("connection ended", "end=responses_differ") })
 	st, err := w.Gateway.Admin.Status(w.Ctx)
 	w.Must(err)
 	if st.Services[0].FailedConnections != 1 || st.Servers[0].FailedConnections != 1 {
@@ -68,9 +68,9 @@ func TestShorterAnswer(t *testing.T) {
 	}
 }
 
-// TestLongDifferentAnswer kills the primary more than 2 GiB after a difference, where sequence numbers no longer
+// TestLongDifferentResponse kills the primary more than 2 GiB after a difference, where sequence numbers no longer
 // show which of two places comes first. The client must not get the backup's data.
-func TestLongDifferentAnswer(t *testing.T) {
+func TestLongDifferentResponse(t *testing.T) {
 	t.Parallel()
 	w, c := differing(t, "send 2400000000 0s 1", "send 2400000000 0s 2")
 	check := content.Content{Seed: 1, Size: 2400000000}.Checker()
@@ -83,17 +83,17 @@ func TestLongDifferentAnswer(t *testing.T) {
 	}
 }
 
-// TestTakeoverWithDifferentAnswers cuts off the active gateway and the primary of a service whose answers differ.
-// The backup cannot prove what the clients have, even between two answers. So they wait for the primary, and get a
+// TestTakeoverWithDifferentResponses cuts off the active gateway and the primary of a service whose responses differ.
+// The backup cannot prove what the clients have, even between two responses. So they wait for the primary, and get a
 // reset when the operator takes it out.
-func TestTakeoverWithDifferentAnswers(t *testing.T) {
+func TestTakeoverWithDifferentResponses(t *testing.T) {
 	t.Parallel()
 	d := newDuo(t, false)
 	differ := func() {
 		d.Must(d.WaitActive(d.Ctx))
 		d.waitStates("s1 up, s2 up")
 		d.Must(d.dial(lab.VIP4, echoPort).Send("@s1 say one\n@s2 say two"))
-		d.Until("the comparison", func() error { return d.logged("answers differ") })
+		d.Until("the comparison", func() error { return d.logged("responses differ") })
 	}
 	differ()
 	_, err := d.switchover() // both gateways must have seen a difference
@@ -136,9 +136,9 @@ func TestOneLegIsBalanced(t *testing.T) {
 	w.Must(w.dial(lab.VIP4, 7000).Ask("@s1 say SSH-s1\n@s2 say SSH-s2", "SSH-s2"))
 }
 
-// TestMaskedAnswersStayProtected asks for the status right after each masked answer, when the daemon may not have sent its
+// TestMaskedResponsesStayProtected asks for the status right after each masked response, when the daemon may not have sent its
 // verdict yet.
-func TestMaskedAnswersStayProtected(t *testing.T) {
+func TestMaskedResponsesStayProtected(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, lab.Options{})
 	w.serve(testServer(7))

@@ -258,7 +258,7 @@ func getWithLength(c *rig.Conn, d *transfer) ([]byte, error) {
 		return nil, err
 	}
 	if r.StatusCode != http.StatusOK || r.ContentLength != d.original.Size {
-		return nil, fmt.Errorf("%w answer: %s, %d bytes", content.ErrWrong, r.Status, r.ContentLength)
+		return nil, fmt.Errorf("%w response: %s, %d bytes", content.ErrWrong, r.Status, r.ContentLength)
 	}
 	return io.ReadAll(r.Body)
 }

@@ -102,7 +102,7 @@ func TestRefusedFailover(t *testing.T) {
 	refuses(plain, "it continues without s1 (ordered)", "s2")
 
 	w.Must(differing.Ask("@s1 say one\n@s2 say two", "one"))
-	w.Until("the difference", func() error { return w.logged("answers differ") })
+	w.Until("the difference", func() error { return w.logged("responses differ") })
 	refuses(differing, "sttcp compare plain", "s1", "s2")
 }
 

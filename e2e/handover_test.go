@@ -8,8 +8,8 @@ import (
 	"sttcp/e2e/lab"
 )
 
-// TestHandoverCarriesProof moves the virtual IP while the backup owes an answer that the client already has from the
-// primary. Then the primary is killed. Only a client whose answers were equal may continue with the backup.
+// TestHandoverCarriesProof moves the virtual IP while the backup owes a response that the client already has from the
+// primary. Then the primary is killed. Only a client whose responses were equal may continue with the backup.
 func TestHandoverCarriesProof(t *testing.T) {
 	t.Parallel()
 	for name, move := range map[string]func(*world) (func() error, error){"switchover": (*world).switchover, "stopped": (*world).shutdown} {
@@ -36,7 +36,7 @@ func TestHandoverCarriesProof(t *testing.T) {
 
 			d.Must(equal.Ask("say last", "last"))
 			if err := wantLine(differing, "last"); !errors.Is(err, syscall.ECONNRESET) {
-				t.Errorf("the client of different answers got no reset, but: %v", err)
+				t.Errorf("the client of different responses got no reset, but: %v", err)
 			}
 			d.Must(equal.Close())
 			d.Until("the end", func() error { return d.logged("connection ended", "client="+equal.LocalAddr().String()) })

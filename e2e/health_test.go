@@ -68,7 +68,7 @@ const pagePort = 8008
 // page is a server's status page. It answers 200 or 503.
 type page struct {
 	passes atomic.Pointer[func(from netip.Addr) bool] // may block
-	checks atomic.Int32                               // number of answers to the virtual IP
+	checks atomic.Int32                               // number of responses to the virtual IP
 }
 
 func (p *page) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -145,9 +145,9 @@ func TestFirstChecks(t *testing.T) {
 	w := newWorld(t, lab.Options{}, "s3")
 	w.servePage("s1", always)
 	slow := w.servePage("s2", func(netip.Addr) bool { time.Sleep(300 * time.Millisecond); return false })
-	answers, letAnswer := context.WithCancel(w.Ctx)
+	responses, letAnswer := context.WithCancel(w.Ctx)
 	defer letAnswer()
-	w.servePage("s3", func(netip.Addr) bool { <-answers.Done(); return true })
+	w.servePage("s3", func(netip.Addr) bool { <-responses.Done(); return true })
 	c := rig.Config{Services: []rig.Service{pagedService("interval: 1h, timeout: 1h", "legs: 1")}}
 	w.Must(w.Launch(c))
 	w.Until("the start", func() error { return w.logged("msg=ready") })

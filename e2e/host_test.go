@@ -32,7 +32,7 @@ func (w *world) waitFinding(kind status.Kind, text string) {
 	}))
 }
 
-// knock begins a connection from the client, and does not wait long for an answer.
+// knock begins a connection from the client, and does not wait long for a response.
 func (w *world) knock(to netip.Addr, port uint16) {
 	soon, cancel := context.WithTimeout(w.Ctx, 20*time.Millisecond)
 	defer cancel()

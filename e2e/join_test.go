@@ -30,7 +30,7 @@ func rounds() int {
 	return 1
 }
 
-// usualPause is the time between an answer and the next request.
+// usualPause is the time between a response and the next request.
 const usualPause = 20 * time.Millisecond
 
 // TestPatchDay kills both servers in turn, and brings each one back. One connection of each protocol must outlive them.
@@ -73,7 +73,7 @@ func TestPatchDay(t *testing.T) {
 			}
 			w.waitJoined(talk, "s1", "s2")
 			w.end(talk)
-			t.Logf("%d answers; longest pause %v, in a freeze %v", talk.value(), max(longest, talk.stall(began)), longestFreeze)
+			t.Logf("%d responses; longest pause %v, in a freeze %v", talk.value(), max(longest, talk.stall(began)), longestFreeze)
 			w.checkLeft()
 			w.checkNoErrors()
 		})
@@ -192,7 +192,7 @@ func TestJoin(t *testing.T) {
 				w.serveOn(host, d.serve)
 			}
 			w.end(talk)
-			t.Logf("%d answers; longest pause %v", talk.value(), talk.stall(began))
+			t.Logf("%d responses; longest pause %v", talk.value(), talk.stall(began))
 			w.checkNoErrors()
 		})
 	}
@@ -304,7 +304,7 @@ func (c *webClient) ask(conn *rig.Conn, _ int) error {
 	return c.webDialog.ask(conn, c.requests)
 }
 
-// next sends the next request, and checks the answer.
+// next sends the next request, and checks the response.
 func (c *webClient) next() {
 	c.w.Helper()
 	c.w.Must(c.ask(c.conn, 0))

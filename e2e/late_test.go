@@ -52,7 +52,7 @@ func TestLateLegAfterDrain(t *testing.T) {
 		w.waitStates("s1 up, s2 up")
 	}
 	w.end(talk)
-	t.Logf("%d answers; longest pause %v", talk.value(), talk.stall(began))
+	t.Logf("%d responses; longest pause %v", talk.value(), talk.stall(began))
 	w.executedOnce(c.requests, "s1", "s2")
 	w.checkNoErrors()
 }
@@ -84,8 +84,8 @@ func TestLateLegAfterKill(t *testing.T) {
 		return err
 	})
 	w.Must(server.Kill())
-	if answer, err := io.ReadAll(c.conn.Reader); len(answer) > 0 || err != nil && !errors.Is(err, unix.ECONNRESET) {
-		t.Errorf("the client got %q (%v), want the end of the connection", answer, err)
+	if response, err := io.ReadAll(c.conn.Reader); len(response) > 0 || err != nil && !errors.Is(err, unix.ECONNRESET) {
+		t.Errorf("the client got %q (%v), want the end of the connection", response, err)
 	}
 	w.executedOnce(c.requests, "s1", "s2")
 }
@@ -107,7 +107,7 @@ func TestLateLegAtTheOnlyServer(t *testing.T) {
 	w.checkNoErrors()
 }
 
-// TestOrdinaryCloseIsNoFailure lets a living server close connections that could move: one as its last answer has
+// TestOrdinaryCloseIsNoFailure lets a living server close connections that could move: one as its last response has
 // announced, and one because it is idle. Both clients must get the FIN.
 func TestOrdinaryCloseIsNoFailure(t *testing.T) {
 	t.Parallel()

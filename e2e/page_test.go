@@ -140,9 +140,9 @@ func browse(ctx context.Context, request func() error) {
 }
 
 func fetchIndex(c *rig.Conn) error {
-	answer, err := c.Get("/")
+	response, err := c.Get("/")
 	if err == nil {
-		_, err = io.Copy(io.Discard, answer.Body)
+		_, err = io.Copy(io.Discard, response.Body)
 	}
 	return err
 }

@@ -44,9 +44,9 @@ func TestPostgresPatchDay(t *testing.T) {
 	defer stop()
 	ended := make(chan error, 1)
 	go func() { ended <- counter.run(ctx) }()
-	awaitAnswers := func() {
+	awaitResponses := func() {
 		goal := counter.value.Load() + 20*counterStep
-		w.Until("further answers", func() error {
+		w.Until("further responses", func() error {
 			if len(ended) > 0 {
 				w.Fatalf("the client has failed: %v", <-ended)
 			}
@@ -58,14 +58,14 @@ func TestPostgresPatchDay(t *testing.T) {
 	}
 	for range rounds {
 		for _, server := range []string{"s1", "s2"} {
-			awaitAnswers()
+			awaitResponses()
 			w.sttcp("server", "drain", server, "--yes")
 			w.stopPostgres(server)
 			w.Must(w.Gateway.WaitHealth(w.Ctx, server, false))
 			w.serveOn(server, rig.StartPostgres)
 			w.sql(server, "SELECT 1")
 			w.Must(w.Gateway.WaitHealth(w.Ctx, server, true))
-			awaitAnswers()
+			awaitResponses()
 			counter.orders.Add(1)
 			w.sttcp("service", "freeze", "db", "--timeout", patience.String())
 			w.sql(server, "UPDATE counter SET n = "+w.sql(other(server), "SELECT n FROM counter"))
@@ -73,7 +73,7 @@ func TestPostgresPatchDay(t *testing.T) {
 			counter.orders.Add(1)
 		}
 	}
-	awaitAnswers()
+	awaitResponses()
 	stop()
 	w.Must(<-ended)
 	w.waitStates("s1 up, s2 up")

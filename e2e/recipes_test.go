@@ -220,7 +220,7 @@ func nameOf(item any) any {
 }
 
 // keepClientBusy opens one connection to the first application, and requests a page five times a second until leave is called.
-// The test fails unless each request gets its answer: the recipes promise that no connection is lost.
+// The test fails unless each request gets its response: the recipes promise that no connection is lost.
 func (o *operator) keepClientBusy() (leave func()) {
 	c, err := rig.Dial(o.Ctx, o.Lab.Host("client"), netip.AddrPortFrom(lab.VIP4, 80))
 	o.Must(err)

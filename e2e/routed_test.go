@@ -96,7 +96,7 @@ func (r *routed) survive(name string, to *rig.Gateway, moves int, event func()) 
 	}))
 }
 
-// endure makes an event happen while every tenth client talks. Afterwards each client must get answers through the gateway
+// endure makes an event happen while every tenth client talks. Afterwards each client must get responses through the gateway
 // `to`, and the address must have moved so many times.
 func (r *routed) endure(name string, to *rig.Gateway, moves int, event func()) {
 	r.Helper()
@@ -123,7 +123,7 @@ func (r *routed) endure(name string, to *rig.Gateway, moves int, event func()) {
 	r.Logf("%s: longest stall %v", name, longest)
 }
 
-// talkToLaggingServers delays the two servers in turn. So at any moment one of them owes an answer.
+// talkToLaggingServers delays the two servers in turn. So at any moment one of them owes a response.
 func (c *echoClient) talkToLaggingServers(ctx context.Context) {
 	for c.err == nil && ctx.Err() == nil {
 		if c.err = c.Send("@s%d wait 300ms", 1+(c.asked+c.number/10)%2); c.err == nil {

@@ -97,7 +97,7 @@ func ping(c net.Conn) error {
 	}
 	line, err := bufio.NewReaderSize(c, 16).ReadString('\n')
 	if err == nil && line != "+PONG\r\n" {
-		err = fmt.Errorf("the answer to PING is %q", line)
+		err = fmt.Errorf("the response to PING is %q", line)
 	}
 	return err
 }

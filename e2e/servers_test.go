@@ -125,20 +125,20 @@ func casesOf(r *rand.Rand, list []serverFault, sample bool) (out []*faultCase) {
 			who = who[r.IntN(len(who)):][:1]
 		}
 		for _, role := range who {
-			out = append(out, &faultCase{serverFault: m, role: role, offset: r.Int64N(answerSize)})
+			out = append(out, &faultCase{serverFault: m, role: role, offset: r.Int64N(responseSize)})
 		}
 	}
 	return out
 }
 
-// answerSize is the usual length of an answer in bytes. Sending it takes a second.
-const answerSize = 1 << 20
+// responseSize is the usual length of a response in bytes. Sending it takes a second.
+const responseSize = 1 << 20
 
-// aStream is the line that requests such an answer.
-var aStream = fmt.Sprintf("\nsend %d 1s 1", answerSize)
+// aStream is the line that requests such a response.
+var aStream = fmt.Sprintf("\nsend %d 1s 1", responseSize)
 
 // fullStream and beginning are the expected data.
-func fullStream(*faultCase) io.Reader { return content.Content{Seed: 1, Size: answerSize}.Reader() }
+func fullStream(*faultCase) io.Reader { return content.Content{Seed: 1, Size: responseSize}.Reader() }
 
 func beginning(n int64) func(*faultCase) io.Reader {
 	return func(*faultCase) io.Reader { return content.Content{Seed: 1, Size: n}.Reader() }
@@ -148,7 +148,7 @@ func word(s string) func(*faultCase) io.Reader {
 	return func(*faultCase) io.Reader { return strings.NewReader(s + "\n") }
 }
 
-// uploaded returns the data that clients send, and hashed the server's answer.
+// uploaded returns the data that clients send, and hashed the server's response.
 func uploaded(n int64) content.Content { return content.Content{Seed: 9, Size: n} }
 
 func hashed(f *faultCase) io.Reader { return strings.NewReader(uploaded(f.up).SHA256() + "\n") }

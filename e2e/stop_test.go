@@ -76,7 +76,7 @@ func (w *world) ends() {
 	}
 }
 
-// TestStopDrains stops a gateway with two clients. One ends in time, and must get all answers. The other one
+// TestStopDrains stops a gateway with two clients. One ends in time, and must get all responses. The other one
 // must get a RST when the drain time is over.
 func TestStopDrains(t *testing.T) {
 	t.Parallel()

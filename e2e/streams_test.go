@@ -81,7 +81,7 @@ func wantLine(c *rig.Conn, want string) error {
 	return err
 }
 
-// countedRequests sends requests that are not idempotent: the server counts them. Each answer contains the
+// countedRequests sends requests that are not idempotent: the server counts them. Each response contains the
 // number and the checksum of all requests.
 func countedRequests(number uint64) func(*rig.Conn, *progress) error {
 	return func(c *rig.Conn, p *progress) error {

@@ -24,7 +24,7 @@ import (
 
 const (
 	echoPort = 9000
-	// shortStall is the longest wait for an answer when a gateway hands over, or when its daemon dies.
+	// shortStall is the longest wait for a response when a gateway hands over, or when its daemon dies.
 	shortStall = 300 * time.Millisecond
 	// longStall is the longest wait when a gateway becomes silent: one second until this is detected, and the
 	// client's next retransmission.
@@ -58,7 +58,7 @@ var events = []event{
 	{"stateful, switchover", 3 * shortStall, true, (*world).switchover, true}, // slower, because the voters write to disk
 }
 
-// TestTakeover makes an event happen while clients communicate. All answers must be correct and in time.
+// TestTakeover makes an event happen while clients communicate. All responses must be correct and in time.
 func TestTakeover(t *testing.T) {
 	parallelUnlessFull(t)
 	clients, runs := 100, 1
@@ -327,7 +327,7 @@ func (w *world) survive(e event, clients int) {
 type echoClient struct {
 	*rig.Conn
 	number, asked int
-	longest       time.Duration // longest wait for an answer
+	longest       time.Duration // longest wait for a response
 	err           error
 }
 

@@ -71,7 +71,7 @@ func (w *world) checkNoAlarm() {
 	list, err := w.Gateway.Admin.Connections(w.Ctx, admin.ConnFilter{})
 	w.Must(err)
 	for _, c := range list.Connections {
-		if strings.Contains(c.Unprotected, "answers differ") {
+		if strings.Contains(c.Unprotected, "responses differ") {
 			w.Errorf("%s is not protected: %s", c.Client, c.Unprotected)
 		}
 	}
@@ -95,7 +95,7 @@ func (w *world) checkSurvives(c *rig.Conn) {
 	w.Must(getPaced(c, 2))
 }
 
-// TestMasksWithoutDaemon lets masked answers pass during a reload, and while no daemon runs. The next daemon must compare
+// TestMasksWithoutDaemon lets masked responses pass during a reload, and while no daemon runs. The next daemon must compare
 // them.
 func TestMasksWithoutDaemon(t *testing.T) {
 	t.Parallel()
@@ -117,8 +117,8 @@ func TestMasksWithoutDaemon(t *testing.T) {
 	w.checkSurvives(c)
 }
 
-// TestMasksAfterTakeover cuts the active gateway off while masked answers pass. Its successor may not know the verdict on
-// the last answer of a busy client. It must not blame the servers for that, and must apply all masks to later answers.
+// TestMasksAfterTakeover cuts the active gateway off while masked responses pass. Its successor may not know the verdict on
+// the last response of a busy client. It must not blame the servers for that, and must apply all masks to later responses.
 func TestMasksAfterTakeover(t *testing.T) {
 	t.Parallel()
 	d := newDuoFor(t, serveMaskedWeb, maskedWeb, "g1", "g2")

@@ -190,7 +190,7 @@ func reloadBetween(t *testing.T, builds [2]string) {
 		w.echoes(c)
 	}
 	if err := wantLine(differing, "last"); !errors.Is(err, syscall.ECONNRESET) {
-		t.Errorf("the client of different answers got no reset, but: %v", err)
+		t.Errorf("the client of different responses got no reset, but: %v", err)
 	}
 	if w.logged("digests=restarted") == nil {
 		t.Error("the log says that digests began anew")

@@ -25,7 +25,7 @@ func TestUrgentData(t *testing.T) {
 			primary, err := w.Gateway.Primary(w.Ctx, "svc")
 			w.Must(err)
 			// TCP keeps only one urgent byte, so the backup must have read the first one before the next arrives.
-			w.Until("the backup's answer", func() error {
+			w.Until("the backup's response", func() error {
 				if log := w.servers[other(primary)].Log(); !strings.Contains(log, "say after") {
 					return fmt.Errorf("its log is %q", log)
 				}

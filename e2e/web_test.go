@@ -13,15 +13,15 @@ import (
 	"sttcp/e2e/rig/content"
 )
 
-// masks match the parts of answers that differ between two web servers: the time and their names.
+// masks match the parts of responses that differ between two web servers: the time and their names.
 const masks = `compare: {mask: ['(?m)^Date: [^\r\n]*', '(?m)^X-Server: [^\r\n]*']}`
 
-// keepAlive sends many small requests to nginx on one connection. Each answer contains the number of the
+// keepAlive sends many small requests to nginx on one connection. Each response contains the number of the
 // request as the client and the server count it, so a lost or repeated request is noticed. It also contains
 // the client's address.
 type keepAlive struct {
 	sees   func(*rig.Conn) netip.Addr
-	server string // server of the last answer
+	server string // server of the last response
 }
 
 func (k *keepAlive) serve(ctx context.Context, h *lab.Host) (*lab.Process, error) {
@@ -55,10 +55,10 @@ func (k *keepAlive) talk(c *rig.Conn, p *progress) error {
 	return nil
 }
 
-// check checks that the last answers came from the remaining server.
+// check checks that the last responses came from the remaining server.
 func (k *keepAlive) check(_ *world, survivor string) error {
 	if k.server != survivor {
-		return fmt.Errorf("the last answer came from %q, not from %s", k.server, survivor)
+		return fmt.Errorf("the last response came from %q, not from %s", k.server, survivor)
 	}
 	return nil
 }
@@ -72,7 +72,7 @@ type download struct {
 func (d *download) content() content.Content { return content.Content{Seed: 3, Size: d.size} }
 
 func (d *download) serve(ctx context.Context, h *lab.Host) (*lab.Process, error) {
-	// Both servers have the same file, because the answer contains its modification time.
+	// Both servers have the same file, because the response contains its modification time.
 	file := filepath.Join(h.Lab.Dir, "site", "file")
 	if h.Name == "s1" {
 		if err := d.content().WriteFile(file); err != nil {

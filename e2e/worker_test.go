@@ -258,7 +258,7 @@ func TestWorkerOrders(t *testing.T) {
 		}
 		return nil
 	})
-	w.reflect(kept[0], kept[0], kept[0]) // time in which an answer could come
+	w.reflect(kept[0], kept[0], kept[0]) // time in which a response could come
 	if s := w.service("ssh"); s.BytesOut != 12 {
 		t.Errorf("a frozen service answers: %+v", s)
 	}
@@ -288,7 +288,7 @@ func TestWorkerOrders(t *testing.T) {
 	w.checkGone(w.before)
 }
 
-// TestStopDeliversLastBytes stops the gateway when only its kernel has the rest of an answer.
+// TestStopDeliversLastBytes stops the gateway when only its kernel has the rest of a response.
 func TestStopDeliversLastBytes(t *testing.T) {
 	w := prepareWorkerWorld(t, "drain: 1h")
 	const size = 40_000

@@ -229,4 +229,4 @@ func other(host string) string {
 }
 
 // errMore is the error for unexpected data.
-var errMore = errors.New("the client was sent more than the answers")
+var errMore = errors.New("the client was sent more than the responses")

@@ -177,7 +177,7 @@ func (v *VirtualIP) awaitRoute(ctx context.Context, current *routeWait) {
 		}
 	}
 	v.takeOverHealth()
-	if wasLate { // the answers to the first probes went elsewhere
+	if wasLate { // the replies to the first probes went elsewhere
 		v.recheck()
 	}
 }

@@ -31,14 +31,14 @@ func (c *Controller) Capture(name string, isChosen func(client netip.AddrPort) b
 	return capture.Start(s.legEnds(), c.datapath.Relay(), capture.Table{Find: find, ServerOf: s.ServerOf})
 }
 
-// checkComparable returns why the data plane does not get two answers to the service's requests, or nil.
+// checkComparable returns why the data plane does not get two responses to the service's requests, or nil.
 func checkComparable(s *state.Service) error {
 	switch {
 	case s.Config.SSH != nil:
 		return fmt.Errorf("service %s has ssh, whose output only the worker sees; "+
 			"run the command on each server's own address, and compare the outputs with diff", s.Name)
 	case len(s.Servers) < 2:
-		return fmt.Errorf("service %s has one server, so there is no second answer; add another one to servers", s.Name)
+		return fmt.Errorf("service %s has one server, so there is no second response; add another one to servers", s.Name)
 	case s.Config.Legs == 1:
 		return fmt.Errorf("service %s has legs: 1 (the default of protocol: http), so there is no second response; "+
 			"to compare, add a service with these servers at another port and legs: 2, and only read through it, "+

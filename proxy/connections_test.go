@@ -29,7 +29,7 @@ func TestUnprotected(t *testing.T) {
 	}
 	check("")
 	k.connections[0].Differs = true
-	check("the servers' answers differ")
+	check("the servers' responses differ")
 	k.connections[0].Differs = false
 	p.services[0].group.report(servers.Health{Service: p.services[0].Index, Server: 1, Reason: "health check failed"})
 	check("s2 is down: health check failed")
@@ -46,7 +46,7 @@ func TestUnprotected(t *testing.T) {
 	}
 }
 
-// TestUnansweredIsNoted checks the warning about servers that do not answer a SYN. Probably their answers take
+// TestUnansweredIsNoted checks the warning about servers that do not answer a SYN. Probably their replies take
 // a route that does not lead through the gateway.
 func TestUnansweredIsNoted(t *testing.T) {
 	p, k := newFake(t, t.TempDir())

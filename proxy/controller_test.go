@@ -79,7 +79,7 @@ func TestOrders(t *testing.T) {
 	}
 	k.connections[0].Disputed, k.connections[0].Unproven = false, 0
 	if n := reporterOf(p).Services()[0]; n.ProtectedConnections != 0 {
-		t.Error("a connection counts as protected though the answers differ")
+		t.Error("a connection counts as protected though the responses differ")
 	}
 	if notes := strings.Join(notesOf(p), "\n"); !strings.Contains(notes, "new connections would survive, but 1 of 1 open ones would not") {
 		t.Errorf("notes: %s", notes)
@@ -109,7 +109,7 @@ func TestDecisionsOfAnotherGateway(t *testing.T) {
 	dir := t.TempDir()
 	fresh, k := newFake(t, dir)
 	web := fresh.services[0]
-	web.group.report(servers.Health{Service: web.Index, Server: 0, Reason: "no answer"})
+	web.group.report(servers.Health{Service: web.Index, Server: 0, Reason: "no response"})
 	fresh.loop.catchUp()
 	decisions := fresh.VirtualIP("front").Decisions()
 	apply := func(standby *Controller, want servers.State) {
@@ -219,10 +219,10 @@ func TestStateful(t *testing.T) {
 	}
 }
 
-// answer passes a view with each server's first answer to the daemon, as the data plane does.
+// answer passes a view with each server's first response to the daemon, as the data plane does.
 func answer(p *Controller, service int, state conn.ProofState, a, b string) {
 	const first = 100
-	v := conn.View{ID: conn.ID{Slot: 7, Generation: 3}, Service: p.services[service].ID, FirstAnswer: first, Same: first, Seq: first, Cursor: [2]uint32{first, first}, Proving: true}
+	v := conn.View{ID: conn.ID{Slot: 7, Generation: 3}, Service: p.services[service].ID, FirstResponse: first, Same: first, Seq: first, Cursor: [2]uint32{first, first}, Proving: true}
 	v.From, v.FirstRequest, v.Data = conn.Client, first, []byte("GET / HTTP/1.1\r\n\r\n")
 	p.observer.View(&v)
 	v.Delivered, v.Releasable = first+uint32(len(a)), first+uint32(len(a))
@@ -236,7 +236,7 @@ func answer(p *Controller, service int, state conn.ProofState, a, b string) {
 	p.observer.Flush()
 }
 
-func TestAnswers(t *testing.T) {
+func TestResponses(t *testing.T) {
 	const response = "HTTP/1.1 200 OK\r\nDate: %s\r\nContent-Length: 9\r\n\r\n%s"
 	p, k := newFake(t, t.TempDir())
 	text := fmt.Sprintf(response, "Mon", "a")
@@ -248,7 +248,7 @@ func TestAnswers(t *testing.T) {
 	}
 }
 
-// TestOneLeg checks that a service gets one leg after an answer that looks like TLS or SSH, and that other
+// TestOneLeg checks that a service gets one leg after a response that looks like TLS or SSH, and that other
 // services keep two.
 func TestOneLeg(t *testing.T) {
 	for text, want := range map[string]int{"\x16\x03\x03 hello": 1, "SSH-2.0-OpenSSH\r\n": 1, "220 hello\r\n": 2} {
@@ -357,7 +357,7 @@ func TestPrimaryChangesMakeOneLine(t *testing.T) {
 		p.loop.post(func() { p.primaries.log = slog.New(slog.NewTextHandler(&log, nil)) })
 		web := p.services[0]
 		for _, server := range []int{0, 1, 0} {
-			web.group.report(servers.Health{Service: web.Index, Server: server, Reason: "no answer"})
+			web.group.report(servers.Health{Service: web.Index, Server: server, Reason: "no response"})
 			web.group.report(servers.Health{Service: web.Index, Server: server, Up: true})
 		}
 		time.Sleep(2 * primarySettles)

@@ -86,7 +86,7 @@ func (c *Controller) inspectHost(ctx context.Context) {
 		chore{what: "keep the listening sockets open", do: c.interceptor.Hold},
 		chore{what: "restore the nftables table", do: c.restoreTable},
 		chore{what: "find out why connections are refused", do: c.updateDrops},
-		chore{what: "find out why connections get no answer", do: c.handshakeLogger()},
+		chore{what: "find out why connections get no reply", do: c.handshakeLogger()},
 	)
 }
 
@@ -141,7 +141,7 @@ func (c *Controller) handshakeLogger() func() error {
 		}
 		next = time.Now().Add(handshakesEvery)
 		for _, finding := range status.Handshakes(c.source().InTable(latestOf(c.services))) {
-			c.log.Warn("new connections get no answer", "problem", finding.Text)
+			c.log.Warn("new connections get no reply", "problem", finding.Text)
 			next = time.Now().Add(handshakesPause)
 		}
 		return nil

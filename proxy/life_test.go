@@ -228,7 +228,7 @@ func (l *lab) dial(t *testing.T) (c net.Conn) {
 	return c
 }
 
-// echo sends a line to an echo server and checks the answer.
+// echo sends a line to an echo server and checks the response.
 func echo(t *testing.T, c net.Conn, line string) {
 	t.Helper()
 	if err := c.SetDeadline(time.Now().Add(30 * time.Second)); err != nil {

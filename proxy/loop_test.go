@@ -99,7 +99,7 @@ func TestLoopDoesNotWaitForVoters(t *testing.T) {
 		p, _, finishWrite := newLeader(t)
 		defer p.finish(t)
 		defer finishWrite()
-		p.services[0].group.report(servers.Health{Server: 1, Reason: "no answer"})
+		p.services[0].group.report(servers.Health{Server: 1, Reason: "no response"})
 		if got := reporterOf(p).Servers()[1].State; got != servers.Down {
 			t.Errorf("the server is %s", got)
 		}

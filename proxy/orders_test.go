@@ -22,7 +22,7 @@ import (
 	"sttcp/proxy/wait"
 )
 
-// The tests of this file give orders to a gateway with the real data plane. Its service has requests and answers of one line.
+// The tests of this file give orders to a gateway with the real data plane. Its service has requests and responses of one line.
 
 // testOrder is an Order as JSON. Without an action, it asks for the status.
 type testOrder struct {
@@ -200,7 +200,7 @@ func newLineLab(t *testing.T, role1, role2 string, keys ...string) (l *lab, g *g
 	return l, g, s1, s2
 }
 
-// exchange sends a text, and checks the answer that follows.
+// exchange sends a text, and checks the response that follows.
 func exchange(t *testing.T, c net.Conn, text, want string) {
 	t.Helper()
 	got := make([]byte, len(want))
@@ -213,11 +213,11 @@ func exchange(t *testing.T, c net.Conn, text, want string) {
 	}
 }
 
-// logIn opens a connection whose login gets this answer.
-func (l *lab) logIn(t *testing.T, login, answer string) net.Conn {
+// logIn opens a connection whose login gets this response.
+func (l *lab) logIn(t *testing.T, login, response string) net.Conn {
 	t.Helper()
 	c := l.dial(t)
-	exchange(t, c, login+"\n", answer+"\n")
+	exchange(t, c, login+"\n", response+"\n")
 	return c
 }
 
@@ -262,7 +262,7 @@ func TestFreezeAndThawMoveConnections(t *testing.T) {
 			s1.count("write"), s2.count("write"), s2.count("login"))
 	}
 	joins := r.Service.Joins
-	if joins.Joined != 1 || joins.Failed["answer_differs"] != 1 || joins.Sessions != 2 || joins.JournalBytes == 0 {
+	if joins.Joined != 1 || joins.Failed["response_differs"] != 1 || joins.Sessions != 2 || joins.JournalBytes == 0 {
 		t.Errorf("joins: %+v", joins)
 	}
 	if !slices.ContainsFunc(r.Connections, func(c status.Connection) bool { return c.JoinFailure == loginDiffers }) {

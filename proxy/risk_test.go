@@ -32,7 +32,7 @@ func TestCommandsAgreeAboutRisk(t *testing.T) {
 		{"backup is down", backupFails, "s2 is down: health check failed", ""},
 		{"backup lags", func(_ *Controller, c *conn.Conn) { c.Legs[1].Lag = time.Hour }, "s2 lags", ""},
 		{"proof lags", func(_ *Controller, c *conn.Conn) { c.Unproven = time.Hour }, "s2 lags", ""},
-		{"difference", func(_ *Controller, c *conn.Conn) { c.Differs = true }, "the servers' answers differ", ""},
+		{"difference", func(_ *Controller, c *conn.Conn) { c.Differs = true }, "the servers' responses differ", ""},
 		{"unconfirmed", func(_ *Controller, c *conn.Conn) { c.Unconfirmed = true }, "no response of s2 has been compared", ""},
 		{"dispute", func(_ *Controller, c *conn.Conn) { c.Differs, c.Disputed = true, true }, "masks", "connections failover"},
 		{"restarted digests", func(_ *Controller, c *conn.Conn) { c.Restarted = true }, "mixture", "connections drain maint"},

@@ -26,15 +26,15 @@ type Voter struct {
 }
 
 // newVoter returns a voter with the state that it has read from its disk. At first it grants a lease only to the node
-// that got the last one, because that lease may still be valid. It writes the state again before its first answer,
+// that got the last one, because that lease may still be valid. It writes the state again before its first reply,
 // because after a failed write the state may have come from the kernel's cache.
 func newVoter(lease time.Duration, configured []string, d disk, state saved, now int64) *Voter {
 	return &Voter{lease: lease, configured: sorted(configured), disk: d, state: state, until: now + int64(lease), dirty: true}
 }
 
-// Answer answers the request of a node. It answers only if the disk has the voter's ballot and value. So after a
+// Reply replies to the request of a node. It replies only if the disk has the voter's ballot and value. So after a
 // failed write, each request fails until a write succeeds.
-func (v *Voter) Answer(now int64, node string, r Request) (Answer, error) {
+func (v *Voter) Reply(now int64, node string, r Request) (Reply, error) {
 	sameNode := node == v.state.Grantee
 	sameBallot := sameNode && r.Ballot == v.state.Promised
 	free := sameNode || now >= v.until || v.state.Promised == 0
@@ -58,9 +58,9 @@ func (v *Voter) Answer(now int64, node string, r Request) (Answer, error) {
 		}
 	}
 	if err := v.save(); err != nil {
-		return Answer{}, err
+		return Reply{}, err
 	}
-	return Answer{
+	return Reply{
 		Ballot: r.Ballot, SentAt: r.SentAt, Granted: granted,
 		Promised: v.state.Promised, Value: v.state.Value, Configured: v.configured,
 	}, nil

@@ -22,18 +22,18 @@ func TestVotesAreKept(t *testing.T) {
 	if err := votes.Begin("front", []byte("first")); err != nil {
 		t.Fatal(err)
 	}
-	if a, err := votes.Answer("front", "a", Request{Ballot: ballot}); err != nil || !a.Granted {
+	if a, err := votes.Reply("front", "a", Request{Ballot: ballot}); err != nil || !a.Granted {
 		t.Fatalf("first vote: %+v, %v", a, err)
 	}
 	votes = openVotes(t, dir)
 	if err := votes.Begin("front", []byte("later")); err != nil {
 		t.Fatal(err)
 	}
-	a, err := votes.Answer("front", "a", Request{Ballot: 1 << 32})
+	a, err := votes.Reply("front", "a", Request{Ballot: 1 << 32})
 	if err != nil || a.Granted || a.Promised != ballot || string(a.Value.Data) != "first" {
 		t.Errorf("vote after a restart: %+v, %v", a, err)
 	}
-	if _, err := votes.Answer("../front", "a", Request{}); err == nil {
+	if _, err := votes.Reply("../front", "a", Request{}); err == nil {
 		t.Error("a name that leaves the directory was accepted")
 	}
 }
@@ -48,7 +48,7 @@ func TestVotesOfLaterBuild(t *testing.T) {
 	if err := errors.Join(file.Write([]byte(`{"added":1,"promised":9,"value":{"added":2}}`)), file.Close()); err != nil {
 		t.Fatal(err)
 	}
-	if a, err := openVotes(t, dir).Answer("front", "a", Request{Ballot: 8}); err != nil || a.Granted || a.Promised != 9 {
+	if a, err := openVotes(t, dir).Reply("front", "a", Request{Ballot: 8}); err != nil || a.Granted || a.Promised != 9 {
 		t.Errorf("%+v, %v", a, err)
 	}
 }

@@ -1,7 +1,7 @@
 // Package link carries the messages between the nodes of a cluster: gRPC over TLS 1.3, with the schema link.proto.
 //
 // Each node opens two streams to every other one. Updates carries states and connections, and Leases carries requests
-// for leases and their answers. Each stream has its own TCP connection, queue and goroutines. So a lease never waits
+// for leases and their replies. Each stream has its own TCP connection, queue and goroutines. So a lease never waits
 // behind a snapshot, a flow-control window or a lost segment of the other stream, and no state waits for a voter's disk.
 //
 // A stream delivers its messages in order and without gaps. If it fails, its waiting messages are lost, and the
@@ -40,10 +40,10 @@ type Handler interface {
 	// HandleUpdate handles a message on this stream. An error closes the stream.
 	HandleUpdate(node string, update *Update) error
 
-	// Vote returns this node's answer to a request for a lease, or nil if it cannot answer.
-	Vote(node string, request *LeaseRequest) *LeaseAnswer
-	// HandleAnswer handles another node's answer to RequestLease.
-	HandleAnswer(node string, answer *LeaseAnswer)
+	// Vote returns this node's reply to a request for a lease, or nil if it cannot answer.
+	Vote(node string, request *LeaseRequest) *LeaseReply
+	// HandleReply handles another node's reply to RequestLease.
+	HandleReply(node string, reply *LeaseReply)
 }
 
 // Options are the parameters of a Link.
@@ -118,8 +118,8 @@ func (l *Link) updates() stream[Update, Nothing] {
 	}
 }
 
-func (l *Link) leases(node string) stream[LeaseRequest, LeaseAnswer] {
-	return stream[LeaseRequest, LeaseAnswer]{
+func (l *Link) leases(node string) stream[LeaseRequest, LeaseReply] {
+	return stream[LeaseRequest, LeaseReply]{
 		open: LinkClient.Leases,
 		opened: func(voter *Sender[LeaseRequest]) {
 			l.mu.Lock()
@@ -131,7 +131,7 @@ func (l *Link) leases(node string) stream[LeaseRequest, LeaseAnswer] {
 			defer l.mu.Unlock()
 			delete(l.voters, voter)
 		},
-		received: func(answer *LeaseAnswer) { l.opt.Handler.HandleAnswer(node, answer) },
+		received: func(reply *LeaseReply) { l.opt.Handler.HandleReply(node, reply) },
 	}
 }
 

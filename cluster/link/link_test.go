@@ -38,7 +38,7 @@ type node struct {
 	senders  chan *Sender[Update]
 	updates  chan *Update
 	requests chan *LeaseRequest
-	answers  chan *LeaseAnswer
+	replies  chan *LeaseReply
 	lines    chan string // of the log
 }
 
@@ -46,7 +46,7 @@ func start(t *testing.T, name, secret string, timeout time.Duration) *node {
 	t.Helper()
 	n := &node{
 		done: t.Context().Done(), senders: make(chan *Sender[Update]), updates: make(chan *Update),
-		requests: make(chan *LeaseRequest), answers: make(chan *LeaseAnswer), lines: make(chan string),
+		requests: make(chan *LeaseRequest), replies: make(chan *LeaseReply), lines: make(chan string),
 	}
 	credentials, err := ReadCredentials(config(t, name, secret))
 	if err != nil {
@@ -94,11 +94,11 @@ func (n *node) SenderClosed(*Sender[Update])           {}
 func (n *node) ReceiverOpened(string)                  {}
 func (n *node) ReceiverClosed(string)                  {}
 func (n *node) HandleUpdate(_ string, u *Update) error { pass(n, n.updates, u); return nil }
-func (n *node) HandleAnswer(_ string, a *LeaseAnswer)  { pass(n, n.answers, a) }
+func (n *node) HandleReply(_ string, a *LeaseReply)    { pass(n, n.replies, a) }
 func (n *node) Write(line []byte) (int, error)         { pass(n, n.lines, string(line)); return len(line), nil }
-func (n *node) Vote(_ string, r *LeaseRequest) *LeaseAnswer {
+func (n *node) Vote(_ string, r *LeaseRequest) *LeaseReply {
 	pass(n, n.requests, r)
-	return &LeaseAnswer{Ballot: r.Ballot}
+	return &LeaseReply{Ballot: r.Ballot}
 }
 
 // connect returns two nodes, and the stream of updates from the first one to the second.
@@ -136,8 +136,8 @@ func TestLeasesPassASnapshot(t *testing.T) {
 		updates.Send(large)
 	}
 	requestUntilReceived(t, gateway, voter, 7)
-	if answer := next(t, gateway.answers); answer.Ballot != 7 {
-		t.Errorf("answer: %v", answer)
+	if reply := next(t, gateway.replies); reply.Ballot != 7 {
+		t.Errorf("reply: %v", reply)
 	}
 	if len(updates.queue) == 0 || updates.ctx.Err() != nil {
 		t.Errorf("the snapshot does not wait: %v", context.Cause(updates.ctx))

@@ -58,8 +58,8 @@ func (s service) Leases(call Link_LeasesServer) error {
 		if err != nil {
 			return err
 		}
-		if answer := s.link.opt.Handler.Vote(node, request); answer != nil {
-			if err := call.Send(answer); err != nil {
+		if reply := s.link.opt.Handler.Vote(node, request); reply != nil {
+			if err := call.Send(reply); err != nil {
 				return err
 			}
 		}

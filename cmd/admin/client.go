@@ -48,7 +48,7 @@ func Dial(addr, token string) *Client {
 // Close closes idle connections.
 func (c *Client) Close() { c.http.CloseIdleConnections() }
 
-// call sends in as JSON and decodes the answer.
+// call sends in as JSON and decodes the response.
 func call[Out any](ctx context.Context, c *Client, name string, in any) (out Out, err error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -58,12 +58,12 @@ func call[Out any](ctx context.Context, c *Client, name string, in any) (out Out
 	}
 	defer body.Close()
 	if err := json.NewDecoder(body).Decode(&out); err != nil {
-		return out, fmt.Errorf("read answer of %s: %w", c.addr, err)
+		return out, fmt.Errorf("read response of %s: %w", c.addr, err)
 	}
 	return out, nil
 }
 
-// send sends in as JSON and returns the body of a successful answer, which the caller must close. accept is its media type.
+// send sends in as JSON and returns the body of a successful response, which the caller must close. accept is its media type.
 func (c *Client) send(ctx context.Context, name, accept string, in any) (io.ReadCloser, error) {
 	body, err := json.Marshal(in)
 	if err != nil {
@@ -75,19 +75,19 @@ func (c *Client) send(ctx context.Context, name, accept string, in any) (io.Read
 	}
 	r.Header.Set("Authorization", "Bearer "+c.token)
 	r.Header.Set("Accept", accept)
-	answer, err := c.http.Do(r)
+	response, err := c.http.Do(r)
 	if err != nil {
 		return nil, fmt.Errorf("ask %s: %w", c.addr, errors.Unwrap(err)) // without the URL, whose host name is meaningless
 	}
-	if answer.StatusCode == http.StatusOK {
-		return answer.Body, nil
+	if response.StatusCode == http.StatusOK {
+		return response.Body, nil
 	}
-	defer answer.Body.Close()
-	text, err := io.ReadAll(answer.Body)
+	defer response.Body.Close()
+	text, err := io.ReadAll(response.Body)
 	switch {
 	case err != nil:
-		return nil, fmt.Errorf("read answer of %s: %w", c.addr, err)
-	case answer.StatusCode == http.StatusUnauthorized:
+		return nil, fmt.Errorf("read response of %s: %w", c.addr, err)
+	case response.StatusCode == http.StatusUnauthorized:
 		return nil, ErrToken
 	}
 	return nil, errors.New(strings.TrimSpace(string(text)))

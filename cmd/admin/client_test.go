@@ -67,7 +67,7 @@ func TestClientStopsWithContext(t *testing.T) {
 	over, accepted := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(accepted)
-		conn, err := ln.Accept() // and sends no answer
+		conn, err := ln.Accept() // and sends no response
 		cancel()
 		<-over
 		if err == nil {

@@ -37,7 +37,7 @@ type Capture interface {
 	Close() error
 }
 
-// compareLine is a line of the answer to a CompareRequest. The last one has the error.
+// compareLine is a line of the response to a CompareRequest. The last one has the error.
 type compareLine struct {
 	Records []capture.Record `json:"records,omitempty"`
 	Error   string           `json:"error,omitempty"`
@@ -81,7 +81,7 @@ func PeerUID(conn *net.UnixConn) (uint32, error) {
 	return peer.Uid, nil
 }
 
-// serveCompare handles /v1/compare. The answer has lines of JSON: the settings, and then values of compareLine.
+// serveCompare handles /v1/compare. The response has lines of JSON: the settings, and then values of compareLine.
 func (s *Server) serveCompare(w http.ResponseWriter, r *http.Request) {
 	uid, err := checkOwner(r)
 	if err != nil {
@@ -130,8 +130,8 @@ func (s *Server) startCapture(w http.ResponseWriter, r *http.Request) (request C
 
 // sendLine sends a line of JSON at once.
 func sendLine(w http.ResponseWriter, line any, timeout time.Duration) error {
-	answer := http.NewResponseController(w)
-	return errors.Join(answer.SetWriteDeadline(time.Now().Add(timeout)), json.NewEncoder(w).Encode(line), answer.Flush())
+	response := http.NewResponseController(w)
+	return errors.Join(response.SetWriteDeadline(time.Now().Add(timeout)), json.NewEncoder(w).Encode(line), response.Flush())
 }
 
 // Comparison receives the records of a capture.
@@ -149,7 +149,7 @@ func (c *Client) Compare(ctx context.Context, request CompareRequest, settings a
 	}
 	lines := json.NewDecoder(body)
 	if err := lines.Decode(settings); err != nil {
-		return nil, errors.Join(fmt.Errorf("read answer of %s: %w", c.addr, err), body.Close())
+		return nil, errors.Join(fmt.Errorf("read response of %s: %w", c.addr, err), body.Close())
 	}
 	return &Comparison{body, lines}, nil
 }

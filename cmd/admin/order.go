@@ -14,11 +14,11 @@ import (
 	"sttcp/proxy/servers"
 )
 
-// streamType is the media type of an answer with several lines of JSON. A client that accepts it gets the progress of an
+// streamType is the media type of a response with several lines of JSON. A client that accepts it gets the progress of an
 // order, and then the result with the error, if any. Other clients get the result or the error alone, as for any request.
 const streamType = "application/x-ndjson"
 
-// orderLine is a line of such an answer. The last line has no Progress.
+// orderLine is a line of such a response. The last line has no Progress.
 type orderLine struct {
 	Progress *ops.Progress `json:"progress,omitempty"`
 	Ordered
@@ -104,7 +104,7 @@ func (c *Client) Order(ctx context.Context, o Order, progress func(ops.Progress)
 			return Ordered{}, fmt.Errorf("the node at %s has ended before it answered; "+
 				"sttcp status shows whether the order is in force", c.addr)
 		case err != nil:
-			return Ordered{}, fmt.Errorf("read answer of %s: %w", c.addr, err)
+			return Ordered{}, fmt.Errorf("read response of %s: %w", c.addr, err)
 		case line.Error != "":
 			return line.Ordered, errors.New(line.Error)
 		case line.Progress == nil:

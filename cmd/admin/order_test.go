@@ -38,7 +38,7 @@ func TestOrderStopsWaitingWithItsClient(t *testing.T) {
 	<-node.ended
 }
 
-// TestOrderDoesNotDelayClose checks that a waiting order ends with an answer when the node reloads.
+// TestOrderDoesNotDelayClose checks that a waiting order ends with a response when the node reloads.
 func TestOrderDoesNotDelayClose(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "admin.sock")
 	s := serve(t, waiting{newFake(), make(chan struct{})}, Options{Network: "unix", Address: path})

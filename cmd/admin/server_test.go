@@ -22,8 +22,8 @@ import (
 
 var update = flag.Bool("update", false, "write testdata/status.json anew; only keys may be added to it")
 
-// ask sends a request without Client, and returns the text of the answer.
-func ask(t *testing.T, sock, name, body string) (code int, answer string) {
+// ask sends a request without Client, and returns the text of the response.
+func ask(t *testing.T, sock, name, body string) (code int, response string) {
 	t.Helper()
 	resp, err := dial(t, sock, "").http.Post("http://x/v1/"+name, "", strings.NewReader(body))
 	if err != nil {
@@ -42,7 +42,7 @@ func TestRequests(t *testing.T) {
 	for _, tc := range []struct {
 		name, body string
 		code       int
-		want       string // part of the answer
+		want       string // part of the response
 	}{
 		{"status", "", 200, `"node":"g1"`},
 		{"servers", "", 200, `{"servers":[{"service":"web","name":"s1",`},
@@ -69,9 +69,9 @@ func TestRequests(t *testing.T) {
 		{"reload", ``, 200, `{}`},
 		{"nothing", "", 404, `not found`},
 	} {
-		code, answer := ask(t, sock, tc.name, tc.body)
-		if code != tc.code || !strings.Contains(answer, tc.want) {
-			t.Errorf("%s %.60s:\ngot  %d %s\nwant %d ...%s", tc.name, tc.body, code, answer, tc.code, tc.want)
+		code, response := ask(t, sock, tc.name, tc.body)
+		if code != tc.code || !strings.Contains(response, tc.want) {
+			t.Errorf("%s %.60s:\ngot  %d %s\nwant %d ...%s", tc.name, tc.body, code, response, tc.code, tc.want)
 		}
 	}
 }
@@ -100,23 +100,23 @@ func TestStatusGolden(t *testing.T) {
 
 // TestStatusKeys checks the keys that operators' scripts use. It fails even if -update has changed the file.
 func TestStatusKeys(t *testing.T) {
-	_, answer := ask(t, serveUnix(t, newFake()), "status", "")
+	_, response := ask(t, serveUnix(t, newFake()), "status", "")
 	var st struct {
 		Node, Role *string
 		VIPs       []map[string]any `json:"virtual_ips"`
 		Services   []map[string]any
 		Servers    []map[string]any
 	}
-	if err := json.Unmarshal([]byte(answer), &st); err != nil {
+	if err := json.Unmarshal([]byte(response), &st); err != nil {
 		t.Fatal(err)
 	}
 	if st.Node == nil || st.Role == nil {
-		t.Errorf("node or role is missing in %s", answer)
+		t.Errorf("node or role is missing in %s", response)
 	}
 	number, text := reflect.TypeFor[float64](), reflect.TypeFor[string]()
 	expect := func(list []map[string]any, keys map[string]reflect.Type) {
 		if len(list) == 0 {
-			t.Fatalf("no list with %v in %s", keys, answer)
+			t.Fatalf("no list with %v in %s", keys, response)
 		}
 		for key, typ := range keys {
 			if got := reflect.TypeOf(list[0][key]); got != typ {
@@ -138,13 +138,13 @@ func TestWitness(t *testing.T) {
 	f.role = RoleWitness
 	sock := serveUnix(t, f)
 	for name, want := range map[string]int{"status": 200, "events": 200, "servers": 409, "connections": 409, "order": 409, "switchover": 409} {
-		code, answer := ask(t, sock, name, "")
-		if code != want || (code == 409) != strings.Contains(answer, "this node is a witness") {
-			t.Errorf("%s: %d %s", name, code, answer)
+		code, response := ask(t, sock, name, "")
+		if code != want || (code == 409) != strings.Contains(response, "this node is a witness") {
+			t.Errorf("%s: %d %s", name, code, response)
 		}
 	}
-	if code, answer := ask(t, sock, "reload", ""); code != 409 || !strings.Contains(answer, "a.yaml:3") {
-		t.Errorf("a reload that is refused: %d %s", code, answer)
+	if code, response := ask(t, sock, "reload", ""); code != 409 || !strings.Contains(response, "a.yaml:3") {
+		t.Errorf("a reload that is refused: %d %s", code, response)
 	}
 }
 
@@ -177,8 +177,8 @@ func (empty) Connections(yield func(status.Connection) bool) { yield(status.Conn
 func TestListsAreNeverNull(t *testing.T) {
 	sock := serveUnix(t, empty{})
 	for _, path := range []string{"status", "servers"} {
-		if _, answer := ask(t, sock, path, ""); strings.Contains(answer, "null") {
-			t.Errorf("%s: null in %s", path, answer)
+		if _, response := ask(t, sock, path, ""); strings.Contains(response, "null") {
+			t.Errorf("%s: null in %s", path, response)
 		}
 	}
 }
@@ -215,17 +215,17 @@ func oneRound(c *Client, server string) error {
 // slow is a node whose Status returns after the channel answer was closed.
 type slow struct {
 	*fake
-	asked, answer chan struct{}
+	asked, response chan struct{}
 }
 
 func (s slow) Status() Status {
 	close(s.asked)
-	<-s.answer
+	<-s.response
 	return Status{Node: "slow"}
 }
 
 func TestCloseWaitsForRequests(t *testing.T) {
-	b := slow{fake: newFake(), asked: make(chan struct{}), answer: make(chan struct{})}
+	b := slow{fake: newFake(), asked: make(chan struct{}), response: make(chan struct{})}
 	path := t.TempDir() + "/a.sock"
 	s, err := Serve(b, Options{Network: "unix", Address: path, Log: quiet})
 	if err != nil {
@@ -248,7 +248,7 @@ func TestCloseWaitsForRequests(t *testing.T) {
 	if _, err := os.Stat(path); !os.IsNotExist(err) {
 		t.Errorf("the socket file is still there: %v", err)
 	}
-	close(b.answer)
+	close(b.response)
 	if err := errors.Join(<-got, <-done); err != nil {
 		t.Error(err)
 	}
@@ -258,7 +258,7 @@ func TestCloseWaitsForRequests(t *testing.T) {
 }
 
 func TestCloseCutsWhenTimeIsOver(t *testing.T) {
-	b := slow{fake: newFake(), asked: make(chan struct{}), answer: make(chan struct{})}
+	b := slow{fake: newFake(), asked: make(chan struct{}), response: make(chan struct{})}
 	path := t.TempDir() + "/a.sock"
 	s, err := Serve(b, Options{Network: "unix", Address: path, Log: quiet})
 	if err != nil {
@@ -275,10 +275,10 @@ func TestCloseCutsWhenTimeIsOver(t *testing.T) {
 	if err := <-got; err == nil {
 		t.Error("the request that was cut gave no error")
 	}
-	close(b.answer)
+	close(b.response)
 }
 
-// crowded has more connections than an answer holds. The oldest comes last.
+// crowded has more connections than a response holds. The oldest comes last.
 type crowded struct{ empty }
 
 func (crowded) Connections(yield func(status.Connection) bool) {

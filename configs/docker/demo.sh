@@ -52,11 +52,11 @@ protected() { # GATEWAY
 log_of() { docker logs "$(docker-compose ps -q "$1")" 2>&1; }
 prints_more() { (($(log_of "$1" | wc -l) > $2)); } # CONTAINER LINES
 
-# clients_continue waits until each client has got another answer.
+# clients_continue waits until each client has got another response.
 clients_continue() { # WHEN
 	local client
 	for client in client visitor; do
-		wait_for "answer for the $client $1" prints_more $client "$(log_of $client | wc -l)"
+		wait_for "response for the $client $1" prints_more $client "$(log_of $client | wc -l)"
 	done
 }
 

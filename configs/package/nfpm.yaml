@@ -9,7 +9,7 @@ license: Apache-2.0
 description: |
   gateway that keeps TCP connections alive when a server fails
   The gateway makes two unmodified servers look like one. If one of them fails
-  in the middle of an answer, the client gets the rest from the other one, on
+  in the middle of a response, the client gets the rest from the other one, on
   the same TCP connection.
 contents:
   - {type: tree, src: "${TREE}", dst: /, expand: true}

@@ -95,7 +95,7 @@ func (s *script) step() error {
 	case "disconnected":
 		return fmt.Errorf("%w: %s", errDisconnected, detail)
 	default:
-		return fmt.Errorf("the client got a wrong answer: %s", detail)
+		return fmt.Errorf("the client got a wrong response: %s", detail)
 	}
 }
 

@@ -59,11 +59,11 @@ type row struct {
 	afterKill func(t *trial, survivor *lab.Host)
 }
 
-// outcome is what a client experiences in a trial. A wrong answer or a hang is no outcome: it fails the test.
+// outcome is what a client experiences in a trial. A wrong response or a hang is no outcome: it fails the test.
 type outcome string
 
 const (
-	// survives: the same connection gets the right answers before and after the fault.
+	// survives: the same connection gets the right responses before and after the fault.
 	survives outcome = "survives"
 	// reconnect: the client gets an error, and a new connection works.
 	reconnect outcome = "must reconnect"

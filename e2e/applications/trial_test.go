@@ -277,7 +277,7 @@ func (t *trial) connections() []status.Connection {
 	return t.waitConnections("the client's connections", func(status.Connection) error { return nil })
 }
 
-// primary returns the server whose answers the client's first connection gets.
+// primary returns the server whose responses the client's first connection gets.
 func (t *trial) primary() *lab.Host {
 	t.Helper()
 	switch name := t.connections()[0].Primary; name {

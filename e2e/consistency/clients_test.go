@@ -12,18 +12,18 @@ import (
 )
 
 // workload is what the clients of a round do. No workload has two writes of a key that overlap and have equal
-// answers: the servers could execute them in a different order, and no gateway would notice.
+// responses: the servers could execute them in a different order, and no gateway would notice.
 type workload struct {
 	name  string
 	verbs []verb
 	// shared means that all clients race for the same key, from the last step of the round until its repair. The
-	// servers then soon answer differently, and the backup becomes doubtful. At all other times each key belongs to
-	// one client, which waits for each answer.
+	// servers then soon respond differently, and the backup becomes doubtful. At all other times each key belongs to
+	// one client, which waits for each response.
 	shared bool
 }
 
 var (
-	// blind has equal answers in any order, so that only a read after a failover shows the backup's order.
+	// blind has equal responses in any order, so that only a read after a failover shows the backup's order.
 	blind     = workload{"blind writes", []verb{write}, false}
 	mixed     = workload{"reads and writes", []verb{read, write, swap}, false}
 	racing    = workload{"races", []verb{read, swap}, true}

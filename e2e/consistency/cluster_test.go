@@ -180,7 +180,7 @@ func (c *cluster) attend(g *rig.Gateway, s, partner status.Server) (err error) {
 	return err
 }
 
-// answers reports whether a new client gets an answer through the gateway.
+// answers reports whether a new client gets a response through the gateway.
 func (c *cluster) answers() bool {
 	p := &pool{cluster: c, history: newHistory(), timeout: patientTimeout}
 	defer p.close()

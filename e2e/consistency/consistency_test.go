@@ -30,7 +30,7 @@ const (
 	// A patient client outwaits a failover. An impatient one closes connections with requests under way.
 	patientTimeout   = 5 * time.Second
 	impatientTimeout = 300 * time.Millisecond
-	// enough is the number of answers that shows that the clients are served.
+	// enough is the number of responses that shows that the clients are served.
 	enough = 200
 )
 
@@ -78,7 +78,7 @@ func newRound(number int, random *rand.Rand) round {
 	}
 	for range 1 + random.IntN(3) {
 		s := step{fault: pick(random, hiccups), lasts: upTo(400)}
-		// No gateway can compare the answers that are under way when a gateway fails, and those of races differ.
+		// No gateway can compare the responses that are under way when a gateway fails, and those of races differ.
 		if random.IntN(2) == 0 && !r.workload.shared {
 			s = step{fault: pick(random, gatewayFaults), lasts: upTo(3000)}
 		}
@@ -203,10 +203,10 @@ func (r roles) suffer(plan round, h *history) (survived bool) {
 	return survived
 }
 
-// served waits until the clients have got enough further answers.
+// served waits until the clients have got enough further responses.
 func served(ctx context.Context, h *history, when string) error {
 	before, _ := h.counts()
-	return lab.Until(ctx, "answers "+when, func() error {
+	return lab.Until(ctx, "responses "+when, func() error {
 		if now, _ := h.counts(); now-before < enough {
 			return fmt.Errorf("the clients have got %d of %d", now-before, enough)
 		}

@@ -22,7 +22,7 @@ type verb string
 
 const (
 	read  verb = "read"  // answers the value, which is empty at first
-	write verb = "write" // sets the value; the answer is always the same
+	write verb = "write" // sets the value; the response is always the same
 	swap  verb = "swap"  // sets the value and answers the previous one
 )
 
@@ -32,7 +32,7 @@ type request struct {
 	key, value string
 }
 
-// result is the answer to a request. After an error the request is indeterminate: a server may execute it at any
+// result is the response to a request. After an error the request is indeterminate: a server may execute it at any
 // later time, or never.
 type result struct {
 	value string
@@ -60,7 +60,7 @@ type history struct {
 	operations map[string][]porcupine.Operation // by key
 	succeeded  int
 	failed     int
-	garbled    error // the first answer that no server can have sent
+	garbled    error // the first response that no server can have sent
 }
 
 func newHistory() *history {
@@ -87,7 +87,7 @@ func (h *history) record(client int, req request, execute func(request) (string,
 	return err
 }
 
-// counts returns the numbers of operations with an answer and without one.
+// counts returns the numbers of operations with a response and without one.
 func (h *history) counts() (succeeded, failed int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -132,7 +132,7 @@ func describe(operations []porcupine.Operation) string {
 
 // TestHistory checks the checker with operations that follow each other.
 func TestHistory(t *testing.T) {
-	for steps, legal := range map[string]bool{ // VERB:VALUE:ANSWER; the answer ? is a timeout, ! is garbled
+	for steps, legal := range map[string]bool{ // VERB:VALUE:ANSWER; the response ? is a timeout, ! is garbled
 		"write:a: write:b: read::b":          true,
 		"write:a: write:b: read::a":          false,
 		"write:a: read::":                    false,

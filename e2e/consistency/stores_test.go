@@ -47,7 +47,7 @@ var stores = []store{
 type database interface {
 	io.Closer
 	SetDeadline(time.Time) error
-	// execute returns the answer to a request.
+	// execute returns the response to a request.
 	execute(request) (string, error)
 	// dump returns all data as "KEY VALUE KEY VALUE". It fails while the server executes other requests.
 	dump() (string, error)

@@ -18,7 +18,7 @@ type kind struct {
 	name string
 	// session connects, and sends requests until the client's end or a failure.
 	session func(ctx context.Context, u *user) error
-	// differs means that the servers can answer differently, so that a connection may end with its server.
+	// differs means that the servers can respond differently, so that a connection may end with its server.
 	differs bool
 }
 
@@ -33,7 +33,7 @@ type user struct {
 	end    time.Time     // time when it stops
 
 	asked  int       // requests so far
-	last   time.Time // time of its last answer
+	last   time.Time // time of its last response
 	number int       // last result of count
 	outcome
 }
@@ -53,7 +53,7 @@ func (u *user) work(ctx context.Context) {
 	}
 }
 
-// served records that the client got an answer.
+// served records that the client got a response.
 func (u *user) served() {
 	now := time.Now()
 	u.stall, u.last = max(u.stall, now.Sub(u.last)), now

@@ -12,7 +12,7 @@
 // (script_test.go). The lists are easy to extend. The gateway fails where its
 // clients see more failures than those of the better alternative, or a stall
 // that is more than two seconds longer, or a wrong byte. Clients whose servers
-// answer alike must see no failure at all when one server is lost. Only a stall
+// respond alike must see no failure at all when one server is lost. Only a stall
 // gets a second attempt.
 //
 // `go test` runs each network and machine once, with the events that are marked as a sample.

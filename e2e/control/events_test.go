@@ -18,7 +18,7 @@ type event struct {
 	real       bool   // part of TestRealServers
 	worse      string // see network.worse
 	outage     bool   // the network is down during the event
-	survivable bool   // one server keeps working, so that clients whose servers answer alike must see no failure
+	survivable bool   // one server keeps working, so that clients whose servers respond alike must see no failure
 	fatal      bool   // it ends all connections
 	proxies    bool   // it affects HAProxy and the gateway themselves, so there are no direct clients
 }

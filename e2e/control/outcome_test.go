@@ -35,7 +35,7 @@ func onlyStalls(errs []error) bool {
 // outcome is the result of one or more clients.
 type outcome struct {
 	served   int           // requests and parts of streams
-	failures int           // resets, refusals, answers that never came
+	failures int           // resets, refusals, responses that never came
 	first    error         // the first failure
 	wrong    error         // the first errWrong
 	stall    time.Duration // the longest time without being served
@@ -142,7 +142,7 @@ func TestOnlyStalls(t *testing.T) {
 		"a reset":      {served: 9, failures: 1, first: unix.ECONNRESET},
 		"a hang":       {served: 9, failures: 1, first: os.ErrDeadlineExceeded, stall: time.Minute},
 		"a wrong byte": {served: 9, failures: 1, wrong: errWrong, stall: time.Minute},
-		"no answer":    {stall: time.Minute},
+		"no response":  {stall: time.Minute},
 	} {
 		if onlyStalls([]error{stall, worse(0, o, good)}) {
 			t.Errorf("%s gets a second attempt", name)

@@ -152,7 +152,7 @@ func (u *user) fetch(c *rig.Conn) error {
 	}
 	defer func() { _ = r.Body.Close() }()
 	if r.ContentLength != want.Size {
-		return fmt.Errorf("%w answer: %s, %d bytes", errWrong, r.Status, r.ContentLength)
+		return fmt.Errorf("%w response: %s, %d bytes", errWrong, r.Status, r.ContentLength)
 	}
 	return u.read(r.Body, want, rate)
 }

@@ -81,7 +81,7 @@ func (p *place) executedTwice() (twice []string) {
 	return twice
 }
 
-// ask sends one request and checks the answer.
+// ask sends one request and checks the response.
 func (u *user) ask(c *rig.Conn) error {
 	id := u.newID()
 	if err := c.Ask("say "+id, id); err != nil {
@@ -102,7 +102,7 @@ func (u *user) converse(c *rig.Conn) error {
 	return nil
 }
 
-// pipeline sends several requests before it reads their answers.
+// pipeline sends several requests before it reads their responses.
 func (u *user) pipeline(c *rig.Conn) error {
 	for time.Now().Before(u.end) {
 		first := u.asked + 1
@@ -140,7 +140,7 @@ func (u *user) closeHalf(c *rig.Conn) error {
 		return err
 	}
 	if string(got) != id+"\n" {
-		return fmt.Errorf("answer before the end: %q instead of %q", got, id)
+		return fmt.Errorf("response before the end: %q instead of %q", got, id)
 	}
 	u.served()
 	return nil
@@ -168,7 +168,7 @@ func (u *user) typeSlowly(c *rig.Conn) error {
 	return nil
 }
 
-// giveUp waits at most five seconds for an answer. Then it tries again on a new connection.
+// giveUp waits at most five seconds for a response. Then it tries again on a new connection.
 func (u *user) giveUp(c *rig.Conn) error {
 	for time.Now().Before(u.end) {
 		if err := c.SetDeadline(time.Now().Add(5 * time.Second)); err != nil {
@@ -271,7 +271,7 @@ func (u *user) download(c *rig.Conn) error {
 	return u.read(c.Reader, want, rate)
 }
 
-// readToEnd reads an answer that ends with the connection, as in HTTP/1.0 or FTP.
+// readToEnd reads a response that ends with the connection, as in HTTP/1.0 or FTP.
 func (u *user) readToEnd(c *rig.Conn) error {
 	want := content.Content{Seed: 3, Size: 1 << 20}
 	if err := c.Send("send %d 0s %d\nend fin", want.Size, want.Seed); err != nil {
@@ -315,11 +315,11 @@ func (u *user) upload(c *rig.Conn) error {
 		})
 	}()
 	for want := part.SHA256(); size > 0; size -= part.Size {
-		answer, err := c.ReadLine()
+		response, err := c.ReadLine()
 		if err != nil {
 			return err
 		}
-		if answer != want {
+		if response != want {
 			return fmt.Errorf("%w bytes at the server", errWrong)
 		}
 		u.served()

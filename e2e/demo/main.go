@@ -47,7 +47,7 @@ var (
 // scene is a download with a fault.
 type scene struct {
 	title string
-	// fail makes the fault happen. server is the one whose answer the client gets.
+	// fail makes the fault happen. server is the one whose response the client gets.
 	fail  func(s *stage, server string) (repair func() error, err error)
 	lasts time.Duration // time until the repair; 0: the repair follows after the download
 }

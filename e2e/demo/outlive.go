@@ -26,7 +26,7 @@ func (s *stage) outlive() error {
 		return err
 	}
 	fmt.Printf("%-52s%s\n", "While one connection sends requests", "longest pause")
-	answers := 1
+	responses := 1
 	for _, server := range []string{"s1", "s2", "s1", "s2"} {
 		restarted := make(chan error, 1)
 		go func() { restarted <- s.restart(ctx, server, c) }()
@@ -37,7 +37,7 @@ func (s *stage) outlive() error {
 				cancel()
 				return errors.Join(err, <-restarted)
 			}
-			answers = answers + 1
+			responses = responses + 1
 			pause = max(pause, time.Since(began))
 			time.Sleep(10 * time.Millisecond)
 		}
@@ -46,7 +46,7 @@ func (s *stage) outlive() error {
 		}
 		fmt.Printf("  %-50s%10d ms\n", server+" is killed, restarts, and joins the connection", pause.Milliseconds())
 	}
-	fmt.Printf("The connection has outlived both servers twice. All %d answers were right.\n\n", answers)
+	fmt.Printf("The connection has outlived both servers twice. All %d responses were right.\n\n", responses)
 	return nil
 }
 

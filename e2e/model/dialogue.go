@@ -12,13 +12,13 @@ import (
 )
 
 // verb is what a request of a join schedule does. The requests are commands of Redis, or lines with the same words.
-// Each answer is one line.
+// Each response is one line.
 type verb uint8
 
 const (
 	reads   verb = iota
 	logsIn       // the first request
-	selects      // the last one of these determines all later answers
+	selects      // the last one of these determines all later responses
 	begins       // a transaction
 	queues
 	commits
@@ -40,16 +40,16 @@ func newDialogue(s *schedule) *script {
 			begins: {"MULTI"}, queues: {"GET", argument}, commits: {"EXEC"},
 		}[e.verb]
 		sc.requests = append(sc.requests, encodeRequest(s.plan.session.Framing, words))
-		answer, isFixed := []byte("+OK"), s.plan.session.Framing == configs.FramingRedis && e.verb != reads
+		response, isFixed := []byte("+OK"), s.plan.session.Framing == configs.FramingRedis && e.verb != reads
 		switch {
 		case e.verb == queues:
-			answer = []byte("+QUEUED")
+			response = []byte("+QUEUED")
 		case e.verb == commits:
-			answer = []byte("*0")
+			response = []byte("*0")
 		case !isFixed:
-			answer = append([]byte("+"), cut(51+i, e.answer)...)
+			response = append([]byte("+"), cut(51+i, e.response)...)
 		}
-		sc.addLine(s, r, answer, s.masked && !isFixed)
+		sc.addLine(s, r, response, s.masked && !isFixed)
 	}
 	return sc
 }

@@ -32,7 +32,7 @@ func (w *world) failOver() {
 
 func (w *world) hasFailedOverOnOrder() bool { return w.facts.orderedIn != [2]int{} }
 
-// signOfLife is the time in milliseconds within which a backup must have been reachable: a probe's answer counts for a
+// signOfLife is the time in milliseconds within which a backup must have been reachable: a probe's reply counts for a
 // second, and the network may have delayed it.
 const signOfLife = 1100
 

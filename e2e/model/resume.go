@@ -70,7 +70,7 @@ func (s *schedule) planRequests(r *rand.Rand) {
 	}
 	for spent := int64(0); len(s.exchanges) == 0 || spent < duration && len(s.exchanges) < most; {
 		e := newExchange(r, reads, oneOf[int64](r, 0, 0, 0, 50, 1200))
-		e.answer = 1 + r.IntN(oneOf(r, 100, 5000, 5000, 100_000))
+		e.response = 1 + r.IntN(oneOf(r, 100, 5000, 5000, 100_000))
 		e.parts, e.every = oneOf(r, 1, 2, 8), oneOf[int64](r, 1, 30, 200, 800)
 		if r.IntN(100) < writesOf100 {
 			e.verb = writes
@@ -83,7 +83,7 @@ func (s *schedule) planRequests(r *rand.Rand) {
 	}
 	last := &s.exchanges[len(s.exchanges)-1]
 	if p.endsWithClose {
-		last.answer, last.parts, last.every = 100+last.answer, 8, 400
+		last.response, last.parts, last.every = 100+last.response, 8, 400
 	}
 }
 
@@ -108,7 +108,7 @@ func newRequests(s *schedule) *script {
 			request = fmt.Appendf(nil, "POST /%d HTTP/1.1\r\nContent-Length: %d\r\n\r\n%s", i, len(text), text)
 		}
 		sc.requests = append(sc.requests, request)
-		sc.addMessage(s, r, cut(51+i, e.answer), e.differs)
+		sc.addMessage(s, r, cut(51+i, e.response), e.differs)
 	}
 	for l := 0; l < 2 && s.plan.endsWithClose; l++ {
 		for _, text := range [][]byte{sc.messages[l][len(s.exchanges)], sc.pieces[len(sc.pieces)-1].of[l]} {
@@ -170,8 +170,8 @@ func (p *plane) checkRepeated(got *packet) {
 // checkProven checks R3 when a new leg replaces the only one: its server sends what the client has or may have.
 func (p *plane) checkProven(former, successor *server) {
 	w, c := p.world, &p.conn
-	if c.join.first_answer != c.sent.end {
-		w.violated("R3: s%d replaces s%d, and %d bytes are not proven", successor.node, former.node, c.sent.end-c.join.first_answer)
+	if c.join.first_response != c.sent.end {
+		w.violated("R3: s%d replaces s%d, and %d bytes are not proven", successor.node, former.node, c.sent.end-c.join.first_response)
 	}
 	got := w.client.in.inOrder()
 	begun := got[bytes.LastIndexByte(got, terminator)+1:]
@@ -207,7 +207,7 @@ func (w *world) checkEarlyEnd() {
 // resumeLimits are the limits of resume schedules. They are tried in this order.
 var resumeLimits = slices.Concat([]limit{
 	{"request under way", 12, func(w *world) bool { return w.facts.wasUnderWay || w.hadRequestUnderWay() }},
-	{"answers differ", 8, (*world).hadDifferenceUnderWay},
+	{"responses differ", 8, (*world).hadDifferenceUnderWay},
 	{"poisonous request", 13, (*world).hasFailedTwice},
 	{"bytes missed", 3, func(w *world) bool { return w.facts.crashed && w.facts.hadGap }},
 	{restartUnnoticed, 2, (*world).wasRestartUnnoticed}, // a client that awaits a response sends nothing that would reveal a lost RST

@@ -17,7 +17,7 @@ func plainResumeSchedule(hasOneLeg bool, outages ...outage) schedule {
 	s := plainJoinSchedule(hasOneLeg, outages...)
 	s.plan.session.Replay, s.plan.session.Framing = configs.ReplayNothing, configs.FramingHTTP
 	s.boundary, s.masked = configs.BoundaryHTTP, true
-	short, download := exchange{request: 20, answer: 100, parts: 1}, exchange{request: 20, answer: 200_000, parts: 1}
+	short, download := exchange{request: 20, response: 100, parts: 1}, exchange{request: 20, response: 200_000, parts: 1}
 	s.exchanges = []exchange{short, short, download, short}
 	s.readEvery, s.capacity[clientEnd], s.shift[clientEnd] = 500, 3000, 0
 	return s
@@ -56,9 +56,9 @@ func TestResumeWaitsForClient(t *testing.T) {
 		d := newSoleDrill(t)
 		d.step.policy.resumes = 1
 		command := d.replay()
-		d.answer(leg0, drillAnswer, drillAnswer+10, 0)
+		d.answer(leg0, drillResponse, drillResponse+10, 0)
 		if clientHasAll {
-			d.acknowledge(drillAnswer+10, openWindow)
+			d.acknowledge(drillResponse+10, openWindow)
 		}
 		command.Ends[1] += 10
 		command.Resumes, command.Replaces = true, true

@@ -106,7 +106,7 @@ func (w *world) run() {
 		w.handle(e)
 	}
 	if w.client.ended == 0 && w.failure == nil {
-		w.client.checkAnswers()
+		w.client.checkResponses()
 		w.nameOutcome()
 	}
 }

@@ -17,7 +17,7 @@ import (
 // Its methods must not be called concurrently.
 type Browser struct {
 	*lab.Process
-	// Events has the events that have come before the answer to the last command, oldest first.
+	// Events has the events that have come before the response to the last command, oldest first.
 	Events []BrowserEvent
 
 	commands, messages *os.File
@@ -84,7 +84,7 @@ func (b *Browser) Close() {
 	_ = b.messages.Close()
 }
 
-// Call sends a command to the tab, and decodes its answer into result unless that is nil.
+// Call sends a command to the tab, and decodes its response into result unless that is nil.
 func (b *Browser) Call(method string, params Params, result any) error {
 	b.lastID++
 	command, err := json.Marshal(Params{"id": b.lastID, "sessionId": b.tab, "method": method, "params": params})
@@ -121,13 +121,13 @@ func (b *Browser) Call(method string, params Params, result any) error {
 
 // Evaluate returns the value of a JavaScript expression in the tab, as a string.
 func (b *Browser) Evaluate(expression string) (string, error) {
-	var answer struct {
+	var response struct {
 		Result           struct{ Value any }
 		ExceptionDetails json.RawMessage
 	}
-	err := b.Call("Runtime.evaluate", Params{"expression": expression, "returnByValue": true, "awaitPromise": true}, &answer)
-	if answer.ExceptionDetails != nil {
-		err = fmt.Errorf("evaluate %s: %s", expression, answer.ExceptionDetails)
+	err := b.Call("Runtime.evaluate", Params{"expression": expression, "returnByValue": true, "awaitPromise": true}, &response)
+	if response.ExceptionDetails != nil {
+		err = fmt.Errorf("evaluate %s: %s", expression, response.ExceptionDetails)
 	}
-	return fmt.Sprint(answer.Result.Value), err
+	return fmt.Sprint(response.Result.Value), err
 }

@@ -36,20 +36,20 @@ func (c *Conn) Send(format string, args ...any) error {
 	return err
 }
 
-// ReadLine reads a line of the answer, without its end.
+// ReadLine reads a line of the response, without its end.
 func (c *Conn) ReadLine() (string, error) {
 	line, err := c.Reader.ReadString('\n')
 	return strings.TrimRight(line, "\r\n"), err
 }
 
-// Ask sends lines and expects one line as the answer.
+// Ask sends lines and expects one line as the response.
 func (c *Conn) Ask(lines, want string) error {
 	if err := c.Send("%s", lines); err != nil {
 		return err
 	}
 	got, err := c.ReadLine()
 	if err == nil && got != want {
-		err = fmt.Errorf("%w answer to %q: %q instead of %q", content.ErrWrong, lines, got, want)
+		err = fmt.Errorf("%w response to %q: %q instead of %q", content.ErrWrong, lines, got, want)
 	}
 	return err
 }

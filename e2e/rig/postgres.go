@@ -92,8 +92,8 @@ func (c Postgres) Login(user string) error {
 	if err := c.send("", binary.BigEndian.AppendUint32(nil, sslRequest)); err != nil {
 		return err
 	}
-	if answer, err := c.Reader.ReadByte(); err != nil || answer != 'N' {
-		return fmt.Errorf("answer to SSLRequest: %q, %w", answer, err)
+	if response, err := c.Reader.ReadByte(); err != nil || response != 'N' {
+		return fmt.Errorf("response to SSLRequest: %q, %w", response, err)
 	}
 	err := c.send("", binary.BigEndian.AppendUint32(nil, version3), []byte("user\x00"+user+"\x00database\x00postgres\x00\x00"))
 	if err != nil {

@@ -22,8 +22,8 @@ type followed struct {
 // leg is a leg of a conn.
 type leg struct {
 	path
-	answers stream // in the numbers on the wire
-	isCut   bool   // the gateway has reset the server
+	responses stream // in the numbers on the wire
+	isCut     bool   // the gateway has reset the server
 
 	// While the connection is waiting:
 	hasSynAck bool
@@ -50,12 +50,12 @@ func (c *followed) handle(l int, s *segment) {
 	case s.isToServer:
 		c.awaitLevel(l, s)
 	default:
-		c.noteAnswer(l, s)
+		c.noteResponse(l, s)
 	}
 }
 
-// noteAnswer handles a server's segment while the connection is waiting. The streams of a new one begin after both SYN-ACKs.
-func (c *followed) noteAnswer(l int, s *segment) {
+// noteResponse handles a server's segment while the connection is waiting. The streams of a new one begin after both SYN-ACKs.
+func (c *followed) noteResponse(l int, s *segment) {
 	leg, other := &c.legs[l], &c.legs[1-l]
 	switch {
 	case s.has(flagSYN) && !c.isFirstHandshake(l, s):
@@ -114,7 +114,7 @@ func (c *followed) isSameAs(now datapath.Wiring) bool {
 }
 
 // begin records Open, and makes the streams begin at these numbers.
-func (c *followed) begin(request uint32, answers [2]uint32, isLate bool) {
+func (c *followed) begin(request uint32, responses [2]uint32, isLate bool) {
 	c.isOpen = true
 	open := Record{Conn: c.id, Kind: Open, Client: c.wiring.Client.String(), Late: isLate}
 	c.requests = c.newStream(Client, request)
@@ -124,7 +124,7 @@ func (c *followed) begin(request uint32, answers [2]uint32, isLate bool) {
 			role = Primary
 		}
 		open.Servers[role] = c.of.table.ServerOf(c.wiring.Legs[l])
-		c.legs[l].answers = c.newStream(role, answers[l])
+		c.legs[l].responses = c.newStream(role, responses[l])
 	}
 	c.of.record(open)
 }
@@ -148,7 +148,7 @@ func (c *followed) follow(l int, s *segment) {
 		}
 	} else {
 		if other.isCut { // the connection goes on without the other server, so it was not the client's reset
-			other.answers.end(Gap)
+			other.responses.end(Gap)
 		}
 		c.addToStreams(l, s)
 	}
@@ -166,7 +166,7 @@ func (c *followed) addToStreams(l int, s *segment) {
 	case s.has(flagFIN):
 		p.end = Fin
 	}
-	sender, receiver, ack := &c.legs[l].answers, &c.requests, s.ack-c.wiring.ToServer[l]
+	sender, receiver, ack := &c.legs[l].responses, &c.requests, s.ack-c.wiring.ToServer[l]
 	if s.isToServer {
 		sender, receiver, ack = receiver, sender, s.ack
 		p.seq -= c.wiring.ToServer[l] // the PROXY header now lies before the stream
@@ -178,13 +178,13 @@ func (c *followed) addToStreams(l int, s *segment) {
 }
 
 // isOver reports whether the server's stream gets no more bytes.
-func (l *leg) isOver() bool { return l.answers.hasEnded || l.isCut }
+func (l *leg) isOver() bool { return l.responses.hasEnded || l.isCut }
 
 // abandon closes a connection whose streams may have bytes that the capture has not seen.
 func (c *followed) abandon() {
 	if c.isOpen {
-		c.legs[0].answers.end(Gap)
-		c.legs[1].answers.end(Gap)
+		c.legs[0].responses.end(Gap)
+		c.legs[1].responses.end(Gap)
 	}
 	c.close()
 }
@@ -192,7 +192,7 @@ func (c *followed) abandon() {
 // close records Close, and removes the connection. A later segment can make it a waiting one again.
 func (c *followed) close() {
 	if c.isOpen {
-		for _, s := range []*stream{&c.requests, &c.legs[0].answers, &c.legs[1].answers} {
+		for _, s := range []*stream{&c.requests, &c.legs[0].responses, &c.legs[1].responses} {
 			if len(s.held) > 0 {
 				s.end(Gap)
 			}

@@ -17,14 +17,14 @@ import (
 // wire makes the segments of one connection, whose primary has leg 1. The tests give numbers as offsets in the streams.
 type wire struct {
 	*follower
-	wiring      datapath.Wiring
-	firstAnswer [2]uint32 // on the wire
+	wiring        datapath.Wiring
+	firstResponse [2]uint32 // on the wire
 }
 
-func newWire(firstRequest uint32, firstAnswer [2]uint32) *wire {
-	w := &wire{firstAnswer: firstAnswer}
+func newWire(firstRequest uint32, firstResponse [2]uint32) *wire {
+	w := &wire{firstResponse: firstResponse}
 	w.wiring = datapath.Wiring{
-		FirstRequest: firstRequest, ToServer: [2]uint32{1000, 1 << 31}, FromServer: [2]uint32{-firstAnswer[0], -firstAnswer[1]},
+		FirstRequest: firstRequest, ToServer: [2]uint32{1000, 1 << 31}, FromServer: [2]uint32{-firstResponse[0], -firstResponse[1]},
 	}
 	w.wiring.State, w.wiring.Primary = conn.StateOpen, 1
 	for _, server := range []string{"10.9.0.11:80", "10.9.0.12:80"} {
@@ -42,21 +42,21 @@ func newWire(firstRequest uint32, firstAnswer [2]uint32) *wire {
 	return w
 }
 
-func (w *wire) segment(l int, isToServer bool, request, answer int, flags uint8, data string) *segment {
+func (w *wire) segment(l int, isToServer bool, request, response int, flags uint8, data string) *segment {
 	s := &segment{path: path{server: w.wiring.Legs[l].Addr}, isToServer: isToServer, flags: flags | flagACK, data: []byte(data)}
-	s.seq, s.ack = w.firstAnswer[l]+uint32(answer), w.wiring.FirstRequest+w.wiring.ToServer[l]+uint32(request)
+	s.seq, s.ack = w.firstResponse[l]+uint32(response), w.wiring.FirstRequest+w.wiring.ToServer[l]+uint32(request)
 	if isToServer {
 		s.seq, s.ack = s.ack, s.seq
 	}
 	return s
 }
 
-func (w *wire) toServer(l, request, answer int, flags uint8, data string) {
-	w.handle(w.segment(l, true, request, answer, flags, data))
+func (w *wire) toServer(l, request, response int, flags uint8, data string) {
+	w.handle(w.segment(l, true, request, response, flags, data))
 }
 
-func (w *wire) fromServer(l, request, answer int, flags uint8, data string) {
-	w.handle(w.segment(l, false, request, answer, flags, data))
+func (w *wire) fromServer(l, request, response int, flags uint8, data string) {
+	w.handle(w.segment(l, false, request, response, flags, data))
 }
 
 // shakeHands sends both SYN-ACKs, before a PROXY header of some length.
@@ -146,7 +146,7 @@ func TestStories(t *testing.T) {
 			w.fromServer(1, 16, 21, 0, "2")
 			w.fromServer(0, 16, 21, 0, "2")
 		}},
-		{"an old connection has answers of other lengths", "late C:ask B:b", func(w *wire) {
+		{"an old connection has responses of other lengths", "late C:ask B:b", func(w *wire) {
 			w.wiring.HasDiffered = true
 			ask(w, 10, [2]int{17, 20}, "ask")
 			w.fromServer(0, 13, 17, 0, "b")
@@ -200,7 +200,7 @@ func TestIdleConnectionsMakeRoom(t *testing.T) {
 func TestRandomSchedules(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		number := rapid.OneOf(rapid.Uint32(), rapid.Uint32Min(1<<32-50))
-		w := newWire(number.Draw(t, "request"), [2]uint32{number.Draw(t, "answer"), number.Draw(t, "answer")})
+		w := newWire(number.Draw(t, "request"), [2]uint32{number.Draw(t, "response"), number.Draw(t, "response")})
 		w.shakeHands(rapid.IntRange(0, maxProxyHeader).Draw(t, "header"))
 		var sent [3][]byte
 		var segments []*segment
@@ -265,8 +265,8 @@ func FuzzSegments(f *testing.F) {
 	f.Fuzz(func(t *testing.T, script []byte) {
 		w := newWire(1<<32-2, [2]uint32{77, 1<<32 - 1})
 		for ; len(script) >= 5; script = script[5:] {
-			l, isToServer, request, answer := int(script[0]&1), script[0]&2 != 0, int(int8(script[1])), int(int8(script[2]))
-			w.handle(w.segment(l, isToServer, request, answer, script[3], strings.Repeat("x", int(script[4]))))
+			l, isToServer, request, response := int(script[0]&1), script[0]&2 != 0, int(int8(script[1])), int(int8(script[2]))
+			w.handle(w.segment(l, isToServer, request, response, script[3], strings.Repeat("x", int(script[4]))))
 		}
 		checkOrder(t, w.flush())
 	})

@@ -76,7 +76,7 @@ func (g *gateway) exchange(slot uint32, request string) {
 	for d, data := range []string{request, "$ "} {
 		next := [2]uint32{first[0] + sent[0], first[1] + sent[1]}
 		g.joiner.Tap(&conn.Tap{
-			ID: conn.ID{Slot: slot}, Service: service, Kind: []conn.TapKind{conn.TapRequest, conn.TapAnswer}[d],
+			ID: conn.ID{Slot: slot}, Service: service, Kind: []conn.TapKind{conn.TapRequest, conn.TapResponse}[d],
 			Segment: conn.Segment{Seq: next[d], Data: []byte(data)}, First: first, Acked: next,
 		})
 		sent[d] += uint32(len(data))

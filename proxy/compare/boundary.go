@@ -10,11 +10,11 @@ import (
 )
 
 const (
-	// maxCheckpoints is the number of a stream's last cursors that are kept while its answers differ.
+	// maxCheckpoints is the number of a stream's last cursors that are kept while its responses differ.
 	maxCheckpoints = 64
-	// maxUnevenTurns is the number of the client's turns in a row after which answers of different lengths end the proof.
+	// maxUnevenTurns is the number of the client's turns in a row after which responses of different lengths end the proof.
 	maxUnevenTurns = 16
-	// maxAsked is the number of requests whose places are kept until their answers are proven.
+	// maxAsked is the number of requests whose places are kept until their responses are proven.
 	maxAsked = 1024
 )
 
@@ -27,7 +27,7 @@ type checkpoint struct {
 	sum uint64
 }
 
-// boundaries finds the places at which both servers have completed an answer. Silence never makes one.
+// boundaries finds the places at which both servers have completed a response. Silence never makes one.
 type boundaries struct {
 	kind configs.Boundary // BoundaryNone once no further one can be known
 
@@ -73,7 +73,7 @@ func (b *boundaries) mayCome() bool { return b.kind != configs.BoundaryNone }
 
 // confirm gives boundaries up if a server's first bytes show another protocol than the port suggests.
 func (b *boundaries) confirm(rules *Rules, v *conn.View) {
-	isFirst := v.Seq == v.FirstAnswer && v.Same == v.FirstAnswer
+	isFirst := v.Seq == v.FirstResponse && v.Same == v.FirstResponse
 	needsCheck := b.kind == configs.BoundaryTurn && rules.FirstBytes != nil // the HTTP framer checks every byte itself
 	if isFirst && needsCheck && !rules.FirstBytes.Match(v.Data) {
 		b.kind = configs.BoundaryNone
@@ -103,7 +103,7 @@ func (b *boundaries) noteRequest(rules *Rules, v *conn.View) {
 	}
 }
 
-// noteAsked records where the answer to a request begins, and forgets places that no mask can reach any more.
+// noteAsked records where the response to a request begins, and forgets places that no mask can reach any more.
 func (b *boundaries) noteAsked(v *conn.View) {
 	b.asked = slices.DeleteFunc(b.asked, func(at uint32) bool { return at == v.Ack || conn.Before(at, v.Same-maskReachBefore) })
 	if len(b.asked) < maxAsked {
@@ -119,7 +119,7 @@ func (b *boundaries) followsRequest(text []byte, begin uint32) bool {
 	})
 }
 
-// noteTurn records a boundary if the client sends while it has the source's whole answer, and the twin's is as long.
+// noteTurn records a boundary if the client sends while it has the source's whole response, and the twin's is as long.
 func (b *boundaries) noteTurn(v *conn.View) {
 	if v.Ack != v.Cursor[v.Source] {
 		return
@@ -177,7 +177,7 @@ func (b *boundaries) noteShift() {
 	}
 }
 
-// noteCursors keeps the streams' digests while the answers differ, because a boundary needs those at its place.
+// noteCursors keeps the streams' digests while the responses differ, because a boundary needs those at its place.
 func (b *boundaries) noteCursors(v *conn.View) {
 	if b.turn != nil && (!conn.Before(v.Same, b.turn.At[0]) || v.Epoch != b.turn.Epoch) {
 		b.turn = nil

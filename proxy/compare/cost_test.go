@@ -11,11 +11,11 @@ import (
 	"sttcp/proxy/conn"
 )
 
-// equalExchanges returns a function that passes a Conn the views of a request and of two equal answers from nginx. The
-// data plane sends no view of the second answer.
+// equalExchanges returns a function that passes a Conn the views of a request and of two equal responses from nginx. The
+// data plane sends no view of the second response.
 func equalExchanges() (c *Conn, next func()) {
 	request := []byte("GET /small HTTP/1.1\r\nHost: web\r\n\r\n")
-	answer := [][]byte{[]byte("HTTP/1.1 200 OK\r\nServer: nginx/1.22.1\r\nDate: Sat, 26 Dec 2026 09:00:00 GMT\r\n" +
+	response := [][]byte{[]byte("HTTP/1.1 200 OK\r\nServer: nginx/1.22.1\r\nDate: Sat, 26 Dec 2026 09:00:00 GMT\r\n" +
 		"Content-Type: application/octet-stream\r\nContent-Length: 1024\r\nLast-Modified: Sat, 26 Dec 2026 08:00:00 GMT\r\n" +
 		"Connection: keep-alive\r\nETag: \"6b2f7a10-400\"\r\nAccept-Ranges: bytes\r\n\r\n"), []byte(strings.Repeat("x", 1024))}
 	v, nextRequest := &conn.View{Proving: true}, uint32(0)
@@ -24,7 +24,7 @@ func equalExchanges() (c *Conn, next func()) {
 		v.From, v.Seq, v.Data = conn.Client, nextRequest, request
 		nextRequest += uint32(len(request))
 		c.Observe(v)
-		for _, segment := range answer {
+		for _, segment := range response {
 			v.From, v.Seq, v.Data = 0, v.Cursor[0], segment
 			v.Cursor[0] += uint32(len(segment))
 			v.Delivered, v.Releasable = v.Cursor[0], v.Cursor[0]
@@ -35,7 +35,7 @@ func equalExchanges() (c *Conn, next func()) {
 	}
 }
 
-func TestEqualAnswersAllocateNothing(t *testing.T) {
+func TestEqualResponsesAllocateNothing(t *testing.T) {
 	const exchanges = 100
 	c, next := equalExchanges()
 	next() // its buffers are freed by the next request
@@ -47,14 +47,14 @@ func TestEqualAnswersAllocateNothing(t *testing.T) {
 	}
 }
 
-func BenchmarkEqualAnswers(b *testing.B) {
+func BenchmarkEqualResponses(b *testing.B) {
 	_, next := equalExchanges()
 	for b.Loop() {
 		next()
 	}
 }
 
-// A copy that another one overwrites could make different answers seem equal.
+// A copy that another one overwrites could make different responses seem equal.
 func TestBuffersAreNotShared(t *testing.T) {
 	const copies = 200
 	random, budget := rand.New(rand.NewPCG(1, 2)), &Budget{}

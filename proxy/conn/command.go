@@ -10,7 +10,7 @@ package conn
 //	SwitchOn                                        Attempt, Ends, Replayed, Received, Replaces, Resumes, Digest
 //	CancelJoin                                      Attempt
 //	Park                                            Ends; or Attempt, Resumes
-//	SkipRequests, SkipAnswers                       Ends
+//	SkipRequests, SkipResponses                       Ends
 type Command struct {
 	Kind CommandKind
 	Leg  int // in a verdict: View.Source
@@ -39,7 +39,7 @@ func (c *Command) Encode() RawCommand {
 	return RawCommand{
 		Kind: c.Kind, Leg: uint8(c.Leg),
 		Epoch: c.Epoch, At: c.At, Sum: c.Sum, Floor: c.Floor, Uncompared: Flag(c.Uncompared),
-		Attempt: c.Attempt, RequestEnd: c.Ends[0], AnswerEnd: c.Ends[1], Replayed: c.Replayed, Received: c.Received,
+		Attempt: c.Attempt, RequestEnd: c.Ends[0], ResponseEnd: c.Ends[1], Replayed: c.Replayed, Received: c.Received,
 		Room: c.Room, SackFrom: c.SACK[0], SackTo: c.SACK[1],
 		Replaces: Flag(c.Replaces), Resumes: Flag(c.Resumes), Digest: c.Digest,
 	}

@@ -29,19 +29,19 @@ type Conn struct {
 	Client      netip.AddrPort // the real client, also behind a front
 	Destination netip.AddrPort
 	Legs        []Leg
-	Primary     int    // index in Legs of the server whose answers the client gets
+	Primary     int    // index in Legs of the server whose responses the client gets
 	FromClient  uint64 // payload bytes that the client has sent
 	ToClient    uint64
 	Age         time.Duration // time since the client's SYN
 	Idle        time.Duration // time since the last packet
-	Differs     bool          // the servers' answers differ since the last boundary, or cannot be compared
+	Differs     bool          // the servers' responses differ since the last boundary, or cannot be compared
 	Disputed    bool          // with Differs: masks may cover the difference, and Unproven is the time without a verdict
 	Uncompared  bool          // with Differs: the gateway has missed a comparison, and knows of no difference
 	Unproven    time.Duration // how long the client has had bytes for which the proof makes no progress
 	Unconfirmed bool          // the backup has yet to show that its numbers fit after a takeover, or to catch up after a resume
 	Restarted   bool          // the digests began anew after a takeover; bytes in flight at that moment were not compared
 	RequestEnd  uint32        // sequence number after the last byte that the client has sent
-	AnswerEnd   uint32        // sequence number after the last byte that the data plane has sent to the client
+	ResponseEnd uint32        // sequence number after the last byte that the data plane has sent to the client
 	Changes     int           // how often the primary has changed
 	Stall       time.Duration // longest time that the client waited for an acknowledgement or data
 }
@@ -84,7 +84,7 @@ func (e *RawEntry) Decode(slot, now uint32) Conn {
 	c := Conn{
 		ID: ID{slot, e.Generation}, Service: e.Service, Primary: int(e.Conn.Primary),
 		FromClient: e.FromClient, ToClient: e.ToClient, Age: Elapsed(now, e.OpenedAt), Idle: Elapsed(now, e.SeenAt),
-		RequestEnd: e.Conn.Client.SndNxt, AnswerEnd: e.Conn.Sent.End, Restarted: e.Conn.Proof.Restarted != 0,
+		RequestEnd: e.Conn.Client.SndNxt, ResponseEnd: e.Conn.Sent.End, Restarted: e.Conn.Proof.Restarted != 0,
 		Changes: int(e.Conn.Changes), Stall: time.Duration(e.Stall) * time.Millisecond,
 	}
 	c.Client, c.Destination = e.CallerAddrs()
@@ -93,7 +93,7 @@ func (e *RawEntry) Decode(slot, now uint32) Conn {
 	c.Differs = e.Differs()
 	c.Disputed = e.AwaitsVerdict()
 	c.Uncompared = e.IsUncompared()
-	catchesUp := proof.IsResumed != 0 && proof.IsOwed != 0 && proof.Same == e.Conn.Join.FirstAnswer
+	catchesUp := proof.IsResumed != 0 && proof.IsOwed != 0 && proof.Same == e.Conn.Join.FirstResponse
 	c.Unconfirmed = !c.Differs && (proof.Tainted != 0 || catchesUp)
 	if proof.IsOwed != 0 {
 		c.Unproven = Elapsed(now, proof.SameAt)

@@ -19,7 +19,7 @@ const (
 var endNames = map[EndReason]string{
 	EndClientClosed: "client_closed", EndServerClosed: "server_closed", EndClientReset: "client_reset",
 	EndServerReset: "server_reset", EndRefused: "refused", EndServersOut: "servers_out",
-	EndDiffers: "answers_differ", EndUnproven: "unproven", EndKilled: "killed",
+	EndDiffers: "responses_differ", EndUnproven: "unproven", EndKilled: "killed",
 	EndClientVanished: "client_vanished", EndIdleTimeout: "idle_timeout",
 
 	EndClosed: "closed", EndServerLost: "server_lost",

@@ -30,7 +30,7 @@ type Lost struct {
 	Server  uint16
 	Why     LostReason
 	Age     time.Duration // time since the client's SYN
-	Differs bool          // the servers' answers have differed
+	Differs bool          // the servers' responses have differed
 }
 
 // Lost decodes an event of the kind EventLost. e is the entry of its connection.

@@ -11,11 +11,11 @@ type Progress struct {
 
 	IsClosing  bool      // the client has sent a FIN, or is getting one
 	IsUnsure   bool      // the handshake, a takeover or a change of the primary is not complete
-	IsDiverged bool      // the backup's answers differ, and will never be proven equal again
-	HasProof   bool      // the newest leg has given an equal answer
+	IsDiverged bool      // the backup's responses differ, and will never be proven equal again
+	HasProof   bool      // the newest leg has given an equal response
 	Ends       [2]uint32 // after the last byte that the data plane has forwarded, for each session.Direction
 
-	ClientAcked uint32 // the client has the answers up to here
+	ClientAcked uint32 // the client has the responses up to here
 	Digest      Digest // up to the first byte that has not passed the data plane; only if the service resumes
 
 	Hold        HoldState
@@ -36,7 +36,7 @@ func (e *RawEntry) Progress() Progress {
 		IsClosing:   e.IsClosing(),
 		IsUnsure:    e.IsHalfOpen() || isTakenOver || c.Proof.Spliced != 0,
 		IsDiverged:  c.Proof.State == ProofDiverged,
-		HasProof:    c.Join.Count == 0 || c.Proof.Same != c.Join.FirstAnswer,
+		HasProof:    c.Join.Count == 0 || c.Proof.Same != c.Join.FirstResponse,
 		Ends:        [2]uint32{c.Client.SndNxt, c.Sent.End},
 		ClientAcked: c.Client.Acked,
 		Digest:      Digest{At: source.Cursor, Sum: source.Sum + c.Proof.ClientOffset},

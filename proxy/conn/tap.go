@@ -29,7 +29,7 @@ func (event *RawEvent) Tap(t *RawTap, payload []byte) Tap {
 		Urgent:     t.Flags&urg != 0,
 		HasChanged: t.HasChanged != 0,
 		Attempt:    t.Attempt,
-		First:      [2]uint32{t.FirstRequest, t.FirstAnswer},
-		Acked:      [2]uint32{t.RequestsAcked, t.AnswersAcked},
+		First:      [2]uint32{t.FirstRequest, t.FirstResponse},
+		Acked:      [2]uint32{t.RequestsAcked, t.ResponsesAcked},
 	}
 }

@@ -8,20 +8,20 @@ type View struct {
 	Service uint16
 	FTPData bool // this is an FTP data connection
 
-	Sum, SameSum [2]uint64 // each stream's digest up to Cursor, and up to Same
-	Cursor       [2]uint32 // the data plane has digested each stream up to here
-	Shift        [2]uint32 // by how much verdicts have moved each stream in total
-	Same         uint32    // both streams are equal from the last boundary up to here
-	Delivered    uint32    // end of the bytes that the data plane has sent to the client
-	Acked        uint32    // the client has these up to here
-	Floor        uint32    // the twin can give it those from here on
-	Releasable   uint32    // the client may get the source's bytes up to here
-	FirstAnswer  uint32    // number of the servers' first byte
-	FirstRequest uint32    // number of the client's first byte
+	Sum, SameSum  [2]uint64 // each stream's digest up to Cursor, and up to Same
+	Cursor        [2]uint32 // the data plane has digested each stream up to here
+	Shift         [2]uint32 // by how much verdicts have moved each stream in total
+	Same          uint32    // both streams are equal from the last boundary up to here
+	Delivered     uint32    // end of the bytes that the data plane has sent to the client
+	Acked         uint32    // the client has these up to here
+	Floor         uint32    // the twin can give it those from here on
+	Releasable    uint32    // the client may get the source's bytes up to here
+	FirstResponse uint32    // number of the servers' first byte
+	FirstRequest  uint32    // number of the client's first byte
 
-	Joins                       uint8  // changes when a new leg has joined; 0: none has
-	JoinedAnswer, JoinedRequest uint32 // where that leg began
-	Resumed                     bool   // that place lies within an exchange; otherwise it is a boundary
+	Joins                         uint8  // changes when a new leg has joined; 0: none has
+	JoinedResponse, JoinedRequest uint32 // where that leg began
+	Resumed                       bool   // that place lies within an exchange; otherwise it is a boundary
 
 	State      ProofState
 	Primary    int
@@ -30,7 +30,7 @@ type View struct {
 	Proving    bool  // the data plane still digests both streams
 	GateClosed bool
 	Tainted    bool // the client has bytes that the twin has sent differently, or may have
-	Uncompared bool // answers after Same have passed while no daemon applied masks, or a verdict has said so
+	Uncompared bool // responses after Same have passed while no daemon applied masks, or a verdict has said so
 	TakenOver  bool
 
 	From   int    // the sender of the step's segment
@@ -46,39 +46,39 @@ type View struct {
 // View decodes an event of the kind EventView from the parts that follow it. The result refers to payload.
 func (event *RawEvent) View(v *RawView, payload []byte) View {
 	return View{
-		ID:            event.ID(),
-		Service:       event.Service,
-		FTPData:       event.Ftp == FtpData,
-		Sum:           v.Sum,
-		SameSum:       v.SameSum,
-		Cursor:        v.Cursor,
-		Shift:         v.Shift,
-		Same:          v.Same,
-		Delivered:     v.Delivered,
-		Acked:         v.Acked,
-		Floor:         v.Floor,
-		Releasable:    v.Releasable,
-		FirstAnswer:   v.FirstAnswer,
-		FirstRequest:  v.FirstRequest,
-		Joins:         v.Joins,
-		JoinedAnswer:  v.JoinedAnswer,
-		JoinedRequest: v.JoinedRequest,
-		Resumed:       v.IsResumed != 0,
-		ForStranded:   v.IsForStranded != 0,
-		State:         v.State,
-		Primary:       int(v.Primary),
-		Source:        int(v.Source),
-		Epoch:         v.Epoch,
-		Proving:       v.IsProving != 0,
-		GateClosed:    v.IsGateClosed != 0,
-		Tainted:       v.IsTainted != 0,
-		Uncompared:    v.IsUncompared != 0,
-		TakenOver:     v.WasTakenOver != 0,
-		From:          int(v.From),
-		Turn:          v.IsTurn != 0,
-		Ack:           v.Ack,
-		Seq:           v.Seq + event.Offset,
-		Data:          event.Payload(payload),
-		Urgent:        uint16(max(0, int(event.Urgent)-int(event.Offset))),
+		ID:             event.ID(),
+		Service:        event.Service,
+		FTPData:        event.Ftp == FtpData,
+		Sum:            v.Sum,
+		SameSum:        v.SameSum,
+		Cursor:         v.Cursor,
+		Shift:          v.Shift,
+		Same:           v.Same,
+		Delivered:      v.Delivered,
+		Acked:          v.Acked,
+		Floor:          v.Floor,
+		Releasable:     v.Releasable,
+		FirstResponse:  v.FirstResponse,
+		FirstRequest:   v.FirstRequest,
+		Joins:          v.Joins,
+		JoinedResponse: v.JoinedResponse,
+		JoinedRequest:  v.JoinedRequest,
+		Resumed:        v.IsResumed != 0,
+		ForStranded:    v.IsForStranded != 0,
+		State:          v.State,
+		Primary:        int(v.Primary),
+		Source:         int(v.Source),
+		Epoch:          v.Epoch,
+		Proving:        v.IsProving != 0,
+		GateClosed:     v.IsGateClosed != 0,
+		Tainted:        v.IsTainted != 0,
+		Uncompared:     v.IsUncompared != 0,
+		TakenOver:      v.WasTakenOver != 0,
+		From:           int(v.From),
+		Turn:           v.IsTurn != 0,
+		Ack:            v.Ack,
+		Seq:            v.Seq + event.Offset,
+		Data:           event.Payload(payload),
+		Urgent:         uint16(max(0, int(event.Urgent)-int(event.Offset))),
 	}
 }

@@ -109,10 +109,10 @@ func TestPortCheckAwaitsOtherFIN(t *testing.T) {
 		meanwhile  func(*planeEntry)
 		early, all int // numbers of checks within the grace, and in all
 	}{
-		"one server closes":  {func(*planeEntry) {}, 0, 1},
-		"both servers close": {func(e *planeEntry) { e.Conn.Sent.Closed = 1 }, 0, 0},
-		"the slot is reused": {func(e *planeEntry) { e.Generation++ }, 0, 0},
-		"the answers differ": {func(e *planeEntry) { e.Conn.Proof.State = conn.ProofDiffers }, 1, 1},
+		"one server closes":    {func(*planeEntry) {}, 0, 1},
+		"both servers close":   {func(e *planeEntry) { e.Conn.Sent.Closed = 1 }, 0, 0},
+		"the slot is reused":   {func(e *planeEntry) { e.Generation++ }, 0, 0},
+		"the responses differ": {func(e *planeEntry) { e.Conn.Proof.State = conn.ProofDiffers }, 1, 1},
 	} {
 		got := &recorder{checks: make(chan conn.PortCheck, 3)}
 		r := &eventReader{table: &table{entries: make([]planeEntry, 1)}, handler: got}

@@ -352,7 +352,7 @@ func TestStandInIsClosed(t *testing.T) {
 	wantRefused(t, "a user's connection to a stand-in", err)
 
 	l.gateway.sendSyn(t, netip.AddrPortFrom(ticket.LegSource, firstPort+9), standIn)
-	labtest.WaitFor(t, func() bool { return drops(t, d, "unknown") > 0 }) // the answer has not reached the user
+	labtest.WaitFor(t, func() bool { return drops(t, d, "unknown") > 0 }) // the reply has not reached the user
 	l.gateway.run(t, "test -z \"$(ss -Hnt state syn-recv)\"")
 
 	l.gateway.listen(t, netip.AddrPortFrom(netip.IPv4Unspecified(), port), nil)

@@ -9,7 +9,7 @@ import (
 	"sttcp/takeover/replica"
 )
 
-// history contains when a service last showed a difference between its servers' answers, and when a mask last moved
+// history contains when a service last showed a difference between its servers' responses, and when a mask last moved
 // a leg's numbers. After a takeover it decides whether backups still count (resume_proof in proof.h), so the other
 // gateways must know it. The times are in milliseconds; 0: never.
 type history struct{ differed, shifted uint32 }

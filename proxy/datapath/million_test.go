@@ -27,12 +27,12 @@ import (
 // with which a connection has the most flows.
 type synthetic struct {
 	*Datapath
-	t       *testing.T
-	host    *host
-	sent    []uint32      // by client: the bytes that it has sent
-	answers []uint32      // by client: its acknowledgement number
-	inPlane time.Duration // how long the data plane has run for all packets but SYNs
-	frame   [ethernetHeader + 40 + 1]byte
+	t         *testing.T
+	host      *host
+	sent      []uint32      // by client: the bytes that it has sent
+	responses []uint32      // by client: its acknowledgement number
+	inPlane   time.Duration // how long the data plane has run for all packets but SYNs
+	frame     [ethernetHeader + 40 + 1]byte
 }
 
 var syntheticServers = [2]netip.AddrPort{netip.MustParseAddrPort("10.2.0.11:80"), netip.MustParseAddrPort("10.2.0.12:80")}
@@ -125,8 +125,8 @@ func (s *synthetic) connect() error {
 		return errors.Join(err, errRefused)
 	}
 	err = errors.Join(err, s.answer(e, flagSYN|flagACK, syntheticISS, syntheticISS+1))
-	s.sent, s.answers = append(s.sent, 0), append(s.answers, e.Conn.Sent.Iss+1)
-	return errors.Join(err, s.send(from, service4, flagACK, syntheticISS+1, s.answers[n], 0))
+	s.sent, s.responses = append(s.sent, 0), append(s.responses, e.Conn.Sent.Iss+1)
+	return errors.Join(err, s.send(from, service4, flagACK, syntheticISS+1, s.responses[n], 0))
 }
 
 // answer sends a segment of both servers. ack is in the client's numbers.
@@ -153,7 +153,7 @@ func (s *synthetic) connectMore(n int) {
 func (s *synthetic) request(n int) error {
 	from, seq := syntheticClient(n), syntheticISS+1+s.sent[n]
 	s.sent[n]++
-	err := s.send(from, service4, flagACK, seq, s.answers[n], 1)
+	err := s.send(from, service4, flagACK, seq, s.responses[n], 1)
 	if e := s.entryOf(n); e != nil {
 		err = errors.Join(err, s.answer(e, flagACK, syntheticISS+1, seq+1))
 	}

@@ -199,7 +199,7 @@ func (l *pathLab) expireHops() {
 	}
 }
 
-// echoBulk sends an echo server enough for many segments, and checks the answer.
+// echoBulk sends an echo server enough for many segments, and checks the response.
 func echoBulk(c net.Conn) error {
 	sent, got := make([]byte, 32<<10), make([]byte, 32<<10)
 	rand.Read(sent)
@@ -211,7 +211,7 @@ func echoBulk(c net.Conn) error {
 		_, err = io.ReadFull(c, got)
 	}
 	if err == nil && !bytes.Equal(sent, got) {
-		return errors.New("the answer is wrong")
+		return errors.New("the response is wrong")
 	}
 	return err
 }

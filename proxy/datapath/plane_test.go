@@ -53,7 +53,7 @@ func (l *lab) startServers(t *testing.T, handle func(net.Conn)) {
 	}
 }
 
-// echo sends a line to an echo server and checks the answer.
+// echo sends a line to an echo server and checks the response.
 func echo(t *testing.T, c net.Conn, line string) {
 	t.Helper()
 	if err := c.SetDeadline(time.Now().Add(patience)); err != nil {
@@ -163,8 +163,8 @@ func (l *lab) handle(t *testing.T, d *Datapath, h Handler) {
 	})
 }
 
-// The daemon gets a copy of the answer that comes first. It needs none of the other one if that is equal.
-func TestAnswersAreCopied(t *testing.T) {
+// The daemon gets a copy of the response that comes first. It needs none of the other one if that is equal.
+func TestResponsesAreCopied(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
 	d := l.open(t, nil)
@@ -174,8 +174,8 @@ func TestAnswersAreCopied(t *testing.T) {
 		t.Fatal(err)
 	}
 	echo(t, l.client.dial(t, netip.AddrPortFrom(vip4, port)), "hello")
-	if v := <-r.views; string(v.Data) != "hello\n" || v.Seq != v.FirstAnswer {
-		t.Errorf("the copy %q begins at %d of an answer at %d", v.Data, v.Seq, v.FirstAnswer)
+	if v := <-r.views; string(v.Data) != "hello\n" || v.Seq != v.FirstResponse {
+		t.Errorf("the copy %q begins at %d of a response at %d", v.Data, v.Seq, v.FirstResponse)
 	}
 }
 

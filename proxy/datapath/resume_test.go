@@ -62,7 +62,7 @@ func TestResume(t *testing.T) {
 	})
 }
 
-// tapCounter adds up the bytes of answers that the daemon gets, and passes the sum on at the end of each connection.
+// tapCounter adds up the bytes of responses that the daemon gets, and passes the sum on at the end of each connection.
 type tapCounter struct {
 	joinHandler
 	copied int
@@ -70,7 +70,7 @@ type tapCounter struct {
 }
 
 func (h *tapCounter) Tap(t *conn.Tap) {
-	if t.Kind == conn.TapAnswer {
+	if t.Kind == conn.TapResponse {
 		h.copied += len(t.Data)
 	}
 }

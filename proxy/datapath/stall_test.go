@@ -31,7 +31,7 @@ func fill(t *testing.T, c *net.TCPConn) (n int) {
 	}
 }
 
-// If a client sends data but does not read the answers, its servers stop reading as well. The data plane must not
+// If a client sends data but does not read the responses, its servers stop reading as well. The data plane must not
 // report them as lost.
 func TestClientDoesNotRead(t *testing.T) {
 	t.Parallel()

@@ -11,7 +11,7 @@ import (
 // settle is how long after the end of a connection the servers' last acknowledgements can arrive.
 const settle = time.Second
 
-// Active returns the server whose answers the clients of a stateful service get, or NoServer. The data plane keeps
+// Active returns the server whose responses the clients of a stateful service get, or NoServer. The data plane keeps
 // this state while no daemon runs. It changes it to NoServer if the active server may have lost data.
 func (d *Datapath) Active(service uint16) uint16 {
 	if service > maxID || d.table.globals.Silence[service].Slot != 0 {
@@ -59,7 +59,7 @@ func (d *Datapath) Missed(server uint16) (missed, settling int) {
 		switch lacks := e.lacksData(leg); {
 		case settled && lacks:
 			missed++
-		case !settled && (lacks || e.owesAnswer(leg)):
+		case !settled && (lacks || e.owesResponse(leg)):
 			settling++
 		}
 	})
@@ -114,7 +114,7 @@ func (x *index) eachEnded(server uint16, do func(slot uint32, e *planeEntry, leg
 
 // mayHaveMissed reports whether a server lacks data of a closed connection, or may still be working on them.
 func (e *planeEntry) mayHaveMissed(leg int, now uint32) bool {
-	return e.lacksData(leg) || e.wasInSync(leg) && e.owesAnswer(leg) && conn.Elapsed(now, e.SeenAt) < settle
+	return e.lacksData(leg) || e.wasInSync(leg) && e.owesResponse(leg) && conn.Elapsed(now, e.SeenAt) < settle
 }
 
 // lacksData reports whether a server lacks data of the client that the other one has, like lacking_legs in conn.h.
@@ -128,8 +128,8 @@ func (e *planeEntry) lacksData(leg int) bool {
 	return e.wasInSync(0) && e.wasInSync(1) && conn.Before(has, c.Leg[1-leg].RcvNxt) && conn.Before(has, requested)
 }
 
-// owesAnswer reports whether a leg's server has sent less of the answer than the client has.
-func (e *planeEntry) owesAnswer(leg int) bool {
+// owesResponse reports whether a leg's server has sent less of the response than the client has.
+func (e *planeEntry) owesResponse(leg int) bool {
 	wasRefused := e.Conn.Sent.Iss == 0
 	return !wasRefused && conn.Before(e.Conn.Leg[leg].SndNxt, e.Conn.Sent.End)
 }

@@ -1,7 +1,7 @@
 // Package front contains what the worker and its protocols know of each other.
 //
 // Two servers never produce the same ciphertext. So a service with `tls` or `ssh` has a front: the worker, a process
-// without privileges, ends the encryption, and the servers' answers are compared in the clear. The packages in this
+// without privileges, ends the encryption, and the servers' responses are compared in the clear. The packages in this
 // folder are:
 //
 //	supervisor  starts and watches the workers; it runs in the daemon
@@ -76,7 +76,7 @@ func Reset(conn *net.TCPConn) {
 
 // Service is what a Handler knows about its service. All methods may be called concurrently.
 type Service interface {
-	// Dial opens a connection for a caller to the data plane, which chooses the servers and compares their answers.
+	// Dial opens a connection for a caller to the data plane, which chooses the servers and compares their responses.
 	Dial(ctx context.Context, caller Caller) (*net.TCPConn, error)
 	// DialServer opens a connection for a caller to the server with an ID. The data plane gives it the service's source
 	// address and PROXY header.

@@ -69,11 +69,11 @@ func TestConversation(t *testing.T) {
 		}, "PONG"},
 		{"banner", "", `^220 `, func(_ *bufio.Reader, c net.Conn) { io.WriteString(c, "220 ready") }, ""},
 		{"question only", "hello", ``, func(in *bufio.Reader, _ net.Conn) { in.ReadByte() }, ""},
-		{"other answer", "", `^220 `, func(_ *bufio.Reader, c net.Conn) { io.WriteString(c, "500 no") }, `no match in 6 bytes ("500 no"): EOF`},
-		{"no answer", "", `x`, func(*bufio.Reader, net.Conn) {}, `no match in 0 bytes (""): EOF`},
+		{"other response", "", `^220 `, func(_ *bufio.Reader, c net.Conn) { io.WriteString(c, "500 no") }, `no match in 6 bytes ("500 no"): EOF`},
+		{"no response", "", `x`, func(*bufio.Reader, net.Conn) {}, `no match in 0 bytes (""): EOF`},
 		{"reset", "", `x`, func(_ *bufio.Reader, c net.Conn) { c.(*net.TCPConn).SetLinger(0) }, "connection reset by peer"},
-		{"at the bound", "", `x$`, func(_ *bufio.Reader, c net.Conn) { io.WriteString(c, strings.Repeat("y", maxAnswer-1)+"x") }, ""},
-		{"beyond the bound", "", `x`, func(_ *bufio.Reader, c net.Conn) { io.WriteString(c, strings.Repeat("y", maxAnswer)+"x") }, "no match in the first 16384 bytes"},
+		{"at the bound", "", `x$`, func(_ *bufio.Reader, c net.Conn) { io.WriteString(c, strings.Repeat("y", maxResponse-1)+"x") }, ""},
+		{"beyond the bound", "", `x`, func(_ *bufio.Reader, c net.Conn) { io.WriteString(c, strings.Repeat("y", maxResponse)+"x") }, "no match in the first 16384 bytes"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			addr, _ := serve(t, "[::1]:0", func(c net.Conn) {
@@ -95,7 +95,7 @@ func TestConversation(t *testing.T) {
 	}
 }
 
-// TestCheckEndsWithContext checks that a check ends when its context ends, even while it waits for an answer.
+// TestCheckEndsWithContext checks that a check ends when its context ends, even while it waits for a response.
 func TestCheckEndsWithContext(t *testing.T) {
 	connected := make(chan struct{})
 	addr, _ := serve(t, "127.0.0.1:0", func(c net.Conn) {

@@ -2,7 +2,7 @@
 // stateful server, and notices servers that hang. PortChecks answers the data plane when a server has closed a connection.
 //
 // A check is a TCP handshake. If configured, it also verifies the server by a TLS handshake, sends a request, and
-// expects an answer.
+// expects a response.
 //
 // Regular checks run at an interval. A server is up after Rise successful checks in a row, and down after Fall
 // failed ones. CheckNow requests an additional check at once. It does not count towards Rise and Fall, because
@@ -33,7 +33,7 @@ type Config struct {
 	Interval, Timeout time.Duration      // time between the beginnings of two checks; time limit for a whole check
 	Rise, Fall        int                // number of consecutive successful or failed checks after which a server is up or down
 	Send              string             // text to send after connecting; "": nothing
-	Expect            *regexp.Regexp     // must match within the first 16 KiB of the answer; nil: any answer will do
+	Expect            *regexp.Regexp     // must match within the first 16 KiB of the response; nil: any response will do
 	HTTP              *configs.HTTPCheck // replaces Send, and Expect sees the body; nil: the check is no HTTP request
 	IsPaused          func() bool        // no check runs while it returns true; may be nil
 	Header            string             // PROXY header, which precedes all else
@@ -42,9 +42,9 @@ type Config struct {
 }
 
 // ConnectsOnly reports whether a check is only a TCP handshake.
-func (c Config) ConnectsOnly() bool { return c.Send == "" && !c.needsAnswer() && c.TLS == nil }
+func (c Config) ConnectsOnly() bool { return c.Send == "" && !c.needsResponse() && c.TLS == nil }
 
-func (c Config) needsAnswer() bool { return c.Expect != nil || c.HTTP != nil }
+func (c Config) needsResponse() bool { return c.Expect != nil || c.HTTP != nil }
 
 // Result is the result of one check.
 type Result struct {
@@ -130,7 +130,7 @@ func (c *Checker) run(server int) {
 		r := Result{Server: server, Began: time.Now(), IsRegular: regular}
 		earliest = r.Began.Add(spacing)
 		r.Captured, r.Err = c.check(c.ctx, server)
-		r.Answered = r.Err == nil && c.cfg.needsAnswer()
+		r.Answered = r.Err == nil && c.cfg.needsResponse()
 		if c.ctx.Err() != nil {
 			return
 		}

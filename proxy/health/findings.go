@@ -171,10 +171,10 @@ func (m *Monitor) findingOf(r Result) servers.Health {
 }
 
 // saysNo reports whether a check has failed because the server has answered that it wants no clients. A closed health.port
-// is such an answer. If the service's own port is closed, clients may try it, because they are refused too.
+// is such a response. If the service's own port is closed, clients may try it, because they are refused too.
 func (m *Monitor) saysNo(err error) bool {
 	hasClosedHealthPort := m.service.Config.Health.Port != 0 && errors.Is(err, unix.ECONNREFUSED)
-	return hasClosedHealthPort || errors.Is(err, errWrongAnswer)
+	return hasClosedHealthPort || errors.Is(err, errWrongResponse)
 }
 
 // endsSessions reports whether on_marked_down takes all connections from a server that is down. In a cluster the fault may

@@ -49,7 +49,7 @@ func (b *bench) note(event servers.Event) {
 // "own-" is that of a check from the host's own address.
 func (b *bench) play(script string) string {
 	results := map[string]error{
-		"pass": nil, "silent": os.ErrDeadlineExceeded, "refused": unix.ECONNREFUSED, "wrong": fmt.Errorf("%w: 503", errWrongAnswer),
+		"pass": nil, "silent": os.ErrDeadlineExceeded, "refused": unix.ECONNREFUSED, "wrong": fmt.Errorf("%w: 503", errWrongResponse),
 	}
 	for word := range strings.FieldsSeq(script) {
 		if word == strings.ToUpper(word) {

@@ -41,10 +41,10 @@ func (m *Monitor) NoteLost(lost conn.Lost) {
 	}
 }
 
-// NoteEnded begins the count anew for each server that has given the whole answer on a closed connection.
+// NoteEnded begins the count anew for each server that has given the whole response on a closed connection.
 func (m *Monitor) NoteEnded(c conn.Conn) {
 	for _, leg := range c.Legs {
-		hasAnswered := leg.Lost == 0 && c.ToClient > 0 && !conn.Before(leg.Sent, c.AnswerEnd-1)
+		hasAnswered := leg.Lost == 0 && c.ToClient > 0 && !conn.Before(leg.Sent, c.ResponseEnd-1)
 		if server := m.service.Find(leg.Server); server >= 0 && hasAnswered {
 			m.states[server].hang.lags.Store(0)
 		}

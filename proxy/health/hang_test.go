@@ -23,12 +23,12 @@ func testHungServer(t *testing.T) {
 	other := lost
 	other.Age = 0
 	for range hungAfter {
-		m.NoteLost(other) // the server has answered, but differently
+		m.NoteLost(other) // the server has responded, but differently
 	}
 	m.NoteLost(lost)
 	m.NoteLost(lost)
 	if down() {
-		t.Error("a server that has given other answers is down")
+		t.Error("a server that has given other responses is down")
 	}
 	m.NoteEnded(conn.Conn{ToClient: 2000, Legs: []conn.Leg{{Server: 7}, {Server: 8}}})
 	m.NoteLost(lost)

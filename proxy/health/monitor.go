@@ -91,7 +91,7 @@ func (m *Monitor) Path(to netip.AddrPort) Path {
 }
 
 // classify returns what a check shows about a server. A server's kernel accepts connections even if the program
-// hangs, so only an answer shows that the program works.
+// hangs, so only a response shows that the program works.
 func classify(r Result) servers.Result {
 	var failed *net.OpError
 	switch {

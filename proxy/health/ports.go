@@ -26,7 +26,7 @@ type PortChecks struct {
 	waiting map[Path][]func(conn.PortState) // has a key for each port that is being checked
 	running sync.WaitGroup                  // counts the calls of serve
 
-	answering sync.RWMutex // held for reading while answers are called; guards closed
+	answering sync.RWMutex // held for reading while callbacks are called; guards closed
 	closed    bool
 }
 
@@ -44,7 +44,7 @@ func (p *PortChecks) Request(path Path, answer func(conn.PortState)) {
 	}
 }
 
-// Close gives the running checks a moment to answer. After it has returned, no answer is called any more. The caller must
+// Close gives the running checks a moment to answer. After it has returned, no callback is called any more. The caller must
 // not call Request at the same time or later.
 func (p *PortChecks) Close() {
 	done := make(chan struct{})

@@ -9,7 +9,7 @@ import (
 )
 
 // A check that runs during Close answers before Close returns, or never.
-func TestNoAnswerAfterClose(t *testing.T) {
+func TestNoResultAfterClose(t *testing.T) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -19,7 +19,7 @@ func TestNoAnswerAfterClose(t *testing.T) {
 	var isClosed atomic.Bool
 	checks.Request(Path{To: listener.Addr().(*net.TCPAddr).AddrPort()}, func(conn.PortState) {
 		if isClosed.Load() {
-			t.Error("an answer came after Close")
+			t.Error("a result came after Close")
 		}
 	})
 	checks.Close()

@@ -15,7 +15,7 @@ import (
 )
 
 // SourcePorts are the ports from which the gateway's own sockets connect to servers. The kernel must not choose them:
-// ip_local_port_range can contain the ports of legs, and the data plane would take the server's answers for those of a leg.
+// ip_local_port_range can contain the ports of legs, and the data plane would take the server's replies for those of a leg.
 // They are above that range's default, so they take no ports from other programs.
 var SourcePorts = configs.PortRange{First: 61000, Last: 65535}
 

@@ -12,7 +12,7 @@ import (
 // Obstacles of a resume that only this package knows. They pass with the response.
 const (
 	undigested      session.Obstacle = "the gateway has missed some bytes of its response"
-	responseDiffers session.Obstacle = "another server has answered its request differently"
+	responseDiffers session.Obstacle = "another server has responded to its request differently"
 	poisonous       session.Obstacle = "two servers have failed at its request"
 	lastChance      session.Obstacle = "another server has failed at its request already"
 	withoutLength   session.Obstacle = "its response has no length, so the failure of a worker process would look like its end"
@@ -24,7 +24,7 @@ const maxCasualties = 2
 // casualties counts the servers that have failed while they had the open requests, apart from the current primary.
 type casualties struct {
 	count int
-	at    uint32 // end of the answers at that time
+	at    uint32 // end of the responses at that time
 }
 
 // since returns the number of casualties since the client has got the byte before a number.
@@ -49,18 +49,18 @@ func (k casualties) isPoisonous(end uint32, primaryFails bool) bool {
 // noteCasualty records that the joining server has failed. It counts if this server has got the open requests.
 func (c *tracked) noteCasualty(st *conn.Progress) {
 	if c.resume() != nil {
-		c.casualties.add(st.Ends[session.Answers])
+		c.casualties.add(st.Ends[session.Responses])
 	}
 }
 
-// offsetOf returns the offset in the stream of answers for a number near its end. The session must have a Flight.
+// offsetOf returns the offset in the stream of responses for a number near its end. The session must have a Flight.
 func (c *tracked) offsetOf(seq uint32) int64 {
-	return c.session.Flight().Answered + int64(int32(seq-c.streams[session.Answers].next))
+	return c.session.Flight().Answered + int64(int32(seq-c.streams[session.Responses].next))
 }
 
 // seqOf is the reverse of offsetOf, for any offset.
 func (c *tracked) seqOf(offset int64) uint32 {
-	return c.streams[session.Answers].next + uint32(offset-c.session.Flight().Answered)
+	return c.streams[session.Responses].next + uint32(offset-c.session.Flight().Answered)
 }
 
 func (c *tracked) hasOpenRequests() bool {
@@ -90,13 +90,13 @@ func (c *tracked) noteDigests(plane Plane, t *conn.Tap) {
 		return
 	}
 	digest, open := t.Digest, c.session.Flight().Open
-	isLaterPart := t.Kind == conn.TapAnswer && c.running.At == t.Seq && conn.Before(digest.At, t.Seq) // of a large packet
+	isLaterPart := t.Kind == conn.TapResponse && c.running.At == t.Seq && conn.Before(digest.At, t.Seq) // of a large packet
 	if isLaterPart {
 		digest = c.running
 	}
 	reaches := func(seq uint32) bool {
 		from, to := digest.At-t.Seq, seq-t.Seq
-		if t.Kind == conn.TapAnswer && from < to && to <= uint32(len(t.Data)) {
+		if t.Kind == conn.TapResponse && from < to && to <= uint32(len(t.Data)) {
 			digest.Add(plane.Key(), t.Data[from:to])
 		}
 		return digest.At == seq
@@ -122,7 +122,7 @@ func (c *tracked) dropDigests() {
 }
 
 // hasGap reports whether the client may hold bytes behind some that have not passed the data plane. Nothing can prove these.
-func hasGap(st *conn.Progress) bool { return st.Digest.At != st.Ends[session.Answers] }
+func hasGap(st *conn.Progress) bool { return st.Digest.At != st.Ends[session.Responses] }
 
 // resumeObstacle returns why no other server may repeat the open requests, or "". There must be some. end is that of the
 // responses that the data plane has forwarded.
@@ -143,7 +143,7 @@ func (c *tracked) resumeObstacle(end uint32, hasGap bool) session.Obstacle {
 
 // mayResume reports whether the connection has open requests that another server may repeat.
 func (c *tracked) mayResume(st *conn.Progress) bool {
-	return c.hasOpenRequests() && c.resumeObstacle(st.Ends[session.Answers], hasGap(st)) == ""
+	return c.hasOpenRequests() && c.resumeObstacle(st.Ends[session.Responses], hasGap(st)) == ""
 }
 
 // foreseenObstacle is resumeObstacle for a failure that has not happened yet.

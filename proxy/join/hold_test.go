@@ -10,7 +10,7 @@ import (
 	"sttcp/proxy/protocol/session"
 )
 
-// Only the first of a server's unannounced FINs after an answer keeps a client waiting.
+// Only the first of a server's unannounced FINs after a response keeps a client waiting.
 func TestExitTime(t *testing.T) {
 	rules := session.NewRules(&configs.Service{
 		Session: configs.Session{Replay: configs.ReplayNothing, Framing: configs.FramingHTTP, OnFailure: configs.FailureMove},

@@ -31,8 +31,8 @@ func rehearse(t *testing.T, replaysAll bool, journal ...session.Exchange) *rehea
 	return r
 }
 
-func exchange(request, answer string) session.Exchange {
-	return session.Exchange{Request: []byte(request), Answer: []byte(answer), Length: len(answer)}
+func exchange(request, response string) session.Exchange {
+	return session.Exchange{Request: []byte(request), Response: []byte(response), Length: len(response)}
 }
 
 func (r *rehearsal) pass(d time.Duration) {
@@ -40,14 +40,14 @@ func (r *rehearsal) pass(d time.Duration) {
 	r.isComplete, _, r.failure = r.advance(r.now, r.journal)
 }
 
-// serve checks what the server has got since its last answer, and answers.
-func (r *rehearsal) serve(want, answer string) {
+// serve checks what the server has got since its last response, and answers.
+func (r *rehearsal) serve(want, response string) {
 	r.Helper()
 	if got := string(r.unacked); got != want {
 		r.Fatalf("the server gets %q, want %q", got, want)
 	}
 	r.noteAcked(r.written)
-	r.receive(conn.Segment{Seq: r.received, Data: []byte(answer)})
+	r.receive(conn.Segment{Seq: r.received, Data: []byte(response)})
 	r.pass(0)
 }
 
@@ -83,7 +83,7 @@ func TestReplayStopsAtRefusal(t *testing.T) {
 	r := rehearse(t, false, exchange("AUTH a\n", "+OK\n"), exchange("SELECT 1\n", "+OK\n"))
 	r.serve("AUTH a\n", "-ERR\n")
 	r.pass(differenceTimeout)
-	r.want(false, AnswerDiffers)
+	r.want(false, ResponseDiffers)
 	r.serve("", "")
 }
 
@@ -104,25 +104,25 @@ func TestReplayOfAllInputWaitsForPrompts(t *testing.T) {
 	r.serve("a\n", "unknown\nlogin: ")
 	r.pass(promptPause)
 	r.serve("", "")
-	r.pass(answerTimeout)
-	r.want(false, AnswerDiffers)
+	r.pass(responseTimeout)
+	r.want(false, ResponseDiffers)
 
 	r = rehearse(t, true, login...)
-	r.serve("", "login: Pass") // a part of the next answer comes early
+	r.serve("", "login: Pass") // a part of the next response comes early
 	r.serve("a\n", "word: ")
 	r.serve("b\n", "$ ")
 	r.want(true, "")
 }
 
-func TestReplayOfAllInputEndsWithEqualAnswer(t *testing.T) {
+func TestReplayOfAllInputEndsWithEqualResponse(t *testing.T) {
 	r := rehearse(t, true, exchange("date\n", "Monday\n$ "))
 	r.serve("date\n", "Tuesday\n$ ")
 	r.pass(time.Hour)
 	r.want(false, "")
 
 	long := strings.Repeat("x", 2*maxUnmatched) + "\n$ "
-	r.journal[0].Answer = []byte("$ ")
-	r.journal = append(r.journal, session.Exchange{ID: 2, Request: []byte("cat\n"), Answer: []byte("xx\n$ "), Length: len(long)})
+	r.journal[0].Response = []byte("$ ")
+	r.journal = append(r.journal, session.Exchange{ID: 2, Request: []byte("cat\n"), Response: []byte("xx\n$ "), Length: len(long)})
 	r.pass(0)
 	r.serve("cat\n", long)
 	r.want(true, "")

@@ -12,28 +12,28 @@ type Reason string
 
 // The reasons why a join fails.
 const (
-	ServerRefuses      Reason = "refused"
-	TimedOut           Reason = "timeout"
-	OptionsDiffer      Reason = "tcp_options"
-	NoPath             Reason = "no_path"
-	ServerEnded        Reason = "server_closed"
-	AnswerDiffers      Reason = "answer_differs"
-	NoBoundary         Reason = "no_boundary"
-	Interrupted        Reason = "interrupted"
-	FirstAnswerDiffers Reason = "first_answer_differs"
+	ServerRefuses        Reason = "refused"
+	TimedOut             Reason = "timeout"
+	OptionsDiffer        Reason = "tcp_options"
+	NoPath               Reason = "no_path"
+	ServerEnded          Reason = "server_closed"
+	ResponseDiffers      Reason = "response_differs"
+	NoBoundary           Reason = "no_boundary"
+	Interrupted          Reason = "interrupted"
+	FirstResponseDiffers Reason = "first_response_differs"
 )
 
 // Reasons explains each Reason to an operator.
 var Reasons = map[Reason]string{
-	ServerRefuses:      "the server refuses connections",
-	TimedOut:           "the server has not answered in time",
-	OptionsDiffer:      "the server lacks TCP timestamps or SACK, or has a smaller MSS",
-	NoPath:             "the connection's addresses or its MSS do not fit the way to the server",
-	ServerEnded:        "the server has closed the new leg",
-	AnswerDiffers:      "the server has answered a replayed request differently",
-	NoBoundary:         "the connection has not come to rest between two requests",
-	Interrupted:        "the session or the gateway has changed during the join",
-	FirstAnswerDiffers: "the first answer of the new leg has differed",
+	ServerRefuses:        "the server refuses connections",
+	TimedOut:             "the server has not answered in time",
+	OptionsDiffer:        "the server lacks TCP timestamps or SACK, or has a smaller MSS",
+	NoPath:               "the connection's addresses or its MSS do not fit the way to the server",
+	ServerEnded:          "the server has closed the new leg",
+	ResponseDiffers:      "the server has answered a replayed request differently",
+	NoBoundary:           "the connection has not come to rest between two requests",
+	Interrupted:          "the session or the gateway has changed during the join",
+	FirstResponseDiffers: "the first response of the new leg has differed",
 }
 
 // Result is the end of a join.
@@ -141,7 +141,7 @@ func (j *Joiner) report(c *tracked) (Report, bool) {
 	if exists {
 		c.noteState(&st)
 	}
-	r := c.describe(st.Ends[session.Answers], hasGap(&st))
+	r := c.describe(st.Ends[session.Responses], hasGap(&st))
 	r.Stage = c.stage(&st)
 	r.JournalBytes = c.session.Size()
 	isParked := st.Hold == conn.HoldParked && !c.parking.isEnding

@@ -24,7 +24,7 @@ func (c *tracked) noteStanding() {
 		return
 	}
 	const hasGap = false
-	c.setStanding(c.describe(c.ends()[session.Answers], hasGap).Standing())
+	c.setStanding(c.describe(c.ends()[session.Responses], hasGap).Standing())
 }
 
 func (c *tracked) setStanding(standing Standing) {

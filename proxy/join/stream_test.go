@@ -38,7 +38,7 @@ func TestStreamPutsSegmentsInOrder(t *testing.T) {
 		for _, i := range random.Perm(len(segments)) {
 			st.read(s, session.Requests, segments[i])
 		}
-		if s.Position() != session.AwaitsAnswer || st.next != part(0, len(upload)).End() || !st.ahead.isEmpty() {
+		if s.Position() != session.AwaitsResponse || st.next != part(0, len(upload)).End() || !st.ahead.isEmpty() {
 			t.Fatalf("seed %d: position %d, obstacle %q, %d segments are left", seed, s.Position(), s.Obstacle(), len(st.ahead.segments))
 		}
 	}

@@ -32,8 +32,8 @@ func (r *recorder) SendCommand(_ conn.ID, v conn.Command) error {
 
 var connection = conn.ID{Slot: 7, Generation: 3}
 
-// observeAnswers returns an Observer of one service with these keys, which has seen each server's first answer.
-func observeAnswers(t *testing.T, keys string, state conn.ProofState, answers ...string) (*Observer, *recorder) {
+// observeResponses returns an Observer of one service with these keys, which has seen each server's first response.
+func observeResponses(t *testing.T, keys string, state conn.ProofState, responses ...string) (*Observer, *recorder) {
 	t.Helper()
 	cfg, err := configs.Parse("example", []byte(`
 node: {name: g1}
@@ -52,11 +52,11 @@ virtual_ips:
 	o := New(r, []*Service{web}, join.New(join.Config{}), status.NewEndLog(configs.LogConnectionsOff, log), nil, log)
 
 	const first = 100
-	v := conn.View{ID: connection, FirstAnswer: first, Same: first, Seq: first, Cursor: [2]uint32{first, first}, Proving: true}
+	v := conn.View{ID: connection, FirstResponse: first, Same: first, Seq: first, Cursor: [2]uint32{first, first}, Proving: true}
 	v.From, v.FirstRequest, v.Data = conn.Client, first, []byte("GET / HTTP/1.1\r\n\r\n")
 	o.View(&v)
-	v.Delivered, v.Releasable = first+uint32(len(answers[0])), first+uint32(len(answers[0]))
-	for leg, text := range answers {
+	v.Delivered, v.Releasable = first+uint32(len(responses[0])), first+uint32(len(responses[0]))
+	for leg, text := range responses {
 		v.From, v.Data, v.Cursor[leg] = leg, []byte(text), first+uint32(len(text))
 		if leg == 1 {
 			v.State, v.Proving = state, state != conn.ProofDiverged
@@ -68,7 +68,7 @@ virtual_ips:
 }
 
 func TestProofEndsWithItsConnection(t *testing.T) {
-	o, _ := observeAnswers(t, "ports: [80]", conn.ProofDisputed, "HTTP/1.1 200 OK\r\nDate: Mon", "HTTP/1.1 200 OK\r\nDate: Tue")
+	o, _ := observeResponses(t, "ports: [80]", conn.ProofDisputed, "HTTP/1.1 200 OK\r\nDate: Mon", "HTTP/1.1 200 OK\r\nDate: Tue")
 	if len(o.proofs) != 1 || o.budget.Free == copyMemory {
 		t.Errorf("%d proofs and %d bytes are kept of an open connection", len(o.proofs), copyMemory-o.budget.Free)
 	}
@@ -79,8 +79,8 @@ func TestProofEndsWithItsConnection(t *testing.T) {
 }
 
 // With on_divergence: unchecked, the data plane needs no verdict. The difference still counts.
-func TestAnswersNotCompared(t *testing.T) {
-	_, r := observeAnswers(t, `ports: [25], on_divergence: unchecked`, conn.ProofDiverged, "x", "y")
+func TestResponsesNotCompared(t *testing.T) {
+	_, r := observeResponses(t, `ports: [25], on_divergence: unchecked`, conn.ProofDiverged, "x", "y")
 	isDifference := func(e servers.Event) bool {
 		compared, ok := e.(servers.Compared)
 		return ok && !compared.Equal

@@ -148,7 +148,7 @@ func (r *Runner) dropPrimary(ctx context.Context, s *state.Service, id conn.ID) 
 			return 0, 0, fmt.Errorf("it keeps its primary, because it has lost its backup %s; sttcp connections gives the reason", backup)
 		case !hasTime:
 			return 0, 0, fmt.Errorf("it keeps its primary, because the backup %s does not answer, or has never been level with it; "+
-				"check sttcp servers, and repeat the command between two answers", backup)
+				"check sttcp servers, and repeat the command between two responses", backup)
 		}
 	}
 }

@@ -3,7 +3,7 @@ package protocol
 import "testing"
 
 func TestChallenge(t *testing.T) {
-	for answer, want := range map[string]bool{
+	for response, want := range map[string]bool{
 		"R\x00\x00\x00\x0c\x00\x00\x00\x05salt": true,  // PostgreSQL's message AuthenticationMD5Password
 		"R\x00\x00\x00\x0c\x00\x00\x00\x0br=12": true,  // PostgreSQL's message AuthenticationSASLContinue
 		"R\x00\x00\x00\x08\x00\x00\x00\x00S":    false, // PostgreSQL's message AuthenticationOk
@@ -13,8 +13,8 @@ func TestChallenge(t *testing.T) {
 		"RTSP/1.0 200 OK\r\n":                   false,
 		"R":                                     false,
 	} {
-		if got := IsChallenge([]byte(answer)); got != want {
-			t.Errorf("IsChallenge(%q) = %v, want %v", answer, got, want)
+		if got := IsChallenge([]byte(response)); got != want {
+			t.Errorf("IsChallenge(%q) = %v, want %v", response, got, want)
 		}
 	}
 }

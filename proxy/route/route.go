@@ -159,16 +159,16 @@ func (t *Table) MSS(server netip.Addr) uint16 {
 	return uint16(max(0, min(t.routes[server].mtu, math.MaxUint16)-headersFor(server)))
 }
 
-// WhyUnreachable returns why this host cannot send to a client that waits for an answer, with the remedy. It returns ""
+// WhyUnreachable returns why this host cannot send to a client that waits for a reply, with the remedy. It returns ""
 // if it knows no reason. A silent client in the host's own network is no problem of the gateway.
 func WhyUnreachable(client netip.Addr) string {
 	hop := announce.NextHop(client, "")
 	if hop.IP == nil {
-		return fmt.Sprintf("this host has no route to the client %s, which waits for an answer: ip route add default via ROUTER", client)
+		return fmt.Sprintf("this host has no route to the client %s, which waits for a reply: ip route add default via ROUTER", client)
 	}
 	isRouter := !hop.IP.Equal(client.AsSlice())
 	if isRouter && hop.State&(netlink.NUD_FAILED|netlink.NUD_INCOMPLETE) != 0 {
-		return fmt.Sprintf("router %s does not reply, so the client %s waits for an answer: start the router, or correct the route",
+		return fmt.Sprintf("router %s does not reply, so the client %s waits for a reply: start the router, or correct the route",
 			hop.IP, client)
 	}
 	return ""

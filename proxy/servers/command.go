@@ -286,7 +286,7 @@ func (g *Group) Cost(c Command, loads [][]Load) ([]string, error) {
 		return g.returnCost(c, loads), nil
 	case planTrust:
 		return []string{
-			fmt.Sprintf("Server %s may become primary, although its answers differed (%s).",
+			fmt.Sprintf("Server %s may become primary, although its responses differed (%s).",
 				name, g.decided.Servers[c.Target].Doubtful.Reason),
 			"Compare the data first: if they differ, acknowledged writes will be lost. This ends a freeze.",
 		}, nil

@@ -23,7 +23,7 @@ func (g *Group) nextActive() int {
 	return g.primary()
 }
 
-// activeServer returns the server whose answers the clients of stateful services get now, or None. The last
+// activeServer returns the server whose responses the clients of stateful services get now, or None. The last
 // server in sync stays active even if it has lost data, because no other server has more.
 func (g *Group) activeServer() int {
 	p := g.primary()
@@ -160,8 +160,8 @@ func (g *Group) reportMissed(loads [][]Load) {
 	g.settleReports()
 }
 
-// hasCaughtUp reports whether server i has executed all requests whose answers clients already have. Different
-// answers can have different lengths, so after catchUpTimeout it need not have sent as much.
+// hasCaughtUp reports whether server i has executed all requests whose responses clients already have. Different
+// responses can have different lengths, so after catchUpTimeout it need not have sent as much.
 func (g *Group) hasCaughtUp(i int, loads [][]Load) bool {
 	l := g.sum(i, loads)
 	return g.decided.Servers[i].Missed == nil && l.Lacking+l.Missed == 0 && (l.Behind == 0 || g.now.Sub(g.countedFrom) >= catchUpTimeout)

@@ -46,7 +46,7 @@ func (g *Group) Deciding() bool {
 	return g.next != nil || slices.ContainsFunc(g.servers, func(s server) bool { return s.leaving != NoOrder })
 }
 
-// settleDifferences makes the backups doubtful if the servers' answers have differed. First all servers must
+// settleDifferences makes the backups doubtful if the servers' responses have differed. First all servers must
 // pass a check, because a difference may also come from the last output of a failing server. No client has got
 // that output, because it waits at the gate.
 func (g *Group) settleDifferences() {

@@ -171,13 +171,13 @@ func (e Compared) apply(g *Group) {
 	}
 }
 
-// barBackups makes the backups doubtful whatever the checks say, because a client has got an answer that they have
+// barBackups makes the backups doubtful whatever the checks say, because a client has got a response that they have
 // not given. It cancels a failover or a return that is not in force yet.
 func (g *Group) barBackups(why *Note) {
 	for i, s := range g.decided.Servers {
 		switch {
 		case i == g.joining:
-			g.setMissed(i, "it answered differently after the data was copied: "+why.Reason)
+			g.setMissed(i, "it responded differently after the data was copied: "+why.Reason)
 		case i != g.primary() && s.Stale == nil && s.Doubtful == nil:
 			g.revoke(i)
 			g.makeDoubtful(why)
@@ -321,12 +321,12 @@ func (g *Group) resolve(r report) (done bool) {
 
 // resolveMissed handles the report that a server lacks data of a closed connection. If the server is a backup,
 // it has missed data. If it is the primary and works, the backups have missed data instead, because clients
-// have got the primary's answers. works means that the reported server has answered a check since the report, and
+// have got the primary's responses. works means that the reported server has answered a check since the report, and
 // is not known or suspected to lack other data. The result says whether the report can be removed.
 func (g *Group) resolveMissed(r report, works bool) (done bool) {
 	why := "it lacks data of a closed connection"
 	if haveDiffered := g.services[r.Service].early > 0 || g.decided.Servers[r.Server].Doubtful != nil; haveDiffered {
-		why = "one server closed a connection after the answers had differed"
+		why = "one server closed a connection after the responses had differed"
 	}
 	why = g.explain(r.Service, why)
 	if r.Server != g.primary() {

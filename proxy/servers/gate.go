@@ -3,7 +3,7 @@ package servers
 import "slices"
 
 // A doubt bars the backup from a failover at once. The gate opens only when the doubt is on disk, because a crash
-// of the gateway would otherwise let the backup take over without answers that clients have got.
+// of the gateway would otherwise let the backup take over without responses that clients have got.
 
 type doubtState uint8
 

@@ -14,7 +14,7 @@ import (
 // describes whether another server could take the clients.
 type Protection struct {
 	Protected  bool
-	Unverified bool   // nothing is known against it, but the configuration accepts that the answers differ
+	Unverified bool   // nothing is known against it, but the configuration accepts that the responses differ
 	Out        bool   // clients get no service now
 	Reason     string // reason why a connection could end, or why clients get no service
 	Help       string // command or configuration key that solves the problem
@@ -27,7 +27,7 @@ type Protection struct {
 }
 
 const (
-	neverAgree = "two servers never give equal answers with TLS, SSH or a login with a challenge"
+	neverAgree = "two servers never give equal responses with TLS, SSH or a login with a challenge"
 	agree      = "add tls: or ssh: to the service (docs/FRONT.md), or log in without a challenge (PostgreSQL: ssl = off, " +
 		"and password or trust in pg_hba.conf)"
 
@@ -39,7 +39,7 @@ const (
 	lostWrites = "a failover can lose or change writes that clients have seen confirmed"
 )
 
-// differenceLimit is how long a service counts as unprotected after its servers' answers have differed.
+// differenceLimit is how long a service counts as unprotected after its servers' responses have differed.
 const differenceLimit = 10 * time.Minute
 
 // Protection returns whether a service is protected, or the first reason that it finds against that.
@@ -130,7 +130,7 @@ func (g *Group) primaryProblem(names []string) (Protection, bool) {
 		if r.Doubtful != nil {
 			return Protection{
 				Out:    true,
-				Reason: fmt.Sprintf("%s, and %s has answered differently (%s)", why, names[o], r.Doubtful.Reason),
+				Reason: fmt.Sprintf("%s, and %s has responded differently (%s)", why, names[o], r.Doubtful.Reason),
 				Help:   fmt.Sprintf("check the data of %s; sttcp server ready %[1]s --yes makes it primary", names[o]),
 			}, true
 		}
@@ -191,7 +191,7 @@ func (g *Group) remedy(v, i int, st State) string {
 	return ready
 }
 
-// disagreement returns that the service is unprotected if its servers' answers differ.
+// disagreement returns that the service is unprotected if its servers' responses differ.
 func (g *Group) disagreement(v int, now time.Time) Protection {
 	s := &g.services[v]
 	switch {
@@ -199,7 +199,7 @@ func (g *Group) disagreement(v int, now time.Time) Protection {
 		return Protection{Reason: neverAgree, Help: agree}
 	case s.differs != nil && now.Sub(s.differs.Since) < differenceLimit:
 		return Protection{
-			Reason: fmt.Sprintf("the servers' answers differed at %s: %s", s.differs.Since.Format(time.TimeOnly), s.differs.Reason),
+			Reason: fmt.Sprintf("the servers' responses differed at %s: %s", s.differs.Since.Format(time.TimeOnly), s.differs.Reason),
 			Help:   fmt.Sprintf("sttcp compare %s shows what differs, and the key that covers it", g.catalog[v].Name),
 			Until:  s.differs.Since.Add(differenceLimit),
 		}
@@ -219,11 +219,11 @@ func (g *Group) unverified(v int) Protection {
 	c := g.catalog[v].Config
 	ignored := g.services[v].ignored
 	setting := "on_divergence: ignore"
-	risk := "a failover ends connections whose answers differ"
+	risk := "a failover ends connections whose responses differ"
 	isUnchecked := c.OnDivergence == configs.DivergeUnchecked
 	if isUnchecked {
 		setting = "on_divergence: unchecked"
-		risk = "a failover can give a client a mixture of two answers"
+		risk = "a failover can give a client a mixture of two responses"
 	}
 	if c.Stateful {
 		risk = lostWrites

@@ -16,7 +16,7 @@ const (
 	Drained  State = "drained"        // an operator has ordered that the server gets no new connections
 	InMaint  State = "in maintenance" // an operator has ordered that the server gets no connections
 	Stale    State = "stale"          // the server lacks data
-	Doubtful State = "doubtful"       // the server has answered differently, and does not become primary by itself
+	Doubtful State = "doubtful"       // the server has responded differently, and does not become primary by itself
 )
 
 // Status is the state of a server, with the reason and the time of its last change.
@@ -136,7 +136,7 @@ func (g *Group) serverState(v, i int, anyServes bool) conn.ServerState {
 }
 
 // legs returns the number of servers for new connections. It is 1 for a stateless service whose servers never
-// give equal answers.
+// give equal responses.
 func (g *Group) legs(v int) int {
 	if s := g.catalog[v].Config; s.Stateful || !g.disagrees(v) {
 		return s.Legs
@@ -144,7 +144,7 @@ func (g *Group) legs(v int) int {
 	return 1
 }
 
-// disagrees reports whether the servers of a service can never give equal answers, as with TLS.
+// disagrees reports whether the servers of a service can never give equal responses, as with TLS.
 func (g *Group) disagrees(v int) bool {
 	return g.services[v].encrypted || g.services[v].early >= earlyEnds
 }

@@ -36,7 +36,7 @@ type world struct {
 	hosts     [2]host
 	clients   [3]client
 	written   int    // number of writes that clients have sent
-	confirmed uint64 // bit w: a client has the answer to write w, which must not be lost any more
+	confirmed uint64 // bit w: a client has the response to write w, which must not be lost any more
 
 	// State of the data plane. It remains when the daemon ends.
 	mode    [2]conn.ServerState
@@ -273,12 +273,12 @@ func (w *world) answer(c int) bool {
 		return false
 	}
 	if lost := l.lacks & w.confirmed &^ (w.hosts[s].data | w.coming(s)); lost != 0 {
-		w.fail("client %d gets answers of s%d, which lacks %x", c, s+1, lost)
+		w.fail("client %d gets responses of s%d, which lacks %x", c, s+1, lost)
 	}
 	k.answered = true
-	w.seen["answer"]++
+	w.seen["response"]++
 	w.confirmed |= k.write
-	w.logf("client %d gets answers of s%d", c, s+1)
+	w.logf("client %d gets responses of s%d", c, s+1)
 	return true
 }
 
@@ -414,7 +414,7 @@ func (w *world) cut(s int) bool {
 	return true
 }
 
-// differ reports to the group that the servers' answers differ.
+// differ reports to the group that the servers' responses differ.
 func (w *world) differ() bool {
 	if w.group == nil || w.rng.IntN(3) > 0 {
 		return false

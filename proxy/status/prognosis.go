@@ -34,7 +34,7 @@ const (
 	SurvivalOneLeg       Survival = "one_leg"       // a connection ends with its server, as the configuration intends
 	SurvivalPartly       Survival = "partly"        // new connections would survive, but some open ones would not
 	SurvivalNo           Survival = "no"
-	SurvivalUnverified   Survival = "unverified" // the configuration accepts answers that differ
+	SurvivalUnverified   Survival = "unverified" // the configuration accepts responses that differ
 	SurvivalUnknown      Survival = "unknown"    // this node cannot know it
 )
 

@@ -76,7 +76,7 @@ func (r *resuming) hasFindingAboutStreams() bool {
 // TestRiskWithResume checks that the list of connections, the service's count and the findings agree about a connection
 // with one leg, and that a drain never counts it as safe while it has its leg.
 func TestRiskWithResume(t *testing.T) {
-	safeRequest := join.Report{Position: session.AwaitsAnswer, Resumable: true}
+	safeRequest := join.Report{Position: session.AwaitsResponse, Resumable: true}
 	for _, tc := range []struct {
 		change  func(*resuming)
 		risk    survey.RiskKind

@@ -26,7 +26,7 @@ type Service struct {
 	// ProtectedConnections is the number of connections that would survive the loss of a server now. The
 	// JSON key has its old name, because scripts use it.
 	ProtectedConnections int `json:"two_legs"`
-	// UnprotectedConnections is the number of those that would not, without those whose answers are complete.
+	// UnprotectedConnections is the number of those that would not, without those whose responses are complete.
 	UnprotectedConnections int  `json:"unprotected_connections,omitempty"`
 	HalfOpen               int  `json:"half_open"` // not counted in Connections: connections whose handshake is not complete
 	Frozen                 bool `json:"frozen"`    // an operator has frozen the service
@@ -49,7 +49,7 @@ type Service struct {
 	// reason, and Help is a command or configuration key that helps.
 	Protected   bool   `json:"protected"`
 	Unprotected string `json:"unprotected,omitempty"`
-	Unverified  bool   `json:"unverified,omitempty"` // the only reason is that the configuration accepts answers that differ
+	Unverified  bool   `json:"unverified,omitempty"` // the only reason is that the configuration accepts responses that differ
 	Help        string `json:"help,omitempty"`
 
 	Joins *JoinCounts `json:"joins,omitempty"` // nil if the service has no session
@@ -103,7 +103,7 @@ type Connection struct {
 	ID      uint64 `json:"id"` // identifies the connection for Kill
 	Client  string `json:"client"`
 	Address string `json:"address"` // virtual IP and port to which the client has connected
-	Primary string `json:"primary"` // the server whose answers the client gets
+	Primary string `json:"primary"` // the server whose responses the client gets
 	In      uint64 `json:"in"`      // number of bytes that the client has sent
 	Out     uint64 `json:"out"`     // number of bytes that were sent to the client
 	AgeMS   int64  `json:"age_ms"`
@@ -115,7 +115,7 @@ type Connection struct {
 	Protected   bool            `json:"protected"`
 	Risk        survey.RiskKind `json:"risk,omitempty"`
 	Unprotected string          `json:"unprotected,omitempty"`
-	Unverified  bool            `json:"unverified,omitempty"` // the only reason is that the configuration accepts answers that differ
+	Unverified  bool            `json:"unverified,omitempty"` // the only reason is that the configuration accepts responses that differ
 	// Resumes is why a connection with one leg is protected: "between requests" or "safe request".
 	Resumes string `json:"resumes,omitempty"`
 

@@ -73,8 +73,8 @@ func (r JoinReport) WhyUnsettled() string {
 		return "it is busy, and the gateway does not follow its stream"
 	case r.Position == session.NeedsClient:
 		return "it is within a request, a login or a transaction"
-	case r.Position == session.AwaitsAnswer:
-		return "it waits for an answer"
+	case r.Position == session.AwaitsResponse:
+		return "it waits for a response"
 	}
 	return "it has not come to rest"
 }

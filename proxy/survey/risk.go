@@ -57,12 +57,12 @@ var riskTexts = map[RiskKind]struct{ sentence, remedy string }{
 	OtherServerNotUp:  {"$other is $state", "$help"},
 	OtherServerClosed: {"$other has closed it", "$help"},
 	OtherServerLags:   {"$other lags for longer than lag.limit", "find out why $other is slower, or raise lag.limit"},
-	Differs:           {"the servers' answers differ", "`sttcp compare $service` shows the difference, and what covers it"},
+	Differs:           {"the servers' responses differ", "`sttcp compare $service` shows the difference, and what covers it"},
 	Disputed:          {"the masks have not been applied to its last response yet", "wait a moment"},
-	Uncompared:        {"an answer was not compared during a restart or takeover of the gateway", "try a new connection"},
+	Uncompared:        {"a response was not compared during a restart or takeover of the gateway", "try a new connection"},
 	Unconfirmed:       {"no response of $other has been compared since a takeover or a join", "wait for its next response"},
 	DigestsRestarted: {
-		"its bytes in flight at a takeover were not compared, so the client could get a mixture of two answers", "try a new connection",
+		"its bytes in flight at a takeover were not compared, so the client could get a mixture of two responses", "try a new connection",
 	},
 	ServiceUnprotected: {"$reason", "$help"},
 	ServiceUnverified:  {"$reason", "$help"},
@@ -159,7 +159,7 @@ func (c Connection) oneLegConditions() []condition {
 
 // sessionConditions returns what a session can have against a resume.
 func sessionConditions(standing join.Standing) []condition {
-	concernsOneResponse := slices.Contains([]join.Reason{join.Interrupted, join.NoBoundary, join.AnswerDiffers}, standing.Failure)
+	concernsOneResponse := slices.Contains([]join.Reason{join.Interrupted, join.NoBoundary, join.ResponseDiffers}, standing.Failure)
 	return []condition{
 		{UnsafeRequest, standing.Obstacle == session.UnsafeRequest},
 		{Obstacle, standing.Obstacle != ""},

@@ -157,10 +157,10 @@ func TestNetworkAnswersAll(t *testing.T) {
 	labtest.Must(t, network.IP("route add local 10.9.0.0/24 dev eth0 table local"))
 	labtest.Must(t, network.Sysctl("net.ipv4.conf.all.arp_ignore=0", "net.ipv4.conf.eth0.arp_ignore=0"))
 	find := func() error { return FindConflict(t.Context(), []vip.Addr{lan4}) }
-	answers := labtest.Capture(t, g1)
+	replies := labtest.Capture(t, g1)
 	labtest.Must(t, g1.Do(find))
-	isAnswer := func(p gopacket.Packet) bool { return answered(p.Data()) == lab.VIP4 }
-	if !slices.ContainsFunc(answers.Packets(), isAnswer) {
+	isReply := func(p gopacket.Packet) bool { return answered(p.Data()) == lab.VIP4 }
+	if !slices.ContainsFunc(replies.Packets(), isReply) {
 		t.Fatal("the network has not answered")
 	}
 	labtest.Must(t, client.IP("addr add %v/32 dev eth0", lab.VIP4))
@@ -171,7 +171,7 @@ func TestNetworkAnswersAll(t *testing.T) {
 }
 
 // TestLaterConflict checks that FindConflict finds another host although this one has the address too, and that the
-// answer of this host's second interface in the network is no conflict.
+// reply of this host's second interface in the network is no conflict.
 func TestLaterConflict(t *testing.T) {
 	l := labtest.New(t, lab.Options{Hosts: append(lab.Standard("client"), lab.Spec{Name: "g1", Number: 1, Networks: []int{lab.LAN}})})
 	g1, client, both := l.Host("g1"), l.Host("client"), []vip.Addr{lan4, lan6}

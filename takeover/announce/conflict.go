@@ -17,7 +17,7 @@ import (
 	"sttcp/takeover/vip"
 )
 
-// conflictTime is how long FindConflict waits for answers of other hosts, for each IP version.
+// conflictTime is how long FindConflict waits for replies of other hosts, for each IP version.
 const conflictTime = 300 * time.Millisecond
 
 // ErrConflict means that another host has answered for an address.
@@ -35,7 +35,7 @@ func (c Conflict) Error() string {
 
 func (c Conflict) Unwrap() error { return ErrConflict }
 
-// MayBeRouter reports whether the answer comes from a router of this host, which may use proxy ARP (RFC 1027). It also
+// MayBeRouter reports whether the reply comes from a router of this host, which may use proxy ARP (RFC 1027). It also
 // returns true if the host's routes or neighbours cannot be read.
 func (c Conflict) MayBeRouter() bool {
 	routes, routesErr := netlink.RouteList(nil, netlink.FAMILY_ALL)
@@ -80,14 +80,14 @@ func ask(ctx context.Context, protocol uint16, addrs []vip.Addr) error {
 	own, _ := net.Interfaces() // a second interface in the same network answers too
 	var conflicts []Conflict
 	decoysFor := map[vip.Addr][]vip.Addr{}
-	received := map[answer]bool{}
+	received := map[reply]bool{}
 	for deadline := time.Now().Add(conflictTime); ; {
-		got, inTime := w.nextAnswer(ctx, deadline)
+		got, inTime := w.nextReply(ctx, deadline)
 		if !inTime {
 			break
 		}
 		isOwn := slices.ContainsFunc(own, func(l net.Interface) bool { return bytes.Equal(l.HardwareAddr, got.from[:]) })
-		if isOwn || received[got] || len(received) == maxAnswers {
+		if isOwn || received[got] || len(received) == maxReplies {
 			continue
 		}
 		received[got] = true
@@ -103,7 +103,7 @@ func ask(ctx context.Context, protocol uint16, addrs []vip.Addr) error {
 		}
 	}
 	for _, c := range conflicts {
-		hasIgnored := func(decoy vip.Addr) bool { return !received[answer{decoy.IP(), mac(c.From)}] }
+		hasIgnored := func(decoy vip.Addr) bool { return !received[reply{decoy.IP(), mac(c.From)}] }
 		if asked := decoysFor[c.Addr]; len(asked) == 0 || slices.ContainsFunc(asked, hasIgnored) {
 			return c
 		}
@@ -111,14 +111,14 @@ func ask(ctx context.Context, protocol uint16, addrs []vip.Addr) error {
 	return nil
 }
 
-// answer is an ARP reply or a neighbour advertisement.
-type answer struct {
+// reply is an ARP reply or a neighbour advertisement.
+type reply struct {
 	ip   netip.Addr // invalid for other frames
 	from mac
 }
 
-// maxAnswers limits the different answers that ask keeps.
-const maxAnswers = 1 << 14
+// maxReplies limits the different replies that ask keeps.
+const maxReplies = 1 << 14
 
 func (w *wire) askFor(addrs ...vip.Addr) {
 	for _, a := range addrs {
@@ -128,23 +128,23 @@ func (w *wire) askFor(addrs ...vip.Addr) {
 	}
 }
 
-// nextAnswer receives a frame. It returns false if the time is over.
-func (w *wire) nextAnswer(ctx context.Context, deadline time.Time) (answer, bool) {
+// nextReply receives a frame. It returns false if the time is over.
+func (w *wire) nextReply(ctx context.Context, deadline time.Time) (reply, bool) {
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
 	frame := make([]byte, 128)
 	n, _, err := w.out.Recvfrom(ctx, frame, 0)
 	if err != nil {
-		return answer{}, false
+		return reply{}, false
 	}
-	return answer{answered(frame[:n]), mac(frame[6:12])}, true
+	return reply{answered(frame[:n]), mac(frame[6:12])}, true
 }
 
 // decoyCount is the number of decoys. A host that has many addresses may have some of them by chance.
 const decoyCount = 4
 
 // decoys returns random addresses from the subnet of a virtual IP, or from around it. A device that answers for all of them
-// answers for any address. None is this host's own, because its DHCP client would take the answer for a conflict.
+// answers for any address. None is this host's own, because its DHCP client would take the reply for a conflict.
 func decoys(a vip.Addr) (out []vip.Addr) {
 	const hostBits = 8
 	subnet, taken := netip.PrefixFrom(a.IP(), a.IP().BitLen()-hostBits), map[netip.Addr]bool{a.IP(): true}

@@ -97,7 +97,7 @@ func claims(ip netip.Addr, own mac) [][]byte {
 }
 
 // question returns a frame that asks which host has ip, and changes no host's entry for a real address. For IPv4 it is
-// a probe (RFC 5227, 2.1.1). For IPv6 the source is a made-up link-local address, because the answer to an
+// a probe (RFC 5227, 2.1.1). For IPv6 the source is a made-up link-local address, because the reply to an
 // unspecified source would go to all nodes and attract their packets.
 func question(ip netip.Addr, own mac) []byte {
 	if ip.Is4() {

@@ -19,12 +19,12 @@ var (
 func TestARPFrames(t *testing.T) {
 	announced := claims(ip4, here)
 	for i, c := range []struct {
-		frame            []byte
-		to               mac
-		op               uint16
-		sender           netip.Addr
-		target           mac
-		targetIP, answer netip.Addr
+		frame           []byte
+		to              mac
+		op              uint16
+		sender          netip.Addr
+		target          mac
+		targetIP, reply netip.Addr
 	}{
 		{announced[0], broadcast, layers.ARPRequest, ip4, mac{}, ip4, ip4},
 		{announced[1], broadcast, layers.ARPReply, ip4, here, ip4, ip4},

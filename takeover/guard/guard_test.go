@@ -11,7 +11,7 @@ import (
 // TestMustYield checks that the guard yields only to a conflict that lasts, and with a router only to a new one.
 // TestDeadGatewayReturns in e2e causes one.
 func TestMustYield(t *testing.T) {
-	for answers, want := range map[string]bool{ // one character a second; x: another host answers; r: a router does
+	for replies, want := range map[string]bool{ // one character a second; x: another host answers; r: a router does
 		"......": false,
 		"rrrrrr": false,
 		"..rrrr": true,
@@ -22,11 +22,11 @@ func TestMustYield(t *testing.T) {
 	} {
 		var w watch
 		got := false
-		for second, answer := range answers {
-			got = w.mustYield(time.Unix(int64(second), 0), answer != '.', answer == 'r', 3*time.Second)
+		for second, reply := range replies {
+			got = w.mustYield(time.Unix(int64(second), 0), reply != '.', reply == 'r', 3*time.Second)
 		}
 		if got != want {
-			t.Errorf("%s: %t, want %t", answers, got, want)
+			t.Errorf("%s: %t, want %t", replies, got, want)
 		}
 	}
 }

@@ -1,4 +1,4 @@
-"""Uses Redis as an application does, with commands whose answers depend only on the data."""
+"""Uses Redis as an application does, with commands whose responses depend only on the data."""
 
 import itertools
 

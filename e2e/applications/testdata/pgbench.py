@@ -4,7 +4,7 @@ import os
 import select
 import subprocess
 
-from trial import HOST, PORT, WrongAnswer, run
+from trial import HOST, PORT, WrongResponse, run
 
 CLIENTS = 4
 
@@ -15,7 +15,7 @@ def next_commit(output):
     if line.startswith("committed "):
         return int(line.split()[1])
     if line.startswith("got "):
-        raise WrongAnswer(line)
+        raise WrongResponse(line)
     raise ConnectionError(line or "pgbench has ended")
 
 

@@ -1,6 +1,6 @@
 """The client's side of a trial; client_test.go is the other side.
 
-A client is a generator function. It opens one connection, checks each answer with expect(), and yields after each step.
+A client is a generator function. It opens one connection, checks each response with expect(), and yields after each step.
 A server or a gateway is lost while the client waits at its fifth yield. The client sets no timeouts, and never reconnects.
 """
 
@@ -13,13 +13,13 @@ LAB = sys.argv[3]  # the lab's directory
 NUMBER = int(sys.argv[4])  # 1 for the client that meets the fault, 2 for the one that connects after its error
 
 
-class WrongAnswer(Exception):
-    """The connection works, but the answer is not what one server would have given."""
+class WrongResponse(Exception):
+    """The connection works, but the response is not what one server would have given."""
 
 
 def expect(got, wanted):
     if got != wanted:
-        raise WrongAnswer(f"got {got!r:.200}, wanted {wanted!r:.200}")
+        raise WrongResponse(f"got {got!r:.200}, wanted {wanted!r:.200}")
 
 
 def expect_read(stream, wanted):
@@ -43,7 +43,7 @@ def run(client, errors=()):
         try:
             next(steps)
             print("ok", file=results)
-        except WrongAnswer as e:
+        except WrongResponse as e:
             print("wrong", e, file=results)
         except (ConnectionError, EOFError, *errors) as e:
             print("disconnected", repr(e), file=results)

@@ -116,7 +116,7 @@ INLINE void leave_server(const struct conn *c, struct step *s, __u32 l)
 }
 
 /* leave_down_server gives up a server that is down or drained, when the client sends its next request. If the
- * backup lags at that moment, it has proven the last answer a moment later. */
+ * backup lags at that moment, it has proven the last response a moment later. */
 INLINE void leave_down_server(const struct conn *c, struct step *s)
 {
 	__u32 l = is_down(s, LEG1);

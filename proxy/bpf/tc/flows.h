@@ -65,7 +65,7 @@ static __always_inline __u32 cell_of(__u32 flow, __u64 hash) { return flow == NO
 static __always_inline bool comes_from(const struct tuple *tuple, const struct entry *e, __u64 end)
 {
 	asm volatile("" : "+r"(end)); /* the compiler must not remove the check, which the verifier needs */
-	return end < ENDS && is_answer(tuple, &e->end[end].to);
+	return end < ENDS && is_reply(tuple, &e->end[end].to);
 }
 
 /* flow_in returns the flow in a cell if it is that of a tuple, and otherwise NO_FLOW. */

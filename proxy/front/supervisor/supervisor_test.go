@@ -66,10 +66,10 @@ func (o obedient) Serve(_ context.Context, client front.Client) front.End {
 		return conn.Conn{Legs: []conn.Leg{{Server: 3, Up: true}}, Primary: 9, ToClient: 5}, 0
 	})
 	for lines := bufio.NewScanner(client.Conn()); lines.Scan(); {
-		var answer any = os.Getpid()
+		var response any = os.Getpid()
 		switch line := lines.Text(); {
 		case line == "legs":
-			answer = o.Legs()
+			response = o.Legs()
 		case line == "report":
 			o.Log().Warn("a line", "key", "\xff")
 			o.ReportMissedUpload(3)
@@ -77,9 +77,9 @@ func (o obedient) Serve(_ context.Context, client front.Client) front.End {
 			go panic("a defect")
 			continue
 		case attempts[line] != nil:
-			answer = errors.Is(attempts[line](), unix.EPERM)
+			response = errors.Is(attempts[line](), unix.EPERM)
 		}
-		fmt.Fprintln(client.Conn(), answer)
+		fmt.Fprintln(client.Conn(), response)
 	}
 	return front.End{Reason: conn.EndClosed}
 }
@@ -167,12 +167,12 @@ func (b *bed) connect() net.Conn {
 	return conn
 }
 
-func ask[T any](b *bed, conn net.Conn, line string) (answer T) {
+func ask[T any](b *bed, conn net.Conn, line string) (response T) {
 	b.Helper()
 	fmt.Fprintln(conn, line)
-	_, err := fmt.Fscanln(conn, &answer)
+	_, err := fmt.Fscanln(conn, &response)
 	b.Must(err)
-	return answer
+	return response
 }
 
 func (b *bed) see(texts ...string) {

@@ -125,7 +125,7 @@ func TestClientVanishesAfterItsEnd(t *testing.T) {
 	b.wantEnd(c, conn.EndClientReset)
 }
 
-// TestServerHasLongGone has a client that neither reads nor closes. The handler must let go, and lose none of the answer.
+// TestServerHasLongGone has a client that neither reads nor closes. The handler must let go, and lose none of the response.
 func TestServerHasLongGone(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, withPlainServers)

@@ -129,7 +129,7 @@ func (b *bed) send(socket net.Conn, lines ...string) {
 	for _, line := range lines {
 		fmt.Fprintln(socket, line)
 		if _, err := io.ReadFull(socket, make([]byte, len(line)+1)); err != nil {
-			b.Fatalf("no answer to %q: %v", line, err)
+			b.Fatalf("no response to %q: %v", line, err)
 		}
 	}
 }

@@ -38,7 +38,7 @@ type transfer struct {
 	isOld    bool // the session had moved on at the last sweep
 }
 
-// NoteData records the state of a data connection. Call it when the answers differ, when a leg is lost, and when the
+// NoteData records the state of a data connection. Call it when the responses differ, when a leg is lost, and when the
 // connection has ended. It ignores other connections.
 func (r *Rewriter) NoteData(c conn.Conn) {
 	r.mu.Lock()

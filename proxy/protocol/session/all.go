@@ -6,27 +6,27 @@ import (
 	"sttcp/proxy/protocol/codec"
 )
 
-// The bytes that the journal keeps of the last answer, and of each earlier one.
+// The bytes that the journal keeps of the last response, and of each earlier one.
 const (
-	lastAnswerSize = 4096
-	promptSize     = 32
+	lastResponseSize = 4096
+	promptSize       = 32
 )
 
-// recorder serves replay: all. It knows no protocol: an exchange is what the client has sent between two answers.
+// recorder serves replay: all. It knows no protocol: an exchange is what the client has sent between two responses.
 type recorder struct {
-	request  []byte // what the client has sent since the last byte of an answer
-	unseen   int    // bytes of the answer that were skipped since the last one that was read
+	request  []byte // what the client has sent since the last byte of a response
+	unseen   int    // bytes of the response that were skipped since the last one that was read
 	answered bool   // the last bytes came from the servers
 }
 
 func newRecorder(*Rules) framer { return &recorder{} }
 
 func (f *recorder) read(s *Session, d Direction, data []byte) int {
-	f.answered = d == Answers
+	f.answered = d == Responses
 	switch {
-	case d == Answers:
-		f.readAnswer(s, data)
-	case f.unseen > 0: // the end of the answer
+	case d == Responses:
+		f.readResponse(s, data)
+	case f.unseen > 0: // the end of the response
 		s.Abandon(missedBytes)
 	case s.journal.size+len(f.request)+len(data) > s.rules.config.Limit:
 		s.Abandon(journalFull)
@@ -36,10 +36,10 @@ func (f *recorder) read(s *Session, d Direction, data []byte) int {
 	return len(data)
 }
 
-func (f *recorder) readAnswer(s *Session, data []byte) {
+func (f *recorder) readResponse(s *Session, data []byte) {
 	if len(f.request) > 0 || len(s.journal.exchanges) == 0 {
 		if len(s.journal.exchanges) > 0 {
-			setLastAnswer(s, bytes.Clone(prompt(lastExchange(s).Answer)))
+			setLastResponse(s, bytes.Clone(prompt(lastExchange(s).Response)))
 		}
 		s.record("", Exchange{Request: f.request})
 		f.wipe()
@@ -48,12 +48,12 @@ func (f *recorder) readAnswer(s *Session, data []byte) {
 	if s.forbidden == "" {
 		last := lastExchange(s)
 		last.Length += f.unseen + len(data)
-		before := last.Answer
+		before := last.Response
 		if f.unseen > 0 {
 			before = nil
 		}
 		f.unseen = 0
-		setLastAnswer(s, tail(append(before, tail(data, lastAnswerSize)...), lastAnswerSize))
+		setLastResponse(s, tail(append(before, tail(data, lastResponseSize)...), lastResponseSize))
 	}
 	if s.forbidden != "" {
 		s.Abandon(journalFull)
@@ -62,17 +62,17 @@ func (f *recorder) readAnswer(s *Session, data []byte) {
 
 func lastExchange(s *Session) *Exchange { return &s.journal.exchanges[len(s.journal.exchanges)-1] }
 
-func setLastAnswer(s *Session, answer []byte) {
+func setLastResponse(s *Session, response []byte) {
 	last := lastExchange(s)
-	growth := len(answer) - len(last.Answer)
-	last.Answer = answer
+	growth := len(response) - len(last.Response)
+	last.Response = response
 	s.grow(growth)
 }
 
-// prompt returns the end of an answer's last line.
-func prompt(answer []byte) []byte {
-	answer = tail(answer, promptSize)
-	return answer[bytes.LastIndexByte(answer[:max(len(answer)-1, 0)], '\n')+1:]
+// prompt returns the end of a response's last line.
+func prompt(response []byte) []byte {
+	response = tail(response, promptSize)
+	return response[bytes.LastIndexByte(response[:max(len(response)-1, 0)], '\n')+1:]
 }
 
 func (f *recorder) opaque(Direction) int { return 0 }
@@ -83,7 +83,7 @@ func (f *recorder) position() Position {
 	if f.answered && f.unseen == 0 {
 		return AtBoundary
 	}
-	return AwaitsAnswer
+	return AwaitsResponse
 }
 
 func (f *recorder) obstacle() Obstacle { return "" }

@@ -11,7 +11,7 @@ const (
 	digestStart = 6       // bytes before a digest's text: its kind, its traits and the text's length
 )
 
-// digest is what a database's framer must still know of a request when its answer arrives.
+// digest is what a database's framer must still know of a request when its response arrives.
 type digest struct {
 	kind   byte
 	traits byte

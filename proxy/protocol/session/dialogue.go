@@ -124,7 +124,7 @@ func (d *dialogue) positionIf(isOpen bool) Position {
 	case d.command.length > 0:
 		return NeedsClient
 	case d.awaitsReply():
-		return AwaitsAnswer
+		return AwaitsResponse
 	case isOpen:
 		return NeedsClient
 	}

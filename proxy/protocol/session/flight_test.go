@@ -17,7 +17,7 @@ func TestFlight(t *testing.T) {
 	for _, c := range []struct {
 		name     string
 		turns    []string
-		acked    int // bytes of the answers
+		acked    int // bytes of the responses
 		obstacle Obstacle
 		requests string // that another server gets
 	}{

@@ -57,7 +57,7 @@ type ftpFramer struct {
 func newFTP(*Rules) framer { return &ftpFramer{} }
 
 func (f *ftpFramer) read(s *Session, d Direction, data []byte) int {
-	if d == Answers {
+	if d == Responses {
 		return f.readReply(s, data, f.handleReply)
 	}
 	n, complete := f.readCommand(s, data)
@@ -121,7 +121,7 @@ func (f *ftpFramer) handleLogin(s *Session, verb []byte, code int) {
 		s.forbid(challenged)
 	default: // the reply must be equal, so that an unknown challenge ends a replay before the password
 		f.login = ftpLoggingIn
-		s.extend(keyLogin, Exchange{Request: f.commands.oldest(), Answer: f.reply.text})
+		s.extend(keyLogin, Exchange{Request: f.commands.oldest(), Response: f.reply.text})
 	}
 }
 

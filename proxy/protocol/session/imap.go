@@ -11,7 +11,7 @@ import (
 const (
 	imapIdle           Obstacle = "it is waiting in IDLE"
 	imapMailboxChanged Obstacle = "its mailbox has changed since it was selected"
-	imapMailboxUnknown Obstacle = "the answer to its SELECT does not identify the mailbox's content"
+	imapMailboxUnknown Obstacle = "the response to its SELECT does not identify the mailbox's content"
 	imapLiteral        Obstacle = "it has a literal in a command that would have to be replayed"
 	imapOutOfOrder     Obstacle = "its server has completed commands in another order"
 	imapCompressed     Obstacle = "it has switched on compression"
@@ -72,7 +72,7 @@ func newIMAP(*Rules) framer { return &imapFramer{} }
 
 func (f *imapFramer) read(s *Session, d Direction, data []byte) int {
 	switch {
-	case d == Answers && f.greeted && f.commands.isEmpty():
+	case d == Responses && f.greeted && f.commands.isEmpty():
 		s.Abandon(unsolicited)
 		return 0
 	case d == Requests && (f.input == imapLiteralGrant || f.input == imapNothing):
@@ -84,7 +84,7 @@ func (f *imapFramer) read(s *Session, d Direction, data []byte) int {
 		return n
 	}
 	limit := longestText
-	if d == Answers {
+	if d == Responses {
 		limit = imapLineHead
 	}
 	line := &f.lines[d]
@@ -187,7 +187,7 @@ func (f *imapFramer) readServerLine(s *Session, line *excerpt) {
 		s.Abandon(malformed)
 	}
 	if !isStatus { // the text of a status may end like the announcement of a literal
-		f.literals[Answers], _, f.goesOn = announcedLiteral(line.ending())
+		f.literals[Responses], _, f.goesOn = announcedLiteral(line.ending())
 	}
 }
 
@@ -359,7 +359,7 @@ func (f *imapFramer) position() Position {
 	case isWithinCommand || f.lines[Requests].length > 0:
 		return NeedsClient
 	case !f.greeted || !f.commands.isEmpty():
-		return AwaitsAnswer
+		return AwaitsResponse
 	}
 	return AtBoundary
 }
@@ -376,7 +376,7 @@ func (f *imapFramer) obstacle() Obstacle {
 }
 
 func (f *imapFramer) size() int {
-	lines := cap(f.lines[Requests].text) + cap(f.lines[Answers].text)
+	lines := cap(f.lines[Requests].text) + cap(f.lines[Responses].text)
 	return framerOverhead + lines + cap(f.commands.lines) + cap(f.response) + cap(f.facts)
 }
 

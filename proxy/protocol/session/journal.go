@@ -8,17 +8,17 @@ import (
 	"sttcp/proxy/protocol/codec"
 )
 
-// Exchange is a request with its answer.
+// Exchange is a request with its response.
 type Exchange struct {
 	ID      uint64 // from 1; increases with each exchange that enters the journal
 	Request []byte // empty for a greeting
-	// Answer is what a new server must answer, under the service's masks. With replay: all it is only the end: up to
+	// Response is what a new server must answer, under the service's masks. With replay: all it is only the end: up to
 	// 4 KiB in the last exchange, and the last line, of 1 to 32 bytes, in the others.
-	Answer []byte
-	// Pattern, if not empty, is a regular expression that the whole answer must match instead. It matches no part of
-	// an answer.
+	Response []byte
+	// Pattern, if not empty, is a regular expression that the whole response must match instead. It matches no part of
+	// a response.
 	Pattern string
-	Length  int // with replay: all, the bytes of the whole answer
+	Length  int // with replay: all, the bytes of the whole response
 
 	key string // the state that the request sets, if a later one can replace it
 }
@@ -35,7 +35,7 @@ const (
 const exchangeOverhead = 96
 
 func (e *Exchange) size() int {
-	return exchangeOverhead + len(e.Request) + len(e.Answer) + len(e.Pattern) + len(e.key)
+	return exchangeOverhead + len(e.Request) + len(e.Response) + len(e.Pattern) + len(e.key)
 }
 
 // journal lists the exchanges that a new server must repeat.
@@ -73,7 +73,7 @@ func (s *Session) extend(key string, e Exchange) {
 	e.ID = j.lastID
 	e.key = key
 	e.Request = bytes.Clone(e.Request)
-	e.Answer = bytes.Clone(e.Answer)
+	e.Response = bytes.Clone(e.Response)
 	j.exchanges = append(j.exchanges, e)
 	s.grow(e.size())
 }
@@ -144,7 +144,7 @@ func (j *journal) measure() {
 func (j *journal) wipe() {
 	for _, e := range j.exchanges {
 		clear(e.Request)
-		clear(e.Answer)
+		clear(e.Response)
 	}
 	j.exchanges = nil
 	j.size = 0
@@ -159,7 +159,7 @@ func (j *journal) transcode(c *codec.Codec) {
 		codec.Number(c, &e.ID, j.lastID)
 		c.Require(e.ID > previous)
 		previous = e.ID
-		c.Bytes(&e.Request, &e.Answer)
+		c.Bytes(&e.Request, &e.Response)
 		codec.String(c, &e.Pattern)
 		codec.String(c, &e.key)
 		c.Int(&e.Length)

@@ -10,13 +10,13 @@ import (
 )
 
 const (
-	hl7TwoAnswers Obstacle = "it has requested two acknowledgements for one HL7 message"
+	hl7TwoResponses Obstacle = "it has requested two acknowledgements for one HL7 message"
 
-	messageHead = 256 // bytes of each message that answer_end and the length field see
+	messageHead = 256 // bytes of each message that response_end and the length field see
 	hl7Head     = 1024
 )
 
-// messageFormat describes a protocol in which each request gets one answer.
+// messageFormat describes a protocol in which each request gets one response.
 type messageFormat struct {
 	delimiter string               // empty: messages have a length field
 	field     *configs.LengthField // nil: messages have a delimiter
@@ -30,15 +30,15 @@ type messageFramer struct {
 	format    messageFormat
 	messages  [2]excerpt // the current message of each direction
 	remaining [2]int     // bytes to the end of that message; 0 until its length field is complete
-	requested int        // number of complete requests; a greeting counts as the answer to an empty one
+	requested int        // number of complete requests; a greeting counts as the response to an empty one
 	answered  int
 	logins    []pendingLogin // in the order of their requests
 }
 
-// pendingLogin is an exchange for the journal whose answer is not complete.
+// pendingLogin is an exchange for the journal whose response is not complete.
 type pendingLogin struct {
-	number          int // of the request
-	request, answer []byte
+	number            int // of the request
+	request, response []byte
 }
 
 func newMessages(r *Rules, format messageFormat) framer {
@@ -59,7 +59,7 @@ func newOwn(r *Rules) framer {
 	if format.field != nil {
 		format.head = format.field.Offset + format.field.Size
 	}
-	if r.config.AnswerEnd != nil {
+	if r.config.ResponseEnd != nil {
 		format.head = messageHead
 	}
 	return newMessages(r, format)
@@ -87,7 +87,7 @@ func inspectHL7(s *Session, d Direction, head []byte) {
 		}
 	}
 	if d == Requests && acknowledgements == 2 {
-		s.Abandon(hl7TwoAnswers)
+		s.Abandon(hl7TwoResponses)
 	}
 }
 
@@ -113,7 +113,7 @@ func inspectModbus(s *Session, d Direction, head []byte) {
 }
 
 func (f *messageFramer) read(s *Session, d Direction, data []byte) (n int) {
-	if d == Answers && f.answered >= f.requested {
+	if d == Responses && f.answered >= f.requested {
 		s.Abandon(unsolicited)
 		return 0
 	}
@@ -123,8 +123,8 @@ func (f *messageFramer) read(s *Session, d Direction, data []byte) (n int) {
 	} else {
 		n, complete = f.addByLength(s, d, data)
 	}
-	if d == Answers && f.answersLogin() {
-		f.logins[0].answer = append(f.logins[0].answer, data[:n]...)
+	if d == Responses && f.answersLogin() {
+		f.logins[0].response = append(f.logins[0].response, data[:n]...)
 		f.limitLogins(s)
 	}
 	if complete {
@@ -188,13 +188,13 @@ func (f *messageFramer) endMessage(s *Session, d Direction) {
 	if f.format.inspect != nil {
 		f.format.inspect(s, d, message.text)
 	}
-	answerEnd := s.rules.config.AnswerEnd
+	responseEnd := s.rules.config.ResponseEnd
 	switch {
 	case d == Requests:
 		f.endRequest(s, message)
-	case answerEnd == nil || answerEnd.Match(message.text):
+	case responseEnd == nil || responseEnd.Match(message.text):
 		if f.answersLogin() {
-			s.record("", Exchange{Request: f.logins[0].request, Answer: f.logins[0].answer})
+			s.record("", Exchange{Request: f.logins[0].request, Response: f.logins[0].response})
 			f.logins[0].wipe()
 			f.logins = slices.Delete(f.logins, 0, 1)
 		}
@@ -224,14 +224,14 @@ func (f *messageFramer) limitLogins(s *Session) {
 
 func (f *messageFramer) loginsSize() (size int) {
 	for _, login := range f.logins {
-		size += exchangeOverhead + len(login.request) + len(login.answer)
+		size += exchangeOverhead + len(login.request) + len(login.response)
 	}
 	return size
 }
 
 func (l *pendingLogin) wipe() {
 	clear(l.request)
-	clear(l.answer)
+	clear(l.response)
 }
 
 func (f *messageFramer) wipeLogins() {
@@ -243,7 +243,7 @@ func (f *messageFramer) wipeLogins() {
 
 // opaque is the rest of a message with a length field, once the framer has stopped collecting it.
 func (f *messageFramer) opaque(d Direction) int {
-	if !f.messages[d].isCut() || d == Answers && f.answersLogin() {
+	if !f.messages[d].isCut() || d == Responses && f.answersLogin() {
 		return 0
 	}
 	return f.remaining[d]
@@ -261,7 +261,7 @@ func (f *messageFramer) position() Position {
 	case f.messages[Requests].length > 0:
 		return NeedsClient
 	case f.answered < f.requested:
-		return AwaitsAnswer
+		return AwaitsResponse
 	}
 	return AtBoundary
 }
@@ -269,12 +269,12 @@ func (f *messageFramer) position() Position {
 func (f *messageFramer) obstacle() Obstacle { return "" }
 
 func (f *messageFramer) size() int {
-	return framerOverhead + cap(f.messages[Requests].text) + cap(f.messages[Answers].text) + f.loginsSize()
+	return framerOverhead + cap(f.messages[Requests].text) + cap(f.messages[Responses].text) + f.loginsSize()
 }
 
 func (f *messageFramer) wipe() {
 	f.messages[Requests].reset()
-	f.messages[Answers].reset()
+	f.messages[Responses].reset()
 	f.wipeLogins()
 }
 
@@ -289,6 +289,6 @@ func (f *messageFramer) transcode(c *codec.Codec) {
 	c.Int(&f.requested, &f.answered)
 	codec.List(c, &f.logins, func(login *pendingLogin) {
 		c.Int(&login.number)
-		c.Bytes(&login.request, &login.answer)
+		c.Bytes(&login.request, &login.response)
 	})
 }

@@ -31,8 +31,8 @@ const (
 const (
 	pgNameSize = 63 // the server ignores the rest of a name
 	pgReady    = "Z\x00\x00\x00\x05I"
-	// pgSetAnswer matches the answer to SET and RESET. A ParameterStatus comes only for a value that changes.
-	pgSetAnswer = `(?s)^(?:C\0{3}.(?:RE)?SET\0|S.{4}[^\0]+\0[^\0]*\0)+Z\0{3}\x05I$`
+	// pgSetResponse matches the response to SET and RESET. A ParameterStatus comes only for a value that changes.
+	pgSetResponse = `(?s)^(?:C\0{3}.(?:RE)?SET\0|S.{4}[^\0]+\0[^\0]*\0)+Z\0{3}\x05I$`
 )
 
 // pgUnnamed is how the client has used the unnamed prepared statement, which the journal never has.
@@ -134,7 +134,7 @@ func (p *pgState) executed(s *Session, tag []byte) {
 	}
 }
 
-// fail handles an error in the answer to a request.
+// fail handles an error in the response to a request.
 func (p *pgState) fail(request digest) {
 	p.failed = true
 	if request.kind == pgParse && len(request.text) == 0 {
@@ -287,7 +287,7 @@ func (p *pgState) commit(s *Session) {
 			p.generation++
 		}
 		key := fmt.Sprint(pgSettingKey, p.generation, " ", settingName(text))
-		s.record(key, Exchange{Request: pgQueryOf(text), Pattern: pgSetAnswer})
+		s.record(key, Exchange{Request: pgQueryOf(text), Pattern: pgSetResponse})
 	}
 	p.uncommitted = nil
 }
@@ -299,10 +299,10 @@ func statementKey(name []byte) string {
 }
 
 // recordStatement adds a prepared statement to the journal. It stays even if its transaction fails.
-func (p *pgState) recordStatement(s *Session, name, request, answer []byte) {
+func (p *pgState) recordStatement(s *Session, name, request, response []byte) {
 	p.generation++
 	p.unreplayable = p.unreplayable || p.changedLiterals && sqlQuote.Match(request[pgHeaderSize:])
-	s.record(statementKey(name), Exchange{Request: request, Answer: append(answer, pgReady...)})
+	s.record(statementKey(name), Exchange{Request: request, Response: append(response, pgReady...)})
 }
 
 func (p *pgState) closeStatement(s *Session, name []byte) {

@@ -68,11 +68,11 @@ const (
 )
 
 const (
-	pgHeaderSize = 5    // a type and a length
-	pgMaxLogin   = 8192 // bytes of a login's request or answer
-	pgTextStart  = 256  // bytes of a Query or a Parse that are kept until its first word is known; more than sqlMaxIndent
-	pgNamesSize  = 256  // bytes of a Bind, an Execute or a Close that are kept for the names
-	pgAnswerSize = 32   // bytes of a CommandComplete or an error that are kept
+	pgHeaderSize   = 5    // a type and a length
+	pgMaxLogin     = 8192 // bytes of a login's request or response
+	pgTextStart    = 256  // bytes of a Query or a Parse that are kept until its first word is known; more than sqlMaxIndent
+	pgNamesSize    = 256  // bytes of a Bind, an Execute or a Close that are kept for the names
+	pgResponseSize = 32   // bytes of a CommandComplete or an error that are kept
 )
 
 // pgReader finds the ends of messages.
@@ -134,16 +134,16 @@ const (
 )
 
 // pgFramer follows PostgreSQL's protocol 3 (https://www.postgresql.org/docs/current/protocol-flow.html). It pairs each
-// answer with its request, and passes what has succeeded to pgState.
+// response with its request, and passes what has succeeded to pgState.
 type pgFramer struct {
-	requests, answers pgReader
-	phase             pgPhase
-	backlog           backlog
-	state             pgState
+	requests, responses pgReader
+	phase               pgPhase
+	backlog             backlog
+	state               pgState
 
 	scanner      sqlScanner
 	stringsEnded int    // in the current Parse or Query
-	login        []byte // the pattern for the messages of a login's answer so far
+	login        []byte // the pattern for the messages of a login's response so far
 
 	unsynced   bool // the client has sent messages of the extended protocol since its last Sync
 	inBatch    bool // the server has answered such messages since its last ReadyForQuery
@@ -158,7 +158,7 @@ func (f *pgFramer) read(s *Session, d Direction, data []byte) int {
 	if d == Requests {
 		return f.readRequest(s, data)
 	}
-	return f.readAnswer(s, data)
+	return f.readResponse(s, data)
 }
 
 func (f *pgFramer) readRequest(s *Session, data []byte) (n int) {
@@ -316,7 +316,7 @@ func (f *pgFramer) endCommand(s *Session, request digest) {
 	}
 }
 
-// removeIgnored removes the requests that will get no answer from the front of the backlog.
+// removeIgnored removes the requests that will get no response from the front of the backlog.
 func (f *pgFramer) removeIgnored(s *Session) {
 	for f.copies && f.backlog.second().kind != 0 {
 		switch f.backlog.second().kind {
@@ -340,8 +340,8 @@ func (f *pgFramer) removeIgnored(s *Session) {
 	}
 }
 
-func (f *pgFramer) readAnswer(s *Session, data []byte) (n int) {
-	r, ok := &f.answers, true
+func (f *pgFramer) readResponse(s *Session, data []byte) (n int) {
+	r, ok := &f.responses, true
 	switch {
 	case f.backlog.first().kind == pgEncryption:
 		// The journal omits this request, so a new server may have TLS.
@@ -350,7 +350,7 @@ func (f *pgFramer) readAnswer(s *Session, data []byte) (n int) {
 		}
 		return 1
 	case r.hasHeader():
-		n = r.readBody(data, f.answerLimit())
+		n = r.readBody(data, f.responseLimit())
 	default:
 		n, ok = r.readHeader(data)
 	}
@@ -358,30 +358,30 @@ func (f *pgFramer) readAnswer(s *Session, data []byte) (n int) {
 	case !ok, f.phase != pgLoggedIn && len(f.login)+r.rest > pgMaxLogin:
 		s.Abandon(malformed)
 	case r.isComplete():
-		f.endAnswer(s)
+		f.endResponse(s)
 	}
 	return n
 }
 
-// answerLimit returns how many bytes of the current answer the framer keeps.
-func (f *pgFramer) answerLimit() int {
-	switch kind := f.answers.kind(); {
+// responseLimit returns how many bytes of the current response the framer keeps.
+func (f *pgFramer) responseLimit() int {
+	switch kind := f.responses.kind(); {
 	case f.phase != pgLoggedIn:
 		return pgHeaderSize + pgMaxLogin
 	case kind == pgCommandComplete, kind == pgError, kind == pgReadyForQuery:
-		return pgHeaderSize + pgAnswerSize
+		return pgHeaderSize + pgResponseSize
 	}
 	return pgHeaderSize
 }
 
-func (f *pgFramer) endAnswer(s *Session) {
-	r := &f.answers
+func (f *pgFramer) endResponse(s *Session) {
+	r := &f.responses
 	answersRequest := f.phase == pgLoggedIn && !f.backlog.isEmpty()
 	switch {
 	case r.kind() == pgError && (!answersRequest || isFatal(r.body())):
 		s.Abandon(pgRefused)
 	case f.phase != pgLoggedIn:
-		f.endLoginAnswer(s)
+		f.endLoginResponse(s)
 	case r.kind() == pgNotice, r.kind() == pgParameterStatus:
 	case r.kind() == pgNotification:
 		f.state.listens = true
@@ -396,10 +396,10 @@ func (f *pgFramer) endAnswer(s *Session) {
 // isFatal reports whether the first fields of an error have the severity FATAL.
 func isFatal(fields []byte) bool { return bytes.Contains(fields, []byte("VFATAL\x00")) }
 
-// endLoginAnswer handles a message of the server before the first ReadyForQuery.
-func (f *pgFramer) endLoginAnswer(s *Session) {
+// endLoginResponse handles a message of the server before the first ReadyForQuery.
+func (f *pgFramer) endLoginResponse(s *Session) {
 	const accepted, wantsPassword, saslFinal = "\x00\x00\x00\x00", "\x00\x00\x00\x03", "\x00\x00\x00\x0c"
-	r := &f.answers
+	r := &f.responses
 	if f.backlog.isEmpty() {
 		s.Abandon(unsolicited)
 		return
@@ -418,7 +418,7 @@ func (f *pgFramer) endLoginAnswer(s *Session) {
 	f.login = nil
 }
 
-// loginPattern returns the pattern for a message in a login's answer. A new server has another key for cancel
+// loginPattern returns the pattern for a message in a login's response. A new server has another key for cancel
 // requests, and may have another minor version. It may be writable where the first one was not, but not the reverse.
 func loginPattern(message []byte) string {
 	body := message[pgHeaderSize:]
@@ -437,12 +437,12 @@ func loginPattern(message []byte) string {
 	return quoteBytes(message)
 }
 
-// answer handles the current message of the server. It reports whether that can be an answer to the request.
+// answer handles the current message of the server. It reports whether that can be a response to the request.
 func (f *pgFramer) answer(s *Session, request digest) (fits bool) {
 	endsBatch := request.kind == pgQuery || request.kind == pgSync || request.kind == pgFunctionCall
 	executes := request.kind == pgQuery || request.kind == pgExecute
-	var completes byte // the kind of request that the message is the last answer to
-	switch body := f.answers.body(); f.answers.kind() {
+	var completes byte // the kind of request that the message is the last response to
+	switch body := f.responses.body(); f.responses.kind() {
 	case pgDataRow, pgCopyOut, pgCopyData, pgCopyDone:
 		return executes
 	case pgParameterDescription:
@@ -502,8 +502,8 @@ func (f *pgFramer) answer(s *Session, request digest) (fits bool) {
 
 func (f *pgFramer) opaque(d Direction) int {
 	switch r := &f.requests; {
-	case d == Answers && f.answers.hasHeader() && len(f.answers.message) >= f.answerLimit():
-		return f.answers.rest
+	case d == Responses && f.responses.hasHeader() && len(f.responses.message) >= f.responseLimit():
+		return f.responses.rest
 	case d == Requests && r.hasHeader():
 		if hasSQL := r.kind() == pgQuery || r.kind() == pgParse; !hasSQL && len(r.message) >= f.requestLimit(0) {
 			return r.rest
@@ -518,8 +518,8 @@ func (f *pgFramer) skip(s *Session, d Direction, n int) {
 		if f.requests.isComplete() {
 			f.endRequest(s)
 		}
-	} else if f.answers.rest -= n; f.answers.isComplete() {
-		f.endAnswer(s)
+	} else if f.responses.rest -= n; f.responses.isComplete() {
+		f.endResponse(s)
 	}
 }
 
@@ -527,8 +527,8 @@ func (f *pgFramer) position() Position {
 	switch {
 	case len(f.requests.message) > 0 || f.unsynced || f.copies:
 		return NeedsClient
-	case !f.backlog.isEmpty() || len(f.answers.message) > 0:
-		return AwaitsAnswer
+	case !f.backlog.isEmpty() || len(f.responses.message) > 0:
+		return AwaitsResponse
 	case f.phase == pgInLogin || f.inBatch || f.state.isOpen(): // a client that connects during a freeze can move before its login
 		return NeedsClient
 	}
@@ -539,7 +539,7 @@ func (f *pgFramer) obstacle() Obstacle { return f.state.obstacle() }
 
 func (f *pgFramer) size() int {
 	const fixed = 352
-	return fixed + cap(f.requests.message) + cap(f.answers.message) + cap(f.backlog.data) + cap(f.login) + f.state.size()
+	return fixed + cap(f.requests.message) + cap(f.responses.message) + cap(f.backlog.data) + cap(f.login) + f.state.size()
 }
 
 // wipe leaves the lengths of the current messages, which their callers still use.
@@ -553,7 +553,7 @@ func (f *pgFramer) wipe() {
 
 func (f *pgFramer) transcode(c *codec.Codec) {
 	f.requests.transcode(c)
-	f.answers.transcode(c)
+	f.responses.transcode(c)
 	codec.Number(c, &f.phase, pgLoggedIn)
 	f.backlog.transcode(c)
 	f.state.transcode(c)

@@ -20,16 +20,16 @@ func pg(kind byte, texts ...string) string {
 
 func pgRaw(kind byte, body string) string { return string(pgMessage(kind, []byte(body))) }
 
-// pgDone returns the answer to a Query: a CommandComplete for each tag, or an error for "error", and ReadyForQuery.
-func pgDone(status string, tags ...string) (answer string) {
+// pgDone returns the response to a Query: a CommandComplete for each tag, or an error for "error", and ReadyForQuery.
+func pgDone(status string, tags ...string) (response string) {
 	for _, tag := range tags {
 		if tag == "error" {
-			answer += pg('E', "SERROR", "VERROR", "")
+			response += pg('E', "SERROR", "VERROR", "")
 		} else {
-			answer += pg('C', tag)
+			response += pg('C', tag)
 		}
 	}
-	return answer + pgRaw('Z', status)
+	return response + pgRaw('Z', status)
 }
 
 func pgParseOf(name, text string) string { return pg('P', name, text, "", "") }
@@ -37,16 +37,16 @@ func pgRun(statement string) string {
 	return pg('B', "", statement, "\x00\x00\x00\x00\x00") + pg('E', "", "\x00\x00\x00")
 }
 
-// pgWelcome returns the answer to a login, as PostgreSQL 15 sends it.
+// pgWelcome returns the response to a login, as PostgreSQL 15 sends it.
 func pgWelcome(version, standby, key string) string {
-	answer := pgRaw('R', "\x00\x00\x00\x00")
+	response := pgRaw('R', "\x00\x00\x00\x00")
 	for _, parameter := range []string{"application_name=pgbench", "client_encoding=UTF8", "DateStyle=ISO, MDY",
 		"default_transaction_read_only=off", "in_hot_standby=" + standby, "integer_datetimes=on", "IntervalStyle=postgres",
 		"is_superuser=off", "server_encoding=UTF8", "server_version=" + version, "session_authorization=app",
 		"standard_conforming_strings=on", "TimeZone=Etc/UTC"} {
-		answer += pg('S', strings.Split(parameter, "=")...)
+		response += pg('S', strings.Split(parameter, "=")...)
 	}
-	return answer + pgRaw('K', key) + pgDone("I")
+	return response + pgRaw('K', key) + pgDone("I")
 }
 
 var (
@@ -87,7 +87,7 @@ func postgresCases() []conversation {
 	zone, date, prepared := q("SET LOCAL TIME ZONE 9"), q("PREPARE s AS SELECT '2026-01-01'::timestamptz"), pgDone("T", "PREPARE")
 	cases := []conversation{
 		{name: "rows", turns: []string{q("SELECT 1"), pg('T', "a") + pg('N', "x") + pg('D', pgDone("I")) + selected + pg('S', "a", "b")}},
-		{name: "pipeline", turns: []string{q("SELECT 1") + q("SELECT 1"), selected}, position: AwaitsAnswer},
+		{name: "pipeline", turns: []string{q("SELECT 1") + q("SELECT 1"), selected}, position: AwaitsResponse},
 		{name: "half a request", turns: []string{q("SELECT 1")[:9]}, position: NeedsClient},
 		{name: "transaction", turns: []string{begin, begun}, position: NeedsClient},
 		{name: "failed transaction", turns: []string{begin, begun, q("X"), pgDone("E", "error")}, position: NeedsClient},

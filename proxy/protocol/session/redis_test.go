@@ -21,28 +21,28 @@ func resp(commands ...string) (wire string) {
 	return wire
 }
 
-func helloAnswer(version string, id int, role string) string {
+func helloResponse(version string, id int, role string) string {
 	return fmt.Sprintf("%%7\r\n$6\r\nserver\r\n$5\r\nredis\r\n$7\r\nversion\r\n$%d\r\n%s\r\n$5\r\nproto\r\n:3\r\n$2\r\nid\r\n:%d\r\n"+
 		"$4\r\nmode\r\n$10\r\nstandalone\r\n$4\r\nrole\r\n$%d\r\n%s\r\n$7\r\nmodules\r\n*0\r\n", len(version), version, id, len(role), role)
 }
 
 func redisCases() []conversation {
 	const ok, queued = "+OK\r\n", "+QUEUED\r\n"
-	auth, long, hello := resp("AUTH secret"), strings.Repeat("x", 150), helloAnswer("7.0.15", 5, "master")
+	auth, long, hello := resp("AUTH secret"), strings.Repeat("x", 150), helloResponse("7.0.15", 5, "master")
 	subscribed := func(kind, channel string) string {
 		return kind + "3\r\n$9\r\nsubscribe\r\n$1\r\n" + channel + "\r\n:1\r\n"
 	}
 	return []conversation{
 		{name: "new"},
-		{name: "unanswered", turns: []string{resp("GET a", "GET b"), "$-1\r\n$1\r\nb\r"}, position: AwaitsAnswer},
+		{name: "unanswered", turns: []string{resp("GET a", "GET b"), "$-1\r\n$1\r\nb\r"}, position: AwaitsResponse},
 		{name: "half a request", turns: []string{resp("PING") + "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$37\r\n", "+PONG\r\n"}, position: NeedsClient},
 		{name: "a value that is a request", turns: []string{"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$26\r\n" + auth + "\r\n", ok}},
 		{name: "long values", turns: []string{resp("SET k "+long, "GET k"), ok + "$150\r\n" + long + "\r\n"}},
 		{name: "all types", turns: []string{resp("X", "Y"),
 			"*4\r\n*0\r\n*-1\r\n%1\r\n+a\r\n~2\r\n#t\r\n_\r\n=5\r\ntxt:a\r\n" + "|1\r\n+ttl\r\n,1.5\r\n(12345678901234567890123\r\n"}},
-		{name: "attributes are no answer", turns: []string{resp("X"), "|1\r\n+ttl\r\n:1\r\n"}, position: AwaitsAnswer},
+		{name: "attributes are no response", turns: []string{resp("X"), "|1\r\n+ttl\r\n:1\r\n"}, position: AwaitsResponse},
 		{name: "empty requests", turns: []string{"\r\n \n*0\r\n"}},
-		{name: "an empty name", turns: []string{resp("")}, position: AwaitsAnswer},
+		{name: "an empty name", turns: []string{resp("")}, position: AwaitsResponse},
 		{name: "login", turns: []string{auth + resp("select 1", "CLIENT SETNAME a", "INCR n", "SELECT 2"), ok + ok + ok + ":1\r\n" + ok},
 			journal: []string{auth, resp("CLIENT SETNAME a"), resp("SELECT 2")}},
 		{name: "a long password", turns: []string{resp("AUTH " + long), ok}, journal: []string{resp("AUTH " + long)}},
@@ -64,8 +64,8 @@ func redisCases() []conversation {
 		{name: "ASKING", turns: []string{resp("ASKING"), ok}, position: NeedsClient},
 		{name: "SCAN", turns: []string{resp("SCAN 0"), "*2\r\n$1\r\n7\r\n*0\r\n"}, obstacle: redisScans},
 		{name: "end of a SCAN", turns: []string{resp("SCAN 0", "SCAN 7"), "*2\r\n$1\r\n7\r\n*0\r\n*2\r\n$1\r\n0\r\n*0\r\n"}},
-		{name: "a push is no answer", turns: []string{resp("CLIENT TRACKING on", "BLPOP l 0"), ok + ">2\r\n+invalidate\r\n_\r\n"},
-			position: AwaitsAnswer, obstacle: redisTracks},
+		{name: "a push is no response", turns: []string{resp("CLIENT TRACKING on", "BLPOP l 0"), ok + ">2\r\n+invalidate\r\n_\r\n"},
+			position: AwaitsResponse, obstacle: redisTracks},
 		{name: "TRACKING off", turns: []string{resp("CLIENT TRACKING on", "CLIENT TRACKING off"), ok + ok}},
 		{name: "SUBSCRIBE", turns: []string{resp("SUBSCRIBE a b"), subscribed("*", "a") + subscribed("*", "b") + resp("message a x")},
 			obstacle: redisSubscribed},
@@ -94,14 +94,14 @@ func FuzzRedis(f *testing.F) {
 func TestRedisCost(t *testing.T) {
 	checkCost(t, configs.FramingRedis,
 		[]string{resp("HELLO 3 AUTH default secret", "CLIENT SETINFO LIB-NAME redis-py", "CLIENT SETINFO LIB-VER 5.0.1", "SELECT 1"),
-			helloAnswer("7.0.15", 5, "master") + "+OK\r\n+OK\r\n+OK\r\n"},
+			helloResponse("7.0.15", 5, "master") + "+OK\r\n+OK\r\n+OK\r\n"},
 		[]string{resp("SET k "+strings.Repeat("x", 5000), "MULTI", "INCR n", "EXEC") + "GET k\r\n",
 			"+OK\r\n+OK\r\n+QUEUED\r\n*1\r\n:1\r\n$1\r\nx\r\n"})
 }
 
 func TestRedisHelloPattern(t *testing.T) {
-	first := helloAnswer("7.0.15", 5, "master")
+	first := helloResponse("7.0.15", 5, "master")
 	checkPattern(t, play(loginRules(configs.FramingRedis), []string{resp("HELLO 3"), first}, atOnce),
-		[]string{first, helloAnswer("7.2.4", 1234, "replica")},
+		[]string{first, helloResponse("7.2.4", 1234, "replica")},
 		[]string{"-NOAUTH\r\n", strings.Replace(first, ":3", ":2", 1), first + "+OK\r\n"})
 }

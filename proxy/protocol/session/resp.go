@@ -50,7 +50,7 @@ func (r *respReader) endLine(d Direction) (ok bool) {
 	if isFirst {
 		r.values = 1
 	}
-	mayBeNested := kind == '$' || d == Answers && kind != '>'
+	mayBeNested := kind == '$' || d == Responses && kind != '>'
 	if !isFirst && !mayBeNested {
 		return false
 	}
@@ -59,7 +59,7 @@ func (r *respReader) endLine(d Direction) (ok bool) {
 		r.values--
 		return true
 	case '$', '*':
-		if d == Answers && string(r.line[1:]) == "-1\r\n" { // null
+		if d == Responses && string(r.line[1:]) == "-1\r\n" { // null
 			r.values--
 			return true
 		}

@@ -37,9 +37,9 @@ func newSMTP(*Rules) framer { return &smtpFramer{} }
 func (f *smtpFramer) read(s *Session, d Direction, data []byte) (n int) {
 	isClientsTurn := f.input == smtpResponse || f.input == smtpMail
 	switch {
-	case d == Answers && isClientsTurn:
+	case d == Responses && isClientsTurn:
 		s.Abandon(unsolicited)
-	case d == Answers:
+	case d == Responses:
 		n = f.readReply(s, data, f.handleReply)
 	case f.chunk > 0:
 		n = min(len(data), f.chunk)

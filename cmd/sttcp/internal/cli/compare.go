@@ -17,7 +17,7 @@ import (
 	"sttcp/cmd/sttcp/internal/explain"
 )
 
-const aboutCompare = `Watch the connections of a service, and show where the answers of its two servers differ. At the end,
+const aboutCompare = `Watch the connections of a service, and show where the responses of its two servers differ. At the end,
 print the keys that cover the difference, or the reason why none can.
 
 Start it on the active gateway, and then use the application as usual. The command ends after --count
@@ -44,7 +44,7 @@ type comparison struct {
 func (a *app) compareCmd() *cobra.Command {
 	var c comparison
 	cmd := &cobra.Command{
-		Use: "compare SERVICE", Short: "Show where the answers of a service's servers differ, and what to do about it",
+		Use: "compare SERVICE", Short: "Show where the responses of a service's servers differ, and what to do about it",
 		Long: aboutCompare, Args: exactly("SERVICE"),
 	}
 	flags := cmd.Flags()

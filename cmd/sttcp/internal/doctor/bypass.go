@@ -149,10 +149,10 @@ func firewallRules(h *host) (out []finding) {
 	return out
 }
 
-// redirects warns if this host would advise servers to use another router, so that their answers pass the gateway by.
+// redirects warns if this host would advise servers to use another router, so that their replies pass the gateway by.
 // It does that when it forwards a packet, such as a ping, by the interface on which it has arrived.
 func redirects(h *host) (out []finding) {
-	const problem = "this host sends %s redirects on %s, after which the answers of %s pass the gateway by"
+	const problem = "this host sends %s redirects on %s, after which the replies of %s pass the gateway by"
 	seen := map[string]bool{}
 	for _, s := range h.servers() {
 		isRouted := s.service.Listen.IsValid() || s.service.Source == configs.SourceClient

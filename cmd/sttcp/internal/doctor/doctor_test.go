@@ -21,7 +21,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	answerTime = 20 * time.Millisecond // most tests have no servers that could answer
+	responseTime = 20 * time.Millisecond // most tests have no servers that could answer
 	os.Exit(m.Run())
 }
 
@@ -233,11 +233,11 @@ func TestListeners(t *testing.T) {
 		out, _ = report(cfg)
 		expect(t, out, "FAIL", "admin.metrics "+cfg.Admin.Metrics, "ss -ltnp") // the gateway runs without metrics
 
-		defer func(was time.Duration) { answerTime = was }(answerTime)
-		answerTime = time.Second
+		defer func(was time.Duration) { responseTime = was }(responseTime)
+		responseTime = time.Second
 		go http.Serve(busy, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "# TYPE sttcp_up gauge") }))
 		expect(t, fmt.Sprintln(tcpListeners(&host{cfg: cfg})[0]), "ok", "admin.metrics "+cfg.Admin.Metrics, "a gateway is running")
-		answerTime = 20 * time.Millisecond
+		responseTime = 20 * time.Millisecond
 
 		if err := ip("addr add 10.9.0.100/32 dev lo"); err != nil {
 			return err

@@ -151,7 +151,7 @@ func connectOnLoopback() error {
 		return fmt.Errorf("listen: %w", err)
 	}
 	defer listener.Close()
-	dialer := net.Dialer{Timeout: answerTime, LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 77, 0, 4)}}
+	dialer := net.Dialer{Timeout: responseTime, LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 77, 0, 4)}}
 	conn, err := dialer.Dial("tcp", listener.Addr().String())
 	if err != nil {
 		return err

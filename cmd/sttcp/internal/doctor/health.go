@@ -14,8 +14,8 @@ import (
 // healthChecks runs each health check that is more than a handshake with the server's port, which serverAnswers has made.
 func healthChecks(h *host) (out []finding) {
 	for _, s := range h.config().Services() {
-		expectsAnswer := s.Health.Expect != nil || s.Health.HTTP != nil
-		if expectsAnswer || s.Health.Port != 0 {
+		expectsResponse := s.Health.Expect != nil || s.Health.HTTP != nil
+		if expectsResponse || s.Health.Port != 0 {
 			out = append(out, h.checkHealth(s)...)
 		}
 	}
@@ -37,7 +37,7 @@ func (h *host) checkHealth(service *configs.Service) (out []finding) {
 		if s.service != service {
 			continue
 		}
-		err := health.Service(context.Background(), service, h.pathTo(s), encryption, max(service.Health.Timeout, 3*answerTime))
+		err := health.Service(context.Background(), service, h.pathTo(s), encryption, max(service.Health.Timeout, 3*responseTime))
 		var failed *net.OpError
 		hasNotConnected := errors.As(err, &failed) && failed.Op == "dial"
 		switch {

@@ -14,8 +14,8 @@ import (
 
 // TestHealthChecks has servers that reply, but accept only some checks.
 func TestHealthChecks(t *testing.T) {
-	defer func(was time.Duration) { answerTime = was }(answerTime)
-	answerTime = 10 * time.Second
+	defer func(was time.Duration) { responseTime = was }(responseTime)
+	responseTime = 10 * time.Second
 	var ports []any
 	for _, name := range []string{"s1", "s2"} {
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -19,8 +19,8 @@ import (
 	"sttcp/takeover/vip"
 )
 
-// answerTime is how long the checks wait for a server or another node.
-var answerTime = time.Second
+// responseTime is how long the checks wait for a server or another node.
+var responseTime = time.Second
 
 // serverAnswers connects to each server. From the legs' source address, that also shows that the server has a route back.
 // Then it checks whether packets of full size arrive there.
@@ -30,7 +30,7 @@ func serverAnswers(h *host) []finding {
 	for _, s := range h.servers() {
 		path := h.pathTo(s)
 		at := path.To
-		if err := health.Port(context.Background(), path, answerTime); err != nil {
+		if err := health.Port(context.Background(), path, responseTime); err != nil {
 			cause, fix := explain(at, err)
 			out = append(out, warn(fix, "%s does not reply at %s (%s)", s, at, cause))
 			continue
@@ -67,13 +67,13 @@ func receives(a netip.Addr, size int) bool {
 	if a.Is4() {
 		headers = 28
 	}
-	c, err := net.DialTimeout("udp", netip.AddrPortFrom(a, 33434).String(), answerTime)
+	c, err := net.DialTimeout("udp", netip.AddrPortFrom(a, 33434).String(), responseTime)
 	if err == nil {
 		defer c.Close()
 		_, err = c.Write(make([]byte, size-headers))
 	}
 	if err == nil {
-		err = c.SetReadDeadline(time.Now().Add(answerTime))
+		err = c.SetReadDeadline(time.Now().Add(responseTime))
 	}
 	if err == nil {
 		_, err = c.Read(make([]byte, 1))
@@ -118,7 +118,7 @@ func nodesReply(h *host) (out []finding) {
 	for _, node := range c.Join {
 		name, _, _ := net.SplitHostPort(node) // the configuration is valid
 		at := net.JoinHostPort(name, fmt.Sprint(c.Link.Port()))
-		err := link.Reach(h.cfg, at, answerTime)
+		err := link.Reach(h.cfg, at, responseTime)
 		switch {
 		case errors.Is(err, link.ErrForeign):
 			out = append(out, fail("copy the file cluster.secret_file of one node to all others", "%s: %v", at, err))
@@ -140,7 +140,7 @@ func notes(h *host) []finding {
 	_, addr := h.cfg.AdminAddr()
 	c := admin.Dial(addr, "")
 	defer c.Close()
-	ctx, cancel := context.WithTimeout(context.Background(), 3*answerTime)
+	ctx, cancel := context.WithTimeout(context.Background(), 3*responseTime)
 	defer cancel()
 	st, err := c.Status(ctx)
 	if err != nil {

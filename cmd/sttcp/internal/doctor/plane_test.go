@@ -40,10 +40,10 @@ func serve(t *testing.T, servers *lab.Host) error {
 
 // TestPlaneOfAGoodHost checks that a host without problems gets only ok lines.
 func TestPlaneOfAGoodHost(t *testing.T) {
-	defer func(was time.Duration) { answerTime = was }(answerTime)
+	defer func(was time.Duration) { responseTime = was }(responseTime)
 	servers := labtest.EmptyHost(t)
 	in(t, func() error {
-		answerTime = time.Second
+		responseTime = time.Second
 		if err := serve(t, servers); err != nil {
 			return err
 		}
@@ -78,9 +78,9 @@ func TestPlaneOfAnotherHost(t *testing.T) {
 }
 
 func TestNodesReply(t *testing.T) {
-	defer func(was time.Duration) { answerTime = was }(answerTime)
+	defer func(was time.Duration) { responseTime = was }(responseTime)
 	in(t, func() error {
-		answerTime = time.Second
+		responseTime = time.Second
 		rules := "add table inet f; add chain inet f in { type filter hook input priority 0; }; add rule inet f in tcp dport 7947 ip daddr 127.0.0.2 drop"
 		if err := exec.Command("nft", rules).Run(); err != nil {
 			return err
@@ -100,8 +100,8 @@ func TestNodesReply(t *testing.T) {
 
 // TestServerOfManyServices checks that a server's limit of ICMP errors does not look like a loss of large packets.
 func TestServerOfManyServices(t *testing.T) {
-	defer func(was time.Duration) { answerTime = was }(answerTime)
-	answerTime = time.Second
+	defer func(was time.Duration) { responseTime = was }(responseTime)
+	responseTime = time.Second
 	servers := labtest.EmptyHost(t)
 	in(t, func() error {
 		if err := serve(t, servers); err != nil {
@@ -117,12 +117,12 @@ func TestServerOfManyServices(t *testing.T) {
 	})
 }
 
-// TestWhyNoAnswer checks that the report names the reason why a server does not reply.
-func TestWhyNoAnswer(t *testing.T) {
-	defer func(was time.Duration) { answerTime = was }(answerTime)
+// TestWhyNoReply checks that the report names the reason why a server does not reply.
+func TestWhyNoReply(t *testing.T) {
+	defer func(was time.Duration) { responseTime = was }(responseTime)
 	servers := labtest.EmptyHost(t)
 	in(t, func() error {
-		answerTime = time.Second
+		responseTime = time.Second
 		if err := serve(t, servers); err != nil {
 			return err
 		}
@@ -183,10 +183,10 @@ func TestCapabilities(t *testing.T) {
 
 // TestNeighbours checks the problems that show in ARP and neighbour discovery.
 func TestNeighbours(t *testing.T) {
-	defer func(was time.Duration) { answerTime = was }(answerTime)
+	defer func(was time.Duration) { responseTime = was }(responseTime)
 	servers := labtest.EmptyHost(t)
 	in(t, func() error {
-		answerTime = time.Second
+		responseTime = time.Second
 		if err := serve(t, servers); err != nil {
 			return err
 		}

@@ -76,7 +76,7 @@ func arpIgnore(h *host) []finding {
 				"virtual IPs", l, v)}
 		}
 	}
-	return []finding{ok("arp_ignore permits answers for the virtual IPs")}
+	return []finding{ok("arp_ignore permits replies for the virtual IPs")}
 }
 
 // enoughPorts is the number of ports that the advice of localPorts leaves to other programs.

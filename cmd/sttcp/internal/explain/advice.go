@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	// maskReach is the number of an answer's bytes that masks see without the gate: HEAD in proxy/bpf/core/limits.h.
+	// maskReach is the number of a response's bytes that masks see without the gate: HEAD in proxy/bpf/core/limits.h.
 	maskReach   = 16 << 10
 	maxFields   = 100 // that are examined
 	maxEvidence = 3   // examples of one cause
@@ -87,7 +87,7 @@ func (a *advice) blame(e *exchange, c *cause, evidence string) {
 
 func (a *advice) hasCause(c *cause) bool { return slices.Contains(a.causes, c) }
 
-// isBeyondReach reports whether the answers differ at a place of which the process gets no copy.
+// isBeyondReach reports whether the responses differ at a place of which the process gets no copy.
 func (e *exchange) isBeyondReach(r rules) bool {
 	last := e.spans[len(e.spans)-1]
 	return r.release != configs.ReleaseBoth && e.offset+max(last.end[0], last.end[1])-e.from > maskReach
@@ -162,7 +162,7 @@ type survey struct {
 	*advice
 	places    []place
 	explained map[*origin]*cause // connections whose further differences follow from this cause
-	random    map[*origin]place  // of each connection: the longest random value in the last answer that had one
+	random    map[*origin]place  // of each connection: the longest random value in the last response that had one
 	rejected  []rejection
 	lengths   map[string]bool // the keys of fields that give the length of other values
 }
@@ -243,14 +243,14 @@ func (s *survey) addExchangeCause(e *exchange, cause *cause, spans []span) {
 	value, followsRandom := s.challengeBefore(e.origin, e.number)
 	switch {
 	case earlier != nil && hasFailed:
-		s.addCause(earlier, "Then "+e.describeAnswers(e.from))
+		s.addCause(earlier, "Then "+e.describeResponses(e.from))
 	case earlier != nil:
 	case hasFailed && followsRandom:
-		s.rejected = append(s.rejected, rejection{value, "After the client's reply, " + e.describeAnswers(e.from)})
+		s.rejected = append(s.rejected, rejection{value, "After the client's reply, " + e.describeResponses(e.from)})
 		s.explained[e.origin] = causeChallenge
 	case hasFailed, cause == causeOrder:
-		s.blame(e, cause, e.describeRequest()+e.describeAnswers(e.from))
-		if hasFailed && e.head == 0 { // except in HTTP, later answers depend on this one
+		s.blame(e, cause, e.describeRequest()+e.describeResponses(e.from))
+		if hasFailed && e.head == 0 { // except in HTTP, later responses depend on this one
 			s.explained[e.origin] = cause
 		}
 	case cause == causeHTTP2:
@@ -265,14 +265,14 @@ func (s *survey) addExchangeCause(e *exchange, cause *cause, spans []span) {
 		s.addCause(cause, fmt.Sprintf("%s sent %s.", e.origin.server(0), quote(httpChallenge.Find(e.answer(0)))))
 		s.explained[e.origin] = cause
 	default:
-		s.addCause(cause, e.describeRequest()+e.describeAnswers(max(e.from, spans[0].begin[0])))
+		s.addCause(cause, e.describeRequest()+e.describeResponses(max(e.from, spans[0].begin[0])))
 		s.explained[e.origin] = cause
 	}
 }
 
 func (e *exchange) describeRequest() string {
 	if e.offset > 0 && !isUnaskedLine(e) {
-		return "Within an answer, "
+		return "Within a response, "
 	}
 	if e.request.length == 0 {
 		return "Unasked, "
@@ -285,8 +285,8 @@ func (e *exchange) quoteRequest() string {
 	return quote(line)
 }
 
-// describeAnswers returns what each server has sent from a position on.
-func (e *exchange) describeAnswers(from int) string {
+// describeResponses returns what each server has sent from a position on.
+func (e *exchange) describeResponses(from int) string {
 	var parts [2]string
 	for side, text := range e.text {
 		parts[side] = e.origin.server(side) + " sent " + quote(text[min(from, len(text)):])
@@ -425,7 +425,7 @@ func (c *Comparison) printEqualTime(a *advice) {
 			before := p.text[0][max(p.from, at+1-anchorBytes/3) : at+1]
 			c.out.line("")
 			c.out.prose("", "A time was equal so far: %s. If it comes from the servers' clocks, it will differ now and then. "+
-				"Watch more answers, until a mask is offered for it.", quote(before[bytes.LastIndexByte(before, '\n')+1:]))
+				"Watch more responses, until a mask is offered for it.", quote(before[bytes.LastIndexByte(before, '\n')+1:]))
 			return
 		}
 	}
@@ -434,7 +434,7 @@ func (c *Comparison) printEqualTime(a *advice) {
 func (c *Comparison) printNextSteps() {
 	p := &c.out
 	p.line("")
-	p.prose("", "The answers that were compared need no further keys. Other requests may still get different ones.")
+	p.prose("", "The responses that were compared need no further keys. Other requests may still get different ones.")
 	p.prose("Next: ", "Try a failover of one connection with `sttcp connections failover CLIENT`.")
 	if !c.settings.Stateful {
 		p.prose("      ", "If clients change data that each server keeps for itself, set %s. Otherwise a server "+
@@ -473,7 +473,7 @@ func (c *Comparison) printSummary() {
 			"than this command can follow, and does not affect the gateway's own comparison.", count(c.gaps, "connection"))
 	}
 	if c.lacksKinds {
-		p.prose("", "The answers differ in so many ways that the advice covers only the first ones.")
+		p.prose("", "The responses differ in so many ways that the advice covers only the first ones.")
 	}
 	if c.unfollowed > 0 {
 		p.prose("", "Not compared: %s, because %d were open already.", count(c.unfollowed, "connection"), maxConns)
@@ -530,7 +530,7 @@ func (c *Comparison) printKeys(a *advice) bool {
 		p.line("    legs: 2 # as now; %s", bothExecute)
 	}
 	if needsGate {
-		p.line("    release: both # otherwise masks see only the first %d KiB of an answer", maskReach>>10)
+		p.line("    release: both # otherwise masks see only the first %d KiB of a response", maskReach>>10)
 	}
 	c.printMasks(a.offers, len(certain) > 0)
 	p.line("")

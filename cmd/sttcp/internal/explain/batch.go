@@ -9,7 +9,7 @@ import (
 )
 
 // A client waits only for the primary's response. So a slower backup gets several requests at once, which one server never
-// would. A program that executes them concurrently, such as OpenLDAP, then answers in another order, or not at all.
+// would. A program that executes them concurrently, such as OpenLDAP, then responds in another order, or not at all.
 
 const (
 	maxHistories    = 256      // connections that have one; a capture follows fewer

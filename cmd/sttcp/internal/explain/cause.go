@@ -71,7 +71,7 @@ var (
 	causeToken = &cause{"Each server chooses its own value of a kind that clients send back", causeSentBack.why, causeSentBack.remedy}
 	causeOrder = &cause{"The servers send the same things in another order",
 		"A mask compares place by place, so it cannot cover an order.",
-		"Let the server sort its answer, or give both the same seed for their hash tables. If these are messages of " +
+		"Let the server sort its response, or give both the same seed for their hash tables. If these are messages of " +
 			"several clients, use the program's own replication, and " + oneLeg + "."}
 	causeRace = &cause{"Clients reach the two servers in another order",
 		"Each server hands out the same values, but to other clients. After a failover a client could get a value twice.",
@@ -97,10 +97,10 @@ var (
 		"After a failover a client would see the other data. A mask would only hide that.",
 		"Make the servers equal. If clients change the data, begin with equal copies and set " + setStateful + ", or use the " +
 			"program's own replication and " + oneLeg + "."}
-	causeUnknown = &cause{"The answers differ in more than a value",
+	causeUnknown = &cause{"The responses differ in more than a value",
 		"The command cannot tell why. The servers may have different data or settings. Or their timing decides how they " +
-			"divide an answer into messages.",
-		"Repeat the request on one server's own address. If its answers are equal, make the servers' data and settings " +
+			"divide a response into messages.",
+		"Repeat the request on one server's own address. If its responses are equal, make the servers' data and settings " +
 			"equal; if clients change the data, also set " + setStateful + ". If they vary, use " + oneLeg + "."}
 	causeNumber = &cause{"Each server answers with a bare number of its own",
 		"It may be a seed from which later bytes are computed, a challenge or data. A mask would hide each of these.",
@@ -116,12 +116,12 @@ var (
 // statefulRemedies replace the remedies that advise `stateful: true`, for a service that has this key.
 var statefulRemedies = map[*cause]string{
 	causeData: "If the data differ, copy them to the backup (docs/RECIPES.md, \"Bring back a stale server\"). " + askDirectly,
-	causeUnknown: "Repeat the request on one server's own address. If its answers are equal, make the servers' data and " +
+	causeUnknown: "Repeat the request on one server's own address. If its responses are equal, make the servers' data and " +
 		"settings equal. " + askDirectly,
 }
 
 const askDirectly = "Send requests about a server itself, such as INFO of Redis, only to its own address. If clients need " +
-	"answers that vary, use the program's own replication and " + oneLeg + "."
+	"responses that vary, use the program's own replication and " + oneLeg + "."
 
 func isEncrypted(e *exchange) bool { return encryptionOf(e) != nil }
 
@@ -177,7 +177,7 @@ func causeOfExchange(e *exchange) *cause {
 	return nil
 }
 
-// areBareNumbers reports whether two answers are nothing but a binary number of 32 or 64 bits.
+// areBareNumbers reports whether two responses are nothing but a binary number of 32 or 64 bits.
 func areBareNumbers(a, b []byte) bool {
 	haveWidth := len(a) == len(b) && (len(a) == 4 || len(a) == 8)
 	return haveWidth && !(isText(a) && isText(b))
@@ -192,7 +192,7 @@ func isUnaskedLine(e *exchange) bool {
 	return isUnasked && isOfOne && isOneLine
 }
 
-// isVNCChallenge reports whether an answer is the challenge of RFC 6143, 7.2.2. In version 3.3 the security type precedes it.
+// isVNCChallenge reports whether a response is the challenge of RFC 6143, 7.2.2. In version 3.3 the security type precedes it.
 func isVNCChallenge(e *exchange) bool {
 	const challenge, securityType, lastOfHandshake = 16, 4, 3
 	hasLength := len(e.answer(0)) == challenge || len(e.answer(0)) == securityType+challenge
@@ -286,7 +286,7 @@ func (f *field) isRaced() bool {
 	return 2*common > len(f.places) && wasAhead[-1] && wasAhead[1]
 }
 
-// isIncidental reports whether the field shows when or where an answer was made, and so is no data.
+// isIncidental reports whether the field shows when or where a response was made, and so is no data.
 func (f *field) isIncidental() bool {
 	p, c := f.places[0], f.class()
 	switch {
@@ -302,7 +302,7 @@ func (f *field) isIncidental() bool {
 	return false
 }
 
-// mayBeStoredTime reports whether the field is a time among the data of an answer.
+// mayBeStoredTime reports whether the field is a time among the data of a response.
 func (f *field) mayBeStoredTime() bool {
 	p := f.places[0]
 	isTime := f.class().isTime() || unixTime.lengthAt(p.value(0), 0) > 0

@@ -10,12 +10,12 @@ import (
 )
 
 const (
-	maxPiece   = 64 << 10 // a longer answer becomes several exchanges
+	maxPiece   = 64 << 10 // a longer response becomes several exchanges
 	maxAhead   = 2 << 20  // bytes of a server that wait for the other one's; later ones count as missed
 	maxRequest = 16 << 10 // bytes that are kept of a request
-	maxTurns   = 4096     // requests that wait for an answer; later ones become part of the last one
-	lookahead  = 1 << 10  // bytes of the next answers that help to find the end of the backup's answer
-	maxContext = 2 << 10  // bytes before an answer that a mask can see
+	maxTurns   = 4096     // requests that wait for a response; later ones become part of the last one
+	lookahead  = 1 << 10  // bytes of the next responses that help to find the end of the backup's response
+	maxContext = 2 << 10  // bytes before a response that a mask can see
 )
 
 // streamState says whether a stream can have further bytes.
@@ -74,7 +74,7 @@ type conn struct {
 	size      int    // bytes in servers and turns
 	exchanges int
 	hasPaused bool // both servers were idle after the last exchange
-	offset    int  // bytes of the current answer in earlier exchanges
+	offset    int  // bytes of the current response in earlier exchanges
 	record    int  // the number of the record with which the last request began
 
 	history *history // nil: there was no room for one
@@ -89,7 +89,7 @@ type origin struct {
 	opaque    bool      // it is encrypted, so its further bytes mean nothing
 	isHTTP2   bool
 	batch     string // evidence that the backup has got requests in batches, or ""
-	differing int    // the record of the last request whose answers differed
+	differing int    // the record of the last request whose responses differed
 	ignored   *reply // to which only the primary has answered
 }
 
@@ -99,13 +99,13 @@ type reply struct {
 	line     string // in quotes
 }
 
-// exchange is a request with both answers, or with a piece of long ones.
+// exchange is a request with both responses, or with a piece of long ones.
 type exchange struct {
 	pair
 	origin     *origin
 	number     int // from 1 in its connection
 	request    request
-	offset     int    // bytes of the answer in earlier pieces
+	offset     int    // bytes of the response in earlier pieces
 	afterPause bool   // both servers were idle before it
 	unknown    [2]int // bytes after each text for which the other server's are not known
 	aborted    [2]bool
@@ -249,7 +249,7 @@ func (c *conn) cutResponses() (cut [2]int, found bool) {
 	return cut, true
 }
 
-// cutPrimary returns the length of the primary's next answer. A client that pipelines can send within one of its lines.
+// cutPrimary returns the length of the primary's next response. A client that pipelines can send within one of its lines.
 func (c *conn) cutPrimary() int {
 	primary := &c.servers[0]
 	cut := min(len(primary.data), maxPiece)
@@ -263,8 +263,8 @@ func (c *conn) cutPrimary() int {
 	return cut
 }
 
-// cutBackup returns the corresponding lengths of both answers, given that of the primary's. If the backup may not have
-// sent its whole answer, they are the lengths that can be compared.
+// cutBackup returns the corresponding lengths of both responses, given that of the primary's. If the backup may not have
+// sent its whole response, they are the lengths that can be compared.
 func (c *conn) cutBackup(r rules, length int) (cut [2]int, isComplete bool) {
 	primary, backup := &c.servers[0], &c.servers[1]
 	next := primary.data[length:min(len(primary.data), length+lookahead)]
@@ -278,7 +278,7 @@ func (c *conn) cutBackup(r rules, length int) (cut [2]int, isComplete bool) {
 		spans, end = spans[:n], spans[n].begin
 	}
 	cut = advance(p.corresponding(spans, end, p.from+length), -p.from)
-	// A backup that keeps up had sent exactly its answer when the client sent again.
+	// A backup that keeps up had sent exactly its response when the client sent again.
 	if i := slices.IndexFunc(c.turns, func(t turn) bool { return t.at[0] == primary.begin+length }); i >= 0 {
 		atTurn := c.turns[i].at[1] - backup.begin
 		keepsUp := atTurn > 0 && agreeingAt(atTurn) >= min(len(next), minAgreeing) // fewer bytes agree by chance
@@ -287,7 +287,7 @@ func (c *conn) cutBackup(r rules, length int) (cut [2]int, isComplete bool) {
 		}
 	}
 	mayGrow := len(spans) > 0 && cut[1] == len(backup.data) && !backup.isQuiet()
-	// If a lagging backup pauses near a difference, that seems to extend into the primary's next answers.
+	// If a lagging backup pauses near a difference, that seems to extend into the primary's next responses.
 	mayLag := backup.state == flowing && cut[0] > length && len(backup.data)-cut[1] < 2*minAgreeing
 	return cut, cut[0] >= length && !mayGrow && !mayLag
 }

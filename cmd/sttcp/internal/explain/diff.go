@@ -95,7 +95,7 @@ func (p pair) diff(r rules) (spans []span, end [2]int) {
 	}
 }
 
-// isEqualUnder reports whether the gateway would find the answers equal.
+// isEqualUnder reports whether the gateway would find the responses equal.
 func (p pair) isEqualUnder(r rules) bool {
 	at := [2]int{p.from, p.from}
 	if p.head > 0 {

@@ -1,7 +1,7 @@
-// Package explain shows how the answers of a service's two servers differ, and finds the keys that cover the
+// Package explain shows how the responses of a service's two servers differ, and finds the keys that cover the
 // difference, or the reason why none can. It is the pure half of `sttcp compare`: it reads no clock and only writes text.
 //
-// A conn cuts records into exchanges. diff finds the spans at which the answers of an exchange differ, and the class of
+// A conn cuts records into exchanges. diff finds the spans at which the responses of an exchange differ, and the class of
 // their values. Spans at the same place of several exchanges make a field. A field gets a mask, unless there is a cause
 // that a mask would hide. Package compare verifies each mask.
 package explain
@@ -51,7 +51,7 @@ type Comparison struct {
 	recognised  configs.Protocol // the last one that a connection has shown
 	write       string           // evidence of the first HTTP request that is not safe, unless the operator accepts such
 	sawHTTP2    bool
-	times       []pair // answers with a time that was equal, in which the backup's was changed
+	times       []pair // responses with a time that was equal, in which the backup's was changed
 	unfollowed  int    // connections beyond maxConns
 	kinds       map[string]int
 	shown       int
@@ -203,12 +203,12 @@ func (c *Comparison) handle(e *exchange) {
 	}
 	e.origin.opaque = isEncrypted(e)
 	e.spans = e.spansUnder(c.rules)
-	verdict := "the answers differ"
+	verdict := "the responses differ"
 	switch {
 	case slices.ContainsFunc(e.spans, func(s span) bool { return !s.covered }):
 		c.countDiffering(e)
 	case e.isBeyondReach(c.rules):
-		verdict = "the answers differ beyond the reach of masks"
+		verdict = "the responses differ beyond the reach of masks"
 		c.countDiffering(e)
 	default:
 		verdict = "equal under the masks"
@@ -242,7 +242,7 @@ func (c *Comparison) noteShown(keys []string) {
 	}
 }
 
-// countDiffering counts an answer once, also if several of its pieces differ.
+// countDiffering counts a response once, also if several of its pieces differ.
 func (c *Comparison) countDiffering(e *exchange) {
 	if e.offset == 0 || e.origin.differing != e.request.record {
 		c.result.Differing++
@@ -269,19 +269,19 @@ func (c *Comparison) keepSample(e *exchange, nth int) {
 
 var clockText = regexp.MustCompile(`\b` + clockPattern)
 
-// keepEqualTime keeps the first answers that contain a time of day, as if the backup's clock had shown another second.
+// keepEqualTime keeps the first responses that contain a time of day, as if the backup's clock had shown another second.
 func (c *Comparison) keepEqualTime(e *exchange) {
 	const maxSearched, maxKept = 200, 16
 	if c.result.Exchanges > maxSearched || len(c.times) == maxKept {
 		return
 	}
-	answer := e.answer(0)[:min(len(e.answer(0)), maskReach)]
-	for _, at := range clockText.FindAllIndex(answer, maxKept-len(c.times)) {
-		line := answer[bytes.LastIndexByte(answer[:at[0]], '\n')+1 : at[1]]
-		if bytes.Contains(e.answer(1), answer[at[0]:at[1]]) && !modifiedLabel.Match(line) {
-			changed := bytes.Clone(answer)
+	response := e.answer(0)[:min(len(e.answer(0)), maskReach)]
+	for _, at := range clockText.FindAllIndex(response, maxKept-len(c.times)) {
+		line := response[bytes.LastIndexByte(response[:at[0]], '\n')+1 : at[1]]
+		if bytes.Contains(e.answer(1), response[at[0]:at[1]]) && !modifiedLabel.Match(line) {
+			changed := bytes.Clone(response)
 			changed[at[1]-1] ^= 1 // a digit stays one
-			c.times = append(c.times, newPair(e.text[0][:e.from], answer, changed))
+			c.times = append(c.times, newPair(e.text[0][:e.from], response, changed))
 		}
 	}
 }
@@ -296,7 +296,7 @@ func (c *Comparison) keepRequest(e *exchange) {
 	c.sentIsPart = c.sentIsPart || !isKept || len(e.request.data) < e.request.length
 }
 
-// spansUnder returns all differences of an exchange, including the bytes that only one answer has.
+// spansUnder returns all differences of an exchange, including the bytes that only one response has.
 func (e *exchange) spansUnder(r rules) []span {
 	spans, end := e.diff(r)
 	if end != e.ends() {
@@ -305,7 +305,7 @@ func (e *exchange) spansUnder(r rules) []span {
 	return spans
 }
 
-// keys returns the sorted keys of the places at which the answers differ.
+// keys returns the sorted keys of the places at which the responses differ.
 func (e *exchange) keys(r rules) (keys []string) {
 	if cause := causeOfExchange(e); cause != nil {
 		keys = append(keys, cause.title)

@@ -155,10 +155,10 @@ func TestScripts(t *testing.T) {
 	})
 }
 
-// adviceIn returns the advice without evidence and numbers. Where answers have nothing in common, a lag can move their ends.
+// adviceIn returns the advice without evidence and numbers. Where responses have nothing in common, a lag can move their ends.
 func adviceIn(out string) string {
 	_, advice, _ := strings.Cut(out, "Watched ")
-	conclusions := regexp.MustCompile(`(?m)^(?:No mask|Not compared|The answers|    \S|        [-#]).*`)
+	conclusions := regexp.MustCompile(`(?m)^(?:No mask|Not compared|The responses|    \S|        [-#]).*`)
 	return strings.Join(conclusions.FindAllString(advice, -1), "\n")
 }
 
@@ -235,7 +235,7 @@ func reschedule(random *rand.Rand, records []capture.Record) (out []capture.Reco
 		if random.IntN(3) == 0 {
 			catchUp(random.IntN(len(late) + 1))
 		}
-		if isBetweenAnswers := r.Stream == capture.Client && r.Kind == capture.Data; isBetweenAnswers && random.IntN(3) == 0 {
+		if isBetweenResponses := r.Stream == capture.Client && r.Kind == capture.Data; isBetweenResponses && random.IntN(3) == 0 {
 			out = append(out, capture.Record{Kind: tick})
 		}
 	}
@@ -295,7 +295,7 @@ func TestTickPrintsWhatIsComplete(t *testing.T) {
 	c.Tick()
 	c.Tick()
 	if !strings.Contains(out.String(), "pid \x1b[1;31m4\x1b[m") {
-		t.Errorf("two ticks after the answers: %q", &out)
+		t.Errorf("two ticks after the responses: %q", &out)
 	}
 }
 
@@ -373,8 +373,8 @@ func TestHostMaskDoesNotCoverData(t *testing.T) {
 	}
 }
 
-// TestBackupPausesWithinAnAnswer lets the backup pause after a binary difference, while the primary gives its next answer.
-func TestBackupPausesWithinAnAnswer(t *testing.T) {
+// TestBackupPausesWithinAnResponse lets the backup pause after a binary difference, while the primary gives its next response.
+func TestBackupPausesWithinAnResponse(t *testing.T) {
 	const head, tail, next = "\x00\x01\x02\x03\x00\x00\x00\x00", "\x00mysql_native_password\x00", "\x07\x00\x00\x02\x00\x00\x00\x00"
 	data := func(stream capture.Stream, text string) capture.Record {
 		return capture.Record{Conn: 1, Kind: capture.Data, Stream: stream, Data: []byte(text)}
@@ -383,11 +383,11 @@ func TestBackupPausesWithinAnAnswer(t *testing.T) {
 		data(capture.Client, "\x02"), data(capture.Primary, next),
 		capture.Record{Kind: tick}, capture.Record{Kind: tick}, data(capture.Backup, tail[1:]+next))
 	if out, result := watch(t, settingsWith(t, ""), Options{}, records); result.Exchanges != 2 || strings.Contains(out, "Not compared") {
-		t.Errorf("the pause has moved the end of an answer:\n%s", out)
+		t.Errorf("the pause has moved the end of a response:\n%s", out)
 	}
 }
 
-// TestAdviceForInfo has a stateful service answer like INFO of Redis: a mask could cover one value, but not the answer.
+// TestAdviceForInfo has a stateful service answer like INFO of Redis: a mask could cover one value, but not the response.
 func TestAdviceForInfo(t *testing.T) {
 	for _, backup := range []string{"digest:2b\r\n", "digest:1a\r\nslave0: s1, online\r\n"} { // other data; more than a value
 		records := exchangeRecords(1, "INFO\r\n", "process_id:7\r\ndigest:1a\r\n# Keyspace\r\n", "process_id:8\r\n"+backup+"# Keyspace\r\n")

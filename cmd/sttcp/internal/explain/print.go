@@ -11,12 +11,12 @@ import (
 const (
 	minWidth, maxWidth = 80, 200
 	proseWidth         = 100
-	maxRows            = 24 // of the answers in one exchange
+	maxRows            = 24 // of the responses in one exchange
 	maxRequestRows     = 6
 	contextRows        = 1 // equal rows that stay beside a marked one
 )
 
-// The marks below the bytes of an answer.
+// The marks below the bytes of a response.
 const (
 	markEqual   = ' '
 	markDiffers = '^'
@@ -183,7 +183,7 @@ func (c column) render(at cell, color bool) (text, marks string) {
 	return text, marks
 }
 
-// exchange prints a request, and both answers side by side.
+// exchange prints a request, and both responses side by side.
 func (p *printer) exchange(e *exchange, verdict string) {
 	p.prose("== ", "%s, exchange %d: %s", escape([]byte(e.origin.client)...), e.number, verdict)
 	p.request(e)
@@ -224,7 +224,7 @@ func (s span) mark() byte {
 
 func (p *printer) request(e *exchange) {
 	if e.offset > 0 {
-		p.line("> (the answer continues after %s)", count(e.offset, "byte"))
+		p.line("> (the response continues after %s)", count(e.offset, "byte"))
 		return
 	}
 	if e.request.length == 0 {

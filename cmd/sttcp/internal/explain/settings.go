@@ -6,7 +6,7 @@ import (
 	"sttcp/configs"
 )
 
-// Settings are the effective keys of a service that decide how the gateway compares its answers.
+// Settings are the effective keys of a service that decide how the gateway compares its responses.
 type Settings struct {
 	Service  string           `json:"service"`
 	Protocol configs.Protocol `json:"protocol"`

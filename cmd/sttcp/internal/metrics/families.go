@@ -202,7 +202,7 @@ func families() []family {
 			counter, nil, counters(func(p *datapath.Counters) uint64 { return p.Switches }),
 		},
 		{
-			"data_plane_copies_lost_total", "Parts of answers that were not compared because a buffer was full.",
+			"data_plane_copies_lost_total", "Parts of responses that were not compared because a buffer was full.",
 			counter, nil, counters(func(p *datapath.Counters) uint64 { return p.CopiesLost }),
 		},
 		{

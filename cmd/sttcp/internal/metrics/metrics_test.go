@@ -55,7 +55,7 @@ func example() admin.Status {
 	}
 }
 
-// scraped serves a status and returns the answer to a request, without metrics of Go and the process.
+// scraped serves a status and returns the response to a request, without metrics of Go and the process.
 func scraped(t *testing.T, status func() admin.Status, path string) (code int, ours string) {
 	t.Helper()
 	var log bytes.Buffer

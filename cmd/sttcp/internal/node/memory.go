@@ -12,7 +12,7 @@ const (
 	// gcPercent lets the heap grow to five times what is in use. An idle gateway uses a few megabytes, and each reply of
 	// netlink takes a buffer of 64 KiB, so Go's default would collect garbage every other second.
 	gcPercent = 400
-	// memoryLimit makes a busy gateway collect earlier. It is soft, and four times the budget for copies of answers.
+	// memoryLimit makes a busy gateway collect earlier. It is soft, and four times the budget for copies of responses.
 	memoryLimit = 512 << 20
 )
 

@@ -39,10 +39,10 @@ func (n *node) Connections(yield func(status.Connection) bool) {
 }
 
 func request(p *Page, method, host, path string) *httptest.ResponseRecorder {
-	answer, r := httptest.NewRecorder(), httptest.NewRequest(method, path, nil)
+	response, r := httptest.NewRecorder(), httptest.NewRequest(method, path, nil)
 	r.Host = host
-	p.ServeHTTP(answer, r)
-	return answer
+	p.ServeHTTP(response, r)
+	return response
 }
 
 func snapshotOf(t *testing.T, p *Page) (s snapshot) {
@@ -69,9 +69,9 @@ func TestRequests(t *testing.T) {
 		{"GET", "127.0.0.1.example.org", "/status.json", http.StatusMisdirectedRequest},
 		{"GET", "localhost.example.org", "/", http.StatusMisdirectedRequest},
 	} {
-		answer := request(p, c.method, c.host, c.path)
-		if answer.Code != c.want || answer.Header().Get("Content-Security-Policy") != policy {
-			t.Errorf("%+v: status %d, headers %v", c, answer.Code, answer.Header())
+		response := request(p, c.method, c.host, c.path)
+		if response.Code != c.want || response.Header().Get("Content-Security-Policy") != policy {
+			t.Errorf("%+v: status %d, headers %v", c, response.Code, response.Header())
 		}
 	}
 }
@@ -205,7 +205,7 @@ func (*quoting) Status() admin.Status {
 	return admin.Status{Servers: []status.Server{{Reason: reason}}, Services: []status.Service{{Unprotected: reason}}}
 }
 
-// A server can repeat the password of a health check in its answer.
+// A server can repeat the password of a health check in its response.
 func TestQuotationsStayPrivate(t *testing.T) {
 	buffer := events.NewBuffer()
 	p := New(&quoting{}, buffer)

@@ -10,7 +10,7 @@ import (
 var quoted = regexp.MustCompile(`"(?:[^"\\]|\\.)*"?`)
 
 // withoutQuotations replaces each quotation within the strings of a JSON document by an ellipsis. The gateway's texts quote
-// all that comes from outside, such as the answer to a health check, which can repeat that check's password.
+// all that comes from outside, such as the response to a health check, which can repeat that check's password.
 func withoutQuotations(document []byte) []byte {
 	if !bytes.Contains(document, []byte(`\"`)) {
 		return document

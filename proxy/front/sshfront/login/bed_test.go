@@ -271,13 +271,13 @@ func lineOf(key ssh.Signer) string {
 	return strings.TrimSpace(string(ssh.MarshalAuthorizedKey(key.PublicKey())))
 }
 
-// answering returns the keyboard-interactive method that gives the same answer to each question.
+// answering returns the keyboard-interactive method that gives the same response to each question.
 func answering(answer func() string) ssh.AuthMethod {
-	return ssh.KeyboardInteractive(func(_, _ string, questions []string, _ []bool) (answers []string, _ error) {
+	return ssh.KeyboardInteractive(func(_, _ string, questions []string, _ []bool) (responses []string, _ error) {
 		for range questions {
-			answers = append(answers, answer())
+			responses = append(responses, answer())
 		}
-		return answers, nil
+		return responses, nil
 	})
 }
 

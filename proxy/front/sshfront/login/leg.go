@@ -26,7 +26,7 @@ const (
 	pending                 // the server has not replied yet
 	refused                 // the attempt has failed
 	knowsKey                // the server would accept a signature of the key
-	prompts                 // the server waits for keyboard-interactive answers
+	prompts                 // the server waits for keyboard-interactive responses
 	partial                 // the attempt has succeeded, and the server demands another one
 	admitted                // the login is complete
 )
@@ -41,7 +41,7 @@ type reply struct {
 	err     error      // if the outcome is lost
 }
 
-// prompt is a request for keyboard-interactive answers (RFC 4256, 3.2).
+// prompt is a request for keyboard-interactive responses (RFC 4256, 3.2).
 type prompt struct {
 	name, instruction string
 	questions         []string
@@ -53,12 +53,12 @@ func (r reply) agreesWith(other reply) bool {
 	return r.outcome == other.outcome && slices.Equal(r.prompt.questions, other.prompt.questions)
 }
 
-// step is a new attempt, or the answers to a prompt.
+// step is a new attempt, or the responses to a prompt.
 type step struct {
-	method   func(*leg) ssh.AuthMethod // of a new attempt
-	answers  []string
-	abandons bool // the prompt gets no answers
-	isSecret bool // a server may delay its refusal
+	method    func(*leg) ssh.AuthMethod // of a new attempt
+	responses []string
+	abandons  bool // the prompt gets no responses
+	isSecret  bool // a server may delay its refusal
 }
 
 // query returns the step that asks a server about a key without a signature (RFC 4252, 7).
@@ -172,13 +172,13 @@ func (l *leg) nextAttempt(state *ssh.ClientAuthContext) (ssh.AuthMethod, error) 
 	return s.method(l), nil
 }
 
-// relayPrompt is an ssh.KeyboardInteractiveChallenge that gets its answers from the client.
+// relayPrompt is an ssh.KeyboardInteractiveChallenge that gets its responses from the client.
 func (l *leg) relayPrompt(name, instruction string, questions []string, echoes []bool) ([]string, error) {
 	s, err := l.replyAndWait(reply{outcome: prompts, prompt: prompt{name, instruction, questions, echoes}})
 	if s.abandons {
 		return nil, errRefused
 	}
-	return s.answers, err
+	return s.responses, err
 }
 
 func (l *leg) replyAndWait(r reply) (step, error) {

@@ -1,7 +1,7 @@
 // Package login lets the servers decide whether an SSH client may log in.
 //
 // Each attempt of the client goes to all its legs. The primary's reply counts, and a backup that disagrees is dropped.
-// Passwords and keyboard-interactive answers are passed on. A signature cannot be passed on, so the gateway asks the
+// Passwords and keyboard-interactive responses are passed on. A signature cannot be passed on, so the gateway asks the
 // servers about the client's key, checks the signature itself, and logs in with a certificate that names this key.
 package login
 
@@ -185,21 +185,21 @@ func (l *login) tryPassword(meta ssh.ConnMetadata, password []byte) (*ssh.Permis
 	})
 }
 
-// tryInteractive shows each prompt of the primary to the client. The answers go to the legs with the same questions.
+// tryInteractive shows each prompt of the primary to the client. The responses go to the legs with the same questions.
 func (l *login) tryInteractive(meta ssh.ConnMetadata, ask ssh.KeyboardInteractiveChallenge) (*ssh.Permissions, error) {
 	return nil, l.try(meta, methodInteractive, func() outcome {
 		result := l.exchange(step{method: func(leg *leg) ssh.AuthMethod { return ssh.KeyboardInteractive(leg.relayPrompt) }})
 		for round := 0; result == prompts; round++ {
 			p := l.legs.reply().prompt
 			l.pause()
-			answers, err := ask(p.name, p.instruction, p.questions, p.echoes)
+			responses, err := ask(p.name, p.instruction, p.questions, p.echoes)
 			mayAnswer := round > 0 || l.guesses.take(l.ctx, l.origin)
 			l.resume()
 			if !mayAnswer || len(l.legs.list) == 0 { // the client has gone, or the pause has cost its legs
 				l.legs.dropAll()
 				return refused
 			}
-			result = l.exchange(step{answers: answers, abandons: err != nil || round == maxPrompts, isSecret: true})
+			result = l.exchange(step{responses: responses, abandons: err != nil || round == maxPrompts, isSecret: true})
 			l.settleGuess(result)
 		}
 		return result

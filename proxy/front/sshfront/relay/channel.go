@@ -393,7 +393,7 @@ func (ch *channel) handleServerRequest(i int, r *ssh.Request) {
 }
 
 // settle finds out how a server has ended the channel, after the end of one of its streams. The library reports the loss of a
-// connection as the end of each channel, and sshd may send the exit status before the last output. So only an answer to a later
+// connection as the end of each channel, and sshd may send the exit status before the last output. So only a reply to a later
 // keep-alive shows that the output is complete.
 func (ch *channel) settle(i int) {
 	l, s, end := ch.conn.legs[i], &ch.sides[i], tee.Lost

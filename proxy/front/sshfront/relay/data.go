@@ -150,7 +150,7 @@ func (ch *channel) awaitVerdict(i int, stream tee.Stream, piece tee.Piece) []byt
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := time.Now()
-	c.legs[i].missed = 0 // the answer to a probe may wait behind much output
+	c.legs[i].missed = 0 // the reply to a probe may wait behind much output
 	ch.tee.Offer(now, i, stream, piece)
 	ch.advance()
 	c.watchSoon(now)

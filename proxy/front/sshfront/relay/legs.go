@@ -20,7 +20,7 @@ type leg struct {
 	up           bool
 	state        conn.ServerState
 	listensAlone bool // it has a forwarded port that the other leg lacks
-	probing      bool // a probe has no answer yet
+	probing      bool // a probe has no reply yet
 	missed       int  // probes that the other leg has answered since then
 }
 
@@ -50,7 +50,7 @@ func (l *leg) aversion() tee.Aversion {
 	return tee.Wanted
 }
 
-// answers reports whether the server answers a keep-alive. It waits for the answer, or for the end of the connection.
+// answers reports whether the server answers a keep-alive. It waits for the reply, or for the end of the connection.
 func (l *leg) answers() bool {
 	_, _, err := l.Conn.SendRequest(keepAlive, true, nil)
 	return err == nil
@@ -180,15 +180,15 @@ func (c *connection) probe() {
 	for _, l := range c.legs {
 		if !l.probing {
 			l.probing = true
-			c.spawn(func() { c.awaitAnswer(l) })
+			c.spawn(func() { c.awaitReply(l) })
 		}
 	}
 	c.reconsider()
 	c.watchSoon(time.Now())
 }
 
-// awaitAnswer probes a leg.
-func (c *connection) awaitAnswer(l *leg) {
+// awaitReply probes a leg.
+func (c *connection) awaitReply(l *leg) {
 	if !l.answers() {
 		return
 	}

@@ -199,9 +199,9 @@ func TestOnlyPrimaryOpensChannels(t *testing.T) {
 	server, clients := b.open(b.servers[0], "auth-agent@openssh.com", nil, b.client)
 	server.send("question")
 	clients[0].expect("question")
-	clients[0].send("answer")
+	clients[0].send("response")
 	b.Must(clients[0].Close())
-	if got, _ := io.ReadAll(server); string(got) != "answer" {
+	if got, _ := io.ReadAll(server); string(got) != "response" {
 		t.Errorf("got %q", got)
 	}
 }

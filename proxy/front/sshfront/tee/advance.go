@@ -86,8 +86,8 @@ func (t *Tee) checkPrimary() {
 func (t *Tee) primaryHangs() bool {
 	primary, backup := t.roles()
 	next := &backup.outputs[Stdout]
-	isAnswer := !t.unanswered.IsZero() && !next.heldAt.Before(t.unanswered)
-	backupIsAhead := next.holds() && backup.end != Failed && (isAnswer || !t.terminal)
+	isResponse := !t.unanswered.IsZero() && !next.heldAt.Before(t.unanswered)
+	backupIsAhead := next.holds() && backup.end != Failed && (isResponse || !t.terminal)
 	primaryIsBusy := t.isWriting() || primary.holdsOutput() || primary.eof
 	return t.track(&t.aheadSince, backupIsAhead && !primaryIsBusy) && t.elapsed(t.aheadSince, t.lagLimit)
 }

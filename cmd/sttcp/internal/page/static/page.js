@@ -1,8 +1,8 @@
 // Polls status.json and shows it. The gateway makes all prognoses; this script only withdraws them when it loses contact.
 // Data reach the document as text nodes and attribute values, never as markup.
 
-const pollEvery = 300; // ms between an answer and the next request
-const patience = 3000; // ms without an answer after which the page stops promising
+const pollEvery = 300; // ms between a response and the next request
+const patience = 3000; // ms without a response after which the page stops promising
 const graphSpan = 60_000; // ms that a graph shows
 const sampleEvery = 1000; // ms between two points of a graph
 
@@ -254,7 +254,7 @@ function showAll(status, hasContact) {
 // withdrawn returns an old status without its promises.
 function withdrawn(status) {
   const unknown = { survives: "unknown" };
-  const detail = `Its last answer came at ${clock(answeredAt)}, and all below is that old. If another gateway has taken over, open its page.`;
+  const detail = `Its last response came at ${clock(answeredAt)}, and all below is that old. If another gateway has taken over, open its page.`;
   return {
     ...status,
     summary: { tone: "bad", title: `This page has lost contact with ${status.node}`, detail },

@@ -13,13 +13,13 @@ import (
 	"sttcp/configs"
 )
 
-// maxAnswer is the maximum number of bytes of an answer that a check reads.
-const maxAnswer = 16 << 10
+// maxResponse is the maximum number of bytes of a response that a check reads.
+const maxResponse = 16 << 10
 
-// errWrongAnswer is wrapped by the error of a check that the server's program has answered, but not as expected.
-var errWrongAnswer = errors.New("wrong answer")
+// errWrongResponse is wrapped by the error of a check that the server's program has answered, but not as expected.
+var errWrongResponse = errors.New("wrong response")
 
-// converse sends the configured request, and reads the answer. It returns the text that the groups of Expect have matched.
+// converse sends the configured request, and reads the response. It returns the text that the groups of Expect have matched.
 func converse(conn io.ReadWriter, cfg Config) (captured string, err error) {
 	request, read := cfg.Send, readExpected
 	if cfg.HTTP != nil {
@@ -29,27 +29,27 @@ func converse(conn io.ReadWriter, cfg Config) (captured string, err error) {
 	if _, err := io.WriteString(conn, request); err != nil {
 		return "", fmt.Errorf("send: %w", err)
 	}
-	answer := &io.LimitedReader{R: conn, N: maxAnswer}
-	captured, err = read(answer, cfg)
-	if hasAnswered := answer.N < maxAnswer; err != nil && hasAnswered {
-		return "", fmt.Errorf("%w: %w", errWrongAnswer, err)
+	response := &io.LimitedReader{R: conn, N: maxResponse}
+	captured, err = read(response, cfg)
+	if hasAnswered := response.N < maxResponse; err != nil && hasAnswered {
+		return "", fmt.Errorf("%w: %w", errWrongResponse, err)
 	}
 	return captured, err
 }
 
-// readExpected reads until the answer matches cfg.Expect. It reads nothing without one.
-func readExpected(answer io.Reader, cfg Config) (captured string, err error) {
+// readExpected reads until the response matches cfg.Expect. It reads nothing without one.
+func readExpected(response io.Reader, cfg Config) (captured string, err error) {
 	if cfg.Expect == nil {
 		return "", nil
 	}
-	got := make([]byte, 0, maxAnswer)
-	for len(got) < maxAnswer {
-		n, err := answer.Read(got[len(got):maxAnswer])
+	got := make([]byte, 0, maxResponse)
+	for len(got) < maxResponse {
+		n, err := response.Read(got[len(got):maxResponse])
 		got = got[:len(got)+n]
 		if captured, matches := match(cfg.Expect, got); matches {
 			return captured, nil
 		}
-		if err != nil && len(got) < maxAnswer {
+		if err != nil && len(got) < maxResponse {
 			return "", fmt.Errorf("expect: no match in %d bytes (%.64q): %w", len(got), got, err)
 		}
 	}
@@ -57,9 +57,9 @@ func readExpected(answer io.Reader, cfg Config) (captured string, err error) {
 }
 
 // match matches bytes as characters of ISO 8859-1. Package regexp reads UTF-8, in which \x80 would be two bytes.
-func match(expect *regexp.Regexp, answer []byte) (captured string, matches bool) {
-	text := make([]byte, 0, len(answer))
-	for _, b := range answer {
+func match(expect *regexp.Regexp, response []byte) (captured string, matches bool) {
+	text := make([]byte, 0, len(response))
+	for _, b := range response {
 		text = utf8.AppendRune(text, rune(b))
 	}
 	groups := expect.FindStringSubmatch(string(text))
@@ -78,8 +78,8 @@ func httpRequest(c *configs.HTTPCheck) string {
 }
 
 // readResponse checks the status of an HTTP response, and then its body as readExpected does. It skips interim responses.
-func readResponse(answer io.Reader, cfg Config) (captured string, err error) {
-	buffered := bufio.NewReader(answer)
+func readResponse(from io.Reader, cfg Config) (captured string, err error) {
+	buffered := bufio.NewReader(from)
 	for {
 		// The body is not closed, because that would read the rest of it. The caller closes the connection.
 		response, err := http.ReadResponse(buffered, &http.Request{Method: cfg.HTTP.Method})
@@ -94,7 +94,7 @@ func readResponse(answer io.Reader, cfg Config) (captured string, err error) {
 	}
 }
 
-// shortError limits the text of an error that may contain a whole answer. The text goes into the log and the decisions. It is
+// shortError limits the text of an error that may contain a whole response. The text goes into the log and the decisions. It is
 // quoted, so that the status page leaves it out.
 type shortError struct{ error }
 

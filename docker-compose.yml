@@ -4,7 +4,7 @@
 #   docker compose up --build -d
 #   docker compose logs -f client visitor &
 #
-# Open the status page of g1, http://127.0.0.1:9781, or that of g2 at port 9782. Then do a patch day.
+# Open the status page of g1, http://127.0.0.1:9781, or that of g2 at port 9782. Then do a rolling restart.
 # The visitor's port stays the same, so its connection outlives both servers:
 #
 #   for server in s1 s2; do

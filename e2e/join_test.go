@@ -33,8 +33,8 @@ func rounds() int {
 // usualPause is the time between a response and the next request.
 const usualPause = 20 * time.Millisecond
 
-// TestPatchDay kills both servers in turn, and brings each one back. One connection of each protocol must outlive them.
-func TestPatchDay(t *testing.T) {
+// TestRollingRestart kills both servers in turn, and brings each one back. One connection of each protocol must outlive them.
+func TestRollingRestart(t *testing.T) {
 	parallelUnlessFull(t)
 	for _, app := range []struct {
 		name   string
@@ -156,7 +156,7 @@ var joinSettings = []string{
 	"lossy no-sack",
 }
 
-// TestJoin lets one HTTP connection outlive both servers, with other networks, clients and faults than TestPatchDay.
+// TestJoin lets one HTTP connection outlive both servers, with other networks, clients and faults than TestRollingRestart.
 func TestJoin(t *testing.T) {
 	t.Parallel()
 	list := settings(joinSettings)

@@ -23,8 +23,8 @@ import (
 
 const postgresPort = 5432
 
-// TestPostgresPatchDay keeps one connection with two legs while both servers are restarted in turn.
-func TestPostgresPatchDay(t *testing.T) {
+// TestPostgresRollingRestart keeps one connection with two legs while both servers are restarted in turn.
+func TestPostgresRollingRestart(t *testing.T) {
 	parallelUnlessFull(t)
 	rounds := 1
 	if labtest.Full() {

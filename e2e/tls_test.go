@@ -37,9 +37,9 @@ func (w *world) dialTLS(site rig.Site, to netip.Addr, port int) *rig.Conn {
 // plainServers are the servers of a service whose port 443 leads to plaintext.
 var plainServers = []string{"s1:80", "s2:80"}
 
-// TestTLSPatchDay kills both servers in turn, and brings each one back. Two HTTPS connections must outlive them: the servers
+// TestTLSRollingRestart kills both servers in turn, and brings each one back. Two HTTPS connections must outlive them: the servers
 // get one in plaintext, and the other one encrypted. A reload renews the certificate in between.
-func TestTLSPatchDay(t *testing.T) {
+func TestTLSRollingRestart(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, lab.Options{})
 	site, inner := w.newSite("site"), w.newSite("inner")

@@ -306,8 +306,8 @@ func TestReadyKeepsConnections(t *testing.T) {
 	}
 }
 
-// TestPatchDay services both servers of a stateless service in turn.
-func TestPatchDay(t *testing.T) {
+// TestRollingRestart services both servers of a stateless service in turn.
+func TestRollingRestart(t *testing.T) {
 	l, g, s1, _ := newLineLab(t, "serves", "serves")
 	kept := l.logIn(t, "login", "login")
 	if r := g.must(t, servers.DrainServer, "s1"); !strings.Contains(r.Summary, "it is safe") {

@@ -1,5 +1,5 @@
 #!/bin/bash
-# Runs the commands that docker-compose.yml suggests: a patch day, and kills of servers and gateways. It checks the status
+# Runs the commands that docker-compose.yml suggests: a rolling restart, and kills of servers and gateways. It checks the status
 # pages, that the client gets every byte, and that the visitor keeps its connection. `make demo-docker` runs this script in new
 # mount, network and process namespaces. The script starts a Docker engine there, which ends with them and leaves no files.
 set -euo pipefail
@@ -67,14 +67,14 @@ check_pages() {
 	done
 }
 
-patch_day() {
+rolling_restart() {
 	local server
 	for server in s1 s2; do
 		docker-compose exec -T g1 /sttcp server drain $server --timeout 1m
 		docker-compose restart $server
 		docker-compose exec -T g1 /sttcp server ready $server
 	done
-	clients_continue "after the patch day"
+	clients_continue "after the rolling restart"
 }
 
 kill_each() {
@@ -102,6 +102,6 @@ make_images
 docker-compose up -d
 wait_for "protection" protected g1
 check_pages
-patch_day
+rolling_restart
 kill_each
 check_clients

@@ -18,7 +18,7 @@ import (
 const (
 	// stepPatience limits one step of a client. It only ends one that hangs.
 	stepPatience = 90 * time.Second
-	// pause lies between the steps of a client that works during a patch day. It only saves processor time.
+	// pause lies between the steps of a client that works during a rolling restart. It only saves processor time.
 	pause = 50 * time.Millisecond
 )
 

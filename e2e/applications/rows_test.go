@@ -52,7 +52,7 @@ type row struct {
 	prepare func(*trial)
 	// start starts the server's program on a host, and returns when it listens. s1 starts before s2.
 	start func(*trial, *lab.Host)
-	// service takes a server out, restarts it and brings it back, as the documents describe a patch day.
+	// service takes a server out, restarts it and brings it back, as the documents describe a rolling restart.
 	// The default is serviceStateless.
 	service func(t *trial, server, other *lab.Host)
 	// afterKill is what an operator or a cluster manager does when a server has died, such as a promotion. It may be nil.

@@ -450,7 +450,7 @@ func (c *Comparison) printNextSteps() {
 			how += ". That also means one leg, unless you add " + setTwoLegs
 		}
 	}
-	p.prose("      ", "For a patch day, an open connection must be able to get a new leg. For that, %s.", how)
+	p.prose("      ", "For a rolling restart, an open connection must be able to get a new leg. For that, %s.", how)
 }
 
 // losesLegWith reports whether the service would have one leg if it named a protocol, but not its legs.

@@ -1,4 +1,4 @@
-# HTTPS and SSH whose connections survive their server. The gateway ends the encryption, so these connections end
+# HTTPS and SSH whose connections survive their server. The gateway terminates the encryption, so these connections end
 # with the gateway's machine. Read docs/FRONT.md first.
 node:
   name: g1

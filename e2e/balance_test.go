@@ -71,7 +71,7 @@ func TestBalanceKeys(t *testing.T) {
 		service(unused, "", "weight: 0", ""),
 		service(fullServers, "legs: 1", "maxconn: 1", "maxconn: 2"),
 		service(fullService, "maxconn: 3", "", ""),
-		service(fullClient, "maxconn_per_client: 3\n"+site.Front(), "", ""),
+		service(fullClient, "maxconn_per_client: 3\n"+site.Termination(), "", ""),
 		{
 			Name: "ssh", Ports: "22", ServerKeys: map[string]string{"s1": "maxconn: 1"},
 			Extra: fmt.Sprintf("legs: 1\nssh: {host_keys: [%s], login_key: %s}", keys.Host.File, keys.Login.File),

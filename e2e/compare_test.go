@@ -76,8 +76,8 @@ func TestCaptureShowsBothResponses(t *testing.T) {
 		{Name: "header", Ports: "91", Extra: opaque + "proxy_protocol: v1"},
 		{Name: "source", Ports: "92", Extra: opaque + "source: client"},
 		{Name: "stateful", Ports: "93", Extra: opaque + "stateful: true"},
-		{Name: "tls", Ports: "443", Servers: plainServers, Extra: opaque + site.Front()},
-		{Name: "again", Ports: "444", Servers: []string{"s1:443", "s2:443"}, Extra: opaque + site.FrontTo(site)},
+		{Name: "tls", Ports: "443", Servers: plainServers, Extra: opaque + site.Termination()},
+		{Name: "again", Ports: "444", Servers: []string{"s1:443", "s2:443"}, Extra: opaque + site.TerminationTo(site)},
 	}
 	w.start(rig.Config{Services: services})
 	for _, s := range services {

@@ -59,17 +59,17 @@ var primaryFaults = []struct {
 
 // fileProtocols get a file.
 var fileProtocols = []struct {
-	name       string
-	port       uint16
-	get        func(*rig.Conn, *transfer) ([]byte, error)
-	serverPort int
-	front      func(rig.Site) string // returns the key tls; nil: the client does not encrypt
+	name        string
+	port        uint16
+	get         func(*rig.Conn, *transfer) ([]byte, error)
+	serverPort  int
+	termination func(rig.Site) string // returns the key tls; nil: the client does not encrypt
 }{
 	{"http", 80, getWithLength, 80, nil},
 	{"raw", 9000, getUntilFIN, 9000, nil},
-	{"https", 443, getWithLength, 80, rig.Site.Front},
-	{"raw-tls", 9443, getUntilFIN, 9000, rig.Site.Front},
-	{"https-to-servers", 444, getWithLength, 443, func(s rig.Site) string { return s.FrontTo(s) }},
+	{"https", 443, getWithLength, 80, rig.Site.Termination},
+	{"raw-tls", 9443, getUntilFIN, 9000, rig.Site.Termination},
+	{"https-to-servers", 444, getWithLength, 443, func(s rig.Site) string { return s.TerminationTo(s) }},
 }
 
 // TestDownloads makes the primary fail during many downloads, each at another point. A client must get exactly one
@@ -166,8 +166,8 @@ func (t trial) run(test *testing.T, list []*transfer, fault func(*lab.Host) (fun
 	for _, p := range fileProtocols {
 		s := rig.Service{Name: p.name, Ports: fmt.Sprint(p.port), Extra: keys,
 			Servers: []string{fmt.Sprint("s1:", p.serverPort), fmt.Sprint("s2:", p.serverPort)}}
-		if p.front != nil {
-			s.Extra += "\n" + p.front(site)
+		if p.termination != nil {
+			s.Extra += "\n" + p.termination(site)
 		}
 		config.Services = append(config.Services, s)
 	}
@@ -243,7 +243,7 @@ func (d *transfer) download(w *world, site rig.Site) {
 		return
 	}
 	defer func() { _ = c.Close() }()
-	if d.err = c.SetDeadline(time.Now().Add(patience / 3)); d.err == nil && protocol.front != nil {
+	if d.err = c.SetDeadline(time.Now().Add(patience / 3)); d.err == nil && protocol.termination != nil {
 		d.err = c.Encrypt(site)
 	}
 	if d.err == nil {

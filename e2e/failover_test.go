@@ -50,7 +50,7 @@ func TestOrderedFailover(t *testing.T) {
 	w.serve((&webDialog{directives: inner.Nginx()}).serve)
 	w.start(rig.Config{Services: []rig.Service{
 		{Name: "web", Ports: "80", Extra: webKeys},
-		{Name: "tls", Ports: "443", Extra: webKeys + "\n" + site.FrontTo(inner)},
+		{Name: "tls", Ports: "443", Extra: webKeys + "\n" + site.TerminationTo(inner)},
 	}})
 	w.failOverAndBack("web", w.dial(lab.VIP4, 80))
 	w.failOverAndBack("tls", w.dialTLS(site, lab.VIP4, 443))

@@ -53,7 +53,7 @@ func TestDeadApplicationBehindProxy(t *testing.T) {
 	})
 	w.start(rig.Config{Services: []rig.Service{
 		{Name: "plain", Ports: "80", Extra: "protocol: http"},
-		{Name: "encrypted", Ports: "443", Extra: "protocol: http\n" + site.FrontTo(site)},
+		{Name: "encrypted", Ports: "443", Extra: "protocol: http\n" + site.TerminationTo(site)},
 	}})
 	w.waitStates("s1 up, s2 up, s1 up, s2 up")
 	dead := w.Lab.Host("s1").File("dead")

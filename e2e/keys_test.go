@@ -19,7 +19,7 @@ import (
 	"sttcp/proxy/status"
 )
 
-// These tests show what an operator gets to know about the keys and the connections of a front.
+// These tests show what an operator gets to know about the keys and the connections of a service with termination.
 
 // command runs a command of the gateway's program, which must succeed or fail. It returns the output.
 func (w *world) command(command string, succeeds bool) string {
@@ -39,13 +39,13 @@ func (w *world) wantOutput(out string, parts ...string) {
 	}
 }
 
-// encryptedEcho returns a service that ends TLS for the test server.
+// encryptedEcho returns a service that terminates TLS for the test server.
 func encryptedEcho(site rig.Site) []rig.Service {
-	return []rig.Service{{Name: "echo", Ports: fmt.Sprint(echoPort), Extra: site.Front()}}
+	return []rig.Service{{Name: "echo", Ports: fmt.Sprint(echoPort), Extra: site.Termination()}}
 }
 
-// TestSwitchoverEndsFronts checks that a switchover needs --yes while a TLS connection is open, and then resets it.
-func TestSwitchoverEndsFronts(t *testing.T) {
+// TestSwitchoverEndsTerminatedConnections checks that a switchover needs --yes while a TLS connection is open, and then resets it.
+func TestSwitchoverEndsTerminatedConnections(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, lab.Options{}, "g2")
 	w.serve(testServer(echoPort))
@@ -118,8 +118,8 @@ func TestSSHDConfig(t *testing.T) {
 	}
 	serve("s1", *keys, "")
 	serve("s2", *strangers, "")
-	front := fmt.Sprintf("ssh: {host_keys: [%s], login_key: %s}", keys.Host.File, strangers.Login.File)
-	w.start(rig.Config{Services: []rig.Service{{Name: "files", Ports: "22", Extra: front}}})
+	termination := fmt.Sprintf("ssh: {host_keys: [%s], login_key: %s}", keys.Host.File, strangers.Login.File)
+	w.start(rig.Config{Services: []rig.Service{{Name: "files", Ports: "22", Extra: termination}}})
 	report := w.command("doctor", false)
 	w.wantOutput(report, "warn server s1", "login key", "from 10.9.0.100", "sttcp sshd-config files")
 	w.wantOutput(report, "FAIL server s2", "ssh.known_hosts")

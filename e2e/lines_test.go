@@ -133,8 +133,8 @@ func (t lineTrial) newWorld(test *testing.T, list []*transfer) (*world, rig.Site
 	for _, i := range lineProtocols {
 		p := fileProtocols[i]
 		s := rig.Service{Name: p.name, Ports: fmt.Sprint(p.port), Servers: plainServers, Extra: keys}
-		if p.front != nil {
-			s.Extra += "\n" + p.front(site)
+		if p.termination != nil {
+			s.Extra += "\n" + p.termination(site)
 		}
 		if t.legs == 1 { // so that all downloads meet the fault
 			s.ServerKeys = map[string]string{"s2": "backup: true"}

@@ -104,7 +104,7 @@ func (w *world) startPageCluster() (standby, witness *rig.Gateway) {
 	w.serveIndex("s2")
 	config := rig.Config{Voters: []string{"g1", "g2", "w1"}, Timing: "{heartbeat: 1s, lease: 10s}", Services: []rig.Service{
 		{Name: "web", Ports: "80", Extra: "protocol: http\nlegs: 2"},
-		{Name: "shop", Ports: "443", Servers: []string{"s1:80", "s2:80"}, Extra: "protocol: http\nlegs: 2\n" + site.Front()},
+		{Name: "shop", Ports: "443", Servers: []string{"s1:80", "s2:80"}, Extra: "protocol: http\nlegs: 2\n" + site.Termination()},
 		{Name: "api", Ports: "8080", Servers: []string{"s1:80", "s2:80"}, Extra: "protocol: http"},
 	}}
 	w.start(config)

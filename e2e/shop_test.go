@@ -105,7 +105,7 @@ func newShop(t *testing.T, isEncrypted bool) *shop {
 	bind := fmt.Sprint("bind :", shopPort)
 	if isEncrypted {
 		s.site = new(s.newSite("shop"))
-		keys += "\n" + s.site.Front()
+		keys += "\n" + s.site.Termination()
 		bind = s.site.HAProxyBind(shopPort)
 	}
 	s.start(rig.Config{Services: []rig.Service{{Name: "shop", Ports: fmt.Sprint(shopPort), Servers: plainServers, Extra: keys}}})

@@ -33,7 +33,7 @@ const (
 	copySize   = 1 << 20 // of a file that sftp copies
 )
 
-// sshWorld is a world with OpenSSH on both servers, and a gateway with a front for it.
+// sshWorld is a world with OpenSSH on both servers, and a gateway that terminates SSH for it.
 type sshWorld struct {
 	*world
 	keys *rig.SSHKeys
@@ -48,8 +48,8 @@ func newSSHWorld(t *testing.T) *sshWorld {
 		_, err := rig.StartSSHD(w.Ctx, w.Lab.Host(name), w.keys, "")
 		w.Must(err)
 	}
-	front := fmt.Sprintf("ssh: {host_keys: [%s], login_key: %s}", w.keys.Host.File, w.keys.Login.File)
-	w.start(rig.Config{Services: []rig.Service{{Name: "ssh", Ports: "22", Extra: front}}})
+	termination := fmt.Sprintf("ssh: {host_keys: [%s], login_key: %s}", w.keys.Host.File, w.keys.Login.File)
+	w.start(rig.Config{Services: []rig.Service{{Name: "ssh", Ports: "22", Extra: termination}}})
 	return w
 }
 
@@ -323,7 +323,7 @@ func (w *sshWorld) openTerminal(address netip.Addr) (keystroke func() time.Durat
 	}
 }
 
-// TestSSHCosts measures what a front adds to a keystroke, and the memory of an idle session. It only prints them;
+// TestSSHCosts measures what termination adds to a keystroke, and the memory of an idle session. It only prints them;
 // docs/PERFORMANCE.md has the results.
 func TestSSHCosts(t *testing.T) {
 	if !labtest.Full() {
@@ -331,10 +331,10 @@ func TestSSHCosts(t *testing.T) {
 	}
 	const keystrokes, sessions = 500, 300
 	w := newSSHWorld(t)
-	direct, fronted := w.openTerminal(w.Lab.Host("s1").Addr4()), w.openTerminal(lab.VIP4)
+	direct, terminated := w.openTerminal(w.Lab.Host("s1").Addr4()), w.openTerminal(lab.VIP4)
 	var times [2][]time.Duration
 	for range keystrokes {
-		for i, keystroke := range []func() time.Duration{direct, fronted} {
+		for i, keystroke := range []func() time.Duration{direct, terminated} {
 			time.Sleep(5 * time.Millisecond) // as in typing, all programs sleep between two keys
 			times[i] = append(times[i], keystroke())
 		}

@@ -46,8 +46,8 @@ func TestTLSRollingRestart(t *testing.T) {
 	web := &webDialog{directives: inner.Nginx()}
 	w.serve(web.serve)
 	w.start(rig.Config{Services: []rig.Service{
-		{Name: "plain", Ports: "443", Servers: plainServers, Extra: webKeys + "\n" + site.Front()},
-		{Name: "again", Ports: "444", Servers: []string{"s1:443", "s2:443"}, Extra: webKeys + "\n" + site.FrontTo(inner)},
+		{Name: "plain", Ports: "443", Servers: plainServers, Extra: webKeys + "\n" + site.Termination()},
+		{Name: "again", Ports: "444", Servers: []string{"s1:443", "s2:443"}, Extra: webKeys + "\n" + site.TerminationTo(inner)},
 	}})
 	var talks []*talk
 	for _, port := range []int{443, 444} {
@@ -91,8 +91,8 @@ func TestTLSNewClientsMeetACrash(t *testing.T) {
 	site := w.newSite("site")
 	w.serve((&webDialog{directives: site.Nginx(), isNameless: true}).serve)
 	w.start(rig.Config{Services: []rig.Service{
-		{Name: "plain", Ports: "443", Servers: plainServers, Extra: site.Front()},
-		{Name: "again", Ports: "444", Servers: []string{"s1:443", "s2:443"}, Extra: site.FrontTo(site)},
+		{Name: "plain", Ports: "443", Servers: plainServers, Extra: site.Termination()},
+		{Name: "again", Ports: "444", Servers: []string{"s1:443", "s2:443"}, Extra: site.TerminationTo(site)},
 	}})
 	w.forAll(clients, func(i int) error {
 		if i == clients/2 {
@@ -122,10 +122,10 @@ func TestTLSServersSeeTheClient(t *testing.T) {
 		serverPort int
 		keys       string
 	}{
-		{80, "source: client\n" + site.Front()},
-		{443, "source: client\n" + site.FrontTo(site)},
-		{proxiedPort, "proxy_protocol: v1\n" + site.Front()},
-		{encryptedProxiedPort, "proxy_protocol: v2\n" + site.FrontTo(site)},
+		{80, "source: client\n" + site.Termination()},
+		{443, "source: client\n" + site.TerminationTo(site)},
+		{proxiedPort, "proxy_protocol: v1\n" + site.Termination()},
+		{encryptedProxiedPort, "proxy_protocol: v2\n" + site.TerminationTo(site)},
 	}
 	const firstPort = 8440
 	var config rig.Config
@@ -160,8 +160,8 @@ func TestTLSFalseServer(t *testing.T) {
 	w.serveOn("s1", (&webDialog{directives: w.newSite("false").Nginx()}).serve)
 	w.serveOn("s2", (&webDialog{directives: site.Nginx()}).serve)
 	w.Must(w.Launch(rig.Config{Services: []rig.Service{
-		{Name: "checked", Ports: "443", Extra: site.FrontTo(site)},
-		{Name: "unchecked", Ports: "444", Servers: []string{"s1:443", "s2:443"}, Extra: "health: {port: 80}\n" + site.FrontTo(site)},
+		{Name: "checked", Ports: "443", Extra: site.TerminationTo(site)},
+		{Name: "unchecked", Ports: "444", Servers: []string{"s1:443", "s2:443"}, Extra: "health: {port: 80}\n" + site.TerminationTo(site)},
 	}}))
 	w.waitStates("s1 down, s2 up, s1 up, s2 up")
 	w.Until("the reason in the log", func() error { return w.logged("server state changed", "TLS handshake", "certificate") })
@@ -185,11 +185,11 @@ func TestTLSStateful(t *testing.T) {
 			w.serve(func(ctx context.Context, h *lab.Host) (*lab.Process, error) {
 				return rig.StartRedisWith(ctx, h, site.Redis(tlsPort)...)
 			})
-			front := site.Front()
+			termination := site.Termination()
 			if serverPort == tlsPort {
-				front = site.FrontTo(site)
+				termination = site.TerminationTo(site)
 			}
-			w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: fmt.Sprint(serverPort), Extra: "protocol: redis\n" + stateful + "\n" + front}}})
+			w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: fmt.Sprint(serverPort), Extra: "protocol: redis\n" + stateful + "\n" + termination}}})
 			writer := &pipeline{name: "a"}
 			talk := begin(w.dialTLS(site, lab.VIP4, serverPort), writer.talk)
 			w.Must(talk.reach(w.Ctx, 10))
@@ -218,11 +218,11 @@ func TestTLSIdleMemory(t *testing.T) {
 			site := w.newSite("site")
 			w.Must(errors.Join(os.Mkdir(w.Lab.Dir+"/site", 0o755), os.WriteFile(w.Lab.Dir+"/site/file", make([]byte, size), 0o644)))
 			w.serve((&webDialog{directives: site.Nginx()}).serve)
-			front := site.Front()
+			termination := site.Termination()
 			if port == 443 {
-				front = site.FrontTo(site)
+				termination = site.TerminationTo(site)
 			}
-			w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: fmt.Sprint(port), Extra: webKeys + "\n" + front}}})
+			w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: fmt.Sprint(port), Extra: webKeys + "\n" + termination}}})
 			before := w.workerMemory()
 			for range count {
 				c := w.dialTLS(site, lab.VIP4, port)

@@ -154,7 +154,7 @@ func (w *workerWorld) waitProtected(n int) {
 	w.Helper()
 	w.Must(w.Gateway.Until(w.Ctx, "protected connections", func(st admin.Status) error {
 		for _, s := range st.Services {
-			if s.Connections != n || s.ProtectedConnections != n || s.Front != s.Name {
+			if s.Connections != n || s.ProtectedConnections != n || s.Termination != s.Name {
 				return fmt.Errorf("%+v", s)
 			}
 		}

@@ -30,14 +30,14 @@ func TestDirectService(t *testing.T) {
 	runDir := t.TempDir()
 	first, fake := newFake(t, runDir)
 	first.finish(t)
-	withFront := strings.Replace(example, `on_divergence: unchecked`, "ssh: {host_keys: [/key]}", 1)
-	second := start(t, withFront, runDir, fake)
+	withTermination := strings.Replace(example, `on_divergence: unchecked`, "ssh: {host_keys: [/key]}", 1)
+	second := start(t, withTermination, runDir, fake)
 	second.finish(t)
 	id := second.services[1].DirectID
 
 	fake.connections = []conn.Conn{{Service: id, IsDirect: true}}
 	k := &standbyKernel{fakeKernel: fake}
-	p := start(t, withFront, runDir, k)
+	p := start(t, withTermination, runDir, k)
 	defer p.finish(t)
 	if n := p.countConnections(); n != 0 || p.services[1].DirectID != id {
 		t.Errorf("%d connections are counted; the number is %d, and was %d", n, p.services[1].DirectID, id)
@@ -45,7 +45,7 @@ func TestDirectService(t *testing.T) {
 	if err := p.VirtualIP("front").SetStandby(true); err != nil {
 		t.Fatal(err)
 	}
-	if direct := k.services[2]; direct.ID != id || direct.ParentID != p.services[1].ID || direct.Front != conn.FrontDirect {
+	if direct := k.services[2]; direct.ID != id || direct.ParentID != p.services[1].ID || direct.Termination != conn.TerminationDirect {
 		t.Errorf("the direct service is %+v", direct)
 	}
 	if slices.Sort(k.standby); !slices.Equal(k.standby, []uint16{0, 1, 2, 3}) {

@@ -31,7 +31,7 @@ type workers struct {
 func newWorkers(c *Controller, setup control.Setup) *workers {
 	w := &workers{c: c}
 	for _, s := range c.services {
-		if s.Config.HasFront() {
+		if s.Config.HasTermination() {
 			w.services = append(w.services, s)
 		}
 	}
@@ -56,7 +56,7 @@ func (w *workers) start() error {
 		return fmt.Errorf("start the worker: %w", errors.Join(err, tickets.Close()))
 	}
 	inherited := []*os.File{tickets, loads}
-	for _, listener := range w.c.interceptor.FrontListeners() {
+	for _, listener := range w.c.interceptor.WorkerListeners() {
 		fd, err := unix.FcntlInt(uintptr(listener), unix.F_DUPFD_CLOEXEC, 0)
 		if err != nil {
 			return fmt.Errorf("start the worker: copy a listener: %w", err)
@@ -80,7 +80,7 @@ func (c *Controller) AwaitWorker(ctx context.Context) {
 
 // follow passes the state of a service to the workers. It does not wait for them.
 func (w *workers) follow(s *state.Service) {
-	if !s.Config.HasFront() {
+	if !s.Config.HasTermination() {
 		return
 	}
 	w.Update(s.Name, func(to *control.Service) {
@@ -101,7 +101,7 @@ func (w *workers) follow(s *state.Service) {
 
 // setStandby tells the workers whether another gateway serves a service.
 func (w *workers) setStandby(s *catalog.Service, isStandby bool) {
-	if s.Config.HasFront() {
+	if s.Config.HasTermination() {
 		w.Update(s.Name, func(to *control.Service) { to.IsStandby = isStandby })
 	}
 }

@@ -64,7 +64,7 @@ func killServer(t *trial) {
 func killGateway(t *trial) {
 	lost := t.Gateway
 	standby := t.Standby()
-	if t.connections()[0].Front == "" { // with a front, the client's connection ends in the active gateway
+	if t.connections()[0].Termination == "" { // with TLS or SSH termination, the client's connection ends in the active gateway
 		for _, s := range t.sockets() {
 			t.Must(standby.WaitReplicated(t.Ctx, s.local, s.remote))
 		}

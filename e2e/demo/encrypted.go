@@ -15,8 +15,8 @@ import (
 	"sttcp/e2e/rig"
 )
 
-// startFronts makes the keys and starts sshd. It returns the services whose encryption the gateway ends.
-func (s *stage) startFronts() (services []rig.Service, err error) {
+// startEncrypted makes the keys and starts sshd. It returns the services whose encryption the gateway ends.
+func (s *stage) startEncrypted() (services []rig.Service, err error) {
 	if s.site, err = rig.NewSite(s.Lab, "www"); err != nil {
 		return nil, err
 	}
@@ -24,7 +24,7 @@ func (s *stage) startFronts() (services []rig.Service, err error) {
 		return nil, err
 	}
 	return []rig.Service{
-		{Name: "https", Ports: "443", Servers: []string{"s1:80", "s2:80"}, Extra: s.site.Front()},
+		{Name: "https", Ports: "443", Servers: []string{"s1:80", "s2:80"}, Extra: s.site.Termination()},
 		{Name: "ssh", Ports: "22", Extra: fmt.Sprintf("ssh: {host_keys: [%s], login_key: %s}", s.keys.Host.File, s.keys.Login.File)},
 	}, errors.Join(s.startSSHD("s1"), s.startSSHD("s2"))
 }

@@ -131,7 +131,7 @@ type stage struct {
 }
 
 func (s *stage) start() error {
-	fronts, err := s.startFronts()
+	encrypted, err := s.startEncrypted()
 	if err != nil {
 		return err
 	}
@@ -140,7 +140,7 @@ func (s *stage) start() error {
 	if err != nil {
 		return err
 	}
-	services := append(fronts,
+	services := append(encrypted,
 		rig.Service{Name: "shop", Ports: "80", Extra: "protocol: http"},
 		rig.Service{Name: "web", Ports: "8080", Servers: []string{"s1:80", "s2:80"}, Extra: "protocol: http\nlegs: 2"})
 	return s.Launch(rig.Config{Voters: []string{"g1", "g2"}, Services: services})

@@ -24,11 +24,11 @@ func NewSite(l *lab.Lab, label string) (Site, error) {
 	return s, s.Write(s.path)
 }
 
-// Front returns the key `tls` for Service.Extra, with servers that get plaintext.
-func (s Site) Front() string { return fmt.Sprintf("tls: {cert: %s.pem, key: %[1]s.key}", s.path) }
+// Termination returns the key `tls` for Service.Extra, with servers that get plaintext.
+func (s Site) Termination() string { return fmt.Sprintf("tls: {cert: %s.pem, key: %[1]s.key}", s.path) }
 
-// FrontTo returns the key `tls` for Service.Extra, with servers that must have the certificate of a site.
-func (s Site) FrontTo(servers Site) string {
+// TerminationTo returns the key `tls` for Service.Extra, with servers that must have the certificate of a site.
+func (s Site) TerminationTo(servers Site) string {
 	return fmt.Sprintf("tls: {cert: %s.pem, key: %[1]s.key, servers: {ca: %s.pem, name: web}}", s.path, servers.path)
 }
 
@@ -45,12 +45,12 @@ func (s Site) Redis(port int) []string {
 	}
 }
 
-// HAProxy returns a section for StartHAProxyWith that ends TLS on port 443, and sends the plaintext to a server's port 80.
+// HAProxy returns a section for StartHAProxyWith that terminates TLS on port 443, and sends the plaintext to a server's port 80.
 func (s Site) HAProxy(server *lab.Host) string {
 	return fmt.Sprintf("listen https\n  %s\n  server %s %v:80\n", s.HAProxyBind(443), server.Name, server.Addr4())
 }
 
-// HAProxyBind returns the line of a section of HAProxy that ends TLS on a port.
+// HAProxyBind returns the line of a section of HAProxy that terminates TLS on a port.
 func (s Site) HAProxyBind(port int) string {
 	return fmt.Sprintf("bind :%d ssl crt %s.pem", port, s.path)
 }

@@ -25,8 +25,8 @@ type Conn struct {
 	ID
 	Service     uint16
 	State       State
-	IsDirect    bool           // a connection of the worker to one server, see FrontDirect
-	Client      netip.AddrPort // the real client, also behind a front
+	IsDirect    bool           // a connection of the worker to one server, see TerminationDirect
+	Client      netip.AddrPort // the real client, also behind termination
 	Destination netip.AddrPort
 	Legs        []Leg
 	Primary     int    // index in Legs of the server whose responses the client gets

@@ -36,15 +36,15 @@ func (e *RawEntry) IsHalfOpen() bool {
 // IsClosing reports whether the client has sent a FIN, or is getting one.
 func (e *RawEntry) IsClosing() bool { return e.Conn.Client.Closed != 0 || e.Conn.Sent.Closed != 0 }
 
-// HasFront reports whether the worker is the connection's client.
-func (e *RawEntry) HasFront() bool { return e.Front != FrontNone }
+// HasTermination reports whether the worker is the connection's client.
+func (e *RawEntry) HasTermination() bool { return e.Termination != TerminationNone }
 
 // IsDirect reports whether the worker has chosen the connection's only server.
-func (e *RawEntry) IsDirect() bool { return e.Front == FrontDirect }
+func (e *RawEntry) IsDirect() bool { return e.Termination == TerminationDirect }
 
 // CallerTuple returns the addresses and ports of the real client's packets, like caller_of in table.h.
 func (e *RawEntry) CallerTuple() RawTuple {
-	if e.HasFront() {
+	if e.HasTermination() {
 		return e.Caller
 	}
 	return e.End[Client].To.Reverse()

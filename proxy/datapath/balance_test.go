@@ -397,7 +397,7 @@ func TestLoadsOfWorkers(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
 	d := l.open(t, func(s *Service) { s.Servers[0].MaxConn, s.Servers[1].MaxConn = 1, 1 })
-	w := newWorker(t, l.gateway, d, conn.FrontStandIns)
+	w := newWorker(t, l.gateway, d, conn.TerminationStandIns)
 	l.echo(t)
 	file, err := d.Loads()
 	if err != nil {

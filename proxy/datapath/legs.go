@@ -49,7 +49,7 @@ func (d *Datapath) FindLeg(source, server netip.AddrPort) (Wiring, bool) {
 	return w, hasThisLeg && len(w.Legs) == 2
 }
 
-// StandIn returns the address at which the legs to a server end if its service has FrontStandIns.
+// StandIn returns the address at which the legs to a server end if its service has TerminationStandIns.
 func StandIn(server uint16) netip.Addr { return ticket.StandIn(server) }
 
 // Relay returns the indexes of the data plane's veth pair. Its packets are not those on the wire: the daemon makes some of them.

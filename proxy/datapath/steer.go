@@ -14,11 +14,11 @@ import (
 	"sttcp/proxy/conn"
 )
 
-// Steer assigns the SYNs to all services to these listening sockets, one for each IP version. Those of services with a front
-// go to frontListeners. It ends when all daemons have closed the sockets, or when Remove is called. Call it in the
+// Steer assigns the SYNs to all services to these listening sockets, one for each IP version. Those of services with TLS or SSH termination
+// go to workerListeners. It ends when all daemons have closed the sockets, or when Remove is called. Call it in the
 // gateway's network namespace.
-func (d *Datapath) Steer(listeners, frontListeners []int) error {
-	if err := errors.Join(putListeners(d.objs.Listeners, listeners), putListeners(d.objs.FrontListeners, frontListeners)); err != nil {
+func (d *Datapath) Steer(listeners, workerListeners []int) error {
+	if err := errors.Join(putListeners(d.objs.Listeners, listeners), putListeners(d.objs.WorkerListeners, workerListeners)); err != nil {
 		return fmt.Errorf("steer SYNs: add listener: %w", err)
 	}
 	if err := d.attachSteer(); err != nil {

@@ -1,7 +1,7 @@
 // Package front contains what the worker and its protocols know of each other.
 //
-// Two servers never produce the same ciphertext. So a service with `tls` or `ssh` has a front: the worker, a process
-// without privileges, ends the encryption, and the servers' responses are compared in the clear. The packages in this
+// Two servers never produce the same ciphertext. So a service with `tls` or `ssh` needs termination: the worker, a process
+// without privileges, terminates the encryption, and the servers' responses are compared in the clear. The packages in this
 // folder are:
 //
 //	supervisor  starts and watches the workers; it runs in the daemon

@@ -185,7 +185,7 @@ func (in *Interceptor) Hold() error {
 	cmd.Args[0] = "sttcp"
 	cmd.ExtraFiles = []*os.File{socket}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // so that signals to this daemon's group do not end the holder
-	for _, listener := range slices.Concat(in.listeners, in.frontListeners) {
+	for _, listener := range slices.Concat(in.listeners, in.workerListeners) {
 		fd, err := unix.FcntlInt(uintptr(listener), unix.F_DUPFD_CLOEXEC, 0)
 		if err != nil {
 			return fmt.Errorf("start the holder of listeners: %w", err)

@@ -10,7 +10,7 @@
 // missing on an interface, `steer` also leads the other packets of connections to the socket, because the host would
 // answer them with a RST.
 //
-// The SYNs of a service with a front go the same way to other listening sockets, at which the worker accepts them.
+// The SYNs of a service with TLS or SSH termination go the same way to other listening sockets, at which the worker accepts them.
 //
 // A service can have an address that the host does not have. Then the SYNs also need policy routing, see Route.
 package intercept
@@ -29,10 +29,10 @@ import (
 
 // Interceptor contains the listening sockets and the nftables table. They belong to the network namespace in which Open was called.
 type Interceptor struct {
-	path           string // path of the Unix socket of the holder, see Hold
-	listeners      []int  // file descriptors of the listening sockets, one for each IP version
-	frontListeners []int  // the same for the sockets at which workers accept connections
-	table          table
+	path            string // path of the Unix socket of the holder, see Hold
+	listeners       []int  // file descriptors of the listening sockets, one for each IP version
+	workerListeners []int  // the same for the sockets at which workers accept connections
+	table           table
 
 	mu          sync.Mutex    // guards the fields below; also held while routing rules are written or the holder starts
 	routed      []Destination // the destinations that need policy routing
@@ -44,15 +44,15 @@ type Interceptor struct {
 func Open(path string, filter *ebpf.Program) (*Interceptor, error) {
 	in := &Interceptor{path: path}
 	in.takeOver(filter)
-	if len(in.listeners) > 0 && len(in.frontListeners) > 0 {
+	if len(in.listeners) > 0 && len(in.workerListeners) > 0 {
 		return in, nil
 	}
 	err := endHolder(path) // Hold starts one that has all sockets
 	if err == nil && len(in.listeners) == 0 {
 		in.listeners, err = listenAll(1, func(fd int) error { return prepare(fd, filter) })
 	}
-	if err == nil && len(in.frontListeners) == 0 {
-		in.frontListeners, err = listenAll(frontBacklog, prepareFront)
+	if err == nil && len(in.workerListeners) == 0 {
+		in.workerListeners, err = listenAll(workerBacklog, prepareForWorker)
 	}
 	if err != nil {
 		return nil, errors.Join(err, in.Close())
@@ -69,8 +69,8 @@ func (in *Interceptor) takeOver(filter *ebpf.Program) {
 	defer holder.Close()
 	for _, fd := range listeners {
 		switch {
-		case isFront(fd):
-			in.frontListeners = append(in.frontListeners, fd)
+		case isForWorker(fd):
+			in.workerListeners = append(in.workerListeners, fd)
 		case prepare(fd, filter) == nil:
 			in.listeners = append(in.listeners, fd)
 		default:
@@ -82,18 +82,18 @@ func (in *Interceptor) takeOver(filter *ebpf.Program) {
 // Listeners returns the file descriptors of the listening sockets.
 func (in *Interceptor) Listeners() []int { return in.listeners }
 
-// FrontListeners returns the file descriptors of the listening sockets at which workers accept connections, one for each
+// WorkerListeners returns the file descriptors of the listening sockets at which workers accept connections, one for each
 // IP version. They do not block, and they stay open until Close.
-func (in *Interceptor) FrontListeners() []int { return in.frontListeners }
+func (in *Interceptor) WorkerListeners() []int { return in.workerListeners }
 
 // Close closes the listening sockets of this daemon. The holder keeps its copies open, and the table stays.
 func (in *Interceptor) Close() error {
 	var errs []error
-	for _, fd := range slices.Concat(in.listeners, in.frontListeners) {
+	for _, fd := range slices.Concat(in.listeners, in.workerListeners) {
 		errs = append(errs, unix.Close(fd))
 	}
 	in.listeners = nil
-	in.frontListeners = nil
+	in.workerListeners = nil
 	return errors.Join(errs...)
 }
 
@@ -117,8 +117,8 @@ func Remove(path string) (removed []string, err error) {
 	return removed, err
 }
 
-// frontBacklog is the number of clients that can wait for a worker. The kernel limits it to net.core.somaxconn.
-const frontBacklog = math.MaxUint16
+// workerBacklog is the number of clients that can wait for a worker. The kernel limits it to net.core.somaxconn.
+const workerBacklog = math.MaxUint16
 
 // listenAll creates a listening socket for each IP version that the host has. It also returns them with an error.
 func listenAll(backlog int, prepare func(fd int) error) (listeners []int, err error) {
@@ -168,17 +168,17 @@ func prepare(fd int, filter *ebpf.Program) error {
 	return makeTransparent(fd)
 }
 
-// prepareFront prepares a socket of the workers. Its connections have the ports of services. Without SO_REUSEADDR, they
+// prepareForWorker prepares a socket of the workers. Its connections have the ports of services. Without SO_REUSEADDR, they
 // would keep other programs of the host, such as its own sshd, from listening at these ports.
-func prepareFront(fd int) error {
+func prepareForWorker(fd int) error {
 	if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1); err != nil {
 		return fmt.Errorf("set SO_REUSEADDR: %w", err)
 	}
 	return makeTransparent(fd)
 }
 
-// isFront reports whether prepareFront has prepared a socket.
-func isFront(fd int) bool {
+// isForWorker reports whether prepareForWorker has prepared a socket.
+func isForWorker(fd int) bool {
 	reuses, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR)
 	return err == nil && reuses != 0
 }

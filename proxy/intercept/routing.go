@@ -19,7 +19,7 @@ import (
 //
 //	172: from all iif lo goto 174                             this host's own connections, such as health checks
 //	173: from all to ADDRESS ipproto tcp dport PORT lookup 7973
-//	173: from all fwmark 0x57a60000 lookup 7973               with a front: ICMP errors for the worker
+//	173: from all fwmark 0x57a60000 lookup 7973               with TLS or SSH termination: ICMP errors for the worker
 //	174: from all nop
 //
 // The protocol number marks the rules and routes that belong to the gateway.
@@ -31,9 +31,9 @@ const (
 
 // Destination is an address and ports to which clients of a service connect.
 type Destination struct {
-	Address  netip.Addr
-	Ports    configs.PortRange
-	HasFront bool // the worker accepts its connections, so all their packets go up the host's network stack
+	Address        netip.Addr
+	Ports          configs.PortRange
+	HasTermination bool // the worker accepts its connections, so all their packets go up the host's network stack
 }
 
 // Route makes this host receive the packets to these destinations. It removes the rules for all other
@@ -81,7 +81,7 @@ func key(r netlink.Rule) string { return fmt.Sprint(r.Priority, r.Dst, r.Dport) 
 // rules returns the routing rules for the destinations of one IP version. They do not apply to packets that
 // this host itself sends.
 func rules(family int, to []Destination) (out []netlink.Rule) {
-	hasFront := false
+	hasTermination := false
 	for _, d := range to {
 		if d.Address.Is4() != (family == unix.AF_INET) {
 			continue
@@ -92,9 +92,9 @@ func rules(family int, to []Destination) (out []netlink.Rule) {
 		r.Dport = netlink.NewRulePortRange(d.Ports.First, d.Ports.Last)
 		r.Table = routingTable
 		out = append(out, r)
-		hasFront = hasFront || d.HasFront
+		hasTermination = hasTermination || d.HasTermination
 	}
-	if hasFront {
+	if hasTermination {
 		r := newRule(family, rulePriority)
 		r.Mark = datapath.ErrorMark
 		r.Table = routingTable

@@ -13,7 +13,7 @@ func (in *Interceptor) SetServices(services []*catalog.Service) error {
 	for _, s := range services {
 		for _, address := range s.Destinations {
 			for _, ports := range s.ClientPorts() {
-				if to := (Destination{Address: address, Ports: ports, HasFront: s.Config.HasFront()}); s.Config.Listen.IsValid() {
+				if to := (Destination{Address: address, Ports: ports, HasTermination: s.Config.HasTermination()}); s.Config.Listen.IsValid() {
 					routed = append(routed, to)
 				} else {
 					virtual = append(virtual, to)
@@ -38,11 +38,11 @@ func (in *Interceptor) RestoreRouting() (added bool, err error) {
 }
 
 // Withdraw stops the interception for good. It removes the table and ends the holder. It also removes the routing, except
-// for services with a front, whose connections need it until Remove.
+// for services with TLS or SSH termination, whose connections need it until Remove.
 func (in *Interceptor) Withdraw() error {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	in.isWithdrawn = true
-	_, err := Route(withFront(in.routed, true))
+	_, err := Route(withTermination(in.routed, true))
 	return errors.Join(err, in.SetDestinations(nil, nil), endHolder(in.path))
 }

@@ -21,7 +21,7 @@ import (
 //	tcp flags syn / fin,syn,rst,ack  ip daddr . tcp dport { 10.9.0.100 . 80 }  fib daddr type local
 //	    tproxy ip to 127.0.0.1:PORT  ct timeout set "syn"  counter  comment "sttcp FINGERPRINT"
 //
-// Destinations with a front have rules of their own, with the port of the workers' socket and without the timeout.
+// Destinations with TLS or SSH termination have rules of their own, with the port of the workers' socket and without the timeout.
 // The table drops nothing and sets no mark. Without the listening socket, a rule has no effect.
 const (
 	tableName  = "sttcp"
@@ -53,7 +53,7 @@ type table struct {
 	rules []rule     // empty: there should be no table
 }
 
-// rule is a TPROXY rule for destinations of one IP version, which all have a front, or all have none.
+// rule is a TPROXY rule for destinations of one IP version, which all have TLS or SSH termination, or all have none.
 type rule struct {
 	to       []Destination
 	listener netip.AddrPort
@@ -69,14 +69,14 @@ type rule struct {
 // After an error, RestoreTable tries again. Until then, the data plane's program `steer` leads the SYNs.
 func (in *Interceptor) SetDestinations(virtual, routed []Destination) error {
 	var rules []rule
-	for _, fd := range slices.Concat(in.listeners, in.frontListeners) {
+	for _, fd := range slices.Concat(in.listeners, in.workerListeners) {
 		listener, err := localAddr(fd)
 		if err != nil {
 			return err
 		}
-		front := slices.Contains(in.frontListeners, fd)
-		rules = append(rules, newRules(withFront(virtual, front), listener, true)...)
-		rules = append(rules, newRules(withFront(routed, front), listener, false)...)
+		termination := slices.Contains(in.workerListeners, fd)
+		rules = append(rules, newRules(withTermination(virtual, termination), listener, true)...)
+		rules = append(rules, newRules(withTermination(routed, termination), listener, false)...)
 	}
 	in.table.mu.Lock()
 	defer in.table.mu.Unlock()
@@ -99,9 +99,9 @@ func (in *Interceptor) RestoreTable() (restored bool, err error) {
 	return ensureTable(in.table.rules)
 }
 
-// withFront returns the destinations that have a front, or the others.
-func withFront(all []Destination, hasFront bool) []Destination {
-	return slices.DeleteFunc(slices.Clone(all), func(d Destination) bool { return d.HasFront != hasFront })
+// withTermination returns the destinations that have TLS or SSH termination, or the others.
+func withTermination(all []Destination, hasTermination bool) []Destination {
+	return slices.DeleteFunc(slices.Clone(all), func(d Destination) bool { return d.HasTermination != hasTermination })
 }
 
 // newRules returns the rules for those destinations that have the listener's IP version.
@@ -228,7 +228,7 @@ func writeTable(rules []rule, withConntrack bool) error {
 			return err
 		}
 		all := slices.Concat(r.match(set), r.tproxy())
-		if withConntrack && !r.to[0].HasFront { // conntrack sees the whole connection to a front
+		if withConntrack && !r.to[0].HasTermination { // conntrack sees the whole connection to the worker
 			all = append(all, setTimeout...)
 			if set, err = r.addSet(conn, t, 2*i+2); err != nil {
 				return err

@@ -40,7 +40,7 @@ func NewReporter(gateway Gateway) *Reporter { return &Reporter{gateway} }
 func (r *Reporter) survey() *survey.Survey {
 	connections := r.gateway.Brief(r.gateway.States())
 	for _, s := range connections.Services {
-		if s.Config.HasFront() && !connections.Workers.Accepts() {
+		if s.Config.HasTermination() && !connections.Workers.Accepts() {
 			s.Protection = servers.Protection{Out: true, Reason: "no worker accepts its clients", Help: "see sttcp events"}
 		}
 	}
@@ -80,7 +80,7 @@ func (r *Reporter) Services() []Service {
 			BytesOut:  inTable.ToClient + inWorkers.ToClient,
 			Ended:     r.gateway.Ends.countsOf(s.ID),
 			Prognosis: prognosis, Protected: prognosis.Survives.isProtected(), Unverified: prognosis.Survives == SurvivalUnverified,
-			Joins: countJoins(r.gateway.Joins, s.ID), Front: frontOf(s), DuplicateWrites: inTable.DuplicateWrites,
+			Joins: countJoins(r.gateway.Joins, s.ID), Termination: terminationOf(s), DuplicateWrites: inTable.DuplicateWrites,
 		}
 		for _, each := range r.outcomes(s) {
 			service.SavedRequests += each.SavedRequests
@@ -173,7 +173,7 @@ func describe(c survey.Connection) Connection {
 		ID: ConnectionID(c.ID), Service: s.Name, Client: c.Client.String(), Address: c.Destination.String(),
 		In: c.FromClient, Out: c.ToClient, AgeMS: c.Age.Milliseconds(), IdleMS: c.Idle.Milliseconds(),
 		Protected: !risk.Exists(), Risk: risk.Kind, Unprotected: risk.Sentence(), Unverified: risk.Kind == survey.ServiceUnverified,
-		CannotJoin: joins.WhyCannotJoin(), JoinFailure: join.Reasons[joins.Failure], Joins: joins.Joins, Front: frontOf(s),
+		CannotJoin: joins.WhyCannotJoin(), JoinFailure: join.Reasons[joins.Failure], Joins: joins.Joins, Termination: terminationOf(s),
 	}
 	if s.Resumes() && out.Protected && !c.HasTwoLegs() {
 		out.Resumes = "between requests"
@@ -206,8 +206,8 @@ func addressesOf(s *state.Service) (all []string) {
 	return all
 }
 
-// frontOf returns the value of Service.Front.
-func frontOf(s *state.Service) string {
+// terminationOf returns the value of Service.Termination.
+func terminationOf(s *state.Service) string {
 	switch {
 	case s.Config.TLS != nil:
 		return "tls"

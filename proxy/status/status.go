@@ -30,8 +30,8 @@ type Service struct {
 	UnprotectedConnections int  `json:"unprotected_connections,omitempty"`
 	HalfOpen               int  `json:"half_open"` // not counted in Connections: connections whose handshake is not complete
 	Frozen                 bool `json:"frozen"`    // an operator has frozen the service
-	// Front is "tls" or "ssh" if the worker ends the encryption. Such connections end with the gateway's machine.
-	Front string `json:"front,omitempty"`
+	// Termination is "tls" or "ssh" if the worker terminates the encryption. Such connections end with the gateway's machine.
+	Termination string `json:"termination,omitempty"`
 
 	// The following counters start when the data plane first gets the service.
 	Accepted uint64 `json:"accepted"`
@@ -63,7 +63,7 @@ type JoinCounts struct {
 	JournalBytes int               `json:"journal_bytes"` // memory of their journals and buffers
 }
 
-// Workers is the status of the processes that end TLS and SSH.
+// Workers is the status of the processes that terminate TLS and SSH.
 type Workers struct {
 	Processes []Worker `json:"processes"` // oldest first
 	Restarts  uint64   `json:"restarts"`  // how often a worker has failed since the daemon started
@@ -99,16 +99,16 @@ type Outcomes struct {
 
 // Connection is the status of an open connection.
 type Connection struct {
-	Service string `json:"service"`
-	ID      uint64 `json:"id"` // identifies the connection for Kill
-	Client  string `json:"client"`
-	Address string `json:"address"` // virtual IP and port to which the client has connected
-	Primary string `json:"primary"` // the server whose responses the client gets
-	In      uint64 `json:"in"`      // number of bytes that the client has sent
-	Out     uint64 `json:"out"`     // number of bytes that were sent to the client
-	AgeMS   int64  `json:"age_ms"`
-	IdleMS  int64  `json:"idle_ms"`         // time since the last packet
-	Front   string `json:"front,omitempty"` // as in Service
+	Service     string `json:"service"`
+	ID          uint64 `json:"id"` // identifies the connection for Kill
+	Client      string `json:"client"`
+	Address     string `json:"address"` // virtual IP and port to which the client has connected
+	Primary     string `json:"primary"` // the server whose responses the client gets
+	In          uint64 `json:"in"`      // number of bytes that the client has sent
+	Out         uint64 `json:"out"`     // number of bytes that were sent to the client
+	AgeMS       int64  `json:"age_ms"`
+	IdleMS      int64  `json:"idle_ms"`               // time since the last packet
+	Termination string `json:"termination,omitempty"` // as in Service
 
 	// Protected is true if the connection would survive the loss of a server now. Otherwise Risk is the reason, and
 	// Unprotected is its sentence.

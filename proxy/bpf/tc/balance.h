@@ -4,7 +4,7 @@
 #ifndef BALANCE_H
 #define BALANCE_H
 
-#include "front.h"
+#include "termination.h"
 #include "load.h"
 
 /* A rank consists of these parts, from the highest bits to the lowest ones. */
@@ -89,7 +89,7 @@ static __always_inline int state_for(const struct work *w, const struct service 
 {
 	int state = server_state(set, server->id);
 	bool is_wanted = w->ticket.server == ANY_SERVER ? server->tier != TIER_UNUSED : w->ticket.server == server->id;
-	bool ignores_state = service->stateful || service->front == FRONT_DIRECT;
+	bool ignores_state = service->stateful || service->termination == TERMINATION_DIRECT;
 
 	if (!is_wanted || !can_address(w, service, server))
 		return SERVER_OUT;

@@ -187,7 +187,7 @@ __noinline int find_charge(struct charge *charge, const struct entry *e, const s
 	}
 	charge->service = service + 1;
 	if (set->limits[service].per_client)
-		charge->client = client_hash(set, service, e->front == FRONT_NONE ? &e->end[CLIENT].to.dst : &e->caller.src);
+		charge->client = client_hash(set, service, e->termination == TERMINATION_NONE ? &e->end[CLIENT].to.dst : &e->caller.src);
 	return 0;
 }
 

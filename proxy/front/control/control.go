@@ -23,7 +23,7 @@ const (
 	SocketFD        = 3 + iota // its listening Unix socket
 	TicketsFD                  // the data plane's tickets
 	LoadsFD                    // the data plane's counts of legs
-	FirstListenerFD            // the front listeners have this and the next numbers
+	FirstListenerFD            // the worker listeners have this and the next numbers
 )
 
 // HeartbeatEvery is the interval of a worker's heartbeats.
@@ -34,7 +34,7 @@ const HeartbeatEvery = time.Second
 type Setup struct {
 	User      *User // nil: the worker keeps its user
 	Limits    configs.Worker
-	Listeners int // number of front listeners
+	Listeners int // number of worker listeners
 	LogLevel  slog.Level
 	Services  []ServiceSetup
 }
@@ -42,7 +42,7 @@ type Setup struct {
 // User is the identity of a worker.
 type User struct{ UID, GID int }
 
-// ServiceSetup describes a service with a front.
+// ServiceSetup describes a service with TLS or SSH termination.
 type ServiceSetup struct {
 	Name         string
 	Destinations []netip.Addr

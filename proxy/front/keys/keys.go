@@ -1,4 +1,4 @@
-// Package keys reads and checks the certificates and keys of a service with a front.
+// Package keys reads and checks the certificates and keys of a service with TLS or SSH termination.
 //
 // The worker can open no file. So the daemon calls Read and passes the Files on, and the worker parses them.
 // Each error is a *configs.FileError, which names the key of the configuration, the file and the remedy.
@@ -37,7 +37,7 @@ type File struct {
 type Pair struct{ Cert, Key File }
 
 // Read reads the files of a service, and checks that they can be parsed and belong together. The result is empty
-// for a service without a front.
+// for a service without TLS or SSH termination.
 func Read(service *configs.Service) (*Files, error) {
 	files := &Files{}
 	var err error

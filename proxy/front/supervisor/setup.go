@@ -17,10 +17,10 @@ import (
 )
 
 // NewSetup returns the setup of a configuration's worker. It reads the keys, and checks that this daemon can give the
-// worker its user. An error names the remedy. Without a service that has a front, the setup is empty.
+// worker its user. An error names the remedy. Without a service that has TLS or SSH termination, the setup is empty.
 func NewSetup(cfg *configs.Config) (setup control.Setup, err error) {
 	for vip, s := range cfg.Services() {
-		if !s.HasFront() {
+		if !s.HasTermination() {
 			continue
 		}
 		files, err := keys.Read(s)

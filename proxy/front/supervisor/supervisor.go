@@ -85,7 +85,7 @@ func (s *Supervisor) Update(service string, change func(*control.Service)) {
 }
 
 // Start adopts the workers of former daemons, and starts a new one in the background. inherited contains the data plane's
-// tickets, its loads and the front listeners, unless Config.Setup is empty. The supervisor closes these files.
+// tickets, its loads and the worker listeners, unless Config.Setup is empty. The supervisor closes these files.
 func (s *Supervisor) Start(inherited []*os.File) {
 	s.adopt()
 	if !s.needsWorker() {

@@ -242,7 +242,7 @@ func TestSettingsOfLaterBuild(t *testing.T) {
 	labtest.WaitFor(b, func() bool { return ask[int](b, client, "legs") == 2 })
 }
 
-func TestLastFrontIsRemoved(t *testing.T) {
+func TestLastTerminationIsRemoved(t *testing.T) {
 	b := newBed(t)
 	s := b.start(1)
 	conn := b.connect()

@@ -2,7 +2,7 @@
 //
 // The worker has no capability, so it cannot connect from a client's address. Instead it writes a ticket to memory that
 // it shares with the data plane, and connects to the Door. The ticket names the worker's socket, the real client and the
-// service. The data plane opens one connection for it (proxy/bpf/tc/front.h), and refuses each SYN without a ticket.
+// service. The data plane opens one connection for it (proxy/bpf/tc/termination.h), and refuses each SYN without a ticket.
 package ticket
 
 import (
@@ -54,7 +54,7 @@ func ServerOf(address netip.Addr) (server uint16, ok bool) {
 }
 
 const (
-	pages     = 4096       // TICKETS in front.h
+	pages     = 4096       // TICKETS in termination.h
 	sources   = 1 << 23    // number of the worker's source addresses
 	sourceNet = 0x7f800000 // the first of them, 127.128.0.0
 	broadcast = 0x7fffffff // the last of them, which no socket can have

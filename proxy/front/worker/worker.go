@@ -1,4 +1,4 @@
-// Package worker is the process that ends TLS and SSH. It accepts clients, bounds them, and passes each one to the
+// Package worker is the process that terminates TLS and SSH. It accepts clients, bounds them, and passes each one to the
 // front.Handler of its service.
 //
 // The worker parses strangers' bytes, so it first gives up all that it does not need, see confine. It outlives the

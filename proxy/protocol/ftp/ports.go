@@ -45,7 +45,7 @@ func PortsOf(s *configs.Service, cfg *configs.Config) Ports {
 // controlPort returns the port for a service's FTP control connections, or 0 if it does not use FTP.
 func controlPort(s *configs.Service) uint16 {
 	switch {
-	case s.HasFront():
+	case s.HasTermination():
 		return 0
 	case s.Protocol == configs.ProtocolFTP:
 		return s.Ports[0].First

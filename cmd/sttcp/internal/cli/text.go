@@ -76,8 +76,8 @@ func printConnections(w io.Writer, c admin.Connections) {
 	var rows [][]any
 	for _, v := range c.Connections {
 		protected := formatProtection(v.Protected, v.Unverified, v.Unprotected) + formatJoin(v)
-		if v.Front != "" {
-			protected += "; front: " + v.Front + ", so it ends with the gateway's machine"
+		if v.Termination != "" {
+			protected += "; the gateway terminates " + strings.ToUpper(v.Termination) + ", so it ends with the gateway's machine"
 		}
 		backup := ""
 		for _, l := range v.Legs {

@@ -31,7 +31,7 @@ func (h *host) legSource(s server) netip.Addr {
 	return h.routes.Source(s.vip, s.Address)
 }
 
-// ipsecPolicies finds policies that concern the data plane's packets. The connections of a front's clients are the host's own.
+// ipsecPolicies finds policies that concern the data plane's packets. The connections that the worker terminates are the host's own.
 func ipsecPolicies(h *host) (out []finding) {
 	const fix = "end the tunnel on another host, or give it an interface of its own (ip link add NAME type xfrm if_id N)"
 	policies, err := ipsec.Read()
@@ -39,7 +39,7 @@ func ipsecPolicies(h *host) (out []finding) {
 		return nil
 	}
 	for v, s := range h.config().Services() {
-		if p, found := policyForClients(policies, v, s); found && !s.HasFront() {
+		if p, found := policyForClients(policies, v, s); found && !s.HasTermination() {
 			out = append(out, warn(fix, "the data plane cannot use IPsec, so service %s does not serve the clients of the policy `%v`", s.Name, p))
 		}
 	}
@@ -127,7 +127,7 @@ func translate(from netip.Addr, to netip.AddrPort) (newFrom netip.Addr, newTo ne
 // firewallRules finds rules that need all packets of a connection: NAT to a service's address, and limits of connections.
 func firewallRules(h *host) (out []finding) {
 	for v, s := range h.config().Services() {
-		if s.HasFront() {
+		if s.HasTermination() {
 			continue
 		}
 		leadsToService := func(r firewallRule) bool {

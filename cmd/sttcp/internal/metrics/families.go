@@ -150,12 +150,12 @@ func families() []family {
 			gauge, labels("service", "key"), certificates,
 		},
 		{
-			"service_front", "1 if the worker ends the encryption, so that connections end with this machine.",
-			gauge, labels("service", "front"), fronts,
+			"service_termination", "1 if the worker terminates the encryption, so that connections end with this machine.",
+			gauge, labels("service", "termination"), terminations,
 		},
 
 		{
-			"workers", "Processes that end TLS and SSH, with those that drain after a reload.",
+			"workers", "Processes that terminate TLS and SSH, with those that drain after a reload.",
 			gauge, nil, workers(func(w *status.Workers) int { return len(w.Processes) }),
 		},
 		{"worker_clients", "Clients of all workers, also before the end of their handshake or login.", gauge, nil, workers(workerClients)},
@@ -360,10 +360,10 @@ func planeDrops(st *admin.Status, add add) {
 	}
 }
 
-func fronts(st *admin.Status, add add) {
+func terminations(st *admin.Status, add add) {
 	for _, s := range st.Services {
-		if s.Front != "" {
-			add(1, s.Name, s.Front)
+		if s.Termination != "" {
+			add(1, s.Name, s.Termination)
 		}
 	}
 }

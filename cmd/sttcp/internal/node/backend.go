@@ -125,25 +125,25 @@ func (b *backend) Switchover(o admin.SwitchoverOrder) error {
 	case b.cluster == nil:
 		return fmt.Errorf("hand over virtual IP %s: this node has no cluster, so there is no other gateway", o.VIP)
 	}
-	if ending := b.frontConnections(o.VIP); len(ending) > 0 && !o.Confirmed {
+	if ending := b.terminatedConnections(o.VIP); len(ending) > 0 && !o.Confirmed {
 		return fmt.Errorf("a switchover of virtual IP %s ends the connections of services with tls or ssh (%s); "+
 			"wait until they are closed, or use --yes", o.VIP, strings.Join(ending, ", "))
 	}
 	return b.cluster.Switchover(o.VIP, o.To)
 }
 
-// frontConnections returns how many connections of a virtual IP are open in this gateway's workers, such as "3 of service web".
-func (b *backend) frontConnections(vip string) (counts []string) {
+// terminatedConnections returns how many connections of a virtual IP are open in this gateway's workers, such as "3 of service web".
+func (b *backend) terminatedConnections(vip string) (counts []string) {
 	isServedHere := func(v cluster.VirtualIP) bool { return v.Name == vip && v.Active == b.cfg.Node.Name }
 	if !slices.ContainsFunc(b.cluster.VirtualIPs(), isServedHere) {
 		return nil
 	}
-	hasFront := map[string]bool{}
+	hasTermination := map[string]bool{}
 	for v, s := range b.cfg.Services() {
-		hasFront[s.Name] = v.Name == vip && s.HasFront()
+		hasTermination[s.Name] = v.Name == vip && s.HasTermination()
 	}
 	for _, s := range b.Services() {
-		if hasFront[s.Name] && s.Connections > 0 {
+		if hasTermination[s.Name] && s.Connections > 0 {
 			counts = append(counts, fmt.Sprintf("%d of service %s", s.Connections, s.Name))
 		}
 	}

@@ -149,7 +149,7 @@ func TestSwitchover(t *testing.T) {
 	}
 }
 
-// TestSwitchoverAsksFirst checks that only the open connections of a front, on the active gateway, need a confirmation.
+// TestSwitchoverAsksFirst checks that only the open TLS and SSH connections, on the active gateway, need a confirmation.
 func TestSwitchoverAsksFirst(t *testing.T) {
 	c := newFakeCluster()
 	b := clustered(t, c)
@@ -164,7 +164,7 @@ func TestSwitchoverAsksFirst(t *testing.T) {
 	}
 	idle, busy := b.dataPath, &fakeProxy{}
 	c.vips[0].Active, b.dataPath = "g1", busy
-	check("without a front", false, false)
+	check("without TLS or SSH termination", false, false)
 	b.cfg.VirtualIPs[0].Services[0].TLS = &configs.ServiceTLS{}
 	check("with connections", false, true)
 	check("confirmed", true, false)

@@ -65,8 +65,8 @@ func withoutGateway(cfg *configs.Config, st admin.Status, vip cluster.VirtualIP,
 		return slices.Contains(standby, n.Name) && (!n.ConfigMatches || n.MaxConnections < self.MaxConnections)
 	})
 	switch {
-	case s.Front != "":
-		return no("its "+strings.ToUpper(s.Front)+" ends in the gateway, so clients must connect again", "")
+	case s.Termination != "":
+		return no("its "+strings.ToUpper(s.Termination)+" ends in the gateway, so clients must connect again", "")
 	case len(st.Nodes) == 0:
 		return no("there is no second gateway", "add one, as in the example cluster.yaml")
 	case len(standby) == 0:

@@ -24,7 +24,7 @@ func TestPrognoses(t *testing.T) {
 	}{
 		{"nothing", func() {}, "yes", "yes"},
 		{"no backup", func() { web.Prognosis = status.Prognosis{Survives: status.SurvivalNo, Reason: "s2 is down"} }, "no: s2 is down", "yes"},
-		{"tls", func() { web.Front = "tls" }, "yes", "no: its TLS ends in the gateway"},
+		{"tls", func() { web.Termination = "tls" }, "yes", "no: its TLS ends in the gateway"},
 		{"no cluster", func() { st.Nodes, vip.Synced = nil, []string{"g1"} }, "yes", "no: there is no second gateway"},
 		{"standby not in sync", func() { vip.Synced = []string{"g1"} }, "yes", "no: no second gateway is in sync"},
 		{"standby dead", func() { standby.Alive = false }, "yes", "no: no second gateway is in sync"},

@@ -67,8 +67,8 @@ var prognosed = []status.Kind{status.Unprotected, status.Unverified, status.Unpr
 func newSnapshot(source Source, timeline []entry) snapshot {
 	st := source.Status()
 	isInPrognosis := func(f status.Finding) bool {
-		isAboutFront := func(s status.Service) bool { return f.Text == configs.FrontWarning(s.Name) }
-		return slices.Contains(prognosed, f.Kind) || slices.ContainsFunc(st.Services, isAboutFront)
+		isAboutTermination := func(s status.Service) bool { return f.Text == configs.TerminationWarning(s.Name) }
+		return slices.Contains(prognosed, f.Kind) || slices.ContainsFunc(st.Services, isAboutTermination)
 	}
 	s := snapshot{
 		Time: time.Now(), Node: st.Node, Role: st.Role, Version: st.Version, Started: st.Started,

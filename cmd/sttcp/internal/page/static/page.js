@@ -121,7 +121,7 @@ function showServices({ prognoses = [], services = [] }) {
   const serviceOf = (p) => services.find((s) => s.name === p.service);
   function name(p) {
     const s = serviceOf(p);
-    const facts = s && [counted(s.legs, "leg"), s.front?.toUpperCase()].filter(Boolean);
+    const facts = s && [counted(s.legs, "leg"), s.termination?.toUpperCase()].filter(Boolean);
     return [h("p", { class: "name" }, p.service), ...(s ? [[...s.addresses, ...facts].join(" · "), `check: ${s.check}`].map(remark) : [])];
   }
   function clients(p) {

@@ -36,10 +36,10 @@ func fileOf(m *ebpf.Map, name string) (*os.File, error) {
 // it nor reports its end.
 func (s *Service) Direct(id uint16) Service {
 	return Service{
-		ID: id, ParentID: s.ID, Front: conn.FrontDirect, VirtualIP: s.VirtualIP, Servers: s.Servers, Legs: 1,
+		ID: id, ParentID: s.ID, Termination: conn.TerminationDirect, VirtualIP: s.VirtualIP, Servers: s.Servers, Legs: 1,
 		Source: s.Source, ProxyHeader: s.ProxyHeader,
 		MSS: s.MSS, LagLimit: s.LagLimit, KeepAlive: s.KeepAlive, Strictness: conn.DifferencesUnchecked,
-		isExempt: s.Front == conn.FrontStandIns,
+		isExempt: s.Termination == conn.TerminationStandIns,
 	}
 }
 
@@ -62,7 +62,7 @@ func (s *Service) useStandIns() {
 // connections, if the service no longer has the server.
 func (book *serviceBook) serverAddr(e *planeEntry, leg int) netip.AddrPort {
 	_, at := e.End[leg].To.AddrPorts()
-	if e.Front != conn.FrontStandIns {
+	if e.Termination != conn.TerminationStandIns {
 		return at
 	}
 	book.mu.Lock()
@@ -76,7 +76,9 @@ func (book *serviceBook) serverAddr(e *planeEntry, leg int) netip.AddrPort {
 }
 
 // isReplicated reports whether other gateways get the connection, like is_replicated in replicate.h.
-func (e *planeEntry) isReplicated() bool { return !e.HasFront() || e.Front == conn.FrontClients }
+func (e *planeEntry) isReplicated() bool {
+	return !e.HasTermination() || e.Termination == conn.TerminationClients
+}
 
 // An orphan is a connection of another gateway's worker. After a takeover the data plane resumes it, so that it notices a
 // stateful server that lacks data. Then the host answers a keep-alive with a RST, and the data plane resets the servers.
@@ -97,5 +99,5 @@ func (e *planeEntry) orphan(slot uint32) {
 }
 
 func (e *planeEntry) isOrphan() bool {
-	return e.HasFront() && orphans.Contains(conn.AddrOf(e.End[conn.Client].To.Dst.Word))
+	return e.HasTermination() && orphans.Contains(conn.AddrOf(e.End[conn.Client].To.Dst.Word))
 }

@@ -37,9 +37,9 @@ func accept(t *testing.T, listener int) net.Conn {
 	return c
 }
 
-// TPROXY leads the clients of a front to the workers' sockets. Their connections continue during a drain, also at an
+// TPROXY leads the clients of a service with termination to the workers' sockets. Their connections continue during a drain, also at an
 // address that the host does not have.
-func TestFront(t *testing.T) {
+func TestTermination(t *testing.T) {
 	l := newTableLab(t)
 	service := func(address string, port uint16, config configs.Service) *catalog.Service {
 		config.Ports = []configs.PortRange{{First: port, Last: port}}
@@ -68,9 +68,9 @@ func TestFront(t *testing.T) {
 			clients = append(clients, c)
 			return err
 		})
-		listener := l.FrontListeners()[0]
+		listener := l.WorkerListeners()[0]
 		if netip.MustParseAddrPort(destination).Addr().Is6() {
-			listener = l.FrontListeners()[1]
+			listener = l.WorkerListeners()[1]
 		}
 		c := accept(t, listener)
 		if accepted = append(accepted, c); c.LocalAddr().String() != destination {
@@ -92,9 +92,9 @@ func TestFront(t *testing.T) {
 	}
 }
 
-// The next daemon gets the same front listeners, with the clients that wait there. It replaces the holder of a build that
+// The next daemon gets the same worker listeners, with the clients that wait there. It replaces the holder of a build that
 // had none.
-func TestHolderKeepsFrontListeners(t *testing.T) {
+func TestHolderKeepsWorkerListeners(t *testing.T) {
 	l, filter := newLab(t), newCounter(t)
 	addresses := func(listeners []int) (all []netip.AddrPort) {
 		for _, fd := range listeners {
@@ -112,7 +112,7 @@ func TestHolderKeepsFrontListeners(t *testing.T) {
 	if got, want := addresses(third.Listeners()), addresses(first.Listeners()); !slices.Equal(got, want) {
 		t.Errorf("the listeners are at %v, want %v", got, want)
 	}
-	if got, want := addresses(third.FrontListeners()), addresses(second.FrontListeners()); len(got) != 2 || !slices.Equal(got, want) {
-		t.Errorf("the front listeners are at %v, want %v", got, want)
+	if got, want := addresses(third.WorkerListeners()), addresses(second.WorkerListeners()); len(got) != 2 || !slices.Equal(got, want) {
+		t.Errorf("the worker listeners are at %v, want %v", got, want)
 	}
 }

@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* Services with a front. The worker ends their clients' TCP and encryption, so the data plane lets these packets pass.
+/* Services with TLS or SSH termination. The worker terminates their clients' TCP and encryption, so the data plane lets these packets pass.
  *
  * The data plane's client is then the worker. It writes a ticket and connects to the door on lo (proxy/front/ticket). The ticket
  * names the service and the caller, which is the real client's connection. If the servers need encryption too, the legs
  * lead back to the worker, which stands in for each server at an address on lo. */
-#ifndef FRONT_H
-#define FRONT_H
+#ifndef TERMINATION_H
+#define TERMINATION_H
 
 #include "ports.h"
 
@@ -36,7 +36,7 @@ struct {
 	__uint(max_entries, 2);
 	__type(key, __u32);
 	__type(value, __u64);
-} front_listeners SEC(".maps");
+} worker_listeners SEC(".maps");
 
 static __always_inline bool is_address(const struct address *a, __u32 ip4) { return a->word[3] == bpf_htonl(ip4) && is_ip4(a); }
 
@@ -92,7 +92,7 @@ static __always_inline bool is_leg_to_stand_in(const struct tuple *tuple)
 	__u32 slot = slot_at(&tuple->src, tuple->sport);
 	const struct entry *e = bpf_map_lookup_elem(&entries, &slot);
 
-	if (!e || e->front != FRONT_STAND_INS)
+	if (!e || e->termination != TERMINATION_STAND_INS)
 		return false;
 	for (int l = 0; l < LEGS; l++) {
 		const struct tuple *to = &e->end[l].to;

@@ -37,8 +37,8 @@ type worker struct {
 	clients   chan net.Conn // accepted at a virtual IP
 }
 
-// newWorker gives the services of a data plane a front and direct services, and starts a worker on the data plane's host.
-func newWorker(t *testing.T, h *host, d *Datapath, kind conn.Front) *worker {
+// newWorker gives the services of a data plane termination and direct services, and starts a worker on the data plane's host.
+func newWorker(t *testing.T, h *host, d *Datapath, kind conn.Termination) *worker {
 	t.Helper()
 	file, err := d.Tickets()
 	if err != nil {
@@ -61,16 +61,16 @@ func newWorker(t *testing.T, h *host, d *Datapath, kind conn.Front) *worker {
 		go w.accept(ln)
 	}
 	h.do(t, func() error { return d.Steer(nil, sockets) })
-	w.setFront(t, kind)
+	w.setTermination(t, kind)
 	return w
 }
 
-func (w *worker) setFront(t *testing.T, kind conn.Front) {
+func (w *worker) setTermination(t *testing.T, kind conn.Termination) {
 	t.Helper()
 	var all []Service
 	for id := range uint16(2) {
 		s := w.plane.services.byID[id]
-		s.Front = kind
+		s.Termination = kind
 		all = append(all, s, s.Direct(id+directOf))
 	}
 	if err := w.plane.SetServices(all); err != nil {
@@ -180,9 +180,9 @@ func wantRefused(t *testing.T, what string, err error) {
 // A connection of the worker has two legs and survives a server. Servers, the table and the log see the real client.
 func TestTicket(t *testing.T) {
 	t.Parallel()
-	for name, kind := range map[string]conn.Front{"clients": conn.FrontClients, "stand-ins": conn.FrontStandIns} {
+	for name, kind := range map[string]conn.Termination{"clients": conn.TerminationClients, "stand-ins": conn.TerminationStandIns} {
 		t.Run(name, func(t *testing.T) {
-			l := newLab(t, kind == conn.FrontClients)
+			l := newLab(t, kind == conn.TerminationClients)
 			d := l.open(t, func(s *Service) { s.ProxyHeader = 1 })
 			w, r := newWorker(t, l.gateway, d, kind), l.events(t, d)
 			l.greet(t)
@@ -230,7 +230,7 @@ func TestDirect(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
 	d := l.open(t, func(s *Service) { s.Source = SourceClient })
-	w := newWorker(t, l.gateway, d, conn.FrontClients)
+	w := newWorker(t, l.gateway, d, conn.TerminationClients)
 	l.startServers(t, sendAddresses)
 	if err := d.SetServer(1, conn.ServerDown); err != nil {
 		t.Fatal(err)
@@ -253,12 +253,12 @@ func TestDirect(t *testing.T) {
 	}
 }
 
-// The caller determines the server and the kind of the source port, as a client without a front does.
+// The caller determines the server and the kind of the source port, as a client without TLS or SSH termination does.
 func TestCallerChooses(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
 	d := l.open(t, func(s *Service) { s.Legs, s.Balance = 1, configs.BalanceSource })
-	w := newWorker(t, l.gateway, d, conn.FrontClients)
+	w := newWorker(t, l.gateway, d, conn.TerminationClients)
 	l.echo(t)
 	used := map[uint16]bool{}
 	for i := range 8 {
@@ -284,7 +284,7 @@ func TestTicketRefused(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
 	d := l.open(t, nil)
-	w := newWorker(t, l.gateway, d, conn.FrontClients)
+	w := newWorker(t, l.gateway, d, conn.TerminationClients)
 	l.echo(t)
 	caller := callerAt(netip.AddrPortFrom(vip4, port), 40000)
 	otherPort := callerAt(netip.AddrPortFrom(vip4, 22), 40000)
@@ -306,9 +306,9 @@ func TestTicketRefused(t *testing.T) {
 	}
 	_, err := l.gateway.connect(ticket.Door)
 	wantRefused(t, "no ticket", err)
-	w.setFront(t, conn.FrontNone)
+	w.setTermination(t, conn.TerminationNone)
 	_, err = w.try(serviceTicket(caller))
-	wantRefused(t, "a service without a front", err)
+	wantRefused(t, "a service without TLS or SSH termination", err)
 }
 
 // sendSyn connects from an address and port. It does not wait for the SYN-ACK.
@@ -345,7 +345,7 @@ func TestStandInIsClosed(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
 	d := l.open(t, nil)
-	w := newWorker(t, l.gateway, d, conn.FrontStandIns)
+	w := newWorker(t, l.gateway, d, conn.TerminationStandIns)
 	l.echo(t)
 	standIn, vip := netip.AddrPortFrom(ticket.StandIn(0), port), netip.AddrPortFrom(vip4, port)
 	_, err := l.gateway.connect(standIn)
@@ -362,7 +362,7 @@ func TestStandInIsClosed(t *testing.T) {
 	_, err = w.try(serviceTicket(callerAt(vip, 40000)))
 	wantRefused(t, "stand-ins without a listener", err)
 	_, err = l.client.connect(vip)
-	wantRefused(t, "a front without a listener", err)
+	wantRefused(t, "termination without a listener", err)
 }
 
 // A host in the network cannot pose as the worker.
@@ -382,8 +382,8 @@ func TestLoopbackAddressFromNetwork(t *testing.T) {
 	}
 }
 
-// Connections continue when their service gets or loses its front, and while the data plane is missing.
-func TestFrontChanges(t *testing.T) {
+// Connections continue when their service gets or loses its termination, and while the data plane is missing.
+func TestTerminationChanges(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
 	d := l.open(t, nil)
@@ -401,16 +401,16 @@ func TestFrontChanges(t *testing.T) {
 	}
 	labtest.WaitFor(t, func() bool { return len(connectionsOf(t, d, callerAt(vip, 40000))) == 0 })
 
-	w := newWorker(t, l.gateway, d, conn.FrontClients)
-	fronted, err := l.client.dialFrom(t, 40000, vip)
+	w := newWorker(t, l.gateway, d, conn.TerminationClients)
+	terminated, err := l.client.dialFrom(t, 40000, vip)
 	if err != nil {
 		t.Fatal(err)
 	}
 	inner := w.dial(t, serviceTicket(callerAt(vip, 40000)))
 	go w.echo()
-	all := []*net.TCPConn{plain, fronted, inner}
+	all := []*net.TCPConn{plain, terminated, inner}
 	for _, c := range all {
-		echo(t, c, "with a front")
+		echo(t, c, "with TLS or SSH termination")
 	}
 
 	if _, err := d.Attach(nil); err != nil {
@@ -430,10 +430,10 @@ func TestFrontChanges(t *testing.T) {
 	if _, err := d.Attach(interfaces); err != nil {
 		t.Fatal(err)
 	}
-	w.setFront(t, conn.FrontNone)
+	w.setTermination(t, conn.TerminationNone)
 	for _, c := range all {
 		expectLine(t, c, "without the data plane")
-		echo(t, c, "without a front")
+		echo(t, c, "without TLS or SSH termination")
 	}
 }
 
@@ -442,7 +442,7 @@ func TestJoinStandIn(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
 	d := l.open(t, func(s *Service) { s.HasSession = true })
-	w := newWorker(t, l.gateway, d, conn.FrontStandIns)
+	w := newWorker(t, l.gateway, d, conn.TerminationStandIns)
 	l.startServers(t, answerWithLogin)
 	set, results := l.startJoiner(t, d, 2, loginSession)
 	set(0, conn.ServerUp)
@@ -475,8 +475,8 @@ func TestOrphans(t *testing.T) {
 	for _, isHandover := range []bool{false, true} {
 		t.Run(fmt.Sprintf("handover=%v", isHandover), func(t *testing.T) {
 			p := newPair(t, 64, nil)
-			w, next := newWorker(t, p.hosts[0], p.planes[0], conn.FrontClients), p.planes[1]
-			newWorker(t, p.hosts[1], next, conn.FrontClients)
+			w, next := newWorker(t, p.hosts[0], p.planes[0], conn.TerminationClients), p.planes[1]
+			newWorker(t, p.hosts[1], next, conn.TerminationClients)
 			ends := make(chan error, 3)
 			p.startServers(t, func(c net.Conn) {
 				_, err := io.Copy(c, struct{ io.Reader }{c})
@@ -515,8 +515,8 @@ func TestOrphans(t *testing.T) {
 func TestOrphanHasMissed(t *testing.T) {
 	t.Parallel()
 	p := newPair(t, 64, func(s *Service) { s.Stateful = true })
-	w, next := newWorker(t, p.hosts[0], p.planes[0], conn.FrontClients), p.planes[1]
-	newWorker(t, p.hosts[1], next, conn.FrontClients)
+	w, next := newWorker(t, p.hosts[0], p.planes[0], conn.TerminationClients), p.planes[1]
+	newWorker(t, p.hosts[1], next, conn.TerminationClients)
 	p.echo(t)
 	if err := errors.Join(p.planes[0].SetActive(0, 0), next.SetActive(0, 0)); err != nil {
 		t.Fatal(err)
@@ -543,7 +543,7 @@ func TestTicketWaitsForLease(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
 	d := l.open(t, func(s *Service) { s.Leased = true })
-	w := newWorker(t, l.gateway, d, conn.FrontClients)
+	w := newWorker(t, l.gateway, d, conn.TerminationClients)
 	l.echo(t)
 	books, err := view[planeTicketBook](d.objs.Tickets)
 	if err != nil {
@@ -585,7 +585,7 @@ func TestWorkerLearnsMTU(t *testing.T) {
 			s.Destinations = []netip.Addr{routed.Addr()}
 		}
 	})
-	w := newWorker(t, l.gateway, d, conn.FrontClients)
+	w := newWorker(t, l.gateway, d, conn.TerminationClients)
 	far, _ := l.narrow(t)
 	l.client.run(t, "ip route add 10.7.0.7 via 10.1.0.1")
 	l.gateway.run(t, fmt.Sprintf(`ip route add local default dev lo table 7

@@ -13,7 +13,7 @@ const (
 	withSSH      = "ssh: {host_keys: [/h]}"
 )
 
-func TestFrontRules(t *testing.T) {
+func TestTerminationRules(t *testing.T) {
 	for want, lines := range map[string][]string{
 		"ssh: cannot be combined with tls":         {withTLS, withSSH},
 		"protocol: ftp is not possible with tls":   {withTLS, "protocol: ftp"},
@@ -32,7 +32,7 @@ func TestFrontRules(t *testing.T) {
 	}
 }
 
-func TestFrontWarnings(t *testing.T) {
+func TestTerminationWarnings(t *testing.T) {
 	ends := fmt.Sprintf(endsWithMachine, "web")
 	at443 := func(lines ...string) string { return strings.Replace(svcWith(lines...), "[80]", "[443]", 1) }
 	for text, want := range map[string][]string{
@@ -46,7 +46,7 @@ func TestFrontWarnings(t *testing.T) {
 		svcWith(withTLS, "source: client"):       {ends, fmt.Sprintf(plainToClient, "web")},
 		at443(withStandIns, "source: client"):    {ends},
 		at443(withStandIns):                      {ends},
-		svcWith(withTLS) + "    preempt: true\n": {ends, fmt.Sprintf(preemptsFront, "web")},
+		svcWith(withTLS) + "    preempt: true\n": {ends, fmt.Sprintf(preemptsTermination, "web")},
 	} {
 		equal(t, text, parse(t, text).Warnings, want)
 	}

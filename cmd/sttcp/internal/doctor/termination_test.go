@@ -91,7 +91,7 @@ func TestLoopback(t *testing.T) {
 			t.Errorf("the problems at a start are %q", got)
 		}
 		if got := loopback(&host{cfg: example(t)}); got != nil {
-			t.Errorf("without a front: %v", got)
+			t.Errorf("without TLS or SSH termination: %v", got)
 		}
 		return errors.Join(errUp, errRules)
 	})

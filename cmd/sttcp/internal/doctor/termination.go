@@ -111,9 +111,9 @@ func isOwnAddress(a netip.Addr) bool {
 	return link == "lo"
 }
 
-func (h *host) hasFront() bool {
+func (h *host) hasTermination() bool {
 	for _, s := range h.config().Services() {
-		if s.HasFront() {
+		if s.HasTermination() {
 			return true
 		}
 	}
@@ -122,7 +122,7 @@ func (h *host) hasFront() bool {
 
 // workerStarts checks whether the worker's user exists, and whether this process could start a worker as that user.
 func workerStarts(h *host) []finding {
-	if !h.hasFront() {
+	if !h.hasTermination() {
 		return nil
 	}
 	if _, err := supervisor.NewSetup(h.cfg); err != nil {
@@ -134,7 +134,7 @@ func workerStarts(h *host) []finding {
 // loopback checks whether this host lets connections through on lo, where the worker reaches the data plane. A failure is only a
 // warning, because a firewall can refuse this connection and still accept the worker's.
 func loopback(h *host) []finding {
-	if !h.hasFront() {
+	if !h.hasTermination() {
 		return nil
 	}
 	if err := connectOnLoopback(); err != nil {

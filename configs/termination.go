@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// Worker describes the process that ends TLS and SSH. It runs only if a service has a front.
+// Worker describes the process that terminates TLS and SSH. It runs only if a service has TLS or SSH termination.
 type Worker struct {
 	User             string        `json:"user" default:""` // empty: sttcp if the host has this user, otherwise nobody
 	MaxConnections   int           `json:"max_connections" default:"10000" min:"1"`
@@ -58,8 +58,8 @@ type SSH struct {
 	KnownHosts string   `json:"known_hosts" is:"path" default:""` // empty: the servers must have one of HostKeys
 }
 
-// HasFront reports whether the worker ends the encryption of the service's connections.
-func (s *Service) HasFront() bool { return s.TLS != nil || s.SSH != nil }
+// HasTermination reports whether the worker terminates the encryption of the service's connections.
+func (s *Service) HasTermination() bool { return s.TLS != nil || s.SSH != nil }
 
 // EncryptsForServers reports whether the worker opens a connection of its own to each server.
 func (s *Service) EncryptsForServers() bool { return s.SSH != nil || s.HasStandIns() }
@@ -77,26 +77,26 @@ func (e *FileError) Error() string { return e.Key + ": " + e.Err.Error() }
 
 func (e *FileError) Unwrap() error { return e.Err }
 
-// front checks that the keys of a service fit its front.
-func (k *checker) front(s located) {
+// termination checks that the keys of a service fit its termination.
+func (k *checker) termination(s located) {
 	switch {
 	case s.TLS != nil && s.SSH != nil:
 		k.at(s.path+".ssh", "cannot be combined with tls; make two services")
 	case s.SSH != nil:
-		k.sshFront(s)
+		k.sshTermination(s)
 	case s.TLS != nil && s.Profile == string(ProtocolFTP):
 		k.at(s.path+".protocol", "ftp is not possible with tls, because its transfers need further connections; use SFTP with ssh")
 	}
 	if s.HasStandIns() && s.TLS.Servers.Name == "" {
 		k.at(s.path+".tls.servers.name", "is empty; give the name that the servers' certificates must have")
 	}
-	if s.HasFront() && k.c.Node.Role == RoleGateway { // a witness may use the gateways' file, but gets no keys
-		k.frontFiles(s)
+	if s.HasTermination() && k.c.Node.Role == RoleGateway { // a witness may use the gateways' file, but gets no keys
+		k.terminationFiles(s)
 	}
 }
 
-// frontFiles checks the files that a front needs on this host.
-func (k *checker) frontFiles(s located) {
+// terminationFiles checks the files that termination needs on this host.
+func (k *checker) terminationFiles(s located) {
 	if k.host.Keys == nil {
 		return
 	}
@@ -111,8 +111,8 @@ func (k *checker) frontFiles(s located) {
 	}
 }
 
-// sshFront refuses the keys that only the data plane obeys. It does not compare the connections of a service with ssh.
-func (k *checker) sshFront(s located) {
+// sshTermination refuses the keys that only the data plane obeys. It does not compare the connections of a service with ssh.
+func (k *checker) sshTermination(s located) {
 	if s.Stateful {
 		k.at(s.path+".stateful", "true is not possible with ssh, where a client gets the primary's output at once; remove it")
 	}

@@ -133,7 +133,7 @@ func TestCaptureShowsBothResponses(t *testing.T) {
 		w.Must(short.Close())
 		check(until(hasResponses), short, false)
 	}
-	w.Must(w.logged("service=stateful", "doubtful"))
+	w.Must(w.logged("service=stateful", "diverged"))
 	w.Must(w.logged("comparison began", "service=tls", "uid=0"))
 	if w.logged(secret) == nil {
 		t.Error("the gateway has logged payload")

@@ -207,7 +207,7 @@ func TestStateful(t *testing.T) {
 		p.loop.catchUp()
 	}
 	out, err := p.Operations().Run(t.Context(), ops.Operation{Action: servers.ReadyServer, Name: "d1", Progress: differ})
-	if !out.Unfinished || !strings.Contains(fmt.Sprint(err), "d1 is doubtful") || !strings.Contains(err.Error(), "at byte 0") {
+	if !out.Unfinished || !strings.Contains(fmt.Sprint(err), "d1 is diverged") || !strings.Contains(err.Error(), "at byte 0") {
 		t.Errorf("ready of a server that is %s in the end: %+v, %v", state(0), out, err)
 	}
 	if _, err := p.Operations().Run(t.Context(), ops.Operation{Action: servers.FreezeService, Name: "db"}); err != nil {

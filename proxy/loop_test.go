@@ -176,7 +176,7 @@ func TestDetachWritesLastDecisions(t *testing.T) {
 		}
 		after := next(t, dir, k)
 		defer after.finish(t)
-		if backup := after.services[2].group.state.Decisions().Servers[1]; backup.Doubtful == nil {
+		if backup := after.services[2].group.state.Decisions().Servers[1]; backup.Diverged == nil {
 			t.Errorf("the next daemon trusts the backup: %+v", backup)
 		}
 	})

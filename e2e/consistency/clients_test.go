@@ -17,7 +17,7 @@ type workload struct {
 	name  string
 	verbs []verb
 	// shared means that all clients race for the same key, from the last step of the round until its repair. The
-	// servers then soon respond differently, and the backup becomes doubtful. At all other times each key belongs to
+	// servers then soon respond differently, and the backup is marked as diverged. At all other times each key belongs to
 	// one client, which waits for each response.
 	shared bool
 }

@@ -172,8 +172,8 @@ func (c *cluster) attend(g *rig.Gateway, s, partner status.Server) (err error) {
 	case partner.State == "up" && c.answers(): // until then the failover is not complete
 		c.Logf("bringing back %s, which is %s: %s", s.Name, s.State, s.Reason)
 		err = c.bringBack(g, c.Lab.Host(s.Name))
-	case partner.State == "doubtful" && s.State == "stale" && s.Healthy:
-		// A doubtful server has answered no client, so s was the primary. It has all acknowledged writes on its disk.
+	case partner.State == "diverged" && s.State == "stale" && s.Healthy:
+		// A diverged server has answered no client, so s was the primary. It has all acknowledged writes on its disk.
 		c.Logf("promoting %s, which is %s: %s", s.Name, s.State, s.Reason)
 		_, err = g.Command(c.Ctx, "server", "promote", s.Name, "--yes")
 	}

@@ -3,7 +3,7 @@
 //
 //  1. the clients start with empty servers,
 //  2. random faults happen, and at last a server is lost,
-//  3. an operator repairs everything and brings back stale and doubtful servers, while the clients continue and
+//  3. an operator repairs everything and brings back stale and diverged servers, while the clients continue and
 //     their open connections join the returning server,
 //  4. the primary is killed, so that the clients depend on these new legs, and the operator brings it back too,
 //  5. a client reads all keys, and porcupine checks that the history is linearizable.
@@ -169,7 +169,7 @@ func (c *cluster) play(r round, sum *tally) {
 }
 
 // suffer causes the faults of a round and repairs them. It reports whether the clients were served without the lost
-// server. They need not be: the other server may be stale or doubtful, or an overlapping fault prevents it.
+// server. They need not be: the other server may be stale or diverged, or an overlapping fault prevents it.
 func (r roles) suffer(plan round, h *history) (survived bool) {
 	var repairs []func() error
 	begin := func(f fault) (repair func() error) {

@@ -36,7 +36,7 @@ func (d *Datapath) SetFrozen(service uint16, frozen bool) error {
 	return nil
 }
 
-// SetGate opens the gate of a stateful service, because its backup is doubtful on disk, or closes it again. The
+// SetGate opens the gate of a stateful service, because its backup is marked as diverged on disk, or closes it again. The
 // setting survives the daemon. It returns the former one.
 func (d *Datapath) SetGate(service uint16, open bool) (wasOpen bool) {
 	c := &d.table.globals.Comparison[service&maxID]

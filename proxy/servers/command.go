@@ -56,7 +56,7 @@ const (
 	planOrder   plan = iota // drain or maint: no stateful service uses the server, or it is already stale
 	planLeave               // drain or maint: the server becomes stale
 	planClear               // ready: cancels drain or maint
-	planTrust               // ready: a doubtful server may become primary; a freeze for the copy of its data ends
+	planTrust               // ready: a diverged server may become primary; a freeze for the copy of its data ends
 	planReturn              // ready: a stale server, to which the data were copied, returns
 	planPromote             // promote: a server that lacks data becomes primary, because no other one can
 	planFreeze
@@ -95,7 +95,7 @@ func (g *Group) carryOut(p plan, c Command) {
 	case planClear:
 		g.clearOrder(c)
 	case planTrust:
-		g.changeNow(func(d *Decisions) { d.Servers[i].Doubtful = nil; clear(d.Frozen) })
+		g.changeNow(func(d *Decisions) { d.Servers[i].Diverged = nil; clear(d.Frozen) })
 	case planReturn:
 		g.joining = i
 		g.changeNow(func(d *Decisions) { d.Servers[i].Missed, d.Servers[i].Services = nil, g.inSync(i).Services })
@@ -141,7 +141,7 @@ func (g *Group) promote(i int) {
 		r.Primary = g.names[i]
 		for o := range r.Servers {
 			if r.Servers[o].Stale == nil {
-				r.Servers[o].Doubtful = nil
+				r.Servers[o].Diverged = nil
 				r.Servers[o].Missed = nil
 				r.Servers[o].Stale = &Note{"another server was promoted by the operator and has other data", g.now}
 			}
@@ -190,7 +190,7 @@ func (g *Group) planReady(c Command) (plan, error) {
 	case r.Stale == nil && r.Missed != nil:
 		return 0, fmt.Errorf("ready %s: %w: it lacks data (%s); sttcp server promote %[1]s makes it primary with the data "+
 			"that it has", c.Name, ErrNotReady, r.Missed.Reason)
-	case r.Stale == nil && r.Doubtful != nil:
+	case r.Stale == nil && r.Diverged != nil:
 		return planTrust, nil
 	case r.Stale == nil:
 		return planClear, nil
@@ -287,7 +287,7 @@ func (g *Group) Cost(c Command, loads [][]Load) ([]string, error) {
 	case planTrust:
 		return []string{
 			fmt.Sprintf("Server %s may become primary, although its responses differed (%s).",
-				name, g.decided.Servers[c.Target].Doubtful.Reason),
+				name, g.decided.Servers[c.Target].Diverged.Reason),
 			"Compare the data first: if they differ, acknowledged writes will be lost. This ends a freeze.",
 		}, nil
 	case planOrder:

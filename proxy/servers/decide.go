@@ -46,7 +46,7 @@ func (g *Group) Deciding() bool {
 	return g.next != nil || slices.ContainsFunc(g.servers, func(s server) bool { return s.leaving != NoOrder })
 }
 
-// settleDifferences makes the backups doubtful if the servers' responses have differed. First all servers must
+// settleDifferences marks the backups as diverged if the servers' responses have differed. First all servers must
 // pass a check, because a difference may also come from the last output of a failing server. No client has got
 // that output, because it waits at the gate.
 func (g *Group) settleDifferences() {
@@ -66,16 +66,16 @@ func (g *Group) settleDifferences() {
 		}
 		if g.services[v].differs != nil && answered == len(g.servers) {
 			g.services[v].differs = nil
-			g.makeDoubtful(differs)
+			g.demoteBackups(differs)
 		}
 	}
 }
 
-func (g *Group) makeDoubtful(why *Note) {
+func (g *Group) demoteBackups(why *Note) {
 	g.changeNow(func(r *Decisions) {
 		for i := range r.Servers {
-			if s := &r.Servers[i]; s.Name != r.Primary && s.Stale == nil && s.Doubtful == nil {
-				s.Doubtful = why
+			if s := &r.Servers[i]; s.Name != r.Primary && s.Stale == nil && s.Diverged == nil {
+				s.Diverged = why
 			}
 		}
 	})
@@ -109,7 +109,7 @@ func (g *Group) makeStale(i, primary int) {
 		r.Primary = g.names[primary]
 		s := &r.Servers[i]
 		s.Stale = &Note{why, g.now}
-		s.Doubtful = nil
+		s.Diverged = nil
 		s.Missed = nil
 		s.Order = order
 	})
@@ -174,9 +174,9 @@ func (g *Group) findSuccessor() {
 	g.servers[p].leaving = NoOrder
 }
 
-// canSucceed reports whether a server can become primary: it is in sync and not doubtful, there is no unsolved
+// canSucceed reports whether a server can become primary: it is in sync and not diverged, there is no unsolved
 // problem with it, and it has passed its checks since the given time.
 func (g *Group) canSucceed(i int, since time.Time) bool {
 	r := &g.decided.Servers[i]
-	return r.Stale == nil && r.Doubtful == nil && g.whyUnreliable(i) == nil && !g.suspected(i) && g.worksSince(i, since)
+	return r.Stale == nil && r.Diverged == nil && g.whyUnreliable(i) == nil && !g.suspected(i) && g.worksSince(i, since)
 }

@@ -15,7 +15,7 @@ func TestDecisions(t *testing.T) {
 		Ballot: 3, Number: 9, Plane: "p1", Primary: "s2",
 		Servers: []ServerDecisions{
 			{Name: "s1", Order: Drain, Stale: &Note{"it does not answer", at}},
-			{Name: "s2", Doubtful: &Note{`line "7"`, at}, Missed: &Note{"restart", at}, Services: map[string]ProgramDecisions{"db": {Down: "time-out", Waits: true, Identity: "aa"}}},
+			{Name: "s2", Diverged: &Note{`line "7"`, at}, Missed: &Note{"restart", at}, Services: map[string]ProgramDecisions{"db": {Down: "time-out", Waits: true, Identity: "aa"}}},
 		},
 		Frozen: map[string]time.Time{"db": at},
 	}

@@ -171,16 +171,16 @@ func (e Compared) apply(g *Group) {
 	}
 }
 
-// barBackups makes the backups doubtful whatever the checks say, because a client has got a response that they have
+// barBackups marks the backups as diverged whatever the checks say, because a client has got a response that they have
 // not given. It cancels a failover or a return that is not in force yet.
 func (g *Group) barBackups(why *Note) {
 	for i, s := range g.decided.Servers {
 		switch {
 		case i == g.joining:
 			g.setMissed(i, "it responded differently after the data was copied: "+why.Reason)
-		case i != g.primary() && s.Stale == nil && s.Doubtful == nil:
+		case i != g.primary() && s.Stale == nil && s.Diverged == nil:
 			g.revoke(i)
-			g.makeDoubtful(why)
+			g.demoteBackups(why)
 		}
 	}
 }
@@ -325,7 +325,7 @@ func (g *Group) resolve(r report) (done bool) {
 // is not known or suspected to lack other data. The result says whether the report can be removed.
 func (g *Group) resolveMissed(r report, works bool) (done bool) {
 	why := "it lacks data of a closed connection"
-	if haveDiffered := g.services[r.Service].early > 0 || g.decided.Servers[r.Server].Doubtful != nil; haveDiffered {
+	if haveDiffered := g.services[r.Service].early > 0 || g.decided.Servers[r.Server].Diverged != nil; haveDiffered {
 		why = "one server closed a connection after the responses had differed"
 	}
 	why = g.explain(r.Service, why)

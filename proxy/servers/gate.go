@@ -2,54 +2,54 @@ package servers
 
 import "slices"
 
-// A doubt bars the backup from a failover at once. The gate opens only when the doubt is on disk, because a crash
+// A divergence bars the backup from a failover at once. The gate opens only when the divergence is on disk, because a crash
 // of the gateway would otherwise let the backup take over without responses that clients have got.
 
-type doubtState uint8
+type divergenceState uint8
 
 const (
-	noDoubt      doubtState = iota // the newest decisions have no doubtful server
-	doubtWritten                   // they have one, but the disk may have a version without
-	doubtOnDisk                    // the decisions on disk have one, and so have all later versions
+	noDivergence      divergenceState = iota // the newest decisions have no diverged server
+	divergenceWritten                        // they have one, but the disk may have a version without
+	divergenceOnDisk                         // the decisions on disk have one, and so have all later versions
 )
 
-// doubtProgress follows a doubt on its way to the disk.
-type doubtProgress struct {
-	state  doubtState
-	number uint64 // with doubtWritten: number of the first version that has the doubt
+// divergenceProgress follows a divergence on its way to the disk.
+type divergenceProgress struct {
+	state  divergenceState
+	number uint64 // with divergenceWritten: number of the first version that has the divergence
 }
 
-func (r *Decisions) hasDoubt() bool {
-	return slices.ContainsFunc(r.Servers, func(s ServerDecisions) bool { return s.Doubtful != nil && s.Name != r.Primary })
+func (r *Decisions) hasDivergence() bool {
+	return slices.ContainsFunc(r.Servers, func(s ServerDecisions) bool { return s.Diverged != nil && s.Name != r.Primary })
 }
 
-// loadedDoubt returns the state for decisions that come from the disk.
-func loadedDoubt(r *Decisions) doubtProgress {
-	if r.hasDoubt() {
-		return doubtProgress{state: doubtOnDisk}
+// loadedDivergence returns the state for decisions that come from the disk.
+func loadedDivergence(r *Decisions) divergenceProgress {
+	if r.hasDivergence() {
+		return divergenceProgress{state: divergenceOnDisk}
 	}
-	return doubtProgress{state: noDoubt}
+	return divergenceProgress{state: noDivergence}
 }
 
-func (d *doubtProgress) noteWrite(r *Decisions) {
+func (d *divergenceProgress) noteWrite(r *Decisions) {
 	switch {
-	case !r.hasDoubt():
-		d.state = noDoubt
-	case d.state == noDoubt:
-		d.state = doubtWritten
+	case !r.hasDivergence():
+		d.state = noDivergence
+	case d.state == noDivergence:
+		d.state = divergenceWritten
 		d.number = r.Number
 	}
 }
 
-func (d *doubtProgress) noteStored(number uint64) {
-	if d.state == doubtWritten && number >= d.number {
-		d.state = doubtOnDisk
+func (d *divergenceProgress) noteStored(number uint64) {
+	if d.state == divergenceWritten && number >= d.number {
+		d.state = divergenceOnDisk
 	}
 }
 
 // emitGate opens or closes the gate of a stateful service, if that is due.
 func (g *Group) emitGate(v int, open bool) {
-	gate := Gate{v, g.doubt.state == doubtOnDisk}
+	gate := Gate{v, g.divergence.state == divergenceOnDisk}
 	if last := g.emitted.gates[v]; g.catalog[v].Config.Stateful && gate.Open == open && (last == nil || *last != gate) {
 		g.emitted.gates[v] = &gate
 		g.emit(gate)

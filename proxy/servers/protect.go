@@ -75,7 +75,7 @@ func (g *Group) outage(v int) (p Protection, ok bool) {
 	var all []string
 	for i, name := range g.catalog[v].ServerNames() {
 		st := g.Status(v, i)
-		if st.State == Up || st.State == Doubtful {
+		if st.State == Up || st.State == Diverged {
 			return p, false
 		}
 		all = append(all, fmt.Sprintf("%s is %s (%s)", name, st.State, st.Reason))
@@ -127,10 +127,10 @@ func (g *Group) primaryProblem(names []string) (Protection, bool) {
 	}
 	why := fmt.Sprintf("clients wait: primary %s cannot answer (%s)", names[i], lost.Reason)
 	for o, r := range g.decided.Servers {
-		if r.Doubtful != nil {
+		if r.Diverged != nil {
 			return Protection{
 				Out:    true,
-				Reason: fmt.Sprintf("%s, and %s has responded differently (%s)", why, names[o], r.Doubtful.Reason),
+				Reason: fmt.Sprintf("%s, and %s has responded differently (%s)", why, names[o], r.Diverged.Reason),
 				Help:   fmt.Sprintf("check the data of %s; sttcp server ready %[1]s --yes makes it primary", names[o]),
 			}, true
 		}
@@ -184,7 +184,7 @@ func (g *Group) remedy(v, i int, st State) string {
 		return copyData
 	case g.programDecisions(v, i).Down != "":
 		return "repair " + server
-	case st == Doubtful:
+	case st == Diverged:
 		return fmt.Sprintf("compare the data of %s with the primary's. If they differ: %s --yes. If they are the same: "+
 			"sttcp server ready %[1]s --yes. To see what differs: sttcp compare %[3]s", server, copyData, g.catalog[v].Name)
 	}

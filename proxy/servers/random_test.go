@@ -71,8 +71,8 @@ func (w *world) recover() {
 		}
 	}
 	r := w.group.decided
-	doubtful := slices.ContainsFunc(r.Servers, func(s ServerDecisions) bool { return s.Doubtful != nil })
-	if w.active[0] == None && !(doubtful && r.server(r.Primary).Missed != nil) {
+	diverged := slices.ContainsFunc(r.Servers, func(s ServerDecisions) bool { return s.Diverged != nil })
+	if w.active[0] == None && !(diverged && r.server(r.Primary).Missed != nil) {
 		w.fail("no server is active at the end")
 	}
 }

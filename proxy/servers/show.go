@@ -16,7 +16,7 @@ const (
 	Drained  State = "drained"        // an operator has ordered that the server gets no new connections
 	InMaint  State = "in maintenance" // an operator has ordered that the server gets no connections
 	Stale    State = "stale"          // the server lacks data
-	Doubtful State = "doubtful"       // the server has responded differently, and does not become primary by itself
+	Diverged State = "diverged"       // the server has responded differently, and does not become primary by itself
 )
 
 // Status is the state of a server, with the reason and the time of its last change.
@@ -177,8 +177,8 @@ func (g *Group) status(v, i int) Status {
 			return Status{State: Stale, Reason: r.Stale.Reason}
 		case r.Missed != nil:
 			return Status{State: Stale, Reason: r.Missed.Reason}
-		case p.Down == "" && r.Doubtful != nil:
-			return Status{State: Doubtful, Reason: r.Doubtful.Reason}
+		case p.Down == "" && r.Diverged != nil:
+			return Status{State: Diverged, Reason: r.Diverged.Reason}
 		}
 	}
 	switch {

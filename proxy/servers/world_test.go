@@ -57,7 +57,7 @@ type world struct {
 	mayJoin bool // the server joins them instead if it can
 
 	forced   bool   // an operator has promoted a server
-	trusted  uint64 // number of the version in which an operator has last cleared a doubt
+	trusted  uint64 // number of the version in which an operator has last cleared a divergence
 	disk     Decisions
 	diskUsed bool
 }
@@ -532,7 +532,7 @@ func (w *world) daemon() bool {
 		w.hosts[e.Server].noticed = w.hosts[e.Server].noticed || w.smart && e.Service == 1
 	}
 	backup := w.group.decided.Servers[1-w.group.primary()]
-	wasTrusted := backup.Doubtful == nil && backup.Stale == nil // otherwise only an operator can have promoted it
+	wasTrusted := backup.Diverged == nil && backup.Stale == nil // otherwise only an operator can have promoted it
 	effects := w.group.Step(w.now, ev)
 	if e, ok := ev.(Compared); ok && e.Delivered && wasTrusted {
 		w.checkBarred()
@@ -649,8 +649,8 @@ func (w *world) checkActive() {
 // checkGate fails if a gate is open although a crash could leave decisions that trust the backup.
 func (w *world) checkGate() {
 	for _, r := range append([]Decisions{w.disk}, w.writes...) {
-		if (w.open[0] || w.open[1]) && !r.hasDoubt() {
-			w.fail("a gate is open, but version %d has no doubt", r.Number)
+		if (w.open[0] || w.open[1]) && !r.hasDivergence() {
+			w.fail("a gate is open, but version %d has no divergence", r.Number)
 		}
 	}
 }
@@ -672,8 +672,8 @@ func (w *world) write() bool {
 	was := w.disk
 	w.disk = w.writes[0]
 	if p := w.disk.Primary; p != was.Primary {
-		if was.server(p).Doubtful != nil && !w.forced && w.disk.Number != w.trusted {
-			w.fail("a doubtful server becomes primary")
+		if was.server(p).Diverged != nil && !w.forced && w.disk.Number != w.trusted {
+			w.fail("a diverged server becomes primary")
 		}
 		w.forced = false
 	}

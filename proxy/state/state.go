@@ -108,4 +108,4 @@ func (s *Service) Server(id uint16) Server {
 }
 
 // IsUp reports whether the server passes its checks, and has not been taken out. It gets all requests then.
-func (s Server) IsUp() bool { return s.State == servers.Up || s.State == servers.Doubtful }
+func (s Server) IsUp() bool { return s.State == servers.Up || s.State == servers.Diverged }

@@ -53,7 +53,7 @@ type advice struct {
 	offers   []offer
 	causes   []*cause
 	evidence map[*cause][]string
-	withheld int // doubtful masks that are not offered, because their differences may follow from a cause
+	withheld int // uncertain masks that are not offered, because their differences may follow from a cause
 }
 
 // offer is a verified mask.
@@ -556,7 +556,7 @@ func (c *Comparison) printKeys(a *advice) bool {
 	return true
 }
 
-// printMasks prints the key compare with the service's own masks and the offers. Doubtful ones are comments.
+// printMasks prints the key compare with the service's own masks and the offers. Uncertain ones are comments.
 func (c *Comparison) printMasks(offers []offer, hasCertain bool) {
 	if len(offers) == 0 {
 		return

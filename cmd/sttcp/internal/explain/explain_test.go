@@ -183,7 +183,7 @@ func checkWidth(t *testing.T, out string, width int) {
 var (
 	offeredKeys = regexp.MustCompile(`reload.:\n\n((?:    .*\n)+)`)
 	claim       = regexp.MustCompile(`accepts\s+(\d+)\s+of\s+(\d+)`)
-	doubtful    = regexp.MustCompile(`# (- '|compare:|  mask:)`)
+	uncertain   = regexp.MustCompile(`# (- '|compare:|  mask:)`)
 )
 
 // checkKeys pastes the offered keys into the service, and watches again.
@@ -206,7 +206,7 @@ func checkKeys(t *testing.T, s script, out string) {
 	if again, result := watch(t, settingsWith(t, keys), s.options, s.records); result.Differing != total-covered {
 		t.Errorf("with the offered keys, %d exchanges differ instead of %d:\n%s", result.Differing, total-covered, again)
 	}
-	again, result := watch(t, settingsWith(t, doubtful.ReplaceAllString(keys, "$1")), s.options, s.records)
+	again, result := watch(t, settingsWith(t, uncertain.ReplaceAllString(keys, "$1")), s.options, s.records)
 	if isPromised := !regexp.MustCompile(`not\s+protect`).MatchString(out); isPromised && result.Differing > 0 {
 		t.Errorf("with the masks in comments too, %d exchanges differ:\n%s", result.Differing, again)
 	}
@@ -272,7 +272,7 @@ func TestTomorrow(t *testing.T) {
 		if keys == nil {
 			t.Fatalf("no keys for %q:\n%s", values, out)
 		}
-		settings := settingsWith(t, doubtful.ReplaceAllString(keys[1], "$1")) // a single time may be a stored one
+		settings := settingsWith(t, uncertain.ReplaceAllString(keys[1], "$1")) // a single time may be a stored one
 		if again, result := watch(t, settings, Options{}, records(values[2], values[3])); result.Differing > 0 {
 			t.Errorf("%s\ndo not cover %q:\n%s", keys[1], values[2:], again)
 		}
@@ -347,7 +347,7 @@ func FuzzComparison(f *testing.F) {
 		}
 		out, _ := watch(t, settings, Options{}, records)
 		if keys := offeredKeys.FindStringSubmatch(out); keys != nil {
-			settingsWith(t, doubtful.ReplaceAllString(keys[1], "$1"))
+			settingsWith(t, uncertain.ReplaceAllString(keys[1], "$1"))
 		}
 		hasEnd := slices.ContainsFunc(records, func(r capture.Record) bool { return r.Kind == capture.Fin || r.Kind == capture.Gap })
 		out, result := watch(t, Settings{}, Options{}, records)

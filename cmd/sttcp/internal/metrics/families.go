@@ -165,7 +165,7 @@ func families() []family {
 		},
 
 		{
-			"server_state", "1 for the current state of the server: up, down, drained, in maintenance, stale or doubtful.",
+			"server_state", "1 for the current state of the server: up, down, drained, in maintenance, stale or diverged.",
 			gauge, labels("service", "server", "state"), states,
 		},
 		{

@@ -149,7 +149,7 @@ function showGateways({ gateways = [], node }) {
   show("#gateways > div", h("ul", { class: "tiles" }, gateways.map(tile)));
 }
 
-const serverTones = { up: "good", down: "bad", stale: "bad", doubtful: "warning" };
+const serverTones = { up: "good", down: "bad", stale: "bad", diverged: "warning" };
 
 // showServers shows a row for each server, with the sums of its services. It names them at each state that they find.
 function showServers({ servers = [] }) {

@@ -39,7 +39,7 @@ type exported struct {
 	session []byte
 	streams [2]stream
 	held    queue
-	barred  []string // names of servers, because each gateway has its own IDs
+	noRetry []string // names of servers, because each gateway has its own IDs
 	reason  Reason
 	isTrial bool
 	joins   int
@@ -57,7 +57,7 @@ func (e *exported) transcode(c *codec.Codec) {
 		e.streams[d].ahead.transcode(c)
 	}
 	e.held.transcode(c)
-	codec.List(c, &e.barred, func(name *string) { codec.String(c, name) })
+	codec.List(c, &e.noRetry, func(name *string) { codec.String(c, name) })
 	codec.String(c, &e.reason)
 	c.Bool(&e.isTrial)
 	c.Int(&e.joins, &e.casualties.count)
@@ -81,13 +81,13 @@ func (c *tracked) checkpoint() Checkpoint {
 		casualties: c.casualties,
 	}
 	defer clear(e.session)
-	for _, id := range c.retry.barred {
+	for _, id := range c.retry.noRetry {
 		if i := c.service.Find(id); i >= 0 {
-			e.barred = append(e.barred, c.service.FullName(i))
+			e.noRetry = append(e.noRetry, c.service.FullName(i))
 		}
 	}
 	c.isExported = true
-	c.exportedBars = len(c.retry.barred)
+	c.exportedNoRetry = len(c.retry.noRetry)
 	return Checkpoint{Slot: c.id.Slot, First: c.first, State: codec.Encode(e.transcode)}
 }
 
@@ -162,11 +162,11 @@ func (c *tracked) restore(state []byte) error {
 		c.retry.reason = e.reason
 	}
 	for i, each := range c.service.Servers {
-		if slices.Contains(e.barred, c.service.FullName(i)) {
-			c.retry.bar(each.ID)
+		if slices.Contains(e.noRetry, c.service.FullName(i)) {
+			c.retry.stopRetrying(each.ID)
 		}
 	}
-	c.exportedBars = len(c.retry.barred)
+	c.exportedNoRetry = len(c.retry.noRetry)
 	return nil
 }
 

@@ -170,7 +170,7 @@ func (c *tracked) stage(st *conn.Progress) Stage {
 	switch n := c.need(st); {
 	case !n.isWanted:
 		return NeedsNothing
-	case !c.mayJoin(st), len(n.servers) == 0 && len(c.retry.barred) > 0:
+	case !c.mayJoin(st), len(n.servers) == 0 && len(c.retry.noRetry) > 0:
 		return CannotJoin
 	case c.attempt != nil:
 		return c.attempt.stage

@@ -162,7 +162,7 @@ func (e Compared) apply(g *Group) {
 	case !config.Stateful:
 		s.differs = &Note{e.Place, g.now}
 	case e.Delivered:
-		g.barBackups(&Note{g.explain(e.Service, e.Place), g.now})
+		g.distrustBackups(&Note{g.explain(e.Service, e.Place), g.now})
 	case s.differs == nil:
 		s.differs = &Note{g.explain(e.Service, e.Place), g.now}
 		for i := range g.servers {
@@ -171,9 +171,9 @@ func (e Compared) apply(g *Group) {
 	}
 }
 
-// barBackups marks the backups as diverged whatever the checks say, because a client has got a response that they have
+// distrustBackups marks the backups as diverged whatever the checks say, because a client has got a response that they have
 // not given. It cancels a failover or a return that is not in force yet.
-func (g *Group) barBackups(why *Note) {
+func (g *Group) distrustBackups(why *Note) {
 	for i, s := range g.decided.Servers {
 		switch {
 		case i == g.joining:

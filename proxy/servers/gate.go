@@ -2,7 +2,7 @@ package servers
 
 import "slices"
 
-// A divergence bars the backup from a failover at once. The gate opens only when the divergence is on disk, because a crash
+// A divergence excludes the backup from a failover at once. The gate opens only when the divergence is on disk, because a crash
 // of the gateway would otherwise let the backup take over without responses that clients have got.
 
 type divergenceState uint8

@@ -535,7 +535,7 @@ func (w *world) daemon() bool {
 	wasTrusted := backup.Diverged == nil && backup.Stale == nil // otherwise only an operator can have promoted it
 	effects := w.group.Step(w.now, ev)
 	if e, ok := ev.(Compared); ok && e.Delivered && wasTrusted {
-		w.checkBarred()
+		w.checkDistrusted()
 	}
 	if w.verbose && len(effects) > 0 {
 		w.logf("daemon: %s", describe(ev))
@@ -544,8 +544,8 @@ func (w *world) daemon() bool {
 	return true
 }
 
-// checkBarred fails if the backup could still become primary by itself.
-func (w *world) checkBarred() {
+// checkDistrusted fails if the backup could still become primary by itself.
+func (w *world) checkDistrusted() {
 	g := w.group
 	backup := 1 - g.primary()
 	isPromoted := g.next != nil && g.next.Primary == g.names[backup]

@@ -28,7 +28,7 @@ func (m *Member) AwaitStandbys(ctx context.Context) (late []string) {
 	return late
 }
 
-// gatewaysBefore returns the living gateways that have not confirmed a barrier, sorted. The caller holds mu.
+// gatewaysBefore returns the live gateways that have not confirmed a barrier, sorted. The caller holds mu.
 func (m *Member) gatewaysBefore(barrier uint64) (names []string) {
 	for _, s := range m.senders {
 		if s.isGateway && s.confirmed < barrier && m.peers[s.Node].silentSince.IsZero() {

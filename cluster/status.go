@@ -57,7 +57,7 @@ type VirtualIP struct {
 	Obstacle string `json:"obstacle,omitempty"`
 }
 
-// Standby returns the living gateways that know all connections and are not active.
+// Standby returns the live gateways that know all connections and are not active.
 func (v VirtualIP) Standby(nodes []Node) (out []string) {
 	for _, name := range v.Synced {
 		dead := slices.ContainsFunc(nodes, func(n Node) bool { return n.Name == name && !n.Alive })

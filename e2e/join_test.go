@@ -120,7 +120,7 @@ func (w *world) waitJoined(talk *talk, servers ...string) {
 // protectedBy returns nil if a connection has legs at exactly these servers, and would survive the loss of one.
 func (w *world) protectedBy(c *rig.Conn, servers ...string) error {
 	conn, err := w.connection(c)
-	if err == nil && !(conn.Protected && slices.Equal(livingLegs(conn), servers)) {
+	if err == nil && !(conn.Protected && slices.Equal(liveLegs(conn), servers)) {
 		err = fmt.Errorf("the connection is %+v", conn)
 	}
 	return err
@@ -138,8 +138,8 @@ func (w *world) connection(c *rig.Conn) (status.Connection, error) {
 	return list.Connections[0], nil
 }
 
-// livingLegs returns the sorted names of a connection's servers.
-func livingLegs(c status.Connection) (servers []string) {
+// liveLegs returns the sorted names of a connection's servers.
+func liveLegs(c status.Connection) (servers []string) {
 	for _, leg := range c.Legs {
 		if leg.Up {
 			servers = append(servers, leg.Server)
@@ -270,7 +270,7 @@ func (w *world) waitLegs(c *rig.Conn, servers ...string) {
 // hasLegs returns nil if a connection has legs at exactly these servers.
 func (w *world) hasLegs(c *rig.Conn, servers ...string) error {
 	conn, err := w.connection(c)
-	if err == nil && !slices.Equal(livingLegs(conn), servers) {
+	if err == nil && !slices.Equal(liveLegs(conn), servers) {
 		err = fmt.Errorf("the connection is %+v", conn)
 	}
 	return err
@@ -326,7 +326,7 @@ func TestThirdServerJoins(t *testing.T) {
 	w.Must(c.download(c.conn))
 	conn, err := w.connection(c.conn)
 	w.Must(err)
-	first := livingLegs(conn)
+	first := liveLegs(conn)
 	c.waitProtected(first...)
 
 	w.Must(w.servers[first[0]].Kill())

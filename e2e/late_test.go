@@ -107,7 +107,7 @@ func TestLateLegAtTheOnlyServer(t *testing.T) {
 	w.checkNoErrors()
 }
 
-// TestOrdinaryCloseIsNoFailure lets a living server close connections that could move: one as its last response has
+// TestOrdinaryCloseIsNoFailure lets a live server close connections that could move: one as its last response has
 // announced, and one because it is idle. Both clients must get the FIN.
 func TestOrdinaryCloseIsNoFailure(t *testing.T) {
 	t.Parallel()

@@ -424,7 +424,7 @@ func (v *visitor) checkDrainWaits(host string) {
 	}
 }
 
-// TestResumeKeepsTheOldLeg takes a living server out whose file differs. Its download must go on there (R3).
+// TestResumeKeepsTheOldLeg takes a live server out whose file differs. Its download must go on there (R3).
 func TestResumeKeepsTheOldLeg(t *testing.T) {
 	t.Parallel()
 	differing := fileRequest{query: "invert=9000"}

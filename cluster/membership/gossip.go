@@ -217,7 +217,7 @@ func (g *Gossip) Nodes() []Node {
 	return nodes
 }
 
-// decodeNode returns the living node with a name and encoded metadata.
+// decodeNode returns the live node with a name and encoded metadata.
 func decodeNode(name string, encoded []byte, ownConfigHash string) (Node, error) {
 	node := Node{Name: name, Alive: true}
 	var meta Meta

@@ -58,7 +58,7 @@ func TestStaleSocketIsReplaced(t *testing.T) {
 	}
 }
 
-func TestLivingSocketIsLeftAlone(t *testing.T) {
+func TestLiveSocketIsLeftAlone(t *testing.T) {
 	path := serveUnix(t, newFake())
 	_, err := Serve(newFake(), Options{Network: "unix", Address: path, Log: quiet})
 	if err == nil || !strings.Contains(err.Error(), "another process listens on "+path) {

@@ -217,7 +217,7 @@ func TestKilledMaker(t *testing.T) {
 	}
 	labtest.New(t, lab.Options{})
 	if left(t, id) == "" {
-		t.Fatal("the lab of a living process was removed")
+		t.Fatal("the lab of a live process was removed")
 	}
 	labtest.Must(t, maker.Process.Kill())
 	_ = maker.Wait() // killed

@@ -8,7 +8,7 @@ import (
 // Client is the index of the client in RawEntry.End, and its value in View.From and Packet.From. The legs are 0 and 1.
 const Client = 2
 
-// HasLeg reports whether the server of leg l gets packets, like is_living in conn.h.
+// HasLeg reports whether the server of leg l gets packets, like is_live in conn.h.
 func (e *RawEntry) HasLeg(l int) bool { return e.Conn.Leg[l].State >= LegSynSent }
 
 // IsLive reports whether a connection has begun and not ended.

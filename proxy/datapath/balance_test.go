@@ -126,14 +126,16 @@ func (f *farm) open(t *testing.T, n int) (all []net.Conn) {
 // end resets connections, and waits until the data plane has seen that.
 func (f *farm) end(t *testing.T, all ...net.Conn) {
 	t.Helper()
-	left := f.living() - len(all)
+	left := f.established() - len(all)
 	for _, c := range all {
 		abort(c)
 	}
-	labtest.WaitFor(t, func() bool { return f.living() <= left })
+	labtest.WaitFor(t, func() bool { return f.established() <= left })
 }
 
-func (f *farm) living() int { return int(atomic.LoadUint32(&f.plane.table.loads.Service[0].Living)) }
+func (f *farm) established() int {
+	return int(atomic.LoadUint32(&f.plane.table.loads.Service[0].Established))
+}
 
 // spread returns how many of some connections have their primary at each server, and how many their second leg.
 func (f *farm) spread(t *testing.T, all []net.Conn) (primaries, seconds []int) {
@@ -191,7 +193,7 @@ func TestChoiceOfServers(t *testing.T) {
 	oneLeg, twoLegs := Service{Legs: 1, Balance: configs.BalanceRoundRobin}, Service{Legs: 2, Balance: configs.BalanceRoundRobin}
 	run := func(name string, test func(t *testing.T)) {
 		t.Run(name, test)
-		labtest.WaitFor(t, func() bool { return f.living() == 0 })
+		labtest.WaitFor(t, func() bool { return f.established() == 0 })
 		*f.plane.table.loads = planeLoadTable{} // each test begins at the first turn
 	}
 	run("weights", func(t *testing.T) {
@@ -253,7 +255,7 @@ func TestLimits(t *testing.T) {
 	f := newFarm(t)
 	run := func(name string, test func(t *testing.T)) {
 		t.Run(name, test)
-		labtest.WaitFor(t, func() bool { return f.living() == 0 })
+		labtest.WaitFor(t, func() bool { return f.established() == 0 })
 	}
 	run("server", func(t *testing.T) {
 		f.set(t, Service{Legs: 1, Balance: configs.BalanceRoundRobin}, limitedTo(1), limitedTo(3), backup)
@@ -348,7 +350,7 @@ func wantCounts(t *testing.T, d *Datapath, connections, legs0, legs1 int) {
 				ofClients += int(cell & 0xffffff)
 			}
 		}
-		got := []int{int(atomic.LoadUint32(&d.table.loads.Service[0].Living)), ofClients, d.Legs(0), d.Legs(1)}
+		got := []int{int(atomic.LoadUint32(&d.table.loads.Service[0].Established)), ofClients, d.Legs(0), d.Legs(1)}
 		return slices.Equal(got, []int{connections, connections, legs0, legs1})
 	})
 }

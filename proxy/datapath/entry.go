@@ -15,12 +15,12 @@ func (e *planeEntry) wasInSync(l int) bool {
 	return e.Conn.Leg[l].State != conn.LegNone && e.Conn.Leg[l].State != conn.LegEvicted
 }
 
-// isLiving reports whether a connection is live and its handshake is complete, like is_living_entry in slots.h.
-func (e *planeEntry) isLiving() bool { return e.IsLive() && !e.IsHalfOpen() }
+// isEstablished reports whether a connection is live and its handshake is complete, like is_established_entry in slots.h.
+func (e *planeEntry) isEstablished() bool { return e.IsLive() && !e.IsHalfOpen() }
 
-// isInUse reports whether a connection is living, or may still complete its handshake.
+// isInUse reports whether a connection is established, or may still complete its handshake.
 func (e *planeEntry) isInUse() bool {
-	return e.isLiving() || e.IsHalfOpen() && conn.Elapsed(planeClock(), e.SeenAt) <= halfOpenFor
+	return e.isEstablished() || e.IsHalfOpen() && conn.Elapsed(planeClock(), e.SeenAt) <= halfOpenFor
 }
 
 // hasFlow reports whether packets of an end need an entry in the data plane's map `flows`, like has_flow in open.h.

@@ -33,7 +33,7 @@ func (book *serviceBook) setMaxConns(s *Service) {
 	countsOthers := (was.PerClient == 0) != (now.PerClient == 0) || was.IsExempt != now.IsExempt
 	*was = now
 	if countsOthers {
-		book.table.marks.touchLiving()
+		book.table.marks.touchEstablished()
 	}
 }
 
@@ -70,10 +70,10 @@ func keepCountsTogether(former, reused map[string]*ebpf.Map) {
 	}
 }
 
-// Legs returns the number of a server's living or joining legs, which its MaxConn limits. Connections of other gateways
+// Legs returns the number of a server's live or joining legs, which its MaxConn limits. Connections of other gateways
 // count after the next round of Maintain.
 func (d *Datapath) Legs(server uint16) int {
-	return int(atomic.LoadUint32(&d.table.loads.Server[server&maxServerID].Living))
+	return int(atomic.LoadUint32(&d.table.loads.Server[server&maxServerID].Established))
 }
 
 // Loads returns a new file for loads.Open. The caller closes it.

@@ -24,7 +24,7 @@ import (
 
 const (
 	bankPorts = uint32(planeConstantC_BANK_PORTS)
-	// A bank that no pool lists stays for bankKeptFor after its last living connection, for handshakes and closes.
+	// A bank that no pool lists stays for bankKeptFor after its last established connection, for handshakes and closes.
 	bankKeptFor = time.Minute
 )
 
@@ -32,7 +32,7 @@ const (
 type bank struct {
 	*planeBank // memory shared with the data plane
 
-	neededAt time.Time // when a pool has last listed it, or a living connection has had one of its ports
+	neededAt time.Time // when a pool has last listed it, or an established connection has had one of its ports
 	newestAt uint32    // ms; when the newest connection of another gateway began; 0: there was none
 }
 
@@ -165,7 +165,7 @@ func (book *portBook) dropUnusedBanks(now time.Time) error {
 		}
 	}
 	for a, b := range book.banks {
-		if atomic.LoadUint32(&b.LivingCount) > 0 {
+		if atomic.LoadUint32(&b.EstablishedCount) > 0 {
 			b.neededAt = now
 		}
 		if now.Sub(b.neededAt) < bankKeptFor {
@@ -216,17 +216,17 @@ func (book *portBook) addPools(services map[uint16]Service) (map[uint32]planePoo
 	return added, nil
 }
 
-// freeShare returns which part of the fullest pool's ports has no living connection, from 0 to 1.
+// freeShare returns which part of the fullest pool's ports has no established connection, from 0 to 1.
 func (book *portBook) freeShare() float64 {
 	book.mu.Lock()
 	defer book.mu.Unlock()
 	free := 1.0
 	for _, pool := range book.pools {
-		var living uint32
+		var established uint32
 		for _, a := range pool {
-			living += atomic.LoadUint32(&book.banks[a].LivingCount)
+			established += atomic.LoadUint32(&book.banks[a].EstablishedCount)
 		}
-		free = min(free, 1-float64(living)/float64(uint32(len(pool))*book.perBank))
+		free = min(free, 1-float64(established)/float64(uint32(len(pool))*book.perBank))
 	}
 	return free
 }
@@ -248,13 +248,13 @@ func (p legPort) place() uint32  { return uint32(p.source.Port() - firstPort) }
 func (p legPort) owner() *uint32 { return &p.bank.Port[p.place()].Owner }
 
 // mark is mark_port in ports.h.
-func (p legPort) mark(lives bool) {
-	word, bit := &p.bank.Living[p.place()/wordSlots], bitOf(p.place())
+func (p legPort) mark(isEstablished bool) {
+	word, bit := &p.bank.Established[p.place()/wordSlots], bitOf(p.place())
 	switch {
-	case lives && atomic.OrUint64(word, bit)&bit == 0:
-		atomic.AddUint32(&p.bank.LivingCount, 1)
-	case !lives && atomic.AndUint64(word, ^bit)&bit != 0:
-		atomic.AddUint32(&p.bank.LivingCount, ^uint32(0))
+	case isEstablished && atomic.OrUint64(word, bit)&bit == 0:
+		atomic.AddUint32(&p.bank.EstablishedCount, 1)
+	case !isEstablished && atomic.AndUint64(word, ^bit)&bit != 0:
+		atomic.AddUint32(&p.bank.EstablishedCount, ^uint32(0))
 	}
 }
 
@@ -325,7 +325,7 @@ func (book *portBook) claim(slot uint32, e *planeEntry) {
 		last := &p.bank.Port[p.place()].Last
 		last.Seq = e.LastSeq
 		last.Ts = e.LastTs
-		p.mark(e.isLiving())
+		p.mark(e.isEstablished())
 	}
 }
 

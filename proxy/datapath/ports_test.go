@@ -60,7 +60,9 @@ func entryOfClient(t *testing.T, d *Datapath, c net.Conn) planeEntry {
 	return planeEntry{}
 }
 
-func livingPorts(d *Datapath, source netip.Addr) uint32 { return d.ports.banks[source].LivingCount }
+func establishedPorts(d *Datapath, source netip.Addr) uint32 {
+	return d.ports.banks[source].EstablishedCount
+}
 
 // Each source address adds its ports, also if the next daemon adds it. A full address keeps no other virtual IP's clients
 // out, and the data plane finds the one port that becomes free.
@@ -86,7 +88,7 @@ func TestSourceAddressesAddPorts(t *testing.T) {
 	}
 	for _, leaving := range []int{ports - 1, 3, wordSlots} {
 		hangUp(t, all[leaving])
-		labtest.WaitFor(t, func() bool { return livingPorts(d, firstSource) < ports })
+		labtest.WaitFor(t, func() bool { return establishedPorts(d, firstSource) < ports })
 		all[leaving] = l.dialMany(t, 1, service4)[0]
 	}
 
@@ -135,19 +137,19 @@ func TestPortKeepsItsNumbers(t *testing.T) {
 			t.Fatalf("the client reads %v, want the end", err)
 		}
 		c.Close()
-		labtest.WaitFor(t, func() bool { return livingPorts(d, firstSource) == 0 })
+		labtest.WaitFor(t, func() bool { return establishedPorts(d, firstSource) == 0 })
 	}
 }
 
-// A flood of SYNs takes all ports of a table that has many free slots. It displaces no living connection, and keeps no
+// A flood of SYNs takes all ports of a table that has many free slots. It displaces no established connection, and keeps no
 // client out.
 func TestFloodTakesAllPorts(t *testing.T) {
 	t.Parallel()
-	const ports, living = 40, 4
+	const ports, established = 40, 4
 	l := newLab(t, true)
 	d := l.openWithPorts(t, ports, nil)
 	l.echo(t)
-	all := l.dialMany(t, living, service4)
+	all := l.dialMany(t, established, service4)
 	l.beginHandshakes(t, 2000, 2099)
 	all = append(all, l.dialMany(t, 2, service4)...)
 	for _, c := range all {
@@ -198,13 +200,13 @@ func TestLegsWithDifferentSources(t *testing.T) {
 	ask(c)
 	set(1, conn.ServerUp)
 	expectJoin(t, results, 1)
-	if n := livingPorts(d, secondSource); n != 1 {
-		t.Errorf("the joined leg's address has %d living ports", n)
+	if n := establishedPorts(d, secondSource); n != 1 {
+		t.Errorf("the joined leg's address has %d established ports", n)
 	}
 	set(0, conn.ServerOut)
 	ask(c)
 	hangUp(t, c)
-	labtest.WaitFor(t, func() bool { return livingPorts(d, firstSource)+livingPorts(d, secondSource) == 0 })
+	labtest.WaitFor(t, func() bool { return establishedPorts(d, firstSource)+establishedPorts(d, secondSource) == 0 })
 }
 
 // A standby's ports follow the records, in whichever order the slots come. After a takeover, a late record takes no port
@@ -214,32 +216,32 @@ func TestRecordsClaimPorts(t *testing.T) {
 	template, b := d.table.entries[0], d.ports.banks[vip4]
 	clear(d.table.entries)
 	d.table.globals.Standby[0] = 1
-	const place, lives, hasEnded = 7, conn.ConnResuming, conn.ConnClosed
+	const place, isEstablished, hasEnded = 7, conn.ConnResuming, conn.ConnClosed
 	write := func(slot, place uint32, state conn.ConnState) {
 		e := template
 		e.Tenure, e.Conn.State, e.Conn.Client.Iss = otherTenure, state, slot<<16|place
 		e.End[0].To.Sport, e.End[1].To.Sport = conn.BigEndian(firstPort+uint16(place)), conn.BigEndian(firstPort+uint16(place))
 		d.replication.write(slot, &e)
 	}
-	want := func(what string, slot, living uint32) {
+	want := func(what string, slot, established uint32) {
 		t.Helper()
-		if owner := b.Port[place].Owner - 1; owner != slot || b.LivingCount != living {
-			t.Fatalf("%s: slot %d has the port and %d ports live, want %d and %d", what, owner, b.LivingCount, slot, living)
+		if owner := b.Port[place].Owner - 1; owner != slot || b.EstablishedCount != established {
+			t.Fatalf("%s: slot %d has the port and %d ports are established, want %d and %d", what, owner, b.EstablishedCount, slot, established)
 		}
 	}
-	write(9, place, lives)
+	write(9, place, isEstablished)
 	want("a new connection", 9, 1)
 	if b.Next != place+bankPorts/2 {
 		t.Errorf("the search begins at port %d, near the other gateway's %d", b.Next, place)
 	}
-	write(3, place, lives)
+	write(3, place, isEstablished)
 	write(9, place, hasEnded)
 	want("the next connection overtakes the end", 3, 1)
-	write(3, place+1, lives)
+	write(3, place+1, isEstablished)
 	want("the slot is used again", 3, 1)
-	write(4, place, lives)
+	write(4, place, isEstablished)
 	d.table.globals.Standby[0], d.table.entries[4].Tenure = 0, d.table.globals.Tenure[0]
-	write(5, place, lives)
+	write(5, place, isEstablished)
 	want("a late record", 4, 2)
 }
 

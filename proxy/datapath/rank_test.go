@@ -30,7 +30,7 @@ func TestRankAgrees(t *testing.T) {
 				}
 				f.compareRanks(t, random, request, candidates)
 			})
-			labtest.WaitFor(t, func() bool { return f.living() == 0 })
+			labtest.WaitFor(t, func() bool { return f.established() == 0 })
 			*f.plane.table.loads = planeLoadTable{} // both begin at the first turn
 		}
 	}
@@ -46,7 +46,7 @@ func (f *farm) setRandomServers(t *testing.T, random *rand.Rand, s Service) (can
 		}
 		servers = append(servers, keys)
 		candidates = append(candidates, balance.Candidate{Server: catalog.Server{Server: keys}, Index: i})
-		f.plane.table.loads.Server[farmID(i)].Living = random.Uint32N(8)
+		f.plane.table.loads.Server[farmID(i)].Established = random.Uint32N(8)
 	}
 	f.set(t, s, servers...)
 	return candidates

@@ -58,11 +58,11 @@ func (t *table) unlockAll() {
 	}
 }
 
-// touchAll makes the next refresh read all entries that were ever used, or that count as living.
+// touchAll makes the next refresh read all entries that were ever used, or that count as established.
 func (t *table) touchAll() {
-	living := t.marks.livingSlots()
+	established := t.marks.establishedSlots()
 	for slot := range uint32(len(t.entries)) {
-		if t.entries[slot].Generation != 0 || living.has(slot) {
+		if t.entries[slot].Generation != 0 || established.has(slot) {
 			t.noteWritten(slot)
 		}
 	}
@@ -70,7 +70,7 @@ func (t *table) touchAll() {
 
 // noteWritten updates a slot's bits after the daemon has changed its entry, as note_slot in slots.h does for the data plane.
 func (t *table) noteWritten(slot uint32) {
-	t.marks.setLiving(slot, t.entries[slot].isLiving())
+	t.marks.setEstablished(slot, t.entries[slot].isEstablished())
 	t.marks.touch(slot)
 }
 

@@ -254,7 +254,7 @@ func TestCrowdedTableProbesEarly(t *testing.T) {
 	}
 	labtest.WaitFor(t, func() bool {
 		round()
-		return !d.table.marks.livingSlots().has(0)
+		return !d.table.marks.establishedSlots().has(0)
 	})
 	wantEnd(t, r, vanished, conn.EndClientVanished)
 	echo(t, l.client.dial(t, service4), "in the free slot")
@@ -350,7 +350,7 @@ func TestSlotsFollowVirtualIPs(t *testing.T) {
 		if _, err := l.client.connect(service4); !errors.Is(err, syscall.ECONNREFUSED) {
 			t.Fatalf("one more connection: %v, want a refusal", err)
 		}
-		for slot := range d.table.marks.livingSlots().all() {
+		for slot := range d.table.marks.establishedSlots().all() {
 			if standby && slot%2 != 0 {
 				t.Errorf("slot %d is used, which belongs to the other virtual IP", slot)
 			}
@@ -407,11 +407,11 @@ func TestSearchAvoidsOtherGateway(t *testing.T) {
 	}
 }
 
-// A refresh can clear the bit of a connection that has just been established, see setLiving. A snapshot must contain this
+// A refresh can clear the bit of a connection that has just been established, see setEstablished. A snapshot must contain this
 // connection all the same, or the other gateways would close it.
-func TestSnapshotCorrectsLivingBit(t *testing.T) {
+func TestSnapshotCorrectsEstablishedBit(t *testing.T) {
 	d := tableOf(wordSlots)
-	d.table.marks.setLiving(7, false)
+	d.table.marks.setEstablished(7, false)
 	if !slotSet(d.replication.inventory().Slots).has(7) {
 		t.Error("the inventory lacks the connection")
 	}

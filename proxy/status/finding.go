@@ -29,7 +29,7 @@ const (
 	ClientUnreachable Kind = "client_unreachable" // the host cannot send to a client
 	Refused           Kind = "refused"            // the host does not let new connections through
 	TableFull         Kind = "table_full"         // new connections find no free slot
-	NoFreePort        Kind = "no_port"            // living connections have all ports of the source addresses
+	NoFreePort        Kind = "no_port"            // established connections have all ports of the source addresses
 	PortTaken         Kind = "port_taken"         // new connections find no free source port
 	MaxConn           Kind = "maxconn"            // new connections wait at a configured limit
 	WorkerFailed      Kind = "worker_failed"      // the worker for TLS and SSH has ended or does not answer
@@ -46,9 +46,9 @@ const (
 	RouteLate       Kind = "route_late"        // this gateway has taken a virtual IP over, but the route has not followed yet
 	MissingVotes    Kind = "missing_votes"     // a lease or a change of the voters waits for some nodes
 	LastMajority    Kind = "last_majority"     // the loss of one more voter stops stateful services
-	NodeUnconnected Kind = "node_unconnected"  // a living node cannot connect to this one
+	NodeUnconnected Kind = "node_unconnected"  // a live node cannot connect to this one
 	NotifyFailed    Kind = "notify_failed"     // the notify command of a virtual IP has failed
 	SameName        Kind = "same_name"         // two nodes have the same name
-	ConfigDiffers   Kind = "config_differs"    // a living node has another configuration
-	TableTooSmall   Kind = "table_too_small"   // a living gateway has a smaller connection table than another one
+	ConfigDiffers   Kind = "config_differs"    // a live node has another configuration
+	TableTooSmall   Kind = "table_too_small"   // a live gateway has a smaller connection table than another one
 )

@@ -43,7 +43,7 @@ FUNCTION drop_leg(struct conn *c, struct step *s, __u32 l, __u32 state)
 	s->effects.twice &= ~(1 << (l & 1));
 	if (!server_has_reset)
 		reset_leg(c, s, l, leg->rcv_nxt);
-	if (is_primary(c, l) && is_living(other_leg(c, l)))
+	if (is_primary(c, l) && is_live(other_leg(c, l)))
 		change_primary(c, s);
 	return 0;
 }
@@ -54,7 +54,7 @@ INLINE bool may_drop_alone(const struct step *s) { return !s->policy.stateful; }
 INLINE void apply_failures(struct conn *c, struct step *s)
 {
 	for (__u32 l = 0; l < LEGS; l++)
-		if (has_bit(s->found.failed, l) && may_drop_alone(s) && is_living(&c->leg[l]))
+		if (has_bit(s->found.failed, l) && may_drop_alone(s) && is_live(&c->leg[l]))
 			drop_leg(c, s, l, LEG_DROPPED);
 	s->found.failed = 0;
 }
@@ -64,14 +64,14 @@ FUNCTION apply_policy(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
 	for (__u32 l = 0; l < LEGS; l++) {
-		if (!has_bit(s->policy.evicted, l) || !is_living(leg_at(c, l)))
+		if (!has_bit(s->policy.evicted, l) || !is_live(leg_at(c, l)))
 			continue;
 		drop_leg(c, s, l, LEG_EVICTED);
 		s->found.accepted = 1;
 	}
 	bool backup_is_active = s->policy.stateful && s->policy.active == !c->primary;
 
-	if (backup_is_active && is_living(backup_leg(c))) {
+	if (backup_is_active && is_live(backup_leg(c))) {
 		change_primary(c, s);
 		s->found.accepted = 1;
 	}

@@ -111,16 +111,16 @@ __noinline int rank_server(struct work *w, const struct service *service, const 
 		return 0;
 	__u32 id = masked(server->id, SERVERS), limit = set->max_legs[id];
 	const struct load *load = &all->server[id];
-	__u32 living = load->living + 1, legs = living + opening_legs(load, w->now);
+	__u32 established = load->established + 1, legs = established + opening_legs(load, w->now);
 	__u64 rank = measure_of(ranking, service, server, legs, wait_of(load, ranking)) << MEASURE_SHIFT | (__u8)(i - ranking->favourite);
 
 	if (set->limits[w->ticket.service & (SERVICES - 1)].is_exempt)
 		limit = 0;
-	if (ranking->role == ROLE_SECOND && exceeds(living, limit))
+	if (ranking->role == ROLE_SECOND && exceeds(established, limit))
 		return 0; /* a backup server may have room. The primary waits for a regular one, as in HAProxy */
 	rank |= state == SERVER_DOWN ? RANK_IS_DOWN : 0;
 	rank |= server->tier == TIER_BACKUP ? RANK_IS_BACKUP : 0;
-	rank |= exceeds(living, limit) ? RANK_IS_FULL : 0;
+	rank |= exceeds(established, limit) ? RANK_IS_FULL : 0;
 	rank |= exceeds(legs, limit) ? RANK_IS_FILLING : 0;
 	if (rank < ranking->lowest) {
 		ranking->lowest = rank;

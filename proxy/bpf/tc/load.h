@@ -5,7 +5,7 @@
  * with the entry's lock, and in the kernel, so no killed daemon leaves half a change. After the daemon has written
  * entries, it runs the program `recount` for them.
  *
- * Only living connections count towards a limit, so a flood of SYNs keeps no client out. At a limit the data plane drops the
+ * Only established connections count towards a limit, so a flood of SYNs keeps no client out. At a limit the data plane drops the
  * SYN. If several handshakes compete for the last place, it drops the ACKs of the losers, as Linux does when a queue
  * for accept(2) is full. In both cases the client's TCP retransmits, and no server's program has the connection yet. */
 #ifndef LOAD_H
@@ -16,7 +16,7 @@
 #define PERIOD_SHIFT 10 /* a half-open connection counts until the end of the 1024 ms in which it has opened */
 
 struct load {
-	__u32 living;  /* legs of a server, or connections of a service */
+	__u32 established;  /* legs of a server, or connections of a service */
 	__u32 opening; /* a server's half-open legs of the current period; an estimate, which no limit uses */
 	__u32 period;
 	__u32 turn[LEGS]; /* see balance.h */
@@ -110,7 +110,7 @@ static __always_inline struct client_bucket *client_bucket_of(__u64 client)
 
 static __always_inline bool is_cell_of(__u64 cell, __u64 client) { return (cell ^ client) <= CELL_COUNT; }
 
-/* client_load returns the number of a client's living connections. */
+/* client_load returns the number of a client's established connections. */
 __noinline int client_load(__u64 client)
 {
 	const struct client_bucket *bucket = client_bucket_of(client);
@@ -154,7 +154,7 @@ static __always_inline void leave_cell(const struct charge *charge)
  * even if the client vanishes and never acknowledges the end. A parked connection keeps its place for the move. */
 static __always_inline bool occupies_server(const struct conn *c, int l)
 {
-	bool is_open = is_living(&c->leg[l]) && (!has_closed(&c->leg[l]) || is_parked(c));
+	bool is_open = is_live(&c->leg[l]) && (!has_closed(&c->leg[l]) || is_parked(c));
 
 	return is_open || (is_joining(c) && c->join.leg == l);
 }
@@ -168,8 +168,8 @@ static __always_inline bool is_counted(const struct entry *e, const struct globa
 	return is_in_use && e->ftp != FTP_DATA && !set->limits[e->service & (SERVICES - 1)].is_exempt;
 }
 
-/* find_charge finds for whom an entry must count if it is living, or else half-open. */
-__noinline int find_charge(struct charge *charge, const struct entry *e, const struct globals *set, int lives)
+/* find_charge finds for whom an entry must count if it is established, or else half-open. */
+__noinline int find_charge(struct charge *charge, const struct entry *e, const struct globals *set, int is_established)
 {
 	if (!charge || !e || !set)
 		return 0;
@@ -181,7 +181,7 @@ __noinline int find_charge(struct charge *charge, const struct entry *e, const s
 	for (int l = 0; l < LEGS; l++)
 		if (occupies_server(&e->conn, l))
 			charge->server[l] = e->server[l] + 1;
-	if (!lives) {
+	if (!is_established) {
 		charge->period = period_of(e->opened_at);
 		return 0;
 	}
@@ -201,7 +201,7 @@ __noinline int count_leg(const struct charge *charge, __u32 l, int change, __u32
 	struct load *load = &all->server[masked(charge->server[l & 1] - 1, SERVERS)];
 
 	if (charge->service) {
-		__sync_fetch_and_add(&load->living, change);
+		__sync_fetch_and_add(&load->established, change);
 		return 0;
 	}
 	if (load->period != period_of(now)) {
@@ -218,7 +218,7 @@ static __always_inline void count_service(const struct charge *charge, int chang
 	struct load_table *all = all_loads();
 
 	if (all && charge->service)
-		__sync_fetch_and_add(&all->service[masked(charge->service - 1, SERVICES)].living, change);
+		__sync_fetch_and_add(&all->service[masked(charge->service - 1, SERVICES)].established, change);
 }
 
 static __always_inline bool is_same_stage(const struct charge *a, const struct charge *b)
@@ -264,7 +264,7 @@ __noinline int service_refusal(const struct globals *set, __u32 service, __u64 c
 	service = masked(service, SERVICES);
 	const struct limits *limits = &set->limits[service];
 
-	if (exceeds(all->service[service].living + more, limits->connections))
+	if (exceeds(all->service[service].established + more, limits->connections))
 		return DROP_SERVICE_FULL;
 	if (limits->per_client && exceeds(client_load(client) + more, limits->per_client))
 		return DROP_CLIENT_FULL;
@@ -276,7 +276,7 @@ static __always_inline bool overloads_server(const struct globals *set, const st
 	const struct load_table *all = all_loads();
 	__u32 id = masked(charge->server[l & 1] - 1, SERVERS);
 
-	return all && charge->server[l & 1] && exceeds(all->server[id].living, set->max_legs[id]);
+	return all && charge->server[l & 1] && exceeds(all->server[id].established, set->max_legs[id]);
 }
 
 /* ---- around a step ---- */
@@ -340,7 +340,7 @@ __noinline int settle_charge(const struct work *w, const struct entry *e, const 
 		return 0;
 	struct charge charge = {};
 
-	find_charge(&charge, e, set, is_living_entry(e));
+	find_charge(&charge, e, set, is_established_entry(e));
 	return set_charge(w->slot, &charge, w->now);
 }
 
@@ -359,7 +359,7 @@ __noinline int recount_slot(__u32 slot)
 
 	if (!was || !e)
 		return 0;
-	find_charge(&next, e, set, is_living_entry(e));
+	find_charge(&next, e, set, is_established_entry(e));
 	bool has_same_servers = was->server[LEG0] == next.server[LEG0] && was->server[LEG1] == next.server[LEG1];
 
 	if (has_same_servers && is_same_stage(was, &next) && was->client == next.client)
@@ -369,7 +369,7 @@ __noinline int recount_slot(__u32 slot)
 			mark_slot(slot, &bits->touched, &summary->touched); /* the daemon tries again */
 		return 0;
 	}
-	find_charge(&next, e, set, is_living_entry(e));
+	find_charge(&next, e, set, is_established_entry(e));
 	set_charge(slot, &next, bpf_ktime_get_ns() / 1000000);
 	entry_unlock(e);
 	return 0;

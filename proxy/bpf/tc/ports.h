@@ -27,8 +27,8 @@ struct port {
 
 struct bank {
 	__u32 next;         /* where the search for a free port begins */
-	__u32 living_count; /* number of bits in `living` */
-	__u64 living[BANK_PORTS / WORD_SLOTS]; /* a living connection has the port; without the bit, its owner's entry decides */
+	__u32 established_count; /* number of bits in `established` */
+	__u64 established[BANK_PORTS / WORD_SLOTS]; /* an established connection has the port; without the bit, its owner's entry decides */
 	struct port port[BANK_PORTS];          /* port[n] has the number first_port + n */
 };
 
@@ -96,19 +96,19 @@ static __always_inline bool has_source(const struct tuple *to, const struct addr
 	return to->sport == port && is_same(&to->src, address);
 }
 
-static __always_inline void mark_port(struct bank *bank, __u64 place, bool lives)
+static __always_inline void mark_port(struct bank *bank, __u64 place, bool is_established)
 {
-	__u64 *word = &bank->living[place / WORD_SLOTS], bit = bit_of(place);
+	__u64 *word = &bank->established[place / WORD_SLOTS], bit = bit_of(place);
 
-	if (lives && !(__sync_fetch_and_or(word, bit) & bit))
-		__sync_fetch_and_add(&bank->living_count, 1);
-	if (!lives && (*word & bit) && (__sync_fetch_and_and(word, ~bit) & bit))
-		__sync_fetch_and_add(&bank->living_count, -1);
+	if (is_established && !(__sync_fetch_and_or(word, bit) & bit))
+		__sync_fetch_and_add(&bank->established_count, 1);
+	if (!is_established && (*word & bit) && (__sync_fetch_and_and(word, ~bit) & bit))
+		__sync_fetch_and_add(&bank->established_count, -1);
 }
 
-/* note_ports records whether a living connection has the ports of an entry's legs, and its numbers for the next one.
+/* note_ports records whether an established connection has the ports of an entry's legs, and its numbers for the next one.
  * The caller holds the entry's lock. */
-__noinline int note_ports(__u32 slot, const struct entry *e, int lives)
+__noinline int note_ports(__u32 slot, const struct entry *e, int is_established)
 {
 	if (!e)
 		return 0;
@@ -123,7 +123,7 @@ __noinline int note_ports(__u32 slot, const struct entry *e, int lives)
 		if (!bank || bank->port[place].owner != slot + 1)
 			continue;
 		bank->port[place].last = (struct last_numbers){e->last_seq, e->last_ts};
-		mark_port(bank, place, lives);
+		mark_port(bank, place, is_established);
 	}
 	return 0;
 }
@@ -163,7 +163,7 @@ __noinline int try_port(struct work *w, struct bank *bank)
 		return false;
 	bool is_in_use = e && has_port(e, &search->address, search->port);
 
-	if (is_in_use && is_living_entry(e))
+	if (is_in_use && is_established_entry(e))
 		mark_port(bank, place, true);
 	if (!is_in_use || can_take(search, e, w->now))
 		search->is_found = __sync_val_compare_and_swap(&port->owner, owner, w->slot + 1) == owner;
@@ -192,7 +192,7 @@ struct bank_visit {
 	struct bank *bank;
 };
 
-/* next_port is a step of next_bank(). It passes the living ports of a word, or tries one port. */
+/* next_port is a step of next_bank(). It passes the established ports of a word, or tries one port. */
 static long next_port(__u32 i, struct bank_visit *visit)
 {
 	struct port_search *search = &visit->work->port_search;
@@ -202,7 +202,7 @@ static long next_port(__u32 i, struct bank_visit *visit)
 	asm volatile("" : "+r"(word));
 	if (word >= BANK_PORTS / WORD_SLOTS)
 		return 1;
-	__u64 available = ~visit->bank->living[word] >> place;
+	__u64 available = ~visit->bank->established[word] >> place;
 
 	if (!(available & 1))
 		passed = available ? lowest_bit(available) : WORD_SLOTS - place;
@@ -233,7 +233,7 @@ static long next_bank(__u32 i, struct pool_visit *of)
 	search->address = of->pool->address[index & (POOL_ADDRESSES - 1)];
 	struct bank_visit visit = {of->work, bank_of(&search->address)};
 
-	if (!visit.bank || visit.bank->living_count >= ports)
+	if (!visit.bank || visit.bank->established_count >= ports)
 		return 0;
 	search->next = visit.bank->next % ports;
 	search->left = ports;

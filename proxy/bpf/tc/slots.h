@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
 /* Slots of the connection table: which ones are free, and which ones the daemon must read.
  *
- * A connection is living from the client's acknowledgement of the SYN-ACK until its end. Nothing takes a slot from a
- * living connection. The free list is a bitmap, because the daemon also fills slots, with the connections of other gateways. */
+ * A connection is established from the client's acknowledgement of the SYN-ACK until its end. Nothing takes a slot from an
+ * established connection. The free list is a bitmap, because the daemon also fills slots, with the connections of other gateways. */
 #ifndef SLOTS_H
 #define SLOTS_H
 
@@ -14,7 +14,7 @@
 
 /* Bit n of each word belongs to slot WORD_SLOTS * index + n. */
 struct slot_bits {
-	__u64 living;  /* the slot has a living connection */
+	__u64 established;  /* the slot has an established connection */
 	__u64 touched; /* the entry has changed since the daemon has read it (proxy/datapath/index.go) */
 	__u64 changed; /* its replicated state has changed since the daemon has sent it to the other gateways */
 };
@@ -29,7 +29,7 @@ struct {
 
 /* The second level, with which nobody must read all words. Bit n belongs to the struct slot_bits at WORD_SLOTS * index + n. */
 struct summary {
-	__u64 full;             /* a search has found all its slots living or foreign, and that is still so */
+	__u64 full;             /* a search has found all its slots established or foreign, and that is still so */
 	__u64 touched, changed; /* it may have such bits */
 };
 
@@ -72,7 +72,7 @@ static __always_inline bool is_reusable(const struct entry *e)
 	return e->conn.state == CONN_NEW || e->conn.state == CONN_FINISHED || e->conn.state == CONN_CLOSED;
 }
 
-static __always_inline bool is_living_entry(const struct entry *e) { return !is_reusable(e) && !is_half_open(e); }
+static __always_inline bool is_established_entry(const struct entry *e) { return !is_reusable(e) && !is_half_open(e); }
 
 /* note_slot updates a slot's bits after a step. It writes only what changes, because all CPUs share these words. The
  * caller holds the entry's lock. */
@@ -84,12 +84,12 @@ __noinline int note_slot(__u32 slot, const struct entry *e)
 
 	if (!bits || !summary || !e)
 		return 0;
-	bool was_living = bits->living & bit, lives = is_living_entry(e);
+	bool was_established = bits->established & bit, is_established = is_established_entry(e);
 
-	if (lives && !was_living)
-		__sync_fetch_and_or(&bits->living, bit);
-	if (was_living && !lives) {
-		__sync_fetch_and_and(&bits->living, ~bit);
+	if (is_established && !was_established)
+		__sync_fetch_and_or(&bits->established, bit);
+	if (was_established && !is_established) {
+		__sync_fetch_and_and(&bits->established, ~bit);
 		if (summary->full & summary_bit_of(slot))
 			__sync_fetch_and_and(&summary->full, ~summary_bit_of(slot));
 	}
@@ -112,16 +112,16 @@ static __always_inline bool skip_slots(struct search *search, __u32 count)
 	return false;
 }
 
-/* available_slots returns the bits of a slot's word that are neither living nor foreign. */
+/* available_slots returns the bits of a slot's word that are neither established nor foreign. */
 static __always_inline __u64 available_slots(__u32 slot, const struct slot_bits *bits, const struct globals *set)
 {
 	__u32 share = slot / WORD_SLOTS % (set->shares ?: 1);
 
 	asm volatile("" : "+r"(share)); /* the compiler must not remove the mask, which the verifier needs */
-	return ~(*(volatile __u64 *)&bits->living | set->foreign[share & (SERVICES - 1)]);
+	return ~(*(volatile __u64 *)&bits->established | set->foreign[share & (SERVICES - 1)]);
 }
 
-/* taken_slots returns how many slots a search can skip from this one on, because they are living or foreign. It marks a full word. */
+/* taken_slots returns how many slots a search can skip from this one on, because they are established or foreign. It marks a full word. */
 __noinline int taken_slots(__u32 slot)
 {
 	__u32 zero = 0, place = slot % WORD_SLOTS, word = slot / WORD_SLOTS % WORD_SLOTS;
@@ -198,7 +198,7 @@ static __always_inline struct entry *take_slot(struct work *w, struct globals *s
 		return e;
 	if (!entry_lock(e))
 		return 0;
-	if (e->generation == search->generation && !is_living_entry(e))
+	if (e->generation == search->generation && !is_established_entry(e))
 		return e;
 	entry_unlock(e);
 	return 0;

@@ -96,7 +96,7 @@ static __always_inline bool is_leg_to_stand_in(const struct tuple *tuple)
 		return false;
 	for (int l = 0; l < LEGS; l++) {
 		const struct tuple *to = &e->end[l].to;
-		bool is_in_use = is_living(&e->conn.leg[l]) || (is_joining(&e->conn) && e->conn.join.leg == l);
+		bool is_in_use = is_live(&e->conn.leg[l]) || (is_joining(&e->conn) && e->conn.join.leg == l);
 
 		if (is_in_use && to->dport == tuple->dport && is_same(&to->dst, &tuple->dst))
 			return true;

@@ -16,8 +16,8 @@ const Servers = 4096
 
 // load is struct load.
 type load struct {
-	living atomic.Uint32
-	_      [5]uint32
+	established atomic.Uint32
+	_           [5]uint32
 }
 
 // Table contains the counts. Its methods may be called concurrently.
@@ -33,5 +33,5 @@ func Open(file *os.File) (*Table, error) {
 	return &Table{(*[Servers]load)(unsafe.Pointer(unsafe.SliceData(shared)))}, nil
 }
 
-// Legs returns the number of living legs of the server with an ID.
-func (t *Table) Legs(server uint16) int { return int(t.servers[server%Servers].living.Load()) }
+// Legs returns the number of live legs of the server with an ID.
+func (t *Table) Legs(server uint16) int { return int(t.servers[server%Servers].established.Load()) }

@@ -94,7 +94,7 @@ func (b *backend) lastMajority(nodes []cluster.Node) []status.Finding {
 	return nil
 }
 
-// differing returns findings about living nodes with another configuration, and about those that cannot connect to
+// differing returns findings about live nodes with another configuration, and about those that cannot connect to
 // this node. It skips a node without a version, because its metadata could not be read.
 func differing(nodes []cluster.Node) (out []status.Finding) {
 	for _, n := range nodes {
@@ -109,7 +109,7 @@ func differing(nodes []cluster.Node) (out []status.Finding) {
 	return out
 }
 
-// smallerTables returns a finding for each living gateway that cannot keep all connections of another one.
+// smallerTables returns a finding for each live gateway that cannot keep all connections of another one.
 func smallerTables(nodes []cluster.Node) (out []status.Finding) {
 	gateways := slices.DeleteFunc(slices.Clone(nodes), func(n cluster.Node) bool { return !n.Alive || n.MaxConnections == 0 })
 	for _, n := range gateways {

@@ -98,7 +98,7 @@ func needsLease(cfg *configs.Config, vip string) bool {
 	return slices.ContainsFunc(services, func(s configs.Service) bool { return s.Stateful })
 }
 
-// hasSpareVote reports whether the living voters are a majority without this node.
+// hasSpareVote reports whether the live voters are a majority without this node.
 func hasSpareVote(voters []string, nodes []cluster.Node) bool {
 	others := 0
 	for _, n := range nodes {

@@ -213,7 +213,7 @@ func TestFailoverNeedsWorkingBackup(t *testing.T) {
 	w.echoes(forgotten)
 }
 
-// TestHalfClosedConnectionCounts checks the prognosis for a client that has sent its FIN, and waits for its only server.
+// TestHalfClosedConnectionCounts checks the protection for a client that has sent its FIN, and waits for its only server.
 func TestHalfClosedConnectionCounts(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, lab.Options{})
@@ -227,8 +227,8 @@ func TestHalfClosedConnectionCounts(t *testing.T) {
 	w.awaitStatusOf(c, "the client's FIN", func(s status.Connection) bool { return s.Unprotected == "it is being closed" })
 	st, err := w.Gateway.Admin.Status(w.Ctx)
 	w.Must(err)
-	if got := st.Prognoses[0].Server; got.Survives != status.SurvivalPartly {
-		t.Errorf("the prognosis is %+v", got)
+	if got := st.Protection[0].Server; got.Survives != status.SurvivalPartly {
+		t.Errorf("the protection is %+v", got)
 	}
 }
 
@@ -237,18 +237,18 @@ func TestStandbyWithoutWitness(t *testing.T) {
 	t.Parallel()
 	d := newDuo(t, true)
 	d.findActive()
-	awaitPrognosis := func(want string) {
+	awaitProtection := func(want string) {
 		t.Helper()
 		d.Must(d.Gateway.Until(d.Ctx, want, func(st admin.Status) error {
-			if got := fmt.Sprint(st.Prognoses[0].Gateway); !strings.Contains(got, want) {
-				return fmt.Errorf("the prognosis is %s", got)
+			if got := fmt.Sprint(st.Protection[0].Gateway); !strings.Contains(got, want) {
+				return fmt.Errorf("the protection is %s", got)
 			}
 			return nil
 		}))
 	}
-	awaitPrognosis("{yes")
+	awaitProtection("{yes")
 	d.Must(d.Standby().Host.IP("route add blackhole %s", d.Lab.Host("w1").Addr4()))
-	awaitPrognosis("too few voters")
+	awaitProtection("too few voters")
 	d.Must(d.Standby().Host.IP("route delete blackhole %s", d.Lab.Host("w1").Addr4()))
-	awaitPrognosis("{yes")
+	awaitProtection("{yes")
 }

@@ -34,9 +34,9 @@ func TestStatusPage(t *testing.T) {
 	w.T = labtest.Limit(t, 4*patience)
 	standby, witness := w.startPageCluster()
 	v := w.view(w.Gateway.Host)
-	v.awaitPrognoses("web", "Survives", "Survives")
-	v.awaitPrognoses("api", "10.9.0.100:8080", "1 leg", "HTTP OPTIONS /", "requests saved", "Safe requests survive")
-	v.awaitPrognoses("shop", "Survives", "Does not survive", "TLS")
+	v.awaitAllProtection("web", "Survives", "Survives")
+	v.awaitAllProtection("api", "10.9.0.100:8080", "1 leg", "HTTP OPTIONS /", "requests saved", "Safe requests survive")
+	v.awaitAllProtection("shop", "Survives", "Does not survive", "TLS")
 	v.await("#summary", "Clients are being served", survivesServer, "gateway fails, 2 of 3 services would survive")
 	v.await("#gateways", standby.Host.Name, "standby, in sync", "witness")
 	v.await("#connections", "10.8.0.10:")
@@ -56,7 +56,7 @@ func TestStatusPage(t *testing.T) {
 	const loggedAt = `Date.parse([...timeline.querySelectorAll("li")].find(e => e.innerText.includes("failed over")).lastChild.dateTime)`
 	afterKill := func(at string) string { return v.run(fmt.Sprint(at, " - ", killed.UnixMilli())) + " ms" }
 	t.Logf("after the kill, the gateway logged the failover in %s, and the page showed it in %s", afterKill(loggedAt), afterKill("shownAt"))
-	v.awaitPrognoses("web", "Does not survive", primary+" is down", "repair "+primary)
+	v.awaitAllProtection("web", "Does not survive", primary+" is down", "repair "+primary)
 	v.await("#summary", "Clients are being served", "server fails, the services would not survive")
 	v.takePictures("failed")
 	v.checkFits(phone)
@@ -73,7 +73,7 @@ func TestStatusPage(t *testing.T) {
 
 	w.Must(witness.Host.KillAll())
 	v.await("#gateways", "silent or stopped")
-	v.awaitPrognoses("web", "Survives", "Survives") // stateless services need no majority
+	v.awaitAllProtection("web", "Survives", "Survives") // stateless services need no majority
 
 	// A gateway that hangs does not even refuse the page's requests.
 	w.Must(w.Gateway.Stop())
@@ -89,7 +89,7 @@ func TestStatusPage(t *testing.T) {
 	if w.Gateway != standby { // it may have taken over meanwhile
 		w.order("switchover", "front4", "--yes")
 	}
-	v.awaitPrognoses("web", "Unknown", "only the active gateway, "+standby.Host.Name)
+	v.awaitAllProtection("web", "Unknown", "only the active gateway, "+standby.Host.Name)
 	v.await("#timeline", standby.Host.Name+" became active", "failed over")
 	v.takePictures("standby")
 }
@@ -211,7 +211,7 @@ func (v *viewer) await(selector string, parts ...string) {
 	})
 }
 
-func (v *viewer) awaitPrognoses(service string, parts ...string) {
+func (v *viewer) awaitAllProtection(service string, parts ...string) {
 	v.Helper()
 	v.await(fmt.Sprintf("#services [data-key=%s]", service), parts...)
 }

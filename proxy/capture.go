@@ -52,7 +52,7 @@ func checkComparable(s *state.Service) error {
 	}
 	if answering < 2 || s.Legs < 2 {
 		return fmt.Errorf("fewer than two servers answer for service %s: %s. To fix it: %s",
-			s.Name, s.Protection.Reason, s.Protection.Help)
+			s.Name, s.Redundancy.Reason, s.Redundancy.Help)
 	}
 	return nil
 }

@@ -118,7 +118,7 @@ func (g *group) publish() {
 		s.published.Store(now)
 		g.c.joiner.Follow(now)
 		g.c.workers.follow(now)
-		if until := now.Protection.Until; !until.IsZero() {
+		if until := now.Redundancy.Until; !until.IsZero() {
 			g.republishAt(until)
 		}
 	}

@@ -104,7 +104,7 @@ func TestOneLegIsHealthy(t *testing.T) {
 		t.Helper()
 		web := reporterOf(p).Services()[0]
 		hasFinding := slices.ContainsFunc(reporterOf(p).Findings(), func(f status.Finding) bool { return f.Service == "web" })
-		if web.Prognosis.Survives != want || hasFinding == want.IsAsConfigured() || web.Protected || web.ProtectedConnections > 0 {
+		if web.Protection.Survives != want || hasFinding == want.IsAsConfigured() || web.Protected || web.ProtectedConnections > 0 {
 			t.Errorf("%+v with the findings %q, want %s", web, notesOf(p), want)
 		}
 	}
@@ -119,8 +119,8 @@ func TestOneLegIsHealthy(t *testing.T) {
 func TestWebServerIsNoReplica(t *testing.T) {
 	p, _ := newFakeWeb(t, "protocol: http", "session: {on_failure: close}")
 	p.services[0].group.report(servers.Health{Server: 1, Reason: "status 502", Declines: true})
-	if got := reporterOf(p).Services()[0].Prognosis; got.Survives != status.SurvivalNo {
-		t.Errorf("the prognosis is %+v", got)
+	if got := reporterOf(p).Services()[0].Protection; got.Survives != status.SurvivalNo {
+		t.Errorf("the protection is %+v", got)
 	}
 }
 

@@ -10,9 +10,9 @@ import (
 	"sttcp/configs"
 )
 
-// Protection describes whether a service's connections would survive the loss of any one server now. With one leg, it
+// Redundancy describes whether a service's connections would survive the loss of any one server now. With one leg, it
 // describes whether another server could take the clients.
-type Protection struct {
+type Redundancy struct {
 	Protected  bool
 	Unverified bool   // nothing is known against it, but the configuration accepts that the responses differ
 	Out        bool   // clients get no service now
@@ -42,8 +42,8 @@ const (
 // differenceLimit is how long a service counts as unprotected after its servers' responses have differed.
 const differenceLimit = 10 * time.Minute
 
-// Protection returns whether a service is protected, or the first reason that it finds against that.
-func (g *Group) Protection(service int, now time.Time) Protection {
+// Redundancy returns whether a service is protected, or the first reason that it finds against that.
+func (g *Group) Redundancy(service int, now time.Time) Redundancy {
 	s := g.catalog[service].Config
 	if s.Stateful {
 		if p, ok := g.primaryProblem(g.catalog[service].ServerNames()); ok {
@@ -57,7 +57,7 @@ func (g *Group) Protection(service int, now time.Time) Protection {
 		return p
 	}
 	if len(g.servers) == 1 {
-		return Protection{Reason: "it has one server", Help: "add a second one to servers"}
+		return Redundancy{Reason: "it has one server", Help: "add a second one to servers"}
 	}
 	if p, ok := g.backupProblem(service); ok {
 		declines := func(i int) bool { return g.programDecisions(service, i).Declines }
@@ -65,13 +65,13 @@ func (g *Group) Protection(service int, now time.Time) Protection {
 		return p
 	}
 	if s.Legs == 1 {
-		return Protection{Protected: true}
+		return Redundancy{Protected: true}
 	}
 	return g.disagreement(service, now)
 }
 
 // outage returns why a service has no server. ok is false if it has one.
-func (g *Group) outage(v int) (p Protection, ok bool) {
+func (g *Group) outage(v int) (p Redundancy, ok bool) {
 	var all []string
 	for i, name := range g.catalog[v].ServerNames() {
 		st := g.Status(v, i)
@@ -87,7 +87,7 @@ func (g *Group) outage(v int) (p Protection, ok bool) {
 }
 
 // weightProblem returns that a second server is missing because one that is up has no weight. ok is false if none is.
-func (g *Group) weightProblem(v int) (p Protection, ok bool) {
+func (g *Group) weightProblem(v int) (p Redundancy, ok bool) {
 	usable, unused := 0, ""
 	for i, server := range g.catalog[v].Servers {
 		switch {
@@ -101,7 +101,7 @@ func (g *Group) weightProblem(v int) (p Protection, ok bool) {
 	if unused == "" || usable >= 2 {
 		return p, false
 	}
-	return Protection{
+	return Redundancy{
 		Out:    usable == 0,
 		Reason: fmt.Sprintf("%s has weight 0, and too few other servers are up", unused),
 		Help:   fmt.Sprintf("give %s a weight; with backup: true it is primary only if no other server is up", unused),
@@ -109,7 +109,7 @@ func (g *Group) weightProblem(v int) (p Protection, ok bool) {
 }
 
 // primaryProblem returns why the clients of a stateful service wait for the primary. It returns false if they do not.
-func (g *Group) primaryProblem(names []string) (Protection, bool) {
+func (g *Group) primaryProblem(names []string) (Redundancy, bool) {
 	i := g.primary()
 	lost := g.whyUnreliable(i)
 	if g.stale(i) {
@@ -117,9 +117,9 @@ func (g *Group) primaryProblem(names []string) (Protection, bool) {
 	}
 	switch {
 	case lost == nil:
-		return Protection{}, false
+		return Redundancy{}, false
 	case g.successor != None:
-		return Protection{
+		return Redundancy{
 			Out:    true,
 			Reason: fmt.Sprintf("%s is taking over from %s (%s)", names[g.successor], names[i], lost.Reason),
 			Help:   "wait",
@@ -128,14 +128,14 @@ func (g *Group) primaryProblem(names []string) (Protection, bool) {
 	why := fmt.Sprintf("clients wait: primary %s cannot answer (%s)", names[i], lost.Reason)
 	for o, r := range g.decided.Servers {
 		if r.Diverged != nil {
-			return Protection{
+			return Redundancy{
 				Out:    true,
 				Reason: fmt.Sprintf("%s, and %s has responded differently (%s)", why, names[o], r.Diverged.Reason),
 				Help:   fmt.Sprintf("check the data of %s; sttcp server ready %[1]s --yes makes it primary", names[o]),
 			}, true
 		}
 	}
-	return Protection{Out: true, Reason: why, Help: g.advice(names)}, true
+	return Redundancy{Out: true, Reason: why, Help: g.advice(names)}, true
 }
 
 // advice returns what an operator can do if no server can become primary.
@@ -148,18 +148,18 @@ func (g *Group) advice(names []string) string {
 }
 
 // backupProblem returns why no backup could replace the primary. It returns false if one could.
-func (g *Group) backupProblem(v int) (Protection, bool) {
-	var first Protection
+func (g *Group) backupProblem(v int) (Redundancy, bool) {
+	var first Redundancy
 	for i, name := range g.catalog[v].ServerNames() {
 		st := g.Status(v, i)
 		if i == g.active(v) {
 			continue
 		}
 		if st.State == Up {
-			return Protection{}, false
+			return Redundancy{}, false
 		}
 		if first.Reason == "" {
-			first = Protection{Reason: fmt.Sprintf("%s is %s: %s", name, st.State, st.Reason), Help: g.remedy(v, i, st.State)}
+			first = Redundancy{Reason: fmt.Sprintf("%s is %s: %s", name, st.State, st.Reason), Help: g.remedy(v, i, st.State)}
 		}
 	}
 	return first, true
@@ -192,13 +192,13 @@ func (g *Group) remedy(v, i int, st State) string {
 }
 
 // disagreement returns that the service is unprotected if its servers' responses differ.
-func (g *Group) disagreement(v int, now time.Time) Protection {
+func (g *Group) disagreement(v int, now time.Time) Redundancy {
 	s := &g.services[v]
 	switch {
 	case g.disagrees(v):
-		return Protection{Reason: neverAgree, Help: agree}
+		return Redundancy{Reason: neverAgree, Help: agree}
 	case s.differs != nil && now.Sub(s.differs.Since) < differenceLimit:
-		return Protection{
+		return Redundancy{
 			Reason: fmt.Sprintf("the servers' responses differed at %s: %s", s.differs.Since.Format(time.TimeOnly), s.differs.Reason),
 			Help:   fmt.Sprintf("sttcp compare %s shows what differs, and the key that covers it", g.catalog[v].Name),
 			Until:  s.differs.Since.Add(differenceLimit),
@@ -206,7 +206,7 @@ func (g *Group) disagreement(v int, now time.Time) Protection {
 	case isUnverified(g.catalog[v].Config):
 		return g.unverified(v)
 	}
-	return Protection{Protected: true}
+	return Redundancy{Protected: true}
 }
 
 // isUnverified reports whether the operator has accepted that the servers' responses may differ.
@@ -215,7 +215,7 @@ func isUnverified(s *configs.Service) bool {
 }
 
 // unverified returns what the operator risks with on_divergence: ignore or unchecked.
-func (g *Group) unverified(v int) Protection {
+func (g *Group) unverified(v int) Redundancy {
 	c := g.catalog[v].Config
 	ignored := g.services[v].ignored
 	setting := "on_divergence: ignore"
@@ -232,7 +232,7 @@ func (g *Group) unverified(v int) Protection {
 	if isUnchecked && ignored == 0 {
 		seen = "differences are not looked for"
 	}
-	return Protection{
+	return Redundancy{
 		Unverified: true,
 		Reason:     fmt.Sprintf("unverified (%s, %s): %s", setting, seen, risk),
 		Help:       fmt.Sprintf("on_divergence: demote, with the masks that sttcp compare %s finds", c.Name),

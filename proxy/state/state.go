@@ -19,7 +19,7 @@ type Service struct {
 	*catalog.Service
 	States     []Server // in the order of Servers
 	Legs       int      // of a new connection; less than configured if the servers can never give equal responses
-	Protection servers.Protection
+	Redundancy servers.Redundancy
 	Task       Task
 	IsFrozen   bool // the data plane forwards no new data of clients
 	IsDeciding bool // a decision about its group waits for a health check, or for the disk
@@ -75,7 +75,7 @@ func Of(s *catalog.Service, g *servers.Group, task Task, now time.Time) *Service
 		}
 	}
 	return &Service{
-		Service: s, States: states, Legs: g.Legs(s.Index), Protection: g.Protection(s.Index, now),
+		Service: s, States: states, Legs: g.Legs(s.Index), Redundancy: g.Redundancy(s.Index, now),
 		Task: task, IsFrozen: g.Frozen(s.Index), IsDeciding: g.Deciding(),
 	}
 }

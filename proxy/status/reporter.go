@@ -41,7 +41,7 @@ func (r *Reporter) survey() *survey.Survey {
 	connections := r.gateway.Brief(r.gateway.States())
 	for _, s := range connections.Services {
 		if s.Config.HasTermination() && !connections.Workers.Accepts() {
-			s.Protection = servers.Protection{Out: true, Reason: "no worker accepts its clients", Help: "see sttcp events"}
+			s.Redundancy = servers.Redundancy{Out: true, Reason: "no worker accepts its clients", Help: "see sttcp events"}
 		}
 	}
 	return connections
@@ -69,17 +69,17 @@ func (r *Reporter) Services() []Service {
 		n := counted[s.ID]
 		inTable := traffic[s.ID]
 		inWorkers := connections.Workers.Traffic[s.Name]
-		prognosis := prognosisOf(s, n)
+		protection := protectionOf(s, n)
 		service := Service{
 			Name: s.Name, VirtualIP: s.VIP.Name, Addresses: addressesOf(s), Legs: s.Config.Legs, Check: s.Config.Health.Describe(),
 			Frozen:      s.IsFrozen,
 			Connections: n.established, ProtectedConnections: n.protected, UnprotectedConnections: n.unprotected,
-			HalfOpen:  n.halfOpen + connections.Workers.Pending[s.Name],
-			Accepted:  inTable.Connections + inWorkers.Connections,
-			BytesIn:   inTable.FromClient + inWorkers.FromClient,
-			BytesOut:  inTable.ToClient + inWorkers.ToClient,
-			Ended:     r.gateway.Ends.countsOf(s.ID),
-			Prognosis: prognosis, Protected: prognosis.Survives.isProtected(), Unverified: prognosis.Survives == SurvivalUnverified,
+			HalfOpen:   n.halfOpen + connections.Workers.Pending[s.Name],
+			Accepted:   inTable.Connections + inWorkers.Connections,
+			BytesIn:    inTable.FromClient + inWorkers.FromClient,
+			BytesOut:   inTable.ToClient + inWorkers.ToClient,
+			Ended:      r.gateway.Ends.countsOf(s.ID),
+			Protection: protection, Protected: protection.Survives.isProtected(), Unverified: protection.Survives == SurvivalUnverified,
 			Joins: countJoins(r.gateway.Joins, s.ID), Termination: terminationOf(s), DuplicateWrites: inTable.DuplicateWrites,
 		}
 		for _, each := range r.outcomes(s) {
@@ -87,8 +87,8 @@ func (r *Reporter) Services() []Service {
 			service.FailedConnections += each.FailedConnections
 		}
 		if !service.Protected {
-			service.Unprotected = prognosis.Reason
-			service.Help = prognosis.Help
+			service.Unprotected = protection.Reason
+			service.Help = protection.Help
 		}
 		out = append(out, service)
 	}
@@ -145,7 +145,7 @@ func (r *Reporter) Findings() []Finding {
 		if finding, ok := duplicateWrites(s, n, traffic[s.ID].DuplicateWrites); ok {
 			out = append(out, finding)
 		}
-		if finding, ok := findingOf(s, prognosisOf(s, n)); ok {
+		if finding, ok := findingOf(s, protectionOf(s, n)); ok {
 			out = append(out, finding)
 		}
 		if finding, ok := streamsWithOneLeg(s, n); ok {

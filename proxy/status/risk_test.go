@@ -34,7 +34,7 @@ func newResuming() *resuming {
 				Config: config, Session: session.NewRules(config), VIP: &configs.VirtualIP{},
 				Servers: []catalog.Server{{Server: server, ID: 1}, {Server: server, ID: 2}},
 			},
-			Protection: servers.Protection{Protected: true}, States: []state.Server{up, up},
+			Redundancy: servers.Redundancy{Protected: true}, States: []state.Server{up, up},
 		},
 		connection: conn.Conn{State: conn.StateOpen, Legs: []conn.Leg{{Server: 1, Up: true}}},
 		isFollowed: true,
@@ -130,8 +130,8 @@ func TestOlderConnectionHasTwoLegs(t *testing.T) {
 	if n.protected != 1 || r.hasFindingAboutStreams() {
 		t.Errorf("the service counts %+v", n)
 	}
-	if reason := prognosisOf(&r.service, n).Reason; !strings.Contains(reason, "1 older connections still have two legs") {
-		t.Errorf("the prognosis hides it: %s", reason)
+	if reason := protectionOf(&r.service, n).Reason; !strings.Contains(reason, "1 older connections still have two legs") {
+		t.Errorf("the protection hides it: %s", reason)
 	}
 	r.connection.Differs = true
 	if listed := describe(r.surveyed()); listed.Risk != survey.Differs {

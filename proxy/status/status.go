@@ -43,8 +43,8 @@ type Service struct {
 	Ended    map[string]uint64 `json:"ended"`
 	Outcomes                   // the sum of its servers'
 
-	// Prognosis is what the loss of a server would mean now. The next four fields repeat it; admin.Status.Prognoses shows it.
-	Prognosis Prognosis `json:"-"`
+	// Protection is what the loss of a server would mean now. The next four fields repeat it; admin.Status.Protection shows it.
+	Protection Protection `json:"-"`
 	// Protected is true if the service would survive the loss of a server now. Otherwise Unprotected is the
 	// reason, and Help is a command or configuration key that helps.
 	Protected   bool   `json:"protected"`

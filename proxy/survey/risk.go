@@ -205,12 +205,12 @@ func (c Connection) backupConditions(losesPrimary bool, other conn.Leg) []condit
 		{Differs, isUnequal},
 		{NoBackup, len(c.Legs) == 1},
 		{LegLost, !other.Up},
-		{ServiceUnprotected, s.Config.Stateful && !s.Protection.Protected && !s.Protection.Unverified},
+		{ServiceUnprotected, s.Config.Stateful && !s.Redundancy.Protected && !s.Redundancy.Unverified},
 		{OtherServerNotUp, s.Server(other.Server).State != servers.Up},
 		{OtherServerClosed, other.Ended},
 		{Unconfirmed, losesPrimary && c.Unconfirmed},
 		{OtherServerLags, lag > s.Config.Lag.Limit},
-		{ServiceUnverified, s.Protection.Unverified},
+		{ServiceUnverified, s.Redundancy.Unverified},
 		{Disputed, losesPrimary && c.Differs},
 		{DigestsRestarted, losesPrimary && c.Restarted},
 	}
@@ -237,9 +237,9 @@ func (r Risk) expand(variable string) string {
 	case "service":
 		return s.Name
 	case "reason": // why the service is not protected
-		return s.Protection.Reason
+		return s.Redundancy.Reason
 	case "help":
-		return cmp.Or(s.Protection.Help, "try a new connection")
+		return cmp.Or(s.Redundancy.Help, "try a new connection")
 	case "other":
 		return s.ServerOf(r.other)
 	case "state":

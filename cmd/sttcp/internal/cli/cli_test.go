@@ -49,7 +49,7 @@ func TestStatusIsOneLine(t *testing.T) {
 
 func TestFormatProtection(t *testing.T) {
 	for reason, want := range map[string]string{"": "yes", "s2 is down": "no: s2 is down", "unverified (why)": "unverified (why)"} {
-		if got := formatProtection(reason == "", reason == "unverified (why)", reason); got != want {
+		if got := formatProtected(reason == "", reason == "unverified (why)", reason); got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}

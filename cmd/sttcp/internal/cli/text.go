@@ -54,7 +54,7 @@ func printStatus(w io.Writer, st admin.Status) {
 		func(w io.Writer) { printVirtualIPs(w, st) },
 		func(w io.Writer) { printNodes(w, st.Nodes) },
 		func(w io.Writer) { printServices(w, st) },
-		func(w io.Writer) { printGatewayPrognoses(w, st.Prognoses) },
+		func(w io.Writer) { printGatewayProtection(w, st.Protection) },
 		func(w io.Writer) { printJoins(w, st.Services) },
 		func(w io.Writer) { printWorkers(w, st.Workers) },
 		func(w io.Writer) { printServers(w, st.Servers) },
@@ -75,7 +75,7 @@ func printStatus(w io.Writer, st admin.Status) {
 func printConnections(w io.Writer, c admin.Connections) {
 	var rows [][]any
 	for _, v := range c.Connections {
-		protected := formatProtection(v.Protected, v.Unverified, v.Unprotected) + formatJoin(v)
+		protected := formatProtected(v.Protected, v.Unverified, v.Unprotected) + formatJoin(v)
 		if v.Termination != "" {
 			protected += "; the gateway terminates " + strings.ToUpper(v.Termination) + ", so it ends with the gateway's machine"
 		}
@@ -132,16 +132,16 @@ func printJoins(w io.Writer, services []status.Service) {
 	table(w, "SERVICE|SESSIONS|JOURNALS|JOINS|FAILED JOINS", rows)
 }
 
-func printGatewayPrognoses(w io.Writer, prognoses []status.Prognoses) {
+func printGatewayProtection(w io.Writer, protections []status.ServiceProtection) {
 	var rows [][]any
-	for _, p := range prognoses {
-		rows = append(rows, []any{p.Service, formatPrognosis(p.Gateway)})
+	for _, p := range protections {
+		rows = append(rows, []any{p.Service, formatProtection(p.Gateway)})
 	}
 	table(w, "SERVICE|WOULD SURVIVE THE GATEWAY", rows)
 }
 
-// formatPrognosis returns "yes", or the reason after the short form. The reason of an unverified one begins with that word.
-func formatPrognosis(p status.Prognosis) string {
+// formatProtection returns "yes", or the reason after the short form. The reason of an unverified one begins with that word.
+func formatProtection(p status.Protection) string {
 	switch p.Survives {
 	case status.SurvivalYes:
 		return "yes"
@@ -165,8 +165,8 @@ func printWorkers(w io.Writer, workers *status.Workers) {
 	}
 }
 
-// formatProtection returns "yes", or the reason after "no". The reason of an unverified one speaks for itself.
-func formatProtection(protected, unverified bool, reason string) string {
+// formatProtected returns "yes", or the reason after "no". The reason of an unverified one speaks for itself.
+func formatProtected(protected, unverified bool, reason string) string {
 	switch {
 	case protected:
 		return "yes"
@@ -241,8 +241,8 @@ func printPlane(w io.Writer, p *datapath.Counters) {
 
 func printServices(w io.Writer, st admin.Status) {
 	survives := map[string]string{}
-	for _, p := range st.Prognoses {
-		survives[p.Service] = formatPrognosis(p.Server)
+	for _, p := range st.Protection {
+		survives[p.Service] = formatProtection(p.Server)
 	}
 	var rows [][]any
 	for _, s := range st.Services {

@@ -87,12 +87,12 @@ func families() []family {
 			gauge, ofService, services(func(s status.Service) float64 { return float64(s.ProtectedConnections) }),
 		},
 		{
-			"service_protected", "1 if the service survives the loss of a server now. Absent while its prognosis is one_leg.",
+			"service_protected", "1 if the service survives the loss of a server now. Absent while its protection is one_leg.",
 			gauge, ofService, protected,
 		},
 		{
-			"service_prognosis", "1 for what would survive the loss of a server or of the gateway, as in sttcp status.",
-			gauge, labels("service", "loss", "survives"), prognoses,
+			"service_protection", "1 for what would survive the loss of a server or of the gateway, as in sttcp status.",
+			gauge, labels("service", "loss", "survives"), protectionOfServices,
 		},
 		{
 			"service_legs", "Servers that take part in each connection, as configured.",
@@ -273,14 +273,14 @@ func services(value func(status.Service) float64) func(*admin.Status, add) {
 // protected leaves out a service whose connections are meant to end with their server: 1 would be a promise, and 0 an alarm.
 func protected(st *admin.Status, add add) {
 	for _, s := range st.Services {
-		if s.Prognosis.Survives != status.SurvivalOneLeg {
+		if s.Protection.Survives != status.SurvivalOneLeg {
 			add(one(s.Protected), s.Name)
 		}
 	}
 }
 
-func prognoses(st *admin.Status, add add) {
-	for _, p := range st.Prognoses {
+func protectionOfServices(st *admin.Status, add add) {
+	for _, p := range st.Protection {
 		add(1, p.Service, "server", string(p.Server.Survives))
 		add(1, p.Service, "gateway", string(p.Gateway.Survives))
 	}

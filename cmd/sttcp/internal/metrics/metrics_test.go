@@ -44,8 +44,8 @@ func example() admin.Status {
 			Name: "web", VirtualIP: "front", Termination: "tls", Connections: 10, ProtectedConnections: 11, HalfOpen: 13, Accepted: 14, BytesIn: 1 << 40, BytesOut: 19, DuplicateWrites: 77, Ended: map[string]uint64{"client_closed": 25},
 			Joins: &status.JoinCounts{Joined: 40, Failed: map[string]uint64{"refused": 41}, Sessions: 42, JournalBytes: 43},
 		}},
-		Prognoses: []status.Prognoses{{
-			Service: "web", Server: status.Prognosis{Survives: status.SurvivalNo}, Gateway: status.Prognosis{Survives: status.SurvivalYes},
+		Protection: []status.ServiceProtection{{
+			Service: "web", Server: status.Protection{Survives: status.SurvivalNo}, Gateway: status.Protection{Survives: status.SurvivalYes},
 		}},
 		Workers:      &status.Workers{Restarts: 45, Processes: []status.Worker{{PID: 2, Clients: 46}, {PID: 3, Clients: 1}}},
 		Notify:       []notify.Status{{VirtualIP: "front", Role: notify.Active, Succeeded: true, Failures: 47}},
@@ -114,7 +114,7 @@ func TestScrape(t *testing.T) {
 // TestOneLegRaisesNoAlert checks the series that the alert SttcpUnprotected reads.
 func TestOneLegRaisesNoAlert(t *testing.T) {
 	st := example()
-	st.Services[0].Prognosis.Survives = status.SurvivalOneLeg
+	st.Services[0].Protection.Survives = status.SurvivalOneLeg
 	if _, got := scraped(t, func() admin.Status { return st }, "/metrics"); strings.Contains(got, "sttcp_service_protected{") {
 		t.Errorf("the metrics call a service with one leg protected or unprotected:\n%s", got)
 	}
@@ -144,7 +144,7 @@ var notExported = map[string]bool{
 	"Server.Reason": true, "Service.Unprotected": true, "Service.Unverified": true, "Service.Help": true, "Counters.Services": true,
 	"Server.HostName": true, "Service.UnprotectedConnections": true, "VirtualIP.LessEligible": true, "Node.Namesake": true,
 	"VirtualIP.WithoutMajority": true,
-	"Service.Prognosis":         true, // Status.Prognoses has it
+	"Service.Protection":        true, // Status.Protection has it
 	"Service.Addresses":         true, "Service.Check": true,
 	"Service.Outcomes": true, "Server.Outcomes": true, // their fields are checked
 	"Service.Joins": true, // its fields are checked

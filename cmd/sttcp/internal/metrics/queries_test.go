@@ -186,7 +186,7 @@ func checkKind(f family, hasRange bool) error {
 var valueSources = map[[2]string][]string{
 	{"sttcp_findings", "kind"}:                          {"proxy/status/finding.go"},
 	{"sttcp_server_state", "state"}:                     {"proxy/servers/show.go"},
-	{"sttcp_service_prognosis", "survives"}:             {"proxy/status/prognosis.go"},
+	{"sttcp_service_protection", "survives"}:            {"proxy/status/protection.go"},
 	{"sttcp_service_connections_ended_total", "reason"}: {"proxy/status/ends.go", "proxy/front/control/control.proto"},
 }
 

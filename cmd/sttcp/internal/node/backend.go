@@ -90,7 +90,7 @@ func (b *backend) Status() admin.Status {
 		st.Workers = b.Workers()
 		st.Findings = slices.Concat(st.Findings, frozen(st.Services), b.Findings())
 	}
-	st.Prognoses = prognoses(b.cfg, st)
+	st.Protection = protectionOfServices(b.cfg, st)
 	if b.pageURL != nil {
 		st.Page, _ = b.pageURL.Load().(string)
 	}

@@ -170,27 +170,27 @@ func TestTimeline(t *testing.T) {
 }
 
 func TestSummary(t *testing.T) {
-	service := func(server, gateway status.Survival) status.Prognoses {
-		return status.Prognoses{Server: status.Prognosis{Survives: server}, Gateway: status.Prognosis{Survives: gateway}}
+	service := func(server, gateway status.Survival) status.ServiceProtection {
+		return status.ServiceProtection{Server: status.Protection{Survives: server}, Gateway: status.Protection{Survives: gateway}}
 	}
 	const yes, no, unknown = status.SurvivalYes, status.SurvivalNo, status.SurvivalUnknown
 	safe, alone, elsewhere := service(yes, yes), service(yes, no), service(unknown, unknown)
 	const served = " Clients are being served If a server fails, "
 	for _, c := range []struct {
-		services []status.Prognoses
+		services []status.ServiceProtection
 		finding  status.Kind
 		want     string
 	}{
-		{[]status.Prognoses{safe, safe}, "", "good" + served + "the services would survive. If the gateway fails, the services would survive."},
-		{[]status.Prognoses{alone}, "", "good" + served + "the service would survive. If the gateway fails, the service would not survive."},
-		{[]status.Prognoses{safe, service(status.SurvivalPartly, yes)}, "", "warning" + served + "1 of 2 services would survive, and 1 would"},
-		{[]status.Prognoses{service(status.SurvivalUnverified, yes)}, "", "warning" + served + "the service may not survive"},
-		{[]status.Prognoses{service(status.SurvivalOneLeg, yes)}, "", "good" + served + "the service would lose that server's connections"},
-		{[]status.Prognoses{safe, elsewhere}, "", "good This gateway's clients are being served If a server fails, the service would"},
-		{[]status.Prognoses{elsewhere}, "", "neutral g1 serves no clients now"},
-		{[]status.Prognoses{safe}, status.TableFull, "bad Some clients are not being served"},
+		{[]status.ServiceProtection{safe, safe}, "", "good" + served + "the services would survive. If the gateway fails, the services would survive."},
+		{[]status.ServiceProtection{alone}, "", "good" + served + "the service would survive. If the gateway fails, the service would not survive."},
+		{[]status.ServiceProtection{safe, service(status.SurvivalPartly, yes)}, "", "warning" + served + "1 of 2 services would survive, and 1 would"},
+		{[]status.ServiceProtection{service(status.SurvivalUnverified, yes)}, "", "warning" + served + "the service may not survive"},
+		{[]status.ServiceProtection{service(status.SurvivalOneLeg, yes)}, "", "good" + served + "the service would lose that server's connections"},
+		{[]status.ServiceProtection{safe, elsewhere}, "", "good This gateway's clients are being served If a server fails, the service would"},
+		{[]status.ServiceProtection{elsewhere}, "", "neutral g1 serves no clients now"},
+		{[]status.ServiceProtection{safe}, status.TableFull, "bad Some clients are not being served"},
 	} {
-		s := summarize(admin.Status{Node: "g1", Prognoses: c.services, Findings: []status.Finding{{Kind: c.finding}}})
+		s := summarize(admin.Status{Node: "g1", Protection: c.services, Findings: []status.Finding{{Kind: c.finding}}})
 		if got := fmt.Sprintln(s.Tone, s.Title, s.Detail); !strings.HasPrefix(got, c.want) {
 			t.Errorf("got %q, want %q", got, c.want)
 		}

@@ -27,14 +27,14 @@ type snapshot struct {
 	Version string    `json:"version"`
 	Started time.Time `json:"started"`
 
-	Summary     summary             `json:"summary"`
-	Prognoses   []status.Prognoses  `json:"prognoses,omitempty"`
-	Findings    []status.Finding    `json:"findings,omitempty"` // without those that a prognosis repeats
-	Gateways    []gateway           `json:"gateways,omitempty"`
-	Services    []status.Service    `json:"services,omitempty"`
-	Servers     []status.Server     `json:"servers,omitempty"`
-	Connections []status.Connection `json:"connections,omitempty"`
-	Timeline    []entry             `json:"timeline,omitempty"` // newest first
+	Summary     summary                    `json:"summary"`
+	Protection  []status.ServiceProtection `json:"protection,omitempty"`
+	Findings    []status.Finding           `json:"findings,omitempty"` // without those that the protection repeats
+	Gateways    []gateway                  `json:"gateways,omitempty"`
+	Services    []status.Service           `json:"services,omitempty"`
+	Servers     []status.Server            `json:"servers,omitempty"`
+	Connections []status.Connection        `json:"connections,omitempty"`
+	Timeline    []entry                    `json:"timeline,omitempty"` // newest first
 }
 
 // tone selects the colour and the symbol of a statement.
@@ -61,18 +61,18 @@ type gateway struct {
 	State string `json:"state"`
 }
 
-// prognosed are the findings that only repeat a prognosis.
-var prognosed = []status.Kind{status.Unprotected, status.Unverified, status.UnprotectedConnections, status.NoCluster}
+// repeatedByProtection are the findings that only repeat a service's protection.
+var repeatedByProtection = []status.Kind{status.Unprotected, status.Unverified, status.UnprotectedConnections, status.NoCluster}
 
 func newSnapshot(source Source, timeline []entry) snapshot {
 	st := source.Status()
-	isInPrognosis := func(f status.Finding) bool {
+	isInProtection := func(f status.Finding) bool {
 		isAboutTermination := func(s status.Service) bool { return f.Text == configs.TerminationWarning(s.Name) }
-		return slices.Contains(prognosed, f.Kind) || slices.ContainsFunc(st.Services, isAboutTermination)
+		return slices.Contains(repeatedByProtection, f.Kind) || slices.ContainsFunc(st.Services, isAboutTermination)
 	}
 	s := snapshot{
 		Time: time.Now(), Node: st.Node, Role: st.Role, Version: st.Version, Started: st.Started,
-		Summary: summarize(st), Prognoses: st.Prognoses, Findings: slices.DeleteFunc(slices.Clone(st.Findings), isInPrognosis),
+		Summary: summarize(st), Protection: st.Protection, Findings: slices.DeleteFunc(slices.Clone(st.Findings), isInProtection),
 		Gateways: gateways(st), Services: st.Services, Servers: st.Servers, Timeline: timeline,
 	}
 	// A witness cannot list connections, and a standby would walk through all those of the active gateway to find none.
@@ -82,7 +82,7 @@ func newSnapshot(source Source, timeline []entry) snapshot {
 	return s
 }
 
-// outages are the findings that mean that clients are not served now. They matter more than any prognosis.
+// outages are the findings that mean that clients are not served now. They matter more than any gap in the protection.
 var outages = []status.Kind{
 	status.Outage, status.NoHealthyServer, status.NoActiveGateway, status.Unanswered, status.Frozen, status.RouteLate,
 	status.Refused, status.TableFull, status.NoFreePort, status.WorkerFull,
@@ -94,7 +94,7 @@ func summarize(st admin.Status) summary {
 		return summary{bad, "Some clients are not being served", st.Findings[i].Text}
 	}
 	var ofServer, ofGateway []status.Survival
-	for _, p := range st.Prognoses {
+	for _, p := range st.Protection {
 		if isServedHere := p.Server.Survives != status.SurvivalUnknown; isServedHere {
 			ofServer = append(ofServer, p.Server.Survives)
 			ofGateway = append(ofGateway, p.Gateway.Survives)
@@ -104,7 +104,7 @@ func summarize(st admin.Status) summary {
 		return summary{neutral, st.Node + " serves no clients now", "Only the active gateway knows whether a service would survive."}
 	}
 	out := summary{Tone: good, Title: "Clients are being served"}
-	if len(ofServer) < len(st.Prognoses) {
+	if len(ofServer) < len(st.Protection) {
 		out.Title = "This gateway's clients are being served"
 	}
 	if slices.ContainsFunc(ofServer, func(s status.Survival) bool { return !s.IsAsConfigured() }) {

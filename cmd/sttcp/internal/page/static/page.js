@@ -1,4 +1,4 @@
-// Polls status.json and shows it. The gateway makes all prognoses; this script only withdraws them when it loses contact.
+// Polls status.json and shows it. The gateway determines all protection; this script only withdraws it when it loses contact.
 // Data reach the document as text nodes and attribute values, never as markup.
 
 const pollEvery = 300; // ms between a response and the next request
@@ -108,7 +108,7 @@ const survivals = {
   unknown: ["neutral", "Unknown"],
 };
 
-function prognosis({ survives, reason, help }) {
+function protectionCell({ survives, reason, help }) {
   const fix = help && h("p", { class: "help" }, h("b", {}, "What to do "), help);
   return statement(...survivals[survives], remark(reason), fix);
 }
@@ -117,7 +117,7 @@ function showSummary({ tone, title, detail }) {
   show("#summary", symbol(tone), h("div", {}, h("h1", {}, title), h("p", {}, detail)));
 }
 
-function showServices({ prognoses = [], services = [] }) {
+function showServices({ protection = [], services = [] }) {
   const serviceOf = (p) => services.find((s) => s.name === p.service);
   function name(p) {
     const s = serviceOf(p);
@@ -130,11 +130,11 @@ function showServices({ prognoses = [], services = [] }) {
     const saved = s.legs === 1 && `${counted(s.saved_requests, "request")} saved`;
     return [h("p", {}, counted(s.connections, "connection")), remark(saved), remark(`${counted(s.failed_connections, "connection")} failed`)];
   }
-  show("#services > div", table(prognoses, (p) => p.service, [
+  show("#services > div", table(protection, (p) => p.service, [
     ["Service", "", name],
     ["Clients", "clients", clients],
-    ["If a server fails", "server", (p) => prognosis(p.server)],
-    ["If the gateway fails", "gateway", (p) => prognosis(p.gateway)],
+    ["If a server fails", "server", (p) => protectionCell(p.server)],
+    ["If the gateway fails", "gateway", (p) => protectionCell(p.gateway)],
   ]));
 }
 
@@ -206,7 +206,7 @@ function showTraffic() {
 function showConnections({ connections = [], services = [] }, hasContact) {
   const all = sum(services, "connections");
   const backup = (c) => c.legs?.find((leg) => leg.up && leg.server !== c.primary)?.server ?? "–";
-  function protection(c) {
+  function protectedCell(c) {
     if (!hasContact) return statement("neutral", "unknown");
     if (c.protected) return statement("good", "yes", remark(c.resumes));
     if (c.risk === "one_leg") return statement("neutral", "one leg, as configured");
@@ -225,7 +225,7 @@ function showConnections({ connections = [], services = [] }, hasContact) {
     ["Age", "number", (c) => age(c.age_ms)],
     ["In", "number", (c) => size(c.in)],
     ["Out", "number", (c) => size(c.out)],
-    ["Protected", "state", protection],
+    ["Protected", "state", protectedCell],
   ]));
 }
 
@@ -258,7 +258,7 @@ function withdrawn(status) {
   return {
     ...status,
     summary: { tone: "bad", title: `This page has lost contact with ${status.node}`, detail },
-    prognoses: status.prognoses?.map((p) => ({ ...p, server: unknown, gateway: unknown })),
+    protection: status.protection?.map((p) => ({ ...p, server: unknown, gateway: unknown })),
     gateways: status.gateways?.map((g) => ({ ...g, tone: "neutral", state: `was ${g.state}` })),
     servers: status.servers?.map((s) => ({ ...s, state: `was ${s.state}` })),
   };

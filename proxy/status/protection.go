@@ -8,23 +8,23 @@ import (
 	"sttcp/proxy/state"
 )
 
-// Prognoses says what would become of a service's connections if a server or the active gateway were lost now.
+// ServiceProtection says what would become of a service's connections if a server or the active gateway were lost now.
 // `sttcp status` and the status page both show it as it is.
-type Prognoses struct {
-	Service   string    `json:"service"`
-	VirtualIP string    `json:"virtual_ip"`
-	Server    Prognosis `json:"server"`
-	Gateway   Prognosis `json:"gateway"`
+type ServiceProtection struct {
+	Service   string     `json:"service"`
+	VirtualIP string     `json:"virtual_ip"`
+	Server    Protection `json:"server"`
+	Gateway   Protection `json:"gateway"`
 }
 
-// Prognosis says whether a service's connections would survive one kind of loss.
-type Prognosis struct {
+// Protection says whether a service's connections would survive one kind of loss.
+type Protection struct {
 	Survives Survival `json:"survives"`
 	Reason   string   `json:"reason,omitempty"` // for people; never empty unless Survives is SurvivalYes
 	Help     string   `json:"help,omitempty"`   // a command or a change that helps, if there is one
 }
 
-// Survival is the short form of a Prognosis.
+// Survival is the short form of a Protection.
 type Survival string
 
 // The values of Survival.
@@ -48,27 +48,27 @@ func (s Survival) isProtected() bool {
 	return s == SurvivalYes || s == SurvivalSafeRequests || s == SurvivalPartly
 }
 
-// prognosisOf returns what the loss of a server would mean for a service. Its status, findings and metrics follow from this.
-func prognosisOf(s *state.Service, n counts) Prognosis {
-	p := s.Protection
+// protectionOf returns what the loss of a server would mean for a service. Its status, findings and metrics follow from this.
+func protectionOf(s *state.Service, n counts) Protection {
+	p := s.Redundancy
 	awaitsPromotion := p.MayHaveReplica && s.Config.Session.Framing != configs.FramingHTTP // a web server that says "no" is broken
 	switch {
 	case s.Resumes() && p.Protected:
-		return Prognosis{Survives: SurvivalSafeRequests, Reason: describeResume(n) + describeOlder(n)}
+		return Protection{Survives: SurvivalSafeRequests, Reason: describeResume(n) + describeOlder(n)}
 	case s.Config.Legs == 1 && !s.Resumes() && (p.Protected || awaitsPromotion):
-		return Prognosis{Survives: SurvivalOneLeg, Reason: describeOneLeg(s) + describeOlder(n)}
+		return Protection{Survives: SurvivalOneLeg, Reason: describeOneLeg(s) + describeOlder(n)}
 	case p.Unverified:
-		return Prognosis{Survives: SurvivalUnverified, Reason: p.Reason, Help: p.Help}
+		return Protection{Survives: SurvivalUnverified, Reason: p.Reason, Help: p.Help}
 	case !p.Protected:
-		return Prognosis{Survives: SurvivalNo, Reason: p.Reason, Help: p.Help}
+		return Protection{Survives: SurvivalNo, Reason: p.Reason, Help: p.Help}
 	case n.unprotected > 0:
-		return Prognosis{
+		return Protection{
 			Survives: SurvivalPartly,
 			Reason:   fmt.Sprintf("new connections would survive, but %d of %d open ones would not", n.unprotected, n.established),
 			Help:     "sttcp connections --service " + s.Name + " gives the reasons",
 		}
 	}
-	return Prognosis{Survives: SurvivalYes}
+	return Protection{Survives: SurvivalYes}
 }
 
 // describeResume returns what becomes of the clients of a service that resumes when their server fails.
@@ -91,7 +91,7 @@ func describeOlder(n counts) string {
 // describeOneLeg returns what becomes of the clients of a service with one leg when their server fails.
 func describeOneLeg(s *state.Service) string {
 	switch {
-	case !s.Protection.Protected:
+	case !s.Redundancy.Protected:
 		return "a connection ends with its server, and new ones wait until another server passes its check"
 	case s.Config.Session.OnFailure == configs.FailureMove:
 		return "a request fails with its server; idle connections move to another one if they can"
@@ -99,17 +99,17 @@ func describeOneLeg(s *state.Service) string {
 	return "a connection ends with its server, and new ones go to another one"
 }
 
-// findingOf returns a service's prognosis as a finding. ok is false if an operator need not do anything.
-func findingOf(s *state.Service, p Prognosis) (f Finding, ok bool) {
+// findingOf returns a service's protection as a finding. ok is false if an operator need not do anything.
+func findingOf(s *state.Service, p Protection) (f Finding, ok bool) {
 	triesServersThatAreDown := slices.ContainsFunc(s.States, func(server state.Server) bool { return server.IsTried })
 	kind, problem := Unprotected, "would not survive the loss of a server"
 	switch {
 	case s.IsStandby || p.Survives.IsAsConfigured():
 		return Finding{}, false
-	case s.Protection.Out && triesServersThatAreDown:
+	case s.Redundancy.Out && triesServersThatAreDown:
 		kind = NoHealthyServer
 		problem = "has no healthy server, so new clients try those that are down"
-	case s.Protection.Out:
+	case s.Redundancy.Out:
 		kind = Outage
 		problem = "cannot serve new clients"
 	case p.Survives == SurvivalUnverified:

@@ -10,8 +10,8 @@ import (
 	"sttcp/proxy/status"
 )
 
-// TestPrognoses changes one thing at a time in a cluster whose service would survive both losses.
-func TestPrognoses(t *testing.T) {
+// TestProtection changes one thing at a time in a cluster whose service would survive both losses.
+func TestProtection(t *testing.T) {
 	var st admin.Status
 	var vip *cluster.VirtualIP
 	var web *status.Service
@@ -23,7 +23,7 @@ func TestPrognoses(t *testing.T) {
 		server, gateway string // the beginning of "SURVIVAL: REASON"
 	}{
 		{"nothing", func() {}, "yes", "yes"},
-		{"no backup", func() { web.Prognosis = status.Prognosis{Survives: status.SurvivalNo, Reason: "s2 is down"} }, "no: s2 is down", "yes"},
+		{"no backup", func() { web.Protection = status.Protection{Survives: status.SurvivalNo, Reason: "s2 is down"} }, "no: s2 is down", "yes"},
 		{"tls", func() { web.Termination = "tls" }, "yes", "no: its TLS ends in the gateway"},
 		{"no cluster", func() { st.Nodes, vip.Synced = nil, []string{"g1"} }, "yes", "no: there is no second gateway"},
 		{"standby not in sync", func() { vip.Synced = []string{"g1"} }, "yes", "no: no second gateway is in sync"},
@@ -46,7 +46,7 @@ func TestPrognoses(t *testing.T) {
 		st = admin.Status{
 			Node:       "g1",
 			VirtualIPs: []cluster.VirtualIP{{Name: "front", Active: "g1", Synced: []string{"g1", "g2"}}},
-			Services:   []status.Service{{Name: "web", Prognosis: status.Prognosis{Survives: status.SurvivalYes}}},
+			Services:   []status.Service{{Name: "web", Protection: status.Protection{Survives: status.SurvivalYes}}},
 			Nodes: []cluster.Node{
 				{Name: "g1", Alive: true, ConfigMatches: true, MaxConnections: 9, Self: true},
 				{Name: "g2", Alive: true, ConfigMatches: true, MaxConnections: 9},
@@ -55,10 +55,10 @@ func TestPrognoses(t *testing.T) {
 		}
 		vip, web, standby, witness, neighbour = &st.VirtualIPs[0], &st.Services[0], &st.Nodes[1], &st.Nodes[2], &cfg.VirtualIPs[0].Services[1]
 		c.change()
-		begins := func(p status.Prognosis, want string) bool {
+		begins := func(p status.Protection, want string) bool {
 			return strings.HasPrefix(string(p.Survives)+": "+p.Reason, want)
 		}
-		if got := prognoses(cfg, st)[0]; !begins(got.Server, c.server) || !begins(got.Gateway, c.gateway) {
+		if got := protectionOfServices(cfg, st)[0]; !begins(got.Server, c.server) || !begins(got.Gateway, c.gateway) {
 			t.Errorf("%s: got %+v, want %q and %q", c.name, got, c.server, c.gateway)
 		}
 	}

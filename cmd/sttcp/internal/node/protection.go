@@ -11,14 +11,14 @@ import (
 	"sttcp/proxy/status"
 )
 
-// prognoses returns for each configured service whether it would survive a server, and the active gateway.
-func prognoses(cfg *configs.Config, st admin.Status) (out []status.Prognoses) {
+// protectionOfServices returns for each configured service whether it would survive a server, and the active gateway.
+func protectionOfServices(cfg *configs.Config, st admin.Status) (out []status.ServiceProtection) {
 	for configured, s := range cfg.Services() {
 		vip := find(st.VirtualIPs, func(v cluster.VirtualIP) bool { return v.Name == configured.Name })
 		service := find(st.Services, func(each status.Service) bool { return each.Name == s.Name })
-		p := status.Prognoses{Service: s.Name, VirtualIP: configured.Name}
+		p := status.ServiceProtection{Service: s.Name, VirtualIP: configured.Name}
 		if knows := vip.Active == st.Node && !st.Starting && service.Name != ""; knows {
-			p.Server = service.Prognosis
+			p.Server = service.Protection
 			p.Gateway = withoutGateway(cfg, st, vip, service)
 		} else {
 			p.Server = whyUnknown(st, vip)
@@ -37,9 +37,9 @@ func find[T any](list []T, matches func(T) bool) (found T) {
 	return found
 }
 
-// whyUnknown returns the prognosis of a node that does not serve a virtual IP. Only the active gateway sees the connections.
-func whyUnknown(st admin.Status, vip cluster.VirtualIP) status.Prognosis {
-	p := status.Prognosis{Survives: status.SurvivalUnknown}
+// whyUnknown returns the protection as shown by a node that does not serve a virtual IP. Only the active gateway sees the connections.
+func whyUnknown(st admin.Status, vip cluster.VirtualIP) status.Protection {
+	p := status.Protection{Survives: status.SurvivalUnknown}
 	switch vip.Active {
 	case "":
 		p.Reason = "this node knows of no active gateway"
@@ -53,9 +53,9 @@ func whyUnknown(st admin.Status, vip cluster.VirtualIP) status.Prognosis {
 }
 
 // withoutGateway returns whether a service would survive the loss of this gateway's machine, which serves its virtual IP.
-func withoutGateway(cfg *configs.Config, st admin.Status, vip cluster.VirtualIP, s status.Service) status.Prognosis {
-	no := func(reason, help string) status.Prognosis {
-		return status.Prognosis{Survives: status.SurvivalNo, Reason: reason, Help: help}
+func withoutGateway(cfg *configs.Config, st admin.Status, vip cluster.VirtualIP, s status.Service) status.Protection {
+	no := func(reason, help string) status.Protection {
+		return status.Protection{Survives: status.SurvivalNo, Reason: reason, Help: help}
 	}
 	standby := vip.Standby(st.Nodes)
 	impaired := find(standby, func(name string) bool { return slices.Contains(vip.LessEligible, name) })
@@ -74,22 +74,22 @@ func withoutGateway(cfg *configs.Config, st admin.Status, vip cluster.VirtualIP,
 	case needsLease(cfg, vip.Name) && !hasSpareVote(cfg.Cluster.Voters, st.Nodes):
 		return no("its virtual IP has a stateful service, and the other voters are no majority", "start the missing nodes of cluster.voters")
 	case cutOff != "":
-		return status.Prognosis{
+		return status.Protection{
 			Survives: status.SurvivalUnknown, Reason: fmt.Sprintf("the standby %s reaches too few voters to get the lease", cutOff),
 			Help: "run sttcp doctor on " + cutOff,
 		}
 	case impaired != "":
-		return status.Prognosis{
+		return status.Protection{
 			Survives: status.SurvivalUnknown, Reason: fmt.Sprintf("the standby %s has no link to the clients, or reaches no server", impaired),
 			Help: "run sttcp doctor on " + impaired,
 		}
 	case differing.Name != "":
-		return status.Prognosis{
+		return status.Protection{
 			Survives: status.SurvivalUnknown, Reason: fmt.Sprintf("the standby %s has another configuration", differing.Name),
 			Help: "give all gateways the same one, and reload them",
 		}
 	}
-	return status.Prognosis{Survives: status.SurvivalYes}
+	return status.Protection{Survives: status.SurvivalYes}
 }
 
 // needsLease reports whether a virtual IP has a stateful service. Without a lease, a gateway serves none of its services.

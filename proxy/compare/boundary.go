@@ -82,7 +82,7 @@ func (b *boundaries) confirm(rules *Rules, v *conn.View) {
 
 // noteRequest records a segment of the client.
 func (b *boundaries) noteRequest(rules *Rules, v *conn.View) {
-	if rules.Boundary == configs.BoundaryHTTP && v.Turn && v.Ack == v.Cursor[v.Source] {
+	if rules.Boundary == configs.BoundaryHTTP && v.Turn && v.Ack == v.Cursor[v.Reference] {
 		b.noteAsked(v)
 	}
 	switch b.kind {
@@ -119,13 +119,13 @@ func (b *boundaries) followsRequest(text []byte, begin uint32) bool {
 	})
 }
 
-// noteTurn records a boundary if the client sends while it has the source's whole response, and the twin's is as long.
+// noteTurn records a boundary if the client sends while it has the reference's whole response, and the twin's is as long.
 func (b *boundaries) noteTurn(v *conn.View) {
-	if v.Ack != v.Cursor[v.Source] {
+	if v.Ack != v.Cursor[v.Reference] {
 		return
 	}
-	if v.Ack == v.Cursor[1-v.Source] {
-		b.turn = &conn.Command{Kind: conn.CommandSame, At: v.Cursor, Sum: v.Sum, Floor: v.Ack, Leg: v.Source, Epoch: v.Epoch}
+	if v.Ack == v.Cursor[1-v.Reference] {
+		b.turn = &conn.Command{Kind: conn.CommandSame, At: v.Cursor, Sum: v.Sum, Floor: v.Ack, Leg: v.Reference, Epoch: v.Epoch}
 		b.uneven = 0
 	} else if b.uneven++; b.uneven == maxUnevenTurns {
 		b.kind = configs.BoundaryNone
@@ -170,7 +170,7 @@ func (b *boundaries) isInHead(further []byte) (inHead, known bool) {
 	return framer.InHead(), true
 }
 
-// noteShift records that the twin has moved. If that was within a response, the source's lengths may not be the twin's.
+// noteShift records that the twin has moved. If that was within a response, the reference's lengths may not be the twin's.
 func (b *boundaries) noteShift() {
 	if !b.atEnd {
 		b.shiftedIn = b.responses.Count() + 1
@@ -205,19 +205,19 @@ func (c *Conn) nextBoundary() *conn.Command {
 		b.dropFramer()
 		return nil
 	}
-	source, sourceLost := c.responseEnds(v.Source)
-	twin, twinLost := c.responseEnds(1 - v.Source)
-	for i := min(len(source), len(twin)) - 1; i >= 0; i-- {
+	reference, referenceLost := c.responseEnds(v.Reference)
+	twin, twinLost := c.responseEnds(1 - v.Reference)
+	for i := min(len(reference), len(twin)) - 1; i >= 0; i-- {
 		verdict := c.verdict(conn.CommandSame)
-		verdict.At[v.Source] = source[i]
-		verdict.At[1-v.Source] = twin[i]
-		verdict.Floor = source[i]
-		clientHasIt := v.Source == v.Primary || !conn.Before(v.Delivered, source[i])
+		verdict.At[v.Reference] = reference[i]
+		verdict.At[1-v.Reference] = twin[i]
+		verdict.Floor = reference[i]
+		clientHasIt := v.Reference == v.Primary || !conn.Before(v.Delivered, reference[i])
 		if clientHasIt && c.findSums(verdict) {
 			return verdict
 		}
 	}
-	if sourceLost || twinLost {
+	if referenceLost || twinLost {
 		b.dropFramer()
 	}
 	return nil

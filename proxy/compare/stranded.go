@@ -6,7 +6,7 @@ import (
 	"sttcp/proxy/conn"
 )
 
-// This file helps a client that has lost bytes of a source which is gone; see is_stranded in proxy/bpf/core/proof.h.
+// This file helps a client that has lost bytes of a reference which is gone; see is_stranded in proxy/bpf/core/proof.h.
 
 // keptEvery is how often the data plane learns that the daemon still has the bytes. It is less than any lag.limit.
 const keptEvery = 50 * time.Millisecond
@@ -19,7 +19,7 @@ type rescue struct {
 }
 
 // hasEqualFrom reports whether no verdict has passed over a difference after a number. The twin's bytes there would not
-// be the source's. The data plane may not know the last verdict yet.
+// be the reference's. The data plane may not know the last verdict yet.
 func (c *Conn) hasEqualFrom(from uint32) bool {
 	hasVerdict := !c.offeredAt.IsZero()
 	hasMasked := hasVerdict && c.offered.Floor != from && c.offered.Floor-from <= maxBacklog
@@ -28,7 +28,7 @@ func (c *Conn) hasEqualFrom(from uint32) bool {
 
 // noteStranded keeps the payload of a view for the client, and frees what the client has acknowledged.
 func (c *Conn) noteStranded(v *conn.View) {
-	if c.rescue != nil && (v.Epoch != c.view.Epoch || v.Source != c.view.Source) {
+	if c.rescue != nil && (v.Epoch != c.view.Epoch || v.Reference != c.view.Reference) {
 		c.endRescue()
 	}
 	isUnproven := v.Tainted || conn.Before(v.Same, v.Delivered)
@@ -66,7 +66,7 @@ func (c *Conn) continueRescue(now time.Time, r *Result) {
 	if r.Verdict == nil && (rescue.kept != rescue.End() || now.Sub(rescue.keptAt) >= keptEvery) {
 		rescue.kept = rescue.End()
 		rescue.keptAt = now
-		r.Verdict = &conn.Command{Kind: conn.CommandKept, Floor: rescue.kept, Leg: v.Source, Epoch: v.Epoch}
+		r.Verdict = &conn.Command{Kind: conn.CommandKept, Floor: rescue.kept, Leg: v.Reference, Epoch: v.Epoch}
 	}
 	if !v.Tainted && conn.Before(v.Acked, v.Same) {
 		repairs, _ := rescue.Repair(now, earlier(v.Same, v.Delivered), v.Primary)

@@ -13,7 +13,7 @@ package conn
 //	SkipRequests, SkipResponses                       Ends
 type Command struct {
 	Kind CommandKind
-	Leg  int // in a verdict: View.Source
+	Leg  int // in a verdict: View.Reference
 
 	Epoch uint8     // View.Epoch
 	At    [2]uint32 // where the legs' streams correspond, or begin to differ

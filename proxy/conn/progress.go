@@ -28,7 +28,7 @@ type Progress struct {
 // Progress returns the connection's progress as of its last packet.
 func (e *RawEntry) Progress() Progress {
 	c := &e.Conn
-	source := &c.Proof.Stream[(c.Primary^c.Proof.Spliced)&1]
+	reference := &c.Proof.Stream[(c.Primary^c.Proof.Spliced)&1]
 	isTakenOver := c.State == ConnResuming || c.Takeover == TakeoverEstimated
 	p := Progress{
 		Legs:        [2]Leg{e.decodeLeg(0, e.SeenAt), e.decodeLeg(1, e.SeenAt)},
@@ -39,7 +39,7 @@ func (e *RawEntry) Progress() Progress {
 		HasProof:    c.Join.Count == 0 || c.Proof.Same != c.Join.FirstResponse,
 		Ends:        [2]uint32{c.Client.SndNxt, c.Sent.End},
 		ClientAcked: c.Client.Acked,
-		Digest:      Digest{At: source.Cursor, Sum: source.Sum + c.Proof.ClientOffset},
+		Digest:      Digest{At: reference.Cursor, Sum: reference.Sum + c.Proof.ClientOffset},
 		Hold:        c.Hold,
 		Join:        c.Join.State,
 		Attempt:     c.Join.Attempt,

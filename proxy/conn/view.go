@@ -25,7 +25,7 @@ type View struct {
 
 	State      ProofState
 	Primary    int
-	Source     int   // the leg whose bytes the client has; the other one is its twin
+	Reference  int   // the leg whose bytes the client has; the other one is its twin
 	Epoch      uint8 // changes when earlier digests lose their meaning
 	Proving    bool  // the data plane still digests both streams
 	GateClosed bool
@@ -67,7 +67,7 @@ func (event *RawEvent) View(v *RawView, payload []byte) View {
 		ForStranded:    v.IsForStranded != 0,
 		State:          v.State,
 		Primary:        int(v.Primary),
-		Source:         int(v.Source),
+		Reference:      int(v.Reference),
 		Epoch:          v.Epoch,
 		Proving:        v.IsProving != 0,
 		GateClosed:     v.IsGateClosed != 0,

@@ -18,23 +18,23 @@ import (
 
 const defaultConfig = "/etc/sttcp/sttcp.yaml"
 
-// configSource is where a command gets its configuration: the file that -c names, and the overrides by flags and environment.
-type configSource struct {
+// configInput is where a command gets its configuration: the file that -c names, and the overrides by flags and environment.
+type configInput struct {
 	file    string
 	flags   *pflag.FlagSet
 	content *configs.File // nil until it has been read, or inherited from the former daemon
 }
 
 // configFlags adds -c and the flags for overrides to a command.
-func configFlags(cmd *cobra.Command) *configSource {
-	s := &configSource{flags: cmd.Flags()}
+func configFlags(cmd *cobra.Command) *configInput {
+	s := &configInput{flags: cmd.Flags()}
 	s.flags.StringVarP(&s.file, "config", "c", defaultConfig, "the configuration `FILE`")
 	configs.AddFlags(s.flags)
 	return s
 }
 
 // read returns the configuration, or all its errors. Later calls check the same content again.
-func (s *configSource) read(host configs.Host) (*configs.Config, error) {
+func (s *configInput) read(host configs.Host) (*configs.Config, error) {
 	if s.content == nil {
 		content, err := configs.ReadFile(s.file, s.flags)
 		if err != nil {
@@ -50,7 +50,7 @@ func (s *configSource) read(host configs.Host) (*configs.Config, error) {
 
 // load reads the configuration for a command other than check. Of several errors, it returns the
 // first one and the number of the others.
-func (s *configSource) load(host configs.Host) (*configs.Config, error) {
+func (s *configInput) load(host configs.Host) (*configs.Config, error) {
 	cfg, err := s.read(host)
 	var all configs.Errors
 	if errors.As(err, &all) && len(all) > 1 {
@@ -61,7 +61,7 @@ func (s *configSource) load(host configs.Host) (*configs.Config, error) {
 
 // arguments returns the flags that give a child or successor of this process the same source. cfg is the result of load.
 // Such a process inherits the environment.
-func (s *configSource) arguments(cfg *configs.Config) []string {
+func (s *configInput) arguments(cfg *configs.Config) []string {
 	args := []string{"-c", s.file}
 	for _, o := range cfg.Overrides {
 		if o.IsFlag() {
@@ -72,7 +72,7 @@ func (s *configSource) arguments(cfg *configs.Config) []string {
 }
 
 // bequeath returns a file in memory with the content that this daemon has read. The next program inherits it.
-func (s *configSource) bequeath() (*os.File, error) {
+func (s *configInput) bequeath() (*os.File, error) {
 	fd, err := unix.MemfdCreate("configuration", 0)
 	if err != nil {
 		return nil, fmt.Errorf("pass the configuration on: %w", err)
@@ -88,7 +88,7 @@ func (s *configSource) bequeath() (*os.File, error) {
 }
 
 // inherit reads the content from the descriptor of a file that bequeath has returned, and closes it.
-func (s *configSource) inherit(fd uint) error {
+func (s *configInput) inherit(fd uint) error {
 	file := os.NewFile(uintptr(fd), "configuration")
 	defer file.Close()
 	_ = os.WriteFile("/proc/self/comm", []byte(filepath.Base(os.Args[0])), 0) // the kernel has named it after ownProgram

@@ -63,7 +63,7 @@ func TestCleanupAfterCrash(t *testing.T) {
 	out, err := w.cleanUp(runDir, bpfDir)
 	w.Must(err)
 	for _, what := range []string{
-		"worker", "virtual IP " + lab.VIP4.String(), "rules of services", "IPsec", "nftables", "holder", "data plane on", "pinned", "notify-",
+		"worker", "virtual IP " + lab.VIP4.String(), "rules of services", "IPsec", "nftables", "socket keeper", "data plane on", "pinned", "notify-",
 	} {
 		if !strings.Contains(out, what) {
 			t.Errorf("the output lacks %q:\n%s", what, out)

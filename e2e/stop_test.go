@@ -135,7 +135,7 @@ func TestSecondSignalCuts(t *testing.T) {
 func TestStartAfterKill(t *testing.T) {
 	t.Parallel()
 	w, before := newEcho(t, "1s")
-	w.Must(w.Gateway.Host.KillAll()) // also the holder of the listening sockets
+	w.Must(w.Gateway.Host.KillAll()) // also the socket keeper
 	if w.footprint() == before {
 		t.Error("a killed gateway left nothing: its clients get resets now")
 	}

@@ -39,8 +39,8 @@ func (g *group) addedServers() (added []servers.Health) {
 	return added
 }
 
-// holdBackAdded keeps clients from added servers between setServices and the group's first effects.
-func (g *group) holdBackAdded() (err error) {
+// excludeAdded keeps clients from added servers between setServices and the group's first effects.
+func (g *group) excludeAdded() (err error) {
 	for _, added := range g.addedServers() {
 		err = errors.Join(err, g.c.datapath.SetServer(g.services[added.Service].Servers[added.Server].ID, conn.ServerDrained))
 	}

@@ -83,7 +83,7 @@ func (c *Controller) reachesServer() bool {
 // inspectHost keeps the interception intact, and finds out why new connections fail, until ctx ends.
 func (c *Controller) inspectHost(ctx context.Context) {
 	c.repeat(ctx, inspectEvery,
-		chore{what: "keep the listening sockets open", do: c.interceptor.Hold},
+		chore{what: "keep the listening sockets open", do: c.interceptor.StartKeeper},
 		chore{what: "restore the nftables table", do: c.restoreTable},
 		chore{what: "find out why connections are refused", do: c.updateDrops},
 		chore{what: "find out why connections get no reply", do: c.handshakeLogger()},

@@ -32,8 +32,8 @@ import (
 const gatewayFile = "STTCP_PLANE_TEST"
 
 func TestMain(m *testing.M) {
-	if len(os.Args) > 1 && os.Args[1] == intercept.HoldCommand {
-		if err := intercept.Hold(nil); err != nil {
+	if len(os.Args) > 1 && os.Args[1] == intercept.KeeperCommand {
+		if err := intercept.RunKeeper(nil); err != nil {
 			os.Exit(1)
 		}
 		return

@@ -21,8 +21,8 @@ import (
 // numbersPath returns the path of the file that stores the IDs of services and servers.
 func numbersPath(node configs.Node) string { return filepath.Join(node.RunDir, "numbers") }
 
-// holderPath returns the path of the holder's Unix socket, see package intercept.
-func holderPath(node configs.Node) string { return filepath.Join(node.RunDir, "hold.sock") }
+// keeperPath returns the path of the socket keeper's Unix socket, see package intercept.
+func keeperPath(node configs.Node) string { return filepath.Join(node.RunDir, "keeper.sock") }
 
 // workersDir returns the directory of the workers' sockets.
 func workersDir(node configs.Node) string { return filepath.Join(node.RunDir, "front") }
@@ -48,7 +48,7 @@ func Remove(node configs.Node) (removed []string, err error) {
 
 // removeFromHost is the last step of a clean stop, and of Remove.
 func removeFromHost(node configs.Node, removePlane func() ([]string, error)) (removed []string, err error) {
-	removed, interceptErr := intercept.Remove(holderPath(node))
+	removed, interceptErr := intercept.Remove(keeperPath(node))
 	ofPlane, planeErr := removePlane()
 	removed = append(removed, ofPlane...)
 	wasEnforced := ipsec.IsEnforced()

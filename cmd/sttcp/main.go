@@ -15,8 +15,8 @@ import (
 
 // children contains the processes that a gateway starts, by their only argument.
 var children = map[string]func() error{
-	intercept.HoldCommand: func() error { return intercept.Hold(guard.Run) },
-	control.Command:       func() error { return worker.Run(worker.Handlers) },
+	intercept.KeeperCommand: func() error { return intercept.RunKeeper(guard.Run) },
+	control.Command:         func() error { return worker.Run(worker.Handlers) },
 }
 
 func main() {

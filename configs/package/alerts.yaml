@@ -19,10 +19,10 @@ groups:
         for: 1m
         annotations: {summary: "Server {{ $labels.server }} of service {{ $labels.service }} is {{ $labels.state }}."}
       - alert: SttcpNoGateway
-        expr: max by (virtual_ip) (sttcp_virtual_ip_held) == 0
+        expr: max by (virtual_ip) (sttcp_virtual_ip_active) == 0
         annotations: {summary: "No gateway serves virtual IP {{ $labels.virtual_ip }}."}
       - alert: SttcpNoStandby
-        expr: sttcp_virtual_ip_held == 1 and sttcp_virtual_ip_standbys == 0 and on (instance) sttcp_node_alive
+        expr: sttcp_virtual_ip_active == 1 and sttcp_virtual_ip_standbys == 0 and on (instance) sttcp_node_alive
         for: 1m
         annotations: {summary: "Connections to {{ $labels.virtual_ip }} would not survive the loss of {{ $labels.instance }}."}
       - alert: SttcpNotifyFails

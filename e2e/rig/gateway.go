@@ -59,7 +59,7 @@ func (g *Gateway) Restart() error {
 	return err
 }
 
-// Crash kills the daemon, but not the child process that holds the listening sockets.
+// Crash kills the daemon, but not the child process that keeps the listening sockets.
 func (g *Gateway) Crash() error {
 	err := g.Signal(unix.SIGKILL)
 	_ = g.Wait(context.Background()) // it was killed

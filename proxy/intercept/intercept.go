@@ -29,25 +29,25 @@ import (
 
 // Interceptor contains the listening sockets and the nftables table. They belong to the network namespace in which Open was called.
 type Interceptor struct {
-	path            string // path of the Unix socket of the holder, see Hold
+	path            string // path of the Unix socket of the keeper, see StartKeeper
 	listeners       []int  // file descriptors of the listening sockets, one for each IP version
 	workerListeners []int  // the same for the sockets at which workers accept connections
 	table           table
 
-	mu          sync.Mutex    // guards the fields below; also held while routing rules are written or the holder starts
+	mu          sync.Mutex    // guards the fields below; also held while routing rules are written or the keeper starts
 	routed      []Destination // the destinations that need policy routing
 	isWithdrawn bool          // Withdraw has removed everything, and nothing may restore it
 }
 
-// Open gets the listening sockets of a former daemon from the holder, and creates those that are missing, for each IP
-// version that the host has. It attaches filter to the sockets of the data plane. path is the path of the holder's Unix socket.
+// Open gets the listening sockets of a former daemon from the keeper, and creates those that are missing, for each IP
+// version that the host has. It attaches filter to the sockets of the data plane. path is the path of the keeper's Unix socket.
 func Open(path string, filter *ebpf.Program) (*Interceptor, error) {
 	in := &Interceptor{path: path}
 	in.takeOver(filter)
 	if len(in.listeners) > 0 && len(in.workerListeners) > 0 {
 		return in, nil
 	}
-	err := endHolder(path) // Hold starts one that has all sockets
+	err := endKeeper(path) // StartKeeper starts one that has all sockets
 	if err == nil && len(in.listeners) == 0 {
 		in.listeners, err = listenAll(1, func(fd int) error { return prepare(fd, filter) })
 	}
@@ -60,13 +60,13 @@ func Open(path string, filter *ebpf.Program) (*Interceptor, error) {
 	return in, nil
 }
 
-// takeOver gets those listening sockets from the holder that can be used, if there is a holder.
+// takeOver gets those listening sockets from the keeper that can be used, if there is a keeper.
 func (in *Interceptor) takeOver(filter *ebpf.Program) {
-	listeners, holder, err := fetchListeners(in.path)
+	listeners, keeper, err := fetchListeners(in.path)
 	if err != nil {
 		return
 	}
-	defer holder.Close()
+	defer keeper.Close()
 	for _, fd := range listeners {
 		switch {
 		case isForWorker(fd):
@@ -86,7 +86,7 @@ func (in *Interceptor) Listeners() []int { return in.listeners }
 // IP version. They do not block, and they stay open until Close.
 func (in *Interceptor) WorkerListeners() []int { return in.workerListeners }
 
-// Close closes the listening sockets of this daemon. The holder keeps its copies open, and the table stays.
+// Close closes the listening sockets of this daemon. The keeper keeps its copies open, and the table stays.
 func (in *Interceptor) Close() error {
 	var errs []error
 	for _, fd := range slices.Concat(in.listeners, in.workerListeners) {
@@ -97,7 +97,7 @@ func (in *Interceptor) Close() error {
 	return errors.Join(errs...)
 }
 
-// Remove removes the nftables table and the policy routing, and ends the holder, also if a former daemon has created them.
+// Remove removes the nftables table and the policy routing, and ends the keeper, also if a former daemon has created them.
 // It describes each of them that existed and is gone.
 func Remove(path string) (removed []string, err error) {
 	for _, part := range []struct {
@@ -107,7 +107,7 @@ func Remove(path string) (removed []string, err error) {
 	}{
 		{"the routing rules of services", hasRules(), func() error { _, err := Route(nil); return err }},
 		{"the nftables table inet " + tableName, hasTable(), removeTable},
-		{"the holder of the listening sockets", hasHolder(path), func() error { return endHolder(path) }},
+		{"the socket keeper", hasKeeper(path), func() error { return endKeeper(path) }},
 	} {
 		failure := part.remove()
 		if err = errors.Join(err, failure); part.exists && failure == nil {

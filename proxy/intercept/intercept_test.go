@@ -21,23 +21,23 @@ func (l lab) open(t *testing.T, filter counter) (a *Interceptor) {
 	return a
 }
 
-// While no daemon runs, the holder's sockets still admit new connections. The next daemon gets the same sockets.
-func TestHolder(t *testing.T) {
+// While no daemon runs, the keeper's sockets still admit new connections. The next daemon gets the same sockets.
+func TestKeeper(t *testing.T) {
 	l, filter := newLab(t), newCounter(t)
 	a := l.open(t, filter)
-	read, write, err := os.Pipe() // the holder must close this pipe, which it inherits
+	read, write, err := os.Pipe() // the keeper must close this pipe, which it inherits
 	if err != nil {
 		t.Fatal(err)
 	}
 	if _, err := unix.FcntlInt(write.Fd(), unix.F_SETFD, 0); err != nil {
 		t.Fatal(err)
 	}
-	in(t, l.gateway, a.Hold)
+	in(t, l.gateway, a.StartKeeper)
 	if err := errors.Join(write.Close(), read.SetReadDeadline(time.Now().Add(10*time.Second))); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := read.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
-		t.Errorf("the holder keeps a pipe open: %v", err)
+		t.Errorf("the keeper keeps a pipe open: %v", err)
 	}
 	at, err := unix.Getsockname(a.Listeners()[0])
 	if err != nil {
@@ -70,25 +70,25 @@ func TestHolder(t *testing.T) {
 		t.Error("the next daemon has other listeners")
 	}
 	admits()
-	_, holder, err := fetchListeners(l.socket)
+	_, keeper, err := fetchListeners(l.socket)
 	if err == nil {
-		_, err = holder.Write(end)
+		_, err = keeper.Write(end)
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
-	for !isNoHolder(err) { // until the holder has ended
+	for !isNoKeeper(err) { // until the keeper has ended
 		_, _, err = fetchListeners(l.socket)
 	}
-	in(t, l.gateway, next.Hold)
+	in(t, l.gateway, next.StartKeeper)
 	_, silent, err := fetchListeners(l.socket)
 	if err != nil {
-		t.Fatalf("no other holder replaces the one that was killed: %v", err)
+		t.Fatalf("no other keeper replaces the one that was killed: %v", err)
 	}
-	defer silent.Close() // the holder serves Remove while this connection is still open
+	defer silent.Close() // the keeper serves Remove while this connection is still open
 	in(t, l.gateway, func() error { return errors.Join(remove(l.socket), next.Close()) })
-	if _, _, err := fetchListeners(l.socket); !isNoHolder(err) {
-		t.Errorf("the holder is still there: %v", err)
+	if _, _, err := fetchListeners(l.socket); !isNoKeeper(err) {
+		t.Errorf("the keeper is still there: %v", err)
 	}
 }
 

@@ -22,10 +22,10 @@ type lab struct {
 	client, gateway, socket string
 }
 
-// TestMain runs the holder if Hold has started this test binary as one.
+// TestMain runs the keeper if StartKeeper has started this test binary as one.
 func TestMain(m *testing.M) {
-	if len(os.Args) > 1 && os.Args[1] == HoldCommand {
-		if err := Hold(nil); err != nil {
+	if len(os.Args) > 1 && os.Args[1] == KeeperCommand {
+		if err := RunKeeper(nil); err != nil {
 			os.Exit(1)
 		}
 		return
@@ -41,7 +41,7 @@ func newLab(t *testing.T) lab {
 	gateway := netlab.Spec{Name: "gateway", Number: 1, Networks: []int{netlab.LAN}}
 	hosts := labtest.New(t, netlab.Options{Hosts: append(netlab.Standard("client"), gateway)})
 	return lab{Lab: hosts, client: hosts.Host("client").Namespace, gateway: hosts.Host("gateway").Namespace,
-		socket: filepath.Join(t.TempDir(), "holder")}
+		socket: filepath.Join(t.TempDir(), "keeper")}
 }
 
 func run(t *testing.T, command string) string {

@@ -37,12 +37,12 @@ func (in *Interceptor) RestoreRouting() (added bool, err error) {
 	return Route(in.routed)
 }
 
-// Withdraw stops the interception for good. It removes the table and ends the holder. It also removes the routing, except
+// Withdraw stops the interception for good. It removes the table and ends the keeper. It also removes the routing, except
 // for services with TLS or SSH termination, whose connections need it until Remove.
 func (in *Interceptor) Withdraw() error {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	in.isWithdrawn = true
 	_, err := Route(withTermination(in.routed, true))
-	return errors.Join(err, in.SetDestinations(nil, nil), endHolder(in.path))
+	return errors.Join(err, in.SetDestinations(nil, nil), endKeeper(in.path))
 }

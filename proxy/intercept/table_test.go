@@ -226,7 +226,7 @@ func TestRestoreTable(t *testing.T) {
 // The next daemon uses the table and the sockets of the former one, also if these are not transparent yet.
 func TestTableOutlivesDaemon(t *testing.T) {
 	l := newTableLab(t)
-	in(t, l.gateway, l.Hold)
+	in(t, l.gateway, l.StartKeeper)
 	t.Cleanup(func() { in(t, l.gateway, func() error { return remove(l.socket) }) })
 	if err := l.Close(); err != nil {
 		t.Fatal(err)

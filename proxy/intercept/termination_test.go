@@ -92,9 +92,9 @@ func TestTermination(t *testing.T) {
 	}
 }
 
-// The next daemon gets the same worker listeners, with the clients that wait there. It replaces the holder of a build that
+// The next daemon gets the same worker listeners, with the clients that wait there. It replaces the keeper of a build that
 // had none.
-func TestHolderKeepsWorkerListeners(t *testing.T) {
+func TestKeeperKeepsWorkerListeners(t *testing.T) {
 	l, filter := newLab(t), newCounter(t)
 	addresses := func(listeners []int) (all []netip.AddrPort) {
 		for _, fd := range listeners {
@@ -104,10 +104,10 @@ func TestHolderKeepsWorkerListeners(t *testing.T) {
 		return all
 	}
 	first := l.open(t, filter)
-	in(t, l.gateway, (&Interceptor{path: l.socket, listeners: first.listeners}).Hold)
+	in(t, l.gateway, (&Interceptor{path: l.socket, listeners: first.listeners}).StartKeeper)
 	defer in(t, l.gateway, func() error { return remove(l.socket) })
 	second := l.open(t, filter)
-	in(t, l.gateway, second.Hold)
+	in(t, l.gateway, second.StartKeeper)
 	third := l.open(t, filter)
 	if got, want := addresses(third.Listeners()), addresses(first.Listeners()); !slices.Equal(got, want) {
 		t.Errorf("the listeners are at %v, want %v", got, want)

@@ -121,7 +121,7 @@ func (c *tracked) dropDigests() {
 	}
 }
 
-// hasGap reports whether the client may hold bytes behind some that have not passed the data plane. Nothing can prove these.
+// hasGap reports whether the client may have bytes behind some that have not passed the data plane. Nothing can prove these.
 func hasGap(st *conn.Progress) bool { return st.Digest.At != st.Ends[session.Responses] }
 
 // resumeObstacle returns why no other server may repeat the open requests, or "". There must be some. end is that of the

@@ -16,7 +16,7 @@ func (a *app) cleanupCmd() *cobra.Command {
 		Use:   "cleanup [--run-dir DIR] [--bpf-dir DIR]",
 		Short: "Remove what a dead gateway has left on this host",
 		Long: `Remove what a gateway has left because its daemon has ended without a clean stop: the
-workers, the virtual IPs, the routing rules, the nftables table, the holder and the
+workers, the virtual IPs, the routing rules, the nftables table, the socket keeper and the
 data plane. The connections that the kernel still forwards end. To keep them, start the
 gateway instead.
 

@@ -35,7 +35,7 @@ func families() []family {
 		{"findings", "Problems that sttcp status reports, by kind.", gauge, labels("kind", "service"), findings},
 
 		{
-			"virtual_ip_held", "1 if this node serves the virtual IP.",
+			"virtual_ip_active", "1 if this node serves the virtual IP.",
 			gauge, ofVIP, vips(func(st *admin.Status, v cluster.VirtualIP) float64 { return one(v.Active == st.Node) }),
 		},
 		{
@@ -288,8 +288,8 @@ func protectionOfServices(st *admin.Status, add add) {
 
 func activeServices(st *admin.Status, add add) {
 	for _, s := range st.Services {
-		isHeld := func(v cluster.VirtualIP) bool { return v.Name == s.VirtualIP && v.Active == st.Node }
-		add(one(slices.ContainsFunc(st.VirtualIPs, isHeld)), s.Name, s.VirtualIP)
+		isActive := func(v cluster.VirtualIP) bool { return v.Name == s.VirtualIP && v.Active == st.Node }
+		add(one(slices.ContainsFunc(st.VirtualIPs, isActive)), s.Name, s.VirtualIP)
 	}
 }
 

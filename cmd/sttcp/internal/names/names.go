@@ -18,9 +18,9 @@ import (
 const (
 	// Interval is the time between two lookups of all names, and the limit for one.
 	Interval = time.Second
-	// holdObsolete is how long a healthy server keeps an address that its name no longer has. A name server that hands out
+	// keepObsolete is how long a healthy server keeps an address that its name no longer has. A name server that hands out
 	// one of several addresses in turn would otherwise move the server at each lookup.
-	holdObsolete = 30 * time.Second
+	keepObsolete = 30 * time.Second
 )
 
 // Answers contains the addresses of each name. It lacks the names whose lookup has failed.
@@ -104,7 +104,7 @@ func (w *Watcher) Step(now time.Time, answers Answers, isFailing map[string]bool
 		if w.obsoleteSince[name].IsZero() {
 			w.obsoleteSince[name] = now
 		}
-		isDue = isDue || isFailing[name] || now.Sub(w.obsoleteSince[name]) >= holdObsolete
+		isDue = isDue || isFailing[name] || now.Sub(w.obsoleteSince[name]) >= keepObsolete
 	}
 	if !isDue {
 		return nil

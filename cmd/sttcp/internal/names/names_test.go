@@ -72,9 +72,9 @@ func TestWatcher(t *testing.T) {
 		{"a failing server without news", 0, "a=10.9.0.1", true, ""},
 		{"a healthy server stays", time.Second, "a=10.9.0.2", false, ""},
 		{"its address returns", 2 * time.Second, "a=10.9.0.1", false, ""},
-		{"so its time begins anew", 2 * holdObsolete, "a=10.9.0.2", false, ""},
-		{"a failing server moves at once", 2*holdObsolete + time.Second, "a=10.9.0.2", true, "a=10.9.0.2"},
-		{"a healthy one later", 3 * holdObsolete, "a=10.9.0.2", false, "a=10.9.0.2"},
+		{"so its time begins anew", 2 * keepObsolete, "a=10.9.0.2", false, ""},
+		{"a failing server moves at once", 2*keepObsolete + time.Second, "a=10.9.0.2", true, "a=10.9.0.2"},
+		{"a healthy one later", 3 * keepObsolete, "a=10.9.0.2", false, "a=10.9.0.2"},
 	} {
 		got := watcher.Step(start.Add(step.at), answers(step.answers), map[string]bool{"a": step.isFailing})
 		if !maps.Equal(got, addresses(step.want)) {

@@ -16,35 +16,35 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The holder is a child process of the gateway that keeps the listening sockets open. So
+// The socket keeper is a child process of the gateway that keeps the listening sockets open. So
 // new connections are admitted while no daemon runs. The next daemon gets the sockets from
-// the holder by a Unix socket.
+// the keeper by a Unix socket.
 
-// HoldCommand is the command-line argument of the holder. A program that gets it must call Hold.
-const HoldCommand = "hold-listeners"
+// KeeperCommand is the command-line argument of the keeper. A program that gets it must call RunKeeper.
+const KeeperCommand = "keep-listeners"
 
-// firstInherited is the file descriptor of the holder's Unix socket. The listening sockets have the next numbers.
+// firstInherited is the file descriptor of the keeper's Unix socket. The listening sockets have the next numbers.
 const firstInherited = 3
 
-// holderTimeout limits how long a daemon waits for the holder. A holder that has just been started on a
+// keeperTimeout limits how long a daemon waits for the keeper. A keeper that has just been started on a
 // busy host needs a while.
-const holderTimeout = 5 * time.Second
+const keeperTimeout = 5 * time.Second
 
-// end is the message that ends the holder.
+// end is the message that ends the keeper.
 var end = []byte("end")
 
-// Hold runs the holder. It returns when a daemon has called Remove. Unless alongside is nil, Hold starts it
-// in a goroutine, with the directory of the holder's Unix socket.
-func Hold(alongside func(dir string)) error {
+// RunKeeper runs the keeper. It returns when a daemon has called Remove. Unless alongside is nil, RunKeeper starts it
+// in a goroutine, with the directory of the keeper's Unix socket.
+func RunKeeper(alongside func(dir string)) error {
 	listeners := inherited()
-	socket := os.NewFile(firstInherited, "holder")
+	socket := os.NewFile(firstInherited, "keeper")
 	l, err := net.FileListener(socket)
 	if err != nil {
-		return fmt.Errorf("hold listeners: %w", err)
+		return fmt.Errorf("keep listeners: %w", err)
 	}
 	unixListener, ok := l.(*net.UnixListener)
 	if !ok {
-		return errors.New("hold listeners: the first descriptor is no Unix socket")
+		return errors.New("keep listeners: the first descriptor is no Unix socket")
 	}
 	if alongside != nil {
 		go alongside(filepath.Dir(unixListener.Addr().String()))
@@ -56,7 +56,7 @@ func Hold(alongside func(dir string)) error {
 			return nil
 		}
 		if err != nil {
-			return fmt.Errorf("hold listeners: %w", err)
+			return fmt.Errorf("keep listeners: %w", err)
 		}
 		go func() { // a daemon that is stopped with its connection open must not delay the next one
 			if sendListeners(c, listeners) {
@@ -66,7 +66,7 @@ func Hold(alongside func(dir string)) error {
 	}
 }
 
-// inherited returns the listening sockets that the holder has inherited. It closes all other inherited files,
+// inherited returns the listening sockets that the keeper has inherited. It closes all other inherited files,
 // such as a pipe whose reader waits for its end.
 func inherited() (listeners []int) {
 	next := firstInherited + 1
@@ -98,16 +98,16 @@ func sendListeners(c *net.UnixConn, listeners []int) (ended bool) {
 	return n > 0
 }
 
-// fetchListeners gets the listening sockets from the holder. It returns the connection to the holder, which is still open.
-func fetchListeners(path string) (listeners []int, holder *net.UnixConn, err error) {
-	c, err := net.DialTimeout("unix", path, holderTimeout)
+// fetchListeners gets the listening sockets from the keeper. It returns the connection to the keeper, which is still open.
+func fetchListeners(path string) (listeners []int, keeper *net.UnixConn, err error) {
+	c, err := net.DialTimeout("unix", path, keeperTimeout)
 	if err != nil {
 		return nil, nil, err
 	}
-	holder = c.(*net.UnixConn)
-	_ = holder.SetDeadline(time.Now().Add(holderTimeout))
+	keeper = c.(*net.UnixConn)
+	_ = keeper.SetDeadline(time.Now().Add(keeperTimeout))
 	rights := make([]byte, unix.CmsgSpace(4*8))
-	_, n, _, _, err := holder.ReadMsgUnix(make([]byte, 1), rights)
+	_, n, _, _, err := keeper.ReadMsgUnix(make([]byte, 1), rights)
 	var messages []unix.SocketControlMessage
 	if err == nil {
 		messages, err = unix.ParseSocketControlMessage(rights[:n])
@@ -119,84 +119,84 @@ func fetchListeners(path string) (listeners []int, holder *net.UnixConn, err err
 		listeners, err = unix.ParseUnixRights(&messages[0])
 	}
 	if err != nil {
-		return nil, nil, errors.Join(err, holder.Close())
+		return nil, nil, errors.Join(err, keeper.Close())
 	}
 	for _, fd := range listeners {
 		unix.CloseOnExec(fd)
 	}
-	return listeners, holder, nil
+	return listeners, keeper, nil
 }
 
-// endHolder ends the holder, if there is one.
-func endHolder(path string) error {
-	listeners, holder, err := fetchListeners(path)
+// endKeeper ends the keeper, if there is one.
+func endKeeper(path string) error {
+	listeners, keeper, err := fetchListeners(path)
 	if err == nil {
 		for _, fd := range listeners {
 			_ = unix.Close(fd)
 		}
-		_, err = holder.Write(end)
-		err = errors.Join(err, holder.Close())
+		_, err = keeper.Write(end)
+		err = errors.Join(err, keeper.Close())
 	}
-	if err != nil && !isNoHolder(err) {
-		return fmt.Errorf("end the holder of listeners: %w", err)
+	if err != nil && !isNoKeeper(err) {
+		return fmt.Errorf("end the socket keeper: %w", err)
 	}
 	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return fmt.Errorf("remove socket of the holder: %w", err)
+		return fmt.Errorf("remove socket of the keeper: %w", err)
 	}
 	return nil
 }
 
-// hasHolder reports whether a holder listens at path.
-func hasHolder(path string) bool {
-	c, err := net.DialTimeout("unix", path, holderTimeout)
+// hasKeeper reports whether a keeper listens at path.
+func hasKeeper(path string) bool {
+	c, err := net.DialTimeout("unix", path, keeperTimeout)
 	if err == nil {
 		_ = c.Close()
 	}
 	return err == nil
 }
 
-// isNoHolder reports whether an error means that there is no holder.
-func isNoHolder(err error) bool {
+// isNoKeeper reports whether an error means that there is no keeper.
+func isNoKeeper(err error) bool {
 	return errors.Is(err, os.ErrNotExist) || errors.Is(err, unix.ECONNREFUSED)
 }
 
-// Hold starts a holder with this daemon's listening sockets, unless there is one already, or Withdraw was called.
-func (in *Interceptor) Hold() error {
+// StartKeeper starts a keeper with this daemon's listening sockets, unless there is one already, or Withdraw was called.
+func (in *Interceptor) StartKeeper() error {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	if in.isWithdrawn || hasHolder(in.path) {
+	if in.isWithdrawn || hasKeeper(in.path) {
 		return nil
 	}
-	if err := os.Remove(in.path); err != nil && !errors.Is(err, os.ErrNotExist) { // left by a holder that was killed
-		return fmt.Errorf("start the holder of listeners: %w", err)
+	if err := os.Remove(in.path); err != nil && !errors.Is(err, os.ErrNotExist) { // left by a keeper that was killed
+		return fmt.Errorf("start the socket keeper: %w", err)
 	}
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: in.path, Net: "unix"})
 	if err != nil {
-		return fmt.Errorf("start the holder of listeners: %w", err)
+		return fmt.Errorf("start the socket keeper: %w", err)
 	}
 	l.SetUnlinkOnClose(false)
 	defer l.Close()
 	socket, err := l.File()
 	if err != nil {
-		return fmt.Errorf("start the holder of listeners: %w", err)
+		return fmt.Errorf("start the socket keeper: %w", err)
 	}
 	defer socket.Close()
-	cmd := exec.Command("/proc/self/exe", HoldCommand)
+	cmd := exec.Command("/proc/self/exe", KeeperCommand)
 	cmd.Args[0] = "sttcp"
 	cmd.ExtraFiles = []*os.File{socket}
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // so that signals to this daemon's group do not end the holder
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // so that signals to this daemon's group do not end the keeper
 	for _, listener := range slices.Concat(in.listeners, in.workerListeners) {
 		fd, err := unix.FcntlInt(uintptr(listener), unix.F_DUPFD_CLOEXEC, 0)
 		if err != nil {
-			return fmt.Errorf("start the holder of listeners: %w", err)
+			return fmt.Errorf("start the socket keeper: %w", err)
 		}
 		f := os.NewFile(uintptr(fd), "listener")
 		defer f.Close()
 		cmd.ExtraFiles = append(cmd.ExtraFiles, f)
 	}
 	if err := cmd.Start(); err != nil {
-		return fmt.Errorf("start the holder of listeners: %w", err)
+		return fmt.Errorf("start the socket keeper: %w", err)
 	}
-	go cmd.Wait() //nolint:errcheck // the holder ends after this daemon, or when Remove is called
+	go cmd.Wait() //nolint:errcheck // the keeper ends after this daemon, or when Remove is called
 	return nil
 }

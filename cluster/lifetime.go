@@ -19,9 +19,9 @@ const expiryDelay = 2 * time.Second
 // lifetime returns the limited lifetime of an address. It leaves time for a restart of the daemon.
 func lifetime(timing configs.Timing) time.Duration { return timing.Lease + time.Second }
 
-// ReleaseTime returns the longest time for which a gateway that has noticed its isolation keeps a virtual IP after its
+// RelinquishTime returns the longest time for which a gateway that has noticed its isolation keeps a virtual IP after its
 // return, whether its daemon runs or not.
-func ReleaseTime(timing configs.Timing) time.Duration {
+func RelinquishTime(timing configs.Timing) time.Duration {
 	withDaemon := arpInterval + timing.Heartbeat + timing.Lease
 	withoutDaemon := lifetime(timing) + expiryDelay
 	return max(withDaemon, withoutDaemon)

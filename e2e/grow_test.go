@@ -65,7 +65,7 @@ func TestGrow(t *testing.T) {
 		w.Must(err)
 		check(w, c, "cluster")
 
-		logStart := len(w.Gateway.Log()) // a slow start may have released the address before
+		logStart := len(w.Gateway.Log()) // a slow start may have relinquished the address before
 		w.Must(g2.Signal(unix.SIGTERM), g2.Wait(w.Ctx), w1.Signal(unix.SIGTERM), w1.Wait(w.Ctx))
 		labtest.WaitFor(w, func() bool { return strings.Contains(w.Gateway.Log()[logStart:], `released" virtual_ip=data`) })
 		restart(w)

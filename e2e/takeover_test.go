@@ -79,7 +79,7 @@ func TestTakeover(t *testing.T) {
 	}
 }
 
-// TestIsolatedGateway checks that a gateway that was isolated releases the virtual IP, if a successor has the
+// TestIsolatedGateway checks that a gateway that was isolated relinquishes the virtual IP, if a successor has the
 // address but its daemon has failed. Without a successor, the gateway continues its connections.
 func TestIsolatedGateway(t *testing.T) {
 	t.Parallel()
@@ -98,13 +98,13 @@ func TestIsolatedGateway(t *testing.T) {
 		d.Until("isolation", func() error { return d.logged("eligibility changed", "to=impaired") })
 		return repair
 	}
-	released := func() error { return d.logged("virtual IP released") }
+	released := func() error { return d.logged("virtual IP relinquished") }
 
 	repair := isolate(first)
 	d.Must(second.Until(d.Ctx, "a takeover", isActive(second.Host.Name)))
 	d.Must(second.Crash())
 	d.Must(repair())
-	d.Until("a release", released)
+	d.Until("the gateway to relinquish the address", released)
 	d.Must(c.Ask("say hello", "hello"))
 	d.Must(second.Restart())
 	if active, _ := d.roles(); active != second {
@@ -113,7 +113,7 @@ func TestIsolatedGateway(t *testing.T) {
 
 	d.Must(errors.Join(first.Signal(unix.SIGTERM), first.Wait(d.Ctx)))
 	d.Must(isolate(second)())
-	d.Until("a release", released)
+	d.Until("the gateway to relinquish the address", released)
 	d.Must(c.Ask("say hello", "hello"))
 	d.Must(second.Until(d.Ctx, "a takeover", isActive(second.Host.Name)))
 }

@@ -188,7 +188,7 @@ func TestSilence(t *testing.T) {
 	s.want("g2")
 }
 
-// TestReturnToSilentSuccessor checks that a gateway that was isolated releases the address if a successor
+// TestReturnToSilentSuccessor checks that a gateway that was isolated relinquishes the address if a successor
 // has it whose daemon has failed.
 func TestReturnToSilentSuccessor(t *testing.T) {
 	s := started(t, "g1", "g2")
@@ -205,7 +205,7 @@ func TestReturnToSilentSuccessor(t *testing.T) {
 	s.want("g1")
 }
 
-// TestReturnToStandby checks that a gateway that was isolated releases the address beside a successor without a daemon,
+// TestReturnToStandby checks that a gateway that was isolated relinquishes the address beside a successor without a daemon,
 // although it receives a third gateway. That one may have restarted, and know nothing of the successor.
 func TestReturnToStandby(t *testing.T) {
 	for _, restarts := range []string{"", "g1", "g3"} {
@@ -230,7 +230,7 @@ func TestReturnToStandby(t *testing.T) {
 	}
 }
 
-// TestReturnWithFailingHealthChecks checks that a server's reply ends an isolation. The gateway must not release the
+// TestReturnWithFailingHealthChecks checks that a server's reply ends an isolation. The gateway must not relinquish the
 // address again and again while its health checks fail.
 func TestReturnWithFailingHealthChecks(t *testing.T) {
 	s := started(t, "g1", "g2")

@@ -40,7 +40,7 @@ func (v *Voter) Reply(now int64, node string, r Request) (Reply, error) {
 	free := sameNode || now >= v.until || v.state.Promised == 0
 	granted := false
 	switch {
-	case r.Release:
+	case r.Relinquish:
 		if sameBallot {
 			v.until = now
 		}

@@ -65,7 +65,7 @@ func TestBuffersAreNotShared(t *testing.T) {
 			if bytes.Count(data, []byte{byte(i)}) != len(data) {
 				t.Fatalf("copy %d was overwritten", i)
 			}
-			budget.release(data)
+			budget.free(data)
 		}
 		length := 1 + random.IntN(1<<random.IntN(18))
 		if kept[i] = budget.clone(bytes.Repeat([]byte{byte(i)}, length)); len(kept[i]) != length {

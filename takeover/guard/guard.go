@@ -34,7 +34,7 @@ const (
 type VirtualIP struct {
 	Addrs []vip.Addr `json:"addresses"` // the guard removes all of them together
 	// Patience is how long another host must have an address before the guard yields. The other host may be the
-	// one that returns, and release the address by itself.
+	// one that returns, and relinquish the address by itself.
 	Patience time.Duration `json:"patience"`
 }
 

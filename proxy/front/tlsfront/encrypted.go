@@ -45,7 +45,7 @@ func (e *encrypted) read() (*chunk, error) {
 			e.received += int64(len(plain.data))
 			return plain, nil
 		}
-		plain.release()
+		plain.free()
 		if e.readErr == nil {
 			e.wire.receive()
 		}
@@ -81,7 +81,7 @@ func (e *encrypted) reportEnd() {
 func (e *encrypted) write(plain *chunk) error {
 	e.wire.beginBatch()
 	n, err := e.conn.Write(plain.data)
-	plain.release()
+	plain.free()
 	e.sent += int64(n)
 	return errors.Join(err, e.wire.sendBatch())
 }
@@ -136,7 +136,7 @@ func (w *wire) Read(p []byte) (int, error) {
 	n := copy(p, w.records.cut(w.unread[:min(len(p), len(w.unread))]))
 	w.unread = w.unread[n:]
 	if len(w.unread) == 0 {
-		w.input.release()
+		w.input.free()
 		w.input = nil
 		w.unread = nil
 	}

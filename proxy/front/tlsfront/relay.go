@@ -21,7 +21,7 @@ var (
 type stream interface {
 	// read returns the next bytes, or io.EOF at the stream's orderly end. The caller owns the chunk.
 	read() (*chunk, error)
-	// write sends a chunk and releases it.
+	// write sends a chunk and frees it.
 	write(*chunk) error
 	closeWrite() error
 	transport() *socket

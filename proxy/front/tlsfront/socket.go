@@ -27,7 +27,7 @@ var chunks = sync.Pool{New: func() any {
 
 func newChunk() *chunk { return chunks.Get().(*chunk) }
 
-func (c *chunk) release() {
+func (c *chunk) free() {
 	c.data = c.data[:0]
 	chunks.Put(c)
 }
@@ -81,7 +81,7 @@ func (s *socket) tryReceive(fd uintptr) (isDone bool) {
 	if n > 0 {
 		c.data, s.receiving.chunk = c.data[:n], c
 	} else {
-		c.release()
+		c.free()
 	}
 	s.receiving.errno = errno
 	return errno != unix.EAGAIN
@@ -113,7 +113,7 @@ func (s *socket) read() (*chunk, error) {
 }
 
 func (s *socket) write(c *chunk) error {
-	defer c.release()
+	defer c.free()
 	return s.send(c.data)
 }
 

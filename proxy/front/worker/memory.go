@@ -13,8 +13,8 @@ import (
 
 const (
 	memoryCheckEvery = 200 * time.Millisecond
-	// releaseTime lets aborted connections free their memory before the next check.
-	releaseTime = time.Second
+	// freeingTime lets aborted connections free their memory before the next check.
+	freeingTime = time.Second
 	// channelWeight is the weight of an SSH channel; a connection has 1. The library gives each channel a window of 2 MiB,
 	// and does not tell how much of it is in use. A stalled TLS connection holds about 128 KiB.
 	channelWeight = 16
@@ -31,7 +31,7 @@ func (w *worker) boundMemory() {
 		pause = memoryCheckEvery
 		if lacksMemory(w.limits.MaxMemory) {
 			w.shed()
-			pause = releaseTime
+			pause = freeingTime
 		}
 	}
 }

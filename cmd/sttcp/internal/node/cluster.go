@@ -41,7 +41,7 @@ func (g *gateway) suspendGuard() error {
 	var guarded []guard.VirtualIP
 	if g.cfg.Cluster != nil {
 		for _, v := range g.cfg.VirtualIPs {
-			guarded = append(guarded, guard.VirtualIP{Addrs: addrsOf(v), Patience: cluster.ReleaseTime(g.cfg.Cluster.Timing)})
+			guarded = append(guarded, guard.VirtualIP{Addrs: addrsOf(v), Patience: cluster.RelinquishTime(g.cfg.Cluster.Timing)})
 		}
 	}
 	suspension, err := guard.Suspend(g.cfg.Node.RunDir, guarded)

@@ -306,7 +306,7 @@ func (ch *channel) serve(client ssh.Channel, requests <-chan *ssh.Request) {
 	if requests != nil {
 		ch.conn.spawn(func() { ssh.DiscardRequests(requests) })
 	}
-	ch.release()
+	ch.remove()
 }
 
 // forwardRequest queues a request of the client, and reports whether that waits for a reply.
@@ -466,8 +466,8 @@ func (ch *channel) closeClient(result tee.Result) {
 	signal(c.wake)
 }
 
-// release removes the channel when the tee is done. It keeps its slot until the servers have closed it too.
-func (ch *channel) release() {
+// remove removes the channel when the tee is done. It keeps its slot until the servers have closed it too.
+func (ch *channel) remove() {
 	c := ch.conn
 	c.locked(func() { delete(c.channels, ch) })
 	signal(c.wake)

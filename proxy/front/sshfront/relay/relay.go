@@ -241,7 +241,7 @@ func (c *connection) recover() {
 	}
 }
 
-// locked runs f under the mutex, and releases that also at a panic.
+// locked runs f under the mutex, and unlocks it also at a panic.
 func (c *connection) locked(f func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -49,14 +49,14 @@ func (c Candidate) IsFull() bool { return c.MaxConn > 0 && c.Legs >= c.MaxConn }
 
 // Rank returns the candidates that can get the leg, the best one first. If that one is full, the leg must wait. Servers that
 // are down count only if none is up, because the health checks may be wrong. Rank changes none of its arguments.
-func Rank(r Request, candidates []Candidate, turns *Turns) []Candidate {
+func Rank(r Request, candidates []Candidate, schedule *Schedule) []Candidate {
 	ranked := r.usable(candidates, conn.ServerUp)
 	if len(ranked) == 0 {
 		ranked = r.usable(candidates, conn.ServerDown)
 	}
 	ranks := make(map[int]uint64, len(ranked))
 	for _, c := range ranked {
-		ranks[c.Index] = r.rank(c, turns.wait(r.Role, c))
+		ranks[c.Index] = r.rank(c, schedule.wait(r.Role, c))
 	}
 	slices.SortFunc(ranked, func(a, b Candidate) int { return cmp.Compare(ranks[a.Index], ranks[b.Index]) })
 	return ranked
@@ -65,8 +65,8 @@ func Rank(r Request, candidates []Candidate, turns *Turns) []Candidate {
 // Pick returns the servers for a new connection, and takes their turns (pick_legs). The first one is for the primary, and the
 // next one for the second leg; the others can replace them. If the primary must wait for room, Pick returns only that server.
 // r.Role must be Primary.
-func Pick(r Request, candidates []Candidate, turns *Turns) []Candidate {
-	ranked := Rank(r, candidates, turns)
+func Pick(r Request, candidates []Candidate, schedule *Schedule) []Candidate {
+	ranked := Rank(r, candidates, schedule)
 	if len(ranked) == 0 {
 		return nil
 	}
@@ -74,13 +74,13 @@ func Pick(r Request, candidates []Candidate, turns *Turns) []Candidate {
 	if first.IsFull() {
 		return []Candidate{first}
 	}
-	turns.Take(r.Role, first)
+	schedule.Advance(r.Role, first)
 
 	r.Role = Second
 	r.Primary = first.Index
-	others := Rank(r, ranked[1:], turns)
+	others := Rank(r, ranked[1:], schedule)
 	if len(others) > 0 {
-		turns.Take(r.Role, others[0])
+		schedule.Advance(r.Role, others[0])
 	}
 	return append([]Candidate{first}, others...)
 }
@@ -166,24 +166,24 @@ const (
 	waitBits = 20
 )
 
-// Turns contains the virtual times by which the servers of a service take turns: stride scheduling (Waldspurger and Weihl,
+// Schedule contains the virtual times by which the servers of a service take turns: stride scheduling (Waldspurger and Weihl,
 // 1995). Each role has its own. The zero value is ready for use. Take must not run concurrently with another use.
-type Turns [2]struct {
+type Schedule [2]struct {
 	present uint32
 	next    [configs.MaxServiceServers]uint32 // by Candidate.Index
 }
 
-// wait returns the virtual time until a server's turn. A server that has missed turns gets only the next one.
-func (t *Turns) wait(role Role, c Candidate) uint32 {
+// wait returns the virtual time until a server is due. A server that has missed turns gets only the next one.
+func (t *Schedule) wait(role Role, c Candidate) uint32 {
 	wait := t[role].next[c.Index] - t[role].present
-	if hasMissedTurns := wait>>waitBits != 0; hasMissedTurns {
+	if hasMissedPicks := wait>>waitBits != 0; hasMissedPicks {
 		return 0
 	}
 	return wait
 }
 
-// Take records that a server from Rank has got a leg.
-func (t *Turns) Take(role Role, c Candidate) {
+// Advance records that a server from Rank has got a leg.
+func (t *Schedule) Advance(role Role, c Candidate) {
 	t[role].present += t.wait(role, c)
 	t[role].next[c.Index] = t[role].present + stride/uint32(c.Weight)
 }

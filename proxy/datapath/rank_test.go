@@ -55,7 +55,7 @@ func (f *farm) setRandomServers(t *testing.T, random *rand.Rand, s Service) (can
 // compareRanks opens connections until one must wait. The servers' states change in between, so each rank comes to the top.
 func (f *farm) compareRanks(t *testing.T, random *rand.Rand, request balance.Request, candidates []balance.Candidate) {
 	states := []conn.ServerState{conn.ServerUp, conn.ServerUp, conn.ServerUp, conn.ServerDown, conn.ServerDrained}
-	var turns balance.Turns
+	var turns balance.Schedule
 	for range 40 {
 		changed := &candidates[random.IntN(len(candidates))]
 		changed.State = states[random.IntN(len(states))]

@@ -15,7 +15,7 @@
 #define MEASURE_SHIFT 8              /* 52 bits that depend on service.balance; the low bits break a tie */
 #define UNRANKED (~0ull)
 
-/* Servers take turns by stride scheduling (Waldspurger and Weihl, 1995). load.turn is a virtual time: for a server that of
+/* Servers take turns by stride scheduling (Waldspurger and Weihl, 1995). load.due is a virtual time: for a server that of
  * its next turn, and for a service the present. A turn costs STRIDE / weight. Primaries and second legs have their own times. */
 #define STRIDE (1 << 16)
 #define WAIT_BITS 20
@@ -29,10 +29,10 @@ static __always_inline const struct server *server_at(const struct service *serv
 
 static __always_inline __u32 weight_of(const struct server *server) { return server->weight ? server->weight : 1; }
 
-/* wait_of returns the virtual time until a server's turn. A server that has missed turns gets only the next one. */
+/* wait_of returns the virtual time until a server is due. A server that has missed turns gets only the next one. */
 static __always_inline __u32 wait_of(const struct load *load, const struct ranking *ranking)
 {
-	__u32 wait = load->turn[ranking->role & 1] - ranking->present;
+	__u32 wait = load->due[ranking->role & 1] - ranking->present;
 
 	return wait >> WAIT_BITS ? 0 : wait;
 }
@@ -148,13 +148,13 @@ static __always_inline void find_best(struct server_search *search, const struct
 
 	ranking->role = role;
 	ranking->taken = taken;
-	ranking->present = of_service->turn[role];
+	ranking->present = of_service->due[role];
 	ranking->lowest = UNRANKED;
 	bpf_loop(search->service->servers, rank_next, search, 0);
 }
 
-/* take_turn charges the best server for its turn. If two CPUs have chosen it at once, it pays for both. */
-static __always_inline void take_turn(const struct ranking *ranking, const struct service *service, struct load_table *all,
+/* advance_schedule charges the best server for this pick. If two CPUs have chosen it at once, it pays for both. */
+static __always_inline void advance_schedule(const struct ranking *ranking, const struct service *service, struct load_table *all,
 		struct load *of_service)
 {
 	const struct server *server = server_at(service, ranking->best);
@@ -164,9 +164,9 @@ static __always_inline void take_turn(const struct ranking *ranking, const struc
 	if (service->balance != BALANCE_ROUND_ROBIN && service->balance != BALANCE_LEAST_CONN)
 		return;
 	if (!wait_of(load, ranking))
-		load->turn[role] = ranking->present;
-	__sync_fetch_and_add(&load->turn[role], STRIDE / weight_of(server));
-	of_service->turn[role] = ranking->present + wait;
+		load->due[role] = ranking->present;
+	__sync_fetch_and_add(&load->due[role], STRIDE / weight_of(server));
+	of_service->due[role] = ranking->present + wait;
 }
 
 /* pick_legs chooses the servers of a new connection, and which one is the primary. Leg 0 gets the server that comes
@@ -187,14 +187,14 @@ __noinline int pick_legs(struct work *w, const struct service *service, const st
 	if (refusal)
 		return refusal;
 	ranking->client = from->word[0] ^ from->word[1] ^ from->word[2] ^ from->word[3];
-	/* Until a service turns out to need one leg, the primary gets all its clients. So turns begin after it. */
+	/* Until a service turns out to need one leg, the primary gets all its clients. So the schedule begins after it. */
 	ranking->favourite = service->primary + (service->balance != BALANCE_PRIMARY);
 	find_best(&search, of_service, ROLE_PRIMARY, SERVICE_SERVERS);
 	if (ranking->lowest == UNRANKED)
 		return DROP_NO_SERVER;
 	if (ranking->lowest & RANK_IS_FULL)
 		return DROP_SERVER_FULL;
-	take_turn(ranking, service, all, of_service);
+	advance_schedule(ranking, service, all, of_service);
 
 	__u32 first = ranking->best;
 	__u64 first_is_down = ranking->lowest & RANK_IS_DOWN;
@@ -205,7 +205,7 @@ __noinline int pick_legs(struct work *w, const struct service *service, const st
 	__u32 second = has_second ? ranking->best : !first;
 
 	if (has_second)
-		take_turn(ranking, service, all, of_service);
+		advance_schedule(ranking, service, all, of_service);
 	choice->primary = first > second;
 	w->server[LEG0] = first < second ? first : second;
 	w->server[LEG1] = first < second ? second : first;

@@ -19,7 +19,7 @@ struct load {
 	__u32 established;  /* legs of a server, or connections of a service */
 	__u32 opening; /* a server's half-open legs of the current period; an estimate, which no limit uses */
 	__u32 period;
-	__u32 turn[LEGS]; /* see balance.h */
+	__u32 due[LEGS]; /* see balance.h */
 	__u32 padding;
 };
 

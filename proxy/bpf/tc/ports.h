@@ -227,7 +227,7 @@ struct pool_visit {
 static long next_bank(__u32 i, struct pool_visit *of)
 {
 	struct port_search *search = &of->work->port_search;
-	__u32 index = search->turn++ % search->addresses;
+	__u32 index = search->next_address++ % search->addresses;
 
 	asm volatile("" : "+r"(index));
 	search->address = of->pool->address[index & (POOL_ADDRESSES - 1)];
@@ -255,7 +255,7 @@ __noinline int take_port(struct work *w, __u32 pool, int is_ftp)
 	if (!visit.pool)
 		return false;
 	search->addresses = is_ftp ? 1 : visit.pool->count;
-	search->turn = bpf_get_prandom_u32() >> 1;
+	search->next_address = bpf_get_prandom_u32() >> 1;
 	search->candidates = search->is_found = 0;
 	bpf_loop(search->addresses, next_bank, &visit, 0);
 	if (!search->candidates)

@@ -22,9 +22,9 @@ func (s *service) Choose(caller front.Caller) (order []catalog.Server) {
 			request.Primary = i
 		}
 	}
-	s.turnsMu.Lock()
-	defer s.turnsMu.Unlock()
-	for _, picked := range balance.Pick(request, candidates, &s.turns) {
+	s.scheduleMu.Lock()
+	defer s.scheduleMu.Unlock()
+	for _, picked := range balance.Pick(request, candidates, &s.schedule) {
 		order = append(order, picked.Server)
 	}
 	return order

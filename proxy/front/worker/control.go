@@ -19,14 +19,14 @@ type controlServer struct {
 	control.UnimplementedWorkerServer
 	*worker
 	following sync.Mutex    // held by Follow; the stream of a daemon that has ended may still be open when the next one begins
-	listTurn  chan struct{} // full while List runs
+	listSlot  chan struct{} // full while List runs
 	exit      func()
 }
 
 // serveControl serves supervisors until the worker has drained, and one of them has got its last event.
 func (w *worker) serveControl(socket net.Listener) error {
 	server := grpc.NewServer()
-	control.RegisterWorkerServer(server, &controlServer{worker: w, listTurn: make(chan struct{}, 1), exit: server.GracefulStop})
+	control.RegisterWorkerServer(server, &controlServer{worker: w, listSlot: make(chan struct{}, 1), exit: server.GracefulStop})
 	if err := server.Serve(socket); err != nil {
 		return fmt.Errorf("serve the supervisor: %w", err)
 	}
@@ -96,8 +96,8 @@ func (s *controlServer) Kill(_ context.Context, chosen *control.Serials) (*contr
 // List implements control.WorkerServer. If a Handler never describes its connection, only one call stays behind.
 func (s *controlServer) List(ctx context.Context, _ *control.Nothing) (*control.Listing, error) {
 	select {
-	case s.listTurn <- struct{}{}:
-		defer func() { <-s.listTurn }()
+	case s.listSlot <- struct{}{}:
+		defer func() { <-s.listSlot }()
 		return s.listing(), nil
 	case <-ctx.Done():
 		return nil, ctx.Err()

@@ -36,8 +36,8 @@ type service struct {
 	now    atomic.Pointer[view]                            // written by apply
 	counts struct{ admitted, fromClient, toClient uint64 } // the bytes are those of ended connections; worker.mu guards it
 
-	turnsMu sync.Mutex
-	turns   balance.Turns
+	scheduleMu sync.Mutex
+	schedule   balance.Schedule
 }
 
 // view contains a service's settings. It never changes.

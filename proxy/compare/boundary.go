@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	// maxCheckpoints is the number of a stream's last cursors that are kept while its responses differ.
-	maxCheckpoints = 64
+	// maxPartialSums is the number of a stream's last cursors that are kept while its responses differ.
+	maxPartialSums = 64
 	// maxUnevenTurns is the number of the client's turns in a row after which responses of different lengths end the proof.
 	maxUnevenTurns = 16
 	// maxAsked is the number of requests whose places are kept until their responses are proven.
@@ -21,8 +21,8 @@ const (
 // withinHead matches the beginning of a response up to a place in its head.
 var withinHead = regexp.MustCompile(`\AHTTP/1\.[01] \d{3}(?:[^\r\n]*\r\n[^\r\n])*[^\r\n]*(?:\r\n?)?\z`)
 
-// checkpoint is a stream's digest up to a number.
-type checkpoint struct {
+// partialSum is a stream's digest up to a number.
+type partialSum struct {
 	at  uint32
 	sum uint64
 }
@@ -37,7 +37,7 @@ type boundaries struct {
 	responses   protocol.Responses // has read the proven bytes
 	atEnd       bool               // these end with a response
 	shiftedIn   int                // number of the last response in which a mask has moved the twin; 0: none
-	checkpoints [2][]checkpoint
+	partialSums [2][]partialSum
 	epoch       uint8
 	asked       []uint32 // the places at which a response can begin, see followsRequest
 
@@ -182,14 +182,14 @@ func (b *boundaries) noteCursors(v *conn.View) {
 	if b.turn != nil && (!conn.Before(v.Same, b.turn.At[0]) || v.Epoch != b.turn.Epoch) {
 		b.turn = nil
 	}
-	for l, all := range b.checkpoints {
+	for l, all := range b.partialSums {
 		if v.State == conn.ProofEqual || v.Epoch != b.epoch || b.kind != configs.BoundaryHTTP {
 			all = all[:0]
 		}
-		if next := (checkpoint{v.Cursor[l], v.Sum[l]}); len(all) == 0 || all[len(all)-1] != next {
-			all = append(all[max(0, len(all)+1-maxCheckpoints):], next)
+		if next := (partialSum{v.Cursor[l], v.Sum[l]}); len(all) == 0 || all[len(all)-1] != next {
+			all = append(all[max(0, len(all)+1-maxPartialSums):], next)
 		}
-		b.checkpoints[l] = all
+		b.partialSums[l] = all
 	}
 	b.epoch = v.Epoch
 }
@@ -238,11 +238,11 @@ func (c *Conn) responseEnds(leg int) (ends []uint32, lost bool) {
 	return ends, framer.Lost() || tooLong
 }
 
-// findSums sets a verdict's digests from checkpoints and copies. It returns false if bytes for that are missing.
+// findSums sets a verdict's digests from partial sums and copies. It returns false if bytes for that are missing.
 func (c *Conn) findSums(verdict *conn.Command) bool {
 	for l, at := range verdict.At {
-		all := c.bounds.checkpoints[l]
-		i := slices.IndexFunc(all, func(p checkpoint) bool { return !conn.Before(p.at, at) })
+		all := c.bounds.partialSums[l]
+		i := slices.IndexFunc(all, func(p partialSum) bool { return !conn.Before(p.at, at) })
 		if i < 0 {
 			return false
 		}

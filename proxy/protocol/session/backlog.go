@@ -7,27 +7,27 @@ import (
 )
 
 const (
-	maxBacklog  = 1 << 20 // bytes
-	digestStart = 6       // bytes before a digest's text: its kind, its traits and the text's length
+	maxBacklog   = 1 << 20 // bytes
+	summaryStart = 6       // bytes before a summary's text: its kind, its traits and the text's length
 )
 
-// digest is what a database's framer must still know of a request when its response arrives.
-type digest struct {
+// summary is what a database's framer must still know of a request when its response arrives.
+type summary struct {
 	kind   byte
 	traits byte
 	text   []byte // empty for most requests
 }
 
-// backlog is the queue of the digests of unanswered requests. It reuses one buffer, so a request costs no allocation.
+// backlog is the queue of the summaries of unanswered requests. It reuses one buffer, so a request costs no allocation.
 type backlog struct {
 	data  []byte
-	start int // of the first digest in data
+	start int // of the first summary in data
 }
 
 func (b *backlog) isEmpty() bool { return b.start == len(b.data) }
 
-// push appends a copy of a digest. If the backlog is full, it ends the session and returns false.
-func (b *backlog) push(s *Session, d digest) bool {
+// push appends a copy of a summary. If the backlog is full, it ends the session and returns false.
+func (b *backlog) push(s *Session, d summary) bool {
 	if len(b.data)-b.start > maxBacklog {
 		s.Abandon(tooManyRequests)
 		return false
@@ -37,39 +37,39 @@ func (b *backlog) push(s *Session, d digest) bool {
 	return true
 }
 
-// first returns the oldest digest, or one of kind 0. Its text is valid until the backlog changes.
-func (b *backlog) first() digest { return digestAt(b.data[b.start:]) }
+// first returns the oldest summary, or one of kind 0. Its text is valid until the backlog changes.
+func (b *backlog) first() summary { return summaryAt(b.data[b.start:]) }
 
-// second returns the digest after the oldest one, or one of kind 0.
-func (b *backlog) second() digest {
+// second returns the summary after the oldest one, or one of kind 0.
+func (b *backlog) second() summary {
 	if b.isEmpty() {
-		return digest{}
+		return summary{}
 	}
-	return digestAt(b.data[b.start+b.first().size():])
+	return summaryAt(b.data[b.start+b.first().size():])
 }
 
-func (d digest) size() int { return digestStart + len(d.text) }
+func (d summary) size() int { return summaryStart + len(d.text) }
 
-// digestAt returns the digest at the beginning of data, or one of kind 0 if there is no complete one.
-func digestAt(data []byte) digest {
-	if len(data) < digestStart {
-		return digest{}
+// summaryAt returns the summary at the beginning of data, or one of kind 0 if there is no complete one.
+func summaryAt(data []byte) summary {
+	if len(data) < summaryStart {
+		return summary{}
 	}
 	length := int(binary.BigEndian.Uint32(data[2:]))
-	if length > len(data)-digestStart {
-		return digest{}
+	if length > len(data)-summaryStart {
+		return summary{}
 	}
-	return digest{kind: data[0], traits: data[1], text: data[digestStart:][:length]}
+	return summary{kind: data[0], traits: data[1], text: data[summaryStart:][:length]}
 }
 
-// removeFirst removes the oldest digest, if there is one.
+// removeFirst removes the oldest summary, if there is one.
 func (b *backlog) removeFirst() {
 	if !b.isEmpty() {
 		b.advance(b.first().size())
 	}
 }
 
-// removeSecond removes the digest after the oldest one, which must exist.
+// removeSecond removes the summary after the oldest one, which must exist.
 func (b *backlog) removeSecond() {
 	gap := b.second().size()
 	copy(b.data[b.start+gap:], b.data[b.start:][:b.first().size()])
@@ -99,7 +99,7 @@ func (b *backlog) transcode(c *codec.Codec) {
 	b.start = 0
 	c.Bytes(&b.data)
 	for rest := b.data; len(rest) > 0; {
-		d := digestAt(rest)
+		d := summaryAt(rest)
 		if c.Require(d.kind != 0); d.kind == 0 {
 			return
 		}

@@ -135,7 +135,7 @@ func (p *pgState) executed(s *Session, tag []byte) {
 }
 
 // fail handles an error in the response to a request.
-func (p *pgState) fail(request digest) {
+func (p *pgState) fail(request summary) {
 	p.failed = true
 	if request.kind == pgParse && len(request.text) == 0 {
 		p.unnamed = pgUnnamedNone
@@ -143,7 +143,7 @@ func (p *pgState) fail(request digest) {
 }
 
 // complete handles a request of the extended protocol that has succeeded, or a Query that has ended in any way.
-func (p *pgState) complete(s *Session, request digest) {
+func (p *pgState) complete(s *Session, request summary) {
 	first, rest := cutString(request.text)
 	switch request.kind {
 	case pgQuery:

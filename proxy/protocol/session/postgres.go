@@ -235,7 +235,7 @@ func (f *pgFramer) needsText() bool {
 
 func (f *pgFramer) endRequest(s *Session) {
 	r := &f.requests
-	request := digest{kind: r.kind(), text: r.body()}
+	request := summary{kind: r.kind(), text: r.body()}
 	switch {
 	case f.phase == pgBeforeStartup:
 		f.endStartup(s)
@@ -244,7 +244,7 @@ func (f *pgFramer) endRequest(s *Session) {
 	case (request.kind == pgPassword) != (f.phase == pgInLogin):
 		s.Abandon(malformed)
 	case request.kind == pgPassword:
-		f.backlog.push(s, digest{kind: pgPassword, text: r.message})
+		f.backlog.push(s, summary{kind: pgPassword, text: r.message})
 	default:
 		f.endCommand(s, request)
 	}
@@ -260,7 +260,7 @@ func (f *pgFramer) endStartup(s *Session) {
 	}
 	switch code := binary.BigEndian.Uint32(body); {
 	case code == pgSSLRequest, code == pgGSSRequest:
-		f.backlog.push(s, digest{kind: pgEncryption})
+		f.backlog.push(s, summary{kind: pgEncryption})
 	case code == pgCancelRequest:
 		s.Abandon(pgCancels)
 	case code>>16 != pgMajorVersion:
@@ -269,7 +269,7 @@ func (f *pgFramer) endStartup(s *Session) {
 		s.Abandon(pgReplicates)
 	default:
 		f.phase = pgInLogin
-		f.backlog.push(s, digest{kind: pgStartup, text: f.requests.message[1:]})
+		f.backlog.push(s, summary{kind: pgStartup, text: f.requests.message[1:]})
 	}
 }
 
@@ -285,7 +285,7 @@ func asksForReplication(parameters []byte) bool {
 }
 
 // endCommand handles a request after the login.
-func (f *pgFramer) endCommand(s *Session, request digest) {
+func (f *pgFramer) endCommand(s *Session, request summary) {
 	switch request.kind {
 	case pgFlush, pgCopyData:
 		return
@@ -438,7 +438,7 @@ func loginPattern(message []byte) string {
 }
 
 // answer handles the current message of the server. It reports whether that can be a response to the request.
-func (f *pgFramer) answer(s *Session, request digest) (fits bool) {
+func (f *pgFramer) answer(s *Session, request summary) (fits bool) {
 	endsBatch := request.kind == pgQuery || request.kind == pgSync || request.kind == pgFunctionCall
 	executes := request.kind == pgQuery || request.kind == pgExecute
 	var completes byte // the kind of request that the message is the last response to

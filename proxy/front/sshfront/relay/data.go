@@ -121,7 +121,7 @@ func (ch *channel) readOutput(i int, stream tee.Stream, isSFTP bool) {
 
 // readReplies offers a server's SFTP replies, until its output ends or turns out to be something else.
 func (ch *channel) readReplies(i int) {
-	var digester sftp.Digester
+	var checksummer sftp.Checksummer
 	for {
 		reply, err := sftp.Read(ch.sides[i].channel)
 		if errors.Is(err, sftp.ErrNotSFTP) {
@@ -131,7 +131,7 @@ func (ch *channel) readReplies(i int) {
 			return
 		}
 		ch.conn.locked(func() { ch.upload.writes[i].Reply(reply) })
-		key, unordered := digester.Digest(reply)
+		key, unordered := checksummer.Checksum(reply)
 		ch.offer(i, tee.Stdout, tee.Piece{Data: reply, Key: key, Unordered: unordered})
 	}
 }

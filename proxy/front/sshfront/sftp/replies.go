@@ -75,16 +75,16 @@ func Read(r io.Reader) ([]byte, error) {
 	return reply, nil
 }
 
-// Digester makes checksums of one server's replies. The zero value is ready for the first reply.
-type Digester struct {
+// Checksummer makes checksums of one server's replies. The zero value is ready for the first reply.
+type Checksummer struct {
 	version uint32
 	handles uint64 // so that a name in one directory does not stand in for the same name in another
 }
 
-// Digest returns the checksum of a reply from Read. It leaves out times, owners, permissions, the sizes of directories, free
+// Checksum returns the checksum of a reply from Read. It leaves out times, owners, permissions, the sizes of directories, free
 // space and messages. Names are in unordered, whose sum over a listing does not depend on their order. All bytes count in
 // a reply that is malformed or of another version.
-func (d *Digester) Digest(reply []byte) (key []byte, unordered uint64) {
+func (d *Checksummer) Checksum(reply []byte) (key []byte, unordered uint64) {
 	kind, body := reply[lengthSize], cryptobyte.String(reply[headerSize:])
 	switch kind {
 	case typeVersion:
@@ -103,7 +103,7 @@ func (d *Digester) Digest(reply []byte) (key []byte, unordered uint64) {
 }
 
 // reduce returns what counts in a reply's body. ok is false if all of it counts.
-func (d *Digester) reduce(kind byte, body cryptobyte.String) (essence, names uint64, ok bool) {
+func (d *Checksummer) reduce(kind byte, body cryptobyte.String) (essence, names uint64, ok bool) {
 	if d.version != 3 {
 		return 0, 0, false
 	}
@@ -123,7 +123,7 @@ func (d *Digester) reduce(kind byte, body cryptobyte.String) (essence, names uin
 	return 0, 0, false
 }
 
-func (d *Digester) reduceNames(body cryptobyte.String) (count, names uint64, ok bool) {
+func (d *Checksummer) reduceNames(body cryptobyte.String) (count, names uint64, ok bool) {
 	var n uint32
 	if !body.ReadUint32(&n) {
 		return 0, 0, false

@@ -34,17 +34,17 @@ func names(first, second string) []byte {
 	return packet(typeName, 1, 2, first, "-rw "+second, 0, second, "", 0)
 }
 
-func digest(version int, replies ...[]byte) (keys string, unordered uint64) {
-	var d Digester
-	d.Digest(packet(typeVersion, version))
+func checksum(version int, replies ...[]byte) (keys string, unordered uint64) {
+	var d Checksummer
+	d.Checksum(packet(typeVersion, version))
 	for _, reply := range replies {
-		key, sum := d.Digest(reply)
+		key, sum := d.Checksum(reply)
 		keys, unordered = keys+string(key), unordered+sum
 	}
 	return keys, unordered
 }
 
-func TestDigest(t *testing.T) {
+func TestChecksum(t *testing.T) {
 	one := func(reply []byte) [][]byte { return [][]byte{reply} }
 	handle, ab, cd := packet(typeHandle, 1, "h"), names("a", "b"), names("c", "d")
 	free := func(n int) []byte { return packet(typeExtendedReply, slices.Repeat([]any{1, n}, 12)[:23]...) }
@@ -69,8 +69,8 @@ func TestDigest(t *testing.T) {
 		"names":                {one(names("a", "b")), one(names("a", "c")), 3, false},
 		"directories of names": {[][]byte{ab, handle, cd}, [][]byte{cd, handle, ab}, 3, false},
 	} {
-		keysA, sumA := digest(c.version, c.a...)
-		keysB, sumB := digest(c.version, c.b...)
+		keysA, sumA := checksum(c.version, c.a...)
+		keysB, sumB := checksum(c.version, c.b...)
 		if equal := keysA == keysB && sumA == sumB; equal != c.equal {
 			t.Errorf("%s: equal is %v", name, equal)
 		}
@@ -112,7 +112,7 @@ func FuzzStreams(f *testing.F) {
 	f.Add(slices.Concat(packet(typeVersion, 3), names("a", "b"), attrs(1, 2, 3, 4), packet(typeAttrs, 1, hasExtensions, 9, "a")))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		var w Writes
-		var d Digester
+		var d Checksummer
 		w.Request(data)
 		var got []byte
 		for r := bytes.NewReader(data); ; {
@@ -128,7 +128,7 @@ func FuzzStreams(f *testing.F) {
 				break
 			}
 			w.Reply(reply)
-			d.Digest(reply)
+			d.Checksum(reply)
 		}
 		if !bytes.HasPrefix(data, got) || len(w.head) > maxOpen {
 			t.Fatalf("read %q, keeps %d bytes", got, len(w.head))

@@ -215,7 +215,7 @@ func TestSessionSurvivesCrash(t *testing.T) {
 	t.Parallel()
 	d := newLoginDuo(t, "lan", rig.Service{Servers: []string{"s1", "s2"}, Extra: loginKeys})
 	resting := d.logIn()
-	d.restartPrimary(resting, func() error { return askName(resting) }) // so the new gateway resumes a leg that has joined
+	d.restartPrimary(resting, func() error { return askName(resting) }) // so the new gateway recovers a leg that has joined
 	busy := d.logIn()
 	d.logIn() // checkpoints come in order, so this one shows that the first two are current
 	d.awaitCheckpoints(3)

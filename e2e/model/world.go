@@ -52,7 +52,7 @@ func newWorld(s schedule, way int) *world {
 		}
 		if s.takeover.at > 0 {
 			w.second = newPlane(w)
-			w.looking.run = w.resume
+			w.looking.run = w.recoverConn
 			w.set(&w.looking, s.takeover.settled())
 		}
 		if s.plan != nil {

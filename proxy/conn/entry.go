@@ -14,7 +14,7 @@ func (e *RawEntry) HasLeg(l int) bool { return e.Conn.Leg[l].State >= LegSynSent
 // IsLive reports whether a connection has begun and not ended.
 func (e *RawEntry) IsLive() bool {
 	s := e.Conn.State
-	return s == ConnOpening || s == ConnOpen || s == ConnResuming
+	return s == ConnOpening || s == ConnOpen || s == ConnRecovering
 }
 
 // Differs reports whether the responses differ since the last boundary, or cannot be compared.

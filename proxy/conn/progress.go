@@ -29,7 +29,7 @@ type Progress struct {
 func (e *RawEntry) Progress() Progress {
 	c := &e.Conn
 	reference := &c.Proof.Stream[(c.Primary^c.Proof.Spliced)&1]
-	isTakenOver := c.State == ConnResuming || c.Takeover == TakeoverEstimated
+	isTakenOver := c.State == ConnRecovering || c.Takeover == TakeoverEstimated
 	p := Progress{
 		Legs:        [2]Leg{e.decodeLeg(0, e.SeenAt), e.decodeLeg(1, e.SeenAt)},
 		Primary:     int(c.Primary & 1),

@@ -10,7 +10,7 @@ import (
 )
 
 // history contains when a service last showed a difference between its servers' responses, and when a mask last moved
-// a leg's numbers. After a takeover it decides whether backups still count (resume_proof in proof.h), so the other
+// a leg's numbers. After a takeover it decides whether backups still count (recover_proof in proof.h), so the other
 // gateways must know it. The times are in milliseconds; 0: never.
 type history struct{ differed, shifted uint32 }
 

@@ -216,7 +216,7 @@ func TestRecordsClaimPorts(t *testing.T) {
 	template, b := d.table.entries[0], d.ports.banks[vip4]
 	clear(d.table.entries)
 	d.table.globals.Standby[0] = 1
-	const place, isEstablished, hasEnded = 7, conn.ConnResuming, conn.ConnClosed
+	const place, isEstablished, hasEnded = 7, conn.ConnRecovering, conn.ConnClosed
 	write := func(slot, place uint32, state conn.ConnState) {
 		e := template
 		e.Tenure, e.Conn.State, e.Conn.Client.Iss = otherTenure, state, slot<<16|place

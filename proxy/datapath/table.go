@@ -80,7 +80,7 @@ func (t *table) serves(service uint16) bool { return t.globals.Standby[service&m
 // isCurrent reports whether an entry's numbers are this gateway's own. Otherwise another gateway has served the connection
 // since, or this one is still asking the servers for them.
 func (t *table) isCurrent(e *planeEntry) bool {
-	return e.Tenure == atomic.LoadUint32(&t.globals.Tenure[e.Service&maxID]) && e.Conn.State != conn.ConnResuming
+	return e.Tenure == atomic.LoadUint32(&t.globals.Tenure[e.Service&maxID]) && e.Conn.State != conn.ConnRecovering
 }
 
 // isForwardedHere reports whether this gateway serves a connection, and has handled a packet of it since the takeover.

@@ -80,7 +80,7 @@ func (e *planeEntry) isReplicated() bool {
 	return !e.HasTermination() || e.Termination == conn.TerminationClients
 }
 
-// An orphan is a connection of another gateway's worker. After a takeover the data plane resumes it, so that it notices a
+// An orphan is a connection of another gateway's worker. After a takeover the data plane recovers it, so that it notices a
 // stateful server that lacks data. Then the host answers a keep-alive with a RST, and the data plane resets the servers.
 var orphans = netip.MustParsePrefix("127.79.0.0/16")
 

@@ -20,8 +20,8 @@ INLINE void continue_clock(const struct conn *c, struct leg *leg) { leg->ts_offs
 FUNCTION change_primary(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
-	if (c->state == CONN_RESUMING)
-		return 0; /* finish_resume() chooses the primary */
+	if (c->state == CONN_RECOVERING)
+		return 0; /* finish_recovery() chooses the primary */
 	c->primary ^= 1;
 	if (c->changes < 255)
 		c->changes++;

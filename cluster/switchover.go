@@ -15,7 +15,7 @@ func (m *Member) Switchover(vip, to string) error {
 	if e == nil {
 		return fmt.Errorf("virtual IP %q is not configured", vip)
 	}
-	e.readDecisions() // the successor must not miss an order that has just been given
+	e.readDecisions() // the successor must not miss a command that has just been given
 	successor, err := e.nameSuccessor(to)
 	if err != nil {
 		return err

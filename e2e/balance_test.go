@@ -208,6 +208,6 @@ func TestSourceHasOneServer(t *testing.T) {
 		if len(servers) != 1 {
 			t.Fatalf("the client's connections are at the servers %v", servers)
 		}
-		w.order("server", "drain", web.server)
+		w.operate("server", "drain", web.server)
 	}
 }

@@ -185,7 +185,7 @@ func TestParkedSessionSurvivesPlannedChanges(t *testing.T) {
 	d := newLoginDuo(t, patientTiming, rig.Service{Servers: []string{"s1", "s2"}, Extra: loginKeys + "\nlegs: 1"})
 	c := d.logIn()
 	former := d.awaitStatusOf(c, "a session", func(s status.Connection) bool { return s.CannotJoin == "" }).Primary
-	d.order("service", "freeze", "login")
+	d.operate("service", "freeze", "login")
 	response := make(chan error, 1)
 	go func() { response <- askName(c) }()
 	d.Must(d.servers[former].Kill())
@@ -194,7 +194,7 @@ func TestParkedSessionSurvivesPlannedChanges(t *testing.T) {
 		d.Must(err)
 		d.Must(d.WaitActive(d.Ctx))
 	}
-	d.order("service", "thaw", "login")
+	d.operate("service", "thaw", "login")
 	d.Must(<-response)
 }
 

@@ -257,7 +257,7 @@ func TestCompareSaysWhyNot(t *testing.T) {
 		{Name: "app", Ports: "7000"},
 		{Name: "single", Ports: "7001", Servers: servers, Extra: "legs: 1"},
 	}})
-	w.order("server", "drain", "app/s2")
+	w.operate("server", "drain", "app/s2")
 	for service, want := range map[string]string{
 		"app":    "fewer than two servers answer for service app: s2 is drain",
 		"single": "has legs: 1",

@@ -56,7 +56,7 @@ func TestShorterResponse(t *testing.T) {
 		return nil
 	})
 	w.refused("1 that no other server can continue", "server", "maint", "s1")
-	w.order("server", "maint", "s1", "--yes")
+	w.operate("server", "maint", "s1", "--yes")
 	if line, err := c.ReadLine(); !errors.Is(err, syscall.ECONNRESET) {
 		t.Fatalf("instead of a reset the client got %q, %v", line, err)
 	}
@@ -119,7 +119,7 @@ func TestTakeoverWithDifferentResponses(t *testing.T) {
 	if n := len(waiting.Connections); n < len(clients) {
 		t.Errorf("%d connections wait for s1, want all %d", n, len(clients))
 	}
-	d.order("server", "maint", "s1", "--yes")
+	d.operate("server", "maint", "s1", "--yes")
 	for _, c := range clients {
 		if err := c.Ask("say again", "again"); !errors.Is(err, syscall.ECONNRESET) {
 			t.Fatalf("instead of a reset: %v", err)

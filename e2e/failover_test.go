@@ -42,8 +42,8 @@ func (w *world) waitEvent(kind nodeevents.Kind, attrs ...string) {
 	})
 }
 
-// TestOrderedFailover makes a connection fail over there and back while its client talks, without and with TLS.
-func TestOrderedFailover(t *testing.T) {
+// TestManualFailover makes a connection fail over there and back while its client talks, without and with TLS.
+func TestManualFailover(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, lab.Options{})
 	site, inner := w.newSite("site"), w.newSite("inner")
@@ -73,7 +73,7 @@ func (w *world) failOverAndBack(service string, c *rig.Conn) {
 	w.end(talk)
 }
 
-// TestRefusedFailover orders failovers that would harm a client or a server. Each connection must keep its legs.
+// TestRefusedFailover requests failovers that would harm a client or a server. Each connection must keep its legs.
 func TestRefusedFailover(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, lab.Options{})
@@ -99,7 +99,7 @@ func TestRefusedFailover(t *testing.T) {
 	refuses(single, "legs: 1", "s1")
 
 	w.answers("connections failover "+plain.LocalAddr().String(), "from s1 to s2", "no new backup: its service has no session")
-	refuses(plain, "it continues without s1 (ordered)", "s2")
+	refuses(plain, "it continues without s1 (manual)", "s2")
 
 	w.Must(differing.Ask("@s1 say one\n@s2 say two", "one"))
 	w.Until("the difference", func() error { return w.logged("responses differ") })
@@ -139,7 +139,7 @@ func TestEventsOfFailovers(t *testing.T) {
 	w.Until("events of all failovers", countsAll)
 	w.waitEvent(nodeevents.Failover, "service:svc", "from:s1", "to:s2")
 	w.waitEvent(nodeevents.ServerState, "server:s1", "to:down")
-	w.order("reload")
+	w.operate("reload")
 	w.Must(countsAll())
 	w.Must(w.Gateway.Crash())
 	w.restart("s1 down, s2 up")
@@ -161,7 +161,7 @@ func TestStandbyNamesActive(t *testing.T) {
 	d.answers("reload", "is served by "+active, "standby in sync: "+d.Gateway.Host.Name)
 }
 
-// TestReadyReportsSettledState orders a server back while it is dead, and again when it has just been started.
+// TestReadyReportsSettledState returns a server while it is dead, and again when it has just been started.
 func TestReadyReportsSettledState(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, lab.Options{})
@@ -191,7 +191,7 @@ func TestFailoverRepeatsNoInput(t *testing.T) {
 	w.end(talk)
 }
 
-// TestFailoverNeedsWorkingBackup orders failovers while the health checks have not noticed that the backup is useless.
+// TestFailoverNeedsWorkingBackup requests failovers while the health checks have not noticed that the backup is useless.
 func TestFailoverNeedsWorkingBackup(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, lab.Options{})

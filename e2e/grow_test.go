@@ -39,8 +39,8 @@ func TestGrow(t *testing.T) {
 		w.start(w.twoNames())
 		c := w.dialRedis()
 		w.set(c, "first")
-		w.order("server", "maint", "r1", "--yes")
-		w.order("server", "ready", "web/s1")
+		w.operate("server", "maint", "r1", "--yes")
+		w.operate("server", "ready", "web/s1")
 		return w, c
 	}
 	restart := func(w *world, voters ...string) {
@@ -90,8 +90,8 @@ func TestGrow(t *testing.T) {
 	})
 }
 
-// TestOrderOutput checks that an order names all services that it concerns, and the servers' final states.
-func TestOrderOutput(t *testing.T) {
+// TestOperationOutput checks that a command names all services that it concerns, and the servers' final states.
+func TestOperationOutput(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, lab.Options{})
 	w.serve(rig.StartRedis)

@@ -203,12 +203,12 @@ func TestShutdownSessions(t *testing.T) {
 	w.waitStates("s1 down, s2 up")
 	w.Must(c.Ask(whoAnswers, "s2"))
 
-	w.order("service", "freeze", "echo")
+	w.operate("service", "freeze", "echo")
 	second.set(never)
 	w.waitStates("s1 down, s2 down")
 	second.set(always)
 	w.waitStates("s1 down, s2 up")
-	w.order("service", "thaw", "echo")
+	w.operate("service", "thaw", "echo")
 	w.Must(c.Ask(whoAnswers, "s2"))
 
 	second.set(never)
@@ -258,7 +258,7 @@ func TestHealthAfterTakeover(t *testing.T) {
 	w.waitStates("s1 up, s2 down")
 	w.Must(standby.WaitStates(w.Ctx, "s1 down, s2 down"))
 	second.set(always)
-	w.order("switchover", "front4")
+	w.operate("switchover", "front4")
 	w.Gateway = standby
 	w.waitStates("s1 up, s2 down")
 	w.wantServedBy("after the takeover", "s1")

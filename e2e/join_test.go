@@ -96,9 +96,9 @@ func (w *world) bringBack(talk *talk, host string) time.Duration {
 	w.Helper()
 	w.Until(host+" healthy", func() error { return w.healthy(host) })
 	began := time.Now()
-	w.order("service", "freeze", "svc")
+	w.operate("service", "freeze", "svc")
 	w.copyData(other(host), host)
-	w.order("server", "ready", host)
+	w.operate("server", "ready", host)
 	w.goesOn(talk)
 	return talk.stall(began)
 }

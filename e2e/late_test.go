@@ -41,14 +41,14 @@ func TestLateLegAfterDrain(t *testing.T) {
 	first := c.server
 	talk, began := w.converse(c.conn, c, 0), time.Now()
 	for _, host := range slices.Repeat([]string{first, other(first)}, rounds()) {
-		w.order("server", "drain", host)
+		w.operate("server", "drain", host)
 		w.Must(w.servers[host].Signal(unix.SIGTERM)) // nginx logs its last request before it ends
 		w.Must(w.servers[host].Wait(w.Ctx))
 		w.goesOn(talk)
 		w.waitUnhealthy(host)
 		w.serveOn(host, c.serve)
 		w.Until(host+" healthy", func() error { return w.healthy(host) })
-		w.order("server", "ready", host)
+		w.operate("server", "ready", host)
 		w.waitStates("s1 up, s2 up")
 	}
 	w.end(talk)

@@ -106,7 +106,7 @@ func TestHostNames(t *testing.T) {
 
 	dns.hosts.Clear()
 	w.Must(os.WriteFile(w.Gateway.File, file, 0o644))
-	w.order("reload")
+	w.operate("reload")
 	waitFor("s1.test.=10.9.0.13 up, s2.test.=10.9.0.12 up")
 	w.Must(w.Lab.Host("s2").KillAll())
 	w.echoes(w.dial(lab.VIP4, 7))
@@ -124,7 +124,7 @@ func TestDrainLeavesIdleConnections(t *testing.T) {
 	w.echoes(c)
 	drained, err := w.Gateway.Primary(w.Ctx, "svc")
 	w.Must(err)
-	w.order("server", "drain", drained)
+	w.operate("server", "drain", drained)
 	w.Must(w.Gateway.Until(w.Ctx, "no leg at the drained server", func(st admin.Status) error {
 		for _, s := range st.Servers {
 			if s.Name == drained && s.Legs+s.Primaries > 0 {

@@ -87,7 +87,7 @@ func TestStatusPage(t *testing.T) {
 
 	w.Must(w.WaitActive(w.Ctx))
 	if w.Gateway != standby { // it may have taken over meanwhile
-		w.order("switchover", "front4", "--yes")
+		w.operate("switchover", "front4", "--yes")
 	}
 	v.awaitAllProtection("web", "Unknown", "only the active gateway, "+standby.Host.Name)
 	v.await("#timeline", standby.Host.Name+" became active", "failed over")

@@ -86,7 +86,7 @@ func (k *killer) revive(i int) {
 		return
 	}
 	name := kinds[i].name
-	k.order("service", "freeze", name)
+	k.operate("service", "freeze", name)
 	k.restartServers(i)
 	// The last server in sync counts as stale too until its new program has passed a check.
 	k.Until("no server of "+name+" stale", func() error {
@@ -95,7 +95,7 @@ func (k *killer) revive(i int) {
 			if server := name + "/" + s.Name; s.Service == name && s.State == "stale" {
 				notHealthy := k.healthy(server)
 				if notHealthy == nil {
-					k.order("service", "freeze", name) // the return of the other server has ended the last freeze
+					k.operate("service", "freeze", name) // the return of the other server has ended the last freeze
 					_, notHealthy = k.Gateway.Command(k.Ctx, "server", "ready", server)
 				}
 				err = errors.Join(err, notHealthy)
@@ -103,7 +103,7 @@ func (k *killer) revive(i int) {
 		}
 		return err
 	})
-	k.order("service", "thaw", name)
+	k.operate("service", "thaw", name)
 }
 
 // restartServers starts the stopped servers of a kind. Servers that count requests restart on both

@@ -46,7 +46,7 @@ func TestReload(t *testing.T) {
 	text, err := os.ReadFile(w.Gateway.File)
 	w.Must(err)
 	w.Must(os.WriteFile(w.Gateway.File, bytes.ReplaceAll(text, []byte("name: s2"), []byte("name: s3")), 0o600))
-	w.order("reload")
+	w.operate("reload")
 	w.waitStates("s1 up, s3 up, s1 up, s3 up")
 	w.end(talk)
 
@@ -86,7 +86,7 @@ func TestOverridesSurviveReload(t *testing.T) {
 	c := w.dial(lab.VIP4, 7)
 	for range 2 { // the second daemon must pass them on as well
 		w.echoes(c)
-		w.order("reload") // refused if the name or a directory would change
+		w.operate("reload") // refused if the name or a directory would change
 		if now, err := w.Gateway.Admin.Status(w.Ctx); err != nil || now.Node != "from-flag" {
 			t.Fatalf("after a reload the node is %q, %v", now.Node, err)
 		}

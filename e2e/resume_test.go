@@ -268,7 +268,7 @@ func TestResume(t *testing.T) {
 		atPart     = "stall=1048576" // the server has sent exactly firstPart; without this key it waits for the paused client
 	)
 	reloadAndKill := func(v *visitor, host string) {
-		v.order("reload")
+		v.operate("reload")
 		v.waitStates("s1 up, s2 up")
 		v.kill(host)
 	}
@@ -494,9 +494,9 @@ func TestResumeEndsADrain(t *testing.T) {
 		r := &fileRequest{}
 		first := v.download(r)
 		for _, host := range []string{first, other(first)} {
-			v.order("server", "drain", host)
+			v.operate("server", "drain", host)
 			v.Must(v.hasLegs(v.conn, other(host)))
-			v.order("server", "ready", host)
+			v.operate("server", "ready", host)
 			v.readPart(r)
 		}
 		v.checkResult(r, theFile)
@@ -509,7 +509,7 @@ func TestResumeEndsADrain(t *testing.T) {
 		old := v.download(r)
 		v.checkDrainWaits(old)
 		v.checkResult(r, theFile)
-		v.order("server", "drain", old)
+		v.operate("server", "drain", old)
 		v.checkExecutions(r, 1)
 	})
 	if !labtest.Full() {
@@ -520,7 +520,7 @@ func TestResumeEndsADrain(t *testing.T) {
 		v := newVisitor(t, "")
 		r := &fileRequest{query: "stall=head"}
 		v.send(r)
-		v.order("server", "drain", v.waitExecutor(r))
+		v.operate("server", "drain", v.waitExecutor(r))
 		v.checkResult(r, theFile)
 	})
 }
@@ -574,9 +574,9 @@ func (v *visitor) widenFirstFlight() (server string) {
 	v.Helper()
 	v.Must(v.Lab.Host("s1").IP("route replace 10.9.0.0/24 dev eth0 initcwnd 150\nlink set eth0 gso_max_segs 1"))
 	v.Must(v.Lab.Host(client).IP("route replace default via %v initrwnd 150", lab.IPv4(lab.Outside, 254)))
-	v.order("server", "drain", "s2")
+	v.operate("server", "drain", "s2")
 	v.conn = v.dial(lab.VIP4, 80)
-	v.order("server", "ready", "s2")
+	v.operate("server", "ready", "s2")
 	return "s1"
 }
 

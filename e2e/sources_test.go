@@ -28,7 +28,7 @@ func TestSourceAddresses(t *testing.T) {
 		for _, d.Gateway = range []*rig.Gateway{standby, active} {
 			text, err := os.ReadFile(d.Gateway.File)
 			d.Must(errors.Join(err, os.WriteFile(d.Gateway.File, bytes.Replace(text, old, new, 1), 0o644)))
-			d.order("reload")
+			d.operate("reload")
 		}
 		if now, _ := d.roles(); now != active {
 			t.Fatal("the reload has moved the virtual IP")

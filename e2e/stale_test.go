@@ -103,7 +103,7 @@ func merge(list ...*pipeline) model {
 	return all
 }
 
-// refused gives an order, and checks the gateway's refusal.
+// refused runs a command, and checks the gateway's refusal.
 func (w *world) refused(words string, args ...string) {
 	w.Helper()
 	out, err := w.Gateway.Command(w.Ctx, args...)
@@ -112,8 +112,8 @@ func (w *world) refused(words string, args ...string) {
 	}
 }
 
-// order gives an order that must succeed.
-func (w *world) order(args ...string) {
+// operate runs a command that must succeed.
+func (w *world) operate(args ...string) {
 	w.Helper()
 	if _, err := w.Gateway.Command(w.Ctx, args...); err != nil {
 		w.Fatal(err)
@@ -145,11 +145,11 @@ func TestReady(t *testing.T) {
 	w.refused("it lacks data", "server", "ready", "s1")
 	w.end(talk)
 
-	w.order("service", "freeze", "svc")
+	w.operate("service", "freeze", "svc")
 	during := w.dialRedis()
 	w.Must(during.Send("SET during 1"))
 	w.copyData("s2", "s1")
-	w.order("server", "ready", "s1")
+	w.operate("server", "ready", "s1")
 	w.waitStates("s1 up, s2 up")
 	if got, err := readReply(during); err == nil {
 		t.Errorf("a connection without s1 is answered with %q", got)
@@ -190,9 +190,9 @@ func TestReadyBehindASilentClient(t *testing.T) {
 	w.Must(w.Gateway.Crash())
 	w.restart("s1 stale, s2 up")
 	w.Until("s1 healthy", func() error { return w.healthy("s1") })
-	w.order("service", "freeze", "svc")
+	w.operate("service", "freeze", "svc")
 	w.copyData("s2", "s1")
-	w.order("server", "ready", "s1")
+	w.operate("server", "ready", "s1")
 	w.Must(w.Gateway.Crash())
 	w.restart("s1 up, s2 up")
 	w.Must(comeBack())

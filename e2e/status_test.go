@@ -58,7 +58,7 @@ func TestStatusWithResume(t *testing.T) {
 	w.awaitStatusOf(idle, "its move to the last server", hasMoved)
 	w.awaitStatusOf(download, "its move to the last server", hasMoved)
 	w.serveOn(first.Primary, serveSite)
-	w.order("server", "ready", first.Primary, "--timeout", "10s") // it must not wait for the download
+	w.operate("server", "ready", first.Primary, "--timeout", "10s") // it must not wait for the download
 	w.Must(bulk.Check(file.Body))
 	w.submit(idle, "POST", "order")
 	_, _ = io.Copy(io.Discard, order) // it ends with the server's FIN or RST
@@ -87,7 +87,7 @@ func TestMaintWithResume(t *testing.T) {
 		t.Fatalf("maint without --yes: %s (%v)", out, err)
 	}
 	v.readPart(r)
-	v.order("server", "maint", server, "--yes")
+	v.operate("server", "maint", server, "--yes")
 	v.checkResult(r, reset)
 	v.checkExecutions(r, 1)
 }

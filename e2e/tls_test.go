@@ -71,7 +71,7 @@ func TestTLSRollingRestart(t *testing.T) {
 		restart("s1")
 		waitJoined()
 		site = w.newSite("site")
-		w.order("reload")
+		w.operate("reload")
 		w.Must(w.dialTLS(site, lab.VIP4, 443).Close())
 		restart("s2")
 	}

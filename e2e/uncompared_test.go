@@ -104,7 +104,7 @@ func TestMasksWithoutDaemon(t *testing.T) {
 	w.start(rig.Config{Services: []rig.Service{maskedWeb}})
 	c := w.dial(lab.VIP4, 80)
 	w.underRequests(func() {
-		w.order("reload")
+		w.operate("reload")
 		w.waitStates("s1 up, s2 up")
 		w.Must(getPaced(w.dial(lab.VIP4, 80), 10))
 		w.checkNoAlarm()
@@ -124,7 +124,7 @@ func TestMasksAfterTakeover(t *testing.T) {
 	d := newDuoFor(t, serveMaskedWeb, maskedWeb, "g1", "g2")
 	d.Must(d.WaitUp(d.Ctx))
 	d.underRequests(func() { // a reload must not make the successor distrust the backups
-		d.order("reload")
+		d.operate("reload")
 		d.waitStates("s1 up, s2 up")
 	})
 	c := d.dial(lab.VIP4, 80)

@@ -166,7 +166,7 @@ func reloadBetween(t *testing.T, builds [2]string) {
 		goOn()
 		size := w.entrySize()
 		w.Must(errors.Join(os.Remove(installed), os.Symlink(builds[n%2], installed)))
-		w.order("reload")
+		w.operate("reload")
 		if w.entrySize() == size {
 			t.Fatalf("an entry still has %d bytes after upgrade %d", size, n)
 		}
@@ -246,7 +246,7 @@ func upgradeCluster(t *testing.T, builds [2]string) {
 	// decide makes a decision that the standby can learn only from the other build.
 	decide := func(command, state string) {
 		w.Helper()
-		w.order("server", command, "drained/s2")
+		w.operate("server", command, "drained/s2")
 		decided = state
 		goOn()
 	}

@@ -63,7 +63,7 @@ func TestChangeVoters(t *testing.T) {
 	}
 	standbys := awaitActive("g1", "g2")
 	w.waitStates("s1 up, s2 up")
-	w.order("server", "maint", "s1", "--yes")
+	w.operate("server", "maint", "s1", "--yes")
 	client, _ := w.write("during")
 	w.waitStates("s1 stale, s2 up")
 

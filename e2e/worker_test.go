@@ -173,7 +173,7 @@ func TestWorkerOutlivesDaemon(t *testing.T) {
 	w := newWorkerWorld(t, "")
 	all := w.dialBoth()
 	w.renew()
-	w.order("reload")
+	w.operate("reload")
 	all = append(all, w.dialBoth()...)
 	w.waitWorkers("draining accepting")
 
@@ -231,8 +231,8 @@ func TestWorkerFails(t *testing.T) {
 	w.Must(w.logged("the worker has failed", "killed"))
 }
 
-// TestWorkerOrders checks that orders and the stop include the worker's connections.
-func TestWorkerOrders(t *testing.T) {
+// TestWorkerOperations checks that commands and the stop include the worker's connections.
+func TestWorkerOperations(t *testing.T) {
 	w := newWorkerWorld(t, "drain: 1h")
 	killed, kept := w.dialBoth(), w.dialBoth()
 	w.waitProtected(2)
@@ -245,12 +245,12 @@ func TestWorkerOrders(t *testing.T) {
 		t.Errorf("counters: %+v", s)
 	}
 	for _, m := range killed {
-		w.order("connections", "kill", m.socket.LocalAddr().String())
+		w.operate("connections", "kill", m.socket.LocalAddr().String())
 		w.checkBroken(m)
 		w.waitEnd(m, "killed")
 	}
 
-	w.order("service", "freeze", "ssh")
+	w.operate("service", "freeze", "ssh")
 	fmt.Fprintln(kept[1], "frozen")
 	w.Until("the input at the worker", func() error {
 		if s := w.service("ssh"); s.BytesIn != 19 {
@@ -262,12 +262,12 @@ func TestWorkerOrders(t *testing.T) {
 	if s := w.service("ssh"); s.BytesOut != 12 {
 		t.Errorf("a frozen service answers: %+v", s)
 	}
-	w.order("service", "thaw", "ssh")
+	w.operate("service", "thaw", "ssh")
 	if line, err := kept[1].lines.ReadString('\n'); line != "frozen\n" {
 		t.Fatalf("after the thaw: %q, %v", line, err)
 	}
 
-	w.order("server", "drain", "s1", "--timeout", "1m")
+	w.operate("server", "drain", "s1", "--timeout", "1m")
 	w.Must(w.Lab.Host("s1").KillAll())
 	w.reflect(kept...)
 	if text, _ := w.Gateway.Command(w.Ctx, "server", "drain", "ssh/s2", "--yes"); !strings.Contains(text, "not safe") {

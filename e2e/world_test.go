@@ -98,7 +98,7 @@ func (w *world) start(c rig.Config) {
 func (w *world) reload(c rig.Config) {
 	w.Helper()
 	w.Must(w.Gateway.Configure(c))
-	w.order("reload")
+	w.operate("reload")
 }
 
 // roles waits until the gateways are in sync, and returns them. The active one becomes w.Gateway.

@@ -133,7 +133,7 @@ func TestDrainAfterReloadToOneLeg(t *testing.T) {
 	w.waitStates("s1 up, s2 up")
 	w.Until("two legs", func() error { return w.protectedBy(older, "s1", "s2") })
 
-	w.order("server", "drain", "s1")
+	w.operate("server", "drain", "s1")
 	w.Until("one leg", func() error { return w.hasLegs(older, "s2") })
 	w.submit(older, "POST", "another one")
 	w.checkDuplicateWrites("shop", 1, false)

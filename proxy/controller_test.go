@@ -33,7 +33,7 @@ func summary(p *Controller) string {
 	return strings.TrimSuffix(b.String(), ", ")
 }
 
-func TestOrders(t *testing.T) {
+func TestOperations(t *testing.T) {
 	dir := t.TempDir()
 	p, k := newFake(t, dir)
 	if got, want := summary(p), "web/s1 up 1/1, web/s2 up 1/0, mail/s1 up 0/0, mail/m2 up 0/0, db/d1 up 0/0, db/d2 up 0/0"; got != want {
@@ -42,18 +42,18 @@ func TestOrders(t *testing.T) {
 	if n := reporterOf(p).Services()[0]; n.Connections != 1 || n.ProtectedConnections != 1 || !n.Protected {
 		t.Errorf("%d connections, %d protected: %s", n.Connections, n.ProtectedConnections, n.Unprotected)
 	}
-	order := func(a servers.Action, name string, want error) {
+	operation := func(a servers.Action, name string, want error) {
 		t.Helper()
 		if _, err := p.Operations().Run(t.Context(), ops.Operation{Action: a, Name: name}); !errors.Is(err, want) {
 			t.Errorf("%s %s: %v, want %v", a, name, err, want)
 		}
 	}
-	order(servers.MaintServer, "s1", ops.ErrAmbiguous)
-	order(servers.MaintServer, "s9", ops.ErrUnknown)
-	order(servers.FreezeService, "files", ops.ErrUnknown)
+	operation(servers.MaintServer, "s1", ops.ErrAmbiguous)
+	operation(servers.MaintServer, "s9", ops.ErrUnknown)
+	operation(servers.FreezeService, "files", ops.ErrUnknown)
 	k.events()
-	order(servers.MaintServer, "web/s1", nil)
-	order(servers.DrainServer, "m2", nil)
+	operation(servers.MaintServer, "web/s1", nil)
+	operation(servers.DrainServer, "m2", nil)
 	web := p.services[0]
 	if k.servers[web.Servers[0].ID] != conn.ServerOut || k.active[web.ID] != web.Servers[1].ID {
 		t.Errorf("the kernel knows %v, active %v", k.servers, k.active)
@@ -65,7 +65,7 @@ func TestOrders(t *testing.T) {
 		t.Errorf("a service counts as protected though one of its servers is out: %+v", n)
 	}
 
-	order(servers.ReadyServer, "web/s1", nil)
+	operation(servers.ReadyServer, "web/s1", nil)
 	if reporterOf(p).Services()[0].ProtectedConnections != 1 {
 		t.Error("a connection does not count as protected when its server is back")
 	}
@@ -84,13 +84,13 @@ func TestOrders(t *testing.T) {
 	if notes := strings.Join(notesOf(p), "\n"); !strings.Contains(notes, "new connections would survive, but 1 of 1 open ones would not") {
 		t.Errorf("notes: %s", notes)
 	}
-	order(servers.MaintServer, "web/s1", servers.ErrUnconfirmed)
+	operation(servers.MaintServer, "web/s1", servers.ErrUnconfirmed)
 	k.connections[0].Differs, k.connections[0].Legs[0].Up = false, false
-	order(servers.MaintServer, "web/s2", servers.ErrUnconfirmed)
+	operation(servers.MaintServer, "web/s2", servers.ErrUnconfirmed)
 	k.connections[0].Legs[0].Up = true
-	order(servers.MaintServer, "web/s1", nil)
+	operation(servers.MaintServer, "web/s1", nil)
 
-	// The next daemon continues with the same orders, primary and numbers.
+	// The next daemon continues with the same admin states, primary and numbers.
 	p.finish(t)
 	after := next(t, dir, k)
 	defer after.finish(t)
@@ -178,7 +178,7 @@ func TestStateful(t *testing.T) {
 	go func() {
 		_, err := p.Operations().Run(t.Context(), ops.Operation{Action: servers.DrainServer, Name: "d1", Confirmed: true})
 		if state(0) != servers.Stale {
-			t.Errorf("after the order to drain it, the server is %s", state(0))
+			t.Errorf("after the operation to drain it, the server is %s", state(0))
 		}
 		done <- err
 	}()
@@ -201,7 +201,7 @@ func TestStateful(t *testing.T) {
 		t.Errorf("ready: %v", err)
 	}
 
-	// The servers differ while the order still runs.
+	// The servers differ while the operation still runs.
 	differ := func(ops.Progress) {
 		db.group.report(servers.Compared{Service: db.Index, Place: "at byte 0", Delivered: true})
 		p.loop.catchUp()
@@ -294,7 +294,7 @@ func TestCheckPort(t *testing.T) {
 	check(conn.CommandPortRefuses, conn.CommandPortRefuses)
 }
 
-// Two services can have different names for the same machine. Orders and notes use those of the service.
+// Two services can have different names for the same machine. Commands and notes use those of the service.
 func TestNamesOfOneMachine(t *testing.T) {
 	_, k := newFake(t, t.TempDir())
 	p := start(t, strings.ReplaceAll(example, "10.9.0.2", "10.9.0.1"), t.TempDir(), k) // d1 is s1, d2 is s2

@@ -69,7 +69,7 @@ func runGateway(file string) error {
 		return errors.Join(err, p.Close())
 	}
 	fmt.Println("ready")
-	go serveOrders(p)
+	go serveOperations(p)
 	if <-signals == unix.SIGUSR2 {
 		n := p.Detach()
 		fmt.Println("left", n)
@@ -193,7 +193,7 @@ virtual_ips:
 
 type gateway struct {
 	cmd *exec.Cmd
-	in  io.Writer // see serveOrders
+	in  io.Writer // see serveOperations
 	out *bufio.Scanner
 }
 

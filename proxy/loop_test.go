@@ -182,7 +182,7 @@ func TestDetachWritesLastDecisions(t *testing.T) {
 	})
 }
 
-func TestOrderAfterCloseFails(t *testing.T) {
+func TestOperationAfterCloseFails(t *testing.T) {
 	p, k := newFake(t, t.TempDir())
 	p.finish(t)
 	_, err := p.Operations().Run(t.Context(), ops.Operation{Action: servers.MaintServer, Name: "web/s1", Confirmed: true})

@@ -11,7 +11,7 @@ import (
 	"sttcp/proxy/servers"
 )
 
-// reasons returns the reasons of the connections that an order lists.
+// reasons returns the reasons of the connections that an operation lists.
 func reasons(outcome ops.Outcome) string {
 	var all []string
 	for _, r := range outcome.Remaining {

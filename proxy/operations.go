@@ -35,18 +35,18 @@ func (g *group) State() []*state.Service {
 	return latestOf(g.services)
 }
 
-func (g *group) Do(command servers.Command, connections *survey.Survey, closesSome bool) (result ops.Result, err error) {
+func (g *group) Do(operation servers.Operation, connections *survey.Survey, closesSome bool) (result ops.Result, err error) {
 	loads := g.loads(connections.Census, &tally{})
 	err = g.c.loop.call(func() (err error) {
-		result.Cost, err = g.state.Cost(command, loads)
+		result.Cost, err = g.state.Cost(operation, loads)
 		if err != nil {
 			return err
 		}
-		if closesSome && !command.Confirmed {
-			return fmt.Errorf("%s %s: %w", command.Action, command.Name, servers.ErrUnconfirmed)
+		if closesSome && !operation.Confirmed {
+			return fmt.Errorf("%s %s: %w", operation.Action, operation.Name, servers.ErrUnconfirmed)
 		}
 		formerReturn := g.lastReturn
-		effects, err := g.state.Do(time.Now(), command)
+		effects, err := g.state.Do(time.Now(), operation)
 		g.carryOut(effects)
 		if g.lastReturn != formerReturn {
 			result.Returned = g.lastReturn

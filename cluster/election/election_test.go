@@ -338,7 +338,7 @@ func TestCutOffStandby(t *testing.T) {
 	s.want("g1")
 }
 
-// TestHandOver checks all reasons for a handover: eligibility, preference, a stop and an operator's order.
+// TestHandOver checks all reasons for a handover: eligibility, preference, a stop and an operator's command.
 func TestHandOver(t *testing.T) {
 	s := newSimulation(t, "g1", "g2", "g3")
 	s.preempt = true

@@ -21,7 +21,7 @@ import (
 // ErrToken means that the token of a request is missing or wrong.
 var ErrToken = errors.New("the token is missing or wrong")
 
-// timeout is the maximum duration of a request. An order gets it in addition to its own timeout.
+// timeout is the maximum duration of a request. An operation gets it in addition to its own timeout.
 const timeout = 30 * time.Second
 
 // Client accesses the admin interface of a node. Its methods may be called concurrently. They return ErrToken if the node
@@ -115,7 +115,7 @@ func (c *Client) Events(ctx context.Context, m events.Mark) (events.Page, error)
 }
 
 // Kill resets connections and returns their number.
-func (c *Client) Kill(ctx context.Context, o KillOrder) (int, error) {
+func (c *Client) Kill(ctx context.Context, o KillRequest) (int, error) {
 	return call[int](ctx, c, "kill", o)
 }
 
@@ -125,7 +125,7 @@ func (c *Client) FailOver(ctx context.Context, f ConnFilter) (ops.Failover, erro
 }
 
 // Switchover hands a virtual IP over and returns its new status.
-func (c *Client) Switchover(ctx context.Context, o SwitchoverOrder) (cluster.VirtualIP, error) {
+func (c *Client) Switchover(ctx context.Context, o SwitchoverRequest) (cluster.VirtualIP, error) {
 	return call[cluster.VirtualIP](ctx, c, "switchover", o)
 }
 

@@ -29,19 +29,19 @@ func TestClientRoundTrip(t *testing.T) {
 	if got, err := c.Connections(ctx, ConnFilter{}); err != nil || !reflect.DeepEqual(got.Connections, slices.Collect(f.Connections)) {
 		t.Errorf("connections %+v, %v", got, err)
 	}
-	got, err := c.Order(ctx, Order{Name: "s2", Op: servers.DrainServer}, nil)
+	got, err := c.Operate(ctx, OperationRequest{Name: "s2", Op: servers.DrainServer}, nil)
 	if err != nil || len(got.Servers) != 1 || got.Servers[0].Name != "s2" || got.Servers[0].State != "drain" {
 		t.Errorf("drain s2: %+v, %v", got, err)
 	}
-	if _, err := c.Order(ctx, Order{Name: "web", Op: servers.FreezeService}, nil); err != nil || !f.frozen {
+	if _, err := c.Operate(ctx, OperationRequest{Name: "web", Op: servers.FreezeService}, nil); err != nil || !f.frozen {
 		t.Errorf("freeze: %v, frozen %t", err, f.frozen)
 	}
-	if n, err := c.Kill(ctx, KillOrder{ConnFilter: ConnFilter{Server: "web/s2"}}); err != nil || n != 1 || !slices.Contains(f.calls, "kill [8]") {
+	if n, err := c.Kill(ctx, KillRequest{ConnFilter: ConnFilter{Server: "web/s2"}}); err != nil || n != 1 || !slices.Contains(f.calls, "kill [8]") {
 		t.Errorf("kill: %d connections, %v; %q", n, err, f.calls)
 	}
-	_, err = c.Order(ctx, Order{Name: "s1", Op: servers.ReadyServer}, nil)
+	_, err = c.Operate(ctx, OperationRequest{Name: "s1", Op: servers.ReadyServer}, nil)
 	if err == nil || err.Error() != errNotReady.Error() {
-		t.Errorf("refused order: %v", err)
+		t.Errorf("refused operation: %v", err)
 	}
 }
 

@@ -20,8 +20,8 @@ type ConnFilter struct {
 	Server  string `json:"server,omitempty"` // server of a leg: NAME or SERVICE/NAME
 }
 
-// KillOrder resets connections on the client's and the servers' side.
-type KillOrder struct {
+// KillRequest resets connections on the client's and the servers' side.
+type KillRequest struct {
 	ConnFilter
 	Confirmed bool `json:"confirmed,omitempty"` // required if several connections match
 }
@@ -86,7 +86,7 @@ func (s *Server) connections(_ context.Context, f ConnFilter) (out Connections, 
 	return out, err
 }
 
-func (s *Server) kill(ctx context.Context, o KillOrder) (int, error) {
+func (s *Server) kill(ctx context.Context, o KillRequest) (int, error) {
 	if o.ConnFilter == (ConnFilter{}) {
 		return 0, errors.New("no filter given: set service, client or server")
 	}
@@ -107,7 +107,7 @@ func (s *Server) kill(ctx context.Context, o KillOrder) (int, error) {
 	return len(ids), nil
 }
 
-// errNoMatch returns the error of an order whose filter matches no connection.
+// errNoMatch returns the error of an operation whose filter matches no connection.
 func (s *Server) errNoMatch() error {
 	return errors.New(strings.Join(append([]string{"no open connection matches"}, s.backend.Status().Referrals()...), "; "))
 }
@@ -130,6 +130,6 @@ func (s *Server) failOver(ctx context.Context, f ConnFilter) (done ops.Failover,
 	if done, err = s.backend.FailOver(ctx, last.ID); err != nil {
 		return done, fmt.Errorf("fail over the connection of %s: %w", last.Client, cmp.Or(context.Cause(ctx), err))
 	}
-	s.o.Log.Info("order carried out", "op", "failover", "service", done.Service, "client", done.Client)
+	s.o.Log.Info("command carried out", "op", "failover", "service", done.Service, "client", done.Client)
 	return done, nil
 }

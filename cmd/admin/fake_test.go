@@ -27,7 +27,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 var started = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 
-// errNotReady is the error of an order that the fake refuses.
+// errNotReady is the error of an operation that the fake refuses.
 var errNotReady = errors.New("make server s1 of service web ready: the service is not frozen")
 
 // fake is a node with one service and two servers.
@@ -102,11 +102,11 @@ func (f *fake) Kill(_ context.Context, ids []uint64) error {
 }
 
 func (f *fake) Run(_ context.Context, o ops.Operation) (ops.Outcome, error) {
-	cost, err := f.order(o.Action, o.Name, o.Confirmed)
+	cost, err := f.operation(o.Action, o.Name, o.Confirmed)
 	return ops.Outcome{Cost: cost}, err
 }
 
-func (f *fake) order(op servers.Action, name string, confirmed bool) ([]string, error) {
+func (f *fake) operation(op servers.Action, name string, confirmed bool) ([]string, error) {
 	switch op {
 	case servers.FreezeService, servers.ThawService:
 		return nil, f.freeze(name, op == servers.FreezeService)
@@ -150,7 +150,7 @@ func (f *fake) Reload() error {
 	return nil
 }
 
-func (f *fake) Switchover(o SwitchoverOrder) error {
+func (f *fake) Switchover(o SwitchoverRequest) error {
 	vip, to := o.VIP, o.To
 	f.mu.Lock()
 	defer f.mu.Unlock()

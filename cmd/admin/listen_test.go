@@ -121,9 +121,9 @@ func TestTCPNeedsToken(t *testing.T) {
 	for token, want := range map[string]error{"secret": nil, "": ErrToken, "secre": ErrToken, "secrets": ErrToken, "SECRET": ErrToken} {
 		c := dial(t, s.addr.String(), token)
 		_, errStatus := c.Status(context.Background())
-		_, errOrder := c.Order(context.Background(), Order{Name: "web", Op: servers.ThawService}, nil)
-		if errStatus != want || errOrder != want {
-			t.Errorf("token %q: %v, %v", token, errStatus, errOrder)
+		_, errOperation := c.Operate(context.Background(), OperationRequest{Name: "web", Op: servers.ThawService}, nil)
+		if errStatus != want || errOperation != want {
+			t.Errorf("token %q: %v, %v", token, errStatus, errOperation)
 		}
 	}
 	resp, err := http.Get("http://" + s.addr.String())

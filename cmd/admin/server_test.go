@@ -55,15 +55,15 @@ func TestRequests(t *testing.T) {
 		{"kill", `{"service":"web","confirmed":true}`, 200, `2`},
 		{"kill", `{"confirmed":true}`, 409, `no filter given`},
 		{"kill", `{"service":"db"}`, 409, `no open connection matches`},
-		{"order", `{"name":"s2","op":"drain"}`, 200, `{"servers":[{"service":"web","name":"s2","address":"10.9.0.12","state":"drain"`},
-		{"order", `{"name":"s1","op":"ready"}`, 409, `make server s1 of service web ready: the service is not frozen`},
-		{"order", `{"name":"s1","op":"ready","confirmed":true}`, 200, `"state":"up"`},
-		{"order", `{"name":"s9","op":"drain"}`, 409, `server "s9": not configured`},
-		{"order", `{"name":"s1","op":"kill"}`, 409, `op "kill" is not one of [drain maint ready promote freeze thaw]`},
-		{"order", `{"name":"s1","op":"maint","force":true}`, 409, `unknown field "force"`},
-		{"order", `{"name":"` + strings.Repeat("x", maxBody) + `"}`, 409, `too large`},
-		{"order", `{"name":"web","op":"freeze"}`, 200, `{}`},
-		{"order", `[]`, 409, `cannot unmarshal`},
+		{"operation", `{"name":"s2","op":"drain"}`, 200, `{"servers":[{"service":"web","name":"s2","address":"10.9.0.12","state":"drain"`},
+		{"operation", `{"name":"s1","op":"ready"}`, 409, `make server s1 of service web ready: the service is not frozen`},
+		{"operation", `{"name":"s1","op":"ready","confirmed":true}`, 200, `"state":"up"`},
+		{"operation", `{"name":"s9","op":"drain"}`, 409, `server "s9": not configured`},
+		{"operation", `{"name":"s1","op":"kill"}`, 409, `op "kill" is not one of [drain maint ready promote freeze thaw]`},
+		{"operation", `{"name":"s1","op":"maint","force":true}`, 409, `unknown field "force"`},
+		{"operation", `{"name":"` + strings.Repeat("x", maxBody) + `"}`, 409, `too large`},
+		{"operation", `{"name":"web","op":"freeze"}`, 200, `{}`},
+		{"operation", `[]`, 409, `cannot unmarshal`},
 		{"switchover", `{"vip":"front"}`, 200, `{"name":"front","holder":"g2","term":1,"in_sync":["g1"]}`},
 		{"switchover", `{"vip":"front","to":"g1"}`, 409, `hand over front: g1 has it`},
 		{"reload", ``, 200, `{}`},
@@ -137,7 +137,7 @@ func TestWitness(t *testing.T) {
 	f := newFake()
 	f.role = RoleWitness
 	sock := serveUnix(t, f)
-	for name, want := range map[string]int{"status": 200, "events": 200, "servers": 409, "connections": 409, "order": 409, "switchover": 409} {
+	for name, want := range map[string]int{"status": 200, "events": 200, "servers": 409, "connections": 409, "operation": 409, "switchover": 409} {
 		code, response := ask(t, sock, name, "")
 		if code != want || (code == 409) != strings.Contains(response, "this node is a witness") {
 			t.Errorf("%s: %d %s", name, code, response)
@@ -186,12 +186,12 @@ func TestListsAreNeverNull(t *testing.T) {
 func TestConcurrentClients(t *testing.T) {
 	f := newFake()
 	sock := serveUnix(t, f)
-	const clients, orders = 8, 20
+	const clients, operations = 8, 20
 	var wg sync.WaitGroup
 	for i := range clients {
 		wg.Go(func() {
 			c := dial(t, sock, "")
-			for k := range orders {
+			for k := range operations {
 				if err := oneRound(c, fmt.Sprintf("s%d", 1+(i+k)%2)); err != nil {
 					t.Error(err)
 				}
@@ -199,16 +199,16 @@ func TestConcurrentClients(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	if len(f.calls) != clients*orders {
-		t.Errorf("%d orders arrived, want %d", len(f.calls), clients*orders)
+	if len(f.calls) != clients*operations {
+		t.Errorf("%d operations arrived, want %d", len(f.calls), clients*operations)
 	}
 }
 
 func oneRound(c *Client, server string) error {
 	ctx := context.Background()
-	_, err1 := c.Order(ctx, Order{Name: server, Op: servers.MaintServer}, nil)
+	_, err1 := c.Operate(ctx, OperationRequest{Name: server, Op: servers.MaintServer}, nil)
 	_, err2 := c.Status(ctx)
-	_, err3 := c.Order(ctx, Order{Name: "web", Op: servers.FreezeService}, nil)
+	_, err3 := c.Operate(ctx, OperationRequest{Name: "web", Op: servers.FreezeService}, nil)
 	return errors.Join(err1, err2, err3)
 }
 

@@ -1,4 +1,4 @@
-// Command sttcp runs an ST-TCP gateway and sends orders to it.
+// Command sttcp runs an ST-TCP gateway and sends commands to it.
 package main
 
 import (

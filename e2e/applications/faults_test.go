@@ -87,21 +87,21 @@ func serviceBoth(t *trial) {
 	}
 }
 
-// orderTimeout is the --timeout of an order that must succeed.
-const orderTimeout = "--timeout=1m"
+// commandTimeout is the --timeout of a command that must succeed.
+const commandTimeout = "--timeout=1m"
 
 // serviceStateless services a server that needs no copy of data.
 func serviceStateless(t *trial, server, _ *lab.Host) {
 	t.drain(server)
 	t.restart(server)
-	t.sttcp("server", "ready", t.nameOf(server), orderTimeout)
+	t.sttcp("server", "ready", t.nameOf(server), commandTimeout)
 }
 
 // drain waits until no connection needs a server. If the row says that the wait for a connection's last server
 // is in vain, the operator ends it.
 func (t *trial) drain(server *lab.Host) {
 	if t.want != delaysDrain || t.hasLegAt(t.other(server)) {
-		t.sttcp("server", "drain", t.nameOf(server), orderTimeout)
+		t.sttcp("server", "drain", t.nameOf(server), commandTimeout)
 		return
 	}
 	const stillWaiting = 3 // the exit status
@@ -128,8 +128,8 @@ func serviceStateful(restore func(t *trial, server, other *lab.Host, freeze func
 		t.sttcp("server", "drain", t.nameOf(server), "--yes")
 		t.Must(server.KillAll())
 		t.Must(t.Gateway.WaitHealth(t.Ctx, t.nameOf(server), false)) // so that the next result is about the new program
-		restore(t, server, other, func() { t.sttcp("service", "freeze", t.service.Name, orderTimeout) })
-		t.sttcp("server", "ready", t.nameOf(server), orderTimeout)
+		restore(t, server, other, func() { t.sttcp("service", "freeze", t.service.Name, commandTimeout) })
+		t.sttcp("server", "ready", t.nameOf(server), commandTimeout)
 	}
 }
 

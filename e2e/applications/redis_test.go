@@ -76,10 +76,10 @@ func restoreRedis(t *trial, server, _ *lab.Host, freeze func()) {
 
 // serviceReplicatedRedis gets the writable server, and leaves it as a replica of the other one.
 func serviceReplicatedRedis(t *trial, server, other *lab.Host) {
-	t.sttcp("service", "freeze", t.service.Name, orderTimeout)
+	t.sttcp("service", "freeze", t.service.Name, commandTimeout)
 	promoteRedis(t, other)
 	t.Must(server.KillAll())
-	t.sttcp("service", "thaw", t.service.Name, orderTimeout)
+	t.sttcp("service", "thaw", t.service.Name, commandTimeout)
 	startRedisReplica(t, server)
 }
 

@@ -142,10 +142,10 @@ func restorePostgres(t *trial, server, other *lab.Host, freeze func()) {
 
 // serviceReplicatedPostgres gets the writable server, and leaves it as a replica of the other one.
 func serviceReplicatedPostgres(t *trial, server, other *lab.Host) {
-	t.sttcp("service", "freeze", t.service.Name, orderTimeout)
+	t.sttcp("service", "freeze", t.service.Name, commandTimeout)
 	stopPostgres(t, server)
 	t.psql(other, "SELECT pg_promote()")
-	t.sttcp("service", "thaw", t.service.Name, orderTimeout)
+	t.sttcp("service", "thaw", t.service.Name, commandTimeout)
 	startPostgresReplica(t, server)
 }
 

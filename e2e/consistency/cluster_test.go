@@ -27,7 +27,7 @@ type cluster struct {
 	racing  atomic.Bool // the clients use the same key now
 
 	// A connection that is older than a freeze and still works after the following `server ready` has joined that server.
-	freezes   atomic.Int64 // how many the operator has ordered
+	freezes   atomic.Int64 // how many the operator has requested
 	lastReady atomic.Int64 // the number of the last one that ended with a server's return
 	joins     atomic.Int64 // how many the clients have noticed
 }
@@ -118,7 +118,7 @@ func (c *cluster) dump(h *lab.Host) (dump string, err error) {
 	return dump, err
 }
 
-// operate does what an operator does until both servers are up. An order may fail only if the virtual IP moves.
+// operate does what an operator does until both servers are up. A command may fail only if the virtual IP moves.
 func (c *cluster) operate() {
 	c.Helper()
 	c.Until("both servers to be up", func() error {

@@ -10,7 +10,7 @@ const (
 	proofWait    = 10_000
 )
 
-// newFailoverSchedule returns the schedule of newSchedule, in which an operator also orders a failover. That is often
+// newFailoverSchedule returns the schedule of newSchedule, in which an operator also requests a failover. That is often
 // shortly after a fault of the backup, which the health checks have not noticed yet.
 func newFailoverSchedule(seed uint64) schedule {
 	r, s := rand.New(rand.NewPCG(seed, 3)), newSchedule(seed)
@@ -21,42 +21,42 @@ func newFailoverSchedule(seed uint64) schedule {
 // failOver sends the command until the data plane has carried it out, like dropPrimary in package proxy. Unlike the real
 // daemon, it does not check first that the connection is protected.
 func (w *world) failOver() {
-	if w.hasFailedOverOnOrder() || w.now > w.failoverAt+proofWait || w.client.ended != 0 {
+	if w.hasFailedOverManually() || w.now > w.failoverAt+proofWait || w.client.ended != 0 {
 		return
 	}
 	if p := w.serving(); !w.isDaemonAway() {
 		p.command(commandFailOver, uint8(p.conn.primary))
 	}
-	w.set(&w.ordering, commandEvery)
+	w.set(&w.manualFailover, commandEvery)
 }
 
-func (w *world) hasFailedOverOnOrder() bool { return w.facts.orderedIn != [2]int{} }
+func (w *world) hasFailedOverManually() bool { return w.facts.manualFailoverIn != [2]int{} }
 
 // signOfLife is the time in milliseconds within which a backup must have been reachable: a probe's reply counts for a
 // second, and the network may have delayed it.
 const signOfLife = 1100
 
-// checkOrdered checks a step that has dropped leg l on order. The client must not be worse off than before, as far as a
+// checkManualFailover checks a step that has dropped leg l in a manual failover. The client must not be worse off than before, as far as a
 // gateway can know: it cannot see that a program hangs while nobody waits for it.
-func (p *plane) checkOrdered(l uint8) {
+func (p *plane) checkManualFailover(l uint8) {
 	w, backup := p.world, l^1
 	if !p.knows() {
 		return // a late copy of a SYN has opened a connection that no client has
 	}
-	w.facts.orderedIn[l] = w.client.round
+	w.facts.manualFailoverIn[l] = w.client.round
 	fault := w.faults[backup]
 	hasForgotten := fault.kind == reboots && w.servers[backup].spoiled == w.client.round && !p.holds(backup)
 	isGone := fault.kind == cutOff && w.unreachable(backup) || hasForgotten
 	switch {
 	case w.stateful:
-		w.violated("order: a stateful service loses s%d", l)
+		w.violated("manual failover: a stateful service loses s%d", l)
 	case p.conn.proof.spliced != 0:
-		w.violated("order: s%d is dropped, and the proof is not complete", l)
+		w.violated("manual failover: s%d is dropped, and the proof is not complete", l)
 	case p.conn.proof.restarted != 0:
-		w.violated("order: s%d is dropped, and bytes in flight at a takeover were not compared", l)
+		w.violated("manual failover: s%d is dropped, and bytes in flight at a takeover were not compared", l)
 	case p.step.policy.down&(1<<backup) != 0:
-		w.violated("order: s%d is dropped, and s%d is down", l, backup)
+		w.violated("manual failover: s%d is dropped, and s%d is down", l, backup)
 	case isGone && w.now-fault.at > signOfLife:
-		w.violated("order: s%d is dropped, and s%d has been gone for %d ms", l, backup, w.now-fault.at)
+		w.violated("manual failover: s%d is dropped, and s%d has been gone for %d ms", l, backup, w.now-fault.at)
 	}
 }

@@ -11,28 +11,28 @@ import (
 // world is one run of a schedule.
 type world struct {
 	schedule
-	now      int64
-	queue    queue
-	random   *rand.Rand
-	way      int // leg0 or leg1: directly to this server; viaPlane
-	plane    *plane
-	second   *plane // gateway that takes over
-	looking  timer  // makes the second gateway request the servers' numbers
-	keeper   keeper
-	attacker attacker
-	ordering timer     // repeats the command of an ordered failover
-	operator *operator // nil without a plan
-	scripts  map[int]*script
-	client   *client
-	servers  [2]*server
-	reused   []*[]byte
-	last     [3][2]int64 // arrival time of the last packet on each link, from and to the gateway
-	free     []*packet
-	facts    facts
-	outcome  string // see nameOutcome
-	failure  error  // first violation
-	trace    func(format string, args ...any)
-	witness  func(c *coreConn, s *step, got *packet) // called before each step; for tests
+	now            int64
+	queue          queue
+	random         *rand.Rand
+	way            int // leg0 or leg1: directly to this server; viaPlane
+	plane          *plane
+	second         *plane // gateway that takes over
+	looking        timer  // makes the second gateway request the servers' numbers
+	keeper         keeper
+	attacker       attacker
+	manualFailover timer     // repeats the command of a manual failover
+	operator       *operator // nil without a plan
+	scripts        map[int]*script
+	client         *client
+	servers        [2]*server
+	reused         []*[]byte
+	last           [3][2]int64 // arrival time of the last packet on each link, from and to the gateway
+	free           []*packet
+	facts          facts
+	outcome        string // see nameOutcome
+	failure        error  // first violation
+	trace          func(format string, args ...any)
+	witness        func(c *coreConn, s *step, got *packet) // called before each step; for tests
 }
 
 const viaPlane = -1
@@ -47,8 +47,8 @@ func newWorld(s schedule, way int) *world {
 		w.keeper.start(w)
 		w.attacker.start(w.plane)
 		if s.failoverAt > 0 {
-			w.ordering.run = w.failOver
-			w.set(&w.ordering, s.failoverAt)
+			w.manualFailover.run = w.failOver
+			w.set(&w.manualFailover, s.failoverAt)
 		}
 		if s.takeover.at > 0 {
 			w.second = newPlane(w)

@@ -68,7 +68,7 @@ type Leg struct {
 	Ended  bool           // the server has closed or reset the connection
 	Closed bool           // the server has ended the connection by a FIN, and has not reset it
 	Lag    time.Duration  // how long the server has kept the client waiting while the other one went on
-	Lost   LostReason     // reason why the data plane has dropped the leg; 0: it has not, or the daemon has ordered it
+	Lost   LostReason     // reason why the data plane has dropped the leg; 0: it has not, or the daemon has requested it
 
 	IdleToFIN time.Duration // with Ended: from the server's last data to its FIN
 }

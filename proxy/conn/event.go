@@ -63,7 +63,7 @@ type Ended struct {
 // lostNames contains the names, in the log, of the reasons why a connection has lost a leg.
 var lostNames = map[LostReason]string{
 	LostSilent: "silent", LostLags: "lags", LostRefused: "refused", LostEnded: "ended",
-	LostReset: "reset", LostMissed: "missed", LostDiffers: "differs", LostOrdered: "ordered",
+	LostReset: "reset", LostMissed: "missed", LostDiffers: "differs", LostManual: "manual",
 }
 
 // String returns the reason's name in the log.

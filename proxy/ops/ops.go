@@ -41,7 +41,7 @@ type Group interface {
 	Health(service int) *health.Monitor
 	// Do passes a command to the group. If that needs a confirmation and lacks it, the result has only the cost.
 	// connections are those of all its services. closesSome means that the command needs a confirmation in any case.
-	Do(command servers.Command, connections *survey.Survey, closesSome bool) (Result, error)
+	Do(operation servers.Operation, connections *survey.Survey, closesSome bool) (Result, error)
 	// Assign gives the joiner a task for the service with an index, until the caller calls end. A service has one at a time.
 	Assign(service int, task state.Task) (end func(), err error)
 	// WhereActive tells an operator which gateway takes the commands about the group, for which this one is a standby.
@@ -205,8 +205,8 @@ func (e *execution) enforce() (Result, error) {
 		return Result{}, fmt.Errorf("%s %s: the cost for SSH connections is unknown: %w. Use --yes to go on", e.Action, e.Name, err)
 	}
 	costForClients, closesSome := e.costOfMaint(connections)
-	command := servers.Command{Action: e.Action, Target: e.target, Name: e.Name, Confirmed: e.Confirmed}
-	result, err := e.group.Do(command, connections, closesSome)
+	operation := servers.Operation{Action: e.Action, Target: e.target, Name: e.Name, Confirmed: e.Confirmed}
+	result, err := e.group.Do(operation, connections, closesSome)
 	cost := slices.Concat(result.Cost, costForClients)
 	switch {
 	case errors.Is(err, servers.ErrUnconfirmed):

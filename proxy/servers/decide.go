@@ -31,7 +31,7 @@ func (g *Group) decide() {
 		}
 	}
 	switch {
-	case g.whyUnreliable(p) == nil && g.servers[p].leaving == NoOrder:
+	case g.whyUnreliable(p) == nil && g.servers[p].leaving == Ready:
 	case g.lastInSync(p):
 		g.keepLastServer(p)
 	default:
@@ -41,9 +41,9 @@ func (g *Group) decide() {
 	}
 }
 
-// Deciding reports whether an order waits for a health check, or a decision for the disk.
+// Deciding reports whether an operation waits for a health check, or a decision for the disk.
 func (g *Group) Deciding() bool {
-	return g.next != nil || slices.ContainsFunc(g.servers, func(s server) bool { return s.leaving != NoOrder })
+	return g.next != nil || slices.ContainsFunc(g.servers, func(s server) bool { return s.leaving != Ready })
 }
 
 // settleDifferences marks the backups as diverged if the servers' responses have differed. First all servers must
@@ -81,7 +81,7 @@ func (g *Group) demoteBackups(why *Note) {
 	})
 }
 
-// mustBecomeStale reports whether backup i must become stale: it is unreliable, or an operator has ordered it
+// mustBecomeStale reports whether backup i must become stale: it is unreliable, or an operator has told it
 // to leave. The primary must work. If both have missed data, the backup becomes stale.
 func (g *Group) mustBecomeStale(i int) bool {
 	p := g.primary()
@@ -90,7 +90,7 @@ func (g *Group) mustBecomeStale(i int) bool {
 	case g.suspected(p), primary != nil && g.decided.Servers[i].Missed == nil:
 		return false
 	case lost == nil:
-		return g.servers[i].leaving != NoOrder && g.IsWorking(p)
+		return g.servers[i].leaving != Ready && g.IsWorking(p)
 	case primary != nil:
 		return g.worksSince(p, later(lost.Since, primary.Since))
 	}
@@ -99,9 +99,9 @@ func (g *Group) mustBecomeStale(i int) bool {
 
 // makeStale makes server i stale, and `primary` the primary server. Both take effect when the decision is on disk.
 func (g *Group) makeStale(i, primary int) {
-	order := g.servers[i].leaving
-	g.servers[i].leaving = NoOrder
-	why := string(order) + " by the operator"
+	adminState := g.servers[i].leaving
+	g.servers[i].leaving = Ready
+	why := string(adminState) + " by the operator"
 	if lost := g.whyUnreliable(i); lost != nil {
 		why = lost.Reason
 	}
@@ -111,7 +111,7 @@ func (g *Group) makeStale(i, primary int) {
 		s.Stale = &Note{why, g.now}
 		s.Diverged = nil
 		s.Missed = nil
-		s.Order = order
+		s.AdminState = adminState
 	})
 }
 
@@ -132,7 +132,7 @@ func (g *Group) lastInSync(i int) bool {
 // keepLastServer continues to use the last server in sync, even if it has lost data, because no other server
 // has these data.
 func (g *Group) keepLastServer(i int) {
-	g.servers[i].leaving = NoOrder
+	g.servers[i].leaving = Ready
 	if missed := g.decided.Servers[i].Missed; missed != nil && g.worksSince(i, missed.Since) {
 		g.acceptLoss(i)
 	}
@@ -167,11 +167,11 @@ func (g *Group) findSuccessor() {
 	for i := range g.servers {
 		if i != p && g.canSucceed(i, since) {
 			g.successor = i
-			g.servers[i].leaving = NoOrder
+			g.servers[i].leaving = Ready
 			return
 		}
 	}
-	g.servers[p].leaving = NoOrder
+	g.servers[p].leaving = Ready
 }
 
 // canSucceed reports whether a server can become primary: it is in sync and not diverged, there is no unsolved

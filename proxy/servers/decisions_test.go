@@ -14,7 +14,7 @@ func TestDecisions(t *testing.T) {
 	r := Decisions{
 		Ballot: 3, Number: 9, Plane: "p1", Primary: "s2",
 		Servers: []ServerDecisions{
-			{Name: "s1", Order: Drain, Stale: &Note{"it does not answer", at}},
+			{Name: "s1", AdminState: Drain, Stale: &Note{"it does not answer", at}},
 			{Name: "s2", Diverged: &Note{`line "7"`, at}, Missed: &Note{"restart", at}, Services: map[string]ProgramDecisions{"db": {Down: "time-out", Waits: true, Identity: "aa"}}},
 		},
 		Frozen: map[string]time.Time{"db": at},
@@ -32,13 +32,13 @@ func TestDecisions(t *testing.T) {
 		t.Errorf("with unknown fields: %+v, %v", got, err)
 	}
 	for name, bad := range map[string]string{
-		"empty":           "",
-		"cut":             good[:len(good)-1],
-		"more":            good + "{}",
-		"unknown order":   strings.Replace(good, `"drain"`, `"dry"`, 1),
-		"unknown primary": strings.Replace(good, `"primary":"s2"`, `"primary":"s3"`, 1),
-		"server twice":    strings.Replace(good, `"name":"s1"`, `"name":"s2"`, 1),
-		"no server":       `{"ballot":0,"number":0,"primary":"","servers":null}`,
+		"empty":               "",
+		"cut":                 good[:len(good)-1],
+		"more":                good + "{}",
+		"unknown admin state": strings.Replace(good, `"drain"`, `"dry"`, 1),
+		"unknown primary":     strings.Replace(good, `"primary":"s2"`, `"primary":"s3"`, 1),
+		"server twice":        strings.Replace(good, `"name":"s1"`, `"name":"s2"`, 1),
+		"no server":           `{"ballot":0,"number":0,"primary":"","servers":null}`,
 	} {
 		if _, err := Decode([]byte(bad)); err == nil || !strings.HasPrefix(err.Error(), "decode decisions about servers: ") {
 			t.Errorf("%s: %v", name, err)

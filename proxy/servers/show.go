@@ -13,8 +13,8 @@ type State string
 const (
 	Up       State = "up"
 	Down     State = "down"           // the health checks fail
-	Drained  State = "drained"        // an operator has ordered that the server gets no new connections
-	InMaint  State = "in maintenance" // an operator has ordered that the server gets no connections
+	Drained  State = "drained"        // an operator has decided that the server gets no new connections
+	InMaint  State = "in maintenance" // an operator has decided that the server gets no connections
 	Stale    State = "stale"          // the server lacks data
 	Diverged State = "diverged"       // the server has responded differently, and does not become primary by itself
 )
@@ -184,9 +184,9 @@ func (g *Group) status(v, i int) Status {
 	switch {
 	case p.LacksUpload:
 		return Status{State: Stale, Reason: "it has missed part of an upload"}
-	case g.order(v, i) == Drain && !g.catalog[v].Config.Stateful:
+	case g.adminState(v, i) == Drain && !g.catalog[v].Config.Stateful:
 		return Status{State: Drained, Reason: "by the operator"}
-	case g.order(v, i) == Maint && !g.catalog[v].Config.Stateful:
+	case g.adminState(v, i) == Maint && !g.catalog[v].Config.Stateful:
 		return Status{State: InMaint, Reason: "by the operator"}
 	case p.Down != "":
 		return Status{State: Down, Reason: p.Down}

@@ -800,11 +800,11 @@ func (w *world) operate() bool {
 		return false
 	}
 	actions := []Action{DrainServer, MaintServer, FreezeService, ThawService, ReadyServer, PromoteServer}
-	c := Command{Action: actions[w.rng.IntN(len(actions))], Target: w.rng.IntN(2), Confirmed: true}
+	c := Operation{Action: actions[w.rng.IntN(len(actions))], Target: w.rng.IntN(2), Confirmed: true}
 	if c.Action == ReadyServer && !w.hosts[c.Target].copied && w.frozen[0] && w.frozen[1] {
 		return false // an operator does this only after copying the data
 	}
-	return w.command(c)
+	return w.operation(c)
 }
 
 // repair carries out the operator's next step to bring a stale server back.
@@ -815,16 +815,16 @@ func (w *world) repair() bool {
 	}
 	for v := range w.frozen {
 		if !w.frozen[v] {
-			return w.command(Command{Action: FreezeService, Target: v, Confirmed: false})
+			return w.operation(Operation{Action: FreezeService, Target: v, Confirmed: false})
 		}
 	}
 	if !w.hosts[s].copied {
 		return w.copyData(s)
 	}
-	return w.closing == None && w.command(Command{Action: ReadyServer, Target: s, Confirmed: false})
+	return w.closing == None && w.operation(Operation{Action: ReadyServer, Target: s, Confirmed: false})
 }
 
-func (w *world) command(c Command) bool {
+func (w *world) operation(c Operation) bool {
 	c.Name = serverNames[c.Target]
 	if _, err := w.group.Cost(c, w.loads()); err != nil && !errors.Is(err, ErrLastServer) && !errors.Is(err, ErrNotReady) {
 		w.fail("cost: %v", err)

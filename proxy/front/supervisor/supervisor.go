@@ -144,7 +144,7 @@ func (s *Supervisor) runWorker(inherited []*os.File) error {
 	return p.end
 }
 
-// advanceAll orders all workers into a phase, except for one, which may be nil.
+// advanceAll moves all workers into a phase, except for one, which may be nil.
 func (s *Supervisor) advanceAll(phase control.Phase, except *process) {
 	s.change(func() {
 		for _, p := range s.workers {

@@ -2,7 +2,7 @@
 //
 // A command prints its result to standard output, and an error to standard error as one line `sttcp: ...`
 // (`check`: a line for each error). The exit status is 0 for success, 1 for a failure, 2 for wrong usage, and 3 for
-// an order that is in force, but has waited in vain.
+// a command that is in force, but has waited in vain.
 //
 // Commands connect to a running node at its admin socket. --socket names this socket, or -c the
 // configuration of the node.
@@ -53,7 +53,7 @@ type usageError string
 
 func (e usageError) Error() string { return string(e) }
 
-// unfinishedError is the error of an order that is in force, but has waited in vain.
+// unfinishedError is the error of a command that is in force, but has waited in vain.
 type unfinishedError struct{ error }
 
 // errPrinted means that the reasons have already been printed.

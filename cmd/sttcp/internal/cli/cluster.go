@@ -17,7 +17,7 @@ import (
 const syncTime = 10 * time.Second
 
 // reportCluster waits until the cluster has recovered from a reload or a switchover. Then it prints the gateways of the
-// virtual IP with a name, or of all if that is "". was is the status before the order.
+// virtual IP with a name, or of all if that is "". was is the status before the command.
 func (a *app) reportCluster(ctx context.Context, c *admin.Client, was admin.Status, name string) error {
 	if len(was.Nodes) == 0 {
 		return nil

@@ -118,7 +118,7 @@ func (b *backend) ownVirtualIPs() (out []cluster.VirtualIP) {
 }
 
 // Switchover hands a virtual IP over to another gateway.
-func (b *backend) Switchover(o admin.SwitchoverOrder) error {
+func (b *backend) Switchover(o admin.SwitchoverRequest) error {
 	switch {
 	case !slices.ContainsFunc(b.cfg.VirtualIPs, func(v configs.VirtualIP) bool { return v.Name == o.VIP }):
 		return fmt.Errorf("virtual IP %q: %w", o.VIP, ops.ErrUnknown)

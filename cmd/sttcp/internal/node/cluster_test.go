@@ -128,10 +128,10 @@ func TestStatusOfAWitness(t *testing.T) {
 func TestSwitchover(t *testing.T) {
 	c := newFakeCluster()
 	m := clustered(t, c)
-	if err := errors.Join(m.Switchover(admin.SwitchoverOrder{VIP: "front", To: "g1"}), m.Switchover(admin.SwitchoverOrder{VIP: "front"})); err != nil {
+	if err := errors.Join(m.Switchover(admin.SwitchoverRequest{VIP: "front", To: "g1"}), m.Switchover(admin.SwitchoverRequest{VIP: "front"})); err != nil {
 		t.Error(err)
 	}
-	if err := m.Switchover(admin.SwitchoverOrder{VIP: "front", To: "g9"}); !errors.Is(err, errBroken) {
+	if err := m.Switchover(admin.SwitchoverRequest{VIP: "front", To: "g9"}); !errors.Is(err, errBroken) {
 		t.Errorf("refused: %v", err)
 	}
 	if got := fmt.Sprint(c.moved); got != "[front to g1 front to  front to g9]" {
@@ -140,11 +140,11 @@ func TestSwitchover(t *testing.T) {
 	alone := *m
 	alone.cluster = nil
 	for _, b := range []*backend{m, &alone} {
-		if err := b.Switchover(admin.SwitchoverOrder{VIP: "back"}); !errors.Is(err, ops.ErrUnknown) {
+		if err := b.Switchover(admin.SwitchoverRequest{VIP: "back"}); !errors.Is(err, ops.ErrUnknown) {
 			t.Errorf("unknown virtual IP: %v", err)
 		}
 	}
-	if err := alone.Switchover(admin.SwitchoverOrder{VIP: "front", To: "g1"}); err == nil || !strings.Contains(err.Error(), "this node has no cluster") {
+	if err := alone.Switchover(admin.SwitchoverRequest{VIP: "front", To: "g1"}); err == nil || !strings.Contains(err.Error(), "this node has no cluster") {
 		t.Errorf("alone: %v", err)
 	}
 }
@@ -156,7 +156,7 @@ func TestSwitchoverAsksFirst(t *testing.T) {
 	check := func(what string, confirmed, wantRefusal bool) {
 		t.Helper()
 		c.moved = nil
-		err := b.Switchover(admin.SwitchoverOrder{VIP: "front", Confirmed: confirmed})
+		err := b.Switchover(admin.SwitchoverRequest{VIP: "front", Confirmed: confirmed})
 		asks := err != nil && strings.Contains(err.Error(), "(5 of service web)")
 		if asks != wantRefusal || (len(c.moved) == 0) != wantRefusal {
 			t.Errorf("%s: moved %q, error %v", what, c.moved, err)

@@ -25,7 +25,7 @@ const left = "new proxy\nintercept\nensure " + both + "\nannounce " + both + "\n
 func TestReload(t *testing.T) {
 	for name, ask := range map[string]func(*testing.T, *configs.Config, chan os.Signal){
 		"by signal": func(_ *testing.T, _ *configs.Config, sig chan os.Signal) { sig <- syscall.SIGHUP },
-		"by order": func(t *testing.T, cfg *configs.Config, _ chan os.Signal) {
+		"by command": func(t *testing.T, cfg *configs.Config, _ chan os.Signal) {
 			c := admin.Dial(filepath.Join(cfg.Node.RunDir, "admin.sock"), "")
 			defer c.Close()
 			if err := c.Reload(t.Context()); err != nil {

@@ -22,17 +22,17 @@ import (
 	"sttcp/proxy/wait"
 )
 
-// The tests of this file give orders to a gateway with the real data plane. Its service has requests and responses of one line.
+// The tests of this file send operations to a gateway with the real data plane. Its service has requests and responses of one line.
 
-// testOrder is an Order as JSON. Without an action, it asks for the status.
-type testOrder struct {
+// testOperation is an ops.Operation as JSON. Without an action, it asks for the status.
+type testOperation struct {
 	Action    servers.Action
 	Name      string
 	Confirmed bool
 	Timeout   time.Duration
 }
 
-// reply is the progress or the result of a testOrder.
+// reply is the progress or the result of a testOperation.
 type reply struct {
 	Waiting string // only in progress
 
@@ -43,10 +43,10 @@ type reply struct {
 	Connections []status.Connection
 }
 
-// serveOrders carries out the orders on standard input, and writes the replies to standard output.
-func serveOrders(p *Controller) {
+// serveOperations carries out the operations on standard input, and writes the replies to standard output.
+func serveOperations(p *Controller) {
 	for in, out := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout); ; {
-		var o testOrder
+		var o testOperation
 		var r reply
 		err := in.Decode(&o)
 		if err != nil {
@@ -68,8 +68,8 @@ func serveOrders(p *Controller) {
 	}
 }
 
-// send gives an order. Unless it has a timeout, it gets one that no test reaches.
-func (g *gateway) send(t *testing.T, o testOrder) {
+// send runs an operation. Unless it has a timeout, it gets one that no test reaches.
+func (g *gateway) send(t *testing.T, o testOperation) {
 	t.Helper()
 	if o.Timeout == 0 {
 		o.Timeout = time.Minute
@@ -79,7 +79,7 @@ func (g *gateway) send(t *testing.T, o testOrder) {
 	}
 }
 
-// receive returns the result of the last order, or its first progress that contains a text, unless that is empty.
+// receive returns the result of the last operation, or its first progress that contains a text, unless that is empty.
 func (g *gateway) receive(t *testing.T, waiting string) reply {
 	t.Helper()
 	for g.out.Scan() {
@@ -88,7 +88,7 @@ func (g *gateway) receive(t *testing.T, waiting string) reply {
 			t.Fatal(err)
 		}
 		if r.Waiting == "" && waiting != "" {
-			t.Fatalf("the order has not waited %s: %+v", waiting, r)
+			t.Fatalf("the operation has not waited %s: %+v", waiting, r)
 		}
 		if r.Waiting == "" || waiting != "" && strings.Contains(r.Waiting, waiting) {
 			return r
@@ -98,16 +98,16 @@ func (g *gateway) receive(t *testing.T, waiting string) reply {
 	return reply{}
 }
 
-func (g *gateway) try(t *testing.T, o testOrder) reply {
+func (g *gateway) try(t *testing.T, o testOperation) reply {
 	t.Helper()
 	g.send(t, o)
 	return g.receive(t, "")
 }
 
-// must gives an order that must succeed.
+// must runs an operation that must succeed.
 func (g *gateway) must(t *testing.T, action servers.Action, name string) reply {
 	t.Helper()
-	r := g.try(t, testOrder{Action: action, Name: name, Confirmed: action == servers.DrainServer})
+	r := g.try(t, testOperation{Action: action, Name: name, Confirmed: action == servers.DrainServer})
 	if r.Error != "" {
 		t.Fatalf("%s %s: %+v", action, name, r)
 	}
@@ -120,7 +120,7 @@ func (g *gateway) until(t *testing.T, what string, holds func(reply) bool) {
 	var last reply
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
-	if err := wait.Poll(ctx, func() bool { last = g.try(t, testOrder{}); return holds(last) }); err != nil {
+	if err := wait.Poll(ctx, func() bool { last = g.try(t, testOperation{}); return holds(last) }); err != nil {
 		t.Fatalf("wait %s: %v: %+v", what, err, last)
 	}
 }
@@ -131,7 +131,7 @@ func (g *gateway) untilFollowed(t *testing.T, n int) {
 	g.until(t, "until the connections are followed", func(r reply) bool { return r.Service.Joins.Sessions == n })
 }
 
-// lists reports whether an order lists a client's connection.
+// lists reports whether an operation lists a client's connection.
 func lists(r reply, c net.Conn) bool {
 	return slices.ContainsFunc(r.Remaining, func(row survey.Remaining) bool { return slices.Contains(row.Clients, c.LocalAddr().String()) })
 }
@@ -236,13 +236,13 @@ func TestFreezeAndThawMoveConnections(t *testing.T) {
 	beginRequest(t, moving)
 	g.untilFollowed(t, 2)
 
-	r := g.try(t, testOrder{Action: servers.FreezeService, Name: "echo", Timeout: 200 * time.Millisecond})
+	r := g.try(t, testOperation{Action: servers.FreezeService, Name: "echo", Timeout: 200 * time.Millisecond})
 	if r.Error == "" || r.Unfinished || r.Service.Frozen || !lists(r, moving) {
 		t.Fatalf("freeze within a request: %+v", r)
 	}
 	echo(t, staying, "the clients continue\n")
 
-	g.send(t, testOrder{Action: servers.FreezeService, Name: "echo"})
+	g.send(t, testOperation{Action: servers.FreezeService, Name: "echo"})
 	g.receive(t, "until all connections are at a boundary")
 	exchange(t, moving, "lf\n", "half\n")
 	if r := g.receive(t, ""); r.Error != "" || !r.Service.Frozen || len(r.Remaining) > 0 {
@@ -251,7 +251,7 @@ func TestFreezeAndThawMoveConnections(t *testing.T) {
 	exchange(t, moving, "write\n", "")
 	s1.setRole("follows")
 	s2.setRole("serves")
-	r = g.try(t, testOrder{Action: servers.ThawService, Name: "echo"})
+	r = g.try(t, testOperation{Action: servers.ThawService, Name: "echo"})
 	if !r.Unfinished || r.Service.Frozen || reasons(r.Outcome) != loginDiffers || !lists(r, staying) {
 		t.Fatalf("thaw: %+v", r)
 	}
@@ -279,7 +279,7 @@ func TestReadyKeepsConnections(t *testing.T) {
 	refused, busy := l.logIn(t, "who", "s1"), l.logIn(t, "other", "other")
 	beginRequest(t, busy)
 	g.untilFollowed(t, 3)
-	r := g.try(t, testOrder{Action: servers.FreezeService, Name: "echo", Confirmed: true, Timeout: 200 * time.Millisecond})
+	r := g.try(t, testOperation{Action: servers.FreezeService, Name: "echo", Confirmed: true, Timeout: 200 * time.Millisecond})
 	if r.Error != "" || !r.Service.Frozen {
 		t.Fatalf("freeze with a confirmation: %+v", r)
 	}
@@ -287,7 +287,7 @@ func TestReadyKeepsConnections(t *testing.T) {
 
 	s2.setRole("starts")
 	g.until(t, "until s2 is down", func(r reply) bool { return !r.Servers[1].Healthy })
-	g.send(t, testOrder{Action: servers.ReadyServer, Name: "s2"})
+	g.send(t, testOperation{Action: servers.ReadyServer, Name: "s2"})
 	g.receive(t, "until s2 passes its health checks")
 	s2.setRole("serves")
 	r = g.receive(t, "")
@@ -318,14 +318,14 @@ func TestRollingRestart(t *testing.T) {
 	g.untilFollowed(t, 2)
 	s1.setRole("starts")
 	g.until(t, "until s1 is down", func(r reply) bool { return !r.Servers[0].Healthy })
-	g.send(t, testOrder{Action: servers.ReadyServer, Name: "s1"})
+	g.send(t, testOperation{Action: servers.ReadyServer, Name: "s1"})
 	g.receive(t, "until s1 passes its health checks")
 	s1.setRole("serves")
 	if r := g.receive(t, ""); r.Error != "" || r.Servers[0].Legs != 1 || reasons(r.Outcome) != "it has only one server; "+loginDiffers {
 		t.Fatalf("ready s1: %+v", r)
 	}
 
-	r := g.try(t, testOrder{Action: servers.DrainServer, Name: "s2", Timeout: 200 * time.Millisecond})
+	r := g.try(t, testOperation{Action: servers.DrainServer, Name: "s2", Timeout: 200 * time.Millisecond})
 	if !slices.ContainsFunc(r.Connections, func(c status.Connection) bool { return c.CannotJoin == loginDiffers }) {
 		t.Errorf("no connection has a reason: %+v", r.Connections)
 	}

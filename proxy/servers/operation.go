@@ -39,8 +39,8 @@ const (
 // Actions contains all possible values of Action.
 var Actions = []Action{DrainServer, MaintServer, ReadyServer, PromoteServer, FreezeService, ThawService}
 
-// Command is a command that an operator has given.
-type Command struct {
+// Operation is an operator's command.
+type Operation struct {
 	Action Action
 	Target int // index of the server or service
 	// Name is the server's name, as SERVICE/SERVER if the command concerns only this service. If one of the
@@ -53,19 +53,19 @@ type Command struct {
 type plan uint8
 
 const (
-	planOrder   plan = iota // drain or maint: no stateful service uses the server, or it is already stale
-	planLeave               // drain or maint: the server becomes stale
-	planClear               // ready: cancels drain or maint
-	planTrust               // ready: a diverged server may become primary; a freeze for the copy of its data ends
-	planReturn              // ready: a stale server, to which the data were copied, returns
-	planPromote             // promote: a server that lacks data becomes primary, because no other one can
+	planAdminState plan = iota // drain or maint: no stateful service uses the server, or it is already stale
+	planLeave                  // drain or maint: the server becomes stale
+	planClear                  // ready: cancels drain or maint
+	planTrust                  // ready: a diverged server may become primary; a freeze for the copy of its data ends
+	planReturn                 // ready: a stale server, to which the data were copied, returns
+	planPromote                // promote: a server that lacks data becomes primary, because no other one can
 	planFreeze
 	planThaw
 )
 
 // Do executes a command and returns its effects. It refuses a command with an error, which wraps ErrLastServer,
 // ErrNotReady or ErrUnconfirmed if that is the cause. The decisions then stay as they are.
-func (g *Group) Do(now time.Time, c Command) ([]Effect, error) {
+func (g *Group) Do(now time.Time, c Operation) ([]Effect, error) {
 	g.now = now
 	g.pause = 0
 	p, err := g.plan(c)
@@ -79,21 +79,21 @@ func (g *Group) Do(now time.Time, c Command) ([]Effect, error) {
 	return g.finish(), nil
 }
 
-func (g *Group) carryOut(p plan, c Command) {
+func (g *Group) carryOut(p plan, c Operation) {
 	i := c.Target
 	switch p {
-	case planOrder:
+	case planAdminState:
 		if g.concernsData(c) {
-			g.changeNow(func(d *Decisions) { d.Servers[i].Order = Order(c.Action) })
+			g.changeNow(func(d *Decisions) { d.Servers[i].AdminState = AdminState(c.Action) })
 			return
 		}
 		for _, s := range g.concerned(c) {
-			g.setFound(s.Index, i, func(p *ProgramDecisions) { p.Order = Order(c.Action) })
+			g.setFound(s.Index, i, func(p *ProgramDecisions) { p.AdminState = AdminState(c.Action) })
 		}
 	case planLeave:
-		g.servers[i].leaving = Order(c.Action)
+		g.servers[i].leaving = AdminState(c.Action)
 	case planClear:
-		g.clearOrder(c)
+		g.clearAdminState(c)
 	case planTrust:
 		g.changeNow(func(d *Decisions) { d.Servers[i].Diverged = nil; clear(d.Frozen) })
 	case planReturn:
@@ -110,27 +110,29 @@ func (g *Group) carryOut(p plan, c Command) {
 	}
 }
 
-func (g *Group) clearOrder(c Command) {
-	g.changeNow(func(d *Decisions) { d.Servers[c.Target].Order = NoOrder })
+func (g *Group) clearAdminState(c Operation) {
+	g.changeNow(func(d *Decisions) { d.Servers[c.Target].AdminState = Ready })
 	for _, s := range g.concerned(c) {
 		g.setFound(s.Index, c.Target, func(p *ProgramDecisions) {
 			p.Waits = false
 			p.LacksUpload = false
-			p.Order = NoOrder
+			p.AdminState = Ready
 		})
 		g.services[s.Index] = service{}
 	}
 }
 
 // concerned returns the services that a command about a server concerns.
-func (g *Group) concerned(c Command) []*catalog.Service { return g.catalog.Concerned(c.Target, c.Name) }
+func (g *Group) concerned(c Operation) []*catalog.Service {
+	return g.catalog.Concerned(c.Target, c.Name)
+}
 
 // concernsData reports whether a command about a server concerns a stateful service.
-func (g *Group) concernsData(c Command) bool { return g.catalog.NamesData(c.Target, c.Name) }
+func (g *Group) concernsData(c Operation) bool { return g.catalog.NamesData(c.Target, c.Name) }
 
-// order returns the operator's order about server i for service v.
-func (g *Group) order(v, i int) Order {
-	return cmp.Or(g.programDecisions(v, i).Order, g.decided.Servers[i].Order)
+// adminState returns the admin state of server i for service v.
+func (g *Group) adminState(v, i int) AdminState {
+	return cmp.Or(g.programDecisions(v, i).AdminState, g.decided.Servers[i].AdminState)
 }
 
 // promote makes server i primary with the data that it has. All other servers become stale.
@@ -151,7 +153,7 @@ func (g *Group) promote(i int) {
 }
 
 // plan returns what a command does in the current state, or an error if it is not possible.
-func (g *Group) plan(c Command) (plan, error) {
+func (g *Group) plan(c Operation) (plan, error) {
 	switch c.Action {
 	case FreezeService:
 		return planFreeze, nil
@@ -166,7 +168,7 @@ func (g *Group) plan(c Command) (plan, error) {
 	case c.Action == PromoteServer:
 		return g.planPromote(c)
 	case !g.concernsData(c) || g.stale(c.Target):
-		return planOrder, nil
+		return planAdminState, nil
 	case !g.replaceable(c.Target):
 		return 0, fmt.Errorf("%s %s: %w", c.Action, c.Name, ErrLastServer)
 	}
@@ -182,7 +184,7 @@ func (g *Group) replaceable(i int) bool {
 	return slices.ContainsFunc(g.allServers(), func(o int) bool { return o != i && g.canSucceed(o, time.Time{}) })
 }
 
-func (g *Group) planReady(c Command) (plan, error) {
+func (g *Group) planReady(c Operation) (plan, error) {
 	r := &g.decided.Servers[c.Target]
 	switch {
 	case !g.concernsData(c):
@@ -233,7 +235,7 @@ func (g *Group) toFreeze(except int) string {
 }
 
 // planPromote allows to promote a server only if the primary does not work.
-func (g *Group) planPromote(c Command) (plan, error) {
+func (g *Group) planPromote(c Operation) (plan, error) {
 	switch {
 	case !g.stateful || g.activeServer() != None && g.whyUnreliable(g.primary()) == nil && g.IsWorking(g.primary()):
 		return 0, fmt.Errorf("promote %s: %w: the primary works; use sttcp server ready", c.Name, ErrNotReady)
@@ -245,7 +247,7 @@ func (g *Group) planPromote(c Command) (plan, error) {
 
 // Cost returns the consequences that a command would have now, in sentences. It changes nothing, and returns
 // the same errors as Do, except ErrUnconfirmed.
-func (g *Group) Cost(c Command, loads [][]Load) ([]string, error) {
+func (g *Group) Cost(c Operation, loads [][]Load) ([]string, error) {
 	p, err := g.plan(c)
 	if err != nil {
 		return nil, err
@@ -290,14 +292,14 @@ func (g *Group) Cost(c Command, loads [][]Load) ([]string, error) {
 				name, g.decided.Servers[c.Target].Diverged.Reason),
 			"Compare the data first: if they differ, acknowledged writes will be lost. This ends a freeze.",
 		}, nil
-	case planOrder:
+	case planAdminState:
 		return g.statelessCost(c, loads), nil
 	}
 	return nil, nil
 }
 
 // returnCost returns the consequences of a stale server's return.
-func (g *Group) returnCost(c Command, loads [][]Load) []string {
+func (g *Group) returnCost(c Operation, loads [][]Load) []string {
 	cost := []string{fmt.Sprintf("The data must have been copied to %s after %s, when the freeze began.",
 		c.Name, g.frozenSince().Format(time.TimeOnly))}
 	for v := range g.statefulServices() {
@@ -316,7 +318,7 @@ func (g *Group) returnCost(c Command, loads [][]Load) []string {
 
 // statelessCost returns the consequences of drain or maint for each stateless service that it concerns. Which connections
 // survive a maint is not known here.
-func (g *Group) statelessCost(c Command, loads [][]Load) (cost []string) {
+func (g *Group) statelessCost(c Operation, loads [][]Load) (cost []string) {
 	for _, s := range g.concerned(c) {
 		l := loads[s.Index][c.Target]
 		switch {

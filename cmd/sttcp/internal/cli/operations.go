@@ -81,44 +81,44 @@ timeout, all continue, and the command lists them and fails. With --yes it then 
 	aboutThaw = `
 With a session and one leg, the connections first move to a server that passes its health check.`
 	aboutExit = `
-The exit status is 0 if the order is done, 1 if it was refused or has failed, and 3 if it is in force,
+The exit status is 0 if the command is done, 1 if it was refused or has failed, and 3 if it is in force,
 but what it waited for has not happened.`
 )
 
 func (a *app) serverCmd() *cobra.Command {
-	return group("server", "Give orders about a server",
-		a.orderCmd(servers.DrainServer, "Send no new connections to a server (a stateful server becomes stale)", aboutNames+aboutDrain),
-		a.orderCmd(servers.MaintServer, "Take a server out at once; connections that no other server can continue are closed", aboutNames),
-		a.orderCmd(servers.ReadyServer, "Use a server again; for a stale one, first freeze the service and copy the data",
+	return group("server", "Drain, take out, return or promote a server",
+		a.operationCmd(servers.DrainServer, "Send no new connections to a server (a stateful server becomes stale)", aboutNames+aboutDrain),
+		a.operationCmd(servers.MaintServer, "Take a server out at once; connections that no other server can continue are closed", aboutNames),
+		a.operationCmd(servers.ReadyServer, "Use a server again; for a stale one, first freeze the service and copy the data",
 			aboutNames+aboutReady),
-		a.orderCmd(servers.PromoteServer, "Make a server primary although it lacks data, if no other one can be", aboutNames))
+		a.operationCmd(servers.PromoteServer, "Make a server primary although it lacks data, if no other one can be", aboutNames))
 }
 
 func (a *app) serviceCmd() *cobra.Command {
-	return group("service", "Give orders about a service",
-		a.orderCmd(servers.FreezeService, "Stop forwarding new data of a service's clients; connections stay open", aboutFreeze),
-		a.orderCmd(servers.ThawService, "Continue after a freeze", aboutThaw))
+	return group("service", "Freeze or thaw a service",
+		a.operationCmd(servers.FreezeService, "Stop forwarding new data of a service's clients; connections stay open", aboutFreeze),
+		a.operationCmd(servers.ThawService, "Continue after a freeze", aboutThaw))
 }
 
-// orderCmd returns a command that carries out an order, and prints its progress and its result.
-func (a *app) orderCmd(op servers.Action, short, long string) *cobra.Command {
+// operationCmd returns a command that carries out an operation, and prints its progress and its result.
+func (a *app) operationCmd(op servers.Action, short, long string) *cobra.Command {
 	cmd := &cobra.Command{Use: string(op) + " NAME", Short: short, Args: exactly("NAME"), Long: short + "." + long + aboutExit}
-	yes := cmd.Flags().Bool("yes", false, "carry out an order that closes connections, makes a server stale or may lose data")
+	yes := cmd.Flags().Bool("yes", false, "go on even if this closes connections, makes a server stale or may lose data")
 	timeout := cmd.Flags().Duration("timeout", 0, fmt.Sprintf("wait at most this `DURATION` (default %v)", ops.DefaultTimeout(op)))
 	return onNode(cmd, func(ctx context.Context, c *admin.Client, args []string) error {
 		if cmd.Flags().Changed("timeout") && *timeout < time.Millisecond {
 			return usagef(cmd, "--timeout must be at least 1ms")
 		}
-		order := admin.Order{Name: args[0], Op: op, Confirmed: *yes, TimeoutMS: timeout.Milliseconds()}
+		operation := admin.OperationRequest{Name: args[0], Op: op, Confirmed: *yes, TimeoutMS: timeout.Milliseconds()}
 		hasPrintedCost := false
-		done, err := c.Order(ctx, order, func(p ops.Progress) {
+		done, err := c.Operate(ctx, operation, func(p ops.Progress) {
 			hasPrintedCost = hasPrintedCost || len(p.Cost) > 0
 			printProgress(a.out, p)
 		})
 		if !hasPrintedCost { // a node of an older version sends no progress
 			printProgress(a.out, ops.Progress{Cost: done.Cost})
 		}
-		printOrdered(a.out, done)
+		printResult(a.out, done)
 		switch {
 		case err != nil && done.Unfinished:
 			return unfinishedError{err}
@@ -142,8 +142,8 @@ func printProgress(w io.Writer, p ops.Progress) {
 	}
 }
 
-// printOrdered prints the servers' new state, whether it is safe to go on, and the connections that remain.
-func printOrdered(w io.Writer, done admin.Ordered) {
+// printResult prints the servers' new state, whether it is safe to go on, and the connections that remain.
+func printResult(w io.Writer, done admin.OperationResult) {
 	for _, s := range done.Servers {
 		fmt.Fprintf(w, "server %s of service %s is %s\n", s.Name, s.Service, s.State)
 	}
@@ -171,7 +171,7 @@ func (a *app) switchoverCmd() *cobra.Command {
 	return onNode(cmd, func(ctx context.Context, c *admin.Client, args []string) error {
 		was, err := c.Status(ctx)
 		if err == nil {
-			_, err = c.Switchover(ctx, admin.SwitchoverOrder{VIP: args[0], To: *to, Confirmed: *yes})
+			_, err = c.Switchover(ctx, admin.SwitchoverRequest{VIP: args[0], To: *to, Confirmed: *yes})
 		}
 		if err != nil {
 			return err
@@ -181,7 +181,7 @@ func (a *app) switchoverCmd() *cobra.Command {
 }
 
 func (a *app) killCmd() *cobra.Command {
-	var o admin.KillOrder
+	var o admin.KillRequest
 	cmd := &cobra.Command{
 		Use: "kill [CLIENT:PORT]", Short: "Reset connections on the client's and the servers' side",
 		Long: `Reset connections on the client's and the servers' side: the connection of CLIENT:PORT,

@@ -15,40 +15,40 @@ import (
 )
 
 // streamType is the media type of a response with several lines of JSON. A client that accepts it gets the progress of an
-// order, and then the result with the error, if any. Other clients get the result or the error alone, as for any request.
+// operation, and then the result with the error, if any. Other clients get the result or the error alone, as for any request.
 const streamType = "application/x-ndjson"
 
-// orderLine is a line of such a response. The last line has no Progress.
-type orderLine struct {
+// operationLine is a line of such a response. The last line has no Progress.
+type operationLine struct {
 	Progress *ops.Progress `json:"progress,omitempty"`
-	Ordered
+	OperationResult
 	Error string `json:"error,omitempty"`
 }
 
-// serveOrder handles /v1/order.
-func (s *Server) serveOrder(w http.ResponseWriter, r *http.Request) {
+// serveOperation handles /v1/operation.
+func (s *Server) serveOperation(w http.ResponseWriter, r *http.Request) {
 	if r.Header.Get("Accept") != streamType {
-		handler(func(ctx context.Context, o Order) (Ordered, error) { return s.order(ctx, o, nil) })(w, r)
+		handler(func(ctx context.Context, o OperationRequest) (OperationResult, error) { return s.operate(ctx, o, nil) })(w, r)
 		return
 	}
-	o, err := decode[Order](w, r)
+	o, err := decode[OperationRequest](w, r)
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusConflict)
 		return
 	}
 	w.Header().Set("Content-Type", streamType)
-	send := func(line orderLine) { // a client that does not read must not delay the order, for which other clients may wait
+	send := func(line operationLine) { // a client that does not read must not delay the operation, for which other clients may wait
 		_ = sendLine(w, line, 5*time.Second) // an error means that the client has disconnected, which ends the request's context
 	}
-	var last orderLine
-	last.Ordered, err = s.order(r.Context(), o, func(p ops.Progress) { send(orderLine{Progress: &p}) })
+	var last operationLine
+	last.OperationResult, err = s.operate(r.Context(), o, func(p ops.Progress) { send(operationLine{Progress: &p}) })
 	if err != nil {
 		last.Error = err.Error()
 	}
 	send(last)
 }
 
-// errClosing is the reason why orders stop waiting when the server closes.
+// errClosing is the reason why operations stop waiting when the server closes.
 var errClosing = errors.New("the daemon is ending; repeat the command")
 
 // untilClosing returns a context that also ends when the server closes, with the cause errClosing.
@@ -61,8 +61,8 @@ func (s *Server) untilClosing(ctx context.Context) (context.Context, context.Can
 	}
 }
 
-// order carries out a command about a server or a service, and returns the servers that it names or has changed.
-func (s *Server) order(ctx context.Context, o Order, progress func(ops.Progress)) (out Ordered, err error) {
+// operate carries out a command about a server or a service, and returns the servers that it names or has changed.
+func (s *Server) operate(ctx context.Context, o OperationRequest, progress func(ops.Progress)) (out OperationResult, err error) {
 	if !slices.Contains(servers.Actions, o.Op) {
 		return out, fmt.Errorf("op %q is not one of %v", o.Op, servers.Actions)
 	}
@@ -75,7 +75,7 @@ func (s *Server) order(ctx context.Context, o Order, progress func(ops.Progress)
 	if err != nil && !out.Unfinished {
 		return out, err
 	}
-	s.o.Log.Info("order carried out", "name", o.Name, "op", o.Op)
+	s.o.Log.Info("command carried out", "name", o.Name, "op", o.Op)
 	for i, x := range s.backend.Servers() {
 		if o.Name == x.Name || o.Name == x.Service+"/"+x.Name || x.State != before[i].State {
 			out.Servers = append(out.Servers, x)
@@ -84,31 +84,33 @@ func (s *Server) order(ctx context.Context, o Order, progress func(ops.Progress)
 	return out, err
 }
 
-func (o Order) timeout() time.Duration { return time.Duration(max(0, o.TimeoutMS)) * time.Millisecond }
+func (o OperationRequest) timeout() time.Duration {
+	return time.Duration(max(0, o.TimeoutMS)) * time.Millisecond
+}
 
-// Order sends an order about a server or a service, and returns its result, also beside an error of the order. Meanwhile
+// Operate sends an operation about a server or a service, and returns its result, also beside an error of the operation. Meanwhile
 // it calls progress, which may be nil.
-func (c *Client) Order(ctx context.Context, o Order, progress func(ops.Progress)) (Ordered, error) {
-	ctx, cancel := context.WithTimeout(ctx, 2*max(o.timeout(), ops.LongestDefaultTimeout)+timeout) // an order can wait twice
+func (c *Client) Operate(ctx context.Context, o OperationRequest, progress func(ops.Progress)) (OperationResult, error) {
+	ctx, cancel := context.WithTimeout(ctx, 2*max(o.timeout(), ops.LongestDefaultTimeout)+timeout) // an operation can wait twice
 	defer cancel()
-	body, err := c.send(ctx, "order", streamType, o)
+	body, err := c.send(ctx, "operation", streamType, o)
 	if err != nil {
-		return Ordered{}, err
+		return OperationResult{}, err
 	}
 	defer body.Close()
 	for lines := json.NewDecoder(body); ; {
-		var line orderLine
+		var line operationLine
 		err := lines.Decode(&line)
 		switch {
 		case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
-			return Ordered{}, fmt.Errorf("the node at %s has ended before it answered; "+
-				"sttcp status shows whether the order is in force", c.addr)
+			return OperationResult{}, fmt.Errorf("the node at %s has ended before it answered; "+
+				"sttcp status shows whether the command is in force", c.addr)
 		case err != nil:
-			return Ordered{}, fmt.Errorf("read response of %s: %w", c.addr, err)
+			return OperationResult{}, fmt.Errorf("read response of %s: %w", c.addr, err)
 		case line.Error != "":
-			return line.Ordered, errors.New(line.Error)
+			return line.OperationResult, errors.New(line.Error)
 		case line.Progress == nil:
-			return line.Ordered, nil
+			return line.OperationResult, nil
 		case progress != nil:
 			progress(*line.Progress)
 		}

@@ -28,7 +28,7 @@ type Redundancy struct {
 
 const (
 	neverAgree = "two servers never give equal responses with TLS, SSH or a login with a challenge"
-	agree      = "add tls: or ssh: to the service (docs/FRONT.md), or log in without a challenge (PostgreSQL: ssl = off, " +
+	agree      = "add tls: or ssh: to the service (docs/TERMINATION.md), or log in without a challenge (PostgreSQL: ssl = off, " +
 		"and password or trust in pg_hba.conf)"
 
 	refusesTLS   = "a client has begun a TLS or SSH handshake, which only one server can complete"

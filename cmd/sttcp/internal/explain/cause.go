@@ -31,11 +31,11 @@ var (
 var (
 	causeTLS = &cause{"The connection is encrypted with TLS",
 		"Each server chooses its own keys, so all their bytes differ.",
-		"Add `tls` to the service, so that the gateway terminates TLS and compares the plaintext (docs/FRONT.md). If the client " +
+		"Add `tls` to the service, so that the gateway terminates TLS and compares the plaintext (docs/TERMINATION.md). If the client " +
 			"asks for TLS within its protocol, switch that off on the servers. Otherwise use " + oneLeg + "."}
 	causeSSH = &cause{"The connection is SSH",
 		"Each server chooses its own keys, so all their bytes differ.",
-		"Add `ssh` to the service, so that the gateway terminates SSH (docs/FRONT.md). Otherwise use " + oneLeg + "."}
+		"Add `ssh` to the service, so that the gateway terminates SSH (docs/TERMINATION.md). Otherwise use " + oneLeg + "."}
 	causeWrites = &cause{"Both servers execute every write",
 		"If they share a database or call another service, that gets each write twice. The second one then creates another " +
 			"record or fails, so the responses may differ too.",

@@ -44,7 +44,8 @@ func encryptedEcho(site rig.Site) []rig.Service {
 	return []rig.Service{{Name: "echo", Ports: fmt.Sprint(echoPort), Extra: site.Termination()}}
 }
 
-// TestSwitchoverEndsTerminatedConnections checks that a switchover needs --yes while a TLS connection is open, and then resets it.
+// TestSwitchoverEndsTerminatedConnections checks that a switchover needs --yes while a TLS connection is
+// open, and then resets it.
 func TestSwitchoverEndsTerminatedConnections(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, lab.Options{}, "g2")

@@ -37,8 +37,8 @@ func (w *world) dialTLS(site rig.Site, to netip.Addr, port int) *rig.Conn {
 // plainServers are the servers of a service whose port 443 leads to plaintext.
 var plainServers = []string{"s1:80", "s2:80"}
 
-// TestTLSRollingRestart kills both servers in turn, and brings each one back. Two HTTPS connections must outlive them: the servers
-// get one in plaintext, and the other one encrypted. A reload renews the certificate in between.
+// TestTLSRollingRestart kills both servers in turn, and brings each one back. Two HTTPS connections must outlive them: the
+// servers get one in plaintext, and the other one encrypted. A reload renews the certificate in between.
 func TestTLSRollingRestart(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, lab.Options{})

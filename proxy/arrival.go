@@ -22,7 +22,8 @@ import (
 
 const (
 	askRouteEvery = 50 * time.Millisecond // between two rounds of questions to the servers
-	// pauseFor is how long the data plane pauses for a late route unless the daemon renews that. It outlasts a round and a reload.
+	// pauseFor is how long the data plane pauses for a late route unless the daemon renews that.
+	// It outlasts a round and a reload.
 	pauseFor = 4 * time.Second
 	// Once one server's packets arrive, the others get this fraction of route_timeout. One of them may lack the route for good.
 	stragglersShare = 4
@@ -98,8 +99,8 @@ func (v *VirtualIP) AwaitsRoute() bool {
 // isReached reports whether the servers' packets to the virtual IP reach this gateway, as far as it knows.
 func (v *VirtualIP) isReached() bool { return !v.isStandby.Load() && !v.AwaitsRoute() }
 
-// Pause makes the data plane drop the virtual IP's packets until a time, in nanoseconds of CLOCK_BOOTTIME, or until this gateway takes
-// it over. The connections then stay as the next active gateway knows them.
+// Pause makes the data plane drop the virtual IP's packets until a time, in nanoseconds of CLOCK_BOOTTIME, or until this
+// gateway takes it over. The connections then stay as the next active gateway knows them.
 func (v *VirtualIP) Pause(until uint64) {
 	v.arrival.mu.Lock()
 	defer v.arrival.mu.Unlock()
@@ -182,7 +183,8 @@ func (v *VirtualIP) awaitRoute(ctx context.Context, current *routeWait) {
 	}
 }
 
-// noteRound records a round's result, and pauses the data plane or lets it go on. It returns false if the wait is no longer current.
+// noteRound records a round's result, and pauses the data plane or lets it go on.
+// It returns false if the wait is no longer current.
 func (v *VirtualIP) noteRound(wait *routeWait, found round, isOver bool) bool {
 	v.arrival.mu.Lock()
 	defer v.arrival.mu.Unlock()
@@ -259,7 +261,8 @@ func (v *VirtualIP) lacksRoute() bool {
 	return isMisrouted && !v.isStandby.Load()
 }
 
-// recheck makes the data plane look at all connections of the virtual IP. Otherwise each one would continue only at its next packet.
+// recheck makes the data plane look at all connections of the virtual IP.
+// Otherwise each one would continue only at its next packet.
 func (v *VirtualIP) recheck() {
 	var err error
 	for _, s := range v.services {

@@ -22,7 +22,8 @@ import (
 	"sttcp/proxy/wait"
 )
 
-// The tests of this file send operations to a gateway with the real data plane. Its service has requests and responses of one line.
+// The tests of this file send operations to a gateway with the real data plane.
+// Its service has requests and responses of one line.
 
 // testOperation is an ops.Operation as JSON. Without an action, it asks for the status.
 type testOperation struct {

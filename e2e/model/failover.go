@@ -36,8 +36,8 @@ func (w *world) hasFailedOverManually() bool { return w.facts.manualFailoverIn !
 // second, and the network may have delayed it.
 const signOfLife = 1100
 
-// checkManualFailover checks a step that has dropped leg l in a manual failover. The client must not be worse off than before, as far as a
-// gateway can know: it cannot see that a program hangs while nobody waits for it.
+// checkManualFailover checks a step that has dropped leg l in a manual failover. The client must not be worse off than before,
+// as far as a gateway can know: it cannot see that a program hangs while nobody waits for it.
 func (p *plane) checkManualFailover(l uint8) {
 	w, backup := p.world, l^1
 	if !p.knows() {

@@ -216,8 +216,8 @@ func echoBulk(c net.Conn) error {
 	return err
 }
 
-// A client and a server run on the standby's host, so they are on the data plane's own host after a takeover. The new gateway also
-// knows the MSS that the former one's firewall has set.
+// A client and a server run on the standby's host, so they are on the data plane's own host after a takeover. The new gateway
+// also knows the MSS that the former one's firewall has set.
 func TestTakeoverByTheHostOfBothEnds(t *testing.T) {
 	t.Parallel()
 	own4, own6 := inVersion('4', 2, secondGateway), inVersion('6', 2, secondGateway)

@@ -14,7 +14,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Supported checks whether the kernel has everything that the data plane needs. It loads the data plane in a new network namespace.
+// Supported checks whether the kernel has everything that the data plane needs.
+// It loads the data plane in a new network namespace.
 func Supported() error {
 	done := make(chan error)
 	go func() {

@@ -37,8 +37,8 @@ func accept(t *testing.T, listener int) net.Conn {
 	return c
 }
 
-// TPROXY leads the clients of a service with termination to the workers' sockets. Their connections continue during a drain, also at an
-// address that the host does not have.
+// TPROXY leads the clients of a service with termination to the workers' sockets. Their connections continue during a drain,
+// also at an address that the host does not have.
 func TestTermination(t *testing.T) {
 	l := newTableLab(t)
 	service := func(address string, port uint16, config configs.Service) *catalog.Service {

@@ -59,7 +59,8 @@ INLINE void apply_failures(struct conn *c, struct step *s)
 	s->found.failed = 0;
 }
 
-/* apply_policy drops the legs whose servers the daemon has taken out, and makes a stateful service's active server the primary. */
+/* apply_policy drops the legs whose servers the daemon has taken out, and makes a stateful service's
+ * active server the primary. */
 FUNCTION apply_policy(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);

@@ -2,7 +2,8 @@
 /* Slots of the connection table: which ones are free, and which ones the daemon must read.
  *
  * A connection is established from the client's acknowledgement of the SYN-ACK until its end. Nothing takes a slot from an
- * established connection. The free list is a bitmap, because the daemon also fills slots, with the connections of other gateways. */
+ * established connection. The free list is a bitmap, because the daemon also fills slots, with the
+ * connections of other gateways. */
 #ifndef SLOTS_H
 #define SLOTS_H
 
@@ -121,7 +122,8 @@ static __always_inline __u64 available_slots(__u32 slot, const struct slot_bits 
 	return ~(*(volatile __u64 *)&bits->established | set->foreign[share & (SERVICES - 1)]);
 }
 
-/* taken_slots returns how many slots a search can skip from this one on, because they are established or foreign. It marks a full word. */
+/* taken_slots returns how many slots a search can skip from this one on, because they are established or foreign.
+ * It marks a full word. */
 __noinline int taken_slots(__u32 slot)
 {
 	__u32 zero = 0, place = slot % WORD_SLOTS, word = slot / WORD_SLOTS % WORD_SLOTS;

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* Services with TLS or SSH termination. The worker terminates their clients' TCP and encryption, so the data plane lets these packets pass.
+/* Services with TLS or SSH termination. The worker terminates their clients' TCP and encryption, so the data
+ * plane lets these packets pass.
  *
  * The data plane's client is then the worker. It writes a ticket and connects to the door on lo (proxy/front/ticket). The ticket
  * names the service and the caller, which is the real client's connection. If the servers need encryption too, the legs

@@ -31,7 +31,8 @@ func (h *host) legSource(s server) netip.Addr {
 	return h.routes.Source(s.vip, s.Address)
 }
 
-// ipsecPolicies finds policies that concern the data plane's packets. The connections that the worker terminates are the host's own.
+// ipsecPolicies finds policies that concern the data plane's packets.
+// The connections that the worker terminates are the host's own.
 func ipsecPolicies(h *host) (out []finding) {
 	const fix = "end the tunnel on another host, or give it an interface of its own (ip link add NAME type xfrm if_id N)"
 	policies, err := ipsec.Read()

@@ -132,7 +132,8 @@ func (b *backend) Switchover(o admin.SwitchoverRequest) error {
 	return b.cluster.Switchover(o.VIP, o.To)
 }
 
-// terminatedConnections returns how many connections of a virtual IP are open in this gateway's workers, such as "3 of service web".
+// terminatedConnections returns how many connections of a virtual IP are open in this gateway's workers,
+// such as "3 of service web".
 func (b *backend) terminatedConnections(vip string) (counts []string) {
 	isServedHere := func(v cluster.VirtualIP) bool { return v.Name == vip && v.Active == b.cfg.Node.Name }
 	if !slices.ContainsFunc(b.cluster.VirtualIPs(), isServedHere) {

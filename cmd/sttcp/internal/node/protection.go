@@ -37,7 +37,8 @@ func find[T any](list []T, matches func(T) bool) (found T) {
 	return found
 }
 
-// whyUnknown returns the protection as shown by a node that does not serve a virtual IP. Only the active gateway sees the connections.
+// whyUnknown returns the protection as shown by a node that does not serve a virtual IP.
+// Only the active gateway sees the connections.
 func whyUnknown(st admin.Status, vip cluster.VirtualIP) status.Protection {
 	p := status.Protection{Survives: status.SurvivalUnknown}
 	switch vip.Active {

@@ -8,7 +8,7 @@
 #include "load.h"
 
 /* A rank consists of these parts, from the highest bits to the lowest ones. */
-#define RANK_IS_DOWN (1ull << 63)    /* it is tried only if none is up, because the health checks may be wrong */
+#define RANK_IS_DOWN (1ull << 63) /* it is tried only if none is up, because the health checks may be wrong */
 #define RANK_IS_BACKUP (1ull << 62)
 #define RANK_IS_FULL (1ull << 61)    /* it has maxconn legs */
 #define RANK_IS_FILLING (1ull << 60) /* it has so many with the half-open ones */
@@ -64,7 +64,7 @@ static __always_inline __u64 exponential(__u32 hash)
 
 /* measure_of returns the part of a server's rank that depends on service.balance. legs includes the new one. */
 static __always_inline __u64 measure_of(const struct ranking *ranking, const struct service *service, const struct server *server,
-		__u64 legs, __u32 wait)
+                                        __u64 legs, __u32 wait)
 {
 	switch (service->balance) {
 	case BALANCE_ROUND_ROBIN:
@@ -85,7 +85,7 @@ static __always_inline bool can_address(const struct work *w, const struct servi
 
 /* state_for returns a server's state for a new connection. For a stateful service or a direct connection only SERVER_OUT counts. */
 static __always_inline int state_for(const struct work *w, const struct service *service, const struct server *server,
-		const struct globals *set)
+                                     const struct globals *set)
 {
 	int state = server_state(set, server->id);
 	bool is_wanted = w->ticket.server == ANY_SERVER ? server->tier != TIER_UNUSED : w->ticket.server == server->id;
@@ -112,7 +112,8 @@ __noinline int rank_server(struct work *w, const struct service *service, const 
 	__u32 id = masked(server->id, SERVERS), limit = set->max_legs[id];
 	const struct load *load = &all->server[id];
 	__u32 established = load->established + 1, legs = established + opening_legs(load, w->now);
-	__u64 rank = measure_of(ranking, service, server, legs, wait_of(load, ranking)) << MEASURE_SHIFT | (__u8)(i - ranking->favourite);
+	__u64 rank =
+		measure_of(ranking, service, server, legs, wait_of(load, ranking)) << MEASURE_SHIFT | (__u8)(i - ranking->favourite);
 
 	if (set->limits[w->ticket.service & (SERVICES - 1)].is_exempt)
 		limit = 0;
@@ -155,7 +156,7 @@ static __always_inline void find_best(struct server_search *search, const struct
 
 /* advance_schedule charges the best server for this pick. If two CPUs have chosen it at once, it pays for both. */
 static __always_inline void advance_schedule(const struct ranking *ranking, const struct service *service, struct load_table *all,
-		struct load *of_service)
+                                             struct load *of_service)
 {
 	const struct server *server = server_at(service, ranking->best);
 	struct load *load = &all->server[masked(server->id, SERVERS)];

@@ -12,11 +12,11 @@
 
 #include "table.h"
 
-#define BUCKET_CELLS 16   /* one cache line */
-#define FLOW_KEY_WORDS 9  /* one for each 32 bits of a tuple */
-#define FLOW_END_BITS 2   /* a flow is slot << FLOW_END_BITS | end + 1 */
-#define FLOW_BITS 24      /* a cell is a flow, and above it a tag: some bits of the tuple's hash */
-#define NO_FLOW 0         /* also an empty cell */
+#define BUCKET_CELLS 16  /* one cache line */
+#define FLOW_KEY_WORDS 9 /* one for each 32 bits of a tuple */
+#define FLOW_END_BITS 2  /* a flow is slot << FLOW_END_BITS | end + 1 */
+#define FLOW_BITS 24     /* a cell is a flow, and above it a tag: some bits of the tuple's hash */
+#define NO_FLOW 0        /* also an empty cell */
 _Static_assert(sizeof(struct tuple) == 4 * FLOW_KEY_WORDS, "the hash covers a tuple");
 
 /* Constants that the daemon sets when it loads the program. */
@@ -59,7 +59,10 @@ static __always_inline struct flow_bucket *bucket_at(__u32 half_of_hash)
 	return bpf_map_lookup_elem(&flows, &index);
 }
 
-static __always_inline __u32 cell_of(__u32 flow, __u64 hash) { return flow == NO_FLOW ? NO_FLOW : (__u32)hash << FLOW_BITS | flow; }
+static __always_inline __u32 cell_of(__u32 flow, __u64 hash)
+{
+	return flow == NO_FLOW ? NO_FLOW : (__u32)hash << FLOW_BITS | flow;
+}
 
 /* comes_from reports whether an end of a connection sends packets with a tuple. */
 static __always_inline bool comes_from(const struct tuple *tuple, const struct entry *e, __u64 end)

@@ -8,7 +8,7 @@
 
 #include "packet.h"
 
-#define DATAGRAM 2048     /* maximum length of a reassembled datagram in bytes, without the IP header */
+#define DATAGRAM 2048 /* maximum length of a reassembled datagram in bytes, without the IP header */
 
 struct fragment_id {
 	__be32 src, dst;
@@ -16,8 +16,8 @@ struct fragment_id {
 };
 
 struct datagram {
-	__u32 have, total;          /* bytes received, and bytes in the whole datagram; total is 0 until the last fragment arrives */
-	__u8 data[2 * DATAGRAM];    /* twice the size, so that the verifier accepts any offset and length below DATAGRAM */
+	__u32 have, total;       /* bytes received, and bytes in the whole datagram; total is 0 until the last fragment arrives */
+	__u8 data[2 * DATAGRAM]; /* twice the size, so that the verifier accepts any offset and length below DATAGRAM */
 };
 
 struct {
@@ -90,7 +90,8 @@ __noinline int defragment(struct __sk_buff *skb, struct packet *p)
 	len--;
 	asm volatile("" : "+r"(len));
 	len = (len & (DATAGRAM - 1)) + 1;
-	if (bpf_skb_change_tail(skb, at + len, 0) || bpf_skb_store_bytes(skb, p->link, &p->ip4, sizeof(p->ip4), BPF_F_RECOMPUTE_CSUM) ||
+	if (bpf_skb_change_tail(skb, at + len, 0) ||
+	    bpf_skb_store_bytes(skb, p->link, &p->ip4, sizeof(p->ip4), BPF_F_RECOMPUTE_CSUM) ||
 	    bpf_skb_store_bytes(skb, at, datagram->data, len, BPF_F_RECOMPUTE_CSUM))
 		return 0;
 	bpf_map_delete_elem(&datagrams, &id);

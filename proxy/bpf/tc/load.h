@@ -16,8 +16,8 @@
 #define PERIOD_SHIFT 10 /* a half-open connection counts until the end of the 1024 ms in which it has opened */
 
 struct load {
-	__u32 established;  /* legs of a server, or connections of a service */
-	__u32 opening; /* a server's half-open legs of the current period; an estimate, which no limit uses */
+	__u32 established; /* legs of a server, or connections of a service */
+	__u32 opening;     /* a server's half-open legs of the current period; an estimate, which no limit uses */
 	__u32 period;
 	__u32 due[LEGS]; /* see balance.h */
 	__u32 padding;
@@ -30,11 +30,11 @@ struct load_table {
 
 /* For whom a slot counts. Numbers of servers, services and cells begin at 1 here, and 0 is none. */
 struct charge {
-	__u64 client;       /* hash of the client's address and the service; 0: none */
+	__u64 client; /* hash of the client's address and the service; 0: none */
 	__u16 server[LEGS];
-	__u16 service;      /* none while the connection is half-open */
-	__u8 period;        /* while it is half-open: the low bits of the period in which it has opened */
-	__u8 cell;          /* of the client's bucket */
+	__u16 service; /* none while the connection is half-open */
+	__u8 period;   /* while it is half-open: the low bits of the period in which it has opened */
+	__u8 cell;     /* of the client's bucket */
 };
 
 /* A cell has the high bits of a client's hash, and a count in the low bits. It is free if the count is 0, so nothing is ever

@@ -15,10 +15,10 @@
 
 struct head {
 	__u8 text[LONGEST_HEAD + 32]; /* the surplus is for reading a field that begins near the end */
-	__u32 len, at; /* bytes in text; where the search for the next line goes on */
-	__u32 end;     /* of the head; 0: it was not found */
-	__u32 length;  /* of the body; 0: unknown */
-	__u32 closes;  /* the connection ends after this message (RFC 9112, 9.3) */
+	__u32 len, at;                /* bytes in text; where the search for the next line goes on */
+	__u32 end;                    /* of the head; 0: it was not found */
+	__u32 length;                 /* of the body; 0: unknown */
+	__u32 closes;                 /* the connection ends after this message (RFC 9112, 9.3) */
 };
 
 struct {

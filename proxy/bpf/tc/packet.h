@@ -14,18 +14,20 @@
 
 #include "../core/decide.h"
 
-#define TCP_WORDS 5       /* length of a TCP header without options, in 32-bit words */
+#define TCP_WORDS 5 /* length of a TCP header without options, in 32-bit words */
 #define TCP_WORDS_MAX 15
-#define TCP_CHECK 16      /* offset of the checksum in the TCP header */
+#define TCP_CHECK 16 /* offset of the checksum in the TCP header */
 
-#define OWN_PAYLOAD 128   /* maximum number of payload bytes that the data plane itself can add; a power of two */
+#define OWN_PAYLOAD 128 /* maximum number of payload bytes that the data plane itself can add; a power of two */
 
-#define IP6_MIN_MTU 1280  /* RFC 8200, 5 */
+#define IP6_MIN_MTU 1280 /* RFC 8200, 5 */
 #define IP_DF 0x4000
 #define IP_MF 0x2000
-#define IP_OFFSET 0x1fff  /* mask of the fragment offset, which counts units of 8 bytes */
+#define IP_OFFSET 0x1fff /* mask of the fragment offset, which counts units of 8 bytes */
 
-struct address { __be32 word[4]; }; /* an IPv6 address, or an IPv4 address in the form ::ffff:a.b.c.d */
+struct address {
+	__be32 word[4];
+}; /* an IPv6 address, or an IPv4 address in the form ::ffff:a.b.c.d */
 
 struct tuple {
 	struct address src, dst;
@@ -35,12 +37,12 @@ struct tuple {
 /* The current headers of a packet, and the new ones that will replace them. */
 struct packet {
 	struct tuple tuple;
-	__u32 link;      /* length of the link-layer header: 14, or 0 for devices without one */
-	__u32 ip_len;    /* length of the IP header: 20 or 40 */
+	__u32 link;   /* length of the link-layer header: 14, or 0 for devices without one */
+	__u32 ip_len; /* length of the IP header: 20 or 40 */
 	__u32 tcp_len;
 	__u32 payload;
-	__u8 hops;       /* TTL or hop limit of the packet that is sent */
-	__u8 padding;    /* aligns the following IP header to 4 bytes */
+	__u8 hops;    /* TTL or hop limit of the packet that is sent */
+	__u8 padding; /* aligns the following IP header to 4 bytes */
 	struct ethhdr eth;
 	union {
 		struct iphdr ip4;
@@ -101,17 +103,17 @@ static __always_inline int is_ip4(const struct address *a)
 	return !a->word[0] && !a->word[1] && a->word[2] == bpf_htonl(0xffff);
 }
 
-static __always_inline int is_loopback(const struct address *a) { return bpf_ntohl(a->word[3]) >> 24 == IN_LOOPBACKNET && is_ip4(a); }
+static __always_inline int is_loopback(const struct address *a)
+{
+	return bpf_ntohl(a->word[3]) >> 24 == IN_LOOPBACKNET && is_ip4(a);
+}
 
 static __always_inline int is_same(const struct address *a, const struct address *b)
 {
 	return !((a->word[3] ^ b->word[3]) | (a->word[2] ^ b->word[2]) | (a->word[1] ^ b->word[1]) | (a->word[0] ^ b->word[0]));
 }
 
-static __always_inline struct address mapped_ip4(__be32 ip4)
-{
-	return (struct address){{0, 0, bpf_htonl(0xffff), ip4}};
-}
+static __always_inline struct address mapped_ip4(__be32 ip4) { return (struct address){{0, 0, bpf_htonl(0xffff), ip4}}; }
 
 /* ---- reading ---- */
 
@@ -123,8 +125,8 @@ static __always_inline __u8 option_byte(const struct packet *p, __u32 i)
 
 static __always_inline __u32 option_u32(const struct packet *p, __u32 i)
 {
-	return (__u32)option_byte(p, i) << 24 | (__u32)option_byte(p, i + 1) << 16 |
-	       (__u32)option_byte(p, i + 2) << 8 | option_byte(p, i + 3);
+	return (__u32)option_byte(p, i) << 24 | (__u32)option_byte(p, i + 1) << 16 | (__u32)option_byte(p, i + 2) << 8 |
+	       option_byte(p, i + 3);
 }
 
 /* read_option reads the option at offset i of the header, and returns the offset of the next
@@ -267,7 +269,8 @@ static __always_inline __u32 put_word(struct packet *p, __u32 n, __be32 word)
 
 /* compose_tcp_header builds the TCP header of a segment in at most `room` words. It omits options that do
  * not fit, and returns the length in words. */
-static __always_inline __u32 compose_tcp_header(struct packet *p, const struct segment *out, const struct tuple *tuple, __u32 room)
+static __always_inline __u32 compose_tcp_header(struct packet *p, const struct segment *out, const struct tuple *tuple,
+                                                __u32 room)
 {
 	__u32 words = TCP_WORDS, ts = out->options & OPT_TS, sack_ok = out->options & OPT_SACK_OK;
 
@@ -420,8 +423,7 @@ __noinline int write_packet(struct __sk_buff *skb, struct packet *p, const struc
 	p->tuple = *tuple;
 	p->tcp_len = 4 * words;
 	p->payload = out->len + own;
-	if (store_tcp(skb, p, at, words) || store_ip(skb, p, len) ||
-	    bpf_l4_csum_replace(skb, at + TCP_CHECK, 0, change, 0) ||
+	if (store_tcp(skb, p, at, words) || store_ip(skb, p, len) || bpf_l4_csum_replace(skb, at + TCP_CHECK, 0, change, 0) ||
 	    bpf_l4_csum_replace(skb, at + TCP_CHECK, 0, checksum_difference(sum_pseudo(tuple, len), was), BPF_F_PSEUDO_HDR))
 		return -1;
 	__builtin_memcpy(p->tcp, p->next, sizeof(p->tcp));

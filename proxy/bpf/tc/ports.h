@@ -26,10 +26,11 @@ struct port {
 };
 
 struct bank {
-	__u32 next;         /* where the search for a free port begins */
+	__u32 next;              /* where the search for a free port begins */
 	__u32 established_count; /* number of bits in `established` */
-	__u64 established[BANK_PORTS / WORD_SLOTS]; /* an established connection has the port; without the bit, its owner's entry decides */
-	struct port port[BANK_PORTS];          /* port[n] has the number first_port + n */
+	__u64 established[BANK_PORTS /
+	                  WORD_SLOTS]; /* an established connection has the port; without the bit, its owner's entry decides */
+	struct port port[BANK_PORTS];  /* port[n] has the number first_port + n */
 };
 
 struct pool {

@@ -11,13 +11,14 @@
 #include "send.h"
 
 #define WORD_SLOTS 64 /* slots in one struct slot_bits */
-#define CANDIDATES 32 /* half-open connections that the data plane passes in search of a free slot, before it replaces the oldest */
+#define CANDIDATES                                                                                                               \
+	32 /* half-open connections that the data plane passes in search of a free slot, before it replaces the oldest */
 
 /* Bit n of each word belongs to slot WORD_SLOTS * index + n. */
 struct slot_bits {
-	__u64 established;  /* the slot has an established connection */
-	__u64 touched; /* the entry has changed since the daemon has read it (proxy/datapath/index.go) */
-	__u64 changed; /* its replicated state has changed since the daemon has sent it to the other gateways */
+	__u64 established; /* the slot has an established connection */
+	__u64 touched;     /* the entry has changed since the daemon has read it (proxy/datapath/index.go) */
+	__u64 changed;     /* its replicated state has changed since the daemon has sent it to the other gateways */
 };
 
 struct {

@@ -10,7 +10,7 @@
 
 #include "ports.h"
 
-#define DOOR 0x7f4d0001       /* 127.77.0.1 */
+#define DOOR 0x7f4d0001 /* 127.77.0.1 */
 #define DOOR_PORT 4
 #define LEG_SOURCE 0x7f4d0002 /* 127.77.0.2, the source address of legs to stand-ins */
 #define TICKETS 4096          /* a power of two */
@@ -18,7 +18,7 @@
 #define ERROR_MARK 0x57a60000 /* skb->mark of an ICMP error for the worker; a routing rule keeps it on this host */
 
 struct ticket_book {
-	__u64 serial; /* only the workers use it */
+	__u64 serial;                  /* only the workers use it */
 	struct ticket ticket[TICKETS]; /* indexed by the low bits of the owner's address */
 };
 

@@ -37,8 +37,8 @@ const (
 type LinkClient interface {
 	// Updates carries what a gateway knows, in order. The callee replies on its own stream.
 	Updates(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[Update, Nothing], error)
-	// Leases carries a gateway's requests to a voter, and the answers. A voter whose disk fails does not answer.
-	Leases(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[LeaseRequest, LeaseAnswer], error)
+	// Leases carries a gateway's requests to a voter, and the replies. A voter whose disk fails does not answer.
+	Leases(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[LeaseRequest, LeaseReply], error)
 }
 
 type linkClient struct {
@@ -62,18 +62,18 @@ func (c *linkClient) Updates(ctx context.Context, opts ...grpc.CallOption) (grpc
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Link_UpdatesClient = grpc.BidiStreamingClient[Update, Nothing]
 
-func (c *linkClient) Leases(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[LeaseRequest, LeaseAnswer], error) {
+func (c *linkClient) Leases(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[LeaseRequest, LeaseReply], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	stream, err := c.cc.NewStream(ctx, &Link_ServiceDesc.Streams[1], Link_Leases_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
-	x := &grpc.GenericClientStream[LeaseRequest, LeaseAnswer]{ClientStream: stream}
+	x := &grpc.GenericClientStream[LeaseRequest, LeaseReply]{ClientStream: stream}
 	return x, nil
 }
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type Link_LeasesClient = grpc.BidiStreamingClient[LeaseRequest, LeaseAnswer]
+type Link_LeasesClient = grpc.BidiStreamingClient[LeaseRequest, LeaseReply]
 
 // LinkServer is the server API for Link service.
 // All implementations must embed UnimplementedLinkServer
@@ -84,8 +84,8 @@ type Link_LeasesClient = grpc.BidiStreamingClient[LeaseRequest, LeaseAnswer]
 type LinkServer interface {
 	// Updates carries what a gateway knows, in order. The callee replies on its own stream.
 	Updates(grpc.BidiStreamingServer[Update, Nothing]) error
-	// Leases carries a gateway's requests to a voter, and the answers. A voter whose disk fails does not answer.
-	Leases(grpc.BidiStreamingServer[LeaseRequest, LeaseAnswer]) error
+	// Leases carries a gateway's requests to a voter, and the replies. A voter whose disk fails does not answer.
+	Leases(grpc.BidiStreamingServer[LeaseRequest, LeaseReply]) error
 	mustEmbedUnimplementedLinkServer()
 }
 
@@ -99,7 +99,7 @@ type UnimplementedLinkServer struct{}
 func (UnimplementedLinkServer) Updates(grpc.BidiStreamingServer[Update, Nothing]) error {
 	return status.Error(codes.Unimplemented, "method Updates not implemented")
 }
-func (UnimplementedLinkServer) Leases(grpc.BidiStreamingServer[LeaseRequest, LeaseAnswer]) error {
+func (UnimplementedLinkServer) Leases(grpc.BidiStreamingServer[LeaseRequest, LeaseReply]) error {
 	return status.Error(codes.Unimplemented, "method Leases not implemented")
 }
 func (UnimplementedLinkServer) mustEmbedUnimplementedLinkServer() {}
@@ -131,11 +131,11 @@ func _Link_Updates_Handler(srv interface{}, stream grpc.ServerStream) error {
 type Link_UpdatesServer = grpc.BidiStreamingServer[Update, Nothing]
 
 func _Link_Leases_Handler(srv interface{}, stream grpc.ServerStream) error {
-	return srv.(LinkServer).Leases(&grpc.GenericServerStream[LeaseRequest, LeaseAnswer]{ServerStream: stream})
+	return srv.(LinkServer).Leases(&grpc.GenericServerStream[LeaseRequest, LeaseReply]{ServerStream: stream})
 }
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type Link_LeasesServer = grpc.BidiStreamingServer[LeaseRequest, LeaseAnswer]
+type Link_LeasesServer = grpc.BidiStreamingServer[LeaseRequest, LeaseReply]
 
 // Link_ServiceDesc is the grpc.ServiceDesc for Link service.
 // It's only intended for direct use with grpc.RegisterService,

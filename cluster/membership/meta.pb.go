@@ -27,7 +27,7 @@ const (
 type Meta struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A random number, so that other nodes notice a restart.
-	Process uint64 `protobuf:"fixed64,1,opt,name=process,proto3" json:"process,omitempty"`
+	Daemon uint64 `protobuf:"fixed64,1,opt,name=daemon,proto3" json:"daemon,omitempty"`
 	// The address for the streams of other nodes, as host:port.
 	Link string `protobuf:"bytes,2,opt,name=link,proto3" json:"link,omitempty"`
 	// "gateway" or "witness".
@@ -72,9 +72,9 @@ func (*Meta) Descriptor() ([]byte, []int) {
 	return file_meta_proto_rawDescGZIP(), []int{0}
 }
 
-func (x *Meta) GetProcess() uint64 {
+func (x *Meta) GetDaemon() uint64 {
 	if x != nil {
-		return x.Process
+		return x.Daemon
 	}
 	return 0
 }
@@ -119,9 +119,9 @@ var File_meta_proto protoreflect.FileDescriptor
 const file_meta_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"meta.proto\x12\x10sttcp.membership\"\xac\x01\n" +
-	"\x04Meta\x12\x18\n" +
-	"\aprocess\x18\x01 \x01(\x06R\aprocess\x12\x12\n" +
+	"meta.proto\x12\x10sttcp.membership\"\xaa\x01\n" +
+	"\x04Meta\x12\x16\n" +
+	"\x06daemon\x18\x01 \x01(\x06R\x06daemon\x12\x12\n" +
 	"\x04link\x18\x02 \x01(\tR\x04link\x12\x12\n" +
 	"\x04role\x18\x03 \x01(\tR\x04role\x12\x18\n" +
 	"\aversion\x18\x04 \x01(\tR\aversion\x12\x1f\n" +

@@ -9,33 +9,33 @@ type CommandKind uint8
 
 // The values of CommandKind.
 const (
-	CommandNone         CommandKind = 0
-	CommandPortOpen     CommandKind = 1  // the leg's server accepts new connections, so it has ended this one on purpose
-	CommandPortRefuses  CommandKind = 2  // the leg's server refuses new connections, so its program has exited
-	CommandSame         CommandKind = 3  // verdict: the streams correspond at `at`; before that, masks or a boundary cover differences
-	CommandDiffers      CommandKind = 4  // verdict: the answers differ after at[leg], until a boundary
-	CommandDiverged     CommandKind = 5  // verdict: the streams differ, and no boundary will be known
-	CommandKept         CommandKind = 6  // verdict: the process has the twin's bytes before `floor`, and sends the client those that it lacks
-	CommandRecheck      CommandKind = 7  // decide again, because time has passed or the policy has changed
-	CommandKill         CommandKind = 8  // reset the client and both servers
-	CommandFails        CommandKind = 9  // the leg's server reports an error, but the other one does not
-	CommandUnreachable  CommandKind = 10 // send the client an ICMP error (tc/icmp.h)
-	CommandKeepAlive    CommandKind = 11 // probe the client, or end the connection if it has not answered the former probes
-	CommandIdleTimeout  CommandKind = 12 // as COMMAND_KILL, because no data have passed for too long
-	CommandJoin         CommandKind = 13 // open a connection to the server for `leg`
-	CommandAcknowledge  CommandKind = 14 // acknowledge that server's bytes, and let it send more
-	CommandSwitchOn     CommandKind = 15 // make it a leg
-	CommandCancelJoin   CommandKind = 16
-	CommandLeave        CommandKind = 17 // drop the leg, if the other one can go on, so that another server can join
-	CommandHold         CommandKind = 18
-	CommandPark         CommandKind = 19
-	CommandRelease      CommandKind = 20 // end a hold
-	CommandBreak        CommandKind = 21 // the same, but the FIN of the parked connection's server counts as a RST
-	CommandSkipRequests CommandKind = 22 // the process needs no taps before request_end
-	CommandSkipAnswers  CommandKind = 23 // the same for answer_end
-	CommandEndTaps      CommandKind = 24
-	CommandProbe        CommandKind = 25 // probe the ends whose numbers are unknown since a takeover, or else the only leg
-	CommandFailOver     CommandKind = 26 // drop the leg, if it is the primary and the other one can go on; the first one only probes that
+	CommandNone          CommandKind = 0
+	CommandPortOpen      CommandKind = 1  // the leg's server accepts new connections, so it has ended this one on purpose
+	CommandPortRefuses   CommandKind = 2  // the leg's server refuses new connections, so its program has exited
+	CommandSame          CommandKind = 3  // verdict: the streams correspond at `at`; before that, masks or a boundary cover differences
+	CommandDiffers       CommandKind = 4  // verdict: the responses differ after at[leg], until a boundary
+	CommandDiverged      CommandKind = 5  // verdict: the streams differ, and no boundary will be known
+	CommandKept          CommandKind = 6  // verdict: the daemon has the twin's bytes before `floor`, and sends the client those that it lacks
+	CommandRecheck       CommandKind = 7  // decide again, because time has passed or the policy has changed
+	CommandKill          CommandKind = 8  // reset the client and both servers
+	CommandFails         CommandKind = 9  // the leg's server reports an error, but the other one does not
+	CommandUnreachable   CommandKind = 10 // send the client an ICMP error (tc/icmp.h)
+	CommandKeepAlive     CommandKind = 11 // probe the client, or end the connection if it has not answered the former probes
+	CommandIdleTimeout   CommandKind = 12 // as COMMAND_KILL, because no data have passed for too long
+	CommandJoin          CommandKind = 13 // open a connection to the server for `leg`
+	CommandAcknowledge   CommandKind = 14 // acknowledge that server's bytes, and let it send more
+	CommandSwitchOn      CommandKind = 15 // make it a leg
+	CommandCancelJoin    CommandKind = 16
+	CommandLeave         CommandKind = 17 // drop the leg, if the other one can go on, so that another server can join
+	CommandHold          CommandKind = 18
+	CommandPark          CommandKind = 19
+	CommandRelease       CommandKind = 20 // end a hold
+	CommandBreak         CommandKind = 21 // the same, but the FIN of the parked connection's server counts as a RST
+	CommandSkipRequests  CommandKind = 22 // the daemon needs no taps before request_end
+	CommandSkipResponses CommandKind = 23 // the same for response_end
+	CommandEndTaps       CommandKind = 24
+	CommandProbe         CommandKind = 25 // probe the ends whose numbers are unknown since a takeover, or else the only leg
+	CommandFailOver      CommandKind = 26 // drop the leg, if it is the primary and the other one can go on; the first one only probes that
 )
 
 // ConnState is enum conn_state. A new SYN may reuse the entry of a finished or closed connection.
@@ -43,12 +43,12 @@ type ConnState uint8
 
 // The values of ConnState.
 const (
-	ConnNew      ConnState = 0
-	ConnOpening  ConnState = 1
-	ConnOpen     ConnState = 2
-	ConnFinished ConnState = 3 // both directions have ended, but the plane still translates late packets
-	ConnClosed   ConnState = 4 // the connection was reset or refused
-	ConnResuming ConnState = 5 // the connection was taken over, and only its replicated state is known (takeover.h)
+	ConnNew        ConnState = 0
+	ConnOpening    ConnState = 1
+	ConnOpen       ConnState = 2
+	ConnFinished   ConnState = 3 // both directions have ended, but the data plane still translates late packets
+	ConnClosed     ConnState = 4 // the connection was reset or refused
+	ConnRecovering ConnState = 5 // the connection was taken over, and only its replicated state is known (takeover.h)
 )
 
 // EndReason is enum end_reason. Reasons for the end of a connection. package proxy has the names for the log.
@@ -63,37 +63,37 @@ const (
 	EndServerReset    EndReason = 4  // the last remaining server has reset the connection
 	EndRefused        EndReason = 5  // all servers have refused the connection
 	EndServersOut     EndReason = 6  // an operator has taken out all servers of the connection, or they are stale
-	EndDiffers        EndReason = 7  // the primary was lost, and the other server's answer differs
-	EndUnproven       EndReason = 8  // the primary was lost, and the other server has not proven the same answer in time
-	EndKilled         EndReason = 9  // the process has reset it, on an operator's order or because the gateway stops
+	EndDiffers        EndReason = 7  // the primary was lost, and the other server's response differs
+	EndUnproven       EndReason = 8  // the primary was lost, and the other server has not proven the same response in time
+	EndKilled         EndReason = 9  // the daemon has reset it, on an operator's command or because the gateway stops
 	EndClientVanished EndReason = 10 // the client has not answered keep-alives
 	EndIdleTimeout    EndReason = 11
 )
 
-// EventKind is enum event_kind. The kinds of events that the plane sends to the process.
+// EventKind is enum event_kind. The kinds of events that the data plane sends to the daemon.
 type EventKind uint8
 
 // The values of EventKind.
 const (
 	EventNone     EventKind = 0
 	EventView     EventKind = 1 // a struct view and payload follow
-	EventCheck    EventKind = 2 // the process must check the port of a leg's server
+	EventCheck    EventKind = 2 // the daemon must check the port of a leg's server
 	EventLost     EventKind = 3
 	EventPacket   EventKind = 4 // an FTP packet follows
 	EventEnd      EventKind = 5 // the connection's entry follows
 	EventTap      EventKind = 6 // a struct tap and payload follow
-	EventFailover EventKind = 7 // the IDs of the former and the new source's servers follow, each as __u16
+	EventFailover EventKind = 7 // the IDs of the former and the new reference's servers follow, each as __u16
 )
 
-// Front is enum front. What the worker does for a service or a connection (front.h).
-type Front uint8
+// Termination is enum termination. What the worker does for a service or a connection (termination.h).
+type Termination uint8
 
-// The values of Front.
+// The values of Termination.
 const (
-	FrontNone     Front = 0
-	FrontClients  Front = 1 // it is the client
-	FrontStandIns Front = 2 // it is the client, and stands in for the servers
-	FrontDirect   Front = 3 // it is the client of one server that it has chosen
+	TerminationNone     Termination = 0
+	TerminationClients  Termination = 1 // it is the client
+	TerminationStandIns Termination = 2 // it is the client, and stands in for the servers
+	TerminationDirect   Termination = 3 // it is the client of one server that it has chosen
 )
 
 // FtpRole is enum ftp_role.
@@ -112,7 +112,7 @@ type HoldState uint8
 // The values of HoldState.
 const (
 	HoldNone     HoldState = 0
-	HoldRequests HoldState = 1 // they go only to the process
+	HoldRequests HoldState = 1 // they go only to the daemon
 	HoldParked   HoldState = 2 // and nothing new of the only server reaches the client (park.h)
 )
 
@@ -131,7 +131,7 @@ const (
 	JoinCancelled  JoinState = 7
 )
 
-// LegClose is enum leg_close. How a server has ended its side. A leg can still be living then.
+// LegClose is enum leg_close. How a server has ended its side. A leg can still be live then.
 type LegClose uint8
 
 // The values of LegClose.
@@ -157,10 +157,10 @@ type LegState uint8
 // The values of LegState.
 const (
 	LegNone        LegState = 0 // the connection never had this leg, or the server has refused it
-	LegDropped     LegState = 1 // the plane has given the leg up
-	LegEvicted     LegState = 2 // the process has taken the server out: it is stale or in maintenance
-	LegSynSent     LegState = 3 // this state and the following ones are living: the server gets packets
-	LegResuming    LegState = 4 // after a takeover: the server's current numbers are unknown
+	LegDropped     LegState = 1 // the data plane has given the leg up
+	LegEvicted     LegState = 2 // the daemon has taken the server out: it is stale or in maintenance
+	LegSynSent     LegState = 3 // this state and the following ones are live: the server gets packets
+	LegRecovering  LegState = 4 // after a takeover: the server's current numbers are unknown
 	LegEstablished LegState = 5 // the server has answered, and its numbers are known
 )
 
@@ -176,20 +176,20 @@ const (
 	LostEnded   LostReason = 4 // the server has closed the connection, but the other one has not
 	LostReset   LostReason = 5 // the server has reset the connection
 	LostMissed  LostReason = 6 // as LOST_RESET, and the other server has received more data of the client
-	LostDiffers LostReason = 7 // its answers differ from those of the other server
-	LostOrdered LostReason = 8 // COMMAND_FAIL_OVER; nothing is wrong with the server
+	LostDiffers LostReason = 7 // its responses differ from those of the other server
+	LostManual  LostReason = 8 // COMMAND_FAIL_OVER; nothing is wrong with the server
 )
 
-// Origin is enum origin. How a segment has reached the plane.
+// Origin is enum origin. How a segment has reached the data plane.
 type Origin uint8
 
 // The values of Origin.
 const (
 	OriginWire      Origin = 0
-	OriginRewritten Origin = 1 // the process has replaced its payload; it still ends at its sender's number
-	OriginReleased  Origin = 2 // the process returns payload that the client lacks, with the numbers that the client sees
-	OriginReturned  Origin = 3 // the process returns payload of the client that the plane has held (hold.h)
-	OriginReplayed  Origin = 4 // the process sends a joining server a part of the journal, or of the open requests (join.h)
+	OriginRewritten Origin = 1 // the daemon has replaced its payload; it still ends at its sender's number
+	OriginReleased  Origin = 2 // the daemon returns payload that the client lacks, with the numbers that the client sees
+	OriginReturned  Origin = 3 // the daemon returns payload of the client that the data plane has held (hold.h)
+	OriginReplayed  Origin = 4 // the daemon sends a joining server a part of the journal, or of the open requests (join.h)
 )
 
 // ProofState is enum proof_state.
@@ -198,8 +198,8 @@ type ProofState uint8
 // The values of ProofState.
 const (
 	ProofEqual    ProofState = 0 // no difference is known
-	ProofDisputed ProofState = 1 // the digests differ after `same`; the process examines whether masks cover that
-	ProofDiffers  ProofState = 2 // the answers differ after `same`, until the process names a boundary
+	ProofDisputed ProofState = 1 // the digests differ after `same`; the daemon examines whether masks cover that
+	ProofDiffers  ProofState = 2 // the responses differ after `same`, until the daemon names a boundary
 	ProofDiverged ProofState = 3 // the streams differ, or cannot be compared, for the rest of the connection
 )
 
@@ -215,14 +215,14 @@ const (
 	ServerDeclining ServerState = 4 // its health checks fail, and no new connection tries it; the data plane treats it as drained
 )
 
-// Strictness is enum strictness. What a difference between two answers means for a service.
+// Strictness is enum strictness. What a difference between two responses means for a service.
 type Strictness uint8
 
 // The values of Strictness.
 const (
 	DifferencesCount     Strictness = 0
 	DifferencesIgnored   Strictness = 1 // a stateful backup stays in sync (on_divergence: ignore)
-	DifferencesUnchecked Strictness = 2 // and any answer may continue any other one (on_divergence: unchecked)
+	DifferencesUnchecked Strictness = 2 // and any response may continue any other one (on_divergence: unchecked)
 )
 
 // TakeoverState is enum takeover_state.
@@ -232,8 +232,8 @@ type TakeoverState uint8
 const (
 	TakeoverNone      TakeoverState = 0
 	TakeoverEstimated TakeoverState = 1 // the client has not been heard since, so its numbers are estimates
-	TakeoverRecent    TakeoverState = 2 // the servers' numbers may include a FIN, and the client may have more than the plane knows
-	TakeoverSettled   TakeoverState = 3 // a new answer has begun since
+	TakeoverRecent    TakeoverState = 2 // the servers' numbers may include a FIN, and the client may have more than the data plane knows
+	TakeoverSettled   TakeoverState = 3 // a new response has begun since
 )
 
 // TapKind is enum tap_kind. What the payload of a tap is (tap.h).
@@ -241,37 +241,37 @@ type TapKind uint8
 
 // The values of TapKind.
 const (
-	TapNone    TapKind = 0
-	TapOpened  TapKind = 1 // there is none; the client has completed the handshake
-	TapRequest TapKind = 2 // the servers get it
-	TapAnswer  TapKind = 3 // the client gets it
-	TapHeld    TapKind = 4 // the client has sent it, and no server gets it
-	TapJoining TapKind = 5 // the joining server has sent it
+	TapNone     TapKind = 0
+	TapOpened   TapKind = 1 // there is none; the client has completed the handshake
+	TapRequest  TapKind = 2 // the servers get it
+	TapResponse TapKind = 3 // the client gets it
+	TapHeld     TapKind = 4 // the client has sent it, and no server gets it
+	TapJoining  TapKind = 5 // the joining server has sent it
 )
 
 // RawCommand is struct command.
 type RawCommand struct {
-	_          structs.HostLayout
-	Sum        [2]uint64
-	Digest     uint64
-	At         [2]uint32
-	Floor      uint32
-	Kind       CommandKind
-	Leg        uint8
-	Epoch      uint8
-	Attempt    uint8
-	RequestEnd uint32
-	AnswerEnd  uint32
-	Replayed   uint32
-	Received   uint32
-	Room       uint32
-	SackFrom   uint32
-	SackTo     uint32
-	Random     uint32
-	Replaces   uint8
-	Resumes    uint8
-	Uncompared uint8
-	Padding    [5]uint8
+	_           structs.HostLayout
+	Sum         [2]uint64
+	Digest      uint64
+	At          [2]uint32
+	Floor       uint32
+	Kind        CommandKind
+	Leg         uint8
+	Epoch       uint8
+	Attempt     uint8
+	RequestEnd  uint32
+	ResponseEnd uint32
+	Replayed    uint32
+	Received    uint32
+	Room        uint32
+	SackFrom    uint32
+	SackTo      uint32
+	Random      uint32
+	Replaces    uint8
+	Resumes     uint8
+	Uncompared  uint8
+	Padding     [5]uint8
 }
 
 // RawCommandFrame is struct command_frame.
@@ -445,25 +445,25 @@ type RawConn struct {
 		EndsAtSkip uint8
 	}
 	Join struct {
-		_            structs.HostLayout
-		Iss          uint32
-		SndNxt       uint32
-		Acked        uint32
-		Edge         uint32
-		Irs          uint32
-		RcvNxt       uint32
-		RcvEdge      uint32
-		RcvMax       uint32
-		Tsval        uint32
-		FirstRequest uint32
-		FirstAnswer  uint32
-		Mss          uint16
-		Wscale       uint8
-		Options      uint8
-		State        JoinState
-		Leg          uint8
-		Attempt      uint8
-		Count        uint8
+		_             structs.HostLayout
+		Iss           uint32
+		SndNxt        uint32
+		Acked         uint32
+		Edge          uint32
+		Irs           uint32
+		RcvNxt        uint32
+		RcvEdge       uint32
+		RcvMax        uint32
+		Tsval         uint32
+		FirstRequest  uint32
+		FirstResponse uint32
+		Mss           uint16
+		Wscale        uint8
+		Options       uint8
+		State         JoinState
+		Leg           uint8
+		Attempt       uint8
+		Count         uint8
 	}
 }
 
@@ -502,7 +502,7 @@ type RawEntry struct {
 	Replicated        uint32
 	ReplyLen          [2]uint16
 	Upgrades          uint8
-	Front             Front
+	Termination       Termination
 	_                 [2]byte
 	Caller            RawTuple
 	Lock              uint32
@@ -535,19 +535,19 @@ type RawEvent struct {
 
 // RawTap is struct tap.
 type RawTap struct {
-	_             structs.HostLayout
-	Digest        uint64
-	DigestAt      uint32
-	Skipped       uint32
-	FirstRequest  uint32
-	FirstAnswer   uint32
-	RequestsAcked uint32
-	AnswersAcked  uint32
-	Seq           uint32
-	Kind          TapKind
-	Flags         uint8
-	HasChanged    uint8
-	Attempt       uint8
+	_              structs.HostLayout
+	Digest         uint64
+	DigestAt       uint32
+	Skipped        uint32
+	FirstRequest   uint32
+	FirstResponse  uint32
+	RequestsAcked  uint32
+	ResponsesAcked uint32
+	Seq            uint32
+	Kind           TapKind
+	Flags          uint8
+	HasChanged     uint8
+	Attempt        uint8
 }
 
 // RawTuple is struct tuple.
@@ -567,36 +567,36 @@ type RawTuple struct {
 
 // RawView is struct view.
 type RawView struct {
-	_             structs.HostLayout
-	Sum           [2]uint64
-	SameSum       [2]uint64
-	Cursor        [2]uint32
-	Shift         [2]uint32
-	Same          uint32
-	Delivered     uint32
-	Acked         uint32
-	Floor         uint32
-	Releasable    uint32
-	FirstAnswer   uint32
-	FirstRequest  uint32
-	JoinedAnswer  uint32
-	JoinedRequest uint32
-	Seq           uint32
-	Len           uint32
-	Ack           uint32
-	From          uint8
-	State         ProofState
-	Primary       uint8
-	Source        uint8
-	Epoch         uint8
-	IsProving     uint8
-	IsGateClosed  uint8
-	IsTainted     uint8
-	WasTakenOver  uint8
-	IsTurn        uint8
-	Joins         uint8
-	IsUncompared  uint8
-	IsResumed     uint8
-	IsForStranded uint8
-	Padding       [2]uint8
+	_              structs.HostLayout
+	Sum            [2]uint64
+	SameSum        [2]uint64
+	Cursor         [2]uint32
+	Shift          [2]uint32
+	Same           uint32
+	Delivered      uint32
+	Acked          uint32
+	Floor          uint32
+	Releasable     uint32
+	FirstResponse  uint32
+	FirstRequest   uint32
+	JoinedResponse uint32
+	JoinedRequest  uint32
+	Seq            uint32
+	Len            uint32
+	Ack            uint32
+	From           uint8
+	State          ProofState
+	Primary        uint8
+	Reference      uint8
+	Epoch          uint8
+	IsProving      uint8
+	IsGateClosed   uint8
+	IsTainted      uint8
+	WasTakenOver   uint8
+	IsTurn         uint8
+	Joins          uint8
+	IsUncompared   uint8
+	IsResumed      uint8
+	IsForStranded  uint8
+	Padding        [2]uint8
 }

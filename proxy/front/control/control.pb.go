@@ -218,7 +218,7 @@ func (x *Settings) GetServices() map[string]*Service {
 
 type Service struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            uint32                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`                             // in the plane's tables
+	Id            uint32                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`                             // in the data plane's tables
 	DirectId      uint32                 `protobuf:"varint,2,opt,name=direct_id,json=directId,proto3" json:"direct_id,omitempty"` // the same for connections to single servers
 	Servers       []*Server              `protobuf:"bytes,3,rep,name=servers,proto3" json:"servers,omitempty"`
 	Primary       uint32                 `protobuf:"varint,4,opt,name=primary,proto3" json:"primary,omitempty"` // ID of the server that new connections prefer
@@ -705,7 +705,7 @@ func (x *MissedUpload) GetServer() uint32 {
 	return 0
 }
 
-// Ended reports the end of a connection that the plane does not report.
+// Ended reports the end of a connection that the data plane does not report.
 type Ended struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Connection    *Connection            `protobuf:"bytes,1,opt,name=connection,proto3" json:"connection,omitempty"`
@@ -778,7 +778,7 @@ type Listing struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Connections   []*Connection          `protobuf:"bytes,1,rep,name=connections,proto3" json:"connections,omitempty"`
 	Services      map[string]*Counts     `protobuf:"bytes,2,rep,name=services,proto3" json:"services,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	Clients       uint32                 `protobuf:"varint,3,opt,name=clients,proto3" json:"clients,omitempty"` // all connections of clients, also pending ones and those that the plane's table shows
+	Clients       uint32                 `protobuf:"varint,3,opt,name=clients,proto3" json:"clients,omitempty"` // all connections of clients, also pending ones and those that the data plane's table shows
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -834,7 +834,7 @@ func (x *Listing) GetClients() uint32 {
 	return 0
 }
 
-// Counts contains the numbers of a service. All but pending start with the worker, and leave out what the plane counts.
+// Counts contains the numbers of a service. All but pending start with the worker, and leave out what the data plane counts.
 type Counts struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Pending       uint32                 `protobuf:"varint,1,opt,name=pending,proto3" json:"pending,omitempty"` // clients that have not finished their handshake or login

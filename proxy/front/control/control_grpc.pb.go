@@ -39,7 +39,7 @@ type WorkerClient interface {
 	// Follow carries settings down and events up. When the supervisor closes its side, the worker keeps further events for
 	// the next call. The worker closes its side when it exits.
 	Follow(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[Settings, Event], error)
-	// List returns the connections that the plane's table does not show.
+	// List returns the connections that the data plane's table does not show.
 	List(ctx context.Context, in *Nothing, opts ...grpc.CallOption) (*Listing, error)
 	// Kill resets connections. It ignores those that have ended.
 	Kill(ctx context.Context, in *Serials, opts ...grpc.CallOption) (*Nothing, error)
@@ -95,7 +95,7 @@ type WorkerServer interface {
 	// Follow carries settings down and events up. When the supervisor closes its side, the worker keeps further events for
 	// the next call. The worker closes its side when it exits.
 	Follow(grpc.BidiStreamingServer[Settings, Event]) error
-	// List returns the connections that the plane's table does not show.
+	// List returns the connections that the data plane's table does not show.
 	List(context.Context, *Nothing) (*Listing, error)
 	// Kill resets connections. It ignores those that have ended.
 	Kill(context.Context, *Serials) (*Nothing, error)

@@ -187,7 +187,7 @@ var valueSources = map[[2]string][]string{
 	{"sttcp_findings", "kind"}:                          {"proxy/status/finding.go"},
 	{"sttcp_server_state", "state"}:                     {"proxy/servers/show.go"},
 	{"sttcp_service_protection", "survives"}:            {"proxy/status/protection.go"},
-	{"sttcp_service_connections_ended_total", "reason"}: {"proxy/status/ends.go", "proxy/front/control/control.proto"},
+	{"sttcp_service_connections_ended_total", "reason"}: {"proxy/conn/end.go"},
 }
 
 // checkMatchers checks that each alternative of a matcher is empty, the label's variable, or a value that the gateway defines.

@@ -67,7 +67,7 @@ func TestGrow(t *testing.T) {
 
 		logStart := len(w.Gateway.Log()) // a slow start may have relinquished the address before
 		w.Must(g2.Signal(unix.SIGTERM), g2.Wait(w.Ctx), w1.Signal(unix.SIGTERM), w1.Wait(w.Ctx))
-		labtest.WaitFor(w, func() bool { return strings.Contains(w.Gateway.Log()[logStart:], `released" virtual_ip=data`) })
+		labtest.WaitFor(w, func() bool { return strings.Contains(w.Gateway.Log()[logStart:], `relinquished" virtual_ip=data`) })
 		restart(w)
 		w.waitStates("s1 up, s2 up, r1 stale, r2 up") // until then no host has the virtual IP, and a client gives up ARP after 3 s
 		check(w, w.dialRedis(), "alone")

@@ -98,13 +98,13 @@ func TestIsolatedGateway(t *testing.T) {
 		d.Until("isolation", func() error { return d.logged("eligibility changed", "to=impaired") })
 		return repair
 	}
-	released := func() error { return d.logged("virtual IP relinquished") }
+	isRelinquished := func() error { return d.logged("virtual IP relinquished") }
 
 	repair := isolate(first)
 	d.Must(second.Until(d.Ctx, "a takeover", isActive(second.Host.Name)))
 	d.Must(second.Crash())
 	d.Must(repair())
-	d.Until("the gateway to relinquish the address", released)
+	d.Until("the gateway to relinquish the address", isRelinquished)
 	d.Must(c.Ask("say hello", "hello"))
 	d.Must(second.Restart())
 	if active, _ := d.roles(); active != second {
@@ -113,7 +113,7 @@ func TestIsolatedGateway(t *testing.T) {
 
 	d.Must(errors.Join(first.Signal(unix.SIGTERM), first.Wait(d.Ctx)))
 	d.Must(isolate(second)())
-	d.Until("the gateway to relinquish the address", released)
+	d.Until("the gateway to relinquish the address", isRelinquished)
 	d.Must(c.Ask("say hello", "hello"))
 	d.Must(second.Until(d.Ctx, "a takeover", isActive(second.Host.Name)))
 }

@@ -28,7 +28,8 @@ func (m *Member) Switchover(vip, to string) error {
 	ctx, cancel = context.WithTimeout(m.ctx, serveWithin)
 	defer cancel()
 	if m.await(ctx, func() bool { return e.peers[e.machine.Active()].hasAddress() }) != nil {
-		return fmt.Errorf("this gateway has relinquished virtual IP %s, but %s does not serve it yet; see sttcp status there", vip, successor)
+		return fmt.Errorf("this gateway has relinquished virtual IP %s, but %s does not serve it yet; see sttcp status there",
+			vip, successor)
 	}
 	return nil
 }

@@ -88,7 +88,7 @@ func (o OperationRequest) timeout() time.Duration {
 	return time.Duration(max(0, o.TimeoutMS)) * time.Millisecond
 }
 
-// Operate sends an operation about a server or a service, and returns its result, also beside an error of the operation.
+// Operate requests an operation on a server or a service, and returns its result, also beside an error of the operation.
 // Meanwhile it calls progress, which may be nil.
 func (c *Client) Operate(ctx context.Context, o OperationRequest, progress func(ops.Progress)) (OperationResult, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*max(o.timeout(), ops.LongestDefaultTimeout)+timeout) // an operation can wait twice

@@ -162,7 +162,7 @@ func exponential(hash uint32) uint64 {
 }
 
 const (
-	stride   = 1 << 16 // a turn costs stride / weight
+	stride   = 1 << 16 // a pick costs stride / weight
 	waitBits = 20
 )
 

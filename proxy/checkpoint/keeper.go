@@ -94,14 +94,14 @@ func (k *Keeper) Serve(service uint16) error {
 }
 
 // StandBy keeps the checkpoints of a service that this gateway no longer serves, because it may take the service over
-// again before another gateway has sent any. It calls release, which must remove the service's sessions from the joiner.
-func (k *Keeper) StandBy(service uint16, release func()) {
+// again before another gateway has sent any. It calls removeSessions, which must remove the service's sessions from the joiner.
+func (k *Keeper) StandBy(service uint16, removeSessions func()) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	delete(k.served, service)
 	var all []join.Checkpoint
 	k.joiner.Export(service, func(checkpoint join.Checkpoint) { all = append(all, checkpoint) })
-	release()
+	removeSessions()
 	for _, checkpoint := range all {
 		k.keep(&kept{Checkpoint: checkpoint, service: service, size: len(checkpoint.State)})
 	}

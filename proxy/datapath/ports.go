@@ -329,8 +329,8 @@ func (book *portBook) claim(slot uint32, e *planeEntry) {
 	}
 }
 
-// release frees the ports of a connection that the daemon is about to close or to overwrite.
-func (book *portBook) release(slot uint32, e *planeEntry) {
+// free frees the ports of a connection that the daemon is about to close or to overwrite.
+func (book *portBook) free(slot uint32, e *planeEntry) {
 	for _, p := range book.portsOf(e) {
 		if atomic.LoadUint32(p.owner()) == slot+1 {
 			p.mark(false)

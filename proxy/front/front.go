@@ -1,8 +1,8 @@
 // Package front contains what the worker and its protocols know of each other.
 //
 // Two servers never produce the same ciphertext. So a service with `tls` or `ssh` needs termination: the worker, a process
-// without privileges, terminates the encryption, and the servers' responses are compared in the clear. The packages in this
-// folder are:
+// without privileges, stands in front of the data plane and decrypts, and the servers' responses are compared in the clear.
+// The packages in this folder are:
 //
 //	supervisor  starts and watches the workers; it runs in the daemon
 //	control     the messages between the supervisor and a worker

@@ -16,7 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The socket keeper is a child process of the gateway that keeps the listening sockets open. So
+// The socket keeper is a child process of the daemon that keeps the listening sockets open. So
 // new connections are admitted while no daemon runs. The next daemon gets the sockets from
 // the keeper by a Unix socket.
 

@@ -13,7 +13,8 @@ func (in *Interceptor) SetServices(services []*catalog.Service) error {
 	for _, s := range services {
 		for _, address := range s.Destinations {
 			for _, ports := range s.ClientPorts() {
-				if to := (Destination{Address: address, Ports: ports, HasTermination: s.Config.HasTermination()}); s.Config.Listen.IsValid() {
+				to := Destination{Address: address, Ports: ports, HasTermination: s.Config.HasTermination()}
+				if s.Config.Listen.IsValid() {
 					routed = append(routed, to)
 				} else {
 					virtual = append(virtual, to)

@@ -92,7 +92,7 @@ const (
 	Waiting            // for its turn, or for a pause after Report.Failure to end
 	Connecting
 	InReplay
-	Replayed // it waits for a boundary, or for OrderSwitchOn
+	Replayed // it waits for a boundary, or for the task to switch it on
 )
 
 // Report describes a connection. It contains no payload.

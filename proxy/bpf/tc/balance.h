@@ -16,7 +16,7 @@
 #define UNRANKED (~0ull)
 
 /* Servers take turns by stride scheduling (Waldspurger and Weihl, 1995). load.due is a virtual time: for a server that of
- * its next turn, and for a service the present. A turn costs STRIDE / weight. Primaries and second legs have their own times. */
+ * its next pick, and for a service the present. A pick costs STRIDE / weight. Primaries and second legs have their own times. */
 #define STRIDE (1 << 16)
 #define WAIT_BITS 20
 

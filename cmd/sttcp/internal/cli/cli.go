@@ -130,7 +130,7 @@ func exactly(names ...string) cobra.PositionalArgs {
 // version is set by the Makefile, through the linker.
 var version string
 
-// Version returns the version of this program: a release, or the commit.
+// Version returns the version of this program, or its commit if it has none.
 func Version() string {
 	if info, ok := debug.ReadBuildInfo(); ok && version == "" {
 		return cmp.Or(info.Main.Version, "devel")

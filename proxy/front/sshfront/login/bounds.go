@@ -107,14 +107,14 @@ type idlers struct {
 	count map[front.Origin]int
 }
 
-// watch counts a login as idle when it has waited for a while, or calls release if its origin has enough idle ones.
-// When stop has returned, the login is not counted, and release does not run. stop may be called repeatedly.
-func (i *idlers) watch(from front.Origin, release func()) (stop func()) {
+// watch counts a login as idle when it has waited for a while, or calls giveWay if its origin has enough idle ones.
+// When stop has returned, the login is not counted, and giveWay does not run. stop may be called repeatedly.
+func (i *idlers) watch(from front.Origin, giveWay func()) (stop func()) {
 	isCounted := make(chan bool, 1)
 	timer := time.AfterFunc(i.after, func() {
 		hasRoom := i.add(from, 1)
 		if !hasRoom {
-			release()
+			giveWay()
 		}
 		isCounted <- hasRoom
 	})

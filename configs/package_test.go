@@ -27,6 +27,7 @@ func TestInstalledFiles(t *testing.T) {
 		"opt/share/doc/sttcp/CHANGELOG.md":                                     0o644,
 		"opt/share/doc/sttcp/REFERENCE.md":                                     0o644,
 		"opt/share/doc/sttcp/copyright":                                        0o644,
+		"opt/share/doc/sttcp/design/proof.md":                                  0o644,
 		"opt/share/doc/sttcp/examples/alerts.yaml":                             0o644,
 		"opt/share/doc/sttcp/examples/applications/http.yaml":                  0o644,
 		"opt/share/doc/sttcp/examples/explained.yaml":                          0o644,

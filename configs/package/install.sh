@@ -22,6 +22,7 @@ sed -i "s|/usr/bin|$prefix/bin|" "$to/lib/systemd/system/sttcp.service"
 gzip -9nf "$to"/share/man/man8/sttcp*.8
 
 copy "$doc" CHANGELOG.md docs/*.md
+copy "$doc/design" docs/design/*.md
 copy "$doc/examples" configs/*.yaml configs/package/{alerts.yaml,grafana.json}
 for folder in configs/{frr,applications}; do
 	find "$folder" -type f ! -name '*.go' | while read -r file; do

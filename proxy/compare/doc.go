@@ -8,4 +8,6 @@
 //
 // The copies have gaps, because the data plane limits them. Bytes that a Conn has not seen never count as equal.
 // The package does no I/O and reads no clock.
+//
+// The leg whose bytes the client has is the reference, and the other one is its twin. See docs/design/proof.md.
 package compare

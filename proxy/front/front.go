@@ -12,6 +12,8 @@
 //	loads       the data plane's counts of legs, for the choice of servers
 //	tlsfront    the Handler for TLS
 //	sshfront    the Handler for SSH
+//
+// docs/design/termination.md describes how they work together, and explains tickets, the door, callers and stand-ins.
 package front
 
 import (

@@ -7,4 +7,6 @@
 // The Joiner is driven by levels, not by edges: whatever wakes a connection, advance reads the data plane's state, compares
 // it with what the connection needs, and sends the commands that are missing. So a lost command or event costs only time.
 // The package does no I/O, and only Run reads a clock.
+//
+// docs/design/joins.md has the rules, and explains taps, holds, parked connections and the switch-on.
 package join

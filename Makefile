@@ -17,7 +17,7 @@ build_version   = $(or $(VERSION),$(release_version)+$(shell git log -1 --format
 VERSION_SYMBOL := sttcp/cmd/sttcp/internal/cli.version
 PREFIX ?= /usr/local
 
-.PHONY: build install release check test test-scenarios test-background test-race test-generated test-fuzz test-kernels \
+.PHONY: build install release check test test-scenarios test-busy test-background test-generated test-fuzz test-kernels \
         applications demo demo-docker pictures bench vet lint format generate clean
 
 # `$(INSTALL) PACKAGE...` installs the Debian packages that are missing.
@@ -60,8 +60,8 @@ release:
 check: vet
 	$(GO) test -short -vet=off ./...
 
-# The scenarios start the gateway as a separate process. They and the packages without goroutines gain nothing from the race detector.
-SCENARIOS   = $(filter-out sttcp/e2e/model,$(filter sttcp/e2e sttcp/e2e/%,$(PACKAGES)))
+# The tests in e2e start the gateway as a separate process. They and the packages without goroutines gain nothing from the race detector.
+EXPERIMENTS = $(filter-out sttcp/e2e/model,$(filter sttcp/e2e/%,$(PACKAGES)))
 SEQUENTIAL := $(addprefix sttcp/,docs cluster/election cluster/lease cmd/sttcp/internal/explain proxy/servers \
                 proxy/protocol/session proxy/front/keys proxy/front/sshfront/tee)
 # The packages that take longest start first.
@@ -69,27 +69,26 @@ LONGEST    := sttcp/proxy/datapath sttcp/proxy sttcp/cmd/sttcp/internal/doctor
 CONCURRENT  = $(LONGEST) $(filter-out sttcp/e2e sttcp/e2e/% $(SEQUENTIAL) $(LONGEST),$(PACKAGES))
 
 TEST = STTCP_BIN=$(CURDIR)/$(BIN) $(GO) test -vet=off -count=1
-# By default, each process with the race detector sleeps for a second before it exits.
-TEST_RACE = CGO_ENABLED=1 GORACE=atexit_sleep_ms=50 $(TEST) -race
 
 # The scenarios mostly wait, but their timers are real. So the work without timers runs beside them with a lower priority.
 test: build
 	$(INSTALL) $(TEST_PACKAGES)
-	@$(MAKE) --no-print-directory -j2 test-scenarios test-background
-	@$(MAKE) --no-print-directory test-race
+	@$(MAKE) --no-print-directory -j3 test-scenarios test-busy test-background
 
 test-scenarios:
-	$(TEST) -p 2 -parallel 5 -timeout 30m $(SCENARIOS)
+	$(TEST) -parallel 5 -timeout 30m sttcp/e2e
 
-# With a still lower priority, this work would starve beside other busy programs. The last command only compiles for test-race.
+# These tests keep the processors busy, so few run at a time. By default, each process with the race detector sleeps for a
+# second before it exits.
+test-busy:
+	$(TEST) -p 1 -parallel 2 -timeout 30m $(EXPERIMENTS)
+	@CGO_ENABLED=1 GORACE=atexit_sleep_ms=50 $(TEST) -race -p 2 -parallel 4 -timeout 30m $(CONCURRENT)
+
+# With a still lower priority, this work would starve beside other busy programs.
 test-background:
 	nice -n 5 $(MAKE) --no-print-directory vet
 	nice -n 5 env $(TEST) -p 1 $(SEQUENTIAL)
 	CGO_ENABLED=1 nice -n 5 env $(TEST) -timeout 30m sttcp/e2e/model
-	@CGO_ENABLED=1 nice -n 5 env $(COMPILE) list -race -test -export $(CONCURRENT) >/dev/null
-
-test-race:
-	@$(TEST_RACE) -p 3 -parallel 4 -timeout 30m $(CONCURRENT)
 
 # Each part of test-full also runs alone. `make -k test-full` continues after a part has failed.
 FULL_PARTS := $(addprefix test-full-,model packages scenarios networks control consistency)

@@ -8,6 +8,7 @@ import (
 
 	"sttcp/cmd/admin"
 	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/rig/content"
 )
@@ -71,6 +72,9 @@ func TestShorterResponse(t *testing.T) {
 // TestLongDifferentResponse kills the primary more than 2 GiB after a difference, where sequence numbers no longer
 // show which of two places comes first. The client must not get the backup's data.
 func TestLongDifferentResponse(t *testing.T) {
+	if !labtest.Full() {
+		t.Skip("it keeps both cores busy; STTCP_FULL=1 runs it")
+	}
 	t.Parallel()
 	w, c := differing(t, "send 2400000000 0s 1", "send 2400000000 0s 2")
 	check := content.Content{Seed: 1, Size: 2400000000}.Checker()

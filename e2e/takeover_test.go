@@ -71,7 +71,11 @@ func TestTakeover(t *testing.T) {
 		}
 		t.Run(e.name, func(t *testing.T) {
 			parallelUnlessFull(t)
-			d := newDuo(t, e.stateful)
+			timing := usualTiming()
+			if isReload := e.stateful && !e.moves; isReload && !labtest.Full() {
+				timing = patientTiming // beside other tests a reload outlasts the usual lease, so the other gateway takes over
+			}
+			d := newTimedDuo(t, e.stateful, timing)
 			for range runs {
 				d.survive(e, clients)
 			}
@@ -245,6 +249,20 @@ func TestTakeoverInTurn(t *testing.T) {
 // newDuo starts a cluster of two gateways for an echo service, and does not wait for it. A stateful one also has a witness.
 func newDuo(t *testing.T, stateful bool) *world {
 	t.Helper()
+	return newTimedDuo(t, stateful, usualTiming())
+}
+
+// usualTiming returns the value of cluster.timing for this machine.
+func usualTiming() string {
+	if slow > 1 {
+		return "{heartbeat: 2s, lease: 20s}"
+	}
+	return "lan"
+}
+
+// newTimedDuo is newDuo with any cluster.timing.
+func newTimedDuo(t *testing.T, stateful bool, timing string) *world {
+	t.Helper()
 	nodes, extra := []string{"g1", "g2"}, ""
 	if stateful {
 		nodes, extra = append(nodes, "w1"), "stateful: true" // with a witness
@@ -252,16 +270,12 @@ func newDuo(t *testing.T, stateful bool) *world {
 	if slow > 1 {
 		extra += "\nhealth: {interval: 1s, timeout: 5s}\nlag: {limit: 20s}"
 	}
-	return newDuoFor(t, testServer(echoPort), rig.Service{Name: "echo", Ports: fmt.Sprint(echoPort), Extra: extra}, nodes...)
+	return newDuoFor(t, timing, testServer(echoPort), rig.Service{Name: "echo", Ports: fmt.Sprint(echoPort), Extra: extra}, nodes...)
 }
 
 // newDuoFor is newDuo for any service. The nodes are g1, g2, and perhaps the witness w1.
-func newDuoFor(t *testing.T, server startServer, service rig.Service, nodes ...string) *world {
+func newDuoFor(t *testing.T, timing string, server startServer, service rig.Service, nodes ...string) *world {
 	t.Helper()
-	timing := "lan"
-	if slow > 1 {
-		timing = "{heartbeat: 2s, lease: 20s}"
-	}
 	d := newWorld(t, lab.Options{}, nodes[1:]...)
 	d.T = labtest.Limit(t, 20*time.Minute)
 	d.serve(server)

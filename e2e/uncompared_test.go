@@ -121,7 +121,7 @@ func TestMasksWithoutDaemon(t *testing.T) {
 // the last response of a busy client. It must not blame the servers for that, and must apply all masks to later responses.
 func TestMasksAfterTakeover(t *testing.T) {
 	t.Parallel()
-	d := newDuoFor(t, serveMaskedWeb, maskedWeb, "g1", "g2")
+	d := newDuoFor(t, usualTiming(), serveMaskedWeb, maskedWeb, "g1", "g2")
 	d.Must(d.WaitUp(d.Ctx))
 	d.underRequests(func() { // a reload must not make the successor distrust the backups
 		d.operate("reload")

@@ -157,7 +157,7 @@ func (a *archive) write() error {
 	states, numbers := make([]*servers.Group, len(a.c.groups)), make([]uint64, len(a.c.groups))
 	err := a.c.loop.call(func() (err error) {
 		for i, g := range a.c.groups {
-			states[i] = g.state
+			states[i] = g.machine
 			numbers[i] = g.newest.Number
 		}
 		encoded, err = encodeDecisions(a.c.groups)

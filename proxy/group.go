@@ -20,10 +20,10 @@ type group struct {
 	vip      *VirtualIP // of the first service, and in a cluster of all
 
 	// The loop owns the other fields.
-	state        *servers.Group          // replaced when the decisions of another gateway arrive
+	machine      *servers.Group          // replaced when the decisions of another gateway arrive
 	firstEffects []servers.Effect        // effects of servers.New, which Intercept carries out
 	newest       servers.Decisions       // they may not be on disk yet
-	counting     *tally                  // of the state's latest count, or nil
+	counting     *tally                  // of the machine's latest count, or nil
 	expiry       time.Time               // see republishAt
 	lastReturn   <-chan survey.Remainder // see startReturn; nil if no server has returned
 }
@@ -43,11 +43,11 @@ func (g *group) start() servers.Start {
 // report sends an event to the group. It does not wait for the effects.
 func (g *group) report(event servers.Event) { g.c.loop.post(func() { g.step(event) }) }
 
-// postResult is like report, for the result of work that a state has requested. The loop drops the result if the group has
-// another state by then, whose counts and decisions have their own numbers.
+// postResult is like report, for the result of work that a state machine has requested. The loop drops the result if the
+// group has another one by then, whose counts and decisions have their own numbers.
 func (g *group) postResult(requester *servers.Group, result servers.Event) {
 	g.c.loop.post(func() {
-		if g.state == requester {
+		if g.machine == requester {
 			g.step(result)
 		}
 	})
@@ -56,7 +56,7 @@ func (g *group) postResult(requester *servers.Group, result servers.Event) {
 // step passes an event to the group, unless another gateway decides about it, and carries out the effects.
 func (g *group) step(event servers.Event) {
 	if !g.isPassive() {
-		g.carryOut(g.state.Step(time.Now(), event))
+		g.carryOut(g.machine.Step(time.Now(), event))
 	}
 }
 
@@ -114,7 +114,7 @@ func (g *group) apply(effect servers.Effect) error {
 // a change before the data plane.
 func (g *group) publish() {
 	for _, s := range g.services {
-		now := state.Of(s.Service, g.state, s.task, time.Now())
+		now := state.Of(s.Service, g.machine, s.task, time.Now())
 		s.published.Store(now)
 		g.c.joiner.Follow(now)
 		g.c.workers.follow(now)

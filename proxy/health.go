@@ -51,7 +51,7 @@ func (g *group) excludeAdded() (err error) {
 func (g *group) passOnHealth() {
 	for _, s := range g.services {
 		for server := range s.Servers {
-			s.health.Inherit(g.state.Health(s.Index, server))
+			s.health.Inherit(g.machine.Health(s.Index, server))
 		}
 	}
 }
@@ -60,7 +60,7 @@ func (g *group) passOnHealth() {
 func (g *group) noteHealthElsewhere() {
 	for _, s := range g.services {
 		for server := range s.Servers {
-			s.health.SetUpElsewhere(server, !g.state.IsDown(s.Index, server))
+			s.health.SetUpElsewhere(server, !g.machine.IsDown(s.Index, server))
 		}
 	}
 }
@@ -70,7 +70,7 @@ func (g *group) noteHealthElsewhere() {
 func (g *group) applyOwnHealth() {
 	for _, s := range g.services {
 		for server := range s.Servers {
-			if own, isSure := s.health.Finding(server); isSure && (own.Up || !s.Config.Stateful) {
+			if own, isSure := s.health.Diagnosis(server); isSure && (own.Up || !s.Config.Stateful) {
 				g.step(own)
 			}
 		}

@@ -116,7 +116,7 @@ func TestWriteOfFormerLeaseDoesNotCount(t *testing.T) {
 			t.Fatal(err)
 		}
 		finishWrite()
-		if got := p.services[2].group.state.Decisions().Ballot; got == 2 {
+		if got := p.services[2].group.machine.Decisions().Ballot; got == 2 {
 			t.Error("the decisions of ballot 2 are in force, but were never written")
 		}
 	})
@@ -176,7 +176,7 @@ func TestDetachWritesLastDecisions(t *testing.T) {
 		}
 		after := next(t, dir, k)
 		defer after.finish(t)
-		if backup := after.services[2].group.state.Decisions().Servers[1]; backup.Diverged == nil {
+		if backup := after.services[2].group.machine.Decisions().Servers[1]; backup.Diverged == nil {
 			t.Errorf("the next daemon trusts the backup: %+v", backup)
 		}
 	})

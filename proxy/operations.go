@@ -38,7 +38,7 @@ func (g *group) State() []*state.Service {
 func (g *group) Do(operation servers.Operation, connections *survey.Survey, closesSome bool) (result ops.Result, err error) {
 	loads := g.loads(connections.Census, &tally{})
 	err = g.c.loop.call(func() (err error) {
-		result.Cost, err = g.state.Cost(operation, loads)
+		result.Cost, err = g.machine.Cost(operation, loads)
 		if err != nil {
 			return err
 		}
@@ -46,7 +46,7 @@ func (g *group) Do(operation servers.Operation, connections *survey.Survey, clos
 			return fmt.Errorf("%s %s: %w", operation.Action, operation.Name, servers.ErrUnconfirmed)
 		}
 		formerReturn := g.lastReturn
-		effects, err := g.state.Do(time.Now(), operation)
+		effects, err := g.machine.Do(time.Now(), operation)
 		g.carryOut(effects)
 		if g.lastReturn != formerReturn {
 			result.Returned = g.lastReturn

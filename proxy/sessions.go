@@ -17,7 +17,7 @@ func (c *Controller) restoreSessions() {
 	err := c.datapath.Unstash(func(encoded []byte) error {
 		batch, err := stash.Decode(encoded)
 		if err == nil {
-			c.keeper.Apply(batch)
+			c.checkpoints.Apply(batch)
 		}
 		return err
 	})
@@ -36,7 +36,7 @@ func (c *Controller) restoreSessions() {
 func (c *Controller) leavePlane() error {
 	var err error
 	if c.hasSessions { // otherwise those of the former daemon are still there
-		err = c.datapath.Stash(c.keeper.All())
+		err = c.datapath.Stash(c.checkpoints.All())
 	}
 	return errors.Join(err, c.datapath.Close())
 }
@@ -44,12 +44,12 @@ func (c *Controller) leavePlane() error {
 // joinStatus is the joiner's status, in which a standby's checkpoints count as its sessions.
 type joinStatus struct {
 	*join.Joiner
-	keeper *checkpoint.Keeper
+	checkpoints *checkpoint.Keeper
 }
 
 func (s joinStatus) Counters(service uint16) (join.Counters, bool) {
 	counters, hasSession := s.Joiner.Counters(service)
-	checkpoints, size := s.keeper.Count(service)
+	checkpoints, size := s.checkpoints.Count(service)
 	counters.Sessions += checkpoints
 	counters.JournalBytes += size
 	return counters, hasSession

@@ -119,10 +119,10 @@ func (w *sweep) logResult() {
 // startReturn starts the sweep for a stale server's return, and returns the value of ops.Result.Returned. It runs in the loop.
 func (g *group) startReturn(server int) <-chan survey.Remainder {
 	returned := make(chan survey.Remainder, 1)
-	requester := g.state
+	requester := g.machine
 	goesOn := func() (holds bool) {
 		_ = g.c.loop.call(func() error { // after Close it does not hold
-			isLatest := g.lastReturn == returned && g.state == requester
+			isLatest := g.lastReturn == returned && g.machine == requester
 			holds = isLatest && requester.Returning() == server && !g.isPassive()
 			return nil
 		})

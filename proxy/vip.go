@@ -69,7 +69,7 @@ func (v *VirtualIP) SetStandby(standby bool) (err error) {
 	for _, s := range v.services {
 		err = errors.Join(err, s.setStandby(standby))
 		if standby {
-			c.keeper.StandBy(s.ID, func() { c.joiner.SetStandby(s.ID, true) })
+			c.checkpoints.StandBy(s.ID, func() { c.joiner.SetStandby(s.ID, true) })
 		} else {
 			c.joiner.SetStandby(s.ID, false)
 		}
@@ -92,7 +92,7 @@ func (v *VirtualIP) HandOver(until uint64, yield func(batch []byte) bool) {
 	if err := v.c.datapath.FlushEvents(); err != nil { // the sessions need the last taps before the pause
 		v.c.log.Warn("busy connections cannot get new legs after the handover", "virtual_ip", v.cfg.Name, "error", err)
 	}
-	v.c.keeper.Export(ids, yield)
+	v.c.checkpoints.Export(ids, yield)
 }
 
 // TakeOver makes this gateway serve the connections and their sessions. Call it before the address is added to this host.
@@ -109,7 +109,7 @@ func (v *VirtualIP) TakeOver(handover [][]byte) error {
 // continueSessions makes the joiner follow the connections from their checkpoints.
 func (v *VirtualIP) continueSessions() {
 	for _, s := range v.services {
-		if err := v.c.keeper.Serve(s.ID); err != nil {
+		if err := v.c.checkpoints.Serve(s.ID); err != nil {
 			v.c.log.Warn("open connections cannot get new legs", "service", s.Config.Name, "error", err)
 		}
 	}
@@ -178,8 +178,8 @@ func (v *VirtualIP) Lead(ballot uint64, encoded []byte, inSync bool) error {
 // continueFrom makes the group continue from the decisions of another gateway. It runs in the loop.
 func (g *group) continueFrom(decisions servers.Decisions, start servers.Start) {
 	var effects []servers.Effect
-	g.state, effects = servers.New(g.catalog, decisions, start, time.Now())
-	g.newest = g.state.Decisions()
+	g.machine, effects = servers.New(g.catalog, decisions, start, time.Now())
+	g.newest = g.machine.Decisions()
 	g.counting = nil
 	g.noteHealthElsewhere()
 	g.vip.publishDecisions()

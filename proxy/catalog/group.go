@@ -38,14 +38,14 @@ func (s *Service) IsNamed(server int, name string) bool {
 	return name == s.Servers[server].Name || name == s.FullName(server)
 }
 
-// NamesData reports whether an operator's name for the server with an index includes a stateful service.
-func (g Group) NamesData(server int, name string) bool {
+// NamesStateful reports whether an operator's name for the server with an index includes a stateful service.
+func (g Group) NamesStateful(server int, name string) bool {
 	return slices.ContainsFunc(g.Stateful(), func(s *Service) bool { return s.IsNamed(server, name) })
 }
 
 // Concerned returns the services that an operator's name for the server with an index concerns. If it includes a stateful
 // service, these are all, because the server leaves or returns as a whole.
 func (g Group) Concerned(server int, name string) []*Service {
-	isWhole := g.NamesData(server, name)
+	isWhole := g.NamesStateful(server, name)
 	return slices.DeleteFunc(slices.Clone(g), func(s *Service) bool { return !isWhole && !s.IsNamed(server, name) })
 }

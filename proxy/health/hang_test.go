@@ -18,7 +18,7 @@ func TestHungServer(t *testing.T) { synctest.Test(t, testHungServer) }
 func testHungServer(t *testing.T) {
 	cfg := &configs.Service{Lag: configs.Lag{Limit: time.Second}, Ports: []configs.PortRange{{First: 80, Last: 80}}}
 	m := NewMonitor(&catalog.Service{Config: cfg, Servers: []catalog.Server{{ID: 7}, {ID: 8}}}, Gateway{})
-	down := func() bool { return !m.findingOf(Result{Server: 1}).Up }
+	down := func() bool { return !m.diagnose(Result{Server: 1}).Up }
 	lost := conn.Lost{Server: 8, Why: conn.LostLags, Age: cfg.Lag.Limit}
 	other := lost
 	other.Age = 0
@@ -38,11 +38,11 @@ func testHungServer(t *testing.T) {
 	m.NoteEnded(conn.Conn{ToClient: 2000, Legs: []conn.Leg{{Server: 7}, {Server: 8, Sent: ^uint32(99)}}}) // it lacks 100 bytes
 	m.NoteLost(lost)
 	m.NoteLost(lost)
-	if !down() || !m.findingOf(Result{}).Up {
-		t.Errorf("down: s2 %v, s1 %q", down(), m.findingOf(Result{}).Reason)
+	if !down() || !m.diagnose(Result{}).Up {
+		t.Errorf("down: s2 %v, s1 %q", down(), m.diagnose(Result{}).Reason)
 	}
 	time.Sleep(hungFor)
-	if down() || m.findingOf(Result{Server: 1, Err: errors.New("refused")}).Up {
+	if down() || m.diagnose(Result{Server: 1, Err: errors.New("refused")}).Up {
 		t.Error("the server is not tried again, or a failed check does not count")
 	}
 }

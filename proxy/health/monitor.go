@@ -58,7 +58,7 @@ func NewMonitor(s *catalog.Service, gateway Gateway) *Monitor {
 	cfg.IsPaused = gateway.IsStandby
 	m.reacher = New(cfg, addrs, m.countReach)
 	for i := range m.states {
-		m.states[i].finding = servers.Health{Service: s.Index, Server: i, Up: true}
+		m.states[i].diagnosis = servers.Health{Service: s.Index, Server: i, Up: true}
 		m.states[i].reach.state = up
 	}
 	return m

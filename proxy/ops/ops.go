@@ -127,7 +127,7 @@ func (r *Runner) Run(ctx context.Context, o Operation) (Outcome, error) {
 	case servers.DrainServer:
 		err = e.drain(ctx)
 	case servers.MaintServer:
-		err = e.takeOut(ctx)
+		err = e.withdraw(ctx)
 	case servers.ReadyServer:
 		err = e.ready(ctx)
 	case servers.PromoteServer:

@@ -24,8 +24,8 @@ func (e *execution) concerned() []*catalog.Service {
 	return e.group.Catalog().Concerned(e.target, e.Name)
 }
 
-// namesData reports whether the operation names the server of a stateful service.
-func (e *execution) namesData() bool { return e.group.Catalog().NamesData(e.target, e.Name) }
+// namesStateful reports whether the operation names the server of a stateful service.
+func (e *execution) namesStateful() bool { return e.group.Catalog().NamesStateful(e.target, e.Name) }
 
 // server returns the current state of the server for a service.
 func (e *execution) server(s *catalog.Service) state.Server { return e.now(s).States[e.target] }
@@ -53,8 +53,8 @@ func (e *execution) awaited(services []*catalog.Service, endsByItself func(*cata
 	return only(services, endsByItself)
 }
 
-// takeOut carries out drain or maint as far as the group decides about it.
-func (e *execution) takeOut(ctx context.Context) error {
+// withdraw carries out drain or maint as far as the group decides about it.
+func (e *execution) withdraw(ctx context.Context) error {
 	if _, err := e.enforce(); err != nil {
 		return err
 	}
@@ -62,15 +62,15 @@ func (e *execution) takeOut(ctx context.Context) error {
 	if err := awaitStep(ctx, "until another server has replaced "+e.Name, hasDecided); err != nil {
 		return e.unfinished(err)
 	}
-	if e.namesData() && !e.isStale() {
+	if e.namesStateful() && !e.isStale() {
 		return fmt.Errorf("%s %s: the command was cancelled: %w", e.Action, e.Name, servers.ErrLastServer)
 	}
 	return nil
 }
 
-// drain takes the server out, and waits until no connection needs it.
+// drain keeps new connections from the server, and waits until no connection needs it.
 func (e *execution) drain(ctx context.Context) error {
-	if err := e.takeOut(ctx); err != nil {
+	if err := e.withdraw(ctx); err != nil {
 		return err
 	}
 	all := e.concerned()
@@ -199,7 +199,7 @@ func (e *execution) ready(ctx context.Context) (err error) {
 }
 
 // mayReturn reports whether the server is stale, and all stateful services are frozen for the copy of its data.
-func (e *execution) mayReturn() bool { return e.namesData() && e.server(e.concerned()[0]).MayReturn }
+func (e *execution) mayReturn() bool { return e.namesStateful() && e.server(e.concerned()[0]).MayReturn }
 
 // withFrozen adds to an error which services of the group are frozen, because their clients go on waiting.
 func (e *execution) withFrozen(err error) error {

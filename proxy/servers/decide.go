@@ -85,14 +85,15 @@ func (g *Group) demoteBackups(why *Note) {
 // to leave. The primary must work. If both have missed data, the backup becomes stale.
 func (g *Group) mustBecomeStale(i int) bool {
 	p := g.primary()
-	lost, primary := g.whyUnreliable(i), g.decided.Servers[p].Missed
+	lost := g.whyUnreliable(i)
+	primaryMissed := g.decided.Servers[p].Missed
 	switch {
-	case g.suspected(p), primary != nil && g.decided.Servers[i].Missed == nil:
+	case g.suspected(p), primaryMissed != nil && g.decided.Servers[i].Missed == nil:
 		return false
 	case lost == nil:
 		return g.servers[i].leaving != Ready && g.IsWorking(p)
-	case primary != nil:
-		return g.worksSince(p, later(lost.Since, primary.Since))
+	case primaryMissed != nil:
+		return g.worksSince(p, later(lost.Since, primaryMissed.Since))
 	}
 	return g.worksSince(p, lost.Since)
 }

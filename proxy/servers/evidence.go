@@ -80,7 +80,7 @@ func (g *Group) identify(e Checked) {
 	switch found := g.programDecisions(e.Service, e.Server); {
 	case e.Identity == "" || e.Identity == found.Identity, g.stale(e.Server) && e.Server != g.joining:
 	case found.Identity == "":
-		g.setFound(e.Service, e.Server, func(p *ProgramDecisions) { p.Identity = e.Identity })
+		g.changeProgram(e.Service, e.Server, func(p *ProgramDecisions) { p.Identity = e.Identity })
 	default:
 		g.setMissed(e.Server, fmt.Sprintf("it was restarted: health.expect captured %q, previously %q", e.Identity, found.Identity))
 	}

@@ -83,12 +83,12 @@ func (g *Group) carryOut(p plan, c Operation) {
 	i := c.Target
 	switch p {
 	case planAdminState:
-		if g.concernsData(c) {
+		if g.concernsStateful(c) {
 			g.changeNow(func(d *Decisions) { d.Servers[i].AdminState = AdminState(c.Action) })
 			return
 		}
 		for _, s := range g.concerned(c) {
-			g.setFound(s.Index, i, func(p *ProgramDecisions) { p.AdminState = AdminState(c.Action) })
+			g.changeProgram(s.Index, i, func(p *ProgramDecisions) { p.AdminState = AdminState(c.Action) })
 		}
 	case planLeave:
 		g.servers[i].leaving = AdminState(c.Action)
@@ -113,7 +113,7 @@ func (g *Group) carryOut(p plan, c Operation) {
 func (g *Group) clearAdminState(c Operation) {
 	g.changeNow(func(d *Decisions) { d.Servers[c.Target].AdminState = Ready })
 	for _, s := range g.concerned(c) {
-		g.setFound(s.Index, c.Target, func(p *ProgramDecisions) {
+		g.changeProgram(s.Index, c.Target, func(p *ProgramDecisions) {
 			p.Waits = false
 			p.LacksUpload = false
 			p.AdminState = Ready
@@ -127,8 +127,8 @@ func (g *Group) concerned(c Operation) []*catalog.Service {
 	return g.catalog.Concerned(c.Target, c.Name)
 }
 
-// concernsData reports whether a command about a server concerns a stateful service.
-func (g *Group) concernsData(c Operation) bool { return g.catalog.NamesData(c.Target, c.Name) }
+// concernsStateful reports whether a command about a server concerns a stateful service.
+func (g *Group) concernsStateful(c Operation) bool { return g.catalog.NamesStateful(c.Target, c.Name) }
 
 // adminState returns the admin state of server i for service v.
 func (g *Group) adminState(v, i int) AdminState {
@@ -167,7 +167,7 @@ func (g *Group) plan(c Operation) (plan, error) {
 		return g.planReady(c)
 	case c.Action == PromoteServer:
 		return g.planPromote(c)
-	case !g.concernsData(c) || g.stale(c.Target):
+	case !g.concernsStateful(c) || g.stale(c.Target):
 		return planAdminState, nil
 	case !g.replaceable(c.Target):
 		return 0, fmt.Errorf("%s %s: %w", c.Action, c.Name, ErrLastServer)
@@ -187,7 +187,7 @@ func (g *Group) replaceable(i int) bool {
 func (g *Group) planReady(c Operation) (plan, error) {
 	r := &g.decided.Servers[c.Target]
 	switch {
-	case !g.concernsData(c):
+	case !g.concernsStateful(c):
 		return planClear, nil
 	case r.Stale == nil && r.Missed != nil:
 		return 0, fmt.Errorf("ready %s: %w: it lacks data (%s); sttcp server promote %[1]s makes it primary with the data "+

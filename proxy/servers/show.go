@@ -37,7 +37,7 @@ type emitted struct {
 	status  [][]Status
 }
 
-// noState is no state of a server.
+// noState differs from every real state.
 const noState = ^conn.ServerState(0)
 
 // nothingEmitted returns an impossible state, so that the first step emits effects for everything.

@@ -17,16 +17,16 @@ import (
 
 // backend implements the admin interface. Its fields are constant.
 type backend struct {
-	dataPath // nil for a witness
-	cfg      *configs.Config
-	version  string
-	started  time.Time
-	cluster  clusterView // nil without a cluster
-	reload   func() error
-	served   *atomic.Bool  // the node has started
-	pageURL  *atomic.Value // see gateway; may be nil
-	logLost  func() uint64
-	problems func() []string // returns problems with this host's settings; may be nil
+	controller // nil for a witness
+	cfg        *configs.Config
+	version    string
+	started    time.Time
+	cluster    clusterView // nil without a cluster
+	reload     func() error
+	served     *atomic.Bool  // the node has started
+	pageURL    *atomic.Value // see gateway; may be nil
+	logLost    func() uint64
+	problems   func() []string // returns problems with this host's settings; may be nil
 
 	certificates []keys.Validity
 	notifiers    notifiers
@@ -41,15 +41,15 @@ type clusterView interface {
 
 func (g *gateway) backend() admin.Backend {
 	b := &backend{
-		cfg:      g.cfg,
-		dataPath: g.proxy,
-		version:  g.opt.Version,
-		started:  g.started,
-		reload:   g.reload,
-		served:   &g.served,
-		pageURL:  &g.pageURL,
-		logLost:  g.opt.LogLost,
-		problems: g.problems,
+		cfg:        g.cfg,
+		controller: g.proxy,
+		version:    g.opt.Version,
+		started:    g.started,
+		reload:     g.reload,
+		served:     &g.served,
+		pageURL:    &g.pageURL,
+		logLost:    g.opt.LogLost,
+		problems:   g.problems,
 
 		certificates: g.certificates,
 		notifiers:    g.notifiers,
@@ -76,11 +76,11 @@ func (b *backend) Status() admin.Status {
 	if b.cluster != nil {
 		st.VirtualIPs = b.cluster.VirtualIPs()
 		st.Nodes = b.cluster.Nodes()
-	} else if b.dataPath != nil {
+	} else if b.controller != nil {
 		st.VirtualIPs = b.ownVirtualIPs()
 	}
 	st.Findings = slices.Concat(b.aboutHost(), expiring(b.certificates, time.Now()), b.aboutGateways(st), failedCommands(st.Notify))
-	if b.dataPath != nil {
+	if b.controller != nil {
 		if counters, err := b.Counters(); err == nil {
 			st.Plane = &counters
 		}

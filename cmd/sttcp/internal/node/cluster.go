@@ -113,8 +113,8 @@ func (g *gateway) joinCluster() error {
 	return nil
 }
 
-// leaveCluster adds the clean-up step that closes the connections to other nodes.
-func (g *gateway) leaveCluster() error {
+// deferLeave adds the clean-up step that closes the connections to other nodes.
+func (g *gateway) deferLeave() error {
 	if g.member != nil {
 		g.done.add("leave the cluster", func(context.Context) error { return g.member.Close() })
 	}

@@ -54,7 +54,7 @@ func clustered(t *testing.T, c *fakeCluster) *backend {
 	cfg.Cluster = &configs.Cluster{Voters: []string{"g1", "g2", "w1"}}
 	served := new(atomic.Bool)
 	served.Store(true)
-	return &backend{dataPath: &quietProxy{}, cfg: cfg, served: served, cluster: c, logLost: func() uint64 { return 0 }}
+	return &backend{controller: &quietProxy{}, cfg: cfg, served: served, cluster: c, logLost: func() uint64 { return 0 }}
 }
 
 // quietProxy has no findings.
@@ -162,14 +162,14 @@ func TestSwitchoverAsksFirst(t *testing.T) {
 			t.Errorf("%s: moved %q, error %v", what, c.moved, err)
 		}
 	}
-	idle, busy := b.dataPath, &fakeProxy{}
-	c.vips[0].Active, b.dataPath = "g1", busy
+	idle, busy := b.controller, &fakeProxy{}
+	c.vips[0].Active, b.controller = "g1", busy
 	check("without TLS or SSH termination", false, false)
 	b.cfg.VirtualIPs[0].Services[0].TLS = &configs.ServiceTLS{}
 	check("with connections", false, true)
 	check("confirmed", true, false)
-	b.dataPath = idle
+	b.controller = idle
 	check("without connections", false, false)
-	c.vips[0].Active, b.dataPath = "g2", busy
+	c.vips[0].Active, b.controller = "g2", busy
 	check("on a standby", false, false)
 }

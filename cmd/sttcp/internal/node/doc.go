@@ -8,8 +8,11 @@
 //
 //  1. Lock run_dir and state_dir, so that no other node uses their files.
 //  2. Remove virtual IPs that are no longer in the configuration, while the data plane still knows their services.
-//  3. Watch the host's interfaces, then attach the data plane to them, so that no interface is missed.
+//  3. Watch the host's interfaces, then attach the data plane to them, so that no interface is missed. From here on it
+//     opens new connections with the new configuration.
 //  4. Add the virtual IPs to the host. Without the data plane, the kernel would reset existing connections.
 //  5. Open the admin interface and the metrics, so that operators see the whole start and stop.
-//  6. Start the proxy: it checks servers and accepts new connections.
+//  6. Start the proxy's health checks, joiner and worker.
+//  7. Join the cluster, when the node can serve. It leaves only after its connections have ended or moved, so that
+//     clean-up step comes before that of the proxy.
 package node

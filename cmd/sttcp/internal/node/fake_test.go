@@ -101,7 +101,7 @@ func (w *world) parts() parts {
 			w.changed = changed
 			return io.NopCloser(nil), nil
 		},
-		proxy: func(_ *configs.Config, _, _ *slog.Logger) (dataPath, error) {
+		proxy: func(_ *configs.Config, _, _ *slog.Logger) (controller, error) {
 			return &fakeProxy{w: w}, w.do("new proxy")
 		},
 		announcer: func([]vip.Addr, *slog.Logger) (announcer, error) { return fakeAnnouncer{w: w}, nil },

@@ -37,7 +37,7 @@ func TestLockDir(t *testing.T) {
 func TestBackendStatus(t *testing.T) {
 	cfg := testConfig(t)
 	at := time.Unix(99, 0)
-	b := &backend{dataPath: &fakeProxy{&world{}}, cfg: cfg, version: "v1", started: at, served: new(atomic.Bool), logLost: func() uint64 { return 0 }}
+	b := &backend{controller: &fakeProxy{&world{}}, cfg: cfg, version: "v1", started: at, served: new(atomic.Bool), logLost: func() uint64 { return 0 }}
 	st := b.Status()
 	if !st.Starting {
 		t.Error("it counts as ready before it is")

@@ -69,7 +69,7 @@ func (b *bench) play(script string) string {
 		case word == "reached-elsewhere", word == "reached-nowhere":
 			b.isReachedElsewhere = word == "reached-elsewhere"
 		case word == "ask":
-			_, isSure := b.Finding(0)
+			_, isSure := b.Diagnosis(0)
 			b.reported = append(b.reported, strings.ToUpper(fmt.Sprintf("sure=%t,unreached=%t", isSure, b.IsUnreached(0))))
 		case isOwn:
 			b.countReach(Result{Err: results[result], IsRegular: true})
@@ -81,7 +81,7 @@ func (b *bench) play(script string) string {
 }
 
 // TestFindings plays scripts whose words in upper case are what the Monitor must report.
-func TestFindings(t *testing.T) {
+func TestDiagnosis(t *testing.T) {
 	var plain configs.Service
 	stateful := configs.Service{Stateful: true}
 	otherPort := configs.Service{Health: configs.Health{Port: 8008}}

@@ -19,10 +19,10 @@ import (
 type serverState struct {
 	hang hang
 
-	mu      sync.Mutex     // guards the following fields
-	health  counter        // of the checks that take the legs' path
-	reach   counter        // of the checks from the host's own address; only in a cluster
-	finding servers.Health // the last one that was reported or inherited
+	mu        sync.Mutex     // guards the following fields
+	health    counter        // of the checks that take the legs' path
+	reach     counter        // of the checks from the host's own address; only in a cluster
+	diagnosis servers.Health // the last one that was reported or inherited
 	// confirmed is the beginning of the last check whose result agreed with the server's state, or zero.
 	confirmed     time.Time
 	takenOverAt   time.Time // checks that began earlier came from another address, and do not count
@@ -43,7 +43,7 @@ func (m *Monitor) with(server int, do func(*serverState)) {
 func (m *Monitor) Inherit(former servers.Health) {
 	isKept := m.service.Servers[former.Server].Origin == catalog.Kept
 	m.with(former.Server, func(s *serverState) {
-		s.finding = former
+		s.diagnosis = former
 		s.isKnown = isKept
 		switch {
 		case !former.Up && isKept:
@@ -75,19 +75,19 @@ func (m *Monitor) TakeOver() {
 	}
 }
 
-// Finding returns what this gateway knows about a server. isSure is false if it knows nothing, or if the server is up but
+// Diagnosis returns what this gateway knows about a server. isSure is false if it knows nothing, or if the server is up but
 // has failed its last check.
-func (m *Monitor) Finding(server int) (finding servers.Health, isSure bool) {
+func (m *Monitor) Diagnosis(server int) (diagnosis servers.Health, isSure bool) {
 	m.with(server, func(s *serverState) {
-		finding = s.finding
+		diagnosis = s.diagnosis
 		isSure = s.health.state.isDown() || s.health.state == up && s.health.bad == 0
 	})
-	return finding, isSure
+	return diagnosis, isSure
 }
 
 // IsDown reports whether this gateway's checks find a server down.
 func (m *Monitor) IsDown(server int) (isDown bool) {
-	m.with(server, func(s *serverState) { isDown = !s.finding.Up })
+	m.with(server, func(s *serverState) { isDown = !s.diagnosis.Up })
 	return isDown
 }
 
@@ -140,10 +140,10 @@ func (m *Monitor) report(r Result) {
 		s.isSilent = classify(r) == servers.Silent
 	})
 	if agrees {
-		finding := m.findingOf(r)
-		finding.EndsSessions = now == down && m.endsSessions(r.Server)
-		m.with(r.Server, func(s *serverState) { s.finding = finding })
-		m.gateway.Report(finding)
+		diagnosis := m.diagnose(r)
+		diagnosis.EndsSessions = now == down && m.endsSessions(r.Server)
+		m.with(r.Server, func(s *serverState) { s.diagnosis = diagnosis })
+		m.gateway.Report(diagnosis)
 		m.with(r.Server, func(s *serverState) { s.confirmed = r.Began })
 	}
 	m.with(r.Server, func(s *serverState) { s.isKnown = true })
@@ -154,24 +154,24 @@ func (m *Monitor) countReach(r Result) {
 	m.with(r.Server, func(s *serverState) { s.reach.add(m.checker.cfg, r.Err == nil, r.IsRegular) })
 }
 
-// findingOf returns a server's health after a check that agrees with its state.
-func (m *Monitor) findingOf(r Result) servers.Health {
-	finding := servers.Health{Service: m.service.Index, Server: r.Server}
+// diagnose returns a server's health after a check that agrees with its state.
+func (m *Monitor) diagnose(r Result) servers.Health {
+	diagnosis := servers.Health{Service: m.service.Index, Server: r.Server}
 	switch {
 	case r.Err != nil:
-		finding.Reason = fmt.Sprintf("health check failed: %v", r.Err)
-		finding.Declines = m.saysNo(r.Err)
+		diagnosis.Reason = fmt.Sprintf("health check failed: %v", r.Err)
+		diagnosis.Declines = m.saysNo(r.Err)
 	case !r.Answered && m.states[r.Server].hang.isRecent():
-		finding.Reason = "it accepts connections but does not answer them"
-		finding.Hangs = true
+		diagnosis.Reason = "it accepts connections but does not answer them"
+		diagnosis.Hangs = true
 	default:
-		finding.Up = true
+		diagnosis.Up = true
 	}
-	return finding
+	return diagnosis
 }
 
 // saysNo reports whether a check has failed because the server has answered that it wants no clients. A closed health.port
-// is such a response. If the service's own port is closed, clients may try it, because they are refused too.
+// counts as that answer. If the service's own port is closed, clients may try it, because they are refused too.
 func (m *Monitor) saysNo(err error) bool {
 	hasClosedHealthPort := m.service.Config.Health.Port != 0 && errors.Is(err, unix.ECONNREFUSED)
 	return hasClosedHealthPort || errors.Is(err, errWrongResponse)

@@ -93,7 +93,7 @@ test-background:
 # Each part of test-full also runs alone. `make -k test-full` continues after a part has failed.
 FULL_PARTS := $(addprefix test-full-,model packages scenarios networks control consistency)
 .PHONY: test-full $(FULL_PARTS)
-test-full: lint test-generated test-fuzz $(FULL_PARTS) applications demo-docker test-kernels
+test-full: test lint test-generated test-fuzz $(FULL_PARTS) applications demo-docker test-kernels
 
 # All schedules of the model, and the mistakes that it must find.
 test-full-model:

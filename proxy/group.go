@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"errors"
+	"slices"
 	"time"
 
 	"sttcp/proxy/catalog"
@@ -23,6 +24,7 @@ type group struct {
 	machine      *servers.Group          // replaced when the decisions of another gateway arrive
 	firstEffects []servers.Effect        // effects of servers.New, which Intercept carries out
 	newest       servers.Decisions       // they may not be on disk yet
+	rechecks     []uint16                // see recheckLater
 	counting     *tally                  // of the machine's latest count, or nil
 	expiry       time.Time               // see republishAt
 	lastReturn   <-chan survey.Remainder // see startReturn; nil if no server has returned
@@ -67,8 +69,20 @@ func (g *group) carryOut(effects []servers.Effect) {
 		errs = append(errs, g.apply(effect))
 	}
 	g.publish()
+	for _, id := range g.rechecks { // last, because it takes a command for each busy connection
+		errs = append(errs, g.c.datapath.Recheck(id))
+	}
+	g.rechecks = nil
 	if err := errors.Join(errs...); err != nil {
 		g.c.log.Error("failed to change the data plane's servers", "error", err)
+	}
+}
+
+// recheckLater has the connections of the service with an ID rechecked at the end of the step, because some may wait for an
+// effect. Otherwise it would reach each one only at its next packet.
+func (g *group) recheckLater(id uint16) {
+	if !slices.Contains(g.rechecks, id) {
+		g.rechecks = append(g.rechecks, id)
 	}
 }
 
@@ -83,7 +97,7 @@ func (g *group) apply(effect servers.Effect) error {
 	case servers.Freeze:
 		return g.services[e.Service].freeze(e.On)
 	case servers.Gate:
-		return g.services[e.Service].setGate(e.Open)
+		g.services[e.Service].setGate(e.Open)
 	case servers.Legs:
 		return g.services[e.Service].setLegs(e.Number)
 	case servers.ConfirmClose: // the index of a stateful server is also the index of its leg

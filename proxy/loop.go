@@ -14,11 +14,14 @@ import (
 // connections and other nodes are the work of other goroutines, which post their results. So any goroutine may wait
 // for the loop, whatever locks it holds.
 type loop struct {
-	*tasks             // the loop itself, and the work that it has started
-	inbox  chan func() // what it must do, in this order
+	*tasks                // the loop itself, and the work that it has started
+	stopped chan struct{} // closed when run has returned
+	inbox   chan func()   // what it must do, in this order
 }
 
-func newLoop() *loop { return &loop{tasks: newTasks(), inbox: make(chan func(), inboxSize)} }
+func newLoop() *loop {
+	return &loop{tasks: newTasks(), stopped: make(chan struct{}), inbox: make(chan func(), inboxSize)}
+}
 
 // inboxSize is the number of messages that can wait for the loop. When the inbox is full, senders wait.
 const inboxSize = 1024
@@ -27,6 +30,7 @@ var errClosed = errors.New("the gateway has stopped")
 
 // run handles the inbox until ctx ends.
 func (l *loop) run(ctx context.Context) {
+	defer close(l.stopped)
 	for {
 		select {
 		case <-ctx.Done():
@@ -53,7 +57,7 @@ func (l *loop) call(f func() error) error {
 	select {
 	case err := <-result:
 		return err
-	case <-l.ended:
+	case <-l.stopped:
 		return errClosed
 	}
 }
@@ -66,22 +70,18 @@ type tasks struct {
 	ctx     context.Context
 	cancel  context.CancelFunc
 	running sync.WaitGroup
-	ended   chan struct{} // closed when end has waited for all of them
 }
 
 func newTasks() *tasks {
 	ctx, cancel := context.WithCancel(context.Background())
-	return &tasks{ctx: ctx, cancel: cancel, ended: make(chan struct{})}
+	return &tasks{ctx: ctx, cancel: cancel}
 }
 
 // start runs f in a new goroutine. f must return when its context ends.
 func (t *tasks) start(f func(context.Context)) { t.running.Go(func() { f(t.ctx) }) }
 
-// end ends all tasks and waits for them. Later calls by the same goroutine do nothing.
+// end ends all tasks and waits for them.
 func (t *tasks) end() {
-	if t.ctx.Err() == nil {
-		t.cancel()
-		t.running.Wait()
-		close(t.ended)
-	}
+	t.cancel()
+	t.running.Wait()
 }

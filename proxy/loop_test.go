@@ -73,6 +73,20 @@ func TestDifferencesExpire(t *testing.T) {
 	})
 }
 
+// A sweep asks the loop for the state. Close waits for the sweep, so the sweep must not wait for Close.
+func TestEndOfLoopDoesNotWaitForItsCallers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLoop()
+		l.start(l.run)
+		l.start(func(ctx context.Context) {
+			<-ctx.Done()
+			synctest.Wait()
+			l.catchUp()
+		})
+		l.end()
+	})
+}
+
 // newLeader returns a Controller that has the lease. Its write of the first decisions waits for the voters until
 // finishWrite is called.
 func newLeader(t *testing.T) (p *Controller, k *fakeKernel, finishWrite func()) {

@@ -37,7 +37,7 @@ func (s *stage) outlive() error {
 				cancel()
 				return errors.Join(err, <-restarted)
 			}
-			responses = responses + 1
+			responses++
 			pause = max(pause, time.Since(began))
 			time.Sleep(10 * time.Millisecond)
 		}

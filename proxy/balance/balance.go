@@ -167,7 +167,7 @@ const (
 )
 
 // Schedule contains the virtual times by which the servers of a service take turns: stride scheduling (Waldspurger and Weihl,
-// 1995). Each role has its own. The zero value is ready for use. Take must not run concurrently with another use.
+// 1995). Each role has its own. The zero value is ready for use. Advance must not run concurrently with another use.
 type Schedule [2]struct {
 	present uint32
 	next    [configs.MaxServiceServers]uint32 // by Candidate.Index

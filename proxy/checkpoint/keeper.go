@@ -82,7 +82,7 @@ func (k *Keeper) Serve(service uint16) error {
 		if id, _, isLive := k.table.Find(slot, each.First); isLive && each.isComplete() {
 			if err := k.joiner.Import(id, service, each.Checkpoint); err != nil {
 				first = cmp.Or(first, err)
-				refused = refused + 1
+				refused++
 			}
 		}
 		clear(each.State)
@@ -172,8 +172,8 @@ func (k *Keeper) Count(service uint16) (checkpoints, size int) {
 	defer k.mu.Unlock()
 	for _, each := range k.kept {
 		if each.service == service {
-			checkpoints = checkpoints + 1
-			size = size + each.size
+			checkpoints++
+			size += each.size
 		}
 	}
 	return checkpoints, size

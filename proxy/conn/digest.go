@@ -27,7 +27,7 @@ func (k *Key) Sum(seq uint32, data []byte) (sum uint64) {
 		var block [BlockSize]byte
 		copy(block[skip:], data[:n])
 		sum += k.sumBlock(&block, seq)
-		seq = seq + uint32(n)
+		seq += uint32(n)
 		data = data[n:]
 	}
 	return sum

@@ -26,11 +26,11 @@ func (c *counter) add(cfg Config, ok, regular bool) bool {
 		n = 1
 	}
 	if ok {
-		c.good = c.good + n
+		c.good += n
 		c.bad = 0
 	} else {
 		c.good = 0
-		c.bad = c.bad + n
+		c.bad += n
 	}
 	switch {
 	case ok && (c.state != down || c.good >= cfg.Rise):

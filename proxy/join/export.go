@@ -198,8 +198,8 @@ func (j *Joiner) Changed(maxCount, maxBytes int) (checkpoints []Checkpoint) {
 		default:
 			checkpoint := c.checkpoint()
 			checkpoints = append(checkpoints, checkpoint)
-			maxCount = maxCount - 1
-			maxBytes = maxBytes - len(checkpoint.State)
+			maxCount--
+			maxBytes -= len(checkpoint.State)
 		}
 		c.change = unchanged
 		return true

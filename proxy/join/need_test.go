@@ -7,12 +7,14 @@ import (
 	"sttcp/configs"
 	"sttcp/proxy/catalog"
 	"sttcp/proxy/conn"
+	"sttcp/proxy/state"
 )
 
 // loadedPlane is a data plane in which each server has one leg.
 type loadedPlane struct{ Plane }
 
-func (loadedPlane) Legs(uint16) int { return 1 }
+func (loadedPlane) Legs(uint16) int      { return 1 }
+func (loadedPlane) Active(uint16) uint16 { return 1 }
 
 func TestChoose(t *testing.T) {
 	one, three := configs.Server{Weight: 1}, configs.Server{Weight: 3}
@@ -59,5 +61,20 @@ func TestChoose(t *testing.T) {
 		if !maps.Equal(got, test.want) {
 			t.Errorf("%s: joins by server %v, want %v", name, got, test.want)
 		}
+	}
+}
+
+// With `balance: primary`, a connection that leaves a server goes where new ones go, and not to the server after its own.
+func TestOnlyLegMovesToPrimary(t *testing.T) {
+	described := &catalog.Service{Config: &configs.Service{Balance: configs.BalancePrimary, Legs: 1}}
+	for _, id := range []uint16{1, 2, 3} {
+		described.Servers = append(described.Servers, catalog.Server{Server: configs.Server{Weight: 1}, ID: id})
+	}
+	s := newService(described)
+	s.States = []state.Server{{Use: conn.ServerUp}, {Use: conn.ServerDrained}, {Use: conn.ServerUp}}
+	c := &tracked{service: s}
+	st := &conn.Progress{Legs: [2]conn.Leg{{Server: 2, Up: true}}}
+	if got := New(Config{Plane: loadedPlane{}}).choose(c, st, need{servers: c.candidates(st), replaces: true}); got.ID != 1 {
+		t.Errorf("it moves to server %d", got.ID)
 	}
 }

@@ -122,20 +122,6 @@ func (j *Joiner) Report(id conn.ID) (Report, bool) {
 	return Report{}, false
 }
 
-// Survey describes all connections of a service that the Joiner follows, in any order. It reads each one's entry.
-func (j *Joiner) Survey(serviceID uint16) (all []Report) {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	if s := j.services[serviceID]; s != nil {
-		for c := range s.conns {
-			if report, exists := j.report(c); exists {
-				all = append(all, report)
-			}
-		}
-	}
-	return all
-}
-
 func (j *Joiner) report(c *tracked) (Report, bool) {
 	st, exists := j.config.Plane.Progress(c.id)
 	if exists {

@@ -54,7 +54,7 @@ func (r *Runner) Kill(ctx context.Context, ids []uint64) error {
 func (r *Runner) FailOver(ctx context.Context, id uint64) (Failover, error) {
 	var c survey.Connection
 	err := r.source.Full(r.states()).Walk(func(each survey.Connection) bool {
-		if status.ConnectionID(each.ID) == id {
+		if status.ConnectionID(each.ID) == id && each.HasPrimary() {
 			c = each
 		}
 		return c.Service == nil

@@ -102,12 +102,12 @@ func (v *Survey) Census(yield func(c conn.Conn, n int)) {
 	}
 }
 
-// Walk yields each connection of the surveyed services that has a leg, until yield returns false. After an error about a
-// worker, it has yielded all others.
+// Walk yields each connection of the surveyed services, until yield returns false. After an error about a worker, it has
+// yielded all others.
 func (v *Survey) Walk(yield func(Connection) bool) error {
 	wantsMore := func(c conn.Conn) bool {
 		s := v.byID[c.Service]
-		if s == nil || len(c.Legs) == 0 {
+		if s == nil {
 			return true
 		}
 		return yield(Connection{Conn: c, Service: s, Joins: v.source.Report(s, c.ID)})
@@ -120,13 +120,15 @@ func (v *Survey) Walk(yield func(Connection) bool) error {
 	return errors.Join(v.inTable(wantsMore), v.Workers.Err())
 }
 
-// Each is like Walk, for a caller that wants all connections.
+// Each is like Walk, for all connections that have a leg. The data plane closes any other by itself.
 func (v *Survey) Each(do func(Connection)) error {
 	if len(v.Services) == 0 {
 		return nil
 	}
 	return v.Walk(func(c Connection) bool {
-		do(c)
+		if len(c.Legs) > 0 {
+			do(c)
+		}
 		return true
 	})
 }

@@ -1,8 +1,8 @@
 // Package codec turns the state of a framer into bytes and back. One function lists the fields for both directions, so
 // the two cannot disagree.
 //
-// Variables have no names. A later build may add some after the last one, and Decode skips them. Any other change needs a
-// new version of the encoding.
+// Variables have no names. A later build may add some after the last one, and transcodes them only if HasMore. An earlier
+// build skips them. Any other change needs a new version of the encoding.
 package codec
 
 import (
@@ -37,6 +37,9 @@ func Decode(data []byte, transcode func(*Codec)) error {
 	}
 	return nil
 }
+
+// HasMore reports whether a further variable follows. It does not if an earlier build has written the data.
+func (c *Codec) HasMore() bool { return !c.reads || len(c.data) > 0 }
 
 // Require makes Decode fail unless a condition holds for what has been read.
 func (c *Codec) Require(condition bool) {

@@ -358,7 +358,7 @@ func (c *conn) remove(cut [2]int, endsResponse bool) *exchange {
 			data = data[n:]
 		}
 		s.data = s.data[cut[side]:]
-		s.begin = s.begin + cut[side]
+		s.begin += cut[side]
 		if len(s.data) == 0 {
 			s.data = nil // an idle connection keeps no buffer
 		}

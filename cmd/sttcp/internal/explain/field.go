@@ -82,7 +82,7 @@ func placeOf(e *exchange, earlier []span, s span) place {
 			length = 1
 		}
 		p.anchor = append(p.anchor, pattern)
-		at = at + length
+		at += length
 	}
 	fromLabel := p.anchor
 	if len(words) > 0 {

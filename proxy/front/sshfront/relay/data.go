@@ -65,7 +65,7 @@ func (ch *channel) addData(data []byte) {
 		ch.changed.Wait()
 	}
 	now := time.Now()
-	c.fromClient = c.fromClient + uint64(len(data))
+	c.fromClient += uint64(len(data))
 	c.activeAt = now
 	ch.tee.Add(now, in)
 	ch.advance()
@@ -157,7 +157,7 @@ func (ch *channel) awaitVerdict(i int, stream tee.Stream, piece tee.Piece) []byt
 	for ; ch.tee.Holds(i, stream); ch.changed.Wait() {
 		now = time.Now()
 		if data := ch.tee.NextOutput(now, i, stream); data != nil {
-			c.toClient = c.toClient + uint64(len(data))
+			c.toClient += uint64(len(data))
 			c.activeAt = now
 			ch.advance()
 			return data

@@ -30,7 +30,7 @@ func (w *Writes) Request(data []byte) {
 	for len(data) > 0 {
 		if w.skip > 0 {
 			n := min(w.skip, len(data))
-			w.skip = w.skip - n
+			w.skip -= n
 			data = data[n:]
 			continue
 		}

@@ -65,10 +65,12 @@ EXPERIMENTS = $(filter-out sttcp/e2e/model,$(filter sttcp/e2e/%,$(PACKAGES)))
 SEQUENTIAL := $(addprefix sttcp/,docs cluster/election cluster/lease cmd/sttcp/internal/explain proxy/servers \
                 proxy/protocol/session proxy/front/keys proxy/front/sshfront/tee)
 # The packages that take longest start first.
-LONGEST    := sttcp/proxy/datapath sttcp/proxy sttcp/cmd/sttcp/internal/doctor
-CONCURRENT  = $(LONGEST) $(filter-out sttcp/e2e sttcp/e2e/% $(SEQUENTIAL) $(LONGEST),$(PACKAGES))
+LONGEST    := sttcp/proxy sttcp/cmd/sttcp/internal/doctor
+CONCURRENT  = $(LONGEST) $(filter-out sttcp/e2e sttcp/e2e/% sttcp/proxy/datapath $(SEQUENTIAL) $(LONGEST),$(PACKAGES))
 
 TEST = STTCP_BIN=$(CURDIR)/$(BIN) $(GO) test -vet=off -count=1
+# By default, each process with the race detector sleeps for a second before it exits.
+TEST_RACE = CGO_ENABLED=1 GORACE=atexit_sleep_ms=50 $(TEST) -race
 
 # The scenarios mostly wait, but their timers are real. So the work without timers runs beside them with a lower priority.
 test: build
@@ -78,11 +80,12 @@ test: build
 test-scenarios:
 	$(TEST) -parallel 5 -timeout 30m sttcp/e2e
 
-# These tests keep the processors busy, so few run at a time. By default, each process with the race detector sleeps for a
-# second before it exits.
+# These tests keep the processors busy, so few run at a time. The race detector would double the time of datapath's own
+# tests, which get it in test-full-packages. Here it sees that package in the tests of proxy.
 test-busy:
 	$(TEST) -p 1 -parallel 2 -timeout 30m $(EXPERIMENTS)
-	@CGO_ENABLED=1 GORACE=atexit_sleep_ms=50 $(TEST) -race -p 2 -parallel 4 -timeout 30m $(CONCURRENT)
+	$(TEST) -parallel 4 -timeout 30m sttcp/proxy/datapath
+	@$(TEST_RACE) -p 2 -parallel 4 -timeout 30m $(CONCURRENT)
 
 # With a still lower priority, this work would starve beside other busy programs.
 test-background:
@@ -103,7 +106,8 @@ test-full-model:
 # The large simulations, and tables with a million connections. They judge times, so one package runs at a time.
 test-full-packages:
 	$(INSTALL) $(TEST_PACKAGES)
-	@STTCP_FULL=1 $(TEST) -p 1 -parallel 3 -timeout 1h $(SEQUENTIAL) $(CONCURRENT)
+	@STTCP_FULL=1 $(TEST) -p 1 -parallel 3 -timeout 1h $(SEQUENTIAL) $(CONCURRENT) sttcp/proxy/datapath
+	$(TEST_RACE) -parallel 4 -timeout 30m sttcp/proxy/datapath
 
 test-full-scenarios: build
 	$(INSTALL) $(TEST_PACKAGES)

@@ -2,6 +2,8 @@
 
 package model
 
+import "sttcp/proxy/conn"
+
 // receive handles a packet as Linux does: it checks the numbers, then handles the ACK, then the payload.
 func (t *tcp) receive(p *packet) {
 	switch t.state {
@@ -121,7 +123,7 @@ func (t *tcp) completeHandshake(p *packet) bool {
 
 // receiveLate handles a packet in TIME-WAIT.
 func (t *tcp) receiveLate(p *packet) {
-	old := t.timestamps && p.options&optTimestamps != 0 && before(p.tsval, t.tsRecent)
+	old := t.timestamps && p.options&optTimestamps != 0 && conn.Before(p.tsval, t.tsRecent)
 	if p.flags&flagRST != 0 {
 		if !old && p.seq == t.rcv() {
 			t.die()
@@ -140,9 +142,9 @@ func (t *tcp) renews(p *packet) bool {
 		return false
 	}
 	if t.timestamps && p.options&optTimestamps != 0 {
-		return before(t.tsRecent, p.tsval) || !before(p.tsval, t.tsRecent) && before(t.rcv(), p.seq)
+		return conn.Before(t.tsRecent, p.tsval) || !conn.Before(p.tsval, t.tsRecent) && conn.Before(t.rcv(), p.seq)
 	}
-	return before(t.rcv(), p.seq)
+	return conn.Before(t.rcv(), p.seq)
 }
 
 // acceptable checks timestamps, sequence numbers, RST and SYN (RFC 9293, 3.10.7.4; RFC 5961). It also handles a RST.
@@ -152,7 +154,7 @@ func (t *tcp) acceptable(p *packet) bool {
 		t.notAccepted(p)
 		return false
 	}
-	if before(p.end(), t.wup) || before(latest(t.edge, t.rcv()), p.seq) {
+	if conn.Before(p.end(), t.wup) || conn.Before(latest(t.edge, t.rcv()), p.seq) {
 		if p.flags&flagRST == 0 {
 			t.notAccepted(p)
 		}
@@ -175,7 +177,7 @@ func (t *tcp) acceptable(p *packet) bool {
 		}
 		return false
 	}
-	if stamped && !before(t.wup, p.seq) && !before(p.tsval, t.tsRecent) {
+	if stamped && !conn.Before(t.wup, p.seq) && !conn.Before(p.tsval, t.tsRecent) {
 		t.tsRecent = p.tsval
 	}
 	return p.flags&flagACK != 0
@@ -197,7 +199,7 @@ func (t *tcp) notAccepted(p *packet) {
 		t.sendChallenge()
 		return
 	}
-	if before(p.seq, t.rcv()) {
+	if conn.Before(p.seq, t.rcv()) {
 		t.duplicate = block{p.seq, p.seq + min(p.length, t.rcv()-p.seq)} // as in tcp_send_dupack() of Linux
 	}
 	t.sendACK()
@@ -219,29 +221,29 @@ func (t *tcp) receiveOpen(p *packet) {
 
 // receiveACK handles the ACK number. It reports whether the rest of the packet is valid.
 func (t *tcp) receiveACK(p *packet) bool {
-	if before(p.ack, t.una-t.maxWindow) {
+	if conn.Before(p.ack, t.una-t.maxWindow) {
 		t.sendChallenge()
 		return false
 	}
-	if before(t.nxt, p.ack) {
+	if conn.Before(t.nxt, p.ack) {
 		if t.fin {
 			t.sendChallenge()
 		}
 		return false
 	}
 	news := t.sack && t.receiveSACK(p)
-	if before(p.ack, t.una) {
+	if conn.Before(p.ack, t.una) {
 		return true
 	}
 	window := uint32(p.window) << t.peerShift
 	repeat := p.length == 0 && window == t.window && t.una != t.nxt
-	if before(t.una, p.ack) || before(t.windowSeq, p.seq) || t.windowSeq == p.seq && (window > t.window || window == 0) {
+	if conn.Before(t.una, p.ack) || conn.Before(t.windowSeq, p.seq) || t.windowSeq == p.seq && (window > t.window || window == 0) {
 		t.window, t.windowSeq, t.maxWindow = window, p.seq, max(t.maxWindow, window)
 	}
 	if t.una == t.nxt {
 		t.tries = 0 // no data were in flight, so this is the reply to a probe
 	}
-	if before(t.una, p.ack) {
+	if conn.Before(t.una, p.ack) {
 		t.advance(p.ack)
 		return true
 	}
@@ -272,7 +274,7 @@ func (t *tcp) lost() bool {
 func (t *tcp) receiveSACK(p *packet) (news bool) {
 	for i := range int(p.sacks) {
 		b := block{p.sack[2*i], p.sack[2*i+1]}
-		if before(t.una, b.left) && !before(t.nxt, b.right) && before(b.left, b.right) && !t.sacked.holds(b) {
+		if conn.Before(t.una, b.left) && !conn.Before(t.nxt, b.right) && conn.Before(b.left, b.right) && !t.sacked.holds(b) {
 			t.sacked.add(b)
 			news = true
 		}
@@ -286,7 +288,7 @@ func (t *tcp) advance(ack uint32) {
 	t.sacked.cut(ack)
 	t.rto, t.tries, t.duplicates, t.probed = rtoMin, 0, 0, false
 	t.burst = min(t.burst+1, 100)
-	if t.recovering && !before(ack, t.recovery) {
+	if t.recovering && !conn.Before(ack, t.recovery) {
 		t.recovering = false
 	}
 	if t.recovering {
@@ -299,7 +301,7 @@ func (t *tcp) advance(ack uint32) {
 }
 
 func (t *tcp) receiveData(p *packet) {
-	if t.orphan && before(t.rcv(), p.seq+p.length) {
+	if t.orphan && conn.Before(t.rcv(), p.seq+p.length) {
 		s := segment{seq: p.ack, flags: flagRST}
 		t.transmit(s, nil)
 		t.die()
@@ -307,7 +309,7 @@ func (t *tcp) receiveData(p *packet) {
 	}
 	old, gap := t.rcv(), len(t.in.beyond) > 0
 	switch {
-	case p.length > 0 && !before(old, p.end()):
+	case p.length > 0 && !conn.Before(old, p.end()):
 		t.duplicate = block{p.seq, p.seq + p.length}
 		t.sendACK()
 		return

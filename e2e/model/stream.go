@@ -4,6 +4,7 @@ package model
 
 import (
 	"slices"
+	"sttcp/proxy/conn"
 	"sync"
 )
 
@@ -16,12 +17,9 @@ func (w *world) reuse(b *[]byte) {
 	w.reused = append(w.reused, b)
 }
 
-// before reports whether a sequence number is before another one.
-func before(a, b uint32) bool { return int32(a-b) < 0 }
-
 // latest returns the later one of two sequence numbers.
 func latest(a, b uint32) uint32 {
-	if before(a, b) {
+	if conn.Before(a, b) {
 		return b
 	}
 	return a
@@ -36,11 +34,11 @@ type blocks []block
 func (b *blocks) add(n block) {
 	list := (*b)[:0]
 	for _, o := range *b {
-		if before(n.right, o.left) || before(o.right, n.left) {
+		if conn.Before(n.right, o.left) || conn.Before(o.right, n.left) {
 			list = append(list, o)
 			continue
 		}
-		if before(o.left, n.left) {
+		if conn.Before(o.left, n.left) {
 			n.left = o.left
 		}
 		n.right = latest(n.right, o.right)
@@ -57,9 +55,9 @@ func (b *blocks) cut(number uint32) uint32 {
 	end := number
 	for _, o := range *b {
 		switch {
-		case before(number, o.left):
+		case conn.Before(number, o.left):
 			list = append(list, o)
-		case before(number, o.right):
+		case conn.Before(number, o.right):
 			end = o.right
 		}
 	}
@@ -69,7 +67,7 @@ func (b *blocks) cut(number uint32) uint32 {
 
 // holds reports whether one block has a whole range.
 func (b blocks) holds(n block) bool {
-	return slices.ContainsFunc(b, func(o block) bool { return !before(n.left, o.left) && !before(o.right, n.right) })
+	return slices.ContainsFunc(b, func(o block) bool { return !conn.Before(n.left, o.left) && !conn.Before(o.right, n.right) })
 }
 
 // stream assembles a byte stream from segments in any order.
@@ -88,7 +86,7 @@ func (s *stream) start(first uint32) {
 func (s *stream) inOrder() []byte { return s.bytes[:s.next-s.first] }
 
 func (s *stream) add(seq uint32, data []byte) {
-	if before(seq, s.next) {
+	if conn.Before(seq, s.next) {
 		old := s.next - seq
 		if uint32(len(data)) <= old {
 			return

@@ -87,10 +87,13 @@ INLINE bool is_irreplaceable(const struct conn *c, const struct step *s, __u32 l
 }
 
 /* must_leave reports whether leg l goes because its server is not up. A drained server stays if the other one has
- * closed, because only it can still answer. */
+ * closed, until the daemon has replaced that. It may hang, so it does not stay behind a complete response. */
 INLINE bool must_leave(const struct conn *c, const struct step *s, __u32 l)
 {
-	bool is_needed = has_bit(s->policy.drained, l & 1) && has_closed(other_leg(c, l));
+	const struct leg *leg = leg_at(c, l), *other = other_leg(c, l);
+	bool may_get_new_leg = is_tapped(c, s) && s->policy.daemon_runs;
+	bool other_has_responded = other->close_confirmed && seq_after(data_sent(other), data_sent(leg));
+	bool is_needed = is_drained(s, l) && has_closed(other) && may_get_new_leg && !other_has_responded;
 
 	return is_down(s, l) && !is_needed;
 }

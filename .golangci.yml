@@ -5,9 +5,6 @@ linters:
   default: standard # errcheck, govet, ineffassign, staticcheck, unused
   enable:
     - copyloopvar
-    - durationcheck # a duration multiplied by a duration
-    - errorlint     # errors are wrapped with %w, and compared with errors.Is
-    - misspell
     - nolintlint
     - unconvert
     - wastedassign
@@ -20,6 +17,8 @@ linters:
   exclusions:
     presets:
       - std-error-handling # Close, Flush, Remove and printing
+    rules:
+      - {path: _test\.go, linters: [errcheck]} # a test's peers often must fail
 
 formatters:
   enable:

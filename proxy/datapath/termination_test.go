@@ -463,7 +463,7 @@ func TestJoinStandIn(t *testing.T) {
 		ask()
 	}
 	found := slices.DeleteFunc(connectionsOf(t, d, caller), func(c conn.Conn) bool { return c.IsDirect })
-	state, _ := d.Progress(conn.ID(found[0].ID))
+	state, _ := d.Progress(found[0].ID)
 	if got, want := state.Legs[0].Addr, netip.AddrPortFrom(netip.MustParseAddr("fd02::11"), port); got != want {
 		t.Errorf("a port check goes to %v, want %v", got, want)
 	}

@@ -199,7 +199,9 @@ func (e *execution) ready(ctx context.Context) (err error) {
 }
 
 // mayReturn reports whether the server is stale, and all stateful services are frozen for the copy of its data.
-func (e *execution) mayReturn() bool { return e.namesStateful() && e.server(e.concerned()[0]).MayReturn }
+func (e *execution) mayReturn() bool {
+	return e.namesStateful() && e.server(e.concerned()[0]).MayReturn
+}
 
 // withFrozen adds to an error which services of the group are frozen, because their clients go on waiting.
 func (e *execution) withFrozen(err error) error {

@@ -55,7 +55,7 @@ func (f *firewall) readNftables() {
 	if err != nil {
 		return
 	}
-	defer conn.CloseLasting()
+	defer conn.CloseLasting() //nolint:errcheck // it has only read
 	chains, _ := conn.ListChains()
 	for _, c := range chains {
 		f.hasNAT = f.hasNAT || c.Type == nftables.ChainTypeNAT

@@ -42,7 +42,7 @@ func bpffs(t *testing.T) string {
 	labtest.NeedRoot(t)
 	fs, err := unix.Fsopen("bpf", unix.FSOPEN_CLOEXEC)
 	if err == nil {
-		defer unix.Close(fs) //nolint:errcheck // nothing was written
+		defer unix.Close(fs)
 		err = unix.FsconfigCreate(fs)
 	}
 	if err != nil {

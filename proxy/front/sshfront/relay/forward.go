@@ -149,7 +149,7 @@ func (c *connection) openForServer(i int, server *Peer, n ssh.NewChannel) {
 	}
 	c.spawn(func() {
 		client, requests, err := c.peer.Conn.OpenChannel(n.ChannelType(), n.ExtraData())
-		ch.open(func(*leg) (ssh.Channel, <-chan *ssh.Request, error) {
+		_ = ch.open(func(*leg) (ssh.Channel, <-chan *ssh.Request, error) { // the opener has told the server
 			if err != nil {
 				refusal := refusalOf(err)
 				_ = n.Reject(refusal.Reason, refusal.Message)

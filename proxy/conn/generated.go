@@ -493,10 +493,10 @@ type RawEntry struct {
 	Source            uint8
 	Ftp               FtpRole
 	Stateful          uint8
-	Leased            uint8
 	Proxy             uint8
 	Closed            uint8
 	Reported          [2]LostReason
+	_                 [1]byte
 	ReportedAt        [2]uint32
 	Tenure            uint32
 	Replicated        uint32

@@ -54,7 +54,7 @@ func (p *plane) checkManualFailover(l uint8) {
 		w.violated("manual failover: s%d is dropped, and the proof is not complete", l)
 	case p.conn.proof.restarted != 0:
 		w.violated("manual failover: s%d is dropped, and bytes in flight at a takeover were not compared", l)
-	case p.step.policy.down&(1<<backup) != 0:
+	case p.step.policy.not_up&(1<<backup) != 0:
 		w.violated("manual failover: s%d is dropped, and s%d is down", l, backup)
 	case isGone && w.now-fault.at > signOfLife:
 		w.violated("manual failover: s%d is dropped, and s%d has been gone for %d ms", l, backup, w.now-fault.at)

@@ -210,9 +210,9 @@ type ServerState uint8
 const (
 	ServerUp        ServerState = 0 // new connections
 	ServerDown      ServerState = 1 // its health checks fail: connections leave it, and a new one tries it only if no other server is up
-	ServerDrained   ServerState = 2 // no new connections; one with two legs leaves it, at the latest when the next response begins
+	ServerDrained   ServerState = 2
 	ServerOut       ServerState = 3 // nothing: it loses all its legs at once
-	ServerDeclining ServerState = 4 // its health checks fail, and no new connection tries it; the data plane treats it as drained
+	ServerDeclining ServerState = 4 // as down, but no new connection tries it: it has answered "no", or has not been checked yet
 )
 
 // Strictness is enum strictness. What a difference between two responses means for a service.

@@ -141,7 +141,7 @@ func (m *Monitor) report(r Result) {
 	})
 	if agrees {
 		diagnosis := m.diagnose(r)
-		diagnosis.EndsSessions = now == down && m.endsSessions(r.Server)
+		diagnosis.DropsLegs = now == down && m.dropsLegs(r.Server)
 		m.with(r.Server, func(s *serverState) { s.diagnosis = diagnosis })
 		m.gateway.Report(diagnosis)
 		m.with(r.Server, func(s *serverState) { s.confirmed = r.Began })
@@ -177,9 +177,9 @@ func (m *Monitor) saysNo(err error) bool {
 	return hasClosedHealthPort || errors.Is(err, errWrongResponse)
 }
 
-// endsSessions reports whether on_marked_down takes all connections from a server that is down. In a cluster the fault may
+// dropsLegs reports whether on_marked_down takes all connections from a server that is down. In a cluster the fault may
 // be this gateway's. Then the connections can go on at another gateway, or when the route to the virtual IP is back.
-func (m *Monitor) endsSessions(server int) bool {
+func (m *Monitor) dropsLegs(server int) bool {
 	if m.service.Config.OnMarkedDown != configs.MarkedDownShutdown || m.gateway.IsStandby() {
 		return false
 	}

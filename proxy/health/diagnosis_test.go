@@ -36,7 +36,7 @@ func (b *bench) note(event servers.Event) {
 	case !isHealth:
 	case h.Up:
 		b.reported = append(b.reported, "UP")
-	case h.EndsSessions:
+	case h.DropsLegs:
 		b.reported = append(b.reported, "SHUTDOWN")
 	case h.Declines:
 		b.reported = append(b.reported, "NO")

@@ -4,7 +4,7 @@
  * The servers of a stateful service keep the same data. A server that lacks data must not answer any client, so the
  * data plane never drops such a leg by itself. It reports the leg, and the client waits until one of these happens:
  *
- *   - The daemon makes the server stale for all connections (policy.evicted).
+ *   - The daemon makes the server stale for all connections (policy.out).
  *   - The daemon finds that the server works (COMMAND_PORT_OPEN). Then the server's FIN or RST counts.
  *   - The server continues. */
 #ifndef CORE_FAILOVER_H
@@ -65,7 +65,7 @@ FUNCTION apply_policy(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
 	for (__u32 l = 0; l < LEGS; l++) {
-		if (!has_bit(s->policy.evicted, l) || !is_live(leg_at(c, l)))
+		if (!has_bit(s->policy.out, l) || !is_live(leg_at(c, l)))
 			continue;
 		drop_leg(c, s, l, LEG_EVICTED);
 		s->found.accepted = 1;
@@ -95,7 +95,7 @@ INLINE bool must_leave(const struct conn *c, const struct step *s, __u32 l)
 	bool other_has_responded = other->close_confirmed && seq_after(data_sent(other), data_sent(leg));
 	bool is_needed = is_drained(s, l) && has_closed(other) && may_get_new_leg && !other_has_responded;
 
-	return is_down(s, l) && !is_needed;
+	return is_only_one_not_up(s, l) && !is_needed;
 }
 
 /* can_spare reports whether a connection can go on without leg l, and may drop it. */
@@ -111,7 +111,7 @@ INLINE void leave_server(const struct conn *c, struct step *s, __u32 l)
 {
 	if (!can_spare(c, s, l))
 		return;
-	if (has_bit(s->policy.down, l & 1))
+	if (has_bit(s->policy.not_up, l & 1))
 		fail_leg(s, l, LOST_SILENT);
 	else if (has_closed(leg_at(c, l)))
 		fail_leg(s, l, LOST_ENDED);
@@ -123,7 +123,7 @@ INLINE void leave_server(const struct conn *c, struct step *s, __u32 l)
  * backup lags at that moment, it has proven the last response a moment later. */
 INLINE void leave_down_server(const struct conn *c, struct step *s)
 {
-	__u32 l = is_down(s, LEG1);
+	__u32 l = is_only_one_not_up(s, LEG1);
 	bool in_download = seq_after(c->sent.end, c->client.turn + DOWNLOAD);
 	bool is_due = s->found.is_turn || (s->found.proved && is_primary(c, l) && !in_download);
 

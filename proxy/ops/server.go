@@ -20,7 +20,7 @@ import (
 // This file contains the operations about a server. "The server" is the one that the operation names.
 
 // concerned returns the services that the operation concerns.
-func (e *execution) concerned() []*catalog.Service {
+func (e *execution) concerned() catalog.Group {
 	return e.group.Catalog().Concerned(e.target, e.Name)
 }
 
@@ -37,7 +37,6 @@ func (e *execution) isStale() bool {
 	})
 }
 
-func isStateful(s *catalog.Service) bool  { return s.Config.Stateful }
 func isStateless(s *catalog.Service) bool { return !s.Config.Stateful }
 func hasSession(s *catalog.Service) bool  { return s.Config.HasSession() }
 
@@ -226,7 +225,7 @@ var readyRemedies = map[servers.State]string{
 
 // confirmUp returns an error with the reason and a remedy, unless the server is up for its stateful services.
 func (e *execution) confirmUp(ctx context.Context) error {
-	stateful := only(e.concerned(), isStateful)
+	stateful := e.concerned().Stateful()
 	if _, err := e.findFailing(ctx, stateful); err != nil {
 		return err
 	}

@@ -3,6 +3,7 @@ package compare
 import (
 	"bytes"
 	"math/rand/v2"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -51,6 +52,21 @@ func BenchmarkEqualResponses(b *testing.B) {
 	_, next := equalExchanges()
 	for b.Loop() {
 		next()
+	}
+}
+
+// BenchmarkBacklog compares the responses of a busy connection that have passed during a reload. Each has masked text.
+func BenchmarkBacklog(b *testing.B) {
+	masks := []*regexp.Regexp{regexp.MustCompile(`(?m)^X-Server: [^\r\n]*`)}
+	var text [2][]byte
+	for l, server := range []string{"s1", "s2"} {
+		response := "HTTP/1.1 200 OK\r\nX-Server: " + server + "\r\nContent-Length: 140\r\n\r\n" + strings.Repeat("x", 140)
+		text[l] = bytes.Repeat([]byte(response), 1000)
+	}
+	for b.Loop() {
+		if UnderMasks(masks, text, [2]int{}, false).Differs {
+			b.Fatal("the texts differ")
+		}
 	}
 }
 

@@ -35,6 +35,7 @@ func TestUnderMasks(t *testing.T) {
 		timings = `\((?P<masked>\d(?: \+ \d)*) secs\)`
 	)
 	long := strings.Repeat("x", maskReachAfter)
+	many := func(text string) string { return strings.Repeat(text+long[:100], maxSearch/50) }
 	for _, c := range []struct {
 		name, mask, a, b  string
 		complete, differs bool
@@ -63,6 +64,8 @@ func TestUnderMasks(t *testing.T) {
 		{name: "may grow", mask: id, a: "id=1›2", b: "id=1›3;", differs: true},
 		{name: "silence does not end masked text", mask: id, a: "id=1›2", b: "id=1›3;", complete: true, differs: true},
 		{name: "longer than the reach", mask: `a\w*`, a: "a›1" + long + ";", b: "a›2" + long + ";", complete: true, differs: true},
+		{name: "the same after another one", mask: `a\w*`, a: "a1·;a›1" + long + ";;", b: "a2·;a›2" + long + ";;", differs: true},
+		{name: "in many searches", mask: id, a: many("id=1;") + "id=1·;›a", b: many("id=22;") + "id=2·;›b", differs: true},
 		{name: "no line begins at a cut", mask: `(?m)^x+\d`, a: long[:maskReachBefore] + "‹›1;", b: long[:maskReachBefore] + "‹›2;", differs: true},
 	} {
 		var text [2][]byte

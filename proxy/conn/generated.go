@@ -598,5 +598,6 @@ type RawView struct {
 	IsUncompared   uint8
 	IsResumed      uint8
 	IsForStranded  uint8
-	Padding        [2]uint8
+	IsAfterSame    uint8
+	Padding        uint8
 }

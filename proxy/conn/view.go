@@ -41,6 +41,7 @@ type View struct {
 	Urgent uint16 // its urgent pointer, relative to Seq; 0: none
 
 	ForStranded bool // Data is the twin's, and the client may need it from the daemon
+	AfterSame   bool // the step has accepted or refused a CommandSame
 }
 
 // View decodes an event of the kind EventView from the parts that follow it. The result refers to payload.
@@ -65,6 +66,7 @@ func (event *RawEvent) View(v *RawView, payload []byte) View {
 		JoinedRequest:  v.JoinedRequest,
 		Resumed:        v.IsResumed != 0,
 		ForStranded:    v.IsForStranded != 0,
+		AfterSame:      v.IsAfterSame != 0,
 		State:          v.State,
 		Primary:        int(v.Primary),
 		Reference:      int(v.Reference),

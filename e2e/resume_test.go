@@ -642,6 +642,7 @@ func TestResumeBeyondOneGiB(t *testing.T) {
 			server := v.download(r)
 			for r.got.Bytes < sent {
 				v.readPart(r)
+				v.Must(v.conn.SetDeadline(time.Now().Add(patience)))
 			}
 			v.kill(server)
 			v.checkResult(r, theFile)

@@ -124,7 +124,12 @@ const statelessPort, statefulPort, drainedPort = 9000, 9001, 9002
 // reloadBetween reloads a gateway back and forth between two builds, under checked traffic. No connection may fail or
 // lose its backup. At the end the primary is killed, which shows that the proofs have survived too.
 func reloadBetween(t *testing.T, builds [2]string) {
+	upgrades := 2
+	if labtest.Full() {
+		upgrades = 21
+	}
 	w := newWorld(t, lab.Options{})
+	dial := w.longDialer(upgrades / 2)
 	w.serve(testServer(statelessPort))
 	statelessPrimary := w.servers["s1"]
 	w.serve(testServer(statefulPort))
@@ -135,19 +140,19 @@ func reloadBetween(t *testing.T, builds [2]string) {
 		{Name: "stateful", Ports: fmt.Sprint(statefulPort), Extra: "stateful: true"},
 	}})
 
-	differing := w.dial(lab.VIP4, statelessPort)
+	differing := dial(statelessPort)
 	w.Must(differing.Ask("@s1 say one\n@s2 say two", "one"))
 	var idle []*rig.Conn
-	busy := []*talk{begin(w.dial(lab.VIP4, statefulPort), endlessCount)}
+	busy := []*talk{begin(dial(statefulPort), endlessCount)}
 	for _, port := range []int{statelessPort, statefulPort} {
 		for _, load := range []func(*rig.Conn, *progress) error{questions, downloads, w.newConnections(port)} {
-			busy = append(busy, begin(w.dial(lab.VIP4, port), load))
+			busy = append(busy, begin(dial(port), load))
 		}
 	}
 	// goOn adds idle connections, and waits until each busy one has made progress.
 	goOn := func() {
 		for i := range 10 {
-			c := w.dial(lab.VIP4, statelessPort+i%2)
+			c := dial(statelessPort + i%2)
 			w.echoes(c)
 			idle = append(idle, c)
 		}
@@ -158,10 +163,6 @@ func reloadBetween(t *testing.T, builds [2]string) {
 		}
 	}
 
-	upgrades := 2
-	if labtest.Full() {
-		upgrades = 21
-	}
 	for n := 1; n <= upgrades; n++ {
 		goOn()
 		size := w.entrySize()
@@ -202,13 +203,7 @@ func reloadBetween(t *testing.T, builds [2]string) {
 // its records and its decisions. No connection may fail.
 func upgradeCluster(t *testing.T, builds [2]string) {
 	w := newWorld(t, lab.Options{}, "g2", "w1")
-	const steps = 6 // reloads, each with its patience
-	w.T = labtest.Limit(t, steps*patience)
-	dial := func(port int) *rig.Conn {
-		c := w.dial(lab.VIP4, port)
-		w.Must(c.SetDeadline(time.Now().Add(steps * patience)))
-		return c
-	}
+	dial := w.longDialer(6) // for so many reloads
 	config := rig.Config{Voters: []string{"g1", "w1", "g2"}, Services: []rig.Service{
 		{Name: "stateless", Ports: fmt.Sprint(statelessPort)},
 		{Name: "stateful", Ports: fmt.Sprint(statefulPort), Extra: "stateful: true"},

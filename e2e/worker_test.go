@@ -170,6 +170,10 @@ func (w *workerWorld) waitEnd(m *mirror, end string) {
 // TestWorkerOutlivesDaemon keeps connections through a reload, an upgrade and a crash of the daemon. Then
 // they must still survive their server. With STTCP_FULL, the upgrade changes the layout of the data plane's maps.
 func TestWorkerOutlivesDaemon(t *testing.T) {
+	var next string // the program of the next daemon; "": the same one
+	if labtest.Full() {
+		next = buildOtherLayout(t) // first, because it can outlast the clients' patience
+	}
 	w := newWorkerWorld(t, "")
 	all := w.dialBoth()
 	w.renew()
@@ -180,9 +184,7 @@ func TestWorkerOutlivesDaemon(t *testing.T) {
 	w.Must(w.Gateway.Signal(unix.SIGUSR2))
 	w.ends()
 	w.reflect(all...)
-	if labtest.Full() {
-		w.config.Program = buildOtherLayout(t)
-	}
+	w.config.Program = next
 	w.start(w.config)
 	w.reflect(all...)
 

@@ -131,6 +131,17 @@ func (w *world) dial(to netip.Addr, port int) *rig.Conn {
 	return c
 }
 
+// longDialer gives the test the patience of several steps, and returns a function that dials clients which have it too.
+func (w *world) longDialer(steps int) func(port int) *rig.Conn {
+	limit := time.Duration(steps) * patience
+	w.T = labtest.Limit(w.T.T, limit)
+	return func(port int) *rig.Conn {
+		c := w.dial(lab.VIP4, port)
+		w.Must(c.SetDeadline(time.Now().Add(limit)))
+		return c
+	}
+}
+
 // service returns the status of a service.
 func (w *world) service(name string) status.Service {
 	w.Helper()

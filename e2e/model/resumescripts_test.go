@@ -68,6 +68,25 @@ func TestResumeWaitsForClient(t *testing.T) {
 	}
 }
 
+// A second leg has joined a few bytes before the place at which its client has stopped reading. It must get room for them, or
+// the connection counts as unconfirmed for as long as the client pauses. See must_catch_up().
+func TestResumedBackupGetsRoomForProof(t *testing.T) {
+	const rest = 16
+	d := newSoleDrill(t)
+	d.step.policy.resumes = 1
+	command := d.replay()
+	command.Resumes = true
+	command.Digest = entryOf(&d.conn).Progress().Digest.Sum
+	d.answer(leg0, drillResponse, drillResponse+rest, 0)
+	d.acknowledge(drillResponse+rest, 0)
+	if d.order(command); d.phase() != conn.JoinSwitchedOn {
+		t.Fatalf("the join is in phase %d", d.phase())
+	}
+	if s := d.sent(leg1); s == nil || s.window < rest+1460 {
+		t.Errorf("the new leg gets %+v, want room for a whole segment", s)
+	}
+}
+
 // daemonMistakes each break a rule of resume in the daemon. The name begins with the rule whose check must find it.
 var daemonMistakes = map[string]mutate.Mutation{
 	"R1: each method is safe": {

@@ -24,16 +24,21 @@ func serveMaskedWeb(ctx context.Context, h *lab.Host) (*lab.Process, error) {
 	return rig.StartNginx(ctx, h, "/nonexistent", `add_header X-Id $request_id; add_header X-Head $request_id; return 200 "ok\n";`)
 }
 
+// get sends a request, and reads the response.
+func get(c *rig.Conn) error {
+	response, err := c.Get("/")
+	if err == nil {
+		_, err = io.Copy(io.Discard, response.Body)
+	}
+	return err
+}
+
 // getPaced sends a number of requests, ten in a second.
 func getPaced(c *rig.Conn, requests int) error {
 	pace := time.NewTicker(100 * time.Millisecond)
 	defer pace.Stop()
 	for range requests {
-		response, err := c.Get("/")
-		if err != nil {
-			return err
-		}
-		if _, err := io.Copy(io.Discard, response.Body); err != nil {
+		if err := get(c); err != nil {
 			return err
 		}
 		<-pace.C
@@ -139,4 +144,23 @@ func TestMasksAfterTakeover(t *testing.T) {
 	})
 	d.checkNoAlarm()
 	d.checkSurvives(c)
+}
+
+// TestMasksCatchUp lets many masked responses pass while no daemon runs. The next one needs a verdict for each, and must not
+// call the connection protected before the last.
+func TestMasksCatchUp(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	w.serve(serveMaskedWeb)
+	w.start(rig.Config{Services: []rig.Service{maskedWeb}})
+	c := w.dial(lab.VIP4, 80)
+	w.Must(getPaced(c, 1))
+	w.Must(w.Gateway.Crash())
+	w.Must(getPaced(c, 20)) // the data plane misses the daemon after a second
+	for range 200 {
+		w.Must(get(c))
+	}
+	w.restart("s1 up, s2 up")
+	w.Must(get(c))
+	w.checkSurvives(c)
 }

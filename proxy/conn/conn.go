@@ -36,7 +36,7 @@ type Conn struct {
 	Idle        time.Duration // time since the last packet
 	Differs     bool          // the servers' responses differ since the last boundary, or cannot be compared
 	Disputed    bool          // with Differs: masks may cover the difference, and Unproven is the time without a verdict
-	Uncompared  bool          // with Differs: the gateway has missed a comparison, and knows of no difference
+	Uncompared  bool          // see RawEntry.IsUncompared
 	Unproven    time.Duration // how long the client has had bytes for which the proof makes no progress
 	Unconfirmed bool          // the backup has yet to show that its numbers fit after a takeover, or to catch up after a resume
 	Restarted   bool          // the digests began anew after a takeover; bytes in flight at that moment were not compared

@@ -20,8 +20,8 @@ func (e *RawEntry) IsLive() bool {
 // Differs reports whether the responses differ since the last boundary, or cannot be compared.
 func (e *RawEntry) Differs() bool { return e.Conn.Proof.State != ProofEqual }
 
-// IsUncompared reports whether the responses count as different only because the gateway has missed a comparison.
-func (e *RawEntry) IsUncompared() bool { return e.Differs() && e.Conn.Proof.Uncompared != 0 }
+// IsUncompared reports whether the gateway has missed a comparison, knows of no difference, and has not caught up since.
+func (e *RawEntry) IsUncompared() bool { return e.Conn.Proof.Uncompared != 0 }
 
 // AwaitsVerdict reports whether the client has bytes that the daemon has yet to compare under the masks.
 func (e *RawEntry) AwaitsVerdict() bool {

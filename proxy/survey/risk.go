@@ -198,11 +198,10 @@ func (c Connection) backupConditions(losesPrimary bool, other conn.Leg) []condit
 	if losesPrimary {
 		lag = max(lag, c.Unproven)
 	}
-	isUnequal := losesPrimary && c.Differs && !c.Disputed
 	return []condition{
 		{Closing, c.State != conn.StateOpen},
-		{Uncompared, isUnequal && c.Uncompared},
-		{Differs, isUnequal},
+		{Uncompared, losesPrimary && c.Uncompared},
+		{Differs, losesPrimary && c.Differs && !c.Disputed},
 		{NoBackup, len(c.Legs) == 1},
 		{LegLost, !other.Up},
 		{ServiceUnprotected, s.Config.Stateful && !s.Redundancy.Protected && !s.Redundancy.Unverified},

@@ -81,28 +81,17 @@ func (c *cluster) restart(h *lab.Host) error {
 	if _, err := c.store.start(c.Ctx, h); err != nil {
 		return err
 	}
-	return c.directly(h, "a login", func(database) error { return nil })
-}
-
-// directly uses a server without the gateway, until that succeeds.
-func (c *cluster) directly(h *lab.Host, what string, use func(database) error) error {
-	return lab.Until(c.Ctx, what+" at "+h.Name, func() error {
-		db, err := c.store.connect(h, h.Addr4(), patientTimeout)
-		if err != nil {
-			return err
-		}
-		return errors.Join(use(db), db.Close())
-	})
+	return c.store.directly(c.Ctx, h, "a login", func(database) error { return nil })
 }
 
 // load replaces the data of a server.
 func (c *cluster) load(h *lab.Host, dump string) error {
-	return c.directly(h, "new data", func(db database) error { return db.load(dump) })
+	return c.store.directly(c.Ctx, h, "new data", func(db database) error { return db.load(dump) })
 }
 
 // dump returns the data of a server, when it has executed all requests that it has received.
 func (c *cluster) dump(h *lab.Host) (dump string, err error) {
-	err = c.directly(h, "a dump", func(db database) error {
+	err = c.store.directly(c.Ctx, h, "a dump", func(db database) error {
 		sockets, err := h.Run(c.Ctx, "ss", "-Htn", "state", "established", "state", "close-wait", fmt.Sprintf("sport = :%d", c.store.port))
 		if err != nil {
 			return err
@@ -111,6 +100,9 @@ func (c *cluster) dump(h *lab.Host) (dump string, err error) {
 			if unread := strings.Fields(socket)[1]; unread != "0" {
 				return fmt.Errorf("the server has not read all requests: %s", socket)
 			}
+		}
+		if err := db.checkIdle(); err != nil {
+			return err
 		}
 		dump, err = db.dump()
 		return err
@@ -205,7 +197,7 @@ func (c *cluster) bringBack(g *rig.Gateway, h *lab.Host) error {
 	if err := c.load(h, dump); err != nil {
 		return err
 	}
-	if _, err := g.Command(c.Ctx, "server", "ready", h.Name); err != nil {
+	if _, err := g.Command(c.Ctx, "server", "ready", h.Name, "--copied"); err != nil {
 		return err
 	}
 	c.lastReady.Store(freeze)

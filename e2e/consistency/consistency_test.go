@@ -8,6 +8,8 @@
 //  4. the primary is killed, so that the clients depend on these new legs, and the operator brings it back too,
 //  5. a client reads all keys, and porcupine checks that the history is linearizable.
 //
+// TestPromises has a random operator instead, who relies on what the gateway says: see promise_test.go.
+//
 // A run lasts 15 seconds, with STTCP_FULL=1 twenty minutes, or as long as STTCP_DURATION says. It logs the seed
 // of its rounds; STTCP_SEED=N repeats their workloads and faults, but not the timing of their packets.
 package consistency

@@ -30,6 +30,7 @@ const (
 type request struct {
 	verb       verb
 	key, value string
+	takes      time.Duration // a write takes effect only after this time
 }
 
 // result is the response to a request. After an error the request is indeterminate: a server may execute it at any
@@ -146,7 +147,7 @@ func TestHistory(t *testing.T) {
 		for step := range strings.FieldsSeq(steps) {
 			part := strings.Split(step, ":")
 			failure := map[string]error{"?": errors.New("timeout"), "!": content.ErrWrong}[part[2]]
-			_ = h.record(0, request{verb(part[0]), "key", part[1]}, func(request) (string, error) { return part[2], failure }) // returns failure
+			_ = h.record(0, request{verb: verb(part[0]), key: "key", value: part[1]}, func(request) (string, error) { return part[2], failure }) // returns failure
 		}
 		if err := h.check(); (err == nil) != legal {
 			t.Errorf("%s: %v, want linearizable: %v", steps, err, legal)

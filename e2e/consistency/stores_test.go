@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/netip"
 	"strconv"
 	"strings"
@@ -21,35 +22,40 @@ type store struct {
 	port  uint16
 	keys  string // further keys of the service
 	start func(context.Context, *lab.Host) (*lab.Process, error)
-	login func(*rig.Conn) (database, error)
+	login func(from *lab.Host, c *rig.Conn) (database, error)
 }
 
 // A login also chooses a database or a schema, so a joining server has the right data only after a replay.
-var stores = []store{
-	{"redis", 6379, `health: {send: "INFO server\r\n", expect: 'run_id:(\w+)'}`, rig.StartDurableRedis,
-		func(c *rig.Conn) (database, error) {
+var (
+	stores = []store{redisStore, postgresStore}
+
+	redisStore = store{"redis", 6379, `health: {send: "INFO server\r\n", expect: 'run_id:(\w+)'}`, rig.StartDurableRedis,
+		func(_ *lab.Host, c *rig.Conn) (database, error) {
 			db := redis{c}
 			_, err := db.command("SELECT", "1")
 			return db, err
-		}},
-	{"postgres", 5432, "", rig.StartPostgres,
-		func(c *rig.Conn) (database, error) {
+		}}
+	postgresStore = store{"postgres", 5432, "", rig.StartPostgres,
+		func(_ *lab.Host, c *rig.Conn) (database, error) {
 			db := postgres{rig.Postgres{Conn: c}}
 			if err := db.Login("postgres"); err != nil {
 				return nil, err
 			}
 			_, err := db.Query("SET search_path = app")
 			return db, err
-		}},
-}
+		}}
+)
 
 // database is a connection to a store.
 type database interface {
 	io.Closer
+	LocalAddr() net.Addr
 	SetDeadline(time.Time) error
 	// execute returns the response to a request.
 	execute(request) (string, error)
-	// dump returns all data as "KEY VALUE KEY VALUE". It fails while the server executes other requests.
+	// checkIdle returns an error while the server executes other requests.
+	checkIdle() error
+	// dump returns all data as "KEY VALUE KEY VALUE".
 	dump() (string, error)
 	// load replaces all data with a dump.
 	load(dump string) error
@@ -66,12 +72,26 @@ func (s store) connect(from *lab.Host, to netip.Addr, timeout time.Duration) (da
 	if err := c.SetDeadline(time.Now().Add(timeout)); err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
-	db, err := s.login(c)
+	db, err := s.login(from, c)
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("log in: %w", err), c.Close())
 	}
 	return db, nil
 }
+
+// directly uses a server without the gateway, until that succeeds.
+func (s store) directly(ctx context.Context, h *lab.Host, what string, use func(database) error) error {
+	return lab.Until(ctx, what+" at "+h.Name, func() error {
+		db, err := s.connect(h, h.Addr4(), patientTimeout)
+		if err != nil {
+			return err
+		}
+		return errors.Join(use(db), db.Close())
+	})
+}
+
+// errRefused is wrapped by the error for a negative response.
+var errRefused = errors.New("the server replies")
 
 type redis struct{ *rig.Conn }
 
@@ -91,7 +111,7 @@ func (r redis) command(words ...string) (string, error) {
 	case line == "+OK" || line == "$-1":
 		return "", nil
 	case strings.HasPrefix(line, "-"):
-		return "", fmt.Errorf("the server replies %s", line)
+		return "", fmt.Errorf("%w %s", errRefused, line)
 	}
 	text, err := r.ReadLine()
 	if err == nil && line != "$"+strconv.Itoa(len(text)) {
@@ -103,12 +123,29 @@ func (r redis) command(words ...string) (string, error) {
 func (r redis) execute(req request) (string, error) {
 	switch req.verb {
 	case write:
+		if req.takes > 0 {
+			return "", r.setAfterPause(req)
+		}
 		return r.command("SET", req.key, req.value)
 	case swap:
 		return r.command("SET", req.key, req.value, "GET")
 	}
 	return r.command("GET", req.key)
 }
+
+// setAfterPause sends a blocking command and a SET together, so the server executes the SET late.
+func (r redis) setAfterPause(req request) error {
+	if err := r.Ask(fmt.Sprintf("BLPOP nothing %f\r\nSET %s %s\r", req.takes.Seconds(), req.key, req.value), "*-1"); err != nil {
+		return err
+	}
+	line, err := r.ReadLine()
+	if err == nil && line != "+OK" {
+		return fmt.Errorf("%w %s", errRefused, line)
+	}
+	return err
+}
+
+func (redis) checkIdle() error { return nil } // it executes one request at a time
 
 func (r redis) dump() (string, error) {
 	return r.command("EVAL", `local all = {}
@@ -130,22 +167,27 @@ func (p postgres) execute(req request) (string, error) {
 	const upsert = "INSERT INTO registers VALUES ('%s', '%s') ON CONFLICT (key) DO UPDATE SET value = excluded.value, previous = registers.value"
 	switch req.verb {
 	case write:
-		return p.Query(fmt.Sprintf(upsert, req.key, req.value))
+		pause := ""
+		if req.takes > 0 {
+			pause = fmt.Sprintf("SELECT pg_sleep(%f); ", req.takes.Seconds())
+		}
+		return p.Query(pause + fmt.Sprintf(upsert, req.key, req.value))
 	case swap:
 		return p.Query(fmt.Sprintf(upsert+" RETURNING previous", req.key, req.value))
 	}
 	return p.Query(fmt.Sprintf("SELECT value FROM registers WHERE key = '%s'", req.key))
 }
 
-func (p postgres) dump() (string, error) {
+func (p postgres) checkIdle() error {
 	busy, err := p.Query(`SELECT count(*) FROM pg_stat_activity
 		WHERE backend_type = 'client backend' AND pid <> pg_backend_pid() AND wait_event IS DISTINCT FROM 'ClientRead'`)
-	if err != nil {
-		return "", err
+	if err == nil && busy != "0" {
+		return fmt.Errorf("%s sessions are busy", busy)
 	}
-	if busy != "0" {
-		return "", fmt.Errorf("%s sessions are busy", busy)
-	}
+	return err
+}
+
+func (p postgres) dump() (string, error) {
 	return p.Query("SELECT string_agg(key || ' ' || value, ' ') FROM registers")
 }
 

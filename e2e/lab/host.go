@@ -282,6 +282,24 @@ func (h *Host) Isolate() (repair func() error, err error) {
 	return h.breakPort(cmp.Or(h.relayPort, h.port(0)), "nomaster", fmt.Sprintf("master net%d", h.Networks[0]))
 }
 
+// PowerOff ends the host's programs and connections, and no FIN or RST leaves it. The host stays isolated until powerOn is
+// called, so programs can start before it is reachable again.
+func (h *Host) PowerOff() (powerOn func() error, err error) {
+	reconnect, err := h.Isolate()
+	if err = errors.Join(err, h.KillAll()); err != nil {
+		return nil, err
+	}
+	err = Until(context.Background(), "the end of the connections", func() error {
+		killed, err := h.Run(context.Background(), "ss", "--kill", "--no-header", "--tcp", "state", "connected")
+		if err == nil && killed != "" {
+			return fmt.Errorf("ss reports %s", killed)
+		}
+		return err
+	})
+	flush := func() error { return h.IP("neigh flush all") } // with the packets that wait for a neighbour
+	return func() error { return errors.Join(flush(), reconnect()) }, err
+}
+
 // breakPort changes an interface of the switch, until repair is called.
 func (h *Host) breakPort(port, fault, normal string) (repair func() error, err error) {
 	set := func(state string) error { return h.Lab.net.IP("link set %s %s", port, state) }

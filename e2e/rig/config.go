@@ -22,6 +22,8 @@ type Service struct {
 	Extra   string // further keys, one a line
 	// ServerKeys has further keys of servers by their names, such as "weight: 3, backup: true".
 	ServerKeys map[string]string
+	// ServerNames has the names in the file of those servers that are not named after their hosts.
+	ServerNames map[string]string
 }
 
 // Config is the configuration of a gateway, or of a witness.
@@ -116,6 +118,6 @@ func (s Service) write(b *strings.Builder, l *lab.Lab) {
 		if port != "" {
 			port = ", port: " + port
 		}
-		fmt.Fprintf(b, "          - {name: %s, address: %q%s, %s}\n", name, address, port, s.ServerKeys[name])
+		fmt.Fprintf(b, "          - {name: %s, address: %q%s, %s}\n", cmp.Or(s.ServerNames[name], name), address, port, s.ServerKeys[name])
 	}
 }

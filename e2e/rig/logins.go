@@ -13,6 +13,25 @@ import (
 // StartVsftpd starts vsftpd on port 21. Anonymous users can read the files in root, with any password. Its sessions
 // leave the process group, so Host.KillAll ends it.
 func StartVsftpd(ctx context.Context, h *lab.Host, root string) (*lab.Process, error) {
+	return startVsftpd(ctx, h, root, "")
+}
+
+// StartWritableVsftpd is StartVsftpd with a directory /up, in which anonymous users can change everything. The host keeps its
+// files when the program is killed.
+func StartWritableVsftpd(ctx context.Context, h *lab.Host) (*lab.Process, error) {
+	root := h.File("ftp")
+	if err := errors.Join(os.MkdirAll(root+"/up", 0o755), os.Chmod(root+"/up", 0o777)); err != nil {
+		return nil, err
+	}
+	return startVsftpd(ctx, h, root, `write_enable=YES
+anon_upload_enable=YES
+anon_mkdir_write_enable=YES
+anon_other_write_enable=YES
+anon_umask=022
+`)
+}
+
+func startVsftpd(ctx context.Context, h *lab.Host, root, extra string) (*lab.Process, error) {
 	// With the two keys for isolation, a session would move to a namespace of its own, and leave the host.
 	const config = `listen=YES
 background=NO
@@ -22,9 +41,9 @@ secure_chroot_dir=%s
 seccomp_sandbox=NO
 isolate=NO
 isolate_network=NO
-`
+%s`
 	file, empty := h.File("vsftpd.conf"), h.File("empty")
-	if err := errors.Join(os.MkdirAll(empty, 0o755), os.WriteFile(file, fmt.Appendf(nil, config, root, empty), 0o644)); err != nil {
+	if err := errors.Join(os.MkdirAll(empty, 0o755), os.WriteFile(file, fmt.Appendf(nil, config, root, empty, extra), 0o644)); err != nil {
 		return nil, err
 	}
 	return start(ctx, h, 21, "vsftpd", exec.Command("vsftpd", file))

@@ -74,11 +74,21 @@ func StartLockedRedis(ctx context.Context, h *lab.Host, password string) (*lab.P
 
 // StartDurableRedis starts Redis. The host keeps all acknowledged writes when the program is killed.
 func StartDurableRedis(ctx context.Context, h *lab.Host) (*lab.Process, error) {
+	return startDurableRedis(ctx, h)
+}
+
+// StartRedisReplica is StartDurableRedis for a replica of another host's.
+func StartRedisReplica(ctx context.Context, h, of *lab.Host) (*lab.Process, error) {
+	return startDurableRedis(ctx, h, "--replicaof", of.Addr4().String(), "6379")
+}
+
+func startDurableRedis(ctx context.Context, h *lab.Host, options ...string) (*lab.Process, error) {
 	dir := h.File("redis")
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return nil, err
 	}
-	return startRedis(ctx, h, "--dir", dir, "--appendonly", "yes", "--appendfsync", "no")
+	durable := []string{"--dir", dir, "--appendonly", "yes", "--appendfsync", "no", "--repl-diskless-sync-delay", "0"}
+	return startRedis(ctx, h, append(durable, options...)...)
 }
 
 func startRedis(ctx context.Context, h *lab.Host, options ...string) (*lab.Process, error) {

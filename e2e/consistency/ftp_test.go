@@ -1,0 +1,133 @@
+package consistency
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/netip"
+	"strconv"
+	"strings"
+	"time"
+
+	"sttcp/e2e/lab"
+	"sttcp/e2e/rig"
+	"sttcp/e2e/rig/content"
+)
+
+// ftpStore keeps each value in a file. It cannot swap.
+var ftpStore = store{"ftp", 21, "", rig.StartWritableVsftpd,
+	func(from *lab.Host, c *rig.Conn) (database, error) {
+		db := ftp{Conn: c, from: from}
+		_, err := db.reply()
+		for _, command := range []string{"USER anonymous", "PASS none", "TYPE I", "CWD /up"} {
+			if err == nil {
+				_, err = db.command(command)
+			}
+		}
+		return db, err
+	}}
+
+// ftp is a control connection.
+type ftp struct {
+	*rig.Conn
+	from *lab.Host
+}
+
+// reply reads a reply of one line.
+func (f ftp) reply() (string, error) {
+	line, err := f.ReadLine()
+	if strings.HasPrefix(line, "4") || strings.HasPrefix(line, "5") {
+		return "", fmt.Errorf("%w %s", errRefused, line)
+	}
+	return line, err
+}
+
+func (f ftp) command(line string) (reply string, err error) {
+	if err := f.Send("%s\r", line); err != nil {
+		return "", err
+	}
+	return f.reply()
+}
+
+// transfer sends a command, and calls use with its data connection.
+func (f ftp) transfer(command string, use func(data *rig.Conn) error) error {
+	reply, err := f.command("EPSV")
+	if err != nil {
+		return err
+	}
+	_, number, _ := strings.Cut(reply, "|||")
+	number, _, _ = strings.Cut(number, "|")
+	port, err := strconv.ParseUint(number, 10, 16)
+	if err != nil {
+		return fmt.Errorf("%w reply to EPSV: %s", content.ErrWrong, reply)
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), clientTimeout)
+	defer cancel()
+	server := netip.MustParseAddrPort(f.RemoteAddr().String()).Addr()
+	data, err := rig.Dial(ctx, f.from, netip.AddrPortFrom(server, uint16(port)))
+	if err != nil {
+		return fmt.Errorf("%w to no data connection: %w", errRefused, err)
+	}
+	defer data.Close()
+	if _, err := f.command(command); err != nil {
+		return err
+	}
+	if err := errors.Join(data.SetDeadline(time.Now().Add(clientTimeout)), use(data), data.Close()); err != nil {
+		return fmt.Errorf("%w to a broken data connection: %w", errRefused, err)
+	}
+	_, err = f.reply()
+	return err
+}
+
+func (f ftp) download(command string) (text string, err error) {
+	err = f.transfer(command, func(data *rig.Conn) error {
+		all, err := io.ReadAll(data)
+		text = string(all)
+		return err
+	})
+	return text, err
+}
+
+func (f ftp) execute(req request) (string, error) {
+	if req.verb == read {
+		return f.download("RETR " + req.key)
+	}
+	return "", f.transfer("STOR "+req.key, func(data *rig.Conn) error {
+		half := len(req.value) / 2
+		_, firstErr := io.WriteString(data, req.value[:half])
+		time.Sleep(req.takes)
+		_, err := io.WriteString(data, req.value[half:])
+		return errors.Join(firstErr, err)
+	})
+}
+
+func (ftp) checkIdle() error { return nil }
+
+func (f ftp) dump() (string, error) {
+	names, err := f.download("NLST")
+	if err != nil {
+		return "", err
+	}
+	var words []string
+	for _, name := range strings.Fields(names) {
+		value, err := f.download("RETR " + name)
+		if err != nil {
+			return "", err
+		}
+		if value != "" {
+			words = append(words, name, value)
+		}
+	}
+	return strings.Join(words, " "), nil
+}
+
+// load leaves the files that the dump lacks.
+func (f ftp) load(dump string) error {
+	for key, value := range valuesOf(dump) {
+		if _, err := f.execute(request{verb: write, key: key, value: value}); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,48 @@
+package consistency
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"sttcp/cmd/admin"
+	"sttcp/e2e/rig"
+	"sttcp/proxy/servers"
+)
+
+// watch samples the status, to show how much of the time a service is protected.
+type watch struct {
+	healthy   atomic.Int64 // samples in which both servers were up; with replication, the writable one
+	protected atomic.Int64 // those in which the service and all its connections had the protection of their configuration
+}
+
+func (w *watch) run(ctx context.Context, gateways []*rig.Gateway, s subject) {
+	const sampleEvery = 500 * time.Millisecond
+	for ; ctx.Err() == nil; time.Sleep(sampleEvery) {
+		for _, g := range gateways {
+			if st, err := g.Admin.Status(ctx); err == nil && isActive(st) {
+				w.add(st, s)
+			}
+		}
+	}
+}
+
+func isActive(st admin.Status) bool {
+	return !st.Starting && len(st.Protection) > 0 && st.VirtualIPs[0].Active == st.Node
+}
+
+func (w *watch) add(st admin.Status, s subject) {
+	up := 0
+	for _, server := range st.Servers {
+		if server.State == servers.Up {
+			up++
+		}
+	}
+	if isHealthy := up == 2 || up == 1 && s.replication != nil; !isHealthy {
+		return
+	}
+	w.healthy.Add(1)
+	if st.Protection[0].Server.Survives.IsAsConfigured() {
+		w.protected.Add(1)
+	}
+}

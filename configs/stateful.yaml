@@ -1,6 +1,6 @@
 # Two Redis servers that both execute every command. A server that has missed a write is stale and
 # gets no packets until an operator has copied the data from the other one: sttcp service freeze,
-# copy, sttcp server ready.
+# copy, sttcp server ready --copied.
 node:
   name: g1
 virtual_ips:

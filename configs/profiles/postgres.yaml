@@ -1,6 +1,7 @@
 # PostgreSQL (protocol 3.0).
 ports: [5432]
 first_bytes: '^(?:[GNS]$|[ERv]\x00)'
+release: both # a backup that gets the login before it has refused TLS ends the connection
 compare:
   mask:
     # BackendKeyData, between AuthenticationOk and ReadyForQuery: a process id and a secret key.

@@ -15,8 +15,8 @@ type Exchange struct {
 	// Response is what a new server must answer, under the service's masks. With replay: all it is only the end: up to
 	// 4 KiB in the last exchange, and the last line, of 1 to 32 bytes, in the others.
 	Response []byte
-	// Pattern, if not empty, is a regular expression that the whole response must match instead. It matches no part of
-	// a response.
+	// Pattern, if not empty, is a regular expression for the whole response before Response, which must then follow exactly.
+	// It matches no part of a response.
 	Pattern string
 	Length  int // with replay: all, the bytes of the whole response
 

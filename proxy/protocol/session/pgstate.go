@@ -305,6 +305,58 @@ func (p *pgState) recordStatement(s *Session, name, request, response []byte) {
 	s.record(statementKey(name), Exchange{Request: request, Response: append(response, pgReady...)})
 }
 
+// recordDescription adds to the journal which types a named statement has. Drivers keep them, so a new server must report the
+// same ones. target is the body of a Describe. parameters and columns are the messages of its response; a portal has no parameters.
+func (p *pgState) recordDescription(s *Session, target, parameters, columns []byte) {
+	target, _ = cutString(target)
+	name, isStatement := bytes.CutPrefix(target, []byte("S"))
+	if portal, statement := cutString(p.bound); !isStatement {
+		if !bytes.Equal(bytes.TrimPrefix(target, []byte("P")), portal) {
+			return
+		}
+		name = statement
+	}
+	if len(name) == 0 || !s.needsDescription(statementKey(name), isStatement) {
+		return
+	}
+	if max(len(parameters), len(columns)) >= pgMaxDescription {
+		s.forbid(tooLong)
+		return
+	}
+	describe := pgMessage(pgDescribe, slices.Concat([]byte("S"), name, []byte{0}))
+	e := Exchange{Request: append(describe, pgMessage(pgSync, nil)...), Response: slices.Concat(parameters, inTextFormat(columns), []byte(pgReady))}
+	if !isStatement {
+		e.Pattern = pgAnyParameters
+	}
+	p.generation++
+	s.extend(statementKey(name), e)
+}
+
+// pgAnyParameters matches a ParameterDescription.
+const pgAnyParameters = `(?s)t.+`
+
+// needsDescription reports whether the journal has a statement, but not yet its columns, or its parameters if these are known.
+func (s *Session) needsDescription(key string, hasParameters bool) (needs bool) {
+	for _, e := range s.journal.exchanges {
+		if e.key == key && len(e.Request) > 0 {
+			needs = e.Request[0] != pgDescribe || hasParameters && e.Pattern != ""
+		}
+	}
+	return needs
+}
+
+// inTextFormat returns a RowDescription or NoData as it is for a statement, for which all format codes are 0.
+func inTextFormat(message []byte) []byte {
+	const countSize, fieldSize, formatSize = 2, 18, 2
+	message = bytes.Clone(message)
+	for rest := message[min(len(message), pgHeaderSize+countSize):]; ; rest = rest[fieldSize:] {
+		if _, rest = cutString(rest); len(rest) < fieldSize {
+			return message
+		}
+		clear(rest[fieldSize-formatSize : fieldSize])
+	}
+}
+
 func (p *pgState) closeStatement(s *Session, name []byte) {
 	if len(name) == 0 {
 		p.unnamed = pgUnnamedNone

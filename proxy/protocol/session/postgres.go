@@ -68,11 +68,12 @@ const (
 )
 
 const (
-	pgHeaderSize   = 5    // a type and a length
-	pgMaxLogin     = 8192 // bytes of a login's request or response
-	pgTextStart    = 256  // bytes of a Query or a Parse that are kept until its first word is known; more than sqlMaxIndent
-	pgNamesSize    = 256  // bytes of a Bind, an Execute or a Close that are kept for the names
-	pgResponseSize = 32   // bytes of a CommandComplete or an error that are kept
+	pgHeaderSize     = 5        // a type and a length
+	pgMaxLogin       = 8192     // bytes of a login's request or response
+	pgTextStart      = 256      // bytes of a Query or a Parse that are kept until its first word is known; more than sqlMaxIndent
+	pgNamesSize      = 256      // bytes of a Bind, a Describe, an Execute or a Close that are kept for the names
+	pgMaxDescription = 64 << 10 // bytes of the response to a Describe that are kept
+	pgResponseSize   = 32       // bytes of a CommandComplete or an error that are kept
 )
 
 // pgReader finds the ends of messages.
@@ -144,6 +145,7 @@ type pgFramer struct {
 	scanner      sqlScanner
 	stringsEnded int    // in the current Parse or Query
 	login        []byte // the pattern for the messages of a login's response so far
+	description  []byte // the messages of the response to a Describe so far
 
 	unsynced   bool // the client has sent messages of the extended protocol since its last Sync
 	inBatch    bool // the server has answered such messages since its last ReadyForQuery
@@ -214,7 +216,7 @@ func (f *pgFramer) requestLimit(journal int) int {
 	switch f.requests.kind() {
 	case pgStartup, pgPassword:
 		return pgHeaderSize + pgMaxLogin
-	case pgBind, pgExecute, pgClose:
+	case pgBind, pgDescribe, pgExecute, pgClose:
 		return pgNamesSize
 	case pgQuery, pgParse:
 		if f.needsText() {
@@ -370,6 +372,8 @@ func (f *pgFramer) responseLimit() int {
 		return pgHeaderSize + pgMaxLogin
 	case kind == pgCommandComplete, kind == pgError, kind == pgReadyForQuery:
 		return pgHeaderSize + pgResponseSize
+	case f.backlog.first().kind == pgDescribe:
+		return pgMaxDescription
 	}
 	return pgHeaderSize
 }
@@ -446,6 +450,7 @@ func (f *pgFramer) answer(s *Session, request summary) (fits bool) {
 	case pgDataRow, pgCopyOut, pgCopyData, pgCopyDone:
 		return executes
 	case pgParameterDescription:
+		f.description = append(f.description[:0], f.responses.message...)
 		return request.kind == pgDescribe
 	case pgFunctionResult:
 		f.state.traits |= sqlCallsSetter // it may be any function
@@ -458,6 +463,7 @@ func (f *pgFramer) answer(s *Session, request summary) (fits bool) {
 			s.forbid(pgCopyFailed)
 		}
 		f.state.fail(request)
+		f.description = nil
 		f.copies = false
 		f.skips = !endsBatch
 		f.inBatch = true
@@ -493,6 +499,10 @@ func (f *pgFramer) answer(s *Session, request summary) (fits bool) {
 	}
 	if request.kind != completes {
 		return request.kind == pgQuery && (completes == pgExecute || completes == pgDescribe)
+	}
+	if request.kind == pgDescribe {
+		f.state.recordDescription(s, request.text, f.description, f.responses.message)
+		f.description = nil
 	}
 	f.state.complete(s, request)
 	f.inBatch = true
@@ -538,8 +548,8 @@ func (f *pgFramer) position() Position {
 func (f *pgFramer) obstacle() Obstacle { return f.state.obstacle() }
 
 func (f *pgFramer) size() int {
-	const fixed = 352
-	return fixed + cap(f.requests.message) + cap(f.responses.message) + cap(f.backlog.data) + cap(f.login) + f.state.size()
+	const fixed = 376
+	return fixed + cap(f.requests.message) + cap(f.responses.message) + cap(f.backlog.data) + cap(f.login) + cap(f.description) + f.state.size()
 }
 
 // wipe leaves the lengths of the current messages, which their callers still use.
@@ -561,4 +571,7 @@ func (f *pgFramer) transcode(c *codec.Codec) {
 	c.Int(&f.stringsEnded)
 	c.Bytes(&f.login)
 	c.Bool(&f.unsynced, &f.inBatch, &f.skips, &f.copies, &f.ignoredEnd)
+	if c.HasMore() {
+		c.Bytes(&f.description)
+	}
 }

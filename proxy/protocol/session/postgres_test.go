@@ -37,6 +37,9 @@ func pgRun(statement string) string {
 	return pg('B', "", statement, "\x00\x00\x00\x00\x00") + pg('E', "", "\x00\x00\x00")
 }
 
+// describedRun runs the statement s as libpq does.
+var describedRun = pg('B', "", "s", "\x00\x00\x00\x00\x00") + pg('D', "P") + pg('E', "", "\x00\x00\x00") + pg('S')
+
 // pgWelcome returns the response to a login, as PostgreSQL 15 sends it.
 func pgWelcome(version, standby, key string) string {
 	response := pgRaw('R', "\x00\x00\x00\x00")
@@ -128,7 +131,10 @@ func postgresCases() []conversation {
 
 		{name: "prepared", turns: []string{set, wasSet, insert + pg('D', "Ss") + pgRun("s") + sync,
 			parsed + pg('t') + pg('n') + bound + pgDone("I", "INSERT 0 1"), q("SET a = 2"), wasSet},
-			journal: []string{set, insert + sync, q("SET a = 2")}},
+			journal: []string{set, insert + sync, pg('D', "Ss") + sync, q("SET a = 2")}},
+		{name: "a portal is described again and again", turns: []string{insert + sync, parsed + pgDone("I"),
+			describedRun, bound + pg('n') + pgDone("I", "INSERT 0 1"), describedRun, bound + pg('n') + pgDone("I", "INSERT 0 1")},
+			journal: []string{insert + sync, pg('D', "Ss") + sync}},
 		{name: "Close", turns: []string{insert + pg('C', "Ss") + sync, parsed + closed + pgDone("I")}},
 		{name: "Close of a portal", turns: []string{insert + pg('C', "Ps") + sync, parsed + closed + pgDone("I")}, journal: []string{insert + sync}},
 		{name: "DEALLOCATE", turns: []string{insert + sync + q("deallocate S;"), parsed + pgDone("I") + pgDone("I", "DEALLOCATE")}},
@@ -191,7 +197,7 @@ func FuzzPostgres(f *testing.F) {
 			scanner.write(request[pgHeaderSize:])
 			return scanner.end()&sqlAboutSession != 0
 		}
-		return request[0] == 0 || request[0] == pgPassword || request[0] == pgParse && bytes.HasSuffix(request, []byte(pg('S')))
+		return request[0] == 0 || request[0] == pgPassword || (request[0] == pgParse || request[0] == pgDescribe) && bytes.HasSuffix(request, []byte(pg('S')))
 	})
 }
 

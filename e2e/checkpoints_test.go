@@ -113,7 +113,7 @@ func (w *world) awaitStatusOf(c *rig.Conn, what string, holds func(status.Connec
 func (w *world) restartPrimary(c *rig.Conn, ask func() error) {
 	w.Helper()
 	w.Must(ask())
-	before := w.awaitStatusOf(c, "a backup", func(s status.Connection) bool { return s.Protected && s.CannotJoin == "" })
+	before := w.awaitStatusOf(c, "a backup", func(s status.Connection) bool { return hasWorkingBackup(s) && s.CannotJoin == "" })
 	w.Must(w.servers[before.Primary].Kill())
 	w.Must(ask()) // otherwise a quick restart could pass for a close on purpose, and an idle connection would keep the leg
 	w.serveOn(before.Primary, lockedRedis)

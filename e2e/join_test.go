@@ -98,12 +98,12 @@ func (w *world) bringBack(talk *talk, host string) time.Duration {
 	began := time.Now()
 	w.operate("service", "freeze", "svc")
 	w.copyData(other(host), host)
-	w.operate("server", "ready", host)
+	w.operate("server", "ready", host, "--copied")
 	w.goesOn(talk)
 	return talk.stall(began)
 }
 
-// waitJoined waits until the only connection of a talk has legs at exactly these servers, and would survive the loss of one.
+// waitJoined waits until the only connection of a talk has legs at exactly these servers, and a working backup.
 func (w *world) waitJoined(talk *talk, servers ...string) {
 	w.Helper()
 	ctx, cancel := context.WithCancel(w.Ctx)
@@ -113,7 +113,11 @@ func (w *world) waitJoined(talk *talk, servers ...string) {
 			cancel()
 			return errors.Join(errOver, talk.err)
 		}
-		return w.protectedBy(talk.conn, servers...)
+		conn, err := w.connection(talk.conn)
+		if err == nil && !(hasWorkingBackup(conn) && slices.Equal(liveLegs(conn), servers)) {
+			err = fmt.Errorf("the connection is %+v", conn)
+		}
+		return err
 	}))
 }
 

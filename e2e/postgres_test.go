@@ -69,7 +69,7 @@ func TestPostgresRollingRestart(t *testing.T) {
 			counter.orders.Add(1)
 			w.sttcp("service", "freeze", "db", "--timeout", patience.String())
 			w.sql(server, "UPDATE counter SET n = "+w.sql(other(server), "SELECT n FROM counter"))
-			w.sttcp("server", "ready", server, "--timeout", patience.String())
+			w.sttcp("server", "ready", server, "--copied", "--timeout", patience.String())
 			counter.orders.Add(1)
 		}
 	}

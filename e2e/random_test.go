@@ -96,7 +96,7 @@ func (k *killer) revive(i int) {
 				notHealthy := k.healthy(server)
 				if notHealthy == nil {
 					k.operate("service", "freeze", name) // the return of the other server has ended the last freeze
-					_, notHealthy = k.Gateway.Command(k.Ctx, "server", "ready", server)
+					_, notHealthy = k.Gateway.Command(k.Ctx, "server", "ready", server, "--copied")
 				}
 				err = errors.Join(err, notHealthy)
 			}

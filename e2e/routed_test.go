@@ -84,16 +84,18 @@ func (r *routed) count(text string) (n int) {
 	return n
 }
 
-// survive is like endure, but each connection must also be protected afterwards.
+// survive is like endure, but each connection must also have a working backup afterwards.
 func (r *routed) survive(name string, to *rig.Gateway, moves int, event func()) {
 	r.Helper()
 	r.endure(name, to, moves, event)
-	r.Must(to.Until(r.Ctx, "protected connections", func(st admin.Status) error {
-		if n := st.Services[0].ProtectedConnections; n != len(r.clients) {
-			return fmt.Errorf("after the %s, %d of %d are protected", name, n, len(r.clients))
+	r.Until("working backups", func() error {
+		list, err := to.Admin.Connections(r.Ctx, admin.ConnFilter{})
+		working := slices.DeleteFunc(list.Connections, func(c status.Connection) bool { return !hasWorkingBackup(c) })
+		if err == nil && len(working) != len(r.clients) {
+			err = fmt.Errorf("after the %s, %d of %d have one", name, len(working), len(r.clients))
 		}
-		return nil
-	}))
+		return err
+	})
 }
 
 // endure makes an event happen while every tenth client talks. Afterwards each client must get responses through the gateway

@@ -41,7 +41,7 @@ var otherLayout = []struct{ file, old, new string }{
 // configuration that a reload passes on.
 var furtherFields = []struct{ file, old, new string }{
 	{"proxy/servers/decisions.go", "type Decisions struct {", "type Decisions struct { Added int;"},
-	{"proxy/decisions.go", "type saved struct {", "type saved struct { Added int;"},
+	{"proxy/servers/memory.go", "type Memory struct {", "type Memory struct { Added int;"},
 	{"proxy/datapath/records.go", "var replicatedParts = strings.Fields(`", "var replicatedParts = strings.Fields(`conn.added "},
 	{"proxy/protocol/codec/codec.go", "return c.data", "return append(c.data, 7)"},
 	{"cluster/lease/voter.go", "type saved struct {", "type saved struct { Added int;"},

@@ -108,34 +108,13 @@ func TestReloadEndsDuplicateWrites(t *testing.T) {
 	w, older := newShopWorld(t)
 	w.reload(shopConfig("shop", "protocol: http\nsession: {on_failure: close}"))
 	w.Must(w.WaitUp(w.Ctx))
+	w.waitLegs(older, "s1")
 	w.submit(older, "POST", "another one")
-	w.checkDuplicateWrites("shop", 2, true)
+	w.checkDuplicateWrites("shop", 1, false)
 
 	w.Must(older.Close())
 	w.checkLeft()
-	newer := w.dial(lab.VIP4, 80)
-	w.submit(newer, "POST", "a third one")
-	w.checkDuplicateWrites("shop", 2, false)
-
-	w.Must(newer.Close())
-	w.checkLeft()
-	w.reload(shopConfig("successor", "")) // it gets the ID of the former service
-	w.Must(w.WaitUp(w.Ctx))
+	w.reload(rig.Config{Services: []rig.Service{{Name: "successor", Ports: "81"}}}) // it gets the ID of the former service
 	w.checkDuplicateWrites("successor", 0, false)
-	w.checkNoErrors()
-}
-
-// TestDrainAfterReloadToOneLeg drains a server under a connection that has kept two legs. It must leave that server.
-func TestDrainAfterReloadToOneLeg(t *testing.T) {
-	t.Parallel()
-	w, older := newShopWorld(t)
-	w.reload(shopConfig("shop", "protocol: http"))
-	w.waitStates("s1 up, s2 up")
-	w.Until("two legs", func() error { return w.protectedBy(older, "s1", "s2") })
-
-	w.operate("server", "drain", "s1")
-	w.Until("one leg", func() error { return w.hasLegs(older, "s2") })
-	w.submit(older, "POST", "another one")
-	w.checkDuplicateWrites("shop", 1, false)
 	w.checkNoErrors()
 }

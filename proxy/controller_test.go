@@ -193,7 +193,7 @@ func TestStateful(t *testing.T) {
 		t.Errorf("freeze: %v", err)
 	}
 	go func() {
-		_, err := p.Operations().Run(t.Context(), ops.Operation{Action: servers.ReadyServer, Name: "d1"})
+		_, err := p.Operations().Run(t.Context(), ops.Operation{Action: servers.ReadyServer, Name: "d1", Copied: true})
 		done <- err
 	}()
 	settle("the server is back", func() bool { return state(0) == servers.Up })

@@ -50,7 +50,7 @@ func TestHalfOpenCountsAsWithout(t *testing.T) {
 	defer p.finish(t)
 	c := &k.connections[0]
 	c.State, c.Legs = conn.StateOpening, c.Legs[:1]
-	if loads := p.services[0].group.loads(k.Census, &tally{})[0]; loads[0] != (servers.Load{}) || loads[1] != (servers.Load{Without: 1}) {
+	if loads := p.services[0].group.loads(k.Census, &tally{})[0]; loads[0].Legs+loads[0].Without != 0 || loads[1].Without != 1 {
 		t.Errorf("%+v", loads)
 	}
 }

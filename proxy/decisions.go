@@ -2,12 +2,12 @@ package proxy
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"path/filepath"
 	"time"
 
+	"sttcp/configs"
 	"sttcp/proxy/servers"
 	"sttcp/takeover/store"
 )
@@ -17,76 +17,23 @@ const (
 	writeRetry    = time.Second // time after which a failed write is repeated
 )
 
-// saved is the form in which a group's decisions are stored, and sent to other nodes.
-type saved struct {
-	Services  []string            `json:"services"`
-	Names     map[string][]string `json:"names"` // each service's names for the servers; Decisions has those of the first service
-	Decisions json.RawMessage     `json:"decisions"`
-}
-
-// encodeDecisions encodes the groups' newest decisions for decodeDecisions. It runs in the loop.
-func encodeDecisions(groups []*group) ([]byte, error) {
-	var all []saved
+// newestOf returns the newest decisions of some groups. It runs in the loop.
+func newestOf(groups []*group) (m servers.Memory) {
 	for _, g := range groups {
-		encoded, err := g.newest.Encode()
-		if err != nil {
-			return nil, err
-		}
-		one := saved{Decisions: encoded, Names: map[string][]string{}}
-		for _, s := range g.services {
-			one.Services = append(one.Services, s.Name)
-			one.Names[s.Name] = s.ServerNames()
-		}
-		all = append(all, one)
+		m.Groups = append(m.Groups, g.newest)
 	}
-	return json.Marshal(all)
+	return m
 }
 
-// decodeDecisions returns the decisions of all groups by the names of their services. Each service gets them with its
-// own names for the servers, because it may be in another group now. Empty input contains no decisions.
-func decodeDecisions(encoded []byte) (map[string]servers.Decisions, error) {
-	out := map[string]servers.Decisions{}
-	if len(encoded) == 0 {
-		return out, nil
-	}
-	var all []saved
-	if err := json.Unmarshal(encoded, &all); err != nil {
-		return nil, fmt.Errorf("read decisions about servers: %w", err)
-	}
-	for _, one := range all {
-		decisions, err := servers.Decode(one.Decisions)
-		if err != nil {
-			return nil, fmt.Errorf("read decisions about servers: services %v: %w", one.Services, err)
-		}
-		for _, name := range one.Services {
-			out[name] = decisions.Rename(one.Names[one.Services[0]], one.Names[name])
-		}
-	}
-	return out, nil
-}
-
-// formerDecisions returns the stored decisions of one of the group's services. It prefers a stateful service, because
-// those of a stateless one may not list the stale servers.
-func (g *group) formerDecisions(byService map[string]servers.Decisions) (former servers.Decisions) {
-	for _, s := range g.services {
-		decisions, ok := byService[s.Name]
-		if !ok {
-			continue
-		}
-		decisions = decisions.Rename(s.ServerNames(), g.services[0].ServerNames())
-		if s.Config.Stateful {
-			return decisions
-		}
-		if former.Servers == nil {
-			former = decisions
-		}
-	}
-	return former
+// recall returns the group's decisions in another gateway's memory. A program that this lacks is stale if this gateway knew
+// that at its start, as after a virtual IP has got another name.
+func (g *group) recall(m servers.Memory) servers.Decisions {
+	return m.With(g.c.archive.inherited).Recall(g.catalog, time.Now())
 }
 
 // publishDecisions encodes the newest decisions for Decisions. It runs in the loop.
 func (v *VirtualIP) publishDecisions() {
-	encoded, err := encodeDecisions(v.groups)
+	encoded, err := newestOf(v.groups).Encode()
 	if err != nil {
 		v.c.log.Error("cannot encode the decisions about servers for other gateways", "error", err)
 	}
@@ -102,18 +49,40 @@ type archive struct {
 	c       *Controller
 	store   *store.Store
 	unsaved chan struct{} // signals run that there are decisions to write
+
+	// These do not change after read.
+	inherited servers.Memory // all that the former daemon knew
+	outside   servers.Memory // the part that the configuration lacks
 }
+
+// decisionsSize is the size of a slot in their file, in bytes. It fits all servers, each with a note.
+const decisionsSize = 1 << 20
 
 // openArchive opens the file of the decisions.
 func openArchive(c *Controller) (*archive, error) {
-	file, err := store.Open(filepath.Join(c.cfg.Node.StateDir, "servers"))
+	file, err := store.OpenSized(decisionsPath(c.cfg.Node), decisionsSize)
 	if errors.Is(err, store.ErrDamaged) {
-		return nil, fmt.Errorf("%w: check which servers have the same data, and remove the file; all servers will count as in sync", err)
+		return nil, fmt.Errorf("%w: %s", err, unreadableRemedy)
 	}
 	if err != nil {
 		return nil, err
 	}
 	return &archive{c: c, store: file, unsaved: make(chan struct{}, 1)}, nil
+}
+
+func decisionsPath(node configs.Node) string { return filepath.Join(node.StateDir, "servers") }
+
+const unreadableRemedy = "check which servers have the same data, and remove the file; all servers will count as in sync"
+
+// read returns what the former daemon has stored.
+func (a *archive) read() (servers.Memory, error) {
+	m, err := servers.Decode(a.store.Content())
+	if err != nil {
+		return m, fmt.Errorf("read %s: %w: %s", decisionsPath(a.c.cfg.Node), err, unreadableRemedy)
+	}
+	a.inherited = m
+	a.outside = m.Outside(a.c.catalog())
+	return m, nil
 }
 
 // writeSoon makes run write the newest decisions.
@@ -160,7 +129,7 @@ func (a *archive) write() error {
 			states[i] = g.machine
 			numbers[i] = g.newest.Number
 		}
-		encoded, err = encodeDecisions(a.c.groups)
+		encoded, err = newestOf(a.c.groups).With(a.outside).Encode()
 		return err
 	})
 	if err != nil {
@@ -176,6 +145,7 @@ func (a *archive) write() error {
 			continue
 		}
 		g.postResult(states[i], servers.Stored{Number: numbers[i]})
+		a.c.loop.post(g.evictFormer)
 	}
 	return errors.Join(errs...)
 }

@@ -6,9 +6,7 @@ import (
 	"time"
 
 	"sttcp/proxy/catalog"
-	"sttcp/proxy/conn"
 	"sttcp/proxy/servers"
-	"sttcp/proxy/state"
 	"sttcp/proxy/survey"
 )
 
@@ -33,10 +31,10 @@ type group struct {
 // start returns what servers.New must know about the running data plane.
 func (g *group) start() servers.Start {
 	plane := g.c.datapath
-	st := servers.Start{Plane: plane.Table()}
+	st := servers.Start{Plane: plane.Table(), Active: servers.None}
 	for _, s := range g.catalog.Stateful() {
 		if i := s.Find(plane.Active(s.ID)); i >= 0 {
-			st.Active = g.catalog[0].Servers[i].Name
+			st.Active = i
 		}
 	}
 	return st
@@ -95,13 +93,17 @@ func (g *group) apply(effect servers.Effect) error {
 	case servers.Activate:
 		return g.services[e.Service].activate(e.Server)
 	case servers.Freeze:
-		return g.services[e.Service].freeze(e.On)
+		g.services[e.Service].freeze(e.On)
 	case servers.Gate:
 		g.services[e.Service].setGate(e.Open)
 	case servers.Legs:
 		return g.services[e.Service].setLegs(e.Number)
-	case servers.ConfirmClose: // the index of a stateful server is also the index of its leg
-		return c.datapath.SendCommand(e.Conn, conn.Command{Kind: conn.CommandPortOpen, Leg: e.Server})
+	case servers.ConfirmClose:
+		return g.services[e.Service].confirmClose(e.Conn, e.Server)
+	case servers.Doubt:
+		c.datapath.Doubt(g.catalog[e.Service].Servers[e.Server].ID)
+	case servers.Probe:
+		g.startProbe(e)
 	case servers.Write:
 		g.newest = e.Decisions
 		g.vip.publishDecisions()
@@ -128,7 +130,7 @@ func (g *group) apply(effect servers.Effect) error {
 // a change before the data plane.
 func (g *group) publish() {
 	for _, s := range g.services {
-		now := state.Of(s.Service, g.machine, s.task, time.Now())
+		now := s.current()
 		s.published.Store(now)
 		g.c.joiner.Follow(now)
 		g.c.workers.follow(now)

@@ -35,7 +35,9 @@ func TestCommandsAgreeAboutRisk(t *testing.T) {
 		{"difference", func(_ *Controller, c *conn.Conn) { c.Differs = true }, "the servers' responses differ", ""},
 		{"unconfirmed", func(_ *Controller, c *conn.Conn) { c.Unconfirmed = true }, "no response of s2 has been compared", ""},
 		{"dispute", func(_ *Controller, c *conn.Conn) { c.Differs, c.Disputed = true, true }, "masks", "connections failover"},
-		{"restarted digests", func(_ *Controller, c *conn.Conn) { c.Restarted = true }, "mixture", "connections drain maint"},
+		{"restarted digests", func(_ *Controller, c *conn.Conn) { c.Restarted = true }, "mixture", ""},
+		{"replayed input", func(_ *Controller, c *conn.Conn) { c.Replayed = true }, "only the prompts", ""},
+		{"unheard backup", func(_ *Controller, c *conn.Conn) { c.Legs[1].Unheard = true }, "s2 has not answered a probe", ""},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel() // a refused failover waits for protectionWait

@@ -34,7 +34,7 @@ func TestMissedUpload(t *testing.T) {
 		dir, config := t.TempDir(), example+`      - {name: files, ports: [21], servers: [{name: f1, address: 10.9.0.31}, {name: f2, address: 10.9.0.32}]`+c.keys+"}\n"
 		p := start(t, config, dir, k)
 		files := p.services[len(p.services)-1]
-		ended := conn.Conn{Service: files.ID, FromClient: c.sent, Destination: netip.AddrPortFrom(files.Destinations[0], c.port)}
+		ended := conn.Conn{Service: files.ID, HasAsked: c.sent > 0, Destination: netip.AddrPortFrom(files.Destinations[0], c.port)}
 		for i, why := range c.legs {
 			if why != absent {
 				ended.Legs = append(ended.Legs, conn.Leg{Server: files.Servers[i].ID, Up: why == kept, Lost: why})

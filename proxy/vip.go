@@ -129,14 +129,14 @@ func (v *VirtualIP) Decisions() []byte { return *v.decisions.Load() }
 // ApplyDecisions replaces a standby's decisions about the servers by those of the active gateway. If they
 // cannot be decoded, it returns an error and changes nothing.
 func (v *VirtualIP) ApplyDecisions(encoded []byte) error {
-	byService, err := decodeDecisions(encoded)
+	memory, err := servers.Decode(encoded)
 	if err != nil {
 		return err
 	}
 	return v.c.loop.call(func() error {
 		for _, g := range v.groups {
 			if v.isStandby.Load() && !g.leads() {
-				decisions := g.formerDecisions(byService)
+				decisions := g.recall(memory)
 				g.continueFrom(decisions, servers.Start{Ballot: decisions.Ballot, Plane: decisions.Plane, Active: decisions.Primary})
 			}
 		}
@@ -150,7 +150,7 @@ func (v *VirtualIP) ApplyDecisions(encoded []byte) error {
 // only the primary counts as in sync. The data plane answers clients only after SetLease. If the decisions cannot be decoded,
 // Lead returns an error and changes nothing.
 func (v *VirtualIP) Lead(ballot uint64, encoded []byte, inSync bool) error {
-	byService, err := decodeDecisions(encoded)
+	memory, err := servers.Decode(encoded)
 	if err != nil {
 		return err
 	}
@@ -160,13 +160,13 @@ func (v *VirtualIP) Lead(ballot uint64, encoded []byte, inSync bool) error {
 			if !g.catalog.IsStateful() {
 				continue
 			}
-			decisions, start := g.formerDecisions(byService), g.start()
+			decisions, start := g.recall(memory), g.start()
 			start.Ballot = ballot
 			if inSync && decisions.Plane != "" {
 				start.Plane = decisions.Plane
 				decisions.Ballot = ballot // the voters that have granted the lease have stored these decisions
 			}
-			if start.Active == "" || v.isStandby.Load() {
+			if start.Active == servers.None || v.isStandby.Load() {
 				start.Active = decisions.Primary
 			}
 			g.continueFrom(decisions, start)

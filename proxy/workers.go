@@ -25,11 +25,12 @@ import (
 type workers struct {
 	*supervisor.Supervisor
 	c        *Controller
-	services []*service // those with tls or ssh
+	services []*service             // those with tls or ssh
+	setups   []control.ServiceSetup // of these, in the same order
 }
 
 func newWorkers(c *Controller, setup control.Setup) *workers {
-	w := &workers{c: c}
+	w := &workers{c: c, setups: setup.Services}
 	for _, s := range c.services {
 		if s.Config.HasTermination() {
 			w.services = append(w.services, s)
@@ -39,6 +40,13 @@ func newWorkers(c *Controller, setup control.Setup) *workers {
 		Dir: workersDir(c.cfg.Node), Setup: setup, Log: c.log, Ended: w.logEnd, MissedUpload: w.reportMissedUpload,
 	})
 	return w
+}
+
+// setKeys completes the supervisor's setup when the services have their keys.
+func (w *workers) setKeys() {
+	for i := range w.setups {
+		w.setups[i].Key = w.services[i].Key
+	}
 }
 
 // start adopts the workers of former daemons, and starts one if a service needs it.
@@ -83,7 +91,7 @@ func (w *workers) follow(s *state.Service) {
 	if !s.Config.HasTermination() {
 		return
 	}
-	w.Update(s.Name, func(to *control.Service) {
+	w.Update(s.Key, func(to *control.Service) {
 		to.Id = uint32(s.ID)
 		to.DirectId = uint32(s.DirectID)
 		to.Primary = uint32(w.c.datapath.Active(s.ID))
@@ -102,13 +110,13 @@ func (w *workers) follow(s *state.Service) {
 // setStandby tells the workers whether another gateway serves a service.
 func (w *workers) setStandby(s *catalog.Service, isStandby bool) {
 	if s.Config.HasTermination() {
-		w.Update(s.Name, func(to *control.Service) { to.IsStandby = isStandby })
+		w.Update(s.Key, func(to *control.Service) { to.IsStandby = isStandby })
 	}
 }
 
-// service returns the service with a name if it has tls or ssh, or nil.
-func (w *workers) service(name string) *service {
-	if i := slices.IndexFunc(w.services, func(s *service) bool { return s.Name == name }); i >= 0 {
+// service returns the service with a key if it has tls or ssh, or nil.
+func (w *workers) service(key string) *service {
+	if i := slices.IndexFunc(w.services, func(s *service) bool { return s.Key == key }); i >= 0 {
 		return w.services[i]
 	}
 	return nil
@@ -118,6 +126,9 @@ func (w *workers) logEnd(service string, ended conn.Ended) {
 	if s := w.service(service); s != nil {
 		ended.Service = s.ID
 		w.c.ends.Add(s.Service, ended, false)
+		if ended.HasAgreed {
+			s.group.report(servers.Compared{Service: s.Index, Equal: true})
+		}
 	}
 }
 

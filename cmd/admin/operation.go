@@ -70,7 +70,7 @@ func (s *Server) operate(ctx context.Context, o OperationRequest, progress func(
 	defer cancel()
 	before := s.backend.Servers()
 	out.Outcome, err = s.backend.Run(ctx, ops.Operation{
-		Action: o.Op, Name: o.Name, Confirmed: o.Confirmed, Timeout: o.timeout(), Progress: progress,
+		Action: o.Op, Name: o.Name, Confirmed: o.Confirmed, Copied: o.Copied, Timeout: o.timeout(), Progress: progress,
 	})
 	if err != nil && !out.Unfinished {
 		return out, err

@@ -129,7 +129,7 @@ func serviceStateful(restore func(t *trial, server, other *lab.Host, freeze func
 		t.Must(server.KillAll())
 		t.Must(t.Gateway.WaitHealth(t.Ctx, t.nameOf(server), false)) // so that the next result is about the new program
 		restore(t, server, other, func() { t.sttcp("service", "freeze", t.service.Name, commandTimeout) })
-		t.sttcp("server", "ready", t.nameOf(server), commandTimeout)
+		t.sttcp("server", "ready", t.nameOf(server), "--copied", commandTimeout)
 	}
 }
 

@@ -87,7 +87,7 @@ func (c *ftpClients) bringBack(ctx context.Context, p *place, host string) error
 	if err != nil {
 		return err
 	}
-	if _, err := p.Gateway.Command(ctx, "server", "ready", host); err != nil {
+	if _, err := p.Gateway.Command(ctx, "server", "ready", host, "--copied"); err != nil {
 		return err
 	}
 	return p.Gateway.WaitUp(ctx)

@@ -5,27 +5,37 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net/netip"
 	"os"
-	"path/filepath"
 	"slices"
 
+	"sttcp/configs"
 	"sttcp/proxy/conn"
 	"sttcp/takeover/store"
 )
 
 // numbers contains the numbers of services and servers in the data plane's tables. They are stored on disk, so that
-// the next daemon knows to which service an existing connection belongs.
+// the next daemon knows to which service an existing connection belongs. Those that have left the configuration stay as
+// long as connections have them.
 type numbers struct {
-	Services map[string]uint16 `json:"services"` // key: name of the service, or directKey
-	Servers  map[string]uint16 `json:"servers"`  // key: name of the service, and address and port of the server
+	Services []numberedService `json:"services"`
+	Serials  uint64            `json:"serials"` // number of keys so far
 }
 
-// numbersSize is the size of a slot in the file, in bytes. It fits all services and servers if a key has 80 bytes on average.
-const numbersSize = 256 << 10
+type numberedService struct {
+	Location Location         `json:"at"`
+	Key      string           `json:"key"`
+	IDs      []uint16         `json:"ids"` // as Service.IDs returns them
+	Servers  []numberedServer `json:"servers"`
+}
 
-// formerFile is where builds before the store have kept the numbers. Their connections need them after an upgrade.
-const formerFile = "plane.json"
+type numberedServer struct {
+	Location Location `json:"at"`
+	ID       uint16   `json:"id"`
+	HasLeft  bool     `json:"has_left,omitempty"`
+}
+
+// numbersSize is the size of a slot in the file, in bytes. It fits all services and servers if a location has 40 bytes on average.
+const numbersSize = 256 << 10
 
 // readNumbers returns the stored numbers, or none if there is no file. It removes a damaged file after reporting it.
 func readNumbers(path string) (n numbers, err error) {
@@ -36,11 +46,7 @@ func readNumbers(path string) (n numbers, err error) {
 	if err != nil {
 		return n, err
 	}
-	content := file.Content()
-	if content == nil {
-		content, _ = os.ReadFile(filepath.Join(filepath.Dir(path), formerFile)) // usually there is none
-	}
-	if content != nil {
+	if content := file.Content(); content != nil {
 		err = json.Unmarshal(content, &n)
 	}
 	return n, errors.Join(err, file.Close())
@@ -64,117 +70,191 @@ type Table interface {
 	Connections(yield func(conn.Conn) bool) error
 }
 
-// Number gives services and servers their IDs, and stores them in the file at path. Those that the file knows keep
-// their IDs. A new one gets no ID that a connection in the table has. Errors of the file are only logged, because a
+// Number gives services and servers their IDs, and stores them in the file at path. Those whose locations the file knows
+// keep their IDs. A new one gets no ID that a connection in the table has. Errors of the file are only logged, because a
 // full disk is no reason to refuse clients.
 func Number(services []*Service, table Table, path string, log *slog.Logger) error {
 	was, err := readNumbers(path)
 	if err != nil {
 		log.Error("connections of the former daemon are not known by service", "error", err)
 	}
-	var names, keys []string
-	for _, s := range services {
-		names = append(names, s.Name)
-		if s.Config.EncryptsForServers() {
-			names = append(names, s.directKey())
-		}
-		for _, server := range s.Servers {
-			keys = append(keys, s.key(server))
-		}
-	}
-	var usedServices, usedServers map[uint16]bool
-	if hasNew(names, was.Services) || hasNew(keys, was.Servers) { // otherwise the start need not wait for a walk
-		if usedServices, usedServers, err = usedIn(table); err != nil {
+	formers, removed := match(services, was.Services)
+	n := numbering{serials: was.Serials, services: newPool(), servers: newPool()}
+	if len(removed) > 0 || !areUnchanged(services, formers) { // otherwise the start need not wait for a walk
+		if err := table.Connections(n.noteUse); err != nil {
 			return err
 		}
 	}
-	now := numbers{number(names, was.Services, usedServices), number(keys, was.Servers, usedServers)}
-	for _, s := range services {
-		s.ID = now.Services[s.Name]
-		s.DirectID = now.Services[s.directKey()]
-		for i, server := range s.Servers {
-			s.Servers[i].ID = now.Servers[s.key(server)]
-		}
-		_, isKnown := was.Services[s.Name]
-		s.IsNew = !isKnown
-		s.setOrigins(was)
+	for i, s := range services {
+		n.keep(s, formers[i])
 	}
+	var now numbers
+	for i, s := range services {
+		now.Services = append(now.Services, n.complete(s, formers[i]))
+	}
+	for _, former := range removed {
+		if slices.ContainsFunc(former.IDs, n.services.isUsed) {
+			former.Servers = n.stillUsed(former.Servers)
+			now.Services = append(now.Services, former)
+		}
+	}
+	now.Serials = n.serials
 	if err := now.write(path); err != nil {
 		log.Error("connections will not be known by service after the next start", "error", err)
 	}
 	return nil
 }
 
-// setOrigins compares a service's servers with those of the former daemon.
-func (s *Service) setOrigins(was numbers) {
-	isKept := func(server Server) bool {
-		_, isKnown := was.Servers[s.key(server)]
-		return isKnown
+// match returns for each service the former one that it continues, or the zero value, and the former ones that none continues.
+// A service is where its clients reach it. If that has changed, its servers tell it.
+func match(services []*Service, stored []numberedService) (formers, removed []numberedService) {
+	hasLocation := func(s *Service, former numberedService) bool { return s.Location().Overlaps(former.Location) }
+	hasServer := func(s *Service, former numberedService) bool {
+		return slices.ContainsFunc(s.ServerLocations(), func(at Location) bool { return former.find(at) >= 0 })
 	}
-	if !slices.ContainsFunc(s.Servers, isKept) {
-		return
+	hasBoth := func(s *Service, former numberedService) bool { return hasLocation(s, former) && hasServer(s, former) }
+	formers = make([]numberedService, len(services))
+	removed = slices.Clone(stored)
+	for _, continues := range []func(*Service, numberedService) bool{hasBoth, hasServer, hasLocation} {
+		for i, s := range services {
+			if formers[i].IDs != nil {
+				continue
+			}
+			if k := slices.IndexFunc(removed, func(former numberedService) bool { return continues(s, former) }); k >= 0 {
+				formers[i] = removed[k]
+				removed = slices.Delete(removed, k, k+1)
+			}
+		}
 	}
-	for i, server := range s.Servers {
-		s.Servers[i].Origin = Added
-		if isKept(server) {
-			s.Servers[i].Origin = Kept
+	return formers, removed
+}
+
+// find returns the index of the server at a location, or -1.
+func (s numberedService) find(at Location) int {
+	return slices.IndexFunc(s.Servers, func(server numberedServer) bool { return server.Location.Overlaps(at) })
+}
+
+// areUnchanged reports whether the services need exactly the IDs of the former ones.
+func areUnchanged(services []*Service, formers []numberedService) bool {
+	for i, s := range services {
+		former := formers[i]
+		isNew := func(at Location) bool { return former.find(at) < 0 }
+		if len(former.IDs) != len(s.IDs()) || len(former.Servers) != len(s.Servers) || slices.ContainsFunc(s.ServerLocations(), isNew) {
+			return false
+		}
+	}
+	return true
+}
+
+// numbering hands out IDs and keys.
+type numbering struct {
+	services, servers *pool
+	serials           uint64
+}
+
+// noID stands for an ID that has not been chosen yet.
+const noID = 1<<16 - 1
+
+func (n *numbering) noteUse(c conn.Conn) (wantsMore bool) {
+	n.services.used[c.Service] = true
+	for _, leg := range c.Legs {
+		n.servers.used[leg.Server] = true
+	}
+	return true
+}
+
+// keep gives a service and its servers the IDs of the former one, and noID otherwise.
+func (n *numbering) keep(s *Service, former numberedService) {
+	s.ID = n.services.keep(former.IDs, 0)
+	s.DirectID = 0
+	if s.Config.EncryptsForServers() {
+		s.DirectID = n.services.keep(former.IDs, 1)
+	}
+	s.IsNew = s.ID == noID
+	s.Key = former.Key
+	hasKept := false
+	for i := range s.Servers {
+		server := &s.Servers[i]
+		server.ID = noID
+		server.Origin = Added
+		if k := former.find(s.LocationOf(i)); k >= 0 && !n.servers.taken[former.Servers[k].ID] {
+			server.ID = former.Servers[k].ID
+			n.servers.taken[server.ID] = true
+			if !former.Servers[k].HasLeft {
+				server.Origin = Kept
+				hasKept = true
+			}
+		}
+	}
+	for i := range s.Servers {
+		if !hasKept {
+			s.Servers[i].Origin = Fresh
 		}
 	}
 }
 
-func hasNew(keys []string, have map[string]uint16) bool {
-	return slices.ContainsFunc(keys, func(key string) bool {
-		_, isKnown := have[key]
-		return !isKnown
-	})
-}
-
-// usedIn returns the IDs that the connections in a table have.
-func usedIn(table Table) (services, servers map[uint16]bool, err error) {
-	services = map[uint16]bool{}
-	servers = map[uint16]bool{}
-	err = table.Connections(func(c conn.Conn) bool {
-		services[c.Service] = true
-		for _, leg := range c.Legs {
-			servers[leg.Server] = true
-		}
-		return true
-	})
-	return services, servers, err
-}
-
-// directKey returns the key of DirectID in numbers.Services. No service has a name with a space.
-func (s *Service) directKey() string { return s.Name + " direct" }
-
-// key returns a server's key in numbers.Servers.
-func (s *Service) key(server Server) string {
-	if !server.Address.IsValid() {
-		return fmt.Sprintf("%s %s:%d", s.Name, server.Host, server.Port)
+// complete gives a service the IDs that keep has not, and its former servers. It returns what the file must have of it.
+func (n *numbering) complete(s *Service, former numberedService) numberedService {
+	if s.IsNew {
+		n.serials++
+		s.Key = fmt.Sprint(n.serials)
 	}
-	return fmt.Sprintf("%s %s", s.Name, netip.AddrPortFrom(server.Address, server.Port))
-}
-
-// number assigns a number to each key. Known keys keep their numbers. New keys get numbers that no key and no
-// connection uses.
-func number(keys []string, have map[string]uint16, used map[uint16]bool) map[string]uint16 {
-	out := map[string]uint16{}
-	taken := map[uint16]bool{}
-	for _, k := range keys {
-		if id, ok := have[k]; ok {
-			out[k] = id
-			taken[id] = true
-		}
+	s.ID = n.services.complete(s.ID)
+	s.DirectID = n.services.complete(s.DirectID)
+	out := numberedService{Location: s.Location(), Key: s.Key, IDs: s.IDs()}
+	for i := range s.Servers {
+		s.Servers[i].ID = n.servers.complete(s.Servers[i].ID)
+		out.Servers = append(out.Servers, numberedServer{Location: s.LocationOf(i), ID: s.Servers[i].ID})
 	}
-	next := uint16(0)
-	for _, k := range keys {
-		if _, ok := out[k]; ok {
-			continue
+	for _, left := range n.stillUsed(former.Servers) {
+		if s.Find(left.ID) < 0 && len(left.Location.Addresses) > 0 {
+			at := configs.Server{Address: left.Location.Addresses[0], Port: left.Location.Ports[0].First}
+			s.Former = append(s.Former, Server{Server: at, ID: left.ID})
+			out.Servers = append(out.Servers, left)
 		}
-		for taken[next] || used[next] {
-			next++
-		}
-		out[k] = next
-		taken[next] = true
 	}
 	return out
+}
+
+// stillUsed returns those servers that connections have, marked as having left.
+func (n *numbering) stillUsed(servers []numberedServer) (used []numberedServer) {
+	for _, server := range servers {
+		if n.servers.isUsed(server.ID) {
+			server.HasLeft = true
+			used = append(used, server)
+		}
+	}
+	return used
+}
+
+// pool contains the IDs of services, or those of servers.
+type pool struct {
+	used  map[uint16]bool // by connections
+	taken map[uint16]bool // by this configuration
+	next  uint16          // no lower one is free
+}
+
+func newPool() *pool { return &pool{used: map[uint16]bool{}, taken: map[uint16]bool{}} }
+
+func (p *pool) isUsed(id uint16) bool { return p.used[id] }
+
+// keep takes the ID with an index. It returns noID if there is none.
+func (p *pool) keep(ids []uint16, i int) uint16 {
+	if i >= len(ids) {
+		return noID
+	}
+	p.taken[ids[i]] = true
+	return ids[i]
+}
+
+// complete returns an ID, or a free one for noID.
+func (p *pool) complete(id uint16) uint16 {
+	if id != noID {
+		return id
+	}
+	for p.taken[p.next] || p.used[p.next] {
+		p.next++
+	}
+	p.taken[p.next] = true
+	return p.next
 }

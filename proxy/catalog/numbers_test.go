@@ -2,9 +2,15 @@ package catalog
 
 import (
 	"errors"
+	"fmt"
+	"log/slog"
+	"net/netip"
 	"path/filepath"
+	"strings"
 	"testing"
 
+	"sttcp/configs"
+	"sttcp/proxy/conn"
 	"sttcp/takeover/store"
 )
 
@@ -14,10 +20,66 @@ func TestNumbersOfLaterBuild(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(file.Write([]byte(`{"added":[1],"services":{"web":7}}`)), file.Close()); err != nil {
+	if err := errors.Join(file.Write([]byte(`{"added":[1],"services":[{"at":"10.9.0.100 80","ids":[7],"added":1}]}`)), file.Close()); err != nil {
 		t.Fatal(err)
 	}
-	if n, err := readNumbers(path); err != nil || n.Services["web"] != 7 {
+	if n, err := readNumbers(path); err != nil || n.Services[0].IDs[0] != 7 {
 		t.Errorf("%+v, %v", n, err)
 	}
+}
+
+// table contains connections.
+type table []conn.Conn
+
+func (all table) Connections(yield func(conn.Conn) bool) error {
+	for _, c := range all {
+		yield(c)
+	}
+	return nil
+}
+
+// serviceAt returns a service at a port, whose servers have that port and the addresses 10.0.0.N. Nothing has a name.
+func serviceAt(port uint16, machines ...byte) *Service {
+	s := &Service{
+		Config:       &configs.Service{Ports: []configs.PortRange{{First: port, Last: port}}},
+		Destinations: []netip.Addr{netip.MustParseAddr("192.0.2.1")},
+	}
+	for _, n := range machines {
+		s.Servers = append(s.Servers, Server{Server: configs.Server{Address: netip.AddrFrom4([4]byte{10, 0, 0, n})}})
+	}
+	return s
+}
+
+// TestNumbersFollowLocations edits a configuration while a connection has legs at its first two servers.
+func TestNumbersFollowLocations(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "numbers")
+	open := table{{Service: 0, Legs: []conn.Leg{{Server: 0}, {Server: 1}}}}
+	for i, step := range []struct {
+		services []*Service
+		want     string // for each service: its ID, those of its servers, and those of its former servers
+	}{
+		{[]*Service{serviceAt(80, 1, 2), serviceAt(25, 1)}, "0[0 1][] 1[2][]"},
+		{[]*Service{serviceAt(25, 1), serviceAt(80, 2, 1)}, "1[2][] 0[1 0][]"},
+		{[]*Service{serviceAt(80, 3, 2)}, "0[2 1][0]"},
+		{[]*Service{serviceAt(21, 1, 2)}, "1[2 3][]"},
+		{[]*Service{serviceAt(80, 1, 2)}, "0[0 1][]"},
+	} {
+		if err := Number(step.services, open[:min(i, 1)], path, slog.Default()); err != nil {
+			t.Fatal(err)
+		}
+		var got []string
+		for _, s := range step.services {
+			got = append(got, fmt.Sprint(s.ID, idsOf(s.Servers), idsOf(s.Former)))
+		}
+		if text := strings.ReplaceAll(strings.Join(got, " "), " [", "["); text != step.want {
+			t.Errorf("step %d: got %s, want %s", i, text, step.want)
+		}
+	}
+}
+
+func idsOf(servers []Server) (ids []uint16) {
+	for _, s := range servers {
+		ids = append(ids, s.ID)
+	}
+	return ids
 }

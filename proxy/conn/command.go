@@ -3,11 +3,12 @@ package conn
 // Command is what the daemon sends the data plane about a connection. Each kind uses only some fields:
 //
 //	PortOpen, PortRefuses, Fails, FailOver, Leave   Leg
+//	ProbeLeg                                        Leg
 //	Same, Differs, Diverged (the verdicts)          Leg, Epoch, At, Sum, Floor, Uncompared
 //	Kept                                            Leg, Epoch, Floor
 //	Join                                            Attempt, Leg, Server, Room
 //	Acknowledge                                     Attempt, Received, Room, SACK
-//	SwitchOn                                        Attempt, Ends, Replayed, Received, Replaces, Resumes, Digest
+//	SwitchOn                                        Attempt, Ends, Replayed, Received, Replaces, Resumes, ReplayedAll, Digest
 //	CancelJoin                                      Attempt
 //	Park                                            Ends; or Attempt, Resumes
 //	SkipRequests, SkipResponses                       Ends
@@ -31,6 +32,7 @@ type Command struct {
 	SACK               [2]uint32 // offsets of its bytes that the daemon has behind a gap
 	Replaces           bool      // the former leg goes
 	Resumes            bool      // the new leg begins within an exchange
+	ReplayedAll        bool      // it has executed all input again, see Conn.Replayed
 	Digest             uint64    // the Sum of the Digest there
 }
 
@@ -41,7 +43,7 @@ func (c *Command) Encode() RawCommand {
 		Epoch: c.Epoch, At: c.At, Sum: c.Sum, Floor: c.Floor, Uncompared: Flag(c.Uncompared),
 		Attempt: c.Attempt, RequestEnd: c.Ends[0], ResponseEnd: c.Ends[1], Replayed: c.Replayed, Received: c.Received,
 		Room: c.Room, SackFrom: c.SACK[0], SackTo: c.SACK[1],
-		Replaces: Flag(c.Replaces), Resumes: Flag(c.Resumes), Digest: c.Digest,
+		Replaces: Flag(c.Replaces), Resumes: Flag(c.Resumes), ReplayedAll: Flag(c.ReplayedAll), Digest: c.Digest,
 	}
 }
 

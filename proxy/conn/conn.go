@@ -39,7 +39,13 @@ type Conn struct {
 	Uncompared  bool          // see RawEntry.IsUncompared
 	Unproven    time.Duration // how long the client has had bytes for which the proof makes no progress
 	Unconfirmed bool          // the backup has yet to show that its numbers fit after a takeover, or to catch up after a resume
-	Restarted   bool          // the digests began anew after a takeover; bytes in flight at that moment were not compared
+	Restarted   bool          // a takeover has left bytes since the last boundary uncompared
+	Replayed    bool          // the newest leg has executed all input again, and only the ends of its responses were compared
+	IsStateful  bool          // its service is, or was when it left the configuration
+	HasAgreed   bool          // two servers have given equal bytes
+	HasAsked    bool          // the client has sent data
+	Unanswered  bool          // the client has got no data since its last own; after a takeover: that is not known
+	Quiet       time.Duration // time since the primary's last new data
 	RequestEnd  uint32        // sequence number after the last byte that the client has sent
 	ResponseEnd uint32        // sequence number after the last byte that the data plane has sent to the client
 	Changes     int           // how often the primary has changed
@@ -67,8 +73,10 @@ type Leg struct {
 	Sent   uint32         // sequence number after the last byte that the server has sent
 	Ended  bool           // the server has closed or reset the connection
 	Closed bool           // the server has ended the connection by a FIN, and has not reset it
-	Lag    time.Duration  // how long the server has kept the client waiting while the other one went on
-	Lost   LostReason     // reason why the data plane has dropped the leg; 0: it has not, or the daemon has requested it
+	// Unheard means that the server has sent nothing on this leg since it may have been restarted, or since a takeover.
+	Unheard bool
+	Lag     time.Duration // how long the server has kept the client waiting while the other one went on
+	Lost    LostReason    // reason why the data plane has dropped the leg; 0: it has not, or the daemon has requested it
 
 	IdleToFIN time.Duration // with Ended: from the server's last data to its FIN
 }
@@ -93,6 +101,12 @@ func (e *RawEntry) Decode(slot, now uint32) Conn {
 	c.Differs = e.Differs()
 	c.Disputed = e.AwaitsVerdict()
 	c.Uncompared = e.IsUncompared()
+	c.Replayed = proof.Replayed != 0
+	c.HasAgreed = e.HasAgreed()
+	c.IsStateful = e.Stateful != 0
+	c.HasAsked = e.EndOfRequests() != e.Conn.Client.Iss+1
+	c.Unanswered = c.HasAsked && e.Conn.Client.Unanswered != 0
+	c.Quiet = Elapsed(now, e.Conn.Leg[e.Conn.Primary&1].DataAt)
 	catchesUp := proof.IsResumed != 0 && proof.IsOwed != 0 && proof.Same == e.Conn.Join.FirstResponse
 	c.Unconfirmed = !c.Differs && (proof.Tainted != 0 || catchesUp)
 	if proof.IsOwed != 0 {

@@ -23,6 +23,25 @@ func (e *RawEntry) Differs() bool { return e.Conn.Proof.State != ProofEqual }
 // IsUncompared reports whether the gateway has missed a comparison, knows of no difference, and has not caught up since.
 func (e *RawEntry) IsUncompared() bool { return e.Conn.Proof.Uncompared != 0 }
 
+// HasAgreed reports whether the proof has passed bytes of two servers. A takeover that skips bytes moves it too.
+func (e *RawEntry) HasAgreed() bool {
+	c := &e.Conn
+	beginning := c.Sent.Iss + 1
+	if c.Join.Count != 0 {
+		beginning = c.Join.FirstResponse
+	}
+	hadTwoLegs := c.Leg[0].State != LegNone && c.Leg[1].State != LegNone
+	return hadTwoLegs && !e.IsHalfOpen() && c.Proof.Same != beginning && !e.Differs() && c.Proof.Restarted == 0
+}
+
+// EndOfRequests returns the sequence number after the client's data, like data_requested in conn.h.
+func (e *RawEntry) EndOfRequests() uint32 {
+	if e.Conn.Client.Closed != 0 {
+		return e.Conn.Client.Fin - 1
+	}
+	return e.Conn.Client.SndNxt
+}
+
 // AwaitsVerdict reports whether the client has bytes that the daemon has yet to compare under the masks.
 func (e *RawEntry) AwaitsVerdict() bool {
 	return e.Conn.Proof.State == ProofDisputed && e.Conn.Proof.IsOwed != 0

@@ -36,6 +36,9 @@ const (
 	CommandEndTaps       CommandKind = 24
 	CommandProbe         CommandKind = 25 // probe the ends whose numbers are unknown since a takeover, or else the only leg
 	CommandFailOver      CommandKind = 26 // drop the leg, if it is the primary and the other one can go on; the first one only probes that
+	CommandProbeLeg      CommandKind = 27 // ask the leg's server whether it still has the connection
+	CommandDropBackup    CommandKind = 28 // go on with the primary alone
+	CommandReplicate     CommandKind = 29 // send the other gateways the connection, which has come to rest (tc/replicate.h)
 )
 
 // ConnState is enum conn_state. A new SYN may reuse the entry of a finished or closed connection.
@@ -83,6 +86,7 @@ const (
 	EventEnd      EventKind = 5 // the connection's entry follows
 	EventTap      EventKind = 6 // a struct tap and payload follow
 	EventFailover EventKind = 7 // the IDs of the former and the new reference's servers follow, each as __u16
+	EventWrite    EventKind = 8 // only one server is known to have carried out an FTP command that changes files; the entry follows
 )
 
 // Termination is enum termination. What the worker does for a service or a connection (termination.h).
@@ -177,7 +181,7 @@ const (
 	LostReset   LostReason = 5 // the server has reset the connection
 	LostMissed  LostReason = 6 // as LOST_RESET, and the other server has received more data of the client
 	LostDiffers LostReason = 7 // its responses differ from those of the other server
-	LostManual  LostReason = 8 // COMMAND_FAIL_OVER; nothing is wrong with the server
+	LostManual  LostReason = 8 // COMMAND_FAIL_OVER or COMMAND_DROP_BACKUP; nothing is wrong with the server
 )
 
 // Origin is enum origin. How a segment has reached the data plane.
@@ -271,7 +275,8 @@ type RawCommand struct {
 	Replaces    uint8
 	Resumes     uint8
 	Uncompared  uint8
-	Padding     [5]uint8
+	ReplayedAll uint8
+	Padding     [4]uint8
 }
 
 // RawCommandFrame is struct command_frame.
@@ -435,7 +440,7 @@ type RawConn struct {
 		HasFlight    uint8
 		Uncompared   uint8
 		IsResumed    uint8
-		Padding      uint8
+		Replayed     uint8
 	}
 	Taps struct {
 		_          structs.HostLayout
@@ -510,7 +515,9 @@ type RawEntry struct {
 	LastSeq           uint32
 	LastTs            uint32
 	HasDuplicateWrite uint8
-	_                 [3]byte
+	FtpWrite          uint8
+	HasRested         uint8
+	_                 [1]byte
 	ToClient          uint64
 	FromClient        uint64
 	WaitsSince        uint32

@@ -36,9 +36,10 @@ func (d *Datapath) SendCommand(id conn.ID, command conn.Command) error {
 	return d.relay.sendFrame(f)
 }
 
-// sendCommand sends a command that consists only of its kind.
-func (r *relay) sendCommand(id conn.ID, kind conn.CommandKind) error {
-	return r.sendFrame(&conn.RawCommandFrame{Slot: id.Slot, Generation: id.Generation, Command: conn.RawCommand{Kind: kind}})
+// sendCommand sends a command that consists only of its kind and a leg.
+func (r *relay) sendCommand(c pendingCommand) error {
+	command := conn.RawCommand{Kind: c.kind, Leg: uint8(c.leg)}
+	return r.sendFrame(&conn.RawCommandFrame{Slot: c.id.Slot, Generation: c.id.Generation, Command: command})
 }
 
 func (r *relay) sendFrame(f *conn.RawCommandFrame) error {

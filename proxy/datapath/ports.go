@@ -380,7 +380,7 @@ func (d *Datapath) ResetFrom(source netip.Addr) (int, error) {
 	for place := range b.Port {
 		p := legPort{b, netip.AddrPortFrom(source, firstPort+uint16(place))}
 		if e := d.ports.otherUser(p, noSlot); e != nil && d.table.serves(e.Service) {
-			kills = append(kills, pendingCommand{conn.ID{Slot: atomic.LoadUint32(p.owner()) - 1, Generation: e.Generation}, conn.CommandKill})
+			kills = append(kills, pendingCommand{id: conn.ID{Slot: atomic.LoadUint32(p.owner()) - 1, Generation: e.Generation}, kind: conn.CommandKill})
 		}
 	}
 	return len(kills), d.relay.sendAll(kills)

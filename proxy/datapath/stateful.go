@@ -1,7 +1,6 @@
 package datapath
 
 import (
-	"fmt"
 	"sync/atomic"
 	"time"
 
@@ -26,14 +25,37 @@ func (t *table) activate(service, server uint16) {
 	t.globals.Silence[service].Slot = 0
 }
 
-// SetFrozen starts or ends a freeze of a stateful service. During a freeze the data plane forwards no new data of
+// SetFrozen starts or ends a freeze of a service. During a freeze the data plane forwards no new data of
 // clients, and their window is 0.
-func (d *Datapath) SetFrozen(service uint16, frozen bool) error {
-	if service > maxID {
-		return fmt.Errorf("freeze service %d: the number must be at most %d", service, maxID)
+func (d *Datapath) SetFrozen(service uint16, frozen bool) (wasFrozen bool) {
+	service &= maxID
+	wasFrozen = d.table.globals.Frozen[service] != 0
+	if !wasFrozen {
+		d.table.globals.Unsettled[service] = 1
 	}
 	d.table.globals.Frozen[service] = conn.Flag(frozen)
-	return nil
+	return wasFrozen
+}
+
+// Settle records that the servers of a frozen service have answered all requests, so that their data can be copied.
+func (d *Datapath) Settle(service uint16) { d.table.globals.Unsettled[service&maxID] = 0 }
+
+// IsSettled reports whether Settle was called in the current freeze, and since then no client has got a response, and no
+// other gateway has served the service. The data plane also watches that while no daemon runs.
+func (d *Datapath) IsSettled(service uint16) bool {
+	return d.table.globals.Frozen[service&maxID] != 0 && d.table.globals.Unsettled[service&maxID] == 0
+}
+
+// setStateful makes the open connections of a service follow a change of its key stateful.
+func (t *table) setStateful(service uint16, isStateful bool) {
+	for slot := range t.entries {
+		if e := &t.entries[slot]; e.Service == service && e.IsLive() && e.lock() {
+			if e.Service == service {
+				e.Stateful = conn.Flag(isStateful)
+			}
+			e.unlock()
+		}
+	}
 }
 
 // SetGate opens the gate of a stateful service, because its backup is marked as diverged on disk, or closes it again. The
@@ -120,12 +142,8 @@ func (e *planeEntry) mayHaveMissed(leg int, now uint32) bool {
 // lacksData reports whether a server lacks data of the client that the other one has, like lacking_legs in conn.h.
 func (e *planeEntry) lacksData(leg int) bool {
 	c := &e.Conn
-	requested := c.Client.SndNxt
-	if c.Client.Closed != 0 {
-		requested = c.Client.Fin - 1
-	}
 	has := c.Leg[leg].RcvNxt
-	return e.wasInSync(0) && e.wasInSync(1) && conn.Before(has, c.Leg[1-leg].RcvNxt) && conn.Before(has, requested)
+	return e.wasInSync(0) && e.wasInSync(1) && conn.Before(has, c.Leg[1-leg].RcvNxt) && conn.Before(has, e.EndOfRequests())
 }
 
 // owesResponse reports whether a leg's server has sent less of the response than the client has.

@@ -101,6 +101,11 @@ func (t *table) serverState(id uint16) conn.ServerState {
 	return conn.ServerState(t.globals.Server[id&maxServerID])
 }
 
+// describe returns the connection of an entry, with what the states of its servers mean for its legs.
+func (t *table) describe(slot uint32, e *planeEntry, now uint32) conn.Conn {
+	return t.withoutEvicted(t.withUnheard(e.Decode(slot, now), e))
+}
+
 // withoutEvicted marks the legs whose servers are out. The data plane drops them at the connection's next packet or recheck.
 func (t *table) withoutEvicted(c conn.Conn) conn.Conn {
 	for i, leg := range c.Legs {

@@ -3,6 +3,7 @@ package health
 import (
 	"errors"
 	"fmt"
+	"net"
 	"sync"
 	"time"
 
@@ -25,10 +26,12 @@ type serverState struct {
 	diagnosis servers.Health // the last one that was reported or inherited
 	// confirmed is the beginning of the last check whose result agreed with the server's state, or zero.
 	confirmed     time.Time
-	takenOverAt   time.Time // checks that began earlier came from another address, and do not count
-	isKnown       bool      // this daemon has checked the server, or continues the checks of a former one
-	isUpElsewhere bool      // see SetUpElsewhere
-	isSilent      bool      // the last check on the legs' path got no reply
+	takenOverAt   time.Time    // checks that began earlier came from another address, and do not count
+	isKnown       bool         // this daemon has checked the server, or continues the checks of a former one
+	isUpElsewhere bool         // see SetUpElsewhere
+	isSilent      bool         // the last check on the legs' path got no reply
+	watched       *net.TCPConn // the connection of watch, or nil
+	watchedAt     time.Time    // when it was opened
 }
 
 // with calls do with the locked state of a server. do must not call the Gateway's Report.
@@ -132,13 +135,18 @@ func (m *Monitor) report(r Result) {
 	if m.gateway.IsStandby() { // the check came from the host's own address
 		m.countReach(r)
 	}
-	var agrees bool
+	var agrees, hasReappeared bool
 	var now state
 	m.with(r.Server, func(s *serverState) {
 		agrees = !r.Began.Before(s.takenOverAt) && s.health.add(m.checker.cfg, r.Err == nil, r.IsRegular)
 		now = s.health.state
+		wasSilent := s.isSilent
 		s.isSilent = classify(r) == servers.Silent
+		hasReappeared = wasSilent && !s.isSilent
 	})
+	if hasReappeared && !m.service.Config.Stateful {
+		m.gateway.Report(servers.Reappeared{Service: m.service.Index, Server: r.Server})
+	}
 	if agrees {
 		diagnosis := m.diagnose(r)
 		diagnosis.DropsLegs = now == down && m.dropsLegs(r.Server)

@@ -4,16 +4,14 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
-	"io"
 	"net"
 	"net/netip"
+	"slices"
 	"sync"
-	"time"
 
 	"golang.org/x/sys/unix"
 
 	"sttcp/proxy/catalog"
-	"sttcp/proxy/protocol"
 	"sttcp/proxy/servers"
 )
 
@@ -107,32 +105,19 @@ func classify(r Result) servers.Result {
 	return servers.Accepted
 }
 
-// watch keeps a connection to a stateful server open, and opens it again when it ends. The end of this
-// connection can mean that the program was restarted and has lost the data in its memory.
-func (m *Monitor) watch(ctx context.Context, server int) {
-	dialer := Dialer(m.gateway.Source)
-	dialer.KeepAliveConfig = net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: time.Second, Count: 100}
-	opening := Config{Header: protocol.LocalHeader(m.service.Config.ProxyProtocol, ""), TLS: m.gateway.TLS}
-	for pause := time.Second; ctx.Err() == nil; {
-		began := time.Now()
-		if conn, err := dialer.DialContext(ctx, "tcp", m.service.ServerAddr(server).String()); err == nil {
-			stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
-			if stream, err := introduce(conn, opening); err == nil {
-				_, _ = io.Copy(io.Discard, stream)
-			}
-			stop()
-			_ = conn.Close()
-			if ctx.Err() == nil {
-				m.gateway.Report(servers.Disconnected{Service: m.service.Index, Server: server})
-			}
+// CheckPorts checks some ports by handshakes at the service's interval, whenever isNeeded holds, until ctx ends. It calls
+// report with the index of a port and its state after each check that agrees with that state.
+func (m *Monitor) CheckPorts(ctx context.Context, addrs []netip.AddrPort, isNeeded func() bool, report func(i int, isUp bool)) {
+	keys := m.checker.cfg
+	cfg := Config{Interval: keys.Interval, Timeout: keys.Timeout, Rise: keys.Rise, Fall: keys.Fall, Dialer: keys.Dialer}
+	cfg.IsPaused = func() bool { return !isNeeded() }
+	counters := slices.Repeat([]counter{{state: up}}, len(addrs))
+	checker := New(cfg, addrs, func(r Result) {
+		if counters[r.Server].add(cfg, r.Err == nil, r.IsRegular) {
+			report(r.Server, r.Err == nil)
 		}
-		pause = min(2*pause, time.Minute) // some programs close idle connections, so wait longer each time
-		if time.Since(began) > time.Minute {
-			pause = time.Second
-		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(pause):
-		}
-	}
+	})
+	checker.Run()
+	<-ctx.Done()
+	checker.Close()
 }

@@ -39,7 +39,7 @@ type exported struct {
 	session []byte
 	streams [2]stream
 	held    queue
-	noRetry []string // names of servers, because each gateway has its own IDs
+	noRetry []string // locations of servers, because each gateway has its own IDs
 	reason  Reason
 	isTrial bool
 	joins   int
@@ -83,7 +83,7 @@ func (c *tracked) checkpoint() Checkpoint {
 	defer clear(e.session)
 	for _, id := range c.retry.noRetry {
 		if i := c.service.Find(id); i >= 0 {
-			e.noRetry = append(e.noRetry, c.service.FullName(i))
+			e.noRetry = append(e.noRetry, c.service.LocationOf(i).String())
 		}
 	}
 	c.isExported = true
@@ -162,7 +162,7 @@ func (c *tracked) restore(state []byte) error {
 		c.retry.reason = e.reason
 	}
 	for i, each := range c.service.Servers {
-		if slices.Contains(e.noRetry, c.service.FullName(i)) {
+		if slices.Contains(e.noRetry, c.service.LocationOf(i).String()) {
 			c.retry.stopRetrying(each.ID)
 		}
 	}

@@ -35,33 +35,32 @@ func (o *Observer) reportRejectedUpload(serviceID, serverID uint16) {
 	}
 }
 
-// reportMissedUpload reports the servers that have missed part of an FTP upload, if a closed connection has carried one.
-// A stateful service has its own rules for missed data, and with one leg each upload reaches only one server.
-func (s *Service) reportMissedUpload(c conn.Conn) {
-	isMirrored := !s.Config.Stateful && s.Config.Legs == 2
-	isUpload := c.FromClient > 0 && s.FTP.IsData(c.Destination.Port())
-	if !isMirrored || !isUpload {
-		return
-	}
-	for _, server := range s.missingUpload(c) {
-		s.Report(servers.MissedUpload{Service: s.Index, Server: server})
+// WroteAlone handles a command of FTP that has changed the files of only one server.
+func (o *Observer) WroteAlone(c conn.Conn) {
+	if s := o.services[c.Service]; s != nil {
+		s.reportAbsent(c)
 	}
 }
 
-// missingUpload returns the servers that should have got an upload, but did not take part until its end. It returns
-// none if no server did, because the client has then got an error.
-func (s *Service) missingUpload(c conn.Conn) (missing []int) {
-	tookPart := func(l conn.Leg) bool { return l.Lost == 0 }
-	if !slices.ContainsFunc(c.Legs, tookPart) {
-		return nil
+// reportMissedUpload calls reportAbsent for a closed connection that has carried an FTP upload. This also finds an upload
+// whose command has passed another gateway.
+func (s *Service) reportMissedUpload(c conn.Conn) {
+	if c.HasAsked && s.FTP.IsData(c.Destination.Port()) {
+		s.reportAbsent(c)
 	}
+}
+
+// reportAbsent reports a write, and the servers that have no live leg in its connection. A stateful service has its own rules
+// for missed data, and with one leg each write reaches only one server. If no leg is live, the client has got an error.
+func (s *Service) reportAbsent(c conn.Conn) {
+	if s.Config.Stateful || !slices.ContainsFunc(c.Legs, func(l conn.Leg) bool { return l.Up }) {
+		return
+	}
+	s.Report(servers.Uploaded{Service: s.Index})
 	for i, server := range s.Servers {
-		leg := slices.IndexFunc(c.Legs, func(l conn.Leg) bool { return l.Server == server.ID })
-		// Of more than two servers, a healthy one may just not have been chosen.
-		wasDue := len(s.Servers) == 2 || s.Health.IsDown(i)
-		if leg < 0 && wasDue || leg >= 0 && !tookPart(c.Legs[leg]) {
-			missing = append(missing, i)
+		tookPart := slices.ContainsFunc(c.Legs, func(l conn.Leg) bool { return l.Up && l.Server == server.ID })
+		if !tookPart && s.Config.Legs == 2 {
+			s.Report(servers.MissedUpload{Service: s.Index, Server: i})
 		}
 	}
-	return missing
 }

@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"sttcp/proxy/catalog"
@@ -61,6 +62,9 @@ type Plane interface {
 	Lookup(conn.ID) (conn.Conn, bool)
 	Progress(conn.ID) (conn.Progress, bool)
 	SendCommand(conn.ID, conn.Command) error
+	Doubt(servers ...uint16)
+	Settle(service uint16)
+	IsSettled(service uint16) bool
 }
 
 // Runner runs the operations of a gateway. Its methods may be called concurrently.
@@ -68,6 +72,8 @@ type Runner struct {
 	groups []Group
 	source survey.Source
 	plane  Plane
+
+	settled sync.Map // by *catalog.Service: the time.Time at which its last freeze was complete
 }
 
 // NewRunner returns the runner for all groups of a gateway.
@@ -80,6 +86,7 @@ type Operation struct {
 	Action    servers.Action
 	Name      string // of the service or the server; a server's name can be SERVICE/SERVER
 	Confirmed bool
+	Copied    bool // see servers.Operation
 	// Timeout limits how long the operation waits for connections to settle, join, move or end. With 0 it is DefaultTimeout,
 	// and the operation does not wait for the connections of a service without a session, because they may stay for days.
 	Timeout  time.Duration
@@ -204,8 +211,8 @@ func (e *execution) enforce() (Result, error) {
 	if err := connections.Workers.Err(); err != nil && !e.Confirmed {
 		return Result{}, fmt.Errorf("%s %s: the cost for SSH connections is unknown: %w. Use --yes to go on", e.Action, e.Name, err)
 	}
-	costForClients, closesSome := e.costOfMaint(connections)
-	operation := servers.Operation{Action: e.Action, Target: e.target, Name: e.Name, Confirmed: e.Confirmed}
+	costForClients, closesSome := e.costForClients(connections)
+	operation := servers.Operation{Action: e.Action, Target: e.target, Name: e.Name, Confirmed: e.Confirmed, Copied: e.Copied}
 	result, err := e.group.Do(operation, connections, closesSome)
 	cost := slices.Concat(result.Cost, costForClients)
 	switch {

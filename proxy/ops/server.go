@@ -5,9 +5,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
+	"net/netip"
 	"slices"
 	"time"
 
+	"sttcp/configs"
 	"sttcp/proxy/catalog"
 	"sttcp/proxy/conn"
 	"sttcp/proxy/join"
@@ -54,6 +57,9 @@ func (e *execution) awaited(services []*catalog.Service, endsByItself func(*cata
 
 // withdraw carries out drain or maint as far as the group decides about it.
 func (e *execution) withdraw(ctx context.Context) error {
+	if isUrgent := e.Action == servers.MaintServer && e.Confirmed; !isUrgent {
+		e.probeOthers(ctx)
+	}
 	if _, err := e.enforce(); err != nil {
 		return err
 	}
@@ -65,6 +71,43 @@ func (e *execution) withdraw(ctx context.Context) error {
 		return fmt.Errorf("%s %s: the command was cancelled: %w", e.Action, e.Name, servers.ErrLastServer)
 	}
 	return nil
+}
+
+// probeFor is how long probeOthers waits for a further answer. It covers a second probe.
+const probeFor = 1500 * time.Millisecond
+
+// probeOthers asks the legs that would have to continue the server's connections whether they still exist. It waits as long as
+// answers come. The legs that remain are unheard.
+func (e *execution) probeOthers(ctx context.Context) {
+	services := only(e.concerned(), func(s *catalog.Service) bool { return s.Config.Legs == 2 })
+	var others []uint16
+	for _, s := range services {
+		for i, other := range e.now(s).States {
+			if i != e.target && other.IsUp() {
+				others = append(others, s.Servers[i].ID)
+			}
+		}
+	}
+	if len(others) == 0 {
+		return
+	}
+	e.plane.Doubt(others...)
+	fewest := math.MaxInt
+	for answeredAt := time.Now(); time.Since(answeredAt) < probeFor && wait.Sleep(ctx, wait.PollEvery); {
+		unheard := 0
+		e.source.Table.Census(func(c conn.Conn, n int) {
+			if slices.ContainsFunc(c.Legs, func(l conn.Leg) bool { return l.Unheard && l.IsOpen() && slices.Contains(others, l.Server) }) {
+				unheard += n
+			}
+		})
+		if unheard == 0 {
+			return
+		}
+		if unheard < fewest {
+			fewest = unheard
+			answeredAt = time.Now()
+		}
+	}
 }
 
 // drain keeps new connections from the server, and waits until no connection needs it.
@@ -81,7 +124,7 @@ func (e *execution) drain(ctx context.Context) error {
 	if waitErr != nil && !errors.Is(waitErr, ErrTimeout) {
 		return e.unfinished(waitErr)
 	}
-	rest, err := e.survey(all...).Select(e.whyNeedsServer)
+	rest, err := e.source.Full(e.states()).WithRemoved().Select(e.whyNeedsProgram)
 	switch {
 	case err != nil:
 		return e.unfinished(err)
@@ -119,48 +162,80 @@ func (e *execution) leaveIdle(ctx context.Context, services []*catalog.Service) 
 	return cmp.Or(err, sendErr)
 }
 
-// riskOf returns what a connection risks if the server stops now. It tolerates three kinds. The configuration accepts the
-// first, no wait would remove the second, and a closing connection fails over like an open one.
+// riskOf returns what a connection risks if the server stops now. It tolerates two kinds. The configuration accepts the
+// first, and a closing connection fails over like an open one.
 func (e *execution) riskOf(c survey.Connection) survey.Risk {
-	return c.Risk(c.Service.Servers[e.target].ID, survey.ServiceUnverified, survey.DigestsRestarted, survey.Closing)
+	return c.Risk(c.Service.Servers[e.target].ID, survey.ServiceUnverified, survey.Closing)
 }
 
 // whyNeedsServer selects the connections that would be lost with the server.
 func (e *execution) whyNeedsServer(c survey.Connection) string { return c.Explain(e.riskOf(c)) }
 
-// costOfMaint returns what a maint does to the connections of each stateless service, and whether it closes any. For other
-// operations it returns nothing.
-func (e *execution) costOfMaint(connections *survey.Survey) (cost []string, closesSome bool) {
-	if e.Action != servers.MaintServer {
+// whyNeedsProgram is whyNeedsServer for the connections of all services. Others than those of the operation can lead to the
+// same address and port.
+func (e *execution) whyNeedsProgram(c survey.Connection) string {
+	concerned := e.concerned()
+	if slices.Contains(concerned, c.Service.Service) {
+		return e.whyNeedsServer(c)
+	}
+	for _, leg := range c.Legs {
+		at := catalog.Location{Addresses: []netip.Addr{leg.Addr.Addr()}, Ports: []configs.PortRange{{First: leg.Addr.Port(), Last: leg.Addr.Port()}}}
+		if i := c.Service.Find(leg.Server); i >= 0 {
+			at = c.Service.LocationOf(i)
+		}
+		isAtProgram := slices.ContainsFunc(concerned, func(s *catalog.Service) bool { return s.LocationOf(e.target).Overlaps(at) })
+		if risk := c.Risk(leg.Server, survey.ServiceUnverified, survey.Closing); isAtProgram && leg.IsOpen() && risk.Exists() {
+			return "it uses the same address and port, and " + risk.Sentence()
+		}
+	}
+	return ""
+}
+
+// losses counts the connections of a service that have a leg at the server.
+type losses struct{ all, closed, unverified int }
+
+// costForClients returns what a command does to the connections that lose their leg at once, and whether any may end by it.
+// These are all for a maint, and those of stateful services for a drain.
+func (e *execution) costForClients(connections *survey.Survey) (cost []string, closesSome bool) {
+	if e.Action != servers.MaintServer && e.Action != servers.DrainServer {
 		return nil, false
 	}
-	legs, closed := map[uint16]int{}, map[uint16]int{} // by the ID of the service
+	counts := map[uint16]losses{} // by the ID of the service
 	connections.Census(func(c conn.Conn, n int) {
 		s := connections.Service(c.Service)
 		if s == nil || c.State == conn.StateOpening || !c.HasOpenLeg(s.Servers[e.target].ID) {
 			return
 		}
-		legs[s.ID] += n
-		if e.riskOf(survey.Connection{Conn: c, Service: s}).Exists() { // no session can avert a maint
-			closed[s.ID] += n
+		sum := counts[s.ID]
+		sum.all += n
+		if risk := e.riskOf(survey.Connection{Conn: c, Service: s}); risk.Kind.IsUnverified() { // no session can avert the loss
+			sum.unverified += n
+		} else if risk.Exists() {
+			sum.closed += n
 		}
+		counts[s.ID] = sum
 	})
-	for _, s := range only(e.concerned(), isStateless) {
-		cost = append(cost, describeMaint(s, e.target, legs[s.ID], closed[s.ID]))
-		closesSome = closesSome || closed[s.ID] > 0
+	for _, s := range e.concerned() {
+		if sum := counts[s.ID]; e.Action == servers.MaintServer && isStateless(s) || sum.all > 0 && s.Config.Stateful {
+			cost = append(cost, describeLosses(s, e.target, sum))
+			closesSome = closesSome || sum.closed+sum.unverified > 0
+		}
 	}
 	return cost, closesSome
 }
 
-// describeMaint returns the cost of a maint for a service that has so many legs at a server, and loses so many connections.
-func describeMaint(s *catalog.Service, server, legs, closed int) string {
-	text := fmt.Sprintf("Service %s: %d connections continue without %s; ", s.Name, legs-closed, s.Servers[server].Name)
-	drainMovesThem := s.Config.Legs == 1 && hasSession(s)
-	if drainMovesThem && closed > 0 {
-		return text + fmt.Sprintf("%d are closed, because maint moves none. To move them, first run sttcp server drain %s.",
-			closed, s.FullName(server))
+// describeLosses returns what the connections of a service lose with their legs at a server.
+func describeLosses(s *catalog.Service, server int, n losses) string {
+	text := fmt.Sprintf("Service %s: %d connections continue without %s", s.Name, n.all-n.closed, s.Servers[server].Name)
+	if n.unverified > 0 {
+		text += fmt.Sprintf(", but %d of them are unverified, and may end or get wrong bytes", n.unverified)
 	}
-	return text + fmt.Sprintf("%d that no other server can continue are closed.", closed)
+	drainMovesThem := s.Config.Legs == 1 && hasSession(s)
+	if drainMovesThem && n.closed > 0 {
+		return text + fmt.Sprintf("; %d are closed, because maint moves none. To move them, first run sttcp server drain %s.",
+			n.closed, s.FullName(server))
+	}
+	return text + fmt.Sprintf("; %d that no other server can continue are closed.", n.closed)
 }
 
 // promote makes the server primary although it lacks data.
@@ -180,7 +255,11 @@ func (e *execution) ready(ctx context.Context) (err error) {
 	if err := e.await(ctx, "until "+e.Name+" passes its health checks", needsNoCheck); err != nil {
 		return fmt.Errorf("ready %s: %w", e.Name, err)
 	}
-	if e.mayReturn() {
+	if err := e.checkCopy(); err != nil {
+		return err
+	}
+	frozenForCopy := only(e.concerned(), e.isFrozenForCopy)
+	if e.mayReturn() && e.Copied {
 		err = e.bringBack(ctx)
 	} else {
 		_, err = e.enforce()
@@ -194,7 +273,40 @@ func (e *execution) ready(ctx context.Context) (err error) {
 	if err := e.awaitBackups(ctx); err != nil {
 		return e.unfinished(err)
 	}
+	for _, s := range only(frozenForCopy, isStateless) { // a write before its session's join would make the server stale again
+		if err := e.endFreeze(s); err != nil {
+			return e.unfinished(err)
+		}
+	}
 	return e.unfinished(e.confirmUp(ctx)) // the servers may have differed meanwhile
+}
+
+// isFrozenForCopy reports whether the operator has copied a frozen service's data to the server, which lacked them.
+func (e *execution) isFrozenForCopy(s *catalog.Service) bool {
+	lacksData := e.server(s).State == servers.Stale || e.server(s).State == servers.Diverged
+	return e.Copied && lacksData && e.now(s).IsFrozen
+}
+
+// checkCopy returns an error if the operator has copied the data during a freeze in which they may still have changed. It
+// lists the connections that have got responses.
+func (e *execution) checkCopy() error {
+	for _, s := range e.concerned() {
+		if !e.isFrozenForCopy(s) || e.plane.IsSettled(s.FrozenID()) {
+			continue
+		}
+		settledFor := time.Since(e.settledAt(s))
+		rest, _ := e.survey(s).Select(func(c survey.Connection) string { // the refusal stands without the list
+			if c.HasAsked && c.Quiet < settledFor {
+				return "it has got a response during the freeze"
+			}
+			return ""
+		})
+		e.conclude(rest, "The copy must be repeated: run sttcp service freeze %s again, copy the data, and repeat this command. "+
+			"If a server goes on sending to a client, first end that connection with sttcp connections kill.", s.Name)
+		return fmt.Errorf("ready %s: %w: the data of service %s may have changed since its freeze was complete: "+
+			"a client has got a response, or another gateway has taken over", e.Name, servers.ErrNotReady, s.Name)
+	}
+	return nil
 }
 
 // mayReturn reports whether the server is stale, and all stateful services are frozen for the copy of its data.
@@ -218,9 +330,9 @@ func (e *execution) withFrozen(err error) error {
 // readyRemedies say what to do about a stateful server that is not up after ready.
 var readyRemedies = map[servers.State]string{
 	servers.Down:  "Start it, and repeat this command",
-	servers.Stale: "Freeze its services, copy the data again, and repeat this command",
+	servers.Stale: "Freeze its services, copy the data again, and repeat this command with --copied",
 	servers.Diverged: "Remove the cause: for example, the server may still be a replica that refuses writes. " +
-		"Then freeze its services, copy the data again, and repeat this command with --yes",
+		"Then freeze its services, copy the data again, and repeat this command with --copied",
 }
 
 // confirmUp returns an error with the reason and a remedy, unless the server is up for its stateful services.
@@ -285,6 +397,9 @@ func (e *execution) awaitReturn(ctx context.Context, returned <-chan survey.Rema
 	closed := <-returned
 	if closed.Count() > 0 {
 		e.conclude(closed, "Server %s could not join %d connections of stateful services, so they were closed.", e.Name, closed.Count())
+	}
+	if err := e.checkCopy(); err != nil {
+		return err
 	}
 	if e.isStale() {
 		return fmt.Errorf("ready %s: its return was cancelled, because it has failed or the freeze has ended; copy the data again", e.Name)
@@ -379,5 +494,5 @@ func whyUnprotected(c survey.Connection) string {
 	if c.State != conn.StateOpen || c.Service.Config.Legs == 1 {
 		return ""
 	}
-	return c.Explain(c.Risk(survey.AnyServer, survey.ServiceUnverified, survey.DigestsRestarted, survey.Disputed))
+	return c.Explain(c.Risk(survey.AnyServer, survey.ServiceUnverified, survey.Disputed))
 }

@@ -10,6 +10,7 @@ import (
 	"sttcp/proxy/conn"
 	"sttcp/proxy/join"
 	"sttcp/proxy/protocol/session"
+	"sttcp/proxy/servers"
 	"sttcp/proxy/state"
 	"sttcp/proxy/survey"
 )
@@ -19,7 +20,8 @@ import (
 // freeze freezes a service. If it has a session, its connections first stop at their next boundaries.
 func (e *execution) freeze(ctx context.Context) error {
 	s := e.group.Catalog()[e.target]
-	if s.Config.HasSession() && !e.now(s).IsFrozen {
+	wasFrozen := e.now(s).IsFrozen
+	if s.Config.HasSession() && !wasFrozen {
 		end, err := e.group.Assign(s.Index, state.Task{Kind: state.Settle})
 		if err != nil {
 			return err
@@ -35,14 +37,60 @@ func (e *execution) freeze(ctx context.Context) error {
 	if _, err := e.enforce(); err != nil {
 		return err
 	}
-	if err := awaitStep(ctx, "until all requests are answered", e.isQuiet(s)); err != nil || !s.Config.HasSession() {
-		return e.unfinished(err)
+	if err := e.awaitResponses(ctx, s, wasFrozen); err != nil || !s.Config.HasSession() {
+		return err
 	}
 	rest, err := e.survey(s).Select(whyStuck)
 	if rest.Count() > 0 {
 		e.conclude(rest, "No other server can join these connections during the freeze.")
 	}
 	return e.unfinished(err)
+}
+
+// awaitResponses completes a freeze when the servers have answered all requests. Silence does not show that: a server may
+// still be working. If some requests get no response, the command ends its own freeze, unless the operator has confirmed it.
+func (e *execution) awaitResponses(ctx context.Context, s *catalog.Service, wasFrozen bool) error {
+	rest, err := e.awaitNone(ctx, "until all requests are answered", whyUnanswered, s)
+	switch {
+	case e.overrides(err):
+		e.conclude(rest, "The servers may still be working on requests of these connections. A copy of the data may lack them.")
+	case errors.Is(err, ErrTimeout) && !wasFrozen:
+		e.conclude(rest, "Service %s is not frozen, and its clients continue. If these connections expect no response, "+
+			"end them with sttcp connections kill, or add --yes.", s.Name)
+		return errors.Join(fmt.Errorf("freeze %s: %w", s.Name, err), e.endFreeze(s))
+	case err != nil:
+		e.conclude(rest, "The freeze of service %s is not complete.", s.Name)
+		return e.unfinished(err)
+	}
+	if err := awaitStep(ctx, "until the servers have finished their responses", e.isQuiet(s)); err != nil {
+		return e.unfinished(err)
+	}
+	e.plane.Settle(s.FrozenID())
+	e.settled.Store(s, time.Now())
+	return nil
+}
+
+// endFreeze thaws a service as a step of another command.
+func (e *execution) endFreeze(s *catalog.Service) error {
+	_, err := e.group.Do(servers.Operation{Action: servers.ThawService, Target: s.Index, Name: s.Name}, e.survey(s), false)
+	return err
+}
+
+// whyUnanswered selects the connections whose last request may still be running. A session that is followed knows that
+// better than the data plane.
+func whyUnanswered(c survey.Connection) string {
+	isAtBoundary := c.Joins.IsFollowed && c.Joins.Position == session.AtBoundary
+	if c.Unanswered && !isAtBoundary && c.HasPrimary() && c.Legs[c.Primary].IsOpen() {
+		return "the gateway has seen no response to its last request"
+	}
+	return ""
+}
+
+// settledAt returns when the last freeze of a service was complete, or the zero time if this daemon does not know that.
+func (r *Runner) settledAt(s *catalog.Service) time.Time {
+	stored, _ := r.settled.Load(s)
+	at, _ := stored.(time.Time)
+	return at
 }
 
 // isQuiet returns a function that reports whether the servers of a frozen service have neither received nor sent data for

@@ -1,7 +1,5 @@
 package servers
 
-import "slices"
-
 // This file contains the decisions for which the connections must be counted: whether a new primary has all
 // data, whether a server was restarted, and whether a stale server can return.
 
@@ -38,25 +36,6 @@ func (g *Group) activeServer() int {
 	return p
 }
 
-// suspended reports whether a server cannot be active now, because it may have been restarted.
-func (g *Group) suspended(i int) bool {
-	for v := range g.statefulServices() {
-		if s := g.program(v, i).suspect; !s.since.IsZero() && !s.active {
-			return true
-		}
-	}
-	return false
-}
-
-func (g *Group) suspected(i int) bool {
-	for v := range g.statefulServices() {
-		if !g.program(v, i).suspect.since.IsZero() {
-			return true
-		}
-	}
-	return false
-}
-
 // needs returns the reasons why connections must be counted now.
 func (g *Group) needs() need {
 	n := nothing
@@ -67,18 +46,10 @@ func (g *Group) needs() need {
 	if g.nextActive() != g.lastActive {
 		n.catchUp = g.nextActive()
 	}
-	for i := range g.servers {
-		for v := range g.statefulServices() {
-			n.suspicion = n.suspicion || g.program(v, i).answersSuspicion()
-		}
+	for v, i := range g.statefulPrograms() {
+		n.suspicion = n.suspicion || g.awaitsCount(v, i)
 	}
 	return n
-}
-
-// answersSuspicion reports whether a program that may have been restarted accepts connections again. Then a
-// count of its connections shows whether it was restarted.
-func (p *program) answersSuspicion() bool {
-	return !p.suspect.since.IsZero() && !p.answered.Before(p.suspect.since)
 }
 
 // requestCount requests a count of the connections if there is a reason. If the reasons have changed, the count
@@ -102,59 +73,36 @@ func (e Counted) apply(g *Group) {
 		return
 	}
 	g.pause = countInterval
-	for i := range g.servers {
-		for v := range g.statefulServices() {
-			g.checkRestart(v, i, e.Loads[v])
-		}
+	for v, i := range g.statefulPrograms() {
+		g.checkRestart(v, i, e.Loads[v])
 	}
 	g.reportMissed(e.Loads)
 	if s := g.counting.catchUp; s != None && g.hasCaughtUp(s, e.Loads) {
 		g.lastActive = s // decide() then makes this server the primary
 	}
-	if s := g.counting.joining; s != None && s == g.joining && g.sum(s, e.Loads).Without == 0 && !g.suspected(s) {
-		g.changeWhenStored(func(d *Decisions) { d.Servers[s] = g.inSync(s); clear(d.Frozen) })
+	if s := g.counting.joining; s != None && s == g.joining {
+		g.finishReturn(s, g.sum(s, e.Loads))
 	}
 }
 
-// checkRestart decides whether a program was restarted. It was if it has no open connection, although another
-// server has some. A program that was merely the first to close them has sent a FIN on each, and is in the same run.
-func (g *Group) checkRestart(v, i int, loads []Load) {
-	p := g.program(v, i)
-	if !p.answersSuspicion() {
-		return
+// finishReturn puts a returning server in sync when all connections include it, unless its copy is out of date.
+func (g *Group) finishReturn(i int, load Load) {
+	switch {
+	case load.Unsettled:
+		g.setMissed(i, "a client has got a response after the data was copied")
+	case load.Without == 0 && !g.suspected(i) && g.decided.Servers[i].Missed == nil:
+		g.changeWhenStored(func(d *Decisions) {
+			d.Servers[i] = g.inSync(i)
+			d.thawStateful()
+		})
 	}
-	others := 0
-	for o, l := range loads {
-		if o != i {
-			others += l.Legs
-		}
-	}
-	closedFirst := loads[i].Closed >= others && g.isSameRun(v, i)
-	if loads[i].Legs == 0 && others > 0 && !closedFirst {
-		g.setMissed(i, "it was restarted: all its connections have ended")
-	}
-	p.suspect = suspicion{}
-}
-
-// isSameRun reports whether a check since the suspicion has captured the same text as before it. A text that another
-// server has too, such as a version number, does not identify a run.
-func (g *Group) isSameRun(v, i int) bool {
-	p := g.program(v, i)
-	isUnchanged := p.identity != "" && p.identity == p.suspect.identity && !p.replied.Before(p.suspect.since)
-	mayShareText := func(o int) bool {
-		text := g.programDecisions(v, o).Identity
-		return o != i && (text == "" || text == p.identity)
-	}
-	return isUnchanged && !slices.ContainsFunc(g.allServers(), mayShareText)
 }
 
 // reportMissed records which servers lack data of closed connections.
 func (g *Group) reportMissed(loads [][]Load) {
-	for i := range g.servers {
-		for v := range g.statefulServices() {
-			if loads[v][i].Missed > 0 {
-				Report{Service: v, Server: i, Problem: HasMissed}.apply(g)
-			}
+	for v, i := range g.statefulPrograms() {
+		if loads[v][i].Missed > 0 {
+			Report{Service: v, Server: i, Problem: HasMissed}.apply(g)
 		}
 	}
 	g.settleReports()
@@ -198,4 +146,5 @@ func (l *Load) add(o Load) {
 	l.Lacking += o.Lacking
 	l.Behind += o.Behind
 	l.Missed += o.Missed
+	l.Unsettled = l.Unsettled || o.Unsettled
 }

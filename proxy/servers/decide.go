@@ -17,6 +17,8 @@ func (g *Group) decide() {
 		g.finishStart()
 	}
 	g.continueReturn()
+	g.settleAbsences()
+	g.cancelLeaving()
 	if g.stale(p) {
 		return
 	}
@@ -46,6 +48,15 @@ func (g *Group) Deciding() bool {
 	return g.next != nil || slices.ContainsFunc(g.servers, func(s server) bool { return s.leaving != Ready })
 }
 
+// cancelLeaving cancels a waiting drain or maint if no server can replace the one that it concerns.
+func (g *Group) cancelLeaving() {
+	for i := range g.servers {
+		if !g.replaceable(i) {
+			g.servers[i].leaving = Ready
+		}
+	}
+}
+
 // settleDifferences marks the backups as diverged if the servers' responses have differed. First all servers must
 // pass a check, because a difference may also come from the last output of a failing server. No client has got
 // that output, because it waits at the gate.
@@ -60,7 +71,7 @@ func (g *Group) settleDifferences() {
 			p := g.program(v, i)
 			if !p.failed.Before(differs.Since) || g.stale(i) {
 				g.services[v].differs = nil
-			} else if !p.answered.Before(differs.Since) {
+			} else if !p.answered.Before(differs.Since) && !g.suspected(i) {
 				answered++
 			}
 		}
@@ -74,7 +85,7 @@ func (g *Group) settleDifferences() {
 func (g *Group) demoteBackups(why *Note) {
 	g.changeNow(func(r *Decisions) {
 		for i := range r.Servers {
-			if s := &r.Servers[i]; s.Name != r.Primary && s.Stale == nil && s.Diverged == nil {
+			if s := &r.Servers[i]; i != r.Primary && s.Stale == nil && s.Diverged == nil {
 				s.Diverged = why
 			}
 		}
@@ -107,7 +118,7 @@ func (g *Group) makeStale(i, primary int) {
 		why = lost.Reason
 	}
 	g.changeWhenStored(func(r *Decisions) {
-		r.Primary = g.names[primary]
+		r.Primary = primary
 		s := &r.Servers[i]
 		s.Stale = &Note{why, g.now}
 		s.Diverged = nil
@@ -133,7 +144,6 @@ func (g *Group) lastInSync(i int) bool {
 // keepLastServer continues to use the last server in sync, even if it has lost data, because no other server
 // has these data.
 func (g *Group) keepLastServer(i int) {
-	g.servers[i].leaving = Ready
 	if missed := g.decided.Servers[i].Missed; missed != nil && g.worksSince(i, missed.Since) {
 		g.acceptLoss(i)
 	}
@@ -146,19 +156,15 @@ func (g *Group) acceptLoss(i int) {
 
 // inSync returns the decisions about a server that counts as in sync with its current data.
 func (g *Group) inSync(i int) ServerDecisions {
-	r := ServerDecisions{Name: g.names[i], Services: map[string]ProgramDecisions{}}
-	for v, s := range g.catalog {
-		p := g.programDecisions(v, i)
-		p.Identity = g.program(v, i).identity
-		if p != (ProgramDecisions{}) {
-			r.Services[s.Name] = p
-		}
+	r := ServerDecisions{Programs: slices.Clone(g.decided.Servers[i].Programs)}
+	for v := range r.Programs {
+		r.Programs[v].Identity = g.program(v, i).identity
+		r.Programs[v].AwaySince = time.Time{}
 	}
 	return r
 }
 
-// findSuccessor chooses a backup to replace the primary. If no backup can, it cancels an operator's waiting drain or
-// maint of the primary.
+// findSuccessor chooses a backup to replace the primary.
 func (g *Group) findSuccessor() {
 	var since time.Time
 	p := g.primary()
@@ -172,12 +178,16 @@ func (g *Group) findSuccessor() {
 			return
 		}
 	}
-	g.servers[p].leaving = Ready
 }
 
-// canSucceed reports whether a server can become primary: it is in sync and not diverged, there is no unsolved
-// problem with it, and it has passed its checks since the given time.
+// canSucceed reports whether a server can become primary now.
 func (g *Group) canSucceed(i int, since time.Time) bool {
+	return g.isEligible(i, since) && !g.suspected(i)
+}
+
+// isEligible reports whether a server is in sync and not diverged, there is no unsolved problem with it, and it has passed its checks
+// since the given time.
+func (g *Group) isEligible(i int, since time.Time) bool {
 	r := &g.decided.Servers[i]
-	return r.Stale == nil && r.Diverged == nil && g.whyUnreliable(i) == nil && !g.suspected(i) && g.worksSince(i, since)
+	return r.Stale == nil && r.Diverged == nil && g.whyUnreliable(i) == nil && g.worksSince(i, since)
 }

@@ -1,44 +1,47 @@
 package servers
 
 import (
+	"net/netip"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"sttcp/configs"
+	"sttcp/proxy/catalog"
 )
 
-func TestDecisions(t *testing.T) {
+func TestEncoding(t *testing.T) {
 	at := time.Date(2026, 12, 20, 12, 0, 0, 5, time.UTC)
-	r := Decisions{
-		Ballot: 3, Number: 9, Plane: "p1", Primary: "s2",
-		Servers: []ServerDecisions{
-			{Name: "s1", AdminState: Drain, Stale: &Note{"it does not answer", at}},
-			{Name: "s2", Diverged: &Note{`line "7"`, at}, Missed: &Note{"restart", at}, Services: map[string]ProgramDecisions{"db": {Down: "time-out", Waits: true, Identity: "aa"}}},
-		},
-		Frozen: map[string]time.Time{"db": at},
-	}
-	b, err := r.Encode()
+	d := newDecisions(groupOf(serverNames, configs.Service{Name: "db", Stateful: true}))
+	d.Ballot, d.Number, d.Plane, d.Primary = 3, 9, "p1", 1
+	d.Services[0].Frozen = at
+	d.Servers[0].AdminState, d.Servers[0].Stale = Drain, &Note{"it does not answer", at}
+	d.Servers[1].Diverged, d.Servers[1].Missed = &Note{`line "7"`, at}, &Note{"restart", at}
+	d.Servers[1].Programs[0] = ProgramDecisions{Down: "time-out", Waits: true, Identity: "aa", AwaySince: at}
+	named := catalog.Location{Addresses: []netip.Addr{netip.MustParseAddr("fd00::7")}, HostName: "db.example", Ports: []configs.PortRange{{First: 20, Last: 21}}}
+	m := Memory{Groups: []Decisions{d}, Stale: []StaleProgram{{named, Note{"lag", at}}}}
+	b, err := m.Encode()
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got, err := Decode(b); err != nil || !reflect.DeepEqual(got, r) {
+	if got, err := Decode(b); err != nil || !reflect.DeepEqual(got, m) {
 		t.Errorf("%s: %+v, %v", b, got, err)
 	}
 	good := string(b)
-	ofLaterBuild := strings.NewReplacer(`"number"`, `"added":{"a":[1]},"number"`, `"name"`, `"added":1,"name"`, `"down"`, `"added":"","down"`)
-	if got, err := Decode([]byte(ofLaterBuild.Replace(good))); err != nil || !reflect.DeepEqual(got, r) {
+	ofLaterBuild := strings.NewReplacer(`"number"`, `"added":{"a":[1]},"number"`, `"at"`, `"added":1,"at"`, `"down"`, `"added":"","down"`)
+	if got, err := Decode([]byte(ofLaterBuild.Replace(good))); err != nil || !reflect.DeepEqual(got, m) {
 		t.Errorf("with unknown fields: %+v, %v", got, err)
 	}
 	for name, bad := range map[string]string{
-		"empty":               "",
 		"cut":                 good[:len(good)-1],
 		"more":                good + "{}",
 		"unknown admin state": strings.Replace(good, `"drain"`, `"dry"`, 1),
-		"unknown primary":     strings.Replace(good, `"primary":"s2"`, `"primary":"s3"`, 1),
-		"server twice":        strings.Replace(good, `"name":"s1"`, `"name":"s2"`, 1),
-		"no server":           `{"ballot":0,"number":0,"primary":"","servers":null}`,
+		"unknown primary":     strings.Replace(good, `"primary":1`, `"primary":2`, 1),
+		"a program is absent": strings.Replace(good, `"10.0.0.49 1000",`, ``, 1),
+		"no port":             strings.Replace(good, `49 1000`, `49`, 1),
+		"no server":           `{"groups":[{"primary":0,"servers":null}]}`,
 	} {
 		if _, err := Decode([]byte(bad)); err == nil || !strings.HasPrefix(err.Error(), "decode decisions about servers: ") {
 			t.Errorf("%s: %v", name, err)
@@ -46,26 +49,108 @@ func TestDecisions(t *testing.T) {
 	}
 }
 
-// TestOtherServers checks decisions from another configuration: new servers are stale, and the primary must be configured.
-func TestOtherServers(t *testing.T) {
+// TestRecall edits the configuration of a service whose first server is primary and whose second one lacks data. The digit in a
+// server's name stands for its machine. In a result, a star marks the primary, and a minus a stale server.
+func TestRecall(t *testing.T) {
 	now := time.Unix(1e9, 0)
-	decided := Decisions{Primary: "s1", Servers: []ServerDecisions{{Name: "s1"}, {Name: "s2", Stale: &Note{"lag", now}}}}
-	for _, c := range []struct {
-		servers  []string
-		stateful bool
-		primary  string
+	db := configs.Service{Name: "db", Stateful: true}
+	renamed := configs.Service{Name: "other", Stateful: true}
+	web := configs.Service{Name: "db"}
+	type edit struct {
+		service configs.Service
+		servers string
+	}
+	for name, c := range map[string]struct {
+		edits []edit
+		want  string
+	}{
+		"no edit":                           {[]edit{{db, "s1 s2"}}, "*s1 -s2"},
+		"another order":                     {[]edit{{db, "s2 s1"}}, "-s2 *s1"},
+		"other names":                       {[]edit{{renamed, "a2 b1"}}, "-a2 *b1"},
+		"the backup is replaced":            {[]edit{{db, "s1 s3"}}, "*s1 -s3"},
+		"the primary is replaced":           {[]edit{{db, "s2 s3"}}, "*-s2 -s3"},
+		"both are replaced":                 {[]edit{{db, "s3 s4"}}, "*-s3 -s4"},
+		"the backup leaves and returns":     {[]edit{{db, "s1"}, {db, "s2 s1"}}, "-s2 *s1"},
+		"a server leaves, then the service": {[]edit{{db, "s1"}, {}, {db, "s3 s1"}}, "-s3 *s1"},
+		"the service leaves and returns":    {[]edit{{}, {db, "s2 s1"}}, "-s2 *s1"},
+		"stateless keeps the lack":          {[]edit{{web, "s1 s2"}}, "*s1 -s2"},
+		"stateless takes a new server":      {[]edit{{web, "s1 s3"}}, "*s1 s3"},
+		"stateless, away, and back":         {[]edit{{web, "s1 s3"}, {web, "s1 s2"}}, "*s1 -s2"},
+		"stateful again trusts the primary": {[]edit{{web, "s1 s3"}, {db, "s3 s1"}}, "-s3 *s1"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			first := newDecisions(groupOf(serverNames, db))
+			first.Servers[1].Stale = &Note{"lag", now}
+			m := Memory{Groups: []Decisions{first}}
+			var names []string
+			for _, e := range c.edits {
+				if names = strings.Fields(e.servers); len(names) == 0 {
+					m = m.Outside(nil)
+					continue
+				}
+				services := groupOf(names, e.service)
+				m = Memory{Groups: []Decisions{m.Recall(services, now)}}.With(m.Outside(services))
+			}
+			d := m.Groups[0]
+			for i := range names {
+				names[i] = pick(i == d.Primary, "*", "") + pick(d.whyStale(0, i) != nil, "-", "") + names[i]
+			}
+			if got := strings.Join(names, " "); got != c.want {
+				t.Errorf("got %s, want %s", got, c.want)
+			}
+		})
+	}
+}
+
+// A stateless service that leads to the same program knows nothing about its data.
+func TestRecallPrefersStatefulService(t *testing.T) {
+	now := time.Unix(1e9, 0)
+	db := configs.Service{Name: "db", Stateful: true}
+	former := newDecisions(groupOf(serverNames, configs.Service{Name: "direct"}, db))
+	former.Services[0].Programs = former.Services[1].Programs
+	former.Primary, former.Servers[0].Stale = 1, &Note{"lag", now}
+	moved := groupOf(serverNames, db)
+	for i := range moved[0].Servers {
+		moved[0].Servers[i].Port = former.Services[1].Location.Ports[0].First
+	}
+	if d := recall(former, moved, now); d.Primary != 1 || d.Servers[0].Stale == nil || d.Servers[1].Stale != nil {
+		t.Errorf("%+v", d)
+	}
+}
+
+// TestRecallOfDoubts begins with two servers that are not stale, and of which the first is primary.
+func TestRecallOfDoubts(t *testing.T) {
+	now := time.Unix(1e9, 0)
+	db := configs.Service{Name: "db", Stateful: true, Legs: 2}
+	ftp, oneLeg := configs.Service{Name: "ftp", Legs: 2}, configs.Service{Name: "ftp", Legs: 1}
+	upload := func(d *Decisions) { d.Services[0].HasUploads = true }
+	for name, c := range map[string]struct {
+		from, to configs.Service
+		change   func(*Decisions)
+		servers  string
 		stale    []bool
 	}{
-		{[]string{"s1", "s2"}, true, "s1", []bool{false, true}},
-		{[]string{"s2", "s1"}, true, "s1", []bool{true, false}},
-		{[]string{"s1", "s3"}, true, "s1", []bool{false, true}},
-		{[]string{"s2", "s3"}, true, "s2", []bool{true, true}}, // both are stale, so an operator must promote one
-		{[]string{"s3", "s4"}, true, "s3", []bool{true, true}}, // one of them may be s2 with another name
-		{[]string{"s1", "s3"}, false, "s1", []bool{false, false}},
+		"a backup replaces the primary":  {db, db, func(*Decisions) {}, "s2 s3", []bool{false, true}},
+		"a diverged one does not":        {db, db, func(d *Decisions) { d.Servers[1].Diverged = &Note{} }, "s2 s3", []bool{true, true}},
+		"nor one that is away":           {db, db, func(d *Decisions) { d.Servers[1].Programs[0].AwaySince = now }, "s2 s3", []bool{true, true}},
+		"a new server without uploads":   {ftp, ftp, func(*Decisions) {}, "s1 s3", []bool{false, false}},
+		"a new server lacks the uploads": {ftp, ftp, upload, "s1 s3", []bool{false, true}},
+		"one leg mirrors nothing":        {oneLeg, oneLeg, upload, "s1 s3", []bool{false, false}},
+		"a second leg after uploads":     {oneLeg, ftp, upload, "s1 s2", []bool{false, true}},
 	} {
-		got := decided.adaptTo(groupOf(c.servers, configs.Service{Name: "db", Stateful: c.stateful}), now)
-		if got.Primary != c.primary || (got.Servers[0].Stale != nil) != c.stale[0] || (got.Servers[1].Stale != nil) != c.stale[1] {
-			t.Errorf("%v: %+v", c.servers, got)
+		former := newDecisions(groupOf(serverNames, c.from))
+		c.change(&former)
+		d := recall(former, groupOf(strings.Fields(c.servers), c.to), now)
+		if got := []bool{d.whyStale(0, 0) != nil, d.whyStale(0, 1) != nil}; !reflect.DeepEqual(got, c.stale) {
+			t.Errorf("%s: stale %v, want %v", name, got, c.stale)
 		}
+	}
+}
+
+// A standby gets a new Group with each version of the decisions. Its data plane may still have the freeze of the former one.
+func TestNewGroupEndsFreeze(t *testing.T) {
+	services := groupOf(serverNames, configs.Service{Name: "web"})
+	if _, effects := New(services, newDecisions(services), Start{}, time.Now()); !slices.Contains(effects, Effect(Freeze{On: false})) {
+		t.Errorf("effects %+v", effects)
 	}
 }

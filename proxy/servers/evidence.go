@@ -16,37 +16,13 @@ type report struct {
 	last time.Time // time when the data plane reported the problem last
 }
 
-// suspicion records that a program may have been restarted, and then has lost the data in its memory.
-type suspicion struct {
-	since  time.Time // zero: there is no suspicion
-	active bool      // the server stays active until the group knows whether it was restarted
-	// identity is the text that health checks had captured before the daemon started. It is empty if there is a
-	// sign of a restart, which the same text must not outweigh.
-	identity string
-}
-
-func (e Disconnected) apply(g *Group) {
-	g.suspect(e.Service, e.Server)
-	g.check(e.Server)
-}
-
-// suspect records that the program of service v on server i may have been restarted. The server is not active
-// until the group knows that. If it was just returning with a copy of the data, it needs a new copy.
-func (g *Group) suspect(v, i int) {
-	g.program(v, i).suspect = suspicion{since: g.now}
-	g.revoke(i)
-	if i == g.joining {
-		g.setMissed(i, "it may have been restarted after the data was copied")
-	}
-}
-
 // revoke cancels a decision in favour of server i that is being written to disk. The decision may already be there.
 // If it makes server i primary and another server stale, no server is active until the old state is on disk again.
 func (g *Group) revoke(i int) {
 	if g.next == nil {
 		return
 	}
-	promoted := g.next.Primary == g.names[i] && g.makesStale()
+	promoted := g.next.Primary == i && g.makesStale()
 	if promoted || g.stale(i) && g.next.Servers[i].Stale == nil {
 		g.changeWhenStored(func(*Decisions) {})
 		g.revoked = promoted
@@ -59,17 +35,19 @@ func (e Checked) apply(g *Group) {
 	switch e.Result {
 	case Answered:
 		p.replied = later(p.replied, e.Began)
-		p.answered = later(p.answered, e.Began)
 		g.identify(e)
+		fallthrough
 	case Accepted:
 		p.answered = later(p.answered, e.Began)
+		p.seen = later(p.seen, e.Began)
 	case Refused:
-		if !p.answered.IsZero() || !p.suspect.since.IsZero() {
+		if !p.seen.IsZero() || !p.suspect.since.IsZero() || !g.fresh.IsZero() && g.hasServed {
 			g.setMissed(e.Server, "its port refused a check: the program has ended")
 		}
-		fallthrough
+		p.failed = later(p.failed, e.Began)
 	case Silent:
 		p.failed = later(p.failed, e.Began)
+		g.noteSilence(e.Service, e.Server)
 	}
 }
 
@@ -128,6 +106,7 @@ func (g *Group) setMissed(i int, why string) {
 	}
 	g.revoke(i)
 	g.changeNow(func(d *Decisions) { d.Servers[i].Missed = &Note{why, g.now} })
+	g.endAbsence(i)
 	for o := range g.servers {
 		g.check(o)
 	}
@@ -157,6 +136,9 @@ func (e Compared) apply(g *Group) {
 	switch {
 	case e.Equal:
 		s.early = 0
+		if !g.decided.Services[e.Service].HasAgreed {
+			g.changeNow(func(d *Decisions) { d.Services[e.Service].HasAgreed = true })
+		}
 	case isUnverified(config):
 		s.ignored++
 	case !config.Stateful:
@@ -191,6 +173,19 @@ func (g *Group) statefulServices() iter.Seq[int] {
 		for v, s := range g.catalog {
 			if s.Config.Stateful && !yield(v) {
 				return
+			}
+		}
+	}
+}
+
+// statefulPrograms yields the indexes of each stateful service and each server.
+func (g *Group) statefulPrograms() iter.Seq2[int, int] {
+	return func(yield func(service, server int) bool) {
+		for i := range g.servers {
+			for v := range g.statefulServices() {
+				if !yield(v, i) {
+					return
+				}
 			}
 		}
 	}

@@ -12,7 +12,8 @@ import (
 func TestReportsAreBounded(t *testing.T) {
 	names := []string{"s1", "s2"}
 	now := time.Unix(1e9, 0)
-	g, _ := New(groupOf(names, configs.Service{Name: "db", Legs: 2, Stateful: true}), Decisions{}, Start{}, now)
+	services := groupOf(names, configs.Service{Name: "db", Legs: 2, Stateful: true})
+	g, _ := New(services, newDecisions(services), Start{}, now)
 	for slot := range uint32(10 * maxReports) {
 		g.Step(now, Report{Problem: HasEnded, Conn: conn.ID{Slot: slot}})
 	}

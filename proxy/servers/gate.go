@@ -1,7 +1,5 @@
 package servers
 
-import "slices"
-
 // A divergence excludes the backup from a failover at once. The gate opens only when the divergence is on disk, because a crash
 // of the gateway would otherwise let the backup take over without responses that clients have got.
 
@@ -20,7 +18,12 @@ type divergenceProgress struct {
 }
 
 func (r *Decisions) hasDivergence() bool {
-	return slices.ContainsFunc(r.Servers, func(s ServerDecisions) bool { return s.Diverged != nil && s.Name != r.Primary })
+	for i, s := range r.Servers {
+		if s.Diverged != nil && i != r.Primary {
+			return true
+		}
+	}
+	return false
 }
 
 // loadedDivergence returns the state for decisions that come from the disk.

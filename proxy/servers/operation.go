@@ -47,6 +47,7 @@ type Operation struct {
 	// services concerned is stateful, the server leaves or returns as a whole.
 	Name      string
 	Confirmed bool
+	Copied    bool // for ReadyServer: the operator states that the server has got a copy of the data
 }
 
 // plan is what a command does in the current state of the group.
@@ -72,7 +73,8 @@ func (g *Group) Do(now time.Time, c Operation) ([]Effect, error) {
 	if err != nil {
 		return nil, err
 	}
-	if (p == planLeave || p == planTrust || p == planPromote) && !c.Confirmed {
+	isConfirmed := c.Confirmed || p == planTrust && c.Copied && g.toFreeze(None) == ""
+	if (p == planLeave || p == planTrust || p == planPromote) && !isConfirmed {
 		return nil, fmt.Errorf("%s %s: %w", c.Action, c.Name, ErrUnconfirmed)
 	}
 	g.carryOut(p, c)
@@ -92,30 +94,48 @@ func (g *Group) carryOut(p plan, c Operation) {
 		}
 	case planLeave:
 		g.servers[i].leaving = AdminState(c.Action)
+		g.examineOthers(i)
 	case planClear:
 		g.clearAdminState(c)
 	case planTrust:
-		g.changeNow(func(d *Decisions) { d.Servers[i].Diverged = nil; clear(d.Frozen) })
+		g.acceptCopies(c)
+		g.changeNow(func(d *Decisions) {
+			d.Servers[i].Diverged = nil
+			d.thawStateful()
+		})
 	case planReturn:
 		g.joining = i
-		g.changeNow(func(d *Decisions) { d.Servers[i].Missed, d.Servers[i].Services = nil, g.inSync(i).Services })
+		g.acceptCopies(c)
+		g.changeNow(func(d *Decisions) {
+			d.Servers[i].Missed = nil
+			d.Servers[i].Programs = g.inSync(i).Programs
+		})
 		g.emit(Join{i})
 	case planPromote:
 		g.promote(i)
 	case planFreeze:
-		name := g.catalog[i].Name
-		g.changeNow(func(d *Decisions) { d.Frozen[name] = cmp.Or(d.Frozen[name], g.now) })
+		g.changeNow(func(d *Decisions) { d.Services[i].Frozen = cmp.Or(d.Services[i].Frozen, g.now) })
 	case planThaw:
-		g.changeNow(func(d *Decisions) { delete(d.Frozen, g.catalog[i].Name) })
+		g.changeNow(func(d *Decisions) { d.Services[i].Frozen = time.Time{} })
+	}
+}
+
+// acceptCopies makes the server return to the stateless services for which it is stale, if the operator has copied their
+// data.
+func (g *Group) acceptCopies(c Operation) {
+	for _, s := range g.concerned(c) {
+		if c.Copied && !s.Config.Stateful && g.isStaleFor(s.Index, c.Target) {
+			g.changeProgram(s.Index, c.Target, func(p *ProgramDecisions) { p.Stale = nil })
+		}
 	}
 }
 
 func (g *Group) clearAdminState(c Operation) {
+	g.acceptCopies(c)
 	g.changeNow(func(d *Decisions) { d.Servers[c.Target].AdminState = Ready })
 	for _, s := range g.concerned(c) {
 		g.changeProgram(s.Index, c.Target, func(p *ProgramDecisions) {
 			p.Waits = false
-			p.LacksUpload = false
 			p.AdminState = Ready
 		})
 		g.services[s.Index] = service{}
@@ -140,7 +160,7 @@ func (g *Group) promote(i int) {
 	g.lastActive = i
 	g.emit(Close{i})
 	g.changeWhenStored(func(r *Decisions) {
-		r.Primary = g.names[i]
+		r.Primary = i
 		for o := range r.Servers {
 			if r.Servers[o].Stale == nil {
 				r.Servers[o].Diverged = nil
@@ -175,17 +195,23 @@ func (g *Group) plan(c Operation) (plan, error) {
 	return planLeave, nil
 }
 
-// replaceable reports whether another server could replace server i.
+// replaceable reports whether another server could replace server i, as far as the group knows.
 func (g *Group) replaceable(i int) bool {
 	p := g.primary()
 	if i != p {
 		return g.decided.Servers[p].Missed == nil && g.IsWorking(p)
 	}
-	return slices.ContainsFunc(g.allServers(), func(o int) bool { return o != i && g.canSucceed(o, time.Time{}) })
+	return slices.ContainsFunc(g.allServers(), func(o int) bool { return o != i && g.isEligible(o, time.Time{}) })
 }
 
 func (g *Group) planReady(c Operation) (plan, error) {
 	r := &g.decided.Servers[c.Target]
+	for _, s := range g.concerned(c) {
+		if why := g.decided.whyStale(s.Index, c.Target); why != nil && !s.Config.Stateful && !g.hasCopy(c, s.Index) {
+			return 0, fmt.Errorf("ready %s: %w: it is stale for service %s (%s). Run sttcp service freeze %[3]s, copy the data to it, "+
+				"and repeat this command with --copied", c.Name, ErrNotReady, s.Name, why.Reason)
+		}
+	}
 	switch {
 	case !g.concernsStateful(c):
 		return planClear, nil
@@ -201,10 +227,20 @@ func (g *Group) planReady(c Operation) (plan, error) {
 	}
 	if freeze := g.toFreeze(None); freeze != "" {
 		return 0, fmt.Errorf("ready %s: %w: it lacks data. Run %s, copy the primary's data to %[1]s, "+
-			"and repeat this command, which ends the freeze",
+			"and run this command with --copied, which ends the freeze",
 			c.Name, ErrNotReady, freeze)
 	}
+	if !c.Copied {
+		return 0, fmt.Errorf("ready %s: %w: it lacks data. If you have copied the primary's data to it since the freeze was complete, "+
+			"state that with --copied", c.Name, ErrNotReady)
+	}
 	return planReturn, nil
+}
+
+// hasCopy reports whether a command states a copy of the data of the stateless service v. If it also concerns stateful services,
+// the operator may have meant only these, unless v is frozen too.
+func (g *Group) hasCopy(c Operation, v int) bool {
+	return c.Copied && (g.Frozen(v) || !g.concernsStateful(c))
 }
 
 // MayReturn reports whether a server is stale, and lacks nothing for its return but passing checks and the operator's word.
@@ -257,7 +293,7 @@ func (g *Group) Cost(c Operation, loads [][]Load) ([]string, error) {
 		if !g.catalog[c.Target].Config.Stateful {
 			return nil, nil
 		}
-		return []string{"Data that was copied during the freeze will be out of date. Use sttcp server ready instead, " +
+		return []string{"Data that was copied during the freeze will be out of date. Use sttcp server ready --copied instead, " +
 			"which ends the freeze."}, nil
 	case planFreeze:
 		open := 0
@@ -277,7 +313,7 @@ func (g *Group) Cost(c Operation, loads [][]Load) ([]string, error) {
 	case planLeave:
 		return append([]string{
 			fmt.Sprintf("Server %s will be stale: it gets no more data, and needs a copy of the data to return.", name),
-			fmt.Sprintf("%d connections continue without it. Until it returns, no other server can take over.", data.Legs),
+			"Until it returns, no other server can take over.",
 		}, g.statelessCost(c, loads)...), nil
 	case planPromote:
 		return []string{
@@ -287,6 +323,9 @@ func (g *Group) Cost(c Operation, loads [][]Load) ([]string, error) {
 	case planReturn:
 		return g.returnCost(c, loads), nil
 	case planTrust:
+		if c.Copied {
+			return []string{fmt.Sprintf("Server %s may become primary again. This ends a freeze.", name)}, nil
+		}
 		return []string{
 			fmt.Sprintf("Server %s may become primary, although its responses differed (%s).",
 				name, g.decided.Servers[c.Target].Diverged.Reason),
@@ -300,8 +339,7 @@ func (g *Group) Cost(c Operation, loads [][]Load) ([]string, error) {
 
 // returnCost returns the consequences of a stale server's return.
 func (g *Group) returnCost(c Operation, loads [][]Load) []string {
-	cost := []string{fmt.Sprintf("The data must have been copied to %s after %s, when the freeze began.",
-		c.Name, g.frozenSince().Format(time.TimeOnly))}
+	var cost []string
 	for v := range g.statefulServices() {
 		s := g.catalog[v]
 		without := loads[v][c.Target].Without
@@ -344,12 +382,4 @@ func (g *Group) whyLacksData(i int) string {
 		return lost.Reason
 	}
 	return "it may not have everything that the primary has"
-}
-
-// frozenSince returns the time since when all stateful services are frozen.
-func (g *Group) frozenSince() (since time.Time) {
-	for v := range g.statefulServices() {
-		since = later(since, g.decided.Frozen[g.catalog[v].Name])
-	}
-	return since
 }

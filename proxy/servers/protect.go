@@ -14,13 +14,16 @@ import (
 // describes whether another server could take the clients.
 type Redundancy struct {
 	Protected  bool
-	Unverified bool   // nothing is known against it, but the configuration accepts that the responses differ
+	Unverified bool   // nothing is known against it, but something is missing that would show it
 	Out        bool   // clients get no service now
 	Reason     string // reason why a connection could end, or why clients get no service
 	Help       string // command or configuration key that solves the problem
 
 	// Until is when this changes without an event, because a difference no longer counts. Zero: never.
 	Until time.Time
+
+	// LacksComparison: with Protected, no closed connection has shown that the servers give equal responses. An open one may.
+	LacksComparison bool
 
 	// MayHaveReplica: the service has one leg, and another server answers its check with "no". A database's replica does so by design.
 	MayHaveReplica bool
@@ -67,7 +70,12 @@ func (g *Group) Redundancy(service int, now time.Time) Redundancy {
 	if s.Legs == 1 {
 		return Redundancy{Protected: true}
 	}
-	return g.disagreement(service, now)
+	p := g.disagreement(service, now)
+	if i := slices.IndexFunc(g.allServers(), g.suspected); i >= 0 && s.Stateful && p.Protected {
+		name := g.catalog[service].Servers[i].Name
+		return Redundancy{Unverified: true, Reason: "it is not known yet whether " + name + " was restarted", Help: "wait a moment"}
+	}
+	return p
 }
 
 // outage returns why a service has no server. ok is false if it has one.
@@ -149,33 +157,37 @@ func (g *Group) advice(names []string) string {
 
 // backupProblem returns why no backup could replace the primary. It returns false if one could.
 func (g *Group) backupProblem(v int) (Redundancy, bool) {
+	needsAll := g.catalog[v].Config.Stateful
 	var first Redundancy
 	for i, name := range g.catalog[v].ServerNames() {
 		st := g.Status(v, i)
-		if i == g.active(v) {
+		if lost := g.whyUnreliable(i); lost != nil && st.State == Up && needsAll {
+			return Redundancy{Reason: fmt.Sprintf("%s is about to become stale: %s", name, lost.Reason), Help: "wait"}, true
+		}
+		if i == g.active(v) && !needsAll {
 			continue
 		}
-		if st.State == Up {
+		if st.State == Up && !needsAll {
 			return Redundancy{}, false
 		}
-		if first.Reason == "" {
+		if st.State != Up && first.Reason == "" {
 			first = Redundancy{Reason: fmt.Sprintf("%s is %s: %s", name, st.State, st.Reason), Help: g.remedy(v, i, st.State)}
 		}
 	}
-	return first, true
+	return first, first.Reason != ""
 }
 
 func (g *Group) remedy(v, i int, st State) string {
 	server := g.catalog[v].Servers[i].Name
 	reason := g.Status(v, i).Reason
 	ready := "sttcp server ready " + g.catalog[v].Name + "/" + server
-	copyData := fmt.Sprintf("copy the data to %s; sttcp server ready %[1]s", server)
+	copyData := fmt.Sprintf("copy the data to %s; sttcp server ready %[1]s --copied", server)
 	if freeze := g.toFreeze(None); freeze != "" {
 		copyData = freeze + "; " + copyData
 	}
 	switch {
-	case g.programDecisions(v, i).LacksUpload:
-		return fmt.Sprintf("copy the uploaded files to %s; %s", server, ready)
+	case st == Stale && !g.catalog[v].Config.Stateful:
+		return fmt.Sprintf("sttcp service freeze %s; copy the data to %s; %s --copied", g.catalog[v].Name, server, ready)
 	case reason == refusesTLS, reason == refusesLogin:
 		return agree + "; then " + copyData
 	case reason == problemText[Lags]:
@@ -185,7 +197,7 @@ func (g *Group) remedy(v, i int, st State) string {
 	case g.programDecisions(v, i).Down != "":
 		return "repair " + server
 	case st == Diverged:
-		return fmt.Sprintf("compare the data of %s with the primary's. If they differ: %s --yes. If they are the same: "+
+		return fmt.Sprintf("compare the data of %s with the primary's. If they differ: %s. If they are the same: "+
 			"sttcp server ready %[1]s --yes. To see what differs: sttcp compare %[3]s", server, copyData, g.catalog[v].Name)
 	}
 	return ready
@@ -206,7 +218,7 @@ func (g *Group) disagreement(v int, now time.Time) Redundancy {
 	case isUnverified(g.catalog[v].Config):
 		return g.unverified(v)
 	}
-	return Redundancy{Protected: true}
+	return Redundancy{Protected: true, LacksComparison: !g.decided.Services[v].HasAgreed}
 }
 
 // isUnverified reports whether the operator has accepted that the servers' responses may differ.

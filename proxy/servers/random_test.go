@@ -20,7 +20,7 @@ func (w *world) step(faults bool) {
 		return
 	}
 	actions := []func() bool{
-		w.daemon, w.daemon, w.daemon, w.write, w.write, w.check, w.countConnections, w.countConnections, w.closeIdle,
+		w.daemon, w.daemon, w.daemon, w.write, w.write, w.check, w.countConnections, w.countConnections, w.closeIdle, w.probe,
 		func() bool { return w.connect(c) }, func() bool { return w.request(c) }, func() bool { return w.deliver(c, s) },
 		func() bool { return w.deliver(c, s) }, func() bool { return w.execute(c, s) }, func() bool { return w.answer(c) },
 		func() bool { return w.executeOrphans(s) },
@@ -38,8 +38,9 @@ func (w *world) step(faults bool) {
 // fault causes a random fault, of those that this schedule has, or repairs one.
 func (w *world) fault(s, c int) {
 	faults := []func() bool{
-		func() bool { return w.crash(s) }, func() bool { return w.crash(s) }, func() bool { return w.hang(s) }, func() bool { return w.cut(s) },
+		func() bool { return w.crash(s) }, func() bool { return w.powerOff(s) }, func() bool { return w.hang(s) }, func() bool { return w.cut(s) },
 		func() bool { return w.vanish(c) }, func() bool { return w.vanish(c) }, w.killDaemon, w.differ, w.operate, w.operate, w.crashMachine, w.stop,
+		func() bool { return w.crash(s) },
 	}
 	repairs := []func() bool{
 		func() bool { return w.start(s) }, func() bool { return w.start(1 - s) }, func() bool { return w.heal(s) }, func() bool { return w.heal(1 - s) }, w.restartDaemon,
@@ -72,7 +73,7 @@ func (w *world) recover() {
 	}
 	r := w.group.decided
 	diverged := slices.ContainsFunc(r.Servers, func(s ServerDecisions) bool { return s.Diverged != nil })
-	if w.active[0] == None && !(diverged && r.server(r.Primary).Missed != nil) {
+	if w.active[0] == None && !(diverged && r.Servers[r.Primary].Missed != nil) {
 		w.fail("no server is active at the end")
 	}
 }

@@ -29,8 +29,8 @@ type Status struct {
 // emitted is the state that all effects so far have produced in the data plane and the log.
 type emitted struct {
 	primary int
-	active  []int // indexed by service
-	frozen  []bool
+	active  []int     // indexed by service
+	frozen  []*Freeze // nil: none was emitted
 	legs    []int
 	gates   []*Gate              // nil: none was emitted
 	uses    [][]conn.ServerState // indexed by service and server
@@ -42,10 +42,9 @@ const noState = ^conn.ServerState(0)
 
 // nothingEmitted returns an impossible state, so that the first step emits effects for everything.
 func (g *Group) nothingEmitted() emitted {
-	s := emitted{primary: g.primary(), gates: make([]*Gate, len(g.catalog))}
+	s := emitted{primary: g.primary(), frozen: make([]*Freeze, len(g.catalog)), gates: make([]*Gate, len(g.catalog))}
 	for range g.catalog {
 		s.active = append(s.active, len(g.servers))
-		s.frozen = append(s.frozen, false)
 		s.legs = append(s.legs, 0)
 		s.uses = append(s.uses, slices.Repeat([]conn.ServerState{noState}, len(g.servers)))
 		s.status = append(s.status, slices.Repeat([]Status{{State: Up, Since: g.now}}, len(g.servers)))
@@ -106,8 +105,8 @@ func (g *Group) emitActive(v, i int) {
 }
 
 func (g *Group) emitFreeze(v int, on bool) {
-	if g.Frozen(v) == on && g.emitted.frozen[v] != on {
-		g.emitted.frozen[v] = on
+	if last := g.emitted.frozen[v]; g.Frozen(v) == on && (last == nil || last.On != on) {
+		g.emitted.frozen[v] = &Freeze{v, on}
 		g.emit(Freeze{v, on})
 	}
 }
@@ -151,8 +150,7 @@ func (g *Group) disagrees(v int) bool {
 
 // Frozen reports whether an operator has frozen a service.
 func (g *Group) Frozen(v int) bool {
-	_, ok := g.decided.Frozen[g.catalog[v].Name]
-	return ok
+	return !g.decided.Services[v].Frozen.IsZero()
 }
 
 func (g *Group) emitStatus(v int) {
@@ -171,10 +169,11 @@ func (g *Group) emitStatus(v int) {
 func (g *Group) status(v, i int) Status {
 	r := &g.decided.Servers[i]
 	p := g.programDecisions(v, i)
+	if why := g.decided.whyStale(v, i); why != nil {
+		return Status{State: Stale, Reason: why.Reason}
+	}
 	if g.catalog[v].Config.Stateful {
 		switch {
-		case r.Stale != nil:
-			return Status{State: Stale, Reason: r.Stale.Reason}
 		case r.Missed != nil:
 			return Status{State: Stale, Reason: r.Missed.Reason}
 		case p.Down == "" && r.Diverged != nil:
@@ -182,8 +181,6 @@ func (g *Group) status(v, i int) Status {
 		}
 	}
 	switch {
-	case p.LacksUpload:
-		return Status{State: Stale, Reason: "it has missed part of an upload"}
 	case g.adminState(v, i) == Drain && !g.catalog[v].Config.Stateful:
 		return Status{State: Drained, Reason: "by the operator"}
 	case g.adminState(v, i) == Maint && !g.catalog[v].Config.Stateful:

@@ -52,6 +52,7 @@ type world struct {
 	inbox   []Event
 	checks  []Check
 	counts  []Count
+	probes  []Probe
 	writes  []Decisions
 	closing int  // connections without this server are being closed, or None
 	mayJoin bool // the server joins them instead if it can
@@ -66,15 +67,23 @@ type host struct {
 	up, hung, cut bool
 	life          int    // how often the server's program has started
 	data, kernel  uint64 // data: writes that the program has executed; kernel: writes of closed connections that it has not read yet
-	standing      bool   // the daemon has a connection open to the server (Plane.watch)
-	copied        bool   // the server has got a copy of the data since the freeze began
-	noticed       bool   // the daemon has noticed that the program has exited
-	lost          bool   // the server has crashed, and the group has not decided about that yet
+	watch         watch
+	copied        bool // the server has got a copy of the data since the freeze began
+	noticed       bool // the daemon has noticed that the program has exited
+	lost          bool // the server has crashed, and the group has not decided about that yet
+}
+
+// watch is the connection that the daemon keeps open to a server.
+type watch struct {
+	opened time.Time // zero: there is none
+	life   int       // of the program that has accepted it
+	isLost bool      // the server has lost power, so no FIN comes
 }
 
 // client is a client with one connection. It sends one request at a time.
 type client struct {
 	open, waiting, answered bool
+	opened                  time.Time
 	service                 int
 	write                   uint64 // bit of the write that the request contains; 0: the request only reads
 	known                   uint64 // value of world.confirmed when the client sent the request
@@ -84,6 +93,9 @@ type client struct {
 // leg is the connection between the gateway and one server.
 type leg struct {
 	on, dropped bool // on: the leg is open; dropped: the data plane has closed it
+	isLost      bool // the server has lost power, and the data plane still counts the leg as open
+	isDoubted   bool // it is lost, and the data plane probes it
+	wasReset    bool
 	got, done   bool // got: the request is in the server's kernel; done: the program has executed it
 	lacks       uint64
 	queue       uint64 // writes of earlier requests that are in the server's kernel but not executed
@@ -152,7 +164,7 @@ func (w *world) connect(c int) bool {
 			return true
 		}
 	}
-	*k = client{open: true, service: v}
+	*k = client{open: true, opened: w.now, service: v}
 	for s := range k.legs {
 		k.legs[s] = leg{on: w.mode[s] != conn.ServerOut, dropped: w.mode[s] == conn.ServerOut}
 	}
@@ -175,7 +187,8 @@ func (w *world) request(c int) bool {
 	}
 	for s := range k.legs {
 		l := &k.legs[s]
-		*l = leg{on: l.on, dropped: l.dropped, queue: l.pending(k.write)}
+		l.queue = l.pending(k.write)
+		l.got, l.done, l.lacks = false, false, 0
 	}
 	k.waiting, k.answered, k.write, k.known = true, false, 0, w.confirmed
 	if w.rng.IntN(2) == 0 && w.written < 60 {
@@ -208,6 +221,10 @@ func (w *world) deliver(c, s int) bool {
 	switch {
 	case !l.on && l.dropped:
 		return false
+	case l.isLost && w.reaches(s):
+		l.isLost, l.wasReset = false, true
+	case l.isLost:
+		w.report(k.service, s, c, IsSilent)
 	case !l.on && s == w.primary():
 		w.report(k.service, s, c, HasEnded)
 	case !l.on:
@@ -224,7 +241,7 @@ func (w *world) deliver(c, s int) bool {
 	return true
 }
 
-func (w *world) primary() int { return max(0, slices.Index(serverNames, w.disk.Primary)) }
+func (w *world) primary() int { return w.disk.Primary }
 
 func (w *world) execute(c, s int) bool {
 	k, h := &w.clients[c], &w.hosts[s]
@@ -330,6 +347,12 @@ func (w *world) crash(s int) bool {
 	if !h.up || !w.smart && (h.cut || w.group == nil) {
 		return false
 	}
+	w.endProgram(s)
+	return true
+}
+
+func (w *world) endProgram(s int) {
+	h := &w.hosts[s]
 	keeps := w.rng.IntN(2) == 0
 	w.logf("s%d crashes, keeps its data: %t", s+1, keeps)
 	h.up, h.hung, h.noticed, h.lost, h.kernel = false, false, false, true, 0
@@ -343,6 +366,22 @@ func (w *world) crash(s int) bool {
 	w.suspend(s)
 	w.disconnect(s)
 	w.excuse()
+}
+
+// powerOff ends a server's program without a FIN. Its machine stays unreachable until the cut is healed. Without an identity,
+// only a connection can show that to the daemon.
+func (w *world) powerOff(s int) bool {
+	h := &w.hosts[s]
+	if !h.up || h.cut || !w.smart && (w.group == nil || h.watch.opened.IsZero()) {
+		return false
+	}
+	w.logf("s%d loses power", s+1)
+	for c := range w.clients {
+		l := &w.clients[c].legs[s]
+		l.isLost = l.isLost || l.on
+	}
+	h.cut, h.watch.isLost = true, true
+	w.endProgram(s)
 	return true
 }
 
@@ -361,7 +400,7 @@ func (w *world) excuse() {
 		versions = append(versions, w.group.decided)
 	}
 	for _, r := range versions {
-		p := slices.Index(serverNames, r.Primary)
+		p := r.Primary
 		b := 1 - p
 		primary, backup := &w.hosts[p], &w.hosts[b]
 		isAnyInDoubt := w.unclean || w.missed[0] || w.missed[1]
@@ -377,11 +416,11 @@ func (w *world) excuse() {
 	w.confirmed &= w.hosts[0].data | w.hosts[1].data | w.coming(0) | w.coming(1)
 }
 
-// disconnect ends the connection that Plane.watch keeps open, if the daemon can notice that now.
+// disconnect ends the daemon's connection to a server, if the daemon can notice that now.
 func (w *world) disconnect(s int) {
-	if h := &w.hosts[s]; w.group != nil && h.standing && !h.cut {
-		h.standing = false
-		w.inbox = append(w.inbox, Disconnected{0, s}, Disconnected{1, s})
+	if h := &w.hosts[s]; w.group != nil && !h.watch.opened.IsZero() && !h.cut {
+		w.inbox = append(w.inbox, Disconnected{0, s, h.watch.isLost}, Disconnected{1, s, h.watch.isLost})
+		h.watch = watch{}
 	}
 }
 
@@ -408,7 +447,7 @@ func (w *world) cut(s int) bool {
 	h := &w.hosts[s]
 	h.cut = !h.cut
 	w.logf("s%d is cut off: %t", s+1, h.cut)
-	if !h.cut && w.hosts[s].standing && w.rng.IntN(2) == 0 {
+	if h.watch.isLost || w.rng.IntN(2) == 0 {
 		w.disconnect(s)
 	}
 	return true
@@ -436,16 +475,16 @@ func (w *world) boot() {
 	w.mode, w.active, w.frozen, w.missed = [2]conn.ServerState{}, [2]int{None, None}, [2]bool{}, [2]bool{}
 	w.open = [2]bool{}
 	w.planes++
-	w.startDaemon("")
+	w.startDaemon(None)
 }
 
-func (w *world) startDaemon(active string) {
+func (w *world) startDaemon(active int) {
 	var effects []Effect
-	w.inbox, w.checks, w.counts, w.closing = nil, nil, nil, None
+	w.inbox, w.checks, w.counts, w.probes, w.closing = nil, nil, nil, nil, None
 	clear(w.reported)
-	w.group, effects = New(w.services, w.disk, Start{Plane: fmt.Sprint("p", w.planes), Active: active}, w.now)
+	w.group, effects = New(w.services, recall(w.disk, w.services, w.now), Start{Plane: fmt.Sprint("p", w.planes), Active: active}, w.now)
 	if !w.diskUsed {
-		w.disk = w.group.Decisions() // the checks of this test need the servers' names
+		w.disk = w.group.Decisions() // the checks of this test need its servers
 		w.diskUsed = true
 	}
 	w.carryOut(effects)
@@ -461,7 +500,7 @@ func (w *world) killDaemon() bool {
 	}
 	w.group, w.writes, w.inbox = nil, nil, nil
 	for s := range w.hosts {
-		w.hosts[s].standing = false
+		w.hosts[s].watch = watch{}
 		w.suspend(s)
 	}
 	w.excuse()
@@ -473,11 +512,9 @@ func (w *world) restartDaemon() bool {
 		return false
 	}
 	w.logf("the daemon starts")
-	active := ""
-	if w.active[0] != None && w.active[0] == w.active[1] {
-		active = serverNames[w.active[0]]
-	}
-	w.startDaemon(active)
+	w.doubt(0)
+	w.doubt(1)
+	w.startDaemon(pick(w.active[0] == w.active[1], w.active[0], None))
 	return true
 }
 
@@ -548,7 +585,7 @@ func (w *world) daemon() bool {
 func (w *world) checkDistrusted() {
 	g := w.group
 	backup := 1 - g.primary()
-	isPromoted := g.next != nil && g.next.Primary == g.names[backup]
+	isPromoted := g.next != nil && g.next.Primary == backup
 	if isPromoted || g.successor != None || g.canSucceed(backup, time.Time{}) {
 		w.fail("s%d can take over after a difference that a client has got", backup+1)
 	}
@@ -558,7 +595,7 @@ func (w *world) checkDistrusted() {
 func describe(x any) string {
 	text := fmt.Sprintf("%T%+v", x, x)
 	if e, ok := x.(Write); ok {
-		b, err := e.Decisions.Encode()
+		b, err := Memory{Groups: []Decisions{e.Decisions}}.Encode()
 		text = fmt.Sprintf("Write %s %v", b, err)
 	}
 	return strings.TrimPrefix(text, "servers.")
@@ -600,6 +637,10 @@ func (w *world) do(e Effect) {
 		w.checks = append(w.checks, e)
 	case Count:
 		w.counts = append(w.counts, e)
+	case Doubt:
+		w.doubt(e.Server)
+	case Probe:
+		w.probes = append(w.probes, e)
 	case ConfirmClose:
 		if c := int(e.Conn.Slot); w.clients[c].open && !w.clients[c].legs[e.Server].on {
 			w.end(c)
@@ -630,7 +671,7 @@ func (w *world) use(e Use) {
 		if l.on {
 			w.hosts[e.Server].kernel |= l.pending(w.clients[c].write)
 		}
-		l.on, l.dropped, l.queue = false, true, 0
+		l.on, l.isLost, l.dropped, l.queue = false, false, true, 0
 	}
 }
 
@@ -660,7 +701,7 @@ func (w *world) checkDecisions() {
 	if !slices.ContainsFunc(r.Servers, func(s ServerDecisions) bool { return s.Stale == nil }) {
 		w.fail("all servers are stale")
 	}
-	if r.server(r.Primary).Stale != nil {
+	if r.Servers[r.Primary].Stale != nil {
 		w.fail("the primary is stale")
 	}
 }
@@ -672,13 +713,13 @@ func (w *world) write() bool {
 	was := w.disk
 	w.disk = w.writes[0]
 	if p := w.disk.Primary; p != was.Primary {
-		if was.server(p).Diverged != nil && !w.forced && w.disk.Number != w.trusted {
+		if was.Servers[p].Diverged != nil && !w.forced && w.disk.Number != w.trusted {
 			w.fail("a diverged server becomes primary")
 		}
 		w.forced = false
 	}
 	w.writes = w.writes[1:]
-	if b, err := w.disk.Encode(); err != nil {
+	if b, err := (Memory{Groups: []Decisions{w.disk}}).Encode(); err != nil {
 		w.fail("%v", err)
 	} else if _, err := Decode(b); err != nil {
 		w.fail("%v", err)
@@ -710,9 +751,50 @@ func (w *world) check() bool {
 		e.Identity = fmt.Sprintf("life %d of s%d", h.life, c.Server+1)
 	}
 	ok := e.Result >= Accepted
-	h.standing = h.standing || ok
+	if ok && h.watch.opened.IsZero() {
+		h.watch = watch{opened: w.now, life: h.life}
+	}
 	w.inbox = append(w.inbox, e, Health{Service: c.Service, Server: c.Server, Up: ok, Reason: "a check failed"})
 	return true
+}
+
+func (w *world) doubt(s int) {
+	for c := range w.clients {
+		l := &w.clients[c].legs[s]
+		l.isDoubted = l.isLost
+	}
+}
+
+// probe carries out the probe that was requested first.
+func (w *world) probe() bool {
+	if w.group == nil || len(w.probes) == 0 {
+		return false
+	}
+	p := w.probes[0]
+	w.probes = w.probes[1:]
+	w.inbox = append(w.inbox, Probed{p, w.answerTo(p)})
+	return true
+}
+
+func (w *world) answerTo(p Probe) Answer {
+	h := &w.hosts[p.Server]
+	if h.cut {
+		return NoAnswer
+	}
+	isKept := h.up && !h.watch.opened.IsZero() && h.watch.life == h.life && !h.watch.opened.After(p.OpenedBy)
+	isReset := false
+	for c := range w.clients {
+		k := &w.clients[c]
+		l := &k.legs[p.Server]
+		if l.isLost && l.isDoubted {
+			l.isLost, l.wasReset = false, true
+		}
+		if k.open && k.service == p.Service && !k.opened.After(p.OpenedBy) {
+			isKept = isKept || l.on || l.isLost
+			isReset = isReset || l.wasReset && !l.dropped && k.legs[1-p.Server].on
+		}
+	}
+	return pick(isKept, KeptConnection, pick(isReset, LostConnections, NoAnswer))
 }
 
 func (w *world) countConnections() bool {
@@ -738,11 +820,11 @@ func (w *world) loads() [][]Load {
 			switch {
 			case !c.open:
 				continue
-			case l.on:
+			case l.on, l.isLost:
 				to.Legs++
 			default:
 				to.Without++
-				to.Closed += pick(l.dropped, 0, 1) // the kernel of a program that has crashed sends a FIN
+				to.Closed += pick(l.dropped || l.wasReset, 0, 1) // the kernel of a program that has crashed sends a FIN
 			}
 			if c.waiting && !l.got && c.legs[1-s].got {
 				to.Lacking++
@@ -801,7 +883,9 @@ func (w *world) operate() bool {
 	}
 	actions := []Action{DrainServer, MaintServer, FreezeService, ThawService, ReadyServer, PromoteServer}
 	c := Operation{Action: actions[w.rng.IntN(len(actions))], Target: w.rng.IntN(2), Confirmed: true}
-	if c.Action == ReadyServer && !w.hosts[c.Target].copied && w.frozen[0] && w.frozen[1] {
+	c.Copied = w.hosts[c.Target].copied
+	isDiverged := w.group.decided.Servers[c.Target].Diverged != nil
+	if c.Action == ReadyServer && !c.Copied && isDiverged && w.frozen[0] && w.frozen[1] {
 		return false // an operator does this only after copying the data
 	}
 	return w.operation(c)
@@ -821,7 +905,7 @@ func (w *world) repair() bool {
 	if !w.hosts[s].copied {
 		return w.copyData(s)
 	}
-	return w.closing == None && w.operation(Operation{Action: ReadyServer, Target: s, Confirmed: false})
+	return w.closing == None && w.operation(Operation{Action: ReadyServer, Target: s, Copied: true})
 }
 
 func (w *world) operation(c Operation) bool {

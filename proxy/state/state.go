@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"sttcp/configs"
 	"sttcp/proxy/catalog"
 	"sttcp/proxy/conn"
 	"sttcp/proxy/servers"
@@ -17,8 +18,9 @@ import (
 // Service is the state of a service at one moment.
 type Service struct {
 	*catalog.Service
-	States     []Server // in the order of Servers
-	Legs       int      // of a new connection; less than configured if the servers can never give equal responses
+	States     []Server           // in the order of Servers
+	FormerUses []conn.ServerState // what each of Former gets
+	Legs       int                // of a new connection; less than configured if the servers can never give equal responses
 	Redundancy servers.Redundancy
 	Task       Task
 	IsFrozen   bool // the data plane forwards no new data of clients
@@ -93,19 +95,21 @@ func (s *Service) Resumes() bool {
 	return s.Config.Legs == 1 && s.Session != nil && s.Session.Resumes()
 }
 
-// removed is the state of a server that a reload has removed.
-var removed = Server{
-	Status: servers.Status{State: servers.Drained, Reason: "it is no longer in the configuration"},
-	Use:    conn.ServerDrained,
-}
-
-// Server returns the state of the server with an ID. One that a reload has removed counts as drained.
+// Server returns the state of the server with an ID. One that has left the configuration is up while it serves its connections.
 func (s *Service) Server(id uint16) Server {
 	if i := s.Find(id); i >= 0 {
 		return s.States[i]
 	}
-	return removed
+	for i, use := range s.FormerUses {
+		if s.Former[i].ID == id && use != conn.ServerUp {
+			return Server{Status: servers.Status{State: servers.Down, Reason: "it has left the configuration"}, Use: use, IsDown: true}
+		}
+	}
+	return Server{Status: servers.Status{State: servers.Up}, Use: conn.ServerUp}
 }
+
+// Removed stands for each service that has left the configuration, and still has connections.
+var Removed = &Service{Service: &catalog.Service{Name: "(removed)", Config: &configs.Service{}}}
 
 // IsUp reports whether the server passes its checks, and has not been taken out. It gets all requests then.
 func (s Server) IsUp() bool { return s.State == servers.Up || s.State == servers.Diverged }

@@ -14,6 +14,8 @@ type counts struct {
 	established int // open or closing
 	protected   int
 	unprotected int // of those that are closing, only those whose primary may still answer
+	unverified  int // of the unprotected ones
+	agreed      int // those on which two servers have given equal bytes
 	streams     int // WebSockets and event streams that have one leg
 
 	twoLegs          int // established ones whose requests reach two servers
@@ -35,6 +37,12 @@ func (sum *counts) add(c survey.Connection, n int) {
 	risk := c.Risk(survey.AnyServer, toleratedByStatus...)
 	if c.HasTwoLegs() {
 		sum.twoLegs += n
+	}
+	if c.HasAgreed {
+		sum.agreed += n
+	}
+	if risk.Kind.IsUnverified() {
+		sum.unverified += n
 	}
 	switch {
 	case !risk.Exists() && c.HasTwoLegs():
@@ -67,9 +75,8 @@ func (sum *counts) subtractSessions(sessions join.Counters) {
 }
 
 // toleratedByStatus are the risks with which a connection counts as protected. Each masked response is disputed for a
-// moment. And a connection does survive although its digests have restarted: that is the exception to P3 in docs/FAILURES.md.
-// A connection that resumes moves when its server fails.
-var toleratedByStatus = []survey.RiskKind{survey.Disputed, survey.DigestsRestarted, survey.NotMovedYet}
+// moment. A connection that resumes moves when its server fails.
+var toleratedByStatus = []survey.RiskKind{survey.Disputed, survey.NotMovedYet}
 
 // toleratedWhileClosing are the risks with which a closing connection counts neither as protected nor as unprotected. Others
 // still matter, because a client may send its FIN right after its request, long before the end of the response.

@@ -15,7 +15,7 @@ const (
 	Outage                 Kind = "outage"                  // it cannot serve new clients
 	NoHealthyServer        Kind = "no_healthy_server"       // all checks fail, so new clients try servers that are down
 	Unprotected            Kind = "unprotected"             // it would not survive the loss of a server
-	Unverified             Kind = "unverified"              // it may not: the configuration accepts responses that differ
+	Unverified             Kind = "unverified"              // it may not: something is missing that would show it
 	UnprotectedConnections Kind = "unprotected_connections" // new connections would survive, but some open ones would not
 	DuplicateWrites        Kind = "duplicate_writes"        // both of its servers execute HTTP requests that are not safe
 	StreamsWithOneLeg      Kind = "needs_two_legs"          // it has one leg, and WebSockets or event streams, which cannot resume

@@ -34,7 +34,7 @@ const (
 	SurvivalOneLeg       Survival = "one_leg"       // a connection ends with its server, as the configuration intends
 	SurvivalPartly       Survival = "partly"        // new connections would survive, but some open ones would not
 	SurvivalNo           Survival = "no"
-	SurvivalUnverified   Survival = "unverified" // the configuration accepts responses that differ
+	SurvivalUnverified   Survival = "unverified" // nothing is known against it, but something is missing that would show it
 	SurvivalUnknown      Survival = "unknown"    // this node cannot know it
 )
 
@@ -61,10 +61,18 @@ func protectionOf(s *state.Service, n counts) Protection {
 		return Protection{Survives: SurvivalUnverified, Reason: p.Reason, Help: p.Help}
 	case !p.Protected:
 		return Protection{Survives: SurvivalNo, Reason: p.Reason, Help: p.Help}
-	case n.unprotected > 0:
+	case n.unprotected > n.unverified:
 		return Protection{
 			Survives: SurvivalPartly,
 			Reason:   fmt.Sprintf("new connections would survive, but %d of %d open ones would not", n.unprotected, n.established),
+			Help:     "sttcp connections --service " + s.Name + " gives the reasons",
+		}
+	case p.LacksComparison && n.agreed == 0:
+		return Protection{Survives: SurvivalUnverified, Reason: "no response has been compared yet", Help: "let a client use the service"}
+	case n.unverified > 0:
+		return Protection{
+			Survives: SurvivalPartly,
+			Reason:   fmt.Sprintf("new connections would survive, but %d of %d open ones are unverified", n.unverified, n.established),
 			Help:     "sttcp connections --service " + s.Name + " gives the reasons",
 		}
 	}

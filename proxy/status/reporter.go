@@ -68,13 +68,13 @@ func (r *Reporter) Services() []Service {
 	for _, s := range connections.Services {
 		n := counted[s.ID]
 		inTable := traffic[s.ID]
-		inWorkers := connections.Workers.Traffic[s.Name]
+		inWorkers := connections.Workers.Traffic[s.Key]
 		protection := protectionOf(s, n)
 		service := Service{
 			Name: s.Name, VirtualIP: s.VIP.Name, Addresses: addressesOf(s), Legs: s.Config.Legs, Check: s.Config.Health.Describe(),
 			Frozen:      s.IsFrozen,
 			Connections: n.established, ProtectedConnections: n.protected, UnprotectedConnections: n.unprotected,
-			HalfOpen:   n.halfOpen + connections.Workers.Pending[s.Name],
+			HalfOpen:   n.halfOpen + connections.Workers.Pending[s.Key],
 			Accepted:   inTable.Connections + inWorkers.Connections,
 			BytesIn:    inTable.FromClient + inWorkers.FromClient,
 			BytesOut:   inTable.ToClient + inWorkers.ToClient,
@@ -158,7 +158,7 @@ func (r *Reporter) Findings() []Finding {
 // Connections yields the connections whose handshake is complete, in no order. A caller that stops early does not pay for
 // the others.
 func (r *Reporter) Connections(yield func(Connection) bool) {
-	err := r.survey().Walk(func(c survey.Connection) bool { return c.State == conn.StateOpening || yield(describe(c)) })
+	err := r.survey().WithRemoved().Walk(func(c survey.Connection) bool { return c.State == conn.StateOpening || yield(describe(c)) })
 	if err != nil {
 		r.gateway.Log.Error("cannot list connections", "error", err)
 	}
@@ -172,7 +172,7 @@ func describe(c survey.Connection) Connection {
 	out := Connection{
 		ID: ConnectionID(c.ID), Service: s.Name, Client: c.Client.String(), Address: c.Destination.String(),
 		In: c.FromClient, Out: c.ToClient, AgeMS: c.Age.Milliseconds(), IdleMS: c.Idle.Milliseconds(),
-		Protected: !risk.Exists(), Risk: risk.Kind, Unprotected: risk.Sentence(), Unverified: risk.Kind == survey.ServiceUnverified,
+		Protected: !risk.Exists(), Risk: risk.Kind, Unprotected: risk.Sentence(), Unverified: risk.Kind.IsUnverified(),
 		CannotJoin: joins.WhyCannotJoin(), JoinFailure: join.Reasons[joins.Failure], Joins: joins.Joins, Termination: terminationOf(s),
 	}
 	if s.Resumes() && out.Protected && !c.HasTwoLegs() {

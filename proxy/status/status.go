@@ -49,7 +49,7 @@ type Service struct {
 	// reason, and Help is a command or configuration key that helps.
 	Protected   bool   `json:"protected"`
 	Unprotected string `json:"unprotected,omitempty"`
-	Unverified  bool   `json:"unverified,omitempty"` // the only reason is that the configuration accepts responses that differ
+	Unverified  bool   `json:"unverified,omitempty"` // nothing is known against it; Unprotected says what is missing
 	Help        string `json:"help,omitempty"`
 
 	Joins *JoinCounts `json:"joins,omitempty"` // nil if the service has no session
@@ -115,7 +115,7 @@ type Connection struct {
 	Protected   bool            `json:"protected"`
 	Risk        survey.RiskKind `json:"risk,omitempty"`
 	Unprotected string          `json:"unprotected,omitempty"`
-	Unverified  bool            `json:"unverified,omitempty"` // the only reason is that the configuration accepts responses that differ
+	Unverified  bool            `json:"unverified,omitempty"` // nothing is known against it; Unprotected says what is missing
 	// Resumes is why a connection with one leg is protected: "between requests" or "safe request".
 	Resumes string `json:"resumes,omitempty"`
 

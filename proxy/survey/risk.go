@@ -34,6 +34,9 @@ const (
 	Uncompared         RiskKind = "uncompared"
 	Unconfirmed        RiskKind = "unconfirmed"
 	DigestsRestarted   RiskKind = "digests_restarted"
+	Unheard            RiskKind = "unheard"
+	ReplayedAll        RiskKind = "replayed_all"
+	ServiceRemoved     RiskKind = "service_removed"
 	ServiceUnprotected RiskKind = "service_unprotected"
 	ServiceUnverified  RiskKind = "service_unverified"
 
@@ -62,8 +65,14 @@ var riskTexts = map[RiskKind]struct{ sentence, remedy string }{
 	Uncompared:        {"a response was not compared during a restart or takeover of the gateway", "try a new connection"},
 	Unconfirmed:       {"no response of $other has been compared since a takeover or a join", "wait for its next response"},
 	DigestsRestarted: {
-		"its bytes in flight at a takeover were not compared, so the client could get a mixture of two responses", "try a new connection",
+		"its bytes in flight at a takeover were not compared, so the client could get a mixture of two responses",
+		"wait for its next boundary, or accept that with `sttcp server maint --yes`",
 	},
+	Unheard: {"$other has not answered a probe since it may have been restarted", "wait a moment"},
+	ReplayedAll: {
+		"$other has executed its input again, and only the prompts were compared", "accept that with `sttcp server maint --yes`",
+	},
+	ServiceRemoved:     {"its service has left the configuration", "wait until it ends, or use `sttcp connections kill`"},
 	ServiceUnprotected: {"$reason", "$help"},
 	ServiceUnverified:  {"$reason", "$help"},
 
@@ -94,6 +103,9 @@ const AnyServer = datapath.NoServer
 // Risk returns the first risk that the connection would run if the server with an ID were lost now. It passes over the
 // kinds that the caller tolerates.
 func (c Connection) Risk(without uint16, tolerated ...RiskKind) Risk {
+	if c.Service == state.Removed {
+		return Risk{Kind: ServiceRemoved, service: c.Service}
+	}
 	if !c.HasPrimary() {
 		return Risk{Kind: NoBackup, service: c.Service}
 	}
@@ -139,7 +151,7 @@ func firstOf(conditions []condition, tolerated []RiskKind) RiskKind {
 
 // conditions returns all that can end a connection which loses the leg with an index, the most telling first.
 func (c Connection) conditions(lost int, other conn.Leg) []condition {
-	if c.Service.Config.Legs == 1 && !c.HasTwoLegs() { // a connection keeps two legs through a reload to legs: 1
+	if c.Service.Config.Legs == 1 && !c.HasTwoLegs() { // after a reload to legs: 1, it may still have two
 		return c.oneLegConditions()
 	}
 	return c.backupConditions(lost == c.Primary, other)
@@ -198,6 +210,7 @@ func (c Connection) backupConditions(losesPrimary bool, other conn.Leg) []condit
 	if losesPrimary {
 		lag = max(lag, c.Unproven)
 	}
+	isChecked := s.Strictness() != conn.DifferencesUnchecked
 	return []condition{
 		{Closing, c.State != conn.StateOpen},
 		{Uncompared, losesPrimary && c.Uncompared},
@@ -209,14 +222,21 @@ func (c Connection) backupConditions(losesPrimary bool, other conn.Leg) []condit
 		{OtherServerClosed, other.Ended},
 		{Unconfirmed, losesPrimary && c.Unconfirmed},
 		{OtherServerLags, lag > s.Config.Lag.Limit},
+		{Unheard, other.Unheard},
+		{DigestsRestarted, losesPrimary && c.Restarted && isChecked},
+		{ReplayedAll, losesPrimary && c.Replayed && isChecked},
 		{ServiceUnverified, s.Redundancy.Unverified},
 		{Disputed, losesPrimary && c.Differs},
-		{DigestsRestarted, losesPrimary && c.Restarted},
 	}
 }
 
 // Exists reports whether there is a risk.
 func (r Risk) Exists() bool { return r.Kind != NoRisk }
+
+// IsUnverified reports whether nothing is known against the connection, but something is missing that would show its protection.
+func (k RiskKind) IsUnverified() bool {
+	return slices.Contains([]RiskKind{Unconfirmed, Unheard, DigestsRestarted, ReplayedAll, ServiceUnverified}, k)
+}
 
 // ExplainsJoins reports whether the sentence of this kind of risk also says why the connection gets no new leg.
 func (k RiskKind) ExplainsJoins() bool {

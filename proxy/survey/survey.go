@@ -21,6 +21,7 @@ type Table interface {
 	Connections(yield func(conn.Conn) bool) error
 	Census(yield func(c conn.Conn, n int))
 	SendCommand(conn.ID, conn.Command) error
+	Serves(service uint16) bool
 }
 
 // Source contains the parts of a gateway that know about connections.
@@ -38,6 +39,7 @@ type Survey struct {
 
 	source Source
 	byID   map[uint16]*state.Service
+	hasAll bool // see WithRemoved
 }
 
 // Brief returns a survey for the status. It waits for the workers for at most a second.
@@ -68,17 +70,28 @@ func (source Source) newSurvey(services []*state.Service, workers supervisor.Sur
 	return &Survey{Services: services, Workers: workers, source: source, byID: byID}
 }
 
+// WithRemoved makes Walk also yield the connections of all other services, as those of state.Removed. The survey must have
+// all configured services.
+func (v *Survey) WithRemoved() *Survey {
+	v.hasAll = true
+	return v
+}
+
 // Service returns the surveyed service with an ID, or nil.
 func (v *Survey) Service(id uint16) *state.Service { return v.byID[id] }
 
-// inWorkers returns the connections of the surveyed services with SSH.
+// unknownService is the ID of a worker's service that is not surveyed.
+const unknownService = 1<<16 - 1
+
+// inWorkers returns the connections with SSH.
 func (v *Survey) inWorkers() (all []conn.Conn) {
 	for _, c := range v.Workers.Connections {
-		i := slices.IndexFunc(v.Services, func(s *state.Service) bool { return s.Name == c.ServiceName && hasSSH(s) })
+		i := slices.IndexFunc(v.Services, func(s *state.Service) bool { return s.Key == c.ServiceKey && hasSSH(s) })
+		c.Service = unknownService
 		if i >= 0 {
 			c.Service = v.Services[i].ID
-			all = append(all, c.Conn)
 		}
+		all = append(all, c.Conn)
 	}
 	return all
 }
@@ -107,6 +120,9 @@ func (v *Survey) Census(yield func(c conn.Conn, n int)) {
 func (v *Survey) Walk(yield func(Connection) bool) error {
 	wantsMore := func(c conn.Conn) bool {
 		s := v.byID[c.Service]
+		if s == nil && v.hasAll && (c.Service == unknownService || v.source.Table.Serves(c.Service)) {
+			s = state.Removed
+		}
 		if s == nil {
 			return true
 		}

@@ -86,14 +86,23 @@ INLINE bool is_irreplaceable(const struct conn *c, const struct step *s, __u32 l
 	return !s->policy.stateful && is_primary(c, l) && !can_replace(c, s);
 }
 
-/* must_leave reports whether leg l goes because its server is not up. A drained server stays if the other one has
- * closed, until the daemon has replaced that. It may hang, so it does not stay behind a complete response. */
+/* is_other_unverified reports whether the other leg may not be able to stand in for leg l, although nothing is known
+ * against it. */
+INLINE bool is_other_unverified(const struct conn *c, const struct step *s, __u32 l)
+{
+	return has_bit(s->policy.unheard, (l + 1) & 1) || (is_primary(c, l) && may_have_skipped_bytes(c, s));
+}
+
+/* must_leave reports whether leg l goes because its server is not up. A drained server stays while the other leg is
+ * unverified. It also stays if the other server has closed, until the daemon has replaced that. It may hang, so it does
+ * not stay behind a complete response. */
 INLINE bool must_leave(const struct conn *c, const struct step *s, __u32 l)
 {
 	const struct leg *leg = leg_at(c, l), *other = other_leg(c, l);
 	bool may_get_new_leg = is_tapped(c, s) && s->policy.daemon_runs;
 	bool other_has_responded = other->close_confirmed && seq_after(data_sent(other), data_sent(leg));
-	bool is_needed = is_drained(s, l) && has_closed(other) && may_get_new_leg && !other_has_responded;
+	bool awaits_new_leg = has_closed(other) && may_get_new_leg && !other_has_responded;
+	bool is_needed = is_drained(s, l) && (awaits_new_leg || is_other_unverified(c, s, l));
 
 	return is_only_one_not_up(s, l) && !is_needed;
 }
@@ -109,7 +118,9 @@ INLINE bool can_spare(const struct conn *c, const struct step *s, __u32 l)
 /* leave_server carries out COMMAND_LEAVE. A primary goes only because its server is not up, or has closed it. */
 INLINE void leave_server(const struct conn *c, struct step *s, __u32 l)
 {
-	if (!can_spare(c, s, l))
+	bool is_needed = is_drained(s, l) && !has_closed(leg_at(c, l)) && is_other_unverified(c, s, l);
+
+	if (!can_spare(c, s, l) || is_needed)
 		return;
 	if (has_bit(s->policy.not_up, l & 1))
 		fail_leg(s, l, LOST_SILENT);
@@ -117,6 +128,15 @@ INLINE void leave_server(const struct conn *c, struct step *s, __u32 l)
 		fail_leg(s, l, LOST_ENDED);
 	else if (!is_primary(c, l))
 		fail_leg(s, l, LOST_DIFFERS);
+}
+
+/* drop_backup carries out COMMAND_DROP_BACKUP. The backup stays while it may have to replace the primary. */
+INLINE void drop_backup(const struct conn *c, struct step *s)
+{
+	bool primary_can_stay = !is_only_one_not_up(s, c->primary) && !c->proof.spliced;
+
+	if (primary_can_stay && can_spare(c, s, !c->primary))
+		fail_leg(s, !c->primary, LOST_MANUAL);
 }
 
 /* leave_down_server gives up a server that is down or drained, when the client sends its next request. If the

@@ -44,7 +44,8 @@ type User struct{ UID, GID int }
 
 // ServiceSetup describes a service with TLS or SSH termination.
 type ServiceSetup struct {
-	Name         string
+	Name         string // for the log
+	Key          string // by which messages name the service, see catalog.Service
 	Destinations []netip.Addr
 	Ports        []configs.PortRange
 	IsSSH        bool // otherwise it has TLS

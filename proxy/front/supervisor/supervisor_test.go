@@ -121,7 +121,7 @@ func newBed(t *testing.T) *bed {
 			User:   &nobody,
 			Limits: configs.Worker{MaxConnections: 10, MaxHandshakes: 10, MaxMemory: 1 << 30, HandshakeTimeout: time.Hour},
 			Services: []control.ServiceSetup{{
-				Name: "one", Destinations: []netip.Addr{at.Addr()}, Ports: []configs.PortRange{{First: at.Port(), Last: at.Port()}},
+				Name: "first", Key: "one", Destinations: []netip.Addr{at.Addr()}, Ports: []configs.PortRange{{First: at.Port(), Last: at.Port()}},
 			}},
 		},
 	}

@@ -29,8 +29,8 @@ var ErrSlow = errors.New("it does not answer")
 
 // Connection is a connection that the data plane's table does not show.
 type Connection struct {
-	conn.Conn          // without the ID of the service, sequence numbers, and the addresses of legs
-	ServiceName string // the configuration may no longer have it
+	conn.Conn         // without the ID of the service, sequence numbers, and the addresses of legs
+	ServiceKey string // the configuration may no longer have it
 }
 
 // slot returns the part of a connection's ID that names its worker. No slot of the data plane's table has such a number.
@@ -50,7 +50,8 @@ func (p *process) connection(c *control.Connection) Connection {
 			out.Primary = i
 		}
 	}
-	return Connection{Conn: out, ServiceName: c.GetService()}
+	out.HasAgreed = out.HasTwoLegs() && out.ToClient > 0 && !out.Differs
+	return Connection{Conn: out, ServiceKey: c.GetService()}
 }
 
 func (p *process) ended(e *control.Ended) conn.Ended {

@@ -110,11 +110,11 @@ func (w *worker) listing() *control.Listing {
 	w.mu.Lock()
 	out.Clients = uint32(w.occupied)
 	for _, s := range w.services {
-		out.Services[s.Name] = &control.Counts{Admitted: s.counts.admitted, FromClient: s.counts.fromClient, ToClient: s.counts.toClient}
+		out.Services[s.Key] = &control.Counts{Admitted: s.counts.admitted, FromClient: s.counts.fromClient, ToClient: s.counts.toClient}
 	}
 	for _, c := range w.clients {
 		if c.isPending() {
-			out.Services[c.service.Name].Pending++
+			out.Services[c.service.Key].Pending++
 		} else if c.describe != nil {
 			listed[c] = c.describe
 		}

@@ -121,7 +121,7 @@ func (s *service) StateOf(server uint16) conn.ServerState {
 	if i := slices.IndexFunc(now.servers, func(each catalog.Server) bool { return each.ID == server }); i >= 0 {
 		return now.states[i]
 	}
-	return conn.ServerDrained
+	return conn.ServerUp // it has left the configuration, and keeps its connections
 }
 
 // Legs implements front.Service.
@@ -132,7 +132,7 @@ func (s *service) LagLimit() time.Duration { return s.ServiceSetup.LagLimit }
 
 // ReportMissedUpload implements front.Service.
 func (s *service) ReportMissedUpload(server uint16) {
-	missed := &control.MissedUpload{Service: s.Name, Server: uint32(server)}
+	missed := &control.MissedUpload{Service: s.Key, Server: uint32(server)}
 	s.outbox.addVital(&control.Event{Kind: &control.Event_MissedUpload{MissedUpload: missed}})
 }
 

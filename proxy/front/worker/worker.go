@@ -137,7 +137,7 @@ func (w *worker) apply(settings *control.Settings) {
 	defer w.mu.Unlock()
 	hasStandby := false
 	for _, s := range w.services {
-		s.apply(settings.Services[s.Name])
+		s.apply(settings.Services[s.Key])
 		hasStandby = hasStandby || s.settings().GetIsStandby()
 	}
 	w.enter(settings.Phase)

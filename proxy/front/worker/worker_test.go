@@ -84,7 +84,7 @@ func newBed(t *testing.T, change func(*control.Setup)) *bed {
 	setup := control.Setup{
 		Limits: configs.Worker{MaxConnections: 100, MaxHandshakes: 100, HandshakeTimeout: time.Hour, LoginTimeout: time.Hour},
 		Services: []control.ServiceSetup{{
-			Name: "one", Destinations: []netip.Addr{b.address.Addr()}, KeepAlive: time.Hour,
+			Name: "first", Key: "one", Destinations: []netip.Addr{b.address.Addr()}, KeepAlive: time.Hour,
 			Ports: []configs.PortRange{{First: b.address.Port(), Last: b.address.Port()}},
 		}},
 	}
@@ -372,8 +372,8 @@ func TestSettings(t *testing.T) {
 			t.Errorf("the state %s arrives as %v", sent.name, s.StateOf(0))
 		}
 	}
-	if changes(settingsWith(configs.BalanceSource, conn.ServerDrained)) || s.StateOf(1) != conn.ServerDrained {
-		t.Error("another method changes the servers, or a removed server is not drained")
+	if changes(settingsWith(configs.BalanceSource, conn.ServerDrained)) || s.StateOf(1) != conn.ServerUp {
+		t.Error("another method changes the servers, or a removed server loses its connections")
 	}
 	if _, _ = s.Dial(t.Context(), front.Caller{}); plane.last != (ticket.Ticket{Service: 7, Server: ticket.AnyServer}) {
 		t.Errorf("Dial has the ticket %v", plane.last)
@@ -392,7 +392,7 @@ func TestSettings(t *testing.T) {
 
 func TestFullOutboxKeepsMissedUploads(t *testing.T) {
 	out := newOutbox()
-	s := newService(control.ServiceSetup{Name: "one"}, nil, out, slog.New(&logHandler{outbox: out}))
+	s := newService(control.ServiceSetup{Name: "first", Key: "one"}, nil, out, slog.New(&logHandler{outbox: out}))
 	for range outboxSize + 3 {
 		s.Log().Info("line")
 	}

@@ -47,7 +47,7 @@ func (r *Rewriter) NoteData(c conn.Conn) {
 	if t == nil || len(c.Legs) == 0 {
 		return
 	}
-	t.isUpload = c.FromClient > 0
+	t.isUpload = c.HasAsked
 	t.source = noLeg
 	hasLostLeg := len(c.Legs) == 1 || slices.ContainsFunc(c.Legs, func(l conn.Leg) bool { return l.Lost != 0 })
 	if !t.isUpload && (c.Differs || hasLostLeg) {

@@ -37,7 +37,7 @@ func (s *session) play(steps string) {
 	for step := range strings.FieldsSeq(steps) {
 		switch step {
 		case "upload":
-			s.data.FromClient = 1
+			s.data.HasAsked = true
 			s.NoteData(s.data)
 		case "download":
 			s.NoteData(s.data)

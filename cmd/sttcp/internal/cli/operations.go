@@ -74,10 +74,12 @@ The command waits until no connection needs the server, and lists those that sti
 without a session it waits only with --timeout.`
 	aboutReady = `
 The command waits until every open connection that can join has a leg at the server, and lists the
-others. Those of a stateful service are closed. It fails if a stateful server is not up in the end.`
+others. Those of a stateful service are closed. It fails if a stateful server is not up in the end.
+It refuses a copy if a client has got a response since the freeze was complete.`
 	aboutFreeze = `
-With a session, each connection first finishes its request or transaction. If some do not within the
-timeout, all continue, and the command lists them and fails. With --yes it then freezes nevertheless.`
+The command waits until each request has a response, and with a session until each transaction has
+ended. If some do not within the timeout, all continue, and the command lists them and fails. With
+--yes it then freezes nevertheless.`
 	aboutThaw = `
 With a session and one leg, the connections first move to a server that passes its health check.`
 	aboutExit = `
@@ -89,7 +91,7 @@ func (a *app) serverCmd() *cobra.Command {
 	return group("server", "Drain, take out, return or promote a server",
 		a.operationCmd(servers.DrainServer, "Send no new connections to a server (a stateful server becomes stale)", aboutNames+aboutDrain),
 		a.operationCmd(servers.MaintServer, "Take a server out at once; connections that no other server can continue are closed", aboutNames),
-		a.operationCmd(servers.ReadyServer, "Use a server again; for a stale one, first freeze the service and copy the data",
+		a.operationCmd(servers.ReadyServer, "Use a server again; for a stale one, first freeze the service, copy the data, and add --copied",
 			aboutNames+aboutReady),
 		a.operationCmd(servers.PromoteServer, "Make a server primary although it lacks data, if no other one can be", aboutNames))
 }
@@ -104,12 +106,16 @@ func (a *app) serviceCmd() *cobra.Command {
 func (a *app) operationCmd(op servers.Action, short, long string) *cobra.Command {
 	cmd := &cobra.Command{Use: string(op) + " NAME", Short: short, Args: exactly("NAME"), Long: short + "." + long + aboutExit}
 	yes := cmd.Flags().Bool("yes", false, "go on even if this closes connections, makes a server stale or may lose data")
+	var copied bool
+	if op == servers.ReadyServer {
+		cmd.Flags().BoolVar(&copied, "copied", false, "state that the server has got a copy of the data since the freeze was complete")
+	}
 	timeout := cmd.Flags().Duration("timeout", 0, fmt.Sprintf("wait at most this `DURATION` (default %v)", ops.DefaultTimeout(op)))
 	return onNode(cmd, func(ctx context.Context, c *admin.Client, args []string) error {
 		if cmd.Flags().Changed("timeout") && *timeout < time.Millisecond {
 			return usagef(cmd, "--timeout must be at least 1ms")
 		}
-		operation := admin.OperationRequest{Name: args[0], Op: op, Confirmed: *yes, TimeoutMS: timeout.Milliseconds()}
+		operation := admin.OperationRequest{Name: args[0], Op: op, Confirmed: *yes, Copied: copied, TimeoutMS: timeout.Milliseconds()}
 		hasPrintedCost := false
 		done, err := c.Operate(ctx, operation, func(p ops.Progress) {
 			hasPrintedCost = hasPrintedCost || len(p.Cost) > 0

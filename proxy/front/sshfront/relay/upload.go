@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strings"
 
-	"sttcp/proxy/conn"
 	"sttcp/proxy/front/sshfront/sftp"
 	"sttcp/proxy/front/sshfront/tee"
 )
@@ -83,9 +82,7 @@ func (c *connection) reportMissed(i int) {
 	}
 	servers, _ := c.service.Servers()
 	for _, s := range servers {
-		isDown := c.service.StateOf(s.ID) == conn.ServerDown
-		wasDue := len(servers) == tee.Legs || isDown // of more servers, a healthy one may not have been chosen
-		if wasDue && s.ID != c.legs[0].Server {
+		if s.ID != c.legs[0].Server {
 			c.service.ReportMissedUpload(s.ID)
 		}
 	}

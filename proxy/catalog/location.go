@@ -1,0 +1,106 @@
+package catalog
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+
+	"sttcp/configs"
+)
+
+// Location is where clients reach a service, or where the gateway reaches a server's program. What a daemon knows about
+// either, it passes on under the location, because an edit can change or exchange names.
+type Location struct {
+	Addresses []netip.Addr // a server has one, or none while its host name has none
+	HostName  string
+	Ports     []configs.PortRange
+}
+
+// Location returns where clients reach the service.
+func (s *Service) Location() Location {
+	return Location{Addresses: s.Destinations, Ports: s.Config.Ports}
+}
+
+// LocationOf returns where the program of the server with an index is.
+func (s *Service) LocationOf(server int) Location {
+	x := s.Servers[server].Server
+	at := Location{HostName: x.HostName(), Ports: s.Config.PortsOf(x)}
+	if x.Address.IsValid() {
+		at.Addresses = []netip.Addr{x.Address}
+	}
+	return at
+}
+
+// ServerLocations returns LocationOf for all servers.
+func (s *Service) ServerLocations() (all []Location) {
+	for i := range s.Servers {
+		all = append(all, s.LocationOf(i))
+	}
+	return all
+}
+
+// Overlaps reports whether two locations have an address and a port in common. A host name counts only if neither has an address.
+func (a Location) Overlaps(b Location) bool {
+	if len(a.Addresses)+len(b.Addresses) == 0 {
+		return a.HasNameOf(b)
+	}
+	isShared := func(address netip.Addr) bool { return slices.Contains(b.Addresses, address) }
+	return slices.ContainsFunc(a.Addresses, isShared) && a.hasPortOf(b)
+}
+
+// HasNameOf reports whether two locations have the same host name and a port in common. The name may have moved.
+func (a Location) HasNameOf(b Location) bool {
+	return a.HostName != "" && a.HostName == b.HostName && a.hasPortOf(b)
+}
+
+func (a Location) hasPortOf(b Location) bool {
+	return slices.ContainsFunc(a.Ports, func(r configs.PortRange) bool { return slices.ContainsFunc(b.Ports, r.Overlaps) })
+}
+
+// String returns the addresses, the host name and the ports, separated by spaces.
+func (a Location) String() string {
+	var words []string
+	for _, address := range a.Addresses {
+		words = append(words, address.String())
+	}
+	if a.HostName != "" {
+		words = append(words, a.HostName)
+	}
+	for _, r := range a.Ports {
+		words = append(words, r.String())
+	}
+	return strings.Join(words, " ")
+}
+
+// MarshalText returns the text of String.
+func (a Location) MarshalText() ([]byte, error) { return []byte(a.String()), nil }
+
+// UnmarshalText is the reverse of MarshalText. It fails if the text has no port.
+func (a *Location) UnmarshalText(text []byte) error {
+	*a = Location{}
+	for word := range strings.FieldsSeq(string(text)) {
+		if address, err := netip.ParseAddr(word); err == nil {
+			a.Addresses = append(a.Addresses, address)
+		} else if ports, isPorts := parsePorts(word); isPorts {
+			a.Ports = append(a.Ports, ports)
+		} else {
+			a.HostName = word
+		}
+	}
+	if len(a.Ports) == 0 {
+		return fmt.Errorf("location %q has no port", text)
+	}
+	return nil
+}
+
+func parsePorts(word string) (r configs.PortRange, ok bool) {
+	from, to, isRange := strings.Cut(word, "-")
+	if !isRange {
+		to = from
+	}
+	first, firstErr := strconv.ParseUint(from, 10, 16)
+	last, lastErr := strconv.ParseUint(to, 10, 16)
+	return configs.PortRange{First: uint16(first), Last: uint16(last)}, firstErr == nil && lastErr == nil
+}

@@ -1,0 +1,104 @@
+package datapath
+
+import (
+	"sync/atomic"
+	"time"
+
+	"sttcp/proxy/conn"
+)
+
+// A machine that loses power sends no FIN and no RST, so an idle leg looks the same before and after. A leg counts only if it
+// has been heard since its server was last doubted, and Maintain probes the others until they answer.
+
+const (
+	// clockTick is the longest step of the data plane's clock. A reply within the tick of the doubt could be an older packet.
+	clockTick = 10 * time.Millisecond
+	// The pause between two probes of a leg doubles between these limits. Linux answers only one probe in 500 ms.
+	firstProbePause, lastProbePause = 520 * time.Millisecond, time.Minute
+	// unwatchedFor is the absence of a daemon in which a server can have been restarted unnoticed.
+	unwatchedFor = 10 * time.Second
+)
+
+// Doubt records that a server may have lost its connections. Its legs are conn.Leg.Unheard until they answer, and a
+// connection does not leave a drained server for such a leg. The doubt survives the daemon.
+func (d *Datapath) Doubt(servers ...uint16) {
+	now := max(planeClock(), 1)
+	for _, id := range servers {
+		atomic.StoreUint32(&d.table.globals.DoubtedAt[id&maxServerID], now)
+	}
+	d.table.marks.touchEstablished()
+	select {
+	case d.doubts <- struct{}{}:
+	default:
+	}
+}
+
+// doubtAllAfterAbsence doubts all servers if no daemon has checked them for a while.
+func (d *Datapath) doubtAllAfterAbsence() {
+	aliveAt := atomic.LoadUint32(&d.table.globals.AliveAt)
+	if aliveAt == 0 || conn.Elapsed(planeClock(), aliveAt) < unwatchedFor {
+		return
+	}
+	all := make([]uint16, maxServerID+1)
+	for id := range all {
+		all[id] = uint16(id)
+	}
+	d.Doubt(all...)
+}
+
+func (t *table) doubtedAt(e *planeEntry, l int) uint32 {
+	return atomic.LoadUint32(&t.globals.DoubtedAt[e.Server[l]&maxServerID])
+}
+
+// isDoubted reports whether an open leg has sent nothing since its server was doubted, like is_unheard in table.h.
+func (t *table) isDoubted(e *planeEntry, l int) bool {
+	leg, doubtedAt := &e.Conn.Leg[l], t.doubtedAt(e, l)
+	if doubtedAt == 0 || !e.HasLeg(l) || leg.Close == conn.CloseReset {
+		return false
+	}
+	now := planeClock()
+	return now-leg.ReceivedAt >= now-doubtedAt
+}
+
+// isUnheard returns the value of conn.Leg.Unheard.
+func (t *table) isUnheard(e *planeEntry, l int) bool {
+	awaitsRecovery := !t.isForwardedHere(e) || e.Conn.Leg[l].State == conn.LegRecovering
+	return e.HasLeg(l) && awaitsRecovery || t.isDoubted(e, l)
+}
+
+// withUnheard marks the unheard legs of an entry's connection.
+func (t *table) withUnheard(c conn.Conn, e *planeEntry) conn.Conn {
+	for l, server := range e.Server {
+		for i, leg := range c.Legs {
+			if leg.Up && leg.Server == server && t.isUnheard(e, l) {
+				c.Legs[i].Unheard = true
+			}
+		}
+	}
+	return c
+}
+
+// nextProbe plans the next probe of a connection's doubted legs.
+func (t *table) nextProbe(e *planeEntry, now uint32) (next planned) {
+	for l := range e.Conn.Leg {
+		if !t.isDoubted(e, l) || e.Conn.Hold == conn.HoldParked {
+			continue
+		}
+		doubtedAt, probedAt := t.doubtedAt(e, l), e.Conn.Leg[l].ProbedAt
+		pause := min(max(conn.Elapsed(probedAt, doubtedAt), firstProbePause), lastProbePause)
+		sinceProbe := time.Duration(now-probedAt) * time.Millisecond
+		next = sooner(next, planned{conn.CommandProbeLeg, max(pause-sinceProbe, clockTick-conn.Elapsed(now, doubtedAt))})
+	}
+	return next
+}
+
+// probesOf returns a command for each doubted leg of a connection.
+func (t *table) probesOf(id conn.ID) (probes []pendingCommand) {
+	e := t.entries[id.Slot].read()
+	for l := range e.Conn.Leg {
+		if t.isDoubted(&e, l) {
+			probes = append(probes, pendingCommand{id: id, kind: conn.CommandProbeLeg, leg: l})
+		}
+	}
+	return probes
+}

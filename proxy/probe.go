@@ -1,0 +1,79 @@
+package proxy
+
+import (
+	"context"
+	"time"
+
+	"sttcp/proxy/conn"
+	"sttcp/proxy/servers"
+	"sttcp/proxy/survey"
+)
+
+// probeTimeout limits the effect servers.Probe. It covers three probes of a leg, and two keep-alives of the daemon's connection.
+const probeTimeout = 2500 * time.Millisecond
+
+// doubtStateful makes the legs of the stateful services answer a probe, because no daemon has watched their servers.
+func (g *group) doubtStateful() {
+	var ids []uint16
+	for _, s := range g.catalog.Stateful() {
+		for _, server := range s.Servers {
+			ids = append(ids, server.ID)
+		}
+	}
+	if len(ids) > 0 {
+		g.c.datapath.Doubt(ids...)
+	}
+}
+
+// startProbe carries out the effect servers.Probe. It runs in the loop; another goroutine waits for the answers.
+func (g *group) startProbe(probe servers.Probe) {
+	requester := g.machine
+	g.c.loop.start(func(ctx context.Context) {
+		ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+		defer cancel()
+		g.postResult(requester, servers.Probed{Probe: probe, Answer: g.services[probe.Service].awaitAnswer(ctx, probe)})
+	})
+}
+
+// awaitAnswer waits until a server has answered on an old connection, or none is left that could.
+func (s *service) awaitAnswer(ctx context.Context, probe servers.Probe) servers.Answer {
+	for {
+		began := time.Now()
+		answer, isPending := s.answerOfLegs(probe)
+		heardAt, isOpen := s.health.LastHeard(probe.Server, probe.OpenedBy)
+		if answer == servers.KeptConnection || heardAt.After(probe.Since) {
+			return servers.KeptConnection
+		}
+		if !isPending && !isOpen || !survey.Pause(ctx, began) {
+			return answer
+		}
+	}
+}
+
+// answerOfLegs returns what the old legs at a server show so far, and whether one has yet to answer.
+func (s *service) answerOfLegs(probe servers.Probe) (answer servers.Answer, isPending bool) {
+	service := s.ID
+	if s.Config.EncryptsForServers() { // only these legs reach the servers
+		service = s.DirectID
+	}
+	minAge := time.Since(probe.OpenedBy)
+	err := s.c.datapath.Connections(func(c conn.Conn) bool {
+		if c.Service != service || c.State == conn.StateOpening || c.Age < minAge {
+			return true
+		}
+		for i, leg := range c.Legs {
+			switch {
+			case leg.Server != s.Servers[probe.Server].ID || !leg.Up:
+			case leg.WasReset() && c.HasTwoLegs() && c.Legs[1-i].IsOpen():
+				answer = servers.LostConnections
+			case leg.Ended:
+			case leg.Unheard:
+				isPending = true
+			default:
+				answer = servers.KeptConnection
+			}
+		}
+		return answer != servers.KeptConnection
+	})
+	return answer, isPending || err != nil
+}

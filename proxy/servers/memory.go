@@ -1,0 +1,259 @@
+package servers
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"time"
+
+	"sttcp/proxy/catalog"
+)
+
+// Memory is what a gateway passes on about servers, to its next daemon and to other gateways. These may have another
+// configuration. Data belong to a machine, so Recall finds each server by its address and port.
+type Memory struct {
+	Groups []Decisions `json:"groups"`
+	// Former contains stateful groups that have left the configuration, the newest first.
+	Former []Decisions `json:"former,omitempty"`
+	// Stale contains programs that may lack data. It counts for those that Groups lacks, because they have left the configuration.
+	Stale []StaleProgram `json:"stale,omitempty"`
+}
+
+// StaleProgram is a program that may lack data, and why.
+type StaleProgram struct {
+	Location catalog.Location `json:"at"`
+	Note
+}
+
+// These limit what Outside returns.
+const (
+	maxStalePrograms = 256
+	maxFormerGroups  = 16
+)
+
+// Encode returns the memory as one line of JSON.
+func (m Memory) Encode() ([]byte, error) {
+	b, err := json.Marshal(m)
+	if err != nil {
+		return nil, fmt.Errorf("encode decisions about servers: %w", err)
+	}
+	return b, nil
+}
+
+// Decode reads what Encode has written. Empty input contains nothing. It fails if other data follow, or if the decisions
+// are not valid.
+//
+// It skips the fields of a later build, so that this one can take over during a rolling upgrade. Its next version lacks them.
+// So a new field must be of a kind that a gateway can do without, and its absence must be safe.
+func Decode(b []byte) (m Memory, err error) {
+	if len(b) > 0 {
+		err = json.Unmarshal(b, &m)
+	}
+	for _, d := range slices.Concat(m.Groups, m.Former) {
+		err = cmp.Or(err, d.check())
+	}
+	if err != nil {
+		return Memory{}, fmt.Errorf("decode decisions about servers: %w", err)
+	}
+	return m, nil
+}
+
+// stalePrograms returns all programs that may lack data, those of the groups first.
+func (m Memory) stalePrograms() (all []StaleProgram) {
+	for _, d := range m.Groups {
+		for v, s := range d.Services {
+			for i, at := range s.Programs {
+				if why := d.whyMayLackData(v, i); why != nil {
+					all = append(all, StaleProgram{at, *why})
+				}
+			}
+		}
+	}
+	return append(all, m.Stale...)
+}
+
+// Outside returns the part of the memory that concerns none of some services. It has no Groups.
+func (m Memory) Outside(services []*catalog.Service) Memory {
+	isConfigured := func(at catalog.Location) bool {
+		return slices.ContainsFunc(services, func(s *catalog.Service) bool { return slices.ContainsFunc(s.ServerLocations(), at.Overlaps) })
+	}
+	stale := slices.DeleteFunc(m.stalePrograms(), func(p StaleProgram) bool { return isConfigured(p.Location) })
+	former := slices.DeleteFunc(slices.Concat(m.Groups, m.Former), func(d Decisions) bool {
+		hasLeft := func(s ServiceDecisions) bool { return s.Stateful && !slices.ContainsFunc(s.Programs, isConfigured) }
+		return !slices.ContainsFunc(d.Services, hasLeft)
+	})
+	return Memory{Former: former[:min(len(former), maxFormerGroups)], Stale: stale[:min(len(stale), maxStalePrograms)]}
+}
+
+// With returns the memory with what another one knows beyond it.
+func (m Memory) With(other Memory) Memory {
+	return Memory{Groups: m.Groups, Former: slices.Concat(m.Former, other.Former), Stale: slices.Concat(m.Stale, other.stalePrograms())}
+}
+
+// Recall returns the decisions with which a group begins. Each of its services inherits from the one that it continues.
+// A server is in sync only if all its stateful services say so.
+func (m Memory) Recall(services catalog.Group, now time.Time) Decisions {
+	d := newDecisions(services)
+	hasBegun := false
+	for _, v := range slices.Concat(d.servicesThatAre(true), d.servicesThatAre(false)) { // the stateful ones know the primary
+		former, exists := m.find(d.Services[v])
+		if exists && !hasBegun {
+			d.continueVersions(v, former)
+			hasBegun = true
+		}
+		if exists {
+			d.inheritService(v, former)
+		}
+		for i, at := range d.Services[v].Programs {
+			if k := former.indexOf(at); k >= 0 {
+				d.inheritServer(v, i, former, k, now)
+			} else {
+				d.makeStale(v, i, m.whyNewIsStale(at, exists && d.Services[v].mirrorsData(), now))
+			}
+		}
+	}
+	if d.Primary == None || d.Servers[d.Primary].Stale != nil {
+		d.replacePrimary()
+	}
+	return d
+}
+
+// mirrorsData reports whether each server of the service must have all that clients have written.
+func (s ServiceDecisions) mirrorsData() bool { return s.Stateful || s.HasUploads && s.Legs == 2 }
+
+// servicesThatAre returns the indexes of the stateful services, or those of the others.
+func (d Decisions) servicesThatAre(stateful bool) (indexes []int) {
+	for v, s := range d.Services {
+		if s.Stateful == stateful {
+			indexes = append(indexes, v)
+		}
+	}
+	return indexes
+}
+
+// formerService is a service in a Memory. The zero value has no servers.
+type formerService struct {
+	ServiceDecisions
+	group Decisions
+	index int
+}
+
+// find returns the service that another one continues. One that has left the configuration counts only if no other one knows
+// a server.
+func (m Memory) find(s ServiceDecisions) (best formerService, exists bool) {
+	best, exists = findIn(m.Groups, s)
+	if left, hasLeft := findIn(m.Former, s); hasLeft && left.knows(s) > 0 && best.knows(s) == 0 {
+		return left, true
+	}
+	return best, exists
+}
+
+// findIn returns the first service of some groups that is most like another one.
+func findIn(groups []Decisions, s ServiceDecisions) (best formerService, exists bool) {
+	bestScore := 0
+	for _, group := range groups {
+		for v, each := range group.Services {
+			former := formerService{each, group, v}
+			if score := former.likenessTo(s); score > bestScore {
+				best = former
+				bestScore = score
+			}
+		}
+	}
+	return best, bestScore > 0
+}
+
+// knows returns the number of another service's servers that this one has.
+func (s formerService) knows(next ServiceDecisions) int {
+	return len(slices.DeleteFunc(slices.Clone(next.Programs), func(at catalog.Location) bool { return s.indexOf(at) < 0 }))
+}
+
+// likenessTo ranks the former services that another one may continue. Each sign outweighs all later ones together.
+func (s formerService) likenessTo(next ServiceDecisions) (score int) {
+	known := s.knows(next)
+	hasSameClients := next.Location.Overlaps(s.Location)
+	knowsItsData := next.Stateful && s.Stateful && (known > 0 || hasSameClients)
+	for _, sign := range []bool{knowsItsData && known > 0, knowsItsData, known > 0, hasSameClients, known == len(next.Programs)} {
+		score *= 2
+		if sign {
+			score++
+		}
+	}
+	return score
+}
+
+// indexOf returns the index of the server at a location, or -1. Only a stateless server can follow a host name.
+func (s formerService) indexOf(at catalog.Location) int {
+	if i := slices.IndexFunc(s.Programs, at.Overlaps); i >= 0 {
+		return i
+	}
+	return slices.IndexFunc(s.Programs, at.HasNameOf)
+}
+
+// whyNewIsStale returns why a program that its service has not seen is stale, or nil. It is if the service has
+// mirrored data to others.
+func (m Memory) whyNewIsStale(at catalog.Location, hasMirrored bool, now time.Time) *Note {
+	if i := slices.IndexFunc(m.Stale, func(p StaleProgram) bool { return p.Location.Overlaps(at) }); i >= 0 {
+		return &m.Stale[i].Note
+	}
+	if hasMirrored {
+		return &Note{"new in the configuration", now}
+	}
+	return nil
+}
+
+// continueVersions takes what concerns the whole group from the former decisions of service v.
+func (d *Decisions) continueVersions(v int, former formerService) {
+	d.Ballot = former.group.Ballot
+	d.Number = former.group.Number
+	if d.Services[v].Stateful && former.Stateful {
+		d.Plane = former.group.Plane
+	}
+	d.Primary = slices.IndexFunc(d.Services[v].Programs, func(at catalog.Location) bool { return former.indexOf(at) == former.group.Primary })
+}
+
+func (d *Decisions) inheritService(v int, former formerService) {
+	s := &d.Services[v]
+	s.Frozen = former.Frozen
+	s.HasAgreed = former.HasAgreed && former.knows(*s) == len(s.Programs)
+	s.HasUploads = former.HasUploads && former.knows(*s) > 0
+}
+
+// inheritServer gives server i what was decided about the former service's server k.
+func (d *Decisions) inheritServer(v, i int, former formerService, k int, now time.Time) {
+	s, was := &d.Servers[i], former.group.Servers[k]
+	s.AdminState = cmp.Or(s.AdminState, was.AdminState)
+	s.Programs[v] = was.Programs[former.index]
+	s.Programs[v].Stale = nil
+	isStateful := d.Services[v].Stateful
+	switch {
+	case isStateful && former.Stateful:
+		d.makeStale(v, i, was.Stale)
+		if s.Stale == nil {
+			s.Diverged = cmp.Or(s.Diverged, was.Diverged)
+			s.Missed = cmp.Or(s.Missed, was.Missed)
+		}
+	case isStateful && k != former.group.Primary:
+		d.makeStale(v, i, &Note{"it may have missed writes while the service was not stateful", now})
+	case d.Services[v].mirrorsData() && !former.mirrorsData() && k != former.group.Primary:
+		d.makeStale(v, i, &Note{"it may have missed uploads while the service had one leg", now})
+	default:
+		d.makeStale(v, i, former.group.whyMayLackData(former.index, k))
+	}
+}
+
+// replacePrimary chooses a primary if an edit has removed the former one, or made it stale. A backup that may lack data becomes stale
+// instead, because only an operator may promote it.
+func (d *Decisions) replacePrimary() {
+	d.Primary = None
+	for _, v := range d.servicesThatAre(true) {
+		for i, s := range d.Servers {
+			d.makeStale(v, i, d.whyMayLackData(v, i))
+			if since := s.Programs[v].AwaySince; !since.IsZero() {
+				d.makeStale(v, i, &Note{"it was away when the primary left the configuration", since})
+			}
+		}
+	}
+	d.Primary = max(0, slices.IndexFunc(d.Servers, func(s ServerDecisions) bool { return s.Stale == nil }))
+}

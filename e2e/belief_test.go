@@ -6,7 +6,6 @@ package e2e
 import (
 	"errors"
 	"fmt"
-	"slices"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -94,6 +93,19 @@ func TestLossOfPower(t *testing.T) {
 			after(w, c)
 		})
 	}
+}
+
+// TestDrainProbesTheWorkersLegs cuts the backup's power just before a drain, while its last check has still passed.
+func TestDrainProbesTheWorkersLegs(t *testing.T) {
+	t.Parallel()
+	w := newSSHWorld(t)
+	w.reload(rig.Config{Services: []rig.Service{{Name: "ssh", Ports: "22", Extra: w.termination() + "\nhealth: {interval: 1m}"}}})
+	keystroke := w.openTerminal(lab.VIP4)
+	keystroke()
+	_, err := w.Lab.Host("s2").PowerOff()
+	w.Must(err)
+	w.refused("has not answered a probe", "server", "drain", "s1")
+	w.waitStates("s1 up, s2 up")
 }
 
 // TestFreezeAwaitsResponses has a request under way that Redis answers only when a direct client pushes an element.
@@ -226,7 +238,7 @@ func TestSkippedBytesAreUnverified(t *testing.T) {
 	})
 }
 
-// hasWorkingBackup reports whether a connection is protected, or lacks only a comparison that no later response can make up for.
+// hasWorkingBackup reports whether a connection is protected, or lacks only the bytes that a takeover has skipped.
 func hasWorkingBackup(c status.Connection) bool {
-	return c.Protected || slices.Contains([]survey.RiskKind{survey.DigestsRestarted, survey.ReplayedAll}, c.Risk)
+	return c.Protected || c.Risk == survey.DigestsRestarted
 }

@@ -103,7 +103,7 @@ func (w *world) bringBack(talk *talk, host string) time.Duration {
 	return talk.stall(began)
 }
 
-// waitJoined waits until the only connection of a talk has legs at exactly these servers, and a working backup.
+// waitJoined waits until the only connection of a talk has legs at exactly these servers, and would survive the loss of one.
 func (w *world) waitJoined(talk *talk, servers ...string) {
 	w.Helper()
 	ctx, cancel := context.WithCancel(w.Ctx)
@@ -113,11 +113,7 @@ func (w *world) waitJoined(talk *talk, servers ...string) {
 			cancel()
 			return errors.Join(errOver, talk.err)
 		}
-		conn, err := w.connection(talk.conn)
-		if err == nil && !(hasWorkingBackup(conn) && slices.Equal(liveLegs(conn), servers)) {
-			err = fmt.Errorf("the connection is %+v", conn)
-		}
-		return err
+		return w.protectedBy(talk.conn, servers...)
 	}))
 }
 

@@ -25,10 +25,11 @@ func newestOf(groups []*group) (m servers.Memory) {
 	return m
 }
 
-// recall returns the group's decisions in another gateway's memory. A program that this lacks is stale if this gateway knew
-// that at its start, as after a virtual IP has got another name.
+// recall returns the group's decisions in another gateway's memory. That gateway's file may lack a service or a server, so
+// the knowledge of this one fills the gaps.
 func (g *group) recall(m servers.Memory) servers.Decisions {
-	return m.With(g.c.archive.inherited).Recall(g.catalog, time.Now())
+	own := servers.Memory{Former: []servers.Decisions{g.newest}}
+	return m.With(own).With(g.c.archive.inherited).Recall(g.catalog, time.Now())
 }
 
 // publishDecisions encodes the newest decisions for Decisions. It runs in the loop.

@@ -40,7 +40,7 @@ type Conn struct {
 	Unproven    time.Duration // how long the client has had bytes for which the proof makes no progress
 	Unconfirmed bool          // the backup has yet to show that its numbers fit after a takeover, or to catch up after a resume
 	Restarted   bool          // a takeover has left bytes since the last boundary uncompared
-	Replayed    bool          // the newest leg has executed all input again, and only the ends of its responses were compared
+	Replayed    bool          // the newest leg has executed all input again, and only the ends of its responses were equal
 	IsStateful  bool          // its service is, or was when it left the configuration
 	HasAgreed   bool          // two servers have given equal bytes
 	HasAsked    bool          // the client has sent data

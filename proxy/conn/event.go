@@ -25,24 +25,26 @@ type PortCheck struct {
 // is ServerOut, the daemon sends CommandPortOpen, or the server continues. Until then the data plane repeats the report.
 type Lost struct {
 	ID
-	Service uint16
-	Leg     int
-	Server  uint16
-	Why     LostReason
-	Age     time.Duration // time since the client's SYN
-	Differs bool          // the servers' responses have differed
+	Service   uint16
+	Leg       int
+	Server    uint16
+	Why       LostReason
+	Age       time.Duration // time since the client's SYN
+	Differs   bool          // the servers' responses have differed
+	HasAgreed bool          // see Conn
 }
 
 // Lost decodes an event of the kind EventLost. e is the entry of its connection.
 func (event *RawEvent) Lost(e *RawEntry) Lost {
 	return Lost{
-		ID:      event.ID(),
-		Service: event.Service,
-		Leg:     int(event.Leg),
-		Server:  e.Server[event.Leg],
-		Why:     LostReason(event.Why),
-		Age:     Elapsed(e.SeenAt, e.OpenedAt),
-		Differs: e.Differs(),
+		ID:        event.ID(),
+		Service:   event.Service,
+		Leg:       int(event.Leg),
+		Server:    e.Server[event.Leg],
+		Why:       LostReason(event.Why),
+		Age:       Elapsed(e.SeenAt, e.OpenedAt),
+		Differs:   e.Differs(),
+		HasAgreed: e.HasAgreed(),
 	}
 }
 

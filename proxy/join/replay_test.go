@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"sttcp/configs"
 	"sttcp/proxy/conn"
 	"sttcp/proxy/protocol/session"
 )
@@ -126,4 +127,20 @@ func TestReplayOfAllInputEndsWithEqualResponse(t *testing.T) {
 	r.pass(0)
 	r.serve("cat\n", long)
 	r.want(true, "")
+}
+
+// A command that fails at the new server ends with the same prompt.
+func TestOtherOutputOfReplay(t *testing.T) {
+	original := session.New(session.NewRules(&configs.Service{Session: configs.Session{Replay: configs.ReplayAll, Limit: 1 << 20}}))
+	original.Read(session.Responses, []byte("$ "))
+	original.Read(session.Requests, []byte("cd a\n"))
+	original.Read(session.Responses, []byte("\n$ "))
+	for output, isOther := range map[string]bool{"$ \n$ ": false, "$ no such directory\n$ ": true} {
+		r := replay{replaysAll: true, logins: 1}
+		r.receive(conn.Segment{Data: []byte(output[:3])})
+		r.receive(conn.Segment{Seq: 1, Data: []byte(output[1:])})
+		if r.hasOtherOutput(original) != isOther {
+			t.Errorf("%q: want %t", output, isOther)
+		}
+	}
 }

@@ -58,7 +58,9 @@ func (e *execution) awaited(services []*catalog.Service, endsByItself func(*cata
 // withdraw carries out drain or maint as far as the group decides about it.
 func (e *execution) withdraw(ctx context.Context) error {
 	if isUrgent := e.Action == servers.MaintServer && e.Confirmed; !isUrgent {
-		e.probeOthers(ctx)
+		if err := e.probeOthers(ctx); err != nil {
+			return err
+		}
 	}
 	if _, err := e.enforce(); err != nil {
 		return err
@@ -77,8 +79,8 @@ func (e *execution) withdraw(ctx context.Context) error {
 const probeFor = 1500 * time.Millisecond
 
 // probeOthers asks the legs that would have to continue the server's connections whether they still exist. It waits as long as
-// answers come. The legs that remain are unheard.
-func (e *execution) probeOthers(ctx context.Context) {
+// answers come. The data plane keeps a drained server for a leg that stays unheard. A worker does not, so that is an error.
+func (e *execution) probeOthers(ctx context.Context) error {
 	services := only(e.concerned(), func(s *catalog.Service) bool { return s.Config.Legs == 2 })
 	var others []uint16
 	for _, s := range services {
@@ -89,25 +91,55 @@ func (e *execution) probeOthers(ctx context.Context) {
 		}
 	}
 	if len(others) == 0 {
-		return
+		return nil
 	}
 	e.plane.Doubt(others...)
-	fewest := math.MaxInt
-	for answeredAt := time.Now(); time.Since(answeredAt) < probeFor && wait.Sleep(ctx, wait.PollEvery); {
-		unheard := 0
-		e.source.Table.Census(func(c conn.Conn, n int) {
-			if slices.ContainsFunc(c.Legs, func(l conn.Leg) bool { return l.Unheard && l.IsOpen() && slices.Contains(others, l.Server) }) {
-				unheard += n
-			}
-		})
-		if unheard == 0 {
-			return
+	hasWorkers := slices.ContainsFunc(services, func(s *catalog.Service) bool { return s.Config.EncryptsForServers() })
+	fewest, ofWorkers := math.MaxInt, 0
+	for answeredAt := time.Now(); fewest > 0 && time.Since(answeredAt) < probeFor && wait.Sleep(ctx, wait.PollEvery); {
+		unheard := e.countUnheard(others)
+		if hasWorkers {
+			ofWorkers = e.countUnheardOfWorkers(others)
 		}
-		if unheard < fewest {
-			fewest = unheard
+		if unheard+ofWorkers < fewest {
+			fewest = unheard + ofWorkers
 			answeredAt = time.Now()
 		}
 	}
+	if ofWorkers > 0 && !e.Confirmed {
+		return fmt.Errorf("%s %s: %w: on %d encrypted connections, another server has not answered a probe, so they could end. "+
+			"Use --yes to go on",
+			e.Action, e.Name, servers.ErrUnconfirmed, ofWorkers)
+	}
+	return nil
+}
+
+// countUnheard counts the connections of clients on which one of some servers has yet to answer.
+func (e *execution) countUnheard(ids []uint16) (unheard int) {
+	e.source.Table.Census(func(c conn.Conn, n int) {
+		if !c.IsDirect && awaitsAnswer(c, ids) {
+			unheard += n
+		}
+	})
+	return unheard
+}
+
+// countUnheardOfWorkers is countUnheard for the workers' connections to servers. An error counts as one.
+func (e *execution) countUnheardOfWorkers(ids []uint16) (unheard int) {
+	err := e.source.Table.Connections(func(c conn.Conn) bool {
+		if c.IsDirect && awaitsAnswer(c, ids) {
+			unheard++
+		}
+		return true
+	})
+	if err != nil {
+		unheard++
+	}
+	return unheard
+}
+
+func awaitsAnswer(c conn.Conn, ids []uint16) bool {
+	return slices.ContainsFunc(c.Legs, func(l conn.Leg) bool { return l.Unheard && l.IsOpen() && slices.Contains(ids, l.Server) })
 }
 
 // drain keeps new connections from the server, and waits until no connection needs it.

@@ -56,6 +56,7 @@ func TestRecall(t *testing.T) {
 	db := configs.Service{Name: "db", Stateful: true}
 	renamed := configs.Service{Name: "other", Stateful: true}
 	web := configs.Service{Name: "db"}
+	direct := configs.Service{Name: "direct", Ports: []configs.PortRange{{First: 7000, Last: 7000}}}
 	type edit struct {
 		service configs.Service
 		servers string
@@ -64,19 +65,21 @@ func TestRecall(t *testing.T) {
 		edits []edit
 		want  string
 	}{
-		"no edit":                           {[]edit{{db, "s1 s2"}}, "*s1 -s2"},
-		"another order":                     {[]edit{{db, "s2 s1"}}, "-s2 *s1"},
-		"other names":                       {[]edit{{renamed, "a2 b1"}}, "-a2 *b1"},
-		"the backup is replaced":            {[]edit{{db, "s1 s3"}}, "*s1 -s3"},
-		"the primary is replaced":           {[]edit{{db, "s2 s3"}}, "*-s2 -s3"},
-		"both are replaced":                 {[]edit{{db, "s3 s4"}}, "*-s3 -s4"},
-		"the backup leaves and returns":     {[]edit{{db, "s1"}, {db, "s2 s1"}}, "-s2 *s1"},
-		"a server leaves, then the service": {[]edit{{db, "s1"}, {}, {db, "s3 s1"}}, "-s3 *s1"},
-		"the service leaves and returns":    {[]edit{{}, {db, "s2 s1"}}, "-s2 *s1"},
-		"stateless keeps the lack":          {[]edit{{web, "s1 s2"}}, "*s1 -s2"},
-		"stateless takes a new server":      {[]edit{{web, "s1 s3"}}, "*s1 s3"},
-		"stateless, away, and back":         {[]edit{{web, "s1 s3"}, {web, "s1 s2"}}, "*s1 -s2"},
-		"stateful again trusts the primary": {[]edit{{web, "s1 s3"}, {db, "s3 s1"}}, "-s3 *s1"},
+		"no edit":                             {[]edit{{db, "s1 s2"}}, "*s1 -s2"},
+		"another order":                       {[]edit{{db, "s2 s1"}}, "-s2 *s1"},
+		"other names":                         {[]edit{{renamed, "a2 b1"}}, "-a2 *b1"},
+		"the backup is replaced":              {[]edit{{db, "s1 s3"}}, "*s1 -s3"},
+		"the primary is replaced":             {[]edit{{db, "s2 s3"}}, "*-s2 -s3"},
+		"both are replaced":                   {[]edit{{db, "s3 s4"}}, "*-s3 -s4"},
+		"a mistake is undone":                 {[]edit{{db, "s3 s2"}, {db, "s4 s2"}, {db, "s1 s2"}}, "*s1 -s2"},
+		"a stateless service stays meanwhile": {[]edit{{direct, "s2"}, {direct, "s2"}, {db, "s2 s1"}}, "-s2 *s1"},
+		"the backup leaves and returns":       {[]edit{{db, "s1"}, {db, "s2 s1"}}, "-s2 *s1"},
+		"a server leaves, then the service":   {[]edit{{db, "s1"}, {}, {db, "s3 s1"}}, "-s3 *s1"},
+		"the service leaves and returns":      {[]edit{{}, {db, "s2 s1"}}, "-s2 *s1"},
+		"stateless keeps the lack":            {[]edit{{web, "s1 s2"}}, "*s1 -s2"},
+		"stateless takes a new server":        {[]edit{{web, "s1 s3"}}, "*s1 s3"},
+		"stateless, away, and back":           {[]edit{{web, "s1 s3"}, {web, "s1 s2"}}, "*s1 -s2"},
+		"stateful again trusts the primary":   {[]edit{{web, "s1 s3"}, {db, "s3 s1"}}, "-s3 *s1"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			first := newDecisions(groupOf(serverNames, db))
@@ -89,6 +92,9 @@ func TestRecall(t *testing.T) {
 					continue
 				}
 				services := groupOf(names, e.service)
+				for i := range names {
+					services[0].Servers[i].Port = 1000
+				}
 				m = Memory{Groups: []Decisions{m.Recall(services, now)}}.With(m.Outside(services))
 			}
 			d := m.Groups[0]

@@ -80,10 +80,17 @@ func (m Memory) Outside(services []*catalog.Service) Memory {
 	}
 	stale := slices.DeleteFunc(m.stalePrograms(), func(p StaleProgram) bool { return isConfigured(p.Location) })
 	former := slices.DeleteFunc(slices.Concat(m.Groups, m.Former), func(d Decisions) bool {
-		hasLeft := func(s ServiceDecisions) bool { return s.Stateful && !slices.ContainsFunc(s.Programs, isConfigured) }
+		hasLeft := func(s ServiceDecisions) bool { return s.Stateful && !slices.ContainsFunc(services, s.isSupersededBy) }
 		return !slices.ContainsFunc(d.Services, hasLeft)
 	})
 	return Memory{Former: former[:min(len(former), maxFormerGroups)], Stale: stale[:min(len(stale), maxStalePrograms)]}
+}
+
+// isSupersededBy reports whether a service takes over what is known about this stateful one. A stateless service that merely
+// leads to the same program does not.
+func (s ServiceDecisions) isSupersededBy(next *catalog.Service) bool {
+	isShared := func(at catalog.Location) bool { return slices.ContainsFunc(next.ServerLocations(), at.Overlaps) }
+	return slices.ContainsFunc(s.Programs, isShared) && (next.Config.Stateful || s.Location.Overlaps(next.Location()))
 }
 
 // With returns the memory with what another one knows beyond it.
@@ -95,12 +102,12 @@ func (m Memory) With(other Memory) Memory {
 // A server is in sync only if all its stateful services say so.
 func (m Memory) Recall(services catalog.Group, now time.Time) Decisions {
 	d := newDecisions(services)
-	hasBegun := false
+	var first *Decisions                                                                 // the former group that this one continues
 	for _, v := range slices.Concat(d.servicesThatAre(true), d.servicesThatAre(false)) { // the stateful ones know the primary
 		former, exists := m.find(d.Services[v])
-		if exists && !hasBegun {
+		if exists && first == nil {
 			d.continueVersions(v, former)
-			hasBegun = true
+			first = &former.group
 		}
 		if exists {
 			d.inheritService(v, former)
@@ -116,7 +123,21 @@ func (m Memory) Recall(services catalog.Group, now time.Time) Decisions {
 	if d.Primary == None || d.Servers[d.Primary].Stale != nil {
 		d.replacePrimary()
 	}
+	if d.Servers[d.Primary].Stale != nil {
+		d.BeforeEdit = first
+	}
 	return d
+}
+
+// lastInUse returns the decisions from before an edit that has left no server in sync, or else d. No client has written since.
+func (d Decisions) lastInUse() Decisions {
+	if d.BeforeEdit == nil {
+		return d
+	}
+	before := *d.BeforeEdit
+	before.Ballot = d.Ballot
+	before.Number = d.Number
+	return before
 }
 
 // mirrorsData reports whether each server of the service must have all that clients have written.
@@ -140,10 +161,12 @@ type formerService struct {
 }
 
 // find returns the service that another one continues. One that has left the configuration counts only if no other one knows
-// a server.
+// as much about a server.
 func (m Memory) find(s ServiceDecisions) (best formerService, exists bool) {
 	best, exists = findIn(m.Groups, s)
-	if left, hasLeft := findIn(m.Former, s); hasLeft && left.knows(s) > 0 && best.knows(s) == 0 {
+	left, _ := findIn(m.Former, s)
+	knowsMore := best.knows(s) == 0 || s.Stateful && left.Stateful && !best.Stateful && !s.Location.Overlaps(best.Location)
+	if left.knows(s) > 0 && knowsMore {
 		return left, true
 	}
 	return best, exists
@@ -153,6 +176,9 @@ func (m Memory) find(s ServiceDecisions) (best formerService, exists bool) {
 func findIn(groups []Decisions, s ServiceDecisions) (best formerService, exists bool) {
 	bestScore := 0
 	for _, group := range groups {
+		if s.Stateful {
+			group = group.lastInUse()
+		}
 		for v, each := range group.Services {
 			former := formerService{each, group, v}
 			if score := former.likenessTo(s); score > bestScore {
@@ -237,7 +263,7 @@ func (d *Decisions) inheritServer(v, i int, former formerService, k int, now tim
 	case isStateful && k != former.group.Primary:
 		d.makeStale(v, i, &Note{"it may have missed writes while the service was not stateful", now})
 	case d.Services[v].mirrorsData() && !former.mirrorsData() && k != former.group.Primary:
-		d.makeStale(v, i, &Note{"it may have missed uploads while the service had one leg", now})
+		d.makeStale(v, i, &Note{"with one leg, each upload has reached only one server, so merge the files of all servers", now})
 	default:
 		d.makeStale(v, i, former.group.whyMayLackData(former.index, k))
 	}

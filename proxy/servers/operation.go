@@ -161,6 +161,7 @@ func (g *Group) promote(i int) {
 	g.emit(Close{i})
 	g.changeWhenStored(func(r *Decisions) {
 		r.Primary = i
+		r.BeforeEdit = nil
 		for o := range r.Servers {
 			if r.Servers[o].Stale == nil {
 				r.Servers[o].Diverged = nil

@@ -70,7 +70,7 @@ var riskTexts = map[RiskKind]struct{ sentence, remedy string }{
 	},
 	Unheard: {"$other has not answered a probe since it may have been restarted", "wait a moment"},
 	ReplayedAll: {
-		"$other has executed its input again, and only the prompts were compared", "accept that with `sttcp server maint --yes`",
+		"$other has executed its input again, and only the prompts were equal", "accept that with `sttcp server maint --yes`",
 	},
 	ServiceRemoved:     {"its service has left the configuration", "wait until it ends, or use `sttcp connections kill`"},
 	ServiceUnprotected: {"$reason", "$help"},

@@ -2,6 +2,8 @@ package session
 
 import (
 	"bytes"
+	"hash/crc32"
+	"math"
 
 	"sttcp/proxy/protocol/codec"
 )
@@ -17,6 +19,20 @@ type recorder struct {
 	request  []byte // what the client has sent since the last byte of a response
 	unseen   int    // bytes of the response that were skipped since the last one that was read
 	answered bool   // the last bytes came from the servers
+
+	checksum uint32 // of all responses, unless hasGap
+	hasGap   bool
+}
+
+// AddToChecksum returns the checksum of a stream with further bytes. That of an empty stream is 0.
+func AddToChecksum(checksum uint32, data []byte) uint32 {
+	return crc32.Update(checksum, crc32.IEEETable, data)
+}
+
+// HasResponses reports whether the client of a session with replay: all has got exactly the bytes with this checksum.
+func (s *Session) HasResponses(checksum uint32) bool {
+	f, isRecorded := s.framer.(*recorder)
+	return isRecorded && !f.hasGap && f.checksum == checksum
 }
 
 func newRecorder(*Rules) framer { return &recorder{} }
@@ -37,6 +53,7 @@ func (f *recorder) read(s *Session, d Direction, data []byte) int {
 }
 
 func (f *recorder) readResponse(s *Session, data []byte) {
+	f.checksum = AddToChecksum(f.checksum, data)
 	if len(f.request) > 0 || len(s.journal.exchanges) == 0 {
 		if len(s.journal.exchanges) > 0 {
 			setLastResponse(s, bytes.Clone(prompt(lastExchange(s).Response)))
@@ -77,7 +94,10 @@ func prompt(response []byte) []byte {
 
 func (f *recorder) opaque(Direction) int { return 0 }
 
-func (f *recorder) skip(_ *Session, _ Direction, n int) { f.unseen += n }
+func (f *recorder) skip(_ *Session, _ Direction, n int) {
+	f.unseen += n
+	f.hasGap = true
+}
 
 func (f *recorder) position() Position {
 	if f.answered && f.unseen == 0 {
@@ -96,4 +116,10 @@ func (f *recorder) transcode(c *codec.Codec) {
 	c.Bytes(&f.request)
 	c.Int(&f.unseen)
 	c.Bool(&f.answered)
+	if !c.HasMore() {
+		f.hasGap = true
+		return
+	}
+	codec.Number(c, &f.checksum, math.MaxUint32)
+	c.Bool(&f.hasGap)
 }

@@ -148,12 +148,9 @@ func TestStateful(t *testing.T) {
 	p, k := newFake(t, t.TempDir())
 	defer p.finish(t)
 	db := p.services[2]
-	answer := func() { // sends successful health checks, and writes decisions to disk
+	answer := func() { // sends successful health checks
 		for i := range db.Servers {
 			db.group.report(servers.Checked{Service: db.Index, Server: i, Began: time.Now(), Result: servers.Answered})
-		}
-		if err := p.archive.write(); err != nil {
-			t.Fatal(err)
 		}
 	}
 	settle := func(what string, done func() bool) {
@@ -169,6 +166,7 @@ func TestStateful(t *testing.T) {
 	if k.Active(db.ID) != datapath.NoServer {
 		t.Error("a server is active before the disk knows that connections may be open")
 	}
+	defer runArchive(p)()
 	settle("the first server is active", func() bool { return k.Active(db.ID) == db.Servers[0].ID })
 
 	if _, err := p.Operations().Run(t.Context(), ops.Operation{Action: servers.DrainServer, Name: "d1"}); !errors.Is(err, servers.ErrUnconfirmed) || !strings.Contains(err.Error(), "will be stale") {
@@ -305,6 +303,7 @@ func TestNamesOfOneMachine(t *testing.T) {
 	if err := p.archive.write(); err != nil {
 		t.Fatal(err)
 	}
+	defer runArchive(p)()
 	for _, name := range []string{"web/s1", "db/s1", "d1"} {
 		_, err := p.Operations().Run(t.Context(), ops.Operation{Action: servers.DrainServer, Name: name})
 		switch {

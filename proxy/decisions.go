@@ -124,11 +124,10 @@ func (a *archive) writeLast() error {
 // continue with the decisions that had to wait for this.
 func (a *archive) write() error {
 	var encoded []byte
-	states, numbers := make([]*servers.Group, len(a.c.groups)), make([]uint64, len(a.c.groups))
+	versions := make([]version, len(a.c.groups))
 	err := a.c.loop.call(func() (err error) {
 		for i, g := range a.c.groups {
-			states[i] = g.machine
-			numbers[i] = g.newest.Number
+			versions[i] = version{g.machine, g.newest.Number}
 		}
 		encoded, err = newestOf(a.c.groups).With(a.outside).Encode()
 		return err
@@ -145,8 +144,7 @@ func (a *archive) write() error {
 			errs = append(errs, err)
 			continue
 		}
-		g.postResult(states[i], servers.Stored{Number: numbers[i]})
-		a.c.loop.post(g.evictFormer)
+		a.c.loop.post(func() { g.noteStored(versions[i]) })
 	}
 	return errors.Join(errs...)
 }

@@ -26,6 +26,27 @@ type group struct {
 	counting     *tally                  // of the machine's latest count, or nil
 	expiry       time.Time               // see republishAt
 	lastReturn   <-chan survey.Remainder // see startReturn; nil if no server has returned
+	unstored     version                 // has the last command; zero when it is stored
+}
+
+// version identifies decisions among those of all machines of a group.
+type version struct {
+	machine *servers.Group
+	number  uint64
+}
+
+// noteStored carries out what had to wait until a version was stored.
+func (g *group) noteStored(stored version) {
+	if g.isPassive() { // the voters have not got it
+		return
+	}
+	if stored.machine == g.unstored.machine && stored.number >= g.unstored.number {
+		g.unstored = version{}
+	}
+	if stored.machine == g.machine {
+		g.step(servers.Stored{Number: stored.number})
+		g.evictFormer()
+	}
 }
 
 // start returns what servers.New must know about the running data plane.
@@ -101,7 +122,7 @@ func (g *group) apply(effect servers.Effect) error {
 	case servers.ConfirmClose:
 		return g.services[e.Service].confirmClose(e.Conn, e.Server)
 	case servers.Doubt:
-		c.datapath.Doubt(g.catalog[e.Service].Servers[e.Server].ID)
+		g.services[e.Service].doubt(e.Server)
 	case servers.Probe:
 		g.startProbe(e)
 	case servers.Write:

@@ -120,6 +120,27 @@ func TestLoopDoesNotWaitForVoters(t *testing.T) {
 	})
 }
 
+// The next holder of the lease continues from what the voters have, so a command must not succeed before they have it.
+func TestCommandAwaitsTheVoters(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, _, finishWrite := newLeader(t)
+		defer p.finish(t)
+		done := make(chan error)
+		go func() {
+			_, err := p.Operations().Run(t.Context(), ops.Operation{Action: servers.ThawService, Name: "db"})
+			done <- err
+		}()
+		time.Sleep(votersTimeout / 2)
+		if err := p.VirtualIP("front").SetLease(0); err != nil {
+			t.Fatal(err)
+		}
+		finishWrite()
+		if err := <-done; !errors.Is(err, ops.ErrReplaced) {
+			t.Errorf("thaw: %v", err)
+		}
+	})
+}
+
 // The decisions of a new lease can have the same number as those of the former one. They must not count as stored
 // when the write of the former ones ends.
 func TestWriteOfFormerLeaseDoesNotCount(t *testing.T) {

@@ -48,12 +48,25 @@ func (g *group) Do(operation servers.Operation, connections *survey.Survey, clos
 		formerReturn := g.lastReturn
 		effects, err := g.machine.Do(time.Now(), operation)
 		g.carryOut(effects)
+		g.unstored = version{g.machine, g.newest.Number}
+		g.c.archive.writeSoon()
 		if g.lastReturn != formerReturn {
 			result.Returned = g.lastReturn
 		}
 		return err
 	})
 	return result, err
+}
+
+func (g *group) IsStored() (isStored bool, err error) {
+	err = g.c.loop.call(func() error {
+		isStored = g.unstored == version{}
+		if !isStored && (g.unstored.machine != g.machine || g.isPassive()) {
+			return ops.ErrReplaced
+		}
+		return nil
+	})
+	return isStored, err
 }
 
 var errBusy = errors.New("another command about it is running; wait for it, or interrupt it")

@@ -14,14 +14,17 @@ const probeTimeout = 2500 * time.Millisecond
 
 // doubtStateful makes the legs of the stateful services answer a probe, because no daemon has watched their servers.
 func (g *group) doubtStateful() {
-	var ids []uint16
 	for _, s := range g.catalog.Stateful() {
-		for _, server := range s.Servers {
-			ids = append(ids, server.ID)
+		for i := range s.Servers {
+			g.services[s.Index].doubt(i)
 		}
 	}
-	if len(ids) > 0 {
-		g.c.datapath.Doubt(ids...)
+}
+
+// doubt carries out the effect servers.Doubt. A standby need not, because it probes all legs when it takes over.
+func (s *service) doubt(server int) {
+	if s.c.datapath.Serves(s.ID) {
+		s.c.datapath.Doubt(s.Servers[server].ID)
 	}
 }
 

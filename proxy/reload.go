@@ -93,20 +93,23 @@ func (c *Controller) endRemovedStateful(context.Context) {
 	}
 }
 
-// dropEvery is the interval at which dropSecondLegs looks for such legs.
+// dropEvery is the shortest interval at which dropSecondLegs looks for such legs.
 const dropEvery = 500 * time.Millisecond
 
 // dropSecondLegs drops the backups of services that have got legs: 1, until ctx ends. A takeover can bring further ones.
 func (c *Controller) dropSecondLegs(ctx context.Context) {
 	hasSurplus := func(each conn.Conn) bool {
+		if !each.HasTwoLegs() || !c.datapath.Serves(each.Service) {
+			return false
+		}
 		s := c.service(each.Service)
-		return each.HasTwoLegs() && s != nil && s.Config.Legs == 1 && !s.Config.Stateful
+		return s != nil && s.Config.Legs == 1 && !s.Config.Stateful
 	}
 	if !slices.ContainsFunc(c.services, func(s *service) bool { return s.Config.Legs == 1 }) {
 		return
 	}
 	for {
-		isDue := false
+		began, isDue := time.Now(), false
 		c.datapath.Census(func(each conn.Conn, _ int) { isDue = isDue || hasSurplus(each) })
 		if !isDue && c.cfg.Cluster == nil {
 			return
@@ -116,7 +119,7 @@ func (c *Controller) dropSecondLegs(ctx context.Context) {
 				return !hasSurplus(each) || c.datapath.SendCommand(each.ID, conn.Command{Kind: conn.CommandDropBackup}) == nil
 			})
 		}
-		if !wait.Sleep(ctx, dropEvery) {
+		if !wait.Sleep(ctx, max(dropEvery, 10*time.Since(began))) {
 			return
 		}
 	}

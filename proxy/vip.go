@@ -162,7 +162,7 @@ func (v *VirtualIP) Lead(ballot uint64, encoded []byte, inSync bool) error {
 			}
 			decisions, start := g.recall(memory), g.start()
 			start.Ballot = ballot
-			if inSync && decisions.Plane != "" {
+			if atVoters := memory.Recall(g.catalog, time.Now()); inSync && atVoters.Plane != "" {
 				start.Plane = decisions.Plane
 				decisions.Ballot = ballot // the voters that have granted the lease have stored these decisions
 			}

@@ -98,7 +98,15 @@ func (o *operator) freezeAndThaw() {
 	o.thaw()
 }
 
-func (o *operator) thaw() { o.command("service thaw %s", o.service) }
+// thaw repeats the command until it succeeds, as it asks for when the gateway has lost its lease.
+func (o *operator) thaw() {
+	o.Until("the end of the freeze", func() error {
+		if output, ok := o.command("service thaw %s", o.service); !ok && o.isStateful {
+			return errors.New(output)
+		}
+		return nil
+	})
+}
 
 // ---- promises ----
 

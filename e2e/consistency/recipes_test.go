@@ -152,4 +152,5 @@ func (o *operator) restartServer() {
 	o.takeAway(h)
 	o.Must(o.away[h]())
 	delete(o.away, h)
+	o.writeAll() // an idle client learns only now that its connection has ended with the server
 }

@@ -23,7 +23,9 @@ func StartWritableVsftpd(ctx context.Context, h *lab.Host) (*lab.Process, error)
 	if err := errors.Join(os.MkdirAll(root+"/up", 0o755), os.Chmod(root+"/up", 0o777)); err != nil {
 		return nil, err
 	}
-	return startVsftpd(ctx, h, root, `write_enable=YES
+	// With two processes, a session never recovers from Host.Pause: the parent takes its child's stop for an exit, and waits for it.
+	return startVsftpd(ctx, h, root, `one_process_model=YES
+write_enable=YES
 anon_upload_enable=YES
 anon_mkdir_write_enable=YES
 anon_other_write_enable=YES

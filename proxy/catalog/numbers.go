@@ -106,7 +106,7 @@ func Number(services []*Service, table Table, path string, log *slog.Logger) err
 }
 
 // match returns for each service the former one that it continues, or the zero value, and the former ones that none continues.
-// A service is where its clients reach it. If that has changed, its servers tell it.
+// A service continues the one with its servers, or else the one at its location.
 func match(services []*Service, stored []numberedService) (formers, removed []numberedService) {
 	hasLocation := func(s *Service, former numberedService) bool { return s.Location().Overlaps(former.Location) }
 	hasServer := func(s *Service, former numberedService) bool {

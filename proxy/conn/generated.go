@@ -86,7 +86,7 @@ const (
 	EventEnd      EventKind = 5 // the connection's entry follows
 	EventTap      EventKind = 6 // a struct tap and payload follow
 	EventFailover EventKind = 7 // the IDs of the former and the new reference's servers follow, each as __u16
-	EventWrite    EventKind = 8 // only one server is known to have carried out an FTP command that changes files; the entry follows
+	EventWrite    EventKind = 8 // the live legs have carried out an FTP command that changes files; the entry follows
 )
 
 // Termination is enum termination. What the worker does for a service or a connection (termination.h).

@@ -86,7 +86,7 @@ type Service interface {
 	// Servers returns the servers, and a channel that is closed when they or their states change. The caller must not
 	// modify the slice.
 	Servers() (servers []catalog.Server, changed <-chan struct{})
-	// StateOf returns the state of the server with an ID. One that a reload has removed counts as drained.
+	// StateOf returns the state of the server with an ID. One that a reload has removed counts as up, and keeps its connections.
 	StateOf(server uint16) conn.ServerState
 	// Choose returns the servers for a new connection in the order in which to try them. The first ones that answer
 	// get its legs, and the very first is the primary.

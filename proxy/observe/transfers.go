@@ -35,8 +35,8 @@ func (o *Observer) reportRejectedUpload(serviceID, serverID uint16) {
 	}
 }
 
-// WroteAlone handles a command of FTP that has changed the files of only one server.
-func (o *Observer) WroteAlone(c conn.Conn) {
+// Wrote handles a command of FTP that has changed files.
+func (o *Observer) Wrote(c conn.Conn) {
 	if s := o.services[c.Service]; s != nil {
 		s.reportAbsent(c)
 	}

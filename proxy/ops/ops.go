@@ -30,6 +30,8 @@ var (
 	ErrAmbiguous = errors.New("several services have a server with this name")
 	// ErrTimeout means that an operation has not reached its aim in time.
 	ErrTimeout = errors.New("timed out")
+	// ErrReplaced means that the gateway has lost its lease before the voters had stored a command.
+	ErrReplaced = errors.New("the gateway has lost its lease, and the command may have been undone; see sttcp status, and repeat it")
 )
 
 // Group is what the controller offers operations about the services that have the same servers. Its methods may be
@@ -45,6 +47,9 @@ type Group interface {
 	Do(operation servers.Operation, connections *survey.Survey, closesSome bool) (Result, error)
 	// Assign gives the joiner a task for the service with an index, until the caller calls end. A service has one at a time.
 	Assign(service int, task state.Task) (end func(), err error)
+	// IsStored reports whether the decisions with the last command would survive a takeover or a restart. If another gateway's
+	// decisions have replaced them before that, the result is ErrReplaced.
+	IsStored() (bool, error)
 	// WhereActive tells an operator which gateway takes the commands about the group, for which this one is a standby.
 	WhereActive() string
 }
@@ -140,7 +145,26 @@ func (r *Runner) Run(ctx context.Context, o Operation) (Outcome, error) {
 	case servers.PromoteServer:
 		err = e.promote(ctx)
 	}
+	if err == nil && e.group.Catalog().IsStateful() {
+		err = e.awaitStored(ctx)
+	}
 	return e.outcome, err
+}
+
+// awaitStored waits until the command is durable. The next holder of the lease continues from what the voters have.
+func (e *execution) awaitStored(ctx context.Context) error {
+	var err error
+	isDecided := func() (isStored bool) {
+		isStored, err = e.group.IsStored()
+		return isStored || err != nil
+	}
+	if timeout := awaitStep(ctx, "until the command is stored", isDecided); timeout != nil {
+		return e.unfinished(timeout)
+	}
+	if err != nil {
+		return fmt.Errorf("%s %s: %w", e.Action, e.Name, err)
+	}
+	return nil
 }
 
 func (r *Runner) newExecution(o Operation) (*execution, error) {

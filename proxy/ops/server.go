@@ -96,15 +96,20 @@ func (e *execution) probeOthers(ctx context.Context) error {
 	e.plane.Doubt(others...)
 	hasWorkers := slices.ContainsFunc(services, func(s *catalog.Service) bool { return s.Config.EncryptsForServers() })
 	fewest, ofWorkers := math.MaxInt, 0
-	for answeredAt := time.Now(); fewest > 0 && time.Since(answeredAt) < probeFor && wait.Sleep(ctx, wait.PollEvery); {
+	answeredAt, walkedAt := time.Now(), time.Now()
+	for fewest > 0 && time.Since(answeredAt) < probeFor {
+		if !survey.Pause(ctx, walkedAt) {
+			return context.Cause(ctx)
+		}
+		walkedAt = time.Now()
 		unheard := e.countUnheard(others)
 		if hasWorkers {
 			ofWorkers = e.countUnheardOfWorkers(others)
 		}
-		if unheard+ofWorkers < fewest {
-			fewest = unheard + ofWorkers
-			answeredAt = time.Now()
+		if unheard+ofWorkers < fewest && walkedAt.Before(e.deadline) {
+			answeredAt = walkedAt
 		}
+		fewest = min(fewest, unheard+ofWorkers)
 	}
 	if ofWorkers > 0 && !e.Confirmed {
 		return fmt.Errorf("%s %s: %w: on %d encrypted connections, another server has not answered a probe, so they could end. "+
@@ -195,7 +200,7 @@ func (e *execution) leaveIdle(ctx context.Context, services []*catalog.Service) 
 }
 
 // riskOf returns what a connection risks if the server stops now. It tolerates two kinds. The configuration accepts the
-// first, and a closing connection fails over like an open one.
+// first, or the group settles it before a server leaves. A closing connection fails over like an open one.
 func (e *execution) riskOf(c survey.Connection) survey.Risk {
 	return c.Risk(c.Service.Servers[e.target].ID, survey.ServiceUnverified, survey.Closing)
 }
@@ -215,7 +220,10 @@ func (e *execution) whyNeedsProgram(c survey.Connection) string {
 		if i := c.Service.Find(leg.Server); i >= 0 {
 			at = c.Service.LocationOf(i)
 		}
-		isAtProgram := slices.ContainsFunc(concerned, func(s *catalog.Service) bool { return s.LocationOf(e.target).Overlaps(at) })
+		isOfRemovedSSH := c.Service == state.Removed && !leg.Addr.IsValid() // a worker does not list addresses
+		isAtProgram := slices.ContainsFunc(concerned, func(s *catalog.Service) bool {
+			return s.LocationOf(e.target).Overlaps(at) || isOfRemovedSSH && s.Config.SSH != nil
+		})
 		if risk := c.Risk(leg.Server, survey.ServiceUnverified, survey.Closing); isAtProgram && leg.IsOpen() && risk.Exists() {
 			return "it uses the same address and port, and " + risk.Sentence()
 		}

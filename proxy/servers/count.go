@@ -94,6 +94,10 @@ func (g *Group) finishReturn(i int, load Load) {
 		g.changeWhenStored(func(d *Decisions) {
 			d.Servers[i] = g.inSync(i)
 			d.thawStateful()
+			d.BeforeEdit = nil
+			if d.Servers[d.Primary].Stale != nil {
+				d.Primary = i
+			}
 		})
 	}
 }

@@ -65,7 +65,7 @@ var riskTexts = map[RiskKind]struct{ sentence, remedy string }{
 	Uncompared:        {"a response was not compared during a restart or takeover of the gateway", "try a new connection"},
 	Unconfirmed:       {"no response of $other has been compared since a takeover or a join", "wait for its next response"},
 	DigestsRestarted: {
-		"its bytes in flight at a takeover were not compared, so the client could get a mixture of two responses",
+		"some of its bytes were not compared at a takeover, so the client could get a mixture of two responses",
 		"wait for its next boundary, or accept that with `sttcp server maint --yes`",
 	},
 	Unheard: {"$other has not answered a probe since it may have been restarted", "wait a moment"},

@@ -140,13 +140,13 @@ func printGatewayProtection(w io.Writer, protections []status.ServiceProtection)
 	table(w, "SERVICE|WOULD SURVIVE THE GATEWAY", rows)
 }
 
-// formatProtection returns "yes", or the reason after the short form. The reason of an unverified one begins with that word.
+// formatProtection returns "yes", or the reason after the short form.
 func formatProtection(p status.Protection) string {
 	switch p.Survives {
 	case status.SurvivalYes:
 		return "yes"
 	case status.SurvivalUnverified:
-		return p.Reason
+		return formatUnverified(p.Reason)
 	}
 	return strings.ReplaceAll(string(p.Survives), "_", " ") + ": " + p.Reason
 }
@@ -165,15 +165,23 @@ func printWorkers(w io.Writer, workers *status.Workers) {
 	}
 }
 
-// formatProtected returns "yes", or the reason after "no". The reason of an unverified one speaks for itself.
+// formatProtected returns "yes", or the reason after "no" or "unverified".
 func formatProtected(protected, unverified bool, reason string) string {
 	switch {
 	case protected:
 		return "yes"
 	case unverified:
-		return reason
+		return formatUnverified(reason)
 	}
 	return "no: " + reason
+}
+
+// formatUnverified returns a reason that begins with that word.
+func formatUnverified(reason string) string {
+	if strings.HasPrefix(reason, "unverified") {
+		return reason
+	}
+	return "unverified: " + reason
 }
 
 // printVirtualIPs prints for each virtual IP the active gateway, the gateways that could take over

@@ -125,8 +125,8 @@ test-full-control: build
 	STTCP_FULL=1 STTCP_PASSED=$(CURDIR)/bin/passed $(TEST) -parallel 3 -timeout 3h -v sttcp/e2e/control
 
 test-full-consistency: build
-	$(INSTALL) iproute2 nftables redis-server postgresql
-	STTCP_FULL=1 $(TEST) -timeout 1h -v sttcp/e2e/consistency
+	$(INSTALL) iproute2 nftables redis-server postgresql vsftpd
+	STTCP_FULL=1 $(TEST) -parallel 4 -timeout 3h -v sttcp/e2e/consistency
 
 # Runs each fuzzer for a moment. Go saves an input that fails in the package's testdata/fuzz.
 FUZZTIME ?= 10s

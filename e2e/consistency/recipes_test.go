@@ -66,11 +66,7 @@ func (o *operator) promote() {
 func (o *operator) bringBack(h *lab.Host) {
 	o.note("bringing back %s: %s", h.Name, o.server(h).Reason)
 	if !o.isStateful { // a session that the server cannot join would make it stale again
-		for _, c := range o.connections() {
-			if c.CannotJoin != "" {
-				o.command("connections kill %s", c.Client)
-			}
-		}
+		o.killUnjoinable()
 	}
 	hasSlowWrite := o.random.IntN(3) == 0
 	if hasSlowWrite {
@@ -79,7 +75,8 @@ func (o *operator) bringBack(h *lab.Host) {
 	}
 	if _, ok := o.command("service freeze %s --timeout 5s", o.service); !ok {
 		o.thaw()
-		o.writeAll() // the gateway cannot know whether a connection has its response after a takeover
+		o.killUnjoinable() // a busy one that the gateway does not follow blocks each freeze, and ready would close it anyway
+		o.writeAll()       // the gateway cannot know whether a connection has its response after a takeover
 		return
 	}
 	var dump string
@@ -93,6 +90,15 @@ func (o *operator) bringBack(h *lab.Host) {
 	}
 	if _, ok := o.command("server ready %s --copied --timeout 10s", o.names[h.Name]); ok {
 		o.counts["copies"]++
+	}
+}
+
+// killUnjoinable ends the connections that no server can join.
+func (o *operator) killUnjoinable() {
+	for _, c := range o.connections() {
+		if c.CannotJoin != "" {
+			o.command("connections kill %s", c.Client)
+		}
 	}
 }
 

@@ -30,6 +30,7 @@ type testOperation struct {
 	Action    servers.Action
 	Name      string
 	Confirmed bool
+	Copied    bool
 	Timeout   time.Duration
 }
 
@@ -59,7 +60,9 @@ func serveOperations(p *Controller) {
 			}
 		}
 		if o.Action != "" {
-			r.Outcome, err = p.Operations().Run(context.Background(), ops.Operation{Action: o.Action, Name: o.Name, Confirmed: o.Confirmed, Timeout: o.Timeout, Progress: progress})
+			r.Outcome, err = p.Operations().Run(context.Background(), ops.Operation{
+				Action: o.Action, Name: o.Name, Confirmed: o.Confirmed, Copied: o.Copied, Timeout: o.Timeout, Progress: progress,
+			})
 		}
 		if err != nil {
 			r.Error = err.Error()
@@ -274,8 +277,8 @@ func TestFreezeAndThawMoveConnections(t *testing.T) {
 // TestReadyKeepsConnections brings a stale server back. It must close exactly the connections that the server cannot join.
 func TestReadyKeepsConnections(t *testing.T) {
 	l, g, s1, s2 := newLineLab(t, "serves", "serves", "stateful: true")
-	g.until(t, "until the service is protected", func(r reply) bool { return r.Service.Protected })
 	kept := l.logIn(t, "login", "login")
+	g.until(t, "until the service is protected", func(r reply) bool { return r.Service.Protected })
 	g.must(t, servers.DrainServer, "s2")
 	refused, busy := l.logIn(t, "who", "s1"), l.logIn(t, "other", "other")
 	beginRequest(t, busy)
@@ -288,7 +291,7 @@ func TestReadyKeepsConnections(t *testing.T) {
 
 	s2.setRole("starts")
 	g.until(t, "until s2 is down", func(r reply) bool { return !r.Servers[1].Healthy })
-	g.send(t, testOperation{Action: servers.ReadyServer, Name: "s2"})
+	g.send(t, testOperation{Action: servers.ReadyServer, Name: "s2", Copied: true})
 	g.receive(t, "until s2 passes its health checks")
 	s2.setRole("serves")
 	r = g.receive(t, "")

@@ -205,7 +205,7 @@ func TestSuccession(t *testing.T) {
 	ask[int](b, between, "pid")
 
 	second := b.start(2)
-	b.see(fmt.Sprintf(`msg="a line" service=one key=? worker=%d`, oldPID), "missed one 3", "ended one closed")
+	b.see(fmt.Sprintf(`msg="a line" service=first key=? worker=%d`, oldPID), "missed one 3", "ended one closed")
 	if ask[int](b, b.connect(), "pid") == oldPID || ask[int](b, old, "legs") != 2 {
 		t.Error("the old worker accepts clients, or does not get the new settings")
 	}

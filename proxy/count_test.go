@@ -50,7 +50,8 @@ func TestHalfOpenCountsAsWithout(t *testing.T) {
 	defer p.finish(t)
 	c := &k.connections[0]
 	c.State, c.Legs = conn.StateOpening, c.Legs[:1]
-	if loads := p.services[0].group.loads(k.Census, &tally{})[0]; loads[0].Legs+loads[0].Without != 0 || loads[1].Without != 1 {
+	want := []servers.Load{{Unsettled: true}, {Without: 1, Unsettled: true}}
+	if loads := p.services[0].group.loads(k.Census, &tally{})[0]; !slices.Equal(loads, want) {
 		t.Errorf("%+v", loads)
 	}
 }

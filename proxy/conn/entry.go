@@ -31,7 +31,9 @@ func (e *RawEntry) HasAgreed() bool {
 		beginning = c.Join.FirstResponse
 	}
 	hadTwoLegs := c.Leg[0].State != LegNone && c.Leg[1].State != LegNone
-	return hadTwoLegs && !e.IsHalfOpen() && c.Proof.Same != beginning && !e.Differs() && c.Proof.Restarted == 0
+	hasAdvanced := !e.IsHalfOpen() && c.Proof.Same != beginning
+	isIntact := !e.Differs() && c.Proof.Restarted == 0
+	return hadTwoLegs && hasAdvanced && isIntact
 }
 
 // EndOfRequests returns the sequence number after the client's data, like data_requested in conn.h.

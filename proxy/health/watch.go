@@ -11,6 +11,7 @@ import (
 
 	"sttcp/proxy/protocol"
 	"sttcp/proxy/servers"
+	"sttcp/proxy/wait"
 )
 
 // keepAliveEvery is the interval of the keep-alives on the connection to a stateful server.
@@ -32,10 +33,7 @@ func (m *Monitor) watch(ctx context.Context, server int) {
 		if err != nil || time.Since(began) > time.Minute {
 			pause = time.Second
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(pause):
-		}
+		wait.Sleep(ctx, pause)
 	}
 }
 

@@ -202,8 +202,10 @@ func (e *execution) leaveIdle(ctx context.Context, services []*catalog.Service) 
 // riskOf returns what a connection risks if the server stops now. It tolerates two kinds. The configuration accepts the
 // first, or the group settles it before a server leaves. A closing connection fails over like an open one.
 func (e *execution) riskOf(c survey.Connection) survey.Risk {
-	return c.Risk(c.Service.Servers[e.target].ID, survey.ServiceUnverified, survey.Closing)
+	return c.Risk(c.Service.Servers[e.target].ID, toleratedAtStop...)
 }
+
+var toleratedAtStop = []survey.RiskKind{survey.ServiceUnverified, survey.Closing}
 
 // whyNeedsServer selects the connections that would be lost with the server.
 func (e *execution) whyNeedsServer(c survey.Connection) string { return c.Explain(e.riskOf(c)) }
@@ -224,7 +226,7 @@ func (e *execution) whyNeedsProgram(c survey.Connection) string {
 		isAtProgram := slices.ContainsFunc(concerned, func(s *catalog.Service) bool {
 			return s.LocationOf(e.target).Overlaps(at) || isOfRemovedSSH && s.Config.SSH != nil
 		})
-		if risk := c.Risk(leg.Server, survey.ServiceUnverified, survey.Closing); isAtProgram && leg.IsOpen() && risk.Exists() {
+		if risk := c.Risk(leg.Server, toleratedAtStop...); isAtProgram && leg.IsOpen() && risk.Exists() {
 			return "it uses the same address and port, and " + risk.Sentence()
 		}
 	}

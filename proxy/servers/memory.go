@@ -165,7 +165,8 @@ type formerService struct {
 func (m Memory) find(s ServiceDecisions) (best formerService, exists bool) {
 	best, exists = findIn(m.Groups, s)
 	left, _ := findIn(m.Former, s)
-	knowsMore := best.knows(s) == 0 || s.Stateful && left.Stateful && !best.Stateful && !s.Location.Overlaps(best.Location)
+	isBystander := !best.Stateful && !s.Location.Overlaps(best.Location) // it merely leads to the same program
+	knowsMore := best.knows(s) == 0 || s.Stateful && left.Stateful && isBystander
 	if left.knows(s) > 0 && knowsMore {
 		return left, true
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 )
 
@@ -15,11 +16,26 @@ func (m *Member) Switchover(vip, to string) error {
 	if e == nil {
 		return fmt.Errorf("virtual IP %q is not configured", vip)
 	}
+	return e.switchOver(to)
+}
+
+func (e *Election) switchOver(to string) error {
+	m, vip := e.m, e.cfg.Name
+	e.switching.Lock()
+	defer e.switching.Unlock()
+	if _, err := e.chooseSuccessor(to); err != nil { // first, so that a refusal disturbs no client
+		return err
+	}
+	defer e.gateway.DismissClients(m.ctx)()
 	e.readDecisions() // the successor must not miss a command that has just been given
-	successor, err := e.nameSuccessor(to)
+	successor, err := e.chooseSuccessor(to)
 	if err != nil {
 		return err
 	}
+	m.mu.Lock()
+	e.machine.RequestSwitchover(time.Now(), successor)
+	m.notify()
+	m.mu.Unlock()
 	ctx, cancel := context.WithTimeout(m.ctx, m.timing().Lease)
 	defer cancel()
 	if !e.waitForStandby(ctx) {
@@ -37,8 +53,8 @@ func (m *Member) Switchover(vip, to string) error {
 // serveWithin limits the wait until a successor has got the connections and the lease.
 const serveWithin = 10 * time.Second
 
-// nameSuccessor begins a switchover to a gateway, or to the best one if to is "". It returns that gateway's name.
-func (e *Election) nameSuccessor(to string) (string, error) {
+// chooseSuccessor returns the gateway for a switchover: to, or the best one if to is "".
+func (e *Election) chooseSuccessor(to string) (string, error) {
 	e.m.mu.Lock()
 	defer e.m.mu.Unlock()
 	vip, self := e.cfg.Name, e.m.cfg.Node.Name
@@ -53,15 +69,36 @@ func (e *Election) nameSuccessor(to string) (string, error) {
 	if !slices.Contains(ready, to) {
 		return "", fmt.Errorf("%s cannot take over virtual IP %s; candidates: %v", to, vip, ready)
 	}
-	prefersSelf := slices.Index(candidates(e.cfg.Prefer, e.m.cfg.Cluster.Voters), to) > slices.Index(e.cfg.Prefer, self)
+	ranking := candidates(e.cfg.Prefer, e.m.cfg.Cluster.Voters)
+	prefersSelf := slices.Index(ranking, to) > slices.Index(ranking, self)
 	if e.cfg.Preempt && prefersSelf {
 		return "", fmt.Errorf("virtual IP %s prefers %s to %s and would return (preempt: true): "+
 			"stop this gateway, or set preempt: false", vip, self, to)
 	}
-	e.machine.RequestSwitchover(time.Now(), to)
-	e.m.notify()
 	return to, nil
 }
+
+// preempt begins the switchover to a preferred gateway that has returned, unless one runs. The caller holds Member.mu.
+func (e *Election) preempt() {
+	to := e.machine.Preemptor(time.Now())
+	if to == "" || !e.serving || time.Now().Before(e.preemptsAt) {
+		return
+	}
+	e.preemptsAt = time.Now().Add(time.Hour)
+	go func() {
+		var pause time.Duration
+		if err := e.switchOver(to); err != nil {
+			pause = preemptPause
+			e.m.log.Warn("the preferred gateway has not taken over", "virtual_ip", e.cfg.Name, "error", err, "retry_after", pause)
+		}
+		e.m.mu.Lock()
+		defer e.m.mu.Unlock()
+		e.preemptsAt = time.Now().Add(pause)
+	}()
+}
+
+// preemptPause is the time after a failed preemption. Each attempt closes the TLS connections.
+const preemptPause = 10 * time.Second
 
 // waitForStandby waits until this gateway has stopped serving the virtual IP, and returns false if ctx ends first.
 func (e *Election) waitForStandby(ctx context.Context) bool {
@@ -70,13 +107,16 @@ func (e *Election) waitForStandby(ctx context.Context) bool {
 
 // HandOver hands all virtual IPs over to other gateways. It returns the names of those that this
 // gateway served before and serves no longer. If another gateway is eligible but does not know all
-// connections yet, HandOver waits for it until ctx ends.
-func (m *Member) HandOver(ctx context.Context) (moved []string) {
+// connections yet, HandOver waits for it for at most limit. The end of ctx ends the wait for clients, see Gateway.DismissClients.
+func (m *Member) HandOver(ctx context.Context, limit time.Duration) (moved []string) {
+	defer m.dismissClients(ctx)()
+	ctx, cancel := context.WithTimeout(context.Background(), limit)
+	defer cancel()
 	m.mu.Lock()
 	var wait []*Election
 	for _, e := range m.elections {
 		e.machine.Resign(time.Now())
-		if e.serving && e.machine.HasEligiblePeer() {
+		if e.canHandOver() {
 			wait = append(wait, e)
 		}
 	}
@@ -88,4 +128,27 @@ func (m *Member) HandOver(ctx context.Context) (moved []string) {
 		}
 	}
 	return moved
+}
+
+// canHandOver reports whether this gateway serves the virtual IP, and another one could. The caller holds Member.mu.
+func (e *Election) canHandOver() bool { return e.serving && e.machine.HasEligiblePeer() }
+
+// dismissClients calls Gateway.DismissClients for all virtual IPs that can move, at the same time.
+func (m *Member) dismissClients(ctx context.Context) (end func()) {
+	var dismissing sync.WaitGroup
+	ends := make(chan func(), len(m.elections))
+	m.mu.Lock()
+	for _, e := range m.elections {
+		if e.canHandOver() {
+			dismissing.Go(func() { ends <- e.gateway.DismissClients(ctx) })
+		}
+	}
+	m.mu.Unlock()
+	dismissing.Wait()
+	close(ends)
+	return func() {
+		for end := range ends {
+			end()
+		}
+	}
 }

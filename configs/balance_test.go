@@ -34,8 +34,8 @@ func TestBalanceKeysWithoutEffect(t *testing.T) {
 	for key, file := range map[string]string{
 		"servers[1].weight":  strings.Replace(stateful, "10.9.0.12", "10.9.0.12, weight: 0", 1),
 		"servers[1].backup":  strings.Replace(stateful, "10.9.0.12", "10.9.0.12, backup: true", 1),
-		"maxconn":            svcWith("ssh: {host_keys: [/key]}", "maxconn: 5"),
-		"maxconn_per_client": svcWith("ssh: {host_keys: [/key]}", "maxconn_per_client: 5"),
+		"maxconn":            svcWith("ssh: {host_keys: [/key]}", "legs: 1", "maxconn: 5"),
+		"maxconn_per_client": svcWith("ssh: {host_keys: [/key]}", "legs: 1", "maxconn_per_client: 5"),
 	} {
 		if _, err := Parse("f.yaml", []byte(file), Host{}); err == nil || !strings.Contains(err.Error(), key+": ") {
 			t.Errorf("%s: got %v, want an error about it", key, err)

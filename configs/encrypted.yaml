@@ -33,6 +33,7 @@ virtual_ips:
       # Both servers execute every command. `sttcp sshd-config files` prints the lines for their sshd_config.
       - name: files
         ports: [22]
+        legs: 2                            # each server has files of its own; 1 if they share them, and for git and rsync
         ssh:
           host_keys: [/etc/sttcp/ssh_host_ed25519_key]   # a copy of the servers' key, so that clients see no change
           login_key: /etc/sttcp/login_key                # ssh-keygen -t ed25519 -N '' -f /etc/sttcp/login_key

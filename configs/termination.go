@@ -2,6 +2,7 @@ package configs
 
 import (
 	"errors"
+	"slices"
 	"time"
 )
 
@@ -22,6 +23,36 @@ type ServiceTLS struct {
 	SNI     []Certificate `json:"sni"`     // further certificates, for clients that ask for one of their names
 	Clients *ClientTLS    `json:"clients"` // nil: clients are not asked for a certificate
 	Servers *ServerTLS    `json:"servers"` // nil: the servers get plaintext
+
+	// ALPN contains the protocols that the gateway accepts, the preferred one first. The profile has the default.
+	ALPN       []string   `json:"alpn" is:"protocol name"`
+	MinVersion TLSVersion `json:"min_version" default:"1.2" oneof:"1.2 1.3" synonym:"TLSv1.2=1.2 TLSv1.3=1.3"`
+}
+
+// TLSVersion is a version of TLS.
+type TLSVersion string
+
+// TLS13 is the newer one of the two versions.
+const TLS13 TLSVersion = "1.3"
+
+// HTTP2 is the name of HTTP/2 in ALPN (RFC 9113, 3.2).
+const HTTP2 = "h2"
+
+// TLSOptions is what the worker needs for a service with tls, besides its files.
+type TLSOptions struct {
+	ALPN       []string
+	MinVersion TLSVersion
+	// IsFramed is true if each message of the protocol shows its own end. A client then cannot take a close for the end of a response.
+	IsFramed bool
+}
+
+// TLSOptions returns the options of a service. They are empty without tls.
+func (s *Service) TLSOptions() TLSOptions {
+	if s.TLS == nil {
+		return TLSOptions{}
+	}
+	isFramed := !slices.Contains([]Protocol{ProtocolTCP, ProtocolHTTP, "telnet"}, Protocol(s.Profile))
+	return TLSOptions{ALPN: s.TLS.ALPN, MinVersion: s.TLS.MinVersion, IsFramed: isFramed}
 }
 
 // Certificate names the files of a certificate.
@@ -113,6 +144,10 @@ func (k *checker) terminationFiles(s located) {
 
 // sshTermination refuses the keys that only the data plane obeys. It does not compare the connections of a service with ssh.
 func (k *checker) sshTermination(s located) {
+	if k.lines[s.path+".legs"] == 0 {
+		k.at(s.path+".legs", "is required with ssh; give legs: 1 if the servers share their files (NFS), and for git and rsync; "+
+			"give legs: 2 if each server has files of its own and sessions must survive a server: both servers then execute every command")
+	}
 	if s.Stateful {
 		k.at(s.path+".stateful", "true is not possible with ssh, where a client gets the primary's output at once; remove it")
 	}

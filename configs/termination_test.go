@@ -24,6 +24,8 @@ func TestTerminationRules(t *testing.T) {
 		"compare: has no effect with ssh":          {withSSH, "compare: {mask: [a]}"},
 		"unchecked is not possible with ssh":       {withSSH, "on_divergence: unchecked"},
 		"release: has no effect with ssh":          {withSSH, "release: both"},
+		"legs: is required with ssh":               {withSSH},
+		"the name of one protocol":                 {"tls: {cert: /c, key: /k, alpn: ['h2,http/1.1']}"},
 		"ssh.host_keys: is empty; give the server": {"ssh: {host_keys: []}"},
 	} {
 		if _, err := Parse("f.yaml", []byte(svcWith(lines...)), Host{}); err == nil || !strings.Contains(err.Error(), want) {
@@ -37,7 +39,7 @@ func TestTerminationWarnings(t *testing.T) {
 	at443 := func(lines ...string) string { return strings.Replace(svcWith(lines...), "[80]", "[443]", 1) }
 	for text, want := range map[string][]string{
 		svcWith(withTLS):            {ends},
-		svcWith(withSSH):            {ends, fmt.Sprintf(executesTwice, "web")},
+		svcWith(withSSH, "legs: 2"): {ends, fmt.Sprintf(executesTwice, "web")},
 		svcWith(withSSH, "legs: 1"): {ends},
 		at443(withTLS):              {ends, fmt.Sprintf(plainToTLSPort, "web", "s1", 443), fmt.Sprintf(plainToTLSPort, "web", "s2", 443)},
 
@@ -49,6 +51,19 @@ func TestTerminationWarnings(t *testing.T) {
 		svcWith(withTLS) + "    preempt: true\n": {ends, fmt.Sprintf(preemptsTermination, "web")},
 	} {
 		equal(t, text, parse(t, text).Warnings, want)
+	}
+}
+
+func TestTLSOptions(t *testing.T) {
+	for text, want := range map[string]TLSOptions{
+		svcWith(withTLS):                   {ALPN: []string{"http/1.1"}, MinVersion: "1.2"},
+		svcWith(withTLS, "protocol: tcp"):  {MinVersion: "1.2"},
+		svcWith(withTLS, "protocol: imap"): {ALPN: []string{"imap"}, MinVersion: "1.2", IsFramed: true},
+
+		svcWith("tls: {cert: /c, key: /k, alpn: [h2], min_version: 1.3}"):   {ALPN: []string{"h2"}, MinVersion: TLS13},
+		svcWith("tls: {cert: /c, key: /k, alpn: [], min_version: TLSv1.3}"): {MinVersion: TLS13},
+	} {
+		equal(t, text, fmt.Sprint(parse(t, text).VirtualIPs[0].Services[0].TLSOptions()), fmt.Sprint(want))
 	}
 }
 

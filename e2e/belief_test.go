@@ -99,7 +99,7 @@ func TestLossOfPower(t *testing.T) {
 func TestDrainProbesTheWorkersLegs(t *testing.T) {
 	t.Parallel()
 	w := newSSHWorld(t)
-	w.reload(rig.Config{Services: []rig.Service{{Name: "ssh", Ports: "22", Extra: w.termination() + "\nhealth: {interval: 1m}"}}})
+	w.reload(rig.Config{Services: []rig.Service{{Name: "ssh", Ports: "22", Extra: w.keys.Termination(2) + "\nhealth: {interval: 1m}"}}})
 	keystroke := w.openTerminal(lab.VIP4)
 	keystroke()
 	_, err := w.Lab.Host("s2").PowerOff()

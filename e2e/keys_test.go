@@ -119,7 +119,7 @@ func TestSSHDConfig(t *testing.T) {
 	}
 	serve("s1", *keys, "")
 	serve("s2", *strangers, "")
-	termination := fmt.Sprintf("ssh: {host_keys: [%s], login_key: %s}", keys.Host.File, strangers.Login.File)
+	termination := fmt.Sprintf("ssh: {host_keys: [%s], login_key: %s}\nlegs: 2", keys.Host.File, strangers.Login.File)
 	w.start(rig.Config{Services: []rig.Service{{Name: "files", Ports: "22", Extra: termination}}})
 	report := w.command("doctor", false)
 	w.wantOutput(report, "warn server s1", "login key", "from 10.9.0.100", "sttcp sshd-config files")

@@ -48,13 +48,8 @@ func newSSHWorld(t *testing.T) *sshWorld {
 		_, err := rig.StartSSHD(w.Ctx, w.Lab.Host(name), w.keys, "")
 		w.Must(err)
 	}
-	w.start(rig.Config{Services: []rig.Service{{Name: "ssh", Ports: "22", Extra: w.termination()}}})
+	w.start(rig.Config{Services: []rig.Service{{Name: "ssh", Ports: "22", Extra: w.keys.Termination(2)}}})
 	return w
-}
-
-// termination returns the service's key ssh.
-func (w *sshWorld) termination() string {
-	return fmt.Sprintf("ssh: {host_keys: [%s], login_key: %s}", w.keys.Host.File, w.keys.Login.File)
 }
 
 // home returns the path of a file in the user's home on a server.

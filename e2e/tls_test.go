@@ -1,11 +1,14 @@
 package e2e
 
 import (
+	"bufio"
 	"bytes"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -16,6 +19,7 @@ import (
 	"sttcp/e2e/lab"
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
+	"sttcp/e2e/rig/cert"
 )
 
 // newSite makes a certificate, or renews the one with this label.
@@ -251,4 +255,38 @@ func (w *world) workerMemory() int {
 	_, err = fmt.Sscan(string(statm), &size, &resident)
 	w.Must(err)
 	return resident * os.Getpagesize()
+}
+
+// TestNameOutlivesReload moves a connection to another server after a reload. Its stand-in then runs in another worker than its client.
+func TestNameOutlivesReload(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	inner, shop := w.newSite("inner"), cert.New("shop")
+	w.Must(shop.Write(w.Lab.Dir + "/shop"))
+	w.serve(func(ctx context.Context, h *lab.Host) (*lab.Process, error) {
+		return rig.StartNginx(ctx, h, w.Lab.Dir, inner.Nginx()+`return 200 "$ssl_server_name $ssl_alpn_protocol";`)
+	})
+	termination := fmt.Sprintf("tls: {cert: %s/shop.pem, key: %[1]s/shop.key, servers: {ca: %[1]s/inner.pem, name: web}}", w.Lab.Dir)
+	w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "443", Extra: webProtocol + "\n" + termination}}})
+	socket := w.dial(lab.VIP4, 443)
+	config := shop.Client()
+	config.NextProtos = []string{"h2", "http/1.1"}
+	c := tls.Client(socket.TCPConn, config)
+	responses := bufio.NewReader(c)
+	ask := func() {
+		_, _ = io.WriteString(c, "GET / HTTP/1.1\r\nHost: shop\r\n\r\n") // the read reports an error
+		response, err := http.ReadResponse(responses, nil)
+		w.Must(err)
+		if got, _ := io.ReadAll(response.Body); string(got) != "shop http/1.1" {
+			t.Errorf("the server has got the hello %q", got)
+		}
+	}
+	ask()
+	w.operate("reload")
+	listed, err := w.connection(socket)
+	w.Must(err)
+	first := listed.Primary
+	w.operate("server", "drain", first)
+	w.waitLegs(socket, other(first))
+	ask()
 }

@@ -55,7 +55,7 @@ func prepareWorkerWorld(t *testing.T, extra string) *workerWorld {
 	const calm = "\nhealth: {timeout: 5s}\nlag: {limit: 20s}" // these tests lose no server by chance
 	w.config = rig.Config{Extra: extra, Services: []rig.Service{
 		{Name: "tls", Ports: "7", Extra: fmt.Sprintf("tls: {cert: %s/www.pem, key: %[1]s/www.key}", w.Lab.Dir) + calm},
-		{Name: "ssh", Ports: "22", Extra: fmt.Sprintf("ssh: {host_keys: [%s], login_key: %s}", w.keys.Host.File, w.keys.Login.File) + calm},
+		{Name: "ssh", Ports: "22", Extra: w.keys.Termination(2) + calm},
 	}}
 	w.before = w.footprint()
 	return w

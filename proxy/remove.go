@@ -13,6 +13,7 @@ import (
 	"sttcp/proxy/front/supervisor"
 	"sttcp/proxy/intercept"
 	"sttcp/proxy/ipsec"
+	"sttcp/proxy/logsum"
 )
 
 // This file removes what outlives a daemon. Its functions need only the directories of a node. They continue after an
@@ -33,6 +34,9 @@ func AbortWorkers(node configs.Node, log *slog.Logger) (removed []string, err er
 		Dir: workersDir(node), Log: log, Ended: func(string, conn.Ended) {},
 		MissedUpload: func(service string, _ uint16) {
 			log.Warn("a server lacks part of an upload: compare the files of the servers", "service", service)
+		},
+		Drift: func(service string, _ uint16, reason string) {
+			log.Warn(logsum.Drifts.Message, "service", service, "reason", reason)
 		},
 	})
 	for _, pid := range pids {

@@ -14,10 +14,12 @@ import (
 
 	"sttcp/proxy/catalog"
 	"sttcp/proxy/conn"
+	"sttcp/proxy/datapath"
 	"sttcp/proxy/front/control"
 	"sttcp/proxy/front/supervisor"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/state"
+	"sttcp/proxy/wait"
 )
 
 // workers connects the Controller with the workers, which terminate TLS and SSH. A TLS connection is in the data plane's
@@ -37,7 +39,7 @@ func newWorkers(c *Controller, setup control.Setup) *workers {
 		}
 	}
 	w.Supervisor = supervisor.New(supervisor.Config{
-		Dir: workersDir(c.cfg.Node), Setup: setup, Log: c.log, Ended: w.logEnd, MissedUpload: w.reportMissedUpload,
+		Dir: workersDir(c.cfg.Node), Setup: setup, Log: c.log, Ended: w.logEnd, MissedUpload: w.reportMissedUpload, Drift: w.reportDrift,
 	})
 	return w
 }
@@ -138,11 +140,22 @@ func (w *workers) reportMissedUpload(service string, server uint16) {
 	}
 }
 
+func (w *workers) reportDrift(service string, server uint16, reason string) {
+	if s := w.service(service); s != nil && s.Config.SSH != nil && s.Find(server) >= 0 {
+		s.group.report(servers.Drifted{Service: s.Index, Server: s.Find(server), Reason: reason})
+	}
+}
+
 // hasUnsentData reports whether the kernel still has data for a client whose socket a worker has closed. The client would
 // not get them without the virtual IP.
 func (w *workers) hasUnsentData() bool {
 	const fin = 1
-	if len(w.services) == 0 {
+	return hasSocket(w.services, func(socket *netlink.Socket) bool { return socket.WQueue > fin })
+}
+
+// hasSocket reports whether the workers' socket for a client of some services meets a condition.
+func hasSocket(services []*service, holds func(*netlink.Socket) bool) bool {
+	if len(services) == 0 {
 		return false
 	}
 	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
@@ -152,10 +165,42 @@ func (w *workers) hasUnsentData() bool {
 			isOfService := func(s *service) bool {
 				return s.Config.HasPort(socket.ID.SourcePort) && slices.Contains(s.Destinations, local.Unmap())
 			}
-			if socket.State != unix.BPF_TCP_LISTEN && socket.WQueue > fin && slices.ContainsFunc(w.services, isOfService) {
+			if socket.State != unix.BPF_TCP_LISTEN && holds(socket) && slices.ContainsFunc(services, isOfService) {
 				return true
 			}
 		}
 	}
 	return false
+}
+
+const (
+	// dismissalTime is how long a planned handover waits for TLS connections to come to rest. New clients wait meanwhile.
+	dismissalTime = 5 * time.Second
+	// longestHandover bounds the further wait of new clients, in case the daemon dies before the handover has ended.
+	longestHandover = 10 * time.Second
+)
+
+// DismissClients prepares a planned handover, which TLS connections do not survive. It makes new ones wait, and has the workers close
+// the others in order when they rest. It returns when none is left, or after some seconds. The caller calls end after the handover,
+// or if that has failed.
+func (v *VirtualIP) DismissClients(ctx context.Context) (end func()) {
+	services := slices.DeleteFunc(slices.Clone(v.services), func(s *service) bool { return s.Config.TLS == nil })
+	setLeaving := func(until uint64) {
+		for _, s := range services {
+			v.c.datapath.DeferClients(s.ID, until)
+			v.c.workers.Update(s.Key, func(to *control.Service) { to.IsLeaving = until != 0 })
+		}
+	}
+	setLeaving(datapath.BootTime() + uint64(dismissalTime+longestHandover))
+	ctx, cancel := context.WithTimeout(ctx, dismissalTime)
+	defer cancel()
+	if wait.Poll(ctx, func() bool { return !hasSocket(services, lacksEnd) }) != nil {
+		v.c.log.Warn("some TLS connections have not come to rest, and end with the handover", "virtual_ip", v.cfg.Name)
+	}
+	return func() { setLeaving(0) }
+}
+
+// lacksEnd reports whether the peer of a socket has not acknowledged its FIN yet. That includes clients that no worker has accepted.
+func lacksEnd(socket *netlink.Socket) bool {
+	return !slices.Contains([]uint8{unix.BPF_TCP_FIN_WAIT2, unix.BPF_TCP_TIME_WAIT, unix.BPF_TCP_CLOSE}, socket.State)
 }

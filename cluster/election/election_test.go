@@ -95,6 +95,9 @@ func (s *simulation) run(g *gateway) {
 		g.SetServerReply(s.now)
 	}
 	g.Tick(s.now)
+	if to := g.Preemptor(s.now); to != "" {
+		g.RequestSwitchover(s.now, to)
+	}
 	g.term = g.State().Term
 	if active := g.State().Active; active != g.address {
 		g.address = active

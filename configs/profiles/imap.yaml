@@ -1,6 +1,7 @@
 # IMAP (RFC 9051).
 ports: [143]
 tls_ports: [993]
+alpn: [imap]
 first_bytes: '^\* (?:OK|PREAUTH|BYE) '
 release: both # a backup that gets the next command early may run both at once
 compare:

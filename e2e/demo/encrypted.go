@@ -25,7 +25,7 @@ func (s *stage) startEncrypted() (services []rig.Service, err error) {
 	}
 	return []rig.Service{
 		{Name: "https", Ports: "443", Servers: []string{"s1:80", "s2:80"}, Extra: s.site.Termination()},
-		{Name: "ssh", Ports: "22", Extra: fmt.Sprintf("ssh: {host_keys: [%s], login_key: %s}", s.keys.Host.File, s.keys.Login.File)},
+		{Name: "ssh", Ports: "22", Extra: s.keys.Termination(2)},
 	}, errors.Join(s.startSSHD("s1"), s.startSSHD("s2"))
 }
 

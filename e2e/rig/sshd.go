@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 
 	"golang.org/x/crypto/ssh"
 
@@ -67,6 +68,11 @@ func newSSHKey(file string) (SSHKey, error) {
 		os.WriteFile(file+".pub", ssh.MarshalAuthorizedKey(signer.PublicKey()), 0o644))
 }
 
+// Termination returns the keys `ssh` and `legs` for Service.Extra.
+func (k *SSHKeys) Termination(legs int) string {
+	return fmt.Sprintf("ssh: {host_keys: [%s], login_key: %s}\nlegs: %d", k.Host.File, k.Login.File, legs)
+}
+
 func (k *SSHKeys) knownHosts() string { return k.Host.File + ".known" }
 
 // ClientOptions returns the arguments with which ssh, scp and sftp log in as SSHUser.
@@ -99,7 +105,6 @@ PidFile none
 UsePAM yes
 Subsystem sftp internal-sftp
 Include %s
-MaxStartups 1000
 %s`
 	const passwd = `root:x:0:0::/srv/root:/bin/sh
 sshd:x:100:65534::/run/sshd:/usr/sbin/nologin
@@ -124,6 +129,9 @@ LANG=C.UTF-8 exec /usr/sbin/sshd -De -f "$0.conf"`
 
 	if err := createHome(SSHHome(h), keys.User.PublicKey()); err != nil {
 		return nil, fmt.Errorf("create home in %s: %w", h.Name, err)
+	}
+	if !strings.Contains(extra, "MaxStartups") { // the versions of sshd disagree about which of two such lines counts
+		extra = "MaxStartups 1000\n" + extra
 	}
 	base := h.File("sshd")
 	lines := login.SSHDLines(nil, keys.Login.PublicKey(), login.DefaultAuthorizedKeys)

@@ -39,11 +39,25 @@ type Client interface {
 	// Conn returns the socket. Its local address is the one to which the client has connected. The worker closes it
 	// after Serve, and during the handshake if time or room runs out.
 	Conn() *net.TCPConn
-	// BeginLogin reports that the key exchange of SSH is complete. The client now has the longer time for a login.
-	BeginLogin()
+	// TakeProcessor waits until the handshake may compute, so that a flood of handshakes leaves time for open connections. The Handler
+	// calls it when it has input, and ReleaseProcessor before it waits for the client. Both may be repeated, and do nothing after the
+	// handshake. An error means that the worker has aborted the client.
+	TakeProcessor() error
+	ReleaseProcessor()
+	// EndHandshake reports that the key exchange is complete. The client now has the longer time for its login, or to reach a server.
+	EndHandshake()
 	// Admit reports that the handshake and the login are complete, so their bounds no longer apply. describe is nil if
 	// the data plane's table shows the connection.
 	Admit(describe Describe)
+	// OnDismissal sets a function that the worker calls before a planned handover or stop, possibly at once or repeatedly. It must not
+	// wait. The Handler then closes the connection in order as soon as it rests. If only silence shows that, it must last for quiet.
+	OnDismissal(dismiss func(quiet time.Duration))
+}
+
+// Hello is what a client of TLS has asked for, as far as the gateway has agreed. Both fields may be empty.
+type Hello struct {
+	ServerName string // RFC 6066, 3
+	Protocol   string // RFC 7301
 }
 
 // Caller contains the addresses of a client's connection to the gateway.
@@ -83,6 +97,8 @@ type Service interface {
 	// DialServer opens a connection for a caller to the server with an ID. The data plane gives it the service's source
 	// address and PROXY header.
 	DialServer(ctx context.Context, caller Caller, server uint16) (*net.TCPConn, error)
+	// AskForHello returns the hello of a caller that another worker serves.
+	AskForHello(ctx context.Context, caller Caller) (Hello, error)
 	// Servers returns the servers, and a channel that is closed when they or their states change. The caller must not
 	// modify the slice.
 	Servers() (servers []catalog.Server, changed <-chan struct{})
@@ -97,10 +113,19 @@ type Service interface {
 	LagLimit() time.Duration
 	// ReportMissedUpload reports that a server lacks part of an upload that another server has.
 	ReportMissedUpload(server uint16)
+	// ReportDrift reports that a server may have other data than the others now. reason must not come from a client. isNew is false if
+	// the same channel has been reported before.
+	ReportDrift(server uint16, reason string, isNew bool)
 	// ReportFailover reports that a connection continues with another primary. from and to are names of servers.
 	ReportFailover(from, to string)
 	// Log returns the service's log. Secrets and payload must not reach it.
 	Log() *slog.Logger
+}
+
+// ServerName returns the name of the server with an ID, or "removed" if it is no longer in the configuration.
+func ServerName(service Service, id uint16) string {
+	servers, _ := service.Servers()
+	return (&catalog.Service{Servers: servers}).ServerName(id)
 }
 
 // Describe returns the state of a connection that the data plane's table does not show: its legs, primary, bytes, idle time

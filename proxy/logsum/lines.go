@@ -7,4 +7,5 @@ var (
 	Failovers   = Line{slog.LevelWarn, "connections failed over", "connections"}
 	Joins       = Line{slog.LevelInfo, "server joined connections", "connections"}
 	FailedJoins = Line{slog.LevelWarn, "joins failed", "joins"}
+	Drifts      = Line{slog.LevelWarn, "a server may differ from the others", "channels"}
 )

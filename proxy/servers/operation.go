@@ -120,12 +120,15 @@ func (g *Group) carryOut(p plan, c Operation) {
 	}
 }
 
-// acceptCopies makes the server return to the stateless services for which it is stale, if the operator has copied their
-// data.
+// acceptCopies makes the server return to the stateless services for which it is stale, and ends its drift, if the operator has
+// copied their data.
 func (g *Group) acceptCopies(c Operation) {
 	for _, s := range g.concerned(c) {
-		if c.Copied && !s.Config.Stateful && g.isStaleFor(s.Index, c.Target) {
-			g.changeProgram(s.Index, c.Target, func(p *ProgramDecisions) { p.Stale = nil })
+		if g.hasCopy(c, s.Index) && !s.Config.Stateful {
+			g.changeProgram(s.Index, c.Target, func(p *ProgramDecisions) {
+				p.Stale = nil
+				p.Drift = nil
+			})
 		}
 	}
 }

@@ -70,6 +70,9 @@ func (g *Group) Redundancy(service int, now time.Time) Redundancy {
 	if s.Legs == 1 {
 		return Redundancy{Protected: true}
 	}
+	if p, ok := g.drift(service); ok {
+		return p
+	}
 	p := g.disagreement(service, now)
 	if i := slices.IndexFunc(g.allServers(), g.suspected); i >= 0 && s.Stateful && p.Protected {
 		name := g.catalog[service].Servers[i].Name
@@ -201,6 +204,20 @@ func (g *Group) remedy(v, i int, st State) string {
 			"sttcp server ready %[1]s --yes. To see what differs: sttcp compare %[3]s", server, copyData, g.catalog[v].Name)
 	}
 	return ready
+}
+
+// drift returns that a service is unverified, because one of its servers may have other data. ok is false if none may.
+func (g *Group) drift(v int) (p Redundancy, ok bool) {
+	for i, name := range g.catalog[v].ServerNames() {
+		if drift := g.programDecisions(v, i).Drift; drift != nil {
+			return Redundancy{
+				Unverified: true,
+				Reason:     fmt.Sprintf("%s may differ from the other servers since %s: %s", name, drift.Since.Format(time.DateTime), drift.Reason),
+				Help:       fmt.Sprintf("compare their files, and copy what differs; sttcp server ready %s --copied", g.catalog[v].FullName(i)),
+			}, true
+		}
+	}
+	return p, false
 }
 
 // disagreement returns that the service is unprotected if its servers' responses differ.

@@ -81,6 +81,7 @@ func (r *Reporter) Services() []Service {
 			Ended:      r.gateway.Ends.countsOf(s.ID),
 			Protection: protection, Protected: protection.Survives.isProtected(), Unverified: protection.Survives == SurvivalUnverified,
 			Joins: countJoins(r.gateway.Joins, s.ID), Termination: terminationOf(s), DuplicateWrites: inTable.DuplicateWrites,
+			Drifts: inWorkers.Drifts,
 		}
 		for _, each := range r.outcomes(s) {
 			service.SavedRequests += each.SavedRequests

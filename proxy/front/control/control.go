@@ -49,6 +49,7 @@ type ServiceSetup struct {
 	Destinations []netip.Addr
 	Ports        []configs.PortRange
 	IsSSH        bool // otherwise it has TLS
+	TLS          configs.TLSOptions
 	Keys         *keys.Files
 	LagLimit     time.Duration
 	KeepAlive    time.Duration

@@ -225,6 +225,7 @@ type Service struct {
 	Legs          uint32                 `protobuf:"varint,5,opt,name=legs,proto3" json:"legs,omitempty"`
 	IsStandby     bool                   `protobuf:"varint,7,opt,name=is_standby,json=isStandby,proto3" json:"is_standby,omitempty"` // another gateway serves it, so the worker resets its clients
 	Balance       string                 `protobuf:"bytes,8,opt,name=balance,proto3" json:"balance,omitempty"`                       // configs.Balance
+	IsLeaving     bool                   `protobuf:"varint,9,opt,name=is_leaving,json=isLeaving,proto3" json:"is_leaving,omitempty"` // a planned handover is near, so the worker dismisses its clients
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -306,6 +307,13 @@ func (x *Service) GetBalance() string {
 		return x.Balance
 	}
 	return ""
+}
+
+func (x *Service) GetIsLeaving() bool {
+	if x != nil {
+		return x.IsLeaving
+	}
+	return false
 }
 
 type Server struct {
@@ -409,6 +417,8 @@ type Event struct {
 	//	*Event_Ended
 	//	*Event_MissedUpload
 	//	*Event_Last
+	//	*Event_Drift
+	//	*Event_Question
 	Kind          isEvent_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -496,6 +506,24 @@ func (x *Event) GetLast() *Listing {
 	return nil
 }
 
+func (x *Event) GetDrift() *Drift {
+	if x != nil {
+		if x, ok := x.Kind.(*Event_Drift); ok {
+			return x.Drift
+		}
+	}
+	return nil
+}
+
+func (x *Event) GetQuestion() *Hello {
+	if x != nil {
+		if x, ok := x.Kind.(*Event_Question); ok {
+			return x.Question
+		}
+	}
+	return nil
+}
+
 type isEvent_Kind interface {
 	isEvent_Kind()
 }
@@ -520,6 +548,14 @@ type Event_Last struct {
 	Last *Listing `protobuf:"bytes,5,opt,name=last,proto3,oneof"` // the worker exits next
 }
 
+type Event_Drift struct {
+	Drift *Drift `protobuf:"bytes,6,opt,name=drift,proto3,oneof"`
+}
+
+type Event_Question struct {
+	Question *Hello `protobuf:"bytes,7,opt,name=question,proto3,oneof"` // the worker needs the rest of this hello, see Tell
+}
+
 func (*Event_Heartbeat) isEvent_Kind() {}
 
 func (*Event_Record) isEvent_Kind() {}
@@ -529,6 +565,10 @@ func (*Event_Ended) isEvent_Kind() {}
 func (*Event_MissedUpload) isEvent_Kind() {}
 
 func (*Event_Last) isEvent_Kind() {}
+
+func (*Event_Drift) isEvent_Kind() {}
+
+func (*Event_Question) isEvent_Kind() {}
 
 // Heartbeat comes every second, and after settings have taken effect.
 type Heartbeat struct {
@@ -705,6 +745,152 @@ func (x *MissedUpload) GetServer() uint32 {
 	return 0
 }
 
+// Drift reports that a server may have other data than the others.
+type Drift struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	Server        uint32                 `protobuf:"varint,2,opt,name=server,proto3" json:"server,omitempty"`
+	Reason        string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Drift) Reset() {
+	*x = Drift{}
+	mi := &file_control_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Drift) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Drift) ProtoMessage() {}
+
+func (x *Drift) ProtoReflect() protoreflect.Message {
+	mi := &file_control_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Drift.ProtoReflect.Descriptor instead.
+func (*Drift) Descriptor() ([]byte, []int) {
+	return file_control_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *Drift) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *Drift) GetServer() uint32 {
+	if x != nil {
+		return x.Server
+	}
+	return 0
+}
+
+func (x *Drift) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+// Hello is what a client of TLS has asked for. The stand-ins for its connection need it, and after a reload they run in another worker.
+type Hello struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	Client        string                 `protobuf:"bytes,2,opt,name=client,proto3" json:"client,omitempty"` // ADDRESS:PORT
+	Destination   string                 `protobuf:"bytes,3,opt,name=destination,proto3" json:"destination,omitempty"`
+	IsKnown       bool                   `protobuf:"varint,4,opt,name=is_known,json=isKnown,proto3" json:"is_known,omitempty"` // the fields below are set
+	ServerName    string                 `protobuf:"bytes,5,opt,name=server_name,json=serverName,proto3" json:"server_name,omitempty"`
+	Protocol      string                 `protobuf:"bytes,6,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Hello) Reset() {
+	*x = Hello{}
+	mi := &file_control_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Hello) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Hello) ProtoMessage() {}
+
+func (x *Hello) ProtoReflect() protoreflect.Message {
+	mi := &file_control_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Hello.ProtoReflect.Descriptor instead.
+func (*Hello) Descriptor() ([]byte, []int) {
+	return file_control_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *Hello) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *Hello) GetClient() string {
+	if x != nil {
+		return x.Client
+	}
+	return ""
+}
+
+func (x *Hello) GetDestination() string {
+	if x != nil {
+		return x.Destination
+	}
+	return ""
+}
+
+func (x *Hello) GetIsKnown() bool {
+	if x != nil {
+		return x.IsKnown
+	}
+	return false
+}
+
+func (x *Hello) GetServerName() string {
+	if x != nil {
+		return x.ServerName
+	}
+	return ""
+}
+
+func (x *Hello) GetProtocol() string {
+	if x != nil {
+		return x.Protocol
+	}
+	return ""
+}
+
 // Ended reports the end of a connection that the data plane does not report.
 type Ended struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -718,7 +904,7 @@ type Ended struct {
 
 func (x *Ended) Reset() {
 	*x = Ended{}
-	mi := &file_control_proto_msgTypes[9]
+	mi := &file_control_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -730,7 +916,7 @@ func (x *Ended) String() string {
 func (*Ended) ProtoMessage() {}
 
 func (x *Ended) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[9]
+	mi := &file_control_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -743,7 +929,7 @@ func (x *Ended) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ended.ProtoReflect.Descriptor instead.
 func (*Ended) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{9}
+	return file_control_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Ended) GetConnection() *Connection {
@@ -785,7 +971,7 @@ type Listing struct {
 
 func (x *Listing) Reset() {
 	*x = Listing{}
-	mi := &file_control_proto_msgTypes[10]
+	mi := &file_control_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -797,7 +983,7 @@ func (x *Listing) String() string {
 func (*Listing) ProtoMessage() {}
 
 func (x *Listing) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[10]
+	mi := &file_control_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -810,7 +996,7 @@ func (x *Listing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Listing.ProtoReflect.Descriptor instead.
 func (*Listing) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{10}
+	return file_control_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Listing) GetConnections() []*Connection {
@@ -841,13 +1027,14 @@ type Counts struct {
 	Admitted      uint64                 `protobuf:"varint,2,opt,name=admitted,proto3" json:"admitted,omitempty"`
 	FromClient    uint64                 `protobuf:"varint,3,opt,name=from_client,json=fromClient,proto3" json:"from_client,omitempty"` // bytes
 	ToClient      uint64                 `protobuf:"varint,4,opt,name=to_client,json=toClient,proto3" json:"to_client,omitempty"`
+	Drifts        uint64                 `protobuf:"varint,5,opt,name=drifts,proto3" json:"drifts,omitempty"` // SSH channels after which a server may differ from the others
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Counts) Reset() {
 	*x = Counts{}
-	mi := &file_control_proto_msgTypes[11]
+	mi := &file_control_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -859,7 +1046,7 @@ func (x *Counts) String() string {
 func (*Counts) ProtoMessage() {}
 
 func (x *Counts) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[11]
+	mi := &file_control_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -872,7 +1059,7 @@ func (x *Counts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Counts.ProtoReflect.Descriptor instead.
 func (*Counts) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{11}
+	return file_control_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Counts) GetPending() uint32 {
@@ -903,6 +1090,13 @@ func (x *Counts) GetToClient() uint64 {
 	return 0
 }
 
+func (x *Counts) GetDrifts() uint64 {
+	if x != nil {
+		return x.Drifts
+	}
+	return 0
+}
+
 // Connection is a conn.Conn, as far as the worker knows it.
 type Connection struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -925,7 +1119,7 @@ type Connection struct {
 
 func (x *Connection) Reset() {
 	*x = Connection{}
-	mi := &file_control_proto_msgTypes[12]
+	mi := &file_control_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -937,7 +1131,7 @@ func (x *Connection) String() string {
 func (*Connection) ProtoMessage() {}
 
 func (x *Connection) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[12]
+	mi := &file_control_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -950,7 +1144,7 @@ func (x *Connection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Connection.ProtoReflect.Descriptor instead.
 func (*Connection) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{12}
+	return file_control_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Connection) GetSerial() uint32 {
@@ -1054,7 +1248,7 @@ type Leg struct {
 
 func (x *Leg) Reset() {
 	*x = Leg{}
-	mi := &file_control_proto_msgTypes[13]
+	mi := &file_control_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1066,7 +1260,7 @@ func (x *Leg) String() string {
 func (*Leg) ProtoMessage() {}
 
 func (x *Leg) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[13]
+	mi := &file_control_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1079,7 +1273,7 @@ func (x *Leg) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Leg.ProtoReflect.Descriptor instead.
 func (*Leg) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{13}
+	return file_control_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Leg) GetServer() uint32 {
@@ -1109,7 +1303,7 @@ const file_control_proto_rawDesc = "" +
 	"\bservices\x18\x02 \x03(\v2#.sttcp.front.Settings.ServicesEntryR\bservices\x1aQ\n" +
 	"\rServicesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12*\n" +
-	"\x05value\x18\x02 \x01(\v2\x14.sttcp.front.ServiceR\x05value:\x028\x01\"\xd2\x01\n" +
+	"\x05value\x18\x02 \x01(\v2\x14.sttcp.front.ServiceR\x05value:\x028\x01\"\xf1\x01\n" +
 	"\aService\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x1b\n" +
 	"\tdirect_id\x18\x02 \x01(\rR\bdirectId\x12-\n" +
@@ -1118,7 +1312,9 @@ const file_control_proto_rawDesc = "" +
 	"\x04legs\x18\x05 \x01(\rR\x04legs\x12\x1d\n" +
 	"\n" +
 	"is_standby\x18\a \x01(\bR\tisStandby\x12\x18\n" +
-	"\abalance\x18\b \x01(\tR\abalanceJ\x04\b\x06\x10\a\"\xb2\x01\n" +
+	"\abalance\x18\b \x01(\tR\abalance\x12\x1d\n" +
+	"\n" +
+	"is_leaving\x18\t \x01(\bR\tisLeavingJ\x04\b\x06\x10\a\"\xb2\x01\n" +
 	"\x06Server\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -1126,13 +1322,15 @@ const file_control_proto_rawDesc = "" +
 	"\x06weight\x18\x05 \x01(\rR\x06weight\x12\x1b\n" +
 	"\tis_backup\x18\x06 \x01(\bR\bisBackup\x12\x19\n" +
 	"\bmax_legs\x18\a \x01(\rR\amaxLegs\x12\x14\n" +
-	"\x05state\x18\b \x01(\tR\x05stateJ\x04\b\x04\x10\x05\"\x90\x02\n" +
+	"\x05state\x18\b \x01(\tR\x05stateJ\x04\b\x04\x10\x05\"\xee\x02\n" +
 	"\x05Event\x126\n" +
 	"\theartbeat\x18\x01 \x01(\v2\x16.sttcp.front.HeartbeatH\x00R\theartbeat\x12-\n" +
 	"\x06record\x18\x02 \x01(\v2\x13.sttcp.front.RecordH\x00R\x06record\x12*\n" +
 	"\x05ended\x18\x03 \x01(\v2\x12.sttcp.front.EndedH\x00R\x05ended\x12@\n" +
 	"\rmissed_upload\x18\x04 \x01(\v2\x19.sttcp.front.MissedUploadH\x00R\fmissedUpload\x12*\n" +
-	"\x04last\x18\x05 \x01(\v2\x14.sttcp.front.ListingH\x00R\x04lastB\x06\n" +
+	"\x04last\x18\x05 \x01(\v2\x14.sttcp.front.ListingH\x00R\x04last\x12*\n" +
+	"\x05drift\x18\x06 \x01(\v2\x12.sttcp.front.DriftH\x00R\x05drift\x120\n" +
+	"\bquestion\x18\a \x01(\v2\x12.sttcp.front.HelloH\x00R\bquestionB\x06\n" +
 	"\x04kind\"V\n" +
 	"\tHeartbeat\x12(\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x12.sttcp.front.PhaseR\x05phase\x12\x1f\n" +
@@ -1148,7 +1346,19 @@ const file_control_proto_rawDesc = "" +
 	"attributes\"@\n" +
 	"\fMissedUpload\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x16\n" +
-	"\x06server\x18\x02 \x01(\rR\x06server\"\x8f\x01\n" +
+	"\x06server\x18\x02 \x01(\rR\x06server\"Q\n" +
+	"\x05Drift\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x12\x16\n" +
+	"\x06server\x18\x02 \x01(\rR\x06server\x12\x16\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\"\xb3\x01\n" +
+	"\x05Hello\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x12\x16\n" +
+	"\x06client\x18\x02 \x01(\tR\x06client\x12 \n" +
+	"\vdestination\x18\x03 \x01(\tR\vdestination\x12\x19\n" +
+	"\bis_known\x18\x04 \x01(\bR\aisKnown\x12\x1f\n" +
+	"\vserver_name\x18\x05 \x01(\tR\n" +
+	"serverName\x12\x1a\n" +
+	"\bprotocol\x18\x06 \x01(\tR\bprotocol\"\x8f\x01\n" +
 	"\x05Ended\x127\n" +
 	"\n" +
 	"connection\x18\x01 \x01(\v2\x17.sttcp.front.ConnectionR\n" +
@@ -1163,13 +1373,14 @@ const file_control_proto_rawDesc = "" +
 	"\aclients\x18\x03 \x01(\rR\aclients\x1aP\n" +
 	"\rServicesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12)\n" +
-	"\x05value\x18\x02 \x01(\v2\x13.sttcp.front.CountsR\x05value:\x028\x01\"|\n" +
+	"\x05value\x18\x02 \x01(\v2\x13.sttcp.front.CountsR\x05value:\x028\x01\"\x94\x01\n" +
 	"\x06Counts\x12\x18\n" +
 	"\apending\x18\x01 \x01(\rR\apending\x12\x1a\n" +
 	"\badmitted\x18\x02 \x01(\x04R\badmitted\x12\x1f\n" +
 	"\vfrom_client\x18\x03 \x01(\x04R\n" +
 	"fromClient\x12\x1b\n" +
-	"\tto_client\x18\x04 \x01(\x04R\btoClient\"\x87\x03\n" +
+	"\tto_client\x18\x04 \x01(\x04R\btoClient\x12\x16\n" +
+	"\x06drifts\x18\x05 \x01(\x04R\x06drifts\"\x87\x03\n" +
 	"\n" +
 	"Connection\x12\x16\n" +
 	"\x06serial\x18\x01 \x01(\rR\x06serial\x12\x18\n" +
@@ -1196,11 +1407,13 @@ const file_control_proto_rawDesc = "" +
 	"\tACCEPTING\x10\x01\x12\f\n" +
 	"\bDRAINING\x10\x02\x12\f\n" +
 	"\bSTOPPING\x10\x03\x12\f\n" +
-	"\bABORTING\x10\x042\xa9\x01\n" +
+	"\bABORTING\x10\x042\x8f\x02\n" +
 	"\x06Worker\x127\n" +
 	"\x06Follow\x12\x15.sttcp.front.Settings\x1a\x12.sttcp.front.Event(\x010\x01\x122\n" +
 	"\x04List\x12\x14.sttcp.front.Nothing\x1a\x14.sttcp.front.Listing\x122\n" +
-	"\x04Kill\x12\x14.sttcp.front.Serials\x1a\x14.sttcp.front.NothingB\x1bZ\x19sttcp/proxy/front/controlb\x06proto3"
+	"\x04Kill\x12\x14.sttcp.front.Serials\x1a\x14.sttcp.front.Nothing\x122\n" +
+	"\bComplete\x12\x12.sttcp.front.Hello\x1a\x12.sttcp.front.Hello\x120\n" +
+	"\x04Tell\x12\x12.sttcp.front.Hello\x1a\x14.sttcp.front.NothingB\x1bZ\x19sttcp/proxy/front/controlb\x06proto3"
 
 var (
 	file_control_proto_rawDescOnce sync.Once
@@ -1215,7 +1428,7 @@ func file_control_proto_rawDescGZIP() []byte {
 }
 
 var file_control_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_control_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
+var file_control_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
 var file_control_proto_goTypes = []any{
 	(Phase)(0),           // 0: sttcp.front.Phase
 	(*Nothing)(nil),      // 1: sttcp.front.Nothing
@@ -1227,41 +1440,49 @@ var file_control_proto_goTypes = []any{
 	(*Heartbeat)(nil),    // 7: sttcp.front.Heartbeat
 	(*Record)(nil),       // 8: sttcp.front.Record
 	(*MissedUpload)(nil), // 9: sttcp.front.MissedUpload
-	(*Ended)(nil),        // 10: sttcp.front.Ended
-	(*Listing)(nil),      // 11: sttcp.front.Listing
-	(*Counts)(nil),       // 12: sttcp.front.Counts
-	(*Connection)(nil),   // 13: sttcp.front.Connection
-	(*Leg)(nil),          // 14: sttcp.front.Leg
-	nil,                  // 15: sttcp.front.Settings.ServicesEntry
-	nil,                  // 16: sttcp.front.Listing.ServicesEntry
+	(*Drift)(nil),        // 10: sttcp.front.Drift
+	(*Hello)(nil),        // 11: sttcp.front.Hello
+	(*Ended)(nil),        // 12: sttcp.front.Ended
+	(*Listing)(nil),      // 13: sttcp.front.Listing
+	(*Counts)(nil),       // 14: sttcp.front.Counts
+	(*Connection)(nil),   // 15: sttcp.front.Connection
+	(*Leg)(nil),          // 16: sttcp.front.Leg
+	nil,                  // 17: sttcp.front.Settings.ServicesEntry
+	nil,                  // 18: sttcp.front.Listing.ServicesEntry
 }
 var file_control_proto_depIdxs = []int32{
 	0,  // 0: sttcp.front.Settings.phase:type_name -> sttcp.front.Phase
-	15, // 1: sttcp.front.Settings.services:type_name -> sttcp.front.Settings.ServicesEntry
+	17, // 1: sttcp.front.Settings.services:type_name -> sttcp.front.Settings.ServicesEntry
 	5,  // 2: sttcp.front.Service.servers:type_name -> sttcp.front.Server
 	7,  // 3: sttcp.front.Event.heartbeat:type_name -> sttcp.front.Heartbeat
 	8,  // 4: sttcp.front.Event.record:type_name -> sttcp.front.Record
-	10, // 5: sttcp.front.Event.ended:type_name -> sttcp.front.Ended
+	12, // 5: sttcp.front.Event.ended:type_name -> sttcp.front.Ended
 	9,  // 6: sttcp.front.Event.missed_upload:type_name -> sttcp.front.MissedUpload
-	11, // 7: sttcp.front.Event.last:type_name -> sttcp.front.Listing
-	0,  // 8: sttcp.front.Heartbeat.phase:type_name -> sttcp.front.Phase
-	13, // 9: sttcp.front.Ended.connection:type_name -> sttcp.front.Connection
-	13, // 10: sttcp.front.Listing.connections:type_name -> sttcp.front.Connection
-	16, // 11: sttcp.front.Listing.services:type_name -> sttcp.front.Listing.ServicesEntry
-	14, // 12: sttcp.front.Connection.legs:type_name -> sttcp.front.Leg
-	4,  // 13: sttcp.front.Settings.ServicesEntry.value:type_name -> sttcp.front.Service
-	12, // 14: sttcp.front.Listing.ServicesEntry.value:type_name -> sttcp.front.Counts
-	3,  // 15: sttcp.front.Worker.Follow:input_type -> sttcp.front.Settings
-	1,  // 16: sttcp.front.Worker.List:input_type -> sttcp.front.Nothing
-	2,  // 17: sttcp.front.Worker.Kill:input_type -> sttcp.front.Serials
-	6,  // 18: sttcp.front.Worker.Follow:output_type -> sttcp.front.Event
-	11, // 19: sttcp.front.Worker.List:output_type -> sttcp.front.Listing
-	1,  // 20: sttcp.front.Worker.Kill:output_type -> sttcp.front.Nothing
-	18, // [18:21] is the sub-list for method output_type
-	15, // [15:18] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	13, // 7: sttcp.front.Event.last:type_name -> sttcp.front.Listing
+	10, // 8: sttcp.front.Event.drift:type_name -> sttcp.front.Drift
+	11, // 9: sttcp.front.Event.question:type_name -> sttcp.front.Hello
+	0,  // 10: sttcp.front.Heartbeat.phase:type_name -> sttcp.front.Phase
+	15, // 11: sttcp.front.Ended.connection:type_name -> sttcp.front.Connection
+	15, // 12: sttcp.front.Listing.connections:type_name -> sttcp.front.Connection
+	18, // 13: sttcp.front.Listing.services:type_name -> sttcp.front.Listing.ServicesEntry
+	16, // 14: sttcp.front.Connection.legs:type_name -> sttcp.front.Leg
+	4,  // 15: sttcp.front.Settings.ServicesEntry.value:type_name -> sttcp.front.Service
+	14, // 16: sttcp.front.Listing.ServicesEntry.value:type_name -> sttcp.front.Counts
+	3,  // 17: sttcp.front.Worker.Follow:input_type -> sttcp.front.Settings
+	1,  // 18: sttcp.front.Worker.List:input_type -> sttcp.front.Nothing
+	2,  // 19: sttcp.front.Worker.Kill:input_type -> sttcp.front.Serials
+	11, // 20: sttcp.front.Worker.Complete:input_type -> sttcp.front.Hello
+	11, // 21: sttcp.front.Worker.Tell:input_type -> sttcp.front.Hello
+	6,  // 22: sttcp.front.Worker.Follow:output_type -> sttcp.front.Event
+	13, // 23: sttcp.front.Worker.List:output_type -> sttcp.front.Listing
+	1,  // 24: sttcp.front.Worker.Kill:output_type -> sttcp.front.Nothing
+	11, // 25: sttcp.front.Worker.Complete:output_type -> sttcp.front.Hello
+	1,  // 26: sttcp.front.Worker.Tell:output_type -> sttcp.front.Nothing
+	22, // [22:27] is the sub-list for method output_type
+	17, // [17:22] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_control_proto_init() }
@@ -1275,6 +1496,8 @@ func file_control_proto_init() {
 		(*Event_Ended)(nil),
 		(*Event_MissedUpload)(nil),
 		(*Event_Last)(nil),
+		(*Event_Drift)(nil),
+		(*Event_Question)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -1282,7 +1505,7 @@ func file_control_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_control_proto_rawDesc), len(file_control_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   16,
+			NumMessages:   18,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

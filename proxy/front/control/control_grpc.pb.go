@@ -25,9 +25,11 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Worker_Follow_FullMethodName = "/sttcp.front.Worker/Follow"
-	Worker_List_FullMethodName   = "/sttcp.front.Worker/List"
-	Worker_Kill_FullMethodName   = "/sttcp.front.Worker/Kill"
+	Worker_Follow_FullMethodName   = "/sttcp.front.Worker/Follow"
+	Worker_List_FullMethodName     = "/sttcp.front.Worker/List"
+	Worker_Kill_FullMethodName     = "/sttcp.front.Worker/Kill"
+	Worker_Complete_FullMethodName = "/sttcp.front.Worker/Complete"
+	Worker_Tell_FullMethodName     = "/sttcp.front.Worker/Tell"
 )
 
 // WorkerClient is the client API for Worker service.
@@ -43,6 +45,10 @@ type WorkerClient interface {
 	List(ctx context.Context, in *Nothing, opts ...grpc.CallOption) (*Listing, error)
 	// Kill resets connections. It ignores those that have ended.
 	Kill(ctx context.Context, in *Serials, opts ...grpc.CallOption) (*Nothing, error)
+	// Complete completes a hello if the worker has its client.
+	Complete(ctx context.Context, in *Hello, opts ...grpc.CallOption) (*Hello, error)
+	// Tell answers a question.
+	Tell(ctx context.Context, in *Hello, opts ...grpc.CallOption) (*Nothing, error)
 }
 
 type workerClient struct {
@@ -86,6 +92,26 @@ func (c *workerClient) Kill(ctx context.Context, in *Serials, opts ...grpc.CallO
 	return out, nil
 }
 
+func (c *workerClient) Complete(ctx context.Context, in *Hello, opts ...grpc.CallOption) (*Hello, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Hello)
+	err := c.cc.Invoke(ctx, Worker_Complete_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *workerClient) Tell(ctx context.Context, in *Hello, opts ...grpc.CallOption) (*Nothing, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Nothing)
+	err := c.cc.Invoke(ctx, Worker_Tell_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // WorkerServer is the server API for Worker service.
 // All implementations must embed UnimplementedWorkerServer
 // for forward compatibility.
@@ -99,6 +125,10 @@ type WorkerServer interface {
 	List(context.Context, *Nothing) (*Listing, error)
 	// Kill resets connections. It ignores those that have ended.
 	Kill(context.Context, *Serials) (*Nothing, error)
+	// Complete completes a hello if the worker has its client.
+	Complete(context.Context, *Hello) (*Hello, error)
+	// Tell answers a question.
+	Tell(context.Context, *Hello) (*Nothing, error)
 	mustEmbedUnimplementedWorkerServer()
 }
 
@@ -117,6 +147,12 @@ func (UnimplementedWorkerServer) List(context.Context, *Nothing) (*Listing, erro
 }
 func (UnimplementedWorkerServer) Kill(context.Context, *Serials) (*Nothing, error) {
 	return nil, status.Error(codes.Unimplemented, "method Kill not implemented")
+}
+func (UnimplementedWorkerServer) Complete(context.Context, *Hello) (*Hello, error) {
+	return nil, status.Error(codes.Unimplemented, "method Complete not implemented")
+}
+func (UnimplementedWorkerServer) Tell(context.Context, *Hello) (*Nothing, error) {
+	return nil, status.Error(codes.Unimplemented, "method Tell not implemented")
 }
 func (UnimplementedWorkerServer) mustEmbedUnimplementedWorkerServer() {}
 func (UnimplementedWorkerServer) testEmbeddedByValue()                {}
@@ -182,6 +218,42 @@ func _Worker_Kill_Handler(srv interface{}, ctx context.Context, dec func(interfa
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Worker_Complete_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(Hello)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(WorkerServer).Complete(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Worker_Complete_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(WorkerServer).Complete(ctx, req.(*Hello))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Worker_Tell_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(Hello)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(WorkerServer).Tell(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Worker_Tell_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(WorkerServer).Tell(ctx, req.(*Hello))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Worker_ServiceDesc is the grpc.ServiceDesc for Worker service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -196,6 +268,14 @@ var Worker_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Kill",
 			Handler:    _Worker_Kill_Handler,
+		},
+		{
+			MethodName: "Complete",
+			Handler:    _Worker_Complete_Handler,
+		},
+		{
+			MethodName: "Tell",
+			Handler:    _Worker_Tell_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

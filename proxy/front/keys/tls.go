@@ -1,11 +1,14 @@
 package keys
 
 import (
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
 	"fmt"
 	"regexp"
+	"slices"
+	"strings"
 
 	"sttcp/configs"
 )
@@ -19,12 +22,62 @@ type TLS struct {
 	ServerName   string
 }
 
-// ForServers returns a new configuration for connections to the servers, or nil if they get plaintext.
-func (t *TLS) ForServers() *tls.Config {
+// ForChecks returns a new configuration for health checks, or nil if the servers get plaintext. alpn is tls.alpn. A check names
+// a protocol only if there is no choice, because it must know what the server will speak.
+func (t *TLS) ForChecks(alpn []string) *tls.Config {
 	if t.ServerCAs == nil {
 		return nil
 	}
-	return &tls.Config{RootCAs: t.ServerCAs, ServerName: t.ServerName}
+	config := t.ForServers("")
+	if len(alpn) == 1 {
+		config.NextProtos = alpn
+	}
+	return config
+}
+
+// ForServers returns a new configuration for a connection to a server. It sends a client's name, or ServerName if that is empty.
+// The server's certificate may have either.
+func (t *TLS) ForServers(clientsName string) *tls.Config {
+	config := &tls.Config{RootCAs: t.ServerCAs, ServerName: cmp.Or(clientsName, t.ServerName)}
+	if config.ServerName != t.ServerName {
+		config.InsecureSkipVerify = true // crypto/tls accepts only the name that it has sent
+		config.VerifyConnection = func(state tls.ConnectionState) error { return t.verifyServer(state, clientsName) }
+	}
+	return config
+}
+
+// verifyServer verifies a server's chain as crypto/tls does, but accepts two names.
+func (t *TLS) verifyServer(state tls.ConnectionState, clientsName string) error {
+	if state.DidResume { // the cache has only sessions that were verified
+		return nil
+	}
+	leaf := state.PeerCertificates[0] // crypto/tls refuses a server without one
+	options := x509.VerifyOptions{Roots: t.ServerCAs, Intermediates: x509.NewCertPool(), DNSName: t.ServerName}
+	if leaf.VerifyHostname(clientsName) == nil {
+		options.DNSName = clientsName
+	}
+	for _, certificate := range state.PeerCertificates[1:] {
+		options.Intermediates.AddCert(certificate)
+	}
+	_, err := leaf.Verify(options)
+	return err
+}
+
+// Covers reports whether one of the certificates has a name, also by a wildcard.
+func (t *TLS) Covers(name string) bool {
+	return slices.ContainsFunc(t.Certificates, func(c tls.Certificate) bool { return c.Leaf.VerifyHostname(name) == nil })
+}
+
+// WithExactName is a tls.Config.GetCertificate. It returns a certificate that has the client's name without a wildcard. If it returns
+// none, crypto/tls chooses the first one that suits the client.
+func (t *TLS) WithExactName(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
+	isAsked := func(name string) bool { return strings.EqualFold(name, hello.ServerName) }
+	for i := range t.Certificates {
+		if c := &t.Certificates[i]; slices.ContainsFunc(c.Leaf.DNSNames, isAsked) && hello.SupportsCertificate(c) == nil {
+			return c, nil
+		}
+	}
+	return nil, nil
 }
 
 // LoadTLS reads and parses the files of a service with `tls`.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"maps"
 	"os"
@@ -12,7 +13,9 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/status"
 
 	"sttcp/proxy/front/control"
 )
@@ -146,9 +149,33 @@ func (s *Supervisor) handle(p *process, event *control.Event) {
 		s.cfg.Ended(e.Ended.GetConnection().GetService(), p.ended(e.Ended))
 	case *control.Event_MissedUpload:
 		s.cfg.MissedUpload(e.MissedUpload.GetService(), uint16(e.MissedUpload.GetServer()))
+	case *control.Event_Drift:
+		s.cfg.Drift(e.Drift.GetService(), uint16(e.Drift.GetServer()), fmt.Sprintf("%.100s", e.Drift.GetReason()))
+	case *control.Event_Question:
+		s.answer(p, e.Question)
 	case *control.Event_Last:
 		s.change(func() { p.counts, p.hasDrained = e.Last.GetServices(), true })
 	}
+}
+
+// answer tells a worker the hello of a client that another worker has. A worker of a version without hellos has sent the servers
+// neither a name of its clients nor a protocol.
+func (s *Supervisor) answer(asker *process, question *control.Hello) {
+	answer := question
+	for _, p := range s.processes() {
+		_ = p.call(brief, func(ctx context.Context) error { // without an answer, the leg fails
+			found, err := p.client.Complete(ctx, question)
+			if found.GetIsKnown() {
+				answer = found
+			}
+			question.IsKnown = question.IsKnown || status.Code(err) == codes.Unimplemented
+			return err
+		})
+	}
+	_ = asker.call(brief, func(ctx context.Context) error {
+		_, err := asker.client.Tell(ctx, answer)
+		return err
+	})
 }
 
 // writeRecord logs a worker's record. The attribute `worker` shows where it comes from.

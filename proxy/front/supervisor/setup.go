@@ -28,7 +28,7 @@ func NewSetup(cfg *configs.Config) (setup control.Setup, err error) {
 			return setup, err
 		}
 		setup.Services = append(setup.Services, control.ServiceSetup{
-			Name: s.Name, Destinations: s.Destinations(vip), Ports: s.Ports, IsSSH: s.SSH != nil, Keys: files,
+			Name: s.Name, Destinations: s.Destinations(vip), Ports: s.Ports, IsSSH: s.SSH != nil, TLS: s.TLSOptions(), Keys: files,
 			LagLimit: s.Lag.Limit, KeepAlive: s.KeepAlive, IdleTimeout: s.IdleTimeout,
 		})
 	}

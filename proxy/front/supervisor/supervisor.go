@@ -19,7 +19,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"sttcp/proxy/conn"
-	"sttcp/proxy/datapath"
 	"sttcp/proxy/front/control"
 )
 
@@ -39,6 +38,7 @@ type Config struct {
 	// The supervisor calls these functions concurrently, from Start until Detach or Abort returns.
 	Ended        func(service string, ended conn.Ended) // also of a client that was never admitted; without the ID of the service
 	MissedUpload func(service string, server uint16)
+	Drift        func(service string, server uint16, reason string)
 
 	patience int // 0: defaultPatience
 }
@@ -55,8 +55,8 @@ type Supervisor struct {
 	mu       sync.Mutex    // guards the fields below and those of each process; nobody holds it while waiting
 	changed  chan struct{} // closed and replaced after each change that await may wait for
 	services map[string]*control.Service
-	workers  []*process                  // oldest first
-	retired  map[string]datapath.Traffic // of the workers that have ended, by service
+	workers  []*process         // oldest first
+	retired  map[string]Traffic // of the workers that have ended, by service
 	restarts uint64
 	failure  error // why this daemon's latest worker has ended or has not started
 }
@@ -64,7 +64,7 @@ type Supervisor struct {
 // New returns a Supervisor that has no workers yet.
 func New(cfg Config) *Supervisor {
 	s := &Supervisor{
-		cfg: cfg, changed: make(chan struct{}), services: map[string]*control.Service{}, retired: map[string]datapath.Traffic{},
+		cfg: cfg, changed: make(chan struct{}), services: map[string]*control.Service{}, retired: map[string]Traffic{},
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s

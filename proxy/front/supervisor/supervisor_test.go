@@ -210,7 +210,7 @@ func TestSuccession(t *testing.T) {
 		t.Error("the old worker accepts clients, or does not get the new settings")
 	}
 	survey := second.Survey()
-	if len(survey.Connections) != 3 || survey.Traffic["one"] != (datapath.Traffic{Connections: 4, ToClient: 20}) {
+	if len(survey.Connections) != 3 || survey.Traffic["one"] != (Traffic{Traffic: datapath.Traffic{Connections: 4, ToClient: 20}}) {
 		t.Fatalf("survey: %+v", survey)
 	}
 	for _, c := range survey.Connections {

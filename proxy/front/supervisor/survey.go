@@ -101,10 +101,10 @@ func (s *Supervisor) Kill(ids []conn.ID) (err error) {
 type Survey struct {
 	Workers     []Worker // oldest first
 	Connections []Connection
-	Pending     map[string]int              // by service: clients that have not finished their handshake or login
-	Traffic     map[string]datapath.Traffic // by service: of Connections, also ended ones
-	Restarts    uint64                      // how often this daemon's worker has failed
-	Failure     error                       // why none of this daemon accepts clients; nil if one does, or is starting first
+	Pending     map[string]int     // by service: clients that have not finished their handshake or login
+	Traffic     map[string]Traffic // by service: of Connections, also ended ones
+	Restarts    uint64             // how often this daemon's worker has failed
+	Failure     error              // why none of this daemon accepts clients; nil if one does, or is starting first
 }
 
 // Worker is the state of a worker.
@@ -182,7 +182,14 @@ func (s *Supervisor) survey(limit time.Duration) Survey {
 	return out
 }
 
-func plus(sum datapath.Traffic, more *control.Counts) datapath.Traffic {
+// Traffic contains the counters of a service in the workers.
+type Traffic struct {
+	datapath.Traffic
+	Drifts uint64 // SSH channels after which a server may differ from the others
+}
+
+func plus(sum Traffic, more *control.Counts) Traffic {
+	sum.Drifts += more.GetDrifts()
 	sum.Connections += more.GetAdmitted()
 	sum.FromClient += more.GetFromClient()
 	sum.ToClient += more.GetToClient()

@@ -16,6 +16,7 @@ import (
 	"sttcp/configs"
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig/cert"
+	"sttcp/proxy/catalog"
 	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/keys"
@@ -47,7 +48,7 @@ func newBed(t *testing.T, change func(*keys.TLS)) *bed {
 	if change != nil {
 		change(k)
 	}
-	b.handler = New(service{bed: b}, k)
+	b.handler = New(service{bed: b}, k, configs.TLSOptions{ALPN: []string{"http/1.1", "postgresql"}})
 	var err error
 	b.listener, err = net.ListenTCP("tcp", net.TCPAddrFromAddrPort(netip.MustParseAddrPort("127.0.0.1:0")))
 	b.Must(err)
@@ -81,11 +82,25 @@ func (s service) DialServer(context.Context, front.Caller, uint16) (*net.TCPConn
 	return <-s.bed.dialed, nil
 }
 
-type client struct{ conn *net.TCPConn }
+func (s service) Servers() ([]catalog.Server, <-chan struct{}) { return nil, nil }
 
-func (c client) Conn() *net.TCPConn { return c.conn }
-func (client) BeginLogin()          {}
-func (client) Admit(front.Describe) {}
+func (s service) AskForHello(context.Context, front.Caller) (front.Hello, error) {
+	return front.Hello{}, nil
+}
+
+// client is a front.Client.
+type client struct {
+	conn         *net.TCPConn
+	hasProcessor bool
+	dismiss      chan func(time.Duration) // has room for one
+}
+
+func (c *client) Conn() *net.TCPConn                      { return c.conn }
+func (c *client) TakeProcessor() error                    { c.hasProcessor = true; return nil }
+func (c *client) ReleaseProcessor()                       { c.hasProcessor = false }
+func (c *client) EndHandshake()                           {}
+func (c *client) Admit(front.Describe)                    {}
+func (c *client) OnDismissal(dismiss func(time.Duration)) { c.dismiss <- dismiss }
 
 // peer is the test's end of a TLS connection.
 type peer struct {
@@ -128,29 +143,31 @@ func (p *peer) rest() (data []byte, how ending, err error) {
 	return data, how, err
 }
 
-// call is a connection that Serve handles.
-type call struct {
-	client *peer
-	plane  *net.TCPConn
-	caller front.Caller
-	inner  [2]*net.TCPConn // the handler's sockets to the client and to the data plane
-	ended  chan front.End
+// served is a connection that Serve handles.
+type served struct {
+	client   *peer
+	plane    *net.TCPConn
+	caller   front.Caller
+	inner    [2]*net.TCPConn // the handler's sockets to the client and to the data plane
+	ended    chan front.End
+	accepted *client
 }
 
 // begin starts Serve. The client's first read or write does its handshake.
-func (b *bed) begin(config *tls.Config) *call {
-	c := &call{ended: make(chan front.End, 1)}
+func (b *bed) begin(config *tls.Config) *served {
+	c := &served{ended: make(chan front.End, 1)}
 	var tcp *net.TCPConn
 	tcp, c.inner[0] = b.pair()
 	c.plane, c.inner[1] = b.pair()
 	c.client, c.caller = newPeer(tcp, tls.Client, config), front.CallerOf(c.inner[0])
 	b.dialed <- c.inner[1]
-	go func() { c.ended <- b.handler.Serve(b.Ctx, client{c.inner[0]}) }()
+	c.accepted = &client{conn: c.inner[0], dismiss: make(chan func(time.Duration), 1)}
+	go func() { c.ended <- b.handler.Serve(b.Ctx, c.accepted) }()
 	return c
 }
 
 // connect returns a connection whose relay runs.
-func (b *bed) connect(config *tls.Config) *call {
+func (b *bed) connect(config *tls.Config) *served {
 	b.Helper()
 	c := b.begin(config)
 	b.pass(c.client, c.plane, []byte("?"))
@@ -173,7 +190,7 @@ func (b *bed) pass(from io.Writer, to io.Reader, data []byte) {
 }
 
 // wantEnd waits for the end of Serve.
-func (b *bed) wantEnd(c *call, want conn.EndReason) {
+func (b *bed) wantEnd(c *served, want conn.EndReason) {
 	b.Helper()
 	select {
 	case end := <-c.ended:

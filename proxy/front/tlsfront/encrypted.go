@@ -10,6 +10,8 @@ import (
 	"os"
 	"sync"
 	"time"
+
+	"sttcp/proxy/front"
 )
 
 // encrypted is the stream of plaintext within a TLS connection.
@@ -25,14 +27,17 @@ type encrypted struct {
 	endAfter func(sent int64) ending
 }
 
-// handshake begins TLS on a socket. side is tls.Server or tls.Client.
-func handshake(ctx context.Context, s *socket, side func(net.Conn, *tls.Config) *tls.Conn, config *tls.Config) (*encrypted, error) {
-	w := &wire{Conn: s.tcp, socket: s, waits: true}
+// handshake begins TLS on a socket. side is tls.Server or tls.Client. client is nil if the peer is a server.
+func handshake(
+	ctx context.Context, s *socket, client front.Client, side func(net.Conn, *tls.Config) *tls.Conn, config *tls.Config,
+) (*encrypted, error) {
+	w := &wire{Conn: s.tcp, socket: s, waits: true, client: client}
 	conn := side(w, config)
 	if err := conn.HandshakeContext(ctx); err != nil {
 		return nil, err
 	}
 	w.waits = false
+	w.client = nil
 	return &encrypted{conn: conn, wire: w}, nil
 }
 
@@ -95,6 +100,12 @@ func (e *encrypted) closeWrite() error {
 	return e.wire.socket.closeWrite()
 }
 
+// dismiss ends the stream to the peer in order, whatever the servers have done, and tells them the same of the peer.
+func (e *encrypted) dismiss() error {
+	e.onEnd(byCloseNotify, 0)
+	return errors.Join(e.conn.CloseWrite(), e.wire.socket.closeWrite())
+}
+
 func (e *encrypted) transport() *socket { return e.wire.socket }
 
 // errNoInput makes crypto/tls return from Read, so that the caller can wait without a chunk. A connection stays usable
@@ -105,7 +116,8 @@ var errNoInput = os.ErrDeadlineExceeded
 type wire struct {
 	net.Conn // for the addresses, and for Close
 	socket   *socket
-	waits    bool // Read waits for input, which a handshake needs
+	waits    bool         // Read waits for input, which a handshake needs
+	client   front.Client // during a client's handshake, which needs a processor for each input
 
 	input    *chunk // nil: used up
 	unread   []byte // of input
@@ -125,7 +137,11 @@ func (w *wire) receive() {
 
 func (w *wire) Read(p []byte) (int, error) {
 	if w.waits && w.input == nil && w.inputErr == nil {
+		w.releaseProcessor()
 		w.receive()
+	}
+	if w.client != nil && w.inputErr == nil {
+		w.inputErr = w.client.TakeProcessor()
 	}
 	switch {
 	case w.inputErr != nil:
@@ -143,7 +159,14 @@ func (w *wire) Read(p []byte) (int, error) {
 	return n, nil
 }
 
+func (w *wire) releaseProcessor() {
+	if w.client != nil {
+		w.client.ReleaseProcessor()
+	}
+}
+
 func (w *wire) Write(p []byte) (int, error) {
+	w.releaseProcessor() // the client may not read
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.batch != nil {

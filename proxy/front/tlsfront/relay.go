@@ -67,6 +67,9 @@ func (r *relay) forward(from, to stream) {
 	}()
 	readErr, writeErr := copyStream(from, to)
 	switch {
+	case readErr == errDismissed:
+		to.transport().awaitDelivery() // a close with unread data is a reset
+		r.end(nil, from, to)
 	case writeErr != nil && to.transport().isBroken():
 		// The other direction ends the relay, when it has passed on what this peer has sent before.
 	case writeErr != nil:

@@ -14,6 +14,7 @@ import (
 
 	"github.com/pires/go-proxyproto"
 
+	"sttcp/configs"
 	"sttcp/proxy/front"
 )
 
@@ -24,15 +25,11 @@ const connectTimeout = 10 * time.Second
 // before its certificate is verified. Any failure resets the leg, so the data plane treats it as a failure of the server.
 func (h *Handler) ServeStandIn(ctx context.Context, leg *net.TCPConn, server uint16) {
 	resetOnClose(leg)
-	outer, caller, err := h.connect(ctx, leg, server)
+	outer, ends, err := h.connect(ctx, leg, server)
 	if err != nil {
 		front.Reset(leg)
 		h.service.Log().Debug("stand-in not connected", "server_id", server, "err", err) // the health checks report a lasting failure
 		return
-	}
-	ends := newEndings()
-	if shared, isOurClient := h.endings.Load(caller); isOurClient {
-		ends = shared.(*endings)
 	}
 	outer.onEnd = func(how ending, length int64) { ends.noteServer(outer, how, length) }
 	outer.endAfter = ends.forServer
@@ -42,36 +39,63 @@ func (h *Handler) ServeStandIn(ctx context.Context, leg *net.TCPConn, server uin
 }
 
 // connect opens the connection to a server for the caller that a leg names.
-func (h *Handler) connect(ctx context.Context, leg *net.TCPConn, server uint16) (*encrypted, front.Caller, error) {
+func (h *Handler) connect(ctx context.Context, leg *net.TCPConn, server uint16) (*encrypted, *endings, error) {
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { front.Reset(leg) })()
 	caller, err := readCaller(leg)
 	if err != nil {
-		return nil, caller, fmt.Errorf("read the PROXY header: %w", err)
+		return nil, nil, fmt.Errorf("read the PROXY header: %w", err)
+	}
+	c, err := h.callOf(ctx, caller)
+	if err != nil {
+		return nil, nil, fmt.Errorf("find the client's hello: %w", err)
 	}
 	conn, err := h.service.DialServer(ctx, caller, server)
 	if err != nil {
-		return nil, caller, fmt.Errorf("connect: %w", err)
+		return nil, nil, fmt.Errorf("connect: %w", err)
 	}
 	resetOnClose(conn)
-	outer, err := handshake(ctx, newSocket(conn, h.patience), tls.Client, h.configFor(server))
+	outer, err := handshake(ctx, newSocket(conn, h.patience), nil, tls.Client, h.configFor(server, c.hello))
 	if err != nil {
 		front.Reset(conn)
-		return nil, caller, fmt.Errorf("shake hands: %w", err)
+		return nil, nil, fmt.Errorf("shake hands: %w", err)
 	}
-	return outer, caller, nil
+	if c.hello.Protocol == configs.HTTP2 && outer.conn.ConnectionState().NegotiatedProtocol != configs.HTTP2 {
+		front.Reset(conn)
+		h.warnOfHTTP2.Do(func() { h.service.Log().Warn(errNoHTTP2.Error(), "server", front.ServerName(h.service, server)) })
+		return nil, nil, errNoHTTP2
+	}
+	return outer, c.endings, nil
 }
 
-// configFor returns the configuration for a server. Each has its own session, because all servers have the same name.
-func (h *Handler) configFor(server uint16) *tls.Config {
-	config, ok := h.forServers.Load(server)
-	if !ok {
-		fresh := h.keys.ForServers()
-		fresh.ClientSessionCache = tls.NewLRUClientSessionCache(1)
-		config, _ = h.forServers.LoadOrStore(server, fresh)
+// errNoHTTP2 is an error because a server assumes HTTP/1 unless it has agreed (RFC 9113, 3.2). Other protocols need no agreement.
+var errNoHTTP2 = errors.New("the client speaks HTTP/2, but the server does not; remove h2 from tls.alpn")
+
+// callOf returns the call of a caller. The client of another worker has no endings here.
+func (h *Handler) callOf(ctx context.Context, caller front.Caller) (*call, error) {
+	if c, isOurClient := h.calls.Load(caller); isOurClient {
+		return c.(*call), nil
 	}
-	return config.(*tls.Config)
+	hello, err := h.service.AskForHello(ctx, caller)
+	return &call{hello: hello, endings: newEndings()}, err
+}
+
+// sessionsPerServer is the number of names for which a server's session is kept.
+const sessionsPerServer = 64
+
+// configFor returns the configuration for a connection to a server. Each server has its own sessions, because all have the same names.
+func (h *Handler) configFor(server uint16, hello front.Hello) *tls.Config {
+	sessions, ok := h.sessions.Load(server)
+	if !ok {
+		sessions, _ = h.sessions.LoadOrStore(server, tls.NewLRUClientSessionCache(sessionsPerServer))
+	}
+	config := h.keys.ForServers(hello.ServerName)
+	config.ClientSessionCache = sessions.(tls.ClientSessionCache)
+	if hello.Protocol != "" {
+		config.NextProtos = []string{hello.Protocol}
+	}
+	return config
 }
 
 // readCaller reads a PROXY header of version 2, and no byte after it (HAProxy's proxy-protocol.txt, 2.2).

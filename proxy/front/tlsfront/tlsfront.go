@@ -13,9 +13,11 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
+	"sttcp/configs"
 	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/keys"
@@ -24,66 +26,109 @@ import (
 // patience is how long a peer may read nothing while it is owed the last data of a connection that has broken.
 const patience = 30 * time.Second
 
-// protocols are the names that ALPN selects (RFC 7301). HTTP/2 is not among them: it interleaves streams by timing, so two
-// servers need not agree. PostgreSQL's clients insist on their name if they begin with TLS.
-var protocols = []string{"http/1.1", "postgresql"}
+// cipherSuites are those for TLS 1.2: with forward secrecy, and without CBC (RFC 9325, 4.2).
+var cipherSuites = []uint16{
+	tls.TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, tls.TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384, tls.TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256,
+	tls.TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256, tls.TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384, tls.TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
+}
 
 // Handler serves the clients and the stand-ins of one service. Its methods may be called concurrently.
 type Handler struct {
 	service    front.Service
 	keys       *keys.TLS
+	isFramed   bool
 	forClients *tls.Config
-	forServers sync.Map // server's ID -> *tls.Config
-	endings    sync.Map // front.Caller -> *endings, for each open connection
+	sessions   sync.Map // server's ID -> tls.ClientSessionCache
+	calls      sync.Map // front.Caller -> *call, for each open connection
 	patience   time.Duration
+
+	warnOfHTTP2 sync.Once
+}
+
+// call is what the stand-ins of a connection need from its client.
+type call struct {
+	hello   front.Hello
+	endings *endings
 }
 
 // New returns the handler of a service. Clients can resume their sessions as long as this handler serves them.
-func New(service front.Service, keys *keys.TLS) *Handler {
-	config := &tls.Config{Certificates: keys.Certificates, ClientCAs: keys.ClientCAs, ClientAuth: keys.ClientAuth}
+func New(service front.Service, keys *keys.TLS, options configs.TLSOptions) *Handler {
+	config := &tls.Config{
+		Certificates: keys.Certificates, GetCertificate: keys.WithExactName, ClientCAs: keys.ClientCAs, ClientAuth: keys.ClientAuth,
+		CipherSuites: cipherSuites, MinVersion: tls.VersionTLS12,
+	}
+	if options.MinVersion == configs.TLS13 {
+		config.MinVersion = tls.VersionTLS13
+	}
 	withALPN := config.Clone()
-	withALPN.NextProtos = protocols
-	// With NextProtos, crypto/tls refuses a client that offers only other names, such as imap.
+	withALPN.NextProtos = options.ALPN
+	// With NextProtos, crypto/tls refuses a client that offers only other names. HAProxy serves it without a name.
 	config.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		if slices.ContainsFunc(protocols, func(name string) bool { return slices.Contains(hello.SupportedProtos, name) }) {
+		if slices.ContainsFunc(options.ALPN, func(name string) bool { return slices.Contains(hello.SupportedProtos, name) }) {
 			return withALPN, nil
 		}
 		return nil, nil
 	}
-	return &Handler{service: service, keys: keys, forClients: config, patience: patience}
+	return &Handler{service: service, keys: keys, isFramed: options.IsFramed, forClients: config, patience: patience}
 }
 
 // Serve implements front.Handler. No server hears of a client before its handshake is complete.
 func (h *Handler) Serve(ctx context.Context, client front.Client) front.End {
 	accepted := client.Conn()
-	outer, err := handshake(ctx, newSocket(accepted, h.patience), tls.Server, h.forClients)
+	outer, err := handshake(ctx, newSocket(accepted, h.patience), client, tls.Server, h.forClients)
 	if err != nil {
 		return endOf(ctx, conn.EndHandshakeFailed, err)
 	}
-	client.Admit(nil)
+	client.EndHandshake()
 
-	caller, ends := front.CallerOf(accepted), newEndings()
-	h.endings.Store(caller, ends)
-	defer h.endings.CompareAndDelete(caller, ends)
-	outer.onEnd = ends.noteClient
-	outer.endAfter = ends.forClient
+	caller := front.CallerOf(accepted)
+	c := &call{hello: h.helloOf(outer.conn.ConnectionState()), endings: newEndings()}
+	h.calls.Store(caller, c)
+	defer h.calls.CompareAndDelete(caller, c)
+	outer.onEnd = c.endings.noteClient
+	outer.endAfter = c.endings.forClient
 	if h.keys.ServerCAs == nil { // a FIN is all that a server without TLS can say
 		outer.endAfter = func(int64) ending { return byCloseNotify }
 	}
 
+	// The client stays pending, because the data plane lets it wait at maxconn_per_client. It must not take the place of others.
 	plane, err := h.service.Dial(ctx, caller)
 	if err != nil {
 		front.Reset(accepted)
 		return endOf(ctx, conn.EndRefused, err)
 	}
-	switch failed := h.relay(ctx, outer, newSocket(plane, h.patience)); {
+	client.Admit(nil)
+
+	talk := newDialogue(outer, newSocket(plane, h.patience), h.isFramed || c.hello.Protocol == configs.HTTP2)
+	defer talk.stop()
+	client.OnDismissal(talk.dismiss)
+	switch failed := h.relay(ctx, talk.client, talk.plane); {
 	case failed == nil:
 		return front.End{Reason: conn.EndClosed}
-	case failed.at == outer:
+	case failed.at == talk.client:
 		return endOf(ctx, conn.EndClientReset, failed.err)
 	default:
 		return endOf(ctx, conn.EndServerLost, failed.err)
 	}
+}
+
+// helloOf returns what the servers learn of a client's hello. A name that no certificate has could lead to a site that the
+// service must not expose.
+func (h *Handler) helloOf(state tls.ConnectionState) front.Hello {
+	hello := front.Hello{Protocol: state.NegotiatedProtocol}
+	if h.keys.ServerCAs != nil && h.keys.Covers(state.ServerName) {
+		hello.ServerName = strings.ToLower(strings.ToValidUTF8(state.ServerName, "?"))
+	}
+	return hello
+}
+
+// HelloOf returns the hello of one of this handler's clients.
+func (h *Handler) HelloOf(caller front.Caller) (hello front.Hello, exists bool) {
+	c, exists := h.calls.Load(caller)
+	if !exists {
+		return hello, false
+	}
+	return c.(*call).hello, true
 }
 
 func (h *Handler) relay(ctx context.Context, a, b stream) *failure {

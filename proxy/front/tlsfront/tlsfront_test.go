@@ -99,10 +99,10 @@ func TestResetIsNoEnd(t *testing.T) {
 }
 
 func TestClientFails(t *testing.T) {
-	for name, fail := range map[string]func(*call){
-		"reset":         func(c *call) { front.Reset(c.client.tcp) },
-		"half a record": func(c *call) { c.client.tcp.Write([]byte{23, 3, 3, 0, 99, 1}); c.client.tcp.CloseWrite() },
-		"forged record": func(c *call) { c.client.tcp.Write(append([]byte{23, 3, 3, 0, 40}, noise(40)...)) },
+	for name, fail := range map[string]func(*served){
+		"reset":         func(c *served) { front.Reset(c.client.tcp) },
+		"half a record": func(c *served) { c.client.tcp.Write([]byte{23, 3, 3, 0, 99, 1}); c.client.tcp.CloseWrite() },
+		"forged record": func(c *served) { c.client.tcp.Write(append([]byte{23, 3, 3, 0, 40}, noise(40)...)) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := newBed(t, nil)

@@ -16,7 +16,7 @@ type stage uint8
 
 const (
 	inHandshake stage = iota
-	inLogin
+	inLogin           // with TLS: it waits for a server
 	admitted
 	aborted // the worker resets the connection
 	ended   // its goroutine has nothing left to do
@@ -36,11 +36,13 @@ type client struct {
 
 	// worker.mu guards the other fields.
 	stage     stage
-	place     *list.Element  // in the crowd, while it is pending
-	timer     *time.Timer    // limits the stage
-	describe  front.Describe // nil unless the worker lists the connection
-	isInPlane bool           // the data plane's table shows the connection, and the data plane reports its end
-	abortedBy conn.EndReason // in stage aborted
+	origin    *origin                   // in the crowd, while it is pending
+	place     *list.Element             // in its origin
+	dismiss   func(quiet time.Duration) // may be nil
+	timer     *time.Timer               // limits the stage
+	describe  front.Describe            // nil unless the worker lists the connection
+	isInPlane bool                      // the data plane's table shows the connection, and the data plane reports its end
+	abortedBy conn.EndReason            // in stage aborted
 }
 
 func (c *client) isPending() bool { return c.stage < admitted }
@@ -48,8 +50,8 @@ func (c *client) isPending() bool { return c.stage < admitted }
 // Conn implements front.Client.
 func (c *client) Conn() *net.TCPConn { return c.conn }
 
-// BeginLogin implements front.Client.
-func (c *client) BeginLogin() {
+// EndHandshake implements front.Client.
+func (c *client) EndHandshake() {
 	w := c.worker
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -79,8 +81,36 @@ func (c *client) Admit(describe front.Describe) {
 	}
 }
 
+// OnDismissal implements front.Client.
+func (c *client) OnDismissal(dismiss func(quiet time.Duration)) {
+	c.worker.mu.Lock()
+	defer c.worker.mu.Unlock()
+	c.dismiss = dismiss
+	c.worker.dismissIfDue(c)
+}
+
+// The silence after which a connection counts as resting if its messages do not show that. A handover ends it soon in any case.
+const (
+	quietAtHandover = time.Second
+	quietAtStop     = 10 * time.Second
+)
+
+// dismissIfDue dismisses a client if a planned handover or a stop is near. The caller holds mu.
+func (w *worker) dismissIfDue(c *client) {
+	switch {
+	case c.dismiss == nil:
+	case c.service.settings().GetIsLeaving():
+		c.dismiss(quietAtHandover)
+	case w.phase == control.Phase_STOPPING:
+		c.dismiss(quietAtStop)
+	}
+}
+
 // advance is the only writer of a client's stage. It ends the former stage's limit. The caller holds mu.
 func (w *worker) advance(c *client, next stage) {
+	if c.stage == inHandshake {
+		w.processors.leave(c)
+	}
 	if c.isPending() && next >= admitted {
 		w.pending.remove(c)
 	}
@@ -94,10 +124,10 @@ func (w *worker) advance(c *client, next stage) {
 // abort resets a client, unless that has happened or it has ended. It does not wait. The caller holds mu.
 func (w *worker) abort(c *client, why conn.EndReason) {
 	if c.stage < aborted {
+		_ = c.conn.SetLinger(0) // now, because the Handler may close the socket when its context ends
+		c.cancel()              // before advance wakes a handshake that waits for a processor
 		w.advance(c, aborted)
 		c.abortedBy = why
-		_ = c.conn.SetLinger(0) // now, because the Handler may close the socket when its context ends
-		c.cancel()
 		go front.Reset(c.conn) // Close waits for those who read or write
 	}
 }

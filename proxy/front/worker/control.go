@@ -110,7 +110,9 @@ func (w *worker) listing() *control.Listing {
 	w.mu.Lock()
 	out.Clients = uint32(w.occupied)
 	for _, s := range w.services {
-		out.Services[s.Key] = &control.Counts{Admitted: s.counts.admitted, FromClient: s.counts.fromClient, ToClient: s.counts.toClient}
+		out.Services[s.Key] = &control.Counts{
+			Admitted: s.counts.admitted, FromClient: s.counts.fromClient, ToClient: s.counts.toClient, Drifts: s.drifts.Load(),
+		}
 	}
 	for _, c := range w.clients {
 		if c.isPending() {

@@ -33,12 +33,14 @@ func (cr *crowd) add(c *client) {
 	cr.size++
 	id := front.OriginOf(c.caller.From.Addr())
 	if o := cr.origins[id]; o != nil {
+		c.origin = o
 		c.place = o.clients.PushBack(c)
 		heap.Fix(&cr.ranking, o.rank)
 		return
 	}
 	o := &origin{id: id}
 	cr.origins[id] = o
+	c.origin = o
 	c.place = o.clients.PushBack(c)
 	heap.Push(&cr.ranking, o)
 }
@@ -46,7 +48,8 @@ func (cr *crowd) add(c *client) {
 // remove removes a client that the crowd contains.
 func (cr *crowd) remove(c *client) {
 	cr.size--
-	o := cr.origins[front.OriginOf(c.caller.From.Addr())]
+	o := c.origin
+	c.origin = nil
 	if o.clients.Len() == 1 {
 		heap.Remove(&cr.ranking, o.rank)
 		delete(cr.origins, o.id)

@@ -20,5 +20,5 @@ func Handlers(service front.Service, setup control.ServiceSetup) (front.Handler,
 	if err != nil {
 		return nil, err
 	}
-	return tlsfront.New(service, keys), nil
+	return tlsfront.New(service, keys, setup.TLS), nil
 }

@@ -35,9 +35,13 @@ type service struct {
 
 	now    atomic.Pointer[view]                            // written by apply
 	counts struct{ admitted, fromClient, toClient uint64 } // the bytes are those of ended connections; worker.mu guards it
+	drifts atomic.Uint64
 
 	scheduleMu sync.Mutex
 	schedule   balance.Schedule
+
+	questionsMu sync.Mutex
+	questions   []*question
 }
 
 // view contains a service's settings. It never changes.
@@ -134,6 +138,16 @@ func (s *service) LagLimit() time.Duration { return s.ServiceSetup.LagLimit }
 func (s *service) ReportMissedUpload(server uint16) {
 	missed := &control.MissedUpload{Service: s.Key, Server: uint32(server)}
 	s.outbox.addVital(&control.Event{Kind: &control.Event_MissedUpload{MissedUpload: missed}})
+}
+
+// ReportDrift implements front.Service.
+func (s *service) ReportDrift(server uint16, reason string, isNew bool) {
+	drift := &control.Drift{Service: s.Key, Server: uint32(server), Reason: reason}
+	s.outbox.addVital(&control.Event{Kind: &control.Event_Drift{Drift: drift}})
+	if isNew {
+		s.drifts.Add(1)
+		s.sums.Add(logsum.Drifts, "server", front.ServerName(s, server), "reason", reason)
+	}
 }
 
 // ReportFailover implements front.Service.

@@ -31,6 +31,8 @@ type NewHandler func(front.Service, control.ServiceSetup) (front.Handler, error)
 // standInHandler is a Handler that encrypts for the servers.
 type standInHandler interface {
 	ServeStandIn(ctx context.Context, conn *net.TCPConn, server uint16)
+	// HelloOf returns the hello of one of the Handler's clients.
+	HelloOf(caller front.Caller) (hello front.Hello, exists bool)
 }
 
 // dataPlane is what the worker uses of the data plane: Dial of ticket.Book, and Legs of loads.Table.
@@ -61,6 +63,7 @@ type worker struct {
 	clients    map[uint32]*client // by serial number
 	occupied   int                // number of clients that are not aborted
 	pending    crowd              // those of them that are not admitted
+	processors processors
 	lastSerial uint32
 }
 
@@ -135,13 +138,13 @@ func newWorker(setup control.Setup, listeners []*net.TCPListener, plane dataPlan
 func (w *worker) apply(settings *control.Settings) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	hasStandby := false
+	concernsClients := settings.Phase >= control.Phase_STOPPING
 	for _, s := range w.services {
 		s.apply(settings.Services[s.Key])
-		hasStandby = hasStandby || s.settings().GetIsStandby()
+		concernsClients = concernsClients || s.settings().GetIsStandby() || s.settings().GetIsLeaving()
 	}
 	w.enter(settings.Phase)
-	if !hasStandby && w.phase < control.Phase_STOPPING {
+	if !concernsClients {
 		return
 	}
 	for _, c := range w.clients {
@@ -150,6 +153,7 @@ func (w *worker) apply(settings *control.Settings) {
 		} else if w.phase == control.Phase_ABORTING || w.phase == control.Phase_STOPPING && c.isPending() {
 			w.abort(c, conn.EndKilled)
 		}
+		w.dismissIfDue(c)
 	}
 }
 

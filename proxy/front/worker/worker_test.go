@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"runtime"
 	"slices"
 	"strings"
 	"syscall"
@@ -19,6 +20,7 @@ import (
 	"pgregory.net/rapid"
 
 	"sttcp/configs"
+	"sttcp/e2e/lab/labtest"
 	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/control"
@@ -36,7 +38,7 @@ func (obedient) Serve(_ context.Context, client front.Client) front.End {
 	for lines := bufio.NewScanner(socket); lines.Scan(); {
 		switch lines.Text() {
 		case "login":
-			client.BeginLogin()
+			client.EndHandshake()
 		case "plane":
 			client.Admit(nil)
 		case "list":
@@ -45,6 +47,12 @@ func (obedient) Serve(_ context.Context, client front.Client) front.End {
 			client.Admit(func() (conn.Conn, int) { return conn.Conn{}, 0 })
 		case "channels":
 			client.Admit(func() (conn.Conn, int) { return conn.Conn{}, 2 })
+		case "take":
+			if client.TakeProcessor() != nil {
+				return front.End{}
+			}
+		case "release":
+			client.ReleaseProcessor()
 		case "panic":
 			panic("secret")
 		}
@@ -179,6 +187,39 @@ func TestFloodDisplacesItself(t *testing.T) {
 	}
 	b.send(admitted, "hello")
 	b.send(other, "hello")
+}
+
+// TestProcessorsPreferQuietOrigins lets a flood hold all processors, and ask for more before and after another client.
+func TestProcessorsPreferQuietOrigins(t *testing.T) {
+	b := newBed(t, func(s *control.Setup) { s.Limits.MaxHandshakes, s.Limits.MaxConnections = 1000, 1000 })
+	var holders []net.Conn
+	for range runtime.GOMAXPROCS(0) {
+		holders = append(holders, b.connect(2, "take", "take"))
+	}
+	waiting := func() int {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		return len(b.processors.waiters)
+	}
+	var waiters []net.Conn
+	for i, host := range []byte{2, 1, 2} {
+		waiters = append(waiters, b.connect(host))
+		fmt.Fprintln(waiters[i], "take")
+		labtest.WaitFor(t, func() bool { return waiting() == i+1 })
+	}
+	giveUp := []func(){
+		func() { b.send(holders[0], "release") },
+		func() { b.send(waiters[1], "login") },
+		func() { _ = waiters[2].Close() },
+	}
+	for step, next := range []int{1, 2, 0} {
+		giveUp[step]()
+		if _, err := io.ReadFull(waiters[next], make([]byte, len("take\n"))); err != nil || waiting() != 2-step {
+			t.Fatalf("step %d: %v; %d clients wait", step, err, waiting())
+		}
+	}
+	fmt.Fprintln(b.connect(3), "take") // the stop must wake it
+	labtest.WaitFor(t, func() bool { return waiting() == 1 })
 }
 
 func TestFullWorker(t *testing.T) {

@@ -30,7 +30,7 @@ func (h *host) checkHealth(service *configs.Service) (out []finding) {
 		if err != nil {
 			return nil // tlsServer reports it
 		}
-		encryption = parsed.ForServers()
+		encryption = parsed.ForChecks(service.TLS.ALPN)
 	}
 	failures := 0
 	for _, s := range h.servers() {

@@ -54,7 +54,7 @@ func tlsServer(s server, path health.Path) finding {
 		return fail("", "service %s: %v", s.service.Name, err)
 	}
 	header := protocol.LocalHeader(s.service.ProxyProtocol, "")
-	err = health.Handshake(context.Background(), path, header, parsed.ForServers(), handshakeTime)
+	err = health.Handshake(context.Background(), path, header, parsed.ForChecks(s.service.TLS.ALPN), handshakeTime)
 	if err != nil {
 		return fail("correct its certificate, or tls.servers.ca and tls.servers.name; if it speaks plaintext, remove tls.servers",
 			"%s gets no clients (%v)", s, err)

@@ -130,6 +130,10 @@ func families() []family {
 			"service_duplicate_writes_total", "HTTP requests that are not safe, and that both servers of a stateless service have got.",
 			counter, ofService, services(func(s status.Service) float64 { return float64(s.DuplicateWrites) }),
 		},
+		{
+			"service_drifts_total", "SSH channels after which a server may differ from the others.",
+			counter, ofService, services(func(s status.Service) float64 { return float64(s.Drifts) }),
+		},
 		{"service_connections_ended_total", "Closed connections by reason.", counter, labels("service", "reason"), ended},
 		{
 			"service_joins_total", "Legs that open connections have got.",

@@ -99,13 +99,11 @@ func (g *gateway) joinCluster() error {
 	if err := g.member.Start(g.starting); err != nil {
 		return err
 	}
-	g.done.add("hand over", func(context.Context) error {
+	g.done.add("hand over", func(drain context.Context) error {
 		if g.detached || g.proxy == nil {
 			return nil
 		}
-		soon, cancel := context.WithTimeout(context.Background(), handOverLimit)
-		defer cancel()
-		if moved := g.member.HandOver(soon); len(moved) > 0 {
+		if moved := g.member.HandOver(drain, handOverLimit); len(moved) > 0 {
 			g.log.Info("virtual IPs handed over", "virtual_ips", moved)
 		}
 		return nil

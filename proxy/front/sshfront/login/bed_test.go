@@ -110,7 +110,7 @@ func (b *bed) as(user string, methods ...ssh.AuthMethod) *ssh.ClientConfig {
 
 func (b *bed) gatewayKeys() *keys.SSH {
 	return &keys.SSH{
-		HostKeys:   []ssh.Signer{b.keys.Host},
+		HostKeys:   []ssh.Signer{b.keys.Host.Signer},
 		LoginKey:   b.keys.Login,
 		ServerKeys: func(netip.AddrPort) []ssh.PublicKey { return []ssh.PublicKey{b.keys.Host.PublicKey()} },
 	}
@@ -222,6 +222,10 @@ func (g *gateway) Write(line []byte) (int, error) {
 
 func (g *gateway) Dial(context.Context, front.Caller) (*net.TCPConn, error) { panic("not for SSH") }
 
+func (g *gateway) AskForHello(context.Context, front.Caller) (front.Hello, error) {
+	panic("not for SSH")
+}
+
 func (g *gateway) DialServer(ctx context.Context, _ front.Caller, server uint16) (*net.TCPConn, error) {
 	conn, err := g.bed.lab.Host("g1").Dial(ctx, "tcp", sshAddress(g.bed.servers[server]).String())
 	if err != nil {
@@ -245,10 +249,11 @@ func (g *gateway) Choose(front.Caller) (servers []catalog.Server) {
 
 func (g *gateway) StateOf(uint16) conn.ServerState { return conn.ServerUp }
 
-func (g *gateway) Legs() int                  { return g.legs }
-func (g *gateway) ReportFailover(_, _ string) {}
-func (g *gateway) LagLimit() time.Duration    { return time.Duration(g.lagLimit.Load()) }
-func (g *gateway) ReportMissedUpload(uint16)  {}
+func (g *gateway) Legs() int                        { return g.legs }
+func (g *gateway) ReportFailover(_, _ string)       {}
+func (g *gateway) LagLimit() time.Duration          { return time.Duration(g.lagLimit.Load()) }
+func (g *gateway) ReportMissedUpload(uint16)        {}
+func (g *gateway) ReportDrift(uint16, string, bool) {}
 
 func (g *gateway) Log() *slog.Logger {
 	return slog.New(slog.NewTextHandler(g, &slog.HandlerOptions{Level: slog.LevelDebug}))
@@ -256,9 +261,12 @@ func (g *gateway) Log() *slog.Logger {
 
 type client struct{ conn *net.TCPConn }
 
-func (c client) Conn() *net.TCPConn   { return c.conn }
-func (c client) BeginLogin()          {}
-func (c client) Admit(front.Describe) {}
+func (c client) Conn() *net.TCPConn              { return c.conn }
+func (c client) TakeProcessor() error            { return nil }
+func (c client) ReleaseProcessor()               {}
+func (c client) EndHandshake()                   {}
+func (c client) OnDismissal(func(time.Duration)) {}
+func (c client) Admit(front.Describe)            {}
 
 func newKey() ssh.Signer {
 	_, private, err := ed25519.GenerateKey(nil)

@@ -1,14 +1,19 @@
 package login
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"io"
 	"log/slog"
 	"maps"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"golang.org/x/crypto/ssh"
 
 	"sttcp/proxy/front"
 )
@@ -32,25 +37,57 @@ const (
 	warnEvery = time.Minute
 )
 
-var errLongLogin = errors.New("too much data before the login")
+var (
+	errLongLogin = errors.New("too much data before the login")
+	errRekey     = errors.New("a second key exchange before the login")
+)
 
-// rationedConn fails after maxLoginBytes, unless it is free.
-type rationedConn struct {
+// strangerConn bounds what a client can cost before its login: bytes, and time for key exchanges.
+type strangerConn struct {
 	net.Conn
-	isFree   atomic.Bool
-	received int
+	client    front.Client
+	isFree    atomic.Bool // the login has ended
+	hasSigned atomic.Bool
+	received  int
 }
 
-func (c *rationedConn) Read(b []byte) (int, error) {
-	n, err := c.Conn.Read(b)
+func (c *strangerConn) Read(b []byte) (int, error) {
 	if c.isFree.Load() {
-		return n, err
+		return c.Conn.Read(b)
 	}
+	c.client.ReleaseProcessor()
+	n, err := c.Conn.Read(b)
 	c.received += n
-	if c.received > maxLoginBytes {
+	isInVersion := len(b) == 1 // the library reads that line byte by byte
+	switch {
+	case err != nil, c.isFree.Load():
+		return n, err
+	case c.received > maxLoginBytes:
 		return 0, errLongLogin
+	case isInVersion:
+		return n, nil
 	}
-	return n, err
+	return n, c.client.TakeProcessor()
+}
+
+// limit returns a host key that signs only once before the login. sshd refuses a second key exchange too.
+func (c *strangerConn) limit(key ssh.Signer) ssh.Signer {
+	if chooser, canChoose := key.(ssh.MultiAlgorithmSigner); canChoose {
+		return limitedKey{chooser, c}
+	}
+	return key
+}
+
+type limitedKey struct {
+	ssh.MultiAlgorithmSigner
+	conn *strangerConn
+}
+
+func (k limitedKey) SignWithAlgorithm(random io.Reader, data []byte, algorithm string) (*ssh.Signature, error) {
+	if k.conn.hasSigned.Swap(true) && !k.conn.isFree.Load() {
+		return nil, errRekey
+	}
+	return k.MultiAlgorithmSigner.SignWithAlgorithm(random, data, algorithm)
 }
 
 // guesses slows down origins that try wrong secrets. It delays attempts and refuses none, so a user who shares an
@@ -100,44 +137,64 @@ func (g *guesses) refund(to front.Origin) {
 	}
 }
 
-// idlers keeps an origin from filling the servers' room for unfinished logins.
+// idlers keeps logins that wait for their clients from filling the servers' room for unfinished logins.
 type idlers struct {
-	after time.Duration
-	mu    sync.Mutex
-	count map[front.Origin]int
+	after   time.Duration
+	mu      sync.Mutex                // also held during giveWay
+	waiting map[front.Origin][]*idler // oldest first; no list is empty
+}
+
+// idler is a login that waits for its client.
+type idler struct {
+	since   time.Time
+	giveWay func() // closes its legs; nil when it waits no longer
 }
 
 // watch counts a login as idle when it has waited for a while, or calls giveWay if its origin has enough idle ones.
 // When stop has returned, the login is not counted, and giveWay does not run. stop may be called repeatedly.
 func (i *idlers) watch(from front.Origin, giveWay func()) (stop func()) {
-	isCounted := make(chan bool, 1)
+	login := &idler{since: time.Now(), giveWay: giveWay}
 	timer := time.AfterFunc(i.after, func() {
-		hasRoom := i.add(from, 1)
-		if !hasRoom {
-			giveWay()
+		i.mu.Lock()
+		defer i.mu.Unlock()
+		switch {
+		case login.giveWay == nil:
+		case len(i.waiting[from]) < maxIdlers:
+			i.waiting[from] = append(i.waiting[from], login)
+		default:
+			login.giveWay()
 		}
-		isCounted <- hasRoom
 	})
-	return sync.OnceFunc(func() {
-		if !timer.Stop() && <-isCounted {
-			i.add(from, -1)
-		}
-	})
+	return func() {
+		timer.Stop()
+		i.mu.Lock()
+		defer i.mu.Unlock()
+		i.remove(from, login)
+	}
 }
 
-// add changes the count of an origin, unless it would exceed maxIdlers.
-func (i *idlers) add(from front.Origin, change int) bool {
+// makeRoom makes the oldest idle login of the origin with the most give way, if there is one.
+func (i *idlers) makeRoom() {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	switch count := i.count[from] + change; {
-	case count > maxIdlers:
-		return false
-	case count == 0:
-		delete(i.count, from)
-	default:
-		i.count[from] = count
+	if len(i.waiting) == 0 {
+		return
 	}
-	return true
+	worst := slices.MaxFunc(slices.Collect(maps.Keys(i.waiting)), func(a, b front.Origin) int {
+		ofA, ofB := i.waiting[a], i.waiting[b]
+		return cmp.Or(cmp.Compare(len(ofA), len(ofB)), ofB[0].since.Compare(ofA[0].since))
+	})
+	oldest := i.waiting[worst][0]
+	oldest.giveWay()
+	i.remove(worst, oldest)
+}
+
+func (i *idlers) remove(from front.Origin, login *idler) {
+	login.giveWay = nil
+	i.waiting[from] = slices.DeleteFunc(i.waiting[from], func(other *idler) bool { return other == login })
+	if len(i.waiting[from]) == 0 {
+		delete(i.waiting, from)
+	}
 }
 
 // warnings keeps clients from filling the log.

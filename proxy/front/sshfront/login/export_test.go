@@ -21,3 +21,6 @@ func (a *Acceptor) FreezeGuesses() {
 	now := a.guesses.now()
 	a.guesses.now = func() time.Time { return now }
 }
+
+// GiveUpAtOnce makes a login fail when a server has turned it away twice.
+func (a *Acceptor) GiveUpAtOnce() { a.busyTimeout = 0 }

@@ -2,17 +2,22 @@ package login
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/netip"
 	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
 
 	"golang.org/x/crypto/ssh"
 
 	"sttcp/proxy/catalog"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/sshfront/relay"
+	"sttcp/proxy/wait"
 )
 
 // maxBanner bounds the banners that a server sends with one reply, in bytes.
@@ -94,7 +99,8 @@ type leg struct {
 	steps   chan step // has room for one
 	replies chan<- legReply
 
-	reply reply // the last one; it belongs to the client's goroutine
+	reply         reply // the last one; it belongs to the client's goroutine
+	wasTurnedAway atomic.Bool
 
 	// These belong to the leg's goroutine until it has sent the outcome admitted.
 	banner   string // received since the last reply
@@ -123,7 +129,22 @@ func (l *leg) run(a *Acceptor, caller front.Caller, user string) {
 	l.send(reply{outcome: admitted, peer: peer})
 }
 
+// logIn tries a server again that has no room for another login, and makes room there.
 func (l *leg) logIn(a *Acceptor, caller front.Caller, user string) (relay.Peer, error) {
+	for deadline := time.Now().Add(a.busyTimeout); ; {
+		peer, err := l.logInOnce(a, caller, user)
+		if !errors.Is(err, errBusy) {
+			return peer, err
+		}
+		l.wasTurnedAway.Store(true)
+		a.idlers.makeRoom()
+		if time.Now().After(deadline) || !wait.Sleep(l.ctx, busyPause) {
+			return peer, err
+		}
+	}
+}
+
+func (l *leg) logInOnce(a *Acceptor, caller front.Caller, user string) (relay.Peer, error) {
 	socket, err := a.service.DialServer(l.ctx, caller, l.server.ID)
 	if err != nil {
 		return relay.Peer{}, fmt.Errorf("connect: %w", err)
@@ -137,7 +158,50 @@ func (l *leg) logIn(a *Acceptor, caller front.Caller, user string) (relay.Peer, 
 		return nil
 	}
 	config.AuthCallback = l.nextAttempt
-	return handshake(socket, config)
+	greeted := &greetedConn{Conn: socket}
+	peer, err := handshake(greeted, config)
+	if err != nil && greeted.isRefusal() {
+		l.detach()
+		return peer, errBusy
+	}
+	return peer, err
+}
+
+// busyPause is the time before a server that was busy is tried again.
+const busyPause = 50 * time.Millisecond
+
+var errBusy = errors.New("the server takes no further login now")
+
+// refusals are what OpenSSH sends in place of its version at MaxStartups, before and since 9.8 (drop_connection in sshd.c).
+var refusals = []string{"Exceeded MaxStartups", "Not allowed at this time"}
+
+// greetedConn keeps the first bytes of a server.
+type greetedConn struct {
+	net.Conn
+	greeting [32]byte
+	size     atomic.Int32
+}
+
+func (c *greetedConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	if size := c.size.Load(); int(size) < len(c.greeting) {
+		c.size.Add(int32(copy(c.greeting[size:], b[:n])))
+	}
+	return n, err
+}
+
+// Write leaves errors to Read. A server that refuses may have reset the connection already, and its reason is still unread then.
+func (c *greetedConn) Write(b []byte) (int, error) {
+	n, err := c.Conn.Write(b)
+	if c.size.Load() == 0 {
+		return len(b), nil
+	}
+	return n, err
+}
+
+func (c *greetedConn) isRefusal() bool {
+	greeting := string(c.greeting[:c.size.Load()])
+	return slices.ContainsFunc(refusals, func(refusal string) bool { return strings.HasPrefix(greeting, refusal) })
 }
 
 // handshake is ssh.NewClientConn, but ends when the socket fails. The library would report a refusal to AuthCallback.

@@ -2,6 +2,7 @@ package login
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -16,15 +17,18 @@ const (
 	// refusalDelay is the time for which a server may hold back the refusal of a secret. pam_faildelay usually waits for
 	// 3 s, and varies that by half.
 	refusalDelay = 5 * time.Second
+	// busyTimeout bounds the wait for a server that turns logins away.
+	busyTimeout = 10 * time.Second
 )
 
 // legs are the legs of one login. They go through it in step.
 type legs struct {
-	acceptor *Acceptor
-	caller   front.Caller
-	list     []*leg // the primary first
-	replies  chan legReply
-	lastLost reply // of the last leg that was lost
+	acceptor   *Acceptor
+	caller     front.Caller
+	list       []*leg // the primary first
+	replies    chan legReply
+	lastLost   reply // of the last leg that was lost
+	hasMetBusy bool  // a server has turned the gateway away for busyTimeout
 }
 
 func newLegs(a *Acceptor, caller front.Caller) *legs {
@@ -41,7 +45,10 @@ func (s *legs) reply() reply {
 
 // connect begins the login at the first servers that reply. The next server is tried if one fails or is silent for
 // lag.limit.
-func (s *legs) connect(ctx context.Context, user string) {
+//
+// isBusy is true if a leg is missing because its server has turned the gateway away for busyTimeout. The login must fail then. A stranger
+// can cause this, and an upload with one leg would make a healthy server stale.
+func (s *legs) connect(ctx context.Context, user string) (isBusy bool) {
 	service := s.acceptor.service
 	wanted := service.Legs()
 	hasEnough := func() bool { return s.replied() >= wanted }
@@ -57,9 +64,14 @@ func (s *legs) connect(ctx context.Context, user string) {
 	}
 	s.await(ctx, replyTimeout, s.hasReply)
 	s.await(ctx, service.LagLimit(), hasEnough)
+	s.await(ctx, replyTimeout, func() bool { return hasEnough() || !slices.ContainsFunc(s.list, (*leg).isRetrying) })
+	isBusy = !hasEnough() && s.hasMetBusy
 	s.dropSilent(ctx)
 	s.dropDissenters()
+	return isBusy
 }
+
+func (l *leg) isRetrying() bool { return l.reply.outcome == pending && l.wasTurnedAway.Load() }
 
 func (s *legs) start(ctx context.Context, server catalog.Server, user string) {
 	l := &leg{server: server, steps: make(chan step, 1), replies: s.replies, reply: reply{outcome: pending}}
@@ -109,6 +121,7 @@ func (s *legs) receive(r legReply) {
 		return
 	}
 	s.lastLost = r.reply
+	s.hasMetBusy = s.hasMetBusy || errors.Is(r.err, errBusy)
 	s.dropIf(func(l *leg) bool { return l == r.leg })
 	if log := s.acceptor.service.Log(); isUnknownHostKey(r.err) {
 		s.acceptor.warnings.log(log, "server has an unknown host key", r.leg.server.Name,

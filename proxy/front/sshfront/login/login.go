@@ -45,6 +45,8 @@ type Acceptor struct {
 	guesses  guesses
 	idlers   idlers
 	warnings warnings
+
+	busyTimeout time.Duration
 }
 
 // NewAcceptor returns the Acceptor of a service.
@@ -54,8 +56,10 @@ func NewAcceptor(service front.Service, keys *keys.SSH) *Acceptor {
 		keys:     keys,
 		methods:  []string{methodPassword, methodInteractive},
 		guesses:  guesses{now: time.Now, paidAt: map[front.Origin]time.Time{}},
-		idlers:   idlers{after: idleAfter, count: map[front.Origin]int{}},
+		idlers:   idlers{after: idleAfter, waiting: map[front.Origin][]*idler{}},
 		warnings: warnings{loggedAt: map[[2]string]time.Time{}},
+
+		busyTimeout: busyTimeout,
 	}
 	if keys.LoginKey != nil {
 		a.methods = append(a.methods, methodPublicKey)
@@ -79,8 +83,8 @@ func (a *Acceptor) Accept(ctx context.Context, client front.Client) (relay.Peer,
 		Acceptor: a, ctx: loginCtx, client: client, caller: caller, origin: front.OriginOf(caller.From.Addr()),
 		legs: newLegs(a, caller), resume: func() {},
 	}
-	socket := &rationedConn{Conn: client.Conn()}
-	peer, channels, requests, err := ssh.NewServerConn(watchedConn{socket, cancel}, l.config())
+	socket := &strangerConn{Conn: client.Conn(), client: client}
+	peer, channels, requests, err := ssh.NewServerConn(watchedConn{socket, cancel}, l.config(socket))
 	socket.isFree.Store(true)
 	l.resume()
 	switch {
@@ -113,7 +117,7 @@ type login struct {
 	resume   func()     // must be called between pause and the next use of legs
 }
 
-func (l *login) config() *ssh.ServerConfig {
+func (l *login) config(socket *strangerConn) *ssh.ServerConfig {
 	offer := l.offer(l.methods)
 	config := &ssh.ServerConfig{
 		Config:                      safeConfig(),
@@ -128,11 +132,11 @@ func (l *login) config() *ssh.ServerConfig {
 		VerifiedPublicKeyCallback:   l.tryProvenKey,
 		PreAuthConnCallback: func(conn ssh.ServerPreAuthConn) {
 			l.preAuth = conn
-			l.client.BeginLogin()
+			l.client.EndHandshake()
 		},
 	}
 	for _, key := range l.hostKeys {
-		config.AddHostKey(key)
+		config.AddHostKey(socket.limit(key))
 	}
 	return config
 }
@@ -296,7 +300,9 @@ func (l *login) begin(meta ssh.ConnMetadata) bool {
 	}
 	if l.end == nil && len(l.legs.list) == 0 {
 		l.usedKeys = nil // new legs begin with the first step
-		l.legs.connect(l.ctx, user)
+		if isBusy := l.legs.connect(l.ctx, user); isBusy {
+			l.abort(conn.EndRefused, "a server has too many unfinished logins, or has penalised the gateway")
+		}
 		if len(l.legs.list) == 0 && l.ctx.Err() == nil {
 			l.abort(conn.EndRefused, "no server is available")
 		}

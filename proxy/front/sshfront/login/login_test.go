@@ -278,6 +278,40 @@ func TestStalledLoginsLeaveRoomAtServers(t *testing.T) {
 	g.awaitSockets(0)
 }
 
+// TestFullServerCostsNoLeg fills one server's MaxStartups: first through the gateway, which can make room, and then directly.
+func TestFullServerCostsNoLeg(t *testing.T) {
+	b := newBed(t, "s1", "s2")
+	b.startSSHD("", b.servers[0])
+	b.startSSHD("MaxStartups 2", b.servers[1])
+	g := b.startGateway(func(g *gateway) { g.prepare = (*login.Acceptor).IdleAtOnce })
+	stalled := make(chan struct{})
+	stall := func(address string) {
+		go b.dial(address, b.withHook(func() { stalled <- struct{}{}; <-b.ctx.Done() })["password"])
+		<-stalled
+	}
+	stall(g.address)
+	stall(g.address)
+	b.wantLegs("after prompts through the gateway", g.legsOf(b.keys.ClientConfig()), "s1 s2")
+
+	b.startSSHD("MaxStartups 1", b.servers[1])
+	stall(sshAddress(b.servers[1]).String())
+	impatient := b.startGateway(func(g *gateway) { g.prepare = (*login.Acceptor).GiveUpAtOnce })
+	if r := impatient.try(b.keys.ClientConfig()); r.end == nil || !strings.Contains(r.end.Detail, "unfinished logins") {
+		t.Errorf("after a direct prompt: %+v", r)
+	}
+}
+
+// TestSecondKeyExchangeBeforeLogin has a client that makes the gateway sign again and again.
+func TestSecondKeyExchangeBeforeLogin(t *testing.T) {
+	b := newBed(t, "s1")
+	b.startSSHD("", b.servers...)
+	config := b.as(rig.SSHUser, ssh.Password(strings.Repeat("x", 300)), ssh.PublicKeys(b.keys.User))
+	g := b.startGateway()
+	b.wantLegs("one key exchange", g.legsOf(config), "s1")
+	config.RekeyThreshold = 256
+	b.wantLegs("several", g.legsOf(config), "")
+}
+
 func TestLongLoginIsEnded(t *testing.T) {
 	b := newBed(t, "s1")
 	b.startSSHD("", b.servers...)

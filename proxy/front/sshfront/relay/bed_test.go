@@ -19,6 +19,7 @@ import (
 	"sttcp/proxy/catalog"
 	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
+	"sttcp/proxy/front/sshfront/tee"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -31,6 +32,7 @@ const never = time.Hour
 type bed struct {
 	labtest.T
 	front.Service // the methods that the relay does not use
+	front.Client
 
 	client   Peer
 	servers  [2]Peer
@@ -42,6 +44,7 @@ type bed struct {
 	admitted chan front.Describe
 	describe front.Describe
 	missed   chan uint16
+	drifts   chan string // SERVER: REASON
 
 	mu      sync.Mutex
 	states  [2]conn.ServerState
@@ -49,13 +52,31 @@ type bed struct {
 }
 
 func (b *bed) Conn() *net.TCPConn               { return b.socket }
-func (b *bed) BeginLogin()                      {}
 func (b *bed) Admit(describe front.Describe)    { b.admitted <- describe }
 func (b *bed) Legs() int                        { return 2 }
 func (b *bed) ReportFailover(_, _ string)       {}
 func (b *bed) LagLimit() time.Duration          { return b.lagLimit }
 func (b *bed) ReportMissedUpload(server uint16) { b.missed <- server }
 func (b *bed) Log() *slog.Logger                { return slog.Default() }
+
+func (b *bed) ReportDrift(server uint16, reason string, isNew bool) {
+	if isNew {
+		b.drifts <- fmt.Sprint(server, ": ", reason)
+	}
+}
+
+// expectDrift waits for the next report of drift.
+func (b *bed) expectDrift(server int, want tee.Drift) {
+	b.Helper()
+	select {
+	case got := <-b.drifts:
+		if got != fmt.Sprint(server, ": ", driftReasons[want]) {
+			b.Errorf("the drift is %q", got)
+		}
+	case <-b.Ctx.Done():
+		b.Error("no drift is reported")
+	}
+}
 
 func (b *bed) Servers() ([]catalog.Server, <-chan struct{}) {
 	b.mu.Lock()
@@ -109,7 +130,7 @@ func (c *cable) Write(p []byte) (int, error) {
 func newBed(t *testing.T, legs int, lagLimit time.Duration) *bed {
 	t.Parallel()
 	b := &bed{T: labtest.Limit(t, time.Minute), lagLimit: lagLimit, ended: make(chan front.End, 1), admitted: make(chan front.Describe, 1),
-		missed: make(chan uint16, 9), changed: make(chan struct{})}
+		missed: make(chan uint16, 9), drifts: make(chan string, 2*MaxChannels), changed: make(chan struct{})}
 	var peer Peer
 	var socket *cable
 	b.client, peer, socket = b.connect()

@@ -29,6 +29,7 @@ type channel struct {
 	conn      *connection
 	kind      string
 	isSession bool
+	isForBoth bool // both servers must run it, or their data can drift apart
 	tee       *tee.Tee
 	changed   sync.Cond     // wakes the goroutines that read
 	wake      chan struct{} // wakes serve
@@ -39,11 +40,13 @@ type channel struct {
 	stderr  sync.Mutex // the library allows one writer for each stream
 	sides   [tee.Legs]side
 	upload  upload
+	drifts  [tee.Legs]report
 	shown   view // what serve has last seen
 	primary int
 
 	pending      *tee.Input // the request whose reply the client waits for
 	wantsPTY     bool
+	hasProgram   bool // the client has requested one
 	isSFTP       bool
 	started      bool // data flows
 	owesDrift    bool // the client must get driftedLine
@@ -77,12 +80,14 @@ type view struct {
 }
 
 // addChannel returns a new channel, or nil if the connection has too many or has ended.
-func (c *connection) addChannel(kind string, primary int, hasBackup bool) *channel {
+func (c *connection) addChannel(kind string, primary int, isForBoth bool) *channel {
 	if c.slots >= MaxChannels || c.clientLeft {
 		return nil
 	}
-	ch := &channel{conn: c, kind: kind, isSession: kind == "session", wake: make(chan struct{}, 1), primary: primary,
-		tee: tee.New(time.Now(), tee.Config{Primary: primary, HasBackup: hasBackup, LagLimit: c.service.LagLimit()})}
+	ch := &channel{conn: c, kind: kind, isSession: kind == "session", isForBoth: isForBoth, wake: make(chan struct{}, 1), primary: primary}
+	ch.tee = tee.New(time.Now(), tee.Config{
+		Primary: primary, HasBackup: isForBoth && c.hasEqualLegs(), IsTunnel: !ch.isSession, LagLimit: c.service.LagLimit(),
+	})
 	ch.changed.L = &c.mu
 	c.channels[ch] = struct{}{}
 	c.slots++
@@ -103,12 +108,13 @@ func (ch *channel) update(event func(now time.Time)) {
 func (ch *channel) advance() {
 	c, now := ch.conn, time.Now()
 	for i, l := range c.legs {
-		ch.tee.SetAversion(i, l.aversion())
+		ch.tee.SetSilent(i, l.isSilent())
 	}
 	ch.tee.Advance(now)
 	ch.queueClose(now)
 	if primary := ch.tee.Primary(); primary != ch.primary {
-		ch.primary, ch.owesDrift = primary, ch.tee.Drifted()
+		ch.primary = primary
+		ch.owesDrift = ch.tee.OutputsHaveDiffered()
 		if ch.isSession { // a tunnel also changes servers if its target refuses
 			c.promote(primary)
 		}
@@ -117,6 +123,7 @@ func (ch *channel) advance() {
 		ch.driveSide(i)
 	}
 	ch.checkUpload()
+	ch.checkDrift()
 	ch.setTimer(now)
 	ch.changed.Broadcast()
 	if ch.view() != ch.shown {
@@ -151,7 +158,26 @@ func (ch *channel) driveSide(i int) {
 	}
 	if !s.closing && !ch.tee.Live(i) {
 		s.closing = true
-		ch.conn.spawn(func() { _ = s.channel.Close() })
+		ch.leaveSide(i)
+	}
+}
+
+// leaveSide ends the channel at a server that the tee has dropped. A program that still runs loses its whole connection, as soon as no
+// other channel needs that. Until then it waits for input.
+func (ch *channel) leaveSide(i int) {
+	c, l, s := ch.conn, ch.conn.legs[i], &ch.sides[i]
+	switch {
+	case !ch.hasProgram || !ch.tee.IsCut(i):
+		c.spawn(func() { _ = s.channel.Close() })
+	case c.hasBackup():
+		l.isLeft = true
+		l.interrupted = append(l.interrupted, ch.programAt(i))
+	case l.up: // the client still needs this connection
+		p := ch.programAt(i)
+		c.spawn(func() {
+			p.terminate()
+			_ = s.channel.Close()
+		})
 	}
 }
 
@@ -356,6 +382,7 @@ func (ch *channel) startProgram(request, argument string) {
 	if ch.started {
 		return
 	}
+	ch.hasProgram = true
 	ch.isSFTP = request == "subsystem" && argument == "sftp"
 	ch.upload.isCommand = request == "exec" && receivesFiles(argument)
 	if ch.wantsPTY && !ch.isSFTP {
@@ -375,7 +402,7 @@ func (ch *channel) start() {
 // handleServerRequest keeps a server's exit status, and refuses its other requests. nil is the close of the channel.
 func (ch *channel) handleServerRequest(i int, r *ssh.Request) {
 	if r != nil {
-		_ = r.Reply(false, nil)
+		ch.conn.refuse(r)
 		if r.Type != "exit-status" && r.Type != "exit-signal" {
 			return
 		}

@@ -46,7 +46,9 @@ func (ch *channel) readInput() {
 		ch.addData(bytes.Clone(data))
 	}
 	ch.update(func(now time.Time) {
-		ch.tee.Add(now, ch.dataInput(0, func(_ int, to ssh.Channel) { _ = to.CloseWrite() }))
+		end := ch.dataInput(0, func(_ int, to ssh.Channel) { _ = to.CloseWrite() })
+		end.Ends = true
+		ch.tee.Add(now, end)
 		ch.inputEnded = true
 	})
 }
@@ -151,7 +153,7 @@ func (ch *channel) awaitVerdict(i int, stream tee.Stream, piece tee.Piece) []byt
 	defer c.mu.Unlock()
 	now := time.Now()
 	c.legs[i].missed = 0 // the reply to a probe may wait behind much output
-	ch.tee.Offer(now, i, stream, piece)
+	ch.tee.Offer(i, stream, piece)
 	ch.advance()
 	c.watchSoon(now)
 	for ; ch.tee.Holds(i, stream); ch.changed.Wait() {

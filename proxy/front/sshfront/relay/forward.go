@@ -78,7 +78,7 @@ func withPort(r *ssh.Request, reply []byte) []byte {
 // the leg.
 func (c *connection) refuseRequest(i int, server *Peer, r *ssh.Request) {
 	if r != nil {
-		_ = r.Reply(false, nil)
+		c.refuse(r)
 		return
 	}
 	server.Requests = nil
@@ -86,6 +86,42 @@ func (c *connection) refuseRequest(i int, server *Peer, r *ssh.Request) {
 		c.removeLeg(i, "ended")
 		c.reconsider()
 	})
+}
+
+// maxKeepAlives bounds the servers' keep-alives that wait for the client. sshd gives up after three by default.
+const maxKeepAlives = 64
+
+// refuse refuses a request of a server. A keep-alive gets its reply only when the client has answered one, so that the server's
+// ClientAliveInterval finds a client that has vanished. All replies are equal, so their order does not matter.
+func (c *connection) refuse(r *ssh.Request) {
+	var waits, isFirst bool
+	c.locked(func() {
+		waits = r.Type == keepAlive && r.WantReply && len(c.keepAlives) < maxKeepAlives
+		if waits {
+			c.keepAlives = append(c.keepAlives, r)
+			isFirst = len(c.keepAlives) == 1
+		}
+	})
+	switch {
+	case !waits:
+		_ = r.Reply(false, nil)
+	case isFirst:
+		c.spawn(c.probeClient)
+	}
+}
+
+// probeClient sends the client a keep-alive, and then replies to those of the servers. It also replies if the client's connection has
+// ended, because a server may still be finishing a command.
+func (c *connection) probeClient() {
+	c.peer.answers()
+	var waiting []*ssh.Request
+	c.locked(func() {
+		waiting = c.keepAlives
+		c.keepAlives = nil
+	})
+	for _, r := range waiting {
+		_ = r.Reply(false, nil)
+	}
 }
 
 // openForClient opens a channel of the client at the servers.
@@ -96,7 +132,7 @@ func (c *connection) openForClient(n ssh.NewChannel) {
 		if c.hasBackup() && c.legs[primary].aversion() > c.legs[1-primary].aversion() {
 			primary = 1 - primary
 		}
-		ch = c.addChannel(n.ChannelType(), primary, c.hasBackup() && staysOnServer(n))
+		ch = c.addChannel(n.ChannelType(), primary, staysOnServer(n))
 	})
 	if ch == nil {
 		_ = n.Reject(ssh.ResourceShortage, "too many channels")

@@ -12,6 +12,8 @@ const (
 	keepAlive = "keepalive@openssh.com"
 	// probesPerLimit is the number of probes that one server answers within lag.limit while the other one is silent.
 	probesPerLimit = 8
+	// probesWhenDown replaces it for a server whose health checks fail.
+	probesWhenDown = 2
 )
 
 // leg is the state of the connection at one server.
@@ -19,9 +21,11 @@ type leg struct {
 	Leg
 	up           bool
 	state        conn.ServerState
-	listensAlone bool // it has a forwarded port that the other leg lacks
-	probing      bool // a probe has no reply yet
-	missed       int  // probes that the other leg has answered since then
+	listensAlone bool      // it has a forwarded port that the other leg lacks
+	probing      bool      // a probe has no reply yet
+	missed       int       // probes that the other leg has answered since then
+	isLeft       bool      // a channel has left a running program here
+	interrupted  []program // the programs that channels have left
 }
 
 // watch is the timer for probes.
@@ -38,25 +42,48 @@ func (w *watch) stop() {
 	}
 }
 
-func (l *leg) aversion() tee.Aversion {
+// aversion orders the reasons to leave a server. New channels avoid the leg with the higher one, and it ends with its last channel.
+type aversion uint8
+
+const (
+	wanted aversion = iota
+	notUp           // the server is drained or down, but its programs may work
+	left            // a channel has left a running program there
+	silent
+)
+
+var aversionNames = [...]string{notUp: "not up", left: "a channel has left it", silent: "silent"}
+
+func (l *leg) aversion() aversion {
 	switch {
-	case !l.up || l.missed >= probesPerLimit:
-		return tee.Silent
-	case l.state == conn.ServerDown:
-		return tee.Down
+	case l.isSilent():
+		return silent
+	case l.isLeft:
+		return left
 	case l.state != conn.ServerUp:
-		return tee.Draining
+		return notUp
 	}
-	return tee.Wanted
+	return wanted
 }
 
-// answers reports whether the server answers a keep-alive. It waits for the reply, or for the end of the connection.
-func (l *leg) answers() bool {
-	_, _, err := l.Conn.SendRequest(keepAlive, true, nil)
+// isSilent reports whether running channels must leave the leg. Failed health checks alone do not show that: sshd's sessions outlive
+// its listener.
+func (l *leg) isSilent() bool {
+	return !l.up || l.missed >= probesPerLimit || l.state == conn.ServerDown && l.missed >= probesWhenDown
+}
+
+// answers reports whether the peer answers a keep-alive. It waits for the reply, or for the end of the connection.
+func (p Peer) answers() bool {
+	_, _, err := p.Conn.SendRequest(keepAlive, true, nil)
 	return err == nil
 }
 
 func (c *connection) hasBackup() bool { return len(c.legs) == tee.Legs && c.legs[0].up && c.legs[1].up }
+
+// hasEqualLegs reports whether the connection has two legs, and no reason to prefer one.
+func (c *connection) hasEqualLegs() bool {
+	return c.hasBackup() && c.legs[0].aversion() == c.legs[1].aversion()
+}
 
 // applyServerStates reads the servers' states, and returns a Go channel that is closed when they change.
 func (c *connection) applyServerStates() <-chan struct{} {
@@ -83,7 +110,7 @@ func (c *connection) reconsider() {
 
 // leaveUnwanted prefers the better leg for new channels, and removes the other one when nothing depends on it.
 func (c *connection) leaveUnwanted() {
-	if !c.hasBackup() || c.legs[0].aversion() == c.legs[1].aversion() {
+	if !c.hasBackup() || c.hasEqualLegs() {
 		return
 	}
 	worse := 0
@@ -98,8 +125,7 @@ func (c *connection) leaveUnwanted() {
 			return
 		}
 	}
-	reasons := [...]string{tee.Draining: "draining", tee.Down: "down", tee.Silent: "silent"}
-	c.removeLeg(worse, reasons[c.legs[worse].aversion()])
+	c.removeLeg(worse, aversionNames[c.legs[worse].aversion()])
 }
 
 // removeLeg ends the connection at one server. Its channels notice that by themselves.
@@ -115,7 +141,7 @@ func (c *connection) removeLeg(i int, reason string) {
 		c.fail(front.End{Reason: conn.EndServerLost, Detail: reason})
 	}
 	l.up = false
-	c.spawn(func() { _ = l.Conn.Close() })
+	c.disconnect(i)
 	if l.listensAlone {
 		c.fail(front.End{Reason: conn.EndServerLost, Detail: "only this server had the forwarded port"})
 		c.failTunnel()
@@ -135,15 +161,7 @@ func (c *connection) promote(i int) {
 	c.failovers++
 }
 
-func (c *connection) serverName(i int) string {
-	servers, _ := c.service.Servers()
-	for _, s := range servers {
-		if s.ID == c.legs[i].Server {
-			return s.Name
-		}
-	}
-	return "removed"
-}
+func (c *connection) serverName(i int) string { return front.ServerName(c.service, c.legs[i].Server) }
 
 // watchSoon makes sure that the legs are probed soon, if someone still waits then.
 func (c *connection) watchSoon(now time.Time) { c.watchIn(now, c.service.LagLimit()/probesPerLimit) }

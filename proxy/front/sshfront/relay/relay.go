@@ -46,6 +46,7 @@ type connection struct {
 
 	aborted    context.Context // ends when abort has closed all connections
 	setAborted context.CancelFunc
+	parting    sync.WaitGroup // disconnect, for each leg
 
 	mu         sync.Mutex
 	legs       []*leg
@@ -57,6 +58,7 @@ type connection struct {
 	broken     bool // the client must get an error for all of its connection
 	end        front.End
 	watch      watch
+	keepAlives []*ssh.Request // of the servers; they wait for the client's reply to one
 
 	activeAt             time.Time // of the last payload
 	fromClient, toClient uint64
@@ -72,8 +74,8 @@ func Serve(ctx context.Context, service front.Service, client front.Client, peer
 		c.legs = append(c.legs, &leg{Leg: l, up: true})
 	}
 	c.aborted, c.setAborted = context.WithCancel(context.Background())
-	defer c.close()
 	defer context.AfterFunc(ctx, func() { c.abort(front.End{Reason: conn.EndKilled}) })()
+	defer c.close()
 	client.Admit(c.describe)
 	c.spawn(c.run)
 	_ = peer.Conn.Wait()
@@ -209,13 +211,21 @@ func (c *connection) close() {
 	c.mu.Unlock()
 	c.peer.close()
 	for _, l := range c.legs {
-		l.close()
+		l.discard()
+	}
+	c.parting.Wait()
+	for _, l := range c.legs {
+		_ = l.Conn.Close()
 	}
 }
 
-// close closes the connection. The library's goroutine ends only when someone has received all that it has to pass on.
 func (p Peer) close() {
 	_ = p.Conn.Close()
+	p.discard()
+}
+
+// discard receives all that the library has to pass on. Otherwise it would read no further, and its goroutine would never end.
+func (p Peer) discard() {
 	go ssh.DiscardRequests(p.Requests)
 	go func() {
 		for range p.Channels {

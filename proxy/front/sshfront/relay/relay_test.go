@@ -10,17 +10,16 @@ import (
 	"golang.org/x/crypto/ssh"
 
 	"sttcp/proxy/conn"
+	"sttcp/proxy/front/sshfront/tee"
 )
 
 func differs(s conn.Conn) bool { return s.Differs }
 
 func TestCommandSurvives(t *testing.T) {
 	for name, fault := range map[string]func(*bed, end){
-		"lost":     func(b *bed, _ end) { _ = b.servers[0].Conn.Close() },
-		"killed":   func(_ *bed, primary end) { primary.exit(137) },
-		"draining": func(b *bed, _ end) { b.setState(0, conn.ServerDrained) },
-		"down":     func(b *bed, _ end) { b.setState(0, conn.ServerDown) },
-		"out":      func(b *bed, _ end) { b.setState(0, conn.ServerOut) },
+		"lost":   func(b *bed, _ end) { _ = b.servers[0].Conn.Close() },
+		"killed": func(_ *bed, primary end) { primary.exit(137) },
+		"out":    func(b *bed, _ end) { b.setState(0, conn.ServerOut) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := newBed(t, 2, never)
@@ -39,6 +38,108 @@ func TestCommandSurvives(t *testing.T) {
 			b.waitState("the old primary's end", func(s conn.Conn) bool { return !s.Legs[0].Up || name == "killed" })
 			b.expectReason(conn.EndClosed, true)
 		})
+	}
+}
+
+// TestWorkingServerKeepsItsCommand takes a server out of use during a command. Only the next command may avoid it.
+func TestWorkingServerKeepsItsCommand(t *testing.T) {
+	for _, state := range []conn.ServerState{conn.ServerDrained, conn.ServerDown} {
+		t.Run(state.String(), func(t *testing.T) {
+			b := newBed(t, 2, never)
+			client, servers := b.session("exec", "job")
+			b.setState(0, state)
+			b.Until("the state at the relay", func() error { return b.opensOnlyAt(1) })
+			client.send("input")
+			b.Must(client.CloseWrite())
+			for _, server := range servers {
+				if got, _ := io.ReadAll(server); string(got) != "input" {
+					t.Errorf("a server has got %q", got)
+				}
+				server.exit(0)
+			}
+			client.expectEnd("", "", 0)
+			b.waitState("the end of the leg", func(s conn.Conn) bool { return !s.Legs[0].Up })
+			if len(b.drifts) > 0 {
+				t.Error("drift:", <-b.drifts)
+			}
+		})
+	}
+}
+
+// opensOnlyAt opens a channel that each server refuses. It returns an error unless the refusal is that of one server.
+func (b *bed) opensOnlyAt(server int) error {
+	refused := make(chan error)
+	go func() {
+		_, _, err := b.client.Conn.OpenChannel("session", nil)
+		refused <- err
+	}()
+	for {
+		select {
+		case n := <-b.servers[server].Channels:
+			_ = n.Reject(ssh.Prohibited, "wanted")
+		case n := <-b.servers[1-server].Channels:
+			_ = n.Reject(ssh.Prohibited, "other")
+		case err := <-refused:
+			if refusalOf(err).Message != "wanted" {
+				return err
+			}
+			return nil
+		}
+	}
+}
+
+// TestInterruptedProgramIsSignalled takes a server out within a command's input. The program must not get an end of input before the
+// signal, and the server must lose its whole connection.
+func TestInterruptedProgramIsSignalled(t *testing.T) {
+	b := newBed(t, 2, never)
+	client, servers := b.session("exec", "cat >tmp && mv tmp data")
+	client.send("part")
+	servers[1].expect("part")
+	b.setState(1, conn.ServerOut)
+	if r := <-servers[1].requests; r == nil || r.Type != "signal" || firstString(r.Payload) != "TERM" {
+		t.Fatalf("got %+v, want the signal", r)
+	}
+	_ = b.servers[1].Conn.Wait()
+	b.expectDrift(1, tee.Interrupted)
+}
+
+// TestFailedPrimaryEndsNoInput has a primary that exits within the input. The backup must not take what it has got for the whole.
+func TestFailedPrimaryEndsNoInput(t *testing.T) {
+	b := newBed(t, 2, 10*time.Millisecond)
+	client, servers := b.session("exec", "cat >tmp && mv tmp data")
+	client.send("part")
+	servers[1].expect("part")
+	servers[0].exit(1)
+	client.expectEnd("", "", 1)
+	if r := <-servers[1].requests; r == nil || r.Type != "signal" {
+		t.Fatalf("got %+v, want the signal", r)
+	}
+	b.expectDrift(1, tee.Interrupted)
+}
+
+func TestCommandAtOneServerIsDrift(t *testing.T) {
+	b := newBed(t, 1, never)
+	b.session("exec", "mkdir d")
+	b.expectDrift(1, tee.Absent)
+}
+
+// TestKeepAliveNeedsClient lets a server ask as sshd's ClientAliveInterval does: on the connection, and on a channel.
+func TestKeepAliveNeedsClient(t *testing.T) {
+	b := newBed(t, 1, never)
+	_, servers := b.session("exec", "job")
+	for _, ask := range []func(){
+		func() { b.servers[0].answers() },
+		func() { _, _ = servers[0].SendRequest(keepAlive, true, nil) },
+	} {
+		answered := make(chan struct{})
+		go func() { ask(); close(answered) }()
+		select {
+		case r := <-b.client.Requests:
+			b.Must(r.Reply(false, nil))
+			<-answered
+		case <-answered:
+			t.Error("the gateway has answered for the client")
+		}
 	}
 }
 
@@ -61,6 +162,7 @@ func TestDifferentOutputIsAnError(t *testing.T) {
 	b.waitState("the difference", differs)
 	b.Must(b.servers[0].Conn.Close())
 	client.expectEnd("abc", lostLine, lostStatus)
+	servers[1].exit(0)
 	b.expectReason(conn.EndDiffers, true)
 }
 
@@ -285,7 +387,7 @@ func TestAbortEndsCloggedConnection(t *testing.T) {
 		_, err := client.SendRequest("more", false, nil)
 		b.Must(err)
 	}
-	_, _, err := b.servers[0].Conn.SendRequest(keepAlive, true, nil) // meanwhile the relay reads the requests
+	_, _, err := b.servers[0].Conn.SendRequest("unknown", true, nil) // meanwhile the relay reads the requests
 	b.Must(err)
 	b.abort()
 	b.expectReason(conn.EndKilled, false)

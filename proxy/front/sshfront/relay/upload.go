@@ -19,15 +19,6 @@ type upload struct {
 	reports   [tee.Legs]report
 }
 
-// report is how far a missed upload has been reported.
-type report uint8
-
-const (
-	unreported report = iota
-	reportedEarly
-	reportedAtEnd // again, because an operator may have declared the server ready during the upload
-)
-
 // receivesFiles reports whether a command is the receiving end of scp or rsync.
 func receivesFiles(command string) bool {
 	words := strings.Fields(command)
@@ -45,14 +36,13 @@ func receivesFiles(command string) bool {
 
 // checkUpload reports the servers that lack part of an upload.
 func (ch *channel) checkUpload() {
-	due := reportedEarly
-	if ch.tee.Done() {
-		due = reportedAtEnd
-	}
+	due := ch.dueReport()
 	for i, done := range ch.upload.reports {
 		if done < due && ch.hasMissed(i) {
 			ch.upload.reports[i] = due
-			ch.conn.reportMissed(i)
+			for _, server := range ch.conn.serversOf(i) {
+				ch.conn.service.ReportMissedUpload(server)
+			}
 		}
 	}
 }
@@ -69,21 +59,4 @@ func (ch *channel) hasMissed(i int) bool {
 	}
 	otherHasMore := ch.tee.Fed(1-i) > ch.tee.Fed(i)+maxPreamble
 	return ch.tee.EndOf(1-i) == tee.Succeeded || otherHasMore && ch.tee.EndOf(i) != tee.Failed
-}
-
-// reportMissed reports a leg's server. If the connection never had this leg, the other servers were away.
-func (c *connection) reportMissed(i int) {
-	if i < len(c.legs) {
-		c.service.ReportMissedUpload(c.legs[i].Server)
-		return
-	}
-	if c.service.Legs() < tee.Legs {
-		return
-	}
-	servers, _ := c.service.Servers()
-	for _, s := range servers {
-		if s.ID != c.legs[0].Server {
-			c.service.ReportMissedUpload(s.ID)
-		}
-	}
 }

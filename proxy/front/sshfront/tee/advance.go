@@ -15,7 +15,6 @@ const (
 func (t *Tee) Advance(now time.Time) {
 	t.now = now
 	t.deadline = time.Time{}
-	t.paused = false
 	primary, backup := t.roles()
 	if backup.live {
 		for t.compare(); t.release(); {
@@ -33,42 +32,48 @@ func (t *Tee) Advance(now time.Time) {
 		t.finish()
 	}
 	_, backup = t.roles()
-	t.track(&t.behindSince, backup.live && t.isBehind() && !t.differs)
+	t.track(&t.behindSince, backup.live && (t.isBehind() && !t.differs || t.backupHoldsUpClient()))
 }
 
-// checkBackup drops a backup that is dead or unwanted, or that keeps the client from sending.
+// checkBackup drops a backup that is dead or silent.
+//
+// A program that cannot write its output may stop reading. So if the backup has more output than the primary, it could wait for the
+// primary, which waits for the client, which waits for the backup. The outputs then count as different.
 func (t *Tee) checkBackup() {
 	primary, backup := t.roles()
-	isUnwanted := backup.aversion > primary.aversion && primary.live && !primary.hasDied()
-	waitsForClient := t.isWriting() && backup.holdsOutput()
-	if t.isStuck(backup, primary, waitsForClient) || isUnwanted || backup.hasDied() {
+	primaryHasFailed := primary.isSilent || primary.hasDied()
+	if backup.hasDied() || backup.isSilent && !primaryHasFailed {
 		backup.drop()
+	}
+	waitsForPrimary := t.backupHoldsUpClient() && backup.holdsOutput() && !t.isWriting() && !primaryHasFailed
+	if t.track(&t.blockedSince, waitsForPrimary) && t.elapsed(t.blockedSince, t.lagLimit) {
+		t.noteDifference()
+		backup.discard(t.now, Stdout)
+		backup.discard(t.now, Stderr)
 	}
 }
 
-// isStuck reports whether only a leg's full queue has kept the client from sending, for lag.limit.
-func (t *Tee) isStuck(l, other *leg, excused bool) bool {
-	otherWaits := other.live && !other.hasInput()
-	return t.track(&l.stuckSince, l.isFull() && otherWaits && !excused) && t.elapsed(l.stuckSince, t.lagLimit)
+// backupHoldsUpClient reports whether only the backup's full queue keeps the client from sending.
+func (t *Tee) backupHoldsUpClient() bool {
+	primary, backup := t.roles()
+	return backup.isFull() && primary.live && !primary.hasInput()
 }
 
 // checkPrimary replaces the primary, or ends the client's output.
 func (t *Tee) checkPrimary() {
 	primary, backup := t.roles()
-	isStuck, hangs := t.isStuck(primary, backup, t.isWriting()), t.primaryHangs()
-	isUnwanted := backup.live && primary.aversion > backup.aversion && !primary.hasExited()
+	isSilent := primary.isSilent && !backup.isSilent && !primary.hasExited()
 	// The reply to a request can be reported after the end of the program that it has started.
 	hasEnded := primary.isDrained() && !t.isWriting() && !primary.lanes[Requests].sending
 	hasDied := hasEnded && primary.hasDied()
 	isAtEOF := hasEnded && primary.eof
 
 	// The client waits for a backup as long as this makes progress.
-	t.track(&t.awaitedSince, hasDied || isAtEOF || isUnwanted)
+	t.track(&t.awaitedSince, hasDied || isAtEOF)
 	waitingSince := latest(t.awaitedSince, backup.progressAt)
 
-	isUseless := hasDied || isStuck || hangs
 	switch {
-	case (isUseless || isUnwanted) && t.readiness() == ready:
+	case (hasDied || isSilent) && t.readiness() == ready:
 		t.failOver()
 	case hasDied:
 		if t.readiness() == unable || t.elapsed(waitingSince, Patience*t.lagLimit) {
@@ -76,20 +81,7 @@ func (t *Tee) checkPrimary() {
 		}
 	case isAtEOF:
 		t.settleEOF(t.elapsed(waitingSince, t.lagLimit))
-	case isUnwanted:
-		t.paused = t.readiness() == catchingUp && !t.elapsed(waitingSince, t.lagLimit)
 	}
-}
-
-// primaryHangs reports whether the backup has had output for lag.limit, while the primary's program has sent nothing.
-// Error messages and a terminal's unrequested output do not count: a primary that works in silence is the better server.
-func (t *Tee) primaryHangs() bool {
-	primary, backup := t.roles()
-	next := &backup.outputs[Stdout]
-	isResponse := !t.unanswered.IsZero() && !next.heldAt.Before(t.unanswered)
-	backupIsAhead := next.holds() && backup.end != Failed && (isResponse || !t.terminal)
-	primaryIsBusy := t.isWriting() || primary.holdsOutput() || primary.eof
-	return t.track(&t.aheadSince, backupIsAhead && !primaryIsBusy) && t.elapsed(t.aheadSince, t.lagLimit)
 }
 
 // settleEOF passes the primary's end of output on, when it is known to be no death.
@@ -97,11 +89,12 @@ func (t *Tee) settleEOF(waitedEnough bool) {
 	primary, backup := t.roles()
 	state := t.readiness()
 	backupHasMore := state == ready && backup.outputs[Stdout].holds() && !t.terminal
+	targetHasDied := t.isTunnel && waitedEnough // sshd reports that only by the end of the output
 	backupAgrees := state == ready && backup.isAtEOF()
 	switch {
 	case primary.hasExited(), state == unable, backupAgrees:
 		t.eof = true
-	case backupHasMore && (waitedEnough || primary.end == Closed):
+	case backupHasMore && (primary.end == Closed || targetHasDied):
 		t.failOver()
 		return
 	case waitedEnough:
@@ -161,7 +154,7 @@ func (t *Tee) terminalReadiness() readiness {
 // failOver makes the backup the primary.
 func (t *Tee) failOver() {
 	primary, backup := t.roles()
-	t.drifted = t.drifted || t.isBehind()
+	t.hasDiffered = t.hasDiffered || t.isBehind()
 	primary.drop()
 	for _, in := range backup.paced {
 		backup.makeReady(in)
@@ -181,10 +174,20 @@ func (t *Tee) finish() {
 		l.discard(t.now, Stdout)
 		l.discard(t.now, Stderr)
 		hasEnded := l.end != Running && l.isDrained()
-		if hasEnded || t.elapsed(latest(t.endedSince, l.progressAt), Patience*t.lagLimit) {
+		if hasEnded || l.isSilent || t.elapsed(latest(t.endedSince, l.progressAt), t.timeToFinish(i)) {
 			l.drop()
 		}
 	}
+}
+
+// timeToFinish returns for how long a leg may make no progress after the channel has ended for the client. A command that the other
+// server has finished gets much time, unless it may be waiting for input that will never come.
+func (t *Tee) timeToFinish(leg int) time.Duration {
+	mayAwaitInput := t.terminal || t.hasData && !t.inputEnded
+	if t.legs[1-leg].hasExited() && !mayAwaitInput && !t.legs[leg].gotClose {
+		return max(Grace, Patience*t.lagLimit)
+	}
+	return Patience * t.lagLimit
 }
 
 func (l *leg) isAtEOF() bool { return l.eof && l.isDrained() }
@@ -193,8 +196,11 @@ func (l *leg) hasExited() bool { return l.end == Succeeded || l.end == Failed }
 
 func (l *leg) hasDied() bool { return l.end == Killed || l.end == Lost }
 
+func (l *leg) isInterrupted() bool { return l.isCut || l.end == Lost }
+
 // drop ends the use of a leg, and frees its queues.
 func (l *leg) drop() {
+	l.isCut = l.isCut || l.live && l.end == Running && !l.gotClose
 	l.live = false
 	l.paced = nil
 	l.lanes = [Lanes]lane{}

@@ -39,6 +39,7 @@ const (
 type Input struct {
 	Lane   Lane
 	Size   int  // bytes of payload
+	Ends   bool // it is the end of the data
 	Closes bool // it closes the channel
 	// Send is for the caller of NextInput. The tee never calls it.
 	Send func(leg int) Reply
@@ -61,7 +62,13 @@ func (t *Tee) HasRoom(lane Lane) bool {
 }
 
 // Add queues an input for all legs.
+//
+// It ignores the end of a command's data if the gateway has closed the client's channel, because the client may have had more.
 func (t *Tee) Add(now time.Time, in *Input) {
+	isEndedByGateway := t.result != Open && t.result != Abandoned
+	if (in.Ends || in.Closes) && isEndedByGateway && !t.isTunnel {
+		return
+	}
 	primary, backup := t.roles()
 	in.at = now
 	in.marks = t.terminal
@@ -71,9 +78,8 @@ func (t *Tee) Add(now time.Time, in *Input) {
 			primary.outputs[s].sum.Reset()
 		}
 	}
-	if in.Lane == Data && t.unanswered.IsZero() {
-		t.unanswered = now
-	}
+	t.hasData = t.hasData || in.Lane == Data && in.Size > 0
+	t.inputEnded = t.inputEnded || in.Ends
 	if primary.live {
 		primary.lanes[in.Lane].bytes += in.Size + inputOverhead
 		primary.makeReady(in)
@@ -109,7 +115,8 @@ func (t *Tee) Sent(now time.Time, leg int, which Lane, reply Reply) {
 	lane.sending = false
 	lane.bytes = lane.bytes - in.Size - inputOverhead
 	l.progressAt = now
-	l.stuckSince = time.Time{}
+	l.gotEnd = l.gotEnd || in.Ends
+	l.gotClose = l.gotClose || in.Closes
 	if which == Data {
 		l.fed += int64(in.Size)
 	}
@@ -137,7 +144,7 @@ func (t *Tee) release() bool {
 	backup.makeReady(in)
 	backup.progressAt = t.now
 	if in.marks {
-		t.drifted = t.drifted || !backup.hasReached(in.seen)
+		t.hasDiffered = t.hasDiffered || !backup.hasReached(in.seen)
 		t.differs = false
 		for s := range backup.outputs {
 			backup.outputs[s].count = in.seen[s].count

@@ -30,7 +30,6 @@ type output struct {
 	sum       maphash.Hash
 	unordered uint64
 	held      Piece // what the caller has offered, and the tee has not counted yet
-	heldAt    time.Time
 	drained   bool
 }
 
@@ -42,16 +41,9 @@ type position struct {
 
 // Offer passes on a piece that a server has sent. The caller keeps the piece unchanged, and offers no other one for this
 // stream, while Holds is true.
-func (t *Tee) Offer(now time.Time, leg int, s Stream, piece Piece) {
-	l := &t.legs[leg]
-	if !l.live {
-		return
-	}
-	l.outputs[s].held = piece
-	l.outputs[s].heldAt = now
-	if leg == t.primary {
-		t.unanswered = time.Time{}
-		t.aheadSince = time.Time{}
+func (t *Tee) Offer(leg int, s Stream, piece Piece) {
+	if l := &t.legs[leg]; l.live {
+		l.outputs[s].held = piece
 	}
 }
 
@@ -63,8 +55,7 @@ func (t *Tee) NextOutput(now time.Time, leg int, s Stream) []byte {
 	l := &t.legs[leg]
 	out := &l.outputs[s]
 	isForClient := leg == t.primary && t.result == Open
-	mustWait := t.paused || t.writing[s]
-	if !isForClient || mustWait || !out.holds() {
+	if !isForClient || t.writing[s] || !out.holds() {
 		return nil
 	}
 	data := out.held.Data
@@ -98,8 +89,7 @@ func (t *Tee) compare() {
 		isShorter := out.count < goal.count && out.drained && backup.eof
 		isLonger := t.eof && out.holds()
 		if isOther || isShorter || isLonger {
-			t.differs = true
-			t.drifted = true
+			t.noteDifference()
 		}
 		// A terminal keeps what the backup has sent beyond the client's position, until the next input.
 		isUseless := t.differs && (!t.terminal || beforeMark)
@@ -107,6 +97,11 @@ func (t *Tee) compare() {
 			backup.discard(t.now, Stream(s))
 		}
 	}
+}
+
+func (t *Tee) noteDifference() {
+	t.differs = true
+	t.hasDiffered = true
 }
 
 // isBehind reports whether the client has got more than the backup has sent.

@@ -47,11 +47,14 @@ type schedule struct {
 	stopped [Legs]bool
 }
 
+// pauseSteps is the length of a pause: about three times lag.limit.
+const pauseSteps = 5000
+
 // inputs is the number of bytes that the client sends. Each one lets a program send its share of the output.
 const inputs = 4
 
 func newSchedule(random *rand.Rand) *schedule {
-	faults := []string{"lost", "killed", "silent", "draining", "hangs", "nothing"}
+	faults := []string{"lost", "killed", "silent", "hangs", "pauses", "nothing"}
 	s := &schedule{bed: newBed(), random: random, differ: random.IntN(2) == 0, victim: random.IntN(3) / 2,
 		fault: faults[random.IntN(len(faults))]}
 	for stream := range Streams {
@@ -75,6 +78,9 @@ func (s *schedule) run() {
 	for step := 0; step < 20_000 && !s.Done(); step++ {
 		if step == faultAt {
 			s.strike()
+		}
+		if step == faultAt+pauseSteps && s.fault == "pauses" {
+			s.stopped[s.victim] = false
 		}
 		leg, stream := s.random.IntN(Legs), Stream(s.random.IntN(int(Streams)))
 		switch s.random.IntN(8) {
@@ -104,10 +110,8 @@ func (s *schedule) strike() {
 		}
 	case "silent":
 		s.stopped[s.victim] = true
-		s.SetAversion(s.victim, Silent)
-	case "draining":
-		s.SetAversion(s.victim, Draining)
-	case "hangs":
+		s.SetSilent(s.victim, true)
+	case "hangs", "pauses":
 		s.stopped[s.victim] = true
 	}
 }
@@ -137,13 +141,19 @@ func (s *schedule) check() error {
 		}
 	}
 	for leg, fed := range s.fed {
-		isHealthy := leg != s.victim || s.fault == "nothing"
+		isHealthy := leg != s.victim || s.fault == "nothing" || s.fault == "pauses"
+		if isHealthy && isSuccess && s.IsCut(leg) {
+			return fmt.Errorf("s%d is healthy, but its program was cut", leg+1)
+		}
+		if !isHealthy && isSuccess && s.Done() && s.EndOf(leg) != Succeeded && s.Drift(leg) == NoDrift {
+			return fmt.Errorf("s%d has not finished, and nobody is told", leg+1)
+		}
 		if !bytes.HasPrefix(s.typed, fed) || isHealthy && isSuccess && len(fed) < inputs {
 			return fmt.Errorf("s%d has got wrong input", leg+1)
 		}
 	}
 	primaryStops := s.victim == 0 && s.stopped[0]
-	// A program that hangs on a server that answers is noticed only if the backup has more to print.
+	// The client waits for a program that hangs on a server that answers, as it would directly.
 	mayWait := primaryStops && (s.differ || s.fault == "hangs")
 	mayFail := s.victim == 0 && s.differ && s.EndOf(0) != Succeeded
 	switch {

@@ -2,6 +2,9 @@
 // gets the primary's output. The tee stores no output. It accepts the backup's only as far as the primary has come, and
 // compares keyed checksums.
 //
+// The tee never invents the end of an input or of a command: a program would take a part for the whole. So the client waits for
+// a slow program, and only a silent server loses its leg.
+//
 // The package is pure: it has no goroutine, socket or clock. The caller reports events, calls Advance, and then asks what
 // to do. docs/design/termination.md has the rules in prose.
 package tee
@@ -17,6 +20,9 @@ const Legs = 2
 // Patience is the factor of lag.limit for which a leg may make no progress if nothing better is left to do.
 const Patience = 16
 
+// Grace is how long a server may work in silence on a command that the other server has finished.
+const Grace = time.Hour
+
 // End is how a channel has ended at a server.
 type End uint8
 
@@ -30,15 +36,16 @@ const (
 	Lost          // the connection to the server has ended
 )
 
-// Aversion orders the reasons to leave a server. A channel leaves the leg with the higher one, if it can.
-type Aversion uint8
+// Drift is why the servers may have different data after a channel.
+type Drift uint8
 
-// The reasons to leave a server.
+// The kinds of drift.
 const (
-	Wanted Aversion = iota
-	Draining
-	Down
-	Silent
+	NoDrift     Drift = iota
+	Absent            // the channel has had no backup
+	Interrupted       // a server has not run it to its end
+	OtherEnd          // it has succeeded at only one server
+	OtherOutput       // it has had input, and the outputs have differed
 )
 
 // Result is how the channel has ended for the client.
@@ -57,12 +64,15 @@ const (
 type Config struct {
 	Primary   int
 	HasBackup bool
+	IsTunnel  bool // its ends are sockets, which have no exit status
 	LagLimit  time.Duration
 }
 
 // Tee is the state of one channel. Its methods must not be called concurrently.
 type Tee struct {
 	lagLimit time.Duration
+	isTunnel bool
+	isAlone  bool      // it has never had a backup
 	now      time.Time // of the last Advance
 	deadline time.Time // when Advance must run again
 
@@ -70,38 +80,40 @@ type Tee struct {
 	primary int
 	result  Result
 
-	terminal   bool
-	differs    bool          // the backup's output is not the client's; in a terminal: since the last input
-	drifted    bool          // the outputs have differed at some time
-	unanswered time.Time     // of the first input since the primary's last output
-	writing    [Streams]bool // a piece is on its way to the client
-	paused     bool          // the primary's output waits, so that the backup can catch up and replace it
-	eof        bool          // the client gets the end of the output
+	terminal    bool
+	differs     bool          // the backup's output is not the client's; in a terminal: since the last input
+	hasDiffered bool          // the outputs have differed at some time
+	hasData     bool          // the client has sent data
+	inputEnded  bool          // the client has ended them
+	writing     [Streams]bool // a piece is on its way to the client
+	eof         bool          // the client gets the end of the output
 
 	// Since when these conditions have held, or zero.
-	behindSince, aheadSince, awaitedSince, endedSince time.Time
+	behindSince, blockedSince, awaitedSince, endedSince time.Time
 }
 
 // leg is the channel at one server.
 type leg struct {
 	live     bool
-	aversion Aversion
+	isSilent bool
+	isCut    bool // it was dropped while its program ran, and the client has not asked for that
 	end      End
 	eof      bool // the server itself has ended the output
 
-	outputs [Streams]output
-	paced   []*Input // inputs that wait for the backup's output
-	lanes   [Lanes]lane
-	fed     int64 // bytes of data sent
+	outputs  [Streams]output
+	paced    []*Input // inputs that wait for the backup's output
+	lanes    [Lanes]lane
+	fed      int64 // bytes of data sent
+	gotEnd   bool  // the end of the data has been sent
+	gotClose bool  // the close of the channel has been sent
 
 	readAt     time.Time // of the last output
 	progressAt time.Time // of the last input released or sent, or of the last output that the client had got before
-	stuckSince time.Time
 }
 
 // New returns the state of a channel that has not been opened at its servers yet.
 func New(now time.Time, config Config) *Tee {
-	t := &Tee{now: now, lagLimit: config.LagLimit, primary: config.Primary}
+	t := &Tee{now: now, lagLimit: config.LagLimit, isTunnel: config.IsTunnel, isAlone: !config.HasBackup, primary: config.Primary}
 	seed := maphash.MakeSeed()
 	for i := range t.legs {
 		l := &t.legs[i]
@@ -117,14 +129,18 @@ func New(now time.Time, config Config) *Tee {
 // SetTerminal reports that the channel is a terminal, which may change servers although their outputs differ.
 func (t *Tee) SetTerminal() { t.terminal = true }
 
-// SetAversion reports how much the channel should leave a leg.
-func (t *Tee) SetAversion(leg int, aversion Aversion) { t.legs[leg].aversion = aversion }
+// SetSilent reports whether a server has stopped answering. The channel then leaves it, if the other one can continue.
+func (t *Tee) SetSilent(leg int, isSilent bool) { t.legs[leg].isSilent = isSilent }
 
 // ConfirmEOF reports that a server itself has ended its output. Pieces may still follow, until Drain.
 func (t *Tee) ConfirmEOF(leg int) { t.legs[leg].eof = true }
 
 // SetEnd reports how a leg has ended. Pieces may still follow, until Drain.
-func (t *Tee) SetEnd(leg int, end End) { t.legs[leg].end = end }
+func (t *Tee) SetEnd(leg int, end End) {
+	if l := &t.legs[leg]; l.live {
+		l.end = end
+	}
+}
 
 // Abandon reports that the client has closed the channel, or its connection. Its remaining input may still follow.
 func (t *Tee) Abandon() {
@@ -136,8 +152,18 @@ func (t *Tee) Abandon() {
 // Primary returns the leg whose output the client gets.
 func (t *Tee) Primary() int { return t.primary }
 
-// Live reports whether the channel still uses a leg. If not, the caller closes the channel at this server.
+// Live reports whether the channel still uses a leg.
 func (t *Tee) Live(leg int) bool { return t.legs[leg].live }
+
+// IsCut reports whether a leg was dropped while its program ran. A close of the channel would tell the program that its input is
+// complete, so the caller ends the connection to this server instead.
+func (t *Tee) IsCut(leg int) bool { return t.legs[leg].isCut }
+
+// HasData reports whether the client has sent data.
+func (t *Tee) HasData() bool { return t.hasData }
+
+// HasGotEnd reports whether a leg has been sent the end of the client's data.
+func (t *Tee) HasGotEnd(leg int) bool { return t.legs[leg].gotEnd }
 
 // EndOf returns how a leg has ended.
 func (t *Tee) EndOf(leg int) End { return t.legs[leg].end }
@@ -154,15 +180,36 @@ func (t *Tee) Result() Result { return t.result }
 // Done reports whether the channel has ended for the client and at all servers.
 func (t *Tee) Done() bool { return t.result != Open && !t.legs[0].live && !t.legs[1].live }
 
-// Drifted reports whether the servers' outputs have differed at some time.
-func (t *Tee) Drifted() bool { return t.drifted }
+// OutputsHaveDiffered reports whether the servers' outputs have differed at some time.
+func (t *Tee) OutputsHaveDiffered() bool { return t.hasDiffered }
+
+// Drift returns why a leg may have other data than the client believes, as far as that is known now.
+func (t *Tee) Drift(leg int) Drift {
+	own, other := &t.legs[leg], &t.legs[1-leg]
+	isBackup := leg != t.primary
+	switch {
+	case isBackup && t.isAlone:
+		return Absent
+	case t.isAlone:
+		return NoDrift
+	case own.isInterrupted():
+		return Interrupted
+	case other.isInterrupted() || !isBackup:
+		return NoDrift
+	case own.end != Running && other.end != Running && own.end != other.end:
+		return OtherEnd
+	case t.hasData && t.hasDiffered:
+		return OtherOutput
+	}
+	return NoDrift
+}
 
 // Protected reports whether a backup could continue, as far as its output is known.
 func (t *Tee) Protected() bool {
 	return t.readiness() != unable
 }
 
-// Lag returns for how long the backup has been behind the client.
+// Lag returns for how long the backup has been behind the client, or has kept it from sending.
 func (t *Tee) Lag(now time.Time) time.Duration {
 	if t.behindSince.IsZero() {
 		return 0
@@ -174,7 +221,7 @@ func (t *Tee) Lag(now time.Time) time.Duration {
 func (t *Tee) Waiting() bool {
 	primary, backup := t.roles()
 	if !primary.live || !backup.live {
-		return false
+		return t.result != Open && !t.Done()
 	}
 	inputWaits := primary.hasInput() || backup.hasInput()
 	outputWaits := backup.holdsOutput() || t.isBehind()

@@ -32,7 +32,7 @@ func newBed() *bed {
 }
 
 func (b *bed) input(lane Lane, text string, size int) {
-	b.Add(b.clock, &Input{Lane: lane, Size: size, Closes: text == "<close>", Send: func(leg int) Reply {
+	b.Add(b.clock, &Input{Lane: lane, Size: size, Ends: text == "<eof>", Closes: text == "<close>", Send: func(leg int) Reply {
 		b.fed[leg] = append(b.fed[leg], text...)
 		switch {
 		case lane == Data:
@@ -57,7 +57,7 @@ func (b *bed) read(leg int, s Stream) bool {
 		b.Advance(b.clock)
 		b.Written(s)
 	case len(*unread) > 0:
-		b.Offer(b.clock, leg, s, (*unread)[0])
+		b.Offer(leg, s, (*unread)[0])
 		*unread = (*unread)[1:]
 	case b.ended[leg] && !b.legs[leg].outputs[s].drained:
 		b.Drain(leg, s)
@@ -115,9 +115,9 @@ func (b *bed) end(leg int, end End) {
 }
 
 var (
-	ends      = map[string]End{"eof": Running, "succeeds": Succeeded, "fails": Failed, "closes": Closed, "killed": Killed, "lost": Lost}
-	aversions = map[string]Aversion{"draining": Draining, "down": Down, "silent": Silent}
-	results   = [...]string{"open", "complete", "abandoned", "server lost", "outputs differ"}
+	ends    = map[string]End{"eof": Running, "succeeds": Succeeded, "fails": Failed, "closes": Closed, "killed": Killed, "lost": Lost}
+	drifts  = [...]string{Absent: "absent", Interrupted: "interrupted", OtherEnd: "other end", OtherOutput: "other output"}
+	results = [...]string{"open", "complete", "abandoned", "server lost", "outputs differ"}
 )
 
 // do runs a line of a script: "WHO VERB TEXT". It returns false if it does not know the line.
@@ -129,13 +129,17 @@ func (b *bed) do(line string) bool {
 		b.end(leg, end)
 		return true
 	}
-	if aversion, ok := aversions[verb]; ok {
-		b.SetAversion(leg, aversion)
-		return true
-	}
 	switch cmp.Or(verb, who) {
 	case "terminal":
 		b.SetTerminal()
+	case "tunnel":
+		b.isTunnel = true
+	case "silent":
+		b.SetSilent(leg, true)
+	case "ends":
+		b.input(Data, "<eof>", 0)
+	case "reads":
+		b.blocked[leg][Data] = false
 	case "waits":
 		period, err := time.ParseDuration(text)
 		b.wait(period)
@@ -173,9 +177,14 @@ func (b *bed) String() string {
 	for _, flag := range []struct {
 		name  string
 		isSet bool
-	}{{"backup", b.Live(1 - b.Primary())}, {"protected", b.Protected()}, {"drifted", b.Drifted()}, {"eof", b.EOF()}, {"done", b.Done()}} {
+	}{{"backup", b.Live(1 - b.Primary())}, {"protected", b.Protected()}, {"differed", b.OutputsHaveDiffered()}, {"eof", b.EOF()}, {"done", b.Done()}} {
 		if flag.isSet {
 			state = append(state, flag.name)
+		}
+	}
+	for leg := range Legs {
+		if drift := b.Drift(leg); drift != NoDrift {
+			state = append(state, fmt.Sprintf("s%d %s", leg+1, drifts[drift]))
 		}
 	}
 	return fmt.Sprintf("%s; client %q %q; s1 %q; s2 %q", strings.Join(state, ", "), b.got[Stdout], b.got[Stderr], b.fed[0], b.fed[1])

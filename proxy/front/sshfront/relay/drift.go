@@ -1,0 +1,117 @@
+package relay
+
+import (
+	"slices"
+	"time"
+
+	"golang.org/x/crypto/ssh"
+
+	"sttcp/proxy/front/sshfront/tee"
+)
+
+// This file handles channels that have not run alike at both servers.
+
+// report is how far the daemon has been told of a missed upload or of drift.
+type report uint8
+
+const (
+	unreported report = iota
+	reportedEarly
+	reportedAtEnd // again, because an operator may have declared the server ready meanwhile
+)
+
+func (ch *channel) dueReport() report {
+	if ch.tee.Done() {
+		return reportedAtEnd
+	}
+	return reportedEarly
+}
+
+// driftReasons complete "the server may differ from the others, because".
+var driftReasons = [...]string{
+	tee.Absent:      "it has missed an SSH command",
+	tee.Interrupted: "an SSH command was interrupted there",
+	tee.OtherEnd:    "an SSH command had another exit status there",
+	tee.OtherOutput: "an SSH command with input had another output there",
+}
+
+// checkDrift reports the servers that may have other data because of this channel.
+func (ch *channel) checkDrift() {
+	if mayChangeData := ch.hasProgram || ch.tee.HasData(); !ch.isForBoth || !mayChangeData {
+		return
+	}
+	due := ch.dueReport()
+	for i, done := range ch.drifts {
+		if drift := ch.tee.Drift(i); done < due && drift != tee.NoDrift {
+			ch.drifts[i] = due
+			for _, server := range ch.conn.serversOf(i) {
+				ch.conn.service.ReportDrift(server, driftReasons[drift], done == unreported)
+			}
+		}
+	}
+}
+
+// serversOf returns the ID of a leg's server. If the connection lacks this leg, it returns all servers that were away.
+func (c *connection) serversOf(i int) (ids []uint16) {
+	if i < len(c.legs) {
+		return []uint16{c.legs[i].Server}
+	}
+	if c.service.Legs() < tee.Legs {
+		return nil
+	}
+	servers, _ := c.service.Servers()
+	for _, s := range servers {
+		if s.ID != c.legs[0].Server {
+			ids = append(ids, s.ID)
+		}
+	}
+	return ids
+}
+
+// program is a channel's program at a server that is about to lose its connection.
+type program struct {
+	channel ssh.Channel
+	// readsStream is true if it has got data, and could take the end of the connection for their end. A terminal is hung up instead,
+	// and SFTP has requests with lengths.
+	readsStream bool
+	hasGotEnd   bool // all of the data are on their way
+}
+
+func (ch *channel) programAt(i int) program {
+	readsStream := ch.tee.HasData() && !ch.wantsPTY && !ch.isSFTP
+	return program{channel: ch.sides[i].channel, readsStream: readsStream, hasGotEnd: ch.tee.HasGotEnd(i)}
+}
+
+// terminate signals a program that lacks part of its input (RFC 4254, 6.9), so that `cat >tmp && mv tmp data` does not reach mv.
+// OpenSSH obeys since version 7.9, except for forced commands.
+func (p program) terminate() {
+	if p.readsStream && !p.hasGotEnd {
+		_, _ = p.channel.SendRequest("signal", false, ssh.Marshal(struct{ Name string }{string(ssh.SIGTERM)}))
+	}
+}
+
+// disconnect ends the connection at one server. If a program there reads a stream, a server that has only paused must first get the rest
+// of that, or the signal. A closed socket would answer the server's next packet by a reset, and so discard both.
+func (c *connection) disconnect(i int) {
+	l := c.legs[i]
+	programs := l.interrupted
+	l.interrupted = nil
+	for ch := range c.channels {
+		if ch.hasProgram && ch.tee.Live(i) && ch.sides[i].channel != nil {
+			programs = append(programs, ch.programAt(i))
+		}
+	}
+	c.parting.Go(func() {
+		defer c.recover()
+		defer l.Conn.Close()
+		if !slices.ContainsFunc(programs, func(p program) bool { return p.readsStream }) {
+			return
+		}
+		timer := time.AfterFunc(tee.Patience*c.service.LagLimit(), func() { _ = l.Conn.Close() })
+		defer timer.Stop()
+		for _, p := range programs {
+			p.terminate()
+		}
+		l.answers()
+	})
+}

@@ -1,0 +1,158 @@
+package tlsfront
+
+import (
+	"errors"
+	"sync"
+	"time"
+
+	"sttcp/proxy/protocol"
+)
+
+// errDismissed is what the data plane's side of a dialogue reads when the client has been sent the end.
+var errDismissed = errors.New("the gateway has closed the connection")
+
+// dialogue follows the plaintext of a client's connection, so that it can close the connection when nothing is under way. A request
+// either passes before that moment and gets its response, or it reaches no server, so the client may repeat it (RFC 9112, 9.3.1).
+type dialogue struct {
+	client *clientSide
+	plane  *planeSide
+
+	mu        sync.Mutex
+	requests  protocol.Requests
+	responses protocol.Responses
+	isFramed  bool // see configs.TLSOptions
+	awaits    bool // the client has sent the last bytes
+	isQuiet   bool // nothing has passed since the timer was set
+	quiet     time.Duration
+	timer     *time.Timer // nil until the dismissal
+	isClosed  bool
+}
+
+// clientSide and planeSide are the streams of a dialogue.
+type (
+	clientSide struct {
+		*encrypted
+		talk *dialogue
+	}
+	planeSide struct {
+		*socket
+		talk *dialogue
+	}
+)
+
+func newDialogue(client *encrypted, plane *socket, isFramed bool) *dialogue {
+	d := &dialogue{isFramed: isFramed}
+	d.client = &clientSide{client, d}
+	d.plane = &planeSide{plane, d}
+	return d
+}
+
+// read discards what the client sends after the close.
+func (s *clientSide) read() (*chunk, error) {
+	for {
+		c, err := s.encrypted.read()
+		if err != nil || s.talk.passRequest(c.data) {
+			return c, err
+		}
+		c.free()
+	}
+}
+
+// read sends the client the end after the close.
+func (s *planeSide) read() (*chunk, error) {
+	c, err := s.socket.read()
+	if s.talk.passResponse(c) {
+		return c, err
+	}
+	if c != nil {
+		c.free()
+	}
+	_ = s.talk.client.dismiss() // it fails only if the client has gone
+	return nil, errDismissed
+}
+
+// passRequest reports whether bytes of the client may go to the servers.
+func (d *dialogue) passRequest(data []byte) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.requests.Write(data)
+	d.awaits = true
+	d.isQuiet = false
+	return !d.isClosed
+}
+
+// passResponse reports whether the result of a read may go to the client. c is nil after an error. It closes the connection before
+// the client can have the end of its response, so that a busy client cannot keep it open.
+func (d *dialogue) passResponse(c *chunk) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.isClosed || c == nil {
+		return !d.isClosed
+	}
+	for data := c.data; len(data) > 0; {
+		n, _ := d.responses.Read(&d.requests, data)
+		data = data[n:]
+	}
+	d.requests.Remove(d.responses.Count())
+	d.awaits = false
+	d.isQuiet = false
+	if d.timer != nil && d.hasAnsweredAll() {
+		d.close()
+	}
+	return true
+}
+
+// dismiss makes the connection close as soon as it rests. See front.Client.OnDismissal.
+func (d *dialogue) dismiss(quiet time.Duration) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.timer != nil || d.isClosed {
+		return
+	}
+	d.quiet = quiet
+	d.isQuiet = true
+	d.timer = time.AfterFunc(quiet, d.checkQuiet)
+	if d.hasAnsweredAll() {
+		d.close()
+	}
+}
+
+// checkQuiet closes a connection on which only silence shows that it rests.
+func (d *dialogue) checkQuiet() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	isFramed := d.isFramed || d.responses.Upgraded()
+	isUnused := d.isBetweenRequests()
+	switch {
+	case d.isClosed:
+	case d.isQuiet && (isUnused || isFramed && !d.awaits):
+		d.close()
+	default:
+		d.isQuiet = true
+		d.timer.Reset(d.quiet)
+	}
+}
+
+// hasAnsweredAll reports whether the client has got a response of HTTP/1 to each request. A client repeats a request only on a
+// connection that it has used before, so there must have been one.
+func (d *dialogue) hasAnsweredAll() bool { return d.isBetweenRequests() && d.responses.Count() > 0 }
+
+func (d *dialogue) isBetweenRequests() bool {
+	return d.requests.BetweenMessages() && d.responses.BetweenMessages() && d.requests.Count() == d.responses.Count()
+}
+
+// close wakes planeSide.read, which does the rest.
+func (d *dialogue) close() {
+	d.isClosed = true
+	_ = d.plane.tcp.SetReadDeadline(time.Unix(0, 1)) // it fails only if the socket is closed
+}
+
+// stop ends the timer, after the relay.
+func (d *dialogue) stop() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.isClosed = true
+	if d.timer != nil {
+		d.timer.Stop()
+	}
+}

@@ -1,0 +1,86 @@
+package worker
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+	"slices"
+
+	"sttcp/proxy/front"
+	"sttcp/proxy/front/control"
+)
+
+// After a reload, the new worker gets the stand-ins of all connections, also of the former worker's clients. It asks for their hellos
+// through the supervisor.
+
+var errUnknownCaller = errors.New("no worker has its client")
+
+// question is a stand-in that waits for a hello.
+type question struct {
+	caller front.Caller
+	answer chan *control.Hello // has room for one
+}
+
+// AskForHello implements front.Service.
+func (s *service) AskForHello(ctx context.Context, caller front.Caller) (front.Hello, error) {
+	q := &question{caller: caller, answer: make(chan *control.Hello, 1)}
+	s.questionsMu.Lock()
+	s.questions = append(s.questions, q)
+	s.questionsMu.Unlock()
+	defer s.takeQuestions(func(other *question) bool { return other == q })
+	asked := &control.Hello{Service: s.Key, Client: caller.From.String(), Destination: caller.To.String()}
+	s.outbox.add(&control.Event{Kind: &control.Event_Question{Question: asked}})
+	select {
+	case <-ctx.Done():
+		return front.Hello{}, ctx.Err()
+	case answer := <-q.answer:
+		if !answer.IsKnown {
+			return front.Hello{}, errUnknownCaller
+		}
+		return front.Hello{ServerName: answer.ServerName, Protocol: answer.Protocol}, nil
+	}
+}
+
+// takeQuestions removes some questions, and returns them.
+func (s *service) takeQuestions(isChosen func(*question) bool) (taken []*question) {
+	s.questionsMu.Lock()
+	defer s.questionsMu.Unlock()
+	s.questions = slices.DeleteFunc(s.questions, func(q *question) bool {
+		if isChosen(q) {
+			taken = append(taken, q)
+		}
+		return isChosen(q)
+	})
+	return taken
+}
+
+// Tell implements control.WorkerServer.
+func (s *controlServer) Tell(_ context.Context, answer *control.Hello) (*control.Nothing, error) {
+	caller := callerOf(answer)
+	for _, service := range s.services {
+		for _, q := range service.takeQuestions(func(q *question) bool { return q.caller == caller }) {
+			q.answer <- answer
+		}
+	}
+	return &control.Nothing{}, nil
+}
+
+// Complete implements control.WorkerServer.
+func (s *controlServer) Complete(_ context.Context, asked *control.Hello) (*control.Hello, error) {
+	out := &control.Hello{Service: asked.Service, Client: asked.Client, Destination: asked.Destination}
+	for _, service := range s.services {
+		if handler, ok := service.handler.(standInHandler); ok && service.Key == asked.Service {
+			hello, exists := handler.HelloOf(callerOf(asked))
+			out.IsKnown = exists
+			out.ServerName = hello.ServerName
+			out.Protocol = hello.Protocol
+		}
+	}
+	return out, nil
+}
+
+func callerOf(hello *control.Hello) front.Caller {
+	from, _ := netip.ParseAddrPort(hello.Client) // an invalid address matches no client
+	to, _ := netip.ParseAddrPort(hello.Destination)
+	return front.Caller{From: from, To: to}
+}

@@ -34,7 +34,7 @@ virtual_ips:
       - name: files
         ports: [22]
         ssh:
-          host_keys: [/etc/sttcp/ssh_host_ed25519_key]   # a copy of the servers' key, so that clients see no change
+          host_keys: [/etc/sttcp/ssh_host_ed25519_key]   # copies of all the servers' keys, so that clients see no change
           login_key: /etc/sttcp/login_key                # ssh-keygen -t ed25519 -N '' -f /etc/sttcp/login_key
         servers:
           - {name: s1, address: 10.9.0.11}

@@ -53,9 +53,10 @@ type ServerTLS struct {
 
 // SSH makes the gateway end the SSH of a service's clients, and log in to the servers for them.
 type SSH struct {
-	HostKeys   []string `json:"host_keys" is:"path" need:"the servers' private host keys, such as [/etc/sttcp/ssh_host_ed25519_key]"`
-	LoginKey   string   `json:"login_key" is:"path" default:""`   // empty: no logins by public key
-	KnownHosts string   `json:"known_hosts" is:"path" default:""` // empty: the servers must have one of HostKeys
+	HostKeys         []string `json:"host_keys" is:"path" need:"the servers' private host keys, such as [/etc/sttcp/ssh_host_ed25519_key]"`
+	HostCertificates []string `json:"host_certificates" is:"path"`      // as sshd's HostCertificate: each one is for one of HostKeys
+	LoginKey         string   `json:"login_key" is:"path" default:""`   // empty: no logins by public key
+	KnownHosts       string   `json:"known_hosts" is:"path" default:""` // empty: the servers must have one of HostKeys
 }
 
 // HasTermination reports whether the worker terminates the encryption of the service's connections.
@@ -63,6 +64,11 @@ func (s *Service) HasTermination() bool { return s.TLS != nil || s.SSH != nil }
 
 // EncryptsForServers reports whether the worker opens a connection of its own to each server.
 func (s *Service) EncryptsForServers() bool { return s.SSH != nil || s.HasStandIns() }
+
+// ServersSeeClients reports whether the service's servers learn the address of each client, instead of the gateway's.
+func (s *Service) ServersSeeClients() bool {
+	return s.Source == SourceClient || s.ProxyProtocol != ProxyNone
+}
 
 // HasStandIns reports whether the service's servers speak TLS, so that its legs lead to the worker.
 func (s *Service) HasStandIns() bool { return s.TLS != nil && s.TLS.Servers != nil }

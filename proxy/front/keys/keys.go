@@ -21,9 +21,10 @@ type Files struct {
 	ServerCAs     *File
 	ServerName    string
 
-	HostKeys []File
-	LoginKey *File
-	Known    []KnownServer // nil: the servers must have one of HostKeys
+	HostKeys         []File
+	HostCertificates []File
+	LoginKey         *File
+	Known            []KnownServer // nil: the servers must have one of HostKeys
 }
 
 // File is a file with its content.

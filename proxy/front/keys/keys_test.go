@@ -77,6 +77,15 @@ func sshKey(seed byte) []byte {
 
 func sshPublic(seed byte) ssh.PublicKey { return must(ssh.NewPublicKey(newKey(seed).Public())) }
 
+// sshCertificate returns a certificate for sshKey(seed).
+func sshCertificate(seed byte, kind uint32) []byte {
+	c := &ssh.Certificate{Key: sshPublic(seed), CertType: kind, ValidPrincipals: []string{"files"}}
+	if err := c.SignCert(rand.Reader, must(ssh.NewSignerFromKey(newKey(7)))); err != nil {
+		panic(err)
+	}
+	return ssh.MarshalAuthorizedKey(c)
+}
+
 func knownLine(hosts string, seed byte) []byte {
 	return append([]byte(hosts+" "), ssh.MarshalAuthorizedKey(sshPublic(seed))...)
 }
@@ -142,6 +151,9 @@ func TestErrorsNameKeyAndRemedy(t *testing.T) {
 	known := func(lines ...[]byte) *configs.Service {
 		return withSSH(configs.SSH{HostKeys: []string{host}, KnownHosts: write(t, lines...)})
 	}
+	certified := func(text []byte) *configs.Service {
+		return withSSH(configs.SSH{HostKeys: []string{host}, HostCertificates: []string{write(t, text)}})
+	}
 	locked := pem.EncodeToMemory(must(ssh.MarshalPrivateKeyWithPassphrase(newKey(1), "", []byte("secret"))))
 	for _, c := range []struct {
 		service   *configs.Service
@@ -161,6 +173,9 @@ func TestErrorsNameKeyAndRemedy(t *testing.T) {
 		{hostKey(write(t, locked)), "ssh.host_keys[1]", "ssh-keygen -p"},
 		{hostKey(makePublic(t, write(t, sshKey(2)))), "ssh.host_keys[1]", "chmod 600"},
 		{withSSH(configs.SSH{HostKeys: []string{host}, LoginKey: host}), "ssh.login_key", "is a host key"},
+		{certified([]byte("junk\n")), "ssh.host_certificates[0]", "has no host certificate"},
+		{certified(sshCertificate(1, ssh.UserCert)), "ssh.host_certificates[0]", "has no host certificate"},
+		{certified(sshCertificate(2, ssh.HostCert)), "ssh.host_certificates[0]", "add this key to ssh.host_keys"},
 		{known([]byte("junk\n")), "ssh.known_hosts", "cannot be parsed"},
 		{known(knownLine("10.9.0.11", 2)), "ssh.known_hosts", "ssh-keyscan -p 2222 fd09::12"},
 		{known(knownLine("@cert-authority *", 2)), "ssh.known_hosts", "no host key for the address of server s1"},
@@ -195,6 +210,10 @@ func TestServerKeys(t *testing.T) {
 		if !slices.EqualFunc(got, seeds, isKey) {
 			t.Errorf("%s has %d keys, want those of %v", address, len(got), seeds)
 		}
+	}
+	config.HostCertificates = []string{write(t, sshCertificate(1, ssh.HostCert))}
+	if got := must(passOn(t, withSSH(config)).SSH()).HostKeys; len(got) != 2 || got[1].PublicKey().Type() != ssh.CertAlgoED25519v01 {
+		t.Errorf("host keys %v, want the key and its certificate", got)
 	}
 	check("10.9.0.11:22", 1)
 	config.KnownHosts = write(t, []byte("# a comment\njunk\n"),

@@ -18,8 +18,8 @@ import (
 
 // SSH contains the parsed files of a service with `ssh`.
 type SSH struct {
-	HostKeys []ssh.Signer
-	LoginKey ssh.Signer // nil: no logins by public key
+	HostKeys []ssh.Signer // the keys, and then the certificates with their keys
+	LoginKey ssh.Signer   // nil: no logins by public key
 	// ServerKeys returns the host keys that the server at an address may present. It returns none for an unknown server.
 	ServerKeys func(address netip.AddrPort) []ssh.PublicKey
 }
@@ -54,6 +54,9 @@ func (f *Files) readSSH(service *configs.Service) error {
 	for i, path := range service.SSH.HostKeys {
 		f.HostKeys = append(f.HostKeys, *readPrivate(fmt.Sprintf("ssh.host_keys[%d]", i), path))
 	}
+	for i, path := range service.SSH.HostCertificates {
+		f.HostCertificates = append(f.HostCertificates, *r.read(fmt.Sprintf("ssh.host_certificates[%d]", i), path))
+	}
 	if path := service.SSH.LoginKey; path != "" {
 		f.LoginKey = readPrivate("ssh.login_key", path)
 	}
@@ -86,6 +89,13 @@ func (f *Files) SSH() (*SSH, error) {
 		parsed.HostKeys = append(parsed.HostKeys, signer)
 		own = append(own, signer.PublicKey())
 	}
+	for _, file := range f.HostCertificates {
+		signer, err := file.certifiedSigner(parsed.HostKeys)
+		if err != nil {
+			return nil, err
+		}
+		parsed.HostKeys = append(parsed.HostKeys, signer)
+	}
 	if f.LoginKey != nil {
 		var err error
 		if parsed.LoginKey, err = f.LoginKey.signer(); err != nil {
@@ -115,6 +125,21 @@ func (f *File) signer() (ssh.Signer, error) {
 		return nil, f.errorf("has no private key (%w); give the file without .pub, or make a key: %s", err, makeKey)
 	}
 	return signer, nil
+}
+
+// certifiedSigner returns the host certificate in f, with that one of hostKeys which it certifies.
+func (f *File) certifiedSigner(hostKeys []ssh.Signer) (ssh.Signer, error) {
+	key, _, _, _, _ := ssh.ParseAuthorizedKey(f.Data) // after an error, key is no certificate
+	certificate, ok := key.(*ssh.Certificate)
+	if !ok || certificate.CertType != ssh.HostCert {
+		return nil, f.errorf("has no host certificate; give the file that sshd's HostCertificate names, which ends with -cert.pub")
+	}
+	for _, hostKey := range hostKeys {
+		if signer, err := ssh.NewCertSigner(certificate, hostKey); err == nil { // it fails for another key
+			return signer, nil
+		}
+	}
+	return nil, f.errorf("is for the key %s; add this key to ssh.host_keys", ssh.FingerprintSHA256(certificate.Key))
 }
 
 func containsKey(all []ssh.PublicKey, key ssh.PublicKey) bool {

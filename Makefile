@@ -26,7 +26,7 @@ DEMO_PACKAGES := iproute2 nginx-light haproxy openssh-server
 BPF_PACKAGES  := clang llvm libbpf-dev
 CGO_PACKAGES  := gcc libc6-dev
 TEST_PACKAGES := $(DEMO_PACKAGES) $(BPF_PACKAGES) $(CGO_PACKAGES) nftables iptables ethtool procps frr curl openssl python3 chromium \
-                 redis-server postgresql vsftpd xinetd inetutils-telnetd openssh-client
+                 redis-server postgresql vsftpd xinetd inetutils-telnetd openssh-client ssh-audit
 
 build:
 	@mkdir -p bin

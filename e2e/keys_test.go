@@ -125,7 +125,14 @@ func TestSSHDConfig(t *testing.T) {
 	w.wantOutput(report, "warn server s1", "login key", "from 10.9.0.100", "sttcp sshd-config files")
 	w.wantOutput(report, "FAIL server s2", "ssh.known_hosts")
 
-	serve("s1", *keys, w.command("sshd-config files", true))
+	_, assumed, _ := strings.Cut(w.command("sshd-config files", true), "\n") // the first line is the warning on stderr
+	serve("s1", *keys, assumed)
+	w.Must(w.Gateway.WaitUp(w.Ctx))
+	w.wantOutput(w.command("doctor", false), "warn server s1", "only assume its AuthorizedKeysFile", "--from -")
+
+	read := w.Lab.Host("s1").File("sshd_config")
+	w.Must(os.WriteFile(read, []byte("UsePAM yes\n"), 0o644))
+	serve("s1", *keys, w.command("sshd-config files --from "+read, true))
 	w.Must(w.Gateway.WaitUp(w.Ctx))
 	w.wantOutput(w.command("doctor", false), "ok   server s1", "the lines for the login key")
 	_, _, _, err = ssh.NewClientConn(w.dial(lab.VIP4, 22), "gateway", keys.ClientConfig())

@@ -126,7 +126,10 @@ LANG=C.UTF-8 exec /usr/sbin/sshd -De -f "$0.conf"`
 		return nil, fmt.Errorf("create home in %s: %w", h.Name, err)
 	}
 	base := h.File("sshd")
-	lines := login.SSHDLines(nil, keys.Login.PublicKey(), login.DefaultAuthorizedKeys)
+	lines, err := login.SSHDLines(nil, keys.Login.PublicKey(), login.SSHDConfig{})
+	if err != nil {
+		return nil, err
+	}
 	for suffix, text := range map[string]string{
 		".conf":   fmt.Sprintf(config, keys.Host.File, base+".extra", lines),
 		".extra":  extra + "\n",

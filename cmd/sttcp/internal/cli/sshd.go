@@ -3,8 +3,9 @@ package cli
 import (
 	"errors"
 	"fmt"
+	"io"
 	"net/netip"
-	"path"
+	"os"
 	"slices"
 	"strings"
 
@@ -17,23 +18,49 @@ import (
 	"sttcp/proxy/front/sshfront/login"
 )
 
+// sshdFlags are the flags of sshd-config.
+type sshdFlags struct {
+	from           string
+	authorizedKeys string
+	exempt         bool
+}
+
 func (a *app) sshdConfigCmd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "sshd-config [SERVICE] [-c FILE]",
+		Use:   "sshd-config [SERVICE] [--from FILE] [-c FILE]",
 		Short: "Print the lines for the servers' sshd_config that allow logins by public key",
-		Long: `Print the lines with which the servers of a service with "ssh" accept its login key.
-Append them to /etc/ssh/sshd_config on each server, check the file with "sshd -t", and
+		Long: `Print the lines with which a server of a service with "ssh" accepts its login key.
+Append them to the server's /etc/ssh/sshd_config, check the file with "sshd -t", and
 reload sshd. The gateway can then log in for each key in a user's authorized_keys, with
-that key's options. Passwords need no change. SERVICE may be left out if only one has "ssh".`,
+that key's options. Passwords need no change. SERVICE may be left out if only one has "ssh".
+
+The lines must read the same AuthorizedKeysFile as sshd, or a key may get more rights
+through the gateway. So give the server's configuration, which only root can read in full:
+
+  ssh SERVER ` + login.ArchiveCommand + ` |
+      sttcp sshd-config --from -
+
+Without --from, the lines assume a path, and "sttcp doctor" warns of that.`,
 		Args: cobra.MaximumNArgs(1),
 	}
 	source := configFlags(cmd)
-	authorizedKeys := cmd.Flags().String("authorized-keys", login.DefaultAuthorizedKeys,
-		"the servers' AuthorizedKeysFile, as an absolute `PATH`; %h is the user's home, %u the user's name")
+	var flags sshdFlags
+	cmd.Flags().StringVar(&flags.from, "from", "",
+		"the server's sshd_config, or a tar archive of it and all that it includes; `FILE` may be - for the standard input")
+	cmd.Flags().StringVar(&flags.authorizedKeys, "authorized-keys", login.DefaultAuthorizedKeys,
+		"without --from, the absolute `PATH` that is assumed as AuthorizedKeysFile; %h is the user's home, %u the user's name")
+	cmd.Flags().BoolVar(&flags.exempt, "exempt", false,
+		"also exempt the gateway from PerSourcePenalties; needs --from, and OpenSSH 9.8 or newer at the server")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		isAbsolute := path.IsAbs(*authorizedKeys) || strings.HasPrefix(*authorizedKeys, "%h/")
-		if !isAbsolute {
-			return usagef(cmd, "--authorized-keys must begin with / or %%h/")
+		if flags.from != "" && cmd.Flags().Changed("authorized-keys") {
+			return usagef(cmd, "--authorized-keys cannot be combined with --from")
+		}
+		if flags.exempt && flags.from == "" {
+			return usagef(cmd, "--exempt needs --from, because sshd uses only its first PerSourcePenaltyExemptList")
+		}
+		sshd, err := login.AssumeSSHDConfig(flags.authorizedKeys)
+		if err != nil {
+			return usagef(cmd, "--authorized-keys %v", err)
 		}
 		cfg, err := source.load(configs.Host{})
 		if err != nil {
@@ -44,14 +71,39 @@ that key's options. Passwords need no change. SERVICE may be left out if only on
 		if err != nil {
 			return fmt.Errorf("%s: %w", source.file, err)
 		}
-		lines, err := sshdLines(vip, service, *authorizedKeys)
+		if flags.from != "" {
+			if sshd, err = readSSHDConfig(flags.from, cmd.InOrStdin()); err != nil {
+				return fmt.Errorf("--from %s: %w", flags.from, err)
+			}
+		}
+		lines, err := sshdLines(service, loginSources(vip, service), sshd, flags.exempt)
 		if err != nil {
 			return fmt.Errorf("%s: service %s: %w", source.file, service.Name, err)
 		}
-		fmt.Fprintf(a.out, "# ST-TCP gateway, service %s. These lines must be the last ones of sshd_config.\n%s", service.Name, lines)
+		if flags.from == "" {
+			fmt.Fprintf(a.err, "sttcp: these lines assume that AuthorizedKeysFile is %s for all users; a user who has another one "+
+				"can give her key more rights through the gateway; give the server's sshd_config with --from\n", flags.authorizedKeys)
+		}
+		// The server's file may lack its last newline.
+		fmt.Fprintf(a.out, "\n# ST-TCP gateway, service %s. Put other settings above these lines.\n%s", service.Name, lines)
 		return nil
 	}
 	return cmd
+}
+
+// readSSHDConfig reads the file of --from.
+func readSSHDConfig(file string, stdin io.Reader) (login.SSHDConfig, error) {
+	var input []byte
+	var err error
+	if file == "-" {
+		input, err = io.ReadAll(stdin)
+	} else {
+		input, err = os.ReadFile(file)
+	}
+	if err != nil {
+		return login.SSHDConfig{}, err
+	}
+	return login.ReadSSHDConfig(input)
 }
 
 // findSSHService returns the service with ssh that args names, or the only one if args is empty.
@@ -77,21 +129,33 @@ func findSSHService(cfg *configs.Config, args []string) (vip *configs.VirtualIP,
 	return vip, service, nil
 }
 
-func sshdLines(vip *configs.VirtualIP, service *configs.Service, authorizedKeys string) (string, error) {
+func sshdLines(service *configs.Service, sources []netip.Addr, sshd login.SSHDConfig, exempt bool) (string, error) {
 	parsed, err := keys.LoadSSH(service)
 	if err != nil {
 		return "", err
 	}
-	if parsed.LoginKey == nil {
+	var lines string
+	if parsed.LoginKey != nil {
+		if lines, err = login.SSHDLines(sources, parsed.LoginKey.PublicKey(), sshd); err != nil {
+			return "", err
+		}
+	}
+	switch {
+	case exempt && service.ServersSeeClients():
+		return "", errors.New("its servers see each client's own address, so they need no exemption; leave out --exempt")
+	case exempt:
+		exemption, err := login.ExemptionLines(sources, sshd)
+		return lines + exemption, err
+	case parsed.LoginKey == nil:
 		return "", errors.New("ssh.login_key is missing; passwords need no change of the servers, for public keys add it")
 	}
-	return login.SSHDLines(loginSources(vip, service), parsed.LoginKey.PublicKey(), authorizedKeys), nil
+	return lines, nil
 }
 
 // loginSources returns the addresses from which the servers see the gateway's logins: the virtual IP, and those of this host
 // for the trials of doctor. It returns none if the logins can come from any address.
 func loginSources(vip *configs.VirtualIP, service *configs.Service) (sources []netip.Addr) {
-	if service.Source == configs.SourceClient || service.ProxyProtocol != configs.ProxyNone {
+	if service.ServersSeeClients() {
 		return nil
 	}
 	for _, a := range vip.Addresses {

@@ -6,6 +6,7 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"strings"
 	"time"
 
 	"sttcp/proxy/front/keys"
@@ -33,14 +34,14 @@ func certificates(h *host) (out []finding) {
 	return out
 }
 
-// handshakeTime is how long the checks wait for a server's program to complete its handshakes.
+// handshakeTime is how long the checks wait for a server's program to complete a TLS handshake.
 const handshakeTime = 10 * time.Second
 
 // serverEncrypts checks whether the worker could make an encrypted connection to a server that replies.
 func serverEncrypts(s server, path health.Path) []finding {
 	switch {
 	case s.service.SSH != nil:
-		return []finding{sshServer(s, path)}
+		return sshServer(s, path)
 	case s.service.HasStandIns():
 		return []finding{tlsServer(s, path)}
 	}
@@ -62,14 +63,12 @@ func tlsServer(s server, path health.Path) finding {
 	return ok("%s has a certificate for %s", s, parsed.ServerName)
 }
 
-// sshServer checks a server's host key, and whether it accepts the login key.
-func sshServer(s server, path health.Path) finding {
+// sshServer checks a server's host keys, whether it accepts the login key, and whether it may penalise the gateway.
+func sshServer(s server, path health.Path) []finding {
 	parsed, err := keys.LoadSSH(s.service)
 	if err != nil {
-		return fail("", "service %s: %v", s.service.Name, err)
+		return []finding{fail("", "service %s: %v", s.service.Name, err)}
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), handshakeTime)
-	defer cancel()
 	var source netip.Addr
 	dial := func(ctx context.Context) (net.Conn, error) {
 		conn, err := dialAsGateway(ctx, s, path)
@@ -78,7 +77,41 @@ func sshServer(s server, path health.Path) finding {
 		}
 		return conn, err
 	}
-	switch verdict, err := login.Probe(ctx, dial, s.service.ServerAddr(s.Server), parsed); {
+	report, err := login.Probe(context.Background(), dial, s.service.ServerAddr(s.Server), parsed)
+	out := []finding{sshLogins(s, source, report.Verdict, err)}
+	for _, keyType := range report.MissingHostKeys {
+		out = append(out, missingHostKey(s, keyType))
+	}
+	if report.MayPenalise && !s.service.ServersSeeClients() {
+		out = append(out, warn(sshdRemedy(s, "--from - --exempt"),
+			"%s is OpenSSH 9.8 or newer, and shows no exemption for connections from %s: "+
+				"unless its PerSourcePenaltyExemptList has the virtual IP, a few wrong passwords lock out all clients", s, source))
+	}
+	return out
+}
+
+// sshdRemedy returns the remedy for a server that needs the output of sshd-config with some flags.
+func sshdRemedy(s server, flags string) string {
+	return fmt.Sprintf("remove any former lines of the gateway from its sshd_config, append the output of "+
+		"`ssh SERVER %s | sttcp sshd-config %s %s`, and reload sshd", login.ArchiveCommand, s.service.Name, flags)
+}
+
+// missingHostKey returns the finding for a type of host key or host certificate that only the server has.
+func missingHostKey(s server, keyType string) finding {
+	plainType, isCertificate := strings.CutSuffix(keyType, "-cert-v01@openssh.com")
+	name := strings.ToUpper(strings.TrimPrefix(plainType, "ssh-"))
+	if isCertificate {
+		return warn("copy the file that its HostCertificate names, and add it to ssh.host_certificates",
+			"%s has a host certificate (%s) that the gateway lacks, so clients that know only its authority do not recognise the gateway",
+			s, name)
+	}
+	return warn("copy the file that its HostKey names, and add it to ssh.host_keys",
+		"%s has a type of host key (%s) that the gateway lacks, so clients that know only this key are warned of a changed host", s, name)
+}
+
+// sshLogins returns the finding for the verdict and the error of a probe from source.
+func sshLogins(s server, source netip.Addr, verdict login.Verdict, err error) finding {
+	switch {
 	case verdict == login.UnknownHostKey:
 		return fail("give it one of ssh.host_keys, or add its own key to the file ssh.known_hosts",
 			"%s gets no clients, because its host key is unknown (%v)", s, err)
@@ -86,11 +119,14 @@ func sshServer(s server, path health.Path) finding {
 		return warn("set PubkeyAuthentication yes in its sshd_config, or remove ssh.login_key",
 			"%s does not accept the login key, because it offers no logins by public key", s)
 	case verdict == login.LinesMissing: // no FAIL: passwords work, and the operator may have written other lines
-		return warn("append the output of `sttcp sshd-config "+s.service.Name+"` to its sshd_config, and reload sshd",
+		return warn(sshdRemedy(s, "--from -"),
 			"%s may not accept the login key (ssh.login_key): it lacks the gateway's lines for connections from %s", s, source)
+	case verdict == login.PathAssumed:
+		return warn(sshdRemedy(s, "--from -"), "%s has lines for the login key that only assume its AuthorizedKeysFile: "+
+			"a user who has another one can give her key more rights through the gateway, such as a shell", s)
 	case verdict != login.Ready:
 		return warn("see the log of its sshd", "it is unknown whether %s accepts the gateway's logins (%v)", s, err)
-	case parsed.LoginKey == nil:
+	case s.service.SSH.LoginKey == "":
 		return ok("%s has a known host key; without ssh.login_key, nobody can log in by public key", s)
 	}
 	return ok("%s has a known host key, and the lines for the login key", s)

@@ -16,22 +16,32 @@ const version = "SSH-2.0-OpenSSH_9.2 sttcp"
 
 var errUnknownHostKey = errors.New("unknown host key")
 
-// safeConfig returns the algorithms without known weaknesses. It also omits the large Diffie-Hellman groups, with which
-// a stranger could keep the processors busy.
+// safeConfig returns the algorithms for clients, in which ssh-audit finds no failure. It omits the large Diffie-Hellman groups,
+// with which a stranger could keep the processors busy. Group 14 is for clients without Curve25519, and the MACs without
+// "etm" are for libssh2 before 1.11.
 func safeConfig() ssh.Config {
-	supported := ssh.SupportedAlgorithms()
 	return ssh.Config{
-		KeyExchanges: []string{
-			ssh.KeyExchangeMLKEM768X25519, ssh.KeyExchangeCurve25519, ssh.KeyExchangeECDHP256, ssh.KeyExchangeECDHP384,
-			ssh.KeyExchangeECDHP521, ssh.KeyExchangeDH14SHA256,
+		KeyExchanges: []string{ssh.KeyExchangeMLKEM768X25519, ssh.KeyExchangeCurve25519, ssh.KeyExchangeDH14SHA256},
+		Ciphers: []string{
+			ssh.CipherAES128GCM, ssh.CipherAES256GCM, ssh.CipherChaCha20Poly1305, ssh.CipherAES128CTR, ssh.CipherAES192CTR,
+			ssh.CipherAES256CTR,
 		},
-		Ciphers: supported.Ciphers,
-		MACs:    supported.MACs,
+		MACs: []string{ssh.HMACSHA256ETM, ssh.HMACSHA512ETM, ssh.HMACSHA256, ssh.HMACSHA512},
 	}
+}
+
+// configForServers is safeConfig with NIST's curves as the last choice, because a server's policy may allow only these.
+func configForServers() ssh.Config {
+	config := safeConfig()
+	config.KeyExchanges = append(config.KeyExchanges, ssh.KeyExchangeECDHP256, ssh.KeyExchangeECDHP384, ssh.KeyExchangeECDHP521)
+	return config
 }
 
 // signatureAlgorithms returns the algorithms with which a key may sign. RSA with SHA-1 is not among them.
 func signatureAlgorithms(key ssh.PublicKey) []string {
+	if certificate, ok := key.(*ssh.Certificate); ok {
+		key = certificate.Key
+	}
 	if key.Type() == ssh.KeyAlgoRSA {
 		return []string{ssh.KeyAlgoRSASHA512, ssh.KeyAlgoRSASHA256}
 	}
@@ -51,7 +61,7 @@ func withSafeAlgorithms(key ssh.Signer) ssh.Signer {
 // clientConfig returns the configuration for a server that must present one of some host keys.
 func clientConfig(user string, hostKeys []ssh.PublicKey) *ssh.ClientConfig {
 	config := &ssh.ClientConfig{
-		Config:        safeConfig(),
+		Config:        configForServers(),
 		ClientVersion: version,
 		User:          user,
 		HostKeyCallback: func(_ string, _ net.Addr, presented ssh.PublicKey) error {

@@ -292,8 +292,8 @@ func TestProbe(t *testing.T) {
 		probed := b.gatewayKeys()
 		change(probed)
 		dial := func(ctx context.Context) (net.Conn, error) { return b.client.Dial(ctx, "tcp", server.String()) }
-		if got, err := login.Probe(b.ctx, dial, server, probed); got != want {
-			t.Errorf("%s: verdict %d (%v), want %d", what, got, err, want)
+		if got, err := login.Probe(b.ctx, dial, server, probed); got.Verdict != want {
+			t.Errorf("%s: verdict %d (%v), want %d", what, got.Verdict, err, want)
 		}
 	}
 	usual := func(*keys.SSH) {}
@@ -314,6 +314,9 @@ func TestProbe(t *testing.T) {
 AuthorizedPrincipalsCommandUser %u
 AuthorizedPrincipalsCommand /usr/bin/cut -d " " -f 2 %h/.ssh/authorized_keys`, b.servers...)
 	b.wantLegs("the key as principal", g.legsOf(b.keys.ClientConfig()), "s1")
+	assumed := must(login.AssumeSSHDConfig(login.DefaultAuthorizedKeys))
+	b.startSSHD(must(login.SSHDLines(nil, b.keys.Login.PublicKey(), assumed)), b.servers...)
+	want("an assumed path", login.PathAssumed, usual)
 	b.startSSHD("PubkeyAuthentication no", b.servers...)
 	want("no public keys", login.NoPublicKeys, usual)
 }

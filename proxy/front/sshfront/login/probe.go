@@ -6,7 +6,11 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"regexp"
 	"slices"
+	"strconv"
+	"strings"
+	"time"
 
 	"golang.org/x/crypto/ssh"
 
@@ -16,7 +20,7 @@ import (
 // probeUser is the name of a user that does not exist.
 const probeUser = "sttcp-doctor"
 
-// Verdict is what Probe has found out about a server.
+// Verdict is what Probe has found out about logins at a server.
 type Verdict uint8
 
 // The verdicts.
@@ -30,54 +34,189 @@ const (
 	// LinesMissing: the lines of SSHDLines are not in force for this login key and the probe's source address. The
 	// server refuses the login key, unless it has other lines with the same effect.
 	LinesMissing
-	// Ready: the host key is known. If the service has a login key, the lines of SSHDLines are in force.
+	// PathAssumed: the lines of SSHDLines are in force, but they only assume the server's AuthorizedKeysFile.
+	PathAssumed
+	// Ready: the host key is known. If the service has a login key, the lines of SSHDLines are in force, and were made from an
+	// sshd_config.
 	Ready
 )
 
-// Probe examines the server at an address without logging in. dial must connect to it from one of the sources of
-// SSHDLines. Probe connects up to twice, and asks for the methods of users that do not exist. The error explains the
-// verdicts Unknown and UnknownHostKey, and is nil with the others.
-func Probe(ctx context.Context, dial func(context.Context) (net.Conn, error), server netip.AddrPort, keys *keys.SSH) (Verdict, error) {
-	hostKeys := keys.ServerKeys(server)
-	usual, err := listMethods(ctx, dial, clientConfig(probeUser, hostKeys))
-	switch {
-	case isUnknownHostKey(err):
-		return UnknownHostKey, err
-	case err != nil:
-		return Unknown, err
-	case keys.LoginKey == nil:
-		return Ready, nil
-	case !slices.Contains(usual, methodPublicKey):
-		return NoPublicKeys, nil
-	}
-	marked, err := listMethods(ctx, dial, clientConfig(markerUser(keys.LoginKey.PublicKey()), hostKeys))
-	switch {
-	case err != nil:
-		return Unknown, err
-	case slices.Contains(marked, methodPublicKey):
-		return LinesMissing, nil
-	default:
-		return Ready, nil
-	}
+// Report is what Probe has found out about a server.
+type Report struct {
+	Verdict Verdict
+	// MissingHostKeys has the types of the server's host keys and host certificates that the gateway lacks, such as ssh-rsa.
+	MissingHostKeys []string
+	// MayPenalise: the server is OpenSSH 9.8 or newer, and the lines of ExemptionLines are not seen to be in force.
+	MayPenalise bool
 }
 
-// listMethods returns the methods that a server offers for a user.
-func listMethods(ctx context.Context, dial func(context.Context) (net.Conn, error), config *ssh.ClientConfig) ([]string, error) {
-	socket, err := dial(ctx)
+// The defaults of sshd's PerSourcePenalties. It refuses an address whose penalties add up to more than 15 s, and they run out
+// in real time.
+const (
+	noLoginPenalty     = time.Second
+	unknownUserPenalty = 5 * time.Second
+	// maxPenalty is what Probe lets add up.
+	maxPenalty = 2 * unknownUserPenalty
+)
+
+// probeTimeout bounds each connection of Probe.
+const probeTimeout = 10 * time.Second
+
+// Probe examines the server at an address without logging in. dial must connect to it from one of the sources of
+// SSHDLines. Probe connects up to five times, and asks for the methods of users that do not exist. If the server may penalise
+// that, Probe waits until the penalties have run out, for up to 21 s. The error explains the verdicts Unknown and UnknownHostKey,
+// and is nil with the others.
+func Probe(ctx context.Context, dial func(context.Context) (net.Conn, error), server netip.AddrPort, keys *keys.SSH) (Report, error) {
+	p := &prober{dial: dial, keys: keys, serverKeys: keys.ServerKeys(server), sleep: sleep}
+	return p.run(ctx)
+}
+
+// prober is one run of Probe.
+type prober struct {
+	dial       func(context.Context) (net.Conn, error)
+	keys       *keys.SSH
+	serverKeys []ssh.PublicKey
+	sleep      func(context.Context, time.Duration)
+
+	version  string // the server's; empty before the first reply
+	isExempt bool
+	penalty  time.Duration // that of the connections since the last wait
+}
+
+func (p *prober) run(ctx context.Context) (Report, error) {
+	defer p.awaitPenalty(ctx)
+	hasPublicKeys, err := p.offersPublicKeys(ctx, probeUser)
+	if isUnknownHostKey(err) {
+		return Report{Verdict: UnknownHostKey}, err
+	}
 	if err != nil {
-		return nil, fmt.Errorf("connect: %w", err)
+		return Report{}, err
+	}
+	if hasPublicKeys && hasPenalties(p.version) {
+		if p.isExempt, err = p.hasMarker(ctx, exemptMarker); err != nil {
+			return Report{}, err
+		}
+	}
+	verdict, err := p.checkLines(ctx, hasPublicKeys)
+	if err != nil {
+		return Report{}, err
+	}
+	algorithms, err := p.listHostKeyAlgorithms(ctx)
+	if err != nil {
+		return Report{}, err
+	}
+	return Report{Verdict: verdict, MissingHostKeys: missingTypes(algorithms, p.keys.HostKeys), MayPenalise: p.mayPenalise()}, nil
+}
+
+func (p *prober) checkLines(ctx context.Context, hasPublicKeys bool) (Verdict, error) {
+	if p.keys.LoginKey == nil {
+		return Ready, nil
+	}
+	if !hasPublicKeys {
+		return NoPublicKeys, nil
+	}
+	// If a server has both kinds of lines, the assumed ones may be the first.
+	isAssumed, err := p.hasMarker(ctx, assumedMarker(p.keys.LoginKey.PublicKey()))
+	if err != nil || isAssumed {
+		return PathAssumed, err
+	}
+	isRead, err := p.hasMarker(ctx, readMarker(p.keys.LoginKey.PublicKey()))
+	if err != nil || isRead {
+		return Ready, err
+	}
+	return LinesMissing, nil
+}
+
+// hasMarker reports whether a server that offers public keys has the markerLines for a user.
+func (p *prober) hasMarker(ctx context.Context, marker string) (bool, error) {
+	isOffered, err := p.offersPublicKeys(ctx, marker)
+	return err == nil && !isOffered, err
+}
+
+func (p *prober) offersPublicKeys(ctx context.Context, user string) (bool, error) {
+	var methods []string
+	errListed := errors.New("methods are listed")
+	config := clientConfig(user, p.serverKeys)
+	config.AuthCallback = func(state *ssh.ClientAuthContext) (ssh.AuthMethod, error) {
+		methods = state.AllowedMethods
+		p.version = string(state.Metadata.ServerVersion())
+		return nil, errListed
+	}
+	if err := p.connect(ctx, config, unknownUserPenalty); err != nil && !errors.Is(err, errListed) {
+		return false, fmt.Errorf("ask for the methods of a login: %w", err)
+	}
+	return slices.Contains(methods, methodPublicKey), nil
+}
+
+// listHostKeyAlgorithms demands a certificate of a security key, which no server has. The error then lists its algorithms.
+func (p *prober) listHostKeyAlgorithms(ctx context.Context) ([]string, error) {
+	config := clientConfig(probeUser, nil)
+	config.HostKeyAlgorithms = []string{ssh.CertAlgoSKED25519v01}
+	err := p.connect(ctx, config, noLoginPenalty)
+	negotiation, ok := errors.AsType[*ssh.AlgorithmNegotiationError](err)
+	if !ok || !isUnknownHostKey(err) {
+		return nil, fmt.Errorf("ask for the types of host keys: %w", err)
+	}
+	return negotiation.RequestedAlgorithms, nil
+}
+
+// connect makes one handshake, for which the server may impose a penalty.
+func (p *prober) connect(ctx context.Context, config *ssh.ClientConfig, penalty time.Duration) error {
+	if p.penalty+penalty > maxPenalty {
+		p.awaitPenalty(ctx)
+	}
+	p.penalty += penalty
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	socket, err := p.dial(ctx)
+	if err != nil {
+		return fmt.Errorf("connect: %w", err)
 	}
 	defer socket.Close()
 	defer context.AfterFunc(ctx, func() { _ = socket.Close() })()
+	_, err = handshake(socket, config)
+	return err
+}
 
-	var methods []string
-	errListed := errors.New("methods are listed")
-	config.AuthCallback = func(state *ssh.ClientAuthContext) (ssh.AuthMethod, error) {
-		methods = state.AllowedMethods
-		return nil, errListed
+func (p *prober) mayPenalise() bool { return hasPenalties(p.version) && !p.isExempt }
+
+func (p *prober) awaitPenalty(ctx context.Context) {
+	if p.mayPenalise() {
+		p.sleep(ctx, p.penalty)
 	}
-	if _, err := handshake(socket, config); err != nil && !errors.Is(err, errListed) {
-		return nil, fmt.Errorf("ask for the methods of a login: %w", err)
+	p.penalty = 0
+}
+
+func sleep(ctx context.Context, d time.Duration) {
+	select {
+	case <-ctx.Done():
+	case <-time.After(d):
 	}
-	return methods, nil
+}
+
+var openSSHVersion = regexp.MustCompile(`^SSH-2\.0-OpenSSH_(\d{1,4})\.(\d{1,4})`)
+
+// hasPenalties reports whether a server with this version has PerSourcePenalties.
+func hasPenalties(serverVersion string) bool {
+	parts := openSSHVersion.FindStringSubmatch(serverVersion)
+	if parts == nil {
+		return false
+	}
+	major, _ := strconv.Atoi(parts[1]) // both are a few digits
+	minor, _ := strconv.Atoi(parts[2])
+	return slices.Compare([]int{major, minor}, []int{9, 8}) >= 0
+}
+
+// missingTypes returns the types of key that a server's host key algorithms need, and that none of own has.
+func missingTypes(algorithms []string, own []ssh.Signer) (missing []string) {
+	toType := strings.NewReplacer(ssh.KeyAlgoRSASHA256, ssh.KeyAlgoRSA, ssh.KeyAlgoRSASHA512, ssh.KeyAlgoRSA)
+	for _, algorithm := range algorithms {
+		keyType := toType.Replace(algorithm)
+		canServe := slices.Contains(ssh.SupportedAlgorithms().HostKeys, algorithm)
+		isServed := slices.ContainsFunc(own, func(key ssh.Signer) bool { return key.PublicKey().Type() == keyType })
+		if canServe && !isServed && !slices.Contains(missing, keyType) {
+			missing = append(missing, keyType)
+		}
+	}
+	return missing
 }

@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 
 	"golang.org/x/crypto/ssh"
@@ -29,38 +30,91 @@ const (
 // stopAtOddSpace ends sed at a line with a CR, VT or FF before a word. sshd ignores these within a key.
 const stopAtOddSpace = `h; s/[[:blank:]]/-/g; /[[:space:]][^-[:space:]]/q; g`
 
+// keysCommand begins the AuthorizedKeysCommand of SSHDLines. In sshd's own locale, sed would skip each line with a byte that is
+// not UTF-8.
+const keysCommand = "/usr/bin/env LC_ALL=C /bin/sed -nE"
+
 // SSHDLines returns the lines for the end of sshd_config with which a server accepts the gateway's certificates.
-// sources are the addresses from which the gateways connect; none means any, as with `source: client`. authorizedKeys
-// must be the server's AuthorizedKeysFile as an absolute path, such as DefaultAuthorizedKeys.
+// sources are the addresses from which the gateways connect; none means any, as with `source: client`.
 //
-// The command turns each line of that file into one that accepts a certificate of loginKey for that line's key, with
-// that line's options. So sshd chooses among the lines and applies the options as it does for the key itself. The
-// command must not skip a line that sshd accepts, because a later line may give the same key more rights. In sshd's own
-// locale, sed would skip each line with a byte that is not UTF-8.
-func SSHDLines(sources []netip.Addr, loginKey ssh.PublicKey, authorizedKeys string) string {
-	const lines = `Match Address %[1]s
+// The command turns each line of a user's AuthorizedKeysFile into one that accepts a certificate of loginKey for that line's
+// key, with that line's options. So sshd chooses among the lines and applies the options as it does for the key itself. The
+// command must not skip a line that sshd accepts, because a later line may give the same key more rights.
+func SSHDLines(sources []netip.Addr, loginKey ssh.PublicKey, config SSHDConfig) (string, error) {
+	const block = `Match %s
   AuthorizedKeysCommandUser %%u
-  AuthorizedKeysCommand /usr/bin/env LC_ALL=C /bin/sed -nE '%[2]s' %[3]s
-# This user does not exist. sttcp doctor asks for it, to see that these lines are in force.
-Match Address %[1]s User %[4]s
-  PubkeyAuthentication no
+  AuthorizedKeysCommand %s
 `
-	addresses := "*"
-	if len(sources) > 0 {
-		words := make([]string, len(sources))
-		for i, source := range sources {
-			words[i] = source.String()
-		}
-		addresses = strings.Join(words, ",")
+	files, err := config.keysFiles(sources)
+	if err != nil {
+		return "", err
 	}
 	authority := strings.TrimSpace(string(ssh.MarshalAuthorizedKey(loginKey)))
 	script := fmt.Sprintf(`%s; /%s/Id; s!%s!cert-authority,principals="\5:\7",\2 %s!p`,
 		stopAtOddSpace, authorityLine, keyLine, authority)
-	return fmt.Sprintf(lines, addresses, script, authorizedKeys, markerUser(loginKey))
+	var lines strings.Builder
+	marker := readMarker(loginKey)
+	if config.assumedPath != "" {
+		marker = assumedMarker(loginKey)
+		fmt.Fprintf(&lines, "# Assumed: AuthorizedKeysFile is %s for all users.\n", config.assumedPath)
+	}
+	for _, file := range files {
+		command := fmt.Sprintf("%s '%s' %s", keysCommand, script, file.path)
+		if file.path == "" {
+			command = keysCommand + " q /dev/null"
+		}
+		criteria := strings.TrimSpace("Address " + addressList(sources) + " " + file.criteria)
+		fmt.Fprintf(&lines, block, criteria, command)
+	}
+	return lines.String() + markerLines(sources, marker), nil
 }
 
-// markerUser returns the name of a user for whom only a server with the lines for loginKey offers no public keys.
-func markerUser(loginKey ssh.PublicKey) string {
+// ExemptionLines returns the lines for the end of sshd_config with which OpenSSH 9.8 or newer does not penalise the sources
+// for the wrong passwords of their clients. Older versions refuse these lines.
+func ExemptionLines(sources []netip.Addr, config SSHDConfig) (string, error) {
+	marker := markerLines(sources, exemptMarker)
+	exempt := config.exemptions()
+	if exempt == nil { // sshd accepts a global setting after "Match all"
+		return marker + "PerSourcePenaltyExemptList " + addressList(sources) + "\n", nil
+	}
+	for _, source := range sources {
+		if !slices.Contains(exempt, source.String()) {
+			return "", fmt.Errorf("sshd uses only its first PerSourcePenaltyExemptList; add %s to that line first", addressList(sources))
+		}
+	}
+	return marker, nil
+}
+
+func addressList(sources []netip.Addr) string {
+	if len(sources) == 0 {
+		return "*"
+	}
+	all := make([]string, len(sources))
+	for i, source := range sources {
+		all[i] = source.String()
+	}
+	return strings.Join(all, ",")
+}
+
+// markerLines make a server offer no public keys for a marker. That is a user who does not exist, and for whom Probe asks to see
+// whether some lines are in force. "Match all" lets later settings apply to all logins again.
+func markerLines(sources []netip.Addr, marker string) string {
+	const lines = `# This user does not exist. sttcp doctor asks for it, to see that these lines are in force.
+Match Address %s User %s
+  PubkeyAuthentication no
+Match all
+`
+	return fmt.Sprintf(lines, addressList(sources), marker)
+}
+
+// exemptMarker is the marker of ExemptionLines.
+const exemptMarker = probeUser + "-exempt"
+
+// assumedMarker returns the marker of SSHDLines with AssumeSSHDConfig.
+func assumedMarker(loginKey ssh.PublicKey) string {
 	sum := sha256.Sum256(loginKey.Marshal())
 	return fmt.Sprintf("%s-%x", probeUser, sum[:6])
 }
+
+// readMarker returns the marker of SSHDLines with ReadSSHDConfig.
+func readMarker(loginKey ssh.PublicKey) string { return assumedMarker(loginKey) + "-read" }

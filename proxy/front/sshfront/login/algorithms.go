@@ -16,12 +16,12 @@ const version = "SSH-2.0-OpenSSH_9.2 sttcp"
 
 var errUnknownHostKey = errors.New("unknown host key")
 
-// safeConfig returns the algorithms for clients, in which ssh-audit finds no failure. It omits the large Diffie-Hellman groups,
-// with which a stranger could keep the processors busy. Group 14 is for clients without Curve25519, and the MACs without
-// "etm" are for libssh2 before 1.11.
+// safeConfig returns the algorithms for clients, in which ssh-audit finds no failure. Group 14 is for clients without Curve25519.
+// JSch 0.1 has no other safe key exchange than the group exchange, although a stranger can make that four times as costly.
+// It also needs a MAC without "etm", as do older versions of libssh2.
 func safeConfig() ssh.Config {
 	return ssh.Config{
-		KeyExchanges: []string{ssh.KeyExchangeMLKEM768X25519, ssh.KeyExchangeCurve25519, ssh.KeyExchangeDH14SHA256},
+		KeyExchanges: []string{ssh.KeyExchangeMLKEM768X25519, ssh.KeyExchangeCurve25519, ssh.KeyExchangeDH14SHA256, ssh.KeyExchangeDHGEXSHA256},
 		Ciphers: []string{
 			ssh.CipherAES128GCM, ssh.CipherAES256GCM, ssh.CipherChaCha20Poly1305, ssh.CipherAES128CTR, ssh.CipherAES192CTR,
 			ssh.CipherAES256CTR,

@@ -41,8 +41,8 @@ func TestAudit(t *testing.T) {
 func TestProbeNamesMissingHostKeys(t *testing.T) {
 	b := newBed(t, "s1")
 	s1 := b.servers[0]
-	must(s1.Run(b.ctx, "sh", "-ec", `ssh-keygen -qt ecdsa -N '' -f "$0"; ssh-keygen -qt rsa -b 2048 -N '' -f "$1"; ssh-keygen -qhI s1 -n s1 -s "$0" "$1"`,
-		s1.File("ecdsa"), s1.File("rsa")))
+	const makeKeys = `ssh-keygen -qt ecdsa -N '' -f "$0"; ssh-keygen -qt rsa -b 2048 -N '' -f "$1"; ssh-keygen -qhI s1 -n s1 -s "$0" "$1"`
+	must(s1.Run(b.ctx, "sh", "-ec", makeKeys, s1.File("ecdsa"), s1.File("rsa")))
 	// This server also allows only a key exchange that the gateway does not offer to clients.
 	b.startSSHD("HostKey "+s1.File("ecdsa")+"\nHostKey "+s1.File("rsa")+"\nHostCertificate "+s1.File("rsa-cert.pub")+
 		"\nKexAlgorithms "+ssh.KeyExchangeECDHP384, s1)

@@ -35,7 +35,7 @@ virtual_ips:
         ports: [22]
         legs: 2                            # each server has files of its own; 1 if they share them, and for git and rsync
         ssh:
-          host_keys: [/etc/sttcp/ssh_host_ed25519_key]   # a copy of the servers' key, so that clients see no change
+          host_keys: [/etc/sttcp/ssh_host_ed25519_key]   # copies of all the servers' keys, so that clients see no change
           login_key: /etc/sttcp/login_key                # ssh-keygen -t ed25519 -N '' -f /etc/sttcp/login_key
         servers:
           - {name: s1, address: 10.9.0.11}

@@ -134,7 +134,10 @@ LANG=C.UTF-8 exec /usr/sbin/sshd -De -f "$0.conf"`
 		extra = "MaxStartups 1000\n" + extra
 	}
 	base := h.File("sshd")
-	lines := login.SSHDLines(nil, keys.Login.PublicKey(), login.DefaultAuthorizedKeys)
+	lines, err := login.SSHDLines(nil, keys.Login.PublicKey(), login.SSHDConfig{})
+	if err != nil {
+		return nil, err
+	}
 	for suffix, text := range map[string]string{
 		".conf":   fmt.Sprintf(config, keys.Host.File, base+".extra", lines),
 		".extra":  extra + "\n",

@@ -3,6 +3,7 @@ package configs
 import (
 	"errors"
 	"fmt"
+	"regexp"
 	"strings"
 	"testing"
 )
@@ -49,6 +50,31 @@ func TestTerminationWarnings(t *testing.T) {
 		svcWith(withTLS) + "    preempt: true\n": {ends, fmt.Sprintf(preemptsTermination, "web")},
 	} {
 		equal(t, text, parse(t, text).Warnings, want)
+	}
+}
+
+func TestWarningOfTLSAtClearPorts(t *testing.T) {
+	asksLater := regexp.MustCompile(`port (\d+) is that of .*(STARTTLS|sslnegotiation=direct)`)
+	at := func(ports string, lines ...string) string {
+		return strings.Replace(svcWith(lines...), "[80]", ports, 1)
+	}
+	toPort25 := strings.ReplaceAll(at("[465]", withTLS), "address: 10.9.0.11", "port: 25, address: 10.9.0.11")
+	for text, want := range map[string][]string{
+		at("[21, 25, 110, 143, 389, 587, 3306, 5432]", withTLS): {"21", "25", "110", "143", "389", "587", "3306", "5432"},
+
+		at("[465, 587]", withTLS): {"587"},
+		at("[1-1000]", withTLS):   nil,
+		at("[25]", withSSH):       nil,
+		at("[25]"):                nil,
+		toPort25:                  nil,
+	} {
+		var ports []string
+		for _, warning := range parse(t, text).Warnings {
+			if match := asksLater.FindStringSubmatch(warning); match != nil {
+				ports = append(ports, match[1])
+			}
+		}
+		equal(t, text, ports, want)
 	}
 }
 

@@ -45,6 +45,7 @@ func TestRecipes(t *testing.T) {
 		return i
 	}
 	inUse, remove := at("Find out whether it survives"), at("Remove")
+	grow, witness, entrance := at("Grow to two gateways"), at("Add a witness"), at("Add HTTP/2 and routing")
 	otherTasks, leftBehind := at("Protect Redis"), at("A dead gateway has left things behind")
 
 	t.Run("from the installation to the removal", func(t *testing.T) {
@@ -54,7 +55,13 @@ func TestRecipes(t *testing.T) {
 		leave := o.keepClientBusy()
 		o.follow(all[inUse:remove])
 		leave()
-		o.follow(all[remove:otherTasks])
+		o.follow(all[remove:entrance])
+	})
+	t.Run("a web entrance", func(t *testing.T) {
+		t.Parallel()
+		o := newOperator(t, "g1", "g2")
+		o.follow(slices.Concat(all[:inUse], all[grow:witness], all[entrance:otherTasks]))
+		o.checkEntrance()
 	})
 	t.Run("other tasks and troubles", func(t *testing.T) {
 		t.Parallel()
@@ -63,8 +70,7 @@ func TestRecipes(t *testing.T) {
 		leave := o.keepClientBusy()
 		o.follow(all[otherTasks:leftBehind])
 		leave()
-		_, err := o.shell("g1", "systemctl kill -s KILL sttcp")
-		o.Must(err)
+		o.run("g1", "systemctl kill -s KILL sttcp")
 		o.follow(all[leftBehind:])
 	})
 }
@@ -137,6 +143,14 @@ func (o *operator) shell(machine, commands string) (string, error) {
 		return "", fmt.Errorf("%w:\n%s", err, out)
 	}
 	return string(out), nil
+}
+
+// run is like shell, but ends the test if a command fails.
+func (o *operator) run(machine, commands string) string {
+	o.Helper()
+	out, err := o.shell(machine, commands)
+	o.Must(err)
+	return out
 }
 
 // showsState has the commands that an operator repeats until the gateway has reached a state.

@@ -45,7 +45,7 @@ func newEntrance(t *testing.T, voters ...string) *entrance {
 
 // post sends one request, and reads its response. metEnd is true if the connection has ended in order before the first byte of that.
 func (e *entrance) post(c *rig.Conn, path string) (metEnd bool, err error) {
-	_ = c.Send("POST %s HTTP/1.1\r\nHost: web\r\nContent-Length: 2\r\n\r\nhi", path) // the read reports the end
+	_, _ = fmt.Fprintf(c, "POST %s HTTP/1.1\r\nHost: web\r\nContent-Length: 2\r\n\r\nhi", path) // the read reports the end
 	if _, err := c.Reader.Peek(1); err != nil {
 		return err == io.EOF, err
 	}

@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -76,7 +77,7 @@ func TestSSHCommandsMeetFaults(t *testing.T) {
 	if labtest.Full() {
 		perRound, repeats, longest = 8, 5, 10*time.Second
 	}
-	for _, fault := range []string{"busy", "drained", "paused", "cut off", "killed"} {
+	for _, fault := range []string{"busy", "drained", "taken out", "paused", "cut off", "killed"} {
 		seed := random.Uint64()
 		t.Run(fault, func(t *testing.T) {
 			parallelUnlessFull(t)
@@ -152,8 +153,14 @@ func (w *sshWorld) meetFault(writes []*sshWrite, fault, victim string, lasts tim
 		w.Must(err)
 	}
 	w.Must(w.Gateway.WaitHealth(w.Ctx, victim, true))
-	if differ && fault != "killed" {
-		w.wantOutput(w.world.command("status", true), "--copied")
+	_, _ = w.Gateway.Command(w.Ctx, "server", "ready", victim) // it is refused if the server is stale
+	if differ {
+		w.Until("the remedy", func() error {
+			if s := w.service("ssh"); s.Protected || !strings.Contains(s.Help, "--copied") {
+				return fmt.Errorf("%+v", s)
+			}
+			return nil
+		})
 	}
 	w.operate("server", "ready", victim, "--copied")
 	w.waitStates("s1 up, s2 up")
@@ -164,8 +171,11 @@ func (w *sshWorld) meetFault(writes []*sshWrite, fault, victim string, lasts tim
 
 // strike causes a fault. undo is nil if it has no end.
 func (w *sshWorld) strike(fault, victim string) (undo func() error) {
-	if fault == "drained" {
+	switch fault {
+	case "drained":
 		w.operate("server", "drain", victim)
+	case "taken out":
+		w.operate("server", "maint", victim, "--yes")
 	}
 	for _, f := range primaryFaults {
 		if f.name == fault {
@@ -179,7 +189,7 @@ func (w *sshWorld) strike(fault, victim string) (undo func() error) {
 
 // checkWrite waits until a server has run a command completely, or has lost its connection.
 func (w *sshWorld) checkWrite(c *sshWrite, server, fault string) (isComplete bool) {
-	mayBreak := slices.Contains([]string{"paused", "cut off", "killed"}, fault)
+	mayBreak := slices.Contains([]string{"taken out", "paused", "cut off", "killed"}, fault)
 	if c.err != nil {
 		w.Errorf("%s: the client has got %v", c.command, c.err)
 	}

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/crypto/ssh"
 
 	"sttcp/proxy/front/keys"
+	"sttcp/proxy/wait"
 )
 
 // probeUser is the name of a user that does not exist.
@@ -67,7 +68,7 @@ const probeTimeout = 10 * time.Second
 // that, Probe waits until the penalties have run out, for up to 21 s. The error explains the verdicts Unknown and UnknownHostKey,
 // and is nil with the others.
 func Probe(ctx context.Context, dial func(context.Context) (net.Conn, error), server netip.AddrPort, keys *keys.SSH) (Report, error) {
-	p := &prober{dial: dial, keys: keys, serverKeys: keys.ServerKeys(server), sleep: sleep}
+	p := &prober{dial: dial, keys: keys, serverKeys: keys.ServerKeys(server), sleep: wait.Sleep}
 	return p.run(ctx)
 }
 
@@ -76,7 +77,7 @@ type prober struct {
 	dial       func(context.Context) (net.Conn, error)
 	keys       *keys.SSH
 	serverKeys []ssh.PublicKey
-	sleep      func(context.Context, time.Duration)
+	sleep      func(context.Context, time.Duration) bool
 
 	version  string // the server's; empty before the first reply
 	isExempt bool
@@ -185,13 +186,6 @@ func (p *prober) awaitPenalty(ctx context.Context) {
 		p.sleep(ctx, p.penalty)
 	}
 	p.penalty = 0
-}
-
-func sleep(ctx context.Context, d time.Duration) {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
 }
 
 var openSSHVersion = regexp.MustCompile(`^SSH-2\.0-OpenSSH_(\d{1,4})\.(\d{1,4})`)

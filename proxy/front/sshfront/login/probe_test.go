@@ -46,7 +46,7 @@ func TestProbeWaitsForItsPenalties(t *testing.T) {
 		var waits []time.Duration
 		p := &prober{
 			dial: serveOnLoopback(t, config), keys: &keys.SSH{LoginKey: key}, serverKeys: []ssh.PublicKey{key.PublicKey()},
-			sleep: func(_ context.Context, d time.Duration) { waits = append(waits, d) },
+			sleep: func(_ context.Context, d time.Duration) bool { waits = append(waits, d); return true },
 		}
 		report, err := p.run(t.Context())
 		if err != nil || report.MayPenalise != (c.waits != nil) || !slices.Equal(waits, c.waits) {

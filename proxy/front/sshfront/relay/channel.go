@@ -175,7 +175,7 @@ func (ch *channel) leaveSide(i int) {
 	case l.up: // the client still needs this connection
 		p := ch.programAt(i)
 		c.spawn(func() {
-			p.terminate()
+			p.terminateIfCutShort()
 			_ = s.channel.Close()
 		})
 	}

@@ -71,6 +71,7 @@ func (c *connection) serversOf(i int) (ids []uint16) {
 // program is a channel's program at a server that is about to lose its connection.
 type program struct {
 	channel ssh.Channel
+	ended   <-chan struct{}
 	// readsStream is true if it has got data, and could take the end of the connection for their end. A terminal is hung up instead,
 	// and SFTP has requests with lengths.
 	readsStream bool
@@ -78,20 +79,25 @@ type program struct {
 }
 
 func (ch *channel) programAt(i int) program {
+	s := &ch.sides[i]
 	readsStream := ch.tee.HasData() && !ch.wantsPTY && !ch.isSFTP
-	return program{channel: ch.sides[i].channel, readsStream: readsStream, hasGotEnd: ch.tee.HasGotEnd(i)}
+	return program{channel: s.channel, ended: s.settled, readsStream: readsStream, hasGotEnd: ch.tee.HasGotEnd(i)}
 }
 
-// terminate signals a program that lacks part of its input (RFC 4254, 6.9), so that `cat >tmp && mv tmp data` does not reach mv.
-// OpenSSH obeys since version 7.9, except for forced commands.
+// terminate signals a program (RFC 4254, 6.9), so that `cat >tmp && mv tmp data` does not reach mv. OpenSSH obeys since version 7.9,
+// except for forced commands.
 func (p program) terminate() {
+	_, _ = p.channel.SendRequest("signal", false, ssh.Marshal(struct{ Name string }{string(ssh.SIGTERM)}))
+}
+
+// terminateIfCutShort terminates a program that lacks part of its input.
+func (p program) terminateIfCutShort() {
 	if p.readsStream && !p.hasGotEnd {
-		_, _ = p.channel.SendRequest("signal", false, ssh.Marshal(struct{ Name string }{string(ssh.SIGTERM)}))
+		p.terminate()
 	}
 }
 
-// disconnect ends the connection at one server. If a program there reads a stream, a server that has only paused must first get the rest
-// of that, or the signal. A closed socket would answer the server's next packet by a reset, and so discard both.
+// disconnect ends the connection at one server.
 func (c *connection) disconnect(i int) {
 	l := c.legs[i]
 	programs := l.interrupted
@@ -101,17 +107,32 @@ func (c *connection) disconnect(i int) {
 			programs = append(programs, ch.programAt(i))
 		}
 	}
+	programs = slices.DeleteFunc(programs, func(p program) bool { return !p.readsStream })
 	c.parting.Go(func() {
 		defer c.recover()
 		defer l.Conn.Close()
-		if !slices.ContainsFunc(programs, func(p program) bool { return p.readsStream }) {
+		l.endPrograms(programs, tee.Patience*c.service.LagLimit())
+	})
+}
+
+// endPrograms waits until programs that read a stream have ended: by themselves if they have all of it, and otherwise by a signal. sshd
+// discards the data that it still holds when its connection ends, and a server that has only paused may not have got the signal yet.
+func (l *leg) endPrograms(programs []program, patience time.Duration) {
+	isLate := time.After(patience)
+	giveUp := time.AfterFunc(2*patience, func() { _ = l.Conn.Close() }) // that ends all programs for the gateway
+	defer giveUp.Stop()
+	for _, p := range programs {
+		p.terminateIfCutShort()
+	}
+	for _, p := range programs {
+		select {
+		case <-p.ended:
+		case <-isLate:
+			for _, each := range programs {
+				each.terminate()
+			}
+			l.answers()
 			return
 		}
-		timer := time.AfterFunc(tee.Patience*c.service.LagLimit(), func() { _ = l.Conn.Close() })
-		defer timer.Stop()
-		for _, p := range programs {
-			p.terminate()
-		}
-		l.answers()
-	})
+	}
 }

@@ -29,6 +29,11 @@ func TestCommandSurvives(t *testing.T) {
 			client.send("input")
 			servers[1].send("abcdef")
 			fault(b, servers[0])
+			go func() {
+				if r := <-servers[0].requests; r != nil && r.Type == "signal" {
+					_ = servers[0].Close()
+				}
+			}()
 			servers[1].expect("input")
 			servers[1].exit(7)
 			client.expectEnd("def", "", 7)
@@ -99,6 +104,7 @@ func TestInterruptedProgramIsSignalled(t *testing.T) {
 	if r := <-servers[1].requests; r == nil || r.Type != "signal" || firstString(r.Payload) != "TERM" {
 		t.Fatalf("got %+v, want the signal", r)
 	}
+	servers[1].exit(143)
 	_ = b.servers[1].Conn.Wait()
 	b.expectDrift(1, tee.Interrupted)
 }

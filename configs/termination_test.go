@@ -77,11 +77,11 @@ func TestWarningOfTLSAtClearPorts(t *testing.T) {
 	for text, want := range map[string][]string{
 		at("[21, 25, 110, 143, 389, 587, 3306, 5432]", withTLS): {"21", "25", "110", "143", "389", "587", "3306", "5432"},
 
-		at("[465, 587]", withTLS): {"587"},
-		at("[1-1000]", withTLS):   nil,
-		at("[25]", withSSH):       nil,
-		at("[25]"):                nil,
-		toPort25:                  nil,
+		at("[465, 587]", withTLS):      {"587"},
+		at("[1-1000]", withTLS):        nil,
+		at("[25]", withSSH, "legs: 1"): nil,
+		at("[25]"):                     nil,
+		toPort25:                       nil,
 	} {
 		var ports []string
 		for _, warning := range parse(t, text).Warnings {

@@ -101,7 +101,12 @@ func (h *Handler) Serve(ctx context.Context, client front.Client) front.End {
 
 	talk := newDialogue(outer, newSocket(plane, h.patience), h.isFramed || c.hello.Protocol == configs.HTTP2)
 	defer talk.stop()
-	client.OnDismissal(talk.dismiss)
+	client.OnDismissal(func(quiet time.Duration) {
+		if c.hello.Protocol == configs.HTTP2 {
+			quiet *= 4 // a server also sends frames while it works on a request, so silence after its last one shows little
+		}
+		talk.dismiss(quiet)
+	})
 	switch failed := h.relay(ctx, talk.client, talk.plane); {
 	case failed == nil:
 		return front.End{Reason: conn.EndClosed}

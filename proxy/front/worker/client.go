@@ -89,7 +89,7 @@ func (c *client) OnDismissal(dismiss func(quiet time.Duration)) {
 	c.worker.dismissIfDue(c)
 }
 
-// The silence after which a connection counts as resting if its messages do not show that. A handover ends it soon in any case.
+// The silence after which a connection counts as resting if its messages do not show that. A handover ends the connection soon in any case.
 const (
 	quietAtHandover = time.Second
 	quietAtStop     = 10 * time.Second

@@ -19,9 +19,10 @@ type crowd struct {
 
 // origin contains the clients of one front.Origin.
 type origin struct {
-	id      front.Origin
-	clients list.List // of *client, oldest first; never empty
-	rank    int       // index in the ranking
+	id       front.Origin
+	clients  list.List // of *client, oldest first; never empty
+	rank     int       // index in the ranking
+	servedAt uint64    // processors.served when it last got a processor
 }
 
 func (o *origin) oldest() *client { return o.clients.Front().Value.(*client) }

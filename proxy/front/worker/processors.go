@@ -1,6 +1,7 @@
 package worker
 
 import (
+	"cmp"
 	"runtime"
 	"slices"
 )
@@ -8,12 +9,21 @@ import (
 // processors bounds the handshakes that compute at the same time. Go's scheduler is fair to goroutines, so without a bound an open
 // connection, and the heartbeat, would wait behind each handshake of a flood. worker.mu guards it.
 //
-// The next handshake is one of the origin with the fewest pending clients, and of these the one that has asked last. So a flood from
-// some addresses delays only itself. In a flood from very many, the time goes to clients that are not about to be displaced.
+// Two rules choose the next handshake alternately. By the first, the origins take turns, so none can starve another. The second prefers
+// the origin with the fewest pending clients, so a single client gets in although a flood comes from very many addresses. Within each
+// rule the latest client goes first, because the earliest ones are about to be displaced.
 type processors struct {
+	count   int
 	holders []*client
 	waiters []waiter // oldest first
+	served  uint64   // number of waiters that have got a processor
 }
+
+// addThread lets Go run one more thread than the host has processors. Handshakes never get it, so it waits for the network, and the
+// kernel prefers it to them when an open connection has data.
+func addThread() { runtime.GOMAXPROCS(runtime.GOMAXPROCS(0) + 1) }
+
+func newProcessors() processors { return processors{count: max(1, runtime.GOMAXPROCS(0)-1)} }
 
 // waiter is a client that waits for a processor.
 type waiter struct {
@@ -48,10 +58,11 @@ func (p *processors) ask(c *client) <-chan struct{} {
 	switch {
 	case slices.Contains(p.holders, c):
 		return nil
-	case len(p.holders) < runtime.GOMAXPROCS(0):
+	case len(p.holders) < p.count:
 		p.holders = append(p.holders, c)
 		return nil
 	}
+	c.origin.servedAt = cmp.Or(c.origin.servedAt, p.served+1) // a new origin queues behind the others
 	woken := make(chan struct{})
 	p.waiters = append(p.waiters, waiter{c, woken})
 	return woken
@@ -65,15 +76,21 @@ func (p *processors) release(c *client) {
 	}
 	p.holders = slices.Delete(p.holders, i, i+1)
 	if len(p.waiters) > 0 {
-		p.holders = append(p.holders, p.wake(p.next()))
+		next := p.wake(p.next())
+		p.served++
+		next.origin.servedAt = p.served
+		p.holders = append(p.holders, next)
 	}
 }
 
 // next returns the index of the waiter that gets the next processor.
 func (p *processors) next() (best int) {
-	crowding := func(i int) int { return p.waiters[i].client.origin.clients.Len() }
-	for i := range p.waiters {
-		if crowding(i) <= crowding(best) {
+	rank := func(o *origin) uint64 { return uint64(o.clients.Len()) }
+	if p.served%2 == 1 {
+		rank = func(o *origin) uint64 { return o.servedAt }
+	}
+	for i, w := range p.waiters {
+		if rank(w.client.origin) <= rank(p.waiters[best].client.origin) {
 			best = i
 		}
 	}

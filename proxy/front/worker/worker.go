@@ -97,6 +97,7 @@ func Run(newHandler NewHandler) error {
 	if err = errors.Join(err, counts.Close()); err != nil {
 		return err
 	}
+	addThread()
 	if err := confine(setup.User); err != nil {
 		return err
 	}
@@ -121,6 +122,7 @@ func inheritListener(fd int) (net.Listener, error) {
 func newWorker(setup control.Setup, listeners []*net.TCPListener, plane dataPlane, newHandler NewHandler) (*worker, error) {
 	w := &worker{
 		limits: setup.Limits, listeners: listeners, outbox: newOutbox(), drained: make(chan struct{}), clients: map[uint32]*client{},
+		processors: newProcessors(),
 	}
 	w.log = slog.New(&logHandler{outbox: w.outbox, level: setup.LogLevel})
 	for _, each := range setup.Services {

@@ -10,7 +10,6 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
-	"runtime"
 	"slices"
 	"strings"
 	"syscall"
@@ -193,7 +192,7 @@ func TestFloodDisplacesItself(t *testing.T) {
 func TestProcessorsPreferQuietOrigins(t *testing.T) {
 	b := newBed(t, func(s *control.Setup) { s.Limits.MaxHandshakes, s.Limits.MaxConnections = 1000, 1000 })
 	var holders []net.Conn
-	for range runtime.GOMAXPROCS(0) {
+	for range b.processors.count {
 		holders = append(holders, b.connect(2, "take", "take"))
 	}
 	waiting := func() int {
@@ -220,6 +219,43 @@ func TestProcessorsPreferQuietOrigins(t *testing.T) {
 	}
 	fmt.Fprintln(b.connect(3), "take") // the stop must wake it
 	labtest.WaitFor(t, func() bool { return waiting() == 1 })
+}
+
+// TestSmallFloodStarvesNoBrowser has a flood that always has fewer pending clients than a browser, and always one that waits.
+func TestSmallFloodStarvesNoBrowser(t *testing.T) {
+	var pending crowd
+	p := processors{count: 1}
+	arrive := func(host byte) *client {
+		c := &client{caller: front.Caller{From: netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, host}), 1)}}
+		pending.add(c)
+		p.ask(c)
+		return c
+	}
+	arrive(2)
+	const connections = 6
+	for range connections {
+		arrive(1)
+	}
+	served := 0
+	for range 4 * connections {
+		arrive(2)
+		done := p.holders[0]
+		if done.caller.From.Addr().As4()[3] == 1 {
+			served++
+			p.release(done) // it stays pending
+			continue
+		}
+		p.leave(done)
+		pending.remove(done)
+		for len(p.waiters) > connections-served+1 { // the flood closes what waits for too long
+			extra := p.waiters[len(p.waiters)-1].client
+			p.leave(extra)
+			pending.remove(extra)
+		}
+	}
+	if served != connections {
+		t.Errorf("%d of the browser's %d handshakes have got a processor", served, connections)
+	}
 }
 
 func TestFullWorker(t *testing.T) {

@@ -37,6 +37,7 @@ type wording struct {
 // wordings has the events that the time line shows, by their messages. $NAME stands for an attribute. Other events and other
 // attributes stay private, because they can contain what only root may read, such as the output of a notify command.
 var wordings = map[string]wording{
+	logsum.Drifts.Message:    {warning, "$server may differ from the other servers", "$service: $reason"},
 	logsum.Failovers.Message: {good, "$connections failed over", "$service: from $from to $to"},
 	logsum.Joins.Message:     {good, "$server joined $connections", "$service"},
 	status.LogServerState:    {warning, "$server is $to", "$service: $reason"},

@@ -3,6 +3,7 @@ package login
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"io"
 	"log/slog"
@@ -67,7 +68,10 @@ func (c *strangerConn) Read(b []byte) (int, error) {
 	case isInVersion:
 		return n, nil
 	}
-	return n, c.client.TakeProcessor()
+	if err := c.client.TakeProcessor(); err != nil {
+		return 0, err // with the bytes, the library would sign before it looks at the error
+	}
+	return n, nil
 }
 
 // limit returns a host key that signs only once before the login. sshd refuses a second key exchange too.
@@ -78,9 +82,25 @@ func (c *strangerConn) limit(key ssh.Signer) ssh.Signer {
 	return key
 }
 
+// limitedRandom is the connection's source of randomness. It refuses a second secret of Diffie-Hellman before the login, which comes before
+// the signature and costs more. Nothing else needs so many bytes at once.
+type limitedRandom struct{ conn *strangerConn }
+
+func (r limitedRandom) Read(b []byte) (int, error) {
+	const shortestSecret = 128
+	if len(b) >= shortestSecret && r.conn.hasSigned.Load() && !r.conn.isFree.Load() {
+		return 0, errRekey
+	}
+	return rand.Read(b)
+}
+
 type limitedKey struct {
 	ssh.MultiAlgorithmSigner
 	conn *strangerConn
+}
+
+func (k limitedKey) Sign(random io.Reader, data []byte) (*ssh.Signature, error) {
+	return k.SignWithAlgorithm(random, data, k.Algorithms()[0]) // the library calls this only for a key with one algorithm
 }
 
 func (k limitedKey) SignWithAlgorithm(random io.Reader, data []byte, algorithm string) (*ssh.Signature, error) {

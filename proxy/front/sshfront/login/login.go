@@ -135,6 +135,7 @@ func (l *login) config(socket *strangerConn) *ssh.ServerConfig {
 			l.client.EndHandshake()
 		},
 	}
+	config.Rand = limitedRandom{socket}
 	for _, key := range l.hostKeys {
 		config.AddHostKey(socket.limit(key))
 	}

@@ -163,7 +163,7 @@ func (ch *channel) driveSide(i int) {
 }
 
 // leaveSide ends the channel at a server that the tee has dropped. A program that still runs loses its whole connection, as soon as no
-// other channel needs that. Until then it waits for input.
+// other channel needs that. Until then the program gets no further input.
 func (ch *channel) leaveSide(i int) {
 	c, l, s := ch.conn, ch.conn.legs[i], &ch.sides[i]
 	switch {
@@ -175,7 +175,9 @@ func (ch *channel) leaveSide(i int) {
 	case l.up: // the client still needs this connection
 		p := ch.programAt(i)
 		c.spawn(func() {
-			p.terminateIfCutShort()
+			if p.readsStream {
+				p.terminate()
+			}
 			_ = s.channel.Close()
 		})
 	}

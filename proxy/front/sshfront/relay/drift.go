@@ -31,6 +31,7 @@ func (ch *channel) dueReport() report {
 var driftReasons = [...]string{
 	tee.Absent:      "it has missed an SSH command",
 	tee.Interrupted: "an SSH command was interrupted there",
+	tee.Late:        "an SSH command was still running there when its client went on",
 	tee.OtherEnd:    "an SSH command had another exit status there",
 	tee.OtherOutput: "an SSH command with input had another output there",
 }
@@ -72,29 +73,23 @@ func (c *connection) serversOf(i int) (ids []uint16) {
 type program struct {
 	channel ssh.Channel
 	ended   <-chan struct{}
-	// readsStream is true if it has got data, and could take the end of the connection for their end. A terminal is hung up instead,
-	// and SFTP has requests with lengths.
+	// readsStream is true if it could take the end of the connection for the end of its data, also of those that have not begun yet.
+	// A terminal is hung up instead, and SFTP has requests with lengths.
 	readsStream bool
-	hasGotEnd   bool // all of the data are on their way
+	isCutShort  bool // it has got data, but not their end
 }
 
 func (ch *channel) programAt(i int) program {
 	s := &ch.sides[i]
-	readsStream := ch.tee.HasData() && !ch.wantsPTY && !ch.isSFTP
-	return program{channel: s.channel, ended: s.settled, readsStream: readsStream, hasGotEnd: ch.tee.HasGotEnd(i)}
+	hasData, hasGotEnd := ch.tee.HasData(), ch.tee.HasGotEnd(i)
+	readsStream := (hasData || !hasGotEnd) && !ch.wantsPTY && !ch.isSFTP
+	return program{channel: s.channel, ended: s.settled, readsStream: readsStream, isCutShort: readsStream && hasData && !hasGotEnd}
 }
 
 // terminate signals a program (RFC 4254, 6.9), so that `cat >tmp && mv tmp data` does not reach mv. OpenSSH obeys since version 7.9,
 // except for forced commands.
 func (p program) terminate() {
 	_, _ = p.channel.SendRequest("signal", false, ssh.Marshal(struct{ Name string }{string(ssh.SIGTERM)}))
-}
-
-// terminateIfCutShort terminates a program that lacks part of its input.
-func (p program) terminateIfCutShort() {
-	if p.readsStream && !p.hasGotEnd {
-		p.terminate()
-	}
 }
 
 // disconnect ends the connection at one server.
@@ -115,14 +110,16 @@ func (c *connection) disconnect(i int) {
 	})
 }
 
-// endPrograms waits until programs that read a stream have ended: by themselves if they have all of it, and otherwise by a signal. sshd
-// discards the data that it still holds when its connection ends, and a server that has only paused may not have got the signal yet.
+// endPrograms waits until programs that read a stream have ended. One that is cut short gets a signal at once, and the others after
+// patience. sshd discards the data that it still holds when its connection ends, and a server that has paused may lack the signal yet.
 func (l *leg) endPrograms(programs []program, patience time.Duration) {
 	isLate := time.After(patience)
 	giveUp := time.AfterFunc(2*patience, func() { _ = l.Conn.Close() }) // that ends all programs for the gateway
 	defer giveUp.Stop()
 	for _, p := range programs {
-		p.terminateIfCutShort()
+		if p.isCutShort {
+			p.terminate()
+		}
 	}
 	for _, p := range programs {
 		select {

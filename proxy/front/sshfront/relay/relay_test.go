@@ -27,6 +27,7 @@ func TestCommandSurvives(t *testing.T) {
 			servers[0].send("abc")
 			client.expect("abc")
 			client.send("input")
+			servers[0].expect("input")
 			servers[1].send("abcdef")
 			fault(b, servers[0])
 			go func() {
@@ -120,7 +121,17 @@ func TestFailedPrimaryEndsNoInput(t *testing.T) {
 	if r := <-servers[1].requests; r == nil || r.Type != "signal" {
 		t.Fatalf("got %+v, want the signal", r)
 	}
-	b.expectDrift(1, tee.Interrupted)
+	b.expectDrift(1, tee.Late)
+}
+
+// TestProgramBeforeItsInputIsSignalled takes a server out before the first byte, as in `pg_dump | ssh host 'cat >tmp && mv tmp data'`.
+func TestProgramBeforeItsInputIsSignalled(t *testing.T) {
+	b := newBed(t, 2, 10*time.Millisecond)
+	_, servers := b.session("exec", "cat >tmp && mv tmp data")
+	b.setState(1, conn.ServerOut)
+	if r := <-servers[1].requests; r == nil || r.Type != "signal" {
+		t.Fatalf("got %+v, want the signal", r)
+	}
 }
 
 func TestCommandAtOneServerIsDrift(t *testing.T) {
@@ -207,7 +218,6 @@ func TestBackupGetsInputAfterClientHasGone(t *testing.T) {
 	client.send("data")
 	servers[0].expect("data")
 	servers[0].exit(0)
-	client.expectEnd("", "", 0)
 	b.Must(b.client.Conn.Close())
 	servers[1].send("go")
 	servers[1].expect("data")

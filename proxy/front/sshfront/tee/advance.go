@@ -79,9 +79,17 @@ func (t *Tee) checkPrimary() {
 		if t.readiness() == unable || t.elapsed(waitingSince, Patience*t.lagLimit) {
 			t.passOnDeath()
 		}
+	case isAtEOF && t.exitWaitsForBackup() && !t.elapsed(waitingSince, Patience*t.lagLimit):
 	case isAtEOF:
 		t.settleEOF(t.elapsed(waitingSince, t.lagLimit))
 	}
+}
+
+// exitWaitsForBackup reports whether the primary has finished a command and the backup has not. If the client learnt of the end, its
+// next command could overtake this one at the backup.
+func (t *Tee) exitWaitsForBackup() bool {
+	primary, backup := t.roles()
+	return primary.hasExited() && backup.live && backup.end == Running && !t.terminal && !t.isTunnel
 }
 
 // settleEOF passes the primary's end of output on, when it is known to be no death.
@@ -102,6 +110,7 @@ func (t *Tee) settleEOF(waitedEnough bool) {
 	}
 	if t.eof && primary.end != Running {
 		t.result = Complete
+		t.isOvertaken = t.exitWaitsForBackup()
 	}
 }
 

@@ -160,6 +160,8 @@ func (t *Tee) mayRelease(in *Input) bool {
 	_, backup := t.roles()
 	reached := backup.hasReached(in.seen)
 	switch {
+	case in.Ends && !reached && !t.terminal:
+		return t.elapsed(latest(in.at, latest(backup.readAt, backup.progressAt)), t.patienceBeforeEnd())
 	case t.differs && !t.terminal, reached && !t.differs:
 		return true
 	case reached && t.elapsed(backup.readAt, quiet):
@@ -169,6 +171,15 @@ func (t *Tee) mayRelease(in *Input) bool {
 	}
 	slowsClient := backup.lanes[Data].bytes >= QueueLimit/2 || backup.lanes[Requests].bytes >= QueueLimit/2
 	return slowsClient || t.elapsed(in.at, t.lagLimit)
+}
+
+// patienceBeforeEnd returns for how long a backup that is behind may make no progress before it gets the end of the data. At that end,
+// OpenSSH's SFTP server exits and discards the requests that it has not executed yet.
+func (t *Tee) patienceBeforeEnd() time.Duration {
+	if t.differs {
+		return t.lagLimit // it may never send as much
+	}
+	return Patience * t.lagLimit
 }
 
 // owesReply reports whether the client has got a reply that the backup has not sent yet.

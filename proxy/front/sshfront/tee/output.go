@@ -87,7 +87,7 @@ func (t *Tee) compare() {
 		}
 		isOther := out.count == goal.count && out.position() != goal
 		isShorter := out.count < goal.count && out.drained && backup.eof
-		isLonger := t.eof && out.holds()
+		isLonger := (t.eof || primary.hasExited() && primary.isDrained()) && out.holds()
 		if isOther || isShorter || isLonger {
 			t.noteDifference()
 		}

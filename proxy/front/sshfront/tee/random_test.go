@@ -47,6 +47,9 @@ type schedule struct {
 	stopped [Legs]bool
 }
 
+// maxSteps lets more than twice Patience pass, for which a client can wait for a backup that hangs.
+const maxSteps = 60_000
+
 // pauseSteps is the length of a pause: about three times lag.limit.
 const pauseSteps = 5000
 
@@ -75,7 +78,7 @@ func newSchedule(random *rand.Rand) *schedule {
 
 func (s *schedule) run() {
 	faultAt := s.random.IntN(300)
-	for step := 0; step < 20_000 && !s.Done(); step++ {
+	for step := 0; step < maxSteps && !s.Done(); step++ {
 		if step == faultAt {
 			s.strike()
 		}

@@ -2,7 +2,7 @@
 // gets the primary's output. The tee stores no output. It accepts the backup's only as far as the primary has come, and
 // compares keyed checksums.
 //
-// The tee never invents the end of an input or of a command: a program would take a part for the whole. So the client waits for
+// The tee sends no end of input that the client has not sent: a program would take a part for the whole. So the client waits for
 // a slow program, and only a silent server loses its leg.
 //
 // The package is pure: it has no goroutine, socket or clock. The caller reports events, calls Advance, and then asks what
@@ -44,6 +44,7 @@ const (
 	NoDrift     Drift = iota
 	Absent            // the channel has had no backup
 	Interrupted       // a server has not run it to its end
+	Late              // the client has learnt of its end while a server still ran it
 	OtherEnd          // it has succeeded at only one server
 	OtherOutput       // it has had input, and the outputs have differed
 )
@@ -84,6 +85,7 @@ type Tee struct {
 	differs     bool          // the backup's output is not the client's; in a terminal: since the last input
 	hasDiffered bool          // the outputs have differed at some time
 	hasData     bool          // the client has sent data
+	isOvertaken bool          // see Late
 	inputEnded  bool          // the client has ended them
 	writing     [Streams]bool // a piece is on its way to the client
 	eof         bool          // the client gets the end of the output
@@ -196,6 +198,8 @@ func (t *Tee) Drift(leg int) Drift {
 		return Interrupted
 	case other.isInterrupted() || !isBackup:
 		return NoDrift
+	case t.isOvertaken:
+		return Late
 	case own.end != Running && other.end != Running && own.end != other.end:
 		return OtherEnd
 	case t.hasData && t.hasDiffered:

@@ -116,7 +116,7 @@ func (b *bed) end(leg int, end End) {
 
 var (
 	ends    = map[string]End{"eof": Running, "succeeds": Succeeded, "fails": Failed, "closes": Closed, "killed": Killed, "lost": Lost}
-	drifts  = [...]string{Absent: "absent", Interrupted: "interrupted", OtherEnd: "other end", OtherOutput: "other output"}
+	drifts  = [...]string{Absent: "absent", Interrupted: "interrupted", Late: "late", OtherEnd: "other end", OtherOutput: "other output"}
 	results = [...]string{"open", "complete", "abandoned", "server lost", "outputs differ"}
 )
 

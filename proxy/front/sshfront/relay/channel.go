@@ -387,7 +387,9 @@ func (ch *channel) startProgram(request, argument string) {
 	ch.hasProgram = true
 	ch.isSFTP = request == "subsystem" && argument == "sftp"
 	ch.upload.isCommand = request == "exec" && receivesFiles(argument)
-	if ch.wantsPTY && !ch.isSFTP {
+	if ch.isSFTP {
+		ch.tee.SetFramed()
+	} else if ch.wantsPTY {
 		ch.tee.SetTerminal()
 	}
 	ch.start()

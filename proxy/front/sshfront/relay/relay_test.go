@@ -212,18 +212,32 @@ func TestTerminalChangesServers(t *testing.T) {
 
 func TestBackupGetsInputAfterClientHasGone(t *testing.T) {
 	b := newBed(t, 2, never)
+	client, servers := b.session("exec", "job")
+	servers[0].send("go")
+	client.expect("go")
+	client.send("data")
+	servers[0].expect("data")
+	b.Must(b.client.Conn.Close())
+	servers[1].send("go")
+	servers[1].expect("data")
+	b.expectReason(conn.EndClosed, true)
+}
+
+// TestSlowBackupHasTheUpload needs that the client's exit status waits for the backup, and that no server is reported.
+func TestSlowBackupHasTheUpload(t *testing.T) {
+	b := newBed(t, 2, never)
 	client, servers := b.session("exec", "scp -t file")
 	servers[0].send("go")
 	client.expect("go")
 	client.send("data")
 	servers[0].expect("data")
 	servers[0].exit(0)
-	b.Must(b.client.Conn.Close())
 	servers[1].send("go")
 	servers[1].expect("data")
 	servers[1].exit(0)
+	client.expectEnd("", "", 0)
 	b.expectReason(conn.EndClosed, true)
-	if len(b.missed) > 0 {
+	if len(b.missed)+len(b.drifts) > 0 {
 		t.Error("a server is reported although it has the upload")
 	}
 }

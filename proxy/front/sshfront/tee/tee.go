@@ -82,10 +82,11 @@ type Tee struct {
 	result  Result
 
 	terminal    bool
-	differs     bool          // the backup's output is not the client's; in a terminal: since the last input
-	hasDiffered bool          // the outputs have differed at some time
-	hasData     bool          // the client has sent data
-	isOvertaken bool          // see Late
+	differs     bool // the backup's output is not the client's; in a terminal: since the last input
+	hasDiffered bool // the outputs have differed at some time
+	hasData     bool // the client has sent data
+	isOvertaken bool // see Late
+	isFramed    bool
 	inputEnded  bool          // the client has ended them
 	writing     [Streams]bool // a piece is on its way to the client
 	eof         bool          // the client gets the end of the output
@@ -130,6 +131,9 @@ func New(now time.Time, config Config) *Tee {
 
 // SetTerminal reports that the channel is a terminal, which may change servers although their outputs differ.
 func (t *Tee) SetTerminal() { t.terminal = true }
+
+// SetFramed reports that the input consists of requests with lengths, so that the program cannot take a part for the whole.
+func (t *Tee) SetFramed() { t.isFramed = true }
 
 // SetSilent reports whether a server has stopped answering. The channel then leaves it, if the other one can continue.
 func (t *Tee) SetSilent(leg int, isSilent bool) { t.legs[leg].isSilent = isSilent }

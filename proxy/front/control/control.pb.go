@@ -553,7 +553,7 @@ type Event_Drift struct {
 }
 
 type Event_Question struct {
-	Question *Hello `protobuf:"bytes,7,opt,name=question,proto3,oneof"` // the worker needs the rest of this hello, see Tell
+	Question *Hello `protobuf:"bytes,7,opt,name=question,proto3,oneof"` // the worker needs the rest of this hello, see Answer
 }
 
 func (*Event_Heartbeat) isEvent_Kind() {}
@@ -1407,13 +1407,13 @@ const file_control_proto_rawDesc = "" +
 	"\tACCEPTING\x10\x01\x12\f\n" +
 	"\bDRAINING\x10\x02\x12\f\n" +
 	"\bSTOPPING\x10\x03\x12\f\n" +
-	"\bABORTING\x10\x042\x8f\x02\n" +
+	"\bABORTING\x10\x042\x91\x02\n" +
 	"\x06Worker\x127\n" +
 	"\x06Follow\x12\x15.sttcp.front.Settings\x1a\x12.sttcp.front.Event(\x010\x01\x122\n" +
 	"\x04List\x12\x14.sttcp.front.Nothing\x1a\x14.sttcp.front.Listing\x122\n" +
 	"\x04Kill\x12\x14.sttcp.front.Serials\x1a\x14.sttcp.front.Nothing\x122\n" +
-	"\bComplete\x12\x12.sttcp.front.Hello\x1a\x12.sttcp.front.Hello\x120\n" +
-	"\x04Tell\x12\x12.sttcp.front.Hello\x1a\x14.sttcp.front.NothingB\x1bZ\x19sttcp/proxy/front/controlb\x06proto3"
+	"\bComplete\x12\x12.sttcp.front.Hello\x1a\x12.sttcp.front.Hello\x122\n" +
+	"\x06Answer\x12\x12.sttcp.front.Hello\x1a\x14.sttcp.front.NothingB\x1bZ\x19sttcp/proxy/front/controlb\x06proto3"
 
 var (
 	file_control_proto_rawDescOnce sync.Once
@@ -1472,12 +1472,12 @@ var file_control_proto_depIdxs = []int32{
 	1,  // 18: sttcp.front.Worker.List:input_type -> sttcp.front.Nothing
 	2,  // 19: sttcp.front.Worker.Kill:input_type -> sttcp.front.Serials
 	11, // 20: sttcp.front.Worker.Complete:input_type -> sttcp.front.Hello
-	11, // 21: sttcp.front.Worker.Tell:input_type -> sttcp.front.Hello
+	11, // 21: sttcp.front.Worker.Answer:input_type -> sttcp.front.Hello
 	6,  // 22: sttcp.front.Worker.Follow:output_type -> sttcp.front.Event
 	13, // 23: sttcp.front.Worker.List:output_type -> sttcp.front.Listing
 	1,  // 24: sttcp.front.Worker.Kill:output_type -> sttcp.front.Nothing
 	11, // 25: sttcp.front.Worker.Complete:output_type -> sttcp.front.Hello
-	1,  // 26: sttcp.front.Worker.Tell:output_type -> sttcp.front.Nothing
+	1,  // 26: sttcp.front.Worker.Answer:output_type -> sttcp.front.Nothing
 	22, // [22:27] is the sub-list for method output_type
 	17, // [17:22] is the sub-list for method input_type
 	17, // [17:17] is the sub-list for extension type_name

@@ -29,7 +29,7 @@ const (
 	Worker_List_FullMethodName     = "/sttcp.front.Worker/List"
 	Worker_Kill_FullMethodName     = "/sttcp.front.Worker/Kill"
 	Worker_Complete_FullMethodName = "/sttcp.front.Worker/Complete"
-	Worker_Tell_FullMethodName     = "/sttcp.front.Worker/Tell"
+	Worker_Answer_FullMethodName   = "/sttcp.front.Worker/Answer"
 )
 
 // WorkerClient is the client API for Worker service.
@@ -47,8 +47,8 @@ type WorkerClient interface {
 	Kill(ctx context.Context, in *Serials, opts ...grpc.CallOption) (*Nothing, error)
 	// Complete completes a hello if the worker has its client.
 	Complete(ctx context.Context, in *Hello, opts ...grpc.CallOption) (*Hello, error)
-	// Tell answers a question.
-	Tell(ctx context.Context, in *Hello, opts ...grpc.CallOption) (*Nothing, error)
+	// Answer brings the reply to a question.
+	Answer(ctx context.Context, in *Hello, opts ...grpc.CallOption) (*Nothing, error)
 }
 
 type workerClient struct {
@@ -102,10 +102,10 @@ func (c *workerClient) Complete(ctx context.Context, in *Hello, opts ...grpc.Cal
 	return out, nil
 }
 
-func (c *workerClient) Tell(ctx context.Context, in *Hello, opts ...grpc.CallOption) (*Nothing, error) {
+func (c *workerClient) Answer(ctx context.Context, in *Hello, opts ...grpc.CallOption) (*Nothing, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Nothing)
-	err := c.cc.Invoke(ctx, Worker_Tell_FullMethodName, in, out, cOpts...)
+	err := c.cc.Invoke(ctx, Worker_Answer_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -127,8 +127,8 @@ type WorkerServer interface {
 	Kill(context.Context, *Serials) (*Nothing, error)
 	// Complete completes a hello if the worker has its client.
 	Complete(context.Context, *Hello) (*Hello, error)
-	// Tell answers a question.
-	Tell(context.Context, *Hello) (*Nothing, error)
+	// Answer brings the reply to a question.
+	Answer(context.Context, *Hello) (*Nothing, error)
 	mustEmbedUnimplementedWorkerServer()
 }
 
@@ -151,8 +151,8 @@ func (UnimplementedWorkerServer) Kill(context.Context, *Serials) (*Nothing, erro
 func (UnimplementedWorkerServer) Complete(context.Context, *Hello) (*Hello, error) {
 	return nil, status.Error(codes.Unimplemented, "method Complete not implemented")
 }
-func (UnimplementedWorkerServer) Tell(context.Context, *Hello) (*Nothing, error) {
-	return nil, status.Error(codes.Unimplemented, "method Tell not implemented")
+func (UnimplementedWorkerServer) Answer(context.Context, *Hello) (*Nothing, error) {
+	return nil, status.Error(codes.Unimplemented, "method Answer not implemented")
 }
 func (UnimplementedWorkerServer) mustEmbedUnimplementedWorkerServer() {}
 func (UnimplementedWorkerServer) testEmbeddedByValue()                {}
@@ -236,20 +236,20 @@ func _Worker_Complete_Handler(srv interface{}, ctx context.Context, dec func(int
 	return interceptor(ctx, in, info, handler)
 }
 
-func _Worker_Tell_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+func _Worker_Answer_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(Hello)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(WorkerServer).Tell(ctx, in)
+		return srv.(WorkerServer).Answer(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: Worker_Tell_FullMethodName,
+		FullMethod: Worker_Answer_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(WorkerServer).Tell(ctx, req.(*Hello))
+		return srv.(WorkerServer).Answer(ctx, req.(*Hello))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -274,8 +274,8 @@ var Worker_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _Worker_Complete_Handler,
 		},
 		{
-			MethodName: "Tell",
-			Handler:    _Worker_Tell_Handler,
+			MethodName: "Answer",
+			Handler:    _Worker_Answer_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

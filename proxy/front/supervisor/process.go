@@ -173,7 +173,7 @@ func (s *Supervisor) answer(asker *process, question *control.Hello) {
 		})
 	}
 	_ = asker.call(brief, func(ctx context.Context) error {
-		_, err := asker.client.Tell(ctx, answer)
+		_, err := asker.client.Answer(ctx, answer)
 		return err
 	})
 }

@@ -54,8 +54,8 @@ func (s *service) takeQuestions(isChosen func(*question) bool) (taken []*questio
 	return taken
 }
 
-// Tell implements control.WorkerServer.
-func (s *controlServer) Tell(_ context.Context, answer *control.Hello) (*control.Nothing, error) {
+// Answer implements control.WorkerServer.
+func (s *controlServer) Answer(_ context.Context, answer *control.Hello) (*control.Nothing, error) {
 	caller := callerOf(answer)
 	for _, service := range s.services {
 		for _, q := range service.takeQuestions(func(q *question) bool { return q.caller == caller }) {

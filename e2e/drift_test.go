@@ -75,7 +75,7 @@ func TestSSHCommandsMeetFaults(t *testing.T) {
 	parallelUnlessFull(t)
 	random, perRound, repeats, longest := labtest.Rand(t), 4, 1, 3*time.Second
 	if labtest.Full() {
-		perRound, repeats, longest = 8, 5, 10*time.Second
+		perRound, repeats, longest = 8, 7, 10*time.Second
 	}
 	for _, fault := range []string{"busy", "drained", "taken out", "paused", "cut off", "killed"} {
 		seed := random.Uint64()

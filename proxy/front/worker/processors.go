@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"runtime"
 	"slices"
+	"time"
 )
 
 // processors bounds the handshakes that compute at the same time. Go's scheduler is fair to goroutines, so without a bound an open
@@ -13,17 +14,35 @@ import (
 // the origin with the fewest pending clients, so a single client gets in although a flood comes from very many addresses. Within each
 // rule the latest client goes first, because the earliest ones are about to be displaced.
 type processors struct {
-	count   int
+	count   int           // it never changes
+	crowded chan struct{} // signals that a handshake has had to wait
 	holders []*client
 	waiters []waiter // oldest first
 	served  uint64   // number of waiters that have got a processor
 }
 
-// addThread lets Go run one more thread than the host has processors. Handshakes never get it, so it waits for the network, and the
-// kernel prefers it to them when an open connection has data.
-func addThread() { runtime.GOMAXPROCS(runtime.GOMAXPROCS(0) + 1) }
+func newProcessors() processors {
+	return processors{count: runtime.GOMAXPROCS(0), crowded: make(chan struct{}, 1)}
+}
 
-func newProcessors() processors { return processors{count: max(1, runtime.GOMAXPROCS(0)-1)} }
+// addThreadInFloods lets Go run one more thread than there are processors while handshakes wait for them. That thread waits for the
+// network, and the kernel prefers it to them when an open connection has data. At other times it would cost each request a tenth more.
+// It never returns.
+func (p *processors) addThreadInFloods() {
+	const calm = 5 * time.Second
+	for range p.crowded {
+		runtime.GOMAXPROCS(p.count + 1)
+		for isCrowded := true; isCrowded; {
+			select {
+			case <-p.crowded:
+				time.Sleep(calm / 5) // a flood need not wake this goroutine for each handshake
+			case <-time.After(calm):
+				isCrowded = false
+			}
+		}
+		runtime.GOMAXPROCS(p.count)
+	}
+}
 
 // waiter is a client that waits for a processor.
 type waiter struct {
@@ -63,6 +82,7 @@ func (p *processors) ask(c *client) <-chan struct{} {
 		return nil
 	}
 	c.origin.servedAt = cmp.Or(c.origin.servedAt, p.served+1) // a new origin queues behind the others
+	wake(p.crowded)
 	woken := make(chan struct{})
 	p.waiters = append(p.waiters, waiter{c, woken})
 	return woken

@@ -97,7 +97,6 @@ func Run(newHandler NewHandler) error {
 	if err = errors.Join(err, counts.Close()); err != nil {
 		return err
 	}
-	addThread()
 	if err := confine(setup.User); err != nil {
 		return err
 	}
@@ -106,6 +105,7 @@ func Run(newHandler NewHandler) error {
 		return err
 	}
 	go w.boundMemory()
+	go w.processors.addThreadInFloods()
 	return w.serveControl(socket)
 }
 

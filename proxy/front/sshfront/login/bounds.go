@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"golang.org/x/crypto/ssh"
+	"golang.org/x/sys/unix"
 
 	"sttcp/proxy/front"
 )
@@ -40,6 +41,7 @@ const (
 
 var (
 	errLongLogin = errors.New("too much data before the login")
+	errNoRoom    = errors.New("the client does not read during the key exchange")
 	errRekey     = errors.New("a second key exchange before the login")
 )
 
@@ -49,6 +51,7 @@ type strangerConn struct {
 	client    front.Client
 	isFree    atomic.Bool // the login has ended
 	hasSigned atomic.Bool
+	hasKeys   atomic.Bool // the first key exchange is complete
 	received  int
 }
 
@@ -72,6 +75,26 @@ func (c *strangerConn) Read(b []byte) (int, error) {
 		return 0, err // with the bytes, the library would sign before it looks at the error
 	}
 	return n, nil
+}
+
+// Write does not wait during the key exchange, because the client may hold a processor. Its few kilobytes fill the socket's buffer only
+// if the client has announced a tiny MSS for that purpose.
+func (c *strangerConn) Write(b []byte) (n int, err error) {
+	if c.hasKeys.Load() {
+		return c.Conn.Write(b)
+	}
+	raw, err := c.client.Conn().SyscallConn()
+	if err != nil {
+		return 0, err
+	}
+	err = raw.Write(func(fd uintptr) (isDone bool) {
+		n, _ = unix.SendmsgN(int(fd), b, nil, nil, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL) // n is 0 after an error
+		return true
+	})
+	if err == nil && n < len(b) {
+		err = errNoRoom
+	}
+	return n, err
 }
 
 // limit returns a host key that signs only once before the login. sshd refuses a second key exchange too.

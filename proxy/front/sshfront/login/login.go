@@ -133,6 +133,7 @@ func (l *login) config(socket *strangerConn) *ssh.ServerConfig {
 		PreAuthConnCallback: func(conn ssh.ServerPreAuthConn) {
 			l.preAuth = conn
 			l.client.EndHandshake()
+			socket.hasKeys.Store(true)
 		},
 	}
 	config.Rand = limitedRandom{socket}

@@ -27,8 +27,9 @@ const (
 		`(AAAA[+/=[:alnum:]]+)([[:space:]].*)?$`
 )
 
-// stopAtOddSpace ends sed at a line with a CR, VT or FF before a word. sshd ignores these within a key.
-const stopAtOddSpace = `h; s/[[:blank:]]/-/g; /[[:space:]][^-[:space:]]/q; g`
+// stopAtOddSpace ends sed at a line with a CR, VT or FF before a word. sshd ignores these within a key. It also ends sed at
+// any other control character, because a NUL ends the line for sshd.
+const stopAtOddSpace = `h; s/[[:blank:]]/-/g; /[[:space:]][^-[:space:]]/q; s/[[:space:]]//g; /[[:cntrl:]]/q; g`
 
 // keysCommand begins the AuthorizedKeysCommand of SSHDLines. In sshd's own locale, sed would skip each line with a byte that is
 // not UTF-8.
@@ -47,6 +48,9 @@ func SSHDLines(sources []netip.Addr, loginKey ssh.PublicKey, config SSHDConfig) 
 `
 	files, err := config.keysFiles(sources)
 	if err != nil {
+		return "", err
+	}
+	if err := config.checkAddressRules(sources); err != nil {
 		return "", err
 	}
 	authority := strings.TrimSpace(string(ssh.MarshalAuthorizedKey(loginKey)))

@@ -47,11 +47,12 @@ type keysFile struct {
 
 // The forms that the gateway understands. It refuses the further ones that sshd accepts.
 var (
-	settingForm  = regexp.MustCompile(`^([[:alnum:]]+)(?:[ \t]*=[ \t]*|[ \t]+)(.*?)(?:[ \t]+#.*)?$`)
-	pathForm     = regexp.MustCompile(`^([-\w./@+,:]|%[huU])+$`)
-	includeForm  = regexp.MustCompile(`^([-\w./@+,:]*/)?[-\w.@+,:*?]+$`)
-	criteriaForm = regexp.MustCompile(`^((?i:User|Group|LocalPort)([ \t]+|=)([-\w.@+,*?!$]+|"[-\w.@+,*?!$ ]+")([ \t]+|$))*$`)
-	ownBlockForm = regexp.MustCompile(`^Address (\S+)`)
+	settingForm      = regexp.MustCompile(`^([[:alnum:]]+)(?:[ \t]*=[ \t]*|[ \t]+)(.*?)(?:[ \t]+#.*)?$`)
+	pathForm         = regexp.MustCompile(`^([-\w./@+,:]|%[huU])+$`)
+	includeForm      = regexp.MustCompile(`^([-\w./@+,:]*/)?[-\w.@+,:*?]+$`)
+	criteriaForm     = regexp.MustCompile(`^((?i:User|Group|LocalPort)([ \t]+|=)([-\w.@+,*?!$]+|"[-\w.@+,*?!$ ]+")([ \t]+|$))*$`)
+	addressCriterion = regexp.MustCompile(`(?i)(^|[ \t])(Address|Host)[ \t=]`)
+	ownBlockForm     = regexp.MustCompile(`^Address (\S+)`)
 )
 
 // AssumeSSHDConfig returns the configuration of a server at which all users have the same AuthorizedKeysFile.
@@ -256,6 +257,22 @@ func (c SSHDConfig) keysFiles(sources []netip.Addr) ([]keysFile, error) {
 	all := slices.Concat(matched, global, []keysFile{{path: cmp.Or(c.assumedPath, DefaultAuthorizedKeys)}})
 	last := slices.IndexFunc(all, func(file keysFile) bool { return file.criteria == "" })
 	return all[:last+1], nil
+}
+
+// checkAddressRules refuses rules about a client's address, unless the server sees that. Through sources, all clients look alike.
+func (c SSHDConfig) checkAddressRules(sources []netip.Addr) error {
+	if len(sources) == 0 {
+		return nil
+	}
+	for _, s := range c.settings {
+		isOwn := strings.Contains(s.criteria, probeUser) || s.is("AuthorizedKeysCommand") || s.is("AuthorizedKeysCommandUser")
+		listsHosts := (s.is("AllowUsers") || s.is("DenyUsers")) && strings.Contains(s.value, "@")
+		if listsHosts || addressCriterion.MatchString(s.criteria) && !isOwn {
+			return s.explain(errors.New("it depends on the client's address, but the server sees only the gateway's; " +
+				"give the service source: client, or remove the rule"))
+		}
+	}
+	return nil
 }
 
 // exemptions returns the PerSourcePenaltyExemptList that counts, or nil.

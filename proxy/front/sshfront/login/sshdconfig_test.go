@@ -71,7 +71,7 @@ func TestLinesReadTheFileOfSSHD(t *testing.T) {
 		"the first value":    {"main": "authorizedkeysfile = keys/%u # or not\r\nAuthorizedKeysFile /b\nAuthorizedKeysCommand none"},
 		"the default":        {"main": `AuthorizedKeysFile ".ssh/authorized_keys" .ssh/authorized_keys2`},
 		"blocks": {"main": "AuthorizedKeysFile /a\nMatch User nobody LocalPort 22\nAuthorizedKeysFile none\n" +
-			"Match Address 10.0.0.0/8\nBanner none\nMatch Group \"root,a b\"\nAuthorizedKeysFile /b\nMatch User=*,!daemon\nAuthorizedKeysFile /c"},
+			"Match LocalAddress 10.0.0.0/8\nBanner none\nMatch Group \"root,a b\"\nAuthorizedKeysFile /b\nMatch User=*,!daemon\nAuthorizedKeysFile /c"},
 		"Match all": {"main": "AuthorizedKeysFile /a\nMatch User root\nAuthorizedKeysFile /b\nMatch All\nAuthorizedKeysFile /c\n" +
 			"Match User nobody\nAuthorizedKeysFile /d"},
 		"a block ends with its file": {

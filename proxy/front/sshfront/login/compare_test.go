@@ -176,6 +176,7 @@ func TestSameRightsAsDirectly_Options(t *testing.T) {
 		{lines: "restrict KEY M\xfcller in Latin-1\nKEY", direct: restricted},
 		{lines: "restrict,environment=\"NAME=M\xfcller\" KEY\nKEY", direct: restricted},
 		{lines: "restrict ssh-ed25519 \vBLOB\nKEY", direct: restricted, gateway: none},
+		{lines: "restrict KEY\x00\nKEY", direct: restricted, gateway: none},
 		{lines: lineOf(touched), methods: signing(touched), direct: all},
 		{lines: lineOf(untouched), methods: signing(untouched), direct: none},
 		{lines: "verify-required " + lineOf(touched), methods: signing(touched), direct: none},

@@ -134,15 +134,26 @@ func (w *workers) logEnd(service string, ended conn.Ended) {
 	}
 }
 
-func (w *workers) reportMissedUpload(service string, server uint16) {
-	if s := w.service(service); s != nil && s.Config.SSH != nil && s.Find(server) >= 0 {
-		s.group.report(servers.MissedUpload{Service: s.Index, Server: s.Find(server)})
+// findSSHServer returns the service with a key, and the index of its server with an ID. ok is false unless both exist, and the service
+// has ssh.
+func (w *workers) findSSHServer(key string, id uint16) (s *service, server int, ok bool) {
+	s = w.service(key)
+	if s == nil || s.Config.SSH == nil {
+		return nil, 0, false
+	}
+	server = s.Find(id)
+	return s, server, server >= 0
+}
+
+func (w *workers) reportMissedUpload(service string, id uint16) {
+	if s, server, ok := w.findSSHServer(service, id); ok {
+		s.group.report(servers.MissedUpload{Service: s.Index, Server: server})
 	}
 }
 
-func (w *workers) reportDrift(service string, server uint16, reason string) {
-	if s := w.service(service); s != nil && s.Config.SSH != nil && s.Find(server) >= 0 {
-		s.group.report(servers.Drifted{Service: s.Index, Server: s.Find(server), Reason: reason})
+func (w *workers) reportDrift(service string, id uint16, reason string) {
+	if s, server, ok := w.findSSHServer(service, id); ok {
+		s.group.report(servers.Drifted{Service: s.Index, Server: server, Reason: reason})
 	}
 }
 

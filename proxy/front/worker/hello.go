@@ -46,10 +46,11 @@ func (s *service) takeQuestions(isChosen func(*question) bool) (taken []*questio
 	s.questionsMu.Lock()
 	defer s.questionsMu.Unlock()
 	s.questions = slices.DeleteFunc(s.questions, func(q *question) bool {
-		if isChosen(q) {
+		isTaken := isChosen(q)
+		if isTaken {
 			taken = append(taken, q)
 		}
-		return isChosen(q)
+		return isTaken
 	})
 	return taken
 }

@@ -96,7 +96,7 @@ func (p *processors) release(c *client) {
 	}
 	p.holders = slices.Delete(p.holders, i, i+1)
 	if len(p.waiters) > 0 {
-		next := p.wake(p.next())
+		next := p.dequeue(p.next())
 		p.served++
 		next.origin.servedAt = p.served
 		p.holders = append(p.holders, next)
@@ -117,8 +117,8 @@ func (p *processors) next() (best int) {
 	return best
 }
 
-// wake removes the waiter with an index, and returns its client.
-func (p *processors) wake(i int) *client {
+// dequeue removes and wakes the waiter with an index, and returns its client.
+func (p *processors) dequeue(i int) *client {
 	chosen := p.waiters[i]
 	p.waiters = slices.Delete(p.waiters, i, i+1)
 	close(chosen.woken)
@@ -128,7 +128,7 @@ func (p *processors) wake(i int) *client {
 // leave removes a client whose handshake has ended.
 func (p *processors) leave(c *client) {
 	if i := slices.IndexFunc(p.waiters, func(w waiter) bool { return w.client == c }); i >= 0 {
-		p.wake(i)
+		p.dequeue(i)
 	}
 	p.release(c)
 }

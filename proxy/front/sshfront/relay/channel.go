@@ -170,7 +170,6 @@ func (ch *channel) leaveSide(i int) {
 	case !ch.hasProgram || !ch.tee.IsCut(i):
 		c.spawn(func() { _ = s.channel.Close() })
 	case c.hasBackup():
-		l.isLeft = true
 		l.interrupted = append(l.interrupted, ch.programAt(i))
 	case l.up: // the client still needs this connection
 		p := ch.programAt(i)

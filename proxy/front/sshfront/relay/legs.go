@@ -24,8 +24,7 @@ type leg struct {
 	listensAlone bool      // it has a forwarded port that the other leg lacks
 	probing      bool      // a probe has no reply yet
 	missed       int       // probes that the other leg has answered since then
-	isLeft       bool      // a channel has left a running program here
-	interrupted  []program // the programs that channels have left
+	interrupted  []program // the running programs that channels have left here
 }
 
 // watch is the timer for probes.
@@ -58,7 +57,7 @@ func (l *leg) aversion() aversion {
 	switch {
 	case l.isSilent():
 		return silent
-	case l.isLeft:
+	case len(l.interrupted) > 0:
 		return left
 	case l.state != conn.ServerUp:
 		return notUp

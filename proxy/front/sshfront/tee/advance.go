@@ -32,7 +32,8 @@ func (t *Tee) Advance(now time.Time) {
 		t.finish()
 	}
 	_, backup = t.roles()
-	t.track(&t.behindSince, backup.live && (t.isBehind() && !t.differs || t.backupHoldsUpClient()))
+	lacksOutput := t.isBehind() && !t.differs
+	t.track(&t.behindSince, backup.live && (lacksOutput || t.backupHoldsUpClient()))
 }
 
 // checkBackup drops a backup that is dead or silent.
@@ -80,6 +81,7 @@ func (t *Tee) checkPrimary() {
 			t.passOnDeath()
 		}
 	case isAtEOF && t.exitWaitsForBackup() && !t.elapsed(waitingSince, Patience*t.lagLimit):
+		// The client gets neither the end of the output nor the exit status yet.
 	case isAtEOF:
 		t.settleEOF(t.elapsed(waitingSince, t.lagLimit))
 	}
@@ -89,7 +91,9 @@ func (t *Tee) checkPrimary() {
 // next command could overtake this one at the backup.
 func (t *Tee) exitWaitsForBackup() bool {
 	primary, backup := t.roles()
-	return primary.hasExited() && backup.live && backup.end == Running && !t.terminal && !t.isTunnel
+	isCommand := !t.terminal && !t.isTunnel
+	backupRuns := backup.live && backup.end == Running
+	return isCommand && primary.hasExited() && backupRuns
 }
 
 // settleEOF passes the primary's end of output on, when it is known to be no death.

@@ -66,7 +66,8 @@ func (t *Tee) HasRoom(lane Lane) bool {
 // It ignores the end of a command's data if the gateway has closed the client's channel, because the client may have had more.
 func (t *Tee) Add(now time.Time, in *Input) {
 	isEndedByGateway := t.result != Open && t.result != Abandoned
-	if (in.Ends || in.Closes) && isEndedByGateway && !t.isTunnel && !t.isFramed {
+	endsCommandsData := (in.Ends || in.Closes) && !t.isTunnel && !t.isFramed
+	if endsCommandsData && isEndedByGateway {
 		return
 	}
 	primary, backup := t.roles()

@@ -148,7 +148,8 @@ func (s *schedule) check() error {
 		if isHealthy && isSuccess && s.IsCut(leg) {
 			return fmt.Errorf("s%d is healthy, but its program was cut", leg+1)
 		}
-		if !isHealthy && isSuccess && s.Done() && s.EndOf(leg) != Succeeded && s.Drift(leg) == NoDrift {
+		isUnfinished := s.Done() && s.EndOf(leg) != Succeeded
+		if !isHealthy && isSuccess && isUnfinished && s.Drift(leg) == NoDrift {
 			return fmt.Errorf("s%d has not finished, and nobody is told", leg+1)
 		}
 		if !bytes.HasPrefix(s.typed, fed) || isHealthy && isSuccess && len(fed) < inputs {

@@ -82,12 +82,12 @@ type Tee struct {
 	result  Result
 
 	terminal    bool
-	differs     bool // the backup's output is not the client's; in a terminal: since the last input
-	hasDiffered bool // the outputs have differed at some time
-	hasData     bool // the client has sent data
-	isOvertaken bool // see Late
-	isFramed    bool
+	differs     bool          // the backup's output is not the client's; in a terminal: since the last input
+	hasDiffered bool          // the outputs have differed at some time
+	isFramed    bool          // see SetFramed
+	hasData     bool          // the client has sent data
 	inputEnded  bool          // the client has ended them
+	isOvertaken bool          // see Late
 	writing     [Streams]bool // a piece is on its way to the client
 	eof         bool          // the client gets the end of the output
 

@@ -50,11 +50,15 @@ func (k *fakeKernel) Refresh(p *conn.Packet) bool {
 	return true
 }
 
-const service = 3
+const (
+	service  = 3
+	lagLimit = 4 * time.Second
+)
 
 func newRewriter() (*Rewriter, *fakeKernel) {
 	k := &fakeKernel{}
-	return New(k, map[uint16]configs.PortRange{service: {First: 30000, Last: 30009}}, func(_, _ uint16) {}, slog.New(slog.DiscardHandler)), k
+	services := map[uint16]Service{service: {DataPorts: configs.PortRange{First: 30000, Last: 30009}, LagLimit: lagLimit}}
+	return New(k, services, func(_, _ uint16) {}, slog.New(slog.DiscardHandler)), k
 }
 
 // packet returns a packet of a control connection with two legs. The primary is leg 1.
@@ -174,6 +178,24 @@ func TestEndOfTransfer(t *testing.T) {
 	}
 	if got := strings.TrimRight(k.returned[0].text, " \r\n"); got != "226-File transferred\r\n226 0.125 seconds" {
 		t.Errorf("the client gets %q", got)
+	}
+}
+
+// TestEndOfTransferWaitsForBackup keeps the client's next command from overtaking an upload at the slower server.
+func TestEndOfTransferWaitsForBackup(t *testing.T) {
+	r, k := newRewriter()
+	p := packet(1, 50, "226 Transfer complete.\r\n")
+	p.Replied = [2]bool{true, true} // with 150
+	r.Packet(p)
+	r.exchanges[p.ID].since = time.Now().Add(-replyTimeout)
+	r.flush()
+	if len(k.returned) > 0 {
+		t.Fatalf("returned %v before lag.limit", k.returned)
+	}
+	r.exchanges[p.ID].since = time.Now().Add(-lagLimit)
+	r.flush()
+	if len(k.returned) != 1 {
+		t.Errorf("returned %v after lag.limit", k.returned)
 	}
 }
 

@@ -67,8 +67,22 @@ func EmptyHost(t testing.TB) *lab.Host {
 // tailSize is the number of bytes that a failed test shows of each log.
 const tailSize = 4096
 
-// tail returns the end of a log. A line that is repeated appears once, with its count.
+// tail returns the end of a log, and before it the first warnings and errors of the rest, which often have the cause.
 func tail(log string) string {
+	log = withoutRepeats(log)
+	cut := max(0, len(log)-tailSize)
+	var warnings strings.Builder
+	for line := range strings.Lines(log[:cut]) {
+		isWarning := strings.Contains(line, "level=WARN") || strings.Contains(line, "level=ERROR")
+		if isWarning && warnings.Len() < tailSize {
+			warnings.WriteString(line)
+		}
+	}
+	return warnings.String() + log[cut:]
+}
+
+// withoutRepeats returns a log in which a repeated line appears once, with its count.
+func withoutRepeats(log string) string {
 	var short strings.Builder
 	lines := strings.Split(strings.TrimSuffix(log, "\n"), "\n")
 	for len(lines) > 0 {
@@ -83,7 +97,7 @@ func tail(log string) string {
 		short.WriteByte('\n')
 		lines = lines[count:]
 	}
-	return short.String()[max(0, short.Len()-tailSize):]
+	return short.String()
 }
 
 // Rand returns the source of a test's random choices, and logs its seed. STTCP_SEED sets the seed.

@@ -28,10 +28,37 @@ func TestBytesOfChecks(t *testing.T) {
 	}
 }
 
+func TestTimeoutsOfChecks(t *testing.T) {
+	for keys, want := range map[string]string{
+		"health: {}":                                    "200ms of 200ms",
+		"health: {interval: 3s}":                        "200ms of 200ms",
+		"health: {connect_timeout: 1s}":                 "1s of 1s",
+		"health: {send: a}":                             "200ms of 200ms",
+		"health: {send: a, expect: b}":                  "250ms of 2s",
+		"health: {expect: b, interval: 10ms}":           "200ms of 2s",
+		"health: {expect: b, interval: 5s}":             "2s of 2s",
+		"health: {expect: b, timeout: 1s}":              "1s of 1s",
+		"health: {expect: b, connect_timeout: 1s}":      "1s of 2s",
+		"health: {tls: {verify: none}}":                 "250ms of 2s",
+		"health: {timeout: 5s, connect_timeout: 100ms}": "100ms of 5s",
+		"protocol: redis":                               "250ms of 2s",
+		"protocol: ftp":                                 "1s of 2s",
+		"protocol: smtp":                                "10s of 10s",
+	} {
+		h := service(t, keys).Health
+		equal(t, keys, h.ConnectTimeout.String()+" of "+h.Timeout.String(), want)
+	}
+}
+
+func TestIdleForEver(t *testing.T) {
+	equal(t, "0", service(t, "idle_timeout: 0").IdleTimeout, time.Duration(0))
+	equal(t, "0s", service(t, "idle_timeout: 0s").IdleTimeout, time.Duration(0))
+}
+
 func TestHTTPCheck(t *testing.T) {
 	h := service(t, "protocol: redis", "health: {http: {}}").Health
 	equal(t, "defaults, without the profile's check", h, Health{
-		Interval: 250 * time.Millisecond, Timeout: time.Second, Rise: 2, Fall: 2,
+		Interval: 250 * time.Millisecond, Timeout: 2 * time.Second, ConnectTimeout: 250 * time.Millisecond, Rise: 2, Fall: 2,
 		HTTP: &HTTPCheck{Method: "OPTIONS", Path: "/", Status: "200-399"},
 	})
 	statuses := service(t, "health: {http: {status: '200-204, 401'}}").Health.HTTP.Status

@@ -61,13 +61,14 @@ type Certificate struct {
 	Key  string `json:"key" is:"path" need:"the file with the certificate's private key, in PEM; that may be the same file"`
 }
 
-// Verify determines whether a client must have a certificate. The words are HAProxy's.
+// Verify determines whether a peer must have a certificate. The words are HAProxy's.
 type Verify string
 
 // The choices of Verify.
 const (
 	VerifyRequired Verify = "required"
 	VerifyOptional Verify = "optional" // a client may have none, but a false one is refused
+	VerifyNone     Verify = "none"     // any certificate will do; only for health checks
 )
 
 // ClientTLS describes the certificates of clients.
@@ -127,12 +128,12 @@ func (k *checker) termination(s located) {
 	if s.HasStandIns() && s.TLS.Servers.Name == "" {
 		k.at(s.path+".tls.servers.name", "is empty; give the name that the servers' certificates must have")
 	}
-	if s.HasTermination() && k.c.Node.Role == RoleGateway { // a witness may use the gateways' file, but gets no keys
+	if namesFiles := s.HasTermination() || s.Health.TLS != nil; namesFiles && k.c.Node.Role == RoleGateway { // a witness may use the gateways' file, but gets no keys
 		k.terminationFiles(s)
 	}
 }
 
-// terminationFiles checks the files that termination needs on this host.
+// terminationFiles checks the files that TLS and SSH need on this host.
 func (k *checker) terminationFiles(s located) {
 	if k.host.Keys == nil {
 		return

@@ -11,7 +11,6 @@ compare:
 health:
   expect: '^\* (?:OK|PREAUTH|BYE) '
   interval: 1s # many servers start a process for each connection
-  timeout: 1s
 session:
   replay: login
   framing: imap

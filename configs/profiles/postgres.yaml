@@ -10,7 +10,6 @@ compare:
 health:
   send: !!binary AAAACATSFjA= # GSSENCRequest, which needs no account
   expect: '^[GNE]'
-  timeout: 1s
 session:
   replay: login
   framing: postgres

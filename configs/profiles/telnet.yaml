@@ -6,4 +6,3 @@ boundary: turn
 health:
   expect: '(?s).'
   interval: 1s # the server starts a process for each connection
-  timeout: 1s

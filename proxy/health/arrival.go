@@ -27,7 +27,7 @@ func (m *Monitor) CheckArrival(ctx context.Context, server int, at netip.Addr) A
 	to := m.service.ServerAddr(server)
 	own, moved := Path{To: to}, Path{From: at, To: to}
 	replies := func(path Path) bool {
-		err := Port(ctx, path, min(m.service.Config.Health.Timeout, maxArrivalTimeout))
+		err := Port(ctx, path, min(m.service.Config.Health.ConnectTimeout, maxArrivalTimeout))
 		return err == nil || errors.Is(err, unix.ECONNREFUSED)
 	}
 	switch {

@@ -13,6 +13,7 @@
 package health
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -31,6 +32,7 @@ import (
 // Config describes how servers are checked.
 type Config struct {
 	Interval, Timeout time.Duration      // time between the beginnings of two checks; time limit for a whole check
+	ConnectTimeout    time.Duration      // the part of Timeout that the TCP handshake may take; 0: all of it
 	Rise, Fall        int                // number of consecutive successful or failed checks after which a server is up or down
 	Send              string             // text to send after connecting; "": nothing
 	Expect            *regexp.Regexp     // must match within the first 16 KiB of the response; nil: any response will do
@@ -43,6 +45,20 @@ type Config struct {
 
 // ConnectsOnly reports whether a check is only a TCP handshake.
 func (c Config) ConnectsOnly() bool { return c.Send == "" && !c.needsResponse() && c.TLS == nil }
+
+// limitOf returns the time limit of the step at which a check has failed.
+func (c Config) limitOf(err error) time.Duration {
+	if isOfConnect(err) {
+		return cmp.Or(c.ConnectTimeout, c.Timeout)
+	}
+	return c.Timeout
+}
+
+// isOfConnect reports whether a check has failed at the TCP handshake.
+func isOfConnect(err error) bool {
+	failed, ok := errors.AsType[*net.OpError](err)
+	return ok && failed.Op == "dial"
+}
 
 func (c Config) needsResponse() bool { return c.Expect != nil || c.HTTP != nil }
 
@@ -103,7 +119,7 @@ func (c *Checker) CheckNow(server int) {
 
 const (
 	maxExcused = 3                     // maximum number of consecutive failures that are ignored because this daemon was too slow
-	slack      = 50 * time.Millisecond // a failed check that took longer than Config.Timeout by more than this was too slow
+	slack      = 50 * time.Millisecond // a failed check that took longer than its limit by more than this was too slow
 	spacing    = 25 * time.Millisecond // minimum interval between two checks
 )
 
@@ -137,7 +153,7 @@ func (c *Checker) run(server int) {
 		if regular {
 			next = r.Began.Add(c.cfg.Interval)
 		}
-		late := time.Since(r.Began) > c.cfg.Timeout+slack && excused < maxExcused
+		late := time.Since(r.Began) > c.cfg.limitOf(r.Err)+slack && excused < maxExcused
 		if r.Err != nil && (late || isOwnFault(r.Err)) {
 			excused++
 			c.CheckNow(server)

@@ -28,7 +28,7 @@ type Gateway struct {
 	IsStandby func() bool
 	// HasCluster is true if the gateway is compared with others, see Monitor.IsUnreached.
 	HasCluster bool
-	// TLS is the configuration for servers that speak TLS, or nil.
+	// TLS is the configuration for checks by TLS, or nil.
 	TLS *tls.Config
 }
 
@@ -99,7 +99,7 @@ func classify(r Result) servers.Result {
 		return servers.Refused
 	case errors.Is(r.Err, errHandshake): // no request reaches such a server, so it has not closed a leg on purpose
 		return servers.Silent
-	case errors.As(r.Err, &failed) && (failed.Op == "dial" || failed.Timeout()):
+	case isOfConnect(r.Err), errors.As(r.Err, &failed) && failed.Timeout():
 		return servers.Silent
 	}
 	return servers.Accepted
@@ -109,7 +109,7 @@ func classify(r Result) servers.Result {
 // report with the index of a port and its state after each check that agrees with that state.
 func (m *Monitor) CheckPorts(ctx context.Context, addrs []netip.AddrPort, isNeeded func() bool, report func(i int, isUp bool)) {
 	keys := m.checker.cfg
-	cfg := Config{Interval: keys.Interval, Timeout: keys.Timeout, Rise: keys.Rise, Fall: keys.Fall, Dialer: keys.Dialer}
+	cfg := Config{Interval: keys.Interval, Timeout: keys.ConnectTimeout, Rise: keys.Rise, Fall: keys.Fall, Dialer: keys.Dialer}
 	cfg.IsPaused = func() bool { return !isNeeded() }
 	counters := slices.Repeat([]counter{{state: up}}, len(addrs))
 	checker := New(cfg, addrs, func(r Result) {

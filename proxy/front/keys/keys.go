@@ -54,11 +54,14 @@ func Read(service *configs.Service) (*Files, error) {
 	return files, nil
 }
 
-// Check is Read for configs.Host.Keys. It warns of a TLS key that all users can read. That is no error, because nginx
-// and HAProxy accept such a file.
+// Check is Read and ForHealthChecks for configs.Host.Keys. It warns of a TLS key that all users can read. That is no error,
+// because nginx and HAProxy accept such a file.
 func Check(service *configs.Service) (warnings []string, err error) {
 	files, err := Read(service)
 	if err != nil {
+		return nil, err
+	}
+	if _, err := ForHealthChecks(service); err != nil {
 		return nil, err
 	}
 	for _, pair := range files.Certificates {

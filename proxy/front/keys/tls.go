@@ -22,7 +22,42 @@ type TLS struct {
 	ServerName   string
 }
 
-// ForChecks returns a new configuration for health checks, or nil if the servers get plaintext. alpn is tls.alpn. A check names
+// ForHealthChecks reads the files that a service's health checks need, and returns their configuration. It is nil for plaintext.
+func ForHealthChecks(service *configs.Service) (*tls.Config, error) {
+	if !service.ChecksByTLS() {
+		return nil, nil
+	}
+	if service.Health.TLS != nil {
+		return forCheckTLS(service.Health.TLS)
+	}
+	parsed, err := LoadTLS(service)
+	if err != nil {
+		return nil, err
+	}
+	return parsed.ForChecks(service.TLS.ALPN), nil
+}
+
+// forCheckTLS returns the configuration for health.tls. It verifies the server itself, because crypto/tls requires a name.
+func forCheckTLS(keys *configs.CheckTLS) (*tls.Config, error) {
+	config := &tls.Config{ServerName: keys.Name, InsecureSkipVerify: true}
+	if keys.Verify == configs.VerifyNone {
+		return config, nil
+	}
+	var r reader
+	file := r.read("health.tls.ca", keys.CA)
+	if r.err != nil {
+		return nil, r.err
+	}
+	authorities, err := file.pool()
+	if err != nil {
+		return nil, err
+	}
+	expected := &TLS{ServerCAs: authorities, ServerName: keys.Name}
+	config.VerifyConnection = func(state tls.ConnectionState) error { return expected.verifyServer(state, keys.Name) }
+	return config, nil
+}
+
+// ForChecks returns a new configuration for checks of tls.servers, or nil if the servers get plaintext. alpn is tls.alpn. A check names
 // a protocol only if there is no choice, because it must know what the server will speak.
 func (t *TLS) ForChecks(alpn []string) *tls.Config {
 	if t.ServerCAs == nil {

@@ -2,7 +2,6 @@ package doctor
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"net"
 
@@ -14,7 +13,7 @@ import (
 // healthChecks runs each health check that is more than a handshake with the server's port, which serverAnswers has made.
 func healthChecks(h *host) (out []finding) {
 	for _, s := range h.config().Services() {
-		expectsResponse := s.Health.Expect != nil || s.Health.HTTP != nil
+		expectsResponse := s.Health.Expect != nil || s.Health.HTTP != nil || s.Health.TLS != nil
 		if expectsResponse || s.Health.Port != 0 {
 			out = append(out, h.checkHealth(s)...)
 		}
@@ -24,13 +23,9 @@ func healthChecks(h *host) (out []finding) {
 
 // checkHealth runs a service's health check at each server. Some servers may fail it on purpose, as replicas do, but not all.
 func (h *host) checkHealth(service *configs.Service) (out []finding) {
-	var encryption *tls.Config
-	if service.HasStandIns() {
-		parsed, err := keys.LoadTLS(service)
-		if err != nil {
-			return nil // tlsServer reports it
-		}
-		encryption = parsed.ForChecks(service.TLS.ALPN)
+	encryption, err := keys.ForHealthChecks(service)
+	if err != nil {
+		return nil // the check of the configuration reports it
 	}
 	failures := 0
 	for _, s := range h.servers() {

@@ -61,8 +61,8 @@ func (c *Config) HostNames() (names []string) {
 // Addresses maps the host names of servers to their IP addresses. It lacks the names that have none.
 type Addresses map[string]netip.Addr
 
-// of returns a server's address, which is invalid if it has none.
-func (a Addresses) of(x Server) netip.Addr {
+// Of returns a server's address, which is invalid if it has none.
+func (a Addresses) Of(x Server) netip.Addr {
 	if x.HostName() != "" {
 		return a[x.Host]
 	}
@@ -73,9 +73,23 @@ func (a Addresses) of(x Server) netip.Addr {
 func (c *Config) SetAddresses(addresses Addresses) {
 	for _, s := range c.Services() {
 		for i, x := range s.Servers {
-			s.Servers[i].Address = addresses.of(x)
+			s.Servers[i].Address = addresses.Of(x)
 		}
 	}
+}
+
+// WithAddresses returns a copy of the configuration in which the host names have other addresses.
+func (c *Config) WithAddresses(addresses Addresses) *Config {
+	next := *c
+	next.VirtualIPs = slices.Clone(c.VirtualIPs)
+	for v := range next.VirtualIPs {
+		next.VirtualIPs[v].Services = slices.Clone(next.VirtualIPs[v].Services)
+	}
+	for _, s := range next.Services() {
+		s.Servers = slices.Clone(s.Servers)
+	}
+	next.SetAddresses(addresses)
+	return &next
 }
 
 // CanUse reports whether Parse would accept an address in place of a host name. others has the addresses of other names.
@@ -85,7 +99,7 @@ func (c *Config) CanUse(name string, address netip.Addr, others Addresses) bool 
 	}
 	for vip, s := range c.Services() {
 		for _, x := range s.Servers {
-			isTwin := func(y Server) bool { return y.Host != name && others.of(y) == address && s.havePortInCommon(x, s, y) }
+			isTwin := func(y Server) bool { return y.Host != name && others.Of(y) == address && s.havePortInCommon(x, s, y) }
 			if x.Host == name && (!s.canReach(vip, address) || slices.ContainsFunc(s.Servers, isTwin)) {
 				return false
 			}
@@ -102,7 +116,7 @@ func (s *Service) canReach(vip *VirtualIP, server netip.Addr) bool {
 	return slices.ContainsFunc(vip.Addresses, func(a VIPAddress) bool { return a.Address.Is4() == server.Is4() })
 }
 
-// IsOnHostOf reports whether two servers have the same address, or the same name without an address.
+// IsOnHostOf reports whether two servers have the same address, or the same host name. A name can leave an address at any time.
 func (x Server) IsOnHostOf(y Server) bool {
-	return x.Address == y.Address && (x.Address.IsValid() || x.Host == y.Host)
+	return x.HostName() == y.HostName() && (x.HostName() != "" || x.Address == y.Address)
 }

@@ -218,7 +218,7 @@ func (v *VirtualIP) askServers(ctx context.Context) round {
 		}
 	}
 	for _, s := range v.services {
-		for i, server := range s.Servers {
+		for i, server := range s.Latest().Servers {
 			for _, source := range v.routedSources(s, server.Address) {
 				asking.Go(func() { ask(s, i, source) })
 			}

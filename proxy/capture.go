@@ -28,7 +28,7 @@ func (c *Controller) Capture(name string, isChosen func(client netip.AddrPort) b
 		isOfService := ok && w.Service == s.ID
 		return w, isOfService && !w.IsFTPData && isChosen(w.Client)
 	}
-	return capture.Start(s.legEnds(), c.datapath.Relay(), capture.Table{Find: find, ServerOf: s.ServerOf})
+	return capture.Start(s.legEnds(), c.datapath.Relay(), capture.Table{Find: find, ServerOf: s.Latest().ServerOf})
 }
 
 // checkComparable returns why the data plane does not get two responses to the service's requests, or nil.
@@ -63,7 +63,7 @@ func (s *service) legEnds() (ends []capture.Server) {
 	for _, ports := range s.Config.Ports {
 		all = configs.PortRange{First: min(all.First, ports.First), Last: max(all.Last, ports.Last)}
 	}
-	for _, server := range s.Servers {
+	for _, server := range s.Latest().Servers {
 		end := capture.Server{Addr: server.Address, Ports: all}
 		if server.Port != 0 {
 			end.Ports = configs.PortRange{First: server.Port, Last: server.Port}

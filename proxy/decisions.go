@@ -29,7 +29,7 @@ func newestOf(groups []*group) (m servers.Memory) {
 // the knowledge of this one fills the gaps.
 func (g *group) recall(m servers.Memory) servers.Decisions {
 	own := servers.Memory{Former: []servers.Decisions{g.newest}}
-	return m.With(own).With(g.c.archive.inherited).Recall(g.catalog, time.Now())
+	return m.With(own).With(g.c.archive.inherited).Recall(g.Catalog(), time.Now())
 }
 
 // publishDecisions encodes the newest decisions for Decisions. It runs in the loop.

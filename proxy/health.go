@@ -8,6 +8,7 @@ import (
 
 	"sttcp/proxy/catalog"
 	"sttcp/proxy/conn"
+	"sttcp/proxy/health"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/wait"
 )
@@ -52,6 +53,48 @@ func (g *group) passOnHealth() {
 	for _, s := range g.services {
 		for server := range s.Servers {
 			s.health.Inherit(g.machine.Health(s.Index, server))
+		}
+	}
+}
+
+// Checks contains the progress of the health checks of each server, by its ID.
+type Checks map[uint16]serverChecks
+
+type serverChecks struct {
+	health.Progress
+	Since since
+}
+
+// Checks returns how far the health checks have come, for ContinueChecks in the next daemon. Call it after Detach.
+func (c *Controller) Checks() Checks {
+	checks := Checks{}
+	for _, s := range c.services {
+		for i, server := range s.published.Load().States {
+			checks[s.serverID(i)] = serverChecks{s.health.Progress(i), since{server.State, server.Since}}
+		}
+	}
+	return checks
+}
+
+// ContinueChecks makes the health checks continue where those of the former daemon have stopped. Call it before Start.
+func (c *Controller) ContinueChecks(checks Checks) {
+	_ = c.loop.call(func() error { // it fails only after Close
+		for _, g := range c.groups {
+			for _, s := range g.services {
+				s.continueChecks(checks)
+			}
+			g.publish()
+		}
+		return nil
+	})
+}
+
+// continueChecks runs in the loop.
+func (s *service) continueChecks(checks Checks) {
+	for i, server := range s.Servers {
+		if former, exists := checks[server.ID]; exists && server.Origin == catalog.Kept {
+			s.health.Continue(i, former.Progress)
+			s.since[i] = former.Since
 		}
 	}
 }

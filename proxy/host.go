@@ -23,10 +23,12 @@ const (
 
 // PrepareHost attaches the data plane to all interfaces, except members of a bridge or bond. It adds routing rules
 // for service addresses that the host does not have and for IPsec policies, and looks up the routes to servers.
-// It returns what was missing, as text for the log. Only one call may run at a time.
+// It returns what was missing, as text for the log.
 func (c *Controller) PrepareHost() (missing []string, err error) {
+	c.readingRoutes.Lock()
+	defer c.readingRoutes.Unlock()
 	former := c.routes.Load()
-	routes, err := route.Read(c.cfg, former)
+	routes, err := route.Read(c.resolved.Load(), former)
 	if err != nil {
 		return nil, err
 	}

@@ -24,7 +24,7 @@ func (c *Controller) Operations() *ops.Runner {
 
 // The following methods implement ops.Group. They must not run in the loop.
 
-func (g *group) Catalog() catalog.Group { return g.catalog }
+func (g *group) Catalog() catalog.Group { return g.catalog.Latest() }
 
 func (g *group) Health(service int) *health.Monitor { return g.services[service].health }
 

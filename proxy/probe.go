@@ -24,7 +24,7 @@ func (g *group) doubtStateful() {
 // doubt carries out the effect servers.Doubt. A standby need not, because it probes all legs when it takes over.
 func (s *service) doubt(server int) {
 	if s.c.datapath.Serves(s.ID) {
-		s.c.datapath.Doubt(s.Servers[server].ID)
+		s.c.datapath.Doubt(s.serverID(server))
 	}
 }
 

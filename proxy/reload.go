@@ -3,7 +3,6 @@ package proxy
 import (
 	"context"
 	"errors"
-	"net/netip"
 	"slices"
 	"time"
 
@@ -14,38 +13,54 @@ import (
 
 // This file looks after the connections that are older than the configuration.
 
-// inheritFormer lets the servers that have left the configuration go on as they are in the data plane.
-func (s *service) inheritFormer() {
-	for _, server := range s.Former {
-		s.former = append(s.former, s.c.datapath.ServerState(server.ID))
+// formerServer is a server that has left the configuration, or an address that a host name has left.
+type formerServer struct {
+	catalog.Server
+	use        conn.ServerState
+	stopChecks context.CancelFunc
+}
+
+// followFormer brings the former servers up to date with the catalog. A new one goes on as it is in the data plane. It runs in the
+// loop, or before that.
+func (s *service) followFormer() {
+	latest := s.Latest().Former
+	for id, former := range s.former {
+		if !slices.ContainsFunc(latest, func(server catalog.Server) bool { return server.ID == id }) {
+			former.stopChecks()
+			delete(s.former, id)
+		}
+	}
+	for _, server := range latest {
+		if s.former[server.ID] == nil {
+			ctx, stop := context.WithCancel(s.c.parts.ctx)
+			former := &formerServer{Server: server, use: s.c.datapath.ServerState(server.ID), stopChecks: stop}
+			s.former[server.ID] = former
+			s.c.parts.start(func(context.Context) { s.checkFormer(ctx, former) })
+		}
 	}
 }
 
-// checkFormer checks the former servers of a stateless service while they have legs, until ctx ends. So their connections
+// checkFormer checks a former server of a stateless service while it has legs, until ctx ends. So its connections
 // notice a loss of the machine.
-func (s *service) checkFormer(ctx context.Context) {
-	if len(s.Former) == 0 || s.Config.Stateful {
+func (s *service) checkFormer(ctx context.Context, former *formerServer) {
+	if s.Config.Stateful {
 		return
 	}
-	var addrs []netip.AddrPort
-	for _, server := range s.Former {
-		addrs = append(addrs, s.Config.ServerAddr(server.Server))
-	}
-	hasLegs := func(server catalog.Server) bool { return s.c.datapath.Legs(server.ID) > 0 }
-	isNeeded := func() bool { return slices.ContainsFunc(s.Former, hasLegs) }
-	s.health.CheckPorts(ctx, addrs, isNeeded, func(i int, isUp bool) {
-		s.c.loop.post(func() { s.noteFormerHealth(i, isUp) })
+	isNeeded := func() bool { return s.c.hasStarted.Load() && s.c.datapath.Legs(former.ID) > 0 }
+	s.health.CheckPort(ctx, s.Config.ServerAddr(former.Server.Server), isNeeded, func(isUp bool) {
+		s.c.loop.post(func() { s.noteFormerHealth(former, isUp) })
 	})
 }
 
 // noteFormerHealth keeps an operator's drain or maint. It runs in the loop.
-func (s *service) noteFormerHealth(i int, isUp bool) {
+func (s *service) noteFormerHealth(former *formerServer, isUp bool) {
 	switch {
-	case isUp && s.former[i].IsFailing():
-		s.c.datapath.Doubt(s.Former[i].ID)
-		s.setFormer(i, conn.ServerUp)
-	case !isUp && s.former[i] == conn.ServerUp:
-		s.setFormer(i, conn.ServerDown)
+	case s.former[former.ID] != former: // a host name has returned to its address
+	case isUp && former.use.IsFailing():
+		s.c.datapath.Doubt(former.ID)
+		s.setFormer(former, conn.ServerUp)
+	case !isUp && former.use == conn.ServerUp:
+		s.setFormer(former, conn.ServerDown)
 	}
 }
 
@@ -53,17 +68,17 @@ func (s *service) noteFormerHealth(i int, isUp bool) {
 // decisions without these servers are stored. It runs in the loop.
 func (g *group) evictFormer() {
 	for _, s := range g.services {
-		for i, state := range s.former {
-			if s.Config.Stateful && state != conn.ServerOut {
-				s.setFormer(i, conn.ServerOut)
+		for _, former := range s.former {
+			if s.Config.Stateful && former.use != conn.ServerOut {
+				s.setFormer(former, conn.ServerOut)
 			}
 		}
 	}
 }
 
-func (s *service) setFormer(i int, to conn.ServerState) {
-	s.former[i] = to
-	if err := s.c.datapath.SetServer(s.Former[i].ID, to); err != nil {
+func (s *service) setFormer(former *formerServer, to conn.ServerState) {
+	former.use = to
+	if err := s.c.datapath.SetServer(former.ID, to); err != nil {
 		s.c.log.Error("failed to change the data plane's servers", "error", err)
 	}
 	s.group.recheckLater(s.ID)

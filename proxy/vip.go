@@ -178,7 +178,7 @@ func (v *VirtualIP) Lead(ballot uint64, encoded []byte, inSync bool) error {
 // continueFrom makes the group continue from the decisions of another gateway. It runs in the loop.
 func (g *group) continueFrom(decisions servers.Decisions, start servers.Start) {
 	var effects []servers.Effect
-	g.machine, effects = servers.New(g.catalog, decisions, start, time.Now())
+	g.machine, effects = servers.New(g.Catalog(), decisions, start, time.Now())
 	g.newest = g.machine.Decisions()
 	g.counting = nil
 	g.noteHealthElsewhere()

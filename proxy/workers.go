@@ -102,7 +102,8 @@ func (w *workers) follow(s *state.Service) {
 		to.Servers = nil
 		for i, server := range s.Servers {
 			to.Servers = append(to.Servers, &control.Server{
-				Id: uint32(server.ID), Name: server.Name, Address: s.ServerAddr(i).String(), State: s.States[i].Use.String(),
+				Id: uint32(server.ID), Name: server.Name, Address: s.ServerAddr(i).String(), HostName: server.HostName(),
+				State:  s.States[i].Use.String(),
 				Weight: uint32(server.Weight), IsBackup: server.Backup, MaxLegs: uint32(server.MaxConn),
 			})
 		}
@@ -127,7 +128,7 @@ func (w *workers) service(key string) *service {
 func (w *workers) logEnd(service string, ended conn.Ended) {
 	if s := w.service(service); s != nil {
 		ended.Service = s.ID
-		w.c.ends.Add(s.Service, ended, false)
+		w.c.ends.Add(s.Latest(), ended, false)
 		if ended.HasAgreed {
 			s.group.report(servers.Compared{Service: s.Index, Equal: true})
 		}
@@ -141,7 +142,7 @@ func (w *workers) findSSHServer(key string, id uint16) (s *service, server int, 
 	if s == nil || s.Config.SSH == nil {
 		return nil, 0, false
 	}
-	server = s.Find(id)
+	server = s.Latest().Find(id)
 	return s, server, server >= 0
 }
 

@@ -24,8 +24,10 @@ func (s *Service) Location() Location {
 }
 
 // LocationOf returns where the program of the server with an index is.
-func (s *Service) LocationOf(server int) Location {
-	x := s.Servers[server].Server
+func (s *Service) LocationOf(server int) Location { return s.locationOf(s.Servers[server]) }
+
+func (s *Service) locationOf(server Server) Location {
+	x := server.Server
 	at := Location{HostName: x.HostName(), Ports: s.Config.PortsOf(x)}
 	if x.Address.IsValid() {
 		at.Addresses = []netip.Addr{x.Address}

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"os"
 	"slices"
+	"sync/atomic"
 
 	"sttcp/configs"
 	"sttcp/proxy/conn"
@@ -73,36 +74,51 @@ type Table interface {
 // Number gives services and servers their IDs, and stores them in the file at path. Those whose locations the file knows
 // keep their IDs. A new one gets no ID that a connection in the table has. Errors of the file are only logged, because a
 // full disk is no reason to refuse clients.
-func Number(services []*Service, table Table, path string, log *slog.Logger) error {
+func Number(services []*Service, table Table, path string, log *slog.Logger) (*Numbering, error) {
 	was, err := readNumbers(path)
 	if err != nil {
 		log.Error("connections of the former daemon are not known by service", "error", err)
 	}
 	formers, removed := match(services, was.Services)
-	n := numbering{serials: was.Serials, services: newPool(), servers: newPool()}
+	n := &Numbering{all: services, path: path, log: log, serials: was.Serials, services: newPool(), servers: newPool()}
 	if len(removed) > 0 || !areUnchanged(services, formers) { // otherwise the start need not wait for a walk
 		if err := table.Connections(n.noteUse); err != nil {
-			return err
+			return nil, err
 		}
 	}
 	for i, s := range services {
 		n.keep(s, formers[i])
 	}
-	var now numbers
 	for i, s := range services {
-		now.Services = append(now.Services, n.complete(s, formers[i]))
+		n.complete(s, formers[i])
 	}
-	for _, former := range removed {
+	n.removed = removed
+	n.Store()
+	return n, nil
+}
+
+// Store writes the numbers of the latest services to the file. It logs an error.
+func (n *Numbering) Store() {
+	now := numbers{Serials: n.serials}
+	for _, s := range n.all.Latest() {
+		out := numberedService{Location: s.Location(), Key: s.Key, IDs: s.IDs()}
+		for _, server := range s.Servers {
+			out.Servers = append(out.Servers, numberedServer{Location: s.locationOf(server), ID: server.ID})
+		}
+		for _, server := range s.Former {
+			out.Servers = append(out.Servers, numberedServer{Location: s.locationOf(server), ID: server.ID, HasLeft: true})
+		}
+		now.Services = append(now.Services, out)
+	}
+	for _, former := range n.removed {
 		if slices.ContainsFunc(former.IDs, n.services.isUsed) {
 			former.Servers = n.stillUsed(former.Servers)
 			now.Services = append(now.Services, former)
 		}
 	}
-	now.Serials = n.serials
-	if err := now.write(path); err != nil {
-		log.Error("connections will not be known by service after the next start", "error", err)
+	if err := now.write(n.path); err != nil {
+		n.log.Error("connections will not be known by service after the next start", "error", err)
 	}
-	return nil
 }
 
 // match returns for each service the former one that it continues, or the zero value, and the former ones that none continues.
@@ -146,16 +162,20 @@ func areUnchanged(services []*Service, formers []numberedService) bool {
 	return true
 }
 
-// numbering hands out IDs and keys.
-type numbering struct {
+// Numbering hands out IDs and keys. Only one call of its methods may run at a time.
+type Numbering struct {
+	all               Group             // the configured services
+	removed           []numberedService // those that have left the configuration
 	services, servers *pool
 	serials           uint64
+	path              string
+	log               *slog.Logger
 }
 
 // noID stands for an ID that has not been chosen yet.
 const noID = 1<<16 - 1
 
-func (n *numbering) noteUse(c conn.Conn) (wantsMore bool) {
+func (n *Numbering) noteUse(c conn.Conn) (wantsMore bool) {
 	n.services.used[c.Service] = true
 	for _, leg := range c.Legs {
 		n.servers.used[leg.Server] = true
@@ -164,7 +184,7 @@ func (n *numbering) noteUse(c conn.Conn) (wantsMore bool) {
 }
 
 // keep gives a service and its servers the IDs of the former one, and noID otherwise.
-func (n *numbering) keep(s *Service, former numberedService) {
+func (n *Numbering) keep(s *Service, former numberedService) {
 	s.ID = n.services.keep(former.IDs, 0)
 	s.DirectID = 0
 	if s.Config.EncryptsForServers() {
@@ -193,31 +213,37 @@ func (n *numbering) keep(s *Service, former numberedService) {
 	}
 }
 
-// complete gives a service the IDs that keep has not, and its former servers. It returns what the file must have of it.
-func (n *numbering) complete(s *Service, former numberedService) numberedService {
+// complete gives a service the IDs that keep has not, and its former servers.
+func (n *Numbering) complete(s *Service, former numberedService) {
 	if s.IsNew {
 		n.serials++
 		s.Key = fmt.Sprint(n.serials)
 	}
 	s.ID = n.services.complete(s.ID)
 	s.DirectID = n.services.complete(s.DirectID)
-	out := numberedService{Location: s.Location(), Key: s.Key, IDs: s.IDs()}
 	for i := range s.Servers {
 		s.Servers[i].ID = n.servers.complete(s.Servers[i].ID)
-		out.Servers = append(out.Servers, numberedServer{Location: s.LocationOf(i), ID: s.Servers[i].ID})
 	}
 	for _, left := range n.stillUsed(former.Servers) {
 		if s.Find(left.ID) < 0 && len(left.Location.Addresses) > 0 {
-			at := configs.Server{Address: left.Location.Addresses[0], Port: left.Location.Ports[0].First}
-			s.Former = append(s.Former, Server{Server: at, ID: left.ID})
-			out.Servers = append(out.Servers, left)
+			s.Former = append(s.Former, Server{Server: s.serverAt(left.Location), ID: left.ID})
 		}
 	}
-	return out
+	s.latest = &atomic.Pointer[Service]{}
+	s.latest.Store(s)
+}
+
+// serverAt is the reverse of locationOf, for a location with an address.
+func (s *Service) serverAt(at Location) configs.Server {
+	server := configs.Server{Address: at.Addresses[0]}
+	if !slices.Equal(at.Ports, s.Config.Ports) {
+		server.Port = at.Ports[0].First
+	}
+	return server
 }
 
 // stillUsed returns those servers that connections have, marked as having left.
-func (n *numbering) stillUsed(servers []numberedServer) (used []numberedServer) {
+func (n *Numbering) stillUsed(servers []numberedServer) (used []numberedServer) {
 	for _, server := range servers {
 		if n.servers.isUsed(server.ID) {
 			server.HasLeft = true
@@ -231,7 +257,7 @@ func (n *numbering) stillUsed(servers []numberedServer) (used []numberedServer) 
 type pool struct {
 	used  map[uint16]bool // by connections
 	taken map[uint16]bool // by this configuration
-	next  uint16          // no lower one is free
+	next  uint16          // where the search for a free one begins, so that a released one rests for long
 }
 
 func newPool() *pool { return &pool{used: map[uint16]bool{}, taken: map[uint16]bool{}} }
@@ -247,14 +273,17 @@ func (p *pool) keep(ids []uint16, i int) uint16 {
 	return ids[i]
 }
 
-// complete returns an ID, or a free one for noID.
+// poolSize is the number of IDs that a pool hands out. The data plane has one more for servers, which stands for an unknown one.
+const poolSize = 2*configs.MaxServers - 1
+
+// complete returns an ID, or a free one for noID. It returns noID if none is free.
 func (p *pool) complete(id uint16) uint16 {
-	if id != noID {
-		return id
+	for tries := 0; id == noID && tries < poolSize; tries++ {
+		if !p.taken[p.next] && !p.used[p.next] {
+			id = p.next
+			p.taken[id] = true
+		}
+		p.next = (p.next + 1) % poolSize
 	}
-	for p.taken[p.next] || p.used[p.next] {
-		p.next++
-	}
-	p.taken[p.next] = true
-	return p.next
+	return id
 }

@@ -64,7 +64,7 @@ func TestNumbersFollowLocations(t *testing.T) {
 		{[]*Service{serviceAt(21, 1, 2)}, "1[2 3][]"},
 		{[]*Service{serviceAt(80, 1, 2)}, "0[0 1][]"},
 	} {
-		if err := Number(step.services, open[:min(i, 1)], path, slog.Default()); err != nil {
+		if _, err := Number(step.services, open[:min(i, 1)], path, slog.Default()); err != nil {
 			t.Fatal(err)
 		}
 		var got []string
@@ -74,6 +74,46 @@ func TestNumbersFollowLocations(t *testing.T) {
 		if text := strings.ReplaceAll(strings.Join(got, " "), " [", "["); text != step.want {
 			t.Errorf("step %d: got %s, want %s", i, text, step.want)
 		}
+	}
+}
+
+// TestMove lets the host names of two servers move, while connections have legs at some IDs.
+func TestMove(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "numbers")
+	named := func(a, b byte) *Service {
+		s := serviceAt(80, a, b)
+		s.Servers[0].Host, s.Servers[1].Host = "a", "b"
+		return s
+	}
+	s := named(1, 2)
+	numbering, err := Number([]*Service{s}, table{}, path, slog.Default())
+	if err != nil {
+		t.Fatal(err)
+	}
+	legsAt := func(first, second uint16) table { return table{{Legs: []conn.Leg{{Server: first}, {Server: second}}}} }
+	for _, step := range []struct {
+		name string
+		a, b byte
+		open table
+		want string // the IDs of the servers, and those of the former servers
+	}{
+		{"a new address", 3, 2, nil, "[2 1] [0]"},
+		{"an exchange", 2, 3, legsAt(0, 1), "[1 2] [0]"},
+		{"back to an address with legs", 1, 3, legsAt(0, 1), "[0 2] [1]"},
+		{"a former server without legs", 1, 4, legsAt(0, 2), "[0 3] [2]"},
+	} {
+		addresses := configs.Addresses{"a": netip.AddrFrom4([4]byte{10, 0, 0, step.a}), "b": netip.AddrFrom4([4]byte{10, 0, 0, step.b})}
+		err := numbering.Release(step.open)
+		_, moveErr := numbering.Move(s, addresses)
+		if got := fmt.Sprint(idsOf(s.Latest().Servers), idsOf(s.Latest().Former)); got != step.want || errors.Join(err, moveErr) != nil {
+			t.Errorf("%s: got %s, want %s; %v, %v", step.name, got, step.want, err, moveErr)
+		}
+	}
+	numbering.Store()
+	next := named(1, 4)
+	_, err = Number([]*Service{next}, legsAt(0, 2), path, slog.Default())
+	if got := fmt.Sprint(idsOf(next.Servers), idsOf(next.Former)); got != "[0 3] [2]" || err != nil {
+		t.Errorf("the next daemon has %s, %v", got, err)
 	}
 }
 

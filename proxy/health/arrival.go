@@ -24,7 +24,7 @@ const maxArrivalTimeout = time.Second
 // CheckArrival finds out whether a server's packets to an address of this host arrive here. The server's program does not
 // see the connections. It takes at most three times health.timeout, or three seconds.
 func (m *Monitor) CheckArrival(ctx context.Context, server int, at netip.Addr) Arrival {
-	to := m.service.ServerAddr(server)
+	to := m.service.Latest().ServerAddr(server)
 	own, moved := Path{To: to}, Path{From: at, To: to}
 	replies := func(path Path) bool {
 		err := Port(ctx, path, min(m.service.Config.Health.ConnectTimeout, maxArrivalTimeout))

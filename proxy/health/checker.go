@@ -22,6 +22,7 @@ import (
 	"regexp"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -74,30 +75,43 @@ type Result struct {
 
 // Checker checks the servers of one service.
 type Checker struct {
-	cfg       Config
-	check     func(ctx context.Context, server int) (captured string, err error)
-	report    func(Result)
-	requested []chan struct{} // for each server: signals that CheckNow was called
-	ctx       context.Context
-	cancel    context.CancelFunc
-	running   sync.WaitGroup
+	cfg     Config
+	check   func(ctx context.Context, server int) (captured string, err error)
+	report  func(Result)
+	targets []*target // by server
+	ctx     context.Context
+	cancel  context.CancelFunc
+	running sync.WaitGroup
+}
+
+// target is a server of a Checker.
+type target struct {
+	addr      atomic.Pointer[netip.AddrPort]
+	requested chan struct{} // signals that CheckNow was called
+	Schedule                // owned by the server's goroutine while that runs
 }
 
 // New returns a checker for the servers at addrs. Results identify a server by its index in addrs. report is
 // called with each result, by one goroutine for each server. It must not call Close.
 func New(cfg Config, addrs []netip.AddrPort, report func(Result)) *Checker {
 	c := &Checker{cfg: cfg, report: report}
-	c.check = func(ctx context.Context, server int) (string, error) { return check(ctx, cfg, addrs[server]) }
+	c.check = func(ctx context.Context, server int) (string, error) {
+		return check(ctx, cfg, *c.targets[server].addr.Load())
+	}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
-	for range addrs {
-		c.requested = append(c.requested, make(chan struct{}, 1))
+	for server, addr := range addrs {
+		c.targets = append(c.targets, &target{requested: make(chan struct{}, 1)})
+		c.setAddr(server, addr)
 	}
 	return c
 }
 
-// Run starts the checks and returns. Each server is checked at once, and then at the interval. The caller must call Close.
+// setAddr sets the address of a server for all checks that begin later.
+func (c *Checker) setAddr(server int, addr netip.AddrPort) { c.targets[server].addr.Store(&addr) }
+
+// Run starts the checks and returns. Each server is checked when it is due, and then at the interval. The caller must call Close.
 func (c *Checker) Run() {
-	for server := range c.requested {
+	for server := range c.targets {
 		c.running.Go(func() { c.run(server) })
 	}
 }
@@ -112,7 +126,7 @@ func (c *Checker) Close() {
 // after the last of them.
 func (c *Checker) CheckNow(server int) {
 	select {
-	case c.requested[server] <- struct{}{}:
+	case c.targets[server].requested <- struct{}{}:
 	default:
 	}
 }
@@ -126,32 +140,42 @@ const (
 func (c *Checker) run(server int) {
 	excused := 0
 	var earliest time.Time // for the next check
-	for next := time.Now(); ; {
+	t := c.targets[server]
+	if latest := time.Now().Add(c.cfg.Interval); t.Due.After(latest) { // the former daemon had a longer interval
+		t.Due = latest
+	}
+	if t.Waited >= c.cfg.Timeout {
+		t.Waited = 0
+		c.report(Result{Server: server, Began: time.Now(), Err: errInterrupted, IsRegular: true})
+	}
+	for {
 		regular := true
 		select {
 		case <-c.ctx.Done():
 			return
-		case <-time.After(time.Until(next)):
-		case <-c.requested[server]:
+		case <-time.After(time.Until(t.Due)):
+		case <-t.requested:
 			regular = false
 		}
 		if c.cfg.IsPaused != nil && c.cfg.IsPaused() {
-			next = time.Now().Add(c.cfg.Interval)
+			t.Due = time.Now().Add(c.cfg.Interval)
 			continue
 		}
 		time.Sleep(time.Until(earliest))
-		if !regular && len(c.requested[server]) > 0 {
-			<-c.requested[server] // this check also serves a request that has come meanwhile
+		if !regular && len(t.requested) > 0 {
+			<-t.requested // this check also serves a request that has come meanwhile
 		}
 		r := Result{Server: server, Began: time.Now(), IsRegular: regular}
 		earliest = r.Began.Add(spacing)
 		r.Captured, r.Err = c.check(c.ctx, server)
 		r.Answered = r.Err == nil && c.cfg.needsResponse()
 		if c.ctx.Err() != nil {
+			t.Waited += time.Since(r.Began)
 			return
 		}
+		t.Waited = 0
 		if regular {
-			next = r.Began.Add(c.cfg.Interval)
+			t.Due = r.Began.Add(c.cfg.Interval)
 		}
 		late := time.Since(r.Began) > c.cfg.limitOf(r.Err)+slack && excused < maxExcused
 		if r.Err != nil && (late || isOwnFault(r.Err)) {

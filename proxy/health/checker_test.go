@@ -156,3 +156,29 @@ func TestDownAndUp(t *testing.T) {
 	serve(t, addr.String(), nil)
 	await(true)
 }
+
+// TestChecksContinue replaces the checker every 300 ms, as frequent reloads do.
+func TestChecksContinue(t *testing.T) {
+	fails := func(context.Context) error { return unix.ECONNREFUSED }
+	hangs := func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() }
+	for name, check := range map[string]func(context.Context) error{"fails": fails, "hangs": hangs} {
+		synctest.Test(t, func(t *testing.T) {
+			var schedule Schedule
+			failures := 0
+			for range 12 {
+				c := New(Config{Interval: time.Second, Timeout: 850 * ms}, make([]netip.AddrPort, 1), func(r Result) {
+					failures += btoi(r.Err != nil && r.IsRegular)
+				})
+				c.check = func(ctx context.Context, _ int) (string, error) { return "", check(ctx) }
+				c.targets[0].Schedule = schedule
+				c.Run()
+				time.Sleep(300 * ms)
+				c.Close()
+				schedule = c.targets[0].Schedule
+			}
+			if failures < 3 || failures > 4 {
+				t.Errorf("a server that %s has failed %d checks in 3.6 s, want one a second", name, failures)
+			}
+		})
+	}
+}

@@ -26,7 +26,7 @@ type serverState struct {
 	diagnosis servers.Health // the last one that was reported or inherited
 	// confirmed is the beginning of the last check whose result agreed with the server's state, or zero.
 	confirmed     time.Time
-	takenOverAt   time.Time    // checks that began earlier came from another address, and do not count
+	countsFrom    time.Time    // checks that began earlier had another source or destination, and do not count
 	isKnown       bool         // this daemon has checked the server, or continues the checks of a former one
 	isUpElsewhere bool         // see SetUpElsewhere
 	isSilent      bool         // the last check on the legs' path got no reply
@@ -59,6 +59,26 @@ func (m *Monitor) Inherit(former servers.Health) {
 	})
 }
 
+// Move makes the checks of a server begin anew at its latest address. now is what the decisions say about it there. One passed
+// check makes it up.
+func (m *Monitor) Move(now servers.Health) {
+	addr := checkedAddr(m.service.Config, m.service.Latest().ServerAddr(now.Server))
+	m.checker.setAddr(now.Server, addr)
+	m.reacher.setAddr(now.Server, addr)
+	m.with(now.Server, func(s *serverState) {
+		s.diagnosis = now
+		s.health = counter{state: guessedUp}
+		if !now.Up {
+			s.health.state = guessedDown
+		}
+		s.reach = counter{state: up}
+		s.countsFrom = time.Now()
+		s.hang.lags.Store(0)
+		s.hang.at.Store(nil)
+	})
+	m.CheckNow(now.Server)
+}
+
 // SetUpElsewhere records whether a server is up in the decisions of the active gateway, while this one is a standby.
 func (m *Monitor) SetUpElsewhere(server int, isUp bool) {
 	m.with(server, func(s *serverState) { s.isUpElsewhere = isUp })
@@ -71,7 +91,7 @@ func (m *Monitor) TakeOver() {
 		m.with(server, func(s *serverState) {
 			if s.isUpElsewhere && s.health.state.isDown() {
 				s.health = counter{state: guessedDown}
-				s.takenOverAt = time.Now()
+				s.countsFrom = time.Now()
 				m.CheckNow(server)
 			}
 		})
@@ -138,7 +158,7 @@ func (m *Monitor) report(r Result) {
 	var agrees, hasReappeared bool
 	var now state
 	m.with(r.Server, func(s *serverState) {
-		agrees = !r.Began.Before(s.takenOverAt) && s.health.add(m.checker.cfg, r.Err == nil, r.IsRegular)
+		agrees = !r.Began.Before(s.countsFrom) && s.health.add(m.checker.cfg, r.Err == nil, r.IsRegular)
 		now = s.health.state
 		wasSilent := s.isSilent
 		s.isSilent = classify(r) == servers.Silent

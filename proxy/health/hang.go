@@ -30,7 +30,7 @@ func (h *hang) isRecent() bool {
 // NoteLost counts a leg that the data plane has dropped, if its server has not answered for lag.limit. It ignores stateful
 // services, whose group decides about a server that lags.
 func (m *Monitor) NoteLost(lost conn.Lost) {
-	server := m.service.Find(lost.Server)
+	server := m.service.Latest().Find(lost.Server)
 	hasNotAnswered := lost.Why == conn.LostLags && lost.Age >= m.service.Config.Lag.Limit && !lost.Differs
 	if server < 0 || !hasNotAnswered || m.service.Config.Stateful {
 		return
@@ -45,7 +45,7 @@ func (m *Monitor) NoteLost(lost conn.Lost) {
 func (m *Monitor) NoteEnded(c conn.Conn) {
 	for _, leg := range c.Legs {
 		hasAnswered := leg.Lost == 0 && c.ToClient > 0 && !conn.Before(leg.Sent, c.ResponseEnd-1)
-		if server := m.service.Find(leg.Server); server >= 0 && hasAnswered {
+		if server := m.service.Latest().Find(leg.Server); server >= 0 && hasAnswered {
 			m.states[server].hang.lags.Store(0)
 		}
 	}

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"net"
 	"net/netip"
-	"slices"
 	"sync"
 
 	"golang.org/x/sys/unix"
@@ -105,16 +104,16 @@ func classify(r Result) servers.Result {
 	return servers.Accepted
 }
 
-// CheckPorts checks some ports by handshakes at the service's interval, whenever isNeeded holds, until ctx ends. It calls
-// report with the index of a port and its state after each check that agrees with that state.
-func (m *Monitor) CheckPorts(ctx context.Context, addrs []netip.AddrPort, isNeeded func() bool, report func(i int, isUp bool)) {
+// CheckPort checks a port by handshakes at the service's interval, whenever isNeeded holds, until ctx ends. It calls
+// report with the port's state after each check that agrees with that state.
+func (m *Monitor) CheckPort(ctx context.Context, addr netip.AddrPort, isNeeded func() bool, report func(isUp bool)) {
 	keys := m.checker.cfg
 	cfg := Config{Interval: keys.Interval, Timeout: keys.ConnectTimeout, Rise: keys.Rise, Fall: keys.Fall, Dialer: keys.Dialer}
 	cfg.IsPaused = func() bool { return !isNeeded() }
-	counters := slices.Repeat([]counter{{state: up}}, len(addrs))
-	checker := New(cfg, addrs, func(r Result) {
-		if counters[r.Server].add(cfg, r.Err == nil, r.IsRegular) {
-			report(r.Server, r.Err == nil)
+	results := counter{state: up}
+	checker := New(cfg, []netip.AddrPort{addr}, func(r Result) {
+		if results.add(cfg, r.Err == nil, r.IsRegular) {
+			report(r.Err == nil)
 		}
 	})
 	checker.Run()

@@ -30,8 +30,12 @@ func (o *Observer) findTransfer(s *Service, id conn.ID) {
 
 // reportRejectedUpload reports a server that has answered an upload with an error, although the other one has stored it.
 func (o *Observer) reportRejectedUpload(serviceID, serverID uint16) {
-	if s := o.services[serviceID]; s != nil && s.Find(serverID) >= 0 {
-		s.Report(servers.MissedUpload{Service: s.Index, Server: s.Find(serverID)})
+	s := o.services[serviceID]
+	if s == nil {
+		return
+	}
+	if server := s.Latest().Find(serverID); server >= 0 {
+		s.Report(servers.MissedUpload{Service: s.Index, Server: server})
 	}
 }
 
@@ -57,7 +61,7 @@ func (s *Service) reportAbsent(c conn.Conn) {
 		return
 	}
 	s.Report(servers.Uploaded{Service: s.Index})
-	for i, server := range s.Servers {
+	for i, server := range s.Latest().Servers {
 		tookPart := slices.ContainsFunc(c.Legs, func(l conn.Leg) bool { return l.Up && l.Server == server.ID })
 		if !tookPart && s.Config.Legs == 2 {
 			s.Report(servers.MissedUpload{Service: s.Index, Server: i})

@@ -37,6 +37,7 @@ var (
 // Group is what the controller offers operations about the services that have the same servers. Its methods may be
 // called concurrently.
 type Group interface {
+	// Catalog returns the services as they are now.
 	Catalog() catalog.Group
 	// State returns the state of the services, by their index, after all events that were reported before the call.
 	State() []*state.Service
@@ -78,7 +79,7 @@ type Runner struct {
 	source survey.Source
 	plane  Plane
 
-	settled sync.Map // by *catalog.Service: the time.Time at which its last freeze was complete
+	settled sync.Map // by the ID of a service: the time.Time at which its last freeze was complete
 }
 
 // NewRunner returns the runner for all groups of a gateway.
@@ -131,6 +132,7 @@ func (r *Runner) Run(ctx context.Context, o Operation) (Outcome, error) {
 	if err != nil {
 		return Outcome{}, err
 	}
+	before := e.group.Catalog()
 	switch o.Action {
 	case servers.FreezeService:
 		err = e.freeze(ctx)
@@ -148,7 +150,16 @@ func (r *Runner) Run(ctx context.Context, o Operation) (Outcome, error) {
 	if err == nil && e.group.Catalog().IsStateful() {
 		err = e.awaitStored(ctx)
 	}
+	if err == nil && !isAboutService(o.Action) && hasMoved(before[0], e.target) {
+		err = e.unfinished(fmt.Errorf("the host name of server %s has got another address meanwhile; repeat the command", o.Name))
+		e.outcome.Summary = "" // it would speak of both addresses
+	}
 	return e.outcome, err
+}
+
+// hasMoved reports whether the server with an index has another address than in an earlier description of its service.
+func hasMoved(was *catalog.Service, server int) bool {
+	return was.Latest().ServerAddr(server) != was.ServerAddr(server)
 }
 
 // awaitStored waits until the command is durable. The next holder of the lease continues from what the voters have.

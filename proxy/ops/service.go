@@ -66,7 +66,7 @@ func (e *execution) awaitResponses(ctx context.Context, s *catalog.Service, wasF
 		return e.unfinished(err)
 	}
 	e.plane.Settle(s.FrozenID())
-	e.settled.Store(s, time.Now())
+	e.settled.Store(s.ID, time.Now())
 	return nil
 }
 
@@ -88,7 +88,7 @@ func whyUnanswered(c survey.Connection) string {
 
 // settledAt returns when the last freeze of a service was complete, or the zero time if this daemon does not know that.
 func (r *Runner) settledAt(s *catalog.Service) time.Time {
-	stored, _ := r.settled.Load(s)
+	stored, _ := r.settled.Load(s.ID)
 	at, _ := stored.(time.Time)
 	return at
 }

@@ -10,6 +10,7 @@ import (
 	"math"
 	"net"
 	"net/netip"
+	"slices"
 	"strings"
 
 	"github.com/vishvananda/netlink"
@@ -29,7 +30,8 @@ type Table struct {
 	// ForPlane contains the host's addresses, and the routes with an MTU of their own.
 	ForPlane map[netip.Prefix]datapath.Route
 
-	routes           map[netip.Addr]route // by the server's address
+	routes           map[netip.Addr]route      // by the server's address
+	networks         map[string][]netip.Prefix // by the name of a virtual IP: the subnets that the gateway shares with its servers
 	clustered        bool
 	hasTooManyRoutes bool // the main routing table has had more than maxRoutes, so it is not read again
 }
@@ -50,26 +52,41 @@ func Read(cfg *configs.Config, former *Table) (*Table, error) {
 	if err != nil {
 		return nil, err
 	}
-	t := &Table{routes: map[netip.Addr]route{}, clustered: cfg.Cluster != nil, hasTooManyRoutes: former.hasTooManyRoutes}
+	t := &Table{
+		routes: map[netip.Addr]route{}, networks: map[string][]netip.Prefix{},
+		clustered: cfg.Cluster != nil, hasTooManyRoutes: former.hasTooManyRoutes,
+	}
 	for _, link := range all {
 		if attrs := link.Attrs(); attrs.MasterIndex == 0 && !strings.HasPrefix(attrs.Name, ownInterfaces) {
 			t.Interfaces = append(t.Interfaces, attrs.Index)
 		}
 	}
-	for _, s := range cfg.Services() {
+	for vip, s := range cfg.Services() {
 		for _, server := range s.Servers {
-			if _, isKnown := t.routes[server.Address]; isKnown || !server.Address.IsValid() {
-				continue
-			}
-			if t.routes[server.Address], err = routeTo(server.Address); err != nil {
-				t.routes[server.Address] = former.routes[server.Address]
-			}
+			t.add(vip, server.Address, former)
 		}
 	}
 	if err := t.readForPlane(); err != nil {
 		return nil, err
 	}
 	return t, nil
+}
+
+// add looks up the route to a server of a virtual IP, if it has an address.
+func (t *Table) add(vip *configs.VirtualIP, server netip.Addr, former *Table) {
+	if !server.IsValid() {
+		return
+	}
+	if _, isKnown := t.routes[server]; !isKnown {
+		found, err := routeTo(server)
+		if err != nil {
+			found = former.routes[server]
+		}
+		t.routes[server] = found
+	}
+	if network := t.routes[server].network; !slices.Contains(t.networks[vip.Name], network) {
+		t.networks[vip.Name] = append(t.networks[vip.Name], network)
+	}
 }
 
 // HasSameRoutes reports whether two tables give the same interfaces to servers, source addresses and MSS.

@@ -16,7 +16,7 @@ func (t *Table) MoreSources(vip *configs.VirtualIP, server netip.Addr) []netip.A
 		case source.Is4() != server.Is4():
 		case t.routes[server].network.Contains(source):
 			near = append(near, source)
-		case !slices.ContainsFunc(vip.Services, func(s configs.Service) bool { return t.isNearServerOf(&s, source) }):
+		case !slices.ContainsFunc(t.networks[vip.Name], func(network netip.Prefix) bool { return network.Contains(source) }):
 			routed = append(routed, source)
 		}
 	}
@@ -24,9 +24,4 @@ func (t *Table) MoreSources(vip *configs.VirtualIP, server netip.Addr) []netip.A
 		return near
 	}
 	return routed
-}
-
-// isNearServerOf reports whether an address lies in a subnet that the gateway shares with a server of a service.
-func (t *Table) isNearServerOf(s *configs.Service, a netip.Addr) bool {
-	return slices.ContainsFunc(s.Servers, func(server configs.Server) bool { return t.routes[server.Address].network.Contains(a) })
 }

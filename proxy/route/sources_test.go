@@ -9,7 +9,7 @@ import (
 )
 
 func TestMoreSources(t *testing.T) {
-	vip := &configs.VirtualIP{Services: []configs.Service{{}}}
+	vip := &configs.VirtualIP{}
 	for _, p := range []string{"10.1.0.104/31", "10.2.0.104/32", "192.0.2.1/32", "fd00::104/128"} {
 		vip.SourceAddresses = append(vip.SourceAddresses, netip.MustParsePrefix(p))
 	}
@@ -20,12 +20,12 @@ func TestMoreSources(t *testing.T) {
 		{"10.4.0.11", "behind a router", "[192.0.2.1]"},
 		{"fd00::11", "fd00::/64", "[fd00::104]"},
 	}
-	table := &Table{routes: map[netip.Addr]route{}}
+	table := &Table{routes: map[netip.Addr]route{}, networks: map[string][]netip.Prefix{}}
 	for _, s := range servers {
 		address := netip.MustParseAddr(s.address)
 		subnet, _ := netip.ParsePrefix(s.subnet)
 		table.routes[address] = route{network: subnet}
-		vip.Services[0].Servers = append(vip.Services[0].Servers, configs.Server{Address: address})
+		table.add(vip, address, nil)
 	}
 	for _, s := range servers {
 		if got := fmt.Sprint(table.MoreSources(vip, netip.MustParseAddr(s.address))); got != s.want {

@@ -2,7 +2,6 @@ package servers
 
 import (
 	"slices"
-	"time"
 
 	"sttcp/proxy/conn"
 )
@@ -19,11 +18,10 @@ const (
 	Diverged State = "diverged"       // the server has responded differently, and does not become primary by itself
 )
 
-// Status is the state of a server, with the reason and the time of its last change.
+// Status is the state of a server, with the reason.
 type Status struct {
 	State  State
 	Reason string // empty if State is Up
-	Since  time.Time
 }
 
 // emitted is the state that all effects so far have produced in the data plane and the log.
@@ -47,7 +45,7 @@ func (g *Group) nothingEmitted() emitted {
 		s.active = append(s.active, len(g.servers))
 		s.legs = append(s.legs, 0)
 		s.uses = append(s.uses, slices.Repeat([]conn.ServerState{noState}, len(g.servers)))
-		s.status = append(s.status, slices.Repeat([]Status{{State: Up, Since: g.now}}, len(g.servers)))
+		s.status = append(s.status, slices.Repeat([]Status{{State: Up}}, len(g.servers)))
 	}
 	return s
 }
@@ -158,14 +156,13 @@ func (g *Group) emitStatus(v int) {
 		was, now := &g.emitted.status[v][i], g.status(v, i)
 		if now.State != was.State {
 			g.emit(StateChanged{v, i, was.State, now.State, now.Reason})
-			was.Since = g.now
 		}
 		was.State = now.State
 		was.Reason = now.Reason
 	}
 }
 
-// status returns the state of a server as operators see it, without Since.
+// status returns the state of a server as operators see it.
 func (g *Group) status(v, i int) Status {
 	r := &g.decided.Servers[i]
 	p := g.programDecisions(v, i)

@@ -18,9 +18,9 @@ import (
 // Service is the state of a service at one moment.
 type Service struct {
 	*catalog.Service
-	States     []Server           // in the order of Servers
-	FormerUses []conn.ServerState // what each of Former gets
-	Legs       int                // of a new connection; less than configured if the servers can never give equal responses
+	States     []Server                    // in the order of Servers
+	FormerUses map[uint16]conn.ServerState // what each of Former gets, by ID
+	Legs       int                         // of a new connection; less than configured if the servers can never give equal responses
 	Redundancy servers.Redundancy
 	Task       Task
 	IsFrozen   bool // the data plane forwards no new data of clients
@@ -31,6 +31,7 @@ type Service struct {
 // Server is the state of one server of a service.
 type Server struct {
 	servers.Status                  // as operators see it
+	Since          time.Time        // when its State began; the loop sets it
 	Use            conn.ServerState // what it gets
 	IsDown         bool             // its health checks fail, whatever its status is
 	IsTried        bool             // it is down, but gets new clients because no server is up
@@ -100,10 +101,8 @@ func (s *Service) Server(id uint16) Server {
 	if i := s.Find(id); i >= 0 {
 		return s.States[i]
 	}
-	for i, use := range s.FormerUses {
-		if s.Former[i].ID == id && use != conn.ServerUp {
-			return Server{Status: servers.Status{State: servers.Down, Reason: "it has left the configuration"}, Use: use, IsDown: true}
-		}
+	if use, isFormer := s.FormerUses[id]; isFormer && use != conn.ServerUp {
+		return Server{Status: servers.Status{State: servers.Down, Reason: "it has left the configuration"}, Use: use, IsDown: true}
 	}
 	return Server{Status: servers.Status{State: servers.Up}, Use: conn.ServerUp}
 }

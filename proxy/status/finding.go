@@ -36,6 +36,8 @@ const (
 	WorkerFull        Kind = "worker_full"        // it has node.worker.max_connections clients
 	HostSetting       Kind = "host_setting"       // a setting keeps the gateway from working
 	ConfigWarning     Kind = "config_warning"     // the configuration has a warning
+	ReloadFailed      Kind = "reload_failed"      // the daemon of the last reload could not start, so the former one runs again
+	AddressMissing    Kind = "address_missing"    // the host cannot get an address of a virtual IP
 )
 
 // Findings about the gateways.

@@ -16,6 +16,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"time"
 
@@ -120,7 +121,8 @@ type watch struct {
 
 // check asks once whether another host has the virtual IP, and removes it from this host if it must yield.
 func (w *watch) check(path string, v VirtualIP) {
-	if has, _ := vip.Has(v.Addrs); !has {
+	own, _ := vip.Own() // the next check tries again
+	if !slices.ContainsFunc(v.Addrs, func(a vip.Addr) bool { return slices.Contains(own, a.IP()) }) {
 		return
 	}
 	var conflict announce.Conflict

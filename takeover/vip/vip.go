@@ -124,6 +124,17 @@ func Has(addrs []Addr) (bool, error) {
 	return true, nil
 }
 
+// Own returns the addresses that Ensure has added to any interface, in this daemon or an earlier one.
+func Own() (own []netip.Addr, err error) {
+	all, err := list(unix.AF_UNSPEC)
+	for _, f := range all {
+		if f.protocol == Protocol {
+			own = append(own, f.ip)
+		}
+	}
+	return own, err
+}
+
 // Foreign returns those of the addresses that the host has on any interface, but not from Ensure.
 func Foreign(addrs []Addr) (out []Addr, err error) {
 	for _, a := range addrs {

@@ -323,8 +323,9 @@ type Server struct {
 	Address       string                 `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"` // ADDRESS:PORT
 	Weight        uint32                 `protobuf:"varint,5,opt,name=weight,proto3" json:"weight,omitempty"`  // 0: it gets no new connections
 	IsBackup      bool                   `protobuf:"varint,6,opt,name=is_backup,json=isBackup,proto3" json:"is_backup,omitempty"`
-	MaxLegs       uint32                 `protobuf:"varint,7,opt,name=max_legs,json=maxLegs,proto3" json:"max_legs,omitempty"` // 0: no limit
-	State         string                 `protobuf:"bytes,8,opt,name=state,proto3" json:"state,omitempty"`                     // the name of a conn.ServerState
+	MaxLegs       uint32                 `protobuf:"varint,7,opt,name=max_legs,json=maxLegs,proto3" json:"max_legs,omitempty"`   // 0: no limit
+	State         string                 `protobuf:"bytes,8,opt,name=state,proto3" json:"state,omitempty"`                       // the name of a conn.ServerState
+	HostName      string                 `protobuf:"bytes,9,opt,name=host_name,json=hostName,proto3" json:"host_name,omitempty"` // empty if the configuration gives an IP address
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -404,6 +405,13 @@ func (x *Server) GetMaxLegs() uint32 {
 func (x *Server) GetState() string {
 	if x != nil {
 		return x.State
+	}
+	return ""
+}
+
+func (x *Server) GetHostName() string {
+	if x != nil {
+		return x.HostName
 	}
 	return ""
 }
@@ -1314,7 +1322,7 @@ const file_control_proto_rawDesc = "" +
 	"is_standby\x18\a \x01(\bR\tisStandby\x12\x18\n" +
 	"\abalance\x18\b \x01(\tR\abalance\x12\x1d\n" +
 	"\n" +
-	"is_leaving\x18\t \x01(\bR\tisLeavingJ\x04\b\x06\x10\a\"\xb2\x01\n" +
+	"is_leaving\x18\t \x01(\bR\tisLeavingJ\x04\b\x06\x10\a\"\xcf\x01\n" +
 	"\x06Server\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -1322,7 +1330,8 @@ const file_control_proto_rawDesc = "" +
 	"\x06weight\x18\x05 \x01(\rR\x06weight\x12\x1b\n" +
 	"\tis_backup\x18\x06 \x01(\bR\bisBackup\x12\x19\n" +
 	"\bmax_legs\x18\a \x01(\rR\amaxLegs\x12\x14\n" +
-	"\x05state\x18\b \x01(\tR\x05stateJ\x04\b\x04\x10\x05\"\xee\x02\n" +
+	"\x05state\x18\b \x01(\tR\x05state\x12\x1b\n" +
+	"\thost_name\x18\t \x01(\tR\bhostNameJ\x04\b\x04\x10\x05\"\xee\x02\n" +
 	"\x05Event\x126\n" +
 	"\theartbeat\x18\x01 \x01(\v2\x16.sttcp.front.HeartbeatH\x00R\theartbeat\x12-\n" +
 	"\x06record\x18\x02 \x01(\v2\x13.sttcp.front.RecordH\x00R\x06record\x12*\n" +

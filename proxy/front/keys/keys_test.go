@@ -205,7 +205,7 @@ func TestServerKeys(t *testing.T) {
 	config := configs.SSH{HostKeys: []string{write(t, sshKey(1))}, LoginKey: write(t, sshKey(9))}
 	check := func(address string, seeds ...byte) {
 		t.Helper()
-		got := must(passOn(t, withSSH(config)).SSH()).ServerKeys(netip.MustParseAddrPort(address))
+		got := must(passOn(t, withSSH(config)).SSH()).ServerKeys(netip.MustParseAddrPort(address), "")
 		isKey := func(key ssh.PublicKey, seed byte) bool { return containsKey([]ssh.PublicKey{key}, sshPublic(seed)) }
 		if !slices.EqualFunc(got, seeds, isKey) {
 			t.Errorf("%s has %d keys, want those of %v", address, len(got), seeds)

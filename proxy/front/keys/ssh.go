@@ -20,15 +20,17 @@ import (
 type SSH struct {
 	HostKeys []ssh.Signer // the keys, and then the certificates with their keys
 	LoginKey ssh.Signer   // nil: no logins by public key
-	// ServerKeys returns the host keys that the server at an address may present. It returns none for an unknown server.
-	ServerKeys func(address netip.AddrPort) []ssh.PublicKey
+	// ServerKeys returns the host keys that the server with a host name, or else at an address, may present. It returns none for
+	// an unknown server.
+	ServerKeys func(address netip.AddrPort, hostName string) []ssh.PublicKey
 }
 
 // KnownServer contains the keys that ssh.known_hosts has for a server.
 type KnownServer struct {
-	Address netip.Addr
-	Port    uint16   // 0: each port of the service
-	Keys    [][]byte // in the format of RFC 4253, 6.6
+	HostName string // "" if the configuration gives an IP address
+	Address  netip.Addr
+	Port     uint16   // 0: each port of the service
+	Keys     [][]byte // in the format of RFC 4253, 6.6
 }
 
 const sshPort = 22
@@ -106,7 +108,7 @@ func (f *Files) SSH() (*SSH, error) {
 		}
 	}
 	if f.Known == nil {
-		parsed.ServerKeys = func(netip.AddrPort) []ssh.PublicKey { return own }
+		parsed.ServerKeys = func(netip.AddrPort, string) []ssh.PublicKey { return own }
 	} else {
 		parsed.ServerKeys = f.knownKeys
 	}
@@ -146,10 +148,14 @@ func containsKey(all []ssh.PublicKey, key ssh.PublicKey) bool {
 	return slices.ContainsFunc(all, func(other ssh.PublicKey) bool { return bytes.Equal(other.Marshal(), key.Marshal()) })
 }
 
-func (f *Files) knownKeys(address netip.AddrPort) (all []ssh.PublicKey) {
+func (f *Files) knownKeys(address netip.AddrPort, hostName string) (all []ssh.PublicKey) {
 	for _, server := range f.Known {
 		hasPort := server.Port == 0 || server.Port == address.Port()
-		if server.Address != address.Addr() || !hasPort {
+		isHost := server.Address == address.Addr()
+		if hostName != "" { // it may have moved since the file was read
+			isHost = server.HostName == hostName
+		}
+		if !isHost || !hasPort {
 			continue
 		}
 		for _, encoded := range server.Keys {
@@ -177,7 +183,7 @@ func knownServers(file *File, service *configs.Service) (all []KnownServer, err 
 			return nil, file.errorf("has no host key for the address of server %s; add it, and compare it with the server's own: "+
 				"ssh-keyscan -p %d %s >>%s", server.Name, address.Port(), server.Host, file.Path)
 		}
-		all = append(all, KnownServer{server.Address, server.Port, found})
+		all = append(all, KnownServer{server.HostName(), server.Address, server.Port, found})
 	}
 	return all, nil
 }

@@ -80,7 +80,7 @@ func decodeServers(sent []*control.Server) (servers []catalog.Server, states []c
 	for _, server := range sent {
 		address, _ := netip.ParseAddrPort(server.Address) // the supervisor has formatted it
 		servers = append(servers, catalog.Server{ID: uint16(server.Id), Server: configs.Server{
-			Name: server.Name, Address: address.Addr(), Port: address.Port(),
+			Name: server.Name, Host: server.HostName, Address: address.Addr(), Port: address.Port(),
 			Weight: int(server.Weight), Backup: server.IsBackup, MaxConn: int(server.MaxLegs),
 		}})
 		states = append(states, conn.ServerStateNamed(server.State))

@@ -112,7 +112,7 @@ func (b *bed) gatewayKeys() *keys.SSH {
 	return &keys.SSH{
 		HostKeys:   []ssh.Signer{b.keys.Host.Signer},
 		LoginKey:   b.keys.Login,
-		ServerKeys: func(netip.AddrPort) []ssh.PublicKey { return []ssh.PublicKey{b.keys.Host.PublicKey()} },
+		ServerKeys: func(netip.AddrPort, string) []ssh.PublicKey { return []ssh.PublicKey{b.keys.Host.PublicKey()} },
 	}
 }
 

@@ -150,7 +150,7 @@ func (l *leg) logInOnce(a *Acceptor, caller front.Caller, user string) (relay.Pe
 		return relay.Peer{}, fmt.Errorf("connect: %w", err)
 	}
 	l.detach = context.AfterFunc(l.ctx, func() { _ = socket.Close() })
-	config := clientConfig(user, a.keys.ServerKeys(netip.AddrPortFrom(l.server.Address, l.server.Port)))
+	config := clientConfig(user, a.keys.ServerKeys(netip.AddrPortFrom(l.server.Address, l.server.Port), l.server.HostName()))
 	config.BannerCallback = func(text string) error {
 		if len(l.banner)+len(text) <= maxBanner {
 			l.banner += text

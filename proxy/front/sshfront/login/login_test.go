@@ -176,11 +176,11 @@ func TestUnknownHostKeyGetsNoSecret(t *testing.T) {
 	} {
 		g := b.startGateway(func(g *gateway) {
 			usual := g.keys.ServerKeys
-			g.keys.ServerKeys = func(address netip.AddrPort) []ssh.PublicKey {
+			g.keys.ServerKeys = func(address netip.AddrPort, hostName string) []ssh.PublicKey {
 				if address == sshAddress(b.servers[0]) {
 					return known
 				}
-				return usual(address)
+				return usual(address, hostName)
 			}
 		})
 		b.wantLegs(name, g.legsOf(b.as(rig.SSHUser, ssh.Password(rig.SSHPassword))), "s2")
@@ -336,7 +336,7 @@ func TestProbe(t *testing.T) {
 	want("the lines", login.Ready, usual)
 	want("no login key", login.Ready, func(k *keys.SSH) { k.LoginKey = nil })
 	want("another host key", login.UnknownHostKey, func(k *keys.SSH) {
-		k.ServerKeys = func(netip.AddrPort) []ssh.PublicKey { return []ssh.PublicKey{newKey().PublicKey()} }
+		k.ServerKeys = func(netip.AddrPort, string) []ssh.PublicKey { return []ssh.PublicKey{newKey().PublicKey()} }
 	})
 	anotherLoginKey := func(k *keys.SSH) { k.LoginKey = newKey() }
 	want("another login key", login.LinesMissing, anotherLoginKey)

@@ -68,7 +68,7 @@ const probeTimeout = 10 * time.Second
 // that, Probe waits until the penalties have run out, for up to 21 s. The error explains the verdicts Unknown and UnknownHostKey,
 // and is nil with the others.
 func Probe(ctx context.Context, dial func(context.Context) (net.Conn, error), server netip.AddrPort, keys *keys.SSH) (Report, error) {
-	p := &prober{dial: dial, keys: keys, serverKeys: keys.ServerKeys(server), sleep: wait.Sleep}
+	p := &prober{dial: dial, keys: keys, serverKeys: keys.ServerKeys(server, ""), sleep: wait.Sleep}
 	return p.run(ctx)
 }
 

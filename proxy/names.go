@@ -1,0 +1,108 @@
+package proxy
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"sttcp/configs"
+	"sttcp/proxy/catalog"
+	"sttcp/proxy/conn"
+	"sttcp/proxy/route"
+	"sttcp/proxy/servers"
+)
+
+// SetAddresses moves the servers whose host names have other addresses now. Their open legs stay at the former addresses.
+// Only one call may run at a time, between Start and the end of the Controller. After an error, the caller should repeat it.
+func (c *Controller) SetAddresses(addresses configs.Addresses) error {
+	if err := c.numbering.Release(c.datapath); err != nil {
+		return err
+	}
+	defer c.numbering.Store()
+	if c.cfg.Cluster != nil {
+		defer c.replication.table.IdentifyServers()
+	}
+	c.readingRoutes.Lock()
+	defer c.readingRoutes.Unlock()
+	resolved := c.cfg.WithAddresses(addresses)
+	routes, err := route.Read(resolved, c.routes.Load())
+	if err != nil {
+		return err
+	}
+	c.resolved.Store(resolved)
+	return c.loop.call(func() error {
+		c.routes.Store(routes) // in the loop, because it lacks the former addresses
+		return c.move(addresses)
+	})
+}
+
+// move gives all servers their addresses in the data plane at once, and then lets their groups continue. It runs in the loop.
+func (c *Controller) move(addresses configs.Addresses) (err error) {
+	var continuations []func()
+	for _, g := range c.groups {
+		was := g.Catalog()
+		if !slices.ContainsFunc(was, func(s *catalog.Service) bool { return s.Moves(addresses) }) {
+			continue
+		}
+		start := g.start()
+		for _, s := range g.services {
+			untested, moveErr := s.move(addresses)
+			start.Added = append(start.Added, untested...)
+			err = errors.Join(err, moveErr)
+		}
+		continuations = append(continuations, func() { g.continueAfterMove(was, start) })
+	}
+	err = errors.Join(err, c.setServices())
+	for _, next := range continuations {
+		next()
+	}
+	return err
+}
+
+// continueAfterMove makes a group continue from its decisions as after a reload. A group with host names is stateless. was
+// describes it before the move. It runs in the loop.
+func (g *group) continueAfterMove(was catalog.Group, start servers.Start) {
+	var effects []servers.Effect
+	g.machine, effects = servers.New(g.Catalog(), g.recall(newestOf([]*group{g})), start, time.Now())
+	g.newest = g.machine.Decisions()
+	g.counting = nil
+	g.unstored = version{} // no operation waits for the decisions of a stateless group
+	g.vip.publishDecisions()
+	g.c.archive.writeSoon()
+	g.carryOut(effects)
+	for _, s := range g.services {
+		for i, server := range s.Latest().Servers {
+			if server.Address != was[s.Index].Servers[i].Address {
+				s.health.Move(g.machine.Health(s.Index, i))
+			}
+		}
+	}
+}
+
+// move gives the service's servers their new addresses and IDs, and prepares these IDs in the data plane. It returns the value
+// of servers.Start.Added: a server at a new address waits for its first check if another server can take the clients meanwhile.
+func (s *service) move(addresses configs.Addresses) (untested []servers.Health, err error) {
+	now, err := s.c.numbering.Move(s.Service, addresses)
+	if err != nil {
+		return nil, fmt.Errorf("service %s: %w", s.Name, err)
+	}
+	s.followFormer()
+	before := s.published.Load()
+	hasOther := slices.ContainsFunc(now.Servers, func(server catalog.Server) bool {
+		return server.Origin == catalog.Kept && server.Weight > 0 && before.Server(server.ID).IsUp()
+	})
+	for i, server := range now.Servers {
+		if server.Origin != catalog.Added {
+			continue
+		}
+		s.since[i] = since{}
+		first := before.States[i].Use
+		if hasOther {
+			first = conn.ServerDrained
+			untested = append(untested, servers.Untested(s.Index, i))
+		}
+		err = errors.Join(err, s.c.datapath.SetServer(server.ID, first))
+	}
+	return untested, err
+}

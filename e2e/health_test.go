@@ -263,3 +263,62 @@ func TestHealthAfterTakeover(t *testing.T) {
 	w.waitStates("s1 up, s2 down")
 	w.wantServedBy("after the takeover", "s1")
 }
+
+// TestChecksCountOnAfterReload stops the daemon when a server has failed two of three checks. The next daemon needs only one more.
+func TestChecksCountOnAfterReload(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	failing := w.servePage("s1", always)
+	w.servePage("s2", always)
+	w.start(rig.Config{Services: []rig.Service{pagedService("interval: 10ms, timeout: 1h, fall: 3", "legs: 1")}})
+	var checks atomic.Int32
+	thirdHasBegun := make(chan struct{})
+	failing.set(func(netip.Addr) bool {
+		n := checks.Add(1)
+		if n == 3 {
+			close(thirdHasBegun)
+		}
+		if n == 3 || n > 4 {
+			<-w.Ctx.Done()
+		}
+		return false
+	})
+	select {
+	case <-thirdHasBegun:
+	case <-w.Ctx.Done():
+	}
+	w.waitStates("s1 up, s2 up")
+	was, err := w.Gateway.Admin.Status(w.Ctx)
+	w.Must(err)
+	w.operate("reload")
+	w.waitStates("s1 down, s2 up")
+	if now, err := w.Gateway.Admin.Status(w.Ctx); err != nil || !now.Servers[1].Since.Equal(was.Servers[1].Since) {
+		t.Errorf("s2 was up since %v, and is %+v, %v", was.Servers[1].Since, now.Servers, err)
+	}
+}
+
+// TestChecksByTLS passes TLS through to two servers. The second one has a certificate of another authority, and answers 503 at /up.
+func TestChecksByTLS(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	for host, code := range map[string]int{"s1": 200, "s2": 503} {
+		site, err := rig.NewSite(w.Lab, host)
+		w.Must(err)
+		_, err = rig.StartNginx(w.Ctx, w.Lab.Host(host), w.Lab.Dir, fmt.Sprintf("%s location /up { return %d; }", site.Nginx(), code))
+		w.Must(err)
+	}
+	var services []rig.Service
+	for i, health := range []string{
+		"tls: {verify: none}",
+		"tls: {verify: none}, http: {method: GET, path: /up}",
+		"tls: {ca: " + w.Lab.Dir + "/s2.pem}",
+		"tls: {ca: " + w.Lab.Dir + "/s2.pem, name: other}",
+	} {
+		services = append(services, rig.Service{
+			Name: fmt.Sprint("svc", i), Ports: fmt.Sprint(443 + i), Servers: []string{"s1:443", "s2:443"},
+			Extra: "legs: 1\nhealth: {" + health + "}",
+		})
+	}
+	w.Must(w.Launch(rig.Config{Services: services}))
+	w.waitStates("s1 up, s2 up, s1 up, s2 down, s1 down, s2 up, s1 down, s2 down")
+}

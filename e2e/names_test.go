@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"fmt"
+	"io"
 	"net"
 	"os"
 	"os/exec"
@@ -91,25 +92,60 @@ func TestHostNames(t *testing.T) {
 	waitFor("s1.test.=10.9.0.11 up, s2.test.= down")
 	w.echoes(w.dial(lab.VIP4, 7))
 
-	file, err := os.ReadFile(w.Gateway.File)
+	first, err := w.Gateway.Admin.Status(w.Ctx)
 	w.Must(err)
-	w.Must(os.WriteFile(w.Gateway.File, []byte("an edit that nobody has reloaded"), 0o644))
 	dns.hosts.Store("s2.test.", w.Lab.Host("s2"))
 	waitFor("s1.test.=10.9.0.11 up, s2.test.=10.9.0.12 up")
 	old := w.dial(lab.VIP4, 7)
 	w.echoes(old)
 
 	dns.hosts.Store("s1.test.", w.Lab.Host("s3"))
-	w.Must(w.Lab.Host("s1").KillAll())
 	waitFor("s1.test.=10.9.0.13 up, s2.test.=10.9.0.12 up")
 	w.echoes(old)
+	w.Must(w.Lab.Host("s1").KillAll())
+	w.echoes(old)
+	if now, err := w.Gateway.Admin.Status(w.Ctx); err != nil || !now.Started.Equal(first.Started) {
+		t.Errorf("a move has replaced the daemon, %v", err)
+	}
 
 	dns.hosts.Clear()
-	w.Must(os.WriteFile(w.Gateway.File, file, 0o644))
 	w.operate("reload")
 	waitFor("s1.test.=10.9.0.13 up, s2.test.=10.9.0.12 up")
 	w.Must(w.Lab.Host("s2").KillAll())
 	w.echoes(w.dial(lab.VIP4, 7))
+}
+
+// TestFormerAddressDies moves the name of a service's only server. A connection stays at the former address, until that machine
+// loses its power. The gateway must notice that, and move the connection to the new address.
+func TestFormerAddressDies(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	for _, host := range []string{"s1", "s2"} {
+		_, err := rig.StartNginx(w.Ctx, w.Lab.Host(host), w.Lab.Dir, "location / { return 200 "+host+"; }")
+		w.Must(err)
+	}
+	dns, program := w.startNameServer()
+	dns.hosts.Store("s1.test.", w.Lab.Host("s1"))
+	web := rig.Service{Name: "web", Ports: "80", Servers: []string{"s1"}, Domain: "test.", Extra: "protocol: http"}
+	w.start(rig.Config{Program: program, Services: []rig.Service{web}})
+	isServedBy := func(c *rig.Conn, want string) error {
+		response, err := c.Get("/")
+		w.Must(err)
+		if got, err := io.ReadAll(response.Body); string(got) != want {
+			return fmt.Errorf("%q answers, want %s; %w", got, want, err)
+		}
+		return nil
+	}
+	old := w.dial(lab.VIP4, 80)
+	w.Must(isServedBy(old, "s1"))
+
+	dns.hosts.Store("s1.test.", w.Lab.Host("s2"))
+	w.Until("new clients to follow the name", func() error { return isServedBy(w.dial(lab.VIP4, 80), "s2") })
+	w.Must(isServedBy(old, "s1"))
+	_, err := w.Lab.Host("s1").PowerOff()
+	w.Must(err)
+	w.Must(isServedBy(old, "s2"))
+	w.checkNoErrors()
 }
 
 // TestDrainLeavesIdleConnections drains the primary of a client that only listens. It must hear nothing more of that server,

@@ -2,7 +2,11 @@ package e2e
 
 import (
 	"bytes"
+	"errors"
+	"fmt"
+	"net/netip"
 	"os"
+	"slices"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -11,6 +15,8 @@ import (
 	"sttcp/e2e/lab"
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
+	"sttcp/proxy/status"
+	"sttcp/takeover/notify"
 )
 
 // TestReload reloads the gateway while clients are connected: first with an invalid configuration, which must
@@ -59,6 +65,107 @@ func TestReload(t *testing.T) {
 			t.Errorf("a reset to the client: %+v", s)
 		}
 	}
+}
+
+// edit replaces a text in a gateway's configuration file.
+func (w *world) edit(g *rig.Gateway, from, to string) {
+	w.Helper()
+	text, err := os.ReadFile(g.File)
+	w.Must(err)
+	w.Must(os.WriteFile(g.File, bytes.ReplaceAll(text, []byte(from), []byte(to)), 0o644))
+}
+
+// addAddress adds an address to the only virtual IP in a gateway's file.
+func (w *world) addAddress(g *rig.Gateway, a netip.Addr) {
+	w.Helper()
+	w.edit(g, "addresses: [", fmt.Sprintf("addresses: [{address: %v, interface: eth0}, ", a))
+}
+
+// waitNoFinding waits until the gateway is ready, and has no finding of a kind.
+func (w *world) waitNoFinding(kind status.Kind) {
+	w.Helper()
+	w.Must(w.Gateway.Until(w.Ctx, "the end of the finding "+string(kind), func(st admin.Status) error {
+		if slices.ContainsFunc(st.Findings, func(f status.Finding) bool { return f.Kind == kind }) || st.Starting {
+			return fmt.Errorf("the findings are %+v", st.Findings)
+		}
+		return nil
+	}))
+}
+
+// TestTakenAddress adds an address that another host has. A reload refuses it. A restart cannot, so it serves the other address.
+func TestTakenAddress(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	w.serve(testServer(7))
+	w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "7"}}})
+	open := w.dial(lab.VIP4, 7)
+	taken := lab.VIP4.Next()
+	w.Must(w.Lab.Host("s1").IP("address add %v/24 dev eth0", taken))
+	w.edit(w.Gateway, "interface: eth0}]", fmt.Sprintf("interface: eth0}, {address: %v, interface: eth0}]", taken))
+	w.refused("nothing has changed: "+w.Gateway.File+": another host has virtual IP "+taken.String(), "reload")
+
+	w.Must(errors.Join(w.Gateway.Crash(), w.Gateway.Restart()))
+	w.waitFinding(status.AddressMissing, taken.String())
+	w.echoes(open)
+	w.echoes(w.dial(lab.VIP4, 7))
+	w.Must(w.Lab.Host("s1").IP("address del %v/24 dev eth0", taken))
+	w.waitNoFinding(status.AddressMissing)
+	w.echoes(w.dial(taken, 7))
+}
+
+// TestClusterGetsAddress adds an address to a cluster's virtual IP, first on the active gateway and then first on the standby.
+func TestClusterGetsAddress(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{}, "g2")
+	w.serve(testServer(7))
+	active, standby := w.startPair(rig.Service{Name: "svc", Ports: "7"})
+	open := w.dial(lab.VIP4, 7)
+	added := lab.VIP4
+	for _, order := range [][]*rig.Gateway{{active, standby}, {standby, active}} {
+		added = added.Next()
+		for _, g := range order {
+			w.addAddress(g, added)
+			_, err := g.Command(w.Ctx, "reload")
+			w.Must(err)
+		}
+		if now, _ := w.roles(); now != active {
+			t.Errorf("%s has become active", now.Host.Name)
+		}
+		w.echoes(w.dial(added, 7))
+		w.echoes(open)
+	}
+}
+
+// TestFallback reloads with a file that passes the check, and with which the next daemon cannot start.
+func TestFallback(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	w.serve(testServer(7))
+	c := rig.Config{Services: []rig.Service{{Name: "svc", Ports: "7"}}}
+	w.start(c)
+	open := w.dial(lab.VIP4, 7)
+	w.echoes(open)
+
+	// Only the next daemon opens the file in which it keeps the role for a notify command.
+	obstacle := w.Gateway.Host.File("run/" + notify.FilePrefix + "front4")
+	w.Must(os.Mkdir(obstacle, 0o700))
+	c.Services = append(c.Services, rig.Service{Name: "more", Ports: "8", Servers: []string{"s1:7", "s2:7"}})
+	w.Must(w.Gateway.Configure(c))
+	w.edit(w.Gateway, "    services:", "    notify: {command: [/bin/true]}\n    services:")
+	w.refused("the former program runs with the former configuration", "reload")
+	w.waitFinding(status.ReloadFailed, obstacle)
+	w.waitStates("s1 up, s2 up")
+	w.echoes(open)
+	w.echoes(w.dial(lab.VIP4, 7))
+	if _, err := rig.Dial(w.Ctx, w.Lab.Host(client), netip.AddrPortFrom(lab.VIP4, 8)); !errors.Is(err, unix.ECONNREFUSED) {
+		t.Errorf("a client of the new service got %v", err)
+	}
+
+	w.Must(os.Remove(obstacle))
+	w.operate("reload")
+	w.waitNoFinding(status.ReloadFailed)
+	w.echoes(w.dial(lab.VIP4, 8))
+	w.echoes(open)
 }
 
 // TestOverridesSurviveReload starts a gateway whose file has no key node. Flags, the environment and the environment file

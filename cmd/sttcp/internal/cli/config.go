@@ -1,16 +1,11 @@
 package cli
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
-	"os"
-	"path/filepath"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
-	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
 	"sttcp/proxy/front/keys"
@@ -69,31 +64,4 @@ func (s *configInput) arguments(cfg *configs.Config) []string {
 		}
 	}
 	return args
-}
-
-// bequeath returns a file in memory with the content that this daemon has read. The next program inherits it.
-func (s *configInput) bequeath() (*os.File, error) {
-	fd, err := unix.MemfdCreate("configuration", 0)
-	if err != nil {
-		return nil, fmt.Errorf("pass the configuration on: %w", err)
-	}
-	file := os.NewFile(uintptr(fd), "configuration")
-	if err = json.NewEncoder(file).Encode(s.content); err == nil {
-		_, err = file.Seek(0, io.SeekStart)
-	}
-	if err != nil {
-		return nil, errors.Join(fmt.Errorf("pass the configuration on: %w", err), file.Close())
-	}
-	return file, nil
-}
-
-// inherit reads the content from the descriptor of a file that bequeath has returned, and closes it.
-func (s *configInput) inherit(fd uint) error {
-	file := os.NewFile(uintptr(fd), "configuration")
-	defer file.Close()
-	_ = os.WriteFile("/proc/self/comm", []byte(filepath.Base(os.Args[0])), 0) // the kernel has named it after ownProgram
-	if err := json.NewDecoder(file).Decode(&s.content); err != nil {
-		return fmt.Errorf("read the configuration of the former daemon: %w", err)
-	}
-	return nil
 }

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"log/slog"
 
 	"github.com/spf13/cobra"
@@ -32,28 +33,45 @@ beside FILE with the extension .env; FILE itself. A reload keeps the overrides.`
 		Args: exactly(),
 	}
 	source := configFlags(cmd)
-	inherited := cmd.Flags().Uint(inheritFlag, 0, "read the former daemon's configuration from this `DESCRIPTOR`")
-	cmd.Flags().Lookup(inheritFlag).Hidden = true
-	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		if *inherited != 0 {
-			if err := source.inherit(*inherited); err != nil {
-				return err
-			}
-		}
-		o := node.Options{Version: Version(), Events: events.NewBuffer()}
-		cfg, err := source.load(ownHost)
-		if err != nil {
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return a.runNode(cmd.Context(), source) }
+	return cmd
+}
+
+// runNode runs the daemon: at a start, after a reload, or as the fallback of a reload that has failed.
+func (a *app) runNode(ctx context.Context, source *configInput) (err error) {
+	former, refusal := inheritFallback()
+	if refusal != "" {
+		if source.content, err = former.resume(); err != nil {
 			return err
 		}
-		lines := node.NewLogWriter(a.err)
-		a.err = lines
-		a.flush = lines.Flush
-		o.ConnLog = node.NewLogger(cfg.Log, lines)
-		o.LogLost = lines.Lost
-		o.Log = slog.New(slog.NewMultiHandler(o.ConnLog.Handler(), o.Events.Handler()))
-		o.Next = nextDaemon(source.arguments(cfg), o.Log, lines.Flush)
-		o.Again = sameDaemon(source, source.arguments(cfg), lines.Flush)
-		return node.Run(cmd.Context(), cfg, o)
+		former = nil
 	}
-	return cmd
+	lines := node.NewLogWriter(a.err)
+	a.err = lines
+	a.flush = lines.Flush
+	o := node.Options{Version: Version(), Events: events.NewBuffer(), LogLost: lines.Lost, Refusal: refusal}
+	if former != nil {
+		fallBack := func(cause error) error { return former.exec(cause, []string{"-c", source.file}, lines.Flush) }
+		o.Fallback = &node.Fallback{Exec: fallBack, Release: former.close}
+	}
+	cfg, err := loadForRun(source)
+	if err != nil && o.Fallback != nil {
+		return o.Fallback.Exec(err)
+	}
+	if err != nil {
+		return err
+	}
+	o.ConnLog = node.NewLogger(cfg.Log, lines)
+	o.Log = slog.New(slog.NewMultiHandler(o.ConnLog.Handler(), o.Events.Handler()))
+	o.Next = nextDaemon(source.content, source.arguments(cfg), lines.Flush)
+	return node.Run(ctx, cfg, o)
+}
+
+// loadForRun loads a daemon's configuration. If the gateway runs already, a missing interface is only a finding, because the
+// other virtual IPs need their daemon.
+func loadForRun(source *configInput) (*configs.Config, error) {
+	if cfg, err := source.load(configs.Host{Files: true}); err == nil && node.HasPredecessor(cfg.Node) {
+		return cfg, nil
+	}
+	return source.load(ownHost)
 }

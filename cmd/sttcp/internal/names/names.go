@@ -1,60 +1,33 @@
 // Package names finds the addresses of the servers that the configuration gives by host name.
 //
-// A daemon never changes a server's address. When a name has another one, the node repeats its start with the same
-// configuration, as at a reload. So all parts treat the new address like one that an operator has written.
+// A Resolver asks the host's resolver in the background. A Watcher decides from its answers which address each server has.
 package names
 
 import (
-	"context"
-	"net"
+	"maps"
 	"net/netip"
 	"slices"
-	"sync"
 	"time"
 
 	"sttcp/configs"
 )
 
-const (
-	// Interval is the time between two lookups of all names, and the limit for one.
-	Interval = time.Second
-	// keepObsolete is how long a healthy server keeps an address that its name no longer has. A name server that hands out
-	// one of several addresses in turn would otherwise move the server at each lookup.
-	keepObsolete = 30 * time.Second
-)
-
-// Answers contains the addresses of each name. It lacks the names whose lookup has failed.
+// Answers contains the addresses of each name. They are empty if the name server says that there are none. Answers lacks the
+// names whose lookup has failed.
 type Answers map[string][]netip.Addr
 
-// Lookup asks the host's resolver for all names of a configuration. It takes at most Interval.
-func Lookup(ctx context.Context, cfg *configs.Config) Answers {
-	ctx, cancel := context.WithTimeout(ctx, Interval)
-	defer cancel()
-	answers := Answers{}
-	var mu sync.Mutex
-	var lookups sync.WaitGroup
-	for _, name := range cfg.HostNames() {
-		lookups.Go(func() {
-			found, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", name) // the server's status says that it has no address
-			mu.Lock()
-			defer mu.Unlock()
-			for _, address := range found {
-				answers[name] = append(answers[name], address.Unmap())
-			}
-			slices.SortFunc(answers[name], netip.Addr.Compare) // IPv4 first, and the same choice on all gateways
-		})
+// isOfOtherName reports whether another name than the given one has an address.
+func (a Answers) isOfOtherName(address netip.Addr, name string) bool {
+	for other, addresses := range a {
+		if other != name && slices.Contains(addresses, address) {
+			return true
+		}
 	}
-	lookups.Wait()
-	return answers
-}
-
-// Resolve looks up the names of a configuration once, and sets the addresses of its servers.
-func Resolve(ctx context.Context, cfg *configs.Config) {
-	cfg.SetAddresses(Choose(cfg, nil, Lookup(ctx, cfg)))
+	return false
 }
 
 // Choose returns an address for each name that has a usable one. A name keeps its current address if the answers contain
-// it. It also keeps it if they offer no other one, unless another server has it now.
+// it. It also keeps it if they offer no other one, unless the address has gone to another name.
 func Choose(cfg *configs.Config, current configs.Addresses, answers Answers) configs.Addresses {
 	chosen := configs.Addresses{}
 	offer := func(name string, candidates ...netip.Addr) {
@@ -73,41 +46,88 @@ func Choose(cfg *configs.Config, current configs.Addresses, answers Answers) con
 	for _, name := range all {
 		offer(name, answers[name]...)
 	}
+	confirmed := maps.Clone(chosen)
 	for _, name := range all {
-		offer(name, current[name])
+		_, isDenied := answers[name]
+		// If the lookup has only failed, a name that had the address too may be an alias.
+		hasTakenIt := func(other string) bool {
+			return confirmed[other] == current[name] && (isDenied || current[other] != current[name])
+		}
+		if !chosen[name].IsValid() && !slices.ContainsFunc(all, hasTakenIt) {
+			offer(name, current[name])
+		}
 	}
 	return chosen
 }
 
-// Watcher decides when the servers of a running node must get other addresses. It has no I/O and no clock.
+// Some name servers hand out one of several addresses in turn, which would move a server at each lookup. A name rotates if
+// an address has returned to it minReturns times, each within rotationTime.
+const (
+	rotationTime = 30 * time.Second
+	minReturns   = 2
+)
+
+// Watcher decides which addresses the servers of a running node have. It has no I/O and no clock. The zero value knows nothing. It
+// can be encoded as JSON, so that the next daemon continues with it.
 type Watcher struct {
-	cfg           *configs.Config
-	current       configs.Addresses
-	obsoleteSince map[string]time.Time // for each name that should have another address
+	Addresses configs.Addresses  // the result of the last Step
+	Histories map[string]history // by name
 }
 
-// NewWatcher returns the Watcher of a node whose servers have these addresses.
-func NewWatcher(cfg *configs.Config, current configs.Addresses) *Watcher {
-	return &Watcher{cfg: cfg, current: current, obsoleteSince: map[string]time.Time{}}
+// history is what the recent answers for a name have been.
+type history struct {
+	Last       []netip.Addr
+	SeenAt     map[netip.Addr]time.Time
+	Returns    int // of addresses that an answer in between has lacked
+	ReturnedAt time.Time
 }
 
-// Step takes the answers of a lookup, and the names that have a server which fails its checks. It returns the addresses that the
-// node must change to, or nil.
-func (w *Watcher) Step(now time.Time, answers Answers, isFailing map[string]bool) configs.Addresses {
-	chosen := Choose(w.cfg, w.current, answers)
-	isDue := false
-	for _, name := range w.cfg.HostNames() {
-		if chosen[name] == w.current[name] {
-			delete(w.obsoleteSince, name)
+// with returns the history after a further answer.
+func (h history) with(now time.Time, answer []netip.Addr) history {
+	next := history{Last: answer, SeenAt: map[netip.Addr]time.Time{}}
+	if now.Sub(h.ReturnedAt) < rotationTime {
+		next.Returns = h.Returns
+		next.ReturnedAt = h.ReturnedAt
+	}
+	for address, at := range h.SeenAt {
+		if now.Sub(at) < rotationTime {
+			next.SeenAt[address] = at
+		}
+	}
+	hasReturned := func(address netip.Addr) bool {
+		return !next.SeenAt[address].IsZero() && !slices.Contains(h.Last, address)
+	}
+	if slices.ContainsFunc(answer, hasReturned) {
+		next.Returns = min(next.Returns+1, minReturns)
+		next.ReturnedAt = now
+	}
+	for _, address := range answer {
+		next.SeenAt[address] = now
+	}
+	return next
+}
+
+// rotatesOver reports whether the name rotates, and has had an address in this time.
+func (h history) rotatesOver(address netip.Addr) bool {
+	return h.Returns >= minReturns && !h.SeenAt[address].IsZero()
+}
+
+// Step takes the latest answers, and the names that have a server which fails its checks. It sets Addresses to a new map. A server
+// moves at once, unless its name rotates, it passes its checks, and no other name has its address.
+func (w *Watcher) Step(now time.Time, cfg *configs.Config, answers Answers, isFailing map[string]bool) {
+	histories := map[string]history{}
+	withHeld := maps.Clone(answers)
+	for _, name := range cfg.HostNames() {
+		histories[name] = w.Histories[name]
+		if len(answers[name]) == 0 {
 			continue
 		}
-		if w.obsoleteSince[name].IsZero() {
-			w.obsoleteSince[name] = now
+		histories[name] = histories[name].with(now, answers[name])
+		current := w.Addresses[name]
+		if histories[name].rotatesOver(current) && !isFailing[name] && !answers.isOfOtherName(current, name) {
+			withHeld[name] = append(slices.Clone(answers[name]), current)
 		}
-		isDue = isDue || isFailing[name] || now.Sub(w.obsoleteSince[name]) >= keepObsolete
 	}
-	if !isDue {
-		return nil
-	}
-	return chosen
+	w.Histories = histories
+	w.Addresses = Choose(cfg, w.Addresses, withHeld)
 }

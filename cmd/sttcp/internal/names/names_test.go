@@ -1,8 +1,11 @@
 package names
 
 import (
+	"encoding/json"
+	"errors"
 	"maps"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -10,13 +13,15 @@ import (
 	"sttcp/configs"
 )
 
-func twoNames(t *testing.T) *configs.Config {
+func threeNames(t *testing.T) *configs.Config {
 	cfg, err := configs.Parse("f.yaml", []byte(`
 node: {name: g1}
 virtual_ips:
   - name: front
     addresses: [{address: 10.9.0.100, interface: eth0}]
-    services: [{name: web, ports: [80], servers: [{name: s1, address: A}, {name: s2, address: b}, {name: s3, address: 10.9.0.3}]}]
+    services:
+      - {name: web, ports: [80], servers: [{name: s1, address: A}, {name: s2, address: b}, {name: s3, address: 10.9.0.3}]}
+      - {name: admin, ports: [81], legs: 1, servers: [{name: s4, address: c}]}
 `), configs.Host{})
 	if err != nil {
 		t.Fatal(err)
@@ -24,12 +29,13 @@ virtual_ips:
 	return cfg
 }
 
-// answers parses "a=10.9.0.1,10.9.0.2 b=10.9.0.3".
+// answers parses "a=10.9.0.1,10.9.0.2 b=10.9.0.3 c=".
 func answers(text string) Answers {
 	all := Answers{}
 	for _, field := range strings.Fields(text) {
 		name, list, _ := strings.Cut(field, "=")
-		for address := range strings.SplitSeq(list, ",") {
+		all[name] = nil
+		for _, address := range strings.Fields(strings.ReplaceAll(list, ",", " ")) {
 			all[name] = append(all[name], netip.MustParseAddr(address))
 		}
 	}
@@ -51,34 +57,54 @@ func TestChoose(t *testing.T) {
 		{"a failed lookup", "a=10.9.0.1", "", "a=10.9.0.1"},
 		{"an exchange", "a=10.9.0.1 b=10.9.0.2", "a=10.9.0.2 b=10.9.0.1", "a=10.9.0.2 b=10.9.0.1"},
 		{"an address that another name has got", "a=10.9.0.1 b=10.9.0.2", "b=10.9.0.1", "b=10.9.0.1"},
+		{"the same, in another service", "a=10.9.0.1 c=10.9.0.2", "c=10.9.0.1", "c=10.9.0.1"},
+		{"the same, before the name has vanished", "a=10.9.0.1 c=10.9.0.1", "a= c=10.9.0.1", "c=10.9.0.1"},
+		{"a failed lookup of an alias", "a=10.9.0.1 c=10.9.0.1", "c=10.9.0.1", "a=10.9.0.1 c=10.9.0.1"},
+		{"a name that has vanished", "a=10.9.0.1", "a=", "a=10.9.0.1"},
 		{"two names for one pool", "b=10.9.0.1", "a=10.9.0.1,10.9.0.2 b=10.9.0.1,10.9.0.2", "a=10.9.0.2 b=10.9.0.1"},
 		{"unusable answers", "", "a=fd00::1,0.0.0.0,10.9.0.100,10.9.0.3", ""},
 	} {
-		if got := Choose(twoNames(t), addresses(c.current), answers(c.answers)); !maps.Equal(got, addresses(c.want)) {
+		if got := Choose(threeNames(t), addresses(c.current), answers(c.answers)); !maps.Equal(got, addresses(c.want)) {
 			t.Errorf("%s: got %v, want %s", c.name, got, c.want)
 		}
 	}
 }
 
 func TestWatcher(t *testing.T) {
-	watcher, start := NewWatcher(twoNames(t), addresses("a=10.9.0.1")), time.Now()
-	for _, step := range []struct {
-		name      string
-		at        time.Duration
-		answers   string
-		isFailing bool
-		want      string
-	}{
-		{"a failing server without news", 0, "a=10.9.0.1", true, ""},
-		{"a healthy server stays", time.Second, "a=10.9.0.2", false, ""},
-		{"its address returns", 2 * time.Second, "a=10.9.0.1", false, ""},
-		{"so its time begins anew", 2 * keepObsolete, "a=10.9.0.2", false, ""},
-		{"a failing server moves at once", 2*keepObsolete + time.Second, "a=10.9.0.2", true, "a=10.9.0.2"},
-		{"a healthy one later", 3 * keepObsolete, "a=10.9.0.2", false, "a=10.9.0.2"},
+	type step struct {
+		after   time.Duration
+		answers string // with "!" first, the server of a fails its checks
+		want    string
+	}
+	const s = time.Second
+	rotation := []step{{s, "a=10.9.0.2", "a=10.9.0.2"}, {s, "a=10.9.0.1", "a=10.9.0.1"}, {s, "a=10.9.0.2", "a=10.9.0.1"}}
+	for name, steps := range map[string][]step{
+		"a move counts at once, also back": rotation[:2],
+		"a name that rotates stays":        append(slices.Clip(rotation), step{20 * s, "a=10.9.0.4", "a=10.9.0.1"}),
+		"unless its server fails":          append(slices.Clip(rotation), step{s, "!a=10.9.0.2", "a=10.9.0.2"}),
+		"or its address does not return":   append(slices.Clip(rotation), step{rotationTime, "a=10.9.0.2", "a=10.9.0.2"}),
+		"or another name has it":           append(slices.Clip(rotation), step{s, "a=10.9.0.2 c=10.9.0.1", "a=10.9.0.2 c=10.9.0.1"}),
+		"rare returns are no rotation":     append(slices.Clip(rotation[:2]), step{rotationTime, "a=10.9.0.2", "a=10.9.0.2"}),
 	} {
-		got := watcher.Step(start.Add(step.at), answers(step.answers), map[string]bool{"a": step.isFailing})
-		if !maps.Equal(got, addresses(step.want)) {
-			t.Errorf("%s: got %v, want %q", step.name, got, step.want)
+		now := time.Now()
+		var watcher Watcher
+		for i, step := range append([]step{{0, "a=10.9.0.1", "a=10.9.0.1"}}, steps...) {
+			now = now.Add(step.after)
+			text, isFailing := strings.CutPrefix(step.answers, "!")
+			watcher.Step(now, threeNames(t), answers(text), map[string]bool{"a": isFailing})
+			if !maps.Equal(watcher.Addresses, addresses(step.want)) {
+				t.Errorf("%s: step %d: got %v, want %q", name, i, watcher.Addresses, step.want)
+			}
+			watcher = passedOn(t, watcher)
 		}
 	}
+}
+
+// passedOn returns a watcher as the next daemon gets it.
+func passedOn(t *testing.T, w Watcher) (next Watcher) {
+	encoded, err := json.Marshal(w)
+	if err := errors.Join(err, json.Unmarshal(encoded, &next)); err != nil {
+		t.Fatal(err)
+	}
+	return next
 }

@@ -13,6 +13,7 @@ import (
 	"sttcp/configs"
 	"sttcp/proxy/front/keys"
 	"sttcp/proxy/ops"
+	"sttcp/proxy/status"
 )
 
 // backend implements the admin interface. Its fields are constant.
@@ -26,7 +27,9 @@ type backend struct {
 	served     *atomic.Bool  // the node has started
 	pageURL    *atomic.Value // see gateway; may be nil
 	logLost    func() uint64
-	problems   func() []string // returns problems with this host's settings; may be nil
+	problems   func() []string         // returns problems with this host's settings; may be nil
+	unclaimed  func() []status.Finding // may be nil
+	refusal    string                  // see Options
 
 	certificates []keys.Validity
 	notifiers    notifiers
@@ -50,6 +53,8 @@ func (g *gateway) backend() admin.Backend {
 		pageURL:    &g.pageURL,
 		logLost:    g.opt.LogLost,
 		problems:   g.problems,
+		unclaimed:  g.unclaimed.findings,
+		refusal:    g.opt.Refusal,
 
 		certificates: g.certificates,
 		notifiers:    g.notifiers,

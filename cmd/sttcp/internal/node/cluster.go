@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net/netip"
+	"slices"
 	"sync"
 	"time"
 
@@ -61,12 +63,7 @@ func (g *gateway) newCluster() error {
 		g.member = cluster.New(g.cfg, cluster.Options{Version: g.opt.Version, Log: g.log})
 		return nil
 	}
-	foreign, err := vip.Foreign(vipAddrs(g.cfg))
-	if len(foreign) > 0 {
-		err = fmt.Errorf("virtual IP %v is in this host's network configuration: remove it there, "+
-			"because only the active gateway may have the address", foreign[0])
-	}
-	if err != nil {
+	if err := checkNotForeign(g.cfg); err != nil {
 		return err
 	}
 	gateways := map[string]cluster.Gateway{}
@@ -75,10 +72,11 @@ func (g *gateway) newCluster() error {
 			VirtualIP: p.VirtualIP(cfg.Name), cfg: &g.cfg.VirtualIPs[i], addrs: addrsOf(cfg),
 			log: g.log.With("virtual_ip", cfg.Name), announcer: g.announcer, notifier: g.notifiers[i],
 		}
-		v.isActive = v.HasAddress() // the previous daemon was active
-		if err := errors.Join(v.matchSources(), v.SetStandby(!v.isActive)); err != nil {
+		v.isActive = g.record.wasActive(v.cfg, g.inheritedAddrs)
+		if err := v.SetStandby(!v.isActive); err != nil {
 			return err
 		}
+		v.matchAddresses(g.inheritedAddrs)
 		g.vips = append(g.vips, v)
 		gateways[cfg.Name] = v
 	}
@@ -88,6 +86,16 @@ func (g *gateway) newCluster() error {
 		v.SetElection(g.member.Election(v.cfg.Name))
 	}
 	return g.member.BeginVotes(p.Stored())
+}
+
+// checkNotForeign returns an error if something else than the gateway has added an address of a virtual IP to this host.
+func checkNotForeign(cfg *configs.Config) error {
+	foreign, err := vip.Foreign(vipAddrs(cfg))
+	if len(foreign) > 0 {
+		return fmt.Errorf("virtual IP %v is in this host's network configuration: remove it there, "+
+			"because only the active gateway may have the address", foreign[0])
+	}
+	return err
 }
 
 // joinCluster starts the election for the virtual IPs. A clean stop first hands them over. If no
@@ -119,32 +127,27 @@ func (g *gateway) deferLeave() error {
 	return nil
 }
 
-// clientAddrs returns the addresses without the source addresses.
-func (v *virtualIP) clientAddrs() []vip.Addr { return v.addrs[:len(v.cfg.Addresses)] }
-
-// matchSources gives the host the source addresses if it is active, and removes them otherwise. A reload may have added
-// some, or the previous daemon was killed during a move.
-func (v *virtualIP) matchSources() error {
-	sources := v.addrs[len(v.clientAddrs()):]
-	if len(sources) == 0 {
-		return nil
+// matchAddresses gives the host all addresses if it is active, and removes all otherwise. A reload may have added
+// some, or the previous daemon was killed during a move. onHost has those that the host had before the start.
+func (v *virtualIP) matchAddresses(onHost []netip.Addr) {
+	var err error
+	if v.isActive {
+		var added []vip.Addr
+		added, err = vip.Ensure(v.addrs) // after an error, restore tries again
+		v.announcer.Announce(added)
+	} else if slices.ContainsFunc(v.addrs, func(a vip.Addr) bool { return slices.Contains(onHost, a.IP()) }) {
+		_, err = vip.Remove(v.addrs)
 	}
-	if !v.isActive {
-		_, err := vip.Remove(sources)
-		return err
+	if err != nil {
+		v.log.Error("cannot give the host the addresses of its role", "error", err)
 	}
-	added, err := vip.Ensure(sources)
-	v.announcer.Announce(added)
-	return err
 }
 
-// HasAddress reports whether the host has the addresses for clients.
+// HasAddress reports whether the host has the virtual IP.
 func (v *virtualIP) HasAddress() bool {
-	has, err := vip.Has(v.clientAddrs())
-	if err != nil {
-		v.log.Error("cannot check whether the host has the virtual IP", "error", err)
-	}
-	return has
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return v.isActive
 }
 
 // Activate makes the data plane take over the connections, then adds the addresses to the host and announces them.

@@ -61,7 +61,7 @@ func removeAllAddresses() (removed []string, err error) {
 func removeRunFiles(runDir string) (removed []string, err error) {
 	files, _ := os.ReadDir(runDir) // it may not exist; otherwise CleanUp has opened it
 	for _, file := range files {
-		if file.Name() != namesFile && !strings.HasPrefix(file.Name(), notify.FilePrefix) {
+		if file.Name() != recordFile && !strings.HasPrefix(file.Name(), notify.FilePrefix) {
 			continue
 		}
 		path := filepath.Join(runDir, file.Name())

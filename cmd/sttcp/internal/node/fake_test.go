@@ -20,6 +20,7 @@ import (
 
 	"sttcp/cmd/admin/events"
 	"sttcp/configs"
+	"sttcp/proxy"
 	"sttcp/proxy/capture"
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/ops"
@@ -96,6 +97,7 @@ func (w *world) parts() parts {
 			return nil, w.do("remove " + fmt.Sprint(a))
 		},
 		others: func([]vip.Addr) ([]netip.Addr, error) { return nil, nil },
+		own:    func() ([]netip.Addr, error) { return nil, nil },
 		sweep:  time.Hour,
 		watch: func(changed func(string)) (io.Closer, error) {
 			w.changed = changed
@@ -157,6 +159,10 @@ func (p *fakeProxy) Counters() (datapath.Counters, error) {
 
 func (*fakeProxy) Workers() *status.Workers { return nil }
 func (*fakeProxy) ResetFrom([]netip.Addr)   {}
+
+func (*fakeProxy) SetAddresses(configs.Addresses) error { return nil }
+func (*fakeProxy) ContinueChecks(proxy.Checks)          {}
+func (*fakeProxy) Checks() proxy.Checks                 { return nil }
 
 func (*fakeProxy) AwaitWorker(context.Context) {}
 func (*fakeProxy) AwaitChecks(context.Context) {}

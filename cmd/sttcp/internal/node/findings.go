@@ -17,6 +17,12 @@ func finding(kind status.Kind, format string, args ...any) status.Finding {
 
 // aboutHost returns the findings about the configuration and the host's settings.
 func (b *backend) aboutHost() (out []status.Finding) {
+	if b.refusal != "" {
+		out = append(out, status.Finding{Kind: status.ReloadFailed, Text: refusalText(b.refusal)})
+	}
+	if b.unclaimed != nil {
+		out = append(out, b.unclaimed()...)
+	}
 	for _, warning := range b.cfg.Warnings {
 		out = append(out, status.Finding{Kind: status.ConfigWarning, Text: warning})
 	}
@@ -95,18 +101,23 @@ func (b *backend) lastMajority(nodes []cluster.Node) []status.Finding {
 }
 
 // differing returns findings about live nodes with another configuration, and about those that cannot connect to
-// this node. It skips a node without a version, because its metadata could not be read.
+// this node.
 func differing(nodes []cluster.Node) (out []status.Finding) {
 	for _, n := range nodes {
 		if !n.Connected && n.Alive {
 			const text = "node %s cannot connect to this node: accept the TCP port of cluster.link in this host's firewall"
 			out = append(out, finding(status.NodeUnconnected, text, n.Name))
 		}
-		if !n.ConfigMatches && n.Version != "" && n.Alive {
+		if hasOtherConfiguration(n) {
 			out = append(out, finding(status.ConfigDiffers, "node %s: its configuration differs from this node's", n.Name))
 		}
 	}
 	return out
+}
+
+// hasOtherConfiguration is false for a dead node, and for one without a version, whose metadata could not be read.
+func hasOtherConfiguration(n cluster.Node) bool {
+	return !n.ConfigMatches && n.Version != "" && n.Alive
 }
 
 // smallerTables returns a finding for each live gateway that cannot keep all connections of another one.

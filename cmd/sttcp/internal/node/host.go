@@ -126,7 +126,8 @@ func (g *gateway) restore() (restored []string, err error) {
 	errs := []error{err}
 	var all []vip.Addr
 	if g.member == nil {
-		all = vipAddrs(g.cfg)
+		g.claimAgain()
+		all = g.unclaimed.without(vipAddrs(g.cfg))
 	}
 	for _, v := range g.vips {
 		v.mu.Lock()

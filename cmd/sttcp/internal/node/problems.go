@@ -14,7 +14,7 @@ const inspectEvery = 30 * time.Second
 
 // watchProblems logs each problem of the host when it appears, until the node stops.
 func (g *gateway) watchProblems() {
-	g.logProblems(doctor.ProblemsAtStart(g.cfg), nil)
+	g.logProblems(doctor.ProblemsAtStart(g.resolved.Load()), nil)
 	known := g.inspect(nil)
 	ctx, cancel := context.WithCancel(context.Background())
 	var ended sync.WaitGroup
@@ -37,7 +37,7 @@ func (g *gateway) watchProblems() {
 
 // inspect returns the problems of the host, and logs those that are not known.
 func (g *gateway) inspect(known []string) []string {
-	found := doctor.FirewallProblems(g.cfg)
+	found := doctor.FirewallProblems(g.resolved.Load())
 	g.firewallProblems.Store(&found)
 	all := g.problems()
 	g.logProblems(all, known)
@@ -54,7 +54,7 @@ func (g *gateway) logProblems(problems, known []string) {
 
 // problems returns the present problems with the host's settings, and those that inspect has found in its firewall.
 func (g *gateway) problems() []string {
-	all := doctor.Problems(g.cfg)
+	all := doctor.Problems(g.resolved.Load())
 	if found := g.firewallProblems.Load(); found != nil {
 		all = append(all, *found...)
 	}

@@ -2,9 +2,15 @@ package node
 
 import (
 	"context"
+	"errors"
+	"maps"
 	"slices"
+	"strings"
+	"sync"
 
 	"sttcp/configs"
+	"sttcp/proxy/status"
+	"sttcp/takeover/announce"
 	"sttcp/takeover/vip"
 )
 
@@ -25,7 +31,12 @@ func (g *gateway) addresses() error {
 	all := vipAddrs(g.cfg)
 	var added []vip.Addr
 	var err error
-	if g.member == nil {
+	switch {
+	case g.member != nil:
+	case g.isSuccessor: // the other virtual IPs have clients, so one address must not end the start
+		g.claim(all)
+		g.announcer.Announce(g.unclaimed.without(all))
+	default:
 		if err := g.parts.check(all); err != nil {
 			return err
 		}
@@ -48,6 +59,78 @@ func (g *gateway) addresses() error {
 		g.log.Debug("virtual IPs added", "addresses", added)
 	}
 	return err
+}
+
+// unclaimed contains the addresses that a gateway without a cluster could not add to its host, each with the reason.
+type unclaimed struct {
+	mu      sync.Mutex
+	reasons map[vip.Addr]error
+}
+
+func (u *unclaimed) get() map[vip.Addr]error {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	return u.reasons
+}
+
+func (u *unclaimed) set(reasons map[vip.Addr]error) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.reasons = reasons
+}
+
+// without returns those of some addresses that are not unclaimed.
+func (u *unclaimed) without(addrs []vip.Addr) []vip.Addr {
+	reasons := u.get()
+	return slices.DeleteFunc(slices.Clone(addrs), func(a vip.Addr) bool { return reasons[a] != nil })
+}
+
+// findings returns one for each address.
+func (u *unclaimed) findings() (out []status.Finding) {
+	for a, reason := range u.get() {
+		out = append(out, finding(status.AddressMissing, "address %v is not served until this is mended: %v", a, reason))
+	}
+	slices.SortFunc(out, func(a, b status.Finding) int { return strings.Compare(a.Text, b.Text) })
+	return out
+}
+
+// claim adds those of some addresses to the host that no other host has. The others are unclaimed afterwards.
+func (g *gateway) claim(addrs []vip.Addr) {
+	former, reasons := g.unclaimed.get(), map[vip.Addr]error{}
+	for len(addrs) > 0 {
+		conflict, hasConflict := errors.AsType[announce.Conflict](g.parts.check(addrs)) // ensure reports a missing interface
+		if !hasConflict {
+			break
+		}
+		reasons[conflict.Addr] = conflict
+		addrs = slices.DeleteFunc(slices.Clone(addrs), func(a vip.Addr) bool { return a == conflict.Addr })
+	}
+	if _, err := g.parts.ensure(addrs); err != nil {
+		for _, a := range addrs { // an error does not prevent the others
+			if _, err := g.parts.ensure([]vip.Addr{a}); err != nil {
+				reasons[a] = err
+			}
+		}
+	}
+	for a, reason := range reasons {
+		if former[a] == nil {
+			g.log.Error("cannot add an address of a virtual IP; will retry", "address", a, "error", reason)
+		}
+	}
+	g.unclaimed.set(reasons)
+}
+
+// claimAgain tries to add the unclaimed addresses.
+func (g *gateway) claimAgain() {
+	addrs := slices.Collect(maps.Keys(g.unclaimed.get()))
+	if len(addrs) == 0 {
+		return
+	}
+	g.claim(addrs)
+	if added := g.unclaimed.without(addrs); len(added) > 0 {
+		g.log.Info("virtual IPs added", "addresses", added)
+		g.announcer.Announce(added)
+	}
 }
 
 // formerAddresses removes virtual IPs that a daemon with another configuration has left. An error

@@ -1,0 +1,43 @@
+package node
+
+import (
+	"net/netip"
+	"strings"
+	"testing"
+
+	"sttcp/configs"
+)
+
+// TestRoleAfterEdit edits a gateway that is active for front (.1 and .2), and a standby for back (.3).
+func TestRoleAfterEdit(t *testing.T) {
+	addresses := func(numbers string) (all []netip.Addr) {
+		for _, n := range strings.Fields(numbers) {
+			all = append(all, netip.MustParseAddr("10.9.0."+n))
+		}
+		return all
+	}
+	former := record{VirtualIPs: map[string][]netip.Addr{"front": addresses("1 2"), "back": addresses("3")}, Addresses: addresses("1 2 3")}
+	for _, c := range []struct {
+		edit, name, addresses string
+		wantsActive           bool
+	}{
+		{"an added address", "front", "1 2 4", true},
+		{"only new addresses", "front", "4", true},
+		{"the same on a standby", "back", "4", false},
+		{"an address of the active one", "back", "3 2", false},
+		{"a new name", "other", "2 4", true},
+		{"exchanged names", "back", "1 2", true},
+		{"exchanged names, the other one", "front", "3", false},
+	} {
+		v := configs.VirtualIP{Name: c.name}
+		for _, a := range addresses(c.addresses) {
+			v.Addresses = append(v.Addresses, configs.VIPAddress{Address: a})
+		}
+		if got := former.wasActive(&v, addresses("1 2")); got != c.wantsActive {
+			t.Errorf("%s: active is %t", c.edit, got)
+		}
+		if former.wasActive(&v, nil) {
+			t.Errorf("%s: active, although the guard has removed the addresses", c.edit)
+		}
+	}
+}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/netip"
 	"os"
 	"os/exec"
 	"strings"
@@ -18,7 +19,7 @@ import (
 )
 
 // nameServer answers for the IPv4 addresses of some hosts, and fails for all other names.
-type nameServer struct{ hosts sync.Map } // name with the last dot -> *lab.Host
+type nameServer struct{ hosts sync.Map } // name with the last dot -> netip.Addr
 
 // startNameServer starts a name server on the gateway's host. It also returns a program that runs the gateway with it.
 func (w *world) startNameServer() (server *nameServer, program string) {
@@ -55,11 +56,11 @@ func (s *nameServer) serve(socket net.PacketConn) {
 		}
 		question := m.Questions[0]
 		m.Response, m.Authoritative, m.Additionals = true, true, nil
-		if host, isKnown := s.hosts.Load(question.Name.String()); !isKnown {
+		if address, isKnown := s.hosts.Load(question.Name.String()); !isKnown {
 			m.RCode = dnsmessage.RCodeServerFailure
 		} else if question.Type == dnsmessage.TypeA {
 			header := dnsmessage.ResourceHeader{Name: question.Name, Class: dnsmessage.ClassINET}
-			m.Answers = []dnsmessage.Resource{{Header: header, Body: &dnsmessage.AResource{A: host.(*lab.Host).Addr4().As4()}}}
+			m.Answers = []dnsmessage.Resource{{Header: header, Body: &dnsmessage.AResource{A: address.(netip.Addr).As4()}}}
 		}
 		answer, _ := m.Pack() // the resolver repeats a question that gets no answer
 		_, _ = socket.WriteTo(answer, from)
@@ -73,7 +74,7 @@ func TestHostNames(t *testing.T) {
 	w.serve(testServer(7))
 	w.serveOn("s3", testServer(7))
 	dns, program := w.startNameServer()
-	dns.hosts.Store("s1.test.", w.Lab.Host("s1"))
+	dns.hosts.Store("s1.test.", w.Lab.Host("s1").Addr4())
 	config := rig.Config{Program: program, Services: []rig.Service{{Name: "svc", Ports: "7", Domain: "test."}}}
 	w.Must(w.Launch(config))
 	waitFor := func(want string) {
@@ -94,12 +95,12 @@ func TestHostNames(t *testing.T) {
 
 	first, err := w.Gateway.Admin.Status(w.Ctx)
 	w.Must(err)
-	dns.hosts.Store("s2.test.", w.Lab.Host("s2"))
+	dns.hosts.Store("s2.test.", w.Lab.Host("s2").Addr4())
 	waitFor("s1.test.=10.9.0.11 up, s2.test.=10.9.0.12 up")
 	old := w.dial(lab.VIP4, 7)
 	w.echoes(old)
 
-	dns.hosts.Store("s1.test.", w.Lab.Host("s3"))
+	dns.hosts.Store("s1.test.", w.Lab.Host("s3").Addr4())
 	waitFor("s1.test.=10.9.0.13 up, s2.test.=10.9.0.12 up")
 	w.echoes(old)
 	w.Must(w.Lab.Host("s1").KillAll())
@@ -125,7 +126,7 @@ func TestFormerAddressDies(t *testing.T) {
 		w.Must(err)
 	}
 	dns, program := w.startNameServer()
-	dns.hosts.Store("s1.test.", w.Lab.Host("s1"))
+	dns.hosts.Store("s1.test.", w.Lab.Host("s1").Addr4())
 	web := rig.Service{Name: "web", Ports: "80", Servers: []string{"s1"}, Domain: "test.", Extra: "protocol: http"}
 	w.start(rig.Config{Program: program, Services: []rig.Service{web}})
 	isServedBy := func(c *rig.Conn, want string) error {
@@ -139,7 +140,7 @@ func TestFormerAddressDies(t *testing.T) {
 	old := w.dial(lab.VIP4, 80)
 	w.Must(isServedBy(old, "s1"))
 
-	dns.hosts.Store("s1.test.", w.Lab.Host("s2"))
+	dns.hosts.Store("s1.test.", w.Lab.Host("s2").Addr4())
 	w.Until("new clients to follow the name", func() error { return isServedBy(w.dial(lab.VIP4, 80), "s2") })
 	w.Must(isServedBy(old, "s1"))
 	_, err := w.Lab.Host("s1").PowerOff()

@@ -19,7 +19,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"testing"
 	"time"
@@ -218,15 +217,8 @@ func served(ctx context.Context, h *history, when string) error {
 
 // duration returns the time after which no further round begins.
 func duration(t *testing.T) time.Duration {
-	if text := os.Getenv("STTCP_DURATION"); text != "" {
-		d, err := time.ParseDuration(text)
-		if err != nil {
-			t.Fatalf("STTCP_DURATION: %v", err)
-		}
-		return d
-	}
 	if labtest.Full() {
-		return 20 * time.Minute
+		return labtest.Duration(t, 20*time.Minute)
 	}
-	return 15 * time.Second
+	return labtest.Duration(t, 15*time.Second)
 }

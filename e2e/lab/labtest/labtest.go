@@ -31,6 +31,20 @@ func NeedRoot(t testing.TB) {
 // Full reports whether STTCP_FULL=1 requests the long form of the tests.
 func Full() bool { return os.Getenv("STTCP_FULL") == "1" }
 
+// Duration returns how long a test runs that could go on for ever: as STTCP_DURATION says, or else the usual time.
+func Duration(t testing.TB, usual time.Duration) time.Duration {
+	t.Helper()
+	text := os.Getenv("STTCP_DURATION")
+	if text == "" {
+		return usual
+	}
+	duration, err := time.ParseDuration(text)
+	if err != nil {
+		t.Fatalf("STTCP_DURATION: %v", err)
+	}
+	return duration
+}
+
 // New builds a lab that is closed when the test ends. If the test has failed, New logs the output
 // of the lab's programs. It calls NeedRoot.
 func New(t testing.TB, opt lab.Options) *lab.Lab {

@@ -38,16 +38,16 @@ func NewResolver(names []string) *Resolver {
 	r := &Resolver{News: make(chan struct{}, 1), cancel: cancel, answers: Answers{}, asked: map[string]bool{}, total: len(names)}
 	for _, name := range names {
 		r.running.Go(func() {
-			r.lookUp(ctx, name)
+			r.ask(ctx, name)
 			for wait.Sleep(ctx, Interval) {
-				r.lookUp(ctx, name)
+				r.ask(ctx, name)
 			}
 		})
 	}
 	return r
 }
 
-func (r *Resolver) lookUp(ctx context.Context, name string) {
+func (r *Resolver) ask(ctx context.Context, name string) {
 	found, err := net.DefaultResolver.LookupNetIP(ctx, "ip", name) // the server's status says that it has no address
 	for i, address := range found {
 		found[i] = address.Unmap()

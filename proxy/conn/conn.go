@@ -26,6 +26,7 @@ type Conn struct {
 	Service     uint16
 	State       State
 	IsDirect    bool           // a connection of the worker to one server, see TerminationDirect
+	IsCheck     bool           // the client is a balancer in front, as in its health checks
 	Client      netip.AddrPort // the real client, also behind termination
 	Destination netip.AddrPort
 	Legs        []Leg
@@ -97,6 +98,7 @@ func (e *RawEntry) Decode(slot, now uint32) Conn {
 	}
 	c.Client, c.Destination = e.CallerAddrs()
 	c.IsDirect = e.IsDirect()
+	c.IsCheck = e.HasTermination() && e.IsCheck != 0
 	proof := &e.Conn.Proof
 	c.Differs = e.Differs()
 	c.Disputed = e.AwaitsVerdict()

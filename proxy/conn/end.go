@@ -4,7 +4,7 @@ package conn
 const (
 	EndClosed          EndReason = 128 + iota // the client or its server has closed the connection
 	EndServerLost                             // its server was lost, and no other one could continue
-	EndHandshakeFailed                        // the client has not completed the handshake of TLS or SSH
+	EndHandshakeFailed                        // the client has not completed the handshake of TLS or SSH, or its PROXY header
 	EndHandshakeTimeout
 	EndLoginRefused // the client has not logged in
 	EndLoginTimeout

@@ -77,6 +77,18 @@ func (e *RawEntry) CallerAddrs() (from, to netip.AddrPort) {
 	return tuple.AddrPorts()
 }
 
+// HasAnnouncedDestination reports whether the caller's destination is that in a balancer's PROXY header, instead of the service's.
+func (e *RawEntry) HasAnnouncedDestination() bool { return e.HasTermination() && e.ServicePort != 0 }
+
+// ArrivalPort returns the service's port at which the connection has arrived.
+func (e *RawEntry) ArrivalPort() uint16 {
+	if e.HasAnnouncedDestination() {
+		return BigEndian(e.ServicePort)
+	}
+	_, to := e.CallerAddrs()
+	return to.Port()
+}
+
 // Elapsed returns the time between two readings of the data plane's clock, or 0 if `at` is the later one.
 func Elapsed(now, at uint32) time.Duration {
 	return time.Duration(max(0, int32(now-at))) * time.Millisecond

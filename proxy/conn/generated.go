@@ -501,14 +501,14 @@ type RawEntry struct {
 	Proxy             uint8
 	Closed            uint8
 	Reported          [2]LostReason
-	_                 [1]byte
+	IsCheck           uint8
 	ReportedAt        [2]uint32
 	Tenure            uint32
 	Replicated        uint32
 	ReplyLen          [2]uint16
 	Upgrades          uint8
 	Termination       Termination
-	_                 [2]byte
+	ServicePort       uint16
 	Caller            RawTuple
 	Lock              uint32
 	SeenAt            uint32

@@ -75,6 +75,23 @@ func (book *serviceBook) serverAddr(e *planeEntry, leg int) netip.AddrPort {
 	return at
 }
 
+// addressToService replaces an announced destination in the copy of a connection, because another gateway finds the service by the
+// destination. If the service no longer exists, no other one has the new address.
+func (book *serviceBook) addressToService(e *planeEntry) {
+	if !e.HasAnnouncedDestination() {
+		return
+	}
+	book.mu.Lock()
+	defer book.mu.Unlock()
+	address := netip.IPv6Unspecified()
+	if s := book.byID[e.Service]; len(s.Destinations) > 0 {
+		address = s.Destinations[0]
+	}
+	e.Caller.Dst.Word = conn.WordsOf(address)
+	e.Caller.Dport = e.ServicePort
+	e.ServicePort = 0
+}
+
 // isReplicated reports whether other gateways get the connection, like is_replicated in replicate.h.
 func (e *planeEntry) isReplicated() bool {
 	return !e.HasTermination() || e.Termination == conn.TerminationClients

@@ -12,6 +12,9 @@
 #define V2_START "\r\n\r\n\0\r\nQUIT\n\x21" /* last byte: version 2, command PROXY */
 enum { V2_TCP4 = 0x11, V2_TCP6 = 0x21 };
 
+/* has_only_ip4 reports whether a header has the form for IPv4. A balancer in front can name addresses of both versions. */
+static __always_inline int has_only_ip4(const struct tuple *client) { return is_ip4(&client->src) && is_ip4(&client->dst); }
+
 static __always_inline __u32 put_char(struct packet *p, __u32 at, __u8 c)
 {
 	asm volatile("" : "+r"(at)); /* the compiler must not remove the mask, which the verifier needs */
@@ -32,13 +35,13 @@ __noinline int put_number(struct packet *p, __u32 at, __u32 number)
 static __always_inline __u8 hex_digit(__u8 digit) { return digit < 10 ? '0' + digit : 'a' + digit - 10; }
 
 /* put_address writes an address as text, followed by a space. */
-__noinline int put_address(struct packet *p, __u32 at, const struct address *address)
+__noinline int put_address(struct packet *p, __u32 at, const struct address *address, int ip4)
 {
 	if (!p || !address)
 		return 0;
 	const __u8 *byte = (const void *)address;
 
-	if (is_ip4(address)) {
+	if (ip4) {
 #pragma unroll
 		for (int i = 12; i < 16; i++) {
 			at = put_number(p, at, byte[i]);
@@ -60,12 +63,13 @@ __noinline int put_address(struct packet *p, __u32 at, const struct address *add
 static __always_inline __u32 write_v1(struct packet *p, const struct tuple *client)
 {
 	__u32 at = sizeof(V1_START) - 1;
+	int ip4 = has_only_ip4(client);
 
 	__builtin_memcpy(p->own, V1_START, sizeof(V1_START) - 1);
-	if (!is_ip4(&client->src))
+	if (!ip4)
 		p->own[9] = '6';
-	at = put_address(p, at, &client->src);
-	at = put_address(p, at, &client->dst);
+	at = put_address(p, at, &client->src, ip4);
+	at = put_address(p, at, &client->dst, ip4);
 	at = put_number(p, at, bpf_ntohs(client->sport));
 	at = put_char(p, at, ' ');
 	at = put_number(p, at, bpf_ntohs(client->dport));
@@ -75,7 +79,7 @@ static __always_inline __u32 write_v1(struct packet *p, const struct tuple *clie
 
 static __always_inline __u32 write_v2(struct packet *p, const struct tuple *client)
 {
-	int ip4 = is_ip4(&client->src);
+	int ip4 = has_only_ip4(client);
 	__u32 size = ip4 ? 4 : 16, at = 16;
 
 	__builtin_memcpy(p->own, V2_START, 13);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* Services with TLS or SSH termination. The worker terminates their clients' TCP and encryption, so the data
+/* Services with tls, ssh or accept_proxy. The worker terminates their clients' TCP and any encryption, so the data
  * plane lets these packets pass.
  *
  * The data plane's client is then the worker. It writes a ticket and connects to the door on lo (proxy/front/ticket). The ticket

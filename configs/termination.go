@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// Worker describes the process that terminates TLS and SSH. It runs only if a service has TLS or SSH termination.
+// Worker describes the process that terminates connections. It runs only if a service has termination.
 type Worker struct {
 	User             string        `json:"user" default:""` // empty: sttcp if the host has this user, otherwise nobody
 	MaxConnections   int           `json:"max_connections" default:"10000" min:"1"`
@@ -42,8 +42,7 @@ const HTTP2 = "h2"
 type TLSOptions struct {
 	ALPN       []string
 	MinVersion TLSVersion
-	// IsFramed is true if each message of the protocol shows its own end. A client then cannot take a close for the end of a response.
-	IsFramed bool
+	IsFramed   bool // see Service.IsFramed
 }
 
 // TLSOptions returns the options of a service. They are empty without tls.
@@ -51,8 +50,13 @@ func (s *Service) TLSOptions() TLSOptions {
 	if s.TLS == nil {
 		return TLSOptions{}
 	}
-	isFramed := !slices.Contains([]Protocol{ProtocolTCP, ProtocolHTTP, "telnet"}, Protocol(s.Profile))
-	return TLSOptions{ALPN: s.TLS.ALPN, MinVersion: s.TLS.MinVersion, IsFramed: isFramed}
+	return TLSOptions{ALPN: s.TLS.ALPN, MinVersion: s.TLS.MinVersion, IsFramed: s.IsFramed()}
+}
+
+// IsFramed reports whether each message of the service's protocol shows its own end. A client then cannot take a close for the end of
+// a response.
+func (s *Service) IsFramed() bool {
+	return !slices.Contains([]Protocol{ProtocolTCP, ProtocolHTTP, "telnet"}, Protocol(s.Profile))
 }
 
 // Certificate names the files of a certificate.
@@ -91,8 +95,11 @@ type SSH struct {
 	KnownHosts       string   `json:"known_hosts" is:"path" default:""` // empty: the servers must have one of HostKeys
 }
 
-// HasTermination reports whether the worker terminates the encryption of the service's connections.
-func (s *Service) HasTermination() bool { return s.TLS != nil || s.SSH != nil }
+// HasTermination reports whether the worker terminates the service's connections, so that they end with the gateway's machine.
+func (s *Service) HasTermination() bool { return s.TLS != nil || s.SSH != nil || s.AcceptsProxy() }
+
+// HasRelay reports whether the worker passes each connection of the service on to the data plane. It can close these in order.
+func (s *Service) HasRelay() bool { return s.HasTermination() && s.SSH == nil }
 
 // EncryptsForServers reports whether the worker opens a connection of its own to each server.
 func (s *Service) EncryptsForServers() bool { return s.SSH != nil || s.HasStandIns() }
@@ -125,6 +132,7 @@ func (k *checker) termination(s located) {
 	case s.TLS != nil && s.Profile == string(ProtocolFTP):
 		k.at(s.path+".protocol", "ftp is not possible with tls, because its transfers need further connections; use SFTP with ssh")
 	}
+	k.balancers(s)
 	if s.HasStandIns() && s.TLS.Servers.Name == "" {
 		k.at(s.path+".tls.servers.name", "is empty; give the name that the servers' certificates must have")
 	}

@@ -3,6 +3,7 @@ package configs
 import (
 	"errors"
 	"fmt"
+	"net/netip"
 	"regexp"
 	"strings"
 	"testing"
@@ -28,6 +29,12 @@ func TestTerminationRules(t *testing.T) {
 		"legs: is required with ssh":               {withSSH},
 		"the name of one protocol":                 {"tls: {cert: /c, key: /k, alpn: ['h2,http/1.1']}"},
 		"ssh.host_keys: is empty; give the server": {"ssh: {host_keys: []}"},
+
+		"accept_proxy: is not possible with FTP": {"accept_proxy: true", "protocol: ftp"},
+		"accept_proxy: lets any peer choose":     {"accept_proxy: true", "source: client"},
+		"lets any peer choose the source":        {"accept_proxy: [10.0.0.1, '::/0']", "source: client"},
+		"expected true, false or a list":         {"accept_proxy: 10.0.0.1"},
+		"write 10.0.0.0/8, or 10.0.0.1 alone":    {"accept_proxy: [10.0.0.1/8]"},
 	} {
 		if _, err := Parse("f.yaml", []byte(svcWith(lines...)), Host{}); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: got %v, want %q", lines, err, want)
@@ -48,10 +55,25 @@ func TestTerminationWarnings(t *testing.T) {
 		at443(withStandIns, "stateful: true"):    {ends, fmt.Sprintf(acknowledgesEarly, "web"), fmt.Sprintf(sharedState, "web")},
 		svcWith(withTLS, "source: client"):       {ends, fmt.Sprintf(plainToClient, "web")},
 		at443(withStandIns, "source: client"):    {ends},
+		at443("accept_proxy: true"):              {ends},
+		at443("accept_proxy: false"):             nil,
 		at443(withStandIns):                      {ends},
 		svcWith(withTLS) + "    preempt: true\n": {ends, fmt.Sprintf(preemptsTermination, "web")},
 	} {
 		equal(t, text, parse(t, text).Warnings, want)
+	}
+}
+
+func TestBalancers(t *testing.T) {
+	peers := []string{"10.0.0.1", "10.0.0.2", "fe80::1%eth0"}
+	for value, want := range map[string][]bool{
+		"true":                    {true, true, true},
+		"false":                   {false, false, false},
+		"[10.0.0.1, 'fe80::/64']": {true, false, true},
+	} {
+		for i, peer := range peers {
+			equal(t, value+" has "+peer, service(t, "accept_proxy: "+value).AcceptProxy.Contains(netip.MustParseAddr(peer)), want[i])
+		}
 	}
 }
 

@@ -22,12 +22,12 @@ import (
 	"sttcp/proxy/wait"
 )
 
-// workers connects the Controller with the workers, which terminate TLS and SSH. A TLS connection is in the data plane's
+// workers connects the Controller with the workers, which terminate connections. One with a relay is in the data plane's
 // table like any other. An SSH connection is not, so surveys also ask the workers. Decisions about servers never do.
 type workers struct {
 	*supervisor.Supervisor
 	c        *Controller
-	services []*service             // those with tls or ssh
+	services []*service             // those with termination
 	setups   []control.ServiceSetup // of these, in the same order
 }
 
@@ -117,7 +117,7 @@ func (w *workers) setStandby(s *catalog.Service, isStandby bool) {
 	}
 }
 
-// service returns the service with a key if it has tls or ssh, or nil.
+// service returns the service with a key if it has termination, or nil.
 func (w *workers) service(key string) *service {
 	if i := slices.IndexFunc(w.services, func(s *service) bool { return s.Key == key }); i >= 0 {
 		return w.services[i]
@@ -186,17 +186,17 @@ func hasSocket(services []*service, holds func(*netlink.Socket) bool) bool {
 }
 
 const (
-	// dismissalTime is how long a planned handover waits for TLS connections to come to rest. New clients wait meanwhile.
+	// dismissalTime is how long a planned handover waits for relayed connections to come to rest. New clients wait meanwhile.
 	dismissalTime = 5 * time.Second
 	// longestHandover bounds the further wait of new clients, in case the daemon dies before the handover has ended.
 	longestHandover = 10 * time.Second
 )
 
-// DismissClients prepares a planned handover, which TLS connections do not survive. It makes new ones wait, and has the workers close
-// the others in order when they rest. It returns when none is left, or after some seconds. The caller calls end after the handover,
-// or if that has failed.
+// DismissClients prepares a planned handover, which relayed connections do not survive. It makes new ones wait, and has the workers
+// close the others in order when they rest. It returns when none is left, or after some seconds. The caller calls end after the
+// handover, or if that has failed.
 func (v *VirtualIP) DismissClients(ctx context.Context) (end func()) {
-	services := slices.DeleteFunc(slices.Clone(v.services), func(s *service) bool { return s.Config.TLS == nil })
+	services := slices.DeleteFunc(slices.Clone(v.services), func(s *service) bool { return !s.Config.HasRelay() })
 	setLeaving := func(until uint64) {
 		for _, s := range services {
 			v.c.datapath.DeferClients(s.ID, until)
@@ -207,7 +207,7 @@ func (v *VirtualIP) DismissClients(ctx context.Context) (end func()) {
 	ctx, cancel := context.WithTimeout(ctx, dismissalTime)
 	defer cancel()
 	if wait.Poll(ctx, func() bool { return !hasSocket(services, lacksEnd) }) != nil {
-		v.c.log.Warn("some TLS connections have not come to rest, and end with the handover", "virtual_ip", v.cfg.Name)
+		v.c.log.Warn("some connections of the worker have not come to rest, and end with the handover", "virtual_ip", v.cfg.Name)
 	}
 	return func() { setLeaving(0) }
 }

@@ -2,6 +2,7 @@
 //
 // Two servers never produce the same ciphertext. So a service with `tls` or `ssh` needs termination: the worker, a process
 // without privileges, stands in front of the data plane and decrypts, and the servers' responses are compared in the clear.
+// A service with `accept_proxy` needs it too, because the real client must be known before the data plane chooses a server.
 // The packages in this folder are:
 //
 //	supervisor  starts and watches the workers; it runs in the daemon
@@ -10,13 +11,14 @@
 //	worker      accepts clients, bounds them, and passes each one to a Handler
 //	ticket      the worker's way into the data plane
 //	loads       the data plane's counts of legs, for the choice of servers
-//	tlsfront    the Handler for TLS
+//	tlsfront    the Handlers for TLS and for plain TCP
 //	sshfront    the Handler for SSH
 //
 // docs/design/termination.md describes how they work together, and explains tickets, the door, callers and stand-ins.
 package front
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"net"
@@ -36,9 +38,11 @@ type Handler interface {
 
 // Client is a connection that the worker has accepted.
 type Client interface {
-	// Conn returns the socket. Its local address is the one to which the client has connected. The worker closes it
-	// after Serve, and during the handshake if time or room runs out.
+	// Conn returns the socket, from which the worker has read any PROXY header. The worker closes it after Serve, and during the
+	// handshake if time or room runs out.
 	Conn() *net.TCPConn
+	// Caller returns the real client. Behind a balancer, that is not the socket's peer.
+	Caller() Caller
 	// TakeProcessor waits until the handshake may compute, so that a flood of handshakes leaves time for open connections. The Handler
 	// calls it when it has input, and ReleaseProcessor before it waits for the client. Both may be repeated, and do nothing after the
 	// handshake. An error means that the worker has aborted the client.
@@ -54,25 +58,31 @@ type Client interface {
 	OnDismissal(dismiss func(quiet time.Duration))
 }
 
-// Hello is what a client of TLS has asked for, as far as the gateway has agreed. Both fields may be empty.
+// Hello is what a client of TLS has asked for, as far as the gateway has agreed. All fields may be empty.
 type Hello struct {
 	ServerName string // RFC 6066, 3
 	Protocol   string // RFC 7301
+	// Arrival is Caller.To if the caller has an announced destination. A stand-in gets only that one from the data plane.
+	Arrival netip.AddrPort
 }
 
 // Caller contains the addresses of a client's connection to the gateway.
-type Caller struct{ From, To netip.AddrPort }
+type Caller struct {
+	From, To  netip.AddrPort
+	Announced netip.AddrPort // the destination in the PROXY header of a balancer in front, or zero
+	IsCheck   bool           // the client is that balancer itself, as in its health checks
+}
+
+// Destination returns what the client has connected to. The servers' PROXY header and the log name it.
+func (c Caller) Destination() netip.AddrPort { return cmp.Or(c.Announced, c.To) }
 
 // CallerOf returns the addresses of an accepted TCP connection.
-func CallerOf(conn net.Conn) Caller { return CallerAt(conn.RemoteAddr(), conn.LocalAddr()) }
-
-// CallerAt returns the caller with two TCP addresses.
-func CallerAt(from, to net.Addr) Caller {
+func CallerOf(conn net.Conn) Caller {
 	unmap := func(a net.Addr) netip.AddrPort {
 		at := a.(*net.TCPAddr).AddrPort()
 		return netip.AddrPortFrom(at.Addr().Unmap(), at.Port())
 	}
-	return Caller{From: unmap(from), To: unmap(to)}
+	return Caller{From: unmap(conn.RemoteAddr()), To: unmap(conn.LocalAddr())}
 }
 
 // Origin is what limits regard as one client: an IPv4 address, or an IPv6 /64, because one host can use all of its addresses.

@@ -10,7 +10,7 @@
 // missing on an interface, `steer` also leads the other packets of connections to the socket, because the host would
 // answer them with a RST.
 //
-// The SYNs of a service with TLS or SSH termination go the same way to other listening sockets, at which the worker accepts them.
+// The SYNs of a service with termination go the same way to other listening sockets, at which the worker accepts them.
 //
 // A service can have an address that the host does not have. Then the SYNs also need policy routing, see Route.
 package intercept

@@ -19,7 +19,7 @@ import (
 //
 //	172: from all iif lo goto 174                             this host's own connections, such as health checks
 //	173: from all to ADDRESS ipproto tcp dport PORT lookup 7973
-//	173: from all fwmark 0x57a60000 lookup 7973               with TLS or SSH termination: ICMP errors for the worker
+//	173: from all fwmark 0x57a60000 lookup 7973               with termination: ICMP errors for the worker
 //	174: from all nop
 //
 // The protocol number marks the rules and routes that belong to the gateway.

@@ -39,7 +39,7 @@ func (in *Interceptor) RestoreRouting() (added bool, err error) {
 }
 
 // Withdraw stops the interception for good. It removes the table and ends the keeper. It also removes the routing, except
-// for services with TLS or SSH termination, whose connections need it until Remove.
+// for services with termination, whose connections need it until Remove.
 func (in *Interceptor) Withdraw() error {
 	in.mu.Lock()
 	defer in.mu.Unlock()

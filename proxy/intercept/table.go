@@ -21,7 +21,7 @@ import (
 //	tcp flags syn / fin,syn,rst,ack  ip daddr . tcp dport { 10.9.0.100 . 80 }  fib daddr type local
 //	    tproxy ip to 127.0.0.1:PORT  ct timeout set "syn"  counter  comment "sttcp FINGERPRINT"
 //
-// Destinations with TLS or SSH termination have rules of their own, with the port of the workers' socket and without the timeout.
+// Destinations with termination have rules of their own, with the port of the workers' socket and without the timeout.
 // The table drops nothing and sets no mark. Without the listening socket, a rule has no effect.
 const (
 	tableName  = "sttcp"
@@ -53,7 +53,7 @@ type table struct {
 	rules []rule     // empty: there should be no table
 }
 
-// rule is a TPROXY rule for destinations of one IP version, which all have TLS or SSH termination, or all have none.
+// rule is a TPROXY rule for destinations of one IP version, which all have termination, or all have none.
 type rule struct {
 	to       []Destination
 	listener netip.AddrPort
@@ -99,7 +99,7 @@ func (in *Interceptor) RestoreTable() (restored bool, err error) {
 	return ensureTable(in.table.rules)
 }
 
-// withTermination returns the destinations that have TLS or SSH termination, or the others.
+// withTermination returns the destinations that have termination, or the others.
 func withTermination(all []Destination, hasTermination bool) []Destination {
 	return slices.DeleteFunc(slices.Clone(all), func(d Destination) bool { return d.HasTermination != hasTermination })
 }

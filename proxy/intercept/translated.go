@@ -12,7 +12,7 @@ import (
 )
 
 // The data plane gets packets before the host's DNAT, so it does not serve a client whom only DNAT leads to a service.
-// A second chain of the table counts the SYNs of these clients, for each rule without TLS or SSH termination:
+// A second chain of the table counts the SYNs of these clients, for each rule without termination:
 //
 //	ct status dnat  iif != lo  tcp flags syn / fin,syn,rst,ack  ip daddr . tcp dport { 10.9.0.100 . 80 }  counter
 const translatedChain = "translated"

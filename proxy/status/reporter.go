@@ -36,7 +36,7 @@ type Reporter struct{ gateway Gateway }
 // NewReporter returns the reporter of a gateway.
 func NewReporter(gateway Gateway) *Reporter { return &Reporter{gateway} }
 
-// survey surveys all services. Those with TLS or SSH are out of service while no worker accepts clients.
+// survey surveys all services. Those with termination are out of service while no worker accepts clients.
 func (r *Reporter) survey() *survey.Survey {
 	connections := r.gateway.Brief(r.gateway.States())
 	for _, s := range connections.Services {
@@ -214,6 +214,8 @@ func terminationOf(s *state.Service) string {
 		return "tls"
 	case s.Config.SSH != nil:
 		return "ssh"
+	case s.Config.HasTermination():
+		return "tcp"
 	}
 	return ""
 }

@@ -30,7 +30,8 @@ type Service struct {
 	UnprotectedConnections int  `json:"unprotected_connections,omitempty"`
 	HalfOpen               int  `json:"half_open"` // not counted in Connections: connections whose handshake is not complete
 	Frozen                 bool `json:"frozen"`    // an operator has frozen the service
-	// Termination is "tls" or "ssh" if the worker terminates the encryption. Such connections end with the gateway's machine.
+	// Termination is what the worker terminates: "tls", "ssh", or "tcp" with only accept_proxy. Such connections end with the gateway's
+	// machine.
 	Termination string `json:"termination,omitempty"`
 
 	// The following counters start when the data plane first gets the service.

@@ -42,16 +42,20 @@ type Setup struct {
 // User is the identity of a worker.
 type User struct{ UID, GID int }
 
-// ServiceSetup describes a service with TLS or SSH termination.
+// ServiceSetup describes a service with termination.
 type ServiceSetup struct {
-	Name         string // for the log
-	Key          string // by which messages name the service, see catalog.Service
-	Destinations []netip.Addr
-	Ports        []configs.PortRange
-	IsSSH        bool // otherwise it has TLS
-	TLS          configs.TLSOptions
-	Keys         *keys.Files
-	LagLimit     time.Duration
-	KeepAlive    time.Duration
-	IdleTimeout  time.Duration // 0: none
+	Name          string // for the log
+	Key           string // by which messages name the service, see catalog.Service
+	Destinations  []netip.Addr
+	Ports         []configs.PortRange
+	Balancers     configs.Balancers
+	SendsAsClient bool // it has source: client
+	IsSSH         bool
+	IsPlain       bool // it has neither SSH nor TLS
+	IsFramed      bool
+	TLS           configs.TLSOptions
+	Keys          *keys.Files
+	LagLimit      time.Duration
+	KeepAlive     time.Duration
+	IdleTimeout   time.Duration // 0: none
 }

@@ -823,6 +823,7 @@ type Hello struct {
 	IsKnown       bool                   `protobuf:"varint,4,opt,name=is_known,json=isKnown,proto3" json:"is_known,omitempty"` // the fields below are set
 	ServerName    string                 `protobuf:"bytes,5,opt,name=server_name,json=serverName,proto3" json:"server_name,omitempty"`
 	Protocol      string                 `protobuf:"bytes,6,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	Arrival       string                 `protobuf:"bytes,7,opt,name=arrival,proto3" json:"arrival,omitempty"` // ADDRESS:PORT; empty unless a balancer has named the destination
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -895,6 +896,13 @@ func (x *Hello) GetServerName() string {
 func (x *Hello) GetProtocol() string {
 	if x != nil {
 		return x.Protocol
+	}
+	return ""
+}
+
+func (x *Hello) GetArrival() string {
+	if x != nil {
+		return x.Arrival
 	}
 	return ""
 }
@@ -1359,7 +1367,7 @@ const file_control_proto_rawDesc = "" +
 	"\x05Drift\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x16\n" +
 	"\x06server\x18\x02 \x01(\rR\x06server\x12\x16\n" +
-	"\x06reason\x18\x03 \x01(\tR\x06reason\"\xb3\x01\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\"\xcd\x01\n" +
 	"\x05Hello\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x16\n" +
 	"\x06client\x18\x02 \x01(\tR\x06client\x12 \n" +
@@ -1367,7 +1375,8 @@ const file_control_proto_rawDesc = "" +
 	"\bis_known\x18\x04 \x01(\bR\aisKnown\x12\x1f\n" +
 	"\vserver_name\x18\x05 \x01(\tR\n" +
 	"serverName\x12\x1a\n" +
-	"\bprotocol\x18\x06 \x01(\tR\bprotocol\"\x8f\x01\n" +
+	"\bprotocol\x18\x06 \x01(\tR\bprotocol\x12\x18\n" +
+	"\aarrival\x18\a \x01(\tR\aarrival\"\x8f\x01\n" +
 	"\x05Ended\x127\n" +
 	"\n" +
 	"connection\x18\x01 \x01(\v2\x17.sttcp.front.ConnectionR\n" +

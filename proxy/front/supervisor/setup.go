@@ -17,7 +17,7 @@ import (
 )
 
 // NewSetup returns the setup of a configuration's worker. It reads the keys, and checks that this daemon can give the
-// worker its user. An error names the remedy. Without a service that has TLS or SSH termination, the setup is empty.
+// worker its user. An error names the remedy. Without a service that has termination, the setup is empty.
 func NewSetup(cfg *configs.Config) (setup control.Setup, err error) {
 	for vip, s := range cfg.Services() {
 		if !s.HasTermination() {
@@ -29,6 +29,7 @@ func NewSetup(cfg *configs.Config) (setup control.Setup, err error) {
 		}
 		setup.Services = append(setup.Services, control.ServiceSetup{
 			Name: s.Name, Destinations: s.Destinations(vip), Ports: s.Ports, IsSSH: s.SSH != nil, TLS: s.TLSOptions(), Keys: files,
+			Balancers: s.AcceptProxy, SendsAsClient: s.Source == configs.SourceClient, IsPlain: s.HasRelay() && s.TLS == nil, IsFramed: s.IsFramed(),
 			LagLimit: s.Lag.Limit, KeepAlive: s.KeepAlive, IdleTimeout: s.IdleTimeout,
 		})
 	}
@@ -97,8 +98,8 @@ func mayChangeUser() error {
 		return fmt.Errorf("read the capabilities of this daemon: %w", err)
 	}
 	if sets[0].Effective&needed != needed {
-		return errors.New("the worker for tls and ssh runs as another user, so this daemon needs CAP_SETUID, CAP_SETGID and CAP_KILL: " +
-			"add them to CapabilityBoundingSet or to the container, and run systemctl restart sttcp, which keeps the connections")
+		return errors.New("the worker for tls, ssh and accept_proxy runs as another user, so this daemon needs CAP_SETUID, CAP_SETGID and " +
+			"CAP_KILL: add them to CapabilityBoundingSet or to the container, and run systemctl restart sttcp, which keeps the connections")
 	}
 	return nil
 }

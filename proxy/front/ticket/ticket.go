@@ -80,6 +80,9 @@ type page struct {
 	from, to         [16]byte
 	fromPort, toPort [2]byte
 	service, server  uint16
+	announced        [16]byte
+	announcedPort    [2]byte
+	isCheck          bool
 }
 
 // memory is struct ticket_book.
@@ -165,5 +168,8 @@ func (p *page) write(t Ticket, owner uint64) {
 	binary.BigEndian.PutUint16(p.toPort[:], t.Caller.To.Port())
 	p.service = t.Service
 	p.server = t.Server
+	p.announced = t.Caller.Announced.Addr().As16()
+	binary.BigEndian.PutUint16(p.announcedPort[:], t.Caller.Announced.Port())
+	p.isCheck = t.Caller.IsCheck
 	p.owner.Store(owner)
 }

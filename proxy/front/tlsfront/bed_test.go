@@ -1,6 +1,7 @@
 package tlsfront
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"io"
@@ -33,11 +34,12 @@ var www = cert.New("www")
 // bed is a handler with real sockets on loopback. The test plays the client, the data plane and the servers.
 type bed struct {
 	labtest.T
-	abort    context.CancelFunc
-	handler  *Handler
-	listener *net.TCPListener
-	standIns sync.WaitGroup
-	dialed   chan *net.TCPConn // the handler gets these from Dial and DialServer
+	abort     context.CancelFunc
+	handler   *Handler
+	listener  *net.TCPListener
+	standIns  sync.WaitGroup
+	announced front.Caller      // of all further clients
+	dialed    chan *net.TCPConn // the handler gets these from Dial and DialServer
 }
 
 func newBed(t *testing.T, change func(*keys.TLS)) *bed {
@@ -91,11 +93,13 @@ func (s service) AskForHello(context.Context, front.Caller) (front.Hello, error)
 // client is a front.Client.
 type client struct {
 	conn         *net.TCPConn
+	announced    front.Caller // zero: it has no balancer
 	hasProcessor bool
 	dismiss      chan func(time.Duration) // has room for one
 }
 
 func (c *client) Conn() *net.TCPConn                      { return c.conn }
+func (c *client) Caller() front.Caller                    { return cmp.Or(c.announced, front.CallerOf(c.conn)) }
 func (c *client) TakeProcessor() error                    { c.hasProcessor = true; return nil }
 func (c *client) ReleaseProcessor()                       { c.hasProcessor = false }
 func (c *client) EndHandshake()                           {}
@@ -161,7 +165,7 @@ func (b *bed) begin(config *tls.Config) *served {
 	c.plane, c.inner[1] = b.pair()
 	c.client, c.caller = newPeer(tcp, tls.Client, config), front.CallerOf(c.inner[0])
 	b.dialed <- c.inner[1]
-	c.accepted = &client{conn: c.inner[0], dismiss: make(chan func(time.Duration), 1)}
+	c.accepted = &client{conn: c.inner[0], announced: b.announced, dismiss: make(chan func(time.Duration), 1)}
 	go func() { c.ended <- b.handler.Serve(b.Ctx, c.accepted) }()
 	return c
 }

@@ -20,7 +20,7 @@ type dialogue struct {
 	mu        sync.Mutex
 	requests  protocol.Requests
 	responses protocol.Responses
-	isFramed  bool // see configs.TLSOptions
+	isFramed  bool // see configs.Service.IsFramed
 	awaits    bool // the client has sent the last bytes
 	isQuiet   bool // nothing has passed since the timer was set
 	quiet     time.Duration
@@ -28,10 +28,17 @@ type dialogue struct {
 	isClosed  bool
 }
 
+// clientStream is a stream to a client.
+type clientStream interface {
+	stream
+	// dismiss ends the stream to the client in order, whatever the servers have done.
+	dismiss() error
+}
+
 // clientSide and planeSide are the streams of a dialogue.
 type (
 	clientSide struct {
-		*encrypted
+		clientStream
 		talk *dialogue
 	}
 	planeSide struct {
@@ -40,7 +47,7 @@ type (
 	}
 )
 
-func newDialogue(client *encrypted, plane *socket, isFramed bool) *dialogue {
+func newDialogue(client clientStream, plane *socket, isFramed bool) *dialogue {
 	d := &dialogue{isFramed: isFramed}
 	d.client = &clientSide{client, d}
 	d.plane = &planeSide{plane, d}
@@ -50,7 +57,7 @@ func newDialogue(client *encrypted, plane *socket, isFramed bool) *dialogue {
 // read discards what the client sends after the close.
 func (s *clientSide) read() (*chunk, error) {
 	for {
-		c, err := s.encrypted.read()
+		c, err := s.clientStream.read()
 		if err != nil || s.talk.passRequest(c.data) {
 			return c, err
 		}

@@ -155,6 +155,8 @@ func (s *socket) closeWrite() error {
 	return s.tcp.CloseWrite()
 }
 
+func (s *socket) dismiss() error { return s.closeWrite() }
+
 func (s *socket) transport() *socket { return s }
 
 // isBroken reports whether the connection was reset, has timed out, or was closed here.

@@ -1,21 +1,17 @@
 package tlsfront
 
 import (
-	"bufio"
-	"bytes"
 	"context"
 	"crypto/tls"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"net"
 	"time"
 
-	"github.com/pires/go-proxyproto"
-
 	"sttcp/configs"
 	"sttcp/proxy/front"
+	"sttcp/proxy/protocol"
 )
 
 // connectTimeout limits the time in which a stand-in gets its PROXY header, connects, and completes the handshake.
@@ -33,7 +29,7 @@ func (h *Handler) ServeStandIn(ctx context.Context, leg *net.TCPConn, server uin
 	}
 	outer.onEnd = func(how ending, length int64) { ends.noteServer(outer, how, length) }
 	outer.endAfter = ends.forServer
-	if failed := h.relay(ctx, outer, newSocket(leg, h.patience)); failed != nil && failed.at != outer {
+	if failed := runLoggedRelay(ctx, h.service, outer, newSocket(leg, h.patience)); failed != nil && failed.at != outer {
 		ends.dropServer(outer)
 	}
 }
@@ -51,7 +47,7 @@ func (h *Handler) connect(ctx context.Context, leg *net.TCPConn, server uint16) 
 	if err != nil {
 		return nil, nil, fmt.Errorf("find the client's hello: %w", err)
 	}
-	conn, err := h.service.DialServer(ctx, caller, server)
+	conn, err := h.service.DialServer(ctx, c.caller, server)
 	if err != nil {
 		return nil, nil, fmt.Errorf("connect: %w", err)
 	}
@@ -72,13 +68,16 @@ func (h *Handler) connect(ctx context.Context, leg *net.TCPConn, server uint16) 
 // errNoHTTP2 is an error because a server assumes HTTP/1 unless it has agreed (RFC 9113, 3.2). Other protocols need no agreement.
 var errNoHTTP2 = errors.New("the client speaks HTTP/2, but the server does not; remove h2 from tls.alpn")
 
-// callOf returns the call of a caller. The client of another worker has no endings here.
+// callOf returns the call that the header of a leg names. The client of another worker has no endings here.
 func (h *Handler) callOf(ctx context.Context, caller front.Caller) (*call, error) {
 	if c, isOurClient := h.calls.Load(caller); isOurClient {
 		return c.(*call), nil
 	}
 	hello, err := h.service.AskForHello(ctx, caller)
-	return &call{hello: hello, endings: newEndings()}, err
+	if hello.Arrival.IsValid() {
+		caller = front.Caller{From: caller.From, To: hello.Arrival, Announced: caller.To}
+	}
+	return &call{caller: caller, hello: hello, endings: newEndings()}, err
 }
 
 // sessionsPerServer is the number of names for which a server's session is kept.
@@ -98,27 +97,11 @@ func (h *Handler) configFor(server uint16, hello front.Hello) *tls.Config {
 	return config
 }
 
-// readCaller reads a PROXY header of version 2, and no byte after it (HAProxy's proxy-protocol.txt, 2.2).
+// readCaller reads the PROXY header of a leg.
 func readCaller(r io.Reader) (front.Caller, error) {
-	const fixed, longest = 16, 16 + 36 // the fixed part ends with the length of the rest; the data plane sends only addresses
-	raw := make([]byte, longest)
-	if _, err := io.ReadFull(r, raw[:fixed]); err != nil {
-		return front.Caller{}, err
+	from, to, err := protocol.ReadHeader(r)
+	if err == nil && !from.IsValid() {
+		err = errors.New("it has no TCP addresses")
 	}
-	length := fixed + int(binary.BigEndian.Uint16(raw[fixed-2:]))
-	if length > longest {
-		return front.Caller{}, fmt.Errorf("it claims %d bytes", length)
-	}
-	if _, err := io.ReadFull(r, raw[fixed:length]); err != nil {
-		return front.Caller{}, err
-	}
-	header, err := proxyproto.Read(bufio.NewReaderSize(bytes.NewReader(raw[:length]), longest))
-	if err != nil {
-		return front.Caller{}, err
-	}
-	from, to, ok := header.TCPAddrs()
-	if !ok {
-		return front.Caller{}, errors.New("it has no TCP addresses")
-	}
-	return front.CallerAt(from, to), nil
+	return front.Caller{From: from, To: to}, err
 }

@@ -5,6 +5,8 @@
 //
 //	client ==TLS== Serve --- plane -+- ServeStandIn ==TLS== server 1
 //	                                +- ServeStandIn ==TLS== server 2
+//
+// Plain is the same relay for a service without encryption.
 package tlsfront
 
 import (
@@ -39,7 +41,7 @@ type Handler struct {
 	isFramed   bool
 	forClients *tls.Config
 	sessions   sync.Map // server's ID -> tls.ClientSessionCache
-	calls      sync.Map // front.Caller -> *call, for each open connection
+	calls      sync.Map // call.key -> *call, for each open connection
 	patience   time.Duration
 
 	warnOfHTTP2 sync.Once
@@ -47,8 +49,14 @@ type Handler struct {
 
 // call is what the stand-ins of a connection need from its client.
 type call struct {
+	caller  front.Caller
 	hello   front.Hello
 	endings *endings
+}
+
+// key returns the addresses in the PROXY header of the call's legs.
+func (c *call) key() front.Caller {
+	return front.Caller{From: c.caller.From, To: c.caller.Destination()}
 }
 
 // New returns the handler of a service. Clients can resume their sessions as long as this handler serves them.
@@ -74,40 +82,69 @@ func New(service front.Service, keys *keys.TLS, options configs.TLSOptions) *Han
 
 // Serve implements front.Handler. No server hears of a client before its handshake is complete.
 func (h *Handler) Serve(ctx context.Context, client front.Client) front.End {
-	accepted := client.Conn()
-	outer, err := handshake(ctx, newSocket(accepted, h.patience), client, tls.Server, h.forClients)
+	outer, err := handshake(ctx, newSocket(client.Conn(), h.patience), client, tls.Server, h.forClients)
 	if err != nil {
 		return endOf(ctx, conn.EndHandshakeFailed, err)
 	}
 	client.EndHandshake()
 
-	caller := front.CallerOf(accepted)
-	c := &call{hello: h.helloOf(outer.conn.ConnectionState()), endings: newEndings()}
-	h.calls.Store(caller, c)
-	defer h.calls.CompareAndDelete(caller, c)
+	c := &call{caller: client.Caller(), hello: h.helloOf(outer.conn.ConnectionState()), endings: newEndings()}
+	if err := h.addCall(c); err != nil {
+		front.Reset(client.Conn())
+		return endOf(ctx, conn.EndHandshakeFailed, err)
+	}
+	defer h.calls.CompareAndDelete(c.key(), c)
 	outer.onEnd = c.endings.noteClient
 	outer.endAfter = c.endings.forClient
 	if h.keys.ServerCAs == nil { // a FIN is all that a server without TLS can say
 		outer.endAfter = func(int64) ending { return byCloseNotify }
 	}
+	isHTTP2 := c.hello.Protocol == configs.HTTP2
+	return converse(ctx, h.service, client, outer, manners{isFramed: h.isFramed || isHTTP2, isHTTP2: isHTTP2})
+}
 
+var errSameCaller = errors.New("the PROXY header of an open connection has the same addresses and ports")
+
+// addCall lets the stand-ins find a call. The kernel gives no two open connections the same addresses, but a balancer can announce them.
+// A stand-in would then send its server the hello of the other client.
+func (h *Handler) addCall(c *call) error {
+	hasStandIns := h.keys.ServerCAs != nil
+	if !hasStandIns || !c.caller.Announced.IsValid() {
+		h.calls.Store(c.key(), c)
+		return nil
+	}
+	if _, isTaken := h.calls.LoadOrStore(c.key(), c); isTaken {
+		return errSameCaller
+	}
+	return nil
+}
+
+// manners describes how a connection shows that it rests.
+type manners struct {
+	isFramed bool // see configs.Service.IsFramed
+	isHTTP2  bool
+}
+
+// converse connects a client's stream to the data plane, and returns when it has closed both.
+func converse(ctx context.Context, service front.Service, client front.Client, outer clientStream, how manners) front.End {
+	resetOnClose(client.Conn())
 	// The client stays pending, because the data plane lets it wait at maxconn_per_client. It must not take the place of others.
-	plane, err := h.service.Dial(ctx, caller)
+	plane, err := service.Dial(ctx, client.Caller())
 	if err != nil {
-		front.Reset(accepted)
+		front.Reset(client.Conn())
 		return endOf(ctx, conn.EndRefused, err)
 	}
 	client.Admit(nil)
 
-	talk := newDialogue(outer, newSocket(plane, h.patience), h.isFramed || c.hello.Protocol == configs.HTTP2)
+	talk := newDialogue(outer, newSocket(plane, outer.transport().patience), how.isFramed)
 	defer talk.stop()
 	client.OnDismissal(func(quiet time.Duration) {
-		if c.hello.Protocol == configs.HTTP2 {
+		if how.isHTTP2 {
 			quiet *= 4 // a server also sends frames while it works on a request, so silence after its last one shows little
 		}
 		talk.dismiss(quiet)
 	})
-	switch failed := h.relay(ctx, talk.client, talk.plane); {
+	switch failed := runLoggedRelay(ctx, service, talk.client, talk.plane); {
 	case failed == nil:
 		return front.End{Reason: conn.EndClosed}
 	case failed.at == talk.client:
@@ -129,17 +166,23 @@ func (h *Handler) helloOf(state tls.ConnectionState) front.Hello {
 
 // HelloOf returns the hello of one of this handler's clients.
 func (h *Handler) HelloOf(caller front.Caller) (hello front.Hello, exists bool) {
-	c, exists := h.calls.Load(caller)
+	found, exists := h.calls.Load(caller)
 	if !exists {
 		return hello, false
 	}
-	return c.(*call).hello, true
+	c := found.(*call)
+	hello = c.hello
+	if c.caller.Announced.IsValid() {
+		hello.Arrival = c.caller.To
+	}
+	return hello, true
 }
 
-func (h *Handler) relay(ctx context.Context, a, b stream) *failure {
+// runLoggedRelay is runRelay, and logs a panic.
+func runLoggedRelay(ctx context.Context, service front.Service, a, b stream) *failure {
 	failed := runRelay(ctx, a, b)
 	if failed != nil && errors.Is(failed.err, errPanic) {
-		h.service.Log().Error("connection ended by a bug", "err", failed.err)
+		service.Log().Error("connection ended by a bug", "err", failed.err)
 	}
 	return failed
 }

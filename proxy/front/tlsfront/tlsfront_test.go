@@ -327,6 +327,17 @@ func TestEndingOfTwoServers(t *testing.T) {
 	}
 }
 
+// The stand-ins could not tell two such clients apart.
+func TestSecondClientWithTheSameHeaderIsRefused(t *testing.T) {
+	b := newBed(t, nil)
+	b.announced = front.Caller{From: stranger.From, To: stranger.To, Announced: stranger.To}
+	first := b.connect(www.Client())
+	second := b.begin(www.Client())
+	_ = second.client.Handshake() // the reset may come before its end
+	b.wantEnd(second, conn.EndHandshakeFailed)
+	b.pass(first.client, first.plane, []byte("?"))
+}
+
 func FuzzReadCaller(f *testing.F) {
 	f.Add(protocol.ClientHeader(configs.ProxyV2, stranger.From, stranger.To))
 	f.Add([]byte(protocol.LocalHeader(configs.ProxyV2, "")))

@@ -28,13 +28,13 @@ type client struct {
 	worker  *worker
 	service *service
 	conn    *net.TCPConn
-	caller  front.Caller
 	serial  uint32
 	began   time.Time
 	ctx     context.Context // ends when the worker aborts the connection
 	cancel  context.CancelFunc
 
 	// worker.mu guards the other fields.
+	caller    front.Caller // only the client's goroutine writes it, before the Handler runs
 	stage     stage
 	origin    *origin                   // in the crowd, while it is pending
 	place     *list.Element             // in its origin
@@ -49,6 +49,9 @@ func (c *client) isPending() bool { return c.stage < admitted }
 
 // Conn implements front.Client.
 func (c *client) Conn() *net.TCPConn { return c.conn }
+
+// Caller implements front.Client.
+func (c *client) Caller() front.Caller { return c.caller }
 
 // EndHandshake implements front.Client.
 func (c *client) EndHandshake() {
@@ -171,10 +174,21 @@ func (c *client) serve() {
 	_ = c.conn.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: idle, Interval: min(idle, probeEvery), Count: probes})
 	var end front.End
 	if c.ctx.Err() == nil {
-		c.contain(func() { end = c.service.handler.Serve(c.ctx, c) })
+		c.contain(func() { end = c.handle() })
 	}
 	_ = c.conn.Close()
 	c.finish(end)
+}
+
+// handle passes the client to the Handler, unless it lacks a PROXY header that the service needs.
+func (c *client) handle() front.End {
+	if len(c.service.Balancers) > 0 {
+		if err := c.meetBalancer(); err != nil {
+			front.Reset(c.conn)
+			return front.End{Reason: conn.EndHandshakeFailed, Detail: err.Error()}
+		}
+	}
+	return c.service.handler.Serve(c.ctx, c)
 }
 
 // contain calls f. If f panics, it aborts the client.
@@ -204,7 +218,7 @@ func (c *client) finish(end front.End) {
 	delete(w.clients, c.serial)
 	c.service.counts.fromClient += last.FromClient
 	c.service.counts.toClient += last.ToClient
-	if !isInPlane {
+	if !isInPlane && !c.isEndOfCheck(end) {
 		w.outbox.add(&control.Event{Kind: &control.Event_Ended{Ended: report}})
 	}
 }
@@ -217,7 +231,7 @@ func (c *client) connection(describe front.Describe) *control.Connection {
 		c.contain(func() { state, _ = describe() })
 	}
 	out := &control.Connection{
-		Serial: c.serial, Service: c.service.Key, Client: c.caller.From.String(), Destination: c.caller.To.String(),
+		Serial: c.serial, Service: c.service.Key, Client: c.caller.From.String(), Destination: c.caller.Destination().String(),
 		Primary: uint32(state.Primary), Differs: state.Differs, Failovers: uint32(state.Changes),
 		LagNanos: int64(state.Unproven), AgeNanos: int64(time.Since(c.began)), IdleNanos: int64(state.Idle),
 		FromClient: state.FromClient, ToClient: state.ToClient,

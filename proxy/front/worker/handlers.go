@@ -7,8 +7,11 @@ import (
 	"sttcp/proxy/front/tlsfront"
 )
 
-// Handlers is the NewHandler for TLS and SSH.
+// Handlers is the NewHandler for TLS, SSH and plain TCP.
 func Handlers(service front.Service, setup control.ServiceSetup) (front.Handler, error) {
+	if setup.IsPlain {
+		return tlsfront.NewPlain(service, setup.IsFramed), nil
+	}
 	if setup.IsSSH {
 		keys, err := setup.Keys.SSH()
 		if err != nil {

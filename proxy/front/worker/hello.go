@@ -37,7 +37,8 @@ func (s *service) AskForHello(ctx context.Context, caller front.Caller) (front.H
 		if !answer.IsKnown {
 			return front.Hello{}, errUnknownCaller
 		}
-		return front.Hello{ServerName: answer.ServerName, Protocol: answer.Protocol}, nil
+		arrival, _ := netip.ParseAddrPort(answer.Arrival) // zero if it is empty
+		return front.Hello{ServerName: answer.ServerName, Protocol: answer.Protocol, Arrival: arrival}, nil
 	}
 }
 
@@ -75,6 +76,9 @@ func (s *controlServer) Complete(_ context.Context, asked *control.Hello) (*cont
 			out.IsKnown = exists
 			out.ServerName = hello.ServerName
 			out.Protocol = hello.Protocol
+			if hello.Arrival.IsValid() {
+				out.Arrival = hello.Arrival.String()
+			}
 		}
 	}
 	return out, nil

@@ -55,6 +55,7 @@ func usedMemory() int {
 // load is a client with a measure of the memory that it can hold.
 type load struct {
 	client   *client
+	origin   front.Origin
 	describe front.Describe // may be nil
 	weight   int
 }
@@ -65,10 +66,9 @@ func (w *worker) shed() {
 	weights := map[front.Origin]int{}
 	var heaviest front.Origin
 	for _, l := range loads {
-		from := front.OriginOf(l.client.caller.From.Addr())
-		weights[from] += l.weight
-		if weights[from] > weights[heaviest] {
-			heaviest = from
+		weights[l.origin] += l.weight
+		if weights[l.origin] > weights[heaviest] {
+			heaviest = l.origin
 		}
 	}
 	w.log.Warn("the worker lacks memory, and resets clients", "origin", heaviest.String(),
@@ -77,7 +77,7 @@ func (w *worker) shed() {
 	defer w.mu.Unlock()
 	left := weights[heaviest]
 	for _, l := range loads {
-		if left > weights[heaviest]/2 && front.OriginOf(l.client.caller.From.Addr()) == heaviest {
+		if left > weights[heaviest]/2 && l.origin == heaviest {
 			w.abort(l.client, conn.EndWorkerFull)
 			left -= l.weight
 		}
@@ -89,7 +89,7 @@ func (w *worker) weigh() (loads []load) {
 	w.mu.Lock()
 	for _, c := range w.clients {
 		if c.stage < aborted {
-			loads = append(loads, load{client: c, describe: c.describe, weight: 1})
+			loads = append(loads, load{client: c, origin: front.OriginOf(c.caller.From.Addr()), describe: c.describe, weight: 1})
 		}
 	}
 	w.mu.Unlock()

@@ -1,5 +1,5 @@
-// Package worker is the process that terminates TLS and SSH. It accepts clients, bounds them, and passes each one to the
-// front.Handler of its service.
+// Package worker is the process that terminates TLS and SSH, and reads the PROXY headers of balancers. It accepts clients, bounds them,
+// and passes each one to the front.Handler of its service.
 //
 // The worker parses strangers' bytes, so it first gives up all that it does not need, see confine. It outlives the
 // daemon, and goes on with its last settings until the next one follows it. See package control.

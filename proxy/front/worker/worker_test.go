@@ -188,6 +188,62 @@ func TestFloodDisplacesItself(t *testing.T) {
 	b.send(other, "hello")
 }
 
+// behindBalancer makes the service trust 127.0.0.1.
+func behindBalancer(s *control.Setup) {
+	s.Services[0].Balancers = configs.Balancers{netip.MustParsePrefix("127.0.0.1/32")}
+}
+
+// connectFor connects as the balancer of a client, and sends some lines.
+func (b *bed) connectFor(client string, lines ...string) net.Conn {
+	b.Helper()
+	socket := b.connect(1)
+	fmt.Fprintf(socket, "PROXY TCP4 %s 192.0.2.100 40000 443\r\n", client)
+	b.send(socket, lines...)
+	return socket
+}
+
+func TestFloodBehindABalancerDisplacesItself(t *testing.T) {
+	b := newBed(t, func(s *control.Setup) {
+		behindBalancer(s)
+		s.Limits.MaxHandshakes = 3
+	})
+	other := b.connectFor("192.0.2.1", "hello")
+	flood := []net.Conn{b.connectFor("192.0.2.2", "hello"), b.connectFor("192.0.2.2", "hello")}
+	for i := range 10 {
+		flood = append(flood, b.connectFor("192.0.2.2", "hello"))
+		b.checkAborted(flood[i], conn.EndCrowdedOut)
+	}
+	b.send(other, "hello")
+}
+
+func TestOnlyBalancersWithAHeaderAreServed(t *testing.T) {
+	b := newBed(t, func(s *control.Setup) {
+		behindBalancer(s)
+		s.Services[0].SendsAsClient = true
+	})
+	b.checkAborted(b.connect(2), conn.EndHandshakeFailed)
+	b.checkAborted(b.connectFor("127.0.0.9"), conn.EndHandshakeFailed)
+	bare := b.connect(1)
+	fmt.Fprintln(bare, "hello")
+	b.checkAborted(bare, conn.EndHandshakeFailed)
+
+	check := b.connect(1).(*net.TCPConn)
+	_ = check.CloseWrite()
+	b.checkReset(check)
+	_ = b.connectFor("192.0.2.1", "hello").Close()
+	if got := b.next().GetEnded().GetConnection(); got.GetClient() != "192.0.2.1:40000" || got.GetDestination() != "192.0.2.100:443" {
+		t.Errorf("the worker has reported %v, want only the real client", got)
+	}
+}
+
+func TestHeaderHasTheTimeOfAHandshake(t *testing.T) {
+	b := newBed(t, func(s *control.Setup) {
+		behindBalancer(s)
+		s.Limits.HandshakeTimeout = time.Millisecond
+	})
+	b.checkAborted(b.connect(1), conn.EndHandshakeTimeout)
+}
+
 // TestProcessorsPreferQuietOrigins lets a flood hold all processors, and ask for more before and after another client.
 func TestProcessorsPreferQuietOrigins(t *testing.T) {
 	b := newBed(t, func(s *control.Setup) { s.Limits.MaxHandshakes, s.Limits.MaxConnections = 1000, 1000 })

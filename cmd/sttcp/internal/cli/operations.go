@@ -173,7 +173,7 @@ func (a *app) switchoverCmd() *cobra.Command {
 		Args: exactly("VIP"),
 	}
 	to := cmd.Flags().String("to", "", "the `NODE` that takes over (default: the best one)")
-	yes := cmd.Flags().Bool("yes", false, "hand over although connections of services with tls or ssh end")
+	yes := cmd.Flags().Bool("yes", false, "hand over although connections of services with tls, ssh or accept_proxy end")
 	return onNode(cmd, func(ctx context.Context, c *admin.Client, args []string) error {
 		was, err := c.Status(ctx)
 		if err == nil {

@@ -16,7 +16,7 @@ import (
 	"sttcp/proxy/protocol"
 )
 
-// This file has the checks for services with tls or ssh. Loading the configuration has shown that their keys can be used.
+// This file has the checks for services with termination. Loading the configuration has shown that their keys can be used.
 
 // certificates checks the validity of the certificates in the files.
 func certificates(h *host) (out []finding) {
@@ -175,7 +175,7 @@ func loopback(h *host) []finding {
 	}
 	if err := connectOnLoopback(); err != nil {
 		return []finding{warn("ip link set lo up; accept all of 127.0.0.0/8 on lo in the firewall (nftables: iif lo accept, oif lo accept)",
-			"this host blocks connections on loopback, which services with tls or ssh need (%v)", err)}
+			"this host blocks connections on loopback, which services with tls, ssh or accept_proxy need (%v)", err)}
 	}
 	return []finding{ok("the firewall lets connections on loopback through")}
 }

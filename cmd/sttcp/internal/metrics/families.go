@@ -154,7 +154,7 @@ func families() []family {
 			gauge, labels("service", "key"), certificates,
 		},
 		{
-			"service_termination", "1 if the worker terminates the encryption, so that connections end with this machine.",
+			"service_termination", "1 if the worker terminates the connections, so that they end with this machine.",
 			gauge, labels("service", "termination"), terminations,
 		},
 

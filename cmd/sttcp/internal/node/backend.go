@@ -131,7 +131,7 @@ func (b *backend) Switchover(o admin.SwitchoverRequest) error {
 		return fmt.Errorf("hand over virtual IP %s: this node has no cluster, so there is no other gateway", o.VIP)
 	}
 	if ending := b.terminatedConnections(o.VIP); len(ending) > 0 && !o.Confirmed {
-		return fmt.Errorf("a switchover of virtual IP %s ends the connections of services with tls or ssh (%s); "+
+		return fmt.Errorf("a switchover of virtual IP %s ends the connections of services with tls, ssh or accept_proxy (%s); "+
 			"wait until they are closed, or use --yes", o.VIP, strings.Join(ending, ", "))
 	}
 	return b.cluster.Switchover(o.VIP, o.To)

@@ -262,6 +262,7 @@ func (g *gateway) Log() *slog.Logger {
 type client struct{ conn *net.TCPConn }
 
 func (c client) Conn() *net.TCPConn              { return c.conn }
+func (c client) Caller() front.Caller            { return front.CallerOf(c.conn) }
 func (c client) TakeProcessor() error            { return nil }
 func (c client) ReleaseProcessor()               {}
 func (c client) EndHandshake()                   {}

@@ -78,7 +78,7 @@ func (a *Acceptor) Accept(ctx context.Context, client front.Client) (relay.Peer,
 	defer cancel(nil)
 	defer context.AfterFunc(ctx, func() { front.Reset(client.Conn()) })()
 
-	caller := front.CallerOf(client.Conn())
+	caller := client.Caller()
 	l := &login{
 		Acceptor: a, ctx: loginCtx, client: client, caller: caller, origin: front.OriginOf(caller.From.Addr()),
 		legs: newLegs(a, caller), resume: func() {},

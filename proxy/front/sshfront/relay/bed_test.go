@@ -315,3 +315,5 @@ func (b *bed) expectReason(want conn.EndReason, byClient bool) {
 		b.Errorf("the connection ended with %+v, want %v", got, want)
 	}
 }
+
+func (b *bed) Caller() front.Caller { return front.CallerOf(b.socket) }

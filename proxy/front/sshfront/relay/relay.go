@@ -259,7 +259,7 @@ func (c *connection) locked(f func()) {
 }
 
 func (c *connection) log() *slog.Logger {
-	return c.service.Log().With("client", c.peer.Conn.RemoteAddr().String())
+	return c.service.Log().With("client", c.client.Caller().From.String())
 }
 
 func (c *connection) describe() (state conn.Conn, channels int) {

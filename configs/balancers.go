@@ -1,0 +1,66 @@
+package configs
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+)
+
+// Balancers are the addresses of the balancers in front of a service. Each of their connections begins with a PROXY header, and the
+// service refuses all other peers. A service without Balancers expects no header.
+type Balancers []netip.Prefix
+
+// balancersByWord has the meanings of the words that the file may have in place of a list.
+var balancersByWord = map[string]any{
+	"true":  Balancers{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")},
+	"false": nil,
+}
+
+// ftpPort is the port at which protocol: auto expects FTP.
+const ftpPort = 21
+
+// Contains reports whether a peer may send a PROXY header.
+func (b Balancers) Contains(peer netip.Addr) bool {
+	return slices.ContainsFunc(b, func(p netip.Prefix) bool { return p.Contains(peer.WithZone("")) })
+}
+
+// AcceptsProxy reports whether the service's connections begin with the PROXY header of a balancer in front.
+func (s *Service) AcceptsProxy() bool { return len(s.AcceptProxy) > 0 }
+
+// parsePeerPrefix accepts an address or a prefix.
+func parsePeerPrefix(s string) (any, error) {
+	if !strings.Contains(s, "/") {
+		parsed, err := parseAddress(s)
+		if err != nil {
+			return nil, errFormat
+		}
+		address := parsed.(netip.Addr)
+		return netip.PrefixFrom(address, address.BitLen()), nil
+	}
+	p, err := netip.ParsePrefix(s)
+	switch {
+	case err != nil || p.Addr().Is4In6():
+		return nil, errFormat
+	case p != p.Masked():
+		return nil, fmt.Errorf("the gateway trusts each address of a prefix; write %s, or %s alone", p.Masked(), p.Addr())
+	}
+	return p, nil
+}
+
+// balancers checks that the keys of a service fit accept_proxy.
+func (k *checker) balancers(s located) {
+	if !s.AcceptsProxy() {
+		return
+	}
+	suggestsFTP := s.Protocol == ProtocolAuto && s.isKnownAt(ftpPort)
+	if s.Protocol == ProtocolFTP || suggestsFTP {
+		k.at(s.path+".accept_proxy", "is not possible with FTP, whose transfers need further connections; "+
+			"let the clients connect to the gateway itself, or use SFTP with ssh; if this is not FTP, set protocol: tcp")
+	}
+	trustsAll := slices.ContainsFunc(s.AcceptProxy, func(p netip.Prefix) bool { return p.Bits() == 0 })
+	if trustsAll && s.Source == SourceClient {
+		k.at(s.path+".accept_proxy", "lets any peer choose the source address of the gateway's packets, because the service has "+
+			"source: client; list the balancers, such as accept_proxy: [10.9.0.8/30], or use proxy_protocol instead of source")
+	}
+}

@@ -1,0 +1,72 @@
+package worker
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net/netip"
+	"slices"
+
+	"sttcp/proxy/conn"
+	"sttcp/proxy/front"
+	"sttcp/proxy/protocol"
+)
+
+// This file has what a service with accept_proxy does before its Handler gets a client.
+
+var errUntrusted = errors.New("accept_proxy does not list this address")
+
+// meetBalancer reads the PROXY header of a client's connection, and makes the one that it names the caller. The time of the handshake
+// limits it.
+func (c *client) meetBalancer() error {
+	if !c.service.Balancers.Contains(c.caller.From.Addr()) {
+		return errUntrusted
+	}
+	from, to, err := protocol.ReadHeader(c.conn)
+	if errors.Is(err, protocol.ErrNoBytes) {
+		c.setCaller(announced(c.caller, netip.AddrPort{}, netip.AddrPort{}))
+		return io.EOF
+	}
+	if err != nil {
+		return fmt.Errorf("read the PROXY header: %w", err)
+	}
+	caller := announced(c.caller, from, to)
+	if c.service.SendsAsClient && !caller.From.Addr().IsGlobalUnicast() {
+		return fmt.Errorf("the PROXY header names the client %s, which source: client cannot use", caller.From.Addr())
+	}
+	c.setCaller(caller)
+	return nil
+}
+
+// announced returns the caller of a balancer's connection whose header has these addresses, which may be zero.
+func announced(balancer front.Caller, from, to netip.AddrPort) front.Caller {
+	if !from.IsValid() || from == balancer.From { // version 1 has no LOCAL, so a health check names its own connection
+		balancer.IsCheck = true
+		return balancer
+	}
+	if from.Port() == 0 { // it would count as privileged, and could not tell the client's connections apart
+		from = netip.AddrPortFrom(from.Addr(), balancer.From.Port())
+	}
+	caller := front.Caller{From: from, To: balancer.To}
+	if to.Port() != 0 {
+		caller.Announced = to
+	}
+	return caller
+}
+
+// setCaller replaces the caller. A pending client moves to its new origin.
+func (c *client) setCaller(caller front.Caller) {
+	w := c.worker
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	c.caller = caller
+	if c.isPending() {
+		w.pending.remove(c)
+		w.pending.add(c)
+	}
+}
+
+// isEndOfCheck reports whether a balancer's health check has ended before it has reached a server. That is not worth a report.
+func (c *client) isEndOfCheck(end front.End) bool {
+	return c.caller.IsCheck && slices.Contains([]conn.EndReason{conn.EndHandshakeFailed, conn.EndRefused}, end.Reason)
+}

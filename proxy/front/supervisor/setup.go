@@ -29,7 +29,8 @@ func NewSetup(cfg *configs.Config) (setup control.Setup, err error) {
 		}
 		setup.Services = append(setup.Services, control.ServiceSetup{
 			Name: s.Name, Destinations: s.Destinations(vip), Ports: s.Ports, IsSSH: s.SSH != nil, TLS: s.TLSOptions(), Keys: files,
-			Balancers: s.AcceptProxy, SendsAsClient: s.Source == configs.SourceClient, IsPlain: s.HasRelay() && s.TLS == nil, IsFramed: s.IsFramed(),
+			Balancers: s.AcceptProxy, SendsAsClient: s.Source == configs.SourceClient,
+			IsPlain: s.HasRelay() && s.TLS == nil, IsFramed: s.IsFramed(),
 			LagLimit: s.Lag.Limit, KeepAlive: s.KeepAlive, IdleTimeout: s.IdleTimeout,
 		})
 	}

@@ -23,6 +23,8 @@ type suspicion struct {
 	wasReset  bool      // the server has reset the daemon's connection
 	isOfStart bool      // the only reason is a new daemon or a takeover, at which the data plane has doubted all legs
 	openedBy  time.Time // a connection that is older, and answers the probe, shows the same process
+
+	wasCounted bool // the program is away, and a count of its connections has not shown a restart
 }
 
 type probeState uint8
@@ -184,6 +186,7 @@ func (g *Group) settleAbsences() {
 		case i != primary && g.decided.Servers[primary].Missed != nil:
 			g.endAbsence(i)
 		case i != primary && g.suspected(primary), i == primary && slices.ContainsFunc(g.allServers(), g.isBeingProbed):
+		case i == primary && g.wereBackupsAway() && g.mayYetShowRestart(primary):
 		case i == primary && g.wereBackupsAway():
 			g.endAbsence(i)
 			g.setBackupsMissed("it was away together with the primary, which has gone on without it")
@@ -195,6 +198,11 @@ func (g *Group) settleAbsences() {
 
 func (g *Group) isBeingProbed(i int) bool {
 	return slices.ContainsFunc(g.servers[i].programs, func(p program) bool { return p.suspect.probe == isBeingProbed })
+}
+
+// mayYetShowRestart reports whether a check, a probe or a count of one of a server's programs is outstanding.
+func (g *Group) mayYetShowRestart(i int) bool {
+	return slices.ContainsFunc(g.servers[i].programs, func(p program) bool { return !p.suspect.since.IsZero() && !p.suspect.wasCounted })
 }
 
 // wereBackupsAway reports whether a backup that counts is away too.
@@ -219,7 +227,8 @@ func (g *Group) suspected(i int) bool {
 // awaitsCount reports whether only a count of its connections is missing to decide about a suspected program.
 func (g *Group) awaitsCount(v, i int) bool {
 	p := g.program(v, i)
-	return p.isBack() && p.suspect.probe == needsNoProbe && !g.isAway(v, i)
+	needsCount := !g.isAway(v, i) || i == g.primary() && !p.suspect.wasCounted
+	return p.isBack() && p.suspect.probe == needsNoProbe && needsCount
 }
 
 // checkRestart decides whether a program was restarted. It was if it has no open connection, although another
@@ -238,6 +247,10 @@ func (g *Group) checkRestart(v, i int, loads []Load) {
 	closedFirst := loads[i].Closed >= others && g.hasSameIdentity(v, i, p.suspect.identity)
 	if loads[i].Legs == 0 && others > 0 && !closedFirst {
 		g.setMissed(i, "it was restarted: all its connections have ended")
+	}
+	if g.isAway(v, i) {
+		p.suspect.wasCounted = true // settleAbsences decides
+		return
 	}
 	p.suspect = suspicion{}
 }

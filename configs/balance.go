@@ -17,6 +17,15 @@ const (
 	BalancePrimary    Balance = "primary" // one primary for all connections; no file can contain it
 )
 
+// OnMarkedUp is what happens to the connections of backup servers when a regular server is up.
+type OnMarkedUp string
+
+// The choices of OnMarkedUp.
+const (
+	MarkedUpNone     OnMarkedUp = "none"
+	MarkedUpShutdown OnMarkedUp = "shutdown_backup_sessions" // those that no other server continues are reset
+)
+
 // BalanceWith returns the method in force while new connections get a number of legs. This number is less than s.Legs
 // if the servers never agree.
 func (s *Service) BalanceWith(legs int) Balance {

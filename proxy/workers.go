@@ -99,6 +99,7 @@ func (w *workers) follow(s *state.Service) {
 		to.Primary = uint32(w.c.datapath.Active(s.ID))
 		to.Legs = uint32(s.Legs)
 		to.Balance = string(s.Config.BalanceWith(s.Legs))
+		to.AllBackups = s.Config.AllBackups
 		to.Servers = nil
 		for i, server := range s.Servers {
 			to.Servers = append(to.Servers, &control.Server{

@@ -34,6 +34,16 @@ type Request struct {
 	Role   Role
 	// Primary is the index of the service's primary or, for a second leg, of the connection's. Ties go to the servers after it.
 	Primary int
+	// AllBackups means that backup servers share the legs by Method. Otherwise they count in the order of their indexes.
+	AllBackups bool
+}
+
+// IsSameTier reports whether only the load and the method decide between two servers that Rank has returned.
+func (r Request) IsSameTier(a, b Candidate) bool {
+	if a.Backup && !r.AllBackups {
+		return a.Index == b.Index
+	}
+	return a.Backup == b.Backup
 }
 
 // Candidate is a server with its present state and load.
@@ -105,6 +115,9 @@ const (
 
 // rank returns a number that is lower for a better server (rank_server).
 func (r Request) rank(c Candidate, wait uint32) uint64 {
+	if c.Backup && !r.AllBackups {
+		return rankIsBackup | uint64(c.Index)
+	}
 	favourite := r.Primary + 1
 	if r.Role == Primary && r.Method == configs.BalancePrimary {
 		favourite = r.Primary

@@ -219,6 +219,16 @@ func TestChoiceOfServers(t *testing.T) {
 		f.setState(t, 2, conn.ServerDown)
 		f.wantSpread(t, []int{2, 0, 0}, []int{0, 0, 0})
 	})
+	run("backup servers count in their order", func(t *testing.T) {
+		f.set(t, twoLegs, regular, backup, backup, backup)
+		f.wantSpread(t, []int{3, 0, 0, 0}, []int{0, 3, 0, 0})
+		f.setState(t, 0, conn.ServerDown)
+		f.wantSpread(t, []int{0, 3, 0, 0}, []int{0, 0, 3, 0})
+	})
+	run("allbackups", func(t *testing.T) {
+		f.set(t, Service{Legs: 1, Balance: configs.BalanceRoundRobin, AllBackups: true}, backup, backup)
+		f.wantSpread(t, []int{2, 2}, nil)
+	})
 	run("leastconn", func(t *testing.T) {
 		f.set(t, Service{Legs: 1, Balance: configs.BalanceLeastConn}, weighted(1), weighted(2), weighted(1))
 		f.setState(t, 2, conn.ServerDrained)
@@ -263,6 +273,11 @@ func TestLimits(t *testing.T) {
 		pending := f.waits(t, 9, "server_full")
 		f.end(t, all[0])
 		served(t, pending)
+	})
+	run("the first backup server", func(t *testing.T) {
+		f.set(t, Service{Legs: 1}, configs.Server{Weight: 1, Backup: true, MaxConn: 1}, backup)
+		f.wantSpread(t, []int{1, 0}, nil)
+		f.waits(t, 9, "server_full")
 	})
 	run("second leg", func(t *testing.T) {
 		f.set(t, Service{Legs: 2}, regular, limitedTo(1), configs.Server{Weight: 1, Backup: true, MaxConn: 1})

@@ -23,8 +23,9 @@ func TestRankAgrees(t *testing.T) {
 		for seed := range uint64(8) {
 			t.Run(fmt.Sprint(method, seed), func(t *testing.T) {
 				random := rand.New(rand.NewPCG(seed, 0))
-				candidates := f.setRandomServers(t, random, Service{Legs: 2, Balance: method})
-				request := balance.Request{Method: method, Primary: random.IntN(len(candidates))}
+				allBackups := seed%2 == 0
+				candidates := f.setRandomServers(t, random, Service{Legs: 2, Balance: method, AllBackups: allBackups})
+				request := balance.Request{Method: method, AllBackups: allBackups, Primary: random.IntN(len(candidates))}
 				if err := f.plane.SetActive(0, farmID(request.Primary)); err != nil {
 					t.Fatal(err)
 				}
@@ -42,7 +43,7 @@ func (f *farm) setRandomServers(t *testing.T, random *rand.Rand, s Service) (can
 	for i := range 3 + random.IntN(6) {
 		keys := configs.Server{
 			Name: fmt.Sprint("s", i), Weight: []int{0, 1, 1, 1, 2, 3, 7, 256}[random.IntN(8)],
-			Backup: random.IntN(5) == 0, MaxConn: []int{0, 0, 8, 20}[random.IntN(4)],
+			Backup: random.IntN(2) == 0, MaxConn: []int{0, 0, 8, 20}[random.IntN(4)],
 		}
 		servers = append(servers, keys)
 		candidates = append(candidates, balance.Candidate{Server: catalog.Server{Server: keys}, Index: i})

@@ -32,6 +32,7 @@ func TestChoose(t *testing.T) {
 		"a second leg may use it":      {keys: map[uint16]configs.Server{1: backup, 2: full, 3: {}}, want: map[uint16]int{1: 40}},
 		"the only leg waits for room":  {keys: map[uint16]configs.Server{1: backup, 2: full, 3: {}}, replaces: true},
 		"unless no other server is up": {keys: map[uint16]configs.Server{1: backup, 2: {}, 3: {}}, replaces: true, want: map[uint16]int{1: 40}},
+		"only the first backup server": {keys: map[uint16]configs.Server{1: {}, 2: backup, 3: backup}, want: map[uint16]int{2: 40}},
 		"joins fail at a server":       {keys: map[uint16]configs.Server{3: backup}, failing: 1, want: map[uint16]int{2: 40}},
 		"it has waited at a server":    {waitedAt: 2, want: map[uint16]int{2: 40}},
 	} {

@@ -70,6 +70,9 @@ func (g *Group) Redundancy(service int, now time.Time) Redundancy {
 	if s.Legs == 1 {
 		return Redundancy{Protected: true}
 	}
+	if p, ok := g.displacementProblem(service); ok {
+		return p
+	}
 	if p, ok := g.drift(service); ok {
 		return p
 	}
@@ -116,6 +119,27 @@ func (g *Group) weightProblem(v int) (p Redundancy, ok bool) {
 		Out:    usable == 0,
 		Reason: fmt.Sprintf("%s has weight 0, and too few other servers are up", unused),
 		Help:   fmt.Sprintf("give %s a weight; with backup: true it is primary only if no other server is up", unused),
+	}, true
+}
+
+// displacementProblem returns that on_marked_up leaves no server for second legs. ok is false if it does not.
+func (g *Group) displacementProblem(v int) (p Redundancy, ok bool) {
+	usable, displaced := 0, ""
+	for i, server := range g.catalog[v].Servers {
+		switch {
+		case !g.serves(v, i) || server.Weight == 0:
+		case g.isDisplaced(v, i):
+			displaced = server.Name
+		default:
+			usable++
+		}
+	}
+	if displaced == "" || usable >= 2 {
+		return p, false
+	}
+	return Redundancy{
+		Reason: fmt.Sprintf("on_marked_up keeps second legs from the backup server %s, and only one regular server is up", displaced),
+		Help:   "remove on_marked_up, or write legs: 1",
 	}, true
 }
 

@@ -3,6 +3,7 @@ package servers
 import (
 	"slices"
 
+	"sttcp/configs"
 	"sttcp/proxy/conn"
 )
 
@@ -111,11 +112,22 @@ func (g *Group) emitFreeze(v int, on bool) {
 
 func (g *Group) emitUses(v int) {
 	anyServes := g.serves(v, g.preferred(v))
-	for i := range g.servers {
-		if m := g.serverState(v, i, anyServes); m != g.emitted.uses[v][i] {
-			g.emitted.uses[v][i] = m
-			g.emit(Use{v, i, m})
+	if g.catalog[v].Config.OnMarkedUp == configs.MarkedUpShutdown { // new clients must find a server between two effects
+		for i := range g.servers {
+			if g.serverState(v, i, anyServes) == conn.ServerUp {
+				g.emitUse(v, i, conn.ServerUp)
+			}
 		}
+	}
+	for i := range g.servers {
+		g.emitUse(v, i, g.serverState(v, i, anyServes))
+	}
+}
+
+func (g *Group) emitUse(v, i int, state conn.ServerState) {
+	if state != g.emitted.uses[v][i] {
+		g.emitted.uses[v][i] = state
+		g.emit(Use{v, i, state})
 	}
 }
 

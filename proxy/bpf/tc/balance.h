@@ -112,20 +112,23 @@ __noinline int rank_server(struct work *w, const struct service *service, const 
 	__u32 id = masked(server->id, SERVERS), limit = set->max_legs[id];
 	const struct load *load = &all->server[id];
 	__u32 established = load->established + 1, legs = established + opening_legs(load, w->now);
-	__u64 rank =
-		measure_of(ranking, service, server, legs, wait_of(load, ranking)) << MEASURE_SHIFT | (__u8)(i - ranking->favourite);
+	__u32 wait = wait_of(load, ranking);
+	__u64 rank = measure_of(ranking, service, server, legs, wait) << MEASURE_SHIFT | (__u8)(i - ranking->favourite);
 
 	if (set->limits[w->ticket.service & (SERVICES - 1)].is_exempt)
 		limit = 0;
 	if (ranking->role == ROLE_SECOND && exceeds(established, limit))
 		return 0; /* a backup server may have room. The primary waits for a regular one, as in HAProxy */
-	rank |= state == SERVER_DOWN ? RANK_IS_DOWN : 0;
-	rank |= server->tier == TIER_BACKUP ? RANK_IS_BACKUP : 0;
 	rank |= exceeds(established, limit) ? RANK_IS_FULL : 0;
 	rank |= exceeds(legs, limit) ? RANK_IS_FILLING : 0;
+	if (server->tier == TIER_BACKUP && !service->all_backups) /* only the order counts; advance_schedule() reads the wait */
+		rank = ((__u64)i << WAIT_BITS | wait) << MEASURE_SHIFT;
+	rank |= state == SERVER_DOWN ? RANK_IS_DOWN : 0;
+	rank |= server->tier == TIER_BACKUP ? RANK_IS_BACKUP : 0;
 	if (rank < ranking->lowest) {
 		ranking->lowest = rank;
 		ranking->best = i;
+		ranking->is_full = exceeds(established, limit);
 	}
 	return 0;
 }
@@ -193,7 +196,7 @@ __noinline int pick_legs(struct work *w, const struct service *service, const st
 	find_best(&search, of_service, ROLE_PRIMARY, SERVICE_SERVERS);
 	if (ranking->lowest == UNRANKED)
 		return DROP_NO_SERVER;
-	if (ranking->lowest & RANK_IS_FULL)
+	if (ranking->is_full)
 		return DROP_SERVER_FULL;
 	advance_schedule(ranking, service, all, of_service);
 

@@ -223,9 +223,10 @@ type Service struct {
 	Servers       []*Server              `protobuf:"bytes,3,rep,name=servers,proto3" json:"servers,omitempty"`
 	Primary       uint32                 `protobuf:"varint,4,opt,name=primary,proto3" json:"primary,omitempty"` // ID of the server that new connections prefer
 	Legs          uint32                 `protobuf:"varint,5,opt,name=legs,proto3" json:"legs,omitempty"`
-	IsStandby     bool                   `protobuf:"varint,7,opt,name=is_standby,json=isStandby,proto3" json:"is_standby,omitempty"` // another gateway serves it, so the worker resets its clients
-	Balance       string                 `protobuf:"bytes,8,opt,name=balance,proto3" json:"balance,omitempty"`                       // configs.Balance
-	IsLeaving     bool                   `protobuf:"varint,9,opt,name=is_leaving,json=isLeaving,proto3" json:"is_leaving,omitempty"` // a planned handover is near, so the worker dismisses its clients
+	IsStandby     bool                   `protobuf:"varint,7,opt,name=is_standby,json=isStandby,proto3" json:"is_standby,omitempty"`     // another gateway serves it, so the worker resets its clients
+	Balance       string                 `protobuf:"bytes,8,opt,name=balance,proto3" json:"balance,omitempty"`                           // configs.Balance
+	IsLeaving     bool                   `protobuf:"varint,9,opt,name=is_leaving,json=isLeaving,proto3" json:"is_leaving,omitempty"`     // a planned handover is near, so the worker dismisses its clients
+	AllBackups    bool                   `protobuf:"varint,10,opt,name=all_backups,json=allBackups,proto3" json:"all_backups,omitempty"` // the key allbackups
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -312,6 +313,13 @@ func (x *Service) GetBalance() string {
 func (x *Service) GetIsLeaving() bool {
 	if x != nil {
 		return x.IsLeaving
+	}
+	return false
+}
+
+func (x *Service) GetAllBackups() bool {
+	if x != nil {
+		return x.AllBackups
 	}
 	return false
 }
@@ -1311,7 +1319,7 @@ const file_control_proto_rawDesc = "" +
 	"\bservices\x18\x02 \x03(\v2#.sttcp.front.Settings.ServicesEntryR\bservices\x1aQ\n" +
 	"\rServicesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12*\n" +
-	"\x05value\x18\x02 \x01(\v2\x14.sttcp.front.ServiceR\x05value:\x028\x01\"\xf1\x01\n" +
+	"\x05value\x18\x02 \x01(\v2\x14.sttcp.front.ServiceR\x05value:\x028\x01\"\x92\x02\n" +
 	"\aService\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x1b\n" +
 	"\tdirect_id\x18\x02 \x01(\rR\bdirectId\x12-\n" +
@@ -1322,7 +1330,10 @@ const file_control_proto_rawDesc = "" +
 	"is_standby\x18\a \x01(\bR\tisStandby\x12\x18\n" +
 	"\abalance\x18\b \x01(\tR\abalance\x12\x1d\n" +
 	"\n" +
-	"is_leaving\x18\t \x01(\bR\tisLeavingJ\x04\b\x06\x10\a\"\xcf\x01\n" +
+	"is_leaving\x18\t \x01(\bR\tisLeaving\x12\x1f\n" +
+	"\vall_backups\x18\n" +
+	" \x01(\bR\n" +
+	"allBackupsJ\x04\b\x06\x10\a\"\xcf\x01\n" +
 	"\x06Server\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +

@@ -13,7 +13,7 @@ func (s *service) Choose(caller front.Caller) (order []catalog.Server) {
 	if now.settings == nil {
 		return nil
 	}
-	request := balance.Request{Method: configs.Balance(now.settings.Balance), Client: caller.From.Addr()}
+	request := balance.Request{Method: configs.Balance(now.settings.Balance), AllBackups: now.settings.AllBackups, Client: caller.From.Addr()}
 	var candidates []balance.Candidate
 	for i, server := range now.servers {
 		legs := s.plane.Legs(server.ID)

@@ -24,7 +24,7 @@ import (
 var (
 	enums = strings.Fields(`command_kind conn_state end_reason event_kind termination ftp_role hold_state join_state leg_close leg_lag
 		leg_state lost_reason origin proof_state server_state strictness takeover_state tap_kind`)
-	structs = strings.Fields(`command command_frame conn entry event tap tuple view`)
+	structs = strings.Fields(`command command_frame conn entry event tap tuple view waiter`)
 )
 
 func main() {

@@ -9,6 +9,7 @@ import (
 	"cmp"
 	"encoding/binary"
 	"hash/crc32"
+	"math"
 	"math/bits"
 	"net/netip"
 	"slices"
@@ -93,6 +94,36 @@ func Pick(r Request, candidates []Candidate, schedule *Schedule) []Candidate {
 		schedule.Advance(r.Role, others[0])
 	}
 	return append([]Candidate{first}, others...)
+}
+
+// Unlimited is the room where there is no limit.
+const Unlimited = math.MaxInt32
+
+// RoomBelow returns by how much a count may grow. The limit 0 is none.
+func RoomBelow(limit, count int) int {
+	if limit == 0 {
+		return Unlimited
+	}
+	return max(0, limit-count)
+}
+
+// Room estimates how many new connections with some legs can open before one must wait. It is 0 exactly if the next one
+// must. Without a usable server none waits, because it is refused. r.Role must be Primary.
+func Room(r Request, candidates []Candidate, legs int) int {
+	ranked := Rank(r, candidates, &Schedule{})
+	if len(ranked) == 0 {
+		return Unlimited
+	}
+	places := 0
+	for _, c := range ranked {
+		if r.IsSameTier(ranked[0], c) {
+			places += RoomBelow(c.MaxConn, c.Legs)
+		}
+	}
+	if places == 0 {
+		return 0
+	}
+	return max(1, places/max(1, legs))
 }
 
 // usable returns the candidates in a state that may get the leg.

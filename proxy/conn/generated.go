@@ -82,11 +82,13 @@ const (
 	EventView     EventKind = 1 // a struct view and payload follow
 	EventCheck    EventKind = 2 // the daemon must check the port of a leg's server
 	EventLost     EventKind = 3
-	EventPacket   EventKind = 4 // an FTP packet follows
-	EventEnd      EventKind = 5 // the connection's entry follows
-	EventTap      EventKind = 6 // a struct tap and payload follow
-	EventFailover EventKind = 7 // the IDs of the former and the new reference's servers follow, each as __u16
-	EventWrite    EventKind = 8 // the live legs have carried out an FTP command that changes files; the entry follows
+	EventPacket   EventKind = 4  // an FTP packet follows
+	EventEnd      EventKind = 5  // the connection's entry follows
+	EventTap      EventKind = 6  // a struct tap and payload follow
+	EventFailover EventKind = 7  // the IDs of the former and the new reference's servers follow, each as __u16
+	EventWrite    EventKind = 8  // the live legs have carried out an FTP command that changes files; the entry follows
+	EventWaiter   EventKind = 9  // a struct waiter and its packet follow
+	EventSettled  EventKind = 10 // the tuple of a client that does not wait follows
 )
 
 // Termination is enum termination. What the worker does for a service or a connection (termination.h).
@@ -607,4 +609,19 @@ type RawView struct {
 	IsForStranded  uint8
 	IsAfterSame    uint8
 	Padding        uint8
+}
+
+// RawWaiter is struct waiter.
+type RawWaiter struct {
+	_          structs.HostLayout
+	Tuple      RawTuple
+	Since      uint32
+	Ifindex    uint32
+	Clamp      uint16
+	Service    uint16
+	Server     [2]uint16
+	IsHalfOpen uint8
+	IsCut      uint8
+	WasOffered uint8
+	Padding    uint8
 }

@@ -114,7 +114,11 @@ func relayEthernetHeader(origin conn.Origin, packet []byte) []byte {
 
 const (
 	releaseHeader = tcpHeader + 12 // has room for timestamps, which the data plane fills in
-	tcpChecksum   = 16             // offset in the TCP header
+
+	// Offsets in the TCP header.
+	tcpOffset   = 12
+	tcpFlags    = 13
+	tcpChecksum = 16
 
 	tcpFIN, tcpPSH, tcpACK, tcpURG = 0x01, 0x08, 0x10, 0x20
 )
@@ -138,13 +142,13 @@ func packetHeaders(from, to netip.AddrPort, segment injected) []byte {
 	binary.BigEndian.PutUint16(tcp[2:], to.Port())
 	binary.BigEndian.PutUint32(tcp[4:], segment.seq)
 	binary.BigEndian.PutUint32(tcp[8:], segment.ack)
-	tcp[12] = releaseHeader / 4 << 4
-	tcp[13] = tcpPSH | tcpACK
+	tcp[tcpOffset] = releaseHeader / 4 << 4
+	tcp[tcpFlags] = tcpPSH | tcpACK
 	if segment.isLast {
-		tcp[13] |= tcpFIN
+		tcp[tcpFlags] |= tcpFIN
 	}
 	if segment.urgent != 0 {
-		tcp[13] |= tcpURG
+		tcp[tcpFlags] |= tcpURG
 		binary.BigEndian.PutUint16(tcp[18:], segment.urgent)
 	}
 	binary.BigEndian.PutUint16(tcp[tcpChecksum:], ^checksum(pseudoHeader(addresses, length)))

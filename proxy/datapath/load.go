@@ -72,8 +72,10 @@ func keepCountsTogether(former, reused map[string]*ebpf.Map) {
 
 // Legs returns the number of a server's live or joining legs, which its MaxConn limits. Connections of other gateways
 // count after the next round of Maintain.
-func (d *Datapath) Legs(server uint16) int {
-	return int(atomic.LoadUint32(&d.table.loads.Server[server&maxServerID].Established))
+func (d *Datapath) Legs(server uint16) int { return d.table.legs(server) }
+
+func (t *table) legs(server uint16) int {
+	return int(atomic.LoadUint32(&t.loads.Server[server&maxServerID].Established))
 }
 
 // Loads returns a new file for loads.Open. The caller closes it.

@@ -24,13 +24,13 @@ func (d *Datapath) Stash(batches [][]byte) error {
 	if len(batches) == 0 {
 		return nil
 	}
-	if err := d.pins.stash(batches); err != nil {
+	if err := d.pins.stash(stashMap, batches); err != nil {
 		return fmt.Errorf("leave sessions in %s: %w", d.pins.pin(stashMap), err)
 	}
 	return nil
 }
 
-func (pins pinStore) stash(batches [][]byte) error {
+func (pins pinStore) stash(name string, batches [][]byte) error {
 	size := 0
 	for _, batch := range batches {
 		size += stashLength + len(batch)
@@ -51,25 +51,25 @@ func (pins pinStore) stash(batches [][]byte) error {
 	for _, batch := range batches {
 		written = append(binary.NativeEndian.AppendUint32(written, uint32(len(batch))), batch...)
 	}
-	return m.Pin(pins.pin(stashMap))
+	return m.Pin(pins.pin(name))
 }
 
 // Unstash passes the batches that the former daemon has left to apply, and erases them. A batch is valid until apply
 // returns. The error joins those of apply.
 func (d *Datapath) Unstash(apply func(batch []byte) error) error {
-	if err := d.pins.unstash(apply); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := d.pins.unstash(stashMap, apply); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("read sessions from %s: %w", d.pins.pin(stashMap), err)
 	}
 	return nil
 }
 
-func (pins pinStore) unstash(apply func(batch []byte) error) error {
-	m, err := ebpf.LoadPinnedMap(pins.pin(stashMap), nil)
+func (pins pinStore) unstash(name string, apply func(batch []byte) error) error {
+	m, err := ebpf.LoadPinnedMap(pins.pin(name), nil)
 	if err != nil {
 		return err
 	}
 	defer m.Close()
-	if err := os.Remove(pins.pin(stashMap)); err != nil {
+	if err := os.Remove(pins.pin(name)); err != nil {
 		return err
 	}
 	content, err := memory(m)

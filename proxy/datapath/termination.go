@@ -39,7 +39,7 @@ func (s *Service) Direct(id uint16) Service {
 		ID: id, ParentID: s.ID, Termination: conn.TerminationDirect, VirtualIP: s.VirtualIP, Servers: s.Servers, Legs: 1,
 		Source: s.Source, ProxyHeader: s.ProxyHeader,
 		MSS: s.MSS, LagLimit: s.LagLimit, KeepAlive: s.KeepAlive, Strictness: conn.DifferencesUnchecked,
-		isExempt: s.Termination == conn.TerminationStandIns,
+		Queue: s.Queue, isExempt: s.Termination == conn.TerminationStandIns,
 	}
 }
 

@@ -43,7 +43,7 @@ var (
 	}
 )
 
-// The configured limits, at which new connections wait.
+// The configured limits, at which new connections wait or are refused.
 var (
 	FullServers = limitDrop("server_full", "new connections wait, because their servers have maxconn legs",
 		"add a server, or raise the servers' maxconn; sttcp status shows their legs")
@@ -51,6 +51,10 @@ var (
 		"raise maxconn, or set idle_timeout; sttcp status shows each service's connections")
 	FullClient = limitDrop("client_full", "new connections wait, because their client has maxconn_per_client connections",
 		"sttcp connections shows the clients; raise the limit if many share an address")
+	FullQueue = limitDrop("queue_full", "new connections are refused, because maxqueue clients wait at a maxconn",
+		"add a server, or raise maxconn or maxqueue; sttcp status shows each service's queue")
+	QueueTimeout = limitDrop("queue_timeout", "new connections are refused, because they have waited at a maxconn for queue_timeout",
+		"add a server, or raise maxconn or queue_timeout; sttcp status shows each service's queue")
 )
 
 func limitDrop(counter, message, remedy string) Drop {

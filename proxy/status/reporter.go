@@ -59,6 +59,14 @@ func (r *Reporter) traffic() map[uint16]datapath.Traffic {
 	return counters.Services
 }
 
+// queuedOf returns the number of clients that wait at a maxconn of a service.
+func queuedOf(s *state.Service, traffic map[uint16]datapath.Traffic) (clients int) {
+	for _, id := range s.IDs() {
+		clients += traffic[id].Queued
+	}
+	return clients
+}
+
 // Services returns the status of all services, in the order of the configuration.
 func (r *Reporter) Services() []Service {
 	connections := r.survey()
@@ -75,6 +83,7 @@ func (r *Reporter) Services() []Service {
 			Frozen:      s.IsFrozen,
 			Connections: n.established, ProtectedConnections: n.protected, UnprotectedConnections: n.unprotected,
 			HalfOpen:   n.halfOpen + connections.Workers.Pending[s.Key],
+			Queued:     queuedOf(s, traffic),
 			Accepted:   inTable.Connections + inWorkers.Connections,
 			BytesIn:    inTable.FromClient + inWorkers.FromClient,
 			BytesOut:   inTable.ToClient + inWorkers.ToClient,

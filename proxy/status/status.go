@@ -29,6 +29,7 @@ type Service struct {
 	// UnprotectedConnections is the number of those that would not, without those whose responses are complete.
 	UnprotectedConnections int  `json:"unprotected_connections,omitempty"`
 	HalfOpen               int  `json:"half_open"` // not counted in Connections: connections whose handshake is not complete
+	Queued                 int  `json:"queued"`    // not counted in Connections: clients that wait at a maxconn
 	Frozen                 bool `json:"frozen"`    // an operator has frozen the service
 	// Termination is "tls" or "ssh" if the worker terminates the encryption. Such connections end with the gateway's machine.
 	Termination string `json:"termination,omitempty"`

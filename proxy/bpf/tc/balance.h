@@ -198,6 +198,8 @@ __noinline int pick_legs(struct work *w, const struct service *service, const st
 		return DROP_NO_SERVER;
 	if (ranking->is_full)
 		return DROP_SERVER_FULL;
+	if (has_queue(set, w->ticket.service, w->now) && !is_offer(w))
+		return DROP_QUEUED;
 	advance_schedule(ranking, service, all, of_service);
 
 	__u32 first = ranking->best;

@@ -7,10 +7,11 @@
  *
  * Only established connections count towards a limit, so a flood of SYNs keeps no client out. At a limit the data plane drops the
  * SYN. If several handshakes compete for the last place, it drops the ACKs of the losers, as Linux does when a queue
- * for accept(2) is full. In both cases the client's TCP retransmits, and no server's program has the connection yet. */
+ * for accept(2) is full. In both cases no server's program has the connection yet, and the client waits (queue.h). */
 #ifndef LOAD_H
 #define LOAD_H
 
+#include "queue.h"
 #include "slots.h"
 
 #define PERIOD_SHIFT 10 /* a half-open connection counts until the end of the 1024 ms in which it has opened */
@@ -264,10 +265,10 @@ __noinline int service_refusal(const struct globals *set, __u32 service, __u64 c
 	service = masked(service, SERVICES);
 	const struct limits *limits = &set->limits[service];
 
+	if (limits->per_client && exceeds(client_load(client) + more, limits->per_client))
+		return DROP_CLIENT_FULL; /* first, so that such a client gets no place in the queue */
 	if (exceeds(all->service[service].established + more, limits->connections))
 		return DROP_SERVICE_FULL;
-	if (limits->per_client && exceeds(client_load(client) + more, limits->per_client))
-		return DROP_CLIENT_FULL;
 	return DROP_NONE;
 }
 
@@ -328,20 +329,24 @@ __noinline int reserve_room(struct work *w, const struct entry *e, const struct 
 	if (joins)
 		return reserve_joining_leg(w, &charge, set);
 	set_charge(w->slot, &charge, w->now);
-	if (overloads_server(set, &charge, LEG0) || overloads_server(set, &charge, LEG1))
-		return DROP_SERVER_FULL;
-	return service_refusal(set, e->service, charge.client, 0);
+	int refusal = service_refusal(set, e->service, charge.client, 0);
+
+	if (refusal)
+		return refusal;
+	return overloads_server(set, &charge, LEG0) || overloads_server(set, &charge, LEG1) ? DROP_SERVER_FULL : DROP_NONE;
 }
 
 /* settle_charge updates a slot's charge after a step. Most steps change nothing, and read no further memory here. */
-__noinline int settle_charge(const struct work *w, const struct entry *e, const struct globals *set)
+__noinline int settle_charge(struct work *w, const struct entry *e, const struct globals *set)
 {
-	if (!w || !e || w->outline == outline_of(e))
+	if (!w || !e || !set || w->outline == outline_of(e))
 		return 0;
 	struct charge charge = {};
 
 	find_charge(&charge, e, set, is_established_entry(e));
-	return set_charge(w->slot, &charge, w->now);
+	set_charge(w->slot, &charge, w->now);
+	note_settled(w, e, set);
+	return 0;
 }
 
 /* ---- for the daemon ---- */

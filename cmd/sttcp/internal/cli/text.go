@@ -260,6 +260,11 @@ func printServices(w io.Writer, st admin.Status) {
 		})
 	}
 	table(w, "SERVICE|CONNECTIONS|PROTECTED|HALF OPEN|ACCEPTED|IN|OUT|SAVED|FAILED|WOULD SURVIVE A SERVER", rows)
+	for _, s := range st.Services {
+		if s.Queued > 0 {
+			fmt.Fprintf(w, "clients in the queue of %s: %d\n", s.Name, s.Queued)
+		}
+	}
 }
 
 // printServers prints the result of the health checks in addition to the state, because a stale

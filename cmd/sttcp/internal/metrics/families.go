@@ -111,6 +111,10 @@ func families() []family {
 			gauge, ofService, services(func(s status.Service) float64 { return float64(s.HalfOpen) }),
 		},
 		{
+			"service_queued", "Clients that wait at a maxconn.",
+			gauge, ofService, services(func(s status.Service) float64 { return float64(s.Queued) }),
+		},
+		{
 			"service_frozen", "1 while an operator has frozen the service.",
 			gauge, ofService, services(func(s status.Service) float64 { return one(s.Frozen) }),
 		},

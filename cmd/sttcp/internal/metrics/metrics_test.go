@@ -41,7 +41,7 @@ func example() admin.Status {
 			{Name: "g3", Role: "gateway", Version: "1.1", Connected: true},
 		},
 		Services: []status.Service{{
-			Name: "web", VirtualIP: "front", Termination: "tls", Connections: 10, ProtectedConnections: 11, HalfOpen: 13, Accepted: 14, BytesIn: 1 << 40, BytesOut: 19, DuplicateWrites: 77, Drifts: 78, Ended: map[string]uint64{"client_closed": 25},
+			Name: "web", VirtualIP: "front", Termination: "tls", Connections: 10, ProtectedConnections: 11, HalfOpen: 13, Queued: 12, Accepted: 14, BytesIn: 1 << 40, BytesOut: 19, DuplicateWrites: 77, Drifts: 78, Ended: map[string]uint64{"client_closed": 25},
 			Joins: &status.JoinCounts{Joined: 40, Failed: map[string]uint64{"refused": 41}, Sessions: 42, JournalBytes: 43},
 		}},
 		Protection: []status.ServiceProtection{{

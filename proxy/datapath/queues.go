@@ -1,0 +1,189 @@
+package datapath
+
+import (
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"sync/atomic"
+	"time"
+
+	"sttcp/proxy/balance"
+	"sttcp/proxy/conn"
+	"sttcp/proxy/queue"
+)
+
+const (
+	// queueEvery is the interval at which the daemon looks at the queues without an event: for timeouts, and for room that
+	// a server's return has made.
+	queueEvery = 10 * time.Millisecond
+	// waitersMap is the stash in which a daemon leaves its queues to the next one.
+	waitersMap = "waiters"
+)
+
+// queues joins the queues of all services to the data plane (queue.h). The caller holds the lock of the eventReader.
+type queues struct {
+	table    *table
+	services *serviceBook
+	relay    *relay
+	pins     pinStore
+
+	byService map[uint16]*queue.Queue // only those that are needed
+	lengths   [maxID + 1]atomic.Int32 // by service; they need no lock
+}
+
+func (all *queues) of(service uint16) *queue.Queue {
+	if all.byService[service] == nil {
+		all.byService[service] = &queue.Queue{}
+	}
+	return all.byService[service]
+}
+
+func clientOf(tuple conn.RawTuple) queue.Client {
+	from, to := tuple.AddrPorts()
+	return queue.Client{From: from, To: to}
+}
+
+// add handles EventWaiter. The data plane has checked the lengths in the packet's headers.
+func (all *queues) add(raw *conn.RawWaiter, packet []byte) {
+	ip := ip4Header
+	if packet[0]>>4 == ip6Version {
+		ip = ip6Header
+	}
+	headers := ip + int(packet[ip+tcpOffset]>>4)*4
+	if raw.IsCut != 0 {
+		packet[ip+tcpFlags] &^= tcpFIN
+	}
+	payload := packet[headers:]
+	end := binary.BigEndian.Uint32(packet[ip+4:]) + uint32(len(payload))
+	w := queue.Waiter{
+		Client: clientOf(raw.Tuple), Since: timeOf(raw.Since), Servers: raw.Server, IsHalfOpen: raw.IsHalfOpen != 0,
+		Packet: rewrite(packet[:headers], end, payload), Payload: len(payload), Interface: raw.Ifindex, Clamp: raw.Clamp,
+	}
+	if raw.WasOffered != 0 {
+		all.of(raw.Service).Return(w, time.Now())
+		return
+	}
+	all.of(raw.Service).Add(w)
+}
+
+// settle handles EventSettled.
+func (all *queues) settle(service uint16, tuple conn.RawTuple) {
+	if q := all.byService[service]; q != nil {
+		q.Settle(clientOf(tuple))
+	}
+}
+
+// serve carries out what the queues decide now, and shows the data plane which services have one.
+func (all *queues) serve() {
+	for id, q := range all.byService {
+		s := all.services.get(id)
+		if s.Queue.Length == 0 || !all.table.serves(id) { // its clients retransmit to whoever has the address now
+			all.discard(id)
+			continue
+		}
+		atomic.StoreUint32(&all.table.globals.QueuedAt[id], planeClock()|1) // first, so that each later end is reported
+		decisions := q.Step(time.Now(), s.Queue, all.table.roomOf(&s))
+		all.lengths[id].Store(int32(q.Len()))
+		for _, d := range decisions {
+			_ = all.relay.offer(id, d) // after an error, the client retransmits its packet
+		}
+		if !q.IsNeeded() {
+			all.discard(id)
+		}
+	}
+}
+
+func (all *queues) discard(service uint16) {
+	atomic.StoreUint32(&all.table.globals.QueuedAt[service&maxID], 0)
+	all.lengths[service&maxID].Store(0)
+	delete(all.byService, service)
+}
+
+// leave discards the queues, and leaves their waiters to the next daemon.
+func (all *queues) leave() error {
+	if len(all.byService) == 0 {
+		return nil
+	}
+	waiters := map[uint16][]queue.Waiter{}
+	for id, q := range all.byService {
+		waiters[id] = q.Waiters()
+		all.discard(id)
+	}
+	batch, err := json.Marshal(waiters)
+	if err == nil {
+		err = all.pins.stash(waitersMap, [][]byte{batch})
+	}
+	if err != nil {
+		return fmt.Errorf("leave the queues in %s: %w", all.pins.pin(waitersMap), err)
+	}
+	return nil
+}
+
+// inherit takes over the waiters that the former daemon has left.
+func (all *queues) inherit() error {
+	var waiters map[uint16][]queue.Waiter
+	err := all.pins.unstash(waitersMap, func(batch []byte) error { return json.Unmarshal(batch, &waiters) })
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("read the queues from %s: %w", all.pins.pin(waitersMap), err)
+	}
+	for id, line := range waiters {
+		for _, w := range line {
+			all.of(id).Add(w)
+		}
+	}
+	return nil
+}
+
+// refusals contains the reason that the data plane counts for each verdict.
+var refusals = map[queue.Verdict]planeDropReason{
+	queue.Offer:         planeDropReasonDROP_NONE,
+	queue.RefuseFull:    planeDropReasonDROP_QUEUE_FULL,
+	queue.RefuseTimeout: planeDropReasonDROP_QUEUE_TIMEOUT,
+}
+
+// offer returns a waiter's packet to the data plane, with the verdict.
+func (r *relay) offer(service uint16, d queue.Decision) error {
+	header, err := binary.Append(nil, binary.NativeEndian, planeOffer{
+		Mark: uint8(planeConstantC_OFFER_MARK), Refusal: uint8(refusals[d.Verdict]), Service: service, Ifindex: d.Interface, Clamp: d.Clamp,
+	})
+	if err != nil {
+		return err
+	}
+	return r.send(offload{}, binary.BigEndian.AppendUint16(header, etherType(d.Packet)), d.Packet)
+}
+
+// roomOf returns the argument of queue.Queue.Step for a service. It reads the counts for each set of servers only once.
+func (t *table) roomOf(s *Service) func(queue.Servers) int {
+	inService := balance.RoomBelow(int(t.globals.Limits[s.ID].Connections), int(atomic.LoadUint32(&t.loads.Service[s.ID].Established)))
+	known := map[queue.Servers]int{}
+	return func(servers queue.Servers) int {
+		room, isKnown := known[servers]
+		if !isKnown {
+			room = min(inService, t.roomAt(s, servers))
+			known[servers] = room
+		}
+		return room
+	}
+}
+
+// roomAt returns for how many new connections of a service some servers have room.
+func (t *table) roomAt(s *Service, servers queue.Servers) int {
+	room := balance.Unlimited
+	if servers == queue.AnyServer && !s.Stateful { // the limits of stateful servers are part of their service's
+		var candidates []balance.Candidate
+		for i, server := range s.Servers {
+			candidates = append(candidates, balance.Candidate{
+				Server: server.Server, Index: i, State: t.serverState(server.ID), Legs: t.legs(server.ID),
+			})
+		}
+		room = balance.Room(balance.Request{AllBackups: s.AllBackups}, candidates, s.Legs)
+	}
+	for _, number := range servers {
+		if id := (number - 1) & maxServerID; number != 0 {
+			room = min(room, balance.RoomBelow(int(atomic.LoadUint32(&t.globals.MaxLegs[id])), t.legs(id)))
+		}
+	}
+	return room
+}

@@ -1,0 +1,140 @@
+package queue
+
+import (
+	"fmt"
+	"net/netip"
+	"strings"
+	"testing"
+	"time"
+)
+
+// scene is a queue with a clock. Its clients have numbers.
+type scene struct {
+	*testing.T
+	Queue
+	now    time.Time
+	limits Limits
+	room   map[Servers]int
+}
+
+func newScene(t *testing.T) *scene {
+	return &scene{T: t, now: time.Unix(1e9, 0), limits: Limits{Length: 1000, Timeout: time.Minute}, room: map[Servers]int{}}
+}
+
+func client(n int) Client { return Client{From: netip.AddrPortFrom(netip.IPv6Loopback(), uint16(n))} }
+
+func (s *scene) syn(clients ...int) {
+	for _, n := range clients {
+		s.Add(Waiter{Client: client(n), Since: s.now})
+	}
+}
+
+func (s *scene) ack(n int, at Servers, payload int) {
+	s.Add(Waiter{Client: client(n), Since: s.now, Servers: at, IsHalfOpen: true, Payload: payload})
+}
+
+// step lets some time pass, and returns the decisions with some room at any server.
+func (s *scene) step(after time.Duration, room int) []Decision {
+	s.now = s.now.Add(after)
+	s.room[AnyServer] = room
+	return s.Step(s.now, s.limits, func(at Servers) int { return s.room[at] })
+}
+
+func (s *scene) want(after time.Duration, room int, want string) {
+	s.Helper()
+	var got []string
+	for _, d := range s.step(after, room) {
+		got = append(got, fmt.Sprint(d.Client.From.Port(), map[Verdict]string{RefuseFull: ":full", RefuseTimeout: ":timeout"}[d.Verdict]))
+	}
+	if strings.Join(got, " ") != want {
+		s.Fatalf("decisions %v, want [%s]", got, want)
+	}
+}
+
+func TestOrder(t *testing.T) {
+	s := newScene(t)
+	s.syn(1, 2, 3, 4, 2, 1)
+	s.want(0, 0, "")
+	s.want(0, 2, "1 2")
+	s.syn(5)
+	s.want(0, 2, "") // their handshakes are under way
+	s.Settle(client(2))
+	s.want(0, 2, "3")
+	s.want(0, 4, "4 5")
+	if !s.IsNeeded() {
+		t.Error("a new client could take a place that is promised")
+	}
+	s.want(0, 5, "")
+	if s.IsNeeded() {
+		t.Error("new clients join the queue although there is room")
+	}
+}
+
+func TestBoundAndTimeout(t *testing.T) {
+	s := newScene(t)
+	s.limits = Limits{Length: 2, Timeout: 3 * time.Second}
+	s.syn(1)
+	s.want(time.Second, 0, "")
+	s.syn(2, 3, 1)
+	s.want(time.Second, 0, "3:full")
+	s.want(time.Second, 0, "1:timeout")
+	if s.Len() != 1 || len(s.Waiters()) != 1 {
+		t.Errorf("the length is %d, and the waiters are %v", s.Len(), s.Waiters())
+	}
+	s.want(time.Second, 0, "2:timeout")
+}
+
+func TestReturnedOfferKeepsItsPlace(t *testing.T) {
+	s := newScene(t)
+	s.syn(1, 2)
+	s.want(0, 1, "1")
+	s.Return(Waiter{Client: client(1)}, s.now)
+	s.want(0, 1, "") // the data plane sees no room, so an offer would come back at once
+	s.want(pause, 1, "1")
+	s.Return(Waiter{Client: client(1)}, s.now)
+	s.Settle(client(9))
+	s.want(0, 1, "1")
+}
+
+func TestHalfOpenWaiters(t *testing.T) {
+	s := newScene(t)
+	a, b := Servers{1}, Servers{0, 2}
+	s.syn(1, 2)
+	s.ack(3, a, 10)
+	s.ack(3, a, 0)
+	s.ack(4, b, 0)
+	s.room[b] = 1
+	s.want(0, 2, "4 1") // nobody waits for the server of 3
+	s.Settle(client(4))
+	s.room[b] = 0
+	s.ack(1, b, 0)
+	s.room[a] = 1
+	if got := s.step(0, 1); len(got) != 1 || got[0].Client != client(3) || got[0].Payload != 10 {
+		t.Fatalf("decisions %v, want the packet of 3 that has its request", got)
+	}
+	s.Settle(client(3))
+	s.room[b] = 1
+	s.want(0, 1, "1")
+}
+
+func TestWaiterWithTwoLegsIsNotStarved(t *testing.T) {
+	s := newScene(t)
+	s.ack(1, Servers{1, 2}, 0)
+	s.syn(2)
+	s.want(0, 1, "")
+}
+
+func TestForgedSYNs(t *testing.T) {
+	s := newScene(t)
+	for n := range s.limits.Length {
+		s.syn(n)
+	}
+	for rounds := 0; len(s.step(patience, 1)) > 0 && s.Len() > 0; rounds++ {
+		if rounds > 10 {
+			t.Fatalf("%d SYNs still wait", s.Len())
+		}
+	}
+	if s.Len() > 0 || s.IsNeeded() {
+		t.Errorf("%d SYNs wait, and the queue is needed: %v", s.Len(), s.IsNeeded())
+	}
+}

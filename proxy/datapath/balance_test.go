@@ -326,21 +326,28 @@ func TestLimits(t *testing.T) {
 	}
 }
 
-// compete lets five clients open for three places before any of them has its SYN-ACK.
-func (f *farm) compete(t *testing.T, reason string) {
+// beginTogether lets n connections open before any of them has its SYN-ACK. They arrive in the order in which they are served.
+func (f *farm) beginTogether(t *testing.T, n int) <-chan net.Conn {
 	opened := func() uint64 {
 		counters, _ := f.plane.Counters()
 		return counters.Connections
 	}
 	f.client.run(t, `nft 'table inet late { chain in { type filter hook input priority 0; ip daddr 10.75.0.1 drop; }; }'`)
-	openedBefore, droppedBefore := opened(), drops(t, f.plane, reason)
-	results := make(chan net.Conn, 5)
+	openedBefore := opened()
+	results := make(chan net.Conn, n)
 	for range cap(results) {
 		pending := f.begin(t, 1)
 		go func() { results <- <-pending }()
 	}
-	labtest.WaitFor(t, func() bool { return opened() == openedBefore+5 })
+	labtest.WaitFor(t, func() bool { return opened() == openedBefore+uint64(n) })
 	f.client.run(t, "nft delete table inet late")
+	return results
+}
+
+// compete lets five clients open for three places.
+func (f *farm) compete(t *testing.T, reason string) {
+	droppedBefore := drops(t, f.plane, reason)
+	results := f.beginTogether(t, 5)
 	winners := []net.Conn{served(t, results), served(t, results), served(t, results)}
 	labtest.WaitFor(t, func() bool { return drops(t, f.plane, reason) >= droppedBefore+2 })
 	if len(results) > 0 {

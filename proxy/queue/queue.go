@@ -130,7 +130,7 @@ func (q *Queue) remove(p *place) {
 // Step returns the decisions that are due. room returns how many more established connections some servers can have.
 // Call Step after the other methods, and every few milliseconds while the queue is needed.
 func (q *Queue) Step(now time.Time, limits Limits, room func(Servers) int) (decisions []Decision) {
-	q.forgetSilent(now)
+	q.removeSilent(now)
 	q.tidy()
 	if room(AnyServer) == 0 {
 		q.credit = 0
@@ -163,8 +163,8 @@ func (q *Queue) Step(now time.Time, limits Limits, room func(Servers) int) (deci
 	return decisions
 }
 
-// forgetSilent removes the waiters that have not answered their offers. One that answers later finds room, or is added again.
-func (q *Queue) forgetSilent(now time.Time) {
+// removeSilent removes the waiters that have not answered their offers. One that answers later finds room, or is added again.
+func (q *Queue) removeSilent(now time.Time) {
 	for _, p := range q.line {
 		if !p.hasLeft && p.hasOffer() && now.Sub(p.offeredAt) >= patience {
 			q.remove(p)

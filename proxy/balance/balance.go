@@ -9,6 +9,7 @@ import (
 	"cmp"
 	"encoding/binary"
 	"hash/crc32"
+	"math"
 	"math/bits"
 	"net/netip"
 	"slices"
@@ -34,6 +35,16 @@ type Request struct {
 	Role   Role
 	// Primary is the index of the service's primary or, for a second leg, of the connection's. Ties go to the servers after it.
 	Primary int
+	// AllBackups means that backup servers share the legs by Method. Otherwise they count in the order of their indexes.
+	AllBackups bool
+}
+
+// IsSameTier reports whether only the load and the method decide between two servers that Rank has returned.
+func (r Request) IsSameTier(a, b Candidate) bool {
+	if a.Backup && !r.AllBackups {
+		return a.Index == b.Index
+	}
+	return a.Backup == b.Backup
 }
 
 // Candidate is a server with its present state and load.
@@ -85,6 +96,36 @@ func Pick(r Request, candidates []Candidate, schedule *Schedule) []Candidate {
 	return append([]Candidate{first}, others...)
 }
 
+// Unlimited is the room where there is no limit.
+const Unlimited = math.MaxInt32
+
+// RoomBelow returns by how much a count may grow. The limit 0 is none.
+func RoomBelow(limit, count int) int {
+	if limit == 0 {
+		return Unlimited
+	}
+	return max(0, limit-count)
+}
+
+// Room estimates how many new connections with some legs can open before one must wait. It is 0 exactly if the next one
+// must. Without a usable server none waits, because it is refused. r.Role must be Primary.
+func Room(r Request, candidates []Candidate, legs int) int {
+	ranked := Rank(r, candidates, &Schedule{})
+	if len(ranked) == 0 {
+		return Unlimited
+	}
+	places := 0
+	for _, c := range ranked {
+		if r.IsSameTier(ranked[0], c) {
+			places += RoomBelow(c.MaxConn, c.Legs)
+		}
+	}
+	if places == 0 {
+		return 0
+	}
+	return max(1, places/max(1, legs))
+}
+
 // usable returns the candidates in a state that may get the leg.
 func (r Request) usable(candidates []Candidate, state conn.ServerState) (usable []Candidate) {
 	for _, c := range candidates {
@@ -105,6 +146,9 @@ const (
 
 // rank returns a number that is lower for a better server (rank_server).
 func (r Request) rank(c Candidate, wait uint32) uint64 {
+	if c.Backup && !r.AllBackups {
+		return rankIsBackup | uint64(c.Index)
+	}
 	favourite := r.Primary + 1
 	if r.Role == Primary && r.Method == configs.BalancePrimary {
 		favourite = r.Primary

@@ -219,6 +219,16 @@ func TestChoiceOfServers(t *testing.T) {
 		f.setState(t, 2, conn.ServerDown)
 		f.wantSpread(t, []int{2, 0, 0}, []int{0, 0, 0})
 	})
+	run("backup servers count in their order", func(t *testing.T) {
+		f.set(t, twoLegs, regular, backup, backup, backup)
+		f.wantSpread(t, []int{3, 0, 0, 0}, []int{0, 3, 0, 0})
+		f.setState(t, 0, conn.ServerDown)
+		f.wantSpread(t, []int{0, 3, 0, 0}, []int{0, 0, 3, 0})
+	})
+	run("allbackups", func(t *testing.T) {
+		f.set(t, Service{Legs: 1, Balance: configs.BalanceRoundRobin, AllBackups: true}, backup, backup)
+		f.wantSpread(t, []int{2, 2}, nil)
+	})
 	run("leastconn", func(t *testing.T) {
 		f.set(t, Service{Legs: 1, Balance: configs.BalanceLeastConn}, weighted(1), weighted(2), weighted(1))
 		f.setState(t, 2, conn.ServerDrained)
@@ -263,6 +273,11 @@ func TestLimits(t *testing.T) {
 		pending := f.waits(t, 9, "server_full")
 		f.end(t, all[0])
 		served(t, pending)
+	})
+	run("the first backup server", func(t *testing.T) {
+		f.set(t, Service{Legs: 1}, configs.Server{Weight: 1, Backup: true, MaxConn: 1}, backup)
+		f.wantSpread(t, []int{1, 0}, nil)
+		f.waits(t, 9, "server_full")
 	})
 	run("second leg", func(t *testing.T) {
 		f.set(t, Service{Legs: 2}, regular, limitedTo(1), configs.Server{Weight: 1, Backup: true, MaxConn: 1})
@@ -311,21 +326,28 @@ func TestLimits(t *testing.T) {
 	}
 }
 
-// compete lets five clients open for three places before any of them has its SYN-ACK.
-func (f *farm) compete(t *testing.T, reason string) {
+// beginTogether lets n connections open before any of them has its SYN-ACK. They arrive in the order in which they are served.
+func (f *farm) beginTogether(t *testing.T, n int) <-chan net.Conn {
 	opened := func() uint64 {
 		counters, _ := f.plane.Counters()
 		return counters.Connections
 	}
 	f.client.run(t, `nft 'table inet late { chain in { type filter hook input priority 0; ip daddr 10.75.0.1 drop; }; }'`)
-	openedBefore, droppedBefore := opened(), drops(t, f.plane, reason)
-	results := make(chan net.Conn, 5)
+	openedBefore := opened()
+	results := make(chan net.Conn, n)
 	for range cap(results) {
 		pending := f.begin(t, 1)
 		go func() { results <- <-pending }()
 	}
-	labtest.WaitFor(t, func() bool { return opened() == openedBefore+5 })
+	labtest.WaitFor(t, func() bool { return opened() == openedBefore+uint64(n) })
 	f.client.run(t, "nft delete table inet late")
+	return results
+}
+
+// compete lets five clients open for three places.
+func (f *farm) compete(t *testing.T, reason string) {
+	droppedBefore := drops(t, f.plane, reason)
+	results := f.beginTogether(t, 5)
 	winners := []net.Conn{served(t, results), served(t, results), served(t, results)}
 	labtest.WaitFor(t, func() bool { return drops(t, f.plane, reason) >= droppedBefore+2 })
 	if len(results) > 0 {

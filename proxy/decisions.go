@@ -4,7 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"path/filepath"
+	"slices"
+	"sync"
 	"time"
 
 	"sttcp/configs"
@@ -32,13 +35,16 @@ func (g *group) recall(m servers.Memory) servers.Decisions {
 	return m.With(own).With(g.c.archive.inherited).Recall(g.Catalog(), time.Now())
 }
 
-// publishDecisions encodes the newest decisions for Decisions. It runs in the loop.
+// publishDecisions passes the newest decisions to Decisions. It runs in the loop, so it leaves the encoding to the first reader.
 func (v *VirtualIP) publishDecisions() {
-	encoded, err := newestOf(v.groups).Encode()
-	if err != nil {
-		v.c.log.Error("cannot encode the decisions about servers for other gateways", "error", err)
-	}
-	v.decisions.Store(&encoded)
+	newest := newestOf(v.groups)
+	v.decisions.Store(new(sync.OnceValue(func() []byte {
+		encoded, err := newest.Encode()
+		if err != nil {
+			v.c.log.Error("cannot encode the decisions about servers for other gateways", "error", err)
+		}
+		return encoded
+	})))
 }
 
 // Stored returns the decisions that the former daemon has stored, in the form of VirtualIP.Decisions, or nil. Call it
@@ -56,7 +62,7 @@ type archive struct {
 	outside   servers.Memory // the part that the configuration lacks
 }
 
-// decisionsSize is the size of a slot in their file, in bytes. It fits all servers, each with a note.
+// decisionsSize is the smallest size of a slot in their file, in bytes. See reserve.
 const decisionsSize = 1 << 20
 
 // openArchive opens the file of the decisions.
@@ -84,6 +90,21 @@ func (a *archive) read() (servers.Memory, error) {
 	a.inherited = m
 	a.outside = m.Outside(a.c.catalog())
 	return m, nil
+}
+
+// reserve makes room in the file for all that the groups can decide, so that a full disk does not delay a failover.
+func (a *archive) reserve() error {
+	var largest servers.Memory
+	for _, g := range a.c.groups {
+		d := servers.Largest(g.catalog)
+		d.BeforeEdit = g.newest.BeforeEdit
+		largest.Groups = append(largest.Groups, d)
+	}
+	encoded, err := largest.With(a.outside).Encode()
+	if err != nil {
+		return err
+	}
+	return a.store.Reserve(len(encoded))
 }
 
 // writeSoon makes run write the newest decisions.
@@ -123,42 +144,61 @@ func (a *archive) writeLast() error {
 // write writes the newest decisions to disk, and in a cluster to a majority of the voters. Then the groups
 // continue with the decisions that had to wait for this.
 func (a *archive) write() error {
-	var encoded []byte
+	var newest servers.Memory
 	versions := make([]version, len(a.c.groups))
-	err := a.c.loop.call(func() (err error) {
+	err := a.c.loop.call(func() error {
 		for i, g := range a.c.groups {
 			versions[i] = version{g.machine, g.newest.Number}
 		}
-		encoded, err = newestOf(a.c.groups).With(a.outside).Encode()
-		return err
+		newest = newestOf(a.c.groups)
+		return nil
 	})
+	if err != nil {
+		return err
+	}
+	encoded, err := newest.With(a.outside).Encode()
 	if err != nil {
 		return err
 	}
 	if err := a.store.Write(encoded); err != nil {
 		return err
 	}
-	var errs []error
+	failures := a.storeAtVoters()
 	for i, g := range a.c.groups {
-		if err := g.storeAtVoters(); err != nil {
-			errs = append(errs, err)
-			continue
+		if !g.catalog.IsStateful() || failures[g.vip] == nil {
+			a.c.loop.post(func() { g.noteStored(versions[i]) })
 		}
-		a.c.loop.post(func() { g.noteStored(versions[i]) })
 	}
-	return errors.Join(errs...)
+	return errors.Join(slices.Collect(maps.Values(failures))...)
 }
 
-// storeAtVoters stores the decisions of the group's virtual IP on a majority of the voters, if this gateway has the lease.
-func (g *group) storeAtVoters() error {
-	if !g.leads() {
+// storeAtVoters stores the decisions of all virtual IPs at once, and returns the error of each.
+func (a *archive) storeAtVoters() map[*VirtualIP]error {
+	failures := map[*VirtualIP]error{}
+	var mu sync.Mutex
+	var storing sync.WaitGroup
+	for _, v := range a.c.vips {
+		storing.Go(func() {
+			err := v.storeAtVoters()
+			mu.Lock()
+			defer mu.Unlock()
+			failures[v] = err
+		})
+	}
+	storing.Wait()
+	return failures
+}
+
+// storeAtVoters stores the decisions of the virtual IP on a majority of the voters, if this gateway has the lease.
+func (v *VirtualIP) storeAtVoters() error {
+	if !v.hasLease.Load() {
 		return nil
 	}
-	g.c.loop.catchUp() // Lead may be in progress, and the decisions are the standby's until it has ended
+	v.c.loop.catchUp() // Lead may be in progress, and the decisions are the standby's until it has ended
 	ctx, cancel := context.WithTimeout(context.Background(), votersTimeout)
 	defer cancel()
-	err := g.vip.election.Store(ctx, g.vip.Decisions())
-	if !g.leads() {
+	err := v.election.Store(ctx, v.Decisions())
+	if !v.hasLease.Load() {
 		return nil // after a switchover the successor decides
 	}
 	return err

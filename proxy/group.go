@@ -76,9 +76,15 @@ func (g *group) postResult(requester *servers.Group, result servers.Event) {
 
 // step passes an event to the group, unless another gateway decides about it, and carries out the effects.
 func (g *group) step(event servers.Event) {
-	if !g.isPassive() {
-		g.carryOut(g.machine.Step(time.Now(), event))
+	if g.isPassive() {
+		return
 	}
+	effects := g.machine.Step(time.Now(), event)
+	if health, isHealth := event.(servers.Health); isHealth && len(effects) == 0 { // it has told the other services nothing
+		g.services[health.Service].publish()
+		return
+	}
+	g.carryOut(effects)
 }
 
 // carryOut carries out the effects of a step, one after the other, and then publishes the new state.
@@ -151,13 +157,17 @@ func (g *group) apply(effect servers.Effect) error {
 // a change before the data plane.
 func (g *group) publish() {
 	for _, s := range g.services {
-		now := s.current()
-		s.published.Store(now)
-		g.c.joiner.Follow(now)
-		g.c.workers.follow(now)
-		if until := now.Redundancy.Until; !until.IsZero() {
-			g.republishAt(until)
-		}
+		s.publish()
+	}
+}
+
+func (s *service) publish() {
+	now := s.current()
+	s.published.Store(now)
+	s.c.joiner.Follow(now)
+	s.c.workers.follow(now)
+	if until := now.Redundancy.Until; !until.IsZero() {
+		s.group.republishAt(until)
 	}
 }
 

@@ -21,9 +21,9 @@ type VirtualIP struct {
 	election Election // nil without a cluster
 	arrival  arrival
 
-	isStandby atomic.Bool            // another gateway serves it; written by SetStandby
-	hasLease  atomic.Bool            // set by Lead, cleared by SetLease
-	decisions atomic.Pointer[[]byte] // written by the loop, see Decisions
+	isStandby atomic.Bool                   // another gateway serves it; written by SetStandby
+	hasLease  atomic.Bool                   // set by Lead, cleared by SetLease
+	decisions atomic.Pointer[func() []byte] // written by the loop, see Decisions
 }
 
 // Election is the part of cluster.Election that a virtual IP uses. The loop never calls these methods, so they may wait
@@ -124,7 +124,7 @@ func (v *VirtualIP) Resume() {
 
 // Decisions returns the newest decisions about the servers, as JSON. Another gateway passes them to
 // ApplyDecisions or Lead. The caller must not change them.
-func (v *VirtualIP) Decisions() []byte { return *v.decisions.Load() }
+func (v *VirtualIP) Decisions() []byte { return (*v.decisions.Load())() }
 
 // ApplyDecisions replaces a standby's decisions about the servers by those of the active gateway. If they
 // cannot be decoded, it returns an error and changes nothing.

@@ -69,7 +69,7 @@ func (c *callee) dial() (*grpc.ClientConn, error) {
 	}
 	return grpc.NewClient("passthrough:///"+c.address, grpc.WithTransportCredentials(credentials.NewTLS(config)),
 		grpc.WithDisableServiceConfig(), grpc.WithDisableRetry(), grpc.WithIdleTimeout(0), grpc.WithNoProxy(),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxMessage)), grpc.WithContextDialer(dialWithKeepAlives))
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(MaxMessage)), grpc.WithContextDialer(dialWithKeepAlives))
 }
 
 // dialWithKeepAlives connects with TCP keep-alives. Without them, a node that has nothing to send never learns that the other

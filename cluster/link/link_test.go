@@ -131,7 +131,7 @@ func batch(size int) *Update {
 // the voter.
 func TestLeasesPassASnapshot(t *testing.T) {
 	gateway, voter, updates := connect(t)
-	large := batch(maxMessage / 2)
+	large := batch(largeMessage)
 	for range 1000 { // the voter handles none of them
 		updates.Send(large)
 	}
@@ -148,7 +148,7 @@ func TestLeasesPassASnapshot(t *testing.T) {
 func TestUpdatesPassASlowVoter(t *testing.T) {
 	gateway, voter, updates := connect(t)
 	requestUntilReceived(t, gateway, voter, 7)
-	large := &LeaseRequest{Value: &LeaseValue{Decisions: make([]byte, maxMessage/2)}}
+	large := &LeaseRequest{Value: &LeaseValue{Decisions: make([]byte, largeMessage)}}
 	for range 1000 { // the voter handles none of them
 		gateway.RequestLease(large)
 	}
@@ -163,7 +163,7 @@ func TestUpdatesPassASlowVoter(t *testing.T) {
 // TestSlowNode checks that a full queue ends the stream, so that the node misses no update unnoticed.
 func TestSlowNode(t *testing.T) {
 	_, _, updates := connect(t)
-	large := batch(maxMessage / 2)
+	large := batch(largeMessage)
 	for range 2 * maxQueue {
 		updates.Send(large)
 	}
@@ -229,3 +229,6 @@ func TestSecrets(t *testing.T) {
 		}
 	}
 }
+
+// largeMessage is the size of a message of which a few fill the window of a stream, in bytes.
+const largeMessage = 512 << 10

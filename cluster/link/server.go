@@ -15,7 +15,7 @@ import (
 
 // Limits of what another node may send, in bytes.
 const (
-	maxMessage = 1 << 20
+	MaxMessage = 32 << 20 // fits the decisions about the largest configuration, see TestLargestDecisions
 	maxHeaders = 4 << 10
 )
 
@@ -35,7 +35,7 @@ func newServer(l *Link) (*grpc.Server, error) {
 		grpc.Creds(credentials.NewTLS(config)),
 		grpc.ConnectionTimeout(l.opt.Timeout),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: l.opt.Timeout, Timeout: l.opt.Timeout}),
-		grpc.MaxRecvMsgSize(maxMessage),
+		grpc.MaxRecvMsgSize(MaxMessage),
 		grpc.MaxHeaderListSize(maxHeaders),
 		grpc.MaxConcurrentStreams(1), // each stream has a connection of its own
 		grpc.WaitForHandlers(true),

@@ -35,7 +35,7 @@ type numberedServer struct {
 	HasLeft  bool     `json:"has_left,omitempty"`
 }
 
-// numbersSize is the size of a slot in the file, in bytes. It fits all services and servers if a location has 40 bytes on average.
+// numbersSize is the first size of a slot in the file, in bytes.
 const numbersSize = 256 << 10
 
 // readNumbers returns the stored numbers, or none if there is no file. It removes a damaged file after reporting it.
@@ -91,6 +91,10 @@ func Number(services []*Service, table Table, path string, log *slog.Logger) (*N
 	}
 	for i, s := range services {
 		n.complete(s, formers[i])
+	}
+	if n.services.next >= configs.MaxServices {
+		return nil, fmt.Errorf("with the removed services that still have connections, there are more than %d: "+
+			"end these connections, and reload again", configs.MaxServices)
 	}
 	n.removed = removed
 	n.Store()

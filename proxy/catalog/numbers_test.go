@@ -123,3 +123,22 @@ func idsOf(servers []Server) (ids []uint16) {
 	}
 	return ids
 }
+
+// A removed service keeps its ID while it has connections. So at the limit, another one cannot take its place.
+func TestNumbersRunOut(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "numbers")
+	var services []*Service
+	for i := range configs.MaxServices + 1 {
+		services = append(services, serviceAt(uint16(1+i), 1))
+	}
+	log := slog.New(slog.DiscardHandler)
+	if _, err := Number(services[:configs.MaxServices], table{}, path, log); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := Number(services[1:], table{{Service: 0}}, path, log); err == nil {
+		t.Error("a service has got an ID beyond the data plane's table")
+	}
+	if _, err := Number(services[1:], table{}, path, log); err != nil {
+		t.Errorf("without the connection: %v", err)
+	}
+}

@@ -15,6 +15,8 @@ import (
 
 	"go.uber.org/goleak"
 	"golang.org/x/sys/unix"
+
+	"sttcp/configs"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -69,8 +71,8 @@ func TestConversation(t *testing.T) {
 		}, "PONG"},
 		{"banner", "", `^220 `, func(_ *bufio.Reader, c net.Conn) { io.WriteString(c, "220 ready") }, ""},
 		{"question only", "hello", ``, func(in *bufio.Reader, _ net.Conn) { in.ReadByte() }, ""},
-		{"other response", "", `^220 `, func(_ *bufio.Reader, c net.Conn) { io.WriteString(c, "500 no") }, `no match in 6 bytes ("500 no"): EOF`},
-		{"no response", "", `x`, func(*bufio.Reader, net.Conn) {}, `no match in 0 bytes (""): EOF`},
+		{"other response", "", `^220 `, func(_ *bufio.Reader, c net.Conn) { io.WriteString(c, "500 no") }, `no match in 6 bytes: EOF`},
+		{"no response", "", `x`, func(*bufio.Reader, net.Conn) {}, `no match in 0 bytes: EOF`},
 		{"reset", "", `x`, func(_ *bufio.Reader, c net.Conn) { c.(*net.TCPConn).SetLinger(0) }, "connection reset by peer"},
 		{"at the bound", "", `x$`, func(_ *bufio.Reader, c net.Conn) { io.WriteString(c, strings.Repeat("y", maxResponse-1)+"x") }, ""},
 		{"beyond the bound", "", `x`, func(_ *bufio.Reader, c net.Conn) { io.WriteString(c, strings.Repeat("y", maxResponse)+"x") }, "no match in the first 16384 bytes"},
@@ -134,5 +136,25 @@ func TestLeavesNothing(t *testing.T) {
 	}
 	if seen > 10 || calls != 20 { // the kernel completes a handshake if this daemon is slow
 		t.Errorf("the server saw %d of 20 checks; control was called %d times", seen, calls)
+	}
+}
+
+// A server can repeat the password of a check anywhere in its response.
+func TestErrorHasNoResponse(t *testing.T) {
+	const head = "HTTP/1.1 200 OK\r\n"
+	for _, response := range []string{
+		"secret\r\n", "HTTP/1.1 secret\r\n", head + "secret\r\n\r\n", head + "Content-Length: secret\r\n\r\n", head + "\r\nsecret",
+		head + "Transfer-Encoding: chunked\r\n\r\n0\r\nsecret\r\n\r\n", "HTTP/1.1 503 secret\r\n\r\n", strings.Repeat("secret", maxResponse),
+	} {
+		for _, request := range []*configs.HTTPCheck{nil, {Method: "GET", Path: "/", Status: "200"}} {
+			conn := struct {
+				io.Reader
+				io.Writer
+			}{strings.NewReader(response), io.Discard}
+			_, err := converse(conn, Config{HTTP: request, Expect: regexp.MustCompile("welcome")})
+			if !errors.Is(err, errWrongResponse) || strings.Contains(err.Error(), "secret") {
+				t.Errorf("%.60q: %v", response, err)
+			}
+		}
 	}
 }

@@ -187,15 +187,30 @@ func (m *Monitor) diagnose(r Result) servers.Health {
 	diagnosis := servers.Health{Service: m.service.Index, Server: r.Server}
 	switch {
 	case r.Err != nil:
+		diagnosis.Failure = failureOf(r)
 		diagnosis.Reason = fmt.Sprintf("health check failed: %v", r.Err)
 		diagnosis.Declines = m.saysNo(r.Err)
 	case !r.Answered && m.states[r.Server].hang.isRecent():
-		diagnosis.Reason = "it accepts connections but does not answer them"
+		diagnosis.Failure = servers.Hanging
+		diagnosis.Reason = servers.Hanging.Text()
 		diagnosis.Hangs = true
 	default:
 		diagnosis.Up = true
 	}
 	return diagnosis
+}
+
+// failureOf returns the code for a check that has failed.
+func failureOf(r Result) servers.Failure {
+	switch {
+	case errors.Is(r.Err, errWrongResponse):
+		return servers.CheckDeclined
+	case classify(r) == servers.Refused:
+		return servers.CheckRefused
+	case classify(r) == servers.Silent && !errors.Is(r.Err, errHandshake):
+		return servers.CheckSilent
+	}
+	return servers.CheckFailed
 }
 
 // saysNo reports whether a check has failed because the server has answered that it wants no clients. A closed health.port

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"regexp"
 	"strings"
@@ -50,10 +51,10 @@ func readExpected(response io.Reader, cfg Config) (captured string, err error) {
 			return captured, nil
 		}
 		if err != nil && len(got) < maxResponse {
-			return "", fmt.Errorf("expect: no match in %d bytes (%.64q): %w", len(got), got, err)
+			return "", &ResponseError{fmt.Sprintf("expect: no match in %d bytes: %s", len(got), describe(err)), string(got), err}
 		}
 	}
-	return "", fmt.Errorf("expect: no match in the first %d bytes (%.64q)", len(got), got)
+	return "", &ResponseError{fmt.Sprintf("expect: no match in the first %d bytes", len(got)), string(got), nil}
 }
 
 // match matches bytes as characters of ISO 8859-1. Package regexp reads UTF-8, in which \x80 would be two bytes.
@@ -85,7 +86,7 @@ func readResponse(from io.Reader, cfg Config) (captured string, err error) {
 		response, err := http.ReadResponse(buffered, &http.Request{Method: cfg.HTTP.Method})
 		switch {
 		case err != nil:
-			return "", fmt.Errorf("read HTTP response: %w", shortError{err})
+			return "", &ResponseError{"read HTTP response: " + describe(err), err.Error(), err}
 		case cfg.HTTP.Status.Contains(response.StatusCode):
 			return readExpected(response.Body, cfg)
 		case response.StatusCode >= http.StatusOK:
@@ -94,9 +95,23 @@ func readResponse(from io.Reader, cfg Config) (captured string, err error) {
 	}
 }
 
-// shortError limits the text of an error that may contain a whole response. The text goes into the log and the decisions. It is
-// quoted, so that the status page leaves it out.
-type shortError struct{ error }
+// ResponseError says what is wrong with a response. Its text has no byte of the response, because that may repeat the check's password.
+type ResponseError struct {
+	problem string
+	Quoted  string // the response, or an error that quotes it; only `sttcp doctor` shows it
+	cause   error
+}
 
-func (e shortError) Error() string { return fmt.Sprintf("%.128q", e.error.Error()) }
-func (e shortError) Unwrap() error { return e.error }
+func (e *ResponseError) Error() string { return e.problem }
+func (e *ResponseError) Unwrap() error { return e.cause }
+
+// describe returns the text of an error of the connection. Other errors come from package http, which quotes what it cannot read.
+func describe(err error) string {
+	if failed, isOfConnection := errors.AsType[*net.OpError](err); isOfConnection {
+		return failed.Error()
+	}
+	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
+		return io.EOF.Error()
+	}
+	return "it is malformed"
+}

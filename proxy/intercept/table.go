@@ -13,7 +13,10 @@ import (
 	"github.com/google/nftables/binaryutil"
 	"github.com/google/nftables/expr"
 	"github.com/google/nftables/userdata"
+	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
+
+	"sttcp/configs"
 )
 
 // The gateway's nftables table has a chain with rules of this form:
@@ -196,7 +199,7 @@ func removeTable() error {
 // writeTable replaces the table in one transaction. withConntrack adds what needs conntrack: the timeout policy,
 // and the chain that counts translated SYNs.
 func writeTable(rules []rule, withConntrack bool) error {
-	conn, err := nftables.New()
+	conn, err := nftables.New(nftables.WithSockOptions(enlargeBuffers))
 	if err != nil {
 		return err
 	}
@@ -239,6 +242,17 @@ func writeTable(rules []rule, withConntrack bool) error {
 		conn.AddRule(&nftables.Rule{Table: t, Chain: chain, Exprs: all, UserData: r.comment()})
 	}
 	return conn.Flush()
+}
+
+// transactionSize is the room for the largest table in a netlink socket, in bytes. A destination is an element of two sets.
+const transactionSize = 2 * 256 * configs.MaxPortBlocks
+
+// enlargeBuffers makes room for a transaction, which must be one message, and for the kernel's replies. In a user namespace the
+// kernel permits only net.core.wmem_max, which is enough for a smaller table.
+func enlargeBuffers(conn *netlink.Conn) error {
+	_ = conn.SetWriteBuffer(transactionSize)
+	_ = conn.SetReadBuffer(transactionSize)
+	return nil
 }
 
 // addSet adds a set with the rule's destinations, which one rule of the kernel can use. Without an ID, the library would take

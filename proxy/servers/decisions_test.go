@@ -19,7 +19,7 @@ func TestEncoding(t *testing.T) {
 	d.Services[0].Frozen = at
 	d.Servers[0].AdminState, d.Servers[0].Stale = Drain, &Note{"it does not answer", at}
 	d.Servers[1].Diverged, d.Servers[1].Missed = &Note{`line "7"`, at}, &Note{"restart", at}
-	d.Servers[1].Programs[0] = ProgramDecisions{Down: "time-out", Waits: true, Identity: "aa", AwaySince: at}
+	d.Servers[1].Programs[0] = ProgramDecisions{Down: CheckSilent, Waits: true, Identity: "aa", AwaySince: at}
 	named := catalog.Location{Addresses: []netip.Addr{netip.MustParseAddr("fd00::7")}, HostName: "db.example", Ports: []configs.PortRange{{First: 20, Last: 21}}}
 	m := Memory{Groups: []Decisions{d}, Stale: []StaleProgram{{named, Note{"lag", at}}}}
 	b, err := m.Encode()

@@ -1,7 +1,6 @@
 package servers
 
 import (
-	"fmt"
 	"iter"
 	"slices"
 	"time"
@@ -54,13 +53,14 @@ func (e Checked) apply(g *Group) {
 // identify records that a server lacks data if its program was restarted: then a health check has captured another
 // text (health.expect) than before.
 func (g *Group) identify(e Checked) {
-	g.program(e.Service, e.Server).identity = e.Identity
+	identity := identityOf(e.Identity)
+	g.program(e.Service, e.Server).identity = identity
 	switch found := g.programDecisions(e.Service, e.Server); {
-	case e.Identity == "" || e.Identity == found.Identity, g.stale(e.Server) && e.Server != g.joining:
+	case identity == "" || identity == found.Identity, g.stale(e.Server) && e.Server != g.joining:
 	case found.Identity == "":
-		g.changeProgram(e.Service, e.Server, func(p *ProgramDecisions) { p.Identity = e.Identity })
+		g.changeProgram(e.Service, e.Server, func(p *ProgramDecisions) { p.Identity = identity })
 	default:
-		g.setMissed(e.Server, fmt.Sprintf("it was restarted: health.expect captured %q, previously %q", e.Identity, found.Identity))
+		g.setMissed(e.Server, "it was restarted: health.expect captured another text than before")
 	}
 }
 
@@ -105,7 +105,7 @@ func (g *Group) setMissed(i int, why string) {
 		return
 	}
 	g.revoke(i)
-	g.changeNow(func(d *Decisions) { d.Servers[i].Missed = &Note{why, g.now} })
+	g.changeNow(func(d *Decisions) { d.Servers[i].Missed = newNote(why, g.now) })
 	g.endAbsence(i)
 	for o := range g.servers {
 		g.check(o)
@@ -142,11 +142,11 @@ func (e Compared) apply(g *Group) {
 	case isUnverified(config):
 		s.ignored++
 	case !config.Stateful:
-		s.differs = &Note{e.Place, g.now}
+		s.differs = newNote(e.Place, g.now)
 	case e.Delivered:
-		g.distrustBackups(&Note{g.explain(e.Service, e.Place), g.now})
+		g.distrustBackups(newNote(g.explain(e.Service, e.Place), g.now))
 	case s.differs == nil:
-		s.differs = &Note{g.explain(e.Service, e.Place), g.now}
+		s.differs = newNote(g.explain(e.Service, e.Place), g.now)
 		for i := range g.servers {
 			g.check(i)
 		}
@@ -168,15 +168,7 @@ func (g *Group) distrustBackups(why *Note) {
 }
 
 // statefulServices yields the index of each stateful service.
-func (g *Group) statefulServices() iter.Seq[int] {
-	return func(yield func(int) bool) {
-		for v, s := range g.catalog {
-			if s.Config.Stateful && !yield(v) {
-				return
-			}
-		}
-	}
-}
+func (g *Group) statefulServices() iter.Seq[int] { return slices.Values(g.statefulIndexes) }
 
 // statefulPrograms yields the indexes of each stateful service and each server.
 func (g *Group) statefulPrograms() iter.Seq2[int, int] {

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"sttcp/configs"
 	"sttcp/proxy/catalog"
 )
 
@@ -26,11 +27,8 @@ type StaleProgram struct {
 	Note
 }
 
-// These limit what Outside returns.
-const (
-	maxStalePrograms = 256
-	maxFormerGroups  = 16
-)
+// maxRemembered limits the stale programs that Outside returns, and the programs of its groups. So one edit cannot remove more.
+const maxRemembered = configs.MaxServers
 
 // Encode returns the memory as one line of JSON.
 func (m Memory) Encode() ([]byte, error) {
@@ -75,15 +73,28 @@ func (m Memory) stalePrograms() (all []StaleProgram) {
 
 // Outside returns the part of the memory that concerns none of some services. It has no Groups.
 func (m Memory) Outside(services []*catalog.Service) Memory {
-	isConfigured := func(at catalog.Location) bool {
-		return slices.ContainsFunc(services, func(s *catalog.Service) bool { return slices.ContainsFunc(s.ServerLocations(), at.Overlaps) })
+	var configured []catalog.Location
+	for _, s := range services {
+		configured = append(configured, s.ServerLocations()...)
 	}
-	stale := slices.DeleteFunc(m.stalePrograms(), func(p StaleProgram) bool { return isConfigured(p.Location) })
+	stale := slices.DeleteFunc(m.stalePrograms(), func(p StaleProgram) bool { return slices.ContainsFunc(configured, p.Location.Overlaps) })
 	former := slices.DeleteFunc(slices.Concat(m.Groups, m.Former), func(d Decisions) bool {
 		hasLeft := func(s ServiceDecisions) bool { return s.Stateful && !slices.ContainsFunc(services, s.isSupersededBy) }
 		return !slices.ContainsFunc(d.Services, hasLeft)
 	})
-	return Memory{Former: former[:min(len(former), maxFormerGroups)], Stale: stale[:min(len(stale), maxStalePrograms)]}
+	return Memory{Former: firstRemembered(former), Stale: stale[:min(len(stale), maxRemembered)]}
+}
+
+// firstRemembered returns the first groups that have at most maxRemembered programs together.
+func firstRemembered(groups []Decisions) []Decisions {
+	programs := 0
+	for i, d := range groups {
+		programs += len(d.Services) * len(d.Servers)
+		if programs > maxRemembered {
+			return groups[:i]
+		}
+	}
+	return groups
 }
 
 // isSupersededBy reports whether a service takes over what is known about this stateful one. A stateless service that merely

@@ -1,6 +1,7 @@
 package servers
 
 import (
+	"cmp"
 	"slices"
 
 	"sttcp/configs"
@@ -195,7 +196,7 @@ func (g *Group) status(v, i int) Status {
 	case g.adminState(v, i) == Maint && !g.catalog[v].Config.Stateful:
 		return Status{State: InMaint, Reason: "by the operator"}
 	case p.Down != "":
-		return Status{State: Down, Reason: p.Down}
+		return Status{State: Down, Reason: cmp.Or(g.program(v, i).whyDown, p.Down.Text())}
 	case p.Waits:
 		return Status{State: Down, Reason: "it was down, and rejoin is manual"}
 	}

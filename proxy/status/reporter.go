@@ -1,10 +1,13 @@
 package status
 
 import (
+	"errors"
 	"log/slog"
 	"net"
 	"slices"
 	"strings"
+
+	"golang.org/x/sys/unix"
 
 	"sttcp/proxy/catalog"
 	"sttcp/proxy/conn"
@@ -53,7 +56,8 @@ func (r *Reporter) Counters() (datapath.Counters, error) { return r.gateway.Coun
 // traffic returns the data plane's counters by the ID of the service. It logs an error.
 func (r *Reporter) traffic() map[uint16]datapath.Traffic {
 	counters, err := r.Counters()
-	if err != nil {
+	isClosed := errors.Is(err, unix.EBADF) // a reload does not wait for a long status
+	if err != nil && !isClosed {
 		r.gateway.Log.Error("cannot read the counters of services", "error", err)
 	}
 	return counters.Services

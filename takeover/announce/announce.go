@@ -105,6 +105,7 @@ func (a *Announcer) stop(s location) {
 
 // Up reports whether the interfaces of these addresses are up and have a carrier.
 func (a *Announcer) Up(addrs []vip.Addr) bool {
+	addrs = slices.CompactFunc(slices.Clone(addrs), func(x, y vip.Addr) bool { return x.Interface == y.Interface })
 	return !slices.ContainsFunc(addrs, func(x vip.Addr) bool {
 		d, err := a.wire.device(x.Interface)
 		return err != nil || !d.up

@@ -6,9 +6,10 @@ import (
 	"io/fs"
 	"net"
 	"net/netip"
-	"slices"
 
 	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netlink/nl"
+	"golang.org/x/sys/unix"
 
 	"sttcp/takeover/vip"
 )
@@ -25,11 +26,16 @@ const discardPort = 9
 // SilentRouters returns the default routers behind the interfaces of these addresses that do not reply to ARP or
 // neighbour discovery within three seconds. It makes the kernel ask them again, so call it every second.
 func SilentRouters(addrs []vip.Addr) (silent []string) {
+	isAsked := map[location]bool{}
 	for _, a := range addrs {
 		anywhere := anywhere6
 		if a.IP().Is4() {
 			anywhere = anywhere4
 		}
+		if isAsked[location{anywhere, a.Interface}] {
+			continue
+		}
+		isAsked[location{anywhere, a.Interface}] = true
 		router := NextHop(anywhere, a.Interface)
 		switch {
 		case router.IP == nil || router.IP.Equal(anywhere.AsSlice()): // there is none
@@ -77,9 +83,26 @@ func NextHop(to netip.Addr, link string) netlink.Neigh {
 	if hop == nil {
 		hop = to.AsSlice()
 	}
-	all, _ := netlink.NeighList(routes[0].LinkIndex, netlink.FAMILY_ALL)
-	if i := slices.IndexFunc(all, func(n netlink.Neigh) bool { return n.IP.Equal(hop) }); i >= 0 {
-		return all[i]
+	if entry, err := neighbour(routes[0].LinkIndex, hop); err == nil {
+		return *entry
 	}
 	return netlink.Neigh{IP: hop}
+}
+
+// neighbour asks the kernel for one entry. Package netlink can only list them all, which takes long in a large network.
+func neighbour(link int, ip net.IP) (*netlink.Neigh, error) {
+	if short := ip.To4(); short != nil {
+		ip = short
+	}
+	request := nl.NewNetlinkRequest(unix.RTM_GETNEIGH, 0)
+	request.AddData(&netlink.Ndmsg{Family: uint8(nl.GetIPFamily(ip)), Index: uint32(link)})
+	request.AddData(nl.NewRtAttr(netlink.NDA_DST, ip))
+	replies, err := request.Execute(unix.NETLINK_ROUTE, unix.RTM_NEWNEIGH)
+	if err != nil {
+		return nil, err
+	}
+	if len(replies) == 0 {
+		return nil, fs.ErrNotExist
+	}
+	return netlink.NeighDeserialize(replies[0])
 }

@@ -1,8 +1,9 @@
-// Package store writes all state files of the gateway. A file holds a few kilobytes that must survive a power loss,
+// Package store writes all state files of the gateway. A file holds what must survive a power loss,
 // such as which servers lack data. After Write has returned, the content is safe.
 //
 // Open allocates the whole file, and Write only overwrites it. So Write also works if the disk is full, except on a
-// copy-on-write file system. Open each file when the daemon starts, and keep it open.
+// copy-on-write file system. Open each file when the daemon starts, and keep it open. A file grows if a content does not
+// fit, which needs free space. Reserve does that in advance.
 //
 // The file has two slots with the same content. If a write to one slot is interrupted, the other one is still valid.
 package store
@@ -37,11 +38,13 @@ var (
 
 // Store is an open file. Only one goroutine and one process may use it at a time.
 type Store struct {
-	file     device
-	slotSize int64 // bytes
-	content  []byte
-	seq      uint64 // sequence number of the newest valid slot
-	next     int64  // index (0 or 1) of the slot that the next Write overwrites first
+	path      string
+	file      device
+	slotSize  int64 // bytes
+	content   []byte
+	seq       uint64 // sequence number of the newest valid slot
+	next      int64  // index (0 or 1) of the slot that the next Write overwrites first
+	isRenamed bool   // the file may have grown, and the disk may still have the former one under its name
 }
 
 // device is a file, or a disk that a test simulates.
@@ -55,7 +58,7 @@ type device interface {
 // needs free space. If the content is damaged, the error wraps ErrDamaged, and the file stays as it is.
 func Open(path string) (*Store, error) { return OpenSized(path, DefaultSize) }
 
-// OpenSized is Open with slots of slotSize bytes, a multiple of 4096. A file must always be opened with the same size.
+// OpenSized is Open with slots of slotSize bytes, a multiple of 4096. A file that has grown keeps its larger slots.
 func OpenSized(path string, slotSize int64) (*Store, error) {
 	if err := makeDirectory(filepath.Dir(path)); err != nil {
 		return nil, fmt.Errorf("open store %s: %w", path, err)
@@ -64,7 +67,7 @@ func OpenSized(path string, slotSize int64) (*Store, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open store: %w", err)
 	}
-	s := &Store{file: f, slotSize: slotSize}
+	s := &Store{path: path, file: f, slotSize: slotSize}
 	if err := s.load(f); err != nil {
 		return nil, errors.Join(fmt.Errorf("open store %s: %w", path, err), f.Close())
 	}
@@ -99,13 +102,15 @@ func (s *Store) load(f *os.File) error {
 	if err != nil {
 		return err
 	}
+	s.slotSize = max(s.slotSize, int64(len(all))/2)
 	if len(bytes.Trim(all, "\x00")) == 0 {
 		return s.create(f)
 	}
 	if err := s.read(all); err != nil {
 		return err
 	}
-	return f.Sync() // the previous daemon may have ended between its last write and Sync
+	s.isRenamed = true // the previous daemon may have ended between grow and Write
+	return f.Sync()    // or between its last write and Sync
 }
 
 // create fills a new file with zeros, so that later writes need no free space on the disk.
@@ -166,13 +171,17 @@ func (s *Store) Content() []byte { return s.content }
 // Write replaces the content and returns when it is on disk. After an error, the file contains the old content
 // or the new one.
 func (s *Store) Write(content []byte) error {
-	b := encode(content, s.seq+1)
-	if int64(len(b)) > s.slotSize {
-		return fmt.Errorf("write store: content of %d bytes is too long", len(content))
+	if err := s.Reserve(len(content)); err != nil {
+		return err
 	}
+	b := encode(content, s.seq+1)
 	_, err := s.file.WriteAt(b, s.next*s.slotSize)
 	if err == nil {
 		err = s.file.Sync()
+	}
+	if err == nil && s.isRenamed {
+		err = syncDirectory(filepath.Dir(s.path))
+		s.isRenamed = err != nil
 	}
 	if err != nil {
 		return fmt.Errorf("write store: %w", err)
@@ -181,6 +190,50 @@ func (s *Store) Write(content []byte) error {
 	s.seq++
 	s.next = 1 - s.next
 	_, _ = s.file.WriteAt(b, s.next*s.slotSize) // second copy, in case a block of the first one becomes damaged
+	return nil
+}
+
+// Reserve makes room for a content of some bytes. After an error or a power loss, the file has its former content.
+func (s *Store) Reserve(length int) error {
+	slotSize := s.slotSize
+	for slotSize < int64(headerSize+length) {
+		slotSize *= 2
+	}
+	if slotSize == s.slotSize {
+		return nil
+	}
+	if err := s.grow(slotSize); err != nil {
+		return fmt.Errorf("make room for %d bytes in store %s: %w", length, s.path, err)
+	}
+	return nil
+}
+
+// grow replaces the file by one with larger slots and the same content.
+func (s *Store) grow(slotSize int64) error {
+	all := make([]byte, 2*slotSize)
+	if s.seq > 0 {
+		slot := encode(s.content, s.seq)
+		copy(all, slot)
+		copy(all[slotSize:], slot)
+	}
+	larger, err := os.OpenFile(s.path+".new", os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = larger.Write(all)
+	if err == nil {
+		err = larger.Sync()
+	}
+	if err == nil {
+		err = os.Rename(larger.Name(), s.path)
+	}
+	if err != nil {
+		return errors.Join(err, larger.Close(), os.Remove(larger.Name()))
+	}
+	_ = s.file.Close() // it has no name any more
+	s.file = larger
+	s.slotSize = slotSize
+	s.isRenamed = true
 	return nil
 }
 

@@ -47,11 +47,37 @@ func TestStore(t *testing.T) {
 			t.Errorf("%d bytes were read, want %d", len(s.Content()), len(want))
 		}
 	}
-	if err := s.Write(make([]byte, slotSize)); err == nil {
-		t.Error("a content that does not fit was written")
-	}
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
+	}
+}
+
+// A file that has grown has its content in both slots, also for a daemon that opens it with the first size.
+func TestGrowth(t *testing.T) {
+	large := strings.Repeat("x", 3*slotSize)
+	for want, grow := range map[string]func(*Store) error{
+		"first": func(s *Store) error { return s.Reserve(len(large)) },
+		large:   func(s *Store) error { return s.Write([]byte(large)) },
+	} {
+		for damaged := range 2 {
+			path := filepath.Join(t.TempDir(), "file")
+			s := open(t, path)
+			if err := errors.Join(s.Write([]byte("first")), grow(s), s.Close()); err != nil {
+				t.Fatal(err)
+			}
+			file, err := os.ReadFile(path)
+			if err != nil || len(file) < 2*len(large) {
+				t.Fatalf("the file has %d bytes: %v", len(file), err)
+			}
+			file[damaged*len(file)/2]++
+			if err := os.WriteFile(path, file, 0o600); err != nil {
+				t.Fatal(err)
+			}
+			s = open(t, path)
+			if err := s.Close(); err != nil || string(s.Content()) != want {
+				t.Errorf("slot %d is damaged: read %d bytes, want %d: %v", damaged, len(s.Content()), len(want), err)
+			}
+		}
 	}
 }
 

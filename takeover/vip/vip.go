@@ -51,19 +51,24 @@ var ErrNoInterface = errors.New("this host has no such interface")
 
 func (a Addr) String() string { return a.IP().String() + " of " + a.Interface }
 
-// Ensure adds missing addresses to the host and returns them. It does not change existing ones. It stops at
-// the first error, which wraps ErrNoInterface if the interface is missing.
+// Ensure adds missing addresses to the host and returns them. It does not change existing ones. It tries
+// all addresses, and joins their errors. One wraps ErrNoInterface if an interface is missing.
 func Ensure(addrs []Addr) (added []Addr, err error) {
+	present, err := list(unix.AF_UNSPEC)
+	if err != nil {
+		return nil, err
+	}
+	var errs []error
+	known := interfaces{}
 	for _, a := range addrs {
-		missing, err := ensure(a)
+		missing, err := ensure(a, known, present)
 		if err != nil {
-			return added, fmt.Errorf("add virtual IP %s to the host: %w", a, err)
-		}
-		if missing {
+			errs = append(errs, fmt.Errorf("add virtual IP %s to the host: %w", a, err))
+		} else if missing {
 			added = append(added, a)
 		}
 	}
-	return added, nil
+	return added, errors.Join(errs...)
 }
 
 // Remove removes the addresses that Ensure has added, in this daemon or an earlier one, and returns them. It
@@ -94,10 +99,11 @@ func Expires(addrs []Addr) (bool, error) {
 // passed. d is rounded up to whole seconds, and must be positive. It tries all addresses, and joins their errors.
 func EnsureFor(addrs []Addr, d time.Duration) error {
 	var errs []error
+	known := interfaces{}
 	for _, a := range addrs {
-		links, err := a.places()
+		links, err := known.placesOf(a)
 		for _, link := range links {
-			err = errors.Join(err, add(link, a, uint32((d+time.Second-1)/time.Second), unix.NLM_F_REPLACE))
+			err = errors.Join(err, hint(add(link, a, uint32((d+time.Second-1)/time.Second), unix.NLM_F_REPLACE), link))
 		}
 		if err != nil {
 			errs = append(errs, fmt.Errorf("add virtual IP %s to the host for %v: %w", a, d, err))
@@ -137,11 +143,11 @@ func Own() (own []netip.Addr, err error) {
 
 // Foreign returns those of the addresses that the host has on any interface, but not from Ensure.
 func Foreign(addrs []Addr) (out []Addr, err error) {
+	all, err := list(unix.AF_UNSPEC)
+	if err != nil {
+		return nil, err
+	}
 	for _, a := range addrs {
-		all, err := list(a.family())
-		if err != nil {
-			return nil, err
-		}
 		if slices.ContainsFunc(all, func(f found) bool { return f.ip == a.IP() && f.protocol != Protocol }) {
 			out = append(out, a)
 		}
@@ -185,13 +191,10 @@ func removeIf(match func(found) bool) (removed []netip.Addr, err error) {
 }
 
 // ensure adds one address if it is missing, and reports whether it was.
-func ensure(a Addr) (added bool, err error) {
-	links, err := a.places()
+func ensure(a Addr, known interfaces, present []found) (added bool, err error) {
+	links, err := known.placesOf(a)
 	for _, link := range links {
-		if there, err := find(link, a); err != nil || there != nil {
-			if err != nil {
-				return added, err
-			}
+		if slices.ContainsFunc(present, func(f found) bool { return f.index == link.Attrs().Index && f.ip == a.IP() }) {
 			continue
 		}
 		switch err := add(link, a, math.MaxUint32, unix.NLM_F_EXCL); {
@@ -205,11 +208,24 @@ func ensure(a Addr) (added bool, err error) {
 }
 
 // places returns the interfaces to which Ensure adds the address. The one towards the clients must exist.
-func (a Addr) places() ([]netlink.Link, error) {
+func (a Addr) places() ([]netlink.Link, error) { return interfaces{}.placesOf(a) }
+
+// interfaces has those that one call has looked up, by their names.
+type interfaces map[string]netlink.Link
+
+func (known interfaces) named(name string) (link netlink.Link, err error) {
+	if known[name] == nil {
+		known[name], err = netlink.LinkByName(name)
+	}
+	return known[name], err
+}
+
+// placesOf is Addr.places for many addresses.
+func (known interfaces) placesOf(a Addr) ([]netlink.Link, error) {
 	if !a.Address.IsValid() {
 		return nil, errors.New("invalid address")
 	}
-	link, err := netlink.LinkByName(a.Interface)
+	link, err := known.named(a.Interface)
 	if errors.As(err, &netlink.LinkNotFoundError{}) {
 		err = ErrNoInterface
 	}
@@ -219,7 +235,7 @@ func (a Addr) places() ([]netlink.Link, error) {
 	if a.IP().Is6() {
 		return []netlink.Link{link}, nil
 	}
-	lo, err := netlink.LinkByName("lo")
+	lo, err := known.named("lo")
 	if err != nil {
 		return nil, fmt.Errorf("look up interface lo: %w", err)
 	}
@@ -295,7 +311,7 @@ func find(link netlink.Link, a Addr) (*found, error) {
 	return &all[i], nil
 }
 
-// list returns this host's addresses of one family.
+// list returns this host's addresses of one family, or all with AF_UNSPEC.
 func list(family int) (all []found, err error) {
 	req := nl.NewNetlinkRequest(unix.RTM_GETADDR, unix.NLM_F_DUMP)
 	req.AddData(nl.NewIfAddrmsg(family))

@@ -72,6 +72,16 @@ func TestEnsureAndRemove(t *testing.T) {
 	})
 }
 
+func TestEnsureContinuesAfterError(t *testing.T) {
+	inNamespace(t, func() error {
+		added, err := Ensure([]Addr{{front6.Address, "missing"}, front4})
+		if !slices.Equal(added, []Addr{front4}) || !errors.Is(err, ErrNoInterface) {
+			t.Errorf("Ensure: %v, %v", added, err)
+		}
+		return nil
+	})
+}
+
 // expectLine expects a line of the output that contains all words.
 func expectLine(t *testing.T, out string, words ...string) {
 	t.Helper()

@@ -76,9 +76,13 @@ func (h *host) findLinks() []string {
 	for _, a := range h.addresses() {
 		names = append(names, a.Interface)
 	}
+	isRouted := map[netip.Addr]bool{}
 	for _, s := range h.servers() {
-		name, _ := outgoing(s.Address)
-		names = append(names, name)
+		if !isRouted[s.Address] {
+			isRouted[s.Address] = true
+			name, _ := outgoing(s.Address)
+			names = append(names, name)
+		}
 	}
 	var out []string
 	for _, name := range names {

@@ -98,7 +98,7 @@ func write(key, value string) error {
 
 func report(cfg *configs.Config) (string, bool) {
 	var out bytes.Buffer
-	good := Run(context.Background(), cfg, &out)
+	good := Run(context.Background(), cfg, "", &out)
 	return out.String(), good
 }
 
@@ -274,7 +274,7 @@ func TestRunEndsWithContext(t *testing.T) {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	var out bytes.Buffer
-	if Run(ctx, nil, &out) || out.Len() > 0 {
+	if Run(ctx, nil, "", &out) || out.Len() > 0 {
 		t.Errorf("result good, or output %q", out.String())
 	}
 }

@@ -3,6 +3,7 @@ package doctor
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 
 	"sttcp/configs"
@@ -41,11 +42,19 @@ func (h *host) checkHealth(service *configs.Service) (out []finding) {
 		case hasNotConnected && service.Health.Port == 0: // serverAnswers reports it
 		default:
 			failures++
-			out = append(out, warn("", "%s fails its health check (%v)", s, err))
+			out = append(out, warn("", "%s fails its health check (%s)", s, withResponse(err)))
 		}
 	}
 	if failures == len(service.Servers) {
 		out = append(out, fail("correct the key health, or the servers", "no server of service %s passes its health check", service.Name))
 	}
 	return out
+}
+
+// withResponse returns the text of a check's error with the beginning of the response, which the daemon never shows.
+func withResponse(err error) string {
+	if wrong, isOfResponse := errors.AsType[*health.ResponseError](err); isOfResponse {
+		return fmt.Sprintf("%v: %.128q", err, wrong.Quoted)
+	}
+	return err.Error()
 }

@@ -2,6 +2,7 @@ package doctor
 
 import (
 	"fmt"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
@@ -69,7 +70,7 @@ func arpIgnore(h *host) []finding {
 	}
 	for _, l := range h.links {
 		outside := func(a vip.Addr) bool {
-			return a.Interface == l && a.Address.Is4() && !slices.Contains(subnetLinks(a.Address), l)
+			return a.Interface == l && a.Address.Is4() && !slices.Contains(h.subnetLinks(a.Address), l)
 		}
 		if v, key := h.highest(l, "arp_ignore"); v == 8 || v == 2 && slices.ContainsFunc(h.addresses(), outside) {
 			return []finding{fail(set(key, 1), "arp_ignore of %s is %d: the kernel would not answer ARP requests for the "+
@@ -77,6 +78,52 @@ func arpIgnore(h *host) []finding {
 		}
 	}
 	return []finding{ok("arp_ignore permits replies for the virtual IPs")}
+}
+
+// secondInterfaces warns of other interfaces in the network of a virtual IP. Linux answers ARP requests for all its addresses on each.
+// The remedy is not arp_filter, because with it the routes choose the interface.
+func secondInterfaces(h *host) (out []finding) {
+	var named []string
+	for _, a := range h.addresses() {
+		if !a.Address.Is4() {
+			continue
+		}
+		links := h.subnetLinks(a.Address)
+		for _, other := range links {
+			isSecond := other != a.Interface && other != "lo" && slices.Contains(links, a.Interface)
+			if !isSecond || slices.Contains(named, other) || !h.answersFor(a, other) {
+				continue
+			}
+			named = append(named, other)
+			out = append(out, warn(set(conf("ipv4", other, "arp_ignore"), 1)+" && "+set(conf("ipv4", other, "arp_announce"), 2),
+				"%s is in the network of virtual IP %s, and neither arp_filter nor arp_ignore keeps it from answering for that address, "+
+					"so clients may depend on the wrong interface", other, a))
+		}
+	}
+	return out
+}
+
+// answersFor reports whether an interface answers ARP requests for an address of another one in the same network.
+func (h *host) answersFor(a vip.Addr, link string) bool {
+	if ignore, _ := h.highest(link, "arp_ignore"); ignore == 1 || ignore == 2 || ignore == 8 {
+		return false
+	}
+	filter, _ := h.highest(link, "arp_filter")
+	return filter == 0 || preferredLink(a.Address) == link
+}
+
+// preferredLink returns the interface of the route that the kernel takes to the network of an address.
+func preferredLink(a netip.Addr) string {
+	routes, _ := netlink.RouteList(nil, familyOf(a)) // those to one network are in the order of their use
+	for _, r := range routes {
+		if r.Gw != nil || r.Dst == nil || !r.Dst.Contains(a.AsSlice()) {
+			continue
+		}
+		if link, err := netlink.LinkByIndex(r.LinkIndex); err == nil {
+			return link.Attrs().Name
+		}
+	}
+	return ""
 }
 
 // enoughPorts is the number of ports that the advice of localPorts leaves to other programs.

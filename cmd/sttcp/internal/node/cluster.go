@@ -154,7 +154,7 @@ func (v *virtualIP) HasAddress() bool {
 func (v *virtualIP) Activate(handover [][]byte) {
 	err := v.TakeOver(handover)
 	if err == nil {
-		_, err = vip.Ensure(v.addrs)
+		err = vip.EnsureFor(v.addrs, vip.Forever) // Ensure would list all addresses of the host for each virtual IP
 	}
 	if err != nil {
 		v.log.Error("cannot activate virtual IP completely", "error", err)
@@ -236,10 +236,19 @@ func (v *virtualIP) Eligibility() (election.Eligibility, []string) {
 	return election.Eligible, unreached
 }
 
-// checkRouters finds the routers that do not reply, for Eligibility.
-func (v *virtualIP) checkRouters() {
-	silent := announce.SilentRouters(v.addrs) // before the lock, because a takeover waits for it
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	v.silent = silent
+// checkRouters finds the routers that do not reply, for Eligibility. Virtual IPs on the same interfaces share the result.
+func checkRouters(all []*virtualIP) {
+	byInterfaces := map[string][]string{}
+	for _, v := range all {
+		var key string
+		for _, a := range v.addrs {
+			key += fmt.Sprintln(a.Interface, a.IP().Is4())
+		}
+		if _, isKnown := byInterfaces[key]; !isKnown {
+			byInterfaces[key] = announce.SilentRouters(v.addrs) // before the lock, because a takeover waits for it
+		}
+		v.mu.Lock()
+		v.silent = byInterfaces[key]
+		v.mu.Unlock()
+	}
 }

@@ -88,9 +88,7 @@ func (g *gateway) restoreLoop(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-routers.C:
-			for _, v := range g.vips {
-				v.checkRouters()
-			}
+			checkRouters(g.vips)
 			if last == "" {
 				continue // after an error, the loop tries again at this interval too
 			}
@@ -136,13 +134,13 @@ func (g *gateway) restore() (restored []string, err error) {
 			all = append(all, v.addrs...)
 		}
 	}
-	for _, a := range all { // an error does not prevent the others
-		added, err := g.parts.ensure([]vip.Addr{a})
-		if len(added) > 0 {
-			restored = append(restored, "virtual IP "+a.String())
-			g.announcer.Repeat(added)
-		}
-		errs = append(errs, err)
+	added, err := g.parts.ensure(all)
+	errs = append(errs, err)
+	for _, a := range added {
+		restored = append(restored, "virtual IP "+a.String())
+	}
+	if len(added) > 0 {
+		g.announcer.Repeat(added)
 	}
 	return restored, errors.Join(errs...)
 }

@@ -41,22 +41,20 @@ func TestSignalEndsAStartThatWaits(t *testing.T) {
 	}
 }
 
-// TestInterfaceComesBack checks that a virtual IP is restored on a recreated interface, and that an
-// address with an error is tried again and does not block others.
+// TestInterfaceComesBack checks that the virtual IPs are restored after each change, and after the data plane.
 func TestInterfaceComesBack(t *testing.T) {
-	cfg, w, l := testConfig(t), &world{fails: "ensure " + first, once: true}, &logs{}
+	cfg, w, l := testConfig(t), &world{}, &logs{}
 	sig, wait := start(t, cfg, w, l)
-	const second = "[fd00::100 of eth0]"
-	for n := 1; n <= 2; n++ {
+	for n := 2; n <= 3; n++ {
 		w.changed("")
-		for end := time.Now().Add(20 * time.Second); w.count("ensure "+second) < n && time.Now().Before(end); time.Sleep(time.Millisecond) {
+		for end := time.Now().Add(20 * time.Second); w.count("ensure "+both) < n && time.Now().Before(end); time.Sleep(time.Millisecond) {
 		}
 	}
 	sig <- syscall.SIGTERM
 	if err := wait(); err != nil {
 		t.Error(err)
 	}
-	again := "prepare\nensure " + first + "\nensure " + second + "\n"
+	again := "prepare\nensure " + both + "\n"
 	w.expect(t, "new proxy\nintercept\nensure "+both+"\nannounce "+both+"\nstart proxy\n"+again+again+"stop proxy\nremove "+both+"\nclose proxy")
 }
 

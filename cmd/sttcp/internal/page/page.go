@@ -117,7 +117,6 @@ func (p *Page) current() ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	encoded = withoutQuotations(encoded)
 	rest := min(max(restFactor*time.Since(began), shortestRest), longestRest)
 	p.encoded = encoded
 	p.expires = time.Now().Add(rest)

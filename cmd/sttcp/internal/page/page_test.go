@@ -196,24 +196,3 @@ func TestSummary(t *testing.T) {
 		}
 	}
 }
-
-// quoting is a Source whose texts quote what servers have sent.
-type quoting struct{ node }
-
-func (*quoting) Status() admin.Status {
-	reason := fmt.Sprintf("s1 is down (%q), s2 is down (%q)", `unknown command "AUTH secret\`, "<secret>\n")
-	return admin.Status{Servers: []status.Server{{Reason: reason}}, Services: []status.Service{{Unprotected: reason}}}
-}
-
-// A server can repeat the password of a health check in its response.
-func TestQuotationsStayPrivate(t *testing.T) {
-	buffer := events.NewBuffer()
-	p := New(&quoting{}, buffer)
-	slog.New(buffer.Handler()).Warn(status.LogServerState, "to", "down", "reason", fmt.Sprintf("%q", strings.Repeat("secret", 200)))
-	if got := snapshotOf(t, p).Servers[0].Reason; got != "s1 is down (…), s2 is down (…)" {
-		t.Errorf("the reason is %s", got)
-	}
-	if strings.Contains(string(p.encoded), "secret") {
-		t.Errorf("the page shows too much: %.500s", p.encoded)
-	}
-}

@@ -1,0 +1,118 @@
+package configs
+
+import (
+	"iter"
+	"net/netip"
+)
+
+// The limits of a configuration. docs/REFERENCE.md lists them, and TestMaxima in e2e runs a gateway at each.
+// Where the data plane has room for twice as many, a reload needs that for the former ones.
+const (
+	MaxVirtualIPs       = 256  // each can have a lease, with a file on each voter
+	MaxAddresses        = 1024 // of all virtual IPs, with their source addresses and the services' routed addresses
+	MaxServices         = 1024 // one that encrypts for its servers counts twice
+	MaxServers          = 2048 // of all services; a host counts once for each
+	MaxServiceServers   = 256
+	MaxStatefulServices = 128 // on one server; each check of one makes the daemon look at all
+	MaxVoters           = 9
+	// MaxPortBlocks limits the pairs of an address and a block of ports, see PortRange.Blocks. It applies to those of all services,
+	// and again to those of all servers.
+	MaxPortBlocks = 16384
+)
+
+// mostBlocks is the number of blocks in the range 1-65534. No range has more.
+const mostBlocks = 30
+
+// Blocks yields the parts of a range that are one key each in the data plane. The size of a block is a power of two, and divides
+// its first port.
+func (r PortRange) Blocks() iter.Seq[PortRange] {
+	return func(yield func(PortRange) bool) {
+		for first, last := int(r.First), int(r.Last); first <= last; {
+			size := 1
+			for first%(2*size) == 0 && first+2*size-1 <= last {
+				size *= 2
+			}
+			if !yield(PortRange{uint16(first), uint16(first + size - 1)}) {
+				return
+			}
+			first += size
+		}
+	}
+}
+
+func countBlocks(ranges []PortRange) (n int) {
+	for _, r := range ranges {
+		for range r.Blocks() {
+			n++
+		}
+	}
+	return n
+}
+
+// demand is how much of each limit a configuration needs.
+type demand struct {
+	addresses, services, servers int
+	serviceBlocks, serverBlocks  int
+	stateful                     int // on the server that has most
+}
+
+func (c *Config) demand() (d demand) {
+	for _, v := range c.VirtualIPs {
+		d.addresses += len(v.Addresses) + len(v.Sources())
+	}
+	statefulOn := map[string]int{}
+	routed := map[netip.Addr]bool{}
+	for v, s := range c.Services() {
+		if s.Listen.IsValid() {
+			routed[s.Listen] = true
+		}
+		d.services++
+		if s.EncryptsForServers() {
+			d.services++
+		}
+		blocks := countBlocks(s.Ports)
+		if s.Profile == string(ProtocolFTP) {
+			blocks += mostBlocks // for its data connections
+		}
+		d.serviceBlocks += len(s.Destinations(v)) * blocks
+		d.servers += len(s.Servers)
+		for _, server := range s.Servers {
+			d.serverBlocks += countBlocks(s.PortsOf(server))
+			if s.Stateful {
+				statefulOn[server.Host]++
+				d.stateful = max(d.stateful, statefulOn[server.Host])
+			}
+		}
+	}
+	d.addresses += len(routed)
+	return d
+}
+
+// sizes checks the limits of the whole configuration.
+func (k *checker) sizes() {
+	const (
+		split     = "give some to other gateways"
+		asRanges  = "join neighbouring ports to ranges, which count once for each aligned block such as 8000-8063"
+		countsTLS = "one with ssh or tls.servers counts twice; " + split
+	)
+	d := k.c.demand()
+	for _, limit := range []struct {
+		count, most  int
+		what, remedy string
+	}{
+		{len(k.c.VirtualIPs), MaxVirtualIPs, "virtual IPs", "put addresses that may move together into one virtual IP"},
+		{d.addresses, MaxAddresses, "virtual, source and routed addresses", split},
+		{d.services, MaxServices, "services", countsTLS},
+		{d.stateful, MaxStatefulServices, "stateful services on one server", "give one service several ports"},
+		{d.servers, MaxServers, "servers in all services", split},
+		{d.serviceBlocks, MaxPortBlocks, "ports at the addresses of all services", asRanges},
+		{d.serverBlocks, MaxPortBlocks, "ports at all servers", asRanges},
+	} {
+		if limit.count > limit.most {
+			k.at("virtual_ips", "%d %s, but a gateway can have %d; %s", limit.count, limit.what, limit.most, limit.remedy)
+		}
+	}
+	if c := k.c.Cluster; c != nil && len(c.Voters) > MaxVoters {
+		k.at("cluster.voters", "%d nodes, but a cluster can have %d; remove some", len(c.Voters), MaxVoters)
+	}
+}

@@ -1,0 +1,56 @@
+package servers
+
+import (
+	"encoding/json"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"sttcp/proxy/catalog"
+)
+
+// maxReason limits the bytes of a note's reason in JSON. Some reasons name what a server or a client has chosen, such as a header.
+const maxReason = 256
+
+// newNote returns a note whose reason is cut off at maxReason.
+func newNote(reason string, since time.Time) *Note {
+	reason = reason[:min(len(reason), maxReason)]
+	for encodedLength(reason) > maxReason {
+		_, last := utf8.DecodeLastRuneInString(reason)
+		reason = reason[:len(reason)-last]
+	}
+	return &Note{reason, since}
+}
+
+func encodedLength(text string) int {
+	encoded, _ := json.Marshal(text) // it cannot fail for a string
+	return len(encoded)
+}
+
+// Largest returns decisions about a group that need at least as many bytes as any that the group can make.
+func Largest(services catalog.Group) Decisions {
+	const longestNumber = 1<<64 - 1
+	longestTime := time.Date(2000, 1, 1, 0, 0, 0, 1, time.FixedZone("", 3600))
+	note := &Note{strings.Repeat("x", maxReason), longestTime}
+	d := newDecisions(services)
+	d.Ballot = longestNumber
+	d.Number = longestNumber
+	d.Plane = note.Reason
+	d.Primary = len(d.Servers) - 1
+	for v := range d.Services {
+		d.Services[v].Frozen = longestTime
+		d.Services[v].HasAgreed = true
+		d.Services[v].HasUploads = true
+	}
+	for i := range d.Servers {
+		s := &d.Servers[i]
+		*s = ServerDecisions{AdminState: Drain, Stale: note, Diverged: note, Missed: note, Programs: s.Programs}
+		for v := range s.Programs {
+			s.Programs[v] = ProgramDecisions{
+				Down: CheckDeclined, Hangs: true, Waits: true, Identity: identityOf("x"), AdminState: Drain,
+				Declines: true, DropsLegs: true, Stale: note, Drift: note, AwaySince: longestTime,
+			}
+		}
+	}
+	return d
+}

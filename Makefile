@@ -94,7 +94,7 @@ test-background:
 	CGO_ENABLED=1 nice -n 5 env $(TEST) -timeout 30m sttcp/e2e/model
 
 # Each part of test-full also runs alone. `make -k test-full` continues after a part has failed.
-FULL_PARTS := $(addprefix test-full-,model packages scenarios networks control consistency)
+FULL_PARTS := $(addprefix test-full-,model packages scenarios networks control consistency edits)
 .PHONY: test-full $(FULL_PARTS)
 test-full: test lint test-generated test-fuzz $(FULL_PARTS) applications demo-docker test-kernels
 
@@ -127,6 +127,11 @@ test-full-control: build
 test-full-consistency: build
 	$(INSTALL) iproute2 nftables redis-server postgresql vsftpd
 	STTCP_FULL=1 $(TEST) -parallel 4 -timeout 3h -v sttcp/e2e/consistency
+
+# Each key of the configuration is added, changed and removed under traffic.
+test-full-edits: build
+	$(INSTALL) iproute2 nftables openssh-server
+	STTCP_FULL=1 $(TEST) -parallel 4 -timeout 1h -v sttcp/e2e/edits
 
 # Runs each fuzzer for a moment. Go saves an input that fails in the package's testdata/fuzz.
 FUZZTIME ?= 10s

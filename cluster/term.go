@@ -12,7 +12,12 @@ import (
 // since from one that it has replaced. So each virtual IP has a file in node.run_dir with the term, as 8 bytes, little-endian.
 // The file need not outlast the address, which a reboot removes. So no takeover waits for a disk, as it would with package store.
 
-func (e *Election) termPath() string { return filepath.Join(e.m.cfg.Node.RunDir, "term-"+e.cfg.Name) }
+// TermFilePrefix and the name of a virtual IP form the name of its file.
+const TermFilePrefix = "term-"
+
+func (e *Election) termPath() string {
+	return filepath.Join(e.m.cfg.Node.RunDir, TermFilePrefix+e.cfg.Name)
+}
 
 // loadTerm sets savedTerm. Without a valid file it remains 0, with which this gateway yields to every other active one.
 func (e *Election) loadTerm() {

@@ -31,12 +31,13 @@ func (s *Scene) Launch(c Config, hosts ...string) error {
 		if err != nil {
 			return fmt.Errorf("start the node on %s: %w", name, err)
 		}
-		s.add(node)
+		s.Add(node)
 	}
 	return nil
 }
 
-func (s *Scene) add(node *Gateway) {
+// Add adds a node that the caller starts itself. It replaces a former one of its host.
+func (s *Scene) Add(node *Gateway) {
 	hasSameHost := func(other *Gateway) bool { return other.Host == node.Host }
 	if role(node.Host.Name) == "witness" {
 		s.Witnesses = append(slices.DeleteFunc(s.Witnesses, hasSameHost), node)

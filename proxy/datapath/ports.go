@@ -26,14 +26,18 @@ const (
 	bankPorts = uint32(planeConstantC_BANK_PORTS)
 	// A bank that no pool lists stays for bankKeptFor after its last established connection, for handshakes and closes.
 	bankKeptFor = time.Minute
+	// needPrecision is how much older than the last need a bank's neededAt may be.
+	needPrecision = 5 * time.Second
 )
 
 // bank is the ports of one source address.
 type bank struct {
 	*planeBank // memory shared with the data plane
 
-	neededAt time.Time // when a pool has last listed it, or an established connection has had one of its ports
-	newestAt uint32    // ms; when the newest connection of another gateway began; 0: there was none
+	// neededAt is when a pool has last listed it, or an established connection has had one of its ports. The next daemon
+	// finds it as the pin's time of modification.
+	neededAt time.Time
+	newestAt uint32 // ms; when the newest connection of another gateway began; 0: there was none
 }
 
 // portBook contains the banks. Each has a pin of its own, because opening a map by its ID needs CAP_SYS_ADMIN.
@@ -78,16 +82,24 @@ func openPorts(cfg *Config, objs *planeMaps, spec *ebpf.CollectionSpec) (*portBo
 	all := objs.Banks.Iterate()
 	for all.Next(&key, &bankID) {
 		a := conn.AddrOf(key.Word)
-		m, err := ebpf.LoadPinnedMap(book.pin(a), nil)
-		if err == nil {
-			book.banks[a], err = viewBank(m)
-			m.Close()
-		}
-		if err != nil {
+		if book.banks[a], err = openBank(book.pin(a)); err != nil {
 			return nil, fmt.Errorf("open the ports of %v: %w", a, err)
 		}
 	}
 	return book, all.Err()
+}
+
+func openBank(pin string) (*bank, error) {
+	info, err := os.Stat(pin)
+	if err != nil {
+		return nil, err
+	}
+	m, err := ebpf.LoadPinnedMap(pin, nil)
+	if err != nil {
+		return nil, err
+	}
+	defer m.Close()
+	return viewBank(m, info.ModTime())
 }
 
 // unpinOtherBanks removes the pins of banks that the data plane does not use: those of a former map `banks`, and one that a
@@ -106,12 +118,12 @@ func (book *portBook) unpinOtherBanks() error {
 	return err
 }
 
-func viewBank(m *ebpf.Map) (*bank, error) {
+func viewBank(m *ebpf.Map, neededAt time.Time) (*bank, error) {
 	shared, err := view[planeBank](m)
 	if err != nil {
 		return nil, err
 	}
-	return &bank{planeBank: &shared[0], neededAt: time.Now()}, nil
+	return &bank{planeBank: &shared[0], neededAt: neededAt}, nil
 }
 
 // addBanks makes the missing banks of some addresses. The kernel waits for all processors each time, so they wait together.
@@ -152,7 +164,7 @@ func (book *portBook) makeBank(a netip.Addr) (*bank, error) {
 	if err := book.bankMap.Put(address{Word: conn.WordsOf(a)}, m); err != nil {
 		return nil, errors.Join(err, m.Unpin())
 	}
-	return viewBank(m)
+	return viewBank(m, time.Now())
 }
 
 // dropUnusedBanks removes the banks that nothing has needed for bankKeptFor. The next daemon frees their memory.
@@ -161,12 +173,12 @@ func (book *portBook) dropUnusedBanks(now time.Time) error {
 	defer book.mu.Unlock()
 	for _, pool := range book.pools {
 		for _, a := range pool {
-			book.banks[a].neededAt = now
+			book.noteNeed(a, now)
 		}
 	}
 	for a, b := range book.banks {
 		if atomic.LoadUint32(&b.EstablishedCount) > 0 {
-			b.neededAt = now
+			book.noteNeed(a, now)
 		}
 		if now.Sub(b.neededAt) < bankKeptFor {
 			continue
@@ -177,6 +189,14 @@ func (book *portBook) dropUnusedBanks(now time.Time) error {
 		}
 	}
 	return nil
+}
+
+// noteNeed keeps a bank for another bankKeptFor. The caller holds mu.
+func (book *portBook) noteNeed(a netip.Addr, now time.Time) {
+	if b := book.banks[a]; now.Sub(b.neededAt).Abs() >= needPrecision {
+		b.neededAt = now
+		_ = os.Chtimes(book.pin(a), now, now) // at worst the next daemon drops the bank as soon as it has no established connection
+	}
 }
 
 // pool returns the source addresses of legs to a server.

@@ -64,6 +64,28 @@ func establishedPorts(d *Datapath, source netip.Addr) uint32 {
 	return d.ports.banks[source].EstablishedCount
 }
 
+// The time for which a bank stays does not begin anew with each daemon, or frequent reloads would keep all banks for ever.
+func TestBanksAgeThroughReloads(t *testing.T) {
+	t.Parallel()
+	l := newLab(t, true)
+	d := l.open(t, withSecondSource)
+	lastNeed := time.Now().Add(-bankKeptFor / 2)
+	labtest.Must(t, d.ports.dropUnusedBanks(lastNeed))
+
+	d = l.load(t, d.cfg)
+	l.serve(t, d, nil)
+	hasBankAfter := func(age time.Duration) bool {
+		labtest.Must(t, d.ports.dropUnusedBanks(lastNeed.Add(age)))
+		return d.ports.bankOf(secondSource) != nil
+	}
+	if !hasBankAfter(bankKeptFor - time.Second) {
+		t.Error("the bank of the former source address has gone early")
+	}
+	if hasBankAfter(bankKeptFor + time.Second) {
+		t.Error("the bank of the former source address stays")
+	}
+}
+
 // Each source address adds its ports, also if the next daemon adds it. A full address keeps no other virtual IP's clients
 // out, and the data plane finds the one port that becomes free.
 func TestSourceAddressesAddPorts(t *testing.T) {

@@ -4,13 +4,17 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
 
+	"sttcp/cluster"
 	"sttcp/configs"
 	"sttcp/proxy/status"
 	"sttcp/takeover/announce"
+	"sttcp/takeover/notify"
 	"sttcp/takeover/vip"
 )
 
@@ -145,6 +149,27 @@ func (g *gateway) formerAddresses() error {
 		g.log.Error("cannot remove virtual IPs of a previous configuration", "error", err)
 	}
 	return nil
+}
+
+// removeFormerFiles removes what run_dir has about virtual IPs, notify commands or a cluster that the configuration no longer has.
+// If a later edit brought one of them back, it would continue with an old term, or take its command for done.
+func (g *gateway) removeFormerFiles() {
+	isNeeded := map[string]bool{}
+	for _, v := range g.cfg.VirtualIPs {
+		isNeeded[cluster.TermFilePrefix+v.Name] = g.cfg.Cluster != nil
+		isNeeded[notify.FilePrefix+v.Name] = v.Notify != nil
+	}
+	files, err := os.ReadDir(g.cfg.Node.RunDir)
+	for _, file := range files {
+		name := file.Name()
+		isOfVirtualIP := strings.HasPrefix(name, cluster.TermFilePrefix) || strings.HasPrefix(name, notify.FilePrefix)
+		if isOfVirtualIP && file.Type().IsRegular() && !isNeeded[name] {
+			err = errors.Join(err, os.Remove(filepath.Join(g.cfg.Node.RunDir, name)))
+		}
+	}
+	if err != nil {
+		g.log.Warn("cannot remove files of a previous configuration", "error", err)
+	}
 }
 
 // vipAddrs returns the addresses of all virtual IPs.

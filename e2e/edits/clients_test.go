@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pires/go-proxyproto"
 	"golang.org/x/crypto/ssh"
 
 	"sttcp/configs"
@@ -79,6 +80,8 @@ func (t target) connect(ctx context.Context, to netip.AddrPort) (*client, error)
 	closeWith(ctx, socket)
 	c := &client{ReadWriter: socket, socket: socket, usesHTTP: t.Protocol == configs.ProtocolHTTP}
 	switch {
+	case len(t.AcceptProxy) > 0:
+		_, err = proxyproto.HeaderProxyFromAddrs(2, socket.LocalAddr(), socket.RemoteAddr()).WriteTo(socket)
 	case t.TLS != nil:
 		err = c.beginTLS(t.shared)
 	case to.Port() == sshPort:

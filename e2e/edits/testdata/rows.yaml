@@ -101,7 +101,12 @@ service.compare.mask: {values: [['id=\w+'], ['at \d+', 'id=\w+']]}
 service.on_divergence: {values: [ignore, unchecked]}
 service.source: {values: [client, vip]}
 service.proxy_protocol: {values: [v1, v2]}
-service.maxconn: {values: [100, 200]}
+service.accept_proxy: {values: [true, [10.9.0.0/16, 10.8.0.0/16], false], with: *http}
+service.maxconn: {values: [100, 200, 0]}
+service.maxqueue: {values: [10, 20], with: &limited {service.maxconn: 100}}
+service.queue_timeout: {values: [10s, 1m], with: *limited}
+service.allbackups: {values: [true, false], with: &backup {<<: *http, server.backup: true}}
+service.on_marked_up: {values: [shutdown_backup_sessions, none], with: *backup, ends: [edited]}
 service.maxconn_per_client: {values: [100, 200]}
 service.keepalive: {values: [1s, 1m]}
 service.idle_timeout: {values: [1m, 0]}

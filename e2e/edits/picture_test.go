@@ -16,8 +16,10 @@ import (
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
 	"sttcp/configs"
+	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
 	"sttcp/proxy/status"
+	"sttcp/proxy/survey"
 )
 
 // picture describes what the nodes of a lab have and do, with one fact in each line. It leaves out what depends on their
@@ -127,7 +129,14 @@ func (w *world) newClient(ctx context.Context, t target, to netip.AddrPort) (c *
 		return nil, listed, fmt.Errorf("new client of %s at %v: %w", t.Name, to, err)
 	}
 	gateway := w.active(t.vip.Name)
-	list, err := gateway.Admin.Connections(ctx, admin.ConnFilter{Service: t.Name, Client: c.socket.LocalAddr().String()})
+	var list admin.Connections
+	err = lab.Until(ctx, "the daemon's first look at a new client", func() (err error) {
+		list, err = gateway.Admin.Connections(ctx, admin.ConnFilter{Service: t.Name, Client: c.socket.LocalAddr().String()})
+		if err == nil && len(list.Connections) == 1 && list.Connections[0].Risk == survey.NotFollowed {
+			return errors.New("it does not follow the stream")
+		}
+		return err
+	})
 	if err != nil || len(list.Connections) != 1 {
 		return nil, listed, errors.Join(err, fmt.Errorf("%s lists a new client of %s as %+v", gateway.Host.Name, t.Name, list))
 	}

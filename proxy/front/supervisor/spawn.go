@@ -34,6 +34,9 @@ func (s *Supervisor) path(pid int, ending string) string {
 func (s *Supervisor) removeFiles(pid int) {
 	_ = os.Remove(s.path(pid, outputFile)) // the next daemon removes what remains
 	_ = os.Remove(s.path(pid, socketFile))
+	if !s.needsWorker() {
+		_ = os.Remove(s.cfg.Dir) // it stays while another worker has files in it
+	}
 }
 
 // spawn starts a worker and watches it.

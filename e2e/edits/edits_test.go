@@ -144,8 +144,8 @@ func (e *editor) checkLikeFresh() {
 			}
 		}
 		got, err := e.picture()
-		if err = cmp.Or(err, got.compare(want.(picture))); err == nil {
-			freshPictures.Store(key, got)
+		if err = cmp.Or(err, e.withoutEnded(got).compare(e.withoutEnded(want.(picture)))); err == nil {
+			freshPictures.LoadOrStore(key, want)
 		}
 		return err
 	}
@@ -157,6 +157,13 @@ func (e *editor) checkLikeFresh() {
 	if fresh != nil {
 		fresh.close()
 	}
+}
+
+// withoutEnded leaves out the counts of failed connections if the row's edits may end some. A fresh start has had none to end.
+func (e *editor) withoutEnded(p picture) picture {
+	return slices.DeleteFunc(slices.Clone(p), func(line string) bool {
+		return len(e.row.Ends) > 0 && strings.Contains(line, ".failed_connections = ")
+	})
 }
 
 // renewTraffic gives clients to each service that has none.

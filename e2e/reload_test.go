@@ -168,6 +168,32 @@ func TestFallback(t *testing.T) {
 	w.echoes(open)
 }
 
+// TestFallbackAfterRemovals fails a reload that removes servers. The data plane has opened connections without them for a moment,
+// so a stateful one may lack writes. A stateless one lacks nothing, and stays as the operator has left it.
+func TestFallbackAfterRemovals(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{}, "s3")
+	w.serve(testServer(7))
+	w.serveOn("s3", testServer(7))
+	db := rig.Service{Name: "db", Ports: "7", Servers: []string{"s1", "s2"}, Extra: "stateful: true"}
+	web := rig.Service{Name: "web", Ports: "8", Servers: []string{"s1:8", "s3:7"}, Extra: "legs: 1"}
+	w.serveOn("s1", testServer(8))
+	w.start(rig.Config{Services: []rig.Service{db, web}})
+	w.operate("server", "maint", "s3", "--yes")
+
+	db.Servers = []string{"s1", "s3:9"}
+	web.Servers = web.Servers[:1]
+	w.Must(w.Gateway.Configure(rig.Config{Services: []rig.Service{db, web}}))
+	w.Must(os.Mkdir(w.Gateway.Host.File("run/"+notify.FilePrefix+"front4"), 0o700)) // see TestFallback
+	w.edit(w.Gateway, "    services:", "    notify: {command: [/bin/true]}\n    services:")
+	w.refused("the former program runs with the former configuration", "reload")
+	now, err := w.Gateway.Admin.Status(w.Ctx)
+	w.Must(err)
+	if s2, s3 := now.Servers[1].State, now.Servers[3].State; s2 != "stale" || s3 != "in maintenance" {
+		t.Errorf("s2 is %s, and s3 is %s", s2, s3)
+	}
+}
+
 // TestOverridesSurviveReload starts a gateway whose file has no key node. Flags, the environment and the environment file
 // give its values. The next daemon must get them too, and the command `reload` must find the node by them.
 func TestOverridesSurviveReload(t *testing.T) {

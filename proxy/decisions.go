@@ -130,20 +130,21 @@ func (a *archive) run(ctx context.Context) {
 	}
 }
 
-// writeLast writes the decisions that run has left unwritten when it ended, if there are any.
-func (a *archive) writeLast() error {
+// writeLast writes the decisions that run has left unwritten when it ended, if there are any. For preferred, see write.
+func (a *archive) writeLast(preferred ...servers.Decisions) {
 	a.c.loop.catchUp()
 	select {
 	case <-a.unsaved:
-		return a.write()
+		if err := a.write(preferred...); err != nil {
+			a.c.log.Error("the next daemon may not know the last decisions about servers", "error", err)
+		}
 	default:
-		return nil
 	}
 }
 
 // write writes the newest decisions to disk, and in a cluster to a majority of the voters. Then the groups
-// continue with the decisions that had to wait for this.
-func (a *archive) write() error {
+// continue with the decisions that had to wait for this. The next daemon prefers the given further groups to equally good ones.
+func (a *archive) write(preferred ...servers.Decisions) error {
 	var newest servers.Memory
 	versions := make([]version, len(a.c.groups))
 	err := a.c.loop.call(func() error {
@@ -156,6 +157,7 @@ func (a *archive) write() error {
 	if err != nil {
 		return err
 	}
+	newest.Groups = slices.Concat(preferred, newest.Groups)
 	encoded, err := newest.With(a.outside).Encode()
 	if err != nil {
 		return err

@@ -85,6 +85,12 @@ func (m Memory) Outside(services []*catalog.Service) Memory {
 	return Memory{Former: firstRemembered(former), Stale: stale[:min(len(stale), maxRemembered)]}
 }
 
+// GroupsWithoutData returns the groups whose servers miss nothing while another configuration lacks them.
+func (m Memory) GroupsWithoutData() []Decisions {
+	hasData := func(d Decisions) bool { return slices.ContainsFunc(d.Services, ServiceDecisions.mirrorsData) }
+	return slices.DeleteFunc(slices.Clone(m.Groups), hasData)
+}
+
 // firstRemembered returns the first groups that have at most maxRemembered programs together.
 func firstRemembered(groups []Decisions) []Decisions {
 	programs := 0

@@ -108,6 +108,25 @@ func TestRecall(t *testing.T) {
 	}
 }
 
+// What an operator has said about a server stays with its host name, even if the name gets the address of another server.
+func TestAdminStateFollowsHostName(t *testing.T) {
+	named := func(servers ...string) catalog.Group {
+		services := groupOf(servers, configs.Service{Name: "web"})
+		for i, name := range servers {
+			services[0].Servers[i].Host = name[:1] + ".example"
+		}
+		return services
+	}
+	former := newDecisions(named("a1", "b2"))
+	former.Servers[0].AdminState = Maint
+	former.Servers[0].Programs[0] = ProgramDecisions{AdminState: Drain, Waits: true}
+	for _, servers := range [][]string{{"a2", "b1"}, {"a3", "b1"}, {"a2", "b3"}, {"c1", "b2"}} {
+		if d := recall(former, named(servers...), time.Unix(1e9, 0)); !reflect.DeepEqual(d.Servers, former.Servers) {
+			t.Errorf("%v: %+v", servers, d.Servers)
+		}
+	}
+}
+
 // A stateless service that leads to the same program knows nothing about its data.
 func TestRecallPrefersStatefulService(t *testing.T) {
 	now := time.Unix(1e9, 0)

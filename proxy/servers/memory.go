@@ -132,6 +132,7 @@ func (m Memory) Recall(services catalog.Group, now time.Time) Decisions {
 		for i, at := range d.Services[v].Programs {
 			if k := former.indexOf(at); k >= 0 {
 				d.inheritServer(v, i, former, k, now)
+				d.inheritAdminState(v, i, former, k)
 			} else {
 				d.makeStale(v, i, m.whyNewIsStale(at, exists && d.Services[v].mirrorsData(), now))
 			}
@@ -267,7 +268,6 @@ func (d *Decisions) inheritService(v int, former formerService) {
 // inheritServer gives server i what was decided about the former service's server k.
 func (d *Decisions) inheritServer(v, i int, former formerService, k int, now time.Time) {
 	s, was := &d.Servers[i], former.group.Servers[k]
-	s.AdminState = cmp.Or(s.AdminState, was.AdminState)
 	s.Programs[v] = was.Programs[former.index]
 	s.Programs[v].Stale = nil
 	isStateful := d.Services[v].Stateful
@@ -285,6 +285,18 @@ func (d *Decisions) inheritServer(v, i int, former formerService, k int, now tim
 	default:
 		d.makeStale(v, i, former.group.whyMayLackData(former.index, k))
 	}
+}
+
+// inheritAdminState gives server i what only an operator changes. That comes from the former server with its host name, or else
+// from server k, because names can get each other's addresses.
+func (d *Decisions) inheritAdminState(v, i int, former formerService, k int) {
+	if named := slices.IndexFunc(former.Programs, d.Services[v].Programs[i].HasNameOf); named >= 0 {
+		k = named
+	}
+	s, was := &d.Servers[i], former.group.Servers[k]
+	s.AdminState = cmp.Or(s.AdminState, was.AdminState)
+	s.Programs[v].AdminState = was.Programs[former.index].AdminState
+	s.Programs[v].Waits = was.Programs[former.index].Waits
 }
 
 // replacePrimary chooses a primary if an edit has removed the former one, or made it stale. A backup that may lack data becomes stale

@@ -381,3 +381,25 @@ func TestFTPDoesNotFailOverAlone(t *testing.T) {
 		t.Errorf("got %v, and the data plane %v", err, sent)
 	}
 }
+
+// In a cluster, the former daemon's lease must not let clients write past a server that an edit has removed, because the voters
+// do not know of that yet.
+func TestRemovalEndsLease(t *testing.T) {
+	dir := t.TempDir()
+	p, k := newFake(t, dir)
+	for _, step := range []struct {
+		backup    string
+		endsLease bool
+	}{{"10.9.0.22", false}, {"10.9.0.23", true}, {"10.9.0.23", false}} {
+		p.finish(t)
+		p = start(t, strings.Replace(example, "10.9.0.22", step.backup, 1), dir, k)
+		p.cfg.Cluster = &configs.Cluster{}
+		k.lostLeases = nil
+		if err := p.loop.call(p.configurePlane); err != nil {
+			t.Fatal(err)
+		}
+		if got := len(k.lostLeases) > 0; got != step.endsLease {
+			t.Errorf("with the backup %s, these services have lost their lease: %v", step.backup, k.lostLeases)
+		}
+	}
+}

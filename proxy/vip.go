@@ -205,6 +205,17 @@ func (v *VirtualIP) SetLease(until uint64) (err error) {
 	return err
 }
 
+// endOutdatedLeases makes the clients of a stateful service wait for a new lease if an edit has removed one of its servers. That server
+// misses what they write, and the voters learn this only with the new lease. Call it before setServices.
+func (g *group) endOutdatedLeases() (err error) {
+	for _, s := range g.services {
+		if g.isPassive() && s.Config.Stateful && s.HasLostServer {
+			err = errors.Join(err, g.c.datapath.SetLease(s.ID, 0))
+		}
+	}
+	return err
+}
+
 // Unreached returns the names of the servers that fail the health checks from this host's own address.
 // others is true if at least one server passes these checks, or those that take the legs' path. A missing route counts as a
 // further name, so that the gateway hands over.

@@ -215,6 +215,7 @@ func (n *Numbering) keep(s *Service, former numberedService) {
 			s.Servers[i].Origin = Fresh
 		}
 	}
+	s.HasLostServer = slices.ContainsFunc(former.Servers, func(was numberedServer) bool { return !was.HasLeft && s.Find(was.ID) < 0 })
 }
 
 // complete gives a service the IDs that keep has not, and its former servers.

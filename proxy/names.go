@@ -82,6 +82,7 @@ func (g *group) continueAfterMove(was catalog.Group, start servers.Start) {
 
 // move gives the service's servers their new addresses and IDs, and prepares these IDs in the data plane. It returns the value
 // of servers.Start.Added: a server at a new address waits for its first check if another server can take the clients meanwhile.
+// A move is no failure, so it sends no client to a backup server that would get none otherwise.
 func (s *service) move(addresses configs.Addresses) (untested []servers.Health, err error) {
 	now, err := s.c.numbering.Move(s.Service, addresses)
 	if err != nil {
@@ -89,16 +90,17 @@ func (s *service) move(addresses configs.Addresses) (untested []servers.Health, 
 	}
 	s.followFormer()
 	before := s.published.Load()
-	hasOther := slices.ContainsFunc(now.Servers, func(server catalog.Server) bool {
-		return server.Origin == catalog.Kept && server.Weight > 0 && before.Server(server.ID).IsUp()
-	})
 	for i, server := range now.Servers {
 		if server.Origin != catalog.Added {
 			continue
 		}
 		s.since[i] = since{}
 		first := before.States[i].Use
-		if hasOther {
+		canReplace := func(other catalog.Server) bool {
+			sharesClients := !other.Backup || server.Backup && s.Config.AllBackups
+			return sharesClients && other.Origin == catalog.Kept && other.Weight > 0 && before.Server(other.ID).IsUp()
+		}
+		if slices.ContainsFunc(now.Servers, canReplace) {
 			first = conn.ServerDrained
 			untested = append(untested, servers.Untested(s.Index, i))
 		}

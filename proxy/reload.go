@@ -64,12 +64,13 @@ func (s *service) noteFormerHealth(former *formerServer, isUp bool) {
 	}
 }
 
-// evictFormer takes the legs from the former servers of stateful services, for which clients would otherwise wait. Call it when
-// decisions without these servers are stored. It runs in the loop.
+// evictFormer takes the legs from the former servers of stateful services, for which clients would otherwise wait, and from former
+// backup servers that on_marked_up displaces. Call it when decisions without these servers are stored. It runs in the loop.
 func (g *group) evictFormer() {
 	for _, s := range g.services {
 		for _, former := range s.former {
-			if s.Config.Stateful && former.use != conn.ServerOut {
+			isDisplaced := former.Backup && s.Config.SSH == nil && g.machine.DisplacesBackups(s.Index) // for SSH, see setServer
+			if (s.Config.Stateful || isDisplaced) && former.use != conn.ServerOut {
 				s.setFormer(former, conn.ServerOut)
 			}
 		}

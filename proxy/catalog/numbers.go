@@ -33,6 +33,7 @@ type numberedServer struct {
 	Location Location `json:"at"`
 	ID       uint16   `json:"id"`
 	HasLeft  bool     `json:"has_left,omitempty"`
+	IsBackup bool     `json:"is_backup,omitempty"`
 }
 
 // numbersSize is the first size of a slot in the file, in bytes.
@@ -107,10 +108,10 @@ func (n *Numbering) Store() {
 	for _, s := range n.all.Latest() {
 		out := numberedService{Location: s.Location(), Key: s.Key, IDs: s.IDs()}
 		for _, server := range s.Servers {
-			out.Servers = append(out.Servers, numberedServer{Location: s.locationOf(server), ID: server.ID})
+			out.Servers = append(out.Servers, numberedServer{Location: s.locationOf(server), ID: server.ID, IsBackup: server.Backup})
 		}
 		for _, server := range s.Former {
-			out.Servers = append(out.Servers, numberedServer{Location: s.locationOf(server), ID: server.ID, HasLeft: true})
+			out.Servers = append(out.Servers, numberedServer{Location: s.locationOf(server), ID: server.ID, IsBackup: server.Backup, HasLeft: true})
 		}
 		now.Services = append(now.Services, out)
 	}
@@ -231,16 +232,17 @@ func (n *Numbering) complete(s *Service, former numberedService) {
 	}
 	for _, left := range n.stillUsed(former.Servers) {
 		if s.Find(left.ID) < 0 && len(left.Location.Addresses) > 0 {
-			s.Former = append(s.Former, Server{Server: s.serverAt(left.Location), ID: left.ID})
+			s.Former = append(s.Former, Server{Server: s.serverAt(left), ID: left.ID})
 		}
 	}
 	s.latest = &atomic.Pointer[Service]{}
 	s.latest.Store(s)
 }
 
-// serverAt is the reverse of locationOf, for a location with an address.
-func (s *Service) serverAt(at Location) configs.Server {
-	server := configs.Server{Address: at.Addresses[0]}
+// serverAt is the reverse of locationOf, for a stored server with an address.
+func (s *Service) serverAt(stored numberedServer) configs.Server {
+	at := stored.Location
+	server := configs.Server{Address: at.Addresses[0], Backup: stored.IsBackup}
 	if !slices.Equal(at.Ports, s.Config.Ports) {
 		server.Port = at.Ports[0].First
 	}

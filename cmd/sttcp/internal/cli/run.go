@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 
 	"github.com/spf13/cobra"
@@ -55,10 +56,12 @@ func (a *app) runNode(ctx context.Context, source *configInput) (err error) {
 		o.Fallback = &node.Fallback{Exec: fallBack, Release: former.close}
 	}
 	cfg, err := loadForRun(source)
-	if err != nil && o.Fallback != nil {
+	switch {
+	case err != nil && o.Fallback != nil:
 		return o.Fallback.Exec(err)
-	}
-	if err != nil {
+	case err != nil && refusal != "":
+		return fmt.Errorf("the daemon of a reload could not start: %s; the former configuration fails too: %w", refusal, err)
+	case err != nil:
 		return err
 	}
 	o.ConnLog = node.NewLogger(cfg.Log, lines)

@@ -93,7 +93,7 @@ func Number(services []*Service, table Table, path string, log *slog.Logger) (*N
 	for i, s := range services {
 		n.complete(s, formers[i])
 	}
-	if n.services.next >= configs.MaxServices {
+	if n.services.next > configs.MaxServices { // it follows the last ID that was handed out
 		return nil, fmt.Errorf("with the removed services that still have connections, there are more than %d: "+
 			"end these connections, and reload again", configs.MaxServices)
 	}

@@ -107,11 +107,9 @@ func (n *Numbering) Store() {
 	now := numbers{Serials: n.serials}
 	for _, s := range n.all.Latest() {
 		out := numberedService{Location: s.Location(), Key: s.Key, IDs: s.IDs()}
-		for _, server := range s.Servers {
-			out.Servers = append(out.Servers, numberedServer{Location: s.locationOf(server), ID: server.ID, IsBackup: server.Backup})
-		}
-		for _, server := range s.Former {
-			out.Servers = append(out.Servers, numberedServer{Location: s.locationOf(server), ID: server.ID, IsBackup: server.Backup, HasLeft: true})
+		for i, server := range slices.Concat(s.Servers, s.Former) {
+			stored := numberedServer{Location: s.locationOf(server), ID: server.ID, IsBackup: server.Backup, HasLeft: i >= len(s.Servers)}
+			out.Servers = append(out.Servers, stored)
 		}
 		now.Services = append(now.Services, out)
 	}

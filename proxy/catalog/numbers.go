@@ -33,6 +33,7 @@ type numberedServer struct {
 	Location Location `json:"at"`
 	ID       uint16   `json:"id"`
 	HasLeft  bool     `json:"has_left,omitempty"`
+	IsBackup bool     `json:"is_backup,omitempty"`
 }
 
 // numbersSize is the first size of a slot in the file, in bytes.
@@ -92,7 +93,7 @@ func Number(services []*Service, table Table, path string, log *slog.Logger) (*N
 	for i, s := range services {
 		n.complete(s, formers[i])
 	}
-	if n.services.next >= configs.MaxServices {
+	if n.services.next > configs.MaxServices { // it follows the last ID that was handed out
 		return nil, fmt.Errorf("with the removed services that still have connections, there are more than %d: "+
 			"end these connections, and reload again", configs.MaxServices)
 	}
@@ -106,11 +107,9 @@ func (n *Numbering) Store() {
 	now := numbers{Serials: n.serials}
 	for _, s := range n.all.Latest() {
 		out := numberedService{Location: s.Location(), Key: s.Key, IDs: s.IDs()}
-		for _, server := range s.Servers {
-			out.Servers = append(out.Servers, numberedServer{Location: s.locationOf(server), ID: server.ID})
-		}
-		for _, server := range s.Former {
-			out.Servers = append(out.Servers, numberedServer{Location: s.locationOf(server), ID: server.ID, HasLeft: true})
+		for i, server := range slices.Concat(s.Servers, s.Former) {
+			stored := numberedServer{Location: s.locationOf(server), ID: server.ID, IsBackup: server.Backup, HasLeft: i >= len(s.Servers)}
+			out.Servers = append(out.Servers, stored)
 		}
 		now.Services = append(now.Services, out)
 	}
@@ -215,6 +214,7 @@ func (n *Numbering) keep(s *Service, former numberedService) {
 			s.Servers[i].Origin = Fresh
 		}
 	}
+	s.HasLostServer = slices.ContainsFunc(former.Servers, func(was numberedServer) bool { return !was.HasLeft && s.Find(was.ID) < 0 })
 }
 
 // complete gives a service the IDs that keep has not, and its former servers.
@@ -230,16 +230,17 @@ func (n *Numbering) complete(s *Service, former numberedService) {
 	}
 	for _, left := range n.stillUsed(former.Servers) {
 		if s.Find(left.ID) < 0 && len(left.Location.Addresses) > 0 {
-			s.Former = append(s.Former, Server{Server: s.serverAt(left.Location), ID: left.ID})
+			s.Former = append(s.Former, Server{Server: s.serverAt(left), ID: left.ID})
 		}
 	}
 	s.latest = &atomic.Pointer[Service]{}
 	s.latest.Store(s)
 }
 
-// serverAt is the reverse of locationOf, for a location with an address.
-func (s *Service) serverAt(at Location) configs.Server {
-	server := configs.Server{Address: at.Addresses[0]}
+// serverAt is the reverse of locationOf, for a stored server with an address.
+func (s *Service) serverAt(stored numberedServer) configs.Server {
+	at := stored.Location
+	server := configs.Server{Address: at.Addresses[0], Backup: stored.IsBackup}
 	if !slices.Equal(at.Ports, s.Config.Ports) {
 		server.Port = at.Ports[0].First
 	}

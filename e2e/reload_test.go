@@ -113,6 +113,17 @@ func TestTakenAddress(t *testing.T) {
 	w.echoes(w.dial(taken, 7))
 }
 
+// TestUnknownHostName gives the only server of a service a host name that has no address.
+func TestUnknownHostName(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{})
+	w.serve(testServer(7))
+	w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "7", Servers: []string{"s1"}, Extra: "legs: 1"}}})
+	w.edit(w.Gateway, w.Lab.Host("s1").Addr4().String(), "misspelled.invalid")
+	w.refused("service svc would have no server", "reload")
+	w.echoes(w.dial(lab.VIP4, 7))
+}
+
 // TestClusterGetsAddress adds an address to a cluster's virtual IP, first on the active gateway and then first on the standby.
 func TestClusterGetsAddress(t *testing.T) {
 	t.Parallel()

@@ -131,3 +131,9 @@ func (w *Watcher) Step(now time.Time, cfg *configs.Config, answers Answers, isFa
 	w.Histories = histories
 	w.Addresses = Choose(cfg, w.Addresses, withHeld)
 }
+
+// IsNew reports whether no step has had a host name.
+func (w *Watcher) IsNew(name string) bool {
+	_, isKnown := w.Histories[name]
+	return !isKnown
+}

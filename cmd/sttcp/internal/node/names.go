@@ -2,12 +2,15 @@ package node
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"sync"
 	"time"
 
 	"sttcp/cmd/sttcp/internal/names"
+	"sttcp/configs"
 )
 
 // firstLookupTime limits how long a start waits for the addresses of new host names. Later answers move the servers.
@@ -23,17 +26,41 @@ func (g *gateway) resolveNames() error {
 		return nil
 	})
 	watcher := &g.record.Names
-	isNew := func(name string) bool {
-		_, isKnown := watcher.Histories[name]
-		return !isKnown
-	}
-	if slices.ContainsFunc(all, isNew) {
+	if slices.ContainsFunc(all, watcher.IsNew) {
 		g.resolver.Await(g.starting, firstLookupTime)
 	}
 	watcher.Step(time.Now(), g.cfg, g.resolver.Answers(), nil)
 	g.cfg.SetAddresses(watcher.Addresses)
 	g.resolved.Store(g.cfg)
 	return nil
+}
+
+// checkedLookupTime limits how long the check of a reload waits for new host names. It is enough to pass over a dead name server.
+const checkedLookupTime = 7 * time.Second
+
+// checkNewNames returns an error if all servers of a service have new host names, of which none has an address.
+func checkNewNames(cfg *configs.Config, running *names.Watcher) (err error) {
+	isKnown := func(server configs.Server) bool { return server.HostName() == "" || !running.IsNew(server.Host) }
+	var dependent []*configs.Service
+	for _, s := range cfg.Services() {
+		if !slices.ContainsFunc(s.Servers, isKnown) {
+			dependent = append(dependent, s)
+		}
+	}
+	if len(dependent) == 0 {
+		return nil
+	}
+	resolver := names.NewResolver(cfg.HostNames())
+	defer resolver.Close()
+	resolver.Await(context.Background(), checkedLookupTime)
+	answers := resolver.Answers()
+	for _, s := range dependent {
+		if !slices.ContainsFunc(s.Servers, func(server configs.Server) bool { return len(answers[server.Host]) > 0 }) {
+			err = errors.Join(err, fmt.Errorf("service %s would have no server, because none of its host names has an address; "+
+				"check them with getent hosts %s", s.Name, s.Servers[0].Host))
+		}
+	}
+	return err
 }
 
 // watchNames makes the servers follow their host names.

@@ -124,6 +124,27 @@ func TestUnknownHostName(t *testing.T) {
 	w.echoes(w.dial(lab.VIP4, 7))
 }
 
+// TestStandbyLacksAddress lets a standby take over after an edit that the active gateway has not got. It cannot continue the
+// connections of the former address, so it must not keep them.
+func TestStandbyLacksAddress(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{}, "g2")
+	w.serve(testServer(7))
+	active, standby := w.startPair(rig.Service{Name: "svc", Ports: "7"})
+	w.echoes(w.dial(lab.VIP4, 7))
+	w.Gateway = standby
+	w.edit(standby, lab.VIP4.String(), lab.VIP4.Next().String())
+	w.operate("reload")
+	_, err := active.Host.Isolate()
+	w.Must(err, active.Crash())
+	w.Must(standby.Until(w.Ctx, "a takeover without connections", func(st admin.Status) error {
+		if st.VirtualIPs[0].Active != standby.Host.Name || st.Services[0].Connections > 0 {
+			return fmt.Errorf("%s is active, with %d connections", st.VirtualIPs[0].Active, st.Services[0].Connections)
+		}
+		return nil
+	}))
+}
+
 // TestClusterGetsAddress adds an address to a cluster's virtual IP, first on the active gateway and then first on the standby.
 func TestClusterGetsAddress(t *testing.T) {
 	t.Parallel()

@@ -29,6 +29,7 @@ type virtualIP struct {
 	announcer announcer
 	notifier  *notify.Notifier // nil without a command
 	addrs     []vip.Addr       // those for clients, then the source addresses; on the interfaces that they had at the start
+	resetLost func()           // resets the connections of addresses that an edit has removed
 
 	mu       sync.Mutex // guards the fields below
 	isActive bool       // the host must have addrs
@@ -72,6 +73,7 @@ func (g *gateway) newCluster() error {
 			VirtualIP: p.VirtualIP(cfg.Name), cfg: &g.cfg.VirtualIPs[i], addrs: addrsOf(cfg),
 			log: g.log.With("virtual_ip", cfg.Name), announcer: g.announcer, notifier: g.notifiers[i],
 		}
+		v.resetLost = func() { g.proxy.ResetFrom(g.lostAddrs) }
 		v.isActive = g.record.wasActive(v.cfg, g.inheritedAddrs)
 		if err := v.SetStandby(!v.isActive); err != nil {
 			return err
@@ -161,7 +163,10 @@ func (v *virtualIP) Activate(handover [][]byte) {
 	}
 	v.announcer.Announce(v.addrs)
 	v.notifier.Set(notify.Active)
-	go v.Resume()
+	go func() {
+		v.resetLost() // the former gateway may have had the former configuration
+		v.Resume()
+	}()
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.isActive = true

@@ -141,7 +141,8 @@ func (g *gateway) claimAgain() {
 // does not prevent the start.
 func (g *gateway) formerAddresses() error {
 	removed, err := g.parts.others(vipAddrs(g.cfg))
-	g.lostAddrs = slices.DeleteFunc(slices.Clone(removed), g.cfg.HasAddress) // the others only change their interface
+	former := slices.Concat(removed, g.record.Addresses)      // only the record has those of a standby
+	g.lostAddrs = slices.DeleteFunc(former, g.cfg.HasAddress) // the others only change their interface
 	if len(removed) > 0 {
 		g.log.Info("removed virtual IPs of a previous configuration", "addresses", removed)
 	}

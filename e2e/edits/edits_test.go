@@ -65,7 +65,15 @@ func (e *editor) run(files []file, on layout) {
 	}
 	if on == inCluster { // the standby must have followed the edits too
 		e.switchOver()
-		e.Must(e.traffic.check(e.Ctx, nil))
+		var terminated []string // their connections end with a switchover
+		for _, t := range e.targets() {
+			if t.HasTermination() {
+				terminated = append(terminated, t.Name)
+			}
+		}
+		e.Must(e.traffic.check(e.Ctx, terminated))
+		e.traffic.stop(e.isConcerned)
+		e.renewTraffic()
 	}
 }
 

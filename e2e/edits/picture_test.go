@@ -83,7 +83,7 @@ func (w *world) picture() (all picture, err error) {
 		cfg := w.config(w.file, g.Host.Name)
 		err := errors.Join(p.addStatus(w.Ctx, g), p.addNetwork(w.Ctx, g), p.addProcesses(g), p.addFiles(cfg))
 		if cfg.Node.Role == configs.RoleGateway {
-			err = errors.Join(err, p.addTables(cfg.Node.BPFDir))
+			err = errors.Join(err, p.addTables(cfg))
 		}
 		if err != nil {
 			return nil, fmt.Errorf("picture of %s: %w", g.Host.Name, err)
@@ -197,7 +197,8 @@ func isOptional(name string, cfg *configs.Config) bool {
 	isTermOf := func(v configs.VirtualIP) bool { return name == cluster.TermFilePrefix+v.Name }
 	isTerm := cfg.Cluster != nil && slices.ContainsFunc(cfg.VirtualIPs, isTermOf) // the first takeover writes it
 	isBank := strings.HasPrefix(name, "bank_")                                    // the ports of a former source address stay for a minute
-	return isTerm || isBank
+	isVote := strings.HasSuffix(name, ".votes")                                   // a voter keeps its promises about a former name too
+	return isTerm || isBank || isVote
 }
 
 func (p *picture) addFiles(cfg *configs.Config) (err error) {

@@ -10,6 +10,8 @@ import (
 
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/btf"
+
+	"sttcp/configs"
 )
 
 // This file reads the data plane's pinned maps by their BTF, so a new field is part of the picture by itself.
@@ -21,8 +23,12 @@ type fields = map[string]any
 var pastInTables = regexp.MustCompile(`\.(\w+_at|next_\w+|is_sleeping|key|tenure|lease|leaving|paused|silence|unsettled|padding)$`)
 
 // addTables adds the services with their servers and limits, the destinations, and the addresses.
-func (p *picture) addTables(dir string) error {
-	pins := pinReader{dir: dir}
+func (p *picture) addTables(cfg *configs.Config) error {
+	hasLeases := false
+	for _, s := range cfg.Services() {
+		hasLeases = hasLeases || s.Stateful
+	}
+	pins := pinReader{dir: cfg.Node.BPFDir}
 	destinations := pins.read("destinations", "prefix", "__u32")
 	services := pins.read("services", "__u32", "service")
 	global := pins.read("global", "__u32", "globals")
@@ -58,7 +64,9 @@ func (p *picture) addTables(dir string) error {
 		list := service["server"].([]any)[:service["servers"].(uint64)]
 		service["server"] = list
 		active := service["global"].(fields)["active"]
-		if isBalanced := service["balance"] != uint64(0); isBalanced { // it has no use for the primary, so no client shows it
+		isBalanced := service["balance"] != uint64(0)                                  // it has no use for the primary, so no client shows it
+		awaitsLease := hasLeases && service["global"].(fields)["standby"] != uint64(0) // it gets its primary with the lease
+		if isBalanced || awaitsLease {
 			delete(service, "primary")
 			active = nil
 		}

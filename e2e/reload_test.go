@@ -124,6 +124,18 @@ func TestUnknownHostName(t *testing.T) {
 	w.echoes(w.dial(lab.VIP4, 7))
 }
 
+// TestRenamedLease tries to rename a virtual IP whose lease the voters know by that name.
+func TestRenamedLease(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{}, "g2", "w1")
+	w.serve(testServer(7))
+	w.Must(w.Launch(rig.Config{Voters: []string{"g1", "g2", "w1"}, Services: []rig.Service{{Name: "svc", Ports: "7", Extra: stateful}}}))
+	w.Must(w.WaitUp(w.Ctx))
+	w.edit(w.Gateway, "front4", "renamed")
+	w.refused("cannot rename virtual IP front4 to renamed", "reload")
+	w.echoes(w.dial(lab.VIP4, 7))
+}
+
 // TestStandbyLacksAddress lets a standby take over after an edit that the active gateway has not got. It cannot continue the
 // connections of the former address, so it must not keep them.
 func TestStandbyLacksAddress(t *testing.T) {

@@ -197,7 +197,7 @@ func isOptional(name string, cfg *configs.Config) bool {
 	isTermOf := func(v configs.VirtualIP) bool { return name == cluster.TermFilePrefix+v.Name }
 	isTerm := cfg.Cluster != nil && slices.ContainsFunc(cfg.VirtualIPs, isTermOf) // the first takeover writes it
 	isBank := strings.HasPrefix(name, "bank_")                                    // the ports of a former source address stay for a minute
-	isVote := strings.HasSuffix(name, ".votes")                                   // a voter keeps its promises about a former name too
+	isVote := strings.HasSuffix(name, "votes")                                    // a voter keeps its promises about a former lease too
 	return isTerm || isBank || isVote
 }
 

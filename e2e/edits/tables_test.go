@@ -65,7 +65,7 @@ func (p *picture) addTables(cfg *configs.Config) error {
 		service["server"] = list
 		active := service["global"].(fields)["active"]
 		isBalanced := service["balance"] != uint64(0)                                  // it has no use for the primary, so no client shows it
-		awaitsLease := hasLeases && service["global"].(fields)["standby"] != uint64(0) // it gets its primary with the lease
+		awaitsLease := hasLeases && service["global"].(fields)["standby"] != uint64(0) // it gets its primary and the states with the lease
 		if isBalanced || awaitsLease {
 			delete(service, "primary")
 			active = nil
@@ -74,6 +74,9 @@ func (p *picture) addTables(cfg *configs.Config) error {
 			server := item.(fields)
 			serverID := server["id"].(uint64)
 			server["global"] = column(globals, serverCount, serverID)
+			if awaitsLease {
+				delete(server["global"].(fields), "server")
+			}
 			server["is_active"] = active == serverID+1
 			delete(server, "id")
 		}

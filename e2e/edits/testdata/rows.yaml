@@ -68,7 +68,7 @@ virtual_ips, a service moves:
   ends: [edited]
   values: [[{<<: *front, services: [*neighbour]}, {<<: *apart, services: [*edited, *bystander]}]]
 vip.name: {values: [renamed]}
-vip.name, stateful: {values: [renamed], with: &stateful {service.stateful: true, cluster.voters: [g1, g2, w1]}}
+vip.name, stateful: {values: [renamed], with: {service.stateful: true}, only: gateway} # a cluster refuses it, see TestRenamedLease
 vip.addresses: {values: [[*first, *second], [*first, &ipv6 {address: "fd09::100/64", interface: eth0}], [*ipv6, *first]]}
 vip.addresses, another first one: {values: [[*second, *first]], ends: [edited, neighbour]} # legs come from the first address
 vip.addresses[].address: {values: [10.9.0.102/24, "10.9.0.102"], ends: [edited, neighbour]}
@@ -91,7 +91,7 @@ service.release: {values: [both, primary]}
 service.boundary: {values: [turn, http]}
 service.servers: {values: [[*s1, *s2, *s3], [*s3, *s2, *s1], [*s3, *s2]]}
 service.servers, with one leg: {values: [[*s1, *s2, *s3], [*s3]], with: *http}
-service.servers, stateful: {values: [[*s2, *s1], [*s1, *s3]], with: *stateful}
+service.servers, stateful: {values: [[*s2, *s1], [*s1, *s3]], with: {service.stateful: true, cluster.voters: [g1, g2, w1]}}
 service.legs: {values: [1, 2]}
 service.stateful: {values: [true, false], with: {cluster.voters: [g1, g2, w1]}}
 service.acknowledge: {values: [[shared_state], [needs_two_legs, shared_state]]}
@@ -156,7 +156,7 @@ service.session.length.adjust: {values: [-1, 1], with: *length}
 service.session.greeting: {values: [true, false], with: *session}
 service.session.response_end: {values: ['^GET', '^.'], with: *session}
 
-service.tls: {values: [{cert: $files/a.pem, key: $files/a.key}, &b {cert: $files/b.pem, key: $files/b.key}]}
+service.tls: {values: [{cert: $files/a.pem, key: $files/a.key}, &b {cert: $files/b.pem, key: $files/b.key}], with: {service.legs: 2}} # not beside a new address
 service.tls.cert: {values: [$files/a.both], with: *tls}
 service.tls.key: {values: [$files/a.both], with: *tls}
 service.tls.sni: {values: [[*b], [{cert: $files/g1.pem, key: $files/g1.key}, *b]], with: *tls}

@@ -136,6 +136,24 @@ func TestRenamedLease(t *testing.T) {
 	w.echoes(w.dial(lab.VIP4, 7))
 }
 
+// TestStatefulAgain makes a cluster's only stateful service stateless for a while. The voters still have the former decisions, in which
+// the backup is in sync.
+func TestStatefulAgain(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, lab.Options{}, "g2", "w1")
+	w.serve(testServer(7))
+	w.Must(w.Launch(rig.Config{Voters: []string{"g1", "g2", "w1"}, Services: []rig.Service{{Name: "svc", Ports: "7", Extra: stateful}}}))
+	w.Gateway, _ = w.roles()
+	w.echoes(w.dial(lab.VIP4, 7))
+	for _, edit := range [][2]string{{"stateful: true", "stateful: false"}, {"stateful: false", "stateful: true"}} {
+		w.edit(w.Gateway, edit[0], edit[1])
+		w.operate("reload")
+		w.echoes(w.dial(lab.VIP4, 7)) // a stateful service responds only with the lease
+	}
+	w.Gateway, _ = w.roles()
+	w.waitStates("s1 up, s2 stale")
+}
+
 // TestStandbyLacksAddress lets a standby take over after an edit that the active gateway has not got. It cannot continue the
 // connections of the former address, so it must not keep them.
 func TestStandbyLacksAddress(t *testing.T) {

@@ -160,6 +160,10 @@ func (v *VirtualIP) Lead(ballot uint64, encoded []byte, inSync bool) error {
 			if !g.catalog.IsStateful() {
 				continue
 			}
+			memory := memory
+			if g.recall(memory).Predate(g.newest) {
+				memory = servers.Memory{}
+			}
 			decisions, start := g.recall(memory), g.start()
 			start.Ballot = ballot
 			if atVoters := memory.Recall(g.catalog, time.Now()); inSync && atVoters.Plane != "" {

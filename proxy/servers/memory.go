@@ -158,6 +158,17 @@ func (d Decisions) lastInUse() Decisions {
 	return before
 }
 
+// Predate reports whether one of the services has been stateless since these decisions, according to other ones about the same group.
+// The voters keep such decisions, because a virtual IP without a stateful service stores none with them.
+func (d Decisions) Predate(other Decisions) bool {
+	for v, s := range d.Services {
+		if s.Conversions < other.Services[v].Conversions {
+			return true
+		}
+	}
+	return false
+}
+
 // mirrorsData reports whether each server of the service must have all that clients have written.
 func (s ServiceDecisions) mirrorsData() bool { return s.Stateful || s.HasUploads && s.Legs == 2 }
 
@@ -259,6 +270,10 @@ func (d *Decisions) continueVersions(v int, former formerService) {
 }
 
 func (d *Decisions) inheritService(v int, former formerService) {
+	d.Services[v].Conversions = former.Conversions
+	if d.Services[v].Stateful && !former.Stateful {
+		d.Services[v].Conversions++
+	}
 	s := &d.Services[v]
 	s.Frozen = former.Frozen
 	s.HasAgreed = former.HasAgreed && former.knows(*s) == len(s.Programs)

@@ -38,6 +38,7 @@ func Largest(services catalog.Group) Decisions {
 	d.Plane = note.Reason
 	d.Primary = len(d.Servers) - 1
 	for v := range d.Services {
+		d.Services[v].Conversions = longestNumber
 		d.Services[v].Frozen = longestTime
 		d.Services[v].HasAgreed = true
 		d.Services[v].HasUploads = true

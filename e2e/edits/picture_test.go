@@ -147,6 +147,9 @@ func (w *world) newClient(ctx context.Context, t target, to netip.AddrPort) (c *
 var pastInStatus = regexp.MustCompile(`\.(pid|started|since|term|data_plane|connections|two_legs|half_open|accepted|bytes_in|bytes_out|ended|` +
 	`joins\.\w+|clients|primaries|servers\[\d+\]\.legs)$`)
 
+// missingHost matches both errors of a connection to a host that does not exist. Which one comes first depends on the timer of ARP.
+var missingHost = regexp.MustCompile(`i/o timeout|connect: no route to host`)
+
 func (p *picture) addStatus(ctx context.Context, g *rig.Gateway) error {
 	st, err := g.Admin.Status(ctx)
 	if err != nil {
@@ -157,7 +160,7 @@ func (p *picture) addStatus(ctx context.Context, g *rig.Gateway) error {
 		return err
 	}
 	var tree any
-	err = json.Unmarshal(text, &tree)
+	err = json.Unmarshal(missingHost.ReplaceAll(text, []byte("no reply")), &tree)
 	p.addTree("status", tree, pastInStatus)
 	return err
 }

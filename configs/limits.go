@@ -3,6 +3,7 @@ package configs
 import (
 	"iter"
 	"net/netip"
+	"slices"
 )
 
 // The limits of a configuration. docs/REFERENCE.md lists them, and TestMaxima in e2e runs a gateway at each.
@@ -15,6 +16,7 @@ const (
 	MaxServiceServers   = 256
 	MaxStatefulServices = 128 // on one server; each check of one makes the daemon look at all
 	MaxVoters           = 9
+	MaxVotes            = 288 // pairs of a voter and a virtual IP with a stateful service; each is renewed several times a second
 	// MaxPortBlocks limits the pairs of an address and a block of ports, see PortRange.Blocks. It applies to those of all services,
 	// and again to those of all servers.
 	MaxPortBlocks = 16384
@@ -54,11 +56,15 @@ type demand struct {
 	addresses, services, servers int
 	serviceBlocks, serverBlocks  int
 	stateful                     int // on the server that has most
+	leases                       int // in a cluster
 }
 
 func (c *Config) demand() (d demand) {
 	for _, v := range c.VirtualIPs {
 		d.addresses += len(v.Addresses) + len(v.Sources())
+		if slices.ContainsFunc(v.Services, func(s Service) bool { return s.Stateful }) {
+			d.leases++
+		}
 	}
 	statefulOn := map[string]int{}
 	routed := map[netip.Addr]bool{}
@@ -114,5 +120,9 @@ func (k *checker) sizes() {
 	}
 	if c := k.c.Cluster; c != nil && len(c.Voters) > MaxVoters {
 		k.at("cluster.voters", "%d nodes, but a cluster can have %d; remove some", len(c.Voters), MaxVoters)
+	}
+	if c := k.c.Cluster; c != nil && d.leases*len(c.Voters) > MaxVotes {
+		k.at("virtual_ips", "%d virtual IPs with a stateful service, but a cluster of %d nodes can have %d; "+
+			"put addresses that may move together into one virtual IP", d.leases, len(c.Voters), MaxVotes/len(c.Voters))
 	}
 }

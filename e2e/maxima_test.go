@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"net/netip"
 	"os/exec"
@@ -11,6 +12,7 @@ import (
 	"time"
 
 	"sttcp/cluster"
+	"sttcp/cmd/admin"
 	"sttcp/configs"
 	"sttcp/e2e/lab"
 	"sttcp/e2e/lab/labtest"
@@ -245,20 +247,20 @@ func TestManyMasks(t *testing.T) {
 	w.Must(c.Ask("name", "served by host=s1 today"), w.servers["s1"].Kill(), c.Ask("name", "served by host=s2 today"))
 }
 
-// TestLargestClusters runs the most nodes with the most services and servers, spread over virtual IPs in two ways. Each virtual IP
-// needs a lease. A stateful connection to the last service must survive reloads, a switchover, and the loss of its primary.
+// TestLargestClusters runs the most nodes with the most services and servers, spread over virtual IPs in two ways. As many virtual IPs
+// as possible need a lease. A stateful connection to the last service must survive reloads, a switchover, and the loss of its primary.
 func TestLargestClusters(t *testing.T) {
 	if !labtest.Full() {
 		t.Skip("needs STTCP_FULL=1")
 	}
-	for _, vips := range []int{1, configs.MaxVirtualIPs} {
-		t.Run(fmt.Sprint(vips, " virtual IPs"), func(t *testing.T) { largestCluster(t, vips) })
+	for _, size := range []struct{ vips, voters int }{{1, configs.MaxVoters}, {configs.MaxVirtualIPs, configs.MaxVoters}, {configs.MaxVirtualIPs, 3}} {
+		t.Run(fmt.Sprintf("%d virtual IPs, %d voters", size.vips, size.voters), func(t *testing.T) { largestCluster(t, size.vips, size.voters) })
 	}
 }
 
-func largestCluster(t *testing.T, vips int) {
+func largestCluster(t *testing.T, vips, voters int) {
 	nodes := []string{"g1", "g2"}
-	for len(nodes) < configs.MaxVoters {
+	for len(nodes) < voters {
 		nodes = append(nodes, fmt.Sprint("w", len(nodes)))
 	}
 	w := newWideWorld(t, slices.Concat(nodes[1:], []string{"w0"})...)
@@ -269,12 +271,18 @@ func largestCluster(t *testing.T, vips int) {
 		if n == configs.MaxServices-1 {
 			servers = fmt.Sprintf("{name: s1, address: %v, port: %d}, %s", w.Lab.Host("s1").Addr4(), farmPort, farmServer(2*n, ""))
 		}
-		return farmService(n, 1000+i, fmt.Sprintf("stateful: %t, servers: [%s]", i == services-1, servers))
+		needsLease := v >= vips-configs.MaxVotes/voters
+		return farmService(n, 1000+i, fmt.Sprintf("stateful: %t, servers: [%s]", needsLease && i == services-1, servers))
 	}
 	list := listOf(vips, func(v int) string {
-		return wideVIP(v, addresses, "prefer: [g1], services: "+listOf(services, func(i int) string { return service(v, i) }))
+		prefer := fmt.Sprintf("prefer: [g1], preempt: %t", v < vips-1) // the last one must stay away after its switchover
+		return wideVIP(v, addresses, prefer+", services: "+listOf(services, func(i int) string { return service(v, i) }))
 	})
-	w.checkRefused(withVIPs(list, append(nodes, "w0")...), "10 nodes, but a cluster can have 9")
+	refusal := "10 nodes, but a cluster can have 9"
+	if voters < configs.MaxVoters {
+		refusal = "virtual IPs with a stateful service, but a cluster of"
+	}
+	w.checkRefused(withVIPs(list, append(nodes, "w0")...), refusal)
 	config := withVIPs(list, nodes...)
 	config.Timing = "wan" // all nodes share one machine
 	step := func(name string, do func()) {
@@ -284,6 +292,13 @@ func largestCluster(t *testing.T, vips int) {
 	}
 	step("start", func() {
 		w.Must(w.Launch(config, slices.Concat(nodes[2:], nodes[:1])...), w.Launch(config, "g2"))
+		w.Must(w.Gateway.Until(w.Ctx, "g1 to have the last virtual IP", func(st admin.Status) error {
+			if st.VirtualIPs[vips-1].Active == "g1" {
+				return nil
+			}
+			_, err := w.Node("g2").Admin.Switchover(w.Ctx, admin.SwitchoverRequest{VIP: longName(vips - 1), To: "g1"})
+			return cmp.Or(err, errors.New("it is moving"))
+		}))
 		w.Must(w.WaitUp(w.Ctx))
 	})
 	c := w.dial(wide(vips*addresses-1), 1000+services-1)

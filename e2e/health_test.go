@@ -147,7 +147,8 @@ func TestFirstChecks(t *testing.T) {
 	slow := w.servePage("s2", func(netip.Addr) bool { time.Sleep(300 * time.Millisecond); return false })
 	responses, letAnswer := context.WithCancel(w.Ctx)
 	defer letAnswer()
-	w.servePage("s3", func(netip.Addr) bool { <-responses.Done(); return true })
+	var begun atomic.Int32 // checks of s3
+	w.servePage("s3", func(netip.Addr) bool { begun.Add(1); <-responses.Done(); return true })
 	c := rig.Config{Services: []rig.Service{pagedService("interval: 1h, timeout: 1h", "legs: 1")}}
 	w.Must(w.Launch(c))
 	w.Until("the start", func() error { return w.logged("msg=ready") })
@@ -157,17 +158,28 @@ func TestFirstChecks(t *testing.T) {
 	c.Services[0].Servers = []string{"s1", "s2", "s3"}
 	w.Must(w.Gateway.Configure(c))
 	w.Must(w.Gateway.Signal(unix.SIGHUP))
-	w.Until("a passed check of s2", func() error {
-		if slow.checks.Load() < 2 {
-			return errors.New("it has had only the one of the former daemon")
-		}
-		return nil
-	})
+	awaitChecks := func(checks *atomic.Int32, want int32) {
+		w.Until("a further check", func() error {
+			if got := checks.Load(); got < want {
+				return fmt.Errorf("the server has had %d", got)
+			}
+			return nil
+		})
+	}
+	awaitChecks(&begun, 1)
 	w.wantServedBy("during a reload", "s1")
 	w.waitStates("s1 up, s2 down, s3 down") // a check that does not end delays `ready` only for a time
 	letAnswer()
 	w.waitStates("s1 up, s2 down, s3 up")
 	w.wantServedBy("after one passed check of the added server", "s1 s3")
+	if slow.checks.Load() > 1 {
+		t.Error("the reload has made a check of s2 come early")
+	}
+
+	w.Must(w.Gateway.Crash(), w.Gateway.Restart()) // this daemon does not know when the next check is due
+	awaitChecks(&slow.checks, 2)
+	w.wantServedBy("after one passed check of a server that was down", "s1 s3")
+	w.waitStates("s1 up, s2 down, s3 up")
 }
 
 // TestNoServerPasses checks that clients try servers that are silent to checks, but none that has answered "no".

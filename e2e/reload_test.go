@@ -130,7 +130,7 @@ func TestRenamedLease(t *testing.T) {
 	w := newWorld(t, lab.Options{}, "g2", "w1")
 	w.serve(testServer(7))
 	w.Must(w.Launch(rig.Config{Voters: []string{"g1", "g2", "w1"}, Services: []rig.Service{{Name: "svc", Ports: "7", Extra: stateful}}}))
-	w.Must(w.WaitUp(w.Ctx))
+	w.roles()
 	w.edit(w.Gateway, "front4", "renamed")
 	w.refused("cannot rename virtual IP front4 to renamed", "reload")
 	w.echoes(w.dial(lab.VIP4, 7))
@@ -146,8 +146,10 @@ func TestStatefulAgain(t *testing.T) {
 	w.Gateway, _ = w.roles()
 	w.echoes(w.dial(lab.VIP4, 7))
 	for _, edit := range [][2]string{{"stateful: true", "stateful: false"}, {"stateful: false", "stateful: true"}} {
-		w.edit(w.Gateway, edit[0], edit[1])
-		w.operate("reload")
+		for _, w.Gateway = range w.Gateways { // both, because the virtual IP moves if a reload outlasts the lease
+			w.edit(w.Gateway, edit[0], edit[1])
+			w.operate("reload")
+		}
 		w.echoes(w.dial(lab.VIP4, 7)) // a stateful service responds only with the lease
 	}
 	w.Gateway, _ = w.roles()

@@ -393,7 +393,7 @@ func TestRemovalEndsLease(t *testing.T) {
 	}{{"10.9.0.22", false}, {"10.9.0.23", true}, {"10.9.0.23", false}} {
 		p.finish(t)
 		p = start(t, strings.Replace(example, "10.9.0.22", step.backup, 1), dir, k)
-		p.cfg.Cluster = &configs.Cluster{}
+		p.addCluster()
 		k.lostLeases = nil
 		if err := p.loop.call(p.configurePlane); err != nil {
 			t.Fatal(err)

@@ -9,7 +9,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"sttcp/configs"
 	"sttcp/proxy/conn"
 	"sttcp/proxy/ops"
 	"sttcp/proxy/servers"
@@ -92,7 +91,7 @@ func TestEndOfLoopDoesNotWaitForItsCallers(t *testing.T) {
 func newLeader(t *testing.T) (p *Controller, k *fakeKernel, finishWrite func()) {
 	p, k = newFake(t, t.TempDir())
 	voters, written := make(chan struct{}), make(chan error)
-	p.cfg.Cluster = &configs.Cluster{}
+	p.addCluster()
 	p.VirtualIP("front").SetElection(fakeElection{store: func(context.Context, []byte) error { <-voters; return nil }})
 	if err := p.VirtualIP("front").Lead(1, nil, true); err != nil {
 		t.Fatal(err)
@@ -174,7 +173,7 @@ func TestVotersDoNotGetDecisionsOfStandby(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, k := newFake(t, t.TempDir())
 		defer p.finish(t)
-		p.cfg.Cluster = &configs.Cluster{}
+		p.addCluster()
 		ofStandby := p.VirtualIP("front").Decisions()
 		p.VirtualIP("front").SetElection(fakeElection{store: func(_ context.Context, decisions []byte) error {
 			if bytes.Equal(decisions, ofStandby) {

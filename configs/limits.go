@@ -3,7 +3,6 @@ package configs
 import (
 	"iter"
 	"net/netip"
-	"slices"
 )
 
 // The limits of a configuration. docs/REFERENCE.md lists them, and TestMaxima in e2e runs a gateway at each.
@@ -62,7 +61,7 @@ type demand struct {
 func (c *Config) demand() (d demand) {
 	for _, v := range c.VirtualIPs {
 		d.addresses += len(v.Addresses) + len(v.Sources())
-		if slices.ContainsFunc(v.Services, func(s Service) bool { return s.Stateful }) {
+		if v.HasStatefulService() {
 			d.leases++
 		}
 	}
@@ -118,11 +117,15 @@ func (k *checker) sizes() {
 			k.at("virtual_ips", "%d %s, but a gateway can have %d; %s", limit.count, limit.what, limit.most, limit.remedy)
 		}
 	}
-	if c := k.c.Cluster; c != nil && len(c.Voters) > MaxVoters {
-		k.at("cluster.voters", "%d nodes, but a cluster can have %d; remove some", len(c.Voters), MaxVoters)
+	if k.c.Cluster == nil {
+		return
 	}
-	if c := k.c.Cluster; c != nil && d.leases*len(c.Voters) > MaxVotes {
+	voters := len(k.c.Cluster.Voters)
+	if voters > MaxVoters {
+		k.at("cluster.voters", "%d nodes, but a cluster can have %d; remove some", voters, MaxVoters)
+	}
+	if d.leases*voters > MaxVotes {
 		k.at("virtual_ips", "%d virtual IPs with a stateful service, but a cluster of %d nodes can have %d; "+
-			"put addresses that may move together into one virtual IP", d.leases, len(c.Voters), MaxVotes/len(c.Voters))
+			"put addresses that may move together into one virtual IP", d.leases, voters, MaxVotes/voters)
 	}
 }

@@ -124,13 +124,19 @@ func TestUnknownHostName(t *testing.T) {
 	w.echoes(w.dial(lab.VIP4, 7))
 }
 
-// TestRenamedLease tries to rename a virtual IP whose lease the voters know by that name.
-func TestRenamedLease(t *testing.T) {
-	t.Parallel()
+// newLeasedWorld returns a cluster with a stateful echo service. Its Gateway is the active one.
+func newLeasedWorld(t *testing.T) *world {
 	w := newWorld(t, lab.Options{}, "g2", "w1")
 	w.serve(testServer(7))
 	w.Must(w.Launch(rig.Config{Voters: []string{"g1", "g2", "w1"}, Services: []rig.Service{{Name: "svc", Ports: "7", Extra: stateful}}}))
 	w.roles()
+	return w
+}
+
+// TestRenamedLease tries to rename a virtual IP whose lease the voters know by that name.
+func TestRenamedLease(t *testing.T) {
+	t.Parallel()
+	w := newLeasedWorld(t)
 	w.edit(w.Gateway, "front4", "renamed")
 	w.refused("cannot rename virtual IP front4 to renamed", "reload")
 	w.echoes(w.dial(lab.VIP4, 7))
@@ -140,10 +146,7 @@ func TestRenamedLease(t *testing.T) {
 // the backup is in sync.
 func TestStatefulAgain(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, lab.Options{}, "g2", "w1")
-	w.serve(testServer(7))
-	w.Must(w.Launch(rig.Config{Voters: []string{"g1", "g2", "w1"}, Services: []rig.Service{{Name: "svc", Ports: "7", Extra: stateful}}}))
-	w.Gateway, _ = w.roles()
+	w := newLeasedWorld(t)
 	w.echoes(w.dial(lab.VIP4, 7))
 	for _, edit := range [][2]string{{"stateful: true", "stateful: false"}, {"stateful: false", "stateful: true"}} {
 		for _, w.Gateway = range w.Gateways { // both, because the virtual IP moves if a reload outlasts the lease

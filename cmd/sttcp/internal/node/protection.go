@@ -95,8 +95,8 @@ func withoutGateway(cfg *configs.Config, st admin.Status, vip cluster.VirtualIP,
 
 // needsLease reports whether a virtual IP has a stateful service. Without a lease, a gateway serves none of its services.
 func needsLease(cfg *configs.Config, vip string) bool {
-	services := find(cfg.VirtualIPs, func(v configs.VirtualIP) bool { return v.Name == vip }).Services
-	return slices.ContainsFunc(services, func(s configs.Service) bool { return s.Stateful })
+	v := find(cfg.VirtualIPs, func(v configs.VirtualIP) bool { return v.Name == vip })
+	return v.HasStatefulService()
 }
 
 // hasSpareVote reports whether the live voters are a majority without this node.

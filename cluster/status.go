@@ -49,6 +49,9 @@ type VirtualIP struct {
 	Term   uint64   `json:"term"`    // increases with each takeover
 	Synced []string `json:"in_sync"` // gateways that know all connections, including the active one
 
+	// ShardOf is the name of the virtual IP with spread of which this is a shard, or "".
+	ShardOf string `json:"shard_of,omitempty"`
+
 	// LessEligible has the gateways that lack a link to the clients or to all servers, while this one does not.
 	LessEligible []string `json:"less_eligible,omitempty"`
 	// WithoutMajority has the gateways that reach too few voters to get the lease if this node failed.
@@ -76,6 +79,9 @@ func (m *Member) VirtualIPs() (out []VirtualIP) {
 		status := VirtualIP{
 			Name: e.cfg.Name, Active: e.active(), Term: e.machine.State().Term, Synced: e.machine.Synced(),
 			LessEligible: e.machine.LessEligible(), WithoutMajority: e.gatewaysWithoutMajority(),
+		}
+		if e.cfg.Of.Spread {
+			status.ShardOf = e.cfg.Of.Name
 		}
 		if e.lease != nil && e.machine.State().Active {
 			status.Obstacle = e.lease.Obstacle()

@@ -105,7 +105,7 @@ func (k *checker) sizes() {
 		count, most  int
 		what, remedy string
 	}{
-		{len(k.c.VirtualIPs), MaxVirtualIPs, "virtual IPs", "put addresses that may move together into one virtual IP"},
+		{len(k.c.Shards()), MaxVirtualIPs, "virtual IPs", "put addresses that may move together into one virtual IP; each shard counts as one"},
 		{d.addresses, MaxAddresses, "virtual, source and routed addresses", split},
 		{d.services, MaxServices, "services", countsTLS},
 		{d.stateful, MaxStatefulServices, "stateful services on one server", "give one service several ports"},

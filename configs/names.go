@@ -113,7 +113,10 @@ func (s *Service) canReach(vip *VirtualIP, server netip.Addr) bool {
 	if s.Source == SourceClient {
 		return !slices.ContainsFunc(s.Destinations(vip), func(a netip.Addr) bool { return a.Is4() != server.Is4() })
 	}
-	return slices.ContainsFunc(vip.Addresses, func(a VIPAddress) bool { return a.Address.Is4() == server.Is4() })
+	if vip.Spread {
+		return len(vip.SourcesLike(server)) > 0
+	}
+	return vip.AddressLike(server).IsValid()
 }
 
 // IsOnHostOf reports whether two servers have the same address, or the same host name. A name can leave an address at any time.

@@ -1,6 +1,7 @@
 package configs
 
 import (
+	"cmp"
 	"fmt"
 	"net"
 	"net/netip"
@@ -56,14 +57,39 @@ func (v *VirtualIP) Sources() (all []netip.Addr) {
 	return all
 }
 
-// has reports whether an address moves with the virtual IP.
+// SourcesLike returns those of Sources that have the IP version of an address.
+func (v *VirtualIP) SourcesLike(a netip.Addr) []netip.Addr {
+	return slices.DeleteFunc(v.Sources(), func(source netip.Addr) bool { return source.Is4() != a.Is4() })
+}
+
+// AddressLike returns the first of Addresses that has the IP version of an address, or the invalid one.
+func (v *VirtualIP) AddressLike(a netip.Addr) netip.Addr { return v.firstLike(a).Address }
+
+// InterfaceFor returns the interface of that address, or else of the first one.
+func (v *VirtualIP) InterfaceFor(a netip.Addr) string {
+	return cmp.Or(v.firstLike(a).Interface, v.Addresses[0].Interface)
+}
+
+func (v *VirtualIP) firstLike(a netip.Addr) VIPAddress {
+	for _, own := range v.Addresses {
+		if own.Address.Is4() == a.Is4() {
+			return own
+		}
+	}
+	return VIPAddress{}
+}
+
+// has reports whether an address belongs to the virtual IP.
 func (v *VirtualIP) has(a netip.Addr) bool {
 	return slices.ContainsFunc(v.Addresses, func(x VIPAddress) bool { return x.Address == a }) ||
 		slices.ContainsFunc(v.SourceAddresses, func(p netip.Prefix) bool { return p.Contains(a) })
 }
 
-// HasAddress reports whether an address moves with any virtual IP.
-func (c *Config) HasAddress(a netip.Addr) bool { return c.vipOf(a) != nil }
+// MayBeSource reports whether legs may come from an address, because it moves with any shard.
+func (c *Config) MayBeSource(a netip.Addr) bool {
+	v := c.vipOf(a)
+	return v != nil && (!v.Spread || slices.Contains(v.Sources(), a))
+}
 
 // sourceAddresses checks the source_addresses of the virtual IP at path. seen maps the addresses so far to their keys.
 func (k *checker) sourceAddresses(path string, v *VirtualIP, seen map[string]string) {
@@ -74,8 +100,7 @@ func (k *checker) sourceAddresses(path string, v *VirtualIP, seen map[string]str
 	}
 	for i, p := range v.SourceAddresses {
 		path := fmt.Sprintf("%s.source_addresses[%d]", path, i)
-		isOfVersion := func(a VIPAddress) bool { return a.Address.Is4() == p.Addr().Is4() }
-		if !slices.ContainsFunc(v.Addresses, isOfVersion) {
+		if !v.Spread && !v.AddressLike(p.Addr()).IsValid() {
 			k.at(path, "virtual IP %s has no address of this IP version; add one, or remove %s", v.Name, p)
 		}
 		for _, a := range addressesIn(p) {
@@ -147,6 +172,9 @@ func (v *VirtualIP) sourceCount() int {
 				fewest = min(fewest, count[server.Address.Is4()])
 			}
 		}
+	}
+	if v.Spread { // no leg comes from a shared address
+		return fewest
 	}
 	return 1 + fewest
 }

@@ -91,17 +91,17 @@ func (a *arrival) startAsking() {
 }
 
 // AwaitsRoute reports whether this gateway has taken the virtual IP over, but does not know yet that the servers' packets arrive.
-func (v *VirtualIP) AwaitsRoute() bool {
+func (v *Shard) AwaitsRoute() bool {
 	wait, _ := v.arrival.current()
 	return wait != nil
 }
 
 // isReached reports whether the servers' packets to the virtual IP reach this gateway, as far as it knows.
-func (v *VirtualIP) isReached() bool { return !v.isStandby.Load() && !v.AwaitsRoute() }
+func (v *Shard) isReached() bool { return !v.isStandby.Load() && !v.AwaitsRoute() }
 
 // Pause makes the data plane drop the virtual IP's packets until a time, in nanoseconds of CLOCK_BOOTTIME, or until this
 // gateway takes it over. The connections then stay as the next active gateway knows them.
-func (v *VirtualIP) Pause(until uint64) {
+func (v *Shard) Pause(until uint64) {
 	v.arrival.mu.Lock()
 	defer v.arrival.mu.Unlock()
 	v.arrival.yielding = until
@@ -109,19 +109,19 @@ func (v *VirtualIP) Pause(until uint64) {
 }
 
 // applyPause tells the data plane until when it must pause. The caller holds arrival.mu.
-func (v *VirtualIP) applyPause() {
+func (v *Shard) applyPause() {
 	for _, s := range v.services {
 		until := v.arrival.yielding
 		if wait := v.arrival.wait; wait != nil && wait.last.late[s] != "" {
 			until = max(until, datapath.BootTime()+uint64(pauseFor))
 		}
-		v.c.datapath.Pause(s.ID, until)
+		v.c.datapath.Pause(v.part(s.ID), until)
 	}
 }
 
 // inheritRouteWait goes on waiting if the former daemon has left the data plane of an active gateway paused.
-func (v *VirtualIP) inheritRouteWait() {
-	isPaused := slices.ContainsFunc(v.services, func(s *service) bool { return v.c.datapath.IsPaused(s.ID) })
+func (v *Shard) inheritRouteWait() {
+	isPaused := slices.ContainsFunc(v.services, func(s *service) bool { return v.c.datapath.IsPaused(v.part(s.ID)) })
 	if isPaused && !v.isStandby.Load() {
 		v.arrival.changeRole(true, v.cfg.RouteTimeout)
 		v.arrival.startAsking()
@@ -129,7 +129,7 @@ func (v *VirtualIP) inheritRouteWait() {
 }
 
 // followRoute awaits the route to the virtual IP after each takeover, until ctx ends.
-func (v *VirtualIP) followRoute(ctx context.Context) {
+func (v *Shard) followRoute(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -144,7 +144,7 @@ func (v *VirtualIP) followRoute(ctx context.Context) {
 
 // awaitRoute asks the servers until their packets arrive, or this gateway's role changes. The deadline ends the wait for some
 // servers, but not for all: a gateway without the route can serve nobody, and hands over (see lacksRoute).
-func (v *VirtualIP) awaitRoute(ctx context.Context, current *routeWait) {
+func (v *Shard) awaitRoute(ctx context.Context, current *routeWait) {
 	began := time.Now()
 	var stragglersEnd time.Time
 	var wasLate, wasOverdue bool
@@ -185,7 +185,7 @@ func (v *VirtualIP) awaitRoute(ctx context.Context, current *routeWait) {
 
 // noteRound records a round's result, and pauses the data plane or lets it go on.
 // It returns false if the wait is no longer current.
-func (v *VirtualIP) noteRound(wait *routeWait, found round, isOver bool) bool {
+func (v *Shard) noteRound(wait *routeWait, found round, isOver bool) bool {
 	v.arrival.mu.Lock()
 	defer v.arrival.mu.Unlock()
 	if v.arrival.wait != wait {
@@ -200,7 +200,7 @@ func (v *VirtualIP) noteRound(wait *routeWait, found round, isOver bool) bool {
 }
 
 // askServers checks for all servers at once whether their packets to the legs' source addresses arrive.
-func (v *VirtualIP) askServers(ctx context.Context) round {
+func (v *Shard) askServers(ctx context.Context) round {
 	found := round{late: map[*service]string{}}
 	var mu sync.Mutex
 	var asking sync.WaitGroup
@@ -217,7 +217,7 @@ func (v *VirtualIP) askServers(ctx context.Context) round {
 			found.someSilent = true
 		}
 	}
-	for _, s := range v.services {
+	for _, s := range v.carried() {
 		for i, server := range s.Latest().Servers {
 			for _, source := range v.routedSources(s, server.Address) {
 				asking.Go(func() { ask(s, i, source) })
@@ -229,8 +229,8 @@ func (v *VirtualIP) askServers(ctx context.Context) round {
 }
 
 // routedSources returns one source address for each route that a server's legs need, if the daemon can use these addresses.
-func (v *VirtualIP) routedSources(s *service, server netip.Addr) []netip.Addr {
-	first := s.sourceOfLegs(server)
+func (v *Shard) routedSources(s *service, server netip.Addr) []netip.Addr {
+	first := s.sourceOfLegs(v, server)
 	if !first.IsValid() {
 		return nil
 	}
@@ -245,12 +245,12 @@ func (v *VirtualIP) routedSources(s *service, server netip.Addr) []netip.Addr {
 
 // lacksRoute reports whether no server's packets reach this active gateway at the virtual IP, although they reach its own address.
 // The route has not followed within route_timeout, or it has been withdrawn since.
-func (v *VirtualIP) lacksRoute() bool {
+func (v *Shard) lacksRoute() bool {
 	if wait, last := v.arrival.current(); wait != nil {
 		return last.isMissing() && time.Now().After(wait.deadline)
 	}
 	isMisrouted := false
-	for _, s := range v.services {
+	for _, s := range v.carried() {
 		for server := range s.Servers {
 			if !s.health.IsDown(server) {
 				return false
@@ -261,11 +261,32 @@ func (v *VirtualIP) lacksRoute() bool {
 	return isMisrouted && !v.isStandby.Load()
 }
 
+// mayLackRoute is lacksRoute, but also holds afterwards for the standby shards of a shared address, until a router sends this
+// gateway a packet again. Otherwise a gateway whose routing daemon has died would preempt its shards again and again.
+func (v *Shard) mayLackRoute() bool {
+	lacksIt := v.lacksRoute()
+	passedThen := v.siblings.passedWithoutRoute.Load()
+	if !v.cfg.Of.Spread || !lacksIt && passedThen == nil {
+		return lacksIt
+	}
+	counters, err := v.c.datapath.Counters()
+	switch {
+	case err != nil:
+	case lacksIt:
+		v.siblings.passedWithoutRoute.Store(&counters.Passed)
+	case counters.Passed == *passedThen:
+		return v.isStandby.Load()
+	default:
+		v.siblings.passedWithoutRoute.CompareAndSwap(passedThen, nil)
+	}
+	return lacksIt
+}
+
 // recheck makes the data plane look at all connections of the virtual IP.
 // Otherwise each one would continue only at its next packet.
-func (v *VirtualIP) recheck() {
+func (v *Shard) recheck() {
 	var err error
-	for _, s := range v.services {
+	for _, s := range v.carried() {
 		err = errors.Join(err, v.c.datapath.Recheck(s.ID))
 	}
 	if err != nil {
@@ -274,7 +295,7 @@ func (v *VirtualIP) recheck() {
 }
 
 // routeFindings returns a finding if the clients wait for the route.
-func (v *VirtualIP) routeFindings() []status.Finding {
+func (v *Shard) routeFindings() []status.Finding {
 	_, last := v.arrival.current()
 	if len(last.late) == 0 {
 		return nil

@@ -111,10 +111,10 @@ func TestDecisionsOfAnotherGateway(t *testing.T) {
 	web := fresh.services[0]
 	web.group.report(servers.Health{Service: web.Index, Server: 0, Reason: "no response"})
 	fresh.loop.catchUp()
-	decisions := fresh.VirtualIP("front").Decisions()
+	decisions := fresh.Shard("front").Decisions()
 	apply := func(standby *Controller, want servers.State) {
 		t.Helper()
-		if err := errors.Join(standby.VirtualIP("front").SetStandby(true), standby.VirtualIP("front").ApplyDecisions(decisions)); err != nil {
+		if err := errors.Join(standby.Shard("front").SetStandby(true), standby.Shard("front").ApplyDecisions(decisions)); err != nil {
 			t.Fatal(err)
 		}
 		if got := reporterOf(standby).Servers()[0]; got.State != want {
@@ -134,9 +134,9 @@ func TestDecisionsOfAnotherGateway(t *testing.T) {
 func TestStandbyWritesDecisions(t *testing.T) {
 	p, _ := newFake(t, t.TempDir())
 	defer p.finish(t)
-	p.cfg.Cluster, p.vips["front"].groups = &configs.Cluster{}, p.groups[2:] // only the stateful service
+	p.cfg.Cluster, p.shards["front"].groups = &configs.Cluster{}, p.groups[2:] // only the stateful service
 	<-p.archive.unsaved
-	err := errors.Join(p.VirtualIP("front").SetStandby(true), p.VirtualIP("front").ApplyDecisions(p.VirtualIP("front").Decisions()))
+	err := errors.Join(p.Shard("front").SetStandby(true), p.Shard("front").ApplyDecisions(p.Shard("front").Decisions()))
 	if err != nil || len(p.archive.unsaved) == 0 {
 		t.Errorf("no write was requested: %v", err)
 	}
@@ -329,13 +329,13 @@ func TestNamesOfOneMachine(t *testing.T) {
 func TestLeaseEndsDuringWrite(t *testing.T) {
 	p, _ := newFake(t, t.TempDir())
 	ends := false
-	p.VirtualIP("front").SetElection(fakeElection{store: func(context.Context, []byte) error {
+	p.Shard("front").SetElection(fakeElection{store: func(context.Context, []byte) error {
 		if ends {
-			return errors.Join(errors.New("no lease"), p.VirtualIP("front").SetLease(0))
+			return errors.Join(errors.New("no lease"), p.Shard("front").SetLease(0))
 		}
 		return errors.New("no majority")
 	}})
-	if err := p.VirtualIP("front").Lead(1, nil, true); err != nil {
+	if err := p.Shard("front").Lead(1, nil, true); err != nil {
 		t.Fatal(err)
 	}
 	if err := p.archive.write(); err == nil {

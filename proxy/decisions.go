@@ -36,7 +36,7 @@ func (g *group) recall(m servers.Memory) servers.Decisions {
 }
 
 // publishDecisions passes the newest decisions to Decisions. It runs in the loop, so it leaves the encoding to the first reader.
-func (v *VirtualIP) publishDecisions() {
+func (v *Shard) publishDecisions() {
 	newest := newestOf(v.groups)
 	v.decisions.Store(new(sync.OnceValue(func() []byte {
 		encoded, err := newest.Encode()
@@ -47,7 +47,7 @@ func (v *VirtualIP) publishDecisions() {
 	})))
 }
 
-// Stored returns the decisions that the former daemon has stored, in the form of VirtualIP.Decisions, or nil. Call it
+// Stored returns the decisions that the former daemon has stored, in the form of Shard.Decisions, or nil. Call it
 // before Start.
 func (c *Controller) Stored() []byte { return c.archive.store.Content() }
 
@@ -175,11 +175,11 @@ func (a *archive) write(preferred ...servers.Decisions) error {
 }
 
 // storeAtVoters stores the decisions of all virtual IPs at once, and returns the error of each.
-func (a *archive) storeAtVoters() map[*VirtualIP]error {
-	failures := map[*VirtualIP]error{}
+func (a *archive) storeAtVoters() map[*Shard]error {
+	failures := map[*Shard]error{}
 	var mu sync.Mutex
 	var storing sync.WaitGroup
-	for _, v := range a.c.vips {
+	for _, v := range a.c.shards {
 		storing.Go(func() {
 			err := v.storeAtVoters()
 			mu.Lock()
@@ -192,7 +192,7 @@ func (a *archive) storeAtVoters() map[*VirtualIP]error {
 }
 
 // storeAtVoters stores the decisions of the virtual IP on a majority of the voters, if this gateway has the lease.
-func (v *VirtualIP) storeAtVoters() error {
+func (v *Shard) storeAtVoters() error {
 	if !v.hasLease.Load() {
 		return nil
 	}

@@ -16,7 +16,7 @@ type group struct {
 	c        *Controller
 	catalog  catalog.Group
 	services []*service // in the same order
-	vip      *VirtualIP // of the first service, and in a cluster of all
+	vip      *Shard     // the first shard of the first service, and in a cluster of all
 
 	// The loop owns the other fields.
 	machine      *servers.Group          // replaced when the decisions of another gateway arrive

@@ -108,6 +108,21 @@ func (g *group) noteHealthElsewhere() {
 	}
 }
 
+// keepOwnFindings prepares the start from another gateway's decisions while this one serves shards. That gateway's health checks
+// take another path, so they must not cost these connections a leg even for a moment. It runs in the loop.
+func (g *group) keepOwnFindings(start *servers.Start) {
+	for _, s := range g.services {
+		if !s.Spreads || s.reachedShard() == nil || !s.health.KnowsAll() {
+			continue
+		}
+		start.Former = g.machine
+		for server := range s.Servers {
+			own, _ := s.health.Diagnosis(server)
+			start.Added = append(start.Added, own)
+		}
+	}
+}
+
 // applyOwnHealth replaces what another gateway has found about the group's servers by what this one is sure of. A stateful
 // server is not marked down, because it may pass the checks from the virtual IP. It runs in the loop.
 func (g *group) applyOwnHealth() {
@@ -122,8 +137,8 @@ func (g *group) applyOwnHealth() {
 
 // takeOverHealth tells the health checks that they may come from the virtual IP from now on: at a takeover, and again when
 // the wait for its route has ended.
-func (v *VirtualIP) takeOverHealth() {
-	for _, s := range v.services {
+func (v *Shard) takeOverHealth() {
+	for _, s := range v.carried() {
 		s.health.TakeOver()
 	}
 }

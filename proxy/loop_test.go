@@ -23,9 +23,9 @@ func TestLeasePathDoesNotWaitForTheLoop(t *testing.T) {
 		release := make(chan struct{})
 		defer close(release)
 		p.loop.post(func() { <-release })
-		err := errors.Join(p.VirtualIP("front").SetStandby(false), p.VirtualIP("front").SetLease(1), p.VirtualIP("front").SetLease(0))
-		if _, others := p.VirtualIP("front").Unreached(); err != nil || !others || len(p.VirtualIP("front").Decisions()) == 0 {
-			t.Errorf("error %v, reaches servers: %v, decisions %q", err, others, p.VirtualIP("front").Decisions())
+		err := errors.Join(p.Shard("front").SetStandby(false), p.Shard("front").SetLease(1), p.Shard("front").SetLease(0))
+		if _, others := p.Shard("front").Unreached(); err != nil || !others || len(p.Shard("front").Decisions()) == 0 {
+			t.Errorf("error %v, reaches servers: %v, decisions %q", err, others, p.Shard("front").Decisions())
 		}
 	})
 }
@@ -92,8 +92,8 @@ func newLeader(t *testing.T) (p *Controller, k *fakeKernel, finishWrite func()) 
 	p, k = newFake(t, t.TempDir())
 	voters, written := make(chan struct{}), make(chan error)
 	p.addCluster()
-	p.VirtualIP("front").SetElection(fakeElection{store: func(context.Context, []byte) error { <-voters; return nil }})
-	if err := p.VirtualIP("front").Lead(1, nil, true); err != nil {
+	p.Shard("front").SetElection(fakeElection{store: func(context.Context, []byte) error { <-voters; return nil }})
+	if err := p.Shard("front").Lead(1, nil, true); err != nil {
 		t.Fatal(err)
 	}
 	go func() { written <- p.archive.write() }()
@@ -130,7 +130,7 @@ func TestCommandAwaitsTheVoters(t *testing.T) {
 			done <- err
 		}()
 		time.Sleep(votersTimeout / 2)
-		if err := p.VirtualIP("front").SetLease(0); err != nil {
+		if err := p.Shard("front").SetLease(0); err != nil {
 			t.Fatal(err)
 		}
 		finishWrite()
@@ -146,7 +146,7 @@ func TestWriteOfFormerLeaseDoesNotCount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, _, finishWrite := newLeader(t)
 		defer p.finish(t)
-		if err := errors.Join(p.VirtualIP("front").SetLease(0), p.VirtualIP("front").Lead(2, nil, true)); err != nil {
+		if err := errors.Join(p.Shard("front").SetLease(0), p.Shard("front").Lead(2, nil, true)); err != nil {
 			t.Fatal(err)
 		}
 		finishWrite()
@@ -174,8 +174,8 @@ func TestVotersDoNotGetDecisionsOfStandby(t *testing.T) {
 		p, k := newFake(t, t.TempDir())
 		defer p.finish(t)
 		p.addCluster()
-		ofStandby := p.VirtualIP("front").Decisions()
-		p.VirtualIP("front").SetElection(fakeElection{store: func(_ context.Context, decisions []byte) error {
+		ofStandby := p.Shard("front").Decisions()
+		p.Shard("front").SetElection(fakeElection{store: func(_ context.Context, decisions []byte) error {
 			if bytes.Equal(decisions, ofStandby) {
 				t.Error("the voters get the decisions from before the lease")
 			}
@@ -186,7 +186,7 @@ func TestVotersDoNotGetDecisionsOfStandby(t *testing.T) {
 			go func() { written <- p.services[2].group.vip.storeAtVoters() }()
 			synctest.Wait()
 		}}
-		if err := errors.Join(p.VirtualIP("front").Lead(1, nil, true), <-written); err != nil {
+		if err := errors.Join(p.Shard("front").Lead(1, nil, true), <-written); err != nil {
 			t.Fatal(err)
 		}
 	})

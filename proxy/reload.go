@@ -86,27 +86,42 @@ func (s *service) setFormer(former *formerServer, to conn.ServerState) {
 	s.group.carryOut(nil)
 }
 
-// endRemovedStateful resets the connections of stateful services that have left the configuration. Nobody would decide about
-// their servers, and they could write past a freeze.
-func (c *Controller) endRemovedStateful(context.Context) {
-	isRemoved := func(each conn.Conn) bool {
-		return !each.IsDirect && c.service(each.Service) == nil && c.datapath.Serves(each.Service)
+// endStranded resets the connections about whose servers nobody would decide, so that they could write past a freeze: those of
+// stateful services that have left the configuration, and those in further shards of services that no longer spread.
+func (c *Controller) endStranded(context.Context) {
+	isRemoved := func(each conn.Conn) bool { return c.service(each.Service) == nil }
+	isMisplaced := func(each conn.Conn) bool {
+		return each.Shard > 0 && !isRemoved(each) && !c.service(each.Service).Spreads
 	}
 	hasAny := false
-	c.datapath.Census(func(each conn.Conn, _ int) { hasAny = hasAny || isRemoved(each) })
+	c.datapath.Census(func(each conn.Conn, _ int) { hasAny = hasAny || isRemoved(each) || isMisplaced(each) })
 	if !hasAny {
 		return
 	}
 	var sendErr error
 	err := c.datapath.Connections(func(each conn.Conn) bool {
-		if each.IsStateful && isRemoved(each) {
+		isStranded := each.IsStateful && isRemoved(each) || isMisplaced(each)
+		if isStranded && !each.IsDirect && !each.IsForeign {
 			sendErr = c.datapath.SendCommand(each.ID, conn.Command{Kind: conn.CommandKill})
 		}
 		return sendErr == nil
 	})
 	if err = errors.Join(err, sendErr); err != nil {
-		c.log.Error("connections of a removed stateful service go on", "error", err)
+		c.log.Error("connections that the configuration no longer permits go on", "error", err)
 	}
+}
+
+// InUse returns the services that have connections at any gateway, as far as this one knows. Other gateways send no records of
+// the connections that they encrypt for the servers, so such a service counts if it spreads.
+func (c *Controller) InUse() (used []*catalog.Service) {
+	hasConnections := c.datapath.ServicesInUse()
+	for _, s := range c.services {
+		mayHaveUnknown := s.Spreads && s.Config.EncryptsForServers()
+		if mayHaveUnknown || slices.ContainsFunc(s.IDs(), func(id uint16) bool { return hasConnections[id] }) {
+			used = append(used, s.Service)
+		}
+	}
+	return used
 }
 
 // dropEvery is the shortest interval at which dropSecondLegs looks for such legs.
@@ -115,7 +130,7 @@ const dropEvery = 500 * time.Millisecond
 // dropSecondLegs drops the backups of services that have got legs: 1, until ctx ends. A takeover can bring further ones.
 func (c *Controller) dropSecondLegs(ctx context.Context) {
 	hasSurplus := func(each conn.Conn) bool {
-		if !each.HasTwoLegs() || !c.datapath.Serves(each.Service) {
+		if !each.HasTwoLegs() || each.IsForeign {
 			return false
 		}
 		s := c.service(each.Service)

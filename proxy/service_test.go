@@ -17,9 +17,9 @@ type standbyKernel struct {
 }
 
 func (k *standbyKernel) SetServices(all []datapath.Service) error { k.services = all; return nil }
-func (k *standbyKernel) SetStandby(id uint16, isStandby bool) error {
+func (k *standbyKernel) SetStandby(part conn.Part, isStandby bool) error {
 	if isStandby {
-		k.standby = append(k.standby, id)
+		k.standby = append(k.standby, part.Service())
 	}
 	return nil
 }
@@ -42,7 +42,7 @@ func TestDirectService(t *testing.T) {
 	if n := p.countConnections(); n != 0 || p.services[1].DirectID != id {
 		t.Errorf("%d connections are counted; the number is %d, and was %d", n, p.services[1].DirectID, id)
 	}
-	if err := p.VirtualIP("front").SetStandby(true); err != nil {
+	if err := p.Shard("front").SetStandby(true); err != nil {
 		t.Fatal(err)
 	}
 	if direct := k.services[2]; direct.ID != id || direct.ParentID != p.services[1].ID || direct.Termination != conn.TerminationDirect {

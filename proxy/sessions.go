@@ -24,7 +24,7 @@ func (c *Controller) restoreSessions() {
 	if err != nil {
 		c.log.Warn("open connections cannot get new legs", "error", err)
 	}
-	for _, vip := range c.vips {
+	for _, vip := range c.shards {
 		if !vip.isStandby.Load() {
 			vip.continueSessions()
 		}

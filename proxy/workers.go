@@ -12,6 +12,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"sttcp/proxy/balance"
 	"sttcp/proxy/catalog"
 	"sttcp/proxy/conn"
 	"sttcp/proxy/datapath"
@@ -47,7 +48,12 @@ func newWorkers(c *Controller, setup control.Setup) *workers {
 // setKeys completes the supervisor's setup when the services have their keys.
 func (w *workers) setKeys() {
 	for i := range w.setups {
-		w.setups[i].Key = w.services[i].Key
+		s := w.services[i]
+		w.setups[i].Key = s.Key
+		if s.Spreads {
+			buckets := balance.Deal(s.VIP.Shards())
+			w.Update(s.Key, func(to *control.Service) { to.Buckets = buckets[:] })
+		}
 	}
 }
 
@@ -111,10 +117,10 @@ func (w *workers) follow(s *state.Service) {
 	})
 }
 
-// setStandby tells the workers whether another gateway serves a service.
-func (w *workers) setStandby(s *catalog.Service, isStandby bool) {
+// setStandby tells the workers whether another gateway serves a service in a shard.
+func (w *workers) setStandby(s *catalog.Service, shard uint8, isStandby bool) {
 	if s.Config.HasTermination() {
-		w.Update(s.Key, func(to *control.Service) { to.IsStandby = isStandby })
+		w.Update(s.Key, func(to *control.Service) { control.Mark(&to.StandbyShards, shard, isStandby) })
 	}
 }
 
@@ -163,27 +169,34 @@ func (w *workers) reportDrift(service string, id uint16, reason string) {
 // not get them without the virtual IP.
 func (w *workers) hasUnsentData() bool {
 	const fin = 1
-	return hasSocket(w.services, func(socket *netlink.Socket) bool { return socket.WQueue > fin })
+	return hasSocket(w.services, func(_ *service, socket *netlink.Socket) bool { return socket.WQueue > fin })
 }
 
 // hasSocket reports whether the workers' socket for a client of some services meets a condition.
-func hasSocket(services []*service, holds func(*netlink.Socket) bool) bool {
+func hasSocket(services []*service, holds func(*service, *netlink.Socket) bool) bool {
 	if len(services) == 0 {
 		return false
 	}
 	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
 		sockets, _ := netlink.SocketDiagTCP(family) // a kernel without inet_diag cannot tell
 		for _, socket := range sockets {
-			local, _ := netip.AddrFromSlice(socket.ID.Source)
-			isOfService := func(s *service) bool {
-				return s.Config.HasPort(socket.ID.SourcePort) && slices.Contains(s.Destinations, local.Unmap())
+			_, local := endsOf(socket)
+			holdsForService := func(s *service) bool {
+				return s.Config.HasPort(socket.ID.SourcePort) && slices.Contains(s.Destinations, local) && holds(s, socket)
 			}
-			if socket.State != unix.BPF_TCP_LISTEN && holds(socket) && slices.ContainsFunc(services, isOfService) {
+			if socket.State != unix.BPF_TCP_LISTEN && slices.ContainsFunc(services, holdsForService) {
 				return true
 			}
 		}
 	}
 	return false
+}
+
+// endsOf returns the client of a socket, and the address to which it has connected.
+func endsOf(socket *netlink.Socket) (client netip.AddrPort, local netip.Addr) {
+	local, _ = netip.AddrFromSlice(socket.ID.Source)
+	remote, _ := netip.AddrFromSlice(socket.ID.Destination)
+	return netip.AddrPortFrom(remote.Unmap(), socket.ID.DestinationPort), local.Unmap()
 }
 
 const (
@@ -196,18 +209,25 @@ const (
 // DismissClients prepares a planned handover, which relayed connections do not survive. It makes new ones wait, and has the workers
 // close the others in order when they rest. It returns when none is left, or after some seconds. The caller calls end after the
 // handover, or if that has failed.
-func (v *VirtualIP) DismissClients(ctx context.Context) (end func()) {
-	services := slices.DeleteFunc(slices.Clone(v.services), func(s *service) bool { return !s.Config.HasRelay() })
+func (v *Shard) DismissClients(ctx context.Context) (end func()) {
+	services := slices.DeleteFunc(v.carried(), func(s *service) bool { return !s.Config.HasRelay() })
+	settings := map[*service]*control.Service{}
 	setLeaving := func(until uint64) {
 		for _, s := range services {
-			v.c.datapath.DeferClients(s.ID, until)
-			v.c.workers.Update(s.Key, func(to *control.Service) { to.IsLeaving = until != 0 })
+			v.c.datapath.DeferClients(v.part(s.ID), until)
+			v.c.workers.Update(s.Key, func(to *control.Service) {
+				control.Mark(&to.LeavingShards, v.number(), until != 0)
+				settings[s] = to
+			})
 		}
 	}
 	setLeaving(datapath.BootTime() + uint64(dismissalTime+longestHandover))
 	ctx, cancel := context.WithTimeout(ctx, dismissalTime)
 	defer cancel()
-	if wait.Poll(ctx, func() bool { return !hasSocket(services, lacksEnd) }) != nil {
+	isOpenInShard := func(s *service, socket *netlink.Socket) bool {
+		return lacksEnd(socket) && settings[s].ShardOf(endsOf(socket)) == v.number()
+	}
+	if wait.Poll(ctx, func() bool { return !hasSocket(services, isOpenInShard) }) != nil {
 		v.c.log.Warn("some connections of the worker have not come to rest, and end with the handover", "virtual_ip", v.cfg.Name)
 	}
 	return func() { setLeaving(0) }

@@ -1,6 +1,6 @@
 // Package checkpoint carries the sessions of connections to other gateways and to the next daemon.
 //
-// A session is in one of two places. While this gateway serves its service, the joiner follows it (package join).
+// A session is in one of two places. While this gateway serves its conn.Part, the joiner follows it (package join).
 // Otherwise the Keeper has its last checkpoint, which it does not read. Checkpoints contain passwords, so the caller must
 // write the batches neither to a file nor to a log.
 package checkpoint
@@ -28,59 +28,59 @@ const (
 
 // Joiner is the part of join.Joiner that this package uses.
 type Joiner interface {
-	Export(service uint16, yield func(join.Checkpoint))
+	Export(part conn.Part, yield func(join.Checkpoint))
 	Import(id conn.ID, service uint16, checkpoint join.Checkpoint) error
 	Changed(maxCount, maxBytes int) []join.Checkpoint
 }
 
 // Table is the part of datapath.Datapath that this package uses.
 type Table interface {
-	Find(slot uint32, first [2]uint32) (id conn.ID, service uint16, isLive bool)
+	Find(slot uint32, first [2]uint32) (id conn.ID, part conn.Part, isLive bool)
 }
 
-// Keeper keeps the checkpoints of the services that this gateway does not serve. At first it serves none. Its methods
+// Keeper keeps the checkpoints of the parts that this gateway does not serve. At first it serves none. Its methods
 // may be called concurrently.
 type Keeper struct {
 	joiner Joiner
 	table  Table
 	budget *join.Budget
 
-	mu        sync.Mutex       // guards the fields below
-	served    map[uint16]bool  // by the service's ID
+	mu        sync.Mutex // guards the fields below
+	served    map[conn.Part]bool
 	kept      map[uint32]*kept // by slot
 	changesAt time.Time        // when Changes last asked the joiner
 }
 
-// kept is a checkpoint of which the last parts may still be missing.
+// kept is a checkpoint of which the last pieces may still be missing.
 type kept struct {
 	join.Checkpoint
-	service uint16
-	size    int // bytes of the whole state
+	part conn.Part
+	size int // bytes of the whole state
 }
 
 func (k *kept) isComplete() bool { return len(k.State) == k.size }
 
 // NewKeeper returns a Keeper whose checkpoints share a budget with the joiner. It drops those that do not fit.
 func NewKeeper(joiner Joiner, table Table, budget *join.Budget) *Keeper {
-	return &Keeper{joiner: joiner, table: table, budget: budget, served: map[uint16]bool{}, kept: map[uint32]*kept{}}
+	return &Keeper{joiner: joiner, table: table, budget: budget, served: map[conn.Part]bool{}, kept: map[uint32]*kept{}}
 }
 
-// Serve passes a service's checkpoints to the joiner, and ignores later ones. Call it before the joiner gets the service's
+// Serve passes a part's checkpoints to the joiner, and ignores later ones. Call it before the joiner gets the part's
 // taps. The error counts the checkpoints that the joiner has refused.
-func (k *Keeper) Serve(service uint16) error {
+func (k *Keeper) Serve(part conn.Part) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.served[service] = true
+	k.served[part] = true
 	var first error
 	refused := 0
 	for slot, each := range k.kept {
-		if each.service != service {
+		if each.part != part {
 			continue
 		}
 		k.budget.Add(-each.size) // the joiner needs this room
 		delete(k.kept, slot)
 		if id, _, isLive := k.table.Find(slot, each.First); isLive && each.isComplete() {
-			if err := k.joiner.Import(id, service, each.Checkpoint); err != nil {
+			if err := k.joiner.Import(id, part.Service(), each.Checkpoint); err != nil {
 				first = cmp.Or(first, err)
 				refused++
 			}
@@ -93,17 +93,17 @@ func (k *Keeper) Serve(service uint16) error {
 	return nil
 }
 
-// StandBy keeps the checkpoints of a service that this gateway no longer serves, because it may take the service over
-// again before another gateway has sent any. It calls removeSessions, which must remove the service's sessions from the joiner.
-func (k *Keeper) StandBy(service uint16, removeSessions func()) {
+// StandBy keeps the checkpoints of a part that this gateway no longer serves, because it may take the part over
+// again before another gateway has sent any. It calls removeSessions, which must remove the part's sessions from the joiner.
+func (k *Keeper) StandBy(part conn.Part, removeSessions func()) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	delete(k.served, service)
+	delete(k.served, part)
 	var all []join.Checkpoint
-	k.joiner.Export(service, func(checkpoint join.Checkpoint) { all = append(all, checkpoint) })
+	k.joiner.Export(part, func(checkpoint join.Checkpoint) { all = append(all, checkpoint) })
 	removeSessions()
 	for _, checkpoint := range all {
-		k.keep(&kept{Checkpoint: checkpoint, service: service, size: len(checkpoint.State)})
+		k.keep(&kept{Checkpoint: checkpoint, part: part, size: len(checkpoint.State)})
 	}
 }
 
@@ -133,27 +133,27 @@ func (k *Keeper) Apply(batch *replica.Batch) {
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	for _, part := range batch.Sessions {
-		k.applyPart(part)
-		clear(part.Data)
+	for _, piece := range batch.Sessions {
+		k.applyPiece(piece)
+		clear(piece.Data)
 	}
 	if batch.EndsSnapshot {
 		k.removeEnded()
 	}
 }
 
-func (k *Keeper) applyPart(part *replica.SessionPart) {
-	first := [2]uint32{part.FromClient, part.ToClient}
-	if part.Size == 0 {
-		k.remove(part.Slot)
+func (k *Keeper) applyPiece(piece *replica.SessionPart) {
+	first := [2]uint32{piece.FromClient, piece.ToClient}
+	if piece.Size == 0 {
+		k.remove(piece.Slot)
 		return
 	}
-	if _, service, isLive := k.table.Find(part.Slot, first); part.Offset == 0 && isLive && !k.served[service] {
-		k.keep(&kept{Checkpoint: join.Checkpoint{Slot: part.Slot, First: first}, service: service, size: int(part.Size)})
+	if _, part, isLive := k.table.Find(piece.Slot, first); piece.Offset == 0 && isLive && !k.served[part] {
+		k.keep(&kept{Checkpoint: join.Checkpoint{Slot: piece.Slot, First: first}, part: part, size: int(piece.Size)})
 	}
-	to := k.kept[part.Slot]
-	if to != nil && to.First == first && to.size == int(part.Size) && len(to.State) == int(part.Offset) {
-		to.State = append(slices.Grow(to.State, to.size-len(to.State)), part.Data...)
+	to := k.kept[piece.Slot]
+	if to != nil && to.First == first && to.size == int(piece.Size) && len(to.State) == int(piece.Offset) {
+		to.State = append(slices.Grow(to.State, to.size-len(to.State)), piece.Data...)
 	}
 }
 
@@ -171,7 +171,7 @@ func (k *Keeper) Count(service uint16) (checkpoints, size int) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	for _, each := range k.kept {
-		if each.service == service {
+		if each.part.Service() == service {
 			checkpoints++
 			size += each.size
 		}
@@ -198,7 +198,7 @@ func (k *Keeper) Changes(now time.Time, yield func(batch []byte) bool) {
 	w.flush()
 }
 
-// Snapshot yields batches with the current sessions of the services that this gateway serves.
+// Snapshot yields batches with the current sessions of the parts that this gateway serves.
 func (k *Keeper) Snapshot(yield func(batch []byte) bool) {
 	k.mu.Lock()
 	served := slices.Collect(maps.Keys(k.served))
@@ -207,16 +207,16 @@ func (k *Keeper) Snapshot(yield func(batch []byte) bool) {
 	yield(replica.Append(nil, &replica.Batch{EndsSnapshot: true}))
 }
 
-// Export yields batches with the current sessions of some services that this gateway serves.
-func (k *Keeper) Export(services []uint16, yield func(batch []byte) bool) {
+// Export yields batches with the current sessions of some parts that this gateway serves.
+func (k *Keeper) Export(parts []conn.Part, yield func(batch []byte) bool) {
 	w := writer{yield: yield}
-	for _, service := range services {
-		k.joiner.Export(service, w.add)
+	for _, part := range parts {
+		k.joiner.Export(part, w.add)
 	}
 	w.flush()
 }
 
-// All returns batches with the sessions of all services, served or not, for Apply in the next daemon.
+// All returns batches with the sessions of all parts, served or not, for Apply in the next daemon.
 func (k *Keeper) All() (batches [][]byte) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -224,8 +224,8 @@ func (k *Keeper) All() (batches [][]byte) {
 		batches = append(batches, batch)
 		return true
 	}}
-	for service := range k.served {
-		k.joiner.Export(service, w.add)
+	for part := range k.served {
+		k.joiner.Export(part, w.add)
 	}
 	for _, each := range k.kept {
 		if each.isComplete() {

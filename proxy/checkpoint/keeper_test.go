@@ -26,7 +26,7 @@ type table struct {
 	ended map[uint32]bool
 }
 
-func (t table) Find(slot uint32, numbers [2]uint32) (conn.ID, uint16, bool) {
+func (t table) Find(slot uint32, numbers [2]uint32) (conn.ID, conn.Part, bool) {
 	return conn.ID{Slot: slot}, service, numbers == first && !t.ended[slot]
 }
 
@@ -246,7 +246,7 @@ func FuzzApply(f *testing.F) {
 	const memory = 1 << 16
 	seed := newGateway(nil, memory, 4096)
 	seed.exchange(1, "login")
-	seed.Export([]uint16{service}, func(batch []byte) bool {
+	seed.Export([]conn.Part{service}, func(batch []byte) bool {
 		f.Add(batch)
 		return true
 	})

@@ -24,7 +24,9 @@ const (
 type Conn struct {
 	ID
 	Service     uint16
+	Shard       uint8 // number of its configs.Shard
 	State       State
+	IsForeign   bool           // another gateway serves it
 	IsDirect    bool           // a connection of the worker to one server, see TerminationDirect
 	IsCheck     bool           // the client is a balancer in front, as in its health checks
 	Client      netip.AddrPort // the real client, also behind termination
@@ -91,7 +93,7 @@ func (l Leg) WasReset() bool { return l.Ended && !l.Closed }
 // Decode returns the connection in a slot. now is a time of the data plane's clock, in ms.
 func (e *RawEntry) Decode(slot, now uint32) Conn {
 	c := Conn{
-		ID: ID{slot, e.Generation}, Service: e.Service, Primary: int(e.Conn.Primary),
+		ID: ID{slot, e.Generation}, Service: e.Service, Shard: e.Shard, Primary: int(e.Conn.Primary),
 		FromClient: e.FromClient, ToClient: e.ToClient, Age: Elapsed(now, e.OpenedAt), Idle: Elapsed(now, e.SeenAt),
 		RequestEnd: e.Conn.Client.SndNxt, ResponseEnd: e.Conn.Sent.End, Restarted: e.Conn.Proof.Restarted != 0,
 		Changes: int(e.Conn.Changes), Stall: time.Duration(e.Stall) * time.Millisecond,

@@ -519,7 +519,7 @@ type RawEntry struct {
 	HasDuplicateWrite uint8
 	FtpWrite          uint8
 	HasRested         uint8
-	_                 [1]byte
+	Shard             uint8
 	ToClient          uint64
 	FromClient        uint64
 	WaitsSince        uint32

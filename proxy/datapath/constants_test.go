@@ -21,6 +21,8 @@ func TestConstantsMatchPlane(t *testing.T) {
 		"configs.PortsPerAddress":   {configs.PortsPerAddress, int(planeConstantC_BANK_PORTS)},
 		"the size of a pool":        {configs.MaxSourceAddresses + 1, int(planeConstantC_POOL_ADDRESSES)},
 		"configs.MaxServices":       {configs.MaxServices, int(planeConstantC_SERVICES)},
+		"configs.MaxShards":         {configs.MaxShards, int(planeConstantC_SHARDS)},
+		"the parts of a shard":      {int(conn.PartIn(0, 1)), int(planeConstantC_SERVICES)},
 		"loads.Servers":             {loads.Servers, int(planeConstantC_SERVERS)},
 		"configs.MaxServers":        {configs.MaxServers, int(planeConstantC_SERVERS) / 2},
 		"configs.MaxServiceServers": {configs.MaxServiceServers, int(planeConstantC_SERVICE_SERVERS)},

@@ -33,11 +33,15 @@ func (r *Replication) addHistories(b *batch, all bool) {
 		told := r.told[id]
 		h := history{atomic.LoadUint32(&c.DifferedAt), atomic.LoadUint32(&c.ShiftedAt)}
 		isDue := all && h != history{} || isNews(h.differed, told.differed) || isNews(h.shifted, told.shifted)
-		if !isDue || !d.table.serves(id) {
+		if !isDue {
+			continue
+		}
+		s := d.services.byID[id]
+		if !d.table.servesAny(&s) {
 			continue
 		}
 		now, err := monotonic()
-		if s := d.services.byID[id]; err == nil && len(s.Destinations) > 0 {
+		if err == nil && len(s.Destinations) > 0 {
 			b.add(&replica.Batch{Histories: []*replica.History{{
 				Service: replica.NewEndpoint(s.address()), DifferedAge: ageOf(now, h.differed), ShiftedAge: ageOf(now, h.shifted),
 			}}})
@@ -64,11 +68,14 @@ func (r *Replication) applyHistory(record *replica.History, now uint32) {
 	if !ok {
 		return
 	}
-	keepLatest := func(at *uint32, age uint32) {
+	told := r.told[s.ID]
+	keepLatest := func(at, told *uint32, age uint32) {
 		if own := atomic.LoadUint32(at); age != 0 && (own == 0 || age < ageOf(now, own)) {
-			atomic.StoreUint32(at, (now-age)|1)
+			*told = (now - age) | 1 // it is no news for the others
+			atomic.StoreUint32(at, *told)
 		}
 	}
-	keepLatest(&d.table.globals.Comparison[s.ID].DifferedAt, record.DifferedAge)
-	keepLatest(&d.table.globals.Comparison[s.ID].ShiftedAt, record.ShiftedAge)
+	keepLatest(&d.table.globals.Comparison[s.ID].DifferedAt, &told.differed, record.DifferedAge)
+	keepLatest(&d.table.globals.Comparison[s.ID].ShiftedAt, &told.shifted, record.ShiftedAge)
+	r.told[s.ID] = told
 }

@@ -33,6 +33,8 @@ func pinned(m *planeMaps) map[string]*ebpf.Map {
 		planeMapTickets:         m.Tickets,
 		planeMapBanks:           m.Banks,
 		planeMapPools:           m.Pools,
+		planeMapSpreads:         m.Spreads,
+		planeMapShardAddresses:  m.ShardAddresses,
 		planeMapLoads:           m.Loads,
 		planeMapCharges:         m.Charges,
 		planeMapClients:         m.Clients,

@@ -209,6 +209,12 @@ func poolKey(pool []netip.Addr) uint32 { return max(1, crc32.ChecksumIEEE(fmt.Ap
 func (book *portBook) addPools(services map[uint16]Service) (map[uint32]planePool, error) {
 	pools := map[uint32][]netip.Addr{}
 	for _, s := range services {
+		for _, shard := range s.Shards {
+			for _, a := range shard.Addresses {
+				pool := []netip.Addr{a.Address}
+				pools[poolKey(pool)] = pool
+			}
+		}
 		for _, server := range s.Servers {
 			if pool := server.pool(); s.Source == SourceVIP {
 				pools[poolKey(pool)] = pool
@@ -399,7 +405,7 @@ func (d *Datapath) ResetFrom(source netip.Addr) (int, error) {
 	var kills []pendingCommand
 	for place := range b.Port {
 		p := legPort{b, netip.AddrPortFrom(source, firstPort+uint16(place))}
-		if e := d.ports.otherUser(p, noSlot); e != nil && d.table.serves(e.Service) {
+		if e := d.ports.otherUser(p, noSlot); e != nil && d.table.serves(e.Part()) {
 			kills = append(kills, pendingCommand{id: conn.ID{Slot: atomic.LoadUint32(p.owner()) - 1, Generation: e.Generation}, kind: conn.CommandKill})
 		}
 	}

@@ -79,7 +79,7 @@ func (all *queues) settle(service uint16, tuple conn.RawTuple) {
 func (all *queues) serve() {
 	for id, q := range all.byService {
 		s := all.services.get(id)
-		if s.Queue.Length == 0 || !all.table.serves(id) { // its clients retransmit to whoever has the address now
+		if s.Queue.Length == 0 || !all.table.servesAny(&s) { // its clients retransmit to whoever has the address now
 			all.discard(id)
 			continue
 		}

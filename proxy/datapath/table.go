@@ -74,23 +74,23 @@ func (t *table) noteWritten(slot uint32) {
 	t.marks.touch(slot)
 }
 
-// serves reports whether this gateway is the active one for a service.
-func (t *table) serves(service uint16) bool { return t.globals.Standby[service&maxID] == 0 }
+// serves reports whether this gateway is the active one for a part.
+func (t *table) serves(part conn.Part) bool { return t.globals.Standby[part] == 0 }
 
 // isCurrent reports whether an entry's numbers are this gateway's own. Otherwise another gateway has served the connection
 // since, or this one is still asking the servers for them.
 func (t *table) isCurrent(e *planeEntry) bool {
-	return e.Tenure == atomic.LoadUint32(&t.globals.Tenure[e.Service&maxID]) && e.Conn.State != conn.ConnRecovering
+	return e.Tenure == atomic.LoadUint32(&t.globals.Tenure[e.Part()]) && e.Conn.State != conn.ConnRecovering
 }
 
 // isForwardedHere reports whether this gateway serves a connection, and has handled a packet of it since the takeover.
 func (t *table) isForwardedHere(e *planeEntry) bool {
-	return t.serves(e.Service) && e.Tenure == t.globals.Tenure[e.Service&maxID]
+	return t.serves(e.Part()) && e.Tenure == t.globals.Tenure[e.Part()]
 }
 
 func (t *table) servesConnections() bool {
 	for slot := range t.entries { // the index is still empty, and a gateway that serves must soon renew its lease
-		if e := &t.entries[slot]; t.serves(e.Service) && e.isInUse() {
+		if e := &t.entries[slot]; t.serves(e.Part()) && e.isInUse() {
 			return true
 		}
 	}
@@ -103,7 +103,9 @@ func (t *table) serverState(id uint16) conn.ServerState {
 
 // describe returns the connection of an entry, with what the states of its servers mean for its legs.
 func (t *table) describe(slot uint32, e *planeEntry, now uint32) conn.Conn {
-	return t.withoutEvicted(t.withUnheard(e.Decode(slot, now), e))
+	c := e.Decode(slot, now)
+	c.IsForeign = !t.serves(e.Part())
+	return t.withoutEvicted(t.withUnheard(c, e))
 }
 
 // withoutEvicted marks the legs whose servers are out. The data plane drops them at the connection's next packet or recheck.

@@ -400,8 +400,8 @@ func TestSearchAvoidsOtherGateway(t *testing.T) {
 	d := tableOf(slots)
 	for opened := range uint32(3 * slots) {
 		slot := opened % slots
-		d.table.avoidSlotsAfter(slot)
-		if ahead := (d.table.globals.NextSlot - slot) % slots; ahead < slots/4 || ahead > slots*3/4 {
+		d.table.avoidSlotsAfter(slot, anyShare)
+		if ahead := (d.table.globals.NextSlots[anyShare] - slot) % slots; ahead < slots/4 || ahead > slots*3/4 {
 			t.Fatalf("the search begins %d slots after slot %d", ahead, slot)
 		}
 	}

@@ -37,7 +37,7 @@ func fileOf(m *ebpf.Map, name string) (*os.File, error) {
 func (s *Service) Direct(id uint16) Service {
 	return Service{
 		ID: id, ParentID: s.ID, Termination: conn.TerminationDirect, VirtualIP: s.VirtualIP, Servers: s.Servers, Legs: 1,
-		Source: s.Source, ProxyHeader: s.ProxyHeader,
+		Source: s.Source, ProxyHeader: s.ProxyHeader, Shards: s.Shards, Spreads: s.Spreads,
 		MSS: s.MSS, LagLimit: s.LagLimit, KeepAlive: s.KeepAlive, Strictness: conn.DifferencesUnchecked,
 		Queue: s.Queue, isExempt: s.Termination == conn.TerminationStandIns,
 	}

@@ -91,9 +91,9 @@ func (c *tracked) checkpoint() Checkpoint {
 	return Checkpoint{Slot: c.id.Slot, First: c.first, State: codec.Encode(e.transcode)}
 }
 
-// Export passes the current checkpoints of a service's connections to yield. It holds no lock during these calls.
-func (j *Joiner) Export(serviceID uint16, yield func(Checkpoint)) {
-	for _, c := range j.connsOf(serviceID) {
+// Export passes the current checkpoints of a part's connections to yield. It holds no lock during these calls.
+func (j *Joiner) Export(part conn.Part, yield func(Checkpoint)) {
+	for _, c := range j.connsOf(part) {
 		var checkpoint Checkpoint
 		j.mu.Lock()
 		if !c.isRemoved {
@@ -106,12 +106,14 @@ func (j *Joiner) Export(serviceID uint16, yield func(Checkpoint)) {
 	}
 }
 
-func (j *Joiner) connsOf(serviceID uint16) (all []*tracked) {
+func (j *Joiner) connsOf(part conn.Part) (all []*tracked) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	if s := j.services[serviceID]; s != nil {
+	if s := j.services[part.Service()]; s != nil {
 		for c := range s.conns {
-			all = append(all, c)
+			if c.shard == part.Shard() {
+				all = append(all, c)
+			}
 		}
 	}
 	return all

@@ -150,7 +150,12 @@ func routeTo(server netip.Addr) (r route, err error) {
 //  3. without a cluster, the gateway's own address, because the server may have no route to a virtual IP;
 //  4. any virtual IP, because it moves with a takeover;
 //  5. the gateway's own address.
+//
+// With spread, it is the address of the first shard.
 func (t *Table) Source(vip *configs.VirtualIP, server netip.Addr) netip.Addr {
+	if vip.Spread {
+		return cmp.Or(vip.SourcesLike(server)...)
+	}
 	toServer := t.routes[server]
 	var onTheWay, anyVirtual netip.Addr
 	for _, virtual := range vip.Addresses {

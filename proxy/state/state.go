@@ -25,7 +25,7 @@ type Service struct {
 	Task       Task
 	IsFrozen   bool // the data plane forwards no new data of clients
 	IsDeciding bool // a decision about its group waits for a health check, or for the disk
-	IsStandby  bool // another gateway serves the virtual IP
+	IsStandby  bool // another gateway serves the virtual IP's first shard, and so decides
 }
 
 // Server is the state of one server of a service.

@@ -59,8 +59,6 @@ func (r *resuming) Connections(yield func(conn.Conn) bool) error {
 
 func (r *resuming) SendCommand(conn.ID, conn.Command) error { return nil }
 
-func (r *resuming) Serves(uint16) bool { return true }
-
 func (r *resuming) survey() *survey.Survey {
 	return survey.Source{Table: r, Joins: r}.InTable([]*state.Service{&r.service})
 }

@@ -21,7 +21,6 @@ type Table interface {
 	Connections(yield func(conn.Conn) bool) error
 	Census(yield func(c conn.Conn, n int))
 	SendCommand(conn.ID, conn.Command) error
-	Serves(service uint16) bool
 }
 
 // Source contains the parts of a gateway that know about connections.
@@ -96,13 +95,11 @@ func (v *Survey) inWorkers() (all []conn.Conn) {
 	return all
 }
 
-// inTable yields the data plane's connections, also those of services that are not surveyed. It leaves out those of a
-// service for which this gateway is a standby, and direct connections, which belong to a worker.
+// inTable yields the data plane's connections, also those of services that are not surveyed. It leaves out those that
+// another gateway serves, and direct connections, which belong to a worker.
 func (v *Survey) inTable(yield func(conn.Conn) bool) error {
 	return v.source.Table.Connections(func(c conn.Conn) bool {
-		s := v.byID[c.Service]
-		isStandby := s != nil && s.IsStandby
-		return isStandby || c.IsDirect || yield(c)
+		return c.IsForeign || c.IsDirect || yield(c)
 	})
 }
 
@@ -120,7 +117,7 @@ func (v *Survey) Census(yield func(c conn.Conn, n int)) {
 func (v *Survey) Walk(yield func(Connection) bool) error {
 	wantsMore := func(c conn.Conn) bool {
 		s := v.byID[c.Service]
-		if s == nil && v.hasAll && (c.Service == unknownService || v.source.Table.Serves(c.Service)) {
+		if s == nil && v.hasAll {
 			s = state.Removed
 		}
 		if s == nil {

@@ -10,24 +10,39 @@ import (
 	"sttcp/configs"
 )
 
-// AddrsOf returns all addresses that move with a virtual IP: those for its clients, and then its source addresses. A source
+// AddrsOf returns all addresses that move with a shard: those for its clients, and then its source addresses. A source
 // address lies on the interface whose subnet contains it, because the servers there must hear its announcements. Without
 // such an interface, it lies on that of the virtual IP's first address of the same IP version.
-func AddrsOf(v *configs.VirtualIP) (all []Addr) {
-	for _, a := range v.Addresses {
-		all = append(all, Addr(a))
+func AddrsOf(shard *configs.Shard) (all []Addr) {
+	sources := shard.Sources()
+	for _, a := range shard.Addresses {
+		if shard.Of.Spread {
+			sources = append(sources, a.Address)
+		} else {
+			all = append(all, Addr(a))
+		}
 	}
-	if len(v.SourceAddresses) == 0 {
+	if len(sources) == 0 {
 		return all
 	}
 	subnets := hostSubnets()
-	for _, source := range v.Sources() {
-		sameVersion := slices.IndexFunc(v.Addresses, func(a configs.VIPAddress) bool { return a.Address.Is4() == source.Is4() })
-		a := Addr{Address: source, Interface: v.Addresses[max(sameVersion, 0)].Interface}
+	for _, source := range sources {
+		a := Addr{Address: source, Interface: shard.InterfaceFor(source)}
 		if i := slices.IndexFunc(subnets, func(s subnet) bool { return s.prefix.Contains(source) }); i >= 0 {
 			a.Interface = subnets[i].link
 		}
 		all = append(all, a)
+	}
+	return all
+}
+
+// SharedOf returns the addresses of a virtual IP that all gateways have. They lie on lo, and nobody announces them to neighbours.
+func SharedOf(v *configs.VirtualIP) (all []Addr) {
+	if !v.Spread {
+		return nil
+	}
+	for _, a := range v.Addresses {
+		all = append(all, Addr{Address: a.Address, Interface: "lo"})
 	}
 	return all
 }

@@ -74,6 +74,7 @@ vip.addresses, another first one: {values: [[*second, *first]], ends: [edited, n
 vip.addresses[].address: {values: [10.9.0.102/24, "10.9.0.102"], ends: [edited, neighbour]}
 vip.addresses[].interface: {values: [lo], with: {vip.addresses: [{address: 10.9.0.102, interface: eth0}, *first]}}
 vip.source_addresses: {values: [[10.9.0.104/31], [10.9.0.108/32, 10.9.0.104/31]], ends: [edited, neighbour]}
+vip.spread: {values: [false], limited: "true needs a router with ECMP; TestSpreadEdits in e2e has those edits"}
 vip.prefer: {values: [[g1], [g1, g2], [g2, g1]]}
 vip.preempt: {values: [true, false], with: &vip {vip.prefer: [g1, g2], vip.notify: &notify {command: [/bin/true]}}}
 vip.route_timeout: {values: [0s, 1m]}

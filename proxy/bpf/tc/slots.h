@@ -123,9 +123,19 @@ static __always_inline __u64 available_slots(__u32 slot, const struct slot_bits 
 	return ~(*(volatile __u64 *)&bits->established | set->foreign[share & (SERVICES - 1)]);
 }
 
-/* taken_slots returns how many slots a search can skip from this one on, because they are established or foreign.
- * It marks a full word. */
-__noinline int taken_slots(__u32 slot)
+/* slots_of_share returns which of the WORD_SLOTS slots from this one on belong to a share. */
+static __always_inline __u64 slots_of_share(__u32 slot, __u32 share, const struct globals *set)
+{
+	if (share == ANY_SHARE)
+		return ~0ull;
+	__u32 shares = set->shares ?: 1, distance = (share + shares - slot % shares) % shares;
+
+	return distance < WORD_SLOTS ? set->first_share << distance : 0;
+}
+
+/* taken_slots returns how many slots a search can skip from this one on, because they are established, foreign or of another
+ * share. It marks a full word. */
+__noinline int taken_slots(__u32 slot, __u32 share)
 {
 	__u32 zero = 0, place = slot % WORD_SLOTS, word = slot / WORD_SLOTS % WORD_SLOTS;
 	const struct globals *set = bpf_map_lookup_elem(&global, &zero);
@@ -143,7 +153,7 @@ __noinline int taken_slots(__u32 slot)
 		if (available_slots(slot, bits, set)) /* a connection has just ended, and may not have seen the mark */
 			__sync_fetch_and_and(&summary->full, ~summary_bit_of(slot));
 	}
-	available >>= place;
+	available = (available >> place) & slots_of_share(slot, share, set);
 	return available ? !(available & 1) : WORD_SLOTS - place;
 }
 
@@ -152,7 +162,7 @@ __noinline int visit_slot(struct search *search)
 {
 	if (!search)
 		return 1;
-	__u32 slot = search->next, taken = taken_slots(slot);
+	__u32 slot = search->next, taken = taken_slots(slot, search->share);
 
 	if (taken)
 		return skip_slots(search, taken);
@@ -185,18 +195,19 @@ static long next_visit(__u32 i, struct search **search) { return !!visit_slot(*s
 static __always_inline struct entry *take_slot(struct work *w, struct globals *set)
 {
 	struct search *search = &w->search;
+	__u32 *next_slot = &set->next_slots[masked(w->home.share, SERVICES)];
 	struct entry *e;
 
-	*search = (struct search){.slots = slots, .now = w->now};
+	*search = (struct search){.slots = slots, .share = w->home.share, .now = w->now};
 	search->left = search->slots;
-	search->next = set->next_slot % search->slots;
+	search->next = *next_slot % search->slots;
 	bpf_loop(search->slots, next_visit, &search, 0);
 	w->slot = search->slot;
 	w->refusal = search->candidates ? DROP_LOCKED : DROP_TABLE_FULL;
 	e = bpf_map_lookup_elem(&entries, &w->slot);
 	if (!e || (!search->is_locked && !search->age))
 		return 0;
-	set->next_slot = w->slot + 1;
+	*next_slot = w->slot + 1;
 	if (search->is_locked)
 		return e;
 	if (!entry_lock(e))

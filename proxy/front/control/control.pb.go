@@ -223,10 +223,11 @@ type Service struct {
 	Servers       []*Server              `protobuf:"bytes,3,rep,name=servers,proto3" json:"servers,omitempty"`
 	Primary       uint32                 `protobuf:"varint,4,opt,name=primary,proto3" json:"primary,omitempty"` // ID of the server that new connections prefer
 	Legs          uint32                 `protobuf:"varint,5,opt,name=legs,proto3" json:"legs,omitempty"`
-	IsStandby     bool                   `protobuf:"varint,7,opt,name=is_standby,json=isStandby,proto3" json:"is_standby,omitempty"`     // another gateway serves it, so the worker resets its clients
-	Balance       string                 `protobuf:"bytes,8,opt,name=balance,proto3" json:"balance,omitempty"`                           // configs.Balance
-	IsLeaving     bool                   `protobuf:"varint,9,opt,name=is_leaving,json=isLeaving,proto3" json:"is_leaving,omitempty"`     // a planned handover is near, so the worker dismisses its clients
-	AllBackups    bool                   `protobuf:"varint,10,opt,name=all_backups,json=allBackups,proto3" json:"all_backups,omitempty"` // the key allbackups
+	StandbyShards uint64                 `protobuf:"varint,7,opt,name=standby_shards,json=standbyShards,proto3" json:"standby_shards,omitempty"` // bit n: another gateway serves shard n, so the worker resets its clients
+	Balance       string                 `protobuf:"bytes,8,opt,name=balance,proto3" json:"balance,omitempty"`                                   // configs.Balance
+	LeavingShards uint64                 `protobuf:"varint,9,opt,name=leaving_shards,json=leavingShards,proto3" json:"leaving_shards,omitempty"` // bit n: a planned handover of shard n is near, so the worker dismisses its clients
+	AllBackups    bool                   `protobuf:"varint,10,opt,name=all_backups,json=allBackups,proto3" json:"all_backups,omitempty"`         // the key allbackups
+	Buckets       []byte                 `protobuf:"bytes,11,opt,name=buckets,proto3" json:"buckets,omitempty"`                                  // if the service spreads: the result of balance.Deal
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -296,11 +297,11 @@ func (x *Service) GetLegs() uint32 {
 	return 0
 }
 
-func (x *Service) GetIsStandby() bool {
+func (x *Service) GetStandbyShards() uint64 {
 	if x != nil {
-		return x.IsStandby
+		return x.StandbyShards
 	}
-	return false
+	return 0
 }
 
 func (x *Service) GetBalance() string {
@@ -310,11 +311,11 @@ func (x *Service) GetBalance() string {
 	return ""
 }
 
-func (x *Service) GetIsLeaving() bool {
+func (x *Service) GetLeavingShards() uint64 {
 	if x != nil {
-		return x.IsLeaving
+		return x.LeavingShards
 	}
-	return false
+	return 0
 }
 
 func (x *Service) GetAllBackups() bool {
@@ -322,6 +323,13 @@ func (x *Service) GetAllBackups() bool {
 		return x.AllBackups
 	}
 	return false
+}
+
+func (x *Service) GetBuckets() []byte {
+	if x != nil {
+		return x.Buckets
+	}
+	return nil
 }
 
 type Server struct {
@@ -1327,21 +1335,20 @@ const file_control_proto_rawDesc = "" +
 	"\bservices\x18\x02 \x03(\v2#.sttcp.front.Settings.ServicesEntryR\bservices\x1aQ\n" +
 	"\rServicesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12*\n" +
-	"\x05value\x18\x02 \x01(\v2\x14.sttcp.front.ServiceR\x05value:\x028\x01\"\x92\x02\n" +
+	"\x05value\x18\x02 \x01(\v2\x14.sttcp.front.ServiceR\x05value:\x028\x01\"\xbc\x02\n" +
 	"\aService\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x1b\n" +
 	"\tdirect_id\x18\x02 \x01(\rR\bdirectId\x12-\n" +
 	"\aservers\x18\x03 \x03(\v2\x13.sttcp.front.ServerR\aservers\x12\x18\n" +
 	"\aprimary\x18\x04 \x01(\rR\aprimary\x12\x12\n" +
-	"\x04legs\x18\x05 \x01(\rR\x04legs\x12\x1d\n" +
-	"\n" +
-	"is_standby\x18\a \x01(\bR\tisStandby\x12\x18\n" +
-	"\abalance\x18\b \x01(\tR\abalance\x12\x1d\n" +
-	"\n" +
-	"is_leaving\x18\t \x01(\bR\tisLeaving\x12\x1f\n" +
+	"\x04legs\x18\x05 \x01(\rR\x04legs\x12%\n" +
+	"\x0estandby_shards\x18\a \x01(\x04R\rstandbyShards\x12\x18\n" +
+	"\abalance\x18\b \x01(\tR\abalance\x12%\n" +
+	"\x0eleaving_shards\x18\t \x01(\x04R\rleavingShards\x12\x1f\n" +
 	"\vall_backups\x18\n" +
 	" \x01(\bR\n" +
-	"allBackupsJ\x04\b\x06\x10\a\"\xcf\x01\n" +
+	"allBackups\x12\x18\n" +
+	"\abuckets\x18\v \x01(\fR\abucketsJ\x04\b\x06\x10\a\"\xcf\x01\n" +
 	"\x06Server\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +

@@ -87,6 +87,7 @@ func (w *worker) newClient(socket *net.TCPConn, caller front.Caller, s *service)
 		w.lastSerial++
 	}
 	c.serial = w.lastSerial
+	c.shard = s.settings().ShardOf(caller.From, caller.To.Addr())
 	w.clients[c.serial] = c
 	w.occupied++
 	w.pending.add(c)

@@ -29,6 +29,7 @@ type client struct {
 	service *service
 	conn    *net.TCPConn
 	serial  uint32
+	shard   uint8
 	began   time.Time
 	ctx     context.Context // ends when the worker aborts the connection
 	cancel  context.CancelFunc
@@ -102,7 +103,7 @@ const (
 func (w *worker) dismissIfDue(c *client) {
 	switch {
 	case c.dismiss == nil:
-	case c.service.settings().GetIsLeaving():
+	case c.service.settings().IsLeaving(c.shard):
 		c.dismiss(quietAtHandover)
 	case w.phase == control.Phase_STOPPING:
 		c.dismiss(quietAtStop)

@@ -6,6 +6,7 @@
 package worker
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -142,15 +143,17 @@ func (w *worker) apply(settings *control.Settings) {
 	defer w.mu.Unlock()
 	concernsClients := settings.Phase >= control.Phase_STOPPING
 	for _, s := range w.services {
+		hasOtherBuckets := !bytes.Equal(s.settings().GetBuckets(), settings.Services[s.Key].GetBuckets())
 		s.apply(settings.Services[s.Key])
-		concernsClients = concernsClients || s.settings().GetIsStandby() || s.settings().GetIsLeaving()
+		lacksShards := s.settings().GetStandbyShards() != 0 || s.settings().GetLeavingShards() != 0
+		concernsClients = concernsClients || lacksShards || hasOtherBuckets
 	}
 	w.enter(settings.Phase)
 	if !concernsClients {
 		return
 	}
 	for _, c := range w.clients {
-		if c.service.settings().GetIsStandby() {
+		if c.service.settings().HasLost(c.shard, c.caller.From, c.caller.To.Addr()) {
 			w.abort(c, conn.EndVirtualIPMoved)
 		} else if w.phase == control.Phase_ABORTING || w.phase == control.Phase_STOPPING && c.isPending() {
 			w.abort(c, conn.EndKilled)

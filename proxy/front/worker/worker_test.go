@@ -427,7 +427,7 @@ func TestPhases(t *testing.T) {
 func TestStandby(t *testing.T) {
 	b := newBed(t, func(*control.Setup) {})
 	socket := b.connect(1, "list")
-	b.set(control.Phase_ACCEPTING, &control.Service{IsStandby: true})
+	b.set(control.Phase_ACCEPTING, &control.Service{StandbyShards: 1})
 	b.checkAborted(socket, conn.EndVirtualIPMoved)
 	b.connect(1, "hello") // after a takeover, a client can come before the settings
 }

@@ -7,7 +7,6 @@ import (
 )
 
 const (
-	wellKnownPort = 21
 	// Each service with FTP gets a range of dataPorts ports of its virtual IP for data connections. It is
 	// the first range from firstDataPort on that no service uses.
 	firstDataPort = 30000
@@ -29,7 +28,7 @@ func (p Ports) IsData(port uint16) bool { return p.IsUsed() && p.Data.Contains(p
 // PortsOf returns the ports of one of cfg's services. It returns the zero value if the service does not use FTP, or if
 // no range is free.
 func PortsOf(s *configs.Service, cfg *configs.Config) Ports {
-	control := controlPort(s)
+	control := s.FTPPort()
 	if control == 0 {
 		return Ports{}
 	}
@@ -40,19 +39,6 @@ func PortsOf(s *configs.Service, cfg *configs.Config) Ports {
 		}
 	}
 	return Ports{}
-}
-
-// controlPort returns the port for a service's FTP control connections, or 0 if it does not use FTP.
-func controlPort(s *configs.Service) uint16 {
-	switch {
-	case s.HasTermination():
-		return 0
-	case s.Protocol == configs.ProtocolFTP:
-		return s.Ports[0].First
-	case s.Protocol == configs.ProtocolAuto && s.HasPort(wellKnownPort):
-		return wellKnownPort
-	}
-	return 0
 }
 
 // isFree reports whether no service uses a port of a range.

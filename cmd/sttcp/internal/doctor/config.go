@@ -19,8 +19,8 @@ func (h *host) config() *configs.Config { return cmp.Or(h.cfg, &configs.Config{}
 
 // addresses returns the addresses of all virtual IPs.
 func (h *host) addresses() (out []vip.Addr) {
-	for _, v := range h.config().VirtualIPs {
-		out = append(out, vip.AddrsOf(&v)...)
+	for _, shard := range h.config().Shards() {
+		out = append(out, vip.AddrsOf(shard)...)
 	}
 	return out
 }

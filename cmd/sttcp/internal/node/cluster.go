@@ -21,14 +21,15 @@ import (
 	"sttcp/takeover/vip"
 )
 
-// virtualIP implements cluster.Gateway: it serves a virtual IP while this gateway is active for it.
-type virtualIP struct {
-	*proxy.VirtualIP
-	cfg       *configs.VirtualIP
+// shard implements cluster.Gateway: it serves a configs.Shard while this gateway is active for it.
+type shard struct {
+	*proxy.Shard
+	cfg       *configs.Shard
 	log       *slog.Logger
 	announcer announcer
 	notifier  *notify.Notifier // nil without a command
 	addrs     []vip.Addr       // those for clients, then the source addresses; on the interfaces that they had at the start
+	needed    []vip.Addr       // these and the shared ones, on the interfaces that must work
 	resetLost func()           // resets the connections of addresses that an edit has removed
 
 	mu       sync.Mutex // guards the fields below
@@ -43,13 +44,27 @@ const handOverLimit = 2 * time.Second
 func (g *gateway) suspendGuard() error {
 	var guarded []guard.VirtualIP
 	if g.cfg.Cluster != nil {
-		for _, v := range g.cfg.VirtualIPs {
-			guarded = append(guarded, guard.VirtualIP{Addrs: addrsOf(v), Patience: cluster.RelinquishTime(g.cfg.Cluster.Timing)})
+		for _, v := range g.cfg.Shards() {
+			guarded = append(guarded, guard.VirtualIP{Addrs: vip.AddrsOf(v), Patience: cluster.RelinquishTime(g.cfg.Cluster.Timing)})
 		}
 	}
 	suspension, err := guard.Suspend(g.cfg.Node.RunDir, guarded)
 	if err == nil {
 		g.done.add("resume the guard", func(context.Context) error { return suspension.Close() })
+	}
+	return err
+}
+
+// inheritRoles tells the data plane which shards other gateways serve. It must know that before it gets new services or shards,
+// because it would reset their clients.
+func (g *gateway) inheritRoles() (err error) {
+	p, isGateway := g.proxy.(controlled)
+	if g.cfg.Cluster == nil || !isGateway {
+		return nil
+	}
+	for _, cfg := range g.cfg.Shards() {
+		wasActive := g.record.wasActive(&cfg.VirtualIP, g.inheritedAddrs)
+		err = errors.Join(err, p.Shard(cfg.Name).SetStandby(!wasActive))
 	}
 	return err
 }
@@ -68,23 +83,26 @@ func (g *gateway) newCluster() error {
 		return err
 	}
 	gateways := map[string]cluster.Gateway{}
-	for i, cfg := range g.cfg.VirtualIPs {
-		v := &virtualIP{
-			VirtualIP: p.VirtualIP(cfg.Name), cfg: &g.cfg.VirtualIPs[i], addrs: addrsOf(cfg),
+	for i, cfg := range g.cfg.Shards() {
+		v := &shard{
+			Shard: p.Shard(cfg.Name), cfg: cfg, addrs: vip.AddrsOf(cfg),
 			log: g.log.With("virtual_ip", cfg.Name), announcer: g.announcer, notifier: g.notifiers[i],
 		}
 		v.resetLost = func() { g.proxy.ResetFrom(g.lostAddrs) }
-		v.isActive = g.record.wasActive(v.cfg, g.inheritedAddrs)
-		if err := v.SetStandby(!v.isActive); err != nil {
-			return err
+		v.isActive = g.record.wasActive(&cfg.VirtualIP, g.inheritedAddrs)
+		v.needed = slices.Clone(v.addrs)
+		for _, a := range cfg.Of.Addresses {
+			if !slices.Contains(v.needed, vip.Addr(a)) {
+				v.needed = append(v.needed, vip.Addr(a))
+			}
 		}
 		v.matchAddresses(g.inheritedAddrs)
-		g.vips = append(g.vips, v)
+		g.shards = append(g.shards, v)
 		gateways[cfg.Name] = v
 	}
 	g.member = cluster.New(g.cfg, cluster.Options{Version: g.opt.Version, Log: g.log, Gateways: gateways, Replication: p.Replication()})
 	p.Replication().SetStandbys(g.member)
-	for _, v := range g.vips {
+	for _, v := range g.shards {
 		v.SetElection(g.member.Election(v.cfg.Name))
 	}
 	return g.member.BeginVotes(p.Stored())
@@ -92,10 +110,10 @@ func (g *gateway) newCluster() error {
 
 // checkNotForeign returns an error if something else than the gateway has added an address of a virtual IP to this host.
 func checkNotForeign(cfg *configs.Config) error {
-	foreign, err := vip.Foreign(vipAddrs(cfg))
+	foreign, err := vip.Foreign(allAddrs(cfg))
 	if len(foreign) > 0 {
 		return fmt.Errorf("virtual IP %v is in this host's network configuration: remove it there, "+
-			"because only the active gateway may have the address", foreign[0])
+			"because the gateway must decide when the host has the address", foreign[0])
 	}
 	return err
 }
@@ -116,7 +134,7 @@ func (g *gateway) joinCluster() error {
 		if moved := g.member.HandOver(drain, handOverLimit); len(moved) > 0 {
 			g.log.Info("virtual IPs handed over", "virtual_ips", moved)
 		}
-		return nil
+		return g.withdrawShared(drain)
 	})
 	return nil
 }
@@ -131,7 +149,7 @@ func (g *gateway) deferLeave() error {
 
 // matchAddresses gives the host all addresses if it is active, and removes all otherwise. A reload may have added
 // some, or the previous daemon was killed during a move. onHost has those that the host had before the start.
-func (v *virtualIP) matchAddresses(onHost []netip.Addr) {
+func (v *shard) matchAddresses(onHost []netip.Addr) {
 	var err error
 	if v.isActive {
 		var added []vip.Addr
@@ -146,14 +164,14 @@ func (v *virtualIP) matchAddresses(onHost []netip.Addr) {
 }
 
 // HasAddress reports whether the host has the virtual IP.
-func (v *virtualIP) HasAddress() bool {
+func (v *shard) HasAddress() bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return v.isActive
 }
 
 // Activate makes the data plane take over the connections, then adds the addresses to the host and announces them.
-func (v *virtualIP) Activate(handover [][]byte) {
+func (v *shard) Activate(handover [][]byte) {
 	err := v.TakeOver(handover)
 	if err == nil {
 		err = vip.EnsureFor(v.addrs, vip.Forever) // Ensure would list all addresses of the host for each virtual IP
@@ -173,7 +191,7 @@ func (v *virtualIP) Activate(handover [][]byte) {
 }
 
 // StandBy removes the addresses from the host, and makes the data plane a standby.
-func (v *virtualIP) StandBy() {
+func (v *shard) StandBy() {
 	v.mu.Lock()
 	defer v.mu.Unlock() // so that restore does not add the addresses again
 	v.isActive = false
@@ -181,6 +199,9 @@ func (v *virtualIP) StandBy() {
 	leaseErr := v.SetLease(0)
 	_, removeErr := vip.Remove(v.addrs)
 	standbyErr := v.SetStandby(true)
+	if v.cfg.Of.Spread { // the host has ignored the successor's announcement, and must pass packets on to it now
+		v.RemoveNeighbours()
+	}
 	v.notifier.Set(notify.Standby)
 	if err := errors.Join(leaseErr, removeErr, standbyErr); err != nil {
 		v.log.Error("cannot remove virtual IP completely", "error", err)
@@ -189,7 +210,7 @@ func (v *virtualIP) StandBy() {
 
 // Announce announces the addresses again. Unless the overlap was planned, it also repeats the notify command, because the
 // other gateway's may have run later.
-func (v *virtualIP) Announce(wasPlanned bool) {
+func (v *shard) Announce(wasPlanned bool) {
 	v.announcer.Repeat(v.addrs)
 	v.mu.Lock()
 	defer v.mu.Unlock() // so that StandBy sets its role afterwards
@@ -199,14 +220,14 @@ func (v *virtualIP) Announce(wasPlanned bool) {
 }
 
 // RemoveNeighbours removes the host's neighbour entries for the addresses.
-func (v *virtualIP) RemoveNeighbours() {
+func (v *shard) RemoveNeighbours() {
 	if err := announce.RemoveNeighbours(v.addrs); err != nil {
 		v.log.Error("the check of the virtual IP may miss the active gateway", "error", err)
 	}
 }
 
 // HasLifetime reports whether the kernel will remove the addresses.
-func (v *virtualIP) HasLifetime() bool {
+func (v *shard) HasLifetime() bool {
 	expires, err := vip.Expires(v.addrs)
 	if err != nil {
 		v.log.Error("cannot read the lifetime of the virtual IP", "error", err)
@@ -215,7 +236,7 @@ func (v *virtualIP) HasLifetime() bool {
 }
 
 // SetLifetime makes the kernel remove the addresses after a time, or never.
-func (v *virtualIP) SetLifetime(lifetime time.Duration) {
+func (v *shard) SetLifetime(lifetime time.Duration) {
 	if lifetime == cluster.Unlimited {
 		lifetime = vip.Forever
 	}
@@ -227,8 +248,8 @@ func (v *virtualIP) SetLifetime(lifetime time.Duration) {
 }
 
 // Eligibility returns how well this gateway could serve the virtual IP now, and the hosts that it does not reach.
-func (v *virtualIP) Eligibility() (election.Eligibility, []string) {
-	if !v.announcer.Up(v.addrs) {
+func (v *shard) Eligibility() (election.Eligibility, []string) {
+	if !v.announcer.Up(v.needed) {
 		return election.Ineligible, nil
 	}
 	unreached, others := v.Unreached()
@@ -242,15 +263,15 @@ func (v *virtualIP) Eligibility() (election.Eligibility, []string) {
 }
 
 // checkRouters finds the routers that do not reply, for Eligibility. Virtual IPs on the same interfaces share the result.
-func checkRouters(all []*virtualIP) {
+func checkRouters(all []*shard) {
 	byInterfaces := map[string][]string{}
 	for _, v := range all {
 		var key string
-		for _, a := range v.addrs {
+		for _, a := range v.needed {
 			key += fmt.Sprintln(a.Interface, a.IP().Is4())
 		}
 		if _, isKnown := byInterfaces[key]; !isKnown {
-			byInterfaces[key] = announce.SilentRouters(v.addrs) // before the lock, because a takeover waits for it
+			byInterfaces[key] = announce.SilentRouters(v.needed) // before the lock, because a takeover waits for it
 		}
 		v.mu.Lock()
 		v.silent = byInterfaces[key]

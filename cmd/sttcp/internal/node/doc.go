@@ -15,4 +15,5 @@
 //  6. Start the proxy's health checks, joiner and worker.
 //  7. Join the cluster, when the node can serve. It leaves only after its connections have ended or moved, so that
 //     clean-up step comes before that of the proxy.
+//  8. Add the addresses that all gateways share, because routers then send packets.
 package node

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"sync"
 	"time"
 
@@ -88,7 +89,7 @@ func (g *gateway) restoreLoop(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-routers.C:
-			checkRouters(g.vips)
+			checkRouters(g.shards)
 			if last == "" {
 				continue // after an error, the loop tries again at this interval too
 			}
@@ -127,14 +128,16 @@ func (g *gateway) restore() (restored []string, err error) {
 		g.claimAgain()
 		all = g.unclaimed.without(vipAddrs(g.cfg))
 	}
-	for _, v := range g.vips {
+	for _, v := range g.shards {
 		v.mu.Lock()
 		defer v.mu.Unlock() // so that StandBy removes the addresses afterwards
 		if v.isActive {
 			all = append(all, v.addrs...)
 		}
 	}
-	added, err := g.parts.ensure(all)
+	g.sharing.mu.Lock()
+	defer g.sharing.mu.Unlock()
+	added, err := g.parts.ensure(slices.Concat(all, g.sharing.addrs))
 	errs = append(errs, err)
 	for _, a := range added {
 		restored = append(restored, "virtual IP "+a.String())

@@ -9,17 +9,18 @@ import (
 	"sttcp/takeover/notify"
 )
 
-// notifiers has an element for each virtual IP, in the order of the configuration. It is nil for one without a command.
+// notifiers has an element for each shard, in the order of the configuration. It is nil for one without a command.
 type notifiers []*notify.Notifier
 
 // openNotifiers prepares the virtual IPs' commands. Its clean-up comes after that of the addresses, so a command
 // for the role stopped finds them removed.
 func (g *gateway) openNotifiers() error {
-	g.notifiers = make(notifiers, len(g.cfg.VirtualIPs))
+	shards := g.cfg.Shards()
+	g.notifiers = make(notifiers, len(shards))
 	g.done.add("end the notify commands", func(context.Context) error { return g.notifiers.close(!g.detached) })
 	for i := range g.notifiers {
 		var err error
-		if g.notifiers[i], err = notify.Open(g.cfg.Node, &g.cfg.VirtualIPs[i], g.log); err != nil {
+		if g.notifiers[i], err = notify.Open(g.cfg.Node, &shards[i].VirtualIP, g.log); err != nil {
 			return err
 		}
 	}
@@ -29,7 +30,7 @@ func (g *gateway) openNotifiers() error {
 // beginRoles passes the first roles to the commands. In a cluster, Activate and StandBy pass the later ones.
 func (g *gateway) beginRoles() error {
 	for i, n := range g.notifiers {
-		if g.member == nil || g.vips[i].HasAddress() {
+		if g.member == nil || g.shards[i].HasAddress() {
 			n.Begin(notify.Active)
 		} else {
 			n.Begin(notify.Standby)

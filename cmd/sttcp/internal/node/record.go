@@ -18,10 +18,11 @@ import (
 // record is what a gateway's daemon knows that is neither in the data plane nor a decision. A file in run_dir carries it to the
 // next daemon, which continues where this one has stopped. A clean stop removes the file.
 type record struct {
-	// VirtualIPs has the addresses for clients of each virtual IP, by its name. The role for it is active if the host has one.
+	// VirtualIPs has the Addresses of each configs.Shard, by its name. The role for it is active if the host has one.
 	VirtualIPs map[string][]netip.Addr
-	Addresses  []netip.Addr // these and the source addresses
-	Metrics    string       // the value of admin.metrics
+	Addresses  []netip.Addr         // these and the source addresses
+	Placements map[string]placement // by the name of the virtual IP
+	Metrics    string               // the value of admin.metrics
 	Names      names.Watcher
 	Checks     proxy.Checks // empty unless the daemon has ended in order
 }
@@ -48,17 +49,21 @@ func HasPredecessor(node configs.Node) bool {
 // wasActive reports whether the former daemon was active for a virtual IP, if the host has these addresses. An edit may
 // have changed the virtual IP's addresses, or its name.
 func (r record) wasActive(v *configs.VirtualIP, onHost []netip.Addr) bool {
-	deciding := clientAddresses(v)
+	deciding := addressesOf(v)
 	former, isKnown := r.VirtualIPs[v.Name]
-	hasKeptOne := slices.ContainsFunc(deciding, func(a netip.Addr) bool { return slices.Contains(former, a) })
-	hasOnlyNew := !slices.ContainsFunc(deciding, func(a netip.Addr) bool { return slices.Contains(r.Addresses, a) })
+	hasKeptOne := haveInCommon(deciding, former)
+	hasOnlyNew := !haveInCommon(deciding, r.Addresses)
 	if isKnown && (hasKeptOne || hasOnlyNew) {
 		deciding = former
 	}
-	return slices.ContainsFunc(deciding, func(a netip.Addr) bool { return slices.Contains(onHost, a) })
+	return haveInCommon(deciding, onHost)
 }
 
-func clientAddresses(v *configs.VirtualIP) (all []netip.Addr) {
+func haveInCommon(some, others []netip.Addr) bool {
+	return slices.ContainsFunc(some, func(a netip.Addr) bool { return slices.Contains(others, a) })
+}
+
+func addressesOf(v *configs.VirtualIP) (all []netip.Addr) {
 	for _, a := range v.Addresses {
 		all = append(all, a.Address)
 	}
@@ -84,8 +89,12 @@ func (g *gateway) inherit() (err error) {
 // beginRecord replaces the former daemon's record by this one's. Until then, a failed start leaves it to the next daemon.
 func (g *gateway) beginRecord() error {
 	g.record = record{VirtualIPs: map[string][]netip.Addr{}, Metrics: g.cfg.Admin.Metrics, Names: g.record.Names}
+	for _, shard := range g.cfg.Shards() {
+		g.record.VirtualIPs[shard.Name] = addressesOf(&shard.VirtualIP)
+	}
+	g.record.Placements = map[string]placement{}
 	for _, v := range g.cfg.VirtualIPs {
-		g.record.VirtualIPs[v.Name] = clientAddresses(&v)
+		g.record.Placements[v.Name] = placementOf(&v)
 	}
 	for _, a := range vipAddrs(g.cfg) {
 		g.record.Addresses = append(g.record.Addresses, a.IP())

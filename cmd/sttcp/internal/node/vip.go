@@ -53,7 +53,7 @@ func (g *gateway) addresses() error {
 		case g.detached:
 			return nil
 		case g.served.Load() || g.member != nil: // in a cluster, even a failed start removes all addresses, because the data plane stops
-			added = all
+			added = allAddrs(g.cfg)
 		}
 		removed, err := g.parts.remove(added)
 		g.log.Debug("virtual IPs removed", "addresses", removed)
@@ -140,9 +140,9 @@ func (g *gateway) claimAgain() {
 // formerAddresses removes virtual IPs that a daemon with another configuration has left. An error
 // does not prevent the start.
 func (g *gateway) formerAddresses() error {
-	removed, err := g.parts.others(vipAddrs(g.cfg))
-	former := slices.Concat(removed, g.record.Addresses)      // only the record has those of a standby
-	g.lostAddrs = slices.DeleteFunc(former, g.cfg.HasAddress) // the others only change their interface
+	removed, err := g.parts.others(allAddrs(g.cfg))
+	former := slices.Concat(removed, g.record.Addresses)       // only the record has those of a standby
+	g.lostAddrs = slices.DeleteFunc(former, g.cfg.MayBeSource) // the others only change their interface
 	if len(removed) > 0 {
 		g.log.Info("removed virtual IPs of a previous configuration", "addresses", removed)
 	}
@@ -156,7 +156,7 @@ func (g *gateway) formerAddresses() error {
 // If a later edit brought one of them back, it would continue with an old term, or take its command for done.
 func (g *gateway) removeFormerFiles() {
 	isNeeded := map[string]bool{}
-	for _, v := range g.cfg.VirtualIPs {
+	for _, v := range g.cfg.Shards() {
 		isNeeded[cluster.TermFilePrefix+v.Name] = g.cfg.Cluster != nil
 		isNeeded[notify.FilePrefix+v.Name] = v.Notify != nil
 	}
@@ -173,13 +173,13 @@ func (g *gateway) removeFormerFiles() {
 	}
 }
 
-// vipAddrs returns the addresses of all virtual IPs.
+// vipAddrs returns the addresses that move between gateways.
 func vipAddrs(cfg *configs.Config) (out []vip.Addr) {
-	for _, v := range cfg.VirtualIPs {
-		out = append(out, addrsOf(v)...)
+	for _, v := range cfg.Shards() {
+		out = append(out, vip.AddrsOf(v)...)
 	}
 	return out
 }
 
-// addrsOf returns the addresses of one virtual IP.
-func addrsOf(v configs.VirtualIP) []vip.Addr { return vip.AddrsOf(&v) }
+// allAddrs returns these and the shared addresses.
+func allAddrs(cfg *configs.Config) []vip.Addr { return slices.Concat(vipAddrs(cfg), sharedAddrs(cfg)) }

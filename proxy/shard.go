@@ -4,21 +4,24 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"time"
 
 	"sttcp/configs"
+	"sttcp/proxy/conn"
 	"sttcp/proxy/servers"
 )
 
-// VirtualIP is a virtual IP with its services. In a cluster, the election says through its methods whether this gateway
+// Shard is a configs.Shard with its services. In a cluster, the election says through its methods whether this gateway
 // serves it. Only Lead and ApplyDecisions wait for the loop, so nothing delays the election or the renewal of a lease.
-type VirtualIP struct {
+type Shard struct {
 	c        *Controller
-	cfg      *configs.VirtualIP
-	services []*service
-	groups   []*group // those whose first service belongs to this virtual IP
-	election Election // nil without a cluster
+	cfg      *configs.Shard
+	siblings *siblings
+	services []*service // all of its virtual IP, see carries
+	groups   []*group   // only in a first shard: those whose first service belongs to its virtual IP
+	election Election   // nil without a cluster
 	arrival  arrival
 
 	isStandby atomic.Bool                   // another gateway serves it; written by SetStandby
@@ -26,8 +29,8 @@ type VirtualIP struct {
 	decisions atomic.Pointer[func() []byte] // written by the loop, see Decisions
 }
 
-// Election is the part of cluster.Election that a virtual IP uses. The loop never calls these methods, so they may wait
-// for a lock that a caller of the VirtualIP holds.
+// Election is the part of cluster.Election that a shard uses. The loop never calls these methods, so they may wait
+// for a lock that a caller of the Shard holds.
 type Election interface {
 	// Store stores decisions on a majority of the voters. They take effect only after it has succeeded.
 	Store(ctx context.Context, decisions []byte) error
@@ -37,14 +40,44 @@ type Election interface {
 	Active() string
 }
 
-// VirtualIP returns the virtual IP with a name, or nil if it is not configured.
-func (c *Controller) VirtualIP(name string) *VirtualIP { return c.vips[name] }
+// siblings are the shards of one virtual IP.
+type siblings struct {
+	all []*Shard // by their numbers
+	// passedWithoutRoute is datapath.Counters.Passed as it was when one of them last lacked its route, see mayLackRoute.
+	passedWithoutRoute atomic.Pointer[uint64]
+}
 
-// SetElection connects the virtual IP to a cluster. Call it before Controller.Start and Lead.
-func (v *VirtualIP) SetElection(election Election) { v.election = election }
+// addShard adds a shard after those with lower numbers.
+func (c *Controller) addShard(cfg *configs.Shard) {
+	v := &Shard{c: c, cfg: cfg, siblings: &siblings{}, arrival: arrival{due: make(chan struct{}, 1)}}
+	if cfg.Number > 0 {
+		v.siblings = c.shards[cfg.Of.Name].siblings
+	}
+	v.siblings.all = append(v.siblings.all, v)
+	c.shards[cfg.Name] = v
+}
+
+func (v *Shard) number() uint8 { return uint8(v.cfg.Number) }
+
+// part returns the shard's part of the service with an ID.
+func (v *Shard) part(service uint16) conn.Part { return conn.PartIn(service, v.number()) }
+
+// carries reports whether the shard gets connections of one of its services.
+func (v *Shard) carries(s *service) bool { return s.Spreads || v == s.vip }
+
+// carried returns the services that it carries.
+func (v *Shard) carried() []*service {
+	return slices.DeleteFunc(slices.Clone(v.services), func(s *service) bool { return !v.carries(s) })
+}
+
+// Shard returns the shard with a name, or nil if it is not configured.
+func (c *Controller) Shard(name string) *Shard { return c.shards[name] }
+
+// SetElection connects the shard to a cluster. Call it before Controller.Start and Lead.
+func (v *Shard) SetElection(election Election) { v.election = election }
 
 // whereActive tells the operator of a standby which gateway takes the commands about the virtual IP.
-func (v *VirtualIP) whereActive() string {
+func (v *Shard) whereActive() string {
 	if active := v.election.Active(); active != "" {
 		return fmt.Sprintf("%s is the active gateway of virtual IP %s; run the command there", active, v.cfg.Name)
 	}
@@ -59,19 +92,19 @@ func (g *group) isPassive() bool {
 	return g.c.cfg.Cluster != nil && g.catalog.IsStateful() && !g.leads()
 }
 
-// SetStandby sets whether another gateway is active for the virtual IP. The error joins those of its services.
-func (v *VirtualIP) SetStandby(standby bool) (err error) {
+// SetStandby sets whether another gateway is active for the shard. The error joins those of its services.
+func (v *Shard) SetStandby(standby bool) (err error) {
 	c := v.c
 	if v.isStandby.Load() != standby { // first, so that no health check comes from the virtual IP too early
 		v.arrival.changeRole(!standby, v.cfg.RouteTimeout)
 	}
 	wasStandby := v.isStandby.Swap(standby)
 	for _, s := range v.services {
-		err = errors.Join(err, s.setStandby(standby))
+		err = errors.Join(err, s.setStandby(v, standby))
 		if standby {
-			c.checkpoints.StandBy(s.ID, func() { c.joiner.SetStandby(s.ID, true) })
+			c.checkpoints.StandBy(v.part(s.ID), func() { c.joiner.SetStandby(v.part(s.ID), true) })
 		} else {
-			c.joiner.SetStandby(s.ID, false)
+			c.joiner.SetStandby(v.part(s.ID), false)
 		}
 	}
 	if wasStandby && !standby {
@@ -82,22 +115,22 @@ func (v *VirtualIP) SetStandby(standby bool) (err error) {
 
 // HandOver pauses the connections until a time, in nanoseconds of CLOCK_BOOTTIME, and yields their exact state and their
 // sessions in batches for the successor's TakeOver.
-func (v *VirtualIP) HandOver(until uint64, yield func(batch []byte) bool) {
-	var ids []uint16
+func (v *Shard) HandOver(until uint64, yield func(batch []byte) bool) {
+	var parts []conn.Part
 	for _, s := range v.services {
-		ids = append(ids, s.ID)
+		parts = append(parts, v.part(s.ID))
 	}
 	v.Pause(until)
-	v.c.replication.table.HandOver(ids, until, yield)
+	v.c.replication.table.HandOver(parts, until, yield)
 	if err := v.c.datapath.FlushEvents(); err != nil { // the sessions need the last taps before the pause
 		v.c.log.Warn("busy connections cannot get new legs after the handover", "virtual_ip", v.cfg.Name, "error", err)
 	}
-	v.c.checkpoints.Export(ids, yield)
+	v.c.checkpoints.Export(parts, yield)
 }
 
 // TakeOver makes this gateway serve the connections and their sessions. Call it before the address is added to this host.
 // handover has the batches of the predecessor's HandOver, or none. The error is that of SetStandby.
-func (v *VirtualIP) TakeOver(handover [][]byte) error {
+func (v *Shard) TakeOver(handover [][]byte) error {
 	err := v.SetStandby(false)
 	if inexact := v.c.replication.applyHandover(handover); inexact != nil {
 		v.c.log.Warn("digests begin anew after the handover", "virtual_ip", v.cfg.Name, "error", inexact)
@@ -107,9 +140,9 @@ func (v *VirtualIP) TakeOver(handover [][]byte) error {
 }
 
 // continueSessions makes the joiner follow the connections from their checkpoints.
-func (v *VirtualIP) continueSessions() {
+func (v *Shard) continueSessions() {
 	for _, s := range v.services {
-		if err := v.c.checkpoints.Serve(s.ID); err != nil {
+		if err := v.c.checkpoints.Serve(v.part(s.ID)); err != nil {
 			v.c.log.Warn("open connections cannot get new legs", "service", s.Config.Name, "error", err)
 		}
 	}
@@ -117,18 +150,18 @@ func (v *VirtualIP) continueSessions() {
 
 // Resume makes the data plane continue the connections after a takeover, and begins to ask whether the route has
 // followed. Call it when the address has been announced.
-func (v *VirtualIP) Resume() {
+func (v *Shard) Resume() {
 	v.arrival.startAsking()
 	v.recheck()
 }
 
 // Decisions returns the newest decisions about the servers, as JSON. Another gateway passes them to
 // ApplyDecisions or Lead. The caller must not change them.
-func (v *VirtualIP) Decisions() []byte { return (*v.decisions.Load())() }
+func (v *Shard) Decisions() []byte { return (*v.decisions.Load())() }
 
 // ApplyDecisions replaces a standby's decisions about the servers by those of the active gateway. If they
 // cannot be decoded, it returns an error and changes nothing.
-func (v *VirtualIP) ApplyDecisions(encoded []byte) error {
+func (v *Shard) ApplyDecisions(encoded []byte) error {
 	memory, err := servers.Decode(encoded)
 	if err != nil {
 		return err
@@ -149,7 +182,7 @@ func (v *VirtualIP) ApplyDecisions(encoded []byte) error {
 // encoded contains the decisions of the former gateway. inSync is false if this gateway may not know all connections; then
 // only the primary counts as in sync. The data plane answers clients only after SetLease. If the decisions cannot be decoded,
 // Lead returns an error and changes nothing.
-func (v *VirtualIP) Lead(ballot uint64, encoded []byte, inSync bool) error {
+func (v *Shard) Lead(ballot uint64, encoded []byte, inSync bool) error {
 	memory, err := servers.Decode(encoded)
 	if err != nil {
 		return err
@@ -182,6 +215,7 @@ func (v *VirtualIP) Lead(ballot uint64, encoded []byte, inSync bool) error {
 // continueFrom makes the group continue from the decisions of another gateway. It runs in the loop.
 func (g *group) continueFrom(decisions servers.Decisions, start servers.Start) {
 	var effects []servers.Effect
+	g.keepOwnFindings(&start)
 	g.machine, effects = servers.New(g.Catalog(), decisions, start, time.Now())
 	g.newest = g.machine.Decisions()
 	g.counting = nil
@@ -197,12 +231,12 @@ func (g *group) continueFrom(decisions servers.Decisions, start servers.Start) {
 
 // SetLease sets the time until which the data plane may answer clients of stateful services, in nanoseconds of
 // CLOCK_BOOTTIME. 0 ends the lease, and this gateway stops deciding about their servers.
-func (v *VirtualIP) SetLease(until uint64) (err error) {
+func (v *Shard) SetLease(until uint64) (err error) {
 	if until == 0 {
 		v.hasLease.Store(false)
 	}
 	for _, s := range v.services {
-		if s.Config.Stateful {
+		if s.Config.Stateful && v.carries(s) {
 			err = errors.Join(err, v.c.datapath.SetLease(s.ID, until))
 		}
 	}
@@ -223,7 +257,7 @@ func (g *group) endOutdatedLeases() (err error) {
 // Unreached returns the names of the servers that fail the health checks from this host's own address.
 // others is true if at least one server passes these checks, or those that take the legs' path. A missing route counts as a
 // further name, so that the gateway hands over.
-func (v *VirtualIP) Unreached() (names []string, others bool) {
+func (v *Shard) Unreached() (names []string, others bool) {
 	for _, s := range v.services {
 		for server := range s.Servers {
 			isUnreached := s.health.IsUnreached(server)
@@ -233,7 +267,7 @@ func (v *VirtualIP) Unreached() (names []string, others bool) {
 			others = others || !isUnreached || !s.health.IsDown(server)
 		}
 	}
-	if v.lacksRoute() {
+	if v.mayLackRoute() {
 		names = append(names, "route to the virtual IP")
 	}
 	return names, others

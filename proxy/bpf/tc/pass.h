@@ -1,0 +1,168 @@
+/* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
+/* Passes a client's packet on to the gateway that serves its shard (shard.h).
+ *
+ * Any gateway may get any packet for a shared address. If it does not serve the packet's shard, it replaces the destination by
+ * the shard's address, and ARP or BGP does the rest. The receiver restores the shared address before anything else. It never
+ * passes a packet on again, so nothing can circulate. An ICMP error goes the same way, by the packet that it quotes. */
+#ifndef PASS_H
+#define PASS_H
+
+#include "icmp.h"
+#include "open.h"
+
+#define ANY_SHARD SHARDS
+#define NO_PART PARTS
+
+struct shard_address {
+	struct address shared; /* of the same IP version */
+	__u32 shard;
+};
+
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(max_entries, 1024);
+	__type(key, struct address);
+	__type(value, struct shard_address);
+} shard_addresses SEC(".maps");
+
+static __always_inline bool is_error(const struct packet *p) { return !p->tcp_len; } /* see read_error() */
+
+/* arrived_at returns the destination in the IP header with which a packet has come. */
+static __always_inline struct address arrived_at(const struct packet *p)
+{
+	return p->ip_len == sizeof(p->ip4) ? mapped_ip4(p->ip4.daddr) : *(const struct address *)&p->ip6.daddr;
+}
+
+/* set_destination replaces that destination, and corrects the checksums (RFC 1624). It returns 0 if it has succeeded.
+ *
+ * A device may have summed up the whole packet. In IPv4 the header's checksum makes up for the new address in that sum, and in
+ * IPv6 the kernel must do that. */
+__noinline int set_destination(struct __sk_buff *skb, const struct packet *p, const struct address *address)
+{
+	if (!p || !address)
+		return -1;
+	struct address was = arrived_at(p), to = *address;
+	__u32 change = bpf_csum_diff(was.word, sizeof(was), to.word, sizeof(to), 0);
+	__u32 check = p->link + p->ip_len + (is_error(p) ? __builtin_offsetof(struct icmp, check) : TCP_CHECK);
+	bool is_ip6 = p->ip_len == sizeof(p->ip6), has_pseudo_header = is_ip6 || !is_error(p);
+
+	if (has_pseudo_header && bpf_l4_csum_replace(skb, check, 0, change, BPF_F_PSEUDO_HDR))
+		return -1;
+	if (is_ip6)
+		return bpf_skb_store_bytes(skb, p->link + __builtin_offsetof(struct ipv6hdr, daddr), &to, 16, BPF_F_RECOMPUTE_CSUM);
+	if (bpf_l3_csum_replace(skb, p->link + __builtin_offsetof(struct iphdr, check), 0, change, 0))
+		return -1;
+	return bpf_skb_store_bytes(skb, p->link + __builtin_offsetof(struct iphdr, daddr), &to.word[3], 4, 0);
+}
+
+/* find_part returns the part of a client's packet, or NO_PART if the packet is for no service. `named` is the shard that was
+ * chosen for the packet before, or ANY_SHARD.
+ *
+ * A connection may be older than the list of shards, and another gateway may have another list, so both outrank the hash. But the
+ * worker knows only the hash. */
+__noinline int find_part(const struct tuple *client, __u32 named, const struct globals *set)
+{
+	if (!client)
+		return NO_PART;
+	__u32 flow = find_flow(client), slot = flow_slot(flow);
+	const struct entry *e = flow ? bpf_map_lookup_elem(&entries, &slot) : 0;
+
+	if (e && !is_reusable(e))
+		return part_of(e);
+	__u32 id = service_at(client);
+	const struct service *service = find_service(id);
+
+	if (!service)
+		return NO_PART;
+	if (!service->spreads)
+		return part_in(id, 0);
+	if (named != ANY_SHARD && service->termination == TERMINATION_NONE)
+		return part_in(id, named);
+	return part_in(id, choose_shard(client, id, set));
+}
+
+/* route_to_shard fills in w->to[CLIENT] and w->fib with the way to w->shard for a client's packet. It returns false if the host has
+ * no route to the shard's address, or has that address itself. */
+__noinline int route_to_shard(struct __sk_buff *skb, struct work *w, const struct tuple *client)
+{
+	const struct spread *spread = client ? spread_at(&client->dst) : 0;
+
+	if (!w || !spread)
+		return false;
+	struct tuple *to = &w->to[CLIENT].to;
+
+	*to = *client;
+	to->dst = source_like(&spread->shard[masked(w->shard, SHARDS)], &client->dst)->address;
+	return is_routed(lookup_route(skb, w, to, 1));
+}
+
+/* pass_on sends the packet on the way that route_to_shard() has found. */
+__noinline int pass_on(struct __sk_buff *skb, struct work *w)
+{
+	struct counts *counts = cpu_counts();
+
+	if (!w || !counts || set_destination(skb, &w->packet, &w->to[CLIENT].to.dst))
+		return drop_packet(DROP_MALFORMED);
+	struct bpf_redir_neigh next_hop = {.nh_family = w->fib.family};
+
+	__builtin_memcpy(next_hop.ipv6_nh, w->fib.ipv6_dst, sizeof(next_hop.ipv6_nh)); /* both are unions with the IPv4 address */
+	counts->passed++;
+	add_link_header(skb, &w->packet);
+	return bpf_redirect_neigh(w->fib.ifindex, &next_hop, sizeof(next_hop), 0);
+}
+
+/* is_served_here reports whether this gateway serves a part. Without a daemon, nobody tells the data plane that the host has lost
+ * the shard's address, by the end of its lifetime or by the guard. */
+static __always_inline bool is_served_here(struct __sk_buff *skb, struct work *w, const struct globals *set, __u32 part)
+{
+	if (set->standby[masked(part, PARTS)])
+		return false;
+	return daemon_runs(set, w->now) || !route_to_shard(skb, w, &w->syn.tuple);
+}
+
+/* restore_destination gives a passed TCP packet its shared address again, also in the copies of its headers. */
+static __always_inline int restore_destination(struct __sk_buff *skb, struct work *w, const struct address *shared)
+{
+	if (set_destination(skb, &w->packet, shared) || read_packet(skb, &w->packet, &w->step.in) != TCP)
+		return drop_packet(DROP_MALFORMED);
+	return TC_ACT_UNSPEC;
+}
+
+/* reach_shard sets w->shard for a TCP packet, or for an ICMP error about one. It returns TC_ACT_UNSPEC if this gateway must
+ * handle the packet, and otherwise what happens to it. It overwrites w->syn. */
+__noinline int reach_shard(struct __sk_buff *skb, struct work *w, const struct globals *set)
+{
+	if (!w || !set)
+		return TC_ACT_UNSPEC;
+	const struct packet *p = &w->packet;
+	struct tuple *client = &w->syn.tuple;
+	struct address destination = arrived_at(p);
+	const struct shard_address *passed_to = bpf_map_lookup_elem(&shard_addresses, &destination);
+	bool must_restore = passed_to && !is_error(p);
+	__u32 named = is_waiting(skb) ? waiting_shard(skb) : ANY_SHARD;
+
+	*client = p->tuple;
+	if (passed_to)
+		named = passed_to->shard;
+	if (must_restore) {
+		if (is_for_leg(client) || find_flow(client)) /* a server's packet */
+			return TC_ACT_UNSPEC;
+		client->dst = passed_to->shared;
+	} else if (!spread_at(&client->dst)) {
+		return TC_ACT_UNSPEC;
+	}
+	__u32 part = find_part(client, named, set);
+
+	if (part >= NO_PART)
+		return TC_ACT_UNSPEC;
+	w->shard = part / SERVICES;
+	if (is_served_here(skb, w, set, part))
+		return must_restore ? restore_destination(skb, w, &client->dst) : TC_ACT_UNSPEC;
+	bool may_pass = named == ANY_SHARD && !is_offer(w) && !is_same(&client->src, &client->dst);
+
+	if (!may_pass)
+		return drop_packet(DROP_OTHER_SHARD);
+	return route_to_shard(skb, w, client) ? pass_on(skb, w) : drop_packet(DROP_NO_ROUTE);
+}
+
+#endif

@@ -1,0 +1,87 @@
+/* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
+/* The shards of an address that all gateways have (`spread: true`, docs/design/spread.md).
+ *
+ * A hash of the client's address and port names the shard of a new connection. The connection gets one of the shard's slots,
+ * and its legs come from the shard's address. pass.h leads the client's packets to the gateway that serves the shard. */
+#ifndef SHARD_H
+#define SHARD_H
+
+#include "balance.h"
+
+#define BUCKETS 4096 /* values of the hash; a power of two */
+
+struct spread {
+	struct shard shard[SHARDS];
+	__u8 bucket[BUCKETS]; /* the number of each one's shard */
+	__u32 shards;
+};
+
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__uint(max_entries, 1024);
+	__type(key, struct address);
+	__type(value, struct spread);
+} spreads SEC(".maps"); /* the key is a shared address */
+
+static __always_inline const struct spread *spread_at(const struct address *address)
+{
+	struct address key = *address; /* Linux 6.1 accepts no key in a global function's argument */
+
+	return bpf_map_lookup_elem(&spreads, &key);
+}
+
+/* bucket_of is balance.Bucket in Go. No build may change it, because all gateways must agree. */
+static __always_inline __u32 bucket_of(const struct tuple *client)
+{
+	__u32 hash = 0;
+
+	for (int i = 0; i < 4; i++)
+		hash = hash_mix(hash + bpf_ntohl(client->src.word[i]));
+	return masked(hash_mix(hash + bpf_ntohs(client->sport)), BUCKETS);
+}
+
+/* choose_shard returns the shard of a client's new connection to a service that spreads. A client on this host has the shared
+ * address as its source, so no other gateway could answer it. It gets the first shard that this one serves. */
+__noinline int choose_shard(const struct tuple *client, __u32 service, const struct globals *set)
+{
+	const struct spread *spread = client ? spread_at(&client->dst) : 0;
+
+	if (!spread || !set)
+		return 0;
+	if (!is_same(&client->src, &client->dst))
+		return spread->bucket[bucket_of(client)];
+	for (__u32 shard = 0; shard < SHARDS && shard < spread->shards; shard++)
+		if (!set->standby[part_in(service, shard)])
+			return shard;
+	return 0;
+}
+
+/* find_home sets w->home for a new connection in w->shard. */
+__noinline int find_home(struct work *w, const struct globals *set)
+{
+	if (!w || !set)
+		return 0;
+	const struct spread *spread = set->has_spread ? spread_at(&w->ticket.caller.dst) : 0;
+
+	w->home.share = ANY_SHARE;
+	if (spread)
+		w->home = spread->shard[masked(w->shard, SHARDS)];
+	return 0;
+}
+
+static __always_inline const struct source *source_like(const struct shard *shard, const struct address *address)
+{
+	return &shard->source[masked(!is_ip4(address), 2)];
+}
+
+/* home_source returns where a new connection's leg to a server comes from, or null if the server's own fields say that. */
+static __always_inline const struct source *home_source(const struct work *w, const struct service *service,
+                                                        const struct server *server)
+{
+	bool is_from_shard = w->home.share != ANY_SHARE && service->termination != TERMINATION_STAND_INS;
+
+	return is_from_shard ? source_like(&w->home, &server->address) : 0;
+}
+
+#endif

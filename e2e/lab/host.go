@@ -58,6 +58,7 @@ var standard = []Spec{
 	{"g2", 2, []int{LAN}, true},
 	{"w1", 3, []int{LAN}, false},
 	{"g3", 4, []int{LAN}, true},
+	{"g4", 5, []int{LAN}, true},
 	{"haproxy", 20, []int{LAN}, false},
 	{"s1", 11, []int{LAN}, false},
 	{"s2", 12, []int{LAN}, false},

@@ -33,6 +33,7 @@ type Config struct {
 	// lab.VIP4 and eth0.
 	VIP       netip.Addr
 	Interface string
+	Spread    *Spread  // instead of these: one virtual IP with spread has all services
 	Voters    []string // hosts of the cluster's nodes; none: no cluster
 	Timing    string   // of the cluster; default lan
 	Extra     string   // further keys; without Services also virtual_ips
@@ -49,11 +50,23 @@ func (c Config) Write(h *lab.Host) (path string, err error) {
 			return "", err
 		}
 	}
-	if !c.VIP.IsValid() {
-		c.VIP = lab.VIP4
-	}
 	if len(c.Services) > 0 {
 		b.WriteString("virtual_ips:\n")
+	}
+	if c.Spread != nil {
+		c.Spread.write(&b, h.Lab, c.Services)
+	} else {
+		c.writeVirtualIPs(&b, h.Lab)
+	}
+	b.WriteString(c.Extra + "\n")
+	path = h.File("sttcp.yaml")
+	return path, os.WriteFile(path, []byte(b.String()), 0o644)
+}
+
+// writeVirtualIPs writes an ordinary virtual IP for each IP version that has services.
+func (c Config) writeVirtualIPs(b *strings.Builder, l *lab.Lab) {
+	if !c.VIP.IsValid() {
+		c.VIP = lab.VIP4
 	}
 	for _, v := range []struct {
 		name, address string
@@ -62,16 +75,13 @@ func (c Config) Write(h *lab.Host) (path string, err error) {
 		if !slices.ContainsFunc(c.Services, func(s Service) bool { return s.IPv6 == v.ipv6 }) {
 			continue
 		}
-		fmt.Fprintf(&b, "  - name: %s\n    addresses: [{address: %q, interface: %s}]\n    services:\n", v.name, v.address, cmp.Or(c.Interface, "eth0"))
+		fmt.Fprintf(b, "  - name: %s\n    addresses: [{address: %q, interface: %s}]\n    services:\n", v.name, v.address, cmp.Or(c.Interface, "eth0"))
 		for _, s := range c.Services {
 			if s.IPv6 == v.ipv6 {
-				s.write(&b, h.Lab)
+				s.write(b, l)
 			}
 		}
 	}
-	b.WriteString(c.Extra + "\n")
-	path = h.File("sttcp.yaml")
-	return path, os.WriteFile(path, []byte(b.String()), 0o644)
 }
 
 func role(host string) string {

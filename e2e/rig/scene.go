@@ -15,11 +15,15 @@ type Scene struct {
 	Witnesses []*Gateway
 	// Gateway is the one that gets the operator's commands: the first one, and after WaitActive the active one.
 	Gateway *Gateway
+
+	isSpread bool // the nodes were launched with Config.Spread
+	rehashes int  // calls of Rehash
 }
 
 // Launch starts nodes on hosts, and does not wait for them. The default hosts are the configuration's voters, or g1 if it has
 // none. A new node replaces a former one of its host, which must have ended.
 func (s *Scene) Launch(c Config, hosts ...string) error {
+	s.isSpread = c.Spread != nil
 	if hosts == nil {
 		hosts = c.Voters
 	}
@@ -57,8 +61,12 @@ func (s *Scene) Start(ctx context.Context, c Config, hosts ...string) error {
 	return s.WaitUp(ctx)
 }
 
-// WaitUp waits until a gateway serves with all servers up, and any other gateways are in sync.
+// WaitUp waits until a gateway serves with all servers up, and any other gateways are in sync. With Config.Spread, each
+// gateway must serve its part of the shards.
 func (s *Scene) WaitUp(ctx context.Context) error {
+	if s.isSpread {
+		return s.waitSpreadUp(ctx)
+	}
 	if len(s.Gateways) > 1 {
 		if err := s.WaitActive(ctx); err != nil {
 			return err

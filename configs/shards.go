@@ -148,6 +148,8 @@ const (
 		"but one gateway has all its connections, and the first shard has room for %d"
 	softLimit = "service %s: with spread, maxconn is a soft limit: each gateway learns of the others' connections a moment later, " +
 		"so a burst can reach %d times the limit; a hard limit needs a virtual IP without spread"
+	limitOfEach = "service %s: with spread and tls.servers, maxconn is a soft limit that each gateway counts for itself, " +
+		"so all together reach %d times the limit; divide it by that number"
 	rehashEndsTLS = "service %s: with tls and spread, a change of source_addresses ends the connections that get another shard; " +
 		"list enough addresses for later gateways from the start"
 )
@@ -158,7 +160,10 @@ func (s located) warnOfSpread(c *Config, warn func(format string, args ...any)) 
 		warn(doesNotSpread, s.Name, why, min(c.TableSize()/len(c.Shards()), PortsPerAddress))
 		return
 	}
-	if s.HasMaxConn() {
+	switch {
+	case s.HasMaxConn() && s.EncryptsForServers():
+		warn(limitOfEach, s.Name, len(s.vip.Prefer))
+	case s.HasMaxConn():
 		warn(softLimit, s.Name, len(s.vip.Prefer))
 	}
 	if s.HasTermination() {

@@ -549,3 +549,18 @@ func (s *simulation) check(seed uint64) {
 		s.t.Fatalf("seed %d: active: %v\n%s", seed, s.active(), strings.Join(s.log, "\n"))
 	}
 }
+
+// Two preferred gateways return one shortly after the other. The virtual IP must move only once.
+func TestPreemptionSkipsSecondBest(t *testing.T) {
+	now := time.Now()
+	c := Config{Self: "g3", Gateways: []string{"g1", "g2", "g3"}, Preempt: true, Heartbeat: heartbeat, Timeout: timeout}
+	m := New(c, true, 1, now)
+	standby := State{Term: 1, Eligibility: Eligible, Synced: true}
+	m.SetPeerState(now, "g2", standby)
+	m.SetPeerState(now.Add(timeout), "g1", standby)
+	for timeouts, want := range map[time.Duration]string{stableTimeouts: "", stableTimeouts + 1: "g1"} {
+		if got := m.Preemptor(now.Add(timeouts * timeout)); got != want {
+			t.Errorf("after %d timeouts the preemptor is %q, want %q", timeouts, got, want)
+		}
+	}
+}

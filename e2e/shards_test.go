@@ -1,0 +1,126 @@
+package e2e
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+
+	"sttcp/configs"
+	"sttcp/e2e/lab"
+	"sttcp/e2e/rig"
+	"sttcp/proxy/balance"
+)
+
+const (
+	shardedPort    = 7000
+	shardedTLSPort = 7443
+	shardedClients = 40
+)
+
+// shardedLines is a service whose connections get new legs.
+var shardedLines = rig.Service{Name: "lines", Ports: fmt.Sprint(shardedPort), Extra: "session: {replay: nothing, framing: lines}"}
+
+// dialSharded opens connections to shardedLines, of both IP versions.
+func (w *world) dialSharded() (all []*rig.Conn) {
+	w.Helper()
+	for range shardedClients / 2 {
+		all = append(all, w.dial(rig.Shared4, shardedPort), w.dial(rig.Shared6, shardedPort))
+	}
+	w.askEach(all)
+	return all
+}
+
+func (w *world) askEach(all []*rig.Conn) {
+	w.Helper()
+	for _, c := range all {
+		w.Must(c.Ask("say hello", "hello"))
+	}
+}
+
+// A gateway returns, and takes one of three shards from each other one. That must end the TLS connections of these two shards in
+// order, and no others. The plain connections take their sessions along, and so outlive both servers.
+func TestShardsMove(t *testing.T) {
+	t.Parallel()
+	spread := rig.Spread{Gateways: 3, Shards: 6, IPv6: true}
+	w := worldOf(t, lab.Options{Hosts: spread.Hosts(), NoOffloads: true})
+	w.serve(testServer(shardedPort))
+	site := w.newSite("site")
+	servers := []string{fmt.Sprint("s1:", shardedPort), fmt.Sprint("s2:", shardedPort)}
+	config := spread.Config(shardedLines, rig.Service{Name: "tls", Ports: fmt.Sprint(shardedTLSPort), Servers: servers, Extra: site.Termination()})
+	w.Must(w.Start(w.Ctx, config, "g1", "g2"), w.RouteShared(w.Gateways...))
+	plain := w.dialSharded()
+	var encrypted []*rig.Conn
+	for range shardedClients / 2 {
+		encrypted = append(encrypted, w.dialTLS(site, rig.Shared4, shardedTLSPort), w.dialTLS(site, rig.Shared6, shardedTLSPort))
+	}
+	w.askEach(encrypted)
+
+	w.Must(w.Start(w.Ctx, config, "g3"), w.RouteShared(w.Gateways...))
+	text, err := os.ReadFile(w.Gateway.File)
+	w.Must(err)
+	file, err := configs.Parse(w.Gateway.File, text, configs.Host{})
+	w.Must(err)
+	shards := file.Shards()
+	buckets := balance.Deal(shards)
+	for _, c := range encrypted {
+		shard := shards[buckets[balance.Bucket(c.LocalAddr().(*net.TCPAddr).AddrPort())]]
+		if hasMoved := shard.Prefer[0] == "g3"; !hasMoved {
+			w.Must(c.Ask("say still", "still"))
+		} else if _, err := c.ReadLine(); !errors.Is(err, io.EOF) {
+			t.Errorf("a TLS connection of shard %s: %v, want its end", shard.Name, err)
+		}
+	}
+
+	for _, server := range []string{"s1", "s2"} {
+		w.Must(w.servers[server].Kill())
+		w.askEach(plain)
+		w.serveOn(server, testServer(shardedPort))
+		w.Until("a second leg for each connection", func() error {
+			if got := w.service(shardedLines.Name).ProtectedConnections; got != len(plain) {
+				return fmt.Errorf("%d are protected", got)
+			}
+			return nil
+		})
+	}
+}
+
+// Reloads add shards under open connections, one gateway after the other. They refuse the edits that would end connections.
+func TestSpreadEdits(t *testing.T) {
+	t.Parallel()
+	spread := rig.Spread{Gateways: 2, Shards: 2, IPv6: true}
+	w := worldOf(t, lab.Options{Hosts: spread.Hosts()})
+	w.serve(testServer(shardedPort))
+	small := spread.Config(shardedLines)
+	w.Must(w.Start(w.Ctx, small), w.RouteShared(w.Gateways...))
+	all := w.dialSharded()
+	spread.Shards = 4
+	for _, g := range w.Gateways {
+		w.Gateway = g
+		w.reload(spread.Config(shardedLines))
+		all = slices.Concat(all, w.dialSharded())
+		w.askEach(all)
+	}
+	w.Must(w.WaitUp(w.Ctx))
+
+	confined := shardedLines
+	confined.Extra += "\nrejoin: manual"
+	for want, config := range map[string]rig.Config{
+		"cannot remove or change the shard": small,
+		"cannot confine service lines":      spread.Config(confined),
+		"cannot change spread":              {Voters: small.Voters, VIP: rig.Shared4, Services: small.Services},
+	} {
+		w.Must(w.Gateway.Configure(config))
+		if out, err := w.Gateway.Command(w.Ctx, "reload"); err == nil || !strings.Contains(out+err.Error(), want) {
+			t.Errorf("reload: %s, %v; want %q", out, err, want)
+		}
+	}
+
+	_, err := w.Node("g1").Host.PowerOff()
+	w.Must(err, w.RouteShared(w.Node("g2")))
+	w.askEach(all)
+}

@@ -50,8 +50,10 @@ func TestShardsMove(t *testing.T) {
 	w := worldOf(t, lab.Options{Hosts: spread.Hosts(), NoOffloads: true})
 	w.serve(testServer(shardedPort))
 	site := w.newSite("site")
-	servers := []string{fmt.Sprint("s1:", shardedPort), fmt.Sprint("s2:", shardedPort)}
-	config := spread.Config(shardedLines, rig.Service{Name: "tls", Ports: fmt.Sprint(shardedTLSPort), Servers: servers, Extra: site.Termination()})
+	config := spread.Config(shardedLines, rig.Service{
+		Name: "tls", Ports: fmt.Sprint(shardedTLSPort), Servers: []string{fmt.Sprint("s1:", shardedPort), fmt.Sprint("s2:", shardedPort)},
+		Extra: shardedLines.Extra + "\n" + site.Termination(),
+	})
 	w.Must(w.Start(w.Ctx, config, "g1", "g2"), w.RouteShared(w.Gateways...))
 	plain := w.dialSharded()
 	var encrypted []*rig.Conn

@@ -66,6 +66,12 @@ func (book *serviceBook) shardOf(s *Service, e *planeEntry) (number uint8, isKno
 	return 0, false
 }
 
+// unknownShard returns the number for the connections of shards that only other gateways have, because they were reloaded first.
+// This gateway never serves them, but must not use their slots. There is none if no shard can be added.
+func (s *Service) unknownShard() (number uint8, exists bool) {
+	return uint8(len(s.Shards)), len(s.Shards) > 0 && len(s.Shards) < configs.MaxShards
+}
+
 // inShard returns a server as the connections of a shard reach it, like home_source in shard.h.
 func (s *Service) inShard(server Server, number uint8) Server {
 	if int(number) < len(s.Shards) && s.Termination != conn.TerminationStandIns {
@@ -125,6 +131,9 @@ func (book *serviceBook) putShards(to *planeMaps) error {
 	spreads := map[address]planeSpread{}
 	addresses := map[address]planeShardAddress{}
 	for _, s := range book.byID {
+		if number, exists := s.unknownShard(); exists {
+			book.table.globals.Standby[conn.PartIn(s.ID, number)] = 1
+		}
 		for _, shared := range s.Destinations {
 			key := address{conn.WordsOf(shared)}
 			if _, isDone := spreads[key]; isDone || len(s.Shards) == 0 {
@@ -138,15 +147,14 @@ func (book *serviceBook) putShards(to *planeMaps) error {
 			}
 		}
 	}
-	hasRenumbered := false
+	former := map[address]planeShardAddress{}
 	var key address
-	var former planeShardAddress
+	var value planeShardAddress
 	all := to.ShardAddresses.Iterate()
-	for all.Next(&key, &former) {
-		hasRenumbered = hasRenumbered || addresses[key] != former
+	for all.Next(&key, &value) {
+		former[key] = value
 	}
-	beginsToSpread := len(spreads) > 0 && book.table.globals.HasSpread == 0
-	if hasRenumbered || beginsToSpread {
+	if !maps.Equal(former, addresses) {
 		book.renumberShards()
 	}
 	book.table.globals.HasSpread = uint32(conn.Flag(len(spreads) > 0))
@@ -167,7 +175,7 @@ func (book *serviceBook) spreadOf(s *Service) planeSpread {
 	return spread
 }
 
-// renumberShards follows an edit that has given shards other numbers. The data plane recovers the connections that it concerns
+// renumberShards follows an edit of the list of shards. The data plane recovers the connections that it concerns
 // as after a takeover. Legs to stand-ins show no shard; the worker ends those connections. The caller holds mu.
 func (book *serviceBook) renumberShards() {
 	for slot := range book.table.entries {

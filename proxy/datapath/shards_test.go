@@ -62,6 +62,13 @@ func (p *sharingPair) place(t *testing.T, shard, holder int) {
 // configure gives both data planes a list of shards, and their roles.
 func (p *sharingPair) configure(t *testing.T, order ...int) {
 	t.Helper()
+	for i := range p.planes {
+		p.configureOne(t, i, order...)
+	}
+}
+
+func (p *sharingPair) configureOne(t *testing.T, gateway int, order ...int) {
+	t.Helper()
 	v := &configs.VirtualIP{Name: "front", Spread: true, Addresses: []configs.VIPAddress{{Address: vip4}, {Address: vip6}}}
 	for _, shard := range order {
 		v.SourceAddresses = append(v.SourceAddresses,
@@ -73,12 +80,11 @@ func (p *sharingPair) configure(t *testing.T, order ...int) {
 		Servers: []Server{serverAt(0, p.server[0].Addr4()), serverAt(1, p.server[1].Addr6())}, MSS: 1440, Shards: p.shards, Spreads: true,
 	}
 	useSources(&s, p.shards[0].AddressLike(vip4), p.shards[0].AddressLike(vip6))
-	for i, d := range p.planes {
-		for number, shard := range order {
-			labtest.Must(t, d.SetStandby(conn.PartIn(0, uint8(number)), p.holders[shard] != i))
-		}
-		labtest.Must(t, d.SetServices([]Service{s}))
+	d := p.planes[gateway]
+	for number, shard := range order {
+		labtest.Must(t, d.SetStandby(conn.PartIn(0, uint8(number)), p.holders[shard] != gateway))
 	}
+	labtest.Must(t, d.SetServices([]Service{s}))
 }
 
 // dialMany opens connections of both IP versions, and waits until both gateways know them.
@@ -151,6 +157,18 @@ func TestShardsChange(t *testing.T) {
 	echoAll(t, all, "another order")
 	p.place(t, 102, 0)
 	p.configure(t, 101, 103, 102)
+	echoAll(t, all, "a takeover")
+}
+
+// A gateway that is reloaded later keeps the connections of a shard that it lacks, and so does not use their slots.
+func TestShardOfOneGateway(t *testing.T) {
+	t.Parallel()
+	p := newSharingPair(t, true, 1)
+	p.place(t, 102, 0)
+	p.configureOne(t, 0, 101, 102)
+	all := p.dialMany(t)
+	p.place(t, 102, 1)
+	p.configure(t, 101, 102)
 	echoAll(t, all, "a takeover")
 }
 

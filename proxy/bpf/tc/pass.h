@@ -87,7 +87,7 @@ __noinline int route_to_shard(struct __sk_buff *skb, struct work *w, const struc
 {
 	const struct spread *spread = client ? spread_at(&client->dst) : 0;
 
-	if (!w || !spread)
+	if (!w || !spread || w->shard >= spread->shards) /* only other gateways have this shard */
 		return false;
 	struct tuple *to = &w->to[CLIENT].to;
 

@@ -6,6 +6,8 @@
 //
 // A stream delivers its messages in order and without gaps. If it fails, its waiting messages are lost, and the
 // link opens a new one.
+//
+// For an operator's command, a node opens a further stream, see Call.
 package link
 
 //go:generate go tool protogen link.proto
@@ -44,6 +46,9 @@ type Handler interface {
 	Vote(node string, request *LeaseRequest) *LeaseReply
 	// HandleReply handles another node's reply to RequestLease.
 	HandleReply(node string, reply *LeaseReply)
+
+	// Accept returns the responder for another node's Call, or why this node takes none.
+	Accept(node string) (Responder, error)
 }
 
 // Options are the parameters of a Link.
@@ -57,8 +62,8 @@ type Options struct {
 	Log     *slog.Logger
 }
 
-// Link has the streams between this node and all others. Its methods may be called concurrently. Only Close blocks, and
-// no method calls the Handler.
+// Link has the streams between this node and all others. Its methods may be called concurrently. Only Call and Close
+// block, and no method calls the Handler.
 type Link struct {
 	opt     Options
 	server  *grpc.Server

@@ -26,19 +26,22 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	Link_Updates_FullMethodName = "/sttcp.link.Link/Updates"
 	Link_Leases_FullMethodName  = "/sttcp.link.Link/Leases"
+	Link_Call_FullMethodName    = "/sttcp.link.Link/Call"
 )
 
 // LinkClient is the client API for Link service.
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Each node opens both streams to every other node, each on a TCP connection of its own. The header "node" has the
-// caller's name. The callee sends its headers when it has accepted a stream.
+// Each node keeps Updates and Leases open to every other node. Each stream has a TCP connection of its own. The header "node"
+// has the caller's name. The callee sends its headers when it has accepted a stream.
 type LinkClient interface {
 	// Updates carries what a gateway knows, in order. The callee replies on its own stream.
 	Updates(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[Update, Nothing], error)
 	// Leases carries a gateway's requests to a voter, and the replies. A voter whose disk fails does not answer.
 	Leases(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[LeaseRequest, LeaseReply], error)
+	// Call carries the requests of one command of an operator, one at a time. The link does not read their bodies.
+	Call(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[CallRequest, CallReply], error)
 }
 
 type linkClient struct {
@@ -75,17 +78,32 @@ func (c *linkClient) Leases(ctx context.Context, opts ...grpc.CallOption) (grpc.
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Link_LeasesClient = grpc.BidiStreamingClient[LeaseRequest, LeaseReply]
 
+func (c *linkClient) Call(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[CallRequest, CallReply], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Link_ServiceDesc.Streams[2], Link_Call_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[CallRequest, CallReply]{ClientStream: stream}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Link_CallClient = grpc.BidiStreamingClient[CallRequest, CallReply]
+
 // LinkServer is the server API for Link service.
 // All implementations must embed UnimplementedLinkServer
 // for forward compatibility.
 //
-// Each node opens both streams to every other node, each on a TCP connection of its own. The header "node" has the
-// caller's name. The callee sends its headers when it has accepted a stream.
+// Each node keeps Updates and Leases open to every other node. Each stream has a TCP connection of its own. The header "node"
+// has the caller's name. The callee sends its headers when it has accepted a stream.
 type LinkServer interface {
 	// Updates carries what a gateway knows, in order. The callee replies on its own stream.
 	Updates(grpc.BidiStreamingServer[Update, Nothing]) error
 	// Leases carries a gateway's requests to a voter, and the replies. A voter whose disk fails does not answer.
 	Leases(grpc.BidiStreamingServer[LeaseRequest, LeaseReply]) error
+	// Call carries the requests of one command of an operator, one at a time. The link does not read their bodies.
+	Call(grpc.BidiStreamingServer[CallRequest, CallReply]) error
 	mustEmbedUnimplementedLinkServer()
 }
 
@@ -101,6 +119,9 @@ func (UnimplementedLinkServer) Updates(grpc.BidiStreamingServer[Update, Nothing]
 }
 func (UnimplementedLinkServer) Leases(grpc.BidiStreamingServer[LeaseRequest, LeaseReply]) error {
 	return status.Error(codes.Unimplemented, "method Leases not implemented")
+}
+func (UnimplementedLinkServer) Call(grpc.BidiStreamingServer[CallRequest, CallReply]) error {
+	return status.Error(codes.Unimplemented, "method Call not implemented")
 }
 func (UnimplementedLinkServer) mustEmbedUnimplementedLinkServer() {}
 func (UnimplementedLinkServer) testEmbeddedByValue()              {}
@@ -137,6 +158,13 @@ func _Link_Leases_Handler(srv interface{}, stream grpc.ServerStream) error {
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Link_LeasesServer = grpc.BidiStreamingServer[LeaseRequest, LeaseReply]
 
+func _Link_Call_Handler(srv interface{}, stream grpc.ServerStream) error {
+	return srv.(LinkServer).Call(&grpc.GenericServerStream[CallRequest, CallReply]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Link_CallServer = grpc.BidiStreamingServer[CallRequest, CallReply]
+
 // Link_ServiceDesc is the grpc.ServiceDesc for Link service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -154,6 +182,12 @@ var Link_ServiceDesc = grpc.ServiceDesc{
 		{
 			StreamName:    "Leases",
 			Handler:       _Link_Leases_Handler,
+			ServerStreams: true,
+			ClientStreams: true,
+		},
+		{
+			StreamName:    "Call",
+			Handler:       _Link_Call_Handler,
 			ServerStreams: true,
 			ClientStreams: true,
 		},

@@ -1,0 +1,137 @@
+package link
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+)
+
+// signsPerTimeout is how many signs of life a callee sends within Options.Timeout while it works on a request. TCP cannot give
+// them, because the kernel answers also for a daemon that is stopped.
+const signsPerTimeout = 8
+
+// Responder is the callee's end of one call. Its methods are called one after another.
+type Responder interface {
+	// Respond returns the response to a request. Until then it may send news by progress. ctx ends with the call. An error
+	// ends the call.
+	Respond(ctx context.Context, request []byte, progress func([]byte)) ([]byte, error)
+	// Close is called when the call has ended, also if the caller has fallen silent.
+	Close()
+}
+
+// Call is a series of requests to another node, on a connection of its own. It is not safe for concurrent use.
+type Call struct {
+	stream  Link_CallClient
+	timeout time.Duration
+	ctx     context.Context // ends with the call
+	fail    context.CancelCauseFunc
+}
+
+// Call begins a call, which lasts until ctx ends. address is as for Connect. Call returns when the node has accepted it, so no
+// request waits in the socket of a daemon that was stopped before.
+func (l *Link) Call(ctx context.Context, node, address string) (*Call, error) {
+	to := &callee{opt: l.opt, node: node, address: address}
+	conn, err := to.dial()
+	if err != nil {
+		return nil, err
+	}
+	c := &Call{timeout: l.opt.Timeout}
+	c.ctx, c.fail = context.WithCancelCause(metadata.AppendToOutgoingContext(ctx, nodeHeader, l.opt.Self))
+	context.AfterFunc(c.ctx, func() { _ = conn.Close() })
+	defer c.limitSilence().Stop()
+	c.stream, err = stream[CallRequest, CallReply]{open: LinkClient.Call}.openAndAwaitHeader(c.ctx, conn)
+	if err != nil {
+		return nil, c.end(err)
+	}
+	return c, nil
+}
+
+// Ask sends a request, and returns the response. It waits as long as the node gives signs of life, and passes its news to
+// progress. An error ends the call.
+func (c *Call) Ask(request []byte, progress func([]byte)) ([]byte, error) {
+	silence := c.limitSilence()
+	defer silence.Stop()
+	_ = c.stream.Send(&CallRequest{Body: request}) // Recv returns the reason of a failure
+	for {
+		reply, err := c.stream.Recv()
+		if err != nil {
+			return nil, c.end(err)
+		}
+		silence.Stop()
+		switch kind := reply.Kind.(type) {
+		case *CallReply_Response:
+			return kind.Response, nil
+		case *CallReply_Progress:
+			progress(kind.Progress)
+		}
+		silence.Reset(c.timeout)
+	}
+}
+
+// limitSilence returns a running timer that ends the call.
+func (c *Call) limitSilence() *time.Timer {
+	return time.AfterFunc(c.timeout, func() { c.fail(errNoReply) })
+}
+
+// end ends the call after an error of gRPC, and returns the reason in a form for operators.
+func (c *Call) end(err error) error {
+	reason := status.Convert(err).Message()
+	if status.Code(err) == codes.Unavailable {
+		reason = "no connection"
+	}
+	c.fail(errors.New(reason))
+	return context.Cause(c.ctx)
+}
+
+// Call answers the requests of another node until its call ends.
+func (s service) Call(call Link_CallServer) error {
+	node, err := s.admit(call.Context())
+	if err != nil {
+		return err
+	}
+	responder, err := s.link.opt.Handler.Accept(node)
+	if err != nil {
+		return err
+	}
+	defer responder.Close()
+	err = call.SendHeader(nil)
+	for err == nil {
+		err = s.respond(call, responder)
+	}
+	return err
+}
+
+// respond answers the next request of a call.
+func (s service) respond(call Link_CallServer, responder Responder) error {
+	request, err := call.Recv()
+	if err != nil {
+		return err
+	}
+	var response []byte
+	news := make(chan []byte)
+	done := make(chan error)
+	go func() {
+		var err error
+		response, err = responder.Respond(call.Context(), request.Body, func(progress []byte) { news <- progress })
+		done <- err
+	}()
+	signs := time.NewTicker(s.link.opt.Timeout / signsPerTimeout)
+	defer signs.Stop()
+	for { // a failure of Send ends the responder's context
+		select {
+		case <-signs.C:
+			_ = call.Send(&CallReply{})
+		case progress := <-news:
+			_ = call.Send(&CallReply{Kind: &CallReply_Progress{Progress: progress}})
+		case err := <-done:
+			if err != nil {
+				return err
+			}
+			return call.Send(&CallReply{Kind: &CallReply_Response{Response: response}})
+		}
+	}
+}

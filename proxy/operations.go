@@ -35,8 +35,11 @@ func (g *group) State() []*state.Service {
 	return latestOf(g.services)
 }
 
-func (g *group) Do(operation servers.Operation, connections *survey.Survey, closesSome bool) (result ops.Result, err error) {
-	loads := g.loads(connections.Census, &tally{})
+func (g *group) Loads(connections *survey.Survey) [][]servers.Load {
+	return g.loads(connections.Census, &tally{})
+}
+
+func (g *group) Do(operation servers.Operation, loads [][]servers.Load, closesSome bool) (result ops.Result, err error) {
 	err = g.c.loop.call(func() (err error) {
 		result.Cost, err = g.machine.Cost(operation, loads)
 		if err != nil {

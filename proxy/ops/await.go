@@ -43,13 +43,13 @@ func awaitBy(ctx context.Context, deadline time.Time, what string, done func() b
 
 // awaitNone waits until no connection of some services is pending, at most until the operation's deadline, and reports the
 // progress. It returns the pending connections.
-func (e *execution) awaitNone(ctx context.Context, what string, pending survey.Selector, of ...*catalog.Service) (survey.Remainder, error) {
+func (e *execution) awaitNone(ctx context.Context, what string, pending step, of ...*catalog.Service) (survey.Remainder, error) {
 	ctx, cancel := context.WithDeadlineCause(ctx, e.deadline, ErrTimeout)
 	defer cancel()
 	var reportedAt time.Time
 	for reported := 0; ; {
 		began := time.Now()
-		rest, err := e.survey(of...).Select(pending)
+		rest, err := e.remainder(ctx, pending, of...)
 		switch {
 		case err != nil:
 			return rest, fmt.Errorf("wait %s: %w", what, err)

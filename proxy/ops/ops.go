@@ -2,7 +2,8 @@
 // for a service (service.go), and kill and failover for connections (connection.go).
 //
 // An operation runs in its caller's goroutine. It asks the group of its server for a decision, and then waits until the
-// published state and the surveyed connections show that it has reached its aim.
+// published state and the surveyed connections show that it has reached its aim. What it does with connections and health
+// checks is divided into steps (step.go), which each gateway of a service carries out (gateways.go).
 package ops
 
 import (
@@ -43,9 +44,11 @@ type Group interface {
 	State() []*state.Service
 	// Health returns the health checks of the service with an index.
 	Health(service int) *health.Monitor
+	// Loads counts the surveyed connections, by the indexes of service and server.
+	Loads(connections *survey.Survey) [][]servers.Load
 	// Do passes a command to the group. If that needs a confirmation and lacks it, the result has only the cost.
-	// connections are those of all its services. closesSome means that the command needs a confirmation in any case.
-	Do(operation servers.Operation, connections *survey.Survey, closesSome bool) (Result, error)
+	// loads are those of all its services. closesSome means that the command needs a confirmation in any case.
+	Do(operation servers.Operation, loads [][]servers.Load, closesSome bool) (Result, error)
 	// Assign gives the joiner a task for the service with an index, until the caller calls end. A service has one at a time.
 	Assign(service int, task state.Task) (end func(), err error)
 	// IsStored reports whether the decisions with the last command would survive a takeover or a restart. If another gateway's
@@ -89,14 +92,29 @@ func NewRunner(groups []Group, source survey.Source, plane Plane) *Runner {
 
 // Operation is an operator's command about a service or a server.
 type Operation struct {
-	Action    servers.Action
-	Name      string // of the service or the server; a server's name can be SERVICE/SERVER
-	Confirmed bool
-	Copied    bool // see servers.Operation
+	Action    servers.Action `json:"action"`
+	Name      string         `json:"name"` // of the service or the server; a server's name can be SERVICE/SERVER
+	Confirmed bool           `json:"confirmed,omitempty"`
+	Copied    bool           `json:"copied,omitempty"` // see servers.Operation
 	// Timeout limits how long the operation waits for connections to settle, join, move or end. With 0 it is DefaultTimeout,
 	// and the operation does not wait for the connections of a service without a session, because they may stay for days.
-	Timeout  time.Duration
-	Progress func(Progress) // is called by the goroutine that calls Runner.Run; may be nil
+	Timeout  time.Duration  `json:"timeout,omitempty"`
+	Progress func(Progress) `json:"-"` // is called by the goroutine that calls Runner.Run; may be nil
+	// Call returns the other gateways of some services that spread. It is nil without a cluster.
+	Call func([]*catalog.Service) Gateways `json:"-"`
+}
+
+// Names reports whether the operation names a service, or one of its servers.
+func (o Operation) Names(s *catalog.Service) bool {
+	if isAboutService(o.Action) {
+		return s.Name == o.Name
+	}
+	for server := range s.Servers {
+		if s.IsNamed(server, o.Name) {
+			return true
+		}
+	}
+	return false
 }
 
 // LongestDefaultTimeout is the highest result of DefaultTimeout.
@@ -122,6 +140,8 @@ type execution struct {
 	target   int       // index of the server or the service in the group
 	deadline time.Time // of the waits that depend on clients or servers
 	outcome  Outcome
+	gateways Gateways // nil in an Assistant
+	tasks    []func() // each ends a task of the joiner, see assign
 }
 
 // Run carries out an operation, and waits until it has reached its aim. If the operation needs a confirmation and lacks
@@ -132,6 +152,10 @@ func (r *Runner) Run(ctx context.Context, o Operation) (Outcome, error) {
 	if err != nil {
 		return Outcome{}, err
 	}
+	if e.isStandby() {
+		return Outcome{}, fmt.Errorf("%s %s: this gateway is a standby: %s", o.Action, o.Name, e.group.WhereActive())
+	}
+	e.gateways = e.callGateways()
 	before := e.group.Catalog()
 	switch o.Action {
 	case servers.FreezeService:
@@ -154,6 +178,7 @@ func (r *Runner) Run(ctx context.Context, o Operation) (Outcome, error) {
 		err = e.unfinished(fmt.Errorf("the host name of server %s has got another address meanwhile; repeat the command", o.Name))
 		e.outcome.Summary = "" // it would speak of both addresses
 	}
+	err = e.withGap(err)
 	return e.outcome, err
 }
 
@@ -188,9 +213,6 @@ func (r *Runner) newExecution(o Operation) (*execution, error) {
 		return nil, err
 	}
 	e := &execution{Operation: o, Runner: r, group: group, target: target}
-	if e.isStandby() {
-		return nil, fmt.Errorf("%s %s: this gateway is a standby: %s", o.Action, o.Name, group.WhereActive())
-	}
 	e.restartTimeout()
 	return e, nil
 }
@@ -240,15 +262,20 @@ func (e *execution) survey(services ...*catalog.Service) *survey.Survey {
 	return e.source.Full(chosen)
 }
 
-// enforce passes the command to the group, and reports its cost.
-func (e *execution) enforce() (Result, error) {
-	connections := e.survey(e.group.Catalog()...)
-	if err := connections.Workers.Err(); err != nil && !e.Confirmed {
+// enforce passes the command to the group, reports its cost, and waits until the other gateways have applied it.
+func (e *execution) enforce(ctx context.Context) (Result, error) {
+	counted, err := e.gather(ctx, stepCount, e.group.Catalog()...)
+	if err != nil && !e.Confirmed {
 		return Result{}, fmt.Errorf("%s %s: the cost for SSH connections is unknown: %w. Use --yes to go on", e.Action, e.Name, err)
 	}
-	costForClients, closesSome := e.costForClients(connections)
+	gap := e.gateways.Gap()
+	if gap != nil && e.mayHarmUnseen() && !e.Confirmed {
+		return Result{}, fmt.Errorf("%s %s: nothing has changed, because the cost is unknown: %w. Use --yes to go on",
+			e.Action, e.Name, gap)
+	}
+	costForClients, closesSome := e.costForClients(counted.Losses)
 	operation := servers.Operation{Action: e.Action, Target: e.target, Name: e.Name, Confirmed: e.Confirmed, Copied: e.Copied}
-	result, err := e.group.Do(operation, connections, closesSome)
+	result, err := e.group.Do(operation, counted.loadsOf(e.group.Catalog()), closesSome)
 	cost := slices.Concat(result.Cost, costForClients)
 	switch {
 	case errors.Is(err, servers.ErrUnconfirmed):
@@ -256,8 +283,12 @@ func (e *execution) enforce() (Result, error) {
 	case err != nil:
 		return result, err
 	}
+	if gap != nil && len(cost) > 0 {
+		cost = append(cost, fmt.Sprintf("These numbers may be too low: %v.", gap))
+	}
 	e.outcome.Cost = cost
 	e.report(Progress{Cost: cost})
+	e.askOthers(stepAwaitDecision, e.subjects())
 	return result, nil
 }
 

@@ -43,6 +43,8 @@ func (e *execution) isStale() bool {
 func isStateless(s *catalog.Service) bool { return !s.Config.Stateful }
 func hasSession(s *catalog.Service) bool  { return s.Config.HasSession() }
 
+func encryptsForServers(s *catalog.Service) bool { return s.Config.EncryptsForServers() }
+
 // getsNewBackups reports whether the joiner gives a stateless service's connections a second leg.
 func getsNewBackups(s *catalog.Service) bool { return hasSession(s) && s.Config.Legs == 2 }
 
@@ -58,11 +60,11 @@ func (e *execution) awaited(services []*catalog.Service, endsByItself func(*cata
 // withdraw carries out drain or maint as far as the group decides about it.
 func (e *execution) withdraw(ctx context.Context) error {
 	if isUrgent := e.Action == servers.MaintServer && e.Confirmed; !isUrgent {
-		if err := e.probeOthers(ctx); err != nil {
+		if err := e.everywhere(ctx, stepProbe, e.concerned()...); err != nil {
 			return err
 		}
 	}
-	if _, err := e.enforce(); err != nil {
+	if _, err := e.enforce(ctx); err != nil {
 		return err
 	}
 	hasDecided := func() bool { return !e.group.State()[0].IsDeciding }
@@ -80,8 +82,8 @@ const probeFor = 1500 * time.Millisecond
 
 // probeOthers asks the legs that would have to continue the server's connections whether they still exist. It waits as long as
 // answers come. The data plane keeps a drained server for a leg that stays unheard. A worker does not, so that is an error.
-func (e *execution) probeOthers(ctx context.Context) error {
-	services := only(e.concerned(), func(s *catalog.Service) bool { return s.Config.Legs == 2 })
+func (e *execution) probeOthers(ctx context.Context, services []*catalog.Service) error {
+	services = only(services, func(s *catalog.Service) bool { return s.Config.Legs == 2 })
 	var others []uint16
 	for _, s := range services {
 		for i, other := range e.now(s).States {
@@ -94,7 +96,7 @@ func (e *execution) probeOthers(ctx context.Context) error {
 		return nil
 	}
 	e.plane.Doubt(others...)
-	hasWorkers := slices.ContainsFunc(services, func(s *catalog.Service) bool { return s.Config.EncryptsForServers() })
+	hasWorkers := slices.ContainsFunc(services, encryptsForServers)
 	fewest, ofWorkers := math.MaxInt, 0
 	answeredAt, walkedAt := time.Now(), time.Now()
 	for fewest > 0 && time.Since(answeredAt) < probeFor {
@@ -153,15 +155,15 @@ func (e *execution) drain(ctx context.Context) error {
 		return err
 	}
 	all := e.concerned()
-	if err := e.leaveIdle(ctx, all); err != nil {
+	if err := e.everywhere(ctx, stepLeaveIdle, all...); err != nil {
 		return e.unfinished(err)
 	}
 	awaited := e.awaited(all, hasSession)
-	_, waitErr := e.awaitNone(ctx, "until no connection needs "+e.Name, e.whyNeedsServer, awaited...)
+	_, waitErr := e.awaitNone(ctx, "until no connection needs "+e.Name, selectNeedsServer, awaited...)
 	if waitErr != nil && !errors.Is(waitErr, ErrTimeout) {
 		return e.unfinished(waitErr)
 	}
-	rest, err := e.source.Full(e.states()).WithRemoved().Select(e.whyNeedsProgram)
+	rest, err := e.remainder(ctx, selectNeedsProgram)
 	switch {
 	case err != nil:
 		return e.unfinished(err)
@@ -234,33 +236,52 @@ func (e *execution) whyNeedsProgram(c survey.Connection) string {
 }
 
 // losses counts the connections of a service that have a leg at the server.
-type losses struct{ all, closed, unverified int }
+type losses struct {
+	All        int `json:"all"`
+	Closed     int `json:"closed"`
+	Unverified int `json:"unverified"`
+}
 
-// costForClients returns what a command does to the connections that lose their leg at once, and whether any may end by it.
-// These are all for a maint, and those of stateful services for a drain.
-func (e *execution) costForClients(connections *survey.Survey) (cost []string, closesSome bool) {
-	if e.Action != servers.MaintServer && e.Action != servers.DrainServer {
-		return nil, false
+func (e *execution) withdrawsServer() bool {
+	return e.Action == servers.MaintServer || e.Action == servers.DrainServer
+}
+
+// countLosses returns the losses of each surveyed service by its name, if the operation withdraws the server.
+func (e *execution) countLosses(connections *survey.Survey) map[string]losses {
+	if !e.withdrawsServer() {
+		return nil
 	}
-	counts := map[uint16]losses{} // by the ID of the service
+	counts := map[string]losses{}
+	for _, s := range connections.Services {
+		counts[s.Name] = losses{}
+	}
 	connections.Census(func(c conn.Conn, n int) {
 		s := connections.Service(c.Service)
 		if s == nil || c.State == conn.StateOpening || !c.HasOpenLeg(s.Servers[e.target].ID) {
 			return
 		}
-		sum := counts[s.ID]
-		sum.all += n
+		sum := counts[s.Name]
+		sum.All += n
 		if risk := e.riskOf(survey.Connection{Conn: c, Service: s}); risk.Kind.IsUnverified() { // no session can avert the loss
-			sum.unverified += n
+			sum.Unverified += n
 		} else if risk.Exists() {
-			sum.closed += n
+			sum.Closed += n
 		}
-		counts[s.ID] = sum
+		counts[s.Name] = sum
 	})
+	return counts
+}
+
+// costForClients returns what a command does to the connections that lose their leg at once, and whether any may end by it.
+// These are all for a maint, and those of stateful services for a drain.
+func (e *execution) costForClients(counts map[string]losses) (cost []string, closesSome bool) {
+	if !e.withdrawsServer() {
+		return nil, false
+	}
 	for _, s := range e.concerned() {
-		if sum := counts[s.ID]; e.Action == servers.MaintServer && isStateless(s) || sum.all > 0 && s.Config.Stateful {
+		if sum := counts[s.Name]; e.Action == servers.MaintServer && isStateless(s) || sum.All > 0 && s.Config.Stateful {
 			cost = append(cost, describeLosses(s, e.target, sum))
-			closesSome = closesSome || sum.closed+sum.unverified > 0
+			closesSome = closesSome || sum.Closed+sum.Unverified > 0
 		}
 	}
 	return cost, closesSome
@@ -268,21 +289,21 @@ func (e *execution) costForClients(connections *survey.Survey) (cost []string, c
 
 // describeLosses returns what the connections of a service lose with their legs at a server.
 func describeLosses(s *catalog.Service, server int, n losses) string {
-	text := fmt.Sprintf("Service %s: %d connections continue without %s", s.Name, n.all-n.closed, s.Servers[server].Name)
-	if n.unverified > 0 {
-		text += fmt.Sprintf(", but %d of them are unverified, and may end or get wrong bytes", n.unverified)
+	text := fmt.Sprintf("Service %s: %d connections continue without %s", s.Name, n.All-n.Closed, s.Servers[server].Name)
+	if n.Unverified > 0 {
+		text += fmt.Sprintf(", but %d of them are unverified, and may end or get wrong bytes", n.Unverified)
 	}
 	drainMovesThem := s.Config.Legs == 1 && hasSession(s)
-	if drainMovesThem && n.closed > 0 {
+	if drainMovesThem && n.Closed > 0 {
 		return text + fmt.Sprintf("; %d are closed, because maint moves none. To move them, first run sttcp server drain %s.",
-			n.closed, s.FullName(server))
+			n.Closed, s.FullName(server))
 	}
-	return text + fmt.Sprintf("; %d that no other server can continue are closed.", n.closed)
+	return text + fmt.Sprintf("; %d that no other server can continue are closed.", n.Closed)
 }
 
 // promote makes the server primary although it lacks data.
 func (e *execution) promote(ctx context.Context) error {
-	if _, err := e.enforce(); err != nil {
+	if _, err := e.enforce(ctx); err != nil {
 		return err
 	}
 	isInSync := func() bool { return !e.isStale() }
@@ -304,7 +325,7 @@ func (e *execution) ready(ctx context.Context) (err error) {
 	if e.mayReturn() && e.Copied {
 		err = e.bringBack(ctx)
 	} else {
-		_, err = e.enforce()
+		_, err = e.enforce(ctx)
 	}
 	if err != nil {
 		return err
@@ -409,13 +430,13 @@ func (e *execution) bringBack(ctx context.Context) error {
 		}
 		defer end()
 	}
-	rest, err := e.awaitNone(ctx, "until "+e.Name+" has the logins of the open connections", whyNotReplayed, withSession...)
+	rest, err := e.awaitNone(ctx, "until "+e.Name+" has the logins of the open connections", selectNotReplayed, withSession...)
 	if err != nil && !e.overrides(err) {
 		e.conclude(rest, "Server %s is still stale, and the freeze goes on. It has not got the sessions of these connections. "+
 			"With --yes, the command closes them.", e.Name)
 		return fmt.Errorf("ready %s: %w", e.Name, err)
 	}
-	result, err := e.enforce()
+	result, err := e.enforce(ctx)
 	if err != nil || result.Returned == nil {
 		return err
 	}
@@ -460,20 +481,20 @@ func (e *execution) awaitBackups(ctx context.Context) error {
 	}
 	awaited := e.awaited(stateless, getsNewBackups)
 	e.restartTimeout()
-	if err := e.awaitUp(ctx, awaited); err != nil {
+	if err := e.everywhere(ctx, stepAwaitUp, awaited...); err != nil {
 		return err
 	}
-	failing, err := e.findFailing(ctx, stateless)
+	checked, err := e.gather(ctx, stepFindFailing, stateless...)
 	if err != nil {
 		return err
 	}
-	if failing != nil {
+	if checked.Failing != "" {
 		e.conclude(survey.Remainder{}, "Server %s fails the health checks of service %s, and gets connections when it passes them. "+
-			"To wait for that, repeat the command with --timeout.", e.Name, failing.Name)
+			"To wait for that, repeat the command with --timeout.", e.Name, checked.Failing)
 		return nil
 	}
-	_, waitErr := e.awaitNone(ctx, "until "+e.Name+" has joined the open connections", whyJoining, awaited...)
-	rest, err := e.survey(stateless...).Select(whyUnprotected)
+	_, waitErr := e.awaitNone(ctx, "until "+e.Name+" has joined the open connections", selectJoining, awaited...)
+	rest, err := e.remainder(ctx, selectUnprotected, stateless...)
 	switch {
 	case rest.Count() > 0:
 		e.conclude(rest, "%d connections have no backup that could continue them, so it is not safe yet to stop their server.",
@@ -498,9 +519,9 @@ func (e *execution) awaitUp(ctx context.Context, services []*catalog.Service) er
 	return nil
 }
 
-// findFailing returns the first service for which the server is down, or nil. A server that has just been started is still
-// on its way up, so it waits for the checks.
-func (e *execution) findFailing(ctx context.Context, services []*catalog.Service) (*catalog.Service, error) {
+// findFailing returns the name of the first service for which the server is down, or "". A server that has just been started
+// is still on its way up, so it waits for the checks.
+func (e *execution) findFailing(ctx context.Context, services []*catalog.Service) (string, error) {
 	since := time.Now()
 	for _, s := range services {
 		if !e.server(s).IsDown {
@@ -510,13 +531,13 @@ func (e *execution) findFailing(ctx context.Context, services []*catalog.Service
 		checks.CheckNow(e.target)
 		isConfirmed := func() bool { return checks.IsConfirmed(e.target, since) }
 		if err := e.await(ctx, "until the health checks of "+e.Name+" agree", isConfirmed); err != nil {
-			return nil, err
+			return "", err
 		}
 		if e.server(s).IsDown {
-			return s, nil
+			return s.Name, nil
 		}
 	}
-	return nil, nil
+	return "", nil
 }
 
 // whyJoining selects the connections that may get the leg that they need.

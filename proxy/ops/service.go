@@ -11,7 +11,6 @@ import (
 	"sttcp/proxy/join"
 	"sttcp/proxy/protocol/session"
 	"sttcp/proxy/servers"
-	"sttcp/proxy/state"
 	"sttcp/proxy/survey"
 )
 
@@ -22,25 +21,24 @@ func (e *execution) freeze(ctx context.Context) error {
 	s := e.group.Catalog()[e.target]
 	wasFrozen := e.now(s).IsFrozen
 	if s.Config.HasSession() && !wasFrozen {
-		end, err := e.group.Assign(s.Index, state.Task{Kind: state.Settle})
-		if err != nil {
+		defer e.endTasksEverywhere(ctx, s)
+		if err := e.everywhere(ctx, stepSettle, s); err != nil {
 			return err
 		}
-		defer end()
-		rest, err := e.awaitNone(ctx, "until all connections are at a boundary", whyUnsettled, s)
+		rest, err := e.awaitNone(ctx, "until all connections are at a boundary", selectUnsettled, s)
 		if err != nil && !e.overrides(err) {
 			e.conclude(rest, "Service %s is not frozen, and its clients continue. These connections have not reached a boundary. "+
 				"With --yes, the freeze stops them where they are.", s.Name)
 			return fmt.Errorf("freeze %s: %w", s.Name, err)
 		}
 	}
-	if _, err := e.enforce(); err != nil {
+	if _, err := e.enforce(ctx); err != nil {
 		return err
 	}
 	if err := e.awaitResponses(ctx, s, wasFrozen); err != nil || !s.Config.HasSession() {
 		return err
 	}
-	rest, err := e.survey(s).Select(whyStuck)
+	rest, err := e.remainder(ctx, selectStuck, s)
 	if rest.Count() > 0 {
 		e.conclude(rest, "No other server can join these connections during the freeze.")
 	}
@@ -50,7 +48,7 @@ func (e *execution) freeze(ctx context.Context) error {
 // awaitResponses completes a freeze when the servers have answered all requests. Silence does not show that: a server may
 // still be working. If some requests get no response, the command ends its own freeze, unless the operator has confirmed it.
 func (e *execution) awaitResponses(ctx context.Context, s *catalog.Service, wasFrozen bool) error {
-	rest, err := e.awaitNone(ctx, "until all requests are answered", whyUnanswered, s)
+	rest, err := e.awaitNone(ctx, "until all requests are answered", selectUnanswered, s)
 	switch {
 	case e.overrides(err):
 		e.conclude(rest, "The servers may still be working on requests of these connections. A copy of the data may lack them.")
@@ -62,8 +60,13 @@ func (e *execution) awaitResponses(ctx context.Context, s *catalog.Service, wasF
 		e.conclude(rest, "The freeze of service %s is not complete.", s.Name)
 		return e.unfinished(err)
 	}
+	return e.unfinished(e.everywhere(ctx, stepAwaitQuiet, s))
+}
+
+// awaitQuiet completes the freeze on this gateway when the servers have stopped sending.
+func (e *execution) awaitQuiet(ctx context.Context, s *catalog.Service) error {
 	if err := awaitStep(ctx, "until the servers have finished their responses", e.isQuiet(s)); err != nil {
-		return e.unfinished(err)
+		return err
 	}
 	e.plane.Settle(s.FrozenID())
 	e.settled.Store(s.ID, time.Now())
@@ -72,8 +75,20 @@ func (e *execution) awaitResponses(ctx context.Context, s *catalog.Service, wasF
 
 // endFreeze thaws a service as a step of another command.
 func (e *execution) endFreeze(s *catalog.Service) error {
-	_, err := e.group.Do(servers.Operation{Action: servers.ThawService, Target: s.Index, Name: s.Name}, e.survey(s), false)
-	return err
+	thaw := servers.Operation{Action: servers.ThawService, Target: s.Index, Name: s.Name}
+	if _, err := e.group.Do(thaw, e.group.Loads(e.survey(s)), false); err != nil {
+		return err
+	}
+	if s.Spreads {
+		decided := Operation{Action: thaw.Action, Name: s.Name}
+		e.gateways.Ask(Request{Operation: decided, Step: stepAwaitDecision, Services: []string{s.Name}})
+	}
+	return nil
+}
+
+// endTasksEverywhere ends the operation's tasks before it returns, so that the next command can assign its own.
+func (e *execution) endTasksEverywhere(ctx context.Context, s *catalog.Service) {
+	_ = e.everywhere(ctx, stepEndTask, s) // this step cannot fail
 }
 
 // whyUnanswered selects the connections whose last request may still be running. A session that is followed knows that
@@ -138,25 +153,24 @@ func whyStuck(c survey.Connection) string {
 // thaw ends a freeze. If the service has a session and one leg, its connections first move to servers that are up.
 func (e *execution) thaw(ctx context.Context) error {
 	s := e.group.Catalog()[e.target]
-	if !s.Config.HasSession() || s.Config.Stateful || s.Config.Legs != 1 {
-		_, err := e.enforce()
+	if !movesAtThaw(s) {
+		_, err := e.enforce(ctx)
 		return err
 	}
-	if err := e.confirmHealth(ctx, s); err != nil && !e.overrides(err) {
+	if err := e.everywhere(ctx, stepConfirmHealth, s); err != nil && !e.overrides(err) {
 		return fmt.Errorf("thaw %s: %w; a freeze stays in force: repeat the command, or add --yes", s.Name, err)
 	}
-	end, err := e.group.Assign(s.Index, state.Task{Kind: state.Move})
-	if err != nil {
+	defer e.endTasksEverywhere(ctx, s)
+	if err := e.everywhere(ctx, stepMove, s); err != nil {
 		return err
 	}
-	defer end()
 	e.restartTimeout()
-	_, err = e.awaitNone(ctx, "until the connections have moved", survey.WhyJoiningInFreeze, s)
+	_, err := e.awaitNone(ctx, "until the connections have moved", selectJoiningInFreeze, s)
 	if err != nil && !errors.Is(err, ErrTimeout) {
 		return fmt.Errorf("thaw %s: %w; a freeze stays in force", s.Name, err)
 	}
-	rest, surveyErr := e.survey(s).Select(whyNotMoved)
-	if _, err := e.enforce(); err != nil {
+	rest, surveyErr := e.remainder(ctx, selectNotMoved, s)
+	if _, err := e.enforce(ctx); err != nil {
 		return err
 	}
 	if rest.Count() > 0 {
@@ -164,6 +178,10 @@ func (e *execution) thaw(ctx context.Context) error {
 		return e.unfinished(fmt.Errorf("%d connections %w", rest.Count(), errNotMoved))
 	}
 	return e.unfinished(surveyErr)
+}
+
+func movesAtThaw(s *catalog.Service) bool {
+	return hasSession(s) && isStateless(s) && s.Config.Legs == 1
 }
 
 var errNotMoved = errors.New("have not moved")

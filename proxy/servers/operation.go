@@ -153,8 +153,8 @@ func (g *Group) concerned(c Operation) []*catalog.Service {
 // concernsStateful reports whether a command about a server concerns a stateful service.
 func (g *Group) concernsStateful(c Operation) bool { return g.catalog.NamesStateful(c.Target, c.Name) }
 
-// adminState returns the admin state of server i for service v.
-func (g *Group) adminState(v, i int) AdminState {
+// AdminState returns the admin state of server i for service v.
+func (g *Group) AdminState(v, i int) AdminState {
 	return cmp.Or(g.programDecisions(v, i).AdminState, g.decided.Servers[i].AdminState)
 }
 

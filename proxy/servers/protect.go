@@ -13,20 +13,20 @@ import (
 // Redundancy describes whether a service's connections would survive the loss of any one server now. With one leg, it
 // describes whether another server could take the clients.
 type Redundancy struct {
-	Protected  bool
-	Unverified bool   // nothing is known against it, but something is missing that would show it
-	Out        bool   // clients get no service now
-	Reason     string // reason why a connection could end, or why clients get no service
-	Help       string // command or configuration key that solves the problem
+	Protected  bool   `json:"protected"`
+	Unverified bool   `json:"unverified"` // nothing is known against it, but something is missing that would show it
+	Out        bool   `json:"out"`        // clients get no service now
+	Reason     string `json:"reason"`     // reason why a connection could end, or why clients get no service
+	Help       string `json:"help"`       // command or configuration key that solves the problem
 
 	// Until is when this changes without an event, because a difference no longer counts. Zero: never.
-	Until time.Time
+	Until time.Time `json:"-"`
 
 	// LacksComparison: with Protected, no closed connection has shown that the servers give equal responses. An open one may.
-	LacksComparison bool
+	LacksComparison bool `json:"lacks_comparison"`
 
 	// MayHaveReplica: the service has one leg, and another server answers its check with "no". A database's replica does so by design.
-	MayHaveReplica bool
+	MayHaveReplica bool `json:"may_have_replica"`
 }
 
 const (

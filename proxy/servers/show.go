@@ -191,9 +191,9 @@ func (g *Group) status(v, i int) Status {
 		}
 	}
 	switch {
-	case g.adminState(v, i) == Drain && !g.catalog[v].Config.Stateful:
+	case g.AdminState(v, i) == Drain && !g.catalog[v].Config.Stateful:
 		return Status{State: Drained, Reason: "by the operator"}
-	case g.adminState(v, i) == Maint && !g.catalog[v].Config.Stateful:
+	case g.AdminState(v, i) == Maint && !g.catalog[v].Config.Stateful:
 		return Status{State: InMaint, Reason: "by the operator"}
 	case p.Down != "":
 		return Status{State: Down, Reason: cmp.Or(g.program(v, i).whyDown, p.Down.Text())}

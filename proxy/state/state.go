@@ -30,13 +30,14 @@ type Service struct {
 
 // Server is the state of one server of a service.
 type Server struct {
-	servers.Status                  // as operators see it
-	Since          time.Time        // when its State began; the loop sets it
-	Use            conn.ServerState // what it gets
-	IsDown         bool             // its health checks fail, whatever its status is
-	IsTried        bool             // it is down, but gets new clients because no server is up
-	IsWorking      bool             // see servers.Group.IsWorking
-	MayReturn      bool             // see servers.Group.MayReturn
+	servers.Status                    // as operators see it
+	Since          time.Time          // when its State began; the loop sets it
+	Use            conn.ServerState   // what it gets
+	AdminState     servers.AdminState // what an operator has set
+	IsDown         bool               // its health checks fail, whatever its status is
+	IsTried        bool               // it is down, but gets new clients because no server is up
+	IsWorking      bool               // see servers.Group.IsWorking
+	MayReturn      bool               // see servers.Group.MayReturn
 }
 
 // Task is what an operation wants the joiner to do with a service's connections. The zero value is nothing.
@@ -73,7 +74,7 @@ func Of(s *catalog.Service, g *servers.Group, task Task, now time.Time) *Service
 	states := make([]Server, len(s.Servers))
 	for i := range states {
 		states[i] = Server{
-			Status: g.Status(s.Index, i), Use: g.Use(s.Index, i),
+			Status: g.Status(s.Index, i), Use: g.Use(s.Index, i), AdminState: g.AdminState(s.Index, i),
 			IsDown: g.IsDown(s.Index, i), IsTried: g.IsTried(s.Index, i), IsWorking: g.IsWorking(i), MayReturn: g.MayReturn(i),
 		}
 	}

@@ -2,6 +2,7 @@ package survey
 
 import (
 	"cmp"
+	"encoding/json"
 	"slices"
 )
 
@@ -21,17 +22,38 @@ type Remainder struct{ rows []Remaining }
 
 // Add adds a connection. The reason must come from a small set of phrases.
 func (r *Remainder) Add(c Connection, reason string) {
-	i := slices.IndexFunc(r.rows, func(row Remaining) bool { return row.Service == c.Service.Name && row.Reason == reason })
-	if i < 0 {
-		i = len(r.rows)
-		r.rows = append(r.rows, Remaining{Service: c.Service.Name, Reason: reason})
-	}
-	row := &r.rows[i]
+	row := r.row(c.Service.Name, reason)
 	row.Connections++
 	if len(row.Clients) < maxClients {
 		row.Clients = append(row.Clients, c.Client.String())
 	}
 }
+
+// Merge adds the connections of another gateway.
+func (r *Remainder) Merge(other Remainder) {
+	for _, added := range other.rows {
+		row := r.row(added.Service, added.Reason)
+		row.Connections += added.Connections
+		row.Clients = append(row.Clients, added.Clients...)
+		row.Clients = row.Clients[:min(len(row.Clients), maxClients)]
+	}
+}
+
+// row returns the row of a service and a reason. It adds one if there is none.
+func (r *Remainder) row(service, reason string) *Remaining {
+	i := slices.IndexFunc(r.rows, func(row Remaining) bool { return row.Service == service && row.Reason == reason })
+	if i < 0 {
+		i = len(r.rows)
+		r.rows = append(r.rows, Remaining{Service: service, Reason: reason})
+	}
+	return &r.rows[i]
+}
+
+// MarshalJSON encodes the remainder as a list of Remaining.
+func (r Remainder) MarshalJSON() ([]byte, error) { return json.Marshal(r.rows) }
+
+// UnmarshalJSON decodes a list of Remaining.
+func (r *Remainder) UnmarshalJSON(encoded []byte) error { return json.Unmarshal(encoded, &r.rows) }
 
 // Count returns the number of connections.
 func (r *Remainder) Count() (n int) {

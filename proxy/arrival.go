@@ -302,5 +302,5 @@ func (v *Shard) routeFindings() []status.Finding {
 	}
 	return []status.Finding{{Kind: status.RouteLate, Text: fmt.Sprintf(
 		"clients of virtual IP %s wait, because the packets of server %s do not reach this gateway yet: "+
-			"check that notify or BGP has moved the route", v.cfg.Name, last.lateServers()[0])}}
+			"check that notify or BGP has moved the route", v.cfg.Of.Name, last.lateServers()[0])}}
 }

@@ -45,10 +45,14 @@ func (c *Controller) leavePlane() error {
 type joinStatus struct {
 	*join.Joiner
 	checkpoints *checkpoint.Keeper
+	service     func(id uint16) *service
 }
 
 func (s joinStatus) Counters(service uint16) (join.Counters, bool) {
 	counters, hasSession := s.Joiner.Counters(service)
+	if hasSession && s.service(service).Spreads { // other gateways' sessions would hide connections here that have none
+		return counters, true
+	}
 	checkpoints, size := s.checkpoints.Count(service)
 	counters.Sessions += checkpoints
 	counters.JournalBytes += size

@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/netip"
 	"os"
 	"time"
 
@@ -26,6 +27,11 @@ const (
 type CompareRequest struct {
 	Service string `json:"service"`
 	Client  string `json:"client,omitempty"` // as in ConnFilter
+}
+
+// Clients returns a function that reports whether the request concerns a client.
+func (r CompareRequest) Clients() (isChosen func(netip.AddrPort) bool, err error) {
+	return selectClients(r.Client)
 }
 
 // Capture is a running capture of a service.
@@ -121,9 +127,9 @@ func (s *Server) startCapture(w http.ResponseWriter, r *http.Request) (request C
 	if request, err = decode[CompareRequest](w, r); err != nil {
 		return request, nil, err
 	}
-	isChosen, err := selectClients(request.Client)
+	_, err = request.Clients()
 	if err == nil {
-		running, err = s.backend.Compare(request.Service, isChosen)
+		running, err = s.backend.Compare(request)
 	}
 	return request, running, err
 }

@@ -2,7 +2,6 @@ package admin
 
 import (
 	"context"
-	"net/netip"
 	"strings"
 	"testing"
 
@@ -13,7 +12,7 @@ import (
 // idleCapture has one record, and then waits for its end.
 type idleCapture struct{ hasSent bool }
 
-func (f *fake) Compare(string, func(netip.AddrPort) bool) (Capture, error) {
+func (f *fake) Compare(CompareRequest) (Capture, error) {
 	return &idleCapture{}, nil
 }
 
@@ -74,7 +73,7 @@ type stuck struct {
 	began chan struct{}
 }
 
-func (s *stuck) Compare(string, func(netip.AddrPort) bool) (Capture, error) { return s, nil }
+func (s *stuck) Compare(CompareRequest) (Capture, error) { return s, nil }
 
 func (s *stuck) Next(context.Context) ([]capture.Record, error) {
 	return []capture.Record{{Kind: capture.Data, Data: make([]byte, 4<<20)}}, nil

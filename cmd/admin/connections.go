@@ -65,46 +65,119 @@ func (f ConnFilter) matchesServer(c status.Connection) bool {
 	})
 }
 
-// connections lists the first maxConnections by service and age. It never holds more than twice as many.
-func (s *Server) connections(_ context.Context, f ConnFilter) (out Connections, err error) {
-	var first []status.Connection
-	trim := func() {
-		slices.SortFunc(first, func(a, b status.Connection) int {
-			return cmp.Or(cmp.Compare(a.Service, b.Service), cmp.Compare(b.AgeMS, a.AgeMS), cmp.Compare(a.ID, b.ID))
-		})
-		kept := min(len(first), maxConnections)
-		first, out.More = first[:kept], out.More+len(first)-kept
-	}
-	err = f.find(s.backend, func(c status.Connection) {
-		first = append(first, c)
-		if len(first) == 2*maxConnections {
-			trim()
+// Table contains the connections that an operator can list and end.
+type Table interface {
+	// List returns the first maxConnections that match, by service and age.
+	List(context.Context, ConnFilter) (Connections, error)
+	// ResetAll resets all that match, and returns their number.
+	ResetAll(context.Context, ConnFilter) (int, error)
+	// Reset resets a connection that List has returned, and DropPrimary makes it fail over.
+	Reset(context.Context, status.Connection) error
+	DropPrimary(context.Context, status.Connection) (ops.Failover, error)
+}
+
+// TableOf returns the table of one gateway.
+func TableOf(b Backend) Table { return ownTable{b} }
+
+type ownTable struct{ backend Backend }
+
+// List never holds more than twice maxConnections.
+func (t ownTable) List(_ context.Context, f ConnFilter) (out Connections, err error) {
+	err = f.find(t.backend, func(c status.Connection) {
+		out.Connections = append(out.Connections, c)
+		if len(out.Connections) == 2*maxConnections {
+			out.trim()
 		}
 	})
-	trim()
-	out.Connections = list(first)
+	out.trim()
 	return out, err
+}
+
+func (t ownTable) ResetAll(ctx context.Context, f ConnFilter) (int, error) {
+	var ids []uint64
+	err := f.find(t.backend, func(c status.Connection) { ids = append(ids, c.ID) })
+	if err != nil || len(ids) == 0 {
+		return 0, err
+	}
+	if err := t.backend.Kill(ctx, ids); err != nil {
+		return 0, err
+	}
+	return len(ids), nil
+}
+
+func (t ownTable) Reset(ctx context.Context, c status.Connection) error {
+	return t.backend.Kill(ctx, []uint64{c.ID})
+}
+
+func (t ownTable) DropPrimary(ctx context.Context, c status.Connection) (ops.Failover, error) {
+	return t.backend.FailOver(ctx, c.ID)
+}
+
+// Merge adds the list of another gateway.
+func (c *Connections) Merge(other Connections) {
+	c.Connections = append(c.Connections, other.Connections...)
+	c.More += other.More
+	c.trim()
+}
+
+// trim sorts the list, and keeps the first maxConnections.
+func (c *Connections) trim() {
+	slices.SortFunc(c.Connections, func(a, b status.Connection) int {
+		return cmp.Or(cmp.Compare(a.Service, b.Service), cmp.Compare(b.AgeMS, a.AgeMS), cmp.Compare(a.ID, b.ID))
+	})
+	kept := min(len(c.Connections), maxConnections)
+	c.More += len(c.Connections) - kept
+	c.Connections = list(c.Connections[:kept])
+}
+
+// findOne returns a connection that matches, and the number of all that do. It returns an error if there is none, or if
+// it is unknown whether there are several.
+func (s *Server) findOne(ctx context.Context, f ConnFilter) (c status.Connection, matches int, err error) {
+	found, err := s.table.List(ctx, f)
+	if err != nil {
+		return c, 0, err
+	}
+	isNamed := func(c status.Connection) bool { return c.Client == f.Client }
+	switch {
+	case found.Unknown != "" && !slices.ContainsFunc(found.Connections, isNamed):
+		return c, 0, fmt.Errorf("nothing has changed, because it is unknown which connections match: %s", found.Unknown)
+	case len(found.Connections) == 0:
+		return c, 0, s.errNoMatch()
+	}
+	return found.Connections[len(found.Connections)-1], len(found.Connections) + found.More, nil
 }
 
 func (s *Server) kill(ctx context.Context, o KillRequest) (int, error) {
 	if o.ConnFilter == (ConnFilter{}) {
 		return 0, errors.New("no filter given: set service, client or server")
 	}
-	var ids []uint64
-	err := o.find(s.backend, func(c status.Connection) { ids = append(ids, c.ID) })
-	switch {
-	case err != nil:
-		return 0, err
-	case len(ids) == 0:
+	reset := s.resetOnly
+	if o.Confirmed {
+		reset = s.table.ResetAll
+	}
+	n, err := reset(ctx, o.ConnFilter)
+	if n == 0 && err == nil {
 		return 0, s.errNoMatch()
-	case len(ids) > 1 && !o.Confirmed:
-		return 0, fmt.Errorf("%d connections match; use --yes to reset them all", len(ids))
 	}
-	if err := s.backend.Kill(ctx, ids); err != nil {
+	if n > 0 {
+		s.o.Log.Info("connections killed", "service", o.Service, "client", o.Client, "server", o.Server, "connections", n)
+	}
+	return n, err
+}
+
+// resetOnly resets the only connection that matches.
+func (s *Server) resetOnly(ctx context.Context, f ConnFilter) (int, error) {
+	c, matches, err := s.findOne(ctx, f)
+	if err != nil {
 		return 0, err
 	}
-	s.o.Log.Info("connections killed", "service", o.Service, "client", o.Client, "server", o.Server, "connections", len(ids))
-	return len(ids), nil
+	if matches > 1 {
+		return 0, fmt.Errorf("%d connections match; use --yes to reset them all", matches)
+	}
+	if err := s.table.Reset(ctx, c); err != nil {
+		return 0, err
+	}
+	return 1, nil
 }
 
 // errNoMatch returns the error of an operation whose filter matches no connection.
@@ -114,21 +187,17 @@ func (s *Server) errNoMatch() error {
 
 // failOver drops the primary leg of the only connection that matches.
 func (s *Server) failOver(ctx context.Context, f ConnFilter) (done ops.Failover, err error) {
-	var last status.Connection
-	matches := 0
-	err = f.find(s.backend, func(c status.Connection) { last, matches = c, matches+1 })
-	switch {
-	case err != nil:
+	c, matches, err := s.findOne(ctx, f)
+	if err != nil {
 		return done, err
-	case matches == 0:
-		return done, s.errNoMatch()
-	case matches > 1:
-		return done, fmt.Errorf("%d connections match; name one of those that sttcp connections lists, such as %s", matches, last.Client)
+	}
+	if matches > 1 {
+		return done, fmt.Errorf("%d connections match; name one of those that sttcp connections lists, such as %s", matches, c.Client)
 	}
 	ctx, cancel := s.untilClosing(ctx)
 	defer cancel()
-	if done, err = s.backend.FailOver(ctx, last.ID); err != nil {
-		return done, fmt.Errorf("fail over the connection of %s: %w", last.Client, cmp.Or(context.Cause(ctx), err))
+	if done, err = s.table.DropPrimary(ctx, c); err != nil {
+		return done, fmt.Errorf("fail over the connection of %s: %w", c.Client, cmp.Or(context.Cause(ctx), err))
 	}
 	s.o.Log.Info("command carried out", "op", "failover", "service", done.Service, "client", done.Client)
 	return done, nil

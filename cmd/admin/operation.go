@@ -12,6 +12,7 @@ import (
 
 	"sttcp/proxy/ops"
 	"sttcp/proxy/servers"
+	"sttcp/proxy/status"
 )
 
 // streamType is the media type of a response with several lines of JSON. A client that accepts it gets the progress of an
@@ -76,8 +77,11 @@ func (s *Server) operate(ctx context.Context, o OperationRequest, progress func(
 		return out, err
 	}
 	s.o.Log.Info("command carried out", "name", o.Name, "op", o.Op)
-	for i, x := range s.backend.Servers() {
-		if o.Name == x.Name || o.Name == x.Service+"/"+x.Name || x.State != before[i].State {
+	for _, x := range s.backend.Servers() {
+		hasChanged := slices.ContainsFunc(before, func(was status.Server) bool {
+			return was.Service == x.Service && was.Name == x.Name && was.State != x.State
+		})
+		if o.Name == x.Name || o.Name == x.Service+"/"+x.Name || hasChanged {
 			out.Servers = append(out.Servers, x)
 		}
 	}

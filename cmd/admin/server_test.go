@@ -288,7 +288,7 @@ func (crowded) Connections(yield func(status.Connection) bool) {
 }
 
 func TestOldestConnectionsAreListed(t *testing.T) {
-	got, err := (&Server{backend: crowded{}}).connections(t.Context(), ConnFilter{})
+	got, err := TableOf(crowded{}).List(t.Context(), ConnFilter{})
 	if err != nil || len(got.Connections) != maxConnections || got.More != 2*maxConnections+1 {
 		t.Fatalf("%d connections and %d more: %v", len(got.Connections), got.More, err)
 	}

@@ -10,16 +10,16 @@ import (
 
 // counts contains the numbers of a service's connections.
 type counts struct {
-	halfOpen    int
-	established int // open or closing
-	protected   int
-	unprotected int // of those that are closing, only those whose primary may still answer
-	unverified  int // of the unprotected ones
-	agreed      int // those on which two servers have given equal bytes
-	streams     int // WebSockets and event streams that have one leg
+	HalfOpen    int `json:"half_open"`
+	Established int `json:"established"` // open or closing
+	Protected   int `json:"protected"`
+	Unprotected int `json:"unprotected"` // of those that are closing, only those whose primary may still answer
+	Unverified  int `json:"unverified"`  // of the unprotected ones
+	Agreed      int `json:"agreed"`      // those on which two servers have given equal bytes
+	Streams     int `json:"streams"`     // WebSockets and event streams that have one leg
 
-	twoLegs          int // established ones whose requests reach two servers
-	protectedTwoLegs int
+	TwoLegs          int `json:"two_legs"` // established ones whose requests reach two servers
+	ProtectedTwoLegs int `json:"protected_two_legs"`
 }
 
 // unhindered stands for the sessions of a census, whose classes have no IDs. subtractSessions then corrects the counts.
@@ -28,30 +28,30 @@ var unhindered = survey.JoinReport{HasSession: true, IsFollowed: true}
 // add counts n connections like c.
 func (sum *counts) add(c survey.Connection, n int) {
 	if c.State == conn.StateOpening {
-		sum.halfOpen += n
+		sum.HalfOpen += n
 		return
 	}
-	sum.established += n
+	sum.Established += n
 	withoutSession := c
 	c.Joins = unhindered
 	risk := c.Risk(survey.AnyServer, toleratedByStatus...)
 	if c.HasTwoLegs() {
-		sum.twoLegs += n
+		sum.TwoLegs += n
 	}
 	if c.HasAgreed {
-		sum.agreed += n
+		sum.Agreed += n
 	}
 	if risk.Kind.IsUnverified() {
-		sum.unverified += n
+		sum.Unverified += n
 	}
 	switch {
 	case !risk.Exists() && c.HasTwoLegs():
-		sum.protected += n
-		sum.protectedTwoLegs += n
+		sum.Protected += n
+		sum.ProtectedTwoLegs += n
 	case !risk.Exists():
-		sum.protected += n
+		sum.Protected += n
 	case risk.Kind != survey.Closing || withoutSession.Risk(c.Legs[c.Primary].Server, toleratedWhileClosing...).Exists():
-		sum.unprotected += n
+		sum.Unprotected += n
 	}
 }
 
@@ -59,19 +59,19 @@ func (sum *counts) add(c survey.Connection, n int) {
 // are not followed. It does not know which class they are in, so it assumes the worst: that they have one leg, and have
 // counted as protected.
 func (sum *counts) subtractSessions(sessions join.Counters) {
-	hindered := max(0, sum.established-sessions.Sessions)
+	hindered := max(0, sum.Established-sessions.Sessions)
 	for standing, n := range sessions.Standings {
 		if survey.HindersResume(standing) {
 			hindered += n
 		}
 		if survey.IsStream(standing.Obstacle) {
-			sum.streams += n
+			sum.Streams += n
 		}
 	}
-	sum.streams = min(sum.streams, sum.established-sum.twoLegs)
-	hindered = min(hindered, sum.protected-sum.protectedTwoLegs)
-	sum.protected -= hindered
-	sum.unprotected += hindered
+	sum.Streams = min(sum.Streams, sum.Established-sum.TwoLegs)
+	hindered = min(hindered, sum.Protected-sum.ProtectedTwoLegs)
+	sum.Protected -= hindered
+	sum.Unprotected += hindered
 }
 
 // toleratedByStatus are the risks with which a connection counts as protected. Each masked response is disputed for a

@@ -45,6 +45,7 @@ const (
 	NoCluster       Kind = "no_cluster"        // the gateway runs alone, as configured
 	NoActiveGateway Kind = "no_active_gateway" // nobody serves a virtual IP
 	NoStandby       Kind = "no_standby"        // no second gateway is in sync
+	Incomplete      Kind = "incomplete"        // the status lacks the connections of a shard
 	RouteLate       Kind = "route_late"        // this gateway has taken a virtual IP over, but the route has not followed yet
 	MissingVotes    Kind = "missing_votes"     // a lease or a change of the voters waits for some nodes
 	LastMajority    Kind = "last_majority"     // the loss of one more voter stops stateful services

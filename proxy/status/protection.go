@@ -48,6 +48,19 @@ func (s Survival) isProtected() bool {
 	return s == SurvivalYes || s == SurvivalSafeRequests || s == SurvivalPartly
 }
 
+// setProtection sets a service's protection, and the fields that repeat it.
+func (s *Service) setProtection(p Protection) {
+	s.Protection = p
+	s.Protected = p.Survives.isProtected()
+	s.Unverified = p.Survives == SurvivalUnverified
+	s.Unprotected = ""
+	s.Help = ""
+	if !s.Protected {
+		s.Unprotected = p.Reason
+		s.Help = p.Help
+	}
+}
+
 // protectionOf returns what the loss of a server would mean for a service. Its status, findings and metrics follow from this.
 func protectionOf(s *state.Service, n counts) Protection {
 	p := s.Redundancy
@@ -61,18 +74,18 @@ func protectionOf(s *state.Service, n counts) Protection {
 		return Protection{Survives: SurvivalUnverified, Reason: p.Reason, Help: p.Help}
 	case !p.Protected:
 		return Protection{Survives: SurvivalNo, Reason: p.Reason, Help: p.Help}
-	case n.unprotected > n.unverified:
+	case n.Unprotected > n.Unverified:
 		return Protection{
 			Survives: SurvivalPartly,
-			Reason:   fmt.Sprintf("new connections would survive, but %d of %d open ones would not", n.unprotected, n.established),
+			Reason:   fmt.Sprintf("new connections would survive, but %d of %d open ones would not", n.Unprotected, n.Established),
 			Help:     "sttcp connections --service " + s.Name + " gives the reasons",
 		}
-	case p.LacksComparison && n.agreed == 0:
+	case p.LacksComparison && n.Agreed == 0:
 		return Protection{Survives: SurvivalUnverified, Reason: "no response has been compared yet", Help: "let a client use the service"}
-	case n.unverified > 0:
+	case n.Unverified > 0:
 		return Protection{
 			Survives: SurvivalPartly,
-			Reason:   fmt.Sprintf("new connections would survive, but %d of %d open ones are unverified", n.unverified, n.established),
+			Reason:   fmt.Sprintf("new connections would survive, but %d of %d open ones are unverified", n.Unverified, n.Established),
 			Help:     "sttcp connections --service " + s.Name + " gives the reasons",
 		}
 	}
@@ -82,18 +95,18 @@ func protectionOf(s *state.Service, n counts) Protection {
 // describeResume returns what becomes of the clients of a service that resumes when their server fails.
 func describeResume(n counts) string {
 	const rule = "idle connections move, and another server repeats GET, HEAD and OPTIONS; a write under way fails"
-	if n.unprotected > 0 {
-		return fmt.Sprintf("%s; %d of %d open connections would not survive now", rule, n.unprotected, n.established)
+	if n.Unprotected > 0 {
+		return fmt.Sprintf("%s; %d of %d open connections would not survive now", rule, n.Unprotected, n.Established)
 	}
 	return rule
 }
 
 // describeOlder returns a clause about the connections that have kept two legs through a reload to one leg, or "".
 func describeOlder(n counts) string {
-	if n.twoLegs == 0 {
+	if n.TwoLegs == 0 {
 		return ""
 	}
-	return fmt.Sprintf("; %d older connections still have two legs, so both servers execute their writes", n.twoLegs)
+	return fmt.Sprintf("; %d older connections still have two legs, so both servers execute their writes", n.TwoLegs)
 }
 
 // describeOneLeg returns what becomes of the clients of a service with one leg when their server fails.
@@ -107,14 +120,18 @@ func describeOneLeg(s *state.Service) string {
 	return "a connection ends with its server, and new ones go to another one"
 }
 
+func triesServersThatAreDown(s *state.Service) bool {
+	return slices.ContainsFunc(s.States, func(server state.Server) bool { return server.IsTried })
+}
+
 // findingOf returns a service's protection as a finding. ok is false if an operator need not do anything.
 func findingOf(s *state.Service, p Protection) (f Finding, ok bool) {
-	triesServersThatAreDown := slices.ContainsFunc(s.States, func(server state.Server) bool { return server.IsTried })
+	isServedElsewhere := s.IsStandby && !s.Spreads
 	kind, problem := Unprotected, "would not survive the loss of a server"
 	switch {
-	case s.IsStandby || p.Survives.IsAsConfigured():
+	case isServedElsewhere || p.Survives.IsAsConfigured():
 		return Finding{}, false
-	case s.Redundancy.Out && triesServersThatAreDown:
+	case s.Redundancy.Out && triesServersThatAreDown(s):
 		kind = NoHealthyServer
 		problem = "has no healthy server, so new clients try those that are down"
 	case s.Redundancy.Out:

@@ -81,29 +81,24 @@ func (r *Reporter) Services() []Service {
 		n := counted[s.ID]
 		inTable := traffic[s.ID]
 		inWorkers := connections.Workers.Traffic[s.Key]
-		protection := protectionOf(s, n)
 		service := Service{
 			Name: s.Name, VirtualIP: s.VIP.Name, Addresses: addressesOf(s), Legs: s.Config.Legs, Check: s.Config.Health.Describe(),
-			Frozen:      s.IsFrozen,
-			Connections: n.established, ProtectedConnections: n.protected, UnprotectedConnections: n.unprotected,
-			HalfOpen:   n.halfOpen + connections.Workers.Pending[s.Key],
-			Queued:     queuedOf(s, traffic),
-			Accepted:   inTable.Connections + inWorkers.Connections,
-			BytesIn:    inTable.FromClient + inWorkers.FromClient,
-			BytesOut:   inTable.ToClient + inWorkers.ToClient,
-			Ended:      r.gateway.Ends.countsOf(s.ID),
-			Protection: protection, Protected: protection.Survives.isProtected(), Unverified: protection.Survives == SurvivalUnverified,
-			Joins: countJoins(r.gateway.Joins, s.ID), Termination: terminationOf(s), DuplicateWrites: inTable.DuplicateWrites,
+			Frozen: s.IsFrozen, Spreads: s.Spreads,
+			Connections: n.Established, ProtectedConnections: n.Protected, UnprotectedConnections: n.Unprotected,
+			HalfOpen: n.HalfOpen + connections.Workers.Pending[s.Key],
+			Queued:   queuedOf(s, traffic),
+			Accepted: inTable.Connections + inWorkers.Connections,
+			BytesIn:  inTable.FromClient + inWorkers.FromClient,
+			BytesOut: inTable.ToClient + inWorkers.ToClient,
+			Ended:    r.gateway.Ends.countsOf(s.ID),
+			Basis:    Basis{Counts: n, Redundancy: s.Redundancy, IsTrying: triesServersThatAreDown(s)},
+			Joins:    countJoins(r.gateway.Joins, s.ID), Termination: terminationOf(s), DuplicateWrites: inTable.DuplicateWrites,
 			Drifts: inWorkers.Drifts,
 		}
 		for _, each := range r.outcomes(s) {
-			service.SavedRequests += each.SavedRequests
-			service.FailedConnections += each.FailedConnections
+			service.Outcomes.add(each)
 		}
-		if !service.Protected {
-			service.Unprotected = protection.Reason
-			service.Help = protection.Help
-		}
+		service.setProtection(protectionOf(s, n))
 		out = append(out, service)
 	}
 	return out
@@ -156,15 +151,21 @@ func (r *Reporter) Findings() []Finding {
 	traffic := r.traffic()
 	for _, s := range connections.Services {
 		n := counted[s.ID]
-		if finding, ok := duplicateWrites(s, n, traffic[s.ID].DuplicateWrites); ok {
-			out = append(out, finding)
-		}
-		if finding, ok := findingOf(s, protectionOf(s, n)); ok {
-			out = append(out, finding)
-		}
-		if finding, ok := streamsWithOneLeg(s, n); ok {
-			out = append(out, finding)
-		}
+		out = append(out, findingsOf(s, protectionOf(s, n), n, traffic[s.ID].DuplicateWrites)...)
+	}
+	return out
+}
+
+// findingsOf returns the findings that follow from a service's protection and numbers. Kind.IsSummed lists their kinds.
+func findingsOf(s *state.Service, p Protection, n counts, writes uint64) (out []Finding) {
+	if finding, ok := duplicateWrites(s, n, writes); ok {
+		out = append(out, finding)
+	}
+	if finding, ok := findingOf(s, p); ok {
+		out = append(out, finding)
+	}
+	if finding, ok := streamsWithOneLeg(s, n); ok {
+		out = append(out, finding)
 	}
 	return out
 }
@@ -184,7 +185,7 @@ func describe(c survey.Connection) Connection {
 	joins := c.Joins
 	risk := c.Risk(survey.AnyServer, toleratedByStatus...)
 	out := Connection{
-		ID: ConnectionID(c.ID), Service: s.Name, Client: c.Client.String(), Address: c.Destination.String(),
+		ID: ConnectionID(c.ID), Service: s.Name, Client: c.Client.String(), Address: c.Destination.String(), Shard: int(c.Shard),
 		In: c.FromClient, Out: c.ToClient, AgeMS: c.Age.Milliseconds(), IdleMS: c.Idle.Milliseconds(),
 		Protected: !risk.Exists(), Risk: risk.Kind, Unprotected: risk.Sentence(), Unverified: risk.Kind.IsUnverified(),
 		CannotJoin: joins.WhyCannotJoin(), JoinFailure: join.Reasons[joins.Failure], Joins: joins.Joins, Termination: terminationOf(s),

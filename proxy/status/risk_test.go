@@ -106,7 +106,7 @@ func TestRiskWithResume(t *testing.T) {
 		if listed.Risk != tc.risk || listed.Resumes != tc.resumes || listed.Protected != (listed.Unprotected == "") {
 			t.Errorf("%+v, want the risk %q and %q", listed, tc.risk, tc.resumes)
 		}
-		if n := count(r.survey(), r)[0]; (n.protected == 1) != listed.Protected || n.protected+n.unprotected != 1 {
+		if n := count(r.survey(), r)[0]; (n.Protected == 1) != listed.Protected || n.Protected+n.Unprotected != 1 {
 			t.Errorf("risk %q: the service counts %+v", tc.risk, n)
 		}
 		if r.hasFindingAboutStreams() != (tc.risk == survey.NeedsTwoLegs) {
@@ -127,7 +127,7 @@ func TestOlderConnectionHasTwoLegs(t *testing.T) {
 		t.Errorf("%+v, want that its backup protects it", listed)
 	}
 	n := count(r.survey(), r)[0]
-	if n.protected != 1 || r.hasFindingAboutStreams() {
+	if n.Protected != 1 || r.hasFindingAboutStreams() {
 		t.Errorf("the service counts %+v", n)
 	}
 	if reason := protectionOf(&r.service, n).Reason; !strings.Contains(reason, "1 older connections still have two legs") {

@@ -31,6 +31,8 @@ type Service struct {
 	HalfOpen               int  `json:"half_open"` // not counted in Connections: connections whose handshake is not complete
 	Queued                 int  `json:"queued"`    // not counted in Connections: clients that wait at a maxconn
 	Frozen                 bool `json:"frozen"`    // an operator has frozen the service
+	// Spreads is true if all shards of its virtual IP get connections.
+	Spreads bool `json:"spreads,omitempty"`
 	// Termination is what the worker terminates: "tls", "ssh", or "tcp" with only accept_proxy. Such connections end with the gateway's
 	// machine.
 	Termination string `json:"termination,omitempty"`
@@ -47,6 +49,7 @@ type Service struct {
 	Ended    map[string]uint64 `json:"ended"`
 	Outcomes                   // the sum of its servers'
 
+	Basis Basis `json:"-"`
 	// Protection is what the loss of a server would mean now. The next four fields repeat it; admin.Status.Protection shows it.
 	Protection Protection `json:"-"`
 	// Protected is true if the service would survive the loss of a server now. Otherwise Unprotected is the
@@ -113,6 +116,8 @@ type Connection struct {
 	AgeMS       int64  `json:"age_ms"`
 	IdleMS      int64  `json:"idle_ms"`               // time since the last packet
 	Termination string `json:"termination,omitempty"` // as in Service
+	Gateway     string `json:"gateway,omitempty"`     // the one that serves it; only if a virtual IP has spread
+	Shard       int    `json:"-"`                     // see conn.Conn
 
 	// Protected is true if the connection would survive the loss of a server now. Otherwise Risk is the reason, and
 	// Unprotected is its sentence.

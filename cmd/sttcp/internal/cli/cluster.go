@@ -33,7 +33,9 @@ func (a *app) reportCluster(ctx context.Context, c *admin.Client, was admin.Stat
 		if err != nil {
 			return err
 		}
-		named := slices.DeleteFunc(now.VirtualIPs, func(v cluster.VirtualIP) bool { return name != "" && v.Name != name })
+		named := slices.DeleteFunc(now.VirtualIPs, func(v cluster.VirtualIP) bool {
+			return name != "" && v.Name != name && v.ShardOf != name
+		})
 		if slices.ContainsFunc(named, isRecovering) && time.Now().Before(deadline) {
 			continue
 		}
@@ -50,5 +52,9 @@ func printGateways(w io.Writer, v cluster.VirtualIP, nodes []cluster.Node) {
 		return
 	}
 	standbys := cmp.Or(strings.Join(v.Standby(nodes), ", "), "none; see sttcp status")
+	if v.ShardOf != "" {
+		fmt.Fprintf(w, "shard %s is served by %s; in sync: %s\n", v.Name, v.Active, standbys)
+		return
+	}
 	fmt.Fprintf(w, "virtual IP %s is served by %s\nstandby in sync: %s\n", v.Name, v.Active, standbys)
 }

@@ -170,14 +170,22 @@ func printResult(w io.Writer, done admin.OperationResult) {
 func (a *app) switchoverCmd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "switchover VIP [--to NODE]", Short: "Hand a virtual IP that this node serves over to another gateway, with its connections",
+		Long: `Hand a virtual IP that this node serves over to another gateway, with its connections.
+
+With spread, VIP is one shard as sttcp status names it, and any node takes the command. With --rebalance,
+each shard of the virtual IP moves to the live gateway that it prefers, such as one that has returned.`,
 		Args: exactly("VIP"),
 	}
 	to := cmd.Flags().String("to", "", "the `NODE` that takes over (default: the best one)")
+	rebalance := cmd.Flags().Bool("rebalance", false, "with spread: give each gateway its own shards")
 	yes := cmd.Flags().Bool("yes", false, "hand over although connections of services with tls, ssh or accept_proxy end")
 	return onNode(cmd, func(ctx context.Context, c *admin.Client, args []string) error {
+		if *rebalance && *to != "" {
+			return usagef(cmd, "--rebalance and --to exclude each other")
+		}
 		was, err := c.Status(ctx)
 		if err == nil {
-			_, err = c.Switchover(ctx, admin.SwitchoverRequest{VIP: args[0], To: *to, Confirmed: *yes})
+			_, err = c.Switchover(ctx, admin.SwitchoverRequest{VIP: args[0], To: *to, Rebalance: *rebalance, Confirmed: *yes})
 		}
 		if err != nil {
 			return err

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -33,8 +34,19 @@ func (a *app) serversCmd() *cobra.Command {
 
 func (a *app) connectionsCmd() *cobra.Command {
 	var f admin.ConnFilter
+	var last admin.Connections
+	list := func(c *admin.Client, ctx context.Context) (_ admin.Connections, err error) {
+		last, err = c.Connections(ctx, f)
+		return last, err
+	}
 	cmd := showCmd(a, "connections", "Show the open connections, and whether each would survive the loss of a server now",
-		func(c *admin.Client, ctx context.Context) (admin.Connections, error) { return c.Connections(ctx, f) }, printConnections)
+		list, printConnections)
+	cmd.PostRunE = func(*cobra.Command, []string) error { // a script must not take an incomplete list for an empty one
+		if last.Unknown != "" {
+			return errors.New("the list is incomplete")
+		}
+		return nil
+	}
 	filterFlags(cmd, &f)
 	cmd.AddCommand(a.killCmd(), a.failoverCmd())
 	return cmd

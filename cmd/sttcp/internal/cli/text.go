@@ -50,8 +50,14 @@ func printStatus(w io.Writer, st admin.Status) {
 	if st.Page != "" {
 		fmt.Fprintf(w, "status page: %s\n", st.Page)
 	}
+	ordinary, shards := virtualIPRows(st)
+	if len(shards) > 0 {
+		fmt.Fprintln(w, "with spread, services and servers have the numbers of all gateways; workers and data plane are this node's")
+	}
 	for _, print := range []func(io.Writer){
-		func(w io.Writer) { printVirtualIPs(w, st) },
+		func(w io.Writer) { table(w, "VIRTUAL IP|ACTIVE|STANDBY|NOT IN SYNC|TERM", ordinary) },
+		func(w io.Writer) { printShares(w, st.Shares) },
+		func(w io.Writer) { table(w, "SHARD|GATEWAY|IN SYNC|NOT IN SYNC|TERM", shards) },
 		func(w io.Writer) { printNodes(w, st.Nodes) },
 		func(w io.Writer) { printServices(w, st) },
 		func(w io.Writer) { printGatewayProtection(w, st.Protection) },
@@ -73,6 +79,7 @@ func printStatus(w io.Writer, st admin.Status) {
 }
 
 func printConnections(w io.Writer, c admin.Connections) {
+	hasGateways := slices.ContainsFunc(c.Connections, func(v status.Connection) bool { return v.Gateway != "" })
 	var rows [][]any
 	for _, v := range c.Connections {
 		protected := formatProtected(v.Protected, v.Unverified, v.Unprotected) + formatJoin(v)
@@ -85,14 +92,25 @@ func printConnections(w io.Writer, c admin.Connections) {
 				backup = l.Server
 			}
 		}
-		rows = append(rows, []any{
+		row := []any{
 			v.Service, v.Client, v.Address, v.Primary, backup,
-			formatAge(v.AgeMS), formatAge(v.IdleMS), formatSize(v.In), formatSize(v.Out), protected,
-		})
+			formatAge(v.AgeMS), formatAge(v.IdleMS), formatSize(v.In), formatSize(v.Out),
+		}
+		if hasGateways {
+			row = append(row, v.Gateway)
+		}
+		rows = append(rows, append(row, protected))
 	}
-	table(w, "SERVICE|CLIENT|ADDRESS|SERVER|BACKUP|AGE|IDLE|IN|OUT|PROTECTED", rows)
+	heading := "SERVICE|CLIENT|ADDRESS|SERVER|BACKUP|AGE|IDLE|IN|OUT"
+	if hasGateways {
+		heading += "|GATEWAY"
+	}
+	table(w, heading+"|PROTECTED", rows)
 	if c.More > 0 {
 		fmt.Fprintf(w, "and %d more\n", c.More)
+	}
+	if c.Unknown != "" {
+		fmt.Fprintf(w, "further connections are unknown: %s\n", c.Unknown)
 	}
 }
 
@@ -184,10 +202,9 @@ func formatUnverified(reason string) string {
 	return "unverified: " + reason
 }
 
-// printVirtualIPs prints for each virtual IP the active gateway, the gateways that could take over
+// virtualIPRows returns for each ordinary virtual IP and each shard the active gateway, the gateways that could take over
 // with all connections, and the other ones.
-func printVirtualIPs(w io.Writer, st admin.Status) {
-	var rows [][]any
+func virtualIPRows(st admin.Status) (ordinary, shards [][]any) {
 	for _, v := range st.VirtualIPs {
 		standby := v.Standby(st.Nodes)
 		var others []string
@@ -200,9 +217,26 @@ func printVirtualIPs(w io.Writer, st admin.Status) {
 				others = append(others, name)
 			}
 		}
-		rows = append(rows, []any{v.Name, activeName(v), cmp.Or(strings.Join(standby, ","), "none"), strings.Join(others, ","), v.Term})
+		row := []any{v.Name, activeName(v), cmp.Or(strings.Join(standby, ","), "none"), strings.Join(others, ","), v.Term}
+		if v.ShardOf == "" {
+			ordinary = append(ordinary, row)
+		} else {
+			shards = append(shards, row)
+		}
 	}
-	table(w, "VIRTUAL IP|ACTIVE|STANDBY|NOT IN SYNC|TERM", rows)
+	return ordinary, shards
+}
+
+func printShares(w io.Writer, shares []admin.Share) {
+	var rows [][]any
+	for _, s := range shares {
+		connections := strconv.Itoa(s.Connections)
+		if s.Unknown != "" {
+			connections = "unknown"
+		}
+		rows = append(rows, []any{s.VirtualIP, s.Gateway, s.Shards, connections})
+	}
+	table(w, "VIRTUAL IP|GATEWAY|SHARDS|CONNECTIONS", rows)
 }
 
 func activeName(v cluster.VirtualIP) string { return cmp.Or(v.Active, "none") }
@@ -238,6 +272,7 @@ func printPlane(w io.Writer, p *datapath.Counters) {
 	}
 	add("packets", p.Packets)
 	add("connections", p.Connections)
+	add("passed", p.Passed)
 	add("switches", p.Switches)
 	add("copies_lost", p.CopiesLost)
 	add("ends_lost", p.EndsLost)

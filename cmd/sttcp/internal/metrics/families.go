@@ -1,8 +1,6 @@
 package metrics
 
 import (
-	"slices"
-
 	"github.com/prometheus/client_golang/prometheus"
 
 	"sttcp/cluster"
@@ -210,6 +208,10 @@ func families() []family {
 			counter, nil, counters(func(p *datapath.Counters) uint64 { return p.Switches }),
 		},
 		{
+			"data_plane_passed_packets_total", "Packets that were passed on to the gateway of their shard.",
+			counter, nil, counters(func(p *datapath.Counters) uint64 { return p.Passed }),
+		},
+		{
 			"data_plane_copies_lost_total", "Parts of responses that were not compared because a buffer was full.",
 			counter, nil, counters(func(p *datapath.Counters) uint64 { return p.CopiesLost }),
 		},
@@ -296,8 +298,7 @@ func protectionOfServices(st *admin.Status, add add) {
 
 func activeServices(st *admin.Status, add add) {
 	for _, s := range st.Services {
-		isActive := func(v cluster.VirtualIP) bool { return v.Name == s.VirtualIP && v.Active == st.Node }
-		add(one(slices.ContainsFunc(st.VirtualIPs, isActive)), s.Name, s.VirtualIP)
+		add(one(len(st.ServedShards(s)) > 0), s.Name, s.VirtualIP)
 	}
 }
 

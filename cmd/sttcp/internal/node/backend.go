@@ -10,6 +10,7 @@ import (
 
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
+	"sttcp/cmd/sttcp/internal/spread"
 	"sttcp/configs"
 	"sttcp/proxy/front/keys"
 	"sttcp/proxy/ops"
@@ -42,7 +43,28 @@ type clusterView interface {
 	Switchover(vip, to string) error
 }
 
-func (g *gateway) backend() admin.Backend {
+// clusterBackend returns the backend for commands and the status page. table is nil unless a virtual IP has spread.
+func (g *gateway) clusterBackend() (b admin.Backend, table admin.Table) {
+	if !spread.IsUsed(g.cfg) {
+		return g.backend(), nil
+	}
+	all := g.spreadBackend()
+	return all, all
+}
+
+func (g *gateway) spreadBackend() *spread.Backend {
+	return spread.New(g.starting, g.cfg, g.backend(), g.member, g.log)
+}
+
+// acceptCalls lets other nodes give commands to this gateway, if it shares a virtual IP with them.
+func (g *gateway) acceptCalls() {
+	if spread.IsUsed(g.cfg) && g.proxy != nil {
+		g.member.AcceptCalls(g.spreadBackend().Accept)
+	}
+}
+
+// backend returns the backend that knows only this node's connections.
+func (g *gateway) backend() *backend {
 	b := &backend{
 		cfg:        g.cfg,
 		controller: g.proxy,
@@ -106,7 +128,7 @@ func (b *backend) Status() admin.Status {
 func standbyOf(st admin.Status) map[string]string {
 	others := map[string]string{}
 	for _, v := range st.VirtualIPs {
-		if v.Active != "" && v.Active != st.Node {
+		if v.ShardOf == "" && v.Active != "" && v.Active != st.Node {
 			others[v.Name] = v.Active
 		}
 	}
@@ -124,34 +146,50 @@ func (b *backend) ownVirtualIPs() (out []cluster.VirtualIP) {
 
 // Switchover hands a virtual IP over to another gateway.
 func (b *backend) Switchover(o admin.SwitchoverRequest) error {
+	shard := find(b.cfg.Shards(), func(s *configs.Shard) bool { return s.Name == o.VIP })
 	switch {
-	case !slices.ContainsFunc(b.cfg.VirtualIPs, func(v configs.VirtualIP) bool { return v.Name == o.VIP }):
+	case shard == nil:
 		return fmt.Errorf("virtual IP %q: %w", o.VIP, ops.ErrUnknown)
+	case o.Rebalance:
+		return fmt.Errorf("virtual IP %s has no spread, so there is nothing to rebalance; use --to", o.VIP)
 	case b.cluster == nil:
 		return fmt.Errorf("hand over virtual IP %s: this node has no cluster, so there is no other gateway", o.VIP)
 	}
-	if ending := b.terminatedConnections(o.VIP); len(ending) > 0 && !o.Confirmed {
+	if ending := b.terminatedConnections(shard); len(ending) > 0 && !o.Confirmed {
 		return fmt.Errorf("a switchover of virtual IP %s ends the connections of services with tls, ssh or accept_proxy (%s); "+
 			"wait until they are closed, or use --yes", o.VIP, strings.Join(ending, ", "))
 	}
 	return b.cluster.Switchover(o.VIP, o.To)
 }
 
-// terminatedConnections returns how many connections of a virtual IP are open in this gateway's workers,
+// terminatedConnections returns how many connections of a shard are open in this gateway's workers,
 // such as "3 of service web".
-func (b *backend) terminatedConnections(vip string) (counts []string) {
-	isServedHere := func(v cluster.VirtualIP) bool { return v.Name == vip && v.Active == b.cfg.Node.Name }
+func (b *backend) terminatedConnections(shard *configs.Shard) (counts []string) {
+	isServedHere := func(v cluster.VirtualIP) bool { return v.Name == shard.Name && v.Active == b.cfg.Node.Name }
 	if !slices.ContainsFunc(b.cluster.VirtualIPs(), isServedHere) {
 		return nil
 	}
 	hasTermination := map[string]bool{}
 	for v, s := range b.cfg.Services() {
-		hasTermination[s.Name] = v.Name == vip && s.HasTermination()
+		hasTermination[s.Name] = v.Name == shard.Of.Name && s.HasTermination()
 	}
 	for _, s := range b.Services() {
+		if hasTermination[s.Name] && shard.Of.Spread {
+			s.Connections = b.countInShard(s.Name, shard)
+		}
 		if hasTermination[s.Name] && s.Connections > 0 {
 			counts = append(counts, fmt.Sprintf("%d of service %s", s.Connections, s.Name))
 		}
 	}
 	return counts
+}
+
+// countInShard returns the number of a service's connections in one shard.
+func (b *backend) countInShard(service string, shard *configs.Shard) (n int) {
+	for c := range b.Connections {
+		if c.Service == service && c.Shard == shard.Number {
+			n++
+		}
+	}
+	return n
 }

@@ -3,7 +3,6 @@ package node
 import (
 	"context"
 	"fmt"
-	"net/netip"
 	"strings"
 
 	"sttcp/cmd/admin"
@@ -11,9 +10,6 @@ import (
 	"sttcp/configs"
 	"sttcp/proxy/capture"
 )
-
-// passiveReplies is a mask for FTP's replies to PASV and EPSV. They name each server's own port, and the gateway replaces them.
-const passiveReplies = `(?m)^22[79] (?P<masked>[^\r\n]*)`
 
 // serviceCapture implements admin.Capture.
 type serviceCapture struct {
@@ -23,7 +19,12 @@ type serviceCapture struct {
 }
 
 // Compare begins to capture a service's connections.
-func (b *backend) Compare(name string, isChosen func(client netip.AddrPort) bool) (admin.Capture, error) {
+func (b *backend) Compare(request admin.CompareRequest) (admin.Capture, error) {
+	isChosen, err := request.Clients()
+	if err != nil {
+		return nil, err
+	}
+	name := request.Service
 	var names []string
 	for vip, service := range b.cfg.Services() {
 		names = append(names, service.Name)
@@ -48,6 +49,7 @@ func (b *backend) checkActive(vip, service string) error {
 	for _, v := range b.cluster.VirtualIPs() {
 		switch {
 		case v.Name != vip || v.Active == b.cfg.Node.Name:
+		case v.ShardOf != "": // package spread watches the shards
 		case v.Active == "":
 			return fmt.Errorf("no gateway is active for service %s; sttcp status shows why", service)
 		default:
@@ -57,13 +59,7 @@ func (b *backend) checkActive(vip, service string) error {
 	return nil
 }
 
-func (c *serviceCapture) Settings() any {
-	settings := explain.SettingsOf(c.service)
-	if c.service.Profile == string(configs.ProtocolFTP) {
-		settings.Masks = append([]string{passiveReplies}, settings.Masks...)
-	}
-	return settings
-}
+func (c *serviceCapture) Settings() any { return explain.SettingsForCapture(c.service) }
 
 func (c *serviceCapture) Next(ctx context.Context) ([]capture.Record, error) {
 	if err := c.checkActive(); err != nil {

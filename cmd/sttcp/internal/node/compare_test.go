@@ -3,10 +3,12 @@ package node
 import (
 	"strings"
 	"testing"
+
+	"sttcp/cmd/admin"
 )
 
 func TestCompareNamesTheActiveGateway(t *testing.T) {
-	_, err := clustered(t, newFakeCluster()).Compare("web", nil)
+	_, err := clustered(t, newFakeCluster()).Compare(admin.CompareRequest{Service: "web"})
 	if err == nil || !strings.Contains(err.Error(), "run the command on g2") {
 		t.Errorf("got %v", err)
 	}

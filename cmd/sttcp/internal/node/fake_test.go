@@ -175,6 +175,8 @@ func (p *fakeProxy) Run(context.Context, ops.Operation) (ops.Outcome, error) {
 	return ops.Outcome{}, nil
 }
 
+func (p *fakeProxy) Assist() *ops.Assistant { return nil }
+
 func (p *fakeProxy) FailOver(context.Context, uint64) (ops.Failover, error) {
 	return ops.Failover{}, nil
 }

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -59,24 +60,31 @@ func namesakes(nodes []cluster.Node) (out []status.Finding) {
 }
 
 // unprotected returns findings about virtual IPs without an active gateway, or without a standby that
-// knows all connections.
+// knows all connections. Shards with the same problem have one finding.
 func unprotected(vips []cluster.VirtualIP, nodes []cluster.Node) (out []status.Finding) {
+	add := func(found status.Finding) {
+		if !slices.Contains(out, found) {
+			out = append(out, found)
+		}
+	}
 	for _, v := range vips {
 		if v.Obstacle != "" {
-			out = append(out, finding(status.MissingVotes, "virtual IP %s: %s", v.Name, v.Obstacle))
+			add(finding(status.MissingVotes, "virtual IP %s: %s", v.Name, v.Obstacle))
 		}
 		switch {
+		case v.Active == "" && v.ShardOf != "" && v.ShardOf != v.Name:
+			add(finding(status.NoActiveGateway, "virtual IP %s: some shards have no gateway as far as this node knows", v.ShardOf))
 		case v.Active == "":
-			out = append(out, finding(status.NoActiveGateway, "virtual IP %s: no gateway is active as far as this node knows; "+
+			add(finding(status.NoActiveGateway, "virtual IP %s: no gateway is active as far as this node knows; "+
 				"for stateful services a majority of cluster.voters must run, and in a new cluster all of them", v.Name))
 		case len(v.Standby(nodes)) == 0:
 			found := finding(status.NoStandby, "virtual IP %s: no second gateway is in sync: "+
-				"connections survive a restart of the daemon on %s, but not of that host", v.Name, v.Active)
+				"connections survive a restart of the daemon on %s, but not of that host", cmp.Or(v.ShardOf, v.Name), v.Active)
 			couldBeStandby := func(n cluster.Node) bool { return n.Alive && n.Role != admin.RoleWitness && n.Name != v.Active }
 			if slices.ContainsFunc(nodes, couldBeStandby) {
 				found.Text += ". If this lasts, see sttcp events on all nodes: a firewall may drop TCP to cluster.link"
 			}
-			out = append(out, found)
+			add(found)
 		}
 	}
 	return out

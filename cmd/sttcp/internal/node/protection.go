@@ -17,9 +17,13 @@ func protectionOfServices(cfg *configs.Config, st admin.Status) (out []status.Se
 		vip := find(st.VirtualIPs, func(v cluster.VirtualIP) bool { return v.Name == configured.Name })
 		service := find(st.Services, func(each status.Service) bool { return each.Name == s.Name })
 		p := status.ServiceProtection{Service: s.Name, VirtualIP: configured.Name}
-		if knows := vip.Active == st.Node && !st.Starting && service.Name != ""; knows {
+		var ofShards []status.Protection
+		for _, shard := range st.ServedShards(service) {
+			ofShards = append(ofShards, withoutGateway(cfg, st, shard, service))
+		}
+		if knows := len(ofShards) > 0 && !st.Starting; knows {
 			p.Server = service.Protection
-			p.Gateway = withoutGateway(cfg, st, vip, service)
+			p.Gateway = slices.MinFunc(ofShards, status.CompareStrength)
 		} else {
 			p.Server = whyUnknown(st, vip)
 			p.Gateway = p.Server
@@ -41,11 +45,11 @@ func find[T any](list []T, matches func(T) bool) (found T) {
 // Only the active gateway sees the connections.
 func whyUnknown(st admin.Status, vip cluster.VirtualIP) status.Protection {
 	p := status.Protection{Survives: status.SurvivalUnknown}
-	switch vip.Active {
-	case "":
+	switch {
+	case vip.Active == "":
 		p.Reason = "this node knows of no active gateway"
 		p.Help = "run sttcp status on the gateways"
-	case st.Node:
+	case vip.Active == st.Node, vip.ShardOf != "" && st.Starting:
 		p.Reason = "this gateway is starting or stopping"
 	default:
 		p.Reason = fmt.Sprintf("only the active gateway, %s, knows it", vip.Active)

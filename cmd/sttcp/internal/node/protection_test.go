@@ -46,7 +46,7 @@ func TestProtection(t *testing.T) {
 		st = admin.Status{
 			Node:       "g1",
 			VirtualIPs: []cluster.VirtualIP{{Name: "front", Active: "g1", Synced: []string{"g1", "g2"}}},
-			Services:   []status.Service{{Name: "web", Protection: status.Protection{Survives: status.SurvivalYes}}},
+			Services:   []status.Service{{Name: "web", VirtualIP: "front", Protection: status.Protection{Survives: status.SurvivalYes}}},
 			Nodes: []cluster.Node{
 				{Name: "g1", Alive: true, ConfigMatches: true, MaxConnections: 9, Self: true},
 				{Name: "g2", Alive: true, ConfigMatches: true, MaxConnections: 9},

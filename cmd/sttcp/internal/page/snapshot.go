@@ -31,6 +31,7 @@ type snapshot struct {
 	Protection  []status.ServiceProtection `json:"protection,omitempty"`
 	Findings    []status.Finding           `json:"findings,omitempty"` // without those that the protection repeats
 	Gateways    []gateway                  `json:"gateways,omitempty"`
+	Shares      []admin.Share              `json:"shares,omitempty"`
 	Services    []status.Service           `json:"services,omitempty"`
 	Servers     []status.Server            `json:"servers,omitempty"`
 	Connections []status.Connection        `json:"connections,omitempty"`
@@ -73,7 +74,7 @@ func newSnapshot(source Source, timeline []entry) snapshot {
 	s := snapshot{
 		Time: time.Now(), Node: st.Node, Role: st.Role, Version: st.Version, Started: st.Started,
 		Summary: summarize(st), Protection: st.Protection, Findings: slices.DeleteFunc(slices.Clone(st.Findings), isInProtection),
-		Gateways: gateways(st), Services: st.Services, Servers: st.Servers, Timeline: timeline,
+		Gateways: gateways(st), Shares: st.Shares, Services: st.Services, Servers: st.Servers, Timeline: timeline,
 	}
 	// A witness cannot list connections, and a standby would walk through all those of the active gateway to find none.
 	if slices.ContainsFunc(st.Services, func(s status.Service) bool { return s.Connections > 0 }) {
@@ -93,6 +94,9 @@ func summarize(st admin.Status) summary {
 	if i := slices.IndexFunc(st.Findings, func(f status.Finding) bool { return slices.Contains(outages, f.Kind) }); i >= 0 {
 		return summary{bad, "Some clients are not being served", st.Findings[i].Text}
 	}
+	if i := slices.IndexFunc(st.Findings, func(f status.Finding) bool { return f.Kind == status.Incomplete }); i >= 0 {
+		return summary{warning, "The state of some clients is unknown", st.Findings[i].Text}
+	}
 	var ofServer, ofGateway []status.Survival
 	for _, p := range st.Protection {
 		if isServedHere := p.Server.Survives != status.SurvivalUnknown; isServedHere {
@@ -110,7 +114,12 @@ func summarize(st admin.Status) summary {
 	if slices.ContainsFunc(ofServer, func(s status.Survival) bool { return !s.IsAsConfigured() }) {
 		out.Tone = warning
 	}
-	out.Detail = fmt.Sprintf("If a server fails, %s. If the gateway fails, %s.", describeOutcomes(ofServer), describeOutcomes(ofGateway))
+	which := "the"
+	if len(st.Shares) > 0 {
+		which = "a"
+	}
+	out.Detail = fmt.Sprintf("If a server fails, %s. If %s gateway fails, %s.",
+		describeOutcomes(ofServer), which, describeOutcomes(ofGateway))
 	return out
 }
 
@@ -163,20 +172,24 @@ func gateways(st admin.Status) (out []gateway) {
 }
 
 func describeNode(n cluster.Node, st admin.Status) gateway {
-	var serves, lacks []string
+	var all, serves, lacks []string
 	for _, v := range st.VirtualIPs {
+		name := cmp.Or(v.ShardOf, v.Name)
+		all = append(all, name)
 		if v.Active == n.Name {
-			serves = append(serves, v.Name)
+			serves = append(serves, name)
 		} else if !slices.Contains(v.Standby(st.Nodes), n.Name) {
-			lacks = append(lacks, v.Name)
+			lacks = append(lacks, name)
 		}
 	}
+	all = slices.Compact(all) // the shards of a virtual IP follow each other
+	serves = slices.Compact(serves)
 	switch {
 	case !n.Alive:
 		return gateway{n.Name, bad, "silent or stopped"}
 	case n.Role == admin.RoleWitness:
 		return gateway{n.Name, good, "witness"}
-	case len(serves) > 0 && len(serves) == len(st.VirtualIPs):
+	case len(serves) > 0 && len(serves) == len(all):
 		return gateway{n.Name, good, "active"}
 	case len(serves) > 0:
 		return gateway{n.Name, good, "active for " + strings.Join(serves, ", ")}

@@ -117,7 +117,7 @@ function showSummary({ tone, title, detail }) {
   show("#summary", symbol(tone), h("div", {}, h("h1", {}, title), h("p", {}, detail)));
 }
 
-function showServices({ protection = [], services = [] }) {
+function showServices({ protection = [], services = [], shares }) {
   const serviceOf = (p) => services.find((s) => s.name === p.service);
   function name(p) {
     const s = serviceOf(p);
@@ -134,7 +134,7 @@ function showServices({ protection = [], services = [] }) {
     ["Service", "", name],
     ["Clients", "clients", clients],
     ["If a server fails", "server", (p) => protectionCell(p.server)],
-    ["If the gateway fails", "gateway", (p) => protectionCell(p.gateway)],
+    [shares ? "If a gateway fails" : "If the gateway fails", "gateway", (p) => protectionCell(p.gateway)],
   ]));
 }
 
@@ -143,9 +143,22 @@ function showFindings({ findings = [] }) {
   show("#findings > div", h("ul", {}, findings.map((f) => h("li", {}, statement("warning", f.text)))));
 }
 
-function showGateways({ gateways = [], node }) {
+// share returns what a gateway serves of a virtual IP with spread. It has a bar only if all shares are known.
+function share(own, shares) {
+  const all = shares.filter((s) => s.virtual_ip === own.virtual_ip);
+  const total = sum(all, "connections");
+  const percent = total > 0 && !all.some((s) => s.unknown) && `${Math.round((100 * own.connections) / total)}%`;
+  return h("div", { class: "share" },
+    remark(`${own.virtual_ip}: ${own.shards} of ${counted(sum(all, "shards"), "shard")}`),
+    h("p", {}, own.unknown ? "connections unknown" : counted(own.connections, "connection"), percent && h("small", {}, ` ${percent}`)),
+    percent && h("svg", { viewBox: `0 0 ${total} 1`, preserveAspectRatio: "none", "aria-hidden": true },
+      h("path", { d: `M0,0 H${own.connections} V1 H0z` })));
+}
+
+function showGateways({ gateways = [], shares = [], node }) {
+  const sharesOf = (g) => shares.filter((s) => s.gateway === g.name).map((s) => share(s, shares));
   const name = (g) => [g.name, g.name === node && h("small", {}, " this node")];
-  const tile = (g) => h("li", { class: "card", "data-key": g.name }, statement(g.tone, name(g), remark(g.state)));
+  const tile = (g) => h("li", { class: "card", "data-key": g.name }, statement(g.tone, name(g), remark(g.state)), sharesOf(g));
   show("#gateways > div", h("ul", { class: "tiles" }, gateways.map(tile)));
 }
 
@@ -170,13 +183,15 @@ function showServers({ servers = [] }) {
 let counters; // the totals at the last sample
 let samples = []; // the rates per second since the sample before, oldest first
 
-// sample adds a point to the graphs. It adds none if the counters have restarted, or if the page has missed too much.
-function sample({ time, services = [] }) {
+// sample adds a point to the graphs. It adds none if the counters have restarted or are those of other gateways, or if
+// the page has missed too much.
+function sample({ time, services = [], shares = [] }) {
+  const gateways = shares.filter((s) => !s.unknown).map((s) => s.gateway).join();
   const keys = ["accepted", "bytes_in", "bytes_out"];
-  const now = { at: Date.parse(time), ...Object.fromEntries(keys.map((key) => [key, sum(services, key)])) };
+  const now = { at: Date.parse(time), gateways, ...Object.fromEntries(keys.map((key) => [key, sum(services, key)])) };
   const elapsed = now.at - counters?.at;
   if (elapsed >= 0 && elapsed < sampleEvery) return;
-  const continues = elapsed > 0 && elapsed < graphSpan && keys.every((key) => now[key] >= counters[key]);
+  const continues = elapsed > 0 && elapsed < graphSpan && gateways === counters.gateways && keys.every((key) => now[key] >= counters[key]);
   if (continues) {
     const rates = keys.map((key) => [key, ((now[key] - counters[key]) * 1000) / elapsed]);
     samples.push({ at: now.at, ...Object.fromEntries(rates) });
@@ -203,7 +218,7 @@ function showTraffic() {
   show("#traffic > div", h("ul", { class: "tiles" }, rates.map(tile)));
 }
 
-function showConnections({ connections = [], services = [] }, hasContact) {
+function showConnections({ connections = [], services = [], shares }, hasContact) {
   const all = sum(services, "connections");
   const backup = (c) => c.legs?.find((leg) => leg.up && leg.server !== c.primary)?.server ?? "–";
   function protectedCell(c) {
@@ -216,10 +231,12 @@ function showConnections({ connections = [], services = [] }, hasContact) {
     const remarks = [c.unprotected, isNews && joins, c.join_failure && `its last join has failed: ${c.join_failure}`].map(remark);
     return statement(c.unverified ? "neutral" : "warning", c.unverified ? "unverified" : "no", ...remarks);
   }
+  const none = shares ? "No gateway has reported a connection." : "This node serves no connections.";
   show("#listed", all > connections.length && `${connections.length} of ${count(all)}; sttcp connections lists more`);
-  show("#connections > div", !connections.length ? nothing("This node serves no connections.") : table(connections, (c) => c.client + c.address, [
+  show("#connections > div", !connections.length ? nothing(none) : table(connections, (c) => c.client + c.address, [
     ["Client", "", (c) => h("b", {}, c.client)],
     ["Service", "", (c) => c.service],
+    ...(shares ? [["Gateway", "", (c) => c.gateway]] : []),
     ["Primary", "", (c) => c.primary],
     ["Backup", "", backup],
     ["Age", "number", (c) => age(c.age_ms)],
@@ -260,6 +277,7 @@ function withdrawn(status) {
     summary: { tone: "bad", title: `This page has lost contact with ${status.node}`, detail },
     protection: status.protection?.map((p) => ({ ...p, server: unknown, gateway: unknown })),
     gateways: status.gateways?.map((g) => ({ ...g, tone: "neutral", state: `was ${g.state}` })),
+    shares: status.shares?.map((s) => ({ ...s, unknown: "no contact" })),
     servers: status.servers?.map((s) => ({ ...s, state: `was ${s.state}` })),
   };
 }

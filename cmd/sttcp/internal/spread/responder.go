@@ -1,0 +1,136 @@
+package spread
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+
+	"sttcp/cluster/link"
+	"sttcp/cmd/admin"
+	"sttcp/proxy/capture"
+	"sttcp/proxy/ops"
+	"sttcp/proxy/status"
+)
+
+// request is what one node asks of a gateway, as JSON. One field is set. Nodes of different versions meet during an upgrade, so
+// keep the keys of requests and responses.
+type request struct {
+	Status     bool                     `json:"status,omitempty"`
+	Sample     bool                     `json:"sample,omitempty"` // some connections, without a walk through all
+	List       *admin.ConnFilter        `json:"list,omitempty"`
+	ResetAll   *admin.ConnFilter        `json:"reset_all,omitempty"`
+	Reset      *status.Connection       `json:"reset,omitempty"`
+	FailOver   *status.Connection       `json:"failover,omitempty"`
+	Run        *ops.Operation           `json:"run,omitempty"`  // to the first shard's gateway
+	Step       *ops.Request             `json:"step,omitempty"` // from the first shard's gateway
+	Switchover *admin.SwitchoverRequest `json:"switchover,omitempty"`
+	Compare    *admin.CompareRequest    `json:"compare,omitempty"` // the first one begins a capture, each further one reads it
+}
+
+// response has the fields that belong to its request.
+type response struct {
+	gateway string   // the sender
+	Kept    []string `json:"kept"`            // see cluster.Member.WatchShards
+	Error   string   `json:"error,omitempty"` // of the command
+
+	Status      admin.Status            `json:"status,omitzero"`
+	Bases       map[string]status.Basis `json:"bases,omitempty"` // of the services of Status, by their names
+	Connections admin.Connections       `json:"connections,omitzero"`
+	Reset       int                     `json:"reset,omitempty"`
+	Failover    ops.Failover            `json:"failover,omitzero"`
+	Outcome     ops.Outcome             `json:"outcome,omitzero"`
+	Step        ops.Response            `json:"step,omitzero"`
+	Records     []capture.Record        `json:"records,omitempty"`
+}
+
+func (r response) err() error {
+	if r.Error == "" {
+		return nil
+	}
+	return errors.New(r.Error)
+}
+
+var (
+	errEnding         = errors.New("its daemon is ending")
+	errUnknownRequest = errors.New("its version does not know the request")
+)
+
+// responder answers the call of another node.
+type responder struct {
+	b         *Backend
+	caller    string
+	kept      func() []string
+	assistant *ops.Assistant
+	capture   admin.Capture // nil before a request for one
+}
+
+// Accept returns the responder for a call to this node, which must be a gateway.
+func (b *Backend) Accept(caller string) link.Responder {
+	return &responder{b: b, caller: caller, kept: b.cluster.WatchShards(), assistant: b.own.Assist()}
+}
+
+func (r *responder) Close() {
+	r.assistant.Close()
+	if r.capture != nil {
+		_ = r.capture.Close() // it has only read
+		r.b.log.Info("comparison ended", "node", r.caller)
+	}
+}
+
+func (r *responder) Respond(ctx context.Context, encoded []byte, progress func([]byte)) ([]byte, error) {
+	var q request
+	if err := json.Unmarshal(encoded, &q); err != nil {
+		return nil, err
+	}
+	if r.b.running.Err() != nil {
+		return nil, errEnding
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(r.b.running, cancel)()
+	out, err := r.answer(ctx, q, progress)
+	if r.b.running.Err() != nil { // the parts that know the connections may have stopped meanwhile
+		return nil, errEnding
+	}
+	if err != nil {
+		return nil, err
+	}
+	out.Kept = r.kept()
+	return json.Marshal(out)
+}
+
+// answer carries out a request. The error of a command is a part of the response. Any other one ends the call.
+func (r *responder) answer(ctx context.Context, q request, progress func([]byte)) (out response, err error) {
+	b := r.b
+	shared := sharedNode{b.own, b}
+	table := admin.TableOf(shared)
+	var failure error
+	switch {
+	case q.Status:
+		out = b.ownStatus()
+	case q.Sample:
+		out.Connections.Connections = sample(shared.Connections)
+	case q.List != nil:
+		out.Connections, err = table.List(ctx, *q.List)
+	case q.ResetAll != nil:
+		out.Reset, failure = table.ResetAll(ctx, *q.ResetAll)
+	case q.Reset != nil:
+		failure = table.Reset(ctx, *q.Reset)
+	case q.FailOver != nil:
+		out.Failover, failure = table.DropPrimary(ctx, *q.FailOver)
+	case q.Run != nil:
+		out.Outcome, failure = r.run(ctx, *q.Run, progress)
+	case q.Step != nil:
+		out.Step, err = r.assistant.Do(ctx, *q.Step)
+	case q.Switchover != nil:
+		failure = b.own.Switchover(*q.Switchover)
+	case q.Compare != nil:
+		out.Records, failure = r.compare(ctx, *q.Compare)
+	default:
+		err = errUnknownRequest
+	}
+	if failure != nil {
+		out.Error = failure.Error()
+	}
+	return out, err
+}

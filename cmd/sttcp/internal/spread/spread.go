@@ -1,0 +1,106 @@
+// Package spread gives commands and the status a view of all gateways that share a virtual IP.
+//
+// A Backend wraps the node's own admin.Backend. For each command it calls the holders of the shards, which form a party
+// (party.go). A responder on each of them answers from that gateway's own backend (responder.go). Each response lists the shards
+// that the gateway has served since the call began. A result is complete only if these lists have each shard once. Otherwise it
+// has a gap, and counts as unknown.
+//
+// Services of ordinary virtual IPs pass through unchanged.
+package spread
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+
+	"sttcp/cluster"
+	"sttcp/cmd/admin"
+	"sttcp/configs"
+	"sttcp/proxy/catalog"
+	"sttcp/proxy/ops"
+)
+
+// Cluster is the part of cluster.Member that this package uses.
+type Cluster interface {
+	VirtualIPs() []cluster.VirtualIP
+	Nodes() []cluster.Node
+	Call(ctx context.Context, node string) (cluster.Ask, error)
+	WatchShards() (kept func() []string)
+}
+
+// Node is a node's own backend, which knows only that gateway's connections.
+type Node interface {
+	admin.Backend
+	Assist() *ops.Assistant
+}
+
+// Backend implements admin.Backend and admin.Table for a cluster. Its fields are constant.
+type Backend struct {
+	own      Node
+	cluster  Cluster
+	self     string
+	services []*catalog.Service // of all virtual IPs; they have no IDs
+	shards   []*configs.Shard   // of the virtual IPs with spread
+	running  context.Context
+	log      *slog.Logger
+}
+
+// IsUsed reports whether a virtual IP has spread.
+func IsUsed(cfg *configs.Config) bool {
+	return slices.ContainsFunc(cfg.VirtualIPs, func(v configs.VirtualIP) bool { return v.Spread })
+}
+
+// New returns the backend of a node. It stops answering other nodes when running ends.
+func New(running context.Context, cfg *configs.Config, own Node, member Cluster, log *slog.Logger) *Backend {
+	b := &Backend{own: own, cluster: member, self: cfg.Node.Name, running: running, log: log}
+	b.services, _ = catalog.New(cfg)
+	b.shards = slices.DeleteFunc(cfg.Shards(), func(s *configs.Shard) bool { return !s.Of.Spread })
+	return b
+}
+
+// Role returns this node's role.
+func (b *Backend) Role() string { return b.own.Role() }
+
+// Reload reloads only this node.
+func (b *Backend) Reload() error { return b.own.Reload() }
+
+func (b *Backend) isWitness() bool { return b.Role() == admin.RoleWitness }
+
+// shardsOf returns the names of the shards that can have connections of some services. It leaves out ordinary virtual IPs.
+func (b *Backend) shardsOf(services ...*catalog.Service) (names []string) {
+	for _, shard := range b.shards {
+		isInShard := func(s *catalog.Service) bool { return s.VIP.Name == shard.Of.Name && (s.Spreads || shard.Number == 0) }
+		if slices.ContainsFunc(services, isInShard) {
+			names = append(names, shard.Name)
+		}
+	}
+	return names
+}
+
+// named returns the service with a name, none if it is not configured, or all if the name is "".
+func (b *Backend) named(name string) []*catalog.Service {
+	return slices.DeleteFunc(slices.Clone(b.services), func(s *catalog.Service) bool { return name != "" && s.Name != name })
+}
+
+// isShared reports whether the virtual IP of the service with a name has spread.
+func (b *Backend) isShared(service string) bool {
+	return slices.ContainsFunc(b.services, func(s *catalog.Service) bool { return s.Name == service && s.VIP.Spread })
+}
+
+// shard returns this node's view of the shard with a name.
+func (b *Backend) shard(name string) cluster.VirtualIP {
+	return find(b.cluster.VirtualIPs(), func(v cluster.VirtualIP) bool { return v.Name == name })
+}
+
+// node returns this node's view of the node with a name.
+func (b *Backend) node(name string) cluster.Node {
+	return find(b.cluster.Nodes(), func(n cluster.Node) bool { return n.Name == name })
+}
+
+// find returns the first element that matches, or the zero value.
+func find[T any](list []T, matches func(T) bool) (found T) {
+	if i := slices.IndexFunc(list, matches); i >= 0 {
+		return list[i]
+	}
+	return found
+}

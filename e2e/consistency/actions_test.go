@@ -64,7 +64,9 @@ func (o *operator) actions() []action {
 	if o.isStateful {
 		all = append(all, statefulActions...)
 	}
-	if o.voters != nil {
+	if o.spread != nil {
+		all = append(all, spreadActions...)
+	} else if o.voters != nil {
 		all = append(all, clusterActions...)
 	}
 	return all

@@ -31,6 +31,8 @@ type subject struct {
 	keys        string       // of the service, besides its protocol and its legs
 	isStateful  bool         // both servers execute every write, and a server may lose its disk
 	replication *replication // nil: the service has two legs
+	// getsNoBackups means that only a new connection is protected again after a server's loss, and no command closes the others.
+	getsNoBackups bool
 }
 
 // The stateful ones have no identity in their checks, as with a password.
@@ -61,15 +63,19 @@ func TestPromises(t *testing.T) {
 			}
 			t.Run(scene.name+"/"+s.name, func(t *testing.T) {
 				t.Parallel()
-				o := newOperator(t, s, scene.voters)
-				defer o.logCounts()
-				for end := time.Now().Add(duration(t)); time.Now().Before(end) && !t.Failed(); {
-					o.playRound()
-				}
-				o.checkUsefulness()
+				newOperator(t, s, scene.voters, nil).play()
 			})
 		}
 	}
+	runWithSpread(t)
+}
+
+func (o *operator) play() {
+	defer o.logCounts()
+	for end := time.Now().Add(duration(o.T.T)); time.Now().Before(end) && !o.Failed(); {
+		o.playRound()
+	}
+	o.checkUsefulness()
 }
 
 // operator runs a subject.
@@ -79,6 +85,7 @@ type operator struct {
 	subject
 	random  *rand.Rand
 	voters  []string
+	spread  *rig.Spread // nil: an ordinary virtual IP
 	ledger  *ledger
 	writers []*writer
 	slow    sync.WaitGroup // the slow writes
@@ -97,12 +104,13 @@ type operator struct {
 	watch  watch
 }
 
-func newOperator(t *testing.T, s subject, voters []string) *operator {
-	l := labtest.New(t, lab.Options{Hosts: lab.Standard("g1", "g2", witnessHost, clientHost, "router", "s1", "s2", "s3")})
+func newOperator(t *testing.T, s subject, voters []string, spread *rig.Spread) *operator {
+	l := labtest.New(t, lab.Options{Hosts: lab.Standard("g1", "g2", "g3", witnessHost, clientHost, "router", "s1", "s2", "s3")})
 	o := &operator{
 		T: labtest.T{T: t, Ctx: t.Context()}, Scene: rig.Scene{Lab: l}, subject: s, random: labtest.Rand(t), voters: voters, ledger: newLedger(),
 		service: "app", hosts: []*lab.Host{l.Host("s1"), l.Host("s2")}, names: map[string]string{"s1": "a", "s2": "b", "s3": "c"},
 		programs: map[*lab.Host]*lab.Process{}, away: map[*lab.Host]func() error{}, writable: l.Host("s1"), counts: map[string]int{},
+		spread: spread,
 	}
 	for _, h := range o.hosts {
 		o.Must(o.start(h))
@@ -111,11 +119,16 @@ func newOperator(t *testing.T, s subject, voters []string) *operator {
 		}
 	}
 	o.Must(o.Launch(o.config()))
+	address := lab.VIP4
+	if spread != nil {
+		address = rig.Shared4
+		o.Must(o.Rebalance(o.Ctx), o.RouteShared(o.Gateways...))
+	}
 	var running sync.WaitGroup
 	t.Cleanup(running.Wait)
 	t.Cleanup(o.slow.Wait)
 	for _, name := range []string{"w", "x", "y"} {
-		w := &writer{T: o.T, store: s.store, from: l.Host(clientHost), ledger: o.ledger, name: name}
+		w := &writer{T: o.T, store: s.store, from: l.Host(clientHost), to: address, ledger: o.ledger, name: name}
 		o.writers = append(o.writers, w)
 		running.Go(w.run)
 	}
@@ -137,7 +150,7 @@ func (o *operator) config() rig.Config {
 	for _, h := range o.hosts {
 		service.Servers = append(service.Servers, h.Name)
 	}
-	return rig.Config{Voters: o.voters, Services: []rig.Service{service}, Extra: "log: {connections: abnormal}"}
+	return rig.Config{Voters: o.voters, Spread: o.spread, Services: []rig.Service{service}, Extra: "log: {connections: abnormal}"}
 }
 
 // start starts the program of a server, and waits until it accepts logins.
@@ -171,6 +184,9 @@ func (o *operator) playRound() {
 	}
 	o.collect()
 	o.repair()
+	if o.getsNoBackups {
+		o.killUnjoinable()
+	}
 	o.audit()
 }
 
@@ -192,11 +208,13 @@ func (o *operator) chooseClients() {
 	}
 }
 
-// status returns the status of the active gateway, which becomes o.Gateway.
+// status returns the status of an active gateway, which becomes o.Gateway.
 func (o *operator) status() (st admin.Status) {
 	o.Helper()
 	o.Until("an active gateway", func() (err error) {
-		if o.voters != nil {
+		if o.spread != nil {
+			o.chooseGateway()
+		} else if o.voters != nil {
 			o.Must(o.WaitActive(o.Ctx))
 		}
 		if st, err = o.Gateway.Admin.Status(o.Ctx); err == nil && (st.Starting || len(st.Servers) == 0) {

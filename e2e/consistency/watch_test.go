@@ -8,6 +8,7 @@ import (
 	"sttcp/cmd/admin"
 	"sttcp/e2e/rig"
 	"sttcp/proxy/servers"
+	"sttcp/proxy/status"
 )
 
 // watch samples the status, to show how much of the time a service is protected.
@@ -42,7 +43,9 @@ func (w *watch) add(st admin.Status, s subject) {
 		return
 	}
 	w.healthy.Add(1)
-	if st.Protection[0].Server.Survives.IsAsConfigured() {
+	survives := st.Protection[0].Server.Survives
+	protectsAllItCan := s.getsNoBackups && survives == status.SurvivalPartly
+	if survives.IsAsConfigured() || protectsAllItCan {
 		w.protected.Add(1)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net/netip"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -70,6 +71,7 @@ type writer struct {
 	labtest.T
 	store  store
 	from   *lab.Host
+	to     netip.Addr
 	ledger *ledger
 	name   string
 	isBusy atomic.Bool // it writes without being asked
@@ -96,7 +98,7 @@ func (w *writer) write(takes time.Duration) (err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.db == nil {
-		if w.db, err = w.store.connect(w.from, lab.VIP4, patientTimeout); err != nil {
+		if w.db, err = w.store.connect(w.from, w.to, patientTimeout); err != nil {
 			return err
 		}
 		w.ledger.with(func() { delete(w.ledger.ended, w.db.LocalAddr().String()) }) // the port may have been used before

@@ -25,6 +25,7 @@ var (
 type Spread struct {
 	Gateways int // at most 4
 	Shards   int
+	StaysPut bool // preempt: false
 	IPv6     bool // the virtual IP and its shards have addresses of both IP versions
 	// Routed gives gateway N the network N for itself. The router must then learn the routes to the shards, as by StartFRR.
 	Routed bool
@@ -86,6 +87,9 @@ func (s Spread) write(b *strings.Builder, l *lab.Lab, services []Service) {
 		fmt.Fprintf(b, address, Shared6)
 	}
 	fmt.Fprintf(b, "    source_addresses: [%s]\n", strings.Join(s.sources(), ", "))
+	if s.StaysPut {
+		b.WriteString("    preempt: false\n")
+	}
 	fmt.Fprintf(b, "    prefer: [%s]\n    services:\n", strings.Join(s.Names(), ", "))
 	for _, service := range services {
 		service.write(b, l)

@@ -95,6 +95,8 @@ type Server struct {
 	Healthy   bool          `json:"healthy"`          // false while the health checks find the server down
 	Legs      int           `json:"legs"`             // number of connections that have a leg at this server
 	Primaries int           `json:"primaries"`        // number of connections of which this server is the primary
+	// Incomplete is true if the numbers and the state lack a shard, see the finding of this name.
+	Incomplete bool `json:"incomplete,omitempty"`
 	Outcomes
 }
 

@@ -47,6 +47,7 @@ func Sum(s *catalog.Service, views []View, gap error) View {
 		sum.Service.add(view.Service)
 	}
 	for _, server := range views[0].Servers {
+		server.Incomplete = gap != nil
 		sum.Servers = append(sum.Servers, sumOfServer(server, views))
 	}
 	n := sum.Service.Basis.Counts

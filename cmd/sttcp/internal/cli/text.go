@@ -320,6 +320,9 @@ func printServers(w io.Writer, servers []status.Server) {
 		})
 	}
 	table(w, "SERVICE|SERVER|ADDRESS|STATE|SINCE|CHECKS|LEGS|PRIMARY FOR|SAVED|FAILED", rows)
+	if slices.ContainsFunc(servers, func(s status.Server) bool { return s.Incomplete }) {
+		fmt.Fprintln(w, "further legs are unknown: no gateway has answered for some shards")
+	}
 }
 
 func printEvents(w io.Writer, p events.Page) {

@@ -121,8 +121,11 @@ func (r *routed) endure(name string, to *rig.Gateway, moves int, event func()) {
 	if n := r.count("virtual IP taken") - takeovers; n != moves {
 		r.Fatalf("%s: the address has moved %d times, want %d", name, n, moves)
 	}
-	longest := slices.MaxFunc(r.clients, func(a, b *echoClient) int { return int(a.longest - b.longest) }).longest
-	r.Logf("%s: longest stall %v", name, longest)
+	r.Logf("%s: longest stall %v", name, longestStall(r.clients))
+}
+
+func longestStall(clients []*echoClient) time.Duration {
+	return slices.MaxFunc(clients, func(a, b *echoClient) int { return int(a.longest - b.longest) }).longest
 }
 
 // talkToLaggingServers delays the two servers in turn. So at any moment one of them owes a response.
@@ -149,7 +152,7 @@ func (r *routed) die() (reboot func()) {
 	return func() {
 		r.Helper()
 		_, err := g.Host.Run(r.Ctx, "sh", "-ec", fmt.Sprintf("tc filter del dev eth0 ingress; ip link del sttcp-out; "+
-			"ip addr flush label sttcp; rm -r %s; umount %s", g.Host.File("run"), g.Host.File("bpf")))
+			"ip addr flush label sttcp; ip -6 addr flush to fd06::/64; rm -r %s; umount %s", g.Host.File("run"), g.Host.File("bpf")))
 		r.Must(errors.Join(err, repair(), g.Restart()))
 	}
 }
@@ -254,7 +257,7 @@ func TestBGP(t *testing.T) {
 	for _, g := range r.Gateways {
 		r.startFRR(g.Host, "gateway.conf")
 	}
-	r.awaitSessions()
+	r.awaitSessions(len(r.Gateways))
 	r.Until("the first routes", func() error { return r.router.IP("route get %v\nroute get 10.6.1.0\nroute get 10.6.1.1", routedVIP) })
 	r.Must(r.WaitActive(r.Ctx))
 	r.connect(1000)
@@ -271,7 +274,7 @@ func TestBGP(t *testing.T) {
 		if labtest.Full() {
 			reboot()
 			r.startFRR(dead.Host, "gateway.conf")
-			r.awaitSessions()
+			r.awaitSessions(len(r.Gateways))
 		}
 	}
 	if labtest.Full() {
@@ -283,26 +286,30 @@ func TestBGP(t *testing.T) {
 	}
 }
 
-// startFRR starts FRR with an example. It replaces the addresses of g1 in a gateway's file by those of the host.
-func (r *routed) startFRR(h *lab.Host, example string) {
+// startFRR starts FRR with examples. It replaces the addresses of g1 in a gateway's file by those of the host.
+func (r *routed) startFRR(h *lab.Host, examples ...string) {
 	r.Helper()
-	content, err := os.ReadFile("../configs/frr/" + example)
-	r.Must(err)
-	config := string(content)
+	var config string
+	for _, example := range examples {
+		content, err := os.ReadFile("../configs/frr/" + example)
+		r.Must(err)
+		config += string(content)
+	}
 	if h != r.router {
-		neighbour := lab.IPv4(h.Networks[0], r.router.Number)
-		config = strings.NewReplacer("10.1.0.1\n", h.Addr4().String()+"\n", "10.1.0.254", neighbour.String()).Replace(config)
+		config = strings.NewReplacer("10.1.0.1\n", h.Addr4().String()+"\n",
+			"10.1.0.254", lab.IPv4(h.Networks[0], r.router.Number).String(),
+			"fd01::254", lab.IPv6(h.Networks[0], r.router.Number).String()).Replace(config)
 	}
 	r.Must(rig.StartFRR(r.Ctx, h, config))
 }
 
-// awaitSessions waits until the router has BGP and BFD sessions with both gateways.
-func (r *routed) awaitSessions() {
+// awaitSessions waits until the router has so many BGP sessions, each with BFD.
+func (r *routed) awaitSessions(n int) {
 	r.Helper()
 	r.Until("BGP and BFD", func() error {
 		time.Sleep(200 * time.Millisecond) // vtysh is expensive
 		out, err := rig.Vtysh(r.Ctx, r.router, "-c", "show bgp neighbors")
-		if strings.Count(out, "BGP state = Established") != 2 || strings.Count(out, "Status: Up") != 2 {
+		if strings.Count(out, "BGP state = Established") != n || strings.Count(out, "Status: Up") != n {
 			return errors.Join(err, fmt.Errorf("the router's neighbours: %s", out))
 		}
 		return nil

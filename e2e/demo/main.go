@@ -1,6 +1,6 @@
 // Command demo shows both ways to survive a server, with real kernels and unmodified web servers on this machine. With one
 // leg, each write is executed once, and a download is resumed. With two legs, a download goes on when a server or a gateway is
-// lost, one connection outlives both servers, and HTTPS and SSH survive their server.
+// lost, one connection outlives both servers, and HTTPS and SSH survive their server. Three gateways share one address.
 // Its exit status is 0 only if every byte was right. `make demo` runs it.
 package main
 
@@ -90,7 +90,7 @@ func run(ctx context.Context, keep bool) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, l.Close()) }()
-	s := &stage{ctx: ctx, Scene: rig.Scene{Lab: l}, servers: map[string]*lab.Process{}}
+	s := newStage(ctx, l, "client")
 	if err := s.start(); err != nil {
 		return err
 	}
@@ -111,6 +111,9 @@ func run(ctx context.Context, keep bool) (err error) {
 	if err := s.encrypted(); err != nil {
 		return fmt.Errorf("encrypted connections: %w%s", err, s.logs())
 	}
+	if err := showSpread(ctx); err != nil {
+		return err
+	}
 	if err := s.compare(); err != nil {
 		return fmt.Errorf("compare without a failure: %w%s", err, s.logs())
 	}
@@ -121,13 +124,18 @@ func run(ctx context.Context, keep bool) (err error) {
 	return nil
 }
 
-// stage is a lab with a client, two gateways and two servers.
+// stage is a lab with a client, gateways and two servers.
 type stage struct {
 	rig.Scene
 	ctx     context.Context // ends with Ctrl-C
+	client  *lab.Host
 	servers map[string]*lab.Process
 	site    rig.Site
 	keys    *rig.SSHKeys
+}
+
+func newStage(ctx context.Context, l *lab.Lab, client string) *stage {
+	return &stage{ctx: ctx, Scene: rig.Scene{Lab: l}, client: l.Host(client), servers: map[string]*lab.Process{}}
 }
 
 func (s *stage) start() error {
@@ -221,7 +229,7 @@ func download(r io.Reader, begun chan<- bool, pause *time.Duration) error {
 
 // dial connects the client. The connection ends with ctx.
 func (s *stage) dial(ctx context.Context, to netip.AddrPort) (*rig.Conn, error) {
-	c, err := rig.Dial(ctx, s.Lab.Host("client"), to)
+	c, err := rig.Dial(ctx, s.client, to)
 	if err == nil {
 		context.AfterFunc(ctx, func() { _ = c.Close() })
 	}

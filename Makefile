@@ -18,7 +18,7 @@ VERSION_SYMBOL := sttcp/cmd/sttcp/internal/cli.version
 PREFIX ?= /usr/local
 
 .PHONY: build install release check test test-scenarios test-busy test-background test-generated test-fuzz test-kernels \
-        applications demo demo-docker pictures bench vet lint format generate clean
+        applications demo demo-docker pictures bench bench-spread vet lint format generate clean
 
 # `$(INSTALL) PACKAGE...` installs the Debian packages that are missing.
 INSTALL       := @e2e/install-packages
@@ -182,6 +182,13 @@ bench: build
 	$(INSTALL) iproute2 nftables nginx-light haproxy wrk
 	$(GO) build -o bin/bench ./e2e/bench
 	STTCP_BIN=$(CURDIR)/$(BIN) bin/bench -columns '$(WAYS)' -rows '$(FIGURES)' $(if $(BEFORE),-before $(BEFORE)) $(if $(LONG),-long $(LONG))
+
+# Measures the processor time of one to four gateways that share an address. KEYS='protocol: http' changes their service.
+KEYS ?= legs: 2
+bench-spread: build
+	$(INSTALL) iproute2 nginx-light wrk
+	$(GO) build -o bin/bench ./e2e/bench
+	STTCP_BIN=$(CURDIR)/$(BIN) bin/bench -spread '$(KEYS)'
 
 vet:
 	@out=$$(gofmt -l $$(git ls-files -co --exclude-standard '*.go')); [ -z "$$out" ] || { echo "gofmt would change:"; echo "$$out"; exit 1; }

@@ -1,6 +1,7 @@
 package configs
 
 import (
+	"fmt"
 	"net/netip"
 	"slices"
 )
@@ -153,6 +154,14 @@ const (
 	rehashEndsTLS = "service %s: with tls and spread, a change of source_addresses ends the connections that get another shard; " +
 		"list enough addresses for later gateways from the start"
 )
+
+// SpreadWarnings returns those of Warnings that say what spread means for a service.
+func (c *Config) SpreadWarnings(v *VirtualIP, s *Service) (all []string) {
+	if v.Spread {
+		located{Service: s, vip: v}.warnOfSpread(c, func(format string, args ...any) { all = append(all, fmt.Sprintf(format, args...)) })
+	}
+	return all
+}
 
 // warnOfSpread warns of what spread means for a service.
 func (s located) warnOfSpread(c *Config, warn func(format string, args ...any)) {

@@ -70,9 +70,13 @@ func ndp(toMAC, own mac, src, dst netip.Addr, kind, flags byte, target netip.Add
 // checksum returns the checksum of an ICMPv6 message in an IPv6 packet (RFC 4443, 2.3). It includes a
 // pseudo-header: addresses, length and protocol.
 func checksum(packet []byte) uint16 {
-	sum := uint32(len(packet)-40) + unix.IPPROTO_ICMPV6
-	for i := 8; i < len(packet); i += 2 { // starts at the source address; the length is even
-		sum += uint32(binary.BigEndian.Uint16(packet[i:]))
+	return finishChecksum(uint32(len(packet)-40)+unix.IPPROTO_ICMPV6, packet[8:]) // from the source address on
+}
+
+// finishChecksum adds data of an even length to a sum, and returns the Internet checksum (RFC 1071).
+func finishChecksum(sum uint32, data []byte) uint16 {
+	for i := 0; i < len(data); i += 2 {
+		sum += uint32(binary.BigEndian.Uint16(data[i:]))
 	}
 	for sum>>16 != 0 {
 		sum = sum&0xffff + sum>>16

@@ -20,6 +20,14 @@ var (
 	anywhere6 = netip.MustParseAddr("2001:db8::1")
 )
 
+// AnywhereLike returns an address that only a default route leads to, of the IP version of another one.
+func AnywhereLike(a netip.Addr) netip.Addr {
+	if a.Is4() {
+		return anywhere4
+	}
+	return anywhere6
+}
+
 // discardPort is the port of a datagram that only makes the kernel look for its next hop (RFC 863).
 const discardPort = 9
 
@@ -28,10 +36,7 @@ const discardPort = 9
 func SilentRouters(addrs []vip.Addr) (silent []string) {
 	isAsked := map[location]bool{}
 	for _, a := range addrs {
-		anywhere := anywhere6
-		if a.IP().Is4() {
-			anywhere = anywhere4
-		}
+		anywhere := AnywhereLike(a.IP())
 		if isAsked[location{anywhere, a.Interface}] {
 			continue
 		}

@@ -20,6 +20,7 @@ import (
 // The data plane's packets do not pass the host's network stack. This file finds what an operator expects of that stack.
 
 // legSource returns the source address of legs to a server. It is invalid if they have the clients' addresses.
+// With spread, it prefers a shard that this host has.
 func (h *host) legSource(s server) netip.Addr {
 	if h.routes == nil {
 		routes, _ := route.Read(h.config(), &route.Table{}) // serverRoutes reports missing routes
@@ -27,6 +28,12 @@ func (h *host) legSource(s server) netip.Addr {
 	}
 	if s.service.Source == configs.SourceClient {
 		return netip.Addr{}
+	}
+	if s.vip.Spreads(s.service) {
+		shards := s.vip.SourcesLike(s.Address)
+		if i := slices.IndexFunc(shards, isOwnAddress); i >= 0 {
+			return shards[i]
+		}
 	}
 	return h.routes.Source(s.vip, s.Address)
 }

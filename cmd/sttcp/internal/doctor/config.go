@@ -17,9 +17,29 @@ import (
 // config returns the configuration, or an empty one.
 func (h *host) config() *configs.Config { return cmp.Or(h.cfg, &configs.Config{}) }
 
-// addresses returns the addresses of all virtual IPs.
-func (h *host) addresses() (out []vip.Addr) {
-	for _, shard := range h.config().Shards() {
+// addresses returns the addresses of all virtual IPs, with the interfaces on which their packets arrive.
+func (h *host) addresses() []vip.Addr {
+	all := slices.Clone(h.movingAddresses())
+	for _, v := range h.config().VirtualIPs {
+		for _, a := range v.Addresses {
+			if v.Spread {
+				all = append(all, vip.Addr(a))
+			}
+		}
+	}
+	return all
+}
+
+// movingAddresses returns those addresses that one gateway has at a time. Only they need ARP.
+func (h *host) movingAddresses() []vip.Addr {
+	if h.moving == nil { // each shard takes a list of the host's addresses, and each status runs several checks
+		h.moving = addressesOf(h.config().Shards())
+	}
+	return h.moving
+}
+
+func addressesOf(shards []*configs.Shard) (out []vip.Addr) {
+	for _, shard := range shards {
 		out = append(out, vip.AddrsOf(shard)...)
 	}
 	return out

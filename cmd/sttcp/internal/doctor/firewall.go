@@ -27,6 +27,7 @@ type firewallRule struct {
 	chain             string // as `nft list chain` names it, or with the name of the program
 	port              uint16 // the destination port to which the rule is limited; 0: several, or any
 	limitsConnections bool
+	checksReversePath bool
 	newAddress        netip.Addr // the destination after DNAT, if the rule has one
 	newPort           uint16     // 0: it stays
 }
@@ -92,7 +93,10 @@ func (r *firewallRule) readExpressions(all []expr.Any) {
 			r.limitsConnections = true
 		case *expr.Dynset:
 			r.readExpressions(e.Exprs)
+		case *expr.Fib:
+			r.checksReversePath = r.checksReversePath || e.FlagSADDR && e.FlagIIF
 		case *expr.Match:
+			r.checksReversePath = r.checksReversePath || e.Name == "rpfilter"
 			r.limitsConnections = r.limitsConnections || e.Name == "connlimit"
 			if tcp, isTCP := e.Info.(*xt.Tcp); isTCP && tcp.InvFlags == 0 && tcp.DstPorts[0] == tcp.DstPorts[1] {
 				r.port = tcp.DstPorts[0]
@@ -146,6 +150,8 @@ func parseLegacy(line string) (r firewallRule, meetsClients bool) {
 			r.chain = value
 		case option == "-m" && value == "connlimit":
 			r.limitsConnections = true
+		case option == "-m" && value == "rpfilter":
+			r.checksReversePath = true
 		case option == "--dport" && !isNegated:
 			if port, err := strconv.ParseUint(value, 10, 16); err == nil {
 				r.port = uint16(port)

@@ -72,7 +72,7 @@ func arpIgnore(h *host) []finding {
 		outside := func(a vip.Addr) bool {
 			return a.Interface == l && a.Address.Is4() && !slices.Contains(h.subnetLinks(a.Address), l)
 		}
-		if v, key := h.highest(l, "arp_ignore"); v == 8 || v == 2 && slices.ContainsFunc(h.addresses(), outside) {
+		if v, key := h.highest(l, "arp_ignore"); v == 8 || v == 2 && slices.ContainsFunc(h.movingAddresses(), outside) {
 			return []finding{fail(set(key, 1), "arp_ignore of %s is %d: the kernel would not answer ARP requests for the "+
 				"virtual IPs", l, v)}
 		}
@@ -84,7 +84,7 @@ func arpIgnore(h *host) []finding {
 // The remedy is not arp_filter, because with it the routes choose the interface.
 func secondInterfaces(h *host) (out []finding) {
 	var named []string
-	for _, a := range h.addresses() {
+	for _, a := range h.movingAddresses() {
 		if !a.Address.Is4() {
 			continue
 		}

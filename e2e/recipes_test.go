@@ -47,12 +47,14 @@ func TestRecipes(t *testing.T) {
 	inUse, remove := at("Find out whether it survives"), at("Remove")
 	grow, witness, entrance := at("Grow to two gateways"), at("Add a witness"), at("Add HTTP/2 and routing")
 	otherTasks, leftBehind := at("Protect Redis"), at("A dead gateway has left things behind")
+	spread, addGateway := at("Spread one address over several gateways"), at("Add a gateway to a shared address")
+	troubles := slices.IndexFunc(all, func(s snippet.Step) bool { return strings.Contains(s.Place, "TROUBLESHOOTING.md") })
 
 	t.Run("from the installation to the removal", func(t *testing.T) {
 		t.Parallel()
 		o := newOperator(t, "g1", "g2", "w1", "monitor")
 		o.follow(all[:inUse])
-		leave := o.keepClientBusy()
+		leave := o.keepClientBusy(lab.VIP4)
 		o.follow(all[inUse:remove])
 		leave()
 		o.follow(all[remove:entrance])
@@ -63,12 +65,26 @@ func TestRecipes(t *testing.T) {
 		o.follow(slices.Concat(all[:inUse], all[grow:witness], all[entrance:otherTasks]))
 		o.checkEntrance()
 	})
+	t.Run("one address on several gateways", func(t *testing.T) {
+		t.Parallel()
+		o := newOperator(t, "g1", "g2", "g3")
+		o.follow(slices.Concat(all[:inUse], all[grow:witness]))
+		leaves := []func(){o.keepClientBusy(lab.VIP4)}
+		o.follow(all[spread:addGateway])
+		for range 24 { // most shards get one
+			leaves = append(leaves, o.keepClientBusy(rig.Shared4))
+		}
+		o.follow(all[addGateway:troubles])
+		for _, leave := range leaves {
+			leave()
+		}
+	})
 	t.Run("other tasks and troubles", func(t *testing.T) {
 		t.Parallel()
 		o := newOperator(t, "g1")
 		o.follow(all[:inUse])
-		leave := o.keepClientBusy()
-		o.follow(all[otherTasks:leftBehind])
+		leave := o.keepClientBusy(lab.VIP4)
+		o.follow(slices.Concat(all[otherTasks:spread], all[troubles:leftBehind]))
 		leave()
 		o.run("g1", "systemctl kill -s KILL sttcp")
 		o.follow(all[leftBehind:])
@@ -154,7 +170,7 @@ func (o *operator) run(machine, commands string) string {
 }
 
 // showsState has the commands that an operator repeats until the gateway has reached a state.
-var showsState = []string{"sttcp status", "sttcp connections --"}
+var showsState = []string{"sttcp status", "sttcp connections --", "ip route show"}
 
 // runCommands runs a step's commands once, and compares their output.
 func (o *operator) runCommands(machine string, step snippet.Step) error {
@@ -233,10 +249,10 @@ func nameOf(item any) any {
 	return keys["name"]
 }
 
-// keepClientBusy opens one connection to the first application, and requests a page five times a second until leave is called.
+// keepClientBusy opens one connection to a web service, and requests a page five times a second until leave is called.
 // The test fails unless each request gets its response: the recipes promise that no connection is lost.
-func (o *operator) keepClientBusy() (leave func()) {
-	c, err := rig.Dial(o.Ctx, o.Lab.Host("client"), netip.AddrPortFrom(lab.VIP4, 80))
+func (o *operator) keepClientBusy(address netip.Addr) (leave func()) {
+	c, err := rig.Dial(o.Ctx, o.Lab.Host("client"), netip.AddrPortFrom(address, 80))
 	o.Must(err)
 	deadline, _ := o.Ctx.Deadline()
 	o.Must(c.SetDeadline(deadline))

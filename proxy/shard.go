@@ -10,6 +10,7 @@ import (
 
 	"sttcp/configs"
 	"sttcp/proxy/conn"
+	"sttcp/proxy/datapath"
 	"sttcp/proxy/servers"
 )
 
@@ -130,7 +131,12 @@ func (v *Shard) HandOver(until uint64, yield func(batch []byte) bool) {
 
 // TakeOver makes this gateway serve the connections and their sessions. Call it before the address is added to this host.
 // handover has the batches of the predecessor's HandOver, or none. The error is that of SetStandby.
+//
+// The data plane pauses meanwhile, because packets to a shared address arrive already. It would recover their connections as after
+// a crash, and the sessions would miss their bytes.
 func (v *Shard) TakeOver(handover [][]byte) error {
+	v.Pause(datapath.BootTime() + uint64(pauseFor))
+	defer v.Pause(0)
 	err := v.SetStandby(false)
 	if inexact := v.c.replication.applyHandover(handover); inexact != nil {
 		v.c.log.Warn("digests begin anew after the handover", "virtual_ip", v.cfg.Name, "error", inexact)

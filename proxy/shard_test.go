@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"slices"
+	"sync/atomic"
 	"testing"
 
 	"sttcp/e2e/lab/labtest"
@@ -79,4 +80,33 @@ func TestShardRemembersMissingRoute(t *testing.T) {
 	check(second, "after the handover", 1)
 	k.passed++
 	check(second, "after a packet", 0)
+}
+
+// pausingKernel is a fakeKernel that notices a takeover outside a pause.
+type pausingKernel struct {
+	*fakeKernel
+	isPaused, hasServedAtOnce atomic.Bool
+}
+
+func (k *pausingKernel) Pause(_ conn.Part, until uint64) { k.isPaused.Store(until > 0) }
+
+func (k *pausingKernel) SetStandby(_ conn.Part, isStandby bool) error {
+	k.hasServedAtOnce.Store(!isStandby && !k.isPaused.Load())
+	return nil
+}
+
+// Packets to a shared address arrive during a takeover, and must not meet a connection whose exact state is still to come.
+func TestTakeOverPauses(t *testing.T) {
+	first, fake := newFake(t, t.TempDir())
+	first.finish(t)
+	k := &pausingKernel{fakeKernel: fake}
+	p := start(t, twoShards, t.TempDir(), k)
+	defer p.finish(t)
+	labtest.Must(t, p.Shard("front").SetStandby(true), p.Shard("front").TakeOver(nil))
+	if k.hasServedAtOnce.Load() {
+		t.Error("the data plane has served the shard before the handover was applied")
+	}
+	if k.isPaused.Load() {
+		t.Error("the pause outlasts the takeover")
+	}
 }

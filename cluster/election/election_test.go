@@ -564,3 +564,20 @@ func TestPreemptionSkipsSecondBest(t *testing.T) {
 		}
 	}
 }
+
+// An edit has changed the order of preference, and only one gateway is reloaded. Each must not hand over to the other in turn.
+func TestPreemptionAwaitsSameOrder(t *testing.T) {
+	s := newSimulation(t, "g1", "g2")
+	s.preempt = true
+	s.start("g1")
+	s.start("g2")
+	s.pass(settled)
+	s.names = []string{"g2", "g1"}
+	for moves, reloaded := range []string{"g1", "g2"} {
+		s.start(reloaded)
+		s.pass(2 * stableTimeouts * timeout)
+		if got := int(s.all["g1"].term) - 1; got != moves {
+			t.Fatalf("%d moves after the reload of %s, want %d", got, reloaded, moves)
+		}
+	}
+}

@@ -62,6 +62,13 @@ func (v *Shard) number() uint8 { return uint8(v.cfg.Number) }
 // part returns the shard's part of the service with an ID.
 func (v *Shard) part(service uint16) conn.Part { return conn.PartIn(service, v.number()) }
 
+func (v *Shard) parts() (all []conn.Part) {
+	for _, s := range v.services {
+		all = append(all, v.part(s.ID))
+	}
+	return all
+}
+
 // carries reports whether the shard gets connections of one of its services.
 func (v *Shard) carries(s *service) bool { return s.Spreads || v == s.vip }
 
@@ -116,10 +123,7 @@ func (v *Shard) SetStandby(standby bool) (err error) {
 // HandOver pauses the connections until a time, in nanoseconds of CLOCK_BOOTTIME, and yields their exact state and their
 // sessions in batches for the successor's TakeOver.
 func (v *Shard) HandOver(until uint64, yield func(batch []byte) bool) {
-	var parts []conn.Part
-	for _, s := range v.services {
-		parts = append(parts, v.part(s.ID))
-	}
+	parts := v.parts()
 	v.Pause(until)
 	v.c.replication.table.HandOver(parts, until, yield)
 	if err := v.c.datapath.FlushEvents(); err != nil { // the sessions need the last taps before the pause
@@ -138,6 +142,9 @@ func (v *Shard) TakeOver(handover [][]byte) error {
 	v.continueSessions()
 	return err
 }
+
+// NoteOverlap tells the data plane that another gateway has served the connections too, so that their numbers may be out of date.
+func (v *Shard) NoteOverlap() { v.c.replication.table.NoteOverlap(v.parts()) }
 
 // continueSessions makes the joiner follow the connections from their checkpoints.
 func (v *Shard) continueSessions() {

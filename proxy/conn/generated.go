@@ -332,19 +332,20 @@ type RawConn struct {
 		Padding    [2]uint8
 	}
 	Sent struct {
-		_         structs.HostLayout
-		Iss       uint32
-		End       uint32
-		Fin       uint32
-		Ack       uint32
-		Edge      uint32
-		MaxEdge   uint32
-		MaxWindow uint32
-		Sack      uint32
-		Tsval     uint32
-		Wscale    uint8
-		Closed    uint8
-		Padding   [2]uint8
+		_          structs.HostLayout
+		Iss        uint32
+		End        uint32
+		Fin        uint32
+		Ack        uint32
+		Edge       uint32
+		MaxEdge    uint32
+		MaxWindow  uint32
+		Sack       uint32
+		Tsval      uint32
+		Wscale     uint8
+		Closed     uint8
+		HadOverlap uint8
+		Padding    uint8
 	}
 	Leg [2]struct {
 		_          structs.HostLayout

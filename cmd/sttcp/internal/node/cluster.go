@@ -209,9 +209,12 @@ func (v *shard) StandBy() {
 }
 
 // Announce announces the addresses again. Unless the overlap was planned, it also repeats the notify command, because the
-// other gateway's may have run later.
+// other gateway's may have run later, and that gateway may have forwarded packets.
 func (v *shard) Announce(wasPlanned bool) {
 	v.announcer.Repeat(v.addrs)
+	if !wasPlanned {
+		v.NoteOverlap()
+	}
 	v.mu.Lock()
 	defer v.mu.Unlock() // so that StandBy sets its role afterwards
 	if !wasPlanned && v.isActive {

@@ -98,6 +98,13 @@ func (e *Election) Active() string {
 	return e.active()
 }
 
+// IsCutOff reports whether this gateway has probably lost its way to the servers.
+func (e *Election) IsCutOff() bool {
+	e.m.mu.Lock()
+	defer e.m.mu.Unlock()
+	return e.machine.IsCutOff()
+}
+
 // active is Active for a caller that holds Member.mu.
 func (e *Election) active() string {
 	active := e.machine.Active()

@@ -126,3 +126,30 @@ func TestSpreadEdits(t *testing.T) {
 	w.Must(err, w.RouteShared(w.Node("g2")))
 	w.askEach(all)
 }
+
+// A gateway that reaches neither servers nor other gateways can pass nothing on. Its routers may still hear it, so it must
+// withdraw the shared address until it is back.
+func TestCutOffGatewayWithdraws(t *testing.T) {
+	t.Parallel()
+	spread := rig.Spread{Gateways: 2, Shards: 2}
+	w := worldOf(t, lab.Options{Hosts: spread.Hosts()})
+	w.serve(testServer(shardedPort))
+	w.Must(w.Start(w.Ctx, spread.Config(shardedLines)))
+	host := w.Node("g2").Host
+	awaitShared := func(want bool) {
+		w.Until(fmt.Sprint("g2 has the shared address: ", want), func() error {
+			out, err := host.Run(w.Ctx, "ip", "-brief", "address", "show", "lo")
+			if err == nil && strings.Contains(out, rig.Shared4.String()) != want {
+				return errors.New(out)
+			}
+			return err
+		})
+	}
+	for _, fault := range []func() (func() error, error){host.Isolate, host.Unplug, host.Isolate} { // at first it has a shard
+		repair, err := fault()
+		w.Must(err)
+		awaitShared(false)
+		w.Must(repair())
+		awaitShared(true)
+	}
+}

@@ -15,6 +15,19 @@ const (
 // over. Meanwhile its host must not keep the address without a daemon.
 func (m *Machine) WasIsolated() bool { return m.contact != inContact }
 
+// IsCutOff reports whether this gateway has probably lost its way to the servers. Failed health checks do not show that if
+// the active gateway's fail too.
+func (m *Machine) IsCutOff() bool {
+	if m.self.Eligibility != Impaired {
+		return m.self.Eligibility == Ineligible
+	}
+	if m.self.Active {
+		return m.contact == isolated
+	}
+	active := m.activePeer()
+	return active == nil || active.Eligibility == Eligible
+}
+
 // SetIsolated tells a new machine that the previous daemon has ended while WasIsolated was true.
 func (m *Machine) SetIsolated() { m.contact = isolated }
 

@@ -57,15 +57,20 @@ func (g *gateway) ensure(all []vip.Addr) (added []vip.Addr, err error) {
 }
 
 func (g *gateway) startRestoreLoop() error {
+	g.runUntilStop("stop restoring the host's network", g.restoreLoop)
+	return nil
+}
+
+// runUntilStop starts a loop, and adds a clean-up step with a name that ends it.
+func (g *gateway) runUntilStop(step string, loop func(context.Context)) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var ended sync.WaitGroup
-	ended.Go(func() { g.restoreLoop(ctx) })
-	g.done.add("stop restoring the host's network", func(context.Context) error {
+	ended.Go(func() { loop(ctx) })
+	g.done.add(step, func(context.Context) error {
 		cancel()
 		ended.Wait()
 		return nil
 	})
-	return nil
 }
 
 // After maxRemovals removals within a minute, somebody probably removes the objects on purpose. The

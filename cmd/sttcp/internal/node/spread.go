@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -29,21 +30,48 @@ type sharing struct {
 	addrs []vip.Addr
 }
 
-func (s *sharing) set(addrs []vip.Addr) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.addrs = addrs
+// share gives the host the shared addresses of the shards that meet a condition, and removes the others.
+func (g *gateway) share(isWanted func(*shard) bool) error {
+	var wanted []vip.Addr
+	for _, s := range g.shards {
+		if shared := vip.SharedOf(s.cfg.Of); len(shared) > 0 && !slices.Contains(wanted, shared[0]) && isWanted(s) {
+			wanted = append(wanted, shared...)
+		}
+	}
+	g.sharing.mu.Lock()
+	defer g.sharing.mu.Unlock()
+	if slices.Equal(wanted, g.sharing.addrs) {
+		return nil
+	}
+	g.sharing.addrs = wanted
+	withdrawn := slices.DeleteFunc(sharedAddrs(g.cfg), func(a vip.Addr) bool { return slices.Contains(wanted, a) })
+	g.log.Info("shared addresses changed", "present", wanted, "withdrawn", withdrawn)
+	_, removeErr := g.parts.remove(withdrawn)
+	_, err := g.parts.ensure(wanted) // after an error, restore tries again
+	return errors.Join(removeErr, err)
 }
 
 // shareAddresses adds the shared addresses to the host, which attracts packets.
 func (g *gateway) shareAddresses() error {
-	all := sharedAddrs(g.cfg)
-	if len(all) == 0 {
+	if len(sharedAddrs(g.cfg)) == 0 {
 		return nil
 	}
-	_, err := g.parts.ensure(all)
-	g.sharing.set(all)
-	return err
+	if err := g.share(func(*shard) bool { return true }); err != nil {
+		return err
+	}
+	g.runUntilStop("stop following the shared addresses", g.withdrawWhileCutOff)
+	return nil
+}
+
+// withdrawWhileCutOff keeps a shared address from the host while it can neither serve packets nor pass them on, until ctx ends.
+// Its routers may still hear it on another interface.
+func (g *gateway) withdrawWhileCutOff(ctx context.Context) {
+	isConnected := func(s *shard) bool { return !g.member.Election(s.cfg.Name).IsCutOff() }
+	for wait.Sleep(ctx, g.cfg.Cluster.Timing.Heartbeat) {
+		if err := g.share(isConnected); err != nil {
+			g.log.Error("cannot change the shared addresses", "error", err)
+		}
+	}
 }
 
 const (
@@ -51,20 +79,13 @@ const (
 	withdrawalQuiet = 200 * time.Millisecond // after this time without a packet, they have done that
 )
 
-// withdrawShared removes the shared addresses after the shards were handed over, and waits until the routers have noticed that. The
-// last gateway of an address keeps it for its connections.
+// withdrawShared removes the shared addresses after the shards were handed over, and waits until the routers have noticed that. A
+// gateway that has found no successor for a shard keeps the address for its connections.
 func (g *gateway) withdrawShared(ctx context.Context) error {
-	var withdrawn []vip.Addr
-	for _, s := range g.shards {
-		if !s.HasAddress() {
-			withdrawn = append(withdrawn, vip.SharedOf(s.cfg.Of)...)
-		}
-	}
-	if len(withdrawn) == 0 {
+	if len(sharedAddrs(g.cfg)) == 0 {
 		return nil
 	}
-	g.sharing.set(nil)
-	if _, err := g.parts.remove(withdrawn); err != nil {
+	if err := g.share((*shard).HasAddress); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, withdrawalLimit)

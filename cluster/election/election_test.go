@@ -581,3 +581,15 @@ func TestPreemptionAwaitsSameOrder(t *testing.T) {
 		}
 	}
 }
+
+// A gateway that stops still passes packets on for a while. Its successor must not hand the virtual IP back meanwhile.
+func TestLeavingGatewayIsNoSuccessor(t *testing.T) {
+	now := time.Now()
+	m := New(Config{Self: "g1", Gateways: []string{"g1", "g2"}, Preempt: true, Heartbeat: heartbeat, Timeout: timeout}, true, 1, now)
+	m.Resign(now)
+	m.SetPeerState(now, "g2", State{Term: 2, Active: true, Eligibility: Eligible, Synced: true})
+	m.SetPeerSentAll(now, "g2")
+	if s := m.State(); s.Active || s.Synced {
+		t.Errorf("its state is %+v", s)
+	}
+}

@@ -7,8 +7,9 @@ import (
 	"sttcp/cluster/link"
 )
 
-// A gateway sends changed connections at the interval changesEvery. While it finds none, it looks for them at the
-// interval idleEvery. If it serves no virtual IP, or the data plane will wake it, it looks only once in sleepEvery.
+// A gateway sends changed connections at the interval changesEvery times the number of receivers, because each message costs a
+// wake-up at both ends. While it finds none, it looks for them at the interval idleEvery, which is also the longest.
+// If it serves no virtual IP, or the data plane will wake it, it looks only once in sleepEvery.
 const (
 	changesEvery = 2 * time.Millisecond
 	idleEvery    = 10 * time.Millisecond
@@ -73,7 +74,7 @@ func (m *Member) sendUpdates() {
 			interval = idleEvery
 		}
 		m.replication.Changes(func(batch []byte) bool {
-			interval = changesEvery
+			interval = min(changesEvery*time.Duration(max(1, len(r.changesTo))), idleEvery)
 			r.changesTo.sendConnections(batch)
 			return true
 		})

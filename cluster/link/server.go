@@ -19,6 +19,10 @@ const (
 	maxHeaders = 4 << 10
 )
 
+// window is HTTP/2's window for flow control, in bytes. Without a fixed one, gRPC measures the path by a ping after nearly each
+// small message, which wakes both nodes twice more.
+const window = 1 << 20
+
 // service accepts the streams of other nodes.
 type service struct {
 	UnimplementedLinkServer
@@ -35,6 +39,8 @@ func newServer(l *Link) (*grpc.Server, error) {
 		grpc.Creds(credentials.NewTLS(config)),
 		grpc.ConnectionTimeout(l.opt.Timeout),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: l.opt.Timeout, Timeout: l.opt.Timeout}),
+		grpc.StaticStreamWindowSize(window),
+		grpc.StaticConnWindowSize(window),
 		grpc.MaxRecvMsgSize(MaxMessage),
 		grpc.MaxHeaderListSize(maxHeaders),
 		grpc.MaxConcurrentStreams(1), // each stream has a connection of its own

@@ -52,7 +52,7 @@ func TestShardsMove(t *testing.T) {
 	site := w.newSite("site")
 	config := spread.Config(shardedLines, rig.Service{
 		Name: "tls", Ports: fmt.Sprint(shardedTLSPort), Servers: []string{fmt.Sprint("s1:", shardedPort), fmt.Sprint("s2:", shardedPort)},
-		Extra: shardedLines.Extra + "\n" + site.Termination(),
+		Extra: "protocol: request-reply\n" + site.Termination(),
 	})
 	w.Must(w.Start(w.Ctx, config, "g1", "g2"), w.RouteShared(w.Gateways...))
 	plain := w.dialSharded()

@@ -114,6 +114,8 @@ func (s *Scene) RouteShared(gateways ...*Gateway) error {
 func (s *Scene) Rehash() error {
 	// See fib_multipath_hash_fields in Linux's ip-sysctl.rst. The three lowest bits select the addresses and the protocol.
 	const bothPorts, variants = 0x30, 8
+	// A client that changes its hash at each timeout would find a working next hop by itself. Not every kernel has this setting.
+	_ = s.Lab.Host("rc").Sysctl("net.core.txrehash=0")
 	s.rehashes++
 	fields := bothPorts | s.rehashes%variants
 	return s.Lab.Host("router").Sysctl(

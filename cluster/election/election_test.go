@@ -363,6 +363,7 @@ func TestHandOver(t *testing.T) {
 	s.all["g1"].Resign(s.now)
 	s.pass(2 * step)
 	s.want("g2")
+	s.all["g3"].c.Preempt = false // otherwise it returns the virtual IP to g2
 	s.all["g2"].RequestSwitchover(s.now, "g3")
 	s.pass(2 * step)
 	s.want("g3")

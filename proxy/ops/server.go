@@ -171,7 +171,7 @@ func (e *execution) drain(ctx context.Context) error {
 		e.conclude(rest, "No connection needs %s: it is safe to stop it.", e.Name)
 		return nil
 	case waitErr == nil && len(awaited) == len(all):
-		waitErr = errors.New("a connection has just begun to need the server")
+		waitErr = errors.New("a connection of another service needs the server, or one has just begun to need it")
 	}
 	e.conclude(rest, "It is not safe to stop %s yet: these connections would be lost. "+
 		"To wait for them, repeat the command with --timeout.", e.Name)

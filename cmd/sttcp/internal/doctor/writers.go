@@ -52,7 +52,7 @@ func (h *host) trustedFiles() (files []trustedFile) {
 		}
 		for _, word := range v.Notify.Command { // an argument may be the script of an interpreter
 			file := trustedFile{"the notify command's file", word}
-			if isRegularFile(word) && !slices.Contains(files, file) {
+			if mayBeRegularFile(word) && !slices.Contains(files, file) {
 				files = append(files, file)
 			}
 		}
@@ -60,9 +60,11 @@ func (h *host) trustedFiles() (files []trustedFile) {
 	return files
 }
 
-func isRegularFile(path string) bool {
+// mayBeRegularFile also holds for another user's link that the kernel does not follow (fs.protected_symlinks).
+func mayBeRegularFile(path string) bool {
 	info, err := os.Stat(path)
-	return filepath.IsAbs(path) && err == nil && info.Mode().IsRegular()
+	isRegular := err == nil && info.Mode().IsRegular()
+	return filepath.IsAbs(path) && (isRegular || os.IsPermission(err))
 }
 
 // userIDs are the users who may write a trustedFile.

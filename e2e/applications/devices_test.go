@@ -12,7 +12,8 @@ var deviceRows = []row{
 			"subscribers with one publisher at a time, and none of `$SYS`. Otherwise use `legs: 1` with one broker as " +
 			"`backup: true`, and let clients reconnect.\n\n" +
 			"The gateway cannot follow MQTT. So no broker can join an open connection, and `sttcp server ready` closes it. " +
-			"If you use retained messages or persistent sessions, copy `mosquitto.db` during the freeze; the test has none.",
+			"If you use retained messages or persistent sessions, copy `mosquitto.db` during the freeze; the test has none. " +
+			"The freeze needs `--yes`, because a subscriber's acknowledgement looks like a request without a response.",
 		config:   "applications/mqtt.yaml",
 		settings: "listener 1883\nallow_anonymous true", settingsIn: "`mosquitto.conf`",
 		killed: survives, serviced: reconnect, gatewayLost: survives,
@@ -55,9 +56,9 @@ func startMosquitto(t *trial, h *lab.Host) {
 	t.startScript(h, t.port(), `printf 'user root\n%s\n' "$SETTINGS" >mosquitto.conf; exec mosquitto -c mosquitto.conf`)
 }
 
-func restoreMosquitto(t *trial, server, _ *lab.Host, freeze func()) {
+func restoreMosquitto(t *trial, server, _ *lab.Host, _ func()) {
 	startMosquitto(t, server)
-	freeze()
+	t.sttcp("service", "freeze", t.service.Name, "--yes", "--timeout=3s") // see the row's limits
 }
 
 func restoreModbus(t *trial, server, other *lab.Host, freeze func()) {

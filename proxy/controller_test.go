@@ -11,10 +11,10 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"sttcp/configs"
+	"sttcp/e2e/bubble"
 	"sttcp/proxy/catalog"
 	"sttcp/proxy/conn"
 	"sttcp/proxy/datapath"
@@ -349,7 +349,7 @@ func TestLeaseEndsDuringWrite(t *testing.T) {
 
 // TestPrimaryChangesMakeOneLine lets a group's primary go back and forth, as when the checks of many services fail in turn.
 func TestPrimaryChangesMakeOneLine(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		p, _ := newFake(t, t.TempDir())
 		defer p.finish(t)
 		var log strings.Builder

@@ -6,12 +6,13 @@ import (
 	"regexp"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"sttcp/e2e/bubble"
 )
 
 func TestSums(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		var written strings.Builder
 		l := New(slog.New(slog.NewTextHandler(&written, nil)))
 		expect := func(what, want string) {

@@ -6,12 +6,13 @@ import (
 	"regexp"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"sttcp/e2e/bubble"
 )
 
 func TestDrops(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		var log strings.Builder
 		dropped := map[string]uint64{"table_full": 5}
 		drops := NewDrops(slog.New(slog.NewTextHandler(&log, nil)), dropped, FullTable, TakenPort)

@@ -6,10 +6,10 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"sttcp/configs"
+	"sttcp/e2e/bubble"
 	"sttcp/proxy/catalog"
 	"sttcp/proxy/conn"
 )
@@ -20,7 +20,7 @@ func logEnds(t *testing.T, mode configs.LogConnections, ends ...conn.Ended) stri
 	var log bytes.Buffer
 	web := &catalog.Service{Name: "web", Servers: []catalog.Server{{Server: configs.Server{Name: "s1"}}, {Server: configs.Server{Name: "s2"}, ID: 1}}}
 	endLog := NewEndLog(mode, slog.New(slog.NewTextHandler(&log, nil)))
-	synctest.Test(t, func(*testing.T) {
+	bubble.Test(t, func(*testing.T) {
 		for _, e := range ends {
 			for i := range e.Legs {
 				e.Legs[i].Server = web.Servers[i].ID

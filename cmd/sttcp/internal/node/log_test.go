@@ -7,11 +7,13 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"sttcp/e2e/bubble"
 )
 
 // TestLogThatNobodyReads checks that a log without a reader does not block, and that a later reader
 // gets all lines that were not dropped, in order.
-func TestLogThatNobodyReads(t *testing.T) { synctest.Test(t, testLogThatNobodyReads) }
+func TestLogThatNobodyReads(t *testing.T) { bubble.Test(t, testLogThatNobodyReads) }
 
 func testLogThatNobodyReads(t *testing.T) {
 	r, to := io.Pipe()

@@ -24,6 +24,8 @@ import (
 const (
 	mostGateways = 4
 	shards       = 12 // they divide evenly among any number of these
+	// spreadTime is long, because the opening and closing of wrk's connections count towards the requests on them.
+	spreadTime = 8 * time.Second
 )
 
 // spreadLoad is what wrk sends to the shared address.
@@ -139,7 +141,7 @@ func (c *cluster) start(ctx context.Context) error {
 		return err
 	}
 	used, took, err := c.workDuring(func() error {
-		time.Sleep(wrkTime)
+		time.Sleep(spreadTime)
 		return nil
 	})
 	for _, w := range used {
@@ -159,7 +161,7 @@ func (c *cluster) measure(ctx context.Context, load spreadLoad) error {
 	args := append([]string{"-s", c.pacingFile(), fmt.Sprint("-c", load.clients*len(c.serving))}, load.args...)
 	var r report
 	used, took, err := c.workDuring(func() (err error) {
-		r, err = wrk(ctx, target{way{addr: c.address}, c.Lab.Host("rc"), webPort}, wrkTime, args...)
+		r, err = wrk(ctx, target{way{addr: c.address}, c.Lab.Host("rc"), webPort}, spreadTime, args...)
 		time.Sleep(aftermath)
 		return err
 	})

@@ -28,7 +28,7 @@ func (c *Controller) AwaitChecks(ctx context.Context) {
 	c.loop.catchUp()
 }
 
-// addedServers returns the value of servers.Start.Added. A new server of a stateful service is stale instead.
+// addedServers returns the value of servers.Start.Health. A new server of a stateful service is stale instead.
 func (g *group) addedServers() (added []servers.Health) {
 	for _, s := range g.services {
 		for i, server := range s.Servers {
@@ -118,7 +118,7 @@ func (g *group) keepOwnFindings(start *servers.Start) {
 		start.Former = g.machine
 		for server := range s.Servers {
 			own, _ := s.health.Diagnosis(server)
-			start.Added = append(start.Added, own)
+			start.Health = append(start.Health, own)
 		}
 	}
 }

@@ -48,7 +48,7 @@ func (c *Controller) move(addresses configs.Addresses) (err error) {
 		start := g.start()
 		for _, s := range g.services {
 			untested, moveErr := s.move(addresses)
-			start.Added = append(start.Added, untested...)
+			start.Health = append(start.Health, untested...)
 			err = errors.Join(err, moveErr)
 		}
 		continuations = append(continuations, func() { g.continueAfterMove(was, start) })
@@ -81,7 +81,7 @@ func (g *group) continueAfterMove(was catalog.Group, start servers.Start) {
 }
 
 // move gives the service's servers their new addresses and IDs, and prepares these IDs in the data plane. It returns the value
-// of servers.Start.Added: a server at a new address waits for its first check if another server can take the clients meanwhile.
+// of servers.Start.Health: a server at a new address waits for its first check if another server can take the clients meanwhile.
 // A move is no failure, so it sends no client to a backup server that would get none otherwise.
 func (s *service) move(addresses configs.Addresses) (untested []servers.Health, err error) {
 	now, err := s.c.numbering.Move(s.Service, addresses)

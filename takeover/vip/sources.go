@@ -4,16 +4,25 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"sync"
 
 	"github.com/vishvananda/netlink"
 
 	"sttcp/configs"
 )
 
-// AddrsOf returns all addresses that move with a shard: those for its clients, and then its source addresses. A source
+// AddrsOf returns all addresses that move with each shard: those for its clients, and then its source addresses. A source
 // address lies on the interface whose subnet contains it, because the servers there must hear its announcements. Without
 // such an interface, it lies on that of the virtual IP's first address of the same IP version.
-func AddrsOf(shard *configs.Shard) (all []Addr) {
+func AddrsOf(shards ...*configs.Shard) (all []Addr) {
+	subnets := sync.OnceValue(hostSubnets)
+	for _, shard := range shards {
+		all = append(all, addrsOf(shard, subnets)...)
+	}
+	return all
+}
+
+func addrsOf(shard *configs.Shard, readSubnets func() []subnet) (all []Addr) {
 	sources := shard.Sources()
 	for _, a := range shard.Addresses {
 		if shard.Of.Spread {
@@ -25,7 +34,7 @@ func AddrsOf(shard *configs.Shard) (all []Addr) {
 	if len(sources) == 0 {
 		return all
 	}
-	subnets := hostSubnets()
+	subnets := readSubnets()
 	for _, source := range sources {
 		a := Addr{Address: source, Interface: shard.InterfaceFor(source)}
 		if i := slices.IndexFunc(subnets, func(s subnet) bool { return s.prefix.Contains(source) }); i >= 0 {

@@ -32,17 +32,10 @@ func (h *host) addresses() []vip.Addr {
 
 // movingAddresses returns those addresses that one gateway has at a time. Only they need ARP.
 func (h *host) movingAddresses() []vip.Addr {
-	if h.moving == nil { // each shard takes a list of the host's addresses, and each status runs several checks
-		h.moving = addressesOf(h.config().Shards())
+	if h.moving == nil { // this takes a list of the host's addresses, and each status runs several checks
+		h.moving = vip.AddrsOf(h.config().Shards()...)
 	}
 	return h.moving
-}
-
-func addressesOf(shards []*configs.Shard) (out []vip.Addr) {
-	for _, shard := range shards {
-		out = append(out, vip.AddrsOf(shard)...)
-	}
-	return out
 }
 
 type server struct {

@@ -47,7 +47,7 @@ func (h *host) sharedAddresses() (out []sharedAddress) {
 		}
 		for _, a := range v.Addresses {
 			hasOtherVersion := func(shard vip.Addr) bool { return shard.Address.Is4() != a.Address.Is4() }
-			out = append(out, sharedAddress{a, slices.DeleteFunc(addressesOf(v.Shards()), hasOtherVersion)})
+			out = append(out, sharedAddress{a, slices.DeleteFunc(vip.AddrsOf(v.Shards()...), hasOtherVersion)})
 		}
 	}
 	return out

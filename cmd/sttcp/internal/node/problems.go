@@ -3,10 +3,10 @@ package node
 import (
 	"context"
 	"slices"
-	"sync"
 	"time"
 
 	"sttcp/cmd/sttcp/internal/doctor"
+	"sttcp/proxy/wait"
 )
 
 // inspectEvery is the interval at which the node looks for problems with the host's settings and its firewall.
@@ -16,22 +16,10 @@ const inspectEvery = 30 * time.Second
 func (g *gateway) watchProblems() {
 	g.logProblems(doctor.ProblemsAtStart(g.resolved.Load()), nil)
 	known := g.inspect(nil)
-	ctx, cancel := context.WithCancel(context.Background())
-	var ended sync.WaitGroup
-	ended.Go(func() {
-		for {
-			select {
-			case <-ctx.Done():
-				return
-			case <-time.After(inspectEvery):
-				known = g.inspect(known)
-			}
+	g.runUntilStop("stop inspecting the host", func(ctx context.Context) {
+		for wait.Sleep(ctx, inspectEvery) {
+			known = g.inspect(known)
 		}
-	})
-	g.done.add("stop inspecting the host", func(context.Context) error {
-		cancel()
-		ended.Wait()
-		return nil
 	})
 }
 

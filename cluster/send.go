@@ -2,13 +2,14 @@ package cluster
 
 import (
 	"bytes"
+	"cmp"
 	"time"
 
 	"sttcp/cluster/link"
 )
 
-// A gateway sends changed connections at the interval changesEvery times the number of receivers, because each message costs a
-// wake-up at both ends. While it finds none, it looks for them at the interval idleEvery, which is also the longest.
+// A gateway sends changed connections at the interval changesEvery, see changesInterval. While it finds none, it looks for them at
+// the interval idleEvery.
 // If it serves no virtual IP, or the data plane will wake it, it looks only once in sleepEvery.
 const (
 	changesEvery = 2 * time.Millisecond
@@ -48,7 +49,8 @@ type round struct {
 	barrierTo  audience
 	states     *link.Update
 	barrier    uint64
-	isServing  bool // this gateway serves a virtual IP
+	interval   time.Duration // until the next round, if this one finds changes
+	isServing  bool          // this gateway serves a virtual IP
 }
 
 // sendUpdates sends changes to the other nodes until the member is closed. It sends changed connections before a
@@ -74,7 +76,7 @@ func (m *Member) sendUpdates() {
 			interval = idleEvery
 		}
 		m.replication.Changes(func(batch []byte) bool {
-			interval = min(changesEvery*time.Duration(max(1, len(r.changesTo))), idleEvery)
+			interval = r.interval
 			r.changesTo.sendConnections(batch)
 			return true
 		})
@@ -121,6 +123,7 @@ func (m *Member) nextRound(underWay snapshots) (r round) {
 		}
 	}
 	r.barrier = m.barrier
+	r.interval = m.changesInterval()
 	if len(r.statesTo) > 0 {
 		states := &link.States{}
 		for _, e := range m.elections {
@@ -129,6 +132,19 @@ func (m *Member) nextRound(underWay snapshots) (r round) {
 		r.states = &link.Update{Kind: &link.Update_States{States: states}}
 	}
 	return r
+}
+
+// changesInterval returns how long a change may wait. Each message costs a wake-up at both ends, and a crash resets the connections
+// whose first record still waits. If n gateways have shards of shared addresses, each gets an nth of the new connections. So it
+// waits n times as long, and its crash resets no more than that of a single gateway. The caller holds mu.
+func (m *Member) changesInterval() time.Duration {
+	holders := map[string]bool{m.cfg.Node.Name: true}
+	for _, e := range m.elections {
+		if e.cfg.Of.Spread {
+			holders[cmp.Or(e.machine.Active(), m.cfg.Node.Name)] = true
+		}
+	}
+	return min(changesEvery*time.Duration(len(holders)), idleEvery)
 }
 
 // requestSnapshots makes sendUpdates send all states and connections to all nodes again. The caller holds mu.

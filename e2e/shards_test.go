@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -12,8 +13,10 @@ import (
 
 	"sttcp/configs"
 	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 	"sttcp/proxy/balance"
+	"sttcp/proxy/status"
 )
 
 const (
@@ -152,4 +155,96 @@ func TestCutOffGatewayWithdraws(t *testing.T) {
 		w.Must(repair())
 		awaitShared(true)
 	}
+}
+
+// awaitVerdicts waits until each gateway says this about the first service, and has exactly these kinds of findings about it.
+func (w *world) awaitVerdicts(server, gateway status.Survival, findings ...status.Kind) {
+	w.Helper()
+	for _, g := range w.Gateways {
+		w.Until(fmt.Sprintf("%s, %s and %v on %s", server, gateway, findings, g.Host.Name), func() error {
+			st, err := g.Admin.Status(w.Ctx)
+			if err != nil {
+				return err
+			}
+			p := st.Protection[0]
+			var kinds []status.Kind
+			for _, f := range st.Findings {
+				if f.Service == p.Service && !slices.Contains(kinds, f.Kind) {
+					kinds = append(kinds, f.Kind)
+				}
+			}
+			if p.Server.Survives != server || p.Gateway.Survives != gateway || !slices.Equal(kinds, findings) {
+				return fmt.Errorf("%+v with %+v", p, st.Findings)
+			}
+			return nil
+		})
+	}
+}
+
+// A server's firewall begins to block a shard from which no health checks come. The status must show that before a client does.
+func TestBlockedShard(t *testing.T) {
+	t.Parallel()
+	spread := rig.Spread{Gateways: 2, Shards: 4}
+	w := worldOf(t, lab.Options{Hosts: spread.Hosts()})
+	w.T = labtest.Limit(t, 2*patience)
+	w.serve(testServer(shardedPort))
+	w.Must(w.Start(w.Ctx, spread.Config(rig.Service{Name: "single", Ports: fmt.Sprint(shardedPort), Extra: "legs: 1"})))
+	w.awaitVerdicts(status.SurvivalOneLeg, status.SurvivalYes)
+	repair, err := w.Lab.Host("s2").DropArriving(fmt.Sprint("ip saddr ", lab.IPv4(lab.LAN, 104)))
+	w.Must(err)
+	w.awaitVerdicts(status.SurvivalNo, status.SurvivalYes, status.ShardBlocked)
+	w.Must(repair())
+	w.awaitVerdicts(status.SurvivalOneLeg, status.SurvivalYes)
+}
+
+// A further shard divides the slots anew, and no gateway has records of the other's connections with tls.servers. The status must
+// not promise a takeover while plain connections have the same slots.
+func TestSlotConflict(t *testing.T) {
+	t.Parallel()
+	spread := rig.Spread{Gateways: 2, Shards: 2}
+	w := worldOf(t, lab.Options{Hosts: spread.Hosts()})
+	w.T = labtest.Limit(t, 2*patience)
+	site := w.newSite("site")
+	w.serve(testServer(shardedPort))
+	w.serve(func(ctx context.Context, h *lab.Host) (*lab.Process, error) {
+		return rig.StartNginx(ctx, h, w.Lab.Dir, site.Nginx()+"client_header_timeout 1h;")
+	})
+	config := spread.Config(shardedLines, rig.Service{Name: "tls", Ports: "443", Extra: "protocol: tcp\n" + site.TerminationTo(site)})
+	config.NodeKeys = "max_connections: 256"
+	w.Must(w.Start(w.Ctx, config), w.RouteShared(w.Gateways...))
+	for range 60 {
+		w.dialTLS(site, rig.Shared4, 443)
+	}
+	config.Spread.Shards++
+	for _, g := range w.Gateways {
+		w.Gateway = g
+		w.reload(config)
+	}
+	w.Must(w.WaitUp(w.Ctx))
+
+	// New connections take the slots in turn, so they reach each one sooner or later.
+	isConflict := func(f status.Finding) bool { return f.Kind == status.SlotConflict }
+	var plain []*rig.Conn
+	closeAll := func() {
+		for _, c := range plain {
+			w.Must(hangUp(c))
+		}
+		plain = nil
+	}
+	for {
+		for range 30 {
+			plain = append(plain, w.dial(rig.Shared4, shardedPort))
+		}
+		w.askEach(plain)
+		st, err := w.Gateway.Admin.Status(w.Ctx)
+		w.Must(err)
+		if slices.ContainsFunc(st.Findings, isConflict) {
+			break
+		}
+		closeAll()
+	}
+	w.awaitVerdicts(status.SurvivalYes, status.SurvivalPartly, status.SlotConflict)
+	w.askEach(plain)
+	closeAll()
+	w.awaitVerdicts(status.SurvivalYes, status.SurvivalYes)
 }

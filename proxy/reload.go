@@ -124,12 +124,6 @@ func (c *Controller) InUse() (used []*catalog.Service) {
 	return used
 }
 
-// HasUnreplicated reports whether this gateway has connections of which the others get no records.
-func (c *Controller) HasUnreplicated() bool {
-	hasConnections := c.datapath.ServicesInUse()
-	return slices.ContainsFunc(c.services, func(s *service) bool { return s.Config.EncryptsForServers() && hasConnections[s.DirectID] })
-}
-
 // dropEvery is the shortest interval at which dropSecondLegs looks for such legs.
 const dropEvery = 500 * time.Millisecond
 

@@ -28,6 +28,7 @@ type Shard struct {
 	isStandby atomic.Bool                   // another gateway serves it; written by SetStandby
 	hasLease  atomic.Bool                   // set by Lead, cleared by SetLease
 	decisions atomic.Pointer[func() []byte] // written by the loop, see Decisions
+	blocked   atomic.Pointer[[]legPath]     // written by watchPaths
 }
 
 // Election is the part of cluster.Election that a shard uses. The loop never calls these methods, so they may wait

@@ -36,6 +36,7 @@ type Config struct {
 	Spread    *Spread  // instead of these: one virtual IP with spread has all services
 	Voters    []string // hosts of the cluster's nodes; none: no cluster
 	Timing    string   // of the cluster; default lan
+	NodeKeys  string   // further keys of node, separated by commas
 	Extra     string   // further keys; without Services also virtual_ips
 	Program   string   // path of another build of the gateway; default: this one
 }
@@ -43,8 +44,8 @@ type Config struct {
 // Write writes the configuration file for a host and returns its path.
 func (c Config) Write(h *lab.Host) (path string, err error) {
 	var b strings.Builder
-	fmt.Fprintf(&b, "node: {name: %s, run_dir: %s, state_dir: %s, bpf_dir: %s, role: %s}\n",
-		h.Name, h.File("run"), h.File("state"), h.File("bpf"), role(h.Name))
+	fmt.Fprintf(&b, "node: {name: %s, run_dir: %s, state_dir: %s, bpf_dir: %s, role: %s, %s}\n",
+		h.Name, h.File("run"), h.File("state"), h.File("bpf"), role(h.Name), c.NodeKeys)
 	if c.Voters != nil {
 		if err := c.writeCluster(&b, h); err != nil {
 			return "", err

@@ -22,6 +22,8 @@ const (
 	Frozen                 Kind = "frozen"                  // an operator has frozen it
 	Unanswered             Kind = "unanswered"              // its servers do not answer SYNs
 	Certificate            Kind = "certificate"             // one of its certificates is not valid, or expires soon
+	ShardBlocked           Kind = "shard_blocked"           // a server that is up does not reply to the address of a shard
+	SlotConflict           Kind = "slot_conflict"           // this gateway lacks connections of another one, because it has used their slots
 )
 
 // Findings about the host.

@@ -25,8 +25,8 @@ type Gateway struct {
 	States func() []*state.Service
 	// IsHealthy reports whether this gateway's own health checks do not find a service's server down.
 	IsHealthy func(s *catalog.Service, server int) bool
-	// RouteFindings returns the virtual IPs whose clients wait for a route.
-	RouteFindings func() []Finding
+	// ShardFindings returns what keeps this gateway from serving its shards, or from taking over others.
+	ShardFindings func() []Finding
 	Counters      func() (datapath.Counters, error)
 	Ends          *EndLog
 	Drops         *Drops
@@ -146,7 +146,7 @@ func (r *Reporter) outcomes(s *state.Service) (all []Outcomes) {
 // their configuration gives, or have the wrong number of legs for their clients.
 func (r *Reporter) Findings() []Finding {
 	connections := r.survey()
-	out := slices.Concat(Handshakes(connections), r.gateway.Drops.Findings(), r.gateway.RouteFindings(), workerFindings(connections.Workers))
+	out := slices.Concat(Handshakes(connections), r.gateway.Drops.Findings(), r.gateway.ShardFindings(), workerFindings(connections.Workers))
 	counted := count(connections, r.gateway.Joins)
 	traffic := r.traffic()
 	for _, s := range connections.Services {

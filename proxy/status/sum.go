@@ -74,6 +74,20 @@ func Sum(s *catalog.Service, views []View, gap error) View {
 	return sum
 }
 
+// Weaken takes back what a sum promises against the findings of any gateway.
+func (v *View) Weaken(findings []Finding) {
+	weaken := func(p *Protection, by Kind, to Protection) {
+		isFound := slices.ContainsFunc(findings, func(f Finding) bool { return f.Kind == by && f.Service == v.Protection.Service })
+		if isFound && CompareStrength(to, *p) < 0 {
+			*p = to
+			p.Help = "see the findings of sttcp status"
+		}
+	}
+	weaken(&v.Protection.Server, ShardBlocked, Protection{Survives: SurvivalNo, Reason: "a server does not reply to some shards"})
+	weaken(&v.Protection.Gateway, SlotConflict, Protection{Survives: SurvivalPartly, Reason: "another gateway lacks some connections"})
+	v.Service.setProtection(v.Protection.Server)
+}
+
 // hasCompared reports whether a closed connection has shown the gateway that the servers give equal responses.
 func (v View) hasCompared() bool {
 	redundancy := v.Service.Basis.Redundancy

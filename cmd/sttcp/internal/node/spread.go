@@ -168,17 +168,3 @@ func checkPlacements(cfg *configs.Config, running record, fixed []string) error 
 	}
 	return nil
 }
-
-// hasUnreplicated is an addition to the fixed settings, see proxy.Controller.HasUnreplicated.
-const hasUnreplicated = "unreplicated=open"
-
-// checkShares returns an error if a reload would give other gateways slots of which they do not know that they are in use. This
-// gateway would then lack their connections in these slots, and still count as in sync.
-func checkShares(cfg *configs.Config, running record, fixed []string) error {
-	keepsShares := len(cfg.Shards()) == len(running.VirtualIPs)
-	if keepsShares || len(sharedAddrs(cfg)) == 0 || !slices.Contains(fixed, hasUnreplicated) {
-		return nil
-	}
-	return errors.New("this gateway has open connections with ssh or tls.servers, so a reload cannot change the number of shards " +
-		"or virtual IPs: wait until they have ended, or stop and start it, which ends only its TLS and SSH connections")
-}

@@ -174,12 +174,7 @@ func (g *gateway) removeFormerFiles() {
 }
 
 // vipAddrs returns the addresses that move between gateways.
-func vipAddrs(cfg *configs.Config) (out []vip.Addr) {
-	for _, v := range cfg.Shards() {
-		out = append(out, vip.AddrsOf(v)...)
-	}
-	return out
-}
+func vipAddrs(cfg *configs.Config) []vip.Addr { return vip.AddrsOf(cfg.Shards()...) }
 
 // allAddrs returns these and the shared addresses.
 func allAddrs(cfg *configs.Config) []vip.Addr { return slices.Concat(vipAddrs(cfg), sharedAddrs(cfg)) }

@@ -73,6 +73,7 @@ func (b *Backend) Status() admin.Status {
 		view := own.viewOf(s)
 		if s.VIP.Spread {
 			view = b.sum(s, gateways, own, all)
+			view.Weaken(st.Findings)
 		}
 		if view.Service.Name != "" { // a witness has none of its own
 			st.Services = append(st.Services, view.Service)
@@ -121,6 +122,7 @@ func (b *Backend) sum(s *catalog.Service, gateways *party, own response, all []r
 var ofClients = []status.Kind{
 	status.Unanswered, status.ClientUnreachable, status.Refused, status.TableFull, status.NoFreePort, status.PortTaken, status.MaxConn,
 	status.WorkerFailed, status.WorkerFull, status.AddressMissing, status.RouteLate, status.NotifyFailed,
+	status.ShardBlocked, status.SlotConflict,
 }
 
 // findingsOf returns the findings of this node, and those of other gateways about clients. It leaves out those of status.Sum.

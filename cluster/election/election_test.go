@@ -594,3 +594,19 @@ func TestLeavingGatewayIsNoSuccessor(t *testing.T) {
 		t.Errorf("its state is %+v", s)
 	}
 }
+
+// A check of a dead address takes half a heartbeat, and the standbys' checks can be as far apart. The one that is done first
+// must still leave the takeover to a better one, but not for ever.
+func TestBetterCandidateGoesFirst(t *testing.T) {
+	const check = heartbeat / 2
+	now := time.Now()
+	m := New(Config{Self: "g1", Gateways: []string{"g1", "g2", "g3"}, Heartbeat: heartbeat, Timeout: timeout}, false, 1, now)
+	m.SetPeerState(now, "g2", State{Term: 1, Eligibility: Eligible, Synced: true})
+	for checks := 1; checks <= maxUnanswered+2; checks++ {
+		now = now.Add(check)
+		m.SetAddressReply(now, false)
+		if isDue := checks == maxUnanswered+2; m.State().Active != isDue {
+			t.Fatalf("after %d checks the gateway without the connections is active: %t", checks, !isDue)
+		}
+	}
+}

@@ -60,7 +60,8 @@ func newECMP(t *testing.T) *ecmp {
 	for _, name := range spread.Names() {
 		e.announceFrom(e.Lab.Host(name))
 	}
-	// Without boundaries, a connection that a death has left unverified would stay so, and a drain would wait for it.
+	// The clients ask as soon as the routes have moved, and so before the successor has recovered all connections. These count as
+	// busy at the death. Without boundaries they would stay unverified, and a drain would wait for them.
 	const keys = "protocol: request-reply\nsession: {replay: nothing, framing: lines}"
 	e.Must(e.Launch(spread.Config(
 		rig.Service{Name: "echo4", Ports: fmt.Sprint(echoPort), Extra: keys},
@@ -122,11 +123,11 @@ func (e *ecmp) waitBackups() {
 				return err
 			}
 			for _, c := range list.Connections {
-				listed[c.Client] = c
+				listed[c.Client+c.Address] = c // one port of the client may have a connection to each service
 			}
 		}
 		for _, c := range e.clients {
-			if found := listed[c.LocalAddr().String()]; !hasWorkingBackup(found) {
+			if found := listed[c.LocalAddr().String()+c.RemoteAddr().String()]; !hasWorkingBackup(found) {
 				return fmt.Errorf("the connection of client %d at %v is %+v", c.number, c.LocalAddr(), found)
 			}
 		}

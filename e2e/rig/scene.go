@@ -8,13 +8,16 @@ import (
 	"sttcp/e2e/lab"
 )
 
-// Scene is a lab with the nodes that run in it: one gateway, or the gateways and witnesses of a cluster. Only Lab is set at first.
+// Scene is a lab with the nodes that run in it: one gateway, or the gateways and witnesses of a cluster.
+// The caller sets Lab, and StartPrograms if it repairs servers.
 type Scene struct {
 	Lab       *lab.Lab
 	Gateways  []*Gateway // in the order of their start
 	Witnesses []*Gateway
 	// Gateway is the one that gets the operator's commands: the first one, and after WaitActive the active one.
 	Gateway *Gateway
+	// StartPrograms starts the programs of a host that is no node. The repair of a Fault that has ended them calls it.
+	StartPrograms func(context.Context, *lab.Host) error
 
 	isSpread bool // the nodes were launched with Config.Spread
 	rehashes int  // calls of Rehash

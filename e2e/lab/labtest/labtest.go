@@ -2,6 +2,7 @@
 package labtest
 
 import (
+	"cmp"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -114,16 +115,20 @@ func withoutRepeats(log string) string {
 	return short.String()
 }
 
-// Rand returns the source of a test's random choices, and logs its seed. STTCP_SEED sets the seed.
-func Rand(t testing.TB) *rand.Rand {
+// Seed returns the seed of a test's random choices, and logs it. The seed is the same in every run, so that a failure
+// points to a change of the code. STTCP_SEED sets another seed, as `make search` does.
+func Seed(t testing.TB) uint64 {
 	t.Helper()
-	seed := uint64(time.Now().UnixNano())
-	if text := os.Getenv("STTCP_SEED"); text != "" {
-		var err error
-		if seed, err = strconv.ParseUint(text, 10, 64); err != nil {
-			t.Fatalf("STTCP_SEED: %v", err)
-		}
+	seed, err := strconv.ParseUint(cmp.Or(os.Getenv("STTCP_SEED"), "1"), 10, 64)
+	if err != nil {
+		t.Fatalf("STTCP_SEED: %v", err)
 	}
 	t.Logf("STTCP_SEED=%d", seed)
-	return rand.New(rand.NewPCG(seed, 0))
+	return seed
+}
+
+// Rand returns the source of a test's random choices: see Seed.
+func Rand(t testing.TB) *rand.Rand {
+	t.Helper()
+	return rand.New(rand.NewPCG(Seed(t), 0))
 }

@@ -1,0 +1,21 @@
+package labtest
+
+import (
+	"os"
+	"testing"
+	"time"
+)
+
+// Timing reports whether STTCP_TIMING=1 asks the tests to judge pauses and rates. `make test-timing` sets the variable,
+// and runs one test at a time. In any other run a time says more about the machine than about the gateway.
+func Timing() bool { return os.Getenv("STTCP_TIMING") == "1" }
+
+// Within logs a measured time. If Timing is true, a time above the bound fails the test.
+func Within(t testing.TB, what string, took, bound time.Duration) {
+	t.Helper()
+	report := t.Logf
+	if Timing() && took > bound {
+		report = t.Errorf
+	}
+	report("%s: %v (bound: %v)", what, took.Round(100*time.Microsecond), bound)
+}

@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"maps"
 	"net/netip"
-	"slices"
-	"strings"
 	"testing"
 
 	"golang.org/x/crypto/ssh"
@@ -29,17 +27,6 @@ func (w *world) waitPrimaries(service string, want map[string]int) {
 		}
 		if !maps.Equal(got, want) {
 			return fmt.Errorf("they are %v, want %v", got, want)
-		}
-		return nil
-	}))
-}
-
-// waitLimit waits for the finding about a limit.
-func (w *world) waitLimit(words string) {
-	w.Helper()
-	w.Must(w.Gateway.Until(w.Ctx, "a finding", func(st admin.Status) error {
-		if !slices.ContainsFunc(st.Findings, func(f status.Finding) bool { return f.Kind == status.MaxConn && strings.Contains(f.Text, words) }) {
-			return fmt.Errorf("none of %v has %q", st.Findings, words)
 		}
 		return nil
 	}))
@@ -138,7 +125,7 @@ func TestBalanceKeys(t *testing.T) {
 		}()
 	}
 	for _, words := range limits {
-		w.waitLimit(words)
+		w.waitFinding(status.MaxConn, words)
 	}
 	if len(served) > 0 {
 		t.Fatalf("a client beyond a limit has not waited: %v", <-served)

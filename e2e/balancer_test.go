@@ -15,6 +15,7 @@ import (
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
 	"sttcp/proxy/protocol"
+	"sttcp/proxy/status"
 )
 
 // balancer is the host of the HAProxy in front of the gateway.
@@ -66,7 +67,7 @@ func TestBehindHAProxy(t *testing.T) {
 		{Name: "again", Ports: "445", Extra: keys + "proxy_protocol: v2\n" + site.TerminationTo(site)},
 	}})
 	w.startBalancer(map[int]string{80: "send-proxy-v2 proxy-v2-options crc32c", 81: "send-proxy", 443: "send-proxy-v2", 445: "send-proxy"})
-	var talks []*talk
+	var talks []*rig.Client
 	for port, address := range map[int]netip.Addr{80: front.Addr4(), 81: front.Addr6(), 443: front.Addr4(), 445: front.Addr6()} {
 		c := w.dial(address, port)
 		if port >= 443 {
@@ -84,7 +85,7 @@ func TestBehindHAProxy(t *testing.T) {
 		w.Must(w.Lab.Host(host).KillAll())
 		for _, talk := range talks {
 			w.goesOn(talk)
-			w.waitLegs(talk.conn, other(host))
+			w.waitLegs(talk.Conn, other(host))
 		}
 		w.serveOn(host, web.serve)
 		waitJoined()
@@ -106,7 +107,7 @@ func TestBehindHAProxy(t *testing.T) {
 	restart("s2")
 	for _, talk := range talks {
 		w.end(talk)
-		w.Until("the client in the log", func() error { return w.logged("connection ended", talk.conn.LocalAddr().String()) })
+		w.Until("the client in the log", func() error { return w.logged("connection ended", talk.Conn.LocalAddr().String()) })
 	}
 	w.checkNoErrors()
 }
@@ -196,7 +197,7 @@ func TestAcceptProxyWithoutEncryption(t *testing.T) {
 
 	waiting := w.dialFor("192.0.2.10:40002", 7000)
 	w.Must(waiting.Send("say third"))
-	w.waitLimit("maxconn_per_client")
+	w.waitFinding(status.MaxConn, "maxconn_per_client")
 
 	mixed := w.dialFor("[2001:db8::1]:40000", 81)
 	w.checkDestination(mixed, announced)

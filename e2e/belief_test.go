@@ -218,10 +218,9 @@ func TestSkippedBytesAreUnverified(t *testing.T) {
 	d.Must(d.Gateway.Stop()) // so no standby learns that the connections rest
 	d.submit(web, "GET", "")
 	d.submit(opaque, "GET", "")
-	_, err := d.isolate()
-	d.Must(errors.Join(err, d.Gateway.Crash()))
-	d.Gateway = d.Standby()
-	d.Must(d.Gateway.Until(d.Ctx, "a takeover", isActive(d.Gateway.Host.Name)))
+	d.cause(rig.CutOff, d.Gateway.Host)
+	d.Must(d.Gateway.Crash())
+	d.followTakeover()
 
 	d.submit(opaque, "GET", "")
 	primary := d.awaitStatusOf(opaque, "a doubt", func(s status.Connection) bool { return s.Risk == survey.DigestsRestarted && s.Unverified }).Primary

@@ -56,11 +56,7 @@ func (w *world) findActive() {
 
 // askRedis sends a command, and checks its reply.
 func askRedis(c *rig.Conn, want string, words ...string) error {
-	command := fmt.Sprintf("*%d\r\n", len(words))
-	for _, word := range words {
-		command += fmt.Sprintf("$%d\r\n%s\r\n", len(word), word)
-	}
-	if _, err := c.Write([]byte(command)); err != nil {
+	if err := c.Send("%s", resp(words...)); err != nil {
 		return err
 	}
 	if got, err := readReply(c); err != nil || got != want {
@@ -81,14 +77,14 @@ func (w *world) logIn() *rig.Conn {
 func askName(c *rig.Conn) error { return askRedis(c, "alice", "CLIENT", "GETNAME") }
 
 // keepAskingName is a conversation that never rests long enough for a checkpoint.
-func keepAskingName(c *rig.Conn, p *progress) error {
+func keepAskingName(c *rig.Conn, p *rig.Progress) error {
 	pace := time.NewTicker(2 * time.Millisecond)
 	defer pace.Stop()
-	for ending := p.ending(10); !ending.over(); <-pace.C {
+	for ending := p.Ending(10); !ending.Over(); <-pace.C {
 		if err := askName(c); err != nil {
 			return err
 		}
-		p.add(1)
+		p.Add(1)
 	}
 	return nil
 }
@@ -122,8 +118,8 @@ func (w *world) restartPrimary(c *rig.Conn, ask func() error) {
 }
 
 // answersAgain returns a function that waits for a response to a request after its call.
-func (w *world) answersAgain(t *talk) func() error {
-	return func() error { return t.reach(w.Ctx, t.value()+2) }
+func (w *world) answersAgain(t *rig.Client) func() error {
+	return func() error { return t.Reach(w.Ctx, t.Value()+2) }
 }
 
 // checkNoPassword checks the output of a gateway and its files.
@@ -163,11 +159,10 @@ func TestSessionSurvivesPlannedChanges(t *testing.T) {
 		d.Must(d.Lab.Host(server).IP("route replace %s via %v", clients4, lab.VIP4))
 	}
 	c := d.logIn()
-	talk := begin(c, keepAskingName)
-	for _, change := range []func() (func() error, error){d.upgrade, d.switchover, d.switchover} {
+	talk := rig.Talk(c, keepAskingName)
+	for _, change := range []rig.Fault{rig.Reloaded, rig.Switchover, rig.Switchover} {
 		d.Must(d.answersAgain(talk)())
-		_, err := change()
-		d.Must(err)
+		d.cause(change, d.Gateway.Host)
 		d.findActive()
 		d.restartPrimary(c, d.answersAgain(talk))
 	}
@@ -189,9 +184,8 @@ func TestParkedSessionSurvivesPlannedChanges(t *testing.T) {
 	response := make(chan error, 1)
 	go func() { response <- askName(c) }()
 	d.Must(d.servers[former].Kill())
-	for _, change := range []func() (func() error, error){d.upgrade, d.switchover} {
-		_, err := change()
-		d.Must(err)
+	for _, change := range []rig.Fault{rig.Reloaded, rig.Switchover} {
+		d.cause(change, d.Gateway.Host)
 		d.Must(d.WaitActive(d.Ctx))
 	}
 	d.operate("service", "thaw", "login")
@@ -222,10 +216,9 @@ func TestSessionSurvivesCrash(t *testing.T) {
 
 	d.Must(d.Gateway.Stop()) // the data plane goes on
 	d.Must(askRedis(busy, "OK", "CLIENT", "SETNAME", "bob"))
-	_, err := d.isolate()
-	d.Must(errors.Join(err, d.Gateway.Crash()))
-	d.Gateway = d.Standby()
-	d.Must(d.Gateway.Until(d.Ctx, "a takeover", isActive(d.Gateway.Host.Name)))
+	d.cause(rig.CutOff, d.Gateway.Host)
+	d.Must(d.Gateway.Crash())
+	d.followTakeover()
 
 	d.awaitStatusOf(busy, "an obstacle", func(s status.Connection) bool { return strings.Contains(s.CannotJoin, "missed") })
 	d.Must(askRedis(busy, "bob", "CLIENT", "GETNAME"))

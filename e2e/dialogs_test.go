@@ -35,17 +35,17 @@ type dialog interface {
 }
 
 // converse begins a dialog that goes on until its end is requested. The client pauses after each response.
-func (w *world) converse(c *rig.Conn, d dialog, pause time.Duration) *talk {
+func (w *world) converse(c *rig.Conn, d dialog, pause time.Duration) *rig.Client {
 	w.Helper()
-	talk := begin(c, func(c *rig.Conn, p *progress) error {
+	talk := rig.Talk(c, func(c *rig.Conn, p *rig.Progress) error {
 		if err := d.login(c); err != nil {
 			return fmt.Errorf("log in: %w", err)
 		}
-		for n, ending := 1, p.ending(2); !ending.over(); n++ {
+		for n, ending := 1, p.Ending(2); !ending.Over(); n++ {
 			if err := errors.Join(c.SetDeadline(time.Now().Add(patience)), d.ask(c, n)); err != nil {
 				return fmt.Errorf("request %d: %w", n, err)
 			}
-			p.add(1)
+			p.Add(1)
 			time.Sleep(pause)
 		}
 		return d.logout(c)
@@ -55,9 +55,9 @@ func (w *world) converse(c *rig.Conn, d dialog, pause time.Duration) *talk {
 }
 
 // goesOn waits until the client has the response to a request that it has not sent yet.
-func (w *world) goesOn(talk *talk) {
+func (w *world) goesOn(talk *rig.Client) {
 	w.Helper()
-	w.Must(talk.reach(w.Ctx, talk.value()+2))
+	w.Must(talk.Reach(w.Ctx, talk.Value()+2))
 }
 
 // The keys of a service for webDialog: without the number of legs, and with two.
@@ -219,7 +219,7 @@ func (d ftpDialog) ask(c *rig.Conn, _ int) error {
 	if !strings.Contains(text, "BINARY") {
 		return fmt.Errorf("the server has another type: %s", text)
 	}
-	if err := errors.Join(ftpFile.Check(data), hangUp(data)); err != nil {
+	if err := errors.Join(ftpFile.Check(data), data.HangUp()); err != nil {
 		return fmt.Errorf("download: %w", err)
 	}
 	_, err = d.reply(c, 226)

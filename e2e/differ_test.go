@@ -100,8 +100,7 @@ func TestTakeoverWithDifferentResponses(t *testing.T) {
 		d.Until("the comparison", func() error { return d.logged("responses differ") })
 	}
 	differ()
-	_, err := d.switchover() // both gateways must have seen a difference
-	d.Must(err)
+	d.cause(rig.Switchover, d.Gateway.Host) // both gateways must have seen a difference
 	differ()
 	var clients []*rig.Conn
 	for range 20 {
@@ -113,10 +112,8 @@ func TestTakeoverWithDifferentResponses(t *testing.T) {
 	for _, c := range clients {
 		d.waitReplicated(c)
 	}
-	_, err = d.isolateBoth()
-	d.Must(err)
-	d.Gateway = d.Standby()
-	d.Must(d.Gateway.Until(d.Ctx, "a takeover", isActive(d.Gateway.Host.Name)))
+	d.cause(cutOffWithPrimary, d.Gateway.Host)
+	d.followTakeover()
 	d.waitStates("s1 down, s2 up")
 	waiting, err := d.Gateway.Admin.Connections(d.Ctx, admin.ConnFilter{Server: "s1"})
 	d.Must(err)

@@ -47,15 +47,11 @@ var trials = []trial{
 // mustBeExact reports whether the backup must complete each download.
 func (t trial) mustBeExact() bool { return !t.differ && t.loss == 0 }
 
-// primaryFaults happen to the primary. undo is nil if the primary cannot continue its connections.
-var primaryFaults = []struct {
-	name string
-	act  func(*lab.Host) (undo func() error, err error)
-}{
-	{"killed", func(h *lab.Host) (func() error, error) { return nil, h.KillAll() }},
-	{"cut off", (*lab.Host).Isolate},
-	{"paused", (*lab.Host).Pause},
-}
+// primaryFaults are the three ways in which a primary is lost.
+var primaryFaults = []rig.Fault{rig.Killed, rig.CutOff, rig.Paused}
+
+// isFatal reports whether one of primaryFaults ends the server's connections. After the other faults, the server can continue them.
+func isFatal(fault rig.Fault) bool { return fault.Name == rig.Killed.Name }
 
 // fileProtocols get a file.
 var fileProtocols = []struct {
@@ -91,8 +87,8 @@ func TestDownloads(t *testing.T) {
 					t.Fatalf("too few downloads have met a failover: %+v", sums)
 				}
 				fault := primaryFaults[round%len(primaryFaults)]
-				t.Run(fault.name, func(t *testing.T) {
-					for _, d := range trial.run(t, trial.plan(random, atOnce), fault.act) {
+				t.Run(fault.Name, func(t *testing.T) {
+					for _, d := range trial.run(t, trial.plan(random, atOnce), fault) {
 						trial.check(t, d, &sums[d.protocol])
 					}
 				})
@@ -153,7 +149,7 @@ func (d *transfer) file(server string) []byte {
 }
 
 // run runs downloads in a new world. The fault happens to the primary when the last one has begun.
-func (t trial) run(test *testing.T, list []*transfer, fault func(*lab.Host) (func() error, error)) []*transfer {
+func (t trial) run(test *testing.T, list []*transfer, fault rig.Fault) []*transfer {
 	w := newWorld(test, lab.Options{NoOffloads: t.loss > 0}) // with offloads, one frame has many segments
 	site := w.newSite("site")
 	w.serveFiles(list, slowly+site.Nginx())
@@ -183,12 +179,11 @@ func (t trial) run(test *testing.T, list []*transfer, fault func(*lab.Host) (fun
 		downloads.Go(func() { d.download(w, site) })
 	}
 	time.Sleep(fileTime)
-	primary, struck := w.busiestPrimary(), time.Now()
-	undo, err := fault(primary)
-	w.Must(err)
-	if undo != nil && !t.mustBeExact() { // a client waits for a primary that the backup cannot replace
+	primary, struck := w.primaryHost(), time.Now()
+	repair := w.cause(fault, primary)
+	if !isFatal(fault) && !t.mustBeExact() { // a client waits for a primary that the backup cannot replace
 		time.Sleep(primaryAway)
-		w.Must(undo())
+		repair()
 	}
 	downloads.Wait()
 	for _, d := range list {
@@ -216,19 +211,12 @@ func (w *world) serveFiles(list []*transfer, directives string) {
 	}
 }
 
-// busiestPrimary returns the server that is the primary of most connections.
-func (w *world) busiestPrimary() *lab.Host {
+// primaryHost returns the server that is the primary of most connections.
+func (w *world) primaryHost() *lab.Host {
 	w.Helper()
-	servers, err := w.Gateway.Admin.Servers(w.Ctx)
+	primary, err := w.BusiestPrimary(w.Ctx)
 	w.Must(err)
-	primaries := map[string]int{}
-	for _, s := range servers {
-		primaries[s.Name] += s.Primaries
-	}
-	if primaries["s2"] > primaries["s1"] {
-		return w.Lab.Host("s2")
-	}
-	return w.Lab.Host("s1")
+	return primary
 }
 
 // download gets the file on a new connection, and records the result.

@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -69,6 +70,31 @@ func (c *sshWrite) run(between func()) error {
 	return session.Wait()
 }
 
+// commandFault is a fault of a server that executes commands.
+type commandFault struct {
+	rig.Fault
+	naps     bool // the server's commands sleep before they begin
+	isBrief  bool // the repair comes while the commands run
+	mayBreak bool // the server may lose its connections
+}
+
+var commandFaults = []commandFault{
+	{Fault: rig.HostFault("busy", func(*lab.Host) (rig.Repair, error) { return rig.NoRepair, nil }), naps: true},
+	{Fault: serverCommand("drained", "drain")},
+	{Fault: serverCommand("taken out", "maint", "--yes"), mayBreak: true},
+	{Fault: rig.Paused, isBrief: true, mayBreak: true},
+	{Fault: rig.CutOff, isBrief: true, mayBreak: true},
+	{Fault: rig.Killed, mayBreak: true},
+}
+
+// serverCommand returns the fault that an operator runs `sttcp server ARGS... VICTIM`.
+func serverCommand(name string, args ...string) rig.Fault {
+	return rig.Fault{Name: name, Begin: func(ctx context.Context, s *rig.Scene, victim *lab.Host) (rig.Repair, error) {
+		_, err := s.Gateway.Command(ctx, slices.Concat([]string{"server"}, args, []string{victim.Name})...)
+		return rig.NoRepair, err
+	}}
+}
+
 // TestSSHCommandsMeetFaults lets commands with input, uploads and scripts meet a fault of either server. Each server must run each
 // command completely, or lose its connection. No file may be replaced by a part. If the servers then differ, the status must say so.
 func TestSSHCommandsMeetFaults(t *testing.T) {
@@ -77,9 +103,9 @@ func TestSSHCommandsMeetFaults(t *testing.T) {
 	if labtest.Full() {
 		perRound, repeats, longest = 8, 7, 10*time.Second
 	}
-	for _, fault := range []string{"busy", "drained", "taken out", "paused", "cut off", "killed"} {
+	for _, fault := range commandFaults {
 		seed := random.Uint64()
-		t.Run(fault, func(t *testing.T) {
+		t.Run(fault.Name, func(t *testing.T) {
 			parallelUnlessFull(t)
 			w, random := newSSHWorld(t), rand.New(rand.NewPCG(seed, 0))
 			for round := range repeats {
@@ -97,9 +123,9 @@ func TestSSHCommandsMeetFaults(t *testing.T) {
 	}
 }
 
-func (w *sshWorld) meetFault(writes []*sshWrite, fault, victim string, lasts time.Duration) {
+func (w *sshWorld) meetFault(writes []*sshWrite, fault commandFault, victim string, lasts time.Duration) {
 	nap := map[string]time.Duration{}
-	if fault == "busy" {
+	if fault.naps {
 		nap[victim] = lasts
 	}
 	for _, server := range []string{"s1", "s2"} {
@@ -122,23 +148,23 @@ func (w *sshWorld) meetFault(writes []*sshWrite, fault, victim string, lasts tim
 		})
 	}
 	begun.Wait()
-	undo := w.strike(fault, victim)
+	repair := w.cause(fault.Fault, w.Lab.Host(victim))
 	close(struck)
-	if undo != nil {
+	if fault.isBrief {
 		time.Sleep(lasts)
-		w.Must(undo())
+		repair()
 	}
 	running.Wait()
 
 	differ := false
 	for _, c := range writes {
 		isComplete := w.checkWrite(c, victim, fault)
-		w.checkWrite(c, other(victim), "none")
+		w.checkWrite(c, other(victim), commandFault{})
 		differ = differ || !isComplete
 		w.Must(c.client.Close())
 	}
 	w.checkLeft()
-	w.Logf("%s %s for %v: the servers differ: %t", victim, fault, lasts, differ)
+	w.Logf("%s %s for %v: the servers differ: %t", victim, fault.Name, lasts, differ)
 	if differ {
 		w.Until("a status that promises nothing", func() error {
 			if s := w.service("ssh"); s.Protected || s.Drifts == 0 {
@@ -148,9 +174,8 @@ func (w *sshWorld) meetFault(writes []*sshWrite, fault, victim string, lasts tim
 		})
 		w.Must(w.Gateway.Until(w.Ctx, "the warning", func(admin.Status) error { return w.logged("may differ", "server="+victim) }))
 	}
-	if fault == "killed" {
-		_, err := rig.StartSSHD(w.Ctx, w.Lab.Host(victim), w.keys, "")
-		w.Must(err)
+	if !fault.isBrief {
+		repair()
 	}
 	w.Must(w.Gateway.WaitHealth(w.Ctx, victim, true))
 	_, _ = w.Gateway.Command(w.Ctx, "server", "ready", victim) // it is refused if the server is stale
@@ -169,39 +194,20 @@ func (w *sshWorld) meetFault(writes []*sshWrite, fault, victim string, lasts tim
 	}
 }
 
-// strike causes a fault. undo is nil if it has no end.
-func (w *sshWorld) strike(fault, victim string) (undo func() error) {
-	switch fault {
-	case "drained":
-		w.operate("server", "drain", victim)
-	case "taken out":
-		w.operate("server", "maint", victim, "--yes")
-	}
-	for _, f := range primaryFaults {
-		if f.name == fault {
-			undo, err := f.act(w.Lab.Host(victim))
-			w.Must(err)
-			return undo
-		}
-	}
-	return nil
-}
-
 // checkWrite waits until a server has run a command completely, or has lost its connection.
-func (w *sshWorld) checkWrite(c *sshWrite, server, fault string) (isComplete bool) {
-	mayBreak := slices.Contains([]string{"taken out", "paused", "cut off", "killed"}, fault)
+func (w *sshWorld) checkWrite(c *sshWrite, server string, fault commandFault) (isComplete bool) {
 	if c.err != nil {
 		w.Errorf("%s: the client has got %v", c.command, c.err)
 	}
 	w.Until(c.command+" at "+server, func() error {
 		got, err := os.ReadFile(w.home(server, c.name))
 		isComplete = bytes.Equal(got, c.result)
-		if isComplete || mayBreak && w.hasLostLeg(c.socket, server) {
+		if isComplete || fault.mayBreak && w.hasLostLeg(c.socket, server) {
 			return nil
 		}
 		return fmt.Errorf("the file has %d of %d bytes (%v)", len(got), len(c.result), err)
 	})
-	if fault == "killed" || c.mayLeavePart { // a program that outlives its sshd sees an end of input, also without a gateway
+	if isFatal(fault.Fault) || c.mayLeavePart { // a program that outlives its sshd sees an end of input, also without a gateway
 		return isComplete
 	}
 	w.Cleanup(func() { // when the server has had time for the worst

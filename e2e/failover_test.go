@@ -185,9 +185,9 @@ func TestFailoverRepeatsNoInput(t *testing.T) {
 	w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "23", Extra: "protocol: telnet\nsession: {replay: all}"}}})
 	talk := w.converse(w.dial(lab.VIP4, 23), shellDialog{}, usualPause)
 	w.waitJoined(talk, "s1", "s2")
-	w.answers("connections failover "+talk.conn.LocalAddr().String(), "from s1 to s2", "gets no new backup")
+	w.answers("connections failover "+talk.Conn.LocalAddr().String(), "from s1 to s2", "gets no new backup")
 	w.goesOn(talk)
-	w.Must(w.hasLegs(talk.conn, "s2"))
+	w.Must(w.hasLegs(talk.Conn, "s2"))
 	w.end(talk)
 }
 

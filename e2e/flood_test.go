@@ -28,9 +28,7 @@ const floodTime, floodRate = 10 * time.Second, 1200
 // TestHandshakeFloods repeats the first flight of a handshake with RSA-4096. It compares the longest wait of an open connection
 // with that behind HAProxy.
 func TestHandshakeFloods(t *testing.T) {
-	if !labtest.Full() {
-		t.Skip("it fills all processors; set STTCP_FULL=1")
-	}
+	labtest.NeedTiming(t)
 	w := &workerWorld{world: newWorld(t, lab.Options{}, "g2", "client")}
 	w.serve(testServer(7))
 	dir, haproxy := w.Lab.Dir, w.Lab.Host("g2")

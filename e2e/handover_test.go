@@ -6,14 +6,15 @@ import (
 	"testing"
 
 	"sttcp/e2e/lab"
+	"sttcp/e2e/rig"
 )
 
 // TestHandoverCarriesProof moves the virtual IP while the backup owes a response that the client already has from the
 // primary. Then the primary is killed. Only a client whose responses were equal may continue with the backup.
 func TestHandoverCarriesProof(t *testing.T) {
 	t.Parallel()
-	for name, move := range map[string]func(*world) (func() error, error){"switchover": (*world).switchover, "stopped": (*world).shutdown} {
-		t.Run(name, func(t *testing.T) {
+	for _, move := range []rig.Fault{rig.Switchover, rig.ShutDown} {
+		t.Run(move.Name, func(t *testing.T) {
 			t.Parallel()
 			d := newDuo(t, false)
 			d.Must(d.WaitActive(d.Ctx))
@@ -24,10 +25,8 @@ func TestHandoverCarriesProof(t *testing.T) {
 			d.Must(equal.Ask("say one", "one"))
 			d.Must(differing.Ask("@s1 say one\n@s2 say two", "one"))
 
-			_, err := move(d)
-			d.Must(err)
-			d.Gateway = d.Standby()
-			d.Must(d.Gateway.Until(d.Ctx, "a takeover", isActive(d.Gateway.Host.Name)))
+			d.cause(move, d.Gateway.Host)
+			d.followTakeover()
 			d.Must(errors.Join(equal.Ask("say more", "more"), differing.Ask("say more", "more")))
 			// A program that dies with an unread request resets its connection. A FIN would count as an orderly end if the
 			// program took long to close its listening socket.

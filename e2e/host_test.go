@@ -86,7 +86,7 @@ func TestIPsecPolicy(t *testing.T) {
 	w.waitFinding(status.HostSetting, "IPsec, so service svc6 does not serve")
 
 	w.Must(g1.IP("xfrm policy delete src %v dst %s dir out", lab.VIP4, clients4))
-	w.Must(hangUp(w.dial(lab.VIP4, 7)))
+	w.Must(w.dial(lab.VIP4, 7).HangUp())
 	_, err := w.Gateway.Command(w.Ctx, "reload")
 	w.Must(err)
 	w.Until("the next daemon to name the policy", func() error { return w.logged("level=WARN", "demands for server s2") })
@@ -135,7 +135,7 @@ func (w *world) addInterfaces() {
 		w.Must(pod.IP("link set eth0 up\naddr add 10.7.%d.2/24 dev eth0\nroute add default via 10.7.%[1]d.1", n))
 		c, err := rig.Dial(w.Ctx, pod, netip.AddrPortFrom(lab.VIP4, 7))
 		w.Must(err)
-		w.Must(errors.Join(c.SetDeadline(time.Now().Add(patience)), c.Ask("say hello", "hello"), hangUp(c)))
+		w.Must(errors.Join(c.SetDeadline(time.Now().Add(patience)), c.Ask("say hello", "hello"), c.HangUp()))
 		w.Must(g1.IP("link delete pod%d", n))
 	}
 }

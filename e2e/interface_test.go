@@ -45,7 +45,7 @@ func TestInterfaceMadeAgain(t *testing.T) {
 	w.restart("s1 up, s2 up, s1 up, s2 up")
 	for _, c := range conns {
 		w.echoes(c)
-		w.Must(hangUp(c))
+		w.Must(c.HangUp())
 	}
 	w.stop()
 }

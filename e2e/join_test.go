@@ -60,20 +60,20 @@ func TestRollingRestart(t *testing.T) {
 				w.waitJoined(talk, "s1", "s2")
 				w.Must(w.Lab.Host(host).KillAll())
 				w.goesOn(talk)
-				w.waitLegs(talk.conn, other(host))
+				w.waitLegs(talk.Conn, other(host))
 				if strings.Contains(app.keys, stateful) {
 					w.waitUnhealthy(host) // otherwise bringBack could rely on a check of the former program
 				}
 				w.serveOn(host, d.serve)
 				if strings.Contains(app.keys, stateful) {
-					longest = max(longest, talk.stall(began))
+					longest = max(longest, talk.Stall(began))
 					longestFreeze = max(longestFreeze, w.bringBack(talk, host))
 					began = time.Now()
 				}
 			}
 			w.waitJoined(talk, "s1", "s2")
 			w.end(talk)
-			t.Logf("%d responses; longest pause %v, in a freeze %v", talk.value(), max(longest, talk.stall(began)), longestFreeze)
+			t.Logf("%d responses; longest pause %v, in a freeze %v", talk.Value(), max(longest, talk.Stall(began)), longestFreeze)
 			w.checkLeft()
 			w.checkNoErrors()
 		})
@@ -92,7 +92,7 @@ func (w *world) waitUnhealthy(host string) {
 }
 
 // bringBack brings a stale Redis back as RECIPES.md describes. It returns the client's pause.
-func (w *world) bringBack(talk *talk, host string) time.Duration {
+func (w *world) bringBack(talk *rig.Client, host string) time.Duration {
 	w.Helper()
 	w.Until(host+" healthy", func() error { return w.healthy(host) })
 	began := time.Now()
@@ -100,20 +100,20 @@ func (w *world) bringBack(talk *talk, host string) time.Duration {
 	w.copyData(other(host), host)
 	w.operate("server", "ready", host, "--copied")
 	w.goesOn(talk)
-	return talk.stall(began)
+	return talk.Stall(began)
 }
 
 // waitJoined waits until the only connection of a talk has legs at exactly these servers, and would survive the loss of one.
-func (w *world) waitJoined(talk *talk, servers ...string) {
+func (w *world) waitJoined(talk *rig.Client, servers ...string) {
 	w.Helper()
 	ctx, cancel := context.WithCancel(w.Ctx)
 	defer cancel()
 	w.Must(lab.Until(ctx, fmt.Sprintf("legs at %v", servers), func() error {
-		if !talk.going() {
+		if !talk.Running() {
 			cancel()
-			return errors.Join(errOver, talk.err)
+			return errors.Join(errors.New("the client has ended"), talk.Err())
 		}
-		return w.protectedBy(talk.conn, servers...)
+		return w.protectedBy(talk.Conn, servers...)
 	}))
 }
 
@@ -166,7 +166,7 @@ func TestJoin(t *testing.T) {
 	for _, s := range list {
 		t.Run(s.String(), func(t *testing.T) {
 			t.Parallel()
-			w, d, c := s.startWeb(t)
+			w, d, c := startWeb(t, s)
 			pause := usualPause
 			if s.has("busy") {
 				pause = 0
@@ -192,7 +192,7 @@ func TestJoin(t *testing.T) {
 				w.serveOn(host, d.serve)
 			}
 			w.end(talk)
-			t.Logf("%d responses; longest pause %v", talk.value(), talk.stall(began))
+			t.Logf("%d responses; longest pause %v", talk.Value(), talk.Stall(began))
 			w.checkNoErrors()
 		})
 	}
@@ -216,13 +216,14 @@ func (d *takingTurns) betweenRequests(do func()) {
 }
 
 // startWeb starts nginx and the gateway for a setting of TestJoin, and connects the client.
-func (s setting) startWeb(t *testing.T) (*world, *webDialog, *rig.Conn) {
+func startWeb(t *testing.T, s setting) (*world, *webDialog, *rig.Conn) {
 	w, d := newWorld(t, lab.Options{}), &webDialog{address: vip(s.ipv6()), isNameless: s.has("busy")}
 	w.serve(d.serve)
-	s.routes(w)
 	port, keys := 80, webKeys
 	if s.has("source-client") {
 		keys += "\nsource: client"
+		w.route(clients4, "s1", "s2")
+		w.route(clients6, "s1", "s2")
 	}
 	if s.has("proxy-header") {
 		port, keys = proxiedPort, keys+"\nproxy_protocol: v2"
@@ -250,13 +251,13 @@ func (s setting) startWeb(t *testing.T) (*world, *webDialog, *rig.Conn) {
 
 // vanishAndReturn cuts a server off until the connection goes on without it. The server returns with a new program.
 // Its kernel still has the former leg, whose addresses the new leg needs.
-func (w *world) vanishAndReturn(talk *talk, host string, start startServer) {
+func (w *world) vanishAndReturn(talk *rig.Client, host string, start startServer) {
 	w.Helper()
 	repair, err := w.Lab.Host(host).Isolate()
 	w.Must(err)
 	w.Must(w.servers[host].Kill())
 	w.goesOn(talk)
-	w.waitLegs(talk.conn, other(host))
+	w.waitLegs(talk.Conn, other(host))
 	w.serveOn(host, start)
 	w.Must(repair())
 }

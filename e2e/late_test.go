@@ -52,7 +52,7 @@ func TestLateLegAfterDrain(t *testing.T) {
 		w.waitStates("s1 up, s2 up")
 	}
 	w.end(talk)
-	t.Logf("%d responses; longest pause %v", talk.value(), talk.stall(began))
+	t.Logf("%d responses; longest pause %v", talk.Value(), talk.Stall(began))
 	w.executedOnce(c.requests, "s1", "s2")
 	w.checkNoErrors()
 }

@@ -86,8 +86,8 @@ func TestDownloadsOnBadLines(t *testing.T) {
 					t.Fatalf("too few downloads have met a failover: %+v", sum)
 				}
 				fault := primaryFaults[round%2] // killed or cut off
-				t.Run(fault.name, func(t *testing.T) {
-					for _, d := range trial.run(t, trial.plan(random, atOnce), fault.act) {
+				t.Run(fault.Name, func(t *testing.T) {
+					for _, d := range trial.run(t, trial.plan(random, atOnce), fault) {
 						trial.check(t, d, &sum)
 					}
 				})
@@ -147,7 +147,7 @@ func (t lineTrial) newWorld(test *testing.T, list []*transfer) (*world, rig.Site
 
 // run runs downloads in a new world. The fault happens to the primary when the last one has begun. A primary that is cut off
 // returns only for the downloads that may need it: those whose files differ, and those with a gap.
-func (t lineTrial) run(test *testing.T, list []*transfer, fault func(*lab.Host) (func() error, error)) []*transfer {
+func (t lineTrial) run(test *testing.T, list []*transfer, fault rig.Fault) []*transfer {
 	w, site := t.newWorld(test, list)
 	var wire *labtest.Captured
 	if t.serverLoss > 0 {
@@ -168,24 +168,23 @@ func (t lineTrial) run(test *testing.T, list []*transfer, fault func(*lab.Host) 
 		downloads[i].Go(func() { d.download(w, site) })
 	}
 	time.Sleep(fileTime)
-	primary := w.busiestPrimary()
+	primary := w.primaryHost()
 	struck := time.Now()
-	undo, err := fault(primary)
-	w.Must(err)
-	if undo == nil {
+	repair := w.cause(fault, primary)
+	if isFatal(fault) {
 		waitFor(all) // the kernel of a killed server still fills gaps
 	}
 	if wire != nil {
 		markGaps(list, w.segments(wire), primary.Addr4())
 	}
-	if undo != nil && t.differ {
+	if !isFatal(fault) && t.differ {
 		w.waitUnhealthy(primary.Name)
 		time.Sleep(primaryAway)
 	} else {
 		waitFor(func(d *transfer) bool { return !d.hasGap })
 	}
-	if undo != nil {
-		w.Must(undo())
+	if !isFatal(fault) {
+		repair()
 	}
 	waitFor(all)
 	for _, d := range list {

@@ -30,7 +30,7 @@ var slow = func() time.Duration {
 // patience limits one scenario, or one client of a long one. It only ends tests that hang.
 var patience = 90 * time.Second * slow
 
-// parallelUnlessFull lets a test run at the same time as others. With STTCP_FULL it runs alone, for tight limits of stalls.
+// parallelUnlessFull lets a test run at the same time as others. Its long form has so many clients that it runs alone.
 func parallelUnlessFull(t *testing.T) {
 	if !labtest.Full() {
 		t.Parallel()

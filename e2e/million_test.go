@@ -57,12 +57,8 @@ func TestMillionInCluster(t *testing.T) {
 	second := w.Node("g2")
 	t.Logf("idle: %.2f %% of a core for g1 and g2", w.processorShares(w.Gateways, 5*time.Second))
 	timed("sttcp connections", func() error { _, err := first.Command(w.Ctx, "connections"); return err })
-	moved, paused := make(chan struct{}), make(chan time.Duration)
-	go func() { paused <- w.longestPause(client, moved) }()
-	_, err = first.Command(w.Ctx, "switchover", "front4")
-	close(moved)
-	t.Logf("a busy client's longest pause at a switchover: %v", <-paused)
-	w.Must(errors.Join(err, second.Until(w.Ctx, "all connections", hasAll)))
+	t.Logf("a busy client's longest pause at a switchover: %v", w.longestPause(client, rig.Switchover, first.Host))
+	w.Must(second.Until(w.Ctx, "all connections", hasAll))
 }
 
 // fillTable writes connections to Redis into the last slots of a table whose daemon has ended. Their clients and servers

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"math"
 	"net/netip"
 	"os"
@@ -137,14 +136,6 @@ func browse(ctx context.Context, request func() error) {
 		now := float64(time.Now().UnixMilli()) / 1000
 		time.Sleep(time.Duration(200+50*math.Sin(now/5)+25*math.Sin(now/1.3)) * time.Millisecond)
 	}
-}
-
-func fetchIndex(c *rig.Conn) error {
-	response, err := c.Get("/")
-	if err == nil {
-		_, err = io.Copy(io.Discard, response.Body)
-	}
-	return err
 }
 
 // visitOnce makes one request on a new connection.

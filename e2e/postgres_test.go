@@ -59,7 +59,7 @@ func TestPostgresRollingRestart(t *testing.T) {
 	for range rounds {
 		for _, server := range []string{"s1", "s2"} {
 			awaitResponses()
-			w.sttcp("server", "drain", server, "--yes")
+			w.operate("server", "drain", server, "--yes")
 			w.stopPostgres(server)
 			w.Must(w.Gateway.WaitHealth(w.Ctx, server, false))
 			w.serveOn(server, rig.StartPostgres)
@@ -67,9 +67,9 @@ func TestPostgresRollingRestart(t *testing.T) {
 			w.Must(w.Gateway.WaitHealth(w.Ctx, server, true))
 			awaitResponses()
 			counter.orders.Add(1)
-			w.sttcp("service", "freeze", "db", "--timeout", patience.String())
+			w.operate("service", "freeze", "db", "--timeout", patience.String())
 			w.sql(server, "UPDATE counter SET n = "+w.sql(other(server), "SELECT n FROM counter"))
-			w.sttcp("server", "ready", server, "--copied", "--timeout", patience.String())
+			w.operate("server", "ready", server, "--copied", "--timeout", patience.String())
 			counter.orders.Add(1)
 		}
 	}
@@ -191,10 +191,10 @@ func TestPostgresPromotion(t *testing.T) {
 	for _, old := range []string{"s1", "s2"} {
 		awaitTransactions(old)
 		began := time.Now()
-		w.sttcp("service", "freeze", "db", "--timeout", patience.String())
+		w.operate("service", "freeze", "db", "--timeout", patience.String())
 		w.stopPostgres(old)
 		w.sql(other(old), "SELECT pg_promote()")
-		w.sttcp("service", "thaw", "db", "--timeout", patience.String())
+		w.operate("service", "thaw", "db", "--timeout", patience.String())
 		t.Logf("the change from %s to %s took %v", old, other(old), time.Since(began))
 		w.startReplica(old)
 	}
@@ -278,11 +278,4 @@ func (w *world) startReplica(server string) {
 		}
 		return nil
 	})
-}
-
-// sttcp runs a command of the gateway, which must succeed.
-func (w *world) sttcp(args ...string) {
-	w.Helper()
-	_, err := w.Gateway.Command(w.Ctx, args...)
-	w.Must(err)
 }

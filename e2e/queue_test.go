@@ -16,6 +16,7 @@ import (
 	"sttcp/e2e/lab"
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
+	"sttcp/proxy/status"
 )
 
 // waitQueued waits until so many clients are in the queue of a service.
@@ -104,7 +105,7 @@ func TestQueues(t *testing.T) {
 	if refused := <-begin("tls"); !errors.Is(refused.err, unix.ECONNRESET) {
 		t.Errorf("a client of the worker beyond maxqueue has got %v", refused.err)
 	}
-	w.waitLimit("maxqueue")
+	w.waitFinding(status.MaxConn, "maxqueue")
 
 	// No retransmission may help, or overtake while no daemon runs.
 	const dropSYNs = `table inet silent { chain out { type filter hook output priority 0; %s tcp flags syn / syn,ack drop; }; }`
@@ -125,9 +126,7 @@ func TestQueues(t *testing.T) {
 // TestQueueLikeHAProxy lets 50 clients share ten places, behind the gateway and behind HAProxy. Both work at the same time, so
 // that a busy machine slows both.
 func TestQueueLikeHAProxy(t *testing.T) {
-	if !labtest.Full() {
-		t.Skip("it judges times; set STTCP_FULL=1")
-	}
+	labtest.NeedTiming(t)
 	const port, clients, work, duration = 7000, 50, 50 * time.Millisecond, 15 * time.Second
 	w := newWorld(t, lab.Options{}, "g2")
 	w.serve(testServer(port))

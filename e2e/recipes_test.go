@@ -256,26 +256,11 @@ func (o *operator) keepClientBusy(address netip.Addr) (leave func()) {
 	o.Must(err)
 	deadline, _ := o.Ctx.Deadline()
 	o.Must(c.SetDeadline(deadline))
-	stop, result := make(chan struct{}), make(chan error, 1)
-	go func() {
-		defer c.Close()
-		for isLast := false; !isLast; {
-			select {
-			case <-stop:
-				isLast = true
-			case <-time.After(200 * time.Millisecond):
-			}
-			if err := getHello(c); err != nil {
-				result <- fmt.Errorf("the client's connection has failed at %s: %w", time.Now().Format(time.StampMilli), err)
-				return
-			}
-		}
-		result <- nil
-	}()
+	busy := rig.Repeat(200*time.Millisecond, func() error { return getHello(c) })
 	return func() {
 		o.Helper()
-		close(stop)
-		o.Must(<-result)
+		o.Must(busy.End(o.Ctx))
+		o.Must(getHello(c), c.Close())
 	}
 }
 

@@ -35,7 +35,7 @@ func (r *pipeline) extra() string { return "" }
 // strike returns the number of batches before the fault: 20 to 170.
 func (r *pipeline) strike(share float64) int64 { return 20 + int64(share*150) }
 
-func (r *pipeline) talk(c *rig.Conn, p *progress) error {
+func (r *pipeline) talk(c *rig.Conn, p *rig.Progress) error {
 	r.model = model{}
 	sent := make(chan []string, batchWindow) // expected replies
 	failed := make(chan error, 1)
@@ -56,11 +56,11 @@ func (r *pipeline) talk(c *rig.Conn, p *progress) error {
 }
 
 // send sends batches until the client may end.
-func (r *pipeline) send(c *rig.Conn, p *progress, sent chan<- []string) error {
+func (r *pipeline) send(c *rig.Conn, p *rig.Progress, sent chan<- []string) error {
 	pace := time.NewTicker(batchPace)
 	defer pace.Stop()
-	ending := p.ending(50)
-	for i := 0; !ending.over(); i++ {
+	ending := p.Ending(50)
+	for i := 0; !ending.Over(); i++ {
 		wire, replies := r.batch(i)
 		sent <- replies
 		if _, err := c.Write(wire); err != nil {
@@ -86,18 +86,18 @@ func (r *pipeline) batch(i int) (wire []byte, replies []string) {
 	return wire, replies
 }
 
-func (r *pipeline) receive(c *rig.Conn, p *progress, sent <-chan []string) error {
+func (r *pipeline) receive(c *rig.Conn, p *rig.Progress, sent <-chan []string) error {
 	for replies := range sent {
 		for i, want := range replies {
 			got, err := readReply(c)
 			if err != nil {
-				return fmt.Errorf("reply %d of batch %d: %w", i, p.value(), err)
+				return fmt.Errorf("reply %d of batch %d: %w", i, p.Value(), err)
 			}
 			if got != want {
-				return fmt.Errorf("reply %d of batch %d is %q, want %q", i, p.value(), got, want)
+				return fmt.Errorf("reply %d of batch %d is %q, want %q", i, p.Value(), got, want)
 			}
 		}
-		p.add(1)
+		p.Add(1)
 	}
 	return nil
 }

@@ -28,8 +28,8 @@ func TestReload(t *testing.T) {
 	c := rig.Config{Services: []rig.Service{{Name: "svc", Ports: "7"}}}
 	w.start(c)
 	wire := labtest.Capture(t, w.Lab.Host(client))
-	talk := begin(w.dial(lab.VIP4, 7), questions)
-	w.Must(talk.reach(w.Ctx, 1))
+	talk := rig.Talk(w.dial(lab.VIP4, 7), questions)
+	w.Must(talk.Reach(w.Ctx, 1))
 	was, err := w.Gateway.Admin.Status(w.Ctx)
 	w.Must(err)
 
@@ -47,7 +47,7 @@ func TestReload(t *testing.T) {
 	w.reload(c)
 	w.waitStates("s1 up, s2 up, s1 up, s2 up")
 	w.echoes(w.dial(lab.VIP4, 8))
-	w.Must(talk.reach(w.Ctx, talk.value()+1))
+	w.Must(talk.Reach(w.Ctx, talk.Value()+1))
 	// A server is replaced: existing connections continue with the other one.
 	text, err := os.ReadFile(w.Gateway.File)
 	w.Must(err)

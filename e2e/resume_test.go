@@ -219,8 +219,7 @@ func (v *visitor) kill(host string) {
 
 func (v *visitor) cutOff(host string) {
 	v.Helper()
-	_, err := v.Lab.Host(host).Isolate()
-	v.Must(err)
+	v.cause(rig.CutOff, v.Lab.Host(host))
 }
 
 func (v *visitor) hang(host string) {

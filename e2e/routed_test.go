@@ -1,14 +1,12 @@
 package e2e
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"net/netip"
 	"os"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -30,7 +28,7 @@ var routedVIP = netip.MustParseAddr("10.6.0.100")
 type routed struct {
 	*world
 	router  *lab.Host
-	clients []*echoClient
+	clients []*echoConn
 }
 
 // newRouted starts the servers and the nodes. keys are further keys of the virtual IP. The caller must provide its route.
@@ -61,18 +59,7 @@ func (r *routed) routeTo(g *rig.Gateway) {
 func (r *routed) connect(n int) {
 	r.Helper()
 	r.waitStates("s1 up, s2 up")
-	r.clients = make([]*echoClient, n)
-	r.forAll(n-1, func(i int) error {
-		c, err := rig.Dial(r.Ctx, r.Lab.Host(client), netip.AddrPortFrom(routedVIP, echoPort))
-		if err != nil {
-			return err
-		}
-		r.Cleanup(func() { _ = c.Close() })
-		r.clients[i] = &echoClient{Conn: c, number: i}
-		return r.clients[i].ask()
-	})
-	r.clients[n-1] = &echoClient{Conn: r.dial(routedVIP, echoPort), number: n - 1}
-	r.Must(r.clients[n-1].ask())
+	r.clients = r.dialEchoes(routedVIP, n)
 	r.waitReplicated(r.clients[n-1].Conn)
 }
 
@@ -98,49 +85,34 @@ func (r *routed) survive(name string, to *rig.Gateway, moves int, event func()) 
 	})
 }
 
-// endure makes an event happen while every tenth client talks. Afterwards each client must get responses through the gateway
+// endure makes an event happen while a tenth of the clients talk. Afterwards each client must get responses through the gateway
 // `to`, and the address must have moved so many times.
 func (r *routed) endure(name string, to *rig.Gateway, moves int, event func()) {
 	r.Helper()
 	takeovers := r.count("virtual IP taken")
-	ctx, stop := context.WithCancel(r.Ctx)
-	defer stop()
-	var talking sync.WaitGroup
-	for i, c := range r.clients {
-		if c.longest = 0; i%10 == 0 {
-			talking.Go(func() { c.talkToLaggingServers(ctx) })
-		}
+	talkers := r.clients[:len(r.clients)/10]
+	for _, c := range talkers {
+		c.serversLag = true
 	}
-	event()
-	r.Gateway = to
-	r.Must(to.Until(r.Ctx, "a takeover", isActive(to.Host.Name)))
-	stop()
-	talking.Wait()
-	r.forAll(len(r.clients), func(i int) error { return errors.Join(r.clients[i].err, r.clients[i].ask()) })
+	longest := r.talkDuring(talkers, func() {
+		event()
+		r.Gateway = to
+		r.Must(to.Until(r.Ctx, "a takeover", isActive(to.Host.Name)))
+	})
+	for _, c := range talkers {
+		c.serversLag = false
+	}
+	r.forAll(len(r.clients), func(i int) error { return r.clients[i].echo() })
 	r.waitStates("s1 up, s2 up")
 	if n := r.count("virtual IP taken") - takeovers; n != moves {
 		r.Fatalf("%s: the address has moved %d times, want %d", name, n, moves)
 	}
-	r.Logf("%s: longest stall %v", name, longestStall(r.clients))
-}
-
-func longestStall(clients []*echoClient) time.Duration {
-	return slices.MaxFunc(clients, func(a, b *echoClient) int { return int(a.longest - b.longest) }).longest
-}
-
-// talkToLaggingServers delays the two servers in turn. So at any moment one of them owes a response.
-func (c *echoClient) talkToLaggingServers(ctx context.Context) {
-	for c.err == nil && ctx.Err() == nil {
-		if c.err = c.Send("@s%d wait 300ms", 1+(c.asked+c.number/10)%2); c.err == nil {
-			c.err = c.ask()
-		}
-	}
+	r.Logf("%s: longest stall %v", name, longest)
 }
 
 func (r *routed) switchOver() {
 	r.Helper()
-	_, err := r.switchover()
-	r.Must(err)
+	r.cause(rig.Switchover, r.Gateway.Host)
 }
 
 // die cuts the active gateway's machine off, and ends its programs. reboot starts the gateway anew on a clean host.

@@ -21,20 +21,20 @@ import (
 // logs what they cost: the gateways' processor time, and the pause of one busy client. STTCP_FULL=1 compares 100 with
 // 19,900 connections, which fit a limit of 20,000 open files.
 func TestIdleCrowd(t *testing.T) {
-	sizes, faults := []int{500}, []string{"killed"}
+	sizes, faults := []int{500}, []rig.Fault{rig.Killed}
 	if labtest.Full() {
-		sizes, faults = []int{100, 19_900}, []string{"killed", "cut off"}
+		sizes, faults = []int{100, 19_900}, []rig.Fault{rig.Killed, rig.CutOff}
 	}
 	for _, fault := range faults {
 		for _, size := range sizes {
-			t.Run(fmt.Sprintf("%s/%d", fault, size), func(t *testing.T) { idleCrowd(t, fault, size) })
+			t.Run(fmt.Sprintf("%s/%d", fault.Name, size), func(t *testing.T) { idleCrowd(t, fault, size) })
 		}
 	}
 }
 
 const redisPort = 6379
 
-func idleCrowd(t *testing.T, fault string, size int) {
+func idleCrowd(t *testing.T, fault rig.Fault, size int) {
 	nodes := []string{"g1", "g2", "w1"}
 	w := newWorld(t, lab.Options{}, nodes[1:]...)
 	w.serve(rig.StartRedis)
@@ -65,16 +65,7 @@ func idleCrowd(t *testing.T, fault string, size int) {
 	w.Must(ping(busy))
 	primary, err := w.Gateway.Primary(w.Ctx, "redis")
 	w.Must(err)
-	failed, paused := make(chan struct{}), make(chan time.Duration)
-	go func() { paused <- w.longestPause(busy, failed) }()
-	if fault == "killed" {
-		w.Must(w.servers[primary].Kill())
-	} else {
-		_, err = w.Lab.Host(primary).Isolate()
-		w.Must(err)
-	}
-	close(failed)
-	t.Logf("the busy client's longest pause: %v", <-paused)
+	t.Logf("the busy client's longest pause: %v", w.longestPause(busy, fault, w.Lab.Host(primary)))
 	w.forAll(len(crowd), func(i int) error { return ping(crowd[i]) })
 }
 
@@ -121,22 +112,13 @@ func (w *world) forAll(n int, do func(i int) error) {
 	}
 }
 
-// longestPause sends requests until 100 were answered after the failure, and returns the longest wait.
-func (w *world) longestPause(c net.Conn, failed <-chan struct{}) (longest time.Duration) {
-	for after := 0; after < 100; {
-		select {
-		case <-failed:
-			after++
-		default:
-		}
-		began := time.Now()
-		if err := ping(c); err != nil {
-			w.Errorf("the busy client: %v", err)
-			break
-		}
-		longest = max(longest, time.Since(began))
-	}
-	return longest
+// longestPause causes a fault under a busy client of Redis, and returns the client's longest wait.
+func (w *world) longestPause(c net.Conn, fault rig.Fault, victim *lab.Host) time.Duration {
+	w.Helper()
+	busy := rig.Repeat(0, func() error { return ping(c) })
+	w.cause(fault, victim)
+	w.Must(busy.Reach(w.Ctx, busy.Value()+100))
+	return w.end(busy)
 }
 
 // processorShares returns how many per cent of a core each gateway takes during a time.

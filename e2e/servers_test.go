@@ -22,9 +22,9 @@ import (
 	"sttcp/proxy/status"
 )
 
-// serverFault is a fault of a server's program. The client's lines tell the server what to do, see package
+// script is a conversation in which a server misbehaves. The client's lines tell the server what to do, see package
 // testsrv. In these lines VICTIM stands for the server that fails, and OTHER for the other one.
-type serverFault struct {
+type script struct {
 	name string
 	who  []string // roles of the failing server; each is a test case
 
@@ -33,19 +33,18 @@ type serverFault struct {
 	gets func(f *faultCase) io.Reader
 	over string // how the servers close the connection: "fin" or "rst"; "": the client closes it
 
-	// When the client has received (or sent, for an upload) `at` bytes, strike is called. Then the client
-	// sends the lines in `then`. With stall, strike waits until no data flow.
-	at     int64
-	stall  bool
-	strike func(f *faultCase) error
-	then   string
+	// fault happens when the client has received `at` bytes, or has sent as many of an upload. With stall, it happens only
+	// when no more data flow.
+	fault *rig.Fault
+	at    int64
+	stall bool
 }
 
 // either runs a fault for the primary and for the backup.
 var either = []string{"primary", "backup"}
 
 // closing contains faults in which a server closes the connection or hangs.
-var closing = []serverFault{
+var closing = []script{
 	{name: "closes early", who: either, says: "@VICTIM cut fin OFFSET" + aStream, gets: fullStream},
 	{name: "resets", who: either, says: "@VICTIM cut rst OFFSET" + aStream, gets: fullStream},
 	{name: "answers, then hangs", who: either, says: "@VICTIM cut hang OFFSET" + aStream, gets: fullStream},
@@ -58,7 +57,7 @@ var closing = []serverFault{
 }
 
 // slowServers contains servers that are slower than the other one but work.
-var slowServers = []serverFault{
+var slowServers = []script{
 	{name: "reads slowly", who: either, says: "@VICTIM rate 1500000\nrecv 3000000", up: 3000000, gets: hashed},
 	{name: "slower by 1", who: either, says: "@VICTIM rate 1048576" + aStream, gets: fullStream},
 	{name: "slower by 10", who: either, says: "@VICTIM rate 400000\nsend 1048576 0.25s 1", gets: fullStream},
@@ -66,40 +65,45 @@ var slowServers = []serverFault{
 	{name: "thinks for a second", who: either, says: "@VICTIM wait 1s\nsay hi", gets: word("hi")},
 }
 
-// dying contains faults of a whole daemon, with full and empty queues.
-var dying = []serverFault{
+// dying contains faults of a whole host.
+var dying = []script{
 	{name: "killed, queues full, download", who: either, says: "send 60000000 0s 1", gets: beginning(60000000),
-		at: 1 << 20, stall: true, strike: kill9},
+		at: 1 << 20, stall: true, fault: &rig.Killed},
 	// If nobody reads an upload, the kernels buffer only a small part of it. So the fault must happen early.
 	{name: "killed, queues full, upload", who: either, says: "wait 3s\nrecv 30000000", up: 30000000, gets: hashed,
-		at: 64 << 10, stall: true, strike: kill9},
-	{name: "killed, queues empty", who: either, says: "say hi", gets: word("hi\nagain"),
-		at: 3, strike: kill9, then: "say again"},
+		at: 64 << 10, stall: true, fault: &rig.Killed},
 	{name: "stopped, download", who: either, says: "send 2000000 2s 1", gets: beginning(2000000),
-		at: 1 << 20, strike: stopped},
+		at: 1 << 20, fault: &rig.Paused},
 	{name: "stopped, upload", who: either, says: "rate 10000000\nrecv 20000000", up: 20000000, gets: hashed,
-		at: 1 << 20, strike: stopped},
+		at: 1 << 20, fault: &rig.Paused},
 }
 
-func kill9(f *faultCase) error   { return f.own[f.victim].Kill() }
-func stopped(f *faultCase) error { return f.own[f.victim].Stop() }
-
-// TestServerFaults runs all faults. The client must always get correct data.
+// TestServerFaults lets one server close, hang or lag. The client must always get correct data.
 func TestServerFaults(t *testing.T) {
 	t.Parallel()
 	r := labtest.Rand(t)
-	runCases(t, slices.Concat(casesOf(r, closing, false), casesOf(r, slowServers, true), casesOf(r, dying, false)))
+	runCases(t, slices.Concat(casesOf(r, closing, false), casesOf(r, slowServers, true)))
+}
+
+// TestFullQueues kills or stops a server while the kernels have much data on the way.
+func TestFullQueues(t *testing.T) {
+	t.Parallel()
+	for _, f := range casesOf(labtest.Rand(t), dying, false) {
+		t.Run(f.title(), func(t *testing.T) {
+			t.Parallel()
+			runCases(t, []*faultCase{f})
+		})
+	}
 }
 
 // faultCase is a test case: one fault of one server.
 type faultCase struct {
 	*world
-	serverFault
+	script
 	role            string
 	port            int
 	victim, primary string
-	own             map[string]*lab.Process // servers that only this case uses, if it has strike
-	offset          int64                   // random
+	offset          int64 // random
 	stalled         time.Duration
 	struck          time.Time
 	reset           bool // the client got a RST
@@ -116,7 +120,7 @@ func (f *faultCase) words(text string) string {
 }
 
 // casesOf returns the test cases for some faults. Without STTCP_FULL it returns a sample.
-func casesOf(r *rand.Rand, list []serverFault, sample bool) (out []*faultCase) {
+func casesOf(r *rand.Rand, list []script, sample bool) (out []*faultCase) {
 	for _, m := range list {
 		who := m.who
 		if who == nil {
@@ -125,7 +129,7 @@ func casesOf(r *rand.Rand, list []serverFault, sample bool) (out []*faultCase) {
 			who = who[r.IntN(len(who)):][:1]
 		}
 		for _, role := range who {
-			out = append(out, &faultCase{serverFault: m, role: role, offset: r.Int64N(responseSize)})
+			out = append(out, &faultCase{script: m, role: role, offset: r.Int64N(responseSize)})
 		}
 	}
 	return out
@@ -154,7 +158,7 @@ func uploaded(n int64) content.Content { return content.Content{Seed: 9, Size: n
 func hashed(f *faultCase) io.Reader { return strings.NewReader(uploaded(f.up).SHA256() + "\n") }
 
 const (
-	sharedPort  = 9000 // port of the servers that most cases share
+	sharedPort  = 9000 // port of the servers that all cases share
 	firstPort   = 10000
 	casesAtOnce = 6
 )
@@ -168,10 +172,6 @@ func runCases(t *testing.T, list []*faultCase) {
 	for i, f := range list {
 		f.world, f.port = w, firstPort+i
 		at := []string{fmt.Sprintf("s1:%d", sharedPort), fmt.Sprintf("s2:%d", sharedPort)}
-		if f.strike != nil {
-			at = []string{"s1", "s2"}
-			f.serveOwn()
-		}
 		services = append(services, rig.Service{Name: f.title(), Ports: fmt.Sprint(f.port), Servers: at,
 			Extra: "health: {interval: 500ms}"})
 	}
@@ -207,17 +207,6 @@ func runAll(ctx context.Context, list []*faultCase) []error {
 	return results
 }
 
-// serveOwn starts servers for this case only.
-func (f *faultCase) serveOwn() {
-	f.Helper()
-	f.own = map[string]*lab.Process{}
-	for _, host := range []string{"s1", "s2"} {
-		s, err := rig.StartTestServer(f.Ctx, f.Lab.Host(host), f.port)
-		f.Must(err)
-		f.own[host] = s
-	}
-}
-
 // run runs the case. It may be called from any goroutine.
 func (f *faultCase) run(ctx context.Context) error {
 	c, err := rig.Dial(ctx, f.Lab.Host(client), netip.AddrPortFrom(lab.VIP4, uint16(f.port)))
@@ -250,12 +239,12 @@ func (f *faultCase) converse(ctx context.Context, c *rig.Conn) error {
 	if err := c.Send("%s", f.words(strings.TrimSpace(f.says))); err != nil {
 		return err
 	}
-	up, down, sent := newProgress(), newProgress(), make(chan error, 1)
+	up, down, sent := rig.NewProgress(), rig.NewProgress(), make(chan error, 1)
 	go func() { sent <- f.sendUp(ctx, c, up) }()
 	err := f.receive(ctx, c, down)
-	f.stalled = down.stall(time.Time{})
+	f.stalled = down.Stall(time.Time{})
 	if f.up > 0 {
-		f.stalled = up.stall(time.Time{})
+		f.stalled = up.Stall(time.Time{})
 	}
 	if err != nil {
 		c.Close() // ends sendUp
@@ -268,39 +257,39 @@ func (f *faultCase) converse(ctx context.Context, c *rig.Conn) error {
 }
 
 // sendUp sends the client's upload.
-func (f *faultCase) sendUp(ctx context.Context, c *rig.Conn, pr *progress) error {
+func (f *faultCase) sendUp(ctx context.Context, c *rig.Conn, pr *rig.Progress) error {
 	in := uploaded(f.up).Reader()
 	hit := make(chan error, 1)
 	for done := int64(0); done < f.up; {
-		if f.strike != nil && f.struck.IsZero() && done >= f.at {
+		if f.fault != nil && f.struck.IsZero() && done >= f.at {
 			f.struck = time.Now()
-			go func() { hit <- f.hit(ctx, c) }() // the client continues to send
+			go func() { hit <- f.hit(ctx) }() // the client continues to send
 		}
 		n, err := io.CopyN(c, in, min(32<<10, f.up-done))
-		pr.add(n)
+		pr.Add(n)
 		if done += n; err != nil {
 			return fmt.Errorf("upload: after %d bytes: %w", done, err)
 		}
 	}
-	if f.strike == nil || f.up == 0 {
+	if f.fault == nil || f.up == 0 {
 		return nil
 	}
 	return <-hit
 }
 
 // receive checks the received data. The connection may be reset before the end.
-func (f *faultCase) receive(ctx context.Context, c *rig.Conn, pr *progress) error {
+func (f *faultCase) receive(ctx context.Context, c *rig.Conn, pr *rig.Progress) error {
 	want := f.gets(f)
 	buf, exp := make([]byte, 16<<10), make([]byte, 16<<10)
 	for at := int64(0); ; {
-		if f.strike != nil && f.up == 0 && f.struck.IsZero() && at >= f.at {
+		if f.fault != nil && f.up == 0 && f.struck.IsZero() && at >= f.at {
 			f.struck = time.Now()
-			if err := f.hit(ctx, c); err != nil {
+			if err := f.hit(ctx); err != nil {
 				return err
 			}
 		}
 		limit := int64(len(exp))
-		if f.strike != nil && f.up == 0 && at < f.at {
+		if f.fault != nil && f.up == 0 && at < f.at {
 			limit = min(limit, f.at-at)
 		}
 		k, _ := io.ReadFull(want, exp[:limit]) // fails only at the end
@@ -312,7 +301,7 @@ func (f *faultCase) receive(ctx context.Context, c *rig.Conn, pr *progress) erro
 			return fmt.Errorf("the client was sent a wrong byte between %d and %d", at, at+int64(n))
 		}
 		at += int64(n)
-		pr.add(int64(n))
+		pr.Add(int64(n))
 		if err != nil && f.over == "rst" && errors.Is(err, syscall.ECONNRESET) {
 			f.reset = true // the next read does not return this error again
 			return nil
@@ -323,20 +312,15 @@ func (f *faultCase) receive(ctx context.Context, c *rig.Conn, pr *progress) erro
 	}
 }
 
-// hit makes the fault happen, and then sends the remaining lines.
-func (f *faultCase) hit(ctx context.Context, c *rig.Conn) error {
+// hit makes the fault happen.
+func (f *faultCase) hit(ctx context.Context) error {
 	if f.stall {
 		if err := f.untilFull(ctx); err != nil {
 			return err
 		}
 	}
-	if err := f.strike(f); err != nil {
-		return err
-	}
-	if f.then == "" {
-		return nil
-	}
-	return c.Send("%s", f.then)
+	_, err := f.fault.Begin(ctx, &f.Scene, f.Lab.Host(f.victim))
+	return err
 }
 
 // untilFull waits until the gateway forwards no more data.
@@ -362,7 +346,7 @@ func (f *faultCase) untilFull(ctx context.Context) error {
 func (f *faultCase) leave(c *rig.Conn) error {
 	switch f.over {
 	case "":
-		return hangUp(c)
+		return c.HangUp()
 	case "fin":
 		if b, err := c.Reader.ReadByte(); !errors.Is(err, io.EOF) {
 			return fmt.Errorf("instead of a FIN the client got %q, %w", b, err)

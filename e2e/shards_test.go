@@ -148,11 +148,10 @@ func TestCutOffGatewayWithdraws(t *testing.T) {
 			return err
 		})
 	}
-	for _, fault := range []func() (func() error, error){host.Isolate, host.Unplug, host.Isolate} { // at first it has a shard
-		repair, err := fault()
-		w.Must(err)
+	for _, fault := range []rig.Fault{rig.CutOff, rig.Unplugged, rig.CutOff} { // at first it has a shard
+		repair := w.cause(fault, host)
 		awaitShared(false)
-		w.Must(repair())
+		repair()
 		awaitShared(true)
 	}
 }
@@ -227,7 +226,7 @@ func TestSlotConflict(t *testing.T) {
 	var plain []*rig.Conn
 	closeAll := func() {
 		for _, c := range plain {
-			w.Must(hangUp(c))
+			w.Must(c.HangUp())
 		}
 		plain = nil
 	}

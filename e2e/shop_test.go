@@ -73,7 +73,7 @@ func TestWebApplication(t *testing.T) {
 					s := newShop(t, isEncrypted)
 					s.open(seed+uint64(scene), &gateway, &haproxy)
 					for i := range faults {
-						s.meet(primaryFaults[(scene+i)%len(primaryFaults)].act, []string{"s1", "s2"}[i%2])
+						s.meet(primaryFaults[(scene+i)%len(primaryFaults)], []string{"s1", "s2"}[i%2])
 					}
 					s.close()
 					s.checkOrders()
@@ -139,18 +139,13 @@ func (s *shop) open(seed uint64, gateway, haproxy *ledger) {
 }
 
 // meet makes a fault happen to a server. The repair follows only when the other server has ended all reads that it can end.
-func (s *shop) meet(fault func(*lab.Host) (func() error, error), host string) {
+func (s *shop) meet(fault rig.Fault, host string) {
 	s.Helper()
-	undo, err := fault(s.Lab.Host(host))
-	s.Must(err)
+	repair := s.cause(fault, s.Lab.Host(host))
 	s.waitUnhealthy(host)
 	s.waitHAProxy(host, "DOWN")
 	s.waitClients("the reads that are equal at both servers", requestKind.isEqualRead)
-	if undo != nil {
-		s.Must(undo())
-	} else {
-		s.serveOn(host, rig.StartWebApp)
-	}
+	repair()
 	s.waitStates("s1 up, s2 up")
 	s.waitHAProxy(host, "UP")
 	s.waitClients("all clients", anyKind)

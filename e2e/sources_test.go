@@ -58,8 +58,8 @@ func TestSourceAddresses(t *testing.T) {
 		all = append(all, d.dial(lab.VIP4, echoPort))
 		d.Must(all[len(all)-1].Ask("say one", "one"))
 	}
-	_, err := d.switchover()
-	d.Must(errors.Join(err, second.Until(d.Ctx, "a takeover", isActive(second.Host.Name))))
+	d.cause(rig.Switchover, first.Host)
+	d.Must(second.Until(d.Ctx, "a takeover", isActive(second.Host.Name)))
 	wantSourceAt(second)
 	for _, c := range all {
 		d.Must(c.Ask("say two", "two"))

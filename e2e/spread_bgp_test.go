@@ -2,12 +2,10 @@ package e2e
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -77,37 +75,28 @@ func serveBothEchoes(ctx context.Context, h *lab.Host) (*lab.Process, error) {
 func (e *ecmp) announceFrom(h *lab.Host) { e.startFRR(h, "gateway.conf", "gateway-ipv6.conf") }
 
 // dialShared opens connections with all four combinations of the client's and the servers' IP versions.
-func (e *ecmp) dialShared(n int) (clients []*echoClient) {
+func (e *ecmp) dialShared(n int) (clients []*echoConn) {
 	e.Helper()
 	for i := range n {
-		c := &echoClient{Conn: e.dial(sharedAddresses[i%2], echoPort+i/2%2), number: i}
-		e.Must(c.ask())
+		c := &echoConn{Conn: e.dial(sharedAddresses[i%2], echoPort+i/2%2), number: i}
+		e.Must(c.echo())
 		clients = append(clients, c)
 	}
 	return clients
 }
 
 // someClients returns a fifth of the clients.
-func (e *ecmp) someClients() []*echoClient { return e.clients[:len(e.clients)/5] }
+func (e *ecmp) someClients() []*echoConn { return e.clients[:len(e.clients)/5] }
 
 // outlast makes an event happen while some clients talk. Afterwards each client must get a response, and have a backup.
-func (e *ecmp) outlast(name string, talkers []*echoClient, event func()) {
+func (e *ecmp) outlast(name string, talkers []*echoConn, event func()) {
 	e.Helper()
-	ctx, stop := context.WithCancel(e.Ctx)
-	defer stop()
-	var talking sync.WaitGroup
-	for _, c := range talkers {
-		c.longest = 0
-		talking.Go(func() { c.talk(ctx) })
-	}
-	event()
-	stop()
-	talking.Wait()
-	for _, clients := range [][]*echoClient{talkers, e.clients} {
-		e.forAll(len(clients), func(i int) error { return errors.Join(clients[i].err, clients[i].ask()) })
+	longest := e.talkDuring(talkers, event)
+	for _, clients := range [][]*echoConn{talkers, e.clients} {
+		e.forAll(len(clients), func(i int) error { return clients[i].echo() })
 	}
 	e.waitBackups()
-	e.Logf("%s: longest stall %v", name, longestStall(talkers))
+	e.Logf("%s: longest stall %v", name, longest)
 }
 
 // waitBackups waits until the running gateways list each client's connection with a working backup.
@@ -206,7 +195,7 @@ func (e *ecmp) crashAndReboot(g *rig.Gateway) {
 		e.waitAllServe()
 	})
 	for _, c := range visitors {
-		e.Must(hangUp(c.Conn))
+		e.Must(c.HangUp())
 	}
 }
 

@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -44,10 +45,7 @@ func newSSHWorld(t *testing.T) *sshWorld {
 	var err error
 	w.keys, err = rig.NewSSHKeys(t.TempDir())
 	w.Must(err)
-	for _, name := range []string{"s1", "s2"} {
-		_, err := rig.StartSSHD(w.Ctx, w.Lab.Host(name), w.keys, "")
-		w.Must(err)
-	}
+	w.serve(func(ctx context.Context, h *lab.Host) (*lab.Process, error) { return rig.StartSSHD(ctx, h, w.keys, "") })
 	w.start(rig.Config{Services: []rig.Service{{Name: "ssh", Ports: "22", Extra: w.keys.Termination(2)}}})
 	return w
 }
@@ -206,13 +204,13 @@ func TestSSHFailovers(t *testing.T) {
 	for _, differ := range []bool{false, true} {
 		for _, fault := range primaryFaults {
 			seed := random.Uint64()
-			if differ && fault.name != "killed" && !labtest.Full() {
+			if differ && !isFatal(fault) && !labtest.Full() {
 				continue
 			}
-			t.Run(fmt.Sprintf("%s differ %v", fault.name, differ), func(t *testing.T) {
+			t.Run(fmt.Sprintf("%s differ %v", fault.Name, differ), func(t *testing.T) {
 				parallelUnlessFull(t)
 				w := newSSHWorld(t)
-				w.meetFailover(w.startJobs(count, rand.New(rand.NewPCG(seed, 0)), differ), fault.act, differ)
+				w.meetFailover(w.startJobs(count, rand.New(rand.NewPCG(seed, 0)), differ), fault, differ)
 				if !differ {
 					w.waitEvent(nodeevents.Failover)
 				}
@@ -241,8 +239,8 @@ func (w *sshWorld) startJobs(count int, random *rand.Rand, differ bool) (jobs []
 }
 
 // meetFailover lets the fault happen when all jobs have reached their points. A quarter of them run at that moment.
-func (w *sshWorld) meetFailover(jobs []sshJob, fault func(*lab.Host) (func() error, error), differ bool) {
-	primary := w.busiestPrimary()
+func (w *sshWorld) meetFailover(jobs []sshJob, fault rig.Fault, differ bool) {
+	primary := w.primaryHost()
 	var running sync.WaitGroup
 	for some := range slices.Chunk(jobs, 8) { // few at a time, or a loaded machine lets copies run past their points
 		for _, job := range some {
@@ -260,8 +258,7 @@ func (w *sshWorld) meetFailover(jobs []sshJob, fault func(*lab.Host) (func() err
 	}
 	early := len(jobs) / 4
 	resume(jobs[:early])
-	undo, err := fault(primary)
-	w.Must(err)
+	repair := w.cause(fault, primary)
 	resume(jobs[early:])
 	var mu sync.Mutex
 	for _, job := range jobs {
@@ -272,9 +269,9 @@ func (w *sshWorld) meetFailover(jobs []sshJob, fault func(*lab.Host) (func() err
 			outcomes[job.kind+" "+outcome]++
 		})
 	}
-	if undo != nil && differ { // a client waits for a primary that the backup cannot replace
+	if !isFatal(fault) && differ { // a client waits for a primary that the backup cannot replace
 		time.Sleep(2 * primaryAway)
-		w.Must(undo())
+		repair()
 	}
 	running.Wait()
 	w.Log(outcomes)

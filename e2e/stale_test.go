@@ -6,6 +6,7 @@ import (
 	"maps"
 	"strings"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -25,28 +26,35 @@ func newStore(t *testing.T) *world {
 func (w *world) dialRedis() *rig.Conn { return w.dial(lab.VIP4, 6379) }
 
 // write starts a client that writes to Redis, with this name in its keys.
-func (w *world) write(name string) (*talk, *pipeline) {
+func (w *world) write(name string) (*rig.Client, *pipeline) {
 	w.Helper()
 	r := &pipeline{name: name}
-	talk := begin(w.dialRedis(), r.talk)
-	w.Must(talk.reach(w.Ctx, 10))
+	talk := rig.Talk(w.dialRedis(), r.talk)
+	w.Must(talk.Reach(w.Ctx, 10))
 	return talk, r
 }
 
-// end waits for the end of a client that must have succeeded.
-func (w *world) end(talk *talk) {
+// end lets clients end, which must all have succeeded. It returns the longest time that a client has made no progress.
+func (w *world) end(clients ...*rig.Client) (longest time.Duration) {
 	w.Helper()
-	if err := talk.end(w.Ctx); err != nil {
-		w.Fatalf("the client: %v; the gateway: %s", err, w.Gateway.Log())
+	for _, c := range clients {
+		c.MayEnd()
 	}
+	for i, c := range clients {
+		if err := c.End(w.Ctx); err != nil {
+			w.Fatalf("client %d: %v; the gateway: %s", i, err, w.Gateway.Log())
+		}
+		longest = max(longest, c.Stall(time.Time{}))
+	}
+	return longest
 }
 
 // crashS1 kills server s1 while a client is connected, and restarts it without data.
-func crashS1(w *world, talk *talk) {
+func crashS1(w *world, talk *rig.Client) {
 	w.Helper()
 	w.Must(w.servers["s1"].Kill())
 	w.waitStates("s1 stale, s2 up")
-	w.Must(talk.reach(w.Ctx, talk.value()+20))
+	w.Must(talk.Reach(w.Ctx, talk.Value()+20))
 	w.waitUnhealthy("s1") // s1 must have become stale earlier
 	w.serveOn("s1", rig.StartRedis)
 	w.Until("s1 healthy", func() error { return w.healthy("s1") })

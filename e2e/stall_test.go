@@ -3,7 +3,6 @@ package e2e
 import (
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"sync"
 	"testing"
 	"time"
@@ -75,7 +74,7 @@ func stall(t *testing.T, way stalled) {
 	if err := <-done; err != nil {
 		t.Fatalf("%v; the gateway: %s", err, w.Gateway.Log())
 	}
-	w.Must(hangUp(c))
+	w.Must(c.HangUp())
 	w.waitStates("s1 up, s2 up")
 	w.checkLeft()
 	w.stop()
@@ -83,7 +82,7 @@ func stall(t *testing.T, way stalled) {
 
 // stallDownload reads a quarter of the data, pauses, and reads the rest.
 func stallDownload(c *rig.Conn, long time.Duration) error {
-	what := content.Content{Seed: rand.Uint64(), Size: 48 << 20}
+	what := content.Content{Seed: 1, Size: 48 << 20}
 	if err := c.Send("send %d 0s %d", what.Size, what.Seed); err != nil {
 		return err
 	}
@@ -100,7 +99,7 @@ func stallDownload(c *rig.Conn, long time.Duration) error {
 
 // stallUpload sends data that the servers do not read for a long time.
 func stallUpload(c *rig.Conn, long time.Duration) error {
-	what := content.Content{Seed: rand.Uint64(), Size: 48 << 20}
+	what := content.Content{Seed: 1, Size: 48 << 20}
 	in := what.Reader()
 	for i, says := range []string{"recv %d", fmt.Sprintf("wait %v\nrecv %%d", long)} {
 		n := what.Size / 4 * int64(1+2*i)
@@ -128,7 +127,7 @@ func wantHashes(c *rig.Conn, what content.Content, first int64) error {
 
 // stallBoth sends data that the server returns, without reading them for a long time.
 func stallBoth(c *rig.Conn, long time.Duration) error {
-	what := content.Content{Seed: rand.Uint64(), Size: 48 << 20}
+	what := content.Content{Seed: 1, Size: 48 << 20}
 	sent := make(chan error, 1)
 	if err := c.Send("echo"); err != nil {
 		return err

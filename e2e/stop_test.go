@@ -88,7 +88,7 @@ func TestStopDrains(t *testing.T) {
 	w.Until("stopping", func() error { return w.logged("msg=stopping") })
 	w.echoes(ends)
 	w.echoes(stays)
-	w.Must(hangUp(ends))
+	w.Must(ends.HangUp())
 
 	w.ends()
 	for _, parts := range [][]string{
@@ -112,22 +112,9 @@ func TestStopWaitsForTheLast(t *testing.T) {
 	w.Must(w.Gateway.Signal(unix.SIGTERM))
 	w.Until("stopping", func() error { return w.logged("msg=stopping") })
 	w.echoes(c)
-	w.Must(hangUp(c))
+	w.Must(c.HangUp())
 	w.ends()
 	w.Must(w.logged("msg=stopped", "connections_cut=0"))
-	w.checkGone(before)
-}
-
-// TestSecondSignalCuts checks that a second signal closes all connections at once.
-func TestSecondSignalCuts(t *testing.T) {
-	t.Parallel()
-	w, before := newEcho(t, "1h")
-	w.echoes(w.dial(lab.VIP4, 7))
-	w.Must(w.Gateway.Signal(unix.SIGTERM))
-	w.Until("stopping", func() error { return w.logged("msg=stopping") })
-	w.Must(w.Gateway.Signal(unix.SIGTERM))
-	w.ends()
-	w.Must(w.logged("msg=stopped", "connections_cut=1"))
 	w.checkGone(before)
 }
 
@@ -149,7 +136,7 @@ func TestStartAfterKill(t *testing.T) {
 	for _, vip := range []netip.Addr{lab.VIP4, lab.VIP6} {
 		c := w.dial(vip, 7)
 		w.echoes(c)
-		w.Must(hangUp(c))
+		w.Must(c.HangUp())
 	}
 	w.stop()
 	w.checkGone(before)

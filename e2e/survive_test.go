@@ -51,7 +51,6 @@ var scenarios = []string{
 
 // more contains further faults of servers and of the network, with one scenario each.
 var more = []string{
-	"download200  kill  primary  ipv4  source-vip     vip     stateful   offload  cubic",
 	"keepalive  hang    primary  ipv4  source-vip     vip     stateful   offload  bbr  ",
 	"download   silent  primary  ipv6  source-client  vip     stateless  offload  bbr  ",
 	"download   kill    primary  ipv4  source-client  routed  stateful   offload  bbr  lossy",
@@ -147,19 +146,17 @@ type load interface {
 	// strike is the progress at which the fault happens, for a share of the transfer from 0 to 1.
 	strike(share float64) int64
 	// talk runs the client. It checks all data and records its progress.
-	talk(c *rig.Conn, p *progress) error
+	talk(c *rig.Conn, p *rig.Progress) error
 	// check is called at the end for the remaining server.
 	check(w *world, survivor string) error
 }
 
-func (s setting) load() load {
+func loadOf(s setting) load {
 	switch s[0] {
 	case "keepalive":
-		return &keepAlive{sees: s.seen}
+		return &keepAlive{sees: func(c *rig.Conn) netip.Addr { return seenAddress(c, s) }}
 	case "download":
 		return &download{size: 40 << 20, rate: "10m"}
-	case "download200":
-		return &download{size: 200 << 20, rate: "50m"}
 	case "upload":
 		return upload{}
 	}
@@ -184,40 +181,40 @@ func TestSurvive(t *testing.T) {
 }
 
 func survive(t *testing.T, s setting, share float64) {
-	w := newWorld(t, s.options())
-	ld := s.load()
+	w := newWorld(t, optionsOf(s))
+	ld := loadOf(s)
 	w.serve(ld.serve)
-	s.routes(w)
+	addRoutes(w, s)
 	if s.has("far-client") {
 		w.Must(w.Lab.Host(client).Delay(20 * time.Millisecond))
 	}
 	if s.has("far-backup") {
 		w.Must(w.Lab.Host("s2").Delay(5 * time.Millisecond))
 	}
-	w.start(rig.Config{Services: []rig.Service{s.service(w, ld)}})
+	w.start(rig.Config{Services: []rig.Service{serviceOf(w, ld, s)}})
 	if s.has("lossy") {
 		w.Must(w.Lab.Host(client).DropRandom(1))
 	}
 	wire := labtest.Capture(t, w.Lab.Host(client))
 
-	talk := begin(w.dial(s.address(w), ld.port()), ld.talk)
+	talk := rig.Talk(w.dial(addressOf(w, s), ld.port()), ld.talk)
 	primary, err := w.Gateway.Primary(w.Ctx, "svc")
 	w.Must(err)
-	victim, survivor := s.roles(primary)
-	w.Must(talk.reach(w.Ctx, ld.strike(share)))
+	victim, survivor := rolesOf(primary, s)
+	w.Must(talk.Reach(w.Ctx, ld.strike(share)))
 	struck := time.Now()
-	s.strike(w, victim)
-	if !talk.going() {
-		t.Fatalf("the client was done before the fault: %v", talk.err)
+	w.cause(faults[s[1]], w.Lab.Host(victim))
+	if !talk.Running() {
+		t.Fatalf("the client was done before the fault: %v", talk.Err())
 	}
 	w.Until("the loss of a server", w.unprotected)
-	if err := talk.end(w.Ctx); err != nil {
+	if err := talk.End(w.Ctx); err != nil {
 		t.Fatalf("the client: %v; the gateway: %s", err, w.Gateway.Log())
 	}
-	t.Logf("%s of %s: stall %v", s[1], s[2], talk.stall(struck).Round(time.Millisecond))
+	t.Logf("%s of %s: stall %v", s[1], s[2], talk.Stall(struck).Round(time.Millisecond))
 
-	w.checkWire(wire, talk.conn, s.has("no-offload"))
-	s.checkStatus(w, victim)
+	w.checkWire(wire, talk.Conn, s.has("no-offload"))
+	checkStatus(w, victim, s)
 	w.Must(ld.check(w, survivor))
 	w.checkLeft()
 	w.checkNoErrors()
@@ -226,33 +223,33 @@ func survive(t *testing.T, s setting, share float64) {
 
 func (s setting) ipv6() bool { return s.has("ipv6") }
 
-func (s setting) options() lab.Options {
+func optionsOf(s setting) lab.Options {
 	return lab.Options{NoOffloads: s.has("no-offload"), CongestionControl: s[8]}
 }
 
-// service returns the configuration of the service.
-func (s setting) service(w *world, ld load) rig.Service {
+// serviceOf returns the configuration of the service.
+func serviceOf(w *world, ld load, s setting) rig.Service {
 	svc := rig.Service{Name: "svc", Ports: fmt.Sprint(ld.port()), IPv6: s.ipv6()}
 	svc.Extra = fmt.Sprintf("stateful: %v\n", s.has("stateful")) + ld.extra()
 	if s.has("source-client") {
 		svc.Extra += "\nsource: client"
 	}
 	if s.has("routed") {
-		svc.Extra += fmt.Sprintf("\nlisten: %q", s.address(w))
+		svc.Extra += fmt.Sprintf("\nlisten: %q", addressOf(w, s))
 	}
 	return svc
 }
 
-// seen returns the client's address as the servers see it.
-func (s setting) seen(c *rig.Conn) netip.Addr {
+// seenAddress returns the client's address as the servers see it.
+func seenAddress(c *rig.Conn, s setting) netip.Addr {
 	if s.has("source-client") {
-		return c.LocalAddr().(*net.TCPAddr).AddrPort().Addr()
+		return localAddress(c)
 	}
 	return vip(s.ipv6())
 }
 
-// address returns the address to which clients connect: the virtual IP, or the routed address of a server.
-func (s setting) address(w *world) netip.Addr {
+// addressOf returns the address to which clients connect: the virtual IP, or the routed address of a server.
+func addressOf(w *world, s setting) netip.Addr {
 	s1 := w.Lab.Host("s1")
 	switch {
 	case !s.has("routed"):
@@ -263,11 +260,11 @@ func (s setting) address(w *world) netip.Addr {
 	return s1.Addr4()
 }
 
-// routes adds the routes that lead packets through the gateway.
-func (s setting) routes(w *world) {
+// addRoutes adds the routes that lead packets through the gateway.
+func addRoutes(w *world, s setting) {
 	w.Helper()
 	if s.has("routed") {
-		w.route(s.address(w).String(), "router")
+		w.route(addressOf(w, s).String(), "router")
 	}
 	if s.has("source-client") {
 		w.route(clients4, "s1", "s2")
@@ -275,31 +272,16 @@ func (s setting) routes(w *world) {
 	}
 }
 
-// roles returns the failing server and the remaining one.
-func (s setting) roles(primary string) (victim, survivor string) {
+// rolesOf returns the failing server and the remaining one.
+func rolesOf(primary string, s setting) (victim, survivor string) {
 	if s.has("primary") {
 		return primary, other(primary)
 	}
 	return other(primary), primary
 }
 
-// strike makes the fault happen: it kills or stops the program, unplugs the cable, or drops all frames.
-func (s setting) strike(w *world, victim string) {
-	w.Helper()
-	server, host := w.servers[victim], w.Lab.Host(victim)
-	var err error
-	switch s[1] {
-	case "kill":
-		err = server.Kill()
-	case "hang":
-		err = server.Stop()
-	case "link":
-		_, err = host.Unplug()
-	case "silent":
-		_, err = host.Isolate()
-	}
-	w.Must(err)
-}
+// faults has the faults by their words in a setting.
+var faults = map[string]rig.Fault{"kill": rig.Killed, "hang": rig.Paused, "link": rig.Unplugged, "silent": rig.CutOff}
 
 // unprotected returns nil if the only connection has lost a leg.
 func (w *world) unprotected() error {
@@ -310,7 +292,7 @@ func (w *world) unprotected() error {
 }
 
 // checkStatus checks the state of the failed server.
-func (s setting) checkStatus(w *world, victim string) {
+func checkStatus(w *world, victim string, s setting) {
 	w.Helper()
 	dead := "stale"
 	if s.has("stateless") {

@@ -1,15 +1,12 @@
 package e2e
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"net"
 	"net/netip"
-	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -19,7 +16,6 @@ import (
 	"sttcp/e2e/lab"
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
-	"sttcp/proxy/status"
 )
 
 const (
@@ -31,53 +27,56 @@ const (
 	longStall = 4 * time.Second
 )
 
-// event is something that happens to the active gateway.
-type event struct {
-	name  string
-	stall time.Duration
-	moves bool // another gateway takes over
-	// act makes the event happen, and returns a function that undoes it.
-	act      func(*world) (undo func() error, err error)
+// takeoverCase is a fault of the active gateway, and what must follow from it.
+type takeoverCase struct {
+	fault    rig.Fault
+	stall    time.Duration
+	moves    bool // another gateway takes over
 	stateful bool // the service is stateful, and there is a witness
 }
 
-var events = []event{
-	{"killed", shortStall, false, (*world).kill, false},
-	{"upgraded", shortStall, false, (*world).upgrade, false},
-	{"cut off", longStall, true, (*world).isolate, false},
-	{"stopped", shortStall, true, (*world).shutdown, false},
-	{"switchover", shortStall, true, (*world).switchover, false},
-	{"does not reach a server", longStall, true, (*world).blockServer, false},
-	{"does not reach the router", 2 * longStall, true, (*world).blockRouter, false},
-	{"server cut off", longStall, false, (*world).isolateServer, false},
-	{"cut off with the primary server", 2 * longStall, true, (*world).isolateBoth, false},
-	{"stateful, killed", longStall, true, (*world).kill, true},            // the daemon is not restarted, so the other gateway takes over
-	{"stateful, upgraded", 3 * shortStall, false, (*world).upgrade, true}, // the votes are written to disk
-	{"stateful, cut off", longStall, true, (*world).isolate, true},
-	{"stateful, does not reach a server", longStall, true, (*world).blockServer, true},
-	{"stateful, switchover", 3 * shortStall, true, (*world).switchover, true}, // slower, because the voters write to disk
+func (c takeoverCase) String() string {
+	if c.stateful {
+		return "stateful, " + c.fault.Name
+	}
+	return c.fault.Name
 }
 
-// TestTakeover makes an event happen while clients communicate. All responses must be correct and in time.
+var takeoverCases = []takeoverCase{
+	{fault: rig.DaemonKilled, stall: shortStall},
+	{fault: rig.Reloaded, stall: shortStall},
+	{fault: rig.CutOff, stall: longStall, moves: true},
+	{fault: rig.ShutDown, stall: shortStall, moves: true},
+	{fault: rig.Switchover, stall: shortStall, moves: true},
+	{fault: serverUnreachable, stall: longStall, moves: true},
+	{fault: routerUnreachable, stall: 2 * longStall, moves: true},
+	{fault: primaryCutOff, stall: longStall},
+	{fault: cutOffWithPrimary, stall: 2 * longStall, moves: true},
+
+	{stateful: true, fault: rig.DaemonKilled, stall: longStall, moves: true}, // nobody renews the lease
+	{stateful: true, fault: rig.Reloaded, stall: 3 * shortStall},             // the voters write to disk
+	{stateful: true, fault: rig.CutOff, stall: longStall, moves: true},
+	{stateful: true, fault: serverUnreachable, stall: longStall, moves: true},
+	{stateful: true, fault: rig.Switchover, stall: 3 * shortStall, moves: true}, // the voters write to disk
+}
+
+// TestTakeover causes a fault while clients communicate. All responses must be correct, and `make test-timing` judges the pauses.
 func TestTakeover(t *testing.T) {
 	parallelUnlessFull(t)
 	clients, runs := 100, 1
 	if labtest.Full() {
 		clients, runs = 1000, 20
 	}
-	for _, e := range events {
-		if !labtest.Full() { // allow longer stalls, because other tests run at the same time
-			e.stall = 2 * longStall
-		}
-		t.Run(e.name, func(t *testing.T) {
+	for _, e := range takeoverCases {
+		t.Run(e.String(), func(t *testing.T) {
 			parallelUnlessFull(t)
 			timing := usualTiming()
-			if isReload := e.stateful && !e.moves; isReload && !labtest.Full() {
+			if isReload := e.stateful && !e.moves; isReload && !labtest.Timing() {
 				timing = patientTiming // beside other tests a reload outlasts the usual lease, so the other gateway takes over
 			}
 			d := newTimedDuo(t, e.stateful, timing)
 			for range runs {
-				d.survive(e, clients)
+				d.outlive(e, clients)
 			}
 		})
 	}
@@ -167,22 +166,21 @@ func TestThereAndBack(t *testing.T) {
 	d.waitReplicated(c)
 
 	first := d.Gateway
-	gateway, err := d.isolate()
-	d.Must(err)
+	repairGateway := d.cause(rig.CutOff, first.Host)
 	d.Must(c.Ask("say two", "two"))
-	server, err := d.Lab.Host("s1").Isolate()
-	d.Must(err)
+	repairServer := d.cause(rig.CutOff, d.Lab.Host("s1"))
 	d.Must(c.Ask("say three", "three"))
-	d.Must(errors.Join(server(), gateway()))
+	repairServer()
+	repairGateway()
 	d.Must(d.WaitActive(d.Ctx))
 	d.waitStates("s1 up, s2 up")
 
-	_, err = d.isolate()
-	d.Must(err)
+	d.cause(rig.CutOff, d.Gateway.Host)
 	began := time.Now()
 	d.Must(c.Ask("say four", "four"))
-	if stall := time.Since(began); stall > 2*longStall || d.Gateway == first {
-		t.Errorf("the client waited %v, and %s had taken over", stall, d.Gateway.Host.Name)
+	labtest.Within(t, "the client's pause", time.Since(began), 2*longStall)
+	if d.Gateway == first {
+		t.Errorf("%s has stayed active during its isolation", first.Host.Name)
 	}
 }
 
@@ -233,19 +231,6 @@ func isActive(name string) func(admin.Status) error {
 	}
 }
 
-// TestTakeoverInTurn makes events happen to one cluster, one after another. It is short enough for `make
-// test-kernels`.
-func TestTakeoverInTurn(t *testing.T) {
-	t.Parallel()
-	d := newDuo(t, false)
-	for _, e := range events {
-		if slices.Contains([]string{"killed", "cut off", "server cut off"}, e.name) {
-			e.stall = 2 * longStall * slow
-			d.survive(e, 2)
-		}
-	}
-}
-
 // newDuo starts a cluster of two gateways for an echo service, and does not wait for it. A stateful one also has a witness.
 func newDuo(t *testing.T, stateful bool) *world {
 	t.Helper()
@@ -283,165 +268,122 @@ func newDuoFor(t *testing.T, timing string, server startServer, service rig.Serv
 	return d
 }
 
-func (w *world) survive(e event, clients int) {
+// outlive causes a fault while half of the clients talk, and another one downloads.
+func (w *world) outlive(e takeoverCase, clients int) {
 	w.Helper()
 	before, _ := w.roles()
 	w.waitStates("s1 up, s2 up")
-	all := make([]*echoClient, clients)
-	var opening sync.WaitGroup
-	failed := make(chan error, clients)
-	for i := range all {
-		opening.Go(func() {
-			c, err := rig.Dial(w.Ctx, w.Lab.Host(client), netip.AddrPortFrom(lab.VIP4, echoPort))
-			if err != nil {
-				failed <- err
-				return
-			}
-			all[i] = &echoClient{Conn: c, number: i}
-			failed <- all[i].ask()
-		})
-	}
-	opening.Wait()
-	for range all {
-		w.Must(<-failed)
-	}
-	ctx, stop := context.WithCancel(w.Ctx)
-	var talking sync.WaitGroup
-	for i, c := range all {
-		c.longest = 0 // ignore the waits while the connections were opened
-		if i%2 == 0 {
-			talking.Go(func() { c.talk(ctx) })
-		}
-	}
-	download := begin(w.dial(lab.VIP4, echoPort), downloads)
-	w.waitReplicated(download.conn) // it is the newest connection
-	w.Must(download.reach(w.Ctx, streamSize/5))
-	undo, err := e.act(w)
-	w.Must(err)
-	time.Sleep(longStall) // let the clients communicate after the event
-	stop()
-	talking.Wait()
-	_ = w.dial(lab.VIP4, echoPort).Close() // the virtual IP accepts new connections
-	errs := []error{download.end(w.Ctx)}
-	var longest time.Duration
-	for _, c := range all {
-		errs = append(errs, c.err, c.ask())
-		longest = max(longest, c.longest)
-		_ = c.Close()
-	}
-	w.Must(undo())
-	after, _ := w.roles()
-	if err := errors.Join(errs...); err != nil || longest > e.stall || (after != before) != e.moves {
-		w.Fatalf("longest stall %v, %s was active, then %s: %v", longest, before.Host.Name, after.Host.Name, err)
-	}
-	w.Logf("%s: longest stall %v", e.name, longest)
-}
-
-// echoClient is a client of an echo server.
-type echoClient struct {
-	*rig.Conn
-	number, asked int
-	longest       time.Duration // longest wait for a response
-	err           error
-}
-
-// ask sends a line and checks the echo.
-func (c *echoClient) ask() error {
-	c.asked++
-	began, word := time.Now(), fmt.Sprintf("question-%d-of-client-%d", c.asked, c.number)
-	err := c.SetDeadline(began.Add(patience / 2))
-	if err == nil {
-		err = c.Ask("say "+word, word)
-	}
-	c.longest = max(c.longest, time.Since(began))
-	return err
-}
-
-func (c *echoClient) talk(ctx context.Context) {
-	tick := time.NewTicker(200 * time.Millisecond)
-	defer tick.Stop()
-	for c.err == nil {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-			c.err = c.ask()
-		}
-	}
-}
-
-// kill kills the daemon. undo restarts it, as systemd would do.
-func (w *world) kill() (undo func() error, err error) {
-	g := w.Gateway
-	return g.Restart, g.Crash()
-}
-
-// upgrade runs `sttcp reload`, as the Debian package does after an upgrade.
-func (w *world) upgrade() (undo func() error, err error) {
-	_, err = w.Gateway.Command(w.Ctx, "reload")
-	return func() error { return nil }, err
-}
-
-func (w *world) isolate() (undo func() error, err error) {
-	return w.Gateway.Host.Isolate()
-}
-
-func (w *world) shutdown() (undo func() error, err error) {
-	g := w.Gateway
-	return func() error { return errors.Join(g.Wait(w.Ctx), g.Restart()) }, g.Signal(unix.SIGTERM)
-}
-
-func (w *world) switchover() (undo func() error, err error) {
-	_, err = w.Gateway.Command(w.Ctx, "switchover", "front4")
-	return func() error { return nil }, err
-}
-
-// isolateServer isolates the primary server.
-func (w *world) isolateServer() (undo func() error, err error) {
-	var primary status.Server
-	err = w.Gateway.Until(w.Ctx, "the status", func(st admin.Status) error {
-		// After the last outage, some connections may have another primary than the others.
-		primary = slices.MaxFunc(st.Servers, func(a, b status.Server) int { return cmp.Compare(a.Primaries, b.Primaries) })
-		return nil
+	all := w.dialEchoes(lab.VIP4, clients)
+	download := rig.Talk(w.dial(lab.VIP4, echoPort), downloads)
+	w.waitReplicated(download.Conn) // it is the newest connection
+	var repair func()
+	longest := w.talkDuring(all[:clients/2], func() {
+		w.Must(download.Reach(w.Ctx, streamSize/5))
+		repair = w.cause(e.fault, before.Host)
+		time.Sleep(longStall) // the fault lasts so long that a standby could take over
 	})
+	_ = w.dial(lab.VIP4, echoPort).Close() // the virtual IP accepts new connections
+	w.end(download)
+	for _, c := range all {
+		began := time.Now()
+		w.Must(c.echo(), c.Close())
+		longest = max(longest, time.Since(began))
+	}
+	repair()
+	if after, _ := w.roles(); (after != before) != e.moves {
+		w.Fatalf("%s was active, then %s", before.Host.Name, after.Host.Name)
+	}
+	labtest.Within(w, "the longest pause", longest, e.stall)
+}
+
+// echoConn is a connection to the test server on which each request is unique.
+type echoConn struct {
+	*rig.Conn
+	number int
+	// serversLag delays the two servers in turn, so that one of them owes a response at any moment.
+	serversLag bool
+
+	asked int
+}
+
+// echo sends a line and checks the response.
+func (c *echoConn) echo() error {
+	c.asked++
+	word := fmt.Sprintf("question-%d-of-client-%d", c.asked, c.number)
+	request := "say " + word
+	if c.serversLag {
+		request = fmt.Sprintf("@s%d wait 300ms\n%s", 1+(c.asked+c.number)%2, request)
+	}
+	return errors.Join(c.SetDeadline(time.Now().Add(patience/2)), c.Ask(request, word))
+}
+
+// dialEchoes opens connections to echoPort, one after the other, and checks a response on each.
+func (w *world) dialEchoes(to netip.Addr, n int) (all []*echoConn) {
+	w.Helper()
+	for i := range n {
+		c := &echoConn{Conn: w.dial(to, echoPort), number: i}
+		w.Must(c.echo())
+		all = append(all, c)
+	}
+	return all
+}
+
+// talkDuring calls event while each connection has about five requests a second. It returns the longest wait for a response.
+func (w *world) talkDuring(conns []*echoConn, event func()) time.Duration {
+	w.Helper()
+	var clients []*rig.Client
+	for _, c := range conns {
+		think := 200 * time.Millisecond
+		if c.serversLag {
+			think = 0 // the servers set the pace
+		}
+		clients = append(clients, rig.Repeat(think, c.echo))
+	}
+	event()
+	return w.end(clients...)
+}
+
+// Further faults. Their victim is the active gateway.
+var (
+	primaryCutOff     = rig.Fault{Name: "server cut off", Begin: cutOffPrimary}
+	cutOffWithPrimary = rig.Fault{Name: "cut off with the primary server", Begin: cutOffBoth}
+	serverUnreachable = rig.Fault{Name: "does not reach a server", Begin: blockServer}
+	routerUnreachable = rig.Fault{Name: "does not reach the router", Begin: blockRouter}
+)
+
+func cutOffPrimary(ctx context.Context, s *rig.Scene, _ *lab.Host) (rig.Repair, error) {
+	primary, err := s.BusiestPrimary(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return w.Lab.Host(primary.Name).Isolate()
+	return primary.Isolate()
 }
 
-// isolateBoth isolates the active gateway and the primary server.
-func (w *world) isolateBoth() (undo func() error, err error) {
-	server, err := w.isolateServer()
+func cutOffBoth(ctx context.Context, s *rig.Scene, gateway *lab.Host) (rig.Repair, error) {
+	repairServer, err := cutOffPrimary(ctx, s, gateway)
 	if err != nil {
 		return nil, err
 	}
-	gateway, err := w.isolate()
-	return func() error { return errors.Join(server(), gateway()) }, err
+	repairGateway, err := gateway.Isolate()
+	return func() error { return errors.Join(repairServer(), repairGateway()) }, err
 }
 
-// blockServer makes the active gateway send frames for one server to a wrong MAC address, and waits for the
-// takeover.
-func (w *world) blockServer() (undo func() error, err error) {
-	h, server := w.Gateway.Host, w.Lab.Host("s2").Addr4()
-	next := w.Standby()
-	err = h.IP("neigh replace %v dev eth0 lladdr 02:00:00:00:00:99 nud permanent", server)
-	if err == nil {
-		err = errors.Join(next.Until(w.Ctx, "a takeover", isActive(next.Host.Name)), next.WaitUp(w.Ctx)) // no server is stale
+// blockServer makes the gateway send frames for one server to a wrong MAC address, and waits for the takeover.
+func blockServer(ctx context.Context, s *rig.Scene, gateway *lab.Host) (rig.Repair, error) {
+	server, next := s.Lab.Host("s2").Addr4(), s.Standby()
+	if err := gateway.IP("neigh replace %v dev eth0 lladdr 02:00:00:00:00:99 nud permanent", server); err != nil {
+		return nil, err
 	}
-	return func() error { return h.IP("neigh del %v dev eth0", server) }, err
+	repair := func() error { return gateway.IP("neigh del %v dev eth0", server) }
+	return repair, errors.Join(next.Until(ctx, "a takeover", isActive(next.Host.Name)), next.WaitUp(ctx)) // no server is stale
 }
 
 // blockRouter drops the ARP replies of the router towards the clients, and waits for the takeover.
-func (w *world) blockRouter() (undo func() error, err error) {
-	h, next := w.Gateway.Host, w.Standby()
-	_, err = h.Run(w.Ctx, "nft", "add table netdev t; add chain netdev t in { type filter hook ingress device eth0 priority 0; }; "+
-		"add rule netdev t in arp saddr ip 10.9.0.254 drop")
-	if err == nil {
-		err = next.Until(w.Ctx, "a takeover", isActive(next.Host.Name))
+func blockRouter(ctx context.Context, s *rig.Scene, gateway *lab.Host) (rig.Repair, error) {
+	repair, err := gateway.DropArriving(fmt.Sprint("arp saddr ip ", s.Lab.Host("router").Addr4()))
+	if err != nil {
+		return nil, err
 	}
-	return func() error {
-		_, err := h.Run(w.Ctx, "nft", "delete table netdev t")
-		return err
-	}, err
+	next := s.Standby()
+	return repair, next.Until(ctx, "a takeover", isActive(next.Host.Name))
 }

@@ -53,7 +53,7 @@ func TestTLSRollingRestart(t *testing.T) {
 		{Name: "plain", Ports: "443", Servers: plainServers, Extra: webKeys + "\n" + site.Termination()},
 		{Name: "again", Ports: "444", Servers: []string{"s1:443", "s2:443"}, Extra: webKeys + "\n" + site.TerminationTo(inner)},
 	}})
-	var talks []*talk
+	var talks []*rig.Client
 	for _, port := range []int{443, 444} {
 		talks = append(talks, w.converse(w.dialTLS(site, lab.VIP4, port), &webDialog{address: lab.VIP4}, usualPause))
 	}
@@ -67,7 +67,7 @@ func TestTLSRollingRestart(t *testing.T) {
 		w.Must(w.Lab.Host(host).KillAll())
 		for _, talk := range talks {
 			w.goesOn(talk)
-			w.waitLegs(talk.conn, other(host))
+			w.waitLegs(talk.Conn, other(host))
 		}
 		w.serveOn(host, web.serve)
 	}
@@ -195,8 +195,8 @@ func TestTLSStateful(t *testing.T) {
 			}
 			w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: fmt.Sprint(serverPort), Extra: "protocol: redis\n" + stateful + "\n" + termination}}})
 			writer := &pipeline{name: "a"}
-			talk := begin(w.dialTLS(site, lab.VIP4, serverPort), writer.talk)
-			w.Must(talk.reach(w.Ctx, 10))
+			talk := rig.Talk(w.dialTLS(site, lab.VIP4, serverPort), writer.talk)
+			w.Must(talk.Reach(w.Ctx, 10))
 			w.Must(w.servers["s1"].Kill())
 			w.waitStates("s1 stale, s2 up")
 			w.goesOn(talk)

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -24,8 +23,8 @@ func serveMaskedWeb(ctx context.Context, h *lab.Host) (*lab.Process, error) {
 	return rig.StartNginx(ctx, h, "/nonexistent", `add_header X-Id $request_id; add_header X-Head $request_id; return 200 "ok\n";`)
 }
 
-// get sends a request, and reads the response.
-func get(c *rig.Conn) error {
+// fetchIndex requests the page /, and reads the response.
+func fetchIndex(c *rig.Conn) error {
 	response, err := c.Get("/")
 	if err == nil {
 		_, err = io.Copy(io.Discard, response.Body)
@@ -38,7 +37,7 @@ func getPaced(c *rig.Conn, requests int) error {
 	pace := time.NewTicker(100 * time.Millisecond)
 	defer pace.Stop()
 	for range requests {
-		if err := get(c); err != nil {
+		if err := fetchIndex(c); err != nil {
 			return err
 		}
 		<-pace.C
@@ -48,23 +47,14 @@ func getPaced(c *rig.Conn, requests int) error {
 
 // underRequests calls event while some clients send requests. Their connections stay open.
 func (w *world) underRequests(event func()) {
-	ctx, stop := context.WithCancel(w.Ctx)
-	var clients sync.WaitGroup
-	defer clients.Wait()
-	defer stop()
+	var clients []*rig.Client
 	for range 8 {
 		c := w.dial(lab.VIP4, 80)
 		w.Must(getPaced(c, 1))
-		clients.Go(func() {
-			for ctx.Err() == nil {
-				if err := getPaced(c, 1); err != nil {
-					w.Error(err)
-					return
-				}
-			}
-		})
+		clients = append(clients, rig.Repeat(100*time.Millisecond, func() error { return fetchIndex(c) }))
 	}
 	event()
+	w.end(clients...)
 }
 
 // checkNoAlarm checks that neither the service nor a connection blames the servers.
@@ -135,10 +125,8 @@ func TestMasksAfterTakeover(t *testing.T) {
 	c := d.dial(lab.VIP4, 80)
 	d.underRequests(func() {
 		d.waitReplicated(d.dial(lab.VIP4, 80)) // it is the newest connection
-		_, err := d.isolate()
-		d.Must(err)
-		d.Gateway = d.Standby()
-		d.Must(d.Gateway.Until(d.Ctx, "a takeover", isActive(d.Gateway.Host.Name)))
+		d.cause(rig.CutOff, d.Gateway.Host)
+		d.followTakeover()
 		d.waitStates("s1 up, s2 up")
 		d.Must(getPaced(c, 10))
 	})
@@ -158,9 +146,9 @@ func TestMasksCatchUp(t *testing.T) {
 	w.Must(w.Gateway.Crash())
 	w.Must(getPaced(c, 20)) // the data plane misses the daemon after a second
 	for range 200 {
-		w.Must(get(c))
+		w.Must(fetchIndex(c))
 	}
 	w.restart("s1 up, s2 up")
-	w.Must(get(c))
+	w.Must(fetchIndex(c))
 	w.checkSurvives(c)
 }

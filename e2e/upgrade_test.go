@@ -143,10 +143,10 @@ func reloadBetween(t *testing.T, builds [2]string) {
 	differing := dial(statelessPort)
 	w.Must(differing.Ask("@s1 say one\n@s2 say two", "one"))
 	var idle []*rig.Conn
-	busy := []*talk{begin(dial(statefulPort), endlessCount)}
+	busy := []*rig.Client{rig.Talk(dial(statefulPort), endlessCount)}
 	for _, port := range []int{statelessPort, statefulPort} {
-		for _, load := range []func(*rig.Conn, *progress) error{questions, downloads, w.newConnections(port)} {
-			busy = append(busy, begin(dial(port), load))
+		for _, load := range []func(*rig.Conn, *rig.Progress) error{questions, downloads, w.newConnections(port)} {
+			busy = append(busy, rig.Talk(dial(port), load))
 		}
 	}
 	// goOn adds idle connections, and waits until each busy one has made progress.
@@ -157,7 +157,7 @@ func reloadBetween(t *testing.T, builds [2]string) {
 			idle = append(idle, c)
 		}
 		for i, talk := range busy {
-			if err := talk.reach(w.Ctx, talk.value()+10); err != nil {
+			if err := talk.Reach(w.Ctx, talk.Value()+10); err != nil {
 				t.Fatalf("client %d: %v; the gateway: %s", i, err, w.Gateway.Log())
 			}
 		}
@@ -222,7 +222,7 @@ func upgradeCluster(t *testing.T, builds [2]string) {
 	decided := "up" // the state of s2 in the last service
 
 	var idle []*rig.Conn
-	busy := []*talk{begin(dial(statelessPort), questions), begin(dial(statefulPort), endlessCount)}
+	busy := []*rig.Client{rig.Talk(dial(statelessPort), questions), rig.Talk(dial(statefulPort), endlessCount)}
 	// goOn waits until the cluster is in sync and has kept its decisions. It adds connections, and sees the busy ones go on.
 	goOn := func() {
 		w.Helper()
@@ -235,7 +235,7 @@ func upgradeCluster(t *testing.T, builds [2]string) {
 			idle = append(idle, c)
 		}
 		for _, talk := range busy {
-			w.Must(talk.reach(w.Ctx, talk.value()+10))
+			w.Must(talk.Reach(w.Ctx, talk.Value()+10))
 		}
 	}
 	// decide makes a decision that the standby can learn only from the other build.
@@ -276,11 +276,10 @@ func (w *world) handOverExactly() {
 	w.Helper()
 	c := w.dial(lab.VIP4, statelessPort)
 	w.echoes(c)
-	_, err := w.switchover()
-	w.Must(err)
+	w.cause(rig.Switchover, w.Gateway.Host)
 	w.followTakeover()
 	w.echoes(c)
-	w.Must(hangUp(c))
+	w.Must(c.HangUp())
 	client := "client=" + c.LocalAddr().String()
 	w.Until("the end", func() error { return w.logged("connection ended", client) })
 	if w.logged(client, "digests=restarted") == nil {
@@ -291,10 +290,9 @@ func (w *world) handOverExactly() {
 // cutOffUntilTakeover isolates the active gateway until the standby has taken over.
 func (w *world) cutOffUntilTakeover() {
 	w.Helper()
-	repair, err := w.isolate()
-	w.Must(err)
+	repair := w.cause(rig.CutOff, w.Gateway.Host)
 	w.followTakeover()
-	w.Must(repair())
+	repair()
 }
 
 // followTakeover waits until the standby is active, and makes it w.Gateway.
@@ -327,23 +325,23 @@ func (w *world) checkProtected(c *rig.Conn) {
 }
 
 // endlessCount sends requests that the server counts, until the client may end. It must be the only such client.
-func endlessCount(c *rig.Conn, p *progress) error {
+func endlessCount(c *rig.Conn, p *rig.Progress) error {
 	pace := time.NewTicker(2 * time.Millisecond)
 	defer pace.Stop()
 	var sum uint32
-	for ending := p.ending(10); !ending.over(); <-pace.C {
-		word := fmt.Sprint("request-", p.value())
+	for ending := p.Ending(10); !ending.Over(); <-pace.C {
+		word := fmt.Sprint("request-", p.Value())
 		sum = crc32.Update(sum, crc32.IEEETable, []byte(word))
-		if err := c.Ask("count "+word, fmt.Sprint(p.value()+1, " ", sum)); err != nil {
+		if err := c.Ask("count "+word, fmt.Sprint(p.Value()+1, " ", sum)); err != nil {
 			return err
 		}
-		p.add(1)
+		p.Add(1)
 	}
 	return nil
 }
 
 // newConnections returns a client that opens, uses and closes one connection after the other, until it may end.
-func (w *world) newConnections(port int) func(*rig.Conn, *progress) error {
+func (w *world) newConnections(port int) func(*rig.Conn, *rig.Progress) error {
 	visit := func() error {
 		c, err := rig.Dial(w.Ctx, w.Lab.Host(client), netip.AddrPortFrom(lab.VIP4, uint16(port)))
 		if err != nil {
@@ -353,16 +351,16 @@ func (w *world) newConnections(port int) func(*rig.Conn, *progress) error {
 		if err := errors.Join(c.SetDeadline(time.Now().Add(patience)), c.Ask("say hello", "hello")); err != nil {
 			return err
 		}
-		return hangUp(c)
+		return c.HangUp()
 	}
-	return func(_ *rig.Conn, p *progress) error {
+	return func(_ *rig.Conn, p *rig.Progress) error {
 		pace := time.NewTicker(5 * time.Millisecond)
 		defer pace.Stop()
-		for ending := p.ending(10); !ending.over(); <-pace.C {
+		for ending := p.Ending(10); !ending.Over(); <-pace.C {
 			if err := visit(); err != nil {
-				return fmt.Errorf("new connection %d: %w", p.value(), err)
+				return fmt.Errorf("new connection %d: %w", p.Value(), err)
 			}
-			p.add(1)
+			p.Add(1)
 		}
 		return nil
 	}

@@ -35,7 +35,7 @@ func TestUrgentData(t *testing.T) {
 			w.Must(w.echoUrgent(c, 'b')) // the backup has answered before it becomes the primary
 			w.Must(w.servers[primary].Kill())
 			w.Must(w.echoUrgent(c, 'c'))
-			w.Must(hangUp(c))
+			w.Must(c.HangUp())
 		})
 	}
 }

@@ -35,11 +35,11 @@ func (k *keepAlive) extra() string { return masks }
 // strike returns the number of requests before the fault: 100 to 500.
 func (k *keepAlive) strike(share float64) int64 { return 100 + int64(share*400) }
 
-func (k *keepAlive) talk(c *rig.Conn, p *progress) error {
+func (k *keepAlive) talk(c *rig.Conn, p *rig.Progress) error {
 	pace := time.NewTicker(time.Millisecond)
 	defer pace.Stop()
-	ending := p.ending(200)
-	for i := 1; !ending.over(); i++ {
+	ending := p.Ending(200)
+	for i := 1; !ending.Over(); i++ {
 		r, err := c.Get(fmt.Sprintf("/n?i=%d", i))
 		if err != nil {
 			return fmt.Errorf("request %d: %w", i, err)
@@ -49,7 +49,7 @@ func (k *keepAlive) talk(c *rig.Conn, p *progress) error {
 			return fmt.Errorf("request %d: %s %q (%v), want %q", i, r.Status, body, err, want)
 		}
 		k.server = r.Header.Get("X-Server")
-		p.add(1)
+		p.Add(1)
 		<-pace.C
 	}
 	return nil
@@ -88,7 +88,7 @@ func (d *download) extra() string { return masks }
 // strike returns the number of bytes before the fault, in the first half of the file.
 func (d *download) strike(share float64) int64 { return int64((0.1 + 0.4*share) * float64(d.size)) }
 
-func (d *download) talk(c *rig.Conn, p *progress) error {
+func (d *download) talk(c *rig.Conn, p *rig.Progress) error {
 	r, err := c.Get("/file")
 	if err != nil {
 		return err

@@ -2,7 +2,6 @@ package e2e
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net/netip"
 	"os"
@@ -30,6 +29,8 @@ type world struct {
 	labtest.T
 	rig.Scene
 	servers map[string]*lab.Process // by host, for scenarios with one program per host
+
+	lastStarted map[string]startServer // by host; the repair of a fault starts this server again
 }
 
 // client is the host of all clients.
@@ -62,7 +63,9 @@ func worldOf(t *testing.T, opt lab.Options) *world {
 	if labtest.Full() {
 		limit = 20 * time.Minute
 	}
-	return &world{T: labtest.Limit(t, limit), Scene: rig.Scene{Lab: labtest.New(t, opt)}, servers: map[string]*lab.Process{}}
+	w := &world{T: labtest.Limit(t, limit), servers: map[string]*lab.Process{}, lastStarted: map[string]startServer{}}
+	w.Scene = rig.Scene{Lab: labtest.New(t, opt), StartPrograms: w.startProgram}
+	return w
 }
 
 // serve starts a server on both server hosts.
@@ -83,9 +86,13 @@ func testServer(port int) startServer {
 // serveOn starts a server on a host. It replaces one that has ended.
 func (w *world) serveOn(host string, start startServer) {
 	w.Helper()
-	p, err := start(w.Ctx, w.Lab.Host(host))
-	w.Must(err)
-	w.servers[host] = p
+	w.lastStarted[host] = start
+	w.Must(w.startProgram(w.Ctx, w.Lab.Host(host)))
+}
+
+func (w *world) startProgram(ctx context.Context, h *lab.Host) (err error) {
+	w.servers[h.Name], err = w.lastStarted[h.Name](ctx, h)
+	return err
 }
 
 // start starts the gateway, or all nodes of a cluster, and waits until all servers are up.
@@ -239,5 +246,16 @@ func other(host string) string {
 	return "s1"
 }
 
-// errMore is the error for unexpected data.
-var errMore = errors.New("the client was sent more than the responses")
+// stateful is the key of a stateful service.
+const stateful = "stateful: true"
+
+// cause begins a fault of a host, and returns its repair.
+func (w *world) cause(fault rig.Fault, victim *lab.Host) (repair func()) {
+	w.Helper()
+	undo, err := fault.Begin(w.Ctx, &w.Scene, victim)
+	w.Must(err)
+	return func() {
+		w.Helper()
+		w.Must(undo())
+	}
+}

@@ -101,3 +101,19 @@ func (s *Scene) Node(host string) *Gateway {
 	}
 	return nil
 }
+
+// BusiestPrimary returns the server that is the primary of most connections. The servers must have the names of their hosts.
+func (s *Scene) BusiestPrimary(ctx context.Context) (*lab.Host, error) {
+	servers, err := s.Gateway.Admin.Servers(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("find the primary: %w", err)
+	}
+	busiest, primaries := servers[0].Name, map[string]int{}
+	for _, server := range servers {
+		primaries[server.Name] += server.Primaries
+		if primaries[server.Name] > primaries[busiest] {
+			busiest = server.Name
+		}
+	}
+	return s.Lab.Host(busiest), nil
+}

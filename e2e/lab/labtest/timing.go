@@ -19,3 +19,11 @@ func Within(t testing.TB, what string, took, bound time.Duration) {
 	}
 	report("%s: %v (bound: %v)", what, took.Round(100*time.Microsecond), bound)
 }
+
+// NeedTiming skips a test that judges nothing but times, unless Timing is true.
+func NeedTiming(t testing.TB) {
+	t.Helper()
+	if !Timing() {
+		t.Skip("the test judges times: run `make test-timing`")
+	}
+}

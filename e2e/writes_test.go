@@ -58,7 +58,7 @@ func TestDuplicateWrites(t *testing.T) {
 		wantsFinding bool
 	}{
 		{"auto", 80, "", 1, true},
-		{"opaque", 81, "protocol: tcp\non_divergence: unchecked", 1, true},
+		{"opaque", 81, "protocol: tcp", 1, true},
 		{"gated", 82, "protocol: http\nlegs: 2\nrelease: both", 1, true},
 		{"tls", 443, site.Termination(), 1, true},
 		{"acknowledged", 83, "acknowledge: [shared_state]", 1, false},

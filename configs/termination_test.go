@@ -24,7 +24,6 @@ func TestTerminationRules(t *testing.T) {
 		"protocol: http is not possible with ssh":  {withSSH, "protocol: http"},
 		"session: has no effect with ssh":          {withSSH, "session: {replay: all}"},
 		"compare: has no effect with ssh":          {withSSH, "compare: {mask: [a]}"},
-		"unchecked is not possible with ssh":       {withSSH, "on_divergence: unchecked"},
 		"release: has no effect with ssh":          {withSSH, "release: both"},
 		"legs: is required with ssh":               {withSSH},
 		"the name of one protocol":                 {"tls: {cert: /c, key: /k, alpn: ['h2,http/1.1']}"},

@@ -221,16 +221,6 @@ const (
 	ServerDeclining ServerState = 4 // as down, but no new connection tries it: it has answered "no", or has not been checked yet
 )
 
-// Strictness is enum strictness. What a difference between two responses means for a service.
-type Strictness uint8
-
-// The values of Strictness.
-const (
-	DifferencesCount     Strictness = 0
-	DifferencesIgnored   Strictness = 1 // a stateful backup stays in sync (on_divergence: ignore)
-	DifferencesUnchecked Strictness = 2 // and any response may continue any other one (on_divergence: unchecked)
-)
-
 // TakeoverState is enum takeover_state.
 type TakeoverState uint8
 

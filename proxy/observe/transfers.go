@@ -13,7 +13,6 @@ func (o *Observer) Packet(p conn.Packet) { o.ftp.Packet(p) }
 // noteTransfer passes the state of an FTP data connection to the ftp.Rewriter. It ignores other connections.
 func (o *Observer) noteTransfer(s *Service, c conn.Conn) {
 	if s.FTP.IsData(c.Destination.Port()) {
-		c.Differs = c.Differs && !s.dataRules.Unchecked
 		o.ftp.NoteData(c)
 	}
 }

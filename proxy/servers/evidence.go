@@ -139,7 +139,7 @@ func (e Compared) apply(g *Group) {
 		if !g.decided.Services[e.Service].HasAgreed {
 			g.changeNow(func(d *Decisions) { d.Services[e.Service].HasAgreed = true })
 		}
-	case isUnverified(config):
+	case config.IsLenient():
 		s.ignored++
 	case !config.Stateful:
 		s.differs = newNote(e.Place, g.now)

@@ -6,8 +6,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-
-	"sttcp/configs"
 )
 
 // Redundancy describes whether a service's connections would survive the loss of any one server now. With one leg, it
@@ -256,38 +254,23 @@ func (g *Group) disagreement(v int, now time.Time) Redundancy {
 			Help:   fmt.Sprintf("sttcp compare %s shows what differs, and the key that covers it", g.catalog[v].Name),
 			Until:  s.differs.Since.Add(differenceLimit),
 		}
-	case isUnverified(g.catalog[v].Config):
+	case g.catalog[v].Config.IsLenient():
 		return g.unverified(v)
 	}
 	return Redundancy{Protected: true, LacksComparison: !g.decided.Services[v].HasAgreed}
 }
 
-// isUnverified reports whether the operator has accepted that the servers' responses may differ.
-func isUnverified(s *configs.Service) bool {
-	return s.OnDivergence == configs.DivergeIgnore || s.OnDivergence == configs.DivergeUnchecked
-}
-
-// unverified returns what the operator risks with on_divergence: ignore or unchecked.
+// unverified returns what the operator risks with on_divergence: ignore.
 func (g *Group) unverified(v int) Redundancy {
 	c := g.catalog[v].Config
 	ignored := g.services[v].ignored
-	setting := "on_divergence: ignore"
 	risk := "a failover ends connections whose responses differ"
-	isUnchecked := c.OnDivergence == configs.DivergeUnchecked
-	if isUnchecked {
-		setting = "on_divergence: unchecked"
-		risk = "a failover can give a client a mixture of two responses"
-	}
 	if c.Stateful {
 		risk = lostWrites
 	}
-	seen := fmt.Sprintf("differences so far: %d", ignored)
-	if isUnchecked && ignored == 0 {
-		seen = "differences are not looked for"
-	}
 	return Redundancy{
 		Unverified: true,
-		Reason:     fmt.Sprintf("unverified (%s, %s): %s", setting, seen, risk),
+		Reason:     fmt.Sprintf("unverified (on_divergence: ignore, differences so far: %d): %s", ignored, risk),
 		Help:       fmt.Sprintf("on_divergence: demote, with the masks that sttcp compare %s finds", c.Name),
 	}
 }

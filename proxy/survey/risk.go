@@ -210,7 +210,6 @@ func (c Connection) backupConditions(losesPrimary bool, other conn.Leg) []condit
 	if losesPrimary {
 		lag = max(lag, c.Unproven)
 	}
-	isChecked := s.Strictness() != conn.DifferencesUnchecked
 	return []condition{
 		{Closing, c.State != conn.StateOpen},
 		{Uncompared, losesPrimary && c.Uncompared},
@@ -223,8 +222,8 @@ func (c Connection) backupConditions(losesPrimary bool, other conn.Leg) []condit
 		{Unconfirmed, losesPrimary && c.Unconfirmed},
 		{OtherServerLags, lag > s.Config.Lag.Limit},
 		{Unheard, other.Unheard},
-		{DigestsRestarted, losesPrimary && c.Restarted && isChecked},
-		{ReplayedAll, losesPrimary && c.Replayed && isChecked},
+		{DigestsRestarted, losesPrimary && c.Restarted},
+		{ReplayedAll, losesPrimary && c.Replayed},
 		{ServiceUnverified, s.Redundancy.Unverified},
 		{Disputed, losesPrimary && c.Differs},
 	}

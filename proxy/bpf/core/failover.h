@@ -83,14 +83,14 @@ FUNCTION apply_policy(struct conn *c, struct step *s)
  * The client then waits for it, as on a direct connection. */
 INLINE bool is_irreplaceable(const struct conn *c, const struct step *s, __u32 l)
 {
-	return !s->policy.stateful && is_primary(c, l) && !can_replace(c, s);
+	return !s->policy.stateful && is_primary(c, l) && !can_replace(c);
 }
 
 /* is_other_unverified reports whether the other leg may not be able to stand in for leg l, although nothing is known
  * against it. */
 INLINE bool is_other_unverified(const struct conn *c, const struct step *s, __u32 l)
 {
-	return has_bit(s->policy.unheard, (l + 1) & 1) || (is_primary(c, l) && may_have_skipped_bytes(c, s));
+	return has_bit(s->policy.unheard, (l + 1) & 1) || (is_primary(c, l) && may_have_skipped_bytes(c));
 }
 
 /* must_leave reports whether leg l goes because its server is not up. A drained server stays while the other leg is

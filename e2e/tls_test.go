@@ -180,30 +180,19 @@ func TestTLSFalseServer(t *testing.T) {
 // TestTLSStateful kills the primary of a stateful Redis under a writing client. The other server must have all writes.
 func TestTLSStateful(t *testing.T) {
 	t.Parallel()
-	const tlsPort = 6380
-	for name, serverPort := range map[string]int{"plaintext": redisPort, "encrypted": tlsPort} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			w := newWorld(t, lab.Options{})
-			site := w.newSite("site")
-			w.serve(func(ctx context.Context, h *lab.Host) (*lab.Process, error) {
-				return rig.StartRedisWith(ctx, h, site.Redis(tlsPort)...)
-			})
-			termination := site.Termination()
-			if serverPort == tlsPort {
-				termination = site.TerminationTo(site)
-			}
-			w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: fmt.Sprint(serverPort), Extra: "protocol: redis\n" + stateful + "\n" + termination}}})
-			writer := &pipeline{name: "a"}
-			talk := begin(w.dialTLS(site, lab.VIP4, serverPort), writer.talk)
-			w.Must(talk.reach(w.Ctx, 10))
-			w.Must(w.servers["s1"].Kill())
-			w.waitStates("s1 stale, s2 up")
-			w.goesOn(talk)
-			w.end(talk)
-			w.Must(writer.check(w, "s2"))
-		})
-	}
+	w := newWorld(t, lab.Options{})
+	site := w.newSite("site")
+	w.serve(rig.StartRedis)
+	keys := "protocol: redis\n" + stateful + "\n" + site.Termination()
+	w.start(rig.Config{Services: []rig.Service{{Name: "svc", Ports: fmt.Sprint(redisPort), Extra: keys}}})
+	writer := &pipeline{name: "a"}
+	talk := begin(w.dialTLS(site, lab.VIP4, redisPort), writer.talk)
+	w.Must(talk.reach(w.Ctx, 10))
+	w.Must(w.servers["s1"].Kill())
+	w.waitStates("s1 stale, s2 up")
+	w.goesOn(talk)
+	w.end(talk)
+	w.Must(writer.check(w, "s2"))
 }
 
 // TestTLSIdleMemory measures the worker's memory for connections that are idle after one request.

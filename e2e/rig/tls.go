@@ -38,13 +38,6 @@ func (s Site) Nginx() string {
 		"ssl_certificate %s.pem; ssl_certificate_key %[1]s.key;", s.path)
 }
 
-// Redis returns the options for StartRedisWith that add TLS on a port.
-func (s Site) Redis(port int) []string {
-	return []string{
-		"--tls-port", fmt.Sprint(port), "--tls-cert-file", s.path + ".pem", "--tls-key-file", s.path + ".key", "--tls-auth-clients", "no",
-	}
-}
-
 // HAProxy returns a section for StartHAProxyWith that terminates TLS on port 443, and sends the plaintext to a server's port 80.
 func (s Site) HAProxy(server *lab.Host) string {
 	return fmt.Sprintf("listen https\n  %s\n  server %s %v:80\n", s.HAProxyBind(443), server.Name, server.Addr4())

@@ -136,6 +136,10 @@ func (k *checker) termination(s located) {
 	if s.HasStandIns() && s.TLS.Servers.Name == "" {
 		k.at(s.path+".tls.servers.name", "is empty; give the name that the servers' certificates must have")
 	}
+	if s.HasStandIns() && s.Stateful {
+		k.at(s.path+".tls.servers", "is not possible with stateful: true, because a server could miss a write unnoticed; "+
+			"remove tls.servers, and give each server its port for plaintext")
+	}
 	if namesFiles := s.HasTermination() || s.Health.TLS != nil; namesFiles && k.c.Node.Role == RoleGateway { // a witness may use the gateways' file, but gets no keys
 		k.terminationFiles(s)
 	}

@@ -20,6 +20,7 @@ func TestTerminationRules(t *testing.T) {
 		"ssh: cannot be combined with tls":         {withTLS, withSSH},
 		"protocol: ftp is not possible with tls":   {withTLS, "protocol: ftp"},
 		"tls.servers.name: is empty":               {`tls: {cert: /c, key: /k, servers: {ca: /a, name: ""}}`},
+		"remove tls.servers, and give each server": {withStandIns, "stateful: true"},
 		"stateful: true is not possible with ssh":  {withSSH, "stateful: true"},
 		"protocol: http is not possible with ssh":  {withSSH, "protocol: http"},
 		"session: has no effect with ssh":          {withSSH, "session: {replay: all}"},
@@ -51,7 +52,6 @@ func TestTerminationWarnings(t *testing.T) {
 		at443(withTLS):              {ends, fmt.Sprintf(plainToTLSPort, "web", "s1", 443), fmt.Sprintf(plainToTLSPort, "web", "s2", 443)},
 
 		at443(withStandIns, "legs: 1"):           {ends, fmt.Sprintf(triesOneServer, "web")},
-		at443(withStandIns, "stateful: true"):    {ends, fmt.Sprintf(acknowledgesEarly, "web"), fmt.Sprintf(sharedState, "web")},
 		svcWith(withTLS, "source: client"):       {ends, fmt.Sprintf(plainToClient, "web")},
 		at443(withStandIns, "source: client"):    {ends},
 		at443("accept_proxy: true"):              {ends},

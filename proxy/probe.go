@@ -55,13 +55,9 @@ func (s *service) awaitAnswer(ctx context.Context, probe servers.Probe) servers.
 
 // answerOfLegs returns what the old legs at a server show so far, and whether one has yet to answer.
 func (s *service) answerOfLegs(probe servers.Probe) (answer servers.Answer, isPending bool) {
-	service := s.ID
-	if s.Config.EncryptsForServers() { // only these legs reach the servers
-		service = s.DirectID
-	}
 	minAge := time.Since(probe.OpenedBy)
 	err := s.c.datapath.Connections(func(c conn.Conn) bool {
-		if c.Service != service || c.State == conn.StateOpening || c.Age < minAge {
+		if c.Service != s.ID || c.State == conn.StateOpening || c.Age < minAge {
 			return true
 		}
 		for i, leg := range c.Legs {

@@ -5,17 +5,17 @@ import (
 	"net/netip"
 )
 
-// The limits of a configuration. docs/REFERENCE.md lists them, and TestMaxima in e2e runs a gateway at each.
+// The limits of a configuration. docs/REFERENCE.md lists them, and TestMaxima and TestLargestClusters reach each.
 // Where the data plane has room for twice as many, a reload needs that for the former ones.
 const (
-	MaxVirtualIPs       = 256  // each can have a lease, with a file on each voter
+	MaxVirtualIPs       = 128  // each has an election of its own
 	MaxAddresses        = 1024 // of all virtual IPs, with their source addresses and the services' routed addresses
 	MaxServices         = 1024 // one that encrypts for its servers counts twice
 	MaxServers          = 2048 // of all services; a host counts once for each
 	MaxServiceServers   = 256
 	MaxStatefulServices = 128 // on one server; each check of one makes the daemon look at all
-	MaxVoters           = 9
-	MaxVotes            = 288 // pairs of a voter and a virtual IP with a stateful service; each is renewed several times a second
+	MaxVoters           = 5
+	MaxLeases           = 8 // virtual IPs with a stateful service in a cluster; each lease is renewed several times a second
 	// MaxPortBlocks limits the pairs of an address and a block of ports, see PortRange.Blocks. It applies to those of all services,
 	// and again to those of all servers.
 	MaxPortBlocks = 16384
@@ -124,8 +124,8 @@ func (k *checker) sizes() {
 	if voters > MaxVoters {
 		k.at("cluster.voters", "%d nodes, but a cluster can have %d; remove some", voters, MaxVoters)
 	}
-	if d.leases*voters > MaxVotes {
-		k.at("virtual_ips", "%d virtual IPs with a stateful service, but a cluster of %d nodes can have %d; "+
-			"put addresses that may move together into one virtual IP", d.leases, voters, MaxVotes/voters)
+	if d.leases > MaxLeases {
+		k.at("virtual_ips", "%d virtual IPs with a stateful service, but a cluster can have %d; "+
+			"put addresses that may move together into one virtual IP", d.leases, MaxLeases)
 	}
 }

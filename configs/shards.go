@@ -6,8 +6,11 @@ import (
 	"slices"
 )
 
-// MaxShards limits the shards of a virtual IP with spread.
-const MaxShards = 64
+// The limits of a virtual IP with spread. TestLargestSpread reaches both.
+const (
+	MaxShards         = 16
+	MaxSpreadGateways = 4
+)
 
 // Shard is what one gateway serves at a time, and has an election of its own. An ordinary virtual IP is one shard. One with
 // spread has a shard for each source address; with both IP versions, for the nth address of each.
@@ -106,6 +109,9 @@ func (k *checker) spread(path string, v *VirtualIP) {
 	}
 	if len(v.Prefer) == 0 {
 		k.at(path+".spread", "needs prefer; list the gateways that share the connections there, such as prefer: [g1, g2, g3]")
+	}
+	if len(v.Prefer) > MaxSpreadGateways {
+		k.at(path+".prefer", "%d gateways, but a virtual IP with spread can have %d; remove some", len(v.Prefer), MaxSpreadGateways)
 	}
 	for _, name := range v.Prefer {
 		if !slices.Contains(k.c.Cluster.Voters, name) {

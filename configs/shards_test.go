@@ -40,7 +40,8 @@ func TestErrorsOfSpread(t *testing.T) {
 		"no address of this IP version": changed("10.9.0.12", "'fd00::12'"),
 		"needs source_addresses":        spreadWith(""),
 		"2 shards for 3 gateways":       spreadWith("10.6.1.0/31"),
-		"65 shards":                     spreadWith("10.6.1.0/26, 10.6.2.0"),
+		"5 gateways, but":               changed("prefer: [", "prefer: [g4, g5, "),
+		"17 shards":                     spreadWith("10.6.1.0/28, 10.6.2.0"),
 		"4 IPv4 and 2 IPv6 addresses":   spreadWith("10.6.1.0/30, fd06::/127"),
 	} {
 		if _, err := Parse("f.yaml", []byte(file), Host{}); err == nil || !strings.Contains(err.Error(), want) {

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"sttcp/configs"
+	"sttcp/e2e/lab/labtest"
 	"sttcp/proxy/catalog"
 	"sttcp/proxy/conn"
 	"sttcp/proxy/join"
@@ -228,6 +229,27 @@ func TestBudget(t *testing.T) {
 	standby.serve()
 	standby.wantObstacle(2, "node.session_memory")
 	standby.wantObstacle(3, "")
+}
+
+// TestLargestBudget fills the largest node.session_memory, and passes the sessions to a standby.
+func TestLargestBudget(t *testing.T) {
+	if !labtest.Full() {
+		t.Skip("needs 2 GiB; set STTCP_FULL=1")
+	}
+	const memory, size = 512 << 20, 60_000
+	const tooMany = memory/size + 1
+	active, standby := newGateway(t, memory, 1<<20), newGateway(t, memory, 1<<20)
+	active.serve()
+	request := strings.Repeat("x", size)
+	for slot := range uint32(tooMany) {
+		active.exchange(slot+1, request)
+	}
+	active.wantObstacle(tooMany, "node.session_memory")
+	active.Snapshot(standby.apply)
+	standby.serve()
+	for slot := range uint32(tooMany * 3 / 4) { // the budget also counts buffers
+		standby.wantObstacle(slot+1, "")
+	}
 }
 
 func TestOtherSessionKeys(t *testing.T) {

@@ -84,6 +84,16 @@ func TestBoundAndTimeout(t *testing.T) {
 	s.want(time.Second, 0, "2:timeout")
 }
 
+func TestLongestQueue(t *testing.T) {
+	s := newScene(t)
+	s.limits.Length = 16384 // the largest maxqueue
+	for n := range s.limits.Length + 1 {
+		s.syn(n + 1)
+	}
+	s.want(0, 0, "16385:full")
+	s.want(0, 2, "1 2")
+}
+
 func TestReturnedOfferKeepsItsPlace(t *testing.T) {
 	s := newScene(t)
 	s.syn(1, 2)

@@ -151,7 +151,7 @@ func maxima(site rig.Site) []maximum {
 			return oneVIP(all...)
 		},
 	}, {
-		name: "virtual IPs", most: configs.MaxVirtualIPs, refusal: "257 virtual IPs, but a gateway can have 256", address: configs.MaxVirtualIPs - 1,
+		name: "virtual IPs", most: configs.MaxVirtualIPs, refusal: "129 virtual IPs, but a gateway can have 128", address: configs.MaxVirtualIPs - 1,
 		vips: func(n int) string {
 			return listOf(n, func(i int) string { return wideVIP(i, 1, "services: ["+farmService(i, 1000, oneServer)+"]") })
 		},
@@ -253,14 +253,14 @@ func TestLargestClusters(t *testing.T) {
 	if !labtest.Full() {
 		t.Skip("needs STTCP_FULL=1")
 	}
-	for _, size := range []struct{ vips, voters int }{{1, configs.MaxVoters}, {configs.MaxVirtualIPs, configs.MaxVoters}, {configs.MaxVirtualIPs, 3}} {
-		t.Run(fmt.Sprintf("%d virtual IPs, %d voters", size.vips, size.voters), func(t *testing.T) { largestCluster(t, size.vips, size.voters) })
+	for _, vips := range []int{1, configs.MaxVirtualIPs} {
+		t.Run(fmt.Sprintf("%d virtual IPs", vips), func(t *testing.T) { largestCluster(t, vips) })
 	}
 }
 
-func largestCluster(t *testing.T, vips, voters int) {
+func largestCluster(t *testing.T, vips int) {
 	nodes := []string{"g1", "g2"}
-	for len(nodes) < voters {
+	for len(nodes) < configs.MaxVoters {
 		nodes = append(nodes, fmt.Sprint("w", len(nodes)))
 	}
 	w := newWideWorld(t, slices.Concat(nodes[1:], []string{"w0"})...)
@@ -271,18 +271,18 @@ func largestCluster(t *testing.T, vips, voters int) {
 		if n == configs.MaxServices-1 {
 			servers = fmt.Sprintf("{name: s1, address: %v, port: %d}, %s", w.Lab.Host("s1").Addr4(), farmPort, farmServer(2*n, ""))
 		}
-		needsLease := v >= vips-configs.MaxVotes/voters
+		needsLease := v >= vips-configs.MaxLeases
 		return farmService(n, 1000+i, fmt.Sprintf("stateful: %t, servers: [%s]", needsLease && i == services-1, servers))
 	}
 	list := listOf(vips, func(v int) string {
 		prefer := fmt.Sprintf("prefer: [g1], preempt: %t", v < vips-1) // the last one must stay away after its switchover
 		return wideVIP(v, addresses, prefer+", services: "+listOf(services, func(i int) string { return service(v, i) }))
 	})
-	refusal := "10 nodes, but a cluster can have 9"
-	if voters < configs.MaxVoters {
-		refusal = "virtual IPs with a stateful service, but a cluster of"
+	w.checkRefused(withVIPs(list, append(nodes, "w0")...), "6 nodes, but a cluster can have 5")
+	if vips > configs.MaxLeases {
+		oneMore := strings.Replace(list, "stateful: false", "stateful: true", 1)
+		w.checkRefused(withVIPs(oneMore, nodes...), "9 virtual IPs with a stateful service, but a cluster can have 8")
 	}
-	w.checkRefused(withVIPs(list, append(nodes, "w0")...), refusal)
 	config := withVIPs(list, nodes...)
 	config.Timing = "wan" // all nodes share one machine
 	step := func(name string, do func()) {

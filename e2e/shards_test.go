@@ -94,6 +94,29 @@ func TestShardsMove(t *testing.T) {
 	}
 }
 
+// TestLargestSpread runs the most gateways with the most shards. The connections must survive the loss of a gateway.
+func TestLargestSpread(t *testing.T) {
+	if !labtest.Full() {
+		t.Skip("needs STTCP_FULL=1")
+	}
+	spread := rig.Spread{Gateways: configs.MaxSpreadGateways, Shards: configs.MaxShards, IPv6: true}
+	w := worldOf(t, lab.Options{Hosts: spread.Hosts()})
+	w.serve(testServer(shardedPort))
+	w.Must(w.Start(w.Ctx, spread.Config(shardedLines)), w.RouteShared(w.Gateways...))
+	all := w.dialSharded()
+	lost := w.Gateway
+	others := w.Others(lost)
+	for _, g := range others {
+		for _, c := range all {
+			w.Must(g.WaitReplicated(w.Ctx, c.LocalAddr().(*net.TCPAddr).AddrPort(), c.RemoteAddr().(*net.TCPAddr).AddrPort()))
+		}
+	}
+	_, err := lost.Host.Isolate()
+	w.Must(err, lost.Crash(), w.RouteShared(others...))
+	w.askEach(all)
+	w.dialSharded()
+}
+
 // Reloads add shards under open connections, one gateway after the other. They refuse the edits that would end connections.
 func TestSpreadEdits(t *testing.T) {
 	t.Parallel()

@@ -7,7 +7,7 @@ cluster:
 virtual_ips:
   - name: front
     addresses: [{address: 10.6.0.100, interface: eth0}]  # every gateway has it; it belongs to no network
-    spread: true
+    spread: true   # experimental, see FAILURES.md
     source_addresses: [10.6.1.0/29, 10.6.1.8/30]  # each one is a shard; 12 divide evenly among 2, 3 and 4 gateways
     prefer: [g1, g2, g3]                          # the shards are dealt out to these
     route_timeout: 5s                             # a gateway that returns without its FRR pauses its shards so long

@@ -136,6 +136,10 @@ func (k *checker) termination(s located) {
 	if s.HasStandIns() && s.TLS.Servers.Name == "" {
 		k.at(s.path+".tls.servers.name", "is empty; give the name that the servers' certificates must have")
 	}
+	if s.HasStandIns() && s.Stateful {
+		k.at(s.path+".tls.servers", "is not possible with stateful: true, because a server could miss a write unnoticed; "+
+			"remove tls.servers, and give each server its port for plaintext")
+	}
 	if namesFiles := s.HasTermination() || s.Health.TLS != nil; namesFiles && k.c.Node.Role == RoleGateway { // a witness may use the gateways' file, but gets no keys
 		k.terminationFiles(s)
 	}
@@ -168,9 +172,6 @@ func (k *checker) sshTermination(s located) {
 	}
 	if s.Protocol != ProtocolAuto && s.Protocol != ProtocolTCP {
 		k.at(s.path+".protocol", "%s is not possible with ssh; remove it", s.Protocol)
-	}
-	if s.OnDivergence == DivergeUnchecked {
-		k.at(s.path+".on_divergence", "unchecked is not possible with ssh, whose channels are always compared; remove it")
 	}
 	for _, key := range []string{"session", "release", "boundary", "compare"} {
 		if k.lines[s.path+"."+key] > 0 {

@@ -1,0 +1,10 @@
+// Package failover tests that a connection with two legs survives the loss of a server.
+package failover
+
+import (
+	"testing"
+
+	"sttcp/e2e/world"
+)
+
+func TestMain(m *testing.M) { world.Main(m) }

@@ -1,0 +1,10 @@
+// Package joins tests that open connections get new legs, and so outlive both servers.
+package joins
+
+import (
+	"testing"
+
+	"sttcp/e2e/world"
+)
+
+func TestMain(m *testing.M) { world.Main(m) }

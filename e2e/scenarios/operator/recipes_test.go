@@ -1,0 +1,279 @@
+package operator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/netip"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"go.yaml.in/yaml/v3"
+
+	"sttcp/docs/snippet"
+	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/rig"
+	"sttcp/e2e/world"
+)
+
+// TestRecipes carries out every block of the tutorial, the recipes and TROUBLESHOOTING.md as it is written, on machines with files
+// of their own. Each command must succeed, and print what the page shows. Only four programs are stand-ins, in
+// testdata/recipes/bin: apt, systemctl, journalctl, and ssh between the machines.
+func TestRecipes(t *testing.T) {
+	t.Parallel()
+	var all []snippet.Step
+	for _, page := range snippet.PagesWithSteps {
+		steps, err := snippet.Steps("../../../docs/" + page)
+		if err != nil {
+			t.Fatal(err)
+		}
+		all = append(all, steps...)
+	}
+	at := func(section string) int {
+		i := slices.IndexFunc(all, func(s snippet.Step) bool { return s.Section == section })
+		if i < 0 {
+			t.Fatalf("the section %q has no steps", section)
+		}
+		return i
+	}
+	inUse, remove := at("Find out whether it survives"), at("Remove")
+	grow, witness, entrance := at("Grow to two gateways"), at("Add a witness"), at("Add HTTP/2 and routing")
+	otherTasks, leftBehind := at("Protect Redis"), at("A dead gateway has left things behind")
+	spread, addGateway := at("Spread one address over several gateways"), at("Add a gateway to a shared address")
+	troubles := slices.IndexFunc(all, func(s snippet.Step) bool { return strings.Contains(s.Place, "TROUBLESHOOTING.md") })
+
+	t.Run("from the installation to the removal", func(t *testing.T) {
+		t.Parallel()
+		o := newOperator(t, "g1", "g2", "w1", "monitor")
+		o.follow(all[:inUse])
+		leave := o.keepClientBusy(lab.VIP4)
+		o.follow(all[inUse:remove])
+		leave()
+		o.follow(all[remove:entrance])
+	})
+	t.Run("a web entrance", func(t *testing.T) {
+		t.Parallel()
+		o := newOperator(t, "g1", "g2")
+		o.follow(slices.Concat(all[:inUse], all[grow:witness], all[entrance:otherTasks]))
+		o.checkEntrance()
+	})
+	t.Run("one address on several gateways", func(t *testing.T) {
+		t.Parallel()
+		o := newOperator(t, "g1", "g2", "g3")
+		o.follow(slices.Concat(all[:inUse], all[grow:witness]))
+		leaves := []func(){o.keepClientBusy(lab.VIP4)}
+		o.follow(all[spread:addGateway])
+		for range 24 { // most shards get one
+			leaves = append(leaves, o.keepClientBusy(rig.Shared4))
+		}
+		o.follow(all[addGateway:troubles])
+		for _, leave := range leaves {
+			leave()
+		}
+	})
+	t.Run("other tasks and troubles", func(t *testing.T) {
+		t.Parallel()
+		o := newOperator(t, "g1")
+		o.follow(all[:inUse])
+		leave := o.keepClientBusy(lab.VIP4)
+		o.follow(slices.Concat(all[otherTasks:spread], all[troubles:leftBehind]))
+		leave()
+		o.run("g1", "systemctl kill -s KILL sttcp")
+		o.follow(all[leftBehind:])
+	})
+}
+
+// operator follows the steps of a page.
+type operator struct {
+	*world.World
+	machines map[string]*lab.Process // by name: the process that holds the machine's mounts
+}
+
+// newOperator boots the client, the router, the servers and further machines.
+func newOperator(t *testing.T, more ...string) *operator {
+	hosts := []lab.Spec{{Name: "client", Number: 10, Networks: []int{lab.Outside}}}
+	hosts = append(hosts, lab.Standard(append(more, "router", "s1", "s2")...)...)
+	if slices.Contains(more, "monitor") {
+		hosts = append(hosts, lab.Spec{Name: "monitor", Number: 30, Networks: []int{lab.LAN}})
+	}
+	o := &operator{World: world.WithHosts(t, lab.Options{Hosts: hosts}), machines: map[string]*lab.Process{}}
+	program, err := rig.Program()
+	o.Must(err)
+	o.T = labtest.Limit(t, 4*world.Patience)
+	for _, h := range o.Lab.Hosts { // the client is first, because the servers need its key
+		boot := exec.Command("unshare", "--mount", "testdata/recipes/boot", h.Name, o.Lab.Dir, program)
+		boot.Env = machineEnv
+		machine, err := h.Start("boot", boot)
+		o.Must(err)
+		o.machines[h.Name] = machine
+		o.Until(h.Name+" to boot", func() error {
+			if !machine.Running() {
+				t.Fatalf("%s does not boot", h.Name)
+			}
+			_, err := os.Stat(filepath.Join(o.Lab.Dir, h.Name+".pid"))
+			return err
+		})
+	}
+	return o
+}
+
+// machineEnv is the environment of all programs on the machines. The stand-ins are in /usr/local/bin.
+var machineEnv = []string{"PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"}
+
+// follow carries out steps, and ends the test at the first one that fails.
+func (o *operator) follow(steps []snippet.Step) {
+	o.Helper()
+	for _, step := range steps {
+		for _, machine := range step.Machines {
+			if o.machines[machine] == nil {
+				o.Fatalf("%s: the lab has no machine %s", step.Place, machine)
+			}
+			o.Logf("%s: %s, on %s", step.Place, step.Section, machine)
+			carryOut := o.runCommands
+			if step.File != "" {
+				carryOut = o.editFile
+			}
+			if err := carryOut(machine, step); err != nil {
+				log, _ := o.shell(machine, "journalctl -u sttcp | tail -n 40") // the machine may have no gateway
+				o.Fatalf("%s: %v\nthe log of %s:\n%s", step.Place, err, machine, log)
+			}
+		}
+	}
+}
+
+// shell runs commands on a machine until one fails, and returns their output.
+func (o *operator) shell(machine, commands string) (string, error) {
+	target := strconv.Itoa(o.machines[machine].PID)
+	cmd := exec.CommandContext(o.Ctx, "nsenter", "--target", target, "--mount", "--net", "bash", "-ec", commands)
+	cmd.Env, cmd.WaitDelay = machineEnv, time.Second
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		return "", fmt.Errorf("%w:\n%s", err, out)
+	}
+	return string(out), nil
+}
+
+// run is like shell, but ends the test if a command fails.
+func (o *operator) run(machine, commands string) string {
+	o.Helper()
+	out, err := o.shell(machine, commands)
+	o.Must(err)
+	return out
+}
+
+// showsState has the commands that an operator repeats until the gateway has reached a state.
+var showsState = []string{"sttcp status", "sttcp connections --", "ip route show"}
+
+// runCommands runs a step's commands once, and compares their output.
+func (o *operator) runCommands(machine string, step snippet.Step) error {
+	out, err := o.shell(machine, step.Text)
+	if err != nil {
+		return err
+	}
+	o.Log(out)
+	compare := func() error {
+		if line := step.Missing(out); line != "" {
+			return fmt.Errorf("the output lacks the line %q:\n%s", line, out)
+		}
+		return nil
+	}
+	lines := strings.Split(strings.TrimSpace(step.Text), "\n")
+	last := lines[len(lines)-1]
+	mayWait := slices.ContainsFunc(showsState, func(command string) bool { return strings.HasPrefix(last, command) })
+	if err := compare(); err == nil || !mayWait {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(o.Ctx, world.Patience/3)
+	defer cancel()
+	return lab.Until(ctx, "the output that the page shows", func() error {
+		if out, err = o.shell(machine, last); err != nil {
+			return err
+		}
+		return compare()
+	})
+}
+
+// editFile writes a step's YAML to its file, or adds it.
+func (o *operator) editFile(machine string, step snippet.Step) error {
+	path := fmt.Sprintf("/proc/%d/root%s", o.machines[machine].PID, step.File)
+	text := []byte(step.Text)
+	if former, err := os.ReadFile(path); err == nil && !step.Replaces {
+		var file, addition any
+		if err := errors.Join(yaml.Unmarshal(former, &file), yaml.Unmarshal(text, &addition)); err != nil {
+			return err
+		}
+		if text, err = yaml.Marshal(addYAML(file, addition)); err != nil {
+			return err
+		}
+	}
+	return errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, text, 0o644))
+}
+
+// addYAML adds YAML values to others, as a reader would: maps by their keys, and lists by the names of their items. Anything
+// else replaces the former value.
+func addYAML(former, addition any) any {
+	switch addition := addition.(type) {
+	case map[string]any:
+		if keys, ok := former.(map[string]any); ok {
+			for key, value := range addition {
+				keys[key] = addYAML(keys[key], value)
+			}
+			return keys
+		}
+	case []any:
+		if items, _ := former.([]any); len(items) > 0 && nameOf(items[0]) != nil {
+			for _, item := range addition {
+				if i := slices.IndexFunc(items, func(old any) bool { return nameOf(old) == nameOf(item) }); i >= 0 {
+					items[i] = addYAML(items[i], item)
+				} else {
+					items = append(items, item)
+				}
+			}
+			return items
+		}
+	}
+	return addition
+}
+
+// nameOf returns the key name of a list's item, or nil.
+func nameOf(item any) any {
+	keys, _ := item.(map[string]any)
+	return keys["name"]
+}
+
+// keepClientBusy opens one connection to a web service, and requests a page five times a second until leave is called.
+// The test fails unless each request gets its response: the recipes promise that no connection is lost.
+func (o *operator) keepClientBusy(address netip.Addr) (leave func()) {
+	c, err := rig.Dial(o.Ctx, o.Lab.Host("client"), netip.AddrPortFrom(address, 80))
+	o.Must(err)
+	deadline, _ := o.Ctx.Deadline()
+	o.Must(c.SetDeadline(deadline))
+	busy := rig.Repeat(200*time.Millisecond, func() error { return getHello(c) })
+	return func() {
+		o.Helper()
+		o.Must(busy.End(o.Ctx))
+		o.Must(getHello(c), c.Close())
+	}
+}
+
+// getHello requests the page of the machines' nginx.
+func getHello(c *rig.Conn) error {
+	response, err := c.Get("/")
+	if err != nil {
+		return err
+	}
+	body, err := io.ReadAll(response.Body)
+	if err == nil && (response.StatusCode != http.StatusOK || string(body) != "hello\n") {
+		err = fmt.Errorf("got %s with %q", response.Status, body)
+	}
+	return err
+}

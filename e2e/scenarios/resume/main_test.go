@@ -1,0 +1,10 @@
+// Package resume tests that an HTTP connection with one leg survives its server.
+package resume
+
+import (
+	"testing"
+
+	"sttcp/e2e/world"
+)
+
+func TestMain(m *testing.M) { world.Main(m) }

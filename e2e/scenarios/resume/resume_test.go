@@ -1,0 +1,678 @@
+package resume
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/netip"
+	"os/exec"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/rig"
+	"sttcp/e2e/rig/content"
+	"sttcp/e2e/rig/webapp"
+	"sttcp/e2e/world"
+)
+
+const (
+	// longFile is more than the kernels of a server and a client buffer, in bytes. So a client that pauses stops its server.
+	longFile = 8 << 20
+	// firstPart is the number of bytes that a client reads before a fault.
+	firstPart = 1 << 20
+)
+
+// visitor is a client's connection to the web application, behind a service with `protocol: http`. Its requests have a
+// cookie, which the gateway's log must not show.
+type visitor struct {
+	*world.World
+	conn *rig.Conn
+}
+
+// newVisitor starts the web application on s1, s2 and further hosts, and a gateway with further keys. It connects a client.
+func newVisitor(t *testing.T, keys string, more ...string) *visitor {
+	t.Helper()
+	w := world.New(t, lab.Options{}, more...)
+	hosts := append([]string{"s1", "s2"}, more...)
+	for _, host := range hosts {
+		w.ServeOn(host, rig.StartWebApp)
+	}
+	w.Must(w.Lab.Host(world.ClientHost).Sysctl("net.ipv4.tcp_rmem=4096 262144 262144"))
+	w.MustStart(rig.Config{
+		Services: []rig.Service{{Name: "svc", Ports: "80", Servers: hosts, Extra: world.WebProtocol + "\n" + keys}},
+		Extra:    "log: {level: debug}",
+	})
+	t.Cleanup(func() {
+		checkHasNoCookie(w, "the log", w.Gateway.Log())
+		w.CheckNoErrors()
+	})
+	return &visitor{World: w, conn: w.Dial(lab.VIP4, 80)}
+}
+
+func checkHasNoCookie(w *world.World, what, text string) {
+	w.Helper()
+	for line := range strings.Lines(text) {
+		if strings.Contains(line, webapp.Secret) {
+			w.Errorf("%s shows a cookie: %s", what, line)
+		}
+	}
+}
+
+// fileRequest is a request for the web application's file, and as much of its response as the client has read.
+type fileRequest struct {
+	method string // default: GET
+	size   int64  // of the file; default: longFile
+	query  string // further keys; see package webapp
+	header string // a further line
+
+	body io.Reader // nil until the client has the head
+	got  *content.Checker
+}
+
+func (r *fileRequest) file() content.Content { return webapp.File(cmp.Or(r.size, longFile)) }
+
+// String returns the method and the target, as the web application logs them.
+func (r *fileRequest) String() string {
+	return fmt.Sprintf("%s /file?size=%d&%s", cmp.Or(r.method, http.MethodGet), r.file().Size, r.query)
+}
+
+// send sends requests in one segment.
+func (v *visitor) send(requests ...*fileRequest) {
+	v.Helper()
+	var text strings.Builder
+	for _, r := range requests {
+		fmt.Fprintf(&text, "%v HTTP/1.1\r\nHost: web\r\nCookie: session=%s\r\n", r, webapp.Secret)
+		if r.header != "" {
+			text.WriteString(r.header + "\r\n")
+		}
+		if r.method == http.MethodPost || r.method == http.MethodPut {
+			text.WriteString("Content-Length: 3\r\n\r\nabc")
+		} else {
+			text.WriteString("\r\n")
+		}
+	}
+	_, err := io.WriteString(v.conn, text.String())
+	v.Must(err)
+}
+
+// readHead reads the head of a response, unless the client has it.
+func (v *visitor) readHead(r *fileRequest) error {
+	if r.body != nil {
+		return nil
+	}
+	response, err := http.ReadResponse(v.conn.Reader, &http.Request{Method: r.method})
+	if err != nil {
+		return fmt.Errorf("read the head: %w", err)
+	}
+	if response.StatusCode != http.StatusOK {
+		return fmt.Errorf("%w status: %s", content.ErrWrong, response.Status)
+	}
+	r.body = response.Body
+	r.got = r.file().Checker()
+	return nil
+}
+
+// readPart reads the next firstPart bytes of a response, and checks them.
+func (v *visitor) readPart(r *fileRequest) {
+	v.Helper()
+	v.Must(v.readHead(r))
+	_, err := io.CopyN(r.got, r.body, firstPart)
+	v.Must(err)
+}
+
+// readRest reads the rest of a response. It returns nil if the client has the file of the first execution.
+func (v *visitor) readRest(r *fileRequest) error {
+	if err := v.readHead(r); err != nil {
+		return err
+	}
+	if _, err := io.Copy(r.got, r.body); err != nil {
+		return fmt.Errorf("after %d bytes: %w", r.got.Bytes, err)
+	}
+	if r.method != http.MethodHead && r.got.Bytes != r.file().Size {
+		return fmt.Errorf("%w end without an error after %d bytes", content.ErrWrong, r.got.Bytes)
+	}
+	return nil
+}
+
+// executors returns a host's name for each execution of a request that has begun there.
+func (v *visitor) executors(r *fileRequest) (hosts []string) {
+	for host, server := range v.Servers {
+		hosts = append(hosts, slices.Repeat([]string{host}, strings.Count(server.Log(), r.String()+"\n"))...)
+	}
+	return hosts
+}
+
+// waitExecutor waits until a server has begun a request, and returns its host.
+func (v *visitor) waitExecutor(r *fileRequest) string {
+	v.Helper()
+	v.Until("an execution of "+r.String(), func() error {
+		if len(v.executors(r)) == 0 {
+			return errors.New("no server has logged it")
+		}
+		return nil
+	})
+	return v.executors(r)[0]
+}
+
+// waitRepeated waits until a second execution of a request has begun.
+func (v *visitor) waitRepeated(r *fileRequest) {
+	v.Helper()
+	v.Until("a repetition of "+r.String(), func() error {
+		if hosts := v.executors(r); len(hosts) < 2 {
+			return fmt.Errorf("only %v has executed it", hosts)
+		}
+		return nil
+	})
+}
+
+// waitFailedRepetition waits until the gateway has given up on the server that repeats a request.
+func (v *visitor) waitFailedRepetition(r *fileRequest) {
+	v.Helper()
+	v.waitRepeated(r)
+	v.Until("the new leg to fail", func() error {
+		conn, err := v.Connection(v.conn)
+		if err == nil && conn.JoinFailure == "" {
+			err = fmt.Errorf("the connection is %+v", conn)
+		}
+		return err
+	})
+}
+
+// waitUnprotected waits until the status no longer promises that the connection survives its server.
+func (v *visitor) waitUnprotected() {
+	v.Helper()
+	v.Until("the connection to need its server", func() error {
+		conn, err := v.Connection(v.conn)
+		if err == nil && conn.Protected {
+			err = fmt.Errorf("the connection is %+v", conn)
+		}
+		return err
+	})
+}
+
+func (v *visitor) checkExecutions(r *fileRequest, want int) {
+	v.Helper()
+	if hosts := v.executors(r); len(hosts) != want {
+		v.Errorf("%v was executed at %v, want %d executions", r, hosts, want)
+	}
+}
+
+// download begins a download, reads its first part, and returns its server.
+func (v *visitor) download(r *fileRequest) (server string) {
+	v.Helper()
+	v.send(r)
+	v.readPart(r)
+	return v.waitExecutor(r)
+}
+
+func (v *visitor) kill(host string) {
+	v.Helper()
+	v.Must(v.Servers[host].Kill())
+}
+
+func (v *visitor) cutOff(host string) {
+	v.Helper()
+	v.Cause(rig.CutOff, v.Lab.Host(host))
+}
+
+func (v *visitor) hang(host string) {
+	v.Helper()
+	v.Must(v.Servers[host].Stop())
+}
+
+// killAndRestart kills a server, and starts it again when the gateway has noticed that.
+func (v *visitor) killAndRestart(host string) {
+	v.Helper()
+	v.kill(host)
+	v.WaitUnhealthy(host)
+	v.ServeOn(host, rig.StartWebApp)
+	v.Until(host+" healthy", func() error { return v.Healthy(host) })
+}
+
+// result is how a response ends for its client.
+type result string
+
+const (
+	theFile    result = "the whole file"
+	serversFIN result = "a FIN in mid-response"
+	reset      result = "a RST"
+	anyError   result = "a FIN in mid-response, or a RST"
+)
+
+// checkResult reads the rest of a response. A wrong byte or a timeout is never a result.
+func (v *visitor) checkResult(r *fileRequest, want result) {
+	v.Helper()
+	err := v.readRest(r)
+	isFIN := errors.Is(err, io.ErrUnexpectedEOF)
+	isReset := errors.Is(err, unix.ECONNRESET)
+	isWanted := map[result]bool{theFile: err == nil, serversFIN: isFIN, reset: isReset, anyError: isFIN || isReset}
+	if !isWanted[want] {
+		v.Errorf("%v: the client's error is %v, want %s", r, err, want)
+	}
+}
+
+// TestResume loses the only server of a request. Another server must repeat a safe request, and no other (R1). The client
+// must get the file if both servers send the same bytes, and otherwise an error (R5).
+func TestResume(t *testing.T) {
+	t.Parallel()
+	const (
+		beforeHead = "stall=head"
+		atPart     = "stall=1048576" // the server has sent exactly firstPart; without this key it waits for the paused client
+	)
+	reloadAndKill := func(v *visitor, host string) {
+		v.Operate("reload")
+		v.WaitStates("s1 up, s2 up")
+		v.kill(host)
+	}
+	for _, c := range []struct {
+		name       string
+		keys       string
+		request    fileRequest
+		fault      func(*visitor, string) // default: kill
+		want       result
+		executions int
+		isLong     bool // only with STTCP_FULL
+	}{
+		{name: "GET", request: fileRequest{query: beforeHead}, want: theFile, executions: 2},
+		{name: "HEAD", request: fileRequest{method: "HEAD", query: beforeHead}, want: theFile, executions: 2},
+		{name: "OPTIONS", request: fileRequest{method: "OPTIONS", query: beforeHead}, want: theFile, executions: 2, isLong: true},
+		{name: "POST", request: fileRequest{method: "POST", query: beforeHead}, want: serversFIN, executions: 1},
+		{name: "PUT", request: fileRequest{method: "PUT", query: beforeHead}, want: serversFIN, executions: 1},
+		{name: "DELETE", request: fileRequest{method: "DELETE", query: beforeHead}, want: serversFIN, executions: 1, isLong: true},
+		{name: "POST in mid-response", request: fileRequest{method: "POST", query: atPart}, want: serversFIN, executions: 1, isLong: true},
+		{name: "on_failure close", keys: "session: {on_failure: close}", request: fileRequest{query: beforeHead},
+			want: serversFIN, executions: 1},
+
+		{name: "download", request: fileRequest{query: atPart + "&recount"}, want: theFile, executions: 2},
+		{name: "cut off", request: fileRequest{query: atPart}, fault: (*visitor).cutOff, want: theFile, executions: 2, isLong: true},
+		{name: "hung", request: fileRequest{query: atPart}, fault: (*visitor).hang, want: theFile, executions: 2, isLong: true},
+		{name: "after a reload", request: fileRequest{query: atPart}, fault: reloadAndKill, want: theFile, executions: 2},
+		{name: "paused client", fault: (*visitor).killAndRestart, want: theFile, executions: 2},
+		{name: "Connection close", request: fileRequest{query: atPart, header: "Connection: close"}, want: theFile, executions: 2},
+		{name: "chunks", request: fileRequest{query: atPart + "&framing=chunks"}, want: theFile, executions: 2},
+		{name: "no length", request: fileRequest{query: atPart + "&framing=close"}, want: theFile, executions: 2},
+
+		{name: "first byte differs", request: fileRequest{query: atPart + "&invert=0"}, want: anyError, executions: 2, isLong: true},
+		{name: "last sent byte differs", request: fileRequest{query: atPart + "&invert=1048575"}, want: anyError, executions: 2},
+		{name: "cookie differs", request: fileRequest{query: atPart + "&login"}, want: anyError, executions: 2},
+		{name: "chunks differ", request: fileRequest{query: atPart + "&framing=chunks&recut"}, want: anyError, executions: 2, isLong: true},
+		{name: "no length and differs", request: fileRequest{query: atPart + "&framing=close&invert=0"}, want: reset, executions: 2},
+		{name: "no length after POST", request: fileRequest{method: "POST", query: atPart + "&framing=close"}, want: reset, executions: 1},
+		{name: "differs before the response", request: fileRequest{query: beforeHead + "&login"}, want: theFile, executions: 2, isLong: true},
+	} {
+		if c.isLong && !labtest.Full() {
+			continue
+		}
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			v := newVisitor(t, c.keys)
+			r := &c.request
+			v.send(r)
+			if !strings.Contains(r.query, beforeHead) {
+				v.readPart(r)
+			}
+			fault := c.fault
+			if fault == nil {
+				fault = (*visitor).kill
+			}
+			fault(v, v.waitExecutor(r))
+			v.checkResult(r, c.want)
+			v.checkExecutions(r, c.executions)
+		})
+	}
+}
+
+// TestDaemonEndsDuringResume: the data plane must not give the client the FIN of a server that is known to have died (R5).
+func TestDaemonEndsDuringResume(t *testing.T) {
+	t.Parallel()
+	v := newVisitor(t, "")
+	r := &fileRequest{query: "stall=1048576&lag=0&framing=close"}
+	server := v.download(r)
+	v.waitUnprotected() // only the port tells a failure from the end of this response
+	v.kill(server)
+	v.waitRepeated(r)
+	v.Must(v.Gateway.Crash())
+	v.checkResult(r, reset)
+}
+
+// TestResumePipelines kills the server of several requests. Another server repeats them only if all open ones are safe (R1).
+func TestResumePipelines(t *testing.T) {
+	t.Parallel()
+	t.Run("GETs", func(t *testing.T) {
+		t.Parallel()
+		v := newVisitor(t, "")
+		pipeline := []*fileRequest{{size: 600}, {query: "stall=1048576"}, {size: 601}, {method: "HEAD"}, {}}
+		v.send(pipeline...)
+		v.checkResult(pipeline[0], theFile)
+		v.readPart(pipeline[1])
+		v.kill(v.waitExecutor(pipeline[1]))
+		for _, r := range pipeline[1:] {
+			v.checkResult(r, theFile)
+		}
+	})
+	t.Run("GET behind a complete POST", func(t *testing.T) {
+		t.Parallel()
+		v := newVisitor(t, "")
+		post := &fileRequest{method: "POST", size: 600}
+		get := &fileRequest{query: "stall=1048576"}
+		v.send(post, get)
+		v.checkResult(post, theFile)
+		v.readPart(get)
+		v.kill(v.waitExecutor(get))
+		v.checkResult(get, theFile)
+		v.checkExecutions(post, 1)
+	})
+	t.Run("POST behind an open GET", func(t *testing.T) {
+		t.Parallel()
+		v := newVisitor(t, "")
+		get := &fileRequest{query: "stall=head"}
+		post := &fileRequest{method: "POST", size: 600}
+		v.send(get, post)
+		v.kill(v.waitExecutor(get))
+		v.checkResult(get, anyError)
+		v.checkExecutions(get, 1)
+		v.checkExecutions(post, 0)
+	})
+}
+
+// TestResumeKeepsNewRequestsFromTwoServers sends a POST while the new leg of a drain catches up. Only one server may get it,
+// also if the daemon has died (R2).
+func TestResumeKeepsNewRequestsFromTwoServers(t *testing.T) {
+	t.Parallel()
+	for name, hasDaemon := range map[string]bool{"with the daemon": true, "without the daemon": false} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			v := newVisitor(t, "lag: {limit: 60s}") // the gateway waits for the new server
+			get := &fileRequest{query: "lag=4096"}
+			post := &fileRequest{method: "POST", size: 600}
+			old := v.download(get)
+			wire := labtest.Capture(t, v.Lab.Host(world.OtherServer(old)))
+			v.checkDrainWaits(old)
+			v.waitRepeated(get)
+			if !hasDaemon {
+				v.Must(v.Gateway.Crash())
+			}
+			v.send(post)
+			v.Must(webapp.Release(v.Lab.Dir))
+			v.checkResult(get, theFile)
+			v.checkResult(post, theFile)
+			v.checkExecutions(post, 1)
+			for _, s := range v.Segments(wire) {
+				if strings.HasPrefix(string(s.Payload), "POST") {
+					t.Errorf("the new server has got the POST from %v", s.Src)
+				}
+			}
+		})
+	}
+}
+
+// checkDrainWaits drains a server, which a connection must still need when the command gives up.
+func (v *visitor) checkDrainWaits(host string) {
+	v.Helper()
+	const stillWaiting = 3 // the exit status
+	out, err := v.Gateway.Command(v.Ctx, "server", "drain", host, "--timeout=1s")
+	if exit, ok := errors.AsType[*exec.ExitError](err); !ok || exit.ExitCode() != stillWaiting {
+		v.Fatalf("the drain does not wait: %s (%v)", out, err)
+	}
+}
+
+// TestResumeKeepsTheOldLeg takes a live server out whose file differs. Its download must go on there (R3).
+func TestResumeKeepsTheOldLeg(t *testing.T) {
+	t.Parallel()
+	differing := fileRequest{query: "invert=9000"}
+	t.Run("drained", func(t *testing.T) {
+		t.Parallel()
+		v := newVisitor(t, "")
+		r := differing
+		v.checkDrainWaits(v.download(&r))
+		v.waitFailedRepetition(&r)
+		v.checkResult(&r, theFile)
+	})
+	t.Run("down for a while", func(t *testing.T) {
+		t.Parallel()
+		v := newVisitor(t, "")
+		r := differing
+		old := v.download(&r)
+		v.hang(old)
+		v.waitFailedRepetition(&r)
+		v.Must(v.Servers[old].Cont())
+		v.checkResult(&r, theFile)
+	})
+}
+
+// TestResumeNeedsProgress checks that a request is repeated again only if its client has got bytes since (R4).
+func TestResumeNeedsProgress(t *testing.T) {
+	t.Parallel()
+	t.Run("a poisonous GET", func(t *testing.T) {
+		t.Parallel()
+		v := newVisitor(t, "", "s3")
+		r := &fileRequest{query: "poison"}
+		v.send(r)
+		v.checkResult(r, anyError)
+		v.checkExecutions(r, 2)
+	})
+	t.Run("the status knows that a second failure is the last", func(t *testing.T) {
+		t.Parallel()
+		v := newVisitor(t, "")
+		r := &fileRequest{query: "stall=head&lag=head"}
+		v.send(r)
+		v.killAndRestart(v.waitExecutor(r))
+		v.waitRepeated(r)
+		v.waitUnprotected()
+	})
+	t.Run("a long download", func(t *testing.T) {
+		t.Parallel()
+		v := newVisitor(t, "")
+		r := &fileRequest{size: 4 * longFile}
+		server := v.download(r)
+		for range 3 {
+			v.killAndRestart(server)
+			server = world.OtherServer(server)
+			for range longFile / firstPart { // more than the dead server's kernel can still deliver
+				v.readPart(r)
+			}
+		}
+		v.checkResult(r, theFile)
+		v.checkExecutions(r, 4)
+	})
+}
+
+// TestResumeEndsADrain drains servers under open requests. A drain must end when the old leg is gone, and no sooner (R6).
+func TestResumeEndsADrain(t *testing.T) {
+	t.Parallel()
+	t.Run("both servers under a paused download", func(t *testing.T) {
+		t.Parallel()
+		v := newVisitor(t, "")
+		r := &fileRequest{}
+		first := v.download(r)
+		for _, host := range []string{first, world.OtherServer(first)} {
+			v.Operate("server", "drain", host)
+			v.Must(v.HasLegs(v.conn, world.OtherServer(host)))
+			v.Operate("server", "ready", host)
+			v.readPart(r)
+		}
+		v.checkResult(r, theFile)
+		v.checkExecutions(r, 3)
+	})
+	t.Run("a POST", func(t *testing.T) {
+		t.Parallel()
+		v := newVisitor(t, "")
+		r := &fileRequest{method: "POST"}
+		old := v.download(r)
+		v.checkDrainWaits(old)
+		v.checkResult(r, theFile)
+		v.Operate("server", "drain", old)
+		v.checkExecutions(r, 1)
+	})
+	if !labtest.Full() {
+		return
+	}
+	t.Run("a GET without a response", func(t *testing.T) {
+		t.Parallel()
+		v := newVisitor(t, "")
+		r := &fileRequest{query: "stall=head"}
+		v.send(r)
+		v.Operate("server", "drain", v.waitExecutor(r))
+		v.checkResult(r, theFile)
+	})
+}
+
+// TestResumeAfterLostFlight loses a server whose last packets have passed the gateway, but have not reached the client.
+func TestResumeAfterLostFlight(t *testing.T) {
+	t.Parallel()
+	const payload = "tcp sport 80 ip length > 200"
+	for _, c := range []struct {
+		name   string
+		size   int64
+		lost   string // the frames that the client drops
+		sent   uint64 // bytes that pass the gateway before the fault, at least
+		fault  func(*visitor, string)
+		isLong bool // only with STTCP_FULL
+	}{
+		{"a whole response", 600, payload, 600, (*visitor).kill, false},
+		{"a whole response, cut off", 600, payload, 600, (*visitor).cutOff, true},
+		{"the head", 300 << 10, payload, 10 << 10, (*visitor).cutOff, true},
+		{"more than the new server's window", 300 << 10, payload + " quota over 30 kbytes", 100 << 10, (*visitor).cutOff, false},
+	} {
+		if c.isLong && !labtest.Full() {
+			continue
+		}
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			v := newVisitor(t, "")
+			v.Must(v.conn.Close())
+			old := v.widenFirstFlight()
+			repair, err := v.Lab.Host(world.ClientHost).DropArriving(c.lost)
+			v.Must(err)
+			r := &fileRequest{size: c.size}
+			v.send(r)
+			v.Until("the flight", func() error {
+				conn, err := v.Connection(v.conn)
+				if err == nil && conn.Out < c.sent {
+					err = fmt.Errorf("the gateway has passed %d bytes", conn.Out)
+				}
+				return err
+			})
+			c.fault(v, old)
+			v.Must(repair())
+			v.checkResult(r, theFile)
+		})
+	}
+}
+
+// widenFirstFlight connects the client anew, to a server that sends 150 segments before it needs an acknowledgement. The
+// other server sends the usual 10. widenFirstFlight returns the first one.
+func (v *visitor) widenFirstFlight() (server string) {
+	v.Helper()
+	v.Must(v.Lab.Host("s1").IP("route replace 10.9.0.0/24 dev eth0 initcwnd 150\nlink set eth0 gso_max_segs 1"))
+	v.Must(v.Lab.Host(world.ClientHost).IP("route replace default via %v initrwnd 150", lab.IPv4(lab.Outside, 254)))
+	v.Operate("server", "drain", "s2")
+	v.conn = v.Dial(lab.VIP4, 80)
+	v.Operate("server", "ready", "s2")
+	return "s1"
+}
+
+// TestResumeAfterLostSYNACK kills a server whose SYN-ACK has passed the gateway, but has not reached the client.
+func TestResumeAfterLostSYNACK(t *testing.T) {
+	t.Parallel()
+	v := newVisitor(t, "")
+	v.Must(v.conn.Close())
+	v.WaitNoConnections()
+	repair, err := v.Lab.Host(world.ClientHost).DropArriving("tcp flags & syn == syn")
+	v.Must(err)
+	connected := make(chan error, 1)
+	go func() {
+		var err error
+		v.conn, err = rig.Dial(v.Ctx, v.Lab.Host(world.ClientHost), netip.AddrPortFrom(lab.VIP4, 80))
+		connected <- err
+	}()
+	var server string
+	v.Until("a server's SYN-ACK", func() error {
+		for server = range v.Servers {
+			sockets, err := v.Lab.Host(server).Run(v.Ctx, "ss", "-Htn", "state", "syn-recv", "dport < 32768")
+			if err != nil || sockets != "" {
+				return err
+			}
+		}
+		return errors.New("no server has a half-open connection")
+	})
+	v.kill(server)
+	v.Must(repair())
+	v.Must(<-connected)
+	v.Must(v.conn.SetDeadline(time.Now().Add(world.Patience)))
+	r := &fileRequest{size: 600}
+	v.send(r)
+	v.checkResult(r, theFile)
+}
+
+// TestSecondLegJoinsADownload restarts both servers of a paused download with two legs in turn.
+func TestSecondLegJoinsADownload(t *testing.T) {
+	t.Parallel()
+	v := newVisitor(t, "legs: 2")
+	r := &fileRequest{size: 4 * longFile}
+	v.download(r)
+	for _, host := range []string{"s1", "s2"} {
+		v.killAndRestart(host)
+		for range longFile / firstPart { // more than the dead server's kernel can still deliver
+			v.readPart(r)
+		}
+		v.Until("two legs", func() error { return v.ProtectedBy(v.conn, "s1", "s2") })
+	}
+	v.checkResult(r, theFile)
+	v.checkExecutions(r, 4)
+}
+
+// TestResumeBeyondOneGiB kills a server that has sent more than a leg can lag.
+func TestResumeBeyondOneGiB(t *testing.T) {
+	if !labtest.Full() {
+		t.Skip("it keeps both cores busy; STTCP_FULL=1 runs it")
+	}
+	for _, sent := range []int64{1200 << 20, 4200 << 20} { // the second one is beyond a lap of the sequence numbers
+		t.Run(fmt.Sprint(sent>>20, " MiB"), func(t *testing.T) {
+			v := newVisitor(t, "")
+			r := &fileRequest{size: sent + 4*longFile}
+			server := v.download(r)
+			for r.got.Bytes < sent {
+				v.readPart(r)
+				v.Must(v.conn.SetDeadline(time.Now().Add(world.Patience)))
+			}
+			v.kill(server)
+			v.checkResult(r, theFile)
+			v.checkExecutions(r, 2)
+		})
+	}
+}
+
+// TestResumeShowsNoCookie checks all that an operator sees, while the daemon keeps a request and after it has found
+// that two heads differ in a cookie.
+func TestResumeShowsNoCookie(t *testing.T) {
+	t.Parallel()
+	v := newVisitor(t, "")
+	checkAll := func() {
+		for _, command := range []string{"status", "connections", "servers", "events"} {
+			for _, args := range [][]string{{command}, {command, "--json"}} {
+				out, _ := v.Gateway.Command(v.Ctx, args...) // the exit status tells whether there are findings
+				if out == "" || strings.Contains(out, "unknown flag") {
+					t.Errorf("sttcp %v prints %q", args, out)
+				}
+				checkHasNoCookie(v.World, fmt.Sprint("sttcp ", args), out)
+			}
+		}
+	}
+	r := &fileRequest{query: "login"}
+	old := v.download(r)
+	checkAll()
+	v.checkDrainWaits(old)
+	checkAll()
+	v.kill(old)
+	v.checkResult(r, anyError)
+	checkAll()
+}

@@ -1,0 +1,136 @@
+package stateful
+
+import (
+	"errors"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"sttcp/e2e/lab"
+	"sttcp/e2e/rig"
+	"sttcp/e2e/world"
+)
+
+// TestDataBelongToMachines edits the file while s1 is stale. No edit may make it count.
+func TestDataBelongToMachines(t *testing.T) {
+	t.Parallel()
+	w, c := newStaleStore(t)
+	edit := func(s rig.Service, states string) {
+		t.Helper()
+		s.Ports, s.Extra = "6379", "stateful: true\n"+s.Extra
+		w.Reload(rig.Config{Services: []rig.Service{s}})
+		w.WaitStates(states)
+		w.Must(world.AskRedis(c, "1", "GET", "a"))
+		if n := w.Service(s.Name).Connections; n != 1 {
+			t.Errorf("service %s has %d connections, want 1", s.Name, n)
+		}
+	}
+	edit(rig.Service{Name: "renamed"}, "s1 stale, s2 up")
+	edit(rig.Service{Name: "svc", Servers: []string{"s2", "s1"}, ServerNames: map[string]string{"s1": "s2", "s2": "s1"}}, "s1 up, s2 stale")
+	edit(rig.Service{Name: "svc", Servers: []string{"s2"}, Extra: "legs: 1"}, "s2 up")
+	edit(rig.Service{Name: "svc"}, "s1 stale, s2 up")
+
+	w.Reload(rig.Config{Services: []rig.Service{{Name: "other", Ports: "80"}}})
+	if _, err := c.ReadLine(); !errors.Is(err, unix.ECONNRESET) {
+		t.Errorf("the connection of a removed stateful service ends with %v", err)
+	}
+	w.Reload(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "6379", Extra: "stateful: true"}}})
+	w.WaitStates("s1 stale, s2 up")
+}
+
+// TestLossOfPower reboots a server under an idle connection. No FIN or RST tells the gateway, and the check has no identity.
+func TestLossOfPower(t *testing.T) {
+	t.Parallel()
+	for name, after := range map[string]func(*world.World, *rig.Conn){
+		"stateful: true": func(w *world.World, c *rig.Conn) {
+			w.WaitStates("s1 stale, s2 up")
+			w.Must(world.AskRedis(c, "1", "GET", "order"))
+		},
+		"stateful: false": func(w *world.World, c *rig.Conn) {
+			w.WaitStates("s1 up, s2 up")
+			w.WaitLegs(c, "s2")
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			w := world.New(t, lab.Options{})
+			w.Serve(rig.StartRedis)
+			w.MustStart(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "6379", Extra: name}}})
+			c := w.DialRedis()
+			w.SetKey(c, "order")
+			powerOn, err := w.Lab.Host("s1").PowerOff()
+			w.Must(err)
+			w.WaitUnhealthy("s1")
+			w.ServeOn("s1", rig.StartRedis)
+			w.Must(powerOn())
+			after(w, c)
+		})
+	}
+}
+
+// TestFreezeAwaitsResponses has a request under way that Redis answers only when a direct client pushes an element.
+func TestFreezeAwaitsResponses(t *testing.T) {
+	t.Parallel()
+	w, c := newStaleStore(t)
+	address := c.LocalAddr().String()
+	w.Must(c.Send("BRPOPLPUSH jobs done 0"))
+	w.Until("the request", func() error {
+		if clients := w.RedisCLI("s2", "CLIENT", "LIST"); !world.HasAll(clients, []string{"brpoplpush"}) {
+			return errors.New(clients)
+		}
+		return nil
+	})
+	w.WantOutput(w.Command("service freeze svc --timeout 300ms", false), address, "no response to its last request")
+	if w.Service("svc").Frozen {
+		t.Error("a freeze that has failed is in force")
+	}
+
+	w.Operate("service", "freeze", "svc", "--timeout", "300ms", "--yes")
+	w.CopyData("s2", "s1")
+	w.RedisCLI("s2", "LPUSH", "jobs", "late")
+	if got, err := world.ReadReply(c); got != "late" {
+		t.Fatalf("the response is %q: %v", got, err)
+	}
+	w.WantOutput(w.Command("server ready s1 --copied --yes", false), address, "it has got a response during the freeze")
+	w.WaitStates("s1 stale, s2 up")
+
+	w.Operate("service", "freeze", "svc")
+	w.CopyData("s2", "s1")
+	w.Refused("--copied", "server", "ready", "s1")
+	w.Operate("server", "ready", "s1", "--copied")
+	w.WaitStates("s1 up, s2 up")
+}
+
+// TestDrainedServerMissesChange changes files without an upload. Only a command that has succeeded makes a server stale.
+func TestDrainedServerMissesChange(t *testing.T) {
+	t.Parallel()
+	w := world.New(t, lab.Options{})
+	w.Serve(rig.StartWritableVsftpd)
+	w.MustStart(rig.Config{Services: []rig.Service{{Name: "files", Ports: "21", Extra: "protocol: ftp"}}})
+	c := w.Dial(lab.VIP4, 21)
+	ftp := world.FTPDialog{World: w}
+	ask := func(command string, code int) {
+		t.Helper()
+		_, err := ftp.Command(c, command, code)
+		w.Must(err)
+	}
+	_, err := ftp.Reply(c, 220)
+	w.Must(err)
+	ask("USER anonymous", 331)
+	ask("PASS guest", 230)
+	ask("MKD /up/both", 257)
+
+	w.Operate("server", "drain", "s1")
+	ask("DELE /up/absent", 550)
+	ask("NOOP", 200)
+	w.Operate("server", "ready", "s1")
+
+	w.Operate("server", "drain", "s1")
+	ask("RMD /up/both", 250)
+	w.WaitStates("s1 stale, s2 up")
+	w.Refused("--copied", "server", "ready", "s1")
+	w.Operate("service", "freeze", "files")
+	w.Operate("server", "ready", "s1", "--copied")
+	w.WaitStates("s1 up, s2 up")
+	ask("NOOP", 200)
+}

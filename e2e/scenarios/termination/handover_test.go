@@ -1,0 +1,225 @@
+package termination
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/netip"
+	"os"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/rig"
+	"sttcp/e2e/world"
+)
+
+// entrance is a world with HTTPS in front of servers that note the path of each request.
+type entrance struct {
+	*world.World
+	site     rig.Site
+	config   rig.Config
+	done     atomic.Int64 // requests that have got their response
+	repeated atomic.Int64 // of these, those that have met the end of a connection
+}
+
+func newEntrance(t *testing.T, voters ...string) *entrance {
+	e := &entrance{World: world.New(t, lab.Options{}, "g2")}
+	e.site = e.NewSite("site")
+	e.Serve(func(ctx context.Context, h *lab.Host) (*lab.Process, error) {
+		return rig.StartNginx(ctx, h, e.Lab.Dir, fmt.Sprintf(`access_log %s; default_type text/html; return 200 "hello";`, h.File("requests")))
+	})
+	e.config = rig.Config{Voters: voters, Services: []rig.Service{
+		{Name: "svc", Ports: "443", Servers: world.PlainServers, Extra: world.WebProtocol + "\nhealth: {timeout: 5s}\n" + e.site.Termination()},
+	}}
+	e.MustStart(e.config)
+	return e
+}
+
+// post sends one request, and reads its response. metEnd is true if the connection has ended in order before the first byte of that.
+func (e *entrance) post(c *rig.Conn, path string) (metEnd bool, err error) {
+	_, _ = fmt.Fprintf(c, "POST %s HTTP/1.1\r\nHost: web\r\nContent-Length: 2\r\n\r\nhi", path) // the read reports the end
+	if _, err := c.Reader.Peek(1); err != nil {
+		return err == io.EOF, err
+	}
+	response, err := http.ReadResponse(c.Reader, nil)
+	if err != nil {
+		return false, err
+	}
+	if body, err := io.ReadAll(response.Body); string(body) != "hello" {
+		return false, fmt.Errorf("%s with %q: %v", response.Status, body, err)
+	}
+	return false, nil
+}
+
+// keepPosting sends requests until ctx ends. As a browser does, it repeats one that has met the end of a kept-alive connection.
+func (e *entrance) keepPosting(ctx context.Context, id int) error {
+	for n := 0; ctx.Err() == nil; {
+		c, err := rig.Dial(e.Ctx, e.Lab.Host(world.ClientHost), netip.AddrPortFrom(lab.VIP4, 443))
+		if err != nil {
+			return err
+		}
+		deadline, _ := e.Ctx.Deadline()
+		err = errors.Join(c.SetDeadline(deadline), c.Encrypt(e.site))
+		for first := n; err == nil && ctx.Err() == nil; n++ {
+			var metEnd bool
+			if metEnd, err = e.post(c, fmt.Sprintf("/%d-%d", id, n)); metEnd && n > first {
+				e.repeated.Add(1)
+				err = nil
+				break
+			}
+			e.done.Add(1)
+			time.Sleep(time.Duration(id%5) * world.UsualPause / 4)
+		}
+		if err = errors.Join(err, c.Close()); err != nil {
+			return fmt.Errorf("client %d, request %d: %w", id, n, err)
+		}
+	}
+	return nil
+}
+
+// keepBusy starts clients. finish ends them, and checks that no request has failed or has been executed twice.
+func (e *entrance) keepBusy(clients int) (finish func()) {
+	ctx, cancel := context.WithCancel(e.Ctx)
+	var running sync.WaitGroup
+	for id := range clients {
+		running.Go(func() {
+			if err := e.keepPosting(ctx, id); err != nil {
+				e.Error(err)
+			}
+		})
+	}
+	finish = sync.OnceFunc(func() {
+		cancel()
+		running.Wait()
+		e.checkExecutedOnce()
+	})
+	e.Cleanup(finish)
+	return finish
+}
+
+func (e *entrance) checkExecutedOnce() {
+	seen := map[string]bool{}
+	for _, host := range []string{"s1", "s2"} {
+		log, _ := os.ReadFile(e.Lab.Host(host).File("requests")) // a server may have got nothing
+		for line := range strings.Lines(string(log)) {
+			_, request, isPost := strings.Cut(line, "POST ")
+			path, _, _ := strings.Cut(request, " ")
+			if isPost && seen[path] {
+				e.Errorf("%s was executed twice", path)
+			}
+			seen[path] = true
+		}
+	}
+	e.Logf("%d requests were executed; the clients have repeated %d", len(seen), e.repeated.Load())
+}
+
+// awaitClients waits until a number of clients are connected and at work.
+func (e *entrance) awaitClients(clients int) {
+	goal := e.done.Load() + int64(10*clients)
+	e.Until("busy clients", func() error {
+		if got := e.Service("svc").Connections; got < clients || e.done.Load() < goal && !e.Failed() {
+			return fmt.Errorf("%d are connected", got)
+		}
+		return nil
+	})
+}
+
+// browse makes Chromium send requests. finish ends that, and checks that none has failed.
+func (e *entrance) browse() (finish func()) {
+	const script = `window.failures = []; window.count = 0; window.running = Promise.all([0, 1, 2].map(async id => {
+		for (let n = 0; !window.isOver; n++, count++) {
+			await fetch("/browser" + id + "-" + n, {method: "POST", body: "hi"}).then(r => r.text()).catch(e => failures.push(String(e)))
+			await new Promise(wake => setTimeout(wake, 20 * id))
+		}
+	})); "started"`
+	b, err := rig.StartBrowser(e.Ctx, e.Lab.Host(world.ClientHost))
+	e.Must(err)
+	e.Cleanup(b.Close)
+	e.Must(b.Call("Security.setIgnoreCertificateErrors", rig.Params{"ignore": true}, nil))
+	e.Must(b.Call("Page.navigate", rig.Params{"url": "https://" + lab.VIP4.String()}, nil))
+	e.Until("the page", func() error {
+		if text, err := b.Evaluate("document.body.innerText"); text != "hello" {
+			return fmt.Errorf("%q, %v", text, err)
+		}
+		return nil
+	})
+	_, err = b.Evaluate(script)
+	e.Must(err)
+	return func() {
+		result, err := b.Evaluate(`window.isOver = true; running.then(() => failures.length + " of " + count + " have failed " + failures)`)
+		e.Must(err)
+		if e.Log("Chromium:", result); !strings.HasPrefix(result, "0 of") {
+			e.Fail()
+		}
+	}
+}
+
+// TestPlannedHandoverFailsNoRequest moves the virtual IP under busy HTTPS clients: by switchovers, and at last by a stop.
+func TestPlannedHandoverFailsNoRequest(t *testing.T) {
+	world.ParallelUnlessFull(t)
+	clients := 10
+	e := newEntrance(t, "g1", "g2")
+	finishBrowser := func() {}
+	if labtest.Full() {
+		clients = 50
+		finishBrowser = e.browse()
+	}
+	finish := e.keepBusy(clients)
+	for range world.Rounds() {
+		e.Roles()
+		e.awaitClients(clients)
+		e.Operate("switchover", "front4", "--yes")
+	}
+	_, standby := e.Roles()
+	e.awaitClients(clients)
+	e.StopGateway()
+	e.Gateway = standby
+	e.awaitClients(clients)
+	finishBrowser()
+	finish()
+	if got, want := e.repeated.Load(), int64(clients*(world.Rounds()+1)); got != want {
+		t.Errorf("%d connections have ended, want %d", got, want)
+	}
+}
+
+// TestPreemptionFailsNoRequest lets the preferred gateway return under busy HTTPS clients.
+func TestPreemptionFailsNoRequest(t *testing.T) {
+	t.Parallel()
+	const clients = 5
+	e := newEntrance(t, "g1", "g2")
+	active, standby := e.Roles()
+	finish := e.keepBusy(clients)
+	e.awaitClients(clients)
+	e.config.Extra = fmt.Sprintf("    prefer: [%s]\n    preempt: true", standby.Host.Name)
+	for _, e.Gateway = range []*rig.Gateway{active, standby} {
+		e.Reload(e.config)
+	}
+	e.Must(standby.Until(e.Ctx, "the preemption", world.IsActive(standby.Host.Name)))
+	e.awaitClients(clients)
+	finish()
+}
+
+// TestStopClosesRestingConnections stops the only gateway, which would wait an hour for its connections.
+func TestStopClosesRestingConnections(t *testing.T) {
+	t.Parallel()
+	e := newEntrance(t)
+	e.config.Extra = "drain: 1h"
+	c := e.DialTLS(e.site, lab.VIP4, 443)
+	e.Reload(e.config)
+	_, err := e.post(c, "/after-the-reload")
+	e.Must(err)
+	e.Must(e.Gateway.Signal(unix.SIGTERM))
+	e.WaitExit()
+	if rest, err := io.ReadAll(c); len(rest) > 0 || err != nil {
+		t.Errorf("the client has got %q and %v", rest, err)
+	}
+}

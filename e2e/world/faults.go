@@ -1,0 +1,37 @@
+package world
+
+import (
+	"time"
+
+	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/rig"
+)
+
+// Cause begins a fault of a host, and returns its repair.
+func (w *World) Cause(fault rig.Fault, victim *lab.Host) (repair func()) {
+	w.Helper()
+	undo, err := fault.Begin(w.Ctx, &w.Scene, victim)
+	w.Must(err)
+	return func() {
+		w.Helper()
+		w.Must(undo())
+	}
+}
+
+// PrimaryAway is how long a primary is cut off or paused if clients may need it back. It exceeds lag.limit.
+const PrimaryAway = 3 * time.Second
+
+// PrimaryFaults are the three ways in which a primary is lost.
+var PrimaryFaults = []rig.Fault{rig.Killed, rig.CutOff, rig.Paused}
+
+// IsFatal reports whether one of PrimaryFaults ends the server's connections. After the other faults, the server can continue them.
+func IsFatal(fault rig.Fault) bool { return fault.Name == rig.Killed.Name }
+
+// Rounds returns how often both servers are lost in turn.
+func Rounds() int {
+	if labtest.Full() {
+		return 10
+	}
+	return 1
+}

@@ -1,0 +1,102 @@
+package world
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"net/textproto"
+	"strings"
+	"time"
+
+	"sttcp/e2e/lab"
+	"sttcp/e2e/rig"
+	"sttcp/e2e/rig/content"
+)
+
+// FTPDialog downloads a file from vsftpd again and again. Its session is the login, the directory and the binary type.
+type FTPDialog struct{ World *World }
+
+var ftpFile = content.Content{Seed: 5, Size: 20 << 10}
+
+func (d FTPDialog) Serve(ctx context.Context, h *lab.Host) (*lab.Process, error) {
+	root := h.File("ftp")
+	if err := ftpFile.WriteFile(root + "/pub/deep/file"); err != nil {
+		return nil, err
+	}
+	return rig.StartVsftpd(ctx, h, root)
+}
+
+// Command sends a command, and returns the text of the reply, which must have this code.
+func (d FTPDialog) Command(c *rig.Conn, command string, code int) (string, error) {
+	if err := c.Send("%s\r", command); err != nil {
+		return "", err
+	}
+	return d.Reply(c, code)
+}
+
+func (d FTPDialog) Reply(c *rig.Conn, code int) (string, error) {
+	_, text, err := textproto.NewReader(c.Reader).ReadResponse(code)
+	if err != nil {
+		return "", fmt.Errorf("wait for reply %d: %w", code, err)
+	}
+	return text, nil
+}
+
+func (d FTPDialog) Login(c *rig.Conn) error {
+	if _, err := d.Reply(c, 220); err != nil {
+		return err
+	}
+	for _, step := range []struct {
+		command string
+		code    int
+	}{{"USER anonymous", 331}, {"PASS guest", 230}, {"CWD pub", 250}, {"CWD deep", 250}, {"TYPE I", 200}} {
+		if _, err := d.Command(c, step.command, step.code); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (d FTPDialog) Logout(c *rig.Conn) error {
+	_, err := d.Command(c, "QUIT", 221)
+	return err
+}
+
+func (d FTPDialog) Ask(c *rig.Conn, _ int) error {
+	data, err := d.dialData(c)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = data.Close() }()
+	text, err := d.Command(c, "RETR file", 150)
+	if err != nil {
+		return err
+	}
+	if !strings.Contains(text, "BINARY") {
+		return fmt.Errorf("the server has another type: %s", text)
+	}
+	if err := errors.Join(ftpFile.Check(data), data.HangUp()); err != nil {
+		return fmt.Errorf("download: %w", err)
+	}
+	_, err = d.Reply(c, 226)
+	return err
+}
+
+// dialData opens a data connection in passive mode.
+func (d FTPDialog) dialData(c *rig.Conn) (*rig.Conn, error) {
+	text, err := d.Command(c, "PASV", 227)
+	if err != nil {
+		return nil, err
+	}
+	var ip [4]byte
+	var high, low uint16
+	if _, err := fmt.Sscanf(text, "Entering Passive Mode (%d,%d,%d,%d,%d,%d)", &ip[0], &ip[1], &ip[2], &ip[3], &high, &low); err != nil {
+		return nil, fmt.Errorf("read %q: %w", text, err)
+	}
+	data, err := rig.Dial(d.World.Ctx, d.World.Lab.Host(ClientHost), netip.AddrPortFrom(netip.AddrFrom4(ip), high<<8|low))
+	if err != nil {
+		return nil, err
+	}
+	return data, data.SetDeadline(time.Now().Add(Patience))
+}

@@ -1,5 +1,5 @@
-# `make demo` shows what the gateway does. `make check` runs what needs neither root nor a package, `make test` runs every
-# test in its short form, and `make test-full` in its long form. Each target installs the Debian packages that it needs.
+# `make demo` shows what the gateway does. CONTRIBUTING.md says what check, test, test-timing, test-full and search are for.
+# Each target installs the Debian packages that it needs.
 SHELL := /bin/bash
 GO    ?= go
 BIN   := bin/sttcp
@@ -17,16 +17,17 @@ build_version   = $(or $(VERSION),$(release_version)+$(shell git log -1 --format
 VERSION_SYMBOL := sttcp/cmd/sttcp/internal/cli.version
 PREFIX ?= /usr/local
 
-.PHONY: build install release check test test-scenarios test-busy test-background test-generated test-fuzz test-kernels \
-        applications demo demo-docker pictures bench bench-spread vet lint format generate clean
+.PHONY: build install release machine testrun lab check test test-units test-race test-model test-promises test-scenarios \
+        test-timing search test-generated test-kernels applications demo demo-docker pictures bench bench-spread vet lint format generate clean
 
 # `$(INSTALL) PACKAGE...` installs the Debian packages that are missing.
 INSTALL       := @e2e/install-packages
 DEMO_PACKAGES := iproute2 nginx-light haproxy openssh-server
 BPF_PACKAGES  := clang llvm libbpf-dev
 CGO_PACKAGES  := gcc libc6-dev
-TEST_PACKAGES := $(DEMO_PACKAGES) $(BPF_PACKAGES) $(CGO_PACKAGES) nftables iptables ethtool procps frr curl openssl python3 chromium \
+TEST_PACKAGES := $(DEMO_PACKAGES) $(CGO_PACKAGES) nftables iptables ethtool procps curl openssl python3 \
                  redis-server postgresql vsftpd xinetd inetutils-telnetd openssh-client ssh-audit
+FULL_PACKAGES := $(TEST_PACKAGES) $(BPF_PACKAGES) frr chromium
 
 build:
 	@mkdir -p bin
@@ -60,94 +61,121 @@ release:
 check: vet
 	$(GO) test -short -vet=off ./...
 
-# The tests in e2e start the gateway as a separate process. They and the packages without goroutines gain nothing from the race detector.
-EXPERIMENTS = $(filter-out sttcp/e2e/model,$(filter sttcp/e2e/%,$(PACKAGES)))
+machine:
+	@e2e/check-machine
+
+testrun:
+	@$(GO) build -o bin/testrun ./e2e/testrun
+
+# What each target needs that tests the gateway in a lab.
+lab: machine build testrun
+
+# The tests of these packages start the gateway as a separate process.
+SCENARIOS   := sttcp/e2e/scenarios/...
+EXPERIMENTS := $(addprefix sttcp/e2e/,control/... consistency edits applications)
+# These packages have no goroutines, so they gain nothing from the race detector.
 SEQUENTIAL := $(addprefix sttcp/,docs cluster/election cluster/lease cmd/sttcp/internal/explain proxy/servers \
                 proxy/protocol/session proxy/front/keys proxy/front/sshfront/tee)
+TOOLS      := $(addprefix sttcp/e2e/,lab/... rig/... testrun)
 # The packages that take longest start first.
 LONGEST    := sttcp/proxy sttcp/cmd/sttcp/internal/doctor
-CONCURRENT  = $(LONGEST) $(filter-out sttcp/e2e sttcp/e2e/% sttcp/proxy/datapath $(SEQUENTIAL) $(LONGEST),$(PACKAGES))
+CONCURRENT  = $(LONGEST) $(filter-out sttcp/e2e/% sttcp/proxy/datapath $(SEQUENTIAL) $(LONGEST),$(PACKAGES))
 
-TEST = STTCP_BIN=$(CURDIR)/$(BIN) $(GO) test -vet=off -count=1
+# A target may set SELECT to `-only FILE` or `-except FILE`.
+TEST = STTCP_BIN=$(CURDIR)/$(BIN) bin/testrun $(SELECT) $(GO) test -vet=off -count=1
 # By default, each process with the race detector sleeps for a second before it exits.
 TEST_RACE = CGO_ENABLED=1 GORACE=atexit_sleep_ms=50 $(TEST) -race
+# `$(PARTS) TARGET...` makes one target after the other, also after a failure, and ends with one summary.
+PARTS = @bin/testrun -summarize $(MAKE) --no-print-directory --keep-going --jobs=1 --assume-old=lab
 
-# The scenarios mostly wait, but their timers are real. So the work without timers runs beside them with a lower priority.
-test: build
+test: lab
 	$(INSTALL) $(TEST_PACKAGES)
-	@$(MAKE) --no-print-directory -j3 test-scenarios test-busy test-background
+	$(PARTS) vet test-units test-race test-model test-promises
 
-test-scenarios:
-	$(TEST) -parallel 5 -timeout 30m sttcp/e2e
+# The race detector would double the time of datapath's own tests, which get it in test-full-packages. In test-race it sees
+# that package in the tests of proxy.
+test-units: lab
+	@$(TEST) -p=2 -parallel=4 -timeout=20m sttcp/proxy/datapath $(SEQUENTIAL) $(TOOLS)
 
-# These tests keep the processors busy, so few run at a time. The race detector would double the time of datapath's own
-# tests, which get it in test-full-packages. Here it sees that package in the tests of proxy.
-test-busy:
-	$(TEST) -p 1 -parallel 2 -timeout 30m $(EXPERIMENTS)
-	$(TEST) -parallel 4 -timeout 30m sttcp/proxy/datapath
-	@$(TEST_RACE) -p 2 -parallel 4 -timeout 30m $(CONCURRENT)
+test-race: lab
+	@$(TEST_RACE) -p=3 -parallel=4 -timeout=20m $(CONCURRENT)
 
-# With a still lower priority, this work would starve beside other busy programs.
-test-background:
-	nice -n 5 $(MAKE) --no-print-directory vet
-	nice -n 5 env $(TEST) -p 1 $(SEQUENTIAL)
-	CGO_ENABLED=1 nice -n 5 env $(TEST) -timeout 30m sttcp/e2e/model
+test-model: lab
+	@CGO_ENABLED=1 $(TEST) -timeout=20m sttcp/e2e/model
 
-# Each part of test-full also runs alone. `make -k test-full` continues after a part has failed.
-FULL_PARTS := $(addprefix test-full-,model packages scenarios networks control consistency edits)
+test-promises: private SELECT = -only e2e/promises.txt
+test-promises: lab
+	@STTCP_TIMERS=patient $(TEST) -p=3 -parallel=3 -timeout=20m $(SCENARIOS) $(EXPERIMENTS)
+
+# The short form of every scenario, with the gateway's default timers. Few tests run at a time, because the timers are real.
+test-scenarios: lab
+	$(INSTALL) $(FULL_PACKAGES)
+	@$(TEST) -p=1 -parallel=4 -timeout=30m $(SCENARIOS) $(EXPERIMENTS)
+
+test-timing: private SELECT = -only e2e/timing.txt
+test-timing: lab
+	$(INSTALL) $(TEST_PACKAGES)
+	@STTCP_TIMING=1 $(TEST) -p=1 -parallel=1 -timeout=1h -v $(TIMED)
+TIMED = $(sort $(dir $(shell grep -rlE 'labtest\.(Within|Timing|NeedTiming)\(' --include='*_test.go' .)))
+
+DURATION ?= 10m
+search: lab
+	$(INSTALL) $(TEST_PACKAGES)
+	@STTCP_BIN=$(CURDIR)/$(BIN) e2e/search $(DURATION)
+
+# Each part of test-full also runs alone.
+FULL_PARTS := $(addprefix test-full-,model packages scenarios networks control gray consistency edits)
 .PHONY: test-full $(FULL_PARTS)
-test-full: test lint test-generated test-fuzz $(FULL_PARTS) applications demo-docker test-kernels
+test-full: lab
+	$(PARTS) test test-scenarios lint test-generated $(FULL_PARTS) applications demo-docker test-kernels
 
 # All schedules of the model, and the mistakes that it must find.
-test-full-model:
+test-full-model: lab
 	$(INSTALL) $(CGO_PACKAGES) iproute2
-	STTCP_FULL=1 CGO_ENABLED=1 $(TEST) -timeout 2h -v sttcp/e2e/model
+	STTCP_FULL=1 CGO_ENABLED=1 $(TEST) -timeout=2h -v sttcp/e2e/model
 
-# The large simulations, and tables with a million connections. They judge times, so one package runs at a time.
-test-full-packages:
-	$(INSTALL) $(TEST_PACKAGES)
-	@STTCP_FULL=1 $(TEST) -p 1 -parallel 3 -timeout 1h $(SEQUENTIAL) $(CONCURRENT) sttcp/proxy/datapath
-	$(TEST_RACE) -parallel 4 -timeout 30m sttcp/proxy/datapath
+# The large simulations, and tables with a million connections.
+test-full-packages: lab
+	$(INSTALL) $(FULL_PACKAGES)
+	@STTCP_FULL=1 $(TEST) -p=1 -parallel=3 -timeout=1h $(SEQUENTIAL) $(CONCURRENT) sttcp/proxy/datapath
+	$(TEST_RACE) -parallel=4 -timeout=30m sttcp/proxy/datapath
 
-test-full-scenarios: build
-	$(INSTALL) $(TEST_PACKAGES)
-	STTCP_FULL=1 $(TEST) -parallel 3 -timeout 4h -v sttcp/e2e
+test-full-scenarios: lab
+	$(INSTALL) $(FULL_PACKAGES)
+	STTCP_FULL=1 $(TEST) -parallel=3 -timeout=4h -v -p=1 $(SCENARIOS)
 
 # The short scenarios without the offloads of network interfaces, and with two other congestion controls.
-test-full-networks: build
-	$(INSTALL) $(TEST_PACKAGES)
-	STTCP_LAB=no-offload,cubic $(TEST) -parallel 4 -timeout 30m sttcp/e2e
-	STTCP_LAB=bbr $(TEST) -parallel 4 -timeout 30m sttcp/e2e
+test-full-networks: lab
+	$(INSTALL) $(FULL_PACKAGES)
+	STTCP_LAB=no-offload,cubic $(TEST) -parallel=4 -timeout=30m -p=1 $(SCENARIOS)
+	STTCP_LAB=bbr $(TEST) -parallel=4 -timeout=30m -p=1 $(SCENARIOS)
 
 # The control experiment skips what bin/passed lists, so an interrupted run can be continued. `make clean` deletes this list.
-test-full-control: build
-	$(INSTALL) $(TEST_PACKAGES) inetutils-telnet sendmail-bin sendmail-cf m4 python3-pyftpdlib
-	STTCP_FULL=1 STTCP_PASSED=$(CURDIR)/bin/passed $(TEST) -parallel 3 -timeout 3h -v sttcp/e2e/control
+test-full-control: lab
+	$(INSTALL) $(FULL_PACKAGES) inetutils-telnet sendmail-bin sendmail-cf m4 python3-pyftpdlib
+	STTCP_FULL=1 STTCP_PASSED=$(CURDIR)/bin/passed $(TEST) -parallel=3 -timeout=3h -v sttcp/e2e/control
 
-test-full-consistency: build
+# All rows of the gray-failure test.
+test-full-gray: lab
+	$(INSTALL) $(TEST_PACKAGES)
+	STTCP_FULL=1 $(TEST) -parallel=3 -timeout=1h -v sttcp/e2e/control/gray
+
+test-full-consistency: lab
 	$(INSTALL) iproute2 nftables redis-server postgresql vsftpd
-	STTCP_FULL=1 $(TEST) -parallel 4 -timeout 3h -v sttcp/e2e/consistency
+	STTCP_FULL=1 $(TEST) -parallel=4 -timeout=3h -v sttcp/e2e/consistency
 
 # Each key of the configuration is added, changed and removed under traffic.
-test-full-edits: build
+test-full-edits: lab
 	$(INSTALL) iproute2 nftables openssh-server
-	STTCP_FULL=1 $(TEST) -parallel 4 -timeout 1h -v sttcp/e2e/edits
-
-# Runs each fuzzer for a moment. Go saves an input that fails in the package's testdata/fuzz.
-FUZZTIME ?= 10s
-test-fuzz:
-	@git grep -o '^func Fuzz[[:alnum:]_]*' -- '*_test.go' | while IFS=': ' read -r file _ name; do \
-	  echo "$$name in $$file"; \
-	  out=$$($(GO) test -vet=off -run '^$$' -fuzz "^$$name\$$" -fuzztime $(FUZZTIME) ./$${file%/*} 2>&1) || { echo "$$out"; exit 1; }; \
-	done
+	STTCP_FULL=1 $(TEST) -parallel=4 -timeout=1h -v sttcp/e2e/edits
 
 # Tries every application of docs/APPLICATIONS.md, and writes this document if all outcomes are those of the rows in
 # e2e/applications. With CI=true, a test that lacks root fails instead of being skipped.
-applications: build
-	$(INSTALL) $(TEST_PACKAGES) websocketd bc python3-websockets gunicorn python3-django wordpress wordpress-theme-twentytwentythree \
+applications: lab
+	$(INSTALL) $(FULL_PACKAGES) websocketd bc python3-websockets gunicorn python3-django wordpress wordpress-theme-twentytwentythree \
 	  apache2 libapache2-mod-php php-cli sendmail-bin dovecot-imapd inetutils-telnet python3-redis python3-psycopg2 mariadb-server \
 	  python3-pymysql mosquitto python3-paho-mqtt python3-hl7 python3-pymodbus python3-serial-asyncio
-	CI=true STTCP_APPLICATIONS=all $(TEST) -parallel 3 -timeout 30m -run TestApplications sttcp/e2e/applications
+	CI=true STTCP_APPLICATIONS=all $(TEST) -parallel=3 -timeout=30m -run TestApplications sttcp/e2e/applications
 	$(GO) test -count=1 -run 'TestDocument|TestConfigurations' sttcp/e2e/applications -update
 
 # The data plane's main tests, and a cluster over a VLAN and over a bond, on the kernels of Debian 12 and 13.
@@ -155,18 +183,18 @@ applications: build
 test-kernels: build
 	$(INSTALL) iproute2 nftables ethtool
 	CGO_ENABLED=0 $(GO) test -c -o bin/datapath.test ./proxy/datapath
-	CGO_ENABLED=0 $(GO) test -c -o bin/e2e.test ./e2e
+	CGO_ENABLED=0 $(GO) test -c -o bin/takeover.test ./e2e/scenarios/takeover
 	for kernel in 6.1 6.12; do CPUS=1 e2e/on-kernel $$kernel e2e/kernels.sh || exit 1; done
 
-demo: build
+demo: machine build
 	$(INSTALL) $(DEMO_PACKAGES)
 	$(GO) build -o bin/demo ./e2e/demo
 	@STTCP_BIN=$(CURDIR)/$(BIN) bin/demo
 
 # Takes the pictures of the status page. The test fills the graphs first, which takes a minute.
-pictures: build
+pictures: lab
 	$(INSTALL) iproute2 nginx-light chromium fonts-inter pngquant
-	STTCP_PICTURES=$(CURDIR)/bin $(TEST) -run '^TestStatusPage$$' ./e2e
+	STTCP_PICTURES=$(CURDIR)/bin $(TEST) -run '^TestStatusPage$$' ./e2e/scenarios/operator
 	for theme in light dark; do pngquant --force --strip --nofs --output docs/pictures/status-$$theme.png bin/status-$$theme.png || exit 1; done
 
 # Runs docker-compose.yml on a Docker engine of its own, which leaves no files.
@@ -178,14 +206,14 @@ demo-docker: build
 # leg, with two legs, with a session and with the gate.
 # BEFORE=PATH adds another build of sttcp to the same run. WAYS=REGEXP and FIGURES=REGEXP select columns and rows.
 # LONG=10m instead runs short connections for so long on each way, and prints each second's count.
-bench: build
+bench: machine build
 	$(INSTALL) iproute2 nftables nginx-light haproxy wrk
 	$(GO) build -o bin/bench ./e2e/bench
 	STTCP_BIN=$(CURDIR)/$(BIN) bin/bench -columns '$(WAYS)' -rows '$(FIGURES)' $(if $(BEFORE),-before $(BEFORE)) $(if $(LONG),-long $(LONG))
 
 # Measures the processor time of one to four gateways that share an address. KEYS='protocol: http' changes their service.
 KEYS ?= legs: 2
-bench-spread: build
+bench-spread: machine build
 	$(INSTALL) iproute2 nginx-light wrk
 	$(GO) build -o bin/bench ./e2e/bench
 	STTCP_BIN=$(CURDIR)/$(BIN) bin/bench -spread '$(KEYS)'

@@ -41,6 +41,33 @@ type Config struct {
 	Program   string   // path of another build of the gateway; default: this one
 }
 
+// hasPatientTimers reports whether STTCP_TIMERS=patient replaces the default timers by longer ones. With these, the gateway
+// does not take a program for dead that only waits for a processor. A timer that a test has written stays.
+func hasPatientTimers() bool { return os.Getenv("STTCP_TIMERS") == "patient" }
+
+// timing returns the value of cluster.timing.
+func (c Config) timing() string {
+	if hasPatientTimers() {
+		return cmp.Or(c.Timing, "{heartbeat: 500ms, lease: 5s}")
+	}
+	return cmp.Or(c.Timing, "lan")
+}
+
+// keys returns the further keys of a service.
+func (s Service) keys() []string {
+	keys := strings.Split(s.Extra, "\n")
+	if !hasPatientTimers() {
+		return keys
+	}
+	if !strings.Contains(s.Extra, "health:") {
+		keys = append(keys, "health: {timeout: 2s}")
+	}
+	if !strings.Contains(s.Extra, "lag:") {
+		keys = append(keys, "lag: {limit: 5s}")
+	}
+	return keys
+}
+
 // Write writes the configuration file for a host and returns its path.
 func (c Config) Write(h *lab.Host) (path string, err error) {
 	var b strings.Builder
@@ -101,7 +128,7 @@ func (c Config) writeCluster(b *strings.Builder, h *lab.Host) error {
 		}
 	}
 	fmt.Fprintf(b, "cluster: {gossip: \"%v:7946\", link: \"%[1]v:7947\", join: [%s], voters: [%s], secret_file: %s, timing: %s}\n",
-		h.Addr4(), strings.Join(join, ", "), strings.Join(c.Voters, ", "), secret, cmp.Or(c.Timing, "lan"))
+		h.Addr4(), strings.Join(join, ", "), strings.Join(c.Voters, ", "), secret, c.timing())
 	if _, err := os.Stat(secret); err == nil {
 		return nil // another node may be reading the file
 	}
@@ -110,7 +137,7 @@ func (c Config) writeCluster(b *strings.Builder, h *lab.Host) error {
 
 func (s Service) write(b *strings.Builder, l *lab.Lab) {
 	fmt.Fprintf(b, "      - name: %s\n        ports: [%s]\n", s.Name, s.Ports)
-	for line := range strings.SplitSeq(s.Extra, "\n") {
+	for _, line := range s.keys() {
 		fmt.Fprintf(b, "        %s\n", line)
 	}
 	if s.Servers == nil {

@@ -41,6 +41,9 @@ var furtherFields = []struct{ file, old, new string }{
 	{"configs/load.go", "type File struct {", "type File struct { Added int;"},
 }
 
+// root is the top of the repository, seen from a folder of scenarios.
+const root = "../../.."
+
 // BuildOtherLayout builds the gateway with otherLayout and furtherFields, and returns the program's path. It changes
 // no file of the project.
 func BuildOtherLayout(t *testing.T) string {
@@ -63,14 +66,14 @@ func BuildOtherLayout(t *testing.T) string {
 		labtest.Must(t, os.WriteFile(to, []byte(strings.Replace(string(source), old, new, 1)), 0o600))
 	}
 	dir := t.TempDir()
-	labtest.Must(t, os.CopyFS(dir, os.DirFS("../../../proxy/bpf")))
+	labtest.Must(t, os.CopyFS(dir, os.DirFS(root+"/proxy/bpf")))
 	for _, change := range otherLayout {
 		path := filepath.Join(dir, change.file)
 		edit(path, path, change.old, change.new)
 	}
 
 	// Run the package's own go:generate lines, with the changed source and another place for their output.
-	datapath, err := filepath.Abs("../../../proxy/datapath")
+	datapath, err := filepath.Abs(root + "/proxy/datapath")
 	labtest.Must(t, err)
 	gen, err := os.ReadFile(filepath.Join(datapath, "gen.go"))
 	labtest.Must(t, err)

@@ -49,7 +49,7 @@ func (w *World) Converse(c *rig.Conn, d Dialog, pause time.Duration) *rig.Client
 				return fmt.Errorf("request %d: %w", n, err)
 			}
 			p.Add(1)
-			time.Sleep(pause)
+			p.Think(pause)
 		}
 		return d.Logout(c)
 	})

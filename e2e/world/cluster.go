@@ -68,7 +68,7 @@ func UsualTiming() string {
 	if Slow > 1 {
 		return "{heartbeat: 2s, lease: 20s}"
 	}
-	return "lan"
+	return "" // the default
 }
 
 // NewTimedDuo is NewDuo with any cluster.timing.

@@ -1,0 +1,80 @@
+package pauses
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/rig"
+	"sttcp/e2e/world"
+)
+
+// promise is a pause that README.md or docs/FAILURES.md names, for a service with two legs and the default timers.
+type promise struct {
+	name   string
+	keys   string // of the service
+	fault  rig.Fault
+	victim func(*world.World) *lab.Host
+	pause  time.Duration
+}
+
+func primary(w *world.World) *lab.Host { return w.PrimaryHost() }
+func gateway(w *world.World) *lab.Host { return w.Gateway.Host }
+
+var promises = []promise{
+	{"server killed", "", rig.Killed, primary, 300 * time.Millisecond},
+	{"server cut off", "", rig.CutOff, primary, 600 * time.Millisecond},
+	{"server cut off, HTTP checks", "protocol: http\nlegs: 2", rig.CutOff, primary, 2800 * time.Millisecond},
+	{"server hangs", "", rig.Paused, primary, 4 * time.Second},
+	{"daemon killed", "", rig.DaemonKilled, gateway, 100 * time.Millisecond},
+	{"gateway dies", "", rig.PoweredOff, gateway, 900 * time.Millisecond},
+	{"gateway stopped", "", rig.ShutDown, gateway, 300 * time.Millisecond},
+	{"switchover", "", rig.Switchover, gateway, 300 * time.Millisecond},
+}
+
+// TestPauses measures the longest wait of 50 clients in five runs of each fault. As in the documents, the figure is the median
+// run's, in tenths of a second. A single run may take one more retransmission, which doubles the pause (RFC 6298, 5.5).
+func TestPauses(t *testing.T) {
+	labtest.NeedTiming(t)
+	const runs = 5
+	for _, p := range promises {
+		t.Run(p.name, func(t *testing.T) {
+			var pauses []time.Duration
+			for run := range runs {
+				// The runs meet the health checks and the heartbeats at different points of their intervals.
+				phase := time.Duration(run) * 50 * time.Millisecond
+				t.Run(fmt.Sprint(run), func(t *testing.T) { pauses = append(pauses, p.measure(t, phase).Round(time.Millisecond)) })
+			}
+			if len(pauses) < runs {
+				return // a run has failed, or was not selected
+			}
+			slices.Sort(pauses)
+			labtest.Within(t, fmt.Sprint("the median of ", pauses), pauses[runs/2].Round(100*time.Millisecond), p.pause)
+		})
+	}
+}
+
+// measure causes the fault in a new cluster, and returns the longest wait of a client.
+func (p promise) measure(t *testing.T, phase time.Duration) time.Duration {
+	const clients, think = 50, 50 * time.Millisecond
+	w := world.New(t, lab.Options{}, "g2")
+	w.Serve((&world.WebDialog{IsNameless: true}).Serve)
+	w.MustStart(rig.Config{Voters: []string{"g1", "g2"}, Services: []rig.Service{{Name: "web", Ports: "80", Extra: p.keys}}})
+	var all []*rig.Client
+	var newest *rig.Conn
+	for n := range clients {
+		c, web := w.Dial(lab.VIP4, 80), &world.WebDialog{Address: lab.VIP4}
+		w.Must(web.Ask(c, n))
+		all = append(all, rig.Repeat(think, func() error { return web.Ask(c, n) }))
+		newest = c
+	}
+	w.WaitReplicated(newest)
+	victim := p.victim(w)
+	time.Sleep(phase)
+	w.Cause(p.fault, victim)
+	w.Must(all[0].Reach(w.Ctx, all[0].Value()+10)) // a gateway that stops hands over a moment later
+	return w.End(all...)
+}

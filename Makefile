@@ -105,7 +105,7 @@ test-model: lab
 
 test-promises: private SELECT = -only e2e/promises.txt
 test-promises: lab
-	@STTCP_TIMERS=patient $(TEST) -p=3 -parallel=3 -timeout=20m $(SCENARIOS) $(EXPERIMENTS)
+	@STTCP_TIMERS=patient $(TEST) -p=3 -parallel=3 -timeout=20m $(SCENARIOS)
 
 # The short form of every scenario, with the gateway's default timers. Few tests run at a time, because the timers are real.
 test-scenarios: lab

@@ -23,7 +23,7 @@ func (w *World) Roles() (active, standby *rig.Gateway) {
 // PatientTiming lets a planned handover outlast a stalled machine.
 const PatientTiming = "{heartbeat: 200ms, lease: 20s}"
 
-// FindActive sets d.Gateway when both gateways are in sync and reach all servers.
+// FindActive sets w.Gateway when both gateways are in sync and reach all servers.
 func (w *World) FindActive() {
 	w.Helper()
 	for _, g := range w.Gateways {

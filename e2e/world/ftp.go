@@ -19,6 +19,7 @@ type FTPDialog struct{ World *World }
 
 var ftpFile = content.Content{Seed: 5, Size: 20 << 10}
 
+// Serve starts the server's program.
 func (d FTPDialog) Serve(ctx context.Context, h *lab.Host) (*lab.Process, error) {
 	root := h.File("ftp")
 	if err := ftpFile.WriteFile(root + "/pub/deep/file"); err != nil {
@@ -35,6 +36,7 @@ func (d FTPDialog) Command(c *rig.Conn, command string, code int) (string, error
 	return d.Reply(c, code)
 }
 
+// Reply reads a reply, which must have this code, and returns its text.
 func (d FTPDialog) Reply(c *rig.Conn, code int) (string, error) {
 	_, text, err := textproto.NewReader(c.Reader).ReadResponse(code)
 	if err != nil {
@@ -43,6 +45,7 @@ func (d FTPDialog) Reply(c *rig.Conn, code int) (string, error) {
 	return text, nil
 }
 
+// Login implements Dialog.
 func (d FTPDialog) Login(c *rig.Conn) error {
 	if _, err := d.Reply(c, 220); err != nil {
 		return err
@@ -58,11 +61,13 @@ func (d FTPDialog) Login(c *rig.Conn) error {
 	return nil
 }
 
+// Logout implements Dialog.
 func (d FTPDialog) Logout(c *rig.Conn) error {
 	_, err := d.Command(c, "QUIT", 221)
 	return err
 }
 
+// Ask implements Dialog.
 func (d FTPDialog) Ask(c *rig.Conn, _ int) error {
 	data, err := d.dialData(c)
 	if err != nil {

@@ -117,17 +117,21 @@ const (
 	batchPace   = 4 * time.Millisecond
 )
 
+// Serve starts the server's program.
 func (r *Pipeline) Serve(ctx context.Context, h *lab.Host) (*lab.Process, error) {
 	return rig.StartRedis(ctx, h)
 }
 
+// Port returns the server's port.
 func (r *Pipeline) Port() int { return 6379 }
 
+// Extra returns no further keys of the service.
 func (r *Pipeline) Extra() string { return "" }
 
 // Strike returns the number of batches before the fault: 20 to 170.
 func (r *Pipeline) Strike(share float64) int64 { return 20 + int64(share*150) }
 
+// Talk is the work of a rig.Client.
 func (r *Pipeline) Talk(c *rig.Conn, p *rig.Progress) error {
 	r.Model = RedisModel{}
 	sent := make(chan []string, batchWindow) // expected replies

@@ -19,10 +19,12 @@ const (
 	telnetCommand                                = 255
 )
 
+// Serve starts the server's program.
 func (ShellDialog) Serve(ctx context.Context, h *lab.Host) (*lab.Process, error) {
 	return rig.StartTelnetd(ctx, h)
 }
 
+// Login implements Dialog.
 func (d ShellDialog) Login(c *rig.Conn) error {
 	if _, err := d.readToPrompt(c); err != nil {
 		return err
@@ -30,8 +32,10 @@ func (d ShellDialog) Login(c *rig.Conn) error {
 	return d.run(c, "cd /usr/share; pwd", "/usr/share")
 }
 
+// Logout implements Dialog.
 func (ShellDialog) Logout(*rig.Conn) error { return nil }
 
+// Ask implements Dialog.
 func (d ShellDialog) Ask(c *rig.Conn, n int) error {
 	return d.run(c, "echo $((n += 1)) $PWD", fmt.Sprintf("%d /usr/share", n))
 }

@@ -50,10 +50,13 @@ func (d *WebDialog) Serve(ctx context.Context, h *lab.Host) (*lab.Process, error
 		fmt.Sprintf(config, ProxiedPort, name, h.File("requests"), h.File("uploads"))+d.Directives)
 }
 
+// Login implements Dialog.
 func (d *WebDialog) Login(*rig.Conn) error { return nil }
 
+// Logout implements Dialog.
 func (d *WebDialog) Logout(*rig.Conn) error { return nil }
 
+// Ask implements Dialog.
 func (d *WebDialog) Ask(c *rig.Conn, n int) error { return d.AskWith(c, n) }
 
 // AskWith is ask with further headers.

@@ -115,7 +115,7 @@ func (w *World) Route(to string, hosts ...string) {
 	}
 }
 
-// Clients4 and clients6 are the client's networks.
+// Clients4 and Clients6 are the client's networks.
 const Clients4, Clients6 = "10.8.0.0/24", "fd08::/64"
 
 // VIP returns the virtual IP of an address family.

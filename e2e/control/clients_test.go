@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"net"
 	"os"
 	"time"
@@ -24,6 +25,7 @@ type kind struct {
 
 // user is one client. After a failure it connects again, as users do.
 type user struct {
+	*rig.Progress
 	place  *place
 	way    way
 	victim string
@@ -32,9 +34,9 @@ type user struct {
 	late   time.Duration // delay of its start
 	end    time.Time     // time when it stops
 
-	asked  int       // requests so far
-	last   time.Time // time of its last response
-	number int       // last result of count
+	asked  int // requests so far
+	number int // last result of count
+	random *rand.Rand
 	outcome
 }
 
@@ -42,32 +44,21 @@ type user struct {
 func (u *user) work(ctx context.Context) {
 	const pause = 100 * time.Millisecond
 	time.Sleep(u.late)
-	u.last = time.Now()
+	u.Progress = rig.NewProgress()
 	for again := true; again; again = time.Now().Before(u.end) {
 		if err := u.kind.session(ctx, u); err != nil {
 			u.fail(err)
 			time.Sleep(pause)
 			continue
 		}
-		u.think(pause)
+		u.Think(pause)
 	}
-}
-
-// served records that the client got a response.
-func (u *user) served() {
-	now := time.Now()
-	u.stall, u.last = max(u.stall, now.Sub(u.last)), now
-	u.outcome.served++
-}
-
-// think waits while the client has no request. This time does not count as a stall.
-func (u *user) think(d time.Duration) {
-	time.Sleep(d)
-	u.last = u.last.Add(d)
+	u.served = int(u.Value())
+	u.stall = max(u.stall, u.Stall(time.Time{}))
 }
 
 func (u *user) fail(err error) {
-	waited := time.Since(u.last)
+	waited := u.Waited()
 	if errors.Is(err, os.ErrDeadlineExceeded) && waited < tolerance {
 		return // no failure: the client's time was over, and it had waited only for a short time
 	}

@@ -12,8 +12,8 @@
 // (script_test.go). The lists are easy to extend. The gateway fails where its
 // clients see more failures than those of the better alternative, or a stall
 // that is more than two seconds longer, or a wrong byte. Clients whose servers
-// respond alike must see no failure at all when one server is lost. Only a stall
-// gets a second attempt.
+// respond alike must see no failure at all when one server is lost. A busy machine
+// can cause a stall, so only `make test-timing` judges stalls.
 //
 // `go test` runs each network and machine once, with the events that are marked as a sample.
 // STTCP_FULL=1 runs each pair of values. TestRealServers does the same to nginx, sshd, telnetd and
@@ -28,7 +28,6 @@ import (
 	"math/rand/v2"
 	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -36,6 +35,7 @@ import (
 
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
+	"sttcp/proxy/wait"
 )
 
 func TestMain(m *testing.M) {
@@ -52,12 +52,7 @@ func TestControl(t *testing.T) {
 			if s.passed() {
 				t.Skipf("passed before: it is in %s", os.Getenv("STTCP_PASSED"))
 			}
-			errs := s.compare(t)
-			if onlyStalls(errs) {
-				t.Logf("once more, because a stall can be chance on a busy machine: %v", errors.Join(errs...))
-				errs = s.compare(t)
-			}
-			if err := errors.Join(errs...); err != nil {
+			if err := errors.Join(s.compare(t)...); err != nil {
 				t.Fatalf("%v\nrepeat it: STTCP_SCENARIOS=%v go test ./e2e/control -run TestControl", err, s)
 			}
 			s.pass(t)
@@ -86,9 +81,6 @@ func (s scenario) compare(t *testing.T) (errs []error) {
 	if len(errs) > 0 {
 		t.Logf("the gateway's log:\n%s", p.Gateway.Log())
 	}
-	if err := p.Lab.Close(); err != nil {
-		t.Fatal(err)
-	}
 	return errs
 }
 
@@ -108,18 +100,15 @@ func (s scenario) String() string {
 // STTCP_SEED. Events of a minute or more only run in the first network.
 func scenarios(t *testing.T) (list []scenario) {
 	named := strings.Fields(os.Getenv("STTCP_SCENARIOS"))
-	usable := func(name, needs, worse string) bool {
-		if needs != "" && !kernelSupports(t, needs) {
-			t.Run(name, func(t *testing.T) { t.Skip("this kernel cannot do that: `make test-kernels`") })
+	networks := slices.DeleteFunc(slices.Clone(networks), func(n network) bool {
+		if n.needs == "" || kernelSupports(t, n.needs) {
 			return false
 		}
-		return worse == "" || labtest.Full() || len(named) > 0
-	}
-	networks := slices.DeleteFunc(slices.Clone(networks), func(n network) bool { return !usable(n.name, n.needs, n.worse) })
-	machines := slices.DeleteFunc(slices.Clone(machines), func(m machine) bool { return !usable(m.name, "", m.worse) })
-	events := slices.DeleteFunc(slices.Clone(events), func(e event) bool {
-		return !usable(e.what, "", e.worse) || !e.sample && !labtest.Full() && len(named) == 0
+		t.Run(n.name, func(t *testing.T) { t.Skip("this kernel cannot do that: `make test-kernels`") })
+		return true
 	})
+	onlySamples := !labtest.Full() && len(named) == 0
+	events := slices.DeleteFunc(slices.Clone(events), func(e event) bool { return onlySamples && !e.sample })
 	var rows [][]int
 	switch {
 	case len(named) > 0:
@@ -127,11 +116,10 @@ func scenarios(t *testing.T) (list []scenario) {
 			rows = append(rows, []int{i % len(networks), i / len(networks) % len(machines), i / len(networks) / len(machines)})
 		}
 	case labtest.Full():
-		seed, _ := strconv.ParseUint(os.Getenv("STTCP_SEED"), 10, 64) // default 0
 		long := func(e event) bool { return e.lasts >= time.Minute }
 		slices.SortStableFunc(events, func(a, b event) int { return cmp.Compare(a.lasts, b.lasts) })
 		short := slices.IndexFunc(events, long)
-		rows = pairs(rand.New(rand.NewPCG(seed, 0)), len(networks), len(machines), short)
+		rows = pairs(labtest.Rand(t), len(networks), len(machines), short)
 		for i := range events[short:] {
 			rows = append(rows, []int{0, 0, short + i})
 		}
@@ -233,7 +221,12 @@ func compare(t *testing.T, e event, kind string, seen map[way]outcome) error {
 	if e.outage {
 		outage = e.lasts
 	}
-	if err := worse(outage, seen[viaGateway], others...); err != nil {
+	err := worse(outage, seen[viaGateway], others...)
+	if errors.Is(err, errStall) && !labtest.Timing() {
+		t.Logf("%s: %v", kind, err)
+		return nil
+	}
+	if err != nil {
 		return fmt.Errorf("the gateway is worse for %s: %w", kind, err)
 	}
 	return nil
@@ -257,7 +250,7 @@ func (p *place) run(t *testing.T, e event, c crowd) map[string]map[way]outcome {
 	end := time.Now().Add(c.lead + e.lasts + e.rest())
 	ctx, cancel := context.WithDeadline(context.Background(), end.Add(grace))
 	defer cancel()
-	users := c.users(p, e, end)
+	users := c.users(p, e, end, labtest.Seed(t))
 	var all sync.WaitGroup
 	for _, u := range users {
 		all.Go(func() { u.work(ctx) })
@@ -271,13 +264,14 @@ func (p *place) run(t *testing.T, e event, c crowd) map[string]map[way]outcome {
 }
 
 // users creates the clients. They start one after another, in the first half of the lead.
-func (c crowd) users(p *place, e event, end time.Time) (list []*user) {
+func (c crowd) users(p *place, e event, end time.Time, seed uint64) (list []*user) {
 	for _, k := range c.kinds {
 		for _, w := range c.ways {
 			for i := range c.each {
 				name := strings.ReplaceAll(fmt.Sprintf("%s-%s-%d", w, k.name, i), " ", "-")
 				late := c.lead / 2 * time.Duration(i) / time.Duration(c.each)
 				u := &user{place: p, way: w, victim: e.victim, kind: k, name: name, late: late, end: end}
+				u.random = rand.New(rand.NewPCG(seed, uint64(len(list))))
 				u.promised = w == viaGateway && e.survivable && !k.differs
 				list = append(list, u)
 			}
@@ -305,10 +299,6 @@ func summarise(users []*user, twice []string) map[string]map[way]outcome {
 
 // pause waits for a time that the scenario demands.
 func pause(ctx context.Context, d time.Duration) error {
-	select {
-	case <-time.After(d):
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+	wait.Sleep(ctx, d)
+	return ctx.Err()
 }

@@ -2,7 +2,6 @@ package control
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os/exec"
 	"strconv"
@@ -84,11 +83,6 @@ var dataEvents = []event{
 	{what: "cable-out", victim: "s1", lasts: time.Minute, happen: unplug, outage: true},
 }
 
-// restart kills a server's programs and restarts them at once.
-func restart(ctx context.Context, p *place, e event) error {
-	return errors.Join(p.Lab.Host(e.victim).KillAll(), p.serve(ctx, e.victim))
-}
-
 // initdb creates a PostgreSQL database cluster.
 func initdb(t *testing.T) string {
 	dir := t.TempDir() + "/data"
@@ -120,8 +114,8 @@ func (u *user) count(do func(increase bool) (int, error)) error {
 			}
 			u.number = n
 		}
-		u.served()
-		u.think(100 * time.Millisecond)
+		u.Add(1)
+		u.Think(100 * time.Millisecond)
 	}
 	return nil
 }

@@ -5,22 +5,24 @@ import (
 	"errors"
 	"strings"
 	"time"
+
+	"sttcp/e2e/lab"
+	"sttcp/e2e/rig"
 )
 
-// event is a fault or an operator's action.
+// event is what happens in a scenario, with what the oracle must know about it.
 type event struct {
 	what   string
 	victim string        // the affected server, or the first one
 	lasts  time.Duration // approximate duration of happen
-	happen func(ctx context.Context, p *place, e event) error
+	happen plot
 
-	sample     bool   // part of every `go test`
-	real       bool   // part of TestRealServers
-	worse      string // see network.worse
-	outage     bool   // the network is down during the event
-	survivable bool   // one server keeps working, so that clients whose servers respond alike must see no failure
-	fatal      bool   // it ends all connections
-	proxies    bool   // it affects HAProxy and the gateway themselves, so there are no direct clients
+	sample     bool // part of every `go test`
+	real       bool // part of TestRealServers
+	outage     bool // the network is down during the event
+	survivable bool // one server keeps working, so that clients whose servers respond alike must see no failure
+	fatal      bool // it ends all connections
+	proxies    bool // it affects HAProxy and the gateway themselves, so there are no direct clients
 }
 
 var events = []event{
@@ -79,10 +81,50 @@ func (e event) ways() []way {
 	return ways
 }
 
+// plot causes the faults of an event in their order, and repairs them.
+type plot func(ctx context.Context, p *place, e event) error
+
+// suffer returns the plot in which some hosts have a fault while the event lasts. The default is the event's victim.
+func suffer(f rig.Fault, hosts ...string) plot {
+	return func(ctx context.Context, p *place, e event) (err error) {
+		if hosts == nil {
+			return f.For(ctx, &p.Scene, p.Lab.Host(e.victim), e.lasts)
+		}
+		repairs := make([]rig.Repair, len(hosts))
+		for i, host := range hosts {
+			if repairs[i], err = f.Begin(ctx, &p.Scene, p.Lab.Host(host)); err != nil {
+				return err
+			}
+		}
+		err = pause(ctx, e.lasts)
+		for _, repair := range repairs {
+			err = errors.Join(err, repair())
+		}
+		return err
+	}
+}
+
+// The plots with a single fault.
+var (
+	hang          = suffer(rig.Paused)
+	hangProxies   = suffer(rig.Paused, "haproxy", "g1")
+	refuse        = suffer(rig.Fault{Name: "refusing", Begin: refuseConnections})
+	reboot        = suffer(rig.PoweredOff)
+	rebootBoth    = suffer(rig.PoweredOff, "s1", "s2")
+	unplug        = suffer(rig.Unplugged)
+	unplugClient  = suffer(rig.Unplugged, "client")
+	unplugProxies = suffer(rig.Unplugged, "haproxy", "g1")
+)
+
 func nothing(context.Context, *place, event) error { return nil }
 
 // kill kills a server's programs for good.
-func kill(ctx context.Context, p *place, e event) error { return p.Lab.Host(e.victim).KillAll() }
+func kill(_ context.Context, p *place, e event) error { return p.Lab.Host(e.victim).KillAll() }
+
+// restart kills a server's programs and restarts them at once.
+func restart(ctx context.Context, p *place, e event) error {
+	return rig.Killed.For(ctx, &p.Scene, p.Lab.Host(e.victim), 0)
+}
 
 // killAllButOne kills the servers one after another.
 func killAllButOne(ctx context.Context, p *place, e event) error {
@@ -95,80 +137,28 @@ func killAllButOne(ctx context.Context, p *place, e event) error {
 	return nil
 }
 
-// hang stops a server's programs for some time. Its kernel continues.
-func hang(ctx context.Context, p *place, e event) error {
-	repair, err := p.Lab.Host(e.victim).Pause()
-	return errors.Join(err, pause(ctx, e.lasts), repair())
-}
-
-// refuse makes a server refuse new connections for some time. Existing ones continue.
-func refuse(ctx context.Context, p *place, e event) error {
-	h := p.Lab.Host(e.victim)
-	_, err := h.Run(ctx, "nft", "add table inet refuse; add chain inet refuse in { type filter hook input priority 0; }; "+
-		"add rule inet refuse in tcp flags syn / syn,ack reject with tcp reset")
-	if err != nil {
+// refuseConnections makes a server refuse new connections. Existing connections continue.
+func refuseConnections(ctx context.Context, _ *rig.Scene, server *lab.Host) (rig.Repair, error) {
+	nft := func(commands string) error {
+		_, err := server.Run(ctx, "nft", commands)
 		return err
 	}
-	err = pause(ctx, e.lasts)
-	_, failed := h.Run(ctx, "nft", "delete table inet refuse")
-	return errors.Join(err, failed)
+	const rules = "add table inet refuse; add chain inet refuse in { type filter hook input priority 0; }; " +
+		"add rule inet refuse in tcp flags syn / syn,ack reject with tcp reset"
+	return func() error { return nft("delete table inet refuse") }, nft(rules)
 }
 
 // restartInTurn restarts the programs of one server, and a little later those of the
 // other one, as an operator does to upgrade them.
 func restartInTurn(ctx context.Context, p *place, e event) error {
-	restart := func(host string) error { return errors.Join(p.Lab.Host(host).KillAll(), p.serve(ctx, host)) }
-	return errors.Join(restart("s1"), pause(ctx, e.lasts), restart("s2"))
-}
-
-// unplug unplugs a server's cable for some time.
-func unplug(ctx context.Context, p *place, e event) error {
-	repair, err := p.Lab.Host(e.victim).Unplug()
-	if err != nil {
-		return err
-	}
-	return errors.Join(pause(ctx, e.lasts), repair())
+	return errors.Join(restart(ctx, p, e), pause(ctx, e.lasts), restart(ctx, p, event{victim: "s2"}))
 }
 
 // unplugAll unplugs the cables of both servers.
 func unplugAll(ctx context.Context, p *place, e event) error {
-	repair, err := p.Lab.Host("s2").Unplug()
-	if err != nil {
-		return err
-	}
 	p.away.Store(true)
 	defer p.away.Store(false)
-	return errors.Join(unplug(ctx, p, e), repair())
-}
-
-// reboot ends a server's programs without a packet to their peers, and starts them after some time.
-func reboot(ctx context.Context, p *place, e event) error { return p.reboot(ctx, e.lasts, e.victim) }
-
-// rebootBoth reboots both servers at the same time.
-func rebootBoth(ctx context.Context, p *place, e event) error {
-	return p.reboot(ctx, e.lasts, "s1", "s2")
-}
-
-func (p *place) reboot(ctx context.Context, lasts time.Duration, servers ...string) error {
-	var repairs []func() error
-	for _, name := range servers {
-		h := p.Lab.Host(name)
-		// The kernel stays, and must soon forget the connections whose programs have ended.
-		err := h.Sysctl("net.ipv4.tcp_orphan_retries=1")
-		repair, failed := h.Unplug()
-		if err = errors.Join(err, failed, h.KillAll()); err != nil {
-			return err
-		}
-		repairs = append(repairs, repair)
-	}
-	err := pause(ctx, lasts)
-	for _, name := range servers {
-		err = errors.Join(err, p.serve(ctx, name))
-	}
-	for _, repair := range repairs {
-		err = errors.Join(err, repair())
-	}
-	return err
+	return suffer(rig.Unplugged, "s1", "s2")(ctx, p, e)
 }
 
 // replaceCard gives a server's interface another MAC address, which the kernel announces, as at a card's
@@ -176,15 +166,6 @@ func (p *place) reboot(ctx context.Context, lasts time.Duration, servers ...stri
 func replaceCard(_ context.Context, p *place, e event) error {
 	h := p.Lab.Host(e.victim)
 	return errors.Join(h.Sysctl("net.ipv4.conf.eth0.arp_notify=1"), h.IP("link set eth0 address 02:00:00:00:99:01"))
-}
-
-// unplugClient unplugs the client's cable.
-func unplugClient(ctx context.Context, p *place, e event) error {
-	repair, err := p.Lab.Host("client").Unplug()
-	if err != nil {
-		return err
-	}
-	return errors.Join(pause(ctx, e.lasts), repair())
 }
 
 // reloadFirewalls reloads the rulesets on the hosts of HAProxy and the gateway.
@@ -216,26 +197,10 @@ func changeSettings(_ context.Context, p *place, _ event) error {
 	return errors.Join(p.Lab.Host("haproxy").Sysctl(hardened...), p.Lab.Host("g1").Sysctl(hardened...))
 }
 
-// hangProxies stops HAProxy and the daemon for some time.
-func hangProxies(ctx context.Context, p *place, e event) error {
-	err := errors.Join(p.haproxy.Stop(), p.Gateway.Stop(), pause(ctx, e.lasts))
-	return errors.Join(err, p.haproxy.Cont(), p.Gateway.Cont())
-}
-
-// unplugProxies unplugs the cables of the hosts of HAProxy and the gateway for some time.
-func unplugProxies(ctx context.Context, p *place, e event) error {
-	repair, err := p.Lab.Host("haproxy").Unplug()
-	if err != nil {
-		return err
-	}
-	e.victim = "g1"
-	return errors.Join(unplug(ctx, p, e), repair())
-}
-
 // killProxies kills HAProxy and the daemon, kills a server while they are
 // away, and starts them again.
 func killProxies(ctx context.Context, p *place, e event) error {
-	if err := errors.Join(p.haproxy.Kill(), p.Gateway.Crash()); err != nil {
+	if err := errors.Join(p.Lab.Host("haproxy").KillAll(), p.Gateway.Crash()); err != nil {
 		return err
 	}
 	err := errors.Join(pause(ctx, e.lasts/2), p.Lab.Host(e.victim).KillAll(), pause(ctx, e.lasts/2))

@@ -13,6 +13,7 @@ import (
 
 	"sttcp/cmd/admin"
 	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/rig"
 )
 
 // ftpServers behave differently: vsftpd has a process for each connection and writes some replies in pieces,
@@ -97,7 +98,7 @@ func (c *ftpClients) bringBack(ctx context.Context, p *place, host string) error
 // connections would survive that.
 func (c *ftpClients) killInTurn(ctx context.Context, p *place, _ event) error {
 	restart := func(host string) error {
-		return errors.Join(p.Lab.Host(host).KillAll(), pause(ctx, time.Second), p.serve(ctx, host),
+		return errors.Join(rig.Killed.For(ctx, &p.Scene, p.Lab.Host(host), time.Second),
 			c.bringBack(ctx, p, host), pause(ctx, time.Second), p.waitProtected(ctx))
 	}
 	gateway := func() error { return errors.Join(p.Gateway.Crash(), p.Gateway.Restart(), p.waitProtected(ctx)) }
@@ -133,6 +134,6 @@ func (c *ftpClients) transfer(_ context.Context, u *user) error {
 	if err := cmd.Wait(); err != nil {
 		return fmt.Errorf("transfer files: %w: %s", err, bytes.TrimSpace(said.Bytes()))
 	}
-	u.served()
+	u.Add(1)
 	return nil
 }

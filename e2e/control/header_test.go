@@ -64,7 +64,7 @@ func TestProxyHeader(t *testing.T) {
 	}
 	ask()
 	wait("down")
-	if err := p.serve(ctx, "s1"); err != nil {
+	if err := p.serve(ctx, p.Lab.Host("s1")); err != nil {
 		t.Fatal(err)
 	}
 	wait("up")

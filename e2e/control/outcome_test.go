@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"slices"
 	"testing"
 	"time"
 
@@ -19,18 +18,8 @@ const tolerance = 2 * time.Second
 // errWrong is an error that must never happen: a wrong byte, or a request that one server has executed twice.
 var errWrong = content.ErrWrong
 
-// stallError is a pause that was too long. It is the only result that a busy machine can cause by chance.
-type stallError struct{ got, best time.Duration }
-
-func (e stallError) Error() string {
-	return fmt.Sprintf("a stall of %.1f s instead of %.1f s", e.got.Seconds(), e.best.Seconds())
-}
-
-// onlyStalls reports whether there are errors, and all of them are stalls.
-func onlyStalls(errs []error) bool {
-	isOther := func(err error) bool { return !errors.As(err, new(stallError)) }
-	return len(errs) > 0 && !slices.ContainsFunc(errs, isOther)
-}
+// errStall is a pause that was too long. It is the only result that a busy machine can cause by chance.
+var errStall = errors.New("a stall")
 
 // outcome is the result of one or more clients.
 type outcome struct {
@@ -95,7 +84,7 @@ func worse(outage time.Duration, gateway outcome, others ...outcome) error {
 	case gateway.failures > best.failures:
 		return fmt.Errorf("%d failures instead of %d, the first: %w", gateway.failures, best.failures, gateway.first)
 	case gateway.stall > stall+tolerance:
-		return stallError{gateway.stall, best.stall}
+		return fmt.Errorf("%w of %.1f s instead of %.1f s", errStall, gateway.stall.Seconds(), best.stall.Seconds())
 	}
 	return nil
 }
@@ -132,20 +121,17 @@ func TestWorse(t *testing.T) {
 	}
 }
 
-func TestOnlyStalls(t *testing.T) {
+// Most runs do not judge stalls, so a stall must never hide a failure.
+func TestFailureIsNoStall(t *testing.T) {
 	good := outcome{served: 9}
-	stall := fmt.Errorf("idle: %w", worse(0, outcome{served: 9, stall: time.Minute}, good))
-	if !onlyStalls([]error{stall, stall}) || onlyStalls(nil) {
-		t.Error("stalls, and nothing else, must get a second attempt")
-	}
 	for name, o := range map[string]outcome{
 		"a reset":      {served: 9, failures: 1, first: unix.ECONNRESET},
 		"a hang":       {served: 9, failures: 1, first: os.ErrDeadlineExceeded, stall: time.Minute},
 		"a wrong byte": {served: 9, failures: 1, wrong: errWrong, stall: time.Minute},
 		"no response":  {stall: time.Minute},
 	} {
-		if onlyStalls([]error{stall, worse(0, o, good)}) {
-			t.Errorf("%s gets a second attempt", name)
+		if err := worse(0, o, good); err == nil || errors.Is(err, errStall) {
+			t.Errorf("%s counts as: %v", name, err)
 		}
 	}
 }

@@ -45,7 +45,6 @@ type place struct {
 	machine  machine
 	servers  []string // names of the servers' hosts
 	services []service
-	haproxy  *lab.Process
 	away     atomic.Bool     // no server can be reached
 	scripted []*lab.Process  // test servers, whose logs have the requests
 	before   map[string]bool // addresses, rules and routes of g1 before the gateway's start, see additions
@@ -73,6 +72,7 @@ func (p *place) start(t *testing.T) {
 		}
 	}
 	p.Lab = labtest.New(t, lab.Options{Hosts: specs})
+	p.StartPrograms = p.serve
 	ctx := context.Background()
 	err := errors.Join(p.machine.setUp(ctx, p.Lab.Host("g1")), p.machine.setUp(ctx, p.Lab.Host("haproxy")))
 	if p.network.build != nil {
@@ -82,7 +82,7 @@ func (p *place) start(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, s := range p.servers {
-		if err := p.serve(ctx, s); err != nil {
+		if err := p.serve(ctx, p.Lab.Host(s)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -101,11 +101,10 @@ func (p *place) shortenQueues() error {
 }
 
 // serve starts all services on a server, and waits until they listen.
-func (p *place) serve(ctx context.Context, host string) error {
-	h := p.Lab.Host(host)
+func (p *place) serve(ctx context.Context, h *lab.Host) error {
 	for _, s := range p.services {
-		if err := s.start(ctx, p, host); err != nil {
-			return fmt.Errorf("serve %s on %s: %w", s.name, host, err)
+		if err := s.start(ctx, p, h.Name); err != nil {
+			return fmt.Errorf("serve %s on %s: %w", s.name, h.Name, err)
 		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Minute) // some are slow on a busy machine
@@ -147,7 +146,7 @@ func (p *place) startHAProxy(ctx context.Context) (err error) {
 	for _, name := range p.servers {
 		servers = append(servers, p.Lab.Host(name))
 	}
-	p.haproxy, err = rig.StartHAProxy(ctx, p.Lab.Host("haproxy"), ports, servers...)
+	_, err = rig.StartHAProxy(ctx, p.Lab.Host("haproxy"), ports, servers...)
 	return err
 }
 

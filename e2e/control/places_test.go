@@ -15,9 +15,6 @@ type network struct {
 	name string
 	// needs is a command that fails if the kernel does not support this network.
 	needs string
-	// worse is the reason why the gateway serves clients worse here than the alternatives do. Such
-	// a network is part of the test only with STTCP_FULL=1.
-	worse string
 	// at contains the networks of those hosts that are not only in the LAN.
 	at map[string][]int
 	// build changes the network after the hosts have been created.
@@ -94,7 +91,6 @@ type machine struct {
 	firewall string   // ruleset for nft
 	address  string   // address that another program has left on lo of the gateway's host
 	shaped   bool     // a queueing discipline limits eth0 to 900 Mbit/s
-	worse    string   // see network.worse
 }
 
 var machines = []machine{

@@ -135,8 +135,8 @@ func (u *user) browse(c *rig.Conn) error {
 		if err := page.Check(r.Body); err != nil {
 			return fmt.Errorf("get page: %w", err)
 		}
-		u.served()
-		u.think(time.Second)
+		u.Add(1)
+		u.Think(time.Second)
 	}
 	return nil
 }
@@ -174,8 +174,8 @@ func (u *user) mail(c *rig.Conn) error {
 	if err = errors.Join(err, w.Close(), m.Quit()); err != nil {
 		return err
 	}
-	u.served()
-	u.think(5 * time.Second)
+	u.Add(1)
+	u.Think(5 * time.Second)
 	return nil
 }
 
@@ -214,8 +214,8 @@ func (u *user) talk(in io.Writer, out *bufio.Scanner) error {
 		if !strings.HasSuffix(out.Text(), id) {
 			return fmt.Errorf("wait for %s: %w", id, cmp.Or(out.Err(), io.EOF))
 		}
-		u.served()
-		u.think(time.Second)
+		u.Add(1)
+		u.Think(time.Second)
 	}
 	return nil
 }

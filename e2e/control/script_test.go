@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"net"
 	"net/netip"
 	"os"
@@ -87,7 +86,7 @@ func (u *user) ask(c *rig.Conn) error {
 	if err := c.Ask("say "+id, id); err != nil {
 		return err
 	}
-	u.served()
+	u.Add(1)
 	return nil
 }
 
@@ -97,7 +96,7 @@ func (u *user) converse(c *rig.Conn) error {
 		if err := u.ask(c); err != nil {
 			return err
 		}
-		u.think(50 * time.Millisecond)
+		u.Think(50 * time.Millisecond)
 	}
 	return nil
 }
@@ -122,8 +121,8 @@ func (u *user) pipeline(c *rig.Conn) error {
 				return fmt.Errorf("%w: %q instead of %q", errWrong, got, want)
 			}
 		}
-		u.served()
-		u.think(50 * time.Millisecond)
+		u.Add(1)
+		u.Think(50 * time.Millisecond)
 	}
 	return nil
 }
@@ -142,7 +141,7 @@ func (u *user) closeHalf(c *rig.Conn) error {
 	if string(got) != id+"\n" {
 		return fmt.Errorf("response before the end: %q instead of %q", got, id)
 	}
-	u.served()
+	u.Add(1)
 	return nil
 }
 
@@ -154,7 +153,7 @@ func (u *user) typeSlowly(c *rig.Conn) error {
 			if _, err := c.Write([]byte{b}); err != nil {
 				return err
 			}
-			u.think(2 * time.Millisecond)
+			u.Think(2 * time.Millisecond)
 		}
 		got, err := c.ReadLine()
 		if err != nil {
@@ -163,7 +162,7 @@ func (u *user) typeSlowly(c *rig.Conn) error {
 		if got != id {
 			return fmt.Errorf("%w: %q instead of %q", errWrong, got, id)
 		}
-		u.served()
+		u.Add(1)
 	}
 	return nil
 }
@@ -177,7 +176,7 @@ func (u *user) giveUp(c *rig.Conn) error {
 		if err := u.ask(c); err != nil {
 			return err
 		}
-		u.think(50 * time.Millisecond)
+		u.Think(50 * time.Millisecond)
 	}
 	return nil
 }
@@ -212,7 +211,7 @@ func (u *user) idle(c *rig.Conn) error {
 		return err
 	}
 	_, err := c.Reader.Peek(1)
-	u.last = time.Now() // the idle time does not count as a stall
+	u.Wake()
 	if !errors.Is(err, os.ErrDeadlineExceeded) {
 		return fmt.Errorf("idle connection: %w", err)
 	}
@@ -227,7 +226,7 @@ func (u *user) silent(c *rig.Conn) error {
 // privileged sends requests from a port below 1024, which some old services require.
 func privileged(port int) func(context.Context, *user) error {
 	return func(ctx context.Context, u *user) error {
-		d := net.Dialer{LocalAddr: &net.TCPAddr{Port: 512 + rand.IntN(512)}}
+		d := net.Dialer{LocalAddr: &net.TCPAddr{Port: 512 + u.random.IntN(512)}}
 		var c net.Conn
 		err := u.place.Lab.Host("client").Do(func() (err error) {
 			c, err = d.DialContext(ctx, "tcp", netip.AddrPortFrom(u.place.host(u.way, u.victim), uint16(port)).String())
@@ -245,8 +244,8 @@ func privileged(port int) func(context.Context, *user) error {
 		for err == nil && time.Now().Before(u.end) {
 			// HAProxy connects from other ports.
 			if err = conn.Ask("privileged", fmt.Sprint(u.way != viaHAProxy)); err == nil {
-				u.served()
-				u.think(50 * time.Millisecond)
+				u.Add(1)
+				u.Think(50 * time.Millisecond)
 			}
 		}
 		return err
@@ -284,8 +283,8 @@ func (u *user) readToEnd(c *rig.Conn) error {
 	if check.Bytes < want.Size {
 		return fmt.Errorf("early end: after %d of %d bytes", check.Bytes, want.Size)
 	}
-	u.served()
-	u.think(200 * time.Millisecond)
+	u.Add(1)
+	u.Think(200 * time.Millisecond)
 	return nil
 }
 
@@ -296,7 +295,7 @@ func (u *user) read(r io.Reader, want content.Content, rate int64) error {
 		if _, err := io.CopyN(check, r, n); err != nil {
 			return err
 		}
-		u.served()
+		u.Add(1)
 		return nil
 	})
 }
@@ -322,7 +321,7 @@ func (u *user) upload(c *rig.Conn) error {
 		if response != want {
 			return fmt.Errorf("%w bytes at the server", errWrong)
 		}
-		u.served()
+		u.Add(1)
 	}
 	return <-written
 }

@@ -144,6 +144,20 @@ func (p *Progress) Think(d time.Duration) {
 	p.last = p.last.Add(d)
 }
 
+// Wake ends a time in which the client was idle. The time since the latest progress is no part of a stall.
+func (p *Progress) Wake() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.last = time.Now()
+}
+
+// Waited returns how long the client has been waiting for its next progress.
+func (p *Progress) Waited() time.Duration {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return time.Since(p.last)
+}
+
 // Value returns the number of units so far.
 func (p *Progress) Value() int64 {
 	p.mu.Lock()

@@ -25,8 +25,8 @@ var (
 	commonActions = []action{
 		{name: "all clients write", do: (*operator).writeAll},
 		{name: "a slow write begins", do: (*operator).beginSlowWrite},
-		{name: "a server pauses", do: func(o *operator) { o.hiccup((*lab.Host).Pause) }},
-		{name: "a server is cut off", do: func(o *operator) { o.hiccup((*lab.Host).Isolate) }},
+		{name: "a server pauses", do: func(o *operator) { o.hiccup(rig.Paused) }},
+		{name: "a server is cut off", do: func(o *operator) { o.hiccup(rig.CutOff) }},
 		{name: "freeze and thaw", do: (*operator).freezeAndThaw},
 		{name: "rename the service", do: func(o *operator) { o.edit(func() { o.service = o.newName() }) }},
 		{name: "rename a server", do: func(o *operator) { o.edit(func() { o.names[o.anyHost().Name] = o.newName() }) }},
@@ -82,17 +82,14 @@ func (o *operator) beginSlowWrite() {
 }
 
 // hiccup causes a fault of a running server for a random time.
-func (o *operator) hiccup(begin func(*lab.Host) (repair func() error, err error)) {
+func (o *operator) hiccup(fault rig.Fault) {
 	h := o.anyHost()
 	lasts := time.Duration(o.random.IntN(4000)) * time.Millisecond
 	if o.away[h] != nil {
 		return
 	}
 	o.note("%s, for %v", h.Name, lasts)
-	repair, err := begin(h)
-	o.Must(err)
-	time.Sleep(lasts)
-	o.Must(repair())
+	o.Must(fault.For(o.Ctx, &o.Scene, h, lasts))
 }
 
 func (o *operator) freezeAndThaw() {
@@ -180,17 +177,12 @@ func (o *operator) hasBothUp() bool {
 // takeAway kills a server's program or cuts its power, and waits until the gateway has noticed that. A stateful server may
 // also lose its disk.
 func (o *operator) takeAway(h *lab.Host) {
-	losesPower, losesData := o.random.IntN(2) == 0, o.random.IntN(2) == 0 && o.isStateful
-	o.note("%s is lost; with its power: %t, with its data: %t", h.Name, losesPower, losesData)
-	powerOn := func() error { return nil }
-	var err error
-	if losesPower {
-		powerOn, err = h.PowerOff()
-	} else {
-		err = h.KillAll()
-	}
+	fault := pick(o.random, []rig.Fault{rig.PoweredOff, rig.Killed})
+	o.lostDisk[h] = o.random.IntN(2) == 0 && o.isStateful
+	o.note("%s is %s; its data are lost: %t", h.Name, fault.Name, o.lostDisk[h])
+	repair, err := fault.Begin(o.Ctx, &o.Scene, h)
 	o.Must(err)
-	o.away[h] = func() error { return errors.Join(o.startAgain(h, losesData), powerOn()) }
+	o.away[h] = repair
 	o.Until("the loss of "+h.Name, func() error {
 		if s := o.server(h); s.Healthy {
 			return fmt.Errorf("it is %+v", s)
@@ -292,7 +284,7 @@ func (o *operator) replaceAddress() {
 
 func (o *operator) crashDaemon() {
 	o.status()
-	o.Must(errors.Join(o.Gateway.Crash(), o.Gateway.Restart()))
+	o.Must(rig.DaemonKilled.For(o.Ctx, &o.Scene, o.Gateway.Host, 0))
 }
 
 // crashGateway lets the active gateway's machine fail until the other one has taken over.

@@ -4,11 +4,11 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"sttcp/e2e/lab"
+	"sttcp/e2e/rig"
 )
 
 // workload is what the clients of a round do. No workload has two writes of a key that overlap and have equal
@@ -81,15 +81,14 @@ func (p *pool) close() {
 
 // startClients starts the clients of a round. stop returns when all have ended.
 func (c *cluster) startClients(r round, h *history) (stop func()) {
-	ctx, cancel := context.WithCancel(context.Background())
-	var all sync.WaitGroup
+	var all []*rig.Client
 	var sharedRequests atomic.Int64
 	for client := range clients {
-		all.Go(func() {
+		all = append(all, rig.StartClient(func(progress *rig.Progress) error {
 			p := &pool{cluster: c, history: h, client: client, timeout: r.timeout}
 			defer p.close()
 			random := rand.New(rand.NewPCG(r.seed, uint64(client)))
-			for n := 0; ctx.Err() == nil; n++ {
+			for n, ending := 0, progress.Ending(0); !ending.Over(); n++ {
 				req := request{verb: pick(random, r.workload.verbs), key: fmt.Sprintf("r%d-c%d-%d", r.number, client, n/requestsPerKey)}
 				if c.racing.Load() {
 					req.key = fmt.Sprintf("r%d-%d", r.number, sharedRequests.Add(1)/requestsPerSharedKey)
@@ -103,11 +102,13 @@ func (c *cluster) startClients(r round, h *history) (stop func()) {
 				}
 				time.Sleep(pace)
 			}
-		})
+			return nil // the history has the errors
+		}))
 	}
 	return func() {
-		cancel()
-		all.Wait()
+		for _, client := range all {
+			c.Must(client.End(c.Ctx))
+		}
 	}
 }
 

@@ -36,8 +36,9 @@ func newCluster(t *testing.T, s store) *cluster {
 	nodes := []string{"g1", "g2", witnessHost}
 	l := labtest.New(t, lab.Options{Hosts: lab.Standard(append(nodes, clientHost, "router", "s1", "s2")...)})
 	c := &cluster{T: labtest.T{T: t, Ctx: t.Context()}, Scene: rig.Scene{Lab: l}, store: s, servers: []*lab.Host{l.Host("s1"), l.Host("s2")}}
+	c.StartPrograms = c.restart
 	for _, h := range c.servers {
-		c.Must(c.restart(h))
+		c.Must(c.restart(c.Ctx, h))
 		c.Must(c.load(h, ""))
 	}
 	config := rig.Config{Voters: nodes, Extra: "log: {connections: 'off'}",
@@ -74,14 +75,14 @@ func (c *cluster) roles() roles {
 func other[T comparable](pair []T, one T) T { return pair[1-slices.Index(pair, one)] }
 
 // restart starts a server anew, and waits until it accepts logins.
-func (c *cluster) restart(h *lab.Host) error {
+func (c *cluster) restart(ctx context.Context, h *lab.Host) error {
 	if err := h.KillAll(); err != nil {
 		return err
 	}
-	if _, err := c.store.start(c.Ctx, h); err != nil {
+	if _, err := c.store.start(ctx, h); err != nil {
 		return err
 	}
-	return c.store.directly(c.Ctx, h, "a login", func(database) error { return nil })
+	return c.store.directly(ctx, h, "a login", func(database) error { return nil })
 }
 
 // load replaces the data of a server.
@@ -183,7 +184,7 @@ func (c *cluster) answers() bool {
 func (c *cluster) bringBack(g *rig.Gateway, h *lab.Host) error {
 	// The old program may still have requests to execute. The health checks must find its end, or they would take
 	// the new one for a restart after the copy.
-	if err := errors.Join(h.KillAll(), c.waitStale(g, h, false), c.restart(h), c.waitStale(g, h, true)); err != nil {
+	if err := errors.Join(h.KillAll(), c.waitStale(g, h, false), c.restart(c.Ctx, h), c.waitStale(g, h, true)); err != nil {
 		return err
 	}
 	freeze := c.freezes.Add(1)

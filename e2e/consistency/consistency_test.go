@@ -25,6 +25,7 @@ import (
 
 	"sttcp/e2e/lab"
 	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/rig"
 )
 
 const (
@@ -42,25 +43,14 @@ type round struct {
 	workload workload
 	timeout  time.Duration
 	steps    []step
-	loss     fault // the last fault
+	loss     choice // the last fault
 }
 
 // step is a fault that happens for some time.
 type step struct {
-	fault
+	fault    choice
 	lasts    time.Duration
 	overlaps bool // the repair comes only after the loss of a server
-}
-
-func (r round) String() string {
-	text := fmt.Sprintf("round %d: %s with a timeout of %v", r.number, r.workload.name, r.timeout)
-	for _, s := range r.steps {
-		text += fmt.Sprintf("; %s for %v", s.name, s.lasts)
-		if s.overlaps {
-			text += " and on"
-		}
-	}
-	return text + "; lost: " + r.loss.name
 }
 
 // newRound chooses a round. Every eighth one, beginning with the first, is the simplest way to reorder writes:
@@ -68,8 +58,8 @@ func (r round) String() string {
 func newRound(number int, random *rand.Rand) round {
 	r := round{number: number, seed: random.Uint64()}
 	if number%8 == 1 {
-		r.workload, r.timeout, r.loss = blind, patientTimeout, primaryKilled
-		r.steps = slices.Repeat([]step{{fault: backupPaused, lasts: 100 * time.Millisecond}}, 3)
+		r.workload, r.timeout, r.loss = blind, patientTimeout, atPrimary(rig.Killed)
+		r.steps = slices.Repeat([]step{{fault: atBackup(rig.Paused), lasts: 100 * time.Millisecond}}, 3)
 		return r
 	}
 	r.workload, r.loss = pick(random, workloads), pick(random, losses)
@@ -134,7 +124,7 @@ func TestConsistency(t *testing.T) {
 
 // play runs a round and checks its history.
 func (c *cluster) play(r round, sum *tally) {
-	c.Log(r)
+	c.Logf("round %d: %s with a timeout of %v", r.number, r.workload.name, r.timeout)
 	c.operate()
 	for _, server := range c.servers {
 		c.Must(c.load(server, ""))
@@ -149,7 +139,7 @@ func (c *cluster) play(r round, sum *tally) {
 	c.Must(served(c.Ctx, h, "after the repair"))
 	after := c.roles()
 	joins := c.joins.Load()
-	if after.suffer(round{loss: primaryKilled}, h) && joins > 0 {
+	if after.suffer(round{loss: atPrimary(rig.Killed)}, h) && joins > 0 {
 		sum.rescues++
 	}
 	c.operate()
@@ -172,11 +162,13 @@ func (c *cluster) play(r round, sum *tally) {
 // suffer causes the faults of a round and repairs them. It reports whether the clients were served without the lost
 // server. They need not be: the other server may be stale or diverged, or an overlapping fault prevents it.
 func (r roles) suffer(plan round, h *history) (survived bool) {
-	var repairs []func() error
-	begin := func(f fault) (repair func() error) {
-		repair, err := f.begin(r)
+	r.Logf("%s is the primary, and %s is active", r.primary.Name, r.active.Host.Name)
+	var repairs []rig.Repair
+	begin := func(choose choice, howLong string) rig.Repair {
+		victim, fault := choose(r)
+		repair, err := fault.Begin(r.Ctx, &r.Scene, victim)
 		r.Must(err)
-		r.Logf("%.4f %s", time.Since(h.began).Seconds(), f.name)
+		r.Logf("%.4f %s: %s %s", time.Since(h.began).Seconds(), victim.Name, fault.Name, howLong)
 		return repair
 	}
 	await := func(limit time.Duration) bool {
@@ -187,7 +179,7 @@ func (r roles) suffer(plan round, h *history) (survived bool) {
 	defer r.racing.Store(false)
 	for i, s := range plan.steps {
 		r.racing.Store(plan.workload.shared && i == len(plan.steps)-1)
-		repair := begin(s.fault)
+		repair := begin(s.fault, fmt.Sprintf("for %v (overlaps the loss: %t)", s.lasts, s.overlaps))
 		time.Sleep(s.lasts)
 		if s.overlaps {
 			repairs = append(repairs, repair)
@@ -196,7 +188,7 @@ func (r roles) suffer(plan round, h *history) (survived bool) {
 		r.Must(repair())
 		await(time.Second) // the next fault comes even if the clients still wait
 	}
-	repairs = append(repairs, begin(plan.loss))
+	repairs = append(repairs, begin(plan.loss, "until the failover"))
 	survived = await(patientTimeout)
 	for _, repair := range repairs {
 		r.Must(repair())

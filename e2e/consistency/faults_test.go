@@ -2,7 +2,6 @@ package consistency
 
 import (
 	"context"
-	"errors"
 
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
@@ -15,76 +14,49 @@ type roles struct {
 	active, standby *rig.Gateway
 }
 
-// fault is something that breaks. Two faults may overlap, also at the same host.
-type fault struct {
-	name  string
-	begin func(roles) (repair func() error, err error)
+// choice chooses a victim by its role, and the victim's fault. Two faults may overlap, also at the same host.
+type choice func(roles) (*lab.Host, rig.Fault)
+
+func atPrimary(f rig.Fault) choice {
+	return func(r roles) (*lab.Host, rig.Fault) { return r.primary, f }
+}
+func atBackup(f rig.Fault) choice { return func(r roles) (*lab.Host, rig.Fault) { return r.backup, f } }
+func atActive(f rig.Fault) choice {
+	return func(r roles) (*lab.Host, rig.Fault) { return r.active.Host, f }
 }
 
-var (
-	backupPaused  = fault{"backup paused", func(r roles) (func() error, error) { return r.backup.Pause() }}
-	primaryPaused = fault{"primary paused", func(r roles) (func() error, error) { return r.primary.Pause() }}
-	backupCutOff  = fault{"backup cut off", func(r roles) (func() error, error) { return r.backup.Isolate() }}
-	primaryCutOff = fault{"primary cut off", func(r roles) (func() error, error) { return r.primary.Isolate() }}
-	backupKilled  = fault{"backup killed", func(r roles) (func() error, error) { return r.kill(r.backup) }}
-	primaryKilled = fault{"primary killed", func(r roles) (func() error, error) { return r.kill(r.primary) }}
-)
-
-// hiccups are short. They let one server fall behind the other one.
-var hiccups = []fault{backupPaused, backupPaused, primaryPaused, backupCutOff, primaryCutOff,
-	{"clients cut off", func(r roles) (func() error, error) { return r.Lab.Host(clientHost).Isolate() }},
+// hiccups are short. They let a server fall behind the other server.
+var hiccups = []choice{
+	atBackup(rig.Paused), atBackup(rig.Paused), atPrimary(rig.Paused), atBackup(rig.CutOff), atPrimary(rig.CutOff),
+	func(r roles) (*lab.Host, rig.Fault) { return r.Lab.Host(clientHost), rig.CutOff },
 }
 
-// losses last until the other server has taken over.
-var losses = []fault{primaryKilled, primaryKilled, primaryPaused, primaryCutOff, backupKilled, backupPaused, backupCutOff}
+// losses last until the other server has taken over. A killed server returns with the data that it had.
+var losses = []choice{
+	atPrimary(rig.Killed), atPrimary(rig.Killed), atPrimary(rig.Paused), atPrimary(rig.CutOff),
+	atBackup(rig.Killed), atBackup(rig.Paused), atBackup(rig.CutOff),
+}
 
 // gatewayFaults cause a takeover if they last long enough.
-var gatewayFaults = []fault{
-	{"active gateway killed", func(r roles) (func() error, error) { return crash(r.active) }},
-	{"active gateway paused", func(r roles) (func() error, error) { return r.active.Host.Pause() }},
-	{"active gateway cut off", func(r roles) (func() error, error) { return r.active.Host.Isolate() }},
-	{"active gateway parted from the primary", func(r roles) (func() error, error) { return part(r.active.Host, r.primary) }},
-	{"active gateway parted from the backup", func(r roles) (func() error, error) { return part(r.active.Host, r.backup) }},
-	{"active gateway parted from the other nodes", func(r roles) (func() error, error) {
-		return part(r.active.Host, r.standby.Host, r.Lab.Host(witnessHost))
-	}},
-	{"standby cut off", func(r roles) (func() error, error) { return r.standby.Host.Isolate() }},
-	{"switchover", switchover},
+var gatewayFaults = []choice{
+	atActive(rig.DaemonKilled), atActive(rig.Paused), atActive(rig.CutOff),
+	func(r roles) (*lab.Host, rig.Fault) { return r.active.Host, rig.PartedFrom(r.primary.Name) },
+	func(r roles) (*lab.Host, rig.Fault) { return r.active.Host, rig.PartedFrom(r.backup.Name) },
+	func(r roles) (*lab.Host, rig.Fault) {
+		return r.active.Host, rig.PartedFrom(r.standby.Host.Name, witnessHost)
+	},
+	func(r roles) (*lab.Host, rig.Fault) { return r.standby.Host, rig.CutOff },
+	func(r roles) (*lab.Host, rig.Fault) {
+		return r.active.Host, rig.HostFault("switchover", r.trySwitchover)
+	},
 }
 
-// kill kills the programs of a server. The repair starts them with the data that they had.
-func (c *cluster) kill(h *lab.Host) (repair func() error, err error) {
-	return func() error { return c.restart(h) }, h.KillAll()
-}
-
-// crash kills the daemon of a gateway.
-func crash(g *rig.Gateway) (repair func() error, err error) {
-	return func() error {
-		if g.Running() {
-			return nil
-		}
-		return g.Restart()
-	}, g.Crash()
-}
-
-// part partitions the network: a host and some others send their frames for each other to a wrong MAC address.
-func part(h *lab.Host, others ...*lab.Host) (repair func() error, err error) {
-	set := func(state string) (err error) {
-		const command = "neigh replace %v dev eth0 %s"
-		for _, other := range others {
-			err = errors.Join(err, h.IP(command, other.Addr4(), state), other.IP(command, h.Addr4(), state))
-		}
-		return err
-	}
-	return func() error { return set("nud none") }, set("lladdr 02:00:00:00:00:99 nud permanent")
-}
-
-// switchover moves the virtual IP. The gateway may refuse that because of an earlier fault.
-func switchover(r roles) (repair func() error, err error) {
-	ctx, cancel := context.WithTimeout(context.Background(), patientTimeout)
+// trySwitchover moves the virtual IP, unless the gateway refuses that because of an earlier fault.
+func (c *cluster) trySwitchover(gateway *lab.Host) (rig.Repair, error) {
+	ctx, cancel := context.WithTimeout(c.Ctx, patientTimeout)
 	defer cancel()
-	if _, err := r.active.Command(ctx, "switchover", "front4"); err != nil {
-		r.Logf("no switchover: %v", err)
+	if err := rig.Switchover.For(ctx, &c.Scene, gateway, 0); err != nil {
+		c.Logf("no switchover: %v", err)
 	}
-	return func() error { return nil }, nil
+	return rig.NoRepair, nil
 }

@@ -96,9 +96,10 @@ type operator struct {
 	names   map[string]string // of the servers, by their hosts
 
 	programs map[*lab.Host]*lab.Process
-	away     map[*lab.Host]func() error // how each server returns that the operator has taken away
-	writable *lab.Host                  // with replication: the writable server
-	promised []string                   // the clients of the connections that must have survived the last loss
+	away     map[*lab.Host]rig.Repair // how each server returns that the operator has taken away
+	lostDisk map[*lab.Host]bool       // whether such a server returns without its data
+	writable *lab.Host                // with replication: the writable server
+	promised []string                 // the clients of the connections that must have survived the last loss
 
 	counts map[string]int // of actions, refusals and promises
 	watch  watch
@@ -109,9 +110,10 @@ func newOperator(t *testing.T, s subject, voters []string, spread *rig.Spread) *
 	o := &operator{
 		T: labtest.T{T: t, Ctx: t.Context()}, Scene: rig.Scene{Lab: l}, subject: s, random: labtest.Rand(t), voters: voters, ledger: newLedger(),
 		service: "app", hosts: []*lab.Host{l.Host("s1"), l.Host("s2")}, names: map[string]string{"s1": "a", "s2": "b", "s3": "c"},
-		programs: map[*lab.Host]*lab.Process{}, away: map[*lab.Host]func() error{}, writable: l.Host("s1"), counts: map[string]int{},
-		spread: spread,
+		programs: map[*lab.Host]*lab.Process{}, away: map[*lab.Host]rig.Repair{}, writable: l.Host("s1"), counts: map[string]int{},
+		spread: spread, lostDisk: map[*lab.Host]bool{},
 	}
+	o.StartPrograms = func(_ context.Context, h *lab.Host) error { return o.startAgain(h, o.lostDisk[h]) }
 	for _, h := range o.hosts {
 		o.Must(o.start(h))
 		if s.replication == nil || h == o.writable {
@@ -130,7 +132,7 @@ func newOperator(t *testing.T, s subject, voters []string, spread *rig.Spread) *
 	for _, name := range []string{"w", "x", "y"} {
 		w := &writer{T: o.T, store: s.store, from: l.Host(clientHost), to: address, ledger: o.ledger, name: name}
 		o.writers = append(o.writers, w)
-		running.Go(w.run)
+		w.start()
 	}
 	o.repair()
 	gateways := slices.Clone(o.Gateways)

@@ -1,6 +1,7 @@
 package consistency
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -12,6 +13,7 @@ import (
 
 	"sttcp/e2e/lab"
 	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/rig"
 )
 
 const (
@@ -82,15 +84,16 @@ type writer struct {
 	n    int // number of its writes
 }
 
-// run writes while the writer is busy, until the test ends.
-func (w *writer) run() {
-	for w.Ctx.Err() == nil {
+// start lets the writer write whenever it is busy, until the test ends.
+func (w *writer) start() {
+	client := rig.Repeat(busyPace, func() error {
 		if w.isBusy.Load() {
 			_ = w.write(0) // the ledger has the error
 		}
-		time.Sleep(busyPace)
-	}
-	w.hangUp()
+		return nil
+	})
+	w.Cleanup(w.hangUp)
+	w.Cleanup(func() { w.Must(client.End(context.Background())) })
 }
 
 // write reads the last confirmed value, and then writes another key. After an error it closes the connection.

@@ -104,21 +104,11 @@ func (c *client) disconnected() bool { return errors.Is(c.err, errDisconnected) 
 
 // workDuring lets the client do steps while f runs. f must not use the client.
 func (c *client) workDuring(f func()) {
-	ctx, stop := context.WithCancel(context.Background())
-	defer stop() // if f ends the test, the client may be frozen: do not wait for its step
-	stopped := make(chan struct{})
-	go func() {
-		defer close(stopped)
-		for {
-			select {
-			case <-ctx.Done():
-				return
-			case <-time.After(pause):
-				c.steps(1)
-			}
-		}
-	}()
+	working := rig.Repeat(pause, func() error {
+		c.steps(1)
+		return c.err
+	})
+	defer working.MayEnd() // if f ends the test, the client may be frozen: do not wait for its step
 	f()
-	stop()
-	<-stopped
+	_ = working.End(context.Background()) // c.err has the error
 }

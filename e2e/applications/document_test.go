@@ -48,14 +48,14 @@ func TestConfigurations(t *testing.T) {
 var notInAnchor = regexp.MustCompile(`[^\w -]`)
 
 func document(t *testing.T) string {
-	var columns, applications []map[string]any
-	for _, f := range faults {
-		columns = append(columns, map[string]any{"name": f.name, "description": f.description})
+	var faults, applications []map[string]any
+	for _, c := range columns {
+		faults = append(faults, map[string]any{"name": c.name, "description": c.description})
 	}
 	for i, r := range rows {
 		var outcomes []outcome
-		for _, f := range faults {
-			outcomes = append(outcomes, f.expected(r))
+		for _, c := range columns {
+			outcomes = append(outcomes, c.expected(r))
 		}
 		applications = append(applications, map[string]any{
 			"name": r.name, "anchor": strings.ReplaceAll(notInAnchor.ReplaceAllString(strings.ToLower(r.name), ""), " ", "-"),
@@ -66,7 +66,7 @@ func document(t *testing.T) string {
 	}
 	page := template.Must(template.New("").Option("missingkey=error").Funcs(template.FuncMap{"wrap": wrap}).Parse(documentTemplate))
 	var text strings.Builder
-	if err := page.Execute(&text, map[string]any{"faults": columns, "rows": applications}); err != nil {
+	if err := page.Execute(&text, map[string]any{"faults": faults, "rows": applications}); err != nil {
 		t.Fatal(err)
 	}
 	return text.String()

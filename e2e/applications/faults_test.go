@@ -6,11 +6,12 @@ import (
 	"slices"
 
 	"sttcp/e2e/lab"
+	"sttcp/e2e/rig"
 	"sttcp/proxy/status"
 )
 
-// fault is a column of the document's table.
-type fault struct {
+// column is a column of the document's table: what happens to each application.
+type column struct {
 	name         string
 	description  string // for the document
 	needsCluster bool
@@ -18,7 +19,7 @@ type fault struct {
 	cause        func(*trial) // it is called while the client waits between two steps
 }
 
-var faults = []fault{
+var columns = []column{
 	{
 		name:        "server killed",
 		description: "All programs of the server whose responses the client gets are killed with SIGKILL.",
@@ -62,16 +63,14 @@ func killServer(t *trial) {
 }
 
 func killGateway(t *trial) {
-	lost := t.Gateway
 	standby := t.Standby()
 	if t.connections()[0].Termination == "" { // with TLS or SSH termination, the client's connection ends in the active gateway
 		for _, s := range t.sockets() {
 			t.Must(standby.WaitReplicated(t.Ctx, s.local, s.remote))
 		}
 	}
-	_, err := lost.Host.Isolate() // first, so that the dying programs send nothing
+	_, err := rig.PoweredOff.Begin(t.Ctx, &t.Scene, t.Gateway.Host)
 	t.Must(err)
-	t.Must(lost.Host.KillAll())
 	t.Gateway = standby
 }
 

@@ -78,10 +78,10 @@ func TestApplications(t *testing.T) {
 		if !r.inMakeTest && !all {
 			continue
 		}
-		for _, f := range faults {
-			t.Run(r.name+"/"+f.name, func(t *testing.T) {
+		for _, c := range columns {
+			t.Run(r.name+"/"+c.name, func(t *testing.T) {
 				t.Parallel()
-				runTrial(t, r, f)
+				runTrial(t, r, c)
 			})
 		}
 	}

@@ -44,14 +44,14 @@ type trial struct {
 }
 
 // runTrial fails the test unless the application's client experiences the fault as the row says.
-func runTrial(test *testing.T, r row, f fault) {
-	t := newTrial(test, r, f)
+func runTrial(test *testing.T, r row, c column) {
+	t := newTrial(test, r, c)
 	t.client = t.startClient(1)
 	t.client.steps(stepsAround)
 	t.checkClientWorks("before the fault")
 	before := t.clientSockets()
 
-	f.cause(t)
+	c.cause(t)
 
 	t.client.steps(stepsAround)
 	if got := t.outcome(before); got != t.want {
@@ -82,11 +82,11 @@ func (t *trial) outcome(before []string) outcome {
 }
 
 // newTrial starts the servers and the gateways.
-func newTrial(test *testing.T, r row, f fault) *trial {
-	t := &trial{T: labtest.Limit(test, patience), row: r, want: f.expected(r), service: loadService(test, r)}
+func newTrial(test *testing.T, r row, c column) *trial {
+	t := &trial{T: labtest.Limit(test, patience), row: r, want: c.expected(r), service: loadService(test, r)}
 
 	nodes, voters := []string{"g1"}, []string(nil)
-	if f.needsCluster {
+	if c.needsCluster {
 		nodes = []string{"g1", "g2", "w1"}
 		voters = nodes
 	}
@@ -99,7 +99,7 @@ func newTrial(test *testing.T, r row, f fault) *trial {
 	r.start(t, t.s2)
 
 	t.Must(t.Launch(rig.Config{Voters: voters, Extra: t.configText()}))
-	if f.needsCluster {
+	if c.needsCluster {
 		t.Must(t.WaitActive(t.Ctx))
 	}
 	t.waitState(t.s1, "up")

@@ -10,8 +10,6 @@ import (
 	"net"
 	"net/netip"
 	"slices"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/pires/go-proxyproto"
@@ -21,7 +19,6 @@ import (
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/rig/content"
-	"sttcp/proxy/wait"
 )
 
 const sshPort = 22
@@ -156,10 +153,9 @@ const pace = 80 * time.Millisecond
 
 // flow is a sequence of requests that ends with the first error.
 type flow struct {
-	service   string
-	responses atomic.Int64
-	failure   atomic.Pointer[error]
-	stop      func()
+	*rig.Client
+	service string
+	cancel  func() // closes its connection
 }
 
 func startFlow(ctx context.Context, service string, open func(context.Context) (ask func() error, err error)) (*flow, error) {
@@ -169,22 +165,7 @@ func startFlow(ctx context.Context, service string, open func(context.Context) (
 		cancel()
 		return nil, fmt.Errorf("connect to %s: %w", service, err)
 	}
-	f := &flow{service: service}
-	var running sync.WaitGroup
-	running.Go(func() {
-		for wait.Sleep(ctx, pace) {
-			if err := ask(); err != nil {
-				f.failure.Store(&err)
-				return
-			}
-			f.responses.Add(1)
-		}
-	})
-	f.stop = func() {
-		cancel()
-		running.Wait()
-	}
-	return f, nil
+	return &flow{Client: rig.Repeat(pace, ask), service: service, cancel: cancel}, nil
 }
 
 // openLong returns the requests of one connection.
@@ -237,21 +218,16 @@ func (all traffic) check(ctx context.Context, mayEnd []string) error {
 	defer cancel()
 	before := map[*flow]int64{}
 	for _, f := range all {
-		before[f] = f.responses.Load()
+		before[f] = f.Value()
 	}
 	for name, f := range all {
-		err := lab.Until(ctx, name, func() error {
-			if f.failure.Load() == nil && f.responses.Load() < before[f]+2 {
-				return errors.New("it hangs")
-			}
-			return nil
-		})
-		if err != nil {
-			return err
+		if err := f.Reach(ctx, before[f]+2); err != nil && f.Running() {
+			return fmt.Errorf("%s hangs: %w", name, err)
 		}
-		failure := f.failure.Load()
-		if failure != nil && (!slices.Contains(mayEnd, f.service) || errors.Is(*failure, content.ErrWrong)) {
-			return fmt.Errorf("%s has failed: %w", name, *failure)
+		failure := f.Err()
+		isAllowed := slices.Contains(mayEnd, f.service) && !errors.Is(failure, content.ErrWrong)
+		if failure != nil && !isAllowed {
+			return fmt.Errorf("%s has failed: %w", name, failure)
 		}
 	}
 	return nil
@@ -261,7 +237,7 @@ func (all traffic) check(ctx context.Context, mayEnd []string) error {
 func (all traffic) stop(isChosen func(service string) bool) {
 	maps.DeleteFunc(all, func(_ string, f *flow) bool {
 		if isChosen(f.service) {
-			f.stop()
+			f.cancel() // the next request fails, which ends the client
 		}
 		return isChosen(f.service)
 	})

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
@@ -32,6 +33,9 @@ func Capabilities() error {
 		strings.Join(slices.Sorted(maps.Keys(has)), ", "))
 }
 
+// tryPlane loads the data plane only once, because the verifier is slow and the kernel stays the same.
+var tryPlane = sync.OnceValue(datapath.Supported)
+
 // planePrograms checks whether the kernel loads and attaches the data plane's programs. The trial needs its own network
 // namespace, and therefore CAP_SYS_ADMIN, which a gateway does not need.
 func planePrograms(*host) []finding {
@@ -41,7 +45,7 @@ func planePrograms(*host) []finding {
 	if !capable(unix.CAP_SYS_ADMIN) {
 		return []finding{ok("this process has the capabilities of a gateway (loading the data plane is not tried without CAP_SYS_ADMIN)")}
 	}
-	if err := datapath.Supported(); err != nil {
+	if err := tryPlane(); err != nil {
 		return []finding{fail("modprobe -a veth sch_ingress cls_bpf; use Linux 6.1 or newer with CONFIG_BPF_SYSCALL, "+
 			"CONFIG_BPF_JIT and CONFIG_NET_CLS_BPF",
 			"the data plane does not load (%v)", err)}

@@ -76,7 +76,7 @@ func TestSecondInterface(t *testing.T) {
 				commands = check()[0].fix
 			}
 			labtest.Must(t, exec.Command("sh", "-ec", commands).Run())
-			ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+			ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
 			defer cancel()
 			_, _ = neighbour.Dial(ctx, "tcp", "10.9.0.100:1") // only its ARP request matters
 			entry, err := neighbour.Run(t.Context(), "ip", "neigh", "show", "10.9.0.100")

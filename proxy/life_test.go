@@ -246,6 +246,7 @@ func echo(t *testing.T, c net.Conn, line string) {
 // TestLife checks that a connection survives when the daemon is killed and then a server is lost.
 // After a clean stop, nothing of the gateway must be left on the host.
 func TestLife(t *testing.T) {
+	t.Parallel()
 	l := newLab(t)
 	l.serve(t, "s1")
 	l.serve(t, "s2")
@@ -283,6 +284,7 @@ func TestLife(t *testing.T) {
 // TestInterception checks that new connections come in by the TPROXY rule, also while no daemon runs, and by sk_lookup
 // while the table is missing. The daemon must restore the table.
 func TestInterception(t *testing.T) {
+	t.Parallel()
 	l := newLab(t)
 	l.serve(t, "s1")
 	l.serve(t, "s2")

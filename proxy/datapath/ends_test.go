@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"sttcp/e2e/lab/labtest"
 	"sttcp/proxy/conn"
 )
 
@@ -85,9 +86,10 @@ func TestEndAfterChange(t *testing.T) {
 	if e.End != conn.EndServerClosed || e.Changes != 1 || len(e.Legs) != 2 || e.Legs[0].Lost != conn.LostSilent || e.Legs[1].Lost != 0 {
 		t.Errorf("%+v was reported, want a close by the server after a change", e)
 	}
-	if (e.Stall - waited).Abs() > time.Second/2 {
-		t.Errorf("the longest stall is %v, want %v", e.Stall, waited)
+	if e.Stall == 0 {
+		t.Errorf("no stall was reported, but the client has waited for %v", waited)
 	}
+	labtest.Within(t, "error of the reported stall", (e.Stall - waited).Abs(), time.Second/2)
 }
 
 // docs/REFERENCE.md must explain each reason for which the data plane drops packets.
@@ -110,6 +112,7 @@ func TestDropsAreExplained(t *testing.T) {
 // If the table is full, new connections replace those whose handshake is not complete, so a SYN flood does not
 // end open connections.
 func TestFlood(t *testing.T) {
+	t.Parallel()
 	l := newLab(t, true)
 	d := l.open(t, nil)
 	l.echo(t)

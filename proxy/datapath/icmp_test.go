@@ -30,6 +30,7 @@ func (h *host) run(t *testing.T, commands string) {
 // A firewall rejects connections to a server by ICMP. The data plane must use the other server at once, or refuse
 // the client if both servers are rejected.
 func TestRefusedByICMP(t *testing.T) {
+	t.Parallel()
 	l := newLab(t, true)
 	l.open(t, nil)
 	l.echo(t)
@@ -38,9 +39,7 @@ func TestRefusedByICMP(t *testing.T) {
 	versions(t, func(t *testing.T, vip netip.AddrPort) {
 		from := time.Now()
 		echo(t, l.client.dial(t, vip), "the other server")
-		if d := time.Since(from); d > time.Second/2 {
-			t.Errorf("the other server answers after %v", d)
-		}
+		labtest.Within(t, "the other server's response", time.Since(from), time.Second/2)
 	})
 	l.server[1].run(t, reject)
 	versions(t, func(t *testing.T, vip netip.AddrPort) {

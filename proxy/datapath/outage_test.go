@@ -56,9 +56,8 @@ func TestLostSynAck(t *testing.T) {
 	ends <- l.client.dial(t, netip.AddrPortFrom(vip4, port))
 	for range cap(ends) {
 		c := <-ends
-		if rtt := time.Duration(tcpInfo(t, c).Rtt) * time.Microsecond; rtt >= 900*time.Millisecond {
-			t.Errorf("%v has measured a round-trip time of %v", c.LocalAddr(), rtt)
-		}
+		rtt := time.Duration(tcpInfo(t, c).Rtt) * time.Microsecond
+		labtest.Within(t, fmt.Sprint("round-trip time at ", c.LocalAddr()), rtt, 900*time.Millisecond)
 	}
 }
 

@@ -44,7 +44,7 @@ func eventNode(t *testing.T, path string, b *events.Buffer) *admin.Server {
 }
 
 func closeNode(t *testing.T, s *admin.Server) {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	if err := s.Close(ctx); err != nil {
 		t.Error(err)

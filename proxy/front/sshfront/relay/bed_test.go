@@ -24,6 +24,9 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
+// soon is a lag.limit that a test can wait for. With a shorter limit, a busy machine would lose a healthy leg.
+const soon = 200 * time.Millisecond
+
 // never is a lag.limit that no test reaches.
 const never = time.Hour
 

@@ -112,7 +112,7 @@ func TestInterruptedProgramIsSignalled(t *testing.T) {
 
 // TestFailedPrimaryEndsNoInput has a primary that exits within the input. The backup must not take what it has got for the whole.
 func TestFailedPrimaryEndsNoInput(t *testing.T) {
-	b := newBed(t, 2, 10*time.Millisecond)
+	b := newBed(t, 2, soon)
 	client, servers := b.session("exec", "cat >tmp && mv tmp data")
 	client.send("part")
 	servers[1].expect("part")
@@ -126,7 +126,7 @@ func TestFailedPrimaryEndsNoInput(t *testing.T) {
 
 // TestProgramBeforeItsInputIsSignalled takes a server out before the first byte, as in `pg_dump | ssh host 'cat >tmp && mv tmp data'`.
 func TestProgramBeforeItsInputIsSignalled(t *testing.T) {
-	b := newBed(t, 2, 10*time.Millisecond)
+	b := newBed(t, 2, soon)
 	_, servers := b.session("exec", "cat >tmp && mv tmp data")
 	b.setState(1, conn.ServerOut)
 	if r := <-servers[1].requests; r == nil || r.Type != "signal" {
@@ -162,7 +162,7 @@ func TestKeepAliveNeedsClient(t *testing.T) {
 
 // TestSilentPrimary has a backup with only an error message to send. So only the probes can find the fault.
 func TestSilentPrimary(t *testing.T) {
-	b := newBed(t, 2, 400*time.Millisecond)
+	b := newBed(t, 2, 2*soon)
 	client, servers := b.session("exec", "job")
 	b.cables[0].cut()
 	_, err := io.WriteString(servers[1].Stderr(), "sorry")

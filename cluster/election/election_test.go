@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"sttcp/e2e/lab/labtest"
 )
 
 const (
@@ -440,7 +442,7 @@ var schedules = flag.Int("schedules", 60, "random schedules")
 // TestRandom checks with random events that one of the gateways that could serve is active soon
 // afterwards, and that the virtual IP does not move without a reason.
 func TestRandom(t *testing.T) {
-	for seed := range uint64(*schedules) {
+	for _, seed := range labtest.Seeds(t, *schedules) {
 		r := rand.New(rand.NewPCG(seed, 0))
 		s := newSimulation(t, []string{"g1", "g2", "g3"}[:2+r.IntN(2)]...)
 		for range 30 {
@@ -463,7 +465,7 @@ func TestRandom(t *testing.T) {
 // TestRandomRestarts cuts the active gateway off again and again, while random daemons crash and restart. Its successor must
 // keep the virtual IP when it returns, and restarts alone must move nothing.
 func TestRandomRestarts(t *testing.T) {
-	for seed := range uint64(*schedules) {
+	for _, seed := range labtest.Seeds(t, *schedules) {
 		r := rand.New(rand.NewPCG(seed, 0))
 		s := newSimulation(t, []string{"g1", "g2", "g3"}[:2+r.IntN(2)]...)
 		s.preempt, s.log = r.IntN(2) == 0, []string{fmt.Sprint("seed ", seed)}

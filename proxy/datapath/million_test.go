@@ -29,8 +29,9 @@ type synthetic struct {
 	*Datapath
 	t         *testing.T
 	host      *host
-	sent      []uint32      // by client: the bytes that it has sent
-	responses []uint32      // by client: its acknowledgement number
+	sent      []uint32 // by client: the bytes that it has sent
+	responses []uint32 // by client: its acknowledgement number
+	random    *rand.Rand
 	inPlane   time.Duration // how long the data plane has run for all packets but SYNs
 	frame     [ethernetHeader + 40 + 1]byte
 }
@@ -46,7 +47,7 @@ const (
 func newSynthetic(t *testing.T, connections int) *synthetic {
 	t.Helper()
 	labtest.NeedRoot(t)
-	s := &synthetic{t: t, host: newHost(t)}
+	s := &synthetic{t: t, random: labtest.Rand(t), host: newHost(t)}
 	s.host.run(t, `ip link add sink up type veth peer name void && ip link set void up && ip addr add 10.0.0.1/24 dev sink`)
 	s.host.run(t, `ip neigh add 10.0.0.2 lladdr 02:00:00:00:00:02 dev sink && ip route add default via 10.0.0.2`)
 	s.load(Config{Dir: pinDir(t), Connections: connections, Replicates: true})
@@ -244,7 +245,7 @@ func (s *synthetic) packetCost(clients int) time.Duration {
 	s.host.do(s.t, func() (err error) {
 		for range 2000 {
 			before := s.inPlane
-			err = errors.Join(err, s.request(rand.IntN(clients)))
+			err = errors.Join(err, s.request(s.random.IntN(clients)))
 			all = append(all, (s.inPlane-before)/3)
 		}
 		return err

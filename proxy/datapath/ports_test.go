@@ -234,7 +234,7 @@ func TestLegsWithDifferentSources(t *testing.T) {
 // A standby's ports follow the records, in whichever order the slots come. After a takeover, a late record takes no port
 // from a connection of this gateway.
 func TestRecordsClaimPorts(t *testing.T) {
-	d := tableOf(wordSlots)
+	d := tableOf(labtest.Rand(t), wordSlots)
 	template, b := d.table.entries[0], d.ports.banks[vip4]
 	clear(d.table.entries)
 	d.table.globals.Standby[0] = 1
@@ -269,7 +269,7 @@ func TestRecordsClaimPorts(t *testing.T) {
 
 // A standby whose configuration has another `source` makes no bank for each client's address.
 func TestRecordKeepsItsSourceMode(t *testing.T) {
-	d := tableOf(1)
+	d := tableOf(labtest.Rand(t), 1)
 	e := d.table.entries[0]
 	e.End[0].To = conn.RawTuple{}
 	e.End[1].To.Src, e.End[1].To.Sport = e.End[conn.Client].To.Dst, conn.BigEndian(firstPort)

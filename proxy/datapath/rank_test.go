@@ -20,7 +20,7 @@ func TestRankAgrees(t *testing.T) {
 	t.Parallel()
 	f := newFarm(t)
 	for method := range planeBalances {
-		for seed := range uint64(8) {
+		for _, seed := range labtest.Seeds(t, 8) {
 			t.Run(fmt.Sprint(method, seed), func(t *testing.T) {
 				random := rand.New(rand.NewPCG(seed, 0))
 				allBackups := seed%2 == 0

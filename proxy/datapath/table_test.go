@@ -397,7 +397,7 @@ func TestOtherGatewayKeepsHandshakes(t *testing.T) {
 // The search for a free slot stays a quarter of the table away from where another gateway opens connections.
 func TestSearchAvoidsOtherGateway(t *testing.T) {
 	const slots = 1024
-	d := tableOf(slots)
+	d := tableOf(labtest.Rand(t), slots)
 	for opened := range uint32(3 * slots) {
 		slot := opened % slots
 		d.table.avoidSlotsAfter(slot, anyShare)
@@ -410,7 +410,7 @@ func TestSearchAvoidsOtherGateway(t *testing.T) {
 // A refresh can clear the bit of a connection that has just been established, see setEstablished. A snapshot must contain this
 // connection all the same, or the other gateways would close it.
 func TestSnapshotCorrectsEstablishedBit(t *testing.T) {
-	d := tableOf(wordSlots)
+	d := tableOf(labtest.Rand(t), wordSlots)
 	d.table.marks.setEstablished(7, false)
 	if !slotSet(d.replication.inventory().Slots).has(7) {
 		t.Error("the inventory lacks the connection")

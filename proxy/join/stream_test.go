@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"sttcp/configs"
+	"sttcp/e2e/lab/labtest"
 	"sttcp/proxy/conn"
 	"sttcp/proxy/protocol/session"
 )
@@ -29,7 +30,7 @@ func part(from, to int) conn.Segment {
 
 // Segments come in any order, twice, and cut differently. Those of the body may be missing.
 func TestStreamPutsSegmentsInOrder(t *testing.T) {
-	for seed := range uint64(200) {
+	for _, seed := range labtest.Seeds(t, 200) {
 		random, s, st := rand.New(rand.NewPCG(seed, 0)), newHTTPSession(), stream{next: firstByte}
 		segments := []conn.Segment{part(len(upload)-9, len(upload))}
 		for from := 0; from < len(uploadHead); from += 5 {

@@ -1,9 +1,7 @@
 package servers
 
 import (
-	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -78,19 +76,14 @@ func (w *world) recover() {
 	}
 }
 
-// TestRandom runs random schedules of events and faults. With STTCP_SEED it runs only this schedule, with
-// STTCP_FULL 100,000.
+// TestRandom runs random schedules of events and faults.
 func TestRandom(t *testing.T) {
-	first, runs := uint64(time.Now().UnixNano()), uint64(1000)
+	runs := 1000
 	if labtest.Full() {
 		runs = 100_000
 	}
-	if n, err := strconv.ParseUint(os.Getenv("STTCP_SEED"), 10, 64); err == nil {
-		first, runs = n, 1
-	}
-	t.Logf("seeds from %d, %d runs (STTCP_SEED repeats one)", first, runs)
 	seen := map[string]int{}
-	for seed := first; seed < first+runs; seed++ {
+	for _, seed := range labtest.Seeds(t, runs) {
 		w := play(seed, false)
 		for what, n := range w.seen {
 			seen[what] += n

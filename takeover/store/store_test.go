@@ -133,7 +133,7 @@ func (d *disk) afterPowerLoss(r *rand.Rand) []byte {
 // TestPowerLoss simulates power losses at random moments. Afterwards, the file must contain the content of the
 // last successful Write, or of the one that was interrupted.
 func TestPowerLoss(t *testing.T) {
-	for seed := range uint64(500) {
+	for _, seed := range labtest.Seeds(t, 500) {
 		r := rand.New(rand.NewPCG(seed, 0))
 		d := &disk{synced: make([]byte, 2*slotSize), left: r.IntN(60)}
 		s := &Store{file: d, slotSize: slotSize}

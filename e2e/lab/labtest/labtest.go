@@ -132,3 +132,13 @@ func Rand(t testing.TB) *rand.Rand {
 	t.Helper()
 	return rand.New(rand.NewPCG(Seed(t), 0))
 }
+
+// Seeds returns a seed for each schedule of a simulation. The seeds count up from Seed, so STTCP_SEED=N begins with schedule N.
+func Seeds(t testing.TB, count int) []uint64 {
+	t.Helper()
+	first, seeds := Seed(t), make([]uint64, count)
+	for i := range seeds {
+		seeds[i] = first + uint64(i)
+	}
+	return seeds
+}

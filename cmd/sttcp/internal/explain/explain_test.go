@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"regexp"
 	"slices"
 	"strconv"
@@ -16,6 +15,7 @@ import (
 	"github.com/cockroachdb/datadriven"
 
 	"sttcp/configs"
+	"sttcp/e2e/lab/labtest"
 	"sttcp/proxy/capture"
 )
 
@@ -130,11 +130,7 @@ func watch(t testing.TB, settings Settings, options Options, records []capture.R
 // TestScripts compares the output with that in testdata; -rewrite stores it. Files that are named after a program have
 // the bytes of two real instances.
 func TestScripts(t *testing.T) {
-	seed, err := strconv.ParseUint(os.Getenv("STTCP_SEED"), 10, 64)
-	if err != nil {
-		seed = rand.Uint64()
-	}
-	t.Logf("STTCP_SEED=%d", seed)
+	seed := labtest.Seed(t)
 	datadriven.Walk(t, "testdata/scripts", func(t *testing.T, path string) {
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
 			s := parseScript(t, d)

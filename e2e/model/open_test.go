@@ -1,0 +1,38 @@
+//go:build cgo
+
+package model
+
+import (
+	"slices"
+	"strings"
+	"testing"
+)
+
+// openFault is a defect of the gateway that nobody has mended yet. Unlike a limit, an open fault excuses no other schedule.
+type openFault struct {
+	name    string // of its row in docs/FAILURES.md
+	failure string // part of the model's error
+	family  family
+	seeds   []uint64
+}
+
+var openFaults = []openFault{
+	{"late after reordering", "late: ", ordinary, []uint64{69521}},
+}
+
+func isOpenFault(f family, seed uint64) bool {
+	return slices.ContainsFunc(openFaults, func(o openFault) bool { return o.family.name == f.name && slices.Contains(o.seeds, seed) })
+}
+
+// TestOpenFaults expects each listed schedule to fail. If a schedule passes, either its fault is mended and needs a script, or
+// a change of the model has given the seed another meaning. In that case STTCP_FULL=1 finds the fault's new seeds.
+func TestOpenFaults(t *testing.T) {
+	for _, o := range openFaults {
+		for _, seed := range o.seeds {
+			err := play(o.family.newSchedule(seed), nil).err
+			if err == nil || !strings.Contains(err.Error(), o.failure) {
+				t.Errorf("%s schedule %d no longer has the open fault %q; its error is: %v", o.family.name, seed, o.name, err)
+			}
+		}
+	}
+}

@@ -1,7 +1,10 @@
 package route
 
 import (
+	"errors"
+	"fmt"
 	"net/netip"
+	"strings"
 	"testing"
 
 	"sttcp/configs"
@@ -77,5 +80,24 @@ func TestRead(t *testing.T) {
 	}
 	if _, ok := table.ForPlane[netip.MustParsePrefix("10.1.0.0/24")]; ok {
 		t.Error("the data plane gets a route that changes nothing")
+	}
+}
+
+func TestMostRoutes(t *testing.T) {
+	h := labtest.EmptyHost(t)
+	commands := []string{"link set lo up"}
+	for i := range maxRoutes {
+		commands = append(commands, fmt.Sprintf("route add 10.%d.%d.0/24 dev lo mtu 1300", i/256, i%256))
+	}
+	var all map[netip.Prefix]uint16
+	read := func() (err error) {
+		all, err = routeMTUs()
+		return err
+	}
+	if err := errors.Join(h.IP("%s", strings.Join(commands, "\n")), h.Do(read)); err != nil || len(all) != maxRoutes {
+		t.Fatalf("got %d routes and %v, want %d", len(all), err, maxRoutes)
+	}
+	if err := errors.Join(h.IP("route add 192.0.2.0/24 dev lo"), h.Do(read)); !errors.Is(err, errTooManyRoutes) {
+		t.Errorf("with a further route: got %v, want %v", err, errTooManyRoutes)
 	}
 }

@@ -111,6 +111,7 @@ test-promises: lab
 test-scenarios: lab
 	$(INSTALL) $(FULL_PACKAGES)
 	@$(TEST) -p=1 -parallel=4 -timeout=30m $(SCENARIOS) $(EXPERIMENTS)
+	@STTCP_FULL=1 $(TEST) -run='^TestUpgradeLayout$$' sttcp/proxy/datapath # the only unit test that needs clang
 
 test-timing: private SELECT = -only e2e/timing.txt
 test-timing: lab

@@ -203,10 +203,13 @@ func signalWithGroup(pid int, sig unix.Signal) {
 // prioritize gives a process the highest priority, so that its end does not wait for the programs of other hosts. On a
 // machine of its own, a killed program closes its listening socket a moment after its connections. The gateway takes
 // a longer time between them for an orderly close.
-func prioritize(pid int) {
+func prioritize(pid int) { Renice(pid, -20) }
+
+// Renice sets the nice value of all threads of a process. The programs that the process starts later inherit the value.
+func Renice(pid, nice int) {
 	for _, dir := range threads(pid) {
 		if thread, err := strconv.Atoi(filepath.Base(dir)); err == nil {
-			_ = unix.Setpriority(unix.PRIO_PROCESS, thread, -20) // the thread may have ended
+			_ = unix.Setpriority(unix.PRIO_PROCESS, thread, nice) // the thread may have ended
 		}
 	}
 }

@@ -22,7 +22,7 @@ import (
 // serverEnv makes this program run as the test server. It contains the name and the ports.
 const serverEnv = "STTCP_TEST_SERVER"
 
-// ServeIfAsked runs a server and does not return, if StartTestServer or StartWebApp has started this program.
+// ServeIfAsked runs a server and does not return, if StartTestServer, StartWebApp or StartPool has started this program.
 func ServeIfAsked() {
 	if args := strings.Fields(os.Getenv(serverEnv)); len(args) > 1 {
 		fmt.Fprintln(os.Stderr, testsrv.Run(args[0], args[1:]...))
@@ -31,6 +31,9 @@ func ServeIfAsked() {
 	if name, dir, isAsked := strings.Cut(os.Getenv(webAppEnv), " "); isAsked {
 		fmt.Fprintln(os.Stderr, runWebApp(name, dir))
 		os.Exit(1)
+	}
+	if port, file, isAsked := strings.Cut(os.Getenv(poolEnv), " "); isAsked {
+		servePool(port, file)
 	}
 }
 

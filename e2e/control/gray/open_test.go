@@ -1,0 +1,64 @@
+package gray
+
+import (
+	"errors"
+	"slices"
+	"testing"
+
+	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/rig/content"
+)
+
+// openFaults has the rules that the gateway still breaks, by row and service. The test expects exactly these failures.
+// docs/FAILURES.md describes them for operators.
+var openFaults = map[string]map[service][]rule{
+	// A busy server counts as dead.
+	"one server stops for long":    {oneLeg: {repeats}, withTLS: {repeats}, stateful: {notRestored}},
+	"all servers stop for long":    {oneLeg: {repeats}, withTLS: {repeats}, stateful: {notRestored}},
+	"one server is busy":           {oneLeg: {repeats}, withTLS: {repeats}, stateful: {notRestored}},
+	"all servers are busy":         {oneLeg: {repeats}, withTLS: {repeats}, stateful: {notRestored}},
+	"clients overload the servers": {oneLeg: {repeats}, withTLS: {repeats}, stateful: {notRestored}},
+
+	// A stateful server that works becomes stale.
+	"checks of one server are lost":      {stateful: {notRestored}},
+	"checks of all servers are lost":     {stateful: {notRestored}},
+	"one server closes idle connections": {stateful: {notRestored}},
+
+	// Clients get a reset instead of their server's response.
+	"all servers answer 503":      {oneLeg: {newErrors}, twoLegs: {newErrors}, withTLS: {newErrors}},
+	"one server stops gracefully": {oneLeg: {newErrors}, withTLS: {newErrors}},
+	"all servers stop gracefully": {oneLeg: {newErrors}, withTLS: {newErrors}},
+
+	// A late lease makes the gateway give up the virtual IP.
+	"the daemon is late":      {withTLS: {newErrors}},
+	"a reload is late":        {withTLS: {newErrors}},
+	"both voters are late":    {withTLS: {newErrors}},
+	"cluster traffic is lost": {withTLS: {newErrors}},
+	"a kill with slow disks":  {oneLeg: {newErrors}, twoLegs: {newErrors}, stateful: {newErrors}, withTLS: {newErrors, fewServed}},
+}
+
+// compareWithOpenFaults fails the test unless the broken rules are exactly the listed rules.
+func compareWithOpenFaults(t labtest.T, r row, svc service, v verdict) {
+	for name, evidence := range v {
+		isBroken := evidence != nil
+		isListed := slices.Contains(openFaults[r.name][svc], name)
+		switch {
+		case errors.Is(evidence, content.ErrWrong):
+			t.Errorf("%s: %v", svc.name, evidence)
+		case isBroken && isListed:
+			t.Logf("%s: open fault: %s: %v", svc.name, name, evidence)
+		case isBroken:
+			t.Errorf("%s: %s: %v", svc.name, name, evidence)
+		case isListed:
+			t.Errorf("%s: the open fault %q no longer fails: remove it from the list, and from docs/FAILURES.md", svc.name, name)
+		}
+	}
+}
+
+func TestOpenFaultsHaveRows(t *testing.T) {
+	for name := range openFaults {
+		if !slices.ContainsFunc(rows, func(r row) bool { return r.name == name }) {
+			t.Errorf("no row is called %q", name)
+		}
+	}
+}

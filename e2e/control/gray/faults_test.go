@@ -125,11 +125,26 @@ func waitLogged(ctx context.Context, p *lab.Process, text string) error {
 func overload(s *side) error {
 	const lasts, work = 5 * time.Second, 400 * time.Millisecond
 	return s.eachCrowd(func(c *crowd) error {
-		workers := webapp.Workers * len(s.servers) / c.service.legs
-		interval := work / time.Duration(2*workers)
+		interval := work / time.Duration(2*s.workers(c.service))
 		return c.arrive(int(lasts/interval), interval, "GET", "work="+work.String())
 	})
 }
+
+// outnumberWorkers keeps two requests in flight for each worker, for five seconds. Unlike in overload, the queue stays short.
+func outnumberWorkers(s *side) error {
+	const rounds = 5 // each takes twice the time of a request
+	return s.eachCrowd(func(c *crowd) error {
+		for range rounds {
+			if err := c.arrive(2*s.workers(c.service), 0, "GET", "work=500ms"); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// workers returns how many requests a service can execute at the same time.
+func (s *side) workers(svc service) int { return webapp.Workers * len(s.servers) / svc.legs }
 
 // process finds a process of a proxy's host. HAProxy's only process stands for both the daemon and the worker.
 type process func(context.Context, *rig.Scene, *lab.Host) (pid int, err error)

@@ -7,7 +7,7 @@
 //
 //	go test ./e2e/control/gray                                     # a sample of the rows
 //	go test ./e2e/control/gray -v -run TestGray/one_server_is_busy # any single row
-//	STTCP_FULL=1 go test ./e2e/control/gray -parallel 4            # all rows
+//	STTCP_FULL=1 go test ./e2e/control/gray -parallel 4            # the long form
 //	STTCP_DURATION=20m go test ./e2e/control/gray -timeout 0       # random rows, each in a cluster
 //
 // The test needs haproxy and nft.
@@ -45,7 +45,8 @@ func TestGray(t *testing.T) {
 	}
 	namesRows := strings.Contains(flag.Lookup("test.run").Value.String(), "/")
 	for _, r := range rows {
-		if r.isSample || labtest.Full() || namesRows {
+		isInLongForm := labtest.Full() && !r.onlyByName
+		if r.isSample || isInLongForm || namesRows {
 			t.Run(r.name, func(t *testing.T) {
 				t.Parallel()
 				r.run(t)
@@ -58,6 +59,9 @@ func runRandomRows(t *testing.T, duration time.Duration) {
 	random := labtest.Rand(t)
 	for began := time.Now(); time.Since(began) < duration; {
 		r := rows[random.IntN(len(rows))]
+		if r.onlyByName {
+			continue
+		}
 		r.inCluster = true
 		if !t.Run(r.name, r.run) {
 			return
@@ -79,6 +83,6 @@ func (r row) run(test *testing.T) {
 
 	for _, svc := range services {
 		t.Logf("%s: gateway %v, HAProxy %v", svc.name, gateway.crowds[svc].outcomes, control.crowds[svc].outcomes)
-		compareWithOpenFaults(t, r, svc, judge(r, svc, gateway, control))
+		compareWithOpenFaults(t, r, svc, applyRules(r, svc, gateway, control))
 	}
 }

@@ -13,10 +13,11 @@ import (
 // docs/FAILURES.md describes them for operators.
 var openFaults = map[string]map[service][]rule{
 	// A busy server counts as dead.
-	"one server stops for long":    {oneLeg: {repeats}, withTLS: {repeats}, stateful: {notRestored}},
-	"all servers stop for long":    {oneLeg: {repeats}, withTLS: {repeats}, stateful: {notRestored}},
-	"one server is busy":           {oneLeg: {repeats}, withTLS: {repeats}, stateful: {notRestored}},
-	"all servers are busy":         {oneLeg: {repeats}, withTLS: {repeats}, stateful: {notRestored}},
+	"one server stops for long": {oneLeg: {repeats}, withTLS: {repeats}, stateful: {notRestored}},
+	"all servers stop for long": {oneLeg: {repeats}, withTLS: {repeats}, stateful: {notRestored}},
+	"one server is busy":        {oneLeg: {repeats}, withTLS: {repeats}, stateful: {notRestored}},
+	"all servers are busy":      {oneLeg: {repeats}, withTLS: {repeats}, stateful: {notRestored}},
+	// Not in every run. When this fault is corrected, also remove onlyByName from the row.
 	"clients overload the servers": {oneLeg: {repeats}, withTLS: {repeats}, stateful: {notRestored}},
 
 	// A stateful server that works becomes stale.

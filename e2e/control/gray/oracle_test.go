@@ -24,8 +24,8 @@ const (
 // verdict has the evidence for each broken rule, and nil for each rule that holds.
 type verdict map[rule]error
 
-// judge applies the rules to a service after its clients have ended.
-func judge(r row, svc service, gateway, control *side) verdict {
+// applyRules checks a service after its clients have ended.
+func applyRules(r row, svc service, gateway, control *side) verdict {
 	ours, theirs := gateway.crowds[svc], control.crowds[svc]
 	return verdict{
 		newErrors:   checkErrors(ours, theirs),

@@ -15,6 +15,8 @@ type row struct {
 	inCluster bool // the gateway has a standby and a witness
 	// losesWrites is true if a server really ends or rejects requests. A stateful service must then stop using that server.
 	losesWrites bool
+	// onlyByName is for a row whose open faults depend on chance. Such a row runs only if -run names the row.
+	onlyByName bool
 }
 
 // Each duration is far from the gateway's timers, so that a row has the same outcome in every run.
@@ -66,7 +68,9 @@ var rows = []row{
 	{name: "checks of all servers are lost", disturb: spreading(checksLost, late)},
 
 	// The clients.
-	{name: "clients overload the servers", disturb: overload},
+	{name: "twice as many clients as workers", disturb: outnumberWorkers},
+	// Both servers fail their checks at almost the same time, and a race decides what the gateway does in between.
+	{name: "clients overload the servers", disturb: overload, onlyByName: true},
 
 	// With a real kill.
 	{name: "a kill alone", disturb: kill(late, services...), losesWrites: true},

@@ -18,7 +18,8 @@ VERSION_SYMBOL := sttcp/cmd/sttcp/internal/cli.version
 PREFIX ?= /usr/local
 
 .PHONY: build install release machine testrun lab check test test-units test-race test-model test-promises test-scenarios \
-        test-timing search test-generated test-kernels applications demo demo-docker pictures bench bench-spread vet lint format generate clean
+        test-subjects test-experiments test-layout test-timing search test-generated test-kernels applications \
+        demo demo-docker pictures bench bench-spread vet lint format generate clean
 
 # `$(INSTALL) PACKAGE...` installs the Debian packages that are missing.
 INSTALL       := @e2e/install-packages
@@ -88,9 +89,10 @@ TEST_RACE = CGO_ENABLED=1 GORACE=atexit_sleep_ms=50 $(TEST) -race
 # `$(PARTS) TARGET...` makes one target after the other, also after a failure, and ends with one summary.
 PARTS = @bin/testrun -summarize $(MAKE) --no-print-directory --keep-going --jobs=1 --assume-old=lab
 
+# No part judges a time, and most of them wait a lot, so two run side by side.
 test: lab
 	$(INSTALL) $(TEST_PACKAGES)
-	$(PARTS) vet test-units test-race test-model test-promises
+	$(PARTS) --jobs=2 vet test-units test-race test-promises test-model
 
 # The race detector would double the time of datapath's own tests, which get it in test-full-packages. In test-race it sees
 # that package in the tests of proxy.
@@ -98,20 +100,29 @@ test-units: lab
 	@$(TEST) -p=2 -parallel=4 -timeout=20m sttcp/proxy/datapath $(SEQUENTIAL) $(TOOLS)
 
 test-race: lab
-	@$(TEST_RACE) -p=3 -parallel=4 -timeout=20m $(CONCURRENT)
+	@$(TEST_RACE) -p=2 -parallel=4 -timeout=20m $(CONCURRENT)
 
 test-model: lab
 	@CGO_ENABLED=1 $(TEST) -timeout=20m sttcp/e2e/model
 
 test-promises: private SELECT = -only e2e/promises.txt
 test-promises: lab
-	@STTCP_TIMERS=patient $(TEST) -p=3 -parallel=3 -timeout=20m $(SCENARIOS)
+	@STTCP_TIMERS=patient $(TEST) -p=3 -parallel=2 -timeout=20m $(SCENARIOS)
 
 # The short form of every scenario, with the gateway's default timers. Few tests run at a time, because the timers are real.
 test-scenarios: lab
 	$(INSTALL) $(FULL_PACKAGES)
-	@$(TEST) -p=1 -parallel=4 -timeout=30m $(SCENARIOS) $(EXPERIMENTS)
-	@STTCP_FULL=1 $(TEST) -run='^TestUpgradeLayout$$' sttcp/proxy/datapath # the only unit test that needs clang
+	$(PARTS) test-subjects test-experiments test-layout
+
+test-subjects: lab
+	@$(TEST) -p=2 -parallel=3 -timeout=30m $(SCENARIOS)
+
+test-experiments: lab
+	@$(TEST) -p=1 -parallel=4 -timeout=30m $(EXPERIMENTS)
+
+# This is the only unit test that needs clang.
+test-layout: lab
+	@STTCP_FULL=1 $(TEST) -run='^TestUpgradeLayout$$' sttcp/proxy/datapath
 
 test-timing: private SELECT = -only e2e/timing.txt
 test-timing: lab
@@ -159,7 +170,7 @@ test-full-control: lab
 # All rows of the gray-failure test.
 test-full-gray: lab
 	$(INSTALL) $(TEST_PACKAGES)
-	STTCP_FULL=1 $(TEST) -parallel=3 -timeout=1h -v sttcp/e2e/control/gray
+	STTCP_FULL=1 $(TEST) -parallel=4 -timeout=1h -v sttcp/e2e/control/gray
 
 test-full-consistency: lab
 	$(INSTALL) iproute2 nftables redis-server postgresql vsftpd

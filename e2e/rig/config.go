@@ -48,7 +48,7 @@ func hasPatientTimers() bool { return os.Getenv("STTCP_TIMERS") == "patient" }
 // timing returns the value of cluster.timing.
 func (c Config) timing() string {
 	if hasPatientTimers() {
-		return cmp.Or(c.Timing, "{heartbeat: 500ms, lease: 5s}")
+		return cmp.Or(c.Timing, "{heartbeat: 500ms, lease: 3s}")
 	}
 	return cmp.Or(c.Timing, "lan")
 }

@@ -120,7 +120,7 @@ func (p *progress) handle(e event) {
 
 // end records and shows the end of a test or a package.
 func (p *progress) end(e event) {
-	const noticeable = 2 // seconds; quicker tests get no line
+	const noticeable = 5 // seconds; quicker tests get no line
 	switch {
 	case e.Action == fail:
 		fmt.Fprintf(p.out, "%sFAIL %6.1fs  %v\n", p.output[e.testID], e.Elapsed, e.testID)

@@ -127,8 +127,7 @@ test-layout: lab
 test-timing: private SELECT = -only e2e/timing.txt
 test-timing: lab
 	$(INSTALL) $(TEST_PACKAGES)
-	@STTCP_TIMING=1 $(TEST) -p=1 -parallel=1 -timeout=1h -v $(TIMED)
-TIMED = $(sort $(dir $(shell grep -rlE 'labtest\.(Within|Timing|NeedTiming)\(' --include='*_test.go' .)))
+	@STTCP_TIMING=1 $(TEST) -p=1 -parallel=1 -timeout=1h -v $(SCENARIOS) sttcp/e2e/control sttcp/proxy/datapath
 
 DURATION ?= 10m
 search: lab

@@ -6,8 +6,11 @@ import (
 	"fmt"
 	"io"
 	"net/netip"
+	"os"
+	"slices"
 	"strconv"
 	"strings"
+	"testing"
 	"time"
 
 	"sttcp/e2e/lab"
@@ -122,12 +125,37 @@ func (f ftp) dump() (string, error) {
 	return strings.Join(words, " "), nil
 }
 
-// load leaves the files that the dump lacks.
+// load replaces files by new files, as rsync does. It cannot write in place, because a server that was cut off during an
+// upload still has that file locked (docs/FAILURES.md). load leaves the files that the dump lacks.
 func (f ftp) load(dump string) error {
 	for key, value := range valuesOf(dump) {
+		if _, err := f.command("DELE " + key); err != nil && !errors.Is(err, errRefused) { // the file may be missing
+			return err
+		}
 		if _, err := f.execute(request{verb: write, key: key, value: value}); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// TestCopyAfterInterruptedUpload cuts a server off during an upload, so that the server never learns of the upload's end. The
+// recipe for a stale server must bring the server back.
+func TestCopyAfterInterruptedUpload(t *testing.T) {
+	t.Parallel()
+	o := newOperator(t, subjects[slices.IndexFunc(subjects, func(s subject) bool { return s.store.name == ftpStore.name })], nil, nil)
+	victim := o.hosts[1]
+	db, err := ftpStore.connect(o.Lab.Host(clientHost), lab.VIP4, clientTimeout)
+	o.Must(err)
+	var repair rig.Repair
+	o.Must(db.(ftp).transfer("STOR interrupted", func(data *rig.Conn) error {
+		o.Until("the file at "+victim.Name, func() error {
+			_, err := os.Stat(victim.File("ftp/up/interrupted"))
+			return err
+		})
+		repair, err = rig.CutOff.Begin(o.Ctx, &o.Scene, victim)
+		return errors.Join(err, data.Send("1"))
+	}))
+	o.Must(db.Close(), o.Gateway.WaitStates(o.Ctx, "a up, b stale"), repair())
+	o.repair()
 }

@@ -31,6 +31,7 @@ const floodTime, floodRate = 10 * time.Second, 1200
 func TestHandshakeFloods(t *testing.T) {
 	labtest.NeedTiming(t)
 	w := &workerWorld{World: world.New(t, lab.Options{}, "g2", "client")}
+	w.T = labtest.Limit(t, 3*world.Patience)
 	w.Serve(world.TestServer(7))
 	dir, haproxy := w.Lab.Dir, w.Lab.Host("g2")
 	_, err := haproxy.Run(w.Ctx, "sh", "-ec", `cd `+dir+`; umask 077; ssh-keygen -q -t rsa -b 4096 -N '' -f host

@@ -25,13 +25,15 @@ func newProcessors() processors {
 	return processors{count: runtime.GOMAXPROCS(0), crowded: make(chan struct{}, 1)}
 }
 
-// addThreadInFloods lets Go run one more thread than there are processors while handshakes wait for them. That thread waits for the
-// network, and the kernel prefers it to them when an open connection has data. At other times it would cost each request a tenth more.
-// It never returns.
-func (p *processors) addThreadInFloods() {
+// addThreadsInFloods lets Go run spare threads while handshakes wait for processors. A spare thread waits for the network, and the
+// kernel prefers it to the handshakes when an open connection has data. A single spare thread is not enough, because the garbage
+// collector takes a quarter of all threads, and the flood's connections must be accepted and closed. Without a flood, spare threads
+// would cost each request a tenth more. addThreadsInFloods never returns.
+func (p *processors) addThreadsInFloods() {
 	const calm = 5 * time.Second
+	spare := p.count + 4
 	for range p.crowded {
-		runtime.GOMAXPROCS(p.count + 1)
+		runtime.GOMAXPROCS(p.count + spare)
 		for isCrowded := true; isCrowded; {
 			select {
 			case <-p.crowded:

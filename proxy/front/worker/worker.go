@@ -106,7 +106,7 @@ func Run(newHandler NewHandler) error {
 		return err
 	}
 	go w.boundMemory()
-	go w.processors.addThreadInFloods()
+	go w.processors.addThreadsInFloods()
 	return w.serveControl(socket)
 }
 

@@ -21,6 +21,7 @@ import (
 	"sttcp/e2e/rig/content"
 	"sttcp/e2e/rig/webapp"
 	"sttcp/e2e/world"
+	"sttcp/proxy/join"
 )
 
 const (
@@ -279,7 +280,8 @@ func TestResume(t *testing.T) {
 		fault      func(*visitor, string) // default: kill
 		want       result
 		executions int
-		isLong     bool // only with STTCP_FULL
+		failure    join.Reason // that the status must count
+		isLong     bool        // only with STTCP_FULL
 	}{
 		{name: "GET", request: fileRequest{query: beforeHead}, want: theFile, executions: 2},
 		{name: "HEAD", request: fileRequest{method: "HEAD", query: beforeHead}, want: theFile, executions: 2},
@@ -301,8 +303,10 @@ func TestResume(t *testing.T) {
 		{name: "no length", request: fileRequest{query: atPart + "&framing=close"}, want: theFile, executions: 2},
 
 		{name: "first byte differs", request: fileRequest{query: atPart + "&invert=0"}, want: anyError, executions: 2, isLong: true},
-		{name: "last sent byte differs", request: fileRequest{query: atPart + "&invert=1048575"}, want: anyError, executions: 2},
-		{name: "cookie differs", request: fileRequest{query: atPart + "&login"}, want: anyError, executions: 2},
+		{name: "last sent byte differs", request: fileRequest{query: atPart + "&invert=1048575"}, want: anyError, executions: 2,
+			failure: join.ResponseDiffers},
+		{name: "cookie differs", request: fileRequest{query: atPart + "&login"}, want: anyError, executions: 2,
+			failure: join.ResponseDiffers},
 		{name: "chunks differ", request: fileRequest{query: atPart + "&framing=chunks&recut"}, want: anyError, executions: 2, isLong: true},
 		{name: "no length and differs", request: fileRequest{query: atPart + "&framing=close&invert=0"}, want: reset, executions: 2},
 		{name: "no length after POST", request: fileRequest{method: "POST", query: atPart + "&framing=close"}, want: reset, executions: 1},
@@ -326,6 +330,9 @@ func TestResume(t *testing.T) {
 			fault(v, v.waitExecutor(r))
 			v.checkResult(r, c.want)
 			v.checkExecutions(r, c.executions)
+			if failed := v.Service("svc").Joins.Failed; c.failure != "" && failed[string(c.failure)] == 0 {
+				t.Errorf("the failed resumes are %v, want %s", failed, c.failure)
+			}
 		})
 	}
 }

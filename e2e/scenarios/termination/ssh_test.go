@@ -346,14 +346,14 @@ func TestSSHCosts(t *testing.T) {
 		for range sessions {
 			w.openTerminal(lab.VIP4)()
 		}
-		memory[i] = w.workerMemory()
+		memory[i] = workerMemory(w.World)
 	}
 	each := (memory[1] - memory[0]) / sessions
 	t.Logf("the worker has %d KiB with %d idle sessions, and %d KiB for each further one", memory[0], sessions, each)
 }
 
 // workerMemory returns the worker's resident memory in KiB, without its program.
-func (w *sshWorld) workerMemory() (kibibytes int) {
+func workerMemory(w *world.World) (kibibytes int) {
 	st, err := w.Gateway.Admin.Status(w.Ctx)
 	w.Must(err)
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", st.Workers.Processes[0].PID))

@@ -11,7 +11,6 @@ import (
 	"net/http"
 	"net/netip"
 	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -165,7 +164,7 @@ func TestTLSIdleMemory(t *testing.T) {
 	if !labtest.Full() {
 		t.Skip("a measurement; STTCP_FULL=1 runs it")
 	}
-	const count, limit = 1500, 100 << 10
+	const count, limit = 1500, 100 // connections; KiB
 	for name, tt := range map[string]struct{ port, size int }{
 		"short": {80, 300}, "long": {80, 64 << 10}, "short, TLS to the servers": {443, 300},
 	} {
@@ -188,26 +187,11 @@ func TestTLSIdleMemory(t *testing.T) {
 				w.Must(err)
 			}
 			each := (workerMemory(w) - before) / count
-			if t.Logf("%d KiB for each connection", each>>10); each > limit {
-				t.Errorf("the limit is %d KiB", limit>>10)
+			if t.Logf("%d KiB for each connection", each); each > limit {
+				t.Errorf("the limit is %d KiB", limit)
 			}
 		})
 	}
-}
-
-// workerMemory returns the resident memory of the only worker, in bytes. A worker's socket has its process ID as the name.
-func workerMemory(w *world.World) int {
-	w.Helper()
-	sockets, _ := filepath.Glob(w.Gateway.Host.File("run/front/*.sock")) // the pattern is correct
-	if len(sockets) != 1 {
-		w.Fatalf("the workers' sockets are %q", sockets)
-	}
-	statm, err := os.ReadFile("/proc/" + strings.TrimSuffix(filepath.Base(sockets[0]), ".sock") + "/statm")
-	w.Must(err)
-	var size, resident int
-	_, err = fmt.Sscan(string(statm), &size, &resident)
-	w.Must(err)
-	return resident * os.Getpagesize()
 }
 
 // TestNameOutlivesReload moves a connection to another server after a reload. Its stand-in then runs in another worker than its client.

@@ -75,12 +75,11 @@ lab: machine build testrun
 SCENARIOS   := sttcp/e2e/scenarios/...
 EXPERIMENTS := $(addprefix sttcp/e2e/,control/... consistency edits applications)
 # These packages have no goroutines, so they gain nothing from the race detector.
-SEQUENTIAL := $(addprefix sttcp/,docs cluster/election cluster/lease cmd/sttcp/internal/explain proxy/servers \
-                proxy/protocol/session proxy/front/keys proxy/front/sshfront/tee)
+SEQUENTIAL := $(addprefix sttcp/,docs cluster/election cluster/lease takeover/store cmd/sttcp/internal/doctor cmd/sttcp/internal/explain \
+                $(addprefix proxy/,balance capture compare conn ipsec queue route servers protocol protocol/codec protocol/session \
+                  front/keys front/sshfront/sftp front/sshfront/tee))
 TOOLS      := $(addprefix sttcp/e2e/,lab/... rig/... testrun)
-# The packages that take longest start first.
-LONGEST    := sttcp/proxy sttcp/cmd/sttcp/internal/doctor
-CONCURRENT  = $(LONGEST) $(filter-out sttcp/e2e/% sttcp/proxy/datapath $(SEQUENTIAL) $(LONGEST),$(PACKAGES))
+CONCURRENT  = $(filter-out sttcp/e2e/% sttcp/proxy/datapath $(SEQUENTIAL),$(PACKAGES))
 
 # A target may set SELECT to `-only FILE` or `-except FILE`.
 TEST = STTCP_BIN=$(CURDIR)/$(BIN) bin/testrun $(SELECT) $(GO) test -vet=off -count=1
@@ -92,7 +91,7 @@ PARTS = @bin/testrun -summarize $(MAKE) --no-print-directory --keep-going --jobs
 # No part judges a time, and most of them wait a lot, so two run side by side.
 test: lab
 	$(INSTALL) $(TEST_PACKAGES)
-	$(PARTS) --jobs=2 vet test-units test-race test-promises test-model
+	$(PARTS) --jobs=2 vet test-promises test-units test-race test-model
 
 # The race detector would double the time of datapath's own tests, which get it in test-full-packages. In test-race it sees
 # that package in the tests of proxy.

@@ -81,7 +81,7 @@ SEQUENTIAL := $(addprefix sttcp/,docs cluster/election cluster/lease takeover/st
 TOOLS      := $(addprefix sttcp/e2e/,lab/... rig/... testrun)
 CONCURRENT  = $(filter-out sttcp/e2e/% sttcp/proxy/datapath $(SEQUENTIAL),$(PACKAGES))
 
-# A target may set SELECT to `-only FILE` or `-except FILE`.
+# A target may set SELECT to `-only FILE`.
 TEST = STTCP_BIN=$(CURDIR)/$(BIN) bin/testrun $(SELECT) $(GO) test -vet=off -count=1
 # By default, each process with the race detector sleeps for a second before it exits.
 TEST_RACE = CGO_ENABLED=1 GORACE=atexit_sleep_ms=50 $(TEST) -race

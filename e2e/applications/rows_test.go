@@ -1,7 +1,7 @@
 // Package applications tries real applications behind the gateway, and generates docs/APPLICATIONS.md.
 //
 // A row describes an application. Each of its three trials keeps one connection of a real client in use across a fault.
-// STTCP_APPLICATIONS=all also runs the rows that `make test` omits; `make applications` installs their programs.
+// STTCP_APPLICATIONS=all also runs the rows that `make test-scenarios` omits; `make applications` installs their programs.
 package applications
 
 import (

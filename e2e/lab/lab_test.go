@@ -106,8 +106,10 @@ func TestNetwork(t *testing.T) {
 	if err := answers(dial(t, s1, s1.Addr4()), 10*time.Second); err != nil {
 		t.Error(err)
 	}
-	if _, err := rc.Run(t.Context(), "ping", "-c1", "-W1", s1.Addr4().String()); err == nil {
-		t.Error("a ping passes a cable that loses nearly everything")
+	soon, cancel := context.WithTimeout(t.Context(), time.Second/2)
+	defer cancel()
+	if c, err := rc.Dial(soon, "tcp", dial(t, s1, s1.Addr4()).RemoteAddr().String()); err == nil && answers(c, time.Second) == nil {
+		t.Error("a request passes a cable that loses nearly everything")
 	}
 }
 

@@ -1,7 +1,7 @@
 // Command testrun runs `go test` for the Makefile. It shows the progress, and ends with a summary that names each failed test
 // and the command that repeats it.
 //
-//	testrun [-only FILE | -except FILE] go test ARGS...
+//	testrun [-only FILE] go test ARGS...
 //	testrun -summarize COMMAND...
 //
 // FILE lists tests: see readList. With -summarize, all runs of testrun below COMMAND share one summary.
@@ -33,7 +33,6 @@ func main() {
 func run(args []string, out io.Writer) error {
 	flags := flag.NewFlagSet("testrun", flag.ContinueOnError)
 	only := flags.String("only", "", "run only the tests that this `file` lists; each must pass")
-	except := flags.String("except", "", "skip the tests that this `file` lists")
 	summarizes := flags.Bool("summarize", false, "the command is not `go test`, but runs testrun")
 	if err := flags.Parse(args); err != nil {
 		return err
@@ -49,7 +48,7 @@ func run(args []string, out io.Writer) error {
 			cmd.Env = append(cmd.Environ(), resultsEnv+"="+resultsFile)
 			return cmd.Run()
 		}
-		results, err := goTest(cmd, *only, *except, out)
+		results, err := goTest(cmd, *only, out)
 		return errors.Join(err, appendResults(resultsFile, results))
 	})
 }
@@ -72,19 +71,15 @@ func withSummary(out io.Writer, work func(resultsFile string) error) error {
 	return errors.Join(failure, err)
 }
 
-// goTest runs `go test`. only and except are paths of lists, or empty.
-func goTest(cmd *exec.Cmd, only, except string, out io.Writer) ([]result, error) {
-	required, onlyErr := readList(only)
-	skipped, exceptErr := readList(except)
-	if err := errors.Join(onlyErr, exceptErr); err != nil {
+// goTest runs `go test`. only is the path of a list, or empty.
+func goTest(cmd *exec.Cmd, only string, out io.Writer) ([]result, error) {
+	required, err := readList(only)
+	if err != nil {
 		return nil, err
 	}
 	cmd.Args = append(cmd.Args, "-json")
 	if len(required) > 0 {
 		cmd.Args = append(cmd.Args, "-run", pattern(required...))
-	}
-	if len(skipped) > 0 {
-		cmd.Args = append(cmd.Args, "-skip", pattern(skipped...))
 	}
 	events, err := cmd.StdoutPipe()
 	if err == nil {

@@ -10,19 +10,19 @@ import (
 	"sttcp/e2e/lab/labtest"
 )
 
-// runSample runs the tests in testdata/sample. flag gets a file with the list.
-func runSample(t *testing.T, flag, list string) (output string, err error) {
+// runSample runs the listed tests of testdata/sample.
+func runSample(t *testing.T, list string) (output string, err error) {
 	t.Setenv(resultsEnv, "")
 	path := t.TempDir() + "/list"
 	labtest.Must(t, os.WriteFile(path, []byte(list), 0o644))
 	var out strings.Builder
-	err = run([]string{flag, path, "go", "test", "-vet=off", "./testdata/sample"}, &out)
+	err = run([]string{"-only", path, "go", "test", "-vet=off", "./testdata/sample"}, &out)
 	return out.String(), err
 }
 
 func TestSummaryRepeatsFailures(t *testing.T) {
 	t.Setenv("STTCP_SEED", "7")
-	output, err := runSample(t, "-except", "# TestGood\nTestMixed/good\n")
+	output, err := runSample(t, "# TestMixed/good\nTestGood\nTestSkipped\nTestMixed/it's_bad_(1+1)\nTestCrash\n")
 	if err == nil || !strings.HasSuffix(output, "\n1 passed, 2 failed, 1 skipped\n") {
 		t.Fatalf("the error is %v after:\n%s", err, output)
 	}
@@ -44,7 +44,7 @@ func TestSummaryRepeatsFailures(t *testing.T) {
 
 func TestListedTestsMustRun(t *testing.T) {
 	for list, succeeds := range map[string]bool{"TestGood\nTestMixed/good": true, "TestGood\nTestRenamed": false, "TestSkipped": false} {
-		output, err := runSample(t, "-only", list)
+		output, err := runSample(t, list)
 		if (err == nil) != succeeds || strings.Contains(output, " 0 failed") != succeeds {
 			t.Errorf("%q: the error is %v after:\n%s", list, err, output)
 		}

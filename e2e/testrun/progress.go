@@ -138,7 +138,7 @@ func (p *progress) end(e event) {
 	delete(p.running, e.testID)
 }
 
-// pattern returns the argument of -run or -skip that matches exactly these tests, with their subtests.
+// pattern returns the argument of -run that matches exactly these tests, with their subtests.
 func pattern(tests ...string) string {
 	var alternatives []string
 	for _, name := range tests {

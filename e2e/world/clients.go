@@ -213,6 +213,15 @@ func (w *World) TalkDuring(conns []*EchoConn, event func()) time.Duration {
 		}
 		clients = append(clients, rig.Repeat(think, c.Echo))
 	}
+	return w.During(event, clients...)
+}
+
+// During calls event when all clients are at work, and then lets them end: see End.
+func (w *World) During(event func(), clients ...*rig.Client) (longest time.Duration) {
+	w.Helper()
+	for _, c := range clients {
+		w.Must(c.Reach(w.Ctx, 1))
+	}
 	event()
 	return w.End(clients...)
 }

@@ -20,8 +20,8 @@ func (w *World) Roles() (active, standby *rig.Gateway) {
 	return w.Gateway, w.Standby()
 }
 
-// PatientTiming lets a planned handover outlast a stalled machine.
-const PatientTiming = "{heartbeat: 200ms, lease: 20s}"
+// LongLease is a cluster.timing that lets a planned handover outlast a stalled machine.
+const LongLease = "{heartbeat: 200ms, lease: 20s}"
 
 // FindActive sets w.Gateway when both gateways are in sync and reach all servers.
 func (w *World) FindActive() {

@@ -45,8 +45,7 @@ func TestGray(t *testing.T) {
 	}
 	namesRows := strings.Contains(flag.Lookup("test.run").Value.String(), "/")
 	for _, r := range rows {
-		isInLongForm := labtest.Full() && !r.onlyByName
-		if r.isSample || isInLongForm || namesRows {
+		if r.isSample || labtest.Full() || namesRows {
 			t.Run(r.name, func(t *testing.T) {
 				t.Parallel()
 				r.run(t)
@@ -59,9 +58,6 @@ func runRandomRows(t *testing.T, duration time.Duration) {
 	random := labtest.Rand(t)
 	for began := time.Now(); time.Since(began) < duration; {
 		r := rows[random.IntN(len(rows))]
-		if r.onlyByName {
-			continue
-		}
 		r.inCluster = true
 		if !t.Run(r.name, r.run) {
 			return

@@ -17,8 +17,8 @@ var openFaults = map[string]map[service][]rule{
 	"all servers stop for long": {oneLeg: {repeats}, withTLS: {repeats}, stateful: {notRestored}},
 	"one server is busy":        {oneLeg: {repeats}, withTLS: {repeats}, stateful: {notRestored}},
 	"all servers are busy":      {oneLeg: {repeats}, withTLS: {repeats}, stateful: {notRestored}},
-	// Not in every run. When this fault is corrected, also remove onlyByName from the row.
-	"clients overload the servers": {oneLeg: {repeats}, withTLS: {repeats}, stateful: {notRestored}},
+	// Not in every run. When this fault is corrected, also remove isRace from the row.
+	"clients overload the servers": {oneLeg: {repeats}, twoLegs: {repeats}, withTLS: {repeats}, stateful: {notRestored}},
 
 	// A stateful server that works becomes stale.
 	"checks of one server are lost":      {stateful: {notRestored}},
@@ -50,7 +50,7 @@ func compareWithOpenFaults(t labtest.T, r row, svc service, v verdict) {
 			t.Logf("%s: open fault: %s: %v", svc.name, name, evidence)
 		case isBroken:
 			t.Errorf("%s: %s: %v", svc.name, name, evidence)
-		case isListed:
+		case isListed && !r.isRace:
 			t.Errorf("%s: the open fault %q no longer fails: remove it from the list, and from docs/FAILURES.md", svc.name, name)
 		}
 	}

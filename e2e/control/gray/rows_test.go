@@ -15,8 +15,8 @@ type row struct {
 	inCluster bool // the gateway has a standby and a witness
 	// losesWrites is true if a server really ends or rejects requests. A stateful service must then stop using that server.
 	losesWrites bool
-	// onlyByName is for a row whose open faults depend on chance. Such a row runs only if -run names the row.
-	onlyByName bool
+	// isRace is true if chance decides which of the row's open faults show in a run.
+	isRace bool
 }
 
 // Each duration is far from the gateway's timers, so that a row has the same outcome in every run.
@@ -70,7 +70,7 @@ var rows = []row{
 	// The clients.
 	{name: "twice as many clients as workers", disturb: outnumberWorkers},
 	// Both servers fail their checks at almost the same time, and a race decides what the gateway does in between.
-	{name: "clients overload the servers", disturb: overload, onlyByName: true},
+	{name: "clients overload the servers", disturb: overload, isRace: true},
 
 	// With a real kill.
 	{name: "a kill alone", disturb: kill(late, services...), losesWrites: true},

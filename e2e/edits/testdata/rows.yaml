@@ -9,7 +9,7 @@
 #   ends      services whose clients the edits concern: they may get errors, but no wrong byte
 #   only      gateway or cluster; rows of keys in `cluster` need not say so
 #   limited   why the key alone cannot be removed although it is not required, or cannot get two values
-#   sample    `make test` runs the row
+#   sample    `make test-scenarios` runs the row
 #
 # vip, service and server stand for the first item of each list. The servers s1 to s3 (10.9.0.11 to 13) serve the ports of
 # servedPorts, and SSH. 10.7.0.0/24 is routed through the first virtual IP. docs/REFERENCE.md says which edits are refused.

@@ -82,7 +82,7 @@ func checkNoPassword(w *world.World, g *rig.Gateway) {
 // switchovers. With `source: client`, a leg at the third server needs another flow on the standby.
 func TestSessionSurvivesPlannedChanges(t *testing.T) {
 	t.Parallel()
-	d := newLoginDuo(t, world.PatientTiming, rig.Service{Servers: []string{"s1", "s2", "s3"}, Extra: world.LoginKeys + "\nsource: client"})
+	d := newLoginDuo(t, world.LongLease, rig.Service{Servers: []string{"s1", "s2", "s3"}, Extra: world.LoginKeys + "\nsource: client"})
 	for server := range d.Servers {
 		d.Must(d.Lab.Host(server).IP("route replace %s via %v", world.Clients4, lab.VIP4))
 	}
@@ -105,7 +105,7 @@ func TestSessionSurvivesPlannedChanges(t *testing.T) {
 // only server stops meanwhile, so its waiting request needs a late leg.
 func TestParkedSessionSurvivesPlannedChanges(t *testing.T) {
 	t.Parallel()
-	d := newLoginDuo(t, world.PatientTiming, rig.Service{Servers: []string{"s1", "s2"}, Extra: world.LoginKeys + "\nlegs: 1"})
+	d := newLoginDuo(t, world.LongLease, rig.Service{Servers: []string{"s1", "s2"}, Extra: world.LoginKeys + "\nlegs: 1"})
 	c := d.LogIn()
 	former := d.AwaitStatusOf(c, "a session", func(s status.Connection) bool { return s.CannotJoin == "" }).Primary
 	d.Operate("service", "freeze", "login")

@@ -39,7 +39,7 @@ var promises = []promise{
 // run's, in tenths of a second. A single run may take one more retransmission, which doubles the pause (RFC 6298, 5.5).
 func TestPauses(t *testing.T) {
 	labtest.NeedTiming(t)
-	const runs = 5
+	const runs, minRTO = 5, 200 * time.Millisecond
 	for _, p := range promises {
 		t.Run(p.name, func(t *testing.T) {
 			var pauses []time.Duration
@@ -53,6 +53,7 @@ func TestPauses(t *testing.T) {
 			}
 			slices.Sort(pauses)
 			labtest.Within(t, fmt.Sprint("the median of ", pauses), pauses[runs/2].Round(100*time.Millisecond), p.pause)
+			labtest.Within(t, "the slowest run", pauses[runs-1], 2*p.pause+minRTO)
 		})
 	}
 }

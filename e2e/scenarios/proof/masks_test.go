@@ -46,8 +46,7 @@ func underRequests(w *world.World, event func()) {
 		w.Must(getPaced(c, 1))
 		clients = append(clients, rig.Repeat(100*time.Millisecond, func() error { return world.FetchIndex(c) }))
 	}
-	event()
-	w.End(clients...)
+	w.During(event, clients...)
 }
 
 // checkNoAlarm checks that neither the service nor a connection blames the servers.

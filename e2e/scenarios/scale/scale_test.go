@@ -97,6 +97,7 @@ func ping(c net.Conn) error {
 func longestPause(w *world.World, c net.Conn, fault rig.Fault, victim *lab.Host) time.Duration {
 	w.Helper()
 	busy := rig.Repeat(0, func() error { return ping(c) })
+	w.GoesOn(busy)
 	w.Cause(fault, victim)
 	w.Must(busy.Reach(w.Ctx, busy.Value()+100))
 	return w.End(busy)

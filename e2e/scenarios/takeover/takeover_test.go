@@ -46,15 +46,15 @@ var takeoverCases = []takeoverCase{
 	{fault: rig.CutOff, stall: longStall, moves: true},
 	{fault: rig.ShutDown, stall: shortStall, moves: true},
 	{fault: rig.Switchover, stall: shortStall, moves: true},
-	{fault: serverUnreachable, stall: longStall, moves: true},
+	{fault: serverUnreachable, stall: 3 * time.Second, moves: true},
 	{fault: routerUnreachable, stall: 2 * longStall, moves: true},
 	{fault: primaryCutOff, stall: longStall},
 	{fault: cutOffWithPrimary, stall: 2 * longStall, moves: true},
 
-	{stateful: true, fault: rig.DaemonKilled, stall: longStall, moves: true}, // nobody renews the lease
-	{stateful: true, fault: rig.Reloaded, stall: 3 * shortStall},             // the voters write to disk
+	{stateful: true, fault: rig.DaemonKilled, stall: 2 * time.Second, moves: true}, // nobody renews the lease
+	{stateful: true, fault: rig.Reloaded, stall: 3 * shortStall},                   // the voters write to disk
 	{stateful: true, fault: rig.CutOff, stall: longStall, moves: true},
-	{stateful: true, fault: serverUnreachable, stall: longStall, moves: true},
+	{stateful: true, fault: serverUnreachable, stall: 3 * time.Second, moves: true},
 	{stateful: true, fault: rig.Switchover, stall: 3 * shortStall, moves: true}, // the voters write to disk
 }
 
@@ -70,7 +70,7 @@ func TestTakeover(t *testing.T) {
 			world.ParallelUnlessFull(t)
 			timing := world.UsualTiming()
 			if isReload := e.stateful && !e.moves; isReload && !labtest.Timing() {
-				timing = world.PatientTiming // beside other tests a reload outlasts the usual lease, so the other gateway takes over
+				timing = world.LongLease // beside other tests a reload outlasts the usual lease, so the other gateway takes over
 			}
 			d := world.NewTimedDuo(t, e.stateful, timing)
 			for range runs {

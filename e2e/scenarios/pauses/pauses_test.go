@@ -30,7 +30,7 @@ var promises = []promise{
 	{"server cut off, HTTP checks", "protocol: http\nlegs: 2", rig.CutOff, primary, 2800 * time.Millisecond},
 	{"server hangs", "", rig.Paused, primary, 4 * time.Second},
 	{"daemon killed", "", rig.DaemonKilled, gateway, 100 * time.Millisecond},
-	{"gateway dies", "", rig.PoweredOff, gateway, 900 * time.Millisecond},
+	{"gateway dies", "", rig.PoweredOff, gateway, 1900 * time.Millisecond}, // 0.9 s if the takeover precedes the third retransmission
 	{"gateway stopped", "", rig.ShutDown, gateway, 300 * time.Millisecond},
 	{"switchover", "", rig.Switchover, gateway, 300 * time.Millisecond},
 }

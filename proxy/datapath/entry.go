@@ -32,7 +32,7 @@ func (e *planeEntry) hasFlow(end int) bool {
 	return to.Dport != 0 && (SourceMode(e.Source) == SourceClient || conn.BigEndian(to.Sport) < privileged)
 }
 
-// daemonLock is the value of an entry's lock while the daemon holds it. The data plane uses 1.
+// daemonLock is the value of an entry's lock while the daemon holds it. The data plane uses PLANE_LOCK.
 const daemonLock = 2
 
 // lock locks an entry against the data plane. It fails if the data plane does not unlock the entry in time.

@@ -30,6 +30,20 @@ func (c *Controller) restoreSessions() {
 		}
 	}
 	c.hasSessions = true
+	c.findIdleConnections()
+}
+
+// findIdleConnections makes the data plane report the idle HTTP connections if a crash has left no sessions. They need no checkpoint.
+func (c *Controller) findIdleConnections() {
+	for _, s := range c.services {
+		counters, hasSession := c.joiner.Counters(s.ID)
+		if !hasSession || !s.Session.Resumes() || counters.Sessions > 0 {
+			continue
+		}
+		if err := c.datapath.Recheck(s.ID); err != nil {
+			c.log.Warn("idle connections are not followed until their next requests", "service", s.Name, "error", err)
+		}
+	}
 }
 
 // leavePlane closes the datapath, and leaves the connections and their sessions to the next daemon.

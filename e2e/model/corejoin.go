@@ -19,9 +19,11 @@ const (
 	originReplayed = C.ORIGIN_REPLAYED
 	commandKill    = C.COMMAND_KILL
 	tapHeld        = C.TAP_HELD
+	longDownload   = C.LONG_DOWNLOAD
 )
 
-func isParked(c *coreConn) bool { return c.hold == C.HOLD_PARKED }
+func isParked(c *coreConn) bool   { return bool(C.is_parked(c)) }
+func isDetached(c *coreConn) bool { return bool(C.is_detached(c)) }
 func isJoining(c *coreConn) bool {
 	return c.join.state == C.JOIN_SYN_SENT || c.join.state == C.JOIN_REPLAYING
 }

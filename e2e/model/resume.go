@@ -53,6 +53,11 @@ func newResumeSchedule(seed uint64) schedule {
 	if p.hasOneLeg && r.IntN(12) == 0 {
 		s.planPoison(r)
 	}
+	if p.hasOneLeg {
+		p.hungAfter = oneOf[int64](r, 2000, 30_000)
+		p.balance = oneOf(r, configs.BalancePrimary, configs.BalanceRoundRobin)
+		p.closesIdle = oneOf[int64](r, 0, 0, 500)
+	}
 	return s
 }
 
@@ -95,6 +100,9 @@ func (s *schedule) planPoison(r *rand.Rand) {
 	s.daemonAway, s.takeover = span{}, takeover{}
 }
 
+// announcedClose stands for "Connection: close" in a head without a length. It is as long as the name that it replaces.
+const announcedClose = "Closes-At-End-"
+
 // newRequests returns the script of a resume schedule. Each request names its index.
 func newRequests(s *schedule) *script {
 	const padding = 30 // so that the first half of a request has its first line
@@ -112,7 +120,7 @@ func newRequests(s *schedule) *script {
 	}
 	for l := 0; l < 2 && s.plan.endsWithClose; l++ {
 		for _, text := range [][]byte{sc.messages[l][len(s.exchanges)], sc.pieces[len(sc.pieces)-1].of[l]} {
-			copy(text[bytes.Index(text, []byte("Content-Length")):], "Unknown-Header")
+			copy(text[bytes.Index(text, []byte("Content-Length")):], [...]string{"Unknown-Header", announcedClose}[s.seed%2])
 		}
 	}
 	return sc
@@ -160,6 +168,7 @@ func (p *plane) checkRepeated(got *packet) {
 		return
 	}
 	if bytes.Contains(got.data, []byte("GET /")) {
+		p.checkRepeatIsNeeded()
 		p.world.noteRepeated()
 	}
 	if bytes.Contains(got.data, []byte("POST /")) {
@@ -192,23 +201,13 @@ func trimOpenMask(text []byte) []byte {
 	return text
 }
 
-// checkEarlyEnd checks R5 for a client that has got a FIN too early: it can tell that from the response's length.
-func (w *world) checkEarlyEnd() {
-	c := w.client
-	got := c.in.inOrder()
-	isInBody := bytes.Contains(got[bytes.LastIndexByte(got, terminator)+1:], []byte("\r\n\r\n"))
-	isInLastBody := w.plan.endsWithClose && c.message == len(w.exchanges) && isInBody
-	couldKnow := !w.facts.lostTap && !w.wasDaemonAway() && w.second == nil && !w.facts.restartedUnseen
-	if w.plan.hasOneLeg && isInLastBody && couldKnow {
-		w.violated("R5: the client gets a FIN within a response without a length")
-	}
-}
-
 // resumeLimits are the limits of resume schedules. They are tried in this order.
 var resumeLimits = slices.Concat([]limit{
 	{"request under way", 12, func(w *world) bool { return w.facts.wasUnderWay || w.hadRequestUnderWay() }},
 	{"responses differ", 8, (*world).hadDifferenceUnderWay},
 	{"poisonous request", 13, (*world).hasFailedTwice},
+	{"response without a length", 12, (*world).hasFailedWithoutLength},
+	{"idle without a leg", 3, func(w *world) bool { return w.facts.closedDetached }},
 	{"bytes missed", 3, func(w *world) bool { return w.facts.crashed && w.facts.hadGap }},
 	{restartUnnoticed, 2, (*world).wasRestartUnnoticed}, // a client that awaits a response sends nothing that would reveal a lost RST
 }, commonJoinLimits)

@@ -16,6 +16,7 @@ import (
 func plainResumeSchedule(hasOneLeg bool, outages ...outage) schedule {
 	s := plainJoinSchedule(hasOneLeg, outages...)
 	s.plan.session.Replay, s.plan.session.Framing = configs.ReplayNothing, configs.FramingHTTP
+	s.plan.hungAfter = 30_000
 	s.boundary, s.masked = configs.BoundaryHTTP, true
 	short, download := exchange{request: 20, response: 100, parts: 1}, exchange{request: 20, response: 200_000, parts: 1}
 	s.exchanges = []exchange{short, short, download, short}
@@ -94,6 +95,12 @@ var daemonMistakes = map[string]mutate.Mutation{
 	},
 	"R3: the digests are not compared": {
 		File: "../../proxy/join/resume.go", Old: "&& r.digest != r.goal", New: "&& false",
+	},
+	"H1: an idle connection gets a leg": {
+		File: "../../proxy/join/http.go", Old: "c.canJoinNow() && c.hasHeldRequest()", New: "c.canJoinNow()",
+	},
+	"H3: a failed check counts as a hang": {
+		File: "../../proxy/join/doubt.go", Old: "now.Sub(d.stalledSince) >= lagLimit", New: "true",
 	},
 	"R4: casualties do not count": {
 		File: "../../proxy/join/flight.go", Old: "failures >= maxCasualties", New: "failures < 0",

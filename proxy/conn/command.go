@@ -11,7 +11,7 @@ package conn
 //	SwitchOn                                        Attempt, Ends, Replayed, Received, Replaces, Resumes, ReplayedAll, Digest
 //	CancelJoin                                      Attempt
 //	Park                                            Ends; or Attempt, Resumes
-//	SkipRequests, SkipResponses                       Ends
+//	SkipRequests, SkipResponses, MarkIdle, Detach   Ends
 type Command struct {
 	Kind CommandKind
 	Leg  int // in a verdict: View.Reference

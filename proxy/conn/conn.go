@@ -28,6 +28,7 @@ type Conn struct {
 	State       State
 	IsForeign   bool           // another gateway serves it
 	IsDirect    bool           // a connection of the worker to one server, see TerminationDirect
+	IsDetached  bool           // an idle HTTP connection that has no server now; its primary leg is the former one
 	IsCheck     bool           // the client is a balancer in front, as in its health checks
 	Client      netip.AddrPort // the real client, also behind termination
 	Destination netip.AddrPort
@@ -82,6 +83,7 @@ type Leg struct {
 	Lost    LostReason    // reason why the data plane has dropped the leg; 0: it has not, or the daemon has requested it
 
 	IdleToFIN time.Duration // with Ended: from the server's last data to its FIN
+	HeardAt   uint32        // time of the server's last packet on the data plane's clock, in ms
 }
 
 // IsOpen reports whether the server still takes part in the connection, and has not ended it.
@@ -100,6 +102,7 @@ func (e *RawEntry) Decode(slot, now uint32) Conn {
 	}
 	c.Client, c.Destination = e.CallerAddrs()
 	c.IsDirect = e.IsDirect()
+	c.IsDetached = e.Conn.Hold == HoldDetached
 	c.IsCheck = e.HasTermination() && e.IsCheck != 0
 	proof := &e.Conn.Proof
 	c.Differs = e.Differs()
@@ -139,7 +142,7 @@ func (e *RawEntry) decodeLeg(l int, now uint32) Leg {
 	raw := &e.Conn.Leg[l]
 	leg := Leg{
 		Server: e.Server[l], Up: e.HasLeg(l), Acked: raw.RcvNxt, Sent: raw.SndNxt,
-		Ended: raw.Close != CloseNone, Closed: raw.Close == CloseFin,
+		Ended: raw.Close != CloseNone, Closed: raw.Close == CloseFin, HeardAt: raw.ReceivedAt,
 	}
 	leg.Source, leg.Addr = e.End[l].To.AddrPorts()
 	if leg.Ended {

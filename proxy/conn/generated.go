@@ -29,8 +29,8 @@ const (
 	CommandLeave         CommandKind = 17 // drop the leg, if the other one can go on, so that another server can join
 	CommandHold          CommandKind = 18
 	CommandPark          CommandKind = 19
-	CommandRelease       CommandKind = 20 // end a hold
-	CommandBreak         CommandKind = 21 // the same, but the FIN of the parked connection's server counts as a RST
+	CommandRelease       CommandKind = 20 // end a parking; the client gets the server's FIN or RST
+	CommandEndHold       CommandKind = 21 // end what COMMAND_HOLD has begun, unless the connection has been parked since
 	CommandSkipRequests  CommandKind = 22 // the daemon needs no taps before request_end
 	CommandSkipResponses CommandKind = 23 // the same for response_end
 	CommandEndTaps       CommandKind = 24
@@ -39,6 +39,8 @@ const (
 	CommandProbeLeg      CommandKind = 27 // ask the leg's server whether it still has the connection
 	CommandDropBackup    CommandKind = 28 // go on with the primary alone
 	CommandReplicate     CommandKind = 29 // send the other gateways the connection, which has come to rest (tc/replicate.h)
+	CommandMarkIdle      CommandKind = 30 // the HTTP connection is between two requests, and any server could answer the next request
+	CommandDetach        CommandKind = 31 // the same, and the connection gives up its leg
 )
 
 // ConnState is enum conn_state. A new SYN may reuse the entry of a finished or closed connection.
@@ -120,6 +122,7 @@ const (
 	HoldNone     HoldState = 0
 	HoldRequests HoldState = 1 // they go only to the daemon
 	HoldParked   HoldState = 2 // and nothing new of the only server reaches the client (park.h)
+	HoldDetached HoldState = 3 // and the idle connection has no server until its next request (detach.h)
 )
 
 // JoinState is enum join_state.
@@ -319,7 +322,8 @@ type RawConn struct {
 		Closed     uint8
 		Unanswered uint8
 		KeepAlives uint8
-		Padding    [2]uint8
+		IsIdle     uint8
+		Padding    uint8
 	}
 	Sent struct {
 		_          structs.HostLayout
@@ -436,11 +440,11 @@ type RawConn struct {
 		Replayed     uint8
 	}
 	Taps struct {
-		_          structs.HostLayout
-		SkipTo     [2]uint32
-		IsSkipping [2]uint8
-		IsOff      uint8
-		EndsAtSkip uint8
+		_            structs.HostLayout
+		SkipTo       [2]uint32
+		IsSkipping   [2]uint8
+		IsOff        uint8
+		AnnouncedEnd uint8
 	}
 	Join struct {
 		_             structs.HostLayout
@@ -548,6 +552,8 @@ type RawTap struct {
 	Flags          uint8
 	HasChanged     uint8
 	Attempt        uint8
+	WasIdle        uint8
+	Padding        [7]uint8
 }
 
 // RawTuple is struct tuple.

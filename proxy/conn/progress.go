@@ -9,11 +9,13 @@ type Progress struct {
 	Legs                [2]Leg
 	Primary             int
 
-	IsClosing  bool      // the client has sent a FIN, or is getting one
-	IsUnsure   bool      // the handshake, a takeover or a change of the primary is not complete
-	IsDiverged bool      // the backup's responses differ, and will never be proven equal again
-	HasProof   bool      // the newest leg has given an equal response
-	Ends       [2]uint32 // after the last byte that the data plane has forwarded, for each session.Direction
+	IsClosing   bool      // the client has sent a FIN, or is getting one
+	IsUnsure    bool      // the handshake, a takeover or a change of the primary is not complete
+	IsDiverged  bool      // the backup's responses differ, and will never be proven equal again
+	IsIdle      bool      // no data have passed since CommandMarkIdle
+	IsLegUnused bool      // the primary has acknowledged no data of the client since the newest leg began
+	HasProof    bool      // the newest leg has given an equal response
+	Ends        [2]uint32 // after the last byte that the data plane has forwarded, for each session.Direction
 
 	ClientAcked uint32 // the client has the responses up to here
 	Digest      Digest // up to the first byte that has not passed the data plane; only if the service resumes
@@ -30,12 +32,18 @@ func (e *RawEntry) Progress() Progress {
 	c := &e.Conn
 	reference := &c.Proof.Stream[(c.Primary^c.Proof.Spliced)&1]
 	isTakenOver := c.State == ConnRecovering || c.Takeover == TakeoverEstimated
+	firstRequest := c.Client.Iss + 1
+	if c.Join.Count != 0 {
+		firstRequest = c.Join.FirstRequest
+	}
 	p := Progress{
 		Legs:        [2]Leg{e.decodeLeg(0, e.SeenAt), e.decodeLeg(1, e.SeenAt)},
 		Primary:     int(c.Primary & 1),
 		IsClosing:   e.IsClosing(),
 		IsUnsure:    e.IsHalfOpen() || isTakenOver || c.Proof.Spliced != 0,
 		IsDiverged:  c.Proof.State == ProofDiverged,
+		IsIdle:      c.Client.IsIdle != 0,
+		IsLegUnused: c.Leg[c.Primary&1].RcvNxt == firstRequest,
 		HasProof:    c.Join.Count == 0 || c.Proof.Same != c.Join.FirstResponse,
 		Ends:        [2]uint32{c.Client.SndNxt, c.Sent.End},
 		ClientAcked: c.Client.Acked,
@@ -63,3 +71,6 @@ func (p *Progress) HasLegAt(server uint16) bool {
 
 // IsRunning reports whether a join has begun and not ended.
 func (s JoinState) IsRunning() bool { return s == JoinSynSent || s == JoinReplaying }
+
+// IsParked reports whether nothing new passes in either direction, like is_parked in conn.h.
+func (h HoldState) IsParked() bool { return h == HoldParked || h == HoldDetached }

@@ -11,6 +11,7 @@ type Tap struct {
 	Digest     Digest    // before the step; only if the service resumes
 	Urgent     bool      // the segment has an urgent pointer
 	HasChanged bool      // the connection's hold or join has changed
+	WasIdle    bool      // before the step, an HTTP connection was between two requests at Acked
 	Attempt    uint8     // number of the last join
 	First      [2]uint32 // number of each stream's first byte
 	Acked      [2]uint32 // each stream's receiver has it up to here
@@ -28,6 +29,7 @@ func (event *RawEvent) Tap(t *RawTap, payload []byte) Tap {
 		Digest:     Digest{At: t.DigestAt, Sum: t.Digest},
 		Urgent:     t.Flags&urg != 0,
 		HasChanged: t.HasChanged != 0,
+		WasIdle:    t.WasIdle != 0,
 		Attempt:    t.Attempt,
 		First:      [2]uint32{t.FirstRequest, t.FirstResponse},
 		Acked:      [2]uint32{t.RequestsAcked, t.ResponsesAcked},

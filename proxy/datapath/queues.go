@@ -29,8 +29,9 @@ type queues struct {
 	relay    *relay
 	pins     pinStore
 
-	byService map[uint16]*queue.Queue // only those that are needed
-	lengths   [maxID + 1]atomic.Int32 // by service; they need no lock
+	byService map[uint16]*queue.Queue              // only those that are needed
+	lengths   [maxID + 1]atomic.Int32              // by service; they need no lock
+	oldest    [maxID + 1]atomic.Pointer[time.Time] // the same; see Datapath.QueuedSince
 }
 
 func (all *queues) of(service uint16) *queue.Queue {
@@ -86,6 +87,8 @@ func (all *queues) serve() {
 		atomic.StoreUint32(&all.table.globals.QueuedAt[id], planeClock()|1) // first, so that each later end is reported
 		decisions := q.Step(time.Now(), s.Queue, all.table.roomOf(&s))
 		all.lengths[id].Store(int32(q.Len()))
+		since := q.Since()
+		all.oldest[id].Store(&since)
 		for _, d := range decisions {
 			_ = all.relay.offer(id, d) // after an error, the client retransmits its packet
 		}
@@ -98,6 +101,7 @@ func (all *queues) serve() {
 func (all *queues) discard(service uint16) {
 	atomic.StoreUint32(&all.table.globals.QueuedAt[service&maxID], 0)
 	all.lengths[service&maxID].Store(0)
+	all.oldest[service&maxID].Store(nil)
 	delete(all.byService, service)
 }
 

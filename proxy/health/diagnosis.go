@@ -207,6 +207,8 @@ func failureOf(r Result) servers.Failure {
 		return servers.CheckDeclined
 	case classify(r) == servers.Refused:
 		return servers.CheckRefused
+	case isOfConnect(r.Err):
+		return servers.CheckUnreachable
 	case classify(r) == servers.Silent && !errors.Is(r.Err, errHandshake):
 		return servers.CheckSilent
 	}

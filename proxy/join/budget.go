@@ -1,6 +1,10 @@
 package join
 
 import (
+	"cmp"
+	"maps"
+	"net/netip"
+	"slices"
 	"sync/atomic"
 
 	"sttcp/proxy/protocol/session"
@@ -44,13 +48,53 @@ func (j *Joiner) charge(c *tracked) (fits bool) {
 	return j.config.Budget.Add(growth) || growth < 0
 }
 
-// keepWithinBudget frees the memory of a connection that has grown beyond the budget. During a freeze, its held segments
-// go first, because the client retransmits them.
+// keepWithinBudget frees memory if a connection has grown beyond the budget. The client that uses most loses its protection first, and not
+// whoever comes next (H11). Finding that client takes a look at all connections, so a sixteenth of the budget is freed at once.
 func (j *Joiner) keepWithinBudget(c *tracked) {
 	if j.charge(c) {
 		return
 	}
-	if c.service.IsFrozen && !c.held.isEmpty() {
+	budget := j.config.Budget
+	goal := budget.Limit - budget.Limit/16
+	ofOtherGateways := budget.Used()
+	for _, s := range j.services {
+		ofOtherGateways -= s.counters.JournalBytes
+	}
+	if ofOtherGateways >= goal { // their checkpoints have the memory
+		j.shrink(c)
+		return
+	}
+	for _, each := range j.largestFirst() {
+		if budget.Used() <= goal {
+			return
+		}
+		j.shrink(each)
+	}
+}
+
+// largestFirst returns the connections that use memory. Each is the largest connection of the client that has most without the connections
+// before it. An address counts as another client for each service, because a proxy in front may serve all of them.
+func (j *Joiner) largestFirst() []*tracked {
+	type client struct {
+		service *service
+		address netip.Addr
+	}
+	all := slices.DeleteFunc(slices.Collect(maps.Values(j.conns)), func(c *tracked) bool { return c.charged == 0 })
+	slices.SortFunc(all, func(a, b *tracked) int { return cmp.Or(a.charged-b.charged, cmp.Compare(a.id.Slot, b.id.Slot)) })
+	ofClient, withSmaller := map[client]int{}, make(map[*tracked]int, len(all))
+	for _, c := range all {
+		owner := client{c.service, c.client}
+		ofClient[owner] += c.charged
+		withSmaller[c] = ofClient[owner]
+	}
+	slices.SortFunc(all, func(a, b *tracked) int { return withSmaller[b] - withSmaller[a] })
+	return all
+}
+
+// shrink frees a connection's memory. If the client must wait anyway, its held segments go first, because it retransmits them.
+func (j *Joiner) shrink(c *tracked) {
+	mustWait := c.service.IsFrozen || c.isDetaching
+	if mustWait && !c.held.isEmpty() {
 		c.held = queue{}
 	} else {
 		c.session.Abandon(overBudget)

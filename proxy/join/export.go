@@ -45,6 +45,7 @@ type exported struct {
 	joins   int
 
 	casualties casualties
+	balancedOn uint32 // the service's poolHash when the connection was last balanced; 0: a server has returned since
 }
 
 func (e *exported) transcode(c *codec.Codec) {
@@ -62,6 +63,9 @@ func (e *exported) transcode(c *codec.Codec) {
 	c.Bool(&e.isTrial)
 	c.Int(&e.joins, &e.casualties.count)
 	codec.Number(c, &e.casualties.at, math.MaxUint32)
+	if c.HasMore() {
+		codec.Number(c, &e.balancedOn, math.MaxUint32)
+	}
 }
 
 func (q *queue) transcode(c *codec.Codec) {
@@ -79,6 +83,9 @@ func (c *tracked) checkpoint() Checkpoint {
 	e := exported{
 		session: c.session.Marshal(), streams: c.streams, held: c.held, reason: c.retry.reason, isTrial: c.isTrial, joins: c.joins,
 		casualties: c.casualties,
+	}
+	if !c.mustRebalance {
+		e.balancedOn = c.service.poolHash()
 	}
 	defer clear(e.session)
 	for _, id := range c.retry.noRetry {
@@ -135,7 +142,9 @@ func (j *Joiner) Import(id conn.ID, serviceID uint16, checkpoint Checkpoint) err
 		c.session.Abandon(unreadable)
 		return fmt.Errorf("continue the session in slot %d: %w", id.Slot, err)
 	}
-	if st, _ := j.config.Plane.Progress(id); st.IsUnsure {
+	st, _ := j.config.Plane.Progress(id)
+	c.client = st.Client.Addr()
+	if st.IsUnsure {
 		c.held = queue{} // the data plane must learn the client's numbers from the client's own segments
 		c.dropDigests()
 	}
@@ -160,6 +169,7 @@ func (c *tracked) restore(state []byte) error {
 	c.isTrial = e.isTrial
 	c.joins = e.joins
 	c.casualties = e.casualties
+	c.mustRebalance = e.balancedOn != c.service.poolHash()
 	if _, isKnown := Reasons[e.reason]; isKnown {
 		c.retry.reason = e.reason
 	}

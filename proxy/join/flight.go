@@ -12,7 +12,7 @@ import (
 // Obstacles of a resume that only this package knows. They pass with the response.
 const (
 	undigested      session.Obstacle = "the gateway has missed some bytes of its response"
-	responseDiffers session.Obstacle = "another server has responded to its request differently"
+	responseDiffers session.Obstacle = "another server has not repeated its response"
 	poisonous       session.Obstacle = "two servers have failed at its request"
 	lastChance      session.Obstacle = "another server has failed at its request already"
 	withoutLength   session.Obstacle = "its response has no length, so the failure of a worker process would look like its end"

@@ -2,6 +2,7 @@ package join
 
 import (
 	"maps"
+	"time"
 
 	"sttcp/proxy/conn"
 	"sttcp/proxy/protocol/session"
@@ -18,6 +19,7 @@ const (
 	NoPath               Reason = "no_path"
 	ServerEnded          Reason = "server_closed"
 	ResponseDiffers      Reason = "response_differs"
+	TooSlow              Reason = "too_slow"
 	NoBoundary           Reason = "no_boundary"
 	Interrupted          Reason = "interrupted"
 	FirstResponseDiffers Reason = "first_response_differs"
@@ -31,6 +33,7 @@ var Reasons = map[Reason]string{
 	NoPath:               "the connection's addresses or its MSS do not fit the way to the server",
 	ServerEnded:          "the server has closed the new leg",
 	ResponseDiffers:      "the server has answered a replayed request differently",
+	TooSlow:              "the server has not caught up with a response without Content-Length, which may be a live feed",
 	NoBoundary:           "the connection has not come to rest between two requests",
 	Interrupted:          "the session or the gateway has changed during the join",
 	FirstResponseDiffers: "the first response of the new leg has differed",
@@ -41,6 +44,8 @@ type Result struct {
 	conn.ID
 	Service, Server uint16
 	Failure         Reason // "": the leg is switched on
+	Difference      string // if a resume has failed with ResponseDiffers: "body", "status", or "header" and a name
+	IsBalancing     bool   // the leg was for the next request of an HTTP connection, and nothing has failed
 }
 
 // Counters are the numbers of a service since the daemon has started.
@@ -48,19 +53,34 @@ type Counters struct {
 	Joined       uint64
 	Failed       map[Reason]uint64
 	Saved        map[uint16]uint64 // requests that another server has answered or continued, by the ID of the former one
-	Sessions     int               // connections that are followed now
-	JournalBytes int               // their memory
-	Standings    map[Standing]int  // with one leg: those sessions that have something against a move
+	Differences  Differences
+	Sessions     int              // connections that are followed now
+	JournalBytes int              // their memory
+	Standings    map[Standing]int // with one leg: those sessions that have something against a move
 }
 
+// Differences describes the resumes that have failed because another server has responded differently.
+type Differences struct {
+	Count  uint64    `json:"count"`
+	Last   string    `json:"last"` // see Result.Difference
+	LastAt time.Time `json:"last_at"`
+}
+
+// count counts and reports the end of a join.
 func (j *Joiner) count(c *tracked, server uint16, failure Reason) {
 	if failure == "" {
 		c.service.counters.Joined++
 	} else {
 		c.service.counters.Failed[failure]++
 	}
+	result := Result{ID: c.id, Service: c.service.ID, Server: server, Failure: failure}
+	if r := c.resume(); r != nil {
+		result.Difference = r.difference
+	} else {
+		result.IsBalancing = c.service.Resumes() && !c.parking.wasDown
+	}
 	if j.config.OnResult != nil {
-		j.config.OnResult(Result{ID: c.id, Service: c.service.ID, Server: server, Failure: failure})
+		j.config.OnResult(result)
 	}
 }
 
@@ -103,7 +123,9 @@ type Report struct {
 	Obstacle session.Obstacle // why no new leg could continue it now; "": nothing but its Position speaks against that
 	// Resumable means that it has open requests, and that another server may repeat them.
 	Resumable bool
-	Failure   Reason // of the last join, if that has failed
+	// HasBegunResponse means that the client has bytes of a response that another server would have to send alike.
+	HasBegunResponse bool
+	Failure          Reason // of the last join, if that has failed
 	// IsSettled means that a freeze need not wait for it: it rests at a boundary, and is parked if it can be. A connection
 	// that cannot be followed is settled too.
 	IsSettled    bool
@@ -130,7 +152,7 @@ func (j *Joiner) report(c *tracked) (Report, bool) {
 	r := c.describe(st.Ends[session.Responses], hasGap(&st))
 	r.Stage = c.stage(&st)
 	r.JournalBytes = c.session.Size()
-	isParked := st.Hold == conn.HoldParked && !c.parking.isEnding
+	isParked := st.Hold.IsParked() && !c.parking.isEnding
 	rests := r.Position == session.AtBoundary && st.Ends == c.ends() && (isParked || !c.mustPark(&st))
 	awaitsServer := isParked && st.PrimaryLeg().Ended
 	r.IsSettled = rests || awaitsServer || r.Position == session.Unknown || st.IsClosing
@@ -146,6 +168,7 @@ func (c *tracked) describe(end uint32, hasGap bool) Report {
 	}
 	foreseen := c.foreseenObstacle(end, hasGap)
 	r.Resumable = foreseen == ""
+	r.HasBegunResponse = c.hasBegunResponse()
 	if r.Position != session.AtBoundary {
 		r.Obstacle = foreseen
 	}

@@ -214,3 +214,13 @@ func (q *Queue) Waiters() (all []Waiter) {
 	}
 	return all
 }
+
+// Since returns when the first client in the queue began to wait, or the zero time if the queue is empty.
+func (q *Queue) Since() time.Time {
+	for _, p := range q.line {
+		if !p.hasLeft {
+			return p.Since
+		}
+	}
+	return time.Time{}
+}

@@ -5,21 +5,23 @@ type Failure string
 
 // The failures. A server that is up has none.
 const (
-	CheckFailed   Failure = "failed" // in a way that has no code of its own
-	CheckRefused  Failure = "refused"
-	CheckSilent   Failure = "silent"
-	CheckDeclined Failure = "declined"
-	Hanging       Failure = "hangs"
-	NotChecked    Failure = "untested"
+	CheckFailed      Failure = "failed" // in a way that has no code of its own
+	CheckRefused     Failure = "refused"
+	CheckUnreachable Failure = "unreachable" // the TCP handshake has got no reply
+	CheckSilent      Failure = "silent"
+	CheckDeclined    Failure = "declined"
+	Hanging          Failure = "hangs"
+	NotChecked       Failure = "untested"
 )
 
 var failureText = map[Failure]string{
-	CheckFailed:   "health check failed",
-	CheckRefused:  "health check failed: connection refused",
-	CheckSilent:   "health check failed: no reply",
-	CheckDeclined: "health check failed: wrong response",
-	Hanging:       "it accepts connections but does not answer them",
-	NotChecked:    "it is new, and has not passed a health check yet",
+	CheckFailed:      "health check failed",
+	CheckRefused:     "health check failed: connection refused",
+	CheckUnreachable: "health check failed: no reply to the TCP handshake",
+	CheckSilent:      "health check failed: no reply",
+	CheckDeclined:    "health check failed: wrong response",
+	Hanging:          "it accepts connections but does not answer them",
+	NotChecked:       "it is new, and has not passed a health check yet",
 }
 
 // Text returns the failure as operators see it until this daemon's own check has told more.

@@ -35,6 +35,7 @@ type Server struct {
 	Use            conn.ServerState   // what it gets
 	AdminState     servers.AdminState // what an operator has set
 	IsDown         bool               // its health checks fail, whatever its status is
+	IsUnreachable  bool               // with IsDown: not even its kernel has answered the last check
 	IsTried        bool               // it is down, but gets new clients because no server is up
 	IsWorking      bool               // see servers.Group.IsWorking
 	MayReturn      bool               // see servers.Group.MayReturn
@@ -76,6 +77,7 @@ func Of(s *catalog.Service, g *servers.Group, task Task, now time.Time) *Service
 		states[i] = Server{
 			Status: g.Status(s.Index, i), Use: g.Use(s.Index, i), AdminState: g.AdminState(s.Index, i),
 			IsDown: g.IsDown(s.Index, i), IsTried: g.IsTried(s.Index, i), IsWorking: g.IsWorking(i), MayReturn: g.MayReturn(i),
+			IsUnreachable: g.Health(s.Index, i).Failure == servers.CheckUnreachable,
 		}
 	}
 	return &Service{

@@ -111,6 +111,7 @@ func countJoins(joins survey.Joins, service uint16) *JoinCounts {
 	}
 	counts := &JoinCounts{
 		Joined: counters.Joined, Failed: map[string]uint64{}, Sessions: counters.Sessions, JournalBytes: counters.JournalBytes,
+		Differences: counters.Differences,
 	}
 	for reason := range join.Reasons {
 		counts.Failed[string(reason)] = counters.Failed[reason]

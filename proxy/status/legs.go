@@ -2,6 +2,7 @@ package status
 
 import (
 	"fmt"
+	"time"
 
 	"sttcp/configs"
 	"sttcp/proxy/state"
@@ -35,4 +36,18 @@ func streamsWithOneLeg(s *state.Service, n counts) (f Finding, ok bool) {
 	text := fmt.Sprintf("service %s: %d WebSockets or event streams would end with their server. To keep them, %s. "+
 		"If their clients reconnect, add acknowledge: [%s]", s.Name, n.Streams, survey.TwoLegsRemedy, configs.NoteNeedsTwoLegs)
 	return Finding{Kind: StreamsWithOneLeg, Service: s.Name, Text: text}, true
+}
+
+// differenceCountsFor is how long a resume that has failed by a difference gives a finding. No later event shows that the cause is gone.
+const differenceCountsFor = time.Hour
+
+// resumesDiffer returns the finding that a server could not continue another server's response. joins may be nil.
+func resumesDiffer(s *state.Service, joins *JoinCounts) (f Finding, ok bool) {
+	if joins == nil || time.Since(joins.Differences.LastAt) > differenceCountsFor {
+		return Finding{}, false
+	}
+	text := fmt.Sprintf("service %s: %d responses could not continue at another server, which sent other bytes; the last difference was in the %s. "+
+		"To fix it: give all servers the same files with the same modification times, or cover a harmless header with compare.mask",
+		s.Name, joins.Differences.Count, joins.Differences.Last)
+	return Finding{Kind: ResumesDiffer, Service: s.Name, Text: text}, true
 }

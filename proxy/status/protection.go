@@ -94,7 +94,8 @@ func protectionOf(s *state.Service, n counts) Protection {
 
 // describeResume returns what becomes of the clients of a service that resumes when their server fails.
 func describeResume(n counts) string {
-	const rule = "idle connections move, and another server repeats GET, HEAD and OPTIONS; a write under way fails"
+	const rule = "idle connections move, and another server repeats GET, HEAD and OPTIONS; " +
+		"a begun response survives if the other server sends the same bytes; a write under way fails"
 	if n.Unprotected > 0 {
 		return fmt.Sprintf("%s; %d of %d open connections would not survive now", rule, n.Unprotected, n.Established)
 	}

@@ -109,6 +109,9 @@ func (r *Reporter) Servers() (out []Server) {
 	connections := r.survey()
 	legs, primaries := map[uint16]int{}, map[uint16]int{}
 	connections.Census(func(c conn.Conn, n int) {
+		if c.IsDetached {
+			return
+		}
 		for i, leg := range c.Legs {
 			if leg.Up {
 				legs[leg.Server] += n
@@ -151,17 +154,20 @@ func (r *Reporter) Findings() []Finding {
 	traffic := r.traffic()
 	for _, s := range connections.Services {
 		n := counted[s.ID]
-		out = append(out, findingsOf(s, protectionOf(s, n), n, traffic[s.ID].DuplicateWrites)...)
+		out = append(out, findingsOf(s, protectionOf(s, n), n, traffic[s.ID].DuplicateWrites, countJoins(r.gateway.Joins, s.ID))...)
 	}
 	return out
 }
 
 // findingsOf returns the findings that follow from a service's protection and numbers. Kind.IsSummed lists their kinds.
-func findingsOf(s *state.Service, p Protection, n counts, writes uint64) (out []Finding) {
+func findingsOf(s *state.Service, p Protection, n counts, writes uint64, joins *JoinCounts) (out []Finding) {
 	if finding, ok := duplicateWrites(s, n, writes); ok {
 		out = append(out, finding)
 	}
 	if finding, ok := findingOf(s, p); ok {
+		out = append(out, finding)
+	}
+	if finding, ok := resumesDiffer(s, joins); ok {
 		out = append(out, finding)
 	}
 	if finding, ok := streamsWithOneLeg(s, n); ok {
@@ -195,9 +201,16 @@ func describe(c survey.Connection) Connection {
 		if joins.Resumable {
 			out.Resumes = "safe request"
 		}
+		if joins.Resumable && joins.HasBegunResponse {
+			out.Resumes = "safe request, if the other server sends the same bytes"
+		}
 	}
 	if joins.Stage != join.NeedsNothing && out.CannotJoin == "" {
 		out.AwaitsJoin = joins.WhyNotJoined()
+	}
+	if c.IsDetached {
+		out.Legs = []Leg{}
+		return out
 	}
 	for i, leg := range c.Legs {
 		name := s.ServerOf(leg)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"sttcp/proxy/conn"
+	"sttcp/proxy/join"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/survey"
 )
@@ -68,6 +69,8 @@ type JoinCounts struct {
 	Failed       map[string]uint64 `json:"failed"`        // joins that have failed, by reason
 	Sessions     int               `json:"sessions"`      // connections whose streams the gateway follows now; on a standby: its checkpoints
 	JournalBytes int               `json:"journal_bytes"` // memory of their journals and buffers
+
+	Differences join.Differences `json:"differences,omitzero"`
 }
 
 // Workers is the status of the processes that terminate TLS and SSH.

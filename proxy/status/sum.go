@@ -35,7 +35,7 @@ type View struct {
 
 // IsSummed reports whether Sum makes the findings of this kind.
 func (k Kind) IsSummed() bool {
-	summed := []Kind{Outage, NoHealthyServer, Unprotected, Unverified, UnprotectedConnections, DuplicateWrites, StreamsWithOneLeg}
+	summed := []Kind{Outage, NoHealthyServer, Unprotected, Unverified, UnprotectedConnections, DuplicateWrites, StreamsWithOneLeg, ResumesDiffer}
 	return slices.Contains(summed, k)
 }
 
@@ -63,7 +63,7 @@ func Sum(s *catalog.Service, views []View, gap error) View {
 	sum.Protection.Server, weakest = weakestOf(views, withoutServer)
 	sum.Protection.Gateway, _ = weakestOf(views, func(v View) Protection { return v.Protection.Gateway })
 	if sum.Protection.Server.Survives != SurvivalUnknown {
-		sum.Findings = findingsOf(weakest.Service.Basis.stateOf(s), sum.Protection.Server, n, sum.Service.DuplicateWrites)
+		sum.Findings = findingsOf(weakest.Service.Basis.stateOf(s), sum.Protection.Server, n, sum.Service.DuplicateWrites, sum.Service.Joins)
 	}
 	if gap != nil {
 		const help = "if this lasts, see sttcp events on the gateways"
@@ -185,6 +185,11 @@ func (j *JoinCounts) add(other JoinCounts) {
 	j.Failed = sumByKey(j.Failed, other.Failed)
 	j.Sessions += other.Sessions
 	j.JournalBytes += other.JournalBytes
+	count := j.Differences.Count + other.Differences.Count
+	if other.Differences.LastAt.After(j.Differences.LastAt) {
+		j.Differences = other.Differences
+	}
+	j.Differences.Count = count
 }
 
 func (sum *counts) merge(other counts) {

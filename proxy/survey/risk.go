@@ -171,7 +171,7 @@ func (c Connection) oneLegConditions() []condition {
 
 // sessionConditions returns what a session can have against a resume.
 func sessionConditions(standing join.Standing) []condition {
-	concernsOneResponse := slices.Contains([]join.Reason{join.Interrupted, join.NoBoundary, join.ResponseDiffers}, standing.Failure)
+	concernsOneResponse := slices.Contains([]join.Reason{join.Interrupted, join.NoBoundary, join.ResponseDiffers, join.TooSlow}, standing.Failure)
 	return []condition{
 		{UnsafeRequest, standing.Obstacle == session.UnsafeRequest},
 		{Obstacle, standing.Obstacle != ""},

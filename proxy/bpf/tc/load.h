@@ -152,19 +152,26 @@ static __always_inline void leave_cell(const struct charge *charge)
 /* ---- charges ---- */
 
 /* occupies_server reports whether a server's program has leg l, or will get it. A program that has closed is free at once,
- * even if the client vanishes and never acknowledges the end. A parked connection keeps its place for the move. */
+ * even if the client vanishes and never acknowledges the end. A parked connection keeps its place for the move, unless
+ * it is detached. */
 static __always_inline bool occupies_server(const struct conn *c, int l)
 {
-	bool is_open = is_live(&c->leg[l]) && (!has_closed(&c->leg[l]) || is_parked(c));
+	bool is_open = is_live(&c->leg[l]) && (!has_closed(&c->leg[l]) || c->hold == HOLD_PARKED);
 
 	return is_open || (is_joining(c) && c->join.leg == l);
+}
+
+/* occupies_service reports whether a connection has a server, or may get one with its next request. */
+static __always_inline bool occupies_service(const struct conn *c)
+{
+	return occupies_server(c, LEG0) || occupies_server(c, LEG1) || (is_detached(c) && !c->sent.closed);
 }
 
 /* is_counted reports whether an entry's connection counts. A limit for FTP's data connections would block the sessions
  * that it has admitted. */
 static __always_inline bool is_counted(const struct entry *e, const struct globals *set)
 {
-	bool is_in_use = !is_reusable(e) && (occupies_server(&e->conn, LEG0) || occupies_server(&e->conn, LEG1));
+	bool is_in_use = !is_reusable(e) && occupies_service(&e->conn);
 
 	return is_in_use && e->ftp != FTP_DATA && !set->limits[e->service & (SERVICES - 1)].is_exempt;
 }
@@ -188,7 +195,7 @@ __noinline int find_charge(struct charge *charge, const struct entry *e, const s
 	}
 	charge->service = service + 1;
 	if (set->limits[service].per_client)
-		charge->client = client_hash(set, service, e->termination == TERMINATION_NONE ? &e->end[CLIENT].to.dst : &e->caller.src);
+		charge->client = client_hash(set, service, client_address(e));
 	return 0;
 }
 
@@ -287,7 +294,9 @@ static __always_inline bool overloads_server(const struct globals *set, const st
 /* outline_of returns a number that changes when a step changes an entry's charge, unless it changes the server of a leg. */
 static __always_inline __u8 outline_of(const struct entry *e)
 {
-	return is_reusable(e) | is_half_open(e) << 1 | occupies_server(&e->conn, LEG0) << 2 | occupies_server(&e->conn, LEG1) << 3;
+	__u8 places = occupies_server(&e->conn, LEG0) | occupies_server(&e->conn, LEG1) << 1 | occupies_service(&e->conn) << 2;
+
+	return is_reusable(e) | is_half_open(e) << 1 | places << 2;
 }
 
 static __always_inline bool may_complete_handshake(const struct work *w, const struct entry *e)

@@ -19,6 +19,7 @@ struct head {
 	__u32 end;                    /* of the head; 0: it was not found */
 	__u32 length;                 /* of the body; 0: unknown */
 	__u32 closes;                 /* the connection ends after this message (RFC 9112, 9.3) */
+	__u32 is_framed;              /* the head has Content-Length or Transfer-Encoding */
 };
 
 struct {
@@ -68,10 +69,12 @@ __noinline int read_further(struct head *head)
 		return 0;
 	const __u8 *line = head->text + masked(head->at, LONGEST_HEAD);
 	__u64 first = lower_at(line), second = lower_at(line + 8);
+	bool is_length = first == TEXT('c', 'o', 'n', 't', 'e', 'n', 't', '-') && (__u32)second == WORD('l', 'e', 'n', 'g');
 
+	head->is_framed |= is_length || first == TEXT('t', 'r', 'a', 'n', 's', 'f', 'e', 'r');
 	if (line[0] == '\r' && head->at + 2 <= head->len)
 		head->end = head->at + 2;
-	else if (first == TEXT('c', 'o', 'n', 't', 'e', 'n', 't', '-') && second == TEXT('l', 'e', 'n', 'g', 't', 'h', ':', ' '))
+	else if (is_length && second == TEXT('l', 'e', 'n', 'g', 't', 'h', ':', ' '))
 		head->length = read_length(line + 16);
 	else if (first == TEXT('c', 'o', 'n', 'n', 'e', 'c', 't', 'i'))
 		head->closes = second == TEXT('o', 'n', ':', ' ', 'c', 'l', 'o', 's');
@@ -107,18 +110,21 @@ __noinline int read_outline(struct __sk_buff *skb, struct work *w)
 	head->len = w->step.in.len < LONGEST_HEAD ? w->step.in.len : LONGEST_HEAD;
 	if (bpf_skb_load_bytes(skb, payload_offset(&w->packet), head->text, masked(head->len - 1, LONGEST_HEAD) + 1))
 		return 0;
-	head->at = head->end = head->length = 0;
+	head->at = head->end = head->length = head->is_framed = 0;
 	head->closes = head->text[sizeof("HTTP/1.") - 1] == '0';
 	bpf_loop(LONGEST_HEAD, next_of_head, &head, 0);
 
 	/* The response to a HEAD request has a length, but no body. The next response may follow in the same segment. */
 	bool response_follows = head->end < head->len && is_status_line(text_at(head->text + masked(head->end, LONGEST_HEAD)));
-	bool has_body = head->end && head->length && !response_follows;
 	struct outline *outline = &w->step.outline;
 
-	outline->head = has_body ? head->end : w->step.in.len;
-	outline->body = has_body ? head->length : 0;
-	outline->is_last = has_body && head->closes;
+	outline->head = w->step.in.len;
+	if (!head->end || response_follows)
+		return 0;
+	if (head->length)
+		*outline = (struct outline){head->end, head->length, head->closes ? ENDS_AFTER_BODY : ENDS_UNANNOUNCED};
+	else if (w->from != CLIENT && head->closes && !head->is_framed)
+		*outline = (struct outline){head->end, LONG_DOWNLOAD, ENDS_BODY};
 	return 0;
 }
 

@@ -1,0 +1,71 @@
+//go:build cgo
+
+package model
+
+import "bytes"
+
+// This file checks the rules H1 to H5 of docs/design/resume.md in the resume schedules with one leg.
+
+// idleFINAfter is the shortest time in milliseconds for which a detached connection stays open.
+const idleFINAfter = 10_000
+
+func (p *plan) hasIdleTimeout() bool { return p != nil && p.closesIdle > 0 }
+
+// expire closes a connection that has been idle for too long, as web servers do. A request that crosses the FIN fails on a direct
+// connection too, so the model's servers close only while the client thinks.
+func (s *handler) expire() {
+	w := s.server.world
+	clientThinks := w.client.message > w.client.asked && w.client.half == 0 && w.client.thinking.due > w.now+200
+	if !clientThinks || w.loss > 0 || w.second != nil || w.daemonAway != (span{}) || w.plan.lostTaps > 0 || w.now-s.active < w.plan.closesIdle {
+		s.watch()
+		return
+	}
+	w.logf("%7d s%d closes the idle connection", w.now, s.server.node)
+	s.tcp.close()
+}
+
+// checkHTTP checks H1 and H2 after a step.
+func (p *plane) checkHTTP(was *coreConn) {
+	w, c, client := p.world, &p.conn, p.world.client
+	isOwedNothing := client.message > client.asked && client.half == 0 && c.client.acked == c.sent.end
+	switch {
+	case !isDetached(was) && isDetached(c):
+		w.facts.detachedAt = w.now
+		index, isAtBeginning := w.script(1).requestAt(int(uint32(c.client.snd_nxt) - client.iss - 1))
+		if !isAtBeginning || client.message <= index {
+			w.violated("H1: the connection is detached within exchange %d", index)
+		}
+	case isDetached(c) && isJoining(c) && !isJoining(was) && isOwedNothing && w.plan.commandTakes == 0:
+		w.violated("H1: s%d gets a leg, and the client waits for nothing", c.join.leg)
+	case isDetached(was) && was.sent.closed == 0 && c.sent.closed != 0 && c.client.closed == 0:
+		hasExpired := isOwedNothing && w.now-w.facts.detachedAt >= idleFINAfter-w.plan.commandTakes-settleTakes
+		w.facts.closedDetached = hasExpired || p == w.second
+	}
+}
+
+// checkRepeatIsNeeded checks H3 and H4: a request stays at a server that works or may only be busy, unless its response has begun and the
+// server is drained.
+func (p *plane) checkRepeatIsNeeded() {
+	w, l := p.world, uint8(p.conn.primary)
+	v := w.servers[l]
+	mayHaveSeemedDead := w.facts.lostPacket || w.plan.has(cutOff) || w.second != nil
+	hasOpenLeg := p.holds(l) && v.tcp.state == open && !v.orphan
+	if !w.plan.hasOneLeg || mayHaveSeemedDead || !hasOpenLeg {
+		return
+	}
+	hangsForLong := v.hung && w.now-v.fault.at >= w.plan.hungAfter
+	hasBegun := p.conn.client.unanswered == 0 || w.pipelined
+	if !hangsForLong && !(w.operator.isDrained[l] && hasBegun) {
+		w.violated("H3: a request is repeated, although s%d may still respond", l)
+	}
+}
+
+// hasFailedWithoutLength: the only server has failed within a short response without a length. Its FIN counts as the response's end
+// (H5), and another server has only a few seconds to catch up (H6).
+func (w *world) hasFailedWithoutLength() bool {
+	c, last := w.client, len(w.exchanges)
+	got := c.in.inOrder()
+	isInBody := bytes.Contains(got[bytes.LastIndexByte(got, terminator)+1:], []byte("\r\n\r\n"))
+	gotShortFIN := c.eof && c.message == last && isInBody && w.exchanges[last-1].response < longDownload
+	return w.facts.crashed && w.plan.endsWithClose && (gotShortFIN || w.facts.wasTooSlow)
+}

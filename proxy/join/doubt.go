@@ -1,0 +1,112 @@
+package join
+
+import (
+	"time"
+
+	"sttcp/proxy/conn"
+	"sttcp/proxy/protocol/session"
+	"sttcp/proxy/state"
+)
+
+// This file finds out whether the only leg of an HTTP connection is dead (H3, H10). A failed health check is no evidence: a busy
+// program leaves the check's request unanswered, and a full accept queue even its handshake. So the daemon probes the leg itself.
+
+const (
+	probeEvery = 250 * time.Millisecond
+	// deadAfter is the number of unanswered probes after which a leg is dead. Linux answers only every second one. The daemon counts
+	// probes and not time, so that its own lateness is not taken for the server's.
+	deadAfter = 4
+)
+
+// doubt is what the daemon has learnt about a leg that owes a response while its server is down. The zero value means no doubt.
+type doubt struct {
+	probeAt    time.Time // of the next probe
+	heardAt    uint32    // conn.Leg.HeardAt at the last probe
+	unanswered int       // probes in a row, without the last one
+
+	ends         [2]uint32 // of both streams
+	stalledSince time.Time // since when they have not advanced although another server was up
+	seemsHung    bool      // that has lasted for lag.limit
+}
+
+func (d *doubt) isDead() bool { return d.unanswered >= deadAfter }
+
+// isConfirmed reports whether the client should no longer wait for the leg alone.
+func (d *doubt) isConfirmed() bool { return d.isDead() || d.seemsHung }
+
+// watchLeg updates the doubt about a connection's only leg. If the leg stays dead and no server may repeat its requests, the client gets
+// a reset. Otherwise the client would wait for ever, because the data plane answers its keep-alives.
+func (j *Joiner) watchLeg(now time.Time, c *tracked, st *conn.Progress) {
+	d, server, lagLimit := &c.doubt, c.service.Server(st.PrimaryLeg().Server), c.service.Config.Lag.Limit
+	mayHaveLostLeg := d.unanswered > 0 // even if the server is up again
+	if !c.awaitsLeg(st) || !server.IsDown && !mayHaveLostLeg {
+		*d = doubt{}
+		return
+	}
+	if d.ends != st.Ends || d.stalledSince.IsZero() {
+		d.ends = st.Ends
+		d.stalledSince = now
+		d.seemsHung = false
+	}
+	if len(c.candidates(st)) == 0 || server.Use == conn.ServerUp { // no server is any better
+		d.stalledSince = now
+	}
+	d.seemsHung = d.seemsHung || now.Sub(d.stalledSince) >= lagLimit
+	j.probeLeg(now, c, st, server)
+
+	staysDead := d.isDead() && server.IsDown && time.Duration(d.unanswered)*probeEvery >= lagLimit
+	if staysDead && !c.mayResume(st) {
+		j.send(c, conn.Command{Kind: conn.CommandKill})
+	}
+}
+
+// awaitsLeg reports whether the client waits for bytes that its only leg may still send.
+func (c *tracked) awaitsLeg(st *conn.Progress) bool {
+	switch position := c.session.Position(); {
+	case position == session.Unknown, st.IsUnsure, st.BackupLeg().Up:
+		return false
+	case st.Hold == conn.HoldDetached, st.PrimaryLeg().WasReset():
+		return false
+	case position == session.AtBoundary, st.Hold == conn.HoldParked && st.PrimaryLeg().Ended:
+		return st.ClientAcked != st.Ends[session.Responses]
+	}
+	return true
+}
+
+// probeLeg notes whether the leg has been heard since the last probe, and sends the next probe when it is due.
+func (j *Joiner) probeLeg(now time.Time, c *tracked, st *conn.Progress, server state.Server) {
+	d, heardAt := &c.doubt, st.PrimaryLeg().HeardAt
+	isHeard := heardAt != d.heardAt
+	if c.service.Config.HasStandIns() { // a stand-in answers each probe, so only the health checks know
+		isHeard = !server.IsUnreachable
+	}
+	if isHeard {
+		d.unanswered = 0
+	}
+	if now.Before(d.probeAt) {
+		j.wakeAt(c, d.probeAt)
+		return
+	}
+	if !isHeard && !d.probeAt.IsZero() {
+		d.unanswered++
+	}
+	// An overloaded server may have answered the SYN with a cookie, and would reset a probe. The client's retransmissions ask it instead.
+	mayBeHalfOpen := st.IsLegUnused && server.IsDown && st.PrimaryLeg().Acked != st.Ends[session.Requests]
+	if !mayBeHalfOpen {
+		j.send(c, conn.Command{Kind: conn.CommandProbeLeg, Leg: st.Primary})
+	}
+	d.heardAt = heardAt
+	d.probeAt = now.Add(probeEvery)
+	j.wakeAt(c, d.probeAt)
+}
+
+// isResumingAtBusyServer reports whether the server that repeats the open requests fails its checks, but may still respond. The repeated
+// request itself can be what keeps the server busy.
+func (c *tracked) isResumingAtBusyServer(now time.Time) bool {
+	if c.resume() == nil || !c.service.Resumes() {
+		return false
+	}
+	server := c.service.Server(c.attempt.server.ID)
+	isOverdue := now.Sub(c.attempt.replay.changedAt) >= c.service.Config.Lag.Limit
+	return server.Use.IsFailing() && !server.IsUnreachable && !isOverdue
+}

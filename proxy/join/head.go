@@ -1,0 +1,97 @@
+package join
+
+import (
+	"bytes"
+	"regexp"
+	"slices"
+
+	"sttcp/proxy/compare"
+	"sttcp/proxy/protocol/session"
+)
+
+// This file compares the head that a client has got with the head of a server that repeats the response (H7).
+
+var endOfHead = []byte("\r\n\r\n")
+
+// connectionFields masks the fields that describe a connection, and not its response (RFC 9110, 7.6.1). They differ
+// between equal servers, because one counts the requests of an old connection and the other those of a new one.
+var connectionFields = regexp.MustCompile(`(?i)\n(?P<masked>(?:(?:Connection|Keep-Alive):[^\n]*\n)*)[^\n]`)
+
+var (
+	// validatorField matches a field by which a server names the version of a body (RFC 9110, 8.8).
+	validatorField = regexp.MustCompile(`(?i)\n(?:ETag|Last-Modified):`)
+	// essentialLine matches the lines that must be equal beside a validator. The other fields, such as Expires, do not change what the
+	// body means.
+	essentialLine = regexp.MustCompile(`(?im)^(?:HTTP/1|Content-|(?:Transfer-Encoding|ETag|Last-Modified|Set-Cookie|(?:Repr-)?Digest):|\r).*\n`)
+	lengthField   = regexp.MustCompile(`(?i)\nContent-Length:`)
+	fieldName     = regexp.MustCompile(`^([\w-]{1,64}):`)
+)
+
+// lacksLength reports whether a head is complete, and has no Content-Length.
+func lacksLength(head []byte) bool {
+	return bytes.HasSuffix(head, endOfHead) && !lengthField.Match(head)
+}
+
+// matchHead compares what the client has of a head with the beginning of a server's bytes. The head may include interim responses. If
+// the result is equal, n bytes of the server stand for the head. If it is differing, difference is the value of Result.Difference.
+func matchHead(head, server []byte, masks []*regexp.Regexp) (n int, result match, difference string) {
+	masks = append(slices.Clip(masks), connectionFields)
+	if bytes.HasSuffix(head, endOfHead) && validatorField.Match(head) {
+		return matchValidatedHead(head, server, masks)
+	}
+	both := [2][]byte{head, server}
+	m := compare.UnderMasks(masks, both, [2]int{}, true)
+	fromDifference := server[max(m.Equal[1]-len(endOfHead)+1, 0):]
+	isComplete := bytes.Contains(fromDifference, endOfHead) || len(server) >= session.MaxHead
+	switch {
+	case m.Differs && isComplete:
+		return 0, differing, nameDifference(both, m.Equal)
+	case m.Differs, m.Equal[0] < len(head):
+		return 0, incomplete, ""
+	}
+	return m.Equal[1], equal, ""
+}
+
+// matchValidatedHead is matchHead for a complete head with a validator.
+func matchValidatedHead(head, server []byte, masks []*regexp.Regexp) (n int, result match, difference string) {
+	for ours := range bytes.SplitAfterSeq(head, endOfHead) {
+		if len(ours) == 0 {
+			break
+		}
+		length := bytes.Index(server[n:], endOfHead)
+		switch {
+		case length < 0 && len(server) >= session.MaxHead:
+			return 0, differing, "status"
+		case length < 0:
+			return 0, incomplete, ""
+		}
+		theirs := server[n : n+length+len(endOfHead)]
+		both := [2][]byte{essentialLines(ours), essentialLines(theirs)}
+		m := compare.UnderMasks(masks, both, [2]int{}, true)
+		if m.Equal != [2]int{len(both[0]), len(both[1])} {
+			return 0, differing, nameDifference(both, m.Equal)
+		}
+		n += len(theirs)
+	}
+	return n, equal, ""
+}
+
+func essentialLines(head []byte) []byte { return slices.Concat(essentialLine.FindAll(head, -1)...) }
+
+// nameDifference names the line at which two heads begin to differ. If the lines have different fields, it prefers the field that the
+// other head lacks. It returns no value of a field, because that may be a secret.
+func nameDifference(heads [2][]byte, at [2]int) string {
+	difference := "status"
+	for i, head := range heads {
+		line := head[bytes.LastIndexByte(head[:at[i]], '\n')+1:]
+		name := fieldName.FindSubmatch(line)
+		if name == nil {
+			continue
+		}
+		difference = "header " + string(name[1])
+		if !bytes.Contains(heads[1-i], append([]byte("\n"), name[0]...)) {
+			break
+		}
+	}
+	return difference
+}

@@ -1,0 +1,250 @@
+package join
+
+import (
+	"container/list"
+	"slices"
+	"time"
+
+	"sttcp/proxy/conn"
+	"sttcp/proxy/protocol/session"
+	"sttcp/proxy/state"
+)
+
+// This file decides when an HTTP connection with one leg changes its server. A leg opens only for a client that waits. Health checks
+// steer new requests, and only a dead leg moves a running request. docs/design/resume.md has the rules H1 to H11.
+
+const (
+	// reviewAfter is the time from a tap until the daemon looks at the connection, to mark it as idle or to notice that its server
+	// is down. So a busy connection costs ten looks a second, and a short connection none.
+	reviewAfter = 100 * time.Millisecond
+	// holdPause is the time without a hold after a pipeline has not come to rest within holdTimeout.
+	holdPause = time.Second
+	// longDownload is LONG_DOWNLOAD in proxy/bpf/core/limits.h.
+	longDownload = 1 << 20
+)
+
+// httpState is the part of a tracked connection that only HTTP with one leg needs.
+type httpState struct {
+	doubt    doubt
+	failover *failover // nil: none waits for the new server's response
+
+	mustRebalance bool      // a server has returned or was added since the connection got its leg (H9)
+	isDetaching   bool      // need.detaches of the last advance
+	holdsFrom     time.Time // no request is held before this time, unless the connection is parked
+	isRecent      bool      // it is in Joiner.recent
+
+	placeInLine *list.Element // in service.line, or nil
+	inLineSince time.Time
+}
+
+// failover is a change of the server that counts when the new server has responded. Until then the former server may have closed the
+// connection on purpose, as nginx does with `return 444`, and the new server may do the same.
+type failover struct {
+	conn.Failover
+	requests int // that were repeated
+}
+
+// isServing reports whether a server gets new clients because it passes its checks, and not only for lack of a better server.
+func isServing(s state.Server) bool { return s.Use == conn.ServerUp && !s.IsDown }
+
+// httpNeed returns what an HTTP connection with one leg lacks.
+func (c *tracked) httpNeed(st *conn.Progress) need {
+	s := c.service
+	switch {
+	case !s.Session.Resumes(), s.StopsClients() && s.Task.Kind != state.Move:
+		return need{}
+	case st.BackupLeg().Up: // from before a reload, until the daemon has dropped it
+		return need{}
+	}
+	n := need{replaces: true, repeats: c.mustRepeat(st), detaches: c.mustDetach(st)}
+	n.rebalances = c.mustRebalance && !n.repeats && !n.detaches && !s.StopsClients()
+	hasNewRequest := c.canJoinNow() && c.hasHeldRequest()
+	switch {
+	case n.repeats:
+		n.isWanted = true
+		n.servers = c.serversForRepeat(st)
+	case hasNewRequest && (st.Hold == conn.HoldDetached || n.rebalances):
+		n.isWanted = true
+		n.servers = c.serversForRequest(st)
+	}
+	return n
+}
+
+// mustRepeat reports whether another server must answer the open requests (H3 to H5).
+func (c *tracked) mustRepeat(st *conn.Progress) bool {
+	leg := st.PrimaryLeg()
+	switch {
+	case !c.mayResume(st):
+		return false
+	case c.doubt.isConfirmed():
+		return true
+	case st.Hold == conn.HoldParked && leg.Ended:
+		diedInLongDownload := c.parking.cause == exited && len(c.candidates(st)) > 0
+		return c.isCutOff(st) || diedInLongDownload
+	}
+	return c.service.stateOf(leg.Server) == conn.ServerDrained && c.hasBegunResponse()
+}
+
+// endsLongDownload reports whether the server's FIN ends a response without a length that is worth a check of the server's port. The
+// FIN of any other such response passes at once, as on a direct connection (H5).
+func (c *tracked) endsLongDownload(st *conn.Progress) bool {
+	if !c.session.EndsWithClose() || !st.PrimaryLeg().Closed || !c.mayResume(st) {
+		return false
+	}
+	return c.offsetOf(st.Ends[session.Responses])-c.session.Flight().Open[0].Start >= longDownload
+}
+
+// mustDetach reports whether the connection's next request must not go to its present leg (H1, H9).
+func (c *tracked) mustDetach(st *conn.Progress) bool {
+	leg := st.PrimaryLeg()
+	use := c.service.stateOf(leg.Server)
+	switch {
+	case c.session.Obstacle() != "":
+		return false
+	case st.Hold.IsParked() && (leg.Ended || c.parking.wasDown):
+		return true
+	case use == conn.ServerOut: // the data plane resets the connection
+		return false
+	case use != conn.ServerUp:
+		return len(c.candidates(st)) > 0
+	case st.IsLegUnused: // the connection has just got its place
+		return c.service.isCrowded && st.IsIdle && c.held.isEmpty() && c.joins == 0
+	}
+	return c.service.isCrowded
+}
+
+// serversForRepeat returns the servers that may repeat the open requests. The server that has cut them off is the last resort.
+func (c *tracked) serversForRepeat(st *conn.Progress) []*server {
+	others, own := c.candidates(st), c.service.server(st.PrimaryLeg().Server)
+	hasClosed := st.Hold == conn.HoldParked && st.PrimaryLeg().Ended
+	if len(others) == 0 && hasClosed && c.mayUse(own) {
+		return []*server{own}
+	}
+	return others
+}
+
+// serversForRequest returns the servers among which a new request is balanced. The former server is among them, or `balance: source`
+// and backup servers would not work. If the connection's TCP options suit no other server, even a drained server is better than an error.
+func (c *tracked) serversForRequest(st *conn.Progress) []*server {
+	all, own := c.candidates(st), c.service.server(st.PrimaryLeg().Server)
+	if c.mayUse(own) {
+		return append(all, own)
+	}
+	suitsNoOther := len(all) == 0 && len(c.retry.noRetry) > 0
+	if !suitsNoOther || own == nil || slices.Contains(c.retry.noRetry, own.ID) {
+		return all
+	}
+	if now := c.service.Server(own.ID); now.Use == conn.ServerDrained && !now.IsDown {
+		return []*server{own}
+	}
+	return nil
+}
+
+// settleIdle tells the data plane that a connection is between two requests, and detaches the connection if it must give up its leg.
+func (j *Joiner) settleIdle(now time.Time, c *tracked, st *conn.Progress, n need) {
+	c.isDetaching = n.detaches
+	switch {
+	case st.IsClosing, st.IsUnsure, st.BackupLeg().Up, c.attempt != nil, !c.canJoinNow():
+	case st.Hold == conn.HoldDetached:
+		if j.config.StandbysKnow != nil {
+			j.config.StandbysKnow(now, c.id) // so the next request need not wait for their confirmation
+		}
+	case st.Ends != c.ends(): // a tap is on its way
+	case n.detaches:
+		j.send(c, conn.Command{Kind: conn.CommandDetach, Ends: c.ends()})
+		c.parking.wasLeft = c.parking.wasLeft || !st.PrimaryLeg().Ended
+		j.wakeFirstInLine(c.service)
+		j.wakeAt(c, now.Add(recheckAfter(now.Sub(c.phase.since))))
+	case !st.IsIdle:
+		j.send(c, conn.Command{Kind: conn.CommandMarkIdle, Ends: c.ends()})
+		if st.ClientAcked != st.Ends[session.Responses] { // the acknowledgement causes no tap
+			j.wakeAt(c, now.Add(max(reviewAfter, recheckAfter(now.Sub(c.phase.since)))))
+		}
+	}
+}
+
+// holdsNextRequest reports whether the client's next request must wait for the daemon, because it may go to another server. A request that
+// has waited for too long, as in a pipeline, goes to the present server (J5).
+func (j *Joiner) holdsNextRequest(now time.Time, c *tracked, n need) bool {
+	if c.isHeldTooLong(now) {
+		c.holdsFrom = now.Add(holdPause)
+		c.mustRebalance = false
+	}
+	mayMove := n.detaches || n.rebalances && c.mustRebalance
+	if !mayMove || c.session.Obstacle() != "" {
+		return false
+	}
+	if now.Before(c.holdsFrom) {
+		j.wakeAt(c, c.holdsFrom)
+		return false
+	}
+	return true
+}
+
+// noteHTTPTap plans the review of a connection that has had a tap.
+func (j *Joiner) noteHTTPTap(c *tracked, t *conn.Tap) {
+	if t.Kind == conn.TapResponse {
+		j.reportFailover(c)
+	}
+	if (c.isDetaching || c.service.isCrowded) && c.canJoinNow() {
+		j.markDue(c)
+	}
+	if c.isRecent {
+		return
+	}
+	c.isRecent = true
+	j.recent = append(j.recent, c)
+	if len(j.recent) == 1 {
+		j.ring()
+	}
+}
+
+// review makes the recent connections due if it is time. It returns when to call it again; zero: after the next tap.
+func (j *Joiner) review(now time.Time) (next time.Time) {
+	switch {
+	case len(j.recent) == 0:
+	case j.reviewAt.IsZero():
+		j.reviewAt = now.Add(reviewAfter)
+	case !now.Before(j.reviewAt):
+		for _, c := range j.recent {
+			c.isRecent = false
+			j.markDue(c)
+		}
+		j.recent = nil
+		j.reviewAt = time.Time{}
+	}
+	return j.reviewAt
+}
+
+// noteMoved records that the running attempt has switched its leg on.
+func (j *Joiner) noteMoved(c *tracked) {
+	a := c.attempt
+	c.doubt = doubt{}
+	c.mustRebalance = false
+	c.failover = nil
+	isBalancing := a.resume == nil && !c.parking.wasDown
+	if !c.service.Resumes() || isBalancing {
+		return
+	}
+	c.failover = &failover{Failover: conn.Failover{Service: c.service.ID, From: a.former, To: a.server.ID}}
+	if a.resume == nil {
+		return
+	}
+	c.failover.requests = a.resume.requests
+	if a.replay.received > 0 || c.ends()[session.Responses] != a.resume.goal.At {
+		j.reportFailover(c)
+	}
+}
+
+// reportFailover counts and reports the failover that has waited for a response, if there is one.
+func (j *Joiner) reportFailover(c *tracked) {
+	f := c.failover
+	if f == nil {
+		return
+	}
+	c.failover = nil
+	c.service.counters.Saved[f.From] += uint64(f.requests)
+	if f.From != f.To && j.config.OnFailover != nil {
+		j.config.OnFailover(f.Failover)
+	}
+}

@@ -9,7 +9,7 @@ virtual_ips:
       # The servers get plaintext at port 80.
       - name: web
         ports: [443]
-        protocol: http                     # each write is executed once, and a read survives its server
+        protocol: http                     # the gateway never repeats a write, and a read survives its server
         tls:
           cert: /etc/sttcp/www.pem
           key: /etc/sttcp/www.key

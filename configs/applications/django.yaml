@@ -6,7 +6,7 @@ virtual_ips:
     services:
       - name: shop
         ports: [8000]
-        protocol: http          # one leg: each write is executed once, and another server repeats a GET whose server fails
+        protocol: http          # one leg: the gateway never repeats a write, and another server repeats a GET whose server fails
         health: {timeout: 5s}   # the check waits for a free thread, as any request does
         servers:
           - {name: s1, address: 10.9.0.11}

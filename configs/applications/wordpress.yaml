@@ -6,7 +6,7 @@ virtual_ips:
     services:
       - name: blog
         ports: [80]
-        protocol: http          # one leg: a write is executed once, and the other server repeats a read
+        protocol: http          # one leg: the gateway never repeats a write, and the other server repeats a read
         health:
           http: {path: /readme.html} # the usual check would run WordPress four times a second
           timeout: 5s           # the check waits for a free process, as any request does

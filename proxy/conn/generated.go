@@ -41,6 +41,7 @@ const (
 	CommandReplicate     CommandKind = 29 // send the other gateways the connection, which has come to rest (tc/replicate.h)
 	CommandMarkIdle      CommandKind = 30 // the HTTP connection is between two requests, and any server could answer the next request
 	CommandDetach        CommandKind = 31 // the same, and the connection gives up its leg
+	CommandClose         CommandKind = 32 // send the client of a detached connection a FIN; a late COMMAND_RELEASE must not do that
 )
 
 // ConnState is enum conn_state. A new SYN may reuse the entry of a finished or closed connection.

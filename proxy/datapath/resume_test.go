@@ -104,7 +104,10 @@ func TestOutline(t *testing.T) {
 		{"close", "HTTP/1.1 404 No\r\nconnection: Close\r\ncontent-length: 40000\r\n\r\n", body, true, true},
 		{"HTTP/1.0", "HTTP/1.0 200 OK\r\nContent-Length: 40000\r\n\r\n", body, true, true},
 		{"cut short", "HTTP/1.0 200 OK\r\nContent-Length: 40001\r\n\r\n", body, true, false},
-		{"no length", "HTTP/1.0 200 OK\r\nX-Content-Length: 40000\r\n\r\n", body, false, false},
+		{"no length", "HTTP/1.0 200 OK\r\nX-Content-Length: 40000\r\n\r\n", body, true, true},
+		{"no length, unannounced", "HTTP/1.1 200 OK\r\n\r\n", body, false, false},
+		{"no length, long", "HTTP/1.0 200 OK\r\n\r\n", strings.Repeat("x", 1<<20), true, false},
+		{"chunks, cut short", "HTTP/1.1 200 OK\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n", "1\r\na", false, false},
 		{"HEAD in a pipeline", "HTTP/1.1 200 OK\r\nContent-Length: 40000\r\n\r\n", "HTTP/1.1 204 OK\r\n\r\n", false, false},
 	} {
 		t.Run(each.name, func(t *testing.T) {
@@ -147,4 +150,46 @@ func awaitFIN(t *testing.T, d *Datapath) (isParked bool) {
 		return isDecided
 	})
 	return isParked
+}
+
+// tapsByPort adds up the bytes of each connection's requests that the daemon gets.
+type tapsByPort struct {
+	joinHandler
+	copied map[conn.ID]int
+	ends   chan [2]int // the client's port, and the sum
+}
+
+func (h *tapsByPort) Tap(t *conn.Tap) {
+	if t.Kind == conn.TapRequest {
+		h.copied[t.ID] += len(t.Data)
+	}
+}
+
+func (h *tapsByPort) Ended(e conn.Ended) { h.ends <- [2]int{int(e.Client.Port()), h.copied[e.ID]} }
+
+// While no daemon reads the ring buffer, one connection sends more than fits. A modest connection after it misses no tap (H11).
+func TestRingIsShared(t *testing.T) {
+	t.Parallel()
+	l := newLab(t, true)
+	d := l.open(t, withResume)
+	l.startServers(t, func(c net.Conn) { _, _ = io.Copy(io.Discard, c) })
+	upload := func(size int) (from int) {
+		c := l.client.dial(t, netip.AddrPortFrom(vip4, port))
+		_ = c.SetDeadline(time.Now().Add(patience))
+		_, err := c.Write(make([]byte, size))
+		labtest.Must(t, err, c.CloseWrite())
+		_, err = io.Copy(io.Discard, c)
+		labtest.Must(t, err)
+		return c.LocalAddr().(*net.TCPAddr).Port
+	}
+	const modestSize = 200_000
+	upload(32 << 20)
+	modest := upload(modestSize)
+	taps := &tapsByPort{copied: map[conn.ID]int{}, ends: make(chan [2]int, 2)}
+	l.handle(t, d, taps)
+	for range 2 {
+		if end := <-taps.ends; end[0] == modest && end[1] < modestSize {
+			t.Errorf("the daemon gets %d of the modest connection's %d bytes", end[1], modestSize)
+		}
+	}
 }

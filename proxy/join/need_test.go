@@ -3,6 +3,7 @@ package join
 import (
 	"maps"
 	"testing"
+	"time"
 
 	"sttcp/configs"
 	"sttcp/proxy/catalog"
@@ -54,7 +55,7 @@ func TestChoose(t *testing.T) {
 		c, st, got := &tracked{service: s, waitedAt: s.server(test.waitedAt)}, &conn.Progress{}, map[uint16]int{}
 		n := need{servers: c.candidates(st), replaces: test.replaces}
 		for range 40 {
-			if chosen := j.choose(c, st, n); chosen != nil {
+			if chosen := j.choose(time.Time{}, c, st, n); chosen != nil {
 				c.takeTurn(n, chosen)
 				got[chosen.ID]++
 			}
@@ -75,7 +76,7 @@ func TestOnlyLegMovesToPrimary(t *testing.T) {
 	s.States = []state.Server{{Use: conn.ServerUp}, {Use: conn.ServerDrained}, {Use: conn.ServerUp}}
 	c := &tracked{service: s}
 	st := &conn.Progress{Legs: [2]conn.Leg{{Server: 2, Up: true}}}
-	if got := New(Config{Plane: loadedPlane{}}).choose(c, st, need{servers: c.candidates(st), replaces: true}); got.ID != 1 {
+	if got := New(Config{Plane: loadedPlane{}}).choose(time.Time{}, c, st, need{servers: c.candidates(st), replaces: true}); got.ID != 1 {
 		t.Errorf("it moves to server %d", got.ID)
 	}
 }

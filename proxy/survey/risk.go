@@ -163,7 +163,7 @@ func (c Connection) oneLegConditions() []condition {
 		{Closing, c.State != conn.StateOpen},
 		{NeedsTwoLegs, IsStream(c.Joins.Obstacle)},
 		{OneLeg, !c.Service.Resumes()},
-		{NoOtherServer, !hasServerBeside(c.Service, c.Legs[c.Primary])},
+		{NoOtherServer, !c.hasSpareServer()},
 		{NotFollowed, !c.Joins.IsFollowed},
 	}
 	return slices.Concat(ofConnection, sessionConditions(c.Joins.Standing()), []condition{{NotMovedYet, true}})
@@ -193,14 +193,19 @@ func IsStream(obstacle session.Obstacle) bool {
 	return obstacle == session.Upgraded || obstacle == session.EventStream
 }
 
-// hasServerBeside reports whether another server than that of a leg takes new legs.
-func hasServerBeside(s *state.Service, leg conn.Leg) bool {
-	for i, server := range s.Servers {
-		if server.ID != leg.Server && server.Weight > 0 && s.States[i].State == servers.Up {
-			return true
+// hasSpareServer reports whether a server would still take the connection after the loss of its own server. A detached connection
+// needs two servers for that, because either may become its own.
+func (c Connection) hasSpareServer() bool {
+	var usable []uint16
+	for i, server := range c.Service.Servers {
+		if server.Weight > 0 && c.Service.States[i].State == servers.Up {
+			usable = append(usable, server.ID)
 		}
 	}
-	return false
+	if c.IsDetached || slices.Contains(usable, c.Legs[c.Primary].Server) {
+		return len(usable) > 1
+	}
+	return len(usable) > 0
 }
 
 // backupConditions returns all that can keep the other leg from continuing a connection.

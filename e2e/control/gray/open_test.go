@@ -13,12 +13,12 @@ import (
 // docs/FAILURES.md describes them for operators.
 var openFaults = map[string]map[service][]rule{
 	// A busy server counts as dead.
-	"one server stops for long": {oneLeg: {repeats}, withTLS: {repeats}, stateful: {notRestored}},
-	"all servers stop for long": {oneLeg: {repeats}, withTLS: {repeats}, stateful: {notRestored}},
-	"one server is busy":        {oneLeg: {repeats}, withTLS: {repeats}, stateful: {notRestored}},
-	"all servers are busy":      {oneLeg: {repeats}, withTLS: {repeats}, stateful: {notRestored}},
+	"one server stops for long": {stateful: {notRestored}},
+	"all servers stop for long": {stateful: {notRestored}},
+	"one server is busy":        {stateful: {notRestored}},
+	"all servers are busy":      {stateful: {notRestored}},
 	// Not in every run. When this fault is corrected, also remove isRace from the row.
-	"clients overload the servers": {oneLeg: {repeats}, twoLegs: {repeats}, withTLS: {repeats}, stateful: {notRestored}},
+	"clients overload the servers": {stateful: {notRestored}},
 
 	// A stateful server that works becomes stale.
 	"checks of one server are lost":      {stateful: {notRestored}},
@@ -26,9 +26,7 @@ var openFaults = map[string]map[service][]rule{
 	"one server closes idle connections": {stateful: {notRestored}},
 
 	// Clients get a reset instead of their server's response.
-	"all servers answer 503":      {oneLeg: {newErrors}, twoLegs: {newErrors}, withTLS: {newErrors}},
-	"one server stops gracefully": {oneLeg: {newErrors}, withTLS: {newErrors}},
-	"all servers stop gracefully": {oneLeg: {newErrors}, withTLS: {newErrors}},
+	"all servers answer 503": {oneLeg: {newErrors}, twoLegs: {newErrors}, withTLS: {newErrors}},
 
 	// A late lease makes the gateway give up the virtual IP.
 	"the daemon is late":      {withTLS: {newErrors}},

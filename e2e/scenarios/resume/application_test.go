@@ -102,7 +102,7 @@ func newShop(t *testing.T, isEncrypted bool) *shop {
 	s.ServeOn(rig.DatabaseHost, rig.StartPostgres)
 	s.SQL(rig.DatabaseHost, "CREATE TABLE orders (id bigint); CREATE INDEX ON orders (id)")
 	s.Serve(rig.StartWebApp)
-	keys := "protocol: http"
+	keys := "protocol: http\n" + impatient
 	bind := fmt.Sprint("bind :", shopPort)
 	if isEncrypted {
 		s.site = new(s.NewSite("shop"))

@@ -22,6 +22,7 @@ import (
 	"sttcp/e2e/rig/webapp"
 	"sttcp/e2e/world"
 	"sttcp/proxy/join"
+	"sttcp/proxy/status"
 )
 
 const (
@@ -29,6 +30,8 @@ const (
 	longFile = 8 << 20
 	// firstPart is the number of bytes that a client reads before a fault.
 	firstPart = 1 << 20
+	// impatient is the key with which a server that seems to hang soon counts as hung.
+	impatient = "lag: {limit: 1s}"
 )
 
 // visitor is a client's connection to the web application, behind a service with `protocol: http`. Its requests have a
@@ -129,6 +132,8 @@ func (v *visitor) readPart(r *fileRequest) {
 	v.Must(err)
 }
 
+var errEarlyEnd = errors.New("the response has ended early without an error")
+
 // readRest reads the rest of a response. It returns nil if the client has the file of the first execution.
 func (v *visitor) readRest(r *fileRequest) error {
 	if err := v.readHead(r); err != nil {
@@ -138,7 +143,7 @@ func (v *visitor) readRest(r *fileRequest) error {
 		return fmt.Errorf("after %d bytes: %w", r.got.Bytes, err)
 	}
 	if r.method != http.MethodHead && r.got.Bytes != r.file().Size {
-		return fmt.Errorf("%w end without an error after %d bytes", content.ErrWrong, r.got.Bytes)
+		return fmt.Errorf("%w after %d bytes", errEarlyEnd, r.got.Bytes)
 	}
 	return nil
 }
@@ -244,6 +249,7 @@ type result string
 const (
 	theFile    result = "the whole file"
 	serversFIN result = "a FIN in mid-response"
+	earlyEnd   result = "the server's FIN as the end of a response without a length"
 	reset      result = "a RST"
 	anyError   result = "a FIN in mid-response, or a RST"
 )
@@ -254,7 +260,7 @@ func (v *visitor) checkResult(r *fileRequest, want result) {
 	err := v.readRest(r)
 	isFIN := errors.Is(err, io.ErrUnexpectedEOF)
 	isReset := errors.Is(err, unix.ECONNRESET)
-	isWanted := map[result]bool{theFile: err == nil, serversFIN: isFIN, reset: isReset, anyError: isFIN || isReset}
+	isWanted := map[result]bool{theFile: err == nil, serversFIN: isFIN, earlyEnd: errors.Is(err, errEarlyEnd), reset: isReset, anyError: isFIN || isReset}
 	if !isWanted[want] {
 		v.Errorf("%v: the client's error is %v, want %s", r, err, want)
 	}
@@ -295,7 +301,7 @@ func TestResume(t *testing.T) {
 
 		{name: "download", request: fileRequest{query: atPart + "&recount"}, want: theFile, executions: 2},
 		{name: "cut off", request: fileRequest{query: atPart}, fault: (*visitor).cutOff, want: theFile, executions: 2, isLong: true},
-		{name: "hung", request: fileRequest{query: atPart}, fault: (*visitor).hang, want: theFile, executions: 2, isLong: true},
+		{name: "hung", keys: impatient, request: fileRequest{query: atPart}, fault: (*visitor).hang, want: theFile, executions: 2, isLong: true},
 		{name: "after a reload", request: fileRequest{query: atPart}, fault: reloadAndKill, want: theFile, executions: 2},
 		{name: "paused client", fault: (*visitor).killAndRestart, want: theFile, executions: 2},
 		{name: "Connection close", request: fileRequest{query: atPart, header: "Connection: close"}, want: theFile, executions: 2},
@@ -307,9 +313,11 @@ func TestResume(t *testing.T) {
 			failure: join.ResponseDiffers},
 		{name: "cookie differs", request: fileRequest{query: atPart + "&login"}, want: anyError, executions: 2,
 			failure: join.ResponseDiffers},
+		{name: "live feed", request: fileRequest{query: atPart + "&framing=chunks&lag=4096"}, want: serversFIN, executions: 2,
+			failure: join.TooSlow},
 		{name: "chunks differ", request: fileRequest{query: atPart + "&framing=chunks&recut"}, want: anyError, executions: 2, isLong: true},
-		{name: "no length and differs", request: fileRequest{query: atPart + "&framing=close&invert=0"}, want: reset, executions: 2},
-		{name: "no length after POST", request: fileRequest{method: "POST", query: atPart + "&framing=close"}, want: reset, executions: 1},
+		{name: "no length and differs", request: fileRequest{query: atPart + "&framing=close&invert=0"}, want: earlyEnd, executions: 2},
+		{name: "no length after POST", request: fileRequest{method: "POST", query: atPart + "&framing=close"}, want: earlyEnd, executions: 1},
 		{name: "differs before the response", request: fileRequest{query: beforeHead + "&login"}, want: theFile, executions: 2, isLong: true},
 	} {
 		if c.isLong && !labtest.Full() {
@@ -337,17 +345,15 @@ func TestResume(t *testing.T) {
 	}
 }
 
-// TestDaemonEndsDuringResume: the data plane must not give the client the FIN of a server that is known to have died (R5).
+// TestDaemonEndsDuringResume: the client gets its server's FIN, as on a direct connection, and does not hang (R5).
 func TestDaemonEndsDuringResume(t *testing.T) {
 	t.Parallel()
 	v := newVisitor(t, "")
-	r := &fileRequest{query: "stall=1048576&lag=0&framing=close"}
-	server := v.download(r)
-	v.waitUnprotected() // only the port tells a failure from the end of this response
-	v.kill(server)
+	r := &fileRequest{query: "stall=1048576&lag=0"}
+	v.kill(v.download(r))
 	v.waitRepeated(r)
 	v.Must(v.Gateway.Crash())
-	v.checkResult(r, reset)
+	v.checkResult(r, serversFIN)
 }
 
 // TestResumePipelines kills the server of several requests. Another server repeats them only if all open ones are safe (R1).
@@ -401,7 +407,7 @@ func TestResumeKeepsNewRequestsFromTwoServers(t *testing.T) {
 			get := &fileRequest{query: "lag=4096"}
 			post := &fileRequest{method: "POST", size: 600}
 			old := v.download(get)
-			wire := labtest.Capture(t, v.Lab.Host(world.OtherServer(old)))
+			wires := map[string]*labtest.Captured{"s1": labtest.Capture(t, v.Lab.Host("s1")), "s2": labtest.Capture(t, v.Lab.Host("s2"))}
 			v.checkDrainWaits(old)
 			v.waitRepeated(get)
 			if !hasDaemon {
@@ -412,9 +418,9 @@ func TestResumeKeepsNewRequestsFromTwoServers(t *testing.T) {
 			v.checkResult(get, theFile)
 			v.checkResult(post, theFile)
 			v.checkExecutions(post, 1)
-			for _, s := range v.Segments(wire) {
+			for _, s := range v.Segments(wires[world.OtherServer(v.waitExecutor(post))]) {
 				if strings.HasPrefix(string(s.Payload), "POST") {
-					t.Errorf("the new server has got the POST from %v", s.Src)
+					t.Errorf("a second server has got the POST from %v", s.Src)
 				}
 			}
 		})
@@ -445,7 +451,7 @@ func TestResumeKeepsTheOldLeg(t *testing.T) {
 	})
 	t.Run("down for a while", func(t *testing.T) {
 		t.Parallel()
-		v := newVisitor(t, "")
+		v := newVisitor(t, impatient)
 		r := differing
 		old := v.download(&r)
 		v.hang(old)
@@ -519,15 +525,14 @@ func TestResumeEndsADrain(t *testing.T) {
 		v.Operate("server", "drain", old)
 		v.checkExecutions(r, 1)
 	})
-	if !labtest.Full() {
-		return
-	}
 	t.Run("a GET without a response", func(t *testing.T) {
 		t.Parallel()
 		v := newVisitor(t, "")
 		r := &fileRequest{query: "stall=head"}
 		v.send(r)
-		v.Operate("server", "drain", v.waitExecutor(r))
+		v.checkDrainWaits(v.waitExecutor(r))
+		v.checkExecutions(r, 1)
+		v.Must(webapp.Release(v.Lab.Dir))
 		v.checkResult(r, theFile)
 	})
 }
@@ -554,7 +559,7 @@ func TestResumeAfterLostFlight(t *testing.T) {
 		}
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			v := newVisitor(t, "")
+			v := newVisitor(t, "balance: roundrobin")
 			v.Must(v.conn.Close())
 			old := v.widenFirstFlight()
 			repair, err := v.Lab.Host(world.ClientHost).DropArriving(c.lost)
@@ -581,9 +586,10 @@ func (v *visitor) widenFirstFlight() (server string) {
 	v.Helper()
 	v.Must(v.Lab.Host("s1").IP("route replace 10.9.0.0/24 dev eth0 initcwnd 150\nlink set eth0 gso_max_segs 1"))
 	v.Must(v.Lab.Host(world.ClientHost).IP("route replace default via %v initrwnd 150", lab.IPv4(lab.Outside, 254)))
-	v.Operate("server", "drain", "s2")
-	v.conn = v.Dial(lab.VIP4, 80)
-	v.Operate("server", "ready", "s2")
+	v.Until("a connection at s1", func() error {
+		v.conn = v.Dial(lab.VIP4, 80)
+		return v.HasLegs(v.conn, "s1")
+	})
 	return "s1"
 }
 
@@ -678,6 +684,8 @@ func TestResumeShowsNoCookie(t *testing.T) {
 	old := v.download(r)
 	checkAll()
 	v.checkDrainWaits(old)
+	v.WaitFinding(status.ResumesDiffer, "header Set-Cookie")
+	v.Until("the log to name the header", func() error { return v.Logged("joins failed", "header Set-Cookie") })
 	checkAll()
 	v.kill(old)
 	v.checkResult(r, anyError)

@@ -37,7 +37,9 @@ func TestStatusWithResume(t *testing.T) {
 	first := w.AwaitStatusOf(idle, "rest", func(c status.Connection) bool { return c.Resumes == "between requests" })
 	file, err := download.Get("/bulk") // the client reads the body later
 	w.Must(err)
-	w.AwaitStatusOf(download, "a safe request", func(c status.Connection) bool { return c.Resumes == "safe request" })
+	w.AwaitStatusOf(download, "a safe request", func(c status.Connection) bool {
+		return c.Resumes == "safe request, if the other server sends the same bytes"
+	})
 	_, err = io.WriteString(order, "POST /slow HTTP/1.1\r\nHost: shop\r\nContent-Length: 0\r\n\r\n")
 	w.Must(err)
 	w.AwaitStatusOf(order, "an unsafe request", func(c status.Connection) bool { return c.Risk == survey.UnsafeRequest })
@@ -56,7 +58,7 @@ func TestStatusWithResume(t *testing.T) {
 
 	w.Must(w.Servers[first.Primary].Kill())
 	hasMoved := func(c status.Connection) bool { return c.Primary != first.Primary && c.Risk == survey.NoOtherServer }
-	w.AwaitStatusOf(idle, "its move to the last server", hasMoved)
+	w.AwaitStatusOf(idle, "the end of its leg", hasMoved)
 	w.AwaitStatusOf(download, "its move to the last server", hasMoved)
 	w.ServeOn(first.Primary, serveSite)
 	w.Operate("server", "ready", first.Primary, "--timeout", "10s") // it must not wait for the download

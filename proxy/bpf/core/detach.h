@@ -40,7 +40,6 @@ FUNCTION settle_idle(struct conn *c, struct step *s)
 		return 0;
 	if (command == COMMAND_DETACH || (is_parked(c) && has_closed(primary_leg(c))))
 		detach(c, s);
-	s->effects.tap.has_changed |= command == COMMAND_RECHECK; /* the daemon may be a new one */
 	return 0;
 }
 
@@ -109,7 +108,7 @@ FUNCTION detached_client_segment(struct conn *c, struct step *s)
 }
 
 /* handle_detached handles a packet or command of a detached connection, in place of all other handlers. No server would
- * retransmit a lost FIN, so the daemon repeats COMMAND_RELEASE. */
+ * retransmit a lost FIN, so the daemon repeats COMMAND_CLOSE. */
 FUNCTION handle_detached(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
@@ -117,12 +116,11 @@ FUNCTION handle_detached(struct conn *c, struct step *s)
 
 	if (c->state == CONN_RECOVERING)
 		recover_detached(c, s);
-	s->effects.tap.has_changed |= command == COMMAND_RECHECK; /* the daemon may be a new one */
 	if (command == COMMAND_KILL || command == COMMAND_IDLE_TIMEOUT)
 		abort_all(c, s);
 	else if (command == COMMAND_KEEP_ALIVE)
 		keep_alive(c, s);
-	else if (command == COMMAND_RELEASE)
+	else if (command == COMMAND_CLOSE)
 		close_client(c, s, primary_leg(c));
 	else if (s->from == DAEMON)
 		s->found.reply = command == COMMAND_RECHECK; /* a freeze may have ended, so the client must get its new window */

@@ -30,6 +30,8 @@ func TestFlight(t *testing.T) {
 		{"a read behind a write", []string{post + httpGet, httpOK}, 0, UnsafeRequest, ""},
 		{"a write behind a read", []string{httpGet + post}, 0, UnsafeRequest, ""},
 		{"an unknown method behind a read", []string{httpGet + "GET"}, 0, UnsafeRequest, ""},
+		{"a write in the body of a read", []string{"GET / HTTP/1.1\r\nContent-Length: 40\r\n\r\n" + post}, 0, UnsafeRequest, ""},
+		{"a read with chunks", []string{"GET / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n"}, 0, UnsafeRequest, ""},
 		{"PUT", []string{"PUT / HTTP/1.1\r\n\r\n"}, 0, UnsafeRequest, ""},
 		{"a method in lower case", []string{"get / HTTP/1.1\r\n\r\n"}, 0, UnsafeRequest, ""},
 		{"long request", []string{long}, 0, headTooLong, ""},

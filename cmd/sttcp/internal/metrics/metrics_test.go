@@ -145,6 +145,7 @@ var notExported = map[string]bool{
 	"Server.HostName": true, "Service.UnprotectedConnections": true, "VirtualIP.LessEligible": true, "Node.Namesake": true,
 	"VirtualIP.WithoutMajority": true,
 	"Service.Protection":        true, // Status.Protection has it
+	"JoinCounts.Differences":    true, // the failed joins count them as response_differs
 	"Service.Addresses":         true, "Service.Check": true,
 	"Service.Outcomes": true, "Server.Outcomes": true, // their fields are checked
 	"Server.Incomplete": true,                          // only in sums of several gateways

@@ -15,6 +15,10 @@ func TestMatchHead(t *testing.T) {
 	}{
 		{"masked", "200|Date: 9||", "200|Date: 10||body", equal},
 		{"another field", "200|ETag: 1||", "200|ETag: 2||", differing},
+		{"Expires beside a validator", "HTTP/1.1 200|ETag: 1|Expires: 9||", "HTTP/1.1 200|Age: 1|ETag: 1|Expires: 10||body", equal},
+		{"the same after an interim response", "103||200|ETag: 1|Expires: 9||", "103||200|ETag: 1|Expires: 10||body", equal},
+		{"a validator, and more to come", "200|ETag: 1||", "200|ETag: 1|", incomplete},
+		{"a validator in half a head", "200|ETag: 1|Age: 1|", "200|ETag: 1|Age: 2||", differing},
 		{"more to come", "200|Date: 9||", "200|Date: 1", incomplete},
 		{"more to come after an interim response", "103||200|Date: 9||", "103||200|Date: 1", incomplete},
 		{"no interim response", "103||200||", "200||", differing},
@@ -26,9 +30,26 @@ func TestMatchHead(t *testing.T) {
 		{"a field that begins alike", "200|Connection-Id: 1||", "200|Connection-Id: 2||", differing},
 	} {
 		client, server := lines.Replace(c.client), lines.Replace(c.server)
-		_, n, got := matchHead([]byte(client), []byte(server), masks)
+		n, got, _ := matchHead([]byte(client), []byte(server), masks)
 		if got != c.want || got == equal && n != len(strings.TrimSuffix(server, "body")) {
 			t.Errorf("%s: the result is %v after %d bytes, want %v", c.name, got, n, c.want)
+		}
+	}
+}
+
+func TestDifferenceIsNamed(t *testing.T) {
+	lines := strings.NewReplacer("|", "\r\n")
+	for _, c := range []struct{ client, server, want string }{
+		{"200|Expires: 9||", "200|Expires: 10||", "header Expires"},
+		{"200|A: b||", "200|X-Cache: hit|A: b||", "header X-Cache"},
+		{"200|X-Cache: hit|A: b||", "200|A: b||", "header X-Cache"},
+		{"200|ETag: 1||", "404|ETag: 1||", "status"},
+		{"200|ETag: 1||", "200|ETag: 1|Content-Encoding: gzip||", "header Content-Encoding"},
+		{"200|Last-Modified: 1|Age: 1|Set-Cookie: a||", "200|Last-Modified: 1|Age: 2|Set-Cookie: b||", "header Set-Cookie"},
+	} {
+		client, server := lines.Replace("HTTP/1.1 "+c.client), lines.Replace("HTTP/1.1 "+c.server)
+		if _, _, got := matchHead([]byte(client), []byte(server), nil); got != c.want {
+			t.Errorf("%s and %s differ in %q, want %q", c.client, c.server, got, c.want)
 		}
 	}
 }

@@ -1,0 +1,96 @@
+//go:build cgo
+
+package model
+
+import (
+	"testing"
+
+	"sttcp/proxy/conn"
+	"sttcp/proxy/protocol/session"
+)
+
+// newHTTPDrill returns an HTTP connection with one leg that rests between two requests.
+func newHTTPDrill(t *testing.T) *drill {
+	d := newSoleDrill(t)
+	d.step.policy.moves_on_failure = 1
+	d.step.policy.resumes = 1
+	return d
+}
+
+func newDetachedDrill(t *testing.T) *drill {
+	d := newHTTPDrill(t)
+	d.order(conn.Command{Kind: conn.CommandDetach, Ends: d.ends()})
+	if s := d.sent(leg0); !isDetached(&d.conn) || s == nil || s.flags&flagRST == 0 {
+		t.Fatalf("the connection is not detached, or its server gets %+v instead of a RST", s)
+	}
+	return d
+}
+
+func TestNewRequestEndsIdleMark(t *testing.T) {
+	d := newHTTPDrill(t)
+	d.order(conn.Command{Kind: conn.CommandMarkIdle, Ends: d.ends()})
+	d.request(10)
+	d.order(conn.Command{Kind: conn.CommandDetach, Ends: d.ends()})
+	if d.answer(leg0, drillResponse, drillResponse, flagFIN); isDetached(&d.conn) {
+		t.Error("the connection is detached with a request in flight")
+	}
+}
+
+func TestLateCommandsLeaveConnectionDetached(t *testing.T) {
+	d := newDetachedDrill(t)
+	for _, kind := range []conn.CommandKind{conn.CommandRelease, conn.CommandEndHold, conn.CommandHold} {
+		if d.order(conn.Command{Kind: kind}); !isDetached(&d.conn) || d.clientGets(flagFIN|flagRST) {
+			t.Errorf("command %d ends a detached connection", kind)
+		}
+	}
+}
+
+func TestDetachedClientClosesWithoutDaemon(t *testing.T) {
+	d := newDetachedDrill(t)
+	d.step.policy.daemon_runs = 0
+	ends := d.ends()
+	d.receive(clientEnd, segment{seq: ends[0], ack: ends[1], flags: flagACK | flagFIN, window: openWindow})
+	if s := d.sent(clientEnd); !d.clientGets(flagFIN) || s.seq != ends[1] || s.ack != ends[0]+1 {
+		t.Fatalf("the client gets %+v, want a FIN that acknowledges its own", s)
+	}
+	d.receive(clientEnd, segment{seq: ends[0] + 1, ack: ends[1] + 1, flags: flagACK, window: openWindow})
+	if d.conn.state != connFinished {
+		t.Errorf("the connection is in state %d", d.conn.state)
+	}
+}
+
+func TestRequestWaitsForNextDaemon(t *testing.T) {
+	d := newDetachedDrill(t)
+	d.step.policy.daemon_runs = 0
+	if d.request(10); d.clientGets(flagFIN|flagRST) || d.step.effects.tap.was_idle == 0 {
+		t.Fatalf("the client gets %+v, and the next daemon %+v", d.sent(clientEnd), d.step.effects.tap)
+	}
+	d.step.now += 11_000
+	if d.request(10); !d.clientGets(flagRST) {
+		t.Error("the client still waits, although no daemon has returned")
+	}
+}
+
+// A daemon that has just crashed still counts as running. The client must not miss a FIN that nobody will handle.
+func TestIdleCloseWhileDaemonIsLate(t *testing.T) {
+	for _, isMarked := range []bool{false, true} {
+		d := newHTTPDrill(t)
+		d.conn.taps.skip_to[session.Responses] = drillFirst + drillResponse
+		if isMarked {
+			d.order(conn.Command{Kind: conn.CommandMarkIdle, Ends: d.ends()})
+		}
+		d.step.policy.daemon_is_late = 1
+		if d.answer(leg0, drillResponse, drillResponse, flagFIN); isDetached(&d.conn) != isMarked || d.clientGets(flagFIN) == isMarked {
+			t.Errorf("marked as idle: %t; the client gets %+v", isMarked, d.sent(clientEnd))
+		}
+	}
+}
+
+func TestDetachedClientGetsFINAfterTakeover(t *testing.T) {
+	d := newDetachedDrill(t)
+	d.takeOver()
+	d.order(conn.Command{Kind: conn.CommandRecheck})
+	if s := d.sent(clientEnd); !d.clientGets(flagFIN) || [2]uint32{s.ack, s.seq} != d.ends() {
+		t.Errorf("the client gets %+v, want a FIN at %v", s, d.ends())
+	}
+}

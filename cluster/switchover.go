@@ -26,7 +26,7 @@ func (e *Election) switchOver(to string) error {
 	if _, err := e.chooseSuccessor(to); err != nil { // first, so that a refusal disturbs no client
 		return err
 	}
-	defer e.gateway.DismissClients(m.ctx)()
+	defer e.gateway.DismissClients(m.ctx, func() {})()
 	e.readDecisions() // the successor must not miss a command that has just been given
 	successor, err := e.chooseSuccessor(to)
 	if err != nil {
@@ -135,15 +135,20 @@ func (e *Election) canHandOver() bool { return e.serving && e.machine.HasEligibl
 
 // dismissClients calls Gateway.DismissClients for all virtual IPs that can move, at the same time.
 func (m *Member) dismissClients(ctx context.Context) (end func()) {
-	var dismissing sync.WaitGroup
-	ends := make(chan func(), len(m.elections))
 	m.mu.Lock()
-	for _, e := range m.elections {
-		if e.canHandOver() {
-			dismissing.Go(func() { ends <- e.gateway.DismissClients(ctx) })
-		}
-	}
+	moving := slices.DeleteFunc(slices.Clone(m.elections), func(e *Election) bool { return !e.canHandOver() })
 	m.mu.Unlock()
+	// The virtual IPs move together. Clients that were dismissed early would wait for a download at another virtual IP.
+	var lulls, dismissing sync.WaitGroup
+	lulls.Add(len(moving))
+	awaitOtherLulls := func() {
+		lulls.Done()
+		lulls.Wait()
+	}
+	ends := make(chan func(), len(moving))
+	for _, e := range moving {
+		dismissing.Go(func() { ends <- e.gateway.DismissClients(ctx, awaitOtherLulls) })
+	}
 	dismissing.Wait()
 	close(ends)
 	return func() {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"net/netip"
 	"os"
 	"slices"
@@ -15,12 +16,11 @@ import (
 	"sttcp/proxy/balance"
 	"sttcp/proxy/catalog"
 	"sttcp/proxy/conn"
-	"sttcp/proxy/datapath"
+	"sttcp/proxy/front"
 	"sttcp/proxy/front/control"
 	"sttcp/proxy/front/supervisor"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/state"
-	"sttcp/proxy/wait"
 )
 
 // workers connects the Controller with the workers, which terminate connections. One with a relay is in the data plane's
@@ -169,71 +169,42 @@ func (w *workers) reportDrift(service string, id uint16, reason string) {
 // not get them without the virtual IP.
 func (w *workers) hasUnsentData() bool {
 	const fin = 1
-	return hasSocket(w.services, func(_ *service, socket *netlink.Socket) bool { return socket.WQueue > fin })
-}
-
-// hasSocket reports whether the workers' socket for a client of some services meets a condition.
-func hasSocket(services []*service, holds func(*service, *netlink.Socket) bool) bool {
-	if len(services) == 0 {
-		return false
-	}
-	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
-		sockets, _ := netlink.SocketDiagTCP(family) // a kernel without inet_diag cannot tell
-		for _, socket := range sockets {
-			_, local := endsOf(socket)
-			holdsForService := func(s *service) bool {
-				return s.Config.HasPort(socket.ID.SourcePort) && slices.Contains(s.Destinations, local) && holds(s, socket)
-			}
-			if socket.State != unix.BPF_TCP_LISTEN && slices.ContainsFunc(services, holdsForService) {
-				return true
-			}
+	for _, socket := range clientSockets(w.services) {
+		if socket.WQueue > fin {
+			return true
 		}
 	}
 	return false
 }
 
-// endsOf returns the client of a socket, and the address to which it has connected.
-func endsOf(socket *netlink.Socket) (client netip.AddrPort, local netip.Addr) {
-	local, _ = netip.AddrFromSlice(socket.ID.Source)
-	remote, _ := netip.AddrFromSlice(socket.ID.Destination)
-	return netip.AddrPortFrom(remote.Unmap(), socket.ID.DestinationPort), local.Unmap()
-}
-
-const (
-	// dismissalTime is how long a planned handover waits for relayed connections to come to rest. New clients wait meanwhile.
-	dismissalTime = 5 * time.Second
-	// longestHandover bounds the further wait of new clients, in case the daemon dies before the handover has ended.
-	longestHandover = 10 * time.Second
-)
-
-// DismissClients prepares a planned handover, which relayed connections do not survive. It makes new ones wait, and has the workers
-// close the others in order when they rest. It returns when none is left, or after some seconds. The caller calls end after the
-// handover, or if that has failed.
-func (v *Shard) DismissClients(ctx context.Context) (end func()) {
-	services := slices.DeleteFunc(v.carried(), func(s *service) bool { return !s.Config.HasRelay() })
-	settings := map[*service]*control.Service{}
-	setLeaving := func(until uint64) {
-		for _, s := range services {
-			v.c.datapath.DeferClients(v.part(s.ID), until)
-			v.c.workers.Update(s.Key, func(to *control.Service) {
-				control.Mark(&to.LeavingShards, v.number(), until != 0)
-				settings[s] = to
-			})
+// clientSockets yields the workers' sockets for the clients of some services, each with its service.
+func clientSockets(services []*service) iter.Seq2[*service, *netlink.Socket] {
+	return func(yield func(*service, *netlink.Socket) bool) {
+		if len(services) == 0 {
+			return
+		}
+		for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
+			sockets, _ := netlink.SocketDiagTCP(family) // a kernel without inet_diag cannot tell
+			for _, socket := range sockets {
+				local := endsOf(socket).To
+				i := slices.IndexFunc(services, func(s *service) bool {
+					return s.Config.HasPort(local.Port()) && slices.Contains(s.Destinations, local.Addr())
+				})
+				isOfClient := i >= 0 && socket.State != unix.BPF_TCP_LISTEN
+				if isOfClient && !yield(services[i], socket) {
+					return
+				}
+			}
 		}
 	}
-	setLeaving(datapath.BootTime() + uint64(dismissalTime+longestHandover))
-	ctx, cancel := context.WithTimeout(ctx, dismissalTime)
-	defer cancel()
-	isOpenInShard := func(s *service, socket *netlink.Socket) bool {
-		return lacksEnd(socket) && settings[s].ShardOf(endsOf(socket)) == v.number()
-	}
-	if wait.Poll(ctx, func() bool { return !hasSocket(services, isOpenInShard) }) != nil {
-		v.c.log.Warn("some connections of the worker have not come to rest, and end with the handover", "virtual_ip", v.cfg.Name)
-	}
-	return func() { setLeaving(0) }
 }
 
-// lacksEnd reports whether the peer of a socket has not acknowledged its FIN yet. That includes clients that no worker has accepted.
-func lacksEnd(socket *netlink.Socket) bool {
-	return !slices.Contains([]uint8{unix.BPF_TCP_FIN_WAIT2, unix.BPF_TCP_TIME_WAIT, unix.BPF_TCP_CLOSE}, socket.State)
+// endsOf returns the peer of a socket, and the address to which the peer has connected.
+func endsOf(socket *netlink.Socket) front.Caller {
+	local, _ := netip.AddrFromSlice(socket.ID.Source)
+	remote, _ := netip.AddrFromSlice(socket.ID.Destination)
+	return front.Caller{
+		From: netip.AddrPortFrom(remote.Unmap(), socket.ID.DestinationPort),
+		To:   netip.AddrPortFrom(local.Unmap(), socket.ID.SourcePort),
+	}
 }

@@ -56,6 +56,14 @@ type Client interface {
 	// OnDismissal sets a function that the worker calls before a planned handover or stop, possibly at once or repeatedly. It must not
 	// wait. The Handler then closes the connection in order as soon as it rests. If only silence shows that, it must last for quiet.
 	OnDismissal(dismiss func(quiet time.Duration))
+	// ShowExchange sets a function that returns the connection's latest exchange, and must not wait. quiet is as for OnDismissal.
+	ShowExchange(latest func(quiet time.Duration) Exchange)
+}
+
+// Exchange is what passes on a connection between two rests, such as a request and its response.
+type Exchange struct {
+	Number uint64 // increases when a client of HTTP/1 begins its next exchange
+	IsOver bool   // the connection rests, so a dismissal would close it at once
 }
 
 // Hello is what a client of TLS has asked for, as far as the gateway has agreed. All fields may be empty.

@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"net/netip"
 	"os"
+	"path/filepath"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -32,15 +33,22 @@ type entrance struct {
 }
 
 func newEntrance(t *testing.T, voters ...string) *entrance {
+	e := prepareEntrance(t, voters...)
+	e.MustStart(e.config)
+	return e
+}
+
+// prepareEntrance is newEntrance without the start of the gateways.
+func prepareEntrance(t *testing.T, voters ...string) *entrance {
 	e := &entrance{World: world.New(t, lab.Options{}, "g2")}
 	e.site = e.NewSite("site")
 	e.Serve(func(ctx context.Context, h *lab.Host) (*lab.Process, error) {
-		return rig.StartNginx(ctx, h, e.Lab.Dir, fmt.Sprintf(`access_log %s; default_type text/html; return 200 "hello";`, h.File("requests")))
+		const site = `access_log %s; default_type text/html; location / { return 200 "hello"; } location /download {}`
+		return rig.StartNginx(ctx, h, e.Lab.Dir, fmt.Sprintf(site, h.File("requests")))
 	})
 	e.config = rig.Config{Voters: voters, Services: []rig.Service{
 		{Name: "svc", Ports: "443", Servers: world.PlainServers, Extra: world.WebProtocol + "\nhealth: {timeout: 5s}\n" + e.site.Termination()},
 	}}
-	e.MustStart(e.config)
 	return e
 }
 
@@ -189,6 +197,128 @@ func TestPlannedHandoverFailsNoRequest(t *testing.T) {
 	if got, want := e.repeated.Load(), int64(clients*(world.Rounds()+1)); got != want {
 		t.Errorf("%d connections have ended, want %d", got, want)
 	}
+}
+
+// beginDownload requests a file that exceeds the client's receive buffer, so the download is in flight until finish reads the body.
+func (e *entrance) beginDownload(from netip.Addr, size int64) (finish func() error) {
+	e.Must(os.WriteFile(filepath.Join(e.Lab.Dir, "download"), make([]byte, size), 0o644))
+	response, err := e.DialTLS(e.site, from, 443).Get("/download")
+	e.Must(err)
+	return func() error {
+		defer response.Body.Close()
+		_, err := io.CopyN(io.Discard, response.Body, size)
+		return err
+	}
+}
+
+// beginHandover runs a handover in the background, and returns when the gateway has begun it.
+func (e *entrance) beginHandover(handOver func(*entrance) error) (await func()) {
+	result := make(chan error, 1)
+	go func() { result <- handOver(e) }()
+	e.Until("the start of the handover", func() error {
+		if e.repeated.Load() > 0 {
+			return nil
+		}
+		return e.Logged("the handover waits for requests in flight")
+	})
+	return func() { e.Must(<-result) }
+}
+
+func (e *entrance) switchOver() error {
+	_, err := e.Gateway.Command(e.Ctx, "switchover", "front4", "--yes")
+	return err
+}
+
+func (e *entrance) stop() error {
+	if err := e.Gateway.Signal(unix.SIGTERM); err != nil {
+		return err
+	}
+	return e.Gateway.Wait(e.Ctx)
+}
+
+// TestHandoverServesClientsDuringDownload reads a download only after new and kept-alive clients have been served. The download would not
+// survive the handover, so its last byte proves that they were served while the handover waited.
+func TestHandoverServesClientsDuringDownload(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		handOver func(*entrance) error
+		from     netip.Addr
+		size     int64
+	}{
+		"switchover":                 {(*entrance).switchOver, lab.VIP4, 16 << 20},
+		"rest in the send buffer":    {(*entrance).switchOver, lab.VIP4, 200 << 10},
+		"stop with other virtual IP": {(*entrance).stop, lab.VIP6, 16 << 20},
+	} {
+		t.Run(name, func(t *testing.T) {
+			const clients = 3
+			e := prepareEntrance(t, "g1", "g2")
+			overIPv6 := e.config.Services[0]
+			overIPv6.Name, overIPv6.IPv6 = "svc6", true
+			e.config.Services = append(e.config.Services, overIPv6)
+			e.MustStart(e.config)
+			_, standby := e.Roles()
+			finish := e.keepBusy(clients)
+			e.awaitClients(clients)
+			finishDownload := e.beginDownload(tt.from, tt.size)
+			keptAlive := e.DialTLS(e.site, lab.VIP4, 443)
+			_, err := e.post(keptAlive, "/before")
+			e.Must(err)
+
+			awaitHandover := e.beginHandover(tt.handOver)
+			for n := range 20 {
+				if _, err := e.post(keptAlive, fmt.Sprint("/kept-alive-", n)); err != nil {
+					t.Fatal("the kept-alive client:", err)
+				}
+				if _, err := e.post(e.DialTLS(e.site, lab.VIP4, 443), fmt.Sprint("/new-", n)); err != nil {
+					t.Fatal("a new client:", err)
+				}
+			}
+			e.Must(finishDownload())
+			awaitHandover()
+			e.Gateway = standby
+			e.awaitClients(clients)
+			finish()
+		})
+	}
+}
+
+// TestHandoverCutsOnlyOverdueDownload never reads its download. A slow POST that begins while the handover waits must outlast the
+// dismissal, and the dismissed clients must not wait for the download again.
+func TestHandoverCutsOnlyOverdueDownload(t *testing.T) {
+	t.Parallel()
+	const clients, limit = 3, 5 * time.Second
+	e := newEntrance(t, "g1", "g2")
+	e.Roles()
+	finish := e.keepBusy(clients)
+	e.awaitClients(clients)
+	e.beginDownload(lab.VIP4, 16<<20)
+	began := time.Now()
+	awaitHandover := e.beginHandover((*entrance).switchOver)
+
+	time.Sleep(limit / 2) // the POST's own limit then ends well after that of the download
+	if e.repeated.Load() > 0 {
+		t.Fatal("the clients were dismissed while the handover waited for the download")
+	}
+	slow := e.DialTLS(e.site, lab.VIP4, 443)
+	_, err := io.WriteString(slow, "POST /slow HTTP/1.1\r\n")
+	e.Must(err)
+	e.Until("the dismissal", func() error {
+		if got := e.repeated.Load(); got < clients {
+			return fmt.Errorf("%d connections have ended", got)
+		}
+		return nil
+	})
+	dismissed := time.Now()
+	_, err = io.WriteString(slow, "Host: web\r\nContent-Length: 2\r\n\r\nhi")
+	e.Must(err)
+	if response, err := io.ReadAll(slow.Reader); err != nil || !strings.HasSuffix(string(response), "hello") {
+		t.Errorf("the slow POST has got %q and %v", response, err)
+	}
+	awaitHandover()
+	labtest.Within(t, "the switchover", time.Since(began), limit+time.Second)
+	e.Must(e.Logged("have not come to rest", "connections=1"))
+	finish() // each client first connects to the next gateway
+	labtest.Within(t, "the pause of the other clients", time.Since(dismissed), 1500*time.Millisecond)
 }
 
 // TestPreemptionFailsNoRequest lets the preferred gateway return under busy HTTPS clients.

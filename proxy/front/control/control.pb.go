@@ -163,6 +163,163 @@ func (x *Serials) GetSerials() []uint32 {
 	return nil
 }
 
+type Shard struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Number        uint32                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Shard) Reset() {
+	*x = Shard{}
+	mi := &file_control_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Shard) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Shard) ProtoMessage() {}
+
+func (x *Shard) ProtoReflect() protoreflect.Message {
+	mi := &file_control_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Shard.ProtoReflect.Descriptor instead.
+func (*Shard) Descriptor() ([]byte, []int) {
+	return file_control_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Shard) GetNumber() uint32 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+type Exchanges struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Exchanges     []*Exchange            `protobuf:"bytes,1,rep,name=exchanges,proto3" json:"exchanges,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Exchanges) Reset() {
+	*x = Exchanges{}
+	mi := &file_control_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Exchanges) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Exchanges) ProtoMessage() {}
+
+func (x *Exchanges) ProtoReflect() protoreflect.Message {
+	mi := &file_control_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Exchanges.ProtoReflect.Descriptor instead.
+func (*Exchanges) Descriptor() ([]byte, []int) {
+	return file_control_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Exchanges) GetExchanges() []*Exchange {
+	if x != nil {
+		return x.Exchanges
+	}
+	return nil
+}
+
+// Exchange is a front.Exchange, with the addresses of its socket.
+type Exchange struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Peer          string                 `protobuf:"bytes,1,opt,name=peer,proto3" json:"peer,omitempty"` // ADDRESS:PORT
+	Local         string                 `protobuf:"bytes,2,opt,name=local,proto3" json:"local,omitempty"`
+	Number        uint64                 `protobuf:"varint,3,opt,name=number,proto3" json:"number,omitempty"`
+	IsOver        bool                   `protobuf:"varint,4,opt,name=is_over,json=isOver,proto3" json:"is_over,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Exchange) Reset() {
+	*x = Exchange{}
+	mi := &file_control_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Exchange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Exchange) ProtoMessage() {}
+
+func (x *Exchange) ProtoReflect() protoreflect.Message {
+	mi := &file_control_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Exchange.ProtoReflect.Descriptor instead.
+func (*Exchange) Descriptor() ([]byte, []int) {
+	return file_control_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *Exchange) GetPeer() string {
+	if x != nil {
+		return x.Peer
+	}
+	return ""
+}
+
+func (x *Exchange) GetLocal() string {
+	if x != nil {
+		return x.Local
+	}
+	return ""
+}
+
+func (x *Exchange) GetNumber() uint64 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *Exchange) GetIsOver() bool {
+	if x != nil {
+		return x.IsOver
+	}
+	return false
+}
+
 // Settings replace all former ones.
 type Settings struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -174,7 +331,7 @@ type Settings struct {
 
 func (x *Settings) Reset() {
 	*x = Settings{}
-	mi := &file_control_proto_msgTypes[2]
+	mi := &file_control_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -186,7 +343,7 @@ func (x *Settings) String() string {
 func (*Settings) ProtoMessage() {}
 
 func (x *Settings) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[2]
+	mi := &file_control_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -199,7 +356,7 @@ func (x *Settings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Settings.ProtoReflect.Descriptor instead.
 func (*Settings) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{2}
+	return file_control_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Settings) GetPhase() Phase {
@@ -234,7 +391,7 @@ type Service struct {
 
 func (x *Service) Reset() {
 	*x = Service{}
-	mi := &file_control_proto_msgTypes[3]
+	mi := &file_control_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -246,7 +403,7 @@ func (x *Service) String() string {
 func (*Service) ProtoMessage() {}
 
 func (x *Service) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[3]
+	mi := &file_control_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -259,7 +416,7 @@ func (x *Service) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Service.ProtoReflect.Descriptor instead.
 func (*Service) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{3}
+	return file_control_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Service) GetId() uint32 {
@@ -348,7 +505,7 @@ type Server struct {
 
 func (x *Server) Reset() {
 	*x = Server{}
-	mi := &file_control_proto_msgTypes[4]
+	mi := &file_control_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -360,7 +517,7 @@ func (x *Server) String() string {
 func (*Server) ProtoMessage() {}
 
 func (x *Server) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[4]
+	mi := &file_control_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -373,7 +530,7 @@ func (x *Server) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Server.ProtoReflect.Descriptor instead.
 func (*Server) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{4}
+	return file_control_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Server) GetId() uint32 {
@@ -450,7 +607,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_control_proto_msgTypes[5]
+	mi := &file_control_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -462,7 +619,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[5]
+	mi := &file_control_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -475,7 +632,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{5}
+	return file_control_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Event) GetKind() isEvent_Kind {
@@ -605,7 +762,7 @@ type Heartbeat struct {
 
 func (x *Heartbeat) Reset() {
 	*x = Heartbeat{}
-	mi := &file_control_proto_msgTypes[6]
+	mi := &file_control_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -617,7 +774,7 @@ func (x *Heartbeat) String() string {
 func (*Heartbeat) ProtoMessage() {}
 
 func (x *Heartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[6]
+	mi := &file_control_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -630,7 +787,7 @@ func (x *Heartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Heartbeat.ProtoReflect.Descriptor instead.
 func (*Heartbeat) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{6}
+	return file_control_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Heartbeat) GetPhase() Phase {
@@ -660,7 +817,7 @@ type Record struct {
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_control_proto_msgTypes[7]
+	mi := &file_control_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -672,7 +829,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[7]
+	mi := &file_control_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -685,7 +842,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{7}
+	return file_control_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Record) GetUnixNanos() int64 {
@@ -727,7 +884,7 @@ type MissedUpload struct {
 
 func (x *MissedUpload) Reset() {
 	*x = MissedUpload{}
-	mi := &file_control_proto_msgTypes[8]
+	mi := &file_control_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -739,7 +896,7 @@ func (x *MissedUpload) String() string {
 func (*MissedUpload) ProtoMessage() {}
 
 func (x *MissedUpload) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[8]
+	mi := &file_control_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -752,7 +909,7 @@ func (x *MissedUpload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissedUpload.ProtoReflect.Descriptor instead.
 func (*MissedUpload) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{8}
+	return file_control_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *MissedUpload) GetService() string {
@@ -781,7 +938,7 @@ type Drift struct {
 
 func (x *Drift) Reset() {
 	*x = Drift{}
-	mi := &file_control_proto_msgTypes[9]
+	mi := &file_control_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -793,7 +950,7 @@ func (x *Drift) String() string {
 func (*Drift) ProtoMessage() {}
 
 func (x *Drift) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[9]
+	mi := &file_control_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -806,7 +963,7 @@ func (x *Drift) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drift.ProtoReflect.Descriptor instead.
 func (*Drift) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{9}
+	return file_control_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Drift) GetService() string {
@@ -846,7 +1003,7 @@ type Hello struct {
 
 func (x *Hello) Reset() {
 	*x = Hello{}
-	mi := &file_control_proto_msgTypes[10]
+	mi := &file_control_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -858,7 +1015,7 @@ func (x *Hello) String() string {
 func (*Hello) ProtoMessage() {}
 
 func (x *Hello) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[10]
+	mi := &file_control_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -871,7 +1028,7 @@ func (x *Hello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hello.ProtoReflect.Descriptor instead.
 func (*Hello) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{10}
+	return file_control_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Hello) GetService() string {
@@ -936,7 +1093,7 @@ type Ended struct {
 
 func (x *Ended) Reset() {
 	*x = Ended{}
-	mi := &file_control_proto_msgTypes[11]
+	mi := &file_control_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -948,7 +1105,7 @@ func (x *Ended) String() string {
 func (*Ended) ProtoMessage() {}
 
 func (x *Ended) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[11]
+	mi := &file_control_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -961,7 +1118,7 @@ func (x *Ended) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ended.ProtoReflect.Descriptor instead.
 func (*Ended) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{11}
+	return file_control_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Ended) GetConnection() *Connection {
@@ -1003,7 +1160,7 @@ type Listing struct {
 
 func (x *Listing) Reset() {
 	*x = Listing{}
-	mi := &file_control_proto_msgTypes[12]
+	mi := &file_control_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1015,7 +1172,7 @@ func (x *Listing) String() string {
 func (*Listing) ProtoMessage() {}
 
 func (x *Listing) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[12]
+	mi := &file_control_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1028,7 +1185,7 @@ func (x *Listing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Listing.ProtoReflect.Descriptor instead.
 func (*Listing) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{12}
+	return file_control_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Listing) GetConnections() []*Connection {
@@ -1066,7 +1223,7 @@ type Counts struct {
 
 func (x *Counts) Reset() {
 	*x = Counts{}
-	mi := &file_control_proto_msgTypes[13]
+	mi := &file_control_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1078,7 +1235,7 @@ func (x *Counts) String() string {
 func (*Counts) ProtoMessage() {}
 
 func (x *Counts) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[13]
+	mi := &file_control_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1091,7 +1248,7 @@ func (x *Counts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Counts.ProtoReflect.Descriptor instead.
 func (*Counts) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{13}
+	return file_control_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Counts) GetPending() uint32 {
@@ -1151,7 +1308,7 @@ type Connection struct {
 
 func (x *Connection) Reset() {
 	*x = Connection{}
-	mi := &file_control_proto_msgTypes[14]
+	mi := &file_control_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1163,7 +1320,7 @@ func (x *Connection) String() string {
 func (*Connection) ProtoMessage() {}
 
 func (x *Connection) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[14]
+	mi := &file_control_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1176,7 +1333,7 @@ func (x *Connection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Connection.ProtoReflect.Descriptor instead.
 func (*Connection) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{14}
+	return file_control_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Connection) GetSerial() uint32 {
@@ -1280,7 +1437,7 @@ type Leg struct {
 
 func (x *Leg) Reset() {
 	*x = Leg{}
-	mi := &file_control_proto_msgTypes[15]
+	mi := &file_control_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1292,7 +1449,7 @@ func (x *Leg) String() string {
 func (*Leg) ProtoMessage() {}
 
 func (x *Leg) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[15]
+	mi := &file_control_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1305,7 +1462,7 @@ func (x *Leg) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Leg.ProtoReflect.Descriptor instead.
 func (*Leg) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{15}
+	return file_control_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Leg) GetServer() uint32 {
@@ -1329,7 +1486,16 @@ const file_control_proto_rawDesc = "" +
 	"\rcontrol.proto\x12\vsttcp.front\"\t\n" +
 	"\aNothing\"#\n" +
 	"\aSerials\x12\x18\n" +
-	"\aserials\x18\x01 \x03(\rR\aserials\"\xc8\x01\n" +
+	"\aserials\x18\x01 \x03(\rR\aserials\"\x1f\n" +
+	"\x05Shard\x12\x16\n" +
+	"\x06number\x18\x01 \x01(\rR\x06number\"@\n" +
+	"\tExchanges\x123\n" +
+	"\texchanges\x18\x01 \x03(\v2\x15.sttcp.front.ExchangeR\texchanges\"e\n" +
+	"\bExchange\x12\x12\n" +
+	"\x04peer\x18\x01 \x01(\tR\x04peer\x12\x14\n" +
+	"\x05local\x18\x02 \x01(\tR\x05local\x12\x16\n" +
+	"\x06number\x18\x03 \x01(\x04R\x06number\x12\x17\n" +
+	"\ais_over\x18\x04 \x01(\bR\x06isOver\"\xc8\x01\n" +
 	"\bSettings\x12(\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x12.sttcp.front.PhaseR\x05phase\x12?\n" +
 	"\bservices\x18\x02 \x03(\v2#.sttcp.front.Settings.ServicesEntryR\bservices\x1aQ\n" +
@@ -1443,10 +1609,11 @@ const file_control_proto_rawDesc = "" +
 	"\tACCEPTING\x10\x01\x12\f\n" +
 	"\bDRAINING\x10\x02\x12\f\n" +
 	"\bSTOPPING\x10\x03\x12\f\n" +
-	"\bABORTING\x10\x042\x91\x02\n" +
+	"\bABORTING\x10\x042\xce\x02\n" +
 	"\x06Worker\x127\n" +
 	"\x06Follow\x12\x15.sttcp.front.Settings\x1a\x12.sttcp.front.Event(\x010\x01\x122\n" +
-	"\x04List\x12\x14.sttcp.front.Nothing\x1a\x14.sttcp.front.Listing\x122\n" +
+	"\x04List\x12\x14.sttcp.front.Nothing\x1a\x14.sttcp.front.Listing\x12;\n" +
+	"\rListExchanges\x12\x12.sttcp.front.Shard\x1a\x16.sttcp.front.Exchanges\x122\n" +
 	"\x04Kill\x12\x14.sttcp.front.Serials\x1a\x14.sttcp.front.Nothing\x122\n" +
 	"\bComplete\x12\x12.sttcp.front.Hello\x1a\x12.sttcp.front.Hello\x122\n" +
 	"\x06Answer\x12\x12.sttcp.front.Hello\x1a\x14.sttcp.front.NothingB\x1bZ\x19sttcp/proxy/front/controlb\x06proto3"
@@ -1464,61 +1631,67 @@ func file_control_proto_rawDescGZIP() []byte {
 }
 
 var file_control_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_control_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
+var file_control_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_control_proto_goTypes = []any{
 	(Phase)(0),           // 0: sttcp.front.Phase
 	(*Nothing)(nil),      // 1: sttcp.front.Nothing
 	(*Serials)(nil),      // 2: sttcp.front.Serials
-	(*Settings)(nil),     // 3: sttcp.front.Settings
-	(*Service)(nil),      // 4: sttcp.front.Service
-	(*Server)(nil),       // 5: sttcp.front.Server
-	(*Event)(nil),        // 6: sttcp.front.Event
-	(*Heartbeat)(nil),    // 7: sttcp.front.Heartbeat
-	(*Record)(nil),       // 8: sttcp.front.Record
-	(*MissedUpload)(nil), // 9: sttcp.front.MissedUpload
-	(*Drift)(nil),        // 10: sttcp.front.Drift
-	(*Hello)(nil),        // 11: sttcp.front.Hello
-	(*Ended)(nil),        // 12: sttcp.front.Ended
-	(*Listing)(nil),      // 13: sttcp.front.Listing
-	(*Counts)(nil),       // 14: sttcp.front.Counts
-	(*Connection)(nil),   // 15: sttcp.front.Connection
-	(*Leg)(nil),          // 16: sttcp.front.Leg
-	nil,                  // 17: sttcp.front.Settings.ServicesEntry
-	nil,                  // 18: sttcp.front.Listing.ServicesEntry
+	(*Shard)(nil),        // 3: sttcp.front.Shard
+	(*Exchanges)(nil),    // 4: sttcp.front.Exchanges
+	(*Exchange)(nil),     // 5: sttcp.front.Exchange
+	(*Settings)(nil),     // 6: sttcp.front.Settings
+	(*Service)(nil),      // 7: sttcp.front.Service
+	(*Server)(nil),       // 8: sttcp.front.Server
+	(*Event)(nil),        // 9: sttcp.front.Event
+	(*Heartbeat)(nil),    // 10: sttcp.front.Heartbeat
+	(*Record)(nil),       // 11: sttcp.front.Record
+	(*MissedUpload)(nil), // 12: sttcp.front.MissedUpload
+	(*Drift)(nil),        // 13: sttcp.front.Drift
+	(*Hello)(nil),        // 14: sttcp.front.Hello
+	(*Ended)(nil),        // 15: sttcp.front.Ended
+	(*Listing)(nil),      // 16: sttcp.front.Listing
+	(*Counts)(nil),       // 17: sttcp.front.Counts
+	(*Connection)(nil),   // 18: sttcp.front.Connection
+	(*Leg)(nil),          // 19: sttcp.front.Leg
+	nil,                  // 20: sttcp.front.Settings.ServicesEntry
+	nil,                  // 21: sttcp.front.Listing.ServicesEntry
 }
 var file_control_proto_depIdxs = []int32{
-	0,  // 0: sttcp.front.Settings.phase:type_name -> sttcp.front.Phase
-	17, // 1: sttcp.front.Settings.services:type_name -> sttcp.front.Settings.ServicesEntry
-	5,  // 2: sttcp.front.Service.servers:type_name -> sttcp.front.Server
-	7,  // 3: sttcp.front.Event.heartbeat:type_name -> sttcp.front.Heartbeat
-	8,  // 4: sttcp.front.Event.record:type_name -> sttcp.front.Record
-	12, // 5: sttcp.front.Event.ended:type_name -> sttcp.front.Ended
-	9,  // 6: sttcp.front.Event.missed_upload:type_name -> sttcp.front.MissedUpload
-	13, // 7: sttcp.front.Event.last:type_name -> sttcp.front.Listing
-	10, // 8: sttcp.front.Event.drift:type_name -> sttcp.front.Drift
-	11, // 9: sttcp.front.Event.question:type_name -> sttcp.front.Hello
-	0,  // 10: sttcp.front.Heartbeat.phase:type_name -> sttcp.front.Phase
-	15, // 11: sttcp.front.Ended.connection:type_name -> sttcp.front.Connection
-	15, // 12: sttcp.front.Listing.connections:type_name -> sttcp.front.Connection
-	18, // 13: sttcp.front.Listing.services:type_name -> sttcp.front.Listing.ServicesEntry
-	16, // 14: sttcp.front.Connection.legs:type_name -> sttcp.front.Leg
-	4,  // 15: sttcp.front.Settings.ServicesEntry.value:type_name -> sttcp.front.Service
-	14, // 16: sttcp.front.Listing.ServicesEntry.value:type_name -> sttcp.front.Counts
-	3,  // 17: sttcp.front.Worker.Follow:input_type -> sttcp.front.Settings
-	1,  // 18: sttcp.front.Worker.List:input_type -> sttcp.front.Nothing
-	2,  // 19: sttcp.front.Worker.Kill:input_type -> sttcp.front.Serials
-	11, // 20: sttcp.front.Worker.Complete:input_type -> sttcp.front.Hello
-	11, // 21: sttcp.front.Worker.Answer:input_type -> sttcp.front.Hello
-	6,  // 22: sttcp.front.Worker.Follow:output_type -> sttcp.front.Event
-	13, // 23: sttcp.front.Worker.List:output_type -> sttcp.front.Listing
-	1,  // 24: sttcp.front.Worker.Kill:output_type -> sttcp.front.Nothing
-	11, // 25: sttcp.front.Worker.Complete:output_type -> sttcp.front.Hello
-	1,  // 26: sttcp.front.Worker.Answer:output_type -> sttcp.front.Nothing
-	22, // [22:27] is the sub-list for method output_type
-	17, // [17:22] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	5,  // 0: sttcp.front.Exchanges.exchanges:type_name -> sttcp.front.Exchange
+	0,  // 1: sttcp.front.Settings.phase:type_name -> sttcp.front.Phase
+	20, // 2: sttcp.front.Settings.services:type_name -> sttcp.front.Settings.ServicesEntry
+	8,  // 3: sttcp.front.Service.servers:type_name -> sttcp.front.Server
+	10, // 4: sttcp.front.Event.heartbeat:type_name -> sttcp.front.Heartbeat
+	11, // 5: sttcp.front.Event.record:type_name -> sttcp.front.Record
+	15, // 6: sttcp.front.Event.ended:type_name -> sttcp.front.Ended
+	12, // 7: sttcp.front.Event.missed_upload:type_name -> sttcp.front.MissedUpload
+	16, // 8: sttcp.front.Event.last:type_name -> sttcp.front.Listing
+	13, // 9: sttcp.front.Event.drift:type_name -> sttcp.front.Drift
+	14, // 10: sttcp.front.Event.question:type_name -> sttcp.front.Hello
+	0,  // 11: sttcp.front.Heartbeat.phase:type_name -> sttcp.front.Phase
+	18, // 12: sttcp.front.Ended.connection:type_name -> sttcp.front.Connection
+	18, // 13: sttcp.front.Listing.connections:type_name -> sttcp.front.Connection
+	21, // 14: sttcp.front.Listing.services:type_name -> sttcp.front.Listing.ServicesEntry
+	19, // 15: sttcp.front.Connection.legs:type_name -> sttcp.front.Leg
+	7,  // 16: sttcp.front.Settings.ServicesEntry.value:type_name -> sttcp.front.Service
+	17, // 17: sttcp.front.Listing.ServicesEntry.value:type_name -> sttcp.front.Counts
+	6,  // 18: sttcp.front.Worker.Follow:input_type -> sttcp.front.Settings
+	1,  // 19: sttcp.front.Worker.List:input_type -> sttcp.front.Nothing
+	3,  // 20: sttcp.front.Worker.ListExchanges:input_type -> sttcp.front.Shard
+	2,  // 21: sttcp.front.Worker.Kill:input_type -> sttcp.front.Serials
+	14, // 22: sttcp.front.Worker.Complete:input_type -> sttcp.front.Hello
+	14, // 23: sttcp.front.Worker.Answer:input_type -> sttcp.front.Hello
+	9,  // 24: sttcp.front.Worker.Follow:output_type -> sttcp.front.Event
+	16, // 25: sttcp.front.Worker.List:output_type -> sttcp.front.Listing
+	4,  // 26: sttcp.front.Worker.ListExchanges:output_type -> sttcp.front.Exchanges
+	1,  // 27: sttcp.front.Worker.Kill:output_type -> sttcp.front.Nothing
+	14, // 28: sttcp.front.Worker.Complete:output_type -> sttcp.front.Hello
+	1,  // 29: sttcp.front.Worker.Answer:output_type -> sttcp.front.Nothing
+	24, // [24:30] is the sub-list for method output_type
+	18, // [18:24] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_control_proto_init() }
@@ -1526,7 +1699,7 @@ func file_control_proto_init() {
 	if File_control_proto != nil {
 		return
 	}
-	file_control_proto_msgTypes[5].OneofWrappers = []any{
+	file_control_proto_msgTypes[8].OneofWrappers = []any{
 		(*Event_Heartbeat)(nil),
 		(*Event_Record)(nil),
 		(*Event_Ended)(nil),
@@ -1541,7 +1714,7 @@ func file_control_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_control_proto_rawDesc), len(file_control_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   18,
+			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -25,11 +25,12 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Worker_Follow_FullMethodName   = "/sttcp.front.Worker/Follow"
-	Worker_List_FullMethodName     = "/sttcp.front.Worker/List"
-	Worker_Kill_FullMethodName     = "/sttcp.front.Worker/Kill"
-	Worker_Complete_FullMethodName = "/sttcp.front.Worker/Complete"
-	Worker_Answer_FullMethodName   = "/sttcp.front.Worker/Answer"
+	Worker_Follow_FullMethodName        = "/sttcp.front.Worker/Follow"
+	Worker_List_FullMethodName          = "/sttcp.front.Worker/List"
+	Worker_ListExchanges_FullMethodName = "/sttcp.front.Worker/ListExchanges"
+	Worker_Kill_FullMethodName          = "/sttcp.front.Worker/Kill"
+	Worker_Complete_FullMethodName      = "/sttcp.front.Worker/Complete"
+	Worker_Answer_FullMethodName        = "/sttcp.front.Worker/Answer"
 )
 
 // WorkerClient is the client API for Worker service.
@@ -43,6 +44,8 @@ type WorkerClient interface {
 	Follow(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[Settings, Event], error)
 	// List returns the connections that the data plane's table does not show.
 	List(ctx context.Context, in *Nothing, opts ...grpc.CallOption) (*Listing, error)
+	// ListExchanges returns the latest exchange of each relayed connection in a shard.
+	ListExchanges(ctx context.Context, in *Shard, opts ...grpc.CallOption) (*Exchanges, error)
 	// Kill resets connections. It ignores those that have ended.
 	Kill(ctx context.Context, in *Serials, opts ...grpc.CallOption) (*Nothing, error)
 	// Complete completes a hello if the worker has its client.
@@ -76,6 +79,16 @@ func (c *workerClient) List(ctx context.Context, in *Nothing, opts ...grpc.CallO
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Listing)
 	err := c.cc.Invoke(ctx, Worker_List_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *workerClient) ListExchanges(ctx context.Context, in *Shard, opts ...grpc.CallOption) (*Exchanges, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Exchanges)
+	err := c.cc.Invoke(ctx, Worker_ListExchanges_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -123,6 +136,8 @@ type WorkerServer interface {
 	Follow(grpc.BidiStreamingServer[Settings, Event]) error
 	// List returns the connections that the data plane's table does not show.
 	List(context.Context, *Nothing) (*Listing, error)
+	// ListExchanges returns the latest exchange of each relayed connection in a shard.
+	ListExchanges(context.Context, *Shard) (*Exchanges, error)
 	// Kill resets connections. It ignores those that have ended.
 	Kill(context.Context, *Serials) (*Nothing, error)
 	// Complete completes a hello if the worker has its client.
@@ -144,6 +159,9 @@ func (UnimplementedWorkerServer) Follow(grpc.BidiStreamingServer[Settings, Event
 }
 func (UnimplementedWorkerServer) List(context.Context, *Nothing) (*Listing, error) {
 	return nil, status.Error(codes.Unimplemented, "method List not implemented")
+}
+func (UnimplementedWorkerServer) ListExchanges(context.Context, *Shard) (*Exchanges, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListExchanges not implemented")
 }
 func (UnimplementedWorkerServer) Kill(context.Context, *Serials) (*Nothing, error) {
 	return nil, status.Error(codes.Unimplemented, "method Kill not implemented")
@@ -196,6 +214,24 @@ func _Worker_List_Handler(srv interface{}, ctx context.Context, dec func(interfa
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(WorkerServer).List(ctx, req.(*Nothing))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Worker_ListExchanges_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(Shard)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(WorkerServer).ListExchanges(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Worker_ListExchanges_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(WorkerServer).ListExchanges(ctx, req.(*Shard))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -264,6 +300,10 @@ var Worker_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "List",
 			Handler:    _Worker_List_Handler,
+		},
+		{
+			MethodName: "ListExchanges",
+			Handler:    _Worker_ListExchanges_Handler,
 		},
 		{
 			MethodName: "Kill",

@@ -70,6 +70,13 @@ func New(cfg Config) *Supervisor {
 	return s
 }
 
+// Settings returns the settings of a service, or nil. The caller must not change them.
+func (s *Supervisor) Settings(service string) *control.Service {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.services[service]
+}
+
 // Update changes the settings of a service for all workers. It does not wait for them.
 func (s *Supervisor) Update(service string, change func(*control.Service)) {
 	s.mu.Lock()

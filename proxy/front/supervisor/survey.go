@@ -15,6 +15,7 @@ import (
 
 	"sttcp/proxy/conn"
 	"sttcp/proxy/datapath"
+	"sttcp/proxy/front"
 	"sttcp/proxy/front/control"
 )
 
@@ -95,6 +96,32 @@ func (s *Supervisor) Kill(ids []conn.ID) (err error) {
 		}
 	}
 	return err
+}
+
+// Exchanges returns the latest exchange of each relayed connection in a shard, by the addresses of its socket.
+func (s *Supervisor) Exchanges(shard uint8) (map[front.Caller]front.Exchange, error) {
+	latest := map[front.Caller]front.Exchange{}
+	for _, p := range s.processes() {
+		var listed *control.Exchanges
+		err := p.call(brief, func(ctx context.Context) (err error) {
+			listed, err = p.client.ListExchanges(ctx, &control.Shard{Number: uint32(shard)})
+			return err
+		})
+		if err != nil {
+			return nil, fmt.Errorf("list the exchanges: %w", err)
+		}
+		for _, e := range listed.GetExchanges() {
+			socket := front.Caller{From: socketAddress(e.GetPeer()), To: socketAddress(e.GetLocal())}
+			latest[socket] = front.Exchange{Number: e.GetNumber(), IsOver: e.GetIsOver()}
+		}
+	}
+	return latest, nil
+}
+
+// socketAddress parses ADDRESS:PORT. It drops a zone, which the kernel's list of sockets does not have.
+func socketAddress(text string) netip.AddrPort {
+	at, _ := netip.ParseAddrPort(text) // an invalid address matches no socket
+	return netip.AddrPortFrom(at.Addr().WithZone(""), at.Port())
 }
 
 // Survey is the state of all workers.

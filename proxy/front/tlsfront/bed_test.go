@@ -96,6 +96,8 @@ type client struct {
 	announced    front.Caller // zero: it has no balancer
 	hasProcessor bool
 	dismiss      chan func(time.Duration) // has room for one
+
+	latest chan func(time.Duration) front.Exchange // has room for one
 }
 
 func (c *client) Conn() *net.TCPConn                      { return c.conn }
@@ -105,6 +107,8 @@ func (c *client) ReleaseProcessor()                       { c.hasProcessor = fal
 func (c *client) EndHandshake()                           {}
 func (c *client) Admit(front.Describe)                    {}
 func (c *client) OnDismissal(dismiss func(time.Duration)) { c.dismiss <- dismiss }
+
+func (c *client) ShowExchange(latest func(time.Duration) front.Exchange) { c.latest <- latest }
 
 // peer is the test's end of a TLS connection.
 type peer struct {
@@ -166,6 +170,7 @@ func (b *bed) begin(config *tls.Config) *served {
 	c.client, c.caller = newPeer(tcp, tls.Client, config), front.CallerOf(c.inner[0])
 	b.dialed <- c.inner[1]
 	c.accepted = &client{conn: c.inner[0], announced: b.announced, dismiss: make(chan func(time.Duration), 1)}
+	c.accepted.latest = make(chan func(time.Duration) front.Exchange, 1)
 	go func() { c.ended <- b.handler.Serve(b.Ctx, c.accepted) }()
 	return c
 }

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"sttcp/proxy/front"
 	"sttcp/proxy/protocol"
 )
 
@@ -20,9 +21,10 @@ type dialogue struct {
 	mu        sync.Mutex
 	requests  protocol.Requests
 	responses protocol.Responses
-	isFramed  bool // see configs.Service.IsFramed
-	awaits    bool // the client has sent the last bytes
-	isQuiet   bool // nothing has passed since the timer was set
+	isFramed  bool      // see configs.Service.IsFramed
+	awaits    bool      // the client has sent the last bytes
+	passedAt  time.Time // when the last bytes have passed
+	exchanges uint64    // see front.Exchange.Number
 	quiet     time.Duration
 	timer     *time.Timer // nil until the dismissal
 	isClosed  bool
@@ -48,7 +50,7 @@ type (
 )
 
 func newDialogue(client clientStream, plane *socket, isFramed bool) *dialogue {
-	d := &dialogue{isFramed: isFramed}
+	d := &dialogue{isFramed: isFramed, passedAt: time.Now()}
 	d.client = &clientSide{client, d}
 	d.plane = &planeSide{plane, d}
 	return d
@@ -82,9 +84,12 @@ func (s *planeSide) read() (*chunk, error) {
 func (d *dialogue) passRequest(data []byte) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	if d.isBetweenRequests() {
+		d.exchanges++
+	}
 	d.requests.Write(data)
 	d.awaits = true
-	d.isQuiet = false
+	d.passedAt = time.Now()
 	return !d.isClosed
 }
 
@@ -102,7 +107,7 @@ func (d *dialogue) passResponse(c *chunk) bool {
 	}
 	d.requests.Remove(d.responses.Count())
 	d.awaits = false
-	d.isQuiet = false
+	d.passedAt = time.Now()
 	if d.timer != nil && d.hasAnsweredAll() {
 		d.close()
 	}
@@ -117,9 +122,8 @@ func (d *dialogue) dismiss(quiet time.Duration) {
 		return
 	}
 	d.quiet = quiet
-	d.isQuiet = true
-	d.timer = time.AfterFunc(quiet, d.checkQuiet)
-	if d.hasAnsweredAll() {
+	d.timer = time.AfterFunc(quiet-time.Since(d.passedAt), d.checkQuiet)
+	if d.rests(quiet) {
 		d.close()
 	}
 }
@@ -128,16 +132,36 @@ func (d *dialogue) dismiss(quiet time.Duration) {
 func (d *dialogue) checkQuiet() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	isFramed := d.isFramed || d.responses.Upgraded()
-	isUnused := d.isBetweenRequests()
+	left := d.quiet - time.Since(d.passedAt)
 	switch {
 	case d.isClosed:
-	case d.isQuiet && (isUnused || isFramed && !d.awaits):
+	case d.rests(d.quiet):
 		d.close()
-	default:
-		d.isQuiet = true
+	case left > 0:
+		d.timer.Reset(left)
+	default: // the connection can rest only after further bytes
 		d.timer.Reset(d.quiet)
 	}
+}
+
+// latestExchange serves front.Client.ShowExchange.
+func (d *dialogue) latestExchange(quiet time.Duration) front.Exchange {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return front.Exchange{Number: d.exchanges, IsOver: d.rests(quiet)}
+}
+
+// rests reports whether nothing is under way. If the messages do not show that, a silence must have lasted for quiet.
+func (d *dialogue) rests(quiet time.Duration) bool {
+	if d.hasAnsweredAll() {
+		return true
+	}
+	if time.Since(d.passedAt) < quiet {
+		return false
+	}
+	isFramed := d.isFramed || d.responses.Upgraded()
+	isUnused := d.isBetweenRequests()
+	return isUnused || isFramed && !d.awaits
 }
 
 // hasAnsweredAll reports whether the client has got a response of HTTP/1 to each request. A client repeats a request only on a

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"sttcp/proxy/conn"
+	"sttcp/proxy/front"
 )
 
 // TestDismissal runs steps: ">TEXT" from the client, "<TEXT" from the servers, and "dismiss". The connection must close in order after
@@ -53,6 +54,28 @@ func (b *bed) follow(c *served, quiet time.Duration, steps ...string) {
 	}
 }
 
+// TestLatestExchange checks that each request is an exchange of its own. A handover would otherwise cut a client that is always busy.
+func TestLatestExchange(t *testing.T) {
+	b := newBed(t, nil)
+	c := b.begin(www.Client())
+	b.Must(c.client.Handshake())
+	latest := <-c.accepted.latest
+	for _, tt := range []struct {
+		step string
+		want front.Exchange
+	}{
+		{">POST / HTTP/1.1\r\nContent-Length: 2\r\n\r\n", front.Exchange{Number: 1}},
+		{">ab", front.Exchange{Number: 1}},
+		{"<HTTP/1.1 204 OK\r\n\r\n", front.Exchange{Number: 1, IsOver: true}},
+		{">GET / HTTP/1.1\r\n\r\n", front.Exchange{Number: 2}},
+	} {
+		b.follow(c, time.Hour, tt.step)
+		if got := latest(time.Hour); got != tt.want {
+			t.Errorf("after %q: %+v, want %+v", tt.step, got, tt.want)
+		}
+	}
+}
+
 // TestSilenceAsRest checks which connections silence closes. A client must never take the close for the end of a response.
 func TestSilenceAsRest(t *testing.T) {
 	const get = ">GET / HTTP/1.1\r\n\r\n"
@@ -79,6 +102,10 @@ func TestSilenceAsRest(t *testing.T) {
 		}
 		talk.dismiss(time.Hour)
 		wasClosedAtOnce := talk.isClosed
+		talk.passedAt = talk.passedAt.Add(-time.Hour)
+		if latest := talk.latestExchange(time.Hour); latest.IsOver != tt.closes {
+			t.Errorf("%s: after the silence, the latest exchange is %+v", name, latest)
+		}
 		if talk.checkQuiet(); wasClosedAtOnce || talk.isClosed != tt.closes {
 			t.Errorf("%s: closed at once: %t, after the silence: %t", name, wasClosedAtOnce, talk.isClosed)
 		}

@@ -125,6 +125,14 @@ type manners struct {
 	isHTTP2  bool
 }
 
+// stretch returns the silence after which the connection rests, given the usual silence.
+func (m manners) stretch(quiet time.Duration) time.Duration {
+	if m.isHTTP2 {
+		return 4 * quiet // a server also sends frames while it works on a request, so silence after its last frame shows little
+	}
+	return quiet
+}
+
 // converse connects a client's stream to the data plane, and returns when it has closed both.
 func converse(ctx context.Context, service front.Service, client front.Client, outer clientStream, how manners) front.End {
 	resetOnClose(client.Conn())
@@ -138,12 +146,8 @@ func converse(ctx context.Context, service front.Service, client front.Client, o
 
 	talk := newDialogue(outer, newSocket(plane, outer.transport().patience), how.isFramed)
 	defer talk.stop()
-	client.OnDismissal(func(quiet time.Duration) {
-		if how.isHTTP2 {
-			quiet *= 4 // a server also sends frames while it works on a request, so silence after its last one shows little
-		}
-		talk.dismiss(quiet)
-	})
+	client.OnDismissal(func(quiet time.Duration) { talk.dismiss(how.stretch(quiet)) })
+	client.ShowExchange(func(quiet time.Duration) front.Exchange { return talk.latestExchange(how.stretch(quiet)) })
 	switch failed := runLoggedRelay(ctx, service, talk.client, talk.plane); {
 	case failed == nil:
 		return front.End{Reason: conn.EndClosed}

@@ -44,6 +44,8 @@ type client struct {
 	describe  front.Describe            // nil unless the worker lists the connection
 	isInPlane bool                      // the data plane's table shows the connection, and the data plane reports its end
 	abortedBy conn.EndReason            // in stage aborted
+
+	latestExchange func(quiet time.Duration) front.Exchange // may be nil
 }
 
 func (c *client) isPending() bool { return c.stage < admitted }
@@ -91,6 +93,13 @@ func (c *client) OnDismissal(dismiss func(quiet time.Duration)) {
 	defer c.worker.mu.Unlock()
 	c.dismiss = dismiss
 	c.worker.dismissIfDue(c)
+}
+
+// ShowExchange implements front.Client.
+func (c *client) ShowExchange(latest func(quiet time.Duration) front.Exchange) {
+	c.worker.mu.Lock()
+	defer c.worker.mu.Unlock()
+	c.latestExchange = latest
 }
 
 // The silence after which a connection counts as resting if its messages do not show that. A handover ends the connection soon in any case.

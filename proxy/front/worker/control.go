@@ -93,6 +93,26 @@ func (s *controlServer) Kill(_ context.Context, chosen *control.Serials) (*contr
 	return &control.Nothing{}, nil
 }
 
+// ListExchanges implements control.WorkerServer.
+func (s *controlServer) ListExchanges(_ context.Context, shard *control.Shard) (*control.Exchanges, error) {
+	latest := map[*client]front.Exchange{}
+	s.mu.Lock()
+	for _, c := range s.clients {
+		if c.latestExchange != nil && uint32(c.shard) == shard.Number {
+			latest[c] = c.latestExchange(quietAtHandover)
+		}
+	}
+	s.mu.Unlock()
+	out := &control.Exchanges{}
+	for c, exchange := range latest {
+		socket := front.CallerOf(c.conn)
+		out.Exchanges = append(out.Exchanges, &control.Exchange{
+			Peer: socket.From.String(), Local: socket.To.String(), Number: exchange.Number, IsOver: exchange.IsOver,
+		})
+	}
+	return out, nil
+}
+
 // List implements control.WorkerServer. If a Handler never describes its connection, only one call stays behind.
 func (s *controlServer) List(ctx context.Context, _ *control.Nothing) (*control.Listing, error) {
 	select {

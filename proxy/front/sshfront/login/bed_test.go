@@ -267,7 +267,9 @@ func (c client) TakeProcessor() error            { return nil }
 func (c client) ReleaseProcessor()               {}
 func (c client) EndHandshake()                   {}
 func (c client) OnDismissal(func(time.Duration)) {}
-func (c client) Admit(front.Describe)            {}
+
+func (c client) ShowExchange(func(time.Duration) front.Exchange) {}
+func (c client) Admit(front.Describe)                            {}
 
 func newKey() ssh.Signer {
 	_, private, err := ed25519.GenerateKey(nil)

@@ -34,6 +34,7 @@ import (
 type Config struct {
 	Interval, Timeout time.Duration      // time between the beginnings of two checks; time limit for a whole check
 	ConnectTimeout    time.Duration      // the part of Timeout that the TCP handshake may take; 0: all of it
+	RequestInterval   time.Duration      // see configs.Health
 	Rise, Fall        int                // number of consecutive successful or failed checks after which a server is up or down
 	Send              string             // text to send after connecting; "": nothing
 	Expect            *regexp.Regexp     // must match within the first 16 KiB of the response; nil: any response will do
@@ -77,6 +78,7 @@ type Result struct {
 type Checker struct {
 	cfg     Config
 	check   func(ctx context.Context, server int) (captured string, err error)
+	connect func(ctx context.Context, server int) error // only the TCP handshake of check
 	report  func(Result)
 	targets []*target // by server
 	ctx     context.Context
@@ -88,6 +90,8 @@ type Checker struct {
 type target struct {
 	addr      atomic.Pointer[netip.AddrPort]
 	requested chan struct{} // signals that CheckNow was called
+	answers   atomic.Int64  // consecutive regular requests that have passed at addr, without a failed check between them
+	askedAt   time.Time     // beginning of the last request; owned by the server's goroutine
 	Schedule                // owned by the server's goroutine while that runs
 }
 
@@ -98,6 +102,10 @@ func New(cfg Config, addrs []netip.AddrPort, report func(Result)) *Checker {
 	c.check = func(ctx context.Context, server int) (string, error) {
 		return check(ctx, cfg, *c.targets[server].addr.Load())
 	}
+	c.connect = func(ctx context.Context, server int) error {
+		_, err := check(ctx, Config{Timeout: cfg.ConnectTimeout, Dialer: cfg.Dialer}, *c.targets[server].addr.Load())
+		return err
+	}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	for server, addr := range addrs {
 		c.targets = append(c.targets, &target{requested: make(chan struct{}, 1)})
@@ -107,7 +115,10 @@ func New(cfg Config, addrs []netip.AddrPort, report func(Result)) *Checker {
 }
 
 // setAddr sets the address of a server for all checks that begin later.
-func (c *Checker) setAddr(server int, addr netip.AddrPort) { c.targets[server].addr.Store(&addr) }
+func (c *Checker) setAddr(server int, addr netip.AddrPort) {
+	c.targets[server].addr.Store(&addr)
+	c.targets[server].answers.Store(0)
+}
 
 // Run starts the checks and returns. Each server is checked when it is due, and then at the interval. The caller must call Close.
 func (c *Checker) Run() {
@@ -165,16 +176,14 @@ func (c *Checker) run(server int) {
 		if !regular && len(t.requested) > 0 {
 			<-t.requested // this check also serves a request that has come meanwhile
 		}
-		r := Result{Server: server, Began: time.Now(), IsRegular: regular}
+		r := c.checkOnce(server, regular)
 		earliest = r.Began.Add(spacing)
-		r.Captured, r.Err = c.check(c.ctx, server)
-		r.Answered = r.Err == nil && c.cfg.needsResponse()
 		if c.ctx.Err() != nil {
 			t.Waited += time.Since(r.Began)
 			return
 		}
 		t.Waited = 0
-		if regular {
+		if r.IsRegular {
 			t.Due = r.Began.Add(c.cfg.Interval)
 		}
 		late := time.Since(r.Began) > c.cfg.limitOf(r.Err)+slack && excused < maxExcused

@@ -185,12 +185,14 @@ func (m *Monitor) countReach(r Result) {
 // diagnose returns a server's health after a check that agrees with its state.
 func (m *Monitor) diagnose(r Result) servers.Health {
 	diagnosis := servers.Health{Service: m.service.Index, Server: r.Server}
+	// Between two requests, a check is only a handshake if the program has answered the last request.
+	hasAnswered := r.Answered || m.checker.cfg.RequestInterval > 0
 	switch {
 	case r.Err != nil:
 		diagnosis.Failure = failureOf(r)
 		diagnosis.Reason = fmt.Sprintf("health check failed: %v", r.Err)
 		diagnosis.Declines = m.saysNo(r.Err)
-	case !r.Answered && m.states[r.Server].hang.isRecent():
+	case !hasAnswered && m.states[r.Server].hang.isRecent():
 		diagnosis.Failure = servers.Hanging
 		diagnosis.Reason = servers.Hanging.Text()
 		diagnosis.Hangs = true
@@ -216,6 +218,9 @@ func failureOf(r Result) servers.Failure {
 // saysNo reports whether a check has failed because the server has answered that it wants no clients. A closed health.port
 // counts as that answer. If the service's own port is closed, clients may try it, because they are refused too.
 func (m *Monitor) saysNo(err error) bool {
+	if m.service.Config.Health.IsAdvisory {
+		return false
+	}
 	hasClosedHealthPort := m.service.Config.Health.Port != 0 && errors.Is(err, unix.ECONNREFUSED)
 	return hasClosedHealthPort || errors.Is(err, errWrongResponse)
 }

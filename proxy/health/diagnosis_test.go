@@ -85,6 +85,7 @@ func TestDiagnosis(t *testing.T) {
 	var plain configs.Service
 	stateful := configs.Service{Stateful: true}
 	otherPort := configs.Service{Health: configs.Health{Port: 8008}}
+	advisory := configs.Service{Health: configs.Health{IsAdvisory: true}}
 	shutdown := configs.Service{OnMarkedDown: configs.MarkedDownShutdown}
 	for _, tt := range []struct {
 		name       string
@@ -99,6 +100,7 @@ func TestDiagnosis(t *testing.T) {
 		{"down before a reload", plain, catalog.Kept, false, "was-down pass pass UP"},
 		{"up before a reload", plain, catalog.Kept, false, "was-up refused refused DOWN"},
 		{"added", plain, catalog.Added, false, "was-down silent DOWN pass UP"},
+		{"an advisory check refuses no client", advisory, catalog.Fresh, false, "wrong DOWN"},
 		{"closed health port", otherPort, catalog.Fresh, false, "silent DOWN refused NO"},
 		{"what a standby is sure of", plain, catalog.Fresh, true, "standby ask SURE=FALSE,UNREACHED=FALSE pass UP " +
 			"ask SURE=TRUE,UNREACHED=FALSE silent ask SURE=FALSE,UNREACHED=FALSE silent DOWN ask SURE=TRUE,UNREACHED=TRUE"},

@@ -26,7 +26,6 @@ var openFaults = map[string]map[service][]rule{
 	"one server closes idle connections": {stateful: {notRestored}},
 
 	// Clients get a reset instead of their server's response.
-	"all servers answer 503":      {oneLeg: {newErrors}, twoLegs: {newErrors}, withTLS: {newErrors}},
 	"one server stops gracefully": {oneLeg: {newErrors}, withTLS: {newErrors}},
 	"all servers stop gracefully": {oneLeg: {newErrors}, withTLS: {newErrors}},
 

@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// Balancers are the addresses of the balancers in front of a service. Each of their connections begins with a PROXY header, and the
-// service refuses all other peers. A service without Balancers expects no header.
+// Balancers are the addresses of the balancers in front of a service. The gateway believes what they say about their clients.
+// With accept_proxy, each of their connections begins with a PROXY header, and the service refuses all other peers.
 type Balancers []netip.Prefix
 
 // balancersByWord has the meanings of the words that the file may have in place of a list.
@@ -20,7 +20,7 @@ var balancersByWord = map[string]any{
 // ftpPort is the port at which protocol: auto expects FTP.
 const ftpPort = 21
 
-// Contains reports whether a peer may send a PROXY header.
+// Contains reports whether a peer is among the balancers.
 func (b Balancers) Contains(peer netip.Addr) bool {
 	return slices.ContainsFunc(b, func(p netip.Prefix) bool { return p.Contains(peer.WithZone("")) })
 }

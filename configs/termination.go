@@ -27,6 +27,9 @@ type ServiceTLS struct {
 	// ALPN contains the protocols that the gateway accepts, the preferred one first. The profile has the default.
 	ALPN       []string   `json:"alpn" is:"protocol name"`
 	MinVersion TLSVersion `json:"min_version" default:"1.2" oneof:"1.2 1.3" synonym:"TLSv1.2=1.2 TLSv1.3=1.3"`
+
+	// KeepForwarded contains the clients whose HTTP requests pass unchanged, with their own X-Forwarded-For.
+	KeepForwarded Balancers `json:"keep_forwarded" is:"peer prefix" default:"false"`
 }
 
 // TLSVersion is a version of TLS.
@@ -43,6 +46,10 @@ type TLSOptions struct {
 	ALPN       []string
 	MinVersion TLSVersion
 	IsFramed   bool // see Service.IsFramed
+
+	// SetsForwarded means that requests get X-Forwarded-For and X-Forwarded-Proto, unless their client is in KeepForwarded.
+	SetsForwarded bool
+	KeepForwarded Balancers
 }
 
 // TLSOptions returns the options of a service. They are empty without tls.
@@ -50,7 +57,11 @@ func (s *Service) TLSOptions() TLSOptions {
 	if s.TLS == nil {
 		return TLSOptions{}
 	}
-	return TLSOptions{ALPN: s.TLS.ALPN, MinVersion: s.TLS.MinVersion, IsFramed: s.IsFramed()}
+	return TLSOptions{
+		ALPN: s.TLS.ALPN, MinVersion: s.TLS.MinVersion, IsFramed: s.IsFramed(),
+		SetsForwarded: s.Protocol == ProtocolHTTP, // a guess by the port is no reason to change requests
+		KeepForwarded: s.TLS.KeepForwarded,
+	}
 }
 
 // IsFramed reports whether each message of the service's protocol shows its own end. A client then cannot take a close for the end of

@@ -58,6 +58,10 @@ func TestTerminationWarnings(t *testing.T) {
 		at443("accept_proxy: false"):             nil,
 		at443(withStandIns):                      {ends},
 		svcWith(withTLS) + "    preempt: true\n": {ends, fmt.Sprintf(preemptsTermination, "web")},
+
+		svcWith("tls: {cert: /c, key: /k, alpn: [h2]}"):                   {ends},
+		svcWith("tls: {cert: /c, key: /k, alpn: [h2]}", "protocol: http"): {ends, fmt.Sprintf(passesHTTP2, "web")},
+		svcWith("tls: {cert: /c, key: /k, keep_forwarded: [10.0.0.1]}"):   {ends, fmt.Sprintf(keepsAllForwarded, "web")},
 	} {
 		equal(t, text, parse(t, text).Warnings, want)
 	}
@@ -84,6 +88,10 @@ func TestTLSOptions(t *testing.T) {
 
 		svcWith("tls: {cert: /c, key: /k, alpn: [h2], min_version: 1.3}"):   {ALPN: []string{"h2"}, MinVersion: TLS13},
 		svcWith("tls: {cert: /c, key: /k, alpn: [], min_version: TLSv1.3}"): {MinVersion: TLS13},
+
+		svcWith("tls: {cert: /c, key: /k, alpn: [], keep_forwarded: [10.0.0.1]}", "protocol: http"): {
+			MinVersion: "1.2", SetsForwarded: true, KeepForwarded: Balancers{netip.MustParsePrefix("10.0.0.1/32")},
+		},
 	} {
 		equal(t, text, fmt.Sprint(parse(t, text).VirtualIPs[0].Services[0].TLSOptions()), fmt.Sprint(want))
 	}

@@ -12,6 +12,7 @@ const (
 	EndWorkerFull // the worker had too many clients, or lacked memory
 	EndVirtualIPMoved
 	EndInternalError // a defect in the worker
+	EndBadRequest    // the worker has refused an HTTP request, see protocol.Forwarder
 )
 
 // endNames contains the name of each end: in the log, in the metrics, and in the messages of workers. docs/REFERENCE.md
@@ -27,6 +28,7 @@ var endNames = map[EndReason]string{
 	EndLoginRefused: "login_refused", EndLoginTimeout: "login_timeout",
 	EndCrowdedOut: "crowded_out", EndWorkerFull: "worker_full",
 	EndVirtualIPMoved: "virtual_ip_moved", EndInternalError: "internal_error",
+	EndBadRequest: "bad_request",
 }
 
 // String returns the end's name, such as "client_closed".

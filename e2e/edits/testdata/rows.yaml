@@ -171,6 +171,7 @@ service.tls.sni[].cert:
 service.tls.sni[].key: {values: [$files/b.both], with: *fullTLS}
 service.tls.alpn: {values: [[one], [two, one]], with: *tls}
 service.tls.min_version: {values: ["1.3", "1.2"], with: *tls}
+service.tls.keep_forwarded: {values: [[10.9.0.8/30], true], with: *tls}
 service.tls.clients: {values: [*clients, {ca: $files/all.pem, verify: optional}], with: *tls}
 service.tls.clients.ca: {values: [$files/all.pem], with: *fullTLS}
 service.tls.clients.verify: {values: [optional, required], with: *fullTLS}

@@ -20,9 +20,10 @@ type dialogue struct {
 	mu        sync.Mutex
 	requests  protocol.Requests
 	responses protocol.Responses
-	isFramed  bool // see configs.Service.IsFramed
-	awaits    bool // the client has sent the last bytes
-	isQuiet   bool // nothing has passed since the timer was set
+	forwarder *protocol.Forwarder // nil: requests pass unchanged
+	isFramed  bool                // see configs.Service.IsFramed
+	awaits    bool                // the client has sent the last bytes
+	isQuiet   bool                // nothing has passed since the timer was set
 	quiet     time.Duration
 	timer     *time.Timer // nil until the dismissal
 	isClosed  bool
@@ -58,7 +59,7 @@ func newDialogue(client clientStream, plane *socket, isFramed bool) *dialogue {
 func (s *clientSide) read() (*chunk, error) {
 	for {
 		c, err := s.clientStream.read()
-		if err != nil || s.talk.passRequest(c.data) {
+		if err != nil || s.talk.passRequest(c) {
 			return c, err
 		}
 		c.free()
@@ -74,18 +75,21 @@ func (s *planeSide) read() (*chunk, error) {
 	if c != nil {
 		c.free()
 	}
+	if s.talk.isRefusalDue() {
+		return nil, s.talk.refuse()
+	}
 	_ = s.talk.client.dismiss() // it fails only if the client has gone
 	return nil, errDismissed
 }
 
-// passRequest reports whether bytes of the client may go to the servers.
-func (d *dialogue) passRequest(data []byte) bool {
+// passRequest reports whether a chunk of the client may go to the servers. It may rewrite the chunk.
+func (d *dialogue) passRequest(c *chunk) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.requests.Write(data)
+	d.readRequests(c)
 	d.awaits = true
 	d.isQuiet = false
-	return !d.isClosed
+	return !d.isClosed && len(c.data) > 0
 }
 
 // passResponse reports whether the result of a read may go to the client. c is nil after an error. It closes the connection before
@@ -103,7 +107,8 @@ func (d *dialogue) passResponse(c *chunk) bool {
 	d.requests.Remove(d.responses.Count())
 	d.awaits = false
 	d.isQuiet = false
-	if d.timer != nil && d.hasAnsweredAll() {
+	isDismissalDue := d.timer != nil && d.hasAnsweredAll()
+	if isDismissalDue || d.isRefusalDue() {
 		d.close()
 	}
 	return true

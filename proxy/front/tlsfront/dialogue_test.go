@@ -72,7 +72,7 @@ func TestSilenceAsRest(t *testing.T) {
 		talk := newDialogue(nil, newSocket(plane, hang), tt.isFramed)
 		for _, step := range tt.steps {
 			if data := []byte(step[1:]); step[0] == '>' {
-				talk.passRequest(data)
+				talk.passRequest(&chunk{data})
 			} else {
 				talk.passResponse(&chunk{data})
 			}

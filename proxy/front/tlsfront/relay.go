@@ -70,6 +70,9 @@ func (r *relay) forward(from, to stream) {
 	case readErr == errDismissed:
 		to.transport().awaitDelivery() // a close with unread data is a reset
 		r.end(nil, from, to)
+	case errors.Is(readErr, errRefused):
+		to.transport().awaitDelivery()
+		r.end(&failure{to, readErr}, to) // after a FIN, a server could execute the beginning of the refused request
 	case writeErr != nil && to.transport().isBroken():
 		// The other direction ends the relay, when it has passed on what this peer has sent before.
 	case writeErr != nil:

@@ -28,6 +28,9 @@ var chunks = sync.Pool{New: func() any {
 func newChunk() *chunk { return chunks.Get().(*chunk) }
 
 func (c *chunk) free() {
+	if cap(c.data) > 2*chunkSize { // headers were added to thousands of tiny requests
+		return
+	}
 	c.data = c.data[:0]
 	chunks.Put(c)
 }

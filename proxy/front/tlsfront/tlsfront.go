@@ -23,6 +23,7 @@ import (
 	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/keys"
+	"sttcp/proxy/protocol"
 )
 
 // patience is how long a peer may read nothing while it is owed the last data of a connection that has broken.
@@ -38,7 +39,7 @@ var cipherSuites = []uint16{
 type Handler struct {
 	service    front.Service
 	keys       *keys.TLS
-	isFramed   bool
+	options    configs.TLSOptions
 	forClients *tls.Config
 	sessions   sync.Map // server's ID -> tls.ClientSessionCache
 	calls      sync.Map // call.key -> *call, for each open connection
@@ -77,7 +78,7 @@ func New(service front.Service, keys *keys.TLS, options configs.TLSOptions) *Han
 		}
 		return nil, nil
 	}
-	return &Handler{service: service, keys: keys, isFramed: options.IsFramed, forClients: config, patience: patience}
+	return &Handler{service: service, keys: keys, options: options, forClients: config, patience: patience}
 }
 
 // Serve implements front.Handler. No server hears of a client before its handshake is complete.
@@ -100,7 +101,11 @@ func (h *Handler) Serve(ctx context.Context, client front.Client) front.End {
 		outer.endAfter = func(int64) ending { return byCloseNotify }
 	}
 	isHTTP2 := c.hello.Protocol == configs.HTTP2
-	return converse(ctx, h.service, client, outer, manners{isFramed: h.isFramed || isHTTP2, isHTTP2: isHTTP2})
+	how := manners{isFramed: h.options.IsFramed || isHTTP2, isHTTP2: isHTTP2}
+	if !isHTTP2 {
+		how.forwarder = h.forwarderFor(c.caller.From.Addr())
+	}
+	return converse(ctx, h.service, client, outer, how)
 }
 
 var errSameCaller = errors.New("the PROXY header of an open connection has the same addresses and ports")
@@ -119,10 +124,11 @@ func (h *Handler) addCall(c *call) error {
 	return nil
 }
 
-// manners describes how a connection shows that it rests.
+// manners describes how a connection shows that it rests, and what happens to its requests.
 type manners struct {
-	isFramed bool // see configs.Service.IsFramed
-	isHTTP2  bool
+	isFramed  bool // see configs.Service.IsFramed
+	isHTTP2   bool
+	forwarder *protocol.Forwarder // nil: requests pass unchanged
 }
 
 // converse connects a client's stream to the data plane, and returns when it has closed both.
@@ -137,6 +143,7 @@ func converse(ctx context.Context, service front.Service, client front.Client, o
 	client.Admit(nil)
 
 	talk := newDialogue(outer, newSocket(plane, outer.transport().patience), how.isFramed)
+	talk.forwarder = how.forwarder
 	defer talk.stop()
 	client.OnDismissal(func(quiet time.Duration) {
 		if how.isHTTP2 {
@@ -147,6 +154,8 @@ func converse(ctx context.Context, service front.Service, client front.Client, o
 	switch failed := runLoggedRelay(ctx, service, talk.client, talk.plane); {
 	case failed == nil:
 		return front.End{Reason: conn.EndClosed}
+	case errors.Is(failed.err, errRefused), errors.Is(failed.err, errCutOff):
+		return endOf(ctx, conn.EndBadRequest, failed.err)
 	case failed.at == talk.client:
 		return endOf(ctx, conn.EndClientReset, failed.err)
 	default:

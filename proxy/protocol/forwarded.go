@@ -1,0 +1,191 @@
+package protocol
+
+import (
+	"bytes"
+	"errors"
+	"net/netip"
+	"slices"
+)
+
+// maxForwardedLine limits the bytes of a line, which a Forwarder holds until the line is complete. Servers allow 8 to 16 KiB by default.
+const maxForwardedLine = 64 << 10
+
+// The reasons why a Forwarder refuses a request. They quote nothing, because a request may contain a password.
+var (
+	errUnframed = errors.New("the request is malformed, has an ambiguous length, or is a CONNECT")
+	errLongLine = errors.New("the request has a line of more than 64 KiB")
+)
+
+// reservedFields are the headers and trailers that an application believes to come from its proxy.
+var reservedFields = []string{"x-forwarded-for", "x-forwarded-proto", "x-forwarded-host", "forwarded", "x-real-ip"}
+
+// carriersOfHTTP are the protocols in the header Upgrade that would carry further requests, which no Forwarder sees.
+var carriersOfHTTP = []string{"h2c", "h2", "http", "tls"}
+
+// Forwarder gives each request of one HTTPS connection the headers X-Forwarded-For and X-Forwarded-Proto, in place of the client's own.
+// It passes on nothing that Requests cannot frame, because a lenient server could find a request with forged headers there.
+type Forwarder struct {
+	client  netip.Addr
+	held    []byte // the beginning of the current line; nil between lines
+	passed  int    // number of requests that have passed completely
+	upgrade int    // number of the last request that has asked for an upgrade, counted from 0; -1: none
+	err     error
+}
+
+// NewForwarder returns a Forwarder for the beginning of a client's connection.
+func NewForwarder(client netip.Addr) *Forwarder {
+	return &Forwarder{client: client.Unmap().WithZone(""), upgrade: -1}
+}
+
+// Err returns why the Forwarder has refused a request, or nil. Nothing passes after a refusal.
+func (f *Forwarder) Err() error { return f.err }
+
+// Passed returns the number of requests that have passed completely.
+func (f *Forwarder) Passed() int { return f.passed }
+
+// Rewrite takes the place of q.Write. It appends to out what the servers get for the client's next bytes. r has read the responses.
+func (f *Forwarder) Rewrite(out, data []byte, q *Requests, r *Responses) []byte {
+	if f.err != nil {
+		return out
+	}
+	if isTunnel := r.Upgraded() && r.count == f.upgrade; isTunnel {
+		out = append(out, f.held...)
+		f.held = nil
+		return append(out, data...)
+	}
+	endOfPassed := len(out)
+	for len(data) > 0 {
+		part, place := nextPart(q, data), q.state
+		data = data[len(part):]
+		_, ended := q.Read(part)
+		switch place {
+		case inBody, inChunk:
+			out = append(out, part...)
+		default:
+			out = f.collectLine(out, part, place)
+		}
+		if q.Lost() {
+			f.err = errUnframed
+		}
+		if f.err != nil {
+			f.held = nil
+			return out[:endOfPassed]
+		}
+		if ended {
+			f.passed++
+			endOfPassed = len(out)
+		}
+	}
+	return out
+}
+
+// nextPart returns data up to the end of the current body, chunk or line.
+func nextPart(q *Requests, data []byte) []byte {
+	if n := q.Opaque(); n > 0 {
+		return data[:min(n, len(data))]
+	}
+	if end := bytes.IndexByte(data, '\n'); end >= 0 {
+		return data[:end+1]
+	}
+	return data
+}
+
+// collectLine takes a part of a line, and appends the rewritten line when it is complete.
+func (f *Forwarder) collectLine(out, part []byte, place state) []byte {
+	if len(f.held)+len(part) > maxForwardedLine {
+		f.err = errLongLine
+		return out
+	}
+	if part[len(part)-1] != '\n' {
+		f.held = append(f.held, part...)
+		return out
+	}
+	line := part
+	if f.held != nil {
+		line = slices.Concat(f.held, part)
+		f.held = nil
+	}
+	switch {
+	case string(line) == "\r\n":
+	case place == inStartLine:
+		// The headers come first, because some servers also execute a request whose head ends early with the connection.
+		return f.appendOwnHeaders(append(out, line...))
+	case place == inHeaders, place == inTrailers:
+		return f.appendField(out, line, place)
+	}
+	return append(out, line...)
+}
+
+func (f *Forwarder) appendOwnHeaders(out []byte) []byte {
+	out = append(out, "X-Forwarded-For: "...)
+	out = f.client.AppendTo(out)
+	return append(out, "\r\nX-Forwarded-Proto: https\r\n"...)
+}
+
+// appendField appends what the servers may see of a header or a trailer.
+func (f *Forwarder) appendField(out, line []byte, place state) []byte {
+	name, value, _ := bytes.Cut(line, []byte(":"))
+	switch {
+	case isReserved(name):
+		return out
+	case isWord(name, "connection") && hasToken(value, isReserved):
+		return appendConnection(out, value)
+	case isWord(name, "upgrade") && hasToken(value, carriesHTTP):
+		return out // the server then responds in HTTP/1, as any server may (RFC 9110, 7.8)
+	case isWord(name, "upgrade") && place == inHeaders:
+		f.upgrade = f.passed
+	}
+	return append(out, line...)
+}
+
+// appendConnection appends the header Connection without the reserved names. A proxy behind the gateway would remove the headers that
+// it names (RFC 9110, 7.6.1), and the application would take the request for that proxy's own.
+func appendConnection(out, value []byte) []byte {
+	options := slices.DeleteFunc(bytes.FieldsFunc(value, endsToken), isReserved)
+	if len(options) == 0 {
+		return out
+	}
+	out = append(out, "Connection: "...)
+	out = append(out, bytes.Join(options, []byte(", "))...)
+	return append(out, "\r\n"...)
+}
+
+// hasToken reports whether any token in a header's value matches.
+func hasToken(value []byte, matches func(token []byte) bool) bool {
+	for token := range bytes.FieldsFuncSeq(value, endsToken) {
+		if matches(token) {
+			return true
+		}
+	}
+	return false
+}
+
+func endsToken(r rune) bool { return int(r) >= len(isToken) || !isToken[r] }
+
+func carriesHTTP(protocol []byte) bool {
+	return slices.ContainsFunc(carriersOfHTTP, func(carrier string) bool { return isWord(protocol, carrier) })
+}
+
+func isReserved(name []byte) bool {
+	return slices.ContainsFunc(reservedFields, func(field string) bool { return isSpellingOf(name, field) })
+}
+
+// isSpellingOf reports whether an application could take a name for a field, which is in lower case. Anything but a letter counts as a
+// hyphen, because CGI and PHP give X-Real-IP, X_Real_IP and X.Real.IP the same variable.
+func isSpellingOf(name []byte, field string) bool {
+	if len(name) != len(field) {
+		return false
+	}
+	for i, c := range name {
+		switch {
+		case 'A' <= c && c <= 'Z':
+			c += 'a' - 'A'
+		case c < 'a' || c > 'z':
+			c = '-'
+		}
+		if c != field[i] {
+			return false
+		}
+	}
+	return true
+}

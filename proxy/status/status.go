@@ -130,7 +130,7 @@ type Connection struct {
 	Risk        survey.RiskKind `json:"risk,omitempty"`
 	Unprotected string          `json:"unprotected,omitempty"`
 	Unverified  bool            `json:"unverified,omitempty"` // nothing is known against it; Unprotected says what is missing
-	// Resumes is why a connection with one leg is protected: "between requests" or "safe request".
+	// Resumes is why a connection with one leg is protected: "between requests" or "safe request". A begun response adds its condition.
 	Resumes string `json:"resumes,omitempty"`
 
 	// CannotJoin is the reason why no server can join the connection now. If it is empty, a join can still fail.

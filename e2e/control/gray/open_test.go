@@ -25,9 +25,6 @@ var openFaults = map[string]map[service][]rule{
 	"checks of all servers are lost":     {stateful: {notRestored}},
 	"one server closes idle connections": {stateful: {notRestored}},
 
-	// Clients get a reset instead of their server's response.
-	"all servers answer 503": {oneLeg: {newErrors}, twoLegs: {newErrors}, withTLS: {newErrors}},
-
 	// A late lease makes the gateway give up the virtual IP.
 	"the daemon is late":      {withTLS: {newErrors}},
 	"a reload is late":        {withTLS: {newErrors}},

@@ -7,6 +7,7 @@ import (
 	"io"
 	"regexp"
 	"strconv"
+	"strings"
 	"time"
 
 	"sttcp/e2e/rig"
@@ -15,6 +16,15 @@ import (
 
 // wrkTime is the length of one run of wrk for a figure.
 const wrkTime = 2 * time.Second
+
+// The paths of the small file.
+const (
+	smallPath   = "/small"
+	unsizedPath = "/unsized" // the response has no length, and ends with the connection
+)
+
+// unsizedLocation makes nginx serve unsizedPath. Its filter for server-side includes removes Content-Length.
+const unsizedLocation = "location = " + unsizedPath + " { ssi on; ssi_types *; chunked_transfer_encoding off; try_files " + smallPath + " =404; }"
 
 // report is what a run of wrk has measured.
 type report struct {
@@ -29,17 +39,20 @@ var (
 )
 
 // wrk requests a small file again and again. A request that fails is an error.
-func wrk(ctx context.Context, to target, length time.Duration, args ...string) (report, error) {
+func wrk(ctx context.Context, to target, path string, length time.Duration, args ...string) (report, error) {
 	scheme := "http"
 	if to.port == httpsPort {
 		scheme = "https"
 	}
-	args = append(args, "-t1", fmt.Sprintf("-d%.0fs", length.Seconds()), "--latency", fmt.Sprintf("%s://%v/small", scheme, to.at(to.port)))
+	args = append(args, "-t1", fmt.Sprintf("-d%.0fs", length.Seconds()), "--latency", fmt.Sprintf("%s://%v%s", scheme, to.at(to.port), path))
 	out, err := to.client.Run(ctx, "wrk", args...)
 	if err != nil {
 		return report{}, err
 	}
 	m := wrkOutput.FindStringSubmatch(out)
+	if m != nil && path == unsizedPath { // wrk counts the FIN that completes each response as a read error too
+		out = strings.Replace(out, "Socket errors: connect 0, read "+m[2]+", write 0, timeout 0\n", "", 1)
+	}
 	if m == nil || wrkErrors.MatchString(out) {
 		return report{}, fmt.Errorf("run wrk %v: %s", args, out)
 	}
@@ -51,16 +64,18 @@ func wrk(ctx context.Context, to target, length time.Duration, args ...string) (
 
 // latency measures the median time of a single client's requests, in microseconds.
 func latency(ctx context.Context, to target) ([]float64, error) {
-	r, err := wrk(ctx, to, wrkTime, "-c1")
+	r, err := wrk(ctx, to, smallPath, wrkTime, "-c1")
 	return []float64{microseconds(r.p50)}, err
 }
 
 // requestRate returns a measurement of the requests per second and their cost, with these arguments of wrk.
-func requestRate(args ...string) measurement {
+func requestRate(args ...string) measurement { return requestRateOf(smallPath, args...) }
+
+func requestRateOf(path string, args ...string) measurement {
 	return func(ctx context.Context, to target) ([]float64, error) {
 		var r report
 		used, err := costOf(to, func() (err error) {
-			r, err = wrk(ctx, to, wrkTime, args...)
+			r, err = wrk(ctx, to, path, wrkTime, args...)
 			return err
 		})
 		each := func(total time.Duration) float64 { return microseconds(total) / float64(r.requests) }

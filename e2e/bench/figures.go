@@ -36,6 +36,7 @@ var figures = []figure{
 	{"requests/s at 1 connection", "client", webPort, requestRate("-c1")},
 	{"requests/s at 32 connections", "client", webPort, requestRate("-c32")},
 	{"new connections/s", "client", webPort, requestRate(shortConnections...)},
+	{"no length: requests/s at 1", "client", webPort, requestRateOf(unsizedPath, "-c1")},
 	{"download, Gbit/s", "client", webPort, transfer(download)},
 	{"upload, Gbit/s", "client", uploadPort, transfer(upload)},
 	{"1 ms: p50 at 1, us", farClient.Name, webPort, latency},
@@ -83,7 +84,7 @@ func (got results) show() {
 	base := ways[max(0, slices.IndexFunc(ways, func(w way) bool { return w.name == "HAProxy" }))]
 	fmt.Printf("%-30s", "medians (over "+base.name+")")
 	for _, w := range ways {
-		fmt.Printf("%18s", w.name)
+		fmt.Printf("%23s", w.name)
 	}
 	for _, f := range figures {
 		got.showRow(f.name, cell{base.name, f.name, 0})
@@ -102,7 +103,7 @@ func (got results) showRow(name string, base cell) {
 	fmt.Printf("\n%-30s", name)
 	for _, w := range ways {
 		value := median(got[cell{w.name, base.figure, base.row}])
-		fmt.Printf("%11.5g (%.2f)", value, value/median(got[base]))
+		fmt.Printf("%16.5g (%.2f)", value, value/median(got[base]))
 	}
 }
 

@@ -36,7 +36,7 @@ func countSeconds(ctx context.Context, to target, length time.Duration) (counts 
 	const margin = 2 * time.Second // wrk's start and end lie outside the seconds that count
 	ended := make(chan error, 1)
 	go func() {
-		_, err := wrk(ctx, to, length+margin, shortConnections...)
+		_, err := wrk(ctx, to, smallPath, length+margin, shortConnections...)
 		ended <- err
 	}()
 	time.Sleep(margin / 2)

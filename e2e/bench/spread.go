@@ -161,7 +161,7 @@ func (c *cluster) measure(ctx context.Context, load spreadLoad) error {
 	args := append([]string{"-s", c.pacingFile(), fmt.Sprint("-c", load.clients*len(c.serving))}, load.args...)
 	var r report
 	used, took, err := c.workDuring(func() (err error) {
-		r, err = wrk(ctx, target{way{addr: c.address}, c.Lab.Host("rc"), webPort}, spreadTime, args...)
+		r, err = wrk(ctx, target{way{addr: c.address}, c.Lab.Host("rc"), webPort}, smallPath, spreadTime, args...)
 		time.Sleep(aftermath)
 		return err
 	})

@@ -28,7 +28,7 @@ BPF_PACKAGES  := clang llvm libbpf-dev
 CGO_PACKAGES  := gcc libc6-dev
 TEST_PACKAGES := $(DEMO_PACKAGES) $(CGO_PACKAGES) nftables iptables ethtool procps curl openssl python3 \
                  redis-server postgresql vsftpd xinetd inetutils-telnetd openssh-client ssh-audit
-FULL_PACKAGES := $(TEST_PACKAGES) $(BPF_PACKAGES) frr chromium
+FULL_PACKAGES := $(TEST_PACKAGES) $(BPF_PACKAGES) frr chromium apache2 libapache2-mod-php gunicorn nodejs
 
 build:
 	@mkdir -p bin
@@ -182,8 +182,8 @@ test-full-edits: lab
 # Tries every application of docs/APPLICATIONS.md, and writes this document if all outcomes are those of the rows in
 # e2e/applications. With CI=true, a test that lacks root fails instead of being skipped.
 applications: lab
-	$(INSTALL) $(FULL_PACKAGES) websocketd bc python3-websockets gunicorn python3-django wordpress wordpress-theme-twentytwentythree \
-	  apache2 libapache2-mod-php php-cli sendmail-bin dovecot-imapd inetutils-telnet python3-redis python3-psycopg2 mariadb-server \
+	$(INSTALL) $(FULL_PACKAGES) websocketd bc python3-websockets python3-django wordpress wordpress-theme-twentytwentythree \
+	  php-cli sendmail-bin dovecot-imapd inetutils-telnet python3-redis python3-psycopg2 mariadb-server \
 	  python3-pymysql mosquitto python3-paho-mqtt python3-hl7 python3-pymodbus python3-serial-asyncio
 	CI=true STTCP_APPLICATIONS=all $(TEST) -parallel=3 -timeout=30m -run TestApplications sttcp/e2e/applications
 	$(GO) test -count=1 -run 'TestDocument|TestConfigurations' sttcp/e2e/applications -update
@@ -214,7 +214,7 @@ demo-docker: build
 
 # Compares direct connections, DNAT, HAProxy in both modes, and the gateway: with the defaults of `protocol: http`, with one
 # leg, with two legs, with a session and with the gate.
-# BEFORE=PATH adds another build of sttcp to the same run. WAYS=REGEXP and FIGURES=REGEXP select columns and rows.
+# BEFORE=PATH measures each way of the gateway with another build too. WAYS=REGEXP and FIGURES=REGEXP select columns and rows.
 # LONG=10m instead runs short connections for so long on each way, and prints each second's count.
 bench: machine build
 	$(INSTALL) iproute2 nftables nginx-light haproxy wrk

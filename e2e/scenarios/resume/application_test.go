@@ -121,7 +121,10 @@ func (s *shop) open(seed uint64, gateway, haproxy *ledger) {
 	ctx, stop := context.WithCancel(s.Ctx)
 	var running sync.WaitGroup
 	for i := range 2 * shoppers {
-		c := &shopper{shop: s, proxy: lab.VIP4, ledger: gateway, random: rand.New(rand.NewPCG(seed, uint64(i))), lastOrder: i * 1e6}
+		c := &shopper{
+			shop: s, proxy: lab.VIP4, port: shopPort, site: s.site, ledger: gateway,
+			random: rand.New(rand.NewPCG(seed, uint64(i))), lastOrder: i * 1e6,
+		}
 		if i >= shoppers {
 			c.proxy = s.Lab.Host("haproxy").Addr4()
 			c.ledger = haproxy
@@ -222,6 +225,8 @@ func anyKind(requestKind) bool { return true }
 type shopper struct {
 	shop   *shop
 	proxy  netip.Addr
+	port   uint16
+	site   *rig.Site // nil: the client does not encrypt
 	ledger *ledger
 	random *rand.Rand
 
@@ -240,21 +245,22 @@ func (c *shopper) current() (requestKind, time.Time) {
 	return c.kind, c.since
 }
 
-// begin chooses the next request.
-func (c *shopper) begin() {
+// begin chooses the next request among some kinds.
+func (c *shopper) begin(kinds []requestKind) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.kind = requestKinds[c.random.IntN(len(requestKinds))]
-	if len(c.confirmed) == 0 {
-		c.kind = writeOrder
-	}
+	c.kind = kinds[c.random.IntN(len(kinds))]
 	c.since = time.Now()
 }
 
 func (c *shopper) run(ctx context.Context) {
 	defer c.disconnect()
 	for ctx.Err() == nil {
-		c.begin()
+		kinds := requestKinds
+		if len(c.confirmed) == 0 {
+			kinds = []requestKind{writeOrder}
+		}
+		c.begin(kinds)
 		hasBegun, err := c.request()
 		c.ledger.add(c.kind, hasBegun, time.Since(c.since), err)
 		if err != nil && c.proxy == lab.VIP4 {
@@ -270,21 +276,25 @@ func (c *shopper) run(ctx context.Context) {
 // checkFailure fails the test unless the gateway may let the current request fail in this way.
 func (c *shopper) checkFailure(hasBegun bool, err error) {
 	mayFail := c.kind == writeOrder || c.kind == readNews && hasBegun
-	isPlainError := !errors.Is(err, content.ErrWrong) && !errors.Is(err, errStatus) && !errors.Is(err, os.ErrDeadlineExceeded)
-	if !mayFail || !isPlainError {
+	if !mayFail || !isPlainError(err) {
 		c.shop.Errorf("%s at %s (response has begun: %t): %v", c.kind, c.since.Format("15:04:05.000"), hasBegun, err)
 	}
+}
+
+// isPlainError reports whether a request has failed without a wrong response and without a hang.
+func isPlainError(err error) bool {
+	return !errors.Is(err, content.ErrWrong) && !errors.Is(err, errStatus) && !errors.Is(err, os.ErrDeadlineExceeded)
 }
 
 func (c *shopper) connect() (err error) {
 	if c.conn != nil {
 		return nil
 	}
-	c.conn, err = rig.Dial(c.shop.Ctx, c.shop.Lab.Host(world.ClientHost), netip.AddrPortFrom(c.proxy, shopPort))
-	if err != nil || c.shop.site == nil {
+	c.conn, err = rig.Dial(c.shop.Ctx, c.shop.Lab.Host(world.ClientHost), netip.AddrPortFrom(c.proxy, c.port))
+	if err != nil || c.site == nil {
 		return err
 	}
-	return errors.Join(c.conn.SetDeadline(time.Now().Add(world.Patience/3)), c.conn.Encrypt(*c.shop.site))
+	return errors.Join(c.conn.SetDeadline(time.Now().Add(world.Patience/3)), c.conn.Encrypt(*c.site))
 }
 
 func (c *shopper) disconnect() {
@@ -299,23 +309,10 @@ var errStatus = errors.New("unexpected status")
 
 // request sends the current request and checks its response. hasBegun tells whether the client has got a server's byte.
 func (c *shopper) request() (hasBegun bool, err error) {
-	if err := c.connect(); err != nil {
-		return false, fmt.Errorf("connect: %w", err)
-	}
 	line, number := c.requestLine()
-	err = errors.Join(c.conn.SetDeadline(time.Now().Add(world.Patience/3)), c.conn.Send("%s HTTP/1.1\r\nHost: web\r\n\r", line))
-	if err == nil {
-		_, err = c.conn.Reader.Peek(1)
-	}
+	response, hasBegun, err := c.ask(line + " HTTP/1.1\r\nHost: web\r\n\r")
 	if err != nil {
-		return false, err
-	}
-	response, err := http.ReadResponse(c.conn.Reader, nil)
-	if err != nil {
-		return true, err
-	}
-	if response.StatusCode != http.StatusOK {
-		return false, fmt.Errorf("%w: %s", errStatus, response.Status)
+		return hasBegun, err
 	}
 	if err := c.checkBody(response, number); err != nil {
 		return true, err
@@ -324,6 +321,28 @@ func (c *shopper) request() (hasBegun bool, err error) {
 		c.confirmed = append(c.confirmed, number)
 	}
 	return true, nil
+}
+
+// ask sends a request, which lacks its last line feed, and reads the head of a response with the status 200.
+func (c *shopper) ask(request string) (response *http.Response, hasBegun bool, err error) {
+	if err := c.connect(); err != nil {
+		return nil, false, fmt.Errorf("connect: %w", err)
+	}
+	err = errors.Join(c.conn.SetDeadline(time.Now().Add(world.Patience/3)), c.conn.Send("%s", request))
+	if err == nil {
+		_, err = c.conn.Reader.Peek(1)
+	}
+	if err != nil {
+		return nil, false, err
+	}
+	response, err = http.ReadResponse(c.conn.Reader, nil)
+	if err != nil {
+		return nil, true, err
+	}
+	if response.StatusCode != http.StatusOK {
+		return nil, false, fmt.Errorf("%w: %s", errStatus, response.Status)
+	}
+	return response, true, nil
 }
 
 // requestLine returns the method and target of the current request, and the number of its order or page.
@@ -390,6 +409,22 @@ func (l *ledger) add(kind requestKind, hasBegun bool, took time.Duration, err er
 	l.kinds[kind] = counts
 }
 
+// take moves all counts to a new ledger.
+func (l *ledger) take() *ledger {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	taken := &ledger{kinds: l.kinds}
+	l.kinds = nil
+	return taken
+}
+
+// failed returns the number of failed requests of a kind.
+func (l *ledger) failed(kind requestKind) int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.kinds[kind].failedBefore + l.kinds[kind].failedWithin
+}
+
 // compareLedgers returns a table of two ledgers whose clients have ended.
 func compareLedgers(gateway, haproxy *ledger) string {
 	var text strings.Builder
@@ -397,6 +432,9 @@ func compareLedgers(gateway, haproxy *ledger) string {
 	fmt.Fprintln(table, "gateway / HAProxy\trequests\tfailed before the response\tfailed within it\tlongest")
 	for _, kind := range requestKinds {
 		g, h := gateway.kinds[kind], haproxy.kinds[kind]
+		if g.all+h.all == 0 {
+			continue
+		}
 		fmt.Fprintf(table, "%s\t%d / %d\t%d / %d\t%d / %d\t%.1f s / %.1f s\n", kind, g.all, h.all,
 			g.failedBefore, h.failedBefore, g.failedWithin, h.failedWithin, g.longest.Seconds(), h.longest.Seconds())
 	}

@@ -18,6 +18,14 @@ groups:
         expr: sttcp_server_state{state=~"stale|down"}
         for: 1m
         annotations: {summary: "Server {{ $labels.server }} of service {{ $labels.service }} is {{ $labels.state }}."}
+      # The last condition keeps a few errors of a quiet service from raising the alert.
+      - alert: SttcpServerErrors
+        expr: >-
+          sum by (service, server) (rate(sttcp_server_http_responses_total{code="5xx"}[5m]))
+          / sum by (service, server) (rate(sttcp_server_http_responses_total[5m])) > 0.05
+          and sum by (service, server) (increase(sttcp_server_http_responses_total{code="5xx"}[5m])) > 5
+        for: 5m
+        annotations: {summary: "Server {{ $labels.server }} of service {{ $labels.service }} answers more than 5 % of its requests with 5xx."}
       - alert: SttcpNoGateway
         expr: max by (virtual_ip) (sttcp_virtual_ip_active) == 0
         annotations: {summary: "No gateway serves virtual IP {{ $labels.virtual_ip }}."}

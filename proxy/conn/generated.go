@@ -554,7 +554,9 @@ type RawTap struct {
 	HasChanged     uint8
 	Attempt        uint8
 	WasIdle        uint8
-	Padding        [7]uint8
+	Padding        [5]uint8
+	Server         uint16
+	Time           uint64
 }
 
 // RawTuple is struct tuple.

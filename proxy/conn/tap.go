@@ -1,11 +1,15 @@
 package conn
 
+import "time"
+
 // Tap is the payload of a step of the data plane (struct tap in proxy/bpf/core/tap.h). Arrays have an element for each
 // session.Direction.
 type Tap struct {
 	ID
 	Service uint16
 	Kind    TapKind
+	Server  uint16        // ID of the primary's server
+	Time    time.Duration // of the step, on the kernel's monotonic clock
 	Segment
 	Skipped    uint32    // number of bytes after Data that the data plane has left out
 	Digest     Digest    // before the step; only if the service resumes
@@ -24,6 +28,8 @@ func (event *RawEvent) Tap(t *RawTap, payload []byte) Tap {
 		ID:         event.ID(),
 		Service:    event.Service,
 		Kind:       t.Kind,
+		Server:     t.Server,
+		Time:       time.Duration(t.Time),
 		Segment:    Segment{Seq: t.Seq + event.Offset, Data: event.Payload(payload), FIN: t.Flags&fin != 0},
 		Skipped:    t.Skipped,
 		Digest:     Digest{At: t.DigestAt, Sum: t.Digest},

@@ -2,6 +2,7 @@ package join
 
 import (
 	"maps"
+	"slices"
 	"time"
 
 	"sttcp/proxy/conn"
@@ -57,6 +58,8 @@ type Counters struct {
 	Sessions     int              // connections that are followed now
 	JournalBytes int              // their memory
 	Standings    map[Standing]int // with one leg: those sessions that have something against a move
+
+	Responses []session.ResponseCounts // only with HTTP: for each server, in the order of the service
 }
 
 // Differences describes the resumes that have failed because another server has responded differently.
@@ -98,6 +101,7 @@ func (j *Joiner) Counters(serviceID uint16) (Counters, bool) {
 	counters.Failed = maps.Clone(counters.Failed)
 	counters.Saved = maps.Clone(counters.Saved)
 	counters.Standings = maps.Clone(counters.Standings)
+	counters.Responses = slices.Clone(counters.Responses)
 	return counters, true
 }
 

@@ -93,7 +93,7 @@ func (r *Reporter) Services() []Service {
 			Ended:    r.gateway.Ends.countsOf(s.ID),
 			Basis:    Basis{Counts: n, Redundancy: s.Redundancy, IsTrying: triesServersThatAreDown(s)},
 			Joins:    countJoins(r.gateway.Joins, s.ID), Termination: terminationOf(s), DuplicateWrites: inTable.DuplicateWrites,
-			Drifts: inWorkers.Drifts,
+			Drifts: inWorkers.Drifts, Responses: sumOfResponses(r.responses(s)...),
 		}
 		for _, each := range r.outcomes(s) {
 			service.Outcomes.add(each)
@@ -123,13 +123,14 @@ func (r *Reporter) Servers() (out []Server) {
 	})
 	for _, s := range connections.Services {
 		outcomes := r.outcomes(s)
+		responses := r.responses(s)
 		for i, server := range s.Servers {
 			now := s.States[i]
 			address, _ := server.Address.MarshalText() // it never fails
 			out = append(out, Server{
 				Service: s.Name, Name: server.Name, Address: string(address), HostName: server.HostName(),
 				State: now.State, Reason: now.Reason, Since: now.Since, Healthy: r.gateway.IsHealthy(s.Service, i),
-				Legs: legs[server.ID], Primaries: primaries[server.ID], Outcomes: outcomes[i],
+				Legs: legs[server.ID], Primaries: primaries[server.ID], Outcomes: outcomes[i], Responses: responses[i],
 			})
 		}
 	}

@@ -49,6 +49,8 @@ type Service struct {
 	// Ended is the number of closed connections since the daemon started, by reason.
 	Ended    map[string]uint64 `json:"ended"`
 	Outcomes                   // the sum of its servers'
+	// Responses is the sum of its servers' too.
+	Responses *Responses `json:"responses,omitempty"`
 
 	Basis Basis `json:"-"`
 	// Protection is what the loss of a server would mean now. The next four fields repeat it; admin.Status.Protection shows it.
@@ -101,6 +103,7 @@ type Server struct {
 	// Incomplete is true if the numbers and the state lack a shard, see the finding of this name.
 	Incomplete bool `json:"incomplete,omitempty"`
 	Outcomes
+	Responses *Responses `json:"responses,omitempty"` // nil unless the gateway frames the service's HTTP
 }
 
 // Outcomes counts what the failures and drains of a server have meant for clients, since the daemon started.

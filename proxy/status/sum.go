@@ -147,6 +147,7 @@ func (s *Server) add(other Server) {
 	s.Legs += other.Legs
 	s.Primaries += other.Primaries
 	s.Outcomes.add(other.Outcomes)
+	s.Responses = sumOfResponses(s.Responses, other.Responses)
 	s.Healthy = s.Healthy && other.Healthy
 	if s.State == servers.Up && other.State != servers.Up {
 		s.State = other.State
@@ -169,6 +170,7 @@ func (s *Service) add(other Service) {
 	s.Drifts += other.Drifts
 	s.Ended = sumByKey(s.Ended, other.Ended)
 	s.Outcomes.add(other.Outcomes)
+	s.Responses = sumOfResponses(s.Responses, other.Responses)
 	s.Basis.Counts.merge(other.Basis.Counts)
 	if s.Joins != nil && other.Joins != nil {
 		s.Joins.add(*other.Joins)

@@ -40,6 +40,7 @@ func TestStatusPage(t *testing.T) {
 	v.await("#summary", "Clients are being served", survivesServer, "gateway fails, 2 of 3 services would survive")
 	v.await("#gateways", standby.Host.Name, "standby, in sync", "witness")
 	v.await("#connections", "10.8.0.10:")
+	v.await("#responses", "5xx", "web", "≤", "web/s1", "shop", "≤", "api", "≤", "api/s2")
 	v.checkKeyboard()
 	v.run(`getSelection().selectAllChildren(document.querySelector("#timeline li:last-child .claim"))`)
 	const reader = `document.activeElement.outerHTML.split(">")[0] + getSelection() + scrollY`

@@ -21,7 +21,7 @@ type family struct {
 	each       func(*admin.Status, add)
 }
 
-// families returns all metrics of a node. Add new values of admin.Status here; TestComplete finds
+// families returns the counters and gauges of a node. Add new values of admin.Status here; TestComplete finds
 // missing ones.
 func families() []family {
 	return []family{
@@ -194,6 +194,10 @@ func families() []family {
 			"server_failed_connections_total", "Connections that have failed because of the server.",
 			counter, ofServer, servers(func(s status.Server) float64 { return float64(s.FailedConnections) }),
 		},
+		{
+			"server_http_responses_total", "Final HTTP responses that clients have got from the server, by the class of the status code.",
+			counter, labels("service", "server", "code"), responses,
+		},
 
 		{
 			"data_plane_packets_total", "Packets of services that the data plane has handled.",
@@ -221,6 +225,17 @@ func families() []family {
 		},
 		{"data_plane_dropped_packets_total", "Packets that the data plane has dropped.", counter, labels("reason"), planeDrops},
 	}
+}
+
+// responseTimes is the only histogram. A family's function adds plain values, so collectResponseTimes takes its place.
+var responseTimes = family{
+	name:   "server_http_response_time_seconds",
+	help:   "Time from the head of an HTTP request to the head of the server's final response.",
+	labels: ofServer,
+}
+
+func (f family) desc() *prometheus.Desc {
+	return prometheus.NewDesc("sttcp_"+f.name, f.help, f.labels, nil)
 }
 
 const (
@@ -343,6 +358,32 @@ func servers(value func(status.Server) float64) func(*admin.Status, add) {
 		for _, s := range st.Servers {
 			add(value(s), s.Service, s.Name)
 		}
+	}
+}
+
+func responses(st *admin.Status, add add) {
+	for _, s := range st.Servers {
+		if s.Responses == nil {
+			continue
+		}
+		for class, n := range s.Responses.Classes {
+			add(float64(n), s.Service, s.Name, class)
+		}
+	}
+}
+
+func collectResponseTimes(st *admin.Status, out chan<- prometheus.Metric) {
+	desc := responseTimes.desc()
+	for _, s := range st.Servers {
+		r := s.Responses
+		if r == nil {
+			continue
+		}
+		m, err := prometheus.NewConstHistogram(desc, r.Within[status.AnyTime], r.Seconds, r.Buckets(), s.Service, s.Name)
+		if err != nil {
+			m = prometheus.NewInvalidMetric(desc, err)
+		}
+		out <- m
 	}
 }
 

@@ -20,12 +20,16 @@ import (
 	"sttcp/cmd/admin"
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/front/keys"
+	"sttcp/proxy/protocol/session"
 	"sttcp/proxy/status"
 	"sttcp/takeover/notify"
 )
 
 // example returns a status in which each number is different.
 func example() admin.Status {
+	counts := session.ResponseCounts{Classes: [...]uint64{1, 50, 3, 4, 5}, Seconds: 99.5}
+	counts.Buckets[0], counts.Buckets[3], counts.Buckets[len(session.TimeBounds)] = 40, 20, 2
+	responses := status.NewResponses(counts)
 	return admin.Status{
 		Node: "g1", Role: "gateway", Version: "1.2", PID: 1, Started: time.Unix(1, 0), LogLost: 9,
 		Findings: []status.Finding{
@@ -50,7 +54,7 @@ func example() admin.Status {
 		Workers:      &status.Workers{Restarts: 45, Processes: []status.Worker{{PID: 2, Clients: 46}, {PID: 3, Clients: 1}}},
 		Notify:       []notify.Status{{VirtualIP: "front", Role: notify.Active, Succeeded: true, Failures: 47}},
 		Certificates: []keys.Validity{{Service: "web", Key: "tls.cert", NotAfter: time.Unix(44, 0)}},
-		Servers:      []status.Server{{Service: "web", Name: "s1", Address: "10.9.0.11", State: "up", Since: time.Unix(2, 0), Healthy: true, Legs: 26, Primaries: 27}},
+		Servers:      []status.Server{{Service: "web", Name: "s1", Address: "10.9.0.11", State: "up", Since: time.Unix(2, 0), Healthy: true, Legs: 26, Primaries: 27, Responses: responses}},
 		Plane:        &datapath.Counters{Packets: 30, Connections: 31, Switches: 32, CopiesLost: 33, EndsLost: 35, Dropped: map[string]uint64{"unknown": 34}},
 	}
 }
@@ -151,7 +155,9 @@ var notExported = map[string]bool{
 	"Server.Incomplete": true,                          // only in sums of several gateways
 	"Service.Basis":     true,                          // the protection follows from it
 	"VirtualIP.ShardOf": true, "Service.Spreads": true, // only both together change service_active
-	"Service.Joins": true, // its fields are checked
+	"Service.Joins":     true, // its fields are checked
+	"Server.Responses":  true, // its fields are checked
+	"Service.Responses": true, // the sum of its servers'
 }
 
 // TestComplete changes each field of a status and checks that the metrics change.
@@ -168,7 +174,7 @@ func TestComplete(t *testing.T) {
 	}
 	was := tell()
 	service, server := &st.Services[0], &st.Servers[0]
-	for _, part := range []any{&st.VirtualIPs[0], &st.Nodes[0], service, service.Joins, &service.Outcomes, server, &server.Outcomes, st.Plane} {
+	for _, part := range []any{&st.VirtualIPs[0], &st.Nodes[0], service, service.Joins, &service.Outcomes, server, &server.Outcomes, server.Responses, st.Plane} {
 		v := reflect.ValueOf(part).Elem()
 		for i := range v.NumField() {
 			name := v.Type().Name() + "." + v.Type().Field(i).Name
@@ -198,6 +204,8 @@ func other(t *testing.T, name string, v reflect.Value) reflect.Value {
 		out.SetInt(v.Int() + 1)
 	case reflect.Uint64:
 		out.SetUint(v.Uint() + 1)
+	case reflect.Float64:
+		out.SetFloat(v.Float() + 1)
 	case reflect.Slice:
 		out = reflect.Append(v, reflect.ValueOf("g9"))
 	case reflect.Map:

@@ -154,6 +154,9 @@ func checkQuery(t *testing.T, query, text string) error {
 // scrapedFamily returns a metric as Prometheus stores it: with its full name, and the labels of the target.
 func scrapedFamily(name string) (family, bool) {
 	target := labels("job", "instance")
+	if name == "sttcp_"+responseTimes.name+"_bucket" {
+		return family{name: name, kind: counter, labels: slices.Concat(target, responseTimes.labels, labels("le"))}, true
+	}
 	for _, f := range families() {
 		if "sttcp_"+f.name == name {
 			return family{name: name, kind: f.kind, labels: slices.Concat(target, f.labels)}, true
@@ -185,6 +188,7 @@ func checkKind(f family, hasRange bool) error {
 // valueSources names the files that define the values of a metric's label.
 var valueSources = map[[2]string][]string{
 	{"sttcp_findings", "kind"}:                          {"proxy/status/finding.go"},
+	{"sttcp_server_http_responses_total", "code"}:       {"proxy/protocol/session/measure.go"},
 	{"sttcp_server_state", "state"}:                     {"proxy/servers/show.go"},
 	{"sttcp_service_protection", "survives"}:            {"proxy/status/protection.go"},
 	{"sttcp_service_connections_ended_total", "reason"}: {"proxy/conn/end.go"},

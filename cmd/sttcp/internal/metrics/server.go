@@ -27,7 +27,7 @@ type collector struct {
 func newCollector(status func() admin.Status) *collector {
 	c := &collector{status: status, families: families()}
 	for _, f := range c.families {
-		c.descs = append(c.descs, prometheus.NewDesc("sttcp_"+f.name, f.help, f.labels, nil))
+		c.descs = append(c.descs, f.desc())
 	}
 	return c
 }
@@ -37,6 +37,7 @@ func (c *collector) Describe(out chan<- *prometheus.Desc) {
 	for _, d := range c.descs {
 		out <- d
 	}
+	out <- responseTimes.desc()
 }
 
 // Collect implements prometheus.Collector. An invalid value makes the scrape fail instead of the node.
@@ -51,6 +52,7 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 			out <- m
 		})
 	}
+	collectResponseTimes(&st, out)
 }
 
 // Server serves /metrics and the status page.

@@ -180,6 +180,29 @@ function showServers({ servers = [] }) {
   ]));
 }
 
+// percentile returns the bound of a cumulative histogram within which a share of the responses have begun.
+function percentile({ "+Inf": all, ...within }, share) {
+  if (!all) return "–";
+  const duration = (seconds) => (seconds < 1 ? `${count(seconds * 1000)} ms` : `${count(seconds)} s`);
+  const bounds = Object.keys(within).map(Number).sort((a, b) => a - b);
+  const bound = bounds.find((seconds) => within[seconds] >= share * all);
+  return bound ? `≤ ${duration(bound)}` : `> ${duration(bounds.at(-1))}`;
+}
+
+// showResponses shows a row for each HTTP service, and below it a row for each of its servers.
+function showResponses({ services = [], servers = [] }) {
+  const rows = services.flatMap((s) => [s, ...servers.filter((server) => server.service === s.name)]).filter((row) => row.responses);
+  const name = (row) => (row.service ? `${row.service}/${row.name}` : row.name);
+  const ofClass = (code) => [code, "number", (row) => count(row.responses.classes[code])];
+  document.querySelector("#responses").hidden = rows.length === 0;
+  show("#responses > div", table(rows, name, [
+    ["Service or server", "", (row) => (row.service ? name(row) : h("b", {}, name(row)))],
+    ...["1xx", "2xx", "3xx", "4xx", "5xx"].map(ofClass),
+    ["Median time", "number", (row) => percentile(row.responses.within, 0.5)],
+    ["99th percentile", "number", (row) => percentile(row.responses.within, 0.99)],
+  ]));
+}
+
 let counters; // the totals at the last sample
 let samples = []; // the rates per second since the sample before, oldest first
 
@@ -264,6 +287,7 @@ function showAll(status, hasContact) {
   showGateways(status);
   showServers(status);
   showTraffic();
+  showResponses(status);
   showConnections(status, hasContact);
   showTimeline(status);
 }

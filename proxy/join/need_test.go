@@ -80,3 +80,22 @@ func TestOnlyLegMovesToPrimary(t *testing.T) {
 		t.Errorf("it moves to server %d", got.ID)
 	}
 }
+
+// A server that has missed turns must not get both of two connections when it returns.
+func TestRebalanceGivesNoHeadStart(t *testing.T) {
+	for survivor := range 2 {
+		one := configs.Server{Weight: 1}
+		s := newService(&catalog.Service{
+			Config:  &configs.Service{Balance: configs.BalanceRoundRobin, Legs: 1},
+			Servers: []catalog.Server{{Server: one, ID: 1}, {Server: one, ID: 2}},
+		})
+		j, c, n := New(Config{Plane: loadedPlane{}}), &tracked{service: s}, need{servers: s.servers, replaces: true}
+		c.takeTurn(n, s.servers[survivor])
+		s.rebalance()
+		first := j.choose(time.Time{}, c, &conn.Progress{}, n)
+		c.takeTurn(n, first)
+		if second := j.choose(time.Time{}, c, &conn.Progress{}, n); second == first {
+			t.Errorf("server %d gets both connections", first.ID)
+		}
+	}
+}

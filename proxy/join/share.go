@@ -26,6 +26,7 @@ func hasReturn(was, now *state.Service) bool {
 
 // rebalance lets the method of balancing choose the server for the next request of each HTTP connection.
 func (s *service) rebalance() {
+	s.schedule = balance.Schedule{} // otherwise the server that has missed turns gets two in a row, which skews a small pool
 	for c := range s.conns {
 		c.mustRebalance = true
 	}

@@ -128,6 +128,9 @@ type entrance struct {
 func newFarm(t *testing.T, server webServer) *farm {
 	t.Helper()
 	f := &farm{shop: &shop{World: world.New(t, lab.Options{}, "haproxy")}, server: server}
+	if !labtest.Full() {
+		f.T = labtest.Limit(t, 2*world.Patience) // Apache needs many seconds to stop, and to start its workers
+	}
 	site := f.NewSite("shop")
 	f.entrances = []*entrance{{name: "plain", port: shopPort}, {name: "TLS", port: tlsPort, site: &site}}
 	f.Serve(server.start)

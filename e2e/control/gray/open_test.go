@@ -12,7 +12,7 @@ import (
 // openFaults has the rules that the gateway still breaks, by row and service. The test expects exactly these failures.
 // docs/FAILURES.md describes them for operators.
 var openFaults = map[string]map[service][]rule{
-	// A busy server counts as dead.
+	// A busy stateful server counts as dead.
 	"one server stops for long": {stateful: {notRestored}},
 	"all servers stop for long": {stateful: {notRestored}},
 	"one server is busy":        {stateful: {notRestored}},

@@ -75,6 +75,7 @@ func TestLateLegAfterKill(t *testing.T) {
 	}
 	executedOnce(w, c.requests, "s1", "s2")
 
+	w.Operate("server", "drain", world.OtherServer(c.Server)) // so the write goes to the server that is stopped
 	server := w.Servers[c.Server]
 	w.Must(server.Stop())
 	w.Must(c.conn.Send("POST /n?i=%d HTTP/1.1\r\nHost: web\r\n\r", c.requests+1))
@@ -85,6 +86,7 @@ func TestLateLegAfterKill(t *testing.T) {
 		}
 		return err
 	})
+	w.Operate("server", "ready", world.OtherServer(c.Server))
 	w.Must(server.Kill())
 	if response, err := io.ReadAll(c.conn.Reader); len(response) > 0 || err != nil && !errors.Is(err, unix.ECONNRESET) {
 		t.Errorf("the client got %q (%v), want the end of the connection", response, err)

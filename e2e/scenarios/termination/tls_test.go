@@ -224,6 +224,6 @@ func TestNameOutlivesReload(t *testing.T) {
 	w.Must(err)
 	first := listed.Primary
 	w.Operate("server", "drain", first)
-	w.WaitLegs(socket, world.OtherServer(first))
 	ask()
+	w.WaitLegs(socket, world.OtherServer(first))
 }

@@ -8,7 +8,7 @@ virtual_ips:
         ports: [80]
         protocol: http          # one leg: the gateway never repeats a write, and the other server repeats a read
         health:
-          http: {path: /readme.html} # the usual check would run WordPress four times a second
+          http: {path: /readme.html} # the usual check would run WordPress every two seconds
           timeout: 5s           # the check waits for a free process, as any request does
         servers:
           - {name: s1, address: 10.9.0.11}

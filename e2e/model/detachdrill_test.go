@@ -29,6 +29,7 @@ func newDetachedDrill(t *testing.T) *drill {
 func TestNewRequestEndsIdleMark(t *testing.T) {
 	d := newHTTPDrill(t)
 	d.order(conn.Command{Kind: conn.CommandMarkIdle, Ends: d.ends()})
+	d.requestAt(d.asked+10, 0) // a bare ACK overtakes the request
 	d.request(10)
 	d.order(conn.Command{Kind: conn.CommandDetach, Ends: d.ends()})
 	if d.answer(leg0, drillResponse, drillResponse, flagFIN); isDetached(&d.conn) {

@@ -20,6 +20,9 @@ type Progress struct {
 	ClientAcked uint32 // the client has the responses up to here
 	Digest      Digest // up to the first byte that has not passed the data plane; only if the service resumes
 
+	Uses    TCPOptions // what the client relies on
+	Offered TCPOptions // what the primary has offered in its SYN-ACK; only while Attempt is 0
+
 	Hold        HoldState
 	Join        JoinState
 	Attempt     uint8  // number of the last join
@@ -27,9 +30,21 @@ type Progress struct {
 	ReplayEdge  uint32 // and has room for so many in total
 }
 
+// TCPOptions are the TCP options of a connection or a server.
+type TCPOptions struct {
+	MSS   uint16
+	Flags uint8 // bits OPT_* of conn.h
+}
+
+// Covers reports whether a server with these options has all that a connection uses.
+func (o TCPOptions) Covers(used TCPOptions) bool {
+	return o.MSS >= used.MSS && used.Flags&^o.Flags == 0
+}
+
 // Progress returns the connection's progress as of its last packet.
 func (e *RawEntry) Progress() Progress {
 	c := &e.Conn
+	primary := &c.Leg[c.Primary&1]
 	reference := &c.Proof.Stream[(c.Primary^c.Proof.Spliced)&1]
 	isTakenOver := c.State == ConnRecovering || c.Takeover == TakeoverEstimated
 	firstRequest := c.Client.Iss + 1
@@ -43,11 +58,13 @@ func (e *RawEntry) Progress() Progress {
 		IsUnsure:    e.IsHalfOpen() || isTakenOver || c.Proof.Spliced != 0,
 		IsDiverged:  c.Proof.State == ProofDiverged,
 		IsIdle:      c.Client.IsIdle != 0,
-		IsLegUnused: c.Leg[c.Primary&1].RcvNxt == firstRequest,
+		IsLegUnused: primary.RcvNxt == firstRequest,
 		HasProof:    c.Join.Count == 0 || c.Proof.Same != c.Join.FirstResponse,
 		Ends:        [2]uint32{c.Client.SndNxt, c.Sent.End},
 		ClientAcked: c.Client.Acked,
 		Digest:      Digest{At: reference.Cursor, Sum: reference.Sum + c.Proof.ClientOffset},
+		Uses:        TCPOptions{MSS: min(c.Client.Mss, primary.Mss), Flags: c.Options},
+		Offered:     TCPOptions{MSS: primary.Mss, Flags: primary.Options},
 		Hold:        c.Hold,
 		Join:        c.Join.State,
 		Attempt:     c.Join.Attempt,
@@ -72,5 +89,5 @@ func (p *Progress) HasLegAt(server uint16) bool {
 // IsRunning reports whether a join has begun and not ended.
 func (s JoinState) IsRunning() bool { return s == JoinSynSent || s == JoinReplaying }
 
-// IsParked reports whether nothing new passes in either direction, like is_parked in conn.h.
-func (h HoldState) IsParked() bool { return h == HoldParked || h == HoldDetached }
+// IsParkedOrDetached reports whether nothing new passes in either direction, like is_parked in conn.h.
+func (h HoldState) IsParkedOrDetached() bool { return h == HoldParked || h == HoldDetached }

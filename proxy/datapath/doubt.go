@@ -81,7 +81,7 @@ func (t *table) withUnheard(c conn.Conn, e *planeEntry) conn.Conn {
 // nextProbe plans the next probe of a connection's doubted legs.
 func (t *table) nextProbe(e *planeEntry, now uint32) (next planned) {
 	for l := range e.Conn.Leg {
-		if !t.isDoubted(e, l) || e.Conn.Hold.IsParked() {
+		if !t.isDoubted(e, l) || e.Conn.Hold.IsParkedOrDetached() {
 			continue
 		}
 		doubtedAt, probedAt := t.doubtedAt(e, l), e.Conn.Leg[l].ProbedAt

@@ -75,9 +75,11 @@ func (c *tracked) awaitsLeg(st *conn.Progress) bool {
 
 // probeLeg notes whether the leg has been heard since the last probe, and sends the next probe when it is due.
 func (j *Joiner) probeLeg(now time.Time, c *tracked, st *conn.Progress, server state.Server) {
-	d, heardAt := &c.doubt, st.PrimaryLeg().HeardAt
+	d := &c.doubt
+	id, st, isConnected := j.connectionToServer(now, c, st)
+	heardAt := st.PrimaryLeg().HeardAt
 	isHeard := heardAt != d.heardAt
-	if c.service.Config.HasStandIns() { // a stand-in answers each probe, so only the health checks know
+	if !isConnected { // the server has no request then, or has finished its response
 		isHeard = !server.IsUnreachable
 	}
 	if isHeard {
@@ -92,12 +94,28 @@ func (j *Joiner) probeLeg(now time.Time, c *tracked, st *conn.Progress, server s
 	}
 	// An overloaded server may have answered the SYN with a cookie, and would reset a probe. The client's retransmissions ask it instead.
 	mayBeHalfOpen := st.IsLegUnused && server.IsDown && st.PrimaryLeg().Acked != st.Ends[session.Requests]
-	if !mayBeHalfOpen {
-		j.send(c, conn.Command{Kind: conn.CommandProbeLeg, Leg: st.Primary})
+	if isConnected && !mayBeHalfOpen {
+		_ = j.config.Plane.SendCommand(id, conn.Command{Kind: conn.CommandProbeLeg, Leg: st.Primary}) // like a lost packet
 	}
 	d.heardAt = heardAt
 	d.probeAt = now.Add(probeEvery)
 	j.wakeAt(c, d.probeAt)
+}
+
+// connectionToServer returns the connection whose leg ends at the server itself. With tls.servers that is the stand-in's connection, because
+// a stand-in answers each probe. It reports whether this connection exists.
+func (j *Joiner) connectionToServer(now time.Time, c *tracked, st *conn.Progress) (conn.ID, *conn.Progress, bool) {
+	own := c.service.server(st.PrimaryLeg().Server)
+	if !c.service.Config.HasStandIns() || own == nil {
+		return c.id, st, true
+	}
+	if now.Sub(own.directAt) >= probeEvery {
+		own.direct = j.config.Plane.DirectConnections(own.ID)
+		own.directAt = now
+	}
+	id, isListed := own.direct[st.Client]
+	direct, exists := j.config.Plane.Progress(id)
+	return id, &direct, isListed && exists
 }
 
 // isResumingAtBusyServer reports whether the server that repeats the open requests fails its checks, but may still respond. The repeated

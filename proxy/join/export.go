@@ -143,7 +143,7 @@ func (j *Joiner) Import(id conn.ID, serviceID uint16, checkpoint Checkpoint) err
 		return fmt.Errorf("continue the session in slot %d: %w", id.Slot, err)
 	}
 	st, _ := j.config.Plane.Progress(id)
-	c.client = st.Client.Addr()
+	c.notePeers(&st)
 	if st.IsUnsure {
 		c.held = queue{} // the data plane must learn the client's numbers from the client's own segments
 		c.dropDigests()

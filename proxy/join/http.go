@@ -58,7 +58,7 @@ func (c *tracked) httpNeed(st *conn.Progress) need {
 	}
 	n := need{replaces: true, repeats: c.mustRepeat(st), detaches: c.mustDetach(st)}
 	n.rebalances = c.mustRebalance && !n.repeats && !n.detaches && !s.StopsClients()
-	hasNewRequest := c.canJoinNow() && c.hasHeldRequest()
+	hasNewRequest := c.canJoinNow() && c.hasHeldRequest() && !s.StopsClients()
 	switch {
 	case n.repeats:
 		n.isWanted = true
@@ -101,16 +101,31 @@ func (c *tracked) mustDetach(st *conn.Progress) bool {
 	switch {
 	case c.session.Obstacle() != "":
 		return false
-	case st.Hold.IsParked() && (leg.Ended || c.parking.wasDown):
+	case st.Hold.IsParkedOrDetached() && (leg.Ended || c.parking.wasDown):
 		return true
 	case use == conn.ServerOut: // the data plane resets the connection
 		return false
+	case use == conn.ServerDrained: // the drain must not end while the connection may still need its server
+		return slices.ContainsFunc(c.candidates(st), func(other *server) bool { return other.maySuit(st) })
 	case use != conn.ServerUp:
 		return len(c.candidates(st)) > 0
 	case st.IsLegUnused: // the connection has just got its place
 		return c.service.isCrowded && st.IsIdle && c.held.isEmpty() && c.joins == 0
 	}
 	return c.service.isCrowded
+}
+
+// maySuit reports whether nothing is known against the server's TCP options for a connection.
+func (s *server) maySuit(st *conn.Progress) bool {
+	return s.offers == conn.TCPOptions{} || s.offers.Covers(st.Uses) || st.HasLegAt(s.ID)
+}
+
+// noteDrain lets the next request of a connection at a drained server try the other servers, even if none is known to suit it. The
+// connection keeps its leg unless that succeeds.
+func (c *tracked) noteDrain(st *conn.Progress) {
+	if c.service.stateOf(st.PrimaryLeg().Server) == conn.ServerDrained && len(c.candidates(st)) > 0 {
+		c.mustRebalance = true
+	}
 }
 
 // serversForRepeat returns the servers that may repeat the open requests. The server that has cut them off is the last resort.
@@ -124,20 +139,13 @@ func (c *tracked) serversForRepeat(st *conn.Progress) []*server {
 }
 
 // serversForRequest returns the servers among which a new request is balanced. The former server is among them, or `balance: source`
-// and backup servers would not work. If the connection's TCP options suit no other server, even a drained server is better than an error.
+// and backup servers would not work.
 func (c *tracked) serversForRequest(st *conn.Progress) []*server {
 	all, own := c.candidates(st), c.service.server(st.PrimaryLeg().Server)
 	if c.mayUse(own) {
 		return append(all, own)
 	}
-	suitsNoOther := len(all) == 0 && len(c.retry.noRetry) > 0
-	if !suitsNoOther || own == nil || slices.Contains(c.retry.noRetry, own.ID) {
-		return all
-	}
-	if now := c.service.Server(own.ID); now.Use == conn.ServerDrained && !now.IsDown {
-		return []*server{own}
-	}
-	return nil
+	return all
 }
 
 // settleIdle tells the data plane that a connection is between two requests, and detaches the connection if it must give up its leg.
@@ -170,7 +178,8 @@ func (j *Joiner) holdsNextRequest(now time.Time, c *tracked, n need) bool {
 		c.holdsFrom = now.Add(holdPause)
 		c.mustRebalance = false
 	}
-	mayMove := n.detaches || n.rebalances && c.mustRebalance
+	isUploading := c.session.Position() == session.NeedsClient // a hold would pass each chunk through the daemon
+	mayMove := n.detaches || n.rebalances && c.mustRebalance && !isUploading
 	if !mayMove || c.session.Obstacle() != "" {
 		return false
 	}
@@ -216,14 +225,18 @@ func (j *Joiner) review(now time.Time) (next time.Time) {
 	return j.reviewAt
 }
 
+// isBalancing reports whether the running join is for a new HTTP request, and no server has failed.
+func (c *tracked) isBalancing() bool {
+	return c.service.Resumes() && c.resume() == nil && !c.parking.wasDown
+}
+
 // noteMoved records that the running attempt has switched its leg on.
 func (j *Joiner) noteMoved(c *tracked) {
 	a := c.attempt
 	c.doubt = doubt{}
 	c.mustRebalance = false
 	c.failover = nil
-	isBalancing := a.resume == nil && !c.parking.wasDown
-	if !c.service.Resumes() || isBalancing {
+	if !c.service.Resumes() || c.isBalancing() {
 		return
 	}
 	c.failover = &failover{Failover: conn.Failover{Service: c.service.ID, From: a.former, To: a.server.ID}}

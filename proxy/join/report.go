@@ -76,11 +76,9 @@ func (j *Joiner) count(c *tracked, server uint16, failure Reason) {
 	} else {
 		c.service.counters.Failed[failure]++
 	}
-	result := Result{ID: c.id, Service: c.service.ID, Server: server, Failure: failure}
+	result := Result{ID: c.id, Service: c.service.ID, Server: server, Failure: failure, IsBalancing: c.isBalancing()}
 	if r := c.resume(); r != nil {
 		result.Difference = r.difference
-	} else {
-		result.IsBalancing = c.service.Resumes() && !c.parking.wasDown
 	}
 	if j.config.OnResult != nil {
 		j.config.OnResult(result)
@@ -132,7 +130,9 @@ type Report struct {
 	Failure          Reason // of the last join, if that has failed
 	// IsSettled means that a freeze need not wait for it: it rests at a boundary, and is parked if it can be. A connection
 	// that cannot be followed is settled too.
-	IsSettled    bool
+	IsSettled bool
+	// NeedsNoLeg means that it is detached or about to be, so its next request will choose a server.
+	NeedsNoLeg   bool
 	Joins        int // number of legs that have joined since this daemon follows it
 	JournalBytes int
 }
@@ -155,8 +155,9 @@ func (j *Joiner) report(c *tracked) (Report, bool) {
 	}
 	r := c.describe(st.Ends[session.Responses], hasGap(&st))
 	r.Stage = c.stage(&st)
+	r.NeedsNoLeg = c.canJoinNow() && c.need(&st).detaches
 	r.JournalBytes = c.session.Size()
-	isParked := st.Hold.IsParked() && !c.parking.isEnding
+	isParked := st.Hold.IsParkedOrDetached() && !c.parking.isEnding
 	rests := r.Position == session.AtBoundary && st.Ends == c.ends() && (isParked || !c.mustPark(&st))
 	awaitsServer := isParked && st.PrimaryLeg().Ended
 	r.IsSettled = rests || awaitsServer || r.Position == session.Unknown || st.IsClosing
@@ -183,7 +184,7 @@ func (c *tracked) stage(st *conn.Progress) Stage {
 	switch n := c.need(st); {
 	case !n.isWanted:
 		return NeedsNothing
-	case !c.mayJoin(st), len(n.servers) == 0 && len(c.retry.noRetry) > 0:
+	case !c.mayJoin(st), c.isRefusedEverywhere(n):
 		return CannotJoin
 	case c.attempt != nil:
 		return c.attempt.stage

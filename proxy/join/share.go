@@ -48,20 +48,21 @@ func (c *tracked) stay(n need, own *server) {
 	}
 }
 
-// watchCrowding notes whether clients wait for a place at a server. While they do, each connection gives up its leg after its response.
+// watchCrowding notes whether clients wait at a maxconn. While they wait for a server, each connection gives up its leg after its response.
 // It returns when to call it again; zero: after the next tap.
 func (j *Joiner) watchCrowding(now time.Time, s *service) (next time.Time) {
-	hasLimit := func(each *server) bool { return each.MaxConn > 0 }
-	isFull := func(each *server) bool { return balance.RoomBelow(each.MaxConn, j.config.Plane.Legs(each.ID)) == 0 }
-	if !s.Resumes() || len(s.conns) == 0 || !slices.ContainsFunc(s.servers, hasLimit) {
+	hasLimit := s.Config.MaxConn > 0 || slices.ContainsFunc(s.servers, func(each *server) bool { return each.MaxConn > 0 })
+	if !s.Resumes() || len(s.conns) == 0 || !hasLimit {
 		return time.Time{}
 	}
-	hasWaiters := s.line.Len() > 0 || !j.config.Plane.QueuedSince(s.ID).IsZero()
-	switch {
-	case !hasWaiters:
-		s.isCrowded = false
-	case !s.isCrowded && slices.ContainsFunc(s.servers, isFull):
-		s.isCrowded = true
+	hasFullServer := slices.ContainsFunc(s.servers, func(each *server) bool {
+		return balance.RoomBelow(each.MaxConn, j.config.Plane.Legs(each.ID)) == 0
+	})
+	newClientsWait := !j.config.Plane.QueuedSince(s.ID).IsZero()
+	wasCrowded, wasFull := s.isCrowded, s.isFull
+	s.isCrowded = (newClientsWait || s.line.Len() > 0) && (hasFullServer || wasCrowded)
+	s.isFull = newClientsWait && balance.RoomBelow(s.Config.MaxConn, len(s.conns)) == 0
+	if s.isCrowded && !wasCrowded || s.isFull && !wasFull {
 		for c := range s.conns {
 			j.markDue(c)
 		}
@@ -76,7 +77,7 @@ func (j *Joiner) hasEarlierWaiter(now time.Time, c *tracked) bool {
 		return true
 	}
 	// New clients cannot take the place while the service itself is full.
-	if !s.isCrowded || balance.RoomBelow(s.Config.MaxConn, len(s.conns)) == 0 {
+	if !s.isCrowded || s.isFull {
 		return false
 	}
 	queuedSince := j.config.Plane.QueuedSince(s.ID)

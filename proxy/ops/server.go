@@ -155,6 +155,8 @@ func (e *execution) drain(ctx context.Context) error {
 		return err
 	}
 	all := e.concerned()
+	isReady := func(s *catalog.Service) bool { return e.server(s).AdminState == servers.Ready }
+	drained := slices.DeleteFunc(slices.Clone(all), isReady)
 	if err := e.everywhere(ctx, stepLeaveIdle, all...); err != nil {
 		return e.unfinished(err)
 	}
@@ -167,6 +169,8 @@ func (e *execution) drain(ctx context.Context) error {
 	switch {
 	case err != nil:
 		return e.unfinished(err)
+	case slices.ContainsFunc(drained, isReady):
+		return fmt.Errorf("drain %s: another command has made the server ready again, so it is not safe to stop it", e.Name)
 	case rest.Count() == 0:
 		e.conclude(rest, "No connection needs %s: it is safe to stop it.", e.Name)
 		return nil

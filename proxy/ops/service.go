@@ -205,7 +205,10 @@ func (e *execution) confirmHealth(ctx context.Context, s *catalog.Service) error
 
 // whyNotMoved selects the connections with one leg that should be at another server.
 func whyNotMoved(c survey.Connection) string {
-	if c.State != conn.StateOpen || c.Joins.Stage == join.NeedsNothing && c.Service.Server(c.Legs[c.Primary].Server).IsUp() {
+	if c.State != conn.StateOpen || c.Joins.NeedsNoLeg {
+		return ""
+	}
+	if c.Joins.Stage == join.NeedsNothing && c.Service.Server(c.Legs[c.Primary].Server).IsUp() {
 		return ""
 	}
 	return c.Joins.WhyNotJoined()

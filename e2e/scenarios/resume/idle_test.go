@@ -230,3 +230,61 @@ func TestKeptAliveClientsAtMaxConn(t *testing.T) {
 	s.order(s.Dial(lab.VIP4, 80))
 	s.End(busy...)
 }
+
+// If the next request could not be served, or another client needs the place, a detached client gets its FIN long before its five minutes end.
+func TestDetachedClientLearnsEarly(t *testing.T) {
+	t.Parallel()
+	for name, event := range map[string]func(s *store, other string){
+		"all servers are drained": func(s *store, other string) { s.Operate("server", "drain", other, "--yes") },
+		"the service is full":     func(s *store, _ string) { s.order(s.Dial(lab.VIP4, 80)) },
+		"the gateway stops":       func(s *store, _ string) { s.Must(s.Gateway.Signal(unix.SIGTERM)) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := newStore(t, rig.Service{Extra: "maxconn: 1"})
+			c := s.Dial(lab.VIP4, 80)
+			former := s.order(c)
+			s.Operate("server", "drain", former)
+			event(s, world.OtherServer(former))
+			s.wantFIN(c)
+		})
+	}
+}
+
+// The other server has a smaller MSS, so it could not serve the connection's next request.
+func TestDrainWaitsForConnectionThatSuitsNoOtherServer(t *testing.T) {
+	t.Parallel()
+	s := newStore(t, rig.Service{Extra: "balance: roundrobin"})
+	s.Must(s.Lab.Host("s2").IP("link set eth0 mtu 1400"))
+	byServer := map[string]*rig.Conn{}
+	for range 2 {
+		c := s.Dial(lab.VIP4, 80)
+		byServer[s.order(c)] = c
+	}
+	labtest.WaitFor(t, func() bool { return s.Service("svc").Joins.Sessions == 2 })
+	checkDrainWaits(s.World, "s1")
+	s.order(byServer["s1"])
+}
+
+// More requests wait during a freeze than the remaining server has places. They get their legs after the thaw, which does not wait for them.
+func TestThawOpensNoLeg(t *testing.T) {
+	t.Parallel()
+	s := newStore(t, rig.Service{ServerKeys: map[string]string{"s1": "maxconn: 1", "s2": "maxconn: 1"}})
+	waiting := map[*rig.Conn]int64{}
+	for range 4 {
+		c := s.Dial(lab.VIP4, 80)
+		s.order(c)
+		waiting[c] = 0
+	}
+	s.Operate("server", "drain", "s1")
+	s.Operate("service", "freeze", "svc")
+	for c := range waiting {
+		id, err := s.send(c, "POST", "")
+		s.Must(err)
+		waiting[c] = id
+	}
+	s.Operate("service", "thaw", "svc")
+	for c, id := range waiting {
+		s.Must(readReceipt(c, id))
+	}
+}

@@ -1,6 +1,12 @@
 package resume
 
 import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
 	"testing"
 	"time"
 
@@ -11,6 +17,7 @@ import (
 	"sttcp/e2e/rig"
 	"sttcp/e2e/rig/webapp"
 	"sttcp/e2e/world"
+	"sttcp/proxy/status"
 )
 
 // This file tests the requests that are in flight at a server that is down: H3, H5 and H10 of docs/design/resume.md.
@@ -91,5 +98,34 @@ func TestRefusalIsNoFailover(t *testing.T) {
 	w.StopGateway()
 	if saved != 0 || w.Logged("failed over") == nil {
 		t.Errorf("%d requests count as saved, and the log is:\n%s", saved, w.Gateway.Log())
+	}
+}
+
+// With tls.servers, only a probe of the stand-in's own connection tells a server that accepts no new connections from a server that is cut off.
+func TestProbesReachEncryptedServer(t *testing.T) {
+	t.Parallel()
+	w := world.New(t, lab.Options{})
+	site := w.NewSite("web")
+	w.Serve(func(ctx context.Context, h *lab.Host) (*lab.Process, error) {
+		return rig.StartNginx(ctx, h, w.Lab.Dir, site.Nginx()+`location /slow { limit_rate 40; return 200 "done"; }`)
+	})
+	keys := fmt.Sprintf("protocol: http\n%s\ntls: {cert: %s/web.pem, key: %[2]s/web.key, servers: {ca: %[2]s/web.pem, name: web}}", impatient, w.Lab.Dir)
+	w.MustStart(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "443", Extra: keys}}})
+	postDuring := func(lostPackets string) error {
+		c := w.DialTLS(site, lab.VIP4, 443)
+		w.Must(c.Send("POST /slow HTTP/1.1\r\nHost: web\r\n\r"))
+		begun := w.AwaitStatusOf(c, "the response to begin", func(now status.Connection) bool { return now.Out > 0 })
+		_, err := w.Lab.Host(begun.Primary).DropArriving(lostPackets)
+		w.Must(err)
+		response, err := http.ReadResponse(c.Reader, nil)
+		if err == nil {
+			_, err = io.Copy(io.Discard, response.Body)
+		}
+		w.WaitUnhealthy(begun.Primary)
+		return err
+	}
+	w.Must(postDuring("tcp flags & syn == syn"))
+	if err := postDuring("tcp dport 443"); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Errorf("the client of a server that is cut off gets %v, want a reset", err)
 	}
 }

@@ -408,7 +408,7 @@ func TestResumeKeepsNewRequestsFromTwoServers(t *testing.T) {
 			post := &fileRequest{method: "POST", size: 600}
 			old := v.download(get)
 			wires := map[string]*labtest.Captured{"s1": labtest.Capture(t, v.Lab.Host("s1")), "s2": labtest.Capture(t, v.Lab.Host("s2"))}
-			v.checkDrainWaits(old)
+			checkDrainWaits(v.World, old)
 			v.waitRepeated(get)
 			if !hasDaemon {
 				v.Must(v.Gateway.Crash())
@@ -428,12 +428,12 @@ func TestResumeKeepsNewRequestsFromTwoServers(t *testing.T) {
 }
 
 // checkDrainWaits drains a server, which a connection must still need when the command gives up.
-func (v *visitor) checkDrainWaits(host string) {
-	v.Helper()
+func checkDrainWaits(w *world.World, host string) {
+	w.Helper()
 	const stillWaiting = 3 // the exit status
-	out, err := v.Gateway.Command(v.Ctx, "server", "drain", host, "--timeout=1s")
+	out, err := w.Gateway.Command(w.Ctx, "server", "drain", host, "--timeout=1s")
 	if exit, ok := errors.AsType[*exec.ExitError](err); !ok || exit.ExitCode() != stillWaiting {
-		v.Fatalf("the drain does not wait: %s (%v)", out, err)
+		w.Fatalf("the drain does not wait: %s (%v)", out, err)
 	}
 }
 
@@ -445,7 +445,7 @@ func TestResumeKeepsTheOldLeg(t *testing.T) {
 		t.Parallel()
 		v := newVisitor(t, "")
 		r := differing
-		v.checkDrainWaits(v.download(&r))
+		checkDrainWaits(v.World, v.download(&r))
 		v.waitFailedRepetition(&r)
 		v.checkResult(&r, theFile)
 	})
@@ -520,7 +520,7 @@ func TestResumeEndsADrain(t *testing.T) {
 		v := newVisitor(t, "")
 		r := &fileRequest{method: "POST"}
 		old := v.download(r)
-		v.checkDrainWaits(old)
+		checkDrainWaits(v.World, old)
 		v.checkResult(r, theFile)
 		v.Operate("server", "drain", old)
 		v.checkExecutions(r, 1)
@@ -530,7 +530,7 @@ func TestResumeEndsADrain(t *testing.T) {
 		v := newVisitor(t, "")
 		r := &fileRequest{query: "stall=head"}
 		v.send(r)
-		v.checkDrainWaits(v.waitExecutor(r))
+		checkDrainWaits(v.World, v.waitExecutor(r))
 		v.checkExecutions(r, 1)
 		v.Must(webapp.Release(v.Lab.Dir))
 		v.checkResult(r, theFile)
@@ -683,7 +683,7 @@ func TestResumeShowsNoCookie(t *testing.T) {
 	r := &fileRequest{query: "login"}
 	old := v.download(r)
 	checkAll()
-	v.checkDrainWaits(old)
+	checkDrainWaits(v.World, old)
 	v.WaitFinding(status.ResumesDiffer, "header Set-Cookie")
 	v.Until("the log to name the header", func() error { return v.Logged("joins failed", "header Set-Cookie") })
 	checkAll()

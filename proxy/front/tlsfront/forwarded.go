@@ -44,13 +44,14 @@ func (d *dialogue) readRequests(c *chunk) {
 	}
 }
 
-// isRefusalDue reports whether the forwarder has refused a request, and all earlier requests have their responses. After an upgrade,
-// no further response will come.
+// isRefusalDue reports whether the forwarder has refused a request, and all earlier requests have their responses. After an upgrade or
+// a malformed response, the end of those responses will never be known.
 func (d *dialogue) isRefusalDue() bool {
 	if d.forwarder == nil || d.forwarder.Err() == nil {
 		return false
 	}
-	return d.responses.Count() >= d.forwarder.Passed() || d.responses.Upgraded()
+	isUnframed := d.responses.Lost() && !d.responses.EndsWithClose()
+	return d.responses.Count() >= d.forwarder.Passed() || isUnframed
 }
 
 // refuse ends the stream to the client after a refused request, and returns the error for the relay. It needs no lock, because the

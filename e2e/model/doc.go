@@ -7,7 +7,8 @@
 //
 // In join schedules (plan.go) the service has a session, and an operator interrupts the servers in turn. The real packages
 // join and session give the connection new legs. The model also checks J1 to J5, and that each join succeeds in time
-// unless a limit prevents it (joinlimits.go). Resume schedules do the same for HTTP, and check R1 to R5 (resume.go).
+// unless a limit prevents it (joinlimits.go). Resume schedules do the same for HTTP, and check R1 to R5 (resume.go)
+// and H1 to H5 (http.go).
 //
 // The package needs cgo: CGO_ENABLED=1 go test ./e2e/model. Without cgo it is empty.
 package model

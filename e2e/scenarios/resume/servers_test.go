@@ -73,10 +73,10 @@ cd /run/shop
 // ordersFile has a line for each write that any server has executed.
 func ordersFile(l *lab.Lab) string { return l.Dir + "/orders" }
 
-// TestRealServers takes common web servers through rolling restarts and kills, under clients that keep their connections alive
+// TestCommonWebServers takes common web servers through rolling restarts and kills, under clients that keep their connections alive
 // and never retry. As many clients use HAProxy at the same time. No write may run twice, a rolling restart may fail no request,
 // the kills may fail no more GETs than behind HAProxy, and a server that has returned must get its share of the requests.
-func TestRealServers(t *testing.T) {
+func TestCommonWebServers(t *testing.T) {
 	t.Parallel()
 	for _, server := range webServers {
 		t.Run(server.name, func(t *testing.T) {

@@ -1,5 +1,5 @@
 <?php
-// The application of TestRealServers, for Apache.
+// The application of TestCommonWebServers, for Apache.
 if ($_SERVER['REQUEST_METHOD'] == 'POST') {
     file_put_contents('/run/orders', $_SERVER['QUERY_STRING'] . "\n", FILE_APPEND);
 }

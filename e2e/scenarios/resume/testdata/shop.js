@@ -1,4 +1,4 @@
-// The application of TestRealServers, for Node.
+// The application of TestCommonWebServers, for Node.
 const fs = require("fs");
 const http = require("http");
 const os = require("os");

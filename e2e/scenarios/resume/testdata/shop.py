@@ -1,4 +1,4 @@
-"""The application of TestRealServers, for gunicorn. It works only briefly, because the default is a single worker."""
+"""The application of TestCommonWebServers, for gunicorn. It works only briefly, because the default is a single worker."""
 import socket
 import time
 

@@ -139,13 +139,17 @@ func (c *tracked) serversForRepeat(st *conn.Progress) []*server {
 }
 
 // serversForRequest returns the servers among which a new request is balanced. The former server is among them, or `balance: source`
-// and backup servers would not work.
+// and backup servers would not work. If the other servers have turned out to lack a TCP option, even a drained server is better than an error.
 func (c *tracked) serversForRequest(st *conn.Progress) []*server {
-	all, own := c.candidates(st), c.service.server(st.PrimaryLeg().Server)
-	if c.mayUse(own) {
-		return append(all, own)
+	others, own := c.candidates(st), c.service.server(st.PrimaryLeg().Server)
+	if own == nil || slices.Contains(c.retry.noRetry, own.ID) {
+		return others
 	}
-	return all
+	suitsNoOther := len(others) == 0 && len(c.retry.noRetry) > 0
+	if c.mayUse(own) || suitsNoOther && c.service.stateOf(own.ID) == conn.ServerDrained {
+		return append(others, own)
+	}
+	return others
 }
 
 // settleIdle tells the data plane that a connection is between two requests, and detaches the connection if it must give up its leg.

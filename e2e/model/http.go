@@ -39,7 +39,8 @@ func (p *plane) checkHTTP(was *coreConn) {
 		w.violated("H1: s%d gets a leg, and the client waits for nothing", c.join.leg)
 	case isDetached(was) && was.sent.closed == 0 && c.sent.closed != 0 && c.client.closed == 0:
 		hasExpired := isOwedNothing && w.now-w.facts.detachedAt >= idleFINAfter-w.plan.commandTakes-settleTakes
-		w.facts.closedDetached = hasExpired || p == w.second
+		hasNoServer := isOwedNothing && w.operator.isDrained[c.primary] && w.facts.wasUnsuitable[c.primary^1]
+		w.facts.closedDetached = hasExpired || hasNoServer || p == w.second
 	}
 }
 

@@ -27,7 +27,7 @@ func (s *handler) expire() {
 // checkHTTP checks H1 and H2 after a step.
 func (p *plane) checkHTTP(was *coreConn) {
 	w, c, client := p.world, &p.conn, p.world.client
-	isOwedNothing := client.message > client.asked && client.half == 0 && c.client.acked == c.sent.end
+	isOwedNothing := client.message > client.asked && client.half == 0 && was.client.acked == was.sent.end
 	switch {
 	case !isDetached(was) && isDetached(c):
 		w.facts.detachedAt = w.now

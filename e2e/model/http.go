@@ -16,7 +16,9 @@ func (p *plan) hasIdleTimeout() bool { return p != nil && p.closesIdle > 0 }
 func (s *handler) expire() {
 	w := s.server.world
 	clientThinks := w.client.message > w.client.asked && w.client.half == 0 && w.client.thinking.due > w.now+200
-	if !clientThinks || w.loss > 0 || w.second != nil || w.daemonAway != (span{}) || w.plan.lostTaps > 0 || w.now-s.active < w.plan.closesIdle {
+	isDisturbed := w.loss > 0 || w.second != nil || w.daemonAway != (span{}) || w.plan.lostTaps > 0
+	hasExpired := w.now-s.active >= w.plan.closesIdle
+	if !clientThinks || isDisturbed || !hasExpired {
 		s.watch()
 		return
 	}

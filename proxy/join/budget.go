@@ -72,8 +72,8 @@ func (j *Joiner) keepWithinBudget(c *tracked) {
 	}
 }
 
-// largestFirst returns the connections that use memory. Each is the largest connection of the client that has most without the connections
-// before it. An address counts as another client for each service, because a proxy in front may serve all of them.
+// largestFirst returns the connections that use memory, in the order in which they give it up: next is always the largest connection of the
+// client that has the most memory left. An address counts as another client for each service, because a proxy in front may serve all of them.
 func (j *Joiner) largestFirst() []*tracked {
 	type client struct {
 		service *service

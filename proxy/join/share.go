@@ -63,9 +63,7 @@ func (j *Joiner) watchCrowding(now time.Time, s *service) (next time.Time) {
 	s.isCrowded = (newClientsWait || s.line.Len() > 0) && (hasFullServer || wasCrowded)
 	s.isFull = newClientsWait && balance.RoomBelow(s.Config.MaxConn, len(s.conns)) == 0
 	if s.isCrowded && !wasCrowded || s.isFull && !wasFull {
-		for c := range s.conns {
-			j.markDue(c)
-		}
+		j.markAllDue(s)
 	}
 	return now.Add(crowdingEvery)
 }

@@ -29,7 +29,7 @@ INLINE void detach(struct conn *c, struct step *s)
 FUNCTION settle_idle(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
-	__u32 command = s->from == DAEMON ? s->command.kind : COMMAND_NONE;
+	__u32 command = command_of(s);
 	bool asks_for_mark = command == COMMAND_MARK_IDLE || command == COMMAND_DETACH;
 
 	if (!s->policy.resumes || !is_in_use(c) || !has_sole_leg(c) || is_detached(c))
@@ -112,7 +112,7 @@ FUNCTION detached_client_segment(struct conn *c, struct step *s)
 FUNCTION handle_detached(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
-	__u32 command = s->from == DAEMON ? s->command.kind : COMMAND_NONE;
+	__u32 command = command_of(s);
 
 	if (c->state == CONN_RECOVERING)
 		recover_detached(c, s);

@@ -78,7 +78,7 @@ EXPERIMENTS := $(addprefix sttcp/e2e/,control/... consistency edits applications
 SEQUENTIAL := $(addprefix sttcp/,docs cluster/election cluster/lease takeover/store cmd/sttcp/internal/doctor cmd/sttcp/internal/explain \
                 $(addprefix proxy/,balance capture compare conn ipsec queue route servers protocol protocol/codec protocol/session \
                   front/keys front/sshfront/sftp front/sshfront/tee))
-TOOLS      := $(addprefix sttcp/e2e/,lab/... rig/... testrun)
+TOOLS      := $(addprefix sttcp/e2e/,golden lab/... rig/... testrun)
 CONCURRENT  = $(filter-out sttcp/e2e/% sttcp/proxy/datapath $(SEQUENTIAL),$(PACKAGES))
 
 # A target may set SELECT to `-only FILE`.

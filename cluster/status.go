@@ -16,6 +16,11 @@ type Node struct {
 	Namesake       string `json:"namesake,omitempty"`        // gossip address of another node that has the same name
 }
 
+// HasOtherConfiguration is false for a dead node, and for a node without a version, whose metadata could not be read.
+func (n Node) HasOtherConfiguration() bool {
+	return !n.ConfigMatches && n.Version != "" && n.Alive
+}
+
 // Nodes returns the status of this node and of all that were alive since its start, sorted by name. It leaves out
 // dead nodes that are no longer in cluster.voters.
 func (m *Member) Nodes() (out []Node) {

@@ -1,5 +1,7 @@
 package status
 
+import "fmt"
+
 // Finding is something that an operator should know about a running node. Programs decide by Kind and Service.
 type Finding struct {
 	Kind    Kind   `json:"kind"`
@@ -58,3 +60,8 @@ const (
 	ConfigDiffers   Kind = "config_differs"    // a live node has another configuration
 	TableTooSmall   Kind = "table_too_small"   // a live gateway has a smaller connection table than another one
 )
+
+// Findingf returns a finding that concerns no single service.
+func Findingf(kind Kind, format string, args ...any) Finding {
+	return Finding{Kind: kind, Text: fmt.Sprintf(format, args...)}
+}

@@ -3,6 +3,7 @@ package wait
 
 import (
 	"context"
+	"sync"
 	"time"
 )
 
@@ -27,4 +28,15 @@ func Poll(ctx context.Context, done func() bool) error {
 		}
 	}
 	return nil
+}
+
+// Go runs a loop in the background. stop ends the loop's context, and waits until the loop has returned.
+func Go(loop func(context.Context)) (stop func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	var ended sync.WaitGroup
+	ended.Go(func() { loop(ctx) })
+	return func() {
+		cancel()
+		ended.Wait()
+	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"sttcp/cmd/admin/events"
 	"sttcp/cmd/sttcp/internal/node"
+	"sttcp/cmd/sttcp/internal/node/reload"
 	"sttcp/configs"
 )
 
@@ -53,7 +54,7 @@ func (a *app) runNode(ctx context.Context, source *configInput) (err error) {
 	o := node.Options{Version: Version(), Events: events.NewBuffer(), LogLost: lines.Lost, Refusal: refusal}
 	if former != nil {
 		fallBack := func(cause error) error { return former.exec(cause, []string{"-c", source.file}, lines.Flush) }
-		o.Fallback = &node.Fallback{Exec: fallBack, Release: former.close}
+		o.Fallback = &reload.Fallback{Exec: fallBack, Release: former.close}
 	}
 	cfg, err := loadForRun(source)
 	switch {

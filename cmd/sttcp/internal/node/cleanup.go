@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 )
 
@@ -16,6 +17,19 @@ func (u *cleanup) add(what string, do func(context.Context) error) {
 		if err := do(ctx); err != nil {
 			return fmt.Errorf("%s: %w", what, err)
 		}
+		return nil
+	})
+}
+
+// addCloser adds a step that closes a part.
+func (u *cleanup) addCloser(what string, part io.Closer) {
+	u.add(what, func(context.Context) error { return part.Close() })
+}
+
+// addStop adds a step that cannot fail.
+func (u *cleanup) addStop(stop func()) {
+	*u = append(*u, func(context.Context) error {
+		stop()
 		return nil
 	})
 }

@@ -10,7 +10,9 @@ import (
 	"path/filepath"
 	"strings"
 
+	"sttcp/cluster"
 	"sttcp/cmd/sttcp/internal/doctor"
+	"sttcp/cmd/sttcp/internal/node/record"
 	"sttcp/configs"
 	"sttcp/proxy"
 	"sttcp/takeover/notify"
@@ -61,7 +63,7 @@ func removeAllAddresses() (removed []string, err error) {
 func removeRunFiles(runDir string) (removed []string, err error) {
 	files, _ := os.ReadDir(runDir) // it may not exist; otherwise CleanUp has opened it
 	for _, file := range files {
-		if file.Name() != recordFile && !strings.HasPrefix(file.Name(), notify.FilePrefix) {
+		if file.Name() != record.FileName && !strings.HasPrefix(file.Name(), notify.FilePrefix) {
 			continue
 		}
 		path := filepath.Join(runDir, file.Name())
@@ -71,4 +73,25 @@ func removeRunFiles(runDir string) (removed []string, err error) {
 		}
 	}
 	return removed, err
+}
+
+// removeFormerFiles removes what run_dir has about virtual IPs, notify commands or a cluster that the configuration no longer has.
+// If a later edit brought one of them back, it would continue with an old term, or take its command for done.
+func removeFormerFiles(cfg *configs.Config, log *slog.Logger) {
+	isNeeded := map[string]bool{}
+	for _, v := range cfg.Shards() {
+		isNeeded[cluster.TermFilePrefix+v.Name] = cfg.Cluster != nil
+		isNeeded[notify.FilePrefix+v.Name] = v.Notify != nil
+	}
+	files, err := os.ReadDir(cfg.Node.RunDir)
+	for _, file := range files {
+		name := file.Name()
+		isOfVirtualIP := strings.HasPrefix(name, cluster.TermFilePrefix) || strings.HasPrefix(name, notify.FilePrefix)
+		if isOfVirtualIP && file.Type().IsRegular() && !isNeeded[name] {
+			err = errors.Join(err, os.Remove(filepath.Join(cfg.Node.RunDir, name)))
+		}
+	}
+	if err != nil {
+		log.Warn("cannot remove files of a previous configuration", "error", err)
+	}
 }

@@ -19,11 +19,12 @@ import (
 	"go.uber.org/goleak"
 
 	"sttcp/cmd/admin/events"
+	"sttcp/cmd/sttcp/internal/node/backend"
+	"sttcp/cmd/sttcp/internal/node/host"
+	"sttcp/cmd/sttcp/internal/node/reload"
 	"sttcp/configs"
 	"sttcp/proxy"
-	"sttcp/proxy/capture"
 	"sttcp/proxy/datapath"
-	"sttcp/proxy/ops"
 	"sttcp/proxy/status"
 	"sttcp/takeover/vip"
 )
@@ -45,7 +46,7 @@ type world struct {
 
 	onStop  func(context.Context) // called in Stop
 	onLeave func()                // called in Detach
-	next    Next
+	next    reload.Next
 }
 
 func (w *world) did(step string) bool {
@@ -79,9 +80,9 @@ func (w *world) do(step string) error {
 	return nil
 }
 
-func (w *world) parts() parts {
-	return parts{
-		ensure: func(a []vip.Addr) ([]vip.Addr, error) {
+func (w *world) system() system {
+	network := host.Network{
+		Ensure: func(a []vip.Addr) ([]vip.Addr, error) {
 			if w.absent {
 				return nil, errors.Join(w.do("no eth0"), vip.ErrNoInterface)
 			}
@@ -92,26 +93,30 @@ func (w *world) parts() parts {
 			}
 			return a[:1], w.do("ensure " + fmt.Sprint(a))
 		},
-		check: func([]vip.Addr) error { return nil },
-		remove: func(a []vip.Addr) ([]netip.Addr, error) {
+		CheckConflict: func([]vip.Addr) error { return nil },
+		Remove: func(a []vip.Addr) ([]netip.Addr, error) {
 			return nil, w.do("remove " + fmt.Sprint(a))
 		},
-		others: func([]vip.Addr) ([]netip.Addr, error) { return nil, nil },
-		own:    func() ([]netip.Addr, error) { return nil, nil },
-		sweep:  time.Hour,
-		watch: func(changed func(string)) (io.Closer, error) {
+		RemoveOthers: func([]vip.Addr) ([]netip.Addr, error) { return nil, nil },
+		Own:          func() ([]netip.Addr, error) { return nil, nil },
+		Sweep:        time.Hour,
+		Watch: func(changed func(string)) (io.Closer, error) {
 			w.changed = changed
 			return io.NopCloser(nil), nil
 		},
-		proxy: func(_ *configs.Config, _, _ *slog.Logger) (controller, error) {
+		NewAnnouncer: func([]vip.Addr, *slog.Logger) (host.Announcer, error) { return fakeAnnouncer{w: w}, nil },
+	}
+	return system{
+		network: network,
+		check:   func(*configs.Config) error { return nil },
+		newProxy: func(_ *configs.Config, _, _ *slog.Logger) (controller, error) {
 			return &fakeProxy{w: w}, w.do("new proxy")
 		},
-		announcer: func([]vip.Addr, *slog.Logger) (announcer, error) { return fakeAnnouncer{w: w}, nil },
 	}
 }
 
 type fakeAnnouncer struct {
-	announcer
+	host.Announcer
 	w *world
 }
 
@@ -119,7 +124,10 @@ func (a fakeAnnouncer) Announce(addrs []vip.Addr) { _ = a.w.do("announce " + fmt
 func (a fakeAnnouncer) Repeat([]vip.Addr)         {}
 func (a fakeAnnouncer) Close() error              { return nil }
 
-type fakeProxy struct{ w *world }
+type fakeProxy struct {
+	backend.Proxy
+	w *world
+}
 
 func (p *fakeProxy) Intercept() error { return p.w.do("intercept") }
 
@@ -151,8 +159,6 @@ func (p *fakeProxy) Services() []status.Service {
 
 func (p *fakeProxy) Servers() []status.Server { return make([]status.Server, 1) }
 
-func (p *fakeProxy) Connections(func(status.Connection) bool) {}
-
 func (p *fakeProxy) Counters() (datapath.Counters, error) {
 	return datapath.Counters{Packets: 9}, nil
 }
@@ -170,18 +176,6 @@ func (*fakeProxy) AwaitChecks(context.Context) {}
 func (p *fakeProxy) Findings() []status.Finding {
 	return []status.Finding{{Kind: status.Unprotected, Service: "web", Text: "service web would not survive"}}
 }
-
-func (p *fakeProxy) Run(context.Context, ops.Operation) (ops.Outcome, error) {
-	return ops.Outcome{}, nil
-}
-
-func (p *fakeProxy) Assist() *ops.Assistant { return nil }
-
-func (p *fakeProxy) FailOver(context.Context, uint64) (ops.Failover, error) {
-	return ops.Failover{}, nil
-}
-
-func (p *fakeProxy) Kill(context.Context, []uint64) error { return nil }
 
 // testConfig returns a node with two addresses and temporary directories.
 func testConfig(t *testing.T) *configs.Config {
@@ -259,8 +253,4 @@ func nothingLeft(t *testing.T, cfg *configs.Config) {
 		return
 	}
 	l.Close()
-}
-
-func (p *fakeProxy) Capture(string, func(netip.AddrPort) bool) (*capture.Capture, error) {
-	return nil, errors.ErrUnsupported
 }

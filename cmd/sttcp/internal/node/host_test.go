@@ -1,7 +1,6 @@
 package node
 
 import (
-	"log/slog"
 	"os"
 	"runtime"
 	"strings"
@@ -10,6 +9,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"sttcp/cmd/sttcp/internal/node/host"
 )
 
 // TestStartWaitsForAnInterface checks that a start waits for a missing interface, and attaches the
@@ -33,7 +34,7 @@ func TestSignalEndsAStartThatWaits(t *testing.T) {
 		sig <- syscall.SIGHUP // must not end the start
 		sig <- s
 		begin := time.Now()
-		if err := run(t.Context(), cfg, l.options(), w.parts(), sig); err != nil || time.Since(begin) > interfaceLimit/2 {
+		if err := run(t.Context(), cfg, l.options(), w.system(), sig); err != nil || time.Since(begin) > host.InterfaceLimit/2 {
 			t.Errorf("%v: %v after %v", s, err, time.Since(begin))
 		}
 		w.expect(t, "new proxy\nintercept\nno eth0\nremove []\nclose proxy")
@@ -65,7 +66,7 @@ func TestStartWithoutCapabilities(t *testing.T) {
 		runtime.LockOSThread() // capabilities belong to the thread, which ends with the goroutine
 		err := unix.Capset(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &new([2]unix.CapUserData)[0])
 		if err == nil {
-			_, err = production.proxy(cfg, slog.New(slog.DiscardHandler), nil)
+			err = production.check(cfg)
 		}
 		done <- err
 	}()

@@ -32,7 +32,7 @@ func start(t *testing.T, cfg *configs.Config, w *world, l *logs) (sig chan os.Si
 	ready, ended := make(chan struct{}), make(chan error, 1)
 	o := l.options()
 	l.ready, o.Next = func() { close(ready) }, w.next
-	go func() { ended <- run(context.Background(), cfg, o, w.parts(), sig) }()
+	go func() { ended <- run(context.Background(), cfg, o, w.system(), sig) }()
 	select {
 	case <-ready:
 	case err := <-ended:
@@ -47,7 +47,7 @@ func runs(cfg *configs.Config, w *world, l *logs) error {
 	defer cancel()
 	o := l.options()
 	l.ready = cancel
-	return run(ctx, cfg, o, w.parts(), nil)
+	return run(ctx, cfg, o, w.system(), nil)
 }
 
 func TestCleanStop(t *testing.T) {
@@ -119,7 +119,7 @@ func TestEndOfContextStops(t *testing.T) {
 	ctx, cancel := context.WithCancel(context.Background())
 	o := l.options()
 	l.ready = cancel
-	if err := run(ctx, cfg, o, w.parts(), nil); err != nil {
+	if err := run(ctx, cfg, o, w.system(), nil); err != nil {
 		t.Error(err)
 	}
 	w.expect(t, "new proxy\nintercept\nensure "+both+"\nannounce "+both+"\nstart proxy\nstop proxy\nremove "+both+"\nclose proxy")

@@ -6,16 +6,10 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
-	"reflect"
-	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
-	"time"
 
-	"sttcp/cluster"
 	"sttcp/configs"
-	"sttcp/proxy/status"
 )
 
 func TestLockDir(t *testing.T) {
@@ -32,39 +26,6 @@ func TestLockDir(t *testing.T) {
 		t.Fatal(err)
 	}
 	f.Close()
-}
-
-func TestBackendStatus(t *testing.T) {
-	cfg := testConfig(t)
-	at := time.Unix(99, 0)
-	b := &backend{controller: &fakeProxy{&world{}}, cfg: cfg, version: "v1", started: at, served: new(atomic.Bool), logLost: func() uint64 { return 0 }}
-	st := b.Status()
-	if !st.Starting {
-		t.Error("it counts as ready before it is")
-	}
-	b.served.Store(true)
-	if st = b.Status(); st.Starting || st.Node != "g1" || st.Role != "gateway" || st.Version != "v1" || st.Started != at || st.PID != os.Getpid() {
-		t.Errorf("node: %+v", st)
-	}
-	vips := []cluster.VirtualIP{{Name: "front", Active: "g1", Term: 1, Synced: []string{"g1"}}}
-	if !reflect.DeepEqual(st.VirtualIPs, vips) {
-		t.Errorf("virtual IPs: %+v", st.VirtualIPs)
-	}
-	if len(st.Services) != 2 || len(st.Servers) != 1 || st.Plane.Packets != 9 {
-		t.Errorf("services %+v, servers %+v, data plane %+v", st.Services, st.Servers, st.Plane)
-	}
-	want := []string{
-		"service web: shared state not verified",
-		"no second gateway: connections survive a restart of this daemon, but not of this host",
-		"service ssh is frozen: its clients wait until `sttcp service thaw ssh`",
-		"service web would not survive",
-	}
-	if !slices.EqualFunc(st.Findings, want, func(f status.Finding, text string) bool { return f.Text == text }) {
-		t.Errorf("findings %q", st.Findings)
-	}
-	if len(cfg.Warnings) != 1 {
-		t.Error("the configuration was changed")
-	}
 }
 
 func TestLogger(t *testing.T) {

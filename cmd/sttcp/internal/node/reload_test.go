@@ -9,13 +9,14 @@ import (
 	"testing"
 
 	"sttcp/cmd/admin"
+	"sttcp/cmd/sttcp/internal/node/reload"
 	"sttcp/configs"
 )
 
 // reloading runs a node whose fake next daemon records the calls.
 func reloading(t *testing.T, cfg *configs.Config, w *world, l *logs) (sig chan os.Signal, wait func() error) {
 	t.Helper()
-	w.next = Next{Check: func([]string) error { return w.do("check") }, Exec: func() error { return w.do("exec") }}
+	w.next = reload.Next{Check: func([]string, reload.Facts) error { return w.do("check") }, Exec: func() error { return w.do("exec") }}
 	return start(t, cfg, w, l)
 }
 
@@ -81,7 +82,7 @@ func TestStopWhileReloading(t *testing.T) {
 
 // TestCanFollow checks which changes of the configuration a reload refuses.
 func TestCanFollow(t *testing.T) {
-	was := FixedSettings(testConfig(t))
+	was := reload.FixedSettings(testConfig(t))
 	for want, change := range map[string]func(*configs.Config){
 		"":                                       func(c *configs.Config) { c.Drain++ },
 		"to /elsewhere: stop and start the node": func(c *configs.Config) { c.Node.RunDir = "/elsewhere" },
@@ -91,14 +92,14 @@ func TestCanFollow(t *testing.T) {
 		cfg.Node.RunDir, cfg.Node.StateDir = value(was, "node.run_dir"), value(was, "node.state_dir")
 		was := append(slices.Clone(was), "of.another=version")
 		change(cfg)
-		if err := CheckReload(cfg, was); (want == "") != (err == nil) || err != nil && !strings.Contains(err.Error(), want) {
+		if err := reload.Check(cfg, was, reload.Facts{}); (want == "") != (err == nil) || err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
 		}
 	}
 	cfg := testConfig(t)
 	cfg.Admin, cfg.Node.Role = configs.Admin{Listen: "127.0.0.1:9", TokenFile: "/none"}, configs.RoleWitness
 	cfg.Cluster = &configs.Cluster{SecretFile: "/no/secret"}
-	if err := CheckReload(cfg, nil); err == nil || !strings.Contains(err.Error(), "/none") || !strings.Contains(err.Error(), "/no/secret") {
+	if err := reload.Check(cfg, nil, reload.Facts{}); err == nil || !strings.Contains(err.Error(), "/none") || !strings.Contains(err.Error(), "/no/secret") {
 		t.Errorf("without its files: %v", err)
 	}
 }
@@ -115,8 +116,8 @@ func value(fixed []string, key string) string {
 // TestSystemdIsToldOfAReload checks the message to systemd before a reload, see Type=notify in
 // systemd.service(5).
 func TestSystemdIsToldOfAReload(t *testing.T) {
-	g := &gateway{successor: &Next{}}
-	if got := g.stopState(); !strings.HasPrefix(got, "RELOADING=1\nMONOTONIC_USEC=") {
+	l := &lifecycle{ending: replace}
+	if got := l.stopState(); !strings.HasPrefix(got, "RELOADING=1\nMONOTONIC_USEC=") {
 		t.Errorf("told %q", got)
 	}
 }

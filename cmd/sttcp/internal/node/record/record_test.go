@@ -1,4 +1,4 @@
-package node
+package record
 
 import (
 	"net/netip"
@@ -16,7 +16,7 @@ func TestRoleAfterEdit(t *testing.T) {
 		}
 		return all
 	}
-	former := record{VirtualIPs: map[string][]netip.Addr{"front": addresses("1 2"), "back": addresses("3")}, Addresses: addresses("1 2 3")}
+	former := Record{VirtualIPs: map[string][]netip.Addr{"front": addresses("1 2"), "back": addresses("3")}, Addresses: addresses("1 2 3")}
 	for _, c := range []struct {
 		edit, name, addresses string
 		wantsActive           bool
@@ -33,10 +33,10 @@ func TestRoleAfterEdit(t *testing.T) {
 		for _, a := range addresses(c.addresses) {
 			v.Addresses = append(v.Addresses, configs.VIPAddress{Address: a})
 		}
-		if got := former.wasActive(&v, addresses("1 2")); got != c.wantsActive {
+		if got := former.WasActive(&v, addresses("1 2")); got != c.wantsActive {
 			t.Errorf("%s: active is %t", c.edit, got)
 		}
-		if former.wasActive(&v, nil) {
+		if former.WasActive(&v, nil) {
 			t.Errorf("%s: active, although the guard has removed the addresses", c.edit)
 		}
 	}

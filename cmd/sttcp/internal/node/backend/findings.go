@@ -1,4 +1,4 @@
-package node
+package backend
 
 import (
 	"cmp"
@@ -8,52 +8,18 @@ import (
 
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
+	"sttcp/configs"
 	"sttcp/proxy/front/keys"
 	"sttcp/proxy/status"
+	"sttcp/takeover/notify"
 )
-
-func finding(kind status.Kind, format string, args ...any) status.Finding {
-	return status.Finding{Kind: kind, Text: fmt.Sprintf(format, args...)}
-}
-
-// aboutHost returns the findings about the configuration and the host's settings.
-func (b *backend) aboutHost() (out []status.Finding) {
-	if b.refusal != "" {
-		out = append(out, status.Finding{Kind: status.ReloadFailed, Text: refusalText(b.refusal)})
-	}
-	if b.unclaimed != nil {
-		out = append(out, b.unclaimed()...)
-	}
-	for _, warning := range b.cfg.Warnings {
-		out = append(out, status.Finding{Kind: status.ConfigWarning, Text: warning})
-	}
-	if b.problems == nil {
-		return out
-	}
-	for _, problem := range b.problems() {
-		out = append(out, status.Finding{Kind: status.HostSetting, Text: problem})
-	}
-	return out
-}
-
-// aboutGateways returns why connections would not survive the loss of a node.
-func (b *backend) aboutGateways(st admin.Status) []status.Finding {
-	if b.cluster == nil {
-		return []status.Finding{
-			finding(status.NoCluster, "no second gateway: connections survive a restart of this daemon, but not of this host"),
-		}
-	}
-	return slices.Concat(
-		namesakes(st.Nodes), unprotected(st.VirtualIPs, st.Nodes), b.lastMajority(st.Nodes), differing(st.Nodes), smallerTables(st.Nodes),
-	)
-}
 
 // namesakes returns a finding for each name that two nodes have.
 func namesakes(nodes []cluster.Node) (out []status.Finding) {
 	for _, n := range nodes {
 		if n.Namesake != "" {
 			const text = "the node at %s is called %s too: give each node its own node.name, or STTCP_NODE_NAME in /etc/sttcp/sttcp.env"
-			out = append(out, finding(status.SameName, text, n.Namesake, n.Name))
+			out = append(out, status.Findingf(status.SameName, text, n.Namesake, n.Name))
 		}
 	}
 	return out
@@ -69,16 +35,16 @@ func unprotected(vips []cluster.VirtualIP, nodes []cluster.Node) (out []status.F
 	}
 	for _, v := range vips {
 		if v.Obstacle != "" {
-			add(finding(status.MissingVotes, "virtual IP %s: %s", v.Name, v.Obstacle))
+			add(status.Findingf(status.MissingVotes, "virtual IP %s: %s", v.Name, v.Obstacle))
 		}
 		switch {
 		case v.Active == "" && v.ShardOf != "" && v.ShardOf != v.Name:
-			add(finding(status.NoActiveGateway, "virtual IP %s: some shards have no gateway as far as this node knows", v.ShardOf))
+			add(status.Findingf(status.NoActiveGateway, "virtual IP %s: some shards have no gateway as far as this node knows", v.ShardOf))
 		case v.Active == "":
-			add(finding(status.NoActiveGateway, "virtual IP %s: no gateway is active as far as this node knows; "+
+			add(status.Findingf(status.NoActiveGateway, "virtual IP %s: no gateway is active as far as this node knows; "+
 				"for stateful services a majority of cluster.voters must run, and in a new cluster all of them", v.Name))
 		case len(v.Standby(nodes)) == 0:
-			found := finding(status.NoStandby, "virtual IP %s: no second gateway is in sync: "+
+			found := status.Findingf(status.NoStandby, "virtual IP %s: no second gateway is in sync: "+
 				"connections survive a restart of the daemon on %s, but not of that host", cmp.Or(v.ShardOf, v.Name), v.Active)
 			couldBeStandby := func(n cluster.Node) bool { return n.Alive && n.Role != admin.RoleWitness && n.Name != v.Active }
 			if slices.ContainsFunc(nodes, couldBeStandby) {
@@ -91,18 +57,18 @@ func unprotected(vips []cluster.VirtualIP, nodes []cluster.Node) (out []status.F
 }
 
 // lastMajority returns a finding if the loss of one more voter would stop the virtual IPs with stateful services.
-func (b *backend) lastMajority(nodes []cluster.Node) []status.Finding {
+func lastMajority(cfg *configs.Config, nodes []cluster.Node) []status.Finding {
 	alive := 0
-	voters := len(b.cfg.Cluster.Voters)
+	voters := len(cfg.Cluster.Voters)
 	for _, n := range nodes {
 		if n.Alive {
 			alive++
 		}
 	}
-	for _, s := range b.cfg.Services() {
+	for _, s := range cfg.Services() {
 		if s.Stateful && alive < voters && alive == voters/2+1 {
 			const text = "only %d of %d voters are alive: if one more fails, no gateway serves service %s and its virtual IP"
-			return []status.Finding{finding(status.LastMajority, text, alive, voters, s.Name)}
+			return []status.Finding{status.Findingf(status.LastMajority, text, alive, voters, s.Name)}
 		}
 	}
 	return nil
@@ -114,18 +80,13 @@ func differing(nodes []cluster.Node) (out []status.Finding) {
 	for _, n := range nodes {
 		if !n.Connected && n.Alive {
 			const text = "node %s cannot connect to this node: accept the TCP port of cluster.link in this host's firewall"
-			out = append(out, finding(status.NodeUnconnected, text, n.Name))
+			out = append(out, status.Findingf(status.NodeUnconnected, text, n.Name))
 		}
-		if hasOtherConfiguration(n) {
-			out = append(out, finding(status.ConfigDiffers, "node %s: its configuration differs from this node's", n.Name))
+		if n.HasOtherConfiguration() {
+			out = append(out, status.Findingf(status.ConfigDiffers, "node %s: its configuration differs from this node's", n.Name))
 		}
 	}
 	return out
-}
-
-// hasOtherConfiguration is false for a dead node, and for one without a version, whose metadata could not be read.
-func hasOtherConfiguration(n cluster.Node) bool {
-	return !n.ConfigMatches && n.Version != "" && n.Alive
 }
 
 // smallerTables returns a finding for each live gateway that cannot keep all connections of another one.
@@ -134,7 +95,7 @@ func smallerTables(nodes []cluster.Node) (out []status.Finding) {
 	for _, n := range gateways {
 		if i := slices.IndexFunc(gateways, func(other cluster.Node) bool { return other.MaxConnections > n.MaxConnections }); i >= 0 {
 			const text = "node %s has room for %d connections, but node %s for %d: give all gateways the same node.max_connections"
-			out = append(out, finding(status.TableTooSmall, text, n.Name, n.MaxConnections, gateways[i].Name, gateways[i].MaxConnections))
+			out = append(out, status.Findingf(status.TableTooSmall, text, n.Name, n.MaxConnections, gateways[i].Name, gateways[i].MaxConnections))
 		}
 	}
 	return out
@@ -151,11 +112,22 @@ func frozen(services []status.Service) (out []status.Finding) {
 	return out
 }
 
-// expiring returns a finding for each certificate that is not valid, or expires soon.
-func expiring(certificates []keys.Validity, now time.Time) (out []status.Finding) {
+// Expiring returns a finding for each certificate that is not valid, or expires soon.
+func Expiring(certificates []keys.Validity, now time.Time) (out []status.Finding) {
 	for _, c := range certificates {
 		if problem := c.Problem(now); problem != "" {
 			out = append(out, status.Finding{Kind: status.Certificate, Service: c.Service, Text: problem})
+		}
+	}
+	return out
+}
+
+// failedCommands returns a finding for each notify command whose last attempt has failed.
+func failedCommands(all []notify.Status) (out []status.Finding) {
+	for _, s := range all {
+		if s.Error != "" {
+			out = append(out, status.Findingf(status.NotifyFailed, "virtual IP %s: the notify command for the role %s has failed (%s), so "+
+				"clients may not reach the active gateway; it is repeated, and sttcp events has its output", s.VirtualIP, s.Role, s.Error))
 		}
 	}
 	return out

@@ -1,4 +1,4 @@
-package node
+package backend
 
 import (
 	"context"
@@ -19,14 +19,14 @@ type serviceCapture struct {
 }
 
 // Compare begins to capture a service's connections.
-func (b *backend) Compare(request admin.CompareRequest) (admin.Capture, error) {
+func (b *Backend) Compare(request admin.CompareRequest) (admin.Capture, error) {
 	isChosen, err := request.Clients()
 	if err != nil {
 		return nil, err
 	}
 	name := request.Service
 	var names []string
-	for vip, service := range b.cfg.Services() {
+	for vip, service := range b.Config.Services() {
 		names = append(names, service.Name)
 		if service.Name != name {
 			continue
@@ -42,13 +42,13 @@ func (b *backend) Compare(request admin.CompareRequest) (admin.Capture, error) {
 }
 
 // checkActive returns an error unless the connections of a service pass this gateway.
-func (b *backend) checkActive(vip, service string) error {
-	if b.cluster == nil {
+func (b *Backend) checkActive(vip, service string) error {
+	if b.Cluster == nil {
 		return nil
 	}
-	for _, v := range b.cluster.VirtualIPs() {
+	for _, v := range b.Cluster.VirtualIPs() {
 		switch {
-		case v.Name != vip || v.Active == b.cfg.Node.Name:
+		case v.Name != vip || v.Active == b.Config.Node.Name:
 		case v.ShardOf != "": // package spread watches the shards
 		case v.Active == "":
 			return fmt.Errorf("no gateway is active for service %s; sttcp status shows why", service)

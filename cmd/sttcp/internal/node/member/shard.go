@@ -1,7 +1,6 @@
-package node
+package member
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -12,11 +11,10 @@ import (
 
 	"sttcp/cluster"
 	"sttcp/cluster/election"
-	"sttcp/cluster/lease"
+	"sttcp/cmd/sttcp/internal/node/host"
 	"sttcp/configs"
 	"sttcp/proxy"
 	"sttcp/takeover/announce"
-	"sttcp/takeover/guard"
 	"sttcp/takeover/notify"
 	"sttcp/takeover/vip"
 )
@@ -26,7 +24,7 @@ type shard struct {
 	*proxy.Shard
 	cfg       *configs.Shard
 	log       *slog.Logger
-	announcer announcer
+	announcer host.Announcer
 	notifier  *notify.Notifier // nil without a command
 	addrs     []vip.Addr       // those for clients, then the source addresses; on the interfaces that they had at the start
 	needed    []vip.Addr       // these and the shared ones, on the interfaces that must work
@@ -35,116 +33,6 @@ type shard struct {
 	mu       sync.Mutex // guards the fields below
 	isActive bool       // the host must have addrs
 	silent   []string   // routers that do not reply, see announce.SilentRouters
-}
-
-// handOverLimit limits how long a clean stop waits until other gateways have taken over.
-const handOverLimit = 2 * time.Second
-
-// suspendGuard stops the guard while this daemon runs, and tells it which virtual IPs other gateways may take over.
-func (g *gateway) suspendGuard() error {
-	var guarded []guard.VirtualIP
-	if g.cfg.Cluster != nil {
-		for _, v := range g.cfg.Shards() {
-			guarded = append(guarded, guard.VirtualIP{Addrs: vip.AddrsOf(v), Patience: cluster.RelinquishTime(g.cfg.Cluster.Timing)})
-		}
-	}
-	suspension, err := guard.Suspend(g.cfg.Node.RunDir, guarded)
-	if err == nil {
-		g.done.add("resume the guard", func(context.Context) error { return suspension.Close() })
-	}
-	return err
-}
-
-// inheritRoles tells the data plane which shards other gateways serve. It must know that before it gets new services or shards,
-// because it would reset their clients.
-func (g *gateway) inheritRoles() (err error) {
-	p, isGateway := g.proxy.(controlled)
-	if g.cfg.Cluster == nil || !isGateway {
-		return nil
-	}
-	for _, cfg := range g.cfg.Shards() {
-		wasActive := g.record.wasActive(&cfg.VirtualIP, g.inheritedAddrs)
-		err = errors.Join(err, p.Shard(cfg.Name).SetStandby(!wasActive))
-	}
-	return err
-}
-
-// newCluster creates the cluster member if the configuration has a cluster.
-func (g *gateway) newCluster() error {
-	p, isGateway := g.proxy.(controlled)
-	switch {
-	case g.cfg.Cluster == nil:
-		return nil
-	case !isGateway: // a witness
-		g.member = cluster.New(g.cfg, cluster.Options{Version: g.opt.Version, Log: g.log})
-		return nil
-	}
-	if err := checkNotForeign(g.cfg); err != nil {
-		return err
-	}
-	gateways := map[string]cluster.Gateway{}
-	for i, cfg := range g.cfg.Shards() {
-		v := &shard{
-			Shard: p.Shard(cfg.Name), cfg: cfg, addrs: vip.AddrsOf(cfg),
-			log: g.log.With("virtual_ip", cfg.Name), announcer: g.announcer, notifier: g.notifiers[i],
-		}
-		v.resetLost = func() { g.proxy.ResetFrom(g.lostAddrs) }
-		v.isActive = g.record.wasActive(&cfg.VirtualIP, g.inheritedAddrs)
-		v.needed = slices.Clone(v.addrs)
-		for _, a := range cfg.Of.Addresses {
-			if !slices.Contains(v.needed, vip.Addr(a)) {
-				v.needed = append(v.needed, vip.Addr(a))
-			}
-		}
-		v.matchAddresses(g.inheritedAddrs)
-		g.shards = append(g.shards, v)
-		gateways[cfg.Name] = v
-	}
-	g.member = cluster.New(g.cfg, cluster.Options{Version: g.opt.Version, Log: g.log, Gateways: gateways, Replication: p.Replication()})
-	p.Replication().SetStandbys(g.member)
-	for _, v := range g.shards {
-		v.SetElection(g.member.Election(v.cfg.Name))
-	}
-	return g.member.BeginVotes(p.Stored())
-}
-
-// checkNotForeign returns an error if something else than the gateway has added an address of a virtual IP to this host.
-func checkNotForeign(cfg *configs.Config) error {
-	foreign, err := vip.Foreign(allAddrs(cfg))
-	if len(foreign) > 0 {
-		return fmt.Errorf("virtual IP %v is in this host's network configuration: remove it there, "+
-			"because the gateway must decide when the host has the address", foreign[0])
-	}
-	return err
-}
-
-// joinCluster starts the election for the virtual IPs. A clean stop first hands them over. If no
-// other gateway takes over, this one remains a member until its connections have ended.
-func (g *gateway) joinCluster() error {
-	if g.member == nil {
-		return lease.RemoveVotes(g.cfg.Node.StateDir)
-	}
-	if err := g.member.Start(g.starting); err != nil {
-		return err
-	}
-	g.done.add("hand over", func(drain context.Context) error {
-		if g.detached || g.proxy == nil {
-			return nil
-		}
-		if moved := g.member.HandOver(drain, handOverLimit); len(moved) > 0 {
-			g.log.Info("virtual IPs handed over", "virtual_ips", moved)
-		}
-		return g.withdrawShared(drain)
-	})
-	return nil
-}
-
-// deferLeave adds the clean-up step that closes the connections to other nodes.
-func (g *gateway) deferLeave() error {
-	if g.member != nil {
-		g.done.add("leave the cluster", func(context.Context) error { return g.member.Close() })
-	}
-	return nil
 }
 
 // matchAddresses gives the host all addresses if it is active, and removes all otherwise. A reload may have added

@@ -1,4 +1,4 @@
-package node
+package backend
 
 import (
 	"strings"
@@ -8,7 +8,7 @@ import (
 )
 
 func TestCompareNamesTheActiveGateway(t *testing.T) {
-	_, err := clustered(t, newFakeCluster()).Compare(admin.CompareRequest{Service: "web"})
+	_, err := clustered(newFakeCluster()).Compare(admin.CompareRequest{Service: "web"})
 	if err == nil || !strings.Contains(err.Error(), "run the command on g2") {
 		t.Errorf("got %v", err)
 	}

@@ -1,21 +1,90 @@
-package node
+package backend
 
 import (
-	"context"
 	"errors"
 	"fmt"
-	"net/netip"
+	"os"
 	"reflect"
+	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
+	"time"
 
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
 	"sttcp/configs"
+	"sttcp/proxy/datapath"
 	"sttcp/proxy/ops"
 	"sttcp/proxy/status"
 )
+
+var errBroken = errors.New("broken for the test")
+
+type fakeDaemon struct {
+	Daemon
+	hasStarted bool
+}
+
+func (d fakeDaemon) HasStarted() bool { return d.hasStarted }
+
+type fakeProxy struct{ Proxy }
+
+func (p *fakeProxy) Services() []status.Service {
+	return []status.Service{{Name: "web", Connections: 5, Accepted: 7}, {Name: "ssh", Frozen: true}}
+}
+
+func (p *fakeProxy) Servers() []status.Server { return make([]status.Server, 1) }
+
+func (p *fakeProxy) Counters() (datapath.Counters, error) {
+	return datapath.Counters{Packets: 9}, nil
+}
+
+func (*fakeProxy) Workers() *status.Workers { return nil }
+
+func (p *fakeProxy) Findings() []status.Finding {
+	return []status.Finding{{Kind: status.Unprotected, Service: "web", Text: "service web would not survive"}}
+}
+
+func testConfig() *configs.Config {
+	return &configs.Config{
+		Node:       configs.Node{Name: "g1", Role: configs.RoleGateway},
+		VirtualIPs: []configs.VirtualIP{{Name: "front", Services: []configs.Service{{Name: "web"}, {Name: "ssh"}}}},
+		Warnings:   []string{"service web: shared state not verified"},
+	}
+}
+
+func TestBackendStatus(t *testing.T) {
+	cfg := testConfig()
+	at := time.Unix(99, 0)
+	b := &Backend{Proxy: &fakeProxy{}, Config: cfg, Version: "v1", Started: at, Daemon: fakeDaemon{}, LogLost: func() uint64 { return 0 }}
+	st := b.Status()
+	if !st.Starting {
+		t.Error("it counts as ready before it is")
+	}
+	b.Daemon = fakeDaemon{hasStarted: true}
+	if st = b.Status(); st.Starting || st.Node != "g1" || st.Role != "gateway" || st.Version != "v1" || st.Started != at || st.PID != os.Getpid() {
+		t.Errorf("node: %+v", st)
+	}
+	vips := []cluster.VirtualIP{{Name: "front", Active: "g1", Term: 1, Synced: []string{"g1"}}}
+	if !reflect.DeepEqual(st.VirtualIPs, vips) {
+		t.Errorf("virtual IPs: %+v", st.VirtualIPs)
+	}
+	if len(st.Services) != 2 || len(st.Servers) != 1 || st.Plane.Packets != 9 {
+		t.Errorf("services %+v, servers %+v, data plane %+v", st.Services, st.Servers, st.Plane)
+	}
+	want := []string{
+		"service web: shared state not verified",
+		"no second gateway: connections survive a restart of this daemon, but not of this host",
+		"service ssh is frozen: its clients wait until `sttcp service thaw ssh`",
+		"service web would not survive",
+	}
+	if !slices.EqualFunc(st.Findings, want, func(f status.Finding, text string) bool { return f.Text == text }) {
+		t.Errorf("findings %q", st.Findings)
+	}
+	if len(cfg.Warnings) != 1 {
+		t.Error("the configuration was changed")
+	}
+}
 
 // fakeCluster has two gateways and two other nodes. It records switchovers.
 type fakeCluster struct {
@@ -48,29 +117,23 @@ func newFakeCluster() *fakeCluster {
 }
 
 // clustered returns a node in cluster c without connections or warnings.
-func clustered(t *testing.T, c *fakeCluster) *backend {
-	cfg := testConfig(t)
+func clustered(c *fakeCluster) *Backend {
+	cfg := testConfig()
 	cfg.Warnings = nil
 	cfg.Cluster = &configs.Cluster{Voters: []string{"g1", "g2", "w1"}}
-	served := new(atomic.Bool)
-	served.Store(true)
-	return &backend{controller: &quietProxy{}, cfg: cfg, served: served, cluster: c, logLost: func() uint64 { return 0 }}
+	return &Backend{Proxy: &quietProxy{}, Config: cfg, Daemon: fakeDaemon{hasStarted: true}, Cluster: c, LogLost: func() uint64 { return 0 }}
 }
 
 // quietProxy has no findings.
 type quietProxy struct{ fakeProxy }
 
 func (*quietProxy) Services() []status.Service { return []status.Service{{Name: "web"}} }
-func (*quietProxy) Workers() *status.Workers   { return nil }
-func (*quietProxy) ResetFrom([]netip.Addr)     {}
 
-func (*quietProxy) AwaitWorker(context.Context) {}
-func (*quietProxy) AwaitChecks(context.Context) {}
-func (*quietProxy) Findings() []status.Finding  { return nil }
+func (*quietProxy) Findings() []status.Finding { return nil }
 
 func TestStatusInACluster(t *testing.T) {
 	c := newFakeCluster()
-	st := clustered(t, c).Status()
+	st := clustered(c).Status()
 	if !reflect.DeepEqual(st.VirtualIPs, c.vips) || !reflect.DeepEqual(st.Nodes, c.nodes) {
 		t.Errorf("virtual IPs %+v, nodes %+v", st.VirtualIPs, st.Nodes)
 	}
@@ -94,7 +157,7 @@ func TestFindingsInACluster(t *testing.T) {
 	} {
 		c := newFakeCluster()
 		change(c)
-		if findings := clustered(t, c).Status().Findings; len(findings) != 1 || !strings.Contains(findings[0].Text, want) {
+		if findings := clustered(c).Status().Findings; len(findings) != 1 || !strings.Contains(findings[0].Text, want) {
 			t.Errorf("findings %q, want %q", findings, want)
 		}
 	}
@@ -103,8 +166,8 @@ func TestFindingsInACluster(t *testing.T) {
 // TestLastMajority checks that the status warns if stateful services need each of the voters that are alive.
 func TestLastMajority(t *testing.T) {
 	c := newFakeCluster()
-	b := clustered(t, c)
-	b.cfg.VirtualIPs[0].Services[0].Stateful = true
+	b := clustered(c)
+	b.Config.VirtualIPs[0].Services[0].Stateful = true
 	if findings := b.Status().Findings; len(findings) > 0 {
 		t.Errorf("all voters are alive: findings %q", findings)
 	}
@@ -116,10 +179,10 @@ func TestLastMajority(t *testing.T) {
 
 // TestStatusOfAWitness checks that a witness lists virtual IPs, but no services.
 func TestStatusOfAWitness(t *testing.T) {
-	cfg := testConfig(t)
+	cfg := testConfig()
 	cfg.Node.Role, cfg.Cluster = configs.RoleWitness, &configs.Cluster{}
 	c := newFakeCluster()
-	b := &backend{cfg: cfg, served: new(atomic.Bool), cluster: c, logLost: func() uint64 { return 0 }}
+	b := &Backend{Config: cfg, Daemon: fakeDaemon{}, Cluster: c, LogLost: func() uint64 { return 0 }}
 	if st := b.Status(); st.Role != admin.RoleWitness || st.Services != nil || st.Servers != nil || !reflect.DeepEqual(st.VirtualIPs, c.vips) {
 		t.Errorf("role %s, status %+v", b.Role(), st)
 	}
@@ -127,7 +190,7 @@ func TestStatusOfAWitness(t *testing.T) {
 
 func TestSwitchover(t *testing.T) {
 	c := newFakeCluster()
-	m := clustered(t, c)
+	m := clustered(c)
 	if err := errors.Join(m.Switchover(admin.SwitchoverRequest{VIP: "front", To: "g1"}), m.Switchover(admin.SwitchoverRequest{VIP: "front"})); err != nil {
 		t.Error(err)
 	}
@@ -137,9 +200,9 @@ func TestSwitchover(t *testing.T) {
 	if got := fmt.Sprint(c.moved); got != "[front to g1 front to  front to g9]" {
 		t.Errorf("moved %s", got)
 	}
-	alone := *m
-	alone.cluster = nil
-	for _, b := range []*backend{m, &alone} {
+	alone := clustered(c)
+	alone.Cluster = nil
+	for _, b := range []*Backend{m, alone} {
 		if err := b.Switchover(admin.SwitchoverRequest{VIP: "back"}); !errors.Is(err, ops.ErrUnknown) {
 			t.Errorf("unknown virtual IP: %v", err)
 		}
@@ -152,7 +215,7 @@ func TestSwitchover(t *testing.T) {
 // TestSwitchoverAsksFirst checks that only the open TLS and SSH connections, on the active gateway, need a confirmation.
 func TestSwitchoverAsksFirst(t *testing.T) {
 	c := newFakeCluster()
-	b := clustered(t, c)
+	b := clustered(c)
 	check := func(what string, confirmed, wantRefusal bool) {
 		t.Helper()
 		c.moved = nil
@@ -162,14 +225,14 @@ func TestSwitchoverAsksFirst(t *testing.T) {
 			t.Errorf("%s: moved %q, error %v", what, c.moved, err)
 		}
 	}
-	idle, busy := b.controller, &fakeProxy{}
-	c.vips[0].Active, b.controller = "g1", busy
+	idle, busy := b.Proxy, &fakeProxy{}
+	c.vips[0].Active, b.Proxy = "g1", busy
 	check("without TLS or SSH termination", false, false)
-	b.cfg.VirtualIPs[0].Services[0].TLS = &configs.ServiceTLS{}
+	b.Config.VirtualIPs[0].Services[0].TLS = &configs.ServiceTLS{}
 	check("with connections", false, true)
 	check("confirmed", true, false)
-	b.controller = idle
+	b.Proxy = idle
 	check("without connections", false, false)
-	c.vips[0].Active, b.controller = "g2", busy
+	c.vips[0].Active, b.Proxy = "g2", busy
 	check("on a standby", false, false)
 }

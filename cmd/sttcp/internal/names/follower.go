@@ -1,0 +1,135 @@
+package names
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"sttcp/configs"
+	"sttcp/proxy/status"
+	"sttcp/proxy/wait"
+)
+
+// firstLookupTime limits how long a start waits for the addresses of new host names. Later answers move the servers.
+const firstLookupTime = time.Second
+
+// Follower makes the servers of a running gateway follow their host names.
+type Follower struct {
+	cfg      *configs.Config
+	log      *slog.Logger
+	resolver *Resolver
+	watcher  Watcher // after Start, only its goroutine uses the watcher
+	resolved atomic.Pointer[configs.Config]
+}
+
+// Servers is what a Follower needs of the gateway.
+type Servers struct {
+	Status func() []status.Server
+	// Move passes the watcher's addresses to all parts that use them. After an error, the Follower calls it again.
+	Move func(Watcher) error
+}
+
+// NewFollower gives the servers in cfg their addresses. It waits for the resolver only if the former daemon has not looked up all
+// names, because a name server that hangs would delay each reload. The caller must call Close.
+func NewFollower(ctx context.Context, cfg *configs.Config, former Watcher, log *slog.Logger) *Follower {
+	all := cfg.HostNames()
+	f := &Follower{cfg: cfg, log: log, resolver: NewResolver(all), watcher: former}
+	if slices.ContainsFunc(all, former.IsNew) {
+		f.resolver.Await(ctx, firstLookupTime)
+	}
+	f.watcher.Step(time.Now(), cfg, f.resolver.Answers(), nil)
+	cfg.SetAddresses(f.watcher.Addresses)
+	f.resolved.Store(cfg)
+	return f
+}
+
+// Close ends the lookups.
+func (f *Follower) Close() { f.resolver.Close() }
+
+// Watcher returns the result of the first lookups. Call it before Start.
+func (f *Follower) Watcher() Watcher { return f.watcher }
+
+// Resolved returns the configuration with the addresses that its host names have now.
+func (f *Follower) Resolved() *configs.Config { return f.resolved.Load() }
+
+// Start moves the servers whenever their host names get other addresses, until stop is called.
+func (f *Follower) Start(servers Servers) (stop func()) {
+	if len(f.cfg.HostNames()) == 0 {
+		return func() {}
+	}
+	return wait.Go(func(ctx context.Context) { f.follow(ctx, servers) })
+}
+
+// follow moves servers until ctx ends. It logs an error only if it differs from the last one.
+func (f *Follower) follow(ctx context.Context, servers Servers) {
+	watcher := &f.watcher
+	for lastError := ""; ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-f.resolver.News:
+		case <-time.After(Interval):
+		}
+		was := watcher.Addresses
+		watcher.Step(time.Now(), f.cfg, f.resolver.Answers(), failingNames(servers.Status()))
+		if maps.Equal(watcher.Addresses, was) && lastError == "" {
+			continue
+		}
+		for _, name := range f.cfg.HostNames() {
+			if now := watcher.Addresses[name]; now != was[name] {
+				f.log.Info("host name has another address", "name", name, "from", was[name], "to", now)
+			}
+		}
+		f.resolved.Store(f.cfg.WithAddresses(watcher.Addresses))
+		text := ""
+		if err := servers.Move(f.watcher); err != nil {
+			text = err.Error()
+		}
+		if text != "" && text != lastError {
+			f.log.Error("servers cannot follow their host names; will retry", "error", text)
+		}
+		lastError = text
+	}
+}
+
+// failingNames returns the host names that have a server which fails its checks.
+func failingNames(servers []status.Server) map[string]bool {
+	isFailing := map[string]bool{}
+	for _, server := range servers {
+		isFailing[server.HostName] = isFailing[server.HostName] || !server.Healthy
+	}
+	return isFailing
+}
+
+// checkedLookupTime limits how long the check of a reload waits for new host names. It is enough to pass over a dead name server.
+const checkedLookupTime = 7 * time.Second
+
+// CheckNew returns an error if all servers of a service have new host names, of which none has an address.
+func CheckNew(cfg *configs.Config, running *Watcher) (err error) {
+	isKnown := func(server configs.Server) bool { return server.HostName() == "" || !running.IsNew(server.Host) }
+	var dependent []*configs.Service
+	for _, s := range cfg.Services() {
+		if !slices.ContainsFunc(s.Servers, isKnown) {
+			dependent = append(dependent, s)
+		}
+	}
+	if len(dependent) == 0 {
+		return nil
+	}
+	resolver := NewResolver(cfg.HostNames())
+	defer resolver.Close()
+	resolver.Await(context.Background(), checkedLookupTime)
+	answers := resolver.Answers()
+	for _, s := range dependent {
+		if !slices.ContainsFunc(s.Servers, func(server configs.Server) bool { return len(answers[server.Host]) > 0 }) {
+			err = errors.Join(err, fmt.Errorf("service %s would have no server, because none of its host names has an address; "+
+				"check them with getent hosts %s", s.Name, s.Servers[0].Host))
+		}
+	}
+	return err
+}

@@ -1,0 +1,220 @@
+package node
+
+import (
+	"context"
+	"errors"
+
+	"sttcp/cluster/lease"
+	"sttcp/cmd/sttcp/internal/names"
+	"sttcp/cmd/sttcp/internal/node/host"
+	"sttcp/cmd/sttcp/internal/node/member"
+	"sttcp/cmd/sttcp/internal/node/record"
+	"sttcp/cmd/sttcp/internal/node/reload"
+	"sttcp/takeover/vip"
+)
+
+// gateway starts the parts of a gateway, and passes each part the others that it needs.
+type gateway struct {
+	*node
+	system system
+
+	former          record.Record // of the former daemon
+	isSuccessor     bool          // the former daemon has left its gateway running
+	hasStartedProxy bool
+
+	record    *record.File
+	names     *names.Follower
+	addresses *host.Addresses
+	notifiers host.Notifiers
+	proxy     controller
+	cluster   *member.Gateway // nil without a cluster
+}
+
+// start starts all parts. The package comment explains their order.
+func (g *gateway) start() error {
+	g.inherit()
+	inspector := host.NewInspector(g.names.Resolved, g.Log)
+	g.backend.HostProblems = inspector.Problems
+	serve := g.serveAlone
+	if g.cfg.Cluster != nil {
+		serve = g.serveInCluster
+	}
+	for _, step := range []func() error{g.openHost, g.attachProxy, g.openNotifiers, serve} {
+		if err := step(); err != nil {
+			return err
+		}
+	}
+	g.record.Begin(g.cfg, g.names.Watcher())
+	g.done.addStop(g.names.Start(names.Servers{Status: g.proxy.Servers, Move: g.moveServers}))
+	// The waiting comes last, because clients and the other nodes must not miss this node meanwhile.
+	g.proxy.AwaitChecks(g.life.running)
+	g.proxy.AwaitWorker(g.life.running)
+	g.done.addStop(inspector.Start())
+	return nil
+}
+
+// atShutdown adds a clean-up step that is skipped if the gateway keeps running for the next daemon.
+func (g *gateway) atShutdown(what string, do func(drain context.Context) error) {
+	g.done.add(what, func(drain context.Context) error {
+		if g.life.keepsGateway() {
+			return nil
+		}
+		return do(drain)
+	})
+}
+
+// inherit reads the former daemon's record, and continues with its addresses of host names.
+func (g *gateway) inherit() {
+	g.former, g.isSuccessor = record.Read(g.cfg.Node)
+	g.record = record.NewFile(g.cfg.Node, g.former, g.Log)
+	g.atShutdown("remove the record", func(context.Context) error { return g.record.Remove() })
+	g.names = names.NewFollower(g.life.running, g.cfg, g.former.Names, g.Log)
+	g.done.addStop(g.names.Close)
+}
+
+// openHost takes the host's addresses over from the guard, which watches them while no daemon runs.
+func (g *gateway) openHost() error {
+	suspension, err := member.SuspendGuard(g.cfg)
+	if err != nil {
+		return err
+	}
+	g.done.addCloser("resume the guard", suspension)
+	if g.addresses, err = host.Open(g.cfg, g.system.network, g.former.Addresses, g.Log); err != nil {
+		return err
+	}
+	g.done.addCloser("stop watching the host's network", g.addresses)
+	return nil
+}
+
+// attachProxy attaches the data plane, which continues existing connections and opens new connections.
+func (g *gateway) attachProxy() (err error) {
+	if g.proxy, err = g.system.newProxy(g.cfg, g.Log, g.ConnLog); err != nil {
+		return err
+	}
+	g.backend.Proxy = g.proxy
+	g.done.add("close proxy", func(context.Context) error {
+		if g.life.keepsGateway() && !g.hasStartedProxy { // the fallback continues with the data plane
+			g.proxy.Detach()
+		}
+		return g.proxy.Close()
+	})
+	if g.cfg.Cluster != nil {
+		if err := member.InheritRoles(g.cfg, g.proxy.(controlled).Controller, g.former, g.addresses.Inherited); err != nil {
+			return err
+		}
+	}
+	return g.proxy.Intercept()
+}
+
+// openNotifiers prepares the virtual IPs' commands. Its clean-up comes after that of the addresses, so a command
+// for the role stopped finds them removed.
+func (g *gateway) openNotifiers() (err error) {
+	if g.notifiers, err = host.OpenNotifiers(g.cfg, g.Log); err != nil {
+		return err
+	}
+	g.backend.Notifiers = g.notifiers
+	g.done.add("end the notify commands", func(context.Context) error { return g.notifiers.Close(!g.life.keepsGateway()) })
+	return nil
+}
+
+// serveAlone serves all virtual IPs, without a cluster.
+func (g *gateway) serveAlone() (err error) {
+	owner := host.NewStandalone(g.addresses)
+	g.backend.MissingAddresses = owner.Findings
+	var added []vip.Addr
+	g.atShutdown("remove virtual IPs", func(context.Context) error {
+		if !g.life.HasStarted() { // a failed start leaves the addresses of a killed predecessor
+			return g.addresses.Remove(added)
+		}
+		return g.addresses.Remove(host.AllAddrs(g.cfg))
+	})
+	if g.isSuccessor { // the other virtual IPs have clients, so one address must not end the start
+		owner.AddAvailable()
+	} else if added, err = owner.AddAll(g.life.running, g.proxy); err != nil {
+		return err
+	}
+	g.done.addStop(g.addresses.StartRestoring(g.proxy, owner))
+	if err := g.serveAdmin(nil); err != nil {
+		return err
+	}
+	if err := g.startProxy(); err != nil {
+		return err
+	}
+	g.notifiers.BeginActive()
+	return lease.RemoveVotes(g.cfg.Node.StateDir)
+}
+
+// serveInCluster serves the shards for which the cluster elects this gateway.
+func (g *gateway) serveInCluster() (err error) {
+	g.cluster, err = member.New(g.cfg, member.Options{
+		Proxy: g.proxy.(controlled).Controller, Addresses: g.addresses, Notifiers: g.notifiers,
+		Former: g.former, Version: g.Version, Log: g.Log,
+	})
+	if err != nil {
+		return err
+	}
+	// Even a failed start removes all addresses, because the data plane stops.
+	g.atShutdown("remove virtual IPs", func(context.Context) error { return g.addresses.Remove(host.AllAddrs(g.cfg)) })
+	g.done.addStop(g.addresses.StartRestoring(g.proxy, g.cluster))
+	if err := g.serveAdmin(g.cluster.Member); err != nil {
+		return errors.Join(err, g.cluster.Close())
+	}
+	g.done.addCloser("leave the cluster", g.cluster) // only after the proxy's connections have ended or moved
+	if err := g.startProxy(); err != nil {
+		return err
+	}
+	if err := g.cluster.Join(g.life.running); err != nil {
+		return err
+	}
+	g.done.add("hand over", func(drain context.Context) error {
+		if g.life.keepsGateway() {
+			return nil
+		}
+		return g.cluster.HandOver(drain)
+	})
+	stopSharing, err := g.cluster.StartSharing()
+	if err != nil {
+		return err
+	}
+	g.done.addStop(stopSharing)
+	return nil
+}
+
+// startProxy starts the health checks and the worker, and continues the sessions of a former daemon. Its clean-up
+// waits for connections to end, or leaves them to the next daemon.
+func (g *gateway) startProxy() error {
+	g.proxy.ContinueChecks(g.former.Checks)
+	if err := g.proxy.Start(); err != nil {
+		return err
+	}
+	g.hasStartedProxy = true
+	g.proxy.ResetFrom(g.addresses.Lost)
+	g.done.add("stop proxy", func(ctx context.Context) error {
+		if g.life.keepsGateway() {
+			g.Log.Info("stopped", "connections_left", g.proxy.Detach())
+			g.record.SaveChecks(g.proxy.Checks())
+		} else {
+			g.Log.Info("stopped", "connections_cut", g.proxy.Stop(ctx))
+		}
+		return nil
+	})
+	return nil
+}
+
+// moveServers passes the addresses of the host names to all parts that use them.
+func (g *gateway) moveServers(hostNames names.Watcher) error {
+	err := g.proxy.SetAddresses(hostNames.Addresses)
+	if g.cluster != nil {
+		g.cluster.Member.SetAddresses(hostNames.Addresses)
+	}
+	g.record.SaveNames(hostNames)
+	return err
+}
+
+// facts returns what the check of a reload must know about this gateway.
+func (g *gateway) facts() reload.Facts {
+	if g.cluster == nil {
+		return reload.Facts{}
+	}
+	return reload.ClusterFacts(g.cluster.Member.Nodes(), g.proxy.(controlled).InUse())
+}

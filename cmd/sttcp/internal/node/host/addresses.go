@@ -1,0 +1,100 @@
+package host
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net/netip"
+	"slices"
+	"time"
+
+	"sttcp/configs"
+	"sttcp/takeover/vip"
+)
+
+// Addresses manages the addresses of the virtual IPs on this host. Its exported fields are constant.
+type Addresses struct {
+	Announcer Announcer
+	Inherited []netip.Addr // the addresses of virtual IPs that the host had before the start
+	Lost      []netip.Addr // the addresses of the previous configuration that the present configuration lacks
+
+	cfg     *configs.Config
+	log     *slog.Logger
+	network Network
+	watch   io.Closer
+	changed chan string // signals a change of the host's network, with the program that has removed something
+}
+
+// Open removes the virtual IPs that are no longer in the configuration, and begins to watch the host's network. former has the
+// addresses of the former daemon's configuration. The caller must call Close.
+func Open(cfg *configs.Config, network Network, former []netip.Addr, log *slog.Logger) (a *Addresses, err error) {
+	a = &Addresses{cfg: cfg, log: log, network: network, changed: make(chan string, 1)}
+	if a.Inherited, err = network.Own(); err != nil {
+		return nil, err
+	}
+	former = slices.Concat(a.removeOthers(), former)
+	a.Lost = slices.DeleteFunc(former, cfg.MayBeSource) // the others only change their interface
+	if a.watch, err = network.Watch(a.signalChange); err != nil {
+		return nil, err
+	}
+	if a.Announcer, err = network.NewAnnouncer(MovingAddrs(cfg), log); err != nil {
+		return nil, errors.Join(err, a.watch.Close())
+	}
+	return a, nil
+}
+
+// Close stops watching and announcing. The addresses stay on the host.
+func (a *Addresses) Close() error { return errors.Join(a.Announcer.Close(), a.watch.Close()) }
+
+func (a *Addresses) signalChange(remover string) {
+	select {
+	case a.changed <- remover:
+	default: // a change is already pending
+	}
+}
+
+// removeOthers removes virtual IPs that a daemon with another configuration has left. An error does not prevent the start.
+func (a *Addresses) removeOthers() []netip.Addr {
+	removed, err := a.network.RemoveOthers(AllAddrs(a.cfg))
+	if len(removed) > 0 {
+		a.log.Info("removed virtual IPs of a previous configuration", "addresses", removed)
+	}
+	if err != nil {
+		a.log.Error("cannot remove virtual IPs of a previous configuration", "error", err)
+	}
+	return removed
+}
+
+// Remove removes addresses from the host, except those that an administrator has added.
+func (a *Addresses) Remove(addrs []vip.Addr) error {
+	removed, err := a.network.Remove(addrs)
+	a.log.Debug("virtual IPs removed", "addresses", removed)
+	return err
+}
+
+// InterfaceLimit limits how long a start waits for an interface of the configuration.
+const InterfaceLimit = 30 * time.Second
+
+// ensure adds addresses to the host. It waits for missing interfaces, and attaches the data plane to them first.
+func (a *Addresses) ensure(ctx context.Context, plane Plane, all []vip.Addr) (added []vip.Addr, err error) {
+	for limit := time.After(InterfaceLimit); ; {
+		more, err := a.network.Ensure(all)
+		added = append(added, more...)
+		if !errors.Is(err, vip.ErrNoInterface) {
+			return added, err
+		}
+		a.log.Warn("waiting for an interface", "error", err, "limit", InterfaceLimit)
+		select {
+		case <-limit:
+			return added, err
+		case <-ctx.Done():
+			return added, fmt.Errorf("wait for an interface: %w", ctx.Err())
+		case <-a.changed:
+		}
+		if _, err := plane.PrepareHost(); err != nil {
+			return added, err
+		}
+	}
+}

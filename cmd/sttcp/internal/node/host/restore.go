@@ -1,0 +1,92 @@
+package host
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"time"
+
+	"sttcp/proxy/wait"
+	"sttcp/takeover/vip"
+)
+
+// The gateway needs objects on the host: programs on interfaces, routing rules and virtual IPs. Other
+// software can remove them, for example when it recreates an interface. This file restores them.
+
+// Owner decides which addresses the host must have.
+type Owner interface {
+	// WithWanted calls restore with these addresses. The Owner gives up no address meanwhile, because restore would add it again.
+	WithWanted(restore func([]vip.Addr))
+}
+
+// StartRestoring restores the data plane and the owner's addresses until stop is called.
+func (a *Addresses) StartRestoring(plane Plane, owner Owner) (stop func()) {
+	return wait.Go(func(ctx context.Context) { a.restoreLoop(ctx, plane, owner) })
+}
+
+// retryAfter is the time from a failed attempt to restore to the next attempt.
+const retryAfter = time.Second
+
+// After maxRemovals removals within a minute, somebody probably removes the objects on purpose. The
+// loop then restores them only every removalPause.
+const (
+	maxRemovals  = 3
+	removalPause = 10 * time.Second
+)
+
+// restoreLoop restores the gateway's objects when the host's network has changed, and regularly. It
+// logs an error only if it differs from the last one.
+func (a *Addresses) restoreLoop(ctx context.Context, plane Plane, owner Owner) {
+	sweep := time.NewTicker(a.network.Sweep)
+	defer sweep.Stop()
+	var removals []time.Time // times of the last removals
+	for last := ""; ; {
+		var retry <-chan time.Time
+		if last != "" {
+			retry = time.After(retryAfter)
+		}
+		remover := ""
+		select {
+		case <-ctx.Done():
+			return
+		case <-retry:
+		case <-sweep.C:
+		case remover = <-a.changed:
+		}
+		if n := len(removals); n == maxRemovals && time.Since(removals[0]) < time.Minute && time.Since(removals[n-1]) < removalPause {
+			continue
+		}
+		restored, err := a.restore(plane, owner)
+		if len(restored) > 0 {
+			a.log.Warn("restored objects that the gateway needs on this host",
+				"missing", restored, "removed_by", remover, "to_stop_the_gateway", fmt.Sprint("kill ", os.Getpid()))
+			removals = append(removals, time.Now())
+			removals = removals[max(0, len(removals)-maxRemovals):]
+		}
+		now := ""
+		if err != nil {
+			now = err.Error()
+		}
+		if now != "" && now != last {
+			a.log.Error("cannot restore objects that the gateway needs on this host; will retry", "error", now)
+		}
+		last = now
+	}
+}
+
+// restore attaches the data plane where it is missing, then adds missing virtual IPs, so that no packet passes the data plane by.
+func (a *Addresses) restore(plane Plane, owner Owner) (restored []string, err error) {
+	restored, planeErr := plane.PrepareHost()
+	var added []vip.Addr
+	owner.WithWanted(func(wanted []vip.Addr) {
+		added, err = a.network.Ensure(wanted)
+		if len(added) > 0 {
+			a.Announcer.Repeat(added)
+		}
+	})
+	for _, addr := range added {
+		restored = append(restored, "virtual IP "+addr.String())
+	}
+	return restored, errors.Join(planeErr, err)
+}

@@ -1,0 +1,162 @@
+// Package member makes a gateway a member of its cluster. Package cluster decides which gateway is active for a shard, and this
+// package carries the decision out: in the data plane, with the host's addresses, and by the notify commands.
+package member
+
+import (
+	"context"
+	"errors"
+	"io"
+	"log/slog"
+	"net/netip"
+	"slices"
+	"time"
+
+	"sttcp/cluster"
+	"sttcp/cmd/sttcp/internal/node/host"
+	"sttcp/cmd/sttcp/internal/node/record"
+	"sttcp/configs"
+	"sttcp/proxy"
+	"sttcp/proxy/wait"
+	"sttcp/takeover/guard"
+	"sttcp/takeover/notify"
+	"sttcp/takeover/vip"
+)
+
+const (
+	handOverLimit     = 2 * time.Second // how long a clean stop waits until other gateways have taken over
+	checkRoutersEvery = time.Second
+)
+
+// Gateway is a gateway's membership in its cluster.
+type Gateway struct {
+	Member *cluster.Member
+
+	log                 *slog.Logger
+	shards              []*shard
+	shared              *sharedAddresses
+	stopCheckingRouters func()
+}
+
+// Options has the other parts of the gateway that a change of its roles affects.
+type Options struct {
+	Proxy     *proxy.Controller
+	Addresses *host.Addresses
+	Notifiers host.Notifiers
+	Former    record.Record
+	Version   string
+	Log       *slog.Logger
+}
+
+// SuspendGuard stops the guard until the result is closed, and tells the guard which virtual IPs other gateways may take over.
+func SuspendGuard(cfg *configs.Config) (io.Closer, error) {
+	var guarded []guard.VirtualIP
+	if cfg.Cluster != nil {
+		for _, v := range cfg.Shards() {
+			guarded = append(guarded, guard.VirtualIP{Addrs: vip.AddrsOf(v), Patience: cluster.RelinquishTime(cfg.Cluster.Timing)})
+		}
+	}
+	return guard.Suspend(cfg.Node.RunDir, guarded)
+}
+
+// InheritRoles tells the data plane which shards other gateways serve. It must know that before it gets new services or shards,
+// because it would reset their clients. onHost has the addresses that the host had before the start.
+func InheritRoles(cfg *configs.Config, p *proxy.Controller, former record.Record, onHost []netip.Addr) (err error) {
+	for _, s := range cfg.Shards() {
+		wasActive := former.WasActive(&s.VirtualIP, onHost)
+		err = errors.Join(err, p.Shard(s.Name).SetStandby(!wasActive))
+	}
+	return err
+}
+
+// New continues the roles of the former daemon. The other nodes hear nothing before Join. The caller must call Close.
+func New(cfg *configs.Config, o Options) (*Gateway, error) {
+	if err := host.CheckNotForeign(cfg); err != nil {
+		return nil, err
+	}
+	g := &Gateway{log: o.Log}
+	gateways := map[string]cluster.Gateway{}
+	for i, s := range cfg.Shards() {
+		v := newShard(s, o.Notifiers[i], o)
+		v.matchAddresses(o.Addresses.Inherited)
+		g.shards = append(g.shards, v)
+		gateways[s.Name] = v
+	}
+	g.Member = cluster.New(cfg, cluster.Options{Version: o.Version, Log: o.Log, Gateways: gateways, Replication: o.Proxy.Replication()})
+	o.Proxy.Replication().SetStandbys(g.Member)
+	for _, v := range g.shards {
+		v.SetElection(g.Member.Election(v.cfg.Name))
+	}
+	if err := g.Member.BeginVotes(o.Proxy.Stored()); err != nil {
+		return nil, err
+	}
+	g.shared = &sharedAddresses{cfg: cfg, log: o.Log, shards: g.shards, counters: o.Proxy.Reporter().Counters}
+	g.stopCheckingRouters = wait.Go(func(ctx context.Context) {
+		for wait.Sleep(ctx, checkRoutersEvery) {
+			checkRouters(g.shards)
+		}
+	})
+	return g, nil
+}
+
+func newShard(cfg *configs.Shard, notifier *notify.Notifier, o Options) *shard {
+	v := &shard{
+		Shard: o.Proxy.Shard(cfg.Name), cfg: cfg, addrs: vip.AddrsOf(cfg),
+		log: o.Log.With("virtual_ip", cfg.Name), announcer: o.Addresses.Announcer, notifier: notifier,
+	}
+	v.resetLost = func() { o.Proxy.ResetFrom(o.Addresses.Lost) }
+	v.isActive = o.Former.WasActive(&cfg.VirtualIP, o.Addresses.Inherited)
+	v.needed = slices.Clone(v.addrs)
+	for _, a := range cfg.Of.Addresses {
+		if !slices.Contains(v.needed, vip.Addr(a)) {
+			v.needed = append(v.needed, vip.Addr(a))
+		}
+	}
+	return v
+}
+
+// Join passes the first roles to the notify commands, and starts the elections. Call it when the gateway can serve.
+func (g *Gateway) Join(ctx context.Context) error {
+	for _, v := range g.shards {
+		if v.HasAddress() {
+			v.notifier.Begin(notify.Active)
+		} else {
+			v.notifier.Begin(notify.Standby)
+		}
+	}
+	return g.Member.Start(ctx)
+}
+
+// StartSharing adds the addresses that all gateways share, so that routers send packets. Until stop is called, the host lacks such
+// an address while it can neither serve packets nor pass them on, because its routers may still hear it on another interface.
+func (g *Gateway) StartSharing() (stop func(), err error) {
+	return g.shared.start(func(s *shard) bool { return !g.Member.Election(s.cfg.Name).IsCutOff() })
+}
+
+// HandOver gives the shards to other gateways before a clean stop. This gateway keeps the shards that no other gateway takes.
+func (g *Gateway) HandOver(drain context.Context) error {
+	if moved := g.Member.HandOver(drain, handOverLimit); len(moved) > 0 {
+		g.log.Info("virtual IPs handed over", "virtual_ips", moved)
+	}
+	return g.shared.withdraw(drain)
+}
+
+// Close closes the connections to other nodes.
+func (g *Gateway) Close() error {
+	g.stopCheckingRouters()
+	return g.Member.Close()
+}
+
+// WithWanted implements host.Owner.
+func (g *Gateway) WithWanted(restore func([]vip.Addr)) {
+	var wanted []vip.Addr
+	for _, v := range g.shards {
+		v.mu.Lock()
+		defer v.mu.Unlock() // so that StandBy removes the addresses afterwards
+		if v.isActive {
+			wanted = append(wanted, v.addrs...)
+		}
+	}
+	g.shared.mu.Lock()
+	defer g.shared.mu.Unlock()
+	restore(slices.Concat(wanted, g.shared.present))
+}

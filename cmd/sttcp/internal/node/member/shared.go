@@ -1,0 +1,90 @@
+package member
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+
+	"sttcp/cmd/sttcp/internal/node/host"
+	"sttcp/configs"
+	"sttcp/proxy/datapath"
+	"sttcp/proxy/wait"
+	"sttcp/takeover/vip"
+)
+
+// sharedAddresses manages the addresses of the virtual IPs with spread. A routing daemon announces them while the host has them.
+type sharedAddresses struct {
+	cfg      *configs.Config
+	log      *slog.Logger
+	shards   []*shard
+	counters func() (datapath.Counters, error)
+
+	mu      sync.Mutex // also held while the addresses are restored
+	present []vip.Addr // what the host must have now
+}
+
+// start adds all shared addresses to the host. Until stop is called, it then keeps only those of the connected shards.
+func (h *sharedAddresses) start(isConnected func(*shard) bool) (stop func(), err error) {
+	if len(host.SharedAddrs(h.cfg)) == 0 {
+		return func() {}, nil
+	}
+	if err := h.share(func(*shard) bool { return true }); err != nil {
+		return nil, err
+	}
+	return wait.Go(func(ctx context.Context) {
+		for wait.Sleep(ctx, h.cfg.Cluster.Timing.Heartbeat) {
+			if err := h.share(isConnected); err != nil {
+				h.log.Error("cannot change the shared addresses", "error", err)
+			}
+		}
+	}), nil
+}
+
+// share gives the host the shared addresses of the shards that meet a condition, and removes the others.
+func (h *sharedAddresses) share(isWanted func(*shard) bool) error {
+	var wanted []vip.Addr
+	for _, s := range h.shards {
+		if shared := vip.SharedOf(s.cfg.Of); len(shared) > 0 && !slices.Contains(wanted, shared[0]) && isWanted(s) {
+			wanted = append(wanted, shared...)
+		}
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if slices.Equal(wanted, h.present) {
+		return nil
+	}
+	h.present = wanted
+	withdrawn := slices.DeleteFunc(host.SharedAddrs(h.cfg), func(a vip.Addr) bool { return slices.Contains(wanted, a) })
+	h.log.Info("shared addresses changed", "present", wanted, "withdrawn", withdrawn)
+	_, removeErr := vip.Remove(withdrawn)
+	_, err := vip.Ensure(wanted) // after an error, restore tries again
+	return errors.Join(removeErr, err)
+}
+
+const (
+	withdrawalLimit = 2 * time.Second        // how long a clean stop passes packets on while the routers withdraw its route
+	withdrawalQuiet = 200 * time.Millisecond // after this time without a packet, they have done that
+)
+
+// withdraw removes the shared addresses after the shards were handed over, and waits until the routers have noticed that. A
+// gateway that has found no successor for a shard keeps the address for its connections.
+func (h *sharedAddresses) withdraw(ctx context.Context) error {
+	if len(host.SharedAddrs(h.cfg)) == 0 {
+		return nil
+	}
+	if err := h.share((*shard).HasAddress); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, withdrawalLimit)
+	defer cancel()
+	for passed := uint64(0); ; {
+		counters, err := h.counters()
+		if err != nil || counters.Passed == passed || !wait.Sleep(ctx, withdrawalQuiet) {
+			return err
+		}
+		passed = counters.Passed
+	}
+}

@@ -1,0 +1,119 @@
+// Package record passes what a gateway's daemon knows to the next daemon, and to the check before a reload.
+package record
+
+import (
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"log/slog"
+	"net/netip"
+	"os"
+	"path/filepath"
+
+	"sttcp/cmd/sttcp/internal/names"
+	"sttcp/configs"
+	"sttcp/proxy"
+	"sttcp/takeover/vip"
+)
+
+// Record is what a gateway's daemon knows that is neither in the data plane nor a decision. A file in run_dir carries it to the
+// next daemon, which continues where this one has stopped. A clean stop removes the file.
+type Record struct {
+	// VirtualIPs has the Addresses of each configs.Shard, by its name. The role for it is active if the host has one.
+	VirtualIPs map[string][]netip.Addr
+	Addresses  []netip.Addr         // these and the source addresses
+	Placements map[string]Placement // by the name of the virtual IP
+	Metrics    string               // the value of admin.metrics
+	Names      names.Watcher
+	Checks     proxy.Checks // empty unless the daemon has ended in order
+}
+
+// FileName is the name of the record in run_dir.
+const FileName = "record"
+
+func pathOf(node configs.Node) string { return filepath.Join(node.RunDir, FileName) }
+
+// Read returns the record of the running or former daemon. exists is false if there is none that it can read.
+func Read(node configs.Node) (r Record, exists bool) {
+	content, err := os.ReadFile(pathOf(node))
+	if err != nil || json.Unmarshal(content, &r) != nil {
+		return Record{}, false
+	}
+	return r, true
+}
+
+// WasActive reports whether the former daemon was active for a virtual IP, if the host has these addresses. An edit may
+// have changed the virtual IP's addresses, or its name.
+func (r Record) WasActive(v *configs.VirtualIP, onHost []netip.Addr) bool {
+	deciding := addressesOf(v)
+	former, isKnown := r.VirtualIPs[v.Name]
+	hasKeptOne := haveInCommon(deciding, former)
+	hasOnlyNew := !haveInCommon(deciding, r.Addresses)
+	if isKnown && (hasKeptOne || hasOnlyNew) {
+		deciding = former
+	}
+	return haveInCommon(deciding, onHost)
+}
+
+// File is the record of this daemon. Only one goroutine may use it at a time.
+type File struct {
+	path   string
+	log    *slog.Logger
+	record Record
+}
+
+// NewFile returns a node's file. The file keeps the former daemon's record until Begin, so that
+// a failed start leaves it to the next daemon.
+func NewFile(node configs.Node, former Record, log *slog.Logger) *File {
+	return &File{path: pathOf(node), log: log, record: former}
+}
+
+// Begin replaces the former daemon's record by that of a configuration.
+func (f *File) Begin(cfg *configs.Config, hostNames names.Watcher) {
+	r := Record{VirtualIPs: map[string][]netip.Addr{}, Placements: map[string]Placement{}, Metrics: cfg.Admin.Metrics, Names: hostNames}
+	for _, shard := range cfg.Shards() {
+		r.VirtualIPs[shard.Name] = addressesOf(&shard.VirtualIP)
+	}
+	for _, v := range cfg.VirtualIPs {
+		r.Placements[v.Name] = placementOf(&v)
+	}
+	for _, a := range vip.AddrsOf(cfg.Shards()...) {
+		r.Addresses = append(r.Addresses, a.IP())
+	}
+	f.record = r
+	f.write()
+}
+
+// SaveNames stores the addresses of the host names.
+func (f *File) SaveNames(hostNames names.Watcher) {
+	f.record.Names = hostNames
+	f.write()
+}
+
+// SaveChecks stores the counts of the health checks.
+func (f *File) SaveChecks(checks proxy.Checks) {
+	f.record.Checks = checks
+	f.write()
+}
+
+// Remove removes the file, so that the next daemon starts afresh.
+func (f *File) Remove() error {
+	if err := os.Remove(f.path); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
+// write replaces the file. The record need not outlast a reboot, so nothing waits for a disk.
+func (f *File) write() {
+	content, err := json.Marshal(f.record)
+	if err == nil {
+		err = os.WriteFile(f.path+".new", content, 0o600)
+	}
+	if err == nil {
+		err = os.Rename(f.path+".new", f.path)
+	}
+	if err != nil {
+		f.log.Error("the next daemon will look up host names and count health checks anew", "error", err)
+	}
+}

@@ -1,0 +1,139 @@
+package reload
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+
+	"sttcp/cluster/link"
+	"sttcp/cmd/admin"
+	"sttcp/cmd/sttcp/internal/names"
+	"sttcp/cmd/sttcp/internal/node/host"
+	"sttcp/cmd/sttcp/internal/node/record"
+	"sttcp/configs"
+	"sttcp/proxy/front/supervisor"
+	"sttcp/takeover/announce"
+	"sttcp/takeover/vip"
+)
+
+// Check returns an error if a daemon with configuration cfg cannot replace the running daemon. It changes nothing.
+func Check(cfg *configs.Config, fixed []string, facts Facts) error {
+	if err := checkFixed(cfg, fixed); err != nil {
+		return err
+	}
+	if err := checkFiles(cfg); err != nil {
+		return err
+	}
+	running, isGateway := record.Read(cfg.Node)
+	if !isGateway {
+		return nil
+	}
+	return errors.Join(
+		checkLeaseNames(cfg, running),
+		checkPlacements(cfg, running, facts),
+		checkAddedAddresses(cfg, running, facts.NodesDiffer),
+		checkMetrics(cfg, running),
+		names.CheckNew(cfg, &running.Names),
+	)
+}
+
+// checkFixed returns an error if cfg changes a fixed setting. It ignores settings that only one of the two versions knows.
+func checkFixed(cfg *configs.Config, fixed []string) error {
+	own := map[string]string{}
+	for _, line := range FixedSettings(cfg) {
+		key, value, _ := strings.Cut(line, "=")
+		own[key] = value
+	}
+	for _, line := range fixed {
+		key, was, _ := strings.Cut(line, "=")
+		if is, ok := own[key]; ok && is != was {
+			how := "systemctl restart sttcp changes it, and keeps the connections"
+			if key == "node.role" || strings.HasSuffix(key, "_dir") {
+				how = "stop and start the node"
+			}
+			return fmt.Errorf("a reload cannot change %s from %s to %s: %s", key, was, is, how)
+		}
+	}
+	return nil
+}
+
+// checkFiles checks the files that a start needs besides the configuration.
+func checkFiles(cfg *configs.Config) error {
+	var errs []error
+	if network, _ := cfg.AdminAddr(); network != "unix" {
+		_, err := admin.ReadToken(cfg.Admin.TokenFile)
+		errs = append(errs, err)
+	}
+	if cfg.Cluster != nil {
+		_, err := link.ReadCredentials(cfg)
+		errs = append(errs, err)
+	}
+	if cfg.Node.Role != configs.RoleWitness {
+		_, err := supervisor.NewSetup(cfg)
+		errs = append(errs, err)
+	}
+	return errors.Join(errs...)
+}
+
+// checkLeaseNames returns an error if a virtual IP with a lease has got another name. The voters know a lease by that name, so they would
+// grant a second one while the nodes are reloaded in turn, and its holder would lack the decisions made under the first.
+func checkLeaseNames(cfg *configs.Config, running record.Record) error {
+	for v, s := range cfg.Services() {
+		if cfg.Cluster == nil || !s.Stateful {
+			continue
+		}
+		leased := &v.Shards()[0].VirtualIP
+		for name, addresses := range running.VirtualIPs {
+			if name != v.Name && (record.Placement{Addresses: addresses}).IsContinuedBy(leased) {
+				return fmt.Errorf("a reload cannot rename virtual IP %s to %s, because it has a lease for the stateful service %s: "+
+					"stop all nodes, give it a name that it has never had, and start them", name, v.Name, s.Name)
+			}
+		}
+	}
+	return nil
+}
+
+// checkPlacements returns an error if a reload would end connections, because they would belong to other shards.
+func checkPlacements(cfg *configs.Config, running record.Record, facts Facts) error {
+	for name, former := range running.Placements {
+		if !facts.mayUseVirtualIP(name) {
+			continue
+		}
+		hasConnections := func(service string) bool { return facts.mayUseService(name, service) }
+		for _, v := range cfg.VirtualIPs {
+			if change := former.HarmfulChange(&v, hasConnections); change != "" && former.IsContinuedBy(&v) {
+				return fmt.Errorf("virtual IP %s has open connections, so a reload cannot %s: "+
+					"wait until they have ended, or stop all gateways and start them again", v.Name, change)
+			}
+		}
+	}
+	return nil
+}
+
+// checkAddedAddresses returns an error if the gateway cannot have an address that is new in its configuration. If the nodes differ,
+// another gateway may serve it already.
+func checkAddedAddresses(cfg *configs.Config, running record.Record, doNodesDiffer bool) error {
+	if cfg.Cluster != nil {
+		if err := host.CheckNotForeign(cfg); err != nil || doNodesDiffer {
+			return err
+		}
+	}
+	added := slices.DeleteFunc(host.MovingAddrs(cfg), func(a vip.Addr) bool { return slices.Contains(running.Addresses, a.IP()) })
+	return announce.CheckConflict(added)
+}
+
+// checkMetrics returns an error if the next daemon could not listen at a new port of admin.metrics.
+func checkMetrics(cfg *configs.Config, running record.Record) error {
+	_, former, _ := net.SplitHostPort(running.Metrics) // without metrics, the port is ""
+	_, port, _ := net.SplitHostPort(cfg.Admin.Metrics)
+	if port == "" || port == former {
+		return nil
+	}
+	listener, err := net.Listen("tcp", cfg.Admin.Metrics)
+	if err != nil {
+		return fmt.Errorf("admin.metrics: %w; give another address", err)
+	}
+	return listener.Close()
+}

@@ -1,0 +1,79 @@
+// Package reload decides whether the next daemon can replace the running daemon.
+//
+// The running daemon executes the program on disk with its FixedSettings and its Facts, and that program calls Check. The two
+// programs may be different versions.
+package reload
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+
+	"sttcp/cluster"
+	"sttcp/configs"
+	"sttcp/proxy/catalog"
+)
+
+// Next replaces this daemon after a reload.
+type Next struct {
+	// Check returns an error if the new program could not replace this daemon. It passes its arguments to the function Check of
+	// the new program.
+	Check func(fixed []string, facts Facts) error
+	// Exec replaces the daemon (execve(2)). It returns only if that fails.
+	Exec func() error
+}
+
+// Fallback is the daemon that a reload has replaced by this one.
+type Fallback struct {
+	// Exec replaces this daemon by the former program with the former configuration, because its start has failed. It returns
+	// only if that fails too.
+	Exec func(cause error) error
+	// Release frees the fallback when the start has succeeded.
+	Release func()
+}
+
+// RefusalText returns what an operator must know about a reload that has ended with the fallback.
+func RefusalText(cause string) string {
+	return "the next daemon could not start, so the former program runs with the former configuration; correct this, and reload: " + cause
+}
+
+// Facts is what only the running daemon knows at the moment of a reload. The zero value means that the daemon has said nothing,
+// and leads to the strictest check.
+type Facts struct {
+	// NodesDiffer means that another node may have the new configuration already.
+	NodesDiffer bool
+	// InUse has the names of the services with connections, by the name of their virtual IP. It is nil if they are unknown.
+	InUse map[string][]string
+}
+
+// ClusterFacts returns the facts of a gateway in a cluster. inUse has the services with connections.
+func ClusterFacts(nodes []cluster.Node, inUse []*catalog.Service) Facts {
+	f := Facts{NodesDiffer: slices.ContainsFunc(nodes, cluster.Node.HasOtherConfiguration), InUse: map[string][]string{}}
+	for _, s := range inUse {
+		f.InUse[s.VIP.Name] = append(f.InUse[s.VIP.Name], s.Name)
+	}
+	return f
+}
+
+func (f Facts) mayUseVirtualIP(name string) bool { return f.InUse == nil || len(f.InUse[name]) > 0 }
+
+func (f Facts) mayUseService(virtualIP, name string) bool {
+	return f.InUse == nil || slices.Contains(f.InUse[virtualIP], name)
+}
+
+// FixedSettings returns the settings that a reload cannot change, as KEY=VALUE: the node's
+// identity, the places where the next daemon finds the state of this one, and the rules for
+// leases. If nodes had different rules for leases, two of them could serve one virtual IP.
+func FixedSettings(cfg *configs.Config) []string {
+	n := cfg.Node
+	list := []string{
+		"node.name=" + n.Name, "node.role=" + string(n.Role),
+		"node.run_dir=" + n.RunDir, "node.state_dir=" + n.StateDir, "node.bpf_dir=" + n.BPFDir,
+		"admin.listen=" + cfg.Admin.Listen, "cluster=" + strconv.FormatBool(cfg.Cluster != nil),
+	}
+	if c := cfg.Cluster; c != nil {
+		list = append(list, "cluster.gossip="+c.Gossip.String(), "cluster.link="+c.Link.String(),
+			"cluster.timing="+fmt.Sprint(c.Timing.Heartbeat, " ", c.Timing.Lease))
+	}
+	return list
+}

@@ -1,0 +1,108 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"os"
+	"os/signal"
+	"syscall"
+
+	"sttcp/cmd/sttcp/internal/node/record"
+	"sttcp/cmd/sttcp/internal/node/reload"
+	"sttcp/configs"
+)
+
+// Run runs the node until SIGTERM, SIGINT or the end of ctx. Then its connections have the time cfg.Drain to
+// end; a second signal closes them at once. For SIGHUP and SIGUSR2 see handleSignal.
+func Run(ctx context.Context, cfg *configs.Config, o Options) error {
+	tuneCollector()
+	if err := forbidCoreDumps(); err != nil {
+		return err
+	}
+	sig := make(chan os.Signal, 16)
+	signal.Notify(sig, syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP, syscall.SIGUSR2)
+	defer signal.Stop(sig)
+	// By default, Go ends a process when standard error is closed. A lost log is no reason to end
+	// connections.
+	pipe := make(chan os.Signal, 1)
+	signal.Notify(pipe, syscall.SIGPIPE)
+	defer signal.Stop(pipe)
+	if cfg.Node.Role != configs.RoleWitness {
+		unlock, err := lockHost()
+		if err != nil {
+			return err
+		}
+		defer unlock()
+	}
+	return run(ctx, cfg, o, production, sig)
+}
+
+// HasPredecessor reports whether a daemon has left its gateway running, by a reload, a restart or a crash.
+func HasPredecessor(node configs.Node) bool {
+	_, exists := record.Read(node)
+	return exists
+}
+
+// run is Run with a replaceable system and signals.
+func run(ctx context.Context, cfg *configs.Config, o Options, sys system, sig <-chan os.Signal) error {
+	life := newLifecycle(ctx, cfg.Drain, o.Log)
+	defer life.endDraining()
+	endSignals := forEachSignal(sig, life.handleSignal)
+	n := newNode(cfg, o, life)
+	facts, err := startNode(n, sys)
+	if err != nil {
+		endSignals()
+		return undoStart(n, err)
+	}
+	if o.Fallback != nil {
+		o.Fallback.Release()
+	}
+	removeFormerFiles(cfg, o.Log) // only now, because a failed start brings back the former configuration
+
+	life.serve(func() error { return o.Next.Check(reload.FixedSettings(cfg), facts()) })
+
+	drain, cancel := context.WithTimeout(life.draining, cfg.Drain)
+	defer cancel()
+	err = n.done.undo(drain)
+	endSignals()
+	if life.ending != replace || life.draining.Err() != nil {
+		return err
+	}
+	if err != nil { // the next daemon cannot return this error
+		o.Log.Warn("clean-up before the reload was incomplete", "error", err)
+	}
+	return o.Next.Exec()
+}
+
+// startNode starts the parts that the node's role needs. facts returns what the check of a reload must know about them.
+func startNode(n *node, sys system) (facts func() reload.Facts, err error) {
+	n.logStart()
+	if err := n.lockDirectories(); err != nil {
+		return nil, err
+	}
+	n.keepEvents()
+	if err := sys.check(n.cfg); err != nil {
+		return nil, err
+	}
+	if n.cfg.Node.Role == configs.RoleWitness {
+		return func() reload.Facts { return reload.Facts{} }, n.startWitness()
+	}
+	g := &gateway{node: n, system: sys}
+	return g.facts, g.start()
+}
+
+// undoStart ends a start that has failed or was stopped. If the start of a reload has failed, it leaves the gateway running, and
+// executes the fallback.
+func undoStart(n *node, cause error) error {
+	wasStopped := n.life.isStopping()
+	if n.Fallback != nil && !wasStopped {
+		n.life.abort(replace)
+		return n.Fallback.Exec(errors.Join(cause, n.done.undo(n.life.draining)))
+	}
+	if wasStopped && errors.Is(cause, context.Canceled) {
+		n.Log.Info("stopped during the start")
+		cause = nil
+	}
+	n.life.abort(shutDown)
+	return errors.Join(cause, n.done.undo(n.life.draining))
+}

@@ -1,0 +1,64 @@
+package node
+
+import (
+	"context"
+	"log/slog"
+	"net/netip"
+
+	"sttcp/cmd/sttcp/internal/doctor"
+	"sttcp/cmd/sttcp/internal/node/backend"
+	"sttcp/cmd/sttcp/internal/node/host"
+	"sttcp/configs"
+	"sttcp/proxy"
+	"sttcp/proxy/ops"
+	"sttcp/proxy/status"
+)
+
+// system has the functions through which a node reaches the kernel. Tests replace them.
+type system struct {
+	network  host.Network
+	check    func(*configs.Config) error // returns an error if the node cannot start; changes nothing
+	newProxy func(cfg *configs.Config, log, ended *slog.Logger) (controller, error)
+}
+
+var production = system{
+	network: host.Kernel,
+	check: func(cfg *configs.Config) error {
+		if cfg.Node.Role == configs.RoleWitness {
+			return nil
+		}
+		return doctor.Capabilities()
+	},
+	newProxy: func(cfg *configs.Config, log, ended *slog.Logger) (controller, error) {
+		c, err := proxy.New(cfg, log, ended)
+		if err != nil {
+			return nil, err
+		}
+		return controlled{c, c.Reporter(), c.Operations()}, nil
+	},
+}
+
+// controller is what a node uses of package proxy.
+type controller interface {
+	backend.Proxy
+	host.Plane
+
+	Intercept() error
+	Start() error
+	SetAddresses(configs.Addresses) error
+	ContinueChecks(proxy.Checks)
+	Checks() proxy.Checks
+	ResetFrom(sources []netip.Addr)
+	AwaitWorker(ctx context.Context)
+	AwaitChecks(ctx context.Context)
+	Detach() (left int)
+	Stop(ctx context.Context) (cut int)
+	Close() error
+}
+
+// controlled is the controller of a real gateway. A gateway in a cluster needs this type.
+type controlled struct {
+	*proxy.Controller
+	*status.Reporter
+	*ops.Runner
+}

@@ -10,11 +10,11 @@ import (
 	"time"
 
 	"github.com/cilium/ebpf"
-	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
+	"sttcp/proxy/datapath"
 )
 
 // This file measures how gateways that share an address divide the work. They all run on this machine, so more of them are not
@@ -207,20 +207,15 @@ func (c *cluster) readWork() (all []work, err error) {
 
 // planeTime returns how long a host's data plane has run.
 func planeTime(h *lab.Host) (time.Duration, error) {
-	var filters []netlink.Filter
-	err := h.Do(func() error {
-		link, err := netlink.LinkByName("eth0")
-		if err == nil {
-			filters, err = netlink.FilterList(link, netlink.HANDLE_MIN_INGRESS)
-		}
+	var plane ebpf.ProgramID
+	err := h.Do(func() (err error) {
+		plane, err = datapath.ProgramID()
 		return err
 	})
-	for _, filter := range filters {
-		if plane, isProgram := filter.(*netlink.BpfFilter); isProgram {
-			return runTime(ebpf.ProgramID(plane.Id))
-		}
+	if err != nil {
+		return 0, fmt.Errorf("find the data plane of %s: %w", h.Name, err)
 	}
-	return 0, errors.Join(fmt.Errorf("find the data plane of %s", h.Name), err)
+	return runTime(plane)
 }
 
 func runTime(id ebpf.ProgramID) (time.Duration, error) {

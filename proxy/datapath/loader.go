@@ -25,6 +25,7 @@ type loader struct {
 
 	// The results of load:
 	objs      planeObjects
+	hooks     hooks
 	name      string // see Datapath.Table
 	flowKey   flowKey
 	ports     *portBook
@@ -84,6 +85,9 @@ func (l *loader) load(spec *ebpf.CollectionSpec) error {
 	}
 	if err := spec.LoadAndAssign(&l.objs, &ebpf.CollectionOptions{MapReplacements: reused}); err != nil {
 		return fmt.Errorf("load programs (Linux 6.1 or newer is needed, and memory for %d connections): %w", size, err)
+	}
+	if l.hooks, err = l.newHooks(); err != nil {
+		return err
 	}
 	if l.ports, err = openPorts(&l.cfg, &l.objs.planeMaps, spec); err != nil {
 		return err

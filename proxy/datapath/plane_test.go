@@ -463,7 +463,14 @@ func TestNoResetWithoutPlane(t *testing.T) {
 		c := l.client.dial(t, vip)
 		echo(t, c, "hello")
 		for _, name := range []string{"eth0", "eth1"} {
-			l.gateway.run(t, "tc qdisc del dev "+name+" clsact")
+			l.gateway.do(t, func() error {
+				from, err := d.net.LinkByName(name)
+				if err != nil {
+					return err
+				}
+				_, err = removeFilter(d.net, from.Attrs().Index)
+				return errors.Join(err, d.pins.detachLink(from.Attrs().Index))
+			})
 			if _, err := fmt.Fprintln(c, "again"); err != nil {
 				t.Error(err)
 			}

@@ -15,7 +15,7 @@ import (
 
 // Remove removes the data plane and all its connections from the kernel.
 func (d *Datapath) Remove() error {
-	_, err := removeFromLinks(d.net)
+	_, err := removeFromLinks(d.net, d.pins)
 	if err = errors.Join(err, d.Close(), removeDir(d.cfg.Dir)); err != nil {
 		return fmt.Errorf("remove datapath: %w", err)
 	}
@@ -25,7 +25,7 @@ func (d *Datapath) Remove() error {
 // Remove removes the data plane that a former daemon of any version has left, and describes each removed object. dir is that
 // daemon's Config.Dir. A directory without the data plane's pins stays.
 func Remove(dir string) (removed []string, err error) {
-	removed, err = removeFromLinks(&netlink.Handle{})
+	removed, err = removeFromLinks(&netlink.Handle{}, pinStore(dir))
 	pins, pinErr := listPins(dir)
 	if len(pins) > 0 {
 		if pinErr = removeDir(dir); pinErr == nil {
@@ -39,7 +39,7 @@ func Remove(dir string) (removed []string, err error) {
 }
 
 // removeFromLinks detaches the data plane from all interfaces, and then deletes its veth pair. It continues after an error.
-func removeFromLinks(h *netlink.Handle) (removed []string, err error) {
+func removeFromLinks(h *netlink.Handle, pins pinStore) (removed []string, err error) {
 	links, err := listLinks(h)
 	note := func(what string, failure error) {
 		if err = errors.Join(err, failure); failure == nil {
@@ -47,9 +47,11 @@ func removeFromLinks(h *netlink.Handle) (removed []string, err error) {
 		}
 	}
 	for _, l := range links {
-		filter, listErr := findFilter(h, l.Attrs().Index)
-		if err = errors.Join(err, listErr); filter != nil {
-			note("the data plane on "+l.Attrs().Name, detach(h, filter))
+		i := l.Attrs().Index
+		hadFilter, filterErr := removeFilter(h, i)
+		err = errors.Join(err, filterErr)
+		if hadFilter || pins.hasLink(i) {
+			note("the data plane on "+l.Attrs().Name, pins.detachLink(i))
 		}
 	}
 	if i := slices.IndexFunc(links, func(l netlink.Link) bool { return l.Attrs().Name == relayOut }); i >= 0 {

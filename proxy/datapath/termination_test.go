@@ -427,9 +427,10 @@ func TestTerminationChanges(t *testing.T) {
 		fmt.Fprintln(c, "without the data plane")
 	}
 	labtest.WaitFor(t, func() bool { return retransmitted(t, plain) > 0 && retransmitted(t, inner) > 0 })
-	if _, err := d.Attach(interfaces); err != nil {
-		t.Fatal(err)
-	}
+	l.gateway.do(t, func() error {
+		_, err := d.Attach(interfaces)
+		return err
+	})
 	w.setTermination(t, conn.TerminationNone)
 	for _, c := range all {
 		expectLine(t, c, "without the data plane")

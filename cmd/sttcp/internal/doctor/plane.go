@@ -53,8 +53,8 @@ func planePrograms(*host) []finding {
 	return []finding{ok("the data plane loads")}
 }
 
-// foreignPrograms finds tc and XDP programs, such as those of Cilium, that get packets before the data plane and do not
-// pass them on.
+// foreignPrograms finds tc and XDP programs, such as those of Cilium, that get packets before the data plane. Nothing
+// shows whether they pass the packets on.
 func foreignPrograms(h *host) []finding {
 	var out []finding
 	for _, name := range h.links {
@@ -70,8 +70,8 @@ func foreignPrograms(h *host) []finding {
 			ahead = append(ahead, "an XDP program")
 		}
 		if len(ahead) > 0 {
-			out = append(out, warn("remove it, or make it pass packets of services on (TC_ACT_UNSPEC, TCX_NEXT, "+
-				"XDP_PASS) (tc filter show dev "+name+" ingress; bpftool net)",
+			out = append(out, warn("it must pass the packets of services on (TC_ACT_UNSPEC, TCX_NEXT, XDP_PASS); "+
+				"sttcp reload puts the data plane before a tcx program (tc filter show dev "+name+" ingress; bpftool net)",
 				"%s gets the packets of %s before the data plane", strings.Join(ahead, ", "), name))
 		}
 	}

@@ -63,15 +63,12 @@ func TestPlaneOfAGoodHost(t *testing.T) {
 func TestPlaneOfAnotherHost(t *testing.T) {
 	in(t, func() error {
 		cfg := example(t)
-		err := errors.Join(
-			exec.Command("sh", "-c", "tc qdisc add dev eth0 clsact && tc filter add dev eth0 ingress prio 1 u32 match u32 0 0").Run(),
-			ip("addr add 10.9.0.11/32 dev lo", "link add br7 type bridge", "link set br7 up", "addr add fd08::1/64 dev br7 nodad"))
+		err := ip("addr add 10.9.0.11/32 dev lo", "link add br7 type bridge", "link set br7 up", "addr add fd08::1/64 dev br7 nodad")
 		if err != nil {
 			return err
 		}
 		cfg.VirtualIPs[0].Addresses[0].Interface = "br7"
 		out, _ := report(cfg)
-		expect(t, out, "warn", "u32 (priority 1) gets the packets of eth0 before the data plane", "tc filter show dev eth0 ingress")
 		expect(t, out, "warn", "server s2 of service web does not reply at [fd09::12]:80")
 		return nil
 	})

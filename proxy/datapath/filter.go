@@ -1,0 +1,96 @@
+package datapath
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+)
+
+// Name and priority of the data plane's tc filter. Filters with lower priorities run before it.
+// An upgrade and `sttcp cleanup` find the filter of another version by this name, so it must not change.
+const (
+	filterName     = "sttcp_plane"
+	filterPriority = 10
+)
+
+// findFilter returns the data plane's filter on an interface, or nil if there is none.
+func findFilter(h *netlink.Handle, ifindex int) (*netlink.BpfFilter, error) {
+	all, err := h.FilterList(&netlink.GenericLink{LinkAttrs: netlink.LinkAttrs{Index: ifindex}}, netlink.HANDLE_MIN_INGRESS)
+	if err != nil {
+		return nil, unlessGone(fmt.Errorf("list filters of interface %d: %w", ifindex, err))
+	}
+	for _, f := range all {
+		if b, ok := f.(*netlink.BpfFilter); ok && b.Name == filterName {
+			return b, nil
+		}
+	}
+	return nil, nil
+}
+
+// clsact returns the qdisc that has an interface's filters.
+func clsact(ifindex int) netlink.Qdisc {
+	return &netlink.GenericQdisc{
+		QdiscAttrs: netlink.QdiscAttrs{LinkIndex: ifindex, Handle: netlink.MakeHandle(0xffff, 0), Parent: netlink.HANDLE_CLSACT},
+		QdiscType:  "clsact",
+	}
+}
+
+// attachFilter attaches the program to an interface. It replaces a former daemon's filter atomically.
+func (h hooks) attachFilter(ifindex int) error {
+	if err := h.net.QdiscAdd(clsact(ifindex)); err != nil && !errors.Is(err, unix.EEXIST) {
+		return unlessGone(fmt.Errorf("attach data plane to interface %d: add clsact: %w", ifindex, err))
+	}
+	filter := &netlink.BpfFilter{
+		FilterAttrs: netlink.FilterAttrs{
+			LinkIndex: ifindex, Parent: netlink.HANDLE_MIN_INGRESS, Handle: 1, Priority: filterPriority, Protocol: unix.ETH_P_ALL,
+		},
+		Fd: h.program.FD(), Name: filterName, DirectAction: true,
+	}
+	if err := h.net.FilterReplace(filter); err != nil {
+		return unlessGone(fmt.Errorf("attach data plane to interface %d: %w", ifindex, err))
+	}
+	return nil
+}
+
+// removeFilter removes the data plane's filter from an interface that has it. It also removes the clsact qdisc if nothing else uses it.
+func removeFilter(h *netlink.Handle, ifindex int) (isRemoved bool, err error) {
+	filter, err := findFilter(h, ifindex)
+	if filter == nil {
+		return false, err
+	}
+	if err := h.FilterDel(filter); err != nil {
+		return false, unlessGone(fmt.Errorf("detach data plane from interface %d: %w", ifindex, err))
+	}
+	link := &netlink.GenericLink{LinkAttrs: netlink.LinkAttrs{Index: ifindex}}
+	in, inErr := h.FilterList(link, netlink.HANDLE_MIN_INGRESS)
+	out, outErr := h.FilterList(link, netlink.HANDLE_MIN_EGRESS)
+	if err := errors.Join(inErr, outErr); err != nil || len(in)+len(out) > 0 {
+		return true, unlessGone(err)
+	}
+	if err := h.QdiscDel(clsact(ifindex)); err != nil {
+		return true, unlessGone(fmt.Errorf("detach data plane from interface %d: delete clsact: %w", ifindex, err))
+	}
+	return true, nil
+}
+
+// filtersBefore is ProgramsBefore for a kernel without tcx.
+func filtersBefore(ifindex int) (names []string, err error) {
+	filters, err := netlink.FilterList(&netlink.GenericLink{LinkAttrs: netlink.LinkAttrs{Index: ifindex}}, netlink.HANDLE_MIN_INGRESS)
+	if err != nil {
+		return nil, fmt.Errorf("list filters of interface %d: %w", ifindex, err)
+	}
+	for _, f := range filters {
+		if f.Attrs().Priority >= filterPriority {
+			continue
+		}
+		name := f.Type()
+		if b, ok := f.(*netlink.BpfFilter); ok && b.Name != "" {
+			name = b.Name
+		}
+		names = append(names, fmt.Sprintf("%s (priority %d)", name, f.Attrs().Priority))
+	}
+	return slices.Compact(names), nil // some types of filters are listed several times
+}

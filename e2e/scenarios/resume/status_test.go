@@ -1,6 +1,7 @@
 package resume
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"io"
@@ -59,10 +60,14 @@ func TestStatusWithResume(t *testing.T) {
 	w.Must(w.Servers[first.Primary].Kill())
 	hasMoved := func(c status.Connection) bool { return c.Primary != first.Primary && c.Risk == survey.NoOtherServer }
 	w.AwaitStatusOf(idle, "the end of its leg", hasMoved)
+	// The dead program's kernel still has bytes for the client, and sends its FIN only after these. So the client must read on.
+	var beginning bytes.Buffer
+	_, err = io.CopyN(&beginning, file.Body, world.Bulk.Size/2)
+	w.Must(err)
 	w.AwaitStatusOf(download, "its move to the last server", hasMoved)
 	w.ServeOn(first.Primary, serveSite)
 	w.Operate("server", "ready", first.Primary, "--timeout", "10s") // it must not wait for the download
-	w.Must(world.Bulk.Check(file.Body))
+	w.Must(world.Bulk.Check(io.MultiReader(&beginning, file.Body)))
 	w.Submit(idle, "POST", "order")
 	_, _ = io.Copy(io.Discard, order) // it ends with the server's FIN or RST
 	w.Must(order.Close())

@@ -18,20 +18,10 @@ const (
 	idleWhileFull  = time.Second      // a new client waits for its place at the service's maxconn
 )
 
-// CloseDetached closes the connections that are detached now or later, because the gateway stops.
-func (j *Joiner) CloseDetached() {
-	for id := range j.services {
-		j.change(id, func(s *service) bool {
-			s.isStopping = true
-			return s.Session.Resumes()
-		})
-	}
-}
-
 // settleDetached is settleHold for a detached connection.
 func (j *Joiner) settleDetached(now time.Time, c *tracked, st *conn.Progress, n need) {
 	c.heldSince = time.Time{}
-	isClosing := st.IsClosing || c.holdsOnlyFIN(st) || c.service.isStopping
+	isClosing := st.IsClosing || c.holdsOnlyFIN(st) || c.service.closesIdle
 	mayGetLeg := c.service.Session.Resumes() && c.canJoinNow()
 	deadline := c.parking.since.Add(c.detachedLimit(st, n))
 	switch {

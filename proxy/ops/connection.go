@@ -43,7 +43,7 @@ func (r *Runner) Kill(ctx context.Context, ids []uint64) error {
 	isChosen := func(id conn.ID) bool { return chosen[status.ConnectionID(id)] }
 	return awaitStep(ctx, "until the connections are closed", func() bool {
 		connections := r.source.Brief(r.states())
-		inTable, tableErr := connections.KillInTable(isChosen)
+		inTable, tableErr := connections.KillInTable(func(c conn.Conn) bool { return isChosen(c.ID) })
 		inWorkers, workerErr := connections.KillInWorkers(isChosen)
 		return errors.Join(tableErr, workerErr) == nil && inTable+inWorkers == 0
 	})

@@ -161,9 +161,9 @@ func (v *Survey) Select(why Selector) (selected Remainder, err error) {
 
 // KillInTable resets the chosen ones of the data plane's connections, and returns their number. It sends no command after
 // an error.
-func (v *Survey) KillInTable(isChosen func(conn.ID) bool) (chosen int, err error) {
+func (v *Survey) KillInTable(isChosen func(conn.Conn) bool) (chosen int, err error) {
 	walkErr := v.inTable(func(c conn.Conn) bool {
-		if !isChosen(c.ID) {
+		if !isChosen(c) {
 			return true
 		}
 		chosen++

@@ -3,7 +3,10 @@ package host
 import (
 	"context"
 	"errors"
+	"io"
 	"net/netip"
+	"os"
+	"path/filepath"
 	"testing"
 	"time"
 
@@ -95,4 +98,39 @@ func TestStartAfterKill(t *testing.T) {
 	}
 	w.StopGateway()
 	w.CheckGone(before)
+}
+
+// TestStopClosesIdleHTTP stops a gateway that would wait an hour. No client closes its connection, and a download must still complete.
+func TestStopClosesIdleHTTP(t *testing.T) {
+	t.Parallel()
+	for _, legs := range []string{"legs: 1", "legs: 2"} {
+		t.Run(legs, func(t *testing.T) {
+			t.Parallel()
+			w := world.New(t, lab.Options{})
+			site := filepath.Join(w.Lab.Dir, "site")
+			w.Must(os.MkdirAll(site, 0o755))
+			w.Must(world.Bulk.WriteFile(filepath.Join(site, "bulk")))
+			w.Serve((&world.WebDialog{IsNameless: true}).Serve)
+			before := w.Footprint()
+			w.MustStart(rig.Config{Services: []rig.Service{{Name: "web", Ports: "80", Extra: "protocol: http\n" + legs}}, Extra: "drain: 1h"})
+			unused, idle, download := w.Dial(lab.VIP4, 80), w.Dial(lab.VIP4, 80), w.Dial(lab.VIP4, 80)
+			w.Must(world.FetchIndex(idle))
+			file, err := download.Get("/bulk")
+			w.Must(err)
+			expectFIN := func(name string, c *rig.Conn) {
+				if rest, err := io.ReadAll(c); len(rest) > 0 || err != nil {
+					t.Fatalf("%s has got %q and %v, want a FIN", name, rest, err)
+				}
+			}
+
+			w.Must(w.Gateway.Signal(unix.SIGTERM))
+			expectFIN("the idle client", idle)
+			expectFIN("the client without a request", unused)
+			w.Must(world.Bulk.Check(file.Body))
+			expectFIN("the download", download)
+			w.WaitExit()
+			w.Must(w.Logged("msg=stopped", "connections_cut=0"))
+			w.CheckGone(before)
+		})
+	}
 }

@@ -353,3 +353,22 @@ func TestStopClosesRestingConnections(t *testing.T) {
 		t.Errorf("the client has got %q and %v", rest, err)
 	}
 }
+
+// TestStopEndsBeforeDockerKills stops both gateways in turn with the default drain, while their clients never finish.
+func TestStopEndsBeforeDockerKills(t *testing.T) {
+	t.Parallel()
+	e := newEntrance(t, "g1", "g2")
+	e.Must(world.Bulk.WriteFile(filepath.Join(e.Lab.Dir, "download")))
+	for _, g := range []*rig.Gateway{e.Gateway, e.Standby()} {
+		e.Gateway = g
+		e.Must(g.Until(e.Ctx, "its turn", world.IsActive(g.Host.Name)))
+		e.Dial(lab.VIP4, 443) // it never begins its handshake
+		e.Must(e.DialTLS(e.site, lab.VIP4, 443).Send("GET /half-a-request HTTP/1.1\r"))
+		_, err := e.DialTLS(e.site, lab.VIP4, 443).Get("/download") // it never reads the body
+		e.Must(err)
+		began := time.Now()
+		e.Must(g.Signal(unix.SIGTERM))
+		e.WaitExit()
+		labtest.Within(t, "the stop of "+g.Host.Name, time.Since(began), 10*time.Second)
+	}
+}

@@ -36,35 +36,66 @@ func (x Server) HostName() string {
 	return x.Host
 }
 
-// fillAddresses sets the Address of the servers for which the file gives one.
+// AddressKey returns the server's key in Addresses, or "" if the file gives an IP address. The key is the host name, and for a replica
+// also the server's name, as in "web.example.org#r1".
+func (x Server) AddressKey() string {
+	if x.IsReplica {
+		return x.Host + "#" + x.Name
+	}
+	return x.HostName()
+}
+
+// SplitAddressKey returns the host name in a result of AddressKey, and whether the key is a replica's.
+func SplitAddressKey(key string) (hostName string, isReplica bool) {
+	hostName, _, isReplica = strings.Cut(key, "#")
+	return hostName, isReplica
+}
+
+// ClusterName returns a name that means the same machine on all gateways. That is the address of a replica, because gateways that
+// have started at different times can give the same address to different replicas.
+func (x Server) ClusterName() string {
+	if x.IsReplica && x.Address.IsValid() {
+		return x.Address.String()
+	}
+	return x.Name
+}
+
+// fillAddresses sets the Address of the servers for which the file gives one, and marks the replicas.
 func (c *Config) fillAddresses() {
 	for _, s := range c.Services() {
-		for i := range s.Servers {
-			s.Servers[i].Address, _ = netip.ParseAddr(s.Servers[i].Host) // a host name leaves it invalid
+		for i, x := range s.Servers {
+			s.Servers[i].Address, _ = netip.ParseAddr(x.Host) // a host name leaves it invalid
+			isTwin := func(y Server) bool { return y.Name != x.Name && s.shares(x, s, y) }
+			s.Servers[i].IsReplica = x.HostName() != "" && slices.ContainsFunc(s.Servers, isTwin)
 		}
 	}
 }
 
 // HostNames returns the host names of all servers, sorted, each one once.
-func (c *Config) HostNames() (names []string) {
+func (c *Config) HostNames() []string { return c.ofNamedServers(Server.HostName) }
+
+// AddressKeys returns the keys of all servers with host names, sorted, each key once.
+func (c *Config) AddressKeys() []string { return c.ofNamedServers(Server.AddressKey) }
+
+func (c *Config) ofNamedServers(describe func(Server) string) (all []string) {
 	for _, s := range c.Services() {
 		for _, x := range s.Servers {
 			if x.HostName() != "" {
-				names = append(names, x.Host)
+				all = append(all, describe(x))
 			}
 		}
 	}
-	slices.Sort(names)
-	return slices.Compact(names)
+	slices.Sort(all)
+	return slices.Compact(all)
 }
 
-// Addresses maps the host names of servers to their IP addresses. It lacks the names that have none.
+// Addresses has the IP addresses of the servers with host names, by AddressKey. It lacks the servers that have no address.
 type Addresses map[string]netip.Addr
 
 // Of returns a server's address, which is invalid if it has none.
 func (a Addresses) Of(x Server) netip.Addr {
 	if x.HostName() != "" {
-		return a[x.Host]
+		return a[x.AddressKey()]
 	}
 	return x.Address
 }
@@ -92,20 +123,35 @@ func (c *Config) WithAddresses(addresses Addresses) *Config {
 	return &next
 }
 
-// CanUse reports whether Parse would accept an address in place of a host name. others has the addresses of other names.
-func (c *Config) CanUse(name string, address netip.Addr, others Addresses) bool {
+// CanUse reports whether Parse would accept an address for the servers with a key. others has the addresses of other keys.
+func (c *Config) CanUse(key string, address netip.Addr, others Addresses) bool {
 	if _, err := parseAddress(address.String()); err != nil || c.vipOf(address) != nil {
 		return false
 	}
+	name, _ := SplitAddressKey(key)
 	for vip, s := range c.Services() {
 		for _, x := range s.Servers {
-			isTwin := func(y Server) bool { return y.Host != name && others.Of(y) == address && s.havePortInCommon(x, s, y) }
-			if x.Host == name && (!s.canReach(vip, address) || slices.ContainsFunc(s.Servers, isTwin)) {
+			if x.Host != name || x.AddressKey() != key {
+				continue
+			}
+			if !s.canReach(vip, address) || s.mayHaveTwin(x, address, others) {
 				return false
 			}
 		}
 	}
 	return true
+}
+
+// mayHaveTwin reports whether another server of the service could be the same program as server x at an address. A name with IPv4 and
+// IPv6 addresses lists each machine twice, so its replicas must keep to one IP version.
+func (s *Service) mayHaveTwin(x Server, address netip.Addr, others Addresses) bool {
+	return slices.ContainsFunc(s.Servers, func(y Server) bool {
+		other := others.Of(y)
+		if y.Name == x.Name || !other.IsValid() || !s.havePortInCommon(x, s, y) {
+			return false
+		}
+		return other == address || y.Host == x.Host && other.Is4() != address.Is4()
+	})
 }
 
 // canReach reports whether all legs of a service can have a source address of a server's IP version.
@@ -119,7 +165,7 @@ func (s *Service) canReach(vip *VirtualIP, server netip.Addr) bool {
 	return vip.AddressLike(server).IsValid()
 }
 
-// IsOnHostOf reports whether two servers have the same address, or the same host name. A name can leave an address at any time.
+// IsOnHostOf reports whether two servers have the same address, or the same AddressKey. A name can leave an address at any time.
 func (x Server) IsOnHostOf(y Server) bool {
-	return x.HostName() == y.HostName() && (x.HostName() != "" || x.Address == y.Address)
+	return x.AddressKey() == y.AddressKey() && (x.HostName() != "" || x.Address == y.Address)
 }

@@ -5,9 +5,11 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/netip"
 	"strings"
 	"testing"
 
+	"sttcp/configs"
 	"sttcp/proxy/catalog"
 	"sttcp/proxy/ops"
 	"sttcp/proxy/servers"
@@ -54,6 +56,29 @@ func TestShardMovesDuringDrain(t *testing.T) {
 		}
 		if isComplete {
 			return
+		}
+	}
+}
+
+// The deciding gateway calls a machine r1 that is r2 here.
+func TestAssistantFindsReplicaByAddress(t *testing.T) {
+	const web = "servers: [{name: s1, address: 10.9.0.11}, {name: s2, address: 10.9.0.12}]"
+	p, _ := newFakeWith(t, strings.Replace(example, web, "servers: [{name: r1, address: a}, {name: r2, address: a}]", 1), t.TempDir())
+	t.Cleanup(func() { p.finish(t) })
+	addresses := configs.Addresses{"a#r1": netip.MustParseAddr("10.9.0.21"), "a#r2": netip.MustParseAddr("10.9.0.22")}
+	moveErr := p.loop.call(func() error { return p.move(addresses) })
+	p.services[0].Latest().Spreads = true
+	_, runErr := p.Operations().Run(t.Context(), ops.Operation{Action: servers.DrainServer, Name: "web/r2", Confirmed: true})
+	if err := errors.Join(moveErr, runErr); err != nil {
+		t.Fatal(err)
+	}
+	ended, cancel := context.WithCancel(t.Context()) // so that no step waits
+	cancel()
+	drain := ops.Operation{Action: servers.DrainServer, Name: "web/r1"}
+	for host, isDrained := range map[string]bool{"10.9.0.21": false, "10.9.0.22": true, "10.9.0.23": false} {
+		request := ops.Request{Operation: drain, Step: "await_decision", Services: []string{"web"}, Host: host}
+		if _, err := p.Operations().Assist().Do(ended, request); (err == nil) != isDrained {
+			t.Errorf("%s: %v", host, err)
 		}
 	}
 }

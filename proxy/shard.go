@@ -276,7 +276,7 @@ func (v *Shard) Unreached() (names []string, others bool) {
 		for server := range s.Servers {
 			isUnreached := s.health.IsUnreached(server)
 			if isUnreached {
-				names = append(names, s.FullName(server))
+				names = append(names, s.ClusterName(server))
 			}
 			others = others || !isUnreached || !s.health.IsDown(server)
 		}

@@ -16,10 +16,11 @@ type Service struct {
 	Name  string
 	Ports string // as in the file: "80, 8000-8010"
 	// Servers are names of hosts, with ":PORT" if the server's port differs from the client's; default: s1 and s2.
-	Servers []string
-	IPv6    bool   // the virtual IP and the servers have IPv6 addresses
-	Domain  string // the file gives the servers as NAME.DOMAIN; "": by their addresses
-	Extra   string // further keys, one a line
+	Servers  []string
+	IPv6     bool   // the virtual IP and the servers have IPv6 addresses
+	Domain   string // the file gives the servers as NAME.DOMAIN; "": by their addresses
+	HostName string // the file gives all servers by this one name
+	Extra    string // further keys, one a line
 	// ServerKeys has further keys of servers by their names, such as "weight: 3, backup: true".
 	ServerKeys map[string]string
 	// ServerNames has the names in the file of those servers that are not named after their hosts.
@@ -148,6 +149,8 @@ func (s Service) write(b *strings.Builder, l *lab.Lab) {
 		name, port, _ := strings.Cut(server, ":")
 		address := l.Host(name).Addr4().String()
 		switch {
+		case s.HostName != "":
+			address = s.HostName
 		case s.Domain != "":
 			address = name + "." + s.Domain
 		case s.IPv6:

@@ -172,7 +172,7 @@ func (r Request) measure(c Candidate, wait uint32) uint64 {
 	case configs.BalanceLeastConn:
 		return perWeight(uint64(c.Legs+1))<<waitBits | uint64(wait)
 	case configs.BalanceSource:
-		return perWeight(exponential(mix(fold(r.Client) ^ ServerHash(c.Name))))
+		return perWeight(exponential(mix(fold(r.Client) ^ ServerHash(c.ClusterName()))))
 	}
 	return 0
 }

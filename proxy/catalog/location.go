@@ -14,7 +14,7 @@ import (
 // either, it passes on under the location, because an edit can change or exchange names.
 type Location struct {
 	Addresses []netip.Addr // a server has one, or none while its host name has none
-	HostName  string
+	HostName  string       // see configs.Server.AddressKey
 	Ports     []configs.PortRange
 }
 
@@ -28,7 +28,7 @@ func (s *Service) LocationOf(server int) Location { return s.locationOf(s.Server
 
 func (s *Service) locationOf(server Server) Location {
 	x := server.Server
-	at := Location{HostName: x.HostName(), Ports: s.Config.PortsOf(x)}
+	at := Location{HostName: x.AddressKey(), Ports: s.Config.PortsOf(x)}
 	if x.Address.IsValid() {
 		at.Addresses = []netip.Addr{x.Address}
 	}
@@ -55,6 +55,12 @@ func (a Location) Overlaps(b Location) bool {
 // HasNameOf reports whether two locations have the same host name and a port in common. The name may have moved.
 func (a Location) HasNameOf(b Location) bool {
 	return a.HostName != "" && a.HostName == b.HostName && a.hasPortOf(b)
+}
+
+// IsReplica is configs.Server.IsReplica for the server at this location.
+func (a Location) IsReplica() bool {
+	_, isReplica := configs.SplitAddressKey(a.HostName)
+	return isReplica
 }
 
 func (a Location) hasPortOf(b Location) bool {

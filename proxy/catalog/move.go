@@ -27,6 +27,11 @@ func (g Group) Latest() Group {
 	return latest
 }
 
+// ClusterName is FullName for other gateways, see configs.Server.ClusterName.
+func (s *Service) ClusterName(server int) string {
+	return s.Name + "/" + s.Latest().Servers[server].ClusterName()
+}
+
 // Moves reports whether a server of the service has another address than its host name.
 func (s *Service) Moves(addresses configs.Addresses) bool {
 	return slices.ContainsFunc(s.Servers, func(server Server) bool { return server.Address != addresses.Of(server.Server) })

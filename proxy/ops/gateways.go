@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -89,7 +90,22 @@ func (e *execution) host() string {
 		return ""
 	}
 	server := e.concerned()[0].Servers[e.target]
+	if server.IsReplica {
+		return server.ClusterName()
+	}
 	return cmp.Or(server.HostName(), server.Address.String())
+}
+
+// aimAtReplica makes the operation concern the replica that another gateway means by a result of host. Its name may differ here.
+func (e *execution) aimAtReplica(host string) {
+	if isAboutService(e.Action) {
+		return
+	}
+	all := e.concerned()[0].Servers
+	if i := slices.IndexFunc(all, func(x catalog.Server) bool { return x.IsReplica && x.ClusterName() == host }); i >= 0 {
+		e.Name = strings.TrimSuffix(e.Name, all[e.target].Name) + all[i].Name
+		e.target = i
+	}
 }
 
 // gather carries out a step on all gateways at once, and returns the sum of what they have found. A gateway that does not answer
@@ -178,6 +194,7 @@ func (a *Assistant) Do(ctx context.Context, r Request) (Response, error) {
 	if err != nil {
 		return Response{}, err
 	}
+	e.aimAtReplica(r.Host)
 	services := only(e.group.Catalog(), func(s *catalog.Service) bool { return s.Spreads && slices.Contains(r.Services, s.Name) })
 	if len(services) != len(r.Services) || e.host() != r.Host {
 		return Response{}, errors.New("its configuration has other services or servers")

@@ -127,6 +127,26 @@ func TestAdminStateFollowsHostName(t *testing.T) {
 	}
 }
 
+// Another gateway may have given a machine to another replica. The state stays with the replica only if the machine has gone.
+func TestAdminStateOfReplicaFollowsMachine(t *testing.T) {
+	replicas := func(servers ...string) catalog.Group {
+		services := groupOf(servers, configs.Service{Name: "web"})
+		for i, name := range servers {
+			server := &services[0].Servers[i]
+			server.Name, server.Host, server.IsReplica = name[:1], "web.example", true
+		}
+		return services
+	}
+	former := newDecisions(replicas("a1", "b2"))
+	former.Servers[0].AdminState = Maint
+	for servers, want := range map[[2]string]int{{"a2", "b1"}: 1, {"a3", "b1"}: 1, {"a3", "b2"}: 0} {
+		d := recall(former, replicas(servers[:]...), time.Unix(1e9, 0))
+		if d.Servers[want].AdminState != Maint || d.Servers[1-want].AdminState == Maint {
+			t.Errorf("%v: %+v, want only server %d in maintenance", servers, d.Servers, want)
+		}
+	}
+}
+
 // A stateless service that leads to the same program knows nothing about its data.
 func TestRecallPrefersStatefulService(t *testing.T) {
 	now := time.Unix(1e9, 0)

@@ -132,10 +132,10 @@ func (m Memory) Recall(services catalog.Group, now time.Time) Decisions {
 		for i, at := range d.Services[v].Programs {
 			if k := former.indexOf(at); k >= 0 {
 				d.inheritServer(v, i, former, k, now)
-				d.inheritAdminState(v, i, former, k)
 			} else {
 				d.makeStale(v, i, m.whyNewIsStale(at, exists && d.Services[v].mirrorsData(), now))
 			}
+			d.inheritAdminState(v, i, former)
 		}
 	}
 	if d.Primary == None || d.Servers[d.Primary].Stale != nil {
@@ -239,9 +239,10 @@ func (s formerService) likenessTo(next ServiceDecisions) (score int) {
 	return score
 }
 
-// indexOf returns the index of the server at a location, or -1. Only a stateless server can follow a host name.
+// indexOf returns the index of the server at a location, or -1. Only a stateless server can follow a host name. A replica
+// does not, because another address of its name is another machine.
 func (s formerService) indexOf(at catalog.Location) int {
-	if i := slices.IndexFunc(s.Programs, at.Overlaps); i >= 0 {
+	if i := slices.IndexFunc(s.Programs, at.Overlaps); i >= 0 || at.IsReplica() {
 		return i
 	}
 	return slices.IndexFunc(s.Programs, at.HasNameOf)
@@ -302,11 +303,28 @@ func (d *Decisions) inheritServer(v, i int, former formerService, k int, now tim
 	}
 }
 
-// inheritAdminState gives server i what only an operator changes. That comes from the former server with its host name, or else
-// from server k, because names can get each other's addresses.
-func (d *Decisions) inheritAdminState(v, i int, former formerService, k int) {
-	if named := slices.IndexFunc(former.Programs, d.Services[v].Programs[i].HasNameOf); named >= 0 {
-		k = named
+// indexForAdminState returns the index of the server whose admin state goes to the server at a location, or -1. next is the service
+// of that location.
+func (s formerService) indexForAdminState(at catalog.Location, next ServiceDecisions) int {
+	named := slices.IndexFunc(s.Programs, at.HasNameOf)
+	if named < 0 {
+		return s.indexOf(at)
+	}
+	if !at.IsReplica() { // host names can get each other's addresses
+		return named
+	}
+	// Another gateway may have given the same machines to other replicas, so the state stays with a machine that is still in use.
+	if s.indexOf(at) >= 0 || slices.ContainsFunc(next.Programs, s.Programs[named].Overlaps) {
+		return s.indexOf(at)
+	}
+	return named
+}
+
+// inheritAdminState gives server i what only an operator changes.
+func (d *Decisions) inheritAdminState(v, i int, former formerService) {
+	k := former.indexForAdminState(d.Services[v].Programs[i], d.Services[v])
+	if k < 0 {
+		return
 	}
 	s, was := &d.Servers[i], former.group.Servers[k]
 	s.AdminState = cmp.Or(s.AdminState, was.AdminState)

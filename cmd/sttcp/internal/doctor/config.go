@@ -63,7 +63,10 @@ func (h *host) allServers() (out []server) {
 // hostNames checks the servers that the configuration gives by name.
 func hostNames(h *host) (out []finding) {
 	for _, s := range h.allServers() {
+		usesSameName := func(other configs.Server) bool { return other.Host == s.Host && other.Address.IsValid() }
 		switch {
+		case !s.Address.IsValid() && s.IsReplica && slices.ContainsFunc(s.service.Servers, usesSameName):
+			out = append(out, ok("%s waits for a further address of %s", s, s.Host))
 		case !s.Address.IsValid():
 			out = append(out, fail("getent ahosts "+s.Host+" must list an address of the virtual IP's version that no other server has",
 				"%s: %s has no usable address", s, s.Host))

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"net/netip"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -76,13 +77,13 @@ func (f *Follower) follow(ctx context.Context, servers Servers) {
 		case <-time.After(Interval):
 		}
 		was := watcher.Addresses
-		watcher.Step(time.Now(), f.cfg, f.resolver.Answers(), failingNames(servers.Status()))
+		watcher.Step(time.Now(), f.cfg, f.resolver.Answers(), failingAddresses(servers.Status()))
 		if maps.Equal(watcher.Addresses, was) && lastError == "" {
 			continue
 		}
-		for _, name := range f.cfg.HostNames() {
-			if now := watcher.Addresses[name]; now != was[name] {
-				f.log.Info("host name has another address", "name", name, "from", was[name], "to", now)
+		for _, key := range f.cfg.AddressKeys() {
+			if now := watcher.Addresses[key]; now != was[key] {
+				f.log.Info("host name has another address", "name", key, "from", was[key], "to", now)
 			}
 		}
 		f.resolved.Store(f.cfg.WithAddresses(watcher.Addresses))
@@ -97,11 +98,14 @@ func (f *Follower) follow(ctx context.Context, servers Servers) {
 	}
 }
 
-// failingNames returns the host names that have a server which fails its checks.
-func failingNames(servers []status.Server) map[string]bool {
-	isFailing := map[string]bool{}
+// failingAddresses returns the addresses at which a server with a host name fails its checks.
+func failingAddresses(servers []status.Server) map[netip.Addr]bool {
+	isFailing := map[netip.Addr]bool{}
 	for _, server := range servers {
-		isFailing[server.HostName] = isFailing[server.HostName] || !server.Healthy
+		if server.HostName != "" && !server.Healthy {
+			address, _ := netip.ParseAddr(server.Address) // the zero value stands for no address
+			isFailing[address] = true
+		}
 	}
 	return isFailing
 }

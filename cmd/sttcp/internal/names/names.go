@@ -26,38 +26,74 @@ func (a Answers) isOfOtherName(address netip.Addr, name string) bool {
 	return false
 }
 
-// Choose returns an address for each name that has a usable one. A name keeps its current address if the answers contain
-// it. It also keeps it if they offer no other one, unless the address has gone to another name.
+// nameOf returns the host name in a key of configs.Addresses.
+func nameOf(key string) string {
+	name, _ := configs.SplitAddressKey(key)
+	return name
+}
+
+// addressesOf returns the addresses that the servers with a host name have, sorted.
+func addressesOf(name string, all configs.Addresses) (found []netip.Addr) {
+	for key, address := range all {
+		if nameOf(key) == name {
+			found = append(found, address)
+		}
+	}
+	slices.SortFunc(found, netip.Addr.Compare)
+	return found
+}
+
+// offer gives a key that has no address yet the first candidate that its servers can use.
+func offer(cfg *configs.Config, chosen configs.Addresses, key string, candidates ...netip.Addr) {
+	for _, address := range candidates {
+		if !chosen[key].IsValid() && cfg.CanUse(key, address, chosen) {
+			chosen[key] = address
+		}
+	}
+}
+
+// Choose returns an address for each server whose name has a usable one. A server keeps its current address if the answers contain
+// it. It also keeps it if they offer nothing usable for its name, unless the address has gone to another name.
 func Choose(cfg *configs.Config, current configs.Addresses, answers Answers) configs.Addresses {
+	current = withInherited(cfg, current)
 	chosen := configs.Addresses{}
-	offer := func(name string, candidates ...netip.Addr) {
-		for _, address := range candidates {
-			if !chosen[name].IsValid() && cfg.CanUse(name, address, chosen) {
-				chosen[name] = address
-			}
+	all := cfg.AddressKeys()
+	for _, key := range all {
+		if slices.Contains(answers[nameOf(key)], current[key]) {
+			offer(cfg, chosen, key, current[key])
 		}
 	}
-	all := cfg.HostNames()
-	for _, name := range all {
-		if slices.Contains(answers[name], current[name]) {
-			offer(name, current[name])
-		}
-	}
-	for _, name := range all {
-		offer(name, answers[name]...)
+	for _, key := range all {
+		offer(cfg, chosen, key, answers[nameOf(key)]...)
 	}
 	confirmed := maps.Clone(chosen)
-	for _, name := range all {
-		_, isDenied := answers[name]
+	for _, key := range all {
+		if chosen[key].IsValid() || len(addressesOf(nameOf(key), confirmed)) > 0 { // a name may have fewer addresses than replicas
+			continue
+		}
+		_, isDenied := answers[nameOf(key)]
 		// If the lookup has only failed, a name that had the address too may be an alias.
 		hasTakenIt := func(other string) bool {
-			return confirmed[other] == current[name] && (isDenied || current[other] != current[name])
+			return confirmed[other] == current[key] && (isDenied || current[other] != current[key])
 		}
-		if !chosen[name].IsValid() && !slices.ContainsFunc(all, hasTakenIt) {
-			offer(name, current[name])
+		if !slices.ContainsFunc(all, hasTakenIt) {
+			offer(cfg, chosen, key, current[key])
 		}
 	}
 	return chosen
+}
+
+// withInherited gives the servers without an address those that their host name has under other keys. So a reload that renames
+// replicas, or adds replicas to a single server, keeps the same machines in use, even if the name server does not reply.
+func withInherited(cfg *configs.Config, current configs.Addresses) configs.Addresses {
+	all := configs.Addresses{}
+	maps.Copy(all, current)
+	for _, key := range cfg.AddressKeys() {
+		if !all[key].IsValid() {
+			offer(cfg, all, key, addressesOf(nameOf(key), current)...)
+		}
+	}
+	return all
 }
 
 // Some name servers hand out one of several addresses in turn, which would move a server at each lookup. A name rotates if
@@ -112,9 +148,9 @@ func (h history) rotatesOver(address netip.Addr) bool {
 	return h.Returns >= minReturns && !h.SeenAt[address].IsZero()
 }
 
-// Step takes the latest answers, and the names that have a server which fails its checks. It sets Addresses to a new map. A server
+// Step takes the latest answers, and the addresses at which a server fails its checks. It sets Addresses to a new map. A server
 // moves at once, unless its name rotates, it passes its checks, and no other name has its address.
-func (w *Watcher) Step(now time.Time, cfg *configs.Config, answers Answers, isFailing map[string]bool) {
+func (w *Watcher) Step(now time.Time, cfg *configs.Config, answers Answers, isFailing map[netip.Addr]bool) {
 	histories := map[string]history{}
 	withHeld := maps.Clone(answers)
 	for _, name := range cfg.HostNames() {
@@ -123,9 +159,10 @@ func (w *Watcher) Step(now time.Time, cfg *configs.Config, answers Answers, isFa
 			continue
 		}
 		histories[name] = histories[name].with(now, answers[name])
-		current := w.Addresses[name]
-		if histories[name].rotatesOver(current) && !isFailing[name] && !answers.isOfOtherName(current, name) {
-			withHeld[name] = append(slices.Clone(answers[name]), current)
+		for _, current := range addressesOf(name, w.Addresses) {
+			if histories[name].rotatesOver(current) && !isFailing[current] && !answers.isOfOtherName(current, name) {
+				withHeld[name] = append(slices.Clone(withHeld[name]), current)
+			}
 		}
 	}
 	w.Histories = histories

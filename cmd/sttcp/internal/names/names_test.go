@@ -70,6 +70,36 @@ func TestChoose(t *testing.T) {
 	}
 }
 
+func TestChooseForReplicas(t *testing.T) {
+	cfg, err := configs.Parse("f.yaml", []byte(`
+node: {name: g1}
+virtual_ips:
+  - name: front
+    addresses: [{address: 10.9.0.100, interface: eth0}, {address: "fd09::100", interface: eth0}]
+    services:
+      - {name: web, ports: [80], servers: [{name: r1, address: a}, {name: r2, address: a}]}
+`), configs.Host{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	const both = "a#r1=10.9.0.2 a#r2=10.9.0.3"
+	for _, c := range []struct{ name, current, answers, want string }{
+		{"the name grows", "a#r1=10.9.0.2", "a=10.9.0.1,10.9.0.2", "a#r1=10.9.0.2 a#r2=10.9.0.1"},
+		{"beyond its servers", both, "a=10.9.0.1,10.9.0.2,10.9.0.3", both},
+		{"the name shrinks", both, "a=10.9.0.3", "a#r2=10.9.0.3"},
+		{"a failed lookup", both, "", both},
+		{"a name that has vanished", both, "a=", both},
+		{"one machine with both IP versions", "", "a=10.9.0.1,fd09::1", "a#r1=10.9.0.1"},
+		{"a reload removes a replica", "a#r0=10.9.0.1 " + both, "a=10.9.0.1,10.9.0.2,10.9.0.3", both},
+		{"a reload renames a replica", "a#old=10.9.0.3 a#r1=10.9.0.2", "a=10.9.0.1,10.9.0.2,10.9.0.3", both},
+		{"a reload adds a replica before the first answer", "a=10.9.0.2", "", "a#r1=10.9.0.2"},
+	} {
+		if got := Choose(cfg, addresses(c.current), answers(c.answers)); !maps.Equal(got, addresses(c.want)) {
+			t.Errorf("%s: got %v, want %s", c.name, got, c.want)
+		}
+	}
+}
+
 func TestWatcher(t *testing.T) {
 	type step struct {
 		after   time.Duration
@@ -91,7 +121,7 @@ func TestWatcher(t *testing.T) {
 		for i, step := range append([]step{{0, "a=10.9.0.1", "a=10.9.0.1"}}, steps...) {
 			now = now.Add(step.after)
 			text, isFailing := strings.CutPrefix(step.answers, "!")
-			watcher.Step(now, threeNames(t), answers(text), map[string]bool{"a": isFailing})
+			watcher.Step(now, threeNames(t), answers(text), map[netip.Addr]bool{watcher.Addresses["a"]: isFailing})
 			if !maps.Equal(watcher.Addresses, addresses(step.want)) {
 				t.Errorf("%s: step %d: got %v, want %q", name, i, watcher.Addresses, step.want)
 			}

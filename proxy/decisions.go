@@ -68,11 +68,8 @@ const decisionsSize = 1 << 20
 // openArchive opens the file of the decisions.
 func openArchive(c *Controller) (*archive, error) {
 	file, err := store.OpenSized(decisionsPath(c.cfg.Node), decisionsSize)
-	if errors.Is(err, store.ErrDamaged) {
-		return nil, fmt.Errorf("%w: %s", err, unreadableRemedy)
-	}
 	if err != nil {
-		return nil, err
+		return nil, withRemedy(err)
 	}
 	return &archive{c: c, store: file, unsaved: make(chan struct{}, 1)}, nil
 }
@@ -81,11 +78,27 @@ func decisionsPath(node configs.Node) string { return filepath.Join(node.StateDi
 
 const unreadableRemedy = "check which servers have the same data, and remove the file; all servers will count as in sync"
 
+// withRemedy adds the remedy to an error of the decisions' store, if the file is damaged.
+func withRemedy(err error) error {
+	if errors.Is(err, store.ErrDamaged) {
+		return fmt.Errorf("%w: %s", err, unreadableRemedy)
+	}
+	return err
+}
+
+func decodeDecisions(node configs.Node, content []byte) (servers.Memory, error) {
+	m, err := servers.Decode(content)
+	if err != nil {
+		return m, fmt.Errorf("read %s: %w: %s", decisionsPath(node), err, unreadableRemedy)
+	}
+	return m, nil
+}
+
 // read returns what the former daemon has stored.
 func (a *archive) read() (servers.Memory, error) {
-	m, err := servers.Decode(a.store.Content())
+	m, err := decodeDecisions(a.c.cfg.Node, a.store.Content())
 	if err != nil {
-		return m, fmt.Errorf("read %s: %w: %s", decisionsPath(a.c.cfg.Node), err, unreadableRemedy)
+		return m, err
 	}
 	a.inherited = m
 	a.outside = m.Outside(a.c.catalog())

@@ -39,19 +39,22 @@ type numberedServer struct {
 // numbersSize is the first size of a slot in the file, in bytes.
 const numbersSize = 256 << 10
 
-// readNumbers returns the stored numbers, or none if there is no file. It removes a damaged file after reporting it.
+// readNumbers returns the stored numbers, or none if there is no file.
 func readNumbers(path string) (n numbers, err error) {
-	file, err := store.OpenSized(path, numbersSize)
-	if errors.Is(err, store.ErrDamaged) {
-		return n, errors.Join(err, os.Remove(path))
-	}
-	if err != nil {
+	content, err := store.Read(path, numbersSize)
+	if content == nil {
 		return n, err
 	}
-	if content := file.Content(); content != nil {
-		err = json.Unmarshal(content, &n)
+	if err := json.Unmarshal(content, &n); err != nil {
+		return numbers{}, fmt.Errorf("read %s: %w", path, err)
 	}
-	return n, errors.Join(err, file.Close())
+	return n, nil
+}
+
+// CheckNumbers returns an error if Number could not continue with the IDs in the file at path. It changes nothing.
+func CheckNumbers(path string) error {
+	_, err := readNumbers(path)
+	return err
 }
 
 // write stores the numbers.
@@ -77,6 +80,9 @@ type Table interface {
 // full disk is no reason to refuse clients.
 func Number(services []*Service, table Table, path string, log *slog.Logger) (*Numbering, error) {
 	was, err := readNumbers(path)
+	if errors.Is(err, store.ErrDamaged) { // otherwise the new numbers could not be stored
+		err = errors.Join(err, os.Remove(path))
+	}
 	if err != nil {
 		log.Error("connections of the former daemon are not known by service", "error", err)
 	}

@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"strings"
 	"time"
@@ -43,21 +42,11 @@ func (l *loader) load(spec *ebpf.CollectionSpec) error {
 	}
 	now, size := layoutOf(spec), uint32(l.cfg.Connections)
 	former, reused := map[string]*ebpf.Map{}, map[string]*ebpf.Map{}
-	for name := range now.Maps {
-		m, err := ebpf.LoadPinnedMap(l.pins.pin(name), nil)
-		if errors.Is(err, fs.ErrNotExist) {
-			continue
+	if was != nil { // otherwise any pinned maps have outlived their table
+		if former, err = l.pins.openMaps(now); err != nil {
+			return err
 		}
-		if err != nil {
-			return fmt.Errorf("open pinned map %s: %w", name, err)
-		}
-		defer m.Close()
-		if was == nil {
-			continue // the map has outlived its table
-		}
-		former[name] = m
-	}
-	if was != nil {
+		defer closeMaps(former)
 		l.name = was.Table
 		l.flowKey = was.FlowKey
 		if size, err = nextSize(former[planeMapEntries], size, was, now); err != nil {

@@ -73,13 +73,47 @@ func (pins pinStore) readDescription() (*description, error) {
 		b, err = m.LookupBytes(uint32(0))
 	}
 	if err == nil {
-		err = json.Unmarshal(b, &was)
+		was, err = decodeDescription(b)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("the connection table has no description: %w; stop the version that made it, "+
 			"or remove %s with its connections", err, string(pins))
 	}
 	return &was, nil
+}
+
+// decodeDescription returns an error unless the description has what an upgrade needs to stop the former program.
+func decodeDescription(encoded []byte) (d description, err error) {
+	if err := json.Unmarshal(encoded, &d); err != nil {
+		return d, err
+	}
+	if entry := d.Layout.Maps[planeMapEntries].Value; entry == nil || entry.Fields["lock"] == nil {
+		return d, errors.New("the layout of its entries is unknown")
+	}
+	return d, nil
+}
+
+// openMaps opens the maps of a layout that are pinned, and returns them by name. The caller must pass them to closeMaps.
+func (pins pinStore) openMaps(l layout) (map[string]*ebpf.Map, error) {
+	all := map[string]*ebpf.Map{}
+	for name := range l.Maps {
+		m, err := ebpf.LoadPinnedMap(pins.pin(name), nil)
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		if err != nil {
+			closeMaps(all)
+			return nil, fmt.Errorf("open pinned map %s: %w", name, err)
+		}
+		all[name] = m
+	}
+	return all, nil
+}
+
+func closeMaps(all map[string]*ebpf.Map) {
+	for _, m := range all {
+		_ = m.Close() // the map stays pinned
+	}
 }
 
 // prepare pins the new maps, and their description last. From then on finish makes them the current ones.

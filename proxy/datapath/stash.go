@@ -47,10 +47,7 @@ func (pins pinStore) stash(name string, batches [][]byte) error {
 		return err
 	}
 	defer unix.Munmap(content) //nolint:errcheck // cannot fail
-	written := content[:0]
-	for _, batch := range batches {
-		written = append(binary.NativeEndian.AppendUint32(written, uint32(len(batch))), batch...)
-	}
+	writeBatches(content, batches)
 	return m.Pin(pins.pin(name))
 }
 
@@ -78,6 +75,18 @@ func (pins pinStore) unstash(name string, apply func(batch []byte) error) error 
 	}
 	defer unix.Munmap(content) //nolint:errcheck // cannot fail
 	defer clear(content)
+	return readBatches(content, apply)
+}
+
+// writeBatches fills the zeroed content of a stash.
+func writeBatches(content []byte, batches [][]byte) {
+	written := content[:0]
+	for _, batch := range batches {
+		written = append(binary.NativeEndian.AppendUint32(written, uint32(len(batch))), batch...)
+	}
+}
+
+func readBatches(content []byte, apply func(batch []byte) error) (err error) {
 	for rest := content; len(rest) > stashLength; {
 		length := int(binary.NativeEndian.Uint32(rest))
 		rest = rest[stashLength:]

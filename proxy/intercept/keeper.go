@@ -23,6 +23,9 @@ import (
 // KeeperCommand is the command-line argument of the keeper. A program that gets it must call RunKeeper.
 const KeeperCommand = "keep-listeners"
 
+// KeeperVersion must increase if a daemon can no longer use the keepers of former versions. A reload is then refused.
+const KeeperVersion = 1
+
 // firstInherited is the file descriptor of the keeper's Unix socket. The listening sockets have the next numbers.
 const firstInherited = 3
 

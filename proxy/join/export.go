@@ -27,9 +27,9 @@ const (
 	resting                 // it has changed before that call
 )
 
-// exportVersion is the version of the encoding of exported. Increase it with each change, except for a further
+// CheckpointVersion is the version of the encoding of exported. Increase it with each change, except for a further
 // variable at the end that a gateway can do without.
-const exportVersion = 2
+const CheckpointVersion = 2
 
 // unreadable is the obstacle of a connection whose checkpoint Import has refused.
 const unreadable session.Obstacle = "the session keys or the gateway's version have changed since it began"
@@ -49,9 +49,9 @@ type exported struct {
 }
 
 func (e *exported) transcode(c *codec.Codec) {
-	version := exportVersion
+	version := CheckpointVersion
 	c.Int(&version)
-	c.Require(version == exportVersion)
+	c.Require(version == CheckpointVersion)
 	c.Bytes(&e.session)
 	for d := range e.streams {
 		codec.Number(c, &e.streams[d].next, math.MaxUint32)

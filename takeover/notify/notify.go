@@ -75,9 +75,9 @@ func Open(node configs.Node, v *configs.VirtualIP, log *slog.Logger) (*Notifier,
 	if v.Notify == nil {
 		return nil, nil
 	}
-	last, err := store.OpenSized(filepath.Join(node.RunDir, FilePrefix+v.Name), slotSize)
+	last, err := store.OpenSized(pathOf(node, v), slotSize)
 	if err != nil {
-		return nil, fmt.Errorf("prepare the notify command of virtual IP %s (you may delete the file): %w", v.Name, err)
+		return nil, unusableFile(v, err)
 	}
 	n := &Notifier{
 		cfg: *v.Notify, vip: v.Name, variables: variables(node, v), log: log.With("virtual_ip", v.Name), last: last,
@@ -85,6 +85,25 @@ func Open(node configs.Node, v *configs.VirtualIP, log *slog.Logger) (*Notifier,
 	}
 	close(n.ended)
 	return n, nil
+}
+
+// CheckState returns an error if Open could not read the file of a virtual IP's command. It changes nothing.
+func CheckState(node configs.Node, v *configs.VirtualIP) error {
+	if v.Notify == nil {
+		return nil
+	}
+	if _, err := store.Read(pathOf(node, v), slotSize); err != nil {
+		return unusableFile(v, err)
+	}
+	return nil
+}
+
+func pathOf(node configs.Node, v *configs.VirtualIP) string {
+	return filepath.Join(node.RunDir, FilePrefix+v.Name)
+}
+
+func unusableFile(v *configs.VirtualIP, cause error) error {
+	return fmt.Errorf("prepare the notify command of virtual IP %s (you may delete the file): %w", v.Name, cause)
 }
 
 // variables returns the environment variables that describe a virtual IP to its command.

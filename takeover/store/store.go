@@ -74,6 +74,32 @@ func OpenSized(path string, slotSize int64) (*Store, error) {
 	return s, nil
 }
 
+// Read returns the content that OpenSized would find, or nil if there is none. It changes nothing, and another process may
+// write to the file meanwhile.
+func Read(path string, slotSize int64) ([]byte, error) {
+	var previous []byte
+	for {
+		all, err := os.ReadFile(path)
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil, nil
+		}
+		if err != nil {
+			return nil, fmt.Errorf("read store: %w", err)
+		}
+		s := Store{slotSize: max(slotSize, int64(len(all))/2)}
+		if isBlank(all) || s.read(all) == nil {
+			return s.content, nil
+		}
+		if bytes.Equal(all, previous) { // otherwise each slot may have been read in the middle of a write
+			return nil, fmt.Errorf("read store %s: %w", path, ErrDamaged)
+		}
+		previous = all
+	}
+}
+
+// isBlank reports whether no content was ever written to a file.
+func isBlank(file []byte) bool { return len(bytes.Trim(file, "\x00")) == 0 }
+
 // makeDirectory creates a directory and its missing parents, so that they survive a power loss.
 func makeDirectory(dir string) error {
 	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) {
@@ -103,7 +129,7 @@ func (s *Store) load(f *os.File) error {
 		return err
 	}
 	s.slotSize = max(s.slotSize, int64(len(all))/2)
-	if len(bytes.Trim(all, "\x00")) == 0 {
+	if isBlank(all) {
 		return s.create(f)
 	}
 	if err := s.read(all); err != nil {

@@ -204,6 +204,14 @@ func TestClusterGetsAddress(t *testing.T) {
 	}
 }
 
+// obstructNotify keeps the next daemon from creating the file for a notify command, and returns its path. The check of a reload
+// creates nothing, so it passes.
+func obstructNotify(w *world.World) string {
+	path := w.Gateway.Host.File("run/" + notify.FilePrefix + "front4")
+	w.Must(os.Symlink("missing/file", path))
+	return path
+}
+
 // TestFallback reloads with a file that passes the check, and with which the next daemon cannot start.
 func TestFallback(t *testing.T) {
 	t.Parallel()
@@ -214,9 +222,7 @@ func TestFallback(t *testing.T) {
 	open := w.Dial(lab.VIP4, 7)
 	w.Echoes(open)
 
-	// Only the next daemon opens the file in which it keeps the role for a notify command.
-	obstacle := w.Gateway.Host.File("run/" + notify.FilePrefix + "front4")
-	w.Must(os.Mkdir(obstacle, 0o700))
+	obstacle := obstructNotify(w)
 	c.Services = append(c.Services, rig.Service{Name: "more", Ports: "8", Servers: []string{"s1:7", "s2:7"}})
 	w.Must(w.Gateway.Configure(c))
 	editFile(w, w.Gateway, "    services:", "    notify: {command: [/bin/true]}\n    services:")
@@ -252,7 +258,7 @@ func TestFallbackAfterRemovals(t *testing.T) {
 	db.Servers = []string{"s1", "s3:9"}
 	web.Servers = web.Servers[:1]
 	w.Must(w.Gateway.Configure(rig.Config{Services: []rig.Service{db, web}}))
-	w.Must(os.Mkdir(w.Gateway.Host.File("run/"+notify.FilePrefix+"front4"), 0o700)) // see TestFallback
+	obstructNotify(w)
 	editFile(w, w.Gateway, "    services:", "    notify: {command: [/bin/true]}\n    services:")
 	w.Refused("the former program runs with the former configuration", "reload")
 	now, err := w.Gateway.Admin.Status(w.Ctx)

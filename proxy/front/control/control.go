@@ -15,6 +15,9 @@ import (
 
 //go:generate go tool protogen control.proto
 
+// Version must increase if a supervisor can no longer control the workers of former versions. A reload is then refused.
+const Version = 1
+
 // Command is the command-line argument of a worker. A program that gets it must call worker.Run.
 const Command = "front-worker"
 

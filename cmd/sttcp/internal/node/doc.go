@@ -15,7 +15,8 @@
 //
 // The order of the steps matters:
 //
-//  1. Lock run_dir and state_dir, so that no other node uses their files. Read the former daemon's record.
+//  1. Lock run_dir and state_dir, so that no other node uses their files. Check that the state files are readable,
+//     before anything has changed. Read the former daemon's record.
 //  2. Remove virtual IPs that are no longer in the configuration, while the data plane still knows their services.
 //  3. Watch the host's interfaces, then attach the data plane to them, so that no interface is missed. From here on it
 //     opens new connections with the new configuration.

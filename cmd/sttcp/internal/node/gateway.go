@@ -65,7 +65,10 @@ func (g *gateway) atShutdown(what string, do func(drain context.Context) error) 
 
 // inherit reads the former daemon's record, and continues with its addresses of host names.
 func (g *gateway) inherit() {
-	g.former, g.isSuccessor = record.Read(g.cfg.Node)
+	var err error
+	if g.former, g.isSuccessor, err = record.Read(g.cfg.Node); err != nil {
+		g.Log.Warn("this daemon looks up host names and counts health checks anew", "error", err)
+	}
 	g.record = record.NewFile(g.cfg.Node, g.former, g.Log)
 	g.atShutdown("remove the record", func(context.Context) error { return g.record.Remove() })
 	g.names = names.NewFollower(g.life.running, g.cfg, g.former.Names, g.Log)

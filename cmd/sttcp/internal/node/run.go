@@ -39,7 +39,7 @@ func Run(ctx context.Context, cfg *configs.Config, o Options) error {
 
 // HasPredecessor reports whether a daemon has left its gateway running, by a reload, a restart or a crash.
 func HasPredecessor(node configs.Node) bool {
-	_, exists := record.Read(node)
+	_, exists, _ := record.Read(node) // the start logs the error
 	return exists
 }
 
@@ -80,10 +80,10 @@ func startNode(n *node, sys system) (facts func() reload.Facts, err error) {
 	if err := n.lockDirectories(); err != nil {
 		return nil, err
 	}
-	n.keepEvents()
 	if err := sys.check(n.cfg); err != nil {
 		return nil, err
 	}
+	n.keepEvents()
 	if n.cfg.Node.Role == configs.RoleWitness {
 		return func() reload.Facts { return reload.Facts{} }, n.startWitness()
 	}

@@ -8,6 +8,7 @@ import (
 	"sttcp/cmd/sttcp/internal/doctor"
 	"sttcp/cmd/sttcp/internal/node/backend"
 	"sttcp/cmd/sttcp/internal/node/host"
+	"sttcp/cmd/sttcp/internal/node/reload"
 	"sttcp/configs"
 	"sttcp/proxy"
 	"sttcp/proxy/ops"
@@ -24,10 +25,12 @@ type system struct {
 var production = system{
 	network: host.Kernel,
 	check: func(cfg *configs.Config) error {
-		if cfg.Node.Role == configs.RoleWitness {
-			return nil
+		if cfg.Node.Role != configs.RoleWitness {
+			if err := doctor.Capabilities(); err != nil {
+				return err
+			}
 		}
-		return doctor.Capabilities()
+		return reload.CheckRequiredState(cfg)
 	},
 	newProxy: func(cfg *configs.Config, log, ended *slog.Logger) (controller, error) {
 		c, err := proxy.New(cfg, log, ended)

@@ -4,6 +4,7 @@ package record
 import (
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io/fs"
 	"log/slog"
 	"net/netip"
@@ -26,6 +27,7 @@ type Record struct {
 	Metrics    string               // the value of admin.metrics
 	Names      names.Watcher
 	Checks     proxy.Checks // empty unless the daemon has ended in order
+	Formats    proxy.Formats
 }
 
 // FileName is the name of the record in run_dir.
@@ -33,13 +35,19 @@ const FileName = "record"
 
 func pathOf(node configs.Node) string { return filepath.Join(node.RunDir, FileName) }
 
-// Read returns the record of the running or former daemon. exists is false if there is none that it can read.
-func Read(node configs.Node) (r Record, exists bool) {
+// Read returns the record of the running or former daemon. exists is false if there is none, and after an error.
+func Read(node configs.Node) (r Record, exists bool, err error) {
 	content, err := os.ReadFile(pathOf(node))
-	if err != nil || json.Unmarshal(content, &r) != nil {
-		return Record{}, false
+	if errors.Is(err, fs.ErrNotExist) {
+		return Record{}, false, nil
 	}
-	return r, true
+	if err == nil {
+		err = json.Unmarshal(content, &r)
+	}
+	if err != nil {
+		return Record{}, false, fmt.Errorf("read %s: %w", pathOf(node), err)
+	}
+	return r, true, nil
 }
 
 // WasActive reports whether the former daemon was active for a virtual IP, if the host has these addresses. An edit may
@@ -70,7 +78,10 @@ func NewFile(node configs.Node, former Record, log *slog.Logger) *File {
 
 // Begin replaces the former daemon's record by that of a configuration.
 func (f *File) Begin(cfg *configs.Config, hostNames names.Watcher) {
-	r := Record{VirtualIPs: map[string][]netip.Addr{}, Placements: map[string]Placement{}, Metrics: cfg.Admin.Metrics, Names: hostNames}
+	r := Record{
+		VirtualIPs: map[string][]netip.Addr{}, Placements: map[string]Placement{},
+		Metrics: cfg.Admin.Metrics, Names: hostNames, Formats: proxy.OwnFormats(),
+	}
 	for _, shard := range cfg.Shards() {
 		r.VirtualIPs[shard.Name] = addressesOf(&shard.VirtualIP)
 	}

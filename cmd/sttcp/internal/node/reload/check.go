@@ -26,9 +26,12 @@ func Check(cfg *configs.Config, fixed []string, facts Facts) error {
 	if err := checkFiles(cfg); err != nil {
 		return err
 	}
-	running, isGateway := record.Read(cfg.Node)
+	if err := CheckState(cfg); err != nil {
+		return err
+	}
+	running, isGateway, err := record.Read(cfg.Node)
 	if !isGateway {
-		return nil
+		return err
 	}
 	return errors.Join(
 		checkLeaseNames(cfg, running),

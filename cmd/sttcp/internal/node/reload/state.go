@@ -1,0 +1,44 @@
+package reload
+
+import (
+	"errors"
+	"fmt"
+
+	"sttcp/cmd/sttcp/internal/node/record"
+	"sttcp/configs"
+	"sttcp/proxy"
+	"sttcp/takeover/notify"
+)
+
+// CheckState returns an error if this program could not continue with all that daemons have left on this host. It uses the readers
+// of the start, and changes nothing. It skips the events, whose loss is no reason to refuse a reload.
+func CheckState(cfg *configs.Config) error {
+	if err := CheckRequiredState(cfg); err != nil {
+		return fmt.Errorf("this program cannot start with the state on this host: %w", err)
+	}
+	if cfg.Node.Role == configs.RoleWitness {
+		return nil
+	}
+	former, _, err := record.Read(cfg.Node)
+	if err == nil {
+		err = proxy.CheckConnections(cfg.Node, former.Formats)
+	}
+	if err != nil {
+		return fmt.Errorf("this program cannot take over the gateway's connections: %w; "+
+			"stop the node (if its daemon is dead, run sttcp cleanup), and start it again", err)
+	}
+	return nil
+}
+
+// CheckRequiredState returns an error if a file without which no daemon starts is unreadable. Each start begins with this check,
+// so that it fails before it has changed anything that the former version needs.
+func CheckRequiredState(cfg *configs.Config) error {
+	var errs []error
+	if cfg.Node.Role != configs.RoleWitness {
+		errs = append(errs, proxy.CheckDecisions(cfg.Node))
+		for _, shard := range cfg.Shards() {
+			errs = append(errs, notify.CheckState(cfg.Node, &shard.VirtualIP))
+		}
+	}
+	return errors.Join(errs...)
+}

@@ -3,10 +3,9 @@ package cluster
 import (
 	"context"
 	"errors"
-	"slices"
-	"time"
 
 	"sttcp/cluster/link"
+	"sttcp/cluster/role"
 )
 
 // AcceptCalls makes this node accept the calls of others. Call it before Start.
@@ -40,24 +39,15 @@ func (m *Member) Call(ctx context.Context, node string) (Ask, error) {
 // WatchShards returns a function that lists the shards that this gateway has served without a break since now. What the
 // gateway has counted in between includes all their connections.
 func (m *Member) WatchShards() (kept func() []string) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	since := time.Now()
-	served := slices.DeleteFunc(slices.Clone(m.elections), func(e *Election) bool { return !e.keepsServing() })
+	since := now()
+	hasServed := func(machine *role.Machine) bool { return machine.HasServedSince(since) }
+	served := m.electionsWhere(hasServed)
 	return func() (names []string) {
-		m.mu.Lock()
-		defer m.mu.Unlock()
 		for _, e := range served {
-			if e.keepsServing() && e.relinquishedAt.Before(since) {
+			if query(e, hasServed) {
 				names = append(names, e.cfg.Name)
 			}
 		}
 		return names
 	}
-}
-
-// keepsServing reports whether this gateway serves the shard, and has not begun to give it up. The caller holds Member.mu.
-func (e *Election) keepsServing() bool {
-	elected := e.machine.State()
-	return e.serving && elected.Active && elected.Successor == "" && e.mayServe()
 }

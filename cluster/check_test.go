@@ -42,7 +42,10 @@ func TestChecksShareServers(t *testing.T) {
 			gateways[fmt.Sprint(i)] = standby{}
 			want[address] = checkTries
 		}
-		m := New(cfg, Options{Gateways: gateways, Replication: standby{}, Log: slog.New(slog.DiscardHandler)})
+		m, err := New(cfg, Options{Gateways: gateways, Replication: standby{}, Log: slog.New(slog.DiscardHandler)})
+		if err != nil {
+			t.Fatal(err)
+		}
 		defer m.Close()
 		var mu sync.Mutex
 		asked := map[netip.Addr]int{}
@@ -57,7 +60,7 @@ func TestChecksShareServers(t *testing.T) {
 			return false
 		}
 		for _, e := range m.elections {
-			e.machine.SetEligibility(time.Now(), election.Eligible, nil)
+			e.machine.SetEligibility(now(), election.Eligible, nil)
 		}
 		m.checkAll()
 		if !maps.Equal(asked, want) {

@@ -21,7 +21,7 @@ func (m *Member) AwaitStandbys(ctx context.Context) (late []string) {
 	signal(m.unsent)
 	ctx, cancel := context.WithTimeout(ctx, m.timing().Lease)
 	defer cancel()
-	_ = m.await(ctx, func() bool { // late tells the caller about a timeout
+	_ = m.mu.await(ctx, func() bool { // late tells the caller about a timeout
 		late = m.gatewaysBefore(barrier)
 		return len(late) == 0
 	})
@@ -46,12 +46,11 @@ func (m *Member) confirm(node string, barrier *link.Barrier) {
 
 // noteConfirmation records that a node has reached a barrier. It ignores the barriers of a former daemon.
 func (m *Member) noteConfirmation(node string, barrier *link.Barrier) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for _, s := range m.senders {
-		if s.Node == node && barrier.Number <= s.barrier {
-			s.confirmed = max(s.confirmed, barrier.Number)
+	m.mu.change(func() {
+		for _, s := range m.senders {
+			if s.Node == node && barrier.Number <= s.barrier {
+				s.confirmed = max(s.confirmed, barrier.Number)
+			}
 		}
-	}
-	m.changed.Broadcast()
+	})
 }

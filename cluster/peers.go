@@ -8,6 +8,7 @@ import (
 
 	"sttcp/cluster/link"
 	"sttcp/cluster/membership"
+	"sttcp/cluster/role"
 	"sttcp/configs"
 	"sttcp/takeover/replica"
 )
@@ -37,7 +38,6 @@ type receiver struct {
 func (m *Member) nodeUp(node membership.Node) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	defer m.notify()
 	if known := m.peers[node.Name]; known != nil {
 		wasSilentLong := !known.silentSince.IsZero() && time.Since(known.silentSince) >= m.timing().Lease
 		if known.Node == node && !wasSilentLong {
@@ -48,30 +48,25 @@ func (m *Member) nodeUp(node membership.Node) {
 		m.link.Disconnect(node.Name)
 	}
 	m.peers[node.Name] = &peer{Node: node}
-	for _, e := range m.elections {
-		e.machine.SetWitness(node.Name, node.Role == configs.RoleWitness)
-	}
+	m.notifyAll(func(machine *role.Machine) { machine.SetWitness(node.Name, node.Role == configs.RoleWitness) })
 	m.log.Info(LogNodeUp, "node", node.Name)
 	m.link.Connect(node.Name, node.Link)
 }
 
 // nodeDown removes a node that gossip has declared dead or stopped from the elections. Its streams stay open.
 func (m *Member) nodeDown(node string) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if known := m.peers[node]; known != nil && known.silentSince.IsZero() {
-		m.log.Warn(LogNodeSilent, "node", node)
-		known.silentSince = time.Now()
-	}
-	m.removeFromElections(node)
+	m.mu.change(func() {
+		if known := m.peers[node]; known != nil && known.silentSince.IsZero() {
+			m.log.Warn(LogNodeSilent, "node", node)
+			known.silentSince = time.Now()
+		}
+		m.removeFromElections(node)
+	})
 }
 
-// removeFromElections removes a node from the elections of all virtual IPs. The caller holds mu.
+// removeFromElections removes a node from the elections of all shards.
 func (m *Member) removeFromElections(node string) {
-	for _, e := range m.elections {
-		e.machine.RemovePeer(time.Now(), node)
-	}
-	m.notify()
+	m.notifyAll(func(machine *role.Machine) { machine.RemovePeer(now(), node) })
 }
 
 // applyReceived passes what a node has sent to the elections. A repetition does no harm. The caller holds mu.
@@ -82,12 +77,12 @@ func (m *Member) applyReceived(node string) {
 	}
 	for _, e := range m.elections {
 		if s, ok := received.states[e.cfg.Name]; ok {
-			e.setPeerState(node, s)
+			e.setPeerReport(node, s.Report)
 		}
 		if received.lacksRoom {
-			e.machine.SetLacksConnections(time.Now(), node)
+			e.notify(func(machine *role.Machine) { machine.SetLacksConnections(now(), node) })
 		} else if received.sentAll {
-			e.machine.SetPeerSentAll(time.Now(), node)
+			e.notify(func(machine *role.Machine) { machine.SetPeerSentAll(now(), node) })
 		}
 	}
 }
@@ -110,22 +105,21 @@ func (h handler) SenderOpened(stream *link.Sender[link.Update]) {
 }
 
 func (h handler) SenderClosed(stream *link.Sender[link.Update]) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	delete(h.senders, stream)
-	h.changed.Broadcast() // for AwaitStandbys
+	h.mu.change(func() { delete(h.senders, stream) })
 }
 
 func (h handler) ReceiverOpened(node string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.receivers[node] = &receiver{}
+	h.sendStates() // for state.Unconnected
 }
 
 func (h handler) ReceiverClosed(node string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	delete(h.receivers, node)
+	h.sendStates()
 	h.removeFromElections(node)
 }
 
@@ -150,7 +144,7 @@ func (h handler) HandleUpdate(node string, update *link.Update) error {
 		}
 	case *link.Update_HandoverPart:
 		if e := h.Election(kind.HandoverPart.VirtualIp); e != nil {
-			e.addHandoverPart(kind.HandoverPart)
+			e.notify(func(machine *role.Machine) { machine.AddHandoverPart(kind.HandoverPart.Term, kind.HandoverPart.Batch) })
 		}
 	case *link.Update_Barrier:
 		h.confirm(node, kind.Barrier)
@@ -188,7 +182,6 @@ func (h handler) update(node string, change func(*receiver)) {
 	defer h.mu.Unlock()
 	change(h.receivers[node])
 	h.applyReceived(node)
-	h.notify()
 	if known := h.peers[node]; known != nil && !known.silentSince.IsZero() {
 		h.removeUnlessAlive(known)
 	}

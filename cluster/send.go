@@ -3,9 +3,11 @@ package cluster
 import (
 	"bytes"
 	"cmp"
+	"slices"
 	"time"
 
 	"sttcp/cluster/link"
+	"sttcp/cluster/role"
 )
 
 // A gateway sends changed connections at the interval changesEvery, see changesInterval. While it finds none, it looks for them at
@@ -97,12 +99,8 @@ func (m *Member) sendUpdates() {
 func (m *Member) nextRound(underWay snapshots) (r round) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	hasNewState := false
-	for _, e := range m.elections {
-		r.isServing = r.isServing || e.serving
-		hasNewState = hasNewState || e.isUnsent
-		e.isUnsent = false
-	}
+	hasNewState := m.hasNewStates.Swap(false)
+	r.isServing = slices.ContainsFunc(m.elections, func(e *Election) bool { return query(e, (*role.Machine).IsServing) })
 	for _, s := range m.senders {
 		if hasNewState || s.needsSnapshot {
 			r.statesTo = append(r.statesTo, s)
@@ -125,30 +123,53 @@ func (m *Member) nextRound(underWay snapshots) (r round) {
 	r.barrier = m.barrier
 	r.interval = m.changesInterval()
 	if len(r.statesTo) > 0 {
-		states := &link.States{}
-		for _, e := range m.elections {
-			states.States = append(states.States, encodeState(e.cfg.Name, e.state()))
-		}
-		r.states = &link.Update{Kind: &link.Update_States{States: states}}
+		r.states = m.states(slices.DeleteFunc(slices.Clone(m.cfg.Cluster.Voters), m.isConnected))
 	}
 	return r
 }
 
+// state is what a gateway sends to other nodes about a shard.
+type state struct {
+	role.Report
+	Unconnected []string // only with a lease: the voters that have no stream to the gateway
+}
+
+// states returns the update with this gateway's state for each shard.
+func (m *Member) states(unconnected []string) *link.Update {
+	states := &link.States{}
+	for _, e := range m.elections {
+		s := state{Report: query(e, func(machine *role.Machine) role.Report { return machine.Report(now()) })}
+		if e.needsLease() {
+			s.Unconnected = unconnected
+		}
+		states.States = append(states.States, encodeState(e.cfg.Name, s))
+	}
+	return &link.Update{Kind: &link.Update_States{States: states}}
+}
+
+// sendStates makes sendUpdates send the states to all nodes.
+func (m *Member) sendStates() {
+	m.hasNewStates.Store(true)
+	signal(m.unsent)
+}
+
 // changesInterval returns how long a change may wait. Each message costs a wake-up at both ends, and a crash resets the connections
 // whose first record still waits. If n gateways have shards of shared addresses, each gets an nth of the new connections. So it
-// waits n times as long, and its crash resets no more than that of a single gateway. The caller holds mu.
+// waits n times as long, and its crash resets no more than that of a single gateway.
 func (m *Member) changesInterval() time.Duration {
 	holders := map[string]bool{m.cfg.Node.Name: true}
 	for _, e := range m.elections {
 		if e.cfg.Of.Spread {
-			holders[cmp.Or(e.machine.Active(), m.cfg.Node.Name)] = true
+			holders[cmp.Or(e.Active(), m.cfg.Node.Name)] = true
 		}
 	}
 	return min(changesEvery*time.Duration(len(holders)), idleEvery)
 }
 
-// requestSnapshots makes sendUpdates send all states and connections to all nodes again. The caller holds mu.
+// requestSnapshots makes sendUpdates send all states and connections to all nodes again.
 func (m *Member) requestSnapshots() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	for _, s := range m.senders {
 		s.needsSnapshot = true
 	}

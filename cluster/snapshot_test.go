@@ -13,6 +13,7 @@ import (
 	"sttcp/cluster/election"
 	"sttcp/cluster/link"
 	"sttcp/cluster/membership"
+	"sttcp/cluster/role"
 	"sttcp/configs"
 	"sttcp/takeover/replica"
 )
@@ -159,7 +160,7 @@ func TestSmallTableIsNotInSync(t *testing.T) {
 		update   *link.Update
 		isSynced bool
 	}{
-		{statesUpdate(state{State: election.State{Active: true, Term: 3, Eligibility: election.Eligible}}), false},
+		{statesUpdate(role.Report{State: election.State{Active: true, Term: 3, Eligibility: election.Eligible}}), false},
 		{end, true},
 		{&link.Update{Kind: &link.Update_Connections{Connections: replica.Append(nil, &replica.Batch{})}}, false},
 		{end, false},

@@ -1,6 +1,10 @@
 package cluster
 
-import "slices"
+import (
+	"slices"
+
+	"sttcp/cluster/role"
+)
 
 // Node is the status of a node of the cluster.
 type Node struct {
@@ -78,50 +82,45 @@ func (v VirtualIP) Standby(nodes []Node) (out []string) {
 
 // VirtualIPs returns the status of all virtual IPs, in the order of the configuration.
 func (m *Member) VirtualIPs() (out []VirtualIP) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
 	for _, e := range m.elections {
-		status := VirtualIP{
-			Name: e.cfg.Name, Active: e.active(), Term: e.machine.State().Term, Synced: e.machine.Synced(),
-			LessEligible: e.machine.LessEligible(), WithoutMajority: e.gatewaysWithoutMajority(),
-		}
+		status := query(e, func(machine *role.Machine) VirtualIP {
+			return VirtualIP{
+				Name: e.cfg.Name, Active: machine.Holder(), Term: machine.State().Term, Synced: machine.Synced(),
+				LessEligible: machine.LessEligible(), Obstacle: machine.Obstacle(now()),
+			}
+		})
+		status.WithoutMajority = m.gatewaysWithoutMajority(e.cfg.Name)
 		if e.cfg.Of.Spread {
 			status.ShardOf = e.cfg.Of.Name
-		}
-		if e.lease != nil && e.machine.State().Active {
-			status.Obstacle = e.lease.Obstacle()
 		}
 		out = append(out, status)
 	}
 	return out
 }
 
-// Active returns the name of the active gateway, or "" if none is known.
-func (e *Election) Active() string {
-	e.m.mu.Lock()
-	defer e.m.mu.Unlock()
-	return e.active()
+// gatewaysWithoutMajority returns the other gateways that could get no lease for a shard without this node's vote.
+func (m *Member) gatewaysWithoutMajority(shard string) (names []string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	voters := m.cfg.Cluster.Voters
+	for name, received := range m.receivers {
+		unconnected := received.states[shard].Unconnected
+		isLost := func(voter string) bool { return voter == m.cfg.Node.Name || slices.Contains(unconnected, voter) }
+		if left := slices.DeleteFunc(slices.Clone(voters), isLost); len(unconnected) > 0 && len(left) <= len(voters)/2 {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return names
 }
+
+// Active returns the name of the active gateway, or "" if none is known.
+func (e *Election) Active() string { return query(e, (*role.Machine).Holder) }
 
 // IsCutOff reports whether this gateway has probably lost its way to the servers.
-func (e *Election) IsCutOff() bool {
-	e.m.mu.Lock()
-	defer e.m.mu.Unlock()
-	return e.machine.IsCutOff()
-}
-
-// active is Active for a caller that holds Member.mu.
-func (e *Election) active() string {
-	active := e.machine.Active()
-	if waitsForLease := active == e.m.cfg.Node.Name && !e.serving; waitsForLease {
-		return ""
-	}
-	return active
-}
+func (e *Election) IsCutOff() bool { return query(e, (*role.Machine).IsCutOff) }
 
 // IsReachedElsewhere reports whether another gateway that can take over reaches the server, see election.Machine.
 func (e *Election) IsReachedElsewhere(server string) bool {
-	e.m.mu.Lock()
-	defer e.m.mu.Unlock()
-	return e.machine.ReachedElsewhere(server)
+	return query(e, func(machine *role.Machine) bool { return machine.ReachedElsewhere(server) })
 }

@@ -7,20 +7,22 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"sttcp/cluster/role"
 )
 
 // Switchover makes another gateway active for a virtual IP that this gateway serves. If to is "", it chooses the best
 // one. It returns when the other gateway serves the virtual IP, or with an error if none has taken over after the time of a lease.
-func (m *Member) Switchover(vip, to string) error {
-	e := m.Election(vip)
+func (m *Member) Switchover(shard, to string) error {
+	e := m.Election(shard)
 	if e == nil {
-		return fmt.Errorf("virtual IP %q is not configured", vip)
+		return fmt.Errorf("virtual IP %q is not configured", shard)
 	}
 	return e.switchOver(to)
 }
 
 func (e *Election) switchOver(to string) error {
-	m, vip := e.m, e.cfg.Name
+	m, shard := e.m, e.cfg.Name
 	e.switching.Lock()
 	defer e.switching.Unlock()
 	if _, err := e.chooseSuccessor(to); err != nil { // first, so that a refusal disturbs no client
@@ -32,20 +34,17 @@ func (e *Election) switchOver(to string) error {
 	if err != nil {
 		return err
 	}
-	m.mu.Lock()
-	e.machine.RequestSwitchover(time.Now(), successor)
-	m.notify()
-	m.mu.Unlock()
+	e.notify(func(machine *role.Machine) { machine.RequestSwitchover(now(), successor) })
 	ctx, cancel := context.WithTimeout(m.ctx, m.timing().Lease)
 	defer cancel()
 	if !e.waitForStandby(ctx) {
-		return fmt.Errorf("%s has not taken over virtual IP %s within %s", successor, vip, m.timing().Lease)
+		return fmt.Errorf("%s has not taken over virtual IP %s within %s", successor, shard, m.timing().Lease)
 	}
 	ctx, cancel = context.WithTimeout(m.ctx, serveWithin)
 	defer cancel()
-	if m.await(ctx, func() bool { return e.peers[e.machine.Active()].hasAddress() }) != nil {
+	if e.await(ctx, (*role.Machine).IsServedElsewhere) != nil {
 		return fmt.Errorf("this gateway has relinquished virtual IP %s, but %s does not serve it yet; see sttcp status there",
-			vip, successor)
+			shard, successor)
 	}
 	return nil
 }
@@ -55,45 +54,45 @@ const serveWithin = 10 * time.Second
 
 // chooseSuccessor returns the gateway for a switchover: to, or the best one if to is "".
 func (e *Election) chooseSuccessor(to string) (string, error) {
-	e.m.mu.Lock()
-	defer e.m.mu.Unlock()
-	vip, self := e.cfg.Name, e.m.cfg.Node.Name
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	shard, self := e.cfg.Name, e.m.cfg.Node.Name
 	ready := e.machine.Successors()
-	if !e.serving {
-		return "", fmt.Errorf("virtual IP %s is served by %s, not by this gateway", vip, cmp.Or(e.machine.Active(), "no gateway"))
+	if !e.machine.IsServing() {
+		return "", fmt.Errorf("virtual IP %s is served by %s, not by this gateway", shard, cmp.Or(e.machine.Active(), "no gateway"))
 	}
 	if len(ready) == 0 {
-		return "", fmt.Errorf("no other gateway knows the connections of virtual IP %s", vip)
+		return "", fmt.Errorf("no other gateway knows the connections of virtual IP %s", shard)
 	}
 	to = cmp.Or(to, ready[0])
 	if !slices.Contains(ready, to) {
-		return "", fmt.Errorf("%s cannot take over virtual IP %s; candidates: %v", to, vip, ready)
+		return "", fmt.Errorf("%s cannot take over virtual IP %s; candidates: %v", to, shard, ready)
 	}
 	ranking := candidates(e.cfg.Prefer, e.m.cfg.Cluster.Voters)
 	prefersSelf := slices.Index(ranking, to) > slices.Index(ranking, self)
 	if e.cfg.Preempt && prefersSelf {
 		return "", fmt.Errorf("virtual IP %s prefers %s to %s and would return (preempt: true): "+
-			"stop this gateway, or set preempt: false", vip, self, to)
+			"stop this gateway, or set preempt: false", shard, self, to)
 	}
 	return to, nil
 }
 
-// preempt begins the switchover to a preferred gateway that has returned, unless one runs. The caller holds Member.mu.
+// preempt begins the switchover to a preferred gateway that has returned, unless such a switchover runs.
 func (e *Election) preempt() {
-	to := e.machine.Preemptor(time.Now())
-	if to == "" || !e.serving || time.Now().Before(e.preemptsAt) {
+	to := query(e, func(machine *role.Machine) string { return machine.Preemptor(now()) })
+	if to == "" || !query(e, (*role.Machine).IsServing) {
 		return
 	}
-	e.preemptsAt = time.Now().Add(time.Hour)
+	if e.isPreempting.Swap(true) {
+		return
+	}
 	go func() {
 		var pause time.Duration
 		if err := e.switchOver(to); err != nil {
 			pause = preemptPause
-			e.m.log.Warn("the preferred gateway has not taken over", "virtual_ip", e.cfg.Name, "error", err, "retry_after", pause)
+			e.log.Warn("the preferred gateway has not taken over", "error", err, "retry_after", pause)
 		}
-		e.m.mu.Lock()
-		defer e.m.mu.Unlock()
-		e.preemptsAt = time.Now().Add(pause)
+		time.AfterFunc(pause, func() { e.isPreempting.Store(false) })
 	}()
 }
 
@@ -102,7 +101,7 @@ const preemptPause = 10 * time.Second
 
 // waitForStandby waits until this gateway has stopped serving the virtual IP, and returns false if ctx ends first.
 func (e *Election) waitForStandby(ctx context.Context) bool {
-	return e.m.await(ctx, func() bool { return !e.serving }) == nil
+	return e.await(ctx, func(machine *role.Machine) bool { return !machine.IsServing() }) == nil
 }
 
 // HandOver hands all virtual IPs over to other gateways. It returns the names of those that this
@@ -112,17 +111,9 @@ func (m *Member) HandOver(ctx context.Context, limit time.Duration) (moved []str
 	defer m.dismissClients(ctx)()
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
-	m.mu.Lock()
-	var wait []*Election
-	for _, e := range m.elections {
-		e.machine.Resign(time.Now())
-		if e.canHandOver() {
-			wait = append(wait, e)
-		}
-	}
-	m.notify()
-	m.mu.Unlock()
-	for _, e := range wait {
+	moving := m.electionsWhere(canHandOver)
+	m.notifyAll(func(machine *role.Machine) { machine.Resign(now()) })
+	for _, e := range moving {
 		if e.waitForStandby(ctx) {
 			moved = append(moved, e.cfg.Name)
 		}
@@ -130,14 +121,12 @@ func (m *Member) HandOver(ctx context.Context, limit time.Duration) (moved []str
 	return moved
 }
 
-// canHandOver reports whether this gateway serves the virtual IP, and another one could. The caller holds Member.mu.
-func (e *Election) canHandOver() bool { return e.serving && e.machine.HasEligiblePeer() }
+// canHandOver reports whether this gateway serves a shard, and another gateway could.
+func canHandOver(machine *role.Machine) bool { return machine.IsServing() && machine.HasEligiblePeer() }
 
 // dismissClients calls Gateway.DismissClients for all virtual IPs that can move, at the same time.
 func (m *Member) dismissClients(ctx context.Context) (end func()) {
-	m.mu.Lock()
-	moving := slices.DeleteFunc(slices.Clone(m.elections), func(e *Election) bool { return !e.canHandOver() })
-	m.mu.Unlock()
+	moving := m.electionsWhere(canHandOver)
 	// The virtual IPs move together. Clients that were dismissed early would wait for a download at another virtual IP.
 	var lulls, dismissing sync.WaitGroup
 	lulls.Add(len(moving))

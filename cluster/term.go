@@ -3,9 +3,12 @@ package cluster
 import (
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
+
+	"sttcp/configs"
 )
 
 // A daemon that inherits the address must also inherit the term. Otherwise it could not tell a gateway that has taken over
@@ -15,32 +18,30 @@ import (
 // TermFilePrefix and the name of a virtual IP form the name of its file.
 const TermFilePrefix = "term-"
 
-func (e *Election) termPath() string {
-	return filepath.Join(e.m.cfg.Node.RunDir, TermFilePrefix+e.cfg.Name)
+func termPath(node configs.Node, shard string) string {
+	return filepath.Join(node.RunDir, TermFilePrefix+shard)
 }
 
-// loadTerm sets savedTerm. Without a valid file it remains 0, with which this gateway yields to every other active one.
-func (e *Election) loadTerm() {
-	content, err := os.ReadFile(e.termPath())
-	if err == nil {
-		_, err = binary.Decode(content, binary.LittleEndian, &e.savedTerm)
+// readTerm returns the term that the former daemon has written, or 0.
+func readTerm(node configs.Node, shard string) (term uint64, err error) {
+	content, err := os.ReadFile(termPath(node, shard))
+	if errors.Is(err, fs.ErrNotExist) {
+		return 0, nil
 	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		e.m.log.Error("cannot read the term of the previous daemon", "file", e.termPath(), "error", err)
-	}
-}
-
-// saveTerm writes a new term for the next daemon. After an error that one finds an earlier term. Only run calls it.
-func (e *Election) saveTerm(term uint64) {
-	if term == e.savedTerm {
-		return
-	}
-	e.savedTerm = term
-	file, err := os.OpenFile(e.termPath(), os.O_WRONLY|os.O_CREATE, 0o600) // not truncated, because the daemon may die here
-	if err == nil {
-		err = errors.Join(binary.Write(file, binary.LittleEndian, term), file.Close())
+	if len(content) > 0 {
+		_, err = binary.Decode(content, binary.LittleEndian, &term)
 	}
 	if err != nil {
-		e.m.log.Error("cannot save the term for the next daemon", "virtual_ip", e.cfg.Name, "error", err)
+		return 0, fmt.Errorf("read the term in %s: %w: remove the file", termPath(node, shard), err)
 	}
+	return term, nil
+}
+
+// writeTerm writes a term for the next daemon.
+func writeTerm(node configs.Node, shard string, term uint64) error {
+	file, err := os.OpenFile(termPath(node, shard), os.O_WRONLY|os.O_CREATE, 0o600) // not truncated, because the daemon may die here
+	if err != nil {
+		return err
+	}
+	return errors.Join(binary.Write(file, binary.LittleEndian, term), file.Close())
 }

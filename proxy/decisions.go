@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	votersTimeout = time.Second // for storing decisions on a majority of the voters
-	writeRetry    = time.Second // time after which a failed write is repeated
+	votersTimeout = 10 * time.Second // for storing decisions on a majority of the voters, whose disks may be slow
+	writeRetry    = time.Second      // time after which a failed write is repeated
 )
 
 // newestOf returns the newest decisions of some groups. It runs in the loop.
@@ -178,12 +178,16 @@ func (a *archive) write(preferred ...servers.Decisions) error {
 	if err := a.store.Write(encoded); err != nil {
 		return err
 	}
-	failures := a.storeAtVoters()
-	for i, g := range a.c.groups {
-		if !g.catalog.IsStateful() || failures[g.vip] == nil {
-			a.c.loop.post(func() { g.noteStored(versions[i]) })
+	noteStored := func(isStored func(*group) bool) {
+		for i, g := range a.c.groups {
+			if isStored(g) {
+				a.c.loop.post(func() { g.noteStored(versions[i]) })
+			}
 		}
 	}
+	noteStored(func(g *group) bool { return !g.catalog.IsStateful() }) // these groups do not wait for the voters
+	failures := a.storeAtVoters()
+	noteStored(func(g *group) bool { return g.catalog.IsStateful() && failures[g.vip] == nil })
 	return errors.Join(slices.Collect(maps.Values(failures))...)
 }
 

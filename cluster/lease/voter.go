@@ -1,79 +1,251 @@
 package lease
 
-import "time"
+import (
+	"cmp"
+	"slices"
+	"time"
+)
 
-// saved is the state that a voter must keep on disk.
-type saved struct {
-	Promised Ballot `json:"promised"` // highest ballot that the voter has granted
-	Grantee  string `json:"grantee"`  // node to which it has granted this ballot
-	Value    Value  `json:"value"`
+// maxPromises is the number of promises above which a voter forgets expired promises. Each edit that removes an address from
+// a scope leaves a promise behind.
+const maxPromises = 32
+
+// Record is what a voter keeps on disk. An address is in at most one promise and one value. A voter replaces the lists
+// instead of changing them, so a copy of a Record stays as it is.
+type Record struct {
+	Promises []promise `json:"promises"`
+	Values   []Value   `json:"values"`
 }
 
-// disk keeps the state of one voter.
-type disk interface {
-	// write returns when the state is safe. After an error, the disk has the old state or the new one.
-	write(saved) error
+// promise is the highest ballot that a voter has granted for some addresses.
+type promise struct {
+	Scope   Scope         `json:"scope"`
+	Ballot  Ballot        `json:"ballot"`
+	Grantee string        `json:"grantee"`
+	Length  time.Duration `json:"length"` // no valid grant has more time left
+
+	until      int64    // when the last grant expires
+	unanswered *Request // the last request, if a write may improve its reply
 }
 
-// Voter votes on one lease.
+func (p promise) isFor(node string, b Ballot) bool { return p.Grantee == node && p.Ballot == b }
+
+// permits reports whether a voter that has made the promise may grant a ballot to a node.
+func (p promise) permits(now int64, node string, b Ballot) bool {
+	isFree := p.Grantee == node || now >= p.until
+	return p.isFor(node, b) || b > p.Ballot && isFree
+}
+
+// find returns the index of the promise of a ballot to a node, or -1.
+func (r Record) find(node string, b Ballot) int {
+	return slices.IndexFunc(r.Promises, func(p promise) bool { return p.isFor(node, b) })
+}
+
+// valuesOf returns the values that concern a scope, the newest first.
+func (r Record) valuesOf(scope Scope) (values []Value) {
+	for _, value := range r.Values {
+		if value.Scope.overlaps(scope) {
+			values = append(values, value)
+		}
+	}
+	slices.SortStableFunc(values, newestFirst)
+	return values
+}
+
+// Voter votes on all leases for one node. It never waits for the disk: the caller writes what BeginWrite returns, and the
+// replies meanwhile report only what the disk already has. So a slow disk delays new ballots and decisions, but no renewal.
 type Voter struct {
-	lease      time.Duration
 	configured []string // cluster.voters, sorted
-	disk       disk
-	until      int64 // when the lease that it has granted expires
-	state      saved
-	dirty      bool // the disk may not have state
+	state      Record
+	stored     Record  // what the disk certainly has
+	writing    *Record // the write in progress, or nil
+	isDirty    bool    // state needs a further write
 }
 
-// newVoter returns a voter with the state that it has read from its disk. At first it grants a lease only to the node
-// that got the last one, because that lease may still be valid. It writes the state again before its first reply,
-// because after a failed write the state may have come from the kernel's cache.
-func newVoter(lease time.Duration, configured []string, d disk, state saved, now int64) *Voter {
-	return &Voter{lease: lease, configured: sorted(configured), disk: d, state: state, until: now + int64(lease), dirty: true}
+// NewVoter returns a voter with the record that its node has read from disk. Each promise counts as just renewed, because its
+// lease may still be valid. The voter writes the record again before its first grant, because after a failed write the record
+// may have come from the kernel's cache.
+func NewVoter(configured []string, read Record, now int64) *Voter {
+	v := &Voter{configured: sorted(configured), state: Record{Values: read.Values}, isDirty: len(read.Promises) > 0}
+	for _, p := range read.Promises {
+		p.until = now + int64(p.Length)
+		p.unanswered = nil
+		v.state.Promises = append(v.state.Promises, p)
+	}
+	return v
 }
 
-// Reply replies to the request of a node. It replies only if the disk has the voter's ballot and value. So after a
-// failed write, each request fails until a write succeeds.
-func (v *Voter) Reply(now int64, node string, r Request) (Reply, error) {
-	sameNode := node == v.state.Grantee
-	sameBallot := sameNode && r.Ballot == v.state.Promised
-	free := sameNode || now >= v.until || v.state.Promised == 0
-	granted := false
-	switch {
-	case r.Relinquish:
-		if sameBallot {
-			v.until = now
-		}
-	case sameBallot || r.Ballot > v.state.Promised && free:
-		granted = true
-		v.until = now + int64(v.lease)
-		if !sameBallot {
-			v.state.Promised = r.Ballot
-			v.state.Grantee = node
-			v.dirty = true
-		}
-		if r.Value != nil && r.Value.compare(v.state.Value) > 0 {
-			v.state.Value = *r.Value
-			v.dirty = true
-		}
+// Begin gives a scope its first value, unless it has a value: the decisions that the gateway has made without this lease. The
+// first holder continues from them.
+func (v *Voter) Begin(scope Scope, first []byte) {
+	if first != nil && len(v.state.valuesOf(scope)) == 0 {
+		v.accept(Value{Version: 1, Scope: scope, Data: first})
 	}
-	if err := v.save(); err != nil {
-		return Reply{}, err
-	}
-	return Reply{
-		Ballot: r.Ballot, SentAt: r.SentAt, Granted: granted,
-		Promised: v.state.Promised, Value: v.state.Value, Configured: v.configured,
-	}, nil
 }
 
-// save makes sure that the disk has the voter's state.
-func (v *Voter) save() error {
-	if !v.dirty {
-		return nil
+// Vote handles the request of a node. There is no reply to a relinquishment, or while the disk lacks the granted ballot.
+func (v *Voter) Vote(now int64, node string, r Request) (a Reply, hasReply bool) {
+	v.state.Promises = slices.Clone(v.state.Promises)
+	if r.Relinquish {
+		v.release(now, node, r.Ballot)
+		return Reply{}, false
 	}
-	if err := v.disk.write(v.state); err != nil {
-		return err
+	forbids := func(p promise) bool { return p.Scope.overlaps(r.Scope) && !p.permits(now, node, r.Ballot) }
+	if len(r.Scope) == 0 || slices.ContainsFunc(v.state.Promises, forbids) {
+		return v.reply(r, 0), true
 	}
-	v.dirty = false
-	return nil
+	if v.state.find(node, r.Ballot) < 0 {
+		v.promise(now, node, r)
+	}
+	p := &v.state.Promises[v.state.find(node, r.Ballot)]
+	v.renew(now, p, r.Length)
+	if r.Value != nil && r.Value.compare(newest(v.state.valuesOf(r.Scope))) > 0 {
+		v.accept(*r.Value)
+	}
+	if v.isDirty || v.writing != nil {
+		p.unanswered = &r
+	}
+	return v.grant(node, r)
+}
+
+// release ends the lease that a node has got with a ballot.
+func (v *Voter) release(now int64, node string, b Ballot) {
+	if i := v.state.find(node, b); i >= 0 {
+		v.state.Promises[i].until = now
+		v.state.Promises[i].unanswered = nil
+	}
+}
+
+// promise moves the request's addresses from their former promises to a new promise. The new promise lasts at least as long,
+// because the data plane may still use the long lease of the node's former daemon.
+func (v *Voter) promise(now int64, node string, r Request) {
+	v.dropOldest(now)
+	next := promise{Scope: r.Scope, Ballot: r.Ballot, Grantee: node}
+	var others []promise
+	for _, p := range v.state.Promises {
+		if p.Scope.overlaps(r.Scope) {
+			next.until = max(next.until, p.until)
+			next.Length = max(next.Length, p.Length)
+			p.Scope = p.Scope.without(r.Scope)
+			p.unanswered = nil
+		}
+		if len(p.Scope) > 0 {
+			others = append(others, p)
+		}
+	}
+	v.state.Promises = append(others, next)
+	v.isDirty = true
+}
+
+// dropOldest makes room for a promise. For the forgotten addresses, the voter is then like a voter with a new disk.
+func (v *Voter) dropOldest(now int64) {
+	if len(v.state.Promises) < maxPromises {
+		return
+	}
+	oldest := slices.MinFunc(v.state.Promises, func(p, q promise) int { return cmp.Compare(p.until, q.until) })
+	if oldest.until < now {
+		v.state.Promises = slices.DeleteFunc(v.state.Promises, func(p promise) bool { return p.isFor(oldest.Grantee, oldest.Ballot) })
+		v.state.Values = valuesOutside(oldest.Scope, v.state.Values)
+	}
+}
+
+// renew makes a promise last for some time from now. It never shortens a grant.
+func (v *Voter) renew(now int64, p *promise, length time.Duration) {
+	until := now + int64(length)
+	if until < p.until {
+		return
+	}
+	p.until = until
+	if p.Length != length {
+		p.Length = length
+		v.isDirty = true
+	}
+}
+
+// accept replaces the values of some addresses.
+func (v *Voter) accept(value Value) {
+	v.state.Values = append(valuesOutside(value.Scope, v.state.Values), value)
+	v.isDirty = true
+}
+
+// valuesOutside returns what remains of some values without the addresses of a scope.
+func valuesOutside(scope Scope, values []Value) (rest []Value) {
+	for _, value := range values {
+		value.Scope = value.Scope.without(scope)
+		if len(value.Scope) > 0 {
+			rest = append(rest, value)
+		}
+	}
+	return rest
+}
+
+// grant returns the reply to a granted request. The grant is only as long as the voter would keep it after a restart.
+func (v *Voter) grant(node string, r Request) (a Reply, isStored bool) {
+	i := v.stored.find(node, r.Ballot)
+	if i < 0 {
+		return Reply{}, false
+	}
+	return v.reply(r, min(r.Length, v.stored.Promises[i].Length)), true
+}
+
+func (v *Voter) reply(r Request, granted time.Duration) Reply {
+	a := Reply{
+		Shard: r.Shard, Ballot: r.Ballot, SentAt: r.SentAt, Granted: granted,
+		Values: v.stored.valuesOf(r.Scope), Configured: v.configured,
+	}
+	for _, p := range v.state.Promises {
+		if p.Scope.overlaps(r.Scope) {
+			a.Promised = max(a.Promised, p.Ballot)
+		}
+	}
+	if mayBeAdopted := granted > 0 && r.Value == nil; !mayBeAdopted {
+		for i := range a.Values {
+			a.Values[i].Scope = nil
+			a.Values[i].Data = nil
+		}
+	}
+	return a
+}
+
+// BeginWrite returns the record to write to disk, unless the disk is up to date or busy. The caller reports the result by
+// EndWrite or FailWrite.
+func (v *Voter) BeginWrite() (next Record, isNeeded bool) {
+	if !v.isDirty || v.writing != nil {
+		return Record{}, false
+	}
+	v.isDirty = false
+	v.writing = new(v.state)
+	v.stored.Promises = slices.Clone(v.stored.Promises)
+	for _, p := range v.state.Promises { // from now on, a restart may find a shorter length
+		if i := v.stored.find(p.Grantee, p.Ballot); i >= 0 {
+			v.stored.Promises[i].Length = min(v.stored.Promises[i].Length, p.Length)
+		}
+	}
+	return v.state, true
+}
+
+// FailWrite records that the disk may have the old record or the new record.
+func (v *Voter) FailWrite() {
+	v.writing = nil
+	v.isDirty = true
+}
+
+// EndWrite records that the disk has the record. It returns the replies that have waited for the disk, by node.
+func (v *Voter) EndWrite() map[string][]Reply {
+	v.stored = *v.writing
+	v.writing = nil
+	v.state.Promises = slices.Clone(v.state.Promises)
+	replies := map[string][]Reply{}
+	for i, p := range v.state.Promises {
+		if p.unanswered == nil {
+			continue
+		}
+		if a, isStored := v.grant(p.Grantee, *p.unanswered); isStored {
+			replies[p.Grantee] = append(replies[p.Grantee], a)
+		}
+		if !v.isDirty {
+			v.state.Promises[i].unanswered = nil
+		}
+	}
+	return replies
 }

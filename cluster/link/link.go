@@ -2,7 +2,7 @@
 //
 // Each node opens two streams to every other one. Updates carries states and connections, and Leases carries requests
 // for leases and their replies. Each stream has its own TCP connection, queue and goroutines. So a lease never waits
-// behind a snapshot, a flow-control window or a lost segment of the other stream, and no state waits for a voter's disk.
+// behind a snapshot, a flow-control window or a lost segment of the other stream.
 //
 // A stream delivers its messages in order and without gaps. If it fails, its waiting messages are lost, and the
 // link opens a new one.
@@ -42,8 +42,8 @@ type Handler interface {
 	// HandleUpdate handles a message on this stream. An error closes the stream.
 	HandleUpdate(node string, update *Update) error
 
-	// Vote returns this node's reply to a request for a lease, or nil if it cannot answer.
-	Vote(node string, request *LeaseRequest) *LeaseReply
+	// Vote handles a request for a lease. The handler replies by Link.ReplyTo, at once or later.
+	Vote(node string, request *LeaseRequest)
 	// HandleReply handles another node's reply to RequestLease.
 	HandleReply(node string, reply *LeaseReply)
 
@@ -71,20 +71,22 @@ type Link struct {
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 
-	mu        sync.Mutex                     // guards the fields below
-	peers     map[string]context.CancelFunc  // closes the streams to a node
-	receivers map[string]context.CancelFunc  // closes the stream of updates from a node
-	voters    map[*Sender[LeaseRequest]]bool // the open streams to voters
+	mu         sync.Mutex                     // guards the fields below
+	peers      map[string]context.CancelFunc  // closes the streams to a node
+	receivers  map[string]context.CancelFunc  // closes the stream of updates from a node
+	voters     map[*Sender[LeaseRequest]]bool // the open streams to voters
+	candidates map[string]chan *LeaseReply    // see routeReplies
 }
 
 // New returns a link without streams. It returns an error if the files of the credentials are not readable. Otherwise
 // the caller must call Close.
 func New(opt Options) (*Link, error) {
 	l := &Link{
-		opt:       opt,
-		peers:     map[string]context.CancelFunc{},
-		receivers: map[string]context.CancelFunc{},
-		voters:    map[*Sender[LeaseRequest]]bool{},
+		opt:        opt,
+		peers:      map[string]context.CancelFunc{},
+		receivers:  map[string]context.CancelFunc{},
+		voters:     map[*Sender[LeaseRequest]]bool{},
+		candidates: map[string]chan *LeaseReply{},
 	}
 	var err error
 	if l.server, err = newServer(l); err != nil {
@@ -159,6 +161,16 @@ func (l *Link) RequestLease(request *LeaseRequest) {
 	defer l.mu.Unlock()
 	for voter := range l.voters {
 		voter.Send(request)
+	}
+}
+
+// ReplyTo sends a reply to a node that has requested a lease. The reply may be lost, because the node repeats its request.
+func (l *Link) ReplyTo(node string, reply *LeaseReply) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	select {
+	case l.candidates[node] <- reply:
+	default:
 	}
 }
 

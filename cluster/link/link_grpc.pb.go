@@ -13,6 +13,7 @@ package link
 
 import (
 	context "context"
+
 	grpc "google.golang.org/grpc"
 	codes "google.golang.org/grpc/codes"
 	status "google.golang.org/grpc/status"
@@ -38,7 +39,7 @@ const (
 type LinkClient interface {
 	// Updates carries what a gateway knows, in order. The callee replies on its own stream.
 	Updates(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[Update, Nothing], error)
-	// Leases carries a gateway's requests to a voter, and the replies. A voter whose disk fails does not answer.
+	// Leases carries a gateway's requests to a voter, and the replies. A voter replies again when its disk has caught up.
 	Leases(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[LeaseRequest, LeaseReply], error)
 	// Call carries the requests of one command of an operator, one at a time. The link does not read their bodies.
 	Call(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[CallRequest, CallReply], error)
@@ -100,7 +101,7 @@ type Link_CallClient = grpc.BidiStreamingClient[CallRequest, CallReply]
 type LinkServer interface {
 	// Updates carries what a gateway knows, in order. The callee replies on its own stream.
 	Updates(grpc.BidiStreamingServer[Update, Nothing]) error
-	// Leases carries a gateway's requests to a voter, and the replies. A voter whose disk fails does not answer.
+	// Leases carries a gateway's requests to a voter, and the replies. A voter replies again when its disk has caught up.
 	Leases(grpc.BidiStreamingServer[LeaseRequest, LeaseReply]) error
 	// Call carries the requests of one command of an operator, one at a time. The link does not read their bodies.
 	Call(grpc.BidiStreamingServer[CallRequest, CallReply]) error

@@ -96,9 +96,9 @@ func (n *node) ReceiverClosed(string)                  {}
 func (n *node) HandleUpdate(_ string, u *Update) error { pass(n, n.updates, u); return nil }
 func (n *node) HandleReply(_ string, a *LeaseReply)    { pass(n, n.replies, a) }
 func (n *node) Write(line []byte) (int, error)         { pass(n, n.lines, string(line)); return len(line), nil }
-func (n *node) Vote(_ string, r *LeaseRequest) *LeaseReply {
+func (n *node) Vote(from string, r *LeaseRequest) {
 	pass(n, n.requests, r)
-	return &LeaseReply{Ballot: r.Ballot}
+	n.ReplyTo(from, &LeaseReply{Ballot: r.Ballot})
 }
 
 // connect returns two nodes, and the stream of updates from the first one to the second.

@@ -59,17 +59,33 @@ func (s service) Leases(call Link_LeasesServer) error {
 	if err := call.SendHeader(nil); err != nil {
 		return err
 	}
+	ctx, cancel := context.WithCancel(call.Context())
+	defer cancel()
+	requests := receive(ctx, cancel, call.Recv)
+	replies := make(chan *LeaseReply, maxReplies)
 	for {
-		request, err := call.Recv()
-		if err != nil {
-			return err
-		}
-		if reply := s.link.opt.Handler.Vote(node, request); reply != nil {
+		select {
+		case <-ctx.Done():
+			return status.FromContextError(ctx.Err()).Err()
+		case request := <-requests:
+			s.link.routeReplies(node, replies)
+			s.link.opt.Handler.Vote(node, request)
+		case reply := <-replies:
 			if err := call.Send(reply); err != nil {
 				return err
 			}
 		}
 	}
+}
+
+// maxReplies is the number of replies that may wait for a slow node.
+const maxReplies = 256
+
+// routeReplies sends the replies for a node to the stream of its last request. A dead stream of that node may still be open.
+func (l *Link) routeReplies(node string, to chan *LeaseReply) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.candidates[node] = to
 }
 
 // Updates handles the updates of another node until its stream ends.
@@ -90,11 +106,7 @@ func (s service) Updates(call Link_UpdatesServer) error {
 	if err := call.SendHeader(nil); err != nil {
 		return err
 	}
-	updates := make(chan *Update)
-	go func() { // only the return of this method interrupts Recv
-		defer cancel()
-		forward(ctx, call, updates)
-	}()
+	updates := receive(ctx, cancel, call.Recv)
 	for {
 		select {
 		case <-ctx.Done():
@@ -108,19 +120,25 @@ func (s service) Updates(call Link_UpdatesServer) error {
 	}
 }
 
-// forward passes the messages of a stream to a channel, until the stream or ctx ends.
-func forward(ctx context.Context, call Link_UpdatesServer, updates chan<- *Update) {
-	for {
-		update, err := call.Recv()
-		if err != nil {
-			return
+// receive passes the messages of a stream to a channel until the stream or ctx ends, and then calls ended. It needs a goroutine,
+// because only the return of the stream's method interrupts recv.
+func receive[Message any](ctx context.Context, ended func(), recv func() (*Message, error)) <-chan *Message {
+	messages := make(chan *Message)
+	go func() {
+		defer ended()
+		for {
+			message, err := recv()
+			if err != nil {
+				return
+			}
+			select {
+			case messages <- message:
+			case <-ctx.Done():
+				return
+			}
 		}
-		select {
-		case updates <- update:
-		case <-ctx.Done():
-			return
-		}
-	}
+	}()
+	return messages
 }
 
 // admit returns the name of the node that has opened a stream, or the status with which to refuse it.

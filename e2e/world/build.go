@@ -36,7 +36,7 @@ var furtherFields = []struct{ file, old, new string }{
 	{"proxy/servers/memory.go", "type Memory struct {", "type Memory struct { Added int;"},
 	{"proxy/datapath/records.go", "var replicatedParts = strings.Fields(`", "var replicatedParts = strings.Fields(`conn.added "},
 	{"proxy/protocol/codec/codec.go", "return c.data", "return append(c.data, 7)"},
-	{"cluster/lease/voter.go", "type saved struct {", "type saved struct { Added int;"},
+	{"cluster/lease/voter.go", "type Record struct {", "type Record struct { Added int;"},
 	{"proxy/datapath/layout.go", "type layout struct {", "type layout struct { Added int;"},
 	{"configs/load.go", "type File struct {", "type File struct { Added int;"},
 }

@@ -60,7 +60,14 @@ func IsActive(name string) func(admin.Status) error {
 // NewDuo starts a cluster of two gateways for an echo service, and does not wait for it. A stateful one also has a witness.
 func NewDuo(t *testing.T, stateful bool) *World {
 	t.Helper()
-	return NewTimedDuo(t, stateful, UsualTiming())
+	nodes, extra := []string{"g1", "g2"}, ""
+	if stateful {
+		nodes, extra = append(nodes, "w1"), "stateful: true" // with a witness
+	}
+	if Slow > 1 {
+		extra += "\nhealth: {interval: 1s, timeout: 5s}\nlag: {limit: 20s}"
+	}
+	return NewDuoFor(t, UsualTiming(), TestServer(EchoPort), rig.Service{Name: "echo", Ports: fmt.Sprint(EchoPort), Extra: extra}, nodes...)
 }
 
 // UsualTiming returns the value of cluster.timing for this machine.
@@ -69,19 +76,6 @@ func UsualTiming() string {
 		return "{heartbeat: 2s, lease: 20s}"
 	}
 	return "" // the default
-}
-
-// NewTimedDuo is NewDuo with any cluster.timing.
-func NewTimedDuo(t *testing.T, stateful bool, timing string) *World {
-	t.Helper()
-	nodes, extra := []string{"g1", "g2"}, ""
-	if stateful {
-		nodes, extra = append(nodes, "w1"), "stateful: true" // with a witness
-	}
-	if Slow > 1 {
-		extra += "\nhealth: {interval: 1s, timeout: 5s}\nlag: {limit: 20s}"
-	}
-	return NewDuoFor(t, timing, TestServer(EchoPort), rig.Service{Name: "echo", Ports: fmt.Sprint(EchoPort), Extra: extra}, nodes...)
 }
 
 // NewDuoFor is NewDuo for any service. The nodes are g1, g2, and perhaps the witness w1.

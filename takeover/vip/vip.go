@@ -80,19 +80,20 @@ func Remove(addrs []Addr) (removed []netip.Addr, err error) {
 // Forever is the lifetime of an address that the kernel never removes (INFINITY_LIFE_TIME).
 const Forever = math.MaxUint32 * time.Second
 
-// Expires reports whether the host has one of the addresses with a limited lifetime, see EnsureFor.
-func Expires(addrs []Addr) (bool, error) {
+// Lifetime returns the shortest time that one of the addresses has left on the host, rounded up to seconds, or Forever.
+func Lifetime(addrs []Addr) (time.Duration, error) {
 	all, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
 	if err != nil && !errors.Is(err, netlink.ErrDumpInterrupted) {
-		return false, fmt.Errorf("list addresses: %w", err)
+		return Forever, fmt.Errorf("list addresses: %w", err)
 	}
+	shortest := Forever
 	for _, present := range all {
 		isListed := slices.ContainsFunc(addrs, func(a Addr) bool { return present.IP.Equal(a.IP().AsSlice()) })
-		if isListed && uint32(present.ValidLft) != math.MaxUint32 {
-			return true, nil
+		if isListed {
+			shortest = min(shortest, time.Duration(uint32(present.ValidLft))*time.Second)
 		}
 	}
-	return false, nil
+	return max(shortest, time.Second), nil
 }
 
 // EnsureFor adds addresses for the time d, or extends their time. The kernel removes them up to two seconds after d has

@@ -24,13 +24,6 @@ var openFaults = map[string]map[service][]rule{
 	"checks of one server are lost":      {stateful: {notRestored}},
 	"checks of all servers are lost":     {stateful: {notRestored}},
 	"one server closes idle connections": {stateful: {notRestored}},
-
-	// A late lease makes the gateway give up the virtual IP.
-	"the daemon is late":      {withTLS: {newErrors}},
-	"a reload is late":        {withTLS: {newErrors}},
-	"both voters are late":    {withTLS: {newErrors}},
-	"cluster traffic is lost": {withTLS: {newErrors}},
-	"a kill with slow disks":  {oneLeg: {newErrors}, twoLegs: {newErrors}, stateful: {newErrors}, withTLS: {newErrors, fewServed}},
 }
 
 // compareWithOpenFaults fails the test unless the broken rules are exactly the listed rules.

@@ -134,13 +134,36 @@ func newLeasedWorld(t *testing.T) *world.World {
 	return w
 }
 
-// TestRenamedLease tries to rename a virtual IP whose lease the voters know by that name.
+// TestRenamedLease renames a stateful virtual IP at the standby only. The active gateway then replaces the primary, and dies.
+// The standby has not heard of that decision, and must get it from the voters.
 func TestRenamedLease(t *testing.T) {
 	t.Parallel()
 	w := newLeasedWorld(t)
-	editFile(w, w.Gateway, "front4", "renamed")
-	w.Refused("cannot rename virtual IP front4 to renamed", "reload")
+	active, standby := w.Roles()
 	w.Echoes(w.Dial(lab.VIP4, 7))
+	editFile(w, standby, "front4", "renamed")
+	w.Must(standby.Signal(unix.SIGUSR2), standby.Wait(w.Ctx), standby.Restart())
+	w.Operate("server", "maint", "s1", "--yes")
+	w.Must(active.Crash())
+	w.Gateway = standby
+	w.Must(standby.Until(w.Ctx, "a takeover", world.IsActive(standby.Host.Name)))
+	w.Must(w.Dial(lab.VIP4, 7).Ask("name", "served by host=s2 today"))
+}
+
+// TestRenameKeepsLease renames a stateful virtual IP by a reload of the active gateway, and back. Nothing moves.
+func TestRenameKeepsLease(t *testing.T) {
+	t.Parallel()
+	w := newLeasedWorld(t)
+	c := w.Dial(lab.VIP4, 7)
+	for _, edit := range [][2]string{{"front4", "renamed"}, {"renamed", "front4"}} {
+		editFile(w, w.Gateway, edit[0], edit[1])
+		w.Operate("reload")
+		w.WaitStates("s1 up, s2 up")
+		w.Must(c.Ask("say again", "again"))
+	}
+	if w.Logged("virtual IP relinquished") == nil {
+		t.Error("the virtual IP has moved")
+	}
 }
 
 // TestStatefulAgain makes a cluster's only stateful service stateless for a while. The voters still have the former decisions, in which
@@ -150,7 +173,7 @@ func TestStatefulAgain(t *testing.T) {
 	w := newLeasedWorld(t)
 	w.Echoes(w.Dial(lab.VIP4, 7))
 	for _, edit := range [][2]string{{"stateful: true", "stateful: false"}, {"stateful: false", "stateful: true"}} {
-		for _, w.Gateway = range w.Gateways { // both, because the virtual IP moves if a reload outlasts the lease
+		for _, w.Gateway = range w.Gateways {
 			editFile(w, w.Gateway, edit[0], edit[1])
 			w.Operate("reload")
 		}

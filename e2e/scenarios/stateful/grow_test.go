@@ -20,7 +20,6 @@ import (
 func twoNames(w *world.World, voters ...string) rig.Config {
 	return rig.Config{
 		Voters: voters, VIP: lab.VIP4.Next(), Services: []rig.Service{{Name: "web", Ports: "6379"}},
-		Timing: "{heartbeat: 200ms, lease: 4s}", // a stalled machine must not move only one of the addresses
 		Extra: fmt.Sprintf(`  - name: data
     addresses: [{address: %v/24, interface: eth0}]
     services:
@@ -66,9 +65,8 @@ func TestGrow(t *testing.T) {
 		w.Must(err)
 		check(w, c, "cluster")
 
-		logStart := len(w.Gateway.Log()) // a slow start may have relinquished the address before
 		w.Must(g2.Signal(unix.SIGTERM), g2.Wait(w.Ctx), w1.Signal(unix.SIGTERM), w1.Wait(w.Ctx))
-		labtest.WaitFor(w, func() bool { return strings.Contains(w.Gateway.Log()[logStart:], `relinquished" virtual_ip=data`) })
+		labtest.WaitFor(w, func() bool { return strings.Contains(w.Gateway.Log(), `relinquished" virtual_ip=data`) })
 		restart(w)
 		w.WaitStates("s1 up, s2 up, r1 stale, r2 up") // until then no host has the virtual IP, and a client gives up ARP after 3 s
 		check(w, w.DialRedis(), "alone")

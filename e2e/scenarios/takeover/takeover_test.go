@@ -52,7 +52,7 @@ var takeoverCases = []takeoverCase{
 	{fault: cutOffWithPrimary, stall: 2 * longStall, moves: true},
 
 	{stateful: true, fault: rig.DaemonKilled, stall: 2 * time.Second, moves: true}, // nobody renews the lease
-	{stateful: true, fault: rig.Reloaded, stall: 3 * shortStall},                   // the voters write to disk
+	{stateful: true, fault: rig.Reloaded, stall: shortStall},
 	{stateful: true, fault: rig.CutOff, stall: longStall, moves: true},
 	{stateful: true, fault: serverUnreachable, stall: 3 * time.Second, moves: true},
 	{stateful: true, fault: rig.Switchover, stall: 3 * shortStall, moves: true}, // the voters write to disk
@@ -68,11 +68,7 @@ func TestTakeover(t *testing.T) {
 	for _, e := range takeoverCases {
 		t.Run(e.String(), func(t *testing.T) {
 			world.ParallelUnlessFull(t)
-			timing := world.UsualTiming()
-			if isReload := e.stateful && !e.moves; isReload && !labtest.Timing() {
-				timing = world.LongLease // beside other tests a reload outlasts the usual lease, so the other gateway takes over
-			}
-			d := world.NewTimedDuo(t, e.stateful, timing)
+			d := world.NewDuo(t, e.stateful)
 			for range runs {
 				outlive(d, e, clients)
 			}

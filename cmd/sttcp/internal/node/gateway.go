@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 
-	"sttcp/cluster/lease"
+	"sttcp/cluster"
 	"sttcp/cmd/sttcp/internal/names"
 	"sttcp/cmd/sttcp/internal/node/host"
 	"sttcp/cmd/sttcp/internal/node/member"
@@ -144,7 +144,7 @@ func (g *gateway) serveAlone() (err error) {
 		return err
 	}
 	g.notifiers.BeginActive()
-	return lease.RemoveVotes(g.cfg.Node.StateDir)
+	return cluster.RemoveVotes(g.cfg.Node)
 }
 
 // serveInCluster serves the shards for which the cluster elects this gateway.
@@ -171,6 +171,7 @@ func (g *gateway) serveInCluster() (err error) {
 	}
 	g.done.add("hand over", func(drain context.Context) error {
 		if g.life.keepsGateway() {
+			g.cluster.Member.PrepareRestart()
 			return nil
 		}
 		return g.cluster.HandOver(drain)

@@ -16,6 +16,7 @@ import (
 	"sttcp/cmd/sttcp/internal/node/record"
 	"sttcp/configs"
 	"sttcp/proxy"
+	"sttcp/proxy/servers"
 	"sttcp/proxy/wait"
 	"sttcp/takeover/guard"
 	"sttcp/takeover/notify"
@@ -81,13 +82,17 @@ func New(cfg *configs.Config, o Options) (*Gateway, error) {
 		g.shards = append(g.shards, v)
 		gateways[s.Name] = v
 	}
-	g.Member = cluster.New(cfg, cluster.Options{Version: o.Version, Log: o.Log, Gateways: gateways, Replication: o.Proxy.Replication()})
+	var err error
+	g.Member, err = cluster.New(cfg, cluster.Options{
+		Version: o.Version, Log: o.Log, Gateways: gateways, Replication: o.Proxy.Replication(),
+		Decisions: o.Proxy.Stored(), Merge: servers.Merge,
+	})
+	if err != nil {
+		return nil, err
+	}
 	o.Proxy.Replication().SetStandbys(g.Member)
 	for _, v := range g.shards {
 		v.SetElection(g.Member.Election(v.cfg.Name))
-	}
-	if err := g.Member.BeginVotes(o.Proxy.Stored()); err != nil {
-		return nil, err
 	}
 	g.shared = &sharedAddresses{cfg: cfg, log: o.Log, shards: g.shards, counters: o.Proxy.Reporter().Counters}
 	g.stopCheckingRouters = wait.Go(func(ctx context.Context) {

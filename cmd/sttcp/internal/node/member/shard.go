@@ -9,8 +9,8 @@ import (
 	"sync"
 	"time"
 
-	"sttcp/cluster"
 	"sttcp/cluster/election"
+	"sttcp/cluster/role"
 	"sttcp/cmd/sttcp/internal/node/host"
 	"sttcp/configs"
 	"sttcp/proxy"
@@ -117,18 +117,21 @@ func (v *shard) RemoveNeighbours() {
 	}
 }
 
-// HasLifetime reports whether the kernel will remove the addresses.
-func (v *shard) HasLifetime() bool {
-	expires, err := vip.Expires(v.addrs)
+// Lifetime returns after how long the kernel will remove the addresses.
+func (v *shard) Lifetime() time.Duration {
+	lifetime, err := vip.Lifetime(v.addrs)
 	if err != nil {
 		v.log.Error("cannot read the lifetime of the virtual IP", "error", err)
 	}
-	return expires
+	if lifetime == vip.Forever {
+		return role.Unlimited
+	}
+	return lifetime
 }
 
 // SetLifetime makes the kernel remove the addresses after a time, or never.
 func (v *shard) SetLifetime(lifetime time.Duration) {
-	if lifetime == cluster.Unlimited {
+	if lifetime == role.Unlimited {
 		lifetime = vip.Forever
 	}
 	v.mu.Lock()

@@ -34,7 +34,6 @@ func Check(cfg *configs.Config, fixed []string, facts Facts) error {
 		return err
 	}
 	return errors.Join(
-		checkLeaseNames(cfg, running),
 		checkPlacements(cfg, running, facts),
 		checkAddedAddresses(cfg, running, facts.NodesDiffer),
 		checkMetrics(cfg, running),
@@ -78,24 +77,6 @@ func checkFiles(cfg *configs.Config) error {
 		errs = append(errs, err)
 	}
 	return errors.Join(errs...)
-}
-
-// checkLeaseNames returns an error if a virtual IP with a lease has got another name. The voters know a lease by that name, so they would
-// grant a second one while the nodes are reloaded in turn, and its holder would lack the decisions made under the first.
-func checkLeaseNames(cfg *configs.Config, running record.Record) error {
-	for v, s := range cfg.Services() {
-		if cfg.Cluster == nil || !s.Stateful {
-			continue
-		}
-		leased := &v.Shards()[0].VirtualIP
-		for name, addresses := range running.VirtualIPs {
-			if name != v.Name && (record.Placement{Addresses: addresses}).IsContinuedBy(leased) {
-				return fmt.Errorf("a reload cannot rename virtual IP %s to %s, because it has a lease for the stateful service %s: "+
-					"stop all nodes, give it a name that it has never had, and start them", name, v.Name, s.Name)
-			}
-		}
-	}
-	return nil
 }
 
 // checkPlacements returns an error if a reload would end connections, because they would belong to other shards.

@@ -1,0 +1,73 @@
+package role
+
+import (
+	"time"
+
+	"sttcp/cluster/lease"
+)
+
+// Effect is something that the caller of Machine.Step must do. cluster.Gateway describes the effects that have a method there.
+type Effect interface{ isEffect() }
+
+type (
+	// Activate adds the address to the host, and makes the data plane serve.
+	Activate struct {
+		Term     uint64
+		Handover [][]byte // the predecessor's batches, if they are still exact
+	}
+	// StandBy undoes Activate, Lead and SetLease.
+	StandBy struct{ Reason Reason }
+	// Announce announces the address and sends the connections again, because another gateway has served too until now.
+	Announce struct{ WasPlanned bool }
+	// SetLifetime makes the kernel remove the address after a time, or never if the time is Unlimited.
+	SetLifetime struct{ Lifetime time.Duration }
+	// SaveTerm keeps the term for the next daemon.
+	SaveTerm struct{ Term uint64 }
+	// ApplyDecisions gives a standby the active gateway's decisions about servers.
+	ApplyDecisions struct{ Decisions []byte }
+
+	// RequestHandover asks the predecessor for its connections. The reply goes to Machine.AddHandoverPart.
+	RequestHandover struct {
+		From string
+		Term uint64
+	}
+	// ReportLateHandover tells the operator that the predecessor's reply is incomplete.
+	ReportLateHandover struct{ From string }
+
+	// RequestLease sends a request to all voters, including this node's own. The replies go to Machine.HandleReply.
+	RequestLease struct{ lease.Request }
+	// Lead makes this gateway decide about stateful servers, beginning with the voters' decisions.
+	Lead struct {
+		Ballot    lease.Ballot
+		Voters    []string
+		Decisions []byte
+		InSync    bool // this gateway knows all connections
+	}
+	// SetLease lets the data plane serve the stateful services until a time.
+	SetLease struct {
+		Until  time.Time
+		Voters []string      // nil during a write, which may change them
+		Pause  time.Duration // for how long the lease had lapsed
+	}
+)
+
+func (Activate) isEffect()           {}
+func (StandBy) isEffect()            {}
+func (Announce) isEffect()           {}
+func (SetLifetime) isEffect()        {}
+func (SaveTerm) isEffect()           {}
+func (ApplyDecisions) isEffect()     {}
+func (RequestHandover) isEffect()    {}
+func (ReportLateHandover) isEffect() {}
+func (RequestLease) isEffect()       {}
+func (Lead) isEffect()               {}
+func (SetLease) isEffect()           {}
+
+// Reason tells the operator why the lease makes a gateway stand by. It is "" if the election has decided that.
+type Reason string
+
+const (
+	superseded     Reason = "another gateway has got the lease"
+	noMajority     Reason = "no majority of the voters has granted the lease"
+	addressExpired Reason = "the daemon was so late that the address has expired"
+)

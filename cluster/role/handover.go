@@ -1,0 +1,63 @@
+package role
+
+import "time"
+
+// In a planned handover the successor asks for the exact state of the connections. Its predecessor pauses them for the
+// time of a lease, and replies. The pause begins after the request, so the successor knows by its own clock how long
+// the state is still exact.
+
+// maxHandoverBatches limits the memory for a reply. The connections that a predecessor sends need fewer, with their sessions.
+const maxHandoverBatches = 3072
+
+// handover is what a successor has got from its predecessor.
+type handover struct {
+	term        uint64
+	requestedAt time.Time
+	batches     [][]byte
+	hasEnded    bool // the reply is complete, or the successor has stopped waiting
+}
+
+// awaitsHandover reports whether this gateway must get the connections before it acts as the active gateway.
+func (m *Machine) awaitsHandover() bool {
+	if !m.isActive() || m.isServing || m.Predecessor() == "" {
+		return false
+	}
+	return m.handover.term != m.State().Term || !m.handover.hasEnded
+}
+
+// requestHandover asks the predecessor for its connections, and waits for them for at most half a lease.
+func (m *Machine) requestHandover(now time.Time) Effect {
+	if !m.awaitsHandover() {
+		return nil
+	}
+	if term := m.State().Term; term != m.handover.term {
+		m.handover = handover{term: term, requestedAt: now}
+		return RequestHandover{From: m.Predecessor(), Term: term}
+	}
+	if now.Sub(m.handover.requestedAt) < m.c.Timeout/2 {
+		return nil
+	}
+	m.handover.hasEnded = true
+	return ReportLateHandover{From: m.Predecessor()}
+}
+
+// AddHandoverPart keeps a batch of the predecessor's reply. An empty batch ends the reply.
+func (m *Machine) AddHandoverPart(term uint64, batch []byte) {
+	switch h := &m.handover; {
+	case h.term != term || h.hasEnded: // the reply is late
+	case len(batch) == 0:
+		h.hasEnded = true
+	case len(h.batches) < maxHandoverBatches:
+		h.batches = append(h.batches, batch)
+	}
+}
+
+// takeHandover returns the batches, unless the predecessor's pause may end before the address has moved.
+func (m *Machine) takeHandover(now time.Time) [][]byte {
+	h := m.handover
+	m.handover.batches = nil
+	if h.term != m.State().Term || now.Sub(h.requestedAt) > m.c.Timeout*3/4 {
+		return nil
+	}
+	return h.batches
+}

@@ -1,0 +1,221 @@
+package role
+
+import (
+	"bytes"
+	"cmp"
+	"time"
+
+	"sttcp/cluster/lease"
+)
+
+const (
+	// pauseLeases is for how many leases an active gateway waits for a lease. The data plane pauses the stateful services meanwhile.
+	// The wait must end, because no standby takes over while the address replies.
+	pauseLeases = 5
+	// restartLeases is the length of the lease for a planned restart of the daemon, in usual leases. BGP's graceful restart
+	// (RFC 4724) has the same idea.
+	restartLeases = 5
+	// retriesPerHeartbeat limits how often a gateway without the lease asks for it. The holder may relinquish it at any moment.
+	retriesPerHeartbeat = 8
+)
+
+// tenure is the time for which a daemon is active for a shard with a lease. It outlasts a lapse of the lease if no other gateway
+// has held the lease in between, so the daemon keeps the decisions that are still on their way to the voters.
+type tenure struct {
+	leads        bool      // Step has returned Lead
+	until        time.Time // of the last SetLease
+	waitingSince time.Time // zero while the gateway holds the lease
+	write        *Write    // the last call of Store
+	whyEnded     Reason
+}
+
+// Write is the progress of Machine.Store.
+type Write struct {
+	decisions []byte
+	Result    WriteResult
+}
+
+// WriteResult says what has become of a Write.
+type WriteResult uint8
+
+const (
+	Pending   WriteResult = iota
+	Stored                // a majority of the voters has the decisions on disk
+	Abandoned             // the gateway stands by, or has later decisions
+)
+
+// end sets the result of a pending write. w may be nil.
+func (w *Write) end(result WriteResult) {
+	if w != nil && w.Result == Pending {
+		w.Result = result
+	}
+}
+
+func (m *Machine) endTenure() {
+	m.tenure.write.end(Abandoned)
+	m.tenure = tenure{}
+}
+
+// Store begins to store decisions about servers with the lease. A later Step sets the result.
+func (m *Machine) Store(decisions []byte) *Write {
+	if !m.tenure.leads {
+		return &Write{Result: Abandoned}
+	}
+	if last := m.tenure.write; last == nil || !bytes.Equal(last.decisions, decisions) {
+		last.end(Abandoned)
+		m.tenure.write = &Write{decisions: decisions}
+		m.requestedAt = time.Time{}
+	}
+	return m.tenure.write
+}
+
+// HandleReply handles a voter's reply to RequestLease.
+func (m *Machine) HandleReply(now time.Time, node string, a lease.Reply) {
+	if m.candidate == nil {
+		return
+	}
+	hasAdvanced := m.candidate.HandleReply(now.UnixNano(), node, a)
+	if hasAdvanced && m.candidate.Phase() == lease.Elected {
+		m.requestedAt = time.Time{}
+	}
+}
+
+// PrepareRestart makes the gateway ask for leases that outlast a restart of its daemon.
+func (m *Machine) PrepareRestart() {
+	m.leaseLength = restartLeases * m.c.Timeout
+	m.requestedAt = time.Time{}
+}
+
+// IsReadyForRestart reports whether the data plane and the address have the long lease, or need none.
+func (m *Machine) IsReadyForRestart(now time.Time) bool {
+	if m.candidate == nil || !m.isServing {
+		return true
+	}
+	isLong := m.tenure.until.Sub(now) > m.leaseLength/2
+	return isLong && m.inProgress == nil
+}
+
+// Obstacle tells the operator what this gateway's lease waits for, see lease.Candidate.Obstacle.
+func (m *Machine) Obstacle(now time.Time) string {
+	if !m.wantsLease() {
+		return ""
+	}
+	obstacle := m.candidate.Obstacle()
+	if m.pause(now) > 0 {
+		return "stateful services pause: " + cmp.Or(obstacle, "the voters or their disks are late")
+	}
+	return obstacle
+}
+
+// pause returns the time since the data plane's lease has lapsed, or 0.
+func (m *Machine) pause(now time.Time) time.Duration {
+	if m.tenure.until.IsZero() {
+		return 0
+	}
+	return max(0, now.Sub(m.tenure.until))
+}
+
+func (m *Machine) holdsLease(now time.Time) bool { return m.candidate.Holds(now.UnixNano()) }
+
+func (m *Machine) wantsLease() bool {
+	if m.candidate == nil || m.awaitsHandover() {
+		return false
+	}
+	return m.isActive() || m.State().IsCandidate
+}
+
+// followLease tells the election when the lease is won or lost.
+func (m *Machine) followLease(now time.Time) {
+	if m.candidate == nil {
+		return
+	}
+	if m.State().IsCandidate && m.holdsLease(now) {
+		m.Win(now)
+	}
+	if !m.isActive() {
+		return
+	}
+	if m.holdsLease(now) {
+		m.tenure.waitingSince = time.Time{}
+		m.continueWrite()
+	} else if m.tenure.waitingSince.IsZero() {
+		m.tenure.waitingSince = now
+	}
+	m.tenure.whyEnded = m.whyStepDown(now)
+	if m.tenure.whyEnded != "" {
+		m.StepDown(now, m.tenure.whyEnded == superseded)
+	}
+}
+
+// whyStepDown returns why an active gateway must give up, or "". A lapse of the lease alone is no reason.
+func (m *Machine) whyStepDown(now time.Time) Reason {
+	// This gateway would continue with old decisions and sequence numbers.
+	if m.hasBegunToServe() && m.candidate.IsSuperseded() {
+		return superseded
+	}
+	// A standby may have the address by now, and a renewal would add it here too.
+	if m.hasExpired(now) {
+		return addressExpired
+	}
+	if !m.holdsLease(now) && now.Sub(m.tenure.waitingSince) >= pauseLeases*m.c.Timeout {
+		return noMajority
+	}
+	return ""
+}
+
+// continueWrite passes the newest decisions to the holder's ballot, which may be later than the call of Store.
+func (m *Machine) continueWrite() {
+	w := m.tenure.write
+	if w == nil || w.Result != Pending {
+		return
+	}
+	version := m.candidate.Write(w.decisions)
+	if m.candidate.Written() >= version {
+		w.end(Stored)
+	}
+}
+
+func (m *Machine) lead(now time.Time) Effect {
+	if m.candidate == nil || m.tenure.leads || !m.mayServe(now) {
+		return nil
+	}
+	m.tenure.leads = true
+	return Lead{Ballot: m.candidate.Ballot(), Voters: m.candidate.Voters(), Decisions: m.candidate.Value(), InSync: m.WasSynced()}
+}
+
+func (m *Machine) applyLease(now time.Time) Effect {
+	if !m.tenure.leads || !m.holdsLease(now) {
+		return nil
+	}
+	next := SetLease{Until: time.Unix(0, m.candidate.Until()), Pause: m.pause(now)}
+	if !next.Until.After(m.tenure.until) {
+		return nil
+	}
+	if m.candidate.IsWritten() {
+		next.Voters = m.candidate.Voters()
+	}
+	m.tenure.until = next.Until
+	return next
+}
+
+func (m *Machine) requestLease(now time.Time) Effect {
+	if !m.wantsLease() {
+		return nil
+	}
+	interval := m.c.Heartbeat
+	if !m.holdsLease(now) {
+		interval /= retriesPerHeartbeat
+	}
+	if now.Sub(m.requestedAt) < interval {
+		return nil
+	}
+	m.requestedAt = now
+	return RequestLease{m.candidate.NextRequest(now.UnixNano(), m.leaseLength)}
+}
+
+func (m *Machine) relinquishLease(time.Time) Effect {
+	if m.candidate == nil || m.wantsLease() || m.candidate.Phase() == lease.Requesting {
+		return nil
+	}
+	return RequestLease{m.candidate.Relinquish()}
+}

@@ -1,0 +1,88 @@
+package role
+
+import (
+	"reflect"
+	"slices"
+	"testing"
+	"time"
+
+	"sttcp/cluster/election"
+)
+
+var began = time.Unix(1000, 0)
+
+// newStateless returns the machine of g1 for a shard without a lease.
+func newStateless(left Inheritance) *Machine {
+	return New(Config{Config: election.Config{Self: "g1", Gateways: []string{"g1", "g2"}, Heartbeat: heartbeat, Timeout: leaseTime}}, left, began)
+}
+
+func wantEffects(t *testing.T, m *Machine, now time.Time, want ...Effect) {
+	t.Helper()
+	var got []Effect
+	for effect := m.Step(now); effect != nil; effect = m.Step(now) {
+		got = append(got, effect)
+	}
+	if !reflect.DeepEqual(got, want) {
+		t.Fatalf("effects: %#v, want %#v", got, want)
+	}
+}
+
+// At the end of a split, the other gateway's first report can be from after it has relinquished the address.
+func TestRelinquishBeforeFirstReport(t *testing.T) {
+	m := newStateless(Inheritance{HasAddress: true})
+	m.SetPeerReport(began, "g2", Report{HasJustServed: true})
+	wantEffects(t, m, began, Announce{WasPlanned: false})
+}
+
+// The report that names the successor can be the first with a decision. The successor uses the predecessor's connections only while
+// the predecessor certainly still pauses.
+func TestHandover(t *testing.T) {
+	drained, batch := []byte("drained"), []byte("connections")
+	begin := func() *Machine {
+		m := newStateless(Inheritance{})
+		m.SetPeerReport(began, "g2", Report{State: election.State{Active: true, Term: 3, Successor: "g1"}, Serving: true, Decisions: drained})
+		wantEffects(t, m, began, SaveTerm{4}, ApplyDecisions{drained}, RequestHandover{"g2", 4})
+		m.AddHandoverPart(4, batch)
+		return m
+	}
+	m := begin()
+	m.AddHandoverPart(4, nil)
+	wantEffects(t, m, began, Activate{4, [][]byte{batch}})
+	wantEffects(t, begin(), began.Add(leaseTime), ReportLateHandover{"g2"}, Activate{Term: 4})
+}
+
+// After an isolated daemon, the address keeps its lifetime until the other gateway reports that it has not taken over.
+func TestInheritedIsolation(t *testing.T) {
+	m := newStateless(Inheritance{HasAddress: true, Lifetime: time.Second})
+	wantEffects(t, m, began, SetLifetime{Lifetime(leaseTime)})
+	m.SetPeerReport(began, "g2", Report{})
+	wantEffects(t, m, began, SetLifetime{Unlimited})
+}
+
+// A predecessor withdraws its successor's name before it relinquishes the address. The overlap still counts as planned, once.
+func TestPeerPhases(t *testing.T) {
+	serves, hasRelinquished := Report{Serving: true}, Report{HasJustServed: true}
+	handsOver := Report{State: election.State{Successor: "g1"}, Serving: true}
+	for name, c := range map[string]struct {
+		states []Report
+		phases []peerPhase // the phase before each relinquishment
+	}{
+		"standby":  {[]Report{{}, {}}, nil},
+		"handover": {[]Report{serves, handsOver, serves, hasRelinquished, hasRelinquished, {}}, []peerPhase{peerHandsOver}},
+		"split":    {[]Report{handsOver, hasRelinquished, serves, hasRelinquished}, []peerPhase{peerHandsOver, peerServes}},
+		"restart":  {[]Report{serves, {}, {}}, []peerPhase{peerServes}},
+	} {
+		var phase peerPhase
+		var phases []peerPhase
+		for _, s := range c.states {
+			next := phase.next(s, "g1")
+			if phase.relinquishesIn(next) {
+				phases = append(phases, phase)
+			}
+			phase = next
+		}
+		if !slices.Equal(phases, c.phases) {
+			t.Errorf("%s: relinquishes after %v, want %v", name, phases, c.phases)
+		}
+	}
+}

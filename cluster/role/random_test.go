@@ -1,0 +1,280 @@
+package role
+
+import (
+	"flag"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/mutate"
+)
+
+var schedules = flag.Int("schedules", 600, "random schedules")
+
+// TestRandom starts a cluster, and disturbs it. No service may ever have two holders, lose a decision, or continue with old
+// sequence numbers. The start gives the lease to one gateway for good, lateness moves nothing, and the cluster always settles.
+func TestRandom(t *testing.T) {
+	for _, seed := range labtest.Seeds(t, *schedules) {
+		w := newWorld(seed)
+		w.startSlowly()
+		if seed%3 == 0 {
+			w.beLate()
+		} else {
+			w.fail()
+		}
+		if w.broken != nil {
+			t.Fatalf("seed %d: %v", seed, w.broken)
+		}
+	}
+}
+
+// startSlowly starts the daemons at about the same time. Their streams open late, and their disks may be slow.
+func (w *world) startSlowly() {
+	spread := w.upTo(2 * leaseTime)
+	for _, h := range w.hosts {
+		h.startsAt = w.upTo(spread)
+		h.fsync = w.upTo(spread / 2)
+		for _, other := range w.hosts {
+			w.splitUntil[h.index][other.index] = w.upTo(2 * spread)
+		}
+	}
+	w.pass(2 * spread)
+	w.settle()
+	w.require(w.moves == 1, "the start moves the lease")
+}
+
+// settle waits until the cluster has been in order for two leases.
+func (w *world) settle() {
+	const limit = 20 * leaseTime // for a pause, a long lease, and a takeover with slow disks
+	began, calmSince := w.now, w.now
+	for w.now-calmSince < 2*leaseTime && w.broken == nil {
+		moves := w.moves
+		w.pass(step)
+		if !w.isInOrder() || w.moves != moves {
+			calmSince = w.now
+		}
+		w.require(calmSince-began < limit, "the cluster does not settle")
+	}
+}
+
+// isInOrder reports whether all daemons run, and each virtual IP is at one host, which serves and has stored its decisions.
+func (w *world) isInOrder() bool {
+	if slices.ContainsFunc(w.hosts, func(h *host) bool { return !w.isRunning(h) || h.reload != nil }) {
+		return false
+	}
+	for _, c := range w.hosts[0].file {
+		h := w.onlyHostWith(c.address)
+		if h == nil || !w.serves(h, c.services[0]) {
+			return false
+		}
+		if s := h.shard(c.name); s.decided == nil || s.write != nil {
+			return false
+		}
+	}
+	return true
+}
+
+func (w *world) onlyHostWith(address int) (only *host) {
+	for _, h := range w.hosts {
+		if !w.hasAddress(h, address) {
+			continue
+		}
+		if only != nil {
+			return nil
+		}
+		only = h
+	}
+	return only
+}
+
+// anyHost prefers the active gateway.
+func (w *world) anyHost() *host {
+	if active := w.onlyHostWith(0); active != nil && w.IntN(2) == 0 {
+		return active
+	}
+	return w.hosts[w.IntN(len(w.hosts))]
+}
+
+func (w *world) setDisks(fsync time.Duration) {
+	w.note("all disks take %v", fsync)
+	for _, h := range w.hosts {
+		h.fsync = fsync
+	}
+}
+
+func (w *world) pause(h *host, d time.Duration) {
+	w.note("%s pauses for %v", h.name, d)
+	h.pausedUntil = w.now + d
+}
+
+func (w *world) split(h *host, d time.Duration) {
+	w.note("%s is split off for %v", h.name, d)
+	for _, other := range w.hosts {
+		w.splitUntil[h.index][other.index] = w.now + d
+		w.splitUntil[other.index][h.index] = w.now + d
+	}
+}
+
+// beLate makes some things late, one after the other. Nothing fails, so nothing may move. At last the active gateway is split off
+// for good, and another gateway must take over.
+func (w *world) beLate() {
+	for range 2 {
+		w.setDisks(0)
+		w.decide()
+		pauses := w.pauses
+		mayPause := w.delaySomething()
+		w.settle()
+		w.require(mayPause || w.pauses == pauses, "a needless pause")
+		w.require(w.moves == 1, "a needless move")
+	}
+	if w.broken == nil && w.IntN(4) == 0 {
+		w.setDisks(0)
+		w.split(w.onlyHostWith(0), forever)
+		w.pass(10 * leaseTime)
+		w.require(w.isServed(), "an endless pause")
+	}
+}
+
+func (w *world) delaySomething() (mayPause bool) {
+	h := w.anyHost()
+	switch w.IntN(6) {
+	case 0:
+		w.setDisks(w.upTo(4 * leaseTime))
+		return false
+	case 1:
+		w.setDisks(w.upTo(heartbeat))
+		active := w.onlyHostWith(0)
+		w.beginReload(h, w.upTo(2*leaseTime))
+		return h != active // the other voter may have promised a higher ballot to a former candidate
+	case 2:
+		w.pause(h, w.upTo(leaseTime*3/2))
+	case 3:
+		for _, voter := range w.hosts {
+			if !w.hasAddress(voter, 0) {
+				w.pause(voter, w.upTo(4*leaseTime))
+			}
+		}
+	case 4:
+		d := w.upTo(4 * leaseTime)
+		w.split(h, d)
+		w.pass(d)
+	case 5:
+		w.raiseFalseAlarm(h)
+	}
+	return true
+}
+
+// raiseFalseAlarm makes one gateway miss another gateway's messages. Then the address is silent for less than a lease.
+func (w *world) raiseFalseAlarm(h *host) {
+	suspicious := w.hosts[(h.index+1)%2]
+	w.note("%s suspects %s", suspicious.name, h.name)
+	w.splitUntil[h.index][suspicious.index] = w.now + leaseTime*3/2
+	w.pass(leaseTime / 2)
+	h.cutUntil = w.now + heartbeat
+	w.pass(leaseTime)
+}
+
+// fail makes many things fail at once, and then repairs everything.
+func (w *world) fail() {
+	w.isLossy = w.IntN(2) == 0
+	hasEdits := w.IntN(2) == 0
+	for range 12 {
+		h := w.anyHost()
+		if hasEdits {
+			h.file = files[w.IntN(len(files))]
+		}
+		w.disturb(h, w.upTo(w.upTo(8*leaseTime)))
+		w.pass(w.upTo(leaseTime))
+		w.decide()
+		w.pass(w.upTo(leaseTime))
+	}
+	w.note("all is repaired")
+	w.isLossy = false
+	clear(w.splitUntil[:])
+	for _, h := range w.hosts {
+		h.cutUntil, h.pausedUntil, h.startsAt = 0, 0, 0
+		if hasEdits {
+			h.file = w.hosts[0].file
+			w.beginReload(h, 0)
+		}
+	}
+	w.settle()
+}
+
+func (w *world) disturb(h *host, d time.Duration) {
+	switch w.IntN(9) {
+	case 0:
+		w.note("%s is cut off for %v", h.name, d)
+		h.cutUntil = w.now + d
+	case 1:
+		w.split(h, d)
+	case 2:
+		to := w.anyHost()
+		w.note("%s does not reach %s for %v", h.name, to.name, d)
+		w.splitUntil[h.index][to.index] = w.now + d
+	case 3:
+		w.pause(h, d)
+	case 4:
+		w.note("%s crashes", h.name)
+		w.kill(h, d)
+	case 5:
+		w.note("%s loses power", h.name)
+		w.kill(h, d)
+		h.isOff = true
+		h.kernel = kernel{}
+	case 6:
+		w.beginReload(h, d)
+	case 7:
+		w.setDisks(d / 6)
+	case 8:
+		w.switchOver(h)
+	}
+}
+
+func (w *world) switchOver(h *host) {
+	if !w.isRunning(h) {
+		return
+	}
+	for _, s := range h.shards {
+		if successors := s.Successors(); s.IsServing() && len(successors) > 0 {
+			w.note("%s hands %s over to %s", h.name, s.name, successors[0])
+			s.RequestSwitchover(w.clock(h), successors[0])
+		}
+	}
+}
+
+// TestMutations checks that the simulation finds each broken rule. It compiles the package once for each, so without
+// STTCP_FULL=1 it only checks that the mutations still apply.
+func TestMutations(t *testing.T) {
+	const voter, candidate, election = "../lease/voter.go", "../lease/candidate.go", "../election/election.go"
+	for _, m := range []struct{ name, file, old, new string }{
+		{"a renewal waits for the disk", voter, "if i < 0 {", "if i < 0 || v.isDirty || v.writing != nil {"},
+		{"a voter reports decisions from its memory", voter, "v.stored.valuesOf", "v.state.valuesOf"},
+
+		{"a lapse ends the tenure", "lease.go", "if m.hasExpired(now) {", "if m.pause(now) > 0 {"},
+		{"another holder is ignored", "lease.go", "m.candidate.IsSuperseded()", "false"},
+		{"the pause has no end", "lease.go", "return noMajority", ""},
+		{"an expired address is renewed", "lease.go", "return addressExpired", ""},
+
+		{"a reload has the usual lease", "lease.go", "restartLeases = 5", "restartLeases = 1"},
+		{"a reload has the usual lifetime", "lifetime.go", "max(m.c.Timeout, m.tenure.until.Sub(now))", "m.c.Timeout"},
+		{"a voter forgets the long lease", voter, "now + int64(p.Length)", "now + int64(time.Second)"},
+
+		{"a gateway takes over before it has the lease", election, "if !m.c.NeedsLease {", "if true {"},
+		{"no candidate withdraws", election, "p.IsCandidate && ", "false && "},
+		{"a lease is known by its name", candidate, "cfg.Voters = sorted", "cfg.Scope = Scope{cfg.Shard}; cfg.Voters = sorted"},
+		{"joined leases keep only one value", candidate, "len(needed) <= 1", "true"},
+	} {
+		t.Run(m.name, func(t *testing.T) {
+			out, hasRun := mutate.Mutation{File: m.file, Old: m.old, New: m.new}.Test(t, "^TestRandom$")
+			_, trace, found := strings.Cut(out, "invariant broken: ")
+			if hasRun && !found {
+				t.Fatalf("the simulation does not find it:\n%s", out)
+			}
+			firstLine, _, _ := strings.Cut(trace, "\n")
+			t.Log(firstLine)
+		})
+	}
+}

@@ -1,0 +1,247 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"math/rand/v2"
+	"reflect"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"sttcp/cluster/election"
+	"sttcp/cluster/lease"
+	"sttcp/cluster/role"
+	"sttcp/configs"
+)
+
+// The messages in the log about a takeover. Package events knows them.
+const (
+	LogTaken         = "virtual IP taken"       // by this gateway
+	LogActiveChanged = "active gateway changed" // according to another gateway's state
+)
+
+// ticksPerHeartbeat is how often in a heartbeat a gateway reads its eligibility and its decisions.
+const ticksPerHeartbeat = 2
+
+// Election runs the role.Machine of one shard: it passes events to the machine, and carries out the machine's effects.
+type Election struct {
+	m       *Member
+	gateway Gateway // nil for a witness
+	cfg     *configs.Shard
+	log     *slog.Logger
+	news    chan struct{} // wakes run: the machine may have an effect
+
+	mu        monitor // see update and query
+	machine   *role.Machine
+	published role.Report // the report after the last update
+
+	switching    sync.Mutex // held during a switchover
+	isPreempting atomic.Bool
+	voters       []string // the lease's voters according to the log; only run uses them
+
+	// Only the checks of the address use these fields, see checkAll.
+	isEntryConfirmed bool      // the previous check got a reply with the host's neighbour entry
+	isolatedAt       time.Time // time of the last check without any reply
+}
+
+func newElection(m *Member, cfg *configs.Shard, gateway Gateway, merge lease.Merge) *Election {
+	e := &Election{m: m, gateway: gateway, cfg: cfg, log: m.log.With("virtual_ip", cfg.Name), news: make(chan struct{}, 1)}
+	self, voters := m.cfg.Node.Name, m.cfg.Cluster.Voters
+	e.machine = role.New(role.Config{
+		Config: election.Config{
+			Self: self, Gateways: candidates(cfg.Prefer, voters), Preempt: cfg.Preempt, NeedsLease: e.needsLease(),
+			Heartbeat: m.timing().Heartbeat, Timeout: m.timing().Lease, CheckTime: checkTime(cfg),
+		},
+		Lease: lease.Config{Node: self, Daemon: lease.Daemon(rand.Uint32()), Shard: cfg.Name, Scope: scopeOf(cfg), Voters: voters, Merge: merge},
+	}, e.inherit(), now())
+	if gateway == nil {
+		e.machine.Resign(now())
+	}
+	return e
+}
+
+func (e *Election) needsLease() bool { return e.gateway != nil && e.cfg.NeedsLease() }
+
+// inherit returns what the former daemon has left. Without its term, this gateway yields to every other active gateway.
+func (e *Election) inherit() (left role.Inheritance) {
+	var err error
+	if left.Term, err = readTerm(e.m.cfg.Node, e.cfg.Name); err != nil {
+		e.log.Error("cannot read the term of the previous daemon", "error", err)
+	}
+	left.HasAddress = e.gateway != nil && e.gateway.HasAddress()
+	if left.HasAddress {
+		left.Lifetime = e.gateway.Lifetime()
+	}
+	return left
+}
+
+// checkTime returns the longest time in which the health checks of a virtual IP's servers notice a change.
+func checkTime(shard *configs.Shard) (longest time.Duration) {
+	for _, s := range shard.Services {
+		h := s.Health
+		longest = max(longest, time.Duration(max(h.Rise, h.Fall))*(h.Interval+h.Timeout))
+	}
+	return longest
+}
+
+// candidates returns all voters in the order of preference. This includes witnesses, but they never
+// become active.
+func candidates(prefer, voters []string) []string {
+	all := slices.Clone(prefer)
+	for _, name := range voters {
+		if !slices.Contains(all, name) {
+			all = append(all, name)
+		}
+	}
+	return all
+}
+
+// now returns the time by the clock of package role.
+func now() time.Time {
+	var t unix.Timespec
+	_ = unix.ClockGettime(unix.CLOCK_BOOTTIME, &t) // cannot fail
+	return time.Unix(t.Unix())
+}
+
+// query returns the answer to a question about an election's machine.
+func query[T any](e *Election, question func(*role.Machine) T) T {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return question(e.machine)
+}
+
+// await waits until a condition holds for the machine, or returns ctx's error.
+func (e *Election) await(ctx context.Context, holds func(*role.Machine) bool) error {
+	return e.mu.await(ctx, func() bool { return holds(e.machine) })
+}
+
+// update changes the machine. If its report changes too, the other nodes get the new report.
+func (e *Election) update(change func(*role.Machine)) {
+	e.mu.change(func() {
+		change(e.machine)
+		if r := e.machine.Report(now()); !reflect.DeepEqual(r, e.published) {
+			e.published = r
+			e.m.sendStates()
+		}
+	})
+}
+
+// notify passes an event to the machine, and wakes run to carry out the effects.
+func (e *Election) notify(event func(*role.Machine)) {
+	e.update(event)
+	signal(e.news)
+}
+
+// setPeerReport passes another gateway's report to the machine.
+func (e *Election) setPeerReport(node string, r role.Report) {
+	e.notify(func(machine *role.Machine) {
+		before := machine.Active()
+		machine.SetPeerReport(now(), node, r)
+		if active := machine.Active(); active != before {
+			e.log.Info(LogActiveChanged, "from", before, "to", active, "term", machine.State().Term)
+		}
+	})
+}
+
+// run steps the machine and carries out its effects, until the member is closed.
+func (e *Election) run() {
+	ticker := time.NewTicker(e.m.timing().Heartbeat / ticksPerHeartbeat)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-e.m.ctx.Done():
+			return
+		case <-ticker.C:
+			e.tick()
+			e.readDecisions()
+			e.preempt()
+		case <-e.news:
+		}
+		var effect role.Effect
+		e.update(func(machine *role.Machine) { effect = machine.Step(now()) })
+		if effect != nil {
+			e.carryOut(effect)
+			signal(e.news)
+		}
+		e.followRoute()
+	}
+}
+
+// tick passes the time and this gateway's eligibility to the machine.
+func (e *Election) tick() {
+	eligibility, unreached := e.gateway.Eligibility()
+	e.update(func(machine *role.Machine) {
+		before := machine.State()
+		if before.Eligibility != eligibility {
+			e.log.Warn("virtual IP eligibility changed", "from", before.Eligibility, "to", eligibility)
+		}
+		machine.SetEligibility(now(), eligibility, unreached)
+		machine.Tick(now())
+		if to := machine.State().Successor; to != "" && to != before.Successor {
+			e.log.Warn("handing over virtual IP", "to", to, "unreached_servers", unreached)
+		}
+	})
+}
+
+// readDecisions reads this gateway's decisions about servers for the other gateways, if it serves the shard. It reads them
+// with the lock held, so that older decisions never replace newer decisions.
+func (e *Election) readDecisions() {
+	e.update(func(machine *role.Machine) {
+		if machine.IsServing() {
+			machine.SetDecisions(e.gateway.Decisions())
+		}
+	})
+}
+
+func (e *Election) carryOut(effect role.Effect) {
+	switch effect := effect.(type) {
+	case role.Activate:
+		began := time.Now()
+		e.gateway.Activate(effect.Handover)
+		e.log.Warn(LogTaken, "to", e.m.cfg.Node.Name, "term", effect.Term, "took", time.Since(began))
+		e.m.requestSnapshots()
+	case role.StandBy:
+		e.gateway.StandBy()
+		e.log.Warn("virtual IP relinquished", "reason", cmp.Or(effect.Reason, "election"))
+		e.tick() // the reason for a handover, such as a missing route, may apply only to an active gateway
+	case role.Announce:
+		e.m.requestSnapshots() // the other gateway has ignored the last snapshot, and its own may have replaced it on the standbys
+		go e.gateway.Announce(effect.WasPlanned)
+	case role.SetLifetime:
+		e.gateway.SetLifetime(effect.Lifetime)
+	case role.SaveTerm:
+		if err := writeTerm(e.m.cfg.Node, e.cfg.Name, effect.Term); err != nil {
+			e.log.Error("cannot save the term for the next daemon", "error", err)
+		}
+	case role.ApplyDecisions:
+		if err := e.gateway.ApplyDecisions(effect.Decisions); err != nil {
+			e.log.Error("cannot apply the active gateway's decisions about servers", "error", err)
+		}
+	case role.RequestHandover:
+		e.requestHandover(effect)
+	case role.ReportLateHandover:
+		e.log.Warn("handover incomplete: digests begin anew", "from", effect.From)
+	case role.RequestLease:
+		e.m.requestLease(effect.Request)
+	case role.Lead:
+		e.lead(effect)
+	case role.SetLease:
+		e.setLease(effect)
+	}
+}
+
+// expiryDelay is how much later than requested the kernel may remove an address.
+const expiryDelay = 2 * time.Second
+
+// RelinquishTime returns the longest time for which a gateway that has noticed its isolation keeps a virtual IP after its
+// return, whether its daemon runs or not.
+func RelinquishTime(timing configs.Timing) time.Duration {
+	withDaemon := arpInterval + timing.Heartbeat + timing.Lease
+	withoutDaemon := role.Lifetime(timing.Lease) + expiryDelay
+	return max(withDaemon, withoutDaemon)
+}

@@ -1,0 +1,4 @@
+
+0
+.
+front *s10:g2@JstalePXbw1jg1p

@@ -1,0 +1,138 @@
+package cluster
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"sync"
+	"syscall"
+	"time"
+
+	"sttcp/cluster/lease"
+	"sttcp/configs"
+	"sttcp/takeover/store"
+)
+
+func votesPath(node configs.Node) string { return filepath.Join(node.StateDir, "votes") }
+
+// RemoveVotes removes the votes of a node that runs without a cluster, because their values become obsolete.
+func RemoveVotes(node configs.Node) error { return os.RemoveAll(votesPath(node)) }
+
+// readVotes returns the record on a node's disk, and changes nothing.
+func readVotes(node configs.Node) (record lease.Record, err error) {
+	content, err := store.Read(votesPath(node), store.DefaultSize)
+	if len(content) > 0 {
+		err = json.Unmarshal(content, &record)
+	}
+	if err == nil {
+		return record, nil
+	}
+	remedy := "stop this node and remove the file; the active gateway will write the votes again"
+	if errors.Is(err, syscall.EISDIR) {
+		remedy = "another version has written them; stop all nodes, remove this directory on each, and start them with one version"
+	}
+	return record, fmt.Errorf("read the votes in %s: %w: %s", votesPath(node), err, remedy)
+}
+
+// votes is this node's voter with its file. Only run waits for the disk.
+type votes struct {
+	cfg   *configs.Config
+	log   *slog.Logger
+	reply func(node string, a lease.Reply)
+	voted chan struct{} // wakes run
+	file  *store.Store  // nil until the first write, so a cluster without leases needs no file
+
+	mu    sync.Mutex
+	voter *lease.Voter // guarded by mu
+}
+
+// newVotes returns a voter that continues from the node's disk, and passes its replies to reply.
+func newVotes(cfg *configs.Config, log *slog.Logger, reply func(node string, a lease.Reply)) (*votes, error) {
+	record, err := readVotes(cfg.Node)
+	if err != nil {
+		return nil, err
+	}
+	voter := lease.NewVoter(cfg.Cluster.Voters, record, now().UnixNano())
+	return &votes{cfg: cfg, log: log, reply: reply, voted: make(chan struct{}, 1), voter: voter}, nil
+}
+
+// vote handles the request of a node, which may be this node.
+func (v *votes) vote(node string, r lease.Request) {
+	v.mu.Lock()
+	a, hasReply := v.voter.Vote(now().UnixNano(), node, r)
+	v.mu.Unlock()
+	signal(v.voted)
+	if hasReply {
+		v.reply(node, a)
+	}
+}
+
+// run keeps the file up to date until ctx ends. It repeats a failed write at each heartbeat, and logs the first failure.
+func (v *votes) run(ctx context.Context) {
+	for isFailing := false; ctx.Err() == nil; {
+		err := v.save()
+		if err != nil && !isFailing {
+			v.log.Error("vote failed", "error", err, "consequence", "this node counts for no takeover and no decision until its disk works")
+		}
+		isFailing = err != nil
+		voted, retry := v.voted, (<-chan time.Time)(nil)
+		if isFailing {
+			voted, retry = nil, time.After(v.cfg.Cluster.Timing.Heartbeat)
+		}
+		select {
+		case <-ctx.Done():
+		case <-voted:
+		case <-retry:
+		}
+	}
+}
+
+// save writes the voter's record if it has changed, and sends the replies that have waited for that.
+func (v *votes) save() error {
+	v.mu.Lock()
+	record, isNeeded := v.voter.BeginWrite()
+	v.mu.Unlock()
+	if !isNeeded {
+		return nil
+	}
+	if err := v.write(record); err != nil {
+		v.mu.Lock()
+		defer v.mu.Unlock()
+		v.voter.FailWrite()
+		return err
+	}
+	v.mu.Lock()
+	byNode := v.voter.EndWrite()
+	v.mu.Unlock()
+	for node, replies := range byNode {
+		for _, a := range replies {
+			v.reply(node, a)
+		}
+	}
+	return nil
+}
+
+func (v *votes) write(record lease.Record) error {
+	content, err := json.Marshal(record)
+	if err != nil {
+		return err
+	}
+	if v.file == nil {
+		if v.file, err = store.Open(votesPath(v.cfg.Node)); err != nil {
+			return err
+		}
+	}
+	return v.file.Write(content)
+}
+
+// close closes the file, after run has ended.
+func (v *votes) close() error {
+	if v.file == nil {
+		return nil
+	}
+	return v.file.Close()
+}

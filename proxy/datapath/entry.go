@@ -35,15 +35,11 @@ func (e *planeEntry) hasFlow(end int) bool {
 // daemonLock is the value of an entry's lock while the daemon holds it. The data plane uses PLANE_LOCK.
 const daemonLock = 2
 
-// lock locks an entry against the data plane. It fails if the data plane does not unlock the entry in time.
-func (e *planeEntry) lock() bool {
-	for range 1000 {
-		if atomic.CompareAndSwapUint32(&e.Lock, 0, daemonLock) {
-			return true
-		}
+// lock locks an entry against the data plane, which holds the lock only while it handles one packet.
+func (e *planeEntry) lock() {
+	for !atomic.CompareAndSwapUint32(&e.Lock, 0, daemonLock) {
 		runtime.Gosched()
 	}
-	return false
 }
 
 // read returns a consistent copy of an entry: two equal ones, between which the entry was not locked. It does not

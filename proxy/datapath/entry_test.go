@@ -13,12 +13,11 @@ func TestReadIsConsistent(t *testing.T) {
 	t.Cleanup(writer.Wait)
 	writer.Go(func() {
 		for t.Context().Err() == nil {
-			if e.lock() {
-				e.Generation++
-				e.Stall++
-				e.unlock()
-				runtime.Gosched()
-			}
+			e.lock()
+			e.Generation++
+			e.Stall++
+			e.unlock()
+			runtime.Gosched()
 		}
 	})
 	for range 200_000 {

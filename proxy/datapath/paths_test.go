@@ -190,12 +190,12 @@ func listed(t *testing.T, d *Datapath) (all []conn.Conn) {
 // expireHops saves the second after which the data plane would look at the routes again.
 func (l *pathLab) expireHops() {
 	for slot := range l.plane.table.entries {
-		if e := &l.plane.table.entries[slot]; e.lock() {
-			for i := range e.End {
-				e.End[i].Hop.Until = planeClock() - hopExpired
-			}
-			e.unlock()
+		e := &l.plane.table.entries[slot]
+		e.lock()
+		for i := range e.End {
+			e.End[i].Hop.Until = planeClock() - hopExpired
 		}
+		e.unlock()
 	}
 }
 

@@ -231,6 +231,22 @@ func TestLegsWithDifferentSources(t *testing.T) {
 	labtest.WaitFor(t, func() bool { return establishedPorts(d, firstSource)+establishedPorts(d, secondSource) == 0 })
 }
 
+// A standby that leaves out a record would reset that connection at a takeover.
+func TestRecordWaitsForLockedEntry(t *testing.T) {
+	d := tableOf(labtest.Rand(t), wordSlots)
+	record := d.table.entries[0]
+	record.Tenure, record.Conn.State = otherTenure, conn.ConnRecovering
+	clear(d.table.entries)
+	d.table.globals.Standby[0] = 1
+	e := &d.table.entries[0]
+	e.lock()
+	time.AfterFunc(100*time.Millisecond, e.unlock) // as if a hypervisor had paused the processor that handles a packet
+	d.replication.write(0, &record)
+	if got := e.read(); !got.IsLive() {
+		t.Error("the record was left out")
+	}
+}
+
 // A standby's ports follow the records, in whichever order the slots come. After a takeover, a late record takes no port
 // from a connection of this gateway.
 func TestRecordsClaimPorts(t *testing.T) {

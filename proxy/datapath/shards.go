@@ -123,6 +123,13 @@ func (book *serviceBook) shareOf(part conn.Part) int {
 	return share
 }
 
+// accountingOf returns shareOf a part, and whether the data plane counts the connections of the part's service.
+func (book *serviceBook) accountingOf(part conn.Part) (share int, needsLoads bool) {
+	book.mu.Lock()
+	defer book.mu.Unlock()
+	return book.shareOf(part), book.byID[part.Service()].NeedsLoads
+}
+
 // putShards writes the shared addresses and their shards to the data plane. The caller holds mu.
 func (book *serviceBook) putShards(to *planeMaps) error {
 	if len(book.byID) == 0 {
@@ -180,9 +187,10 @@ func (book *serviceBook) spreadOf(s *Service) planeSpread {
 func (book *serviceBook) renumberShards() {
 	for slot := range book.table.entries {
 		e := &book.table.entries[slot]
-		if !e.IsLive() || e.Termination == conn.TerminationStandIns || !e.lock() {
+		if !e.IsLive() || e.Termination == conn.TerminationStandIns {
 			continue
 		}
+		e.lock()
 		s, isConfigured := book.byID[e.Service]
 		if number, _ := book.shardOf(&s, e); isConfigured && number != e.Shard {
 			e.Shard = number

@@ -49,7 +49,8 @@ func (d *Datapath) IsSettled(service uint16) bool {
 // setStateful makes the open connections of a service follow a change of its key stateful.
 func (t *table) setStateful(service uint16, isStateful bool) {
 	for slot := range t.entries {
-		if e := &t.entries[slot]; e.Service == service && e.IsLive() && e.lock() {
+		if e := &t.entries[slot]; e.Service == service && e.IsLive() {
+			e.lock()
 			if e.Service == service {
 				e.Stateful = conn.Flag(isStateful)
 			}
@@ -113,9 +114,7 @@ func (d *Datapath) dropEnded(server uint16) {
 // evictEnded records that the server of a closed connection's leg was not meant to get all data.
 func (t *table) evictEnded(id conn.ID, leg int) {
 	e := &t.entries[id.Slot]
-	if !e.lock() {
-		return
-	}
+	e.lock()
 	defer e.unlock()
 	if e.Generation == id.Generation {
 		e.Conn.Leg[leg].State = conn.LegEvicted

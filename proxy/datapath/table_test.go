@@ -72,7 +72,7 @@ func age(t *testing.T, d *Datapath, slots int, by time.Duration) {
 	t.Helper()
 	for slot := range uint32(slots) {
 		e := &d.table.entries[slot]
-		labtest.WaitFor(t, e.lock)
+		e.lock()
 		e.SeenAt -= uint32(by.Milliseconds())
 		e.Conn.Client.CheckedAt -= uint32(by.Milliseconds())
 		e.unlock()

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"sttcp/cmd/admin"
+	"sttcp/cmd/sttcp/internal/lists"
 	"sttcp/proxy/catalog"
 	"sttcp/proxy/ops"
 	"sttcp/proxy/servers"
@@ -21,7 +22,7 @@ var errWitness = errors.New("this node is a witness, and knows only the virtual 
 // Run has the first shard's gateway carry out a command about a server or a service.
 func (b *Backend) Run(ctx context.Context, o ops.Operation) (ops.Outcome, error) {
 	decider := b.self
-	if s := find(b.services, o.Names); s != nil && s.VIP.Spread {
+	if s := lists.Find(b.services, o.Names); s != nil && s.VIP.Spread {
 		decider = b.shard(s.VIP.Name).Active
 	}
 	switch {
@@ -96,7 +97,7 @@ func (b *Backend) rebalance(o admin.SwitchoverRequest) error {
 		if shard.Of.Name != o.VIP && shard.Name != o.VIP {
 			continue
 		}
-		preferred := find(shard.Prefer, func(name string) bool { return b.node(name).Alive })
+		preferred := lists.Find(shard.Prefer, func(name string) bool { return b.node(name).Alive })
 		if preferred != "" && preferred != b.shard(shard.Name).Active {
 			errs = append(errs, b.Switchover(admin.SwitchoverRequest{VIP: shard.Name, To: preferred, Confirmed: o.Confirmed}))
 		}

@@ -10,6 +10,7 @@ import (
 	"sync"
 
 	"sttcp/cluster"
+	"sttcp/cmd/sttcp/internal/lists"
 	"sttcp/proxy/ops"
 )
 
@@ -102,7 +103,7 @@ func (b *Backend) newParty(ctx context.Context, shards []string) *party {
 
 // peer returns the gateway with a name, or nil.
 func (p *party) peer(name string) *peer {
-	return find(p.peers, func(other *peer) bool { return other.name == name })
+	return lists.Find(p.peers, func(other *peer) bool { return other.name == name })
 }
 
 // ask sends a request to all gateways at once, and returns the responses of those that answer.

@@ -15,6 +15,7 @@ import (
 
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
+	"sttcp/cmd/sttcp/internal/lists"
 	"sttcp/configs"
 	"sttcp/proxy/catalog"
 	"sttcp/proxy/ops"
@@ -89,18 +90,10 @@ func (b *Backend) isShared(service string) bool {
 
 // shard returns this node's view of the shard with a name.
 func (b *Backend) shard(name string) cluster.VirtualIP {
-	return find(b.cluster.VirtualIPs(), func(v cluster.VirtualIP) bool { return v.Name == name })
+	return lists.Find(b.cluster.VirtualIPs(), func(v cluster.VirtualIP) bool { return v.Name == name })
 }
 
 // node returns this node's view of the node with a name.
 func (b *Backend) node(name string) cluster.Node {
-	return find(b.cluster.Nodes(), func(n cluster.Node) bool { return n.Name == name })
-}
-
-// find returns the first element that matches, or the zero value.
-func find[T any](list []T, matches func(T) bool) (found T) {
-	if i := slices.IndexFunc(list, matches); i >= 0 {
-		return list[i]
-	}
-	return found
+	return lists.Find(b.cluster.Nodes(), func(n cluster.Node) bool { return n.Name == name })
 }

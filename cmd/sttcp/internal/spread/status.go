@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"sttcp/cmd/admin"
+	"sttcp/cmd/sttcp/internal/lists"
 	"sttcp/proxy/catalog"
 	"sttcp/proxy/status"
 )
@@ -89,9 +90,9 @@ func (b *Backend) Status() admin.Status {
 func (r response) viewOf(s *catalog.Service) status.View {
 	view := status.View{
 		Gateway:    r.gateway,
-		Service:    find(r.Status.Services, func(each status.Service) bool { return each.Name == s.Name }),
+		Service:    lists.Find(r.Status.Services, func(each status.Service) bool { return each.Name == s.Name }),
 		Servers:    slices.DeleteFunc(slices.Clone(r.Status.Servers), func(each status.Server) bool { return each.Service != s.Name }),
-		Protection: find(r.Status.Protection, func(each status.ServiceProtection) bool { return each.Service == s.Name }),
+		Protection: lists.Find(r.Status.Protection, func(each status.ServiceProtection) bool { return each.Service == s.Name }),
 	}
 	view.Service.Basis = r.Bases[s.Name]
 	return view
@@ -149,7 +150,7 @@ func (b *Backend) shares(gateways *party, all []response) (shares []admin.Share)
 		i := slices.IndexFunc(shares, func(s admin.Share) bool { return s.VirtualIP == shard.Of.Name && s.Gateway == holder })
 		if i < 0 {
 			i = len(shares)
-			r := find(all, func(r response) bool { return r.gateway == holder })
+			r := lists.Find(all, func(r response) bool { return r.gateway == holder })
 			shares = append(shares, admin.Share{VirtualIP: shard.Of.Name, Gateway: holder, Connections: r.connectionsAt(shard.Of.Name)})
 		}
 		shares[i].Shards++

@@ -13,6 +13,7 @@ import (
 
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
+	"sttcp/cmd/sttcp/internal/lists"
 	"sttcp/cmd/sttcp/internal/node/host"
 	"sttcp/cmd/sttcp/internal/node/reload"
 	"sttcp/configs"
@@ -160,7 +161,7 @@ func (b *Backend) ownVirtualIPs() (out []cluster.VirtualIP) {
 
 // Switchover hands a virtual IP over to another gateway.
 func (b *Backend) Switchover(o admin.SwitchoverRequest) error {
-	shard := find(b.Config.Shards(), func(s *configs.Shard) bool { return s.Name == o.VIP })
+	shard := lists.Find(b.Config.Shards(), func(s *configs.Shard) bool { return s.Name == o.VIP })
 	switch {
 	case shard == nil:
 		return fmt.Errorf("virtual IP %q: %w", o.VIP, ops.ErrUnknown)

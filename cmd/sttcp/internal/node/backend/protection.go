@@ -7,6 +7,7 @@ import (
 
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
+	"sttcp/cmd/sttcp/internal/lists"
 	"sttcp/configs"
 	"sttcp/proxy/status"
 )
@@ -14,8 +15,8 @@ import (
 // protectionOfServices returns for each configured service whether it would survive a server, and the active gateway.
 func protectionOfServices(cfg *configs.Config, st admin.Status) (out []status.ServiceProtection) {
 	for configured, s := range cfg.Services() {
-		vip := find(st.VirtualIPs, func(v cluster.VirtualIP) bool { return v.Name == configured.Name })
-		service := find(st.Services, func(each status.Service) bool { return each.Name == s.Name })
+		vip := lists.Find(st.VirtualIPs, func(v cluster.VirtualIP) bool { return v.Name == configured.Name })
+		service := lists.Find(st.Services, func(each status.Service) bool { return each.Name == s.Name })
 		p := status.ServiceProtection{Service: s.Name, VirtualIP: configured.Name}
 		var ofShards []status.Protection
 		for _, shard := range st.ServedShards(service) {
@@ -31,14 +32,6 @@ func protectionOfServices(cfg *configs.Config, st admin.Status) (out []status.Se
 		out = append(out, p)
 	}
 	return out
-}
-
-// find returns the first element that matches, or the zero value.
-func find[T any](list []T, matches func(T) bool) (found T) {
-	if i := slices.IndexFunc(list, matches); i >= 0 {
-		return list[i]
-	}
-	return found
 }
 
 // whyUnknown returns the protection as shown by a node that does not serve a virtual IP.
@@ -63,10 +56,10 @@ func withoutGateway(cfg *configs.Config, st admin.Status, vip cluster.VirtualIP,
 		return status.Protection{Survives: status.SurvivalNo, Reason: reason, Help: help}
 	}
 	standby := vip.Standby(st.Nodes)
-	impaired := find(standby, func(name string) bool { return slices.Contains(vip.LessEligible, name) })
-	cutOff := find(standby, func(name string) bool { return slices.Contains(vip.WithoutMajority, name) })
-	self := find(st.Nodes, func(n cluster.Node) bool { return n.Self })
-	differing := find(st.Nodes, func(n cluster.Node) bool {
+	impaired := lists.Find(standby, func(name string) bool { return slices.Contains(vip.LessEligible, name) })
+	cutOff := lists.Find(standby, func(name string) bool { return slices.Contains(vip.WithoutMajority, name) })
+	self := lists.Find(st.Nodes, func(n cluster.Node) bool { return n.Self })
+	differing := lists.Find(st.Nodes, func(n cluster.Node) bool {
 		return slices.Contains(standby, n.Name) && (!n.ConfigMatches || n.MaxConnections < self.MaxConnections)
 	})
 	switch {
@@ -99,7 +92,7 @@ func withoutGateway(cfg *configs.Config, st admin.Status, vip cluster.VirtualIP,
 
 // needsLease reports whether a virtual IP has a stateful service. Without a lease, a gateway serves none of its services.
 func needsLease(cfg *configs.Config, vip string) bool {
-	v := find(cfg.VirtualIPs, func(v configs.VirtualIP) bool { return v.Name == vip })
+	v := lists.Find(cfg.VirtualIPs, func(v configs.VirtualIP) bool { return v.Name == vip })
 	return v.HasStatefulService()
 }
 

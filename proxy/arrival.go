@@ -204,25 +204,21 @@ func (v *Shard) askServers(ctx context.Context) round {
 	found := round{late: map[*service]string{}}
 	var mu sync.Mutex
 	var asking sync.WaitGroup
-	ask := func(s *service, server int, source netip.Addr) {
-		result := s.health.CheckArrival(ctx, server, source)
+	ask := func(p legPath) {
+		result := p.service.health.CheckArrival(ctx, p.server, p.from)
 		mu.Lock()
 		defer mu.Unlock()
 		switch result {
 		case health.Arrived:
 			found.someArrive = true
 		case health.Late:
-			found.late[s] = s.FullName(server)
+			found.late[p.service] = p.service.FullName(p.server)
 		case health.Unknown:
 			found.someSilent = true
 		}
 	}
-	for _, s := range v.carried() {
-		for i, server := range s.Latest().Servers {
-			for _, source := range v.routedSources(s, server.Address) {
-				asking.Go(func() { ask(s, i, source) })
-			}
-		}
+	for _, p := range v.legPaths() {
+		asking.Go(func() { ask(p) })
 	}
 	asking.Wait()
 	return found

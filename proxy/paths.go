@@ -41,15 +41,24 @@ func (v *Shard) watchPaths(ctx context.Context) {
 	}
 }
 
-// silentPaths makes one round of probes. It skips the servers that are down.
-func (v *Shard) silentPaths(ctx context.Context) (silent []legPath) {
+// legPaths returns a path for each route that the shard's legs need, if the daemon can use the route's source address.
+func (v *Shard) legPaths() (all []legPath) {
 	for _, s := range v.carried() {
 		for i, server := range s.Latest().Servers {
-			from := s.sourceOfLegs(v, server.Address)
-			mustReply := from.IsValid() && v.isReached() && !s.health.IsDown(i)
-			if mustReply && s.health.CheckArrival(ctx, i, from) != health.Arrived {
-				silent = append(silent, legPath{s, i, from})
+			for _, source := range v.routedSources(s, server.Address) {
+				all = append(all, legPath{s, i, source})
 			}
+		}
+	}
+	return all
+}
+
+// silentPaths makes one round of probes. It skips the servers that are down.
+func (v *Shard) silentPaths(ctx context.Context) (silent []legPath) {
+	for _, p := range v.legPaths() {
+		mustReply := v.isReached() && !p.service.health.IsDown(p.server)
+		if mustReply && p.service.health.CheckArrival(ctx, p.server, p.from) != health.Arrived {
+			silent = append(silent, p)
 		}
 	}
 	return silent

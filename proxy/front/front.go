@@ -93,15 +93,6 @@ func CallerOf(conn net.Conn) Caller {
 	return Caller{From: unmap(conn.RemoteAddr()), To: unmap(conn.LocalAddr())}
 }
 
-// Origin is what limits regard as one client: an IPv4 address, or an IPv6 /64, because one host can use all of its addresses.
-type Origin struct{ netip.Prefix }
-
-// OriginOf returns the origin of a client's address.
-func OriginOf(address netip.Addr) Origin {
-	prefix, _ := address.Prefix(min(address.BitLen(), 64)) // the length suits the address
-	return Origin{prefix}
-}
-
 // Reset closes a connection by a RST.
 func Reset(conn *net.TCPConn) {
 	_ = conn.SetLinger(0) // both fail only if it is closed already

@@ -1,12 +1,11 @@
 package join
 
 import (
-	"cmp"
 	"maps"
-	"net/netip"
 	"slices"
 	"sync/atomic"
 
+	"sttcp/proxy/origin"
 	"sttcp/proxy/protocol/session"
 )
 
@@ -68,27 +67,20 @@ func (j *Joiner) keepWithinBudget(c *tracked) {
 		if budget.Used() <= goal {
 			return
 		}
-		j.shrink(each)
+		j.shrink(each.Item)
 	}
 }
 
-// largestFirst returns the connections that use memory, in the order in which they give it up: next is always the largest connection of the
-// client that has the most memory left. An address counts as another client for each service, because a proxy in front may serve all of them.
-func (j *Joiner) largestFirst() []*tracked {
+// largestFirst returns the connections that use memory, in the order in which they give it up. An origin counts as another client for
+// each service, because a proxy in front may serve all of them.
+func (j *Joiner) largestFirst() []origin.Ranked[*tracked] {
 	type client struct {
 		service *service
-		address netip.Addr
+		from    origin.ID
 	}
+	clientOf := func(c *tracked) client { return client{c.service, origin.Of(c.client)} }
 	all := slices.DeleteFunc(slices.Collect(maps.Values(j.conns)), func(c *tracked) bool { return c.charged == 0 })
-	slices.SortFunc(all, func(a, b *tracked) int { return cmp.Or(a.charged-b.charged, cmp.Compare(a.id.Slot, b.id.Slot)) })
-	ofClient, withSmaller := map[client]int{}, make(map[*tracked]int, len(all))
-	for _, c := range all {
-		owner := client{c.service, c.client}
-		ofClient[owner] += c.charged
-		withSmaller[c] = ofClient[owner]
-	}
-	slices.SortFunc(all, func(a, b *tracked) int { return withSmaller[b] - withSmaller[a] })
-	return all
+	return origin.HeaviestFirst(all, clientOf, func(c *tracked) int { return c.charged })
 }
 
 // shrink frees a connection's memory. If the client must wait anyway, its held segments go first, because it retransmits them.

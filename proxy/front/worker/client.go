@@ -37,7 +37,7 @@ type client struct {
 	// worker.mu guards the other fields.
 	caller    front.Caller // only the client's goroutine writes it, before the Handler runs
 	stage     stage
-	origin    *origin                   // in the crowd, while it is pending
+	origin    *cohort                   // in the crowd, while it is pending
 	place     *list.Element             // in its origin
 	dismiss   func(quiet time.Duration) // may be nil
 	timer     *time.Timer               // limits the stage

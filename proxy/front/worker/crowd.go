@@ -4,7 +4,7 @@ import (
 	"container/heap"
 	"container/list"
 
-	"sttcp/proxy/front"
+	"sttcp/proxy/origin"
 )
 
 // crowd contains the clients that have not finished their handshake or login, by their origin. The zero value is empty.
@@ -13,33 +13,33 @@ import (
 // and even a client from the flood's origin has as much time as the flood needs to fill the room.
 type crowd struct {
 	size    int
-	origins map[front.Origin]*origin
+	origins map[origin.ID]*cohort
 	ranking ranking
 }
 
-// origin contains the clients of one front.Origin.
-type origin struct {
-	id       front.Origin
+// cohort contains the clients of one origin.
+type cohort struct {
+	id       origin.ID
 	clients  list.List // of *client, oldest first; never empty
 	rank     int       // index in the ranking
 	servedAt uint64    // processors.served when it last got a processor
 }
 
-func (o *origin) oldest() *client { return o.clients.Front().Value.(*client) }
+func (o *cohort) oldest() *client { return o.clients.Front().Value.(*client) }
 
 func (cr *crowd) add(c *client) {
 	if cr.origins == nil {
-		cr.origins = map[front.Origin]*origin{}
+		cr.origins = map[origin.ID]*cohort{}
 	}
 	cr.size++
-	id := front.OriginOf(c.caller.From.Addr())
+	id := origin.Of(c.caller.From.Addr())
 	if o := cr.origins[id]; o != nil {
 		c.origin = o
 		c.place = o.clients.PushBack(c)
 		heap.Fix(&cr.ranking, o.rank)
 		return
 	}
-	o := &origin{id: id}
+	o := &cohort{id: id}
 	cr.origins[id] = o
 	c.origin = o
 	c.place = o.clients.PushBack(c)
@@ -64,7 +64,7 @@ func (cr *crowd) remove(c *client) {
 func (cr *crowd) worst() *client { return cr.ranking[0].oldest() }
 
 // ranking is a heap.Interface. Its first origin has the most clients, and of such origins the oldest client.
-type ranking []*origin
+type ranking []*cohort
 
 func (r ranking) Len() int { return len(r) }
 
@@ -82,7 +82,7 @@ func (r ranking) Swap(i, j int) {
 }
 
 func (r *ranking) Push(x any) {
-	o := x.(*origin)
+	o := x.(*cohort)
 	o.rank = len(*r)
 	*r = append(*r, o)
 }

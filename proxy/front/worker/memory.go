@@ -1,14 +1,13 @@
 package worker
 
 import (
-	"cmp"
 	"runtime"
 	"runtime/metrics"
-	"slices"
 	"time"
 
 	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
+	"sttcp/proxy/origin"
 )
 
 const (
@@ -55,41 +54,35 @@ func usedMemory() int {
 // load is a client with a measure of the memory that it can hold.
 type load struct {
 	client   *client
-	origin   front.Origin
+	origin   origin.ID
 	describe front.Describe // may be nil
 	weight   int
 }
 
 // shed aborts the heaviest clients of the heaviest origin, until that has lost half of its weight.
 func (w *worker) shed() {
-	loads := w.weigh()
-	weights := map[front.Origin]int{}
-	var heaviest front.Origin
-	for _, l := range loads {
-		weights[l.origin] += l.weight
-		if weights[l.origin] > weights[heaviest] {
-			heaviest = l.origin
-		}
+	ranked := origin.HeaviestFirst(w.weigh(), func(l load) origin.ID { return l.origin }, func(l load) int { return l.weight })
+	if len(ranked) == 0 {
+		return
 	}
+	heaviest, weight := ranked[0].Item.origin, ranked[0].Left
 	w.log.Warn("the worker lacks memory, and resets clients", "origin", heaviest.String(),
 		"remedy", "raise node.worker.max_memory, unless it is an attack")
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	left := weights[heaviest]
-	for _, l := range loads {
-		if left > weights[heaviest]/2 && l.origin == heaviest {
-			w.abort(l.client, conn.EndWorkerFull)
-			left -= l.weight
+	for _, each := range ranked {
+		if each.Item.origin == heaviest && each.Left > weight/2 {
+			w.abort(each.Item.client, conn.EndWorkerFull)
 		}
 	}
 }
 
-// weigh returns the clients that are not aborted, the heaviest first.
+// weigh returns the clients that are not aborted.
 func (w *worker) weigh() (loads []load) {
 	w.mu.Lock()
 	for _, c := range w.clients {
 		if c.stage < aborted {
-			loads = append(loads, load{client: c, origin: front.OriginOf(c.caller.From.Addr()), describe: c.describe, weight: 1})
+			loads = append(loads, load{client: c, origin: origin.Of(c.caller.From.Addr()), describe: c.describe, weight: 1})
 		}
 	}
 	w.mu.Unlock()
@@ -101,6 +94,5 @@ func (w *worker) weigh() (loads []load) {
 			})
 		}
 	}
-	slices.SortFunc(loads, func(a, b load) int { return cmp.Compare(b.weight, a.weight) })
 	return loads
 }

@@ -107,9 +107,9 @@ func (p *processors) release(c *client) {
 
 // next returns the index of the waiter that gets the next processor.
 func (p *processors) next() (best int) {
-	rank := func(o *origin) uint64 { return uint64(o.clients.Len()) }
+	rank := func(o *cohort) uint64 { return uint64(o.clients.Len()) }
 	if p.served%2 == 1 {
-		rank = func(o *origin) uint64 { return o.servedAt }
+		rank = func(o *cohort) uint64 { return o.servedAt }
 	}
 	for i, w := range p.waiters {
 		if rank(w.client.origin) <= rank(p.waiters[best].client.origin) {

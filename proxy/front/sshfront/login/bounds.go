@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/proxy/front"
+	"sttcp/proxy/origin"
 )
 
 const (
@@ -138,12 +139,12 @@ func (k limitedKey) SignWithAlgorithm(random io.Reader, data []byte, algorithm s
 type guesses struct {
 	now     func() time.Time
 	mu      sync.Mutex
-	paidAt  map[front.Origin]time.Time // when the origin has all its guesses again
+	paidAt  map[origin.ID]time.Time // when the origin has all its guesses again
 	sweptAt time.Time
 }
 
 // take waits until an origin may try a secret. It returns false if ctx ends first.
-func (g *guesses) take(ctx context.Context, from front.Origin) bool {
+func (g *guesses) take(ctx context.Context, from origin.ID) bool {
 	for !g.tryTake(from) {
 		select {
 		case <-time.After(guessRecheck):
@@ -154,13 +155,13 @@ func (g *guesses) take(ctx context.Context, from front.Origin) bool {
 	return true
 }
 
-func (g *guesses) tryTake(from front.Origin) bool {
+func (g *guesses) tryTake(from origin.ID) bool {
 	const maxDebt = guessBurst * guessEvery
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	now := g.now()
 	if now.Sub(g.sweptAt) > maxDebt { // so the map has only the origins of the last minute
-		maps.DeleteFunc(g.paidAt, func(_ front.Origin, paidAt time.Time) bool { return paidAt.Before(now) })
+		maps.DeleteFunc(g.paidAt, func(_ origin.ID, paidAt time.Time) bool { return paidAt.Before(now) })
 		g.sweptAt = now
 	}
 	debt := max(0, g.paidAt[from].Sub(now)) + guessEvery
@@ -172,7 +173,7 @@ func (g *guesses) tryTake(from front.Origin) bool {
 }
 
 // refund undoes a take.
-func (g *guesses) refund(to front.Origin) {
+func (g *guesses) refund(to origin.ID) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if paidAt, hasDebt := g.paidAt[to]; hasDebt {
@@ -183,8 +184,8 @@ func (g *guesses) refund(to front.Origin) {
 // idlers keeps logins that wait for their clients from filling the servers' room for unfinished logins.
 type idlers struct {
 	after   time.Duration
-	mu      sync.Mutex                // also held during giveWay
-	waiting map[front.Origin][]*idler // oldest first; no list is empty
+	mu      sync.Mutex             // also held during giveWay
+	waiting map[origin.ID][]*idler // oldest first; no list is empty
 }
 
 // idler is a login that waits for its client.
@@ -195,7 +196,7 @@ type idler struct {
 
 // watch counts a login as idle when it has waited for a while, or calls giveWay if its origin has enough idle ones.
 // When stop has returned, the login is not counted, and giveWay does not run. stop may be called repeatedly.
-func (i *idlers) watch(from front.Origin, giveWay func()) (stop func()) {
+func (i *idlers) watch(from origin.ID, giveWay func()) (stop func()) {
 	login := &idler{since: time.Now(), giveWay: giveWay}
 	timer := time.AfterFunc(i.after, func() {
 		i.mu.Lock()
@@ -223,7 +224,7 @@ func (i *idlers) makeRoom() {
 	if len(i.waiting) == 0 {
 		return
 	}
-	worst := slices.MaxFunc(slices.Collect(maps.Keys(i.waiting)), func(a, b front.Origin) int {
+	worst := slices.MaxFunc(slices.Collect(maps.Keys(i.waiting)), func(a, b origin.ID) int {
 		ofA, ofB := i.waiting[a], i.waiting[b]
 		return cmp.Or(cmp.Compare(len(ofA), len(ofB)), ofB[0].since.Compare(ofA[0].since))
 	})
@@ -232,7 +233,7 @@ func (i *idlers) makeRoom() {
 	i.remove(worst, oldest)
 }
 
-func (i *idlers) remove(from front.Origin, login *idler) {
+func (i *idlers) remove(from origin.ID, login *idler) {
 	login.giveWay = nil
 	i.waiting[from] = slices.DeleteFunc(i.waiting[from], func(other *idler) bool { return other == login })
 	if len(i.waiting[from]) == 0 {

@@ -5,14 +5,14 @@ import (
 	"testing"
 	"time"
 
-	"sttcp/proxy/front"
+	"sttcp/proxy/origin"
 )
 
 func TestGuessesAreRegainedAndForgotten(t *testing.T) {
 	now := time.Unix(1e9, 0)
-	g := guesses{now: func() time.Time { return now }, paidAt: map[front.Origin]time.Time{}}
+	g := guesses{now: func() time.Time { return now }, paidAt: map[origin.ID]time.Time{}}
 	takeAll := func(address string) (count int) {
-		for count < 1000 && g.tryTake(front.OriginOf(netip.MustParseAddr(address))) {
+		for count < 1000 && g.tryTake(origin.Of(netip.MustParseAddr(address))) {
 			count++
 		}
 		return count

@@ -18,6 +18,7 @@ import (
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/keys"
 	"sttcp/proxy/front/sshfront/relay"
+	"sttcp/proxy/origin"
 )
 
 const (
@@ -55,8 +56,8 @@ func NewAcceptor(service front.Service, keys *keys.SSH) *Acceptor {
 		service:  service,
 		keys:     keys,
 		methods:  []string{methodPassword, methodInteractive},
-		guesses:  guesses{now: time.Now, paidAt: map[front.Origin]time.Time{}},
-		idlers:   idlers{after: idleAfter, waiting: map[front.Origin][]*idler{}},
+		guesses:  guesses{now: time.Now, paidAt: map[origin.ID]time.Time{}},
+		idlers:   idlers{after: idleAfter, waiting: map[origin.ID][]*idler{}},
 		warnings: warnings{loggedAt: map[[2]string]time.Time{}},
 
 		busyTimeout: busyTimeout,
@@ -80,7 +81,7 @@ func (a *Acceptor) Accept(ctx context.Context, client front.Client) (relay.Peer,
 
 	caller := client.Caller()
 	l := &login{
-		Acceptor: a, ctx: loginCtx, client: client, caller: caller, origin: front.OriginOf(caller.From.Addr()),
+		Acceptor: a, ctx: loginCtx, client: client, caller: caller, origin: origin.Of(caller.From.Addr()),
 		legs: newLegs(a, caller), resume: func() {},
 	}
 	socket := &strangerConn{Conn: client.Conn(), client: client}
@@ -105,7 +106,7 @@ type login struct {
 	ctx    context.Context // ends when the client has gone, and closes the legs then
 	client front.Client
 	caller front.Caller
-	origin front.Origin
+	origin origin.ID
 	legs   *legs
 
 	preAuth  ssh.ServerPreAuthConn // nil during the key exchange

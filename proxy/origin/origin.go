@@ -1,0 +1,37 @@
+// Package origin decides which client must give way when all clients together use too much.
+package origin
+
+import (
+	"cmp"
+	"net/netip"
+	"slices"
+)
+
+// ID is what limits regard as one client: an IPv4 address, or an IPv6 /64, because one host can use all of its addresses.
+type ID struct{ netip.Prefix }
+
+// Of returns the origin of a client's address.
+func Of(address netip.Addr) ID {
+	prefix, _ := address.Prefix(min(address.BitLen(), 64)) // the length suits the address
+	return ID{prefix}
+}
+
+// Ranked is an item in the result of HeaviestFirst.
+type Ranked[Item any] struct {
+	Item Item
+	Left int // the weight of this item and of its owner's later items
+}
+
+// HeaviestFirst returns items in the order in which they give way: next is always the heaviest item of the owner that has the most
+// weight left. So a flood displaces only its own items.
+func HeaviestFirst[Item any, Owner comparable](items []Item, ownerOf func(Item) Owner, weightOf func(Item) int) []Ranked[Item] {
+	ranked := make([]Ranked[Item], 0, len(items))
+	sums := map[Owner]int{}
+	for _, item := range slices.SortedFunc(slices.Values(items), func(a, b Item) int { return cmp.Compare(weightOf(a), weightOf(b)) }) {
+		owner := ownerOf(item)
+		sums[owner] += weightOf(item)
+		ranked = append(ranked, Ranked[Item]{item, sums[owner]})
+	}
+	slices.SortFunc(ranked, func(a, b Ranked[Item]) int { return cmp.Compare(b.Left, a.Left) })
+	return ranked
+}

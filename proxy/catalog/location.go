@@ -67,6 +67,31 @@ func (a Location) hasPortOf(b Location) bool {
 	return slices.ContainsFunc(a.Ports, func(r configs.PortRange) bool { return slices.ContainsFunc(b.Ports, r.Overlaps) })
 }
 
+// The signs that a service continues a former service. Each sign outweighs all earlier signs together.
+const (
+	hadAllServers = 1 << iota
+	hadSameClients
+	hadSomeServer
+
+	// MaxLikeness is the highest result of Likeness.
+	MaxLikeness = hadAllServers + hadSameClients + hadSomeServer
+)
+
+// Likeness ranks the former services that a service may continue after an edit; 0 means that they have nothing in common. The service
+// is given by its location and those of its servers, the former service by its location and a test for its servers.
+func Likeness(at Location, servers []Location, formerAt Location, hadServer func(Location) bool) (score int) {
+	if slices.ContainsFunc(servers, hadServer) {
+		score += hadSomeServer
+	}
+	if at.Overlaps(formerAt) {
+		score += hadSameClients
+	}
+	if !slices.ContainsFunc(servers, func(server Location) bool { return !hadServer(server) }) {
+		score += hadAllServers
+	}
+	return score
+}
+
 // String returns the addresses, the host name and the ports, separated by spaces.
 func (a Location) String() string {
 	var words []string

@@ -131,21 +131,18 @@ func (n *Numbering) Store() {
 }
 
 // match returns for each service the former one that it continues, or the zero value, and the former ones that none continues.
-// A service continues the one with its servers, or else the one at its location.
+// The pairs that are most alike are matched first, because two services cannot have the same IDs.
 func match(services []*Service, stored []numberedService) (formers, removed []numberedService) {
-	hasLocation := func(s *Service, former numberedService) bool { return s.Location().Overlaps(former.Location) }
-	hasServer := func(s *Service, former numberedService) bool {
-		return slices.ContainsFunc(s.ServerLocations(), func(at Location) bool { return former.find(at) >= 0 })
-	}
-	hasBoth := func(s *Service, former numberedService) bool { return hasLocation(s, former) && hasServer(s, former) }
 	formers = make([]numberedService, len(services))
 	removed = slices.Clone(stored)
-	for _, continues := range []func(*Service, numberedService) bool{hasBoth, hasServer, hasLocation} {
+	for least := MaxLikeness; least > 0; least-- {
 		for i, s := range services {
 			if formers[i].IDs != nil {
 				continue
 			}
-			if k := slices.IndexFunc(removed, func(former numberedService) bool { return continues(s, former) }); k >= 0 {
+			at, servers := s.Location(), s.ServerLocations()
+			continues := func(former numberedService) bool { return Likeness(at, servers, former.Location, former.has) >= least }
+			if k := slices.IndexFunc(removed, continues); k >= 0 {
 				formers[i] = removed[k]
 				removed = slices.Delete(removed, k, k+1)
 			}
@@ -158,6 +155,8 @@ func match(services []*Service, stored []numberedService) (formers, removed []nu
 func (s numberedService) find(at Location) int {
 	return slices.IndexFunc(s.Servers, func(server numberedServer) bool { return server.Location.Overlaps(at) })
 }
+
+func (s numberedService) has(at Location) bool { return s.find(at) >= 0 }
 
 // areUnchanged reports whether the services need exactly the IDs of the former ones.
 func areUnchanged(services []*Service, formers []numberedService) bool {

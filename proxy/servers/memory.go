@@ -225,16 +225,11 @@ func (s formerService) knows(next ServiceDecisions) int {
 	return len(slices.DeleteFunc(slices.Clone(next.Programs), func(at catalog.Location) bool { return s.indexOf(at) < 0 }))
 }
 
-// likenessTo ranks the former services that another one may continue. Each sign outweighs all later ones together.
-func (s formerService) likenessTo(next ServiceDecisions) (score int) {
-	known := s.knows(next)
-	hasSameClients := next.Location.Overlaps(s.Location)
-	knowsItsData := next.Stateful && s.Stateful && (known > 0 || hasSameClients)
-	for _, sign := range []bool{knowsItsData && known > 0, knowsItsData, known > 0, hasSameClients, known == len(next.Programs)} {
-		score *= 2
-		if sign {
-			score++
-		}
+// likenessTo is catalog.Likeness, but a stateful service prefers any related stateful service, because only that knows about its data.
+func (s formerService) likenessTo(next ServiceDecisions) int {
+	score := catalog.Likeness(next.Location, next.Programs, s.Location, func(at catalog.Location) bool { return s.indexOf(at) >= 0 })
+	if score > 0 && next.Stateful && s.Stateful {
+		score += catalog.MaxLikeness
 	}
 	return score
 }

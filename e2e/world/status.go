@@ -49,7 +49,12 @@ func (w *World) WaitNoConnections() {
 
 // HasWorkingBackup reports whether a connection is protected, or lacks only the bytes that a takeover has skipped.
 func HasWorkingBackup(c status.Connection) bool {
-	return c.Protected || c.Risk == survey.DigestsRestarted
+	return c.Protected || HasSkippedBytes(c)
+}
+
+// HasSkippedBytes reports whether a connection's risk is that a takeover has left some bytes uncompared.
+func HasSkippedBytes(c status.Connection) bool {
+	return c.Risk == survey.Uncompared && c.Unprotected == survey.Risk{Kind: survey.DigestsRestarted}.Sentence()
 }
 
 // AwaitStatusOf waits until the status of a connection meets a condition, and returns it.

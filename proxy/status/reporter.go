@@ -194,7 +194,7 @@ func describe(c survey.Connection) Connection {
 	out := Connection{
 		ID: ConnectionID(c.ID), Service: s.Name, Client: c.Client.String(), Address: c.Destination.String(), Shard: int(c.Shard),
 		In: c.FromClient, Out: c.ToClient, AgeMS: c.Age.Milliseconds(), IdleMS: c.Idle.Milliseconds(),
-		Protected: !risk.Exists(), Risk: risk.Kind, Unprotected: risk.Sentence(), Unverified: risk.Kind.IsUnverified(),
+		Protected: !risk.Exists(), Risk: risk.Kind.WithoutDetail(), Unprotected: risk.Sentence(), Unverified: risk.Kind.IsUnverified(),
 		CannotJoin: joins.WhyCannotJoin(), JoinFailure: join.Reasons[joins.Failure], Joins: joins.Joins, Termination: terminationOf(s),
 	}
 	if s.Resumes() && out.Protected && !c.HasTwoLegs() {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"os"
 	"slices"
+	"strings"
 
 	"sttcp/proxy/conn"
 	"sttcp/proxy/datapath"
@@ -30,15 +31,17 @@ const (
 	OtherServerClosed  RiskKind = "server_closed"
 	OtherServerLags    RiskKind = "server_lags"
 	Differs            RiskKind = "differs"
-	Disputed           RiskKind = "disputed"
 	Uncompared         RiskKind = "uncompared"
-	Unconfirmed        RiskKind = "unconfirmed"
-	DigestsRestarted   RiskKind = "digests_restarted"
 	Unheard            RiskKind = "unheard"
 	ReplayedAll        RiskKind = "replayed_all"
 	ServiceRemoved     RiskKind = "service_removed"
 	ServiceUnprotected RiskKind = "service_unprotected"
 	ServiceUnverified  RiskKind = "service_unverified"
+
+	// The details of Uncompared. Commands tolerate different details, but an operator sees one risk, see WithoutDetail.
+	Disputed         = Uncompared + "/disputed"
+	Unconfirmed      = Uncompared + "/unconfirmed"
+	DigestsRestarted = Uncompared + "/digests_restarted"
 
 	// The kinds of a connection with one leg that resumes.
 	NeedsTwoLegs  RiskKind = "needs_two_legs"
@@ -236,6 +239,12 @@ func (c Connection) backupConditions(losesPrimary bool, other conn.Leg) []condit
 
 // Exists reports whether there is a risk.
 func (r Risk) Exists() bool { return r.Kind != NoRisk }
+
+// WithoutDetail returns the kind that operators see. The risk's sentence has the detail.
+func (k RiskKind) WithoutDetail() RiskKind {
+	general, _, _ := strings.Cut(string(k), "/")
+	return RiskKind(general)
+}
 
 // IsUnverified reports whether nothing is known against the connection, but something is missing that would show its protection.
 func (k RiskKind) IsUnverified() bool {

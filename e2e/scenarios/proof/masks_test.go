@@ -12,7 +12,6 @@ import (
 	"sttcp/e2e/rig"
 	"sttcp/e2e/world"
 	"sttcp/proxy/status"
-	"sttcp/proxy/survey"
 )
 
 // maskedWeb has two headers that differ in each response. The mask of the second one is for heads, like that of Date.
@@ -166,7 +165,7 @@ func TestSkippedBytesAreUnverified(t *testing.T) {
 	d.FollowTakeover()
 
 	d.Submit(opaque, "GET", "")
-	primary := d.AwaitStatusOf(opaque, "a doubt", func(s status.Connection) bool { return s.Risk == survey.DigestsRestarted && s.Unverified }).Primary
+	primary := d.AwaitStatusOf(opaque, "a doubt", func(s status.Connection) bool { return world.HasSkippedBytes(s) && s.Unverified }).Primary
 	d.WantOutput(d.Command("server drain opaque/"+primary, true), opaque.LocalAddr().String(), "were not compared")
 	d.Submit(opaque, "GET", "")
 	d.Must(d.HasLegs(opaque, "s1", "s2"))

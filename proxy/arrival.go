@@ -16,7 +16,7 @@ import (
 	"sttcp/proxy/wait"
 )
 
-// In a routed network, packets reach a new active gateway only when the route to the virtual IP has followed. Until then all
+// In a routed network, packets reach a new active gateway only when the route to the shard has followed. Until then all
 // servers would seem silent, or worse, only some of them. So after a takeover the gateway awaits the route: its health
 // checks still come from its own address, and the data plane pauses each service with a server whose route is late.
 
@@ -29,7 +29,7 @@ const (
 	stragglersShare = 4
 )
 
-// routeWait is one wait for the route to the virtual IP.
+// routeWait is one wait for the route to the shard.
 type routeWait struct {
 	deadline time.Time
 	last     round // guarded by arrival.mu
@@ -50,7 +50,7 @@ func (r round) isMissing() bool { return len(r.late) > 0 && !r.someArrive }
 
 func (r round) lateServers() []string { return slices.Sorted(maps.Values(r.late)) }
 
-// arrival is what a gateway knows about the route to the virtual IP.
+// arrival is what a gateway knows about the route to the shard.
 type arrival struct {
 	due chan struct{} // signals followRoute that the host has the address
 
@@ -90,117 +90,117 @@ func (a *arrival) startAsking() {
 	}
 }
 
-// AwaitsRoute reports whether this gateway has taken the virtual IP over, but does not know yet that the servers' packets arrive.
-func (v *Shard) AwaitsRoute() bool {
-	wait, _ := v.arrival.current()
+// AwaitsRoute reports whether this gateway has taken the shard over, but does not know yet that the servers' packets arrive.
+func (shard *Shard) AwaitsRoute() bool {
+	wait, _ := shard.arrival.current()
 	return wait != nil
 }
 
-// isReached reports whether the servers' packets to the virtual IP reach this gateway, as far as it knows.
-func (v *Shard) isReached() bool { return !v.isStandby.Load() && !v.AwaitsRoute() }
+// isReached reports whether the servers' packets to the shard reach this gateway, as far as it knows.
+func (shard *Shard) isReached() bool { return !shard.isStandby.Load() && !shard.AwaitsRoute() }
 
-// Pause makes the data plane drop the virtual IP's packets until a time, in nanoseconds of CLOCK_BOOTTIME, or until this
+// Pause makes the data plane drop the shard's packets until a time, in nanoseconds of CLOCK_BOOTTIME, or until this
 // gateway takes it over. The connections then stay as the next active gateway knows them.
-func (v *Shard) Pause(until uint64) {
-	v.arrival.mu.Lock()
-	defer v.arrival.mu.Unlock()
-	v.arrival.yielding = until
-	v.applyPause()
+func (shard *Shard) Pause(until uint64) {
+	shard.arrival.mu.Lock()
+	defer shard.arrival.mu.Unlock()
+	shard.arrival.yielding = until
+	shard.applyPause()
 }
 
 // applyPause tells the data plane until when it must pause. The caller holds arrival.mu.
-func (v *Shard) applyPause() {
-	for _, s := range v.services {
-		until := v.arrival.yielding
-		if wait := v.arrival.wait; wait != nil && wait.last.late[s] != "" {
+func (shard *Shard) applyPause() {
+	for _, s := range shard.services {
+		until := shard.arrival.yielding
+		if wait := shard.arrival.wait; wait != nil && wait.last.late[s] != "" {
 			until = max(until, datapath.BootTime()+uint64(pauseFor))
 		}
-		v.c.datapath.Pause(v.part(s.ID), until)
+		shard.c.datapath.Pause(shard.part(s.ID), until)
 	}
 }
 
 // inheritRouteWait goes on waiting if the former daemon has left the data plane of an active gateway paused.
-func (v *Shard) inheritRouteWait() {
-	isPaused := slices.ContainsFunc(v.services, func(s *service) bool { return v.c.datapath.IsPaused(v.part(s.ID)) })
-	if isPaused && !v.isStandby.Load() {
-		v.arrival.changeRole(true, v.cfg.RouteTimeout)
-		v.arrival.startAsking()
+func (shard *Shard) inheritRouteWait() {
+	isPaused := slices.ContainsFunc(shard.services, func(s *service) bool { return shard.c.datapath.IsPaused(shard.part(s.ID)) })
+	if isPaused && !shard.isStandby.Load() {
+		shard.arrival.changeRole(true, shard.cfg.RouteTimeout)
+		shard.arrival.startAsking()
 	}
 }
 
-// followRoute awaits the route to the virtual IP after each takeover, until ctx ends.
-func (v *Shard) followRoute(ctx context.Context) {
+// followRoute awaits the route to the shard after each takeover, until ctx ends.
+func (shard *Shard) followRoute(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-v.arrival.due:
+		case <-shard.arrival.due:
 		}
-		if wait, _ := v.arrival.current(); wait != nil {
-			v.awaitRoute(ctx, wait)
+		if wait, _ := shard.arrival.current(); wait != nil {
+			shard.awaitRoute(ctx, wait)
 		}
 	}
 }
 
 // awaitRoute asks the servers until their packets arrive, or this gateway's role changes. The deadline ends the wait for some
 // servers, but not for all: a gateway without the route can serve nobody, and hands over (see lacksRoute).
-func (v *Shard) awaitRoute(ctx context.Context, current *routeWait) {
+func (shard *Shard) awaitRoute(ctx context.Context, current *routeWait) {
 	began := time.Now()
 	var stragglersEnd time.Time
 	var wasLate, wasOverdue bool
 	for ; ; wait.Sleep(ctx, askRouteEvery) {
-		found := v.askServers(ctx)
+		found := shard.askServers(ctx)
 		now := time.Now()
 		if found.someArrive && stragglersEnd.IsZero() {
-			stragglersEnd = now.Add(v.cfg.RouteTimeout / stragglersShare)
+			stragglersEnd = now.Add(shard.cfg.RouteTimeout / stragglersShare)
 		}
 		isOverdue := now.After(current.deadline)
 		if found.someArrive {
 			isOverdue = now.After(stragglersEnd)
 		}
 		isOver := found.isComplete() || isOverdue && !found.isMissing()
-		if ctx.Err() != nil || !v.noteRound(current, found, isOver) {
+		if ctx.Err() != nil || !shard.noteRound(current, found, isOver) {
 			return
 		}
 		isLate := len(found.late) > 0
 		switch {
 		case isLate && !wasLate:
-			v.c.log.Warn("waiting for the route to the virtual IP", "virtual_ip", v.cfg.Name, "servers", found.lateServers())
+			shard.c.log.Warn("waiting for the route to the virtual IP", "virtual_ip", shard.cfg.Name, "servers", found.lateServers())
 		case isLate && isOverdue && !wasOverdue:
-			v.c.log.Error("the route to the virtual IP has not followed", "virtual_ip", v.cfg.Name, "servers", found.lateServers())
+			shard.c.log.Error("the route to the virtual IP has not followed", "virtual_ip", shard.cfg.Name, "servers", found.lateServers())
 			wasOverdue = true
 		case found.isComplete() && wasLate:
-			v.c.log.Info("the route to the virtual IP has followed", "virtual_ip", v.cfg.Name, "waited", now.Sub(began))
+			shard.c.log.Info("the route to the virtual IP has followed", "virtual_ip", shard.cfg.Name, "waited", now.Sub(began))
 		}
 		wasLate = wasLate || isLate
 		if isOver {
 			break
 		}
 	}
-	v.takeOverHealth()
+	shard.takeOverHealth()
 	if wasLate { // the replies to the first probes went elsewhere
-		v.recheck()
+		shard.recheck()
 	}
 }
 
 // noteRound records a round's result, and pauses the data plane or lets it go on.
 // It returns false if the wait is no longer current.
-func (v *Shard) noteRound(wait *routeWait, found round, isOver bool) bool {
-	v.arrival.mu.Lock()
-	defer v.arrival.mu.Unlock()
-	if v.arrival.wait != wait {
+func (shard *Shard) noteRound(wait *routeWait, found round, isOver bool) bool {
+	shard.arrival.mu.Lock()
+	defer shard.arrival.mu.Unlock()
+	if shard.arrival.wait != wait {
 		return false
 	}
 	wait.last = found
 	if isOver {
-		v.arrival.wait = nil
+		shard.arrival.wait = nil
 	}
-	v.applyPause()
+	shard.applyPause()
 	return true
 }
 
 // askServers checks for all servers at once whether their packets to the legs' source addresses arrive.
-func (v *Shard) askServers(ctx context.Context) round {
+func (shard *Shard) askServers(ctx context.Context) round {
 	found := round{late: map[*service]string{}}
 	var mu sync.Mutex
 	var asking sync.WaitGroup
@@ -217,7 +217,7 @@ func (v *Shard) askServers(ctx context.Context) round {
 			found.someSilent = true
 		}
 	}
-	for _, p := range v.legPaths() {
+	for _, p := range shard.legPaths() {
 		asking.Go(func() { ask(p) })
 	}
 	asking.Wait()
@@ -225,13 +225,13 @@ func (v *Shard) askServers(ctx context.Context) round {
 }
 
 // routedSources returns one source address for each route that a server's legs need, if the daemon can use these addresses.
-func (v *Shard) routedSources(s *service, server netip.Addr) []netip.Addr {
-	first := s.sourceOfLegs(v, server)
+func (shard *Shard) routedSources(s *service, server netip.Addr) []netip.Addr {
+	first := s.sourceOfLegs(shard, server)
 	if !first.IsValid() {
 		return nil
 	}
 	sources := []netip.Addr{first}
-	for _, prefix := range v.cfg.SourceAddresses {
+	for _, prefix := range shard.cfg.SourceAddresses {
 		if prefix.Addr().Is4() == server.Is4() {
 			sources = append(sources, prefix.Addr())
 		}
@@ -241,12 +241,12 @@ func (v *Shard) routedSources(s *service, server netip.Addr) []netip.Addr {
 
 // lacksRoute reports whether no server's packets reach this active gateway at the virtual IP, although they reach its own address.
 // The route has not followed within route_timeout, or it has been withdrawn since.
-func (v *Shard) lacksRoute() bool {
-	if wait, last := v.arrival.current(); wait != nil {
+func (shard *Shard) lacksRoute() bool {
+	if wait, last := shard.arrival.current(); wait != nil {
 		return last.isMissing() && time.Now().After(wait.deadline)
 	}
 	isMisrouted := false
-	for _, s := range v.carried() {
+	for _, s := range shard.carried() {
 		for server := range s.Servers {
 			if !s.health.IsDown(server) {
 				return false
@@ -254,49 +254,49 @@ func (v *Shard) lacksRoute() bool {
 			isMisrouted = isMisrouted || s.health.IsMisrouted(server)
 		}
 	}
-	return isMisrouted && !v.isStandby.Load()
+	return isMisrouted && !shard.isStandby.Load()
 }
 
 // mayLackRoute is lacksRoute, but also holds afterwards for the standby shards of a shared address, until a router sends this
 // gateway a packet again. Otherwise a gateway whose routing daemon has died would preempt its shards again and again.
-func (v *Shard) mayLackRoute() bool {
-	lacksIt := v.lacksRoute()
-	passedThen := v.siblings.passedWithoutRoute.Load()
-	if !v.cfg.Of.Spread || !lacksIt && passedThen == nil {
+func (shard *Shard) mayLackRoute() bool {
+	lacksIt := shard.lacksRoute()
+	passedThen := shard.siblings.passedWithoutRoute.Load()
+	if !shard.cfg.Of.Spread || !lacksIt && passedThen == nil {
 		return lacksIt
 	}
-	counters, err := v.c.datapath.Counters()
+	counters, err := shard.c.datapath.Counters()
 	switch {
 	case err != nil:
 	case lacksIt:
-		v.siblings.passedWithoutRoute.Store(&counters.Passed)
+		shard.siblings.passedWithoutRoute.Store(&counters.Passed)
 	case counters.Passed == *passedThen:
-		return v.isStandby.Load()
+		return shard.isStandby.Load()
 	default:
-		v.siblings.passedWithoutRoute.CompareAndSwap(passedThen, nil)
+		shard.siblings.passedWithoutRoute.CompareAndSwap(passedThen, nil)
 	}
 	return lacksIt
 }
 
-// recheck makes the data plane look at all connections of the virtual IP.
+// recheck makes the data plane look at all connections of the shard.
 // Otherwise each one would continue only at its next packet.
-func (v *Shard) recheck() {
+func (shard *Shard) recheck() {
 	var err error
-	for _, s := range v.carried() {
-		err = errors.Join(err, v.c.datapath.Recheck(s.ID))
+	for _, s := range shard.carried() {
+		err = errors.Join(err, shard.c.datapath.Recheck(s.ID))
 	}
 	if err != nil {
-		v.c.log.Error("some connections will continue only at their next packet", "virtual_ip", v.cfg.Name, "error", err)
+		shard.c.log.Error("some connections will continue only at their next packet", "virtual_ip", shard.cfg.Name, "error", err)
 	}
 }
 
 // routeFindings returns a finding if the clients wait for the route.
-func (v *Shard) routeFindings() []status.Finding {
-	_, last := v.arrival.current()
+func (shard *Shard) routeFindings() []status.Finding {
+	_, last := shard.arrival.current()
 	if len(last.late) == 0 {
 		return nil
 	}
 	return []status.Finding{{Kind: status.RouteLate, Text: fmt.Sprintf(
 		"clients of virtual IP %s wait, because the packets of server %s do not reach this gateway yet: "+
-			"check that notify or BGP has moved the route", v.cfg.Of.Name, last.lateServers()[0])}}
+			"check that notify or BGP has moved the route", shard.cfg.Of.Name, last.lateServers()[0])}}
 }

@@ -36,12 +36,12 @@ func (g *group) recall(m servers.Memory) servers.Decisions {
 }
 
 // publishDecisions passes the newest decisions to Decisions. It runs in the loop, so it leaves the encoding to the first reader.
-func (v *Shard) publishDecisions() {
-	newest := newestOf(v.groups)
-	v.decisions.Store(new(sync.OnceValue(func() []byte {
+func (shard *Shard) publishDecisions() {
+	newest := newestOf(shard.groups)
+	shard.decisions.Store(new(sync.OnceValue(func() []byte {
 		encoded, err := newest.Encode()
 		if err != nil {
-			v.c.log.Error("cannot encode the decisions about servers for other gateways", "error", err)
+			shard.c.log.Error("cannot encode the decisions about servers for other gateways", "error", err)
 		}
 		return encoded
 	})))
@@ -187,7 +187,7 @@ func (a *archive) write(preferred ...servers.Decisions) error {
 	}
 	noteStored(func(g *group) bool { return !g.catalog.IsStateful() }) // these groups do not wait for the voters
 	failures := a.storeAtVoters()
-	noteStored(func(g *group) bool { return g.catalog.IsStateful() && failures[g.vip] == nil })
+	noteStored(func(g *group) bool { return g.catalog.IsStateful() && failures[g.firstShard] == nil })
 	return errors.Join(slices.Collect(maps.Values(failures))...)
 }
 
@@ -196,12 +196,12 @@ func (a *archive) storeAtVoters() map[*Shard]error {
 	failures := map[*Shard]error{}
 	var mu sync.Mutex
 	var storing sync.WaitGroup
-	for _, v := range a.c.shards {
+	for _, shard := range a.c.shards {
 		storing.Go(func() {
-			err := v.storeAtVoters()
+			err := shard.storeAtVoters()
 			mu.Lock()
 			defer mu.Unlock()
-			failures[v] = err
+			failures[shard] = err
 		})
 	}
 	storing.Wait()
@@ -209,15 +209,15 @@ func (a *archive) storeAtVoters() map[*Shard]error {
 }
 
 // storeAtVoters stores the decisions of the virtual IP on a majority of the voters, if this gateway has the lease.
-func (v *Shard) storeAtVoters() error {
-	if !v.hasLease.Load() {
+func (shard *Shard) storeAtVoters() error {
+	if !shard.hasLease.Load() {
 		return nil
 	}
-	v.c.loop.catchUp() // Lead may be in progress, and the decisions are the standby's until it has ended
+	shard.c.loop.catchUp() // Lead may be in progress, and the decisions are the standby's until it has ended
 	ctx, cancel := context.WithTimeout(context.Background(), votersTimeout)
 	defer cancel()
-	err := v.election.Store(ctx, v.Decisions())
-	if !v.hasLease.Load() {
+	err := shard.election.Store(ctx, shard.Decisions())
+	if !shard.hasLease.Load() {
 		return nil // after a switchover the successor decides
 	}
 	return err

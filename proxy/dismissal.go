@@ -26,10 +26,10 @@ const (
 // DismissClients prepares a planned handover, which relayed connections do not survive. It first waits for a lull, in which no slow
 // exchange is in flight, and then calls atLull. Until that returns, all clients are served. Then new clients must wait, and the workers
 // close each connection in order when it rests. The caller calls end after the handover, or if the handover has failed.
-func (v *Shard) DismissClients(ctx context.Context, atLull func()) (end func()) {
+func (shard *Shard) DismissClients(ctx context.Context, atLull func()) (end func()) {
 	d := &dismissal{
-		shard:    v,
-		services: slices.DeleteFunc(v.carried(), func(s *service) bool { return !s.Config.HasRelay() }),
+		shard:    shard,
+		services: slices.DeleteFunc(shard.carried(), func(s *service) bool { return !s.Config.HasRelay() }),
 	}
 	d.awaitLull(ctx)
 	atLull()
@@ -91,10 +91,10 @@ func (d *dismissal) awaitEnds(ctx context.Context) {
 
 // setLeaving dismisses the clients, and defers new clients until a time of datapath.BootTime. 0 ends both.
 func (d *dismissal) setLeaving(until uint64) {
-	v := d.shard
+	shard := d.shard
 	for _, s := range d.services {
-		v.c.datapath.DeferClients(v.part(s.ID), until)
-		v.c.workers.Update(s.Key, func(to *control.Service) { control.Mark(&to.LeavingShards, v.number(), until != 0) })
+		shard.c.datapath.DeferClients(shard.part(s.ID), until)
+		shard.c.workers.Update(s.Key, func(to *control.Service) { control.Mark(&to.LeavingShards, shard.number(), until != 0) })
 	}
 }
 

@@ -13,10 +13,10 @@ import (
 // group contains services that have the same servers. The functions of this file carry out the decisions of
 // servers.Group about these servers, and publish them. They run in the loop, except for report and postResult.
 type group struct {
-	c        *Controller
-	catalog  catalog.Group
-	services []*service // in the same order
-	vip      *Shard     // the first shard of the first service, and in a cluster of all
+	c          *Controller
+	catalog    catalog.Group
+	services   []*service // in the same order
+	firstShard *Shard     // of the first service, and in a cluster of all
 
 	// The loop owns the other fields.
 	machine      *servers.Group          // replaced when the decisions of another gateway arrive
@@ -133,7 +133,7 @@ func (g *group) apply(effect servers.Effect) error {
 		g.startProbe(e)
 	case servers.Write:
 		g.newest = e.Decisions
-		g.vip.publishDecisions()
+		g.firstShard.publishDecisions()
 		c.archive.writeSoon()
 	case servers.Check:
 		time.AfterFunc(e.After, func() { g.services[e.Service].health.CheckNow(e.Server) })

@@ -137,8 +137,8 @@ func (g *group) applyOwnHealth() {
 
 // takeOverHealth tells the health checks that they may come from the virtual IP from now on: at a takeover, and again when
 // the wait for its route has ended.
-func (v *Shard) takeOverHealth() {
-	for _, s := range v.carried() {
+func (shard *Shard) takeOverHealth() {
+	for _, s := range shard.carried() {
 		s.health.TakeOver()
 	}
 }

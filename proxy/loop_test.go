@@ -184,7 +184,7 @@ func TestVotersDoNotGetDecisionsOfStandby(t *testing.T) {
 		}})
 		written := make(chan error, 1)
 		p.datapath = pausedKernel{k, func() {
-			go func() { written <- p.services[2].group.vip.storeAtVoters() }()
+			go func() { written <- p.services[2].group.firstShard.storeAtVoters() }()
 			synctest.Wait()
 		}}
 		if err := errors.Join(p.Shard("front").Lead(1, nil, true), <-written); err != nil {

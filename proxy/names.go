@@ -68,7 +68,7 @@ func (g *group) continueAfterMove(was catalog.Group, start servers.Start) {
 	g.newest = g.machine.Decisions()
 	g.counting = nil
 	g.unstored = version{} // no operation waits for the decisions of a stateless group
-	g.vip.publishDecisions()
+	g.firstShard.publishDecisions()
 	g.c.archive.writeSoon()
 	g.carryOut(effects)
 	for _, s := range g.services {

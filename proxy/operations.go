@@ -28,7 +28,7 @@ func (g *group) Catalog() catalog.Group { return g.catalog.Latest() }
 
 func (g *group) Health(service int) *health.Monitor { return g.services[service].health }
 
-func (g *group) WhereActive() string { return g.vip.whereActive() }
+func (g *group) WhereActive() string { return g.firstShard.whereActive() }
 
 func (g *group) State() []*state.Service {
 	g.c.loop.catchUp()

@@ -26,26 +26,26 @@ type legPath struct {
 }
 
 // watchPaths probes the paths of a shard with a shared address while this gateway serves it, until ctx ends.
-func (v *Shard) watchPaths(ctx context.Context) {
+func (shard *Shard) watchPaths(ctx context.Context) {
 	var silent []legPath
-	for v.cfg.Of.Spread && wait.Sleep(ctx, probePathsEvery) {
+	for shard.cfg.Of.Spread && wait.Sleep(ctx, probePathsEvery) {
 		wereSilent := silent
-		silent = v.silentPaths(ctx)
+		silent = shard.silentPaths(ctx)
 		blocked := slices.DeleteFunc(wereSilent, func(p legPath) bool { return !slices.Contains(silent, p) })
 		for _, p := range blocked {
-			if !slices.Contains(v.blockedPaths(), p) {
-				v.c.log.Error("a server does not reply to a shard", "virtual_ip", v.cfg.Name, "server", p.service.FullName(p.server))
+			if !slices.Contains(shard.blockedPaths(), p) {
+				shard.c.log.Error("a server does not reply to a shard", "virtual_ip", shard.cfg.Name, "server", p.service.FullName(p.server))
 			}
 		}
-		v.blocked.Store(&blocked)
+		shard.blocked.Store(&blocked)
 	}
 }
 
 // legPaths returns a path for each route that the shard's legs need, if the daemon can use the route's source address.
-func (v *Shard) legPaths() (all []legPath) {
-	for _, s := range v.carried() {
+func (shard *Shard) legPaths() (all []legPath) {
+	for _, s := range shard.carried() {
 		for i, server := range s.Latest().Servers {
-			for _, source := range v.routedSources(s, server.Address) {
+			for _, source := range shard.routedSources(s, server.Address) {
 				all = append(all, legPath{s, i, source})
 			}
 		}
@@ -54,9 +54,9 @@ func (v *Shard) legPaths() (all []legPath) {
 }
 
 // silentPaths makes one round of probes. It skips the servers that are down.
-func (v *Shard) silentPaths(ctx context.Context) (silent []legPath) {
-	for _, p := range v.legPaths() {
-		mustReply := v.isReached() && !p.service.health.IsDown(p.server)
+func (shard *Shard) silentPaths(ctx context.Context) (silent []legPath) {
+	for _, p := range shard.legPaths() {
+		mustReply := shard.isReached() && !p.service.health.IsDown(p.server)
 		if mustReply && p.service.health.CheckArrival(ctx, p.server, p.from) != health.Arrived {
 			silent = append(silent, p)
 		}
@@ -65,18 +65,18 @@ func (v *Shard) silentPaths(ctx context.Context) (silent []legPath) {
 }
 
 // blockedPaths returns the last result of watchPaths, unless the shard has left this gateway.
-func (v *Shard) blockedPaths() []legPath {
-	if blocked := v.blocked.Load(); blocked != nil && v.isReached() {
+func (shard *Shard) blockedPaths() []legPath {
+	if blocked := shard.blocked.Load(); blocked != nil && shard.isReached() {
 		return *blocked
 	}
 	return nil
 }
 
 // pathFindings returns a finding for each blocked path.
-func (v *Shard) pathFindings() (all []status.Finding) {
+func (shard *Shard) pathFindings() (all []status.Finding) {
 	const text = "server %s does not reply to the shard %v, whose clients cannot use it: " +
 		"check that routes and firewalls cover all source_addresses"
-	for _, p := range v.blockedPaths() {
+	for _, p := range shard.blockedPaths() {
 		s := p.service
 		all = append(all, status.Finding{Kind: status.ShardBlocked, Service: s.Name, Text: fmt.Sprintf(text, s.FullName(p.server), p.from)})
 	}

@@ -24,9 +24,9 @@ func (c *Controller) restoreSessions() {
 	if err != nil {
 		c.log.Warn("open connections cannot get new legs", "error", err)
 	}
-	for _, vip := range c.shards {
-		if !vip.isStandby.Load() {
-			vip.continueSessions()
+	for _, shard := range c.shards {
+		if !shard.isStandby.Load() {
+			shard.continueSessions()
 		}
 	}
 	c.hasSessions = true

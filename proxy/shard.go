@@ -51,50 +51,50 @@ type siblings struct {
 
 // addShard adds a shard after those with lower numbers.
 func (c *Controller) addShard(cfg *configs.Shard) {
-	v := &Shard{c: c, cfg: cfg, siblings: &siblings{}, arrival: arrival{due: make(chan struct{}, 1)}}
+	shard := &Shard{c: c, cfg: cfg, siblings: &siblings{}, arrival: arrival{due: make(chan struct{}, 1)}}
 	if cfg.Number > 0 {
-		v.siblings = c.shards[cfg.Of.Name].siblings
+		shard.siblings = c.shards[cfg.Of.Name].siblings
 	}
-	v.siblings.all = append(v.siblings.all, v)
-	c.shards[cfg.Name] = v
+	shard.siblings.all = append(shard.siblings.all, shard)
+	c.shards[cfg.Name] = shard
 }
 
-func (v *Shard) number() uint8 { return uint8(v.cfg.Number) }
+func (shard *Shard) number() uint8 { return uint8(shard.cfg.Number) }
 
 // part returns the shard's part of the service with an ID.
-func (v *Shard) part(service uint16) conn.Part { return conn.PartIn(service, v.number()) }
+func (shard *Shard) part(service uint16) conn.Part { return conn.PartIn(service, shard.number()) }
 
-func (v *Shard) parts() (all []conn.Part) {
-	for _, s := range v.services {
-		all = append(all, v.part(s.ID))
+func (shard *Shard) parts() (all []conn.Part) {
+	for _, s := range shard.services {
+		all = append(all, shard.part(s.ID))
 	}
 	return all
 }
 
 // carries reports whether the shard gets connections of one of its services.
-func (v *Shard) carries(s *service) bool { return s.Spreads || v == s.vip }
+func (shard *Shard) carries(s *service) bool { return s.Spreads || shard == s.firstShard }
 
 // carried returns the services that it carries.
-func (v *Shard) carried() []*service {
-	return slices.DeleteFunc(slices.Clone(v.services), func(s *service) bool { return !v.carries(s) })
+func (shard *Shard) carried() []*service {
+	return slices.DeleteFunc(slices.Clone(shard.services), func(s *service) bool { return !shard.carries(s) })
 }
 
 // Shard returns the shard with a name, or nil if it is not configured.
 func (c *Controller) Shard(name string) *Shard { return c.shards[name] }
 
 // SetElection connects the shard to a cluster. Call it before Controller.Start and Lead.
-func (v *Shard) SetElection(election Election) { v.election = election }
+func (shard *Shard) SetElection(election Election) { shard.election = election }
 
 // whereActive tells the operator of a standby which gateway takes the commands about the virtual IP.
-func (v *Shard) whereActive() string {
-	if active := v.election.Active(); active != "" {
-		return fmt.Sprintf("%s is the active gateway of virtual IP %s; run the command there", active, v.cfg.Name)
+func (shard *Shard) whereActive() string {
+	if active := shard.election.Active(); active != "" {
+		return fmt.Sprintf("%s is the active gateway of virtual IP %s; run the command there", active, shard.cfg.Name)
 	}
-	return fmt.Sprintf("no gateway is active for virtual IP %s now; see sttcp status", v.cfg.Name)
+	return fmt.Sprintf("no gateway is active for virtual IP %s now; see sttcp status", shard.cfg.Name)
 }
 
 // leads reports whether this gateway has the lease to decide about the group's stateful services.
-func (g *group) leads() bool { return g.vip.hasLease.Load() && g.catalog.IsStateful() }
+func (g *group) leads() bool { return g.firstShard.hasLease.Load() && g.catalog.IsStateful() }
 
 // isPassive reports whether another gateway decides about the group's servers.
 func (g *group) isPassive() bool {
@@ -102,36 +102,36 @@ func (g *group) isPassive() bool {
 }
 
 // SetStandby sets whether another gateway is active for the shard. The error joins those of its services.
-func (v *Shard) SetStandby(standby bool) (err error) {
-	c := v.c
-	if v.isStandby.Load() != standby { // first, so that no health check comes from the virtual IP too early
-		v.arrival.changeRole(!standby, v.cfg.RouteTimeout)
+func (shard *Shard) SetStandby(standby bool) (err error) {
+	c := shard.c
+	if shard.isStandby.Load() != standby { // first, so that no health check comes from the virtual IP too early
+		shard.arrival.changeRole(!standby, shard.cfg.RouteTimeout)
 	}
-	wasStandby := v.isStandby.Swap(standby)
-	for _, s := range v.services {
-		err = errors.Join(err, s.setStandby(v, standby))
+	wasStandby := shard.isStandby.Swap(standby)
+	for _, s := range shard.services {
+		err = errors.Join(err, s.setStandby(shard, standby))
 		if standby {
-			c.checkpoints.StandBy(v.part(s.ID), func() { c.joiner.SetStandby(v.part(s.ID), true) })
+			c.checkpoints.StandBy(shard.part(s.ID), func() { c.joiner.SetStandby(shard.part(s.ID), true) })
 		} else {
-			c.joiner.SetStandby(v.part(s.ID), false)
+			c.joiner.SetStandby(shard.part(s.ID), false)
 		}
 	}
 	if wasStandby && !standby {
-		v.takeOverHealth()
+		shard.takeOverHealth()
 	}
 	return err
 }
 
 // HandOver pauses the connections until a time, in nanoseconds of CLOCK_BOOTTIME, and yields their exact state and their
 // sessions in batches for the successor's TakeOver.
-func (v *Shard) HandOver(until uint64, yield func(batch []byte) bool) {
-	parts := v.parts()
-	v.Pause(until)
-	v.c.replication.table.HandOver(parts, until, yield)
-	if err := v.c.datapath.FlushEvents(); err != nil { // the sessions need the last taps before the pause
-		v.c.log.Warn("busy connections cannot get new legs after the handover", "virtual_ip", v.cfg.Name, "error", err)
+func (shard *Shard) HandOver(until uint64, yield func(batch []byte) bool) {
+	parts := shard.parts()
+	shard.Pause(until)
+	shard.c.replication.table.HandOver(parts, until, yield)
+	if err := shard.c.datapath.FlushEvents(); err != nil { // the sessions need the last taps before the pause
+		shard.c.log.Warn("busy connections cannot get new legs after the handover", "virtual_ip", shard.cfg.Name, "error", err)
 	}
-	v.c.checkpoints.Export(parts, yield)
+	shard.c.checkpoints.Export(parts, yield)
 }
 
 // TakeOver makes this gateway serve the connections and their sessions. Call it before the address is added to this host.
@@ -139,55 +139,55 @@ func (v *Shard) HandOver(until uint64, yield func(batch []byte) bool) {
 //
 // The data plane pauses meanwhile, because packets to a shared address arrive already. It would recover their connections as after
 // a crash, and the sessions would miss their bytes.
-func (v *Shard) TakeOver(handover [][]byte) error {
-	v.Pause(datapath.BootTime() + uint64(pauseFor))
-	defer v.Pause(0)
-	err := v.SetStandby(false)
-	if inexact := v.c.replication.applyHandover(handover); inexact != nil {
-		v.c.log.Warn("digests begin anew after the handover", "virtual_ip", v.cfg.Name, "error", inexact)
+func (shard *Shard) TakeOver(handover [][]byte) error {
+	shard.Pause(datapath.BootTime() + uint64(pauseFor))
+	defer shard.Pause(0)
+	err := shard.SetStandby(false)
+	if inexact := shard.c.replication.applyHandover(handover); inexact != nil {
+		shard.c.log.Warn("digests begin anew after the handover", "virtual_ip", shard.cfg.Name, "error", inexact)
 	}
-	v.continueSessions()
+	shard.continueSessions()
 	return err
 }
 
 // NoteOverlap tells the data plane that another gateway has served the connections too, so that their numbers may be out of date.
-func (v *Shard) NoteOverlap() { v.c.replication.table.NoteOverlap(v.parts()) }
+func (shard *Shard) NoteOverlap() { shard.c.replication.table.NoteOverlap(shard.parts()) }
 
 // continueSessions makes the joiner follow the connections from their checkpoints.
-func (v *Shard) continueSessions() {
-	for _, s := range v.services {
-		if err := v.c.checkpoints.Serve(v.part(s.ID)); err != nil {
-			v.c.log.Warn("open connections cannot get new legs", "service", s.Config.Name, "error", err)
+func (shard *Shard) continueSessions() {
+	for _, s := range shard.services {
+		if err := shard.c.checkpoints.Serve(shard.part(s.ID)); err != nil {
+			shard.c.log.Warn("open connections cannot get new legs", "service", s.Config.Name, "error", err)
 		}
 	}
 }
 
 // Resume makes the data plane continue the connections after a takeover, and begins to ask whether the route has
 // followed. Call it when the address has been announced.
-func (v *Shard) Resume() {
-	v.arrival.startAsking()
-	v.recheck()
+func (shard *Shard) Resume() {
+	shard.arrival.startAsking()
+	shard.recheck()
 }
 
 // Decisions returns the newest decisions about the servers, as JSON. Another gateway passes them to
 // ApplyDecisions or Lead. The caller must not change them.
-func (v *Shard) Decisions() []byte { return (*v.decisions.Load())() }
+func (shard *Shard) Decisions() []byte { return (*shard.decisions.Load())() }
 
 // ApplyDecisions replaces a standby's decisions about the servers by those of the active gateway. If they
 // cannot be decoded, it returns an error and changes nothing.
-func (v *Shard) ApplyDecisions(encoded []byte) error {
+func (shard *Shard) ApplyDecisions(encoded []byte) error {
 	memory, err := servers.Decode(encoded)
 	if err != nil {
 		return err
 	}
-	return v.c.loop.call(func() error {
-		for _, g := range v.groups {
-			if v.isStandby.Load() && !g.leads() {
+	return shard.c.loop.call(func() error {
+		for _, g := range shard.groups {
+			if shard.isStandby.Load() && !g.leads() {
 				decisions := g.recall(memory)
 				g.continueFrom(decisions, servers.Start{Ballot: decisions.Ballot, Plane: decisions.Plane, Active: decisions.Primary})
 			}
 		}
-		v.c.archive.writeSoon() // this gateway may run without the cluster later
+		shard.c.archive.writeSoon() // this gateway may run without the cluster later
 		return nil
 	})
 }
@@ -196,14 +196,14 @@ func (v *Shard) ApplyDecisions(encoded []byte) error {
 // encoded contains the decisions of the former gateway. inSync is false if this gateway may not know all connections; then
 // only the primary counts as in sync. The data plane answers clients only after SetLease. If the decisions cannot be decoded,
 // Lead returns an error and changes nothing.
-func (v *Shard) Lead(ballot uint64, encoded []byte, inSync bool) error {
+func (shard *Shard) Lead(ballot uint64, encoded []byte, inSync bool) error {
 	memory, err := servers.Decode(encoded)
 	if err != nil {
 		return err
 	}
-	return v.c.loop.call(func() error {
-		v.hasLease.Store(true)
-		for _, g := range v.groups {
+	return shard.c.loop.call(func() error {
+		shard.hasLease.Store(true)
+		for _, g := range shard.groups {
 			if !g.catalog.IsStateful() {
 				continue
 			}
@@ -217,7 +217,7 @@ func (v *Shard) Lead(ballot uint64, encoded []byte, inSync bool) error {
 				start.Plane = decisions.Plane
 				decisions.Ballot = ballot // the voters that have granted the lease have stored these decisions
 			}
-			if start.Active == servers.None || v.isStandby.Load() {
+			if start.Active == servers.None || shard.isStandby.Load() {
 				start.Active = decisions.Primary
 			}
 			g.continueFrom(decisions, start)
@@ -234,7 +234,7 @@ func (g *group) continueFrom(decisions servers.Decisions, start servers.Start) {
 	g.newest = g.machine.Decisions()
 	g.counting = nil
 	g.noteHealthElsewhere()
-	g.vip.publishDecisions()
+	g.firstShard.publishDecisions()
 	if g.isPassive() {
 		g.publish()
 		return
@@ -245,13 +245,13 @@ func (g *group) continueFrom(decisions servers.Decisions, start servers.Start) {
 
 // SetLease sets the time until which the data plane may answer clients of stateful services, in nanoseconds of
 // CLOCK_BOOTTIME. 0 ends the lease, and this gateway stops deciding about their servers.
-func (v *Shard) SetLease(until uint64) (err error) {
+func (shard *Shard) SetLease(until uint64) (err error) {
 	if until == 0 {
-		v.hasLease.Store(false)
+		shard.hasLease.Store(false)
 	}
-	for _, s := range v.services {
-		if s.Config.Stateful && v.carries(s) {
-			err = errors.Join(err, v.c.datapath.SetLease(s.ID, until))
+	for _, s := range shard.services {
+		if s.Config.Stateful && shard.carries(s) {
+			err = errors.Join(err, shard.c.datapath.SetLease(s.ID, until))
 		}
 	}
 	return err
@@ -271,8 +271,8 @@ func (g *group) endOutdatedLeases() (err error) {
 // Unreached returns the names of the servers that fail the health checks from this host's own address.
 // others is true if at least one server passes these checks, or those that take the legs' path. A missing route counts as a
 // further name, so that the gateway hands over.
-func (v *Shard) Unreached() (names []string, others bool) {
-	for _, s := range v.services {
+func (shard *Shard) Unreached() (names []string, others bool) {
+	for _, s := range shard.services {
 		for server := range s.Servers {
 			isUnreached := s.health.IsUnreached(server)
 			if isUnreached {
@@ -281,7 +281,7 @@ func (v *Shard) Unreached() (names []string, others bool) {
 			others = others || !isUnreached || !s.health.IsDown(server)
 		}
 	}
-	if v.mayLackRoute() {
+	if shard.mayLackRoute() {
 		names = append(names, "route to the virtual IP")
 	}
 	return names, others

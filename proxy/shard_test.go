@@ -68,9 +68,9 @@ func TestShardKeepsOwnHealth(t *testing.T) {
 func TestShardRemembersMissingRoute(t *testing.T) {
 	p, k := startShards(t)
 	first, second := p.Shard("front"), p.Shard("front@10.6.1.1")
-	check := func(v *Shard, when string, want int) {
+	check := func(shard *Shard, when string, want int) {
 		t.Helper()
-		if names, _ := v.Unreached(); len(names) != want {
+		if names, _ := shard.Unreached(); len(names) != want {
 			t.Errorf("%s: unreached: %q", when, names)
 		}
 	}

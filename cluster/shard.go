@@ -83,8 +83,7 @@ func (e *Election) inherit() (left role.Inheritance) {
 // checkTime returns the longest time in which the health checks of a virtual IP's servers notice a change.
 func checkTime(shard *configs.Shard) (longest time.Duration) {
 	for _, s := range shard.Services {
-		h := s.Health
-		longest = max(longest, time.Duration(max(h.Rise, h.Fall))*(h.Interval+h.Timeout))
+		longest = max(longest, s.CheckTime())
 	}
 	return longest
 }

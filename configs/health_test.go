@@ -42,6 +42,10 @@ func TestTimeoutsOfChecks(t *testing.T) {
 		"health: {tls: {verify: none}}":                 "250ms of 2s",
 		"health: {timeout: 5s, connect_timeout: 100ms}": "100ms of 5s",
 		"protocol: redis":                               "250ms of 2s",
+		"stateful: true":                                "1.2s of 1.2s",
+		"stateful: true\n        protocol: redis":       "1.2s of 10s",
+		"stateful: true\n        health: {timeout: 5s}": "1.2s of 5s",
+		"stateful: true\n        health: {timeout: 1s}": "1s of 1s",
 		"protocol: ftp":                                 "1s of 2s",
 		"protocol: smtp":                                "10s of 10s",
 	} {

@@ -14,6 +14,5 @@ virtual_ips:
           - {name: r2, address: 10.9.0.12}
         stateful: true
         rejoin: manual
-        lag: {limit: 2s}
         health: {send: "INFO server\r\n", expect: 'run_id:(\w+)'} # if the captured run_id changes, Redis was restarted
 drain: 10s

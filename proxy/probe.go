@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"sttcp/proxy/conn"
@@ -75,4 +76,19 @@ func (s *service) answerOfLegs(probe servers.Probe) (answer servers.Answer, isPe
 		return answer != servers.KeptConnection
 	})
 	return answer, isPending || err != nil
+}
+
+// hasHeardLeg implements health.Gateway.HasHeardLeg.
+func (s *service) hasHeardLeg(server int, since time.Time) (isHeard bool) {
+	period := time.Since(since)
+	isRecent := func(leg conn.Leg) bool {
+		return leg.Server == s.Servers[server].ID && leg.IsOpen() && !leg.Unheard && leg.Silence < period
+	}
+	_ = s.c.datapath.Connections(func(c conn.Conn) bool { // after an error, the health check counts
+		if c.Service == s.ID && c.State == conn.StateOpen && c.Age > period {
+			isHeard = slices.ContainsFunc(c.Legs, isRecent)
+		}
+		return !isHeard
+	})
+	return isHeard
 }

@@ -8,8 +8,6 @@ virtual_ips:
         ports: [143]
         protocol: imap          # masks Dovecot's timings, and replays LOGIN and SELECT at a server that returns
         stateful: true          # a server that has missed a command gets no client until you have copied the mailboxes
-        lag: {limit: 10s}       # a backup that is slower becomes stale
-        health: {timeout: 5s}
         servers:
           - {name: s1, address: 10.9.0.11}
           - {name: s2, address: 10.9.0.12}

@@ -11,8 +11,7 @@ virtual_ips:
         compare:
           mask:                 # the connection's id and both parts of the salt in the greeting
             - '(?s)-MariaDB[^\x00]*\x00(?P<masked>.{1,4}?[!-~]{8})\x00.{1,18}?(?P<masked>[!-~]{12})\x00mysql_native_password\x00'
-        lag: {limit: 10s}       # a backup that is slower becomes stale, and needs a new copy of the data
-        health: {expect: MariaDB, interval: 500ms, timeout: 5s}
+        health: {expect: MariaDB, interval: 500ms}
         servers:
           - {name: s1, address: 10.9.0.11}
           - {name: s2, address: 10.9.0.12}

@@ -8,8 +8,6 @@ virtual_ips:
         ports: [502]
         protocol: modbus        # lets a server that returns join the open connections
         stateful: true          # the registers outlast a connection
-        lag: {limit: 10s}       # a backup that is slower becomes stale, and needs a new copy of the registers
-        health: {timeout: 5s}
         servers:
           - {name: s1, address: 10.9.0.11}
           - {name: s2, address: 10.9.0.12}

@@ -8,8 +8,6 @@ virtual_ips:
         ports: [1883]
         protocol: tcp
         stateful: true          # a publisher and its subscribers need the same broker
-        lag: {limit: 10s}       # a backup that is slower becomes stale
-        health: {timeout: 5s}
         servers:
           - {name: s1, address: 10.9.0.11}
           - {name: s2, address: 10.9.0.12}

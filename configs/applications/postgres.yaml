@@ -8,8 +8,7 @@ virtual_ips:
         ports: [5432]
         protocol: postgres      # masks the process id and the cancel key, and replays the login at a server that returns
         stateful: true
-        lag: {limit: 10s}       # a backup that is slower becomes stale, and needs a new copy of the data
-        health: {interval: 500ms, timeout: 5s} # each check starts a process at the server
+        health: {interval: 500ms} # each check starts a process at the server
         servers:
           - {name: s1, address: 10.9.0.11}
           - {name: s2, address: 10.9.0.12}

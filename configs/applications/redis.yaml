@@ -8,8 +8,6 @@ virtual_ips:
         ports: [6379]
         protocol: redis         # replays AUTH, SELECT and the like at a server that returns; its check notices a restart
         stateful: true
-        lag: {limit: 10s}       # a backup that is slower becomes stale, and needs a new copy of the data
-        health: {timeout: 5s}
         servers:
           - {name: s1, address: 10.9.0.11}
           - {name: s2, address: 10.9.0.12}

@@ -57,7 +57,8 @@ func (c Config) timing() string {
 // keys returns the further keys of a service.
 func (s Service) keys() []string {
 	keys := strings.Split(s.Extra, "\n")
-	if !hasPatientTimers() {
+	hasPatientDefaults := strings.Contains(s.Extra, "stateful: true")
+	if !hasPatientTimers() || hasPatientDefaults {
 		return keys
 	}
 	if !strings.Contains(s.Extra, "health:") {

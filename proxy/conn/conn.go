@@ -84,6 +84,7 @@ type Leg struct {
 
 	IdleToFIN time.Duration // with Ended: from the server's last data to its FIN
 	HeardAt   uint32        // time of the server's last packet on the data plane's clock, in ms
+	Silence   time.Duration // time since that packet
 }
 
 // IsOpen reports whether the server still takes part in the connection, and has not ended it.
@@ -142,7 +143,7 @@ func (e *RawEntry) decodeLeg(l int, now uint32) Leg {
 	raw := &e.Conn.Leg[l]
 	leg := Leg{
 		Server: e.Server[l], Up: e.HasLeg(l), Acked: raw.RcvNxt, Sent: raw.SndNxt,
-		Ended: raw.Close != CloseNone, Closed: raw.Close == CloseFin, HeardAt: raw.ReceivedAt,
+		Ended: raw.Close != CloseNone, Closed: raw.Close == CloseFin, HeardAt: raw.ReceivedAt, Silence: Elapsed(now, raw.ReceivedAt),
 	}
 	leg.Source, leg.Addr = e.End[l].To.AddrPorts()
 	if leg.Ended {

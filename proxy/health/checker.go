@@ -35,6 +35,7 @@ type Config struct {
 	Interval, Timeout time.Duration      // time between the beginnings of two checks; time limit for a whole check
 	ConnectTimeout    time.Duration      // the part of Timeout that the TCP handshake may take; 0: all of it
 	RequestInterval   time.Duration      // see configs.Health
+	KeepsShakingHands bool               // TCP handshakes go on while a request waits, as they do with RequestInterval
 	Rise, Fall        int                // number of consecutive successful or failed checks after which a server is up or down
 	Send              string             // text to send after connecting; "": nothing
 	Expect            *regexp.Regexp     // must match within the first 16 KiB of the response; nil: any response will do

@@ -25,13 +25,14 @@ type serverState struct {
 	reach     counter        // of the checks from the host's own address; only in a cluster
 	diagnosis servers.Health // the last one that was reported or inherited
 	// confirmed is the beginning of the last check whose result agreed with the server's state, or zero.
-	confirmed     time.Time
-	countsFrom    time.Time    // checks that began earlier had another source or destination, and do not count
-	isKnown       bool         // this daemon has checked the server, or continues the checks of a former one
-	isUpElsewhere bool         // see SetUpElsewhere
-	isSilent      bool         // the last check on the legs' path got no reply
-	watched       *net.TCPConn // the connection of watch, or nil
-	watchedAt     time.Time    // when it was opened
+	confirmed       time.Time
+	countsFrom      time.Time    // checks that began earlier had another source or destination, and do not count
+	isKnown         bool         // this daemon has checked the server, or continues the checks of a former one
+	isUpElsewhere   bool         // see SetUpElsewhere
+	isSilent        bool         // the last check on the legs' path got no reply
+	unacceptedSince time.Time    // beginning of the first of the consecutive checks whose handshakes have timed out, or zero
+	watched         *net.TCPConn // the connection of watch, or nil
+	watchedAt       time.Time    // when it was opened
 }
 
 // with calls do with the locked state of a server. do must not call the Gateway's Report.
@@ -147,6 +148,9 @@ func (m *Monitor) KnowsAll() bool {
 // report turns the result of a check into events.
 func (m *Monitor) report(r Result) {
 	if m.service.Config.Stateful {
+		if m.excuseHandshake(r) {
+			return
+		}
 		m.gateway.Report(servers.Checked{
 			Service: m.service.Index, Server: r.Server, Began: r.Began, Result: classify(r), Identity: r.Captured,
 			Elsewhere: r.Err != nil && m.gateway.IsReachedElsewhere(r.Server),
@@ -177,9 +181,32 @@ func (m *Monitor) report(r Result) {
 	m.with(r.Server, func(s *serverState) { s.isKnown = true })
 }
 
+// excuseHandshake reports whether a check of a stateful server does not count. A handshake has a short timeout in order to find a dead
+// machine. But a machine that answers on older connections is alive: its accept queue is full, or only the checks are lost. Such a server
+// has lag.limit, like any slow server.
+func (m *Monitor) excuseHandshake(r Result) bool {
+	isUnaccepted := isOfConnect(r.Err) && classify(r) == servers.Silent
+	var since time.Time
+	m.with(r.Server, func(s *serverState) {
+		switch {
+		case !isUnaccepted:
+			s.unacceptedSince = time.Time{}
+		case s.unacceptedSince.IsZero():
+			s.unacceptedSince = r.Began
+		}
+		since = s.unacceptedSince
+	})
+	if !isUnaccepted || time.Since(since) >= m.service.Config.Lag.Limit {
+		return false
+	}
+	after := r.Began.Add(slack) // the last packets of a dead machine can arrive after the check has begun
+	heardAt, _ := m.LastHeard(r.Server, r.Began)
+	return heardAt.After(after) || m.gateway.HasHeardLeg(r.Server, after)
+}
+
 // countReach counts a check from the host's own address.
 func (m *Monitor) countReach(r Result) {
-	m.with(r.Server, func(s *serverState) { s.reach.add(m.checker.cfg, r.Err == nil, r.IsRegular) })
+	m.with(r.Server, func(s *serverState) { s.reach.add(m.reacher.cfg, r.Err == nil, r.IsRegular) })
 }
 
 // diagnose returns a server's health after a check that agrees with its state.

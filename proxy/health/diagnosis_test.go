@@ -2,6 +2,7 @@ package health
 
 import (
 	"fmt"
+	"net"
 	"os"
 	"strings"
 	"testing"
@@ -10,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
+	"sttcp/e2e/bubble"
 	"sttcp/proxy/catalog"
 	"sttcp/proxy/servers"
 )
@@ -131,5 +133,26 @@ func TestConfirmed(t *testing.T) {
 	}
 	if b.report(Result{Began: since}); !b.IsConfirmed(0, since) {
 		t.Error("the state is not confirmed")
+	}
+}
+
+// A stateful server that accepts no check has lag.limit if it answers on its legs.
+func TestUnacceptedChecks(t *testing.T) {
+	const timeout = 1200 * ms
+	for isHeard, want := range map[bool]time.Duration{false: 2 * timeout, true: 10 * timeout} {
+		bubble.Test(t, func(t *testing.T) {
+			b := newBench(configs.Service{Stateful: true, Lag: configs.Lag{Limit: 10 * time.Second}}, catalog.Kept, false)
+			b.gateway.HasHeardLeg = func(int, time.Time) bool { return isHeard }
+			b.Inherit(servers.Health{Up: true})
+			start := time.Now()
+			for !b.IsDown(0) && time.Since(start) < time.Minute {
+				r := Result{Began: time.Now(), IsRegular: true, Err: &net.OpError{Op: "dial", Err: os.ErrDeadlineExceeded}}
+				time.Sleep(timeout)
+				b.report(r)
+			}
+			if got := time.Since(start); got != want {
+				t.Errorf("heard %t: down after %v, want %v", isHeard, got, want)
+			}
+		})
 	}
 }

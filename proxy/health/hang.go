@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"sttcp/proxy/conn"
+	"sttcp/proxy/servers"
 )
 
 // A server whose program hangs still accepts connections, because its kernel does that. Only a health check with
@@ -27,12 +28,21 @@ func (h *hang) isRecent() bool {
 	return at != nil && time.Since(*at) < hungFor
 }
 
-// NoteLost counts a leg that the data plane has dropped, if its server has not answered for lag.limit. It ignores stateful
-// services, whose group decides about a server that lags.
+// NoteLost counts a leg that the data plane has dropped, if its server has not answered for lag.limit. The group of a stateful
+// service decides by itself, and only needs to know whether another gateway still reaches a silent server.
 func (m *Monitor) NoteLost(lost conn.Lost) {
 	server := m.service.Latest().Find(lost.Server)
+	if server < 0 {
+		return
+	}
+	if m.service.Config.Stateful {
+		if lost.Why == conn.LostSilent && !m.gateway.IsReachedElsewhere(server) {
+			m.gateway.Report(servers.ReachedNowhere{Service: m.service.Index, Server: server})
+		}
+		return
+	}
 	hasNotAnswered := lost.Why == conn.LostLags && lost.Age >= m.service.Config.Lag.Limit && !lost.Differs
-	if server < 0 || !hasNotAnswered || m.service.Config.Stateful {
+	if !hasNotAnswered {
 		return
 	}
 	h := &m.states[server].hang

@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/netip"
 	"sync"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -22,6 +23,8 @@ type Gateway struct {
 	Source func(server netip.Addr) netip.Addr
 	// IsReachedElsewhere reports whether another gateway reaches the server with an index, and can take over.
 	IsReachedElsewhere func(server int) bool
+	// HasHeardLeg reports whether the server with an index has sent a packet after a time, on a leg that was open before.
+	HasHeardLeg func(server int, since time.Time) bool
 	// IsStandby reports whether another gateway is active, or may still get the packets for the virtual IP. Source then
 	// leaves the choice to the kernel.
 	IsStandby func() bool
@@ -53,6 +56,9 @@ func NewMonitor(s *catalog.Service, gateway Gateway) *Monitor {
 	m.checker = New(cfg, addrs, m.report)
 	cfg.Dialer = net.Dialer{}
 	cfg.IsPaused = gateway.IsStandby
+	if s.Config.Stateful { // a failover waits until the standby misses the server too
+		cfg.Fall = 1
+	}
 	m.reacher = New(cfg, addrs, m.countReach)
 	for i := range m.states {
 		m.states[i].diagnosis = servers.Health{Service: s.Index, Server: i, Up: true}

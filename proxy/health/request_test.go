@@ -63,6 +63,29 @@ func TestRequestInterval(t *testing.T) {
 	}
 }
 
+// A stateful server that loses power within a check is found by the next handshake, and not after the request's long timeout.
+func TestStatefulRequestEndsWithHandshakes(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		keys := configs.Health{Interval: 250 * ms, ConnectTimeout: 1200 * ms, Timeout: 10 * time.Second, HTTP: &configs.HTTPCheck{}}
+		got := ""
+		c := New(configOf(&configs.Service{Stateful: true, Health: keys}, nil), make([]netip.AddrPort, 1), func(r Result) { got += markOf(r) })
+		c.connect = func(ctx context.Context, _ int) error {
+			wait.Sleep(ctx, keys.ConnectTimeout)
+			return &net.OpError{Op: "dial", Err: os.ErrDeadlineExceeded}
+		}
+		c.check = func(ctx context.Context, _ int) (string, error) {
+			wait.Sleep(ctx, keys.Timeout)
+			return "", os.ErrDeadlineExceeded
+		}
+		c.Run()
+		time.Sleep(1500 * ms)
+		c.Close()
+		if got != "x" {
+			t.Errorf("got %q, want a failed handshake", got)
+		}
+	})
+}
+
 func markOf(r Result) string {
 	switch {
 	case r.Answered:

@@ -50,6 +50,8 @@ func (e Checked) apply(g *Group) {
 	}
 }
 
+func (e ReachedNowhere) apply(g *Group) { g.program(e.Service, e.Server).elsewhere = false }
+
 // identify records that a server lacks data if its program was restarted: then a health check has captured another
 // text (health.expect) than before.
 func (g *Group) identify(e Checked) {
@@ -253,13 +255,15 @@ var problemText = [...]string{
 func (g *Group) confirms(r report) bool {
 	p := g.program(r.Service, r.Server)
 	failed := g.programDecisions(r.Service, r.Server).Down != "" || !p.failed.Before(r.at)
+	// The data plane has waited for a silent or slow server at the same time as the last check. Another check would double the pause.
+	isFailing := failed || p.failed.After(p.answered)
 	switch r.Problem {
 	case HasMissed:
 		return false // resolveMissed() decides about this problem
 	case IsSilent:
-		return failed && (!p.elsewhere || g.now.Sub(r.at) > handOverTime)
+		return isFailing && (!p.elsewhere || g.now.Sub(r.at) > handOverTime)
 	case Lags:
-		return failed || r.Server != g.primary() || !p.answered.Before(r.at)
+		return isFailing || r.Server != g.primary() || !p.answered.Before(r.at)
 	}
 	return failed
 }

@@ -11,20 +11,7 @@ import (
 
 // openFaults has the rules that the gateway still breaks, by row and service. The test expects exactly these failures.
 // docs/FAILURES.md describes them for operators.
-var openFaults = map[string]map[service][]rule{
-	// A busy stateful server counts as dead.
-	"one server stops for long": {stateful: {notRestored}},
-	"all servers stop for long": {stateful: {notRestored}},
-	"one server is busy":        {stateful: {notRestored}},
-	"all servers are busy":      {stateful: {notRestored}},
-	// Not in every run. When this fault is corrected, also remove isRace from the row.
-	"clients overload the servers": {stateful: {notRestored}},
-
-	// A stateful server that works becomes stale.
-	"checks of one server are lost":      {stateful: {notRestored}},
-	"checks of all servers are lost":     {stateful: {notRestored}},
-	"one server closes idle connections": {stateful: {notRestored}},
-}
+var openFaults = map[string]map[service][]rule{}
 
 // compareWithOpenFaults fails the test unless the broken rules are exactly the listed rules.
 func compareWithOpenFaults(t labtest.T, r row, svc service, v verdict) {
@@ -38,7 +25,7 @@ func compareWithOpenFaults(t labtest.T, r row, svc service, v verdict) {
 			t.Logf("%s: open fault: %s: %v", svc.name, name, evidence)
 		case isBroken:
 			t.Errorf("%s: %s: %v", svc.name, name, evidence)
-		case isListed && !r.isRace:
+		case isListed:
 			t.Errorf("%s: the open fault %q no longer fails: remove it from the list, and from docs/FAILURES.md", svc.name, name)
 		}
 	}

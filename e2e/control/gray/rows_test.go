@@ -15,8 +15,6 @@ type row struct {
 	inCluster bool // the gateway has a standby and a witness
 	// losesWrites is true if a server really ends or rejects requests. A stateful service must then stop using that server.
 	losesWrites bool
-	// isRace is true if chance decides which of the row's open faults show in a run.
-	isRace bool
 }
 
 // Each duration is far from the gateway's timers, so that a row has the same outcome in every run.
@@ -25,7 +23,7 @@ const (
 	lapse = 1500 * time.Millisecond // longer than a lease, and too short for a takeover
 	late  = 2 * time.Second         // longer than a lease, and than two handshakes of health checks (0.5 s)
 	while = 3 * time.Second
-	long  = 8 * time.Second // longer than two health checks that wait for a response (4 s)
+	long  = 8 * time.Second // longer than two health checks that wait for a response (4 s); a stateful server has 10 s
 )
 
 var (
@@ -65,12 +63,12 @@ var rows = []row{
 	// The network.
 	{name: "cluster traffic is lost", disturb: hit(proxy, clusterTrafficLost, while), inCluster: true},
 	{name: "checks of one server are lost", disturb: hit(oneServer, checksLost, late)},
+	{name: "checks of one server are lost for long", disturb: hit(oneServer, checksLost, long)},
 	{name: "checks of all servers are lost", disturb: spreading(checksLost, late)},
 
 	// The clients.
 	{name: "twice as many clients as workers", disturb: outnumberWorkers},
-	// Both servers fail their checks at almost the same time, and a race decides what the gateway does in between.
-	{name: "clients overload the servers", disturb: overload, isRace: true},
+	{name: "clients overload the servers", disturb: overload},
 
 	// With a real kill.
 	{name: "a kill alone", disturb: kill(late, services...), losesWrites: true},

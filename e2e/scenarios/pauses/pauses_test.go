@@ -3,6 +3,7 @@ package pauses
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -22,13 +23,24 @@ type promise struct {
 }
 
 func primary(w *world.World) *lab.Host { return w.PrimaryHost() }
+func backup(w *world.World) *lab.Host  { return w.Lab.Host(world.OtherServer(primary(w).Name)) }
 func gateway(w *world.World) *lab.Host { return w.Gateway.Host }
+
+const (
+	stateful = world.Stateful + "\nprotocol: http"
+	// rareChecks is the longest interval of a stateful service in configs/applications. These files have no other timers.
+	rareChecks = "\nhealth: {interval: 1s}"
+)
 
 var promises = []promise{
 	{"server killed", "", rig.Killed, primary, 300 * time.Millisecond},
 	{"server cut off", "", rig.CutOff, primary, 600 * time.Millisecond},
 	{"server cut off, HTTP checks", "protocol: http\nlegs: 2", rig.CutOff, primary, 2800 * time.Millisecond},
 	{"server hangs", "", rig.Paused, primary, 4 * time.Second},
+	{"stateful primary killed", stateful, rig.Killed, primary, 300 * time.Millisecond},
+	{"stateful backup killed", stateful, rig.Killed, backup, 300 * time.Millisecond},
+	{"stateful primary loses power", stateful, rig.PoweredOff, primary, 3 * time.Second},
+	{"stateful primary loses power, rare checks", stateful + rareChecks, rig.PoweredOff, primary, 3 * time.Second},
 	{"daemon killed", "", rig.DaemonKilled, gateway, 100 * time.Millisecond},
 	{"gateway dies", "", rig.PoweredOff, gateway, 1900 * time.Millisecond}, // 0.9 s if the takeover precedes the third retransmission
 	{"gateway stopped", "", rig.ShutDown, gateway, 300 * time.Millisecond},
@@ -61,9 +73,13 @@ func TestPauses(t *testing.T) {
 // measure causes the fault in a new cluster, and returns the longest wait of a client.
 func (p promise) measure(t *testing.T, phase time.Duration) time.Duration {
 	const clients, think = 50, 50 * time.Millisecond
-	w := world.New(t, lab.Options{}, "g2")
+	nodes := []string{"g1", "g2"}
+	if strings.Contains(p.keys, world.Stateful) {
+		nodes = append(nodes, "w1")
+	}
+	w := world.New(t, lab.Options{}, nodes[1:]...)
 	w.Serve((&world.WebDialog{IsNameless: true}).Serve)
-	w.MustStart(rig.Config{Voters: []string{"g1", "g2"}, Services: []rig.Service{{Name: "web", Ports: "80", Extra: p.keys}}})
+	w.MustStart(rig.Config{Voters: nodes, Services: []rig.Service{{Name: "web", Ports: "80", Extra: p.keys}}})
 	var all []*rig.Client
 	var newest *rig.Conn
 	for n := range clients {

@@ -74,8 +74,7 @@ func (m *Monitor) Move(now servers.Health) {
 		}
 		s.reach = counter{state: up}
 		s.countsFrom = time.Now()
-		s.hang.lags.Store(0)
-		s.hang.at.Store(nil)
+		s.hang.forget()
 	})
 	m.CheckNow(now.Server)
 }

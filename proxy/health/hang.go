@@ -1,6 +1,10 @@
 package health
 
 import (
+	"context"
+	"errors"
+	"io"
+	"net"
 	"sync/atomic"
 	"time"
 
@@ -10,7 +14,7 @@ import (
 
 // A server whose program hangs still accepts connections, because its kernel does that. Only a health check with
 // `expect` would notice. Without it, a server counts as down for hungFor after hungAfter connections in a row have
-// dropped it because of lag.limit. Then new connections try it again.
+// dropped it because of lag.limit. Then new connections try it again. awaitRecovery can end that time early.
 const (
 	hungAfter = 3
 	hungFor   = 10 * time.Second
@@ -26,6 +30,11 @@ type hang struct {
 func (h *hang) isRecent() bool {
 	at := h.at.Load()
 	return at != nil && time.Since(*at) < hungFor
+}
+
+func (h *hang) forget() {
+	h.lags.Store(0)
+	h.at.Store(nil)
 }
 
 // NoteLost counts a leg that the data plane has dropped, if its server has not answered for lag.limit. The group of a stateful
@@ -46,8 +55,36 @@ func (m *Monitor) NoteLost(lost conn.Lost) {
 		return
 	}
 	h := &m.states[server].hang
-	if now := time.Now(); h.lags.Add(1) >= hungAfter {
-		h.at.Store(&now)
+	if h.lags.Add(1) < hungAfter {
+		return
+	}
+	isNews := !h.isRecent()
+	h.at.Store(new(time.Now()))
+	if isNews {
+		select {
+		case m.hung <- server:
+		default: // the server stays down for hungFor
+		}
+	}
+}
+
+// awaitRecovery brings a hung server back as soon as its program continues after a pause. It opens a connection and closes its own half,
+// to which a running program reacts. A prompt reaction shows nothing, because then another part of the program hangs.
+func (m *Monitor) awaitRecovery(ctx context.Context, server int) {
+	ctx, cancel := context.WithTimeout(ctx, hungFor)
+	defer cancel()
+	c, err := m.checker.cfg.Dialer.DialContext(ctx, "tcp", m.service.Latest().ServerAddr(server).String())
+	if err != nil {
+		return
+	}
+	defer c.Close()
+	defer context.AfterFunc(ctx, func() { _ = c.Close() })()
+	began := time.Now()
+	_ = c.(*net.TCPConn).CloseWrite() // Read fails too
+	_, err = c.Read(make([]byte, 1))
+	hasReacted := err == nil || errors.Is(err, io.EOF)
+	if hasReacted && time.Since(began) > m.service.Config.Health.ConnectTimeout {
+		m.states[server].hang.forget()
 	}
 }
 

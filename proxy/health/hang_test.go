@@ -2,6 +2,8 @@ package health
 
 import (
 	"errors"
+	"io"
+	"net"
 	"testing"
 	"time"
 
@@ -44,5 +46,27 @@ func testHungServer(t *testing.T) {
 	time.Sleep(hungFor)
 	if down() || m.diagnose(Result{Server: 1, Err: errors.New("refused")}).Up {
 		t.Error("the server is not tried again, or a failed check does not count")
+	}
+}
+
+// A hung server is up again if its program reacts after a pause. A program that has reacted all the time hangs elsewhere.
+func TestRecoveryFromHang(t *testing.T) {
+	const pause = 100 * ms
+	for prompt, wantsUp := range map[time.Duration]bool{ms: true, time.Minute: false} {
+		addr, _ := serve(t, "127.0.0.1:0", func(c net.Conn) {
+			io.Copy(io.Discard, c)
+			time.Sleep(pause)
+		})
+		cfg := &configs.Service{Health: configs.Health{ConnectTimeout: prompt}, Ports: []configs.PortRange{{First: 80, Last: 80}}}
+		server := catalog.Server{Server: configs.Server{Address: addr.Addr(), Port: addr.Port()}}
+		m := NewMonitor(&catalog.Service{Config: cfg, Servers: []catalog.Server{server}}, Gateway{})
+		m.checker.cfg.Dialer = net.Dialer{}
+		for range hungAfter {
+			m.NoteLost(conn.Lost{Why: conn.LostLags})
+		}
+		m.awaitRecovery(t.Context(), <-m.hung)
+		if isUp := m.diagnose(Result{}).Up; isUp != wantsUp {
+			t.Errorf("a reaction after %v, where %v is prompt: up is %t", pause, prompt, isUp)
+		}
 	}
 }

@@ -42,11 +42,12 @@ type Monitor struct {
 	checker *Checker // its checks take the legs' path
 	reacher *Checker // its checks come from the host's own address; it runs only on the active gateway of a cluster
 	states  []serverState
+	hung    chan int // servers that have just been found to hang, for Run
 }
 
 // NewMonitor returns the monitor of a service. All servers count as up until Inherit or Run say otherwise.
 func NewMonitor(s *catalog.Service, gateway Gateway) *Monitor {
-	m := &Monitor{service: s, gateway: gateway, states: make([]serverState, len(s.Servers))}
+	m := &Monitor{service: s, gateway: gateway, states: make([]serverState, len(s.Servers)), hung: make(chan int, len(s.Servers))}
 	cfg := configOf(s.Config, gateway.TLS)
 	cfg.Dialer = Dialer(gateway.Source)
 	var addrs []netip.AddrPort
@@ -79,7 +80,13 @@ func (m *Monitor) Run(ctx context.Context) {
 			watches.Go(func() { m.watch(ctx, server) })
 		}
 	}
-	<-ctx.Done()
+	for ctx.Err() == nil {
+		select {
+		case server := <-m.hung:
+			watches.Go(func() { m.awaitRecovery(ctx, server) })
+		case <-ctx.Done():
+		}
+	}
 	m.checker.Close()
 	m.reacher.Close()
 	watches.Wait()

@@ -55,6 +55,9 @@ func (s *Supervisor) spawn(inherited []*os.File) (*process, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := lowerPriority(child.Pid); err != nil {
+		s.cfg.Log.Warn("the worker keeps the daemon's priority", "error", err)
+	}
 	// The worker exits if its input ends early. So it serves only if the next daemon can find it.
 	for _, ending := range []string{outputFile, socketFile} {
 		err = errors.Join(err, os.Rename(s.path(unborn, ending), s.path(child.Pid, ending)))
@@ -68,6 +71,17 @@ func (s *Supervisor) spawn(inherited []*os.File) (*process, error) {
 	}()
 	p := s.follow(child, false)
 	return p, err
+}
+
+// lowerPriority takes back the priority that a worker has inherited from a daemon with a negative nice value. Strangers decide how much
+// the worker computes, and a flood of handshakes must not delay health checks and leases. Call it before the worker changes its user.
+func lowerPriority(pid int) error {
+	const normal = 20 // the system call returns 20 minus the nice value, see getpriority(2)
+	priority, err := syscall.Getpriority(syscall.PRIO_PROCESS, pid)
+	if err != nil || priority <= normal {
+		return err
+	}
+	return syscall.Setpriority(syscall.PRIO_PGRP, pid, 0) // each thread has a value of its own, and the group includes them all
 }
 
 // execute starts this program as a worker, with the files of unborn. It returns the worker's standard input.

@@ -19,6 +19,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"sttcp/configs"
+	"sttcp/e2e/lab"
 	"sttcp/e2e/lab/labtest"
 	"sttcp/proxy/conn"
 	"sttcp/proxy/datapath"
@@ -386,5 +387,16 @@ func TestUser(t *testing.T) {
 		if _, err := findUser(name); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("user %s: %v", name, err)
 		}
+	}
+}
+
+func TestWorkerHasNormalPriority(t *testing.T) {
+	b := newBed(t)
+	lab.Renice(os.Getpid(), -10)
+	defer lab.Renice(os.Getpid(), 0)
+	b.start(1)
+	highest, err := unix.Getpriority(unix.PRIO_PGRP, ask[int](b, b.connect(), "pid"))
+	if nice := 20 - highest; err != nil || nice != 0 {
+		t.Errorf("a thread of the worker has the nice value %d (%v)", nice, err)
 	}
 }

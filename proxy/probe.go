@@ -8,6 +8,7 @@ import (
 	"sttcp/proxy/conn"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/survey"
+	"sttcp/proxy/wait"
 )
 
 // probeTimeout limits the effect servers.Probe. It covers three probes of a leg, and two keep-alives of the daemon's connection.
@@ -33,7 +34,7 @@ func (s *service) doubt(server int) {
 func (g *group) startProbe(probe servers.Probe) {
 	requester := g.machine
 	g.c.loop.start(func(ctx context.Context) {
-		ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+		ctx, cancel := wait.WithRunningTimeout(ctx, probeTimeout)
 		defer cancel()
 		g.postResult(requester, servers.Probed{Probe: probe, Answer: g.services[probe.Service].awaitAnswer(ctx, probe)})
 	})

@@ -40,3 +40,27 @@ func Go(loop func(context.Context)) (stop func()) {
 		ended.Wait()
 	}
 }
+
+// precision is by how much a timer may be late in a process that runs normally.
+const precision = 100 * time.Millisecond
+
+// HasOverslept reports whether this process has missed a deadline, as when it was stopped or got no processor. Replies may then be
+// waiting unread, so the expiry is no evidence against a peer. The zero time is no deadline.
+func HasOverslept(now, deadline time.Time) bool {
+	return !deadline.IsZero() && now.Sub(deadline) > precision
+}
+
+// WithRunningTimeout is like context.WithTimeout, but leaves out the time for which this process has not run. Use it if the peer
+// needs this process in order to reply in time, and loses something at the expiry.
+func WithRunningTimeout(parent context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(parent)
+	go func() {
+		defer cancel()
+		for left := timeout; left > 0; left -= precision {
+			if !Sleep(ctx, min(left, precision)) {
+				return
+			}
+		}
+	}()
+	return ctx, cancel
+}

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -285,6 +286,36 @@ func TestThawOpensNoLeg(t *testing.T) {
 	}
 	s.Operate("service", "thaw", "svc")
 	for c, id := range waiting {
+		s.Must(readReceipt(c, id))
+	}
+}
+
+// The idle timeout of detached connections (10 s) expires while the daemon is stopped. Their requests have come in time.
+func TestRequestsWaitForLateDaemon(t *testing.T) {
+	t.Parallel()
+	const clients, idle, stop = 20, 4 * time.Second, 7 * time.Second
+	s := newStore(t, rig.Service{})
+	requests := map[*rig.Conn]int64{}
+	for range clients {
+		c := s.Dial(lab.VIP4, 80)
+		s.order(c)
+		requests[c] = 0
+	}
+	for c := range requests {
+		s.Until("the servers to close the connections", func() error {
+			return errors.Join(s.Servers["s1"].Signal(unix.SIGUSR1), s.Servers["s2"].Signal(unix.SIGUSR1), s.HasLegs(c))
+		})
+	}
+	time.Sleep(idle)
+	resume := s.Cause(rig.Paused, s.Gateway.Host)
+	for c := range requests {
+		id, err := s.send(c, "POST", "")
+		s.Must(err)
+		requests[c] = id
+	}
+	time.Sleep(stop)
+	resume()
+	for c, id := range requests {
 		s.Must(readReceipt(c, id))
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"sttcp/configs"
+	"sttcp/e2e/bubble"
 	"sttcp/proxy/conn"
 )
 
@@ -94,6 +95,20 @@ func TestBothServersPorts(t *testing.T) {
 	}
 }
 
+// The daemon is stopped between the replies of both servers. That must cost no leg.
+func TestLateDaemon(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		r, k := newRewriter()
+		r.Packet(packet(1, 50, reply1))
+		time.Sleep(2 * portTimeout)
+		r.flush()
+		r.Packet(packet(0, 50, reply0))
+		if len(k.events) > 0 || len(k.returned) != 2 {
+			t.Errorf("commands %+v, returned %v", k.events, k.returned)
+		}
+	})
+}
+
 func TestOneServerIsLost(t *testing.T) {
 	r, k := newRewriter()
 	alone := packet(1, 50, reply1)
@@ -110,7 +125,7 @@ func TestGoodbyeOfFormerLeg(t *testing.T) {
 	goodbye := packet(0, 50, "421 Service closing.\r\n")
 	r.Packet(goodbye)
 	k.joins++
-	r.exchanges[goodbye.ID].since = time.Now().Add(-errorTimeout)
+	r.exchanges[goodbye.ID].waited = errorTimeout
 	if r.flush(); len(k.returned) > 0 || len(k.events) > 0 {
 		t.Errorf("the new leg gets %v and %+v", k.returned, k.events)
 	}
@@ -123,11 +138,11 @@ func TestOneServerNamesNoPort(t *testing.T) {
 	p := packet(1, 50, reply1)
 	p.Replied[0] = true
 	r.Packet(p)
-	r.exchanges[p.ID].since = time.Now().Add(-replyTimeout)
+	r.exchanges[p.ID].waited = replyTimeout
 	if r.flush(); len(k.returned) > 0 {
 		t.Errorf("returned %v without the other server's port", k.returned)
 	}
-	r.exchanges[p.ID].since = time.Now().Add(-portTimeout)
+	r.exchanges[p.ID].waited = portTimeout
 	r.flush()
 	if len(k.returned) != 1 || k.expected[0].Ports != [2]uint16{0, 10100} || !slices.Equal(k.events, []conn.Command{{Kind: conn.CommandFails, Leg: 0}}) {
 		t.Errorf("returned %v, expected %+v, events %+v", k.returned, k.expected, k.events)
@@ -187,12 +202,12 @@ func TestEndOfTransferWaitsForBackup(t *testing.T) {
 	p := packet(1, 50, "226 Transfer complete.\r\n")
 	p.Replied = [2]bool{true, true} // with 150
 	r.Packet(p)
-	r.exchanges[p.ID].since = time.Now().Add(-replyTimeout)
+	r.exchanges[p.ID].waited = replyTimeout
 	r.flush()
 	if len(k.returned) > 0 {
 		t.Fatalf("returned %v before lag.limit", k.returned)
 	}
-	r.exchanges[p.ID].since = time.Now().Add(-lagLimit)
+	r.exchanges[p.ID].waited = lagLimit
 	r.flush()
 	if len(k.returned) != 1 {
 		t.Errorf("returned %v after lag.limit", k.returned)
@@ -245,7 +260,7 @@ func TestErrorOfOneServer(t *testing.T) {
 		p := packet(1, 50, "550 Failed to open file.\r\n")
 		p.Replied[0] = replied
 		r.Packet(p)
-		r.exchanges[p.ID].since = time.Now().Add(-errorTimeout)
+		r.exchanges[p.ID].waited = errorTimeout
 		r.flush()
 		if fails := len(k.events) == 1; fails != replied || len(k.returned) == 1 == replied {
 			t.Errorf("other server has replied: %v: the data plane was events %v, and returned %v", replied, k.events, k.returned)

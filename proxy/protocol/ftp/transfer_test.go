@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"sttcp/proxy/conn"
 )
@@ -53,7 +52,7 @@ func (s *session) play(steps string) {
 			s.hasEnded = true
 		case "wait":
 			for _, x := range s.exchanges {
-				x.since = time.Now().Add(-errorTimeout)
+				x.waited = errorTimeout
 			}
 			s.flush()
 		default:

@@ -9,6 +9,7 @@ import (
 	"sttcp/proxy/catalog"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/sshfront/relay"
+	"sttcp/proxy/wait"
 )
 
 const (
@@ -98,14 +99,12 @@ func (s *legs) exchange(ctx context.Context, next step) {
 
 // await receives replies until all legs have replied, isEnough is true, or a time has passed.
 func (s *legs) await(ctx context.Context, limit time.Duration, isEnough func() bool) {
-	timer := time.NewTimer(limit)
-	defer timer.Stop()
+	ctx, cancel := wait.WithRunningTimeout(ctx, limit)
+	defer cancel()
 	for s.replied() < len(s.list) && !isEnough() {
 		select {
 		case r := <-s.replies:
 			s.receive(r)
-		case <-timer.C:
-			return
 		case <-ctx.Done():
 			return
 		}

@@ -1,6 +1,10 @@
 package tee
 
-import "time"
+import (
+	"time"
+
+	"sttcp/proxy/wait"
+)
 
 // readiness is whether the backup can replace the primary now.
 type readiness uint8
@@ -13,6 +17,9 @@ const (
 
 // Advance applies the rules. The caller calls it after each event, and at Deadline.
 func (t *Tee) Advance(now time.Time) {
+	if wait.HasOverslept(now, t.deadline) { // the worker has not read the primary's output meanwhile
+		t.blockedSince = time.Time{}
+	}
 	t.now = now
 	t.deadline = time.Time{}
 	primary, backup := t.roles()

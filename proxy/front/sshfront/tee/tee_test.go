@@ -144,6 +144,8 @@ func (b *bed) do(line string) bool {
 		period, err := time.ParseDuration(text)
 		b.wait(period)
 		return err == nil
+	case "oversleeps":
+		b.clock = b.Deadline().Add(time.Second)
 	case "types":
 		b.input(Data, text, len(text))
 	case "floods":

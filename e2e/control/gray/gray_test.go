@@ -8,7 +8,7 @@
 //	go test ./e2e/control/gray                                     # a sample of the rows
 //	go test ./e2e/control/gray -v -run TestGray/one_server_is_busy # any single row
 //	STTCP_FULL=1 go test ./e2e/control/gray -parallel 4            # the long form
-//	STTCP_DURATION=20m go test ./e2e/control/gray -timeout 0       # random rows, each in a cluster
+//	STTCP_DURATION=20m go test ./e2e/control/gray -timeout 0       # random rows in a cluster
 //
 // The test needs haproxy and nft.
 package gray
@@ -16,6 +16,7 @@ package gray
 import (
 	"flag"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -58,7 +59,7 @@ func runRandomRows(t *testing.T, duration time.Duration) {
 	random := labtest.Rand(t)
 	for began := time.Now(); time.Since(began) < duration; {
 		r := rows[random.IntN(len(rows))]
-		r.inCluster = true
+		r.inCluster = !r.isAlone
 		if !t.Run(r.name, r.run) {
 			return
 		}
@@ -71,6 +72,7 @@ func (r row) run(test *testing.T) {
 	gateway, control := newSides(t, r.inCluster)
 	both := []*side{gateway, control}
 	t.Must(concurrently(both, (*side).connectClients))
+	holders := gateway.holders(t)
 	times := &timetable{begin: time.Now()}
 	t.Must(concurrently(both, func(s *side) error { return s.startClients(times) }))
 	t.Must(concurrently(both, r.disturb))
@@ -80,5 +82,8 @@ func (r row) run(test *testing.T) {
 	for _, svc := range services {
 		t.Logf("%s: gateway %v, HAProxy %v", svc.name, gateway.crowds[svc].outcomes, control.crowds[svc].outcomes)
 		compareWithOpenFaults(t, r, svc, applyRules(r, svc, gateway, control))
+	}
+	if now := gateway.holders(t); !slices.Equal(now, holders) {
+		t.Errorf("a takeover although no gateway has died: from %q to %q", holders, now)
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"sttcp/cmd/admin"
 	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
 )
 
 // rule is a rule of the oracle. Its value says how the rule is broken.
@@ -137,4 +138,14 @@ func waitProtected(ctx context.Context, gateway *admin.Client, client string) er
 		}
 		return nil
 	})
+}
+
+// holders returns the active gateway of each virtual IP of a cluster. The term also shows a takeover that was reversed.
+func (s *side) holders(t labtest.T) (list []string) {
+	status, err := s.scene.Gateway.Admin.Status(s.ctx)
+	t.Must(err)
+	for _, v := range status.VirtualIPs {
+		list = append(list, fmt.Sprintf("%s at %s in term %d", v.Name, v.Active, v.Term))
+	}
+	return list
 }

@@ -13,6 +13,7 @@ type row struct {
 	disturb   disturbance
 	isSample  bool // the short form has this row
 	inCluster bool // the gateway has a standby and a witness
+	isAlone   bool // the gateway never has a standby, which would be right to take over
 	// losesWrites is true if a server really ends or rejects requests. A stateful service must then stop using that server.
 	losesWrites bool
 }
@@ -49,9 +50,11 @@ var rows = []row{
 	// The gateway's own programs.
 	{name: "the daemon stops briefly", disturb: hit(proxy, stopped(daemon), blink), inCluster: true},
 	{name: "the daemon is late", disturb: hit(proxy, stopped(daemon), lapse), inCluster: true, isSample: true},
+	{name: "the daemon stops for long", disturb: hit(proxy, stopped(daemon), long), isAlone: true},
 	{name: "the daemon is starved", disturb: hit(proxy, starved(daemon), while), inCluster: true},
 	{name: "the daemon is reloaded", disturb: hit(proxy, reloaded, 0)},
 	{name: "the worker is late", disturb: hit(proxy, stopped(worker), late)},
+	{name: "the worker stops for long", disturb: hit(proxy, stopped(worker), long)},
 	{name: "the worker is starved", disturb: hit(proxy, starved(worker), while)},
 	{name: "one voter is late", disturb: hit(oneVoter, stopped(daemon), late), inCluster: true},
 	{name: "both voters are late", disturb: hit(bothVoters, stopped(daemon), late), inCluster: true},

@@ -134,3 +134,34 @@ func TestDrainedServerMissesChange(t *testing.T) {
 	w.WaitStates("s1 up, s2 up")
 	ask("NOOP", 200)
 }
+
+// TestIdleTimeouts sends a write when one server has closed the idle connection, and the other server has not yet.
+func TestIdleTimeouts(t *testing.T) {
+	t.Parallel()
+	for name, closing := range map[string][]string{"only the primary": {"s1"}, "the backup first": {"s2", "s1"}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			w := newStore(t)
+			c := w.DialRedis()
+			w.Must(world.AskRedis(c, "OK", "ACL", "SETUSER", "idler", "on", "nopass", "+@all", "~*"))
+			w.Must(world.AskRedis(c, "OK", "AUTH", "idler", "any"))
+			// The connections are opened first, because the second server must close within a second.
+			var operators []*rig.Conn
+			for _, host := range closing {
+				operators = append(operators, w.Dial(w.Lab.Host(host).Addr4(), world.RedisPort))
+			}
+			const closeIdler = "CLIENT KILL USER idler"
+			w.Must(operators[0].Ask(closeIdler, ":1"))
+			w.Must(c.Send("SET late 1"))
+			for _, operator := range operators[1:] {
+				w.Must(operator.Ask(closeIdler, ":1"))
+			}
+			if line, err := c.ReadLine(); err == nil {
+				t.Fatalf("the client has got %q", line)
+			}
+			w.WaitNoConnections()
+			w.Must(w.DialRedis().Ask("EXISTS late", ":0"))
+			w.WaitStates("s1 up, s2 up")
+		})
+	}
+}

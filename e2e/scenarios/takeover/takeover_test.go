@@ -54,8 +54,8 @@ var takeoverCases = []takeoverCase{
 	{stateful: true, fault: rig.DaemonKilled, stall: 2 * time.Second, moves: true}, // nobody renews the lease
 	{stateful: true, fault: rig.Reloaded, stall: shortStall},
 	{stateful: true, fault: rig.CutOff, stall: longStall, moves: true},
-	{stateful: true, fault: serverUnreachable, stall: 3 * time.Second, moves: true},
-	{stateful: true, fault: rig.Switchover, stall: 3 * shortStall, moves: true}, // the voters write to disk
+	{stateful: true, fault: serverUnreachable, stall: 7 * time.Second, moves: true}, // 3.5 s, and until the next retransmission
+	{stateful: true, fault: rig.Switchover, stall: 3 * shortStall, moves: true},     // the voters write to disk
 }
 
 // TestTakeover causes a fault while clients communicate. All responses must be correct, and `make test-timing` judges the pauses.

@@ -74,7 +74,7 @@ func (m *Monitor) Move(now servers.Health) {
 		}
 		s.reach = counter{state: up}
 		s.countsFrom = time.Now()
-		s.hang.forget()
+		s.hang.reset()
 	})
 	m.CheckNow(now.Server)
 }

@@ -32,7 +32,7 @@ func (h *hang) isRecent() bool {
 	return at != nil && time.Since(*at) < hungFor
 }
 
-func (h *hang) forget() {
+func (h *hang) reset() {
 	h.lags.Store(0)
 	h.at.Store(nil)
 }
@@ -84,7 +84,7 @@ func (m *Monitor) awaitRecovery(ctx context.Context, server int) {
 	_, err = c.Read(make([]byte, 1))
 	hasReacted := err == nil || errors.Is(err, io.EOF)
 	if hasReacted && time.Since(began) > m.service.Config.Health.ConnectTimeout {
-		m.states[server].hang.forget()
+		m.states[server].hang.reset()
 	}
 }
 

@@ -20,6 +20,12 @@ const (
 	Takeover Kind = "takeover"
 	// ServerState: a server has another state. Attributes: service, server, from, to, reason.
 	ServerState Kind = "server_state"
+	// Drift: a server of an SSH service may have other data than the other servers. Attributes: service, server, reason.
+	Drift Kind = "drift"
+	// NodeUp: gossip has found another node. Attribute: node.
+	NodeUp Kind = "node_up"
+	// NodeSilent: another node is silent, or has stopped. Attribute: node.
+	NodeSilent Kind = "node_silent"
 )
 
 // kinds contains the Kind of each message that has one.
@@ -29,4 +35,7 @@ var kinds = map[string]Kind{
 	status.LogServerState:    ServerState,
 	cluster.LogTaken:         Takeover,
 	cluster.LogActiveChanged: Takeover,
+	logsum.Drifts.Message:    Drift,
+	cluster.LogNodeUp:        NodeUp,
+	cluster.LogNodeSilent:    NodeSilent,
 }

@@ -8,11 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"sttcp/cluster"
 	"sttcp/cmd/admin/events"
-	"sttcp/proxy/logsum"
 	"sttcp/proxy/servers"
-	"sttcp/proxy/status"
 )
 
 const (
@@ -34,17 +31,16 @@ type wording struct {
 	Detail string `json:"detail,omitempty"`
 }
 
-// wordings has the events that the time line shows, by their messages. $NAME stands for an attribute. Other events and other
+// wordings has the events that the time line shows, by their kinds. $NAME stands for an attribute. Other events and other
 // attributes stay private, because they can contain what only root may read, such as the output of a notify command.
-var wordings = map[string]wording{
-	logsum.Drifts.Message:    {warning, "$server may differ from the other servers", "$service: $reason"},
-	logsum.Failovers.Message: {good, "$connections failed over", "$service: from $from to $to"},
-	logsum.Joins.Message:     {good, "$server joined $connections", "$service"},
-	status.LogServerState:    {warning, "$server is $to", "$service: $reason"},
-	cluster.LogTaken:         {neutral, "$to became active", "virtual IP $virtual_ip"},
-	cluster.LogActiveChanged: {neutral, "$to became active", "virtual IP $virtual_ip"},
-	cluster.LogNodeUp:        {good, "$node is up", ""},
-	cluster.LogNodeSilent:    {bad, "$node is silent or stopped", ""},
+var wordings = map[events.Kind]wording{
+	events.Drift:       {warning, "$server may differ from the other servers", "$service: $reason"},
+	events.Failover:    {good, "$connections failed over", "$service: from $from to $to"},
+	events.Join:        {good, "$server joined $connections", "$service"},
+	events.ServerState: {warning, "$server is $to", "$service: $reason"},
+	events.Takeover:    {neutral, "$to became active", "virtual IP $virtual_ip"},
+	events.NodeUp:      {good, "$node is up", ""},
+	events.NodeSilent:  {bad, "$node is silent or stopped", ""},
 }
 
 // incident contains events that differ only in their service and their number of connections.
@@ -66,7 +62,7 @@ func (t *timeline) update() (entries []entry) {
 	unread := t.log.Since(t.read)
 	t.read = unread.Mark
 	for _, event := range unread.Events {
-		if _, isShown := wordings[event.Message]; isShown {
+		if _, isShown := wordings[event.Kind]; isShown {
 			t.add(event)
 		}
 	}
@@ -84,7 +80,7 @@ func (t *timeline) add(event events.Event) {
 	delete(event.Attrs, "connections")
 
 	i := slices.IndexFunc(t.incidents, func(each incident) bool {
-		isSame := each.Message == event.Message && maps.Equal(each.Attrs, event.Attrs)
+		isSame := each.Kind == event.Kind && maps.Equal(each.Attrs, event.Attrs)
 		isRepeated := slices.Contains(each.services, service) // it has happened again, and that is news
 		return isSame && !isRepeated && event.Time.Sub(each.Time) < gatherFor
 	})
@@ -97,7 +93,7 @@ func (t *timeline) add(event events.Event) {
 }
 
 func (i incident) describe() wording {
-	w := wordings[i.Message]
+	w := wordings[i.Kind]
 	switch to := i.Attrs["to"]; {
 	case i.Kind == events.Takeover && to == "":
 		w.Tone = warning

@@ -167,3 +167,12 @@ func FuzzParseLegacy(f *testing.F) {
 		}
 	})
 }
+
+// A firewall that the doctor cannot read must not count as a firewall without rules.
+func TestUnreadFirewall(t *testing.T) {
+	h := &host{rules: &firewall{}}
+	h.rules.readSaved("missing-iptables")
+	if found := unreadFirewall(h); len(found) != 1 || !strings.Contains(found[0].what, "cannot read the rules of missing-iptables") {
+		t.Errorf("findings: %v", found)
+	}
+}

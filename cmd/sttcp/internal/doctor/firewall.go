@@ -2,6 +2,7 @@ package doctor
 
 import (
 	"encoding/binary"
+	"fmt"
 	"net/netip"
 	"os"
 	"os/exec"
@@ -16,11 +17,12 @@ import (
 	"sttcp/proxy/intercept"
 )
 
-// firewall is what the checks know about the host's nftables and iptables. They skip what they cannot read.
+// firewall is what the checks know about the host's nftables and iptables.
 type firewall struct {
 	hasNAT bool
 	clamps clamps
 	rules  []firewallRule // those that new connections to this host may meet
+	unread []error        // why parts of the firewall are unknown
 }
 
 type firewallRule struct {
@@ -43,6 +45,21 @@ func (h *host) firewall() *firewall {
 	return h.rules
 }
 
+// noteUnread records that a part of the firewall is unknown, unless err is nil.
+func (f *firewall) noteUnread(part string, err error) {
+	if err != nil {
+		f.unread = append(f.unread, fmt.Errorf("cannot read %s (%w)", part, err))
+	}
+}
+
+// unreadFirewall warns about the parts of the firewall that the other checks could not see.
+func unreadFirewall(h *host) (out []finding) {
+	for _, err := range h.firewall().unread {
+		out = append(out, warn("look there yourself for NAT, connection limits, MSS clamps and reverse path filters", "%v", err))
+	}
+	return out
+}
+
 func (f *firewall) find(matches func(firewallRule) bool) (firewallRule, bool) {
 	if i := slices.IndexFunc(f.rules, matches); i >= 0 {
 		return f.rules[i], true
@@ -54,14 +71,17 @@ func (f *firewall) find(matches func(firewallRule) bool) (firewallRule, bool) {
 func (f *firewall) readNftables() {
 	conn, err := nftables.New(nftables.AsLasting())
 	if err != nil {
+		f.noteUnread("nftables", err)
 		return
 	}
 	defer conn.CloseLasting() //nolint:errcheck // it has only read
-	chains, _ := conn.ListChains()
+	chains, err := conn.ListChains()
+	f.noteUnread("the chains of nftables", err)
 	for _, c := range chains {
 		f.hasNAT = f.hasNAT || c.Type == nftables.ChainTypeNAT
 		name, meetsClients := intercept.ChainForClients(c)
-		rules, _ := conn.GetRules(c.Table, c)
+		rules, err := conn.GetRules(c.Table, c)
+		f.noteUnread("chain "+c.Table.Name+" "+c.Name, err)
 		f.clamps.readChain(c, name, meetsClients, rules)
 		if !meetsClients {
 			continue
@@ -130,7 +150,13 @@ func (f *firewall) readLegacy(program, file string) {
 		return
 	}
 	f.hasNAT = f.hasNAT || slices.Contains(strings.Fields(string(tables)), "nat")
-	saved, _ := exec.Command(program + "-save").Output()
+	f.readSaved(program)
+}
+
+// readSaved reads the rules that a program of iptables-legacy lists.
+func (f *firewall) readSaved(program string) {
+	saved, err := exec.Command(program + "-save").Output()
+	f.noteUnread("the rules of "+program, err)
 	for line := range strings.Lines(string(saved)) {
 		f.clamps.readLegacy(line, program)
 		if rule, meetsClients := parseLegacy(line); meetsClients {

@@ -2,7 +2,6 @@ package proxy
 
 import (
 	"context"
-	"fmt"
 	"net/netip"
 	"slices"
 	"time"
@@ -72,13 +71,14 @@ func (shard *Shard) blockedPaths() []legPath {
 	return nil
 }
 
-// pathFindings returns a finding for each blocked path.
-func (shard *Shard) pathFindings() (all []status.Finding) {
-	const text = "server %s does not reply to the shard %v, whose clients cannot use it: " +
-		"check that routes and firewalls cover all source_addresses"
-	for _, p := range shard.blockedPaths() {
-		s := p.service
-		all = append(all, status.Finding{Kind: status.ShardBlocked, Service: s.Name, Text: fmt.Sprintf(text, s.FullName(p.server), p.from)})
+// blockedPaths implements status.Gateway.BlockedPaths.
+func (c *Controller) blockedPaths() map[uint16][]status.BlockedPath {
+	all := map[uint16][]status.BlockedPath{}
+	for _, shard := range c.cfg.Shards() {
+		for _, p := range c.shards[shard.Name].blockedPaths() {
+			s := p.service
+			all[s.ID] = append(all[s.ID], status.BlockedPath{Server: s.FullName(p.server), Shard: p.from})
+		}
 	}
 	return all
 }

@@ -1,6 +1,7 @@
 package status
 
 import (
+	"net/netip"
 	"slices"
 
 	"sttcp/proxy/conn"
@@ -8,7 +9,7 @@ import (
 	"sttcp/proxy/survey"
 )
 
-// counts contains the numbers of a service's connections.
+// counts contains the numbers of a service's connections, and the paths on which it can have no legs.
 type counts struct {
 	HalfOpen    int `json:"half_open"`
 	Established int `json:"established"` // open or closing
@@ -20,6 +21,14 @@ type counts struct {
 
 	TwoLegs          int `json:"two_legs"` // established ones whose requests reach two servers
 	ProtectedTwoLegs int `json:"protected_two_legs"`
+
+	BlockedPaths []BlockedPath `json:"blocked_paths,omitempty"`
+}
+
+// BlockedPath says that a server which is up does not reply to the address of a shard.
+type BlockedPath struct {
+	Server string     `json:"server"` // SERVICE/SERVER
+	Shard  netip.Addr `json:"shard"`
 }
 
 // unhindered stands for the sessions of a census, whose classes have no IDs. subtractSessions then corrects the counts.

@@ -66,6 +66,10 @@ func protectionOf(s *state.Service, n counts) Protection {
 	p := s.Redundancy
 	awaitsPromotion := p.MayHaveReplica && s.Config.Session.Framing != configs.FramingHTTP // a web server that says "no" is broken
 	switch {
+	case len(n.BlockedPaths) > 0 && !p.Out:
+		return Protection{
+			Survives: SurvivalNo, Reason: describeBlocked(n.BlockedPaths), Help: "check that routes and firewalls cover all source_addresses",
+		}
 	case s.Resumes() && p.Protected:
 		return Protection{Survives: SurvivalSafeRequests, Reason: describeResume(n) + describeOlder(n)}
 	case s.Config.Legs == 1 && !s.Resumes() && (p.Protected || awaitsPromotion):
@@ -90,6 +94,15 @@ func protectionOf(s *state.Service, n counts) Protection {
 		}
 	}
 	return Protection{Survives: SurvivalYes}
+}
+
+// describeBlocked names the first blocked path. The log has all paths.
+func describeBlocked(paths []BlockedPath) string {
+	text := fmt.Sprintf("server %s does not reply to the shard %v, whose clients cannot use it", paths[0].Server, paths[0].Shard)
+	if len(paths) > 1 {
+		text += fmt.Sprintf(" (%d paths are blocked, see sttcp events on the gateways)", len(paths))
+	}
+	return text
 }
 
 // describeResume returns what becomes of the clients of a service that resumes when their server fails.
@@ -126,7 +139,7 @@ func triesServersThatAreDown(s *state.Service) bool {
 }
 
 // findingOf returns a service's protection as a finding. ok is false if an operator need not do anything.
-func findingOf(s *state.Service, p Protection) (f Finding, ok bool) {
+func findingOf(s *state.Service, p Protection, n counts) (f Finding, ok bool) {
 	isServedElsewhere := s.IsStandby && !s.Spreads
 	kind, problem := Unprotected, "would not survive the loss of a server"
 	switch {
@@ -138,6 +151,8 @@ func findingOf(s *state.Service, p Protection) (f Finding, ok bool) {
 	case s.Redundancy.Out:
 		kind = Outage
 		problem = "cannot serve new clients"
+	case len(n.BlockedPaths) > 0:
+		kind = ShardBlocked
 	case p.Survives == SurvivalUnverified:
 		kind = Unverified
 		problem = "may not survive the loss of a server"

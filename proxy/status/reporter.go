@@ -23,6 +23,10 @@ type Gateway struct {
 	survey.Source
 	// States returns a copy of the latest state of each service, in the order of the configuration.
 	States func() []*state.Service
+	// BlockedPaths returns the blocked paths of this gateway's shards, by the ID of the service.
+	BlockedPaths func() map[uint16][]BlockedPath
+	// SlotConflicts returns the values of Basis.SlotConflicts, by the ID of the service.
+	SlotConflicts func() map[uint16]int
 	// IsHealthy reports whether this gateway's own health checks do not find a service's server down.
 	IsHealthy func(s *catalog.Service, server int) bool
 	// ShardFindings returns what keeps this gateway from serving its shards, or from taking over others.
@@ -50,6 +54,17 @@ func (r *Reporter) survey() *survey.Survey {
 	return connections
 }
 
+// count returns the counts of the services, by their IDs.
+func (r *Reporter) count(connections *survey.Survey) map[uint16]counts {
+	all := count(connections, r.gateway.Joins)
+	for id, paths := range r.gateway.BlockedPaths() {
+		n := all[id]
+		n.BlockedPaths = paths
+		all[id] = n
+	}
+	return all
+}
+
 // Counters returns the data plane's counters. They start when it is first loaded.
 func (r *Reporter) Counters() (datapath.Counters, error) { return r.gateway.Counters() }
 
@@ -74,8 +89,9 @@ func queuedOf(s *state.Service, traffic map[uint16]datapath.Traffic) (clients in
 // Services returns the status of all services, in the order of the configuration.
 func (r *Reporter) Services() []Service {
 	connections := r.survey()
-	counted := count(connections, r.gateway.Joins)
+	counted := r.count(connections)
 	traffic := r.traffic()
+	conflicts := r.gateway.SlotConflicts()
 	out := make([]Service, 0, len(connections.Services))
 	for _, s := range connections.Services {
 		n := counted[s.ID]
@@ -91,7 +107,7 @@ func (r *Reporter) Services() []Service {
 			BytesIn:  inTable.FromClient + inWorkers.FromClient,
 			BytesOut: inTable.ToClient + inWorkers.ToClient,
 			Ended:    r.gateway.Ends.countsOf(s.ID),
-			Basis:    Basis{Counts: n, Redundancy: s.Redundancy, IsTrying: triesServersThatAreDown(s)},
+			Basis:    Basis{Counts: n, Redundancy: s.Redundancy, IsTrying: triesServersThatAreDown(s), SlotConflicts: conflicts[s.ID]},
 			Joins:    countJoins(r.gateway.Joins, s.ID), Termination: terminationOf(s), DuplicateWrites: inTable.DuplicateWrites,
 			Drifts: inWorkers.Drifts, Responses: sumOfResponses(r.responses(s)...),
 		}
@@ -151,7 +167,7 @@ func (r *Reporter) outcomes(s *state.Service) (all []Outcomes) {
 func (r *Reporter) Findings() []Finding {
 	connections := r.survey()
 	out := slices.Concat(Handshakes(connections), r.gateway.Drops.Findings(), r.gateway.ShardFindings(), workerFindings(connections.Workers))
-	counted := count(connections, r.gateway.Joins)
+	counted := r.count(connections)
 	traffic := r.traffic()
 	for _, s := range connections.Services {
 		n := counted[s.ID]
@@ -165,7 +181,7 @@ func findingsOf(s *state.Service, p Protection, n counts, writes uint64, joins *
 	if finding, ok := duplicateWrites(s, n, writes); ok {
 		out = append(out, finding)
 	}
-	if finding, ok := findingOf(s, p); ok {
+	if finding, ok := findingOf(s, p, n); ok {
 		out = append(out, finding)
 	}
 	if finding, ok := resumesDiffer(s, joins); ok {

@@ -17,6 +17,8 @@ type Basis struct {
 	Counts     counts             `json:"counts"`
 	Redundancy servers.Redundancy `json:"redundancy"`
 	IsTrying   bool               `json:"trying,omitempty"` // see triesServersThatAreDown
+	// SlotConflicts counts the connections of other gateways that this gateway could not take over.
+	SlotConflicts int `json:"slot_conflicts,omitempty"`
 }
 
 // stateOf returns as much of a service's state as protectionOf and findingsOf read.
@@ -35,13 +37,17 @@ type View struct {
 
 // IsSummed reports whether Sum makes the findings of this kind.
 func (k Kind) IsSummed() bool {
-	summed := []Kind{Outage, NoHealthyServer, Unprotected, Unverified, UnprotectedConnections, DuplicateWrites, StreamsWithOneLeg, ResumesDiffer}
+	summed := []Kind{
+		Outage, NoHealthyServer, ShardBlocked, Unprotected, Unverified, UnprotectedConnections,
+		DuplicateWrites, StreamsWithOneLeg, ResumesDiffer,
+	}
 	return slices.Contains(summed, k)
 }
 
 // Sum adds up the views of a service's gateways, of which there is at least one. It may change them. The protection is that of
 // the weakest gateway. gap is why the views may lack connections; unless it is nil, the protection is unknown.
-func Sum(s *catalog.Service, views []View, gap error) View {
+// slotConflicts is the sum of Basis.SlotConflicts, also of the gateways that are only standbys for the service.
+func Sum(s *catalog.Service, views []View, slotConflicts int, gap error) View {
 	sum := View{Service: views[0].Service, Protection: ServiceProtection{Service: s.Name, VirtualIP: s.VIP.Name}}
 	for _, view := range views[1:] {
 		sum.Service.add(view.Service)
@@ -61,7 +67,7 @@ func Sum(s *catalog.Service, views []View, gap error) View {
 	}
 	var weakest View
 	sum.Protection.Server, weakest = weakestOf(views, withoutServer)
-	sum.Protection.Gateway, _ = weakestOf(views, func(v View) Protection { return v.Protection.Gateway })
+	sum.Protection.Gateway = withoutGateway(views, slotConflicts)
 	if sum.Protection.Server.Survives != SurvivalUnknown {
 		sum.Findings = findingsOf(weakest.Service.Basis.stateOf(s), sum.Protection.Server, n, sum.Service.DuplicateWrites, sum.Service.Joins)
 	}
@@ -74,18 +80,13 @@ func Sum(s *catalog.Service, views []View, gap error) View {
 	return sum
 }
 
-// Weaken takes back what a sum promises against the findings of any gateway.
-func (v *View) Weaken(findings []Finding) {
-	weaken := func(p *Protection, by Kind, to Protection) {
-		isFound := slices.ContainsFunc(findings, func(f Finding) bool { return f.Kind == by && f.Service == v.Protection.Service })
-		if isFound && CompareStrength(to, *p) < 0 {
-			*p = to
-			p.Help = "see the findings of sttcp status"
-		}
+// withoutGateway returns whether a service would survive the loss of any of its gateways.
+func withoutGateway(views []View, slotConflicts int) Protection {
+	weakest, _ := weakestOf(views, func(v View) Protection { return v.Protection.Gateway })
+	if weakest.Survives == SurvivalYes && slotConflicts > 0 {
+		return Protection{Survives: SurvivalPartly, Reason: "another gateway lacks some connections", Help: "see the findings of sttcp status"}
 	}
-	weaken(&v.Protection.Server, ShardBlocked, Protection{Survives: SurvivalNo, Reason: "a server does not reply to some shards"})
-	weaken(&v.Protection.Gateway, SlotConflict, Protection{Survives: SurvivalPartly, Reason: "another gateway lacks some connections"})
-	v.Service.setProtection(v.Protection.Server)
+	return weakest
 }
 
 // hasCompared reports whether a closed connection has shown the gateway that the servers give equal responses.
@@ -204,6 +205,7 @@ func (sum *counts) merge(other counts) {
 	sum.Streams += other.Streams
 	sum.TwoLegs += other.TwoLegs
 	sum.ProtectedTwoLegs += other.ProtectedTwoLegs
+	sum.BlockedPaths = slices.Concat(sum.BlockedPaths, other.BlockedPaths)
 }
 
 func sumByKey(all ...map[string]uint64) map[string]uint64 {

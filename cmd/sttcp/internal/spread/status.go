@@ -74,7 +74,6 @@ func (b *Backend) Status() admin.Status {
 		view := own.viewOf(s)
 		if s.VIP.Spread {
 			view = b.sum(s, gateways, own, all)
-			view.Weaken(st.Findings)
 		}
 		if view.Service.Name != "" { // a witness has none of its own
 			st.Services = append(st.Services, view.Service)
@@ -103,7 +102,9 @@ func (b *Backend) sum(s *catalog.Service, gateways *party, own response, all []r
 	shards := b.shardsOf(s)
 	gap := gateways.gapIn(shards)
 	var views []status.View
+	slotConflicts := 0
 	for _, r := range all {
+		slotConflicts += r.Bases[s.Name].SlotConflicts
 		hasShard := slices.ContainsFunc(shards, func(shard string) bool { return slices.Contains(r.Kept, shard) })
 		switch view := r.viewOf(s); {
 		case !hasShard:
@@ -116,14 +117,14 @@ func (b *Backend) sum(s *catalog.Service, gateways *party, own response, all []r
 	if len(views) == 0 { // there is a gap, so this gives only the names and the servers' states
 		views = append(views, own.viewOf(s))
 	}
-	return status.Sum(s, views, gap)
+	return status.Sum(s, views, slotConflicts, gap)
 }
 
 // ofClients are the findings of another gateway that concern the clients of its shards.
 var ofClients = []status.Kind{
 	status.Unanswered, status.ClientUnreachable, status.Refused, status.TableFull, status.NoFreePort, status.PortTaken, status.MaxConn,
 	status.WorkerFailed, status.WorkerFull, status.AddressMissing, status.RouteLate, status.NotifyFailed,
-	status.ShardBlocked, status.SlotConflict,
+	status.SlotConflict,
 }
 
 // findingsOf returns the findings of this node, and those of other gateways about clients. It leaves out those of status.Sum.

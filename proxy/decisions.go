@@ -71,6 +71,9 @@ func openArchive(c *Controller) (*archive, error) {
 	if err != nil {
 		return nil, withRemedy(err)
 	}
+	if err := file.Sync(); err != nil { // a decision takes effect only when it is on disk
+		return nil, errors.Join(err, file.Close())
+	}
 	return &archive{c: c, store: file, unsaved: make(chan struct{}, 1)}, nil
 }
 

@@ -67,7 +67,6 @@ func (SetLease) isEffect()           {}
 type Reason string
 
 const (
-	superseded     Reason = "another gateway has got the lease"
-	noMajority     Reason = "no majority of the voters has granted the lease"
-	addressExpired Reason = "the daemon was so late that the address has expired"
+	superseded Reason = "another gateway has got the lease"
+	noMajority Reason = "no majority of the voters has granted the lease"
 )

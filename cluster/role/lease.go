@@ -77,6 +77,7 @@ func (m *Machine) HandleReply(now time.Time, node string, a lease.Reply) {
 	hasAdvanced := m.candidate.HandleReply(now.UnixNano(), node, a)
 	if hasAdvanced && m.candidate.Phase() == lease.Elected {
 		m.requestedAt = time.Time{}
+		m.tenure.waitingSince = time.Time{} // a majority is there, so the wait for its second write gets the full time
 	}
 }
 
@@ -152,10 +153,6 @@ func (m *Machine) whyStepDown(now time.Time) Reason {
 	// This gateway would continue with old decisions and sequence numbers.
 	if m.hasBegunToServe() && m.candidate.IsSuperseded() {
 		return superseded
-	}
-	// A standby may have the address by now, and a renewal would add it here too.
-	if m.hasExpired(now) {
-		return addressExpired
 	}
 	if !m.holdsLease(now) && now.Sub(m.tenure.waitingSince) >= pauseLeases*m.c.Timeout {
 		return noMajority

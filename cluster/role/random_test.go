@@ -139,7 +139,7 @@ func (w *world) beLate() {
 
 func (w *world) delaySomething() (mayPause bool) {
 	h := w.anyHost()
-	switch w.IntN(6) {
+	switch w.IntN(7) {
 	case 0:
 		w.setDisks(w.upTo(4 * leaseTime))
 		return false
@@ -149,6 +149,7 @@ func (w *world) delaySomething() (mayPause bool) {
 		w.beginReload(h, w.upTo(2*leaseTime))
 		return h != active // the other voter may have promised a higher ballot to a former candidate
 	case 2:
+		w.setDisks(w.upTo(2 * leaseTime))
 		w.pause(h, w.upTo(leaseTime*3/2))
 	case 3:
 		for _, voter := range w.hosts {
@@ -162,6 +163,11 @@ func (w *world) delaySomething() (mayPause bool) {
 		w.pass(d)
 	case 5:
 		w.raiseFalseAlarm(h)
+	case 6: // the nodes are virtual machines on one host
+		d := w.upTo(8 * leaseTime)
+		for _, each := range w.hosts {
+			w.pause(each, d)
+		}
 	}
 	return true
 }
@@ -253,10 +259,10 @@ func TestMutations(t *testing.T) {
 		{"a renewal waits for the disk", voter, "if i < 0 {", "if i < 0 || v.isDirty || v.writing != nil {"},
 		{"a voter reports decisions from its memory", voter, "v.stored.valuesOf", "v.state.valuesOf"},
 
-		{"a lapse ends the tenure", "lease.go", "if m.hasExpired(now) {", "if m.pause(now) > 0 {"},
+		{"a lapse ends the tenure", "lease.go", "if !m.holdsLease(now) && ", "if m.pause(now) > 0 || !m.holdsLease(now) && "},
 		{"another holder is ignored", "lease.go", "m.candidate.IsSuperseded()", "false"},
 		{"the pause has no end", "lease.go", "return noMajority", ""},
-		{"an expired address is renewed", "lease.go", "return addressExpired", ""},
+		{"an expired address is renewed", "lifetime.go", "m.mustAwaitLease(now)", "false"},
 
 		{"a reload has the usual lease", "lease.go", "restartLeases = 5", "restartLeases = 1"},
 		{"a reload has the usual lifetime", "lifetime.go", "max(m.c.Timeout, m.tenure.until.Sub(now))", "m.c.Timeout"},

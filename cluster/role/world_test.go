@@ -393,7 +393,7 @@ func (w *world) carryOut(h *host, s *shard, effect Effect) {
 			h.leaseUntil[service], h.turn[service] = time.Time{}, 0
 		}
 	case SetLifetime:
-		w.require(w.hasAddress(h, s.address), "an expired address comes back")
+		w.require(w.hasAddress(h, s.address) || w.serves(h, s.services[0]), "an expired address comes back without the lease")
 		h.addressUntil[s.address] = w.clock(h).Add(effect.Lifetime)
 	case SaveTerm:
 		h.terms[s.name] = effect.Term

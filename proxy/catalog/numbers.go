@@ -67,7 +67,7 @@ func (n numbers) write(path string) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(file.Write(content), file.Close())
+	return errors.Join(file.WriteUnsynced(content), file.Close()) // a reboot ends the connections too
 }
 
 // Table is the part of datapath.Datapath that Number uses.

@@ -38,13 +38,14 @@ var (
 
 // Store is an open file. Only one goroutine and one process may use it at a time.
 type Store struct {
-	path      string
-	file      device
-	slotSize  int64 // bytes
-	content   []byte
-	seq       uint64 // sequence number of the newest valid slot
-	next      int64  // index (0 or 1) of the slot that the next Write overwrites first
-	isRenamed bool   // the file may have grown, and the disk may still have the former one under its name
+	path       string
+	file       device
+	slotSize   int64 // bytes
+	content    []byte
+	seq        uint64 // sequence number of the newest valid slot
+	next       int64  // index (0 or 1) of the slot that the next Write overwrites first
+	isUnsynced bool   // the disk may lack the newest slot
+	isRenamed  bool   // the file may have grown, and the disk may still have the former one under its name
 }
 
 // device is a file, or a disk that a test simulates.
@@ -135,8 +136,22 @@ func (s *Store) load(f *os.File) error {
 	if err := s.read(all); err != nil {
 		return err
 	}
-	s.isRenamed = true // the previous daemon may have ended between grow and Write
-	return f.Sync()    // or between its last write and Sync
+	s.isRenamed = true  // the previous daemon may have ended between grow and Write
+	s.isUnsynced = true // or before its last write was on disk
+	return nil
+}
+
+// Sync returns when Content is on disk. Opening an existing file does not wait for that, because a reload must be quick
+// even if the disk is slow.
+func (s *Store) Sync() error {
+	if !s.isUnsynced {
+		return nil
+	}
+	if err := s.file.Sync(); err != nil {
+		return fmt.Errorf("sync store: %w", err)
+	}
+	s.isUnsynced = false
+	return nil
 }
 
 // create fills a new file with zeros, so that later writes need no free space on the disk.
@@ -197,6 +212,9 @@ func (s *Store) Content() []byte { return s.content }
 // Write replaces the content and returns when it is on disk. After an error, the file contains the old content
 // or the new one.
 func (s *Store) Write(content []byte) error {
+	if err := s.Sync(); err != nil { // otherwise this write could destroy the only slot that the disk has
+		return err
+	}
 	if err := s.Reserve(len(content)); err != nil {
 		return err
 	}
@@ -212,11 +230,30 @@ func (s *Store) Write(content []byte) error {
 	if err != nil {
 		return fmt.Errorf("write store: %w", err)
 	}
+	s.advance(content)
+	_, _ = s.file.WriteAt(b, s.next*s.slotSize) // second copy, in case a block of the first one becomes damaged
+	return nil
+}
+
+// WriteUnsynced replaces the content for the next daemon, and does not wait for the disk. A power loss may bring back the
+// content of the last Write. After two such writes in a row, a power loss may damage the file.
+func (s *Store) WriteUnsynced(content []byte) error {
+	if err := s.Reserve(len(content)); err != nil {
+		return err
+	}
+	if _, err := s.file.WriteAt(encode(content, s.seq+1), s.next*s.slotSize); err != nil {
+		return fmt.Errorf("write store: %w", err)
+	}
+	s.advance(content)
+	s.isUnsynced = true
+	return nil
+}
+
+// advance records that the next slot has got a content.
+func (s *Store) advance(content []byte) {
 	s.content = content
 	s.seq++
 	s.next = 1 - s.next
-	_, _ = s.file.WriteAt(b, s.next*s.slotSize) // second copy, in case a block of the first one becomes damaged
-	return nil
 }
 
 // Reserve makes room for a content of some bytes. After an error or a power loss, the file has its former content.

@@ -44,13 +44,13 @@ func (b *Buffer) Keep(path string) (stop func() error, err error) {
 	var writer sync.WaitGroup
 	writer.Go(func() {
 		for isDue := true; isDue; isDue = b.awaitUnsaved(stopped) { // the first write makes this daemon's Marks valid
-			_ = b.save(file) // to log the error would cause the next write; the next event repeats it
+			_ = b.save(file.Write) // to log the error would cause the next write; the next event repeats it
 		}
 	})
 	return func() error {
 		close(stopped)
 		writer.Wait()
-		return errors.Join(b.save(file), file.Close())
+		return errors.Join(b.save(file.WriteUnsynced), file.Close()) // the lease must outlast a reload
 	}, nil
 }
 
@@ -86,7 +86,7 @@ func (b *Buffer) awaitUnsaved(stopped <-chan struct{}) bool {
 }
 
 // save writes as many of the last events as fit into the file.
-func (b *Buffer) save(file *store.Store) error {
+func (b *Buffer) save(write func([]byte) error) error {
 	b.mu.Lock()
 	c := content{Ends: b.ends(), Events: b.events} // add does not change stored events
 	b.mu.Unlock()
@@ -96,7 +96,7 @@ func (b *Buffer) save(file *store.Store) error {
 			return fmt.Errorf("encode events: %w", err)
 		}
 		if len(encoded) <= maxContent || len(c.Events) == 0 {
-			return file.Write(encoded)
+			return write(encoded)
 		}
 		c.Events = lastOf(c.Events, len(c.Events)*3/4)
 	}

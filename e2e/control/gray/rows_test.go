@@ -61,6 +61,7 @@ var rows = []row{
 	{name: "both voters are starved", disturb: hit(bothVoters, starved(daemon), while), inCluster: true},
 	{name: "one voter is reloaded", disturb: hit(oneVoter, reloaded, 0), inCluster: true},
 	{name: "all disks are slow", disturb: withSlowDisks(nothing(while)), inCluster: true},
+	{name: "a reload with slow disks", disturb: withSlowDisks(hit(proxy, reloaded, 0)), inCluster: true},
 	{name: "a reload is late", disturb: reloadLate, inCluster: true},
 
 	// The network.

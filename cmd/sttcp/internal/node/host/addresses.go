@@ -98,3 +98,12 @@ func (a *Addresses) ensure(ctx context.Context, plane Plane, all []vip.Addr) (ad
 		}
 	}
 }
+
+// Vanished returns the inherited addresses that the host no longer has.
+func (a *Addresses) Vanished() ([]netip.Addr, error) {
+	present, err := a.network.Own()
+	if err != nil {
+		return nil, err
+	}
+	return slices.DeleteFunc(slices.Clone(a.Inherited), func(each netip.Addr) bool { return slices.Contains(present, each) }), nil
+}

@@ -74,15 +74,18 @@ func New(cfg *configs.Config, o Options) (*Gateway, error) {
 	if err := host.CheckNotForeign(cfg); err != nil {
 		return nil, err
 	}
+	expired, err := o.Addresses.Vanished()
+	if err != nil {
+		return nil, err
+	}
 	g := &Gateway{log: o.Log}
 	gateways := map[string]cluster.Gateway{}
 	for i, s := range cfg.Shards() {
 		v := newShard(s, o.Notifiers[i], o)
-		v.matchAddresses(o.Addresses.Inherited)
+		v.matchAddresses(o.Addresses.Inherited, expired)
 		g.shards = append(g.shards, v)
 		gateways[s.Name] = v
 	}
-	var err error
 	g.Member, err = cluster.New(cfg, cluster.Options{
 		Version: o.Version, Log: o.Log, Gateways: gateways, Replication: o.Proxy.Replication(),
 		Decisions: o.Proxy.Stored(), Merge: servers.Merge,
@@ -157,7 +160,7 @@ func (g *Gateway) WithWanted(restore func([]vip.Addr)) {
 	for _, v := range g.shards {
 		v.mu.Lock()
 		defer v.mu.Unlock() // so that StandBy removes the addresses afterwards
-		if v.isActive {
+		if v.isActive && !v.hasExpired() {
 			wanted = append(wanted, v.addrs...)
 		}
 	}

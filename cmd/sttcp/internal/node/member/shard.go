@@ -30,26 +30,40 @@ type shard struct {
 	needed    []vip.Addr       // these and the shared ones, on the interfaces that must work
 	resetLost func()           // resets the connections of addresses that an edit has removed
 
-	mu       sync.Mutex // guards the fields below
-	isActive bool       // the host must have addrs
-	silent   []string   // routers that do not reply, see announce.SilentRouters
+	mu        sync.Mutex // guards the fields below
+	isActive  bool       // the host must have addrs
+	expiresAt time.Time  // when the kernel removes addrs; zero: never, or not known
+	silent    []string   // routers that do not reply, see announce.SilentRouters
 }
 
 // matchAddresses gives the host all addresses if it is active, and removes all otherwise. A reload may have added
-// some, or the previous daemon was killed during a move. onHost has those that the host had before the start.
-func (v *shard) matchAddresses(onHost []netip.Addr) {
+// some, or the previous daemon was killed during a move. onHost has those that the host had before the start, and
+// expired those that the kernel has removed since.
+func (v *shard) matchAddresses(onHost, expired []netip.Addr) {
+	if v.isActive && v.cfg.NeedsLease() && v.hasOneOf(expired) {
+		v.expiresAt = time.Now()
+		return
+	}
 	var err error
 	if v.isActive {
 		var added []vip.Addr
 		added, err = vip.Ensure(v.addrs) // after an error, restore tries again
 		v.announcer.Announce(added)
-	} else if slices.ContainsFunc(v.addrs, func(a vip.Addr) bool { return slices.Contains(onHost, a.IP()) }) {
+	} else if v.hasOneOf(onHost) {
 		_, err = vip.Remove(v.addrs)
 	}
 	if err != nil {
 		v.log.Error("cannot give the host the addresses of its role", "error", err)
 	}
 }
+
+func (v *shard) hasOneOf(addresses []netip.Addr) bool {
+	return slices.ContainsFunc(v.addrs, func(a vip.Addr) bool { return slices.Contains(addresses, a.IP()) })
+}
+
+// hasExpired reports whether the lifetime of the addresses has ended. Another gateway may have them then, so only SetLifetime
+// adds them again. The caller holds mu.
+func (v *shard) hasExpired() bool { return !v.expiresAt.IsZero() && !time.Now().Before(v.expiresAt) }
 
 // HasAddress reports whether the host has the virtual IP.
 func (v *shard) HasAddress() bool {
@@ -83,6 +97,7 @@ func (v *shard) StandBy() {
 	v.mu.Lock()
 	defer v.mu.Unlock() // so that restore does not add the addresses again
 	v.isActive = false
+	v.expiresAt = time.Time{}
 	v.announcer.Stop(v.addrs)
 	leaseErr := v.SetLease(0)
 	_, removeErr := vip.Remove(v.addrs)
@@ -119,6 +134,11 @@ func (v *shard) RemoveNeighbours() {
 
 // Lifetime returns after how long the kernel will remove the addresses.
 func (v *shard) Lifetime() time.Duration {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.hasExpired() {
+		return role.Expired
+	}
 	lifetime, err := vip.Lifetime(v.addrs)
 	if err != nil {
 		v.log.Error("cannot read the lifetime of the virtual IP", "error", err)
@@ -126,6 +146,7 @@ func (v *shard) Lifetime() time.Duration {
 	if lifetime == vip.Forever {
 		return role.Unlimited
 	}
+	v.expiresAt = time.Now().Add(lifetime)
 	return lifetime
 }
 
@@ -139,6 +160,10 @@ func (v *shard) SetLifetime(lifetime time.Duration) {
 	if err := vip.EnsureFor(v.addrs, lifetime); err != nil {
 		v.log.Error("cannot set the lifetime of the virtual IP", "error", err)
 	}
+	if v.hasExpired() {
+		v.announcer.Announce(v.addrs)
+	}
+	v.expiresAt = time.Now().Add(lifetime)
 }
 
 // Eligibility returns how well this gateway could serve the virtual IP now, and the hosts that it does not reach.

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 
+	"sttcp/cluster"
 	"sttcp/cmd/sttcp/internal/node/record"
 	"sttcp/configs"
 	"sttcp/proxy"
@@ -33,7 +34,7 @@ func CheckState(cfg *configs.Config) error {
 // CheckRequiredState returns an error if a file without which no daemon starts is unreadable. Each start begins with this check,
 // so that it fails before it has changed anything that the former version needs.
 func CheckRequiredState(cfg *configs.Config) error {
-	var errs []error
+	errs := []error{cluster.CheckState(cfg)}
 	if cfg.Node.Role != configs.RoleWitness {
 		errs = append(errs, proxy.CheckDecisions(cfg.Node))
 		for _, shard := range cfg.Shards() {

@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -91,10 +92,20 @@ func withRemedy(err error) error {
 
 func decodeDecisions(node configs.Node, content []byte) (servers.Memory, error) {
 	m, err := servers.Decode(content)
+	if err == nil && hasOtherFormat(content) {
+		err = errors.New("the decisions have an unknown format")
+	}
 	if err != nil {
 		return m, fmt.Errorf("read %s: %w: %s", decisionsPath(node), err, unreadableRemedy)
 	}
 	return m, nil
+}
+
+// hasOtherFormat reports whether stored JSON lacks the key that servers.Memory always has. Decode skips unknown keys, so such a
+// file would read as if no server were stale.
+func hasOtherFormat(content []byte) bool {
+	var keys map[string]json.RawMessage
+	return json.Unmarshal(content, &keys) == nil && keys["groups"] == nil
 }
 
 // read returns what the former daemon has stored.

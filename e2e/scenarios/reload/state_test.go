@@ -31,6 +31,7 @@ func TestUnreadableStateRefusesReload(t *testing.T) {
 		{"state/servers", plainFile("noise"), "state/servers: damaged"},
 		{"state/servers", storeFile(`[]`), "decode decisions"},
 		{"state/servers", storeFile(`{"groups":[{"servers":[{"admin_state":"future"}]}]}`), "unknown admin state"},
+		{"state/servers", storeFile(`{"version":2,"pools":[]}`), "unknown format"},
 		{"run/numbers", plainFile("noise"), "run/numbers: damaged"},
 		{"run/numbers", storeFile(`{"services":{}}`), "run/numbers: json"},
 		{"run/record", plainFile("noise"), "run/record: invalid"},

@@ -20,15 +20,22 @@ func CheckState(cfg *configs.Config) error {
 	if cfg.Node.Role == configs.RoleWitness {
 		return nil
 	}
-	former, _, err := record.Read(cfg.Node)
-	if err == nil {
-		err = proxy.CheckConnections(cfg.Node, former.Formats)
-	}
-	if err != nil {
+	if err := checkConnections(cfg.Node); err != nil {
 		return fmt.Errorf("this program cannot take over the gateway's connections: %w; "+
 			"stop the node (if its daemon is dead, run sttcp cleanup), and start it again", err)
 	}
 	return nil
+}
+
+func checkConnections(node configs.Node) error {
+	former, exists, err := record.Read(node)
+	if err != nil {
+		return err
+	}
+	if exists && len(former.Formats) == 0 { // unknown formats do not count as equal
+		return errors.New("the gateway's version does not name its formats")
+	}
+	return proxy.CheckConnections(node, former.Formats)
 }
 
 // CheckRequiredState returns an error if a file without which no daemon starts is unreadable. Each start begins with this check,

@@ -68,8 +68,7 @@ func outcomeOf(err error) outcome {
 	return wrongBytes
 }
 
-// crowd is the clients of a service on a side. A client survives each error but wrong bytes, which fail the test whatever
-// the list of open faults says.
+// crowd is the clients of a service on a side. A client survives each error but wrong bytes, which fail the test.
 type crowd struct {
 	side     *side
 	service  service

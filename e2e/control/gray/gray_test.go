@@ -2,8 +2,7 @@
 // A proxy that mistakes lateness for death does harm where a simpler proxy just waits.
 //
 // Each row (rows_test.go) disturbs two sides of a lab alike: the gateway with its default timers, and HAProxy. Each side has
-// its own servers and clients for four services. The same four rules judge all rows (oracle_test.go). The rules that the
-// gateway still breaks are listed in open_test.go.
+// its own servers and clients for four services. The same four rules judge all rows (oracle_test.go).
 //
 //	go test ./e2e/control/gray                                     # a sample of the rows
 //	go test ./e2e/control/gray -v -run TestGray/one_server_is_busy # any single row
@@ -81,7 +80,11 @@ func (r row) run(test *testing.T) {
 
 	for _, svc := range services {
 		t.Logf("%s: gateway %v, HAProxy %v", svc.name, gateway.crowds[svc].outcomes, control.crowds[svc].outcomes)
-		compareWithOpenFaults(t, r, svc, applyRules(r, svc, gateway, control))
+		for broken, evidence := range applyRules(r, svc, gateway, control) {
+			if evidence != nil {
+				t.Errorf("%s: %s: %v", svc.name, broken, evidence)
+			}
+		}
 	}
 	if now := gateway.holders(t); !slices.Equal(now, holders) {
 		t.Errorf("a takeover although no gateway has died: from %q to %q", holders, now)

@@ -43,6 +43,7 @@ var promises = []promise{
 	{"stateful primary loses power, rare checks", stateful + rareChecks, rig.PoweredOff, primary, 3 * time.Second},
 	{"daemon killed", "", rig.DaemonKilled, gateway, 100 * time.Millisecond},
 	{"gateway dies", "", rig.PoweredOff, gateway, 1900 * time.Millisecond}, // 0.9 s if the takeover precedes the third retransmission
+	{"gateway of a stateful service dies", stateful, rig.PoweredOff, gateway, 1900 * time.Millisecond},
 	{"gateway stopped", "", rig.ShutDown, gateway, 300 * time.Millisecond},
 	{"switchover", "", rig.Switchover, gateway, 300 * time.Millisecond},
 }

@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	votersTimeout = 10 * time.Second // for storing decisions on a majority of the voters, whose disks may be slow
-	writeRetry    = time.Second      // time after which a failed write is repeated
+	votersTimeout = 3 * time.Second // for storing decisions at the voters: enough for two slow writes, and short enough for a stop
+	writeRetry    = time.Second     // time after which a failed write is repeated
 )
 
 // newestOf returns the newest decisions of some groups. It runs in the loop.

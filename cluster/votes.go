@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -44,7 +45,7 @@ type votes struct {
 	log   *slog.Logger
 	reply func(node string, a lease.Reply)
 	voted chan struct{} // wakes run
-	file  *store.Store  // nil until the first write, so a cluster without leases needs no file
+	file  *store.Store  // nil until open; a cluster without leases needs no file
 
 	mu    sync.Mutex
 	voter *lease.Voter // guarded by mu
@@ -57,7 +58,11 @@ func newVotes(cfg *configs.Config, log *slog.Logger, reply func(node string, a l
 		return nil, err
 	}
 	voter := lease.NewVoter(cfg.Cluster.Voters, record, now().UnixNano())
-	return &votes{cfg: cfg, log: log, reply: reply, voted: make(chan struct{}, 1), voter: voter}, nil
+	v := &votes{cfg: cfg, log: log, reply: reply, voted: make(chan struct{}, 1), voter: voter}
+	if slices.ContainsFunc(cfg.Shards(), (*configs.Shard).NeedsLease) { // now, because the disk may be full later
+		err = v.open()
+	}
+	return v, err
 }
 
 // vote handles the request of a node, which may be this node.
@@ -121,12 +126,18 @@ func (v *votes) write(record lease.Record) error {
 	if err != nil {
 		return err
 	}
-	if v.file == nil {
-		if v.file, err = store.Open(votesPath(v.cfg.Node)); err != nil {
-			return err
-		}
+	if err := v.open(); err != nil {
+		return err
 	}
 	return v.file.Write(content)
+}
+
+// open opens or creates the file, unless it is open.
+func (v *votes) open() (err error) {
+	if v.file == nil {
+		v.file, err = store.Open(votesPath(v.cfg.Node))
+	}
+	return err
 }
 
 // close closes the file, after run has ended.

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -200,26 +199,20 @@ func (a *archive) write(preferred ...servers.Decisions) error {
 		}
 	}
 	noteStored(func(g *group) bool { return !g.catalog.IsStateful() }) // these groups do not wait for the voters
-	failures := a.storeAtVoters()
-	noteStored(func(g *group) bool { return g.catalog.IsStateful() && failures[g.firstShard] == nil })
-	return errors.Join(slices.Collect(maps.Values(failures))...)
-}
-
-// storeAtVoters stores the decisions of all virtual IPs at once, and returns the error of each.
-func (a *archive) storeAtVoters() map[*Shard]error {
-	failures := map[*Shard]error{}
-	var mu sync.Mutex
-	var storing sync.WaitGroup
+	results := make(chan error)
 	for _, shard := range a.c.shards {
-		storing.Go(func() {
+		go func() { // a late lease must not delay the other leases
 			err := shard.storeAtVoters()
-			mu.Lock()
-			defer mu.Unlock()
-			failures[shard] = err
-		})
+			if err == nil {
+				noteStored(func(g *group) bool { return g.firstShard == shard && g.catalog.IsStateful() })
+			}
+			results <- err
+		}()
 	}
-	storing.Wait()
-	return failures
+	for range a.c.shards {
+		err = errors.Join(err, <-results)
+	}
+	return err
 }
 
 // storeAtVoters stores the decisions of the virtual IP on a majority of the voters, if this gateway has the lease.

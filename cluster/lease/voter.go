@@ -1,17 +1,13 @@
 package lease
 
 import (
-	"cmp"
 	"slices"
 	"time"
 )
 
-// maxPromises is the number of promises above which a voter forgets expired promises. Each edit that removes an address from
-// a scope leaves a promise behind.
-const maxPromises = 32
-
 // Record is what a voter keeps on disk. An address is in at most one promise and one value. A voter replaces the lists
-// instead of changing them, so a copy of a Record stays as it is.
+// instead of changing them, so a copy of a Record stays as it is. An address that an edit has removed stays in the record,
+// because a voter cannot tell it from an address whose gateways are down.
 type Record struct {
 	Promises []promise `json:"promises"`
 	Values   []Value   `json:"values"`
@@ -30,11 +26,13 @@ type promise struct {
 
 func (p promise) isFor(node string, b Ballot) bool { return p.Grantee == node && p.Ballot == b }
 
-// permits reports whether a voter that has made the promise may grant a ballot to a node.
-func (p promise) permits(now int64, node string, b Ballot) bool {
-	isFree := p.Grantee == node || now >= p.until
-	return p.isFor(node, b) || b > p.Ballot && isFree
+// isHeldAgainst reports whether another node's grant is still valid.
+func (p promise) isHeldAgainst(now int64, node string) bool {
+	return p.Grantee != node && now < p.until
 }
+
+// outbids reports whether a node's ballot is too low.
+func (p promise) outbids(node string, b Ballot) bool { return b <= p.Ballot && !p.isFor(node, b) }
 
 // find returns the index of the promise of a ballot to a node, or -1.
 func (r Record) find(node string, b Ballot) int {
@@ -90,9 +88,20 @@ func (v *Voter) Vote(now int64, node string, r Request) (a Reply, hasReply bool)
 		v.release(now, node, r.Ballot)
 		return Reply{}, false
 	}
-	forbids := func(p promise) bool { return p.Scope.overlaps(r.Scope) && !p.permits(now, node, r.Ballot) }
-	if len(r.Scope) == 0 || slices.ContainsFunc(v.state.Promises, forbids) {
+	var isHeld, isOutbid bool
+	for _, p := range v.state.Promises {
+		if p.Scope.overlaps(r.Scope) {
+			isHeld = isHeld || p.isHeldAgainst(now, node)
+			isOutbid = isOutbid || p.outbids(node, r.Ballot)
+		}
+	}
+	if isHeld || len(r.Scope) == 0 {
 		return v.reply(r, 0), true
+	}
+	if isOutbid {
+		refusal := v.reply(r, 0)
+		refusal.NeedsHigherBallot = true
+		return refusal, true
 	}
 	if v.state.find(node, r.Ballot) < 0 {
 		v.promise(now, node, r)
@@ -119,7 +128,6 @@ func (v *Voter) release(now int64, node string, b Ballot) {
 // promise moves the request's addresses from their former promises to a new promise. The new promise lasts at least as long,
 // because the data plane may still use the long lease of the node's former daemon.
 func (v *Voter) promise(now int64, node string, r Request) {
-	v.dropOldest(now)
 	next := promise{Scope: r.Scope, Ballot: r.Ballot, Grantee: node}
 	var others []promise
 	for _, p := range v.state.Promises {
@@ -137,18 +145,6 @@ func (v *Voter) promise(now int64, node string, r Request) {
 	v.isDirty = true
 }
 
-// dropOldest makes room for a promise. For the forgotten addresses, the voter is then like a voter with a new disk.
-func (v *Voter) dropOldest(now int64) {
-	if len(v.state.Promises) < maxPromises {
-		return
-	}
-	oldest := slices.MinFunc(v.state.Promises, func(p, q promise) int { return cmp.Compare(p.until, q.until) })
-	if oldest.until < now {
-		v.state.Promises = slices.DeleteFunc(v.state.Promises, func(p promise) bool { return p.isFor(oldest.Grantee, oldest.Ballot) })
-		v.state.Values = valuesOutside(oldest.Scope, v.state.Values)
-	}
-}
-
 // renew makes a promise last for some time from now. It never shortens a grant.
 func (v *Voter) renew(now int64, p *promise, length time.Duration) {
 	until := now + int64(length)
@@ -164,19 +160,15 @@ func (v *Voter) renew(now int64, p *promise, length time.Duration) {
 
 // accept replaces the values of some addresses.
 func (v *Voter) accept(value Value) {
-	v.state.Values = append(valuesOutside(value.Scope, v.state.Values), value)
-	v.isDirty = true
-}
-
-// valuesOutside returns what remains of some values without the addresses of a scope.
-func valuesOutside(scope Scope, values []Value) (rest []Value) {
-	for _, value := range values {
-		value.Scope = value.Scope.without(scope)
-		if len(value.Scope) > 0 {
-			rest = append(rest, value)
+	var others []Value
+	for _, former := range v.state.Values {
+		former.Scope = former.Scope.without(value.Scope)
+		if len(former.Scope) > 0 {
+			others = append(others, former)
 		}
 	}
-	return rest
+	v.state.Values = append(others, value)
+	v.isDirty = true
 }
 
 // grant returns the reply to a granted request. The grant is only as long as the voter would keep it after a restart.

@@ -3,6 +3,7 @@ package role
 import (
 	"bytes"
 	"cmp"
+	"strings"
 	"time"
 
 	"sttcp/cluster/lease"
@@ -22,16 +23,17 @@ const (
 // tenure is the time for which a daemon is active for a shard with a lease. It outlasts a lapse of the lease if no other gateway
 // has held the lease in between, so the daemon keeps the decisions that are still on their way to the voters.
 type tenure struct {
-	leads        bool      // Step has returned Lead
-	until        time.Time // of the last SetLease
-	waitingSince time.Time // zero while the gateway holds the lease
-	write        *Write    // the last call of Store
-	whyEnded     Reason
+	leads    bool          // Step has returned Lead
+	until    time.Time     // of the last SetLease
+	waited   time.Duration // for the lease, without the time in which this daemon has not run
+	write    *Write        // the last call of Store
+	whyEnded Reason
 }
 
 // Write is the progress of Machine.Store.
 type Write struct {
 	decisions []byte
+	beganAt   time.Time
 	Result    WriteResult
 }
 
@@ -44,9 +46,11 @@ const (
 	Abandoned             // the gateway stands by, or has later decisions
 )
 
-// end sets the result of a pending write. w may be nil.
+func (w *Write) isPending() bool { return w != nil && w.Result == Pending }
+
+// end sets the result of a pending write.
 func (w *Write) end(result WriteResult) {
-	if w != nil && w.Result == Pending {
+	if w.isPending() {
 		w.Result = result
 	}
 }
@@ -57,13 +61,13 @@ func (m *Machine) endTenure() {
 }
 
 // Store begins to store decisions about servers with the lease. A later Step sets the result.
-func (m *Machine) Store(decisions []byte) *Write {
+func (m *Machine) Store(now time.Time, decisions []byte) *Write {
 	if !m.tenure.leads {
 		return &Write{Result: Abandoned}
 	}
 	if last := m.tenure.write; last == nil || !bytes.Equal(last.decisions, decisions) {
 		last.end(Abandoned)
-		m.tenure.write = &Write{decisions: decisions}
+		m.tenure.write = &Write{decisions: decisions, beganAt: now}
 		m.requestedAt = time.Time{}
 	}
 	return m.tenure.write
@@ -77,7 +81,7 @@ func (m *Machine) HandleReply(now time.Time, node string, a lease.Reply) {
 	hasAdvanced := m.candidate.HandleReply(now.UnixNano(), node, a)
 	if hasAdvanced && m.candidate.Phase() == lease.Elected {
 		m.requestedAt = time.Time{}
-		m.tenure.waitingSince = time.Time{} // a majority is there, so the wait for its second write gets the full time
+		m.tenure.waited = 0 // a majority is there, so the wait for its second write gets the full time
 	}
 }
 
@@ -104,6 +108,9 @@ func (m *Machine) Obstacle(now time.Time) string {
 	obstacle := m.candidate.Obstacle()
 	if m.pause(now) > 0 {
 		return "stateful services pause: " + cmp.Or(obstacle, "the voters or their disks are late")
+	}
+	if w := m.tenure.write; w.isPending() && now.Sub(w.beganAt) > m.c.Timeout {
+		return "a decision about servers waits for the disks of " + strings.Join(m.candidate.LateVoters(), ", ")
 	}
 	return obstacle
 }
@@ -137,24 +144,24 @@ func (m *Machine) followLease(now time.Time) {
 		return
 	}
 	if m.holdsLease(now) {
-		m.tenure.waitingSince = time.Time{}
+		m.tenure.waited = 0
 		m.continueWrite()
-	} else if m.tenure.waitingSince.IsZero() {
-		m.tenure.waitingSince = now
+	} else {
+		m.tenure.waited += min(now.Sub(m.steppedAt), m.c.Heartbeat)
 	}
-	m.tenure.whyEnded = m.whyStepDown(now)
+	m.tenure.whyEnded = m.whyStepDown()
 	if m.tenure.whyEnded != "" {
 		m.StepDown(now, m.tenure.whyEnded == superseded)
 	}
 }
 
 // whyStepDown returns why an active gateway must give up, or "". A lapse of the lease alone is no reason.
-func (m *Machine) whyStepDown(now time.Time) Reason {
+func (m *Machine) whyStepDown() Reason {
 	// This gateway would continue with old decisions and sequence numbers.
 	if m.hasBegunToServe() && m.candidate.IsSuperseded() {
 		return superseded
 	}
-	if !m.holdsLease(now) && now.Sub(m.tenure.waitingSince) >= pauseLeases*m.c.Timeout {
+	if m.tenure.waited >= pauseLeases*m.c.Timeout {
 		return noMajority
 	}
 	return ""
@@ -163,7 +170,7 @@ func (m *Machine) whyStepDown(now time.Time) Reason {
 // continueWrite passes the newest decisions to the holder's ballot, which may be later than the call of Store.
 func (m *Machine) continueWrite() {
 	w := m.tenure.write
-	if w == nil || w.Result != Pending {
+	if !w.isPending() {
 		return
 	}
 	version := m.candidate.Write(w.decisions)

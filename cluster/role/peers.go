@@ -82,7 +82,7 @@ func (m *Machine) applyDecisions(time.Time) Effect {
 	return ApplyDecisions{Decisions: m.decisions}
 }
 
-// peerPhase is what another gateway does with the address, according to itr Reports so far.
+// peerPhase is what another gateway does with the address, according to its reports so far.
 type peerPhase uint8
 
 const (

@@ -59,7 +59,8 @@ func (w *world) settle() {
 	}
 }
 
-// isInOrder reports whether all daemons run, and each virtual IP is at one host, which serves and has stored its decisions.
+// isInOrder reports whether all daemons run, and each virtual IP is at one host, which serves and has stored its decisions
+// at all voters.
 func (w *world) isInOrder() bool {
 	if slices.ContainsFunc(w.hosts, func(h *host) bool { return !w.isRunning(h) || h.reload != nil }) {
 		return false
@@ -69,7 +70,7 @@ func (w *world) isInOrder() bool {
 		if h == nil || !w.serves(h, c.services[0]) {
 			return false
 		}
-		if s := h.shard(c.name); s.decided == nil || s.write != nil {
+		if s := h.shard(c.name); s.decided == nil || s.write != nil || len(s.candidate.LateVoters()) > 0 {
 			return false
 		}
 	}
@@ -145,9 +146,8 @@ func (w *world) delaySomething() (mayPause bool) {
 		return false
 	case 1:
 		w.setDisks(w.upTo(heartbeat))
-		active := w.onlyHostWith(0)
 		w.beginReload(h, w.upTo(2*leaseTime))
-		return h != active // the other voter may have promised a higher ballot to a former candidate
+		return false
 	case 2:
 		w.setDisks(w.upTo(2 * leaseTime))
 		w.pause(h, w.upTo(leaseTime*3/2))
@@ -251,6 +251,20 @@ func (w *world) switchOver(h *host) {
 	}
 }
 
+// Renewals go on while the other voters' disks hang, so the status must name these voters.
+func TestHungDisksAreAnObstacle(t *testing.T) {
+	w := newWorld(1)
+	w.settle()
+	active := w.onlyHostWith(0)
+	w.setDisks(forever)
+	active.fsync = 0
+	w.decide()
+	w.pass(2 * leaseTime)
+	if obstacle := active.shards[0].Obstacle(w.clock(active)); !strings.Contains(obstacle, "waits for the disks of g2, ") {
+		t.Errorf("obstacle: %q", obstacle)
+	}
+}
+
 // TestMutations checks that the simulation finds each broken rule. It compiles the package once for each, so without
 // STTCP_FULL=1 it only checks that the mutations still apply.
 func TestMutations(t *testing.T) {
@@ -259,7 +273,8 @@ func TestMutations(t *testing.T) {
 		{"a renewal waits for the disk", voter, "if i < 0 {", "if i < 0 || v.isDirty || v.writing != nil {"},
 		{"a voter reports decisions from its memory", voter, "v.stored.valuesOf", "v.state.valuesOf"},
 
-		{"a lapse ends the tenure", "lease.go", "if !m.holdsLease(now) && ", "if m.pause(now) > 0 || !m.holdsLease(now) && "},
+		{"a short lapse ends the tenure", "lease.go", "pauseLeases = 5", "pauseLeases = 1"},
+		{"the daemon's own pause counts", "lease.go", "min(now.Sub(m.steppedAt), m.c.Heartbeat)", "now.Sub(m.steppedAt)"},
 		{"another holder is ignored", "lease.go", "m.candidate.IsSuperseded()", "false"},
 		{"the pause has no end", "lease.go", "return noMajority", ""},
 		{"an expired address is renewed", "lifetime.go", "m.mustAwaitLease(now)", "false"},
@@ -269,6 +284,7 @@ func TestMutations(t *testing.T) {
 		{"a voter forgets the long lease", voter, "now + int64(p.Length)", "now + int64(time.Second)"},
 
 		{"a gateway takes over before it has the lease", election, "if !m.c.NeedsLease {", "if true {"},
+		{"a holder keeps a ballot that a voter refuses", candidate, "a.NeedsHigherBallot", "false"},
 		{"no candidate withdraws", election, "p.IsCandidate && ", "false && "},
 		{"a lease is known by its name", candidate, "cfg.Voters = sorted", "cfg.Scope = Scope{cfg.Shard}; cfg.Voters = sorted"},
 		{"joined leases keep only one value", candidate, "len(needed) <= 1", "true"},

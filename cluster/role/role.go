@@ -33,6 +33,7 @@ type Machine struct {
 	*election.Machine
 	c Config
 
+	steppedAt      time.Time
 	inProgress     Effect    // what Step has returned last
 	isServing      bool      // the host has the address
 	expiresAt      time.Time // when the kernel removes the address; zero: never
@@ -89,6 +90,7 @@ var rules = []func(*Machine, time.Time) Effect{
 func (m *Machine) Step(now time.Time) Effect {
 	m.finishEffect(now)
 	m.followLease(now)
+	m.steppedAt = now
 	for _, rule := range rules {
 		if m.inProgress = rule(m, now); m.inProgress != nil {
 			break

@@ -444,7 +444,7 @@ func (w *world) decide() {
 				w.decisions++
 				s.decided = bytes.Clone(s.decided)
 				s.decided[s.services[w.IntN(len(s.services))]] = w.decisions
-				s.write = s.Store(s.decided)
+				s.write = s.Store(w.clock(h), s.decided)
 			}
 		}
 	}

@@ -81,19 +81,23 @@ func Remove(addrs []Addr) (removed []netip.Addr, err error) {
 const Forever = math.MaxUint32 * time.Second
 
 // Lifetime returns the shortest time that one of the addresses has left on the host, rounded up to seconds, or Forever.
+// It returns 0 if the host has none of them.
 func Lifetime(addrs []Addr) (time.Duration, error) {
 	all, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
 	if err != nil && !errors.Is(err, netlink.ErrDumpInterrupted) {
 		return Forever, fmt.Errorf("list addresses: %w", err)
 	}
-	shortest := Forever
+	var lifetimes []time.Duration
 	for _, present := range all {
 		isListed := slices.ContainsFunc(addrs, func(a Addr) bool { return present.IP.Equal(a.IP().AsSlice()) })
 		if isListed {
-			shortest = min(shortest, time.Duration(uint32(present.ValidLft))*time.Second)
+			lifetimes = append(lifetimes, time.Duration(uint32(present.ValidLft))*time.Second)
 		}
 	}
-	return max(shortest, time.Second), nil
+	if len(lifetimes) == 0 {
+		return 0, nil
+	}
+	return slices.Min(lifetimes), nil
 }
 
 // EnsureFor adds addresses for the time d, or extends their time. The kernel removes them up to two seconds after d has

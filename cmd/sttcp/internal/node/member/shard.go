@@ -143,7 +143,11 @@ func (v *shard) Lifetime() time.Duration {
 	if err != nil {
 		v.log.Error("cannot read the lifetime of the virtual IP", "error", err)
 	}
-	if lifetime == vip.Forever {
+	if lifetime == 0 && v.cfg.NeedsLease() {
+		v.expiresAt = time.Now()
+		return role.Expired
+	}
+	if lifetime == 0 || lifetime == vip.Forever {
 		return role.Unlimited
 	}
 	v.expiresAt = time.Now().Add(lifetime)

@@ -40,9 +40,12 @@ func (r Record) find(node string, b Ballot) int {
 }
 
 // valuesOf returns the values that concern a scope, the newest first.
-func (r Record) valuesOf(scope Scope) (values []Value) {
-	for _, value := range r.Values {
-		if value.Scope.overlaps(scope) {
+func (r Record) valuesOf(scope Scope) []Value { return scope.valuesIn(r.Values) }
+
+// valuesIn returns those of some values that concern the scope, the newest first.
+func (s Scope) valuesIn(all []Value) (values []Value) {
+	for _, value := range all {
+		if value.Scope.overlaps(s) {
 			values = append(values, value)
 		}
 	}

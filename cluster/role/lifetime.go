@@ -26,10 +26,7 @@ func (m *Machine) mustAwaitLease(now time.Time) bool {
 
 // applyLifetime limits, renews or lifts the lifetime of the address.
 func (m *Machine) applyLifetime(now time.Time) Effect {
-	if !m.isServing {
-		return nil
-	}
-	if m.mustAwaitLease(now) {
+	if !m.isServing || m.mustAwaitLease(now) {
 		return nil
 	}
 	if m.c.NeedsLease || m.WasIsolated() {

@@ -62,8 +62,7 @@ func (f Facts) mayUseService(virtualIP, name string) bool {
 }
 
 // FixedSettings returns the settings that a reload cannot change, as KEY=VALUE: the node's
-// identity, the places where the next daemon finds the state of this one, and the rules for
-// leases. If nodes had different rules for leases, two of them could serve one virtual IP.
+// identity, the places where the next daemon finds the state of this one, and its addresses and timing in the cluster.
 func FixedSettings(cfg *configs.Config) []string {
 	n := cfg.Node
 	list := []string{

@@ -52,8 +52,23 @@ func (e *Election) switchOver(to string) error {
 // serveWithin limits the wait until a successor has got the connections and the lease.
 const serveWithin = 10 * time.Second
 
+// syncWithin limits the wait of a switchover for a standby that is not in sync. After a reload of either gateway, the standby
+// gets all connections anew.
+const syncWithin = 3 * time.Second
+
+// awaitSuccessor waits, for a limited time, until a gateway is ready to take over: to, or any gateway if to is "".
+func (e *Election) awaitSuccessor(to string) {
+	ctx, cancel := context.WithTimeout(e.m.ctx, syncWithin)
+	defer cancel()
+	isWanted := func(name string) bool { return to == "" || name == to }
+	_ = e.await(ctx, func(machine *role.Machine) bool { // chooseSuccessor explains a failure
+		return !machine.IsServing() || slices.ContainsFunc(machine.Successors(), isWanted)
+	})
+}
+
 // chooseSuccessor returns the gateway for a switchover: to, or the best one if to is "".
 func (e *Election) chooseSuccessor(to string) (string, error) {
+	e.awaitSuccessor(to)
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	shard, self := e.cfg.Name, e.m.cfg.Node.Name

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"syscall"
 	"testing"
+	"time"
 
 	"sttcp/cmd/admin"
 	"sttcp/e2e/lab"
@@ -87,4 +88,19 @@ func TestTakeoverWithDifferentResponses(t *testing.T) {
 			t.Fatalf("instead of a reset: %v", err)
 		}
 	}
+}
+
+// TestSwitchoverAfterReload gives both commands without a pause, as a script does. The standby is late, and still lacks the
+// connections from the new daemon.
+func TestSwitchoverAfterReload(t *testing.T) {
+	t.Parallel()
+	w := world.New(t, lab.Options{}, "g2")
+	w.Serve((&world.WebDialog{IsNameless: true}).Serve)
+	w.Must(w.Launch(rig.Config{Voters: []string{"g1", "g2"}, Timing: world.LongLease, Services: []rig.Service{{Name: "web", Ports: "80"}}}))
+	w.FindActive()
+	repair := w.Cause(rig.Paused, w.Standby().Host)
+	w.Cause(rig.Reloaded, w.Gateway.Host)
+	const lateness = 500 * time.Millisecond
+	defer time.AfterFunc(lateness, repair).Stop()
+	w.Cause(rig.Switchover, w.Gateway.Host)
 }

@@ -29,6 +29,9 @@ func TestSummaryRepeatsFailures(t *testing.T) {
 	if !strings.Contains(output, "the reason") || strings.Contains(output, "a detail") {
 		t.Errorf("exactly the failed tests must show their output:\n%s", output)
 	}
+	if _, summary, _ := strings.Cut(output, "Summary after"); !strings.Contains(summary, "the reason") {
+		t.Errorf("the summary does not say why the test has failed:\n%s", summary)
+	}
 	commands := regexp.MustCompile(`repeat: (.*)`).FindAllStringSubmatch(output, -1)
 	if !strings.Contains(commands[1][1], "TestCrash") {
 		t.Errorf("the summary does not name the test that has crashed:\n%s", output)

@@ -121,8 +121,10 @@ func (p *progress) handle(e event) {
 // end records and shows the end of a test or a package.
 func (p *progress) end(e event) {
 	const noticeable = 5 // seconds; quicker tests get no line
+	var messages []string
 	switch {
 	case e.Action == fail:
+		messages = lastMessages(p.output[e.testID])
 		fmt.Fprintf(p.out, "%sFAIL %6.1fs  %v\n", p.output[e.testID], e.Elapsed, e.testID)
 	case p.isVerbose:
 		fmt.Fprintf(p.out, "%s", p.output[e.testID])
@@ -133,9 +135,20 @@ func (p *progress) end(e event) {
 	if e.Test != "" {
 		repeat += " -run " + quote(pattern(e.Test))
 	}
-	p.results = append(p.results, result{testID: e.testID, Action: e.Action, Repeat: repeat})
+	p.results = append(p.results, result{testID: e.testID, Action: e.Action, Repeat: repeat, Messages: messages})
 	delete(p.output, e.testID)
 	delete(p.running, e.testID)
+}
+
+// testMessage matches the first line of a message from a test's own file. The logs of a lab's programs come from another file.
+var testMessage = regexp.MustCompile(`\w+_test\.go:\d+: .*`)
+
+// lastMessages returns the messages that most likely say why a test has failed. The summary repeats them, because a CI service
+// may keep only the end of a long output.
+func lastMessages(output []byte) []string {
+	const count = 3
+	all := testMessage.FindAllString(string(output), -1)
+	return all[max(len(all)-count, 0):]
 }
 
 // pattern returns the argument of -run that matches exactly these tests, with their subtests.

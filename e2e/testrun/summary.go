@@ -13,8 +13,9 @@ import (
 // result is how a test or a package has ended.
 type result struct {
 	testID
-	Action string // pass, fail or skip
-	Repeat string // the command that runs it again
+	Action   string   // pass, fail or skip
+	Repeat   string   // the command that runs it again
+	Messages []string // the last messages of a failed test
 }
 
 // appendResults adds results to a file in a single write, because other runs may write at the same time.
@@ -46,7 +47,11 @@ func printSummary(out io.Writer, results []result, took time.Duration, failure e
 		isFailedPart := func(other result) bool { return other.Action == fail && r.contains(other.testID) }
 		switch {
 		case r.Action == fail && !slices.ContainsFunc(results, isFailedPart):
-			fmt.Fprintf(out, "FAIL %v\n     repeat: %s\n", r.testID, r.Repeat)
+			fmt.Fprintf(out, "FAIL %v\n", r.testID)
+			for _, message := range r.Messages {
+				fmt.Fprintf(out, "     %.500s\n", message)
+			}
+			fmt.Fprintf(out, "     repeat: %s\n", r.Repeat)
 			counts[fail]++
 		case r.Action != fail && r.Test != "":
 			counts[r.Action]++

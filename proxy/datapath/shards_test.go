@@ -87,14 +87,15 @@ func (p *sharingPair) configureOne(t *testing.T, gateway int, order ...int) {
 	labtest.Must(t, d.SetServices([]Service{s}))
 }
 
-// dialMany opens connections of both IP versions, and waits until both gateways know them.
+// dialMany opens connections of both IP versions. After each connection it waits until both gateways know it. Gateways with
+// different lists of shards could otherwise take the same slot, see conflicts.
 func (p *sharingPair) dialMany(t *testing.T) (all []*net.TCPConn) {
 	t.Helper()
 	for _, vip := range slices.Repeat([]netip.Addr{vip4, vip6}, 20) {
 		all = append(all, p.client.dial(t, netip.AddrPortFrom(vip, port)))
+		labtest.WaitFor(t, func() bool { return len(p.known(t, 0)) == len(all) && len(p.known(t, 1)) == len(all) })
 	}
 	echoAll(t, all, "hello")
-	labtest.WaitFor(t, func() bool { return len(p.known(t, 0)) == len(all) && len(p.known(t, 1)) == len(all) })
 	return all
 }
 
@@ -166,6 +167,9 @@ func TestShardOfOneGateway(t *testing.T) {
 	p := newSharingPair(t, true, 1)
 	p.place(t, 102, 0)
 	p.configureOne(t, 0, 101, 102)
+	for _, d := range p.planes { // the worst case: all searches for a free slot begin at the same place
+		clear(d.table.globals.NextSlots[:])
+	}
 	all := p.dialMany(t)
 	p.place(t, 102, 1)
 	p.configure(t, 101, 102)

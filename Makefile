@@ -215,11 +215,13 @@ demo-docker: build
 # Compares direct connections, DNAT, HAProxy in both modes, and the gateway: with the defaults of `protocol: http`, with one
 # leg, with two legs, with a session and with the gate.
 # BEFORE=PATH measures each way of the gateway with another build too. WAYS=REGEXP and FIGURES=REGEXP select columns and rows.
+# PATHS=1 measures only clients at 40 and 100 ms, also with 1 % loss, with 2 % reordering and without timestamps.
 # LONG=10m instead runs short connections for so long on each way, and prints each second's count.
 bench: machine build
-	$(INSTALL) iproute2 nftables nginx-light haproxy wrk
+	$(INSTALL) iproute2 nftables ethtool nginx-light haproxy wrk
 	$(GO) build -o bin/bench ./e2e/bench
-	STTCP_BIN=$(CURDIR)/$(BIN) bin/bench -columns '$(WAYS)' -rows '$(FIGURES)' $(if $(BEFORE),-before $(BEFORE)) $(if $(LONG),-long $(LONG))
+	STTCP_BIN=$(CURDIR)/$(BIN) bin/bench -columns '$(WAYS)' -rows '$(FIGURES)' $(if $(BEFORE),-before $(BEFORE)) \
+	  $(if $(LONG),-long $(LONG)) $(if $(PATHS),-paths)
 
 # Measures the processor time of one to four gateways that share an address. KEYS='protocol: http' changes their service.
 KEYS ?= legs: 2

@@ -17,10 +17,22 @@ type target struct {
 
 // figure is a measurement.
 type figure struct {
-	name    string
-	client  string
-	port    int
-	measure measurement
+	name     string
+	client   string
+	port     int
+	measure  measurement
+	distance *distance // instead of client: the figure gets a distant client of its own
+}
+
+func (f figure) isDistant() bool { return f.distance != nil }
+
+// measureOn measures the figure once.
+func (f figure) measureOn(ctx context.Context, w way, client *lab.Host) ([]float64, error) {
+	values, err := f.measure(ctx, target{w, client, f.port})
+	if err != nil {
+		return nil, fmt.Errorf("measure %s, %s: %w", f.name, w.name, err)
+	}
+	return values, nil
 }
 
 // measurement returns a figure's value, and then those of its details.
@@ -32,21 +44,21 @@ var details = []string{"us of the proxy's processes", "us of all programs", "us 
 var shortConnections = []string{"-c16", "-H", "Connection: close"}
 
 var figures = []figure{
-	{"p50 at 1 connection, us", "client", webPort, latency},
-	{"requests/s at 1 connection", "client", webPort, requestRate("-c1")},
-	{"requests/s at 32 connections", "client", webPort, requestRate("-c32")},
-	{"new connections/s", "client", webPort, requestRate(shortConnections...)},
-	{"no length: requests/s at 1", "client", webPort, requestRateOf(unsizedPath, "-c1")},
-	{"download, Gbit/s", "client", webPort, transfer(download)},
-	{"upload, Gbit/s", "client", uploadPort, transfer(upload)},
-	{"1 ms: p50 at 1, us", farClient.Name, webPort, latency},
-	{"1 ms: requests/s at 32", farClient.Name, webPort, requestRate("-c32")},
-	{"1 ms: new connections/s", farClient.Name, webPort, requestRate(shortConnections...)},
-	{"1 ms: download, Gbit/s", farClient.Name, webPort, transfer(download)},
-	{"HTTPS requests/s at 1", "client", httpsPort, requestRate("-c1")},
-	{"HTTPS requests/s at 32", "client", httpsPort, requestRate("-c32")},
-	{"HTTPS new connections/s", "client", httpsPort, requestRate(shortConnections...)},
-	{"HTTPS download, Gbit/s", "client", httpsPort, transfer(download)},
+	{name: "p50 at 1 connection, us", client: "client", port: webPort, measure: latency},
+	{name: "requests/s at 1 connection", client: "client", port: webPort, measure: requestRate("-c1")},
+	{name: "requests/s at 32 connections", client: "client", port: webPort, measure: requestRate("-c32")},
+	{name: "new connections/s", client: "client", port: webPort, measure: requestRate(shortConnections...)},
+	{name: "no length: requests/s at 1", client: "client", port: webPort, measure: requestRateOf(unsizedPath, "-c1")},
+	{name: "download, Gbit/s", client: "client", port: webPort, measure: transfer(download)},
+	{name: "upload, Gbit/s", client: "client", port: uploadPort, measure: transfer(upload)},
+	{name: "1 ms: p50 at 1, us", client: farClient.Name, port: webPort, measure: latency},
+	{name: "1 ms: requests/s at 32", client: farClient.Name, port: webPort, measure: requestRate("-c32")},
+	{name: "1 ms: new connections/s", client: farClient.Name, port: webPort, measure: requestRate(shortConnections...)},
+	{name: "1 ms: download, Gbit/s", client: farClient.Name, port: webPort, measure: transfer(download)},
+	{name: "HTTPS requests/s at 1", client: "client", port: httpsPort, measure: requestRate("-c1")},
+	{name: "HTTPS requests/s at 32", client: "client", port: httpsPort, measure: requestRate("-c32")},
+	{name: "HTTPS new connections/s", client: "client", port: httpsPort, measure: requestRate(shortConnections...)},
+	{name: "HTTPS download, Gbit/s", client: "client", port: httpsPort, measure: transfer(download)},
 }
 
 // cell names a result. Row 0 is the figure itself, and the others are its details.
@@ -58,41 +70,64 @@ type cell struct {
 // results has a value for each run.
 type results map[cell][]float64
 
-// compare measures all figures. It takes the ways in turn, so that other load on the machine affects all of them equally.
-func compare(ctx context.Context, l *lab.Lab, runs int) error {
-	got := results{}
-	for range runs {
-		for _, f := range figures {
-			for _, w := range ways {
-				values, err := f.measure(ctx, target{w, l.Host(f.client), f.port})
-				if err != nil {
-					return fmt.Errorf("measure %s, %s: %w", f.name, w.name, err)
-				}
-				for row, value := range values {
-					at := cell{w.name, f.name, row}
-					got[at] = append(got[at], value)
-				}
-			}
-		}
+// add records the values of one run.
+func (got results) add(w way, f figure, values []float64) {
+	for row, value := range values {
+		at := cell{w.name, f.name, row}
+		got[at] = append(got[at], value)
 	}
-	got.show()
-	return nil
 }
 
-// show prints the medians, and their ratios to HAProxy's. Without HAProxy, the first way takes its place.
-func (got results) show() {
+// compare measures all figures, and prints the medians with their ratios to HAProxy's. Without HAProxy, the first way takes
+// its place. The distant figures come last, because they change the hosts' congestion control.
+func compare(ctx context.Context, l *lab.Lab, runs int) error {
+	got := results{}
+	if err := got.measureNear(ctx, l, runs); err != nil {
+		return err
+	}
 	base := ways[max(0, slices.IndexFunc(ways, func(w way) bool { return w.name == "HAProxy" }))]
-	fmt.Printf("%-30s", "medians (over "+base.name+")")
+	showName("medians (over " + base.name + ")")
 	for _, w := range ways {
 		fmt.Printf("%23s", w.name)
 	}
+	fmt.Println()
 	for _, f := range figures {
+		if f.isDistant() {
+			if err := got.measureDistant(ctx, l, f, runs); err != nil {
+				return err
+			}
+		}
 		got.showRow(f.name, cell{base.name, f.name, 0})
 		for i, name := range details {
 			got.showRow("  "+name, cell{base.name, f.name, 1 + i})
 		}
 	}
-	fmt.Println()
+	return nil
+}
+
+// measureNear measures the figures without a distance. It takes the ways in turn, so that other load on the machine affects
+// all of them equally.
+func (got results) measureNear(ctx context.Context, l *lab.Lab, runs int) error {
+	near := slices.DeleteFunc(slices.Clone(figures), figure.isDistant)
+	for _, f := range slices.Repeat(near, runs) {
+		for _, w := range ways {
+			values, err := f.measureOn(ctx, w, l.Host(f.client))
+			if err != nil {
+				return err
+			}
+			got.add(w, f, values)
+		}
+	}
+	return nil
+}
+
+// showName prints the first column of a row.
+func showName(name string) {
+	width := 30
+	for _, f := range figures {
+		width = max(width, len(f.name))
+	}
+	fmt.Printf("%-*s", width, name)
 }
 
 // showRow prints the row of a cell, if it was measured.
@@ -100,11 +135,16 @@ func (got results) showRow(name string, base cell) {
 	if got[base] == nil {
 		return
 	}
-	fmt.Printf("\n%-30s", name)
+	valuesOf := func(way string) []float64 { return got[cell{way, base.figure, base.row}] }
+	showName(name)
 	for _, w := range ways {
-		value := median(got[cell{w.name, base.figure, base.row}])
+		value := median(valuesOf(w.name))
 		fmt.Printf("%16.5g (%.2f)", value, value/median(got[base]))
 	}
+	if valuesOf(withGate) != nil && valuesOf(twoLegs) != nil {
+		fmt.Printf("   gate over two legs: %.2f", median(valuesOf(withGate))/median(valuesOf(twoLegs)))
+	}
+	fmt.Println()
 }
 
 func median(values []float64) float64 { return slices.Sorted(slices.Values(values))[len(values)/2] }

@@ -58,7 +58,7 @@ var networks = []network{
 				"link add vxlan0 type vxlan id 5 dstport 4789 group 239.1.1.1 dev eth0\nlink set vxlan0 up\naddr add %v/24 dev vxlan0", h.Number, h.Addr4())
 		})
 	}},
-	{name: "lossy", build: func(p *place) error { return p.Lab.Host("client").DropRandom(1) }},
+	{name: "lossy", build: func(p *place) error { return p.Lab.Host("client").SetPath(lab.Path{Loss: 1}) }},
 	{name: "bond", needs: "ip link add bond0 type bond", dev: "bond0", build: func(p *place) error {
 		return p.moveAddress("bond0 type bond mode active-backup miimon 100", "link set eth0 down\nlink set eth0 master bond0")
 	}},

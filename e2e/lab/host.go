@@ -1,7 +1,6 @@
 package lab
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -85,7 +84,7 @@ type Host struct {
 	Lab       *Lab
 	Namespace string // for `ip netns exec`
 
-	relayPort string // the bridge port of a delayed cable; empty without a delay
+	relayPort string // the bridge port of a Path with relays; otherwise empty
 }
 
 // interfaceSysctls make addresses usable at once, and a host independent of the machine's settings.
@@ -112,9 +111,14 @@ func (l *Lab) addHost(s Spec) (*Host, error) {
 		settings = append(settings, "net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1")
 	}
 	if cc := l.opt.CongestionControl; cc != "" {
-		settings = append(settings, "net.ipv4.tcp_congestion_control="+cc)
+		err = h.SetCongestionControl(cc)
 	}
-	return h, errors.Join(h.Sysctl(settings...), h.IP("link set lo up"), h.Plug())
+	return h, errors.Join(err, h.Sysctl(settings...), h.IP("link set lo up"), h.Plug())
+}
+
+// SetCongestionControl chooses the algorithm of the host's future connections, also for programs that already listen.
+func (h *Host) SetCongestionControl(name string) error {
+	return errors.Join(allowCongestionControl(name), h.Sysctl("net.ipv4.tcp_congestion_control="+name))
 }
 
 // Plug creates the host's interfaces and connects them to the networks, with addresses and routes.
@@ -280,7 +284,7 @@ func (h *Host) Unplug() (repair func() error, err error) { return h.breakPort(h.
 
 // Isolate makes the switch drop all frames from and to the host. The interface keeps its carrier.
 func (h *Host) Isolate() (repair func() error, err error) {
-	return h.breakPort(cmp.Or(h.relayPort, h.port(0)), "nomaster", fmt.Sprintf("master net%d", h.Networks[0]))
+	return h.breakPort(h.bridgePort(), "nomaster", fmt.Sprintf("master net%d", h.Networks[0]))
 }
 
 // PowerOff ends the host's programs and connections, and no FIN or RST leaves it. The host stays isolated until powerOn is
@@ -307,20 +311,6 @@ func (h *Host) breakPort(port, fault, normal string) (repair func() error, err e
 	return func() error { return set(normal) }, set(fault)
 }
 
-// DropRandom makes the first cable drop a percentage of the frames in both directions, for good.
-// With offloads, up to 64 KiB are lost with one frame. ARP is spared, because a host gives up after three requests.
-func (h *Host) DropRandom(percent int) error {
-	for _, hook := range []string{"ingress", "egress"} {
-		_, err := h.Lab.net.Run(context.Background(), "nft", fmt.Sprintf(
-			"add table netdev %[1]s; add chain netdev %[1]s %[2]s { type filter hook %[2]s device %[3]s priority 0; }; "+
-				"add rule netdev %[1]s %[2]s ether type != arp numgen random mod 100 < %[4]d drop", h.Name, hook, h.port(0), percent))
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
 // DropArriving makes the host drop the frames that arrive on its first cable and match an expression of nft(8), until repair
 // is called.
 func (h *Host) DropArriving(match string) (repair func() error, err error) {
@@ -331,12 +321,4 @@ func (h *Host) DropArriving(match string) (repair func() error, err error) {
 	const rules = "add table netdev lost; add chain netdev lost in { type filter hook ingress device eth0 priority 0; }; " +
 		"add rule netdev lost in %s drop"
 	return func() error { return nft("delete table netdev lost") }, nft(fmt.Sprintf(rules, match))
-}
-
-// Throttle limits the rate towards the host on its first cable, for good. The rate is that of tc(8), such as "2mbit". The
-// switch drops the frames that would wait for more than 50 ms.
-func (h *Host) Throttle(rate string) error {
-	_, err := h.Lab.net.Run(context.Background(), "tc", "qdisc", "add", "dev", h.port(0), "root",
-		"tbf", "rate", rate, "burst", "64k", "latency", "50ms")
-	return err
 }

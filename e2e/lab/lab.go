@@ -50,7 +50,7 @@ type Lab struct {
 	opt     Options
 	net     *Host      // namespace with the bridges
 	bridges []int      // the networks that have one
-	sockets []*os.File // of the relays that delay cables
+	sockets []*os.File // of the relays of paths
 }
 
 // namespaceDir has a file for each named network namespace, see ip-netns(8).
@@ -73,7 +73,7 @@ func New(opt Options) (*Lab, error) {
 func (l *Lab) build() (err error) {
 	// Dir becomes a mount point, so that Close can detach it with everything that is mounted below.
 	err = errors.Join(os.Mkdir(l.Dir, 0o755), os.Chmod(l.Dir, 0o755), unix.Mount(l.Dir, l.Dir, "", unix.MS_BIND, ""),
-		unix.Mount("", l.Dir, "", unix.MS_PRIVATE, ""), allowCongestionControl(l.opt.CongestionControl))
+		unix.Mount("", l.Dir, "", unix.MS_PRIVATE, ""))
 	if err != nil {
 		return err
 	}

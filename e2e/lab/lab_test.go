@@ -102,7 +102,7 @@ func TestNetwork(t *testing.T) {
 	if opened != 4 {
 		t.Errorf("captured %d SYNs of 4 connections", opened)
 	}
-	labtest.Must(t, rc.DropRandom(99))
+	labtest.Must(t, rc.SetPath(lab.Path{Loss: 99}))
 	if err := answers(dial(t, s1, s1.Addr4()), 10*time.Second); err != nil {
 		t.Error(err)
 	}
@@ -120,7 +120,7 @@ func TestDelay(t *testing.T) {
 	l := labtest.New(t, lab.Options{Hosts: lab.Standard("client", "s1")})
 	s1 := l.Host("s1")
 	listen(t, s1)
-	labtest.Must(t, s1.Delay(delay))
+	labtest.Must(t, s1.SetPath(lab.Path{Delay: delay}))
 	for _, fault := range []func() (func() error, error){s1.Unplug, s1.Isolate} {
 		c := dial(t, l.Host("client"), s1.Addr4())
 		began := time.Now()
@@ -138,6 +138,22 @@ func TestDelay(t *testing.T) {
 		}
 		labtest.Must(t, repair())
 		labtest.Must(t, answers(c, 10*time.Second))
+	}
+}
+
+// TestBottleneck checks that a path with all its properties carries a stream, and not faster than its rate.
+func TestBottleneck(t *testing.T) {
+	t.Parallel()
+	l := labtest.New(t, lab.Options{Hosts: lab.Standard("client", "s1")})
+	s1 := l.Host("s1")
+	listen(t, s1)
+	labtest.Must(t, s1.SetPath(lab.Path{Delay: time.Millisecond, Loss: 1, Reordering: 2, Mbits: 1}))
+	c, began := dial(t, l.Host("client"), s1.Addr4()), time.Now()
+	megabit := content.Content{Size: 1e6 / 8}
+	go func() { _, _ = io.Copy(c, megabit.Reader()) }() // an error shows as missing data
+	labtest.Must(t, megabit.Check(c))
+	if took := time.Since(began); took < time.Second { // a busy machine cannot make it shorter
+		t.Errorf("a megabit took only %v", took)
 	}
 }
 

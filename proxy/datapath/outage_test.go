@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	netlab "sttcp/e2e/lab"
 	"sttcp/e2e/lab/labtest"
 	"sttcp/proxy/conn"
 )
@@ -45,7 +46,7 @@ func TestLostSynAck(t *testing.T) {
 	// The delays fix the order: the client's repeated SYN, the repeated SYN-ACKs of both servers, the client's ACK. If a
 	// server's timer came first, the client would measure a second also without the gateway.
 	for _, h := range append(l.server, l.client) {
-		labtest.Must(t, h.Delay(100*time.Millisecond))
+		labtest.Must(t, h.SetPath(netlab.Path{Delay: 100 * time.Millisecond}))
 	}
 	ends := make(chan net.Conn, 3)
 	l.startServers(t, func(c net.Conn) {

@@ -163,7 +163,7 @@ func (t trial) run(test *testing.T, list []*transfer, fault rig.Fault) []*transf
 	w.MustStart(config)
 	if t.loss > 0 {
 		for _, host := range []string{world.ClientHost, "s1", "s2"} {
-			w.Must(w.Lab.Host(host).DropRandom(t.loss))
+			w.Must(w.Lab.Host(host).SetPath(lab.Path{Loss: t.loss}))
 		}
 	}
 	var downloads sync.WaitGroup

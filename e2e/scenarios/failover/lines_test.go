@@ -19,29 +19,12 @@ import (
 // the kernel of a killed server goes on sending for longer than lag.limit.
 const lineFileSize = 2 << 20
 
-// line is the cable of one client.
-type line struct {
-	rate  string
-	loss  int           // percentage of the frames
-	delay time.Duration // in each direction
-}
-
-var lines = []line{
-	{rate: "2mbit"},
-	{rate: "4mbit", loss: 2},
-	{rate: "4mbit", delay: 40 * time.Millisecond},
-	{rate: "2mbit", loss: 1, delay: 20 * time.Millisecond},
-}
-
-func (l line) lay(h *lab.Host) error {
-	err := h.Throttle(l.rate)
-	if l.loss > 0 {
-		err = errors.Join(err, h.DropRandom(l.loss))
-	}
-	if l.delay > 0 {
-		err = errors.Join(err, h.Delay(l.delay))
-	}
-	return err
+// lines are the paths of the clients.
+var lines = []lab.Path{
+	{Mbits: 2},
+	{Mbits: 4, Loss: 2},
+	{Mbits: 4, Delay: 40 * time.Millisecond},
+	{Mbits: 2, Loss: 1, Delay: 20 * time.Millisecond},
 }
 
 // lineTrial describes downloads from a service with `protocol: http`. Each client has a line of its own.
@@ -121,7 +104,7 @@ func (t lineTrial) newWorld(test *testing.T, list []*transfer) (*world.World, ri
 	}
 	w := world.New(test, opt)
 	for _, d := range list {
-		w.Must(lines[d.number%len(lines)].lay(w.Lab.Host(d.host)))
+		w.Must(w.Lab.Host(d.host).SetPath(lines[d.number%len(lines)]))
 	}
 	serveFiles(w, list, "sendfile on;")
 
@@ -153,7 +136,8 @@ func (t lineTrial) run(test *testing.T, list []*transfer, fault rig.Fault) []*tr
 	var wire *labtest.Captured
 	if t.serverLoss > 0 {
 		wire = labtest.Capture(test, w.Gateway.Host)
-		w.Must(errors.Join(w.Lab.Host("s1").DropRandom(t.serverLoss), w.Lab.Host("s2").DropRandom(t.serverLoss)))
+		lossy := lab.Path{Loss: t.serverLoss}
+		w.Must(errors.Join(w.Lab.Host("s1").SetPath(lossy), w.Lab.Host("s2").SetPath(lossy)))
 	}
 	downloads := make([]sync.WaitGroup, len(list))
 	waitFor := func(matches func(*transfer) bool) {

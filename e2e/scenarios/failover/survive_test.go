@@ -170,14 +170,14 @@ func survive(t *testing.T, s world.Setting, share float64) {
 	w.Serve(ld.Serve)
 	addRoutes(w, s)
 	if s.Has("far-client") {
-		w.Must(w.Lab.Host(world.ClientHost).Delay(20 * time.Millisecond))
+		w.Must(w.Lab.Host(world.ClientHost).SetPath(lab.Path{Delay: 20 * time.Millisecond}))
 	}
 	if s.Has("far-backup") {
-		w.Must(w.Lab.Host("s2").Delay(5 * time.Millisecond))
+		w.Must(w.Lab.Host("s2").SetPath(lab.Path{Delay: 5 * time.Millisecond}))
 	}
 	w.MustStart(rig.Config{Services: []rig.Service{serviceOf(w, ld, s)}})
 	if s.Has("lossy") {
-		w.Must(w.Lab.Host(world.ClientHost).DropRandom(1))
+		w.Must(w.Lab.Host(world.ClientHost).SetPath(lab.Path{Loss: 1}))
 	}
 	wire := labtest.Capture(t, w.Lab.Host(world.ClientHost))
 

@@ -174,7 +174,7 @@ func startWeb(t *testing.T, s world.Setting) (*world.World, *world.WebDialog, *r
 	}
 	if s.Has("lossy") {
 		w.Must(d.Ask(c, 0)) // both handshakes are complete
-		w.Must(w.Lab.Host("g1").DropRandom(2))
+		w.Must(w.Lab.Host("g1").SetPath(lab.Path{Loss: 2}))
 	}
 	return w, d, c
 }

@@ -1,0 +1,119 @@
+package lab
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	// maxQueueTime is how long a frame may wait at a bottleneck. Further frames are dropped.
+	maxQueueTime = 50 * time.Millisecond
+	// reorderedBy is how late a reordered frame arrives.
+	reorderedBy  = 5 * time.Millisecond
+	socketBuffer = 16 << 20 // bytes
+)
+
+// Path describes what happens to the frames between a host and its switch, in each direction. The zero value is a short cable.
+type Path struct {
+	Delay time.Duration
+	// Loss is the percentage of the frames that are dropped. With offloads, up to 64 KiB are lost with one frame.
+	// ARP is spared, because a host gives up after three requests.
+	Loss int
+	// Reordering is the percentage of the frames with data that arrive late, so that other frames overtake them.
+	Reordering int
+	// Mbits is the rate of a bottleneck with a bounded queue, in Mbit/s. Each connection has its own bottleneck, so transfers
+	// can be compared side by side. Such a path has no offloads, and its delay is up to a millisecond longer.
+	Mbits int
+}
+
+// SetPath puts a path into the first cable, for good. The host must not be isolated. A second call may only add loss.
+func (h *Host) SetPath(p Path) (err error) {
+	if onlyLoss := (Path{Loss: p.Loss}); p != onlyLoss {
+		err = h.startRelays(p)
+	}
+	if err == nil && p.Loss > 0 {
+		err = h.dropRandom(p.Loss)
+	}
+	if err != nil {
+		return fmt.Errorf("set the path of %s: %w", h.Name, err)
+	}
+	return nil
+}
+
+// dropRandom drops a percentage of the frames. Each direction loses them behind its relay, whose socket gets frames before
+// nftables sees them.
+func (h *Host) dropRandom(percent int) error {
+	for hook, dev := range map[string]string{"ingress": h.bridgePort(), "egress": h.port(0)} {
+		_, err := h.Lab.net.Run(context.Background(), "nft", fmt.Sprintf(
+			"add table netdev %[1]s; add chain netdev %[1]s %[2]s { type filter hook %[2]s device %[3]s priority 0; }; "+
+				"add rule netdev %[1]s %[2]s ether type != arp numgen random mod 100 < %[4]d drop", h.Name, hook, dev, percent))
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// bridgePort returns the interface at which the host's first cable or its path ends in the switch.
+func (h *Host) bridgePort() string { return cmp.Or(h.relayPort, h.port(0)) }
+
+// startRelays leads the frames through this process, because not every kernel has netem. That adds about 0.1 ms, and more
+// on a busy machine.
+//
+//	eth0 ==== s1.0 (relays) s1.relay ==== s1.switch, in the bridge
+func (h *Host) startRelays(p Path) error {
+	sw, cable, inner, port := h.Lab.net, h.port(0), h.Name+".relay", h.Name+".switch"
+	err := sw.IP("link set %s nomaster\nlink add %s up master net%d type veth peer name %s\nlink set %[4]s up", cable, port, h.Networks[0], inner)
+	if err != nil {
+		return err
+	}
+	h.relayPort = port
+	if h.Lab.opt.NoOffloads || p.Mbits > 0 {
+		if err := errors.Join(h.noOffloads("eth0"), sw.noOffloads(inner), sw.noOffloads(port)); err != nil {
+			return err
+		}
+	}
+	hostSide, err1 := h.Lab.openPacketSocket(cable)
+	switchSide, err2 := h.Lab.openPacketSocket(inner)
+	if err := errors.Join(err1, err2); err != nil {
+		return err
+	}
+	go newRelay(p, hostSide, switchSide).run()
+	go newRelay(p, switchSide, hostSide).run()
+	return nil
+}
+
+// openPacketSocket opens a socket for all frames of an interface of the switches. Close closes it. Each frame
+// has a virtio header, so that it keeps its offloads.
+func (l *Lab) openPacketSocket(dev string) (socket *os.File, err error) {
+	err = l.net.Do(func() error {
+		i, err := net.InterfaceByName(dev)
+		if err != nil {
+			return err
+		}
+		fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
+		if err != nil {
+			return err
+		}
+		socket = os.NewFile(uintptr(fd), dev)
+		l.sockets = append(l.sockets, socket)
+		all := binary.NativeEndian.Uint16(binary.BigEndian.AppendUint16(nil, unix.ETH_P_ALL))
+		return errors.Join(
+			unix.SetsockoptInt(fd, unix.SOL_PACKET, unix.PACKET_VNET_HDR, 1),
+			unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, socketBuffer),
+			unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, socketBuffer),
+			unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: all, Ifindex: i.Index}))
+	})
+	if err != nil {
+		return nil, fmt.Errorf("open packet socket on %s: %w", dev, err)
+	}
+	return socket, nil
+}

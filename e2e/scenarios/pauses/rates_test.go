@@ -1,0 +1,171 @@
+package pauses
+
+import (
+	"fmt"
+	"net/netip"
+	"sync"
+	"testing"
+	"time"
+
+	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/rig"
+	"sttcp/e2e/rig/content"
+	"sttcp/e2e/world"
+)
+
+const (
+	// A download must have minRateShare of its former rate when recoveryTime has passed after an event.
+	minRateShare = 0.8
+	recoveryTime = 3 * time.Second
+	// rateTime is how long a rate is measured. It is much longer than the 200 ms for which BBR rests every ten seconds.
+	rateTime = 3 * time.Second
+
+	distantMbits = 10 // the bottleneck of each download
+	daemonAway   = 4 * time.Second
+)
+
+// longFile lasts for longer than a test.
+var longFile = content.Content{Seed: 5, Size: 64 << 20}
+
+// rateServices have the ports 80, 81 and so on. The primary of each service is s1.
+var rateServices = []rig.Service{
+	{Name: "one-leg", Extra: "legs: 1", ServerKeys: map[string]string{"s2": "backup: true"}},
+	{Name: "two-legs", Extra: "legs: 2"},
+	{Name: "gate", Extra: "legs: 2\nrelease: both"},
+}
+
+// rateEvent is something that happens during downloads.
+type rateEvent struct {
+	name   string
+	voters []string
+	cause  func(*world.World)
+	// losesPrimary means that the event is only over for a download when a failover or a resume has moved it to s2.
+	losesPrimary bool
+}
+
+var rateEvents = []rateEvent{
+	{name: "server killed", losesPrimary: true, cause: func(w *world.World) { w.Cause(rig.Killed, w.Lab.Host("s1")) }},
+	{name: "server cut off", losesPrimary: true, cause: func(w *world.World) { w.Cause(rig.CutOff, w.Lab.Host("s1")) }},
+	{name: "takeover", voters: []string{"g1", "g2"}, cause: func(w *world.World) {
+		w.Cause(rig.PoweredOff, w.Gateway.Host)
+		w.FollowTakeover()
+	}},
+	{name: "reload", cause: func(w *world.World) { w.Cause(rig.Reloaded, w.Gateway.Host) }},
+	{name: "daemon away", cause: func(w *world.World) {
+		w.Must(rig.DaemonKilled.For(w.Ctx, &w.Scene, w.Gateway.Host, daemonAway))
+		w.Must(w.Gateway.WaitUp(w.Ctx))
+	}},
+}
+
+// TestDistantDownloadsRegainRate compares the rates of downloads before and after each event, for clients that are 40 and
+// 100 ms away. A server that has measured a false round trip meanwhile would stay slow for a long time.
+func TestDistantDownloadsRegainRate(t *testing.T) {
+	labtest.NeedTiming(t)
+	for _, event := range rateEvents {
+		for _, algorithm := range []string{"bbr", "cubic"} {
+			t.Run(event.name+"/"+algorithm, func(t *testing.T) {
+				w := world.New(t, lab.Options{CongestionControl: algorithm}, "g2")
+				serveLongFile(w, event.voters)
+				event.judge(w, append(startDistantDownloads(w, 40), startDistantDownloads(w, 100)...))
+			})
+		}
+	}
+}
+
+// serveLongFile starts the servers and the gateways. The servers cut the file into different segments, so the gate needs the daemon.
+func serveLongFile(w *world.World, voters []string) {
+	site := w.Lab.Dir + "/site"
+	w.Must(longFile.WriteFile(site + "/long"))
+	for server, directives := range map[string]string{"s1": "sendfile on;", "s2": "output_buffers 1 7001;"} {
+		_, err := rig.StartNginx(w.Ctx, w.Lab.Host(server), site, directives)
+		w.Must(err)
+	}
+	config := rig.Config{Voters: voters}
+	for i, s := range rateServices {
+		s.Ports = fmt.Sprint(80 + i)
+		s.Servers = world.PlainServers
+		s.Extra += "\nprotocol: http"
+		config.Services = append(config.Services, s)
+	}
+	w.MustStart(config)
+}
+
+// distantDownload is a client that gets longFile.
+type distantDownload struct {
+	*rig.Client
+	name string
+}
+
+// startDistantDownloads adds a host with a round-trip time, and starts a download from each service there.
+func startDistantDownloads(w *world.World, milliseconds int) (all []distantDownload) {
+	h, err := w.Lab.AddHost(lab.Spec{Name: fmt.Sprint("c", milliseconds), Number: milliseconds, Networks: []int{lab.Outside}})
+	w.Must(err)
+	w.Must(h.SetPath(lab.Path{Delay: time.Duration(milliseconds) * time.Millisecond / 2, Mbits: distantMbits}))
+	for i, s := range rateServices {
+		c, err := rig.Dial(w.Ctx, h, netip.AddrPortFrom(lab.VIP4, uint16(80+i)))
+		w.Must(err)
+		w.Cleanup(func() { c.Close() })
+		all = append(all, distantDownload{rig.Talk(c, getLongFile), fmt.Sprintf("%d ms, %s", milliseconds, s.Name)})
+	}
+	return all
+}
+
+func getLongFile(c *rig.Conn, p *rig.Progress) error {
+	r, err := c.Get("/long")
+	if err != nil {
+		return err
+	}
+	return world.ReadChecked(r.Body, p, longFile)
+}
+
+// settledRate lets recoveryTime pass, and then measures the rate in Mbit/s.
+func (d distantDownload) settledRate() float64 {
+	time.Sleep(recoveryTime)
+	began, had := time.Now(), d.Value()
+	time.Sleep(rateTime)
+	return float64(d.Value()-had) * 8 / 1e6 / time.Since(began).Seconds()
+}
+
+// judge causes the event, and compares each download's rates.
+func (e rateEvent) judge(w *world.World, downloads []distantDownload) {
+	before, after := make([]float64, len(downloads)), make([]float64, len(downloads))
+	var measuring sync.WaitGroup
+	for i, d := range downloads {
+		measuring.Go(func() { before[i] = d.settledRate() })
+	}
+	measuring.Wait()
+	for _, s := range rateServices {
+		if primary, err := w.Gateway.Primary(w.Ctx, s.Name); primary != "s1" {
+			w.Fatalf("the primary of %s is %q: %v", s.Name, primary, err)
+		}
+	}
+	e.cause(w)
+	for i, d := range downloads {
+		measuring.Go(func() {
+			if err := e.waitOver(w, d); err != nil {
+				w.Errorf("%s: %v", d.name, err)
+			}
+			after[i] = d.settledRate()
+		})
+	}
+	measuring.Wait()
+	for i, d := range downloads {
+		report := w.Logf
+		if after[i] == 0 || after[i] < minRateShare*before[i] {
+			report = w.Errorf
+		}
+		report("%s: %.1f Mbit/s before, %.1f after (%.2f)", d.name, before[i], after[i], after[i]/before[i])
+		if !d.Running() {
+			w.Errorf("%s: the download has ended: %v", d.name, d.Err())
+		}
+	}
+}
+
+// waitOver waits until the event is over for a download.
+func (e rateEvent) waitOver(w *world.World, d distantDownload) error {
+	if !e.losesPrimary {
+		return nil
+	}
+	return lab.Until(w.Ctx, "the move to s2", func() error { return w.HasLegs(d.Conn, "s2") })
+}

@@ -150,8 +150,9 @@ test-full-packages: lab
 	@STTCP_FULL=1 $(TEST) -p=1 -parallel=3 -timeout=1h $(SEQUENTIAL) $(CONCURRENT) sttcp/proxy/datapath
 	$(TEST_RACE) -parallel=4 -timeout=30m sttcp/proxy/datapath
 
+# Only TestStacks links the two libraries, into programs of its own.
 test-full-scenarios: lab
-	$(INSTALL) $(FULL_PACKAGES)
+	$(INSTALL) $(FULL_PACKAGES) liblwip-dev libslirp-dev
 	STTCP_FULL=1 $(TEST) -parallel=3 -timeout=4h -v -p=1 $(SCENARIOS)
 
 # The short scenarios without the offloads of network interfaces, and with two other congestion controls.

@@ -67,7 +67,7 @@ func TestDistantDownloadsRegainRate(t *testing.T) {
 			t.Run(event.name+"/"+algorithm, func(t *testing.T) {
 				w := world.New(t, lab.Options{CongestionControl: algorithm}, "g2")
 				serveLongFile(w, event.voters)
-				event.judge(w, append(startDistantDownloads(w, 40), startDistantDownloads(w, 100)...))
+				event.compareRates(w, append(startDistantDownloads(w, 40), startDistantDownloads(w, 100)...))
 			})
 		}
 	}
@@ -127,8 +127,8 @@ func (d distantDownload) settledRate() float64 {
 	return float64(d.Value()-had) * 8 / 1e6 / time.Since(began).Seconds()
 }
 
-// judge causes the event, and compares each download's rates.
-func (e rateEvent) judge(w *world.World, downloads []distantDownload) {
+// compareRates causes the event, and compares each download's rates.
+func (e rateEvent) compareRates(w *world.World, downloads []distantDownload) {
 	before, after := make([]float64, len(downloads)), make([]float64, len(downloads))
 	var measuring sync.WaitGroup
 	for i, d := range downloads {

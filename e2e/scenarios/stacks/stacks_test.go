@@ -59,7 +59,7 @@ var faults = []struct {
 }{
 	{name: "killed", cause: (*trial).killPrimary},
 	{name: "cut off", cause: (*trial).cutOffPrimary},
-	{name: "takeover", cause: (*trial).loseGateway, voters: []string{"g1", "g2", "w1"}},
+	{name: "takeover", cause: (*trial).powerOffGateway, voters: []string{"g1", "g2", "w1"}},
 }
 
 // placement names the stack of each host.
@@ -156,7 +156,7 @@ func (w *trial) cutOffPrimary() {
 	w.WaitUnhealthy(primary.Name)
 }
 
-func (w *trial) loseGateway() {
+func (w *trial) powerOffGateway() {
 	w.Cause(rig.PoweredOff, w.Gateway.Host)
 	w.FollowTakeover()
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"sttcp/proxy/conn"
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/servers"
+	"sttcp/takeover/announce"
 )
 
 // Shard is a configs.Shard with its services. In a cluster, the election says through its methods whether this gateway
@@ -167,6 +169,27 @@ func (shard *Shard) continueSessions() {
 func (shard *Shard) Resume() {
 	shard.arrival.startAsking()
 	shard.recheck()
+}
+
+// TakePeers returns who must be told of a takeover: the addresses of the servers and of known clients, in this order, and the
+// connections that have ended with the former gateway's worker. It returns each such connection only once.
+func (shard *Shard) TakePeers() (peers []netip.Addr, lost []announce.Connection) {
+	table := shard.c.replication.table
+	for _, s := range shard.services {
+		for _, server := range s.Latest().Servers {
+			peers = append(peers, server.Address)
+		}
+		for _, caller := range table.TakeCallers(shard.part(s.ID)) {
+			if !s.Config.AcceptsProxy() { // otherwise the caller is connected to a balancer in front
+				client, service := caller.AddrPorts()
+				lost = append(lost, announce.Connection{Client: client, Service: service})
+			}
+		}
+	}
+	for _, each := range lost {
+		peers = append(peers, each.Client.Addr())
+	}
+	return append(peers, table.SomeClients(shard.parts())...), lost
 }
 
 // Decisions returns the newest decisions about the servers, as JSON. Another gateway passes them to

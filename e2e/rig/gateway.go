@@ -173,10 +173,11 @@ func (g *Gateway) WaitReplicated(ctx context.Context, client, service netip.Addr
 	}
 	defer table.Close()
 	ports := binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint16(nil, service.Port()), client.Port())
+	callerPorts := slices.Concat(ports[2:], ports[:2]) // with termination, the entry has them in the other order
 	return lab.Until(ctx, "the standby to get a connection", func() error {
 		entry := make([]byte, table.ValueSize())
 		for slot := range table.MaxEntries() {
-			if err := table.Lookup(slot, entry); err != nil || bytes.Contains(entry, ports) {
+			if err := table.Lookup(slot, entry); err != nil || bytes.Contains(entry, ports) || bytes.Contains(entry, callerPorts) {
 				return err
 			}
 		}

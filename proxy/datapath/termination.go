@@ -92,7 +92,8 @@ func (book *serviceBook) addressToService(e *planeEntry) {
 	e.ServicePort = 0
 }
 
-// isReplicated reports whether other gateways get the connection, like is_replicated in replicate.h.
+// isReplicated reports whether another gateway can recover the connection. It cannot reach this gateway's stand-ins, and a direct
+// connection has no second server to compare.
 func (e *planeEntry) isReplicated() bool {
 	return !e.HasTermination() || e.Termination == conn.TerminationClients
 }

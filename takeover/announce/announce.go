@@ -1,6 +1,7 @@
 // Package announce speaks ARP (RFC 826, RFC 5227) and neighbour discovery (RFC 4861) for the virtual IPs.
 //
-// An Announcer tells the neighbours that this host has an address. FindConflict asks whether another host has it.
+// An Announcer tells the neighbours that this host has an address, and after a takeover also tells clients that their
+// connections are lost. FindConflict asks whether another host has it.
 // SilentRouters, NextHop and RemoveNeighbours work with the kernel's neighbour table. Package vip adds the addresses.
 package announce
 
@@ -23,6 +24,7 @@ type Announcer struct {
 	pause func(n int) time.Duration // returns the time between rounds n and n+1; tests replace it
 	wire  *wire
 	links *vip.Watcher
+	done  chan struct{} // closed by Close
 
 	mu      sync.Mutex
 	closed  bool
@@ -58,6 +60,7 @@ type announcement struct {
 // for that. The interfaces of addrs may still be missing. It needs CAP_NET_RAW.
 func New(addrs []vip.Addr, log *slog.Logger) (*Announcer, error) {
 	a := &Announcer{log: log, pause: pause, current: map[location]*announcement{}, devices: map[string]device{}}
+	a.done = make(chan struct{})
 	var err error
 	if a.wire, err = openWire(0); err != nil {
 		return nil, fmt.Errorf("prepare announcing virtual IPs: %w", err)
@@ -120,6 +123,7 @@ func (a *Announcer) Close() error {
 		return nil
 	}
 	a.closed = true
+	close(a.done)
 	for s := range a.current {
 		a.stop(s)
 	}

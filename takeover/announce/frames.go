@@ -105,11 +105,20 @@ func claims(ip netip.Addr, own mac) [][]byte {
 // unspecified source would go to all nodes and attract their packets.
 func question(ip netip.Addr, own mac) []byte {
 	if ip.Is4() {
-		return arp(broadcast, arpRequest, own, netip.IPv4Unspecified(), mac{}, ip)
+		return request(ip, netip.IPv4Unspecified(), own)
+	}
+	linkLocal := netip.AddrFrom16([16]byte{0xfe, 0x80, 10: own[0], own[1], own[2], own[3], own[4], own[5]})
+	return request(ip, linkLocal, own)
+}
+
+// request returns an ordinary ARP request or neighbour solicitation for ip. The host that has ip records that the address from
+// belongs to own (RFC 826; RFC 4861, 7.2.3).
+func request(ip, from netip.Addr, own mac) []byte {
+	if ip.Is4() {
+		return arp(broadcast, arpRequest, own, from, mac{}, ip)
 	}
 	b := ip.As16()
 	group := netip.AddrFrom16([16]byte{0xff, 2, 11: 1, 0xff, b[13], b[14], b[15]})
-	from := netip.AddrFrom16([16]byte{0xfe, 0x80, 10: own[0], own[1], own[2], own[3], own[4], own[5]})
 	return ndp(multicast(group), own, from, group, solicitation, 0, ip, sourceLinkLayer)
 }
 

@@ -45,8 +45,14 @@ func SendsBack(ctx context.Context, router netlink.Neigh, source, own netip.Addr
 
 // ignoredPacket returns an IP packet and its Ethernet protocol. It has a SYN without a valid checksum, which the receiver ignores.
 func ignoredPacket(from, to netip.Addr, data []byte) (protocol uint16, packet []byte) {
-	const hops, syn = 64, 2
+	const syn = 2
 	segment := append([]byte{0xff, 0xff, 0, discardPort, 12: 5 << 4, 13: syn, 19: 0}, data...)
+	return ipPacket(from, to, segment)
+}
+
+// ipPacket returns an IP packet with a short TCP segment, and its Ethernet protocol.
+func ipPacket(from, to netip.Addr, segment []byte) (protocol uint16, packet []byte) {
+	const hops = 64
 	addresses := slices.Concat(from.AsSlice(), to.AsSlice())
 	if to.Is6() {
 		return unix.ETH_P_IPV6, slices.Concat([]byte{0x60, 5: byte(len(segment)), unix.IPPROTO_TCP, hops}, addresses, segment)

@@ -80,18 +80,32 @@ func RemoveNeighbours(addrs []vip.Addr) error {
 // NextHop returns the kernel's neighbour entry for the next hop to an address. If link is not "", it considers only
 // routes by this interface. Without an entry, only IP is set; without a route, nothing.
 func NextHop(to netip.Addr, link string) netlink.Neigh {
-	routes, err := netlink.RouteGetWithOptions(to.AsSlice(), &netlink.RouteGetOptions{Oif: link})
-	if err != nil || len(routes) == 0 {
+	next, exists := hopTo(to, link)
+	if !exists {
 		return netlink.Neigh{}
 	}
-	hop := routes[0].Gw
-	if hop == nil {
-		hop = to.AsSlice()
-	}
-	if entry, err := neighbour(routes[0].LinkIndex, hop); err == nil {
+	if entry, err := neighbour(next.link, next.ip.AsSlice()); err == nil {
 		return *entry
 	}
-	return netlink.Neigh{IP: hop}
+	return netlink.Neigh{IP: next.ip.AsSlice()}
+}
+
+// hop is a neighbour's address, with the index of the interface that leads to it.
+type hop struct {
+	ip   netip.Addr
+	link int
+}
+
+// hopTo returns the router towards an address, or the address itself if it needs none. link is that of NextHop.
+func hopTo(to netip.Addr, link string) (next hop, exists bool) {
+	routes, err := netlink.RouteGetWithOptions(to.AsSlice(), &netlink.RouteGetOptions{Oif: link})
+	if err != nil || len(routes) == 0 {
+		return hop{}, false
+	}
+	if router, hasRouter := netip.AddrFromSlice(routes[0].Gw); hasRouter {
+		to = router.Unmap()
+	}
+	return hop{to, routes[0].LinkIndex}, true
 }
 
 // neighbour asks the kernel for one entry. Package netlink can only list them all, which takes long in a large network.

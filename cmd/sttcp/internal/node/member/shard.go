@@ -85,6 +85,8 @@ func (v *shard) Activate(handover [][]byte) {
 	v.notifier.Set(notify.Active)
 	go func() {
 		v.resetLost() // the former gateway may have had the former configuration
+		peers, lost := v.TakePeers()
+		v.announcer.TellPeers(v.addrs, peers, lost)
 		v.Resume()
 	}()
 	v.mu.Lock()

@@ -163,6 +163,9 @@ func (g *group) publish() {
 
 func (s *service) publish() {
 	now := s.current()
+	if common := now.CommonOptions(); common.IsKnown() { // until then, the limit of the former daemon holds
+		s.c.datapath.LimitOptions(s.ID, common)
+	}
 	s.published.Store(now)
 	s.c.joiner.Follow(now)
 	s.c.workers.follow(now)

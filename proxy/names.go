@@ -78,6 +78,7 @@ func (g *group) continueAfterMove(was catalog.Group, start servers.Start) {
 			}
 		}
 	}
+	g.publish() // the TCP options at the new addresses are not known
 }
 
 // move gives the service's servers their new addresses and IDs, and prepares these IDs in the data plane. It returns the value

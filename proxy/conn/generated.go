@@ -190,6 +190,17 @@ const (
 	LostManual  LostReason = 8 // COMMAND_FAIL_OVER or COMMAND_DROP_BACKUP; nothing is wrong with the server
 )
 
+// Option is enum option. TCP options that the data plane forwards. It removes all others.
+type Option uint8
+
+// The values of Option.
+const (
+	OptTs     Option = 1
+	OptSackOk Option = 2
+	OptWscale Option = 4
+	OptMss    Option = 8
+)
+
 // Origin is enum origin. How a segment has reached the data plane.
 type Origin uint8
 

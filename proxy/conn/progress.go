@@ -20,25 +20,13 @@ type Progress struct {
 	ClientAcked uint32 // the client has the responses up to here
 	Digest      Digest // up to the first byte that has not passed the data plane; only if the service resumes
 
-	Uses    TCPOptions // what the client relies on
-	Offered TCPOptions // what the primary has offered in its SYN-ACK; only while Attempt is 0
+	Uses TCPOptions // what the client relies on
 
 	Hold        HoldState
 	Join        JoinState
 	Attempt     uint8  // number of the last join
 	ReplayAcked uint32 // the joining server has so many bytes
 	ReplayEdge  uint32 // and has room for so many in total
-}
-
-// TCPOptions are the TCP options of a connection or a server.
-type TCPOptions struct {
-	MSS   uint16
-	Flags uint8 // bits OPT_* of conn.h
-}
-
-// Covers reports whether a server with these options has all that a connection uses.
-func (o TCPOptions) Covers(used TCPOptions) bool {
-	return o.MSS >= used.MSS && used.Flags&^o.Flags == 0
 }
 
 // Progress returns the connection's progress as of its last packet.
@@ -63,8 +51,7 @@ func (e *RawEntry) Progress() Progress {
 		Ends:        [2]uint32{c.Client.SndNxt, c.Sent.End},
 		ClientAcked: c.Client.Acked,
 		Digest:      Digest{At: reference.Cursor, Sum: reference.Sum + c.Proof.ClientOffset},
-		Uses:        TCPOptions{MSS: min(c.Client.Mss, primary.Mss), Flags: c.Options},
-		Offered:     TCPOptions{MSS: primary.Mss, Flags: primary.Options},
+		Uses:        TCPOptions{MSS: min(c.Client.Mss, primary.Mss), Flags: Option(c.Options) & BindingOptions},
 		Hold:        c.Hold,
 		Join:        c.Join.State,
 		Attempt:     c.Join.Attempt,

@@ -28,6 +28,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
+	"sttcp/proxy/conn"
 )
 
 // Config describes how servers are checked.
@@ -44,6 +45,8 @@ type Config struct {
 	Header            string             // PROXY header, which precedes all else
 	TLS               *tls.Config        // nil: plaintext
 	Dialer            net.Dialer         // opens the connections; its Control can set the source address
+
+	onConnect func(*net.TCPConn) // gets the connection after the TCP handshake; may be nil
 }
 
 // ConnectsOnly reports whether a check is only a TCP handshake.
@@ -90,10 +93,17 @@ type Checker struct {
 // target is a server of a Checker.
 type target struct {
 	addr      atomic.Pointer[netip.AddrPort]
-	requested chan struct{} // signals that CheckNow was called
-	answers   atomic.Int64  // consecutive regular requests that have passed at addr, without a failed check between them
-	askedAt   time.Time     // beginning of the last request; owned by the server's goroutine
-	Schedule                // owned by the server's goroutine while that runs
+	options   atomic.Pointer[conn.TCPOptions] // see Monitor.TCPOptions
+	requested chan struct{}                   // signals that CheckNow was called
+	answers   atomic.Int64                    // consecutive regular requests that have passed at addr, without a failed check between them
+	askedAt   time.Time                       // beginning of the last request; owned by the server's goroutine
+	Schedule                                  // owned by the server's goroutine while that runs
+}
+
+// check runs one check of the server, and learns its TCP options.
+func (t *target) check(ctx context.Context, cfg Config) (captured string, err error) {
+	cfg.onConnect = t.learnOptions
+	return check(ctx, cfg, *t.addr.Load())
 }
 
 // New returns a checker for the servers at addrs. Results identify a server by its index in addrs. report is
@@ -101,10 +111,10 @@ type target struct {
 func New(cfg Config, addrs []netip.AddrPort, report func(Result)) *Checker {
 	c := &Checker{cfg: cfg, report: report}
 	c.check = func(ctx context.Context, server int) (string, error) {
-		return check(ctx, cfg, *c.targets[server].addr.Load())
+		return c.targets[server].check(ctx, cfg)
 	}
 	c.connect = func(ctx context.Context, server int) error {
-		_, err := check(ctx, Config{Timeout: cfg.ConnectTimeout, Dialer: cfg.Dialer}, *c.targets[server].addr.Load())
+		_, err := c.targets[server].check(ctx, Config{Timeout: cfg.ConnectTimeout, Dialer: cfg.Dialer})
 		return err
 	}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
@@ -118,6 +128,7 @@ func New(cfg Config, addrs []netip.AddrPort, report func(Result)) *Checker {
 // setAddr sets the address of a server for all checks that begin later.
 func (c *Checker) setAddr(server int, addr netip.AddrPort) {
 	c.targets[server].addr.Store(&addr)
+	c.targets[server].options.Store(&conn.TCPOptions{})
 	c.targets[server].answers.Store(0)
 }
 

@@ -5,14 +5,17 @@ import (
 	"net"
 	"os"
 	"time"
+
+	"sttcp/proxy/conn"
 )
 
 // Progress is how far the checks of a server have come. A daemon passes it to the next one, so that frequent reloads neither
 // keep a server from going down or up, nor make that happen sooner. It can be encoded as JSON.
 type Progress struct {
-	Health, Reach Streak    // of the checks on the legs' path, and of those from the host's own address
-	Lags          int32     // see hang
-	HungAt        time.Time `json:",omitzero"`
+	Health, Reach Streak          // of the checks on the legs' path, and of those from the host's own address
+	Lags          int32           // see hang
+	HungAt        time.Time       `json:",omitzero"`
+	TCPOptions    conn.TCPOptions `json:",omitzero"`
 }
 
 // Streak is the part of a Progress that belongs to one Checker.
@@ -41,11 +44,13 @@ func (m *Monitor) Progress(server int) (p Progress) {
 			p.HungAt = *at
 		}
 	})
+	p.TCPOptions = m.TCPOptions(server)
 	return p
 }
 
 // Continue continues the checks of a server where the former daemon has stopped. Call it after Inherit, and before Run.
 func (m *Monitor) Continue(server int, p Progress) {
+	m.checker.targets[server].options.Store(&p.TCPOptions)
 	m.with(server, func(s *serverState) {
 		if s.isKnown && s.health.state.isDown() == p.Health.IsDown { // otherwise the decisions know more
 			s.health.good, s.health.bad = p.Health.Good, p.Health.Bad

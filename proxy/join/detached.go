@@ -39,7 +39,9 @@ func (j *Joiner) settleDetached(now time.Time, c *tracked, st *conn.Progress, n 
 func (c *tracked) detachedLimit(st *conn.Progress, n need) time.Duration {
 	mayServeSoon := func(s *server) bool {
 		mayReturn := c.service.stateOf(s.ID).IsFailing() && s.Weight > 0
-		return (c.mayUse(s) || mayReturn) && s.maySuit(st)
+		options := c.service.Server(s.ID).TCPOptions
+		maySuit := !options.IsKnown() || options.Covers(st.Uses) || st.HasLegAt(s.ID) // only evidence may close the connection
+		return (c.mayUse(s) || mayReturn) && maySuit
 	}
 	switch {
 	case c.parking.isAsked && c.isRefusedEverywhere(n):

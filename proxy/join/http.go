@@ -106,7 +106,7 @@ func (c *tracked) mustDetach(st *conn.Progress) bool {
 	case use == conn.ServerOut: // the data plane resets the connection
 		return false
 	case use == conn.ServerDrained: // the drain must not end while the connection may still need its server
-		return slices.ContainsFunc(c.candidates(st), func(other *server) bool { return other.maySuit(st) })
+		return c.hasSuitableCandidate(st)
 	case use != conn.ServerUp:
 		return len(c.candidates(st)) > 0
 	case st.IsLegUnused: // the connection has just got its place
@@ -115,9 +115,14 @@ func (c *tracked) mustDetach(st *conn.Progress) bool {
 	return c.service.isCrowded
 }
 
-// maySuit reports whether nothing is known against the server's TCP options for a connection.
-func (s *server) maySuit(st *conn.Progress) bool {
-	return s.offers == conn.TCPOptions{} || s.offers.Covers(st.Uses) || st.HasLegAt(s.ID)
+// hasSuitableCandidate reports whether one of the candidates is known to have the TCP options that the connection uses.
+func (c *tracked) hasSuitableCandidate(st *conn.Progress) bool {
+	for i, s := range c.service.servers {
+		if c.isCandidate(s, st) && c.service.States[i].TCPOptions.Covers(st.Uses) {
+			return true
+		}
+	}
+	return false
 }
 
 // noteDrain lets the next request of a connection at a drained server try the other servers, even if none is known to suit it. The

@@ -128,6 +128,8 @@ type Report struct {
 	// HasBegunResponse means that the client has bytes of a response that another server would have to send alike.
 	HasBegunResponse bool
 	Failure          Reason // of the last join, if that has failed
+	// SuitsNoOther means that other servers are up, but none is known to have the TCP options that the connection uses.
+	SuitsNoOther bool
 	// IsSettled means that a freeze need not wait for it: it rests at a boundary, and is parked if it can be. A connection
 	// that cannot be followed is settled too.
 	IsSettled bool
@@ -152,6 +154,7 @@ func (j *Joiner) report(c *tracked) (Report, bool) {
 	st, exists := j.config.Plane.Progress(c.id)
 	if exists {
 		c.noteState(&st)
+		c.noteSuitability(&st)
 	}
 	r := c.describe(st.Ends[session.Responses], hasGap(&st))
 	r.Stage = c.stage(&st)
@@ -168,6 +171,7 @@ func (j *Joiner) report(c *tracked) (Report, bool) {
 // The arguments are those of resumeObstacle.
 func (c *tracked) describe(end uint32, hasGap bool) Report {
 	r := Report{ID: c.id, Position: c.session.Position(), Obstacle: c.session.Obstacle(), Failure: c.retry.reason, Joins: c.joins}
+	r.SuitsNoOther = c.suitsNoOther
 	if !c.hasOpenRequests() {
 		return r
 	}

@@ -1,6 +1,7 @@
 package join
 
 import (
+	"sttcp/proxy/conn"
 	"sttcp/proxy/protocol/session"
 )
 
@@ -9,12 +10,22 @@ import (
 type Standing struct {
 	Obstacle session.Obstacle
 	IsBound  bool   // a request is under way that another server could not repeat
-	Failure  Reason // of the last join, if that has failed
+	Failure  Reason // of the last join, if that has failed, or of the next join, if that is expected to fail
 }
 
 // Standing returns what the connection's session has against a move.
 func (r Report) Standing() Standing {
-	return Standing{Obstacle: r.Obstacle, IsBound: r.Position != session.AtBoundary && !r.Resumable, Failure: r.Failure}
+	standing := Standing{Obstacle: r.Obstacle, IsBound: r.Position != session.AtBoundary && !r.Resumable, Failure: r.Failure}
+	if r.SuitsNoOther {
+		standing.Failure = OptionsDiffer
+	}
+	return standing
+}
+
+// noteSuitability records whether TCP options keep the connection from moving. That happens if the connection has opened before
+// the gateway knew the present options of the other servers.
+func (c *tracked) noteSuitability(st *conn.Progress) {
+	c.suitsNoOther = !c.hasSuitableCandidate(st) && len(c.candidates(st)) > 0
 }
 
 // noteStanding makes a connection count for its present standing. Only services with one leg count them. It follows each

@@ -32,6 +32,7 @@ type Service struct {
 type Server struct {
 	servers.Status                    // as operators see it
 	Since          time.Time          // when its State began; the loop sets it
+	TCPOptions     conn.TCPOptions    // see health.Monitor.TCPOptions; the loop sets them
 	Use            conn.ServerState   // what it gets
 	AdminState     servers.AdminState // what an operator has set
 	IsDown         bool               // its health checks fail, whatever its status is
@@ -97,6 +98,15 @@ func (s *Service) StopsClients() bool { return s.IsFrozen || s.Task.Kind == Sett
 // Resumes reports whether the service has one leg, and another server repeats a safe request.
 func (s *Service) Resumes() bool {
 	return s.Config.Legs == 1 && s.Session != nil && s.Session.Resumes()
+}
+
+// CommonOptions returns the TCP options that all servers have, as far as they are known. A server that is down counts too, because
+// it should be able to continue the open connections when it returns.
+func (s *Service) CommonOptions() (common conn.TCPOptions) {
+	for _, server := range s.States {
+		common = common.Intersect(server.TCPOptions)
+	}
+	return common
 }
 
 // Server returns the state of the server with an ID. One that has left the configuration is up while it serves its connections.

@@ -172,6 +172,9 @@ func (r *Reporter) Findings() []Finding {
 	for _, s := range connections.Services {
 		n := counted[s.ID]
 		out = append(out, findingsOf(s, protectionOf(s, n), n, traffic[s.ID].DuplicateWrites, countJoins(r.gateway.Joins, s.ID))...)
+		if finding, ok := differingOptions(s); ok {
+			out = append(out, finding)
+		}
 	}
 	return out
 }

@@ -252,21 +252,6 @@ func TestDetachedClientLearnsEarly(t *testing.T) {
 	}
 }
 
-// The other server has a smaller MSS, so it could not serve the connection's next request.
-func TestDrainWaitsForConnectionThatSuitsNoOtherServer(t *testing.T) {
-	t.Parallel()
-	s := newStore(t, rig.Service{Extra: "balance: roundrobin"})
-	s.Must(s.Lab.Host("s2").IP("link set eth0 mtu 1400"))
-	byServer := map[string]*rig.Conn{}
-	for range 2 {
-		c := s.Dial(lab.VIP4, 80)
-		byServer[s.order(c)] = c
-	}
-	labtest.WaitFor(t, func() bool { return s.Service("svc").Joins.Sessions == 2 })
-	checkDrainWaits(s.World, "s1")
-	s.order(byServer["s1"])
-}
-
 // More requests wait during a freeze than the remaining server has places. They get their legs after the thaw, which does not wait for them.
 func TestThawOpensNoLeg(t *testing.T) {
 	t.Parallel()

@@ -13,23 +13,23 @@ const (
 	maxRequests = 256  // frames of a round; each is a broadcast
 )
 
-// peerPauses are the pauses before the rounds of TellPeers. The later rounds replace lost packets, and outlast a late route.
+// peerPauses are the pauses before the rounds of ContactPeers. The later rounds replace lost packets, and outlast a late route.
 var peerPauses = []time.Duration{0, time.Second, 2 * time.Second, 4 * time.Second, 8 * time.Second}
 
-// TellPeers completes Announce after a takeover. It returns at once, and works for 15 s, or until Stop.
+// ContactPeers completes Announce after a takeover. It returns at once, and works for 15 s, or until Stop.
 //
 // Some hosts ignore gratuitous ARP, but every host learns from a request for its own address. So the default routers and the
 // next hops towards peers get such a request from each of addrs. If there are too many, the first peers are preferred.
 // The clients of the lost connections get a reset, see provokeResets.
-func (a *Announcer) TellPeers(addrs []vip.Addr, peers []netip.Addr, lost []Connection) {
+func (a *Announcer) ContactPeers(addrs []vip.Addr, peers []netip.Addr, lost []Connection) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if !a.closed {
-		a.running.Go(func() { a.tellPeers(locations(addrs), peers, lost) })
+		a.running.Go(func() { a.contactPeers(locations(addrs), peers, lost) })
 	}
 }
 
-func (a *Announcer) tellPeers(own []location, peers []netip.Addr, lost []Connection) {
+func (a *Announcer) contactPeers(own []location, peers []netip.Addr, lost []Connection) {
 	neighbours := hopsTo(slices.Concat([]netip.Addr{anywhere4, anywhere6}, peers))
 	for _, pause := range peerPauses {
 		select {

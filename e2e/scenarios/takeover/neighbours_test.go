@@ -11,7 +11,7 @@ import (
 	"sttcp/e2e/world"
 )
 
-// The client and the servers ignore announcements, and would keep the dead gateway's Ethernet address for an hour.
+// The router and the servers ignore announcements, and would keep the dead gateway's Ethernet address for an hour.
 func TestNeighboursThatIgnoreAnnouncements(t *testing.T) {
 	t.Parallel()
 	for _, version := range []string{"ipv4", "ipv6"} {
@@ -23,7 +23,7 @@ func TestNeighboursThatIgnoreAnnouncements(t *testing.T) {
 			c := w.Dial(world.VIP(service.IPv6), world.EchoPort)
 			w.Echoes(c)
 			w.WaitReplicated(c)
-			for _, name := range []string{world.ClientHost, "s1", "s2"} {
+			for _, name := range []string{"router", "s1", "s2"} {
 				host := w.Lab.Host(name)
 				w.Must(host.Sysctl("net.ipv4.conf.eth0.drop_gratuitous_arp=1", "net."+version+".neigh.eth0.delay_first_probe_time=3600"))
 				_, err := host.DropArriving("ip6 daddr ff02::1")

@@ -34,7 +34,7 @@ type Network struct {
 type Announcer interface {
 	Announce([]vip.Addr)
 	Repeat([]vip.Addr)
-	TellPeers(addrs []vip.Addr, peers []netip.Addr, lost []announce.Connection)
+	ContactPeers(addrs []vip.Addr, peers []netip.Addr, lost []announce.Connection)
 	Stop([]vip.Addr)
 	Up([]vip.Addr) bool
 	Close() error

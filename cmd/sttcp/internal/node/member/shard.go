@@ -86,7 +86,7 @@ func (v *shard) Activate(handover [][]byte) {
 	go func() {
 		v.resetLost() // the former gateway may have had the former configuration
 		peers, lost := v.TakePeers()
-		v.announcer.TellPeers(v.addrs, peers, lost)
+		v.announcer.ContactPeers(v.addrs, peers, lost)
 		v.Resume()
 	}()
 	v.mu.Lock()

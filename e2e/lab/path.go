@@ -32,6 +32,8 @@ type Path struct {
 	// Mbits is the rate of a bottleneck with a bounded queue, in Mbit/s. Each connection has its own bottleneck, so transfers
 	// can be compared side by side. Such a path has no offloads, and its delay is up to a millisecond longer.
 	Mbits int
+	// TracksWindows adds a firewall that drops TCP segments outside the window.
+	TracksWindows bool
 }
 
 // SetPath puts a path into the first cable, for good. The host must not be isolated. A second call may only add loss.
@@ -86,8 +88,9 @@ func (h *Host) startRelays(p Path) error {
 	if err := errors.Join(err1, err2); err != nil {
 		return err
 	}
-	go newRelay(p, hostSide, switchSide).run()
-	go newRelay(p, switchSide, hostSide).run()
+	firewall := newTracker()
+	go newRelay(p, hostSide, switchSide).run(firewall)
+	go newRelay(p, switchSide, hostSide).run(firewall)
 	return nil
 }
 

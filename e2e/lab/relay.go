@@ -50,11 +50,11 @@ func newRelay(p Path, from, to *os.File) *relay {
 }
 
 // run forwards frames until a socket is closed.
-func (r *relay) run() {
+func (r *relay) run(firewall *tracker) {
 	socket, err := r.from.SyscallConn()
 	buffer := make([]byte, maxFrame)
 	step := func(fd uintptr) (isBusy bool) {
-		r.receive(int(fd), buffer)
+		r.receive(int(fd), buffer, firewall)
 		if len(r.held) == 0 {
 			return false // Read waits for a frame
 		}
@@ -68,7 +68,7 @@ func (r *relay) run() {
 }
 
 // receive takes the frames that have arrived.
-func (r *relay) receive(fd int, buffer []byte) {
+func (r *relay) receive(fd int, buffer []byte, firewall *tracker) {
 	for range maxBatch {
 		n, err := unix.Read(fd, buffer)
 		if errors.Is(err, unix.ENETDOWN) { // reported once when the cable is unplugged
@@ -76,6 +76,9 @@ func (r *relay) receive(fd int, buffer []byte) {
 		}
 		if err != nil {
 			return
+		}
+		if r.TracksWindows && !firewall.admit(buffer[virtioHeader:n]) {
+			continue
 		}
 		r.hold(buffer[:n], time.Now())
 	}

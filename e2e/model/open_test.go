@@ -19,7 +19,6 @@ type openFault struct {
 var openFaults = []openFault{
 	{"late after reordering", "late: ", ordinary, []uint64{69521, 98498, 118958, 255564, 256325, 289035}},
 	{"late after reordering", "late: ", manualFailover, []uint64{69521}},
-	{"shifted after a takeover", "are neither server's", ordinary, []uint64{134062, 196118}},
 }
 
 func isOpenFault(f family, seed uint64) bool {

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+
+	"sttcp/e2e/lab/firewall"
 )
 
 // world is one run of a schedule.
@@ -27,6 +29,7 @@ type world struct {
 	servers        [2]*server
 	reused         []*[]byte
 	last           [3][2]int64 // arrival time of the last packet on each link, from and to the gateway
+	firewalls      [3]firewall.Conn
 	free           []*packet
 	facts          facts
 	outcome        string // see nameOutcome
@@ -170,6 +173,11 @@ func (w *world) travel(p *packet, end uint8, direction int) {
 		if w.trace != nil {
 			w.logf("%7d lost: %s", w.now, w.describe(p))
 		}
+		w.release(p)
+		return
+	}
+	if !w.passesFirewall(p, end, direction) {
+		w.logf("%7d filtered: %s", w.now, w.describe(p))
 		w.release(p)
 		return
 	}

@@ -170,7 +170,7 @@ const (
 	LegDropped     LegState = 1 // the data plane has given the leg up
 	LegEvicted     LegState = 2 // the daemon has taken the server out: it is stale or in maintenance
 	LegSynSent     LegState = 3 // this state and the following ones are live: the server gets packets
-	LegRecovering  LegState = 4 // after a takeover: the server's current numbers are unknown
+	LegRecovering  LegState = 4 // after a takeover: snd_nxt and rcv_nxt are only lower bounds
 	LegEstablished LegState = 5 // the server has answered, and its numbers are known
 )
 

@@ -17,7 +17,7 @@ type openFault struct {
 }
 
 var openFaults = []openFault{
-	{"late after reordering", "late: ", ordinary, []uint64{69521, 98498, 118958, 255564, 256325, 289035}},
+	{"late after reordering", "late: ", ordinary, []uint64{69521, 98498, 118958, 255564, 289035}},
 	{"late after reordering", "late: ", manualFailover, []uint64{69521}},
 }
 

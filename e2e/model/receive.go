@@ -91,7 +91,7 @@ func (t *tcp) negotiate(p *packet) {
 }
 
 func (t *tcp) established() {
-	t.state, t.rto, t.tries, t.receivedAt = open, rtoMin, 0, t.world.now
+	t.state, t.rto, t.tries, t.receivedAt = open, rtoMin+t.world.roundTrip(), 0, t.world.now
 	t.retransmit.stop()
 	if t.keepAlive {
 		t.world.set(&t.idle, keepAliveEvery)
@@ -101,6 +101,7 @@ func (t *tcp) established() {
 // accept answers a SYN at a listening port.
 func (t *tcp) accept(p *packet, iss uint32) {
 	t.iss, t.una, t.nxt, t.state = iss, iss, iss+1, synReceived
+	t.synACKs.left = t.world.clock(t.node)
 	t.negotiate(p)
 	t.sendSYN()
 	t.world.set(&t.retransmit, t.rto)
@@ -114,11 +115,28 @@ func (t *tcp) completeHandshake(p *packet) bool {
 		t.refuse(p)
 		return false
 	}
+	if t.world.defersAccept && !t.endsDeferral(p) {
+		return false
+	}
 	t.una = p.ack
 	t.window = uint32(p.window) << t.peerShift
 	t.established()
 	t.wake()
 	return true
+}
+
+// endsDeferral reports whether a packet completes a deferred accept. A bare ACK does so only after the SYN-ACK has been
+// retransmitted. An echo must be that of a SYN-ACK (tcp_check_req in Linux 6.15).
+func (t *tcp) endsDeferral(p *packet) bool {
+	if t.hasEcho(p) && p.tsecr-t.synACKs.left > t.synACKs.right-t.synACKs.left {
+		return false
+	}
+	return p.end() != p.seq || t.tries > 1
+}
+
+// hasEcho reports whether a packet echoes a timestamp. Linux ignores an echo of 0.
+func (t *tcp) hasEcho(p *packet) bool {
+	return t.timestamps && p.options&optTimestamps != 0 && p.tsecr != 0
 }
 
 // receiveLate handles a packet in TIME-WAIT.
@@ -231,6 +249,7 @@ func (t *tcp) receiveACK(p *packet) bool {
 		}
 		return false
 	}
+	t.checkRoundTrip(p)
 	news := t.sack && t.receiveSACK(p)
 	if conn.Before(p.ack, t.una) {
 		return true
@@ -250,7 +269,7 @@ func (t *tcp) receiveACK(p *packet) bool {
 	if repeat {
 		t.duplicates++
 	}
-	again := news && t.world.now-t.repairedAt > 10 // the retransmission was lost too
+	again := news && t.world.now-t.repairedAt > 10+t.world.roundTrip() // the retransmission was lost too
 	if t.una != t.nxt && t.lost() && (!t.recovering || again) {
 		t.recovering, t.recovery, t.repeated, t.repairedAt = true, t.nxt, t.una, t.world.now
 		t.repair()
@@ -286,7 +305,7 @@ func (t *tcp) receiveSACK(p *packet) (news bool) {
 func (t *tcp) advance(ack uint32) {
 	t.una = ack
 	t.sacked.cut(ack)
-	t.rto, t.tries, t.duplicates, t.probed = rtoMin, 0, 0, false
+	t.rto, t.tries, t.duplicates, t.probed = rtoMin+t.world.roundTrip(), 0, 0, false
 	t.burst = min(t.burst+1, 100)
 	if t.recovering && !conn.Before(ack, t.recovery) {
 		t.recovering = false

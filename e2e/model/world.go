@@ -184,9 +184,9 @@ func (w *world) travel(p *packet, end uint8, direction int) {
 	if w.double > 0 && w.random.IntN(1000) < w.double {
 		again := w.newPacket()
 		*again = *p
-		w.queue.add(event{at: w.now + w.random.Int64N(50), packet: again})
+		w.queue.add(event{at: w.now + w.latency(end) + w.random.Int64N(50), packet: again})
 	}
-	at := w.now + int64(w.random.Uint32()&1)
+	at := w.now + w.latency(end) + int64(w.random.Uint32()&1)
 	if w.reorder > 0 && w.random.IntN(1000) < w.reorder {
 		at += w.random.Int64N(30)
 		w.facts.lostPacket = true

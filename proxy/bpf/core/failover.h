@@ -13,8 +13,14 @@
 #include "emit.h"
 
 /* continue_clock makes a new primary's timestamps continue from the last one that the client has seen. The client
- * would drop older ones (PAWS, RFC 7323, 5). */
-INLINE void continue_clock(const struct conn *c, struct leg *leg) { leg->ts_offset = c->sent.tsval + 1 - leg->tsval; }
+ * would drop older ones (PAWS, RFC 7323, 5). The time that has passed since then stays in the clock, or the client's echo of the
+ * former primary would seem recent (P6). That step is limited, because servers' clocks may run at different rates. */
+INLINE void continue_clock(const struct conn *c, struct leg *leg)
+{
+	__u32 next = seq_max(leg->tsval + leg->ts_offset, c->sent.tsval + 1);
+
+	leg->ts_offset = seq_min(next, c->sent.tsval + MAX_CLOCK_STEP) - leg->tsval;
+}
 
 /* change_primary makes the backup the primary. The client gets its bytes when the proof permits that (proof.h). */
 FUNCTION change_primary(struct conn *c, struct step *s)
@@ -144,8 +150,7 @@ INLINE void drop_backup(const struct conn *c, struct step *s)
 INLINE void leave_down_server(const struct conn *c, struct step *s)
 {
 	__u32 l = is_only_one_not_up(s, LEG1);
-	bool in_download = seq_after(c->sent.end, c->client.turn + DOWNLOAD);
-	bool is_due = s->found.is_turn || (s->found.proved && is_primary(c, l) && !in_download);
+	bool is_due = s->found.is_turn || (s->found.proved && is_primary(c, l) && !is_download(c));
 
 	if (!must_leave(c, s, l) || !has_two_legs(c))
 		return;

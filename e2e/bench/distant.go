@@ -23,7 +23,7 @@ const (
 	distantMbits = 20 // the bottleneck of each distant transfer
 	distantTime  = 10 * time.Second
 	// maxSideBySide is the number of distant transfers at a time that two cores can carry at their full rate.
-	maxSideBySide = 21
+	maxSideBySide = 12
 )
 
 // medium is larger than what passes the bottleneck in distantTime.

@@ -41,7 +41,7 @@ func (p *plane) checkHTTP(was *coreConn) {
 		w.violated("H1: s%d gets a leg, and the client waits for nothing", c.join.leg)
 	case isDetached(was) && was.sent.closed == 0 && c.sent.closed != 0 && c.client.closed == 0:
 		hasExpired := isOwedNothing && w.now-w.facts.detachedAt >= idleFINAfter-w.plan.commandTakes-settleTakes
-		hasNoServer := isOwedNothing && w.operator.isDrained[c.primary] && w.facts.wasUnsuitable[c.primary^1]
+		hasNoServer := isOwedNothing && w.operator.isDrained[c.primary] && (!w.suits(uint8(c.primary^1)) || w.facts.wasUnsuitable[c.primary^1])
 		w.facts.closedDetached = hasExpired || hasNoServer || p == w.second
 	}
 }

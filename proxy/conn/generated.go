@@ -393,7 +393,8 @@ type RawConn struct {
 		Wscale         uint8
 		Options        uint8
 		Sacks          uint8
-		Padding        [2]uint8
+		HasLoss        uint8
+		Padding        uint8
 		Sack           [8]uint32
 	}
 	Gate struct {

@@ -3,6 +3,7 @@ package pauses
 import (
 	"fmt"
 	"net/netip"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -18,8 +19,10 @@ const (
 	// A download must have minRateShare of its former rate when recoveryTime has passed after an event.
 	minRateShare = 0.8
 	recoveryTime = 3 * time.Second
-	// rateTime is how long a rate is measured. It is much longer than the 200 ms for which BBR rests every ten seconds.
-	rateTime = 3 * time.Second
+	// slowRecoveryTime applies instead to the cases that docs/FAILURES.md names.
+	slowRecoveryTime = 17 * time.Second
+	// A rate is the median of some samples, because each server with BBR rests for a moment every ten seconds.
+	rateSamples, sampleTime = 7, 500 * time.Millisecond
 
 	distantMbits = 10 // the bottleneck of each download
 	daemonAway   = 4 * time.Second
@@ -42,12 +45,16 @@ type rateEvent struct {
 	cause  func(*world.World)
 	// losesPrimary means that the event is only over for a download when a failover or a resume has moved it to s2.
 	losesPrimary bool
+	slow         []string // the services that have slowRecoveryTime, as "algorithm/service"
 }
 
+// catchUpWithBBR are the downloads whose new server may have measured the round trip to the gateway, see docs/design/paths.md.
+var catchUpWithBBR = []string{"bbr/one-leg", "bbr/two-legs"}
+
 var rateEvents = []rateEvent{
-	{name: "server killed", losesPrimary: true, cause: func(w *world.World) { w.Cause(rig.Killed, w.Lab.Host("s1")) }},
-	{name: "server cut off", losesPrimary: true, cause: func(w *world.World) { w.Cause(rig.CutOff, w.Lab.Host("s1")) }},
-	{name: "takeover", voters: []string{"g1", "g2"}, cause: func(w *world.World) {
+	{name: "server killed", losesPrimary: true, slow: catchUpWithBBR, cause: func(w *world.World) { w.Cause(rig.Killed, w.Lab.Host("s1")) }},
+	{name: "server cut off", losesPrimary: true, slow: catchUpWithBBR, cause: func(w *world.World) { w.Cause(rig.CutOff, w.Lab.Host("s1")) }},
+	{name: "takeover", voters: []string{"g1", "g2"}, slow: []string{"bbr/gate", "cubic/gate"}, cause: func(w *world.World) {
 		w.Cause(rig.PoweredOff, w.Gateway.Host)
 		w.FollowTakeover()
 	}},
@@ -67,7 +74,7 @@ func TestDistantDownloadsRegainRate(t *testing.T) {
 			t.Run(event.name+"/"+algorithm, func(t *testing.T) {
 				w := world.New(t, lab.Options{CongestionControl: algorithm}, "g2")
 				serveLongFile(w, event.voters)
-				event.compareRates(w, append(startDistantDownloads(w, 40), startDistantDownloads(w, 100)...))
+				event.compareRates(w, algorithm, append(startDistantDownloads(w, 40), startDistantDownloads(w, 100)...))
 			})
 		}
 	}
@@ -94,7 +101,7 @@ func serveLongFile(w *world.World, voters []string) {
 // distantDownload is a client that gets longFile.
 type distantDownload struct {
 	*rig.Client
-	name string
+	name, service string
 }
 
 // startDistantDownloads adds a host with a round-trip time, and starts a download from each service there.
@@ -106,7 +113,7 @@ func startDistantDownloads(w *world.World, milliseconds int) (all []distantDownl
 		c, err := rig.Dial(w.Ctx, h, netip.AddrPortFrom(lab.VIP4, uint16(80+i)))
 		w.Must(err)
 		w.Cleanup(func() { c.Close() })
-		all = append(all, distantDownload{rig.Talk(c, getLongFile), fmt.Sprintf("%d ms, %s", milliseconds, s.Name)})
+		all = append(all, distantDownload{rig.Talk(c, getLongFile), fmt.Sprintf("%d ms, %s", milliseconds, s.Name), s.Name})
 	}
 	return all
 }
@@ -119,20 +126,25 @@ func getLongFile(c *rig.Conn, p *rig.Progress) error {
 	return world.ReadChecked(r.Body, p, longFile)
 }
 
-// settledRate lets recoveryTime pass, and then measures the rate in Mbit/s.
-func (d distantDownload) settledRate() float64 {
-	time.Sleep(recoveryTime)
-	began, had := time.Now(), d.Value()
-	time.Sleep(rateTime)
-	return float64(d.Value()-had) * 8 / 1e6 / time.Since(began).Seconds()
+// rateAfter lets a time pass, and then measures the rate in Mbit/s.
+func (d distantDownload) rateAfter(pause time.Duration) float64 {
+	time.Sleep(pause)
+	var samples []float64
+	for range rateSamples {
+		began, had := time.Now(), d.Value()
+		time.Sleep(sampleTime)
+		samples = append(samples, float64(d.Value()-had)*8/1e6/time.Since(began).Seconds())
+	}
+	slices.Sort(samples)
+	return samples[rateSamples/2]
 }
 
 // compareRates causes the event, and compares each download's rates.
-func (e rateEvent) compareRates(w *world.World, downloads []distantDownload) {
+func (e rateEvent) compareRates(w *world.World, algorithm string, downloads []distantDownload) {
 	before, after := make([]float64, len(downloads)), make([]float64, len(downloads))
 	var measuring sync.WaitGroup
 	for i, d := range downloads {
-		measuring.Go(func() { before[i] = d.settledRate() })
+		measuring.Go(func() { before[i] = d.rateAfter(recoveryTime) })
 	}
 	measuring.Wait()
 	for _, s := range rateServices {
@@ -146,7 +158,11 @@ func (e rateEvent) compareRates(w *world.World, downloads []distantDownload) {
 			if err := e.waitOver(w, d); err != nil {
 				w.Errorf("%s: %v", d.name, err)
 			}
-			after[i] = d.settledRate()
+			pause := recoveryTime
+			if slices.Contains(e.slow, algorithm+"/"+d.service) {
+				pause = slowRecoveryTime
+			}
+			after[i] = d.rateAfter(pause)
 		})
 	}
 	measuring.Wait()

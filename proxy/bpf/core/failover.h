@@ -15,7 +15,7 @@
 /* continue_clock makes a new primary's timestamps continue from the last one that the client has seen. The client
  * would drop older ones (PAWS, RFC 7323, 5). The clock leaps ahead, or the client's echo of the former primary would seem
  * recent to the new one (P6). */
-INLINE void continue_clock(const struct conn *c, struct leg *leg) { leg->ts_offset = c->sent.tsval + CLOCK_LEAP - leg->tsval; }
+INLINE void continue_clock(const struct conn *c, struct leg *leg) { leg->ts_offset = c->sent.tsval + CLOCK_MARGIN - leg->tsval; }
 
 /* change_primary makes the backup the primary. The client gets its bytes when the proof permits that (proof.h). */
 FUNCTION change_primary(struct conn *c, struct step *s)

@@ -29,7 +29,8 @@ type side struct {
 // away from the highest numbers so far, or that acknowledges unsent data. It leaves the check of a RST to the endpoint.
 func (c *Conn) Admit(s Segment, direction int) bool {
 	sender, peer := &c[direction], &c[direction^1]
-	if s.SYN && s.End != sender.first {
+	isNew := *sender == side{} || s.End != sender.first
+	if s.SYN && isNew {
 		*sender = side{first: s.End, end: s.End, window: leastWindow, scale: s.Scale, isConnecting: !s.ACK}
 	}
 	if s.SYN || s.RST {

@@ -255,9 +255,7 @@ func TestHandoverServesClientsDuringDownload(t *testing.T) {
 			overIPv6 := e.config.Services[0]
 			overIPv6.Name, overIPv6.IPv6 = "svc6", true
 			e.config.Services = append(e.config.Services, overIPv6)
-			for _, host := range []string{"g1", "g2"} { // gateways that start together may each get one virtual IP
-				e.Must(e.Scene.Start(e.Ctx, e.config, host))
-			}
+			startInTurn(e.World, e.config)
 			_, standby := e.Roles()
 			finish := e.keepBusy(clients)
 			e.awaitClients(clients)

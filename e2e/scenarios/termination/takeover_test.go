@@ -24,7 +24,7 @@ func TestReadersGetResetAfterTakeover(t *testing.T) {
 	w.Must(err)
 	w.Serve(func(ctx context.Context, h *lab.Host) (*lab.Process, error) { return rig.StartSSHD(ctx, h, keys, "") })
 	w.Serve((&world.WebDialog{Directives: site.Nginx()}).Serve)
-	w.MustStart(rig.Config{Voters: []string{"g1", "g2"}, Timing: world.UsualTiming(), Services: []rig.Service{
+	startInTurn(w, rig.Config{Voters: []string{"g1", "g2"}, Timing: world.UsualTiming(), Services: []rig.Service{
 		{Name: "ssh", Ports: "22", Extra: keys.Termination(2)},
 		{Name: "encrypted", Ports: "443", Extra: site.TerminationTo(site)},
 		{Name: "plain", Ports: "444", IPv6: true, Servers: world.PlainServers, Extra: site.Termination()},
@@ -51,5 +51,13 @@ func TestReadersGetResetAfterTakeover(t *testing.T) {
 		if !errors.Is(err, unix.ECONNRESET) {
 			t.Errorf("the client of service %s reads %v, want a reset", service, err)
 		}
+	}
+}
+
+// startInTurn starts one gateway after the other. Gateways that start together may each get one of two virtual IPs.
+func startInTurn(w *world.World, c rig.Config) {
+	w.Helper()
+	for _, host := range c.Voters {
+		w.Must(w.Start(w.Ctx, c, host))
 	}
 }

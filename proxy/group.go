@@ -137,6 +137,10 @@ func (g *group) apply(effect servers.Effect) error {
 		c.archive.writeSoon()
 	case servers.Check:
 		time.AfterFunc(e.After, func() { g.services[e.Service].health.CheckNow(e.Server) })
+	case servers.Wake:
+		time.AfterFunc(time.Until(e.At), func() { g.report(servers.Woken{}) })
+	case servers.FreezeExpired:
+		c.log.Warn("a freeze has reached its time limit, so the clients continue", "service", g.catalog[e.Service].Name)
 	case servers.Count:
 		g.startCount(e)
 	case servers.Close:

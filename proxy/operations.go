@@ -53,6 +53,9 @@ func (g *group) Do(operation servers.Operation, loads [][]servers.Load, closesSo
 		g.carryOut(effects)
 		g.unstored = version{g.machine, g.newest.Number}
 		g.c.archive.writeSoon()
+		if operation.Action == servers.FreezeService {
+			result.FreezeID = g.machine.FreezeID(operation.Target)
+		}
 		if g.lastReturn != formerReturn {
 			result.Returned = g.lastReturn
 		}

@@ -60,7 +60,8 @@ type Group interface {
 
 // Result is what a group has made of a command.
 type Result struct {
-	Cost []string // what clients or servers lose, in sentences
+	Cost     []string // what clients or servers lose, in sentences
+	FreezeID string   // of the freeze that the command has begun
 	// Returned is nil unless the command has begun the return of a stale server. When that has ended or is cancelled,
 	// it gets the connections that were closed because the server could not join them.
 	Returned <-chan survey.Remainder
@@ -95,7 +96,10 @@ type Operation struct {
 	Action    servers.Action `json:"action"`
 	Name      string         `json:"name"` // of the service or the server; a server's name can be SERVICE/SERVER
 	Confirmed bool           `json:"confirmed,omitempty"`
-	Copied    bool           `json:"copied,omitempty"` // see servers.Operation
+	Copied    bool           `json:"copied,omitempty"` // see servers.Operation, also for the next three
+	Source    string         `json:"-"`
+	FreezeIDs []string       `json:"-"`
+	Limit     time.Duration  `json:"-"`
 	// Timeout limits how long the operation waits for connections to settle, join, move or end. With 0 it is DefaultTimeout,
 	// and the operation does not wait for the connections of a service without a session, because they may stay for days.
 	Timeout  time.Duration  `json:"timeout,omitempty"`
@@ -262,6 +266,14 @@ func (e *execution) survey(services ...*catalog.Service) *survey.Survey {
 	return e.source.Full(chosen)
 }
 
+// command returns the operation as the group gets it.
+func (e *execution) command() servers.Operation {
+	return servers.Operation{
+		Action: e.Action, Target: e.target, Name: e.Name, Confirmed: e.Confirmed,
+		Copied: e.Copied, Source: e.Source, FreezeIDs: e.FreezeIDs, Limit: e.Limit,
+	}
+}
+
 // enforce passes the command to the group, reports its cost, and waits until the other gateways have applied it.
 func (e *execution) enforce(ctx context.Context) (Result, error) {
 	counted, err := e.gather(ctx, stepCount, e.group.Catalog()...)
@@ -274,8 +286,7 @@ func (e *execution) enforce(ctx context.Context) (Result, error) {
 			e.Action, e.Name, gap)
 	}
 	costForClients, closesSome := e.costForClients(counted.Losses)
-	operation := servers.Operation{Action: e.Action, Target: e.target, Name: e.Name, Confirmed: e.Confirmed, Copied: e.Copied}
-	result, err := e.group.Do(operation, counted.loadsOf(e.group.Catalog()), closesSome)
+	result, err := e.group.Do(e.command(), counted.loadsOf(e.group.Catalog()), closesSome)
 	cost := slices.Concat(result.Cost, costForClients)
 	switch {
 	case errors.Is(err, servers.ErrUnconfirmed):
@@ -287,6 +298,7 @@ func (e *execution) enforce(ctx context.Context) (Result, error) {
 		cost = append(cost, fmt.Sprintf("These numbers may be too low: %v.", gap))
 	}
 	e.outcome.Cost = cost
+	e.outcome.FreezeID = result.FreezeID
 	e.report(Progress{Cost: cost})
 	e.askOthers(stepAwaitDecision, e.subjects())
 	return result, nil
@@ -320,7 +332,11 @@ func only(services []*catalog.Service, holds func(*catalog.Service) bool) []*cat
 
 // restartTimeout gives the following waits the operation's whole timeout. An operation does that at most twice.
 func (e *execution) restartTimeout() {
-	e.deadline = time.Now().Add(cmp.Or(e.Timeout, DefaultTimeout(e.Action)))
+	timeout := cmp.Or(e.Timeout, DefaultTimeout(e.Action))
+	if e.Limit > 0 { // clients already wait while a freeze is prepared
+		timeout = min(timeout, e.Limit)
+	}
+	e.deadline = time.Now().Add(timeout)
 }
 
 // overrides reports whether the operator wants to go on although a wait has failed.

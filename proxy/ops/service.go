@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"sttcp/proxy/catalog"
@@ -35,8 +36,15 @@ func (e *execution) freeze(ctx context.Context) error {
 	if _, err := e.enforce(ctx); err != nil {
 		return err
 	}
-	if err := e.awaitResponses(ctx, s, wasFrozen); err != nil || !s.Config.HasSession() {
+	e.endTasks() // the freeze holds the clients now, and its time limit must release them
+	if err := e.awaitResponses(ctx, s, wasFrozen); err != nil {
 		return err
+	}
+	if e.now(s).FreezeID != e.outcome.FreezeID {
+		return fmt.Errorf("freeze %s: its time limit or another command has ended the freeze before it was complete; see sttcp status", s.Name)
+	}
+	if !s.Config.HasSession() {
+		return nil
 	}
 	rest, err := e.remainder(ctx, selectStuck, s)
 	if rest.Count() > 0 {
@@ -55,7 +63,7 @@ func (e *execution) awaitResponses(ctx context.Context, s *catalog.Service, wasF
 	case errors.Is(err, ErrTimeout) && !wasFrozen:
 		e.conclude(rest, "Service %s is not frozen, and its clients continue. If these connections expect no response, "+
 			"end them with sttcp connections kill, or add --yes.", s.Name)
-		return errors.Join(fmt.Errorf("freeze %s: %w", s.Name, err), e.endFreeze(s))
+		return errors.Join(fmt.Errorf("freeze %s: %w", s.Name, err), e.endFreeze(s, e.outcome.FreezeID))
 	case err != nil:
 		e.conclude(rest, "The freeze of service %s is not complete.", s.Name)
 		return e.unfinished(err)
@@ -65,7 +73,11 @@ func (e *execution) awaitResponses(ctx context.Context, s *catalog.Service, wasF
 
 // awaitQuiet completes the freeze on this gateway when the servers have stopped sending.
 func (e *execution) awaitQuiet(ctx context.Context, s *catalog.Service) error {
-	if err := awaitStep(ctx, "until the servers have finished their responses", e.isQuiet(s)); err != nil {
+	isQuiet := e.isQuiet(s)
+	freezeID := e.now(s).FreezeID
+	hasEnded := func() bool { return freezeID == "" || e.now(s).FreezeID != freezeID }
+	err := awaitStep(ctx, "until the servers have finished their responses", func() bool { return hasEnded() || isQuiet() })
+	if err != nil || hasEnded() {
 		return err
 	}
 	e.plane.Settle(s.FrozenID())
@@ -74,8 +86,8 @@ func (e *execution) awaitQuiet(ctx context.Context, s *catalog.Service) error {
 }
 
 // endFreeze thaws a service as a step of another command.
-func (e *execution) endFreeze(s *catalog.Service) error {
-	thaw := servers.Operation{Action: servers.ThawService, Target: s.Index, Name: s.Name}
+func (e *execution) endFreeze(s *catalog.Service, ids ...string) error {
+	thaw := servers.Operation{Action: servers.ThawService, Target: s.Index, Name: s.Name, FreezeIDs: ids}
 	if _, err := e.group.Do(thaw, e.group.Loads(e.survey(s)), false); err != nil {
 		return err
 	}
@@ -153,7 +165,8 @@ func whyStuck(c survey.Connection) string {
 // thaw ends a freeze. If the service has a session and one leg, its connections first move to servers that are up.
 func (e *execution) thaw(ctx context.Context) error {
 	s := e.group.Catalog()[e.target]
-	if !movesAtThaw(s) {
+	namesOtherFreeze := len(e.FreezeIDs) > 0 && !slices.Contains(e.FreezeIDs, e.now(s).FreezeID)
+	if !movesAtThaw(s) || namesOtherFreeze {
 		_, err := e.enforce(ctx)
 		return err
 	}

@@ -94,6 +94,9 @@ func (g *Group) finishReturn(i int, load Load) {
 		g.changeWhenStored(func(d *Decisions) {
 			d.Servers[i] = g.inSync(i)
 			d.thawStateful()
+			for v := range g.statefulServices() {
+				d.clearLoss(v)
+			}
 			d.BeforeEdit = nil
 			if d.Servers[d.Primary].Stale != nil {
 				d.Primary = i

@@ -150,8 +150,16 @@ func (g *Group) keepLastServer(i int) {
 }
 
 func (g *Group) acceptLoss(i int) {
-	g.emit(LossAccepted{i, g.decided.Servers[i].Missed.Reason})
+	why := g.decided.Servers[i].Missed.Reason
+	g.emit(LossAccepted{i, why})
 	g.changeNow(func(d *Decisions) { d.Servers[i] = g.inSync(i) })
+	if !g.lastInSync(i) { // all servers were restarted while the gateway was stopped
+		return
+	}
+	for v := range g.statefulServices() {
+		g.noteLoss(v, i, why)
+	}
+	g.joining = None // its copy may have the data that are lost here
 }
 
 // inSync returns the decisions about a server that counts as in sync with its current data.

@@ -272,6 +272,9 @@ func (d *Decisions) inheritService(v int, former formerService) {
 	}
 	s := &d.Services[v]
 	s.Frozen = former.Frozen
+	s.FreezeLimit = former.FreezeLimit
+	s.ThawAt = former.ThawAt
+	s.HasFreezeExpired = former.HasFreezeExpired
 	s.HasAgreed = former.HasAgreed && former.knows(*s) == len(s.Programs)
 	s.HasUploads = former.HasUploads && former.knows(*s) > 0
 }
@@ -282,6 +285,7 @@ func (d *Decisions) inheritServer(v, i int, former formerService, k int, now tim
 	s.Programs[v] = was.Programs[former.index]
 	s.Programs[v].Stale = nil
 	isStateful := d.Services[v].Stateful
+	beginsToMirror := d.Services[v].mirrorsData() && !former.mirrorsData()
 	switch {
 	case isStateful && former.Stateful:
 		d.makeStale(v, i, was.Stale)
@@ -291,8 +295,11 @@ func (d *Decisions) inheritServer(v, i int, former formerService, k int, now tim
 		}
 	case isStateful && k != former.group.Primary:
 		d.makeStale(v, i, &Note{"it may have missed writes while the service was not stateful", now})
-	case d.Services[v].mirrorsData() && !former.mirrorsData() && k != former.group.Primary:
+	case beginsToMirror && k != former.group.Primary:
 		d.makeStale(v, i, &Note{"with one leg, each upload has reached only one server, so merge the files of all servers", now})
+	case beginsToMirror && !isStateful && len(former.Programs) > 1:
+		s.Programs[v].Loss = &Note{"with one leg, other servers may have got uploads that it lacks", now}
+		fallthrough
 	default:
 		d.makeStale(v, i, former.group.whyMayLackData(former.index, k))
 	}

@@ -47,7 +47,11 @@ type Operation struct {
 	// services concerned is stateful, the server leaves or returns as a whole.
 	Name      string
 	Confirmed bool
-	Copied    bool // for ReadyServer: the operator states that the server has got a copy of the data
+	Copied    bool   // for ReadyServer: the operator states that the server has got a copy of the data
+	Source    string // with Copied: the name of the server from which the copy was made, or ""
+	// FreezeIDs names the freezes in which the copy was made, or for ThawService the only freezes that may end. It may be empty.
+	FreezeIDs []string
+	Limit     time.Duration // for FreezeService: the freeze ends by itself after this time; 0: never
 }
 
 // plan is what a command does in the current state of the group.
@@ -71,6 +75,9 @@ func (g *Group) Do(now time.Time, c Operation) ([]Effect, error) {
 	g.pause = 0
 	p, err := g.plan(c)
 	if err != nil {
+		return nil, err
+	}
+	if err := g.checkLimit(c); err != nil { // not in plan, because Cost does not know the time
 		return nil, err
 	}
 	isConfirmed := c.Confirmed || p == planTrust && c.Copied && g.toFreeze(None) == ""
@@ -114,9 +121,9 @@ func (g *Group) carryOut(p plan, c Operation) {
 	case planPromote:
 		g.promote(i)
 	case planFreeze:
-		g.changeNow(func(d *Decisions) { d.Services[i].Frozen = cmp.Or(d.Services[i].Frozen, g.now) })
+		g.freeze(i, c.Limit)
 	case planThaw:
-		g.changeNow(func(d *Decisions) { d.Services[i].Frozen = time.Time{} })
+		g.changeNow(func(d *Decisions) { d.thaw(i) })
 	}
 }
 
@@ -129,6 +136,7 @@ func (g *Group) acceptCopies(c Operation) {
 				p.Stale = nil
 				p.Drift = nil
 			})
+			g.changeNow(func(d *Decisions) { d.clearLoss(s.Index) })
 		}
 	}
 }
@@ -173,6 +181,9 @@ func (g *Group) promote(i int) {
 			}
 		}
 		r.Servers[i] = g.inSync(i)
+		for v := range g.statefulServices() {
+			r.clearLoss(v)
+		}
 	})
 }
 
@@ -182,7 +193,7 @@ func (g *Group) plan(c Operation) (plan, error) {
 	case FreezeService:
 		return planFreeze, nil
 	case ThawService:
-		return planThaw, nil
+		return planThaw, g.checkThaw(c)
 	}
 	switch {
 	case g.stateful && g.next != nil:
@@ -209,6 +220,11 @@ func (g *Group) replaceable(i int) bool {
 }
 
 func (g *Group) planReady(c Operation) (plan, error) {
+	if c.Copied {
+		if err := cmp.Or(g.checkFreezeOfCopy(c), g.checkSource(c)); err != nil {
+			return 0, err
+		}
+	}
 	r := &g.decided.Servers[c.Target]
 	for _, s := range g.concerned(c) {
 		if why := g.decided.whyStale(s.Index, c.Target); why != nil && !s.Config.Stateful && !g.hasCopy(c, s.Index) {
@@ -228,6 +244,9 @@ func (g *Group) planReady(c Operation) (plan, error) {
 		return planClear, nil
 	case !g.IsWorking(c.Target):
 		return 0, fmt.Errorf("ready %s: %w", c.Name, errCheckFails)
+	}
+	if p, hasLoss := g.lossProblem(g.statefulIndexes[0]); hasLoss && !c.Copied {
+		return 0, fmt.Errorf("ready %s: %w: %s. To fix it: %s", c.Name, ErrNotReady, p.Reason, p.Help)
 	}
 	if freeze := g.toFreeze(None); freeze != "" {
 		return 0, fmt.Errorf("ready %s: %w: it lacks data. Run %s, copy the primary's data to %[1]s, "+
@@ -274,10 +293,12 @@ func (g *Group) toFreeze(except int) string {
 	return strings.Join(all, "; ")
 }
 
-// planPromote allows to promote a server only if the primary does not work.
+// planPromote allows to promote a server only if the primary does not work, or may have lost data.
 func (g *Group) planPromote(c Operation) (plan, error) {
+	hasLoss := slices.ContainsFunc(g.statefulIndexes, func(v int) bool { return g.serverWithLoss(v) != None })
+	primaryWorks := g.activeServer() != None && g.whyUnreliable(g.primary()) == nil && g.IsWorking(g.primary())
 	switch {
-	case !g.stateful || g.activeServer() != None && g.whyUnreliable(g.primary()) == nil && g.IsWorking(g.primary()):
+	case !g.stateful, primaryWorks && !hasLoss:
 		return 0, fmt.Errorf("promote %s: %w: the primary works; use sttcp server ready", c.Name, ErrNotReady)
 	case !g.IsWorking(c.Target):
 		return 0, fmt.Errorf("promote %s: %w", c.Name, errCheckFails)
@@ -306,6 +327,9 @@ func (g *Group) Cost(c Operation, loads [][]Load) ([]string, error) {
 			open = max(open, l.Legs+l.Without)
 		}
 		cost := []string{fmt.Sprintf("%d clients of service %s wait until sttcp service thaw %[2]s; some may give up.", open, name)}
+		if c.Limit > 0 {
+			cost = append(cost, fmt.Sprintf("The freeze ends by itself after %v.", c.Limit))
+		}
 		if others := g.toFreeze(c.Target); others != "" && g.catalog[c.Target].Config.Stateful {
 			cost = append(cost, "Other stateful services on these servers are not frozen. Before you copy data, also run "+others+".")
 		}
@@ -382,7 +406,7 @@ func (g *Group) statelessCost(c Operation, loads [][]Load) (cost []string) {
 
 // whyLacksData returns the reason why server i may lack data.
 func (g *Group) whyLacksData(i int) string {
-	if lost := cmp.Or(g.decided.Servers[i].Stale, g.decided.Servers[i].Missed); lost != nil {
+	if lost := cmp.Or(g.decided.Servers[i].Stale, g.decided.Servers[i].Missed, g.Loss(g.statefulIndexes[0], i)); lost != nil {
 		return lost.Reason
 	}
 	return "it may not have everything that the primary has"

@@ -54,6 +54,9 @@ func (g *Group) Redundancy(service int, now time.Time) Redundancy {
 	if p, ok := g.outage(service); ok {
 		return p
 	}
+	if p, ok := g.lossProblem(service); ok {
+		return p
+	}
 	if p, ok := g.weightProblem(service); ok {
 		return p
 	}
@@ -206,13 +209,20 @@ func (g *Group) remedy(v, i int, st State) string {
 	server := g.catalog[v].Servers[i].Name
 	reason := g.Status(v, i).Reason
 	ready := "sttcp server ready " + g.catalog[v].Name + "/" + server
-	copyData := fmt.Sprintf("copy the data to %s; sttcp server ready %[1]s --copied", server)
+	if p, hasLoss := g.lossProblem(v); hasLoss && st == Stale {
+		return p.Help
+	}
+	copyStep := "copy the data to " + server
+	if source := g.CopySource(v, i); source != None {
+		copyStep += " from " + g.catalog[v].Servers[source].Name
+	}
+	copyData := fmt.Sprintf("%s; sttcp server ready %s --copied", copyStep, server)
 	if freeze := g.toFreeze(None); freeze != "" {
 		copyData = freeze + "; " + copyData
 	}
 	switch {
 	case st == Stale && !g.catalog[v].Config.Stateful:
-		return fmt.Sprintf("sttcp service freeze %s; copy the data to %s; %s --copied", g.catalog[v].Name, server, ready)
+		return fmt.Sprintf("sttcp service freeze %s; %s; %s --copied", g.catalog[v].Name, copyStep, ready)
 	case reason == refusesTLS, reason == refusesLogin:
 		return agree + "; then " + copyData
 	case reason == problemText[Lags]:

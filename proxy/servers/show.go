@@ -159,11 +159,6 @@ func (g *Group) disagrees(v int) bool {
 	return g.services[v].encrypted || g.services[v].early >= earlyEnds
 }
 
-// Frozen reports whether an operator has frozen a service.
-func (g *Group) Frozen(v int) bool {
-	return !g.decided.Services[v].Frozen.IsZero()
-}
-
 func (g *Group) emitStatus(v int) {
 	for i := range g.servers {
 		was, now := &g.emitted.status[v][i], g.status(v, i)

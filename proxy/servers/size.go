@@ -40,6 +40,9 @@ func Largest(services catalog.Group) Decisions {
 	for v := range d.Services {
 		d.Services[v].Conversions = longestNumber
 		d.Services[v].Frozen = longestTime
+		d.Services[v].FreezeLimit = longestNumber / 2
+		d.Services[v].ThawAt = longestTime
+		d.Services[v].HasFreezeExpired = true
 		d.Services[v].HasAgreed = true
 		d.Services[v].HasUploads = true
 	}
@@ -49,7 +52,7 @@ func Largest(services catalog.Group) Decisions {
 		for v := range s.Programs {
 			s.Programs[v] = ProgramDecisions{
 				Down: CheckDeclined, Hangs: true, Waits: true, Identity: identityOf("x"), AdminState: Drain,
-				Declines: true, DropsLegs: true, Stale: note, Drift: note, AwaySince: longestTime,
+				Declines: true, DropsLegs: true, Stale: note, Drift: note, Loss: note, AwaySince: longestTime,
 			}
 		}
 	}

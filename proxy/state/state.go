@@ -23,9 +23,11 @@ type Service struct {
 	Legs       int                         // of a new connection; less than configured if the servers can never give equal responses
 	Redundancy servers.Redundancy
 	Task       Task
-	IsFrozen   bool // the data plane forwards no new data of clients
-	IsDeciding bool // a decision about its group waits for a health check, or for the disk
-	IsStandby  bool // another gateway serves the virtual IP's first shard, and so decides
+	IsFrozen   bool      // the data plane forwards no new data of clients
+	FreezeID   string    // see servers.Group.FreezeID
+	ThawAt     time.Time // see servers.Group.ThawAt
+	IsDeciding bool      // a decision about its group waits for a health check, or for the disk
+	IsStandby  bool      // another gateway serves the virtual IP's first shard, and so decides
 }
 
 // Server is the state of one server of a service.
@@ -40,6 +42,8 @@ type Server struct {
 	IsTried        bool               // it is down, but gets new clients because no server is up
 	IsWorking      bool               // see servers.Group.IsWorking
 	MayReturn      bool               // see servers.Group.MayReturn
+	CopyFrom       string             // the name of servers.Group.CopySource, or ""
+	DataLoss       string             // the reason of servers.Group.Loss, or ""
 }
 
 // Task is what an operation wants the joiner to do with a service's connections. The zero value is nothing.
@@ -80,10 +84,16 @@ func Of(s *catalog.Service, g *servers.Group, task Task, now time.Time) *Service
 			IsDown: g.IsDown(s.Index, i), IsTried: g.IsTried(s.Index, i), IsWorking: g.IsWorking(i), MayReturn: g.MayReturn(i),
 			IsUnreachable: g.Health(s.Index, i).Failure == servers.CheckUnreachable,
 		}
+		if source := g.CopySource(s.Index, i); source != servers.None {
+			states[i].CopyFrom = s.Servers[source].Name
+		}
+		if loss := g.Loss(s.Index, i); loss != nil {
+			states[i].DataLoss = loss.Reason
+		}
 	}
 	return &Service{
 		Service: s, States: states, Legs: g.Legs(s.Index), Redundancy: g.Redundancy(s.Index, now),
-		Task: task, IsFrozen: g.Frozen(s.Index), IsDeciding: g.Deciding(),
+		Task: task, IsFrozen: g.Frozen(s.Index), FreezeID: g.FreezeID(s.Index), ThawAt: g.ThawAt(s.Index), IsDeciding: g.Deciding(),
 	}
 }
 

@@ -99,7 +99,7 @@ func (r *Reporter) Services() []Service {
 		inWorkers := connections.Workers.Traffic[s.Key]
 		service := Service{
 			Name: s.Name, VirtualIP: s.VIP.Name, Addresses: addressesOf(s), Legs: s.Config.Legs, Check: s.Config.Health.Describe(),
-			Frozen: s.IsFrozen, Spreads: s.Spreads,
+			Frozen: s.IsFrozen, FreezeID: s.FreezeID, ThawAt: s.ThawAt, Spreads: s.Spreads,
 			Connections: n.Established, ProtectedConnections: n.Protected, UnprotectedConnections: n.Unprotected,
 			HalfOpen: n.HalfOpen + connections.Workers.Pending[s.Key],
 			Queued:   queuedOf(s, traffic),
@@ -147,6 +147,7 @@ func (r *Reporter) Servers() (out []Server) {
 				Service: s.Name, Name: server.Name, Address: string(address), HostName: server.HostName(),
 				State: now.State, Reason: now.Reason, Since: now.Since, Healthy: r.gateway.IsHealthy(s.Service, i),
 				Legs: legs[server.ID], Primaries: primaries[server.ID], Outcomes: outcomes[i], Responses: responses[i],
+				CopyFrom: now.CopyFrom, DataLoss: now.DataLoss,
 			})
 		}
 	}

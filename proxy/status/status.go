@@ -32,6 +32,9 @@ type Service struct {
 	HalfOpen               int  `json:"half_open"` // not counted in Connections: connections whose handshake is not complete
 	Queued                 int  `json:"queued"`    // not counted in Connections: clients that wait at a maxconn
 	Frozen                 bool `json:"frozen"`    // an operator has frozen the service
+	// FreezeID identifies the freeze. ThawAt is when its time limit ends it, if it has a limit.
+	FreezeID string    `json:"freeze_id,omitempty"`
+	ThawAt   time.Time `json:"thaw_at,omitzero"`
 	// Spreads is true if all shards of its virtual IP get connections.
 	Spreads bool `json:"spreads,omitempty"`
 	// Termination is what the worker terminates: "tls", "ssh", or "tcp" with only accept_proxy. Such connections end with the gateway's
@@ -100,6 +103,10 @@ type Server struct {
 	Healthy   bool          `json:"healthy"`          // false while the health checks find the server down
 	Legs      int           `json:"legs"`             // number of connections that have a leg at this server
 	Primaries int           `json:"primaries"`        // number of connections of which this server is the primary
+	// CopyFrom is the name of the server whose data a stale or diverged server should get. It is empty if no source is safe.
+	CopyFrom string `json:"copy_from,omitempty"`
+	// DataLoss is why the server may have lost data although it is in use.
+	DataLoss string `json:"data_loss,omitempty"`
 	// Incomplete is true if the numbers and the state lack a shard, see the finding of this name.
 	Incomplete bool `json:"incomplete,omitempty"`
 	Outcomes

@@ -106,16 +106,37 @@ func (a *app) serviceCmd() *cobra.Command {
 func (a *app) operationCmd(op servers.Action, short, long string) *cobra.Command {
 	cmd := &cobra.Command{Use: string(op) + " NAME", Short: short, Args: exactly("NAME"), Long: short + "." + long + aboutExit}
 	yes := cmd.Flags().Bool("yes", false, "go on even if this closes connections, makes a server stale or may lose data")
-	var copied bool
-	if op == servers.ReadyServer {
-		cmd.Flags().BoolVar(&copied, "copied", false, "state that the server has got a copy of the data since the freeze was complete")
+	operation := admin.OperationRequest{Op: op}
+	var limit time.Duration
+	switch flags := cmd.Flags(); op {
+	case servers.ReadyServer:
+		flags.BoolVar(&operation.Copied, "copied", false, "state that the server has got a copy of the data since the freeze was complete")
+		flags.StringVar(&operation.From, "from", "", "with --copied: refuse the copy unless the server `SOURCE` has all data")
+		flags.StringArrayVar(&operation.FreezeIDs, "freeze", nil, "with --copied: refuse the copy unless the freeze with this `ID` is in force")
+	case servers.FreezeService:
+		flags.DurationVar(&limit, "for", 0, "end the freeze after this `DURATION`, even if nobody thaws the service")
+	case servers.ThawService:
+		flags.StringArrayVar(&operation.FreezeIDs, "freeze", nil, "end only the freeze with this `ID`")
 	}
 	timeout := cmd.Flags().Duration("timeout", 0, fmt.Sprintf("wait at most this `DURATION` (default %v)", ops.DefaultTimeout(op)))
 	return onNode(cmd, func(ctx context.Context, c *admin.Client, args []string) error {
 		if cmd.Flags().Changed("timeout") && *timeout < time.Millisecond {
 			return usagef(cmd, "--timeout must be at least 1ms")
 		}
-		operation := admin.OperationRequest{Name: args[0], Op: op, Confirmed: *yes, Copied: copied, TimeoutMS: timeout.Milliseconds()}
+		if cmd.Flags().Changed("for") && limit < time.Millisecond {
+			return usagef(cmd, "--for must be at least 1ms")
+		}
+		if cmd.Flags().Changed("from") && operation.From == "" { // a script has passed on an empty copy_from
+			return usagef(cmd, "--from needs the name of a server")
+		}
+		describesCopy := operation.From != "" || len(operation.FreezeIDs) > 0
+		if op == servers.ReadyServer && describesCopy && !operation.Copied {
+			return usagef(cmd, "--from and --freeze need --copied")
+		}
+		operation.Name = args[0]
+		operation.Confirmed = *yes
+		operation.TimeoutMS = timeout.Milliseconds()
+		operation.ForMS = limit.Milliseconds()
 		hasPrintedCost := false
 		done, err := c.Operate(ctx, operation, func(p ops.Progress) {
 			hasPrintedCost = hasPrintedCost || len(p.Cost) > 0
@@ -152,6 +173,9 @@ func printProgress(w io.Writer, p ops.Progress) {
 func printResult(w io.Writer, done admin.OperationResult) {
 	for _, s := range done.Servers {
 		fmt.Fprintf(w, "server %s of service %s is %s\n", s.Name, s.Service, s.State)
+	}
+	if done.FreezeID != "" {
+		fmt.Fprintln(w, "freeze ID:", done.FreezeID)
 	}
 	if done.Summary != "" {
 		fmt.Fprintln(w, done.Summary)

@@ -30,7 +30,7 @@ func (d fakeDaemon) HasStarted() bool { return d.hasStarted }
 type fakeProxy struct{ Proxy }
 
 func (p *fakeProxy) Services() []status.Service {
-	return []status.Service{{Name: "web", Connections: 5, Accepted: 7}, {Name: "ssh", Frozen: true}}
+	return []status.Service{{Name: "web", Connections: 5, Accepted: 7}, {Name: "ssh", Frozen: true, FreezeID: "7"}}
 }
 
 func (p *fakeProxy) Servers() []status.Server { return make([]status.Server, 1) }
@@ -75,7 +75,7 @@ func TestBackendStatus(t *testing.T) {
 	want := []string{
 		"service web: shared state not verified",
 		"no second gateway: connections survive a restart of this daemon, but not of this host",
-		"service ssh is frozen: its clients wait until `sttcp service thaw ssh`",
+		"service ssh is frozen: its clients wait until `sttcp service thaw ssh`; the ID of the freeze is 7",
 		"service web would not survive",
 	}
 	if !slices.EqualFunc(st.Findings, want, func(f status.Finding, text string) bool { return f.Text == text }) {

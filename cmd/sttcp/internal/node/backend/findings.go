@@ -106,6 +106,10 @@ func frozen(services []status.Service) (out []status.Finding) {
 	for _, s := range services {
 		if s.Frozen {
 			text := fmt.Sprintf("service %s is frozen: its clients wait until `sttcp service thaw %[1]s`", s.Name)
+			if !s.ThawAt.IsZero() {
+				text += ", at most until " + s.ThawAt.Format(time.DateTime)
+			}
+			text += "; the ID of the freeze is " + s.FreezeID
 			out = append(out, status.Finding{Kind: status.Frozen, Service: s.Name, Text: text})
 		}
 	}

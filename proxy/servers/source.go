@@ -1,0 +1,117 @@
+package servers
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+)
+
+// This file decides from which server an operator may copy the data. The last server in sync stays in use when it has lost data.
+// A stale server may then have the only copy of these data, and a copy in the usual direction would destroy them.
+
+// Loss returns why server i may have lost data of service v although it is in use, or nil.
+func (g *Group) Loss(v, i int) *Note {
+	if g.isStaleFor(v, i) {
+		return nil
+	}
+	return g.programDecisions(v, i).Loss
+}
+
+// serverWithLoss returns the server that is in use although it may have lost data of service v, or None.
+func (g *Group) serverWithLoss(v int) int {
+	return slices.IndexFunc(g.allServers(), func(i int) bool { return g.Loss(v, i) != nil })
+}
+
+// noteLoss records that server i stays in use although it may have lost data of service v.
+func (g *Group) noteLoss(v, i int, why string) {
+	note := newNote(why, g.now)
+	g.changeProgram(v, i, func(p *ProgramDecisions) { p.Loss = note })
+}
+
+// clearLoss records that an operator has chosen the data with which service v goes on.
+func (d *Decisions) clearLoss(v int) {
+	for i := range d.Servers {
+		d.Servers[i].Programs[v].Loss = nil
+	}
+}
+
+// needsCopy reports whether operators see server i as stale or diverged for service v, or would if it were not down.
+func (g *Group) needsCopy(v, i int) bool { return g.decided.whyMayLackData(v, i) != nil }
+
+// CopySource returns the server from which server i should get the data of service v. It returns None if server i needs no copy,
+// or if no source is known to be safe.
+func (g *Group) CopySource(v, i int) int {
+	if !g.needsCopy(v, i) {
+		return None
+	}
+	return slices.IndexFunc(g.allServers(), func(source int) bool { return g.isSource(v, source) })
+}
+
+// isSource reports whether server i works, and is known to have all data of service v.
+func (g *Group) isSource(v, i int) bool {
+	p := g.programDecisions(v, i)
+	switch {
+	case g.needsCopy(v, i), p.Loss != nil, p.Drift != nil, p.Down != "":
+		return false
+	case g.catalog[v].Config.Stateful:
+		return i == g.activeServer() && g.canSucceed(i, time.Time{})
+	}
+	return true
+}
+
+// checkSource refuses a copy from a server that is no safe source. If the command names no source, the operator may have restored
+// the lost data. But a loss during the freeze may have come after the copy, so that the servers differ.
+func (g *Group) checkSource(c Operation) error {
+	for _, s := range g.concerned(c) {
+		v := s.Index
+		if i := g.serverWithLoss(v); i != None && (c.Source != "" || g.hasLossInFreeze(v, i)) {
+			p, _ := g.lossProblem(v)
+			return fmt.Errorf("ready %s: %w: %s. To fix it: %s", c.Name, ErrNotReady, p.Reason, p.Help)
+		}
+		if c.Source == "" {
+			continue
+		}
+		source := slices.IndexFunc(g.allServers(), func(i int) bool { return len(g.catalog.Concerned(i, c.Source)) > 0 })
+		if source == None || source == c.Target {
+			return fmt.Errorf("ready %s: --from %s: service %s has no other server with this name", c.Name, c.Source, s.Name)
+		}
+		hasData := g.decided.Services[v].mirrorsData() || g.needsCopy(v, c.Target)
+		if hasData && !g.isSource(v, source) {
+			return fmt.Errorf("ready %s: %w: %s is not known to work and to have all data of service %s, so it is no source for a copy; "+
+				"see sttcp status", c.Name, ErrNotReady, c.Source, s.Name)
+		}
+	}
+	return nil
+}
+
+func (g *Group) hasLossInFreeze(v, i int) bool {
+	return g.Frozen(v) && g.Loss(v, i).Since.After(g.decided.Services[v].Frozen)
+}
+
+// lossProblem returns that a server in use may have lost data, and what an operator can do. ok is false if no server has.
+func (g *Group) lossProblem(v int) (p Redundancy, ok bool) {
+	i := g.serverWithLoss(v)
+	if i == None {
+		return p, false
+	}
+	s, loss := g.catalog[v], g.Loss(v, i)
+	name := s.Servers[i].Name
+	p.Reason = fmt.Sprintf("%s is in use, but may have lost data at %s (%s)", name, loss.Since.Format(time.DateTime), loss.Reason)
+	var stale []string
+	for o, other := range s.Servers {
+		if g.isStaleFor(v, o) {
+			stale = append(stale, other.Name+" is stale: "+g.decided.whyStale(v, o).Reason)
+		}
+	}
+	if len(stale) > 0 {
+		p.Reason += "; " + strings.Join(stale, "; ")
+	}
+	p.Help = "do not overwrite a stale server, which may have the lost data. "
+	if s.Config.Stateful {
+		p.Help += "Look at the data of each server, and choose the server to go on with: sttcp server promote NAME"
+	} else {
+		p.Help += fmt.Sprintf("Run sttcp service freeze %s; merge the files of all servers; sttcp server ready %[1]s/NAME --copied", s.Name)
+	}
+	return p, true
+}

@@ -92,6 +92,7 @@ const (
 	EventWrite    EventKind = 8  // the live legs have carried out an FTP command that changes files; the entry follows
 	EventWaiter   EventKind = 9  // a struct waiter and its packet follow
 	EventSettled  EventKind = 10 // the tuple of a client that does not wait follows
+	EventEarly    EventKind = 11 // a struct segment and payload follow, which wait for their connection's turn
 )
 
 // Termination is enum termination. What the worker does for a service or a connection (termination.h).
@@ -207,7 +208,7 @@ type Origin uint8
 // The values of Origin.
 const (
 	OriginWire      Origin = 0
-	OriginRewritten Origin = 1 // the daemon has replaced its payload; it still ends at its sender's number
+	OriginRewritten Origin = 1 // the daemon has delayed it, or replaced its payload; it still ends at its sender's number
 	OriginReleased  Origin = 2 // the daemon returns payload that the client lacks, with the numbers that the client sees
 	OriginReturned  Origin = 3 // the daemon returns payload of the client that the data plane has held (hold.h)
 	OriginReplayed  Origin = 4 // the daemon sends a joining server a part of the journal, or of the open requests (join.h)
@@ -258,6 +259,23 @@ const (
 	TapResponse TapKind = 3 // the client gets it
 	TapHeld     TapKind = 4 // the client has sent it, and no server gets it
 	TapJoining  TapKind = 5 // the joining server has sent it
+)
+
+// TurnState is enum turn_state. How far the servers have come with the data of the token's holder.
+type TurnState uint8
+
+// The values of TurnState.
+const (
+	TurnFree           TurnState = 0 // the token has no holder, or the holder's data need no order any more
+	TurnGranted        TurnState = 1 // the daemon is returning the holder's packets
+	TurnUnused         TurnState = 2 // these packets had nothing for the servers: they were duplicates, or a freeze holds them
+	TurnUnacknowledged TurnState = 3 // a server may lack some of the data
+	TurnServerLags     TurnState = 4 // one server has responded less than the other, and nothing hinders it
+	TurnClientLags     TurnState = 5 // the same, but that server may be waiting for the client's acknowledgement
+	TurnWindowFull     TurnState = 6 // the client does not read, so the servers cannot respond
+	TurnSilent         TurnState = 7 // both servers have the data, and neither has responded
+	TurnResponding     TurnState = 8 // both have responded equally far, but the data may have been several requests
+	TurnAnswered       TurnState = 9 // both have responded equally far to one short segment
 )
 
 // RawCommand is struct command.
@@ -548,6 +566,23 @@ type RawEvent struct {
 	Leg        uint8
 	Why        uint8
 	Ftp        FtpRole
+}
+
+// RawSegment is struct segment.
+type RawSegment struct {
+	_       structs.HostLayout
+	Seq     uint32
+	Ack     uint32
+	Len     uint32
+	Tsval   uint32
+	Tsecr   uint32
+	Sack    [8]uint32
+	Window  uint16
+	Mss     uint16
+	Wscale  uint8
+	Flags   uint8
+	Options uint8
+	Sacks   uint8
 }
 
 // RawTap is struct tap.

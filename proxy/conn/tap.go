@@ -2,6 +2,8 @@ package conn
 
 import "time"
 
+const tcpFIN, tcpURG = 0x01, 0x20 // RFC 9293, 3.1
+
 // Tap is the payload of a step of the data plane (struct tap in proxy/bpf/core/tap.h). Arrays have an element for each
 // session.Direction.
 type Tap struct {
@@ -23,17 +25,16 @@ type Tap struct {
 
 // Tap decodes an event of the kind EventTap from the parts that follow it. The result refers to payload.
 func (event *RawEvent) Tap(t *RawTap, payload []byte) Tap {
-	const fin, urg = 0x01, 0x20 // RFC 9293, 3.1
 	return Tap{
 		ID:         event.ID(),
 		Service:    event.Service,
 		Kind:       t.Kind,
 		Server:     t.Server,
 		Time:       time.Duration(t.Time),
-		Segment:    Segment{Seq: t.Seq + event.Offset, Data: event.Payload(payload), FIN: t.Flags&fin != 0},
+		Segment:    Segment{Seq: t.Seq + event.Offset, Data: event.Payload(payload), FIN: t.Flags&tcpFIN != 0},
 		Skipped:    t.Skipped,
 		Digest:     Digest{At: t.DigestAt, Sum: t.Digest},
-		Urgent:     t.Flags&urg != 0,
+		Urgent:     t.Flags&tcpURG != 0,
 		HasChanged: t.HasChanged != 0,
 		WasIdle:    t.WasIdle != 0,
 		Attempt:    t.Attempt,

@@ -54,7 +54,8 @@ func (r *relay) sendFrame(f *conn.RawCommandFrame) error {
 
 // Release passes payload to the data plane, which forwards it if it is the client's next, or repeats earlier bytes.
 func (d *Datapath) Release(id conn.ID, r conn.Release) error {
-	if err := d.inject(id, conn.OriginReleased, r.Leg, injected{seq: r.Seq, data: r.Data, urgent: r.Urgent}); err != nil {
+	segment := injected{conn.Segment{Seq: r.Seq, Data: r.Data}, conn.Header{Urgent: r.Urgent}}
+	if err := d.inject(id, conn.OriginReleased, r.Leg, segment); err != nil {
 		return fmt.Errorf("release held bytes of connection %v: %w", id, err)
 	}
 	return nil
@@ -62,10 +63,8 @@ func (d *Datapath) Release(id conn.ID, r conn.Release) error {
 
 // injected is a segment that the daemon passes to the data plane.
 type injected struct {
-	seq, ack uint32
-	data     []byte
-	urgent   uint16 // urgent pointer; 0: none
-	isLast   bool   // it has a FIN
+	conn.Segment
+	conn.Header
 }
 
 // inject passes the data plane a segment as if an end of the connection had sent it. The kernel cuts it to size and computes
@@ -83,7 +82,7 @@ func (d *Datapath) inject(id conn.ID, origin conn.Origin, end int, segment injec
 		checksumStart:  uint16(ethernetHeader + ip),
 		checksumOffset: tcpChecksum,
 	}
-	if size := e.segmentSize(); len(segment.data) > size {
+	if size := e.segmentSize(); len(segment.Data) > size {
 		offloads.gsoType = unix.VIRTIO_NET_HDR_GSO_TCPV4
 		offloads.gsoSize = uint16(size)
 		offloads.headerLength = uint16(ethernetHeader + len(headers))
@@ -91,7 +90,7 @@ func (d *Datapath) inject(id conn.ID, origin conn.Origin, end int, segment injec
 			offloads.gsoType = unix.VIRTIO_NET_HDR_GSO_TCPV6
 		}
 	}
-	return d.relay.send(offloads, relayEthernetHeader(origin, headers), headers, segment.data)
+	return d.relay.send(offloads, relayEthernetHeader(origin, headers), headers, segment.Data)
 }
 
 // segmentSize returns the most payload that fits a segment to any end with a header of releaseHeader bytes.
@@ -115,9 +114,12 @@ func relayEthernetHeader(origin conn.Origin, packet []byte) []byte {
 const (
 	releaseHeader = tcpHeader + 12 // has room for timestamps, which the data plane fills in
 
+	timestampsOption = "\x01\x01\x08\x0a" // two NOPs, kind and length: RFC 7323, appendix A
+
 	// Offsets in the TCP header.
 	tcpOffset   = 12
 	tcpFlags    = 13
+	tcpWindow   = 14
 	tcpChecksum = 16
 
 	tcpFIN, tcpPSH, tcpACK, tcpURG = 0x01, 0x08, 0x10, 0x20
@@ -126,7 +128,7 @@ const (
 // packetHeaders returns the IP and TCP headers of a segment. The TCP checksum covers only the pseudo-header.
 func packetHeaders(from, to netip.AddrPort, segment injected) []byte {
 	const hops, dontFragment = 64, 0x40
-	length := releaseHeader + len(segment.data)
+	length := releaseHeader + len(segment.Data)
 	addresses := append(from.Addr().AsSlice(), to.Addr().AsSlice()...)
 	var ip []byte
 	if from.Addr().Is4() {
@@ -140,16 +142,22 @@ func packetHeaders(from, to netip.AddrPort, segment injected) []byte {
 	tcp := make([]byte, releaseHeader)
 	binary.BigEndian.PutUint16(tcp, from.Port())
 	binary.BigEndian.PutUint16(tcp[2:], to.Port())
-	binary.BigEndian.PutUint32(tcp[4:], segment.seq)
-	binary.BigEndian.PutUint32(tcp[8:], segment.ack)
+	binary.BigEndian.PutUint32(tcp[4:], segment.Seq)
+	binary.BigEndian.PutUint32(tcp[8:], segment.Ack)
 	tcp[tcpOffset] = releaseHeader / 4 << 4
 	tcp[tcpFlags] = tcpPSH | tcpACK
-	if segment.isLast {
+	binary.BigEndian.PutUint16(tcp[tcpWindow:], segment.Window)
+	if segment.HasTimestamps {
+		copy(tcp[tcpHeader:], timestampsOption)
+		binary.BigEndian.PutUint32(tcp[tcpHeader+4:], segment.TSval)
+		binary.BigEndian.PutUint32(tcp[tcpHeader+8:], segment.TSecr)
+	}
+	if segment.FIN {
 		tcp[tcpFlags] |= tcpFIN
 	}
-	if segment.urgent != 0 {
+	if segment.Urgent != 0 {
 		tcp[tcpFlags] |= tcpURG
-		binary.BigEndian.PutUint16(tcp[18:], segment.urgent)
+		binary.BigEndian.PutUint16(tcp[18:], segment.Urgent)
 	}
 	binary.BigEndian.PutUint16(tcp[tcpChecksum:], ^checksum(pseudoHeader(addresses, length)))
 	return append(ip, tcp...)

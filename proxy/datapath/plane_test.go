@@ -25,6 +25,7 @@ import (
 	"sttcp/configs"
 	"sttcp/e2e/lab/labtest"
 	"sttcp/proxy/conn"
+	"sttcp/proxy/protocol/session"
 )
 
 // echo starts an echo server on each server host.
@@ -731,3 +732,5 @@ func TestBusyMountIsRemoved(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func (r *recorder) Activity(conn.ID, uint32) session.Activity { return session.Unframed }

@@ -2,10 +2,6 @@ package datapath
 
 import (
 	"encoding/binary"
-	"encoding/json"
-	"errors"
-	"fmt"
-	"io/fs"
 	"sync/atomic"
 	"time"
 
@@ -107,37 +103,17 @@ func (all *queues) discard(service uint16) {
 
 // leave discards the queues, and leaves their waiters to the next daemon.
 func (all *queues) leave() error {
-	if len(all.byService) == 0 {
-		return nil
-	}
 	waiters := map[uint16][]queue.Waiter{}
 	for id, q := range all.byService {
 		waiters[id] = q.Waiters()
 		all.discard(id)
 	}
-	batch, err := json.Marshal(waiters)
-	if err == nil {
-		err = all.pins.stash(waitersMap, [][]byte{batch})
-	}
-	if err != nil {
-		return fmt.Errorf("leave the queues in %s: %w", all.pins.pin(waitersMap), err)
-	}
-	return nil
+	return stashQueues(all.pins, waitersMap, waiters)
 }
 
 // inherit takes over the waiters that the former daemon has left.
 func (all *queues) inherit() error {
-	var waiters map[uint16][]queue.Waiter
-	err := all.pins.unstash(waitersMap, func(batch []byte) error { return json.Unmarshal(batch, &waiters) })
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("read the queues from %s: %w", all.pins.pin(waitersMap), err)
-	}
-	for id, line := range waiters {
-		for _, w := range line {
-			all.of(id).Add(w)
-		}
-	}
-	return nil
+	return unstashQueues(all.pins, waitersMap, func(service uint16, w queue.Waiter) { all.of(service).Add(w) })
 }
 
 // refusals contains the reason that the data plane counts for each verdict.

@@ -2,6 +2,7 @@ package datapath
 
 import (
 	"encoding/binary"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -97,4 +98,34 @@ func readBatches(content []byte, apply func(batch []byte) error) (err error) {
 		rest = rest[length:]
 	}
 	return err
+}
+
+// stashQueues leaves what waits in each service's queue to the next daemon.
+func stashQueues[T any](pins pinStore, name string, byService map[uint16][]T) error {
+	if len(byService) == 0 {
+		return nil
+	}
+	batch, err := json.Marshal(byService)
+	if err == nil {
+		err = pins.stash(name, [][]byte{batch})
+	}
+	if err != nil {
+		return fmt.Errorf("leave the queues in %s: %w", pins.pin(name), err)
+	}
+	return nil
+}
+
+// unstashQueues passes what stashQueues has left to add, in the order of each queue.
+func unstashQueues[T any](pins pinStore, name string, add func(service uint16, waiting T)) error {
+	var byService map[uint16][]T
+	err := pins.unstash(name, func(batch []byte) error { return json.Unmarshal(batch, &byService) })
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("read the queues from %s: %w", pins.pin(name), err)
+	}
+	for service, line := range byService {
+		for _, waiting := range line {
+			add(service, waiting)
+		}
+	}
+	return nil
 }

@@ -109,7 +109,7 @@ func (r *Reporter) Services() []Service {
 			Ended:    r.gateway.Ends.countsOf(s.ID),
 			Basis:    Basis{Counts: n, Redundancy: s.Redundancy, IsTrying: triesServersThatAreDown(s), SlotConflicts: conflicts[s.ID]},
 			Joins:    countJoins(r.gateway.Joins, s.ID), Termination: terminationOf(s), DuplicateWrites: inTable.DuplicateWrites,
-			Drifts: inWorkers.Drifts, Responses: sumOfResponses(r.responses(s)...),
+			Turns: inTable.Turns, Drifts: inWorkers.Drifts, Responses: sumOfResponses(r.responses(s)...),
 		}
 		for _, each := range r.outcomes(s) {
 			service.Outcomes.add(each)

@@ -9,6 +9,7 @@ import (
 
 	"sttcp/proxy/conn"
 	"sttcp/proxy/join"
+	"sttcp/proxy/order"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/survey"
 )
@@ -47,6 +48,8 @@ type Service struct {
 	BytesOut uint64 `json:"bytes_out"` // bytes that were sent to clients
 	// DuplicateWrites is the number of unsafe HTTP requests that both servers of a stateless service have got.
 	DuplicateWrites uint64 `json:"duplicate_writes,omitempty"`
+	// Turns counts the waits that serialize: true causes.
+	Turns order.Counts `json:"turns,omitzero"`
 	// Drifts is the number of SSH channels after which a server may differ from the others, since the daemon started.
 	Drifts uint64 `json:"drifts,omitempty"`
 	// Ended is the number of closed connections since the daemon started, by reason.

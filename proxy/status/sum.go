@@ -168,6 +168,9 @@ func (s *Service) add(other Service) {
 	s.BytesIn += other.BytesIn
 	s.BytesOut += other.BytesOut
 	s.DuplicateWrites += other.DuplicateWrites
+	s.Turns.Waits += other.Turns.Waits
+	s.Turns.WaitSeconds += other.Turns.WaitSeconds
+	s.Turns.Timeouts += other.Turns.Timeouts
 	s.Drifts += other.Drifts
 	s.Ended = sumByKey(s.Ended, other.Ended)
 	s.Outcomes.add(other.Outcomes)

@@ -99,6 +99,10 @@ func (f *recorder) skip(_ *Session, _ Direction, n int) {
 	f.hasGap = true
 }
 
+func (f *recorder) activity() Activity {
+	return Unframed
+}
+
 func (f *recorder) position() Position {
 	if f.answered && f.unseen == 0 {
 		return AtBoundary

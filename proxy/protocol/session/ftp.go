@@ -190,6 +190,14 @@ func (f *ftpFramer) opaque(Direction) int { return 0 }
 
 func (f *ftpFramer) skip(*Session, Direction, int) {}
 
+func (f *ftpFramer) activity() Activity {
+	verb, _ := cutWord(f.commands.oldest())
+	if f.transferring || isOneOf(verb, "PASS") { // servers delay the reply to a wrong password
+		return Blocking
+	}
+	return executingIf(!f.commands.isEmpty())
+}
+
 func (f *ftpFramer) position() Position {
 	return f.positionIf(f.login == ftpLoggingIn || f.prepared || f.restarts || f.renaming)
 }

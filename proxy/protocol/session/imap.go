@@ -353,6 +353,13 @@ func (f *imapFramer) opaque(d Direction) int {
 
 func (f *imapFramer) skip(_ *Session, d Direction, n int) { f.literals[d] -= n }
 
+func (f *imapFramer) activity() Activity {
+	if _, verb, _ := cutCommand(f.commands.oldest()); isOneOf(verb, "IDLE") {
+		return Blocking
+	}
+	return executingIf(f.position() == AwaitsResponse)
+}
+
 func (f *imapFramer) position() Position {
 	isWithinCommand := f.input != imapCommand && f.input != imapNothing
 	switch {

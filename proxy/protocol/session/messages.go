@@ -256,6 +256,10 @@ func (f *messageFramer) skip(s *Session, d Direction, n int) {
 	}
 }
 
+func (f *messageFramer) activity() Activity {
+	return executingIf(f.answered < f.requested)
+}
+
 func (f *messageFramer) position() Position {
 	switch {
 	case f.messages[Requests].length > 0:

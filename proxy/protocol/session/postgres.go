@@ -533,6 +533,13 @@ func (f *pgFramer) skip(s *Session, d Direction, n int) {
 	}
 }
 
+func (f *pgFramer) activity() Activity {
+	if f.state.inTransaction || f.unsynced || f.inBatch || f.copies { // a batch and a COPY are implicit transactions
+		return InTransaction
+	}
+	return executingIf(!f.backlog.isEmpty() && f.phase != pgInLogin)
+}
+
 func (f *pgFramer) position() Position {
 	switch {
 	case len(f.requests.message) > 0 || f.unsynced || f.copies:

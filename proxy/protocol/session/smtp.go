@@ -199,6 +199,10 @@ func (f *smtpFramer) opaque(d Direction) int {
 
 func (f *smtpFramer) skip(_ *Session, _ Direction, n int) { f.chunk -= n }
 
+func (f *smtpFramer) activity() Activity {
+	return executingIf(f.position() == AwaitsResponse)
+}
+
 func (f *smtpFramer) position() Position {
 	if f.chunk > 0 || f.input == smtpResponse || f.input == smtpMail {
 		return NeedsClient

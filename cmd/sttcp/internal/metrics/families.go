@@ -133,6 +133,18 @@ func families() []family {
 			counter, ofService, services(func(s status.Service) float64 { return float64(s.DuplicateWrites) }),
 		},
 		{
+			"service_serialize_waits_total", "Requests that have waited for their turn.",
+			counter, ofService, services(func(s status.Service) float64 { return float64(s.Turns.Waits) }),
+		},
+		{
+			"service_serialize_wait_seconds_total", "Time that requests have waited for their turn.",
+			counter, ofService, services(func(s status.Service) float64 { return s.Turns.WaitSeconds }),
+		},
+		{
+			"service_serialize_timeouts_total", "Turns that have timed out, after which the order of requests is not certain.",
+			counter, ofService, services(func(s status.Service) float64 { return float64(s.Turns.Timeouts) }),
+		},
+		{
 			"service_drifts_total", "SSH channels after which a server may differ from the others.",
 			counter, ofService, services(func(s status.Service) float64 { return float64(s.Drifts) }),
 		},

@@ -1,0 +1,50 @@
+package configs
+
+import "time"
+
+// The defaults of serialize_timeout.
+const (
+	// dueTimeout applies where a response is known to be due, so a long wait costs nothing unless a server is slow.
+	dueTimeout = time.Second
+	// silenceTimeout applies where no response may come, so each such request delays all clients for this long.
+	silenceTimeout = 5 * time.Millisecond
+	// transferTimeout lets an FTP server finish a listing or a small upload.
+	transferTimeout = 50 * time.Millisecond
+)
+
+// SerializeTimeouts returns for how long other clients wait for a response that is due, and for a request that may get no
+// response. Both are 0 without serialize.
+func (s *Service) SerializeTimeouts() (response, silence time.Duration) {
+	switch {
+	case !s.Serialize:
+		return 0, 0
+	case s.SerializeTimeout > 0:
+		return s.SerializeTimeout, s.SerializeTimeout
+	}
+	switch s.Profile {
+	case "postgres", "modbus", "hl7", "request-reply": // each request gets a response
+		return dueTimeout, dueTimeout
+	case "ftp":
+		return dueTimeout, transferTimeout
+	}
+	return dueTimeout, silenceTimeout
+}
+
+// HasTransactions reports whether the gateway can tell when the servers hold locks between two requests.
+func (s *Service) HasTransactions() bool {
+	return s.Profile == "postgres" || s.Session.Framing == FramingPostgres
+}
+
+// CanSerialize reports whether serialize: true is valid for the service.
+func (s *Service) CanSerialize() bool { return s.Stateful && s.SSH == nil }
+
+// serialize checks the keys serialize and serialize_timeout.
+func (k *checker) serialize(s located) {
+	if s.Serialize && !s.CanSerialize() {
+		k.at(s.path+".serialize", "true needs stateful: true, and does not work with ssh; "+
+			"remove the key, or set stateful: true if each server has its own data")
+	}
+	if !s.Serialize && s.SerializeTimeout > 0 {
+		k.at(s.path+".serialize_timeout", "has no effect without serialize: true; add that key, or remove this key")
+	}
+}

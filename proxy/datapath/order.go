@@ -1,0 +1,183 @@
+package datapath
+
+import (
+	"sync/atomic"
+	"time"
+
+	"sttcp/proxy/conn"
+	"sttcp/proxy/order"
+	"sttcp/proxy/protocol/session"
+)
+
+const (
+	// earlyMap is the stash in which a daemon leaves the packets that wait for their turns.
+	earlyMap = "early"
+	// turnSlotBits is the size of the lowest field of a turn.
+	turnSlotBits = int(planeConstantC_TURN_SLOT_BITS)
+)
+
+// turn is the word in a token that names the holder, see make_turn in order.h.
+type turn uint64
+
+func grantedTurn(slot, requestEnd uint32) turn {
+	return turn(requestEnd)<<32 | turn(conn.TurnGranted)<<turnSlotBits | turn(slot)
+}
+
+func (t turn) slot() uint32          { return uint32(t) & (1<<turnSlotBits - 1) }
+func (t turn) state() conn.TurnState { return conn.TurnState(uint32(t) >> turnSlotBits) }
+func (t turn) requestEnd() uint32    { return uint32(t >> 32) }
+
+// tokens joins the queues of serialized services to the data plane (order.h). The caller holds the lock of the eventReader.
+type tokens struct {
+	table    *table
+	services *serviceBook
+	pins     pinStore
+	inject   func(conn.ID, conn.Origin, int, injected) error
+
+	byService map[uint16]*order.Queue
+	wait      time.Duration // from the last call of serve until the next call is due; 0: no packet waits
+}
+
+func (all *tokens) of(service uint16) *order.Queue {
+	if all.byService[service] == nil {
+		all.byService[service] = &order.Queue{}
+	}
+	return all.byService[service]
+}
+
+func (t *table) token(service uint16) *planeToken { return &t.globals.Token[service&maxID] }
+
+// add handles EventEarly.
+func (all *tokens) add(service uint16, early conn.Early) {
+	client, _ := all.table.entries[early.ID.Slot].CallerAddrs()
+	all.of(service).Add(order.Packet{Early: early, Client: client.Addr(), Since: exactClock()})
+}
+
+// serve moves each token whose turn is over.
+func (all *tokens) serve(h Handler) {
+	all.wait = 0
+	for service, q := range all.byService {
+		if wait := all.serveQueue(service, q, h); all.wait == 0 || wait > 0 && wait < all.wait {
+			all.wait = wait
+		}
+	}
+}
+
+// serveQueue carries out the decisions of a queue. It returns the time until the next decision, or 0 if the queue is empty.
+func (all *tokens) serveQueue(service uint16, q *order.Queue, h Handler) time.Duration {
+	token, timeouts := all.table.token(service), all.services.get(service).Serialize
+	for !q.IsEmpty() {
+		atomic.StoreUint32(&token.HasQueue, 1) // first, so that each later change of the turn wakes the daemon
+		now := exactClock()                    // before the token is read, so that a delay here is not taken for silence
+		current := turn(atomic.LoadUint64(&token.Turn))
+		holder := all.holder(token, current, h)
+		switch d := q.Step(now, holder, timeouts); d.Action {
+		case order.Wait:
+			return d.Until - now
+		case order.Probe:
+			all.probe(holder.ID)
+		default:
+			all.grant(token, current, q, d)
+		}
+	}
+	atomic.StoreUint32(&token.HasQueue, 0)
+	return 0
+}
+
+// holder describes the connection that has a turn.
+func (all *tokens) holder(token *planeToken, current turn, h Handler) order.Holder {
+	if token.Timeout == 0 || int(current.slot()) >= len(all.table.entries) {
+		return order.Holder{} // a reload has switched the key off, or has made the table smaller
+	}
+	e := &all.table.entries[current.slot()]
+	if !e.IsLive() {
+		return order.Holder{}
+	}
+	holder := order.Holder{
+		ID: conn.ID{Slot: current.slot(), Generation: e.Generation}, State: current.state(),
+		ActiveAt: time.Duration(atomic.LoadUint64(&token.ActiveAt)),
+	}
+	if e.Conn.Client.Closed == 0 { // no framer knows what a server does at a FIN
+		holder.Activity = h.Activity(holder.ID, current.requestEnd())
+	}
+	if holder.Activity == session.Unframed && session.EndsInTransaction(token.Tail[:]) {
+		holder.Activity = session.InTransaction
+	}
+	return holder
+}
+
+// grant moves a token and returns the packets of its new holder, unless the current turn has changed since the decision.
+func (all *tokens) grant(token *planeToken, current turn, q *order.Queue, d order.Decision) {
+	now := exactClock()
+	atomic.StoreUint64(&token.ActiveAt, uint64(now))
+	if !atomic.CompareAndSwapUint64(&token.Turn, uint64(current), uint64(grantedTurn(d.To.Slot, q.RequestEnd(d.To)))) {
+		return
+	}
+	if d.Action != order.Extend {
+		clear(token.Tail[:])
+	}
+	if d.Action == order.Preempt {
+		atomic.AddUint64(&token.Timeouts, 1)
+	}
+	packets := q.Take(d)
+	atomic.AddUint64(&token.Waits, 1)
+	atomic.AddUint64(&token.Waited, uint64(now-packets[0].Since))
+	for _, p := range packets {
+		_ = all.inject(p.ID, p.Origin, conn.Client, injected{p.Segment, p.Header}) // like a lost packet
+	}
+}
+
+// probe makes a connection's servers acknowledge now. It sends a keep-alive with one old byte (RFC 1122, 4.2.3.6), because
+// Linux answers only two a second of those without.
+func (all *tokens) probe(id conn.ID) {
+	e := all.table.entries[id.Slot].read()
+	if e.Progress().IsUnsure {
+		return // the takeover sends probes of its own
+	}
+	keepAlive := conn.Segment{Seq: e.Conn.Sent.Ack - 1, Data: []byte{0}}
+	_ = all.inject(id, conn.OriginReturned, conn.Client, injected{Segment: keepAlive}) // the acknowledgements come later anyway
+}
+
+// leave discards the queues, and leaves their packets to the next daemon.
+func (all *tokens) leave() error {
+	packets := map[uint16][]order.Packet{}
+	for service, q := range all.byService {
+		if !q.IsEmpty() {
+			packets[service] = q.Packets()
+		}
+	}
+	clear(all.byService)
+	return stashQueues(all.pins, earlyMap, packets)
+}
+
+// inherit takes over the packets that the former daemon has left. A daemon that has crashed leaves only the mark in the token.
+func (all *tokens) inherit() error {
+	for service := range uint16(maxID + 1) {
+		if atomic.LoadUint32(&all.table.token(service).HasQueue) != 0 {
+			all.of(service)
+		}
+	}
+	return unstashQueues(all.pins, earlyMap, func(service uint16, p order.Packet) {
+		if int(p.ID.Slot) < len(all.table.entries) {
+			all.of(service).Add(p)
+		}
+	})
+}
+
+// turnCounts returns the counters of a service's token.
+func (t *table) turnCounts(service uint16) order.Counts {
+	token := t.token(service)
+	return order.Counts{
+		Waits:       atomic.LoadUint64(&token.Waits),
+		WaitSeconds: time.Duration(atomic.LoadUint64(&token.Waited)).Seconds(),
+		Timeouts:    atomic.LoadUint64(&token.Timeouts),
+	}
+}
+
+// resetTurnCounts sets them to 0.
+func (t *table) resetTurnCounts(service uint16) {
+	token := t.token(service)
+	for _, counter := range []*uint64{&token.Waits, &token.Waited, &token.Timeouts} {
+		atomic.StoreUint64(counter, 0)
+	}
+}

@@ -1,0 +1,151 @@
+// Package order gives the clients of a service with serialize: true their turns, so that both servers execute all requests in
+// one order. It does no I/O, and reads no clock. docs/design/order.md explains the rules.
+//
+// One connection holds the service's token, and the packets of the others wait in a Queue. The data plane shows how far the
+// servers have come with the holder's request, and the holder's session knows what the request is. Queue.Step decides from
+// both when the turn is over. All times are those of one monotonic clock.
+package order
+
+import (
+	"time"
+
+	"sttcp/proxy/conn"
+	"sttcp/proxy/protocol/session"
+)
+
+const (
+	// probeAfter is the wait for the servers' acknowledgements before they are asked. They would delay them for 40 ms.
+	probeAfter = 2 * time.Millisecond
+	// linger is the silence that ends the responses to unframed data, which may have been several requests.
+	linger = 2 * time.Millisecond
+	// grantTimeout is the wait for the data plane to handle returned packets. Packets that come later are queued again.
+	grantTimeout = 10 * time.Millisecond
+	// ackTimeout is the wait for a client's delayed acknowledgement, which takes up to 200 ms.
+	ackTimeout = 250 * time.Millisecond
+	// minTurn is the least time for which new data keep a turn going, if the timeouts are shorter.
+	minTurn = 100 * time.Millisecond
+)
+
+// Timeouts limit how long a turn lasts while nothing happens. The zero value means that the service is not serialized.
+type Timeouts struct {
+	Response time.Duration // for a response that is due, and for the next request of a transaction
+	Silence  time.Duration // for a request that may never get a response
+	Lag      time.Duration // for a server that is behind the other server
+}
+
+// Counts are the counters of a serialized service.
+type Counts struct {
+	Waits       uint64  `json:"waits"`        // how often a connection has waited for its turn
+	WaitSeconds float64 `json:"wait_seconds"` // the sum of these waits
+	Timeouts    uint64  `json:"timeouts"`     // turns that have ended before the servers were known to be done
+}
+
+// Holder is the connection that holds the token.
+type Holder struct {
+	ID       conn.ID
+	State    conn.TurnState
+	Activity session.Activity
+	ActiveAt time.Duration // when data have last passed, or State has last changed
+}
+
+// Action is what the caller of Queue.Step must do.
+type Action uint8
+
+// The actions.
+const (
+	Wait    Action = iota // call Step again after news, and at Decision.Until
+	Probe                 // make the holder's servers acknowledge what they have
+	Extend                // return further packets of the holder, whose turn goes on
+	Grant                 // move the token to Decision.To, and return that connection's packets
+	Preempt               // the same, but the former turn has timed out, so the order is not certain
+)
+
+// Decision is the result of Queue.Step.
+type Decision struct {
+	Action Action
+	To     conn.ID       // with Extend, Grant and Preempt
+	Until  time.Duration // with Wait
+}
+
+// turn is what a Queue remembers of the current holder while other connections wait.
+type turn struct {
+	holder   conn.ID
+	began    time.Duration // when the first other connection had to wait for this holder; 0: there is no turn
+	excused  time.Duration // for how long the turn has waited for a server
+	seenAt   time.Duration // time of the last step
+	wasLate  bool          // at the last step, the turn waited for a server
+	probedAt time.Duration // Holder.ActiveAt at the last probe
+}
+
+// Step decides what happens next to a queue that is not empty. After Extend, Grant or Preempt, the caller tries to write the
+// token. If that succeeds, it calls Take. Otherwise the holder has changed meanwhile, and the caller begins again.
+func (q *Queue) Step(now time.Duration, h Holder, timeouts Timeouts) Decision {
+	q.turn.observe(now, h)
+	// The holder's own activity keeps the turn going only up to a limit. Otherwise one client could stop all others.
+	limit := q.turn.began + max(timeouts.Response, minTurn) + min(q.turn.excused, timeouts.Lag)
+	if h.isInTransaction() && q.waiters[h.ID] != nil && now < limit {
+		return Decision{Action: Extend, To: h.ID}
+	}
+	patience, then := h.patience(timeouts)
+	end := min(h.ActiveAt, limit) + patience
+	if patience == 0 || now >= end {
+		return Decision{Action: then, To: q.next()}
+	}
+	if h.State != conn.TurnUnacknowledged || q.turn.probedAt == h.ActiveAt {
+		return Decision{Action: Wait, Until: end}
+	}
+	if due := h.ActiveAt + probeAfter; now < due {
+		return Decision{Action: Wait, Until: min(due, end)}
+	}
+	q.turn.probedAt = h.ActiveAt
+	return Decision{Action: Probe}
+}
+
+// observe begins a turn for a new holder, and adds up the time that is not the holder's fault.
+func (t *turn) observe(now time.Duration, h Holder) {
+	if t.began == 0 || t.holder != h.ID {
+		*t = turn{holder: h.ID, began: now}
+	}
+	if t.wasLate {
+		t.excused += now - t.seenAt
+	}
+	t.seenAt = now
+	t.wasLate = h.awaitsServer()
+}
+
+func (h Holder) isInTransaction() bool {
+	return h.Activity == session.InTransaction && h.State != conn.TurnFree
+}
+
+func (h Holder) awaitsServer() bool {
+	return h.State == conn.TurnUnacknowledged || h.State == conn.TurnServerLags
+}
+
+// patience returns after how much silence the holder's turn ends, and whether that is a timeout.
+func (h Holder) patience(timeouts Timeouts) (time.Duration, Action) {
+	switch {
+	case h.State == conn.TurnFree:
+		return 0, Grant
+	case h.Activity == session.Idle && h.State != conn.TurnGranted:
+		return 0, Grant // the session has seen the responses, and the gate passes only what both servers have sent
+	case h.awaitsServer():
+		return timeouts.Lag, Preempt
+	case h.isInTransaction():
+		return timeouts.Response, Preempt // clients that wait for the same lock could get it in different orders
+	case h.State == conn.TurnGranted:
+		return grantTimeout, Grant
+	case h.State == conn.TurnUnused:
+		return 0, Grant
+	case h.State == conn.TurnWindowFull:
+		return timeouts.Silence, Preempt
+	case h.State == conn.TurnClientLags:
+		return max(timeouts.Silence, ackTimeout), Preempt
+	case h.Activity == session.Executing:
+		return timeouts.Response, Preempt
+	case h.Activity == session.Blocking, h.State == conn.TurnSilent:
+		return timeouts.Silence, Preempt
+	case h.State == conn.TurnResponding:
+		return linger, Grant
+	}
+	return 0, Grant
+}

@@ -1,0 +1,128 @@
+package order
+
+import (
+	"net/netip"
+	"slices"
+	"time"
+
+	"sttcp/proxy/conn"
+)
+
+const (
+	// maxBytes limits the memory of a queue. A client retransmits the packets that do not fit.
+	maxBytes = 32 << 20
+	// share limits a connection to this fraction of the free memory, so that uploads leave room for short requests.
+	share = 16
+	// packetOverhead is the memory of a packet without its payload in bytes, about.
+	packetOverhead = 256
+)
+
+// Packet is a client's segment that has come before its connection's turn.
+type Packet struct {
+	conn.Early
+	Client netip.Addr
+	Since  time.Duration // when it began to wait
+}
+
+// Queue has the packets that wait for the token of a service. The clients' addresses take turns, and so do the connections of
+// each address. So a client gains nothing by opening many connections. The zero value is an empty queue.
+type Queue struct {
+	clients []netip.Addr             // the first client has the next turn
+	lines   map[netip.Addr][]conn.ID // each client's connections, in the order of their arrival
+	waiters map[conn.ID]*waiter
+	size    int // bytes
+	turn    turn
+}
+
+// waiter is a connection whose packets wait.
+type waiter struct {
+	packets []Packet // in the order of their arrival; never empty
+	size    int      // bytes
+}
+
+// IsEmpty reports whether no packet waits.
+func (q *Queue) IsEmpty() bool { return len(q.waiters) == 0 }
+
+// Add copies a packet into the queue, unless the packet is a retransmission of a waiting packet, or there is no room.
+func (q *Queue) Add(p Packet) {
+	w := q.waiters[p.ID]
+	if w == nil {
+		w = &waiter{}
+	}
+	size := len(p.Data) + packetOverhead
+	if w.size+size > (maxBytes-q.size)/share || slices.ContainsFunc(w.packets, p.isPartOf) {
+		return
+	}
+	if len(w.packets) == 0 {
+		q.enter(p, w)
+	}
+	p.Data = slices.Clone(p.Data)
+	w.packets = append(w.packets, p)
+	w.size += size
+	q.size += size
+}
+
+func (p Packet) isPartOf(other Packet) bool {
+	return !conn.Before(p.Seq, other.Seq) && !conn.Before(other.Next(), p.Next())
+}
+
+// enter puts the connection of a packet at the end of its client's line.
+func (q *Queue) enter(p Packet, w *waiter) {
+	if q.waiters == nil {
+		q.waiters = map[conn.ID]*waiter{}
+		q.lines = map[netip.Addr][]conn.ID{}
+	}
+	if len(q.lines[p.Client]) == 0 {
+		q.clients = append(q.clients, p.Client)
+	}
+	q.lines[p.Client] = append(q.lines[p.Client], p.ID)
+	q.waiters[p.ID] = w
+}
+
+// next returns the connection that gets the next turn.
+func (q *Queue) next() conn.ID { return q.lines[q.clients[0]][0] }
+
+// RequestEnd returns the sequence number after the last byte or FIN of a waiting connection.
+func (q *Queue) RequestEnd(id conn.ID) uint32 {
+	return slices.MaxFunc(q.waiters[id].packets, func(a, b Packet) int { return int(int32(a.Next() - b.Next())) }).Next()
+}
+
+// Take removes and returns the packets that a decision lets pass.
+func (q *Queue) Take(d Decision) []Packet {
+	w := q.waiters[d.To]
+	delete(q.waiters, d.To)
+	q.size -= w.size
+	q.leave(w.packets[0].Client, d.To)
+	if d.Action != Extend || q.IsEmpty() {
+		q.turn = turn{}
+	}
+	return w.packets
+}
+
+// leave takes a connection out of its client's line. The client's other connections then wait for all other clients.
+func (q *Queue) leave(client netip.Addr, id conn.ID) {
+	q.clients = without(q.clients, client)
+	q.lines[client] = without(q.lines[client], id)
+	if len(q.lines[client]) == 0 {
+		delete(q.lines, client)
+		return
+	}
+	q.clients = append(q.clients, client)
+}
+
+// without removes an element, which is usually the first element.
+func without[T comparable](line []T, element T) []T {
+	i := slices.Index(line, element)
+	copy(line[1:], line[:i])
+	return line[1:]
+}
+
+// Packets returns all waiting packets. Adding them to an empty queue gives the same order of turns.
+func (q *Queue) Packets() (all []Packet) {
+	for _, client := range q.clients {
+		for _, id := range q.lines[client] {
+			all = append(all, q.waiters[id].packets...)
+		}
+	}
+	return all
+}

@@ -1,0 +1,37 @@
+package session
+
+import "bytes"
+
+// Activity is what a server is doing for a connection, as far as other clients could notice it. With serialize: true, the
+// activity decides when the next client may send (package order).
+type Activity uint8
+
+// The activities.
+const (
+	Unframed      Activity = iota // no framer can tell
+	Idle                          // every complete request has been executed; half a request has no effect yet
+	Executing                     // a response is due, whatever other clients do
+	Blocking                      // the response may have to wait for another client, or for a transfer
+	InTransaction                 // the server may hold locks until the client sends more
+)
+
+// Activity returns what the server is doing after the bytes that the session has read.
+func (s *Session) Activity() Activity {
+	if s.framer == nil {
+		return Unframed
+	}
+	return s.framer.activity()
+}
+
+func executingIf(isResponseDue bool) Activity {
+	if isResponseDue {
+		return Executing
+	}
+	return Idle
+}
+
+// EndsInTransaction reports whether the last bytes of a PostgreSQL response are a ReadyForQuery within a transaction. That is all
+// that can be known of a connection whose session was lost in a crash.
+func EndsInTransaction(tail []byte) bool {
+	return bytes.HasSuffix(tail, []byte("Z\x00\x00\x00\x05T")) || bytes.HasSuffix(tail, []byte("Z\x00\x00\x00\x05E"))
+}

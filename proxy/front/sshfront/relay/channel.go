@@ -151,9 +151,9 @@ func (ch *channel) driveSide(i int) {
 	isClosed := s.requests == nil && ch.client != nil
 	if !s.reading && (ch.started || isClosed) {
 		s.reading = true
-		isSFTP := ch.isSFTP
+		isSFTP, isRsync := ch.isSFTP, ch.upload.isRsync
 		for stream := range tee.Streams {
-			ch.conn.spawn(func() { ch.readOutput(i, stream, isSFTP) })
+			ch.conn.spawn(func() { ch.readOutput(i, stream, isSFTP, isRsync) })
 		}
 	}
 	if !s.closing && !ch.tee.Live(i) {
@@ -386,6 +386,7 @@ func (ch *channel) startProgram(request, argument string) {
 	ch.hasProgram = true
 	ch.isSFTP = request == "subsystem" && argument == "sftp"
 	ch.upload.isCommand = request == "exec" && receivesFiles(argument)
+	ch.upload.isRsync = ch.upload.isCommand && isRsync(argument)
 	if ch.isSFTP {
 		ch.tee.SetFramed()
 	} else if ch.wantsPTY {

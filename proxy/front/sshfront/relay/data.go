@@ -67,6 +67,9 @@ func (ch *channel) addData(data []byte) {
 		ch.changed.Wait()
 	}
 	now := time.Now()
+	if !ch.tee.HasData() {
+		ch.upload.firstByte = data[0]
+	}
 	c.fromClient += uint64(len(data))
 	c.activeAt = now
 	ch.tee.Add(now, in)
@@ -99,13 +102,15 @@ func (ch *channel) queueClose(now time.Time) {
 }
 
 // readOutput offers one stream of a server to the tee, until it ends.
-func (ch *channel) readOutput(i int, stream tee.Stream, isSFTP bool) {
+func (ch *channel) readOutput(i int, stream tee.Stream, isSFTP, isRsync bool) {
 	s := &ch.sides[i]
 	from := reader{from: s.channel}
 	if stream == tee.Stderr {
 		from.from = s.channel.Stderr()
 	} else if isSFTP {
 		ch.readReplies(i)
+	} else if isRsync {
+		ch.readRequests(i)
 	}
 	for data := from.next(); data != nil; data = from.next() {
 		ch.offer(i, stream, tee.Piece{Data: data})

@@ -274,6 +274,25 @@ func TestMissedUpload(t *testing.T) {
 	}
 }
 
+// TestRsyncRequestsInVain needs a report although both programs succeed: only the backup has requested a new file.
+func TestRsyncRequestsInVain(t *testing.T) {
+	const version, done = "\x1d\x00\x00\x00", "\x04\x00\x00\x07\xff\xff\xff\xff"
+	request := "\x16\x00\x00\x07\x01\x00\x00\x00\x00\xa0" + string(make([]byte, 16))
+	b := newBed(t, 2, never)
+	client, servers := b.session("exec", "rsync --server -a . x")
+	client.send(version)
+	for i, requests := range []string{done, request + done} {
+		servers[i].expect(version)
+		servers[i].send(version + "seed" + requests)
+		servers[i].exit(0)
+	}
+	client.expectEnd(version+"seed"+done, "", 0)
+	b.expectReason(conn.EndClosed, true)
+	if len(b.missed) == 0 || <-b.missed != 1 {
+		t.Error("the backup is not reported")
+	}
+}
+
 func TestReceivesFiles(t *testing.T) {
 	for command, want := range map[string]bool{"scp -t .": true, "/bin/scp -v -rt -- a": true, "scp -f t": false, "": false,
 		"rsync --server -a . x": true, "rsync --server --sender -a . x": false, "ls -t": false} {

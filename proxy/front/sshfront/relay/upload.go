@@ -1,10 +1,12 @@
 package relay
 
 import (
+	"io"
 	"path"
 	"slices"
 	"strings"
 
+	"sttcp/proxy/front/sshfront/rsync"
 	"sttcp/proxy/front/sshfront/sftp"
 	"sttcp/proxy/front/sshfront/tee"
 )
@@ -17,6 +19,10 @@ type upload struct {
 	isCommand bool                  // the program is scp or rsync, and receives files
 	writes    [tee.Legs]sftp.Writes // of SFTP
 	reports   [tee.Legs]report
+
+	isRsync   bool
+	firstByte byte                      // of the client's data; with rsync, the version of its protocol
+	requests  [tee.Legs]*rsync.Requests // nil until a leg's whole output has been understood as that of rsync
 }
 
 // receivesFiles reports whether a command is the receiving end of scp or rsync.
@@ -32,6 +38,41 @@ func receivesFiles(command string) bool {
 		return slices.Contains(words, "--server") && !slices.Contains(words, "--sender")
 	}
 	return false
+}
+
+// isRsync reports whether a command that receives files is rsync.
+func isRsync(command string) bool { return path.Base(strings.Fields(command)[0]) == "rsync" }
+
+// readRequests offers the output of a receiving rsync, until it ends or cannot be understood.
+func (ch *channel) readRequests(i int) {
+	requests, ok := rsync.Read(io.TeeReader(ch.sides[i].channel, offerer{ch, i}), func() (version byte) {
+		ch.conn.locked(func() { version = ch.upload.firstByte })
+		return version
+	})
+	if ok {
+		ch.conn.locked(func() { ch.upload.requests[i] = &requests })
+	}
+}
+
+// offerer offers the tee what is written to it, as a leg's standard output.
+type offerer struct {
+	ch  *channel
+	leg int
+}
+
+func (o offerer) Write(data []byte) (int, error) {
+	o.ch.offer(o.leg, tee.Stdout, tee.Piece{Data: data})
+	return len(data), nil
+}
+
+// lacksRequestedFile reports whether a leg is a backup whose rsync has requested a file in vain. A primary that was
+// interrupted may not have come to that file.
+func (ch *channel) lacksRequestedFile(i int) bool {
+	own, other := ch.upload.requests[i], ch.upload.requests[1-i]
+	if own == nil || other == nil || i == ch.tee.Primary() {
+		return false
+	}
+	return ch.tee.EndOf(1-i) == tee.Succeeded && own.LacksFile(*other)
 }
 
 // checkUpload reports the servers that lack part of an upload.
@@ -53,6 +94,9 @@ func (ch *channel) hasMissed(i int) bool {
 	if ch.isSFTP {
 		own, other := &ch.upload.writes[i], &ch.upload.writes[1-i]
 		return own.Stored < other.Stored && (isOver || own.Answered >= other.Answered)
+	}
+	if ch.lacksRequestedFile(i) {
+		return true
 	}
 	if !ch.upload.isCommand || !isOver || ch.tee.EndOf(i) == tee.Succeeded {
 		return false

@@ -20,6 +20,7 @@ type Packet struct {
 	Legs                [2]bool   // whether each leg exists
 	Ended               [2]bool   // whether each server has closed or reset the connection
 	Replied             [2]bool   // whether each server has sent data since the client's last data
+	IsWrite             bool      // the client waits for the final reply to a command that changes files; never set in a stateful service
 	Early               bool      // the data plane has not forwarded an earlier packet of this server yet
 	Length              int       // number of bytes that the rewritten reply must have; 0: any number
 	Primary             int       // leg of the primary

@@ -38,6 +38,23 @@ func (o *Observer) reportRejectedUpload(serviceID, serverID uint16) {
 	}
 }
 
+// exclude implements ftp.Service.Exclude. With one leg, no other server is meant to have a write, and a stateful service
+// has its own rules.
+func (s *Service) exclude(except []uint16) bool {
+	if s.Config.Legs == 1 || s.Config.Stateful {
+		return true
+	}
+	now := s.State()
+	areStale := true
+	for i, server := range now.Servers {
+		if now.States[i].State != servers.Stale && !slices.Contains(except, server.ID) {
+			s.Report(servers.MissedUpload{Service: s.Index, Server: i, IsUnconfirmed: true})
+			areStale = false
+		}
+	}
+	return areStale
+}
+
 // Wrote handles a command of FTP that has changed files.
 func (o *Observer) Wrote(c conn.Conn) {
 	if s := o.services[c.Service]; s != nil {

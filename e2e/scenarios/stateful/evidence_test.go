@@ -2,6 +2,7 @@ package stateful
 
 import (
 	"errors"
+	"os"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -101,15 +102,14 @@ func TestFreezeAwaitsResponses(t *testing.T) {
 	w.WaitStates("s1 up, s2 up")
 }
 
-// TestDrainedServerMissesChange changes files without an upload. Only a command that has succeeded makes a server stale.
-func TestDrainedServerMissesChange(t *testing.T) {
-	t.Parallel()
-	w := world.New(t, lab.Options{})
+// newFTPSession starts a writable FTP service, and logs in. ask sends a command, whose reply must have the code.
+func newFTPSession(t *testing.T) (w *world.World, ask func(command string, code int)) {
+	w = world.New(t, lab.Options{})
 	w.Serve(rig.StartWritableVsftpd)
 	w.MustStart(rig.Config{Services: []rig.Service{{Name: "files", Ports: "21", Extra: "protocol: ftp"}}})
 	c := w.Dial(lab.VIP4, 21)
 	ftp := world.FTPDialog{World: w}
-	ask := func(command string, code int) {
+	ask = func(command string, code int) {
 		t.Helper()
 		_, err := ftp.Command(c, command, code)
 		w.Must(err)
@@ -118,6 +118,31 @@ func TestDrainedServerMissesChange(t *testing.T) {
 	w.Must(err)
 	ask("USER anonymous", 331)
 	ask("PASS guest", 230)
+	return w, ask
+}
+
+// TestFTPFollowsPrimary creates a directory that one server has already, as if another client had been faster there.
+func TestFTPFollowsPrimary(t *testing.T) {
+	t.Parallel()
+	for host, code := range map[string]int{"s1": 550, "s2": 257} {
+		t.Run(host, func(t *testing.T) {
+			t.Parallel()
+			w, ask := newFTPSession(t)
+			w.Must(os.Mkdir(w.Lab.Host(host).File("ftp/up/lock"), 0o755))
+			ask("MKD /up/lock", code)
+			if w.Service("files").Protected {
+				t.Error("the client has its reply, and the backup still counts")
+			}
+			w.WaitStates("s1 up, s2 stale")
+			ask("RMD /up/lock", 250)
+		})
+	}
+}
+
+// TestDrainedServerMissesChange changes files without an upload. Only a command that has succeeded makes a server stale.
+func TestDrainedServerMissesChange(t *testing.T) {
+	t.Parallel()
+	w, ask := newFTPSession(t)
 	ask("MKD /up/both", 257)
 
 	w.Operate("server", "drain", "s1")

@@ -257,7 +257,7 @@ func TestPieces(t *testing.T) {
 func TestErrorOfOneServer(t *testing.T) {
 	for _, replied := range []bool{false, true} {
 		r, k := newRewriter()
-		p := packet(1, 50, "550 Failed to open file.\r\n")
+		p := packet(1, 50, "451 Local error.\r\n")
 		p.Replied[0] = replied
 		r.Packet(p)
 		r.exchanges[p.ID].waited = errorTimeout
@@ -273,5 +273,45 @@ func TestOtherRepliesStay(t *testing.T) {
 	r.Packet(packet(0, 50, "227 Logout.\r\n"))
 	if want := []returned{{0, "227 Logout.\r\n"}}; !slices.Equal(k.returned, want) {
 		t.Errorf("returned %v, want %v", k.returned, want)
+	}
+}
+
+// TestChangeOfFiles checks that a reply waits until the server that disagrees is stale. An empty reply never arrives.
+func TestChangeOfFiles(t *testing.T) {
+	for _, c := range []struct {
+		backup, primary, want string
+		remaining             []uint16
+	}{
+		{"250", "250", "250", []uint16{0, 1}},
+		{"550", "250", "250", []uint16{1}},
+		{"250", "550", "550", []uint16{1}},
+		{"250", "421", "250", []uint16{0}},
+		{"", "250", "250", []uint16{1}},
+		{"", "550", "550", []uint16{1}},
+		{"250", "", "250", []uint16{0}},
+	} {
+		r, k := newRewriter()
+		var remaining []uint16
+		areStale := false
+		r.services[service] = Service{Exclude: func(except []uint16) bool {
+			remaining = except
+			return areStale
+		}}
+		for leg, code := range []string{c.backup, c.primary} {
+			if p := packet(leg, 50, code+" Text.\r\n"); code != "" {
+				p.IsWrite = true
+				r.Packet(p)
+			}
+		}
+		for range errorTimeout / flushEvery {
+			r.flush()
+		}
+		if len(k.returned) > 0 || !slices.Equal(remaining, c.remaining) {
+			t.Errorf("%+v: servers %v remain, and %v has not waited for that", c, remaining, k.returned)
+		}
+		areStale = true
+		if r.flush(); len(k.returned) != len(c.remaining) || k.returned[0].text[:3] != c.want {
+			t.Errorf("%+v: returned %v", c, k.returned)
+		}
 	}
 }

@@ -66,6 +66,14 @@ func isError(reply []byte) bool {
 	return bytes.HasPrefix(reply, []byte("4")) || bytes.HasPrefix(reply, []byte("5"))
 }
 
+func isPositive(reply []byte) bool { return bytes.HasPrefix(reply, []byte("2")) }
+
+// isRefusal reports whether a reply is an error that another client can cause at a working server: the file is busy (450),
+// exists (521, 553) or is gone (550).
+func isRefusal(reply []byte) bool { return refusal.Match(reply) }
+
+var refusal = regexp.MustCompile(`^(450|521|550|553)`)
+
 // isComplete reports whether the reply ends with the end of a line.
 func isComplete(reply []byte) bool { return bytes.HasSuffix(reply, []byte("\n")) }
 

@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"sttcp/proxy/conn"
@@ -15,7 +16,7 @@ const (
 	joinFor = 5 * time.Second
 )
 
-// sweep closes those connections of a group's stateful services that have no leg at a server. It closes each one when it
+// sweep closes those connections of some of a group's services that have no leg at a server. It closes each one when it
 // is idle, but at the latest after closeFor. It walks through all connections, so it runs beside the loop.
 type sweep struct {
 	group  *group
@@ -33,10 +34,11 @@ func (g *group) newSweep(server int) *sweep {
 // afterPromotion carries out the effect servers.Close.
 func (w *sweep) afterPromotion(ctx context.Context) {
 	defer w.logResult()
+	isStateful := func(s *state.Service) bool { return s.Config.Stateful }
 	sparesNone := func(survey.Connection) bool { return false }
 	for {
 		walkedAt := time.Now()
-		left, err := w.walk(sparesNone)
+		left, err := w.walk(isStateful, sparesNone)
 		isDone := left == 0 && err == nil
 		if isDone || time.Since(w.began) > 2*closeFor || !survey.Pause(ctx, walkedAt) {
 			return
@@ -44,7 +46,7 @@ func (w *sweep) afterPromotion(ctx context.Context) {
 	}
 }
 
-// duringReturn carries out the effect servers.Join while goesOn holds. The group keeps its stateful services frozen
+// duringReturn carries out the effect servers.Join while goesOn holds. The group keeps the services frozen
 // until no connection lacks the server, and the joiner switches the new legs on (state.SwitchOn). So the sweep spares the
 // connections that may still get a leg, as long as their number falls.
 func (w *sweep) duringReturn(ctx context.Context, goesOn func() bool) {
@@ -54,8 +56,13 @@ func (w *sweep) duringReturn(ctx context.Context, goesOn func() bool) {
 	for goesOn() {
 		walkedAt := time.Now()
 		joining := 0
-		_, err := w.walk(func(c survey.Connection) bool {
-			mayJoin := survey.WhyJoiningInFreeze(c) != "" || c.MayBeFollowedSoon()
+		_, err := w.walk(awaitsReturn, func(c survey.Connection) bool {
+			if !awaitsReturn(w.group.services[c.Service.Index].published.Load()) { // the freeze has ended during the walk
+				return true
+			}
+			// If the server has closed its new leg, it may have died. A health check then cancels the return.
+			hasClosedLeg := slices.ContainsFunc(c.Legs, func(l conn.Leg) bool { return l.Up && l.Server == c.Service.Task.Server })
+			mayJoin := survey.WhyJoiningInFreeze(c) != "" || c.MayBeFollowedSoon() || hasClosedLeg
 			if mayJoin && walkedAt.Sub(progressAt) < joinFor {
 				joining++
 				return true
@@ -72,16 +79,18 @@ func (w *sweep) duringReturn(ctx context.Context, goesOn func() bool) {
 	}
 }
 
+func awaitsReturn(s *state.Service) bool { return s.Task.Kind == state.SwitchOn }
+
 // walk closes the connections that are due and not spared. It returns how many lacked the server, and logs its error.
-func (w *sweep) walk(spares func(survey.Connection) bool) (lacking int, err error) {
+func (w *sweep) walk(covers func(*state.Service) bool, spares func(survey.Connection) bool) (lacking int, err error) {
 	c := w.group.c
-	var stateful []*state.Service
+	var covered []*state.Service
 	for _, s := range w.group.State() {
-		if s.Config.Stateful {
-			stateful = append(stateful, s)
+		if covers(s) {
+			covered = append(covered, s)
 		}
 	}
-	err = c.source().Full(stateful).Each(func(each survey.Connection) {
+	err = c.source().Full(covered).Each(func(each survey.Connection) {
 		server := each.Service.Servers[w.server].ID
 		if each.HasOpenLeg(server) {
 			return

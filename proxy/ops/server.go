@@ -317,21 +317,13 @@ func (e *execution) promote(ctx context.Context) error {
 // ready puts the server into use again, and waits until it has joined the connections that it can join.
 func (e *execution) ready(ctx context.Context) (err error) {
 	defer func() { err = e.withFrozen(err) }()
-	// A server that was started during the freeze may not have been checked yet.
-	needsNoCheck := func() bool { return !e.mayReturn() || e.server(e.concerned()[0]).IsWorking }
-	if err := e.await(ctx, "until "+e.Name+" passes its health checks", needsNoCheck); err != nil {
-		return fmt.Errorf("ready %s: %w", e.Name, err)
-	}
 	if err := e.checkCopy(); err != nil {
 		return err
 	}
-	frozenForCopy := only(e.concerned(), e.isFrozenForCopy)
-	if e.mayReturn() && e.Copied {
-		err = e.bringBack(ctx)
-	} else {
-		_, err = e.enforce(ctx)
+	if err := e.prepareReturn(ctx); err != nil {
+		return err
 	}
-	if err != nil {
+	if err := e.bringBack(ctx); err != nil {
 		return err
 	}
 	if err := e.confirmUp(ctx); err != nil {
@@ -339,11 +331,6 @@ func (e *execution) ready(ctx context.Context) (err error) {
 	}
 	if err := e.awaitBackups(ctx); err != nil {
 		return e.unfinished(err)
-	}
-	for _, s := range only(frozenForCopy, isStateless) { // a write before its session's join would make the server stale again
-		if err := e.endFreeze(s); err != nil {
-			return e.unfinished(err)
-		}
 	}
 	return e.unfinished(e.confirmUp(ctx)) // the servers may have differed meanwhile
 }
@@ -376,10 +363,8 @@ func (e *execution) checkCopy() error {
 	return nil
 }
 
-// mayReturn reports whether the server is stale, and all stateful services are frozen for the copy of its data.
-func (e *execution) mayReturn() bool {
-	return e.namesStateful() && e.server(e.concerned()[0]).MayReturn
-}
+// mayReturn reports whether the server is stale for a service, and has got a copy of the data during a freeze.
+func (e *execution) mayReturn(s *catalog.Service) bool { return e.Copied && e.server(s).MayReturn }
 
 // withFrozen adds to an error which services of the group are frozen, because their clients go on waiting.
 func (e *execution) withFrozen(err error) error {
@@ -416,17 +401,38 @@ func (e *execution) confirmUp(ctx context.Context) error {
 	return nil
 }
 
-// bringBack makes a stale server return. Its services are frozen, and it has a copy of the data. The server first gets the
-// logins of the open connections, which changes nothing that a failure would have to undo.
-func (e *execution) bringBack(ctx context.Context) error {
-	stateful := e.group.Catalog().Stateful()
-	for _, s := range stateful { // the data plane would report a server that still counts as down at the first request
-		isUp := func() bool { return !e.group.Health(s.Index).IsDown(e.target) && !e.server(s).IsDown }
-		if err := e.await(ctx, "until "+e.Name+" passes its health checks", isUp); err != nil {
+// prepareReturn waits until a server that has got a copy passes its checks, because it may have been started during the freeze.
+// If the server is diverged, it then becomes stale: its legs have given other responses, and no copy of the data repairs them.
+func (e *execution) prepareReturn(ctx context.Context) error {
+	copied := only(e.concerned(), e.isFrozenForCopy)
+	for _, s := range copied {
+		isUp := func() bool {
+			works := isStateless(s) || e.server(s).IsWorking
+			return works && !e.group.Health(s.Index).IsDown(e.target) && !e.server(s).IsDown
+		}
+		needsNoWait := func() bool { return isUp() || !e.now(s).IsFrozen }
+		if err := e.await(ctx, "until "+e.Name+" passes its health checks", needsNoWait); err != nil {
 			return fmt.Errorf("ready %s: %w", e.Name, err)
 		}
 	}
-	withSession := only(stateful, hasSession)
+	i := slices.IndexFunc(e.concerned(), func(s *catalog.Service) bool { return e.server(s).State == servers.Diverged })
+	if i < 0 || !e.Copied {
+		return nil
+	}
+	if _, err := e.enforce(ctx); err != nil {
+		return err
+	}
+	isOut := func() bool { return e.server(e.concerned()[i]).Use == conn.ServerOut }
+	if err := e.await(ctx, "until "+e.Name+" has left its connections", isOut); err != nil {
+		return fmt.Errorf("ready %s: %w", e.Name, err)
+	}
+	return nil
+}
+
+// bringBack passes the command to the group, and waits for the return of a stale server. A stateful server first gets the
+// logins of the open connections, which changes nothing that a failure would have to undo.
+func (e *execution) bringBack(ctx context.Context) error {
+	withSession := only(only(e.concerned().Stateful(), e.mayReturn), hasSession)
 	for _, s := range withSession {
 		end, err := e.group.Assign(s.Index, state.Task{Kind: state.Replay, Server: s.Servers[e.target].ID})
 		if err != nil {
@@ -434,11 +440,13 @@ func (e *execution) bringBack(ctx context.Context) error {
 		}
 		defer end()
 	}
-	rest, err := e.awaitNone(ctx, "until "+e.Name+" has the logins of the open connections", selectNotReplayed, withSession...)
-	if err != nil && !e.overrides(err) {
-		e.conclude(rest, "Server %s is still stale, and the freeze goes on. It has not got the sessions of these connections. "+
-			"With --yes, the command closes them.", e.Name)
-		return fmt.Errorf("ready %s: %w", e.Name, err)
+	if len(withSession) > 0 {
+		rest, err := e.awaitNone(ctx, "until "+e.Name+" has the logins of the open connections", selectNotReplayed, withSession...)
+		if err != nil && !e.overrides(err) {
+			e.conclude(rest, "Server %s is still stale, and the freeze goes on. It has not got the sessions of these connections. "+
+				"With --yes, the command closes them.", e.Name)
+			return fmt.Errorf("ready %s: %w", e.Name, err)
+		}
 	}
 	result, err := e.enforce(ctx)
 	if err != nil || result.Returned == nil {
@@ -449,7 +457,7 @@ func (e *execution) bringBack(ctx context.Context) error {
 
 // whyNotReplayed selects the connections whose logins a returning server is still to get.
 func whyNotReplayed(c survey.Connection) string {
-	if c.Joins.Stage == join.Replayed {
+	if c.Joins.Stage == join.Replayed || !c.Service.IsFrozen {
 		return ""
 	}
 	return survey.WhyJoiningInFreeze(c)
@@ -463,7 +471,7 @@ func (e *execution) awaitReturn(ctx context.Context, returned <-chan survey.Rema
 	}
 	closed := <-returned
 	if closed.Count() > 0 {
-		e.conclude(closed, "Server %s could not join %d connections of stateful services, so they were closed.", e.Name, closed.Count())
+		e.conclude(closed, "Server %s could not join %d connections, so they were closed.", e.Name, closed.Count())
 	}
 	if err := e.checkCopy(); err != nil {
 		return err

@@ -85,9 +85,9 @@ func (e *execution) awaitQuiet(ctx context.Context, s *catalog.Service) error {
 	return nil
 }
 
-// endFreeze thaws a service as a step of another command.
-func (e *execution) endFreeze(s *catalog.Service, ids ...string) error {
-	thaw := servers.Operation{Action: servers.ThawService, Target: s.Index, Name: s.Name, FreezeIDs: ids}
+// endFreeze ends the freeze with an ID, because it has not become complete.
+func (e *execution) endFreeze(s *catalog.Service, id string) error {
+	thaw := servers.Operation{Action: servers.ThawService, Target: s.Index, Name: s.Name, FreezeIDs: []string{id}}
 	if _, err := e.group.Do(thaw, e.group.Loads(e.survey(s)), false); err != nil {
 		return err
 	}

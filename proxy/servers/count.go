@@ -43,7 +43,7 @@ func (g *Group) needs() need {
 		return n
 	}
 	n.joining = g.joining
-	if g.nextActive() != g.lastActive {
+	if g.stateful && g.nextActive() != g.lastActive {
 		n.catchUp = g.nextActive()
 	}
 	for v, i := range g.statefulPrograms() {
@@ -81,27 +81,7 @@ func (e Counted) apply(g *Group) {
 		g.lastActive = s // decide() then makes this server the primary
 	}
 	if s := g.counting.joining; s != None && s == g.joining {
-		g.finishReturn(s, g.sum(s, e.Loads))
-	}
-}
-
-// finishReturn puts a returning server in sync when all connections include it, unless its copy is out of date.
-func (g *Group) finishReturn(i int, load Load) {
-	switch {
-	case load.Unsettled:
-		g.setMissed(i, "a client has got a response after the data was copied")
-	case load.Without == 0 && !g.suspected(i) && g.decided.Servers[i].Missed == nil:
-		g.changeWhenStored(func(d *Decisions) {
-			d.Servers[i] = g.inSync(i)
-			d.thawStateful()
-			for v := range g.statefulServices() {
-				d.clearLoss(v)
-			}
-			d.BeforeEdit = nil
-			if d.Servers[d.Primary].Stale != nil {
-				d.Primary = i
-			}
-		})
+		g.finishReturn(e.Loads)
 	}
 }
 
@@ -120,22 +100,6 @@ func (g *Group) reportMissed(loads [][]Load) {
 func (g *Group) hasCaughtUp(i int, loads [][]Load) bool {
 	l := g.sum(i, loads)
 	return g.decided.Servers[i].Missed == nil && l.Lacking+l.Missed == 0 && (l.Behind == 0 || g.now.Sub(g.countedFrom) >= catchUpTimeout)
-}
-
-// continueReturn cancels the return of a stale server if its copy of the data is no longer up to date. It also
-// ends the return when the server is in sync.
-func (g *Group) continueReturn() {
-	i := g.joining
-	if i == None {
-		return
-	}
-	valid := g.stale(i) && g.decided.Servers[i].Missed == nil
-	for v := range g.statefulServices() {
-		valid = valid && g.Frozen(v)
-	}
-	if !valid {
-		g.joining = None
-	}
 }
 
 // sum returns the load of server i for all stateful services together.

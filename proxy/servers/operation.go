@@ -61,7 +61,8 @@ const (
 	planAdminState plan = iota // drain or maint: no stateful service uses the server, or it is already stale
 	planLeave                  // drain or maint: the server becomes stale
 	planClear                  // ready: cancels drain or maint
-	planTrust                  // ready: a diverged server may become primary; a freeze for the copy of its data ends
+	planTrust                  // ready: a diverged server, whose data the operator has compared, may become primary; a freeze ends
+	planDropLegs               // ready: a diverged server, to which the data were copied, becomes stale, so that it can return with new legs
 	planReturn                 // ready: a stale server, to which the data were copied, returns
 	planPromote                // promote: a server that lacks data becomes primary, because no other one can
 	planFreeze
@@ -80,8 +81,7 @@ func (g *Group) Do(now time.Time, c Operation) ([]Effect, error) {
 	if err := g.checkLimit(c); err != nil { // not in plan, because Cost does not know the time
 		return nil, err
 	}
-	isConfirmed := c.Confirmed || p == planTrust && c.Copied && g.toFreeze(None) == ""
-	if (p == planLeave || p == planTrust || p == planPromote) && !isConfirmed {
+	if (p == planLeave || p == planTrust || p == planPromote) && !c.Confirmed {
 		return nil, fmt.Errorf("%s %s: %w", c.Action, c.Name, ErrUnconfirmed)
 	}
 	g.carryOut(p, c)
@@ -92,6 +92,9 @@ func (g *Group) carryOut(p plan, c Operation) {
 	i := c.Target
 	switch p {
 	case planAdminState:
+		if i == g.joining {
+			g.joining = None
+		}
 		if g.concernsStateful(c) {
 			g.changeNow(func(d *Decisions) { d.Servers[i].AdminState = AdminState(c.Action) })
 			return
@@ -105,19 +108,14 @@ func (g *Group) carryOut(p plan, c Operation) {
 	case planClear:
 		g.clearAdminState(c)
 	case planTrust:
-		g.acceptCopies(c)
 		g.changeNow(func(d *Decisions) {
 			d.Servers[i].Diverged = nil
 			d.thawStateful()
 		})
 	case planReturn:
-		g.joining = i
-		g.acceptCopies(c)
-		g.changeNow(func(d *Decisions) {
-			d.Servers[i].Missed = nil
-			d.Servers[i].Programs = g.inSync(i).Programs
-		})
-		g.emit(Join{i})
+		g.beginReturn(c)
+	case planDropLegs:
+		g.setMissed(i, "it has responded differently ("+g.decided.Servers[i].Diverged.Reason+")")
 	case planPromote:
 		g.promote(i)
 	case planFreeze:
@@ -127,16 +125,20 @@ func (g *Group) carryOut(p plan, c Operation) {
 	}
 }
 
-// acceptCopies makes the server return to the stateless services for which it is stale, and ends its drift, if the operator has
-// copied their data.
+// acceptCopies ends the server's drift in the stateless services whose data the operator has copied. If the server is stale for
+// such a service, and need not join its connections first, the service uses the server at once.
 func (g *Group) acceptCopies(c Operation) {
 	for _, s := range g.concerned(c) {
-		if g.hasCopy(c, s.Index) && !s.Config.Stateful {
-			g.changeProgram(s.Index, c.Target, func(p *ProgramDecisions) {
-				p.Stale = nil
-				p.Drift = nil
-			})
-			g.changeNow(func(d *Decisions) { d.clearLoss(s.Index) })
+		v := s.Index
+		if !g.hasCopy(c, v) || s.Config.Stateful || g.ReturnsTo(v) {
+			continue
+		}
+		g.changeProgram(v, c.Target, func(p *ProgramDecisions) {
+			p.Drift = nil
+			p.Loss = nil
+		})
+		if g.isStaleFor(v, c.Target) {
+			g.changeNow(func(d *Decisions) { d.acceptCopy(v, c.Target) })
 		}
 	}
 }
@@ -232,16 +234,19 @@ func (g *Group) planReady(c Operation) (plan, error) {
 				"and repeat this command with --copied", c.Name, ErrNotReady, s.Name, why.Reason)
 		}
 	}
-	switch {
-	case !g.concernsStateful(c):
+	isInSync := r.Stale == nil && r.Missed == nil && r.Diverged == nil
+	if isInSync || !g.concernsStateful(c) {
+		if len(g.servicesOfReturn(c)) > 0 {
+			return planReturn, nil
+		}
 		return planClear, nil
+	}
+	switch {
 	case r.Stale == nil && r.Missed != nil:
 		return 0, fmt.Errorf("ready %s: %w: it lacks data (%s); sttcp server promote %[1]s makes it primary with the data "+
 			"that it has", c.Name, ErrNotReady, r.Missed.Reason)
-	case r.Stale == nil && r.Diverged != nil:
+	case r.Stale == nil && !c.Copied:
 		return planTrust, nil
-	case r.Stale == nil:
-		return planClear, nil
 	case !g.IsWorking(c.Target):
 		return 0, fmt.Errorf("ready %s: %w", c.Name, errCheckFails)
 	}
@@ -257,18 +262,20 @@ func (g *Group) planReady(c Operation) (plan, error) {
 		return 0, fmt.Errorf("ready %s: %w: it lacks data. If you have copied the primary's data to it since the freeze was complete, "+
 			"state that with --copied", c.Name, ErrNotReady)
 	}
-	return planReturn, nil
+	switch {
+	case r.Stale != nil:
+		return planReturn, nil
+	case !g.replaceable(c.Target):
+		return 0, fmt.Errorf("ready %s: %w: the primary does not work. To go on with the data of %[1]s, use --yes instead of --copied",
+			c.Name, ErrNotReady)
+	}
+	return planDropLegs, nil
 }
 
 // hasCopy reports whether a command states a copy of the data of the stateless service v. If it also concerns stateful services,
 // the operator may have meant only these, unless v is frozen too.
 func (g *Group) hasCopy(c Operation, v int) bool {
 	return c.Copied && (g.Frozen(v) || !g.concernsStateful(c))
-}
-
-// MayReturn reports whether a server is stale, and lacks nothing for its return but passing checks and the operator's word.
-func (g *Group) MayReturn(server int) bool {
-	return g.next == nil && g.stale(server) && g.toFreeze(None) == ""
 }
 
 // IsWorking reports whether a server has passed its last check for all stateful services.
@@ -278,9 +285,6 @@ func (g *Group) IsWorking(server int) bool { return g.worksSince(server, time.Ti
 func (g *Group) IsDown(service, server int) bool {
 	return g.programDecisions(service, server).Down != ""
 }
-
-// Returning returns the stale server that is returning, or None. The data plane already opens legs at it.
-func (g *Group) Returning() int { return g.joining }
 
 // toFreeze returns the commands that an operator must use to freeze the remaining stateful services, except one or None.
 func (g *Group) toFreeze(except int) string {
@@ -351,9 +355,6 @@ func (g *Group) Cost(c Operation, loads [][]Load) ([]string, error) {
 	case planReturn:
 		return g.returnCost(c, loads), nil
 	case planTrust:
-		if c.Copied {
-			return []string{fmt.Sprintf("Server %s may become primary again. This ends a freeze.", name)}, nil
-		}
 		return []string{
 			fmt.Sprintf("Server %s may become primary, although its responses differed (%s).",
 				name, g.decided.Servers[c.Target].Diverged.Reason),
@@ -363,23 +364,6 @@ func (g *Group) Cost(c Operation, loads [][]Load) ([]string, error) {
 		return g.statelessCost(c, loads), nil
 	}
 	return nil, nil
-}
-
-// returnCost returns the consequences of a stale server's return.
-func (g *Group) returnCost(c Operation, loads [][]Load) []string {
-	var cost []string
-	for v := range g.statefulServices() {
-		s := g.catalog[v]
-		without := loads[v][c.Target].Without
-		if s.Config.HasSession() {
-			cost = append(cost, fmt.Sprintf("Service %s: %d connections do not include %s. It joins them; those that it cannot join "+
-				"are closed.", s.Name, without, c.Name))
-		} else {
-			cost = append(cost, fmt.Sprintf("Service %s has no session: %d connections that do not include %s will be closed "+
-				"as soon as they are idle.", s.Name, without, c.Name))
-		}
-	}
-	return append(cost, "The freeze ends.")
 }
 
 // statelessCost returns the consequences of drain or maint for each stateless service that it concerns. Which connections

@@ -12,6 +12,7 @@ import (
 // step makes one random event happen. `faults` determines whether this can be a fault.
 func (w *world) step(faults bool) {
 	w.now = w.now.Add(time.Millisecond)
+	w.wake()
 	s, c := w.rng.IntN(2), w.rng.IntN(len(w.clients))
 	if faults && w.rng.IntN(w.calm) == 0 {
 		w.fault(s, c)
@@ -70,6 +71,11 @@ func (w *world) recover() {
 		}
 	}
 	r := w.group.decided
+	for v, s := range r.Services {
+		if s.FreezeLimit > 0 {
+			w.fail("the freeze of service %d has outlasted its limit", v)
+		}
+	}
 	diverged := slices.ContainsFunc(r.Servers, func(s ServerDecisions) bool { return s.Diverged != nil })
 	if w.active[0] == None && !(diverged && r.Servers[r.Primary].Missed != nil) {
 		w.fail("no server is active at the end")

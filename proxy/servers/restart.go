@@ -50,7 +50,7 @@ func (e Disconnected) apply(g *Group) {
 func (g *Group) suspect(v, i int, probe probeState) {
 	g.renewSuspicion(v, i, suspicion{probe: probe})
 	g.revoke(i)
-	if i == g.joining {
+	if g.returnsToStateful(i) {
 		g.setMissed(i, "it may have been restarted after the data was copied")
 	}
 }

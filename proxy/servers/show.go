@@ -135,11 +135,13 @@ func (g *Group) emitUse(v, i int, state conn.ServerState) {
 // serverState returns what server i must get of service v. anyServes is true if a server can get new connections.
 func (g *Group) serverState(v, i int, anyServes bool) conn.ServerState {
 	switch {
+	case i == g.joining && g.ReturnsTo(v): // only its health counts
 	case !g.catalog[v].Config.Stateful:
 		return g.statelessState(v, i, anyServes)
-	case g.stale(i) && i != g.joining:
+	case g.stale(i):
 		return conn.ServerOut
-	case g.programDecisions(v, i).Down != "":
+	}
+	if g.IsDown(v, i) {
 		return conn.ServerDown
 	}
 	return conn.ServerUp

@@ -19,6 +19,7 @@ var serverNames = []string{"s1", "s2"}
 // with a Group. Each method for an event makes one event happen, or returns false if it is impossible now.
 type world struct {
 	rng      *rand.Rand
+	limits   *rand.Rand // chooses the time limits of freezes, and what an operator does about a divergence
 	now      time.Time
 	services catalog.Group
 	calm     int  // average number of steps between two faults; 0: there are no faults
@@ -53,6 +54,7 @@ type world struct {
 	checks  []Check
 	counts  []Count
 	probes  []Probe
+	wakes   []Wake
 	writes  []Decisions
 	closing int  // connections without this server are being closed, or None
 	mayJoin bool // the server joins them instead if it can
@@ -112,6 +114,7 @@ func (l *leg) pending(write uint64) uint64 {
 func newWorld(seed uint64, verbose bool) *world {
 	w := &world{verbose: verbose, rng: rand.New(rand.NewPCG(seed, 17)), now: time.Unix(1e9, 0), closing: None, seen: map[string]int{}, reported: map[Report]time.Time{}}
 	w.smart, w.calm, w.kinds = w.rng.IntN(2) == 0, 5+w.rng.IntN(40), uint(w.rng.Uint32()|w.rng.Uint32())
+	w.limits = rand.New(rand.NewPCG(seed, 18))
 	w.busy = w.rng.IntN(9)
 	w.services = groupOf(serverNames, configs.Service{Name: "db", Stateful: true, Legs: 2}, configs.Service{Name: "api", Stateful: true, Legs: 2})
 	for s := range w.hosts {
@@ -481,6 +484,7 @@ func (w *world) boot() {
 func (w *world) startDaemon(active int) {
 	var effects []Effect
 	w.inbox, w.checks, w.counts, w.probes, w.closing = nil, nil, nil, nil, None
+	w.wakes = nil
 	clear(w.reported)
 	w.group, effects = New(w.services, recall(w.disk, w.services, w.now), Start{Plane: fmt.Sprint("p", w.planes), Active: active}, w.now)
 	if !w.diskUsed {
@@ -637,6 +641,8 @@ func (w *world) do(e Effect) {
 		w.checks = append(w.checks, e)
 	case Count:
 		w.counts = append(w.counts, e)
+	case Wake:
+		w.wakes = append(w.wakes, e)
 	case Doubt:
 		w.doubt(e.Server)
 	case Probe:
@@ -647,6 +653,9 @@ func (w *world) do(e Effect) {
 		}
 	case LossAccepted:
 		w.hosts[e.Server].lost = false
+		if w.group.CopySource(0, 1-e.Server) != None {
+			w.fail("s%d has lost data, and is the source for a copy", e.Server+1)
+		}
 	case Close:
 		w.closing, w.mayJoin = e.Server, false
 	case Join:
@@ -756,6 +765,15 @@ func (w *world) check() bool {
 	}
 	w.inbox = append(w.inbox, e, Health{Service: c.Service, Server: c.Server, Up: ok, Reason: "a check failed"})
 	return true
+}
+
+// wake reports the timers that are due.
+func (w *world) wake() {
+	all := len(w.wakes)
+	w.wakes = slices.DeleteFunc(w.wakes, func(e Wake) bool { return !w.now.Before(e.At) })
+	if len(w.wakes) < all && w.group != nil {
+		w.inbox = append(w.inbox, Woken{})
+	}
 }
 
 func (w *world) doubt(s int) {
@@ -891,10 +909,12 @@ func (w *world) operate() bool {
 	return w.operation(c)
 }
 
-// repair carries out the operator's next step to bring a stale server back.
+// repair carries out the operator's next step to bring a stale or diverged server back.
 func (w *world) repair() bool {
 	s := 1 - w.primary()
-	if w.group == nil || w.disk.Servers[s].Stale == nil || !w.reaches(s) || w.hosts[s].hung {
+	repairsDiverged := w.disk.Servers[s].Diverged != nil && w.limits.IntN(2) == 0
+	needsCopy := w.disk.Servers[s].Stale != nil || repairsDiverged
+	if w.group == nil || !needsCopy || !w.reaches(s) || w.hosts[s].hung {
 		return false
 	}
 	for v := range w.frozen {
@@ -910,6 +930,9 @@ func (w *world) repair() bool {
 
 func (w *world) operation(c Operation) bool {
 	c.Name = serverNames[c.Target]
+	if c.Action == FreezeService && w.limits.IntN(2) == 0 {
+		c.Limit = time.Duration(1+w.limits.IntN(100)) * time.Millisecond
+	}
 	if _, err := w.group.Cost(c, w.loads()); err != nil && !errors.Is(err, ErrLastServer) && !errors.Is(err, ErrNotReady) {
 		w.fail("cost: %v", err)
 	}
@@ -932,11 +955,13 @@ func (w *world) operation(c Operation) bool {
 // executed all requests.
 func (w *world) copyData(s int) bool {
 	p := w.primary()
-	if s == p || !w.frozen[0] || !w.frozen[1] || w.mode[s] != conn.ServerOut || w.hosts[p].kernel != 0 || !w.hosts[p].up {
+	needsCopy := w.mode[s] == conn.ServerOut || w.disk.Servers[s].Diverged != nil
+	if s == p || !w.frozen[0] || !w.frozen[1] || !needsCopy || w.hosts[p].kernel != 0 || !w.hosts[p].up {
 		return false
 	}
 	for _, c := range w.clients {
-		if c.open && c.legs[p].pending(1) != 0 {
+		isOnItsWay := c.waiting && c.legs[s].on && c.legs[s].got && !c.legs[p].got
+		if c.open && (c.legs[p].pending(1) != 0 || isOnItsWay) {
 			return false
 		}
 	}

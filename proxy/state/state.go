@@ -74,14 +74,14 @@ func (t Task) Joins() bool { return t.Kind != NoTask && t.Kind != Settle }
 // Of returns the state of one of a group's services. task is that of a running operation; the return of a stale server
 // goes before it.
 func Of(s *catalog.Service, g *servers.Group, task Task, now time.Time) *Service {
-	if returning := g.Returning(); returning != servers.None && s.Config.Stateful {
-		task = Task{Kind: SwitchOn, Server: s.Servers[returning].ID}
+	if g.ReturnsTo(s.Index) {
+		task = Task{Kind: SwitchOn, Server: s.Servers[g.Returning()].ID}
 	}
 	states := make([]Server, len(s.Servers))
 	for i := range states {
 		states[i] = Server{
 			Status: g.Status(s.Index, i), Use: g.Use(s.Index, i), AdminState: g.AdminState(s.Index, i),
-			IsDown: g.IsDown(s.Index, i), IsTried: g.IsTried(s.Index, i), IsWorking: g.IsWorking(i), MayReturn: g.MayReturn(i),
+			IsDown: g.IsDown(s.Index, i), IsTried: g.IsTried(s.Index, i), IsWorking: g.IsWorking(i), MayReturn: g.MayReturn(s.Index, i),
 			IsUnreachable: g.Health(s.Index, i).Failure == servers.CheckUnreachable,
 		}
 		if source := g.CopySource(s.Index, i); source != servers.None {

@@ -74,8 +74,8 @@ The command waits until no connection needs the server, and lists those that sti
 without a session it waits only with --timeout.`
 	aboutReady = `
 The command waits until every open connection that can join has a leg at the server, and lists the
-others. Those of a stateful service are closed. It fails if a stateful server is not up in the end.
-It refuses a copy if a client has got a response since the freeze was complete.`
+others. Those of a stateful or a frozen FTP service are closed. It fails if a stateful server is not up
+in the end. It refuses a copy if a client has got a response since the freeze was complete.`
 	aboutFreeze = `
 The command waits until each request has a response, and with a session until each transaction has
 ended. If some do not within the timeout, all continue, and the command lists them and fails. With

@@ -1,0 +1,136 @@
+package servers
+
+import (
+	"fmt"
+	"slices"
+)
+
+// This file contains the return of a stale server that has got a copy of the data. The services stay frozen, and the server stays
+// stale, until each connection has a leg at the server or is closed. Otherwise the server would miss the next write.
+
+// MayReturn reports whether server i is stale for service v, and lacks nothing for its return but passing checks and the operator's word.
+func (g *Group) MayReturn(v, i int) bool {
+	if g.next != nil || !g.isStaleFor(v, i) {
+		return false
+	}
+	if g.catalog[v].Config.Stateful {
+		return g.toFreeze(None) == ""
+	}
+	// No server joins an SSH connection, and two legs cannot include a third server. To close connections would not help there.
+	hasLegAtEachServer := g.catalog[v].Config.FTPPort() != 0 && g.legs(v) == len(g.servers)
+	return hasLegAtEachServer && g.Frozen(v)
+}
+
+// Returning returns the stale server that is returning, or None. The data plane already opens legs at it.
+func (g *Group) Returning() int { return g.joining }
+
+// ReturnsTo reports whether a server is returning to service v.
+func (g *Group) ReturnsTo(v int) bool {
+	return g.joining != None && slices.Contains(g.joinedServices, v)
+}
+
+// returnsToStateful reports whether server i is returning to the stateful services.
+func (g *Group) returnsToStateful(i int) bool {
+	return i == g.joining && slices.ContainsFunc(g.statefulIndexes, g.ReturnsTo)
+}
+
+// servicesOfReturn returns the services to which a command would make its server return.
+func (g *Group) servicesOfReturn(c Operation) (services []int) {
+	for _, s := range g.concerned(c) {
+		if c.Copied && g.MayReturn(s.Index, c.Target) {
+			services = append(services, s.Index)
+		}
+	}
+	return services
+}
+
+func (g *Group) beginReturn(c Operation) {
+	i := c.Target
+	g.joining = i
+	g.joinedServices = g.servicesOfReturn(c)
+	g.emit(Join{i})
+	if !g.returnsToStateful(i) {
+		g.clearAdminState(c)
+		return
+	}
+	g.acceptCopies(c)
+	g.changeNow(func(d *Decisions) {
+		d.Servers[i].Missed = nil
+		d.Servers[i].Programs = g.inSync(i).Programs
+	})
+}
+
+// continueReturn cancels the return if the server has failed, or its copy of the data is no longer up to date. It also
+// ends the return when the server is in sync.
+func (g *Group) continueReturn() {
+	i := g.joining
+	if i == None {
+		return
+	}
+	for _, v := range g.joinedServices {
+		hasFailed := g.IsDown(v, i)
+		if g.catalog[v].Config.Stateful {
+			hasFailed = g.decided.Servers[i].Missed != nil
+		}
+		if hasFailed || !g.isStaleFor(v, i) || !g.Frozen(v) {
+			g.joining = None
+		}
+	}
+}
+
+// finishReturn puts the returning server in sync when all connections include it, unless its copy is out of date.
+func (g *Group) finishReturn(loads [][]Load) {
+	i := g.joining
+	var load Load
+	for _, v := range g.joinedServices {
+		load.add(loads[v][i])
+	}
+	switch {
+	case load.Unsettled:
+		g.joining = None
+	case load.Without > 0:
+	case !g.returnsToStateful(i):
+		g.changeNow(g.putInSync)
+	case !g.suspected(i) && g.decided.Servers[i].Missed == nil:
+		g.changeWhenStored(g.putInSync)
+	}
+}
+
+// putInSync makes the decision that ends a return.
+func (g *Group) putInSync(d *Decisions) {
+	i := g.joining
+	if g.returnsToStateful(i) {
+		d.Servers[i] = g.inSync(i)
+		d.BeforeEdit = nil
+		if d.Servers[d.Primary].Stale != nil {
+			d.Primary = i
+		}
+	}
+	for _, v := range g.joinedServices {
+		d.acceptCopy(v, i)
+	}
+}
+
+// acceptCopy records that server i has the data of service v, and ends the freeze in which they were copied.
+func (d *Decisions) acceptCopy(v, i int) {
+	d.Servers[i].Programs[v].Stale = nil
+	d.clearLoss(v)
+	d.thaw(v)
+}
+
+// returnCost returns the consequences of a stale server's return.
+func (g *Group) returnCost(c Operation, loads [][]Load) []string {
+	var cost []string
+	for _, v := range g.servicesOfReturn(c) {
+		s := g.catalog[v]
+		without := loads[v][c.Target].Without
+		if s.Config.HasSession() {
+			cost = append(cost, fmt.Sprintf("Service %s: %d connections do not include %s. It joins them; those that it cannot join "+
+				"are closed.", s.Name, without, c.Name))
+		} else {
+			cost = append(cost, fmt.Sprintf("Service %s has no session: %d connections that do not include %s will be closed "+
+				"as soon as they are idle.", s.Name, without, c.Name))
+		}
+	}
+	return append(cost, "The freeze ends.")
+}

@@ -38,13 +38,10 @@ func (s *Service) HasTransactions() bool {
 // CanSerialize reports whether serialize: true is valid for the service.
 func (s *Service) CanSerialize() bool { return s.Stateful && s.SSH == nil }
 
-// serialize checks the keys serialize and serialize_timeout.
+// serialize checks the key serialize.
 func (k *checker) serialize(s located) {
 	if s.Serialize && !s.CanSerialize() {
-		k.at(s.path+".serialize", "true needs stateful: true, and does not work with ssh; "+
-			"remove the key, or set stateful: true if each server has its own data")
-	}
-	if !s.Serialize && s.SerializeTimeout > 0 {
-		k.at(s.path+".serialize_timeout", "has no effect without serialize: true; add that key, or remove this key")
+		k.at(s.path+".serialize", "true needs stateful: true, with which both servers execute every write, "+
+			"and does not work with ssh; remove the key")
 	}
 }

@@ -8,6 +8,7 @@ virtual_ips:
         ports: [1883]
         protocol: tcp
         stateful: true          # a publisher and its subscribers need the same broker
+        serialize: true         # clients may share data; one slow request delays all clients
         servers:
           - {name: s1, address: 10.9.0.11}
           - {name: s2, address: 10.9.0.12}

@@ -8,6 +8,7 @@ virtual_ips:
         ports: [6379]
         protocol: redis         # replays AUTH, SELECT and the like at a server that returns; its check notices a restart
         stateful: true
+        serialize: true         # clients may share data; one slow request delays all clients
         servers:
           - {name: s1, address: 10.9.0.11}
           - {name: s2, address: 10.9.0.12}

@@ -35,12 +35,14 @@ type tokens struct {
 	inject   func(conn.ID, conn.Origin, int, injected) error
 
 	byService map[uint16]*order.Queue
+	now       time.Duration // see beginBatch
 	wait      time.Duration // from the last call of serve until the next call is due; 0: no packet waits
 }
 
 func (all *tokens) of(service uint16) *order.Queue {
 	if all.byService[service] == nil {
 		all.byService[service] = &order.Queue{}
+		all.beginBatch()
 	}
 	return all.byService[service]
 }
@@ -50,7 +52,16 @@ func (t *table) token(service uint16) *planeToken { return &t.globals.Token[serv
 // add handles EventEarly.
 func (all *tokens) add(service uint16, early conn.Early) {
 	client, _ := all.table.entries[early.ID.Slot].CallerAddrs()
-	all.of(service).Add(order.Packet{Early: early, Client: client.Addr(), Since: exactClock()})
+	q := all.of(service)
+	q.Add(order.Packet{Early: early, Client: client.Addr(), Since: all.now})
+}
+
+// beginBatch must precede the events before each call of serve. A turn times out only if these events show that nothing has
+// happened until now, however late the daemon is afterwards.
+func (all *tokens) beginBatch() {
+	if len(all.byService) > 0 { // the clock costs a system call
+		all.now = exactClock()
+	}
 }
 
 // serve moves each token whose turn is over.
@@ -68,12 +79,11 @@ func (all *tokens) serveQueue(service uint16, q *order.Queue, h Handler) time.Du
 	token, timeouts := all.table.token(service), all.services.get(service).Serialize
 	for !q.IsEmpty() {
 		atomic.StoreUint32(&token.HasQueue, 1) // first, so that each later change of the turn wakes the daemon
-		now := exactClock()                    // before the token is read, so that a delay here is not taken for silence
 		current := turn(atomic.LoadUint64(&token.Turn))
 		holder := all.holder(token, current, h)
-		switch d := q.Step(now, holder, timeouts); d.Action {
+		switch d := q.Step(all.now, holder, timeouts); d.Action {
 		case order.Wait:
-			return d.Until - now
+			return d.Until - all.now
 		case order.Probe:
 			all.probe(holder.ID)
 		default:

@@ -22,6 +22,8 @@ const (
 	grantTimeout = 10 * time.Millisecond
 	// ackTimeout is the wait for a client's delayed acknowledgement, which takes up to 200 ms.
 	ackTimeout = 250 * time.Millisecond
+	// stepEvery is the longest time between two steps. A longer time shows that the daemon was late.
+	stepEvery = 20 * time.Millisecond
 	// minTurn is the least time for which new data keep a turn going, if the timeouts are shorter.
 	minTurn = 100 * time.Millisecond
 )
@@ -71,7 +73,7 @@ type Decision struct {
 type turn struct {
 	holder   conn.ID
 	began    time.Duration // when the first other connection had to wait for this holder; 0: there is no turn
-	excused  time.Duration // for how long the turn has waited for a server
+	excused  time.Duration // for how long the turn has waited for a server or for the daemon
 	seenAt   time.Duration // time of the last step
 	wasLate  bool          // at the last step, the turn waited for a server
 	probedAt time.Duration // Holder.ActiveAt at the last probe
@@ -92,7 +94,7 @@ func (q *Queue) Step(now time.Duration, h Holder, timeouts Timeouts) Decision {
 		return Decision{Action: then, To: q.next()}
 	}
 	if h.State != conn.TurnUnacknowledged || q.turn.probedAt == h.ActiveAt {
-		return Decision{Action: Wait, Until: end}
+		return Decision{Action: Wait, Until: min(end, now+stepEvery)}
 	}
 	if due := h.ActiveAt + probeAfter; now < due {
 		return Decision{Action: Wait, Until: min(due, end)}
@@ -104,10 +106,12 @@ func (q *Queue) Step(now time.Duration, h Holder, timeouts Timeouts) Decision {
 // observe begins a turn for a new holder, and adds up the time that is not the holder's fault.
 func (t *turn) observe(now time.Duration, h Holder) {
 	if t.began == 0 || t.holder != h.ID {
-		*t = turn{holder: h.ID, began: now}
+		*t = turn{holder: h.ID, began: now, seenAt: now}
 	}
 	if t.wasLate {
 		t.excused += now - t.seenAt
+	} else {
+		t.excused += max(0, now-t.seenAt-stepEvery)
 	}
 	t.seenAt = now
 	t.wasLate = h.awaitsServer()

@@ -95,6 +95,8 @@ service.servers, with one leg: {values: [[*s1, *s2, *s3], [*s3]], with: *http}
 service.servers, stateful: {values: [[*s2, *s1], [*s1, *s3]], with: {service.stateful: true, cluster.voters: [g1, g2, w1]}}
 service.legs: {values: [1, 2]}
 service.stateful: {values: [true, false], with: {cluster.voters: [g1, g2, w1]}}
+service.serialize: {values: [true, false], with: &stateful {service.stateful: true, cluster.voters: [g1, g2, w1]}}
+service.serialize_timeout: {values: [10ms, 2s], with: {<<: *stateful, service.serialize: true}}
 service.acknowledge: {values: [[shared_state], [needs_two_legs, shared_state]]}
 service.rejoin: {values: [manual, auto]}
 service.balance: {values: [roundrobin, leastconn, source], with: *http}

@@ -20,6 +20,7 @@ import (
 	"sttcp/cmd/admin"
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/front/keys"
+	"sttcp/proxy/order"
 	"sttcp/proxy/protocol/session"
 	"sttcp/proxy/status"
 	"sttcp/takeover/notify"
@@ -45,7 +46,7 @@ func example() admin.Status {
 			{Name: "g3", Role: "gateway", Version: "1.1", Connected: true},
 		},
 		Services: []status.Service{{
-			Name: "web", VirtualIP: "front", Termination: "tls", Connections: 10, ProtectedConnections: 11, HalfOpen: 13, Queued: 12, Accepted: 14, BytesIn: 1 << 40, BytesOut: 19, DuplicateWrites: 77, Drifts: 78, Ended: map[string]uint64{"client_closed": 25},
+			Name: "web", VirtualIP: "front", Termination: "tls", Connections: 10, ProtectedConnections: 11, HalfOpen: 13, Queued: 12, Accepted: 14, BytesIn: 1 << 40, BytesOut: 19, DuplicateWrites: 77, Drifts: 78, Turns: order.Counts{Waits: 79, WaitSeconds: 0.5, Timeouts: 80}, Ended: map[string]uint64{"client_closed": 25},
 			Joins: &status.JoinCounts{Joined: 40, Failed: map[string]uint64{"refused": 41}, Sessions: 42, JournalBytes: 43},
 		}},
 		Protection: []status.ServiceProtection{{

@@ -1,0 +1,137 @@
+package stateful
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"sttcp/e2e/lab"
+	"sttcp/e2e/rig"
+	"sttcp/e2e/world"
+)
+
+// sharers are clients that increment one counter.
+type sharers struct {
+	*world.World
+	clients []*rig.Client
+	numbers sync.Map // that clients have got
+}
+
+func startSerialized(t *testing.T, server world.StartServer, port int, keys string) *sharers {
+	w := world.New(t, lab.Options{})
+	w.Serve(server)
+	w.MustStart(rig.Config{Services: []rig.Service{{Name: "db", Ports: fmt.Sprint(port), Extra: "stateful: true\nserialize: true\n" + keys}}})
+	return &sharers{World: w}
+}
+
+// add starts a client. It fails if another client has got the same number.
+func (s *sharers) add(increment func() (string, error)) {
+	s.clients = append(s.clients, rig.Repeat(0, func() error {
+		number, err := increment()
+		if _, isTaken := s.numbers.LoadOrStore(number, true); err == nil && isTaken {
+			return fmt.Errorf("two clients have got %q", number)
+		}
+		return err
+	}))
+}
+
+// addRedis starts clients that send some commands and an INCR at once.
+func (s *sharers) addRedis(clients int, commands ...string) {
+	for n := range clients {
+		c := s.Dial(world.VIP(n%2 == 1), 6379)
+		s.add(func() (reply string, err error) {
+			err = c.Send("%sINCR counter\r\n", strings.Join(commands, ""))
+			for i := 0; i <= len(commands) && err == nil; i++ {
+				reply, err = world.ReadReply(c)
+			}
+			return reply, err
+		})
+	}
+}
+
+// goOn waits until each client has got further numbers.
+func (s *sharers) goOn() {
+	s.Helper()
+	for _, c := range s.clients {
+		s.Must(c.Reach(s.Ctx, c.Value()+30))
+	}
+}
+
+// outlast causes faults that must not cost the backup. At last it kills the primary, which no client may notice.
+func (s *sharers) outlast() {
+	s.goOn()
+	s.Must(rig.Paused.For(s.Ctx, &s.Scene, s.Lab.Host("s2"), 1500*time.Millisecond))
+	s.goOn()
+	s.Cause(rig.Reloaded, s.Gateway.Host)
+	s.goOn()
+	s.Must(rig.DaemonKilled.For(s.Ctx, &s.Scene, s.Gateway.Host, time.Second))
+	s.goOn()
+	s.WaitStates("s1 up, s2 up")
+	if turns := s.Service("db").Turns; turns.Waits == 0 || turns.WaitSeconds == 0 {
+		s.Errorf("the waits are not counted: %+v", turns)
+	}
+	s.Cause(rig.Killed, s.PrimaryHost())
+	s.goOn()
+	s.End(s.clients...)
+}
+
+func TestSerializedCounter(t *testing.T) {
+	s := startSerialized(t, rig.StartRedis, 6379, "protocol: redis\nserialize_timeout: 1s")
+	s.addRedis(4)
+	s.addRedis(2, "INCR counter\r\n", "INCR counter\r\n")
+	s.outlast()
+}
+
+func TestSerializedTransactions(t *testing.T) {
+	s := startSerialized(t, rig.StartPostgres, 5432, "protocol: postgres")
+	for n := range 4 {
+		c := rig.Postgres{Conn: s.Dial(lab.VIP4, 5432)}
+		s.Must(c.Login("postgres"))
+		if n == 0 {
+			_, err := c.Query("create table counter as select 0 n")
+			s.Must(err)
+		}
+		s.add(func() (string, error) {
+			_, beginErr := c.Query("begin")
+			number, err := c.Query("update counter set n = n + 1 returning n")
+			_, commitErr := c.Query("commit")
+			return number, errors.Join(beginErr, err, commitErr)
+		})
+	}
+	s.outlast()
+}
+
+// TestSerializedNuisances lets clients share a counter beside clients whose requests never end. Only the request that blocks may
+// wait for the timeout.
+func TestSerializedNuisances(t *testing.T) {
+	s := startSerialized(t, rig.StartRedis, 6379, "protocol: redis\nserialize_timeout: 3s")
+	s.addRedis(2)
+	s.addRedis(2, world.RESP("SET", "large", strings.Repeat("x", 300_000)))
+	s.goOn()
+	half := s.DialRedis()
+	s.Must(half.Send("*2\r\n$4\r\nECHO\r\n$9999999\r\n"))
+	s.clients = append(s.clients, rig.Repeat(time.Millisecond, func() error { return half.Send("x") }))
+	s.Must(s.DialRedis().Send("GET large\r\n")) // and does not read
+	s.goOn()
+	s.Must(s.DialRedis().Send("BRPOP nothing 0\r\n"))
+	s.goOn()
+	s.End(s.clients...)
+	s.WaitStates("s1 up, s2 up")
+	if got := s.Service("db").Turns.Timeouts; got != 1 {
+		t.Errorf("%d turns have timed out, want 1", got)
+	}
+}
+
+// TestSerializedWithoutDaemon lets two clients alternate while the data plane alone moves the token.
+func TestSerializedWithoutDaemon(t *testing.T) {
+	t.Parallel()
+	s := startSerialized(t, rig.StartRedis, 6379, "protocol: redis")
+	clients := []*rig.Conn{s.DialRedis(), s.DialRedis()}
+	s.Cause(rig.DaemonKilled, s.Gateway.Host)
+	for n := range 10 {
+		s.Must(world.AskRedis(clients[n%2], fmt.Sprint(n+1), "INCR", "counter"))
+	}
+}

@@ -1,0 +1,39 @@
+package session
+
+import (
+	"slices"
+	"testing"
+
+	"sttcp/configs"
+)
+
+func TestActivity(t *testing.T) {
+	const redis, postgres, ftp = configs.FramingRedis, configs.FramingPostgres, configs.FramingFTP
+	loggedIn := func(turns ...string) []string { return slices.Concat(pgTestLogin, turns) }
+	for _, c := range []struct {
+		name    string
+		framing configs.Framing
+		turns   []string
+		want    Activity
+	}{
+		{"half a request", redis, []string{"*2\r\n$3\r\nGET"}, Idle},
+		{"a request and a half", redis, []string{resp("INCR a") + "*2\r\n"}, Executing},
+		{"half of a pipeline is answered", redis, []string{resp("INCR a", "INCR a"), ":1\r\n"}, Executing},
+		{"the response has begun", redis, []string{resp("GET a"), "$99999\r\nx"}, Idle},
+		{"an earlier response has begun", redis, []string{resp("GET a", "INCR b"), "$99999\r\nx"}, Executing},
+		{"BRPOP", redis, []string{resp("brpop a 0", "PING")}, Blocking},
+		{"MULTI", redis, []string{resp("MULTI"), "+OK\r\n"}, Idle},
+		{"MONITOR", redis, []string{resp("MONITOR")}, Unframed},
+		{"the server asks for a password", postgres, pgTestLogin[:4], Idle},
+		{"a query", postgres, loggedIn(pg('Q', "select 1")), Executing},
+		{"BEGIN", postgres, loggedIn(pg('Q', "begin"), pgDone("T", "BEGIN")), InTransaction},
+		{"END", postgres, loggedIn(pg('Q', "begin"), pgDone("T", "BEGIN"), pg('Q', "end"), pgDone("I", "COMMIT")), Idle},
+		{"no Sync yet", postgres, loggedIn(pgParseOf("", "select 1") + pgRun("")), InTransaction},
+		{"DELE", ftp, crlf("", "220 hi", "DELE a"), Executing},
+		{"a transfer", ftp, crlf("", "220 hi", "STOR a", "150 go on"), Blocking},
+	} {
+		if got := play(loginRules(c.framing), c.turns, atOnce).Activity(); got != c.want {
+			t.Errorf("%s, %s: activity %d, want %d", c.framing, c.name, got, c.want)
+		}
+	}
+}

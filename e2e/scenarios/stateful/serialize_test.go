@@ -3,6 +3,7 @@ package stateful
 import (
 	"errors"
 	"fmt"
+	"net/netip"
 	"strings"
 	"sync"
 	"testing"
@@ -16,16 +17,21 @@ import (
 // sharers are clients that increment one counter.
 type sharers struct {
 	*world.World
+	vip     netip.Addr
 	clients []*rig.Client
 	numbers sync.Map // that clients have got
 }
 
-func startSerialized(t *testing.T, server world.StartServer, port int, keys string) *sharers {
+func startSerialized(t *testing.T, server world.StartServer, service rig.Service) *sharers {
 	w := world.New(t, lab.Options{})
 	w.Serve(server)
-	w.MustStart(rig.Config{Services: []rig.Service{{Name: "db", Ports: fmt.Sprint(port), Extra: "stateful: true\nserialize: true\n" + keys}}})
-	return &sharers{World: w}
+	service.Name = "db"
+	service.Extra += "\nstateful: true\nserialize: true"
+	w.MustStart(rig.Config{Services: []rig.Service{service}})
+	return &sharers{World: w, vip: world.VIP(service.IPv6)}
 }
+
+func (s *sharers) dialRedis() *rig.Conn { return s.Dial(s.vip, 6379) }
 
 // add starts a client. It fails if another client has got the same number.
 func (s *sharers) add(increment func() (string, error)) {
@@ -40,10 +46,10 @@ func (s *sharers) add(increment func() (string, error)) {
 
 // addRedis starts clients that send some commands and an INCR at once.
 func (s *sharers) addRedis(clients int, commands ...string) {
-	for n := range clients {
-		c := s.Dial(world.VIP(n%2 == 1), 6379)
+	for range clients {
+		c := s.dialRedis()
 		s.add(func() (reply string, err error) {
-			err = c.Send("%sINCR counter\r\n", strings.Join(commands, ""))
+			err = c.Send("%s\nINCR counter", strings.Join(commands, "\n"))
 			for i := 0; i <= len(commands) && err == nil; i++ {
 				reply, err = world.ReadReply(c)
 			}
@@ -79,16 +85,16 @@ func (s *sharers) outlast() {
 }
 
 func TestSerializedCounter(t *testing.T) {
-	s := startSerialized(t, rig.StartRedis, 6379, "protocol: redis\nserialize_timeout: 1s")
+	s := startSerialized(t, rig.StartRedis, rig.Service{Ports: "6379", Extra: "protocol: redis\nserialize_timeout: 1s"})
 	s.addRedis(4)
-	s.addRedis(2, "INCR counter\r\n", "INCR counter\r\n")
+	s.addRedis(2, "INCR counter", "INCR counter")
 	s.outlast()
 }
 
 func TestSerializedTransactions(t *testing.T) {
-	s := startSerialized(t, rig.StartPostgres, 5432, "protocol: postgres")
+	s := startSerialized(t, rig.StartPostgres, rig.Service{Ports: "5432", Extra: "protocol: postgres"})
 	for n := range 4 {
-		c := rig.Postgres{Conn: s.Dial(lab.VIP4, 5432)}
+		c := rig.Postgres{Conn: s.Dial(s.vip, 5432)}
 		s.Must(c.Login("postgres"))
 		if n == 0 {
 			_, err := c.Query("create table counter as select 0 n")
@@ -107,16 +113,16 @@ func TestSerializedTransactions(t *testing.T) {
 // TestSerializedNuisances lets clients share a counter beside clients whose requests never end. Only the request that blocks may
 // wait for the timeout.
 func TestSerializedNuisances(t *testing.T) {
-	s := startSerialized(t, rig.StartRedis, 6379, "protocol: redis\nserialize_timeout: 3s")
+	s := startSerialized(t, rig.StartRedis, rig.Service{Ports: "6379", IPv6: true, Extra: "protocol: redis\nserialize_timeout: 3s"})
 	s.addRedis(2)
 	s.addRedis(2, world.RESP("SET", "large", strings.Repeat("x", 300_000)))
 	s.goOn()
-	half := s.DialRedis()
-	s.Must(half.Send("*2\r\n$4\r\nECHO\r\n$9999999\r\n"))
+	half := s.dialRedis()
+	s.Must(half.Send("*2\r\n$4\r\nECHO\r\n$9999999\r"))
 	s.clients = append(s.clients, rig.Repeat(time.Millisecond, func() error { return half.Send("x") }))
-	s.Must(s.DialRedis().Send("GET large\r\n")) // and does not read
+	s.Must(s.dialRedis().Send("GET large")) // and does not read
 	s.goOn()
-	s.Must(s.DialRedis().Send("BRPOP nothing 0\r\n"))
+	s.Must(s.dialRedis().Send("BRPOP nothing 0"))
 	s.goOn()
 	s.End(s.clients...)
 	s.WaitStates("s1 up, s2 up")
@@ -128,8 +134,8 @@ func TestSerializedNuisances(t *testing.T) {
 // TestSerializedWithoutDaemon lets two clients alternate while the data plane alone moves the token.
 func TestSerializedWithoutDaemon(t *testing.T) {
 	t.Parallel()
-	s := startSerialized(t, rig.StartRedis, 6379, "protocol: redis")
-	clients := []*rig.Conn{s.DialRedis(), s.DialRedis()}
+	s := startSerialized(t, rig.StartRedis, rig.Service{Ports: "6379", Extra: "protocol: redis"})
+	clients := []*rig.Conn{s.dialRedis(), s.dialRedis()}
 	s.Cause(rig.DaemonKilled, s.Gateway.Host)
 	for n := range 10 {
 		s.Must(world.AskRedis(clients[n%2], fmt.Sprint(n+1), "INCR", "counter"))

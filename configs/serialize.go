@@ -12,6 +12,9 @@ const (
 	transferTimeout = 50 * time.Millisecond
 )
 
+// SerializeAdvice is for the operator of a stateful service whose servers have come to differ.
+const SerializeAdvice = "If several clients change the same data, set serialize: true, which gives both servers one order of requests"
+
 // SerializeTimeouts returns for how long other clients wait for a response that is due, and for a request that may get no
 // response. Both are 0 without serialize.
 func (s *Service) SerializeTimeouts() (response, silence time.Duration) {
@@ -35,12 +38,15 @@ func (s *Service) HasTransactions() bool {
 	return s.Profile == "postgres" || s.Session.Framing == FramingPostgres
 }
 
-// CanSerialize reports whether serialize: true is valid for the service.
-func (s *Service) CanSerialize() bool { return s.Stateful && s.SSH == nil }
+// canSerialize reports whether serialize: true is valid for the service.
+func (s *Service) canSerialize() bool { return s.Stateful && s.SSH == nil }
+
+// IsUnordered reports whether serialize: true is valid for the service, and is not set.
+func (s *Service) IsUnordered() bool { return s.canSerialize() && !s.Serialize }
 
 // serialize checks the key serialize.
 func (k *checker) serialize(s located) {
-	if s.Serialize && !s.CanSerialize() {
+	if s.Serialize && !s.canSerialize() {
 		k.at(s.path+".serialize", "true needs stateful: true, with which both servers execute every write, "+
 			"and does not work with ssh; remove the key")
 	}

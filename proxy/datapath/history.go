@@ -40,8 +40,7 @@ func (r *Replication) addHistories(b *batch, all bool) {
 		if !d.table.servesAny(&s) {
 			continue
 		}
-		now, err := monotonic()
-		if err == nil && len(s.Destinations) > 0 {
+		if now := monotonic(); len(s.Destinations) > 0 {
 			b.add(&replica.Batch{Histories: []*replica.History{{
 				Service: replica.NewEndpoint(s.address()), DifferedAge: ageOf(now, h.differed), ShiftedAge: ageOf(now, h.shifted),
 			}}})

@@ -100,10 +100,7 @@ func (l *loader) preparePins(reused map[string]*ebpf.Map, now layout) error {
 }
 
 func (l *loader) setConstants(spec *ebpf.CollectionSpec) error {
-	now, err := monotonic()
-	if err != nil {
-		return err
-	}
+	now := monotonic()
 	return errors.Join(
 		spec.Variables[planeVarSlots].Set(uint32(l.cfg.Connections)),
 		spec.Variables[planeVarFlowBuckets].Set(spec.Maps[planeMapFlows].MaxEntries),

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"sttcp/configs"
 )
 
 // Redundancy describes whether a service's connections would survive the loss of any one server now. With one leg, it
@@ -199,7 +201,7 @@ func (g *Group) backupProblem(v int) (Redundancy, bool) {
 			return Redundancy{}, false
 		}
 		if st.State != Up && first.Reason == "" {
-			first = Redundancy{Reason: fmt.Sprintf("%s is %s: %s", name, st.State, st.Reason), Help: g.remedy(v, i, st.State)}
+			first = Redundancy{Reason: fmt.Sprintf("%s is %s: %s", name, st.State, st.Reason), Help: g.remedy(v, i, st.State) + g.orderAdvice(v, st)}
 		}
 	}
 	return first, first.Reason != ""
@@ -236,6 +238,15 @@ func (g *Group) remedy(v, i int, st State) string {
 			"sttcp server ready %[1]s --yes. To see what differs: sttcp compare %[3]s", server, copyData, g.catalog[v].Name)
 	}
 	return ready
+}
+
+// orderAdvice returns a further sentence for a remedy if the order of requests may have cost the service its backup.
+func (g *Group) orderAdvice(v int, st Status) string {
+	mayBeOrder := st.State == Diverged || st.Reason == problemText[Lags]
+	if !mayBeOrder || !g.catalog[v].Config.IsUnordered() {
+		return ""
+	}
+	return ". " + configs.SerializeAdvice
 }
 
 // drift returns that a service is unverified, because one of its servers may have other data. ok is false if none may.

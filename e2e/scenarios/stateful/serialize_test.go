@@ -141,3 +141,14 @@ func TestSerializedWithoutDaemon(t *testing.T) {
 		s.Must(world.AskRedis(clients[n%2], fmt.Sprint(n+1), "INCR", "counter"))
 	}
 }
+
+// TestUnserializedCounter is the control: the same clients lose the backup without the key, and the status advises the key.
+func TestUnserializedCounter(t *testing.T) {
+	s := &sharers{World: world.New(t, lab.Options{}), vip: lab.VIP4}
+	s.Serve(rig.StartRedis)
+	s.MustStart(rig.Config{Services: []rig.Service{{Name: "db", Ports: "6379", Extra: "stateful: true\nprotocol: redis"}}})
+	s.addRedis(8)
+	s.WaitStates("s1 up, s2 diverged")
+	s.WantOutput(s.Service("db").Help, "serialize: true")
+	s.End(s.clients...)
+}

@@ -378,6 +378,9 @@ func (c *Comparison) printAdvice() {
 		if c.settings.Stateful {
 			remedy = cmp.Or(statefulRemedies[cause], remedy)
 		}
+		if c.settings.IsUnordered && slices.Contains(causesByOrder, cause) {
+			remedy = configs.SerializeAdvice + ". " + remedy
+		}
 		p.prose("  Instead: ", "%s", remedy)
 	}
 	hasKeys := c.printKeys(a)

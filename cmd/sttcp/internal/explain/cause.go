@@ -120,6 +120,9 @@ var statefulRemedies = map[*cause]string{
 		"settings equal. " + askDirectly,
 }
 
+// causesByOrder are the causes that can also come from requests in different orders.
+var causesByOrder = []*cause{causeData, causeUnknown, causeNumber}
+
 const askDirectly = "Send requests about a server itself, such as INFO of Redis, only to its own address. If clients need " +
 	"responses that vary, use the program's own replication and " + oneLeg + "."
 

@@ -16,6 +16,8 @@ type Settings struct {
 	Stateful bool             `json:"stateful"`
 	Session  bool             `json:"session"` // a server can join the service's connections
 
+	// IsUnordered is true if serialize: true is possible, and is not set.
+	IsUnordered bool `json:"unordered,omitempty"`
 	// AcceptsWrites is true if the operator knows that both servers execute every write.
 	AcceptsWrites bool `json:"accepts_writes"`
 }
@@ -24,7 +26,7 @@ type Settings struct {
 func SettingsOf(s *configs.Service) Settings {
 	settings := Settings{
 		Service: s.Name, Protocol: s.Protocol, Boundary: s.Boundary, Release: s.Release, Stateful: s.Stateful,
-		Session: s.HasSession(), AcceptsWrites: s.AcceptsDuplicateWrites(),
+		Session: s.HasSession(), AcceptsWrites: s.AcceptsDuplicateWrites(), IsUnordered: s.IsUnordered(),
 	}
 	for _, mask := range s.Compare.Mask {
 		settings.Masks = append(settings.Masks, mask.String())

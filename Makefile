@@ -187,6 +187,7 @@ applications: lab
 	  php-cli sendmail-bin dovecot-imapd inetutils-telnet python3-redis python3-psycopg2 mariadb-server \
 	  python3-pymysql mosquitto python3-paho-mqtt python3-hl7 python3-pymodbus python3-serial-asyncio
 	CI=true STTCP_APPLICATIONS=all $(TEST) -parallel=3 -timeout=30m -run TestApplications sttcp/e2e/applications
+	CI=true STTCP_FULL=1 $(TEST) -timeout=1h -v -run TestSerialized sttcp/e2e/applications
 	$(GO) test -count=1 -run 'TestDocument|TestConfigurations' sttcp/e2e/applications -update
 
 # The data plane's main tests, and a cluster over a VLAN and over a bond, on the kernels of Debian 12 and 13.
@@ -214,12 +215,12 @@ demo-docker: build
 	unshare --mount --net --pid --fork --kill-child --mount-proc configs/docker/demo.sh
 
 # Compares direct connections, DNAT, HAProxy in both modes, and the gateway: with the defaults of `protocol: http`, with one
-# leg, with two legs, with a session and with the gate.
+# leg, with two legs, with a session and with the gate. A second table (FIGURES=Redis) has stateful Redis with and without serialize.
 # BEFORE=PATH measures each way of the gateway with another build too. WAYS=REGEXP and FIGURES=REGEXP select columns and rows.
 # PATHS=1 measures only clients at 40 and 100 ms, also with 1 % loss, with 2 % reordering and without timestamps.
 # LONG=10m instead runs short connections for so long on each way, and prints each second's count.
 bench: machine build
-	$(INSTALL) iproute2 nftables ethtool nginx-light haproxy wrk
+	$(INSTALL) iproute2 nftables ethtool nginx-light haproxy wrk redis-server
 	$(GO) build -o bin/bench ./e2e/bench
 	STTCP_BIN=$(CURDIR)/$(BIN) bin/bench -columns '$(WAYS)' -rows '$(FIGURES)' $(if $(BEFORE),-before $(BEFORE)) \
 	  $(if $(LONG),-long $(LONG)) $(if $(PATHS),-paths)

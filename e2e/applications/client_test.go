@@ -60,8 +60,10 @@ func (t *trial) startClientScript(number int) *script {
 	defer resultsEnd.Close()
 	t.Cleanup(func() { _ = results.Close() })
 
-	cmd := exec.Command("/usr/bin/python3", "-B", "testdata/"+t.row.script, lab.VIP4.String(), fmt.Sprint(t.port()), t.Lab.Dir,
+	words := strings.Fields(t.row.script)
+	cmd := exec.Command("/usr/bin/python3", "-B", "testdata/"+words[0], lab.VIP4.String(), fmt.Sprint(t.port()), t.Lab.Dir,
 		fmt.Sprint(number))
+	cmd.Args = append(cmd.Args, words[1:]...)
 	cmd.ExtraFiles = []*os.File{resultsEnd}
 	requests, err := cmd.StdinPipe()
 	t.Must(err)

@@ -6,10 +6,10 @@ var deviceRows = []row{
 	{
 		name: "MQTT", server: "Mosquitto", client: "Paho",
 		use:  "A publisher sends numbered readings with QoS 1. A subscriber on another connection must get each one once, and in order.",
-		note: "one publisher at a time",
-		limits: "Messages of different publishers that arrive at the same moment can reach a subscriber in another order from each " +
-			"broker. The backup has then diverged, and if the primary dies, all clients wait for an operator. So this suits only " +
-			"subscribers with one publisher at a time, and none of `$SYS`. Otherwise use `legs: 1` with one broker as " +
+		note: "no subscribers of `$SYS`",
+		limits: "Each broker has its own statistics in `$SYS`, and its own timers for keep-alives and for the expiry of messages. If a " +
+			"subscriber sees such a difference, the backup has diverged. A packet without a response, such as a message with QoS 0 or a " +
+			"subscriber's acknowledgement, delays all clients for `serialize_timeout`. For a busy broker use `legs: 1` with one broker as " +
 			"`backup: true`, and let clients reconnect.\n\n" +
 			"The gateway cannot follow MQTT. So no broker can join an open connection, and `sttcp server ready` closes it. " +
 			"If you use retained messages or persistent sessions, copy `mosquitto.db` during the freeze; the test has none. " +
@@ -17,6 +17,10 @@ var deviceRows = []row{
 		config:   "applications/mqtt.yaml",
 		settings: "listener 1883\nallow_anonymous true", settingsIn: "`mosquitto.conf`",
 		killed: survives, serviced: reconnect, gatewayLost: survives,
+		shared: sharing{
+			script: "shared.py mqtt",
+			use:    "The clients publish to one topic with QoS 1. A subscriber with QoS 0 must get each publisher's readings in order.",
+		},
 		script: "readings.py",
 		start:  startMosquitto, service: serviceStateful(restoreMosquitto),
 	},
@@ -30,6 +34,10 @@ var deviceRows = []row{
 			"`legs: 1` and `stateful: false`.",
 		config: "applications/modbus.yaml",
 		killed: survives, serviced: survives, gatewayLost: survives,
+		shared: sharing{
+			script: "shared.py modbus",
+			use:    "Each client counts in its own register, and reads the registers of all clients.",
+		},
 		script: "registers.py",
 		start:  startPython("registers_server.py"), service: serviceStateful(restoreModbus),
 	},

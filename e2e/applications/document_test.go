@@ -36,7 +36,9 @@ func TestDocument(t *testing.T) {
 func TestConfigurations(t *testing.T) {
 	unused, _ := filepath.Glob("../../configs/applications/*") // the pattern is correct
 	for _, r := range rows {
-		loadService(t, r)
+		if s := loadService(t, r); s.Stateful && r.shared.script == "" {
+			t.Errorf("row %s is stateful, but has no clients that share data", r.name)
+		}
 		unused = slices.DeleteFunc(unused, func(path string) bool { return path == r.configPath() })
 	}
 	if len(unused) > 0 {
@@ -61,7 +63,7 @@ func document(t *testing.T) string {
 			"name": r.name, "anchor": strings.ReplaceAll(notInAnchor.ReplaceAllString(strings.ToLower(r.name), ""), " ", "-"),
 			"server": r.server, "client": r.client, "use": r.use, "note": r.note, "limits": r.limits, "outcomes": outcomes,
 			"config": r.config, "settings": strings.TrimSpace(r.settings), "settingsIn": r.settingsIn,
-			"settingsAsFor": withSameSettings(r, rows[:i]),
+			"settingsAsFor": withSameSettings(r, rows[:i]), "shared": r.shared.text(),
 		})
 	}
 	page := template.Must(template.New("").Option("missingkey=error").Funcs(template.FuncMap{"wrap": wrap}).Parse(documentTemplate))

@@ -15,6 +15,7 @@ type column struct {
 	name         string
 	description  string // for the document
 	needsCluster bool
+	sharesData   bool // the clients are those of row.shared
 	expected     func(row) outcome
 	cause        func(*trial) // it is called while the client waits between two steps
 }
@@ -40,6 +41,7 @@ var columns = []column{
 		expected:     func(r row) outcome { return r.gatewayLost },
 		cause:        killGateway,
 	},
+	sharedData,
 }
 
 func killServer(t *trial) {

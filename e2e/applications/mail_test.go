@@ -34,6 +34,10 @@ var mailRows = []row{
 		config:   "applications/imap.yaml",
 		settings: dovecotSettings, settingsIn: "`dovecot.conf`",
 		killed: survives, serviced: survives, gatewayLost: survives,
+		shared: sharing{
+			script: "shared.py imap-flags", keys: []string{serialize},
+			use: "The clients set and clear a flag of the same mail, and are told of each other's changes.",
+		},
 		script:  "imap_read.py",
 		prepare: createMailboxes, start: startDovecot, service: serviceStateful(restoreMailboxes),
 	},
@@ -47,6 +51,10 @@ var mailRows = []row{
 		config:   "applications/imap.yaml",
 		settings: dovecotSettings, settingsIn: "`dovecot.conf`",
 		killed: survives, serviced: reconnect, gatewayLost: survives,
+		shared: sharing{
+			script: "shared.py imap-appends", keys: []string{serialize},
+			use: "The clients append mails to one mailbox, and must get each UID once.",
+		},
 		script:  "imap_idle.py",
 		prepare: createMailboxes, start: startDovecot, service: serviceStateful(restoreMailboxes),
 	},

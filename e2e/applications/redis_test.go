@@ -22,12 +22,16 @@ var redisRows = []row{
 		note: "no commands with random or timed responses",
 		limits: "Both servers must give the same responses. They do not for `SMEMBERS`, `KEYS`, `SCAN` and large hashes, because " +
 			"each Redis seeds its hash tables at random; use sorted sets, or `SORT`. They do not for `SPOP`, `RANDOMKEY`, `TIME`, " +
-			"`INFO` and `XADD *` either, and not always for `TTL`, for a key at the moment of its expiry, or for clients that write " +
-			"one key at the same time. After one such response the backup has diverged. If the primary then dies, all clients wait " +
+			"`INFO` and `XADD *` either, and not always for `TTL`, or for a key at the moment of its expiry. " +
+			"After one such response the backup has diverged. If the primary then dies, all clients wait " +
 			"for an operator. Use [Redis's own replication](#redis-replicated) for such an application.",
 		config:   "applications/redis.yaml",
 		settings: redisSettings, settingsIn: "`redis.conf`",
 		killed: survives, serviced: survives, gatewayLost: survives,
+		shared: sharing{
+			script: "shared.py redis",
+			use:    "The clients increase one counter, and must get each number once.",
+		},
 		script: "cache.py",
 		start:  startRedis, service: serviceStateful(restoreRedis),
 	},

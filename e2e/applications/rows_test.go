@@ -1,6 +1,6 @@
 // Package applications tries real applications behind the gateway, and generates docs/APPLICATIONS.md.
 //
-// A row describes an application. Each of its three trials keeps one connection of a real client in use across a fault.
+// A row describes an application. Each of its trials keeps the connections of a real client in use across a fault.
 // STTCP_APPLICATIONS=all also runs the rows that `make test-scenarios` omits; `make applications` installs their programs.
 package applications
 
@@ -41,7 +41,9 @@ type row struct {
 
 	killed, serviced, gatewayLost outcome
 
-	script     string   // the client in testdata; see testdata/trial.py
+	shared sharing // each stateful row with two legs has it
+
+	script     string   // the client in testdata, and its arguments; see testdata/trial.py
 	inMakeTest bool     // the trials are quick, and DEPS of the Makefile has their programs
 	replicated bool     // s2 begins as a replica, which does not pass its health check
 	hosts      []string // further standard hosts, such as that of a shared database
@@ -59,10 +61,19 @@ type row struct {
 	afterKill func(t *trial, survivor *lab.Host)
 }
 
+// sharing describes several clients that share data.
+type sharing struct {
+	script string   // it replaces the row's script
+	use    string   // what the clients do, in sentences
+	keys   []string // what the service needs beyond the row's file
+}
+
 // outcome is what a client experiences in a trial. A wrong response or a hang is no outcome: it fails the test.
 type outcome string
 
 const (
+	// untried: the column does not apply to the row.
+	untried outcome = "-"
 	// survives: the same connection gets the right responses before and after the fault.
 	survives outcome = "survives"
 	// reconnect: the client gets an error, and a new connection works.
@@ -79,6 +90,9 @@ func TestApplications(t *testing.T) {
 			continue
 		}
 		for _, c := range columns {
+			if c.expected(r) == untried {
+				continue
+			}
 			t.Run(r.name+"/"+c.name, func(t *testing.T) {
 				t.Parallel()
 				runTrial(t, r, c)

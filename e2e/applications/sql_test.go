@@ -21,7 +21,7 @@ var sqlRows = []row{
 		use:  ordersUse + " Both servers execute every statement. In a rolling restart, `pg_basebackup` copies the data during a freeze.",
 		note: "no `now()` or `random()`; no TLS or SCRAM",
 		limits: "Both servers must give the same responses. Each has its own `now()` and `random()`, so the application must supply " +
-			"times and UUIDs. Clients that insert at the same moment may get ids from a sequence in different orders. After one " +
+			"times and UUIDs. Without `serialize`, clients may get ids from a sequence in different orders. After one " +
 			"such response the backup has diverged. If the primary then dies, all clients wait for an operator. Most applications " +
 			"with an ORM or a pool therefore need [PostgreSQL's own replication](#postgresql-replicated).\n\n" +
 			"The password crosses the network in the clear, because two servers never agree on `scram-sha-256`, `md5` or TLS. " +
@@ -30,6 +30,10 @@ var sqlRows = []row{
 		config:   "applications/postgres.yaml",
 		settings: postgresSettings, settingsIn: postgresSettingsIn,
 		killed: survives, serviced: survives, gatewayLost: survives,
+		shared: sharing{
+			script: "shared.py postgres", keys: []string{serialize},
+			use: "Each transaction takes an id from one sequence, and increases the same row.",
+		},
 		script:  "orders_postgres.py",
 		prepare: createPostgres, start: startPostgres, service: serviceStateful(restorePostgres),
 	},
@@ -37,13 +41,18 @@ var sqlRows = []row{
 		name: "pgbench", server: "PostgreSQL", client: "pgbench",
 		use: "Four clients run transactions with prepared statements, also at the moment of the fault. Each one increases its own " +
 			"row, and checks the result. Both servers execute every statement.",
-		note: "clients must not share rows",
-		limits: "Those of [PostgreSQL](#postgresql). The clients must not contend for a row, because each server may grant the lock " +
-			"in another order. pgbench's built-in script does so, and stores `CURRENT_TIMESTAMP`: it needs " +
-			"[PostgreSQL's own replication](#postgresql-replicated).",
+		note: "shared rows need `serialize`",
+		limits: "Those of [PostgreSQL](#postgresql). Without `serialize`, each server may grant a row's lock in another order. " +
+			"pgbench's built-in script runs with that key, but it stores `CURRENT_TIMESTAMP`, so the backup diverges when a client " +
+			"reads these times. With prepared statements, give each client its own thread (`--jobs`): a thread that waits for " +
+			"a statement to be prepared cannot finish the transactions of its other clients.",
 		config:   "applications/postgres.yaml",
 		settings: postgresSettings, settingsIn: postgresSettingsIn,
 		killed: survives, serviced: survives, gatewayLost: survives,
+		shared: sharing{
+			script: "pgbench.py shared", keys: []string{serialize},
+			use: "Each transaction also increases a row that all clients share.",
+		},
 		script:  "pgbench.py",
 		prepare: createPostgres, start: startPostgres, service: serviceStateful(restorePostgres),
 	},
@@ -73,11 +82,15 @@ var sqlRows = []row{
 			"crosses the network in the clear instead, and some clients must be told to allow that. If you need such a login, or " +
 			"TLS, use `legs: 1` and MariaDB's own replication; a connection then ends with its server.\n\n" +
 			"The gateway cannot follow MariaDB's protocol. So no server can join an open connection, and `sttcp server ready` " +
-			"closes it. Times, random values and clients that write at the same moment make the servers differ, as with " +
-			"[PostgreSQL](#postgresql).",
+			"closes it. Times and random values make the servers differ, as with [PostgreSQL](#postgresql). The gateway does not see " +
+			"where a transaction ends, so `serialize` orders only single statements: transactions must not contend for a row.",
 		config:   "applications/mariadb.yaml",
 		settings: "[mariadbd]\nplugin_load_add = auth_pam\npam_use_cleartext_plugin\nskip_name_resolve", settingsIn: "`my.cnf`",
 		killed: survives, serviced: reconnect, gatewayLost: survives,
+		shared: sharing{
+			script: "shared.py mariadb", keys: []string{serialize, "serialize_timeout: 1s"},
+			use: "The clients insert into one table with autocommit, and must get each generated id once.",
+		},
 		script:  "orders_mariadb.py",
 		prepare: createMariaDB, start: startMariaDB, service: serviceStateful(restoreMariaDB),
 	},
@@ -92,7 +105,8 @@ func createPostgres(t *trial) {
 	t.psql(t.s1, `CREATE ROLE sttcp LOGIN PASSWORD 'secret';
 		CREATE ROLE app LOGIN PASSWORD 'secret' IN ROLE pg_read_all_data, pg_write_all_data;
 		CREATE TABLE orders (id serial PRIMARY KEY, client int, item text);
-		CREATE TABLE counters AS SELECT generate_series(0, 3) AS client, 0 AS n`)
+		CREATE TABLE counters AS SELECT generate_series(0, 7) AS client, 0 AS n;
+		CREATE TABLE total AS SELECT 0 AS n`)
 	stopPostgres(t, t.s1)
 	t.write(postgresData(t.s1)+"/pg_hba.conf", t.row.settings+"\nhost all,replication postgres all trust\n")
 	t.run(t.s1, "cp", "-a", postgresData(t.s1), postgresData(t.s2))

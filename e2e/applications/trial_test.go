@@ -21,8 +21,8 @@ import (
 )
 
 const (
-	// patience limits a trial. It only ends one that hangs. Several browsers on two cores need minutes.
-	patience = 10 * time.Minute
+	// patience limits a trial. It only ends one that hangs. Several browsers on two cores need minutes, and so do a million requests.
+	patience = 20 * time.Minute
 	// stepsAround is the number of the client's steps before a fault, and after it.
 	stepsAround = 5
 )
@@ -85,6 +85,10 @@ func (t *trial) outcome(before []string) outcome {
 func newTrial(test *testing.T, r row, c column) *trial {
 	t := &trial{T: labtest.Limit(test, patience), row: r, want: c.expected(r), service: loadService(test, r)}
 
+	var keys []string
+	if c.sharesData {
+		t.row.script, keys = r.shared.script, r.shared.keys
+	}
 	nodes, voters := []string{"g1"}, []string(nil)
 	if c.needsCluster {
 		nodes = []string{"g1", "g2", "w1"}
@@ -98,7 +102,7 @@ func newTrial(test *testing.T, r row, c column) *trial {
 	r.start(t, t.s1)
 	r.start(t, t.s2)
 
-	t.Must(t.Launch(rig.Config{Voters: voters, Extra: t.configText()}))
+	t.Must(t.Launch(rig.Config{Voters: voters, Extra: t.configText(keys)}))
 	if c.needsCluster {
 		t.Must(t.WaitActive(t.Ctx))
 	}
@@ -131,10 +135,17 @@ func loadService(t *testing.T, r row) *configs.Service {
 // nodeKey matches the key `node` of a configuration file, if it has only the name.
 var nodeKey = regexp.MustCompile(`(?m)^node:(?: \{name: g1\}|\n  name: g1)$`)
 
-// configText returns the row's configuration file with the lab's paths, and without the key that rig writes.
-func (t *trial) configText() string {
+// serversKey matches the key `servers` of a service, and captures its indentation.
+var serversKey = regexp.MustCompile(`(?m)^( +)servers:`)
+
+// configText returns the row's configuration file with the lab's paths, and without the key that rig writes. It adds
+// keys to the service.
+func (t *trial) configText(keys []string) string {
 	text, err := os.ReadFile(t.row.configPath())
 	t.Must(err)
+	for _, key := range keys {
+		text = serversKey.ReplaceAll(text, []byte("${1}"+key+"\n$0"))
+	}
 	return strings.ReplaceAll(nodeKey.ReplaceAllString(string(text), ""), "/etc/sttcp", t.Lab.Dir)
 }
 

@@ -26,7 +26,7 @@ type Path struct {
 	Delay time.Duration
 	// Loss is the percentage of the frames that are dropped. With offloads, up to 64 KiB are lost with one frame.
 	// ARP is spared, because a host gives up after three requests.
-	Loss int
+	Loss float64
 	// Reordering is the percentage of the frames with data that arrive late, so that other frames overtake them.
 	Reordering int
 	// Mbits is the rate of a bottleneck with a bounded queue, in Mbit/s. Each connection has its own bottleneck, so transfers
@@ -52,11 +52,11 @@ func (h *Host) SetPath(p Path) (err error) {
 
 // dropRandom drops a percentage of the frames. Each direction loses them behind its relay, whose socket gets frames before
 // nftables sees them.
-func (h *Host) dropRandom(percent int) error {
+func (h *Host) dropRandom(percent float64) error {
 	for hook, dev := range map[string]string{"ingress": h.bridgePort(), "egress": h.port(0)} {
 		_, err := h.Lab.net.Run(context.Background(), "nft", fmt.Sprintf(
 			"add table netdev %[1]s; add chain netdev %[1]s %[2]s { type filter hook %[2]s device %[3]s priority 0; }; "+
-				"add rule netdev %[1]s %[2]s ether type != arp numgen random mod 100 < %[4]d drop", h.Name, hook, dev, percent))
+				"add rule netdev %[1]s %[2]s ether type != arp numgen random mod 10000 < %.0[4]f drop", h.Name, hook, dev, 100*percent))
 		if err != nil {
 			return err
 		}

@@ -4,9 +4,10 @@ import os
 import select
 import subprocess
 
-from trial import HOST, PORT, WrongResponse, run
+from trial import ARGUMENTS, HOST, PORT, WrongResponse, run
 
-CLIENTS = 4
+SHARED = "shared" in ARGUMENTS
+CLIENTS = 8 if SHARED else 4
 
 
 def next_commit(output):
@@ -22,7 +23,8 @@ def next_commit(output):
 def client():
     script = os.path.join(os.path.dirname(__file__), "pgbench.sql")
     command = ["pgbench", f"--host={HOST}", f"--port={PORT}", "--username=app", f"--client={CLIENTS}", "--protocol=prepared"]
-    command += ["--rate=40", "--time=3600", "--no-vacuum", f"--file={script}", "--define=wanted=0", "postgres"]
+    command += ["--define=shared=1", f"--jobs={CLIENTS}"] if SHARED else ["--define=shared=0", "--rate=40"]
+    command += ["--time=3600", "--no-vacuum", f"--file={script}", "--define=wanted=0", "postgres"]
     environment = {**os.environ, "PGPASSWORD": "secret"}
     output = subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, bufsize=0).stdout
     output.readline()  # its version

@@ -1,6 +1,9 @@
 -- Each client increases its own counter, and reports whether the result is right.
 BEGIN;
 UPDATE counters SET n = n + 1 WHERE client = :client_id RETURNING n \gset
+\if :shared
+UPDATE total SET n = n + 1 RETURNING n;
+\endif
 COMMIT;
 \set wanted :wanted + 1
 \if :n = :wanted

@@ -24,21 +24,32 @@ def connect(name):
     return connection
 
 
-def client():
-    sensor, display = connect("sensor"), connect("display")
+def subscribe(display, qos):
+    """Returns the list to which the connection adds its messages."""
     subscriptions, readings = [], []
     display.on_subscribe = lambda *_: subscriptions.append(True)
     display.on_message = lambda _, __, message: readings.append((message.topic, message.payload))
-    display.subscribe("plant/#", qos=1)
+    display.subscribe("plant/#", qos=qos)
     work_until(display, lambda: subscriptions)
+    return readings
+
+
+def publish(sensor, reading):
+    sent = sensor.publish("plant/pump", reading, qos=1)
+    check(sent.rc)
+    work_until(sensor, sent.is_published)
+
+
+def client():
+    sensor, display = connect("sensor"), connect("display")
+    readings = subscribe(display, qos=1)
     for i in itertools.count(1):
-        sent = sensor.publish("plant/pump", i, qos=1)
-        check(sent.rc)
-        work_until(sensor, sent.is_published)
+        publish(sensor, i)
         work_until(display, lambda: readings)
         expect(readings, [("plant/pump", b"%d" % i)])
         readings.clear()
         yield
 
 
-run(client)
+if __name__ == "__main__":
+    run(client)

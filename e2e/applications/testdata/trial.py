@@ -11,6 +11,7 @@ HOST = sys.argv[1]  # the virtual IP
 PORT = int(sys.argv[2])
 LAB = sys.argv[3]  # the lab's directory
 NUMBER = int(sys.argv[4])  # 1 for the client that meets the fault, 2 for the one that connects after its error
+ARGUMENTS = sys.argv[5:]  # the words after the script's name in the row
 
 
 class WrongResponse(Exception):

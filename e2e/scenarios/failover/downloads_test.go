@@ -32,9 +32,9 @@ const (
 // trial describes downloads that meet a failover.
 type trial struct {
 	name        string
-	differ      bool // the servers have different files
-	loss        int  // percentage of the frames that the cables of the client and of each server drop
-	short, full int  // downloads of each protocol that meet a failover
+	differ      bool    // the servers have different files
+	loss        float64 // percentage of the frames that the cables of the client and of each server drop
+	short, full int     // downloads of each protocol that meet a failover
 }
 
 var trials = []trial{

@@ -31,8 +31,8 @@ var lines = []lab.Path{
 type lineTrial struct {
 	trial
 	legs       int
-	serverLoss int // percentage of the frames that the cable of each server drops
-	atOnce     int // downloads of a round with STTCP_FULL
+	serverLoss float64 // percentage of the frames that the cable of each server drops
+	atOnce     int     // downloads of a round with STTCP_FULL
 }
 
 var lineTrials = []lineTrial{

@@ -80,8 +80,8 @@ func TestStacks(t *testing.T) {
 	}
 	for _, p := range placements {
 		for _, fault := range faults {
-			for _, loss := range []int{0, 1} {
-				t.Run(fmt.Sprintf("%s to %s and %s/%s/loss %d", p.client.name, p.s1.name, p.s2.name, fault.name, loss), func(t *testing.T) {
+			for _, loss := range []float64{0, 1} {
+				t.Run(fmt.Sprintf("%s to %s and %s/%s/loss %v", p.client.name, p.s1.name, p.s2.name, fault.name, loss), func(t *testing.T) {
 					t.Parallel()
 					w := newTrial(t, p)
 					w.MustStart(rig.Config{Services: services, Voters: fault.voters})

@@ -98,7 +98,8 @@ func (g *Group) checkThaw(c Operation) error {
 	return nil
 }
 
-// checkFreezeOfCopy refuses a copy whose freeze has ended, because clients may have written since.
+// checkFreezeOfCopy refuses a copy whose freeze has ended, because clients may have written since. A command that
+// names freezes must name each freeze that it would end, because somebody else may still be copying in another freeze.
 func (g *Group) checkFreezeOfCopy(c Operation) error {
 	const remedy = "so the copy may be out of date. Repeat the freeze and the copy"
 	for _, id := range c.FreezeIDs {
@@ -110,6 +111,11 @@ func (g *Group) checkFreezeOfCopy(c Operation) error {
 	for _, s := range g.concerned(c) {
 		if g.decided.Services[s.Index].HasFreezeExpired && g.needsCopy(s.Index, c.Target) {
 			return fmt.Errorf("ready %s: %w: the freeze of service %s has reached its time limit, %s", c.Name, ErrNotReady, s.Name, remedy)
+		}
+		isOtherFreeze := len(c.FreezeIDs) > 0 && g.Frozen(s.Index) && !slices.Contains(c.FreezeIDs, g.FreezeID(s.Index))
+		if isOtherFreeze && g.needsCopy(s.Index, c.Target) {
+			return fmt.Errorf("ready %s: %w: service %s needs a copy too. If it has got one, also name its freeze with --freeze",
+				c.Name, ErrNotReady, s.Name)
 		}
 	}
 	return nil

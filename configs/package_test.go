@@ -33,6 +33,9 @@ func TestInstalledFiles(t *testing.T) {
 		"opt/share/doc/sttcp/examples/explained.yaml":                          0o644,
 		"opt/share/doc/sttcp/examples/grafana.json":                            0o644,
 		"opt/share/doc/sttcp/licenses/github.com/hashicorp/memberlist/LICENSE": 0o644,
+		"opt/lib/systemd/system/sttcp-resync@.service":                         0o644,
+		"opt/share/sttcp/copy-redis":                                           0o755,
+		"opt/share/sttcp/copy-tree":                                            0o755,
 		"opt/share/man/man8":                                                   os.ModeDir | 0o755,
 	} {
 		if info, err := os.Stat(filepath.Join(root, path)); err != nil {
@@ -95,10 +98,11 @@ func runScript(t *testing.T, fakes string, nameAndArgs ...string) string {
 // TestMaintainerScripts checks what the scripts do with the arguments of dpkg (words) and of rpm (numbers).
 // Above all, no step of an upgrade may stop the gateway.
 func TestMaintainerScripts(t *testing.T) {
+	const stopsResync = "stop sttcp-resync@*\ndisable sttcp-resync@.service\n"
 	for want, calls := range map[string][]string{
-		"daemon-reload\nreload sttcp":                 {"postinst configure", "postinst configure 0.1.0-1", "postinst 1", "postinst 2"},
-		"disable --now sttcp\nsttcp cleanup":          {"prerm remove", "prerm 0"},
-		"daemon-reload":                               {"postrm remove", "postrm 0"},
+		"daemon-reload\nreload sttcp\ntry-restart sttcp-resync@*": {"postinst configure", "postinst configure 0.1.0-1", "postinst 1", "postinst 2"},
+		stopsResync + "disable --now sttcp\nsttcp cleanup":        {"prerm remove", "prerm 0"},
+		"daemon-reload": {"postrm remove", "postrm 0"},
 		"rm -rf /etc/sttcp /run/sttcp /var/lib/sttcp": {"postrm purge"},
 		"": {"prerm upgrade 0.1.1-1", "prerm 1", "postrm upgrade 0.1.1-1", "postrm 1", "postinst abort-upgrade 0.1.1-1"},
 	} {

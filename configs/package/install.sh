@@ -15,8 +15,9 @@ copy() { install -m 644 -D -t "$@"; } # FOLDER FILE...
 
 install -D "$program" "$to/bin/sttcp"
 install -d -m 700 "$destdir/etc/sttcp"
-copy "$to/lib/systemd/system" configs/package/sttcp.service
-sed -i "s|/usr/bin|$prefix/bin|" "$to/lib/systemd/system/sttcp.service"
+copy "$to/lib/systemd/system" configs/package/*.service
+sed -i "s|/usr/bin|$prefix/bin|" "$to"/lib/systemd/system/{sttcp,sttcp-resync@}.service
+install -D -t "$to/share/sttcp" configs/package/copy-{redis,tree}
 
 "$go" run ./cmd/sttcp/internal/manual "$to/share" "$prefix/share/doc/sttcp"
 gzip -9nf "$to"/share/man/man8/sttcp*.8

@@ -147,7 +147,7 @@ func (r *Reporter) Servers() (out []Server) {
 				Service: s.Name, Name: server.Name, Address: string(address), HostName: server.HostName(),
 				State: now.State, Reason: now.Reason, Since: now.Since, Healthy: r.gateway.IsHealthy(s.Service, i),
 				Legs: legs[server.ID], Primaries: primaries[server.ID], Outcomes: outcomes[i], Responses: responses[i],
-				CopyFrom: now.CopyFrom, DataLoss: now.DataLoss,
+				AdminState: now.AdminState, CopyFrom: now.CopyFrom, DataLoss: now.DataLoss,
 			})
 		}
 	}

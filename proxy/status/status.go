@@ -106,6 +106,8 @@ type Server struct {
 	Healthy   bool          `json:"healthy"`          // false while the health checks find the server down
 	Legs      int           `json:"legs"`             // number of connections that have a leg at this server
 	Primaries int           `json:"primaries"`        // number of connections of which this server is the primary
+	// AdminState is "drain" or "maint" if an operator has taken the server out. State does not show that for a stale server.
+	AdminState servers.AdminState `json:"admin_state,omitempty"`
 	// CopyFrom is the name of the server whose data a stale or diverged server should get. It is empty if no source is safe.
 	CopyFrom string `json:"copy_from,omitempty"`
 	// DataLoss is why the server may have lost data although it is in use.

@@ -79,8 +79,8 @@ func (a *app) status(err error) int {
 func (a *app) root() *cobra.Command {
 	root := group("sttcp", "ST-TCP gateway: TCP connections that survive the failure of their server, and of a gateway",
 		a.runCmd(), a.checkCmd(), a.doctorCmd(), a.statusCmd(), a.serversCmd(), a.connectionsCmd(), a.eventsCmd(),
-		a.compareCmd(), a.serverCmd(), a.serviceCmd(), a.switchoverCmd(), a.reloadCmd(), a.cleanupCmd(), a.sshdConfigCmd(),
-		a.versionCmd())
+		a.compareCmd(), a.serverCmd(), a.serviceCmd(), a.resyncCmd(), a.switchoverCmd(), a.reloadCmd(), a.cleanupCmd(),
+		a.sshdConfigCmd(), a.versionCmd())
 	root.Version = versionLine()
 	root.SetVersionTemplate("{{.Version}}\n")
 	root.SilenceErrors = true

@@ -1,0 +1,50 @@
+package cli
+
+import (
+	"context"
+	"log/slog"
+	"os/signal"
+	"time"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/sys/unix"
+
+	"sttcp/cmd/admin"
+	"sttcp/cmd/sttcp/internal/resync"
+)
+
+func (a *app) resyncCmd() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "resync SERVICE --copy COMMAND", Short: "Keep bringing the stale and diverged servers of a service back",
+		Long: `Keep bringing the stale and diverged servers of a service back, until SIGTERM. The unit
+sttcp-resync@SERVICE runs this command. Run it on each gateway; it acts only on the active gateway.
+
+It overwrites such a server's data from the source that the status names, freezes the service,
+copies the rest, and makes the server ready. It leaves an operator's freeze, drain and maint alone.
+The package has the copy commands copy-redis and copy-tree, which RESYNC.md describes.`,
+		Args: exactly("SERVICE"),
+	}
+	var r resync.Resync
+	command := cmd.Flags().String("copy", "", "the shell `COMMAND` that copies; it gets a step, the source's address and the target's")
+	cmd.Flags().DurationVar(&r.PrepareTimeout, "prepare-timeout", time.Hour, "copy for at most this `DURATION` while clients go on")
+	cmd.Flags().DurationVar(&r.FreezeTimeout, "freeze-timeout", 10*time.Second, "let clients wait for at most this `DURATION`")
+	cmd.Flags().IntVar(&r.CopiesPerHour, "copies-per-hour", 3, "begin at most this `NUMBER` of copies in an hour")
+	return onNode(cmd, func(ctx context.Context, c *admin.Client, args []string) error {
+		switch {
+		case *command == "":
+			return usagef(cmd, "--copy is missing")
+		case min(r.PrepareTimeout, r.FreezeTimeout) < time.Second:
+			return usagef(cmd, "--prepare-timeout and --freeze-timeout must be at least 1s")
+		case r.CopiesPerHour < 1:
+			return usagef(cmd, "--copies-per-hour must be at least 1")
+		}
+		r.Gateway = c
+		r.Service = args[0]
+		r.Copy = resync.Shell(*command, a.err)
+		r.Log = slog.New(slog.NewTextHandler(a.err, nil)).With("service", r.Service)
+		ctx, stop := signal.NotifyContext(ctx, unix.SIGTERM, unix.SIGINT)
+		defer stop()
+		r.Run(ctx)
+		return nil
+	})
+}

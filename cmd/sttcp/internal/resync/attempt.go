@@ -1,0 +1,172 @@
+package resync
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"sttcp/cmd/admin"
+	"sttcp/proxy/servers"
+	"sttcp/proxy/wait"
+)
+
+const (
+	// shortStepTimeout limits the steps that copy nothing.
+	shortStepTimeout = 15 * time.Second
+	// noticeTime lets the gateway notice a source that has restarted just before the claim.
+	noticeTime = time.Second
+)
+
+// attempt is one attempt to bring a server back.
+type attempt struct {
+	*Resync
+	pair
+	log      *slog.Logger
+	token    string
+	freezeID string // "" until the attempt has frozen the service
+}
+
+// run returns nil when the target is up. After an error the caller must call cleanUp.
+//
+// The claim is a step of its own, so that the gateway is asked again between the claim and the first write. If this process
+// hangs before the claim, while another gateway brings the target back, the answer stops it. If it hangs after the claim, the
+// other gateway's claim has made its token invalid.
+func (a *attempt) run(ctx context.Context) error {
+	a.log.Info("claiming the target")
+	if err := a.step(ctx, claim, shortStepTimeout); err != nil {
+		return err
+	}
+	if !wait.Sleep(ctx, noticeTime) {
+		return context.Cause(ctx)
+	}
+	a.copies = append(a.copies, time.Now())
+	a.log.Info("copying while clients go on")
+	if err := a.step(ctx, prepare, a.PrepareTimeout); err != nil {
+		return err
+	}
+	a.log.Info("freezing the service")
+	began := time.Now()
+	if err := a.freeze(ctx); err != nil {
+		return err
+	}
+	a.log.Info("copying the rest while clients wait", "freeze", a.freezeID)
+	if err := a.step(ctx, finish, a.FreezeTimeout-time.Since(began)); err != nil {
+		return err
+	}
+	if err := a.ready(ctx, a.FreezeTimeout-time.Since(began)); err != nil {
+		return err
+	}
+	a.log.Info("server is back", "frozen_for", time.Since(began).Round(time.Millisecond))
+	return nil
+}
+
+// step runs a step of the copy command, as long as the gateway's status allows the copy.
+func (a *attempt) step(ctx context.Context, name string, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("timed out after %v", timeout.Round(time.Millisecond)))
+	defer cancel()
+	if err := a.check(ctx, a.mayCopy); err != nil {
+		return err
+	}
+	if err := a.while(ctx, a.mayCopy, func(ctx context.Context) error { return a.copy(ctx, name) }); err != nil {
+		return fmt.Errorf("step %s: %w", name, err)
+	}
+	return a.check(ctx, a.mayCopy)
+}
+
+func (a *attempt) copy(ctx context.Context, step string) error {
+	return a.Copy(ctx, Step{Name: step, Source: a.source.address, Target: a.target.address, Token: a.token})
+}
+
+// freeze freezes the service with a time limit, so that the freeze also ends if this process or its gateway dies.
+func (a *attempt) freeze(ctx context.Context) error {
+	// The command is not interrupted, because only its result has the ID with which cleanUp can end the freeze.
+	result, err := a.operate(context.WithoutCancel(ctx), admin.OperationRequest{
+		Op: servers.FreezeService, Name: a.Service, ForMS: a.FreezeTimeout.Milliseconds(), TimeoutMS: a.FreezeTimeout.Milliseconds() / 2,
+	})
+	a.freezeID = result.FreezeID
+	return err
+}
+
+// ready returns the target to service, which ends the freeze. The command would wait for a target that has died, and accept it
+// after its restart, so ready watches the target meanwhile.
+func (a *attempt) ready(ctx context.Context, timeout time.Duration) error {
+	return a.while(ctx, a.mayReturn, func(ctx context.Context) error {
+		_, err := a.operate(ctx, admin.OperationRequest{
+			Op: servers.ReadyServer, Name: a.Service + "/" + a.target.name, TimeoutMS: max(1, timeout.Milliseconds()),
+			Copied: true, From: a.source.name, FreezeIDs: []string{a.freezeID},
+		})
+		return err
+	})
+}
+
+// cleanUp lets the clients go on, and detaches the target from the source.
+func (a *attempt) cleanUp(ctx context.Context) {
+	if a.freezeID != "" {
+		thaw := admin.OperationRequest{Op: servers.ThawService, Name: a.Service, FreezeIDs: []string{a.freezeID}}
+		if _, err := a.operate(ctx, thaw); err != nil {
+			a.log.Warn("cannot thaw; the freeze ends at its time limit at the latest", "error", err)
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, shortStepTimeout)
+	defer cancel()
+	if err := a.copy(ctx, abort); err != nil {
+		a.log.Warn("cannot detach the target", "error", err)
+	}
+}
+
+// operate sends a command, and logs the connections that the command has closed or has waited for in vain.
+func (a *attempt) operate(ctx context.Context, request admin.OperationRequest) (admin.OperationResult, error) {
+	result, err := a.Gateway.Operate(ctx, request, nil)
+	for _, r := range result.Remaining {
+		a.log.Warn("the command lists connections", "command", request.Op, "summary", result.Summary,
+			"connections", r.Connections, "clients", r.Clients, "reason", r.Reason)
+	}
+	return result, err
+}
+
+// condition returns the reason why an attempt must stop, or nil.
+type condition func(view) error
+
+func (a *attempt) mayCopy(v view) error   { return v.checkCopy(a.pair, a.freezeID) }
+func (a *attempt) mayReturn(v view) error { return v.checkTarget(a.target) }
+
+func (a *attempt) check(ctx context.Context, c condition) error {
+	v, err := a.readView(ctx)
+	if err != nil {
+		return err
+	}
+	return c(v)
+}
+
+// while runs work, and cancels it when a condition no longer holds.
+func (a *attempt) while(ctx context.Context, c condition, work func(context.Context) error) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	watched := make(chan struct{})
+	go func() {
+		defer close(watched)
+		cancel(a.watch(ctx, c))
+	}()
+	err := work(ctx)
+	cancel(err)
+	<-watched
+	if err != nil {
+		return context.Cause(ctx) // the first reason
+	}
+	return nil
+}
+
+// watch returns when ctx ends, when a condition no longer holds, or when the daemon has been silent for too long.
+func (a *attempt) watch(ctx context.Context, c condition) error {
+	heldAt := time.Now()
+	for wait.Sleep(ctx, pollEvery) {
+		switch err := a.check(ctx, c); {
+		case err == nil:
+			heldAt = time.Now()
+		case !errors.Is(err, errNoStatus), time.Since(heldAt) > maxSilence:
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,56 @@
+package resync
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"syscall"
+)
+
+// The names of the steps.
+const (
+	claim   = "claim"   // lock all earlier attempts out of the target, and change no data
+	prepare = "prepare" // copy while clients go on
+	finish  = "finish"  // copy the rest while clients wait, and give the claim up
+	abort   = "abort"   // detach the target, and give the claim up
+)
+
+// Step is one call of a copy command.
+type Step struct {
+	Name           string
+	Source, Target string // IP addresses
+	Token          string // a secret that all steps of an attempt share
+}
+
+// Copier carries out a step. It stops when the context ends.
+type Copier func(context.Context, Step) error
+
+// guardedScript runs a command beside a guard, which kills their process group when the pipe on descriptor 3 is closed. The kernel
+// closes the pipe even if this process is killed. A parent-death signal would not reach the command's children.
+const guardedScript = `{ read -r _ <&3; kill -s KILL 0; } >/dev/null 2>&1 &
+%s "$@"`
+
+// Shell returns a Copier that runs a shell command, with the step's name, source and target as further arguments.
+func Shell(command string, output io.Writer) Copier {
+	return func(ctx context.Context, s Step) error {
+		guardEnd, ownEnd, err := os.Pipe()
+		if err != nil {
+			return fmt.Errorf("start the copy command: %w", err)
+		}
+		defer guardEnd.Close()
+		defer ownEnd.Close()
+		cmd := exec.CommandContext(ctx, "/bin/sh", "-c", fmt.Sprintf(guardedScript, command), "sh", s.Name, s.Source, s.Target)
+		cmd.Env = append(cmd.Environ(), "RESYNC_TOKEN="+s.Token)
+		cmd.Stdout = output
+		cmd.Stderr = output
+		cmd.ExtraFiles = []*os.File{guardEnd}
+		cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+		cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+		if err := cmd.Run(); err != nil {
+			return fmt.Errorf("the copy command has failed, see its output above: %w", err)
+		}
+		return nil
+	}
+}

@@ -1,0 +1,111 @@
+package resync
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"sttcp/cmd/admin"
+	"sttcp/proxy/servers"
+	"sttcp/proxy/status"
+)
+
+// pair is the direction of a copy.
+type pair struct{ source, target server }
+
+// server identifies a server. It has the address too, because a reload can give the name to another machine.
+type server struct{ name, address string }
+
+var errInSync = errors.New("no server needs a copy")
+
+// view is what the active gateway says about a service.
+type view struct {
+	service status.Service
+	servers []status.Server
+}
+
+// viewOf selects a service from a node's status. Only the active gateway knows which server has the data.
+func viewOf(st admin.Status, service string) (view, error) {
+	i := slices.IndexFunc(st.Services, func(s status.Service) bool { return s.Name == service })
+	if i < 0 {
+		return view{}, fmt.Errorf("%s has no service %s", st.Node, service)
+	}
+	v := view{service: st.Services[i]}
+	if len(st.ServedShards(v.service)) == 0 {
+		return view{}, fmt.Errorf("%s is not the active gateway", st.Node)
+	}
+	for _, s := range st.Servers {
+		if s.Service == service {
+			v.servers = append(v.servers, s)
+		}
+	}
+	return v, nil
+}
+
+// server returns the server with a name. An unknown server has no address and is not healthy.
+func (v view) server(name string) status.Server {
+	for _, s := range v.servers {
+		if s.Name == name {
+			return s
+		}
+	}
+	return status.Server{Name: name}
+}
+
+// choose returns the first copy that may begin now, or the reason why there is none.
+func (v view) choose() (pair, error) {
+	err := errInSync
+	for _, target := range v.servers {
+		if !needsCopy(target) {
+			continue
+		}
+		source := v.server(target.CopyFrom)
+		p := pair{server{source.Name, source.Address}, server{target.Name, target.Address}}
+		if err = v.checkCopy(p, ""); err == nil {
+			return p, nil
+		}
+	}
+	return pair{}, err
+}
+
+func needsCopy(s status.Server) bool { return s.State == servers.Stale || s.State == servers.Diverged }
+
+// checkCopy returns the reason why the target must not be overwritten now, if there is one. ownFreeze is the ID of the
+// attempt's freeze, or "" before that freeze.
+func (v view) checkCopy(p pair, ownFreeze string) error {
+	if err := v.checkTarget(p.target); err != nil {
+		return err
+	}
+	target := v.server(p.target.name)
+	source := v.server(target.CopyFrom)
+	switch {
+	case !needsCopy(target):
+		return fmt.Errorf("%s is %s, and needs no copy", target.Name, target.State)
+	case target.CopyFrom == "":
+		return fmt.Errorf("no server is a safe source for %s; see sttcp status", target.Name)
+	case p.source != server{source.Name, source.Address}:
+		return fmt.Errorf("the source for %s is now %s at %s", target.Name, source.Name, source.Address)
+	case source.Address == target.Address:
+		return fmt.Errorf("%s and %s have the same address, so the copy command cannot tell them apart", source.Name, target.Name)
+	case !source.Healthy:
+		return fmt.Errorf("the source %s fails its health checks", source.Name)
+	case v.service.FreezeID == ownFreeze:
+		return nil
+	case v.service.Frozen:
+		return errors.New("somebody else has frozen the service")
+	}
+	return errors.New("the freeze has ended")
+}
+
+// checkTarget returns the reason why a server must not return to service now, if there is one.
+func (v view) checkTarget(target server) error {
+	switch now := v.server(target.name); {
+	case now.Address != target.address:
+		return fmt.Errorf("the configuration no longer has %s at %s", target.name, target.address)
+	case now.AdminState != servers.Ready:
+		return fmt.Errorf("an operator has taken %s out with %s, and must bring it back", target.name, now.AdminState)
+	case !now.Healthy:
+		return fmt.Errorf("%s fails its health checks", target.name)
+	}
+	return nil
+}

@@ -1,0 +1,117 @@
+// Package resync brings the stale and diverged servers of a service back without an operator. It is a client of the admin
+// interface, and does what an operator would do: copy, freeze, copy the rest, and `ready --copied`. It never confirms a command,
+// so it can neither promote a server nor force a freeze.
+//
+// It runs outside the daemon, because a copy needs keys to the servers' data and programs that the daemon's sandbox forbids.
+// docs/RESYNC.md describes the steps of a copy command.
+package resync
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"time"
+
+	"sttcp/cmd/admin"
+	"sttcp/proxy/ops"
+	"sttcp/proxy/wait"
+)
+
+const (
+	pollEvery = 250 * time.Millisecond
+	// maxSilence is how long a copy goes on without a status from the daemon. It covers a reload.
+	maxSilence = 3 * time.Second
+)
+
+// errNoStatus means that the daemon has said nothing about the service.
+var errNoStatus = errors.New("the daemon gives no status")
+
+// Gateway is the part of admin.Client that a Resync uses.
+type Gateway interface {
+	Status(context.Context) (admin.Status, error)
+	Operate(context.Context, admin.OperationRequest, func(ops.Progress)) (admin.OperationResult, error)
+}
+
+// Resync attends to one service. All exported fields are required.
+type Resync struct {
+	Gateway Gateway
+	Service string
+	Copy    Copier
+	Log     *slog.Logger
+
+	PrepareTimeout time.Duration // of the copy during which clients go on
+	FreezeTimeout  time.Duration // of everything during which clients wait
+	// CopiesPerHour also counts successful copies: a server that diverges again at once must not keep clients waiting.
+	CopiesPerHour int
+
+	copies     []time.Time // when the recent copies began
+	retryAt    time.Time   // the end of the pause after a failed attempt
+	lastReason string      // why nothing is being copied, as it was last logged
+}
+
+// Run brings servers back until ctx ends. It then ends its freeze and its copy, and returns.
+func (r *Resync) Run(ctx context.Context) {
+	for wait.Sleep(ctx, pollEvery) {
+		p, err := r.next(ctx)
+		if err != nil {
+			r.logWaiting(err.Error())
+			continue
+		}
+		r.lastReason = ""
+		a := attempt{Resync: r, pair: p, token: rand.Text(), log: r.Log.With("source", p.source.name, "target", p.target.name)}
+		if err := a.run(ctx); err != nil {
+			a.log.Error("giving up", "reason", err)
+			a.cleanUp(context.WithoutCancel(ctx))
+			r.retryAt = time.Now().Add(r.retryPause())
+		}
+	}
+}
+
+// retryPause keeps a short obstacle, such as one long upload, from using up the copies of an hour.
+func (r *Resync) retryPause() time.Duration { return 3 * time.Minute / time.Duration(r.CopiesPerHour) }
+
+// next returns the copy that is due, or the reason why there is none.
+func (r *Resync) next(ctx context.Context) (pair, error) {
+	v, err := r.readView(ctx)
+	if err != nil {
+		return pair{}, err
+	}
+	p, err := v.choose()
+	if err != nil {
+		r.retryAt = time.Time{} // the failure was probably due to this reason, as when a server had just died
+		return pair{}, err
+	}
+	r.copies = slices.DeleteFunc(r.copies, func(began time.Time) bool { return time.Since(began) >= time.Hour })
+	if len(r.copies) >= r.CopiesPerHour {
+		return pair{}, fmt.Errorf("%s needs a copy, but --copies-per-hour allows the next copy only at %s",
+			p.target.name, r.copies[0].Add(time.Hour).Format(time.TimeOnly))
+	}
+	if time.Now().Before(r.retryAt) {
+		return pair{}, fmt.Errorf("the next attempt for %s begins at %s", p.target.name, r.retryAt.Format(time.TimeOnly))
+	}
+	return p, nil
+}
+
+// readView asks the gateway about the service.
+func (r *Resync) readView(ctx context.Context) (view, error) {
+	ctx, cancel := context.WithTimeout(ctx, maxSilence)
+	defer cancel()
+	st, err := r.Gateway.Status(ctx)
+	if err != nil {
+		return view{}, fmt.Errorf("%w: %w", errNoStatus, err)
+	}
+	if st.Starting {
+		return view{}, fmt.Errorf("%w: it is starting", errNoStatus)
+	}
+	return viewOf(st, r.Service)
+}
+
+func (r *Resync) logWaiting(reason string) {
+	if reason != r.lastReason {
+		r.Log.Info("waiting", "reason", reason)
+	}
+	r.lastReason = reason
+}

@@ -172,8 +172,8 @@ test-full-gray: lab
 	STTCP_FULL=1 $(TEST) -parallel=4 -timeout=1h -v sttcp/e2e/control/gray
 
 test-full-consistency: lab
-	$(INSTALL) iproute2 nftables redis-server postgresql vsftpd
-	STTCP_FULL=1 $(TEST) -parallel=4 -timeout=3h -v sttcp/e2e/consistency
+	$(INSTALL) iproute2 nftables redis-server postgresql vsftpd openssh-server rsync
+	STTCP_FULL=1 $(TEST) -parallel=4 -timeout=4h -v sttcp/e2e/consistency
 
 # Each key of the configuration is added, changed and removed under traffic.
 test-full-edits: lab

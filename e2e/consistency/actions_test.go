@@ -8,6 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
 	"sttcp/proxy/servers"
@@ -28,7 +30,7 @@ var (
 		{name: "a server pauses", do: func(o *operator) { o.hiccup(rig.Paused) }},
 		{name: "a server is cut off", do: func(o *operator) { o.hiccup(rig.CutOff) }},
 		{name: "freeze and thaw", do: (*operator).freezeAndThaw},
-		{name: "rename the service", do: func(o *operator) { o.edit(func() { o.service = o.newName() }) }},
+		{name: "rename the service", do: (*operator).renameService},
 		{name: "rename a server", do: func(o *operator) { o.edit(func() { o.names[o.anyHost().Name] = o.newName() }) }},
 		{name: "reorder the servers", do: func(o *operator) { o.edit(func() { slices.Reverse(o.hosts) }) }},
 		{name: "exchange the addresses", do: (*operator).exchangeAddresses},
@@ -49,6 +51,9 @@ var (
 		{name: "exchange the roles", do: (*operator).exchangeRoles},
 		{name: "a server restarts", do: (*operator).restartServer},
 	}
+	resyncActions = []action{
+		{name: "the resynchronisation crashes", do: func(o *operator) { o.restartResync(unix.SIGKILL, o.Gateways...) }},
+	}
 	clusterActions = []action{
 		{name: "switchover", do: func(o *operator) { o.command("switchover front4") }},
 		{name: "the gateway crashes", do: (*operator).crashGateway},
@@ -63,6 +68,9 @@ func (o *operator) actions() []action {
 	}
 	if o.isStateful {
 		all = append(all, statefulActions...)
+	}
+	if o.newCopier != nil {
+		all = append(all, resyncActions...)
 	}
 	if o.spread != nil {
 		all = append(all, spreadActions...)
@@ -237,6 +245,11 @@ func (o *operator) edit(change func()) {
 	}
 }
 
+func (o *operator) renameService() {
+	o.edit(func() { o.service = o.newName() })
+	o.restartResync(unix.SIGTERM, o.Gateways...)
+}
+
 func (o *operator) exchangeAddresses() {
 	a, b := o.hosts[0].Name, o.hosts[1].Name
 	o.edit(func() {
@@ -293,6 +306,7 @@ func (o *operator) crashGateway() {
 	crashed, successor := o.Gateway, o.Standby()
 	reconnect, err := crashed.Host.Isolate()
 	o.Must(errors.Join(err, crashed.Crash()))
+	o.restartResync(unix.SIGKILL, crashed)
 	o.Until("a takeover", func() error {
 		st, err := successor.Admin.Status(o.Ctx)
 		if err == nil && !isActive(st) {

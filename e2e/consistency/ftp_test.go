@@ -105,6 +105,14 @@ func (f ftp) execute(req request) (string, error) {
 	})
 }
 
+func (f ftp) rename(from, to string) error {
+	if _, err := f.command("RNFR " + from); err != nil {
+		return err
+	}
+	_, err := f.command("RNTO " + to)
+	return err
+}
+
 func (ftp) checkIdle() error { return nil }
 
 func (f ftp) dump() (string, error) {

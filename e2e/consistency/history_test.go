@@ -7,6 +7,7 @@ import (
 	"maps"
 	"math"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -24,6 +25,12 @@ const (
 	read  verb = "read"  // answers the value, which is empty at first
 	write verb = "write" // sets the value; the response is always the same
 	swap  verb = "swap"  // sets the value and answers the previous one
+
+	// Only Redis has these verbs. The value of a queue is its items, with spaces between them.
+	increment verb = "increment" // adds 1 and answers the sum
+	push      verb = "push"      // appends an item to a queue and answers its length
+	pop       verb = "pop"       // removes the first item and answers it
+	list      verb = "list"      // is read for a queue
 )
 
 // request is an operation on one key. No two requests have the same value.
@@ -45,12 +52,27 @@ var register = porcupine.Model{
 	Init: func() any { return "" },
 	Step: func(state, input, output any) (legal bool, next any) {
 		req, res := input.(request), output.(result)
-		legal = req.verb == write || res.err != nil || res.value == state
-		if req.verb == read {
-			return legal, state
-		}
-		return legal, req.value
+		response, next := req.apply(state.(string))
+		return req.verb == write || res.err != nil || res.value == response, next
 	},
+}
+
+// apply returns what one server answers if the key has a value, and the key's next value.
+func (r request) apply(value string) (response, next string) {
+	switch r.verb {
+	case read, list:
+		return value, value
+	case increment:
+		n, _ := strconv.Atoi(value) // the empty value is 0
+		return strconv.Itoa(n + 1), strconv.Itoa(n + 1)
+	case push:
+		items := append(strings.Fields(value), r.value)
+		return strconv.Itoa(len(items)), strings.Join(items, " ")
+	case pop:
+		first, rest, _ := strings.Cut(value, " ")
+		return first, rest
+	}
+	return value, r.value
 }
 
 // history contains the operations of all clients. Its methods may run concurrently.
@@ -141,6 +163,10 @@ func TestHistory(t *testing.T) {
 		"write:a: write:b:? read::b read::a": false,
 		"write:a: read::? swap:b:a read::b":  true,
 		"write:a: swap:b:b":                  false,
+		"increment::1 increment::? read::2":  true,
+		"increment::1 increment::1":          false,
+		"push:a:1 push:b:2 pop::a list::b":   true,
+		"push:a:1 pop::a pop::a":             false,
 		"read::!":                            false,
 	} {
 		h := newHistory()

@@ -16,6 +16,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"sttcp/cmd/admin"
 	"sttcp/e2e/lab"
 	"sttcp/e2e/lab/labtest"
@@ -33,13 +35,24 @@ type subject struct {
 	replication *replication // nil: the service has two legs
 	// getsNoBackups means that only a new connection is protected again after a server's loss, and no command closes the others.
 	getsNoBackups bool
+	// newCopier is set if each gateway runs `sttcp resync`. The operator then copies only to the servers in drain or maint.
+	newCopier     func(labtest.T, *lab.Lab) copier
+	sharesCounter bool // all writers also increment one key, so the servers stay equal only with serialize
 }
 
-// The stateful ones have no identity in their checks, as with a password.
+var (
+	resyncedRedis = subject{name: "serialized redis with resync", store: redisStore, isStateful: true, keys: "serialize: true",
+		newCopier: newRedisCopier, sharesCounter: true}
+	resyncedFTP = subject{name: "ftp with resync", store: ftpStore, newCopier: newTreeCopier}
+)
+
+// The stateful subjects without resync have no identity in their checks, as with a password.
 var subjects = []subject{
 	{name: "stateful redis", store: redisStore, isStateful: true, keys: `health: {send: "PING\r\n", expect: PONG}`},
 	{name: "stateful postgres without a session", store: postgresStore, isStateful: true, keys: `session: {replay: "off"}`},
 	{name: "ftp", store: ftpStore},
+	resyncedRedis,
+	resyncedFTP,
 	{name: "stateful postgres", store: postgresStore, isStateful: true},
 	{name: "replicated redis", store: redisStore, replication: &redisReplication,
 		keys: `health: {send: "INFO replication\r\n", expect: "role:master"}`},
@@ -49,7 +62,7 @@ var subjects = []subject{
 }
 
 // shortSubjects is the number of subjects in the short form, which gives each only one of the two scenes.
-const shortSubjects = 3
+const shortSubjects = 4
 
 func TestPromises(t *testing.T) {
 	scenes := []struct {
@@ -101,6 +114,9 @@ type operator struct {
 	writable *lab.Host                // with replication: the writable server
 	promised []string                 // the clients of the connections that must have survived the last loss
 
+	copier  copier
+	resyncs map[*rig.Gateway]*lab.Process
+
 	counts map[string]int // of actions, refusals and promises
 	watch  watch
 }
@@ -111,16 +127,21 @@ func newOperator(t *testing.T, s subject, voters []string, spread *rig.Spread) *
 		T: labtest.T{T: t, Ctx: t.Context()}, Scene: rig.Scene{Lab: l}, subject: s, random: labtest.Rand(t), voters: voters, ledger: newLedger(),
 		service: "app", hosts: []*lab.Host{l.Host("s1"), l.Host("s2")}, names: map[string]string{"s1": "a", "s2": "b", "s3": "c"},
 		programs: map[*lab.Host]*lab.Process{}, away: map[*lab.Host]rig.Repair{}, writable: l.Host("s1"), counts: map[string]int{},
-		spread: spread, lostDisk: map[*lab.Host]bool{},
+		spread: spread, lostDisk: map[*lab.Host]bool{}, resyncs: map[*rig.Gateway]*lab.Process{},
+	}
+	if s.newCopier != nil {
+		o.copier = s.newCopier(o.T, l)
+		o.store.start = o.copier.start
 	}
 	o.StartPrograms = func(_ context.Context, h *lab.Host) error { return o.startAgain(h, o.lostDisk[h]) }
 	for _, h := range o.hosts {
 		o.Must(o.start(h))
 		if s.replication == nil || h == o.writable {
-			o.Must(s.store.directly(o.Ctx, h, "empty data", func(db database) error { return db.load("") }))
+			o.load(h, "")
 		}
 	}
 	o.Must(o.Launch(o.config()))
+	o.restartResync(unix.SIGTERM, o.Gateways...)
 	address := lab.VIP4
 	if spread != nil {
 		address = rig.Shared4
@@ -130,7 +151,7 @@ func newOperator(t *testing.T, s subject, voters []string, spread *rig.Spread) *
 	t.Cleanup(running.Wait)
 	t.Cleanup(o.slow.Wait)
 	for _, name := range []string{"w", "x", "y"} {
-		w := &writer{T: o.T, store: s.store, from: l.Host(clientHost), to: address, ledger: o.ledger, name: name}
+		w := &writer{T: o.T, store: s.store, from: l.Host(clientHost), to: address, ledger: o.ledger, name: name, sharesCounter: s.sharesCounter}
 		o.writers = append(o.writers, w)
 		w.start()
 	}
@@ -166,6 +187,14 @@ func (o *operator) start(h *lab.Host) (err error) {
 		return err
 	}
 	return o.store.directly(o.Ctx, h, "a login", func(database) error { return nil })
+}
+
+// load gives a server the data of the service.
+func (o *operator) load(h *lab.Host, dump string) {
+	o.Must(o.store.directly(o.Ctx, h, "new data", func(db database) error { return db.load(dump) }))
+	if o.newCopier != nil {
+		o.copier.provision(h)
+	}
 }
 
 // playRound carries out some random actions, and then repairs everything.
@@ -322,6 +351,10 @@ func (o *operator) checkHasWrites(h *lab.Host) error {
 
 func (o *operator) logCounts() {
 	o.ledger.with(func() { o.counts["confirmed writes"] = o.ledger.writes })
+	if o.newCopier != nil {
+		o.counts["resyncs"] = o.countResyncs("server is back")
+		o.counts["resyncs given up"] = o.countResyncs("giving up")
+	}
 	var text []string
 	for _, what := range slices.Sorted(maps.Keys(o.counts)) {
 		text = append(text, fmt.Sprintf("%s: %d", what, o.counts[what]))

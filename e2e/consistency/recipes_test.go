@@ -24,7 +24,7 @@ func (o *operator) repair() {
 	ctx, cancel := context.WithTimeout(o.Ctx, 2*time.Minute)
 	defer cancel()
 	o.Must(lab.Until(ctx, "the repair", func() error {
-		if o.status().Services[0].Frozen {
+		if s := o.status().Services[0]; s.Frozen && s.ThawAt.IsZero() { // only the resynchronisation sets a limit
 			o.thaw()
 		}
 		for _, h := range o.hosts {
@@ -44,6 +44,7 @@ func (o *operator) attend(h *lab.Host, s status.Server) {
 	case s.State == servers.Down || !s.Healthy || !partner.Healthy && o.replication == nil:
 	case s.State == servers.Drained || s.State == servers.InMaint:
 		o.command("server ready %s --timeout 3s", s.Name)
+	case o.newCopier != nil && s.CopyFrom != "" && s.AdminState == servers.Ready: // the resynchronisation attends to the server
 	case partner.State == servers.Up:
 		o.bringBack(h)
 	case partner.State == servers.Drained || partner.State == servers.InMaint:
@@ -84,7 +85,7 @@ func (o *operator) bringBack(h *lab.Host) {
 		dump, err = db.dump()
 		return err
 	}))
-	o.Must(o.store.directly(o.Ctx, h, "the copy", func(db database) error { return db.load(dump) }))
+	o.load(h, dump)
 	if hasSlowWrite {
 		time.Sleep(slowWrite) // the copy takes a while
 	}

@@ -95,7 +95,7 @@ var errRefused = errors.New("the server replies")
 
 type redis struct{ *rig.Conn }
 
-// command sends words, and returns the reply: a status or a string. A missing string is empty.
+// command sends words, and returns the reply: a status, a number or a string. A missing string is empty.
 func (r redis) command(words ...string) (string, error) {
 	wire := fmt.Appendf(nil, "*%d\r\n", len(words))
 	for _, w := range words {
@@ -110,6 +110,8 @@ func (r redis) command(words ...string) (string, error) {
 		return "", err
 	case line == "+OK" || line == "$-1":
 		return "", nil
+	case strings.HasPrefix(line, ":"):
+		return line[1:], nil
 	case strings.HasPrefix(line, "-"):
 		return "", fmt.Errorf("%w %s", errRefused, line)
 	}
@@ -129,6 +131,14 @@ func (r redis) execute(req request) (string, error) {
 		return r.command("SET", req.key, req.value)
 	case swap:
 		return r.command("SET", req.key, req.value, "GET")
+	case increment:
+		return r.command("INCR", req.key)
+	case push:
+		return r.command("RPUSH", req.key, req.value)
+	case pop:
+		return r.command("LPOP", req.key)
+	case list:
+		return r.command("EVAL", "return table.concat(redis.call('LRANGE', KEYS[1], 0, -1), ' ')", "1", req.key)
 	}
 	return r.command("GET", req.key)
 }

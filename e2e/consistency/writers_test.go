@@ -29,10 +29,13 @@ type ledger struct {
 	mu        sync.Mutex
 	confirmed map[string]string // the last value of each key, unless a write of it is under way or has failed
 	writes    int
+	sums      map[string]bool  // the responses to increments of the shared counter
 	ended     map[string]error // by the client's address: the connections that have failed
 }
 
-func newLedger() *ledger { return &ledger{confirmed: map[string]string{}, ended: map[string]error{}} }
+func newLedger() *ledger {
+	return &ledger{confirmed: map[string]string{}, sums: map[string]bool{}, ended: map[string]error{}}
+}
 
 func (l *ledger) with(do func()) {
 	l.mu.Lock()
@@ -78,6 +81,8 @@ type writer struct {
 	name   string
 	isBusy atomic.Bool // it writes without being asked
 
+	sharesCounter bool // see subject
+
 	mu   sync.Mutex // held during a request; guards the fields below
 	db   database   // nil: the next write connects
 	keys [keysOfWriter]string
@@ -110,6 +115,9 @@ func (w *writer) write(takes time.Duration) (err error) {
 	if err == nil {
 		err = w.readLast()
 	}
+	if err == nil && w.sharesCounter {
+		err = w.increment()
+	}
 	if err == nil {
 		err = w.writeNext(takes)
 	}
@@ -134,6 +142,20 @@ func (w *writer) readLast() error {
 		w.Errorf("lost write: client %s has written %s = %q, and reads %q", w.name, key, want, got)
 	}
 	return err
+}
+
+func (w *writer) increment() error {
+	sum, err := w.db.execute(request{verb: increment, key: "counter"})
+	if err != nil {
+		return err
+	}
+	w.ledger.with(func() {
+		if w.ledger.sums[sum] {
+			w.Errorf("lost write: the shared counter has reached %s twice", sum)
+		}
+		w.ledger.sums[sum] = true
+	})
+	return nil
 }
 
 func (w *writer) writeNext(takes time.Duration) error {

@@ -1,0 +1,248 @@
+package consistency
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/rig"
+)
+
+const packageDir = "../../configs/package"
+
+// copier is a copy command of the package, with what it needs in a lab.
+type copier struct {
+	command   string
+	start     func(context.Context, *lab.Host) (*lab.Process, error) // replaces store.start
+	provision func(*lab.Host)                                        // marks a server as having its data
+}
+
+func newRedisCopier(t labtest.T, _ *lab.Lab) copier {
+	return copier{packageDir + "/copy-redis 6379", redisStore.start, func(h *lab.Host) {
+		_, err := h.Run(t.Ctx, "redis-cli", "set", "provisioned", "1")
+		t.Must(err)
+	}}
+}
+
+func newTreeCopier(t labtest.T, l *lab.Lab) copier {
+	keys, err := rig.NewSSHKeys(l.Dir)
+	t.Must(err)
+	t.Must(keys.WriteRootClient(l.Dir))
+	start := func(ctx context.Context, h *lab.Host) (*lab.Process, error) {
+		if _, err := rig.StartRootSSHD(ctx, h, keys); err != nil {
+			return nil, err
+		}
+		if err := os.Symlink(h.File("ftp"), rig.SSHHome(h)+"/ftp root"); err != nil && !errors.Is(err, os.ErrExist) {
+			return nil, err
+		}
+		return ftpStore.start(ctx, h)
+	}
+	provision := func(h *lab.Host) { t.Must(os.WriteFile(h.File("ftp/.provisioned"), nil, 0o644)) }
+	return copier{fmt.Sprintf("PATH=%s:$PATH %s/copy-tree '/srv/ftp root'", l.Dir, packageDir), start, provision}
+}
+
+// restartResync starts `sttcp resync` anew on some gateways, if the subject has it.
+func (o *operator) restartResync(signal unix.Signal, gateways ...*rig.Gateway) {
+	if o.newCopier == nil {
+		return
+	}
+	for _, g := range gateways {
+		if former := o.resyncs[g]; former != nil && former.Running() {
+			o.Must(former.Signal(signal))
+		}
+		var err error
+		o.resyncs[g], err = g.StartResync(o.service, o.copier.command)
+		o.Must(err)
+	}
+}
+
+// countResyncs returns how often the resynchronisation has logged a message.
+func (o *operator) countResyncs(message string) (n int) {
+	for _, p := range o.resyncs {
+		n += strings.Count(p.Log(), fmt.Sprintf("msg=%q", message))
+	}
+	return n
+}
+
+// TestResyncOfDivergedServer checks that a diverged server returns under busy clients, and that a server in maint does not.
+func TestResyncOfDivergedServer(t *testing.T) {
+	t.Parallel()
+	o := newOperator(t, resyncedRedis, nil, nil)
+	awaitLog := func(text string) {
+		o.Helper()
+		o.Until(text, func() error {
+			if !strings.Contains(o.resyncs[o.Gateway].Log(), text) {
+				return errors.New("the log lacks it")
+			}
+			return nil
+		})
+	}
+	for _, w := range o.writers {
+		o.Until("a write", func() error { return w.write(0) })
+		w.isBusy.Store(true)
+	}
+	o.promised = o.clients()
+	db, err := o.store.connect(o.Lab.Host(clientHost), lab.VIP4, clientTimeout)
+	o.Must(err)
+	defer db.Close()
+	_, err = db.(redis).command("ACL", "GENPASS") // each server answers other random bytes
+	o.Must(err)
+	awaitLog("server is back")
+	o.collect()
+	o.audit()
+	o.Must(o.Gateway.WaitStates(o.Ctx, "a up, b up"))
+
+	o.command("server maint b --yes")
+	awaitLog("an operator has taken b out with maint")
+}
+
+// copyLab runs a copy command by hand, between two servers without a gateway. Each server's key "owner" has its name.
+type copyLab struct {
+	labtest.T
+	copier
+	store                   store
+	gateway, source, target *lab.Host
+}
+
+func newCopyLab(t *testing.T, s subject) *copyLab {
+	l := labtest.New(t, lab.Options{Hosts: lab.Standard("g1", "s1", "s2")})
+	c := &copyLab{T: labtest.T{T: t, Ctx: t.Context()}, store: s.store, gateway: l.Host("g1"), source: l.Host("s1"), target: l.Host("s2")}
+	c.copier = s.newCopier(c.T, l)
+	for _, h := range []*lab.Host{c.source, c.target} {
+		c.restartEmpty(h)
+		c.load(h, "owner "+h.Name)
+	}
+	return c
+}
+
+func (c *copyLab) restartEmpty(h *lab.Host) {
+	c.Must(h.KillAll(), os.RemoveAll(h.File(c.store.name)))
+	_, err := c.start(c.Ctx, h)
+	c.Must(err)
+}
+
+func (c *copyLab) load(h *lab.Host, dump string) {
+	c.Must(c.store.directly(c.Ctx, h, "new data", func(db database) error { return db.load(dump) }))
+	c.provision(h)
+}
+
+func (c *copyLab) script(token, step string) string {
+	return fmt.Sprintf("RESYNC_TOKEN=%s %s %s %v %v", token, c.command, step, c.source.Addr4(), c.target.Addr4())
+}
+
+func (c *copyLab) run(token string, steps ...string) {
+	c.Helper()
+	for _, step := range steps {
+		_, err := c.gateway.Run(c.Ctx, "sh", "-c", c.script(token, step))
+		c.Must(err)
+	}
+}
+
+func (c *copyLab) wantRefusal(reason, token string, steps ...string) {
+	c.Helper()
+	for _, step := range steps {
+		if _, err := c.gateway.Run(c.Ctx, "sh", "-c", c.script(token, step)); err == nil || !strings.Contains(err.Error(), reason) {
+			c.Fatalf("%s of the attempt %q: %v, want %q", step, token, err, reason)
+		}
+	}
+}
+
+func (c *copyLab) wantAtTarget(want string) {
+	c.Helper()
+	var got string
+	c.Must(c.store.directly(c.Ctx, c.target, "a dump", func(db database) (err error) {
+		got, err = db.dump()
+		return err
+	}))
+	if got != want {
+		c.Fatalf("the target has %q, want %q", got, want)
+	}
+}
+
+// TestCopyCommands checks that only the latest attempt can write to a target, and never from an empty source.
+func TestCopyCommands(t *testing.T) {
+	for _, s := range []subject{resyncedRedis, resyncedFTP} {
+		t.Run(s.store.name, func(t *testing.T) {
+			t.Parallel()
+			c := newCopyLab(t, s)
+			c.run("early", "claim")
+			c.run("late", "claim")
+			c.wantRefusal("another attempt", "early", "prepare", "finish", "abort")
+			c.wantAtTarget("owner s2")
+
+			c.load(c.target, "owner s2 surplus 1")
+			c.run("late", "prepare")
+			c.load(c.source, "owner s3")
+			c.run("late", "finish")
+			c.wantAtTarget("owner s3")
+
+			c.load(c.target, "owner s4") // the target is back in service
+			c.wantRefusal("another attempt", "late", "prepare")
+			c.wantAtTarget("owner s4")
+
+			c.run("interrupted", "claim", "prepare")
+			c.restartEmpty(c.source)
+			if s.store.name == redisStore.name {
+				c.awaitReplicaLogin()
+			}
+			c.wantRefusal(c.source.Addr4().String(), "interrupted", "finish")
+			c.wantRefusal("may have lost its data", "next", "claim", "prepare")
+			c.run("next", "abort")
+			c.wantAtTarget("owner s3")
+			c.load(c.target, "owner s5") // the target accepts writes, so an operator can promote it
+		})
+	}
+}
+
+// awaitReplicaLogin waits until the source has refused the login of a replica that reconnects.
+func (c *copyLab) awaitReplicaLogin() {
+	c.Until("a refused login of the replica", func() error {
+		log, err := c.source.Run(c.Ctx, "redis-cli", "acl", "log")
+		if err == nil && !strings.Contains(log, "sttcp-resync") {
+			return errors.New("there is none")
+		}
+		return err
+	})
+}
+
+// TestTargetStopsCopy checks that rsync ends on the target when its gateway is cut off, and when another gateway claims the target.
+func TestTargetStopsCopy(t *testing.T) {
+	t.Parallel()
+	c := newCopyLab(t, resyncedFTP)
+	awaitRsync := func(want bool) {
+		c.Helper()
+		c.Until(fmt.Sprintf("rsync to run: %t", want), func() error {
+			sockets, err := c.target.Run(c.Ctx, "ss", "-Htn", "state", "established", "dport = :22")
+			if err == nil && (sockets != "") != want {
+				return fmt.Errorf("the target's connections to the source are %q", sockets)
+			}
+			return err
+		})
+	}
+	// sshd runs this file at a login, so the file can make the next rsync hang.
+	rc := rig.SSHHome(c.source) + "/root/.ssh/rc"
+	beginEndlessCopy := func(token string) {
+		c.Must(os.WriteFile(rc, []byte("rm ~/.ssh/rc; sleep 1000\n"), 0o644))
+		_, err := c.gateway.Start("copy", exec.Command("sh", "-c", c.script(token, "prepare")))
+		c.Must(err)
+		labtest.WaitFor(t, func() bool { return unix.Access(rc, unix.F_OK) != nil })
+		awaitRsync(true)
+	}
+	c.run("first", "claim")
+	beginEndlessCopy("first")
+	c.run("second", "claim")
+	awaitRsync(false)
+
+	beginEndlessCopy("second")
+	_, err := c.gateway.Isolate()
+	c.Must(err)
+	awaitRsync(false)
+}

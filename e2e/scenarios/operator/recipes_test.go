@@ -80,6 +80,18 @@ func TestRecipes(t *testing.T) {
 			leave()
 		}
 	})
+	t.Run("the source of a copy restarts empty", func(t *testing.T) {
+		t.Parallel()
+		o := newOperator(t, "g1")
+		bringBack := at("Bring back a stale server")
+		o.follow(slices.Concat(all[:inUse], all[otherTasks:bringBack]))
+		o.run("g1", "sttcp server drain r2 --yes")
+		_, err := o.shell("g1", restartSource+all[bringBack+1].Text)
+		if err == nil || !strings.Contains(err.Error(), "no safe source") {
+			t.Errorf("the recipe ends with: %v", err)
+		}
+		o.WantOutput(o.run("g1", "redis-cli -h 10.9.0.12 get greeting"), "hello")
+	})
 	t.Run("other tasks and troubles", func(t *testing.T) {
 		t.Parallel()
 		o := newOperator(t, "g1")
@@ -91,6 +103,16 @@ func TestRecipes(t *testing.T) {
 		o.follow(all[leftBehind:])
 	})
 }
+
+// restartSource restarts Redis on s1 at the worst moment: after the recipe has checked it, and before the replica connects.
+// The recipe goes on when the replica has been refused, or has copied the data.
+const restartSource = `redis-cli() {
+	[ "$3 $4" = "replicaof 10.9.0.11" ] || { command redis-cli "$@"; return; }
+	ssh s1 systemctl restart redis-server >&2
+	command redis-cli "$@"
+	until { redis-cli -h $4 acl log; redis-cli -h $2 info; } | grep -qE 'copier|link_status:up'; do sleep 0.05; done
+}
+`
 
 // operator follows the steps of a page.
 type operator struct {

@@ -317,10 +317,13 @@ func (e *execution) promote(ctx context.Context) error {
 // ready puts the server into use again, and waits until it has joined the connections that it can join.
 func (e *execution) ready(ctx context.Context) (err error) {
 	defer func() { err = e.withFrozen(err) }()
+	if err := e.awaitHealthy(ctx); err != nil {
+		return err
+	}
 	if err := e.checkCopy(); err != nil {
 		return err
 	}
-	if err := e.prepareReturn(ctx); err != nil {
+	if err := e.withdrawDiverged(ctx); err != nil {
 		return err
 	}
 	if err := e.bringBack(ctx); err != nil {
@@ -401,11 +404,9 @@ func (e *execution) confirmUp(ctx context.Context) error {
 	return nil
 }
 
-// prepareReturn waits until a server that has got a copy passes its checks, because it may have been started during the freeze.
-// If the server is diverged, it then becomes stale: its legs have given other responses, and no copy of the data repairs them.
-func (e *execution) prepareReturn(ctx context.Context) error {
-	copied := only(e.concerned(), e.isFrozenForCopy)
-	for _, s := range copied {
+// awaitHealthy waits until a server that has got a copy passes its checks, because it may have been started during the freeze.
+func (e *execution) awaitHealthy(ctx context.Context) error {
+	for _, s := range only(e.concerned(), e.isFrozenForCopy) {
 		isUp := func() bool {
 			works := isStateless(s) || e.server(s).IsWorking
 			return works && !e.group.Health(s.Index).IsDown(e.target) && !e.server(s).IsDown
@@ -415,6 +416,12 @@ func (e *execution) prepareReturn(ctx context.Context) error {
 			return fmt.Errorf("ready %s: %w", e.Name, err)
 		}
 	}
+	return nil
+}
+
+// withdrawDiverged makes a diverged server stale if it has got a copy. Its legs have given other responses, and no copy of
+// the data repairs them.
+func (e *execution) withdrawDiverged(ctx context.Context) error {
 	i := slices.IndexFunc(e.concerned(), func(s *catalog.Service) bool { return e.server(s).State == servers.Diverged })
 	if i < 0 || !e.Copied {
 		return nil

@@ -42,7 +42,6 @@ func TestKills(t *testing.T) {
 		t.Run(s.name, func(t *testing.T) {
 			t.Parallel()
 			k := &killer{operator: newOperator(t, *s, []string{"g1", "g2", witnessHost}, nil), data: data}
-			defer k.logCounts()
 			stop := k.startClients()
 			defer stop()
 			idle := &sharer{killer: k, number: clients}
@@ -66,8 +65,8 @@ func TestKills(t *testing.T) {
 			stop()
 			k.awaitProtected()
 			k.Must(data.check(k.operator))
-			t.Logf("%d kills; the clients have completed %d rounds, and lost %d connections from before a gateway's crash",
-				kills, k.rounds.Load(), k.lostConnections.Load())
+			t.Logf("%d kills and %d copies; the clients have completed %d rounds, and lost %d connections from before a gateway's crash",
+				kills, k.countResyncs("server is back"), k.rounds.Load(), k.lostConnections.Load())
 		})
 	}
 }
@@ -231,11 +230,16 @@ func (c *counterAndQueue) check(o *operator) error {
 // dropFolder lets each FTP client upload a file under a temporary name, rename it, and then collect a file by another rename.
 type dropFolder struct {
 	hasRaces bool // several clients try to collect the same file, which costs the backup without serialize
+	uploads  atomic.Int64
 
 	mu      sync.Mutex
 	newest  string
-	winners map[string][]int // for each file whose upload was confirmed: the clients that have collected it
+	deleted []string
+	winners map[string][]int // for each file that was kept: the clients that have collected it
 }
+
+// keepEvery keeps the folder small: the clients delete all other files that they have uploaded.
+const keepEvery = 16
 
 func contentsOf(name string) string { return strings.Repeat(name+",", 500) }
 
@@ -246,15 +250,37 @@ func (d *dropFolder) use(db database, client int, name string) error {
 	if err := db.(ftp).rename(name+".part", name+".new"); err != nil {
 		return err
 	}
-	d.mu.Lock()
-	d.winners[name] = nil
-	if len(d.winners)%clients == 1 || !d.hasRaces {
-		d.newest = name
+	isKept := d.uploads.Add(1)%keepEvery == 1
+	if !isKept {
+		if _, err := db.(ftp).command("DELE " + name + ".new"); err != nil {
+			return err
+		}
 	}
-	wanted := d.newest
-	d.mu.Unlock()
+	newest := d.record(name, isKept)
+	switch {
+	case d.hasRaces:
+		return d.collect(db.(ftp), client, newest)
+	case isKept:
+		return d.collect(db.(ftp), client, name)
+	}
+	return nil
+}
 
-	err := db.(ftp).rename(wanted+".new", fmt.Sprintf("%s.%d", wanted, client))
+// record notes that a file was uploaded and perhaps deleted. It returns the newest file that was kept.
+func (d *dropFolder) record(name string, isKept bool) string {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if isKept {
+		d.winners[name] = nil
+		d.newest = name
+	} else {
+		d.deleted = append(d.deleted, name)
+	}
+	return d.newest
+}
+
+func (d *dropFolder) collect(db ftp, client int, wanted string) error {
+	err := db.rename(wanted+".new", fmt.Sprintf("%s.%d", wanted, client))
 	if hasLost := errors.Is(err, errRefused) && strings.Contains(err.Error(), " 550 "); hasLost && d.hasRaces {
 		return nil
 	}
@@ -276,6 +302,11 @@ func (d *dropFolder) check(o *operator) error {
 		for _, entry := range entries {
 			name, suffix, _ := strings.Cut(entry.Name(), ".")
 			suffixes[name] = append(suffixes[name], suffix)
+		}
+		for _, name := range d.deleted {
+			if suffixes[name] != nil {
+				return fmt.Errorf("%s still has the deleted file %s", h.Name, name)
+			}
 		}
 		for name, winners := range d.winners {
 			found := suffixes[name]

@@ -82,6 +82,17 @@ func (w *world) recover() {
 	}
 }
 
+// openFaults are the seeds of "a successor without power" in docs/FAILURES.md. They must fail until the fault is mended.
+var openFaults = []uint64{62725, 97711}
+
+func TestOpenFaults(t *testing.T) {
+	for _, seed := range openFaults {
+		if play(seed, false).err == nil {
+			t.Errorf("seed %d no longer fails; remove it from openFaults", seed)
+		}
+	}
+}
+
 // TestRandom runs random schedules of events and faults.
 func TestRandom(t *testing.T) {
 	runs := 1000
@@ -94,7 +105,7 @@ func TestRandom(t *testing.T) {
 		for what, n := range w.seen {
 			seen[what] += n
 		}
-		if w.err != nil {
+		if w.err != nil && !slices.Contains(openFaults, seed) {
 			w = play(seed, true)
 			t.Fatalf("seed %d: %v\n%s", seed, w.err, strings.Join(w.log[max(0, len(w.log)-400):], "\n"))
 		}

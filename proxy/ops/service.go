@@ -103,11 +103,9 @@ func (e *execution) endTasksEverywhere(ctx context.Context, s *catalog.Service) 
 	_ = e.everywhere(ctx, stepEndTask, s) // this step cannot fail
 }
 
-// whyUnanswered selects the connections whose last request may still be running. A session that is followed knows that
-// better than the data plane.
+// whyUnanswered selects the connections whose last request may still be running.
 func whyUnanswered(c survey.Connection) string {
-	isAtBoundary := c.Joins.IsFollowed && c.Joins.Position == session.AtBoundary
-	if c.Unanswered && !isAtBoundary && c.HasPrimary() && c.Legs[c.Primary].IsOpen() {
+	if c.AwaitsResponse() {
 		return "the gateway has seen no response to its last request"
 	}
 	return ""

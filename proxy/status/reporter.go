@@ -213,7 +213,7 @@ func describe(c survey.Connection) Connection {
 	risk := c.Risk(survey.AnyServer, toleratedByStatus...)
 	out := Connection{
 		ID: ConnectionID(c.ID), Service: s.Name, Client: c.Client.String(), Address: c.Destination.String(), Shard: int(c.Shard),
-		In: c.FromClient, Out: c.ToClient, AgeMS: c.Age.Milliseconds(), IdleMS: c.Idle.Milliseconds(),
+		In: c.FromClient, Out: c.ToClient, AgeMS: c.Age.Milliseconds(), IdleMS: c.Idle.Milliseconds(), Unanswered: c.AwaitsResponse(),
 		Protected: !risk.Exists(), Risk: risk.Kind.WithoutDetail(), Unprotected: risk.Sentence(), Unverified: risk.Kind.IsUnverified(),
 		CannotJoin: joins.WhyCannotJoin(), JoinFailure: join.Reasons[joins.Failure], Joins: joins.Joins, Termination: terminationOf(s),
 	}

@@ -148,6 +148,9 @@ type Connection struct {
 	// Resumes is why a connection with one leg is protected: "between requests" or "safe request". A begun response adds its condition.
 	Resumes string `json:"resumes,omitempty"`
 
+	// Unanswered is true if the gateway has seen no response to the last request. Such a connection prevents a freeze.
+	Unanswered bool `json:"unanswered,omitempty"`
+
 	// CannotJoin is the reason why no server can join the connection now. If it is empty, a join can still fail.
 	CannotJoin  string `json:"cannot_join,omitempty"`
 	AwaitsJoin  string `json:"awaits_join,omitempty"`  // why a connection that needs a new leg, and can join, has not got it yet

@@ -50,3 +50,10 @@ func (c Connection) Explain(risk Risk) string {
 	}
 	return risk.Sentence()
 }
+
+// AwaitsResponse reports whether the last request may still be running. A session that is followed knows that better than
+// the data plane.
+func (c Connection) AwaitsResponse() bool {
+	isAtBoundary := c.Joins.IsFollowed && c.Joins.Position == session.AtBoundary
+	return c.Unanswered && !isAtBoundary && c.HasPrimary() && c.Legs[c.Primary].IsOpen()
+}

@@ -86,6 +86,9 @@ func (a *attempt) freeze(ctx context.Context) error {
 		Op: servers.FreezeService, Name: a.Service, ForMS: a.FreezeTimeout.Milliseconds(), TimeoutMS: a.FreezeTimeout.Milliseconds() / 2,
 	})
 	a.freezeID = result.FreezeID
+	if err != nil && len(result.Remaining) > 0 {
+		return errors.Join(err, a.resetStuck(ctx))
+	}
 	return err
 }
 

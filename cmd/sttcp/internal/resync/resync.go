@@ -32,6 +32,8 @@ var errNoStatus = errors.New("the daemon gives no status")
 // Gateway is the part of admin.Client that a Resync uses.
 type Gateway interface {
 	Status(context.Context) (admin.Status, error)
+	Connections(context.Context, admin.ConnFilter) (admin.Connections, error)
+	Kill(context.Context, admin.KillRequest) (int, error)
 	Operate(context.Context, admin.OperationRequest, func(ops.Progress)) (admin.OperationResult, error)
 }
 
@@ -49,6 +51,7 @@ type Resync struct {
 
 	copies     []time.Time // when the recent copies began
 	retryAt    time.Time   // the end of the pause after a failed attempt
+	blockers   []position  // the connections that have prevented the last freeze, see resetStuck
 	lastReason string      // why nothing is being copied, as it was last logged
 }
 

@@ -22,6 +22,7 @@ import (
 	"sttcp/proxy/ops"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/status"
+	"sttcp/proxy/survey"
 	"sttcp/proxy/wait"
 )
 
@@ -48,6 +49,20 @@ func (w *world) Status(context.Context) (admin.Status, error) {
 		Node: "g1", Starting: time.Now().Before(w.silentUntil), VirtualIPs: []cluster.VirtualIP{{Active: w.active}},
 		Services: []status.Service{w.service}, Servers: []status.Server{w.target, w.source},
 	}, nil
+}
+
+func (w *world) Connections(context.Context, admin.ConnFilter) (admin.Connections, error) {
+	return admin.Connections{Connections: []status.Connection{
+		{ID: 1, Client: "stuck", Unanswered: true, CannotJoin: "crash"},
+		{ID: 2, Client: "moving", Unanswered: true, CannotJoin: "crash", In: uint64(len(w.trace))},
+		{ID: 3, Client: "answered", CannotJoin: "crash"},
+		{ID: 5, Client: "closing", Unanswered: true, Risk: survey.Closing},
+		{ID: 4, Client: "joinable", Unanswered: true},
+	}}, nil
+}
+
+func (w *world) Kill(ctx context.Context, r admin.KillRequest) (int, error) {
+	return 1, w.perform(ctx, "reset:"+r.Client)
 }
 
 func (w *world) with(do func()) {
@@ -82,6 +97,7 @@ func (w *world) Operate(ctx context.Context, r admin.OperationRequest, _ func(op
 		panic(fmt.Sprintf("unsafe command %+v", r))
 	}
 	if err := w.perform(ctx, string(r.Op)); err != nil {
+		result.Remaining = []survey.Remaining{{}}
 		return result, err
 	}
 	w.with(func() {
@@ -175,6 +191,9 @@ func TestAttempts(t *testing.T) {
 	} {
 		wantPlay(t, c.at, c.change, time.Minute, c.trace, c.log)
 	}
+	failWithSession := func(w *world) { fail(w); w.service.Joins = &status.JoinCounts{} }
+	wantPlay(t, "freeze", failWithSession, 2*time.Minute, "claim prepare freeze abort claim prepare freeze reset:stuck reset:closing abort", "stuck")
+	wantPlay(t, "freeze", fail, 2*time.Minute, "claim prepare freeze abort claim prepare freeze abort", "broken")
 	fourAttempts := strings.TrimSpace(strings.Repeat("claim prepare abort ", 4))
 	wantPlay(t, prepare, fail, time.Hour+30*time.Second, fourAttempts, "--copies-per-hour")
 }

@@ -162,7 +162,7 @@ func (all *tokens) leave() error {
 
 // inherit takes over the packets that the former daemon has left. A daemon that has crashed leaves only the mark in the token.
 func (all *tokens) inherit() error {
-	for service := range uint16(maxID + 1) {
+	for service := range maxID + 1 {
 		if atomic.LoadUint32(&all.table.token(service).HasQueue) != 0 {
 			all.of(service)
 		}

@@ -10,10 +10,13 @@ import (
 // Usually nothing waits for the standbys. If something must, the gateway sends a numbered barrier after its changes.
 // A stream keeps its order, so a standby that confirms the barrier has applied all of them.
 
-// AwaitStandbys returns when the other gateways have applied all changes of connections that happened before the call.
-// It does not wait for gateways without a stream or that gossip has declared dead. After the time of a lease, or when ctx
-// ends, it gives up and returns the names of those that have not confirmed.
+// AwaitStandbys returns when the other gateways have applied all changes of connections that happened before the call, and
+// have got the decisions about servers. It does not wait for gateways without a stream or that gossip has declared dead. After the
+// time of a lease, or when ctx ends, it gives up and returns the names of those that have not confirmed.
 func (m *Member) AwaitStandbys(ctx context.Context) (late []string) {
+	for _, e := range m.elections {
+		e.readDecisions()
+	}
 	m.mu.Lock()
 	m.barrier++
 	barrier := m.barrier

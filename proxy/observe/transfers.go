@@ -47,8 +47,12 @@ func (s *Service) exclude(except []uint16) bool {
 	now := s.State()
 	areStale := true
 	for i, server := range now.Servers {
-		if now.States[i].State != servers.Stale && !slices.Contains(except, server.ID) {
+		switch {
+		case slices.Contains(except, server.ID):
+		case now.States[i].State != servers.Stale:
 			s.Report(servers.MissedUpload{Service: s.Index, Server: i, IsUnconfirmed: true})
+			areStale = false
+		case !s.StandbysKnow(now.States[i].Since): // after a takeover the server would return without the confirmed files
 			areStale = false
 		}
 	}

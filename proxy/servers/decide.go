@@ -153,9 +153,6 @@ func (g *Group) acceptLoss(i int) {
 	why := g.decided.Servers[i].Missed.Reason
 	g.emit(LossAccepted{i, why})
 	g.changeNow(func(d *Decisions) { d.Servers[i] = g.inSync(i) })
-	if !g.lastInSync(i) { // all servers were restarted while the gateway was stopped
-		return
-	}
 	for v := range g.statefulServices() {
 		g.noteLoss(v, i, why)
 	}

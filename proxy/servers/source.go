@@ -10,9 +10,11 @@ import (
 // This file decides from which server an operator may copy the data. The last server in sync stays in use when it has lost data.
 // A stale server may then have the only copy of these data, and a copy in the usual direction would destroy them.
 
-// Loss returns why server i may have lost data of service v although it is in use, or nil.
+// Loss returns why server i may have lost data of service v although it is in use, or nil. Servers that were all restarted while
+// the gateway was stopped count as in sync, but each may have kept other data. So their loss matters when a copy is due.
 func (g *Group) Loss(v, i int) *Note {
-	if g.isStaleFor(v, i) {
+	isCopyDue := slices.ContainsFunc(g.allServers(), func(other int) bool { return other != i && g.needsCopy(v, other) })
+	if g.isStaleFor(v, i) || !isCopyDue {
 		return nil
 	}
 	return g.programDecisions(v, i).Loss
@@ -107,7 +109,7 @@ func (g *Group) lossProblem(v int) (p Redundancy, ok bool) {
 	if len(stale) > 0 {
 		p.Reason += "; " + strings.Join(stale, "; ")
 	}
-	p.Help = "do not overwrite a stale server, which may have the lost data. "
+	p.Help = "do not overwrite another server, which may have the lost data. "
 	if s.Config.Stateful {
 		p.Help += "Look at the data of each server, and choose the server to go on with: sttcp server promote NAME"
 	} else {

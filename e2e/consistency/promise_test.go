@@ -368,3 +368,14 @@ func (o *operator) checkUsefulness() {
 		o.Errorf("the service was protected in only %d of %d samples with healthy servers", protected, healthy)
 	}
 }
+
+// TestStandbyKnowsStaleFTPServer crashes the gateway right after it has confirmed uploads that one server has missed.
+func TestStandbyKnowsStaleFTPServer(t *testing.T) {
+	t.Parallel()
+	o := newOperator(t, subject{name: "ftp", store: ftpStore}, []string{"g1", "g2", witnessHost}, nil)
+	o.takeAway(o.hosts[1])
+	o.writeAll()
+	o.crashGateway()
+	o.repair()
+	o.audit()
+}

@@ -67,6 +67,8 @@ type Decision struct {
 	Action Action
 	To     conn.ID       // with Extend, Grant and Preempt
 	Until  time.Duration // with Wait
+
+	interrupts []conn.ID // with Preempt: the holder, if it counts as interrupted
 }
 
 // turn is what a Queue remembers of the current holder while other connections wait.
@@ -91,7 +93,7 @@ func (q *Queue) Step(now time.Duration, h Holder, timeouts Timeouts) Decision {
 	patience, then := h.patience(timeouts)
 	end := min(h.ActiveAt, limit) + patience
 	if patience == 0 || now >= end {
-		return Decision{Action: then, To: q.next()}
+		return q.successor(now, h, then, timeouts)
 	}
 	if h.State != conn.TurnUnacknowledged || q.turn.probedAt == h.ActiveAt {
 		return Decision{Action: Wait, Until: min(end, now+stepEvery)}

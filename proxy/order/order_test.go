@@ -60,10 +60,10 @@ func TestEndOfTurn(t *testing.T) {
 	}
 }
 
-// turnsOf empties a queue, and returns the slots in the order of their turns.
-func turnsOf(q *Queue) (slots []uint32) {
-	for !q.IsEmpty() {
-		slots = append(slots, q.Take(q.Step(start, Holder{}, usual))[0].ID.Slot)
+// turnsOf empties a queue, and returns the slots in the order of their turns, which each take some time.
+func turnsOf(q *Queue, each time.Duration) (slots []uint32) {
+	for now := start; !q.IsEmpty(); now += each {
+		slots = append(slots, q.Take(q.Step(now, Holder{}, usual))[0].ID.Slot)
 	}
 	return slots
 }
@@ -80,8 +80,11 @@ func TestClientsTakeTurns(t *testing.T) {
 	if len(q.Packets()) != len(want) {
 		t.Error("the queue keeps a retransmission")
 	}
-	if got, again := turnsOf(&q), turnsOf(&inherited); !slices.Equal(got, want) || !slices.Equal(again, want) {
-		t.Errorf("turns %v, and after a reload %v; want %v", got, again, want)
+	if got := turnsOf(&q, timeSlice); !slices.Equal(got, want) {
+		t.Errorf("slow requests have the turns %v", got)
+	}
+	if got := turnsOf(&inherited, time.Millisecond); !slices.Equal(got, []uint32{11, 12, 13, 21, 22, 31}) {
+		t.Errorf("short requests have the turns %v", got)
 	}
 }
 
@@ -94,7 +97,32 @@ func TestUploadsLeaveRoom(t *testing.T) {
 	if q.Add(packet(uploads, 0, 100)); q.size > maxBytes {
 		t.Errorf("the queue has %d bytes", q.size)
 	}
-	if !slices.Contains(turnsOf(&q), uploads) || q.size != 0 {
+	if !slices.Contains(turnsOf(&q, 0), uploads) || q.size != 0 {
 		t.Errorf("the short request is lost, or %d bytes remain", q.size)
 	}
+}
+
+// TestInterruptedTransactions lets connection 1 keep a lock for too long. Only connection 2 may come to wait for that lock.
+func TestInterruptedTransactions(t *testing.T) {
+	var q Queue
+	now := start
+	expect := func(holder uint32, activity session.Activity, action Action, to uint32) {
+		t.Helper()
+		d := q.Step(now, Holder{ID: conn.ID{Slot: holder}, State: conn.TurnAnswered, Activity: activity, ActiveAt: now - usual.Response}, usual)
+		if d.Action != action || d.To.Slot != to {
+			t.Fatalf("the decision is %+v", d)
+		}
+		if action != Wait {
+			q.Take(d)
+		}
+	}
+	q.Add(packet(2, 0, 1))
+	q.Add(packet(3, 0, 1))
+	expect(1, session.InTransaction, Preempt, 2)
+	q.Add(packet(1, 0, 1))
+	expect(2, session.InTransaction, Preempt, 1)
+	expect(1, session.Idle, Wait, 0)
+	q.Add(packet(2, 1, 1))
+	expect(1, session.Idle, Grant, 2)
+	expect(2, session.Idle, Grant, 3)
 }

@@ -24,14 +24,13 @@ type Packet struct {
 	Since  time.Duration // when it began to wait
 }
 
-// Queue has the packets that wait for the token of a service. The clients' addresses take turns, and so do the connections of
-// each address. So a client gains nothing by opening many connections. The zero value is an empty queue.
+// Queue has the packets that wait for the token of a service. The zero value is an empty queue.
 type Queue struct {
-	clients []netip.Addr             // the first client has the next turn
-	lines   map[netip.Addr][]conn.ID // each client's connections, in the order of their arrival
-	waiters map[conn.ID]*waiter
-	size    int // bytes
-	turn    turn
+	line        line
+	interrupted interrupted
+	waiters     map[conn.ID]*waiter
+	size        int // bytes
+	turn        turn
 }
 
 // waiter is a connection whose packets wait.
@@ -53,8 +52,12 @@ func (q *Queue) Add(p Packet) {
 	if w.size+size > (maxBytes-q.size)/share || slices.ContainsFunc(w.packets, p.isPartOf) {
 		return
 	}
+	if q.waiters == nil {
+		q.waiters = map[conn.ID]*waiter{}
+	}
 	if len(w.packets) == 0 {
-		q.enter(p, w)
+		q.waiters[p.ID] = w
+		q.line.enter(p.Client, p.ID)
 	}
 	p.Data = slices.Clone(p.Data)
 	w.packets = append(w.packets, p)
@@ -66,22 +69,6 @@ func (p Packet) isPartOf(other Packet) bool {
 	return !conn.Before(p.Seq, other.Seq) && !conn.Before(other.Next(), p.Next())
 }
 
-// enter puts the connection of a packet at the end of its client's line.
-func (q *Queue) enter(p Packet, w *waiter) {
-	if q.waiters == nil {
-		q.waiters = map[conn.ID]*waiter{}
-		q.lines = map[netip.Addr][]conn.ID{}
-	}
-	if len(q.lines[p.Client]) == 0 {
-		q.clients = append(q.clients, p.Client)
-	}
-	q.lines[p.Client] = append(q.lines[p.Client], p.ID)
-	q.waiters[p.ID] = w
-}
-
-// next returns the connection that gets the next turn.
-func (q *Queue) next() conn.ID { return q.lines[q.clients[0]][0] }
-
 // RequestEnd returns the sequence number after the last byte or FIN of a waiting connection.
 func (q *Queue) RequestEnd(id conn.ID) uint32 {
 	return slices.MaxFunc(q.waiters[id].packets, func(a, b Packet) int { return int(int32(a.Next() - b.Next())) }).Next()
@@ -92,35 +79,20 @@ func (q *Queue) Take(d Decision) []Packet {
 	w := q.waiters[d.To]
 	delete(q.waiters, d.To)
 	q.size -= w.size
-	q.leave(w.packets[0].Client, d.To)
+	q.line.leave(w.packets[0].Client, d.To)
+	if d.Action != Extend {
+		q.interrupted.noteTurn(d)
+	}
 	if d.Action != Extend || q.IsEmpty() {
 		q.turn = turn{}
 	}
 	return w.packets
 }
 
-// leave takes a connection out of its client's line. The client's other connections then wait for all other clients.
-func (q *Queue) leave(client netip.Addr, id conn.ID) {
-	q.clients = without(q.clients, client)
-	q.lines[client] = without(q.lines[client], id)
-	if len(q.lines[client]) == 0 {
-		delete(q.lines, client)
-		return
-	}
-	q.clients = append(q.clients, client)
-}
-
-// without removes an element, which is usually the first element.
-func without[T comparable](line []T, element T) []T {
-	i := slices.Index(line, element)
-	copy(line[1:], line[:i])
-	return line[1:]
-}
-
 // Packets returns all waiting packets. Adding them to an empty queue gives the same order of turns.
 func (q *Queue) Packets() (all []Packet) {
-	for _, client := range q.clients {
-		for _, id := range q.lines[client] {
+	for _, client := range q.line.clients {
+		for _, id := range q.line.connections[client] {
 			all = append(all, q.waiters[id].packets...)
 		}
 	}

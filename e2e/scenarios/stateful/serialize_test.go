@@ -4,12 +4,14 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
 	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/world"
 )
@@ -151,4 +153,29 @@ func TestUnserializedCounter(t *testing.T) {
 	s.WaitStates("s1 up, s2 diverged")
 	s.WantOutput(s.Service("db").Help, "serialize: true")
 	s.End(s.clients...)
+}
+
+// TestSerializedThaw ends a freeze that has held several requests. While the backup pauses, only the first request may pass.
+func TestSerializedThaw(t *testing.T) {
+	t.Parallel()
+	s := startSerialized(t, rig.StartRedis, rig.Service{Ports: "6379", Extra: "protocol: redis"})
+	s.addRedis(4)
+	s.goOn()
+	counter := func() int {
+		n, err := strconv.Atoi(strings.TrimSpace(s.RedisCLI("s1", "GET", "counter")))
+		s.Must(err)
+		return n
+	}
+	s.Operate("service", "freeze", "db")
+	before := counter()
+	resume := s.Cause(rig.Paused, s.Lab.Host("s2"))
+	s.Operate("service", "thaw", "db")
+	labtest.WaitFor(t, func() bool { return counter() > before })
+	if passed := counter() - before; passed != 1 {
+		t.Errorf("%d requests have passed at once", passed)
+	}
+	resume()
+	s.goOn()
+	s.End(s.clients...)
+	s.WaitStates("s1 up, s2 up")
 }

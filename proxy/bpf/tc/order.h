@@ -73,7 +73,9 @@ static __always_inline bool needs_token(const struct entry *e, const struct step
 		return true; /* the probes carry the data */
 	if (is_frozen_out(c, s) || (is_held(c, s) && seq_after(end, c->client.snd_nxt)))
 		return false; /* hold_back() removes the data */
-	return is_acceptable_from_client(c, &s->in) && seq_after(end, common_ack(c));
+	if (!seq_after(end, common_ack(c)))
+		return false;
+	return s->origin == ORIGIN_RETURNED || is_acceptable_from_client(c, &s->in); /* the former has no ACK number yet */
 }
 
 /* may_seize reports whether a connection may take the token without the daemon. While the daemon is absent, waiting clients

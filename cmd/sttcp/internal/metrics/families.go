@@ -187,6 +187,10 @@ func families() []family {
 			gauge, labels("service", "server", "state"), states,
 		},
 		{
+			"server_data_loss", "1 if the server is in use although it may have lost data.",
+			gauge, ofServer, servers(func(s status.Server) float64 { return one(s.DataLoss != "") }),
+		},
+		{
 			"server_healthy", "1 if the server's health checks succeed.",
 			gauge, ofServer, servers(func(s status.Server) float64 { return one(s.Healthy) }),
 		},

@@ -156,6 +156,8 @@ var notExported = map[string]bool{
 	"Server.Incomplete": true,                          // only in sums of several gateways
 	"Service.Basis":     true,                          // the protection follows from it
 	"VirtualIP.ShardOf": true, "Service.Spreads": true, // only both together change service_active
+	"Service.FreezeID": true, "Service.ThawAt": true, "Server.CopyFrom": true, "Server.AdminState": true,
+	"Service.Turns":     true, // its fields are checked
 	"Service.Joins":     true, // its fields are checked
 	"Server.Responses":  true, // its fields are checked
 	"Service.Responses": true, // the sum of its servers'
@@ -175,7 +177,7 @@ func TestComplete(t *testing.T) {
 	}
 	was := tell()
 	service, server := &st.Services[0], &st.Servers[0]
-	for _, part := range []any{&st.VirtualIPs[0], &st.Nodes[0], service, service.Joins, &service.Outcomes, server, &server.Outcomes, server.Responses, st.Plane} {
+	for _, part := range []any{&st.VirtualIPs[0], &st.Nodes[0], service, service.Joins, &service.Outcomes, &service.Turns, server, &server.Outcomes, server.Responses, st.Plane} {
 		v := reflect.ValueOf(part).Elem()
 		for i := range v.NumField() {
 			name := v.Type().Name() + "." + v.Type().Field(i).Name

@@ -184,7 +184,7 @@ func (t *table) turnCounts(service uint16) order.Counts {
 	}
 }
 
-// resetTurnCounts sets them to 0.
+// resetTurnCounts sets the counters of a service's token to 0.
 func (t *table) resetTurnCounts(service uint16) {
 	token := t.token(service)
 	for _, counter := range []*uint64{&token.Waits, &token.Waited, &token.Timeouts} {

@@ -27,7 +27,7 @@ func (q *Queue) successor(now time.Duration, h Holder, action Action, timeouts T
 	in := &q.interrupted
 	d := Decision{Action: action}
 	if action == Preempt && h.isInTransaction() && !in.isResumed { // only once, or two endless transactions would exclude all others
-		d.interrupts = []conn.ID{h.ID}
+		d.interrupts = new(h.ID)
 	}
 	i := slices.IndexFunc(in.connections, func(id conn.ID) bool { return q.waiters[id] != nil })
 	if i >= 0 && (action == Preempt || in.isResumed) {
@@ -47,7 +47,9 @@ func (q *Queue) successor(now time.Duration, h Holder, action Action, timeouts T
 
 // noteTurn records that a decision has begun a turn.
 func (in *interrupted) noteTurn(d Decision) {
-	in.connections = append(in.connections, d.interrupts...)
+	if d.interrupts != nil {
+		in.connections = append(in.connections, *d.interrupts)
+	}
 	in.connections = in.connections[max(0, len(in.connections)-maxInterrupted):]
 	in.isResumed = slices.Contains(in.connections, d.To)
 	in.connections = slices.DeleteFunc(in.connections, func(id conn.ID) bool { return id == d.To })

@@ -68,7 +68,7 @@ type Decision struct {
 	To     conn.ID       // with Extend, Grant and Preempt
 	Until  time.Duration // with Wait
 
-	interrupts []conn.ID // with Preempt: the holder, if it counts as interrupted
+	interrupts *conn.ID // with Preempt: the holder, if it counts as interrupted
 }
 
 // turn is what a Queue remembers of the current holder while other connections wait.

@@ -136,6 +136,15 @@ func TestLeasesPassASnapshot(t *testing.T) {
 		updates.Send(large)
 	}
 	requestUntilReceived(t, gateway, voter, 7)
+	go func() { // a repeated request would block this test's handler, and with it the reply
+		for {
+			select {
+			case <-voter.requests:
+			case <-voter.done:
+				return
+			}
+		}
+	}()
 	if reply := next(t, gateway.replies); reply.Ballot != 7 {
 		t.Errorf("reply: %v", reply)
 	}

@@ -16,12 +16,9 @@ const (
 const SerializeAdvice = "If several clients change the same data, set serialize: true, which gives both servers one order of requests"
 
 // SerializeTimeouts returns for how long other clients wait for a response that is due, and for a request that may get no
-// response. Both are 0 without serialize.
+// response. They apply only with serialize.
 func (s *Service) SerializeTimeouts() (response, silence time.Duration) {
-	switch {
-	case !s.Serialize:
-		return 0, 0
-	case s.SerializeTimeout > 0:
+	if s.SerializeTimeout > 0 {
 		return s.SerializeTimeout, s.SerializeTimeout
 	}
 	switch s.Profile {

@@ -40,7 +40,8 @@ func (r *Replication) addHistories(b *batch, all bool) {
 		if !d.table.servesAny(&s) {
 			continue
 		}
-		if now := monotonic(); len(s.Destinations) > 0 {
+		if len(s.Destinations) > 0 {
+			now := monotonic()
 			b.add(&replica.Batch{Histories: []*replica.History{{
 				Service: replica.NewEndpoint(s.address()), DifferedAge: ageOf(now, h.differed), ShiftedAge: ageOf(now, h.shifted),
 			}}})

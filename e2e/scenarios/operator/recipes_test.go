@@ -45,12 +45,21 @@ func TestRecipes(t *testing.T) {
 		}
 		return i
 	}
+	// The tutorial's two paths are alternatives, and the other pages continue the second path.
+	legacy, web := at("Protect a legacy TCP service"), at("Protect a web application")
+	legacyPath := all[:web]
+	all = slices.Concat(all[:legacy], all[web:])
+
 	inUse, remove := at("Find out whether it survives"), at("Remove")
 	grow, witness, entrance := at("Grow to two gateways"), at("Add a witness"), at("Add HTTP/2 and routing")
 	otherTasks, leftBehind := at("Protect Redis"), at("A dead gateway has left things behind")
 	spread, addGateway := at("Spread one address over several gateways"), at("Add a gateway to a shared address")
 	troubles := slices.IndexFunc(all, func(s snippet.Step) bool { return strings.Contains(s.Place, "TROUBLESHOOTING.md") })
 
+	t.Run("a legacy TCP service", func(t *testing.T) {
+		t.Parallel()
+		newOperator(t, "g1").follow(legacyPath)
+	})
 	t.Run("from the installation to the removal", func(t *testing.T) {
 		t.Parallel()
 		o := newOperator(t, "g1", "g2", "w1", "monitor")

@@ -82,7 +82,7 @@ func (w *world) recover() {
 	}
 }
 
-// openFaults are the seeds of "a successor without power" in docs/FAILURES.md. They must fail until the fault is mended.
+// openFaults are the seeds of "a successor without power" in docs/design/limits.md. They must fail until the fault is mended.
 var openFaults = []uint64{62725, 97711}
 
 func TestOpenFaults(t *testing.T) {

@@ -19,7 +19,7 @@ const (
 	// A download must have minRateShare of its former rate when recoveryTime has passed after an event.
 	minRateShare = 0.8
 	recoveryTime = 3 * time.Second
-	// slowRecoveryTime applies instead to the cases that docs/FAILURES.md names.
+	// slowRecoveryTime applies instead to the cases that docs/FAILURES.md and docs/design/limits.md name.
 	slowRecoveryTime = 17 * time.Second
 	// A rate is the median of some samples, because each server with BBR rests for a moment every ten seconds.
 	rateSamples, sampleTime = 7, 500 * time.Millisecond

@@ -58,7 +58,12 @@ func TestRecipes(t *testing.T) {
 
 	t.Run("a legacy TCP service", func(t *testing.T) {
 		t.Parallel()
-		newOperator(t, "g1").follow(legacyPath)
+		o := newOperator(t, "g1")
+		o.follow(legacyPath)
+		o.Until("the log to show that the killed server was the primary", func() error {
+			_, err := o.shell("g1", "journalctl -u sttcp | grep 'connection ended.*server=s2.*changes=1'")
+			return err
+		})
 	})
 	t.Run("from the installation to the removal", func(t *testing.T) {
 		t.Parallel()

@@ -10,6 +10,7 @@ virtual_ips:
       - name: web
         ports: [443]
         protocol: http                     # the gateway never repeats a write, and a read survives its server
+        legs: 1                            # one server executes each request
         tls:
           cert: /etc/sttcp/www.pem
           key: /etc/sttcp/www.key
@@ -21,6 +22,7 @@ virtual_ips:
       # Clients need a certificate, and the gateway encrypts again for each server.
       - name: api
         ports: [8443]
+        legs: 2                            # both servers execute every request, including writes
         tls:
           cert: /etc/sttcp/www.pem
           key: /etc/sttcp/www.key
@@ -33,7 +35,7 @@ virtual_ips:
       # Both servers execute every command. `sttcp sshd-config files` prints the lines for their sshd_config.
       - name: files
         ports: [22]
-        legs: 2                            # each server has files of its own; 1 if they share them, and for git and rsync
+        legs: 2                            # for servers with separate files; use 1 for shared files (NFS), and for git and rsync
         ssh:
           host_keys: [/etc/sttcp/ssh_host_ed25519_key]   # copies of all the servers' keys, so that clients see no change
           login_key: /etc/sttcp/login_key                # ssh-keygen -t ed25519 -N '' -f /etc/sttcp/login_key

@@ -1,7 +1,8 @@
 # PostgreSQL under Patroni: one port leads to the leader, the other one to the replicas. This is a translation of
 # https://github.com/patroni/patroni/blob/master/extras/confd/templates/haproxy.tmpl for three members.
 #
-# Without a counterpart: retries and timeout connect (the client's TCP repeats its SYN), and the global maxconn, which
+# HAProxy settings that have no equivalent here:
+# retries and timeout connect (the client's TCP repeats its SYN), and the global maxconn, which
 # becomes one limit for each service. The statistics are `sttcp status` and the metrics.
 node:
   name: g1

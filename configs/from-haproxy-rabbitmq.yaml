@@ -1,7 +1,8 @@
 # One node of RabbitMQ gets all clients, and two others stand by. This is a translation of the configuration in
 # 10_Haproxy.md of https://github.com/andre1810/rabbitmq_schulung.
 #
-# Without a counterpart: downinter (one interval serves for both states), and option forwardfor, which has no effect on TCP.
+# HAProxy settings that have no equivalent here:
+# downinter (one interval serves for both states), and option forwardfor, which has no effect on TCP.
 node:
   name: g1
 virtual_ips:

@@ -1,7 +1,8 @@
 # The writable Redis, found among servers with host names. This is a translation of
 # https://github.com/HariSekhon/HAProxy-configs/blob/master/redis-master.cfg with the defaults in its 10-global.cfg.
 #
-# Without a counterpart: balance first (only the writable server passes its check, so the choice does not matter), and
+# HAProxy settings that have no equivalent here:
+# balance first (only the writable server passes its check, so the choice does not matter), and
 # timeout queue. The list of permitted networks goes into the host's firewall:
 #   nft add rule inet filter input tcp dport 6379 ip saddr != { 10.0.0.0/8, 172.16.0.0/12, 192.168.0.0/16 } reject
 node:

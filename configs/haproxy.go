@@ -23,10 +23,7 @@ func (r *report) differencesFromHAProxy(services []located) (all []string) {
 		}
 	}
 	for _, s := range services {
-		has := func(key string) bool {
-			_, isGiven := r.lines[s.path+"."+key]
-			return isGiven
-		}
+		has := func(key string) bool { return r.has(s, key) }
 		describesCheck := slices.ContainsFunc(checkKeys, has)
 		if describesCheck && !has("health.interval") {
 			add("health.interval is %v by default, but HAProxy's inter is %v", s.Health.Interval, haproxyInterval)

@@ -8,7 +8,7 @@ virtual_ips:
     services:
       - name: postgres
         ports: [5432]
-        protocol: postgres      # brings the session, which replays the login, SET and prepared statements
+        protocol: postgres      # when a connection moves, the gateway replays its login, SET and prepared statements
         legs: 1
         stateful: false         # PostgreSQL copies the data, not the gateway
         servers:

@@ -8,7 +8,7 @@ virtual_ips:
     services:
       - name: redis
         ports: [6379]
-        protocol: redis         # brings the session, which replays AUTH, HELLO and SELECT
+        protocol: redis         # when a connection moves, the gateway replays its AUTH, HELLO and SELECT
         legs: 1
         stateful: false         # Redis copies the data, not the gateway
         servers:

@@ -6,13 +6,14 @@ cluster:
   secret_file: /etc/sttcp/cluster.key
 virtual_ips:
   - name: front
-    # It belongs to no network. Clients and servers reach it by the announced route.
+    # This address is in none of the local subnets. Clients and servers reach it by the announced route.
     addresses: [{address: 10.6.0.100, interface: eth0}]
-    source_addresses: [10.6.1.0/30]  # only for more connections than one address has ports for; FRR announces them too
+    source_addresses: [10.6.1.0/30]  # only needed for more than 30,720 connections; FRR announces these addresses too
     prefer: [g1, g2]
     services:
       - name: web
         ports: [80]
+        legs: 2                 # both servers execute every request, including writes
         servers:
           - {name: s1, address: 10.9.0.11}
           - {name: s2, address: 10.9.0.12}

@@ -1,5 +1,5 @@
-# Services whose open connections get a new leg when a server returns, so that both servers can be
-# serviced in turn. See "Sessions" in docs/REFERENCE.md.
+# Services whose open connections can be attached to a server that has restarted: the gateway replays the client's login there.
+# So you can restart both servers in turn without closing a connection. See "Sessions" in docs/REFERENCE.md.
 node:
   name: g1
 virtual_ips:
@@ -8,19 +8,22 @@ virtual_ips:
     services:
       - name: files
         ports: [21]
-        protocol: ftp                  # a named protocol brings its session
+        protocol: ftp                  # the gateway knows how to replay an FTP login, so the key session is not needed
+        legs: 2                        # both servers execute every request, including writes
         servers: &both
           - {name: s1, address: 10.9.0.11}
           - {name: s2, address: 10.9.0.12}
 
       - name: shop
         ports: [80]
-        protocol: http                 # one leg: a connection moves between two requests, or within a GET
+        protocol: http                 # a connection moves between two requests, or within a GET
+        legs: 1                        # one server executes each request
         servers: *both
 
       - name: prices                   # a protocol of lines, with a greeting and responses of several lines
         ports: [7000]
         protocol: request-reply
+        legs: 2                        # both servers execute every request, including writes
         servers: *both
         session:
           replay: login
@@ -33,11 +36,13 @@ virtual_ips:
       - name: meters                   # a binary protocol, with two bytes of length before each message
         ports: [7001]
         protocol: tcp
+        legs: 2                        # both servers execute every request, including writes
         servers: *both
         session: {replay: nothing, framing: length, length: {size: 2}}
 
       - name: terminal
         ports: [23]
         protocol: telnet
+        legs: 2                        # both servers execute every request, including writes
         servers: *both
         session: {replay: all}         # a server that joins executes all that the user has typed again

@@ -1,7 +1,7 @@
 # The smallest useful configuration. Clients connect to 10.9.0.100:80. Both servers serve every
-# connection, and clients do not notice when one of them fails. Both also execute every write, so
-# add `protocol: http` for a web application with a database. Everything else has a default;
-# explained.yaml has every key.
+# connection, and clients do not notice when a server fails, provided that both send the same responses.
+# For a web application with a shared database, write `legs: 1` and `protocol: http`, or each order is stored twice.
+# Everything else has a default; explained.yaml has every key.
 node: {name: g1}
 virtual_ips:
   - name: front
@@ -9,6 +9,7 @@ virtual_ips:
     services:
       - name: web
         ports: [80]
+        legs: 2                 # both servers execute every request, including writes
         servers:
           - {name: s1, address: 10.9.0.11}
           - {name: s2, address: 10.9.0.12}

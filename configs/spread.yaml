@@ -6,15 +6,17 @@ cluster:
   secret_file: /etc/sttcp/cluster.key
 virtual_ips:
   - name: front
-    addresses: [{address: 10.6.0.100, interface: eth0}]  # every gateway has it; it belongs to no network
+    addresses: [{address: 10.6.0.100, interface: eth0}]  # every gateway has this address, which is in no local subnet
     spread: true   # experimental, see FAILURES.md
-    source_addresses: [10.6.1.0/29, 10.6.1.8/30]  # each one is a shard; 12 divide evenly among 2, 3 and 4 gateways
-    prefer: [g1, g2, g3]                          # the shards are dealt out to these
-    route_timeout: 5s                             # a gateway that returns without its FRR pauses its shards so long
+    # A shard is a source address with the connections that use it. One gateway at a time serves each shard.
+    source_addresses: [10.6.1.0/29, 10.6.1.8/30]  # 12 shards divide evenly among 2, 3 and 4 gateways
+    prefer: [g1, g2, g3]                          # the gateways among which the shards are divided
+    route_timeout: 5s                             # how long clients pause if a gateway returns, but its FRR does not
     services:
       - name: web
         ports: [80]
         protocol: http
+        legs: 1                 # one server executes each request
         servers:
           - {name: s1, address: 10.9.0.11}
           - {name: s2, address: 10.9.0.12}

@@ -9,6 +9,7 @@ virtual_ips:
     services:
       - name: redis
         ports: [6379]
+        legs: 2                 # both servers execute every request, including writes
         servers:                # exactly two, because each one needs all the data
           - {name: r1, address: 10.9.0.11}
           - {name: r2, address: 10.9.0.12}

@@ -8,6 +8,7 @@ virtual_ips:
     services:
       - name: web
         ports: [80, 8000-8010]
+        legs: 2                 # both servers execute every request, including writes
         servers:
           - {name: w1, address: 10.9.0.11}
           - {name: w2, address: 10.9.0.12}

@@ -6,7 +6,8 @@ virtual_ips:
     services:
       - name: shop
         ports: [8000]
-        protocol: http          # one leg: the gateway never repeats a write, and another server repeats a GET whose server fails
+        protocol: http          # the gateway never repeats a write, and another server repeats a GET whose server fails
+        legs: 1                 # one server executes each request
         health: {timeout: 5s}   # the check waits for a free thread, as any request does
         servers:
           - {name: s1, address: 10.9.0.11}

@@ -6,7 +6,7 @@ virtual_ips:
     services:
       - name: events
         ports: [8000]
-        protocol: http          # masks the header Date
+        protocol: http          # ignores the Date header when it compares the responses
         legs: 2                 # a stream cannot be repeated, so both servers send it; both also execute every write
         servers:
           - {name: s1, address: 10.9.0.11}

@@ -7,6 +7,7 @@ virtual_ips:
       - name: files
         ports: [21]
         protocol: ftp           # follows passive mode, and replays the login and the directory at a server that returns
+        legs: 2                 # both servers execute every request, including writes
         servers:
           - {name: s1, address: 10.9.0.11}
           - {name: s2, address: 10.9.0.12}

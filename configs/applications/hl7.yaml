@@ -6,7 +6,8 @@ virtual_ips:
     services:
       - name: hl7
         ports: [2575]
-        protocol: hl7           # masks the time and the id of an acknowledgement, and lets a receiver that returns join
+        protocol: hl7           # ignores differences in an ACK's time and id; a restarted receiver rejoins open connections
+        legs: 2                 # both servers execute every request, including writes
         release: both           # the sender gets an acknowledgement only when both receivers have given it
         lag: {limit: 10s}       # the connection continues without a receiver that is slower
         servers:

@@ -6,7 +6,8 @@ virtual_ips:
     services:
       - name: web
         ports: [80]
-        protocol: http          # one leg: if its server fails, the other one repeats the request and continues the response
+        protocol: http          # if a server fails during a read, the other server repeats the request and continues the response
+        legs: 1                 # one server executes each request
         servers:
           - {name: s1, address: 10.9.0.11}
           - {name: s2, address: 10.9.0.12}

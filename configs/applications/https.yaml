@@ -6,7 +6,8 @@ virtual_ips:
     services:
       - name: web
         ports: [443]
-        protocol: http          # one leg: if its server fails, the other one repeats the request and continues the response
+        protocol: http          # if a server fails during a read, the other server repeats the request and continues the response
+        legs: 1                 # one server executes each request
         tls:
           cert: /etc/sttcp/www.pem # the certificate, and then its chain
           key: /etc/sttcp/www.key

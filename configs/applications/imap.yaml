@@ -6,7 +6,8 @@ virtual_ips:
     services:
       - name: mailboxes
         ports: [143]
-        protocol: imap          # masks Dovecot's timings, and replays LOGIN and SELECT at a server that returns
+        protocol: imap          # ignores differences in Dovecot's timings, and replays LOGIN and SELECT at a server that returns
+        legs: 2                 # both servers execute every request, including writes
         stateful: true          # a server that has missed a command gets no client until you have copied the mailboxes
         servers:
           - {name: s1, address: 10.9.0.11}

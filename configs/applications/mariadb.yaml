@@ -7,9 +7,10 @@ virtual_ips:
       - name: mariadb
         ports: [3306]
         protocol: tcp
+        legs: 2                 # both servers execute every request, including writes
         stateful: true
         compare:
-          mask:                 # the connection's id and both parts of the salt in the greeting
+          mask:                 # may differ between the servers: the connection's id and both parts of the salt in the greeting
             - '(?s)-MariaDB[^\x00]*\x00(?P<masked>.{1,4}?[!-~]{8})\x00.{1,18}?(?P<masked>[!-~]{12})\x00mysql_native_password\x00'
         health: {expect: MariaDB, interval: 500ms}
         servers:

@@ -7,8 +7,9 @@ virtual_ips:
       - name: mqtt
         ports: [1883]
         protocol: tcp
+        legs: 2                 # both servers execute every request, including writes
         stateful: true          # a publisher and its subscribers need the same broker
-        serialize: true         # clients may share data; one slow request delays all clients
+        serialize: true         # both servers get all clients' requests in the same order; a slow request delays everyone
         servers:
           - {name: s1, address: 10.9.0.11}
           - {name: s2, address: 10.9.0.12}

@@ -6,7 +6,8 @@ virtual_ips:
     services:
       - name: postgres
         ports: [5432]
-        protocol: postgres      # masks the process id and the cancel key, and replays the login at a server that returns
+        protocol: postgres      # ignores differences in process id and cancel key; replays the login at a server that returns
+        legs: 2                 # both servers execute every request, including writes
         stateful: true
         health: {interval: 500ms} # each check starts a process at the server
         servers:

@@ -7,8 +7,9 @@ virtual_ips:
       - name: redis
         ports: [6379]
         protocol: redis         # replays AUTH, SELECT and the like at a server that returns; its check notices a restart
+        legs: 2                 # both servers execute every request, including writes
         stateful: true
-        serialize: true         # clients may share data; one slow request delays all clients
+        serialize: true         # both servers get all clients' requests in the same order; a slow request delays everyone
         servers:
           - {name: s1, address: 10.9.0.11}
           - {name: s2, address: 10.9.0.12}

@@ -6,7 +6,8 @@ virtual_ips:
     services:
       - name: mail
         ports: [25]
-        protocol: smtp          # masks host names and queue ids, and lets a server that returns join between two mails
+        protocol: smtp          # ignores differences in host names and queue ids; a restarted server rejoins between two mails
+        legs: 2                 # both servers execute every request, including writes
         servers:
           - {name: s1, address: 10.9.0.11}
           - {name: s2, address: 10.9.0.12}

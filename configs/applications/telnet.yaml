@@ -7,6 +7,7 @@ virtual_ips:
       - name: terminal
         ports: [23]
         protocol: telnet
+        legs: 2                 # both servers execute every request, including writes
         # A server that returns gets all that each user has typed, and executes it again. Remove this key if a command
         # must not run twice.
         session: {replay: all}

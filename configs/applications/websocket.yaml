@@ -7,7 +7,7 @@ virtual_ips:
       - name: calculator
         ports: [80]
         protocol: http          # a connection begins as HTTP
-        legs: 2                 # only so does a WebSocket survive its server; both servers execute every write
+        legs: 2                 # a WebSocket survives its server only with two legs; both servers execute every write
         # A server that returns gets all messages of each open connection, and executes them again. Remove this key if a
         # message changes anything outside its connection.
         session: {replay: all}

@@ -6,7 +6,8 @@ virtual_ips:
     services:
       - name: blog
         ports: [80]
-        protocol: http          # one leg: the gateway never repeats a write, and the other server repeats a read
+        protocol: http          # the gateway never repeats a write, and the other server repeats a read
+        legs: 1                 # one server executes each request
         health:
           http: {path: /readme.html} # the usual check would run WordPress every two seconds
           timeout: 5s           # the check waits for a free process, as any request does

@@ -13,6 +13,7 @@ virtual_ips:
     services:
       - name: web
         ports: [80]
+        legs: 2                        # both servers execute every request, including writes
         servers: &both
           - {name: s1, address: 10.9.0.11}
           - {name: s2, address: 10.9.0.12}

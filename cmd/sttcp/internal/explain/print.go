@@ -48,18 +48,26 @@ const noBreak = "\u00a0"
 // unbroken returns a phrase that wrap keeps in one line.
 func unbroken(phrase string) string { return strings.ReplaceAll(phrase, " ", noBreak) }
 
-// wrap prints text in lines. The first one begins with lead, and the others with indent.
+// wrap prints text in lines that are short enough to read.
 func (p *printer) wrap(lead, indent, text string) {
+	p.line("%s", Wrap(lead, indent, text, min(p.Width, proseWidth)))
+}
+
+// Wrap breaks text into lines of at most width columns, but never splits a word. The first line begins with lead, and the other
+// lines with indent.
+func Wrap(lead, indent, text string, width int) string {
+	var lines []string
 	line := lead
 	for w := range strings.SplitSeq(text, " ") {
 		w = strings.ReplaceAll(w, noBreak, " ")
-		if len(line) > len(lead) && len(line)+len(w) > min(p.Width, proseWidth) {
-			p.line("%s", line)
+		if len(line) > len(lead) && len(line)+len(w) > width {
+			lines = append(lines, strings.TrimRight(line, " "))
 			line = indent
 		}
 		line += w + " "
 	}
-	p.line("%s", line)
+	lines = append(lines, strings.TrimRight(line, " "))
+	return strings.Join(lines, "\n")
 }
 
 // escape returns printable ASCII for any bytes.

@@ -1,0 +1,57 @@
+package configs
+
+import "fmt"
+
+// Describe says how many servers execute a request of the service s of the virtual IP v, and which failures a connection survives.
+// It knows only the file, so each promise names its condition. `sttcp status` shows whether the conditions hold.
+func (c *Config) Describe(v *VirtualIP, s *Service) string {
+	execution := "1 server executes each request"
+	if s.usesTwoServers() {
+		execution = "2 servers execute each request, including writes"
+	}
+	return fmt.Sprintf("%s. Server failure: %s. Gateway failure: %s.", execution, s.describeServerFailure(), c.describeGatewayFailure(v, s))
+}
+
+// usesTwoServers reports whether a new connection gets two legs while all servers are up.
+func (s *Service) usesTwoServers() bool {
+	inUse := 0
+	for _, server := range s.Servers {
+		staysIdle := server.Backup && s.OnMarkedUp == MarkedUpShutdown
+		if server.Weight > 0 && !staysIdle {
+			inUse++
+		}
+	}
+	return s.Legs == 2 && inUse >= 2
+}
+
+func (s *Service) describeServerFailure() string {
+	switch {
+	case len(s.Servers) == 1:
+		return "connections end, and there is no other server"
+	case !s.usesTwoServers() && s.Session.OnFailure != FailureMove:
+		return "that server's connections end"
+	case s.signOfEncryption() != "":
+		return "that server's connections end if they are encrypted"
+	case s.usesTwoServers():
+		return "connections survive if both servers have sent the same responses"
+	case s.RepeatsSafeRequests():
+		return "idle connections move, reads continue if another server sends the same bytes, writes in flight fail"
+	}
+	return "idle connections move if they can, requests in flight fail"
+}
+
+func (c *Config) describeGatewayFailure(v *VirtualIP, s *Service) string {
+	switch {
+	case s.TLS != nil:
+		return "connections end (the gateway terminates TLS)"
+	case s.SSH != nil:
+		return "connections end (the gateway terminates SSH)"
+	case s.HasTermination():
+		return "connections end (the gateway reads their PROXY header)"
+	case c.Cluster == nil || len(c.Cluster.Voters) == 1:
+		return "connections end (no second gateway)"
+	case v.HasStatefulService():
+		return "connections survive if another gateway is in sync and reaches a majority of the voters"
+	}
+	return "connections survive if another gateway is in sync"
+}

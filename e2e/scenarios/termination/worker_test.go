@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -239,8 +240,11 @@ func TestWorkerOperations(t *testing.T) {
 	w := newWorkerWorld(t, "drain: 1h")
 	killed, kept := w.dialBoth(), w.dialBoth()
 	w.waitProtected(2)
-	for _, command := range []string{"status", "connections"} {
-		if text, err := w.Gateway.Command(w.Ctx, command); err != nil || strings.Count(text, "with the gateway's machine") < 2 {
+	for command, aboutBoth := range map[string]string{
+		"status":      `note: services \w+, \w+.*with the gateway's machine`,
+		"connections": `(?s)(with the gateway's machine.*){2}`,
+	} {
+		if text, err := w.Gateway.Command(w.Ctx, command); err != nil || !regexp.MustCompile(aboutBoth).MatchString(text) {
 			t.Errorf("sttcp %s: %v: %s", command, err, text)
 		}
 	}

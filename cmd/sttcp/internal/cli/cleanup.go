@@ -15,14 +15,14 @@ func (a *app) cleanupCmd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "cleanup [--run-dir DIR] [--bpf-dir DIR]",
 		Short: "Remove what a dead gateway has left on this host",
-		Long: `Remove what a gateway has left because its daemon has ended without a clean stop: the
-workers, the virtual IPs, the routing rules, the nftables table, the socket keeper and the
-data plane. The connections that the kernel still forwards end. To keep them, start the
-gateway instead.
+		Long: `Remove what a gateway has left because its daemon has ended without a clean
+stop: the workers, the virtual IPs, the routing rules, the nftables table, the
+socket keeper and the data plane. The connections that the kernel still forwards
+end. To keep them, start the gateway instead.
 
-The command prints what it removes, and refuses while a gateway runs. It reads no
-configuration, so it runs no notify command. It keeps node.state_dir, which lists the
-stale servers.`,
+The command prints what it removes, and refuses while a gateway runs. It reads
+no configuration, so it runs no notify command. It keeps node.state_dir, which
+lists the stale servers.`,
 		Args: exactly(),
 	}
 	var dirs configs.Node

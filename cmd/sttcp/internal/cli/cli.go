@@ -2,7 +2,7 @@
 //
 // A command prints its result to standard output, and an error to standard error as one line `sttcp: ...`
 // (`check`: a line for each error). The exit status is 0 for success, 1 for a failure, 2 for wrong usage, and 3 for
-// a command that is in force, but has waited in vain.
+// a command that has taken effect but timed out while waiting, such as a drain whose connections are still open.
 //
 // Commands connect to a running node at its admin socket. --socket names this socket, or -c the
 // configuration of the node.
@@ -53,7 +53,7 @@ type usageError string
 
 func (e usageError) Error() string { return string(e) }
 
-// unfinishedError is the error of a command that is in force, but has waited in vain.
+// unfinishedError is the error of a command that has taken effect, but has timed out while waiting for connections.
 type unfinishedError struct{ error }
 
 // errPrinted means that the reasons have already been printed.
@@ -77,10 +77,12 @@ func (a *app) status(err error) int {
 }
 
 func (a *app) root() *cobra.Command {
-	root := group("sttcp", "ST-TCP gateway: TCP connections that survive the failure of their server, and of a gateway",
-		a.runCmd(), a.checkCmd(), a.doctorCmd(), a.statusCmd(), a.serversCmd(), a.connectionsCmd(), a.eventsCmd(),
-		a.compareCmd(), a.serverCmd(), a.serviceCmd(), a.resyncCmd(), a.switchoverCmd(), a.reloadCmd(), a.cleanupCmd(),
-		a.sshdConfigCmd(), a.versionCmd())
+	root := group("sttcp", "ST-TCP gateway: TCP connections that survive the failure of their server", a.versionCmd())
+	addSection(root, "Set up and run a node:", a.checkCmd(), a.doctorCmd(), a.runCmd(), a.reloadCmd(), a.cleanupCmd(), a.sshdConfigCmd())
+	addSection(root, "See what is happening:", a.statusCmd(), a.serversCmd(), a.connectionsCmd(), a.eventsCmd(), a.compareCmd())
+	addSection(root, "Maintain servers and gateways:", a.serverCmd(), a.serviceCmd(), a.resyncCmd(), a.switchoverCmd())
+	addExamples(root)
+	wrapFlags(root)
 	root.Version = versionLine()
 	root.SetVersionTemplate("{{.Version}}\n")
 	root.SilenceErrors = true
@@ -89,7 +91,7 @@ func (a *app) root() *cobra.Command {
 	return root
 }
 
-// group returns a command that only has subcommands. It reports a wrong one itself, because cobra's
+// group returns a command that only has subcommands. It reports an unknown subcommand itself, because cobra's
 // message has several lines.
 func group(use, short string, sub ...*cobra.Command) *cobra.Command {
 	cmd := &cobra.Command{Use: use, Short: short, Args: cobra.ArbitraryArgs}

@@ -17,14 +17,16 @@ import (
 	"sttcp/cmd/sttcp/internal/explain"
 )
 
-const aboutCompare = `Watch the connections of a service, and show where the responses of its two servers differ. At the end,
-print the keys that cover the difference, or the reason why none can.
+const aboutCompare = `Watch the connections of a service, and show where the responses of its two
+servers differ. At the end, print the configuration that tolerates the
+difference, or the reason why no setting can.
 
-Start it on the active gateway, and then use the application as usual. The command ends after --count
-differing exchanges, when the clients pause for 10s after a difference, after --duration, or at Ctrl-C.
+Start it on the active gateway, and then use the application as usual. The
+command ends after --count differing exchanges, when the clients pause for 10s
+after a difference, after --duration, or at Ctrl-C.
 
-The output contains the clients' data, such as passwords. So only the owner of the admin socket may
-use this command. The gateway stores nothing.`
+The output contains the clients' data, such as passwords. So only the owner of
+the admin socket may use this command. The gateway stores nothing.`
 
 const (
 	tickEvery = 500 * time.Millisecond // see explain.Comparison.Tick
@@ -44,7 +46,7 @@ type comparison struct {
 func (a *app) compareCmd() *cobra.Command {
 	var c comparison
 	cmd := &cobra.Command{
-		Use: "compare SERVICE", Short: "Show where the responses of a service's servers differ, and what to do about it",
+		Use: "compare SERVICE", Short: "Show where two servers' responses differ, and what to do",
 		Long: aboutCompare, Args: exactly("SERVICE"),
 	}
 	flags := cmd.Flags()

@@ -3,6 +3,8 @@ package cli
 import (
 	"errors"
 	"fmt"
+	"io"
+	"io/fs"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -52,6 +54,28 @@ func (s *configInput) load(host configs.Host) (*configs.Config, error) {
 		return nil, fmt.Errorf("%s (and %d more: sttcp check -c %s)", all[0], len(all)-1, s.file)
 	}
 	return cfg, err
+}
+
+// findAdmin returns the address and the token file of the node's admin interface. An error elsewhere in the configuration is only
+// a warning, because the node still runs with the configuration that it has loaded earlier.
+func (s *configInput) findAdmin(warnings io.Writer) (address, tokenFile string, err error) {
+	cfg, err := s.load(configs.Host{})
+	if err == nil {
+		_, address = cfg.AdminAddr()
+		return address, cfg.Admin.TokenFile, nil
+	}
+	if errors.Is(err, fs.ErrNotExist) && !s.flags.Changed("config") {
+		return "", "", fmt.Errorf("%s does not exist: select a node with -c FILE (its configuration) or --socket PATH "+
+			"(its admin socket)", s.file)
+	}
+	if s.content != nil {
+		if address, tokenFile, ok := s.content.FindAdmin(); ok {
+			fmt.Fprintf(warnings, "sttcp: warning: %s has an error (see sttcp check); asking the node at %s\n", s.file, address)
+			return address, tokenFile, nil
+		}
+	}
+	return "", "", fmt.Errorf("%w; to reach a running node without this file, "+
+		"use --socket PATH (usually --socket /run/sttcp/admin.sock)", err)
 }
 
 // arguments returns the flags that give a child or successor of this process the same source. cfg is the result of load.

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,7 +14,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/cmd/admin"
-	"sttcp/configs"
 	"sttcp/proxy/ops"
 	"sttcp/proxy/servers"
 )
@@ -25,20 +25,12 @@ func onNode(cmd *cobra.Command, f func(ctx context.Context, c *admin.Client, arg
 	token := cmd.Flags().String("token-file", "", "the `FILE` with the token, for --socket HOST:PORT")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if *socket == "" {
-			// The node may still run although an interface or file of its configuration is missing now.
-			cfg, err := source.load(configs.Host{})
-			if errors.Is(err, fs.ErrNotExist) && !cmd.Flags().Changed("config") {
-				return fmt.Errorf("%s does not exist: select a node with -c FILE (its configuration) or --socket PATH "+
-					"(its admin socket)", source.file)
-			}
+			address, tokenFile, err := source.findAdmin(cmd.ErrOrStderr())
 			if err != nil {
-				return fmt.Errorf("%w; to reach a running node without this file, "+
-					"use --socket PATH (usually --socket /run/sttcp/admin.sock)", err)
+				return err
 			}
-			_, *socket = cfg.AdminAddr()
-			if *token == "" {
-				*token = cfg.Admin.TokenFile
-			}
+			*socket = address
+			*token = cmp.Or(*token, tokenFile)
 		}
 		word := ""
 		if *token != "" {
@@ -68,38 +60,62 @@ func withRemedy(err error) error {
 }
 
 const (
-	aboutNames = "\nNAME is the name of a server in all services, or SERVICE/SERVER for one service."
+	aboutNames = `
+
+NAME is a server's name, which selects it in all services, or SERVICE/SERVER.`
 	aboutDrain = `
-The command waits until no connection needs the server, and lists those that still do. For a service
-without a session it waits only with --timeout.`
+
+The command waits until no connection needs the server, and lists the
+connections that still do. If the service cannot move open connections (it has
+no "session"), the command waits only with --timeout.
+
+A drained server of a stateful service misses writes. It becomes stale, and
+needs a copy of the data before it can return.`
+	aboutMaint = `
+
+Connections fail over to another server where possible. The rest are closed.`
 	aboutReady = `
-The command waits until every open connection that can join has a leg at the server, and lists the
-others. Those of a stateful or a frozen FTP service are closed. It fails if a stateful server is not up
-in the end. It refuses a copy if a client has got a response since the freeze was complete.`
+
+The command waits until the server has joined every open connection that it can
+join, and lists the other connections. In a stateful service or a frozen FTP
+service, it closes those other connections.
+
+A stale server has missed writes. First freeze the service, then copy the data,
+and then run this command with --copied. The gateway cannot check the data, but
+it refuses the copy if a client has received a response since the freeze was
+complete. The command fails if a stateful server is not up in the end.`
+	aboutPromote = `
+
+Use this only if no server with all data can return. The writes that the
+promoted server has missed are lost.`
 	aboutFreeze = `
-The command waits until each request has a response, and with a session until each transaction has
-ended. If some do not within the timeout, all continue, and the command lists them and fails. With
---yes it then freezes nevertheless.`
+
+The command waits until each request in flight has its response. If the service
+has a "session", it also waits for open transactions to end. If that takes
+longer than the timeout, the command cancels the freeze, lists the busy
+connections, and fails. With --yes it freezes the service anyway.`
 	aboutThaw = `
-With a session and one leg, the connections first move to a server that passes its health check.`
+
+If the service has one leg and a "session", its connections first move to a
+server that passes the health check, such as a newly promoted replica.`
 	aboutExit = `
-The exit status is 0 if the command is done, 1 if it was refused or has failed, and 3 if it is in force,
-but what it waited for has not happened.`
+
+The exit status is 0 if the command is done, 1 if it was refused or has failed,
+and 3 if it has taken effect, but what it waited for has not happened.`
 )
 
 func (a *app) serverCmd() *cobra.Command {
 	return group("server", "Drain, take out, return or promote a server",
-		a.operationCmd(servers.DrainServer, "Send no new connections to a server (a stateful server becomes stale)", aboutNames+aboutDrain),
-		a.operationCmd(servers.MaintServer, "Take a server out at once; connections that no other server can continue are closed", aboutNames),
-		a.operationCmd(servers.ReadyServer, "Use a server again; for a stale one, first freeze the service, copy the data, and add --copied",
-			aboutNames+aboutReady),
-		a.operationCmd(servers.PromoteServer, "Make a server primary although it lacks data, if no other one can be", aboutNames))
+		a.operationCmd(servers.DrainServer, "Send no new connections to a server", aboutDrain+aboutNames),
+		a.operationCmd(servers.MaintServer, "Take a server out of service at once", aboutMaint+aboutNames),
+		a.operationCmd(servers.ReadyServer, "Put a server back into service", aboutReady+aboutNames),
+		a.operationCmd(servers.PromoteServer, "Make a server the primary although it lacks data", aboutPromote+aboutNames))
 }
 
 func (a *app) serviceCmd() *cobra.Command {
-	return group("service", "Freeze or thaw a service",
-		a.operationCmd(servers.FreezeService, "Stop forwarding new data of a service's clients; connections stay open", aboutFreeze),
-		a.operationCmd(servers.ThawService, "Continue after a freeze", aboutThaw))
+	return group("service", "Pause (freeze) or continue (thaw) the requests of a service",
+		a.operationCmd(servers.FreezeService, "Hold back new requests to a service; connections stay open", aboutFreeze),
+		a.operationCmd(servers.ThawService, "Forward requests again after a freeze", aboutThaw))
 }
 
 // operationCmd returns a command that carries out an operation, and prints its progress and its result.
@@ -193,11 +209,14 @@ func printResult(w io.Writer, done admin.OperationResult) {
 
 func (a *app) switchoverCmd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "switchover VIP [--to NODE]", Short: "Hand a virtual IP that this node serves over to another gateway, with its connections",
-		Long: `Hand a virtual IP that this node serves over to another gateway, with its connections.
+		Use: "switchover VIP [--to NODE]", Short: "Move a virtual IP and its connections to another gateway",
+		Long: `Hand a virtual IP that this node serves over to another gateway, with its
+connections.
 
-With spread, VIP is one shard as sttcp status names it, and any node takes the command. With --rebalance,
-each shard of the virtual IP moves to the live gateway that it prefers, such as one that has returned.`,
+With spread, VIP is one shard as sttcp status names it, and you can run the
+command on any node. With --rebalance, each shard of the virtual IP moves to its
+preferred gateway among those that are alive. Use this after a gateway has
+returned.`,
 		Args: exactly("VIP"),
 	}
 	to := cmd.Flags().String("to", "", "the `NODE` that takes over (default: the best one)")
@@ -222,8 +241,8 @@ func (a *app) killCmd() *cobra.Command {
 	var o admin.KillRequest
 	cmd := &cobra.Command{
 		Use: "kill [CLIENT:PORT]", Short: "Reset connections on the client's and the servers' side",
-		Long: `Reset connections on the client's and the servers' side: the connection of CLIENT:PORT,
-or all that match the flags. Several connections require --yes.`,
+		Long: `Reset connections on the client's and the servers' side: the connection of
+CLIENT:PORT, or all that match the flags. Several connections require --yes.`,
 		Args: cobra.MaximumNArgs(1),
 	}
 	filterFlags(cmd, &o.ConnFilter)
@@ -244,12 +263,14 @@ func (a *app) failoverCmd() *cobra.Command {
 	var f admin.ConnFilter
 	cmd := &cobra.Command{
 		Use: "failover CLIENT", Short: "Try a failover with one connection, without touching a server",
-		Long: `Drop the primary leg of one connection, so that it continues with its backup, as if its server
-had failed. The server and all other connections are not affected. CLIENT is ADDRESS:PORT,
-or an ADDRESS that has only one connection.
+		Long: `Disconnect one connection from its primary server, so that it continues with its
+backup, as if the primary had failed. The server and all other connections are
+not affected. CLIENT is ADDRESS:PORT, or an ADDRESS that has only one
+connection.
 
-The command changes nothing unless the connection is protected. It refuses stateful services,
-FTP and SSH, where the server would miss writes. It waits for the failover and for a new backup.`,
+The command changes nothing unless the connection is protected. It refuses
+stateful services, FTP and SSH, where the server would miss writes. It waits for
+the failover and for a new backup.`,
 		Args: exactly("CLIENT"),
 	}
 	cmd.Flags().StringVar(&f.Service, "service", "", "consider only the connections of the service `NAME`")

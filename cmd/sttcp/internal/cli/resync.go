@@ -15,13 +15,17 @@ import (
 
 func (a *app) resyncCmd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "resync SERVICE --copy COMMAND", Short: "Keep bringing the stale and diverged servers of a service back",
-		Long: `Keep bringing the stale and diverged servers of a service back, until SIGTERM. The unit
-sttcp-resync@SERVICE runs this command. Run it on each gateway; it acts only on the active gateway.
+		Use: "resync SERVICE --copy COMMAND", Short: "Restore servers that have missed writes, automatically",
+		Long: `Watch a stateful service until SIGTERM, and restore each server that has missed
+writes (stale) or has responded differently (diverged). The unit
+sttcp-resync@SERVICE runs this command. Run it on each gateway; it acts only on
+the active gateway.
 
-It overwrites such a server's data from the source that the status names, freezes the service,
-copies the rest, and makes the server ready. It leaves an operator's freeze, drain and maint alone.
-The package has the copy commands copy-redis and copy-tree, which RESYNC.md describes.`,
+The command overwrites that server's data with a copy from the server that has
+all data. It then freezes the service, copies what has changed meanwhile, and
+makes the server ready. It leaves an operator's freeze, drain and maint alone.
+The package has the copy commands copy-redis and copy-tree, which RESYNC.md
+describes.`,
 		Args: exactly("SERVICE"),
 	}
 	var r resync.Resync

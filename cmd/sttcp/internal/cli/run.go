@@ -20,18 +20,19 @@ func (a *app) runCmd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "run [-c FILE]",
 		Short: "Run a node until SIGTERM or SIGINT",
-		Long: `Run a node in the foreground. Its log goes to standard error. When the node serves its
-services, it logs "ready" and notifies systemd (Type=notify).
+		Long: `Run a node in the foreground. Its log goes to standard error. When the node
+serves its services, it logs "ready" and notifies systemd (Type=notify).
 
-SIGTERM and SIGINT stop the node after its connections have ended, or after the time
-of "drain" in the configuration. A second signal closes the connections at once.
-SIGHUP reloads the configuration. SIGUSR2 stops the daemon but keeps the connections
-for the next one.
+SIGTERM and SIGINT stop the node after its connections have ended, or after the
+time of "drain" in the configuration. A second signal closes the connections at
+once. SIGHUP reloads the configuration. SIGUSR2 stops the daemon but keeps the
+connections for the next one.
 
-Flags and environment variables override the file's keys outside virtual_ips, so all
-nodes can share one file. For node.name, the first of these counts: --set node.name=g1
-or --node-name g1; STTCP_NODE_NAME=g1 in the environment; the same line in the file
-beside FILE with the extension .env; FILE itself. A reload keeps the overrides.`,
+Flags and environment variables override the file's keys outside virtual_ips, so
+all nodes can share one file. For node.name, the order of precedence is: --set
+node.name=g1 or --node-name g1; STTCP_NODE_NAME=g1 in the environment; the same
+line in the file beside FILE with the extension .env; FILE itself. A reload
+keeps the overrides.`,
 		Args: exactly(),
 	}
 	source := configFlags(cmd)

@@ -19,10 +19,6 @@ import (
 	"sttcp/cmd/admin/events"
 )
 
-func (a *app) statusCmd() *cobra.Command {
-	return showCmd(a, "status", "Show a node, its virtual IPs, the cluster, services and servers", (*admin.Client).Status, printStatus)
-}
-
 func (a *app) serversCmd() *cobra.Command {
 	list := func(c *admin.Client, ctx context.Context) (admin.Servers, error) {
 		all, err := c.Servers(ctx)
@@ -39,7 +35,7 @@ func (a *app) connectionsCmd() *cobra.Command {
 		last, err = c.Connections(ctx, f)
 		return last, err
 	}
-	cmd := showCmd(a, "connections", "Show the open connections, and whether each would survive the loss of a server now",
+	cmd := showCmd(a, "connections", "Show open connections, and whether each would survive its server",
 		list, printConnections)
 	cmd.PostRunE = func(*cobra.Command, []string) error { // a script must not take an incomplete list for an empty one
 		if last.Unknown != "" {
@@ -53,15 +49,15 @@ func (a *app) connectionsCmd() *cobra.Command {
 }
 
 func filterFlags(cmd *cobra.Command, f *admin.ConnFilter) {
-	cmd.Flags().StringVar(&f.Service, "service", "", "only those of the service `NAME`")
-	cmd.Flags().StringVar(&f.Client, "client", "", "only those of the clients at `ADDRESS`, ADDRESS:PORT or ADDRESS/BITS")
-	cmd.Flags().StringVar(&f.Server, "server", "", "only those with a leg at the server `NAME` (or SERVICE/NAME)")
+	cmd.Flags().StringVar(&f.Service, "service", "", "only connections to the service `NAME`")
+	cmd.Flags().StringVar(&f.Client, "client", "", "only connections from `ADDRESS`, ADDRESS:PORT or ADDRESS/BITS")
+	cmd.Flags().StringVar(&f.Server, "server", "", "only connections that use the server `NAME` (or SERVICE/NAME)")
 }
 
 // eventsCmd returns the command events. With --watch it prints each event once.
 func (a *app) eventsCmd() *cobra.Command {
 	var read events.Mark
-	return showCmd(a, "events", "Show the last 1000 events of a node; with --watch, also new ones",
+	return showCmd(a, "events", "Show a node's last 1000 events; --watch follows new events",
 		func(c *admin.Client, ctx context.Context) (events.Page, error) {
 			p, err := c.Events(ctx, read)
 			if err == nil {

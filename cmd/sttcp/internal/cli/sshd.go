@@ -28,14 +28,16 @@ type sshdFlags struct {
 func (a *app) sshdConfigCmd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "sshd-config [SERVICE] [--from FILE] [-c FILE]",
-		Short: "Print the lines for the servers' sshd_config that allow logins by public key",
-		Long: `Print the lines with which a server of a service with "ssh" accepts its login key.
-Append them to the server's /etc/ssh/sshd_config, check the file with "sshd -t", and
-reload sshd. The gateway can then log in for each key in a user's authorized_keys, with
-that key's options. Passwords need no change. SERVICE may be left out if only one has "ssh".
+		Short: "Print the servers' sshd_config lines for logins by public key",
+		Long: `Print the lines with which a server of a service with "ssh" accepts its login
+key. Append them to the server's /etc/ssh/sshd_config, check the file with "sshd
+-t", and reload sshd. The gateway can then log in for each key in a user's
+authorized_keys, with that key's options. Passwords need no change. SERVICE may
+be left out if only one has "ssh".
 
-The lines must read the same AuthorizedKeysFile as sshd, or a key may get more rights
-through the gateway. So give the server's configuration, which only root can read in full:
+The lines must read the same AuthorizedKeysFile as sshd, or a key may get more
+rights through the gateway. So give the server's configuration, which only root
+can read in full:
 
   ssh SERVER ` + login.ArchiveCommand + ` |
       sttcp sshd-config --from -

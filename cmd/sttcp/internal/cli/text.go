@@ -37,47 +37,6 @@ func table(w io.Writer, heading string, rows [][]any) {
 	_ = t.Flush() // cannot fail: the buffer is in memory
 }
 
-// printStatus prints the status for people. Scripts should use --json.
-func printStatus(w io.Writer, st admin.Status) {
-	starting := ""
-	if st.Starting {
-		starting = ", starting"
-	}
-	fmt.Fprintf(w, "node %s (%s), %s, process %d since %s%s\n", st.Node, st.Role, st.Version, st.PID, formatTime(st.Started), starting)
-	for _, referral := range st.Referrals() {
-		fmt.Fprintln(w, referral)
-	}
-	if st.Page != "" {
-		fmt.Fprintf(w, "status page: %s\n", st.Page)
-	}
-	ordinary, shards := virtualIPRows(st)
-	if len(shards) > 0 {
-		fmt.Fprintln(w, "with spread, services and servers have the numbers of all gateways; workers and data plane are this node's")
-	}
-	for _, print := range []func(io.Writer){
-		func(w io.Writer) { table(w, "VIRTUAL IP|ACTIVE|STANDBY|NOT IN SYNC|TERM", ordinary) },
-		func(w io.Writer) { printShares(w, st.Shares) },
-		func(w io.Writer) { table(w, "SHARD|GATEWAY|IN SYNC|NOT IN SYNC|TERM", shards) },
-		func(w io.Writer) { printNodes(w, st.Nodes) },
-		func(w io.Writer) { printServices(w, st) },
-		func(w io.Writer) { printGatewayProtection(w, st.Protection) },
-		func(w io.Writer) { printJoins(w, st.Services) },
-		func(w io.Writer) { printWorkers(w, st.Workers) },
-		func(w io.Writer) { printServers(w, st.Servers) },
-		func(w io.Writer) { printPlane(w, st.Plane) },
-		func(w io.Writer) {
-			for _, finding := range st.Findings {
-				fmt.Fprintf(w, "note: %s\n", finding.Text)
-			}
-		},
-	} {
-		var part strings.Builder
-		if print(&part); part.Len() > 0 {
-			fmt.Fprintf(w, "\n%s", part.String())
-		}
-	}
-}
-
 func printConnections(w io.Writer, c admin.Connections) {
 	hasGateways := slices.ContainsFunc(c.Connections, func(v status.Connection) bool { return v.Gateway != "" })
 	var rows [][]any
@@ -148,25 +107,6 @@ func printJoins(w io.Writer, services []status.Service) {
 		rows = append(rows, []any{s.Name, s.Joins.Sessions, memory, s.Joins.Joined, strings.Join(failed, ",")})
 	}
 	table(w, "SERVICE|SESSIONS|JOURNALS|JOINS|FAILED JOINS", rows)
-}
-
-func printGatewayProtection(w io.Writer, protections []status.ServiceProtection) {
-	var rows [][]any
-	for _, p := range protections {
-		rows = append(rows, []any{p.Service, formatProtection(p.Gateway)})
-	}
-	table(w, "SERVICE|WOULD SURVIVE THE GATEWAY", rows)
-}
-
-// formatProtection returns "yes", or the reason after the short form.
-func formatProtection(p status.Protection) string {
-	switch p.Survives {
-	case status.SurvivalYes:
-		return "yes"
-	case status.SurvivalUnverified:
-		return formatUnverified(p.Reason)
-	}
-	return strings.ReplaceAll(string(p.Survives), "_", " ") + ": " + p.Reason
 }
 
 func printWorkers(w io.Writer, workers *status.Workers) {
@@ -282,24 +222,14 @@ func printPlane(w io.Writer, p *datapath.Counters) {
 	table(w, "DATA PLANE|COUNT", rows)
 }
 
-func printServices(w io.Writer, st admin.Status) {
-	survives := map[string]string{}
-	for _, p := range st.Protection {
-		survives[p.Service] = formatProtection(p.Server)
-	}
+func printTraffic(w io.Writer, services []status.Service) {
 	var rows [][]any
-	for _, s := range st.Services {
+	for _, s := range services {
 		rows = append(rows, []any{
-			s.Name, s.Connections, s.ProtectedConnections, s.HalfOpen, s.Accepted, formatSize(s.BytesIn), formatSize(s.BytesOut),
-			s.SavedRequests, s.FailedConnections, survives[s.Name],
+			s.Name, s.HalfOpen, s.Accepted, formatSize(s.BytesIn), formatSize(s.BytesOut), s.SavedRequests, s.FailedConnections,
 		})
 	}
-	table(w, "SERVICE|CONNECTIONS|PROTECTED|HALF OPEN|ACCEPTED|IN|OUT|SAVED|FAILED|WOULD SURVIVE A SERVER", rows)
-	for _, s := range st.Services {
-		if s.Queued > 0 {
-			fmt.Fprintf(w, "clients in the queue of %s: %d\n", s.Name, s.Queued)
-		}
-	}
+	table(w, "SERVICE|HALF OPEN|ACCEPTED|IN|OUT|SAVED|FAILED", rows)
 }
 
 // printServers prints the result of the health checks in addition to the state, because a stale

@@ -89,6 +89,12 @@ var outages = []status.Kind{
 	status.Refused, status.TableFull, status.NoFreePort, status.WorkerFull,
 }
 
+// Headline returns the page's verdict on a node: whether clients are served, and then the reason or what would survive a failure.
+func Headline(st admin.Status) (title, detail string) {
+	s := summarize(st)
+	return s.Title, s.Detail
+}
+
 // summarize says first whether clients are served, and then what would survive.
 func summarize(st admin.Status) summary {
 	if i := slices.IndexFunc(st.Findings, func(f status.Finding) bool { return slices.Contains(outages, f.Kind) }); i >= 0 {

@@ -1,0 +1,192 @@
+package cli
+
+import (
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"sttcp/cmd/admin"
+	"sttcp/cmd/sttcp/internal/lists"
+	"sttcp/cmd/sttcp/internal/page"
+	"sttcp/proxy/servers"
+	"sttcp/proxy/status"
+)
+
+const aboutStatus = `Show whether clients are being served, and which failures they would survive.
+Each service has a row, and a note explains each problem. CONNS counts the open
+connections, and PROTECTED those that would survive the loss of a server now.
+The last two columns say whether the service would survive the loss of a server,
+and the loss of the active gateway:
+
+  yes            open connections would continue
+  safe requests  idle connections and HTTP reads would continue; writes in
+                 flight would fail
+  one leg        requests in flight would fail with their server, as configured
+  partly         new connections would survive, but some open ones would not
+  unverified     no problem is known, but the gateway lacks the proof
+  no             open connections would end
+  unknown        this node cannot tell; on a standby, ask the active gateway
+
+Scripts should use --json.`
+
+func (a *app) statusCmd() *cobra.Command {
+	var details bool
+	text := func(w io.Writer, st admin.Status) { printStatus(a.prose(w), st, details) }
+	cmd := showCmd(a, "status", "Show whether each service works, and would survive a failure", (*admin.Client).Status, text)
+	cmd.Long = aboutStatus
+	cmd.Flags().BoolVar(&details, "details", false, "also show all reasons, the servers, traffic and dropped packets")
+	return cmd
+}
+
+// printStatus prints the status for people, with an empty line between its sections.
+func printStatus(out prose, st admin.Status, details bool) {
+	section := func(print func(prose)) {
+		var text strings.Builder
+		print(prose{&text, out.width})
+		if text.Len() > 0 {
+			fmt.Fprintf(out, "\n%s", &text)
+		}
+	}
+	printVerdict(out, st)
+	section(func(w prose) { printServices(w, st) })
+	ordinary, shards := virtualIPRows(st)
+	if hasCluster := len(st.Nodes) > 0; hasCluster || details {
+		section(func(w prose) { table(w, "VIRTUAL IP|ACTIVE|STANDBY|NOT IN SYNC|TERM", ordinary) })
+	}
+	section(func(w prose) { printShares(w, st.Shares) })
+	section(func(w prose) { table(w, "SHARD|GATEWAY|IN SYNC|NOT IN SYNC|TERM", shards) })
+	section(func(w prose) { printNodes(w, st.Nodes) })
+	section(func(w prose) { printWorkers(w, st.Workers) })
+	if details {
+		section(func(w prose) { w.notes("", reasonsOf(st.Protection)) })
+		section(func(w prose) { printTraffic(w, st.Services) })
+		section(func(w prose) { printJoins(w, st.Services) })
+		section(func(w prose) { printServers(w, st.Servers) })
+		section(func(w prose) { printPlane(w, st.Plane) })
+	}
+	section(func(w prose) { w.notes("note: ", notesOf(st)) })
+	section(func(w prose) { printFooter(w, st, details) })
+}
+
+// printVerdict prints the same headline as the status page.
+func printVerdict(w prose, st admin.Status) {
+	title, detail := page.Headline(st)
+	isNote := slices.ContainsFunc(st.Findings, func(f status.Finding) bool { return f.Text == detail })
+	if isNote {
+		detail = "The notes below say why."
+	}
+	w.paragraph("", title+". "+detail)
+	for _, referral := range st.Referrals() {
+		w.paragraph("  ", referral)
+	}
+}
+
+// printServices prints a row for each service. The table fits into 80 columns if no name has more than 16 characters.
+func printServices(w prose, st admin.Status) {
+	var rows [][]any
+	for _, s := range st.Services {
+		p := lists.Find(st.Protection, func(p status.ServiceProtection) bool { return p.Service == s.Name })
+		rows = append(rows, []any{
+			s.Name, s.Connections, s.ProtectedConnections, formatServersUp(st.Servers, s.Name),
+			formatSurvival(p.Server.Survives), formatSurvival(p.Gateway.Survives),
+		})
+	}
+	table(w, "SERVICE|CONNS|PROTECTED|SERVERS|WOULD SURVIVE A SERVER|A GATEWAY", rows)
+	if names := serversNotUp(st.Servers); len(names) > 0 {
+		w.paragraph("  ", "servers that are not up: "+strings.Join(names, ", "))
+	}
+	for _, s := range st.Services {
+		if s.Queued > 0 {
+			fmt.Fprintf(w, "clients in the queue of %s: %d\n", s.Name, s.Queued)
+		}
+	}
+}
+
+// formatServersUp returns how many servers of a service are up, such as "1/2 up".
+func formatServersUp(all []status.Server, service string) string {
+	var up, total int
+	for _, s := range all {
+		if s.Service != service {
+			continue
+		}
+		total++
+		if s.State == servers.Up {
+			up++
+		}
+	}
+	return fmt.Sprintf("%d/%d up", up, total)
+}
+
+// serversNotUp returns items such as "s2 (down)". A server that has the same state in several services appears once.
+func serversNotUp(all []status.Server) (names []string) {
+	for _, s := range all {
+		if s.State != servers.Up {
+			names = append(names, fmt.Sprintf("%s (%s)", s.Name, s.State))
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+func formatSurvival(s status.Survival) string { return strings.ReplaceAll(string(s), "_", " ") }
+
+// reasonsOf explains each answer in the table of services that is not "yes".
+func reasonsOf(protections []status.ServiceProtection) []string {
+	var ofServer, ofGateway []string
+	for _, p := range protections {
+		if p.Server.Survives != status.SurvivalYes {
+			ofServer = append(ofServer, fmt.Sprintf("service %s: if a server fails: %s", p.Service, p.Server.Reason))
+		}
+		if p.Gateway.Survives != status.SurvivalYes {
+			ofGateway = append(ofGateway, fmt.Sprintf("service %s: if the gateway fails: %s", p.Service, p.Gateway.Reason))
+		}
+	}
+	return slices.Concat(ofServer, ofGateway)
+}
+
+// notesOf returns the current problems first, and then the permanent notes about the configuration.
+func notesOf(st admin.Status) []string {
+	var current, permanent []string
+	for _, f := range st.Findings {
+		if f.Kind == status.ConfigWarning || f.Kind == status.NoCluster {
+			permanent = append(permanent, f.Text)
+		} else {
+			current = append(current, f.Text)
+		}
+	}
+	for _, p := range st.Protection { // no finding reports a standby that is in sync, but may be unable to take over
+		isServedHere := p.Server.Survives != status.SurvivalUnknown
+		if isServedHere && p.Gateway.Survives == status.SurvivalUnknown {
+			current = append(current, fmt.Sprintf("service %s may not survive the loss of the gateway: %s", p.Service, withHelp(p.Gateway)))
+		}
+	}
+	return slices.Concat(current, permanent)
+}
+
+func withHelp(p status.Protection) string {
+	if p.Help == "" {
+		return p.Reason
+	}
+	return p.Reason + ". To fix it: " + p.Help
+}
+
+// printFooter says which node has answered, and where to find more.
+func printFooter(w prose, st admin.Status, details bool) {
+	node := fmt.Sprintf("node %s (%s), %s, process %d since %s", st.Node, st.Role, st.Version, st.PID, formatTime(st.Started))
+	if st.Starting {
+		node += ", starting"
+	}
+	w.paragraph("  ", node)
+	if len(st.Shares) > 0 {
+		w.paragraph("  ", "with spread, the figures of services and servers cover all gateways; workers and data plane are this node's")
+	}
+	if st.Page != "" {
+		fmt.Fprintf(w, "status page: %s\n", st.Page)
+	}
+	if !details && len(st.Services) > 0 {
+		w.paragraph("  ", "more: sttcp status --details, sttcp servers, sttcp connections")
+	}
+}

@@ -1,0 +1,65 @@
+package configs
+
+import (
+	"bytes"
+	"maps"
+	"regexp"
+	"slices"
+
+	"go.yaml.in/yaml/v3"
+)
+
+var (
+	// topSection matches the beginning of a section that shows that a file is meant as a configuration.
+	topSection = regexp.MustCompile(`(?m)^(node|cluster|virtual_ips):`)
+	// adminSection matches the sections node and admin, each with the indented lines, comments and empty lines that follow.
+	adminSection = regexp.MustCompile(`(?m)^(node|admin)\b.*(\n[ \t#].*|\n\r?$)*`)
+)
+
+// FindAdmin returns the address and the token file of a node's admin interface from a file that Parse refuses. A daemon keeps
+// running while its file has an error, and the operator must still be able to reach it. ok is false if the file is no
+// configuration, or if the error makes node.run_dir, admin.listen or admin.token_file unreadable.
+func (f *File) FindAdmin() (address, tokenFile string, ok bool) {
+	root := f.parseLeniently()
+	if root == nil {
+		return "", "", false
+	}
+	r := &report{lines: map[string]int{}, sources: map[string]string{}}
+	for _, o := range f.Overrides {
+		r.override(root, o)
+	}
+	r.override(root, Override{Key: "node.name", Value: "any"}) // readMap requires a name
+	root.keepKeys("node", "admin")
+	root.keys["node"].keepKeys("name", "run_dir")
+	root.keys["admin"].keepKeys("listen", "token_file")
+	keys := r.readMap(root, configType, "")
+	if len(r.problems) > 0 {
+		return "", "", false
+	}
+	var c Config
+	fill(&c, keys)
+	_, address = c.AdminAddr()
+	return address, c.Admin.TokenFile, true
+}
+
+// parseLeniently returns the map at the top of the file, or nil. After a syntax error, it tries the sections node and admin alone.
+func (f *File) parseLeniently() *node {
+	if !topSection.Match(f.Text) {
+		return nil
+	}
+	if root := new(report).parseYAML(f.Text); root != nil {
+		return root
+	}
+	sections := adminSection.FindAll(f.Text, -1)
+	if sections == nil {
+		return &node{kind: yaml.MappingNode}
+	}
+	return new(report).parseYAML(bytes.Join(sections, []byte("\n")))
+}
+
+// keepKeys removes all other keys from a map. n may be nil.
+func (n *node) keepKeys(keys ...string) {
+	if n != nil {
+		maps.DeleteFunc(n.keys, func(key string, _ *node) bool { return !slices.Contains(keys, key) })
+	}
+}

@@ -46,7 +46,7 @@ var (
 // The configured limits, at which new connections wait or are refused.
 var (
 	FullServers = limitDrop("server_full", "new connections wait, because their servers have maxconn legs",
-		"add a server, or raise the servers' maxconn; sttcp status shows their legs")
+		"add a server, or raise the servers' maxconn; sttcp servers shows their legs")
 	FullService = limitDrop("service_full", "new connections wait, because their service has maxconn connections",
 		"raise maxconn, or set idle_timeout; sttcp status shows each service's connections")
 	FullClient = limitDrop("client_full", "new connections wait, because their client has maxconn_per_client connections",

@@ -245,7 +245,7 @@ func (w sharing) checkSilentGateway() {
 		w.Error("drain has given a verdict")
 	}
 	w.Must(w.Node("g3").Crash())
-	w.expect("g2", "status", exitDone, "unknown: "+silent)
+	w.expect("g2", "status --details", exitDone, "their protection is unknown", "if a server fails: "+silent)
 	w.expect("g2", "servers", exitDone, "further legs are unknown")
 	w.expect("g1", "connections", exitRefused, silent)
 	w.expect("g1", "connections kill --service single", exitRefused, "nothing has changed", silent)

@@ -38,8 +38,9 @@ func TestReload(t *testing.T) {
 	w.Must(err)
 	w.Must(os.WriteFile(w.Gateway.File, append(right, "nonsense: 1\n"...), 0o600))
 	w.Refused("nonsense", "reload")
-	w.Must(w.Gateway.Signal(unix.SIGHUP)) // reload without the command line's checks
-	w.Until("a refusal", func() error { return w.Logged("reload refused", "nonsense") })
+	w.Must(os.WriteFile(w.Gateway.File, append(right, "rubbish: 1\n"...), 0o600))
+	w.Must(w.Gateway.Signal(unix.SIGHUP))
+	w.Until("a refusal", func() error { return w.Logged("reload refused", "rubbish") })
 	if now, err := w.Gateway.Admin.Status(w.Ctx); err != nil || !now.Started.Equal(was.Started) {
 		t.Errorf("a file that is wrong: %+v, %v", now, err)
 	}

@@ -25,6 +25,7 @@ func TestInstalledFiles(t *testing.T) {
 		"opt/bin/sttcp": 0o755,
 		"opt/share/bash-completion/completions/sttcp":                          0o644,
 		"opt/share/doc/sttcp/CHANGELOG.md":                                     0o644,
+		"opt/share/doc/sttcp/CONFIGURATION.md":                                 0o644,
 		"opt/share/doc/sttcp/REFERENCE.md":                                     0o644,
 		"opt/share/doc/sttcp/copyright":                                        0o644,
 		"opt/share/doc/sttcp/design/proof.md":                                  0o644,
@@ -49,7 +50,7 @@ func TestInstalledFiles(t *testing.T) {
 	}
 	checkManual(t, root+"/opt/share/man/man8", "sttcp")
 	drain := manualPage(t, root+"/opt/share/man/man8", "sttcp-server-drain")
-	for _, want := range []string{".SH OPTIONS", ".TP\n\\fB--timeout DURATION\\fP\n", "/opt/share/doc/sttcp/examples/explained.yaml"} {
+	for _, want := range []string{".SH OPTIONS", ".TP\n\\fB--timeout DURATION\\fP\n", ".SH EXAMPLE", "/opt/share/doc/sttcp/CONFIGURATION.md"} {
 		if !strings.Contains(drain, want) {
 			t.Errorf("the page of server drain lacks %q:\n%s", want, drain)
 		}

@@ -1,7 +1,7 @@
 # The smallest useful configuration. Clients connect to 10.9.0.100:80. Both servers serve every
 # connection, and clients do not notice when a server fails, provided that both send the same responses.
 # For a web application with a shared database, write `legs: 1` and `protocol: http`, or each order is stored twice.
-# Everything else has a default; explained.yaml has every key.
+# Everything else has a default; docs/CONFIGURATION.md describes every key.
 node: {name: g1}
 virtual_ips:
   - name: front

@@ -29,7 +29,7 @@ const filesSection = `
 
 # FILES
 /etc/sttcp/sttcp.yaml
-: The configuration. %[1]s/examples/explained.yaml has every key.
+: The configuration. %[1]s/CONFIGURATION.md describes every key.
 
 /etc/sttcp/sttcp.env
 : Optional variables that override keys of the configuration, such as STTCP_NODE_NAME=g1.

@@ -1,0 +1,148 @@
+package configs
+
+import (
+	"cmp"
+	"maps"
+	"os"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+	"text/template"
+
+	"go.yaml.in/yaml/v3"
+)
+
+const pagePath = "../docs/CONFIGURATION.md"
+
+// level is a part of the page: the keys of the top level, of a virtual IP, or of a service.
+type level struct {
+	Name    string
+	prefix  string // of its keys, as EachKey names them
+	Entries []entry
+}
+
+// entry describes a key. Only the keys that the page's index lists have an Anchor.
+type entry struct{ Name, Anchor, Value, Default, Meaning, Example string }
+
+// TestPage checks that each key has a meaning and a valid example in explained.yaml, and that docs/CONFIGURATION.md is up to date.
+// With STTCP_UPDATE=1 it writes the page.
+func TestPage(t *testing.T) {
+	levels := []level{
+		{Name: "the top level"}, {Name: "a virtual IP", prefix: "virtual_ips[]."}, {Name: "a service", prefix: "virtual_ips[].services[]."},
+	}
+	explained := readExplained(t)
+	EachKey(func(key string, f reflect.StructField) {
+		depth := len(levels) - 1
+		for !strings.HasPrefix(key, levels[depth].prefix) {
+			depth--
+		}
+		t.Run(key, func(t *testing.T) {
+			e := newEntry(t, strings.TrimPrefix(key, levels[depth].prefix), f, explained[key].above)
+			checkExample(t, e.Example, depth)
+			levels[depth].Entries = append(levels[depth].Entries, e)
+		})
+	})
+	var page strings.Builder
+	must(t, template.Must(template.ParseFiles("testdata/page.tmpl")).Execute(&page, levels))
+	if os.Getenv("STTCP_UPDATE") != "" {
+		must(t, os.WriteFile(pagePath, []byte(page.String()), 0o644))
+	}
+	if got, err := os.ReadFile(pagePath); err != nil || string(got) != page.String() {
+		t.Errorf("%s is out of date; run STTCP_UPDATE=1 go test -run TestPage ./configs (error: %v)", pagePath, err)
+	}
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// newEntry combines a key's tags with its comment, which has the meaning, an optional "Default:", and an "Example:".
+func newEntry(t *testing.T, key string, f reflect.StructField, comment string) entry {
+	comment, exampleText, _ := strings.Cut(comment, "\nExample: ")
+	meaning, defaultText, _ := strings.Cut(comment, "\nDefault: ")
+	var example yaml.Node
+	must(t, yaml.Unmarshal([]byte("{"+exampleText+"}"), &example))
+	used := map[string]shown{}
+	keysOf(&example, "", used)
+	if meaning == "" || used[key].value == nil {
+		t.Fatal("explained.yaml needs a comment above the key, with its meaning and an example that uses the key")
+	}
+	e := entry{
+		Name: strings.ReplaceAll(key, "[]", ""), Value: describeValue(f.Type, f.Tag), Default: cmp.Or(defaultText, describeDefault(f)),
+		Meaning: meaning, Example: formatExample(t, &example),
+	}
+	if !strings.Contains(key, ".") && key != "name" { // two levels have a name, so its anchor would be ambiguous
+		e.Anchor = key
+	}
+	return e
+}
+
+// checkExample puts an example into a small file at the level with this depth, and parses the file.
+func checkExample(t *testing.T, example string, depth int) {
+	var file, keys map[string]any
+	must(t, yaml.Unmarshal([]byte(base+clust), &file))
+	must(t, yaml.Unmarshal([]byte(example), &keys))
+	place := file
+	for _, list := range []string{"virtual_ips", "services"}[:depth] {
+		place = place[list].([]any)[0].(map[string]any)
+	}
+	maps.Copy(place, keys)
+	text, err := yaml.Marshal(file)
+	must(t, err)
+	parse(t, string(text))
+}
+
+func formatExample(t *testing.T, example *yaml.Node) string {
+	unfold(example)
+	var text strings.Builder
+	encoder := yaml.NewEncoder(&text)
+	encoder.SetIndent(2)
+	must(t, encoder.Encode(example))
+	return text.String()
+}
+
+// unfold gives each key its own line. A list of words, and a list's item that has only words, stay on one line.
+func unfold(n *yaml.Node) {
+	n.Style &^= yaml.FlowStyle
+	for _, child := range n.Content {
+		isNested := slices.ContainsFunc(child.Content, func(n *yaml.Node) bool { return n.Kind != yaml.ScalarNode })
+		isSection := child.Kind == yaml.MappingNode && n.Kind != yaml.SequenceNode
+		if isNested || isSection {
+			unfold(child)
+		}
+	}
+}
+
+// describeValue says what the parser accepts, in the words of its error messages.
+func describeValue(t reflect.Type, tag reflect.StructTag) string {
+	wants, _, _ := strings.Cut(formatOf(t, tag).wants, " such as '") // Markdown would garble a regular expression
+	switch {
+	case t == timingType:
+		return "`fast`, `lan`, `wan`, or a section with `heartbeat` and `lease`"
+	case t == balancersType:
+		return "true, false, or a list of IP addresses and prefixes"
+	case t.Kind() == reflect.Slice:
+		return "a list; each item is " + describeValue(t.Elem(), tag)
+	case tag.Get("oneof") != "":
+		return "one of `" + strings.ReplaceAll(tag.Get("oneof"), " ", "`, `") + "`"
+	case tag.Get("min") != "":
+		return wants + "; " + limits(tag)
+	}
+	return cmp.Or(wants, "a section with further keys")
+}
+
+func describeDefault(f reflect.StructField) string {
+	switch {
+	case f.Tag.Get("default") != "":
+		return "`" + f.Tag.Get("default") + "`"
+	case f.Tag.Get("need") != "":
+		return "none; the key is required in its section"
+	case f.Type.Kind() == reflect.Struct:
+		return "the defaults of its keys"
+	}
+	return "none"
+}

@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* An idle HTTP connection needs no leg (H1 and H2 in docs/design/resume.md).
+/* Keeps an idle HTTP connection open without a server (H1 and H2 in docs/design/resume.md).
  *
- * The daemon marks a connection as idle when it rests between two requests and has no login. The mark lasts until the next
- * data, and is all that a new daemon needs to follow the connection again after a crash.
+ * The daemon marks a connection as idle when it is between two requests and has no login. The next data clear the mark. After
+ * a crash of the daemon, the mark tells the next daemon that it can start parsing here.
  *
- * An idle connection is detached when its server closes it, or when the daemon says so. The data plane then is the client's
- * only peer: it answers keep-alives and the client's FIN, and holds the next request until a server has joined (join.h). The
- * former leg stays in the connection as a closed leg, because it has the numbers at which the next leg begins. */
+ * An idle connection is detached from its server when the server closes it, or on the daemon's command. The data plane then
+ * answers the client's keep-alives and FIN itself, and holds the next request until a server has joined (join.h). The former
+ * leg is kept in a closed state, because it has the sequence numbers at which the next leg begins. */
 #ifndef CORE_DETACH_H
 #define CORE_DETACH_H
 
@@ -43,8 +43,9 @@ FUNCTION settle_idle(struct conn *c, struct step *s)
 	return 0;
 }
 
-/* recover_detached ends a detached connection after a takeover. The record may be out of date: the former gateway may have
- * given a server the next request already. If this gateway opened a leg too, a retransmitted write would run twice. */
+/* recover_detached closes a detached connection after a takeover. The replicated state may be out of date: the former gateway
+ * may already have passed the next request to a server. If this gateway connected to a server too, a retransmitted write
+ * would be executed twice. */
 INLINE void recover_detached(struct conn *c, struct step *s)
 {
 	struct leg *leg = primary_leg(c);
@@ -63,7 +64,8 @@ INLINE void recover_detached(struct conn *c, struct step *s)
 	s->effects.tap.has_changed = 1;
 }
 
-/* hold_request holds the client's data for the daemon. If no daemon returns, the client gets a reset instead of a hang. */
+/* hold_request passes the client's data to the daemon, which finds a server for them. If no daemon runs for DAEMON_RESTART,
+ * the client is reset, so that it does not hang. */
 INLINE void hold_request(struct conn *c, struct step *s)
 {
 	struct leg *leg = primary_leg(c);
@@ -77,7 +79,7 @@ INLINE void hold_request(struct conn *c, struct step *s)
 		parked_client_segment(c, s);
 }
 
-/* detached_client_segment handles a segment of the client that is no SYN and no RST. */
+/* detached_client_segment handles a segment of the client that is neither a SYN nor a RST. */
 FUNCTION detached_client_segment(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);

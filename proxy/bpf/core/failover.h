@@ -12,9 +12,9 @@
 
 #include "emit.h"
 
-/* continue_clock makes a new primary's timestamps continue from the last one that the client has seen. The client
- * would drop older ones (PAWS, RFC 7323, 5). The clock leaps ahead, or the client's echo of the former primary would seem
- * recent to the new one (P6). */
+/* continue_clock offsets a new primary's timestamps, so that they follow the last timestamp that the client has seen. The
+ * client would drop segments with older timestamps (PAWS, RFC 7323, 5). CLOCK_MARGIN is added because the client still echoes
+ * the former primary: the new primary would take that echo for recent, and measure too short a round trip (P6). */
 INLINE void continue_clock(const struct conn *c, struct leg *leg) { leg->ts_offset = c->sent.tsval + CLOCK_MARGIN - leg->tsval; }
 
 /* change_primary makes the backup the primary. The client gets its bytes when the proof permits that (proof.h). */
@@ -33,7 +33,7 @@ FUNCTION change_primary(struct conn *c, struct step *s)
 	return 0;
 }
 
-/* drop_leg ends a leg and resets the server's connection. If the leg was the primary, the other one becomes it. */
+/* drop_leg ends a leg and resets the server's connection. If the leg was the primary, the backup becomes the primary. */
 FUNCTION drop_leg(struct conn *c, struct step *s, __u32 l, __u32 state)
 {
 	GIVEN(c, s);
@@ -80,23 +80,25 @@ FUNCTION apply_policy(struct conn *c, struct step *s)
 	return 0;
 }
 
-/* is_irreplaceable reports whether leg l is a stateless primary that must keep its leg, because the proof is missing.
- * The client then waits for it, as on a direct connection. */
+/* is_irreplaceable reports whether leg l is a stateless primary whose backup is not proven to have sent the same bytes.
+ * Dropping the leg could cost the connection, so the client waits for this server, as on a direct connection. */
 INLINE bool is_irreplaceable(const struct conn *c, const struct step *s, __u32 l)
 {
 	return !s->policy.stateful && is_primary(c, l) && !can_replace(c);
 }
 
-/* is_other_unverified reports whether the other leg may not be able to stand in for leg l, although nothing is known
- * against it. */
+/* is_other_unverified reports whether it is uncertain that the other leg could replace leg l: its server may have been
+ * restarted since its last packet, or some of its bytes were never compared. */
 INLINE bool is_other_unverified(const struct conn *c, const struct step *s, __u32 l)
 {
 	return has_bit(s->policy.unheard, (l + 1) & 1) || (is_primary(c, l) && may_have_skipped_bytes(c));
 }
 
-/* must_leave reports whether leg l goes because its server is not up. A drained server stays while the other leg is
- * unverified. It also stays if the other server has closed, until the daemon has replaced that. It may hang, so it does
- * not stay behind a complete response. */
+/* must_leave reports whether leg l should be dropped because its server is not up, while the other server is.
+ *
+ * A server that is only drained still works, so its leg is kept while the other leg is unverified, or has closed and may be
+ * replaced by a join. The drained server may hang, however, so no join is awaited if the other server has sent more and then
+ * closed on purpose. */
 INLINE bool must_leave(const struct conn *c, const struct step *s, __u32 l)
 {
 	const struct leg *leg = leg_at(c, l), *other = other_leg(c, l);
@@ -108,7 +110,7 @@ INLINE bool must_leave(const struct conn *c, const struct step *s, __u32 l)
 	return is_only_one_not_up(s, l) && !is_needed;
 }
 
-/* can_spare reports whether a connection can go on without leg l, and may drop it. */
+/* can_spare reports whether the data plane may drop leg l: the service is stateless, and the other leg can continue alone. */
 INLINE bool can_spare(const struct conn *c, const struct step *s, __u32 l)
 {
 	bool other_can_serve = has_two_legs(c) && !has_closed(other_leg(c, l)) && !is_irreplaceable(c, s, l);
@@ -116,7 +118,8 @@ INLINE bool can_spare(const struct conn *c, const struct step *s, __u32 l)
 	return may_drop_alone(s) && other_can_serve;
 }
 
-/* leave_server carries out COMMAND_LEAVE. A primary goes only because its server is not up, or has closed it. */
+/* leave_server carries out COMMAND_LEAVE: it drops leg l to make room for another server. A primary is dropped only if its
+ * server is not up, or has closed the connection. */
 INLINE void leave_server(const struct conn *c, struct step *s, __u32 l)
 {
 	bool is_needed = is_drained(s, l) && !has_closed(leg_at(c, l)) && is_other_unverified(c, s, l);
@@ -140,8 +143,9 @@ INLINE void drop_backup(const struct conn *c, struct step *s)
 		fail_leg(s, !c->primary, LOST_MANUAL);
 }
 
-/* leave_down_server gives up a server that is down or drained, when the client sends its next request. If the
- * backup lags at that moment, it has proven the last response a moment later. */
+/* leave_down_server drops the leg of a server that is down or drained when the client sends its next request. If the backup
+ * has not yet matched the last response at that moment, the primary is dropped as soon as the backup has, except in a
+ * download. */
 INLINE void leave_down_server(const struct conn *c, struct step *s)
 {
 	__u32 l = is_only_one_not_up(s, LEG1);

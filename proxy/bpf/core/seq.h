@@ -29,7 +29,7 @@ struct seqmap {
 
 INLINE bool seqmap_has_insertion(const struct seqmap *m) { return m->before != m->after; }
 
-/* seqmap_seq returns the receiver's number for a segment that has the numbers seq to end at its sender. */
+/* seqmap_seq translates a segment's sequence number for the receiver. seq and end are the segment's bounds at the sender. */
 INLINE __u32 seqmap_seq(const struct seqmap *m, __u32 seq, __u32 end)
 {
 	return seq + (seq_after(end, m->at) ? m->after : m->before);
@@ -69,9 +69,9 @@ INLINE __u16 window_field(__u32 ack, __u32 edge, __u8 scale)
 	return window > 65535 ? 65535 : window;
 }
 
-/* window_update returns the right edge of an endpoint's window after a segment with this ack and window. `acked` and
- * `edge` are its numbers before. Without new acknowledged data, only a window of 0 can move the edge back: Linux
- * sends it when it has no memory. */
+/* window_update returns the right edge of an endpoint's window after a segment with this ack and window. `acked` and `edge`
+ * are the previous values. A segment that acknowledges nothing new can shrink the window only to 0, which Linux does when it
+ * is out of memory. */
 INLINE __u32 window_update(__u32 ack, __u32 window, __u32 acked, __u32 edge)
 {
 	bool is_old = seq_after(acked, ack);

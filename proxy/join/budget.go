@@ -9,7 +9,7 @@ import (
 	"sttcp/proxy/protocol/session"
 )
 
-// overBudget is the obstacle of a connection whose session has not fitted the Budget.
+// overBudget is the reason why a connection cannot move after its session was dropped to stay within the Budget.
 const overBudget session.Obstacle = "the gateway's sessions have exceeded node.session_memory"
 
 // Budget limits the memory of a gateway's journals, buffers and checkpoints. Its methods may be called concurrently.
@@ -18,7 +18,7 @@ type Budget struct {
 	used  atomic.Int64
 }
 
-// Add records that so many more bytes are in use, or fewer if n is negative. It reports whether the total fits the limit.
+// Add adds n bytes to the memory in use; n may be negative. It reports whether the total is within the limit.
 func (b *Budget) Add(n int) (fits bool) { return b.used.Add(int64(n)) <= int64(b.Limit) }
 
 // Used returns the bytes in use.
@@ -36,7 +36,8 @@ func (c *tracked) size() int {
 	return size
 }
 
-// charge books a connection's current size. It returns false if the connection has grown beyond the budget.
+// charge updates the budget with a connection's current size. It returns false if the connection has grown and the budget is
+// exceeded.
 func (j *Joiner) charge(c *tracked) (fits bool) {
 	growth := c.size() - c.charged
 	if growth == 0 {
@@ -47,8 +48,9 @@ func (j *Joiner) charge(c *tracked) (fits bool) {
 	return j.config.Budget.Add(growth) || growth < 0
 }
 
-// keepWithinBudget frees memory if a connection has grown beyond the budget. The client that uses most loses its protection first, and not
-// whoever comes next (H11). Finding that client takes a look at all connections, so a sixteenth of the budget is freed at once.
+// keepWithinBudget frees memory if a connection's growth has exceeded the budget. It drops the sessions of the client that
+// uses most, so that one greedy client cannot take failover away from all others (H11). Finding that client means scanning
+// all connections, so a sixteenth of the budget is freed at once.
 func (j *Joiner) keepWithinBudget(c *tracked) {
 	if j.charge(c) {
 		return
@@ -59,7 +61,7 @@ func (j *Joiner) keepWithinBudget(c *tracked) {
 	for _, s := range j.services {
 		ofOtherGateways -= s.counters.JournalBytes
 	}
-	if ofOtherGateways >= goal { // their checkpoints have the memory
+	if ofOtherGateways >= goal { // other gateways' checkpoints fill the budget, so no scan could reach the goal
 		j.shrink(c)
 		return
 	}
@@ -71,8 +73,8 @@ func (j *Joiner) keepWithinBudget(c *tracked) {
 	}
 }
 
-// largestFirst returns the connections that use memory, in the order in which they give it up. An origin counts as another client for
-// each service, because a proxy in front may serve all of them.
+// largestFirst returns the connections that use memory, those of the heaviest client first. A client's usage is summed per
+// service, because the client may be a proxy in front of all services.
 func (j *Joiner) largestFirst() []origin.Ranked[*tracked] {
 	type client struct {
 		service *service
@@ -83,7 +85,8 @@ func (j *Joiner) largestFirst() []origin.Ranked[*tracked] {
 	return origin.HeaviestFirst(all, clientOf, func(c *tracked) int { return c.charged })
 }
 
-// shrink frees a connection's memory. If the client must wait anyway, its held segments go first, because it retransmits them.
+// shrink frees a connection's memory by dropping its session, after which the connection cannot move. If the client must wait
+// anyway and has held segments, only these are dropped, because the client retransmits them.
 func (j *Joiner) shrink(c *tracked) {
 	mustWait := c.service.IsFrozen || c.isDetaching
 	if mustWait && !c.held.isEmpty() {

@@ -8,8 +8,8 @@ import (
 	"sttcp/proxy/protocol/session"
 )
 
-// This file decides how long a connection stays open without a leg. If its next request could not be served, the client must get a FIN
-// before it sends that request (H2).
+// This file decides how long an idle HTTP connection stays open while it is detached, that is, has no server. If no server
+// could take the next request, the client must get a FIN before it sends that request, so that no request fails (H2).
 
 // How long an idle connection may stay detached (H1).
 const (
@@ -18,7 +18,8 @@ const (
 	idleWhileFull  = time.Second      // a new client waits for its place at the service's maxconn
 )
 
-// settleDetached is settleHold for a detached connection.
+// settleDetached closes a detached connection if it can no longer get a server, or has waited too long. Otherwise it
+// schedules the next check.
 func (j *Joiner) settleDetached(now time.Time, c *tracked, st *conn.Progress, n need) {
 	c.heldSince = time.Time{}
 	isClosing := st.IsClosing || c.holdsOnlyFIN(st) || c.service.closesIdle
@@ -35,12 +36,12 @@ func (j *Joiner) settleDetached(now time.Time, c *tracked, st *conn.Progress, n 
 	}
 }
 
-// detachedLimit returns how long the connection may be idle, or how long its request may wait.
+// detachedLimit returns how long a detached connection may stay idle, or how long its request may wait for a server.
 func (c *tracked) detachedLimit(st *conn.Progress, n need) time.Duration {
 	mayServeSoon := func(s *server) bool {
 		mayReturn := c.service.stateOf(s.ID).IsFailing() && s.Weight > 0
 		options := c.service.Server(s.ID).TCPOptions
-		maySuit := !options.IsKnown() || options.Covers(st.Uses) || st.HasLegAt(s.ID) // only evidence may close the connection
+		maySuit := !options.IsKnown() || options.Covers(st.Uses) || st.HasLegAt(s.ID) // unknown options are no reason to close
 		return (c.mayUse(s) || mayReturn) && maySuit
 	}
 	switch {
@@ -58,7 +59,8 @@ func (c *tracked) detachedLimit(st *conn.Progress, n need) time.Duration {
 	return idleAfterClose
 }
 
-// sendFIN closes a detached connection. No server would retransmit the FIN, so the daemon does, as often as Linux does for a closed socket.
+// sendFIN closes a detached connection. There is no server to retransmit the FIN, so the daemon does. After as many tries as
+// Linux makes for a closed socket, it resets the client.
 func (j *Joiner) sendFIN(now time.Time, c *tracked, st *conn.Progress) {
 	const maxFINs = 8
 	p := &c.parking

@@ -1,12 +1,22 @@
-// Package join gives open connections new legs.
+// Package join adds a server to an open connection, to restore the connection's backup or to replace its only server.
 //
-// A Joiner follows the streams of each connection whose service has a session (package session). When a connection needs
-// a leg, it has the data plane connect to a server, replays the session's journal there, and has the data plane switch the leg on
-// at a boundary (proxy/bpf/core/join.h). With HTTP, a leg can also begin within an exchange (resume.go).
+// A Joiner follows the requests and responses of each connection whose service has the key `session`. When a connection needs
+// a server, the Joiner has the data plane connect to one, replays the client's login there, and then has the data plane start
+// using the new server (proxy/bpf/core/join.h). With HTTP, the new server can also continue a response (resume.go).
 //
-// The Joiner is driven by levels, not by edges: whatever wakes a connection, advance reads the data plane's state, compares
-// it with what the connection needs, and sends the commands that are missing. So a lost command or event costs only time.
-// The package does no I/O, and only Run reads a clock.
+// The Joiner is a reconciliation loop. Whatever wakes a connection, advance reads the data plane's state, compares it with
+// what the connection needs, and sends the missing commands. So a lost command or event only causes a delay. The package does
+// no I/O, and only Run reads a clock.
 //
-// docs/design/joins.md has the rules, and explains taps, holds, parked connections and the switch-on.
+// The package uses these terms:
+//   - A leg is the connection between the gateway and one server. The switch-on puts a new leg into use.
+//   - A tap is an event of the data plane with a copy of a segment's payload.
+//   - The journal has the requests that rebuild a session, such as the login.
+//   - A boundary is a point at which all requests are answered.
+//   - An obstacle is a reason why no other server could continue the session.
+//   - During a hold, the client's new data go to the daemon instead of the server.
+//   - A parked connection passes no new data in either direction, and hides the server's close from the client.
+//   - A detached connection is an idle HTTP connection without a server.
+//
+// Labels such as J5, R3 and H1 name the rules in docs/design/joins.md and docs/design/resume.md.
 package join

@@ -8,34 +8,37 @@ import (
 	"sttcp/proxy/state"
 )
 
-// This file finds out whether the only leg of an HTTP connection is dead (H3, H10). A failed health check is no evidence: a busy
-// program leaves the check's request unanswered, and a full accept queue even its handshake. So the daemon probes the leg itself.
+// This file finds out whether the only leg of an HTTP connection is dead (H3, H10). A failed health check does not show that,
+// because an overloaded server fails its checks too, and repeating its requests would overload the other servers. So the
+// daemon sends TCP probes on the leg itself.
 
 const (
 	probeEvery = 250 * time.Millisecond
-	// deadAfter is the number of unanswered probes after which a leg is dead. Linux answers only every second one. The daemon counts
-	// probes and not time, so that its own lateness is not taken for the server's.
+	// deadAfter is the number of unanswered probes after which a leg is dead. At this rate, Linux answers only every second
+	// probe. The daemon counts probes instead of time, so that a stall of the daemon does not make the server look dead.
 	deadAfter = 4
 )
 
-// doubt is what the daemon has learnt about a leg that owes a response while its server is down. The zero value means no doubt.
+// doubt tracks the probing of a leg that owes a response while its server fails the health checks. The zero value means that
+// the leg is not suspect.
 type doubt struct {
 	probeAt    time.Time // of the next probe
 	heardAt    uint32    // conn.Leg.HeardAt at the last probe
-	unanswered int       // probes in a row, without the last one
+	unanswered int       // consecutive unanswered probes, not counting the probe in flight
 
-	ends         [2]uint32 // of both streams
-	stalledSince time.Time // since when they have not advanced although another server was up
-	seemsHung    bool      // that has lasted for lag.limit
+	ends         [2]uint32 // last seen end of the requests and of the responses
+	stalledSince time.Time // since when ends has not advanced, although another server was up
+	seemsHung    bool      // the stall has lasted for lag.limit
 }
 
 func (d *doubt) isDead() bool { return d.unanswered >= deadAfter }
 
-// isConfirmed reports whether the client should no longer wait for the leg alone.
+// isConfirmed reports whether the leg is dead or seems to hang, so that another server should get the request.
 func (d *doubt) isConfirmed() bool { return d.isDead() || d.seemsHung }
 
-// watchLeg updates the doubt about a connection's only leg. If the leg stays dead and no server may repeat its requests, the client gets
-// a reset. Otherwise the client would wait for ever, because the data plane answers its keep-alives.
+// watchLeg probes a connection's only leg while the client waits for a server that is down. If the leg stays dead and the
+// requests cannot be repeated elsewhere, the client is reset. Without the reset the client would wait for ever, because the
+// data plane answers its keep-alives.
 func (j *Joiner) watchLeg(now time.Time, c *tracked, st *conn.Progress) {
 	d, server, lagLimit := &c.doubt, c.service.Server(st.PrimaryLeg().Server), c.service.Config.Lag.Limit
 	mayHaveLostLeg := d.unanswered > 0 // even if the server is up again
@@ -73,7 +76,7 @@ func (c *tracked) awaitsLeg(st *conn.Progress) bool {
 	return true
 }
 
-// probeLeg notes whether the leg has been heard since the last probe, and sends the next probe when it is due.
+// probeLeg records whether the server has sent a packet since the last probe, and sends the next probe when it is due.
 func (j *Joiner) probeLeg(now time.Time, c *tracked, st *conn.Progress, server state.Server) {
 	d := &c.doubt
 	id, st, isConnected := j.connectionToServer(now, c, st)
@@ -92,18 +95,20 @@ func (j *Joiner) probeLeg(now time.Time, c *tracked, st *conn.Progress, server s
 	if !isHeard && !d.probeAt.IsZero() {
 		d.unanswered++
 	}
-	// An overloaded server may have answered the SYN with a cookie, and would reset a probe. The client's retransmissions ask it instead.
+	// An overloaded server may have answered the SYN with a cookie and have no socket yet, so it would answer a probe with a
+	// RST. The client's retransmissions serve as probes instead.
 	mayBeHalfOpen := st.IsLegUnused && server.IsDown && st.PrimaryLeg().Acked != st.Ends[session.Requests]
 	if isConnected && !mayBeHalfOpen {
-		_ = j.config.Plane.SendCommand(id, conn.Command{Kind: conn.CommandProbeLeg, Leg: st.Primary}) // like a lost packet
+		_ = j.config.Plane.SendCommand(id, conn.Command{Kind: conn.CommandProbeLeg, Leg: st.Primary}) // an error counts as a lost probe
 	}
 	d.heardAt = heardAt
 	d.probeAt = now.Add(probeEvery)
 	j.wakeAt(c, d.probeAt)
 }
 
-// connectionToServer returns the connection whose leg ends at the server itself. With tls.servers that is the stand-in's connection, because
-// a stand-in answers each probe. It reports whether this connection exists.
+// connectionToServer returns the connection to probe, and whether it exists. With tls.servers, the client's leg ends at a
+// local TLS proxy (the stand-in), which would answer probes even if the server were dead. The result is then the stand-in's
+// connection to the real server.
 func (j *Joiner) connectionToServer(now time.Time, c *tracked, st *conn.Progress) (conn.ID, *conn.Progress, bool) {
 	own := c.service.server(st.PrimaryLeg().Server)
 	if !c.service.Config.HasStandIns() || own == nil {

@@ -10,28 +10,28 @@ import (
 	"sttcp/proxy/protocol/session"
 )
 
-// Checkpoint is what another daemon or gateway needs to go on following a connection. If the connection has gone on
-// since, the next tap shows a gap, so an old checkpoint is never taken for a current one.
+// Checkpoint is a session's serialized state, from which another daemon or gateway can keep following the connection. An
+// outdated checkpoint is always detected, because the next payload does not continue at its position.
 type Checkpoint struct {
 	Slot  uint32
-	First [2]uint32 // number of each stream's first byte; it tells the connections of a slot apart
+	First [2]uint32 // sequence number of each stream's first byte; distinguishes connections that reuse a slot
 	State []byte    // contains passwords; empty: the connection has ended
 }
 
-// change is how far a connection is from its next checkpoint.
+// change records whether a connection needs a new checkpoint, and whether it has been idle long enough to take one.
 type change uint8
 
 const (
 	unchanged change = iota // it is not in Joiner.changed
 	stirred                 // it has changed since the last call of Changed
-	resting                 // it has changed before that call
+	resting                 // it changed before the last call of Changed, and has been idle since
 )
 
-// CheckpointVersion is the version of the encoding of exported. Increase it with each change, except for a further
-// variable at the end that a gateway can do without.
+// CheckpointVersion is the version of the encoding of Checkpoint.State. Increase it with each change, unless the change only
+// appends an optional field.
 const CheckpointVersion = 2
 
-// unreadable is the obstacle of a connection whose checkpoint Import has refused.
+// unreadable is the reason why a connection cannot move if Import could not decode its checkpoint.
 const unreadable session.Obstacle = "the session keys or the gateway's version have changed since it began"
 
 // exported is the content of Checkpoint.State. It lacks a running join, which the importer cancels.
@@ -98,7 +98,8 @@ func (c *tracked) checkpoint() Checkpoint {
 	return Checkpoint{Slot: c.id.Slot, First: c.first, State: codec.Encode(e.transcode)}
 }
 
-// Export passes the current checkpoints of a part's connections to yield. It holds no lock during these calls.
+// Export calls yield with a current checkpoint of each connection of one service and shard. It holds no lock during these
+// calls.
 func (j *Joiner) Export(part conn.Part, yield func(Checkpoint)) {
 	for _, c := range j.connsOf(part) {
 		var checkpoint Checkpoint
@@ -126,8 +127,8 @@ func (j *Joiner) connsOf(part conn.Part) (all []*tracked) {
 	return all
 }
 
-// Import continues a connection from its checkpoint, of which it keeps no reference. It ignores a service without a
-// session. After an error the connection cannot join.
+// Import starts following a connection from its checkpoint. It does not retain checkpoint.State, and ignores a service
+// without a session. After an error the connection keeps working, but no server can join it.
 func (j *Joiner) Import(id conn.ID, serviceID uint16, checkpoint Checkpoint) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -182,7 +183,7 @@ func (c *tracked) restore(state []byte) error {
 	return nil
 }
 
-// noteChange makes Changed return the connection's checkpoint when it rests.
+// noteChange marks the connection's checkpoint as outdated. Changed returns a new checkpoint once the connection is idle.
 func (j *Joiner) noteChange(c *tracked) {
 	if !j.config.TracksChanges {
 		return
@@ -193,9 +194,10 @@ func (j *Joiner) noteChange(c *tracked) {
 	c.change = stirred
 }
 
-// Changed returns the checkpoints of connections that have changed, but not since the previous call. The others would be
-// out of date before anybody needs them. It returns at most maxCount of them, and no further one after maxBytes; the rest
-// comes first at the next call. It also returns an empty checkpoint for each exported connection that has ended.
+// Changed returns new checkpoints for the connections that have changed, and have been idle since the previous call. Busy
+// connections are skipped, because their checkpoints would be outdated at once. Changed stops after maxCount checkpoints or
+// maxBytes, and continues there at the next call. It also returns an empty checkpoint for each exported connection that has
+// ended.
 func (j *Joiner) Changed(maxCount, maxBytes int) (checkpoints []Checkpoint) {
 	j.mu.Lock()
 	defer j.mu.Unlock()

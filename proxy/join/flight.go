@@ -9,7 +9,7 @@ import (
 
 // This file decides whether another server may repeat a connection's open requests. docs/design/resume.md has the rules.
 
-// Obstacles of a resume that only this package knows. They pass with the response.
+// Reasons why a response cannot be resumed, in addition to those of package session. Each lasts only until the response ends.
 const (
 	undigested      session.Obstacle = "the gateway has missed some bytes of its response"
 	responseDiffers session.Obstacle = "another server has not repeated its response"
@@ -18,16 +18,17 @@ const (
 	withoutLength   session.Obstacle = "its response has no length, so the failure of a worker process would look like its end"
 )
 
-// maxCasualties is the number of servers that may fail at a request while its client gets no byte (R4).
+// maxCasualties is the number of servers that may fail on the same request while the client receives nothing. The limit keeps
+// a request that crashes its server from being retried on every server (R4).
 const maxCasualties = 2
 
 // casualties counts the servers that have failed while they had the open requests, apart from the current primary.
 type casualties struct {
 	count int
-	at    uint32 // end of the responses at that time
+	at    uint32 // end of the delivered responses at the last failure
 }
 
-// since returns the number of casualties since the client has got the byte before a number.
+// since returns how many servers have failed since the delivered responses reached end. Any progress resets the count.
 func (k casualties) since(end uint32) int {
 	if k.at != end {
 		return 0
@@ -37,7 +38,8 @@ func (k casualties) since(end uint32) int {
 
 func (k *casualties) add(end uint32) { *k = casualties{count: k.since(end) + 1, at: end} }
 
-// isPoisonous reports whether too many servers have failed at the open requests, while the client has the responses up to end.
+// isPoisonous reports whether so many servers have failed on the open requests that they must not be retried. end is the end
+// of the delivered responses. primaryFails adds the current server to the count.
 func (k casualties) isPoisonous(end uint32, primaryFails bool) bool {
 	failures := k.since(end)
 	if primaryFails {
@@ -53,7 +55,8 @@ func (c *tracked) noteCasualty(st *conn.Progress) {
 	}
 }
 
-// offsetOf returns the offset in the stream of responses for a number near its end. The session must have a Flight.
+// offsetOf converts a recent 32-bit sequence number to a 64-bit offset in the response stream. The session must have a
+// Flight.
 func (c *tracked) offsetOf(seq uint32) int64 {
 	return c.session.Flight().Answered + int64(int32(seq-c.streams[session.Responses].next))
 }
@@ -68,7 +71,8 @@ func (c *tracked) hasOpenRequests() bool {
 	return f != nil && len(f.Open) > 0
 }
 
-// noteAcked closes the exchanges whose responses the client has. A resume needs all that it has begun with.
+// noteAcked forgets the requests whose responses the client has acknowledged. It does nothing during a resume, which still
+// needs every request that it has repeated.
 func (c *tracked) noteAcked(acked uint32) {
 	if c.hasOpenRequests() && c.resume() == nil {
 		c.session.Flight().Acked(c.offsetOf(acked))
@@ -83,8 +87,9 @@ func (c *tracked) noteState(st *conn.Progress) {
 	}
 }
 
-// noteDigests records the digest at the start of each response. Usually that is the digest in the tap of its request. In a
-// pipeline, a response can begin within a tap, and the daemon digests the bytes before it.
+// noteDigests records the value of the running digest at the start of each response, from which a resume would start
+// comparing. Usually the request's tap has that value. With pipelining, a response can start in the middle of a tap, and the
+// daemon adds the tap's earlier bytes to the digest itself.
 func (c *tracked) noteDigests(plane Plane, t *conn.Tap) {
 	if !c.hasOpenRequests() {
 		return
@@ -112,7 +117,7 @@ func (c *tracked) noteDigests(plane Plane, t *conn.Tap) {
 	}
 }
 
-// dropDigests records that the data plane has begun its digest anew.
+// dropDigests invalidates the recorded digests, because the data plane has restarted its running digest.
 func (c *tracked) dropDigests() {
 	if f := c.session.Flight(); f != nil {
 		for i := range f.Open {
@@ -121,11 +126,12 @@ func (c *tracked) dropDigests() {
 	}
 }
 
-// hasGap reports whether the client may have bytes behind some that have not passed the data plane. Nothing can prove these.
+// hasGap reports whether the digest ends before the forwarded bytes, because a segment of the server never reached the
+// gateway. The client may have the bytes after that gap, and they cannot be compared with another server's.
 func hasGap(st *conn.Progress) bool { return st.Digest.At != st.Ends[session.Responses] }
 
-// resumeObstacle returns why no other server may repeat the open requests, or "". There must be some. end is that of the
-// responses that the data plane has forwarded.
+// resumeObstacle returns why no other server may repeat the open requests, or "" if a server may. The connection must have
+// open requests. end is the sequence number after the forwarded responses.
 func (c *tracked) resumeObstacle(end uint32, hasGap bool) session.Obstacle {
 	if obstacle := c.session.ResumeObstacle(); obstacle != "" || c.resume() != nil {
 		return obstacle
@@ -146,7 +152,7 @@ func (c *tracked) mayResume(st *conn.Progress) bool {
 	return c.hasOpenRequests() && c.resumeObstacle(st.Ends[session.Responses], hasGap(st)) == ""
 }
 
-// foreseenObstacle is resumeObstacle for a failure that has not happened yet.
+// foreseenObstacle returns what would prevent a resume if the server failed now, or "".
 func (c *tracked) foreseenObstacle(end uint32, hasGap bool) session.Obstacle {
 	switch obstacle := c.resumeObstacle(end, hasGap); {
 	case obstacle != "" || c.resume() != nil:
@@ -159,15 +165,16 @@ func (c *tracked) foreseenObstacle(end uint32, hasGap bool) session.Obstacle {
 	return ""
 }
 
-// isCutOff reports whether a server that has closed the connection owes the client bytes that another one may send.
-// After a RST, its kernel retransmits nothing.
+// isCutOff reports whether the server's close has truncated a response that another server may complete. After a RST, even a
+// fully sent response counts, because the server no longer retransmits lost segments.
 func (c *tracked) isCutOff(st *conn.Progress) bool {
 	isIncomplete := c.session.Position() != session.AtBoundary && !c.session.EndsWithClose()
 	mayBeComplete := c.isBehind(st) && c.resume() == nil
 	return c.mayResume(st) && !mayBeComplete && (isIncomplete || st.PrimaryLeg().WasReset())
 }
 
-// isUnsettled reports whether packets or taps that are under way may still let a connection move whose server has closed it.
+// isUnsettled reports whether it is too early to decide that a connection cannot move: a tap, an acknowledgement or a
+// retransmission that is still in flight may remove the obstacle.
 func (c *tracked) isUnsettled(st *conn.Progress) bool {
 	if c.isBehind(st) {
 		return true
@@ -176,13 +183,13 @@ func (c *tracked) isUnsettled(st *conn.Progress) bool {
 		return false
 	}
 	open := c.session.Flight().Open
-	awaitsAck := len(open) > 1 && open[0].IsAnswered // which may leave only safe requests
+	awaitsAck := len(open) > 1 && open[0].IsAnswered // after that ACK, all open requests may be safe to repeat
 	awaitsRepair := hasGap(st) && c.session.ResumeObstacle() == ""
 	return c.session.Position() != session.AtBoundary && (awaitsAck || awaitsRepair)
 }
 
-// awaitRepair looks at a connection again whose resume may only wait for a retransmission or an acknowledgement. These
-// cause no tap.
+// awaitRepair schedules another check if a retransmission or an acknowledgement may still make a resume possible. Such
+// packets cause no tap, so nothing else would wake the connection.
 func (j *Joiner) awaitRepair(now time.Time, c *tracked, st *conn.Progress) {
 	if c.isUnsettled(st) {
 		j.wakeAt(c, now.Add(recheckLater))

@@ -9,19 +9,20 @@ import (
 	"sttcp/proxy/protocol/session"
 )
 
-// This file compares the head that a client has got with the head of a server that repeats the response (H7).
+// This file compares the head (status line and headers) of the HTTP response that a client has received with the head from a
+// server that repeats the response (H7).
 
 var endOfHead = []byte("\r\n\r\n")
 
-// connectionFields masks the fields that describe a connection, and not its response (RFC 9110, 7.6.1). They differ
-// between equal servers, because one counts the requests of an old connection and the other those of a new one.
+// connectionFields masks the headers that describe the connection instead of the response (RFC 9110, 7.6.1). They differ even
+// between identical servers: Keep-Alive, for example, counts the requests that are left on each connection.
 var connectionFields = regexp.MustCompile(`(?i)\n(?P<masked>(?:(?:Connection|Keep-Alive):[^\n]*\n)*)[^\n]`)
 
 var (
 	// validatorField matches a field by which a server names the version of a body (RFC 9110, 8.8).
 	validatorField = regexp.MustCompile(`(?i)\n(?:ETag|Last-Modified):`)
-	// essentialLine matches the lines that must be equal beside a validator. The other fields, such as Expires, do not change what the
-	// body means.
+	// essentialLine matches the lines that are compared if the response has an ETag or Last-Modified. Other headers, such as
+	// Expires, may differ, because they do not change what the body means.
 	essentialLine = regexp.MustCompile(`(?im)^(?:HTTP/1|Content-|(?:Transfer-Encoding|ETag|Last-Modified|Set-Cookie|(?:Repr-)?Digest):|\r).*\n`)
 	lengthField   = regexp.MustCompile(`(?i)\nContent-Length:`)
 	fieldName     = regexp.MustCompile(`^([\w-]{1,64}):`)
@@ -32,8 +33,9 @@ func lacksLength(head []byte) bool {
 	return bytes.HasSuffix(head, endOfHead) && !lengthField.Match(head)
 }
 
-// matchHead compares what the client has of a head with the beginning of a server's bytes. The head may include interim responses. If
-// the result is equal, n bytes of the server stand for the head. If it is differing, difference is the value of Result.Difference.
+// matchHead compares the response head that the client has received, which may be partial or include 1xx responses, with the
+// first bytes from the new server. If the result is equal, n is the length of the server's version. If it is differing,
+// difference names the line, as in Result.Difference.
 func matchHead(head, server []byte, masks []*regexp.Regexp) (n int, result match, difference string) {
 	masks = append(slices.Clip(masks), connectionFields)
 	if bytes.HasSuffix(head, endOfHead) && validatorField.Match(head) {
@@ -52,7 +54,7 @@ func matchHead(head, server []byte, masks []*regexp.Regexp) (n int, result match
 	return m.Equal[1], equal, ""
 }
 
-// matchValidatedHead is matchHead for a complete head with a validator.
+// matchValidatedHead is matchHead for a complete head with an ETag or Last-Modified. It compares only the essential lines.
 func matchValidatedHead(head, server []byte, masks []*regexp.Regexp) (n int, result match, difference string) {
 	for ours := range bytes.SplitAfterSeq(head, endOfHead) {
 		if len(ours) == 0 {

@@ -10,14 +10,15 @@ import (
 	"sttcp/proxy/state"
 )
 
-// This file decides when an HTTP connection with one leg changes its server. A leg opens only for a client that waits. Health checks
-// steer new requests, and only a dead leg moves a running request. docs/design/resume.md has the rules H1 to H11.
+// This file decides when an HTTP connection with one leg changes its server. The gateway connects to a server only when a
+// request is waiting. Health checks decide where new requests go, but a failed check alone does not move a request in flight
+// (doubt.go). docs/design/resume.md has the rules H1 to H11.
 
 const (
-	// reviewAfter is the time from a tap until the daemon looks at the connection, to mark it as idle or to notice that its server
-	// is down. So a busy connection costs ten looks a second, and a short connection none.
+	// reviewAfter is the delay between traffic on a connection and the check whether it is idle or its server is down. The
+	// delay batches the work: a busy connection is checked ten times a second, and a short connection not at all.
 	reviewAfter = 100 * time.Millisecond
-	// holdPause is the time without a hold after a pipeline has not come to rest within holdTimeout.
+	// holdPause is how long requests pass freely after a hold has timed out, as happens when a client keeps pipelining.
 	holdPause = time.Second
 	// longDownload is LONG_DOWNLOAD in proxy/bpf/core/limits.h.
 	longDownload = 1 << 20
@@ -26,7 +27,7 @@ const (
 // httpState is the part of a tracked connection that only HTTP with one leg needs.
 type httpState struct {
 	doubt    doubt
-	failover *failover // nil: none waits for the new server's response
+	failover *failover // a failover that is not reported yet, or nil
 
 	mustRebalance bool      // a server has returned or was added since the connection got its leg (H9)
 	isDetaching   bool      // need.detaches of the last advance
@@ -37,23 +38,24 @@ type httpState struct {
 	inLineSince time.Time
 }
 
-// failover is a change of the server that counts when the new server has responded. Until then the former server may have closed the
-// connection on purpose, as nginx does with `return 444`, and the new server may do the same.
+// failover is a change of server that is reported only once the new server has responded. The former server may have closed
+// the connection on purpose, as nginx does with `return 444`. If the new server does the same, no request was saved.
 type failover struct {
 	conn.Failover
-	requests int // that were repeated
+	requests int // number of repeated requests
 }
 
 // isServing reports whether a server gets new clients because it passes its checks, and not only for lack of a better server.
 func isServing(s state.Server) bool { return s.Use == conn.ServerUp && !s.IsDown }
 
-// httpNeed returns what an HTTP connection with one leg lacks.
+// httpNeed decides whether an HTTP connection with one leg must repeat its requests elsewhere, leave its server, or get a
+// server for a new request.
 func (c *tracked) httpNeed(st *conn.Progress) need {
 	s := c.service
 	switch {
 	case !s.Session.Resumes(), s.StopsClients() && s.Task.Kind != state.Move:
 		return need{}
-	case st.BackupLeg().Up: // from before a reload, until the daemon has dropped it
+	case st.BackupLeg().Up: // a second leg remains from before a reload, and will be dropped
 		return need{}
 	}
 	n := need{replaces: true, repeats: c.mustRepeat(st), detaches: c.mustDetach(st)}
@@ -85,8 +87,9 @@ func (c *tracked) mustRepeat(st *conn.Progress) bool {
 	return c.service.stateOf(leg.Server) == conn.ServerDrained && c.hasBegunResponse()
 }
 
-// endsLongDownload reports whether the server's FIN ends a response without a length that is worth a check of the server's port. The
-// FIN of any other such response passes at once, as on a direct connection (H5).
+// endsLongDownload reports whether the server's FIN ends a long response without Content-Length. Such a FIN may be the normal
+// end or a crash. Only for a long download is it delayed by a check of the server's port; otherwise it passes at once, as on
+// a direct connection (H5).
 func (c *tracked) endsLongDownload(st *conn.Progress) bool {
 	if !c.session.EndsWithClose() || !st.PrimaryLeg().Closed || !c.mayResume(st) {
 		return false
@@ -105,11 +108,11 @@ func (c *tracked) mustDetach(st *conn.Progress) bool {
 		return true
 	case use == conn.ServerOut: // the data plane resets the connection
 		return false
-	case use == conn.ServerDrained: // the drain must not end while the connection may still need its server
+	case use == conn.ServerDrained: // keep the leg, and so the drain open, unless another server can take the connection
 		return c.hasSuitableCandidate(st)
 	case use != conn.ServerUp:
 		return len(c.candidates(st)) > 0
-	case st.IsLegUnused: // the connection has just got its place
+	case st.IsLegUnused: // the leg is new, so let it serve a request first
 		return c.service.isCrowded && st.IsIdle && c.held.isEmpty() && c.joins == 0
 	}
 	return c.service.isCrowded
@@ -125,15 +128,16 @@ func (c *tracked) hasSuitableCandidate(st *conn.Progress) bool {
 	return false
 }
 
-// noteDrain lets the next request of a connection at a drained server try the other servers, even if none is known to suit it. The
-// connection keeps its leg unless that succeeds.
+// noteDrain makes a connection at a drained server try another server for its next request, even if no server is known to
+// have the right TCP options. If the attempt fails, the connection keeps its leg.
 func (c *tracked) noteDrain(st *conn.Progress) {
 	if c.service.stateOf(st.PrimaryLeg().Server) == conn.ServerDrained && len(c.candidates(st)) > 0 {
 		c.mustRebalance = true
 	}
 }
 
-// serversForRepeat returns the servers that may repeat the open requests. The server that has cut them off is the last resort.
+// serversForRepeat returns the servers that may repeat the open requests. The server that has just closed the connection is
+// used only if there is no other.
 func (c *tracked) serversForRepeat(st *conn.Progress) []*server {
 	others, own := c.candidates(st), c.service.server(st.PrimaryLeg().Server)
 	hasClosed := st.Hold == conn.HoldParked && st.PrimaryLeg().Ended
@@ -143,8 +147,9 @@ func (c *tracked) serversForRepeat(st *conn.Progress) []*server {
 	return others
 }
 
-// serversForRequest returns the servers among which a new request is balanced. The former server is among them, or `balance: source`
-// and backup servers would not work. If the other servers have turned out to lack a TCP option, even a drained server is better than an error.
+// serversForRequest returns the servers among which a new request is balanced. They include the connection's last server, or
+// `balance: source` and backup servers would not work. If all other servers have proved unusable, for example for lack of a
+// TCP option, the last server is included even while drained, so that the request does not fail.
 func (c *tracked) serversForRequest(st *conn.Progress) []*server {
 	others, own := c.candidates(st), c.service.server(st.PrimaryLeg().Server)
 	if own == nil || slices.Contains(c.retry.noRetry, own.ID) {
@@ -164,7 +169,7 @@ func (j *Joiner) settleIdle(now time.Time, c *tracked, st *conn.Progress, n need
 	case st.IsClosing, st.IsUnsure, st.BackupLeg().Up, c.attempt != nil, !c.canJoinNow():
 	case st.Hold == conn.HoldDetached:
 		if j.config.StandbysKnow != nil {
-			j.config.StandbysKnow(now, c.id) // so the next request need not wait for their confirmation
+			j.config.StandbysKnow(now, c.id) // ask now, so that the next request need not wait for the standbys
 		}
 	case st.Ends != c.ends(): // a tap is on its way
 	case n.detaches:
@@ -199,7 +204,8 @@ func (j *Joiner) holdsNextRequest(now time.Time, c *tracked, n need) bool {
 	return true
 }
 
-// noteHTTPTap plans the review of a connection that has had a tap.
+// noteHTTPTap schedules a check of an HTTP connection that has had traffic (see reviewAfter). A response also confirms a
+// pending failover.
 func (j *Joiner) noteHTTPTap(c *tracked, t *conn.Tap) {
 	if t.Kind == conn.TapResponse {
 		j.reportFailover(c)
@@ -217,7 +223,8 @@ func (j *Joiner) noteHTTPTap(c *tracked, t *conn.Tap) {
 	}
 }
 
-// review makes the recent connections due if it is time. It returns when to call it again; zero: after the next tap.
+// review queues the connections with recent traffic for advance, once reviewAfter has passed. It returns the time of the next
+// review, or zero if no connection is waiting.
 func (j *Joiner) review(now time.Time) (next time.Time) {
 	switch {
 	case len(j.recent) == 0:
@@ -239,7 +246,8 @@ func (c *tracked) isBalancing() bool {
 	return c.service.Resumes() && c.resume() == nil && !c.parking.wasDown
 }
 
-// noteMoved records that the running attempt has switched its leg on.
+// noteMoved updates the HTTP state after a successful join. Unless the join was ordinary load balancing, it records a
+// failover.
 func (j *Joiner) noteMoved(c *tracked) {
 	a := c.attempt
 	c.doubt = doubt{}
@@ -258,7 +266,7 @@ func (j *Joiner) noteMoved(c *tracked) {
 	}
 }
 
-// reportFailover counts and reports the failover that has waited for a response, if there is one.
+// reportFailover counts and reports the pending failover, if any. It is called when the new server has responded.
 func (j *Joiner) reportFailover(c *tracked) {
 	f := c.failover
 	if f == nil {

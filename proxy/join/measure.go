@@ -9,23 +9,23 @@ import (
 	"sttcp/proxy/protocol/session"
 )
 
-// measure tells the session when a tap's bytes have reached the gateway, and which server responds. Both come from the data plane,
-// because the daemon reads the taps in batches.
+// measure gives the session the arrival time of a tap's bytes and the responding server, for the response metrics. Both come
+// from the tap, because the daemon reads taps in batches, and its own clock would be late.
 func (c *tracked) measure(t *conn.Tap) {
 	if t.Time == 0 {
-		return // the data plane from before an upgrade has reported neither
+		return // an older data plane, from before an upgrade, reports neither time nor server
 	}
 	c.session.Measure(c.delay.arrivalOf(t), c.service.responsesOf(t.Server))
 }
 
-// delay describes the client's bytes that the data plane has held. A request may wait there for a new leg, for a place at a
-// maxconn, or for the end of a freeze, and its client feels that time too.
+// delay remembers when held bytes of the client first arrived. A request may be held for a new leg, at a maxconn, or during a
+// freeze, and the measured response time must include that wait.
 type delay struct {
 	since time.Duration // conn.Tap.Time of the first held bytes; 0: all held bytes have been forwarded
 	end   uint32        // number after the last held byte
 }
 
-// arrivalOf returns when a tap's bytes have first reached the gateway. It must get each tap.
+// arrivalOf returns when a tap's bytes first reached the gateway. It must be called for every tap.
 func (d *delay) arrivalOf(t *conn.Tap) time.Duration {
 	switch {
 	case len(t.Data) == 0:
@@ -46,7 +46,7 @@ func (d *delay) extend(t *conn.Tap) {
 	}
 }
 
-// forward returns the arrival of bytes that a server gets now, and ends the delay after the last held byte.
+// forward returns the original arrival time of bytes that are forwarded now. It resets d after the last held byte.
 func (d *delay) forward(t *conn.Tap) time.Duration {
 	arrival := t.Time
 	if conn.Before(t.Seq, d.end) {
@@ -58,8 +58,8 @@ func (d *delay) forward(t *conn.Tap) time.Duration {
 	return arrival
 }
 
-// responsesOf returns the counts of the server with an ID. A former address counts for the server with the same name. The result
-// is nil if the service does not speak HTTP, or a reload has removed the server.
+// responsesOf returns the response counters of a server. If the ID belongs to a server's former address, it returns those of
+// the current server with that name. The result is nil if the service is not HTTP, or a reload has removed the server.
 func (s *service) responsesOf(id uint16) *session.ResponseCounts {
 	if s.counters.Responses == nil {
 		return nil

@@ -40,24 +40,24 @@ var Reasons = map[Reason]string{
 	FirstResponseDiffers: "the first response of the new leg has differed",
 }
 
-// Result is the end of a join.
+// Result is the outcome of a join.
 type Result struct {
 	conn.ID
 	Service, Server uint16
-	Failure         Reason // "": the leg is switched on
+	Failure         Reason // empty if the join has succeeded
 	Difference      string // if a resume has failed with ResponseDiffers: "body", "status", or "header" and a name
 	IsBalancing     bool   // the leg was for the next request of an HTTP connection, and nothing has failed
 }
 
-// Counters are the numbers of a service since the daemon has started.
+// Counters are a service's join statistics since the daemon started.
 type Counters struct {
 	Joined       uint64
 	Failed       map[Reason]uint64
-	Saved        map[uint16]uint64 // requests that another server has answered or continued, by the ID of the former one
+	Saved        map[uint16]uint64 // requests that another server has answered or continued, by the former server's ID
 	Differences  Differences
 	Sessions     int              // connections that are followed now
-	JournalBytes int              // their memory
-	Standings    map[Standing]int // with one leg: those sessions that have something against a move
+	JournalBytes int              // memory that these sessions use
+	Standings    map[Standing]int // with one leg: number of sessions that could not move now, by reason
 
 	Responses []session.ResponseCounts // only with HTTP: for each server, in the order of the service
 }
@@ -103,7 +103,7 @@ func (j *Joiner) Counters(serviceID uint16) (Counters, bool) {
 	return counters, true
 }
 
-// Stage is how far a connection is from the leg that it needs.
+// Stage is the progress of a connection towards the new leg that it needs.
 type Stage uint8
 
 // The stages of a connection.
@@ -111,29 +111,29 @@ const (
 	NeedsNothing Stage = iota
 	CannotJoin         // Report.Obstacle or Report.Failure says why
 	NoServer           // no other server is up
-	Waiting            // for its turn, or for a pause after Report.Failure to end
+	Waiting            // in a queue, or backing off after Report.Failure
 	Connecting
 	InReplay
-	Replayed // it waits for a boundary, or for the task to switch it on
+	Replayed // waiting for a boundary, or for an operator's command to reach the switch-on
 )
 
-// Report describes a connection. It contains no payload.
+// Report describes whether a connection could move to another server, and how far its join is. It contains no payload.
 type Report struct {
 	conn.ID
 	Stage    Stage
 	Position session.Position
-	Obstacle session.Obstacle // why no new leg could continue it now; "": nothing but its Position speaks against that
-	// Resumable means that it has open requests, and that another server may repeat them.
+	Obstacle session.Obstacle // why no other server could continue the session; if empty, only Position matters
+	// Resumable means that the connection has open requests, and that another server may repeat them.
 	Resumable bool
-	// HasBegunResponse means that the client has bytes of a response that another server would have to send alike.
+	// HasBegunResponse means that the client has part of a response, which another server would have to reproduce exactly.
 	HasBegunResponse bool
 	Failure          Reason // of the last join, if that has failed
 	// SuitsNoOther means that other servers are up, but none is known to have the TCP options that the connection uses.
 	SuitsNoOther bool
-	// IsSettled means that a freeze need not wait for it: it rests at a boundary, and is parked if it can be. A connection
-	// that cannot be followed is settled too.
+	// IsSettled means that a freeze need not wait for this connection: all its requests are answered, and it is parked if it
+	// can be. A connection whose session cannot be followed counts as settled.
 	IsSettled bool
-	// NeedsNoLeg means that it is detached or about to be, so its next request will choose a server.
+	// NeedsNoLeg means that the idle HTTP connection has left its server or is about to. Its next request is balanced anew.
 	NeedsNoLeg   bool
 	Joins        int // number of legs that have joined since this daemon follows it
 	JournalBytes int

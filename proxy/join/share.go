@@ -9,12 +9,13 @@ import (
 	"sttcp/proxy/state"
 )
 
-// This file shares the servers among the kept-alive connections of an HTTP service (H9): after a server's return, and at a maxconn.
+// This file keeps HTTP keep-alive connections from sticking to their servers (H9). They are rebalanced when a server returns,
+// and give up their server between requests while other clients wait at its maxconn.
 
 // crowdingEvery is the interval at which the daemon looks for new clients that wait at a server's maxconn.
 const crowdingEvery = 50 * time.Millisecond
 
-// hasReturn reports whether a server serves now that did not before.
+// hasReturn reports whether any server has come into service between two states.
 func hasReturn(was, now *state.Service) bool {
 	for i := range now.States {
 		if isServing(now.States[i]) && !isServing(was.States[i]) {
@@ -24,7 +25,7 @@ func hasReturn(was, now *state.Service) bool {
 	return false
 }
 
-// rebalance lets the method of balancing choose the server for the next request of each HTTP connection.
+// rebalance makes each HTTP connection choose its server anew for its next request.
 func (s *service) rebalance() {
 	s.schedule = balance.Schedule{} // otherwise the server that has missed turns gets two in a row, which skews a small pool
 	for c := range s.conns {
@@ -40,7 +41,8 @@ func (s *service) poolHash() (sum uint32) {
 	return sum | 1
 }
 
-// stay ends a rebalancing that has chosen the connection's own server, or nil because all servers are full.
+// stay ends a rebalancing without a move. own is the connection's current server if that was chosen again, or nil if all
+// servers are full.
 func (c *tracked) stay(n need, own *server) {
 	c.mustRebalance = false
 	if own != nil {
@@ -48,8 +50,8 @@ func (c *tracked) stay(n need, own *server) {
 	}
 }
 
-// watchCrowding notes whether clients wait at a maxconn. While they wait for a server, each connection gives up its leg after its response.
-// It returns when to call it again; zero: after the next tap.
+// watchCrowding records whether clients are queued at a maxconn. While they wait for a server, each connection gives up its
+// leg after its response. It returns the time of the next check, or zero if none is needed.
 func (j *Joiner) watchCrowding(now time.Time, s *service) (next time.Time) {
 	hasLimit := s.Config.MaxConn > 0 || slices.ContainsFunc(s.servers, func(each *server) bool { return each.MaxConn > 0 })
 	if !s.Resumes() || len(s.conns) == 0 || !hasLimit {
@@ -68,7 +70,8 @@ func (j *Joiner) watchCrowding(now time.Time, s *service) (next time.Time) {
 	return now.Add(crowdingEvery)
 }
 
-// hasEarlierWaiter reports whether a free place belongs to a client that has waited for longer, on an open connection or on a new one.
+// hasEarlierWaiter reports whether another client has waited longer for a server below its maxconn, and must be served first.
+// Both requests on open connections and new connections count.
 func (j *Joiner) hasEarlierWaiter(now time.Time, c *tracked) bool {
 	s := c.service
 	if s.line.Front() != c.placeInLine {
@@ -82,7 +85,7 @@ func (j *Joiner) hasEarlierWaiter(now time.Time, c *tracked) bool {
 	return !queuedSince.IsZero() && queuedSince.Before(cmp.Or(c.inLineSince, now))
 }
 
-// waitInLine makes a request wait for a place at a server. Only the first request in the line polls for one.
+// waitInLine queues a request until a server is below its maxconn. Only the first request in the queue polls.
 func (j *Joiner) waitInLine(now time.Time, c *tracked) {
 	if c.placeInLine == nil {
 		c.placeInLine = c.service.line.PushBack(c)

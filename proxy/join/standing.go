@@ -5,15 +5,15 @@ import (
 	"sttcp/proxy/protocol/session"
 )
 
-// Standing is what a session has against a move to another server. The zero value means nothing. Few sessions differ in
-// it, so a service counts them by it, and the status need not visit each one.
+// Standing is the reason why a session could not move to another server now. The zero value means that it could. There are
+// few distinct values, so each service keeps a count per value, and the status need not visit every session.
 type Standing struct {
 	Obstacle session.Obstacle
 	IsBound  bool   // a request is under way that another server could not repeat
 	Failure  Reason // of the last join, if that has failed, or of the next join, if that is expected to fail
 }
 
-// Standing returns what the connection's session has against a move.
+// Standing returns why the connection could not move to another server now.
 func (r Report) Standing() Standing {
 	standing := Standing{Obstacle: r.Obstacle, IsBound: r.Position != session.AtBoundary && !r.Resumable, Failure: r.Failure}
 	if r.SuitsNoOther {
@@ -28,8 +28,8 @@ func (c *tracked) noteSuitability(st *conn.Progress) {
 	c.suitsNoOther = !c.hasSuitableCandidate(st) && len(c.candidates(st)) > 0
 }
 
-// noteStanding makes a connection count for its present standing. Only services with one leg count them. It follows each
-// tap, so it does not read the data plane's state, which adds obstacles only after a server has failed.
+// noteStanding updates Counters.Standings for a connection of a service with one leg. It runs after every tap, so it avoids
+// reading the data plane's state. That state would add obstacles only after a server has failed.
 func (c *tracked) noteStanding() {
 	if !c.service.hasLateLegs() {
 		return
@@ -47,7 +47,7 @@ func (c *tracked) setStanding(standing Standing) {
 	c.standing = standing
 }
 
-// countStanding changes the number of sessions that have something against a move.
+// countStanding adds change to the number of sessions with this standing. Sessions that can move are not counted.
 func (s *service) countStanding(standing Standing, change int) {
 	if standing == (Standing{}) {
 		return

@@ -7,11 +7,11 @@ import (
 	"sttcp/proxy/protocol/session"
 )
 
-// firstRequestTime is how long a stop waits for the first request of a connection. A client retries a request after a close only if
-// the connection has been used before.
+// firstRequestTime is how long a stopping gateway waits for the first request of a new connection. Closing earlier could fail
+// that request, because HTTP clients retry only on a connection that they have used before.
 const firstRequestTime = time.Second
 
-// CloseIdle closes the HTTP connections that are between two requests now or later, because the gateway stops.
+// CloseIdle begins a graceful stop: from now on, each HTTP connection is closed as soon as it is between two requests.
 func (j *Joiner) CloseIdle() {
 	for id := range j.services {
 		j.change(id, func(s *service) bool {
@@ -34,7 +34,7 @@ func (j *Joiner) detachForStop(now time.Time, c *tracked, st *conn.Progress) {
 		j.probe(now, c)
 	case st.Ends != c.ends(), st.ClientAcked != st.Ends[session.Responses]: // bytes are in flight
 	case st.Ends == c.first && quiet < firstRequestTime:
-	case isBackupBehind(st) && quiet < c.service.Config.Lag.Limit: // a reset could abort a write there
+	case isBackupBehind(st) && quiet < c.service.Config.Lag.Limit: // a reset could abort a write on the backup
 	default:
 		j.send(c, conn.Command{Kind: conn.CommandDropBackup})
 		j.send(c, conn.Command{Kind: conn.CommandDetach, Ends: c.ends()})

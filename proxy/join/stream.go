@@ -9,22 +9,22 @@ import (
 )
 
 const (
-	// maxQueued limits the bytes that a connection keeps in each queue. The session misses further ones after a gap, and
-	// the client retransmits further held ones.
+	// maxQueued limits the bytes in each queue of a connection. Further segments are dropped. If they were out of order, the
+	// session misses them; if they were held, the client retransmits them.
 	maxQueued = 1 << 20
 	// maxSegments limits the segments in a queue in the same way.
 	maxSegments = 1024
-	// minSkip is the length of a body from which the data plane is told to leave it out, and maxSkip the most in one command.
+	// minSkip is the shortest body that the data plane is told not to copy. maxSkip is the most that one such command covers.
 	minSkip, maxSkip = 64 << 10, 1 << 29
 )
 
-// queue contains copies of segments in the order of their numbers.
+// queue contains copies of segments, sorted by sequence number.
 type queue struct {
 	segments []conn.Segment
 	size     int // bytes
 }
 
-// add copies a segment into the queue, unless it has an equal or longer one, or is full.
+// add copies a segment into the queue, unless it is a duplicate or the queue is full.
 func (q *queue) add(s conn.Segment) {
 	i, isKnown := slices.BinarySearchFunc(q.segments, s.Seq, func(other conn.Segment, seq uint32) int { return int(int32(other.Seq - seq)) })
 	if isKnown && len(q.segments[i].Data) >= len(s.Data) && (q.segments[i].FIN || !s.FIN) {
@@ -41,7 +41,7 @@ func (q *queue) add(s conn.Segment) {
 func (q *queue) isEmpty() bool        { return len(q.segments) == 0 }
 func (q *queue) first() *conn.Segment { return &q.segments[0] }
 
-// firstRange returns the numbers of the first bytes that have no gap between them. Both are 0 if the queue is empty.
+// firstRange returns the start and end of the first contiguous range of queued bytes. Both are 0 if the queue is empty.
 func (q *queue) firstRange() (numbers [2]uint32) {
 	for i, s := range q.segments {
 		switch {
@@ -66,7 +66,7 @@ func (q *queue) pop() conn.Segment {
 	return s
 }
 
-// stream passes the taps of one direction to a session, in order and each byte once.
+// stream reassembles one direction of a connection from its taps, so that the session gets each byte once and in order.
 type stream struct {
 	next   uint32 // number of the first byte that the session has not got
 	ahead  queue  // segments after a gap
@@ -75,7 +75,7 @@ type stream struct {
 	isSkipping bool
 }
 
-// readTap passes a tap on. An empty segment stands for the end of the bytes that the data plane has left out.
+// readTap feeds a tap's payload to the session. If the data plane has skipped bytes, an empty segment marks where they end.
 func (st *stream) readTap(s *session.Session, d session.Direction, t *conn.Tap) {
 	if len(t.Data) > 0 {
 		st.read(s, d, t.Segment)
@@ -85,7 +85,8 @@ func (st *stream) readTap(s *session.Session, d session.Direction, t *conn.Tap) 
 	}
 }
 
-// read passes a segment on, and the queued ones that can follow it.
+// read feeds a segment to the session, followed by the queued segments that are now in order. A segment that is out of order
+// is queued.
 func (st *stream) read(s *session.Session, d session.Direction, segment conn.Segment) {
 	if !st.pass(s, d, segment) {
 		st.ahead.add(segment)
@@ -96,7 +97,7 @@ func (st *stream) read(s *session.Session, d session.Direction, segment conn.Seg
 	}
 }
 
-// pass passes the new part of a segment on. It returns false if the session needs bytes that lie before the segment.
+// pass feeds the new part of a segment to the session. It returns false if the session first needs earlier bytes.
 func (st *stream) pass(s *session.Session, d session.Direction, segment conn.Segment) bool {
 	if gap := int(int32(segment.Seq - st.next)); gap > 0 {
 		if gap > s.Opaque(d) {
@@ -116,7 +117,8 @@ func (st *stream) skip(s *session.Session, d session.Direction, to uint32) {
 	st.next = to
 }
 
-// catchUp gives up waiting for bytes that the receiver has acknowledged, because no tap will bring them.
+// catchUp skips missing bytes that the receiver has already acknowledged. They will not be retransmitted, so no tap will
+// bring them.
 func (st *stream) catchUp(s *session.Session, d session.Direction, acked uint32) {
 	for conn.Before(st.next, acked) {
 		if st.ahead.isEmpty() || conn.Before(acked, st.ahead.first().Seq) {

@@ -1,7 +1,7 @@
 package servers
 
-// This file contains the decisions for which the connections must be counted: whether a new primary has all
-// data, whether a server was restarted, and whether a stale server can return.
+// This file makes the decisions that need a count, that is, a scan of the data plane's connections: whether a new primary has
+// all data, whether a server was restarted, and whether a stale server can return.
 
 // need contains the reasons why connections must be counted.
 type need struct {
@@ -21,8 +21,8 @@ func (g *Group) nextActive() int {
 	return g.primary()
 }
 
-// activeServer returns the server whose responses the clients of stateful services get now, or None. The last
-// server in sync stays active even if it has lost data, because no other server has more.
+// activeServer returns the server whose responses the clients of stateful services may get now, or None if they must wait.
+// The last server in sync stays active even if it has lost data, because all other servers are stale.
 func (g *Group) activeServer() int {
 	p := g.primary()
 	switch {
@@ -95,8 +95,9 @@ func (g *Group) reportMissed(loads [][]Load) {
 	g.settleReports()
 }
 
-// hasCaughtUp reports whether server i has executed all requests whose responses clients already have. Different
-// responses can have different lengths, so after catchUpTimeout it need not have sent as much.
+// hasCaughtUp reports whether server i has executed all requests whose responses clients already have. It must have received
+// all of them, and normally have sent as many bytes as the clients have got. The second condition ends after catchUpTimeout,
+// or a server with a shorter response would block the failover for ever.
 func (g *Group) hasCaughtUp(i int, loads [][]Load) bool {
 	l := g.sum(i, loads)
 	return g.decided.Servers[i].Missed == nil && l.Lacking+l.Missed == 0 && (l.Behind == 0 || g.now.Sub(g.countedFrom) >= catchUpTimeout)

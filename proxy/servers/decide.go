@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// decide makes the next decision. Each decision must be on disk before the next one, so it makes only one at a time.
+// decide makes the next decision for a stateful group, such as making a backup stale or failing over. It decides nothing
+// while an earlier decision is still being written to disk.
 func (g *Group) decide() {
 	g.settleReports()
 	g.successor = None
@@ -43,12 +44,13 @@ func (g *Group) decide() {
 	}
 }
 
-// Deciding reports whether an operation waits for a health check, or a decision for the disk.
+// Deciding reports whether a decision is pending: a drain or maint waits for health checks, or a change is being written to
+// disk.
 func (g *Group) Deciding() bool {
 	return g.next != nil || slices.ContainsFunc(g.servers, func(s server) bool { return s.leaving != Ready })
 }
 
-// cancelLeaving cancels a waiting drain or maint if no server can replace the one that it concerns.
+// cancelLeaving cancels a pending drain or maint of a server that no other server can replace any more.
 func (g *Group) cancelLeaving() {
 	for i := range g.servers {
 		if !g.replaceable(i) {
@@ -57,9 +59,9 @@ func (g *Group) cancelLeaving() {
 	}
 }
 
-// settleDifferences marks the backups as diverged if the servers' responses have differed. First all servers must
-// pass a check, because a difference may also come from the last output of a failing server. No client has got
-// that output, because it waits at the gate.
+// settleDifferences marks the backups as diverged if the servers' responses have differed. It first waits until all servers
+// have passed a new check. The difference may be the last output of a dying primary, and marking the healthy backup would
+// then block the failover. Waiting is safe, because the data plane withholds the differing bytes from the client.
 func (g *Group) settleDifferences() {
 	for v := range g.statefulServices() {
 		differs := g.services[v].differs
@@ -92,8 +94,9 @@ func (g *Group) demoteBackups(why *Note) {
 	})
 }
 
-// mustBecomeStale reports whether backup i must become stale: it is unreliable, or an operator has told it
-// to leave. The primary must work. If both have missed data, the backup becomes stale.
+// mustBecomeStale reports whether backup i must become stale, because it is unreliable or an operator is taking it out. The
+// primary must have passed a check since the problem began, so that the group never gives up its only working server. If both
+// servers have missed data, the backup becomes stale.
 func (g *Group) mustBecomeStale(i int) bool {
 	p := g.primary()
 	lost := g.whyUnreliable(i)
@@ -141,8 +144,8 @@ func (g *Group) lastInSync(i int) bool {
 	return true
 }
 
-// keepLastServer continues to use the last server in sync, even if it has lost data, because no other server
-// has these data.
+// keepLastServer puts the last server in sync back into use after it has lost data, as soon as it passes a check. All other
+// servers are stale, so none could replace it.
 func (g *Group) keepLastServer(i int) {
 	if missed := g.decided.Servers[i].Missed; missed != nil && g.worksSince(i, missed.Since) {
 		g.acceptLoss(i)
@@ -156,10 +159,10 @@ func (g *Group) acceptLoss(i int) {
 	for v := range g.statefulServices() {
 		g.noteLoss(v, i, why)
 	}
-	g.joining = None // its copy may have the data that are lost here
+	g.joining = None // cancel a return: that server's copy may have data that server i has lost
 }
 
-// inSync returns the decisions about a server that counts as in sync with its current data.
+// inSync returns fresh decisions for server i that declare its current data and process to be in sync.
 func (g *Group) inSync(i int) ServerDecisions {
 	r := ServerDecisions{Programs: slices.Clone(g.decided.Servers[i].Programs)}
 	for v := range r.Programs {

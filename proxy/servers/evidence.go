@@ -15,8 +15,9 @@ type report struct {
 	last time.Time // time when the data plane reported the problem last
 }
 
-// revoke cancels a decision in favour of server i that is being written to disk. The decision may already be there.
-// If it makes server i primary and another server stale, no server is active until the old state is on disk again.
+// revoke cancels a promotion or a return of server i that is still being written to disk, by writing the old state again. The
+// cancelled version may already be on disk. So after a cancelled promotion no server is active until the old state is stored:
+// after a crash, server i would otherwise be primary without the writes made meanwhile.
 func (g *Group) revoke(i int) {
 	if g.next == nil {
 		return
@@ -52,8 +53,8 @@ func (e Checked) apply(g *Group) {
 
 func (e ReachedNowhere) apply(g *Group) { g.program(e.Service, e.Server).elsewhere = false }
 
-// identify records that a server lacks data if its program was restarted: then a health check has captured another
-// text (health.expect) than before.
+// identify detects a restart by the text that health.expect captures, such as the run_id of Redis. If the text has changed,
+// the server is recorded as having missed data.
 func (g *Group) identify(e Checked) {
 	identity := identityOf(e.Identity)
 	g.program(e.Service, e.Server).identity = identity
@@ -66,8 +67,8 @@ func (g *Group) identify(e Checked) {
 	}
 }
 
-// maxReports limits the reports that a program keeps. One that dies causes a report for each connection, and more of the
-// same kind prove nothing. The data plane repeats a report while its connection waits, so one that is ignored comes again.
+// maxReports limits the pending reports for one program. A crash causes a report for each connection, and further reports of
+// the same kind add nothing. Dropping a report is safe, because the data plane repeats it while the client waits.
 const maxReports = 64
 
 func (e Report) apply(g *Group) {
@@ -120,8 +121,8 @@ func (e StartedTLS) apply(g *Group) { g.services[e.Service].handshake = Note{ref
 
 func (e Challenged) apply(g *Group) { g.services[e.Service].handshake = Note{refusesLogin, g.now} }
 
-// explain returns why the servers of a service disagree: a handshake that only one of them can complete, if there
-// has been one lately, and otherwise the symptom.
+// explain returns the reason to show operators when a service's servers disagree. If there has recently been a handshake that
+// only one server can complete, such as TLS, it names that likely cause. Otherwise it returns symptom.
 func (g *Group) explain(v int, symptom string) string {
 	switch s := &g.services[v]; {
 	case s.encrypted:
@@ -155,8 +156,8 @@ func (e Compared) apply(g *Group) {
 	}
 }
 
-// distrustBackups marks the backups as diverged whatever the checks say, because a client has got a response that they have
-// not given. It cancels a failover or a return that is not in force yet.
+// distrustBackups marks the backups as diverged without waiting for health checks, because a client has received a response
+// that they have not given. It also cancels a pending failover or return.
 func (g *Group) distrustBackups(why *Note) {
 	for i, s := range g.decided.Servers {
 		switch {
@@ -249,13 +250,14 @@ var problemText = [...]string{
 	HasRefused: "it refuses connections", HasEnded: "it closed connections", HasEndedEarly: "it closed connections",
 }
 
-// confirms reports whether the health checks confirm a problem that the data plane has reported. If the primary is
-// slow but answers checks, it stays in use, and clients wait as they would without a gateway. If a backup is
-// slow, it must not delay clients.
+// confirms reports whether a problem that the data plane has reported justifies giving the server up. In general a health
+// check must have failed too. A slow backup is given up without that, so that it does not delay clients. A slow primary stays
+// if it answers its checks, and clients wait as they would without a gateway.
 func (g *Group) confirms(r report) bool {
 	p := g.program(r.Service, r.Server)
 	failed := g.programDecisions(r.Service, r.Server).Down != "" || !p.failed.Before(r.at)
-	// The data plane has waited for a silent or slow server at the same time as the last check. Another check would double the pause.
+	// For a silent or slow server, a check that failed just before the report is enough. Waiting for another check to time
+	// out would double the clients' pause.
 	isFailing := failed || p.failed.After(p.answered)
 	switch r.Problem {
 	case HasMissed:
@@ -285,7 +287,8 @@ func (g *Group) settleReports() {
 	}
 }
 
-// resolve draws the conclusions from a report that the evidence permits now, and reports whether it can be removed.
+// resolve acts on a report if the health checks have settled it. For example, if a server that closed a connection turns out
+// to be healthy, it confirms the close. It returns true if the report can be removed.
 func (g *Group) resolve(r report) (done bool) {
 	p, i := g.program(r.Service, r.Server), r.Server
 	primary := g.decided.Servers[g.primary()]
@@ -310,10 +313,12 @@ func (g *Group) resolve(r report) (done bool) {
 	return works
 }
 
-// resolveMissed handles the report that a server lacks data of a closed connection. If the server is a backup,
-// it has missed data. If it is the primary and works, the backups have missed data instead, because clients
-// have got the primary's responses. works means that the reported server has answered a check since the report, and
-// is not known or suspected to lack other data. The result says whether the report can be removed.
+// resolveMissed handles the report that a server lacks data of a closed connection, so that the servers now differ. If the
+// server is a backup, it is marked as Missed. If it is a working primary, the backups are marked instead, because clients
+// have seen the primary's state.
+//
+// works means that the server has passed a check since the report, and is not suspected of lacking other data. resolveMissed
+// returns true if the report can be removed.
 func (g *Group) resolveMissed(r report, works bool) (done bool) {
 	why := "it lacks data of a closed connection"
 	if haveDiffered := g.services[r.Service].early > 0 || g.decided.Servers[r.Server].Diverged != nil; haveDiffered {

@@ -1,11 +1,12 @@
 package servers
 
-// Failure is the code for why a server is down. The decisions have this code, and never the text of an error.
+// Failure is a short code for why a server is down. Decisions stores the code instead of the error text, to keep its size
+// bounded.
 type Failure string
 
-// The failures. A server that is up has none.
+// The values of Failure. A server that is up has the empty string.
 const (
-	CheckFailed      Failure = "failed" // in a way that has no code of its own
+	CheckFailed      Failure = "failed" // any failure without a more specific code
 	CheckRefused     Failure = "refused"
 	CheckUnreachable Failure = "unreachable" // the TCP handshake has got no reply
 	CheckSilent      Failure = "silent"
@@ -24,10 +25,11 @@ var failureText = map[Failure]string{
 	NotChecked:       "it is new, and has not passed a health check yet",
 }
 
-// Text returns the failure as operators see it until this daemon's own check has told more.
+// Text describes the failure for operators. The status shows it until a check by this daemon provides details.
 func (f Failure) Text() string { return failureText[f] }
 
-// UnmarshalText also reads the sentence of an earlier build, and the code of a later one.
+// UnmarshalText reads any unknown value as CheckFailed. Earlier builds stored a sentence here, and later builds may add
+// codes.
 func (f *Failure) UnmarshalText(text []byte) error {
 	*f = Failure(text)
 	if *f != "" && f.Text() == "" {

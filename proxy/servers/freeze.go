@@ -23,8 +23,8 @@ func (g *Group) FreezeID(v int) string {
 // ThawAt returns when the time limit of a service's freeze expires, or the zero time if there is no limit.
 func (g *Group) ThawAt(v int) time.Time { return g.decided.Services[v].ThawAt }
 
-// freeze begins a freeze of service v. It replaces a freeze that is in force, and has another ID, because the data may
-// have changed since the former freeze was complete.
+// freeze begins a freeze of service v, replacing any current freeze. The new freeze has a new ID, so that a copy made during
+// the former freeze, which may be outdated, is not accepted for it.
 func (g *Group) freeze(v int, limit time.Duration) {
 	g.changeNow(func(d *Decisions) {
 		d.thaw(v)
@@ -36,15 +36,16 @@ func (g *Group) freeze(v int, limit time.Duration) {
 	}
 }
 
-// thawAfter sets the end of a freeze. While this daemon runs, the monotonic clock measures the time.
+// thawAfter schedules the end of the freeze of service v. While this daemon runs, the monotonic clock measures the time.
 func (g *Group) thawAfter(v int, rest time.Duration) {
 	at := g.now.Add(rest)
 	g.changeNow(func(d *Decisions) { d.Services[v].ThawAt = at })
 	g.emit(Wake{at})
 }
 
-// resumeFreezes continues the time limits that a former daemon has set. That daemon's clock may have been far ahead of this
-// clock, so no more than the whole limit remains. If it was behind, the freeze ends early, and the copy is refused.
+// resumeFreezes restarts the timers of freezes that a former daemon has begun, possibly on another gateway. If that daemon's
+// clock was ahead, the remaining time is capped at the freeze's limit. If its clock was behind, the freeze ends early, which
+// is safe because the copy is then refused.
 func (g *Group) resumeFreezes() {
 	for v, s := range g.decided.Services {
 		if !s.ThawAt.IsZero() {
@@ -87,7 +88,8 @@ func (g *Group) checkLimit(c Operation) error {
 	return nil
 }
 
-// checkThaw refuses to end another freeze than the command names.
+// checkThaw refuses a thaw that names freeze IDs if the current freeze is not among them. So a script cannot end somebody
+// else's freeze.
 func (g *Group) checkThaw(c Operation) error {
 	if len(c.FreezeIDs) == 0 || !g.Frozen(c.Target) {
 		return nil
@@ -98,8 +100,9 @@ func (g *Group) checkThaw(c Operation) error {
 	return nil
 }
 
-// checkFreezeOfCopy refuses a copy whose freeze has ended, because clients may have written since. A command that
-// names freezes must name each freeze that it would end, because somebody else may still be copying in another freeze.
+// checkFreezeOfCopy refuses `ready --copied` if the freeze in which the copy was made has ended, because clients may have
+// written since. If the command names freeze IDs, it must name every freeze that it would end, because somebody else may
+// still be copying under another freeze.
 func (g *Group) checkFreezeOfCopy(c Operation) error {
 	const remedy = "so the copy may be out of date. Repeat the freeze and the copy"
 	for _, id := range c.FreezeIDs {

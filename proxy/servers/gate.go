@@ -1,17 +1,18 @@
 package servers
 
-// A divergence excludes the backup from a failover at once. The gate opens only when the divergence is on disk, because a crash
-// of the gateway would otherwise let the backup take over without responses that clients have got.
+// divergenceState tracks whether a backup's divergence has reached the disk. Only then may the gate open, so that clients get
+// responses which the backup has not given. If it opened earlier and the gateway crashed, the next daemon could fail over to
+// the diverged backup.
 
 type divergenceState uint8
 
 const (
 	noDivergence      divergenceState = iota // the newest decisions have no diverged server
-	divergenceWritten                        // they have one, but the disk may have a version without
-	divergenceOnDisk                         // the decisions on disk have one, and so have all later versions
+	divergenceWritten                        // a server has diverged, but that may not be on disk yet
+	divergenceOnDisk                         // the version on disk and all later versions have a diverged server
 )
 
-// divergenceProgress follows a divergence on its way to the disk.
+// divergenceProgress is a divergenceState with the version of the decisions for which it waits.
 type divergenceProgress struct {
 	state  divergenceState
 	number uint64 // with divergenceWritten: number of the first version that has the divergence
@@ -50,7 +51,8 @@ func (d *divergenceProgress) noteStored(number uint64) {
 	}
 }
 
-// emitGate opens or closes the gate of a stateful service, if that is due.
+// emitGate emits a pending change of a stateful service's gate, but only in the direction given by open. That lets
+// emitChanges close gates before all other changes, and open them afterwards.
 func (g *Group) emitGate(v int, open bool) {
 	gate := Gate{v, g.divergence.state == divergenceOnDisk}
 	if last := g.emitted.gates[v]; g.catalog[v].Config.Stateful && gate.Open == open && (last == nil || *last != gate) {

@@ -11,13 +11,15 @@ import (
 	"sttcp/proxy/catalog"
 )
 
-// Memory is what a gateway passes on about servers, to its next daemon and to other gateways. These may have another
-// configuration. Data belong to a machine, so Recall finds each server by its address and port.
+// Memory is the stored form of all decisions. A gateway passes it to its next daemon and to other gateways, whose
+// configuration may differ. Recall matches servers by address and port, so a stale server stays stale even if it is renamed,
+// or removed and added again.
 type Memory struct {
 	Groups []Decisions `json:"groups"`
 	// Former contains stateful groups that have left the configuration, the newest first.
 	Former []Decisions `json:"former,omitempty"`
-	// Stale contains programs that may lack data. It counts for those that Groups lacks, because they have left the configuration.
+	// Stale lists programs that may lack data. It is consulted for programs that are not in Groups, because they have left
+	// the configuration.
 	Stale []StaleProgram `json:"stale,omitempty"`
 }
 
@@ -27,7 +29,8 @@ type StaleProgram struct {
 	Note
 }
 
-// maxRemembered limits the stale programs that Outside returns, and the programs of its groups. So one edit cannot remove more.
+// maxRemembered limits how many removed programs are remembered, both in Memory.Stale and in Memory.Former. A configuration
+// cannot have more, so all programs that a single edit removes fit.
 const maxRemembered = configs.MaxServers
 
 // Encode returns the memory as one line of JSON.
@@ -39,11 +42,11 @@ func (m Memory) Encode() ([]byte, error) {
 	return b, nil
 }
 
-// Decode reads what Encode has written. Empty input contains nothing. It fails if other data follow, or if the decisions
-// are not valid.
+// Decode reads what Encode has written. Empty input gives an empty Memory. Decode fails on trailing data and on invalid
+// decisions.
 //
-// It skips the fields of a later build, so that this one can take over during a rolling upgrade. Its next version lacks them.
-// So a new field must be of a kind that a gateway can do without, and its absence must be safe.
+// Unknown fields are ignored, so that an older build can take over during a rolling upgrade. That build drops these fields at
+// its next write. So the absence of any new field must be safe.
 func Decode(b []byte) (m Memory, err error) {
 	if len(b) > 0 {
 		err = json.Unmarshal(b, &m)
@@ -57,7 +60,7 @@ func Decode(b []byte) (m Memory, err error) {
 	return m, nil
 }
 
-// stalePrograms returns all programs that may lack data, those of the groups first.
+// stalePrograms returns all programs that may lack data: first those in m.Groups, then m.Stale.
 func (m Memory) stalePrograms() (all []StaleProgram) {
 	for _, d := range m.Groups {
 		for v, s := range d.Services {
@@ -71,7 +74,8 @@ func (m Memory) stalePrograms() (all []StaleProgram) {
 	return append(all, m.Stale...)
 }
 
-// Outside returns the part of the memory that concerns none of some services. It has no Groups.
+// Outside returns what must be remembered about the servers and stateful groups that the given services no longer include.
+// The result has only Former and Stale.
 func (m Memory) Outside(services []*catalog.Service) Memory {
 	var configured []catalog.Location
 	for _, s := range services {
@@ -85,7 +89,8 @@ func (m Memory) Outside(services []*catalog.Service) Memory {
 	return Memory{Former: firstRemembered(former), Stale: stale[:min(len(stale), maxRemembered)]}
 }
 
-// GroupsWithoutData returns the groups whose servers miss nothing while another configuration lacks them.
+// GroupsWithoutData returns the groups that mirror no writes. Their decisions stay valid while another configuration is in
+// use, because their servers cannot miss data.
 func (m Memory) GroupsWithoutData() []Decisions {
 	hasData := func(d Decisions) bool { return slices.ContainsFunc(d.Services, ServiceDecisions.mirrorsData) }
 	return slices.DeleteFunc(slices.Clone(m.Groups), hasData)
@@ -103,24 +108,25 @@ func firstRemembered(groups []Decisions) []Decisions {
 	return groups
 }
 
-// isSupersededBy reports whether a service takes over what is known about this stateful one. A stateless service that merely
-// leads to the same program does not.
+// isSupersededBy reports whether next inherits the decisions of the stateful service s. It must share a server with s, and
+// either be stateful or listen at the same address. An unrelated stateless service with the same server does not inherit
+// them.
 func (s ServiceDecisions) isSupersededBy(next *catalog.Service) bool {
 	isShared := func(at catalog.Location) bool { return slices.ContainsFunc(next.ServerLocations(), at.Overlaps) }
 	return slices.ContainsFunc(s.Programs, isShared) && (next.Config.Stateful || s.Location.Overlaps(next.Location()))
 }
 
-// With returns the memory with what another one knows beyond it.
+// With returns m plus the former groups and the stale programs of other.
 func (m Memory) With(other Memory) Memory {
 	return Memory{Groups: m.Groups, Former: slices.Concat(m.Former, other.Former), Stale: slices.Concat(m.Stale, other.stalePrograms())}
 }
 
-// Recall returns the decisions with which a group begins. Each of its services inherits from the one that it continues.
-// A server is in sync only if all its stateful services say so.
+// Recall returns the initial decisions for a group in the current configuration. Each service inherits the decisions of the
+// most similar remembered service. A server is in sync only if it is in sync for all its stateful services.
 func (m Memory) Recall(services catalog.Group, now time.Time) Decisions {
 	d := newDecisions(services)
-	var first *Decisions                                                                 // the former group that this one continues
-	for _, v := range slices.Concat(d.servicesThatAre(true), d.servicesThatAre(false)) { // the stateful ones know the primary
+	var first *Decisions                                                                 // the remembered group that the new group continues
+	for _, v := range slices.Concat(d.servicesThatAre(true), d.servicesThatAre(false)) { // stateful first: they determine the primary
 		former, exists := m.find(d.Services[v])
 		if exists && first == nil {
 			d.continueVersions(v, former)
@@ -147,7 +153,8 @@ func (m Memory) Recall(services catalog.Group, now time.Time) Decisions {
 	return d
 }
 
-// lastInUse returns the decisions from before an edit that has left no server in sync, or else d. No client has written since.
+// lastInUse returns d.BeforeEdit, with d's version, if an edit has left all servers stale, and otherwise d. The older
+// decisions are still valid, because no client could write without a server.
 func (d Decisions) lastInUse() Decisions {
 	if d.BeforeEdit == nil {
 		return d
@@ -158,8 +165,9 @@ func (d Decisions) lastInUse() Decisions {
 	return before
 }
 
-// Predate reports whether one of the services has been stateless since these decisions, according to other ones about the same group.
-// The voters keep such decisions, because a virtual IP without a stateful service stores none with them.
+// Predate reports whether d is obsolete because, according to other, a service has since been stateless and become stateful
+// again. Both must describe the same group. A cluster's voters can return such obsolete decisions, because they get no
+// updates while a virtual IP has no stateful service.
 func (d Decisions) Predate(other Decisions) bool {
 	for v, s := range d.Services {
 		if s.Conversions < other.Services[v].Conversions {
@@ -189,12 +197,13 @@ type formerService struct {
 	index int
 }
 
-// find returns the service that another one continues. One that has left the configuration counts only if no other one knows
-// as much about a server.
+// find returns the remembered service whose decisions s inherits. It prefers m.Groups. It uses a service from m.Former that
+// shares a server with s if the match in m.Groups shares none, or if s needs stateful decisions and that match is an
+// unrelated stateless service.
 func (m Memory) find(s ServiceDecisions) (best formerService, exists bool) {
 	best, exists = findIn(m.Groups, s)
 	left, _ := findIn(m.Former, s)
-	isBystander := !best.Stateful && !s.Location.Overlaps(best.Location) // it merely leads to the same program
+	isBystander := !best.Stateful && !s.Location.Overlaps(best.Location) // an unrelated service with the same server
 	knowsMore := best.knows(s) == 0 || s.Stateful && left.Stateful && isBystander
 	if left.knows(s) > 0 && knowsMore {
 		return left, true
@@ -202,7 +211,7 @@ func (m Memory) find(s ServiceDecisions) (best formerService, exists bool) {
 	return best, exists
 }
 
-// findIn returns the first service of some groups that is most like another one.
+// findIn returns the service in groups that is most similar to s. On a tie, the first wins.
 func findIn(groups []Decisions, s ServiceDecisions) (best formerService, exists bool) {
 	bestScore := 0
 	for _, group := range groups {
@@ -220,12 +229,13 @@ func findIn(groups []Decisions, s ServiceDecisions) (best formerService, exists 
 	return best, bestScore > 0
 }
 
-// knows returns the number of another service's servers that this one has.
+// knows returns how many of next's servers also belong to s.
 func (s formerService) knows(next ServiceDecisions) int {
 	return len(slices.DeleteFunc(slices.Clone(next.Programs), func(at catalog.Location) bool { return s.indexOf(at) < 0 }))
 }
 
-// likenessTo is catalog.Likeness, but a stateful service prefers any related stateful service, because only that knows about its data.
+// likenessTo scores how similar s is to next (catalog.Likeness). If next is stateful, any related stateful service outranks
+// all stateless services, because only a stateful service records which servers have the data.
 func (s formerService) likenessTo(next ServiceDecisions) int {
 	score := catalog.Likeness(next.Location, next.Programs, s.Location, func(at catalog.Location) bool { return s.indexOf(at) >= 0 })
 	if score > 0 && next.Stateful && s.Stateful {
@@ -234,8 +244,9 @@ func (s formerService) likenessTo(next ServiceDecisions) int {
 	return score
 }
 
-// indexOf returns the index of the server at a location, or -1. Only a stateless server can follow a host name. A replica
-// does not, because another address of its name is another machine.
+// indexOf returns the index of the server at a location, or -1. It matches by address, and then by host name, which only
+// stateless servers have. Replicas (servers that share a host name) match only by address, because each address of that name
+// is a different machine.
 func (s formerService) indexOf(at catalog.Location) int {
 	if i := slices.IndexFunc(s.Programs, at.Overlaps); i >= 0 || at.IsReplica() {
 		return i
@@ -243,8 +254,8 @@ func (s formerService) indexOf(at catalog.Location) int {
 	return slices.IndexFunc(s.Programs, at.HasNameOf)
 }
 
-// whyNewIsStale returns why a program that its service has not seen is stale, or nil. It is if the service has
-// mirrored data to others.
+// whyNewIsStale returns why a program that is new to its service starts as stale, or nil. It is stale if it was stale when it
+// left the configuration, or if the service has already mirrored writes to other servers.
 func (m Memory) whyNewIsStale(at catalog.Location, hasMirrored bool, now time.Time) *Note {
 	if i := slices.IndexFunc(m.Stale, func(p StaleProgram) bool { return p.Location.Overlaps(at) }); i >= 0 {
 		return &m.Stale[i].Note
@@ -255,7 +266,8 @@ func (m Memory) whyNewIsStale(at catalog.Location, hasMirrored bool, now time.Ti
 	return nil
 }
 
-// continueVersions takes what concerns the whole group from the former decisions of service v.
+// continueVersions copies the group-wide fields (ballot, version, connection table and primary) from the group of the service
+// that service v continues.
 func (d *Decisions) continueVersions(v int, former formerService) {
 	d.Ballot = former.group.Ballot
 	d.Number = former.group.Number
@@ -279,7 +291,8 @@ func (d *Decisions) inheritService(v int, former formerService) {
 	s.HasUploads = former.HasUploads && former.knows(*s) > 0
 }
 
-// inheritServer gives server i what was decided about the former service's server k.
+// inheritServer copies the decisions about the former service's server k to server i. If the service has only now begun to
+// mirror writes, all servers but the former primary become stale.
 func (d *Decisions) inheritServer(v, i int, former formerService, k int, now time.Time) {
 	s, was := &d.Servers[i], former.group.Servers[k]
 	s.Programs[v] = was.Programs[former.index]
@@ -305,24 +318,26 @@ func (d *Decisions) inheritServer(v, i int, former formerService, k int, now tim
 	}
 }
 
-// indexForAdminState returns the index of the server whose admin state goes to the server at a location, or -1. next is the service
-// of that location.
+// indexForAdminState returns the index of the former server whose admin state the server at `at` inherits, or -1. Unlike
+// indexOf, it prefers the host name to the address. next is the service that `at` belongs to.
 func (s formerService) indexForAdminState(at catalog.Location, next ServiceDecisions) int {
 	named := slices.IndexFunc(s.Programs, at.HasNameOf)
 	if named < 0 {
 		return s.indexOf(at)
 	}
-	if !at.IsReplica() { // host names can get each other's addresses
+	if !at.IsReplica() { // two host names may have swapped their addresses
 		return named
 	}
-	// Another gateway may have given the same machines to other replicas, so the state stays with a machine that is still in use.
+	// Another gateway may have assigned the name's addresses to the replicas in another order. So the state follows the
+	// address, as long as that address is still in use.
 	if s.indexOf(at) >= 0 || slices.ContainsFunc(next.Programs, s.Programs[named].Overlaps) {
 		return s.indexOf(at)
 	}
 	return named
 }
 
-// inheritAdminState gives server i what only an operator changes.
+// inheritAdminState carries over the states of server i that only an operator clears: drain, maint, and the wait of `rejoin:
+// manual`.
 func (d *Decisions) inheritAdminState(v, i int, former formerService) {
 	k := former.indexForAdminState(d.Services[v].Programs[i], d.Services[v])
 	if k < 0 {
@@ -334,8 +349,8 @@ func (d *Decisions) inheritAdminState(v, i int, former formerService) {
 	s.Programs[v].Waits = was.Programs[former.index].Waits
 }
 
-// replacePrimary chooses a primary if an edit has removed the former one, or made it stale. A backup that may lack data becomes stale
-// instead, because only an operator may promote it.
+// replacePrimary chooses a new primary after an edit has removed the primary or made it stale. Backups that may lack data are
+// made stale first, because only an operator may promote such a server.
 func (d *Decisions) replacePrimary() {
 	d.Primary = None
 	for _, v := range d.servicesThatAre(true) {

@@ -6,9 +6,9 @@ import (
 	"slices"
 )
 
-// Merge joins the encoded memories of several leases, after an edit has given their servers to one virtual IP. Each memory comes
-// with the IP addresses that its lease has covered, and the newest memory comes first. If a memory is not valid, Merge returns
-// that memory, so that its reader reports the error.
+// Merge combines the encoded memories of several leases, after an edit has moved their servers to one virtual IP. memories
+// yields them newest first, each with the server addresses that its lease has covered. If a memory is invalid, Merge returns
+// that memory unchanged, so that the error surfaces in Decode.
 func Merge(memories iter.Seq2[[]string, []byte]) []byte {
 	var merged Memory
 	for covered, encoded := range memories {
@@ -23,7 +23,7 @@ func Merge(memories iter.Seq2[[]string, []byte]) []byte {
 	return encoded
 }
 
-// hasServerIn reports whether a stateful service of the group has a server at one of some IP addresses.
+// hasServerIn reports whether a stateful service of the group has a server at any of the given IP addresses.
 func (d Decisions) hasServerIn(addresses []string) bool {
 	isListed := func(a netip.Addr) bool { return slices.Contains(addresses, a.String()) }
 	for _, v := range d.servicesThatAre(true) {
@@ -36,7 +36,7 @@ func (d Decisions) hasServerIn(addresses []string) bool {
 	return false
 }
 
-// describes reports whether the memory has a version of one of a group's stateful services.
+// describes reports whether m already has decisions for any stateful service of d.
 func (m Memory) describes(d Decisions) bool {
 	return slices.ContainsFunc(d.servicesThatAre(true), func(v int) bool {
 		known, _ := m.find(d.Services[v])

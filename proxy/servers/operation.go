@@ -11,7 +11,7 @@ import (
 	"sttcp/proxy/catalog"
 )
 
-// If a command is refused, its error wraps one of these.
+// Errors that Do and Cost wrap when they refuse a command.
 var (
 	// ErrLastServer: the server cannot leave, because no other server could replace it.
 	ErrLastServer = errors.New("no other server is up and in sync")
@@ -43,13 +43,14 @@ var Actions = []Action{DrainServer, MaintServer, ReadyServer, PromoteServer, Fre
 type Operation struct {
 	Action Action
 	Target int // index of the server or service
-	// Name is the server's name, as SERVICE/SERVER if the command concerns only this service. If one of the
-	// services concerned is stateful, the server leaves or returns as a whole.
+	// Name is the server's name, or SERVICE/SERVER to limit the command to one service. If the command covers a stateful
+	// service, the server leaves or returns as a whole.
 	Name      string
 	Confirmed bool
 	Copied    bool   // for ReadyServer: the operator states that the server has got a copy of the data
 	Source    string // with Copied: the name of the server from which the copy was made, or ""
-	// FreezeIDs names the freezes in which the copy was made, or for ThawService the only freezes that may end. It may be empty.
+	// FreezeIDs is optional. With Copied, it names the freezes during which the copy was made. With ThawService, it names the
+	// only freezes that the command may end.
 	FreezeIDs []string
 	Limit     time.Duration // for FreezeService: the freeze ends by itself after this time; 0: never
 }
@@ -125,8 +126,8 @@ func (g *Group) carryOut(p plan, c Operation) {
 	}
 }
 
-// acceptCopies ends the server's drift in the stateless services whose data the operator has copied. If the server is stale for
-// such a service, and need not join its connections first, the service uses the server at once.
+// acceptCopies applies `ready --copied` to the stateless services. It clears the server's Drift and Loss. A stale server is
+// put back into use at once, unless it must first join the open connections (return.go).
 func (g *Group) acceptCopies(c Operation) {
 	for _, s := range g.concerned(c) {
 		v := s.Index
@@ -155,7 +156,7 @@ func (g *Group) clearAdminState(c Operation) {
 	}
 }
 
-// concerned returns the services that a command about a server concerns.
+// concerned returns the services to which a command about a server applies.
 func (g *Group) concerned(c Operation) []*catalog.Service {
 	return g.catalog.Concerned(c.Target, c.Name)
 }
@@ -272,8 +273,8 @@ func (g *Group) planReady(c Operation) (plan, error) {
 	return planDropLegs, nil
 }
 
-// hasCopy reports whether a command states a copy of the data of the stateless service v. If it also concerns stateful services,
-// the operator may have meant only these, unless v is frozen too.
+// hasCopy reports whether a command's --copied applies to the stateless service v. If the command also covers stateful
+// services, the operator may have copied only their data, so v counts only if it is frozen too.
 func (g *Group) hasCopy(c Operation, v int) bool {
 	return c.Copied && (g.Frozen(v) || !g.concernsStateful(c))
 }
@@ -281,12 +282,14 @@ func (g *Group) hasCopy(c Operation, v int) bool {
 // IsWorking reports whether a server has passed its last check for all stateful services.
 func (g *Group) IsWorking(server int) bool { return g.worksSince(server, time.Time{}) }
 
-// IsDown reports whether the health checks find a server down for a service, whatever its state is.
+// IsDown reports whether a server fails its health checks for a service, even if its State is stale, drained or in
+// maintenance.
 func (g *Group) IsDown(service, server int) bool {
 	return g.programDecisions(service, server).Down != ""
 }
 
-// toFreeze returns the commands that an operator must use to freeze the remaining stateful services, except one or None.
+// toFreeze returns the command lines that would freeze the stateful services which are not frozen yet, or "". It leaves out
+// the service with the index except, which may be None.
 func (g *Group) toFreeze(except int) string {
 	var all []string
 	for v := range g.statefulServices() {
@@ -297,7 +300,7 @@ func (g *Group) toFreeze(except int) string {
 	return strings.Join(all, "; ")
 }
 
-// planPromote allows to promote a server only if the primary does not work, or may have lost data.
+// planPromote permits a promotion only if the primary does not work, or may have lost data.
 func (g *Group) planPromote(c Operation) (plan, error) {
 	hasLoss := slices.ContainsFunc(g.statefulIndexes, func(v int) bool { return g.serverWithLoss(v) != None })
 	primaryWorks := g.activeServer() != None && g.whyUnreliable(g.primary()) == nil && g.IsWorking(g.primary())

@@ -14,18 +14,21 @@ import (
 // describes whether another server could take the clients.
 type Redundancy struct {
 	Protected  bool   `json:"protected"`
-	Unverified bool   `json:"unverified"` // nothing is known against it, but something is missing that would show it
+	Unverified bool   `json:"unverified"` // no problem is known, but protection cannot be confirmed
 	Out        bool   `json:"out"`        // clients get no service now
 	Reason     string `json:"reason"`     // reason why a connection could end, or why clients get no service
 	Help       string `json:"help"`       // command or configuration key that solves the problem
 
-	// Until is when this changes without an event, because a difference no longer counts. Zero: never.
+	// Until is when this result expires by itself, because a past difference of the responses stops counting. Zero means
+	// never.
 	Until time.Time `json:"-"`
 
-	// LacksComparison: with Protected, no closed connection has shown that the servers give equal responses. An open one may.
+	// LacksComparison qualifies Protected: the group has not been told of any equal responses yet. An open connection may
+	// still show some.
 	LacksComparison bool `json:"lacks_comparison"`
 
-	// MayHaveReplica: the service has one leg, and another server answers its check with "no". A database's replica does so by design.
+	// MayHaveReplica means that the service has one leg, and that a server answers its check with "no". That need not be a
+	// fault: a database's replica does so by design.
 	MayHaveReplica bool `json:"may_have_replica"`
 }
 
@@ -45,7 +48,7 @@ const (
 // differenceLimit is how long a service counts as unprotected after its servers' responses have differed.
 const differenceLimit = 10 * time.Minute
 
-// Redundancy returns whether a service is protected, or the first reason that it finds against that.
+// Redundancy returns whether a service would survive the loss of a server, and if not, the first reason found.
 func (g *Group) Redundancy(service int, now time.Time) Redundancy {
 	s := g.catalog[service].Config
 	if s.Stateful {
@@ -87,7 +90,7 @@ func (g *Group) Redundancy(service int, now time.Time) Redundancy {
 	return p
 }
 
-// outage returns why a service has no server. ok is false if it has one.
+// outage describes a service none of whose servers is up. ok is false if a server is up.
 func (g *Group) outage(v int) (p Redundancy, ok bool) {
 	var all []string
 	for i, name := range g.catalog[v].ServerNames() {
@@ -103,7 +106,8 @@ func (g *Group) outage(v int) (p Redundancy, ok bool) {
 	return p, true
 }
 
-// weightProblem returns that a second server is missing because one that is up has no weight. ok is false if none is.
+// weightProblem describes a service that has fewer than two usable servers because a healthy server has weight 0. ok is false
+// otherwise.
 func (g *Group) weightProblem(v int) (p Redundancy, ok bool) {
 	usable, unused := 0, ""
 	for i, server := range g.catalog[v].Servers {
@@ -125,7 +129,8 @@ func (g *Group) weightProblem(v int) (p Redundancy, ok bool) {
 	}, true
 }
 
-// displacementProblem returns that on_marked_up leaves no server for second legs. ok is false if it does not.
+// displacementProblem describes a service whose connections get no second server, because on_marked_up keeps the backup
+// servers unused. ok is false otherwise.
 func (g *Group) displacementProblem(v int) (p Redundancy, ok bool) {
 	usable, displaced := 0, ""
 	for i, server := range g.catalog[v].Servers {
@@ -240,7 +245,8 @@ func (g *Group) remedy(v, i int, st State) string {
 	return ready
 }
 
-// orderAdvice returns a further sentence for a remedy if the order of requests may have cost the service its backup.
+// orderAdvice returns a sentence that recommends `serialize` if the backup may have diverged or lagged because the servers
+// executed requests in different orders. Otherwise it returns "".
 func (g *Group) orderAdvice(v int, st Status) string {
 	mayBeOrder := st.State == Diverged || st.Reason == problemText[Lags]
 	if !mayBeOrder || !g.catalog[v].Config.IsUnordered() {
@@ -249,7 +255,7 @@ func (g *Group) orderAdvice(v int, st Status) string {
 	return ". " + configs.SerializeAdvice
 }
 
-// drift returns that a service is unverified, because one of its servers may have other data. ok is false if none may.
+// drift describes an SSH service as unverified if one of its servers may have different data. ok is false otherwise.
 func (g *Group) drift(v int) (p Redundancy, ok bool) {
 	for i, name := range g.catalog[v].ServerNames() {
 		if drift := g.programDecisions(v, i).Drift; drift != nil {
@@ -263,7 +269,8 @@ func (g *Group) drift(v int) (p Redundancy, ok bool) {
 	return p, false
 }
 
-// disagreement returns that the service is unprotected if its servers' responses differ.
+// disagreement returns the Redundancy that follows from the comparison of the responses. A service is unprotected if they can
+// never be equal, or have differed recently.
 func (g *Group) disagreement(v int, now time.Time) Redundancy {
 	s := &g.services[v]
 	switch {

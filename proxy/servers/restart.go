@@ -5,24 +5,26 @@ import (
 	"time"
 )
 
-// This file decides whether a stateful program was restarted, and so may have lost data.
-//
-//	sign                                 the program is suspected, and
-//	a FIN on the daemon's connection     is cleared if it still has connections
-//	a silent check; a new daemon; drain  is probed first; a RST shows a restart
-//	it was down; a RST on that one       is away: it must show that it is the same process
+// This file decides whether a stateful program was restarted. A restarted program passes its health checks, but may have lost
+// its data, so it must not count as in sync. Each of these signs makes the program a suspect:
+//   - A FIN on the connection that the daemon keeps open to it. The program is cleared if it still has its clients'
+//     connections.
+//   - An unanswered check, a new daemon, or a drain of the other server. The program's connections are probed first, and a
+//     RST shows a restart.
+//   - It was down, or has reset the daemon's connection. The program is then "away", and counts as restarted unless it proves
+//     otherwise, by answering on an old connection or by an unchanged identity (health.expect).
 
 // suspicion records that a program may have been restarted.
 type suspicion struct {
 	since  time.Time // zero: there is no suspicion
 	active bool      // the server stays active until the group knows whether it was restarted
-	// identity is the text that health checks had captured before the daemon started. It is empty if there is a
-	// sign of a restart, which the same text must not outweigh.
+	// identity is the program's identity from before the daemon started. It is empty if there is an actual sign of a restart,
+	// so that an unchanged identity cannot overrule that sign.
 	identity  string
 	probe     probeState
 	wasReset  bool      // the server has reset the daemon's connection
-	isOfStart bool      // the only reason is a new daemon or a takeover, at which the data plane has doubted all legs
-	openedBy  time.Time // a connection that is older, and answers the probe, shows the same process
+	isOfStart bool      // suspected only because of a new daemon or a takeover, which needs no extra Doubt
+	openedBy  time.Time // an answer on a connection older than this proves that there was no restart
 
 	wasCounted bool // the program is away, and a count of its connections has not shown a restart
 }
@@ -31,7 +33,7 @@ type probeState uint8
 
 const (
 	needsNoProbe probeState = iota
-	mustBeProbed            // when it passes a check
+	mustBeProbed            // the probe starts when the program passes a check
 	isBeingProbed
 )
 
@@ -45,8 +47,8 @@ func (e Disconnected) apply(g *Group) {
 	g.check(e.Server)
 }
 
-// suspect records that the program of service v on server i may have been restarted. The server is not active
-// until the group knows that. If it was just returning with a copy of the data, it needs a new copy.
+// suspect records that the program of service v on server i may have been restarted. Clients get no responses from the server
+// until that is settled. If the server was just returning with a copy of the data, it needs a new copy.
 func (g *Group) suspect(v, i int, probe probeState) {
 	g.renewSuspicion(v, i, suspicion{probe: probe})
 	g.revoke(i)
@@ -55,7 +57,7 @@ func (g *Group) suspect(v, i int, probe probeState) {
 	}
 }
 
-// renewSuspicion replaces a program's suspicion. A probe that has not ended begins again.
+// renewSuspicion replaces a program's suspicion with next. An unfinished probe starts again, and keeps its earlier openedBy.
 func (g *Group) renewSuspicion(v, i int, next suspicion) {
 	p := g.program(v, i)
 	next.since = g.now
@@ -79,7 +81,7 @@ func earlier(a, b time.Time) time.Time {
 	return b
 }
 
-// noteSilence handles a check without a reply. One such check does not stop the clients.
+// noteSilence handles an unanswered check. The program becomes a suspect, but keeps serving clients until it is marked down.
 func (g *Group) noteSilence(v, i int) {
 	p := g.program(v, i)
 	switch {
@@ -91,13 +93,15 @@ func (g *Group) noteSilence(v, i int) {
 	}
 }
 
-// examine makes a program pass a check and a probe before the group relies on it. It goes on serving clients.
+// examine requires a program to pass a new check and a probe before the group gives up another server in its favour. The
+// program keeps serving clients meanwhile.
 func (g *Group) examine(v, i int) {
 	former := g.program(v, i).suspect
 	g.renewSuspicion(v, i, suspicion{active: former.active || former.since.IsZero(), identity: former.identity, probe: mustBeProbed})
 }
 
-// examineOthers examines the servers that would have the only data without server i. Their last checks may be out of date.
+// examineOthers rechecks the other servers before server i is taken out. One of them may have lost power since its last
+// check, and the drain would then remove the only server with the data.
 func (g *Group) examineOthers(i int) {
 	for v, o := range g.statefulPrograms() {
 		if o != i && g.countsOn(v, o) {
@@ -107,12 +111,13 @@ func (g *Group) examineOthers(i int) {
 	}
 }
 
-// countsOn reports whether the group counts on the data of a program that it has seen.
+// countsOn reports whether a program has been seen running, and is believed to have all data.
 func (g *Group) countsOn(v, i int) bool {
 	return !g.stale(i) && g.decided.Servers[i].Missed == nil && !g.program(v, i).seen.IsZero()
 }
 
-// beginAbsence suspects a program, and records that it must show that it is still the same process.
+// beginAbsence marks a program as away: it must prove that it was not restarted. The mark is stored, so it outlasts the
+// daemon.
 func (g *Group) beginAbsence(v, i int) {
 	if p := g.program(v, i); g.countsOn(v, i) && !g.isAway(v, i) {
 		since := p.seen
@@ -126,19 +131,19 @@ func (g *Group) beginAbsence(v, i int) {
 
 func (g *Group) isAway(v, i int) bool { return !g.programDecisions(v, i).AwaySince.IsZero() }
 
-// endAbsence records that a server's programs need not show anything any more.
+// endAbsence clears AwaySince for all stateful programs of server i.
 func (g *Group) endAbsence(i int) {
 	for v := range g.statefulServices() {
 		g.changeProgram(v, i, func(p *ProgramDecisions) { p.AwaySince = time.Time{} })
 	}
 }
 
-// isBack reports whether a suspected program has passed a check since.
+// isBack reports whether a suspected program has passed a check since it became a suspect.
 func (p *program) isBack() bool {
 	return !p.suspect.since.IsZero() && !p.answered.Before(p.suspect.since)
 }
 
-// requestProbes requests the probes of the suspected programs that are back.
+// requestProbes emits a Probe for each suspected program that needs one, and has passed a check again.
 func (g *Group) requestProbes() {
 	for v, i := range g.statefulPrograms() {
 		if p := g.program(v, i); p.suspect.probe == mustBeProbed && p.isBack() {
@@ -166,13 +171,14 @@ func (e Probed) apply(g *Group) {
 	case p.suspect.wasReset:
 		g.setMissed(i, "it was restarted: it has reset the daemon's connection")
 	}
-	if e.Answer == KeptConnection && !p.suspect.isOfStart { // at a start, the connection may be younger than a restart
+	if e.Answer == KeptConnection && !p.suspect.isOfStart { // after a daemon's start, the connection may postdate a restart
 		p.suspect = suspicion{}
 	}
 }
 
-// settleAbsences decides about the programs that are back, but have not shown that they are the same process. Such a server
-// goes on only if no other one is known to be better.
+// settleAbsences handles programs that are reachable again, but could not prove that they were not restarted. Such a server
+// is marked as Missed, unless no other server is in a better state. If all servers were away, the primary continues, but only
+// when no pending check can still show its restart.
 func (g *Group) settleAbsences() {
 	const why = "it was away, and cannot show that it was not restarted"
 	primary := g.primary()
@@ -205,7 +211,7 @@ func (g *Group) mayYetShowRestart(i int) bool {
 	return slices.ContainsFunc(g.servers[i].programs, func(p program) bool { return !p.suspect.since.IsZero() && !p.suspect.wasCounted })
 }
 
-// wereBackupsAway reports whether a backup that counts is away too.
+// wereBackupsAway reports whether any backup that is not stale is marked as away.
 func (g *Group) wereBackupsAway() bool {
 	for v, i := range g.statefulPrograms() {
 		if i != g.primary() && !g.stale(i) && g.isAway(v, i) {
@@ -224,15 +230,17 @@ func (g *Group) suspected(i int) bool {
 	return slices.ContainsFunc(g.servers[i].programs, func(p program) bool { return !p.suspect.since.IsZero() })
 }
 
-// awaitsCount reports whether only a count of its connections is missing to decide about a suspected program.
+// awaitsCount reports whether a suspected program has passed its check and probe, so that only the count of its connections
+// remains.
 func (g *Group) awaitsCount(v, i int) bool {
 	p := g.program(v, i)
 	needsCount := !g.isAway(v, i) || i == g.primary() && !p.suspect.wasCounted
 	return p.isBack() && p.suspect.probe == needsNoProbe && needsCount
 }
 
-// checkRestart decides whether a program was restarted. It was if it has no open connection, although another
-// server has some. A program that was merely the first to close them has sent a FIN on each, and is in the same run.
+// checkRestart settles a suspicion from the count of connections. A program was restarted if it has no open connection while
+// another server has some. The exception is a program that was merely the first to close them: it has sent a FIN on each, and
+// its identity is unchanged.
 func (g *Group) checkRestart(v, i int, loads []Load) {
 	if !g.awaitsCount(v, i) {
 		return
@@ -255,8 +263,8 @@ func (g *Group) checkRestart(v, i int, loads []Load) {
 	p.suspect = suspicion{}
 }
 
-// hasSameIdentity reports whether a check since the suspicion has captured a former text. A text that another
-// server has too, such as a version number, does not identify a run.
+// hasSameIdentity reports whether a check since the suspicion began has captured the identity `former`, which proves that the
+// process is the same. A text that another server may share, such as a version number, proves nothing.
 func (g *Group) hasSameIdentity(v, i int, former string) bool {
 	p := g.program(v, i)
 	isUnchanged := p.identity != "" && p.identity == former && !p.replied.Before(p.suspect.since)

@@ -8,7 +8,8 @@ import (
 // This file contains the return of a stale server that has got a copy of the data. The services stay frozen, and the server stays
 // stale, until each connection has a leg at the server or is closed. Otherwise the server would miss the next write.
 
-// MayReturn reports whether server i is stale for service v, and lacks nothing for its return but passing checks and the operator's word.
+// MayReturn reports whether server i is stale for service v, and could be added to the open connections now, given passing
+// checks and the operator's `ready --copied`. In particular, the necessary services must be frozen.
 func (g *Group) MayReturn(v, i int) bool {
 	if g.next != nil || !g.isStaleFor(v, i) {
 		return false
@@ -16,7 +17,8 @@ func (g *Group) MayReturn(v, i int) bool {
 	if g.catalog[v].Config.Stateful {
 		return g.toFreeze(None) == ""
 	}
-	// No server joins an SSH connection, and two legs cannot include a third server. To close connections would not help there.
+	// Of the stateless services, only FTP with a leg at every server qualifies. No server can join an SSH connection, and
+	// with more servers than legs, even new connections would not all include this server.
 	hasLegAtEachServer := g.catalog[v].Config.FTPPort() != 0 && g.legs(v) == len(g.servers)
 	return hasLegAtEachServer && g.Frozen(v)
 }
@@ -60,8 +62,8 @@ func (g *Group) beginReturn(c Operation) {
 	})
 }
 
-// continueReturn cancels the return if the server has failed, or its copy of the data is no longer up to date. It also
-// ends the return when the server is in sync.
+// continueReturn ends a return that cannot or need not go on: the server has failed, the freeze has ended so that the copy
+// may be outdated, or the server is in sync.
 func (g *Group) continueReturn() {
 	i := g.joining
 	if i == None {
@@ -96,7 +98,7 @@ func (g *Group) finishReturn(loads [][]Load) {
 	}
 }
 
-// putInSync makes the decision that ends a return.
+// putInSync changes d so that the returning server is in sync, and its services are thawed.
 func (g *Group) putInSync(d *Decisions) {
 	i := g.joining
 	if g.returnsToStateful(i) {

@@ -26,7 +26,7 @@ type Status struct {
 	Reason string // empty if State is Up
 }
 
-// emitted is the state that all effects so far have produced in the data plane and the log.
+// emitted is the state that the effects so far have set. emitChanges compares with it, and emits only the differences.
 type emitted struct {
 	primary int
 	active  []int     // indexed by service
@@ -55,10 +55,10 @@ func (g *Group) nothingEmitted() emitted {
 // Status returns the state of a server for one service.
 func (g *Group) Status(service, server int) Status { return g.emitted.status[service][server] }
 
-// Use returns what the last effect Use has said about a server for one service.
+// Use returns the data plane's state of a server for one service, as last set by the effect Use.
 func (g *Group) Use(service, server int) conn.ServerState { return g.emitted.uses[service][server] }
 
-// Legs returns the number of the last effect Legs for a service.
+// Legs returns the number of servers for a service's new connections, as last set by the effect Legs.
 func (g *Group) Legs(service int) int { return g.emitted.legs[service] }
 
 // emitChanges emits effects for everything that has changed since the previous step. A server becomes active
@@ -113,7 +113,7 @@ func (g *Group) emitFreeze(v int, on bool) {
 
 func (g *Group) emitUses(v int) {
 	anyServes := g.serves(v, g.preferred(v))
-	if g.catalog[v].Config.OnMarkedUp == configs.MarkedUpShutdown { // new clients must find a server between two effects
+	if g.catalog[v].Config.OnMarkedUp == configs.MarkedUpShutdown { // enable first, so that some server is always up
 		for i := range g.servers {
 			if g.serverState(v, i, anyServes) == conn.ServerUp {
 				g.emitUse(v, i, conn.ServerUp)
@@ -132,10 +132,11 @@ func (g *Group) emitUse(v, i int, state conn.ServerState) {
 	}
 }
 
-// serverState returns what server i must get of service v. anyServes is true if a server can get new connections.
+// serverState returns the state that server i should have in the data plane for service v. anyServes is true if any server
+// can get new connections.
 func (g *Group) serverState(v, i int, anyServes bool) conn.ServerState {
 	switch {
-	case i == g.joining && g.ReturnsTo(v): // only its health counts
+	case i == g.joining && g.ReturnsTo(v): // a returning server is still stale, but must get packets
 	case !g.catalog[v].Config.Stateful:
 		return g.statelessState(v, i, anyServes)
 	case g.stale(i):

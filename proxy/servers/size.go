@@ -9,7 +9,8 @@ import (
 	"sttcp/proxy/catalog"
 )
 
-// maxReason limits the bytes of a note's reason in JSON. Some reasons name what a server or a client has chosen, such as a header.
+// maxReason limits the length of a note's reason in JSON. A reason can contain text from a server or client, such as a
+// header's name, which must not inflate the state file.
 const maxReason = 256
 
 // newNote returns a note whose reason is cut off at maxReason.
@@ -27,7 +28,8 @@ func encodedLength(text string) int {
 	return len(encoded)
 }
 
-// Largest returns decisions about a group that need at least as many bytes as any that the group can make.
+// Largest returns dummy decisions whose encoding is at least as long as that of any real decisions of the group. The daemon
+// uses them to reserve disk space.
 func Largest(services catalog.Group) Decisions {
 	const longestNumber = 1<<64 - 1
 	longestTime := time.Date(2000, 1, 1, 0, 0, 0, 1, time.FixedZone("", 3600))

@@ -7,11 +7,13 @@ import (
 	"time"
 )
 
-// This file decides from which server an operator may copy the data. The last server in sync stays in use when it has lost data.
-// A stale server may then have the only copy of these data, and a copy in the usual direction would destroy them.
+// This file decides from which server an operator may copy the data. Usually that is the primary. But the last server in sync
+// stays in use even after it has lost data, for example by a restart. A stale server may then have the only copy of these
+// data, and copying from the primary would destroy it.
 
-// Loss returns why server i may have lost data of service v although it is in use, or nil. Servers that were all restarted while
-// the gateway was stopped count as in sync, but each may have kept other data. So their loss matters when a copy is due.
+// Loss returns why server i, although in use, may have lost data of service v, or nil. It reports a loss only while another
+// server needs a copy. For example, servers that were all restarted while the gateway was stopped count as in sync; but if
+// they differ later, either may have the newer data.
 func (g *Group) Loss(v, i int) *Note {
 	isCopyDue := slices.ContainsFunc(g.allServers(), func(other int) bool { return other != i && g.needsCopy(v, other) })
 	if g.isStaleFor(v, i) || !isCopyDue {
@@ -38,7 +40,7 @@ func (d *Decisions) clearLoss(v int) {
 	}
 }
 
-// needsCopy reports whether operators see server i as stale or diverged for service v, or would if it were not down.
+// needsCopy reports whether server i is stale, has missed data or has diverged for service v.
 func (g *Group) needsCopy(v, i int) bool { return g.decided.whyMayLackData(v, i) != nil }
 
 // CopySource returns the server from which server i should get the data of service v. It returns None if server i needs no copy,
@@ -62,8 +64,9 @@ func (g *Group) isSource(v, i int) bool {
 	return true
 }
 
-// checkSource refuses a copy from a server that is no safe source. If the command names no source, the operator may have restored
-// the lost data. But a loss during the freeze may have come after the copy, so that the servers differ.
+// checkSource refuses `ready --copied` if the copy's source may lack data. Without --from, an earlier loss is tolerated,
+// because the operator may have restored the data. A loss during the freeze is never tolerated: it may have happened after
+// the copy, and the servers would then differ.
 func (g *Group) checkSource(c Operation) error {
 	for _, s := range g.concerned(c) {
 		v := s.Index
@@ -91,7 +94,8 @@ func (g *Group) hasLossInFreeze(v, i int) bool {
 	return g.Frozen(v) && g.Loss(v, i).Since.After(g.decided.Services[v].Frozen)
 }
 
-// lossProblem returns that a server in use may have lost data, and what an operator can do. ok is false if no server has.
+// lossProblem describes a server that is in use although it may have lost data, and what an operator can do. ok is false if
+// there is no such server.
 func (g *Group) lossProblem(v int) (p Redundancy, ok bool) {
 	i := g.serverWithLoss(v)
 	if i == None {

@@ -8,7 +8,7 @@ import (
 	"sttcp/cluster/role"
 )
 
-// AcceptCalls makes this node accept the calls of others. Call it before Start.
+// AcceptCalls lets other nodes send this node requests for operators' commands (see Call). Call it before Start.
 func (m *Member) AcceptCalls(accept func(node string) link.Responder) { m.accept = accept }
 
 func (h handler) Accept(node string) (link.Responder, error) {
@@ -21,7 +21,7 @@ func (h handler) Accept(node string) (link.Responder, error) {
 // Ask sends a request within a call, and returns the response. See link.Call.Ask.
 type Ask func(request []byte, progress func([]byte)) ([]byte, error)
 
-// Call begins a call to another node, which lasts until ctx ends.
+// Call opens a stream for requests to another node. The stream lasts until ctx ends.
 func (m *Member) Call(ctx context.Context, node string) (Ask, error) {
 	m.mu.Lock()
 	known := m.peers[node]
@@ -36,8 +36,8 @@ func (m *Member) Call(ctx context.Context, node string) (Ask, error) {
 	return call.Ask, nil
 }
 
-// WatchShards returns a function that lists the shards that this gateway has served without a break since now. What the
-// gateway has counted in between includes all their connections.
+// WatchShards starts watching the shards that this gateway serves. The returned function lists those that it has served
+// without interruption since. A count of connections made in between is complete only for these shards.
 func (m *Member) WatchShards() (kept func() []string) {
 	since := now()
 	hasServed := func(machine *role.Machine) bool { return machine.HasServedSince(since) }

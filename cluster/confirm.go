@@ -7,8 +7,9 @@ import (
 	"sttcp/cluster/link"
 )
 
-// Usually nothing waits for the standbys. If something must, the gateway sends a numbered barrier after its changes.
-// A stream keeps its order, so a standby that confirms the barrier has applied all of them.
+// Replication is normally asynchronous. When the gateway must know that the standbys are up to date, it sends a numbered
+// marker, the barrier, after its changes. Streams are ordered, so a standby that confirms the barrier has applied all earlier
+// changes.
 
 // AwaitStandbys returns when the other gateways have applied all changes of connections that happened before the call, and
 // have got the decisions about servers. It does not wait for gateways without a stream or that gossip has declared dead. After the
@@ -47,7 +48,8 @@ func (m *Member) confirm(node string, barrier *link.Barrier) {
 	m.sendTo(node, &link.Update{Kind: &link.Update_Confirmation{Confirmation: barrier}})
 }
 
-// noteConfirmation records that a node has reached a barrier. It ignores the barriers of a former daemon.
+// noteConfirmation records that a node has confirmed a barrier. Confirmations meant for an earlier daemon of this node are
+// ignored.
 func (m *Member) noteConfirmation(node string, barrier *link.Barrier) {
 	m.mu.change(func() {
 		for _, s := range m.senders {

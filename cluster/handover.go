@@ -12,7 +12,8 @@ func (e *Election) requestHandover(r role.RequestHandover) {
 	e.m.sendTo(r.From, &link.Update{Kind: &link.Update_HandoverRequest{HandoverRequest: request}})
 }
 
-// replyToSuccessor pauses the connections and sends them, if this gateway still serves them.
+// replyToSuccessor answers a handover request. If this gateway still serves the shard, it pauses the connections and sends
+// their state. An empty batch ends the reply.
 func (e *Election) replyToSuccessor(node string, term uint64) {
 	send := func(batch []byte) bool {
 		part := &link.HandoverPart{VirtualIp: e.cfg.Name, Term: term, Batch: bytes.Clone(batch)}
@@ -25,9 +26,10 @@ func (e *Election) replyToSuccessor(node string, term uint64) {
 	send(nil)
 }
 
-// followRoute tells the other gateways whether this gateway awaits the route, and prolongs a standby's pause while the active
-// gateway does. The packets may still reach this standby. If it forwarded them, the active gateway's state of the connections
-// would be out of date, and a server whose route has already moved would seem silent here.
+// followRoute handles the time after a takeover in which the network may still route packets to the former gateway. The new
+// gateway reports that it awaits the route, and standbys keep their data planes paused meanwhile. If a standby forwarded
+// packets, the new gateway's state would become outdated, and the standby would take a server whose route has already moved
+// for dead.
 func (e *Election) followRoute() {
 	awaits := e.gateway.AwaitsRoute()
 	var mustPause bool

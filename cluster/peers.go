@@ -13,7 +13,7 @@ import (
 	"sttcp/takeover/replica"
 )
 
-// The messages in the log about another node. The status page knows them.
+// Log messages about another node. The status page recognizes events by these texts.
 const (
 	LogNodeUp     = "node up"
 	LogNodeSilent = "node silent or stopped"
@@ -25,11 +25,11 @@ type peer struct {
 	silentSince time.Time // when gossip declared the node dead; zero while it is alive
 }
 
-// receiver is what this node has got on the current stream of updates from another one.
+// receiver is the state of the current incoming stream of updates from one node.
 type receiver struct {
-	states    map[string]state // the last ones, by the name of the virtual IP
+	states    map[string]state // the node's latest states, by the name of the virtual IP
 	sentAll   bool             // the node has sent all its connections
-	lacksRoom bool             // this gateway's table is too small for them
+	lacksRoom bool             // this gateway's table is too small for the node's connections
 	batches   replica.Reader   // only the stream's handler uses it, without a lock
 }
 
@@ -69,7 +69,7 @@ func (m *Member) removeFromElections(node string) {
 	m.notifyAll(func(machine *role.Machine) { machine.RemovePeer(now(), node) })
 }
 
-// applyReceived passes what a node has sent to the elections. A repetition does no harm. The caller holds mu.
+// applyReceived passes a node's latest states to the elections. It is idempotent. The caller holds mu.
 func (m *Member) applyReceived(node string) {
 	received := m.receivers[node]
 	if received == nil {
@@ -154,7 +154,8 @@ func (h handler) HandleUpdate(node string, update *link.Update) error {
 	return nil
 }
 
-// applyConnections applies a batch. If the table has no room for it, the stream goes on, but this gateway is not in sync.
+// applyConnections writes a batch of replicated connections into the table. If the table is full, the stream stays open, but
+// this gateway no longer counts as in sync.
 func (h handler) applyConnections(node string, encoded []byte) error {
 	h.mu.Lock()
 	received := h.receivers[node]
@@ -176,7 +177,7 @@ func (h handler) applyConnections(node string, encoded []byte) error {
 	return nil
 }
 
-// update changes what a node has sent, and applies it.
+// update applies change to a node's receiver, and passes the result to the elections.
 func (h handler) update(node string, change func(*receiver)) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -187,8 +188,9 @@ func (h handler) update(node string, change func(*receiver)) {
 	}
 }
 
-// removeUnlessAlive removes a node from the elections after the time of a lease, unless gossip has found it alive by then.
-// Its stream has shown that it is back, but if it fails again first, gossip has nothing to report. The caller holds mu.
+// removeUnlessAlive handles a node that sends updates while gossip still considers it dead. The updates have put it back into
+// the elections. If it failed again now, gossip would report nothing, and the node would stay there for ever. So it is
+// removed after one lease period, unless gossip has found it alive by then. The caller holds mu.
 func (m *Member) removeUnlessAlive(node *peer) {
 	since := node.silentSince
 	time.AfterFunc(m.timing().Lease, func() {

@@ -10,9 +10,8 @@ import (
 	"sttcp/cluster/role"
 )
 
-// A gateway sends changed connections at the interval changesEvery, see changesInterval. While it finds none, it looks for them at
-// the interval idleEvery.
-// If it serves no virtual IP, or the data plane will wake it, it looks only once in sleepEvery.
+// How often a gateway polls for changed connections to replicate: changesEvery while it finds changes (see changesInterval),
+// idleEvery while it finds none, and sleepEvery if it serves no virtual IP or the data plane will wake it.
 const (
 	changesEvery = 2 * time.Millisecond
 	idleEvery    = 10 * time.Millisecond
@@ -24,7 +23,7 @@ type sender struct {
 	*link.Sender[link.Update]
 	isGateway     bool   // the node gets this gateway's connections
 	needsSnapshot bool   // the node must get all states and, if it is a gateway, all connections
-	barrier       uint64 // the last one that the node was sent
+	barrier       uint64 // the last barrier sent to the node
 	confirmed     uint64 // the last barrier that the node has confirmed
 }
 
@@ -43,7 +42,7 @@ func (a audience) sendConnections(batch []byte) {
 	}
 }
 
-// round says who gets what in one round of sendUpdates.
+// round lists which streams get which updates in one iteration of sendUpdates.
 type round struct {
 	changesTo  audience
 	statesTo   audience
@@ -95,7 +94,8 @@ func (m *Member) sendUpdates() {
 	}
 }
 
-// nextRound returns what is due now, and marks it as sent. A barrier is due only after a snapshot.
+// nextRound returns what to send now, and marks it as sent. A stream gets a barrier only after its snapshot is complete, or
+// the standby would confirm connections that it does not have yet.
 func (m *Member) nextRound(underWay snapshots) (r round) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -153,9 +153,9 @@ func (m *Member) sendStates() {
 	signal(m.unsent)
 }
 
-// changesInterval returns how long a change may wait. Each message costs a wake-up at both ends, and a crash resets the connections
-// whose first record still waits. If n gateways have shards of shared addresses, each gets an nth of the new connections. So it
-// waits n times as long, and its crash resets no more than that of a single gateway.
+// changesInterval returns how long changes are batched before they are replicated. A longer interval saves wake-ups, but a
+// crash resets the connections that are not replicated yet. If n gateways share the traffic (`spread`), each gets 1/n of the
+// new connections, so it can wait n times as long for the same loss.
 func (m *Member) changesInterval() time.Duration {
 	holders := map[string]bool{m.cfg.Node.Name: true}
 	for _, e := range m.elections {

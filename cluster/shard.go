@@ -19,10 +19,10 @@ import (
 	"sttcp/configs"
 )
 
-// The messages in the log about a takeover. Package events knows them.
+// Log messages about a takeover. Package events recognizes them by these texts.
 const (
-	LogTaken         = "virtual IP taken"       // by this gateway
-	LogActiveChanged = "active gateway changed" // according to another gateway's state
+	LogTaken         = "virtual IP taken"       // this gateway has taken over
+	LogActiveChanged = "active gateway changed" // another gateway's report shows a new active gateway
 )
 
 // ticksPerHeartbeat is how often in a heartbeat a gateway reads its eligibility and its decisions.
@@ -42,7 +42,7 @@ type Election struct {
 
 	switching    sync.Mutex // held during a switchover
 	isPreempting atomic.Bool
-	voters       []string // the lease's voters according to the log; only run uses them
+	voters       []string // the lease's voters as last logged; only run uses them
 
 	// Only the checks of the address use these fields, see checkAll.
 	isEntryConfirmed bool      // the previous check got a reply with the host's neighbour entry
@@ -67,7 +67,8 @@ func newElection(m *Member, cfg *configs.Shard, gateway Gateway, merge lease.Mer
 
 func (e *Election) needsLease() bool { return e.gateway != nil && e.cfg.NeedsLease() }
 
-// inherit returns what the former daemon has left. Without its term, this gateway yields to every other active gateway.
+// inherit returns the address and the term that the former daemon has left on the host. If the term is unreadable, it is 0,
+// so this gateway yields to any other active gateway.
 func (e *Election) inherit() (left role.Inheritance) {
 	var err error
 	if left.Term, err = readTerm(e.m.cfg.Node, e.cfg.Name); err != nil {
@@ -100,14 +101,14 @@ func candidates(prefer, voters []string) []string {
 	return all
 }
 
-// now returns the time by the clock of package role.
+// now returns CLOCK_BOOTTIME as a time.Time, which is the clock that package role expects.
 func now() time.Time {
 	var t unix.Timespec
 	_ = unix.ClockGettime(unix.CLOCK_BOOTTIME, &t) // cannot fail
 	return time.Unix(t.Unix())
 }
 
-// query returns the answer to a question about an election's machine.
+// query calls question on the election's machine with the lock held, and returns the result.
 func query[T any](e *Election, question func(*role.Machine) T) T {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -209,7 +210,7 @@ func (e *Election) carryOut(effect role.Effect) {
 		e.log.Warn("virtual IP relinquished", "reason", cmp.Or(effect.Reason, "election"))
 		e.tick() // the reason for a handover, such as a missing route, may apply only to an active gateway
 	case role.Announce:
-		e.m.requestSnapshots() // the other gateway has ignored the last snapshot, and its own may have replaced it on the standbys
+		e.m.requestSnapshots() // the other gateway ignored snapshots while active, and may have overwritten the standbys' state
 		go e.gateway.Announce(effect.WasPlanned)
 	case role.SetLifetime:
 		e.gateway.SetLifetime(effect.Lifetime)
@@ -237,8 +238,8 @@ func (e *Election) carryOut(effect role.Effect) {
 // expiryDelay is how much later than requested the kernel may remove an address.
 const expiryDelay = 2 * time.Second
 
-// RelinquishTime returns the longest time for which a gateway that has noticed its isolation keeps a virtual IP after its
-// return, whether its daemon runs or not.
+// RelinquishTime returns how long, at most, a gateway that has noticed its isolation keeps a virtual IP after its network
+// returns, whether or not its daemon still runs.
 func RelinquishTime(timing configs.Timing) time.Duration {
 	withDaemon := arpInterval + timing.Heartbeat + timing.Lease
 	withoutDaemon := role.Lifetime(timing.Lease) + expiryDelay

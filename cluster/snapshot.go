@@ -6,12 +6,13 @@ import (
 	"sttcp/cluster/link"
 )
 
-// snapshotBacklog is the number of waiting messages up to which a stream gets further batches of a snapshot. It also
-// limits the batches of one round, so that changes and states wait for some milliseconds at most.
+// snapshotBacklog limits how many messages a snapshot may queue on a stream, and send in one round. So a large snapshot
+// delays changes and states by a few milliseconds at most.
 const snapshotBacklog = 16
 
-// snapshots are those that are under way, by their streams. A snapshot reads each batch only when the stream has room for it,
-// and the changes go on between its batches. So the later one of two records is always the newer one. Only sendUpdates uses it.
+// snapshots holds the full copies of the connection table that are being sent, by stream. Their batches are interleaved with
+// the ongoing changes. Each batch is read just before it is queued, so it never overwrites a newer change at the receiver.
+// Only sendUpdates uses this type.
 type snapshots map[*sender]snapshot
 
 type snapshot struct {
@@ -19,8 +20,8 @@ type snapshot struct {
 	stop func()
 }
 
-// begin begins a snapshot for each stream, in place of one that is under way. It sends the first batch at once, because
-// the changes need its layout.
+// begin starts or restarts a snapshot on each stream. It sends the first batch at once, because that batch describes the
+// record layout, without which the receiver cannot decode any changes.
 func (all snapshots) begin(to audience, from Replication) {
 	for _, s := range to {
 		if former, has := all[s]; has {
@@ -32,7 +33,7 @@ func (all snapshots) begin(to audience, from Replication) {
 	}
 }
 
-// advance sends the next batches of each snapshot. After the last one it sends the sessions, and the end.
+// advance sends the next batches of each snapshot. After the last batch it sends the sessions, and then SnapshotEnd.
 func (all snapshots) advance(from Replication) {
 	var completed audience
 	for s, each := range all {
@@ -53,7 +54,7 @@ func (all snapshots) advance(from Replication) {
 	}
 }
 
-// sendSome sends at most some batches, and reports whether the snapshot has no more.
+// sendSome sends up to the given number of batches, and reports whether the snapshot is complete.
 func (s snapshot) sendSome(to audience, batches int) (isComplete bool) {
 	for range batches {
 		batch, ok := s.next()

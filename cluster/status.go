@@ -20,7 +20,8 @@ type Node struct {
 	Namesake       string `json:"namesake,omitempty"`        // gossip address of another node that has the same name
 }
 
-// HasOtherConfiguration is false for a dead node, and for a node without a version, whose metadata could not be read.
+// HasOtherConfiguration reports whether a live node is known to run a different configuration. It is false if the node's
+// metadata could not be read, which leaves Version empty.
 func (n Node) HasOtherConfiguration() bool {
 	return !n.ConfigMatches && n.Version != "" && n.Alive
 }
@@ -46,7 +47,7 @@ func (m *Member) Nodes() (out []Node) {
 	return out
 }
 
-// isConnected reports whether a node is this one, or has a stream to it. The caller holds mu.
+// isConnected reports whether node is the local node, or has an open stream to the local node. The caller holds mu.
 func (m *Member) isConnected(node string) bool {
 	return node == m.cfg.Node.Name || m.receivers[node] != nil
 }
@@ -58,7 +59,7 @@ type VirtualIP struct {
 	Term   uint64   `json:"term"`    // increases with each takeover
 	Synced []string `json:"in_sync"` // gateways that know all connections, including the active one
 
-	// ShardOf is the name of the virtual IP with spread of which this is a shard, or "".
+	// ShardOf is set if this entry describes one shard of a virtual IP with `spread`. It is the name of that virtual IP.
 	ShardOf string `json:"shard_of,omitempty"`
 
 	// LessEligible has the gateways that lack a link to the clients or to all servers, while this one does not.
@@ -117,7 +118,7 @@ func (m *Member) gatewaysWithoutMajority(shard string) (names []string) {
 // Active returns the name of the active gateway, or "" if none is known.
 func (e *Election) Active() string { return query(e, (*role.Machine).Holder) }
 
-// IsCutOff reports whether this gateway has probably lost its way to the servers.
+// IsCutOff reports whether this gateway's own network is the likely reason why it reaches no server.
 func (e *Election) IsCutOff() bool { return query(e, (*role.Machine).IsCutOff) }
 
 // IsReachedElsewhere reports whether another gateway that can take over reaches the server, see election.Machine.

@@ -111,7 +111,8 @@ func (e *Election) preempt() {
 	}()
 }
 
-// preemptPause is the time after a failed preemption. Each attempt closes the TLS connections.
+// preemptPause is the delay before a failed preemption is retried. It is long because each attempt closes the TLS
+// connections.
 const preemptPause = 10 * time.Second
 
 // waitForStandby waits until this gateway has stopped serving the virtual IP, and returns false if ctx ends first.
@@ -119,9 +120,9 @@ func (e *Election) waitForStandby(ctx context.Context) bool {
 	return e.await(ctx, func(machine *role.Machine) bool { return !machine.IsServing() }) == nil
 }
 
-// HandOver hands all virtual IPs over to other gateways. It returns the names of those that this
-// gateway served before and serves no longer. If another gateway is eligible but does not know all
-// connections yet, HandOver waits for it for at most limit. The end of ctx ends the wait for clients, see Gateway.DismissClients.
+// HandOver hands all virtual IPs over to other gateways, and returns the names of those that have moved. It waits at most
+// limit for a successor, which may first have to receive all connections. Cancelling ctx only cuts short the wait for clients
+// (see Gateway.DismissClients).
 func (m *Member) HandOver(ctx context.Context, limit time.Duration) (moved []string) {
 	defer m.dismissClients(ctx)()
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
@@ -142,7 +143,8 @@ func canHandOver(machine *role.Machine) bool { return machine.IsServing() && mac
 // dismissClients calls Gateway.DismissClients for all virtual IPs that can move, at the same time.
 func (m *Member) dismissClients(ctx context.Context) (end func()) {
 	moving := m.electionsWhere(canHandOver)
-	// The virtual IPs move together. Clients that were dismissed early would wait for a download at another virtual IP.
+	// The virtual IPs move together, so none dismisses its clients until all are ready. Otherwise the clients of one virtual
+	// IP would be locked out while a download finishes at another.
 	var lulls, dismissing sync.WaitGroup
 	lulls.Add(len(moving))
 	awaitOtherLulls := func() {

@@ -11,11 +11,11 @@ import (
 	"sttcp/configs"
 )
 
-// A daemon that inherits the address must also inherit the term. Otherwise it could not tell a gateway that has taken over
-// since from one that it has replaced. So each virtual IP has a file in node.run_dir with the term, as 8 bytes, little-endian.
-// The file need not outlast the address, which a reboot removes. So no takeover waits for a disk, as it would with package store.
+// A restarted daemon that inherits the address also needs the term. Without it, the daemon could not tell whether another
+// active gateway is its successor or its predecessor. So each virtual IP has a file in node.run_dir with the term, as 8
+// bytes, little-endian. A reboot removes the address too, so the file is not synced, and no takeover waits for a disk.
 
-// TermFilePrefix and the name of a virtual IP form the name of its file.
+// TermFilePrefix, followed by the name of a virtual IP, is the name of the file that has the virtual IP's term.
 const TermFilePrefix = "term-"
 
 func termPath(node configs.Node, shard string) string {
@@ -39,7 +39,7 @@ func readTerm(node configs.Node, shard string) (term uint64, err error) {
 
 // writeTerm writes a term for the next daemon.
 func writeTerm(node configs.Node, shard string, term uint64) error {
-	file, err := os.OpenFile(termPath(node, shard), os.O_WRONLY|os.O_CREATE, 0o600) // not truncated, because the daemon may die here
+	file, err := os.OpenFile(termPath(node, shard), os.O_WRONLY|os.O_CREATE, 0o600) // no O_TRUNC: a crash here must not lose the term
 	if err != nil {
 		return err
 	}

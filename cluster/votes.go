@@ -20,7 +20,8 @@ import (
 
 func votesPath(node configs.Node) string { return filepath.Join(node.StateDir, "votes") }
 
-// RemoveVotes removes the votes of a node that runs without a cluster, because their values become obsolete.
+// RemoveVotes deletes the voter's file of a node that now runs without a cluster. The decisions in that file become outdated,
+// and must not come back if the node joins a cluster again.
 func RemoveVotes(node configs.Node) error { return os.RemoveAll(votesPath(node)) }
 
 // readVotes returns the record on a node's disk, and changes nothing.
@@ -39,7 +40,7 @@ func readVotes(node configs.Node) (record lease.Record, err error) {
 	return record, fmt.Errorf("read the votes in %s: %w: %s", votesPath(node), err, remedy)
 }
 
-// votes is this node's voter with its file. Only run waits for the disk.
+// votes is this node's lease.Voter with its file. All writes happen in run, so voting never blocks on the disk.
 type votes struct {
 	cfg   *configs.Config
 	log   *slog.Logger
@@ -59,7 +60,7 @@ func newVotes(cfg *configs.Config, log *slog.Logger, reply func(node string, a l
 	}
 	voter := lease.NewVoter(cfg.Cluster.Voters, record, now().UnixNano())
 	v := &votes{cfg: cfg, log: log, reply: reply, voted: make(chan struct{}, 1), voter: voter}
-	if slices.ContainsFunc(cfg.Shards(), (*configs.Shard).NeedsLease) { // now, because the disk may be full later
+	if slices.ContainsFunc(cfg.Shards(), (*configs.Shard).NeedsLease) { // create the file now; the disk may be full later
 		err = v.open()
 	}
 	return v, err

@@ -2,21 +2,21 @@ package election
 
 import "time"
 
-// contact says whether another gateway may have taken over from this active one, unnoticed.
+// contact tracks whether this active gateway has been cut off, so that another gateway may have taken over unnoticed.
 type contact uint8
 
 const (
-	inContact contact = iota // nothing suggests that, or this gateway is not active
+	inContact contact = iota // no sign of an isolation, or this gateway is not active
 	isolated                 // this gateway reaches neither servers nor other gateways
-	returned                 // it was isolated, and has not received all other gateways since
+	returned                 // the isolation has ended, but some gateways have not reported their state yet
 )
 
-// WasIsolated reports whether this active gateway is or was isolated, and does not know yet whether another one has taken
-// over. Meanwhile its host must not keep the address without a daemon.
+// WasIsolated reports whether this active gateway is or was cut off, and does not know yet whether another gateway has taken
+// over. Meanwhile the address must expire if the daemon dies. Otherwise two hosts could have it when the network returns.
 func (m *Machine) WasIsolated() bool { return m.contact != inContact }
 
-// IsCutOff reports whether this gateway has probably lost its way to the servers. Failed health checks do not show that if
-// the active gateway's fail too.
+// IsCutOff reports whether this gateway's own network is the likely reason why it reaches no server. If the active gateway's
+// health checks fail too, a standby assumes that the servers are down instead.
 func (m *Machine) IsCutOff() bool {
 	if m.self.Eligibility != Impaired {
 		return m.self.Eligibility == Ineligible
@@ -31,7 +31,8 @@ func (m *Machine) IsCutOff() bool {
 // SetIsolated tells a new machine that the previous daemon has ended while WasIsolated was true.
 func (m *Machine) SetIsolated() { m.contact = isolated }
 
-// SetWitness records whether a node in Config.Gateways is a witness, which never takes over. An unknown node is none.
+// SetWitness records whether a node in Config.Gateways is a witness, which never takes over. Until then the node counts as a
+// gateway.
 func (m *Machine) SetWitness(name string, isWitness bool) { m.witnesses[name] = isWitness }
 
 // MustCheckServers reports whether the caller must check if any server replies to the host's own address, and then call
@@ -39,14 +40,15 @@ func (m *Machine) SetWitness(name string, isWitness bool) { m.witnesses[name] = 
 // to the successor.
 func (m *Machine) MustCheckServers() bool { return m.contact == isolated }
 
-// SetServerReply records that a server has replied to such a check.
+// SetServerReply records that a server has replied to the check that MustCheckServers has asked for.
 func (m *Machine) SetServerReply(now time.Time) {
 	m.hasServerReplied = true
 	m.decide(now)
 }
 
-// updateContact follows an isolation to its end. Only the states of all other gateways show that none has the address: a
-// standby does not know about a successor whose daemon has died at once.
+// updateContact detects the beginning and the end of an isolation. The gateway is back in contact only when every other
+// gateway has reported. One standby's word is not enough: a third gateway may have taken the address, and its daemon may have
+// died before telling anyone.
 func (m *Machine) updateContact(now time.Time) {
 	seemsIsolated := len(m.peers) == 0 && m.self.Eligibility == Impaired
 	m.hasServerReplied = m.hasServerReplied && seemsIsolated
@@ -75,8 +77,9 @@ func (m *Machine) receivesAllGateways() bool {
 // hasMissedTakeover reports whether another gateway knows of a takeover that has happened during the isolation.
 func (m *Machine) hasMissedTakeover() bool { return m.WasIsolated() && m.isBehind() }
 
-// mayHaveSuccessor reports whether this active gateway must stand by after an isolation or beside a later term, because only
-// a standby checks whether the address replies. It first gives the other gateways Config.Timeout to connect.
+// mayHaveSuccessor reports whether this active gateway must stand by because another host may have the address, after an
+// isolation or because a peer has a higher term. Only after giving the address up can it check whether another host replies
+// there. Unless a takeover is known, it first gives the other gateways Config.Timeout to report.
 func (m *Machine) mayHaveSuccessor(now time.Time) bool {
 	hasWaited := m.contact == returned && now.Sub(m.returnedAt) >= m.c.Timeout
 	return m.hasMissedTakeover() || hasWaited || m.staysBehind(now)

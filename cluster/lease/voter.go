@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-// Record is what a voter keeps on disk. An address is in at most one promise and one value. A voter replaces the lists
-// instead of changing them, so a copy of a Record stays as it is. An address that an edit has removed stays in the record,
-// because a voter cannot tell it from an address whose gateways are down.
+// Record is what a voter keeps on disk. Each address is in at most one promise and one value. The slices are copied on write,
+// so a copy of a Record never changes. Addresses are never removed, because a voter cannot tell an address that has left the
+// configuration from an address whose gateways are down.
 type Record struct {
 	Promises []promise `json:"promises"`
 	Values   []Value   `json:"values"`
@@ -18,10 +18,10 @@ type promise struct {
 	Scope   Scope         `json:"scope"`
 	Ballot  Ballot        `json:"ballot"`
 	Grantee string        `json:"grantee"`
-	Length  time.Duration `json:"length"` // no valid grant has more time left
+	Length  time.Duration `json:"length"` // upper bound of any grant's remaining time; a restarted voter waits this long
 
 	until      int64    // when the last grant expires
-	unanswered *Request // the last request, if a write may improve its reply
+	unanswered *Request // the last request, to be answered again after the pending disk write
 }
 
 func (p promise) isFor(node string, b Ballot) bool { return p.Grantee == node && p.Ballot == b }
@@ -31,7 +31,7 @@ func (p promise) isHeldAgainst(now int64, node string) bool {
 	return p.Grantee != node && now < p.until
 }
 
-// outbids reports whether a node's ballot is too low.
+// outbids reports whether this promise forces the voter to refuse ballot b of node as too low.
 func (p promise) outbids(node string, b Ballot) bool { return b <= p.Ballot && !p.isFor(node, b) }
 
 // find returns the index of the promise of a ballot to a node, or -1.
@@ -42,7 +42,7 @@ func (r Record) find(node string, b Ballot) int {
 // valuesOf returns the values that concern a scope, the newest first.
 func (r Record) valuesOf(scope Scope) []Value { return scope.valuesIn(r.Values) }
 
-// valuesIn returns those of some values that concern the scope, the newest first.
+// valuesIn returns the values in all that overlap the scope, the newest first.
 func (s Scope) valuesIn(all []Value) (values []Value) {
 	for _, value := range all {
 		if value.Scope.overlaps(s) {
@@ -63,9 +63,9 @@ type Voter struct {
 	isDirty    bool    // state needs a further write
 }
 
-// NewVoter returns a voter with the record that its node has read from disk. Each promise counts as just renewed, because its
-// lease may still be valid. The voter writes the record again before its first grant, because after a failed write the record
-// may have come from the kernel's cache.
+// NewVoter returns a voter with the record that its node has read from disk. It treats each promise as just renewed, or a
+// restart could grant a second lease while the first is still valid. It also writes the record again before its first grant:
+// after a failed write, the record may have come from the page cache, and not be on disk.
 func NewVoter(configured []string, read Record, now int64) *Voter {
 	v := &Voter{configured: sorted(configured), state: Record{Values: read.Values}, isDirty: len(read.Promises) > 0}
 	for _, p := range read.Promises {
@@ -76,15 +76,16 @@ func NewVoter(configured []string, read Record, now int64) *Voter {
 	return v
 }
 
-// Begin gives a scope its first value, unless it has a value: the decisions that the gateway has made without this lease. The
-// first holder continues from them.
+// Begin sets the initial value of a scope that has no value yet. The gateway passes the decisions that it made before it used
+// this lease, so that the first holder does not forget which servers are stale.
 func (v *Voter) Begin(scope Scope, first []byte) {
 	if first != nil && len(v.state.valuesOf(scope)) == 0 {
 		v.accept(Value{Version: 1, Scope: scope, Data: first})
 	}
 }
 
-// Vote handles the request of a node. There is no reply to a relinquishment, or while the disk lacks the granted ballot.
+// Vote handles a node's request. A relinquishment gets no reply. The grant of a new ballot is delayed until the ballot is on
+// disk, so that a restart cannot forget it; EndWrite returns that reply.
 func (v *Voter) Vote(now int64, node string, r Request) (a Reply, hasReply bool) {
 	v.state.Promises = slices.Clone(v.state.Promises)
 	if r.Relinquish {
@@ -128,8 +129,9 @@ func (v *Voter) release(now int64, node string, b Ballot) {
 	}
 }
 
-// promise moves the request's addresses from their former promises to a new promise. The new promise lasts at least as long,
-// because the data plane may still use the long lease of the node's former daemon.
+// promise records a new ballot for the request's addresses, in place of their former promises. The new promise expires no
+// earlier than those. After a reload, the node's data plane may still be using the former daemon's long lease, and an earlier
+// expiry would let a second gateway serve at the same time.
 func (v *Voter) promise(now int64, node string, r Request) {
 	next := promise{Scope: r.Scope, Ballot: r.Ballot, Grantee: node}
 	var others []promise
@@ -148,7 +150,8 @@ func (v *Voter) promise(now int64, node string, r Request) {
 	v.isDirty = true
 }
 
-// renew makes a promise last for some time from now. It never shortens a grant.
+// renew extends a promise to length from now. It never shortens the promise, because the holder may still rely on an earlier,
+// longer grant.
 func (v *Voter) renew(now int64, p *promise, length time.Duration) {
 	until := now + int64(length)
 	if until < p.until {
@@ -161,7 +164,7 @@ func (v *Voter) renew(now int64, p *promise, length time.Duration) {
 	}
 }
 
-// accept replaces the values of some addresses.
+// accept stores value for the addresses of its scope, in place of their former values.
 func (v *Voter) accept(value Value) {
 	var others []Value
 	for _, former := range v.state.Values {
@@ -174,7 +177,8 @@ func (v *Voter) accept(value Value) {
 	v.isDirty = true
 }
 
-// grant returns the reply to a granted request. The grant is only as long as the voter would keep it after a restart.
+// grant returns the reply to a granted request, or false if the ballot is not on disk yet. It grants no more than the length
+// on disk, because after a restart the voter would honour only that length.
 func (v *Voter) grant(node string, r Request) (a Reply, isStored bool) {
 	i := v.stored.find(node, r.Ballot)
 	if i < 0 {
@@ -219,7 +223,7 @@ func (v *Voter) BeginWrite() (next Record, isNeeded bool) {
 	return v.state, true
 }
 
-// FailWrite records that the disk may have the old record or the new record.
+// FailWrite records that the write has failed and must be repeated. The disk may now have the old or the new record.
 func (v *Voter) FailWrite() {
 	v.writing = nil
 	v.isDirty = true

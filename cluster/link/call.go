@@ -10,14 +10,14 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// signsPerTimeout is how many signs of life a callee sends within Options.Timeout while it works on a request. TCP cannot give
-// them, because the kernel answers also for a daemon that is stopped.
+// signsPerTimeout is how many keep-alive messages the called node sends per Options.Timeout while it works on a request. TCP
+// keep-alives would not do, because the kernel answers them even if the daemon hangs.
 const signsPerTimeout = 8
 
 // Responder is the callee's end of one call. Its methods are called one after another.
 type Responder interface {
-	// Respond returns the response to a request. Until then it may send news by progress. ctx ends with the call. An error
-	// ends the call.
+	// Respond returns the response to a request. Meanwhile it may call progress to send interim reports. ctx ends with the
+	// call. An error ends the call.
 	Respond(ctx context.Context, request []byte, progress func([]byte)) ([]byte, error)
 	// Close is called when the call has ended, also if the caller has fallen silent.
 	Close()
@@ -31,8 +31,8 @@ type Call struct {
 	fail    context.CancelCauseFunc
 }
 
-// Call begins a call, which lasts until ctx ends. address is as for Connect. Call returns when the node has accepted it, so no
-// request waits in the socket of a daemon that was stopped before.
+// Call opens a call to a node, which lasts until ctx ends. address is as for Connect. Call returns only when the node has
+// accepted the call. Otherwise a request could wait in the socket of a suspended daemon, and be executed much later.
 func (l *Link) Call(ctx context.Context, node, address string) (*Call, error) {
 	to := &callee{opt: l.opt, node: node, address: address}
 	conn, err := to.dial()
@@ -50,8 +50,8 @@ func (l *Link) Call(ctx context.Context, node, address string) (*Call, error) {
 	return c, nil
 }
 
-// Ask sends a request, and returns the response. It waits as long as the node gives signs of life, and passes its news to
-// progress. An error ends the call.
+// Ask sends a request, and returns the response. It waits as long as the node sends keep-alives, and passes interim reports
+// to progress. An error ends the call.
 func (c *Call) Ask(request []byte, progress func([]byte)) ([]byte, error) {
 	silence := c.limitSilence()
 	defer silence.Stop()
@@ -72,7 +72,7 @@ func (c *Call) Ask(request []byte, progress func([]byte)) ([]byte, error) {
 	}
 }
 
-// limitSilence returns a running timer that ends the call.
+// limitSilence starts a timer that fails the call after the timeout, unless it is stopped or reset.
 func (c *Call) limitSilence() *time.Timer {
 	return time.AfterFunc(c.timeout, func() { c.fail(errNoReply) })
 }
@@ -121,7 +121,7 @@ func (s service) respond(call Link_CallServer, responder Responder) error {
 	}()
 	signs := time.NewTicker(s.link.opt.Timeout / signsPerTimeout)
 	defer signs.Stop()
-	for { // a failure of Send ends the responder's context
+	for { // errors of Send are ignored, because they also cancel the responder's context
 		select {
 		case <-signs.C:
 			_ = call.Send(&CallReply{})

@@ -58,7 +58,7 @@ func (s *Sender[Message]) HasEnded() bool { return s.ctx.Err() != nil }
 type callee struct {
 	opt           Options
 	node, address string
-	reported      atomic.Bool // the log has the current outage, which usually concerns both streams
+	reported      atomic.Bool // the current outage has been logged; shared by both streams, to log it once
 }
 
 // dial returns a new connection to the node. It connects when a stream is opened.
@@ -87,13 +87,14 @@ type stream[Out, In any] struct {
 	received       func(*In)
 }
 
-// keepOpen opens the stream again and again until ctx ends. It logs an outage that lasts longer than Options.Timeout.
+// keepOpen runs the stream, and reconnects with backoff until ctx ends. It logs an outage that lasts longer than
+// Options.Timeout.
 func (s stream[Out, In]) keepOpen(ctx context.Context, to *callee) {
 	pause, failingSince := firstPause, time.Now()
 	for ctx.Err() == nil {
 		began := time.Now()
 		err := s.run(ctx, to)
-		if hasWorked := time.Since(began) > 2*to.opt.Timeout; hasWorked { // an attempt to open it ends much earlier
+		if hasWorked := time.Since(began) > 2*to.opt.Timeout; hasWorked { // a failed attempt to connect ends much sooner
 			pause = firstPause
 			failingSince = time.Now()
 			to.reported.Store(false)

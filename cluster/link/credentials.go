@@ -57,8 +57,8 @@ func ReadCredentials(cfg *configs.Config) (Credentials, error) {
 // ErrForeign is returned for a node that has another secret or another CA.
 var ErrForeign = errors.New("the peer is not of this cluster: it has another secret or CA")
 
-// Reach checks whether another node accepts connections at its cluster.link, and has the same secret. If it has
-// another one, the error wraps ErrForeign.
+// Reach checks whether another node accepts connections at its cluster.link, and belongs to this cluster. If the node has a
+// different secret or CA, the error wraps ErrForeign.
 func Reach(cfg *configs.Config, address string, timeout time.Duration) error {
 	c, err := ReadCredentials(cfg)
 	if err != nil {

@@ -25,21 +25,21 @@ import (
 // nodeHeader is the header with the name of the node that opens a stream.
 const nodeHeader = "node"
 
-// Handler is the user of a Link. The calls for one stream come one after another. Those for different streams are
-// concurrent, and a call that blocks delays only its own stream.
+// Handler receives the events and messages of a Link. The calls for one stream are sequential. Calls for different streams
+// are concurrent, so a call that blocks delays only its own stream.
 type Handler interface {
 	// Admit returns an error if a node may not open streams to this one. The link has verified the node's name.
 	Admit(node string) error
 
-	// SenderOpened and SenderClosed enclose the life of a stream of updates from this node to another one.
+	// SenderOpened and SenderClosed are called when an outgoing stream of updates opens and ends.
 	SenderOpened(sender *Sender[Update])
 	SenderClosed(sender *Sender[Update])
 
-	// ReceiverOpened and ReceiverClosed enclose the life of a stream of updates from another node. A node has at most
-	// one at a time.
+	// ReceiverOpened and ReceiverClosed are called when an incoming stream of updates opens and ends. There is at most one
+	// such stream from each node.
 	ReceiverOpened(node string)
 	ReceiverClosed(node string)
-	// HandleUpdate handles a message on this stream. An error closes the stream.
+	// HandleUpdate handles an update from a node. An error closes the stream.
 	HandleUpdate(node string, update *Update) error
 
 	// Vote handles a request for a lease. The handler replies by Link.ReplyTo, at once or later.
@@ -47,7 +47,7 @@ type Handler interface {
 	// HandleReply handles another node's reply to RequestLease.
 	HandleReply(node string, reply *LeaseReply)
 
-	// Accept returns the responder for another node's Call, or why this node takes none.
+	// Accept returns the Responder for another node's Call, or an error to refuse the call.
 	Accept(node string) (Responder, error)
 }
 
@@ -164,7 +164,8 @@ func (l *Link) RequestLease(request *LeaseRequest) {
 	}
 }
 
-// ReplyTo sends a reply to a node that has requested a lease. The reply may be lost, because the node repeats its request.
+// ReplyTo sends a reply to a node that has requested a lease. It may drop the reply, which is harmless because the node
+// repeats its request.
 func (l *Link) ReplyTo(node string, reply *LeaseReply) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

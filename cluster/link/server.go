@@ -19,8 +19,8 @@ const (
 	maxHeaders = 4 << 10
 )
 
-// window is HTTP/2's window for flow control, in bytes. Without a fixed one, gRPC measures the path by a ping after nearly each
-// small message, which wakes both nodes twice more.
+// window is the HTTP/2 flow-control window, in bytes. It is fixed because gRPC would otherwise tune it with a ping after
+// nearly every small message, which wakes both nodes twice more.
 const window = 1 << 20
 
 // service accepts the streams of other nodes.
@@ -81,7 +81,8 @@ func (s service) Leases(call Link_LeasesServer) error {
 // maxReplies is the number of replies that may wait for a slow node.
 const maxReplies = 256
 
-// routeReplies sends the replies for a node to the stream of its last request. A dead stream of that node may still be open.
+// routeReplies directs a node's replies to the stream on which its latest request arrived. An older stream of that node may
+// still look open, but be dead.
 func (l *Link) routeReplies(node string, to chan *LeaseReply) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -120,8 +121,8 @@ func (s service) Updates(call Link_UpdatesServer) error {
 	}
 }
 
-// receive passes the messages of a stream to a channel until the stream or ctx ends, and then calls ended. It needs a goroutine,
-// because only the return of the stream's method interrupts recv.
+// receive passes a stream's messages to a channel until the stream or ctx ends, and then calls ended. It uses a goroutine
+// because recv cannot be cancelled: it unblocks only when the gRPC handler returns.
 func receive[Message any](ctx context.Context, ended func(), recv func() (*Message, error)) <-chan *Message {
 	messages := make(chan *Message)
 	go func() {
@@ -164,8 +165,8 @@ func callerName(ctx context.Context) (string, error) {
 	return names[0], nil
 }
 
-// addReceiver registers the stream of updates from a node. If there is one already, it is probably dead. Then
-// addReceiver closes it and refuses the new one, which the node opens again.
+// addReceiver registers the stream of updates from a node. If the node already has a stream, that old stream is probably
+// dead. addReceiver then closes the old stream and refuses the new stream, so that the two never overlap. The node retries.
 func (l *Link) addReceiver(node string, cancel context.CancelFunc) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -30,7 +30,7 @@ const (
 	hashLength   = 16                     // number of characters of the configuration's hash that a node publishes
 	joinEvery    = 500 * time.Millisecond // interval between attempts to join missing nodes
 	leaveTimeout = 500 * time.Millisecond // limits how long a node announces that it stops
-	conflictFor  = 20 * joinEvery         // how long a conflict of names counts; each attempt to join repeats it
+	conflictFor  = 20 * joinEvery         // how long a duplicate node name is reported after it was last seen
 )
 
 // Node is a node that gossip has found. If its metadata are not readable, only Name and Alive are set.
@@ -42,7 +42,7 @@ type Node struct {
 	Role           configs.Role
 	Version        string // version of its program
 	ConfigMatches  bool   // its configuration equals this node's
-	MaxConnections int    // size of its connection table; 0: it has none, or does not say
+	MaxConnections int    // size of its connection table; 0 for a witness, or if not published
 	Namesake       string // gossip address of another node that has the same name; "": none
 }
 
@@ -286,7 +286,7 @@ func (delegate) GetBroadcasts(int, int) [][]byte { return nil }
 func (delegate) LocalState(bool) []byte          { return nil }
 func (delegate) MergeRemoteState([]byte, bool)   {}
 
-// gossipLog writes memberlist's log lines to the debug log, and the first one about another secret as a warning.
+// gossipLog writes memberlist's log lines to the debug log. It also warns once if a node uses a different secret.
 type gossipLog struct {
 	log     *slog.Logger
 	foreign *sync.Once

@@ -10,8 +10,8 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// maxStream is the number of bytes that memberlist may read from one connection: enough for the
-// state of a hundred nodes. Memberlist buffers these bytes before it checks the secret.
+// maxStream limits the bytes that memberlist may read from one connection. Memberlist buffers them before it checks the
+// secret, so without a limit a stranger could use up memory. It is enough for the state of a hundred nodes.
 const maxStream = 64 << 10
 
 // transport is memberlist's network transport. It passes at most maxStream bytes of each incoming
@@ -40,7 +40,7 @@ func newTransport(at netip.AddrPort, logger *log.Logger) (*transport, error) {
 // Shutdown closes the sockets. Further calls do nothing.
 func (t *transport) Shutdown() (err error) {
 	t.shutdown.Do(func() {
-		err = t.NetTransport.Shutdown() // first, because it waits until its last connection has been taken
+		err = t.NetTransport.Shutdown() // first: it blocks until limit has received its last connection
 		close(t.closed)
 		t.limiting.Wait()
 	})

@@ -6,18 +6,20 @@ import (
 	"sttcp/cluster/lease"
 )
 
-// Effect is something that the caller of Machine.Step must do. cluster.Gateway describes the effects that have a method there.
+// Effect is an action that the caller of Machine.Step must carry out. Many effects map to the method of cluster.Gateway with
+// the same name, which has the details.
 type Effect interface{ isEffect() }
 
 type (
 	// Activate adds the address to the host, and makes the data plane serve.
 	Activate struct {
 		Term     uint64
-		Handover [][]byte // the predecessor's batches, if they are still exact
+		Handover [][]byte // the predecessor's connections, or nil if their state may be outdated
 	}
 	// StandBy undoes Activate, Lead and SetLease.
 	StandBy struct{ Reason Reason }
-	// Announce announces the address and sends the connections again, because another gateway has served too until now.
+	// Announce announces the address and replicates all connections again, after a time in which two gateways had the
+	// address.
 	Announce struct{ WasPlanned bool }
 	// SetLifetime makes the kernel remove the address after a time, or never if the time is Unlimited.
 	SetLifetime struct{ Lifetime time.Duration }
@@ -36,7 +38,7 @@ type (
 
 	// RequestLease sends a request to all voters, including this node's own. The replies go to Machine.HandleReply.
 	RequestLease struct{ lease.Request }
-	// Lead makes this gateway decide about stateful servers, beginning with the voters' decisions.
+	// Lead puts this gateway in charge of the stateful servers, starting from the decisions that the voters have stored.
 	Lead struct {
 		Ballot    lease.Ballot
 		Voters    []string

@@ -2,11 +2,11 @@ package role
 
 import "time"
 
-// In a planned handover the successor asks for the exact state of the connections. Its predecessor pauses them for the
-// time of a lease, and replies. The pause begins after the request, so the successor knows by its own clock how long
-// the state is still exact.
+// In a planned handover, the successor asks the active gateway for the exact state of the connections. The active gateway
+// pauses them for one lease period, and replies. The pause starts after the request was sent, so the successor can tell by
+// its own clock how long the state stays valid.
 
-// maxHandoverBatches limits the memory for a reply. The connections that a predecessor sends need fewer, with their sessions.
+// maxHandoverBatches limits the memory for a handover. A regular handover, including its sessions, needs fewer batches.
 const maxHandoverBatches = 3072
 
 // handover is what a successor has got from its predecessor.
@@ -52,7 +52,8 @@ func (m *Machine) AddHandoverPart(term uint64, batch []byte) {
 	}
 }
 
-// takeHandover returns the batches, unless the predecessor's pause may end before the address has moved.
+// takeHandover returns the received connections, or nil if the predecessor's pause is nearly over. The predecessor could then
+// forward packets again before the address has moved, which would make this state wrong.
 func (m *Machine) takeHandover(now time.Time) [][]byte {
 	h := m.handover
 	m.handover.batches = nil

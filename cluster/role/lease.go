@@ -10,22 +10,25 @@ import (
 )
 
 const (
-	// pauseLeases is for how many leases an active gateway waits for a lease. The data plane pauses the stateful services meanwhile.
-	// The wait must end, because no standby takes over while the address replies.
+	// pauseLeases is how many lease periods an active gateway tries to regain its lease before it stands by. Stateful
+	// services pause meanwhile. Without this limit they could pause for ever, because no standby takes over while the address
+	// replies.
 	pauseLeases = 5
-	// restartLeases is the length of the lease for a planned restart of the daemon, in usual leases. BGP's graceful restart
-	// (RFC 4724) has the same idea.
+	// restartLeases is the length of the extended lease that covers a planned restart of the daemon, in lease periods. BGP's
+	// graceful restart (RFC 4724) has the same idea.
 	restartLeases = 5
-	// retriesPerHeartbeat limits how often a gateway without the lease asks for it. The holder may relinquish it at any moment.
+	// retriesPerHeartbeat is how often per heartbeat a gateway without the lease may ask for it. It asks more often than a
+	// holder renews, so that it gets the lease soon after the holder relinquishes it.
 	retriesPerHeartbeat = 8
 )
 
-// tenure is the time for which a daemon is active for a shard with a lease. It outlasts a lapse of the lease if no other gateway
-// has held the lease in between, so the daemon keeps the decisions that are still on their way to the voters.
+// tenure is the state of one period as the active gateway of a shard that needs a lease. A tenure continues across a lapse of
+// the lease, unless another gateway has held the lease meanwhile. So a lapse does not lose the decisions that are still being
+// written to the voters.
 type tenure struct {
 	leads    bool          // Step has returned Lead
-	until    time.Time     // of the last SetLease
-	waited   time.Duration // for the lease, without the time in which this daemon has not run
+	until    time.Time     // end of the lease, as last given to the data plane
+	waited   time.Duration // time without the lease, not counting stalls of this daemon
 	write    *Write        // the last call of Store
 	whyEnded Reason
 }
@@ -43,7 +46,7 @@ type WriteResult uint8
 const (
 	Pending   WriteResult = iota
 	Stored                // a majority of the voters has the decisions on disk
-	Abandoned             // the gateway stands by, or has later decisions
+	Abandoned             // the gateway has become standby, or newer decisions have replaced these
 )
 
 func (w *Write) isPending() bool { return w != nil && w.Result == Pending }
@@ -81,7 +84,7 @@ func (m *Machine) HandleReply(now time.Time, node string, a lease.Reply) {
 	hasAdvanced := m.candidate.HandleReply(now.UnixNano(), node, a)
 	if hasAdvanced && m.candidate.Phase() == lease.Elected {
 		m.requestedAt = time.Time{}
-		m.tenure.waited = 0 // a majority is there, so the wait for its second write gets the full time
+		m.tenure.waited = 0 // a majority is reachable, so allow it the full time to write the value
 	}
 }
 
@@ -91,7 +94,8 @@ func (m *Machine) PrepareRestart() {
 	m.requestedAt = time.Time{}
 }
 
-// IsReadyForRestart reports whether the data plane and the address have the long lease, or need none.
+// IsReadyForRestart reports whether the extended lease of PrepareRestart has been applied to the data plane and to the
+// address's lifetime. It is also true if this gateway needs no lease.
 func (m *Machine) IsReadyForRestart(now time.Time) bool {
 	if m.candidate == nil || !m.isServing {
 		return true
@@ -155,9 +159,10 @@ func (m *Machine) followLease(now time.Time) {
 	}
 }
 
-// whyStepDown returns why an active gateway must give up, or "". A lapse of the lease alone is no reason.
+// whyStepDown returns why an active gateway must become standby, or "". A short lapse of the lease is no reason, because
+// standing by would reset the TLS and SSH clients.
 func (m *Machine) whyStepDown() Reason {
-	// This gateway would continue with old decisions and sequence numbers.
+	// Another gateway has held the lease meanwhile, so this gateway's decisions and sequence numbers may be outdated.
 	if m.hasBegunToServe() && m.candidate.IsSuperseded() {
 		return superseded
 	}
@@ -167,7 +172,8 @@ func (m *Machine) whyStepDown() Reason {
 	return ""
 }
 
-// continueWrite passes the newest decisions to the holder's ballot, which may be later than the call of Store.
+// continueWrite hands the pending decisions to the candidate, and completes the write when a majority has them. It repeats
+// this at every step, because a lapse may have started a new ballot since Store was called.
 func (m *Machine) continueWrite() {
 	w := m.tenure.write
 	if !w.isPending() {

@@ -2,23 +2,24 @@ package role
 
 import "time"
 
-// An address usually stays on its host when the daemon dies, because the data plane still forwards. In two cases another
-// gateway must get it instead: the data plane needs a lease, or the gateway was isolated and may have a successor. Then the
-// address has a lifetime, which the daemon renews.
+// The virtual IP normally stays on its host when the daemon dies, because the data plane keeps forwarding. In two cases it
+// must disappear instead: if the data plane needs a lease, which nobody would renew, and if the gateway was cut off and may
+// have been replaced. The address then gets a lifetime in the kernel, which the daemon keeps renewing.
 
 // Two special lifetimes of an address.
 const (
-	Unlimited time.Duration = 0  // it stays without a daemon
-	Expired   time.Duration = -1 // the kernel has removed it while this daemon started
+	Unlimited time.Duration = 0  // the address stays even if the daemon dies
+	Expired   time.Duration = -1 // the kernel has removed the address while this daemon was starting
 )
 
-// Lifetime returns the lifetime of an address for a lease of some length. It leaves time for a restart after a crash.
+// Lifetime returns the address's lifetime for a lease of the given length. The extra second lets a crashed daemon restart
+// before the address disappears.
 func Lifetime(lease time.Duration) time.Duration { return lease + time.Second }
 
 func (m *Machine) hasLifetime() bool { return !m.expiresAt.IsZero() }
 
-// mustAwaitLease reports whether the address has expired, and a successor may have it by now. A renewal would add the address
-// here too, so it waits until the lease shows that there is no successor.
+// mustAwaitLease reports whether the address has expired while this gateway has no lease. Another gateway may have taken
+// over, and renewing the lifetime would then put the address on two hosts.
 func (m *Machine) mustAwaitLease(now time.Time) bool {
 	hasExpired := m.hasLifetime() && !now.Before(m.expiresAt)
 	return hasExpired && m.c.NeedsLease && !m.holdsLease(now)
@@ -39,7 +40,7 @@ func (m *Machine) applyLifetime(now time.Time) Effect {
 	return SetLifetime{Unlimited}
 }
 
-// renewLifetime prolongs the lifetime once in a heartbeat. The address always outlasts the lease.
+// renewLifetime extends the address's lifetime, at most once per heartbeat. The address always outlasts the lease.
 func (m *Machine) renewLifetime(now time.Time) Effect {
 	wanted := Lifetime(max(m.c.Timeout, m.tenure.until.Sub(now)))
 	expiresAt := now.Add(wanted)

@@ -12,16 +12,19 @@ type Report struct {
 	election.State
 	Serving   bool   // the gateway's host has the address
 	Decisions []byte // only if Serving
-	// HasJustServed is true for relinquishLeases after the gateway has relinquished the address. At the end of a split it may do
-	// that before its own stream has opened, and the other gateway then gets no report with Serving.
+	// HasJustServed is true for relinquishLeases after the gateway has given up the address. When a partition heals, the
+	// losing gateway may stand by before it could send any report with Serving. Without this flag, the winner would not learn
+	// of the overlap, and would not announce the address again.
 	HasJustServed bool
 }
 
-// relinquishLeases is the number of leases in which the streams between two gateways open after they have found each other.
+// relinquishLeases is how many lease periods Report.HasJustServed stays set. That is long enough for two gateways to open
+// their streams after a partition.
 const relinquishLeases = 5
 
-// Report returns this gateway's report. Without a lease, the gateway reports itself as active only when it serves. With a lease
-// it must report this earlier, because its predecessor relinquishes the lease only then.
+// Report returns what this gateway tells the other nodes. If the shard needs no lease, the gateway claims to be active only
+// once it has the address. With a lease it must claim that earlier, or a handover would deadlock: the predecessor
+// relinquishes the lease only when it sees an active successor.
 func (m *Machine) Report(now time.Time) Report {
 	r := Report{State: m.State(), Serving: m.isServing}
 	if m.isServing {
@@ -57,7 +60,8 @@ func (m *Machine) SetPeerReport(now time.Time, node string, r Report) {
 // IsServedElsewhere reports whether another gateway is active, and has the address.
 func (m *Machine) IsServedElsewhere() bool { return m.peers[m.Active()].hasAddress() }
 
-// noteOverlap records that another gateway has served too. An unplanned overlap outweighs a planned overlap.
+// noteOverlap schedules an Announce, because another gateway has had the address at the same time. If several overlaps are
+// pending, the Announce counts as planned only if all were.
 func (m *Machine) noteOverlap(wasPlanned bool) {
 	if m.announcement == nil || !wasPlanned {
 		m.announcement = &Announce{WasPlanned: wasPlanned}
@@ -88,7 +92,7 @@ type peerPhase uint8
 const (
 	peerStandsBy        peerPhase = iota
 	peerServes                    // its host has the address
-	peerHandsOver                 // the same, and it has named this gateway as its successor since it began to serve
+	peerHandsOver                 // its host has the address, and it has named this gateway as its successor
 	peerHasRelinquished           // see Report.HasJustServed
 )
 
@@ -107,7 +111,7 @@ func (p peerPhase) next(r Report, self string) peerPhase {
 	return peerStandsBy
 }
 
-// relinquishesIn reports whether the step to the next phase is the first news that the gateway has relinquished the address.
+// relinquishesIn reports whether the change from p to next is the first sign that the peer has given up the address.
 func (p peerPhase) relinquishesIn(next peerPhase) bool {
 	return p.hasAddress() && !next.hasAddress() || p == peerStandsBy && next == peerHasRelinquished
 }

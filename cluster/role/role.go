@@ -1,11 +1,13 @@
-// Package role decides when a gateway serves a shard. Its Machine joins the election (package election) and, for a shard with
-// stateful services, the lease (package lease). It also decides about the handover and the lifetime of the address.
+// Package role decides when a gateway serves a shard, which is usually a whole virtual IP. Its Machine combines the election
+// (package election) with the lease that stateful services need (package lease). It also controls planned handovers, and the
+// lifetime of the address.
 //
-// The caller reports what happens through the Machine's methods, and then calls Step until no Effect is left. A Machine does no
-// I/O and reads no clock. Its times count from the host's boot, so Time.UnixNano is CLOCK_BOOTTIME, which the data plane reads too.
+// The caller reports events through the Machine's methods, and then calls Step until it returns nil. A Machine does no I/O
+// and reads no clock. Its times count from the host's boot, so Time.UnixNano is CLOCK_BOOTTIME, which the data plane reads
+// too.
 //
-// A gateway that stands by resets its TLS and SSH clients, so mere lateness must not cause that. See whyStepDown, and
-// docs/design/cluster.md.
+// Becoming standby resets a gateway's TLS and SSH clients, so a slow disk or a late renewal must not cause it. See
+// whyStepDown, and docs/design/cluster.md.
 package role
 
 import (
@@ -28,7 +30,8 @@ type Inheritance struct {
 	Term       uint64        // of the last SaveTerm
 }
 
-// Machine decides for one gateway about one shard. The embedded election takes the events that concern it alone.
+// Machine decides whether one gateway serves one shard. Events that concern only the election go directly to the embedded
+// election.Machine.
 type Machine struct {
 	*election.Machine
 	c Config
@@ -40,10 +43,10 @@ type Machine struct {
 	relinquishedAt time.Time // when this gateway last stopped serving
 	savedTerm      uint64
 
-	peers           map[string]peerPhase // by the name of the other gateway; it outlasts that gateway's stream
-	announcement    *Announce            // not carried out yet
+	peers           map[string]peerPhase // by the peer's name; kept when the peer's stream closes
+	announcement    *Announce            // the pending Announce, or nil
 	decisions       []byte               // the active gateway's decisions about servers
-	hasNewDecisions bool                 // they are another gateway's, and not applied yet
+	hasNewDecisions bool                 // decisions has come from another gateway, and is not applied yet
 
 	candidate   *lease.Candidate // nil if the shard needs no lease
 	leaseLength time.Duration    // what the candidate asks for
@@ -70,23 +73,23 @@ func New(c Config, left Inheritance, now time.Time) *Machine {
 	return m
 }
 
-// rules find the next effect. Each rule returns nil if it has nothing to do. Their order matters:
+// rules are tried in order, and the first rule that returns an effect wins. The order matters:
 var rules = []func(*Machine, time.Time) Effect{
 	(*Machine).standBy,
-	(*Machine).relinquishLease, // only when the data plane has stopped
-	(*Machine).saveTerm,        // between standBy and activate, so that no daemon finds the address with another gateway's term
+	(*Machine).relinquishLease, // after standBy, or the next holder could serve while this data plane still does
+	(*Machine).saveTerm,        // between standBy and activate, or a restart could find the address with another gateway's term
 	(*Machine).applyDecisions,
 	(*Machine).requestHandover,
 	(*Machine).lead,
-	(*Machine).applyLease, // only with the voters' decisions
+	(*Machine).applyLease, // after lead, or the data plane could use a server that the voters know to be stale
 	(*Machine).activate,
 	(*Machine).announce,
 	(*Machine).requestLease,
 	(*Machine).applyLifetime,
 }
 
-// Step returns what the gateway must do next, or nil. The caller must have finished the former effect. So effects never queue
-// up, and a daemon that was late acts on what it knows now.
+// Step returns the next effect to carry out, or nil. The caller must have finished the previous effect. Effects are computed
+// one at a time instead of queued, so a daemon that has stalled does not work through outdated effects.
 func (m *Machine) Step(now time.Time) Effect {
 	m.finishEffect(now)
 	m.followLease(now)
@@ -99,7 +102,8 @@ func (m *Machine) Step(now time.Time) Effect {
 	return m.inProgress
 }
 
-// finishEffect records that the last effect is done. Other gateways must not learn of a new role earlier.
+// finishEffect records that the previous effect is done. isServing changes only now, so that other gateways do not learn of a
+// new role before the address has really been added or removed.
 func (m *Machine) finishEffect(now time.Time) {
 	switch m.inProgress.(type) {
 	case Activate:

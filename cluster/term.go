@@ -15,7 +15,7 @@ import (
 // active gateway is its successor or its predecessor. So each virtual IP has a file in node.run_dir with the term, as 8
 // bytes, little-endian. A reboot removes the address too, so the file is not synced, and no takeover waits for a disk.
 
-// TermFilePrefix, followed by the name of a virtual IP, is the name of the file that has the virtual IP's term.
+// TermFilePrefix followed by a virtual IP's name is the name of the file that has its term.
 const TermFilePrefix = "term-"
 
 func termPath(node configs.Node, shard string) string {
@@ -39,7 +39,7 @@ func readTerm(node configs.Node, shard string) (term uint64, err error) {
 
 // writeTerm writes a term for the next daemon.
 func writeTerm(node configs.Node, shard string, term uint64) error {
-	file, err := os.OpenFile(termPath(node, shard), os.O_WRONLY|os.O_CREATE, 0o600) // no O_TRUNC: a crash here must not lose the term
+	file, err := os.OpenFile(termPath(node, shard), os.O_WRONLY|os.O_CREATE, 0o600) // no O_TRUNC: a crash must not lose the term
 	if err != nil {
 		return err
 	}

@@ -23,8 +23,8 @@ const (
 	CommandKeepAlive     CommandKind = 11 // probe the client, or end the connection if it has not answered the former probes
 	CommandIdleTimeout   CommandKind = 12 // as COMMAND_KILL, because no data have passed for too long
 	CommandJoin          CommandKind = 13 // open a connection to the server for `leg`
-	CommandAcknowledge   CommandKind = 14 // acknowledge that server's bytes, and let it send more
-	CommandSwitchOn      CommandKind = 15 // make it a leg
+	CommandAcknowledge   CommandKind = 14 // acknowledge the joining server's bytes, and let it send more
+	CommandSwitchOn      CommandKind = 15 // turn the connection to the joining server into a leg
 	CommandCancelJoin    CommandKind = 16
 	CommandLeave         CommandKind = 17 // drop the leg, if the other one can go on, so that another server can join
 	CommandHold          CommandKind = 18
@@ -32,15 +32,15 @@ const (
 	CommandRelease       CommandKind = 20 // end a parking; the client gets the server's FIN or RST
 	CommandEndHold       CommandKind = 21 // end what COMMAND_HOLD has begun, unless the connection has been parked since
 	CommandSkipRequests  CommandKind = 22 // the daemon needs no taps before request_end
-	CommandSkipResponses CommandKind = 23 // the same for response_end
+	CommandSkipResponses CommandKind = 23 // the daemon needs no taps before response_end
 	CommandEndTaps       CommandKind = 24
 	CommandProbe         CommandKind = 25 // probe the ends whose numbers are unknown since a takeover, or else the only leg
-	CommandFailOver      CommandKind = 26 // drop the leg, if it is the primary and the other one can go on; the first one only probes that
+	CommandFailOver      CommandKind = 26 // probe the backup; if it has just answered a probe, drop the primary
 	CommandProbeLeg      CommandKind = 27 // ask the leg's server whether it still has the connection
 	CommandDropBackup    CommandKind = 28 // go on with the primary alone
-	CommandReplicate     CommandKind = 29 // send the other gateways the connection, which has come to rest (tc/replicate.h)
+	CommandReplicate     CommandKind = 29 // replicate the now idle connection to the other gateways (tc/replicate.h)
 	CommandMarkIdle      CommandKind = 30 // the HTTP connection is between two requests, and any server could answer the next request
-	CommandDetach        CommandKind = 31 // the same, and the connection gives up its leg
+	CommandDetach        CommandKind = 31 // as COMMAND_MARK_IDLE, and disconnect from the server
 	CommandClose         CommandKind = 32 // send the client of a detached connection a FIN; a late COMMAND_RELEASE must not do that
 )
 
@@ -122,9 +122,9 @@ type HoldState uint8
 // The values of HoldState.
 const (
 	HoldNone     HoldState = 0
-	HoldRequests HoldState = 1 // they go only to the daemon
-	HoldParked   HoldState = 2 // and nothing new of the only server reaches the client (park.h)
-	HoldDetached HoldState = 3 // and the idle connection has no server until its next request (detach.h)
+	HoldRequests HoldState = 1 // new data go to the daemon instead of the servers
+	HoldParked   HoldState = 2 // in addition, nothing new from the only server reaches the client (park.h)
+	HoldDetached HoldState = 3 // in addition, the idle connection has no server until its next request (detach.h)
 )
 
 // JoinState is enum join_state.
@@ -142,7 +142,7 @@ const (
 	JoinCancelled  JoinState = 7
 )
 
-// LegClose is enum leg_close. How a server has ended its side. A leg can still be live then.
+// LegClose is enum leg_close. How a server has closed its side of the connection. The leg can stay live after that.
 type LegClose uint8
 
 // The values of LegClose.
@@ -209,8 +209,8 @@ type Origin uint8
 const (
 	OriginWire      Origin = 0
 	OriginRewritten Origin = 1 // the daemon has delayed it, or replaced its payload; it still ends at its sender's number
-	OriginReleased  Origin = 2 // the daemon returns payload that the client lacks, with the numbers that the client sees
-	OriginReturned  Origin = 3 // the daemon returns payload of the client that the data plane has held (hold.h)
+	OriginReleased  Origin = 2 // the daemon injects response bytes that the client lacks, in the client's numbers
+	OriginReturned  Origin = 3 // the daemon injects client data that the data plane has held (hold.h)
 	OriginReplayed  Origin = 4 // the daemon sends a joining server a part of the journal, or of the open requests (join.h)
 )
 
@@ -243,22 +243,22 @@ type TakeoverState uint8
 // The values of TakeoverState.
 const (
 	TakeoverNone      TakeoverState = 0
-	TakeoverEstimated TakeoverState = 1 // the client has not been heard since, so its numbers are estimates
+	TakeoverEstimated TakeoverState = 1 // the client has sent nothing since the takeover, so its numbers are estimates
 	TakeoverRecent    TakeoverState = 2 // the servers' numbers may include a FIN, and the client may have more than the data plane knows
-	TakeoverSettled   TakeoverState = 3 // a new response has begun since
+	TakeoverSettled   TakeoverState = 3 // a new response has begun since the takeover
 )
 
-// TapKind is enum tap_kind. What the payload of a tap is (tap.h).
+// TapKind is enum tap_kind. What a tap carries. A tap is an event that copies payload to the daemon (tap.h).
 type TapKind uint8
 
 // The values of TapKind.
 const (
 	TapNone     TapKind = 0
-	TapOpened   TapKind = 1 // there is none; the client has completed the handshake
-	TapRequest  TapKind = 2 // the servers get it
-	TapResponse TapKind = 3 // the client gets it
-	TapHeld     TapKind = 4 // the client has sent it, and no server gets it
-	TapJoining  TapKind = 5 // the joining server has sent it
+	TapOpened   TapKind = 1 // no payload; the client has completed the handshake
+	TapRequest  TapKind = 2 // client data that are forwarded to the servers
+	TapResponse TapKind = 3 // server data that are forwarded to the client
+	TapHeld     TapKind = 4 // client data that are held back from the servers
+	TapJoining  TapKind = 5 // data of the joining server
 )
 
 // TurnState is enum turn_state. How far the servers have come with the data of the token's holder.

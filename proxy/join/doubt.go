@@ -99,7 +99,7 @@ func (j *Joiner) probeLeg(now time.Time, c *tracked, st *conn.Progress, server s
 	// RST. The client's retransmissions serve as probes instead.
 	mayBeHalfOpen := st.IsLegUnused && server.IsDown && st.PrimaryLeg().Acked != st.Ends[session.Requests]
 	if isConnected && !mayBeHalfOpen {
-		_ = j.config.Plane.SendCommand(id, conn.Command{Kind: conn.CommandProbeLeg, Leg: st.Primary}) // an error counts as a lost probe
+		_ = j.config.Plane.SendCommand(id, conn.Command{Kind: conn.CommandProbeLeg, Leg: st.Primary}) // an error is a lost probe
 	}
 	d.heardAt = heardAt
 	d.probeAt = now.Add(probeEvery)

@@ -125,8 +125,8 @@ func (m Memory) With(other Memory) Memory {
 // most similar remembered service. A server is in sync only if it is in sync for all its stateful services.
 func (m Memory) Recall(services catalog.Group, now time.Time) Decisions {
 	d := newDecisions(services)
-	var first *Decisions                                                                 // the remembered group that the new group continues
-	for _, v := range slices.Concat(d.servicesThatAre(true), d.servicesThatAre(false)) { // stateful first: they determine the primary
+	var first *Decisions                                                                 // the remembered group that d continues
+	for _, v := range slices.Concat(d.servicesThatAre(true), d.servicesThatAre(false)) { // stateful first: they set the primary
 		former, exists := m.find(d.Services[v])
 		if exists && first == nil {
 			d.continueVersions(v, former)

@@ -1,7 +1,7 @@
-// Command demo shows both ways to survive a server, with real kernels and unmodified web servers on this machine. With one
-// leg, each write is executed once, and a download is resumed. With two legs, a download goes on when a server or a gateway is
-// lost, one connection outlives both servers, and HTTPS and SSH survive their server. Three gateways share one address.
-// Its exit status is 0 only if every byte was right. `make demo` runs it.
+// Command demo breaks unmodified servers under open connections, in network namespaces on this machine. It begins with the
+// same kill behind HAProxy and behind the gateway. Then it shows failures of servers and of a gateway with two legs, a web
+// application with one leg, HTTPS and SSH, and three gateways that share an address.
+// The exit status is 0 only if the gateway's clients got every byte right. `make demo` runs it.
 package main
 
 import (
@@ -9,7 +9,6 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"io"
 	"net/netip"
 	"os"
 	"os/signal"
@@ -23,14 +22,14 @@ import (
 	"sttcp/e2e/rig/content"
 )
 
-const intro = `Two gateways share the address that a client connects to. A leg is a connection from a gateway to a server.
+const intro = `Clients reach two unmodified servers through HAProxy, or through a pair of ST-TCP gateways.
 
-    client ----+---- g1, g2  10.9.0.100 ----+---- s1  nginx
-                                            +---- s2  nginx
+    client ----+---- HAProxy -------------+---- s1  nginx
+               +---- gateways g1, g2 -----+---- s2  nginx
 
 `
 
-const twoLegsIntro = `TWO LEGS (port 8080, legs: 2). Both servers execute everything, so the backup is ready at once.
+const twoLegsIntro = `TWO LEGS (legs: 2). A primary and a backup both execute each request.
 
 `
 
@@ -52,17 +51,11 @@ type scene struct {
 	lasts time.Duration // time until the repair; 0: the repair follows after the download
 }
 
-var (
-	killed = scene{"the server's program is killed", (*stage).kill, 0}
-	hung   = scene{"the server's program hangs", func(s *stage, server string) (func() error, error) {
-		return s.servers[server].Cont, s.servers[server].Stop()
-	}, 0}
-)
-
-// scenes are those with two legs.
+// scenes are the faults that the demo shows with two legs.
 var scenes = []scene{
-	killed,
-	hung,
+	{"the server's program hangs", func(s *stage, server string) (func() error, error) {
+		return s.servers[server].Cont, s.servers[server].Stop()
+	}, 0},
 	{"the server's network is away for a second", func(s *stage, server string) (func() error, error) {
 		return s.Lab.Host(server).Isolate()
 	}, time.Second},
@@ -94,8 +87,8 @@ func run(ctx context.Context, keep bool) (err error) {
 	if err := s.start(); err != nil {
 		return err
 	}
-	if err := s.shop(); err != nil {
-		return fmt.Errorf("a web application with one leg: %w%s", err, s.logs())
+	if err := s.besideHAProxy(); err != nil {
+		return fmt.Errorf("the same kill behind HAProxy and the gateway: %w%s", err, s.logs())
 	}
 	fmt.Print(twoLegsIntro)
 	fmt.Printf("%-52s%s\n", "During a download", "longest pause")
@@ -107,6 +100,9 @@ func run(ctx context.Context, keep bool) (err error) {
 	fmt.Print("Every download was complete and right, each on one TCP connection.\n\n")
 	if err := s.outlive(); err != nil {
 		return fmt.Errorf("one connection outlives both servers: %w%s", err, s.logs())
+	}
+	if err := s.shop(); err != nil {
+		return fmt.Errorf("a web application with one leg: %w%s", err, s.logs())
 	}
 	if err := s.encrypted(); err != nil {
 		return fmt.Errorf("encrypted connections: %w%s", err, s.logs())
@@ -176,16 +172,9 @@ func (s *stage) play(sc scene, dial func(context.Context) (c *rig.Conn, service 
 	if err != nil {
 		return err
 	}
-	r, err := c.Get("/file")
-	if err != nil {
+	d := startDownload(c)
+	if err := d.waitUnderWay(); err != nil {
 		return err
-	}
-	begun, done, pause := make(chan bool), make(chan error, 1), time.Duration(0)
-	go func() { done <- download(r.Body, begun, &pause) }()
-	select {
-	case <-begun:
-	case err := <-done:
-		return fmt.Errorf("download ended early: %w", err)
 	}
 	server, err := s.Gateway.Primary(ctx, service)
 	if err != nil {
@@ -199,30 +188,12 @@ func (s *stage) play(sc scene, dial func(context.Context) (c *rig.Conn, service 
 		time.Sleep(sc.lasts)
 		err = repair()
 	}
-	if err = errors.Join(err, <-done); err != nil {
+	if err = errors.Join(err, <-d.done); err != nil {
 		return err
 	}
-	fmt.Printf("  %-50s%10d ms\n", sc.title, pause.Milliseconds())
+	fmt.Printf("  %-50s%10d ms\n", sc.title, d.longestPause.Milliseconds())
 	if sc.lasts == 0 {
 		return repair()
-	}
-	return nil
-}
-
-// download checks the file and measures the longest pause. It closes begun when a third of the file
-// has arrived.
-func download(r io.Reader, begun chan<- bool, pause *time.Duration) error {
-	const part = 64 << 10
-	check, last := file.Checker(), time.Now()
-	for check.Bytes < file.Size {
-		if _, err := io.CopyN(check, r, min(part, file.Size-check.Bytes)); err != nil {
-			return fmt.Errorf("after %d of %d bytes: %w", check.Bytes, file.Size, err)
-		}
-		*pause = max(*pause, time.Since(last))
-		last = time.Now()
-		if check.Bytes/part == file.Size/part/3 {
-			close(begun)
-		}
 	}
 	return nil
 }

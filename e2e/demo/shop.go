@@ -13,7 +13,7 @@ import (
 	"sttcp/e2e/rig"
 )
 
-const oneLegIntro = `ONE LEG (port 80, protocol: http). One server executes each request. If it fails, the other one repeats a read.
+const oneLegIntro = `ONE LEG (protocol: http). One server executes each request. If that server fails, another server repeats a read.
 
 `
 
@@ -24,13 +24,11 @@ func (s *stage) shop() error {
 		return fmt.Errorf("orders: %w", err)
 	}
 	fmt.Printf("%-52s%s\n", "During a download", "longest pause")
-	for _, sc := range []scene{killed, hung} {
-		if err := s.play(sc, s.dialShop); err != nil {
-			return fmt.Errorf("%s: %w", sc.title, err)
-		}
+	if err := s.play(scene{"the server's program is killed", (*stage).kill, 0}, s.dialShop); err != nil {
+		return fmt.Errorf("download: %w", err)
 	}
-	fmt.Print("Both downloads were complete and right. The client has waited while the other server, which is throttled,\n" +
-		"sent the beginning again and proved that it is equal.\n\n")
+	fmt.Print("The download was complete and right. During the pause, the other server sent the beginning again,\n" +
+		"so that the gateway could compare it with what the client already had.\n\n")
 	return nil
 }
 

@@ -109,7 +109,7 @@ func spreadAddresses(w *world.World, dns *nameServer) (moveName func()) {
 	}
 	n := 0
 	moveName = func() {
-		dns.hosts.Store(hosts[n%len(hosts)]+".test.", addressOf(n))
+		dns.set(hosts[n%len(hosts)]+".test.", addressOf(n))
 		n++
 	}
 	for range hosts {

@@ -6,14 +6,14 @@ import (
 )
 
 // The limits of a configuration. docs/REFERENCE.md lists them, and TestMaxima and TestLargestClusters reach each.
-// Where the data plane has room for twice as many, a reload needs that for the former ones.
+// Some maps of the data plane are twice as large, because they hold both the old and the new entries during a reload.
 const (
 	MaxVirtualIPs       = 128  // each has an election of its own
 	MaxAddresses        = 1024 // of all virtual IPs, with their source addresses and the services' routed addresses
-	MaxServices         = 1024 // one that encrypts for its servers counts twice
-	MaxServers          = 2048 // of all services; a host counts once for each
+	MaxServices         = 1024 // a service with ssh or tls.servers counts twice
+	MaxServers          = 2048 // of all services; a host counts once for each service
 	MaxServiceServers   = 256
-	MaxStatefulServices = 128 // on one server; each check of one makes the daemon look at all
+	MaxStatefulServices = 128 // on one server; each health check makes the daemon evaluate all these services
 	MaxVoters           = 5
 	MaxLeases           = 8 // virtual IPs with a stateful service in a cluster; each lease is renewed several times a second
 	// MaxPortBlocks limits the pairs of an address and a block of ports, see PortRange.Blocks. It applies to those of all services,
@@ -24,8 +24,8 @@ const (
 // mostBlocks is the number of blocks in the range 1-65534. No range has more.
 const mostBlocks = 30
 
-// Blocks yields the parts of a range that are one key each in the data plane. The size of a block is a power of two, and divides
-// its first port.
+// Blocks splits a range into aligned blocks, such as 8000-8063. Each block takes one map entry in the data plane.
+// The size of a block is a power of two, and divides its first port.
 func (r PortRange) Blocks() iter.Seq[PortRange] {
 	return func(yield func(PortRange) bool) {
 		for first, last := int(r.First), int(r.Last); first <= last; {

@@ -12,11 +12,12 @@ const (
 	MaxSpreadGateways = 4
 )
 
-// Shard is what one gateway serves at a time, and has an election of its own. An ordinary virtual IP is one shard. One with
-// spread has a shard for each source address; with both IP versions, for the nth address of each.
+// Shard is the unit that moves between gateways: the cluster elects an active gateway for each shard. An ordinary virtual IP is
+// a single shard. A virtual IP with spread has a shard for each source address. If it has both IP versions, the nth IPv4 address
+// and the nth IPv6 address form one shard.
 type Shard struct {
-	// VirtualIP describes the shard as if it were an ordinary one, so its addresses are those that move. The first shard has the
-	// name in the file, and each other one NAME@ADDRESS.
+	// VirtualIP describes the shard as if it were an ordinary virtual IP, so its addresses are those that move. The first shard has the
+	// name in the file, and the other shards are called NAME@ADDRESS.
 	VirtualIP
 	Of     *VirtualIP // as in the file
 	Number int        // from 0; the first shard has the lease, the decisions, and the services that do not spread
@@ -73,7 +74,7 @@ func preferenceOf(shard int, gateways []string) []string {
 // NeedsLease reports whether a gateway of a cluster may serve the shard only with a lease.
 func (s *Shard) NeedsLease() bool { return s.Number == 0 && s.HasStatefulService() }
 
-// Spreads reports whether all shards get connections of one of the virtual IP's services.
+// Spreads reports whether the connections of a service are distributed over all shards of its virtual IP.
 func (v *VirtualIP) Spreads(s *Service) bool { return v.Spread && v.WhyNotSpread(s) == "" }
 
 // WhyNotSpread returns why all connections of a service must be in the first shard, or "". Only one gateway decides about

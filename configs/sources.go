@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// PortsPerAddress is the number of connections that can have one source address towards the servers.
+	// PortsPerAddress is the number of connections that can share one source address towards the servers.
 	PortsPerAddress = 30720
 	// MaxSourceAddresses limits the source_addresses of a virtual IP, of both IP versions together.
 	MaxSourceAddresses = 127
@@ -62,10 +62,10 @@ func (v *VirtualIP) SourcesLike(a netip.Addr) []netip.Addr {
 	return slices.DeleteFunc(v.Sources(), func(source netip.Addr) bool { return source.Is4() != a.Is4() })
 }
 
-// AddressLike returns the first of Addresses that has the IP version of an address, or the invalid one.
+// AddressLike returns the first of Addresses that has the IP version of an address, or the zero Addr.
 func (v *VirtualIP) AddressLike(a netip.Addr) netip.Addr { return v.firstLike(a).Address }
 
-// InterfaceFor returns the interface of that address, or else of the first one.
+// InterfaceFor returns the interface of the address that AddressLike finds, or else that of the first address.
 func (v *VirtualIP) InterfaceFor(a netip.Addr) string {
 	return cmp.Or(v.firstLike(a).Interface, v.Addresses[0].Interface)
 }

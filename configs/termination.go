@@ -16,7 +16,7 @@ type Worker struct {
 	LoginTimeout     time.Duration `json:"login_timeout" is:"duration" default:"2m" min:"1s"` // as sshd's LoginGraceTime
 }
 
-// ServiceTLS makes the gateway end the TLS of a service's clients.
+// ServiceTLS makes the gateway terminate the TLS of a service's clients.
 type ServiceTLS struct {
 	Cert    string        `json:"cert" is:"path" need:"the file with the certificate and its chain, in PEM"`
 	Key     string        `json:"key" is:"path" need:"the file with the certificate's private key, in PEM; that may be the same file"`
@@ -35,7 +35,7 @@ type ServiceTLS struct {
 // TLSVersion is a version of TLS.
 type TLSVersion string
 
-// TLS13 is the newer one of the two versions.
+// TLS13 is TLS 1.3. The only other value is the default, 1.2.
 const TLS13 TLSVersion = "1.3"
 
 // HTTP2 is the name of HTTP/2 in ALPN (RFC 9113, 3.2).
@@ -82,7 +82,7 @@ type Verify string
 // The choices of Verify.
 const (
 	VerifyRequired Verify = "required"
-	VerifyOptional Verify = "optional" // a client may have none, but a false one is refused
+	VerifyOptional Verify = "optional" // a client may have none, but an invalid certificate is refused
 	VerifyNone     Verify = "none"     // any certificate will do; only for health checks
 )
 
@@ -98,7 +98,7 @@ type ServerTLS struct {
 	Name string `json:"name" need:"the name that the servers' certificates must have, such as www.example.org"`
 }
 
-// SSH makes the gateway end the SSH of a service's clients, and log in to the servers for them.
+// SSH makes the gateway terminate the SSH of a service's clients, and log in to the servers for them.
 type SSH struct {
 	HostKeys         []string `json:"host_keys" is:"path" need:"the servers' private host keys, such as [/etc/sttcp/ssh_host_ed25519_key]"`
 	HostCertificates []string `json:"host_certificates" is:"path"`      // as sshd's HostCertificate: each one is for one of HostKeys
@@ -109,7 +109,8 @@ type SSH struct {
 // HasTermination reports whether the worker terminates the service's connections, so that they end with the gateway's machine.
 func (s *Service) HasTermination() bool { return s.TLS != nil || s.SSH != nil || s.AcceptsProxy() }
 
-// HasRelay reports whether the worker passes each connection of the service on to the data plane. It can close these in order.
+// HasRelay reports whether the worker passes each connection of the service on to the data plane.
+// That holds for tls and accept_proxy. The worker can close such connections gracefully.
 func (s *Service) HasRelay() bool { return s.HasTermination() && s.SSH == nil }
 
 // EncryptsForServers reports whether the worker opens a connection of its own to each server.
@@ -120,7 +121,8 @@ func (s *Service) ServersSeeClients() bool {
 	return s.Source == SourceClient || s.ProxyProtocol != ProxyNone
 }
 
-// HasStandIns reports whether the service's servers speak TLS, so that its legs lead to the worker.
+// HasStandIns reports whether the gateway uses TLS towards the servers. The data plane can only compare plaintext, so each leg
+// then leads to a stand-in for the server in the worker, which encrypts the traffic.
 func (s *Service) HasStandIns() bool { return s.TLS != nil && s.TLS.Servers != nil }
 
 // FileError is an error in a file that a service names.

@@ -1,5 +1,6 @@
-// Package explain shows how the responses of a service's two servers differ, and finds the keys that cover the
-// difference, or the reason why none can. It is the pure half of `sttcp compare`: it reads no clock and only writes text.
+// Package explain shows how the responses of a service's two servers differ, and suggests the configuration that
+// tolerates the difference, such as a mask for a timestamp. If no setting can help, it says why. It is the analysis behind
+// `sttcp compare`. The caller passes in the captured traffic; this package reads no clock, and only writes text.
 //
 // A conn cuts records into exchanges. diff finds the spans at which the responses of an exchange differ, and the class of
 // their values. Spans at the same place of several exchanges make a field. A field gets a mask, unless there is a cause
@@ -34,7 +35,7 @@ const (
 	firstBytes     = 64      // of a stream, which show its protocol
 )
 
-// Comparison follows the records of one service. Its memory is bounded. It is not safe for concurrent use.
+// Comparison analyses the captured traffic of one service. Its memory is bounded. It is not safe for concurrent use.
 type Comparison struct {
 	out      printer
 	settings Settings
@@ -155,8 +156,8 @@ func (c *Comparison) Tick() {
 // Result returns what the comparison has found so far.
 func (c *Comparison) Result() Result { return c.result }
 
-// Advise prints the remaining exchanges and the advice. Call it once, after the last record. The error is the first
-// one of the writer.
+// Advise prints the remaining exchanges and the advice. Call it once, after the last record. It returns the
+// writer's first error.
 func (c *Comparison) Advise() (Result, error) {
 	for _, id := range slices.Sorted(maps.Keys(c.conns)) {
 		c.close(id)

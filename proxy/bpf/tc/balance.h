@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* The choice of a new connection's servers. Each server that can get a leg has a rank, and the lowest rank wins: first
- * for the primary, then among the others for the second leg. proxy/balance does the same for joins and SSH. */
+/* Load balancing: chooses the servers of a new connection. Each eligible server gets a numeric rank, and the server with the
+ * lowest rank becomes the primary. The remaining servers are then ranked again for the second leg. proxy/balance makes the
+ * same choice in Go, for joins and SSH. */
 #ifndef BALANCE_H
 #define BALANCE_H
 
@@ -8,15 +9,16 @@
 #include "load.h"
 
 /* A rank consists of these parts, from the highest bits to the lowest ones. */
-#define RANK_IS_DOWN (1ull << 63) /* it is tried only if none is up, because the health checks may be wrong */
+#define RANK_IS_DOWN (1ull << 63) /* last resort, because the health checks may be wrong */
 #define RANK_IS_BACKUP (1ull << 62)
 #define RANK_IS_FULL (1ull << 61)    /* it has maxconn legs */
-#define RANK_IS_FILLING (1ull << 60) /* it has so many with the half-open ones */
+#define RANK_IS_FILLING (1ull << 60) /* at maxconn if half-open legs are included */
 #define MEASURE_SHIFT 8              /* 52 bits that depend on service.balance; the low bits break a tie */
 #define UNRANKED (~0ull)
 
-/* Servers take turns by stride scheduling (Waldspurger and Weihl, 1995). load.due is a virtual time: for a server that of
- * its next pick, and for a service the present. A pick costs STRIDE / weight. Primaries and second legs have their own times. */
+/* Weighted round robin uses stride scheduling (Waldspurger and Weihl, 1995). load.due is a virtual time: for a server, the
+ * time of its next pick; for a service, the current time. Each pick postpones the server's next pick by STRIDE / weight.
+ * Primaries and second legs have separate schedules. */
 #define STRIDE (1 << 16)
 #define WAIT_BITS 20
 
@@ -29,7 +31,8 @@ static __always_inline const struct server *server_at(const struct service *serv
 
 static __always_inline __u32 weight_of(const struct server *server) { return server->weight ? server->weight : 1; }
 
-/* wait_of returns the virtual time until a server is due. A server that has missed turns gets only the next one. */
+/* wait_of returns the virtual time until a server's next pick. An overdue server gets 0, and does not catch up on the picks
+ * that it has missed. */
 static __always_inline __u32 wait_of(const struct load *load, const struct ranking *ranking)
 {
 	__u32 wait = load->due[ranking->role & 1] - ranking->present;
@@ -83,7 +86,8 @@ static __always_inline bool can_address(const struct work *w, const struct servi
 	return service->source != SOURCE_CLIENT || is_ip4(&server->address) == is_ip4(&w->ticket.caller.src);
 }
 
-/* state_for returns a server's state for a new connection. For a stateful service or a direct connection only SERVER_OUT counts. */
+/* state_for returns a server's state for the purpose of load balancing, or SERVER_OUT if the new connection cannot use the
+ * server. Stateful services and the worker's direct connections treat each state except SERVER_OUT as SERVER_UP. */
 static __always_inline int state_for(const struct work *w, const struct service *service, const struct server *server,
                                      const struct globals *set)
 {
@@ -157,7 +161,8 @@ static __always_inline void find_best(struct server_search *search, const struct
 	bpf_loop(search->service->servers, rank_next, search, 0);
 }
 
-/* advance_schedule charges the best server for this pick. If two CPUs have chosen it at once, it pays for both. */
+/* advance_schedule postpones the next pick of the server that was just chosen. If two CPUs choose the same server at once,
+ * both picks count. */
 static __always_inline void advance_schedule(const struct ranking *ranking, const struct service *service, struct load_table *all,
                                              struct load *of_service)
 {
@@ -191,7 +196,8 @@ __noinline int pick_legs(struct work *w, const struct service *service, const st
 	if (refusal)
 		return refusal;
 	ranking->client = from->word[0] ^ from->word[1] ^ from->word[2] ^ from->word[3];
-	/* Until a service turns out to need one leg, the primary gets all its clients. So the schedule begins after it. */
+	/* Break ties in favour of the server after service->primary. The latter gets all clients until the daemon finds that the
+	 * service needs only one leg, so it has already had its turn. */
 	ranking->favourite = service->primary + (service->balance != BALANCE_PRIMARY);
 	find_best(&search, of_service, ROLE_PRIMARY, SERVICE_SERVERS);
 	if (ranking->lowest == UNRANKED)

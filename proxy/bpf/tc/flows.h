@@ -1,12 +1,14 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* Flows: from a packet's addresses and ports to its connection, and to the end that has sent it.
+/* The flow table maps a packet's tuple (addresses and ports) to a flow: the slot of the connection, and the end that has sent
+ * the packet.
  *
- * A hash map of the kernel takes 120 bytes for each flow, because it keeps the tuple. The entry has the tuple already, so
- * a flow here is a cell of 4 bytes that names the entry. A tuple's keyed hash selects two buckets, and a new flow takes the
- * first empty cell in the order a0, b0, a1, b1, ... At most half of all cells are taken, so in practice it always finds one.
+ * A kernel hash map would take 120 bytes for each flow, because it stores the tuple. The connection's entry already contains
+ * the tuple, so this table stores only a 4-byte cell that points to the entry. A keyed hash of the tuple selects two buckets,
+ * a and b, and a new flow takes the first empty cell in the order a0, b0, a1, b1, ... The table is at most half full, so in
+ * practice there is always an empty cell.
  *
- * The daemon reads and writes the same cells (proxy/datapath/flows.go). An upgrade keeps them if the map's type is the same.
- * So rename `cell` if you change the hash or the meaning of a cell. */
+ * The daemon reads and writes the same cells (proxy/datapath/flows.go). An upgrade reuses the map if its type is unchanged.
+ * So if you change the hash or the meaning of a cell, rename the field `cell` to force a rebuild. */
 #ifndef FLOWS_H
 #define FLOWS_H
 
@@ -71,7 +73,7 @@ static __always_inline bool comes_from(const struct tuple *tuple, const struct e
 	return end < ENDS && is_reply(tuple, &e->end[end].to);
 }
 
-/* flow_in returns the flow in a cell if it is that of a tuple, and otherwise NO_FLOW. */
+/* flow_in returns the flow that is stored in a cell, or NO_FLOW if that flow does not match the tuple. */
 static __always_inline __u32 flow_in(__u32 cell, const struct tuple *tuple, __u64 hash)
 {
 	__u32 flow = cell % (1 << FLOW_BITS), slot = flow_slot(flow);
@@ -126,7 +128,7 @@ __noinline int swap_flow(const struct tuple *tuple, __u32 from, __u32 to)
 	return 0;
 }
 
-/* put_flow makes packets with a tuple lead to a flow, instead of a former connection with this tuple. */
+/* put_flow maps a tuple to a flow. It replaces the flow of an earlier connection with the same tuple. */
 static __always_inline void put_flow(const struct tuple *tuple, __u32 flow)
 {
 	if (!swap_flow(tuple, find_flow(tuple), flow))

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* Duplicate writes: HTTP/1 requests that are not safe, and that both servers of a stateless service execute. If these
- * share a database, it stores everything twice, and no response shows that.
+/* Counts duplicate writes: unsafe HTTP/1 requests, such as POST, that both servers of a stateless service execute. If the
+ * servers share a database, each such write is stored twice, and the responses do not reveal it.
  *
- * The data plane reads only the first bytes that a client sends after a response. Other protocols have commands that look
- * like a request line, so a request counts only when an HTTP response follows. */
+ * The data plane inspects only the first bytes that a client sends after a response. Commands of other protocols can look
+ * like a request line, so a request counts only if an HTTP response follows. */
 #ifndef HTTP_H
 #define HTTP_H
 

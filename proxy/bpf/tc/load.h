@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* How many connections each server, service and client address has, and their limits (maxconn).
+/* Counts the connections of each server, service and client address, and enforces their limits (maxconn).
  *
- * Each slot has a charge, which says for whom it counts now. set_charge() is the only writer of charges and counts. It runs
- * with the entry's lock, and in the kernel, so no killed daemon leaves half a change. After the daemon has written
- * entries, it runs the program `recount` for them.
+ * Each slot has a charge, which records the counters that include the slot's connection. Only set_charge() changes charges
+ * and counters. It runs in the kernel under the entry's lock, so a killed daemon cannot leave a half-done update. When the
+ * daemon has written entries, it runs the program `recount` on them.
  *
- * Only established connections count towards a limit, so a flood of SYNs keeps no client out. At a limit the data plane drops the
- * SYN. If several handshakes compete for the last place, it drops the ACKs of the losers, as Linux does when a queue
- * for accept(2) is full. In both cases no server's program has the connection yet, and the client waits (queue.h). */
+ * Only established connections count towards a limit, so that a SYN flood cannot lock clients out. At a limit, the data plane
+ * drops the SYN. If several handshakes compete for the last place, it drops the final ACKs of the losers, as Linux does when
+ * the accept queue is full. Either way no server application has seen the connection yet, and the client waits (queue.h). */
 #ifndef LOAD_H
 #define LOAD_H
 
@@ -29,7 +29,7 @@ struct load_table {
 	struct load service[SERVICES];
 };
 
-/* For whom a slot counts. Numbers of servers, services and cells begin at 1 here, and 0 is none. */
+/* The counters that include a slot's connection. Servers, services and cells are stored as their number + 1; 0 means none. */
 struct charge {
 	__u64 client; /* hash of the client's address and the service; 0: none */
 	__u16 server[LEGS];
@@ -38,8 +38,9 @@ struct charge {
 	__u8 cell;     /* of the client's bucket */
 };
 
-/* A cell has the high bits of a client's hash, and a count in the low bits. It is free if the count is 0, so nothing is ever
- * deleted. A client can have several cells. If other clients use all cells of its bucket, its connection is not counted. */
+/* Connections per client are counted in a hash table. A cell holds the high bits of the client's hash, with a count in the
+ * low bits. A cell with the count 0 is free, so nothing needs deleting. One client can occupy several cells. If other clients
+ * occupy the whole bucket, the connection is not counted. */
 #define CLIENT_CELLS 16
 #define CELL_COUNT 0xffffffull
 
@@ -92,7 +93,8 @@ static __always_inline bool exceeds(__u32 count, __u32 limit) { return limit && 
 
 /* ---- clients ---- */
 
-/* client_hash uses the secret key, so that nobody can choose an address that shares the count of another one. */
+/* client_hash hashes a client's address and the service. The key is secret, so that an attacker cannot choose an address that
+ * uses up another client's limit. */
 static __always_inline __u64 client_hash(const struct globals *set, __u32 service, const struct address *address)
 {
 	__u64 sum = set->key.seed * (service + 1);
@@ -126,7 +128,8 @@ __noinline int client_load(__u64 client)
 	return sum;
 }
 
-/* take_cell counts a connection of a client, and returns the cell's number. In its first round it takes no free cell. */
+/* take_cell increments a client's count, and returns the cell's index + 1, or 0 on failure. The first pass looks for a cell
+ * that the client already has; the second pass also accepts a free cell. */
 __noinline int take_cell(__u64 client)
 {
 	struct client_bucket *bucket = client_bucket_of(client);
@@ -151,9 +154,9 @@ static __always_inline void leave_cell(const struct charge *charge)
 
 /* ---- charges ---- */
 
-/* occupies_server reports whether a server's program has leg l, or will get it. A program that has closed is free at once,
- * even if the client vanishes and never acknowledges the end. A parked connection keeps its place for the move, unless
- * it is detached. */
+/* occupies_server reports whether leg l counts towards its server's maxconn: the leg is open or joining. It stops counting as
+ * soon as the server closes, because a vanished client might never acknowledge the FIN. A parked connection (one that waits
+ * to be moved to another server) keeps counting, unless it is detached. */
 static __always_inline bool occupies_server(const struct conn *c, int l)
 {
 	bool is_open = is_live(&c->leg[l]) && (!has_closed(&c->leg[l]) || c->hold == HOLD_PARKED);
@@ -167,8 +170,8 @@ static __always_inline bool occupies_service(const struct conn *c)
 	return occupies_server(c, LEG0) || occupies_server(c, LEG1) || (is_detached(c) && !c->sent.closed);
 }
 
-/* is_counted reports whether an entry's connection counts. A limit for FTP's data connections would block the sessions
- * that it has admitted. */
+/* is_counted reports whether a connection counts towards the limits. FTP data connections do not: at the limit, the sessions
+ * that are already admitted could not transfer anything. */
 static __always_inline bool is_counted(const struct entry *e, const struct globals *set)
 {
 	bool is_in_use = !is_reusable(e) && occupies_service(&e->conn);
@@ -176,7 +179,8 @@ static __always_inline bool is_counted(const struct entry *e, const struct globa
 	return is_in_use && e->ftp != FTP_DATA && !set->limits[e->service & (SERVICES - 1)].is_exempt;
 }
 
-/* find_charge finds for whom an entry must count if it is established, or else half-open. */
+/* find_charge computes the charge that an entry should have. is_established selects between the charge of an established
+ * connection and that of a half-open connection. */
 __noinline int find_charge(struct charge *charge, const struct entry *e, const struct globals *set, int is_established)
 {
 	if (!charge || !e || !set)
@@ -262,7 +266,8 @@ __noinline int set_charge(__u32 slot, struct charge *next, __u32 now)
 
 /* ---- limits ---- */
 
-/* service_refusal returns the limit that a service would exceed with `more` connections of a client (a hash), or DROP_NONE. */
+/* service_refusal checks whether a service can take `more` further connections from the client with this hash. It returns the
+ * drop reason of the limit that would be exceeded, or DROP_NONE. */
 __noinline int service_refusal(const struct globals *set, __u32 service, __u64 client, __u32 more)
 {
 	const struct load_table *all = all_loads();
@@ -291,7 +296,8 @@ static __always_inline bool overloads_server(const struct globals *set, const st
 
 #define RESERVED 0xff /* no outline: reserve_room() has charged the slot in advance */
 
-/* outline_of returns a number that changes when a step changes an entry's charge, unless it changes the server of a leg. */
+/* outline_of summarizes the state on which an entry's charge depends, so that settle_charge() can detect a change cheaply.
+ * The summary does not cover which server a leg leads to. */
 static __always_inline __u8 outline_of(const struct entry *e)
 {
 	__u8 places = occupies_server(&e->conn, LEG0) | occupies_server(&e->conn, LEG1) << 1 | occupies_service(&e->conn) << 2;

@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* With `serialize: true`, both servers get the requests of all clients in one order (docs/design/order.md).
+/* With `serialize: true`, both servers get the requests of all clients in the same order (docs/design/order.md).
  *
- * Only the connection that holds the service's token may send the servers new data. The data plane passes the packets of other
- * connections to the daemon, and shows in the token how far the servers have come with the holder's request. The daemon decides
- * when the turn ends, moves the token, and returns the next connection's packets (proxy/order). To the core, such a packet is
- * only late. */
+ * Each service has a token, and only the connection that holds it may send new data to the servers. The data plane diverts
+ * the packets of other connections to the daemon, and records in the token how far the servers have got with the holder's
+ * request. The daemon decides when the holder's turn ends, passes the token on, and reinjects the next connection's packets
+ * (proxy/order). The core sees these as ordinary delayed packets. */
 #ifndef ORDER_H
 #define ORDER_H
 
@@ -28,7 +28,8 @@ enum turn_state {
 	TURN_ANSWERED,       /* both have responded equally far to one short segment */
 };
 
-/* token.turn has three fields. They share a word so that the daemon cannot move the token while a packet of the holder passes. */
+/* token.turn packs the holder's slot, the turn's state and the end of the request into one word. A single compare-and-swap
+ * thus prevents the daemon from moving the token just while the data plane forwards a packet of the holder. */
 #define TURN_SLOT_BITS 24
 
 static __always_inline __u64 make_turn(__u32 slot, enum turn_state state, __u32 request_end)
@@ -75,7 +76,7 @@ static __always_inline bool needs_token(const struct entry *e, const struct step
 		return false; /* hold_back() removes the data */
 	if (!seq_after(end, common_ack(c)))
 		return false;
-	return s->origin == ORIGIN_RETURNED || is_acceptable_from_client(c, &s->in); /* the former has no ACK number yet */
+	return s->origin == ORIGIN_RETURNED || is_acceptable_from_client(c, &s->in); /* a returned segment has no ACK number */
 }
 
 /* may_seize reports whether a connection may take the token without the daemon. While the daemon is absent, waiting clients
@@ -125,8 +126,8 @@ __noinline int take_token(const struct work *w, const struct entry *e, struct to
 	return true;
 }
 
-/* may_lack_request reports whether a server may not have got the holder's data yet. If both servers have replied with the same
- * gap, the client has yet to fill that gap, in another turn. */
+/* may_lack_request reports whether the holder's data may still be on their way to a server. It returns false if both servers
+ * have acknowledged up to the same gap: the client must then retransmit, which takes another turn. */
 static __always_inline bool may_lack_request(const struct conn *c, __u32 request_end)
 {
 	const struct leg *a = &c->leg[LEG0], *b = &c->leg[LEG1];
@@ -180,8 +181,8 @@ static __always_inline void note_turn_response(struct __sk_buff *skb, const stru
 		bpf_skb_load_bytes(skb, payload_offset(&w->packet) + in->len - sizeof(t->tail), t->tail, sizeof(t->tail));
 }
 
-/* settle_token updates the token after a step of its holder, and wakes the daemon if the turn may be over. The step's tap must
- * have been sent, because the daemon asks the session. */
+/* settle_token updates the token after a step of its holder, and wakes the daemon if the turn may be over. Call it after
+ * send_tap(): the daemon consults the session's parser, which must have seen this step's data. */
 __noinline int settle_token(struct __sk_buff *skb, const struct work *w, const struct entry *e, struct token *t)
 {
 	if (!w || !e || !t)

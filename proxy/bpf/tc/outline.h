@@ -1,7 +1,9 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* The outline of an HTTP/1 message: where its head ends, and how long its body is (RFC 9112, 6.3). With it, the core
- * leaves bodies out of the taps. A wrong outline makes the daemon miss bytes, and the connection then cannot move. Or
- * it lets a server's FIN pass at once, as on a direct connection. */
+/* Finds the outline of an HTTP/1 message: where its head ends, and how long its body is (RFC 9112, 6.3). The core uses the
+ * outline to avoid copying bodies to the daemon.
+ *
+ * A wrong outline has one of two effects. The daemon misses bytes, so that the connection can no longer move to another
+ * server. Or a server's FIN is forwarded at once, as if there were no gateway. */
 #ifndef OUTLINE_H
 #define OUTLINE_H
 
@@ -34,7 +36,7 @@ static __always_inline __u64 text_at(const __u8 *text) { return *(const __u64 *)
 /* lower_at returns eight bytes with all letters in lower case. It changes no digit, colon, hyphen or space. */
 static __always_inline __u64 lower_at(const __u8 *text) { return text_at(text) | EACH_BYTE(' '); }
 
-/* line_length returns the number of bytes up to and including the first line feed of eight, or 0 if there is none. */
+/* line_length searches eight bytes for a line feed. It returns the length up to and including the first one, or 0. */
 static __always_inline __u32 line_length(__u64 text)
 {
 	__u64 others = text ^ EACH_BYTE('\n');

@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* Passes a client's packet on to the gateway that serves its shard (shard.h).
+/* With `spread: true`, forwards a client's packet to the gateway that serves the packet's shard (shard.h).
  *
- * Any gateway may get any packet for a shared address. If it does not serve the packet's shard, it replaces the destination by
- * the shard's address, and ARP or BGP does the rest. The receiver restores the shared address before anything else. It never
- * passes a packet on again, so nothing can circulate. An ICMP error goes the same way, by the packet that it quotes. */
+ * Routers may send a packet for a shared address to any gateway. A gateway that does not serve the shard rewrites the
+ * destination to the shard's own address, which ARP or BGP leads to the right gateway. That gateway first restores the shared
+ * address. It never forwards the packet a second time, so packets cannot loop. An ICMP error takes the same path; its shard
+ * is that of the quoted packet. */
 #ifndef PASS_H
 #define PASS_H
 
@@ -33,10 +34,10 @@ static __always_inline struct address arrived_at(const struct packet *p)
 	return p->ip_len == sizeof(p->ip4) ? mapped_ip4(p->ip4.daddr) : *(const struct address *)&p->ip6.daddr;
 }
 
-/* set_destination replaces that destination, and corrects the checksums (RFC 1624). It returns 0 if it has succeeded.
+/* set_destination rewrites the packet's destination address, and corrects the checksums (RFC 1624). It returns 0 on success.
  *
- * A device may have summed up the whole packet. In IPv4 the header's checksum makes up for the new address in that sum, and in
- * IPv6 the kernel must do that. */
+ * The device may have stored a checksum of the whole packet in the skb. In IPv4 that sum stays valid, because the new header
+ * checksum cancels out the new address. IPv6 has no header checksum, so the kernel must update the sum. */
 __noinline int set_destination(struct __sk_buff *skb, const struct packet *p, const struct address *address)
 {
 	if (!p || !address)
@@ -55,11 +56,12 @@ __noinline int set_destination(struct __sk_buff *skb, const struct packet *p, co
 	return bpf_skb_store_bytes(skb, p->link + __builtin_offsetof(struct iphdr, daddr), &to.word[3], 4, 0);
 }
 
-/* find_part returns the part of a client's packet, or NO_PART if the packet is for no service. `named` is the shard that was
- * chosen for the packet before, or ANY_SHARD.
+/* find_part returns the part (service and shard) of a client's packet, or NO_PART if the packet is for no service. `named` is
+ * the shard that was already chosen for the packet, or ANY_SHARD.
  *
- * A connection may be older than the list of shards, and another gateway may have another list, so both outrank the hash. But the
- * worker knows only the hash. */
+ * The shard of an existing connection takes precedence over the hash, because the list of shards may have changed since. So
+ * does `named`, because the forwarding gateway may have a different list. Services with termination ignore `named`, because
+ * the worker knows only the hash. */
 __noinline int find_part(const struct tuple *client, __u32 named, const struct globals *set)
 {
 	if (!client)
@@ -111,8 +113,8 @@ __noinline int pass_on(struct __sk_buff *skb, struct work *w)
 	return bpf_redirect_neigh(w->fib.ifindex, &next_hop, sizeof(next_hop), 0);
 }
 
-/* is_served_here reports whether this gateway serves a part. Without a daemon, nobody tells the data plane that the host has lost
- * the shard's address, by the end of its lifetime or by the guard. */
+/* is_served_here reports whether this gateway serves a part. While no daemon runs, the host can lose the shard's address
+ * without an update of `standby`: the address expires, or its guard removes it. So the routing table is checked too. */
 static __always_inline bool is_served_here(struct __sk_buff *skb, struct work *w, const struct globals *set, __u32 part)
 {
 	if (set->standby[masked(part, PARTS)])

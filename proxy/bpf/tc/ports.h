@@ -1,10 +1,12 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* The source addresses and ports of legs.
+/* Allocates the source addresses and ports of legs.
  *
- * Each source address has a bank of ports, and a server's pool lists the source addresses that lead to it. A port names the
- * slot that has taken it last, so a server's packet finds its connection. Nothing returns a port: it is free when that slot's
- * connection has ended or has other ports. The daemon makes the banks, and enters the connections of other gateways
- * (proxy/datapath/ports.go). Legs with the client's own port or a privileged one use no bank (open.h). */
+ * A bank is the array of ports of one source address. A pool lists the source addresses from which a server can be reached.
+ * Each port stores the slot that took it last, which is how a server's packet finds its connection. Ports are never released
+ * explicitly: a port is free once that slot's connection has ended or uses other ports.
+ *
+ * The daemon creates the banks, and enters the connections of other gateways (proxy/datapath/ports.go). Legs that use the
+ * client's own port or a privileged port need no bank (open.h). */
 #ifndef PORTS_H
 #define PORTS_H
 
@@ -107,8 +109,8 @@ static __always_inline void mark_port(struct bank *bank, __u64 place, bool is_es
 		__sync_fetch_and_add(&bank->established_count, -1);
 }
 
-/* note_ports records whether an established connection has the ports of an entry's legs, and its numbers for the next one.
- * The caller holds the entry's lock. */
+/* note_ports marks the ports of an entry's legs as established or not. It also saves the last sequence number and timestamp,
+ * which the port's next connection must exceed (start_conn). The caller holds the entry's lock. */
 __noinline int note_ports(__u32 slot, const struct entry *e, int is_established)
 {
 	if (!e)
@@ -129,8 +131,9 @@ __noinline int note_ports(__u32 slot, const struct entry *e, int is_established)
 	return 0;
 }
 
-/* can_take reports whether a search may take a port from its last owner, whose entry it has locked. A flood of SYNs must not
- * keep clients out, so a connection that has only just begun its handshake will do after a while. */
+/* can_take reports whether a port may be taken from the connection that uses it, whose entry the caller has locked. Only
+ * half-open connections lose their port: abandoned ones at once, and any after CANDIDATES tries, so that a SYN flood cannot
+ * lock clients out. */
 static __always_inline bool can_take(const struct port_search *search, const struct entry *owner, __u32 now)
 {
 	bool is_abandoned = !time_after(owner->seen_at + HANDSHAKE, now);
@@ -193,7 +196,7 @@ struct bank_visit {
 	struct bank *bank;
 };
 
-/* next_port is a step of next_bank(). It passes the established ports of a word, or tries one port. */
+/* next_port is the loop body of next_bank(). It skips a run of established ports in the bitmap, or tries one port. */
 static long next_port(__u32 i, struct bank_visit *visit)
 {
 	struct port_search *search = &visit->work->port_search;

@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* The data plane's part of the queues at maxconn. The daemon keeps the queues (proxy/queue).
+/* The data plane's side of the maxconn queues. The queues themselves are in the daemon (proxy/queue).
  *
- * The data plane drops a packet that meets the limit of a server or a service, and gives the daemon a copy. While a service has a
- * queue, it does the same with each new SYN, and reports each connection that takes or leaves a place. The daemon offers a copy
- * again when there is room, or has it refused. Without a daemon only the drop remains, and the clients retransmit. */
+ * When a server or service is at its limit, the data plane drops the client's packet and sends the daemon a copy, called a
+ * waiter. While the service has a queue, each new SYN is treated the same way, so that it cannot overtake. The data plane
+ * then also reports each connection that takes or frees a place. The daemon returns the copy as an offer: to be served when
+ * there is room, or to be refused. Without a daemon, packets are only dropped, and clients retransmit. */
 #ifndef QUEUE_H
 #define QUEUE_H
 
@@ -42,8 +43,8 @@ static __always_inline void describe_syn(struct work *w)
 	waiter->is_half_open = false;
 }
 
-/* describe_ack prepares send_waiter() for a packet that would have completed a handshake. It returns false unless the packet is the
- * first of a client that has got the SYN-ACK. The caller holds the entry's lock. */
+/* describe_ack prepares send_waiter() for a packet that would have completed a handshake. It returns true only if the packet
+ * has exactly the sequence and ACK numbers that follow the SYN-ACK. The caller holds the entry's lock. */
 __noinline int describe_ack(struct work *w, const struct entry *e)
 {
 	if (!w || !e || w->from != CLIENT)
@@ -58,8 +59,9 @@ __noinline int describe_ack(struct work *w, const struct entry *e)
 	return w->step.in.seq == e->conn.client.iss + 1 && w->step.in.ack == e->conn.sent.iss + 1;
 }
 
-/* send_waiter sends the daemon the packet, starting at the IP header. If no daemon runs, the next one reads it. A flood of SYNs
- * leaves room for other events. The daemon computes a new checksum, so the packet must not be damaged. */
+/* send_waiter sends the daemon a copy of the packet, starting at the IP header. If no daemon runs, the next daemon reads it.
+ * Waiters may fill only an eighth of the ring buffer, so that a SYN flood cannot crowd out other events. Damaged packets are
+ * skipped, because the daemon would give them a valid checksum. */
 __noinline int send_waiter(struct __sk_buff *skb, const struct work *w)
 {
 	__u32 zero = 0;
@@ -85,7 +87,7 @@ __noinline int send_waiter(struct __sk_buff *skb, const struct work *w)
 	return 0;
 }
 
-/* send_settled reports that the client whose packets have a tuple does not wait, and that there may be room. */
+/* send_settled tells the daemon that the client with this tuple no longer waits, and that a place may have become free. */
 __noinline int send_settled(__u32 service, const struct tuple *tuple)
 {
 	if (!tuple)
@@ -112,7 +114,8 @@ static __always_inline void note_settled(struct work *w, const struct entry *e, 
 	send_settled(e->service, &w->syn.tuple);
 }
 
-/* inform_queue follows a packet that no connection has taken. The daemon gets an answer to each offer. */
+/* inform_queue runs after a packet that no connection has accepted. It sends the packet to the queue if the client must wait.
+ * Otherwise it reports an offer as settled, because the daemon expects an answer to each offer. */
 static __always_inline void inform_queue(struct __sk_buff *skb, const struct work *w)
 {
 	if (w->waits)

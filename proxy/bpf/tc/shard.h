@@ -12,7 +12,7 @@
 
 struct spread {
 	struct shard shard[SHARDS];
-	__u8 bucket[BUCKETS]; /* the number of each one's shard */
+	__u8 bucket[BUCKETS]; /* the shard's number for each value of the hash */
 	__u32 shards;
 };
 
@@ -41,8 +41,9 @@ static __always_inline __u32 bucket_of(const struct tuple *client)
 	return masked(hash_mix(hash + bpf_ntohs(client->sport)), BUCKETS);
 }
 
-/* choose_shard returns the shard of a client's new connection to a service that spreads. A client on this host has the shared
- * address as its source, so no other gateway could answer it. It gets the first shard that this one serves. */
+/* choose_shard returns the shard of a new connection to a service that spreads. The hash decides, except for a client on this
+ * host: its source is the shared address, so another gateway's replies would never reach it. Such a client gets the first
+ * shard that this gateway serves. */
 __noinline int choose_shard(const struct tuple *client, __u32 service, const struct globals *set)
 {
 	const struct spread *spread = client ? spread_at(&client->dst) : 0;
@@ -75,7 +76,8 @@ static __always_inline const struct source *source_like(const struct shard *shar
 	return &shard->source[masked(!is_ip4(address), 2)];
 }
 
-/* home_source returns where a new connection's leg to a server comes from, or null if the server's own fields say that. */
+/* home_source returns the shard's source address for a new leg to a server. It returns null if server->source and
+ * server->pool apply instead. */
 static __always_inline const struct source *home_source(const struct work *w, const struct service *service,
                                                         const struct server *server)
 {

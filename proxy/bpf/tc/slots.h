@@ -29,7 +29,8 @@ struct {
 	__type(value, struct slot_bits);
 } bitmaps SEC(".maps");
 
-/* The second level, with which nobody must read all words. Bit n belongs to the struct slot_bits at WORD_SLOTS * index + n. */
+/* A second level of bitmaps, which lets a search skip whole words. Bit n summarizes the struct slot_bits at WORD_SLOTS *
+ * index + n. */
 struct summary {
 	__u64 full;             /* a search has found all its slots established or foreign, and that is still so */
 	__u64 touched, changed; /* it may have such bits */
@@ -114,7 +115,7 @@ static __always_inline bool skip_slots(struct search *search, __u32 count)
 	return false;
 }
 
-/* available_slots returns the bits of a slot's word that are neither established nor foreign. */
+/* available_slots returns the slots of this slot's bitmap word that are neither established nor reserved for other gateways. */
 static __always_inline __u64 available_slots(__u32 slot, const struct slot_bits *bits, const struct globals *set)
 {
 	__u32 share = slot / WORD_SLOTS % (set->shares ?: 1);
@@ -133,8 +134,8 @@ static __always_inline __u64 slots_of_share(__u32 slot, __u32 share, const struc
 	return distance < WORD_SLOTS ? set->first_share << distance : 0;
 }
 
-/* taken_slots returns how many slots a search can skip from this one on, because they are established, foreign or of another
- * share. It marks a full word. */
+/* taken_slots returns how many slots a search can skip, starting at `slot`, because they are established or reserved for
+ * another gateway or shard. If the whole word is unavailable, it sets the word's bit in summary->full. */
 __noinline int taken_slots(__u32 slot, __u32 share)
 {
 	__u32 zero = 0, place = slot % WORD_SLOTS, word = slot / WORD_SLOTS % WORD_SLOTS;
@@ -190,8 +191,8 @@ __noinline int visit_slot(struct search *search)
 
 static long next_visit(__u32 i, struct search **search) { return !!visit_slot(*search); }
 
-/* take_slot returns a locked entry for a new connection, and sets w->slot. It uses the slots in turn, so that a closed
- * connection keeps its entry for long. If it returns null, w->refusal is the reason. */
+/* take_slot returns a locked entry for a new connection, and sets w->slot. It allocates slots round robin, so that a closed
+ * connection's entry survives as long as possible. If it returns null, w->refusal is the reason. */
 static __always_inline struct entry *take_slot(struct work *w, struct globals *set)
 {
 	struct search *search = &w->search;

@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* Services with tls, ssh or accept_proxy. The worker terminates their clients' TCP and any encryption, so the data
- * plane lets these packets pass.
+/* Services with tls, ssh or accept_proxy. The worker process terminates the clients' TCP and any encryption, so the data
+ * plane leaves the clients' packets to the host's network stack.
  *
- * The data plane's client is then the worker. It writes a ticket and connects to the door on lo (proxy/front/ticket). The ticket
- * names the service and the caller, which is the real client's connection. If the servers need encryption too, the legs
- * lead back to the worker, which stands in for each server at an address on lo. */
+ * The worker then acts as the data plane's client. It writes a ticket into shared memory, and connects to the door, a fixed
+ * address on lo (proxy/front/ticket). The ticket names the service and the caller, which is the real client's connection. If
+ * the servers need encryption too, each leg leads back to the worker, at a stand-in: an address on lo that represents one
+ * server. */
 #ifndef TERMINATION_H
 #define TERMINATION_H
 

@@ -9,9 +9,10 @@ import (
 	"sttcp/proxy/conn"
 )
 
-// This file finds the clients that must be told of a takeover.
+// This file finds the clients that the gateway must notify after a takeover.
 
-// callers are the clients of other gateways' workers. Their TCP connections end with these gateways.
+// callers tracks the clients whose TCP connections are terminated by another gateway's worker, as with TLS. Such connections
+// do not survive that gateway.
 type callers struct {
 	mu     sync.Mutex
 	bySlot map[uint32]caller
@@ -25,7 +26,7 @@ type caller struct {
 // hasCallerHere reports whether the connection serves a client of this gateway's worker.
 func (e *planeEntry) hasCallerHere() bool { return e.HasTermination() && e.IsLive() && !e.isOrphan() }
 
-// note follows another gateway's record of a slot.
+// note adds or removes a slot's caller, according to a record from another gateway.
 func (c *callers) note(slot uint32, record *planeEntry, hasCaller bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -52,7 +52,8 @@ func (r *relay) sendFrame(f *conn.RawCommandFrame) error {
 	return nil
 }
 
-// Release passes payload to the data plane, which forwards it if it is the client's next, or repeats earlier bytes.
+// Release returns response bytes that the daemon has held to the data plane. The data plane forwards them if they are the
+// next bytes that the client expects, or a retransmission.
 func (d *Datapath) Release(id conn.ID, r conn.Release) error {
 	segment := injected{conn.Segment{Seq: r.Seq, Data: r.Data}, conn.Header{Urgent: r.Urgent}}
 	if err := d.inject(id, conn.OriginReleased, r.Leg, segment); err != nil {
@@ -67,8 +68,8 @@ type injected struct {
 	conn.Header
 }
 
-// inject passes the data plane a segment as if an end of the connection had sent it. The kernel cuts it to size and computes
-// the checksums.
+// inject passes a segment to the data plane as if the given end of the connection had sent it. The kernel splits the segment
+// to fit the MSS, and computes the checksums.
 func (d *Datapath) inject(id conn.ID, origin conn.Origin, end int, segment injected) error {
 	e := d.table.entries[id.Slot].read()
 	if e.Generation != id.Generation {

@@ -7,14 +7,15 @@ import (
 	"sttcp/proxy/conn"
 )
 
-// conflicts lists the connections of other gateways that this one lacks, because one of its own had the slot. That happens after the
-// number of shards has changed: an older connection then lies in another gateway's share, which may have no record of it.
+// conflicts lists the replicated connections that this gateway could not store, because a connection of its own occupied the
+// slot. That can happen after the number of shards has changed: an older connection's slot may now be assigned to a gateway
+// that has no record of the connection, and therefore reuses the slot.
 type conflicts struct {
 	mu     sync.Mutex
 	bySlot map[uint32]conn.Part
 }
 
-// note records whether the latest record of a slot had an open connection that was left out.
+// note records whether the latest replicated connection for a slot had to be left out of the table.
 func (c *conflicts) note(slot uint32, part conn.Part, isLeftOut bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -32,8 +33,8 @@ func (c *conflicts) dropPart(part conn.Part) {
 	maps.DeleteFunc(c.bySlot, func(_ uint32, each conn.Part) bool { return each == part })
 }
 
-// Conflicts returns, by the ID of the service, how many connections of other gateways this one could not take over, because it has
-// used their slots itself.
+// Conflicts returns, by service ID, the number of other gateways' connections that this gateway could not take over, because
+// its own connections occupied their slots.
 func (d *Datapath) Conflicts() map[uint16]int {
 	c := &d.replication.conflicts
 	c.mu.Lock()

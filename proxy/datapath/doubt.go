@@ -7,20 +7,23 @@ import (
 	"sttcp/proxy/conn"
 )
 
-// A machine that loses power sends no FIN and no RST, so an idle leg looks the same before and after. A leg counts only if it
-// has been heard since its server was last doubted, and Maintain probes the others until they answer.
+// A server that loses power sends neither FIN nor RST, so its idle legs still look healthy after it has rebooted. When a
+// restart is suspected (see Doubt), a leg therefore counts only once the server has sent a packet on it. Maintain probes the
+// silent legs until they answer.
 
 const (
-	// clockTick is the longest step of the data plane's clock. A reply within the tick of the doubt could be an older packet.
+	// clockTick is the worst resolution of the data plane's clock. Probes wait that long after Doubt, because a reply within
+	// the same tick could not be told from an older packet.
 	clockTick = 10 * time.Millisecond
 	// The pause between two probes of a leg doubles between these limits. Linux answers only one probe in 500 ms.
 	firstProbePause, lastProbePause = 520 * time.Millisecond, time.Minute
-	// unwatchedFor is the absence of a daemon in which a server can have been restarted unnoticed.
+	// If no daemon has run for unwatchedFor, a server may have restarted unnoticed.
 	unwatchedFor = 10 * time.Second
 )
 
-// Doubt records that a server may have lost its connections. Its legs are conn.Leg.Unheard until they answer, and a
-// connection does not leave a drained server for such a leg. The doubt survives the daemon.
+// Doubt records that some servers may have restarted and lost their connections. Their legs are marked conn.Leg.Unheard until
+// they answer a probe. Until then, no connection switches from a drained server to such a leg. The mark survives a restart of
+// the daemon.
 func (d *Datapath) Doubt(servers ...uint16) {
 	now := max(planeClock(), 1)
 	for _, id := range servers {

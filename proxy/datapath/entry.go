@@ -7,7 +7,7 @@ import (
 	"sttcp/proxy/conn"
 )
 
-// planeEntry is an entry of the connection table, with what only this package does to one.
+// planeEntry is an entry of the connection table. It adds the methods that only this package needs.
 type planeEntry struct{ conn.RawEntry }
 
 // wasInSync reports whether the server of leg l was meant to get all data, like was_in_sync in conn.h.
@@ -42,8 +42,8 @@ func (e *planeEntry) lock() {
 	}
 }
 
-// read returns a consistent copy of an entry: two equal ones, between which the entry was not locked. It does not
-// take the lock, because the connection would stop if the daemon were suspended or killed meanwhile.
+// read returns a consistent copy of an entry. It retries until two reads are equal and the entry was unlocked between them.
+// It does not take the lock, because the connection would stall if the daemon were suspended or killed while holding it.
 func (e *planeEntry) read() planeEntry {
 	for {
 		first := *e

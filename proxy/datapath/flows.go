@@ -41,7 +41,7 @@ func flowBucketsFor(slots uint32) uint32 {
 	return 2*uint32(len(planeEntry{}.End))*slots/uint32(bucketCells) + 1
 }
 
-// flowTable leads from the tuple of a packet to its flow. The data plane uses the same memory at the same time.
+// flowTable maps a packet's addresses and ports to its connection. The data plane uses the same memory concurrently.
 type flowTable struct {
 	buckets []planeFlowBucket
 	key     flowKey
@@ -109,7 +109,8 @@ func (t *flowTable) remove(slot uint32, e *planeEntry) {
 	}
 }
 
-// fillFlows adds the flows of all entries to a new map. Live connections come last, because closed ones can have their tuples.
+// fillFlows adds the flows of all entries to a new map. It adds live connections last, so that they replace closed
+// connections with the same tuple.
 func fillFlows(flows, entries *ebpf.Map, key flowKey) error {
 	return withValues(entries, func(entries []planeEntry) error {
 		return withValues(flows, func(buckets []planeFlowBucket) error {

@@ -9,9 +9,9 @@ import (
 	"sttcp/takeover/replica"
 )
 
-// history contains when a service last showed a difference between its servers' responses, and when a mask last moved
-// a leg's numbers. After a takeover it decides whether backups still count (recover_proof in proof.h), so the other
-// gateways must know it. The times are in milliseconds; 0: never.
+// history records when a service's servers last responded differently, and when masked text last shifted a leg's sequence
+// numbers. It is replicated, because after a takeover it decides whether the backups can be trusted (recover_proof in
+// proof.h). The times are in milliseconds; 0 means never.
 type history struct{ differed, shifted uint32 }
 
 // historyEvery is the shortest time between two records of a service that goes on showing differences.
@@ -22,7 +22,8 @@ func (s *Service) address() netip.AddrPort {
 	return netip.AddrPortFrom(s.Destinations[0], s.ports()[0].First)
 }
 
-// addHistories adds records for the services that this gateway serves: for all, or for those with news.
+// addHistories adds the histories of the services that this gateway serves to a batch. Unless all is set, it adds only those
+// that have changed since they were last sent.
 func (r *Replication) addHistories(b *batch, all bool) {
 	d := r.d
 	d.services.mu.Lock()
@@ -71,7 +72,7 @@ func (r *Replication) applyHistory(record *replica.History, now uint32) {
 	told := r.told[s.ID]
 	keepLatest := func(at, told *uint32, age uint32) {
 		if own := atomic.LoadUint32(at); age != 0 && (own == 0 || age < ageOf(now, own)) {
-			*told = (now - age) | 1 // it is no news for the others
+			*told = (now - age) | 1 // do not send it back to the other gateways
 			atomic.StoreUint32(at, *told)
 		}
 	}

@@ -7,15 +7,15 @@ import (
 	"sttcp/proxy/front/ticket"
 )
 
-// Wiring is a connection with the sequence numbers by which its legs' packets on the wire can be read.
+// Wiring is a connection with the offsets that are needed to interpret the sequence numbers in captured packets of its legs.
 type Wiring struct {
 	conn.Conn
 	IsFTPData    bool
 	HasDiffered  bool   // a verdict has found a difference since the last boundary, so the streams may have other lengths
 	HasJoined    bool   // a leg is younger than the connection
 	FirstRequest uint32 // the client's number of its first byte
-	// For each of Legs: a client's byte has its number + ToServer on the wire, and the client sees a server's byte at
-	// its number + FromServer.
+	// Offsets for each of Legs. Adding ToServer translates the client's sequence numbers into those that the server sees.
+	// Adding FromServer translates the server's sequence numbers into those that the client sees.
 	ToServer, FromServer [2]uint32
 }
 

@@ -57,8 +57,8 @@ func recountAll(objs *planeObjects) error {
 	return nil
 }
 
-// keepCountsTogether removes the maps of load.h from the former and the reused ones, unless all can be reused. They refer
-// to each other and to the table's size, so an upgrade does not convert them, but counts anew.
+// keepCountsTogether ensures that the three maps of load.h are reused either all or not at all. They refer to each other and
+// to the table's size, so an upgrade cannot convert them one by one. It discards them, and recounts the connections.
 func keepCountsTogether(former, reused map[string]*ebpf.Map) {
 	names := []string{planeMapLoads, planeMapCharges, planeMapClients}
 	if !slices.ContainsFunc(names, func(name string) bool { return reused[name] == nil }) {

@@ -27,7 +27,8 @@ func (t turn) slot() uint32          { return uint32(t) & (1<<turnSlotBits - 1) 
 func (t turn) state() conn.TurnState { return conn.TurnState(uint32(t) >> turnSlotBits) }
 func (t turn) requestEnd() uint32    { return uint32(t >> 32) }
 
-// tokens joins the queues of serialized services to the data plane (order.h). The caller holds the lock of the eventReader.
+// tokens connects the queues of services with `serialize: true` to the data plane (order.h). Callers hold the lock of the
+// eventReader.
 type tokens struct {
 	table    *table
 	services *serviceBook
@@ -56,8 +57,8 @@ func (all *tokens) add(service uint16, early conn.Early) {
 	q.Add(order.Packet{Early: early, Client: client.Addr(), Since: all.now})
 }
 
-// beginBatch must precede the events before each call of serve. A turn times out only if these events show that nothing has
-// happened until now, however late the daemon is afterwards.
+// beginBatch reads the clock for the next call of serve. Call it before reading the events. Timeouts are judged by this time,
+// so a delay in the daemon cannot time out a turn whose progress is still unread in the ring buffer.
 func (all *tokens) beginBatch() {
 	if len(all.byService) > 0 { // the clock costs a system call
 		all.now = exactClock()
@@ -97,7 +98,7 @@ func (all *tokens) serveQueue(service uint16, q *order.Queue, h Handler) time.Du
 // holder describes the connection that has a turn.
 func (all *tokens) holder(token *planeToken, current turn, h Handler) order.Holder {
 	if token.Timeout == 0 || int(current.slot()) >= len(all.table.entries) {
-		return order.Holder{} // a reload has switched the key off, or has made the table smaller
+		return order.Holder{} // a reload has switched serialize off, or has shrunk the table
 	}
 	e := &all.table.entries[current.slot()]
 	if !e.IsLive() {
@@ -116,7 +117,8 @@ func (all *tokens) holder(token *planeToken, current turn, h Handler) order.Hold
 	return holder
 }
 
-// grant moves a token and returns the packets of its new holder, unless the current turn has changed since the decision.
+// grant passes the token on, and reinjects the new holder's queued packets. It gives up if the data plane has changed the
+// turn since the decision.
 func (all *tokens) grant(token *planeToken, current turn, q *order.Queue, d order.Decision) {
 	now := exactClock()
 	atomic.StoreUint64(&token.ActiveAt, uint64(now))
@@ -137,8 +139,8 @@ func (all *tokens) grant(token *planeToken, current turn, q *order.Queue, d orde
 	}
 }
 
-// probe makes a connection's servers acknowledge now. It sends a keep-alive with one old byte (RFC 1122, 4.2.3.6), because
-// Linux answers only two a second of those without.
+// probe makes a connection's servers send their delayed ACKs now. Its keep-alive contains one old byte (RFC 1122, 4.2.3.6),
+// because Linux answers only two empty keep-alives a second.
 func (all *tokens) probe(id conn.ID) {
 	e := all.table.entries[id.Slot].read()
 	if e.Progress().IsUnsure {
@@ -160,7 +162,8 @@ func (all *tokens) leave() error {
 	return stashQueues(all.pins, earlyMap, packets)
 }
 
-// inherit takes over the packets that the former daemon has left. A daemon that has crashed leaves only the mark in the token.
+// inherit takes over the packets that the previous daemon has stashed. After a crash there are no packets, but HasQueue may
+// still be set. Such a service gets an empty queue, so that serve clears the flag.
 func (all *tokens) inherit() error {
 	for service := range maxID + 1 {
 		if atomic.LoadUint32(&all.table.token(service).HasQueue) != 0 {

@@ -116,7 +116,7 @@ func closeMaps(all map[string]*ebpf.Map) {
 	}
 }
 
-// prepare pins the new maps, and their description last. From then on finish makes them the current ones.
+// prepare pins the new maps under temporary names. It pins the description last, as a commit marker for finish.
 func (pins pinStore) prepare(all *planeMaps, have map[string]*ebpf.Map, now description) error {
 	for name, m := range pinned(all) {
 		if have[name] != nil {
@@ -144,7 +144,8 @@ func (pins pinStore) prepare(all *planeMaps, have map[string]*ebpf.Map, now desc
 	return m.Pin(pins.nextPin(descriptionMap))
 }
 
-// finish completes what prepare has begun, also in a daemon that was killed. It removes an incomplete set.
+// finish renames the pins that prepare has created, even if that was in a daemon that was then killed. If the description is
+// missing, the set is incomplete, and finish removes it instead.
 func (pins pinStore) finish() error {
 	_, incomplete := os.Stat(pins.nextPin(descriptionMap))
 	finish := func(name string) (err error) {

@@ -26,7 +26,7 @@ const (
 	bankPorts = uint32(planeConstantC_BANK_PORTS)
 	// A bank that no pool lists stays for bankKeptFor after its last established connection, for handshakes and closes.
 	bankKeptFor = time.Minute
-	// needPrecision is how much older than the last need a bank's neededAt may be.
+	// needPrecision is the shortest interval between two updates of a bank's neededAt.
 	needPrecision = 5 * time.Second
 )
 
@@ -34,8 +34,8 @@ const (
 type bank struct {
 	*planeBank // memory shared with the data plane
 
-	// neededAt is when a pool has last listed it, or an established connection has had one of its ports. The next daemon
-	// finds it as the pin's time of modification.
+	// neededAt is the last time at which the bank was in a pool or had an established connection. It is saved for the next
+	// daemon as the pin's modification time.
 	neededAt time.Time
 	newestAt uint32 // ms; when the newest connection of another gateway began; 0: there was none
 }
@@ -126,7 +126,8 @@ func viewBank(m *ebpf.Map, neededAt time.Time) (*bank, error) {
 	return &bank{planeBank: &shared[0], neededAt: neededAt}, nil
 }
 
-// addBanks makes the missing banks of some addresses. The kernel waits for all processors each time, so they wait together.
+// addBanks creates the missing banks of some addresses. It does so concurrently, because the kernel waits for all CPUs at
+// each insertion.
 func (book *portBook) addBanks(addresses []netip.Addr) error {
 	book.mu.Lock()
 	defer book.mu.Unlock()
@@ -242,7 +243,7 @@ func (book *portBook) addPools(services map[uint16]Service) (map[uint32]planePoo
 	return added, nil
 }
 
-// freeShare returns which part of the fullest pool's ports has no established connection, from 0 to 1.
+// freeShare returns the fraction of ports without an established connection, in the fullest pool.
 func (book *portBook) freeShare() float64 {
 	book.mu.Lock()
 	defer book.mu.Unlock()
@@ -284,7 +285,8 @@ func (p legPort) mark(isEstablished bool) {
 	}
 }
 
-// sourceMode returns the mode that a connection's addresses show. Its service may have another one by now.
+// sourceMode infers a connection's source mode from its addresses. The service's setting may have changed since the
+// connection was opened.
 func (e *planeEntry) sourceMode() SourceMode {
 	from, _ := e.CallerAddrs()
 	for l := range e.Server {
@@ -327,8 +329,8 @@ func (book *portBook) addBanksOf(e *planeEntry) error {
 	return book.addBanks(addresses)
 }
 
-// otherUser returns the connection in another slot that has not ended and has a port, or nil. It does not wait for that
-// entry's lock, because the caller may hold another one.
+// otherUser returns the live connection that uses port p in a different slot, or nil. It reads that entry without locking it,
+// because the caller may hold another entry's lock.
 func (book *portBook) otherUser(p legPort, slot uint32) *planeEntry {
 	owner := atomic.LoadUint32(p.owner()) - 1
 	if owner == slot || int(owner) >= len(book.entries) {
@@ -340,8 +342,8 @@ func (book *portBook) otherUser(p legPort, slot uint32) *planeEntry {
 	return nil
 }
 
-// claim makes the ports of a connection lead to its slot, and stores its numbers for the next one. Records can overtake
-// each other, so one that has ended leaves a port to a connection that has not.
+// claim assigns a connection's ports to its slot, and saves the last sequence number and timestamp for each port's next user.
+// Replicated records can arrive out of order, so a closed connection never takes a port from a live connection.
 func (book *portBook) claim(slot uint32, e *planeEntry) {
 	for _, p := range book.portsOf(e) {
 		if !e.IsLive() && book.otherUser(p, slot) != nil {
@@ -364,8 +366,9 @@ func (book *portBook) free(slot uint32, e *planeEntry) {
 	}
 }
 
-// avoidAfter keeps the data plane's search for a free port half a bank away from those of another gateway's newest
-// connection. If that gateway fails, the servers may have connections at the following ports of which this one has not heard.
+// avoidAfter moves the search for a free port half a bank away from the port of another gateway's newest connection. If that
+// gateway fails, it may have used the following ports for connections that it never replicated, and that the servers still
+// have.
 func (book *portBook) avoidAfter(e *planeEntry) {
 	ports := book.portsOf(e)
 	book.mu.Lock()

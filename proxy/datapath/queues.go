@@ -11,14 +11,14 @@ import (
 )
 
 const (
-	// queueEvery is the interval at which the daemon looks at the queues without an event: for timeouts, and for room that
-	// a server's return has made.
+	// queueEvery is the interval at which the daemon polls the queues. No event announces a timeout, or the room that a
+	// recovered server adds.
 	queueEvery = 10 * time.Millisecond
 	// waitersMap is the stash in which a daemon leaves its queues to the next one.
 	waitersMap = "waiters"
 )
 
-// queues joins the queues of all services to the data plane (queue.h). The caller holds the lock of the eventReader.
+// queues connects the maxconn queues of all services to the data plane (queue.h). Callers hold the lock of the eventReader.
 type queues struct {
 	table    *table
 	services *serviceBook

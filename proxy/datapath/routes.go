@@ -7,7 +7,7 @@ import (
 	"sttcp/proxy/conn"
 )
 
-// Route is what the data plane cannot find out about destinations by its own lookups in the routing table.
+// Route contains the facts about a destination that the data plane's own route lookup does not return.
 type Route struct {
 	MTU     uint16 // bytes; that of the route itself, which the kernel applies only to its own sockets; 0: none
 	IsLocal bool   // this host has the address

@@ -66,13 +66,14 @@ func (book *serviceBook) shardOf(s *Service, e *planeEntry) (number uint8, isKno
 	return 0, false
 }
 
-// unknownShard returns the number for the connections of shards that only other gateways have, because they were reloaded first.
-// This gateway never serves them, but must not use their slots. There is none if no shard can be added.
+// unknownShard returns a placeholder number for shards that other gateways already have, because they were reloaded first.
+// This gateway never serves those shards' connections, but stores them so that it does not reuse their slots. exists is false
+// if the service cannot get another shard.
 func (s *Service) unknownShard() (number uint8, exists bool) {
 	return uint8(len(s.Shards)), len(s.Shards) > 0 && len(s.Shards) < configs.MaxShards
 }
 
-// inShard returns a server as the connections of a shard reach it, like home_source in shard.h.
+// inShard returns a copy of a server with the source address that a shard uses for it, like home_source in shard.h.
 func (s *Service) inShard(server Server, number uint8) Server {
 	if int(number) < len(s.Shards) && s.Termination != conn.TerminationStandIns {
 		server.Source = s.Shards[number].AddressLike(server.Address)
@@ -182,8 +183,9 @@ func (book *serviceBook) spreadOf(s *Service) planeSpread {
 	return spread
 }
 
-// renumberShards follows an edit of the list of shards. The data plane recovers the connections that it concerns
-// as after a takeover. Legs to stand-ins show no shard; the worker ends those connections. The caller holds mu.
+// renumberShards updates the shard numbers of open connections after the list of shards has changed. The data plane recovers
+// each renumbered connection as after a takeover. Connections to stand-ins are skipped, because their source address
+// identifies no shard; the worker closes them. The caller holds mu.
 func (book *serviceBook) renumberShards() {
 	for slot := range book.table.entries {
 		e := &book.table.entries[slot]

@@ -22,9 +22,9 @@ func sizesFor(slots uint32) map[string]uint32 {
 	}
 }
 
-// nextSize returns the number of slots with which a table continues. It grows at once. It shrinks in two steps, because
-// a connection keeps its slot: first the data plane opens connections only in the wanted slots, and a later Open frees the others
-// if they are unused.
+// nextSize returns the table's size after this Open. The table grows at once. It shrinks in two steps, because a connection
+// cannot change its slot: first the data plane stops opening connections in the excess slots, and a later Open frees these
+// slots if they are unused.
 func nextSize(former *ebpf.Map, wanted uint32, was *description, now layout) (size uint32, err error) {
 	size = former.MaxEntries()
 	if wanted >= size {
@@ -65,8 +65,8 @@ func valuesIn[T any](b []byte) []T {
 	return unsafe.Slice((*T)(unsafe.Pointer(unsafe.SliceData(b))), uintptr(len(b))/unsafe.Sizeof(*new(T)))
 }
 
-// outsideHeap returns n values that remain until the daemon ends. T must contain no pointer. On the heap, a large array
-// would let several times its size in garbage pile up.
+// outsideHeap allocates n values outside the Go heap, and never frees them. T must contain no pointer. The garbage
+// collector's threshold grows with the live heap, so a large array there would let several times its size in garbage pile up.
 func outsideHeap[T any](n int) []T {
 	size := n * int(unsafe.Sizeof(*new(T)))
 	if size < os.Getpagesize() {

@@ -12,15 +12,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The stash is a pinned array in which a daemon leaves batches for the next one. They contain passwords, so they must
-// not reach a disk: the kernel never swaps a map's memory. Each batch follows its length, and the length 0 ends them.
+// The stash is a pinned eBPF array in which a daemon leaves batches of data for the next daemon. The batches contain
+// passwords and must not reach a disk, and the kernel never swaps a map out. Each batch is prefixed by its length; the length
+// 0 marks the end.
 const (
 	stashMap    = "stash"
 	stashPage   = 4096 // bytes in a value of the array
 	stashLength = 4    // bytes of a batch's length
 )
 
-// Stash leaves batches, none of them empty, for Unstash in the next daemon. Remove removes them.
+// Stash saves batches for the next daemon, which reads them with Unstash. No batch may be empty. Remove deletes the stash.
 func (d *Datapath) Stash(batches [][]byte) error {
 	if len(batches) == 0 {
 		return nil

@@ -46,7 +46,7 @@ func (d *Datapath) IsSettled(service uint16) bool {
 	return d.table.globals.Frozen[service&maxID] != 0 && d.table.globals.Unsettled[service&maxID] == 0
 }
 
-// setStateful makes the open connections of a service follow a change of its key stateful.
+// setStateful applies a change of the setting `stateful` to a service's open connections.
 func (t *table) setStateful(service uint16, isStateful bool) {
 	for slot := range t.entries {
 		if e := &t.entries[slot]; e.Service == service && e.IsLive() {
@@ -59,8 +59,9 @@ func (t *table) setStateful(service uint16, isStateful bool) {
 	}
 }
 
-// SetGate opens the gate of a stateful service, because its backup is marked as diverged on disk, or closes it again. The
-// setting survives the daemon. It returns the former one.
+// SetGate opens or closes the gate of a stateful service, and returns the previous setting. While the gate is open, responses
+// do not wait for the backup. Open it once the backup is marked as diverged on disk. The setting survives a restart of the
+// daemon.
 func (d *Datapath) SetGate(service uint16, open bool) (wasOpen bool) {
 	c := &d.table.globals.Comparison[service&maxID]
 	wasOpen = c.GateOpen != 0
@@ -71,9 +72,9 @@ func (d *Datapath) SetGate(service uint16, open bool) (wasOpen bool) {
 // Table returns the name of the connection table, which is unique among all tables on all hosts.
 func (d *Datapath) Table() string { return d.name }
 
-// Missed returns the number of closed connections on which a stateful server has not acknowledged data of the
-// client that the other server has. settling is the number of connections that have ended less than a second
-// ago and may still become such ones. The data plane also counts while no daemon runs.
+// Missed returns the number of closed connections on which a stateful server has missed client data: the other server has
+// acknowledged the data, and this server has not. settling counts the connections that closed less than a second ago, for
+// which the outcome is still open. The data plane also counts while no daemon runs.
 func (d *Datapath) Missed(server uint16) (missed, settling int) {
 	if server > maxServerID {
 		return 0, 0
@@ -86,7 +87,7 @@ func (d *Datapath) Missed(server uint16) (missed, settling int) {
 			settling++
 		}
 	})
-	return missed + int(atomic.LoadUint32(&d.table.globals.Missed[server])), settling // last, because entries move there
+	return missed + int(atomic.LoadUint32(&d.table.globals.Missed[server])), settling // read last: reused slots add to it
 }
 
 // ClearMissed resets the number of missed connections that Missed returns for a server.
@@ -111,7 +112,7 @@ func (d *Datapath) dropEnded(server uint16) {
 	atomic.StoreUint32(&d.table.globals.Missed[server], 0)
 }
 
-// evictEnded records that the server of a closed connection's leg was not meant to get all data.
+// evictEnded marks a leg of a closed connection as evicted, so that Missed ignores it.
 func (t *table) evictEnded(id conn.ID, leg int) {
 	e := &t.entries[id.Slot]
 	e.lock()

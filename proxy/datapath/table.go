@@ -77,8 +77,8 @@ func (t *table) noteWritten(slot uint32) {
 // serves reports whether this gateway is the active one for a part.
 func (t *table) serves(part conn.Part) bool { return t.globals.Standby[part] == 0 }
 
-// isCurrent reports whether an entry's numbers are this gateway's own. Otherwise another gateway has served the connection
-// since, or this one is still asking the servers for them.
+// isCurrent reports whether an entry's sequence numbers are up to date. They are not if another gateway has served the
+// connection since, or if this gateway is still recovering them from the servers.
 func (t *table) isCurrent(e *planeEntry) bool {
 	return e.Tenure == atomic.LoadUint32(&t.globals.Tenure[e.Part()]) && e.Conn.State != conn.ConnRecovering
 }

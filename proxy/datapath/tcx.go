@@ -14,8 +14,9 @@ import (
 	"github.com/cilium/ebpf/link"
 )
 
-// Since Linux 6.6, each interface has a list of tcx programs, which run before all tc filters. The data plane takes the first place
-// there, because many programs end the list for each packet that they accept. Its links are pinned, so that they outlive the daemon.
+// Since Linux 6.6, each interface has a list of tcx programs, which run before all tc filters. The data plane attaches at the
+// head of the list, because many programs do not pass an accepted packet on to the next program. The data plane's links are
+// pinned, so that they outlive the daemon.
 
 // hasTCX reports whether the kernel has tcx.
 func hasTCX() bool {
@@ -63,8 +64,9 @@ func (h hooks) attachLink(ifindex int) error {
 	return first.Pin(h.pins.linkPin(ifindex))
 }
 
-// updateFirstLink atomically gives a former daemon's link the program, if that link still has the interface's first place. Another
-// program may have taken the place, or the link may belong to the network namespace of a former container.
+// updateFirstLink atomically replaces the program in a previous daemon's link, if that link is still first on the interface.
+// It may not be: another program may have attached in front, or the link may belong to the network namespace of an earlier
+// container.
 func (h hooks) updateFirstLink(ifindex int) (isUpdated bool, err error) {
 	programs, err := tcxPrograms(ifindex)
 	if len(programs) == 0 || !h.pins.hasLink(ifindex) {
@@ -82,7 +84,8 @@ func (h hooks) updateFirstLink(ifindex int) (isUpdated bool, err error) {
 	return true, former.Update(h.program)
 }
 
-// detachLink removes the data plane's link from an interface that has it. Without its pin the link would end too, but only later.
+// detachLink removes the data plane's link from an interface, if there is one. It detaches explicitly, because unpinning
+// alone takes effect only later.
 func (pins pinStore) detachLink(ifindex int) error {
 	pinned, err := link.LoadPinnedLink(pins.linkPin(ifindex), nil)
 	if errors.Is(err, fs.ErrNotExist) {

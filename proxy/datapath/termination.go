@@ -31,9 +31,9 @@ func fileOf(m *ebpf.Map, name string) (*os.File, error) {
 	return os.NewFile(uintptr(fd), name), nil
 }
 
-// Direct returns the service for the worker's direct connections to the servers of s. Each has one leg, at the server that
-// its ticket names, unless that is out. It has the source address and the PROXY header of s. The data plane neither replicates
-// it nor reports its end.
+// Direct derives from s the service for direct connections, which the worker opens to a single server of its choice. The
+// ticket names that server, which must not be in state ServerOut. Direct connections use the source address and the PROXY
+// header of s. The data plane neither replicates them nor reports their end.
 func (s *Service) Direct(id uint16) Service {
 	return Service{
 		ID: id, ParentID: s.ID, Termination: conn.TerminationDirect, VirtualIP: s.VirtualIP, Servers: s.Servers, Legs: 1,
@@ -75,8 +75,9 @@ func (book *serviceBook) serverAddr(e *planeEntry, leg int) netip.AddrPort {
 	return at
 }
 
-// addressToService replaces an announced destination in the copy of a connection, because another gateway finds the service by the
-// destination. If the service no longer exists, no other one has the new address.
+// addressToService prepares a copy of an entry for replication. Other gateways identify the service by the destination, so a
+// destination from a PROXY header is replaced by the service's own. If the service no longer exists, the unspecified address
+// is used, which matches no service.
 func (book *serviceBook) addressToService(e *planeEntry) {
 	if !e.HasAnnouncedDestination() {
 		return
@@ -98,13 +99,15 @@ func (e *planeEntry) isReplicated() bool {
 	return !e.HasTermination() || e.Termination == conn.TerminationClients
 }
 
-// An orphan is a connection of another gateway's worker. After a takeover the data plane recovers it, so that it notices a
-// stateful server that lacks data. Then the host answers a keep-alive with a RST, and the data plane resets the servers.
+// An orphan is a connection whose client was another gateway's worker, so it cannot continue after a takeover. The data plane
+// recovers it anyway, to detect whether a stateful server has missed data. A keep-alive to the orphan's address then draws a
+// RST from the host, and the data plane resets the servers.
 var orphans = netip.MustParsePrefix("127.79.0.0/16")
 
 const orphanKeepAlive = 500 * time.Millisecond
 
-// orphan gives the client of a connection an address that no socket has. This gateway's worker may use the original one.
+// orphan changes a connection's client address to one that no socket uses. The original loopback address could collide with a
+// socket of this gateway's worker.
 func (e *planeEntry) orphan(slot uint32) {
 	address := orphans.Addr().As4()
 	address[2] = byte(slot >> 8)

@@ -16,16 +16,18 @@ import (
 	"sttcp/proxy/wait"
 )
 
-// In a routed network, packets reach a new active gateway only when the route to the shard has followed. Until then all
-// servers would seem silent, or worse, only some of them. So after a takeover the gateway awaits the route: its health
-// checks still come from its own address, and the data plane pauses each service with a server whose route is late.
+// After a takeover in a routed network, the servers' packets reach the new gateway only once the routers have moved the route
+// to the shard's address. Until then healthy servers would seem dead, or worse, only some of them would. So the gateway waits
+// for the route. Meanwhile its health checks come from the host's own address, and the data plane pauses each service that
+// has a server whose packets do not arrive yet.
 
 const (
-	askRouteEvery = 50 * time.Millisecond // between two rounds of questions to the servers
+	askRouteEvery = 50 * time.Millisecond // between two rounds of probes
 	// pauseFor is how long the data plane pauses for a late route unless the daemon renews that.
 	// It outlasts a round and a reload.
 	pauseFor = 4 * time.Second
-	// Once one server's packets arrive, the others get this fraction of route_timeout. One of them may lack the route for good.
+	// Once one server's packets arrive, the wait for the other servers is limited to route_timeout / stragglersShare, because
+	// one of them may never get the route.
 	stragglersShare = 4
 )
 
@@ -35,7 +37,7 @@ type routeWait struct {
 	last     round // guarded by arrival.mu
 }
 
-// round is the result of one question to each server from each source address.
+// round is the result of probing each server once from each source address.
 type round struct {
 	late       map[*service]string // for each service that must pause: a server whose packets go elsewhere
 	someArrive bool
@@ -45,7 +47,7 @@ type round struct {
 // isComplete reports whether the route has followed, as far as the servers can show that.
 func (r round) isComplete() bool { return len(r.late) == 0 && (r.someArrive || !r.someSilent) }
 
-// isMissing reports whether servers work, but the packets of none arrive.
+// isMissing reports whether some servers are alive, but no server's packets to the shard arrive here.
 func (r round) isMissing() bool { return len(r.late) > 0 && !r.someArrive }
 
 func (r round) lateServers() []string { return slices.Sorted(maps.Values(r.late)) }
@@ -142,8 +144,9 @@ func (shard *Shard) followRoute(ctx context.Context) {
 	}
 }
 
-// awaitRoute asks the servers until their packets arrive, or this gateway's role changes. The deadline ends the wait for some
-// servers, but not for all: a gateway without the route can serve nobody, and hands over (see lacksRoute).
+// awaitRoute probes the servers until their packets arrive, or this gateway's role changes. If only some servers lack the
+// route, the wait times out. If all lack it, the wait goes on: the gateway could serve nobody, and hands the shard over (see
+// lacksRoute).
 func (shard *Shard) awaitRoute(ctx context.Context, current *routeWait) {
 	began := time.Now()
 	var stragglersEnd time.Time
@@ -257,8 +260,9 @@ func (shard *Shard) lacksRoute() bool {
 	return isMisrouted && !shard.isStandby.Load()
 }
 
-// mayLackRoute is lacksRoute, but also holds afterwards for the standby shards of a shared address, until a router sends this
-// gateway a packet again. Otherwise a gateway whose routing daemon has died would preempt its shards again and again.
+// mayLackRoute is like lacksRoute. With a shared address, it stays true after the shards were handed over, until a router
+// sends this gateway a packet again. Otherwise a gateway whose routing daemon has died would reclaim its shards again and
+// again.
 func (shard *Shard) mayLackRoute() bool {
 	lacksIt := shard.lacksRoute()
 	passedThen := shard.siblings.passedWithoutRoute.Load()

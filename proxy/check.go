@@ -44,7 +44,8 @@ func CheckConnections(node configs.Node, former Formats) error {
 	return datapath.Check(node.BPFDir)
 }
 
-// Formats has the version of each format that a check cannot try, because the data are in the memory of other processes.
+// Formats maps the names of data formats to their versions. These data live in the memory of other processes, so the check
+// before an upgrade cannot test-read them, and compares versions instead.
 type Formats map[string]int
 
 // OwnFormats returns the formats of this program.

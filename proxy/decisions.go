@@ -28,8 +28,8 @@ func newestOf(groups []*group) (m servers.Memory) {
 	return m
 }
 
-// recall returns the group's decisions in another gateway's memory. That gateway's file may lack a service or a server, so
-// the knowledge of this one fills the gaps.
+// recall extracts the group's decisions from m, which may come from another gateway. That gateway's configuration may lack a
+// service or a server, so this gateway's own decisions fill the gaps.
 func (g *group) recall(m servers.Memory) servers.Decisions {
 	own := servers.Memory{Former: []servers.Decisions{g.newest}}
 	return m.With(own).With(g.c.archive.inherited).Recall(g.Catalog(), time.Now())
@@ -168,8 +168,9 @@ func (a *archive) writeLast(preferred ...servers.Decisions) {
 	}
 }
 
-// write writes the newest decisions to disk, and in a cluster to a majority of the voters. Then the groups
-// continue with the decisions that had to wait for this. The next daemon prefers the given further groups to equally good ones.
+// write writes the newest decisions to disk, and in a cluster to a majority of the voters. Then the groups carry out the
+// decisions that were waiting to become durable. preferred is stored too; the next daemon chooses it over other stored
+// decisions that match equally well.
 func (a *archive) write(preferred ...servers.Decisions) error {
 	var newest servers.Memory
 	versions := make([]version, len(a.c.groups))

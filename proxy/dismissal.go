@@ -15,17 +15,19 @@ import (
 )
 
 const (
-	// exchangeTime is how long a planned handover waits for an exchange. It also limits the wait for a lull, and the dismissal.
+	// exchangeTime is how long a planned handover waits for one request and its response. It also limits each of the two
+	// phases of DismissClients.
 	exchangeTime = 5 * time.Second
 	// slowAfter is the age from which an exchange is not expected to end soon.
 	slowAfter = 250 * time.Millisecond
-	// longestHandover bounds the further wait of new clients, in case the daemon dies before the handover has ended.
+	// longestHandover limits how much longer new clients are kept waiting, in case the daemon dies during the handover.
 	longestHandover = 10 * time.Second
 )
 
-// DismissClients prepares a planned handover, which relayed connections do not survive. It first waits for a lull, in which no slow
-// exchange is in flight, and then calls atLull. Until that returns, all clients are served. Then new clients must wait, and the workers
-// close each connection in order when it rests. The caller calls end after the handover, or if the handover has failed.
+// DismissClients gracefully closes the connections that the worker relays, such as TLS, because they cannot survive a planned
+// handover. First it waits for a moment without slow requests in flight, and calls atLull. Until atLull returns, all clients
+// are served normally. After that, new clients must wait, and the workers close each connection as soon as it is idle. Call
+// end after the handover, whether or not it has succeeded.
 func (shard *Shard) DismissClients(ctx context.Context, atLull func()) (end func()) {
 	d := &dismissal{
 		shard:    shard,
@@ -54,7 +56,8 @@ type seenExchange struct {
 	since  time.Time // when the dismissal has first seen the exchange
 }
 
-// awaitLull waits until no slow exchange is in flight, because all clients would have to wait for that exchange after their dismissal.
+// awaitLull waits until no slow request is in flight. Otherwise the clients that are disconnected first could not reconnect
+// until that request has finished.
 func (d *dismissal) awaitLull(ctx context.Context) {
 	d.refresh()
 	if len(d.inFlight) == 0 {
@@ -89,7 +92,8 @@ func (d *dismissal) awaitEnds(ctx context.Context) {
 	}
 }
 
-// setLeaving dismisses the clients, and defers new clients until a time of datapath.BootTime. 0 ends both.
+// setLeaving tells the workers to close idle connections, and makes new clients wait until a deadline of datapath.BootTime. 0
+// cancels both.
 func (d *dismissal) setLeaving(until uint64) {
 	shard := d.shard
 	for _, s := range d.services {
@@ -98,7 +102,8 @@ func (d *dismissal) setLeaving(until uint64) {
 	}
 }
 
-// refresh updates open and inFlight. A socket that no worker lists counts as in flight: its handshake runs, or the kernel sends its last bytes.
+// refresh updates open and inFlight. A socket that no worker reports counts as in flight: it is still in its handshake, or
+// the kernel is sending its last bytes.
 func (d *dismissal) refresh() {
 	sockets := d.openSockets()
 	former := d.inFlight

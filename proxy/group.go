@@ -29,7 +29,7 @@ type group struct {
 	unstored     version                 // has the last command; zero when it is stored
 }
 
-// version identifies decisions among those of all machines of a group.
+// version identifies a set of decisions. Each state machine numbers its own decisions, and a group's machine can be replaced.
 type version struct {
 	machine *servers.Group
 	number  uint64
@@ -64,8 +64,8 @@ func (g *group) start() servers.Start {
 // report sends an event to the group. It does not wait for the effects.
 func (g *group) report(event servers.Event) { g.c.loop.post(func() { g.step(event) }) }
 
-// postResult is like report, for the result of work that a state machine has requested. The loop drops the result if the
-// group has another one by then, whose counts and decisions have their own numbers.
+// postResult is like report, for the result of work that a state machine has requested. The loop drops the result if that
+// machine has been replaced meanwhile, because the new machine would misread the IDs in the result.
 func (g *group) postResult(requester *servers.Group, result servers.Event) {
 	g.c.loop.post(func() {
 		if g.machine == requester {
@@ -103,8 +103,8 @@ func (g *group) carryOut(effects []servers.Effect) {
 	}
 }
 
-// recheckLater has the connections of the service with an ID rechecked at the end of the step, because some may wait for an
-// effect. Otherwise it would reach each one only at its next packet.
+// recheckLater schedules a recheck of a service's connections for the end of the step. Without it, a connection that waits
+// for a decision would notice the decision only at its next packet.
 func (g *group) recheckLater(id uint16) {
 	if !slices.Contains(g.rechecks, id) {
 		g.rechecks = append(g.rechecks, id)
@@ -178,7 +178,8 @@ func (s *service) publish() {
 	}
 }
 
-// republishAt has the state published again at a time at which it changes without an event, unless that happens earlier.
+// republishAt schedules a publication of the state for a time at which the state changes without an event. It does nothing if
+// an earlier publication is already scheduled.
 func (g *group) republishAt(at time.Time) {
 	if time.Now().Before(g.expiry) && !g.expiry.After(at) {
 		return

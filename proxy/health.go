@@ -108,8 +108,9 @@ func (g *group) noteHealthElsewhere() {
 	}
 }
 
-// keepOwnFindings prepares the start from another gateway's decisions while this one serves shards. That gateway's health checks
-// take another path, so they must not cost these connections a leg even for a moment. It runs in the loop.
+// keepOwnFindings makes this gateway's own health results override those in another gateway's decisions, while it serves
+// shards of a shared address. The other gateway reaches the servers by a different path. Its failures must not apply here
+// even briefly, or local connections would lose legs. It runs in the loop.
 func (g *group) keepOwnFindings(start *servers.Start) {
 	for _, s := range g.services {
 		if !s.Spreads || s.reachedShard() == nil || !s.health.KnowsAll() {
@@ -123,8 +124,8 @@ func (g *group) keepOwnFindings(start *servers.Start) {
 	}
 }
 
-// applyOwnHealth replaces what another gateway has found about the group's servers by what this one is sure of. A stateful
-// server is not marked down, because it may pass the checks from the virtual IP. It runs in the loop.
+// applyOwnHealth replaces another gateway's health results by this gateway's, where those are conclusive. It never marks a
+// stateful server down, because the server may still pass the checks once they come from the virtual IP. It runs in the loop.
 func (g *group) applyOwnHealth() {
 	for _, s := range g.services {
 		for server := range s.Servers {

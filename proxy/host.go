@@ -115,8 +115,8 @@ func (c *Controller) repeat(ctx context.Context, interval time.Duration, chores 
 	}
 }
 
-// restoreTable puts the TPROXY rules back. Each reload of the host's firewall removes them and does no harm. So
-// PrepareHost does not do this: its caller warns about removals, and pauses after several.
+// restoreTable restores the TPROXY rules. Every reload of the host's firewall removes them, which is harmless. That is why
+// this is separate from PrepareHost, whose caller warns about each repair, and backs off after several.
 func (c *Controller) restoreTable() error {
 	restored, err := c.interceptor.RestoreTable()
 	if restored {

@@ -13,8 +13,8 @@ import (
 	"sttcp/proxy/servers"
 )
 
-// SetAddresses moves the servers whose host names have other addresses now. Their open legs stay at the former addresses.
-// Only one call may run at a time, between Start and the end of the Controller. After an error, the caller should repeat it.
+// SetAddresses applies new DNS results to the servers that have host names. Open connections stay at the old addresses. Call
+// it only after Start and before the Controller ends, and not concurrently. After an error, the caller should retry.
 func (c *Controller) SetAddresses(addresses configs.Addresses) error {
 	if err := c.numbering.Release(c.datapath); err != nil {
 		return err
@@ -81,9 +81,10 @@ func (g *group) continueAfterMove(was catalog.Group, start servers.Start) {
 	g.publish() // the TCP options at the new addresses are not known
 }
 
-// move gives the service's servers their new addresses and IDs, and prepares these IDs in the data plane. It returns the value
-// of servers.Start.Health: a server at a new address waits for its first check if another server can take the clients meanwhile.
-// A move is no failure, so it sends no client to a backup server that would get none otherwise.
+// move gives the service's servers their new addresses and IDs, and initializes these IDs in the data plane. It returns, for
+// servers.Start.Health, the servers that must pass a first check before they get clients. A server waits for that check only
+// if another server can take its clients meanwhile. An unused `backup: true` server does not qualify, because an address
+// change is no failure.
 func (s *service) move(addresses configs.Addresses) (untested []servers.Health, err error) {
 	now, err := s.c.numbering.Move(s.Service, addresses)
 	if err != nil {

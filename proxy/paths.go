@@ -11,8 +11,9 @@ import (
 	"sttcp/proxy/wait"
 )
 
-// A gateway's health checks come from only one of its shards, but a firewall or a route can block any other. So each shard of a
-// shared address also probes the servers. It only reports what it finds, because the fault would follow the shard to another gateway.
+// With `spread`, a gateway's health checks come from the address of only one shard, but a firewall or a missing route can
+// block any other shard. So each shard also probes the servers. A blocked path is only reported: a handover would not help,
+// because the fault would move with the shard's address.
 
 // probePathsEvery is the pause between two rounds of probes. A path counts as blocked if it is silent in two rounds in a row.
 const probePathsEvery = 4 * time.Second

@@ -12,9 +12,9 @@ import (
 // primarySettles is the time for which changes of primaries are gathered for the log.
 const primarySettles = time.Second
 
-// primaryLog logs the changes of the groups' primaries. They come in bursts: each group of a failed server has its own, and
-// a group's primary goes back and forth while the checks of its services fail or pass one after the other. Its methods run
-// in the loop.
+// primaryLog coalesces the log messages about changed primaries. Such changes come in bursts: a failed server affects each
+// group that uses it, and a group's primary can flap while the checks of its services fail or recover one by one. The methods
+// run in the loop.
 type primaryLog struct {
 	loop     *loop
 	log      *slog.Logger
@@ -34,7 +34,7 @@ func (l *primaryLog) note(g *group, change servers.PrimaryChanged) {
 	l.unlogged[g] = append(l.unlogged[g], change)
 }
 
-// flush logs one line for all groups whose primary has gone from the same server to the same one.
+// flush logs one line for each pair of old and new primary, with all services that have made this change.
 func (l *primaryLog) flush() {
 	type way struct{ from, to string }
 	services := map[way][]string{}

@@ -40,7 +40,8 @@ func (g *group) startProbe(probe servers.Probe) {
 	})
 }
 
-// awaitAnswer waits until a server has answered on an old connection, or none is left that could.
+// awaitAnswer finds out whether a server still has its older connections, which would rule out a restart. It waits until the
+// server answers on one of them, or none is left to answer.
 func (s *service) awaitAnswer(ctx context.Context, probe servers.Probe) servers.Answer {
 	for {
 		began := time.Now()

@@ -11,7 +11,7 @@ import (
 	"sttcp/proxy/wait"
 )
 
-// This file looks after the connections that are older than the configuration.
+// This file handles connections that were opened under an earlier configuration.
 
 // formerServer is a server that has left the configuration, or an address that a host name has left.
 type formerServer struct {
@@ -20,8 +20,8 @@ type formerServer struct {
 	stopChecks context.CancelFunc
 }
 
-// followFormer brings the former servers up to date with the catalog. A new one goes on as it is in the data plane. It runs in the
-// loop, or before that.
+// followFormer synchronizes s.former with the catalog. A newly removed server keeps the state that it has in the data plane.
+// It runs in the loop, or before the loop starts.
 func (s *service) followFormer() {
 	latest := s.Latest().Former
 	for id, former := range s.former {
@@ -52,7 +52,8 @@ func (s *service) checkFormer(ctx context.Context, former *formerServer) {
 	})
 }
 
-// noteFormerHealth keeps an operator's drain or maint. It runs in the loop.
+// noteFormerHealth applies a health result to a removed server, without overriding an operator's drain or maint. It runs in
+// the loop.
 func (s *service) noteFormerHealth(former *formerServer, isUp bool) {
 	switch {
 	case s.former[former.ID] != former: // a host name has returned to its address
@@ -64,8 +65,9 @@ func (s *service) noteFormerHealth(former *formerServer, isUp bool) {
 	}
 }
 
-// evictFormer takes the legs from the former servers of stateful services, for which clients would otherwise wait, and from former
-// backup servers that on_marked_up displaces. Call it when decisions without these servers are stored. It runs in the loop.
+// evictFormer drops the legs to removed servers in two cases: the service is stateful, so that clients would wait for the
+// removed server; or it is a backup server that on_marked_up displaces. Call it once the decisions without these servers are
+// stored. It runs in the loop.
 func (g *group) evictFormer() {
 	for _, s := range g.services {
 		for _, former := range s.former {
@@ -86,8 +88,8 @@ func (s *service) setFormer(former *formerServer, to conn.ServerState) {
 	s.group.carryOut(nil)
 }
 
-// endStranded resets the connections about whose servers nobody would decide, so that they could write past a freeze: those of
-// stateful services that have left the configuration, and those in further shards of services that no longer spread.
+// endStranded resets the connections that a reload has left unmanaged, because they could keep writing during a freeze. These
+// are the connections of removed stateful services, and those outside the first shard of a service that no longer spreads.
 func (c *Controller) endStranded(context.Context) {
 	isRemoved := func(each conn.Conn) bool { return c.service(each.Service) == nil }
 	isMisplaced := func(each conn.Conn) bool {
@@ -111,8 +113,8 @@ func (c *Controller) endStranded(context.Context) {
 	}
 }
 
-// InUse returns the services that have connections at any gateway, as far as this one knows. Other gateways send no records of
-// the connections that they encrypt for the servers, so such a service counts if it spreads.
+// InUse returns the services that may have connections on any gateway. A service that spreads and encrypts towards its
+// servers is always included, because other gateways do not replicate its connections.
 func (c *Controller) InUse() (used []*catalog.Service) {
 	hasConnections := c.datapath.ServicesInUse()
 	for _, s := range c.services {
@@ -127,7 +129,8 @@ func (c *Controller) InUse() (used []*catalog.Service) {
 // dropEvery is the shortest interval at which dropSecondLegs looks for such legs.
 const dropEvery = 500 * time.Millisecond
 
-// dropSecondLegs drops the backups of services that have got legs: 1, until ctx ends. A takeover can bring further ones.
+// dropSecondLegs drops the backup legs of open connections after a reload has changed their service to `legs: 1`. It keeps
+// running until ctx ends, because a takeover can bring more such connections.
 func (c *Controller) dropSecondLegs(ctx context.Context) {
 	hasSurplus := func(each conn.Conn) bool {
 		if !each.HasTwoLegs() || each.IsForeign {

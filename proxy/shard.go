@@ -16,8 +16,9 @@ import (
 	"sttcp/takeover/announce"
 )
 
-// Shard is a configs.Shard with its services. In a cluster, the election says through its methods whether this gateway
-// serves it. Only Lead and ApplyDecisions wait for the loop, so nothing delays the election or the renewal of a lease.
+// Shard is the unit that moves between gateways: a virtual IP with its services, or with `spread` one share of them. In a
+// cluster, the election calls its methods to make this gateway active or standby. Only Lead and ApplyDecisions wait for the
+// loop, so a busy loop delays neither the election nor the renewal of a lease.
 type Shard struct {
 	c        *Controller
 	cfg      *configs.Shard
@@ -136,11 +137,11 @@ func (shard *Shard) HandOver(until uint64, yield func(batch []byte) bool) {
 	shard.c.checkpoints.Export(parts, yield)
 }
 
-// TakeOver makes this gateway serve the connections and their sessions. Call it before the address is added to this host.
-// handover has the batches of the predecessor's HandOver, or none. The error is that of SetStandby.
+// TakeOver makes this gateway serve the shard's connections and their sessions. Call it before the address is added to this
+// host. handover contains the batches from the predecessor's HandOver, if there was one. The error is that of SetStandby.
 //
-// The data plane pauses meanwhile, because packets to a shared address arrive already. It would recover their connections as after
-// a crash, and the sessions would miss their bytes.
+// The data plane is paused during the call, because packets to a shared address are already arriving. Without the pause, it
+// would recover their connections as after a crash, and the sessions would miss those bytes.
 func (shard *Shard) TakeOver(handover [][]byte) error {
 	shard.Pause(datapath.BootTime() + uint64(pauseFor))
 	defer shard.Pause(0)
@@ -280,8 +281,9 @@ func (shard *Shard) SetLease(until uint64) (err error) {
 	return err
 }
 
-// endOutdatedLeases makes the clients of a stateful service wait for a new lease if an edit has removed one of its servers. That server
-// misses what they write, and the voters learn this only with the new lease. Call it before setServices.
+// endOutdatedLeases ends the lease of each stateful service from which a reload has removed a server, so that clients wait
+// for a new lease. The removed server misses all further writes, and the voters learn that only with the new lease. Call it
+// before setServices.
 func (g *group) endOutdatedLeases() (err error) {
 	for _, s := range g.services {
 		if g.isPassive() && s.Config.Stateful && s.HasLostServer {
@@ -291,9 +293,9 @@ func (g *group) endOutdatedLeases() (err error) {
 	return err
 }
 
-// Unreached returns the names of the servers that fail the health checks from this host's own address.
-// others is true if at least one server passes these checks, or those that take the legs' path. A missing route counts as a
-// further name, so that the gateway hands over.
+// Unreached returns the names of the servers that fail the health checks from this host's own address. A missing route to the
+// virtual IP is listed like an unreachable server, so that the gateway hands over. others is true if at least one server
+// passes its checks, from either the host's address or the legs' source address.
 func (shard *Shard) Unreached() (names []string, others bool) {
 	for _, s := range shard.services {
 		for server := range s.Servers {

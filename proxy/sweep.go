@@ -46,9 +46,9 @@ func (w *sweep) afterPromotion(ctx context.Context) {
 	}
 }
 
-// duringReturn carries out the effect servers.Join while goesOn holds. The group keeps the services frozen
-// until no connection lacks the server, and the joiner switches the new legs on (state.SwitchOn). So the sweep spares the
-// connections that may still get a leg, as long as their number falls.
+// duringReturn carries out the effect servers.Join, while goesOn returns true. When a stale server returns, its services stay
+// frozen until every connection has a leg to it. The joiner adds these legs (state.SwitchOn), and the sweep closes the
+// connections that cannot get one. It spares pending joins as long as their number keeps falling.
 func (w *sweep) duringReturn(ctx context.Context, goesOn func() bool) {
 	defer w.logResult()
 	progressAt := time.Now()

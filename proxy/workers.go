@@ -23,8 +23,9 @@ import (
 	"sttcp/proxy/state"
 )
 
-// workers connects the Controller with the workers, which terminate connections. One with a relay is in the data plane's
-// table like any other. An SSH connection is not, so surveys also ask the workers. Decisions about servers never do.
+// workers connects the Controller to the worker processes, which terminate TLS and SSH. A relayed connection, as with TLS,
+// also appears in the data plane's table. An SSH connection does not, so surveys must ask the workers. Decisions about
+// servers never ask them.
 type workers struct {
 	*supervisor.Supervisor
 	c        *Controller
@@ -165,8 +166,8 @@ func (w *workers) reportDrift(service string, id uint16, reason string) {
 	}
 }
 
-// hasUnsentData reports whether the kernel still has data for a client whose socket a worker has closed. The client would
-// not get them without the virtual IP.
+// hasUnsentData reports whether the kernel still has undelivered data on a worker's socket to a client, even if the worker
+// has closed it. Removing the virtual IP now would lose these data.
 func (w *workers) hasUnsentData() bool {
 	const fin = 1
 	for _, socket := range clientSockets(w.services) {

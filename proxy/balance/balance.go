@@ -1,8 +1,9 @@
-// Package balance ranks the servers for a new leg. It is the Go form of proxy/bpf/tc/balance.h, for the legs that the data
-// plane does not choose: those of joins, and those of SSH. The arithmetic is the same to the last bit, so a client gets the
-// same server from both. TestRankAgrees in proxy/datapath compares them.
+// Package balance implements load balancing in Go: it ranks the servers for a new leg (a connection from the gateway to one
+// server). The data plane usually makes this choice itself, in proxy/bpf/tc/balance.h. This package makes it for SSH, and for
+// servers that join an open connection.
 //
-// Only the data plane also counts half-open legs.
+// Both implementations use exactly the same arithmetic, so a client gets the same server from either. TestRankAgrees in
+// proxy/datapath checks that. The only difference is that the data plane also counts half-open legs.
 package balance
 
 import (
@@ -39,7 +40,7 @@ type Request struct {
 	AllBackups bool
 }
 
-// IsSameTier reports whether only the load and the method decide between two servers that Rank has returned.
+// IsSameTier reports whether two servers from Rank share the load, as opposed to one being a reserve for the other.
 func (r Request) IsSameTier(a, b Candidate) bool {
 	if a.Backup && !r.AllBackups {
 		return a.Index == b.Index
@@ -73,9 +74,9 @@ func Rank(r Request, candidates []Candidate, schedule *Schedule) []Candidate {
 	return ranked
 }
 
-// Pick returns the servers for a new connection, and takes their turns (pick_legs). The first one is for the primary, and the
-// next one for the second leg; the others can replace them. If the primary must wait for room, Pick returns only that server.
-// r.Role must be Primary.
+// Pick chooses the servers for a new connection and advances the schedule, like pick_legs in balance.h. The result begins
+// with the primary and the server for the second leg; the rest are fallbacks. If the best server is full, Pick returns only
+// that server. r.Role must be Primary.
 func Pick(r Request, candidates []Candidate, schedule *Schedule) []Candidate {
 	ranked := Rank(r, candidates, schedule)
 	if len(ranked) == 0 {
@@ -107,8 +108,9 @@ func RoomBelow(limit, count int) int {
 	return max(0, limit-count)
 }
 
-// Room estimates how many new connections with some legs can open before one must wait. It is 0 exactly if the next one
-// must. Without a usable server none waits, because it is refused. r.Role must be Primary.
+// Room estimates how many new connections with the given number of legs fit before maxconn is reached. The result is 0 if and
+// only if the next connection must wait. Without a usable server it is Unlimited, because connections are then refused
+// instead of queued. r.Role must be Primary.
 func Room(r Request, candidates []Candidate, legs int) int {
 	ranked := Rank(r, candidates, &Schedule{})
 	if len(ranked) == 0 {
@@ -217,7 +219,7 @@ type Schedule [2]struct {
 	next    [configs.MaxServiceServers]uint32 // by Candidate.Index
 }
 
-// wait returns the virtual time until a server is due. A server that has missed turns gets only the next one.
+// wait returns the virtual time until a server's next pick. An overdue server gets 0, and does not catch up on missed picks.
 func (t *Schedule) wait(role Role, c Candidate) uint32 {
 	wait := t[role].next[c.Index] - t[role].present
 	if hasMissedPicks := wait>>waitBits != 0; hasMissedPicks {

@@ -19,8 +19,8 @@ func Bucket(client netip.AddrPort) int {
 	return int(mix(hashAddress(client.Addr())+uint32(client.Port())) % Buckets)
 }
 
-// Deal returns the number of each bucket's shard. A bucket goes to the shard with the highest hash of both (rendezvous hashing).
-// So the order of the shards does not matter, and a further one takes only its own part from the others.
+// Deal assigns each bucket to a shard, and returns the shards' numbers. It uses rendezvous hashing, so the order of the
+// shards does not matter, and adding a shard moves only the buckets that the new shard gets.
 func Deal(shards []*configs.Shard) (numbers [Buckets]uint8) {
 	var highest [Buckets]uint32
 	for _, shard := range shards {

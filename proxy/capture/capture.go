@@ -16,7 +16,8 @@ const (
 	queueSize = 16 << 20 // bytes of packets that wait in the kernel; it drops further ones
 	maxPacket = 1 << 17  // bytes; more than the length field of IP can say
 
-	// In each period a capture reads at most so much. The queue then keeps a run of packets without holes.
+	// These constants limit the rate at which a capture reads. Excess packets stay in the socket's queue, which keeps a
+	// contiguous run of them.
 	period           = 250 * time.Millisecond
 	packetsPerPeriod = 5000
 	bytesPerPeriod   = 2 << 20

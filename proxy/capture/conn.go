@@ -79,8 +79,8 @@ func (c *followed) isFirstHandshake(l int, synAck *segment) bool {
 	return header <= maxProxyHeader && !c.wiring.HasJoined
 }
 
-// awaitLevel handles a segment to a server while the connection is waiting. The streams begin with a segment of the client
-// whose two copies acknowledge all that each server has sent, if that is equally much.
+// awaitLevel looks for a point at which to start capturing an already open connection. It needs a client segment that
+// acknowledges, on both legs, everything that the server has sent, while both servers have sent the same amount.
 func (c *followed) awaitLevel(l int, s *segment) {
 	if !s.has(flagACK) {
 		return

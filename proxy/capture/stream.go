@@ -7,7 +7,7 @@ import (
 	"sttcp/proxy/conn"
 )
 
-// Limits of what a stream keeps behind a hole. It has a gap if more arrives.
+// Limits of the out-of-order data that a stream buffers. Beyond them, the stream ends with a Gap.
 const (
 	maxHeldBytes  = 256 << 10
 	maxHeldPieces = 256

@@ -43,8 +43,9 @@ func (g Group) NamesStateful(server int, name string) bool {
 	return slices.ContainsFunc(g.Stateful(), func(s *Service) bool { return s.IsNamed(server, name) })
 }
 
-// Concerned returns the services that an operator's name for the server with an index concerns. If it includes a stateful
-// service, these are all, because the server leaves or returns as a whole.
+// Concerned returns the services that a command about a server affects. name is what the operator has typed: SERVER or
+// SERVICE/SERVER. If name matches a stateful service, the whole group is affected, because such a server leaves and returns
+// for all its services at once.
 func (g Group) Concerned(server int, name string) []*Service {
 	isWhole := g.NamesStateful(server, name)
 	return slices.DeleteFunc(slices.Clone(g), func(s *Service) bool { return !isWhole && !s.IsNamed(server, name) })

@@ -10,8 +10,8 @@ import (
 	"sttcp/configs"
 )
 
-// Location is where clients reach a service, or where the gateway reaches a server's program. What a daemon knows about
-// either, it passes on under the location, because an edit can change or exchange names.
+// Location is the addresses and ports of a service or a server. State that outlives a daemon is keyed by location, not by
+// name, because an edit of the configuration can change or swap names.
 type Location struct {
 	Addresses []netip.Addr // a server has one, or none while its host name has none
 	HostName  string       // see configs.Server.AddressKey
@@ -77,8 +77,9 @@ const (
 	MaxLikeness = hadAllServers + hadSameClients + hadSomeServer
 )
 
-// Likeness ranks the former services that a service may continue after an edit; 0 means that they have nothing in common. The service
-// is given by its location and those of its servers, the former service by its location and a test for its servers.
+// Likeness scores how well a service matches one from before an edit of the configuration; 0 means that they have nothing in
+// common. at and servers are the locations of the new service and its servers. formerAt is the location of the old service,
+// and hadServer reports whether it had a server at a location.
 func Likeness(at Location, servers []Location, formerAt Location, hadServer func(Location) bool) (score int) {
 	if slices.ContainsFunc(servers, hadServer) {
 		score += hadSomeServer

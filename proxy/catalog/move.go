@@ -7,10 +7,12 @@ import (
 	"sttcp/configs"
 )
 
-// This file lets servers follow their host names. An ID belongs to an address, so a server that moves gets another one, and
-// its open legs stay at a former server. That is the same as when an operator edits the address and reloads.
+// This file handles servers whose host names resolve to new addresses. A server's ID is tied to its address, so the server
+// gets a new ID. Open connections stay at the old address, which is listed in Service.Former. The effect is the same as
+// editing the address and reloading.
 
-// Latest returns the service as it is now. It differs from s only in Servers and Former, and only after a Move.
+// Latest returns the current version of the service. It differs from s only after a host name has resolved to a new address
+// (see Numbering.Move), and then only in Servers and Former.
 func (s *Service) Latest() *Service {
 	if s.latest == nil { // it has no IDs
 		return s
@@ -32,7 +34,7 @@ func (s *Service) ClusterName(server int) string {
 	return s.Name + "/" + s.Latest().Servers[server].ClusterName()
 }
 
-// Moves reports whether a server of the service has another address than its host name.
+// Moves reports whether the host name of any server now resolves to a different address.
 func (s *Service) Moves(addresses configs.Addresses) bool {
 	return slices.ContainsFunc(s.Servers, func(server Server) bool { return server.Address != addresses.Of(server.Server) })
 }
@@ -45,8 +47,8 @@ func (n *Numbering) Release(table Table) error {
 
 var errNoID = errors.New("connections still have legs at too many former addresses; end them with sttcp connections kill")
 
-// Move gives the servers of a service the addresses of their host names, and makes the result its Latest. A server that has
-// moved to an address that is new in the service is Added; all others are Kept. After an error nothing has changed.
+// Move updates a service's servers to the current addresses of their host names, and publishes the result as s.Latest. A
+// server's Origin becomes Added if its address is new to the service, and Kept otherwise. After an error nothing has changed.
 func (n *Numbering) Move(s *Service, addresses configs.Addresses) (*Service, error) {
 	was := s.Latest()
 	next := *was

@@ -75,9 +75,9 @@ type Table interface {
 	Connections(yield func(conn.Conn) bool) error
 }
 
-// Number gives services and servers their IDs, and stores them in the file at path. Those whose locations the file knows
-// keep their IDs. A new one gets no ID that a connection in the table has. Errors of the file are only logged, because a
-// full disk is no reason to refuse clients.
+// Number assigns IDs to services and servers, and stores them in the file at path. A service or server whose location is
+// already in the file keeps its ID. New IDs avoid all those that open connections still use. File errors are only logged,
+// because a full disk is no reason to refuse clients.
 func Number(services []*Service, table Table, path string, log *slog.Logger) (*Numbering, error) {
 	was, err := readNumbers(path)
 	if errors.Is(err, store.ErrDamaged) { // otherwise the new numbers could not be stored
@@ -130,8 +130,8 @@ func (n *Numbering) Store() {
 	}
 }
 
-// match returns for each service the former one that it continues, or the zero value, and the former ones that none continues.
-// The pairs that are most alike are matched first, because two services cannot have the same IDs.
+// match pairs each service with its stored predecessor, or with the zero value. It also returns the stored services that are
+// left over. The most similar pairs are matched first, because only one service can inherit a predecessor's IDs.
 func match(services []*Service, stored []numberedService) (formers, removed []numberedService) {
 	formers = make([]numberedService, len(services))
 	removed = slices.Clone(stored)
@@ -191,7 +191,7 @@ func (n *Numbering) noteUse(c conn.Conn) (wantsMore bool) {
 	return true
 }
 
-// keep gives a service and its servers the IDs of the former one, and noID otherwise.
+// keep copies the IDs of a service and its servers from the stored predecessor. Where there is none, it sets noID.
 func (n *Numbering) keep(s *Service, former numberedService) {
 	s.ID = n.services.keep(former.IDs, 0)
 	s.DirectID = 0
@@ -222,7 +222,7 @@ func (n *Numbering) keep(s *Service, former numberedService) {
 	s.HasLostServer = slices.ContainsFunc(former.Servers, func(was numberedServer) bool { return !was.HasLeft && s.Find(was.ID) < 0 })
 }
 
-// complete gives a service the IDs that keep has not, and its former servers.
+// complete allocates the IDs that keep has left open, and fills in s.Former.
 func (n *Numbering) complete(s *Service, former numberedService) {
 	if s.IsNew {
 		n.serials++
@@ -267,7 +267,7 @@ func (n *Numbering) stillUsed(servers []numberedServer) (used []numberedServer) 
 type pool struct {
 	used  map[uint16]bool // by connections
 	taken map[uint16]bool // by this configuration
-	next  uint16          // where the search for a free one begins, so that a released one rests for long
+	next  uint16          // where the search for a free ID begins, so that a released ID is not reused soon
 }
 
 func newPool() *pool { return &pool{used: map[uint16]bool{}, taken: map[uint16]bool{}} }
@@ -283,10 +283,10 @@ func (p *pool) keep(ids []uint16, i int) uint16 {
 	return ids[i]
 }
 
-// poolSize is the number of IDs that a pool hands out. The data plane has one more for servers, which stands for an unknown one.
+// poolSize is the number of IDs in a pool. The data plane has room for one more server ID, which means "unknown server".
 const poolSize = 2*configs.MaxServers - 1
 
-// complete returns an ID, or a free one for noID. It returns noID if none is free.
+// complete returns id unchanged, unless it is noID. Then it allocates a free ID, or returns noID if there is none.
 func (p *pool) complete(id uint16) uint16 {
 	for tries := 0; id == noID && tries < poolSize; tries++ {
 		if !p.taken[p.next] && !p.used[p.next] {

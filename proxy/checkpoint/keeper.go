@@ -1,8 +1,8 @@
-// Package checkpoint carries the sessions of connections to other gateways and to the next daemon.
+// Package checkpoint replicates sessions to other gateways, and passes them to the next daemon. A session is what the gateway
+// needs to rebuild a connection on another server, such as the login. A checkpoint is a serialized session.
 //
-// A session is in one of two places. While this gateway serves its conn.Part, the joiner follows it (package join).
-// Otherwise the Keeper has its last checkpoint, which it does not read. Checkpoints contain passwords, so the caller must
-// write the batches neither to a file nor to a log.
+// While this gateway serves a connection, package join has the live session. Otherwise the Keeper stores the last checkpoint,
+// as opaque bytes. Checkpoints contain passwords, so callers must never write the batches to a file or a log.
 package checkpoint
 
 import (
@@ -19,8 +19,8 @@ import (
 )
 
 const (
-	// Changes looks for connections that have rested for changesEvery. Each time it yields at most so many checkpoints,
-	// and about so many bytes: 5,000 and 10 MB a second.
+	// These constants limit the rate of Changes to 5,000 checkpoints and about 10 MB a second. It sends a session once the
+	// connection has been idle for changesEvery.
 	changesEvery = 100 * time.Millisecond
 	maxChanges   = 500
 	maxChanged   = 1 << 20
@@ -93,8 +93,9 @@ func (k *Keeper) Serve(part conn.Part) error {
 	return nil
 }
 
-// StandBy keeps the checkpoints of a part that this gateway no longer serves, because it may take the part over
-// again before another gateway has sent any. It calls removeSessions, which must remove the part's sessions from the joiner.
+// StandBy turns the sessions of a part into checkpoints when this gateway stops serving the part. They are needed if it takes
+// the part back before another gateway has sent newer checkpoints. StandBy calls removeSessions, which must remove the part's
+// sessions from the joiner.
 func (k *Keeper) StandBy(part conn.Part, removeSessions func()) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -125,8 +126,8 @@ func (k *Keeper) remove(slot uint32) {
 	}
 }
 
-// Apply keeps the checkpoints in a batch of another Keeper, and erases them there. The table must have their connections
-// already.
+// Apply stores the checkpoints from another Keeper's batch, and zeroes their bytes in the batch. Their connections must
+// already be in the table.
 func (k *Keeper) Apply(batch *replica.Batch) {
 	if len(batch.Sessions) == 0 && !batch.EndsSnapshot {
 		return // without the lock, for which a batch of connections must not wait
@@ -179,8 +180,8 @@ func (k *Keeper) Count(service uint16) (checkpoints, size int) {
 	return checkpoints, size
 }
 
-// Changes yields batches with the sessions that have changed and rest, and those that have ended. It may be called at
-// any rate, and limits its own.
+// Changes yields batches with the changed sessions of idle connections, and with the sessions that have ended. It limits its
+// own rate, so it may be called as often as convenient.
 func (k *Keeper) Changes(now time.Time, yield func(batch []byte) bool) {
 	k.mu.Lock()
 	isDue := now.Sub(k.changesAt) >= changesEvery

@@ -73,8 +73,8 @@ func (b *Backlog) IsAbandoned(now time.Time) bool {
 	return now.Sub(b.waitsSince) > backlogTimeout
 }
 
-// Repair returns what the client must get now, of the bytes before the number proven. The releases are for a leg, and
-// refer to the Backlog's memory. again is when to call it next if no acknowledgement comes.
+// Repair returns the bytes to retransmit now. It stops at the sequence number proven. The releases carry the given leg, and
+// point into the Backlog's memory. Unless an acknowledgement arrives first, call Repair again at the time `again`.
 func (b *Backlog) Repair(now time.Time, proven uint32, leg int) (releases []conn.Release, again time.Time) {
 	if b.dueAt.IsZero() {
 		b.dueAt = now.Add(b.timeout)

@@ -12,9 +12,10 @@ import (
 const (
 	// maxPartialSums is the number of a stream's last cursors that are kept while its responses differ.
 	maxPartialSums = 64
-	// maxUnevenTurns is the number of the client's turns in a row after which responses of different lengths end the proof.
+	// maxUnevenTurns is the number of consecutive responses with different lengths after which the search for a boundary is
+	// given up.
 	maxUnevenTurns = 16
-	// maxAsked is the number of requests whose places are kept until their responses are proven.
+	// maxAsked limits how many start positions of responses are remembered until those responses are compared.
 	maxAsked = 1024
 )
 
@@ -27,7 +28,8 @@ type partialSum struct {
 	sum uint64
 }
 
-// boundaries finds the places at which both servers have completed a response. Silence never makes one.
+// boundaries finds the stream positions at which both servers have completed a response. It never infers such a position from
+// a pause in the traffic.
 type boundaries struct {
 	kind configs.Boundary // BoundaryNone once no further one can be known
 
@@ -60,7 +62,8 @@ func (b *boundaries) begin(rules *Rules, first *conn.View) {
 	}
 }
 
-// dropFramer records that bytes have passed which the daemon cannot place. The client's turns stay boundaries.
+// dropFramer stops the HTTP parsing, because the daemon has lost its position in the stream. BoundaryTurn needs no parser,
+// and keeps working.
 func (b *boundaries) dropFramer() {
 	if b.kind == configs.BoundaryHTTP {
 		b.kind = configs.BoundaryNone
@@ -71,7 +74,7 @@ func (b *boundaries) dropFramer() {
 
 func (b *boundaries) mayCome() bool { return b.kind != configs.BoundaryNone }
 
-// confirm gives boundaries up if a server's first bytes show another protocol than the port suggests.
+// confirm disables boundaries if the server's first bytes do not match the protocol that its port suggests.
 func (b *boundaries) confirm(rules *Rules, v *conn.View) {
 	isFirst := v.Seq == v.FirstResponse && v.Same == v.FirstResponse
 	needsCheck := b.kind == configs.BoundaryTurn && rules.FirstBytes != nil // the HTTP framer checks every byte itself
@@ -111,15 +114,17 @@ func (b *boundaries) noteAsked(v *conn.View) {
 	}
 }
 
-// followsRequest is isInHead without the framer, for the byte after a text that begins at a number. A head is then a status line
-// with its headers, which comes right after a request of a client that had all earlier bytes, or begins the Conn.
+// followsRequest is the fallback for isInHead when the HTTP parser has lost its position. It reports whether text, which
+// starts at the sequence number begin, ends within the head of a response. A status line counts only at the start of the
+// Conn, or right after a request that the client sent when it had all earlier bytes.
 func (b *boundaries) followsRequest(text []byte, begin uint32) bool {
 	return slices.ContainsFunc(b.asked, func(at uint32) bool {
 		return at-begin < uint32(len(text)) && withinHead.Match(text[at-begin:])
 	})
 }
 
-// noteTurn records a boundary if the client sends while it has the reference's whole response, and the twin's is as long.
+// noteTurn records a boundary when the client sends again, provided that it has acknowledged the reference's whole response,
+// and the twin has sent equally many bytes.
 func (b *boundaries) noteTurn(v *conn.View) {
 	if v.Ack != v.Cursor[v.Reference] {
 		return
@@ -170,14 +175,16 @@ func (b *boundaries) isInHead(further []byte) (inHead, known bool) {
 	return framer.InHead(), true
 }
 
-// noteShift records that the twin has moved. If that was within a response, the reference's lengths may not be the twin's.
+// noteShift records that masked text of a different length has shifted the twin's sequence numbers. If that happened within a
+// response, the lengths parsed from the reference may not apply to the twin.
 func (b *boundaries) noteShift() {
 	if !b.atEnd {
 		b.shiftedIn = b.responses.Count() + 1
 	}
 }
 
-// noteCursors keeps the streams' digests while the responses differ, because a boundary needs those at its place.
+// noteCursors saves recent digests of both streams while the responses differ. Restarting the comparison at a boundary needs
+// the digests at that position.
 func (b *boundaries) noteCursors(v *conn.View) {
 	if b.turn != nil && (!conn.Before(v.Same, b.turn.At[0]) || v.Epoch != b.turn.Epoch) {
 		b.turn = nil

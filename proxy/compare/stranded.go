@@ -6,7 +6,8 @@ import (
 	"sttcp/proxy/conn"
 )
 
-// This file helps a client that has lost bytes of a reference which is gone; see is_stranded in proxy/bpf/core/proof.h.
+// This file helps a stranded client: packets to it were lost, and the server that sent them has failed and cannot retransmit.
+// See is_stranded in proxy/bpf/core/proof.h.
 
 // keptEvery is how often the data plane learns that the daemon still has the bytes. It is less than any lag.limit.
 const keptEvery = 50 * time.Millisecond
@@ -18,8 +19,9 @@ type rescue struct {
 	keptAt time.Time // when it was told so last
 }
 
-// hasEqualFrom reports whether no verdict has passed over a difference after a number. The twin's bytes there would not
-// be the reference's. The data plane may not know the last verdict yet.
+// hasEqualFrom reports whether no difference, masked or not, is known after the sequence number from. Otherwise the twin's
+// bytes could not replace those that the client has lost. It also considers the last verdict, which the data plane may not
+// have applied yet.
 func (c *Conn) hasEqualFrom(from uint32) bool {
 	hasVerdict := !c.offeredAt.IsZero()
 	hasMasked := hasVerdict && c.offered.Floor != from && c.offered.Floor-from <= maxBacklog

@@ -28,15 +28,16 @@ type Command struct {
 	Server             uint16
 	Ends               [2]uint32 // of the requests and of the responses
 	Replayed, Received uint32    // bytes that the joining server has got, and those of its own that the daemon has taken
-	Room               uint32    // bytes that it may send after these
-	SACK               [2]uint32 // offsets of its bytes that the daemon has behind a gap
-	Replaces           bool      // the former leg goes
-	Resumes            bool      // the new leg begins within an exchange
+	Room               uint32    // further bytes that the joining server may send
+	SACK               [2]uint32 // offsets of that server's bytes that the daemon has received out of order
+	Replaces           bool      // the new leg replaces the old leg
+	Resumes            bool      // the new leg takes over in the middle of a request or response
 	ReplayedAll        bool      // it has executed all input again, see Conn.Replayed
 	Digest             uint64    // the Sum of the Digest there
 }
 
-// Encode returns the command for the data plane. For CommandJoin, the caller adds a random number and the way to Server.
+// Encode converts the command to the data plane's format. For CommandJoin, the caller must add a random number and the new
+// leg's addresses.
 func (c *Command) Encode() RawCommand {
 	return RawCommand{
 		Kind: c.Kind, Leg: uint8(c.Leg),

@@ -48,7 +48,7 @@ type Conn struct {
 	IsStateful  bool          // its service is, or was when it left the configuration
 	HasAgreed   bool          // two servers have given equal bytes
 	HasAsked    bool          // the client has sent data
-	Unanswered  bool          // the client has got no data since its last own; after a takeover: that is not known
+	Unanswered  bool          // no response has followed the client's last data; also set if that is unknown after a takeover
 	Quiet       time.Duration // time since the primary's last new data
 	RequestEnd  uint32        // sequence number after the last byte that the client has sent
 	ResponseEnd uint32        // sequence number after the last byte that the data plane has sent to the client

@@ -1,6 +1,7 @@
 package conn
 
-// Early is a segment of a client that has come before its connection's turn (proxy/bpf/tc/order.h).
+// Early is a client's segment that must wait, because the service has `serialize: true` and it is another connection's turn
+// (proxy/bpf/tc/order.h).
 type Early struct {
 	ID ID
 	Segment

@@ -1,6 +1,6 @@
 package conn
 
-// The ends that only a worker reports. It also uses some of the data plane's.
+// The reasons for a connection's end that only the worker reports. The worker also uses some of the data plane's reasons.
 const (
 	EndClosed          EndReason = 128 + iota // the client or its server has closed the connection
 	EndServerLost                             // its server was lost, and no other one could continue

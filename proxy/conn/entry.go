@@ -23,7 +23,8 @@ func (e *RawEntry) Differs() bool { return e.Conn.Proof.State != ProofEqual }
 // IsUncompared reports whether the gateway has missed a comparison, knows of no difference, and has not caught up since.
 func (e *RawEntry) IsUncompared() bool { return e.Conn.Proof.Uncompared != 0 }
 
-// HasAgreed reports whether the proof has passed bytes of two servers. A takeover that skips bytes moves it too.
+// HasAgreed reports whether both servers have sent some bytes that were found equal. A takeover that skips bytes also
+// advances the comparison, so it returns false after such a takeover.
 func (e *RawEntry) HasAgreed() bool {
 	c := &e.Conn
 	beginning := c.Sent.Iss + 1

@@ -48,7 +48,7 @@ func (event *RawEvent) Lost(e *RawEntry) Lost {
 	}
 }
 
-// Failover reports that a client gets the bytes of another server from now on. The proof has permitted that.
+// Failover reports that a connection has switched to another server, after the comparison of the responses has allowed it.
 type Failover struct {
 	Service  uint16
 	From, To uint16 // IDs of servers

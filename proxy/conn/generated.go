@@ -101,9 +101,9 @@ type Termination uint8
 // The values of Termination.
 const (
 	TerminationNone     Termination = 0
-	TerminationClients  Termination = 1 // it is the client
-	TerminationStandIns Termination = 2 // it is the client, and stands in for the servers
-	TerminationDirect   Termination = 3 // it is the client of one server that it has chosen
+	TerminationClients  Termination = 1 // the worker terminates the client's side, and is the data plane's client
+	TerminationStandIns Termination = 2 // the same, and the legs lead back to the worker, which encrypts them
+	TerminationDirect   Termination = 3 // the worker connects to a single server of its own choice
 )
 
 // FtpRole is enum ftp_role.
@@ -225,7 +225,7 @@ const (
 	ProofDiverged ProofState = 3 // the streams differ, or cannot be compared, for the rest of the connection
 )
 
-// ServerState is enum server_state. What a server gets. It follows from health checks and operators' commands. A stateful service loses legs only when out.
+// ServerState is enum server_state.
 type ServerState uint8
 
 // The values of ServerState.

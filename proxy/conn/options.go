@@ -13,7 +13,8 @@ type TCPOptions struct {
 // IsKnown reports whether the options come from a handshake.
 func (o TCPOptions) IsKnown() bool { return o.MSS != 0 }
 
-// Covers reports whether a server with these options is known to have all that a connection uses.
+// Covers reports whether a server with the options o can continue a connection that uses the options `used`. It is false if o
+// is unknown.
 func (o TCPOptions) Covers(used TCPOptions) bool {
 	return o.IsKnown() && o.MSS >= used.MSS && used.Flags&^o.Flags == 0
 }

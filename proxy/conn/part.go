@@ -1,7 +1,7 @@
 package conn
 
-// Part stands for the connections of one service in one shard. They move between gateways together. The part of a service's
-// first shard, which is the only one without spread, has the service's number (part_in in table.h).
+// Part identifies the connections of one service in one shard. They move between gateways together. Without `spread` a
+// service has only shard 0, whose Part equals the service's ID (part_in in table.h).
 type Part uint16
 
 // serviceBits is the number of bits in a service's number.

@@ -2,8 +2,8 @@ package conn
 
 import "net/netip"
 
-// Progress is how far a connection's streams, its hold and its last join have got. Unlike Conn, it has both legs at
-// the indexes that commands use.
+// Progress describes a connection for code that sends commands about it: the positions of its streams, whether its data are
+// held back, and the state of its last join. Unlike Conn, it always has two legs, at the indexes that commands use.
 type Progress struct {
 	Client, Destination netip.AddrPort
 	Legs                [2]Leg
@@ -25,8 +25,8 @@ type Progress struct {
 	Hold        HoldState
 	Join        JoinState
 	Attempt     uint8  // number of the last join
-	ReplayAcked uint32 // the joining server has so many bytes
-	ReplayEdge  uint32 // and has room for so many in total
+	ReplayAcked uint32 // bytes of the replay that the joining server has acknowledged
+	ReplayEdge  uint32 // offset in the replay at which that server's window ends
 }
 
 // Progress returns the connection's progress as of its last packet.

@@ -4,8 +4,8 @@ import "time"
 
 const tcpFIN, tcpURG = 0x01, 0x20 // RFC 9293, 3.1
 
-// Tap is the payload of a step of the data plane (struct tap in proxy/bpf/core/tap.h). Arrays have an element for each
-// session.Direction.
+// Tap is a copy of stream data that the data plane sends to the daemon, which tracks the connection's session with it (struct
+// tap in proxy/bpf/core/tap.h). Arrays are indexed by session.Direction.
 type Tap struct {
 	ID
 	Service uint16

@@ -1,8 +1,8 @@
 package conn
 
-// View is the state of a proof after a step of the data plane, with the step's payload (struct view in
-// proxy/bpf/core/view.h). Sequence numbers are those that the client sees. Arrays have an element for each leg.
-// A connection's views arrive in order, but some can be missing.
+// View is the data plane's report on the comparison of both servers' responses, with the payload of the packet that caused it
+// (struct view in proxy/bpf/core/view.h). Sequence numbers are those that the client sees. Arrays are indexed by leg. A
+// connection's views arrive in order, but some can be missing.
 type View struct {
 	ID
 	Service uint16
@@ -13,8 +13,8 @@ type View struct {
 	Shift         [2]uint32 // by how much verdicts have moved each stream in total
 	Same          uint32    // both streams are equal from the last boundary up to here
 	Delivered     uint32    // end of the bytes that the data plane has sent to the client
-	Acked         uint32    // the client has these up to here
-	Floor         uint32    // the twin can give it those from here on
+	Acked         uint32    // the client has acknowledged up to here
+	Floor         uint32    // from here on, the twin can retransmit in place of the reference
 	Releasable    uint32    // the client may get the source's bytes up to here
 	FirstResponse uint32    // number of the servers' first byte
 	FirstRequest  uint32    // number of the client's first byte

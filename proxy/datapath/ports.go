@@ -40,7 +40,8 @@ type bank struct {
 	newestAt uint32 // ms; when the newest connection of another gateway began; 0: there was none
 }
 
-// portBook contains the banks. Each has a pin of its own, because opening a map by its ID needs CAP_SYS_ADMIN.
+// portBook manages the banks of source ports. Each bank is pinned separately, because opening an inner map by its ID needs
+// CAP_SYS_ADMIN.
 type portBook struct {
 	bankMap, poolMap *ebpf.Map
 	entries          []planeEntry // of the table

@@ -145,8 +145,8 @@ func (c *Checker) Close() {
 	c.running.Wait()
 }
 
-// CheckNow requests an additional check of a server. Several requests can result in one check, which begins
-// after the last of them.
+// CheckNow requests an additional check of a server. Several calls may be coalesced into one check, which starts after the
+// last call.
 func (c *Checker) CheckNow(server int) {
 	select {
 	case c.targets[server].requested <- struct{}{}:

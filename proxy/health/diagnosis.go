@@ -60,8 +60,8 @@ func (m *Monitor) Inherit(former servers.Health) {
 	})
 }
 
-// Move makes the checks of a server begin anew at its latest address. now is what the decisions say about it there. One passed
-// check makes it up.
+// Move restarts a server's checks after its address has changed. now is its initial health at the new address. A single
+// successful check marks it up.
 func (m *Monitor) Move(now servers.Health) {
 	addr := checkedAddr(m.service.Config, m.service.Latest().ServerAddr(now.Server))
 	m.checker.setAddr(now.Server, addr)
@@ -84,8 +84,8 @@ func (m *Monitor) SetUpElsewhere(server int, isUp bool) {
 	m.with(server, func(s *serverState) { s.isUpElsewhere = isUp })
 }
 
-// TakeOver is called when Gateway.IsStandby may have become false. A server that has failed only the standby's checks may admit only
-// the virtual IP. So it is checked at once, and one passed check makes it up.
+// TakeOver must be called when this gateway may have become active. A server that has failed only this standby's checks may
+// simply accept no source but the virtual IP. So TakeOver checks such a server at once, and a single success marks it up.
 func (m *Monitor) TakeOver() {
 	for server := range m.states {
 		m.with(server, func(s *serverState) {
@@ -127,8 +127,8 @@ func (m *Monitor) IsMisrouted(server int) (isMisrouted bool) {
 	return isMisrouted
 }
 
-// IsConfirmed reports whether a check that began after a time has agreed with the server's state, and Report has got
-// this state. It is false while a server is on its way up or down, which takes several checks.
+// IsConfirmed reports whether a check that began at or after `since` has confirmed the server's current state, and that state
+// has been reported. It is false while the server is changing between up and down, which takes several checks.
 func (m *Monitor) IsConfirmed(server int, since time.Time) (isConfirmed bool) {
 	m.with(server, func(s *serverState) { isConfirmed = !s.confirmed.IsZero() && !s.confirmed.Before(since) })
 	return isConfirmed
@@ -180,9 +180,9 @@ func (m *Monitor) report(r Result) {
 	m.with(r.Server, func(s *serverState) { s.isKnown = true })
 }
 
-// excuseHandshake reports whether a check of a stateful server does not count. A handshake has a short timeout in order to find a dead
-// machine. But a machine that answers on older connections is alive: its accept queue is full, or only the checks are lost. Such a server
-// has lag.limit, like any slow server.
+// excuseHandshake reports whether to ignore a stateful server's check whose TCP handshake has timed out. That timeout is
+// short, to detect a dead machine quickly. But a machine that still answers on older connections is alive: its accept queue
+// is full, or only the checks are lost. Like any slow server, it gets lag.limit to recover.
 func (m *Monitor) excuseHandshake(r Result) bool {
 	isUnaccepted := isOfConnect(r.Err) && classify(r) == servers.Silent
 	var since time.Time
@@ -243,8 +243,8 @@ func failureOf(r Result) servers.Failure {
 	return servers.CheckFailed
 }
 
-// saysNo reports whether a check has failed because the server has answered that it wants no clients. A closed health.port
-// counts as that answer. If the service's own port is closed, clients may try it, because they are refused too.
+// saysNo reports whether a check has failed because the server actively declines clients: by a wrong response, or by a closed
+// health.port. A closed service port does not count: trying such a server does no harm, because it refuses clients too.
 func (m *Monitor) saysNo(err error) bool {
 	if m.service.Config.Health.IsAdvisory {
 		return false
@@ -253,8 +253,9 @@ func (m *Monitor) saysNo(err error) bool {
 	return hasClosedHealthPort || errors.Is(err, errWrongResponse)
 }
 
-// dropsLegs reports whether on_marked_down takes all connections from a server that is down. In a cluster the fault may
-// be this gateway's. Then the connections can go on at another gateway, or when the route to the virtual IP is back.
+// dropsLegs reports whether on_marked_down should close the connections to a server that is down. In a cluster it returns
+// false if the fault may lie with this gateway, because the connections could still continue: on another gateway, or once the
+// route to the virtual IP is back.
 func (m *Monitor) dropsLegs(server int) bool {
 	if m.service.Config.OnMarkedDown != configs.MarkedDownShutdown || m.gateway.IsStandby() {
 		return false

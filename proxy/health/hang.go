@@ -68,8 +68,9 @@ func (m *Monitor) NoteLost(lost conn.Lost) {
 	}
 }
 
-// awaitRecovery brings a hung server back as soon as its program continues after a pause. It opens a connection and closes its own half,
-// to which a running program reacts. A prompt reaction shows nothing, because then another part of the program hangs.
+// awaitRecovery detects that a hung server's process has resumed, so that the server need not stay down for all of hungFor.
+// It opens a connection, half-closes it, and waits for the process to react. Only a delayed reaction counts. A prompt
+// reaction means that the process was not paused, and that some other part of it hangs.
 func (m *Monitor) awaitRecovery(ctx context.Context, server int) {
 	ctx, cancel := context.WithTimeout(ctx, hungFor)
 	defer cancel()

@@ -117,8 +117,8 @@ func classify(r Result) servers.Result {
 	return servers.Accepted
 }
 
-// CheckPort checks a port by handshakes at the service's interval, whenever isNeeded holds, until ctx ends. It calls
-// report with the port's state after each check that agrees with that state.
+// CheckPort runs TCP checks of addr at the service's interval until ctx ends. It pauses while isNeeded returns false. It
+// calls report after each check whose result agrees with the port's state, which follows `rise` and `fall`.
 func (m *Monitor) CheckPort(ctx context.Context, addr netip.AddrPort, isNeeded func() bool, report func(isUp bool)) {
 	keys := m.checker.cfg
 	cfg := Config{Interval: keys.Interval, Timeout: keys.ConnectTimeout, Rise: keys.Rise, Fall: keys.Fall, Dialer: keys.Dialer}

@@ -18,8 +18,8 @@ const (
 // timestampsSize is the room that timestamps take in each segment. The kernel has subtracted it from the MSS that it reports.
 const timestampsSize = 12
 
-// TCPOptions returns what a server has agreed to in its last handshake, even if the server is down now. An option that this host
-// has switched off counts as missing, and the MSS is at most that of the route. So the server may have more, but never has less.
+// TCPOptions returns the TCP options from a server's last successful handshake, even if the server is down now. The result is
+// a lower bound: it lacks the options that this host has disabled, and the route limits the MSS.
 func (m *Monitor) TCPOptions(server int) conn.TCPOptions {
 	return *m.checker.targets[server].options.Load()
 }

@@ -19,8 +19,9 @@ const (
 	closeTimeout = 200 * time.Millisecond
 )
 
-// PortChecks finds out whether a server that has closed a connection still runs. Requests for the same port share
-// a check, but never one that began before them. The zero value is ready for use.
+// PortChecks finds out whether a server that has closed a connection still listens, which tells a normal close from a crash.
+// Concurrent requests for the same port share a check. A request never uses a check that began earlier, because that check
+// may predate the crash. The zero value is ready for use.
 type PortChecks struct {
 	mu      sync.Mutex                      // guards waiting
 	waiting map[Path][]func(conn.PortState) // has a key for each port that is being checked

@@ -9,8 +9,9 @@ import (
 	"sttcp/proxy/conn"
 )
 
-// Progress is how far the checks of a server have come. A daemon passes it to the next one, so that frequent reloads neither
-// keep a server from going down or up, nor make that happen sooner. It can be encoded as JSON.
+// Progress is the state of a server's health checks: the counts towards `rise` and `fall`, and the schedule. A daemon passes
+// it to the next daemon, so that frequent reloads neither delay nor hasten a change between up and down. It can be encoded as
+// JSON.
 type Progress struct {
 	Health, Reach Streak          // of the checks on the legs' path, and of those from the host's own address
 	Lags          int32           // see hang

@@ -31,8 +31,9 @@ func (c *Checker) checkOnce(server int, isRegular bool) (r Result) {
 	return r
 }
 
-// isRequestDue reports whether a regular check must send the request. After a failure each check does, until the server is up.
-// Otherwise handshakes would interrupt the count of failed requests, and bring up a reverse proxy whose application is dead.
+// isRequestDue reports whether a regular check must send the request, instead of only connecting. After a failure, every
+// check sends it until the server is up again. Otherwise successful handshakes would reset the count of failures, and mark a
+// reverse proxy up although its application is dead.
 func (c *Checker) isRequestDue(t *target) bool {
 	isInDoubt := t.answers.Load() < int64(c.cfg.Rise)
 	return isInDoubt || time.Since(t.askedAt) >= c.cfg.RequestInterval

@@ -51,14 +51,15 @@ func (m *Monitor) awaitEnd(ctx context.Context, server int, conn *net.TCPConn) {
 		_, err = io.Copy(io.Discard, stream)
 	}
 	if ctx.Err() == nil {
-		// A program that aborts the connection sends its RST unasked. A kernel that has lost it answers a keep-alive.
+		// A RST in reply to a keep-alive means that the server's kernel has lost the connection. A RST at any other time
+		// comes from a program that has aborted the connection.
 		wasReset := errors.Is(err, unix.ECONNRESET) && infoOf(conn).Probes > 0
 		m.gateway.Report(servers.Disconnected{Service: m.service.Index, Server: server, WasReset: wasReset})
 	}
 }
 
-// LastHeard returns when a stateful server has last acknowledged something on the daemon's own connection. isOpen is false
-// unless that connection was opened before a time, and its end has not been reported.
+// LastHeard returns the time of a stateful server's last acknowledgement on the connection that the daemon keeps open to it.
+// isOpen is true only if that connection was opened before openedBy, and its end has not been reported.
 func (m *Monitor) LastHeard(server int, openedBy time.Time) (heardAt time.Time, isOpen bool) {
 	var conn *net.TCPConn
 	m.with(server, func(s *serverState) {

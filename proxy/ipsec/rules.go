@@ -162,8 +162,8 @@ func newRule(version netip.Addr) netlink.Rule {
 	return *r
 }
 
-// networks returns a prefix for rules. It divides the whole address space into halves, because the kernel refuses a rule
-// without a prefix as a duplicate of one that has any.
+// networks converts a prefix for use in routing rules. It splits a /0 into two halves, because the kernel rejects a rule
+// without a prefix as a duplicate of a similar rule with any prefix.
 func networks(p netip.Prefix) []*net.IPNet {
 	if p.Bits() > 0 {
 		return []*net.IPNet{ipNet(p)}

@@ -1,4 +1,5 @@
-// Package logsum logs what happens to many connections at once in a few lines, each with a count.
+// Package logsum aggregates log messages. When the same thing happens to many connections at once, as in a failover, it
+// writes a few lines with counts instead of one line for each connection.
 package logsum
 
 import (
@@ -11,8 +12,8 @@ import (
 	"time"
 )
 
-// Each line with the same attributes follows its first case by gatherFor, burst times in a row. Further ones follow
-// each other by steadyEvery.
+// Events with the same message and attributes are collected for gatherFor, and then logged as one line. After `burst` such
+// lines in a row, the rate drops to one line in steadyEvery.
 const (
 	gatherFor   = 250 * time.Millisecond
 	burst       = 4
@@ -45,8 +46,8 @@ type sum struct {
 // New returns a Log that writes to log.
 func New(log *slog.Logger) *Log { return &Log{log: log, sums: map[string]*sum{}} }
 
-// Add counts one case of a line with some attributes. The Log keeps memory for each combination, so their values must
-// come from the configuration, and never from a connection.
+// Add counts one occurrence of a line with the given attributes. The Log never frees the memory for a combination, so the
+// values must come from the configuration, never from a connection.
 func (l *Log) Add(line Line, attrs ...any) {
 	key := fmt.Sprintln(line.Message, attrs)
 	l.mu.Lock()
@@ -74,8 +75,8 @@ func (s *sum) reserve(now time.Time) time.Duration {
 // Flush writes all sums at once. Call it before the daemon ends.
 func (l *Log) Flush() { l.writeDue(time.Now().Add(burst * steadyEvery)) }
 
-// writeDue logs the sums that are due at a time, and sets them to 0. It keeps their order, which timers do not: a join must
-// follow its failover.
+// writeDue logs and resets the counts that are due at a time. It sorts them, because timers can fire out of order, and a join
+// must not be logged before the failover that caused it.
 func (l *Log) writeDue(at time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

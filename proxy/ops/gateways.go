@@ -15,14 +15,15 @@ import (
 	"sttcp/proxy/survey"
 )
 
-// This file contains what an operation needs if its services spread. The first shard's gateway runs it, and has the other
-// gateways carry out each step too.
+// This file distributes an operation over all gateways, for services with `spread`. The gateway that serves the first shard
+// runs the operation, and asks the other gateways to carry out each step too.
 
 // Gateways are the other gateways that serve some services, for the time of one operation.
 type Gateways interface {
 	// Ask passes a request to the Assistant of each gateway, and returns the responses of those that answer.
 	Ask(Request) []Response
-	// Gap returns why the responses so far, with what this gateway has found, may lack connections. Otherwise it returns nil.
+	// Gap returns an error if the results so far may not cover all connections, for example because a gateway has not
+	// answered.
 	Gap() error
 }
 
@@ -96,7 +97,8 @@ func (e *execution) host() string {
 	return cmp.Or(server.HostName(), server.Address.String())
 }
 
-// aimAtReplica makes the operation concern the replica that another gateway means by a result of host. Its name may differ here.
+// aimAtReplica points the operation at the replica that the requesting gateway has identified by host. The same replica may
+// have a different name on this gateway.
 func (e *execution) aimAtReplica(host string) {
 	if isAboutService(e.Action) {
 		return
@@ -125,7 +127,7 @@ func (e *execution) gather(ctx context.Context, what step, services ...*catalog.
 	return sum, err
 }
 
-// everywhere is gather for a step that finds nothing.
+// everywhere is like gather, for a step without a result.
 func (e *execution) everywhere(ctx context.Context, what step, services ...*catalog.Service) error {
 	_, err := e.gather(ctx, what, services...)
 	return err
@@ -161,7 +163,8 @@ func (e *execution) mayHarmUnseen() bool {
 	return e.Action == servers.MaintServer || e.Action == servers.FreezeService
 }
 
-// withGap takes back what an operation that is in force has concluded, unless all gateways have taken part. err is its result.
+// withGap replaces the operation's summary by "unknown" if the command has taken effect, but not all gateways have taken
+// part. err is the operation's result so far.
 func (e *execution) withGap(err error) error {
 	gap := e.gateways.Gap()
 	isInForce := err == nil || e.outcome.Unfinished

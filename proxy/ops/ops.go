@@ -1,9 +1,10 @@
-// Package ops carries out operators' commands: drain, maint, ready and promote for a server (server.go), freeze and thaw
-// for a service (service.go), and kill and failover for connections (connection.go).
+// Package ops carries out operators' commands: drain, maint, ready and promote for a server (server.go), freeze and thaw for
+// a service (service.go), and kill and failover for connections (connection.go).
 //
-// An operation runs in its caller's goroutine. It asks the group of its server for a decision, and then waits until the
-// published state and the surveyed connections show that it has reached its aim. What it does with connections and health
-// checks is divided into steps (step.go), which each gateway of a service carries out (gateways.go).
+// An operation runs in its caller's goroutine. It submits the command to the servers' state machine (see Group), and then
+// polls until the command has taken full effect. A drain, for example, waits until no connection needs the server. The work
+// on connections and health checks is divided into steps (step.go), because with `spread` every gateway must do it
+// (gateways.go).
 package ops
 
 import (
@@ -46,13 +47,14 @@ type Group interface {
 	Health(service int) *health.Monitor
 	// Loads counts the surveyed connections, by the indexes of service and server.
 	Loads(connections *survey.Survey) [][]servers.Load
-	// Do passes a command to the group. If that needs a confirmation and lacks it, the result has only the cost.
-	// loads are those of all its services. closesSome means that the command needs a confirmation in any case.
+	// Do submits a command to the group. If the command needs the operator's confirmation and lacks it, the result contains
+	// only the cost. loads covers all services of the group. closesSome means that the command may close connections, and
+	// therefore always needs confirmation.
 	Do(operation servers.Operation, loads [][]servers.Load, closesSome bool) (Result, error)
 	// Assign gives the joiner a task for the service with an index, until the caller calls end. A service has one at a time.
 	Assign(service int, task state.Task) (end func(), err error)
-	// IsStored reports whether the decisions with the last command would survive a takeover or a restart. If another gateway's
-	// decisions have replaced them before that, the result is ErrReplaced.
+	// IsStored reports whether the last command is durable, so that it would survive a takeover or a restart. It returns
+	// ErrReplaced if another gateway's decisions have replaced the command before that.
 	IsStored() (bool, error)
 	// WhereActive tells an operator which gateway takes the commands about the group, for which this one is a standby.
 	WhereActive() string
@@ -62,8 +64,8 @@ type Group interface {
 type Result struct {
 	Cost     []string // what clients or servers lose, in sentences
 	FreezeID string   // of the freeze that the command has begun
-	// Returned is nil unless the command has begun the return of a stale server. When that has ended or is cancelled,
-	// it gets the connections that were closed because the server could not join them.
+	// Returned is nil unless the command has started to bring a stale server back. When that has finished or is cancelled,
+	// the channel delivers the connections that were closed because the server could not join them.
 	Returned <-chan survey.Remainder
 }
 

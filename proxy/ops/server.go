@@ -48,8 +48,8 @@ func encryptsForServers(s *catalog.Service) bool { return s.Config.EncryptsForSe
 // getsNewBackups reports whether the joiner gives a stateless service's connections a second leg.
 func getsNewBackups(s *catalog.Service) bool { return hasSession(s) && s.Config.Legs == 2 }
 
-// awaited returns the services for whose connections the operation waits: all if it has a timeout, otherwise those that
-// the gateway can bring to an end by itself.
+// awaited returns the services whose connections the operation waits for. With an explicit timeout, it waits for all
+// services. Otherwise it waits only where endsByItself says that the gateway can finish without the clients' help.
 func (e *execution) awaited(services []*catalog.Service, endsByItself func(*catalog.Service) bool) []*catalog.Service {
 	if e.Timeout != 0 {
 		return services
@@ -57,7 +57,7 @@ func (e *execution) awaited(services []*catalog.Service, endsByItself func(*cata
 	return only(services, endsByItself)
 }
 
-// withdraw carries out drain or maint as far as the group decides about it.
+// withdraw submits a drain or maint to the group, and waits for the group's decision. It does not wait for connections.
 func (e *execution) withdraw(ctx context.Context) error {
 	if isUrgent := e.Action == servers.MaintServer && e.Confirmed; !isUrgent {
 		if err := e.everywhere(ctx, stepProbe, e.concerned()...); err != nil {
@@ -80,8 +80,9 @@ func (e *execution) withdraw(ctx context.Context) error {
 // probeFor is how long probeOthers waits for a further answer. It covers a second probe.
 const probeFor = 1500 * time.Millisecond
 
-// probeOthers asks the legs that would have to continue the server's connections whether they still exist. It waits as long as
-// answers come. The data plane keeps a drained server for a leg that stays unheard. A worker does not, so that is an error.
+// probeOthers checks that the other servers still have the legs that must continue this server's connections. It waits as
+// long as answers keep coming. If a leg stays silent, the data plane keeps using the drained server for that connection. The
+// worker has no such fallback, so a silent leg of the worker is an error.
 func (e *execution) probeOthers(ctx context.Context, services []*catalog.Service) error {
 	services = only(services, func(s *catalog.Service) bool { return s.Config.Legs == 2 })
 	var others []uint16
@@ -182,9 +183,9 @@ func (e *execution) drain(ctx context.Context) error {
 	return e.unfinished(waitErr)
 }
 
-// leaveIdle makes idle connections drop their legs at the server if their other server can continue them. Otherwise their
-// clients would get the server's goodbye when it stops. Busy connections leave it at their next request. The joiner
-// handles a service with a session and two legs, and the worker one with SSH.
+// leaveIdle drops the server's legs of idle connections that the other server can continue. Otherwise those clients would get
+// the server's shutdown message when it stops. Busy connections leave the server at their next request. leaveIdle skips
+// services with a session and two legs, which the joiner handles, and SSH, which the worker handles.
 func (e *execution) leaveIdle(ctx context.Context, services []*catalog.Service) error {
 	services = only(services, func(s *catalog.Service) bool { return isStateless(s) && !getsNewBackups(s) && s.Config.SSH == nil })
 	if len(services) > 0 && !wait.Sleep(ctx, survey.RestFor) { // a connection that has just got its last response is idle then
@@ -205,8 +206,9 @@ func (e *execution) leaveIdle(ctx context.Context, services []*catalog.Service) 
 	return cmp.Or(err, sendErr)
 }
 
-// riskOf returns what a connection risks if the server stops now. It tolerates two kinds. The configuration accepts the
-// first, or the group settles it before a server leaves. A closing connection fails over like an open one.
+// riskOf returns what a connection risks if the server stops now. It ignores two risks. ServiceUnverified is either accepted
+// by the configuration, or resolved by the group before a server leaves. Closing does not matter, because a closing
+// connection fails over like an open one.
 func (e *execution) riskOf(c survey.Connection) survey.Risk {
 	return c.Risk(c.Service.Servers[e.target].ID, toleratedAtStop...)
 }
@@ -216,8 +218,8 @@ var toleratedAtStop = []survey.RiskKind{survey.ServiceUnverified, survey.Closing
 // whyNeedsServer selects the connections that would be lost with the server.
 func (e *execution) whyNeedsServer(c survey.Connection) string { return c.Explain(e.riskOf(c)) }
 
-// whyNeedsProgram is whyNeedsServer for the connections of all services. Others than those of the operation can lead to the
-// same address and port.
+// whyNeedsProgram is like whyNeedsServer, but covers all services. A service that the operation does not name may use the
+// same address and port, and would suffer too when the server's process stops.
 func (e *execution) whyNeedsProgram(c survey.Connection) string {
 	concerned := e.concerned()
 	if slices.Contains(concerned, c.Service.Service) {
@@ -276,8 +278,8 @@ func (e *execution) countLosses(connections *survey.Survey) map[string]losses {
 	return counts
 }
 
-// costForClients returns what a command does to the connections that lose their leg at once, and whether any may end by it.
-// These are all for a maint, and those of stateful services for a drain.
+// costForClients describes the effect on connections that lose their leg immediately, and reports whether any of them may be
+// closed. A maint affects all of the server's connections in this way; a drain affects only those of stateful services.
 func (e *execution) costForClients(counts map[string]losses) (cost []string, closesSome bool) {
 	if !e.withdrawsServer() {
 		return nil, false
@@ -419,8 +421,8 @@ func (e *execution) awaitHealthy(ctx context.Context) error {
 	return nil
 }
 
-// withdrawDiverged makes a diverged server stale if it has got a copy. Its legs have given other responses, and no copy of
-// the data repairs them.
+// withdrawDiverged makes a diverged server stale, if the operator has copied the data to it. That removes its existing legs,
+// whose responses have already differed; copying the data cannot repair those.
 func (e *execution) withdrawDiverged(ctx context.Context) error {
 	i := slices.IndexFunc(e.concerned(), func(s *catalog.Service) bool { return e.server(s).State == servers.Diverged })
 	if i < 0 || !e.Copied {
@@ -436,8 +438,8 @@ func (e *execution) withdrawDiverged(ctx context.Context) error {
 	return nil
 }
 
-// bringBack passes the command to the group, and waits for the return of a stale server. A stateful server first gets the
-// logins of the open connections, which changes nothing that a failure would have to undo.
+// bringBack submits the command to the group, and waits until a stale server is back in service. For a stateful server it
+// first replays the logins of the open connections. If that fails, there is nothing to undo.
 func (e *execution) bringBack(ctx context.Context) error {
 	withSession := only(only(e.concerned().Stateful(), e.mayReturn), hasSession)
 	for _, s := range withSession {
@@ -559,7 +561,7 @@ func (e *execution) findFailing(ctx context.Context, services []*catalog.Service
 	return "", nil
 }
 
-// whyJoining selects the connections that may get the leg that they need.
+// whyJoining selects the connections whose join is still in progress.
 func whyJoining(c survey.Connection) string {
 	if c.Joins.IsUnderWay() {
 		return c.Joins.WhyNotJoined()

@@ -53,8 +53,9 @@ func (e *execution) freeze(ctx context.Context) error {
 	return e.unfinished(err)
 }
 
-// awaitResponses completes a freeze when the servers have answered all requests. Silence does not show that: a server may
-// still be working. If some requests get no response, the command ends its own freeze, unless the operator has confirmed it.
+// awaitResponses waits until the servers have answered all requests, which completes a freeze. Silence is not enough, because
+// a server may still be working. If a request stays unanswered, it undoes the freeze that this command has begun, unless the
+// operator has passed --yes.
 func (e *execution) awaitResponses(ctx context.Context, s *catalog.Service, wasFrozen bool) error {
 	rest, err := e.awaitNone(ctx, "until all requests are answered", selectUnanswered, s)
 	switch {

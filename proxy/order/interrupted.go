@@ -11,8 +11,9 @@ import (
 // maxInterrupted limits the memory for transactions that never go on.
 const maxInterrupted = 64
 
-// interrupted has the connections whose turns have timed out within a transaction. Later requests may wait for their locks. If the
-// COMMIT queued behind all these requests, each would cost a timeout, and the servers would grant the lock in different orders.
+// interrupted lists the connections whose turns have timed out in the middle of a transaction. They get priority, because
+// later requests may be blocked by their locks. If the COMMIT queued behind those requests, each request would run into a
+// timeout, and the two servers might grant the lock in different orders.
 type interrupted struct {
 	connections []conn.ID     // the oldest first
 	isResumed   bool          // the last turn has gone to such a connection

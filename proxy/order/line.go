@@ -11,9 +11,9 @@ import (
 // timeSlice is for how long the connections of one client may have their turns in a row.
 const timeSlice = 50 * time.Millisecond
 
-// line is the order of the waiting connections. Clients, which are addresses, are served round robin. In its time slice a client
-// gets a turn for each connection that was waiting. So a pool with short requests waits only once for a slow client, and a
-// slow client gains nothing by opening many connections.
+// line orders the waiting connections. Client addresses are served round robin. Within its time slice, an address gets one
+// turn for each connection that was waiting. So a connection pool with short requests waits only once for a slow client, and
+// a slow client gains nothing by opening many connections.
 type line struct {
 	clients     []netip.Addr             // the first client is being served
 	connections map[netip.Addr][]conn.ID // of each client, in the order of their arrival

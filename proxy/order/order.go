@@ -1,9 +1,9 @@
-// Package order gives the clients of a service with serialize: true their turns, so that both servers execute all requests in
-// one order. It does no I/O, and reads no clock. docs/design/order.md explains the rules.
+// Package order schedules the clients of a service with `serialize: true`, so that both servers execute all requests in the
+// same order. It does no I/O, and reads no clock. docs/design/order.md explains the rules.
 //
-// One connection holds the service's token, and the packets of the others wait in a Queue. The data plane shows how far the
-// servers have come with the holder's request, and the holder's session knows what the request is. Queue.Step decides from
-// both when the turn is over. All times are those of one monotonic clock.
+// Only the connection that holds the service's token may send; this period is its turn. The packets of other connections wait
+// in a Queue. Queue.Step decides when the turn is over, from two inputs: the servers' progress, as the data plane sees it,
+// and the state of the protocol, as the holder's session has parsed it. All times come from one monotonic clock.
 package order
 
 import (
@@ -14,9 +14,11 @@ import (
 )
 
 const (
-	// probeAfter is the wait for the servers' acknowledgements before they are asked. They would delay them for 40 ms.
+	// probeAfter is the time after which a keep-alive prompts the servers to acknowledge. Their delayed ACKs would take 40
+	// ms.
 	probeAfter = 2 * time.Millisecond
-	// linger is the silence that ends the responses to unframed data, which may have been several requests.
+	// linger is how long the servers must be silent before a turn ends, if the data were not parsed and may have been several
+	// requests.
 	linger = 2 * time.Millisecond
 	// grantTimeout is the wait for the data plane to handle returned packets. Packets that come later are queued again.
 	grantTimeout = 10 * time.Millisecond

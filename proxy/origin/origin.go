@@ -1,4 +1,5 @@
-// Package origin decides which client must give way when all clients together use too much.
+// Package origin decides which clients to evict when a shared resource runs out, so that a flood from one address hurts only
+// that address.
 package origin
 
 import (
@@ -22,8 +23,8 @@ type Ranked[Item any] struct {
 	Left int // the weight of this item and of its owner's later items
 }
 
-// HeaviestFirst returns items in the order in which they give way: next is always the heaviest item of the owner that has the most
-// weight left. So a flood displaces only its own items.
+// HeaviestFirst sorts items into the order of eviction. The next item is always the heaviest item of the owner with the
+// largest remaining total. So a flood displaces only its own items.
 func HeaviestFirst[Item any, Owner comparable](items []Item, ownerOf func(Item) Owner, weightOf func(Item) int) []Ranked[Item] {
 	ranked := make([]Ranked[Item], 0, len(items))
 	sums := map[Owner]int{}

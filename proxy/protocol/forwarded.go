@@ -22,8 +22,9 @@ var reservedFields = []string{"x-forwarded-for", "x-forwarded-proto", "x-forward
 // carriersOfHTTP are the protocols in the header Upgrade that would carry further requests, which no Forwarder sees.
 var carriersOfHTTP = []string{"h2c", "h2", "http", "tls"}
 
-// Forwarder gives each request of one HTTPS connection the headers X-Forwarded-For and X-Forwarded-Proto, in place of the client's own.
-// It passes on nothing that Requests cannot frame, because a lenient server could find a request with forged headers there.
+// Forwarder adds X-Forwarded-For and X-Forwarded-Proto to each request of one HTTPS connection, and removes such headers that
+// the client has sent. It refuses any data that Requests cannot parse, because a lenient server might find a smuggled request
+// with forged headers in them.
 type Forwarder struct {
 	client  netip.Addr
 	held    []byte // the beginning of the current line; nil between lines
@@ -43,7 +44,8 @@ func (f *Forwarder) Err() error { return f.err }
 // Passed returns the number of requests that have passed completely.
 func (f *Forwarder) Passed() int { return f.passed }
 
-// Rewrite takes the place of q.Write. It appends to out what the servers get for the client's next bytes. r has read the responses.
+// Rewrite parses the client's next bytes with q, and appends their rewritten form to out. Call it instead of q.Write. r is
+// the parser of the same connection's responses.
 func (f *Forwarder) Rewrite(out, data []byte, q *Requests, r *Responses) []byte {
 	if f.err != nil {
 		return out
@@ -138,8 +140,9 @@ func (f *Forwarder) appendField(out, line []byte, place state) []byte {
 	return append(out, line...)
 }
 
-// appendConnection appends the header Connection without the reserved names. A proxy behind the gateway would remove the headers that
-// it names (RFC 9110, 7.6.1), and the application would take the request for that proxy's own.
+// appendConnection appends the Connection header, without any of reservedFields. Otherwise a client could list
+// X-Forwarded-For there. A proxy behind the gateway would then strip that header (RFC 9110, 7.6.1), and the application would
+// think that the request came from the proxy itself.
 func appendConnection(out, value []byte) []byte {
 	options := slices.DeleteFunc(bytes.FieldsFunc(value, endsToken), isReserved)
 	if len(options) == 0 {

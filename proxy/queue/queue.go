@@ -1,8 +1,8 @@
-// Package queue decides in which order the clients that wait at a maxconn get their places. It has no I/O and no clock.
+// Package queue implements the queue of clients that wait because of maxconn. It does no I/O, and reads no clock.
 //
-// The data plane gives the daemon a copy of each packet that meets a limit (proxy/bpf/tc/queue.h). When there is room, a Queue
-// offers the first packets again. The data plane alone enforces the limits, so an offer too many does no harm: its packet
-// comes back, and the client keeps its place.
+// At a limit, the data plane drops a client's packet and gives the daemon a copy (proxy/bpf/tc/queue.h). When there is room,
+// the Queue makes an offer: it returns the first waiting packet to the data plane. Only the data plane enforces the limits,
+// so a surplus offer is harmless: the packet comes back, and the client keeps its position.
 package queue
 
 import (
@@ -12,19 +12,20 @@ import (
 )
 
 const (
-	// patience is how long a place is kept for a client that does not complete its handshake. Its SYN may be forged.
+	// patience is how long an offered place stays reserved for a client that does not complete its handshake. The SYN may be
+	// forged.
 	patience = 200 * time.Millisecond
-	// creditPerSilence is the number of offers that follow an unanswered one, beyond the room. So the offers multiply
-	// until they reach a real client, however many SYNs are forged.
+	// creditPerSilence is the number of extra offers that each unanswered offer allows. In a flood of forged SYNs, the offers
+	// thus grow exponentially until they reach a real client.
 	creditPerSilence = 2
-	// pause is the time without offers after one has come back, unless a connection ends earlier.
+	// pause is how long offers stop after an offer has hit the limit again. The end of a connection cuts the pause short.
 	pause = 20 * time.Millisecond
 )
 
 // Client identifies a waiter by the addresses and ports of its packets.
 type Client struct{ From, To netip.AddrPort }
 
-// Servers names the servers at which a waiter needs a place, each by 1 + its ID, or by 0 if it is none.
+// Servers lists the servers at which a waiter needs room. Each element is a server's ID + 1, or 0 if unused.
 type Servers [2]uint16
 
 // AnyServer are the Servers of a waiter that takes the first free place.
@@ -35,7 +36,7 @@ type Waiter struct {
 	Client  Client
 	Since   time.Time
 	Servers Servers
-	// IsHalfOpen means that the client has lost the last place during its handshake. It goes before all SYNs.
+	// IsHalfOpen means that the limit was reached during the client's handshake. Such a client is served before all SYNs.
 	IsHalfOpen bool
 
 	Packet    []byte // begins with the IP header
@@ -114,7 +115,8 @@ func (q *Queue) Return(w Waiter, now time.Time) {
 	q.pausedUntil = now.Add(pause)
 }
 
-// Settle records that a client does not wait: it has a connection, or that has ended. It need not be in the queue.
+// Settle removes a client whose connection has been established or has ended, and resumes paused offers. The client need not
+// be in the queue.
 func (q *Queue) Settle(client Client) {
 	q.pausedUntil = time.Time{}
 	if p := q.byClient[client]; p != nil {
@@ -153,7 +155,7 @@ func (q *Queue) Step(now time.Time, limits Limits, room func(Servers) int) (deci
 			decisions = append(decisions, Decision{p.Waiter, RefuseFull})
 		default:
 			q.length++
-			if needsTwo := !slices.Contains(p.Servers[:], 0); needsTwo { // later clients would take each place that is free alone
+			if needsTwo := !slices.Contains(p.Servers[:], 0); needsTwo { // reserve room, or later clients would take each single free place
 				promised++
 			}
 		}
@@ -163,7 +165,8 @@ func (q *Queue) Step(now time.Time, limits Limits, room func(Servers) int) (deci
 	return decisions
 }
 
-// removeSilent removes the waiters that have not answered their offers. One that answers later finds room, or is added again.
+// removeSilent removes the waiters that have not completed their handshake after an offer. A client that completes it later
+// either finds room, or is queued again.
 func (q *Queue) removeSilent(now time.Time) {
 	for _, p := range q.line {
 		if !p.hasLeft && p.hasOffer() && now.Sub(p.offeredAt) >= patience {
@@ -205,7 +208,7 @@ func (q *Queue) Len() int { return q.length }
 // IsNeeded reports whether a new client must join the queue after the last Step. Otherwise the caller may discard the queue.
 func (q *Queue) IsNeeded() bool { return q.isNeeded }
 
-// Waiters returns those without an offer, in their order.
+// Waiters returns the waiters that have no pending offer, in queue order.
 func (q *Queue) Waiters() (all []Waiter) {
 	for _, p := range q.line {
 		if !p.hasLeft && !p.hasOffer() {

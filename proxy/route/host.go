@@ -18,8 +18,8 @@ const maxRoutes = 10000
 
 var errTooManyRoutes = errors.New("too many routes")
 
-// readForPlane sets t.ForPlane. A list that changes while the kernel sends it counts as it is, because Read runs again
-// after each change of an address, and regularly.
+// readForPlane sets t.ForPlane. It accepts an interrupted netlink dump, because Read runs again periodically and after each
+// change of an address.
 func (t *Table) readForPlane() error {
 	t.ForPlane = map[netip.Prefix]datapath.Route{}
 	if !t.hasTooManyRoutes {
@@ -70,7 +70,7 @@ func ownMTU(r netlink.Route, to netip.Addr) int {
 	return lowerLimit(r.MTU, r.AdvMSS+headersFor(to))
 }
 
-// narrowRoutes returns the routes that have an MTU, and those that are exceptions from them.
+// narrowRoutes returns the routes that have their own MTU, and the more specific routes within them, which override that MTU.
 func narrowRoutes(all map[netip.Prefix]uint16) map[netip.Prefix]datapath.Route {
 	narrow := map[netip.Prefix]datapath.Route{}
 	for to, mtu := range all {

@@ -7,8 +7,9 @@ import (
 	"sttcp/configs"
 )
 
-// MoreSources returns the source_addresses of a virtual IP that legs to a server use. These are the ones in the server's
-// subnet. If there are none, they are the ones in no other server's subnet, which a router must lead to the gateway.
+// MoreSources returns which of a virtual IP's source_addresses are used towards a server: the addresses in the server's
+// subnet. If there are none, it returns the addresses that lie in no server's subnet; the network must route those to the
+// gateway.
 func (t *Table) MoreSources(vip *configs.VirtualIP, server netip.Addr) []netip.Addr {
 	if vip.Spread {
 		return nil // each shard has one

@@ -1,8 +1,8 @@
-// Package state is what the controller's loop has decided about each service.
+// Package state defines the snapshots in which the controller publishes its decisions about each service.
 //
-// The loop publishes a new Service after each step, when the data plane has got the step's effects. The joiner and the
-// workers get each one. The status and operations read the latest. A published Service never changes, so all goroutines
-// may read it.
+// The controller's loop publishes a new Service after each step, once the data plane has been updated. The joiner and the
+// workers receive every snapshot; the status and operators' commands read the latest. A snapshot is immutable, so any
+// goroutine may read it.
 package state
 
 import (
@@ -19,7 +19,7 @@ import (
 type Service struct {
 	*catalog.Service
 	States     []Server                    // in the order of Servers
-	FormerUses map[uint16]conn.ServerState // what each of Former gets, by ID
+	FormerUses map[uint16]conn.ServerState // the data plane's state of each server in Former, by ID
 	Legs       int                         // of a new connection; less than configured if the servers can never give equal responses
 	Redundancy servers.Redundancy
 	Task       Task
@@ -35,7 +35,7 @@ type Server struct {
 	servers.Status                    // as operators see it
 	Since          time.Time          // when its State began; the loop sets it
 	TCPOptions     conn.TCPOptions    // see health.Monitor.TCPOptions; the loop sets them
-	Use            conn.ServerState   // what it gets
+	Use            conn.ServerState   // its state in the data plane
 	AdminState     servers.AdminState // what an operator has set
 	IsDown         bool               // its health checks fail, whatever its status is
 	IsUnreachable  bool               // with IsDown: not even its kernel has answered the last check
@@ -119,7 +119,8 @@ func (s *Service) CommonOptions() (common conn.TCPOptions) {
 	return common
 }
 
-// Server returns the state of the server with an ID. One that has left the configuration is up while it serves its connections.
+// Server returns the state of the server with an ID. A server that was removed from the configuration counts as up while it
+// still serves its connections.
 func (s *Service) Server(id uint16) Server {
 	if i := s.Find(id); i >= 0 {
 		return s.States[i]

@@ -31,7 +31,8 @@ type BlockedPath struct {
 	Shard  netip.Addr `json:"shard"`
 }
 
-// unhindered stands for the sessions of a census, whose classes have no IDs. subtractSessions then corrects the counts.
+// unhindered is the optimistic report that is assumed for all connections of a census. A census aggregates connections
+// without their IDs, so their sessions cannot be looked up. subtractSessions corrects the counts afterwards.
 var unhindered = survey.JoinReport{HasSession: true, IsFollowed: true}
 
 // add counts n connections like c.
@@ -64,9 +65,9 @@ func (sum *counts) add(c survey.Connection, n int) {
 	}
 }
 
-// subtractSessions counts those connections of a service with one leg as unprotected whose sessions could not resume, or
-// are not followed. It does not know which class they are in, so it assumes the worst: that they have one leg, and have
-// counted as protected.
+// subtractSessions corrects the counts of a service with one leg: a connection is unprotected if its session cannot resume,
+// or is not tracked. Only the number of such sessions is known. So it assumes the worst case, in which all of them have one
+// leg and were counted as protected.
 func (sum *counts) subtractSessions(sessions join.Counters) {
 	hindered := max(0, sum.Established-sessions.Sessions)
 	for standing, n := range sessions.Standings {
@@ -83,8 +84,8 @@ func (sum *counts) subtractSessions(sessions join.Counters) {
 	sum.Unprotected += hindered
 }
 
-// toleratedByStatus are the risks with which a connection counts as protected. Each masked response is disputed for a
-// moment. A connection that resumes moves when its server fails.
+// toleratedByStatus lists the risks that do not make a connection count as unprotected. Disputed occurs briefly for every
+// masked response. NotMovedYet is the normal state of a resumable connection, which moves only when its server fails.
 var toleratedByStatus = []survey.RiskKind{survey.Disputed, survey.NotMovedYet}
 
 // toleratedWhileClosing are the risks with which a closing connection counts neither as protected nor as unprotected. Others

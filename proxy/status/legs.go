@@ -9,7 +9,7 @@ import (
 	"sttcp/proxy/survey"
 )
 
-// This file has the findings that a service's number of legs does not suit its clients.
+// This file reports services whose setting `legs` does not suit their traffic.
 
 // duplicateWrites returns the finding that two servers have executed so many unsafe HTTP requests. ok is false if there were
 // none, if there will be no further ones, or if the operator accepts them.
@@ -38,7 +38,8 @@ func streamsWithOneLeg(s *state.Service, n counts) (f Finding, ok bool) {
 	return Finding{Kind: StreamsWithOneLeg, Service: s.Name, Text: text}, true
 }
 
-// differenceCountsFor is how long a resume that has failed by a difference gives a finding. No later event shows that the cause is gone.
+// differenceCountsFor is how long the finding stays after a resume has failed because the responses differed. It must expire,
+// because no event shows that the cause is fixed.
 const differenceCountsFor = time.Hour
 
 // resumesDiffer returns the finding that a server could not continue another server's response. joins may be nil.

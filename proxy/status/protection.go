@@ -34,7 +34,7 @@ const (
 	SurvivalOneLeg       Survival = "one_leg"       // a connection ends with its server, as the configuration intends
 	SurvivalPartly       Survival = "partly"        // new connections would survive, but some open ones would not
 	SurvivalNo           Survival = "no"
-	SurvivalUnverified   Survival = "unverified" // nothing is known against it, but something is missing that would show it
+	SurvivalUnverified   Survival = "unverified" // no problem is known, but the gateway lacks evidence
 	SurvivalUnknown      Survival = "unknown"    // this node cannot know it
 )
 

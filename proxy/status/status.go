@@ -28,7 +28,8 @@ type Service struct {
 	// ProtectedConnections is the number of connections that would survive the loss of a server now. The
 	// JSON key has its old name, because scripts use it.
 	ProtectedConnections int `json:"two_legs"`
-	// UnprotectedConnections is the number of those that would not, without those whose responses are complete.
+	// UnprotectedConnections is the number of connections that would not survive. It excludes closing connections whose
+	// responses are complete.
 	UnprotectedConnections int  `json:"unprotected_connections,omitempty"`
 	HalfOpen               int  `json:"half_open"` // not counted in Connections: connections whose handshake is not complete
 	Queued                 int  `json:"queued"`    // not counted in Connections: clients that wait at a maxconn
@@ -65,7 +66,7 @@ type Service struct {
 	// reason, and Help is a command or configuration key that helps.
 	Protected   bool   `json:"protected"`
 	Unprotected string `json:"unprotected,omitempty"`
-	Unverified  bool   `json:"unverified,omitempty"` // nothing is known against it; Unprotected says what is missing
+	Unverified  bool   `json:"unverified,omitempty"` // no problem is known, but evidence is missing; see Unprotected
 	Help        string `json:"help,omitempty"`
 
 	Joins *JoinCounts `json:"joins,omitempty"` // nil if the service has no session
@@ -144,7 +145,7 @@ type Connection struct {
 	Protected   bool            `json:"protected"`
 	Risk        survey.RiskKind `json:"risk,omitempty"`
 	Unprotected string          `json:"unprotected,omitempty"`
-	Unverified  bool            `json:"unverified,omitempty"` // nothing is known against it; Unprotected says what is missing
+	Unverified  bool            `json:"unverified,omitempty"` // no problem is known, but evidence is missing; see Unprotected
 	// Resumes is why a connection with one leg is protected: "between requests" or "safe request". A begun response adds its condition.
 	Resumes string `json:"resumes,omitempty"`
 

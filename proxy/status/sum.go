@@ -12,7 +12,7 @@ import (
 
 // This file adds up what the gateways of a virtual IP with spread say about a service.
 
-// Basis is what a service's protection and findings follow from on one gateway. Other nodes get it as JSON.
+// Basis contains one gateway's inputs for computing a service's protection and findings. Other nodes get it as JSON.
 type Basis struct {
 	Counts     counts             `json:"counts"`
 	Redundancy servers.Redundancy `json:"redundancy"`
@@ -44,9 +44,9 @@ func (k Kind) IsSummed() bool {
 	return slices.Contains(summed, k)
 }
 
-// Sum adds up the views of a service's gateways, of which there is at least one. It may change them. The protection is that of
-// the weakest gateway. gap is why the views may lack connections; unless it is nil, the protection is unknown.
-// slotConflicts is the sum of Basis.SlotConflicts, also of the gateways that are only standbys for the service.
+// Sum combines the views that several gateways have of a service. views must not be empty, and may be modified. The result
+// has the protection of the weakest gateway. A non-nil gap says why the views may be incomplete, and makes the protection
+// unknown. slotConflicts is the total of Basis.SlotConflicts, including the service's standbys.
 func Sum(s *catalog.Service, views []View, slotConflicts int, gap error) View {
 	sum := View{Service: views[0].Service, Protection: ServiceProtection{Service: s.Name, VirtualIP: s.VIP.Name}}
 	for _, view := range views[1:] {
@@ -100,7 +100,7 @@ var byStrength = []Survival{
 	SurvivalNo, SurvivalUnknown, SurvivalUnverified, SurvivalPartly, SurvivalOneLeg, SurvivalSafeRequests, SurvivalYes,
 }
 
-// CompareStrength orders protections from the one that promises least.
+// CompareStrength orders protections from the weakest to the strongest.
 func CompareStrength(a, b Protection) int {
 	return cmp.Compare(slices.Index(byStrength, a.Survives), slices.Index(byStrength, b.Survives))
 }

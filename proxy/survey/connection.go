@@ -33,7 +33,8 @@ func (c Connection) MayBeFollowedSoon() bool {
 	return c.Joins.HasSession && !c.Joins.IsFollowed && c.Idle < tapDelay
 }
 
-// WhyJoiningInFreeze selects the connections that may get the leg that they need while their clients are stopped.
+// WhyJoiningInFreeze is a Selector for the connections whose pending join can complete during a freeze, because it needs no
+// further data from the client.
 func WhyJoiningInFreeze(c Connection) string {
 	needsClient := c.Service.IsFrozen && c.Joins.Position == session.NeedsClient
 	if c.Joins.IsUnderWay() && !needsClient {

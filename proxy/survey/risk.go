@@ -172,7 +172,7 @@ func (c Connection) oneLegConditions() []condition {
 	return slices.Concat(ofConnection, sessionConditions(c.Joins.Standing()), []condition{{NotMovedYet, true}})
 }
 
-// sessionConditions returns what a session can have against a resume.
+// sessionConditions returns the conditions of a session that prevent a resume on another server.
 func sessionConditions(standing join.Standing) []condition {
 	concernsOneResponse := slices.Contains([]join.Reason{join.Interrupted, join.NoBoundary, join.ResponseDiffers, join.TooSlow}, standing.Failure)
 	return []condition{
@@ -183,7 +183,7 @@ func sessionConditions(standing join.Standing) []condition {
 	}
 }
 
-// HindersResume reports whether a session has anything against a resume.
+// HindersResume reports whether a session's state prevents a resume on another server.
 func HindersResume(standing join.Standing) bool {
 	return firstOf(sessionConditions(standing), nil) != NoRisk
 }
@@ -196,8 +196,8 @@ func IsStream(obstacle session.Obstacle) bool {
 	return obstacle == session.Upgraded || obstacle == session.EventStream
 }
 
-// hasSpareServer reports whether a server would still take the connection after the loss of its own server. A detached connection
-// needs two servers for that, because either may become its own.
+// hasSpareServer reports whether another server could take the connection if its own server failed. A detached connection has
+// no server yet, so it needs two usable servers: one for its next request, and one spare.
 func (c Connection) hasSpareServer() bool {
 	var usable []uint16
 	for i, server := range c.Service.Servers {
@@ -246,7 +246,7 @@ func (k RiskKind) WithoutDetail() RiskKind {
 	return RiskKind(general)
 }
 
-// IsUnverified reports whether nothing is known against the connection, but something is missing that would show its protection.
+// IsUnverified reports whether this risk is only a lack of evidence, as opposed to a known problem.
 func (k RiskKind) IsUnverified() bool {
 	return slices.Contains([]RiskKind{Unconfirmed, Unheard, DigestsRestarted, ReplayedAll, ServiceUnverified}, k)
 }

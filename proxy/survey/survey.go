@@ -1,7 +1,8 @@
-// Package survey tells the status and the operations which connections a gateway has, and what each one risks.
+// Package survey lists a gateway's connections for the status and for operators' commands, and determines whether each
+// connection would survive the loss of a server.
 //
-// The data plane's table has most connections. Those of SSH are in the workers. A Survey lists both in the same form,
-// each with the state of its service and with the joiner's report.
+// Most connections are in the data plane's table; SSH connections are in the workers. A Survey presents both kinds in the
+// same form, together with the state of the service and the joiner's report.
 package survey
 
 import (
@@ -103,8 +104,8 @@ func (v *Survey) inTable(yield func(conn.Conn) bool) error {
 	})
 }
 
-// Census yields connections, each with the number of those for which it stands, without a walk. It includes services that
-// are not surveyed. See datapath.Datapath.Census.
+// Census yields all connections without scanning the table: each c represents n similar connections. It includes services
+// that are not surveyed. See datapath.Datapath.Census.
 func (v *Survey) Census(yield func(c conn.Conn, n int)) {
 	v.source.Table.Census(yield)
 	for _, c := range v.inWorkers() {
@@ -186,8 +187,8 @@ func (v *Survey) KillInWorkers(isChosen func(conn.ID) bool) (chosen int, err err
 	return len(ids), errors.Join(v.Workers.Err(), v.source.Workers.Kill(ids))
 }
 
-// Pause waits before the next walk, so long that many connections leave time for other work. It returns false if ctx has
-// ended before.
+// Pause sleeps between two scans of the connections, for at least twice as long as the last scan took. So polling a large
+// table leaves CPU time for other work. It returns false if ctx ends first.
 func Pause(ctx context.Context, walkBegan time.Time) bool {
 	return wait.Sleep(ctx, max(wait.PollEvery, 2*time.Since(walkBegan)))
 }

@@ -1,4 +1,4 @@
-// Package wait has the waits that end with a context.
+// Package wait provides sleeps, polling and timeouts that a context can cancel.
 package wait
 
 import (
@@ -50,8 +50,8 @@ func HasOverslept(now, deadline time.Time) bool {
 	return !deadline.IsZero() && now.Sub(deadline) > precision
 }
 
-// WithRunningTimeout is like context.WithTimeout, but leaves out the time for which this process has not run. Use it if the peer
-// needs this process in order to reply in time, and loses something at the expiry.
+// WithRunningTimeout is like context.WithTimeout, but does not count time during which this process was stopped or starved of
+// CPU. Use it where a stall of this process would otherwise be blamed on a peer.
 func WithRunningTimeout(parent context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(parent)
 	go func() {

@@ -114,7 +114,8 @@ __noinline int pass_on(struct __sk_buff *skb, struct work *w)
 }
 
 /* is_served_here reports whether this gateway serves a part. While no daemon runs, the host can lose the shard's address
- * without an update of `standby`: the address expires, or its guard removes it. So the routing table is checked too. */
+ * without an update of `standby`: the address expires, or takeover/guard removes it because another host has it. So the
+ * routing table is checked too. */
 static __always_inline bool is_served_here(struct __sk_buff *skb, struct work *w, const struct globals *set, __u32 part)
 {
 	if (set->standby[masked(part, PARTS)])

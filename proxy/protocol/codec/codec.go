@@ -1,8 +1,8 @@
-// Package codec turns the state of a framer into bytes and back. One function lists the fields for both directions, so
-// the two cannot disagree.
+// Package codec serializes the state of protocol parsers. A single "transcode" function lists the fields for both encoding
+// and decoding, so the two cannot disagree.
 //
-// Variables have no names. A later build may add some after the last one, and transcodes them only if HasMore. An earlier
-// build skips them. Any other change needs a new version of the encoding.
+// Fields are identified by position. A later build may append fields, and must guard them with HasMore; an earlier build
+// ignores them. Any other change needs a new version of the encoding.
 package codec
 
 import (

@@ -25,7 +25,8 @@ const (
 	refuted           // the server has reported an error that the other one has not
 )
 
-// transfer joins a data connection with the replies about it. They can arrive in any order.
+// transfer correlates a data connection with the replies about it on the control connection. The events can arrive in any
+// order.
 type transfer struct {
 	control  conn.ID
 	service  uint16
@@ -92,8 +93,8 @@ func (r *Rewriter) reportMissed(t *transfer) {
 	}
 }
 
-// isUnfounded reports whether a reply confirms a download that the client has got from the other server, which has not
-// confirmed it. The client may have only a part of that server's file.
+// isUnfounded reports whether one server confirms a download that the client actually got from the other server, which has
+// not confirmed it. Forwarding this reply could make the client accept a truncated file.
 func (r *Rewriter) isUnfounded(reply *conn.Packet) bool {
 	if reply == nil || !endsTransfer(reply.Payload) {
 		return false
@@ -102,7 +103,8 @@ func (r *Rewriter) isUnfounded(reply *conn.Packet) bool {
 	return t != nil && t.source == 1-reply.From && t.outcomes[t.source] != confirmed
 }
 
-// resetIfAlone resets a control connection on which only the given leg, whose reply is unfounded, can still answer.
+// resetIfAlone is called for a leg whose reply is unfounded. It resets the control connection if the other server is gone,
+// because nobody can confirm the download any more.
 func (r *Rewriter) resetIfAlone(p *conn.Packet, leg int) {
 	if p.Legs[1-leg] && !p.Ended[1-leg] {
 		return

@@ -30,8 +30,8 @@ func executingIf(isResponseDue bool) Activity {
 	return Idle
 }
 
-// EndsInTransaction reports whether the last bytes of a PostgreSQL response are a ReadyForQuery within a transaction. That is all
-// that can be known of a connection whose session was lost in a crash.
+// EndsInTransaction reports whether a PostgreSQL response ends with a ReadyForQuery that shows an open transaction. It is the
+// fallback for connections whose Session was lost in a crash of the daemon.
 func EndsInTransaction(tail []byte) bool {
 	return bytes.HasSuffix(tail, []byte("Z\x00\x00\x00\x05T")) || bytes.HasSuffix(tail, []byte("Z\x00\x00\x00\x05E"))
 }

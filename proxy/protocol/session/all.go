@@ -14,7 +14,8 @@ const (
 	promptSize       = 32
 )
 
-// recorder serves replay: all. It knows no protocol: an exchange is what the client has sent between two responses.
+// recorder is the framer for `replay: all`. It knows no protocol, and treats everything that the client sends between two
+// responses as one request.
 type recorder struct {
 	request  []byte // what the client has sent since the last byte of a response
 	unseen   int    // bytes of the response that were skipped since the last one that was read

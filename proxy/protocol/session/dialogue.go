@@ -118,7 +118,7 @@ func (d *dialogue) acceptUnknown(s *Session) {
 
 func (d *dialogue) awaitsReply() bool { return !d.greeted || !d.commands.isEmpty() }
 
-// positionIf returns the position. isOpen reports whether there is state between requests.
+// positionIf returns the position. isOpen means that a sequence of commands is unfinished, such as a login or a mail.
 func (d *dialogue) positionIf(isOpen bool) Position {
 	switch {
 	case d.command.length > 0:

@@ -162,7 +162,8 @@ func (f *ftpFramer) accept(s *Session, verb, argument []byte) {
 	}
 }
 
-// mayHaveEntered reports whether the last part of a path is also a part of a path in the journal's CWD commands.
+// mayHaveEntered reports whether the base name of a path occurs in one of the journal's CWD commands. If so, renaming or
+// removing that path may break the replay.
 func mayHaveEntered(s *Session, name []byte) bool {
 	last := []byte(path.Base(string(name)))
 	for _, e := range s.journal.exchanges {

@@ -12,11 +12,11 @@ import (
 type Exchange struct {
 	ID      uint64 // from 1; increases with each exchange that enters the journal
 	Request []byte // empty for a greeting
-	// Response is what a new server must answer, under the service's masks. With replay: all it is only the end: up to
-	// 4 KiB in the last exchange, and the last line, of 1 to 32 bytes, in the others.
+	// Response is what a joining server must answer, apart from masked text. With `replay: all`, only the end is kept: up to
+	// 4 KiB of the last response, and the last line (1 to 32 bytes) of each earlier response.
 	Response []byte
-	// Pattern, if not empty, is a regular expression for the whole response before Response, which must then follow exactly.
-	// It matches no part of a response.
+	// Pattern is an optional regular expression. If it is set, the server's answer must consist of a match, followed by
+	// exactly Response. A pattern must not match an incomplete answer.
 	Pattern string
 	Length  int // with replay: all, the bytes of the whole response
 
@@ -46,16 +46,18 @@ type journal struct {
 	size      int // bytes of all exchanges
 }
 
-// Journal returns the complete exchanges in their order. The caller must not change them, and Abandon zeroes their bytes.
+// Journal returns the exchanges to replay to a new server, in order. The caller must not modify them, and Abandon zeroes
+// their bytes. With `replay: all`, the last exchange may still grow.
 //
-// A running join replays those with a higher ID than its last one. If a later exchange replaces an earlier one, the epoch
-// stays. Any other removal changes it, and running joins must begin again. With replay: all, the last exchange may still grow.
+// The journal can change during a join. While epoch stays the same, the join only needs to replay the exchanges with higher
+// IDs than it has sent. epoch changes when an exchange is removed without a replacement; the join must then start over.
 func (s *Session) Journal() (all []Exchange, epoch uint32) {
 	return s.journal.exchanges, s.journal.epoch
 }
 
-// record appends a copy of an exchange to the journal. If key is not empty, an earlier exchange with that key goes. So
-// the new one must undo all that the earlier one did, and no exchange between them may depend on the earlier one.
+// record appends a copy of an exchange to the journal. A non-empty key makes it replace earlier exchanges with that key, as a
+// second SELECT replaces the first. That is correct only if the new exchange fully overrides the old one, and no exchange in
+// between depends on the old one.
 func (s *Session) record(key string, e Exchange) {
 	if key != "" {
 		s.journal.delete(func(other string) bool { return other == key })
@@ -123,7 +125,8 @@ func (s *Session) remove(matches func(key string) bool) {
 	}
 }
 
-// delete leaves the former list as it is, because a running join may still be sending from it.
+// delete removes the exchanges whose keys match. It works on a copy of the slice, because a running join may still be reading
+// the original.
 func (j *journal) delete(matches func(key string) bool) (found bool) {
 	goes := func(e Exchange) bool { return matches(e.key) }
 	if !slices.ContainsFunc(j.exchanges, goes) {

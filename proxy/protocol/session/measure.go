@@ -38,8 +38,8 @@ func (c *ResponseCounts) addTime(took time.Duration) {
 	c.Seconds += took.Seconds()
 }
 
-// Measure says when the next bytes have reached the gateway, on any monotonic clock, and where to count the responses among
-// them. The time 0 is unknown, and nil counts nothing. Only the framer for HTTP measures.
+// Measure prepares the HTTP statistics for the next calls of Read. now is when those bytes reached the gateway, on any
+// monotonic clock, or 0 if unknown. Responses are counted in counts, unless it is nil. Other protocols ignore Measure.
 func (s *Session) Measure(now time.Duration, counts *ResponseCounts) {
 	s.now = now
 	s.counts = counts

@@ -35,7 +35,7 @@ const (
 	pgSetResponse = `(?s)^(?:C\0{3}.(?:RE)?SET\0|S.{4}[^\0]+\0[^\0]*\0)+Z\0{3}\x05I$`
 )
 
-// pgUnnamed is how the client has used the unnamed prepared statement, which the journal never has.
+// pgUnnamed tracks the client's use of the unnamed prepared statement, which is never recorded in the journal.
 type pgUnnamed uint8
 
 const (
@@ -49,19 +49,21 @@ const (
 // pgTags counts the statements that a Query or an Execute has executed, by the tags of their CommandComplete.
 type pgTags struct{ all, set, prepare, deallocate, unlisten int }
 
-// pgState is the state of a PostgreSQL session between requests. It relies on the server to say what a text has
-// executed: a text enters the journal only if all its tags are SET or RESET, or if its only tag is PREPARE.
+// pgState is the state of a PostgreSQL session between requests. To learn what an SQL text has done, it relies on the command
+// tags in the server's response. A text enters the journal only if all its tags are SET or RESET, or if its only tag is
+// PREPARE.
 type pgState struct {
 	inTransaction bool
 	hasSavepoint  bool
 	failed        bool // there was an error since the last ReadyForQuery
 	tags          pgTags
 	uncommitted   []byte // the texts of the transaction's SET statements, each with a NUL
-	// changedLiterals means that the transaction may have changed how the server reads literals. The journal lacks this
-	// setting, or gets it only after the transaction's prepared statements.
+	// changedLiterals means that this transaction may have changed a setting that affects literals, such as the time zone. A
+	// replay would apply that setting too late or never, so a statement with literals that is prepared now cannot be
+	// replayed.
 	changedLiterals bool
-	// generation increases with each exchange that depends on the settings before it. A SET replaces only one of its
-	// own generation.
+	// generation increases with each journal entry that depends on earlier settings, such as a prepared statement. A SET
+	// replaces an earlier SET only within the same generation, so the replay runs each entry under its original settings.
 	generation int
 
 	unnamed       pgUnnamed
@@ -305,8 +307,9 @@ func (p *pgState) recordStatement(s *Session, name, request, response []byte) {
 	s.record(statementKey(name), Exchange{Request: request, Response: append(response, pgReady...)})
 }
 
-// recordDescription adds to the journal which types a named statement has. Drivers keep them, so a new server must report the
-// same ones. target is the body of a Describe. parameters and columns are the messages of its response; a portal has no parameters.
+// recordDescription records the parameter and column types of a named statement in the journal. Drivers cache these types, so
+// a joining server must report the same. target is the body of the Describe message. parameters and columns are the messages
+// of the response; a portal has no parameters.
 func (p *pgState) recordDescription(s *Session, target, parameters, columns []byte) {
 	target, _ = cutString(target)
 	name, isStatement := bytes.CutPrefix(target, []byte("S"))
@@ -335,7 +338,8 @@ func (p *pgState) recordDescription(s *Session, target, parameters, columns []by
 // pgAnyParameters matches a ParameterDescription.
 const pgAnyParameters = `(?s)t.+`
 
-// needsDescription reports whether the journal has a statement, but not yet its columns, or its parameters if these are known.
+// needsDescription reports whether a Describe would add to what the journal knows about a statement: its columns are missing,
+// or its parameters are missing and hasParameters is true.
 func (s *Session) needsDescription(key string, hasParameters bool) (needs bool) {
 	for _, e := range s.journal.exchanges {
 		if e.key == key && len(e.Request) > 0 {

@@ -422,8 +422,8 @@ func (f *pgFramer) endLoginResponse(s *Session) {
 	f.login = nil
 }
 
-// loginPattern returns the pattern for a message in a login's response. A new server has another key for cancel
-// requests, and may have another minor version. It may be writable where the first one was not, but not the reverse.
+// loginPattern returns the pattern that a joining server's login message must match. The key for cancel requests and the
+// minor version may differ. A writable server may replace a read-only server, but not the reverse.
 func loginPattern(message []byte) string {
 	body := message[pgHeaderSize:]
 	if message[0] == pgBackendKeyData {
@@ -559,7 +559,7 @@ func (f *pgFramer) size() int {
 	return fixed + cap(f.requests.message) + cap(f.responses.message) + cap(f.backlog.data) + cap(f.login) + cap(f.description) + f.state.size()
 }
 
-// wipe leaves the lengths of the current messages, which their callers still use.
+// wipe zeroes the buffers but keeps the lengths of the current messages, because functions up the call stack still use them.
 func (f *pgFramer) wipe() {
 	clear(f.requests.message)
 	clear(f.state.uncommitted)

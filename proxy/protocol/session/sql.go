@@ -9,7 +9,7 @@ import (
 	"sttcp/proxy/protocol/codec"
 )
 
-// sqlTraits are what the words of an SQL text suggest.
+// sqlTraits is a bit set of the effects that an SQL text may have on the session, judged by its keywords.
 type sqlTraits = byte
 
 const (
@@ -28,8 +28,8 @@ const (
 	sqlMaxIndent = 200 // after more white space, a first word does not give sqlAboutSession
 )
 
-// sqlScanner finds the traits of an SQL text that arrives in pieces. It also reads strings and comments as words. So it
-// may find too much, but no way of quoting hides a keyword from it, and it sees into the body of a function.
+// sqlScanner finds the traits of an SQL text that arrives in pieces. It deliberately scans string literals and comments too.
+// That can give false positives, but no quoting can hide a keyword, not even in the body of a function.
 type sqlScanner struct {
 	traits   sqlTraits
 	word     []byte      // the current one, in capitals
@@ -211,7 +211,8 @@ func hasFixedStatements(text []byte) bool {
 	return !bytes.Contains(text, []byte(`\`)) || !bytes.Contains(bytes.TrimRight(text, "; \t\r\n"), []byte(";"))
 }
 
-// settingName returns what a text of SET and RESET statements sets. A later text with the same result undoes it.
+// settingName returns the journal's key for a text of SET and RESET statements: the name of the setting, or else the whole
+// text. A later text with the same key overrides this text.
 func settingName(text []byte) string {
 	if match := sqlAssignment.FindSubmatch(text); match != nil {
 		// DateStyle has two parts, and a SET may change only one.

@@ -61,7 +61,7 @@ type arrival struct {
 	yielding uint64     // end of the pause in favour of another gateway, in nanoseconds of CLOCK_BOOTTIME; 0: none
 }
 
-// changeRole begins a wait if this gateway has become active. Otherwise it only ends the current one.
+// changeRole cancels the current wait for the route, and starts a new wait if this gateway has become active.
 func (a *arrival) changeRole(isActive bool, timeout time.Duration) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -101,8 +101,8 @@ func (shard *Shard) AwaitsRoute() bool {
 // isReached reports whether the servers' packets to the shard reach this gateway, as far as it knows.
 func (shard *Shard) isReached() bool { return !shard.isStandby.Load() && !shard.AwaitsRoute() }
 
-// Pause makes the data plane drop the shard's packets until a time, in nanoseconds of CLOCK_BOOTTIME, or until this
-// gateway takes it over. The connections then stay as the next active gateway knows them.
+// Pause makes the data plane drop the shard's packets until a deadline, in nanoseconds of CLOCK_BOOTTIME, or until this
+// gateway takes the shard over. This keeps the connections from advancing beyond the state that the next active gateway has.
 func (shard *Shard) Pause(until uint64) {
 	shard.arrival.mu.Lock()
 	defer shard.arrival.mu.Unlock()
@@ -121,7 +121,8 @@ func (shard *Shard) applyPause() {
 	}
 }
 
-// inheritRouteWait goes on waiting if the former daemon has left the data plane of an active gateway paused.
+// inheritRouteWait resumes a wait for the route that a restart has interrupted. The sign of such a wait is a paused data
+// plane on an active gateway.
 func (shard *Shard) inheritRouteWait() {
 	isPaused := slices.ContainsFunc(shard.services, func(s *service) bool { return shard.c.datapath.IsPaused(shard.part(s.ID)) })
 	if isPaused && !shard.isStandby.Load() {
@@ -242,8 +243,8 @@ func (shard *Shard) routedSources(s *service, server netip.Addr) []netip.Addr {
 	return sources
 }
 
-// lacksRoute reports whether no server's packets reach this active gateway at the virtual IP, although they reach its own address.
-// The route has not followed within route_timeout, or it has been withdrawn since.
+// lacksRoute reports whether the servers can reach this active gateway at the host's own address, but none can at the virtual
+// IP. Either the route has not moved within route_timeout, or it was withdrawn later.
 func (shard *Shard) lacksRoute() bool {
 	if wait, last := shard.arrival.current(); wait != nil {
 		return last.isMissing() && time.Now().After(wait.deadline)

@@ -12,8 +12,8 @@ import (
 	"sttcp/proxy/state"
 )
 
-// Capture begins to copy the streams of those connections of a service whose clients isChosen selects. The caller must
-// close the result. If there is nothing to compare, the error says why, and what to do.
+// Capture starts to copy the traffic of a service for `sttcp compare`, for the clients that isChosen selects. The caller must
+// close the result. If the service has nothing to compare, the error explains why, and what to do instead.
 func (c *Controller) Capture(name string, isChosen func(client netip.AddrPort) bool) (*capture.Capture, error) {
 	i := slices.IndexFunc(c.services, func(s *service) bool { return s.Name == name })
 	if i < 0 {
@@ -57,7 +57,8 @@ func checkComparable(s *state.Service) error {
 	return nil
 }
 
-// legEnds returns where the service's legs end. With stand-ins, these carry the plaintext.
+// legEnds returns the destinations to capture. If the worker encrypts towards the servers, these are its stand-ins on lo,
+// where the traffic is still plaintext.
 func (s *service) legEnds() (ends []capture.Server) {
 	all := s.Config.Ports[0]
 	for _, ports := range s.Config.Ports {

@@ -35,7 +35,8 @@ func (g *group) recall(m servers.Memory) servers.Decisions {
 	return m.With(own).With(g.c.archive.inherited).Recall(g.Catalog(), time.Now())
 }
 
-// publishDecisions passes the newest decisions to Decisions. It runs in the loop, so it leaves the encoding to the first reader.
+// publishDecisions makes the newest decisions available through Decisions. It runs in the loop, which must stay fast, so they
+// are encoded lazily by the first reader.
 func (shard *Shard) publishDecisions() {
 	newest := newestOf(shard.groups)
 	shard.decisions.Store(new(sync.OnceValue(func() []byte {
@@ -118,7 +119,7 @@ func (a *archive) read() (servers.Memory, error) {
 	return m, nil
 }
 
-// reserve makes room in the file for all that the groups can decide, so that a full disk does not delay a failover.
+// reserve preallocates the file for the largest possible decisions, so that a full disk cannot delay a failover.
 func (a *archive) reserve() error {
 	var largest servers.Memory
 	for _, g := range a.c.groups {

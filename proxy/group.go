@@ -35,7 +35,7 @@ type version struct {
 	number  uint64
 }
 
-// noteStored carries out what had to wait until a version was stored.
+// noteStored carries out the decisions that were waiting for this version to become durable.
 func (g *group) noteStored(stored version) {
 	if g.isPassive() { // the voters have not got it
 		return
@@ -157,8 +157,8 @@ func (g *group) apply(effect servers.Effect) error {
 	return nil
 }
 
-// publish publishes the state of the group's services, and passes it to the joiner and the workers. They must not learn of
-// a change before the data plane.
+// publish publishes the state of the group's services, and passes it to the joiner and the workers. Call it only after the
+// data plane has been updated.
 func (g *group) publish() {
 	for _, s := range g.services {
 		s.publish()

@@ -28,7 +28,8 @@ func (c *Controller) AwaitChecks(ctx context.Context) {
 	c.loop.catchUp()
 }
 
-// addedServers returns the value of servers.Start.Health. A new server of a stateful service is stale instead.
+// addedServers lists the newly configured servers as untested, for servers.Start.Health. It omits stateful services, whose
+// new servers start as stale instead.
 func (g *group) addedServers() (added []servers.Health) {
 	for _, s := range g.services {
 		for i, server := range s.Servers {
@@ -40,7 +41,8 @@ func (g *group) addedServers() (added []servers.Health) {
 	return added
 }
 
-// excludeAdded keeps clients from added servers between setServices and the group's first effects.
+// excludeAdded drains newly configured servers, so that they get no clients in the moment between setServices and the group's
+// first effects.
 func (g *group) excludeAdded() (err error) {
 	for _, added := range g.addedServers() {
 		err = errors.Join(err, g.c.datapath.SetServer(g.services[added.Service].Servers[added.Server].ID, conn.ServerDrained))
@@ -48,7 +50,7 @@ func (g *group) excludeAdded() (err error) {
 	return err
 }
 
-// passOnHealth makes the health checks continue from the decisions with which the daemon starts.
+// passOnHealth initializes the health checks with the servers' states from the stored decisions.
 func (g *group) passOnHealth() {
 	for _, s := range g.services {
 		for server := range s.Servers {

@@ -14,7 +14,7 @@ import (
 // probeTimeout limits the effect servers.Probe. It covers three probes of a leg, and two keep-alives of the daemon's connection.
 const probeTimeout = 2500 * time.Millisecond
 
-// doubtStateful makes the legs of the stateful services answer a probe, because no daemon has watched their servers.
+// doubtStateful has the legs of all stateful services probed, because their servers may have restarted while no daemon ran.
 func (g *group) doubtStateful() {
 	for _, s := range g.catalog.Stateful() {
 		for i := range s.Servers {
@@ -23,7 +23,7 @@ func (g *group) doubtStateful() {
 	}
 }
 
-// doubt carries out the effect servers.Doubt. A standby need not, because it probes all legs when it takes over.
+// doubt carries out the effect servers.Doubt. A standby skips it, because a takeover probes all legs anyway.
 func (s *service) doubt(server int) {
 	if s.c.datapath.Serves(s.ID) {
 		s.c.datapath.Doubt(s.serverID(server))

@@ -13,7 +13,8 @@ import (
 
 // This file handles connections that were opened under an earlier configuration.
 
-// formerServer is a server that has left the configuration, or an address that a host name has left.
+// formerServer is a server that was removed from the configuration, or the old address of a server whose host name has
+// changed its address.
 type formerServer struct {
 	catalog.Server
 	use        conn.ServerState
@@ -40,8 +41,8 @@ func (s *service) followFormer() {
 	}
 }
 
-// checkFormer checks a former server of a stateless service while it has legs, until ctx ends. So its connections
-// notice a loss of the machine.
+// checkFormer keeps checking a removed server of a stateless service as long as it has connections, so that these connections
+// notice if the machine fails. It runs until ctx ends.
 func (s *service) checkFormer(ctx context.Context, former *formerServer) {
 	if s.Config.Stateful {
 		return

@@ -10,8 +10,8 @@ import (
 
 // This file carries sessions from one daemon to the next. For other gateways, see standbys.go.
 
-// restoreSessions continues the sessions that the former daemon has left. Call it before the observer runs: the data plane's
-// ring buffer has the taps that have come since.
+// restoreSessions loads the sessions that the previous daemon has stashed. Call it before the observer starts, which feeds
+// them the traffic that has accumulated in the ring buffer since.
 func (c *Controller) restoreSessions() {
 	var stash replica.Reader
 	err := c.datapath.Unstash(func(encoded []byte) error {
@@ -33,7 +33,8 @@ func (c *Controller) restoreSessions() {
 	c.findIdleConnections()
 }
 
-// findIdleConnections makes the data plane report the idle HTTP connections if a crash has left no sessions. They need no checkpoint.
+// findIdleConnections makes the data plane report its idle HTTP connections after a crash has lost all sessions. Their
+// sessions can be rebuilt without a checkpoint.
 func (c *Controller) findIdleConnections() {
 	for _, s := range c.services {
 		counters, hasSession := c.joiner.Counters(s.ID)

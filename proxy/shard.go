@@ -77,7 +77,7 @@ func (shard *Shard) parts() (all []conn.Part) {
 // carries reports whether the shard gets connections of one of its services.
 func (shard *Shard) carries(s *service) bool { return s.Spreads || shard == s.firstShard }
 
-// carried returns the services that it carries.
+// carried returns the services whose connections can be in this shard.
 func (shard *Shard) carried() []*service {
 	return slices.DeleteFunc(slices.Clone(shard.services), func(s *service) bool { return !shard.carries(s) })
 }
@@ -165,15 +165,15 @@ func (shard *Shard) continueSessions() {
 	}
 }
 
-// Resume makes the data plane continue the connections after a takeover, and begins to ask whether the route has
-// followed. Call it when the address has been announced.
+// Resume restarts the connections after a takeover, and begins to probe whether the route has moved to this gateway. Call it
+// once the address has been announced.
 func (shard *Shard) Resume() {
 	shard.arrival.startAsking()
 	shard.recheck()
 }
 
-// TakePeers returns who must be told of a takeover: the addresses of the servers and of known clients, in this order, and the
-// connections that have ended with the former gateway's worker. It returns each such connection only once.
+// TakePeers returns whom to notify of a takeover. peers has the addresses of the servers, followed by those of known clients.
+// lost has the connections that died with the previous gateway's worker; each is returned only once.
 func (shard *Shard) TakePeers() (peers []netip.Addr, lost []announce.Connection) {
 	table := shard.c.replication.table
 	for _, s := range shard.services {

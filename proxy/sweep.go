@@ -16,8 +16,8 @@ const (
 	joinFor = 5 * time.Second
 )
 
-// sweep closes those connections of some of a group's services that have no leg at a server. It closes each one when it
-// is idle, but at the latest after closeFor. It walks through all connections, so it runs beside the loop.
+// sweep closes the connections that have no leg to a given server. It closes each connection when it is idle, or after
+// closeFor at the latest. It scans all connections, so it runs in its own goroutine, outside the loop.
 type sweep struct {
 	group  *group
 	server int

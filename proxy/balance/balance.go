@@ -59,8 +59,8 @@ type Candidate struct {
 // IsFull reports whether the server has as many legs as it may.
 func (c Candidate) IsFull() bool { return c.MaxConn > 0 && c.Legs >= c.MaxConn }
 
-// Rank returns the candidates that can get the leg, the best one first. If that one is full, the leg must wait. Servers that
-// are down count only if none is up, because the health checks may be wrong. Rank changes none of its arguments.
+// Rank returns the eligible servers for a leg, best first. If the best server is full, the leg must wait. Servers that are
+// down are returned only if no server is up, in case the health checks are wrong. Rank does not modify its arguments.
 func Rank(r Request, candidates []Candidate, schedule *Schedule) []Candidate {
 	ranked := r.usable(candidates, conn.ServerUp)
 	if len(ranked) == 0 {
@@ -179,7 +179,7 @@ func (r Request) measure(c Candidate, wait uint32) uint64 {
 	return 0
 }
 
-// ServerHash returns the number by which `balance: source` knows the server with a name.
+// ServerHash returns the hash of a server's name, for `balance: source`.
 func ServerHash(name string) uint32 { return crc32.ChecksumIEEE([]byte(name)) }
 
 // fold combines the four words of an address, as the data plane stores them.
@@ -198,8 +198,8 @@ func mix(x uint32) uint32 {
 	return x ^ x>>16
 }
 
-// exponential returns about -log2(1 - hash / 2^32), with 32 bits after the point. Of several such numbers that are divided
-// by weights, each is the lowest in proportion to its weight (weighted rendezvous hashing).
+// exponential maps a hash to about -log2(1 - hash / 2^32), with 32 fractional bits. If each server's result is divided by its
+// weight, a server has the lowest value with a probability proportional to its weight (weighted rendezvous hashing).
 func exponential(hash uint32) uint64 {
 	octaves := min(bits.LeadingZeros32(^hash), 31)
 	fraction := hash << octaves << 1
@@ -212,8 +212,8 @@ const (
 	waitBits = 20
 )
 
-// Schedule contains the virtual times by which the servers of a service take turns: stride scheduling (Waldspurger and Weihl,
-// 1995). Each role has its own. The zero value is ready for use. Advance must not run concurrently with another use.
+// Schedule is the state of a service's weighted round robin (stride scheduling; Waldspurger and Weihl, 1995), separately for
+// each Role. The zero value is ready for use. Advance must not run concurrently with any other use.
 type Schedule [2]struct {
 	present uint32
 	next    [configs.MaxServiceServers]uint32 // by Candidate.Index

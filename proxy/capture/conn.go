@@ -108,7 +108,7 @@ func (c *followed) awaitLevel(l int, s *segment) {
 	c.follow(l, s)
 }
 
-// isSameAs reports whether the table still has this connection with the same legs.
+// isSameAs reports whether `now` still describes this connection, with the same legs.
 func (c *followed) isSameAs(now datapath.Wiring) bool {
 	return now.ID == c.wiring.ID && now.ToServer == c.wiring.ToServer
 }
@@ -189,7 +189,7 @@ func (c *followed) abandon() {
 	c.close()
 }
 
-// close records Close, and removes the connection. A later segment can make it a waiting one again.
+// close emits the Close record, and stops following the connection. A later segment can start a new capture of it.
 func (c *followed) close() {
 	if c.isOpen {
 		for _, s := range []*stream{&c.requests, &c.legs[0].responses, &c.legs[1].responses} {

@@ -86,7 +86,7 @@ func canBeginLate(w datapath.Wiring) bool {
 	return w.State == conn.StateOpen && w.Legs[0].Up && w.Legs[1].Up
 }
 
-// sweep makes room if there is none: it closes the connections that have had no segment since the last sweep.
+// sweep makes room when maxConns is reached, by dropping the connections that have been idle since the last sweep.
 func (f *follower) sweep() {
 	if f.isFull() {
 		for _, c := range f.conns {

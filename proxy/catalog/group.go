@@ -2,7 +2,8 @@ package catalog
 
 import "slices"
 
-// Group contains the services that have the same servers, by Service.Index. A server has the same index in all of them.
+// Group is a set of services that have the same servers, indexed by Service.Index. A server has the same index in all these
+// services.
 type Group []*Service
 
 // IsStateful reports whether the group has a stateful service.
@@ -33,12 +34,12 @@ func (g Group) ServerName(server int) string {
 	return g[max(0, slices.IndexFunc(g, isStateful))].Servers[server].Name
 }
 
-// IsNamed reports whether an operator's name, SERVER or SERVICE/SERVER, means the service's server with an index.
+// IsNamed reports whether a name from a command, SERVER or SERVICE/SERVER, refers to the given server of this service.
 func (s *Service) IsNamed(server int, name string) bool {
 	return name == s.Servers[server].Name || name == s.FullName(server)
 }
 
-// NamesStateful reports whether an operator's name for the server with an index includes a stateful service.
+// NamesStateful reports whether a name from a command refers to the given server in at least one stateful service.
 func (g Group) NamesStateful(server int, name string) bool {
 	return slices.ContainsFunc(g.Stateful(), func(s *Service) bool { return s.IsNamed(server, name) })
 }

@@ -39,7 +39,8 @@ func (s *Service) Moves(addresses configs.Addresses) bool {
 	return slices.ContainsFunc(s.Servers, func(server Server) bool { return server.Address != addresses.Of(server.Server) })
 }
 
-// Release frees the IDs of the former servers at which no connection in the table has a leg. The next Move drops these servers.
+// Release frees the IDs of removed servers that no longer have connections. The next Move drops these servers from
+// Service.Former.
 func (n *Numbering) Release(table Table) error {
 	n.servers.used = map[uint16]bool{}
 	return table.Connections(n.noteUse)

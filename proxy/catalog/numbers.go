@@ -158,7 +158,7 @@ func (s numberedService) find(at Location) int {
 
 func (s numberedService) has(at Location) bool { return s.find(at) >= 0 }
 
-// areUnchanged reports whether the services need exactly the IDs of the former ones.
+// areUnchanged reports whether the stored IDs cover the services exactly, so that no ID must be allocated or freed.
 func areUnchanged(services []*Service, formers []numberedService) bool {
 	for i, s := range services {
 		former := formers[i]
@@ -252,7 +252,7 @@ func (s *Service) serverAt(stored numberedServer) configs.Server {
 	return server
 }
 
-// stillUsed returns those servers that connections have, marked as having left.
+// stillUsed returns the servers that still have connections, with HasLeft set.
 func (n *Numbering) stillUsed(servers []numberedServer) (used []numberedServer) {
 	for _, server := range servers {
 		if n.servers.isUsed(server.ID) {
@@ -274,7 +274,7 @@ func newPool() *pool { return &pool{used: map[uint16]bool{}, taken: map[uint16]b
 
 func (p *pool) isUsed(id uint16) bool { return p.used[id] }
 
-// keep takes the ID with an index. It returns noID if there is none.
+// keep marks ids[i] as taken and returns it, or returns noID if ids is too short.
 func (p *pool) keep(ids []uint16, i int) uint16 {
 	if i >= len(ids) {
 		return noID

@@ -38,8 +38,8 @@ type Table interface {
 	Find(slot uint32, first [2]uint32) (id conn.ID, part conn.Part, isLive bool)
 }
 
-// Keeper keeps the checkpoints of the parts that this gateway does not serve. At first it serves none. Its methods
-// may be called concurrently.
+// Keeper stores the checkpoints of connections for which this gateway is a standby. Initially it is a standby for all parts;
+// see Serve. Its methods may be called concurrently.
 type Keeper struct {
 	joiner Joiner
 	table  Table
@@ -65,8 +65,8 @@ func NewKeeper(joiner Joiner, table Table, budget *join.Budget) *Keeper {
 	return &Keeper{joiner: joiner, table: table, budget: budget, served: map[conn.Part]bool{}, kept: map[uint32]*kept{}}
 }
 
-// Serve passes a part's checkpoints to the joiner, and ignores later ones. Call it before the joiner gets the part's
-// taps. The error counts the checkpoints that the joiner has refused.
+// Serve hands a part's checkpoints to the joiner when this gateway becomes active, and ignores checkpoints that arrive later.
+// Call it before the joiner gets the part's traffic. The error says how many checkpoints the joiner has refused.
 func (k *Keeper) Serve(part conn.Part) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()

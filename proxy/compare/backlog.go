@@ -32,16 +32,17 @@ type Backlog struct {
 	waitsSince time.Time // for the next acknowledgement; zero: IsAbandoned begins the wait
 }
 
-// NewBacklog returns an empty Backlog for a client that has acknowledged the bytes before a number.
+// NewBacklog returns an empty Backlog that starts at the sequence number acked.
 func NewBacklog(acked uint32) *Backlog { return &Backlog{acked: acked, timeout: firstRepair} }
 
 // Len returns the number of bytes.
 func (b *Backlog) Len() int { return len(b.data) }
 
-// End returns the number after the last byte.
+// End returns the sequence number after the last byte.
 func (b *Backlog) End() uint32 { return b.acked + uint32(len(b.data)) }
 
-// Add copies the bytes that continue the Backlog, as far as it has room. data begins at the number seq.
+// Add appends the part of data that directly follows the Backlog's end, as far as there is room. data starts at the sequence
+// number seq.
 func (b *Backlog) Add(seq uint32, data []byte) {
 	if old := int(int32(b.End() - seq)); 0 <= old && old < len(data) {
 		data = data[old:]
@@ -49,7 +50,7 @@ func (b *Backlog) Add(seq uint32, data []byte) {
 	}
 }
 
-// Acked frees the bytes before a number.
+// Acked handles the client's acknowledgement, and frees the acknowledged bytes.
 func (b *Backlog) Acked(acked uint32) {
 	n := int(int32(acked - b.acked))
 	if n <= 0 {

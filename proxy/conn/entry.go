@@ -20,7 +20,8 @@ func (e *RawEntry) IsLive() bool {
 // Differs reports whether the responses differ since the last boundary, or cannot be compared.
 func (e *RawEntry) Differs() bool { return e.Conn.Proof.State != ProofEqual }
 
-// IsUncompared reports whether the gateway has missed a comparison, knows of no difference, and has not caught up since.
+// IsUncompared reports whether some responses have passed without being compared, as during a restart. No difference is
+// known, and the comparison has not caught up yet.
 func (e *RawEntry) IsUncompared() bool { return e.Conn.Proof.Uncompared != 0 }
 
 // HasAgreed reports whether both servers have sent some bytes that were found equal. A takeover that skips bytes also
@@ -45,7 +46,8 @@ func (e *RawEntry) EndOfRequests() uint32 {
 	return e.Conn.Client.SndNxt
 }
 
-// AwaitsVerdict reports whether the client has bytes that the daemon has yet to compare under the masks.
+// AwaitsVerdict reports whether the client has got bytes whose digests differ, and the daemon has yet to check if masks cover
+// the difference.
 func (e *RawEntry) AwaitsVerdict() bool {
 	return e.Conn.Proof.State == ProofDisputed && e.Conn.Proof.IsOwed != 0
 }
@@ -78,7 +80,8 @@ func (e *RawEntry) CallerAddrs() (from, to netip.AddrPort) {
 	return tuple.AddrPorts()
 }
 
-// HasAnnouncedDestination reports whether the caller's destination is that in a balancer's PROXY header, instead of the service's.
+// HasAnnouncedDestination reports whether Caller has the destination from an upstream balancer's PROXY header, instead of the
+// service's address.
 func (e *RawEntry) HasAnnouncedDestination() bool { return e.HasTermination() && e.ServicePort != 0 }
 
 // ArrivalPort returns the service's port at which the connection has arrived.

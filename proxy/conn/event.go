@@ -21,8 +21,9 @@ type PortCheck struct {
 	Port    uint16 // port to which the client has connected
 }
 
-// Lost reports that a connection has lost a leg. On a stateful service, the client then waits until the server's state
-// is ServerOut, the daemon sends CommandPortOpen, or the server continues. Until then the data plane repeats the report.
+// Lost reports that a connection has lost its leg to one server. With a stateful service, the client must then wait until the
+// daemon sets that server to ServerOut or sends CommandPortOpen, or until the server recovers. Meanwhile the data plane
+// repeats the report.
 type Lost struct {
 	ID
 	Service   uint16

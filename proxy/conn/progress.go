@@ -76,5 +76,6 @@ func (p *Progress) HasLegAt(server uint16) bool {
 // IsRunning reports whether a join has begun and not ended.
 func (s JoinState) IsRunning() bool { return s == JoinSynSent || s == JoinReplaying }
 
-// IsParkedOrDetached reports whether nothing new passes in either direction, like is_parked in conn.h.
+// IsParkedOrDetached reports whether the connection forwards no new data in either direction, because it is waiting to move
+// or has no server. It mirrors is_parked in conn.h.
 func (h HoldState) IsParkedOrDetached() bool { return h == HoldParked || h == HoldDetached }

@@ -13,7 +13,8 @@ type Segment struct {
 // End returns the number after the last byte of Data.
 func (s Segment) End() uint32 { return s.Seq + uint32(len(s.Data)) }
 
-// Release is payload that the client may get now: the gate has held it, or the client has lost it.
+// Release is response data that the daemon hands to the data plane for delivery: data that were held until both servers had
+// sent them, or a retransmission.
 type Release struct {
 	Leg    int
 	Seq    uint32

@@ -37,7 +37,7 @@ func (c *callers) note(slot uint32, record *planeEntry, hasCaller bool) {
 	}
 }
 
-// take removes the callers of a part, and returns each of them once. A caller can have a slot for each server.
+// take removes and returns the callers of a part, without duplicates. One caller can occupy a slot for each server.
 func (c *callers) take(part conn.Part) []conn.RawTuple {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -51,7 +51,8 @@ func (c *callers) take(part conn.Part) []conn.RawTuple {
 	return slices.Collect(maps.Keys(taken))
 }
 
-// TakeCallers returns the clients that the former gateway's worker had in a part, and forgets them. Call it after a takeover.
+// TakeCallers returns and forgets the clients of a part whose connections were terminated by the previous gateway's worker.
+// Call it after a takeover.
 func (r *Replication) TakeCallers(part conn.Part) []conn.RawTuple { return r.callers.take(part) }
 
 // maxSampled limits the connections that SomeClients reads, so that a full table does not slow a takeover.

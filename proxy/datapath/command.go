@@ -22,9 +22,9 @@ const (
 	etherTypeCommand = uint16(planeConstantC_ETH_P_COMMAND)
 )
 
-// SendCommand sends the data plane a command about a connection. The data plane ignores it if the connection has ended, or if
-// it is out of date. An error means that the command could not be sent, or that the connection cannot reach the server of a
-// CommandJoin. nil does not confirm that it had an effect.
+// SendCommand sends the data plane a command about a connection. The data plane silently ignores an outdated command, or one
+// for a closed connection, so nil does not confirm any effect. An error means that sending has failed, or that the connection
+// cannot reach the server of a CommandJoin.
 func (d *Datapath) SendCommand(id conn.ID, command conn.Command) error {
 	f := &conn.RawCommandFrame{Slot: id.Slot, Generation: id.Generation, Command: command.Encode()}
 	if command.Kind == conn.CommandJoin {

@@ -36,7 +36,7 @@ func (d *Datapath) Doubt(servers ...uint16) {
 	}
 }
 
-// doubtAllAfterAbsence doubts all servers if no daemon has checked them for a while.
+// doubtAllAfterAbsence calls Doubt for all servers if no daemon has run for unwatchedFor.
 func (d *Datapath) doubtAllAfterAbsence() {
 	aliveAt := atomic.LoadUint32(&d.table.globals.AliveAt)
 	if aliveAt == 0 || conn.Elapsed(planeClock(), aliveAt) < unwatchedFor {
@@ -53,7 +53,7 @@ func (t *table) doubtedAt(e *planeEntry, l int) uint32 {
 	return atomic.LoadUint32(&t.globals.DoubtedAt[e.Server[l]&maxServerID])
 }
 
-// isDoubted reports whether an open leg has sent nothing since its server was doubted, like is_unheard in table.h.
+// isDoubted reports whether an open leg has been silent since Doubt was called for its server, like is_unheard in table.h.
 func (t *table) isDoubted(e *planeEntry, l int) bool {
 	leg, doubtedAt := &e.Conn.Leg[l], t.doubtedAt(e, l)
 	if doubtedAt == 0 || !e.HasLeg(l) || leg.Close == conn.CloseReset {
@@ -81,7 +81,7 @@ func (t *table) withUnheard(c conn.Conn, e *planeEntry) conn.Conn {
 	return c
 }
 
-// nextProbe plans the next probe of a connection's doubted legs.
+// nextProbe schedules the next probe of a connection's legs that have been silent since Doubt.
 func (t *table) nextProbe(e *planeEntry, now uint32) (next planned) {
 	for l := range e.Conn.Leg {
 		if !t.isDoubted(e, l) || e.Conn.Hold.IsParkedOrDetached() {

@@ -75,7 +75,7 @@ func (all *tokens) serve(h Handler) {
 	}
 }
 
-// serveQueue carries out the decisions of a queue. It returns the time until the next decision, or 0 if the queue is empty.
+// serveQueue carries out a queue's decisions until it must wait. It returns that waiting time, or 0 if the queue is empty.
 func (all *tokens) serveQueue(service uint16, q *order.Queue, h Handler) time.Duration {
 	token, timeouts := all.table.token(service), all.services.get(service).Serialize
 	for !q.IsEmpty() {
@@ -150,7 +150,7 @@ func (all *tokens) probe(id conn.ID) {
 	_ = all.inject(id, conn.OriginReturned, conn.Client, injected{Segment: keepAlive}) // the acknowledgements come later anyway
 }
 
-// leave discards the queues, and leaves their packets to the next daemon.
+// leave empties the queues, and stashes their packets for the next daemon.
 func (all *tokens) leave() error {
 	packets := map[uint16][]order.Packet{}
 	for service, q := range all.byService {

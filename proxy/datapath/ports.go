@@ -103,8 +103,8 @@ func openBank(pin string) (*bank, error) {
 	return viewBank(m, info.ModTime())
 }
 
-// unpinOtherBanks removes the pins of banks that the data plane does not use: those of a former map `banks`, and one that a
-// killed daemon was just adding or removing.
+// unpinOtherBanks removes leftover pins of banks. They remain when an upgrade has replaced the map `banks`, or when a daemon
+// was killed while adding or removing a bank.
 func (book *portBook) unpinOtherBanks() error {
 	isUsed := map[string]bool{}
 	for a := range book.banks {
@@ -298,7 +298,7 @@ func (e *planeEntry) sourceMode() SourceMode {
 	return SourceVIP
 }
 
-// bankedSources returns the different source addresses and ports of an entry's legs that belong into a bank.
+// bankedSources returns the distinct source addresses and ports of an entry's legs, as far as they are allocated from banks.
 func (e *planeEntry) bankedSources() (all []netip.AddrPort) {
 	for l := range e.Server {
 		source, _ := e.End[l].To.AddrPorts()
@@ -399,8 +399,8 @@ func (book *portBook) refill(entries *ebpf.Map) (err error) {
 	return nil
 }
 
-// ResetFrom resets the connections that have a leg from an address which the host has lost. Their servers could not
-// answer any more. It returns their number, and leaves those of other gateways alone.
+// ResetFrom resets the connections that use a source address which the host no longer has, because the servers' replies
+// cannot arrive. It returns their number, and skips connections that other gateways serve.
 func (d *Datapath) ResetFrom(source netip.Addr) (int, error) {
 	b := d.ports.bankOf(source)
 	if b == nil {

@@ -72,7 +72,7 @@ func (all *queues) settle(service uint16, tuple conn.RawTuple) {
 	}
 }
 
-// serve carries out what the queues decide now, and shows the data plane which services have one.
+// serve carries out the queues' pending decisions, and tells the data plane which services have a queue.
 func (all *queues) serve() {
 	for id, q := range all.byService {
 		s := all.services.get(id)
@@ -101,7 +101,7 @@ func (all *queues) discard(service uint16) {
 	delete(all.byService, service)
 }
 
-// leave discards the queues, and leaves their waiters to the next daemon.
+// leave empties the queues, and stashes the waiting clients for the next daemon.
 func (all *queues) leave() error {
 	waiters := map[uint16][]queue.Waiter{}
 	for id, q := range all.byService {
@@ -148,7 +148,7 @@ func (t *table) roomOf(s *Service) func(queue.Servers) int {
 	}
 }
 
-// roomAt returns for how many new connections of a service some servers have room.
+// roomAt returns how many more connections of a service the given servers can take.
 func (t *table) roomAt(s *Service, servers queue.Servers) int {
 	room := balance.Unlimited
 	if servers == queue.AnyServer && !s.Stateful { // the limits of stateful servers are part of their service's

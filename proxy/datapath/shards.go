@@ -51,8 +51,9 @@ func (book *serviceBook) partAt(at netip.AddrPort) (part conn.Part, ok bool) {
 	return conn.PartIn(s.ID, number), ok
 }
 
-// shardOf returns the number of the shard from whose address a connection's legs come. Each gateway has its own numbers, so no
-// record carries them. The result is 0 and false if the service lacks that shard. The caller holds mu.
+// shardOf identifies a connection's shard by the source address of its legs. Replicated records carry no shard number,
+// because gateways may number their shards differently. It returns 0 and false if the service has no such shard. The caller
+// holds mu.
 func (book *serviceBook) shardOf(s *Service, e *planeEntry) (number uint8, isKnown bool) {
 	if len(s.Shards) == 0 || SourceMode(e.Source) == SourceClient {
 		return 0, true
@@ -99,9 +100,10 @@ func (book *serviceBook) indexShards() {
 	book.shardNames = slices.Sorted(maps.Keys(book.partsByShard))
 }
 
-// shareSlots tells the data plane in which slots it may open connections. With n shards, every nth slot belongs to each,
-// so two gateways never choose the same slot. A shard of a shared address keeps to its own share, so that only one gateway
-// at a time sends records of a slot. Other connections use the shares of all shards that the gateway serves. The caller holds mu.
+// shareSlots tells the data plane which slots it may use for new connections. With n shards, each shard owns every nth slot,
+// so two gateways never choose the same slot. With `spread`, a connection must use a slot of its own shard, so that only one
+// gateway at a time replicates that slot. Other connections may use the slots of any shard that this gateway serves. The
+// caller holds mu.
 func (book *serviceBook) shareSlots() {
 	var shares []bool
 	for _, name := range book.shardNames {

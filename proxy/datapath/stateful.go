@@ -40,8 +40,9 @@ func (d *Datapath) SetFrozen(service uint16, frozen bool) (wasFrozen bool) {
 // Settle records that the servers of a frozen service have answered all requests, so that their data can be copied.
 func (d *Datapath) Settle(service uint16) { d.table.globals.Unsettled[service&maxID] = 0 }
 
-// IsSettled reports whether Settle was called in the current freeze, and since then no client has got a response, and no
-// other gateway has served the service. The data plane also watches that while no daemon runs.
+// IsSettled reports whether the data of a frozen service are still safe to copy: Settle was called during this freeze, and
+// since then no client has got a response, and no other gateway has served the service. The data plane tracks this even while
+// no daemon runs.
 func (d *Datapath) IsSettled(service uint16) bool {
 	return d.table.globals.Frozen[service&maxID] != 0 && d.table.globals.Unsettled[service&maxID] == 0
 }
@@ -122,8 +123,8 @@ func (t *table) evictEnded(id conn.ID, leg int) {
 	}
 }
 
-// eachEnded calls do for the leg of a server on each closed connection on which some server may have missed data. Connections
-// that are no longer in the table are in globals.Missed.
+// eachEnded calls do for a server's leg in each closed connection on which some server may have missed data. Connections
+// whose slots were reused are counted in globals.Missed instead.
 func (x *index) eachEnded(server uint16, do func(slot uint32, e *planeEntry, leg int, settled bool)) {
 	x.refresh(func(slot uint32, e *planeEntry, now uint32) {
 		for l := range e.Conn.Leg {

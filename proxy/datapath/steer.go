@@ -14,9 +14,9 @@ import (
 	"sttcp/proxy/conn"
 )
 
-// Steer assigns the SYNs to all services to these listening sockets, one for each IP version. Those of services with TLS or
-// SSH termination go to workerListeners. It ends when all daemons have closed the sockets, or when Remove is called. Call it
-// in the gateway's network namespace.
+// Steer directs the SYNs for all services to the given listening sockets, one for each IP version. SYNs for services with TLS
+// or SSH termination go to workerListeners. The effect lasts until the sockets are closed everywhere, or Remove is called.
+// Call it in the gateway's network namespace.
 func (d *Datapath) Steer(listeners, workerListeners []int) error {
 	if err := errors.Join(putListeners(d.objs.Listeners, listeners), putListeners(d.objs.WorkerListeners, workerListeners)); err != nil {
 		return fmt.Errorf("steer SYNs: add listener: %w", err)

@@ -108,7 +108,8 @@ func (t *table) describe(slot uint32, e *planeEntry, now uint32) conn.Conn {
 	return t.withoutEvicted(t.withUnheard(c, e))
 }
 
-// withoutEvicted marks the legs whose servers are out. The data plane drops them at the connection's next packet or recheck.
+// withoutEvicted clears Up on the legs to servers in state ServerOut. It anticipates the data plane, which drops these legs
+// only at the connection's next packet or recheck.
 func (t *table) withoutEvicted(c conn.Conn) conn.Conn {
 	for i, leg := range c.Legs {
 		if t.serverState(leg.Server) == conn.ServerOut {

@@ -43,7 +43,8 @@ func (s *Service) Direct(id uint16) Service {
 	}
 }
 
-// useStandIns replaces the servers by their stand-ins.
+// useStandIns redirects the service's legs to stand-ins: loopback addresses at which the worker accepts them, to encrypt them
+// for the real servers.
 func (s *Service) useStandIns() {
 	s.Source = SourceVIP
 	s.ProxyHeader = 2
@@ -93,8 +94,8 @@ func (book *serviceBook) addressToService(e *planeEntry) {
 	e.ServicePort = 0
 }
 
-// isReplicated reports whether another gateway can recover the connection. It cannot reach this gateway's stand-ins, and a direct
-// connection has no second server to compare.
+// isReplicated reports whether another gateway could recover the connection. That excludes legs to stand-ins, which are on
+// this host's loopback interface, and the worker's direct connections, which have no second server to compare.
 func (e *planeEntry) isReplicated() bool {
 	return !e.HasTermination() || e.Termination == conn.TerminationClients
 }

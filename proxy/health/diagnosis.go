@@ -43,7 +43,7 @@ func (m *Monitor) with(server int, do func(*serverState)) {
 	do(s)
 }
 
-// Inherit continues from what the stored decisions say about a server. Call it before Run.
+// Inherit sets a server's initial health from the stored decisions. Call it before Run.
 func (m *Monitor) Inherit(former servers.Health) {
 	isKept := m.service.Servers[former.Server].Origin == catalog.Kept
 	m.with(former.Server, func(s *serverState) {
@@ -98,8 +98,8 @@ func (m *Monitor) TakeOver() {
 	}
 }
 
-// Diagnosis returns what this gateway knows about a server. isSure is false if it knows nothing, or if the server is up but
-// has failed its last check.
+// Diagnosis returns a server's health according to this gateway's checks. isSure is false if there is no result yet, or if
+// the server still counts as up but has failed its last check.
 func (m *Monitor) Diagnosis(server int) (diagnosis servers.Health, isSure bool) {
 	m.with(server, func(s *serverState) {
 		diagnosis = s.diagnosis
@@ -121,7 +121,8 @@ func (m *Monitor) IsUnreached(server int) (isUnreached bool) {
 	return isUnreached
 }
 
-// IsMisrouted reports whether a server is silent on the legs' path, but passes the checks from this host's own address.
+// IsMisrouted reports whether a server answers checks from this host's own address, but not from the source address of the
+// legs. That points to a routing problem.
 func (m *Monitor) IsMisrouted(server int) (isMisrouted bool) {
 	m.with(server, func(s *serverState) { isMisrouted = s.isSilent && !s.reach.state.isDown() })
 	return isMisrouted
@@ -134,8 +135,8 @@ func (m *Monitor) IsConfirmed(server int, since time.Time) (isConfirmed bool) {
 	return isConfirmed
 }
 
-// KnowsAll reports whether each server has had its first check, by this daemon or a former one, and Report has got
-// what follows from it.
+// KnowsAll reports whether every server has been checked at least once, by this daemon or a previous daemon, and the results
+// have been reported.
 func (m *Monitor) KnowsAll() bool {
 	knowsAll := true
 	for server := range m.states {

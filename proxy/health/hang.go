@@ -37,8 +37,9 @@ func (h *hang) reset() {
 	h.at.Store(nil)
 }
 
-// NoteLost counts a leg that the data plane has dropped, if its server has not answered for lag.limit. The group of a stateful
-// service decides by itself, and only needs to know whether another gateway still reaches a silent server.
+// NoteLost handles a lost leg. For a stateless service, a server that has not answered for lag.limit moves closer to counting
+// as hung. For a stateful service, the group decides; NoteLost only tells it if no other gateway reaches a silent server
+// either.
 func (m *Monitor) NoteLost(lost conn.Lost) {
 	server := m.service.Latest().Find(lost.Server)
 	if server < 0 {
@@ -89,7 +90,7 @@ func (m *Monitor) awaitRecovery(ctx context.Context, server int) {
 	}
 }
 
-// NoteEnded begins the count anew for each server that has given the whole response on a closed connection.
+// NoteEnded resets the hang counter of each server that has sent its whole response on a closed connection.
 func (m *Monitor) NoteEnded(c conn.Conn) {
 	for _, leg := range c.Legs {
 		hasAnswered := leg.Lost == 0 && c.ToClient > 0 && !conn.Before(leg.Sent, c.ResponseEnd-1)

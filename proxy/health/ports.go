@@ -31,7 +31,7 @@ type PortChecks struct {
 	closed    bool
 }
 
-// Request returns at once. Another goroutine calls answer.
+// Request starts or joins a check of a port, and returns at once. Another goroutine calls answer with the result.
 func (p *PortChecks) Request(path Path, answer func(conn.PortState)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -54,8 +54,8 @@ func (c *Checker) shakeHands(ctx context.Context, server int) Result {
 	return r
 }
 
-// askWhileReachable is ask, but the handshakes go on while the request waits. A failed handshake ends the request and becomes the
-// result, so a server that is cut off meanwhile is found without the request's long timeout.
+// askWhileReachable is like ask, but keeps running TCP checks while it waits for the response. If a TCP check fails, that is
+// the result. So a server that becomes unreachable is detected without the request's long timeout.
 func (c *Checker) askWhileReachable(server int, isRegular bool) Result {
 	ctx, cancel := context.WithCancel(c.ctx)
 	defer cancel()

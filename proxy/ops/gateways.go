@@ -27,13 +27,14 @@ type Gateways interface {
 	Gap() error
 }
 
-// alone stands for the other gateways if no service spreads.
+// alone is the implementation of Gateways for an operation that involves no other gateway.
 type alone struct{}
 
 func (alone) Ask(Request) []Response { return nil }
 func (alone) Gap() error             { return nil }
 
-// Request asks another gateway for a step. It has names, because indexes and IDs may differ there.
+// Request asks another gateway to carry out a step. It identifies services and servers by name, because indexes and IDs may
+// differ between gateways.
 type Request struct {
 	Operation Operation `json:"operation"` // its timeout is the time that is left
 	Step      step      `json:"step"`
@@ -152,7 +153,7 @@ func (e *execution) askOthers(what step, services []*catalog.Service) []Response
 	return e.gateways.Ask(request)
 }
 
-// mayHarmUnseen reports whether the operation could harm the clients of a gateway that has not carried out its first steps.
+// mayHarmUnseen reports whether the operation could harm the clients of a gateway that has missed its preparatory steps.
 func (e *execution) mayHarmUnseen() bool {
 	switch e.Action {
 	case servers.DrainServer:
@@ -185,7 +186,8 @@ type Assistant struct {
 // Assist returns the assistant for one operation. The caller must close it.
 func (r *Runner) Assist() *Assistant { return &Assistant{runner: r, last: &execution{}} }
 
-// Close ends the tasks that the operation has left, so that no client waits for a gateway that has failed.
+// Close cancels the joiner's tasks that are left from the operation. Otherwise clients would keep waiting if the coordinating
+// gateway failed.
 func (a *Assistant) Close() { a.last.endTasks() }
 
 // Do carries out a step. An error means that this gateway cannot take part in the operation.

@@ -150,9 +150,9 @@ type execution struct {
 	tasks    []func() // each ends a task of the joiner, see assign
 }
 
-// Run carries out an operation, and waits until it has reached its aim. If the operation needs a confirmation and lacks
-// it, Run changes nothing, and the error contains the consequences. After an error, Outcome.Unfinished says whether the
-// operation is in force.
+// Run carries out an operation, and waits until it has taken full effect. If it needs a confirmation that is missing, Run
+// changes nothing, and the error describes the consequences. After an error, Outcome.Unfinished says whether the command was
+// applied nevertheless.
 func (r *Runner) Run(ctx context.Context, o Operation) (Outcome, error) {
 	e, err := r.newExecution(o)
 	if err != nil {
@@ -193,7 +193,8 @@ func hasMoved(was *catalog.Service, server int) bool {
 	return was.Latest().ServerAddr(server) != was.ServerAddr(server)
 }
 
-// awaitStored waits until the command is durable. The next holder of the lease continues from what the voters have.
+// awaitStored waits until the command is durable. In a cluster, a takeover would lose a command that the voters have not
+// stored.
 func (e *execution) awaitStored(ctx context.Context) error {
 	var err error
 	isDecided := func() (isStored bool) {
@@ -332,7 +333,8 @@ func only(services []*catalog.Service, holds func(*catalog.Service) bool) []*cat
 	return slices.DeleteFunc(slices.Clone(services), func(s *catalog.Service) bool { return !holds(s) })
 }
 
-// restartTimeout gives the following waits the operation's whole timeout. An operation does that at most twice.
+// restartTimeout resets the operation's deadline, so that the next phase gets the full timeout. An operation calls it at most
+// twice.
 func (e *execution) restartTimeout() {
 	timeout := cmp.Or(e.Timeout, DefaultTimeout(e.Action))
 	if e.Limit > 0 { // clients already wait while a freeze is prepared

@@ -346,8 +346,8 @@ func (e *execution) isFrozenForCopy(s *catalog.Service) bool {
 	return e.Copied && lacksData && e.now(s).IsFrozen
 }
 
-// checkCopy returns an error if the operator has copied the data during a freeze in which they may still have changed. It
-// lists the connections that have got responses.
+// checkCopy returns an error if the data may have changed while the operator was copying them, despite the freeze. It adds
+// the connections that have got responses during the freeze to the outcome.
 func (e *execution) checkCopy() error {
 	for _, s := range e.concerned() {
 		if !e.isFrozenForCopy(s) || e.plane.IsSettled(s.FrozenID()) {
@@ -464,7 +464,7 @@ func (e *execution) bringBack(ctx context.Context) error {
 	return e.awaitReturn(ctx, result.Returned)
 }
 
-// whyNotReplayed selects the connections whose logins a returning server is still to get.
+// whyNotReplayed selects the connections whose logins have not been replayed to the returning server yet.
 func whyNotReplayed(c survey.Connection) string {
 	if c.Joins.Stage == join.Replayed || !c.Service.IsFrozen {
 		return ""

@@ -83,8 +83,9 @@ type turn struct {
 	probedAt time.Duration // Holder.ActiveAt at the last probe
 }
 
-// Step decides what happens next to a queue that is not empty. After Extend, Grant or Preempt, the caller tries to write the
-// token. If that succeeds, it calls Take. Otherwise the holder has changed meanwhile, and the caller begins again.
+// Step decides what to do next. The queue must not be empty. After Extend, Grant or Preempt, the caller tries to update the
+// token atomically, and calls Take on success. On failure, the holder's state has changed meanwhile, and the caller calls
+// Step again.
 func (q *Queue) Step(now time.Duration, h Holder, timeouts Timeouts) Decision {
 	q.turn.observe(now, h)
 	// The holder's own activity keeps the turn going only up to a limit. Otherwise one client could stop all others.
@@ -107,7 +108,8 @@ func (q *Queue) Step(now time.Duration, h Holder, timeouts Timeouts) Decision {
 	return Decision{Action: Probe}
 }
 
-// observe begins a turn for a new holder, and adds up the time that is not the holder's fault.
+// observe starts a new turn if the holder has changed. It also adds up the delays caused by a slow server or daemon, which do
+// not count against the holder.
 func (t *turn) observe(now time.Duration, h Holder) {
 	if t.began == 0 || t.holder != h.ID {
 		*t = turn{holder: h.ID, began: now, seenAt: now}
@@ -129,7 +131,8 @@ func (h Holder) awaitsServer() bool {
 	return h.State == conn.TurnUnacknowledged || h.State == conn.TurnServerLags
 }
 
-// patience returns after how much silence the holder's turn ends, and whether that is a timeout.
+// patience returns how long the holder may be inactive before its turn ends. The action is Preempt if that end counts as a
+// timeout.
 func (h Holder) patience(timeouts Timeouts) (time.Duration, Action) {
 	switch {
 	case h.State == conn.TurnFree:

@@ -71,8 +71,8 @@ const (
 // Joins reports whether the task gives connections new legs.
 func (t Task) Joins() bool { return t.Kind != NoTask && t.Kind != Settle }
 
-// Of returns the state of one of a group's services. task is that of a running operation; the return of a stale server
-// goes before it.
+// Of builds the snapshot of one service from its group's state machine. task is the task of a running operation. It is
+// overridden while a stale server is being brought back.
 func Of(s *catalog.Service, g *servers.Group, task Task, now time.Time) *Service {
 	if g.ReturnsTo(s.Index) {
 		task = Task{Kind: SwitchOn, Server: s.Servers[g.Returning()].ID}
@@ -105,7 +105,7 @@ func Undecided(s *catalog.Service) *Service {
 // StopsClients reports whether the service is frozen, or on its way to a freeze.
 func (s *Service) StopsClients() bool { return s.IsFrozen || s.Task.Kind == Settle }
 
-// Resumes reports whether the service has one leg, and another server repeats a safe request.
+// Resumes reports whether the service has one leg, and retries safe HTTP requests on another server after a failure.
 func (s *Service) Resumes() bool {
 	return s.Config.Legs == 1 && s.Session != nil && s.Session.Resumes()
 }
@@ -131,7 +131,7 @@ func (s *Service) Server(id uint16) Server {
 	return Server{Status: servers.Status{State: servers.Up}, Use: conn.ServerUp}
 }
 
-// Removed stands for each service that has left the configuration, and still has connections.
+// Removed is the placeholder for any service that was removed from the configuration, but still has connections.
 var Removed = &Service{Service: &catalog.Service{Name: "(removed)", Config: &configs.Service{}}}
 
 // IsUp reports whether the server passes its checks, and has not been taken out. It gets all requests then.

@@ -11,8 +11,8 @@ import (
 
 // This file reports services whose setting `legs` does not suit their traffic.
 
-// duplicateWrites returns the finding that two servers have executed so many unsafe HTTP requests. ok is false if there were
-// none, if there will be no further ones, or if the operator accepts them.
+// duplicateWrites returns the finding that both servers have executed unsafe HTTP requests; writes is their number. ok is
+// false if there were none, if no more can occur, or if the operator has acknowledged the problem.
 func duplicateWrites(s *state.Service, n counts, writes uint64) (f Finding, ok bool) {
 	hasEnded := s.Config.Legs == 1 && n.TwoLegs == 0
 	if writes == 0 || hasEnded || s.Config.AcceptsDuplicateWrites() {

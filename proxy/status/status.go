@@ -119,7 +119,7 @@ type Server struct {
 	Responses *Responses `json:"responses,omitempty"` // nil unless the gateway frames the service's HTTP
 }
 
-// Outcomes counts what the failures and drains of a server have meant for clients, since the daemon started.
+// Outcomes counts how a server's failures and drains have affected clients since the daemon started.
 type Outcomes struct {
 	SavedRequests     uint64 `json:"saved_requests"`     // another server has answered or continued them
 	FailedConnections uint64 `json:"failed_connections"` // they have ended with an error, or without a complete response

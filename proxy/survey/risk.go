@@ -92,7 +92,7 @@ var riskTexts = map[RiskKind]struct{ sentence, remedy string }{
 	NotMovedYet:   {"it has not moved to another server yet", "`sttcp server drain` moves it"},
 }
 
-// Risk is why a connection may not survive the loss of a server. The zero value means that nothing speaks against it.
+// Risk is a reason why a connection may not survive the loss of a server. The zero value means that no risk is known.
 type Risk struct {
 	Kind     RiskKind
 	service  *state.Service
@@ -103,8 +103,8 @@ type Risk struct {
 // AnyServer stands for the loss of either server of a connection.
 const AnyServer = datapath.NoServer
 
-// Risk returns the first risk that the connection would run if the server with an ID were lost now. It passes over the
-// kinds that the caller tolerates.
+// Risk returns the first reason why the connection might not survive if the server with the ID `without` failed now. It skips
+// the tolerated kinds.
 func (c Connection) Risk(without uint16, tolerated ...RiskKind) Risk {
 	if c.Service == state.Removed {
 		return Risk{Kind: ServiceRemoved, service: c.Service}
@@ -152,7 +152,7 @@ func firstOf(conditions []condition, tolerated []RiskKind) RiskKind {
 	return NoRisk
 }
 
-// conditions returns all that can end a connection which loses the leg with an index, the most telling first.
+// conditions lists the risks to check if the connection loses the leg with the index `lost`, the most informative first.
 func (c Connection) conditions(lost int, other conn.Leg) []condition {
 	if c.Service.Config.Legs == 1 && !c.HasTwoLegs() { // after a reload to legs: 1, it may still have two
 		return c.oneLegConditions()
@@ -160,7 +160,7 @@ func (c Connection) conditions(lost int, other conn.Leg) []condition {
 	return c.backupConditions(lost == c.Primary, other)
 }
 
-// oneLegConditions returns all that can keep a connection from moving to another server.
+// oneLegConditions lists the risks that can keep a connection with one leg from moving to another server.
 func (c Connection) oneLegConditions() []condition {
 	ofConnection := []condition{
 		{Closing, c.State != conn.StateOpen},
@@ -211,7 +211,7 @@ func (c Connection) hasSpareServer() bool {
 	return len(usable) > 0
 }
 
-// backupConditions returns all that can keep the other leg from continuing a connection.
+// backupConditions lists the risks that can keep the remaining leg from continuing a connection.
 func (c Connection) backupConditions(losesPrimary bool, other conn.Leg) []condition {
 	s := c.Service
 	lag := other.Lag

@@ -31,8 +31,8 @@ type Source struct {
 	Joins   Joins
 }
 
-// Survey is a view of the connections of some services. It has the services and the workers' connections as they were
-// when it was made. It reads the data plane's connections and the joiner's reports when it yields them.
+// Survey is a view of the connections of some services. The services' states and the workers' connections are a snapshot from
+// its creation. The data plane's connections and the joiner's reports are read live during each iteration.
 type Survey struct {
 	Services []*state.Service
 	Workers  supervisor.Survey
@@ -47,7 +47,8 @@ func (source Source) Brief(services []*state.Service) *Survey {
 	return source.newSurvey(services, source.Workers.Survey())
 }
 
-// Full returns a survey for an operation. If a service has SSH, it waits for a busy worker. Otherwise it asks none.
+// Full returns a survey for an operator's command. It asks the workers only if a service has SSH, and then waits even for a
+// busy worker.
 func (source Source) Full(services []*state.Service) *Survey {
 	if !slices.ContainsFunc(services, hasSSH) {
 		return source.InTable(services)
@@ -113,8 +114,8 @@ func (v *Survey) Census(yield func(c conn.Conn, n int)) {
 	}
 }
 
-// Walk yields each connection of the surveyed services, until yield returns false. After an error about a worker, it has
-// yielded all others.
+// Walk yields each connection of the surveyed services, until yield returns false. If a worker fails to answer, Walk still
+// yields all other connections, and then returns the error.
 func (v *Survey) Walk(yield func(Connection) bool) error {
 	wantsMore := func(c conn.Conn) bool {
 		s := v.byID[c.Service]
@@ -134,7 +135,7 @@ func (v *Survey) Walk(yield func(Connection) bool) error {
 	return errors.Join(v.inTable(wantsMore), v.Workers.Err())
 }
 
-// Each is like Walk, for all connections that have a leg. The data plane closes any other by itself.
+// Each calls do for every connection that Walk would yield, except those without legs, which the data plane closes by itself.
 func (v *Survey) Each(do func(Connection)) error {
 	if len(v.Services) == 0 {
 		return nil

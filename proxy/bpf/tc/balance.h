@@ -48,8 +48,9 @@ static __always_inline __u32 hash_mix(__u32 x)
 	return x ^ x >> 16;
 }
 
-/* exponential returns -log2(1 - hash / 2^32), with 32 bits after the point and an error below 0.01. Of several such numbers
- * that are divided by weights, each is the lowest in proportion to its weight (weighted rendezvous hashing). */
+/* exponential maps a hash to an exponentially distributed number: -log2(1 - hash / 2^32), with 32 fractional bits and an
+ * error below 0.01. If each server's number is divided by its weight, a server has the lowest result with a probability
+ * proportional to its weight (weighted rendezvous hashing). */
 static __always_inline __u64 exponential(__u32 hash)
 {
 	__u64 octaves = 0;
@@ -100,7 +101,7 @@ static __always_inline int state_for(const struct work *w, const struct service 
 	return ignores_state && state != SERVER_OUT ? SERVER_UP : state;
 }
 
-/* rank_server is a step of find_best(). It ranks the server with the index i. */
+/* rank_server is the loop body of find_best(). It ranks server i, and remembers it in w->ranking if it is the best so far. */
 __noinline int rank_server(struct work *w, const struct service *service, const struct globals *set, __u32 i)
 {
 	const struct load_table *all = all_loads();

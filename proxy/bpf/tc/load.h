@@ -324,9 +324,9 @@ __noinline int reserve_joining_leg(const struct work *w, struct charge *charge, 
 	return overloads_server(set, charge, l) ? DROP_SERVER_FULL : DROP_NONE;
 }
 
-/* reserve_room charges a slot before a step that may complete its handshake or begin a join. It counts first and checks
- * afterwards, so two CPUs cannot both take the last place. It returns the limit that forbids the step, or DROP_NONE.
- * settle_charge() must follow in both cases. */
+/* reserve_room reserves a place below maxconn before a step that may complete a handshake or begin a join. It increments the
+ * counters first and checks them afterwards, so that two CPUs cannot both take the last place. It returns the drop reason of
+ * the exceeded limit, or DROP_NONE. Either way the caller must then call settle_charge(). */
 __noinline int reserve_room(struct work *w, const struct entry *e, const struct globals *set)
 {
 	if (!w || !e || !set)

@@ -52,7 +52,7 @@ static __always_inline bool holds_token(const struct work *w, __u64 turn)
 	return state_of_turn(turn) != TURN_FREE && turn_slot(turn) == w->slot;
 }
 
-/* is_ordered reports whether two servers with the same data execute a connection's requests. */
+/* is_ordered reports whether a connection's requests must be serialized, because two servers with the same data execute them. */
 static __always_inline bool is_ordered(const struct entry *e, const struct step *s)
 {
 	const struct conn *c = &e->conn;
@@ -62,7 +62,8 @@ static __always_inline bool is_ordered(const struct entry *e, const struct step 
 	return c->state == CONN_OPEN || c->state == CONN_RECOVERING;
 }
 
-/* needs_token reports whether a client's segment would give a server data or a FIN that it lacks. A retransmission can, too. */
+/* needs_token reports whether a client's segment would give a server data or a FIN that it has not received yet. That
+ * includes the retransmission of a lost segment. */
 static __always_inline bool needs_token(const struct entry *e, const struct step *s)
 {
 	const struct conn *c = &e->conn;
@@ -137,7 +138,8 @@ static __always_inline bool may_lack_request(const struct conn *c, __u32 request
 	return seq_after(request_end, a->rcv_nxt) && (a->awaited || b->awaited);
 }
 
-/* have_responded_equally reports whether neither server's response is ahead. Responses that differ may differ in length. */
+/* have_responded_equally reports whether both servers have sent equally much. If their responses differ, the lengths mean
+ * nothing, so it only checks that both or neither have responded. */
 static __always_inline bool have_responded_equally(const struct conn *c, const struct token *t)
 {
 	if (has_difference(c))

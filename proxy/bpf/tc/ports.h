@@ -226,8 +226,8 @@ struct pool_visit {
 	const struct pool *pool;
 };
 
-/* next_bank is a step of take_port(). It searches one bank, whose ports it uses in turn, so that a long time passes before
- * a port is used again. */
+/* next_bank is the loop body of take_port(), and searches the ports of one source address. It allocates them round robin, so
+ * that a port is reused as late as possible. */
 static long next_bank(__u32 i, struct pool_visit *of)
 {
 	struct port_search *search = &of->work->port_search;

@@ -158,7 +158,8 @@ __noinline int taken_slots(__u32 slot, __u32 share)
 	return available ? !(available & 1) : WORD_SLOTS - place;
 }
 
-/* visit_slot is a step of take_slot(). It locks a free entry and ends the search, or remembers the oldest half-open one. */
+/* visit_slot is the loop body of take_slot(). If the slot is free, it locks the entry and ends the search. Otherwise it
+ * tracks the oldest half-open connection, as a candidate for replacement. */
 __noinline int visit_slot(struct search *search)
 {
 	if (!search)

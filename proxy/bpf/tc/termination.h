@@ -53,7 +53,7 @@ static __always_inline bool is_martian(const struct __sk_buff *skb, const struct
 	return skb->ifindex != LOOPBACK && (is_loopback(&tuple->src) || is_loopback(&tuple->dst));
 }
 
-/* ticket_place returns the place in the book for the ticket of a packet's sender. */
+/* ticket_place returns the element of `tickets` that belongs to a packet's source address. */
 static __always_inline struct ticket *ticket_place(const struct tuple *tuple)
 {
 	__u32 zero = 0, address = bpf_ntohl(tuple->src.word[3]);
@@ -88,7 +88,7 @@ static __always_inline void spend_ticket(const struct work *w)
 		__sync_val_compare_and_swap(&place->owner, w->ticket.owner, 0);
 }
 
-/* is_leg_to_stand_in reports whether packets with this tuple belong to a leg that lives or joins. */
+/* is_leg_to_stand_in reports whether a tuple belongs to a live or joining leg that leads to one of the worker's stand-ins. */
 static __always_inline bool is_leg_to_stand_in(const struct tuple *tuple)
 {
 	__u32 slot = slot_at(&tuple->src, tuple->sport);

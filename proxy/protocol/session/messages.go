@@ -16,7 +16,7 @@ const (
 	hl7Head     = 1024
 )
 
-// messageFormat describes a protocol in which each request gets one response.
+// messageFormat describes how to find the end of a message, in a protocol that has one response for each request.
 type messageFormat struct {
 	delimiter string               // empty: messages have a length field
 	field     *configs.LengthField // nil: messages have a delimiter
@@ -241,7 +241,7 @@ func (f *messageFramer) wipeLogins() {
 	f.logins = nil
 }
 
-// opaque is the rest of a message with a length field, once the framer has stopped collecting it.
+// opaque returns the remaining length of the current message, if it has a length field and the framer needs no more of it.
 func (f *messageFramer) opaque(d Direction) int {
 	if !f.messages[d].isCut() || d == Responses && f.answersLogin() {
 		return 0

@@ -186,7 +186,7 @@ func (f *pgFramer) readRequest(s *Session, data []byte) (n int) {
 	return n
 }
 
-// readsSQL reports whether the current request has SQL text or a name before it still to come.
+// readsSQL reports whether the current request still has SQL text to come, or the statement name that precedes it.
 func (f *pgFramer) readsSQL() bool {
 	switch f.requests.kind() {
 	case pgQuery:
@@ -441,7 +441,8 @@ func loginPattern(message []byte) string {
 	return quoteBytes(message)
 }
 
-// answer handles the current message of the server. It reports whether that can be a response to the request.
+// answer handles the server's current message as part of the response to a request. It returns false if the message does not
+// fit that request.
 func (f *pgFramer) answer(s *Session, request summary) (fits bool) {
 	endsBatch := request.kind == pgQuery || request.kind == pgSync || request.kind == pgFunctionCall
 	executes := request.kind == pgQuery || request.kind == pgExecute

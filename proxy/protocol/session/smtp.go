@@ -160,7 +160,8 @@ func (f *smtpFramer) accept(s *Session, verb, argument []byte) {
 	}
 }
 
-// recordHello requires the same extensions of a new server. The reply's first line has the server's name.
+// recordHello records EHLO or HELO, so that a joining server must offer the same extensions. The reply's first line may
+// differ, because it contains the server's name.
 func (f *smtpFramer) recordHello(s *Session) {
 	_, extensions, _ := bytes.Cut(f.reply.text, []byte("\n"))
 	e := f.exchange()

@@ -36,41 +36,47 @@ type Handler interface {
 	Serve(ctx context.Context, client Client) End
 }
 
-// Client is a connection that the worker has accepted.
+// Client is a connection that the worker has accepted, as a Handler sees it.
 type Client interface {
-	// Conn returns the socket, from which the worker has read any PROXY header. The worker closes it after Serve, and during the
-	// handshake if time or room runs out.
+	// Conn returns the socket, from which the worker has already read any PROXY header. The worker closes the socket after
+	// Serve, or earlier if the handshake times out or the worker has too many clients.
 	Conn() *net.TCPConn
 	// Caller returns the real client. Behind a balancer, that is not the socket's peer.
 	Caller() Caller
-	// TakeProcessor waits until the handshake may compute, so that a flood of handshakes leaves time for open connections. The Handler
-	// calls it when it has input, and ReleaseProcessor before it waits for the client. Both may be repeated, and do nothing after the
-	// handshake. An error means that the worker has aborted the client.
+	// TakeProcessor waits for a permit to spend CPU time on the handshake, so that a flood of handshakes cannot starve the
+	// open connections. The Handler calls it when input has arrived, and calls ReleaseProcessor before it waits for the
+	// client again. Both methods are idempotent, and do nothing after the handshake. An error means that the worker has
+	// aborted the client.
 	TakeProcessor() error
 	ReleaseProcessor()
-	// EndHandshake reports that the key exchange is complete. The client now has the longer time for its login, or to reach a server.
+	// EndHandshake reports that the key exchange is complete. The login timeout now replaces the handshake timeout, and
+	// covers the SSH login or the wait for a server.
 	EndHandshake()
-	// Admit reports that the handshake and the login are complete, so their bounds no longer apply. describe is nil if
-	// the data plane's table shows the connection.
+	// Admit reports that the handshake and the login are complete, so their timeouts and limits no longer apply. The worker
+	// calls describe to list the connection. Pass nil if the data plane's connection table lists it already.
 	Admit(describe Describe)
-	// OnDismissal sets a function that the worker calls before a planned handover or stop, possibly at once or repeatedly. It must not
-	// wait. The Handler then closes the connection in order as soon as it rests. If only silence shows that, it must last for quiet.
+	// OnDismissal registers a callback for a planned handover or stop. After the call, the Handler must close the connection
+	// gracefully as soon as no request is in flight. If the protocol does not reveal that moment, the Handler waits for a
+	// silence of length quiet. The callback may run at once or repeatedly, and must not block.
 	OnDismissal(dismiss func(quiet time.Duration))
-	// ShowExchange sets a function that returns the connection's latest exchange, and must not wait. quiet is as for OnDismissal.
+	// ShowExchange registers a callback that returns the connection's latest Exchange. The callback must not block. quiet has
+	// the same meaning as for OnDismissal.
 	ShowExchange(latest func(quiet time.Duration) Exchange)
 }
 
-// Exchange is what passes on a connection between two rests, such as a request and its response.
+// Exchange is the traffic between two idle moments of a connection, such as a request and its response.
 type Exchange struct {
 	Number uint64 // increases when a client of HTTP/1 begins its next exchange
-	IsOver bool   // the connection rests, so a dismissal would close it at once
+	IsOver bool   // nothing is in flight, so the connection could be closed at once
 }
 
-// Hello is what a client of TLS has asked for, as far as the gateway has agreed. All fields may be empty.
+// Hello contains the SNI name and the ALPN protocol of a TLS client, if the gateway has accepted them. Any field may be
+// empty.
 type Hello struct {
 	ServerName string // RFC 6066, 3
 	Protocol   string // RFC 7301
-	// Arrival is Caller.To if the caller has an announced destination. A stand-in gets only that one from the data plane.
+	// Arrival is the gateway's address at which the connection has arrived (Caller.To). It is set only if a balancer has
+	// announced another destination, because the data plane then tells a stand-in only the announced destination.
 	Arrival netip.AddrPort
 }
 
@@ -106,15 +112,16 @@ type Service interface {
 	// DialServer opens a connection for a caller to the server with an ID. The data plane gives it the service's source
 	// address and PROXY header.
 	DialServer(ctx context.Context, caller Caller, server uint16) (*net.TCPConn, error)
-	// AskForHello returns the hello of a caller that another worker serves.
+	// AskForHello fetches the Hello of a client whose connection is in another worker, as happens after a reload.
 	AskForHello(ctx context.Context, caller Caller) (Hello, error)
 	// Servers returns the servers, and a channel that is closed when they or their states change. The caller must not
 	// modify the slice.
 	Servers() (servers []catalog.Server, changed <-chan struct{})
-	// StateOf returns the state of the server with an ID. One that a reload has removed counts as up, and keeps its connections.
+	// StateOf returns the state of a server. A server that a reload has removed counts as up, so that it keeps its
+	// connections.
 	StateOf(server uint16) conn.ServerState
-	// Choose returns the servers for a new connection in the order in which to try them. The first ones that answer
-	// get its legs, and the very first is the primary.
+	// Choose returns the servers for a new connection, in the order in which to try them. The connection uses the first
+	// Legs() servers that answer, and the first of those is its primary.
 	Choose(caller Caller) []catalog.Server
 	// Legs returns the number of servers for a new connection.
 	Legs() int
@@ -122,8 +129,8 @@ type Service interface {
 	LagLimit() time.Duration
 	// ReportMissedUpload reports that a server lacks part of an upload that another server has.
 	ReportMissedUpload(server uint16)
-	// ReportDrift reports that a server may have other data than the others now. reason must not come from a client. isNew is false if
-	// the same channel has been reported before.
+	// ReportDrift reports that an SSH channel may have left a server with different data than the other servers. reason must
+	// not contain text from a client. isNew is false if the same channel has been reported before.
 	ReportDrift(server uint16, reason string, isNew bool)
 	// ReportFailover reports that a connection continues with another primary. from and to are names of servers.
 	ReportFailover(from, to string)
@@ -137,9 +144,9 @@ func ServerName(service Service, id uint16) string {
 	return (&catalog.Service{Servers: servers}).ServerName(id)
 }
 
-// Describe returns the state of a connection that the data plane's table does not show: its legs, primary, bytes, idle time
-// and failovers, and whether it differs or is unproven. channels is the number of its SSH channels, each of which can hold
-// megabytes. It may be called concurrently.
+// Describe returns the state of a connection that only the worker knows, such as an SSH connection: its servers, byte counts,
+// idle time and failovers, and whether the backup's output differs or lags. channels is the number of its SSH channels, from
+// which the worker estimates its memory. Describe may be called concurrently.
 type Describe func() (state conn.Conn, channels int)
 
 // End is the way in which a connection has ended.

@@ -49,7 +49,8 @@ func (c Conflict) MayBeRouter() bool {
 	})
 }
 
-// CheckConflict is FindConflict for a start. It skips addresses that this host has, because they have connections.
+// CheckConflict runs FindConflict when the daemon starts. It skips addresses that this host already has, because open
+// connections depend on them.
 func CheckConflict(addrs []vip.Addr) error {
 	return FindConflict(context.Background(), slices.DeleteFunc(slices.Clone(addrs), func(a vip.Addr) bool {
 		has, _ := vip.Has([]vip.Addr{a})
@@ -143,8 +144,9 @@ func (w *wire) nextReply(ctx context.Context, deadline time.Time) (reply, bool) 
 // decoyCount is the number of decoys. A host that has many addresses may have some of them by chance.
 const decoyCount = 4
 
-// decoys returns random addresses from the subnet of a virtual IP, or from around it. A device that answers for all of them
-// answers for any address. None is this host's own, because its DHCP client would take the reply for a conflict.
+// decoys returns random addresses in or near the subnet of a virtual IP. A device that answers for all decoys answers for any
+// address, so its reply for the virtual IP is no conflict. The host's own addresses are left out, because its DHCP client
+// would take such a reply for a conflict.
 func decoys(a vip.Addr) (out []vip.Addr) {
 	const hostBits = 8
 	subnet, taken := netip.PrefixFrom(a.IP(), a.IP().BitLen()-hostBits), map[netip.Addr]bool{a.IP(): true}

@@ -20,7 +20,7 @@ var (
 	anywhere6 = netip.MustParseAddr("2001:db8::1")
 )
 
-// AnywhereLike returns an address that only a default route leads to, of the IP version of another one.
+// AnywhereLike returns an address of the same IP version as a, which usually matches only the default route.
 func AnywhereLike(a netip.Addr) netip.Addr {
 	if a.Is4() {
 		return anywhere4

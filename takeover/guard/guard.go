@@ -1,8 +1,9 @@
-// Package guard removes a virtual IP from a gateway without a daemon, if another host has it too.
+// Package guard resolves address conflicts on a gateway whose daemon is not running.
 //
-// A gateway whose daemon has died keeps its addresses, because its data plane still forwards. If its host is then cut off,
-// another gateway takes over, and no daemon notices that after the return. The guard does. It runs in a child process
-// that survives the daemon, and asks for the addresses by ARP and neighbour discovery while no daemon runs.
+// Such a gateway keeps its virtual IPs, because its data plane still forwards. If its host is then cut off, another gateway
+// takes over, and when the network returns, two hosts have the same address. The guard runs in a child process that survives
+// the daemon. While no daemon runs, it asks for the addresses by ARP and neighbour discovery, and removes them if another
+// host answers.
 //
 // The daemon lists the virtual IPs in the file "guard" of node.run_dir, and locks that file while it runs.
 package guard
@@ -34,8 +35,8 @@ const (
 // VirtualIP is what the guard knows about a virtual IP.
 type VirtualIP struct {
 	Addrs []vip.Addr `json:"addresses"` // the guard removes all of them together
-	// Patience is how long another host must have an address before the guard yields. The other host may be the
-	// one that returns, and relinquish the address by itself.
+	// Patience is how long a conflict must last before the guard removes the address. The other host may itself have just
+	// returned from an outage, and be about to give the address up.
 	Patience time.Duration `json:"patience"`
 }
 
@@ -135,8 +136,9 @@ func (w *watch) check(path string, v VirtualIP) {
 	}
 }
 
-// mustYield records the result of a question. A router that has always answered is no successor, but uses proxy ARP. Any
-// other host counts from the first question on, because a short outage can be over by then.
+// mustYield records the result of one conflict check, and reports whether this host must remove the address. A router that
+// has answered every check is using proxy ARP, and is ignored. Any other host counts even if it has answered from the start,
+// because it may have taken over before the first check.
 func (w *watch) mustYield(now time.Time, hasConflict, isRouter bool, patience time.Duration) bool {
 	if !hasConflict {
 		w.wasAlone = true

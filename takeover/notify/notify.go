@@ -55,7 +55,7 @@ const FilePrefix = "notify-"
 // slotSize is the size of the file's slots in bytes: the smallest that a store can have.
 const slotSize = 4096
 
-// Notifier runs the command of one virtual IP. Its methods may be called concurrently. Those of nil do nothing.
+// Notifier runs the command of one virtual IP. Its methods may be called concurrently, and do nothing on a nil Notifier.
 type Notifier struct {
 	cfg       configs.Notify
 	vip       string
@@ -253,7 +253,8 @@ func (n *Notifier) arguments(role Role) []string {
 	return slices.Concat(n.cfg.Command, []string{n.vip, string(role)})
 }
 
-// environment returns the command's variables. It gets no socket of systemd, so that it cannot report for the gateway.
+// environment returns the command's variables. It omits NOTIFY_SOCKET, so that the command cannot notify systemd in the
+// gateway's name.
 func (n *Notifier) environment() []string {
 	inherited := slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "NOTIFY_SOCKET=") })
 	return append(inherited, n.variables...)

@@ -1,7 +1,8 @@
-// Package control contains what the supervisor tells a worker, and what the worker replies.
+// Package control defines the messages between the supervisor, which runs in the daemon, and a worker, the child process that
+// terminates TLS and SSH.
 //
-// A worker gets its Setup and some files when it starts. Afterwards it serves the gRPC service of control.proto, first to
-// the daemon that has started it, and then to each successor of that daemon.
+// A worker gets its Setup and some file descriptors when it starts. Afterwards it serves the gRPC service of control.proto,
+// first to the daemon that has started it, and then to each later daemon.
 package control
 
 import (
@@ -32,8 +33,8 @@ const (
 // HeartbeatEvery is the interval of a worker's heartbeats.
 const HeartbeatEvery = time.Second
 
-// Setup is what stays the same for a worker's life. The worker reads it from its standard input, as JSON. It contains
-// private keys. Both sides are the same program, so its form may change freely.
+// Setup contains the settings that never change during a worker's life, including private keys. The worker reads it from its
+// standard input, as JSON. The writer and the reader are the same binary, so the format may change freely.
 type Setup struct {
 	User      *User // nil: the worker keeps its user
 	Limits    configs.Worker
@@ -48,7 +49,7 @@ type User struct{ UID, GID int }
 // ServiceSetup describes a service with termination.
 type ServiceSetup struct {
 	Name          string // for the log
-	Key           string // by which messages name the service, see catalog.Service
+	Key           string // identifies the service in messages, see catalog.Service
 	Destinations  []netip.Addr
 	Ports         []configs.PortRange
 	Balancers     configs.Balancers

@@ -20,8 +20,8 @@ func (x *Service) ShardOf(client netip.AddrPort, to netip.Addr) uint8 {
 	return x.Buckets[balance.Bucket(client)]
 }
 
-// HasLost reports whether a connection that has begun in a shard cannot go on: another gateway serves that shard, or an edit
-// has given the client another one.
+// HasLost reports whether this gateway can no longer serve a connection that was opened in shard. Either another gateway now
+// serves that shard, or a change of the configuration has moved the client to another shard.
 func (x *Service) HasLost(shard uint8, client netip.AddrPort, to netip.Addr) bool {
 	followsHash := x != nil && client.Addr() != to
 	return hasBit(x.GetStandbyShards(), shard) || followsHash && x.ShardOf(client, to) != shard

@@ -54,8 +54,8 @@ func Read(service *configs.Service) (*Files, error) {
 	return files, nil
 }
 
-// Check is Read and ForHealthChecks for configs.Host.Keys. It warns of a TLS key that all users can read. That is no error,
-// because nginx and HAProxy accept such a file.
+// Check verifies that Read and ForHealthChecks succeed; it serves as configs.Host.Keys. A world-readable TLS key is only a
+// warning, because nginx and HAProxy accept such a file.
 func Check(service *configs.Service) (warnings []string, err error) {
 	files, err := Read(service)
 	if err != nil {

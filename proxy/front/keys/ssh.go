@@ -20,8 +20,8 @@ import (
 type SSH struct {
 	HostKeys []ssh.Signer // the keys, and then the certificates with their keys
 	LoginKey ssh.Signer   // nil: no logins by public key
-	// ServerKeys returns the host keys that the server with a host name, or else at an address, may present. It returns none for
-	// an unknown server.
+	// ServerKeys returns the host keys that a server may present, or nil for an unknown server. It finds the server by
+	// hostName, or by address if hostName is empty.
 	ServerKeys func(address netip.AddrPort, hostName string) []ssh.PublicKey
 }
 
@@ -129,7 +129,7 @@ func (f *File) signer() (ssh.Signer, error) {
 	return signer, nil
 }
 
-// certifiedSigner returns the host certificate in f, with that one of hostKeys which it certifies.
+// certifiedSigner parses the host certificate in f, and pairs it with the matching private key from hostKeys.
 func (f *File) certifiedSigner(hostKeys []ssh.Signer) (ssh.Signer, error) {
 	key, _, _, _, _ := ssh.ParseAuthorizedKey(f.Data) // after an error, key is no certificate
 	certificate, ok := key.(*ssh.Certificate)
@@ -152,7 +152,7 @@ func (f *Files) knownKeys(address netip.AddrPort, hostName string) (all []ssh.Pu
 	for _, server := range f.Known {
 		hasPort := server.Port == 0 || server.Port == address.Port()
 		isHost := server.Address == address.Addr()
-		if hostName != "" { // it may have moved since the file was read
+		if hostName != "" { // the name may resolve to another address by now
 			isHost = server.HostName == hostName
 		}
 		if !isHost || !hasPort {

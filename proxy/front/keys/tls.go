@@ -15,7 +15,7 @@ import (
 
 // TLS contains the parsed files of a service with `tls`.
 type TLS struct {
-	Certificates []tls.Certificate // the first one is for clients that ask for none of the names; each has its Leaf
+	Certificates []tls.Certificate // the first is the default if no name matches; Leaf is always set
 	ClientCAs    *x509.CertPool    // nil: clients are not asked for a certificate
 	ClientAuth   tls.ClientAuthType
 	ServerCAs    *x509.CertPool // nil: the servers get plaintext
@@ -57,8 +57,9 @@ func forCheckTLS(keys *configs.CheckTLS) (*tls.Config, error) {
 	return config, nil
 }
 
-// ForChecks returns a new configuration for checks of tls.servers, or nil if the servers get plaintext. alpn is tls.alpn. A check names
-// a protocol only if there is no choice, because it must know what the server will speak.
+// ForChecks returns a new TLS configuration for health checks of a service with tls.servers, or nil if the servers get
+// plaintext. The check offers ALPN only if alpn (tls.alpn) has exactly one entry, because it must know the protocol in
+// advance.
 func (t *TLS) ForChecks(alpn []string) *tls.Config {
 	if t.ServerCAs == nil {
 		return nil
@@ -70,8 +71,8 @@ func (t *TLS) ForChecks(alpn []string) *tls.Config {
 	return config
 }
 
-// ForServers returns a new configuration for a connection to a server. It sends a client's name, or ServerName if that is empty.
-// The server's certificate may have either.
+// ForServers returns a new TLS configuration for a connection to a server. It sends clientsName as SNI, or t.ServerName if
+// clientsName is empty. The server's certificate may be valid for either name.
 func (t *TLS) ForServers(clientsName string) *tls.Config {
 	config := &tls.Config{RootCAs: t.ServerCAs, ServerName: cmp.Or(clientsName, t.ServerName)}
 	if config.ServerName != t.ServerName {

@@ -9,8 +9,8 @@ import (
 	"sttcp/configs"
 )
 
-// RenewalTime is the time before the end of a certificate from which it counts as expiring soon. ACME clients have
-// renewed a certificate of 90 days long before.
+// RenewalTime is how long before a certificate's expiry the gateway begins to warn. A working ACME client renews a 90-day
+// certificate much earlier.
 const RenewalTime = 7 * 24 * time.Hour
 
 // Validity is the time in which a file with certificates can be used.
@@ -23,8 +23,8 @@ type Validity struct {
 	NotAfter  time.Time `json:"not_after"`
 }
 
-// ReadValidities returns the validity of the files with certificates of all services. It skips a service for which
-// Read fails. A witness has none.
+// ReadValidities returns the validity period of every certificate file in cfg. It skips a service whose files cannot be read.
+// It returns nil on a witness, which serves no clients.
 func ReadValidities(cfg *configs.Config) (all []Validity) {
 	if cfg.Node.Role == configs.RoleWitness {
 		return nil
@@ -37,8 +37,8 @@ func ReadValidities(cfg *configs.Config) (all []Validity) {
 	return all
 }
 
-// validities returns the validity of each file. A chain ends with its first certificate that expires, and a file of
-// authorities with its last one.
+// validities returns the validity period of each file. A chain expires as soon as any of its certificates does. A CA bundle
+// expires only when all of its certificates have.
 func (f *Files) validities(service string) (all []Validity) {
 	type chooser = func([]*x509.Certificate, func(a, b *x509.Certificate) int) *x509.Certificate
 	add := func(file *File, choose chooser) {

@@ -1,5 +1,5 @@
-// Package loads lets a worker read how many legs each server has. The data plane counts them (proxy/bpf/tc/load.h), so the
-// numbers include those of all workers.
+// Package loads lets a worker read how many connections (legs) each server has, for load balancing. The data plane keeps
+// these counts (proxy/bpf/tc/load.h), so they include the connections of all workers.
 package loads
 
 import (
@@ -14,7 +14,7 @@ import (
 // Servers is the number of server IDs: SERVERS in table.h.
 const Servers = 4096
 
-// load is struct load.
+// load mirrors the data plane's C struct load.
 type load struct {
 	established atomic.Uint32
 	_           [5]uint32

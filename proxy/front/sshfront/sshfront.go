@@ -1,5 +1,5 @@
-// Package sshfront ends the SSH of a service's clients. Package login lets a client in, and package relay then joins
-// it to its servers.
+// Package sshfront terminates the SSH connections of a service's clients. Package login authenticates a client at the
+// servers, and package relay then forwards its channels.
 package sshfront
 
 import (

@@ -84,8 +84,8 @@ func (s *Supervisor) follow(handle *os.Process, isAdopted bool) *process {
 	return p
 }
 
-// countMissed interrupts the watch of a worker that hangs. It counts ticks, because the time also passes while this
-// daemon or the whole host is suspended.
+// countMissed gives up on a worker that has missed too many heartbeats. It counts ticks instead of reading the clock, so that
+// a suspension of this daemon or of the whole host is not blamed on the worker.
 func (s *Supervisor) countMissed(ctx context.Context, p *process) {
 	ticker := time.NewTicker(control.HeartbeatEvery)
 	defer ticker.Stop()
@@ -158,8 +158,8 @@ func (s *Supervisor) handle(p *process, event *control.Event) {
 	}
 }
 
-// answer tells a worker the hello of a client that another worker has. A worker of a version without hellos has sent the servers
-// neither a name of its clients nor a protocol.
+// answer asks all workers for a client's TLS hello (SNI name and ALPN protocol), and sends the result to asker. If an older
+// worker lacks this call, the answer is an empty hello, which is what that worker has sent to the servers.
 func (s *Supervisor) answer(asker *process, question *control.Hello) {
 	answer := question
 	for _, p := range s.processes() {
@@ -192,7 +192,8 @@ func (s *Supervisor) writeRecord(p *process, r *control.Record) {
 	_ = handler.Handle(ctx, line)
 }
 
-// retire removes a worker whose watch has ended. It ends the process too, unless that is left to the next one.
+// retire removes a worker whose control stream has ended. It also kills the process, unless the worker is left to the next
+// daemon.
 func (s *Supervisor) retire(p *process, cause error) {
 	s.mu.Lock()
 	hasDrained, isLeft := p.hasDrained, p.isDetached && !p.hasDrained

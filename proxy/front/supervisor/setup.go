@@ -50,8 +50,8 @@ func NewSetup(cfg *configs.Config) (setup control.Setup, err error) {
 	return setup, mayChangeUser()
 }
 
-// clientsWithin returns how many clients a worker can serve with a number of open files. With more, it could neither
-// accept a new client nor displace a flood.
+// clientsWithin returns how many clients a worker can serve within a limit of open files. A worker without free file
+// descriptors could not accept a new client, not even to evict an attacker's connection in its favour.
 func clientsWithin(files uint64, cfg *configs.Config) int {
 	const own = 64 // files that belong to no client
 	perClient := 2 // the client's socket and that to the data plane

@@ -58,7 +58,8 @@ func (s *Supervisor) spawn(inherited []*os.File) (*process, error) {
 	if err := lowerPriority(child.Pid); err != nil {
 		s.cfg.Log.Warn("the worker keeps the daemon's priority", "error", err)
 	}
-	// The worker exits if its input ends early. So it serves only if the next daemon can find it.
+	// If a rename fails, the next daemon could not find this worker. The worker then gets an empty setup, which makes it
+	// exit.
 	for _, ending := range []string{outputFile, socketFile} {
 		err = errors.Join(err, os.Rename(s.path(unborn, ending), s.path(child.Pid, ending)))
 	}
@@ -141,7 +142,8 @@ func (s *Supervisor) adopt() {
 			s.removeFiles(pid)
 			continue
 		}
-		// The handle comes first. If the socket listens afterwards, the worker has lived all the time, so the ID is its own.
+		// Take the process handle before testing the socket. If the socket still listens afterwards, the worker was alive all
+		// along, so the handle cannot belong to another process that has reused the PID.
 		handle, _ := os.FindProcess(pid) // it never fails on Linux
 		conn, err := net.Dial("unix", s.path(pid, socketFile))
 		if err == nil {

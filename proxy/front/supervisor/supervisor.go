@@ -1,9 +1,9 @@
-// Package supervisor starts and watches the workers. It runs in the daemon.
+// Package supervisor runs in the daemon, and starts and watches the workers: the child processes that terminate TLS and SSH.
 //
-// Each daemon starts a worker of its own, and starts another one if that crashes or hangs. It also adopts
-// the workers of former daemons, and drains them as soon as its own accepts clients.
+// Each daemon starts its own worker, and replaces it after a crash or hang. The daemon also adopts the workers of former
+// daemons, and drains them as soon as its own worker accepts clients.
 //
-// A worker may have fallen to an attacker. So the supervisor checks what it gets, and waits for a worker only briefly.
+// A worker may be compromised. So the supervisor validates a worker's messages, and waits for a worker only briefly.
 package supervisor
 
 import (
@@ -204,7 +204,8 @@ func (s *Supervisor) stopStarting() {
 	s.starter.Wait()
 }
 
-// Drain makes all workers reset their pending clients, and exit after the others. It waits for that until ctx ends.
+// Drain makes all workers reset the clients that are still in their handshake or login, and exit when their other connections
+// have ended. It returns when all workers have exited, or ctx ends.
 func (s *Supervisor) Drain(ctx context.Context) {
 	s.stopStarting()
 	s.advanceAll(control.Phase_STOPPING, nil)

@@ -21,14 +21,14 @@ import (
 
 // Times for which a call waits for a worker.
 const (
-	brief   = time.Second                                    // after it, no brief call waits for this worker until its next heartbeat
+	brief   = time.Second                                    // after such a timeout, brief calls fail at once until the next heartbeat
 	patient = (defaultPatience + 2) * control.HeartbeatEvery // a worker that hangs is killed meanwhile
 )
 
 // ErrSlow means that a worker has not answered in time.
 var ErrSlow = errors.New("it does not answer")
 
-// Connection is a connection that the data plane's table does not show.
+// Connection is a connection that only a worker can list, such as an SSH connection.
 type Connection struct {
 	conn.Conn         // without the ID of the service, sequence numbers, and the addresses of legs
 	ServiceKey string // the configuration may no longer have it
@@ -62,7 +62,7 @@ func (p *process) ended(e *control.Ended) conn.Ended {
 	}
 }
 
-// call calls a worker. It returns nil if the worker has ended, because so have its connections.
+// call makes an RPC to the worker with a timeout. A worker that has exited is no error, because it has no connections left.
 func (p *process) call(limit time.Duration, do func(context.Context) error) error {
 	if limit > brief || !p.isSlow.Load() {
 		ctx, cancel := context.WithTimeout(context.Background(), limit)
@@ -131,7 +131,7 @@ type Survey struct {
 	Pending     map[string]int     // by service: clients that have not finished their handshake or login
 	Traffic     map[string]Traffic // by service: of Connections, also ended ones
 	Restarts    uint64             // how often this daemon's worker has failed
-	Failure     error              // why none of this daemon accepts clients; nil if one does, or is starting first
+	Failure     error              // why this daemon has no accepting worker; nil during the first start
 }
 
 // Worker is the state of a worker.

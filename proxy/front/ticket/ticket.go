@@ -1,8 +1,10 @@
-// Package ticket is the worker's way into the data plane.
+// Package ticket lets the worker, which terminates TLS and SSH, open a connection through the data plane on behalf of a
+// client.
 //
-// The worker has no capability, so it cannot connect from a client's address. Instead it writes a ticket to memory that
-// it shares with the data plane, and connects to the Door. The ticket names the worker's socket, the real client and the
-// service. The data plane opens one connection for it (proxy/bpf/tc/termination.h), and refuses each SYN without a ticket.
+// The worker has no privileges, so it cannot connect from the client's address. Instead it writes a ticket to memory that it
+// shares with the data plane, and connects to the loopback address Door. The ticket names the worker's socket, the real
+// client and the service. The data plane opens one connection for each ticket (proxy/bpf/tc/termination.h), and refuses a SYN
+// without a ticket.
 package ticket
 
 import (
@@ -41,7 +43,8 @@ var (
 	LegSource = netip.MustParseAddr("127.77.0.2")
 )
 
-// StandIn returns the address at which the worker plays the server with an ID, and encrypts for the real one.
+// StandIn returns the loopback address of a server's stand-in. With tls.servers, the data plane sends plaintext to this
+// address, where the worker encrypts it for the real server.
 func StandIn(server uint16) netip.Addr {
 	return netip.AddrFrom4([4]byte{127, 78, byte(server >> 8), byte(server)})
 }
@@ -74,7 +77,7 @@ const (
 	writing = 1
 )
 
-// page is struct ticket.
+// page holds one ticket. It mirrors the C struct ticket.
 type page struct {
 	owner            atomic.Uint64 // the socket's address << 16 | its port
 	from, to         [16]byte
@@ -85,7 +88,7 @@ type page struct {
 	isCheck          bool
 }
 
-// memory is struct ticket_book.
+// memory mirrors the C struct ticket_book.
 type memory struct {
 	serial atomic.Uint64
 	pages  [pages]page

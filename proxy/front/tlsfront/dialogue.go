@@ -9,11 +9,12 @@ import (
 	"sttcp/proxy/protocol"
 )
 
-// errDismissed is what the data plane's side of a dialogue reads when the client has been sent the end.
+// errDismissed is returned by planeSide.read after the gateway has gracefully closed the stream to the client.
 var errDismissed = errors.New("the gateway has closed the connection")
 
-// dialogue follows the plaintext of a client's connection, so that it can close the connection when nothing is under way. A request
-// either passes before that moment and gets its response, or it reaches no server, so the client may repeat it (RFC 9112, 9.3.1).
+// dialogue tracks the requests and responses of a connection, so that a planned handover or stop can close it while nothing
+// is in flight. A request either passes before the close and gets its response, or reaches no server, so that the client may
+// retry it (RFC 9112, 9.3.1).
 type dialogue struct {
 	client *clientSide
 	plane  *planeSide
@@ -68,7 +69,7 @@ func (s *clientSide) read() (*chunk, error) {
 	}
 }
 
-// read sends the client the end after the close.
+// read returns the servers' next bytes. Once the dialogue is closed, it ends the stream to the client instead.
 func (s *planeSide) read() (*chunk, error) {
 	c, err := s.socket.read()
 	if s.talk.passResponse(c) {
@@ -119,7 +120,7 @@ func (d *dialogue) passResponse(c *chunk) bool {
 	return true
 }
 
-// dismiss makes the connection close as soon as it rests. See front.Client.OnDismissal.
+// dismiss makes the connection close as soon as nothing is in flight. See front.Client.OnDismissal.
 func (d *dialogue) dismiss(quiet time.Duration) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -133,7 +134,8 @@ func (d *dialogue) dismiss(quiet time.Duration) {
 	}
 }
 
-// checkQuiet closes a connection on which only silence shows that it rests.
+// checkQuiet runs on the dismissal's timer. It closes the connection if a long enough silence shows that nothing is in
+// flight.
 func (d *dialogue) checkQuiet() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -156,7 +158,8 @@ func (d *dialogue) latestExchange(quiet time.Duration) front.Exchange {
 	return front.Exchange{Number: d.exchanges, IsOver: d.rests(quiet)}
 }
 
-// rests reports whether nothing is under way. If the messages do not show that, a silence must have lasted for quiet.
+// rests reports whether nothing is in flight. If HTTP/1 framing does not show that, the connection must have been silent for
+// quiet.
 func (d *dialogue) rests(quiet time.Duration) bool {
 	if d.hasAnsweredAll() {
 		return true
@@ -169,8 +172,8 @@ func (d *dialogue) rests(quiet time.Duration) bool {
 	return isUnused || isFramed && !d.awaits
 }
 
-// hasAnsweredAll reports whether the client has got a response of HTTP/1 to each request. A client repeats a request only on a
-// connection that it has used before, so there must have been one.
+// hasAnsweredAll reports whether every HTTP/1 request has got its response. It requires at least one response, because
+// clients retry a request only if it has failed on a reused connection.
 func (d *dialogue) hasAnsweredAll() bool { return d.isBetweenRequests() && d.responses.Count() > 0 }
 
 func (d *dialogue) isBetweenRequests() bool {

@@ -100,7 +100,8 @@ func (e *encrypted) closeWrite() error {
 	return e.wire.socket.closeWrite()
 }
 
-// dismiss ends the stream to the peer in order, whatever the servers have done, and tells them the same of the peer.
+// dismiss sends the client close_notify and a FIN, whatever the servers have done. It also records a clean end of the client,
+// so that the servers get close_notify too.
 func (e *encrypted) dismiss() error {
 	e.onEnd(byCloseNotify, 0)
 	return errors.Join(e.conn.CloseWrite(), e.wire.socket.closeWrite())
@@ -112,7 +113,8 @@ func (e *encrypted) transport() *socket { return e.wire.socket }
 // after a read that has timed out.
 var errNoInput = os.ErrDeadlineExceeded
 
-// wire is what crypto/tls has in place of the socket. By itself, it would make a system call for each record.
+// wire is the net.Conn under crypto/tls. It batches reads and writes, because crypto/tls would make a system call for each
+// record.
 type wire struct {
 	net.Conn // for the addresses, and for Close
 	socket   *socket

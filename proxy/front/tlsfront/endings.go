@@ -13,10 +13,12 @@ const (
 	byCloseNotify
 )
 
-// endings carries the endings of one client's connection past the data plane, which has only a FIN for both kinds. So a
-// client gets close_notify only if its server has sent one, and the other way round.
+// endings records whether the client and the servers of one connection have ended with close_notify or with a bare FIN. The
+// data plane between them carries only a FIN in both cases. With this record, a client gets close_notify only if its server
+// has sent it, and vice versa.
 //
-// After a reload, the new worker gets the legs that join, but not the client. An unknown ending counts as byFIN.
+// After a reload, a newly added server is handled by the new worker, which does not know the client's ending. An unknown
+// ending counts as byFIN.
 type endings struct {
 	mu      sync.Mutex
 	client  ending

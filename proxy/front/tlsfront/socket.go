@@ -38,11 +38,11 @@ func (c *chunk) free() {
 // errStalled means that a peer takes no more of the data of a connection that has been reset.
 var errStalled = errors.New("the peer has stopped reading")
 
-// socket is a TCP connection that tells a FIN from a RST. It is the stream of plaintext.
+// socket is an unencrypted stream over a TCP connection. It reliably distinguishes a FIN from a RST.
 type socket struct {
 	tcp *net.TCPConn
 	raw syscall.RawConn
-	// patience is how long the peer may take nothing after source has broken.
+	// patience is how long to wait for a peer that does not read, once the source socket has broken.
 	patience   time.Duration
 	source     *socket // where the data for this socket come from; nil during a handshake
 	hasSentFIN atomic.Bool
@@ -188,8 +188,8 @@ func (s *socket) awaitBreak() {
 	_ = s.raw.Read(s.showsBreak) // both fail only if the socket is closed
 }
 
-// awaitDelivery returns true when the peer has acknowledged all data, and false if it stalls or breaks. A RST would discard
-// the rest. The kernel has no event for an empty queue.
+// awaitDelivery waits until the peer has acknowledged all data, because a following RST would discard the rest. It returns
+// false if the peer stalls or the connection breaks. It polls, because the kernel has no event for an empty send queue.
 func (s *socket) awaitDelivery() bool {
 	const longestPause = 100 * time.Millisecond
 	var acked uint64

@@ -17,8 +17,9 @@ import (
 // connectTimeout limits the time in which a stand-in gets its PROXY header, connects, and completes the handshake.
 const connectTimeout = 10 * time.Second
 
-// ServeStandIn encrypts a leg of the data plane for the server with an ID, and closes the leg. The server gets no byte of it
-// before its certificate is verified. Any failure resets the leg, so the data plane treats it as a failure of the server.
+// ServeStandIn accepts the plaintext connection that the data plane has opened for a server (a leg), and relays it over TLS
+// to the real server. It sends no payload before the server's certificate is verified, and closes the leg before it returns.
+// Any failure resets the leg, which the data plane treats as a failure of the server.
 func (h *Handler) ServeStandIn(ctx context.Context, leg *net.TCPConn, server uint16) {
 	resetOnClose(leg)
 	outer, ends, err := h.connect(ctx, leg, server)
@@ -68,7 +69,8 @@ func (h *Handler) connect(ctx context.Context, leg *net.TCPConn, server uint16) 
 // errNoHTTP2 is an error because a server assumes HTTP/1 unless it has agreed (RFC 9113, 3.2). Other protocols need no agreement.
 var errNoHTTP2 = errors.New("the client speaks HTTP/2, but the server does not; remove h2 from tls.alpn")
 
-// callOf returns the call that the header of a leg names. The client of another worker has no endings here.
+// callOf finds the client that a leg's PROXY header names. If another worker serves that client, callOf fetches its hello,
+// but cannot learn how the client ends its stream.
 func (h *Handler) callOf(ctx context.Context, caller front.Caller) (*call, error) {
 	if c, isOurClient := h.calls.Load(caller); isOurClient {
 		return c.(*call), nil
@@ -83,7 +85,8 @@ func (h *Handler) callOf(ctx context.Context, caller front.Caller) (*call, error
 // sessionsPerServer is the number of names for which a server's session is kept.
 const sessionsPerServer = 64
 
-// configFor returns the configuration for a connection to a server. Each server has its own sessions, because all have the same names.
+// configFor returns the TLS configuration for a connection to a server. Each server needs its own session cache, because the
+// cache is keyed by the SNI name, which is the same for all servers.
 func (h *Handler) configFor(server uint16, hello front.Hello) *tls.Config {
 	sessions, ok := h.sessions.Load(server)
 	if !ok {

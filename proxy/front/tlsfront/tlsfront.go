@@ -26,7 +26,7 @@ import (
 	"sttcp/proxy/protocol"
 )
 
-// patience is how long a peer may read nothing while it is owed the last data of a connection that has broken.
+// patience is how long the relay waits for a peer that does not read the remaining data after the other side has failed.
 const patience = 30 * time.Second
 
 // cipherSuites are those for TLS 1.2: with forward secrecy, and without CBC (RFC 9325, 4.2).
@@ -48,7 +48,7 @@ type Handler struct {
 	warnOfHTTP2 sync.Once
 }
 
-// call is what the stand-ins of a connection need from its client.
+// call contains what the TLS connections to the servers (stand-ins) need to know about their client.
 type call struct {
 	caller  front.Caller
 	hello   front.Hello
@@ -110,8 +110,8 @@ func (h *Handler) Serve(ctx context.Context, client front.Client) front.End {
 
 var errSameCaller = errors.New("the PROXY header of an open connection has the same addresses and ports")
 
-// addCall lets the stand-ins find a call. The kernel gives no two open connections the same addresses, but a balancer can announce them.
-// A stand-in would then send its server the hello of the other client.
+// addCall registers a client under its addresses, by which the stand-ins find it. It refuses duplicate addresses, which only
+// a balancer's PROXY header can cause. Otherwise a stand-in could send its server the SNI name of the wrong client.
 func (h *Handler) addCall(c *call) error {
 	hasStandIns := h.keys.ServerCAs != nil
 	if !hasStandIns || !c.caller.Announced.IsValid() {
@@ -124,14 +124,14 @@ func (h *Handler) addCall(c *call) error {
 	return nil
 }
 
-// manners describes how a connection shows that it rests, and what happens to its requests.
+// manners describes how to recognise that a connection is idle, and whether its requests are rewritten.
 type manners struct {
 	isFramed  bool // see configs.Service.IsFramed
 	isHTTP2   bool
 	forwarder *protocol.Forwarder // nil: requests pass unchanged
 }
 
-// stretch returns the silence after which the connection rests, given the usual silence.
+// stretch returns how long this connection must be silent to count as idle. quiet is the usual time.
 func (m manners) stretch(quiet time.Duration) time.Duration {
 	if m.isHTTP2 {
 		return 4 * quiet // a server also sends frames while it works on a request, so silence after its last frame shows little
@@ -142,7 +142,8 @@ func (m manners) stretch(quiet time.Duration) time.Duration {
 // converse connects a client's stream to the data plane, and returns when it has closed both.
 func converse(ctx context.Context, service front.Service, client front.Client, outer clientStream, how manners) front.End {
 	resetOnClose(client.Conn())
-	// The client stays pending, because the data plane lets it wait at maxconn_per_client. It must not take the place of others.
+	// Dial comes before Admit, because it can wait at maxconn_per_client. The worker can evict a client that is not admitted
+	// yet, so waiting clients cannot crowd out other clients.
 	plane, err := service.Dial(ctx, client.Caller())
 	if err != nil {
 		front.Reset(client.Conn())
@@ -167,8 +168,8 @@ func converse(ctx context.Context, service front.Service, client front.Client, o
 	}
 }
 
-// helloOf returns what the servers learn of a client's hello. A name that no certificate has could lead to a site that the
-// service must not expose.
+// helloOf returns the ALPN protocol and the SNI name to send to the servers. It omits a name that none of the gateway's
+// certificates covers, because that name could select a virtual host that the service must not expose.
 func (h *Handler) helloOf(state tls.ConnectionState) front.Hello {
 	hello := front.Hello{Protocol: state.NegotiatedProtocol}
 	if h.keys.ServerCAs != nil && h.keys.Covers(state.ServerName) {

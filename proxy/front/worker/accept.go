@@ -59,8 +59,8 @@ func (s *service) listensAt(to netip.AddrPort) bool {
 	return hasPort && slices.Contains(s.Destinations, to.Addr().WithZone(""))
 }
 
-// serveStandIn serves a leg of the data plane. It needs no bound and no abort, because it begins and ends with a client's
-// connection. That one may belong to another worker.
+// serveStandIn encrypts a connection from the data plane to a server. The worker neither limits nor aborts such a connection,
+// because it ends with its client's connection, which may be in another worker.
 func (w *worker) serveStandIn(socket *net.TCPConn, server uint16) {
 	i := slices.IndexFunc(w.services, func(s *service) bool { return s.hasServer(server) })
 	if i < 0 {
@@ -77,7 +77,8 @@ func (w *worker) serveStandIn(socket *net.TCPConn, server uint16) {
 	s.contain(func() { handler.ServeStandIn(context.Background(), socket, server) }, func() { front.Reset(socket) })
 }
 
-// newClient adds a pending client. If that exceeds a limit, it aborts the pending client that crowds the others most.
+// newClient registers a client that is about to begin its handshake. If that exceeds a limit, it evicts the oldest pending
+// client of the origin that has the most pending clients.
 func (w *worker) newClient(socket *net.TCPConn, caller front.Caller, s *service) *client {
 	c := &client{worker: w, service: s, conn: socket, caller: caller, began: time.Now()}
 	c.ctx, c.cancel = context.WithCancel(context.Background())

@@ -16,8 +16,7 @@ import (
 
 var errUntrusted = errors.New("accept_proxy does not list this address")
 
-// meetBalancer reads the PROXY header of a client's connection, and makes the one that it names the caller. The time of the handshake
-// limits it.
+// meetBalancer reads the PROXY header, and replaces c.caller by the real client. The handshake timeout limits the read.
 func (c *client) meetBalancer() error {
 	if !c.service.Balancers.Contains(c.caller.From.Addr()) {
 		return errUntrusted

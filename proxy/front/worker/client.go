@@ -11,7 +11,7 @@ import (
 	"sttcp/proxy/front/control"
 )
 
-// stage is the part of a client's life. It only increases.
+// stage says how far a client's connection has come. It only increases.
 type stage uint8
 
 const (
@@ -102,7 +102,8 @@ func (c *client) ShowExchange(latest func(quiet time.Duration) front.Exchange) {
 	c.latestExchange = latest
 }
 
-// The silence after which a connection counts as resting if its messages do not show that. A handover ends the connection soon in any case.
+// If the protocol does not show whether a request is in flight, a connection counts as idle after this much silence. The time
+// is shorter at a handover, which will soon end the connection anyway.
 const (
 	quietAtHandover = time.Second
 	quietAtStop     = 10 * time.Second

@@ -74,7 +74,7 @@ func (s *controlServer) Follow(stream control.Worker_FollowServer) error {
 	}
 }
 
-// heartbeat needs mu, so a worker that can no longer accept clients falls silent.
+// heartbeat returns the next heartbeat. It takes mu, so a deadlock that blocks new clients also stops the heartbeats.
 func (w *worker) heartbeat() *control.Event {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -113,7 +113,8 @@ func (s *controlServer) ListExchanges(_ context.Context, shard *control.Shard) (
 	return out, nil
 }
 
-// List implements control.WorkerServer. If a Handler never describes its connection, only one call stays behind.
+// List implements control.WorkerServer. Only one listing runs at a time, so that a Handler that hangs in Describe blocks only
+// one goroutine.
 func (s *controlServer) List(ctx context.Context, _ *control.Nothing) (*control.Listing, error) {
 	select {
 	case s.listSlot <- struct{}{}:

@@ -7,10 +7,11 @@ import (
 	"sttcp/proxy/origin"
 )
 
-// crowd contains the clients that have not finished their handshake or login, by their origin. The zero value is empty.
+// crowd contains the clients that have not finished their handshake or login, grouped by origin (address or network). The
+// zero value is empty.
 //
-// When room runs out, the oldest client of the origin with the most has to go. So a flood displaces only its own clients,
-// and even a client from the flood's origin has as much time as the flood needs to fill the room.
+// At a limit, the worker evicts the oldest client of the largest group. So a flood evicts only its own connections. Even a
+// legitimate client at the attacker's address survives for as long as the flood needs to fill the limit once.
 type crowd struct {
 	size    int
 	origins map[origin.ID]*cohort

@@ -10,8 +10,8 @@ import (
 	"sttcp/proxy/front/control"
 )
 
-// After a reload, the new worker gets the stand-ins of all connections, also of the former worker's clients. It asks for their hellos
-// through the supervisor.
+// After a reload, the new worker opens all new TLS connections to the servers, even for clients of the former worker. It
+// needs those clients' SNI names and ALPN protocols (their hellos), and asks for them through the supervisor.
 
 var errUnknownCaller = errors.New("no worker has its client")
 

@@ -59,7 +59,8 @@ type load struct {
 	weight   int
 }
 
-// shed aborts the heaviest clients of the heaviest origin, until that has lost half of its weight.
+// shed frees memory. It finds the origin with the highest estimated memory use, and resets that origin's largest clients
+// until the estimate has halved.
 func (w *worker) shed() {
 	ranked := origin.HeaviestFirst(w.weigh(), func(l load) origin.ID { return l.origin }, func(l load) int { return l.weight })
 	if len(ranked) == 0 {

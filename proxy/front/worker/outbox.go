@@ -40,7 +40,8 @@ func (o *outbox) add(event *control.Event) {
 	wake(o.filled)
 }
 
-// addVital adds an event even if the outbox is full, unless it has an equal one. Only few such events may be possible.
+// addVital adds an event that must not be lost, even if the outbox is full. It skips duplicates. Use it only for events with
+// few possible values, or the outbox could grow without limit.
 func (o *outbox) addVital(event *control.Event) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -84,7 +85,7 @@ func (o *outbox) takeLost() (lost uint64) {
 	return lost
 }
 
-// clean returns a text that fits an event. Protobuf refuses strings that are not UTF-8, and a stranger may have chosen it.
+// clean truncates a text to maxText, and replaces invalid UTF-8, which a client may have sent and which protobuf refuses.
 func clean(text string) string { return strings.ToValidUTF8(text[:min(len(text), maxText)], "?") }
 
 // logHandler is a slog.Handler that puts records into an outbox. It turns values into text, and ignores groups.

@@ -1,8 +1,8 @@
-// Package worker is the process that terminates TLS and SSH, and reads the PROXY headers of balancers. It accepts clients, bounds them,
-// and passes each one to the front.Handler of its service.
+// Package worker is the process that terminates TLS and SSH, and reads the PROXY headers of balancers. It accepts clients,
+// enforces limits and timeouts, and passes each client to the front.Handler of its service.
 //
-// The worker parses strangers' bytes, so it first gives up all that it does not need, see confine. It outlives the
-// daemon, and goes on with its last settings until the next one follows it. See package control.
+// The worker parses untrusted input, so it first drops its privileges, see confine. If the daemon ends, the worker continues
+// with its last settings until the next daemon connects. See package control.
 package worker
 
 import (

@@ -22,14 +22,15 @@ import (
 )
 
 const (
-	// An origin may try guessBurst wrong secrets at once, and then one every guessEvery.
+	// An origin (a client's address or network, see package origin) may try guessBurst wrong passwords at once, and then one
+	// password every guessEvery.
 	guessBurst = 10
 	guessEvery = 3 * time.Second
-	// guessRecheck is the interval at which a waiting attempt checks for a refund.
+	// guessRecheck is how often a delayed attempt checks whether its origin may guess again.
 	guessRecheck = 100 * time.Millisecond
 
-	// An origin may have maxIdlers logins with legs that have waited for their clients for more than idleAfter. sshd's
-	// default for MaxStartups begins to refuse connections at 10 unfinished logins.
+	// A login is idle when it has waited for its client for idleAfter. Each origin may have maxIdlers idle logins that keep
+	// connections to the servers open. By default, sshd begins to refuse connections at 10 unfinished logins (MaxStartups).
 	maxIdlers = 8
 	idleAfter = time.Second
 
@@ -46,7 +47,7 @@ var (
 	errRekey     = errors.New("a second key exchange before the login")
 )
 
-// strangerConn bounds what a client can cost before its login: bytes, and time for key exchanges.
+// strangerConn limits the bytes and the CPU time that a client can consume before it has logged in.
 type strangerConn struct {
 	net.Conn
 	client    front.Client
@@ -78,8 +79,9 @@ func (c *strangerConn) Read(b []byte) (int, error) {
 	return n, nil
 }
 
-// Write does not wait during the key exchange, because the client may hold a processor. Its few kilobytes fill the socket's buffer only
-// if the client has announced a tiny MSS for that purpose.
+// Write fails instead of blocking during the key exchange, because a blocked handshake would keep its CPU permit (see
+// front.Client.TakeProcessor). The few kilobytes of a key exchange fill the socket's buffer only if the client has
+// deliberately announced a tiny MSS.
 func (c *strangerConn) Write(b []byte) (n int, err error) {
 	if c.hasKeys.Load() {
 		return c.Conn.Write(b)
@@ -106,8 +108,9 @@ func (c *strangerConn) limit(key ssh.Signer) ssh.Signer {
 	return key
 }
 
-// limitedRandom is the connection's source of randomness. It refuses a second secret of Diffie-Hellman before the login, which comes before
-// the signature and costs more. Nothing else needs so many bytes at once.
+// limitedRandom is the connection's source of randomness. It keeps a client from forcing a second Diffie-Hellman computation
+// before the login. limitedKey alone would act too late, because that computation precedes the signature, and costs more.
+// limitedRandom recognises a Diffie-Hellman secret by its size: no other read is as large.
 type limitedRandom struct{ conn *strangerConn }
 
 func (r limitedRandom) Read(b []byte) (int, error) {
@@ -181,7 +184,8 @@ func (g *guesses) refund(to origin.ID) {
 	}
 }
 
-// idlers keeps logins that wait for their clients from filling the servers' room for unfinished logins.
+// idlers limits the logins that are waiting for their clients. Otherwise such logins could use up the servers' MaxStartups,
+// and lock out all other clients.
 type idlers struct {
 	after   time.Duration
 	mu      sync.Mutex             // also held during giveWay
@@ -194,8 +198,8 @@ type idler struct {
 	giveWay func() // closes its legs; nil when it waits no longer
 }
 
-// watch counts a login as idle when it has waited for a while, or calls giveWay if its origin has enough idle ones.
-// When stop has returned, the login is not counted, and giveWay does not run. stop may be called repeatedly.
+// watch counts a login as idle once it has waited for i.after. If its origin already has maxIdlers idle logins, watch calls
+// giveWay instead. After stop has returned, the login is no longer counted, and giveWay does not run. stop is idempotent.
 func (i *idlers) watch(from origin.ID, giveWay func()) (stop func()) {
 	login := &idler{since: time.Now(), giveWay: giveWay}
 	timer := time.AfterFunc(i.after, func() {
@@ -217,7 +221,7 @@ func (i *idlers) watch(from origin.ID, giveWay func()) (stop func()) {
 	}
 }
 
-// makeRoom makes the oldest idle login of the origin with the most give way, if there is one.
+// makeRoom closes the server connections of one idle login, if any exists: the oldest login of the origin that has the most.
 func (i *idlers) makeRoom() {
 	i.mu.Lock()
 	defer i.mu.Unlock()

@@ -23,7 +23,7 @@ import (
 // maxBanner bounds the banners that a server sends with one reply, in bytes.
 const maxBanner = 32 << 10
 
-// outcome is what a server has made of a step.
+// outcome is the result of one login step at one server.
 type outcome uint8
 
 const (
@@ -53,7 +53,8 @@ type prompt struct {
 	echoes            []bool
 }
 
-// agreesWith reports whether the client's next step suits both replies.
+// agreesWith reports whether two servers have the same outcome and the same questions, so that both can get the client's next
+// step.
 func (r reply) agreesWith(other reply) bool {
 	return r.outcome == other.outcome && slices.Equal(r.prompt.questions, other.prompt.questions)
 }
@@ -129,7 +130,8 @@ func (l *leg) run(a *Acceptor, caller front.Caller, user string) {
 	l.send(reply{outcome: admitted, peer: peer})
 }
 
-// logIn tries a server again that has no room for another login, and makes room there.
+// logIn logs in at the leg's server. While the server has too many unfinished logins, logIn evicts an idle login and retries,
+// for up to busyTimeout.
 func (l *leg) logIn(a *Acceptor, caller front.Caller, user string) (relay.Peer, error) {
 	for deadline := time.Now().Add(a.busyTimeout); ; {
 		peer, err := l.logInOnce(a, caller, user)
@@ -190,7 +192,8 @@ func (c *greetedConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// Write leaves errors to Read. A server that refuses may have reset the connection already, and its reason is still unread then.
+// Write ignores errors until the server's first bytes have been read. A busy server sends its reason and resets the
+// connection, and a write error would keep the SSH library from reading that reason.
 func (c *greetedConn) Write(b []byte) (int, error) {
 	n, err := c.Conn.Write(b)
 	if c.size.Load() == 0 {
@@ -204,7 +207,8 @@ func (c *greetedConn) isRefusal() bool {
 	return slices.ContainsFunc(refusals, func(refusal string) bool { return strings.HasPrefix(greeting, refusal) })
 }
 
-// handshake is ssh.NewClientConn, but ends when the socket fails. The library would report a refusal to AuthCallback.
+// handshake is like ssh.NewClientConn, but returns when the socket fails. The SSH library alone would report a broken socket
+// to AuthCallback as a refused attempt.
 func handshake(socket net.Conn, config *ssh.ClientConfig) (relay.Peer, error) {
 	alive, fail := context.WithCancelCause(context.Background())
 	defer fail(nil)

@@ -22,7 +22,7 @@ const (
 	busyTimeout = 10 * time.Second
 )
 
-// legs are the legs of one login. They go through it in step.
+// legs contains the server connections of one login. They go through the login in lockstep.
 type legs struct {
 	acceptor   *Acceptor
 	caller     front.Caller
@@ -44,11 +44,11 @@ func (s *legs) reply() reply {
 	return s.list[0].reply
 }
 
-// connect begins the login at the first servers that reply. The next server is tried if one fails or is silent for
-// lag.limit.
+// connect starts the login at as many servers as the service has legs. If a server fails or is silent for lag.limit, connect
+// tries the next server.
 //
-// isBusy is true if a leg is missing because its server has turned the gateway away for busyTimeout. The login must fail then. A stranger
-// can cause this, and an upload with one leg would make a healthy server stale.
+// isBusy is true if a leg is missing because its server had too many unfinished logins for all of busyTimeout. The login must
+// then fail. Otherwise an attacker could keep a healthy server busy, so that it misses an upload and is taken out as stale.
 func (s *legs) connect(ctx context.Context, user string) (isBusy bool) {
 	service := s.acceptor.service
 	wanted := service.Legs()
@@ -172,7 +172,7 @@ func (s *legs) dropIf(condition func(*leg) bool) {
 	})
 }
 
-// handOver returns the legs of a complete login. They no longer end with it.
+// handOver passes the server connections of a successful login to the caller. The login's context no longer closes them.
 func (s *legs) handOver() (handed []relay.Leg) {
 	for _, l := range s.list {
 		l.detach()

@@ -213,7 +213,7 @@ func (l *login) tryInteractive(meta ssh.ConnMetadata, ask ssh.KeyboardInteractiv
 	})
 }
 
-// settleGuess returns a guess that was right to the client's origin.
+// settleGuess refunds the attempt to the client's rate limit if the secret was correct.
 func (l *login) settleGuess(result outcome) {
 	if result == admitted || result == partial {
 		l.guesses.refund(l.origin)
@@ -314,8 +314,8 @@ func (l *login) begin(meta ssh.ConnMetadata) bool {
 	return l.end == nil
 }
 
-// pause begins a wait for the client. The login loses its legs if too many of its origin wait for long, and the next
-// attempt gets new ones. Legs that have admitted the client stay.
+// pause marks the login as waiting for its client. If too many logins of the same origin wait for long, this login's server
+// connections are closed, and its next attempt reconnects. Connections that have already logged in are never closed.
 func (l *login) pause() {
 	if last := l.legs.reply().outcome; last != lost && last != admitted {
 		l.resume = l.idlers.watch(l.origin, l.legs.dropAll)

@@ -35,7 +35,8 @@ const (
 	// LinesMissing: the lines of SSHDLines are not in force for this login key and the probe's source address. The
 	// server refuses the login key, unless it has other lines with the same effect.
 	LinesMissing
-	// PathAssumed: the lines of SSHDLines are in force, but they only assume the server's AuthorizedKeysFile.
+	// PathAssumed: the lines of SSHDLines are in force, but were generated without reading the server's sshd_config, so they
+	// may name the wrong AuthorizedKeysFile.
 	PathAssumed
 	// Ready: the host key is known. If the service has a login key, the lines of SSHDLines are in force, and were made from an
 	// sshd_config.
@@ -56,7 +57,7 @@ type Report struct {
 const (
 	noLoginPenalty     = time.Second
 	unknownUserPenalty = 5 * time.Second
-	// maxPenalty is what Probe lets add up.
+	// maxPenalty is the most penalty time that Probe accumulates before it pauses.
 	maxPenalty = 2 * unknownUserPenalty
 )
 
@@ -149,7 +150,8 @@ func (p *prober) offersPublicKeys(ctx context.Context, user string) (bool, error
 	return slices.Contains(methods, methodPublicKey), nil
 }
 
-// listHostKeyAlgorithms demands a certificate of a security key, which no server has. The error then lists its algorithms.
+// listHostKeyAlgorithms returns the server's host key algorithms. It offers only an algorithm that no server has, and reads
+// the server's list from the negotiation error.
 func (p *prober) listHostKeyAlgorithms(ctx context.Context) ([]string, error) {
 	config := clientConfig(probeUser, nil)
 	config.HostKeyAlgorithms = []string{ssh.CertAlgoSKED25519v01}

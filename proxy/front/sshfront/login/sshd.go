@@ -100,8 +100,9 @@ func addressList(sources []netip.Addr) string {
 	return strings.Join(all, ",")
 }
 
-// markerLines make a server offer no public keys for a marker. That is a user who does not exist, and for whom Probe asks to see
-// whether some lines are in force. "Match all" lets later settings apply to all logins again.
+// markerLines returns sshd_config lines that disable public keys for marker, a user name that does not exist. Probe asks for
+// this user's login methods, and so learns without a login whether the gateway's lines are installed. "Match all" lets later
+// settings apply to all logins again.
 func markerLines(sources []netip.Addr, marker string) string {
 	const lines = `# This user does not exist. sttcp doctor asks for it, to see that these lines are in force.
 Match Address %s User %s

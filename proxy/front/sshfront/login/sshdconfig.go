@@ -45,7 +45,8 @@ type keysFile struct {
 	path     string // absolute, with sshd's tokens; empty: none
 }
 
-// The forms that the gateway understands. It refuses the further ones that sshd accepts.
+// These patterns match the subset of sshd_config's syntax that the gateway understands. The gateway refuses anything else,
+// even if sshd accepts it.
 var (
 	settingForm      = regexp.MustCompile(`^([[:alnum:]]+)(?:[ \t]*=[ \t]*|[ \t]+)(.*?)(?:[ \t]+#.*)?$`)
 	pathForm         = regexp.MustCompile(`^([-\w./@+,:]|%[huU])+$`)
@@ -259,7 +260,8 @@ func (c SSHDConfig) keysFiles(sources []netip.Addr) ([]keysFile, error) {
 	return all[:last+1], nil
 }
 
-// checkAddressRules refuses rules about a client's address, unless the server sees that. Through sources, all clients look alike.
+// checkAddressRules refuses sshd rules that depend on the client's address, because the server sees only the gateway's
+// addresses in sources. With empty sources, the server sees the real client, and such rules are allowed.
 func (c SSHDConfig) checkAddressRules(sources []netip.Addr) error {
 	if len(sources) == 0 {
 		return nil

@@ -69,7 +69,8 @@ type side struct {
 	closing  bool
 }
 
-// view is all that serve acts on. It wakes only when this changes, and not for each piece of data.
+// view is the part of a channel's state that serve acts on. serve wakes only when the view changes, not for each piece of
+// data.
 type view struct {
 	reply              tee.Reply
 	result             tee.Result
@@ -147,7 +148,7 @@ func (ch *channel) driveSide(i int) {
 	if s.channel == nil {
 		return
 	}
-	// Before the start it is not known how to read the output.
+	// Reading waits for the program's start, because the output of SFTP and rsync needs its own parser.
 	isClosed := s.requests == nil && ch.client != nil
 	if !s.reading && (ch.started || isClosed) {
 		s.reading = true
@@ -162,8 +163,9 @@ func (ch *channel) driveSide(i int) {
 	}
 }
 
-// leaveSide ends the channel at a server that the tee has dropped. A program that still runs loses its whole connection, as soon as no
-// other channel needs that. Until then the program gets no further input.
+// leaveSide ends the channel at a server that the tee has dropped. Closing the channel would look like a regular EOF to a
+// program that still runs. So that program just gets no further input, and the whole connection to the server is closed once
+// no other channel needs it.
 func (ch *channel) leaveSide(i int) {
 	c, l, s := ch.conn, ch.conn.legs[i], &ch.sides[i]
 	switch {
@@ -270,8 +272,8 @@ func (ch *channel) openSide(i int, open opener) tee.Reply {
 	return reply
 }
 
-// serve handles the requests of both sides, and sends the client all but the output. It returns when all have ended. client is
-// nil if the channel could not be opened.
+// serve handles the channel requests of the client and the servers, and sends the client replies, EOF and the exit status. It
+// returns when the channel has ended on all sides. client is nil if the channel could not be opened.
 func (ch *channel) serve(client ssh.Channel, requests <-chan *ssh.Request) {
 	ch.update(func(time.Time) {
 		ch.client = client
@@ -395,7 +397,8 @@ func (ch *channel) startProgram(request, argument string) {
 	ch.start()
 }
 
-// start lets data flow. The library separates data from requests, so data must wait for the request of its program.
+// start begins to forward the client's data. The SSH library delivers data and requests separately, so data that were
+// forwarded earlier could overtake the request that starts the program.
 func (ch *channel) start() {
 	if !ch.started && ch.client != nil {
 		ch.conn.spawn(ch.readInput)

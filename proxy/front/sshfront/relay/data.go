@@ -18,7 +18,8 @@ const (
 	maxBuffer = 64 << 10
 )
 
-// reader reads with a buffer that follows the size of the last read, because the library cannot wait for data without one.
+// reader adapts its buffer to the size of the last read. The SSH library needs a buffer while it waits for data, so a fixed
+// large buffer would waste memory on idle channels.
 type reader struct {
 	from   io.Reader
 	buffer []byte
@@ -87,8 +88,8 @@ func (ch *channel) dataInput(size int, send func(i int, to ssh.Channel)) *tee.In
 	}}
 }
 
-// queueClose closes the channel at the servers behind the client's last input. If the primary's program has ended by itself,
-// the backup's may do so too.
+// queueClose queues the close of the channel for the servers, behind the client's last input. It does nothing if the
+// primary's program has ended normally, so that the backup's program can finish too.
 func (ch *channel) queueClose(now time.Time) {
 	isCutShort := ch.tee.Result() != tee.Open && ch.tee.Result() != tee.Complete
 	if !isCutShort || !ch.inputEnded || ch.closeQueued {

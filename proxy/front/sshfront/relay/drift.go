@@ -9,7 +9,7 @@ import (
 	"sttcp/proxy/front/sshfront/tee"
 )
 
-// This file handles channels that have not run alike at both servers.
+// This file handles drift: a channel has had different results on the two servers, so their data may differ.
 
 // report is how far the daemon has been told of a missed upload or of drift.
 type report uint8
@@ -52,7 +52,8 @@ func (ch *channel) checkDrift() {
 	}
 }
 
-// serversOf returns the ID of a leg's server. If the connection lacks this leg, it returns all servers that were away.
+// serversOf returns the ID of the server of leg i. If the connection should have a second leg but never got it, serversOf
+// returns all other servers, because all of them have missed the channel.
 func (c *connection) serversOf(i int) (ids []uint16) {
 	if i < len(c.legs) {
 		return []uint16{c.legs[i].Server}
@@ -73,8 +74,8 @@ func (c *connection) serversOf(i int) (ids []uint16) {
 type program struct {
 	channel ssh.Channel
 	ended   <-chan struct{}
-	// readsStream is true if it could take the end of the connection for the end of its data, also of those that have not begun yet.
-	// A terminal is hung up instead, and SFTP has requests with lengths.
+	// readsStream is true if the program could mistake the loss of the connection for the regular end of its input, even if
+	// no input has come yet. It is false for a terminal, which gets a hangup, and for SFTP, whose requests have lengths.
 	readsStream bool
 	isCutShort  bool // it has got data, but not their end
 }
@@ -110,8 +111,9 @@ func (c *connection) disconnect(i int) {
 	})
 }
 
-// endPrograms waits until programs that read a stream have ended. One that is cut short gets a signal at once, and the others after
-// patience. sshd discards the data that it still holds when its connection ends, and a server that has paused may lack the signal yet.
+// endPrograms waits until the programs have ended. A program with truncated input gets SIGTERM at once, and the other
+// programs after patience. The connection must stay open meanwhile: sshd discards its buffered input when the connection
+// ends, and a stalled server may not have handled the signal yet.
 func (l *leg) endPrograms(programs []program, patience time.Duration) {
 	isLate := time.After(patience)
 	giveUp := time.AfterFunc(2*patience, func() { _ = l.Conn.Close() }) // that ends all programs for the gateway

@@ -10,9 +10,10 @@ import (
 
 const (
 	keepAlive = "keepalive@openssh.com"
-	// probesPerLimit is the number of probes that one server answers within lag.limit while the other one is silent.
+	// probesPerLimit is the number of keep-alives per lag.limit. A server counts as silent when the other server has answered
+	// this many, and it has answered none.
 	probesPerLimit = 8
-	// probesWhenDown replaces it for a server whose health checks fail.
+	// probesWhenDown is the lower threshold for a server whose health checks fail.
 	probesWhenDown = 2
 )
 
@@ -41,7 +42,8 @@ func (w *watch) stop() {
 	}
 }
 
-// aversion orders the reasons to leave a server. New channels avoid the leg with the higher one, and it ends with its last channel.
+// aversion ranks the reasons to stop using a server. New channels avoid the leg with the higher aversion, and that leg is
+// closed when its last channel ends.
 type aversion uint8
 
 const (
@@ -162,7 +164,7 @@ func (c *connection) promote(i int) {
 
 func (c *connection) serverName(i int) string { return front.ServerName(c.service, c.legs[i].Server) }
 
-// watchSoon makes sure that the legs are probed soon, if someone still waits then.
+// watchSoon schedules keep-alives to the servers. They are sent only if a channel or request is still waiting by then.
 func (c *connection) watchSoon(now time.Time) { c.watchIn(now, c.service.LagLimit()/probesPerLimit) }
 
 func (c *connection) watchIn(now time.Time, wait time.Duration) {
@@ -182,8 +184,8 @@ func (c *connection) watchIn(now time.Time, wait time.Duration) {
 	})
 }
 
-// probe sends a keep-alive to each leg that has answered the last one. A leg is silent if the other one answers
-// probesPerLimit of them meanwhile. So no leg is silent while the gateway reaches neither.
+// probe sends a keep-alive to each server that has answered the previous keep-alive. A server's silence is measured in
+// replies of the other server, not in time, so the gateway blames neither server while it reaches neither.
 func (c *connection) probe() {
 	c.watch.due = time.Time{}
 	if !c.hasBackup() || !c.isWaiting() {

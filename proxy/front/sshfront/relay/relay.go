@@ -179,8 +179,9 @@ func (c *connection) fail(end front.End) {
 	}
 }
 
-// failTunnel ends the connection, which is the only error that SSH has for a tunnel. It spares one with a session: the client
-// then closes the tunnel's socket, as it would at the end of the connection.
+// failTunnel reports a broken tunnel by ending the client's whole connection, because SSH has no other error for a tunnel. It
+// does nothing while a session channel is open. The client then closes the tunnel's socket, just as it would at the end of
+// the connection.
 func (c *connection) failTunnel() {
 	for ch := range c.channels {
 		if ch.isSession && !ch.closed {
@@ -224,7 +225,7 @@ func (p Peer) close() {
 	p.discard()
 }
 
-// discard receives all that the library has to pass on. Otherwise it would read no further, and its goroutine would never end.
+// discard drains the peer's requests and new channels. Otherwise the SSH library would block on them, and leak its goroutine.
 func (p Peer) discard() {
 	go ssh.DiscardRequests(p.Requests)
 	go func() {

@@ -65,8 +65,8 @@ func (o offerer) Write(data []byte) (int, error) {
 	return len(data), nil
 }
 
-// lacksRequestedFile reports whether a leg is a backup whose rsync has requested a file in vain. A primary that was
-// interrupted may not have come to that file.
+// lacksRequestedFile reports whether leg i is a backup whose rsync has requested a file that the client never sent. That
+// counts only if the primary has succeeded, because an interrupted primary may simply not have reached the file.
 func (ch *channel) lacksRequestedFile(i int) bool {
 	own, other := ch.upload.requests[i], ch.upload.requests[1-i]
 	if own == nil || other == nil || i == ch.tee.Primary() {

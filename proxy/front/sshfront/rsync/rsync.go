@@ -57,7 +57,8 @@ const (
 // Requests has a receiver's need for each file in the client's list.
 type Requests []need
 
-// LacksFile reports whether the receiver needs a transfer that the client has not made, because it has heard only the primary.
+// LacksFile reports whether the backup, whose requests are r, needs a file that the primary has not requested. The client
+// sees only the primary's requests, so it has not sent that file.
 func (r Requests) LacksFile(primary Requests) bool {
 	for file, own := range r {
 		served := notRequested

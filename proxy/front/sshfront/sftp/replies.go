@@ -1,5 +1,6 @@
-// Package sftp knows what is equal in the replies of two SFTP servers with the same files, and which writes a server has
-// stored. The source is draft-ietf-secsh-filexfer-02, which is version 3 of the protocol, and OpenSSH's PROTOCOL.
+// Package sftp makes the replies of two SFTP servers comparable, by ignoring fields that differ even if the files are equal,
+// such as times. It also counts the writes that a server has stored. It follows draft-ietf-secsh-filexfer-02 (version 3 of
+// the protocol) and OpenSSH's PROTOCOL.
 package sftp
 
 import (

@@ -103,7 +103,8 @@ func (t *Tee) exitWaitsForBackup() bool {
 	return isCommand && primary.hasExited() && backupRuns
 }
 
-// settleEOF passes the primary's end of output on, when it is known to be no death.
+// settleEOF decides whether the primary's EOF is a regular end or a crash. It passes the EOF on to the client, fails over, or
+// keeps waiting.
 func (t *Tee) settleEOF(waitedEnough bool) {
 	primary, backup := t.roles()
 	state := t.readiness()

@@ -135,7 +135,7 @@ func (t *Tee) Sent(now time.Time, leg int, which Lane, reply Reply) {
 // ReplyTo returns the reply that the client gets for an input.
 func (t *Tee) ReplyTo(in *Input) Reply { return in.replies[t.primary] }
 
-// release makes the backup's first paced input ready if its time has come, and reports whether it has.
+// release lets the backup have its oldest delayed input if mayRelease allows that, and reports whether it has done so.
 func (t *Tee) release() bool {
 	_, backup := t.roles()
 	if len(backup.paced) == 0 || !t.mayRelease(backup.paced[0]) {

@@ -20,7 +20,8 @@ type Piece struct {
 	Data []byte
 	// Key, if not nil, is compared instead of Data, and the client gets all of Data or none. All keys have one length.
 	Key []byte
-	// Unordered is a checksum of what is compared without regard to its order. Those of all pieces are added.
+	// Unordered is a checksum of content whose order does not matter, such as the names in a directory. The tee compares the
+	// sums over all pieces.
 	Unordered uint64
 }
 
@@ -33,7 +34,7 @@ type output struct {
 	drained   bool
 }
 
-// position identifies the beginning of an output.
+// position identifies the output so far, by its length and checksum.
 type position struct {
 	count int64
 	sum   uint64

@@ -1,12 +1,12 @@
-// Package tee has the rules for one SSH channel that runs on two servers: both get the client's input, and the client
-// gets the primary's output. The tee stores no output. It accepts the backup's only as far as the primary has come, and
-// compares keyed checksums.
+// Package tee has the rules for one SSH channel that runs on two servers. Both servers get the client's input, and the client
+// gets the primary's output. The tee stores no output: it reads the backup's output only up to the primary's position, and
+// compares keyed checksums. A leg is the channel at one server.
 //
-// The tee sends no end of input that the client has not sent: a program would take a part for the whole. So the client waits for
-// a slow program, and only a silent server loses its leg.
+// The tee never sends an EOF that the client has not sent, because a program would treat its truncated input as complete. So
+// the client waits for a slow program, and the tee gives up only a server that has stopped answering.
 //
-// The package is pure: it has no goroutine, socket or clock. The caller reports events, calls Advance, and then asks what
-// to do. docs/design/termination.md has the rules in prose.
+// The package is pure: it has no goroutine, socket or clock. The caller reports events, calls Advance, and then asks what to
+// do. docs/design/termination.md has the rules in prose.
 package tee
 
 import (
@@ -17,7 +17,8 @@ import (
 // Legs is the number of servers of a channel. A leg is an index below it.
 const Legs = 2
 
-// Patience is the factor of lag.limit for which a leg may make no progress if nothing better is left to do.
+// Patience times lag.limit is the timeout for a server without progress when there is no alternative to waiting, for example
+// for the backup of a dead primary.
 const Patience = 16
 
 // Grace is how long a server may work in silence on a command that the other server has finished.
@@ -129,13 +130,15 @@ func New(now time.Time, config Config) *Tee {
 	return t
 }
 
-// SetTerminal reports that the channel is a terminal, which may change servers although their outputs differ.
+// SetTerminal marks the channel as a terminal, which may fail over even if the servers' outputs differ.
 func (t *Tee) SetTerminal() { t.terminal = true }
 
-// SetFramed reports that the input consists of requests with lengths, so that the program cannot take a part for the whole.
+// SetFramed records that the input consists of requests with lengths, as in SFTP, so that the program can detect truncated
+// input.
 func (t *Tee) SetFramed() { t.isFramed = true }
 
-// SetSilent reports whether a server has stopped answering. The channel then leaves it, if the other one can continue.
+// SetSilent records whether a server has stopped answering. The channel drops a silent server if the other server can
+// continue.
 func (t *Tee) SetSilent(leg int, isSilent bool) { t.legs[leg].isSilent = isSilent }
 
 // ConfirmEOF reports that a server itself has ended its output. Pieces may still follow, until Drain.
@@ -225,7 +228,8 @@ func (t *Tee) Lag(now time.Time) time.Duration {
 	return now.Sub(t.behindSince)
 }
 
-// Waiting reports whether one server has done something that the other one has not. Only then can silence do harm.
+// Waiting reports whether the channel is waiting for a server, for example because the other server is ahead. Only then does
+// the caller need to probe for a silent server.
 func (t *Tee) Waiting() bool {
 	primary, backup := t.roles()
 	if !primary.live || !backup.live {
@@ -242,7 +246,8 @@ func (t *Tee) Deadline() time.Time { return t.deadline }
 
 func (t *Tee) roles() (primary, backup *leg) { return &t.legs[t.primary], &t.legs[1-t.primary] }
 
-// elapsed reports whether a period is over. If not, it makes its end a deadline.
+// elapsed reports whether period has passed since the given time. If not, it makes sure that Deadline is no later than the
+// period's end.
 func (t *Tee) elapsed(since time.Time, period time.Duration) bool {
 	end := since.Add(period)
 	if !t.now.Before(end) {

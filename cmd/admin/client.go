@@ -119,7 +119,7 @@ func (c *Client) Kill(ctx context.Context, o KillRequest) (int, error) {
 	return call[int](ctx, c, "kill", o)
 }
 
-// FailOver drops the primary leg of the only connection that matches f, and returns the result.
+// FailOver makes a connection continue with its backup server. f must match exactly one connection.
 func (c *Client) FailOver(ctx context.Context, f ConnFilter) (ops.Failover, error) {
 	return call[ops.Failover](ctx, c, "failover", f)
 }

@@ -20,10 +20,10 @@ import (
 const (
 	maxComparisons  = 2           // at a time
 	readerTimeout   = time.Minute // a comparison ends if its client reads nothing for so long
-	lastLineTimeout = time.Second // the same when the server closes
+	lastLineTimeout = time.Second // replaces readerTimeout while the server shuts down
 )
 
-// CompareRequest asks for the streams of a service's connections.
+// CompareRequest asks for a live capture of a service's payload, for `sttcp compare`.
 type CompareRequest struct {
 	Service string `json:"service"`
 	Client  string `json:"client,omitempty"` // as in ConnFilter
@@ -73,7 +73,7 @@ func checkOwner(r *http.Request) (uid uint32, err error) {
 	return uid, nil
 }
 
-// PeerUID returns the user of the daemon at the other end of a connection (SO_PEERCRED in unix(7)).
+// PeerUID returns the user ID of the process at the other end of a Unix socket (SO_PEERCRED in unix(7)).
 func PeerUID(conn *net.UnixConn) (uint32, error) {
 	raw, err := conn.SyscallConn()
 	if err != nil {
@@ -160,7 +160,7 @@ func (c *Client) Compare(ctx context.Context, request CompareRequest, settings a
 	return &Comparison{body, lines}, nil
 }
 
-// Next returns the next records, also beside an error. It returns several times a second, even if there are none.
+// Next returns the next records, possibly together with an error. It returns several times a second, even without records.
 func (c *Comparison) Next() ([]capture.Record, error) {
 	var line compareLine
 	switch err := c.lines.Decode(&line); {

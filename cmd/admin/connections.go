@@ -76,12 +76,12 @@ type Table interface {
 	DropPrimary(context.Context, status.Connection) (ops.Failover, error)
 }
 
-// TableOf returns the table of one gateway.
+// TableOf returns a Table with only the connections of b's own gateway.
 func TableOf(b Backend) Table { return ownTable{b} }
 
 type ownTable struct{ backend Backend }
 
-// List never holds more than twice maxConnections.
+// List trims its result while it scans, so that it never holds more than twice maxConnections entries in memory.
 func (t ownTable) List(_ context.Context, f ConnFilter) (out Connections, err error) {
 	err = f.find(t.backend, func(c status.Connection) {
 		out.Connections = append(out.Connections, c)
@@ -130,8 +130,8 @@ func (c *Connections) trim() {
 	c.Connections = list(c.Connections[:kept])
 }
 
-// findOne returns a connection that matches, and the number of all that do. It returns an error if there is none, or if
-// it is unknown whether there are several.
+// findOne returns one matching connection, and the number of matches. It fails if nothing matches, or if an unreachable
+// gateway could have further matches.
 func (s *Server) findOne(ctx context.Context, f ConnFilter) (c status.Connection, matches int, err error) {
 	found, err := s.table.List(ctx, f)
 	if err != nil {

@@ -93,8 +93,8 @@ func (o OperationRequest) timeout() time.Duration {
 	return time.Duration(max(0, o.TimeoutMS)) * time.Millisecond
 }
 
-// Operate requests an operation on a server or a service, and returns its result, also beside an error of the operation.
-// Meanwhile it calls progress, which may be nil.
+// Operate runs an operation on a server or a service. The result can be meaningful even if the operation fails. While Operate
+// waits, it calls progress, which may be nil.
 func (c *Client) Operate(ctx context.Context, o OperationRequest, progress func(ops.Progress)) (OperationResult, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*max(o.timeout(), ops.LongestDefaultTimeout)+timeout) // an operation can wait twice
 	defer cancel()

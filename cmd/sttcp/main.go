@@ -13,7 +13,8 @@ import (
 	"sttcp/takeover/guard"
 )
 
-// children contains the processes that a gateway starts, by their only argument.
+// children maps a command-line argument to the main function of a child process. The daemon starts its children by running
+// this binary with that single argument.
 var children = map[string]func() error{
 	intercept.KeeperCommand: func() error { return intercept.RunKeeper(guard.Run) },
 	control.Command:         func() error { return worker.Run(worker.Handlers) },

@@ -11,9 +11,10 @@ import (
 	"sttcp/configs"
 )
 
-// AddrsOf returns all addresses that move with each shard: those for its clients, and then its source addresses. A source
-// address lies on the interface whose subnet contains it, because the servers there must hear its announcements. Without
-// such an interface, it lies on that of the virtual IP's first address of the same IP version.
+// AddrsOf returns all addresses that move between gateways with the given shards. For each shard, the addresses for clients
+// come first, and then the source addresses towards the servers. A source address goes on the interface whose subnet contains
+// it, because the servers there must receive its ARP announcements. If no subnet contains it, it shares the interface of the
+// virtual IP's first address of the same IP version.
 func AddrsOf(shards ...*configs.Shard) (all []Addr) {
 	subnets := sync.OnceValue(hostSubnets)
 	for _, shard := range shards {
@@ -45,7 +46,8 @@ func addrsOf(shard *configs.Shard, readSubnets func() []subnet) (all []Addr) {
 	return all
 }
 
-// SharedOf returns the addresses of a virtual IP that all gateways have. They lie on lo, and nobody announces them to neighbours.
+// SharedOf returns the addresses of a virtual IP with spread, which all gateways have at once. They go on lo, and are not
+// announced by ARP or neighbour discovery.
 func SharedOf(v *configs.VirtualIP) (all []Addr) {
 	if !v.Spread {
 		return nil
@@ -62,7 +64,8 @@ type subnet struct {
 	link   string
 }
 
-// hostSubnets returns the subnets that it can read, the smallest first. Single addresses, such as virtual IPs, are none.
+// hostSubnets returns the subnets of the host's interfaces, the smallest first. It skips lo, and single addresses such as
+// virtual IPs.
 func hostSubnets() (all []subnet) {
 	addrs, _ := netlink.AddrList(nil, netlink.FAMILY_ALL)
 	for _, a := range addrs {

@@ -215,7 +215,7 @@ func ensure(a Addr, known interfaces, present []found) (added bool, err error) {
 // places returns the interfaces to which Ensure adds the address. The one towards the clients must exist.
 func (a Addr) places() ([]netlink.Link, error) { return interfaces{}.placesOf(a) }
 
-// interfaces has those that one call has looked up, by their names.
+// interfaces caches the lookups of network interfaces by name, during one call.
 type interfaces map[string]netlink.Link
 
 func (known interfaces) named(name string) (link netlink.Link, err error) {
@@ -225,7 +225,7 @@ func (known interfaces) named(name string) (link netlink.Link, err error) {
 	return known[name], err
 }
 
-// placesOf is Addr.places for many addresses.
+// placesOf implements Addr.places, with cached lookups.
 func (known interfaces) placesOf(a Addr) ([]netlink.Link, error) {
 	if !a.Address.IsValid() {
 		return nil, errors.New("invalid address")

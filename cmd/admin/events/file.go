@@ -14,8 +14,8 @@ const (
 	fileSlot   = 512 << 10     // bytes; the file has two slots
 	maxContent = fileSlot - 64 // bytes; if the events need more, the file lacks the oldest ones
 	maxDaemons = 100           // number of former daemons whose Marks stay valid
-	// saveAfter is the time from an event until it is written. It limits the writes, and leaves the disk to the decisions
-	// about servers, for which clients wait just when there are events.
+	// saveAfter delays the write after an event, which batches the writes. It also keeps the disk free during a failover,
+	// when clients are waiting for a decision about servers to be stored.
 	saveAfter = time.Second
 )
 
@@ -25,9 +25,9 @@ type content struct {
 	Events []Event `json:"events"` // without gaps, up to the last of Ends
 }
 
-// Keep puts the events of the file at path before those of the buffer, and from then on writes new events to the file. Call
-// it once, before the first call of Since. stop writes the remaining events and closes the file; its error is that of
-// the last write.
+// Keep makes the buffer persistent. It loads the events of former daemons from path, and from then on saves new events there.
+// Call it once, before the first call of Since. stop saves the remaining events, closes the file, and returns the error of
+// that last write.
 func (b *Buffer) Keep(path string) (stop func() error, err error) {
 	file, err := store.OpenSized(path, fileSlot)
 	if err != nil {
@@ -44,13 +44,13 @@ func (b *Buffer) Keep(path string) (stop func() error, err error) {
 	var writer sync.WaitGroup
 	writer.Go(func() {
 		for isDue := true; isDue; isDue = b.awaitUnsaved(stopped) { // the first write makes this daemon's Marks valid
-			_ = b.save(file.Write) // to log the error would cause the next write; the next event repeats it
+			_ = b.save(file.Write) // logging the error would trigger another write; the next event retries
 		}
 	})
 	return func() error {
 		close(stopped)
 		writer.Wait()
-		return errors.Join(b.save(file.WriteUnsynced), file.Close()) // the lease must outlast a reload
+		return errors.Join(b.save(file.WriteUnsynced), file.Close()) // no fsync: the lease could expire during a slow reload
 	}, nil
 }
 

@@ -13,7 +13,7 @@ type Kind string
 const (
 	// Failover: connections continue with another primary. Attributes: service, from, to, connections.
 	Failover Kind = "failover"
-	// Join: open connections have got a new leg. Attributes: service, server, connections.
+	// Join: a server has been added to open connections. Attributes: service, server, connections.
 	Join Kind = "join"
 	// Takeover: a virtual IP has another active gateway. Attributes: virtual_ip, to (empty if none is known), term;
 	// from, if `to` is another node.

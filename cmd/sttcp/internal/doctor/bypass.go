@@ -17,10 +17,11 @@ import (
 	"sttcp/proxy/route"
 )
 
-// The data plane's packets do not pass the host's network stack. This file finds what an operator expects of that stack.
+// The data plane's packets bypass the host's network stack. This file finds settings of that stack, such as NAT and IPsec,
+// that an operator would wrongly expect to apply to them.
 
-// legSource returns the source address of legs to a server. It is invalid if they have the clients' addresses.
-// With spread, it prefers a shard that this host has.
+// legSource returns the address from which the data plane connects to a server, or the zero Addr with `source: client`. With
+// spread, it prefers a source address that this host has now.
 func (h *host) legSource(s server) netip.Addr {
 	if h.routes == nil {
 		routes, _ := route.Read(h.config(), &route.Table{}) // serverRoutes reports missing routes
@@ -38,8 +39,8 @@ func (h *host) legSource(s server) netip.Addr {
 	return h.routes.Source(s.vip, s.Address)
 }
 
-// ipsecPolicies finds policies that concern the data plane's packets.
-// The connections that the worker terminates are the host's own.
+// ipsecPolicies finds IPsec policies that match the data plane's packets, which cannot use IPsec. Clients of a service with
+// termination are not affected, because they connect to an ordinary socket.
 func ipsecPolicies(h *host) (out []finding) {
 	const fix = "end the tunnel on another host, or give it an interface of its own (ip link add NAME type xfrm if_id N)"
 	policies, err := ipsec.Read()
@@ -86,7 +87,8 @@ func policyForServer(policies ipsec.Policies, s server, source netip.Addr) (ipse
 	return ipsec.Policy{}, false
 }
 
-// translatedServers finds NAT between this host and the servers. It applies to health checks, but not to legs.
+// translatedServers finds NAT rules on this host for the traffic to the servers. They apply to health checks, but not to the
+// data plane's packets, so a server can look healthy although no client reaches it.
 func translatedServers(h *host) (out []finding) {
 	if !h.firewall().hasNAT {
 		return nil
@@ -108,8 +110,8 @@ func translatedServers(h *host) (out []finding) {
 	return out
 }
 
-// translate returns the addresses that this host gives a new connection of its own. It sends a SYN that the receiver
-// ignores, and asks conntrack what has become of it. If from is invalid, the kernel chooses.
+// translate returns the source and destination of a new outgoing connection after this host's NAT. It sends a SYN that the
+// receiver ignores, and reads the conntrack entry. If from is the zero Addr, the kernel chooses the source.
 func translate(from netip.Addr, to netip.AddrPort) (newFrom netip.Addr, newTo netip.AddrPort, err error) {
 	table, err := conntrack.Dial(nil)
 	if err != nil {
@@ -132,7 +134,8 @@ func translate(from netip.Addr, to netip.AddrPort) (newFrom netip.Addr, newTo ne
 	return reply.IP.DestinationAddress, netip.AddrPortFrom(reply.IP.SourceAddress, reply.Proto.SourcePort), nil
 }
 
-// firewallRules finds rules that need all packets of a connection: NAT to a service's address, and limits of connections.
+// firewallRules finds rules that work only if the firewall sees all packets of a connection, which it does not: DNAT to a
+// service's address, and connection limits.
 func firewallRules(h *host) (out []finding) {
 	for v, s := range h.config().Services() {
 		if s.HasTermination() {
@@ -157,8 +160,8 @@ func firewallRules(h *host) (out []finding) {
 	return out
 }
 
-// redirects warns if this host would advise servers to use another router, so that their replies pass the gateway by.
-// It does that when it forwards a packet, such as a ping, by the interface on which it has arrived.
+// redirects warns if this host would send ICMP redirects to servers, after which their replies would bypass the gateway.
+// Linux sends a redirect when it forwards a packet, such as a ping, through the interface on which the packet has arrived.
 func redirects(h *host) (out []finding) {
 	const problem = "this host sends %s redirects on %s, after which the replies of %s pass the gateway by"
 	seen := map[string]bool{}
@@ -191,8 +194,8 @@ func (h *host) leadsToClients(link string, s server) bool {
 	return hasVirtualIP || slices.ContainsFunc(routesBy(link, familyOf(s.Address)), func(r netlink.Route) bool { return r.Gw != nil })
 }
 
-// sendsRedirects6 reports whether the firewall lets redirects out; IPv6 has no sysctl for them. It sends one that is too
-// short, which the receiver ignores (RFC 4861, 8.1).
+// sendsRedirects6 reports whether the firewall lets ICMPv6 redirects out; IPv6 has no sysctl to disable them. It tests that
+// with a truncated redirect, which the receiver ignores (RFC 4861, 8.1).
 func sendsRedirects6(to netip.Addr) bool {
 	const redirect = 137
 	_, err := sendRaw(unix.IPPROTO_ICMPV6, netip.Addr{}, to, []byte{redirect, 7: 0})

@@ -12,8 +12,9 @@ import (
 	"github.com/google/nftables/xt"
 )
 
-// clamps are the firewall's rules that set the MSS of SYNs to a number. The data plane honours those that a client's SYN meets on
-// its way to this host. Rules that take the number from the route do not count, because the data plane does the same.
+// clamps contains the firewall rules that clamp the MSS to a fixed value. They affect the data plane only if a client's SYN
+// passes them on its way into this host. Rules that clamp to the route's MTU are left out, because the data plane does that
+// itself.
 type clamps struct {
 	rules    []clamp
 	entrance []string            // the chains at the hooks prerouting and input
@@ -25,7 +26,8 @@ type clamp struct {
 	mss   uint16
 }
 
-// bypassedClamps finds clamps that no SYN of the data plane meets, unless there is one at least as low that SYNs do meet.
+// bypassedClamps warns of each MSS clamp in a chain that clients' SYNs do not pass, unless they pass another clamp that is at
+// least as low.
 func bypassedClamps(h *host) (out []finding) {
 	c := &h.firewall().clamps
 	met := c.chainsThatSYNsMeet()

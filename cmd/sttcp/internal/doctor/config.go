@@ -30,9 +30,10 @@ func (h *host) addresses() []vip.Addr {
 	return all
 }
 
-// movingAddresses returns those addresses that one gateway has at a time. Only they need ARP.
+// movingAddresses returns the addresses that only the active gateway has. Unlike the shared addresses of spread, they need
+// ARP.
 func (h *host) movingAddresses() []vip.Addr {
-	if h.moving == nil { // this takes a list of the host's addresses, and each status runs several checks
+	if h.moving == nil { // cached, because AddrsOf lists all addresses of the host
 		h.moving = vip.AddrsOf(h.config().Shards()...)
 	}
 	return h.moving
@@ -138,7 +139,8 @@ func familyOf(a netip.Addr) int {
 	return unix.AF_INET6
 }
 
-// routedService names a service whose clients or servers need this host as their router, and why. Without one it returns "".
+// routedService describes a service whose clients or servers must use this host as their router, for use in a message. It
+// returns "" if there is no such service.
 func (h *host) routedService(family int) string {
 	for _, s := range h.servers() {
 		switch {

@@ -11,7 +11,8 @@ import (
 	"sttcp/proxy/health"
 )
 
-// healthChecks runs each health check that is more than a handshake with the server's port, which serverAnswers has made.
+// healthChecks runs the configured health checks. It skips plain TCP checks of the service's port, which serverAnswers
+// covers.
 func healthChecks(h *host) (out []finding) {
 	for _, s := range h.config().Services() {
 		expectsResponse := s.Health.Expect != nil || s.Health.HTTP != nil || s.Health.TLS != nil
@@ -22,7 +23,8 @@ func healthChecks(h *host) (out []finding) {
 	return out
 }
 
-// checkHealth runs a service's health check at each server. Some servers may fail it on purpose, as replicas do, but not all.
+// checkHealth runs a service's health check against each server. A failure is only a warning, because a database replica may
+// fail on purpose. It is an error if all servers fail.
 func (h *host) checkHealth(service *configs.Service) (out []finding) {
 	encryption, err := keys.ForHealthChecks(service)
 	if err != nil {

@@ -27,8 +27,8 @@ func tableMemory(h *host) []finding {
 	return checkTableMemory(h.cfg.TableSize(), os.DirFS("/"))
 }
 
-// checkTableMemory compares a table with the lowest limit. The kernel allocates the table at once and never swaps it. An
-// upgrade or a new size needs room for a second one.
+// checkTableMemory compares the size of the connection table with the lowest memory limit. The kernel allocates the whole
+// table at once, and never swaps it. An upgrade or a resize needs room for a second table.
 func checkTableMemory(connections int, root fs.FS) []finding {
 	const mib = 1 << 20
 	limit, name := lowestMemoryLimit(root)

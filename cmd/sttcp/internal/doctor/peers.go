@@ -22,8 +22,8 @@ import (
 // responseTime is how long the checks wait for a server or another node.
 var responseTime = time.Second
 
-// serverAnswers connects to each server. From the legs' source address, that also shows that the server has a route back.
-// Then it checks whether packets of full size arrive there.
+// serverAnswers connects to each server, and checks whether full-sized packets reach it. If possible, it connects from the
+// data plane's source address, which also tests the server's route back to that address.
 func serverAnswers(h *host) []finding {
 	var out []finding
 	isProbed := map[netip.Addr]bool{} // Linux sends only six ICMP errors at once, and each probe of the size takes two
@@ -50,7 +50,8 @@ func serverAnswers(h *host) []finding {
 	return out
 }
 
-// pathTo returns the way to a server's port, from the legs' source address if this host has it now.
+// pathTo returns the addresses for a test connection to a server. It uses the data plane's source address if this host has
+// that address now.
 func (h *host) pathTo(s server) health.Path {
 	path := health.Path{To: s.service.ServerAddr(s.Server)}
 	if source := h.legSource(s); source.IsValid() && isOwnAddress(source) {
@@ -160,8 +161,9 @@ func notes(h *host) []finding {
 	return out
 }
 
-// levelOf returns levelFail for a service without a working server, and for two nodes with one name. If this host's firewall
-// drops the health checks, they prove nothing, because the data plane's packets do not pass it.
+// levelOf rates a finding of the running gateway. A service without a working server, and a duplicate node name, are
+// failures. Failed health checks are only a warning if this host's firewall drops them, because clients' packets bypass that
+// firewall.
 func (h *host) levelOf(found status.Finding) level {
 	cannotBeChecked := func(s server) bool {
 		return s.service.Name == found.Service && errors.Is(sendSYN(s.service.ServerAddr(s.Server)), unix.EPERM)

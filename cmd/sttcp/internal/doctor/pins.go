@@ -10,7 +10,8 @@ import (
 // systemBPF is where hosts usually mount a bpffs.
 const systemBPF = "/sys/fs/bpf"
 
-// mountAdvice mounts no second bpffs, which would hide the pins of other programs.
+// mountAdvice is the command that the report suggests. It checks first, because a second mount would hide other programs'
+// pins.
 const mountAdvice = "mountpoint -q " + systemBPF + " || mount -t bpf bpf " + systemBPF
 
 // pins checks whether the data plane can be pinned, so that it survives the daemon.

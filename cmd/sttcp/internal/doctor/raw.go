@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// sendSYN sends an ignoredSYN. Other than connect(2), it returns EPERM if this host's firewall drops the packet.
+// sendSYN sends an ignoredSYN. Unlike connect(2), it returns EPERM if this host's firewall drops the packet.
 func sendSYN(at netip.AddrPort) error {
 	_, err := sendRaw(unix.IPPROTO_TCP, netip.Addr{}, at.Addr(), ignoredSYN(0xffff, at.Port()))
 	return err

@@ -17,10 +17,10 @@ import (
 	"sttcp/takeover/vip"
 )
 
-// With spread, a gateway passes packets on to the address of their shard. They keep the client's source, so to a reverse-path
-// filter they come from the wrong direction. This file finds such filters.
+// With spread, a packet can arrive at any gateway, which passes it on to the gateway that serves the connection's shard. A
+// passed packet keeps the client's source address, so a reverse-path filter may drop it. This file finds such filters.
 
-// spreadServices says which services spread, and what that means for them.
+// spreadServices lists the services that are spread over several gateways, with the configuration's warnings about them.
 func spreadServices(h *host) (out []finding) {
 	for v, s := range h.config().Services() {
 		if v.Spreads(s) {
@@ -70,7 +70,7 @@ func appendNew(all []finding, f finding) []finding {
 	return append(all, f)
 }
 
-// checkArrival checks the interface of a shard. A passed SYN goes through the host's network stack there.
+// checkArrival checks whether a reverse-path filter on link would drop a client's SYN that another gateway has passed on.
 func (h *host) checkArrival(shared sharedAddress, link string) finding {
 	arrive := fmt.Sprintf("passed packets for %s arrive on %s", shared.Address, link)
 	if link == shared.Interface {
@@ -112,7 +112,7 @@ const (
 		"filtering (uRPF) at a router drops them, because %s"
 )
 
-// checkRouters checks the ways to the shards that other gateways have.
+// checkRouters checks whether the routers towards the other gateways forward packets with a client's source address.
 func (h *host) checkRouters(shared netip.Addr, shards []netip.Addr) (out []finding) {
 	if len(shards) == 0 {
 		return []finding{warn(loosenRouters, routersUnknown, shared, "no other gateway has a shard now")}
@@ -154,8 +154,8 @@ func (h *host) probeRouter(router netlink.Neigh, shared, shard netip.Addr) findi
 	return warn(loosenRouters, routersUnknown, shared, fmt.Sprintf("router %s returns no probe", router.IP))
 }
 
-// strangerLike returns an address outside this host's networks, of the IP version of another one. If the configuration has
-// no such server or node, the address does not exist.
+// strangerLike returns an address outside this host's subnets, with the IP version of like. It prefers a configured server or
+// node. Otherwise it returns an unused address, and exists is false.
 func (h *host) strangerLike(like netip.Addr) (stranger netip.Addr, exists bool) {
 	var known []netip.Addr
 	for _, s := range h.servers() {
@@ -175,7 +175,8 @@ func (h *host) strangerLike(like netip.Addr) (stranger netip.Addr, exists bool) 
 	return announce.AnywhereLike(like), false
 }
 
-// repliesBehindOneRouter reports whether a shard's gateway accepts or refuses a connection whose packets a second router would drop.
+// repliesBehindOneRouter reports whether the gateway at a shard's address is at most one router away. It connects with a TTL
+// of 2, and counts a refusal as a reply.
 func (h *host) repliesBehindOneRouter(shard netip.Addr) bool {
 	const hops = 2
 	dialer := net.Dialer{Timeout: responseTime, Control: func(_, _ string, c syscall.RawConn) error {

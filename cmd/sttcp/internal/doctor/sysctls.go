@@ -80,8 +80,9 @@ func arpIgnore(h *host) []finding {
 	return []finding{ok("arp_ignore permits replies for the virtual IPs")}
 }
 
-// secondInterfaces warns of other interfaces in the network of a virtual IP. Linux answers ARP requests for all its addresses on each.
-// The remedy is not arp_filter, because with it the routes choose the interface.
+// secondInterfaces warns if a second interface is in the subnet of a virtual IP, because Linux answers ARP requests for all
+// its addresses on every interface. It does not suggest arp_filter, which would let the routing table choose the answering
+// interface.
 func secondInterfaces(h *host) (out []finding) {
 	var named []string
 	for _, a := range h.movingAddresses() {
@@ -103,7 +104,7 @@ func secondInterfaces(h *host) (out []finding) {
 	return out
 }
 
-// answersFor reports whether an interface answers ARP requests for an address of another one in the same network.
+// answersFor reports whether link answers ARP requests for a, which is on another interface in the same subnet.
 func (h *host) answersFor(a vip.Addr, link string) bool {
 	if ignore, _ := h.highest(link, "arp_ignore"); ignore == 1 || ignore == 2 || ignore == 8 {
 		return false
@@ -176,8 +177,8 @@ func forwarding(h *host) []finding {
 	return out
 }
 
-// enableForwarding returns the commands that set a key for forwarding without harm. A host that forwards IPv6 deletes the
-// routes that it has learnt from routers, and learns no others, unless accept_ra is 2.
+// enableForwarding returns the commands that turn on IP forwarding safely. For IPv6 they may also set accept_ra to 2, because
+// a forwarding host would otherwise lose the routes from router advertisements.
 func (h *host) enableForwarding(family int, key string) string {
 	commands, notes := []string{}, "let the firewall's forward chain pass only what must pass"
 	links, _ := netlink.LinkList()

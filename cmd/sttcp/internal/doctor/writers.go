@@ -60,7 +60,8 @@ func (h *host) trustedFiles() (files []trustedFile) {
 	return files
 }
 
-// mayBeRegularFile also holds for another user's link that the kernel does not follow (fs.protected_symlinks).
+// mayBeRegularFile reports whether path is the absolute path of a regular file. It also returns true if access is denied, as
+// for another user's symbolic link under fs.protected_symlinks.
 func mayBeRegularFile(path string) bool {
 	info, err := os.Stat(path)
 	isRegular := err == nil && info.Mode().IsRegular()
@@ -81,7 +82,7 @@ func (h *host) trustedUsers() userIDs {
 
 func ownerOf(info fs.FileInfo) uint32 { return info.Sys().(*syscall.Stat_t).Uid }
 
-// opening is a way in which another user can change what a path leads to.
+// opening is a weakness that lets another user modify or replace a file, such as a writable parent directory.
 type opening struct{ cause, fix string }
 
 // openingsOf resolves a path as the kernel does, and examines each directory and link on the way, and the file itself.

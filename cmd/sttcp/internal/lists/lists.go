@@ -1,4 +1,4 @@
-// Package lists has what package slices lacks.
+// Package lists has helpers for slices that the standard library lacks.
 package lists
 
 import "slices"

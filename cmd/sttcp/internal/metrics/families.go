@@ -243,7 +243,8 @@ func families() []family {
 	}
 }
 
-// responseTimes is the only histogram. A family's function adds plain values, so collectResponseTimes takes its place.
+// responseTimes is the only histogram. It has no each function, which could only add plain values; collectResponseTimes
+// exports it.
 var responseTimes = family{
 	name:   "server_http_response_time_seconds",
 	help:   "Time from the head of an HTTP request to the head of the server's final response.",
@@ -311,7 +312,8 @@ func services(value func(status.Service) float64) func(*admin.Status, add) {
 	}
 }
 
-// protected leaves out a service whose connections are meant to end with their server: 1 would be a promise, and 0 an alarm.
+// protected exports whether each service's connections would survive the loss of a server. It omits a service that is
+// configured without failover, for which 1 would be untrue, and 0 would raise a needless alert.
 func protected(st *admin.Status, add add) {
 	for _, s := range st.Services {
 		if s.Protection.Survives != status.SurvivalOneLeg {
@@ -341,7 +343,7 @@ func ended(st *admin.Status, add add) {
 	}
 }
 
-// joins leaves out the services without a session.
+// joins exports a counter about adding servers to open connections, for the services that support that (key `session`).
 func joins(value func(*status.JoinCounts) float64) func(*admin.Status, add) {
 	return func(st *admin.Status, add add) {
 		for _, s := range st.Services {

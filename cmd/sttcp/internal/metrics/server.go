@@ -40,7 +40,7 @@ func (c *collector) Describe(out chan<- *prometheus.Desc) {
 	out <- responseTimes.desc()
 }
 
-// Collect implements prometheus.Collector. An invalid value makes the scrape fail instead of the node.
+// Collect implements prometheus.Collector. An invalid metric fails the scrape, and does not panic.
 func (c *collector) Collect(out chan<- prometheus.Metric) {
 	st := c.status()
 	for i, f := range c.families {

@@ -16,10 +16,11 @@ import (
 	"sttcp/proxy/wait"
 )
 
-// firstLookupTime limits how long a start waits for the addresses of new host names. Later answers move the servers.
+// firstLookupTime limits how long the daemon's start waits for new host names to resolve. Slower answers are applied when
+// they arrive.
 const firstLookupTime = time.Second
 
-// Follower makes the servers of a running gateway follow their host names.
+// Follower updates the servers' addresses in a running gateway when their host names resolve to other addresses.
 type Follower struct {
 	cfg      *configs.Config
 	log      *slog.Logger
@@ -58,7 +59,7 @@ func (f *Follower) Watcher() Watcher { return f.watcher }
 // Resolved returns the configuration with the addresses that its host names have now.
 func (f *Follower) Resolved() *configs.Config { return f.resolved.Load() }
 
-// Start moves the servers whenever their host names get other addresses, until stop is called.
+// Start applies each change of an address by calling servers.Move, until stop is called.
 func (f *Follower) Start(servers Servers) (stop func()) {
 	if len(f.cfg.HostNames()) == 0 {
 		return func() {}
@@ -66,7 +67,7 @@ func (f *Follower) Start(servers Servers) (stop func()) {
 	return wait.Go(func(ctx context.Context) { f.follow(ctx, servers) })
 }
 
-// follow moves servers until ctx ends. It logs an error only if it differs from the last one.
+// follow applies changes of addresses until ctx ends. It logs a repeated error only once.
 func (f *Follower) follow(ctx context.Context, servers Servers) {
 	watcher := &f.watcher
 	for lastError := ""; ; {
@@ -110,10 +111,12 @@ func failingAddresses(servers []status.Server) map[netip.Addr]bool {
 	return isFailing
 }
 
-// checkedLookupTime limits how long the check of a reload waits for new host names. It is enough to pass over a dead name server.
+// checkedLookupTime limits how long the check before a reload waits for new host names. It allows for the timeout of one dead
+// name server.
 const checkedLookupTime = 7 * time.Second
 
-// CheckNew returns an error if all servers of a service have new host names, of which none has an address.
+// CheckNew refuses a reload that would leave a service without servers, because all its servers have new host names that do
+// not resolve.
 func CheckNew(cfg *configs.Config, running *Watcher) (err error) {
 	isKnown := func(server configs.Server) bool { return server.HostName() == "" || !running.IsNew(server.Host) }
 	var dependent []*configs.Service

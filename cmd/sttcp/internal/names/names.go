@@ -12,11 +12,11 @@ import (
 	"sttcp/configs"
 )
 
-// Answers contains the addresses of each name. They are empty if the name server says that there are none. Answers lacks the
-// names whose lookup has failed.
+// Answers maps host names to their addresses. An empty list means that the name server knows no address. A missing entry
+// means that the lookup has failed.
 type Answers map[string][]netip.Addr
 
-// isOfOtherName reports whether another name than the given one has an address.
+// isOfOtherName reports whether any host name other than name resolves to address.
 func (a Answers) isOfOtherName(address netip.Addr, name string) bool {
 	for other, addresses := range a {
 		if other != name && slices.Contains(addresses, address) {
@@ -43,7 +43,7 @@ func addressesOf(name string, all configs.Addresses) (found []netip.Addr) {
 	return found
 }
 
-// offer gives a key that has no address yet the first candidate that its servers can use.
+// offer sets chosen[key] to the first usable candidate, unless the key has an address already.
 func offer(cfg *configs.Config, chosen configs.Addresses, key string, candidates ...netip.Addr) {
 	for _, address := range candidates {
 		if !chosen[key].IsValid() && cfg.CanUse(key, address, chosen) {
@@ -52,8 +52,9 @@ func offer(cfg *configs.Config, chosen configs.Addresses, key string, candidates
 	}
 }
 
-// Choose returns an address for each server whose name has a usable one. A server keeps its current address if the answers contain
-// it. It also keeps it if they offer nothing usable for its name, unless the address has gone to another name.
+// Choose assigns addresses to the servers that have host names. A server keeps its current address while its name still
+// resolves to that address. It also keeps the address if its name has no usable answer, unless another name has taken the
+// address over.
 func Choose(cfg *configs.Config, current configs.Addresses, answers Answers) configs.Addresses {
 	current = withInherited(cfg, current)
 	chosen := configs.Addresses{}
@@ -72,7 +73,8 @@ func Choose(cfg *configs.Config, current configs.Addresses, answers Answers) con
 			continue
 		}
 		_, isDenied := answers[nameOf(key)]
-		// If the lookup has only failed, a name that had the address too may be an alias.
+		// If the lookup has merely failed, another name that already had this address may be an alias, and has not taken it
+		// away.
 		hasTakenIt := func(other string) bool {
 			return confirmed[other] == current[key] && (isDenied || current[other] != current[key])
 		}
@@ -83,8 +85,8 @@ func Choose(cfg *configs.Config, current configs.Addresses, answers Answers) con
 	return chosen
 }
 
-// withInherited gives the servers without an address those that their host name has under other keys. So a reload that renames
-// replicas, or adds replicas to a single server, keeps the same machines in use, even if the name server does not reply.
+// withInherited returns a copy of current, in which each server without an address gets an address that is already known for
+// its host name. So a reload that renames or adds replicas keeps using the same machines, even if the name server is down.
 func withInherited(cfg *configs.Config, current configs.Addresses) configs.Addresses {
 	all := configs.Addresses{}
 	maps.Copy(all, current)
@@ -96,8 +98,8 @@ func withInherited(cfg *configs.Config, current configs.Addresses) configs.Addre
 	return all
 }
 
-// Some name servers hand out one of several addresses in turn, which would move a server at each lookup. A name rotates if
-// an address has returned to it minReturns times, each within rotationTime.
+// Some name servers return one of several addresses in turn, which would change a server's address at every lookup. A name
+// counts as rotating once an earlier address has reappeared minReturns times, each time within rotationTime.
 const (
 	rotationTime = 30 * time.Second
 	minReturns   = 2
@@ -114,7 +116,7 @@ type Watcher struct {
 type history struct {
 	Last       []netip.Addr
 	SeenAt     map[netip.Addr]time.Time
-	Returns    int // of addresses that an answer in between has lacked
+	Returns    int // how often an address has disappeared and come back
 	ReturnedAt time.Time
 }
 
@@ -143,13 +145,14 @@ func (h history) with(now time.Time, answer []netip.Addr) history {
 	return next
 }
 
-// rotatesOver reports whether the name rotates, and has had an address in this time.
+// rotatesOver reports whether the name is rotating, and has resolved to address within rotationTime.
 func (h history) rotatesOver(address netip.Addr) bool {
 	return h.Returns >= minReturns && !h.SeenAt[address].IsZero()
 }
 
-// Step takes the latest answers, and the addresses at which a server fails its checks. It sets Addresses to a new map. A server
-// moves at once, unless its name rotates, it passes its checks, and no other name has its address.
+// Step replaces w.Addresses by a new map, based on the latest answers. isFailing has the addresses that fail their health
+// checks. A changed answer normally takes effect at once. But a healthy server with a rotating name keeps its address, unless
+// another name now resolves to that address.
 func (w *Watcher) Step(now time.Time, cfg *configs.Config, answers Answers, isFailing map[netip.Addr]bool) {
 	histories := map[string]history{}
 	withHeld := maps.Clone(answers)
@@ -169,7 +172,7 @@ func (w *Watcher) Step(now time.Time, cfg *configs.Config, answers Answers, isFa
 	w.Addresses = Choose(cfg, w.Addresses, withHeld)
 }
 
-// IsNew reports whether no step has had a host name.
+// IsNew reports whether name was not in the configuration at the last Step.
 func (w *Watcher) IsNew(name string) bool {
 	_, isKnown := w.Histories[name]
 	return !isKnown

@@ -17,8 +17,8 @@ import (
 // Interval is the time between two lookups of a name.
 const Interval = time.Second
 
-// Resolver looks up names again and again. Each lookup takes as long as resolv.conf(5) allows, because the host's resolver
-// needs seconds to pass over a dead name server. One slow name delays no other.
+// Resolver looks up host names periodically, each name in its own goroutine. It sets no timeout beyond those of
+// resolv.conf(5), because the system's resolver needs seconds to skip a dead name server.
 type Resolver struct {
 	// News signals that the answer for a name has changed.
 	News chan struct{}
@@ -94,7 +94,7 @@ func (r *Resolver) Close() {
 	r.running.Wait()
 }
 
-// resolveTime is enough to pass over two dead name servers with the defaults of resolv.conf.
+// resolveTime allows for the timeouts of two dead name servers, with the defaults of resolv.conf.
 const resolveTime = 12 * time.Second
 
 // Resolve looks up the names of a configuration once, and sets the addresses of its servers.

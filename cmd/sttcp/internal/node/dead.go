@@ -40,8 +40,9 @@ func CleanUp(node configs.Node, log *slog.Logger) (removed []string, err error) 
 		}
 		defer dir.Close()
 	}
-	// The order is that of a clean stop. The workers need the virtual IPs to reset their clients. Without the data plane, a host
-	// with a virtual IP would reset the connections that another gateway takes over.
+	// The order is the same as in a clean stop. The workers go first, because they need the virtual IPs to reset their
+	// clients. The virtual IPs go before the data plane, or the kernel would reset the connections that another gateway is
+	// taking over.
 	collect := func(more []string, failure error) { removed, err = append(removed, more...), errors.Join(err, failure) }
 	collect(proxy.AbortWorkers(node, log))
 	collect(removeAllAddresses())
@@ -75,8 +76,9 @@ func removeRunFiles(runDir string) (removed []string, err error) {
 	return removed, err
 }
 
-// removeFormerFiles removes what run_dir has about virtual IPs, notify commands or a cluster that the configuration no longer has.
-// If a later edit brought one of them back, it would continue with an old term, or take its command for done.
+// removeFormerFiles removes the files in run_dir that belong to virtual IPs, notify commands or a cluster that are no longer
+// configured. Otherwise a virtual IP that is added again later would start with an outdated election term, or skip its notify
+// command.
 func removeFormerFiles(cfg *configs.Config, log *slog.Logger) {
 	isNeeded := map[string]bool{}
 	for _, v := range cfg.Shards() {

@@ -13,7 +13,7 @@ import (
 	"sttcp/takeover/vip"
 )
 
-// gateway starts the parts of a gateway, and passes each part the others that it needs.
+// gateway starts the parts of a gateway, and wires them together.
 type gateway struct {
 	*node
 	system system
@@ -46,7 +46,7 @@ func (g *gateway) start() error {
 	}
 	g.record.Begin(g.cfg, g.names.Watcher())
 	g.done.addStop(g.names.Start(names.Servers{Status: g.proxy.Servers, Move: g.moveServers}))
-	// The waiting comes last, because clients and the other nodes must not miss this node meanwhile.
+	// These waits come last, so that the node already serves its clients and answers the other nodes meanwhile.
 	g.proxy.AwaitChecks(g.life.running)
 	g.proxy.AwaitWorker(g.life.running)
 	g.done.addStop(inspector.Start())
@@ -63,7 +63,7 @@ func (g *gateway) atShutdown(what string, do func(drain context.Context) error) 
 	})
 }
 
-// inherit reads the former daemon's record, and continues with its addresses of host names.
+// inherit reads the state that the former daemon has left, and reuses the addresses to which it had resolved the host names.
 func (g *gateway) inherit() {
 	var err error
 	if g.former, g.isSuccessor, err = record.Read(g.cfg.Node); err != nil {
@@ -96,7 +96,7 @@ func (g *gateway) attachProxy() (err error) {
 	}
 	g.backend.Proxy = g.proxy
 	g.done.add("close proxy", func(context.Context) error {
-		if g.life.keepsGateway() && !g.hasStartedProxy { // the fallback continues with the data plane
+		if g.life.keepsGateway() && !g.hasStartedProxy { // a failed reload rolls back, and needs the data plane
 			g.proxy.Detach()
 		}
 		return g.proxy.Close()
@@ -109,8 +109,8 @@ func (g *gateway) attachProxy() (err error) {
 	return g.proxy.Intercept()
 }
 
-// openNotifiers prepares the virtual IPs' commands. Its clean-up comes after that of the addresses, so a command
-// for the role stopped finds them removed.
+// openNotifiers prepares the notify commands. At a stop they are closed after the addresses are removed, so that the command
+// for the role "stopped" sees a host without the virtual IPs.
 func (g *gateway) openNotifiers() (err error) {
 	if g.notifiers, err = host.OpenNotifiers(g.cfg, g.Log); err != nil {
 		return err
@@ -131,7 +131,7 @@ func (g *gateway) serveAlone() (err error) {
 		}
 		return g.addresses.Remove(host.AllAddrs(g.cfg))
 	})
-	if g.isSuccessor { // the other virtual IPs have clients, so one address must not end the start
+	if g.isSuccessor { // clients are connected, so one unavailable address must not fail the start
 		owner.AddAvailable()
 	} else if added, err = owner.AddAll(g.life.running, g.proxy); err != nil {
 		return err

@@ -63,8 +63,8 @@ func (l *lifecycle) isStopping() bool { return l.running.Err() != nil }
 // keepsGateway reports whether the clean-up must leave the gateway running for the next daemon.
 func (l *lifecycle) keepsGateway() bool { return l.ending != shutDown }
 
-// Reload makes the next daemon replace this daemon, if it could run. After an error nothing has
-// changed. A reload always starts a new daemon, so that it has the same result as a restart.
+// Reload checks that a new daemon could start, and then makes it replace this daemon. After an error, nothing has changed. A
+// reload always starts a new daemon, so that it has the same result as a restart.
 func (l *lifecycle) Reload() error {
 	if !l.HasStarted() {
 		return errors.New("the node is still starting")
@@ -86,7 +86,8 @@ func (l *lifecycle) stop(e ending) {
 	})
 }
 
-// abort ends a start at once, whatever a signal has asked for. No signal may be handled any more.
+// abort ends a failed start at once, and overrides the ending that a signal has requested. The caller must have stopped
+// handling signals.
 func (l *lifecycle) abort(e ending) {
 	l.ending = e
 	l.endRunning()

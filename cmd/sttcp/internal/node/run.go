@@ -91,8 +91,8 @@ func startNode(n *node, sys system) (facts func() reload.Facts, err error) {
 	return g.facts, g.start()
 }
 
-// undoStart ends a start that has failed or was stopped. If the start of a reload has failed, it leaves the gateway running, and
-// executes the fallback.
+// undoStart cleans up after a start that has failed or was interrupted. After a failed reload, it leaves the data plane
+// running, and rolls back to the former program.
 func undoStart(n *node, cause error) error {
 	wasStopped := n.life.isStopping()
 	if n.Fallback != nil && !wasStopped {

@@ -1,7 +1,7 @@
 // Package page serves the status page: a few embedded files, and status.json, which the page's script polls.
 //
-// The page only reads, and its address has no authentication. So a snapshot names each part that it passes on, and the
-// time line has only known events, see timeline.go.
+// The page is read-only, and has no authentication. So that nothing private leaks by accident, it publishes only the fields
+// that snapshot lists, and the events that timeline.go lists.
 package page
 
 import (
@@ -32,8 +32,8 @@ type Source interface {
 // MaxRequests limits the requests that the page handles at a time; others get status 503.
 const MaxRequests = 32
 
-// All viewers share a snapshot. It lasts for restFactor times as long as it took to make, within these limits, so that
-// viewers cannot keep a large gateway busy.
+// All viewers share a cached snapshot, so that they cannot keep a large gateway busy. The snapshot stays valid for restFactor
+// times as long as it took to build, within these limits.
 const (
 	shortestRest = 200 * time.Millisecond
 	longestRest  = 500 * time.Millisecond
@@ -85,8 +85,8 @@ func (p *Page) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// isDirect reports whether the value of a header Host needs no DNS. A stranger's web site could make its own name resolve to
-// this address, and then read the page through an operator's browser (DNS rebinding).
+// isDirect reports whether a Host header is an IP address or localhost. Other names are refused to prevent DNS rebinding, in
+// which an attacker's web site points its own name at this address, and reads the page through an operator's browser.
 func isDirect(host string) bool {
 	if name, _, err := net.SplitHostPort(host); err == nil {
 		host = name

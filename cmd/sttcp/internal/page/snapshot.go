@@ -19,7 +19,7 @@ const (
 	maxListed   = 50
 )
 
-// snapshot is the content of status.json. A key that `sttcp status --json` has too means the same there.
+// snapshot is the content of status.json. Keys that also appear in `sttcp status --json` have the same meaning.
 type snapshot struct {
 	Time    time.Time `json:"time"`
 	Node    string    `json:"node"`
@@ -129,7 +129,7 @@ func summarize(st admin.Status) summary {
 	return out
 }
 
-// outcomes contains what a service does after a loss, as the predicate of a sentence, in the order of the headline.
+// outcomes has the headline's wording for each status.Survival, in the order in which the headline lists them.
 var outcomes = []struct {
 	survival  status.Survival
 	predicate string
@@ -207,7 +207,8 @@ func describeNode(n cluster.Node, st admin.Status) gateway {
 	return gateway{n.Name, good, "standby, in sync"}
 }
 
-// someConnections returns the unprotected ones among the examined connections, and then the oldest.
+// someConnections returns the connections for the page's list. Among the first maxExamined connections, it prefers
+// unprotected connections, and then the oldest.
 func someConnections(source Source) (list []status.Connection) {
 	for c := range source.Connections {
 		list = append(list, c)

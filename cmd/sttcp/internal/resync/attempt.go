@@ -15,11 +15,12 @@ import (
 const (
 	// shortStepTimeout limits the steps that copy nothing.
 	shortStepTimeout = 15 * time.Second
-	// noticeTime lets the gateway notice a source that has restarted just before the claim.
+	// noticeTime is the pause before the copy begins. It gives the gateway time to notice that the source server has just
+	// restarted.
 	noticeTime = time.Second
 )
 
-// attempt is one attempt to bring a server back.
+// attempt is one attempt to copy the data from a source server to a target server, and return the target to service.
 type attempt struct {
 	*Resync
 	pair
@@ -28,11 +29,11 @@ type attempt struct {
 	freezeID string // "" until the attempt has frozen the service
 }
 
-// run returns nil when the target is up. After an error the caller must call cleanUp.
+// run returns nil when the target is back in service. After an error the caller must call cleanUp.
 //
-// The claim is a step of its own, so that the gateway is asked again between the claim and the first write. If this process
-// hangs before the claim, while another gateway brings the target back, the answer stops it. If it hangs after the claim, the
-// other gateway's claim has made its token invalid.
+// A stalled attempt must not overwrite a target that another gateway has brought back meanwhile. So run first claims the
+// target with a token, and checks the status again before the first write. If this process stalls before its claim, that
+// check stops it. If it stalls after its claim, the other gateway's claim has invalidated its token.
 func (a *attempt) run(ctx context.Context) error {
 	a.log.Info("claiming the target")
 	if err := a.step(ctx, claim, shortStepTimeout); err != nil {
@@ -79,7 +80,8 @@ func (a *attempt) copy(ctx context.Context, step string) error {
 	return a.Copy(ctx, Step{Name: step, Source: a.source.address, Target: a.target.address, Token: a.token})
 }
 
-// freeze freezes the service with a time limit, so that the freeze also ends if this process or its gateway dies.
+// freeze makes the gateway hold the clients' requests. It sets a time limit, so that the freeze ends even if this process or
+// its gateway dies.
 func (a *attempt) freeze(ctx context.Context) error {
 	// The command is not interrupted, because only its result has the ID with which cleanUp can end the freeze.
 	result, err := a.operate(context.WithoutCancel(ctx), admin.OperationRequest{
@@ -104,7 +106,8 @@ func (a *attempt) ready(ctx context.Context, timeout time.Duration) error {
 	})
 }
 
-// cleanUp lets the clients go on, and detaches the target from the source.
+// cleanUp ends the freeze after a failed attempt, and runs the copy command's abort step, which detaches the target from the
+// source.
 func (a *attempt) cleanUp(ctx context.Context) {
 	if a.freezeID != "" {
 		thaw := admin.OperationRequest{Op: servers.ThawService, Name: a.Service, FreezeIDs: []string{a.freezeID}}

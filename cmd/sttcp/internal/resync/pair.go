@@ -10,7 +10,7 @@ import (
 	"sttcp/proxy/status"
 )
 
-// pair is the direction of a copy.
+// pair names the two servers of a copy.
 type pair struct{ source, target server }
 
 // server identifies a server. It has the address too, because a reload can give the name to another machine.

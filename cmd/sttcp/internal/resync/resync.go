@@ -1,9 +1,9 @@
-// Package resync brings the stale and diverged servers of a service back without an operator. It is a client of the admin
-// interface, and does what an operator would do: copy, freeze, copy the rest, and `ready --copied`. It never confirms a command,
-// so it can neither promote a server nor force a freeze.
+// Package resync automatically restores servers that have missed writes (stale) or have responded differently (diverged). It
+// is a client of the admin interface, and does what an operator would do: copy the data, freeze the service, copy the rest,
+// and run `ready --copied`. It never passes --yes, so it can neither promote a server nor force a freeze.
 //
-// It runs outside the daemon, because a copy needs keys to the servers' data and programs that the daemon's sandbox forbids.
-// docs/RESYNC.md describes the steps of a copy command.
+// It runs outside the daemon, because a copy needs credentials and programs that the daemon's sandbox forbids. docs/RESYNC.md
+// describes the steps of a copy command.
 package resync
 
 import (
@@ -37,16 +37,17 @@ type Gateway interface {
 	Operate(context.Context, admin.OperationRequest, func(ops.Progress)) (admin.OperationResult, error)
 }
 
-// Resync attends to one service. All exported fields are required.
+// Resync restores the servers of one service. All exported fields are required.
 type Resync struct {
 	Gateway Gateway
 	Service string
 	Copy    Copier
 	Log     *slog.Logger
 
-	PrepareTimeout time.Duration // of the copy during which clients go on
-	FreezeTimeout  time.Duration // of everything during which clients wait
-	// CopiesPerHour also counts successful copies: a server that diverges again at once must not keep clients waiting.
+	PrepareTimeout time.Duration // limits the first copy, during which clients are served
+	FreezeTimeout  time.Duration // limits the time for which clients are held
+	// CopiesPerHour limits the attempts, successful or not. Otherwise a server that diverges after each copy would freeze the
+	// clients again and again.
 	CopiesPerHour int
 
 	copies     []time.Time // when the recent copies began
@@ -73,7 +74,8 @@ func (r *Resync) Run(ctx context.Context) {
 	}
 }
 
-// retryPause keeps a short obstacle, such as one long upload, from using up the copies of an hour.
+// retryPause returns the pause after a failed attempt. Without it, a passing problem such as one long upload would use up
+// CopiesPerHour.
 func (r *Resync) retryPause() time.Duration { return 3 * time.Minute / time.Duration(r.CopiesPerHour) }
 
 // next returns the copy that is due, or the reason why there is none.

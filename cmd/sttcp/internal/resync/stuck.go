@@ -9,14 +9,15 @@ import (
 	"sttcp/proxy/survey"
 )
 
-// position is how far a connection has come.
+// position is a connection's ID with its byte counts, which show whether it has made progress.
 type position struct{ id, in, out uint64 }
 
-// resetStuck is called after a failed freeze. It resets the connections that would prevent each further freeze too.
+// resetStuck runs after a failed freeze, and resets the connections that would make every further freeze fail too.
 //
-// After a gateway's crash, its successor cannot know whether an idle connection has got its last response, and an FTP server may wait for
-// minutes for a data connection that the crash has ended. A connection counts as stuck only if it has prevented two freezes
-// without carrying a byte between them, and if the target's return would close it anyway.
+// A freeze waits for all outstanding responses, and after a gateway's crash that wait may never end. The new gateway cannot
+// know whether an idle connection has got its last response, and an FTP server may wait for minutes for a lost data
+// connection. A connection counts as stuck only if it has blocked two freezes without carrying a byte in between, and the
+// target's return would close it anyway.
 func (a *attempt) resetStuck(ctx context.Context) error {
 	v, err := a.readView(ctx)
 	if err != nil {

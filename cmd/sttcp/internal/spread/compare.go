@@ -64,7 +64,8 @@ func (c *comparison) check(responses []response) error {
 
 func (c *comparison) Settings() any { return explain.SettingsForCapture(c.service) }
 
-// gatewayShift places the number of a gateway in the highest byte of capture.Record.Conn, because each capture counts from 1.
+// gatewayShift puts a gateway's number into the highest byte of capture.Record.Conn. Each gateway numbers its captured
+// connections from 1, so the numbers would otherwise collide.
 const gatewayShift = 56
 
 func (c *comparison) Next(ctx context.Context) (records []capture.Record, err error) {

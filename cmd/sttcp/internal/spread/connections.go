@@ -12,7 +12,7 @@ import (
 	"sttcp/proxy/status"
 )
 
-// sharedNode is a gateway as other nodes see it: without the connections of ordinary virtual IPs.
+// sharedNode is this gateway as other nodes see it. It hides the connections of virtual IPs without spread.
 type sharedNode struct {
 	Node
 	b *Backend
@@ -34,7 +34,7 @@ func (n localNode) Connections(yield func(status.Connection) bool) { n.b.ownConn
 
 func (b *Backend) ownTable() admin.Table { return admin.TableOf(localNode{b.own, b}) }
 
-// ownConnections yields the connections of this node, each with its name.
+// ownConnections yields this node's connections, with Gateway set to this node's name.
 func (b *Backend) ownConnections(yield func(status.Connection) bool) {
 	if b.isWitness() {
 		return
@@ -72,10 +72,10 @@ func (b *Backend) Connections(yield func(status.Connection) bool) {
 	b.ownConnections(yield)
 }
 
-// Kill resets connections of this gateway. An ID has no meaning on another one.
+// Kill resets connections of this gateway only, because connection IDs are local to a gateway.
 func (b *Backend) Kill(ctx context.Context, ids []uint64) error { return b.own.Kill(ctx, ids) }
 
-// FailOver concerns a connection of this gateway, like Kill.
+// FailOver makes a connection of this gateway continue with its backup server.
 func (b *Backend) FailOver(ctx context.Context, id uint64) (ops.Failover, error) {
 	return b.own.FailOver(ctx, id)
 }

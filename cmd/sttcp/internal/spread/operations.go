@@ -19,7 +19,8 @@ import (
 // errWitness is the result of a witness's command about anything but a virtual IP with spread.
 var errWitness = errors.New("this node is a witness, and knows only the virtual IPs with spread; check the name, or use a gateway")
 
-// Run has the first shard's gateway carry out a command about a server or a service.
+// Run executes a command about a server or a service. With spread, it forwards the command to the gateway that serves the
+// first shard, because that gateway decides about the servers.
 func (b *Backend) Run(ctx context.Context, o ops.Operation) (ops.Outcome, error) {
 	decider := b.self
 	if s := lists.Find(b.services, o.Names); s != nil && s.VIP.Spread {
@@ -45,7 +46,7 @@ func (b *Backend) runHere(ctx context.Context, o ops.Operation) (ops.Outcome, er
 	return b.own.Run(ctx, o)
 }
 
-// run carries out the caller's command. It never passes it on, so no command circulates.
+// run executes a command that another node has forwarded. It never forwards the command again, which could cause a loop.
 func (r *responder) run(ctx context.Context, o ops.Operation, progress func([]byte)) (ops.Outcome, error) {
 	if !slices.Contains(servers.Actions, o.Action) {
 		return ops.Outcome{}, fmt.Errorf("gateway %s: %w", r.b.self, errUnknownRequest)
@@ -61,10 +62,10 @@ func (r *responder) run(ctx context.Context, o ops.Operation, progress func([]by
 	return outcome, err
 }
 
-// newsTimeout limits the wait until this node has heard of a switchover between two others.
+// newsTimeout limits how long Switchover waits for this node to learn the result of a switchover between two other gateways.
 const newsTimeout = 2 * time.Second
 
-// Switchover has the holder of a shard hand it over.
+// Switchover asks the gateway that serves a shard to hand it over.
 func (b *Backend) Switchover(o admin.SwitchoverRequest) error {
 	shard := b.shard(o.VIP)
 	isOrdinary := shard.ShardOf == ""

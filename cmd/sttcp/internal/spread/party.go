@@ -14,15 +14,15 @@ import (
 	"sttcp/proxy/ops"
 )
 
-// peer is a call to another gateway. It begins with the first request.
+// peer is an RPC session with another gateway. The first request opens the session.
 type peer struct {
 	name string
 	call func() (cluster.Ask, error)
-	kept []string // the shards of its last response
+	kept []string // the shards that it has served throughout, as of its last response
 	err  error    // why it has not answered; it gets no further request then
 }
 
-// newPeer returns a call that lasts until ctx ends.
+// newPeer returns a peer whose session lasts until ctx ends.
 func (b *Backend) newPeer(ctx context.Context, name string) *peer {
 	return &peer{name: name, call: sync.OnceValues(func() (cluster.Ask, error) { return b.cluster.Call(ctx, name) })}
 }
@@ -79,8 +79,8 @@ func (b *Backend) delegate(ctx context.Context, gateway string, q request, progr
 	return r, r.err()
 }
 
-// party contains the other gateways that hold some shards, for the time of one command. The caller does this gateway's part
-// itself, and asks for the gap afterwards.
+// party is the set of other gateways that one command must ask, because they serve its shards. The caller handles the local
+// connections itself, and then calls Gap to learn whether the combined result is complete.
 type party struct {
 	shards  []string
 	holders map[string]string // by shard, as this node knew them at the beginning
@@ -126,7 +126,8 @@ func (p *party) Ask(step ops.Request) (all []ops.Response) {
 	return all
 }
 
-// Gap returns why the responses so far may lack connections, or nil.
+// Gap returns nil if the responses so far cover every shard exactly once. Otherwise it explains why connections may be
+// missing.
 func (p *party) Gap() error { return p.gapIn(p.shards) }
 
 // gapIn is Gap for some of the party's shards. It gives each reason once.

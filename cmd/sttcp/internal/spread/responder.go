@@ -12,8 +12,8 @@ import (
 	"sttcp/proxy/status"
 )
 
-// request is what one node asks of a gateway, as JSON. One field is set. Nodes of different versions meet during an upgrade, so
-// keep the keys of requests and responses.
+// request is what one node asks of a gateway, as JSON. Exactly one field is set. Do not rename the keys of requests and
+// responses, because different versions talk to each other during an upgrade.
 type request struct {
 	Status     bool                     `json:"status,omitempty"`
 	Sample     bool                     `json:"sample,omitempty"` // some connections, without a walk through all
@@ -27,7 +27,7 @@ type request struct {
 	Compare    *admin.CompareRequest    `json:"compare,omitempty"` // the first one begins a capture, each further one reads it
 }
 
-// response has the fields that belong to its request.
+// response is the answer to a request. Only the result fields for that kind of request are set.
 type response struct {
 	gateway string   // the sender
 	Kept    []string `json:"kept"`            // see cluster.Member.WatchShards
@@ -99,7 +99,8 @@ func (r *responder) Respond(ctx context.Context, encoded []byte, progress func([
 	return json.Marshal(out)
 }
 
-// answer carries out a request. The error of a command is a part of the response. Any other one ends the call.
+// answer executes a request. If the command fails, its error goes into the response. A returned error ends the whole RPC
+// session.
 func (r *responder) answer(ctx context.Context, q request, progress func([]byte)) (out response, err error) {
 	b := r.b
 	shared := sharedNode{b.own, b}

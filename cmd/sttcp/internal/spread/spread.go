@@ -1,11 +1,12 @@
-// Package spread gives commands and the status a view of all gateways that share a virtual IP.
+// Package spread makes commands and the status cover all gateways of a virtual IP with `spread`. The connections of such a
+// virtual IP are divided into shards, and one gateway serves each shard.
 //
-// A Backend wraps the node's own admin.Backend. For each command it calls the holders of the shards, which form a party
-// (party.go). A responder on each of them answers from that gateway's own backend (responder.go). Each response lists the shards
-// that the gateway has served since the call began. A result is complete only if these lists have each shard once. Otherwise it
-// has a gap, and counts as unknown.
+// A Backend wraps the node's own admin.Backend. For each command it calls the gateways that serve the shards (party.go), and
+// each gateway answers for its own connections (responder.go). A shard can move meanwhile, so each response lists the shards
+// that its gateway has served throughout the call. The result is complete only if every shard is listed exactly once.
+// Otherwise it has a gap, and counts as unknown.
 //
-// Services of ordinary virtual IPs pass through unchanged.
+// Commands for virtual IPs without spread go straight to the node's own backend.
 package spread
 
 import (

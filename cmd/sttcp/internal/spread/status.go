@@ -23,7 +23,8 @@ var (
 	errSilent = errors.New("its daemon is silent or stopped")
 )
 
-// quickParty returns the holders of all shards, for statusTimeout. It does not call those that gossip has declared dead.
+// quickParty returns a party of all other gateways that serve a shard, with statusTimeout as its deadline. It does not call a
+// gateway that gossip has declared dead.
 func (b *Backend) quickParty() (gateways *party, hangUp func()) {
 	ctx, hangUp := context.WithTimeoutCause(context.Background(), statusTimeout, errSlow)
 	gateways = b.newParty(ctx, b.shardsOf(b.services...))
@@ -47,7 +48,8 @@ func (b *Backend) ownStatus() response {
 // Servers returns the servers of Status.
 func (b *Backend) Servers() []status.Server { return b.Status().Servers }
 
-// Status returns this node's status. The services of virtual IPs with spread have the numbers and the protection of all gateways.
+// Status returns this node's status. For a virtual IP with spread, it combines the services' counters and protection from all
+// gateways.
 func (b *Backend) Status() admin.Status {
 	gateways, hangUp := b.quickParty()
 	defer hangUp()
@@ -120,14 +122,15 @@ func (b *Backend) sum(s *catalog.Service, gateways *party, own response, all []r
 	return status.Sum(s, views, slotConflicts, gap)
 }
 
-// ofClients are the findings of another gateway that concern the clients of its shards.
+// ofClients lists the kinds of findings that affect clients. This node's status repeats such findings of other gateways.
 var ofClients = []status.Kind{
 	status.Unanswered, status.ClientUnreachable, status.Refused, status.TableFull, status.NoFreePort, status.PortTaken, status.MaxConn,
 	status.WorkerFailed, status.WorkerFull, status.AddressMissing, status.RouteLate, status.NotifyFailed,
 	status.SlotConflict,
 }
 
-// findingsOf returns the findings of this node, and those of other gateways about clients. It leaves out those of status.Sum.
+// findingsOf returns this node's findings, and the other gateways' findings that affect clients. It omits the findings that
+// status.Sum computes for the whole cluster.
 func (b *Backend) findingsOf(own response, others []response) []status.Finding {
 	all := slices.DeleteFunc(own.Status.Findings, func(f status.Finding) bool { return f.Kind.IsSummed() && b.isShared(f.Service) })
 	for _, r := range others {

@@ -32,7 +32,7 @@ type Backend struct {
 	Config  *configs.Config
 	Version string
 	Started time.Time
-	Refusal string // why the daemon of a reload could not start, if this daemon is its fallback
+	Refusal string // why the last reload failed, if it was rolled back to this daemon
 
 	Certificates     []keys.Validity // as the files were at the start, when the worker got them
 	Notifiers        host.Notifiers
@@ -49,7 +49,7 @@ type Daemon interface {
 	Reload() error
 }
 
-// Proxy is what operators can see and do in package proxy.
+// Proxy is the part of package proxy that the status and the operators' commands use.
 type Proxy interface {
 	Services() []status.Service
 	Servers() []status.Server

@@ -89,7 +89,7 @@ func differing(nodes []cluster.Node) (out []status.Finding) {
 	return out
 }
 
-// smallerTables returns a finding for each live gateway that cannot keep all connections of another one.
+// smallerTables returns a finding for each live gateway whose connection table is smaller than that of another gateway.
 func smallerTables(nodes []cluster.Node) (out []status.Finding) {
 	gateways := slices.DeleteFunc(slices.Clone(nodes), func(n cluster.Node) bool { return !n.Alive || n.MaxConnections == 0 })
 	for _, n := range gateways {

@@ -12,7 +12,8 @@ import (
 	"sttcp/proxy/status"
 )
 
-// protectionOfServices returns for each configured service whether it would survive a server, and the active gateway.
+// protectionOfServices returns, for each service, whether it would survive the loss of a server, and the loss of the active
+// gateway.
 func protectionOfServices(cfg *configs.Config, st admin.Status) (out []status.ServiceProtection) {
 	for configured, s := range cfg.Services() {
 		vip := lists.Find(st.VirtualIPs, func(v cluster.VirtualIP) bool { return v.Name == configured.Name })
@@ -34,8 +35,8 @@ func protectionOfServices(cfg *configs.Config, st admin.Status) (out []status.Se
 	return out
 }
 
-// whyUnknown returns the protection as shown by a node that does not serve a virtual IP.
-// Only the active gateway sees the connections.
+// whyUnknown explains why this node cannot say whether a virtual IP's connections would survive a failure. Only the active
+// gateway sees the connections.
 func whyUnknown(st admin.Status, vip cluster.VirtualIP) status.Protection {
 	p := status.Protection{Survives: status.SurvivalUnknown}
 	switch {

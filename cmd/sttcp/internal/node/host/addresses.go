@@ -24,7 +24,7 @@ type Addresses struct {
 	log     *slog.Logger
 	network Network
 	watch   io.Closer
-	changed chan string // signals a change of the host's network, with the program that has removed something
+	changed chan string // signals a network change; carries the name of a program that has removed something
 }
 
 // Open removes the virtual IPs that are no longer in the configuration, and begins to watch the host's network. former has the

@@ -52,7 +52,8 @@ var Kernel = Network{
 	Sweep:         5 * time.Second,
 }
 
-// Plane is the data plane. It must be on an interface before an address is, or the kernel would reset connections.
+// Plane is the data plane. It must be attached to an interface before a virtual IP is added there, or the kernel would reset
+// the open connections.
 type Plane interface {
 	// PrepareHost attaches the data plane and adds the routing that it needs. It returns what was missing.
 	PrepareHost() (missing []string, err error)

@@ -31,7 +31,8 @@ func (all Notifiers) BeginActive() {
 	}
 }
 
-// Close ends all commands. If the gateway stops for good, it first runs them for that role, side by side.
+// Close cancels the running commands. If isFinal is true, no daemon follows, so Close first runs all commands in parallel for
+// the role "stopped".
 func (all Notifiers) Close(isFinal bool) error {
 	errs := make([]error, len(all))
 	var closing sync.WaitGroup

@@ -16,7 +16,8 @@ import (
 
 // Owner decides which addresses the host must have.
 type Owner interface {
-	// WithWanted calls restore with these addresses. The Owner gives up no address meanwhile, because restore would add it again.
+	// WithWanted calls restore with the addresses that the host must have. The Owner must not remove an address during the
+	// call, because restore would add it again.
 	WithWanted(restore func([]vip.Addr))
 }
 
@@ -75,7 +76,8 @@ func (a *Addresses) restoreLoop(ctx context.Context, plane Plane, owner Owner) {
 	}
 }
 
-// restore attaches the data plane where it is missing, then adds missing virtual IPs, so that no packet passes the data plane by.
+// restore attaches the data plane where it is missing, and only then adds missing virtual IPs, so that no packet bypasses the
+// data plane.
 func (a *Addresses) restore(plane Plane, owner Owner) (restored []string, err error) {
 	restored, planeErr := plane.PrepareHost()
 	var added []vip.Addr

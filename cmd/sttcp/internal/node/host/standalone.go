@@ -66,13 +66,13 @@ func (s *Standalone) Findings() (out []status.Finding) {
 	return out
 }
 
-// withoutMissing returns those of some addresses that are not missing.
+// withoutMissing returns addrs without the addresses that could not be added to the host.
 func (s *Standalone) withoutMissing(addrs []vip.Addr) []vip.Addr {
 	reasons := s.whyMissing()
 	return slices.DeleteFunc(slices.Clone(addrs), func(a vip.Addr) bool { return reasons[a] != nil })
 }
 
-// claim adds those of some addresses to the host that no other host has. The others are missing afterwards.
+// claim adds addrs to the host. It records in s.missing each address that another host has, or that cannot be added.
 func (s *Standalone) claim(addrs []vip.Addr) {
 	former, reasons := s.whyMissing(), map[vip.Addr]error{}
 	for len(addrs) > 0 {

@@ -1,5 +1,6 @@
-// Package member makes a gateway a member of its cluster. Package cluster decides which gateway is active for a shard, and this
-// package carries the decision out: in the data plane, with the host's addresses, and by the notify commands.
+// Package member makes a gateway a member of its cluster. Package cluster decides which gateway is active for each shard,
+// which is a whole virtual IP, or with spread a share of its connections. This package applies that decision to the data
+// plane and the host's addresses, and runs the notify commands.
 package member
 
 import (
@@ -48,7 +49,8 @@ type Options struct {
 	Log       *slog.Logger
 }
 
-// SuspendGuard stops the guard until the result is closed, and tells the guard which virtual IPs other gateways may take over.
+// SuspendGuard pauses package guard, which resolves address conflicts while no daemon runs, until the result is closed. It
+// also tells the guard which virtual IPs other gateways may take over.
 func SuspendGuard(cfg *configs.Config) (io.Closer, error) {
 	var guarded []guard.VirtualIP
 	if cfg.Cluster != nil {
@@ -59,8 +61,9 @@ func SuspendGuard(cfg *configs.Config) (io.Closer, error) {
 	return guard.Suspend(cfg.Node.RunDir, guarded)
 }
 
-// InheritRoles tells the data plane which shards other gateways serve. It must know that before it gets new services or shards,
-// because it would reset their clients. onHost has the addresses that the host had before the start.
+// InheritRoles tells the data plane for which shards this gateway is a standby. Call it before the data plane gets the new
+// services and shards, or the data plane would reset clients that other gateways serve. onHost has the host's virtual IPs
+// from before the start.
 func InheritRoles(cfg *configs.Config, p *proxy.Controller, former record.Record, onHost []netip.Addr) (err error) {
 	for _, s := range cfg.Shards() {
 		wasActive := former.WasActive(&s.VirtualIP, onHost)
@@ -69,7 +72,8 @@ func InheritRoles(cfg *configs.Config, p *proxy.Controller, former record.Record
 	return err
 }
 
-// New continues the roles of the former daemon. The other nodes hear nothing before Join. The caller must call Close.
+// New returns a Gateway that keeps the former daemon's roles. It contacts no other node before Join. The caller must call
+// Close.
 func New(cfg *configs.Config, o Options) (*Gateway, error) {
 	if err := host.CheckNotForeign(cfg); err != nil {
 		return nil, err
@@ -134,8 +138,9 @@ func (g *Gateway) Join(ctx context.Context) error {
 	return g.Member.Start(ctx)
 }
 
-// StartSharing adds the addresses that all gateways share, so that routers send packets. Until stop is called, the host lacks such
-// an address while it can neither serve packets nor pass them on, because its routers may still hear it on another interface.
+// StartSharing adds the addresses that all gateways share, so that routers begin to send packets here. Until stop is called,
+// it removes such an address whenever this gateway is cut off, and can neither serve packets nor pass them on. Otherwise the
+// routers might still learn the route over another interface.
 func (g *Gateway) StartSharing() (stop func(), err error) {
 	return g.shared.start(func(s *shard) bool { return !g.Member.Election(s.cfg.Name).IsCutOff() })
 }

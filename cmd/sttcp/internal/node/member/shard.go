@@ -27,7 +27,7 @@ type shard struct {
 	announcer host.Announcer
 	notifier  *notify.Notifier // nil without a command
 	addrs     []vip.Addr       // those for clients, then the source addresses; on the interfaces that they had at the start
-	needed    []vip.Addr       // these and the shared ones, on the interfaces that must work
+	needed    []vip.Addr       // addrs and the shared addresses; their interfaces must be up
 	resetLost func()           // resets the connections of addresses that an edit has removed
 
 	mu        sync.Mutex // guards the fields below
@@ -36,9 +36,9 @@ type shard struct {
 	silent    []string   // routers that do not reply, see announce.SilentRouters
 }
 
-// matchAddresses gives the host all addresses if it is active, and removes all otherwise. A reload may have added
-// some, or the previous daemon was killed during a move. onHost has those that the host had before the start, and
-// expired those that the kernel has removed since.
+// matchAddresses adds all of the shard's addresses if this gateway is active, and removes them otherwise. The host may have
+// only some of them, if a reload has added an address, or the former daemon was killed during a takeover. onHost has the
+// host's addresses from before the start, and expired has the addresses that the kernel has removed since.
 func (v *shard) matchAddresses(onHost, expired []netip.Addr) {
 	if v.isActive && v.cfg.NeedsLease() && v.hasOneOf(expired) {
 		v.expiresAt = time.Now()
@@ -113,8 +113,9 @@ func (v *shard) StandBy() {
 	}
 }
 
-// Announce announces the addresses again. Unless the overlap was planned, it also repeats the notify command, because the
-// other gateway's may have run later, and that gateway may have forwarded packets.
+// Announce announces the addresses again, after two gateways have been active at once. If that overlap was not planned, it
+// records that the other gateway may have forwarded packets. It then also repeats the notify command, because the other
+// gateway's command may have run last.
 func (v *shard) Announce(wasPlanned bool) {
 	v.announcer.Repeat(v.addrs)
 	if !wasPlanned {

@@ -26,7 +26,8 @@ type sharedAddresses struct {
 	present []vip.Addr // what the host must have now
 }
 
-// start adds all shared addresses to the host. Until stop is called, it then keeps only those of the connected shards.
+// start adds all shared addresses to the host. Until stop is called, it then keeps an address only while isConnected is true
+// for at least one of its shards.
 func (h *sharedAddresses) start(isConnected func(*shard) bool) (stop func(), err error) {
 	if len(host.SharedAddrs(h.cfg)) == 0 {
 		return func() {}, nil
@@ -66,7 +67,7 @@ func (h *sharedAddresses) share(isWanted func(*shard) bool) error {
 
 const (
 	withdrawalLimit = 2 * time.Second        // how long a clean stop passes packets on while the routers withdraw its route
-	withdrawalQuiet = 200 * time.Millisecond // after this time without a packet, they have done that
+	withdrawalQuiet = 200 * time.Millisecond // this long without a packet means that the route is withdrawn
 )
 
 // withdraw removes the shared addresses after the shards were handed over, and waits until the routers have noticed that. A

@@ -8,7 +8,7 @@ import (
 	"sttcp/configs"
 )
 
-// Placement says where the connections to a virtual IP are.
+// Placement contains the settings of a virtual IP that decide to which shard, and so to which gateway, a connection belongs.
 type Placement struct {
 	Addresses []netip.Addr   // for clients
 	Shards    [][]netip.Addr // the addresses of each one; none without spread
@@ -31,8 +31,8 @@ func placementOf(v *configs.VirtualIP) Placement {
 	return p
 }
 
-// HarmfulChange returns the change from this placement to a virtual IP's that open connections would not survive, or "". The text
-// completes "cannot". hasConnections says which services have some.
+// HarmfulChange compares p with the new configuration v, and describes a change that would break open connections, or returns
+// "". The text completes "a reload cannot ...". hasConnections reports whether a service has open connections.
 func (p Placement) HarmfulChange(v *configs.VirtualIP, hasConnections func(service string) bool) string {
 	if wasSpread := len(p.Shards) > 0; wasSpread != v.Spread {
 		return "change spread"
@@ -55,7 +55,8 @@ func (p Placement) HarmfulChange(v *configs.VirtualIP, hasConnections func(servi
 	return ""
 }
 
-// IsContinuedBy reports whether a virtual IP has an address of this placement. An edit may have changed its name.
+// IsContinuedBy reports whether v is the same virtual IP as p. It compares addresses, because a reload may rename a virtual
+// IP.
 func (p Placement) IsContinuedBy(v *configs.VirtualIP) bool {
 	return haveInCommon(p.Addresses, addressesOf(v))
 }

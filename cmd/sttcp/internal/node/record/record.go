@@ -1,4 +1,4 @@
-// Package record passes what a gateway's daemon knows to the next daemon, and to the check before a reload.
+// Package record stores the state that a gateway's daemon passes to its successor. The check before a reload reads it too.
 package record
 
 import (
@@ -17,10 +17,11 @@ import (
 	"sttcp/takeover/vip"
 )
 
-// Record is what a gateway's daemon knows that is neither in the data plane nor a decision. A file in run_dir carries it to the
-// next daemon, which continues where this one has stopped. A clean stop removes the file.
+// Record is the daemon's state that is stored neither in the data plane's maps nor with the decisions about servers. A file
+// in run_dir carries it over a reload or crash to the next daemon. A clean stop removes the file.
 type Record struct {
-	// VirtualIPs has the Addresses of each configs.Shard, by its name. The role for it is active if the host has one.
+	// VirtualIPs maps the name of each configs.Shard to its addresses. The gateway is active for a shard if the host has any
+	// of them.
 	VirtualIPs map[string][]netip.Addr
 	Addresses  []netip.Addr         // these and the source addresses
 	Placements map[string]Placement // by the name of the virtual IP
@@ -50,8 +51,8 @@ func Read(node configs.Node) (r Record, exists bool, err error) {
 	return r, true, nil
 }
 
-// WasActive reports whether the former daemon was active for a virtual IP, if the host has these addresses. An edit may
-// have changed the virtual IP's addresses, or its name.
+// WasActive reports whether the former daemon was active for v, judging by the host's addresses in onHost. It allows for a
+// reload that has changed the virtual IP's name or addresses.
 func (r Record) WasActive(v *configs.VirtualIP, onHost []netip.Addr) bool {
 	deciding := addressesOf(v)
 	former, isKnown := r.VirtualIPs[v.Name]

@@ -41,7 +41,8 @@ func Check(cfg *configs.Config, fixed []string, facts Facts) error {
 	)
 }
 
-// checkFixed returns an error if cfg changes a fixed setting. It ignores settings that only one of the two versions knows.
+// checkFixed returns an error if cfg changes one of the running daemon's FixedSettings. It ignores a setting that only the
+// old or only the new program knows.
 func checkFixed(cfg *configs.Config, fixed []string) error {
 	own := map[string]string{}
 	for _, line := range FixedSettings(cfg) {
@@ -96,8 +97,8 @@ func checkPlacements(cfg *configs.Config, running record.Record, facts Facts) er
 	return nil
 }
 
-// checkAddedAddresses returns an error if the gateway cannot have an address that is new in its configuration. If the nodes differ,
-// another gateway may serve it already.
+// checkAddedAddresses returns an error if a newly configured address is already in use. It skips the search for other hosts
+// if the nodes' configurations differ, because a gateway that was reloaded earlier may rightly have the address.
 func checkAddedAddresses(cfg *configs.Config, running record.Record, doNodesDiffer bool) error {
 	if cfg.Cluster != nil {
 		if err := host.CheckNotForeign(cfg); err != nil || doNodesDiffer {

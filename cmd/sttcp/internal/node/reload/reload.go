@@ -14,7 +14,7 @@ import (
 	"sttcp/proxy/catalog"
 )
 
-// Next replaces this daemon after a reload.
+// Next has the functions that check and execute the new program at a reload.
 type Next struct {
 	// Check returns an error if the new program could not replace this daemon. It passes its arguments to the function Check of
 	// the new program.
@@ -23,7 +23,7 @@ type Next struct {
 	Exec func() error
 }
 
-// Fallback is the daemon that a reload has replaced by this one.
+// Fallback lets a daemon that a reload has started roll back to the former program and configuration.
 type Fallback struct {
 	// Exec replaces this daemon by the former program with the former configuration, because its start has failed. It returns
 	// only if that fails too.
@@ -32,13 +32,13 @@ type Fallback struct {
 	Release func()
 }
 
-// RefusalText returns what an operator must know about a reload that has ended with the fallback.
+// RefusalText returns the message for the operator after a reload has been rolled back.
 func RefusalText(cause string) string {
 	return "the next daemon could not start, so the former program runs with the former configuration; correct this, and reload: " + cause
 }
 
-// Facts is what only the running daemon knows at the moment of a reload. The zero value means that the daemon has said nothing,
-// and leads to the strictest check.
+// Facts is the live state that the running daemon passes to the check before a reload. The zero value means unknown, and
+// leads to the strictest check.
 type Facts struct {
 	// NodesDiffer means that another node may have the new configuration already.
 	NodesDiffer bool

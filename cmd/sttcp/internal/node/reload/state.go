@@ -11,8 +11,9 @@ import (
 	"sttcp/takeover/notify"
 )
 
-// CheckState returns an error if this program could not continue with all that daemons have left on this host. It uses the readers
-// of the start, and changes nothing. It skips the events, whose loss is no reason to refuse a reload.
+// CheckState returns an error if this program cannot read the state that earlier daemons have left on this host. It reads
+// with the same code as a real start, and changes nothing. It skips the event history, whose loss is no reason to refuse a
+// reload.
 func CheckState(cfg *configs.Config) error {
 	if err := CheckRequiredState(cfg); err != nil {
 		return fmt.Errorf("this program cannot start with the state on this host: %w", err)
@@ -38,8 +39,8 @@ func checkConnections(node configs.Node) error {
 	return proxy.CheckConnections(node, former.Formats)
 }
 
-// CheckRequiredState returns an error if a file without which no daemon starts is unreadable. Each start begins with this check,
-// so that it fails before it has changed anything that the former version needs.
+// CheckRequiredState returns an error if a state file that the daemon needs is unreadable. Every start begins with this
+// check, so that a failed upgrade changes nothing, and the former version can still run.
 func CheckRequiredState(cfg *configs.Config) error {
 	errs := []error{cluster.CheckState(cfg)}
 	if cfg.Node.Role != configs.RoleWitness {

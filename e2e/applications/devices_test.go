@@ -7,13 +7,14 @@ var deviceRows = []row{
 		name: "MQTT", server: "Mosquitto", client: "Paho",
 		use:  "A publisher sends numbered readings with QoS 1. A subscriber on another connection must get each one once, and in order.",
 		note: "no subscribers of `$SYS`",
-		limits: "Each broker has its own statistics in `$SYS`, and its own timers for keep-alives and for the expiry of messages. If a " +
-			"subscriber sees such a difference, the backup has diverged. A packet without a response, such as a message with QoS 0 or a " +
-			"subscriber's acknowledgement, delays all clients for `serialize_timeout`. For a busy broker use `legs: 1` with one broker as " +
-			"`backup: true`, and let clients reconnect.\n\n" +
-			"The gateway cannot follow MQTT. So no broker can join an open connection, and `sttcp server ready` closes it. " +
-			"If you use retained messages or persistent sessions, copy `mosquitto.db` during the freeze; the test has none. " +
-			"The freeze needs `--yes`, because a subscriber's acknowledgement looks like a request without a response.",
+		limits: "Each broker has its own statistics in `$SYS`, and its own timers for keep-alives and for the expiry of " +
+			"messages. If a subscriber sees such a difference, the gateway no longer fails over to the backup. A packet without " +
+			"a response, such as a message with QoS 0 or a subscriber's acknowledgement, delays all clients for " +
+			"`serialize_timeout`. For a busy broker use `legs: 1` with one broker as `backup: true`, and let clients " +
+			"reconnect.\n\nThe gateway does not parse MQTT. So it cannot add a restarted broker to open connections, and `sttcp " +
+			"server ready` closes them. If you use retained messages or persistent sessions, copy `mosquitto.db` while `sttcp " +
+			"service freeze` holds the requests; the test has none. The freeze needs `--yes`, because a subscriber's " +
+			"acknowledgement looks like a request without a response.",
 		config:   "applications/mqtt.yaml",
 		settings: "listener 1883\nallow_anonymous true", settingsIn: "`mosquitto.conf`",
 		killed: survives, serviced: reconnect, gatewayLost: survives,
@@ -26,12 +27,12 @@ var deviceRows = []row{
 	},
 	{
 		name: "Modbus TCP", server: "pymodbus", client: "pymodbus",
-		use: "The client writes one holding register after the other, and polls all of them. In a rolling restart, the test copies the " +
-			"registers during a freeze.",
+		use: "The client writes one holding register after the other, and polls all of them. In a rolling restart, the test " +
+			"copies the registers while the gateway holds all requests (a freeze).",
 		note: "no registers that change by themselves",
-		limits: "Both servers execute every write, so they must not drive the same actuator. Registers that change by themselves, " +
-			"such as measurements and clocks, differ between the servers and make the backup diverge. For such devices use " +
-			"`legs: 1` and `stateful: false`.",
+		limits: "Both servers execute every write, so they must not drive the same actuator. Registers that change by " +
+			"themselves, such as measurements and clocks, differ between the servers, after which the gateway no longer fails " +
+			"over to the backup. For such devices use `legs: 1` and `stateful: false`.",
 		config: "applications/modbus.yaml",
 		killed: survives, serviced: survives, gatewayLost: survives,
 		shared: sharing{
@@ -45,9 +46,10 @@ var deviceRows = []row{
 		name: "HL7", server: "python-hl7", client: "python-hl7",
 		use:  "The client sends laboratory results over MLLP, and checks that each acknowledgement names its message.",
 		note: "both receivers get each message",
-		limits: "Both receivers get every message. If they write to one database, it must ignore a control id (MSH-10) that it " +
-			"already has; otherwise use `legs: 1`. A receiver does not get the messages that were sent while it was out. No receiver " +
-			"can join a connection that has used batches, MLLP release 2, or two acknowledgements for one message.",
+		limits: "Both receivers get every message. If they write to one database, it must ignore a control id (MSH-10) that " +
+			"it already has; otherwise use `legs: 1`. A receiver does not get the messages that were sent while it was out. The " +
+			"gateway cannot add a restarted receiver to a connection that has used batches, MLLP release 2, or two " +
+			"acknowledgements for one message.",
 		config: "applications/hl7.yaml",
 		killed: survives, serviced: survives, gatewayLost: survives,
 		script: "results.py",

@@ -13,9 +13,10 @@ var loginRows = []row{
 		name: "Telnet", server: "telnetd", client: "telnet",
 		use:  "A user works in a shell, whose directory and variable exist only in the session.",
 		note: "a rolling restart executes all input again",
-		limits: "Both servers execute every command, and a server that joins executes all earlier ones again. If that would do " +
-			"harm, remove the key `session`; `drain` then waits for the connection. While a command prints something else on each " +
-			"server, such as the host name, the connection depends on its primary until the next keystroke.",
+		limits: "Both servers execute every command. When the gateway adds a restarted server to an open connection, that " +
+			"server executes all earlier commands again. If that would do harm, remove the key `session`; `drain` then waits " +
+			"for the connection. After a command whose output differs between the servers, such as `hostname`, the connection " +
+			"cannot fail over until the next keystroke.",
 		config: "applications/telnet.yaml",
 		killed: survives, serviced: survives, gatewayLost: survives,
 		script: "shell.py",
@@ -25,8 +26,9 @@ var loginRows = []row{
 		name: "SSH", server: "OpenSSH", client: "ssh",
 		use: "A user logs in with a key, and works in a shell with a terminal. The gateway has the host key, and both servers " +
 			"have the lines that `sttcp sshd-config` prints.",
-		note:   "the gateway needs the host key; both servers execute every command",
-		limits: "Those of [SSH termination](TERMINATION.md#ssh). Administrators should use the servers' own addresses.",
+		note: "the gateway needs the host key; both servers execute every command",
+		limits: "The limits of [SSH termination](TERMINATION.md#ssh) apply. Administrators should use the servers' own " +
+			"addresses.",
 		config: "applications/ssh.yaml",
 		killed: survives, serviced: delaysDrain, gatewayLost: reconnect,
 		script: "shell.py", inMakeTest: true,
@@ -34,9 +36,10 @@ var loginRows = []row{
 	},
 	{
 		name: "SFTP", server: "OpenSSH", client: "sftp",
-		use:    "The client changes its directory and downloads files. The server or the gateway is lost between two files.",
-		note:   "the gateway needs the host key",
-		limits: "Those of [SSH](#ssh). A server that has missed an upload is stale until you have copied the files.",
+		use:  "The client changes its directory and downloads files. The server or the gateway is lost between two files.",
+		note: "the gateway needs the host key",
+		limits: "The limits of [SSH](#ssh) apply. A server that has missed an upload stays out of service until you have " +
+			"copied the files.",
 		config: "applications/ssh.yaml",
 		killed: survives, serviced: delaysDrain, gatewayLost: reconnect,
 		script: "sftp.py",

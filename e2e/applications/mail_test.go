@@ -13,9 +13,10 @@ var mailRows = []row{
 		use: "The client sends mails on one connection, and looks for each one in the servers' queues. The server or the gateway " +
 			"is lost in the middle of a mail.",
 		note: "both servers accept each mail",
-		limits: "Each mail is in both queues. That suits servers that deliver to their own copies of the mailboxes. Relays would " +
-			"send each mail twice, so use `legs: 1` for them. The servers see the virtual IP as the sender: do not let them relay " +
-			"for this address. After `STARTTLS` the servers differ, and a connection depends on its primary.",
+		limits: "Each mail is in both queues. That suits servers that deliver to their own copies of the mailboxes. Relays " +
+			"would send each mail twice, so use `legs: 1` for them. The servers see the virtual IP as the sender: do not let " +
+			"them relay for this address. After `STARTTLS` the servers send different bytes, so the connection cannot fail " +
+			"over.",
 		config: "applications/smtp.yaml",
 		killed: survives, serviced: survives, gatewayLost: survives,
 		script: "mails.py",
@@ -25,8 +26,8 @@ var mailRows = []row{
 	},
 	{
 		name: "IMAP", server: "Dovecot", client: "Python's imaplib",
-		use: "The client logs in, selects its inbox, and reads mails. In the rolling restart, each server gets a copy of the other " +
-			"one's mailboxes during a freeze.",
+		use: "The client logs in, selects its inbox, and reads mails. In the rolling restart, each server gets a copy of the " +
+			"other server's mailboxes while the gateway holds all requests (a freeze).",
 		note: "while the mailbox does not change",
 		limits: "Both servers must give each mail the same UID, so begin with a copy that includes `dovecot-uidlist`. The gateway " +
 			"must be able to read and repeat the login: it cannot with `STARTTLS`, or with a challenge such as CRAM-MD5. " +
@@ -45,9 +46,10 @@ var mailRows = []row{
 		name: "IMAP with new mail", server: "Dovecot", client: "Python's imaplib",
 		use:  "The client waits in `IDLE`. A mail arrives at both servers, and the client fetches it and marks it as seen.",
 		note: "both servers must get the same mails in the same order",
-		limits: "A server cannot join a connection whose mailbox has changed since its `SELECT`, because it would not know what " +
-			"the client was told. So `sttcp server ready` closes such a connection. A client that stays in `IDLE` delays the " +
-			"freeze. If a mail reaches one server much later than the other, the responses differ and the backup diverges.",
+		limits: "The gateway cannot add a restarted server to a connection whose mailbox has changed since its `SELECT`, " +
+			"because that server would not know what the client was told. So `sttcp server ready` closes such a connection. A " +
+			"client that stays in `IDLE` delays `sttcp service freeze`. If a mail reaches one server much later than the other, " +
+			"the responses differ, and the gateway no longer fails over to the backup.",
 		config:   "applications/imap.yaml",
 		settings: dovecotSettings, settingsIn: "`dovecot.conf`",
 		killed: survives, serviced: reconnect, gatewayLost: survives,

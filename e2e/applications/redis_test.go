@@ -17,14 +17,15 @@ const (
 var redisRows = []row{
 	{
 		name: "Redis", server: "Redis", client: "redis-py",
-		use: redisUse + " Both servers execute every command. In a rolling restart, the server that returns is a replica until it has " +
-			"the last write before a freeze.",
+		use: redisUse + " Both servers execute every command. In a rolling restart, the restarted server first runs as a " +
+			"Redis replica. The gateway then holds all requests (a freeze) until the replica has caught up.",
 		note: "no commands with random or timed responses",
-		limits: "Both servers must give the same responses. They do not for `SMEMBERS`, `KEYS`, `SCAN` and large hashes, because " +
-			"each Redis seeds its hash tables at random; use sorted sets, or `SORT`. They do not for `SPOP`, `RANDOMKEY`, `TIME`, " +
-			"`INFO` and `XADD *` either, and not always for `TTL`, or for a key at the moment of its expiry. " +
-			"After one such response the backup has diverged. If the primary then dies, all clients wait " +
-			"for an operator. Use [Redis's own replication](#redis-replicated) for such an application.",
+		limits: "Both servers must give the same responses. They do not for `SMEMBERS`, `KEYS`, `SCAN` and large hashes, " +
+			"because each Redis seeds its hash tables at random; use sorted sets, or `SORT`. They do not for `SPOP`, " +
+			"`RANDOMKEY`, `TIME`, `INFO` and `XADD *` either, and not always for `TTL`, or for a key at the moment of its " +
+			"expiry. After one differing response, the backup counts as diverged, and the gateway does not fail over to it. If " +
+			"the primary then dies, all clients wait for an operator. Use [Redis's own replication](#redis-replicated) for such " +
+			"an application.",
 		config:   "applications/redis.yaml",
 		settings: redisSettings, settingsIn: "`redis.conf`",
 		killed: survives, serviced: survives, gatewayLost: survives,
@@ -40,10 +41,10 @@ var redisRows = []row{
 		use: redisUse + " Only the writable server gets connections, so all commands may be used. A rolling restart follows " +
 			"[DATABASES.md](DATABASES.md#redis). After a crash, the test promotes the replica.",
 		note: "you promote the replica",
-		limits: "A crash ends the connections, because the replica may lack writes that clients have seen confirmed. The gateway " +
-			"does not promote the replica: you or Sentinel do. The pool of redis-py replaces an idle connection without an error, " +
-			"which the test's client forbids. A connection with `SUBSCRIBE` or " +
-			"[similar state](DATABASES.md#state-in-redis) cannot move in a rolling restart.",
+		limits: "A crash ends the connections, because the replica may lack writes that clients have seen confirmed. The " +
+			"gateway does not promote the replica: you or Sentinel do. The pool of redis-py would silently replace a closed " +
+			"idle connection; the test's client does not allow that. A connection with `SUBSCRIBE` or [similar " +
+			"state](DATABASES.md#state-in-redis) cannot move in a rolling restart.",
 		config:   "replicated-redis.yaml",
 		settings: redisSettings, settingsIn: "`redis.conf`",
 		killed: reconnect, serviced: survives, gatewayLost: survives,

@@ -18,15 +18,16 @@ const (
 var sqlRows = []row{
 	{
 		name: "PostgreSQL", server: "PostgreSQL", client: "psycopg2",
-		use:  ordersUse + " Both servers execute every statement. In a rolling restart, `pg_basebackup` copies the data during a freeze.",
+		use: ordersUse + " Both servers execute every statement. In a rolling restart, `pg_basebackup` copies the data while " +
+			"the gateway holds all requests (a freeze).",
 		note: "no `now()` or `random()`; no TLS or SCRAM",
-		limits: "Both servers must give the same responses. Each has its own `now()` and `random()`, so the application must supply " +
-			"times and UUIDs. Without `serialize`, clients may get ids from a sequence in different orders. After one " +
-			"such response the backup has diverged. If the primary then dies, all clients wait for an operator. Most applications " +
-			"with an ORM or a pool therefore need [PostgreSQL's own replication](#postgresql-replicated).\n\n" +
-			"The password crosses the network in the clear, because two servers never agree on `scram-sha-256`, `md5` or TLS. " +
-			"Clients wait while the data are copied. Do not copy by `pg_dump`, which changes the tables' OIDs in the responses, " +
-			"or by promoting a replica, whose sequences skip numbers.",
+		limits: "Both servers must give the same responses. Each has its own `now()` and `random()`, so the application must " +
+			"supply times and UUIDs. Without `serialize`, clients may get ids from a sequence in different orders. After one " +
+			"differing response, the backup counts as diverged, and the gateway does not fail over to it. If the primary then " +
+			"dies, all clients wait for an operator. Most applications with an ORM or a pool therefore need [PostgreSQL's own " +
+			"replication](#postgresql-replicated).\n\nThe password crosses the network in the clear, because two servers never " +
+			"agree on `scram-sha-256`, `md5` or TLS. Clients wait while the data are copied. Do not copy by `pg_dump`, which " +
+			"changes the tables' OIDs in the responses, or by promoting a replica, whose sequences skip numbers.",
 		config:   "applications/postgres.yaml",
 		settings: postgresSettings, settingsIn: postgresSettingsIn,
 		killed: survives, serviced: survives, gatewayLost: survives,
@@ -42,10 +43,10 @@ var sqlRows = []row{
 		use: "Four clients run transactions with prepared statements, also at the moment of the fault. Each one increases its own " +
 			"row, and checks the result. Both servers execute every statement.",
 		note: "shared rows need `serialize`",
-		limits: "Those of [PostgreSQL](#postgresql). Without `serialize`, each server may grant a row's lock in another order. " +
-			"pgbench's built-in script runs with that key, but it stores `CURRENT_TIMESTAMP`, so the backup diverges when a client " +
-			"reads these times. With prepared statements, give each client its own thread (`--jobs`): a thread that waits for " +
-			"a statement to be prepared cannot finish the transactions of its other clients.",
+		limits: "The limits of [PostgreSQL](#postgresql) apply. Without `serialize`, each server may grant a row's lock in " +
+			"another order. pgbench's built-in script runs with `serialize`, but it stores `CURRENT_TIMESTAMP`, so the backup " +
+			"diverges when a client reads these times. With prepared statements, give each client its own thread (`--jobs`): a " +
+			"thread that waits for a statement to be prepared cannot finish the transactions of its other clients.",
 		config:   "applications/postgres.yaml",
 		settings: postgresSettings, settingsIn: postgresSettingsIn,
 		killed: survives, serviced: survives, gatewayLost: survives,
@@ -74,16 +75,18 @@ var sqlRows = []row{
 	},
 	{
 		name: "MariaDB", server: "MariaDB", client: "PyMySQL",
-		use: ordersUse + " Both servers execute every statement. The account has a password that PAM checks: " +
-			"`CREATE USER app IDENTIFIED VIA pam`. In a rolling restart, `mariadb-dump` copies the data during a freeze.",
+		use: ordersUse + " Both servers execute every statement. The account has a password that PAM checks: `CREATE USER app " +
+			"IDENTIFIED VIA pam`. In a rolling restart, `mariadb-dump` copies the data while the gateway holds all requests (a " +
+			"freeze).",
 		note: "only with a clear-text login by PAM",
-		limits: "**MariaDB's usual logins cannot work with two legs.** With `mysql_native_password` or `ed25519`, the client signs " +
-			"a random challenge of the primary. The backup refuses this login, and is stale from then on. With PAM the password " +
-			"crosses the network in the clear instead, and some clients must be told to allow that. If you need such a login, or " +
-			"TLS, use `legs: 1` and MariaDB's own replication; a connection then ends with its server.\n\n" +
-			"The gateway cannot follow MariaDB's protocol. So no server can join an open connection, and `sttcp server ready` " +
-			"closes it. Times and random values make the servers differ, as with [PostgreSQL](#postgresql). The gateway does not see " +
-			"where a transaction ends, so `serialize` orders only single statements: transactions must not contend for a row.",
+		limits: "**MariaDB's usual logins cannot work with two legs.** With `mysql_native_password` or `ed25519`, the client " +
+			"signs a random challenge of the primary. The backup refuses this login, and is taken out of service as stale. With " +
+			"PAM the password crosses the network in the clear instead, and some clients must be told to allow that. If you " +
+			"need a login with a challenge, or TLS, use `legs: 1` and MariaDB's own replication; a connection then ends with " +
+			"its server.\n\nThe gateway does not parse MariaDB's protocol. So it cannot add a restarted server to open " +
+			"connections, and `sttcp server ready` closes them. Times and random values make the servers differ, as with " +
+			"[PostgreSQL](#postgresql). The gateway does not see where a transaction ends, so `serialize` orders only single " +
+			"statements: transactions must not contend for a row.",
 		config:   "applications/mariadb.yaml",
 		settings: "[mariadbd]\nplugin_load_add = auth_pam\npam_use_cleartext_plugin\nskip_name_resolve", settingsIn: "`my.cnf`",
 		killed: survives, serviced: reconnect, gatewayLost: survives,

@@ -12,8 +12,9 @@ var webRows = []row{
 	{
 		name: "HTTP", server: "nginx", client: "Python's http.client",
 		use: "The client downloads files on one keep-alive connection. The server or the gateway is lost in the middle of a file.",
-		limits: "Both servers need the same files with the same times (`rsync -a`), because `Last-Modified` and `ETag` come from " +
-			"them. `limit_rate` makes the pause of a [resume](FAILURES.md#limits-of-resume) long.",
+		limits: "Both servers need the same files with the same times (`rsync -a`), because `Last-Modified` and `ETag` come " +
+			"from them. With nginx's `limit_rate`, a download pauses for long when it [resumes](FAILURES.md#limits-of-resume) " +
+			"on the other server.",
 		config:   "applications/http.yaml",
 		settings: nginxSettings, settingsIn: "`nginx.conf`",
 		killed: survives, serviced: survives, gatewayLost: survives,
@@ -24,8 +25,8 @@ var webRows = []row{
 		name: "HTTPS", server: "nginx", client: "Python's http.client",
 		use:  "The client does the same as with HTTP. The gateway has the certificate, and terminates TLS.",
 		note: "the gateway needs the key",
-		limits: "Those of [HTTP](#http), and [of termination](TERMINATION.md). The test's client notices the loss of the gateway " +
-			"by TCP keep-alives.",
+		limits: "The limits of [HTTP](#http) and of [TLS termination](TERMINATION.md) apply. The test's client notices the " +
+			"loss of the gateway by TCP keep-alives.",
 		config:   "applications/https.yaml",
 		settings: nginxSettings, settingsIn: "`nginx.conf`",
 		killed: survives, serviced: survives, gatewayLost: reconnect,
@@ -42,11 +43,11 @@ var webRows = []row{
 		use: "A user logs in, adds records with a form, and reads their list, all on one keep-alive connection. " +
 			"Both servers share one database and one `SECRET_KEY`. The server is killed between two requests.",
 		note: "a write under way fails with its server",
-		limits: "A `POST` that is under way when its server dies gets an error, because the gateway cannot know whether it was " +
-			"executed. The other server repeats a `GET`, but cannot continue a form that has begun to arrive: its CSRF token " +
-			"differs. Two legs do not help: the database would get each write twice, and each server would invent its own " +
-			"session ids and CSRF tokens. By default gunicorn closes a connection after each request, or with threads after " +
-			"two idle seconds.",
+		limits: "A `POST` that is under way when its server dies gets an error, because the gateway cannot know whether it " +
+			"was executed. The gateway retries a `GET` on the other server, but cannot resume a half-sent page with a form, " +
+			"because its CSRF token differs. Running each request on both servers (`legs: 2`) does not help: the database would " +
+			"get each write twice, and each server would invent its own session ids and CSRF tokens. By default gunicorn closes " +
+			"a connection after each request, or with threads after two idle seconds.",
 		config:   "applications/django.yaml",
 		settings: "threads = 2\nkeepalive = 300", settingsIn: "`gunicorn.conf.py`",
 		killed: survives, serviced: survives, gatewayLost: survives,
@@ -59,9 +60,10 @@ var webRows = []row{
 		name: "Event stream", server: "gunicorn", client: "Python's http.client",
 		use:  "The client follows one endless response of server-sent events (SSE). Both servers get the events from the same feed.",
 		note: "two legs; both servers must send the same events",
-		limits: "An event with a server's own time or id needs a `compare.mask`. Comments that each server sends by its own timer " +
-			"make the streams differ. No server joins or resumes an open stream. Let the application " +
-			"end each stream after some minutes: a browser then asks again with `Last-Event-ID`, and `drain` can finish.",
+		limits: "An event with a server's own time or id needs a `compare.mask`. Comments that each server sends by its own " +
+			"timer make the streams differ. The gateway cannot add a restarted server to an open stream, or resume the stream " +
+			"there. Let the application end each stream after some minutes: a browser then asks again with `Last-Event-ID`, and " +
+			"`drain` can finish.",
 		config:   "applications/event-stream.yaml",
 		settings: "threads = 4", settingsIn: "`gunicorn.conf.py`",
 		killed: survives, serviced: delaysDrain, gatewayLost: survives,
@@ -73,9 +75,10 @@ var webRows = []row{
 		name: "WebSocket", server: "websocketd", client: "Python's websockets",
 		use:  "The client adds numbers to a total that exists only in its session, in the calculator `bc`.",
 		note: "two legs; a rolling restart executes all messages again",
-		limits: "A server can join only by executing all earlier messages again, and only while they fit into `session.limit`. " +
-			"If that would do harm, remove the key `session`; `drain` then waits for the connection. Servers that send pings by " +
-			"their own timers, or messages of other clients in their own order, differ. The connection then depends on its primary.",
+		limits: "To add a restarted server to an open connection, the gateway replays all earlier messages there, so they " +
+			"must fit into `session.limit`. If that would do harm, remove the key `session`; `drain` then waits for the " +
+			"connection. The servers' streams differ if each server sends pings by its own timer, or relays other clients' " +
+			"messages in its own order. The connection then cannot fail over.",
 		config: "applications/websocket.yaml",
 		killed: survives, serviced: survives, gatewayLost: survives,
 		script: "calculator.py",
@@ -86,8 +89,8 @@ var webRows = []row{
 		use: "The client logs in, changes its directory, and downloads files in passive mode. The server or the gateway is lost " +
 			"in the middle of a file.",
 		note: "passive mode, without TLS",
-		limits: "The gateway refuses active mode, and cannot follow FTPS, which hides the port numbers. Both servers store each " +
-			"upload. A server that has missed one is stale until you have copied the files.",
+		limits: "The gateway refuses active mode, and cannot follow FTPS, which hides the port numbers. Both servers store " +
+			"each upload. A server that has missed an upload stays out of service until you have copied the files.",
 		config: "applications/ftp.yaml",
 		killed: survives, serviced: survives, gatewayLost: survives,
 		script: "ftp.py", inMakeTest: true,

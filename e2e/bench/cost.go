@@ -9,12 +9,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// cost is processor time. The kernel handles a packet in the process that has sent it, so the work of the data plane and of
-// DNAT counts for client and servers.
+// cost is CPU time. The kernel processes a packet in the context of the sending process, so the work of the data plane and of
+// DNAT is charged to the client and the servers.
 type cost struct {
 	proxy    time.Duration // the processes between client and servers: HAProxy, or the gateway with its worker
-	programs time.Duration // these, the client and the servers; other load on the machine changes this least
-	machine  time.Duration // all but idle time: also the kernel's threads, the far client's cable, and strangers
+	programs time.Duration // proxy, client and servers; least affected by other load on the machine
+	machine  time.Duration // all non-idle time, including kernel threads, the lab's relays and unrelated programs
 }
 
 // costOf returns the cost of a function that runs a client as a child process.

@@ -26,7 +26,7 @@ const (
 	maxSideBySide = 12
 )
 
-// medium is larger than what passes the bottleneck in distantTime.
+// medium is a file that is too large to pass the bottleneck within distantTime.
 var medium = content.Content{Seed: 4, Size: 32 << 20}
 
 // pathWays are the ways that -paths measures by default.
@@ -101,7 +101,8 @@ func (d distance) addClient(l *lab.Lab) (*lab.Host, error) {
 	return client, errors.Join(err, client.SetPath(d.path))
 }
 
-// measureDistant measures a figure with a distance. Such transfers mostly wait, so all ways and several runs go side by side.
+// measureDistant measures a figure for a distant client. Such transfers use little CPU, so it measures all ways, and several
+// runs, in parallel.
 func (got results) measureDistant(ctx context.Context, l *lab.Lab, f figure, runs int) error {
 	client, err := f.distance.addClient(l)
 	atOnce := max(1, maxSideBySide/len(ways))

@@ -8,14 +8,14 @@ import (
 	"sttcp/e2e/lab"
 )
 
-// target is a port on a way, as a client reaches it.
+// target says which client connects to which port, and through which proxy (way).
 type target struct {
 	way
 	client *lab.Host
 	port   int // of the servers
 }
 
-// figure is a measurement.
+// figure is one row of the benchmark's table, such as the requests per second at 32 connections.
 type figure struct {
 	name     string
 	client   string
@@ -35,7 +35,7 @@ func (f figure) measureOn(ctx context.Context, w way, client *lab.Host) ([]float
 	return values, nil
 }
 
-// measurement returns a figure's value, and then those of its details.
+// measurement runs once, and returns the figure's value, followed by the CPU times that details names, if it measures them.
 type measurement func(context.Context, target) ([]float64, error)
 
 // details are the names of the further rows of a figure: the processor time for each request, see cost.

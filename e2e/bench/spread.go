@@ -17,9 +17,10 @@ import (
 	"sttcp/proxy/datapath"
 )
 
-// This file measures how gateways that share an address divide the work. They all run on this machine, so more of them are not
-// faster here. What they would carry on machines of their own follows from their processor time for each request to the cluster.
-// Each gateway gets the same load in every cluster, because a daemon that is less busy has smaller batches, and pays more for each one.
+// This file measures how gateways that share an address divide the work. All gateways run on this machine, so adding gateways
+// does not raise the throughput here. Instead, the benchmark derives the cluster's capacity from each gateway's CPU time per
+// request. The load per gateway is the same for all cluster sizes, because a less busy daemon has smaller batches, and so a
+// higher cost per request.
 
 const (
 	mostGateways = 4
@@ -240,7 +241,8 @@ func (c *cluster) medianOf(load spreadLoad, value func(sample) float64) float64 
 	return median(values)
 }
 
-// showClusters prints the medians of a load. The ratios say how much more a cluster would carry than the first two.
+// showClusters prints the medians for a load, with each cluster's capacity relative to a single gateway, with and without a
+// standby.
 func showClusters(load spreadLoad, clusters []*cluster) {
 	total := func(s sample) float64 { return s.mean().total() }
 	fmt.Printf("%s: us of a gateway for each one that the cluster gets\n", load.name)

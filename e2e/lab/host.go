@@ -209,9 +209,9 @@ func (h *Host) Do(f func() error) error {
 	return f()
 }
 
-// Enter moves the calling goroutine into the host's network for good. Its thread ends with it, so it may also change
-// other attributes of the thread, such as capabilities. Prefer Do, and do not use Enter in a process that calls
-// Start: the kernel kills a program when the thread that has started it ends.
+// Enter moves the calling goroutine into the host's network namespace permanently. The thread ends with the goroutine, so the
+// caller may also change other attributes of the thread, such as capabilities. Prefer Do, and do not use Enter in a process
+// that calls Start: the kernel kills a program when the thread that has started it ends.
 func (h *Host) Enter() error {
 	runtime.LockOSThread()
 	return h.moveThread()

@@ -36,7 +36,7 @@ type Path struct {
 	TracksWindows bool
 }
 
-// SetPath puts a path into the first cable, for good. The host must not be isolated. A second call may only add loss.
+// SetPath applies p to the host's first cable, permanently. The host must not be isolated. A second call may only add loss.
 func (h *Host) SetPath(p Path) (err error) {
 	if onlyLoss := (Path{Loss: p.Loss}); p != onlyLoss {
 		err = h.startRelays(p)
@@ -50,8 +50,8 @@ func (h *Host) SetPath(p Path) (err error) {
 	return nil
 }
 
-// dropRandom drops a percentage of the frames. Each direction loses them behind its relay, whose socket gets frames before
-// nftables sees them.
+// dropRandom drops a percentage of the frames. It drops them after they have left the relay, because the relay's packet
+// socket receives incoming frames before nftables could drop them.
 func (h *Host) dropRandom(percent float64) error {
 	for hook, dev := range map[string]string{"ingress": h.bridgePort(), "egress": h.port(0)} {
 		_, err := h.Lab.net.Run(context.Background(), "nft", fmt.Sprintf(

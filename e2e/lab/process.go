@@ -200,9 +200,9 @@ func signalWithGroup(pid int, sig unix.Signal) {
 	_ = unix.Kill(pid, sig) // may have ended
 }
 
-// prioritize gives a process the highest priority, so that its end does not wait for the programs of other hosts. On a
-// machine of its own, a killed program closes its listening socket a moment after its connections. The gateway takes
-// a longer time between them for an orderly close.
+// prioritize gives a process the highest priority before it is killed, so that other hosts' programs do not delay its exit.
+// On a real server, a killed program's listening socket closes right after its connections. After a longer gap, the gateway
+// would mistake the crash for an intended close.
 func prioritize(pid int) { Renice(pid, -20) }
 
 // Renice sets the nice value of all threads of a process. The programs that the process starts later inherit the value.

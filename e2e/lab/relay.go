@@ -84,7 +84,7 @@ func (r *relay) receive(fd int, buffer []byte, firewall *tracker) {
 	}
 }
 
-// hold gives a frame its time, or drops the frame if a queue is full.
+// hold queues a frame with its delivery time, or drops it if a queue is full.
 func (r *relay) hold(data []byte, now time.Time) {
 	if len(r.held) == maxHeldFrames {
 		return

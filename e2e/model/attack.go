@@ -44,8 +44,8 @@ func (a *attacker) attack() {
 	a.plane.packet(&p)
 }
 
-// guess gives the packet numbers close to the right ones that the receiver does not accept. It returns false if
-// the connection is not open.
+// guess gives a forged packet sequence and ACK numbers that are nearly right, but that the receiver would reject. It returns
+// false if the connection is not open.
 func (a *attacker) guess(p *packet) bool {
 	w, c := a.plane.world, &a.plane.conn
 	if c.state != connOpen || w.client.state != open {

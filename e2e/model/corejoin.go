@@ -28,7 +28,7 @@ func isJoining(c *coreConn) bool {
 	return c.join.state == C.JOIN_SYN_SENT || c.join.state == C.JOIN_REPLAYING
 }
 
-// tapOf returns the tap of a step with this payload, if it has one.
+// tapOf returns the event (tap) by which the daemon follows the connection's session, if the step has produced such an event.
 func tapOf(c *coreConn, s *step, payload []byte) (tap conn.Tap, isUrgent, exists bool) {
 	if !C.has_tap(c, s) {
 		return conn.Tap{}, false, false

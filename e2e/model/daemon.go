@@ -23,7 +23,8 @@ const (
 
 var masks = []*regexp.Regexp{regexp.MustCompile(`<[0-9]*>`)}
 
-// daemon simulates what a gateway's daemon does for a connection. Package compare carries the proof on.
+// daemon simulates what a gateway's daemon does for one connection. It compares the servers' responses with the real package
+// compare.
 type daemon struct {
 	plane  *plane
 	rules  compare.Rules

@@ -25,7 +25,8 @@ const (
 	writes // with HTTP: the request is not safe
 )
 
-// setsUpSession reports whether a journal may have requests with this verb.
+// setsUpSession reports whether a request with this verb changes the session's state, and so may be replayed to a joining
+// server.
 func (v verb) setsUpSession() bool { return v == logsIn || v == selects }
 
 // newDialogue returns the script of a join schedule.
@@ -115,8 +116,8 @@ func (s *schedule) stateBefore(index int) (state sessionState) {
 	return state
 }
 
-// findReplayed makes a joining server's program skip to the request that it has received next. That must be a later
-// one of those that set up the session (J2).
+// findReplayed identifies the replayed request that a joining server has received, and advances the server's script to it. J2
+// demands that the request sets up the session, and comes later than the previous request.
 func (s *handler) findReplayed(have []byte) (isComplete bool) {
 	w := s.server.world
 	for i := s.answered; i < w.client.asked; i++ {

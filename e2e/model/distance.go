@@ -47,8 +47,8 @@ func (t *tcp) timeSegment(sent block) {
 	}
 }
 
-// isAwaited reports whether the peer needs these bytes from this end. Otherwise this end is a server that lags, or whose bytes
-// only the proof needs.
+// isAwaited reports whether the peer is waiting for these bytes from this endpoint. It is false for a server that lags, or
+// whose bytes are only compared and not forwarded.
 func (t *tcp) isAwaited(sent block) bool {
 	w := t.world
 	if t.node == clientEnd || w.plane == nil {

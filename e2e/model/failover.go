@@ -32,12 +32,12 @@ func (w *world) failOver() {
 
 func (w *world) hasFailedOverManually() bool { return w.facts.manualFailoverIn != [2]int{} }
 
-// signOfLife is the time in milliseconds within which a backup must have been reachable: a probe's reply counts for a
-// second, and the network may have delayed it.
+// signOfLife is how recently, in milliseconds, the backup must have been reachable for a manual failover. The data plane
+// trusts a probe's reply for a second, and the network may have delayed that reply.
 const signOfLife = 1100
 
-// checkManualFailover checks a step that has dropped leg l in a manual failover. The client must not be worse off than before,
-// as far as a gateway can know: it cannot see that a program hangs while nobody waits for it.
+// checkManualFailover checks that a manual failover, which has dropped leg l, has not left the client with a worse server. It
+// demands only what a gateway can know: a hung program is invisible while no request waits for it.
 func (p *plane) checkManualFailover(l uint8) {
 	w, backup := p.world, l^1
 	if !p.knows() {

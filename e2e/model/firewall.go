@@ -17,7 +17,8 @@ func (s *schedule) planFirewalls() {
 	s.firewalled = oneOf[uint8](r, 7, uint8(r.IntN(8)))
 }
 
-// passesFirewall reports whether the link of an end lets a packet through. A refusal is no lost packet, and so excuses nothing.
+// passesFirewall reports whether the firewall on an endpoint's link admits a packet. A rejected packet does not count as
+// network loss, so it cannot excuse a failed client.
 func (w *world) passesFirewall(p *packet, end uint8, direction int) bool {
 	if w.firewalled&(1<<end) == 0 {
 		return true

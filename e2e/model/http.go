@@ -6,7 +6,7 @@ import "bytes"
 
 // This file checks the rules H1 to H5 of docs/design/resume.md in the resume schedules with one leg.
 
-// idleFINAfter is the shortest time in milliseconds for which a detached connection stays open.
+// idleFINAfter is the minimum time in milliseconds for which the gateway keeps an idle HTTP connection open without a server.
 const idleFINAfter = 10_000
 
 func (p *plan) hasIdleTimeout() bool { return p != nil && p.closesIdle > 0 }
@@ -46,8 +46,8 @@ func (p *plane) checkHTTP(was *coreConn) {
 	}
 }
 
-// checkRepeatIsNeeded checks H3 and H4: a request stays at a server that works or may only be busy, unless its response has begun and the
-// server is drained.
+// checkRepeatIsNeeded checks H3 and H4: the gateway must not retry a request elsewhere while its server works, or may only be
+// busy. The exception is a drained server whose response has begun.
 func (p *plane) checkRepeatIsNeeded() {
 	w, l := p.world, uint8(p.conn.primary)
 	v := w.servers[l]
@@ -63,8 +63,9 @@ func (p *plane) checkRepeatIsNeeded() {
 	}
 }
 
-// hasFailedWithoutLength: the only server has failed within a short response without a length. Its FIN counts as the response's end
-// (H5), and another server has only a few seconds to catch up (H6).
+// hasFailedWithoutLength reports whether the only server has failed during a response that declares no length. If the
+// response is short, the server's FIN counts as its end (H5). Otherwise another server has only a few seconds to catch up
+// (H6).
 func (w *world) hasFailedWithoutLength() bool {
 	c, last := w.client, len(w.exchanges)
 	got := c.in.inOrder()

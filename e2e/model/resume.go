@@ -11,10 +11,10 @@ import (
 	"sttcp/configs"
 )
 
-// Resume schedules are join schedules of HTTP. The model checks the rules R1 to R5 of docs/design/resume.md in them. R6
-// is part of the operator's patience with a drain.
+// Resume schedules test HTTP connections whose requests are retried on another server. They check the rules R1 to R5 of
+// docs/design/resume.md. The simulated operator checks R6, by its deadline for a drain.
 
-// poison is a request at which each server's program exits.
+// poison is a request that crashes every server that executes it.
 type poison struct {
 	index   int   // of the request
 	sends   int   // bytes of the response before the exit
@@ -135,7 +135,8 @@ func (s *handler) findRequest(have []byte) (isComplete bool) {
 	return i >= 0
 }
 
-// execute checks that the only server executes a write once (R2), and lets the program exit at a poisonous request (R4).
+// execute counts an execution of a request. It checks that with one leg no write runs twice (R2), and crashes the server's
+// program at a poisonous request (R4).
 func (s *handler) execute(index int) (hasExited bool) {
 	w, v := s.server.world, s.server
 	if w.facts.executions == nil {
@@ -176,7 +177,8 @@ func (p *plane) checkRepeated(got *packet) {
 	}
 }
 
-// checkProven checks R3 when a new leg replaces the only one: its server sends what the client has or may have.
+// checkProven checks R3 when a new server replaces the only server: the new server's response must match all bytes that the
+// client may have received.
 func (p *plane) checkProven(former, successor *server) {
 	w, c := p.world, &p.conn
 	if c.join.first_response != c.sent.end {
@@ -212,8 +214,8 @@ var resumeLimits = slices.Concat([]limit{
 	{restartUnnoticed, 2, (*world).wasRestartUnnoticed}, // a client that awaits a response sends nothing that would reveal a lost RST
 }, commonJoinLimits)
 
-// openRequests returns the indexes of the requests that the data plane has forwarded, and whose responses the client lacks.
-// The gateway also counts one whose acknowledgement was lost.
+// openRequests returns the range of requests that the data plane has forwarded, and whose responses the client lacks. Like
+// the gateway, it includes a request whose response has arrived, if the client's ACK was lost.
 func (w *world) openRequests(end uint32) (from, to int) {
 	to, isAtBeginning := w.script(1).requestAt(int(end - w.client.iss - 1))
 	if !isAtBeginning && to < len(w.exchanges) {
@@ -232,19 +234,22 @@ func (w *world) hadWriteUnderWay(end uint32) bool {
 	return slices.ContainsFunc(w.exchanges[from:to], func(e exchange) bool { return e.verb == writes })
 }
 
-// hadDifferenceUnderWay: the only server has failed within a response that the other one sends differently.
+// hadDifferenceUnderWay reports whether the only server has failed during a response that the other server would send
+// differently.
 func (w *world) hadDifferenceUnderWay() bool {
 	from, to := w.openRequests(uint32(w.serving().conn.client.snd_nxt))
 	return w.facts.crashed && slices.Contains(w.script(1).differs[from+1:to+1], true)
 }
 
-// hasFailedTwice: a request is poisonous, or two servers have failed while they had it and the client got nothing.
+// hasFailedTwice reports whether a poisonous request has run, or two servers have failed with the same request without any
+// progress for the client.
 func (w *world) hasFailedTwice() bool {
 	isPoisoned := w.plan.poison != nil && w.facts.executions[w.plan.poison.index] > 0
 	return isPoisoned || w.facts.crashed && w.facts.casualties > 1 && w.facts.repeatedAt == dataDelivered(&w.serving().conn)
 }
 
-// noteRepeated records that a server gets the open requests again. The former one may have failed with them.
+// noteRepeated records that the requests in flight are retried on a server, and starts to count the servers that fail with
+// them.
 func (w *world) noteRepeated() {
 	f, end := &w.facts, dataDelivered(&w.serving().conn)
 	if f.repeatedAt != end {

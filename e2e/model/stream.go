@@ -8,10 +8,10 @@ import (
 	"sync"
 )
 
-// buffers contains the memory of finished schedules.
+// buffers recycles byte slices between runs.
 var buffers = sync.Pool{New: func() any { return new([]byte) }}
 
-// reuse gives *b the memory of an earlier schedule, until this schedule ends.
+// reuse sets *b to a recycled buffer, which returns to the pool when this run ends.
 func (w *world) reuse(b *[]byte) {
 	*b = (*buffers.Get().(*[]byte))[:0]
 	w.reused = append(w.reused, b)

@@ -197,7 +197,8 @@ func (w *world) travel(p *packet, end uint8, direction int) {
 	w.queue.add(event{at: at, packet: p})
 }
 
-// noteLoss records a lost packet. It is no fault of the network if the reason is the fault of the server at this end.
+// noteLoss records that the network has lost a packet. A packet that is lost because of its own server's fault does not
+// count.
 func (w *world) noteLoss(end uint8) {
 	w.facts.lostPacket = w.facts.lostPacket || w.away[end].has(w.now) || !w.unreachable(end)
 }

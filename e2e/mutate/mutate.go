@@ -1,4 +1,5 @@
-// Package mutate runs the tests of a package with a mistake in the source, to show that they find it.
+// Package mutate does mutation testing: it runs a package's tests with a deliberate bug in the source, to show that they
+// catch it.
 package mutate
 
 import (

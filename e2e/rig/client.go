@@ -11,9 +11,9 @@ import (
 	"sttcp/e2e/lab"
 )
 
-// Client is the checking client of all suites. It works in the background while a test causes faults, and records its
-// progress, its pauses and the error that has ended it. Its work checks each response, and reports a wrong one as
-// content.ErrWrong. What may fail, and how long a pause may be, is for the suite to judge.
+// Client runs a test's client in the background while the test injects faults. It records the client's progress, its pauses,
+// and the error that has ended it. The work function must check each response, and report a wrong response as
+// content.ErrWrong. The test decides which errors and pauses are acceptable.
 type Client struct {
 	*Progress
 	Conn *Conn // nil unless Talk has started the client
@@ -44,7 +44,8 @@ func Talk(conn *Conn, work func(*Conn, *Progress) error) *Client {
 	return c
 }
 
-// Repeat starts a client that thinks and sends a request in turn, until a request fails or the client may end.
+// Repeat starts a client that calls request in a loop, with a pause of think before each call. It ends at the first error, or
+// after MayEnd.
 func Repeat(think time.Duration, request func() error) *Client {
 	return StartClient(func(p *Progress) error {
 		for ending := p.Ending(0); !ending.Over(); {
@@ -136,7 +137,7 @@ func (p *Progress) Add(n int64) {
 	p.last = now
 }
 
-// Think lets time pass in which the client has no request. This time is no part of a stall.
+// Think sleeps for d, and does not count that time as a stall.
 func (p *Progress) Think(d time.Duration) {
 	time.Sleep(d)
 	p.mu.Lock()
@@ -144,7 +145,7 @@ func (p *Progress) Think(d time.Duration) {
 	p.last = p.last.Add(d)
 }
 
-// Wake ends a time in which the client was idle. The time since the latest progress is no part of a stall.
+// Wake restarts the stall timer after the client has been idle on purpose.
 func (p *Progress) Wake() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -189,7 +190,8 @@ type Ending struct {
 	stepsLeft int
 }
 
-// Ending returns an Ending that is over some steps after MayEnd. These steps show that the connection still works.
+// Ending returns an Ending that lets the client run for some more steps after MayEnd, to show that the connection still
+// works.
 func (p *Progress) Ending(steps int) *Ending { return &Ending{progress: p, stepsLeft: steps} }
 
 // Over reports whether the client must end. Call it once for each step.

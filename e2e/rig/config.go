@@ -42,8 +42,8 @@ type Config struct {
 	Program   string   // path of another build of the gateway; default: this one
 }
 
-// hasPatientTimers reports whether STTCP_TIMERS=patient replaces the default timers by longer ones. With these, the gateway
-// does not take a program for dead that only waits for a processor. A timer that a test has written stays.
+// hasPatientTimers reports whether STTCP_TIMERS=patient asks for longer default timeouts, so that the gateway does not
+// declare a program dead that is only waiting for CPU time. Timeouts that a test sets explicitly stay.
 func hasPatientTimers() bool { return os.Getenv("STTCP_TIMERS") == "patient" }
 
 // timing returns the value of cluster.timing.

@@ -12,8 +12,8 @@ import (
 	"sttcp/proxy/wait"
 )
 
-// Fault is something that happens to a host of a scene: a failure, or an operator's action. All suites describe their
-// faults with this type. Each suite chooses the victims, and judges what its clients have seen.
+// Fault is a failure or an operator's action that a test can inflict on a host. The test chooses the victim, and checks what
+// its clients have seen.
 type Fault struct {
 	Name string
 	// Begin causes the fault, which lasts until repair is called. The context must last as long.
@@ -50,9 +50,10 @@ var (
 	PoweredOff = Fault{"powered off", powerOff}
 )
 
-// Faults of a host that has a node.
+// Faults of a host that runs a gateway or a witness.
 var (
-	// DaemonKilled leaves the data plane and the daemon's children. The repair starts the daemon, as systemd would.
+	// DaemonKilled kills only the daemon, while the data plane and the child processes keep running. The repair restarts the
+	// daemon, as systemd would.
 	DaemonKilled = Fault{"daemon killed", killDaemon}
 	// ShutDown asks the daemon to end, as `systemctl stop` does.
 	ShutDown = Fault{"shut down", shutDown}
@@ -62,7 +63,7 @@ var (
 	Switchover = command("switchover", "switchover", "front4")
 )
 
-// HostFault returns a fault that needs nothing but its victim.
+// HostFault makes a Fault from a function that needs only the victim host.
 func HostFault(name string, begin func(*lab.Host) (Repair, error)) Fault {
 	return Fault{name, func(_ context.Context, _ *Scene, victim *lab.Host) (Repair, error) { return begin(victim) }}
 }
@@ -100,7 +101,7 @@ func shutDown(ctx context.Context, s *Scene, victim *lab.Host) (Repair, error) {
 	return func() error { return errors.Join(node.Wait(ctx), node.Restart()) }, node.Signal(unix.SIGTERM)
 }
 
-// command returns the fault that an operator runs `sttcp ARGS...` on the victim.
+// command returns a Fault that runs `sttcp ARGS...` on the victim.
 func command(name string, args ...string) Fault {
 	return Fault{name, func(ctx context.Context, s *Scene, victim *lab.Host) (Repair, error) {
 		_, err := s.Node(victim.Name).Command(ctx, args...)

@@ -34,7 +34,7 @@ anon_umask=022
 }
 
 func startVsftpd(ctx context.Context, h *lab.Host, root, extra string) (*lab.Process, error) {
-	// With the two keys for isolation, a session would move to a namespace of its own, and leave the host.
+	// The two isolate settings must be off, or each session would move out of the lab host's namespace.
 	const config = `listen=YES
 background=NO
 anonymous_enable=YES

@@ -20,7 +20,7 @@ func StartPool(ctx context.Context, h *lab.Host, port int) (*lab.Process, error)
 	return start(ctx, h, port, fmt.Sprint("pool", port), cmd)
 }
 
-// Troubled returns the fault that each webapp.Pool of the victim has a trouble.
+// Troubled returns a Fault that degrades every webapp.Pool on the victim, for example by making it respond with status 503.
 func Troubled(trouble webapp.Trouble) Fault {
 	return HostFault(string(trouble), func(victim *lab.Host) (Repair, error) {
 		file := troubleFile(victim)

@@ -14,17 +14,17 @@ type Scene struct {
 	Lab       *lab.Lab
 	Gateways  []*Gateway // in the order of their start
 	Witnesses []*Gateway
-	// Gateway is the one that gets the operator's commands: the first one, and after WaitActive the active one.
+	// Gateway receives the test's commands. It is the first gateway, and after WaitActive the active gateway.
 	Gateway *Gateway
-	// StartPrograms starts the programs of a host that is no node. The repair of a Fault that has ended them calls it.
+	// StartPrograms starts the programs of a server host. The repair of a Fault calls it to restart them.
 	StartPrograms func(context.Context, *lab.Host) error
 
 	isSpread bool // the nodes were launched with Config.Spread
 	rehashes int  // calls of Rehash
 }
 
-// Launch starts nodes on hosts, and does not wait for them. The default hosts are the configuration's voters, or g1 if it has
-// none. A new node replaces a former one of its host, which must have ended.
+// Launch starts gateways or witnesses on hosts, and does not wait until they are ready. Without hosts, it uses c.Voters, or
+// g1. If a host has run a node before, that node must have ended, and is replaced.
 func (s *Scene) Launch(c Config, hosts ...string) error {
 	s.isSpread = c.Spread != nil
 	if hosts == nil {

@@ -1,6 +1,7 @@
-// Package rig runs servers and gateways as programs in the hosts of a lab, and has a client for
-// them. StartTestServer and StartWebApp execute the calling program again as a server (packages testsrv
-// and webapp). So this program must call ServeIfAsked first.
+// Package rig runs real servers, gateways and clients in the hosts of a lab, and injects faults.
+//
+// StartTestServer and StartWebApp run the calling binary again as a server (packages testsrv and webapp). So its main or
+// TestMain must call ServeIfAsked first.
 package rig
 
 import (

@@ -109,8 +109,8 @@ func (s *Scene) RouteShared(gateways ...*Gateway) error {
 	return s.Lab.Host("router").IP("route replace %v%s\nroute replace %v%s", Shared4, hops4, Shared6, hops6)
 }
 
-// Rehash gives the router another hash for its choice among next hops. Before the first call it ignores ports, so all flows
-// of a client take the same one.
+// Rehash changes the router's ECMP hash, which moves flows to other gateways. Before the first call, the hash ignores ports,
+// so all flows of a client reach the same gateway.
 func (s *Scene) Rehash() error {
 	// See fib_multipath_hash_fields in Linux's ip-sysctl.rst. The three lowest bits select the addresses and the protocol.
 	const bothPorts, variants = 0x30, 8
@@ -128,8 +128,8 @@ func (s *Scene) Others(but *Gateway) []*Gateway {
 	return slices.DeleteFunc(slices.Clone(s.Gateways), func(g *Gateway) bool { return g == but })
 }
 
-// WaitShards waits until these gateways have all shards in even parts, and are in sync. The one with the first shard becomes
-// s.Gateway.
+// WaitShards waits until the shards are divided evenly among these gateways, and all are in sync. It sets s.Gateway to the
+// gateway that serves the first shard.
 func (s *Scene) WaitShards(ctx context.Context, gateways ...*Gateway) error {
 	return lab.Until(ctx, "even parts of the shards", func() error {
 		for _, g := range gateways {

@@ -67,7 +67,7 @@ func (c *Conn) stream() stream {
 	return c.TCPConn
 }
 
-// These methods hide those of the socket, which would pass TLS by.
+// These methods override those of the embedded socket, which would bypass TLS.
 
 func (c *Conn) Read(p []byte) (int, error)          { return c.stream().Read(p) }
 func (c *Conn) Write(p []byte) (int, error)         { return c.stream().Write(p) }

@@ -25,12 +25,13 @@ func (w *World) Dial(to netip.Addr, port int) *rig.Conn {
 	return c
 }
 
-// Dialog is the client of a protocol, with its server. The client checks every response. The responses depend on all that
-// the session contains, so the client notices a server that has joined without it.
+// Dialog is a test client for one protocol, together with its server. The client checks every response. The responses depend
+// on the session's whole state, such as the login, so the client notices if the gateway adds a server without restoring that
+// state.
 type Dialog interface {
 	// Serve starts the server's program on a host.
 	Serve(context.Context, *lab.Host) (*lab.Process, error)
-	// Login begins the session, and logout ends it.
+	// Login begins the session, and Logout ends it.
 	Login(c *rig.Conn) error
 	Logout(c *rig.Conn) error
 	// Ask sends request number n, which counts from 1, and checks the response.
@@ -57,7 +58,8 @@ func (w *World) Converse(c *rig.Conn, d Dialog, pause time.Duration) *rig.Client
 	return talk
 }
 
-// GoesOn waits until the client has the response to a request that it has not sent yet.
+// GoesOn waits until the client has completed a request that began after this call, which shows that the connection still
+// works.
 func (w *World) GoesOn(talk *rig.Client) {
 	w.Helper()
 	w.Must(talk.Reach(w.Ctx, talk.Value()+2))
@@ -136,7 +138,7 @@ func pacedDownload(c *rig.Conn, p *rig.Progress) error {
 	return ReadChecked(c.Reader, p, want)
 }
 
-// Downloads receives such streams until the client may end.
+// Downloads receives and checks one paced stream after another, until the client is told to end.
 func Downloads(c *rig.Conn, p *rig.Progress) error {
 	for ending := p.Ending(0); !ending.Over(); {
 		if err := pacedDownload(c, p); err != nil {
@@ -216,7 +218,8 @@ func (w *World) TalkDuring(conns []*EchoConn, event func()) time.Duration {
 	return w.During(event, clients...)
 }
 
-// During calls event when all clients are at work, and then lets them end: see End.
+// During waits until every client has made progress, calls event, and then ends the clients. It returns their longest pause,
+// see End.
 func (w *World) During(event func(), clients ...*rig.Client) (longest time.Duration) {
 	w.Helper()
 	for _, c := range clients {

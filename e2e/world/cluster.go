@@ -20,7 +20,7 @@ func (w *World) Roles() (active, standby *rig.Gateway) {
 	return w.Gateway, w.Standby()
 }
 
-// LongLease is a cluster.timing that lets a planned handover outlast a stalled machine.
+// LongLease is a cluster.timing whose lease does not expire during a planned handover, even if the test machine stalls.
 const LongLease = "{heartbeat: 200ms, lease: 20s}"
 
 // FindActive sets w.Gateway when both gateways are in sync and reach all servers.

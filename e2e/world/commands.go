@@ -84,7 +84,7 @@ func (w *World) WaitEvent(kind nodeevents.Kind, attrs ...string) {
 	})
 }
 
-// Command runs a command of the gateway's program, which must succeed or fail. It returns the output.
+// Command runs `sttcp COMMAND`, and returns its output. The test fails if the command's success does not match succeeds.
 func (w *World) Command(command string, succeeds bool) string {
 	w.Helper()
 	out, err := w.Gateway.Command(w.Ctx, strings.Fields(command)...)

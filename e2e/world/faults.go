@@ -19,7 +19,8 @@ func (w *World) Cause(fault rig.Fault, victim *lab.Host) (repair func()) {
 	}
 }
 
-// PrimaryAway is how long a primary is cut off or paused if clients may need it back. It exceeds lag.limit.
+// PrimaryAway is the length of an outage in tests whose clients may have to wait for the primary's return. It exceeds
+// lag.limit.
 const PrimaryAway = 3 * time.Second
 
 // PrimaryFaults are the three ways in which a primary is lost.

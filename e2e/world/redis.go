@@ -15,7 +15,8 @@ import (
 const (
 	// LoginPassword is the password of LockedRedis.
 	LoginPassword = "correct-horse-battery"
-	// LoginKeys describe a stateless Redis whose servers a stalled machine does not make fail.
+	// LoginKeys configures a stateless Redis service with long timeouts, so that a stalled test machine does not look like a
+	// failed server.
 	LoginKeys = "protocol: redis\nhealth: {interval: 100ms, timeout: 20s}\nlag: {limit: 20s}"
 )
 
@@ -35,7 +36,8 @@ func AskRedis(c *rig.Conn, want string, words ...string) error {
 	return nil
 }
 
-// LogIn opens a connection that only a server with its journal can continue, see askName.
+// LogIn opens a Redis connection, authenticates, and sets a client name. A server that joins later can continue the
+// connection only if the gateway replays these commands.
 func (w *World) LogIn() *rig.Conn {
 	w.Helper()
 	c := w.DialRedis()
@@ -51,7 +53,7 @@ func (w *World) RestartPrimary(c *rig.Conn, ask func() error) {
 	w.Must(ask())
 	before := w.AwaitStatusOf(c, "a backup", func(s status.Connection) bool { return HasWorkingBackup(s) && s.CannotJoin == "" })
 	w.Must(w.Servers[before.Primary].Kill())
-	w.Must(ask()) // otherwise a quick restart could pass for a close on purpose, and an idle connection would keep the leg
+	w.Must(ask()) // without a request, the gateway could take a quick restart for an intended close
 	w.ServeOn(before.Primary, LockedRedis)
 	w.AwaitStatusOf(c, "a join", func(s status.Connection) bool { return s.Joins > before.Joins })
 	w.Must(ask())

@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// Setting contains one value of each dimension.
+// Setting is one combination of a scenario's parameters, as a list of words such as "ipv6".
 type Setting []string
 
 // Has reports whether a setting has a value.

@@ -47,7 +47,8 @@ func (w *World) WaitNoConnections() {
 	}))
 }
 
-// HasWorkingBackup reports whether a connection is protected, or lacks only the bytes that a takeover has skipped.
+// HasWorkingBackup reports whether a connection would survive the loss of its primary. It tolerates bytes that went
+// uncompared during a gateway takeover.
 func HasWorkingBackup(c status.Connection) bool {
 	return c.Protected || HasSkippedBytes(c)
 }
@@ -102,7 +103,7 @@ func (w *World) WaitUnhealthy(host string) {
 	})
 }
 
-// WaitJoined waits until the only connection of a talk has legs at exactly these servers, and would survive the loss of one.
+// WaitJoined waits until the client's connection uses exactly these servers, and would survive the loss of a server.
 func (w *World) WaitJoined(talk *rig.Client, servers ...string) {
 	w.Helper()
 	ctx, cancel := context.WithCancel(w.Ctx)

@@ -23,7 +23,8 @@ const (
 type WebDialog struct {
 	Address netip.Addr // that the servers must see
 	Server  string     // that has given the last response
-	// IsNameless leaves the server's name out of the responses. Masks for each response cannot keep up with a busy client.
+	// IsNameless omits the server's name from the responses, so that they need no mask. The daemon cannot mask every response
+	// of a busy client.
 	IsNameless bool
 	Directives string // further ones for nginx
 }
@@ -59,7 +60,7 @@ func (d *WebDialog) Logout(*rig.Conn) error { return nil }
 // Ask implements Dialog.
 func (d *WebDialog) Ask(c *rig.Conn, n int) error { return d.AskWith(c, n) }
 
-// AskWith is ask with further headers.
+// AskWith is Ask with additional request headers.
 func (d *WebDialog) AskWith(c *rig.Conn, n int, headers ...string) error {
 	r, err := c.Get(fmt.Sprintf("/n?i=%d", n), headers...)
 	if err != nil {

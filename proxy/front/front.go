@@ -1,20 +1,20 @@
-// Package front contains what the worker and its protocols know of each other.
+// Package front defines the interfaces between the worker, which terminates TLS and SSH, and its protocol handlers.
 //
-// Two servers never produce the same ciphertext. So a service with `tls` or `ssh` needs termination: the worker, a process
-// without privileges, stands in front of the data plane and decrypts, and the servers' responses are compared in the clear.
-// A service with `accept_proxy` needs it too, because the real client must be known before the data plane chooses a server.
+// Two servers never produce the same ciphertext, so their responses can be compared only as plaintext. For a service with
+// `tls` or `ssh`, the worker, a child process without privileges, therefore accepts the clients and decrypts. It also accepts
+// the clients of a service with `accept_proxy`, because the PROXY header must be read before the data plane chooses a server.
 // The packages in this folder are:
 //
 //	supervisor  starts and watches the workers; it runs in the daemon
 //	control     the messages between the supervisor and a worker
 //	keys        reads and checks certificates and keys
-//	worker      accepts clients, bounds them, and passes each one to a Handler
-//	ticket      the worker's way into the data plane
-//	loads       the data plane's counts of legs, for the choice of servers
+//	worker      accepts clients, enforces limits, and passes each client to a Handler
+//	ticket      lets the worker connect through the data plane on behalf of a client
+//	loads       each server's number of connections, for load balancing
 //	tlsfront    the Handlers for TLS and for plain TCP
 //	sshfront    the Handler for SSH
 //
-// docs/design/termination.md describes how they work together, and explains tickets, the door, callers and stand-ins.
+// docs/design/termination.md describes how they work together.
 package front
 
 import (

@@ -32,7 +32,7 @@ func NeedRoot(t testing.TB) {
 // Full reports whether STTCP_FULL=1 requests the long form of the tests.
 func Full() bool { return os.Getenv("STTCP_FULL") == "1" }
 
-// Duration returns how long a test runs that could go on for ever: as STTCP_DURATION says, or else the usual time.
+// Duration returns how long an open-ended test should run: STTCP_DURATION if that is set, and otherwise usual.
 func Duration(t testing.TB, usual time.Duration) time.Duration {
 	t.Helper()
 	text := os.Getenv("STTCP_DURATION")
@@ -133,7 +133,8 @@ func Rand(t testing.TB) *rand.Rand {
 	return rand.New(rand.NewPCG(Seed(t), 0))
 }
 
-// Seeds returns a seed for each schedule of a simulation. The seeds count up from Seed, so STTCP_SEED=N begins with schedule N.
+// Seeds returns count consecutive seeds for the runs of a simulation. They begin at Seed, so STTCP_SEED=N repeats run N
+// first.
 func Seeds(t testing.TB, count int) []uint64 {
 	t.Helper()
 	first, seeds := Seed(t), make([]uint64, count)

@@ -28,14 +28,14 @@ func WaitFor(t testing.TB, holds func() bool) {
 	}))
 }
 
-// T is a test that waits for real programs. A test's environment embeds it.
+// T is a testing.T with a deadline, and with helpers that wait for real programs. Test environments embed it.
 type T struct {
 	*testing.T
 	// Ctx ends when the test has waited for too long. Unlike Context, it is still alive in the test's own clean-up.
 	Ctx context.Context
 }
 
-// Limit returns a test whose waits all end after a time. The limit only ends a test that hangs.
+// Limit returns a T whose Ctx ends after limit. The limit only guards against hangs, and is no assertion about speed.
 func Limit(t *testing.T, limit time.Duration) T {
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	t.Cleanup(cancel)

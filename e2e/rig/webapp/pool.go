@@ -21,7 +21,7 @@ const Workers = 4
 // Trouble is a condition in which a Pool is alive, but does not serve well.
 type Trouble string
 
-// The troubles of a Pool. They also meet health checks.
+// The troubles of a Pool. They affect health checks too.
 const (
 	Busy        Trouble = "busy"        // no worker finishes its request, as if a database held a lock
 	Unavailable Trouble = "unavailable" // each request gets the status 503

@@ -39,7 +39,8 @@ import (
 const (
 	// Secret is part of each cookie that the application sets.
 	Secret = "c00kie5ecret"
-	// workTime is how long the application works on an order or a page. So most clients have a request under way.
+	// workTime is how long the application takes for an order or a page, so that a fault finds most clients with a request in
+	// flight.
 	workTime = 60 * time.Millisecond
 	partSize = 32 << 10 // bytes that the application sends at once
 )
@@ -50,7 +51,7 @@ func File(size int64) content.Content { return content.Content{Seed: 6, Size: si
 // Page returns the content of a page. The header X-Seed of its response has the seed.
 func Page(seed uint64) content.Content { return content.Content{Seed: seed, Size: 2 * partSize} }
 
-// Release ends all waits of the servers that share a directory.
+// Release lets all responses continue that wait because of stall or lag, on the servers that share dir.
 func Release(dir string) error { return os.WriteFile(filepath.Join(dir, "released"), nil, 0o644) }
 
 // Server is one server of the application.
@@ -83,8 +84,8 @@ func number(text string) int64 {
 	return n
 }
 
-// queryOrders returns a handler that responds with the value of a query. It works after the query, so a fault often meets a
-// write that is executed but not confirmed.
+// queryOrders returns a handler that responds with the result of a query. It delays the response after the query, so that a
+// fault often hits a write that is executed but not yet confirmed.
 func (s Server) queryOrders(sql string) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		value, err := s.Query(fmt.Sprintf(sql, number(r.PathValue("id"))))

@@ -1,7 +1,8 @@
-// Package tlsfront ends the TLS of a service's clients, and passes the plaintext to the data plane. There it is an ordinary
-// connection, with the proof, the gate and joins.
+// Package tlsfront terminates the TLS of a service's clients, and passes the plaintext to the data plane, which compares
+// responses and fails over as for any other connection.
 //
-// If the servers speak TLS too, the data plane's legs lead to stand-ins. A stand-in encrypts one leg for its server:
+// If the servers use TLS too, the data plane's connection to each server (a leg) leads back to the worker. There a stand-in
+// encrypts the leg for the real server:
 //
 //	client ==TLS== Serve --- plane -+- ServeStandIn ==TLS== server 1
 //	                                +- ServeStandIn ==TLS== server 2

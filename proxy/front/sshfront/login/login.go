@@ -1,8 +1,9 @@
 // Package login lets the servers decide whether an SSH client may log in.
 //
-// Each attempt of the client goes to all its legs. The primary's reply counts, and a backup that disagrees is dropped.
-// Passwords and keyboard-interactive responses are passed on. A signature cannot be passed on, so the gateway asks the
-// servers about the client's key, checks the signature itself, and logs in with a certificate that names this key.
+// The gateway opens an SSH connection (a leg) to each of the client's servers, and sends every login attempt to all legs. The
+// client gets the primary's reply, and a backup that disagrees is dropped. Passwords and keyboard-interactive responses are
+// forwarded. A signature is valid only for the client's own connection. So the gateway asks the servers whether they accept
+// the client's key, verifies the signature itself, and logs in with a certificate that names this key.
 package login
 
 import (

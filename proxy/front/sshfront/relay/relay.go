@@ -1,8 +1,8 @@
-// Package relay joins a client's SSH connection to those at one or two servers, after the login. It is the I/O around
-// package tee, which has the rules for each channel.
+// Package relay forwards a client's SSH channels to one or two servers, after the login. The SSH connection to each server is
+// called a leg. Package tee has the rules for each channel, and this package does the I/O.
 //
-// One mutex guards a connection and its channels, and nobody holds it during I/O. An idle connection has few goroutines: those
-// that send to a server exist only while there is something to send.
+// One mutex guards a connection and its channels, and is never held during I/O. An idle connection has few goroutines,
+// because the goroutines that send to a server exist only while there is something to send.
 package relay
 
 import (

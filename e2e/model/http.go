@@ -63,9 +63,9 @@ func (p *plane) checkRepeatIsNeeded() {
 	}
 }
 
-// hasFailedWithoutLength reports whether the only server has failed during a response that declares no length. If the
-// response is short, the server's FIN counts as its end (H5). Otherwise another server has only a few seconds to catch up
-// (H6).
+// hasFailedWithoutLength reports whether the only server has failed during a response that declares no length. Either the
+// response was short, so that the server's FIN counted as its end (H5), or another server has not caught up within a few
+// seconds (H6).
 func (w *world) hasFailedWithoutLength() bool {
 	c, last := w.client, len(w.exchanges)
 	got := c.in.inOrder()

@@ -107,10 +107,11 @@ func Reset(conn *net.TCPConn) {
 
 // Service is what a Handler knows about its service. All methods may be called concurrently.
 type Service interface {
-	// Dial opens a connection for a caller to the data plane, which chooses the servers and compares their responses.
+	// Dial connects through the data plane on behalf of a client. The data plane chooses the servers, and compares their
+	// responses.
 	Dial(ctx context.Context, caller Caller) (*net.TCPConn, error)
-	// DialServer opens a connection for a caller to the server with an ID. The data plane gives it the service's source
-	// address and PROXY header.
+	// DialServer connects to one given server on behalf of a client. The data plane applies the service's source address and
+	// PROXY header.
 	DialServer(ctx context.Context, caller Caller, server uint16) (*net.TCPConn, error)
 	// AskForHello fetches the Hello of a client whose connection is in another worker, as happens after a reload.
 	AskForHello(ctx context.Context, caller Caller) (Hello, error)

@@ -56,8 +56,8 @@ type announcement struct {
 	failed bool // the last round failed; used by one goroutine at a time
 }
 
-// New opens sockets in the network namespace of the calling thread, because a takeover must not wait
-// for that. The interfaces of addrs may still be missing. It needs CAP_NET_RAW.
+// New returns an Announcer for the network namespace of the calling thread. It opens the sockets in advance, so that a
+// takeover need not wait for them. The interfaces of addrs may still be missing. It needs CAP_NET_RAW.
 func New(addrs []vip.Addr, log *slog.Logger) (*Announcer, error) {
 	a := &Announcer{log: log, pause: pause, current: map[location]*announcement{}, devices: map[string]device{}}
 	a.done = make(chan struct{})

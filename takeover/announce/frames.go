@@ -100,9 +100,9 @@ func claims(ip netip.Addr, own mac) [][]byte {
 	return [][]byte{ndp(multicast(allNodes), own, ip, allNodes, advertisement, flagOverride, ip, targetLinkLayer)}
 }
 
-// question returns a frame that asks which host has ip, and changes no host's entry for a real address. For IPv4 it is
-// a probe (RFC 5227, 2.1.1). For IPv6 the source is a made-up link-local address, because the reply to an
-// unspecified source would go to all nodes and attract their packets.
+// question returns a frame that asks which host has ip, without changing any host's neighbour entry for a real address. For
+// IPv4 it is an ARP probe (RFC 5227, 2.1.1). For IPv6 it has a made-up link-local source, because the reply to an unspecified
+// source is multicast, and would draw all nodes' traffic to the answering host.
 func question(ip netip.Addr, own mac) []byte {
 	if ip.Is4() {
 		return request(ip, netip.IPv4Unspecified(), own)

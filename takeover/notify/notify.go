@@ -1,8 +1,8 @@
 // Package notify runs an operator's command when this gateway's role for a virtual IP changes. The command can move the
 // address in a network without ARP, for example by a cloud's API.
 //
-// One command runs at a time for each virtual IP. A new role ends the command for the former one, because that could
-// take the address from the gateway that is active now. A command that fails is repeated.
+// One command runs at a time for each virtual IP. A change of the role kills a command that still runs, because it could take
+// the address away from the gateway that is active now. A failed command is retried.
 //
 // A file in node.run_dir identifies the last command that has succeeded, so that the next daemon does not repeat it.
 package notify

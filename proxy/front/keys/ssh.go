@@ -197,7 +197,7 @@ func keysAt(file *File, verify ssh.HostKeyCallback, host string, port uint16) (e
 	if !ok {
 		return nil
 	}
-	isAuthority := map[int]bool{} // by the line's number; the library takes such a key for a host key too
+	isAuthority := map[int]bool{} // by line number; knownhosts would take a CA's key for a host key
 	for i, line := range strings.Split(string(file.Data), "\n") {
 		isAuthority[i+1] = strings.HasPrefix(strings.TrimSpace(line), "@cert-authority")
 	}

@@ -37,7 +37,8 @@ func ForHealthChecks(service *configs.Service) (*tls.Config, error) {
 	return parsed.ForChecks(service.TLS.ALPN), nil
 }
 
-// forCheckTLS returns the configuration for health.tls. It verifies the server itself, because crypto/tls requires a name.
+// forCheckTLS returns the TLS configuration for health.tls. It replaces the certificate verification of crypto/tls, which
+// does not work without a server name.
 func forCheckTLS(keys *configs.CheckTLS) (*tls.Config, error) {
 	config := &tls.Config{ServerName: keys.Name, InsecureSkipVerify: true}
 	if keys.Verify == configs.VerifyNone {

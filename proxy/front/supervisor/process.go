@@ -57,7 +57,8 @@ func (p *process) resend() {
 	}
 }
 
-// follow adds a worker, and starts to watch it. An adopted one stays in its phase.
+// follow registers a worker, and opens its control stream. It tells a new worker to accept clients, and leaves the phase of
+// an adopted worker unchanged.
 func (s *Supervisor) follow(handle *os.Process, isAdopted bool) *process {
 	p := &process{Pid: handle.Pid, handle: handle, isAdopted: isAdopted, unsent: make(chan struct{}, 1)}
 	if !isAdopted {

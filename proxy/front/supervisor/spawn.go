@@ -74,8 +74,8 @@ func (s *Supervisor) spawn(inherited []*os.File) (*process, error) {
 	return p, err
 }
 
-// lowerPriority takes back the priority that a worker has inherited from a daemon with a negative nice value. Strangers decide how much
-// the worker computes, and a flood of handshakes must not delay health checks and leases. Call it before the worker changes its user.
+// lowerPriority resets the negative nice value that a worker may have inherited from the daemon. Otherwise a flood of
+// handshakes could delay health checks and lease renewals. Call it before the worker changes its user.
 func lowerPriority(pid int) error {
 	const normal = 20 // the system call returns 20 minus the nice value, see getpriority(2)
 	priority, err := syscall.Getpriority(syscall.PRIO_PROCESS, pid)
@@ -122,7 +122,7 @@ func (s *Supervisor) execute(inherited []*os.File) (*os.Process, *os.File, error
 	return cmd.Process, input, nil
 }
 
-// MayHaveWorkers reports whether a worker may run, also one of a former daemon if Start was not called.
+// MayHaveWorkers reports whether any worker may be running. It also finds the workers of former daemons, even before Start.
 func (s *Supervisor) MayHaveWorkers() bool {
 	files, _ := os.ReadDir(s.cfg.Dir) // it does not exist if there has never been a worker
 	return len(files) > 0
@@ -167,7 +167,8 @@ func (s *Supervisor) output(pid int) string {
 	return strings.TrimSpace(string(text[:min(len(text), 2<<10)]))
 }
 
-// bury ends a worker if it still runs, and removes its files. It returns the cause with what is known about the end.
+// bury kills a worker if it still runs, and removes its files. It returns an error with the cause or the exit status, and the
+// worker's stderr.
 func (s *Supervisor) bury(p *process, cause error) error {
 	if err := p.handle.Kill(); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return fmt.Errorf("process %d: %w; it cannot be killed (that needs CAP_KILL): %w", p.Pid, cause, err)

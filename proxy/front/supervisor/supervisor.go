@@ -109,7 +109,7 @@ func (s *Supervisor) Start(inherited []*os.File) {
 
 func (s *Supervisor) needsWorker() bool { return len(s.cfg.Setup.Services) > 0 }
 
-// keepWorker starts one worker after the other until s.ctx ends.
+// keepWorker runs a worker, and restarts it with exponential backoff, until s.ctx ends.
 func (s *Supervisor) keepWorker(inherited []*os.File) {
 	for pause := firstPause; ; pause = min(2*pause, longestPause) {
 		began := time.Now()
@@ -189,7 +189,8 @@ func (s *Supervisor) await(ctx context.Context, holds func() bool) bool {
 	}
 }
 
-// AwaitReady waits until new clients reach only this daemon's worker, or that has failed, or ctx ends.
+// AwaitReady waits until this daemon's worker accepts clients, and the former workers no longer do. It returns early if the
+// new worker fails, or ctx ends.
 func (s *Supervisor) AwaitReady(ctx context.Context) {
 	s.await(ctx, func() bool {
 		formerAccepts := slices.ContainsFunc(s.workers, func(p *process) bool { return p.isAdopted && p.phase < control.Phase_DRAINING })
@@ -242,7 +243,8 @@ func AbortFormer(cfg Config) (pids []int, err error) {
 	return pids, err
 }
 
-// detachTime limits how long Detach waits for events that are on their way. Clients of the data plane wait meanwhile.
+// detachTime limits how long Detach waits for the workers' last events. It is short, because clients that need the daemon
+// wait meanwhile.
 const detachTime = 100 * time.Millisecond
 
 // Detach leaves the workers to the next daemon.

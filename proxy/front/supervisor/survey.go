@@ -34,7 +34,8 @@ type Connection struct {
 	ServiceKey string // the configuration may no longer have it
 }
 
-// slot returns the part of a connection's ID that names its worker. No slot of the data plane's table has such a number.
+// slot returns the Slot in the IDs of this worker's connections. It lies beyond the data plane's table, so the IDs cannot
+// collide.
 func (p *process) slot() uint32 { return datapath.MaxConnections + uint32(p.Pid) }
 
 func (p *process) connection(c *control.Connection) Connection {

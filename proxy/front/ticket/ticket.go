@@ -62,12 +62,12 @@ const (
 	sourceNet = 0x7f800000 // the first of them, 127.128.0.0
 	broadcast = 0x7fffffff // the last of them, which no socket can have
 
-	// The worker's source ports lie above those that Linux chooses by default. A bound port is closed to the connections of
-	// all other programs, so all sockets of a worker share one.
+	// The worker's source ports lie above Linux's default ephemeral range. A bound port is unavailable to other programs'
+	// connections, so all sockets of a worker share one port, and differ in their source addresses.
 	firstPort = 61004
 	ports     = 1<<16 - firstPort
 
-	patience = 16 // attempts after which a ticket replaces one that nobody has used, as after a worker's crash
+	patience = 16 // attempts before issue overwrites an unused ticket, such as a crashed worker's
 	attempts = 64
 )
 

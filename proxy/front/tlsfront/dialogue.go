@@ -98,8 +98,9 @@ func (d *dialogue) passRequest(c *chunk) bool {
 	return !d.isClosed && len(c.data) > 0
 }
 
-// passResponse reports whether the result of a read may go to the client. c is nil after an error. It closes the connection before
-// the client can have the end of its response, so that a busy client cannot keep it open.
+// passResponse tracks a chunk from the servers, and reports whether it may go to the client. c is nil after a read error. A
+// pending dismissal takes effect before the client gets the end of the response, so that a busy client cannot keep the
+// connection open with its next request.
 func (d *dialogue) passResponse(c *chunk) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -57,8 +57,8 @@ func (e *endings) dropServer(server *encrypted) {
 	delete(e.servers, server)
 }
 
-// forClient returns the ending of the server whose FIN the data plane has passed on. That is the one whose stream is nearest
-// in length to the client's. Masked text can make the lengths differ.
+// forClient returns how to end the client's stream: in the same way as the server whose FIN the data plane has forwarded. It
+// picks the server whose stream is closest in length to the client's stream, because masked text can make the lengths differ.
 func (e *endings) forClient(length int64) ending {
 	e.mu.Lock()
 	defer e.mu.Unlock()

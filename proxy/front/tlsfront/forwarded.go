@@ -8,7 +8,8 @@ import (
 	"sttcp/proxy/protocol"
 )
 
-// This file contains what a dialogue does for its protocol.Forwarder.
+// This file runs a client's HTTP requests through a protocol.Forwarder, which adds headers with the client's address, and
+// handles the requests that the Forwarder refuses.
 
 const badRequest = "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nContent-Length: 12\r\nConnection: close\r\n\r\nBad Request\n"
 
@@ -26,7 +27,8 @@ func (h *Handler) forwarderFor(client netip.Addr) *protocol.Forwarder {
 	return protocol.NewForwarder(client)
 }
 
-// readRequests frames a client's chunk, and leaves in it the bytes for the servers. The caller holds d.mu.
+// readRequests parses the HTTP requests in a chunk. With a forwarder, it replaces the chunk's data by the rewritten requests.
+// The caller holds d.mu.
 func (d *dialogue) readRequests(c *chunk) {
 	if d.forwarder == nil {
 		d.requests.Write(c.data)

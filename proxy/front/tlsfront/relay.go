@@ -33,8 +33,8 @@ type failure struct {
 	err error
 }
 
-// relay copies between two streams, and passes on the end of each direction by itself. If one stream fails, the other
-// gets all that was read from it, and then a RST.
+// relay copies between two streams, and supports half-close. If one stream fails, the other stream gets the data that were
+// already read, and then a RST.
 type relay struct {
 	sides    [2]stream
 	finished atomic.Int32 // directions that have ended in order
@@ -54,7 +54,7 @@ func runRelay(ctx context.Context, a, b stream) *failure {
 	back.Go(func() { r.forward(b, a) })
 	r.forward(a, b)
 	back.Wait()
-	r.end(&failure{a, errBroken}) // for the case that both have broken, so that each direction has relied on the other
+	r.end(&failure{a, errBroken}) // if both sockets broke, each direction has left this call to the other
 	return r.failure
 }
 

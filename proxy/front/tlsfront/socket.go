@@ -217,8 +217,8 @@ func (s *socket) info() (info *unix.TCPInfo) {
 	return info
 }
 
-// resetOnClose makes the kernel send a RST when the socket is closed, also by a crash of the worker. A FIN would make a
-// part of a stream look like the whole.
+// resetOnClose makes the kernel send a RST when the socket is closed, even by a crash of the worker. A FIN would make a
+// truncated stream look complete.
 func resetOnClose(tcp *net.TCPConn) { _ = tcp.SetLinger(0) }
 
 // closeInOrder closes a connection, and lets the kernel deliver the rest.

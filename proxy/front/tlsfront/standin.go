@@ -66,7 +66,8 @@ func (h *Handler) connect(ctx context.Context, leg *net.TCPConn, server uint16) 
 	return outer, c.endings, nil
 }
 
-// errNoHTTP2 is an error because a server assumes HTTP/1 unless it has agreed (RFC 9113, 3.2). Other protocols need no agreement.
+// errNoHTTP2 means that a server has not accepted h2 by ALPN, and so expects HTTP/1 (RFC 9113, 3.2). Other protocols work
+// without the server's confirmation.
 var errNoHTTP2 = errors.New("the client speaks HTTP/2, but the server does not; remove h2 from tls.alpn")
 
 // callOf finds the client that a leg's PROXY header names. If another worker serves that client, callOf fetches its hello,

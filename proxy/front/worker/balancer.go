@@ -37,7 +37,8 @@ func (c *client) meetBalancer() error {
 	return nil
 }
 
-// announced returns the caller of a balancer's connection whose header has these addresses, which may be zero.
+// announced returns the real client behind a balancer's connection. from and to are the addresses in the PROXY header, and
+// may be zero.
 func announced(balancer front.Caller, from, to netip.AddrPort) front.Caller {
 	if !from.IsValid() || from == balancer.From { // version 1 has no LOCAL, so a health check names its own connection
 		balancer.IsCheck = true
@@ -53,7 +54,8 @@ func announced(balancer front.Caller, from, to netip.AddrPort) front.Caller {
 	return caller
 }
 
-// setCaller replaces the caller. A pending client moves to its new origin.
+// setCaller replaces the client's addresses. A pending client then counts towards the limits of its real address, and not the
+// balancer's.
 func (c *client) setCaller(caller front.Caller) {
 	w := c.worker
 	w.mu.Lock()

@@ -109,7 +109,8 @@ const (
 	quietAtStop     = 10 * time.Second
 )
 
-// dismissIfDue dismisses a client if a planned handover or a stop is near. The caller holds mu.
+// dismissIfDue asks the Handler to close the connection between requests, if a planned handover or a stop is near. The caller
+// holds mu.
 func (w *worker) dismissIfDue(c *client) {
 	switch {
 	case c.dismiss == nil:
@@ -120,7 +121,7 @@ func (w *worker) dismissIfDue(c *client) {
 	}
 }
 
-// advance is the only writer of a client's stage. It ends the former stage's limit. The caller holds mu.
+// advance is the only writer of a client's stage. It stops the former stage's timeout. The caller holds mu.
 func (w *worker) advance(c *client, next stage) {
 	if c.stage == inHandshake {
 		w.processors.leave(c)

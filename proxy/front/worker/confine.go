@@ -18,8 +18,8 @@ import (
 // maxOutput limits the file that is the worker's standard error, in bytes.
 const maxOutput = 64 << 10
 
-// confine takes from all threads of the process what a worker does not need: its user, groups and capabilities, core dumps,
-// and all system calls but those of systemCalls. With nil, the process keeps its user.
+// confine sandboxes all threads of the process. It switches to user unless that is nil, drops all capabilities, disables core
+// dumps, and allows only systemCalls.
 func confine(user *control.User) error {
 	if err := closeStrayFiles(); err != nil {
 		return fmt.Errorf("close the worker's inherited files: %w", err)
@@ -46,8 +46,8 @@ func confine(user *control.User) error {
 	return nil
 }
 
-// closeStrayFiles closes what the daemon has inherited and passed on unawares. Go opens all its own files with
-// FD_CLOEXEC.
+// closeStrayFiles closes file descriptors that have leaked from the daemon's own parent. It recognises them by the missing
+// FD_CLOEXEC, which Go sets on all its files.
 func closeStrayFiles() error {
 	open, err := os.ReadDir("/proc/self/fd")
 	for _, f := range open {

@@ -35,7 +35,8 @@ func (w *worker) boundMemory() {
 	}
 }
 
-// lacksMemory reports whether the process exceeds a limit in bytes, and a collection does not free a quarter of that.
+// lacksMemory reports whether the process uses more than limit bytes, and still more than three quarters of limit after a
+// garbage collection.
 func lacksMemory(limit int) bool {
 	if usedMemory() <= limit {
 		return false

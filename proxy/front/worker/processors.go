@@ -7,12 +7,13 @@ import (
 	"time"
 )
 
-// processors bounds the handshakes that compute at the same time. Go's scheduler is fair to goroutines, so without a bound an open
-// connection, and the heartbeat, would wait behind each handshake of a flood. worker.mu guards it.
+// processors is a semaphore that limits how many handshakes compute at once. Go's scheduler treats all goroutines alike, so
+// without a limit, open connections and the heartbeat would queue behind a flood of handshakes. worker.mu guards it.
 //
-// Two rules choose the next handshake alternately. By the first, the origins take turns, so none can starve another. The second prefers
-// the origin with the fewest pending clients, so a single client gets in although a flood comes from very many addresses. Within each
-// rule the latest client goes first, because the earliest ones are about to be displaced.
+// Two rules alternate in choosing the next handshake. The first is round robin among origins (client addresses or networks),
+// so that no origin starves another. The second prefers the origin with the fewest pending clients, so that a single client
+// gets through a flood from very many addresses. In a tie, the newest client wins, because the oldest clients are about to be
+// evicted.
 type processors struct {
 	count   int           // it never changes
 	crowded chan struct{} // signals that a handshake has had to wait

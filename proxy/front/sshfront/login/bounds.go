@@ -74,7 +74,7 @@ func (c *strangerConn) Read(b []byte) (int, error) {
 		return n, nil
 	}
 	if err := c.client.TakeProcessor(); err != nil {
-		return 0, err // with the bytes, the library would sign before it looks at the error
+		return 0, err // given the bytes, the SSH library would sign before it checks the error
 	}
 	return n, nil
 }
@@ -100,7 +100,8 @@ func (c *strangerConn) Write(b []byte) (n int, err error) {
 	return n, err
 }
 
-// limit returns a host key that signs only once before the login. sshd refuses a second key exchange too.
+// limit wraps a host key so that it signs only once before the login, and a client cannot waste CPU time with repeated key
+// exchanges. sshd refuses a second key exchange too.
 func (c *strangerConn) limit(key ssh.Signer) ssh.Signer {
 	if chooser, canChoose := key.(ssh.MultiAlgorithmSigner); canChoose {
 		return limitedKey{chooser, c}
@@ -137,8 +138,8 @@ func (k limitedKey) SignWithAlgorithm(random io.Reader, data []byte, algorithm s
 	return k.MultiAlgorithmSigner.SignWithAlgorithm(random, data, algorithm)
 }
 
-// guesses slows down origins that try wrong secrets. It delays attempts and refuses none, so a user who shares an
-// address with an attacker can still log in.
+// guesses rate-limits wrong passwords for each origin (a client's address or network). It only delays attempts and never
+// refuses them, so a user who shares an address with an attacker can still log in.
 type guesses struct {
 	now     func() time.Time
 	mu      sync.Mutex

@@ -18,8 +18,8 @@ import (
 // because its private key is discarded.
 const clockTolerance = time.Hour
 
-// vouch returns a certificate, with its private key, which states that a client has proved to own a key. It restricts
-// nothing, so the rights are those that the server has for this key.
+// vouch returns a new key with a certificate, signed by the gateway's loginKey, which states that the client owns the key
+// proven. The certificate restricts nothing, so the client gets the rights that the server grants to its own key.
 func vouch(loginKey ssh.Signer, proven ssh.PublicKey, client netip.AddrPort, now time.Time) (ssh.Signer, error) {
 	signer, err := newSignerLike(proven)
 	if err != nil {
@@ -61,8 +61,8 @@ func principals(key ssh.PublicKey) []string {
 	return names
 }
 
-// newSignerLike returns a new key, which is a security key if the client's is one. sshd applies verify-required only to
-// security keys, so any other key would evade it.
+// newSignerLike returns a new key, which imitates a FIDO security key if the client has used such a key. sshd enforces the
+// option verify-required only for security keys, so an ordinary key would bypass it.
 func newSignerLike(proven ssh.PublicKey) (ssh.Signer, error) {
 	if proven.Type() == ssh.KeyAlgoSKED25519 || proven.Type() == ssh.KeyAlgoSKECDSA256 {
 		// The library has demanded a touch. It does not report whether the user has also entered a PIN.

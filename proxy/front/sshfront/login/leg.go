@@ -100,7 +100,7 @@ type leg struct {
 	steps   chan step // has room for one
 	replies chan<- legReply
 
-	reply         reply // the last one; it belongs to the client's goroutine
+	reply         reply // the latest reply; only the client's goroutine uses it
 	wasTurnedAway atomic.Bool
 
 	// These belong to the leg's goroutine until it has sent the outcome admitted.
@@ -177,7 +177,7 @@ var errBusy = errors.New("the server takes no further login now")
 // refusals are what OpenSSH sends in place of its version at MaxStartups, before and since 9.8 (drop_connection in sshd.c).
 var refusals = []string{"Exceeded MaxStartups", "Not allowed at this time"}
 
-// greetedConn keeps the first bytes of a server.
+// greetedConn records a server's first bytes, from which isRefusal recognises a busy server.
 type greetedConn struct {
 	net.Conn
 	greeting [32]byte

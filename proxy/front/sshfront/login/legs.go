@@ -81,7 +81,8 @@ func (s *legs) start(ctx context.Context, server catalog.Server, user string) {
 	go l.run(s.acceptor, s.caller, user)
 }
 
-// exchange sends a step to all legs, and waits for their replies. A leg that is far behind the first reply is dropped.
+// exchange sends a login step to all servers, and waits for their replies. It drops a server that replies much later than the
+// fastest server.
 func (s *legs) exchange(ctx context.Context, next step) {
 	for _, l := range s.list {
 		l.reply = reply{outcome: pending}
@@ -89,7 +90,8 @@ func (s *legs) exchange(ctx context.Context, next step) {
 	}
 	s.await(ctx, replyTimeout, s.hasReply)
 	patience := s.acceptor.service.LagLimit()
-	// A quick success at the backup must not overrule a primary that delays its refusal.
+	// Servers delay the refusal of a wrong password. Wait longer, or a quick success at the backup would drop the primary as
+	// slow, and overrule its refusal.
 	if primary := s.reply().outcome; next.isSecret && (primary == pending || primary == refused) {
 		patience += refusalDelay
 	}

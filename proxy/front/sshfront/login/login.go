@@ -101,7 +101,8 @@ func (a *Acceptor) Accept(ctx context.Context, client front.Client) (relay.Peer,
 	}
 }
 
-// login is the login of one client. It belongs to the goroutine of Accept, except for legs during a pause.
+// login is the state of one client's login. Only the goroutine of Accept uses it, except that idlers may close the legs
+// between pause and resume.
 type login struct {
 	*Acceptor
 	ctx    context.Context // ends when the client has gone, and closes the legs then
@@ -203,7 +204,7 @@ func (l *login) tryInteractive(meta ssh.ConnMetadata, ask ssh.KeyboardInteractiv
 			responses, err := ask(p.name, p.instruction, p.questions, p.echoes)
 			mayAnswer := round > 0 || l.guesses.take(l.ctx, l.origin)
 			l.resume()
-			if !mayAnswer || len(l.legs.list) == 0 { // the client has gone, or the pause has cost its legs
+			if !mayAnswer || len(l.legs.list) == 0 { // the client has gone, or idlers has closed the legs
 				l.legs.dropAll()
 				return refused
 			}
@@ -227,7 +228,8 @@ func (l *login) askAboutKey(meta ssh.ConnMetadata, key ssh.PublicKey) (*ssh.Perm
 	if _, isCertificate := key.(*ssh.Certificate); isCertificate {
 		return nil, errRefused
 	}
-	// The servers get a new certificate each time, so they cannot see that a key is used twice in `publickey,publickey`.
+	// Refuse a key that this login has used already. The servers get a new certificate each time, so they could not notice
+	// that one key serves as both factors of `publickey,publickey`.
 	if slices.Contains(l.usedKeys, string(key.Marshal())) {
 		return nil, errRefused
 	}

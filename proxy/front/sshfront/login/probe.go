@@ -48,7 +48,8 @@ type Report struct {
 	Verdict Verdict
 	// MissingHostKeys has the types of the server's host keys and host certificates that the gateway lacks, such as ssh-rsa.
 	MissingHostKeys []string
-	// MayPenalise: the server is OpenSSH 9.8 or newer, and the lines of ExemptionLines are not seen to be in force.
+	// MayPenalise means that the server may block the gateway's address after failed logins. It runs OpenSSH 9.8 or newer,
+	// and Probe has not found the lines of ExemptionLines.
 	MayPenalise bool
 }
 
@@ -117,7 +118,7 @@ func (p *prober) checkLines(ctx context.Context, hasPublicKeys bool) (Verdict, e
 	if !hasPublicKeys {
 		return NoPublicKeys, nil
 	}
-	// If a server has both kinds of lines, the assumed ones may be the first.
+	// Test for the assumed path first. If the server has both versions of the lines, that version may take precedence.
 	isAssumed, err := p.hasMarker(ctx, assumedMarker(p.keys.LoginKey.PublicKey()))
 	if err != nil || isAssumed {
 		return PathAssumed, err
@@ -129,7 +130,8 @@ func (p *prober) checkLines(ctx context.Context, hasPublicKeys bool) (Verdict, e
 	return LinesMissing, nil
 }
 
-// hasMarker reports whether a server that offers public keys has the markerLines for a user.
+// hasMarker reports whether the server's configuration has the markerLines for marker. It works only if the server offers
+// public keys to other users.
 func (p *prober) hasMarker(ctx context.Context, marker string) (bool, error) {
 	isOffered, err := p.offersPublicKeys(ctx, marker)
 	return err == nil && !isOffered, err

@@ -112,14 +112,14 @@ Match all
 	return fmt.Sprintf(lines, addressList(sources), marker)
 }
 
-// exemptMarker is the marker of ExemptionLines.
+// exemptMarker is the user name by which Probe detects ExemptionLines, see markerLines.
 const exemptMarker = probeUser + "-exempt"
 
-// assumedMarker returns the marker of SSHDLines with AssumeSSHDConfig.
+// assumedMarker returns the user name by which Probe detects SSHDLines that were made with AssumeSSHDConfig.
 func assumedMarker(loginKey ssh.PublicKey) string {
 	sum := sha256.Sum256(loginKey.Marshal())
 	return fmt.Sprintf("%s-%x", probeUser, sum[:6])
 }
 
-// readMarker returns the marker of SSHDLines with ReadSSHDConfig.
+// readMarker returns the user name by which Probe detects SSHDLines that were made with ReadSSHDConfig.
 func readMarker(loginKey ssh.PublicKey) string { return assumedMarker(loginKey) + "-read" }

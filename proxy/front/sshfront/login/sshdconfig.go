@@ -159,7 +159,7 @@ type block struct {
 	criteria string // empty: all logins
 }
 
-// narrowed returns the block that a Match line begins in a file that b includes.
+// narrowed returns the scope of a Match line in a file that is included from b. The criteria of both must hold.
 func (b block) narrowed(criteria string) block {
 	if strings.EqualFold(criteria, "all") {
 		criteria = ""
@@ -174,7 +174,7 @@ type configReader struct {
 	settings []setting
 }
 
-// readFile reads a file whose Include stands in outer.
+// readFile collects the settings of a file. outer is the block that contains its Include line.
 func (r *configReader) readFile(name string, outer block) error {
 	current := outer
 	for i, line := range strings.Split(r.files.texts[name], "\n") {
@@ -202,7 +202,8 @@ func (r *configReader) readFile(name string, outer block) error {
 	return nil
 }
 
-// words splits a value at blanks. It removes the quotes around a word, and leaves all others for the forms to refuse.
+// words splits a value at blanks, and removes the quotes around a whole word. Any other quote stays, so that the later syntax
+// check refuses it.
 func words(value string) []string {
 	all := strings.FieldsFunc(value, func(c rune) bool { return c == ' ' || c == '\t' })
 	for i, word := range all {
@@ -232,8 +233,8 @@ func (r *configReader) include(s setting) error {
 	return nil
 }
 
-// keysFiles returns the files that sshd reads. The first one that matches a login counts, and the last one matches all.
-// It refuses a configuration that SSHDLines cannot serve for these sources.
+// keysFiles returns the AuthorizedKeysFile settings in order of precedence. The last entry matches every login. It fails if
+// SSHDLines cannot work with this configuration.
 func (c SSHDConfig) keysFiles(sources []netip.Addr) ([]keysFile, error) {
 	var matched, global []keysFile
 	for _, s := range c.settings {
@@ -320,7 +321,8 @@ func onlyPath(paths []string) (string, error) {
 	return absolute[0], nil
 }
 
-// checkCommand refuses an AuthorizedKeysCommand that would replace that of SSHDLines, or that they would replace.
+// checkCommand refuses an existing AuthorizedKeysCommand that conflicts with the command in SSHDLines, because sshd runs only
+// one such command.
 func (s setting) checkCommand(sources []netip.Addr) error {
 	if strings.EqualFold(s.value, "none") && !s.isMatch {
 		return nil

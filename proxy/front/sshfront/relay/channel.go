@@ -95,7 +95,7 @@ func (c *connection) addChannel(kind string, primary int, isForBoth bool) *chann
 	return ch
 }
 
-// update applies an event, and what follows from it.
+// update calls event under the connection's mutex, and then advances the channel's state machine.
 func (ch *channel) update(event func(now time.Time)) {
 	ch.conn.mu.Lock()
 	defer ch.conn.mu.Unlock()
@@ -287,7 +287,8 @@ func (ch *channel) serve(client ssh.Channel, requests <-chan *ssh.Request) {
 		}
 	})
 	if all := requests; all != nil {
-		// The library notices a closed socket only when it has passed on all requests. Until then, a write can wait for the window.
+		// After an abort, drain the client's requests. The SSH library notices a closed socket only after it has delivered
+		// all requests, and until then a write could block on the channel's window.
 		defer context.AfterFunc(ch.conn.aborted, func() { ssh.DiscardRequests(all) })()
 	}
 	var asked *ssh.Request // the client's request for ch.pending

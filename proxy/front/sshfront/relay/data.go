@@ -78,7 +78,7 @@ func (ch *channel) addData(data []byte) {
 	c.watchSoon(now)
 }
 
-// dataInput returns an input without a reply. send can ignore errors, because settle reports the end of a side.
+// dataInput wraps send in an input that expects no reply. send may ignore errors, because settle notices a failed server.
 func (ch *channel) dataInput(size int, send func(i int, to ssh.Channel)) *tee.Input {
 	return &tee.Input{Lane: tee.Data, Size: size, Send: func(i int) tee.Reply {
 		if to := ch.sides[i].channel; to != nil {
@@ -152,7 +152,8 @@ func (ch *channel) offer(i int, stream tee.Stream, piece tee.Piece) {
 	}
 }
 
-// awaitVerdict returns what the client gets of a piece, or nil.
+// awaitVerdict offers a piece of a server's output to the tee, and waits until the tee has used it. It returns the bytes to
+// send to the client, or nil.
 func (ch *channel) awaitVerdict(i int, stream tee.Stream, piece tee.Piece) []byte {
 	c := ch.conn
 	c.mu.Lock()

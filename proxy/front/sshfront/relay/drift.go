@@ -11,7 +11,7 @@ import (
 
 // This file handles drift: a channel has had different results on the two servers, so their data may differ.
 
-// report is how far the daemon has been told of a missed upload or of drift.
+// report records whether a missed upload or drift has been reported to the daemon, and at which stage of the channel.
 type report uint8
 
 const (

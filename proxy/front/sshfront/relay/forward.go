@@ -74,8 +74,8 @@ func withPort(r *ssh.Request, reply []byte) []byte {
 	return append([]byte(address), reply...)
 }
 
-// refuseRequest handles a server's global request: a keep-alive, or host keys that the gateway may not have. nil is the end of
-// the leg.
+// refuseRequest refuses a server's global request, such as a keep-alive, or an announcement of host keys that the gateway may
+// not have. A nil r means that the connection to the server has ended.
 func (c *connection) refuseRequest(i int, server *Peer, r *ssh.Request) {
 	if r != nil {
 		c.refuse(r)
@@ -166,8 +166,8 @@ func staysOnServer(n ssh.NewChannel) bool {
 	return false
 }
 
-// openForServer passes on a channel that a server opens, for `ssh -R`, an agent or X11. The backup's are refused, or the client
-// would do everything twice. nil is the end of the leg's channels.
+// openForServer forwards a channel that a server opens, for `ssh -R`, an agent or X11. It refuses the backup's channels,
+// because the client would do everything twice. A nil n means that the server will open no more channels.
 func (c *connection) openForServer(i int, server *Peer, n ssh.NewChannel) {
 	if n == nil {
 		server.Channels = nil

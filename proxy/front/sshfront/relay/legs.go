@@ -25,7 +25,7 @@ type leg struct {
 	listensAlone bool      // it has a forwarded port that the other leg lacks
 	probing      bool      // a probe has no reply yet
 	missed       int       // probes that the other leg has answered since then
-	interrupted  []program // the running programs that channels have left here
+	interrupted  []program // programs that still run here, although their channels have dropped this leg
 }
 
 // watch is the timer for probes.
@@ -67,8 +67,8 @@ func (l *leg) aversion() aversion {
 	return wanted
 }
 
-// isSilent reports whether running channels must leave the leg. Failed health checks alone do not show that: sshd's sessions outlive
-// its listener.
+// isSilent reports whether the server has stopped answering, so that open channels must drop it. Failed health checks alone
+// are not enough, because sshd's sessions keep working when its listener has died.
 func (l *leg) isSilent() bool {
 	return !l.up || l.missed >= probesPerLimit || l.state == conn.ServerDown && l.missed >= probesWhenDown
 }
@@ -101,7 +101,7 @@ func (c *connection) applyServerStates() <-chan struct{} {
 	return changed
 }
 
-// reconsider applies a change of the legs' aversions to all channels.
+// reconsider re-evaluates all channels after a server's state or responsiveness has changed.
 func (c *connection) reconsider() {
 	for ch := range c.channels {
 		ch.advance()
@@ -109,7 +109,8 @@ func (c *connection) reconsider() {
 	c.leaveUnwanted()
 }
 
-// leaveUnwanted prefers the better leg for new channels, and removes the other one when nothing depends on it.
+// leaveUnwanted closes the connection to the worse of two servers (see aversion), as soon as no channel or forwarded port
+// needs it.
 func (c *connection) leaveUnwanted() {
 	if !c.hasBackup() || c.hasEqualLegs() {
 		return
@@ -217,7 +218,8 @@ func (c *connection) awaitReply(l *leg) {
 		if c.legs[0].probing || c.legs[1].probing {
 			return
 		}
-		// Both answer. A terminal with different outputs can wait for days, so probes become rare while nothing happens.
+		// Both servers have answered. Probe less often the longer the connection is idle, because a terminal whose outputs
+		// differ can count as waiting for days.
 		now := time.Now()
 		c.watch.due = time.Time{}
 		c.watchIn(now, max(c.service.LagLimit()/probesPerLimit, now.Sub(c.activeAt)/2))

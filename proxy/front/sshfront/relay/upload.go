@@ -54,7 +54,7 @@ func (ch *channel) readRequests(i int) {
 	}
 }
 
-// offerer offers the tee what is written to it, as a leg's standard output.
+// offerer is an io.Writer that passes its bytes to the tee, as one server's standard output.
 type offerer struct {
 	ch  *channel
 	leg int
@@ -88,7 +88,7 @@ func (ch *channel) checkUpload() {
 	}
 }
 
-// hasMissed reports whether the other leg has stored something that a leg has not, and never will.
+// hasMissed reports whether server i has permanently missed uploaded data that the other server has stored.
 func (ch *channel) hasMissed(i int) bool {
 	isOver := !ch.tee.Live(i)
 	if ch.isSFTP {

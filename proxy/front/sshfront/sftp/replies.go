@@ -79,7 +79,7 @@ func Read(r io.Reader) ([]byte, error) {
 // Checksummer makes checksums of one server's replies. The zero value is ready for the first reply.
 type Checksummer struct {
 	version uint32
-	handles uint64 // so that a name in one directory does not stand in for the same name in another
+	handles uint64 // salts the checksums, so that equal names in different listings differ
 }
 
 // Checksum returns the checksum of a reply from Read. It leaves out times, owners, permissions, the sizes of directories, free
@@ -103,7 +103,8 @@ func (d *Checksummer) Checksum(reply []byte) (key []byte, unordered uint64) {
 	return binary.BigEndian.AppendUint64(nil, sum), unordered
 }
 
-// reduce returns what counts in a reply's body. ok is false if all of it counts.
+// reduce returns checksums of the fields in a reply's body that must be equal on both servers. If ok is false, the caller
+// must compare the whole reply.
 func (d *Checksummer) reduce(kind byte, body cryptobyte.String) (essence, names uint64, ok bool) {
 	if d.version != 3 {
 		return 0, 0, false

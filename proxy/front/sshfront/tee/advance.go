@@ -76,7 +76,7 @@ func (t *Tee) checkPrimary() {
 	hasDied := hasEnded && primary.hasDied()
 	isAtEOF := hasEnded && primary.eof
 
-	// The client waits for a backup as long as this makes progress.
+	// The timeout restarts whenever the backup makes progress.
 	t.track(&t.awaitedSince, hasDied || isAtEOF)
 	waitingSince := latest(t.awaitedSince, backup.progressAt)
 
@@ -160,7 +160,8 @@ func (t *Tee) readiness() readiness {
 	return ready
 }
 
-// terminalReadiness waits for the backup to handle all input, and to reach the client's position if it is going to.
+// terminalReadiness reports whether the backup can take over a terminal. The backup must have got all input. Its output must
+// also have reached the client's position, or have stalled for lag.limit.
 func (t *Tee) terminalReadiness() readiness {
 	primary, backup := t.roles()
 	switch {
@@ -201,8 +202,8 @@ func (t *Tee) finish() {
 	}
 }
 
-// timeToFinish returns for how long a leg may make no progress after the channel has ended for the client. A command that the other
-// server has finished gets much time, unless it may be waiting for input that will never come.
+// timeToFinish returns how long a server may go without progress after the channel has ended for the client. A command that
+// the other server has finished gets at least Grace, unless it may be waiting for input that will never come.
 func (t *Tee) timeToFinish(leg int) time.Duration {
 	mayAwaitInput := t.terminal || t.hasData && !t.inputEnded
 	if t.legs[1-leg].hasExited() && !mayAwaitInput && !t.legs[leg].gotClose {

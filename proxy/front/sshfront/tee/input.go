@@ -63,7 +63,8 @@ func (t *Tee) HasRoom(lane Lane) bool {
 
 // Add queues an input for all legs.
 //
-// It ignores the end of a command's data if the gateway has closed the client's channel, because the client may have had more.
+// If the gateway itself has closed the client's channel, Add drops a command's EOF. The client may have had more to send, and
+// the command must not take its truncated input for complete.
 func (t *Tee) Add(now time.Time, in *Input) {
 	isEndedByGateway := t.result != Open && t.result != Abandoned
 	endsCommandsData := (in.Ends || in.Closes) && !t.isTunnel && !t.isFramed
@@ -174,8 +175,8 @@ func (t *Tee) mayRelease(in *Input) bool {
 	return slowsClient || t.elapsed(in.at, t.lagLimit)
 }
 
-// patienceBeforeEnd returns for how long a backup that is behind may make no progress before it gets the end of the data. At that end,
-// OpenSSH's SFTP server exits and discards the requests that it has not executed yet.
+// patienceBeforeEnd returns how long the client's EOF is withheld from a lagging backup that makes no progress. An early EOF
+// would lose data, because OpenSSH's SFTP server then exits, and discards the requests that it has not executed yet.
 func (t *Tee) patienceBeforeEnd() time.Duration {
 	if t.differs {
 		return t.lagLimit // it may never send as much

@@ -164,8 +164,8 @@ func (t *Tee) Primary() int { return t.primary }
 // Live reports whether the channel still uses a leg.
 func (t *Tee) Live(leg int) bool { return t.legs[leg].live }
 
-// IsCut reports whether a leg was dropped while its program ran. A close of the channel would tell the program that its input is
-// complete, so the caller ends the connection to this server instead.
+// IsCut reports whether the tee has dropped a server whose program was still running. Closing the channel would tell the
+// program that its input is complete, so the caller closes the whole connection to that server instead.
 func (t *Tee) IsCut(leg int) bool { return t.legs[leg].isCut }
 
 // HasData reports whether the client has sent data.
@@ -192,7 +192,8 @@ func (t *Tee) Done() bool { return t.result != Open && !t.legs[0].live && !t.leg
 // OutputsHaveDiffered reports whether the servers' outputs have differed at some time.
 func (t *Tee) OutputsHaveDiffered() bool { return t.hasDiffered }
 
-// Drift returns why a leg may have other data than the client believes, as far as that is known now.
+// Drift returns why this channel may have left a server with different data than the client expects, or NoDrift. The result
+// can change until the channel is done.
 func (t *Tee) Drift(leg int) Drift {
 	own, other := &t.legs[leg], &t.legs[1-leg]
 	isBackup := leg != t.primary

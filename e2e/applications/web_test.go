@@ -45,7 +45,7 @@ var webRows = []row{
 		note: "a write under way fails with its server",
 		limits: "A `POST` that is under way when its server dies gets an error, because the gateway cannot know whether it " +
 			"was executed. The gateway retries a `GET` on the other server, but cannot resume a half-sent page with a form, " +
-			"because its CSRF token differs. Running each request on both servers (`legs: 2`) does not help: the database would " +
+			"because its CSRF token differs. Running each request on both servers (two legs) does not help: the database would " +
 			"get each write twice, and each server would invent its own session ids and CSRF tokens. By default gunicorn closes " +
 			"a connection after each request, or with threads after two idle seconds.",
 		config:   "applications/django.yaml",

@@ -17,7 +17,7 @@ var wordPressRow = row{
 	note: "a write under way fails with its server",
 	limits: "A login or a comment that is under way when its server dies gets an error. So does a half-sent page, if the " +
 		"other server puts other tokens or times into it. Both servers need the same `wp-content`, with the same file " +
-		"times. `legs: 2` does not work, because both servers would execute each login and each comment.",
+		"times. Two legs do not work, because both servers would execute each login and each comment.",
 	config:     "applications/wordpress.yaml",
 	settings:   "# By default Apache closes a connection after 5 idle seconds or 100 requests.\nKeepAliveTimeout 300\nMaxKeepAliveRequests 0",
 	settingsIn: "`apache2.conf`",

@@ -33,12 +33,26 @@ func handshake(
 ) (*encrypted, error) {
 	w := &wire{Conn: s.tcp, socket: s, waits: true, client: client}
 	conn := side(w, config)
-	if err := conn.HandshakeContext(ctx); err != nil {
+	if err := onOwnStack(func() error { return conn.HandshakeContext(ctx) }); err != nil {
 		return nil, err
 	}
 	w.waits = false
 	w.client = nil
 	return &encrypted{conn: conn, wire: w}, nil
+}
+
+// onOwnStack runs f in another goroutine, and returns its error or repeats its panic. A key exchange needs a large stack,
+// which the goroutine of an idle connection would otherwise keep.
+func onOwnStack(f func() error) (err error) {
+	panicked := make(chan any)
+	go func() {
+		defer func() { panicked <- recover() }()
+		err = f()
+	}()
+	if p := <-panicked; p != nil {
+		panic(p)
+	}
+	return err
 }
 
 // read returns the plaintext of all records that have arrived, as far as it fits into a chunk.

@@ -59,7 +59,7 @@ func wake(c chan<- struct{}) {
 	}
 }
 
-// flush passes the events that wait now to send. It keeps those that were not sent. Only one call may run at a time.
+// flush calls send for each queued event. Events that were not sent stay queued. Only one call may run at a time.
 func (o *outbox) flush(send func(*control.Event) error) error {
 	o.mu.Lock()
 	events := o.events

@@ -46,7 +46,8 @@ type Facts struct {
 	InUse map[string][]string
 }
 
-// ClusterFacts returns the facts of a gateway in a cluster. inUse has the services with connections.
+// ClusterFacts returns what a reload must know about the running cluster to check a new configuration.
+// inUse has the services with connections.
 func ClusterFacts(nodes []cluster.Node, inUse []*catalog.Service) Facts {
 	f := Facts{NodesDiffer: slices.ContainsFunc(nodes, cluster.Node.HasOtherConfiguration), InUse: map[string][]string{}}
 	for _, s := range inUse {

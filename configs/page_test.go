@@ -11,6 +11,8 @@ import (
 	"text/template"
 
 	"go.yaml.in/yaml/v3"
+
+	"sttcp/e2e/lab/labtest"
 )
 
 const pagePath = "../docs/CONFIGURATION.md"
@@ -44,19 +46,12 @@ func TestPage(t *testing.T) {
 		})
 	})
 	var page strings.Builder
-	must(t, template.Must(template.ParseFiles("testdata/page.tmpl")).Execute(&page, levels))
+	labtest.Must(t, template.Must(template.ParseFiles("testdata/page.tmpl")).Execute(&page, levels))
 	if os.Getenv("STTCP_UPDATE") != "" {
-		must(t, os.WriteFile(pagePath, []byte(page.String()), 0o644))
+		labtest.Must(t, os.WriteFile(pagePath, []byte(page.String()), 0o644))
 	}
 	if got, err := os.ReadFile(pagePath); err != nil || string(got) != page.String() {
 		t.Errorf("%s is out of date; run STTCP_UPDATE=1 go test -run TestPage ./configs (error: %v)", pagePath, err)
-	}
-}
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
 	}
 }
 
@@ -65,7 +60,7 @@ func newEntry(t *testing.T, key string, f reflect.StructField, comment string) e
 	comment, exampleText, _ := strings.Cut(comment, "\nExample: ")
 	meaning, defaultText, _ := strings.Cut(comment, "\nDefault: ")
 	var example yaml.Node
-	must(t, yaml.Unmarshal([]byte("{"+exampleText+"}"), &example))
+	labtest.Must(t, yaml.Unmarshal([]byte("{"+exampleText+"}"), &example))
 	used := map[string]shown{}
 	keysOf(&example, "", used)
 	if meaning == "" || used[key].value == nil {
@@ -84,15 +79,15 @@ func newEntry(t *testing.T, key string, f reflect.StructField, comment string) e
 // checkExample puts an example into a small file at the level with this depth, and parses the file.
 func checkExample(t *testing.T, example string, depth int) {
 	var file, keys map[string]any
-	must(t, yaml.Unmarshal([]byte(base+clust), &file))
-	must(t, yaml.Unmarshal([]byte(example), &keys))
+	labtest.Must(t, yaml.Unmarshal([]byte(base+clust), &file))
+	labtest.Must(t, yaml.Unmarshal([]byte(example), &keys))
 	place := file
 	for _, list := range []string{"virtual_ips", "services"}[:depth] {
 		place = place[list].([]any)[0].(map[string]any)
 	}
 	maps.Copy(place, keys)
 	text, err := yaml.Marshal(file)
-	must(t, err)
+	labtest.Must(t, err)
 	parse(t, string(text))
 }
 
@@ -101,7 +96,7 @@ func formatExample(t *testing.T, example *yaml.Node) string {
 	var text strings.Builder
 	encoder := yaml.NewEncoder(&text)
 	encoder.SetIndent(2)
-	must(t, encoder.Encode(example))
+	labtest.Must(t, encoder.Encode(example))
 	return text.String()
 }
 

@@ -48,11 +48,30 @@ func TestInstalledFiles(t *testing.T) {
 	if unit := contents(t, root+"/opt/lib/systemd/system/sttcp.service"); !bytes.Contains(unit, []byte("=/opt/bin/sttcp run")) {
 		t.Errorf("the unit does not start the installed program:\n%s", unit)
 	}
+	checkLinks(t, root+"/opt/share/doc/sttcp")
+	checkLinks(t, root+"/opt/share/doc/sttcp/design")
 	checkManual(t, root+"/opt/share/man/man8", "sttcp")
 	drain := manualPage(t, root+"/opt/share/man/man8", "sttcp-server-drain")
 	for _, want := range []string{".SH OPTIONS", ".TP\n\\fB--timeout DURATION\\fP\n", ".SH EXAMPLE", "/opt/share/doc/sttcp/CONFIGURATION.md"} {
 		if !strings.Contains(drain, want) {
 			t.Errorf("the page of server drain lacks %q:\n%s", want, drain)
+		}
+	}
+}
+
+// checkLinks checks that each relative link in a folder's pages leads to an installed file.
+func checkLinks(t *testing.T, folder string) {
+	t.Helper()
+	pages, err := filepath.Glob(folder + "/*.md")
+	if err != nil || len(pages) == 0 {
+		t.Fatalf("no pages in %s: %v", folder, err)
+	}
+	relativeLink := regexp.MustCompile(`\]\(([\w./-]+)[#)]`)
+	for _, page := range pages {
+		for _, link := range relativeLink.FindAllStringSubmatch(string(contents(t, page)), -1) {
+			if _, err := os.Stat(filepath.Join(folder, link[1])); err != nil {
+				t.Errorf("%s has a dead link: %v", filepath.Base(page), err)
+			}
 		}
 	}
 }

@@ -23,6 +23,7 @@ install -D -t "$to/share/sttcp" configs/package/copy-{redis,tree}
 gzip -9nf "$to"/share/man/man8/sttcp*.8
 
 copy "$doc" CHANGELOG.md docs/*.md
+sed -i 's|](\.\./configs/|](examples/|g' "$doc"/*.md # the links must follow the files to their installed places
 copy "$doc/design" docs/design/*.md
 copy "$doc/examples" configs/*.yaml configs/package/{alerts.yaml,grafana.json}
 for folder in configs/{frr,applications}; do

@@ -49,13 +49,13 @@ const (
 // Findings about the gateways.
 const (
 	NoCluster       Kind = "no_cluster"        // the gateway runs alone, as configured
-	NoActiveGateway Kind = "no_active_gateway" // nobody serves a virtual IP
+	NoActiveGateway Kind = "no_active_gateway" // this node knows of no gateway that serves a virtual IP
 	NoStandby       Kind = "no_standby"        // no second gateway is in sync
 	Incomplete      Kind = "incomplete"        // the status lacks the connections of a shard
 	RouteLate       Kind = "route_late"        // this gateway has taken a virtual IP over, but the route has not followed yet
 	MissingVotes    Kind = "missing_votes"     // a lease or a change of the voters waits for some nodes
 	LastMajority    Kind = "last_majority"     // the loss of one more voter stops stateful services
-	NodeUnconnected Kind = "node_unconnected"  // a live node cannot connect to this one
+	NodeUnconnected Kind = "node_unconnected"  // a live node has no connection to this node
 	NotifyFailed    Kind = "notify_failed"     // the notify command of a virtual IP has failed
 	SameName        Kind = "same_name"         // two nodes have the same name
 	ConfigDiffers   Kind = "config_differs"    // a live node has another configuration

@@ -62,7 +62,10 @@ func withRemedy(err error) error {
 const (
 	aboutNames = `
 
-NAME is a server's name, which selects it in all services, or SERVICE/SERVER.`
+NAME is a server's name, which selects it in all services that use this name, or
+SERVICE/SERVER. If NAME selects a server of a stateful service, the command also
+acts on that machine in all services with the same list of server addresses,
+whatever its name is there.`
 	aboutDrain = `
 
 The command waits until no connection needs the server, and lists the

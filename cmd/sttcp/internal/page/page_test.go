@@ -190,6 +190,8 @@ func TestSummary(t *testing.T) {
 		{[]status.ServiceProtection{safe, elsewhere}, "", "good This gateway's clients are being served If a server fails, the service would"},
 		{[]status.ServiceProtection{elsewhere}, "", "neutral g1 serves no clients now"},
 		{[]status.ServiceProtection{safe}, status.TableFull, "bad Some clients are not being served"},
+		{[]status.ServiceProtection{elsewhere}, status.NoActiveGateway, "bad This node knows of no active gateway"},
+		{[]status.ServiceProtection{service(status.SurvivalSafeRequests, yes)}, "", "good" + served + "the service would survive, but"},
 	} {
 		s := summarize(admin.Status{Node: "g1", Protection: c.services, Findings: []status.Finding{{Kind: c.finding}}})
 		if got := fmt.Sprintln(s.Tone, s.Title, s.Detail); !strings.HasPrefix(got, c.want) {

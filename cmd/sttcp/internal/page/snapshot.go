@@ -85,7 +85,7 @@ func newSnapshot(source Source, timeline []entry) snapshot {
 
 // outages are the findings that mean that clients are not served now. They matter more than any gap in the protection.
 var outages = []status.Kind{
-	status.Outage, status.NoHealthyServer, status.NoActiveGateway, status.Unanswered, status.Frozen, status.RouteLate,
+	status.Outage, status.NoHealthyServer, status.Unanswered, status.Frozen, status.RouteLate,
 	status.Refused, status.TableFull, status.NoFreePort, status.WorkerFull,
 }
 
@@ -99,6 +99,10 @@ func Headline(st admin.Status) (title, detail string) {
 func summarize(st admin.Status) summary {
 	if i := slices.IndexFunc(st.Findings, func(f status.Finding) bool { return slices.Contains(outages, f.Kind) }); i >= 0 {
 		return summary{bad, "Some clients are not being served", st.Findings[i].Text}
+	}
+	// A gateway that this node does not hear, or that has not joined the cluster yet, may be serving the clients.
+	if i := slices.IndexFunc(st.Findings, func(f status.Finding) bool { return f.Kind == status.NoActiveGateway }); i >= 0 {
+		return summary{bad, "This node knows of no active gateway for some clients", st.Findings[i].Text}
 	}
 	if i := slices.IndexFunc(st.Findings, func(f status.Finding) bool { return f.Kind == status.Incomplete }); i >= 0 {
 		return summary{warning, "The state of some clients is unknown", st.Findings[i].Text}
@@ -135,7 +139,7 @@ var outcomes = []struct {
 	predicate string
 }{
 	{status.SurvivalYes, "would survive"},
-	{status.SurvivalSafeRequests, "would repeat safe requests"},
+	{status.SurvivalSafeRequests, "would survive, but retry only safe requests such as GET"},
 	{status.SurvivalOneLeg, "would lose that server's connections, as configured"},
 	{status.SurvivalPartly, "would survive in part"},
 	{status.SurvivalUnverified, "may not survive"},

@@ -74,12 +74,12 @@ func lastMajority(cfg *configs.Config, nodes []cluster.Node) []status.Finding {
 	return nil
 }
 
-// differing returns findings about live nodes with another configuration, and about those that cannot connect to
+// differing returns findings about live nodes with another configuration, and about those without a connection to
 // this node.
 func differing(nodes []cluster.Node) (out []status.Finding) {
 	for _, n := range nodes {
 		if !n.Connected && n.Alive {
-			const text = "node %s cannot connect to this node: accept the TCP port of cluster.link in this host's firewall"
+			const text = "node %s has no connection to this node. If this lasts, a firewall may drop TCP to this node's cluster.link"
 			out = append(out, status.Findingf(status.NodeUnconnected, text, n.Name))
 		}
 		if n.HasOtherConfiguration() {

@@ -101,7 +101,7 @@ func TestRecipes(t *testing.T) {
 		o.follow(slices.Concat(all[:inUse], all[otherTasks:bringBack]))
 		o.run("g1", "sttcp server drain r2 --yes")
 		_, err := o.shell("g1", restartSource+all[bringBack+1].Text)
-		if err == nil || !strings.Contains(err.Error(), "no safe source") {
+		if err == nil || !strings.Contains(err.Error(), "10.9.0.11 has closed the connection") {
 			t.Errorf("the recipe ends with: %v", err)
 		}
 		o.WantOutput(o.run("g1", "redis-cli -h 10.9.0.12 get greeting"), "hello")
@@ -120,12 +120,16 @@ func TestRecipes(t *testing.T) {
 
 // restartSource restarts Redis on s1 at the worst moment: after the recipe has checked it, and before the replica connects.
 // The recipe goes on when the replica has been refused, or has copied the data.
-const restartSource = `redis-cli() {
-	[ "$3 $4" = "replicaof 10.9.0.11" ] || { command redis-cli "$@"; return; }
+// It replaces dd, through which copy-redis sends each command.
+const restartSource = `dd() {
+	local request
+	IFS= read -r -d '' request || true
+	[[ $request = *REPLICAOF*10.9.0.11* ]] || { printf %s "$request" | command dd "$@"; return; }
 	ssh s1 systemctl restart redis-server >&2
-	command redis-cli "$@"
-	until { redis-cli -h $4 acl log; redis-cli -h $2 info; } | grep -qE 'copier|link_status:up'; do sleep 0.05; done
+	printf %s "$request"
+	until [[ $(redis-cli -h 10.9.0.11 acl log; redis-cli -h 10.9.0.12 info) =~ sttcp-resync|link_status:up ]]; do sleep 0.05; done
 }
+export -f dd
 `
 
 // operator follows the steps of a page.

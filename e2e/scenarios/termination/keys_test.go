@@ -80,7 +80,7 @@ func TestRenewal(t *testing.T) {
 	}
 
 	w.Must(os.Rename(w.Lab.Dir+"/new.key", path+".key"))
-	w.WantOutput(w.Command("reload", true), "runs with its current configuration")
+	w.WantOutput(w.Command("reload", true), "has reloaded its configuration")
 	check(renewed, false)
 }
 

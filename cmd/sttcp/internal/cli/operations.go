@@ -65,7 +65,8 @@ const (
 NAME is a server's name, which selects it in all services that use this name, or
 SERVICE/SERVER. If NAME selects a server of a stateful service, the command also
 acts on that machine in all services with the same list of server addresses,
-whatever its name is there.`
+whatever its name is there. In a cluster, these services must also have the same
+virtual IP.`
 	aboutDrain = `
 
 The command waits until no connection needs the server, and lists the

@@ -147,7 +147,7 @@ var outcomes = []struct {
 	{status.SurvivalNo, "would not survive"},
 }
 
-// describeOutcomes returns a clause that says what becomes of some services, such as "2 services would survive, and 1 would not survive".
+// describeOutcomes returns a clause that says what becomes of some services, such as "2 services would survive; 1 would not survive".
 func describeOutcomes(services []status.Survival) string {
 	counts := map[status.Survival]int{}
 	for _, survival := range services {
@@ -167,7 +167,7 @@ func describeOutcomes(services []status.Survival) string {
 			clauses = append(clauses, fmt.Sprintf("%d %s", n, outcome.predicate))
 		}
 	}
-	return strings.Join(clauses, ", and ")
+	return strings.Join(clauses, "; ")
 }
 
 // gateways describes the nodes of the cluster, or the only gateway.

@@ -61,8 +61,8 @@ func (l *lab) narrow(t *testing.T) (far, router *host) {
 		ip route add 10.9.0.0/24 via 10.8.0.254
 		ip route add fd09::/64 via fd08::254`)
 	router.run(t, "ip link set eth0 mtu 1300")
-	router.routeVia(t, l.client, "0.0.0.0/0", "::/0")
-	l.gateway.routeVia(t, l.client, "10.9.0.0/24", "fd09::/64")
+	router.routeVia(t, l.client, netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0"))
+	l.gateway.routeVia(t, l.client, netip.MustParsePrefix("10.9.0.0/24"), netip.MustParsePrefix("fd09::/64"))
 	return far, router
 }
 

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
@@ -95,16 +96,26 @@ func (l *lab) addServer(t *testing.T) {
 	t.Helper()
 	i := len(l.server)
 	h := l.add(t, netlab.Spec{Name: fmt.Sprint("s", i), Number: 11 + i, Networks: []int{serverNet}})
-	h.routeVia(t, l.gateway, "10.1.0.0/24", "fd01::/64")
+	h.routeVia(t, l.gateway, netip.MustParsePrefix("10.1.0.0/24"), netip.MustParsePrefix("fd01::/64"))
 	l.server = append(l.server, h)
 }
 
-// routeVia makes a host send packets for an IPv4 and an IPv6 destination to a neighbour in its first network.
-func (h *host) routeVia(t *testing.T, next *host, to4, to6 any) {
+// routeVia makes a host send packets for some prefixes to a neighbour in its first network. It does not start the program ip,
+// because on an emulated machine that would turn each takeover into an outage of seconds.
+func (h *host) routeVia(t *testing.T, next *host, prefixes ...netip.Prefix) {
 	t.Helper()
-	via4, via6 := netlab.IPv4(h.Networks[0], next.Number), netlab.IPv6(h.Networks[0], next.Number)
-	labtest.Must(t, h.IP("route replace %v via %v\nroute replace %v via %v", to4, via4, to6, via6))
+	for _, to := range prefixes {
+		via := netlab.IPv6(h.Networks[0], next.Number)
+		if to.Addr().Is4() {
+			via = netlab.IPv4(h.Networks[0], next.Number)
+		}
+		destination := &net.IPNet{IP: to.Addr().AsSlice(), Mask: net.CIDRMask(to.Bits(), to.Addr().BitLen())}
+		labtest.Must(t, h.Do(func() error { return netlink.RouteReplace(&netlink.Route{Dst: destination, Gw: via.AsSlice()}) }))
+	}
 }
+
+// hostPrefix returns the prefix that contains only one address.
+func hostPrefix(a netip.Addr) netip.Prefix { return netip.PrefixFrom(a, a.BitLen()) }
 
 // unplug pulls the host's cable, until replug is called.
 func (h *host) unplug(t *testing.T) {

@@ -39,7 +39,7 @@ func newSharingPair(t *testing.T, offloads bool, holders ...int) *sharingPair {
 	}
 	p.configure(t, order...)
 	p.replicate(t)
-	p.client.routeVia(t, p.hosts[0], vip4, vip6)
+	p.client.routeVia(t, p.hosts[0], hostPrefix(vip4), hostPrefix(vip6))
 	p.echo(t)
 	return p
 }
@@ -55,7 +55,7 @@ func (p *sharingPair) place(t *testing.T, shard, holder int) {
 	to := p.hosts[holder]
 	to.addr(t, "lo", ip4.String(), ip6.String())
 	for _, h := range append([]*host{p.hosts[1-holder]}, p.server...) {
-		h.routeVia(t, to, ip4, ip6)
+		h.routeVia(t, to, hostPrefix(ip4), hostPrefix(ip6))
 	}
 }
 
@@ -138,7 +138,7 @@ func TestShards(t *testing.T) {
 					}
 				}
 			}
-			p.client.routeVia(t, p.hosts[1], vip4, vip6)
+			p.client.routeVia(t, p.hosts[1], hostPrefix(vip4), hostPrefix(vip6))
 			for _, c := range all {
 				transfer(t, c, 20<<10)
 			}

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"maps"
 	"regexp"
-	"slices"
 
 	"go.yaml.in/yaml/v3"
 )
@@ -57,9 +56,10 @@ func (f *File) parseLeniently() *node {
 	return new(report).parseYAML(bytes.Join(sections, []byte("\n")))
 }
 
-// keepKeys removes all other keys from a map. n may be nil.
+// keepKeys removes all other keys from a map. n may be nil. Misspelt forms of the keys stay and cause an error, because the
+// default value could lead to another node.
 func (n *node) keepKeys(keys ...string) {
 	if n != nil {
-		maps.DeleteFunc(n.keys, func(key string, _ *node) bool { return !slices.Contains(keys, key) })
+		maps.DeleteFunc(n.keys, func(key string, _ *node) bool { return intendedKey(key, keys) == "" })
 	}
 }

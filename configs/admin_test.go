@@ -13,6 +13,8 @@ func TestFindAdmin(t *testing.T) {
 		// The default socket could belong to another node.
 		"node: {run_dir: relative}":     "",
 		"node: {run_dir: /r\n" + broken: "",
+		"node: {rundir: /r}":            "",
+		"node: {}\nadmn: {listen: /a}":  "",
 		"node: g1":                      "",
 		"another: file":                 "",
 	} {

@@ -34,7 +34,7 @@ func (s *stage) besideHAProxy() (err error) {
 	if err != nil {
 		return err
 	}
-	backup := map[string]string{"s1": "s2", "s2": "s1"}[primary]
+	backup := rig.OtherServer(primary)
 	host := s.Lab.Host("haproxy")
 	haproxy, err := rig.StartHAProxyWith(ctx, host, haproxyRetries, []int{80}, s.Lab.Host(primary), s.Lab.Host(backup))
 	if err != nil {

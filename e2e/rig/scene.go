@@ -102,6 +102,14 @@ func (s *Scene) Node(host string) *Gateway {
 	return nil
 }
 
+// OtherServer returns the other one of the hosts s1 and s2.
+func OtherServer(host string) string {
+	if host == "s1" {
+		return "s2"
+	}
+	return "s1"
+}
+
 // BusiestPrimary returns the server that is the primary of most connections. The servers must have the names of their hosts.
 func (s *Scene) BusiestPrimary(ctx context.Context) (*lab.Host, error) {
 	servers, err := s.Gateway.Admin.Servers(ctx)

@@ -126,14 +126,6 @@ func VIP(ipv6 bool) netip.Addr {
 	return lab.VIP4
 }
 
-// OtherServer returns the other server's host.
-func OtherServer(host string) string {
-	if host == "s1" {
-		return "s2"
-	}
-	return "s1"
-}
-
 // Stateful is the key of a stateful service.
 const Stateful = "stateful: true"
 

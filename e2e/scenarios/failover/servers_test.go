@@ -117,7 +117,7 @@ func (f *faultCase) title() string {
 
 // words replaces VICTIM and OTHER in a text.
 func (f *faultCase) words(text string) string {
-	return strings.NewReplacer("VICTIM", f.victim, "OTHER", world.OtherServer(f.victim), "OFFSET", fmt.Sprint(f.offset)).Replace(text)
+	return strings.NewReplacer("VICTIM", f.victim, "OTHER", rig.OtherServer(f.victim), "OFFSET", fmt.Sprint(f.offset)).Replace(text)
 }
 
 // casesOf returns the test cases for some faults. Without STTCP_FULL it returns a sample.
@@ -227,7 +227,7 @@ func (f *faultCase) run(ctx context.Context) error {
 	}
 	f.victim = f.primary
 	if f.role == "backup" {
-		f.victim = world.OtherServer(f.primary)
+		f.victim = rig.OtherServer(f.primary)
 	}
 	if err = f.converse(ctx, c); err != nil {
 		err = fmt.Errorf("%w; the gateway: %s", err, f.said())

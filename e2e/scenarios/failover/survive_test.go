@@ -257,9 +257,9 @@ func addRoutes(w *world.World, s world.Setting) {
 // rolesOf returns the failing server and the remaining one.
 func rolesOf(primary string, s world.Setting) (victim, survivor string) {
 	if s.Has("primary") {
-		return primary, world.OtherServer(primary)
+		return primary, rig.OtherServer(primary)
 	}
-	return world.OtherServer(primary), primary
+	return rig.OtherServer(primary), primary
 }
 
 // faults has the faults by their words in a setting.

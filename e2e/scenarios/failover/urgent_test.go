@@ -27,7 +27,7 @@ func TestUrgentData(t *testing.T) {
 			w.Must(err)
 			// TCP keeps only one urgent byte, so the backup must have read the first one before the next arrives.
 			w.Until("the backup's response", func() error {
-				if log := w.Servers[world.OtherServer(primary)].Log(); !strings.Contains(log, "say after") {
+				if log := w.Servers[rig.OtherServer(primary)].Log(); !strings.Contains(log, "say after") {
 					return fmt.Errorf("its log is %q", log)
 				}
 				return nil

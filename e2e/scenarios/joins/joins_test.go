@@ -47,7 +47,7 @@ func TestRollingRestart(t *testing.T) {
 				w.WaitJoined(talk, "s1", "s2")
 				w.Must(w.Lab.Host(host).KillAll())
 				w.GoesOn(talk)
-				w.WaitLegs(talk.Conn, world.OtherServer(host))
+				w.WaitLegs(talk.Conn, rig.OtherServer(host))
 				if strings.Contains(app.keys, world.Stateful) {
 					w.WaitUnhealthy(host) // otherwise bringBack could rely on a check of the former program
 				}
@@ -73,7 +73,7 @@ func bringBack(w *world.World, talk *rig.Client, host string) time.Duration {
 	w.Until(host+" healthy", func() error { return w.Healthy(host) })
 	began := time.Now()
 	w.Operate("service", "freeze", "svc")
-	w.CopyData(world.OtherServer(host), host)
+	w.CopyData(rig.OtherServer(host), host)
 	w.Operate("server", "ready", host, "--copied")
 	w.GoesOn(talk)
 	return talk.Stall(began)
@@ -118,7 +118,7 @@ func TestJoin(t *testing.T) {
 					w.Must(w.Servers[host].Kill())
 				}
 				w.GoesOn(talk)
-				w.WaitLegs(c, world.OtherServer(host))
+				w.WaitLegs(c, rig.OtherServer(host))
 				w.ServeOn(host, d.Serve)
 			}
 			w.End(talk)
@@ -187,7 +187,7 @@ func vanishAndReturn(w *world.World, talk *rig.Client, host string, start world.
 	w.Must(err)
 	w.Must(w.Servers[host].Kill())
 	w.GoesOn(talk)
-	w.WaitLegs(talk.Conn, world.OtherServer(host))
+	w.WaitLegs(talk.Conn, rig.OtherServer(host))
 	w.ServeOn(host, start)
 	w.Must(repair())
 }
@@ -269,7 +269,7 @@ func TestLaggingBackupIsReplaced(t *testing.T) {
 	t.Parallel()
 	w, c := newWebClient(t, "legs: 2\nlag: {limit: 500ms}\nhealth: {port: 80, timeout: 5s}", "s1", "s2")
 	c.waitProtected("s1", "s2")
-	primary, backup := c.Server, world.OtherServer(c.Server)
+	primary, backup := c.Server, rig.OtherServer(c.Server)
 	w.Must(w.Servers[backup].Stop())
 	w.Until("the loss of the backup", func() error {
 		for range 10 {
@@ -311,10 +311,10 @@ func TestClosedLegIsReplacedAfterCrash(t *testing.T) {
 		return nil
 	})
 	w.Must(w.Servers[primary].Kill())
-	w.WaitLegs(late, world.OtherServer(primary))
+	w.WaitLegs(late, rig.OtherServer(primary))
 	w.ServeOn(primary, rig.StartRedis)
 	w.Until("the join", func() error { return w.ProtectedBy(early, "s1", "s2") })
-	w.Must(w.Servers[world.OtherServer(primary)].Kill())
+	w.Must(w.Servers[rig.OtherServer(primary)].Kill())
 	w.SetKey(early, "key")
 }
 

@@ -42,7 +42,7 @@ func TestLateLegAfterDrain(t *testing.T) {
 	w, c := newWebClient(t, "legs: 1", "s1", "s2")
 	first := c.Server
 	talk, began := w.Converse(c.conn, c, 0), time.Now()
-	for _, host := range slices.Repeat([]string{first, world.OtherServer(first)}, world.Rounds()) {
+	for _, host := range slices.Repeat([]string{first, rig.OtherServer(first)}, world.Rounds()) {
 		w.Operate("server", "drain", host)
 		w.Must(w.Servers[host].Signal(unix.SIGTERM)) // nginx logs its last request before it ends
 		w.Must(w.Servers[host].Wait(w.Ctx))
@@ -75,7 +75,7 @@ func TestLateLegAfterKill(t *testing.T) {
 	}
 	executedOnce(w, c.requests, "s1", "s2")
 
-	w.Operate("server", "drain", world.OtherServer(c.Server)) // so the write goes to the server that is stopped
+	w.Operate("server", "drain", rig.OtherServer(c.Server)) // so the write goes to the server that is stopped
 	server := w.Servers[c.Server]
 	w.Must(server.Stop())
 	w.Must(c.conn.Send("POST /n?i=%d HTTP/1.1\r\nHost: web\r\n\r", c.requests+1))
@@ -86,7 +86,7 @@ func TestLateLegAfterKill(t *testing.T) {
 		}
 		return err
 	})
-	w.Operate("server", "ready", world.OtherServer(c.Server))
+	w.Operate("server", "ready", rig.OtherServer(c.Server))
 	w.Must(server.Kill())
 	if response, err := io.ReadAll(c.conn.Reader); len(response) > 0 || err != nil && !errors.Is(err, unix.ECONNRESET) {
 		t.Errorf("the client got %q (%v), want the end of the connection", response, err)

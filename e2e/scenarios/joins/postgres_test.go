@@ -67,7 +67,7 @@ func TestPostgresRollingRestart(t *testing.T) {
 			awaitResponses()
 			counter.orders.Add(1)
 			w.Operate("service", "freeze", "db", "--timeout", world.Patience.String())
-			w.SQL(server, "UPDATE counter SET n = "+w.SQL(world.OtherServer(server), "SELECT n FROM counter"))
+			w.SQL(server, "UPDATE counter SET n = "+w.SQL(rig.OtherServer(server), "SELECT n FROM counter"))
 			w.Operate("server", "ready", server, "--copied", "--timeout", world.Patience.String())
 			counter.orders.Add(1)
 		}
@@ -192,9 +192,9 @@ func TestPostgresPromotion(t *testing.T) {
 		began := time.Now()
 		w.Operate("service", "freeze", "db", "--timeout", world.Patience.String())
 		stopPostgres(w, old)
-		w.SQL(world.OtherServer(old), "SELECT pg_promote()")
+		w.SQL(rig.OtherServer(old), "SELECT pg_promote()")
 		w.Operate("service", "thaw", "db", "--timeout", world.Patience.String())
-		t.Logf("the change from %s to %s took %v", old, world.OtherServer(old), time.Since(began))
+		t.Logf("the change from %s to %s took %v", old, rig.OtherServer(old), time.Since(began))
 		startReplica(w, old)
 	}
 	awaitTransactions("s1")
@@ -250,10 +250,10 @@ func stopPostgres(w *world.World, server string) {
 func startReplica(w *world.World, server string) {
 	w.Helper()
 	w.ServeOn(server, func(ctx context.Context, h *lab.Host) (*lab.Process, error) {
-		return rig.StartPostgresReplica(ctx, h, w.Lab.Host(world.OtherServer(server)))
+		return rig.StartPostgresReplica(ctx, h, w.Lab.Host(rig.OtherServer(server)))
 	})
 	w.Until(server+" to be streaming", func() error {
-		if state := w.SQL(world.OtherServer(server), "SELECT state FROM pg_stat_replication"); state != "streaming" {
+		if state := w.SQL(rig.OtherServer(server), "SELECT state FROM pg_stat_replication"); state != "streaming" {
 			return fmt.Errorf("its state is %q", state)
 		}
 		return nil

@@ -45,9 +45,9 @@ func failOverAndBack(w *world.World, service string, c *rig.Conn) {
 	talk := w.Converse(c, &world.WebDialog{Address: lab.VIP4}, world.UsualPause)
 	for _, from := range []string{"s1", "s2"} {
 		w.WaitJoined(talk, "s1", "s2")
-		wantAnswer(w, "connections failover "+c.LocalAddr().String(), "from "+from+" to "+world.OtherServer(from), "new backup")
+		wantAnswer(w, "connections failover "+c.LocalAddr().String(), "from "+from+" to "+rig.OtherServer(from), "new backup")
 		w.GoesOn(talk)
-		w.WaitEvent(nodeevents.Failover, "service:"+service, "from:"+from, "to:"+world.OtherServer(from), "connections:1")
+		w.WaitEvent(nodeevents.Failover, "service:"+service, "from:"+from, "to:"+rig.OtherServer(from), "connections:1")
 		w.WaitEvent(nodeevents.Join, "service:"+service, "server:"+from)
 	}
 	w.End(talk)

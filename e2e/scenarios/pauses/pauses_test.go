@@ -23,7 +23,7 @@ type promise struct {
 }
 
 func primary(w *world.World) *lab.Host { return w.PrimaryHost() }
-func backup(w *world.World) *lab.Host  { return w.Lab.Host(world.OtherServer(primary(w).Name)) }
+func backup(w *world.World) *lab.Host  { return w.Lab.Host(rig.OtherServer(primary(w).Name)) }
 func gateway(w *world.World) *lab.Host { return w.Gateway.Host }
 
 const (

@@ -246,7 +246,7 @@ func TestDetachedClientLearnsEarly(t *testing.T) {
 			c := s.Dial(lab.VIP4, 80)
 			former := s.order(c)
 			s.Operate("server", "drain", former)
-			event(s, world.OtherServer(former))
+			event(s, rig.OtherServer(former))
 			s.wantFIN(c)
 		})
 	}

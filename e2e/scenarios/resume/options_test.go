@@ -52,7 +52,7 @@ func TestDrainWaitsForConnectionThatSuitsNoOtherServer(t *testing.T) {
 	s := newStore(t, rig.Service{})
 	c := s.Dial(lab.VIP4, 80)
 	own := s.order(c)
-	other := s.Lab.Host(world.OtherServer(own))
+	other := s.Lab.Host(rig.OtherServer(own))
 	labtest.WaitFor(t, func() bool { return s.Service("svc").Joins.Sessions == 1 })
 
 	s.Must(other.IP("link set eth0 mtu 1400"))

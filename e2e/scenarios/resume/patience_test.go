@@ -56,7 +56,7 @@ func TestFirstResponderWins(t *testing.T) {
 	slow := v.waitExecutor(r)
 	v.hang(slow)
 	v.waitRepeated(r)
-	v.hang(world.OtherServer(slow))
+	v.hang(rig.OtherServer(slow))
 	v.Must(webapp.Release(v.Lab.Dir), v.Servers[slow].Cont())
 	v.checkResult(r, theFile)
 	v.checkExecutions(r, 2)

@@ -67,7 +67,7 @@ func TestResumedResponseCountsOnce(t *testing.T) {
 	v.checkResult(r, theFile)
 	_, err := v.conn.Get("/missing")
 	v.Must(err)
-	awaitResponses(v.World, "svc", world.OtherServer(first), map[string]uint64{"4xx": 1})
+	awaitResponses(v.World, "svc", rig.OtherServer(first), map[string]uint64{"4xx": 1})
 	awaitResponses(v.World, "svc", first, map[string]uint64{"2xx": 1})
 	if sum := v.Service("svc").Responses; sum.Within[status.AnyTime] != 2 {
 		t.Errorf("the service has %+v, want two responses", sum)

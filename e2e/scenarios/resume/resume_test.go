@@ -418,7 +418,7 @@ func TestResumeKeepsNewRequestsFromTwoServers(t *testing.T) {
 			v.checkResult(get, theFile)
 			v.checkResult(post, theFile)
 			v.checkExecutions(post, 1)
-			for _, s := range v.Segments(wires[world.OtherServer(v.waitExecutor(post))]) {
+			for _, s := range v.Segments(wires[rig.OtherServer(v.waitExecutor(post))]) {
 				if strings.HasPrefix(string(s.Payload), "POST") {
 					t.Errorf("a second server has got the POST from %v", s.Src)
 				}
@@ -488,7 +488,7 @@ func TestResumeNeedsProgress(t *testing.T) {
 		server := v.download(r)
 		for range 3 {
 			v.killAndRestart(server)
-			server = world.OtherServer(server)
+			server = rig.OtherServer(server)
 			for range longFile / firstPart { // more than the dead server's kernel can still deliver
 				v.readPart(r)
 			}
@@ -506,9 +506,9 @@ func TestResumeEndsADrain(t *testing.T) {
 		v := newVisitor(t, "")
 		r := &fileRequest{}
 		first := v.download(r)
-		for _, host := range []string{first, world.OtherServer(first)} {
+		for _, host := range []string{first, rig.OtherServer(first)} {
 			v.Operate("server", "drain", host)
-			v.Must(v.HasLegs(v.conn, world.OtherServer(host)))
+			v.Must(v.HasLegs(v.conn, rig.OtherServer(host)))
 			v.Operate("server", "ready", host)
 			v.readPart(r)
 		}

@@ -209,7 +209,7 @@ func (f *farm) restart(host string) {
 // kill kills a server, and starts it again when both proxies have noticed.
 func (f *farm) kill(host string) {
 	f.Helper()
-	f.waitHAProxy(world.OtherServer(host), "UP")
+	f.waitHAProxy(rig.OtherServer(host), "UP")
 	repair := f.Cause(rig.Killed, f.Lab.Host(host))
 	f.WaitUnhealthy(host)
 	f.waitHAProxy(host, "DOWN")

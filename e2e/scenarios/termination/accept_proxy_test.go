@@ -86,7 +86,7 @@ func TestBehindHAProxy(t *testing.T) {
 		w.Must(w.Lab.Host(host).KillAll())
 		for _, talk := range talks {
 			w.GoesOn(talk)
-			w.WaitLegs(talk.Conn, world.OtherServer(host))
+			w.WaitLegs(talk.Conn, rig.OtherServer(host))
 		}
 		w.ServeOn(host, web.Serve)
 		waitJoined()

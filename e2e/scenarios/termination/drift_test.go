@@ -160,7 +160,7 @@ func (w *sshWorld) meetFault(writes []*sshWrite, fault commandFault, victim stri
 	differ := false
 	for _, c := range writes {
 		isComplete := w.checkWrite(c, victim, fault)
-		w.checkWrite(c, world.OtherServer(victim), commandFault{})
+		w.checkWrite(c, rig.OtherServer(victim), commandFault{})
 		differ = differ || !isComplete
 		w.Must(c.client.Close())
 	}

@@ -264,7 +264,7 @@ func (w *sshWorld) meetFailover(jobs []sshJob, fault rig.Fault, differ bool) {
 	var mu sync.Mutex
 	for _, job := range jobs {
 		running.Go(func() {
-			outcome := w.checkJob(job, world.OtherServer(primary.Name), differ)
+			outcome := w.checkJob(job, rig.OtherServer(primary.Name), differ)
 			mu.Lock()
 			defer mu.Unlock()
 			outcomes[job.kind+" "+outcome]++
@@ -286,7 +286,7 @@ func (w *sshWorld) meetFailover(jobs []sshJob, fault rig.Fault, differ bool) {
 // checkJob finishes a job, and returns its outcome.
 func (w *sshWorld) checkJob(job sshJob, survivor string, differ bool) string {
 	got, err := job.finish(survivor)
-	for _, server := range []string{survivor, world.OtherServer(survivor)} {
+	for _, server := range []string{survivor, rig.OtherServer(survivor)} {
 		file := job.file(server)
 		if err == nil && bytes.Equal(got, file) {
 			return "exact"

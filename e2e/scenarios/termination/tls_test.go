@@ -48,7 +48,7 @@ func TestTLSRollingRestart(t *testing.T) {
 		w.Must(w.Lab.Host(host).KillAll())
 		for _, talk := range talks {
 			w.GoesOn(talk)
-			w.WaitLegs(talk.Conn, world.OtherServer(host))
+			w.WaitLegs(talk.Conn, rig.OtherServer(host))
 		}
 		w.ServeOn(host, web.Serve)
 	}
@@ -225,5 +225,5 @@ func TestNameOutlivesReload(t *testing.T) {
 	first := listed.Primary
 	w.Operate("server", "drain", first)
 	ask()
-	w.WaitLegs(socket, world.OtherServer(first))
+	w.WaitLegs(socket, rig.OtherServer(first))
 }

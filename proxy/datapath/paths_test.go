@@ -53,7 +53,7 @@ func newPathLab(t *testing.T) *pathLab {
 			s.Servers = append(s.Servers, server)
 		}
 		services = append(services, s)
-		l.gateway.addr(t, "eth0", netip.PrefixFrom(s.Destinations[0], s.Destinations[0].BitLen()).String())
+		l.gateway.addr(t, "eth0", hostPrefix(s.Destinations[0]).String())
 		l.gateway.addr(t, "eth1", inVersion('4', 2, 110+id).String()+"/32", inVersion('6', 2, 110+id).String()+"/128")
 	}
 	if err := l.plane.SetServices(services); err != nil {

@@ -612,3 +612,27 @@ func TestBetterCandidateGoesFirst(t *testing.T) {
 		}
 	}
 }
+
+// A gateway reports its new term at once, but reports that it is active only when its host has the address. Meanwhile a
+// standby must not depose it because of earlier checks. If the address stays silent, the standby must still take over.
+func TestTakeoverVoidsEarlierChecks(t *testing.T) {
+	now := time.Now()
+	m := New(Config{Self: "g2", Gateways: []string{"g1", "g2"}, Heartbeat: heartbeat, Timeout: timeout}, false, 0, now)
+	findAbandoned := func() {
+		for range maxUnanswered {
+			m.SetAddressReply(now, false)
+		}
+		now = now.Add(heartbeat)
+	}
+	m.SetPeerState(now, "g1", State{Eligibility: Eligible})
+	findAbandoned()
+	m.SetPeerState(now, "g1", State{Term: 1, Eligibility: Eligible, Synced: true})
+	if m.State().Active {
+		t.Fatal("g2 has deposed a gateway that is taking over")
+	}
+	findAbandoned()
+	m.Tick(now)
+	if !m.State().Active {
+		t.Error("g2 still waits for a gateway that does not add the address")
+	}
+}

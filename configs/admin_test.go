@@ -5,7 +5,8 @@ import "testing"
 func TestFindAdmin(t *testing.T) {
 	const broken = "virtual_ips:\n  - {name: front\n"
 	for text, want := range map[string]string{
-		broken: "/run/sttcp/admin.sock",
+		broken:                          "/run/sttcp/admin.sock",
+		"node: {nane: g1, run_dir: /r}": "/r/admin.sock",
 		"node: {colour: red, run_dir: /r}\ndrain: soon":                 "/r/admin.sock",
 		"node:\n  name: g1\n\n# a comment\n  run_dir: /r\n" + broken:    "/r/admin.sock",
 		broken + "admin: {listen: '10.9.0.1:9781', token_file: /token}": "10.9.0.1:9781/token",

@@ -83,11 +83,23 @@ func (g *Group) Redundancy(service int, now time.Time) Redundancy {
 		return p
 	}
 	p := g.disagreement(service, now)
-	if i := slices.IndexFunc(g.allServers(), g.suspected); i >= 0 && s.Stateful && p.Protected {
-		name := g.catalog[service].Servers[i].Name
-		return Redundancy{Unverified: true, Reason: "it is not known yet whether " + name + " was restarted", Help: "wait a moment"}
+	if reason := g.whyUncertain(service); reason != "" && p.Protected {
+		return Redundancy{Unverified: true, Reason: reason, Help: "wait a moment"}
 	}
 	return p
+}
+
+// whyUncertain returns why a server that is up may not be able to replace another server, or "". Its next checks decide that.
+func (g *Group) whyUncertain(v int) string {
+	for i, name := range g.catalog[v].ServerNames() {
+		switch {
+		case g.catalog[v].Config.Stateful && g.suspected(i):
+			return "it is not known yet whether " + name + " was restarted"
+		case g.program(v, i).isFailing && g.serves(v, i):
+			return name + " has failed its last health check"
+		}
+	}
+	return ""
 }
 
 // outage describes a service none of whose servers is up. ok is false if a server is up.

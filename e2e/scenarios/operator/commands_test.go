@@ -8,7 +8,9 @@ import (
 
 	"sttcp/cmd/admin"
 	nodeevents "sttcp/cmd/admin/events"
-	"sttcp/e2e/lab"
+		"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
+
 	"sttcp/e2e/rig"
 	"sttcp/e2e/world"
 	"sttcp/proxy/status"
@@ -84,6 +86,28 @@ func TestRefusedFailover(t *testing.T) {
 	w.Must(differing.Ask("@s1 say one\n@s2 say two", "one"))
 	w.Until("the difference", func() error { return w.Logged("responses differ") })
 	refuses(differing, "sttcp compare plain", "s1", "s2")
+}
+
+// TestFailedCheckSuspendsProtection cuts the backup of an idle connection off for fewer checks than health.fall. The status must
+// not promise a failover to a server that its next check may take down.
+func TestFailedCheckSuspendsProtection(t *testing.T) {
+	t.Parallel()
+	w := world.New(t, lab.Options{})
+	w.Serve(world.TestServer(7))
+	w.MustStart(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "7", Extra: "health: {fall: 1000}"}}})
+	c := w.Dial(lab.VIP4, 7)
+	w.Echoes(c)
+	isProtected := func() bool { return w.Service("svc").Protected }
+	labtest.WaitFor(t, isProtected)
+
+	reconnect := w.Cause(rig.CutOff, w.Lab.Host("s2"))
+	labtest.WaitFor(t, func() bool { return !isProtected() })
+	w.WantOutput(w.Service("svc").Unprotected, "s2 has failed its last health check")
+
+	reconnect()
+	labtest.WaitFor(t, isProtected)
+	w.Cause(rig.Killed, w.Lab.Host("s1"))
+	w.Echoes(c)
 }
 
 // TestEventsOfFailovers kills the program of many connections' primary. A few events must count all of them, and outlive

@@ -93,7 +93,9 @@ func TestSerializedCounter(t *testing.T) {
 	s.outlast()
 }
 
-func TestSerializedTransactions(t *testing.T) {
+// startTransactions starts PostgreSQL clients whose transactions all lock the same row.
+func startTransactions(t *testing.T) *sharers {
+
 	s := startSerialized(t, rig.StartPostgres, rig.Service{Ports: "5432", Extra: "protocol: postgres"})
 	for n := range 4 {
 		c := rig.Postgres{Conn: s.Dial(s.vip, 5432)}
@@ -108,9 +110,32 @@ func TestSerializedTransactions(t *testing.T) {
 			_, commitErr := c.Query("commit")
 			return number, errors.Join(beginErr, err, commitErr)
 		})
-	}
-	s.outlast()
+		}
+	return s
 }
+
+func TestSerializedTransactions(t *testing.T) { startTransactions(t).outlast() }
+
+// TestSerializedBacklog pauses the daemon, while the token's holder goes on. The daemon must not end that client's turn because
+// of an old COMMIT among the events that it has yet to read.
+func TestSerializedBacklog(t *testing.T) {
+	s := startTransactions(t)
+		pauses := 3
+	if labtest.Full() {
+		pauses = 40
+	}
+	for range pauses {
+		s.goOn()
+		s.Must(rig.Paused.For(s.Ctx, &s.Scene, s.Gateway.Host, 1500*time.Millisecond))
+		s.goOn()
+		if got := s.Service("db").Turns.Timeouts; got > 0 {
+			s.Fatalf("%d turns have timed out", got)
+		}
+	}
+	s.End(s.clients...)
+	s.WaitStates("s1 up, s2 up")
+}
+
 
 // TestSerializedNuisances lets clients share a counter beside clients whose requests never end. Only the request that blocks may
 // wait for the timeout.

@@ -27,12 +27,10 @@ func (f *File) FindAdmin() (address, tokenFile string, ok bool) {
 	for _, o := range f.Overrides {
 		r.override(root, o)
 	}
-
 	root.keepKeys("node", "admin")
 	root.keys["node"].keepKeys("run_dir")
 	root.keys["admin"].keepKeys("listen", "token_file")
 	r.override(root, Override{Key: "node.name", Value: "any"}) // readMap requires a name
-
 	keys := r.readMap(root, configType, "")
 	if len(r.problems) > 0 {
 		return "", "", false

@@ -171,7 +171,7 @@ func (m *Monitor) report(r Result) {
 	if hasReappeared && !m.service.Config.Stateful {
 		m.gateway.Report(servers.Reappeared{Service: m.service.Index, Server: r.Server})
 	}
-		if r.Err != nil && now == up && !m.service.Config.Stateful {
+	if r.Err != nil && now == up && !m.service.Config.Stateful {
 		m.gateway.Report(servers.Failing{Service: m.service.Index, Server: r.Server})
 	}
 	if agrees {

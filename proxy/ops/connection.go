@@ -129,7 +129,6 @@ func (r *Runner) awaitProtection(ctx context.Context, c survey.Connection) error
 // server and of the new one.
 func (r *Runner) dropPrimary(ctx context.Context, c survey.Connection) (from, to uint16, err error) {
 	s, id := c.Service, c.ID
-
 	before, _ := r.plane.Progress(id) // the loop notices if the connection has ended
 	leg := before.Primary
 	backup := s.ServerName(before.Legs[1-leg].Server)
@@ -148,11 +147,10 @@ func (r *Runner) dropPrimary(ctx context.Context, c survey.Connection) (from, to
 			return before.Legs[leg].Server, now.Legs[now.Primary].Server, nil
 		case !now.Legs[1-leg].Up:
 			return 0, 0, fmt.Errorf("it keeps its primary, because it has lost its backup %s; sttcp connections gives the reason", backup)
-				case !hasTime:
+		case !hasTime:
 			if err := r.awaitProtection(ctx, c); err != nil { // a disputed response may have turned out to differ
 				return 0, 0, fmt.Errorf("nothing has changed, because %w", err)
 			}
-
 			return 0, 0, fmt.Errorf("it keeps its primary, because the backup %s does not answer, or has never been level with it; "+
 				"check sttcp servers, and repeat the command between two responses", backup)
 		}

@@ -8,9 +8,8 @@ import (
 
 	"sttcp/cmd/admin"
 	nodeevents "sttcp/cmd/admin/events"
-		"sttcp/e2e/lab"
+	"sttcp/e2e/lab"
 	"sttcp/e2e/lab/labtest"
-
 	"sttcp/e2e/rig"
 	"sttcp/e2e/world"
 	"sttcp/proxy/status"

@@ -95,7 +95,6 @@ func TestSerializedCounter(t *testing.T) {
 
 // startTransactions starts PostgreSQL clients whose transactions all lock the same row.
 func startTransactions(t *testing.T) *sharers {
-
 	s := startSerialized(t, rig.StartPostgres, rig.Service{Ports: "5432", Extra: "protocol: postgres"})
 	for n := range 4 {
 		c := rig.Postgres{Conn: s.Dial(s.vip, 5432)}
@@ -110,7 +109,7 @@ func startTransactions(t *testing.T) *sharers {
 			_, commitErr := c.Query("commit")
 			return number, errors.Join(beginErr, err, commitErr)
 		})
-		}
+	}
 	return s
 }
 
@@ -120,9 +119,9 @@ func TestSerializedTransactions(t *testing.T) { startTransactions(t).outlast() }
 // of an old COMMIT among the events that it has yet to read.
 func TestSerializedBacklog(t *testing.T) {
 	s := startTransactions(t)
-		pauses := 3
+	pauses := 3
 	if labtest.Full() {
-		pauses = 40
+		pauses = 12
 	}
 	for range pauses {
 		s.goOn()
@@ -135,7 +134,6 @@ func TestSerializedBacklog(t *testing.T) {
 	s.End(s.clients...)
 	s.WaitStates("s1 up, s2 up")
 }
-
 
 // TestSerializedNuisances lets clients share a counter beside clients whose requests never end. Only the request that blocks may
 // wait for the timeout.

@@ -244,11 +244,19 @@ func TestLargestBudget(t *testing.T) {
 	for slot := range uint32(tooMany) {
 		active.exchange(slot+1, request)
 	}
-	active.wantObstacle(tooMany, "node.session_memory")
 	active.Snapshot(standby.apply)
 	standby.serve()
-	for slot := range uint32(tooMany * 3 / 4) { // the budget also counts buffers
-		standby.wantObstacle(slot+1, "")
+	kept := 0
+	for slot := uint32(1); slot <= tooMany; slot++ { // all sessions are equally large, so any of them may have been dropped
+		if report, _ := active.joiner.Report(conn.ID{Slot: slot}); report.Obstacle != "" {
+			active.wantObstacle(slot, "node.session_memory")
+			continue
+		}
+		standby.wantObstacle(slot, "")
+		kept++
+	}
+	if kept == tooMany || kept < tooMany*3/4 { // the budget also counts buffers
+		t.Errorf("%d of %d sessions were kept, want most but not all", kept, tooMany)
 	}
 }
 

@@ -18,7 +18,7 @@ const statefulRedis = "protocol: redis\nstateful: true"
 // redisWays and redisFigures make a table of their own, which shows the cost of serialize.
 var redisWays = []way{
 	{name: "stateful", host: "g1", addr: lab.VIP4, offset: 10000, keys: statefulRedis},
-	{name: "serialized", host: "g1", addr: lab.VIP4, offset: 11000, keys: statefulRedis + "\nserialize: true", skipsFormer: true},
+	{name: "serialized", host: "g1", addr: lab.VIP4, offset: 11000, keys: statefulRedis + "\nserialize: true"},
 }
 
 var redisFigures = []figure{

@@ -69,7 +69,7 @@ func (s scenario) compare(t *testing.T) (errs []error) {
 	if err := p.shortenQueues(); err != nil {
 		t.Fatal(err)
 	}
-	seen := p.run(t, s.event, crowd{kinds: clients, ways: s.event.ways(), each: 2, lead: time.Second})
+	seen := p.run(t, s.event, crowd{kinds: clients, ways: s.event.ways(), each: 2, lead: time.Second + s.network.connectTime})
 	for _, k := range clients {
 		if _, ok := seen[k.name][direct]; ok && k.name == "differing" {
 			delete(seen[k.name], viaHAProxy) // all direct clients use the lost server, but only some of these: compare with the direct ones

@@ -23,6 +23,8 @@ type network struct {
 	vip  netip.Addr
 	dev  string
 	ipv6 bool // clients, servers and the virtual IP use IPv6
+	// connectTime delays the event, so that a client which must retransmit its SYN meets the event too.
+	connectTime time.Duration
 }
 
 const behind = 7 // a network behind the router
@@ -58,7 +60,9 @@ var networks = []network{
 				"link add vxlan0 type vxlan id 5 dstport 4789 group 239.1.1.1 dev eth0\nlink set vxlan0 up\naddr add %v/24 dev vxlan0", h.Number, h.Addr4())
 		})
 	}},
-	{name: "lossy", build: func(p *place) error { return p.Lab.Host("client").SetPath(lab.Path{Loss: 1}) }},
+	{name: "lossy", connectTime: 4 * time.Second, build: func(p *place) error {
+		return p.Lab.Host("client").SetPath(lab.Path{Loss: 1})
+	}},
 	{name: "bond", needs: "ip link add bond0 type bond", dev: "bond0", build: func(p *place) error {
 		return p.moveAddress("bond0 type bond mode active-backup miimon 100", "link set eth0 down\nlink set eth0 master bond0")
 	}},

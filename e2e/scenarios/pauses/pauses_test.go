@@ -59,14 +59,17 @@ func TestPauses(t *testing.T) {
 			for run := range runs {
 				// The runs meet the health checks and the heartbeats at different points of their intervals.
 				phase := time.Duration(run) * 50 * time.Millisecond
-				t.Run(fmt.Sprint(run), func(t *testing.T) { pauses = append(pauses, p.measure(t, phase).Round(time.Millisecond)) })
+				t.Run(fmt.Sprint(run), func(t *testing.T) {
+					pause := p.measure(t, phase).Round(time.Millisecond)
+					labtest.Within(t, "the pause", pause, 2*p.pause+minRTO) // a run that fails shows its gateways' logs
+					pauses = append(pauses, pause)
+				})
 			}
 			if len(pauses) < runs {
 				return // a run has failed, or was not selected
 			}
 			slices.Sort(pauses)
 			labtest.Within(t, fmt.Sprint("the median of ", pauses), pauses[runs/2].Round(100*time.Millisecond), p.pause)
-			labtest.Within(t, "the slowest run", pauses[runs-1], 2*p.pause+minRTO)
 		})
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"net/netip"
 	"testing"
 
+	"sttcp/cluster"
 	"sttcp/cmd/sttcp/internal/node/record"
 	"sttcp/configs"
 )
@@ -19,5 +20,22 @@ func TestPlacementsNeedFacts(t *testing.T) {
 	}
 	if checkPlacements(withoutSpread, running, Facts{}) == nil {
 		t.Error("without facts, the edit has passed")
+	}
+}
+
+// When the nodes reload in turn, a node that has just reloaded may rightly have a new address, although gossip still calls it dead.
+func TestNodesDiffer(t *testing.T) {
+	for name, tt := range map[string]struct {
+		node cluster.Node
+		want bool
+	}{
+		"same configuration":  {cluster.Node{Version: "1", Alive: true, Connected: true, ConfigMatches: true}, false},
+		"other configuration": {cluster.Node{Version: "1", Alive: true, Connected: true}, true},
+		"dead":                {cluster.Node{Version: "1"}, false},
+		"just reloaded":       {cluster.Node{Version: "1", Connected: true, ConfigMatches: true}, true},
+	} {
+		if got := ClusterFacts([]cluster.Node{tt.node}, nil).NodesDiffer; got != tt.want {
+			t.Errorf("%s: NodesDiffer is %v, want %v", name, got, tt.want)
+		}
 	}
 }

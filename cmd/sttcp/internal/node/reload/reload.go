@@ -49,11 +49,18 @@ type Facts struct {
 // ClusterFacts returns what a reload must know about the running cluster to check a new configuration.
 // inUse has the services with connections.
 func ClusterFacts(nodes []cluster.Node, inUse []*catalog.Service) Facts {
-	f := Facts{NodesDiffer: slices.ContainsFunc(nodes, cluster.Node.HasOtherConfiguration), InUse: map[string][]string{}}
+	f := Facts{NodesDiffer: slices.ContainsFunc(nodes, mayHaveReloaded), InUse: map[string][]string{}}
 	for _, s := range inUse {
 		f.InUse[s.VIP.Name] = append(f.InUse[s.VIP.Name], s.Name)
 	}
 	return f
+}
+
+// mayHaveReloaded reports whether a node may run the new configuration already. A node that has just reloaded can open its
+// stream before gossip reports its return. Until then, gossip knows only the node's former configuration.
+func mayHaveReloaded(n cluster.Node) bool {
+	isGossipLate := n.Connected && !n.Alive
+	return n.HasOtherConfiguration() || isGossipLate
 }
 
 func (f Facts) mayUseVirtualIP(name string) bool { return f.InUse == nil || len(f.InUse[name]) > 0 }

@@ -51,3 +51,6 @@ groups:
       - alert: SttcpWorkerFails
         expr: increase(sttcp_worker_restarts_total[10m]) > 0
         annotations: {summary: "The worker for TLS and SSH on {{ $labels.instance }} has failed with its connections: see sttcp events."}
+      - alert: SttcpPanic
+        expr: increase(sttcp_panics_total[10m]) > 0
+        annotations: {summary: "A defect has caused a panic on {{ $labels.instance }}: see sttcp events, and report it."}

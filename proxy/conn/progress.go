@@ -11,7 +11,6 @@ type Progress struct {
 
 	IsClosing   bool      // the client has sent a FIN, or is getting one
 	IsUnsure    bool      // the handshake, a takeover or a change of the primary is not complete
-	IsDiverged  bool      // the backup's responses differ, and will never be proven equal again
 	IsIdle      bool      // no data have passed since CommandMarkIdle
 	IsLegUnused bool      // the primary has acknowledged no data of the client since the newest leg began
 	HasProof    bool      // the newest leg has given an equal response
@@ -44,7 +43,6 @@ func (e *RawEntry) Progress() Progress {
 		Primary:     int(c.Primary & 1),
 		IsClosing:   e.IsClosing(),
 		IsUnsure:    e.IsHalfOpen() || isTakenOver || c.Proof.Spliced != 0,
-		IsDiverged:  c.Proof.State == ProofDiverged,
 		IsIdle:      c.Client.IsIdle != 0,
 		IsLegUnused: primary.RcvNxt == firstRequest,
 		HasProof:    c.Join.Count == 0 || c.Proof.Same != c.Join.FirstResponse,

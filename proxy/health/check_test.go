@@ -17,6 +17,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
+	"sttcp/e2e/lab/labtest"
+	"sttcp/proxy/panics"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -108,6 +110,15 @@ func TestCheckEndsWithContext(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	go func() { <-connected; cancel() }()
 	if _, err := check(ctx, Config{Timeout: time.Hour, Send: "x", Expect: regexp.MustCompile("x")}, addr); err == nil || !strings.HasPrefix(err.Error(), "expect: ") {
+		t.Errorf("got %v", err)
+	}
+}
+
+func TestPanicFailsOneCheck(t *testing.T) {
+	labtest.ContainPanics(t, 1)
+	addr, _ := serve(t, "127.0.0.1:0", func(c net.Conn) { io.WriteString(c, "hello") })
+	defective := new(regexp.Regexp)
+	if _, err := check(t.Context(), Config{Timeout: time.Hour, Expect: defective}, addr); !errors.Is(err, panics.ErrContained) {
 		t.Errorf("got %v", err)
 	}
 }

@@ -4,7 +4,9 @@ import (
 	"maps"
 	"slices"
 	"sync/atomic"
+	"time"
 
+	"sttcp/proxy/conn"
 	"sttcp/proxy/origin"
 	"sttcp/proxy/protocol/session"
 )
@@ -92,10 +94,42 @@ func (j *Joiner) shrink(c *tracked) {
 	if mustWait && !c.held.isEmpty() {
 		c.held = queue{}
 	} else {
-		c.session.Abandon(overBudget)
-		c.streams[session.Requests].ahead = queue{}
-		c.streams[session.Responses].ahead = queue{}
-		j.markDue(c)
+		j.abandon(c, overBudget)
 	}
 	j.charge(c)
+}
+
+// One goroutine parses the taps of all connections. A client that sends millions of empty lines could keep that goroutine busy
+// until the ring buffer overflows, and other connections would then lose taps. So each client may have maxParts parts parsed in
+// each parsingPeriod, which takes about a fifth of a processor (H11).
+const (
+	maxParts, parsingPeriod = 500_000, 100 * time.Millisecond
+	// ordinaryParts is the number of parts up to which a tap does not count. So the client's ordinary connections keep their
+	// sessions, and so do those of other users behind the same address.
+	ordinaryParts = 128
+)
+
+// tooCostly is the reason why a connection cannot move after it has exceeded maxParts.
+const tooCostly session.Obstacle = "its client has sent more than 5 million lines or messages a second"
+
+// parsing counts the parts (see session.Session.Parts) that each client of a service has sent in the current period.
+type parsing struct {
+	since time.Duration // conn.Tap.Time of the period's first tap. The daemon's own clock would count a backlog as a burst
+	parts map[origin.ID]int
+}
+
+// limitParsing counts the parts that a tap has had, and drops the connection's session if its client has sent too many.
+func (j *Joiner) limitParsing(c *tracked, t *conn.Tap, parts int) {
+	if t.Kind != conn.TapRequest || parts <= ordinaryParts {
+		return
+	}
+	p := &c.service.parsing
+	if p.parts == nil || t.Time-p.since >= parsingPeriod {
+		*p = parsing{since: t.Time, parts: map[origin.ID]int{}}
+	}
+	client := origin.Of(c.client)
+	p.parts[client] += parts
+	if p.parts[client] > maxParts {
+		j.abandon(c, tooCostly)
+	}
 }

@@ -1,9 +1,11 @@
 package join
 
 import (
+	"bytes"
 	"net/netip"
 	"strings"
 	"testing"
+	"time"
 
 	"sttcp/configs"
 	"sttcp/proxy/catalog"
@@ -38,5 +40,47 @@ func TestLargestClientLosesProtectionFirst(t *testing.T) {
 	}
 	if obstacle := j.find(late).session.Obstacle(); obstacle != "" || budget.Used() > budget.Limit {
 		t.Errorf("the modest client's obstacle is %q, and %d bytes are in use", obstacle, budget.Used())
+	}
+}
+
+func TestFloodOfShortLinesCostsOnlyItsSessions(t *testing.T) {
+	const request = "GET / HTTP/1.1\r\nHost: a\r\n\r\n"
+	for name, flood := range map[string]struct{ first, repeated string }{
+		"empty lines": {"", "\r\n"},
+		"headers":     {"GET / HTTP/1.1\r\n", "a:\r\n"},
+		"chunks":      {"POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n", "1\r\na\r\n"},
+	} {
+		j := newHTTPJoiner(&recordingPlane{})
+		now := time.Second
+		send := func(slot uint32, data []byte) *tracked {
+			tap := conn.Tap{ID: conn.ID{Slot: slot}, Kind: conn.TapRequest, Time: now, Segment: conn.Segment{Data: data}}
+			if c := j.find(tap.ID); c != nil {
+				tap.Seq = c.streams[session.Requests].next
+			}
+			j.Tap(&tap)
+			return j.find(tap.ID)
+		}
+		// sendFlood sends 4 MB in segments of 16 kB.
+		sendFlood := func(slot uint32, pause time.Duration) *tracked {
+			c := send(slot, []byte(flood.first))
+			for range 250 {
+				now += pause
+				send(slot, bytes.Repeat([]byte(flood.repeated), 16_000/len(flood.repeated)))
+			}
+			return c
+		}
+		if got := sendFlood(1, 10*time.Millisecond).session.Obstacle(); got != "" {
+			t.Errorf("%s at a modest rate: %s", name, got)
+		}
+		now += parsingPeriod
+		if c := sendFlood(2, 0); c.session.Obstacle() != tooCostly {
+			t.Errorf("%s: the daemon has parsed %d parts of a flood", name, c.session.Parts())
+		}
+		if c := sendFlood(3, 0); c.session.Parts() > maxParts/10 {
+			t.Errorf("%s: the daemon has parsed %d parts of the client's next connection", name, c.session.Parts())
+		}
+		if got := send(4, []byte(request)).session.Obstacle(); got != "" {
+			t.Errorf("%s: an ordinary connection from the same address: %s", name, got)
+		}
 	}
 }

@@ -2,9 +2,11 @@ package observe
 
 import (
 	"log/slog"
+	"slices"
 	"testing"
 
 	"sttcp/configs"
+	"sttcp/e2e/lab/labtest"
 	"sttcp/proxy/catalog"
 	"sttcp/proxy/conn"
 	"sttcp/proxy/health"
@@ -16,18 +18,23 @@ import (
 // fakeKernel accepts what an Observer sends to the data plane.
 type fakeKernel struct {
 	Kernel
+	key      *conn.Key
+	commands []conn.Command
 }
 
-func (fakeKernel) Key() *conn.Key { return &conn.Key{} }
+func (k *fakeKernel) Key() *conn.Key { return k.key }
 
-func (fakeKernel) Release(conn.ID, conn.Release) error { return nil }
+func (*fakeKernel) Release(conn.ID, conn.Release) error { return nil }
 
-func (fakeKernel) SendCommand(conn.ID, conn.Command) error { return nil }
+func (k *fakeKernel) SendCommand(_ conn.ID, command conn.Command) error {
+	k.commands = append(k.commands, command)
+	return nil
+}
 
 var connection = conn.ID{Slot: 7, Generation: 3}
 
 // observeResponses returns an Observer of one service, which has seen each server's first response.
-func observeResponses(t *testing.T, responses ...string) *Observer {
+func observeResponses(t *testing.T, kernel Kernel, responses ...string) *Observer {
 	t.Helper()
 	cfg, err := configs.Parse("example", []byte(`
 node: {name: g1}
@@ -43,7 +50,7 @@ virtual_ips:
 	log := slog.New(slog.DiscardHandler)
 	web := &Service{Service: services[0], Health: health.NewMonitor(services[0], health.Gateway{})}
 	web.Report = func(servers.Event) {}
-	o := New(fakeKernel{}, []*Service{web}, join.New(join.Config{}), status.NewEndLog(configs.LogConnectionsOff, log), nil, log)
+	o := New(kernel, []*Service{web}, join.New(join.Config{}), status.NewEndLog(configs.LogConnectionsOff, log), nil, log)
 
 	const first = 100
 	v := conn.View{ID: connection, FirstResponse: first, Same: first, Seq: first, Cursor: [2]uint32{first, first}, Proving: true}
@@ -62,12 +69,24 @@ virtual_ips:
 }
 
 func TestProofEndsWithItsConnection(t *testing.T) {
-	o := observeResponses(t, "HTTP/1.1 200 OK\r\nDate: Mon", "HTTP/1.1 200 OK\r\nDate: Tue")
+	o := observeResponses(t, &fakeKernel{key: &conn.Key{}}, "HTTP/1.1 200 OK\r\nDate: Mon", "HTTP/1.1 200 OK\r\nDate: Tue")
 	if len(o.proofs) != 1 || o.budget.Free == copyMemory {
 		t.Errorf("%d proofs and %d bytes are kept of an open connection", len(o.proofs), copyMemory-o.budget.Free)
 	}
 	o.Ended(conn.Ended{Conn: conn.Conn{ID: connection}})
 	if len(o.proofs) != 0 || o.budget.Free != copyMemory {
 		t.Errorf("%d proofs and %d bytes are kept of connections that have ended", len(o.proofs), copyMemory-o.budget.Free)
+	}
+}
+
+func TestPanicEndsOneProof(t *testing.T) {
+	labtest.ContainPanics(t, 1)
+	withoutKey := &fakeKernel{}
+	o := observeResponses(t, withoutKey, "HTTP/1.1 200 OK\r\nDate: Mon\r\n\r\n", "HTTP/1.1 200 OK\r\nDate: Mon\r\n\r\n")
+	if want := []conn.Command{{Kind: conn.CommandDiverged, Uncompared: true}}; !slices.Equal(withoutKey.commands, want) {
+		t.Errorf("the data plane gets %+v, want %+v", withoutKey.commands, want)
+	}
+	if len(o.proofs) != 0 || o.budget.Free != copyMemory {
+		t.Errorf("%d proofs and %d bytes are kept", len(o.proofs), copyMemory-o.budget.Free)
 	}
 }

@@ -59,7 +59,7 @@ func (f *Forwarder) Rewrite(out, data []byte, q *Requests, r *Responses) []byte 
 	for len(data) > 0 {
 		part, place := nextPart(q, data), q.state
 		data = data[len(part):]
-		_, ended := q.Read(part)
+		_, _, ended := q.Read(part)
 		switch place {
 		case inBody, inChunk:
 			out = append(out, part...)

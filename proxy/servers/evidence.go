@@ -142,8 +142,6 @@ func (e Compared) apply(g *Group) {
 		if !g.decided.Services[e.Service].HasAgreed {
 			g.changeNow(func(d *Decisions) { d.Services[e.Service].HasAgreed = true })
 		}
-	case config.IsLenient():
-		s.ignored++
 	case !config.Stateful:
 		s.differs = newNote(e.Place, g.now)
 	case e.Delivered:

@@ -42,7 +42,6 @@ const (
 
 	contention = "Clients that contend for one lock cause this, because each server may grant it in another order; " +
 		"then use legs: 1 with the database's own replication"
-	lostWrites = "a failover can lose or change writes that clients have seen confirmed"
 )
 
 // differenceLimit is how long a service counts as unprotected after its servers' responses have differed.
@@ -305,23 +304,6 @@ func (g *Group) disagreement(v int, now time.Time) Redundancy {
 			Help:   fmt.Sprintf("sttcp compare %s shows what differs, and the key that covers it", g.catalog[v].Name),
 			Until:  s.differs.Since.Add(differenceLimit),
 		}
-	case g.catalog[v].Config.IsLenient():
-		return g.unverified(v)
 	}
 	return Redundancy{Protected: true, LacksComparison: !g.decided.Services[v].HasAgreed}
-}
-
-// unverified returns what the operator risks with on_divergence: ignore.
-func (g *Group) unverified(v int) Redundancy {
-	c := g.catalog[v].Config
-	ignored := g.services[v].ignored
-	risk := "a failover ends connections whose responses differ"
-	if c.Stateful {
-		risk = lostWrites
-	}
-	return Redundancy{
-		Unverified: true,
-		Reason:     fmt.Sprintf("unverified (on_divergence: ignore, differences so far: %d): %s", ignored, risk),
-		Help:       fmt.Sprintf("on_divergence: demote, with the masks that sttcp compare %s finds", c.Name),
-	}
 }

@@ -101,7 +101,6 @@ service.acknowledge: {values: [[shared_state], [needs_two_legs, shared_state]]}
 service.rejoin: {values: [manual, auto]}
 service.balance: {values: [roundrobin, leastconn, source], with: *http}
 service.compare.mask: {values: [['id=\w+'], ['at \d+', 'id=\w+']]}
-service.on_divergence: {values: [ignore, demote]}
 service.source: {values: [client, vip]}
 service.proxy_protocol: {values: [v1, v2]}
 service.accept_proxy: {values: [true, [10.9.0.0/16, 10.8.0.0/16], false], with: *http}

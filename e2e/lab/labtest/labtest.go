@@ -4,6 +4,7 @@ package labtest
 import (
 	"cmp"
 	"fmt"
+	"log/slog"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -13,6 +14,7 @@ import (
 	"time"
 
 	"sttcp/e2e/lab"
+	"sttcp/proxy/panics"
 )
 
 // NeedRoot skips a test that runs with -short or without root. With CI=true, the lack of root fails the test.
@@ -47,7 +49,7 @@ func Duration(t testing.TB, usual time.Duration) time.Duration {
 }
 
 // New builds a lab that is closed when the test ends. If the test has failed, New logs the output
-// of the lab's programs. It calls NeedRoot.
+// of the lab's programs. A panic that a gateway has contained fails the test. New calls NeedRoot.
 func New(t testing.TB, opt lab.Options) *lab.Lab {
 	t.Helper()
 	NeedRoot(t)
@@ -58,6 +60,11 @@ func New(t testing.TB, opt lab.Options) *lab.Lab {
 	t.Cleanup(func() {
 		logs, _ := filepath.Glob(filepath.Join(l.Dir, "*.log")) // the pattern is correct
 		for _, path := range logs {
+			if text, _ := os.ReadFile(path); strings.Contains(string(text), panics.Message) {
+				t.Errorf("%s has a panic", filepath.Base(path))
+			}
+		}
+		for _, path := range logs {
 			if text, err := os.ReadFile(path); t.Failed() && err == nil {
 				t.Logf("%s:\n%s", filepath.Base(path), tail(string(text)))
 			}
@@ -67,6 +74,18 @@ func New(t testing.TB, opt lab.Options) *lab.Lab {
 		}
 	})
 	return l
+}
+
+// ContainPanics makes the code under test contain its panics, as in the daemon. The test fails unless there are exactly `want`
+// of them. It must not run in parallel with other tests.
+func ContainPanics(t testing.TB, want uint64) {
+	panics.LogTo(slog.New(slog.DiscardHandler))
+	t.Cleanup(func() {
+		panics.LogTo(nil)
+		if got := panics.TakeCount(); got != want {
+			t.Errorf("%d panics were counted, want %d", got, want)
+		}
+	})
 }
 
 // EmptyHost returns a host without cables, in a lab of its own: see New and lab.Lab.AddEmptyHost.

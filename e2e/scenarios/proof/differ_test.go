@@ -11,6 +11,8 @@ import (
 	"sttcp/e2e/rig"
 	"sttcp/e2e/rig/content"
 	"sttcp/e2e/world"
+	"sttcp/proxy/status"
+	"sttcp/proxy/survey"
 )
 
 // differing returns a connection on which the primary s1 and the backup s2 have got different requests. The
@@ -43,8 +45,8 @@ func TestIrreplaceablePrimary(t *testing.T) {
 	w.Must(<-received)
 }
 
-// TestShorterResponse takes the primary out after the backup has given another, shorter response. The backup has
-// nothing more to send, so only a RST keeps the client from waiting for ever.
+// TestShorterResponse takes the primary out after the backup has given another, shorter response. No server
+// has more to send, so only a RST keeps the client from waiting for ever.
 func TestShorterResponse(t *testing.T) {
 	t.Parallel()
 	w, c := differing(t, "say accepted-please-wait", "say rejected")
@@ -61,12 +63,27 @@ func TestShorterResponse(t *testing.T) {
 	if line, err := c.ReadLine(); !errors.Is(err, syscall.ECONNRESET) {
 		t.Fatalf("instead of a reset the client got %q, %v", line, err)
 	}
-	w.Until("the end", func() error { return w.Logged("connection ended", "end=responses_differ") })
+	w.Until("the end", func() error { return w.Logged("connection ended", "end=servers_out") })
 	st, err := w.Gateway.Admin.Status(w.Ctx)
 	w.Must(err)
 	if st.Services[0].FailedConnections != 1 || st.Servers[0].FailedConnections != 1 {
 		t.Errorf("the failure does not count for the service and for s1: %+v, %+v", st.Services, st.Servers)
 	}
+}
+
+// TestDivergedBackupLeaves checks that the backup loses the connection at the first difference, so that it does not get the
+// client's replies to the other server's prompts.
+func TestDivergedBackupLeaves(t *testing.T) {
+	t.Parallel()
+	w, c := differing(t, "say one", "say two")
+	line, err := c.ReadLine()
+	if err != nil || line != "one" {
+		t.Fatalf("got %q, %v", line, err)
+	}
+	w.Must(c.Ask("say more", "more"))
+	w.WaitLegs(c, "s1")
+	w.AwaitStatusOf(c, "the reason", func(s status.Connection) bool { return s.Risk == survey.Differs })
+	w.WaitStates("s1 up, s2 up")
 }
 
 // TestLongDifferentResponse kills the primary more than 2 GiB after a difference, where sequence numbers no longer

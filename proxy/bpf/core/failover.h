@@ -143,6 +143,16 @@ INLINE void drop_backup(const struct conn *c, struct step *s)
 		fail_leg(s, !c->primary, LOST_MANUAL);
 }
 
+/* drop_diverged drops a stateless backup that can never replace the primary. The client's further bytes reply to the primary's
+ * responses, and can harm a server that has sent other responses: an iSCSI target crashes on data for an unknown transfer. */
+INLINE void drop_diverged(const struct conn *c, struct step *s)
+{
+	__u32 backup = !c->primary;
+
+	if (runs_free(c, backup) && !c->proof.spliced && can_spare(c, s, backup))
+		fail_leg(s, backup, LOST_DIFFERS);
+}
+
 /* leave_down_server drops the leg of a server that is down or drained when the client sends its next request. If the backup
  * has not yet matched the last response at that moment, the primary is dropped as soon as the backup has, except in a
  * download. */

@@ -756,6 +756,7 @@ type Heartbeat struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Phase         Phase                  `protobuf:"varint,1,opt,name=phase,proto3,enum=sttcp.front.Phase" json:"phase,omitempty"`
 	LostEvents    uint64                 `protobuf:"varint,2,opt,name=lost_events,json=lostEvents,proto3" json:"lost_events,omitempty"` // records and ends that were dropped since the last heartbeat, because the buffer was full
+	Panics        uint64                 `protobuf:"varint,3,opt,name=panics,proto3" json:"panics,omitempty"`                           // contained since the last heartbeat
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -800,6 +801,13 @@ func (x *Heartbeat) GetPhase() Phase {
 func (x *Heartbeat) GetLostEvents() uint64 {
 	if x != nil {
 		return x.LostEvents
+	}
+	return 0
+}
+
+func (x *Heartbeat) GetPanics() uint64 {
+	if x != nil {
+		return x.Panics
 	}
 	return 0
 }
@@ -1532,11 +1540,12 @@ const file_control_proto_rawDesc = "" +
 	"\x04last\x18\x05 \x01(\v2\x14.sttcp.front.ListingH\x00R\x04last\x12*\n" +
 	"\x05drift\x18\x06 \x01(\v2\x12.sttcp.front.DriftH\x00R\x05drift\x120\n" +
 	"\bquestion\x18\a \x01(\v2\x12.sttcp.front.HelloH\x00R\bquestionB\x06\n" +
-	"\x04kind\"V\n" +
+	"\x04kind\"n\n" +
 	"\tHeartbeat\x12(\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x12.sttcp.front.PhaseR\x05phase\x12\x1f\n" +
 	"\vlost_events\x18\x02 \x01(\x04R\n" +
-	"lostEvents\"w\n" +
+	"lostEvents\x12\x16\n" +
+	"\x06panics\x18\x03 \x01(\x04R\x06panics\"w\n" +
 	"\x06Record\x12\x1d\n" +
 	"\n" +
 	"unix_nanos\x18\x01 \x01(\x03R\tunixNanos\x12\x14\n" +

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"sttcp/proxy/front/control"
+	"sttcp/proxy/panics"
 )
 
 // The limits of a worker's messages, in bytes.
@@ -141,6 +142,7 @@ func (s *Supervisor) handle(p *process, event *control.Event) {
 		p.missed.Store(0)
 		p.isSlow.Store(false)
 		s.change(func() { p.phase = e.Heartbeat.GetPhase() })
+		panics.Add(e.Heartbeat.GetPanics())
 		if lost := e.Heartbeat.GetLostEvents(); lost > 0 {
 			s.cfg.Log.Warn("a worker has dropped log lines and ends of connections: its buffer was full", "pid", p.Pid, "events", lost)
 		}

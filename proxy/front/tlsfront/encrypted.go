@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"sttcp/proxy/front"
+	"sttcp/proxy/panics"
 )
 
 // encrypted is the stream of plaintext within a TLS connection.
@@ -41,18 +42,15 @@ func handshake(
 	return &encrypted{conn: conn, wire: w}, nil
 }
 
-// onOwnStack runs f in another goroutine, and returns its error or repeats its panic. A key exchange needs a large stack,
-// which the goroutine of an idle connection would otherwise keep.
-func onOwnStack(f func() error) (err error) {
-	panicked := make(chan any)
+// onOwnStack runs f in another goroutine, and returns its error. A key exchange needs a large stack, which the goroutine of an
+// idle connection would otherwise keep.
+func onOwnStack(f func() error) error {
+	result := make(chan error)
 	go func() {
-		defer func() { panicked <- recover() }()
-		err = f()
+		defer panics.Contain(func() { result <- panics.ErrContained })
+		result <- f()
 	}()
-	if p := <-panicked; p != nil {
-		panic(p)
-	}
-	return err
+	return <-result
 }
 
 // read returns the plaintext of all records that have arrived, as far as it fits into a chunk.

@@ -3,19 +3,16 @@ package tlsfront
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"slices"
 	"sync"
 	"sync/atomic"
 
 	"sttcp/proxy/front"
+	"sttcp/proxy/panics"
 )
 
-var (
-	errBroken = errors.New("the connection has broken")
-	errPanic  = errors.New("panic in the relay")
-)
+var errBroken = errors.New("the connection has broken")
 
 // stream is one side of a relay. One goroutine reads it, and another one writes it.
 type stream interface {
@@ -60,11 +57,7 @@ func runRelay(ctx context.Context, a, b stream) *failure {
 
 // forward serves one direction.
 func (r *relay) forward(from, to stream) {
-	defer func() {
-		if p := recover(); p != nil { // the worker cannot catch a panic of the second goroutine
-			r.end(&failure{from, fmt.Errorf("%w: %v", errPanic, p)})
-		}
-	}()
+	defer panics.Contain(func() { r.end(&failure{from, panics.ErrContained}) })
 	readErr, writeErr := copyStream(from, to)
 	switch {
 	case readErr == errDismissed:

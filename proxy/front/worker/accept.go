@@ -13,6 +13,7 @@ import (
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/control"
 	"sttcp/proxy/front/ticket"
+	"sttcp/proxy/panics"
 )
 
 // acceptPause is the time after an error of accept(2), such as a lack of file descriptors.
@@ -74,7 +75,8 @@ func (w *worker) serveStandIn(socket *net.TCPConn, server uint16) {
 		return
 	}
 	defer socket.Close()
-	s.contain(func() { handler.ServeStandIn(context.Background(), socket, server) }, func() { front.Reset(socket) })
+	defer panics.Contain(func() { front.Reset(socket) })
+	handler.ServeStandIn(context.Background(), socket, server)
 }
 
 // newClient registers a client that is about to begin its handshake. If that exceeds a limit, it evicts the oldest pending

@@ -12,6 +12,7 @@ import (
 	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/control"
+	"sttcp/proxy/panics"
 )
 
 // controlServer is a control.WorkerServer.
@@ -78,7 +79,8 @@ func (s *controlServer) Follow(stream control.Worker_FollowServer) error {
 func (w *worker) heartbeat() *control.Event {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return &control.Event{Kind: &control.Event_Heartbeat{Heartbeat: &control.Heartbeat{Phase: w.phase, LostEvents: w.outbox.takeLost()}}}
+	beat := &control.Heartbeat{Phase: w.phase, LostEvents: w.outbox.takeLost(), Panics: panics.TakeCount()}
+	return &control.Event{Kind: &control.Event_Heartbeat{Heartbeat: beat}}
 }
 
 // Kill implements control.WorkerServer.

@@ -24,6 +24,7 @@ import (
 	"sttcp/proxy/front/control"
 	"sttcp/proxy/front/loads"
 	"sttcp/proxy/front/ticket"
+	"sttcp/proxy/panics"
 )
 
 // NewHandler returns the Handler of a service.
@@ -126,6 +127,7 @@ func newWorker(setup control.Setup, listeners []*net.TCPListener, plane dataPlan
 		processors: newProcessors(),
 	}
 	w.log = slog.New(&logHandler{outbox: w.outbox, level: setup.LogLevel})
+	panics.LogTo(w.log)
 	for _, each := range setup.Services {
 		s := newService(each, plane, w.outbox, w.log)
 		var err error

@@ -10,6 +10,7 @@ import (
 
 	"sttcp/configs"
 	"sttcp/e2e/bubble"
+	"sttcp/e2e/lab/labtest"
 	"sttcp/proxy/conn"
 )
 
@@ -313,5 +314,23 @@ func TestChangeOfFiles(t *testing.T) {
 		if r.flush(); len(k.returned) != len(c.remaining) || k.returned[0].text[:3] != c.want {
 			t.Errorf("%+v: returned %v", c, k.returned)
 		}
+	}
+}
+
+// defectiveKernel panics when a reply is forwarded.
+type defectiveKernel struct{ *fakeKernel }
+
+func (defectiveKernel) ForwardRewritten(conn.Packet, []byte) error { panic("a defect") }
+
+func TestPanicResetsOneConnection(t *testing.T) {
+	labtest.ContainPanics(t, 2)
+	r, k := newRewriter()
+	r.kernel = defectiveKernel{k}
+	r.Packet(packet(0, 1, "200 OK\r\n"))
+	r.Packet(packet(0, 2, reply0))
+	for r.flush() {
+	}
+	if kills := slices.DeleteFunc(k.events, func(c conn.Command) bool { return c.Kind != conn.CommandKill }); len(kills) != 2 {
+		t.Errorf("%d resets, want one for the reply that has passed at once, and one for the reply that has waited", len(kills))
 	}
 }

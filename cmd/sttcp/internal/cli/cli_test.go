@@ -48,8 +48,8 @@ func TestStatusIsOneLine(t *testing.T) {
 }
 
 func TestFormatProtection(t *testing.T) {
-	for reason, want := range map[string]string{"": "yes", "s2 is down": "no: s2 is down", "unverified (why)": "unverified (why)"} {
-		if got := formatProtected(reason == "", reason == "unverified (why)", reason); got != want {
+	for reason, want := range map[string]string{"": "yes", "s2 is down": "no: s2 is down", "why": "unverified: why"} {
+		if got := formatProtected(reason == "", reason == "why", reason); got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}

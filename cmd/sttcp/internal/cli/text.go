@@ -129,17 +129,9 @@ func formatProtected(protected, unverified bool, reason string) string {
 	case protected:
 		return "yes"
 	case unverified:
-		return formatUnverified(reason)
+		return "unverified: " + reason
 	}
 	return "no: " + reason
-}
-
-// formatUnverified returns a reason that begins with that word.
-func formatUnverified(reason string) string {
-	if strings.HasPrefix(reason, "unverified") {
-		return reason
-	}
-	return "unverified: " + reason
 }
 
 // virtualIPRows returns for each ordinary virtual IP and each shard the active gateway, the gateways that could take over

@@ -30,6 +30,10 @@ func families() []family {
 			"log_lines_lost_total", "Log lines that were dropped because their reader was too slow.",
 			counter, nil, func(st *admin.Status, add add) { add(float64(st.LogLost)) },
 		},
+		{
+			"panics_total", "Panics that a defect has caused, and that have affected only one connection or health check.",
+			counter, nil, func(st *admin.Status, add add) { add(float64(st.Panics)) },
+		},
 		{"findings", "Problems that sttcp status reports, by kind.", gauge, labels("kind", "service"), findings},
 
 		{

@@ -32,7 +32,7 @@ func example() admin.Status {
 	counts.Buckets[0], counts.Buckets[3], counts.Buckets[len(session.TimeBounds)] = 40, 20, 2
 	responses := status.NewResponses(counts)
 	return admin.Status{
-		Node: "g1", Role: "gateway", Version: "1.2", PID: 1, Started: time.Unix(1, 0), LogLost: 9,
+		Node: "g1", Role: "gateway", Version: "1.2", PID: 1, Started: time.Unix(1, 0), LogLost: 9, Panics: 8,
 		Findings: []status.Finding{
 			{Kind: status.HostSetting, Text: "one"}, {Kind: status.HostSetting, Text: "another"}, {Kind: status.Frozen, Service: "web"},
 		},
@@ -128,7 +128,7 @@ func TestOneLegRaisesNoAlert(t *testing.T) {
 // TestWitness checks the metrics of a witness, which has no services.
 func TestWitness(t *testing.T) {
 	code, got := scraped(t, func() admin.Status { return admin.Status{Node: "w", Role: "witness", Version: "1"} }, "/metrics")
-	if want := "sttcp_info{node=\"w\",role=\"witness\",version=\"1\"} 1\nsttcp_log_lines_lost_total 0\n"; code != http.StatusOK || got != want {
+	if want := "sttcp_info{node=\"w\",role=\"witness\",version=\"1\"} 1\nsttcp_log_lines_lost_total 0\nsttcp_panics_total 0\n"; code != http.StatusOK || got != want {
 		t.Errorf("%d, %s", code, got)
 	}
 }

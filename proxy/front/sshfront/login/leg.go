@@ -17,6 +17,7 @@ import (
 	"sttcp/proxy/catalog"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/sshfront/relay"
+	"sttcp/proxy/panics"
 	"sttcp/proxy/wait"
 )
 
@@ -117,11 +118,7 @@ type legReply struct {
 
 // run logs in until the server has admitted the client, or the leg is lost or dropped.
 func (l *leg) run(a *Acceptor, caller front.Caller, user string) {
-	defer func() {
-		if cause := recover(); cause != nil { // it must not end the other clients' connections
-			l.send(reply{err: fmt.Errorf("panic: %v", cause)})
-		}
-	}()
+	defer panics.Contain(func() { l.send(reply{err: panics.ErrContained}) })
 	peer, err := l.logIn(a, caller, user)
 	if err != nil {
 		l.send(reply{err: err})

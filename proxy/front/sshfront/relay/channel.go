@@ -13,6 +13,7 @@ import (
 	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/sshfront/tee"
+	"sttcp/proxy/panics"
 )
 
 // What the client gets on stderr.
@@ -196,7 +197,7 @@ func (ch *channel) setTimer(now time.Time) {
 		return
 	}
 	ch.timer = time.AfterFunc(deadline.Sub(now), func() {
-		defer ch.conn.recover()
+		defer panics.Contain(ch.conn.abortAfterPanic)
 		ch.update(func(time.Time) { ch.due = time.Time{} })
 	})
 }

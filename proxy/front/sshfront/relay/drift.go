@@ -7,6 +7,7 @@ import (
 	"golang.org/x/crypto/ssh"
 
 	"sttcp/proxy/front/sshfront/tee"
+	"sttcp/proxy/panics"
 )
 
 // This file handles drift: a channel has had different results on the two servers, so their data may differ.
@@ -105,7 +106,7 @@ func (c *connection) disconnect(i int) {
 	}
 	programs = slices.DeleteFunc(programs, func(p program) bool { return !p.readsStream })
 	c.parting.Go(func() {
-		defer c.recover()
+		defer panics.Contain(c.abortAfterPanic)
 		defer l.Conn.Close()
 		l.endPrograms(programs, tee.Patience*c.service.LagLimit())
 	})

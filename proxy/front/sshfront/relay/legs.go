@@ -6,6 +6,7 @@ import (
 	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/sshfront/tee"
+	"sttcp/proxy/panics"
 )
 
 const (
@@ -180,7 +181,7 @@ func (c *connection) watchIn(now time.Time, wait time.Duration) {
 		return
 	}
 	w.timer = time.AfterFunc(wait, func() {
-		defer c.recover()
+		defer panics.Contain(c.abortAfterPanic)
 		c.locked(c.probe)
 	})
 }

@@ -7,9 +7,7 @@ package relay
 
 import (
 	"context"
-	"fmt"
 	"log/slog"
-	"runtime/debug"
 	"sync"
 	"time"
 
@@ -18,6 +16,7 @@ import (
 	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/sshfront/tee"
+	"sttcp/proxy/panics"
 )
 
 // MaxChannels bounds the channels of one connection, including those that only a server has not closed yet.
@@ -237,19 +236,16 @@ func (p Peer) discard() {
 // spawn runs f in a goroutine. A panic there ends only this connection.
 func (c *connection) spawn(f func()) {
 	go func() {
-		defer c.recover()
+		defer panics.Contain(c.abortAfterPanic)
 		f()
 	}()
 }
 
-// recover is deferred by each goroutine and timer.
-func (c *connection) recover() {
-	if cause := recover(); cause != nil {
-		c.log().Error("panic in an SSH connection", "cause", fmt.Sprint(cause), "stack", string(debug.Stack()))
-		c.locked(func() { clear(c.channels) }) // they may never finish
-		c.abort(front.End{Reason: conn.EndKilled, Detail: "internal error"})
-		signal(c.wake)
-	}
+// abortAfterPanic ends the connection. Each goroutine and each timer of the connection passes it to panics.Contain.
+func (c *connection) abortAfterPanic() {
+	c.locked(func() { clear(c.channels) }) // they may never finish
+	c.abort(front.End{Reason: conn.EndInternalError})
+	signal(c.wake)
 }
 
 // locked runs f under the mutex, and unlocks it also at a panic.

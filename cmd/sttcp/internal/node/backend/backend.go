@@ -21,6 +21,7 @@ import (
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/front/keys"
 	"sttcp/proxy/ops"
+	"sttcp/proxy/panics"
 	"sttcp/proxy/status"
 )
 
@@ -82,7 +83,7 @@ func (b *Backend) Status() admin.Status {
 	st := admin.Status{
 		Node: b.Config.Node.Name, Role: b.Role(),
 		Version: b.Version, PID: os.Getpid(), Started: b.Started, Starting: !b.Daemon.HasStarted(), LogLost: b.LogLost(),
-		Certificates: b.Certificates, Notify: b.Notifiers.Statuses(),
+		Certificates: b.Certificates, Notify: b.Notifiers.Statuses(), Panics: panics.Count(),
 	}
 	if b.Cluster != nil {
 		st.VirtualIPs = b.Cluster.VirtualIPs()

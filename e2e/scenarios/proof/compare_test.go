@@ -70,7 +70,7 @@ func TestCaptureShowsBothResponses(t *testing.T) {
 	w.Serve((&world.WebDialog{Directives: site.Nginx() + `listen 91 proxy_protocol; listen 92; listen 93;
 		location /who { return 200 "` + secret + ` at $server_addr.\n"; }`}).Serve)
 	w.Route(world.Clients4, "s1", "s2")
-	const opaque = "protocol: tcp\n"
+	const opaque = "protocol: tcp\nboundary: turn\n" // without a boundary, the backup would leave at the first difference
 	services := []rig.Service{
 		{Name: "http", Ports: "80", Extra: "session: {replay: off}"},
 		{Name: "ipv6", Ports: "80", IPv6: true, Extra: opaque},

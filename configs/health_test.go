@@ -46,8 +46,8 @@ func TestTimeoutsOfChecks(t *testing.T) {
 		"stateful: true\n        protocol: redis":       "1.2s of 10s",
 		"stateful: true\n        health: {timeout: 5s}": "1.2s of 5s",
 		"stateful: true\n        health: {timeout: 1s}": "1s of 1s",
-		"protocol: ftp":                                 "1s of 2s",
-		"protocol: smtp":                                "10s of 10s",
+		"protocol: ftp":                                 "1s of 1s",
+		"protocol: smtp":                                "200ms of 200ms",
 	} {
 		h := service(t, keys).Health
 		equal(t, keys, h.ConnectTimeout.String()+" of "+h.Timeout.String(), want)

@@ -8,9 +8,6 @@ compare:
   mask:
     # Dovecot's timings at the end of a command: (0.001 + 0.000 secs). The number of terms varies.
     - '(?m)^[^ \r\n]+ (?:OK|NO|BAD) [^\r\n]*\((?P<masked>\d+\.\d{3}(?: \+ \d+\.\d{3})*) secs\)'
-health:
-  expect: '^\* (?:OK|PREAUTH|BYE) '
-  interval: 1s # many servers start a process for each connection
 session:
   replay: login
   framing: imap

@@ -117,18 +117,13 @@ func (g *Group) setMissed(i int, why string) {
 
 func (e Encrypted) apply(g *Group) { g.services[e.Service].encrypted = true }
 
-func (e StartedTLS) apply(g *Group) { g.services[e.Service].handshake = Note{refusesTLS, g.now} }
+func (e StartedTLS) apply(g *Group) { g.services[e.Service].tlsStartedAt = g.now }
 
-func (e Challenged) apply(g *Group) { g.services[e.Service].handshake = Note{refusesLogin, g.now} }
-
-// explain returns the reason to show operators when a service's servers disagree. If there has recently been a handshake that
-// only one server can complete, such as TLS, it names that likely cause. Otherwise it returns symptom.
+// explain returns the reason to show operators when a service's servers disagree: the TLS or SSH handshake, if the gateway has
+// just seen one, and otherwise symptom.
 func (g *Group) explain(v int, symptom string) string {
-	switch s := &g.services[v]; {
-	case s.encrypted:
+	if s := &g.services[v]; s.encrypted || g.now.Sub(s.tlsStartedAt) < reportTimeout {
 		return refusesTLS
-	case g.now.Sub(s.handshake.Since) < reportTimeout:
-		return s.handshake.Reason
 	}
 	return symptom
 }

@@ -33,15 +33,10 @@ type Redundancy struct {
 }
 
 const (
-	neverAgree = "two servers never give equal responses with TLS, SSH or a login with a challenge"
-	agree      = "add tls: or ssh: to the service (docs/TERMINATION.md), or log in without a challenge (PostgreSQL: ssl = off, " +
-		"and password or trust in pg_hba.conf)"
+	neverAgree = "two servers never give equal responses with TLS or SSH"
+	agree      = "add tls: or ssh: to the service (docs/TERMINATION.md), or switch encryption off on the servers"
+	refusesTLS = "a client has begun a TLS or SSH handshake, which only one server can complete"
 
-	refusesTLS   = "a client has begun a TLS or SSH handshake, which only one server can complete"
-	refusesLogin = "a client has begun a login with a challenge, which only one server can accept"
-
-	contention = "Clients that contend for one lock cause this, because each server may grant it in another order; " +
-		"then use legs: 1 with the database's own replication"
 	lostWrites = "a failover can lose or change writes that clients have seen confirmed"
 )
 
@@ -243,10 +238,8 @@ func (g *Group) remedy(v, i int, st State) string {
 	switch {
 	case st == Stale && !g.catalog[v].Config.Stateful:
 		return fmt.Sprintf("sttcp service freeze %s; %s; %s --copied", g.catalog[v].Name, copyStep, ready)
-	case reason == refusesTLS, reason == refusesLogin:
+	case reason == refusesTLS:
 		return agree + "; then " + copyData
-	case reason == problemText[Lags]:
-		return copyData + ". " + contention
 	case st == Stale:
 		return copyData
 	case g.programDecisions(v, i).Down != "":
@@ -297,12 +290,17 @@ func (g *Group) drift(v int) (p Redundancy, ok bool) {
 func (g *Group) disagreement(v int, now time.Time) Redundancy {
 	s := &g.services[v]
 	switch {
-	case g.disagrees(v):
+	case s.encrypted:
 		return Redundancy{Reason: neverAgree, Help: agree}
+	case g.disagrees(v):
+		return Redundancy{
+			Reason: "on several connections in a row, one server has responded differently and closed",
+			Help:   fmt.Sprintf("read the servers' logs; after sttcp server ready NAME, sttcp compare %s shows what differs", g.catalog[v].Name),
+		}
 	case s.differs != nil && now.Sub(s.differs.Since) < differenceLimit:
 		return Redundancy{
 			Reason: fmt.Sprintf("the servers' responses differed at %s: %s", s.differs.Since.Format(time.TimeOnly), s.differs.Reason),
-			Help:   fmt.Sprintf("sttcp compare %s shows what differs, and the key that covers it", g.catalog[v].Name),
+			Help:   fmt.Sprintf("sttcp compare %s shows what differs", g.catalog[v].Name),
 			Until:  s.differs.Since.Add(differenceLimit),
 		}
 	case g.catalog[v].Config.IsLenient():

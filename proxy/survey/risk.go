@@ -63,7 +63,7 @@ var riskTexts = map[RiskKind]struct{ sentence, remedy string }{
 	OtherServerNotUp:  {"$other is $state", "$help"},
 	OtherServerClosed: {"$other has closed it", "$help"},
 	OtherServerLags:   {"$other lags for longer than lag.limit", "find out why $other is slower, or raise lag.limit"},
-	Differs:           {"the servers' responses differ", "`sttcp compare $service` shows the difference, and what covers it"},
+	Differs:           {"the servers' responses differ", "`sttcp compare $service` shows the difference"},
 	Disputed:          {"the masks have not been applied to its last response yet", "wait a moment"},
 	Uncompared:        {"a response was not compared during a restart or takeover of the gateway", "try a new connection"},
 	Unconfirmed:       {"no response of $other has been compared since a takeover or a join", "wait for its next response"},

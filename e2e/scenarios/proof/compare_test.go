@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"net"
 	"net/netip"
 	"os"
 	"os/exec"
@@ -216,7 +217,7 @@ func TestCompareLeadsToAMask(t *testing.T) {
 	w.CheckNoErrors()
 }
 
-// TestCompareNamesCausesInHTTP lets curl use nginx in three ways that no mask can mend.
+// TestCompareNamesCausesInHTTP lets curl use nginx in three ways. The command names only what the bytes show.
 func TestCompareNamesCausesInHTTP(t *testing.T) {
 	t.Parallel()
 	w := world.New(t, lab.Options{})
@@ -232,9 +233,9 @@ func TestCompareNamesCausesInHTTP(t *testing.T) {
 	w.MustStart(rig.Config{Services: []rig.Service{{Name: "web", Ports: "80, 81", Extra: "release: both"}}})
 	site := "http://" + lab.VIP4.String()
 	for cause, arguments := range map[string][]string{
-		"Both servers execute every write":                    {"-d", "one book", site + "/order"},
-		"The connection uses HTTP/2":                          {"--http2-prior-knowledge", site + ":81/id"},
-		"The servers cut the same body into different chunks": {site + "/list"},
+		"Both servers execute every write": {"-d", "one book", site + "/order"},
+		"A connection uses HTTP/2":         {"--http2-prior-knowledge", site + ":81/id"},
+		"does not know their cause":        {site + "/list"},
 	} {
 		name := strings.ReplaceAll(cause[:15], " ", "-")
 		command := startCompare(w, name, "web", "--count", "1")
@@ -242,9 +243,45 @@ func TestCompareNamesCausesInHTTP(t *testing.T) {
 		w.Must(err)
 		w.Must(curl.Wait(w.Ctx))
 		w.Must(command.Wait(w.Ctx))
-		if output := command.Log(); !strings.Contains(output, cause) || strings.Count(output, "No mask can help") != 1 {
-			t.Errorf("the only cause should be %q:\n%s", cause, output)
+		if output := command.Log(); !strings.Contains(output, cause) {
+			t.Errorf("the output lacks %q:\n%s", cause, output)
 		}
+	}
+}
+
+// TestStatusDoesNotGuess lets two servers greet like MariaDB, and differ later. The status names the place, and no cause.
+func TestStatusDoesNotGuess(t *testing.T) {
+	t.Parallel()
+	const greeting = "\x0c\x00\x00\x00\x0a10.11\x00salt\x00"
+	w := world.New(t, lab.Options{})
+	for _, name := range []string{"s1", "s2"} {
+		var l net.Listener
+		w.Must(w.Lab.Host(name).Do(func() (err error) {
+			l, err = net.Listen("tcp", ":3306")
+			return err
+		}))
+		t.Cleanup(func() { l.Close() })
+		go func() {
+			for c, err := l.Accept(); err == nil; c, err = l.Accept() {
+				go func() {
+					defer c.Close()
+					for response := greeting; ; response = name + "\n" {
+						_, _ = io.WriteString(c, response) // Read fails too
+						if _, err := c.Read(make([]byte, 100)); err != nil {
+							return
+						}
+					}
+				}()
+			}
+		}()
+	}
+	w.MustStart(rig.Config{Services: []rig.Service{{Name: "db", Ports: "3306", Extra: "protocol: tcp\nstateful: true"}}})
+	c := w.Dial(lab.VIP4, 3306)
+	_, err := io.ReadFull(c, make([]byte, len(greeting)))
+	w.Must(err, c.Ask("name", "s1"))
+	w.WaitStates("s1 up, s2 diverged")
+	if reason := w.Service("db").Unprotected; !strings.Contains(reason, "differ at byte") {
+		t.Errorf("the reason is %q", reason)
 	}
 }
 

@@ -18,8 +18,8 @@ import (
 )
 
 const aboutCompare = `Watch the connections of a service, and show where the responses of its two
-servers differ. At the end, print the configuration that tolerates the
-difference, or the reason why no setting can.
+servers differ. At the end, print masks that cover the differences, and list the
+differences for which no mask was found.
 
 Start it on the active gateway, and then use the application as usual. The
 command ends after --count differing exchanges, when the clients pause for 10s
@@ -46,7 +46,7 @@ type comparison struct {
 func (a *app) compareCmd() *cobra.Command {
 	var c comparison
 	cmd := &cobra.Command{
-		Use: "compare SERVICE", Short: "Show where two servers' responses differ, and what to do",
+		Use: "compare SERVICE", Short: "Show where two servers' responses differ, and suggest masks",
 		Long: aboutCompare, Args: exactly("SERVICE"),
 	}
 	flags := cmd.Flags()

@@ -12,13 +12,12 @@ import (
 
 // class is a kind of value, with a pattern that also matches the values of tomorrow.
 type class struct {
-	name    string
 	pattern string
 	prefix  *regexp.Regexp // matches a value at the beginning of a text; nil if the class is not found by its pattern
 }
 
-func newClass(name, pattern string) *class {
-	return &class{name, pattern, regexp.MustCompile(`\A(?:` + pattern + `)`)}
+func newClass(pattern string) *class {
+	return &class{pattern, regexp.MustCompile(`\A(?:` + pattern + `)`)}
 }
 
 const (
@@ -27,24 +26,24 @@ const (
 )
 
 var (
-	mailDate = newClass("a date", `(?:`+namePattern+`, +)?\d\d?[ /-][A-Z][a-z]{2}[ /-]\d{2,4}[ :]`+clockPattern)
-	unixDate = newClass("a date", `(?:`+namePattern+`,? )?`+namePattern+` +\d\d?,?(?: \d{4})?(?: at| --)? `+clockPattern)
-	isoDate  = newClass("a date", `\d{4}[/-]\d\d[/-]\d\d[T _]`+clockPattern)
+	mailDate = newClass(`(?:` + namePattern + `, +)?\d\d?[ /-][A-Z][a-z]{2}[ /-]\d{2,4}[ :]` + clockPattern)
+	unixDate = newClass(`(?:` + namePattern + `,? )?` + namePattern + ` +\d\d?,?(?: \d{4})?(?: at| --)? ` + clockPattern)
+	isoDate  = newClass(`\d{4}[/-]\d\d[/-]\d\d[T _]` + clockPattern)
 	// bareDate is the basic format of ISO 8601, as in ASN.1 and HL7.
-	bareDate = newClass("a date", `(?:19|20)\d\d[01]\d[0-3]\dT?[0-2]\d[0-5]\d[0-6]\d(?:[.,]\d+)?`)
-	clock    = newClass("a time", clockPattern)
-	uuid     = newClass("a UUID", `[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}`)
-	unixTime = newClass("a time", `[12]\d{9}(?:\d{3}){0,3}(?:\.\d+)?`)
-	address  = newClass("an address", `\d+\.\d+\.\d+\.\d+`)
-	version  = newClass("a version", `\d{1,5}\.\d{1,5}\.\d{1,5}`)
-	dottedID = newClass("an id", `\d+(?:\.\d+){2,}`) // such as a counter, a process and a time
-	number   = newClass("a number", `\d+(?:\.\d+)?`)
-	hexID    = newClass("an id", `[0-9a-fA-F]{6,}`)
-	word     = newClass("a word", `\w+(?:[.-]\w+)*`)
-	token    = newClass("an id", `[\w+/@.-]{12,}=*`)
+	bareDate = newClass(`(?:19|20)\d\d[01]\d[0-3]\dT?[0-2]\d[0-5]\d[0-6]\d(?:[.,]\d+)?`)
+	clock    = newClass(clockPattern)
+	uuid     = newClass(`[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}`)
+	unixTime = newClass(`[12]\d{9}(?:\d{3}){0,3}(?:\.\d+)?`)
+	address  = newClass(`\d+\.\d+\.\d+\.\d+`)
+	version  = newClass(`\d{1,5}\.\d{1,5}\.\d{1,5}`)
+	dottedID = newClass(`\d+(?:\.\d+){2,}`) // such as a counter, a process and a time
+	number   = newClass(`\d+(?:\.\d+)?`)
+	hexID    = newClass(`[0-9a-fA-F]{6,}`)
+	word     = newClass(`\w+(?:[.-]\w+)*`)
+	token    = newClass(`[\w+/@.-]{12,}=*`)
 
-	binaryTime  = &class{name: "a binary time"}
-	binaryField = &class{name: "a binary field"}
+	binaryTime  = &class{}
+	binaryField = &class{}
 
 	timeClasses = []*class{mailDate, unixDate, isoDate, bareDate, clock, unixTime, binaryTime}
 	// textClasses are tried in this order.

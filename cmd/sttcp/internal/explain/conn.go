@@ -46,9 +46,6 @@ func (s *stream) length() int { return s.begin + len(s.data) }
 // isQuiet reports whether no bytes have come for the time between two ticks.
 func (s *stream) isQuiet() bool { return s.atTick[0] == s.length() }
 
-// isIdle reports whether the stream is quiet, and all its bytes belong to exchanges.
-func (s *stream) isIdle() bool { return s.isQuiet() && len(s.data) == 0 }
-
 // turn is what the client has sent between two bytes of the primary.
 type turn struct {
 	request
@@ -73,44 +70,35 @@ type conn struct {
 	context   []byte // the primary's last bytes
 	size      int    // bytes in servers and turns
 	exchanges int
-	hasPaused bool // both servers were idle after the last exchange
-	offset    int  // bytes of the current response in earlier exchanges
-	record    int  // the number of the record with which the last request began
-
-	history *history // nil: there was no room for one
+	offset    int // bytes of the current response in earlier exchanges
+	record    int // the number of the record with which the last request began
 }
 
 // origin describes the connection of an exchange.
 type origin struct {
-	client    string
-	servers   [2]string
-	late      bool
-	first     [3][]byte // the first bytes of each stream
-	opaque    bool      // it is encrypted, so its further bytes mean nothing
-	isHTTP2   bool
-	batch     string // evidence that the backup has got requests in batches, or ""
-	differing int    // the record of the last request whose responses differed
-	ignored   *reply // to which only the primary has answered
+	client      string
+	servers     [2]string
+	late        bool
+	first       []byte // the primary's first bytes
+	isEncrypted bool
+	isHTTP2     bool
+	differing   int // the record of the last request whose responses differed
 }
 
-// reply is the first line of a request, if that has a digest. The client may have computed this from a challenge.
-type reply struct {
-	exchange int    // its number
-	line     string // in quotes
-}
+// isOpaque reports whether masks cannot see the text in the connection's bytes.
+func (o *origin) isOpaque() bool { return o.isEncrypted || o.isHTTP2 }
 
 // exchange is a request with both responses, or with a piece of long ones.
 type exchange struct {
 	pair
-	origin     *origin
-	number     int // from 1 in its connection
-	request    request
-	offset     int    // bytes of the response in earlier pieces
-	afterPause bool   // both servers were idle before it
-	unknown    [2]int // bytes after each text for which the other server's are not known
-	aborted    [2]bool
-	spans      []span // under the service's masks
-	differs    bool   // in spite of them
+	origin  *origin
+	number  int // from 1 in its connection
+	request request
+	offset  int    // bytes of the response in earlier pieces
+	unknown [2]int // bytes after each text for which the other server's are not known
+	aborted [2]bool
+	spans   []span // under the service's masks
+	differs bool   // in spite of them
 }
 
 // add records the bytes or the end of a stream. number counts the records of all connections.
@@ -137,16 +125,13 @@ func (c *conn) add(r capture.Record, number int) {
 		c.servers[r.Stream].data = append(c.servers[r.Stream].data, r.Data...)
 		c.size += len(r.Data)
 	}
-	c.origin.noteFirst(r)
-	if c.history != nil {
-		c.history.add(r)
+	if first := c.origin.first; r.Stream == capture.Primary {
+		c.origin.first = append(first, r.Data[:min(len(r.Data), firstBytes-len(first))]...)
 	}
 }
 
-func (o *origin) noteFirst(r capture.Record) {
-	first := &o.first[r.Stream]
-	*first = append(*first, r.Data[:min(len(r.Data), firstBytes-len(*first))]...)
-}
+// http2Preface begins each HTTP/2 connection, also after an upgrade (RFC 9113, 3.4).
+const http2Preface = "PRI * HTTP/2.0\r\n"
 
 func (c *conn) addRequest(data []byte, number int) {
 	c.requests.Write(data)
@@ -343,8 +328,6 @@ func (c *conn) remove(cut [2]int, endsResponse bool) *exchange {
 	}
 	e.request.record = c.record
 	e.offset = c.offset
-	e.afterPause = c.hasPaused
-	c.hasPaused = false
 	c.offset += cut[0]
 	c.size -= cut[0] + cut[1]
 	c.context = bytes.Clone(e.text[0][max(0, len(e.text[0])-maxContext):])

@@ -1,15 +1,14 @@
-// Package explain shows how the responses of a service's two servers differ, and suggests the configuration that
-// tolerates the difference, such as a mask for a timestamp. If no setting can help, it says why. It is the analysis behind
-// `sttcp compare`. The caller passes in the captured traffic; this package reads no clock, and only writes text.
+// Package explain shows how the responses of a service's two servers differ, and suggests masks that cover the differences.
+// It reports only what the bytes show, and does not guess a cause. It is the analysis behind `sttcp compare`. The caller passes
+// in the captured traffic; this package reads no clock, and only writes text.
 //
 // A conn cuts records into exchanges. diff finds the spans at which the responses of an exchange differ, and the class of
-// their values. Spans at the same place of several exchanges make a field. A field gets a mask, unless there is a cause
-// that a mask would hide. Package compare verifies each mask.
+// their values. Spans at the same place of several exchanges make a field, for which the package tries to build a mask.
+// Package compare verifies each mask.
 package explain
 
 import (
 	"bytes"
-	"cmp"
 	"fmt"
 	"io"
 	"maps"
@@ -17,8 +16,8 @@ import (
 	"slices"
 	"strings"
 
-	"sttcp/configs"
 	"sttcp/proxy/capture"
+	"sttcp/proxy/protocol"
 )
 
 const (
@@ -32,7 +31,7 @@ const (
 	maxSampleSpans = 2000 // each one is verified with each mask
 	samplesPerKind = 8
 	maxSentBytes   = 1 << 20 // of requests, in which values are searched that clients send back
-	firstBytes     = 64      // of a stream, which show its protocol
+	firstBytes     = 64      // of the primary's stream, which show HTTP and SSH
 )
 
 // Comparison analyses the captured traffic of one service. Its memory is bounded. It is not safe for concurrent use.
@@ -46,14 +45,13 @@ type Comparison struct {
 	buffered int
 
 	result      Result
-	masked      int              // exchanges that differ only in masked text
-	unknown     int              // bytes of one server for which the other one's are not known
-	gaps        int              // connections of which the capture has missed bytes of a server
-	recognised  configs.Protocol // the last one that a connection has shown
-	write       string           // evidence of the first HTTP request that is not safe, unless the operator accepts such
+	masked      int    // exchanges that differ only in masked text
+	unknown     int    // bytes of one server for which the other one's are not known
+	gaps        int    // connections of which the capture has missed bytes of a server
+	encryption  string // "TLS" or "SSH" if a connection has used that
+	write       string // evidence of the first HTTP request that is not safe, unless the operator accepts such
 	sawHTTP2    bool
-	times       []pair // responses with a time that was equal, in which the backup's was changed
-	unfollowed  int    // connections beyond maxConns
+	unfollowed  int // connections beyond maxConns
 	kinds       map[string]int
 	shown       int
 	shownKeys   map[string]bool // of the places in the exchanges that were printed
@@ -120,9 +118,6 @@ func (c *Comparison) open(r capture.Record) {
 	}
 	c.result.Connections++
 	c.conns[r.Conn] = &conn{origin: &origin{client: r.Client, servers: r.Servers, late: r.Late}, record: c.records}
-	if mayLag := c.rules.release != configs.ReleaseBoth; mayLag && len(c.conns) <= maxHistories {
-		c.conns[r.Conn].history = &history{}
-	}
 }
 
 func (c *Comparison) close(id uint64) {
@@ -132,11 +127,7 @@ func (c *Comparison) close(id uint64) {
 	if conn.servers[0].state == missed || conn.servers[1].state == missed {
 		c.gaps++
 	}
-	c.recognised = cmp.Or(conn.origin.protocol(), c.recognised)
 	c.sawHTTP2 = c.sawHTTP2 || conn.origin.isHTTP2
-	if conn.history != nil {
-		conn.origin.batch = conn.history.findBatch(conn.origin.server(1))
-	}
 	delete(c.conns, id)
 }
 
@@ -149,7 +140,6 @@ func (c *Comparison) Tick() {
 			s.atTick = [2]int{s.atTick[1], s.length()}
 		}
 		c.drain(conn, whenSettled)
-		conn.hasPaused = conn.hasPaused || conn.servers[0].isIdle() && conn.servers[1].isIdle()
 	}
 }
 
@@ -180,9 +170,6 @@ func (c *Comparison) handle(e *exchange) {
 	c.noteWrite(e)
 	c.unknown += e.unknown[0] + e.unknown[1]
 	if e.ends() == [2]int{e.from, e.from} {
-		if line, _, _ := bytes.Cut(e.request.data, []byte("\n")); e.unknown[0] > 0 && hexDigest.Match(line) {
-			e.origin.ignored = &reply{e.number, quote(bytes.TrimSpace(line))}
-		}
 		if c.out.All {
 			c.out.exchange(e, "not compared")
 		}
@@ -191,18 +178,17 @@ func (c *Comparison) handle(e *exchange) {
 	if e.offset == 0 {
 		c.result.Exchanges++
 	}
-	c.keepEqualTime(e)
 	if bytes.Equal(e.text[0], e.text[1]) {
 		if c.out.All {
 			c.out.exchange(e, "equal")
 		}
 		return
 	}
-	if e.origin.opaque {
+	if e.origin.isEncrypted {
 		c.countDiffering(e)
 		return
 	}
-	e.origin.opaque = isEncrypted(e)
+	c.noteEncryption(e)
 	e.spans = e.spansUnder(c.rules)
 	verdict := "the responses differ"
 	switch {
@@ -228,11 +214,28 @@ func (c *Comparison) handle(e *exchange) {
 	c.keepSample(e, c.kinds[kind])
 }
 
-// noteWrite keeps the first write that both servers have got, because even equal responses do not make it harmless.
+// noteWrite keeps the first HTTP/1 write that both servers have got, because even equal responses do not make it harmless.
 func (c *Comparison) noteWrite(e *exchange) {
-	if c.write == "" && !c.settings.AcceptsWrites && e.isWrite() {
-		c.write = fmt.Sprintf("%s and %s have both got %s.", e.origin.server(0), e.origin.server(1), e.quoteRequest())
+	isWrite := protocol.IsWrite(e.request.data) && bytes.HasPrefix(e.origin.first, []byte("HTTP/1."))
+	if c.write == "" && !c.settings.AcceptsWrites && isWrite {
+		line, _, _ := bytes.Cut(e.request.data, []byte(" HTTP/1."))
+		c.write = fmt.Sprintf("Both servers execute every write: %s and %s have got %s.", e.origin.server(0), e.origin.server(1), quote(line))
 	}
+}
+
+var tlsRecord = regexp.MustCompile(`\A[\x14-\x17]\x03[\x01-\x03]`)
+
+// noteEncryption recognises SSH by its first bytes, and TLS by its handshake or by records in both directions.
+func (c *Comparison) noteEncryption(e *exchange) {
+	switch {
+	case bytes.HasPrefix(e.origin.first, []byte("SSH-")):
+		c.encryption = "SSH"
+	case protocol.IsServerHello(e.answer(0)), tlsRecord.Match(e.answer(0)) && tlsRecord.Match(e.request.data):
+		c.encryption = "TLS"
+	default:
+		return
+	}
+	e.origin.isEncrypted = true
 }
 
 func (c *Comparison) noteShown(keys []string) {
@@ -268,25 +271,6 @@ func (c *Comparison) keepSample(e *exchange, nth int) {
 	}
 }
 
-var clockText = regexp.MustCompile(`\b` + clockPattern)
-
-// keepEqualTime keeps the first responses that contain a time of day, as if the backup's clock had shown another second.
-func (c *Comparison) keepEqualTime(e *exchange) {
-	const maxSearched, maxKept = 200, 16
-	if c.result.Exchanges > maxSearched || len(c.times) == maxKept {
-		return
-	}
-	response := e.answer(0)[:min(len(e.answer(0)), maskReach)]
-	for _, at := range clockText.FindAllIndex(response, maxKept-len(c.times)) {
-		line := response[bytes.LastIndexByte(response[:at[0]], '\n')+1 : at[1]]
-		if bytes.Contains(e.answer(1), response[at[0]:at[1]]) && !modifiedLabel.Match(line) {
-			changed := bytes.Clone(response)
-			changed[at[1]-1] ^= 1 // a digit stays one
-			c.times = append(c.times, newPair(e.text[0][:e.from], response, changed))
-		}
-	}
-}
-
 func (c *Comparison) keepRequest(e *exchange) {
 	const overhead = 64 // bytes of a sentRequest
 	isKept := c.sentBytes < maxSentBytes
@@ -306,22 +290,26 @@ func (e *exchange) spansUnder(r rules) []span {
 	return spans
 }
 
-// keys returns the sorted keys of the places at which the responses differ.
-func (e *exchange) keys(r rules) (keys []string) {
-	if cause := causeOfExchange(e); cause != nil {
-		keys = append(keys, cause.title)
-	}
-	if e.isBeyondReach(r) {
-		keys = append(keys, "beyond reach")
-	}
-	var places []place
+// places returns the places at which the responses differ, as far as their texts correspond.
+func (e *exchange) places() (places []place) {
 	for i, s := range e.spans {
 		places = append(places, placeOf(e, e.spans[:i], s))
 		if isUnexplained(s) {
-			break // what follows may not correspond
+			break
 		}
 	}
-	for _, f := range fieldsOf(places) {
+	return places
+}
+
+// keys returns the sorted keys of the places at which the responses differ.
+func (e *exchange) keys(r rules) (keys []string) {
+	if e.isBeyondReach(r) {
+		keys = append(keys, "beyond reach")
+	}
+	if slices.Contains(e.aborted[:], true) {
+		keys = append(keys, "closed")
+	}
+	for _, f := range fieldsOf(e.places()) {
 		keys = append(keys, f.places[0].key)
 	}
 	slices.Sort(keys)

@@ -138,7 +138,6 @@ func TestScripts(t *testing.T) {
 			out, _ := watch(t, settings, s.options, s.records)
 			checkWidth(t, out, max(s.options.Width, minWidth))
 			checkKeys(t, s, out)
-			checkPriceOfTwoLegs(t, out)
 			random := rand.New(rand.NewPCG(seed, 0))
 			for range 20 {
 				if other, _ := watch(t, settings, s.options, reschedule(random, s.records)); adviceIn(other) != adviceIn(out) {
@@ -154,18 +153,8 @@ func TestScripts(t *testing.T) {
 // adviceIn returns the advice without evidence and numbers. Where responses have nothing in common, a lag can move their ends.
 func adviceIn(out string) string {
 	_, advice, _ := strings.Cut(out, "Watched ")
-	conclusions := regexp.MustCompile(`(?m)^(?:No mask|Not compared|The responses|    \S|        [-#]).*`)
+	conclusions := regexp.MustCompile(`(?m)^(?:A connection|The command|Not compared|The responses|    [^ ]+:|        (?:# )?- ).*`)
 	return strings.Join(conclusions.FindAllString(advice, -1), "\n")
-}
-
-// checkPriceOfTwoLegs finds lines that advise two legs without saying what that does to writes.
-func checkPriceOfTwoLegs(t *testing.T, out string) {
-	twoLegs := regexp.MustCompile(`legs:\s+2.*|stateful:\s+true.*`)
-	for _, advice := range twoLegs.FindAllString(out, -1) {
-		if strings.Contains(advice, "\n") || !strings.Contains(advice, bothExecute) {
-			t.Errorf("this advice lacks its price: %s", advice)
-		}
-	}
 }
 
 func checkWidth(t *testing.T, out string, width int) {
@@ -268,7 +257,7 @@ func TestTomorrow(t *testing.T) {
 		if keys == nil {
 			t.Fatalf("no keys for %q:\n%s", values, out)
 		}
-		settings := settingsWith(t, uncertain.ReplaceAllString(keys[1], "$1")) // a single time may be a stored one
+		settings := settingsWith(t, uncertain.ReplaceAllString(keys[1], "$1"))
 		if again, result := watch(t, settings, Options{}, records(values[2], values[3])); result.Differing > 0 {
 			t.Errorf("%s\ndo not cover %q:\n%s", keys[1], values[2:], again)
 		}
@@ -380,16 +369,5 @@ func TestBackupPausesWithinAnResponse(t *testing.T) {
 		capture.Record{Kind: tick}, capture.Record{Kind: tick}, data(capture.Backup, tail[1:]+next))
 	if out, result := watch(t, settingsWith(t, ""), Options{}, records); result.Exchanges != 2 || strings.Contains(out, "Not compared") {
 		t.Errorf("the pause has moved the end of a response:\n%s", out)
-	}
-}
-
-// TestAdviceForInfo has a stateful service answer like INFO of Redis: a mask could cover one value, but not the response.
-func TestAdviceForInfo(t *testing.T) {
-	for _, backup := range []string{"digest:2b\r\n", "digest:1a\r\nslave0: s1, online\r\n"} { // other data; more than a value
-		records := exchangeRecords(1, "INFO\r\n", "process_id:7\r\ndigest:1a\r\n# Keyspace\r\n", "process_id:8\r\n"+backup+"# Keyspace\r\n")
-		out, _ := watch(t, settingsWith(t, "    stateful: true\n"), Options{}, records)
-		if regexp.MustCompile(`these keys|stateful:`).MatchString(out) || !strings.Contains(out, "No mask can help") {
-			t.Errorf("the advice has keys that do not help, or that are set:\n%s", out)
-		}
 	}
 }

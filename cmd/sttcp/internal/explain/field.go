@@ -15,6 +15,7 @@ import (
 const (
 	anchorWords  = 3           // of literal text before a value
 	anchorBytes  = 96          // within which these are searched
+	quotedBefore = 10          // bytes before a value that its description shows
 	binaryAround = 4           // bytes of context before and after a binary field
 	hostKey      = "host name" // all places of the servers' names make one field
 	lineStart    = `(?m)^`
@@ -363,27 +364,24 @@ func (f *field) binaryPattern() string {
 	return fmt.Sprintf("%s(?P<masked>%s{%d})%s", before, anyByte, width, after)
 }
 
-// describe returns what the field is, with an example.
+// describe returns the field's first values, and their place.
 func (f *field) describe() string {
-	p, name := f.places[0], "text"
-	if c := f.class(); c != nil {
-		name = c.name
-	}
+	p := f.places[0]
+	where := fmt.Sprintf("at byte %d of a response", p.in.offset+p.begin[0]-p.in.from)
 	switch {
-	case f.isHost:
-		name = "a host name"
-	case p.isBinary():
-		name += fmt.Sprintf(" at byte %d", p.in.offset+p.begin[0]-p.in.from)
 	case p.header() != "":
-		name += " in the header " + shorten(escape([]byte(p.header())...), anchorBytes)
-	case p.label != "":
-		name += " after " + quote([]byte(p.label))
+		where = "in the header " + shorten(escape([]byte(p.header())...), anchorBytes)
+	case len(p.line()) > 0 && !p.isBinary():
+		where = "after " + quote(p.line()[max(0, len(p.line())-quotedBefore):])
 	}
-	return fmt.Sprintf("%s (%s and %s)", name, p.show(0), p.show(1))
+	return fmt.Sprintf("%s of %s and %s of %s %s", p.show(0), p.in.origin.server(0), p.show(1), p.in.origin.server(1), where)
 }
 
 func (p place) show(side int) string {
-	if p.isBinary() {
+	switch {
+	case len(p.value(side)) == 0:
+		return "nothing"
+	case p.isBinary():
 		return shorten(fmt.Sprintf("0x%x", p.value(side)), 40)
 	}
 	return quote(p.value(side))

@@ -43,10 +43,11 @@ func (p *printer) prose(lead, format string, args ...any) {
 	p.wrap(lead, strings.Repeat(" ", len(lead)), fmt.Sprintf(format, args...))
 }
 
-const noBreak = "\u00a0"
-
-// unbroken returns a phrase that wrap keeps in one line.
-func unbroken(phrase string) string { return strings.ReplaceAll(phrase, " ", noBreak) }
+// paragraph prints wrapped text after an empty line.
+func (p *printer) paragraph(text string) {
+	p.line("")
+	p.wrap("", "", text)
+}
 
 // wrap prints text in lines that are short enough to read.
 func (p *printer) wrap(lead, indent, text string) {
@@ -59,7 +60,6 @@ func Wrap(lead, indent, text string, width int) string {
 	var lines []string
 	line := lead
 	for w := range strings.SplitSeq(text, " ") {
-		w = strings.ReplaceAll(w, noBreak, " ")
 		if len(line) > len(lead) && len(line)+len(w) > width {
 			lines = append(lines, strings.TrimRight(line, " "))
 			line = indent

@@ -9,15 +9,11 @@ import (
 // Settings are the effective keys of a service that decide how the gateway compares its responses.
 type Settings struct {
 	Service  string           `json:"service"`
-	Protocol configs.Protocol `json:"protocol"`
 	Masks    []string         `json:"masks"` // those of the profile, then the service's own
 	Boundary configs.Boundary `json:"boundary"`
 	Release  configs.Release  `json:"release"`
 	Stateful bool             `json:"stateful"`
-	Session  bool             `json:"session"` // a server can join the service's connections
 
-	// IsUnordered is true if serialize: true is possible, and is not set.
-	IsUnordered bool `json:"unordered,omitempty"`
 	// AcceptsWrites is true if the operator knows that both servers execute every write.
 	AcceptsWrites bool `json:"accepts_writes"`
 }
@@ -25,8 +21,8 @@ type Settings struct {
 // SettingsOf returns the settings of a service.
 func SettingsOf(s *configs.Service) Settings {
 	settings := Settings{
-		Service: s.Name, Protocol: s.Protocol, Boundary: s.Boundary, Release: s.Release, Stateful: s.Stateful,
-		Session: s.HasSession(), AcceptsWrites: s.AcceptsDuplicateWrites(), IsUnordered: s.IsUnordered(),
+		Service: s.Name, Boundary: s.Boundary, Release: s.Release, Stateful: s.Stateful,
+		AcceptsWrites: s.AcceptsDuplicateWrites(),
 	}
 	for _, mask := range s.Compare.Mask {
 		settings.Masks = append(settings.Masks, mask.String())
@@ -50,7 +46,7 @@ type Options struct {
 	Color  bool // use the terminal's colours
 	Format Format
 	All    bool // show each exchange, and not only the first one with each kind of difference
-	// Now is the time at which the watch begins. Numbers near it count as times, and other ones may be data.
+	// Now is the time at which the watch begins. A mask for a number near this time also covers later times.
 	Now time.Time
 }
 

@@ -27,7 +27,7 @@ DEMO_PACKAGES := iproute2 nginx-light haproxy openssh-server
 BPF_PACKAGES  := clang llvm libbpf-dev
 CGO_PACKAGES  := gcc libc6-dev
 TEST_PACKAGES := $(DEMO_PACKAGES) $(CGO_PACKAGES) nftables iptables ethtool procps curl openssl python3 \
-                 redis-server postgresql vsftpd xinetd inetutils-telnetd openssh-client ssh-audit rsync socat psmisc
+                 redis-server postgresql dovecot-imapd vsftpd xinetd inetutils-telnetd openssh-client ssh-audit rsync socat psmisc
 FULL_PACKAGES := $(TEST_PACKAGES) $(BPF_PACKAGES) frr chromium apache2 libapache2-mod-php gunicorn nodejs
 
 build:
@@ -172,7 +172,7 @@ test-full-gray: lab
 	STTCP_FULL=1 $(TEST) -parallel=4 -timeout=1h -v sttcp/e2e/control/gray
 
 test-full-consistency: lab
-	$(INSTALL) iproute2 nftables redis-server postgresql vsftpd openssh-server rsync
+	$(INSTALL) iproute2 nftables redis-server postgresql vsftpd openssh-server rsync socat
 	STTCP_FULL=1 $(TEST) -parallel=4 -timeout=4h -v sttcp/e2e/consistency
 
 # Each key of the configuration is added, changed and removed under traffic.
@@ -184,7 +184,7 @@ test-full-edits: lab
 # e2e/applications. With CI=true, a test that lacks root fails instead of being skipped.
 applications: lab
 	$(INSTALL) $(FULL_PACKAGES) websocketd bc python3-websockets python3-django wordpress wordpress-theme-twentytwentythree \
-	  php-cli sendmail-bin dovecot-imapd inetutils-telnet python3-redis python3-psycopg2 mariadb-server \
+	  php-cli sendmail-bin inetutils-telnet python3-redis python3-psycopg2 mariadb-server \
 	  python3-pymysql mosquitto python3-paho-mqtt python3-hl7 python3-pymodbus python3-serial-asyncio
 	CI=true STTCP_APPLICATIONS=all $(TEST) -parallel=3 -timeout=30m -run TestApplications sttcp/e2e/applications
 	CI=true STTCP_FULL=1 $(TEST) -timeout=1h -v -run TestSerialized sttcp/e2e/applications

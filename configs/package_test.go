@@ -35,7 +35,6 @@ func TestInstalledFiles(t *testing.T) {
 		"opt/share/doc/sttcp/examples/grafana.json":                            0o644,
 		"opt/share/doc/sttcp/licenses/github.com/hashicorp/memberlist/LICENSE": 0o644,
 		"opt/lib/systemd/system/sttcp-resync@.service":                         0o644,
-		"opt/share/sttcp/copy-redis":                                           0o755,
 		"opt/share/sttcp/copy-tree":                                            0o755,
 		"opt/share/man/man8":                                                   os.ModeDir | 0o755,
 	} {

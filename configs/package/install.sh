@@ -17,7 +17,7 @@ install -D "$program" "$to/bin/sttcp"
 install -d -m 700 "$destdir/etc/sttcp"
 copy "$to/lib/systemd/system" configs/package/*.service
 sed -i "s|/usr/bin|$prefix/bin|" "$to"/lib/systemd/system/{sttcp,sttcp-resync@}.service
-install -D -t "$to/share/sttcp" configs/package/copy-{redis,tree}
+install -D -t "$to/share/sttcp" configs/package/copy-tree
 
 "$go" run ./cmd/sttcp/internal/manual "$to/share" "$prefix/share/doc/sttcp"
 gzip -9nf "$to"/share/man/man8/sttcp*.8

@@ -16,9 +16,12 @@ import (
 	"sttcp/e2e/rig"
 )
 
-const packageDir = "../../configs/package"
+const (
+	copyTree  = "../../configs/package/copy-tree"
+	copyRedis = "testdata/copy-redis"
+)
 
-// copier is a copy command of the package, with what it needs in a lab.
+// copier is a copy command, with what it needs in a lab.
 type copier struct {
 	command   string
 	start     func(context.Context, *lab.Host) (*lab.Process, error) // replaces store.start
@@ -26,7 +29,7 @@ type copier struct {
 }
 
 func newRedisCopier(t labtest.T, _ *lab.Lab) copier {
-	return copier{packageDir + "/copy-redis 6379", redisStore.start, func(h *lab.Host) {
+	return copier{copyRedis + " 6379", redisStore.start, func(h *lab.Host) {
 		_, err := h.Run(t.Ctx, "redis-cli", "set", "provisioned", "1")
 		t.Must(err)
 	}}
@@ -46,7 +49,7 @@ func newTreeCopier(t labtest.T, l *lab.Lab) copier {
 		return ftpStore.start(ctx, h)
 	}
 	provision := func(h *lab.Host) { t.Must(os.WriteFile(h.File("ftp/.provisioned"), nil, 0o644)) }
-	return copier{fmt.Sprintf("PATH=%s:$PATH %s/copy-tree '/srv/ftp root'", l.Dir, packageDir), start, provision}
+	return copier{fmt.Sprintf("PATH=%s:$PATH %s '/srv/ftp root'", l.Dir, copyTree), start, provision}
 }
 
 // restartResync starts `sttcp resync` anew on some gateways, if the subject has it.
@@ -223,6 +226,24 @@ func TestCopyCommands(t *testing.T) {
 			c.wantAtTarget("owner s3")
 			c.load(c.target, "owner s5") // the target accepts writes, so an operator can promote it
 		})
+	}
+}
+
+// TestHostileReply lets a server put a command where Redis sends the length of its reply. Bash would execute the command in
+// an arithmetic expression.
+func TestHostileReply(t *testing.T) {
+	t.Parallel()
+	server := labtest.New(t, lab.Options{Hosts: lab.Standard("s1")}).Host("s1")
+	trace := server.File("executed")
+	labtest.Must(t, os.WriteFile(server.File("reply"), fmt.Appendf(nil, "$port[$(touch %s)]\r\n", trace), 0o644))
+	_, err := server.Start("hostile", exec.Command("socat", "TCP-LISTEN:6379,fork", "SYSTEM:read _; cat "+server.File("reply")))
+	labtest.Must(t, err, server.WaitListen(t.Context(), 6379))
+	_, err = server.Run(t.Context(), "env", "RESYNC_TOKEN=token", copyRedis, "6379", "claim", "127.0.0.1", "127.0.0.1")
+	if unix.Access(trace, unix.F_OK) == nil {
+		t.Error("the copy command has executed the server's reply")
+	}
+	if err == nil || !strings.Contains(err.Error(), "invalid length") {
+		t.Errorf("the copy command ends with: %v", err)
 	}
 }
 

@@ -52,7 +52,7 @@ func TestRecipes(t *testing.T) {
 
 	inUse, remove := at("Find out whether it survives"), at("Remove")
 	grow, witness, entrance := at("Grow to two gateways"), at("Add a witness"), at("Add HTTP/2 and routing")
-	otherTasks, leftBehind := at("Protect Redis"), at("A dead gateway has left things behind")
+	otherTasks, leftBehind := at("Protect mailboxes"), at("A dead gateway has left things behind")
 	spread, addGateway := at("Spread one address over several gateways"), at("Add a gateway to a shared address")
 	troubles := slices.IndexFunc(all, func(s snippet.Step) bool { return strings.Contains(s.Place, "TROUBLESHOOTING.md") })
 
@@ -94,17 +94,17 @@ func TestRecipes(t *testing.T) {
 			leave()
 		}
 	})
-	t.Run("the source of a copy restarts empty", func(t *testing.T) {
+	t.Run("the source of a copy is empty", func(t *testing.T) {
 		t.Parallel()
 		o := newOperator(t, "g1")
 		bringBack := at("Bring back a stale server")
 		o.follow(slices.Concat(all[:inUse], all[otherTasks:bringBack]))
-		o.run("g1", "sttcp server drain r2 --yes")
-		_, err := o.shell("g1", restartSource+all[bringBack+1].Text)
-		if err == nil || !strings.Contains(err.Error(), "10.9.0.11 has closed the connection") {
+		o.run("g1", "sttcp server drain m2 --yes; ssh s1 mount -t tmpfs tmpfs /var/mail")
+		_, err := o.shell("g1", all[bringBack+1].Text)
+		if err == nil || !strings.Contains(err.Error(), "may have lost its data") {
 			t.Errorf("the recipe ends with: %v", err)
 		}
-		o.WantOutput(o.run("g1", "redis-cli -h 10.9.0.12 get greeting"), "hello")
+		o.WantOutput(o.run("s2", "ls /var/mail"), "anna")
 	})
 	t.Run("other tasks and troubles", func(t *testing.T) {
 		t.Parallel()
@@ -117,20 +117,6 @@ func TestRecipes(t *testing.T) {
 		o.follow(all[leftBehind:])
 	})
 }
-
-// restartSource restarts Redis on s1 at the worst moment: after the recipe has checked it, and before the replica connects.
-// The recipe goes on when the replica has been refused, or has copied the data.
-// It replaces dd, through which copy-redis sends each command.
-const restartSource = `dd() {
-	local request
-	IFS= read -r -d '' request || true
-	[[ $request = *REPLICAOF*10.9.0.11* ]] || { printf %s "$request" | command dd "$@"; return; }
-	ssh s1 systemctl restart redis-server >&2
-	printf %s "$request"
-	until [[ $(redis-cli -h 10.9.0.11 acl log; redis-cli -h 10.9.0.12 info) =~ sttcp-resync|link_status:up ]]; do sleep 0.05; done
-}
-export -f dd
-`
 
 // operator follows the steps of a page.
 type operator struct {

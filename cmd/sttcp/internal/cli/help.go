@@ -36,7 +36,7 @@ var examples = map[string][]string{
 	"sttcp service":        {"sttcp service freeze redis    # then copy data, or promote a replica", "sttcp service thaw redis"},
 	"sttcp service freeze": {"sttcp service freeze redis --for 30s"},
 	"sttcp service thaw":   {"sttcp service thaw redis"},
-	"sttcp resync":         {"sttcp resync redis --copy \"/usr/share/sttcp/copy-redis 6379\""},
+	"sttcp resync":         {"sttcp resync mail --copy \"/usr/share/sttcp/copy-tree /var/mail\""},
 	"sttcp switchover":     {"sttcp switchover front --to g2"},
 }
 

@@ -24,8 +24,7 @@ the active gateway.
 The command overwrites that server's data with a copy from the server that has
 all data. It then freezes the service, copies what has changed meanwhile, and
 makes the server ready. It leaves an operator's freeze, drain and maint alone.
-The package has the copy commands copy-redis and copy-tree, which RESYNC.md
-describes.`,
+The package has the copy command copy-tree, which RESYNC.md describes.`,
 		Args: exactly("SERVICE"),
 	}
 	var r resync.Resync
@@ -44,8 +43,8 @@ describes.`,
 		}
 		r.Gateway = c
 		r.Service = args[0]
-		r.Copy = resync.Shell(*command, a.err)
 		r.Log = slog.New(slog.NewTextHandler(a.err, nil)).With("service", r.Service)
+		r.Copy = resync.Shell(*command, r.Log)
 		ctx, stop := signal.NotifyContext(ctx, unix.SIGTERM, unix.SIGINT)
 		defer stop()
 		r.Run(ctx)

@@ -2,11 +2,14 @@ package resync
 
 import (
 	"context"
+	"errors"
 	"fmt"
-	"io"
+	"log/slog"
 	"os"
 	"os/exec"
+	"strings"
 	"syscall"
+	"time"
 )
 
 // The names of the steps.
@@ -32,8 +35,19 @@ type Copier func(context.Context, Step) error
 const guardedScript = `{ read -r _ <&3; kill -s KILL 0; } >/dev/null 2>&1 &
 %s "$@"`
 
+// outputLog logs a command's output as quoted text. The output can contain a server's messages and its clients' file names,
+// which must not pass for lines of the log, or control a terminal.
+type outputLog struct{ *slog.Logger }
+
+func (l outputLog) Write(output []byte) (int, error) {
+	for line := range strings.Lines(string(output)) {
+		l.Info("output of the copy command", "text", strings.TrimSuffix(line, "\n"))
+	}
+	return len(output), nil
+}
+
 // Shell returns a Copier that runs a shell command, with the step's name, source and target as further arguments.
-func Shell(command string, output io.Writer) Copier {
+func Shell(command string, log *slog.Logger) Copier {
 	return func(ctx context.Context, s Step) error {
 		guardEnd, ownEnd, err := os.Pipe()
 		if err != nil {
@@ -43,12 +57,13 @@ func Shell(command string, output io.Writer) Copier {
 		defer ownEnd.Close()
 		cmd := exec.CommandContext(ctx, "/bin/sh", "-c", fmt.Sprintf(guardedScript, command), "sh", s.Name, s.Source, s.Target)
 		cmd.Env = append(cmd.Environ(), "RESYNC_TOKEN="+s.Token)
-		cmd.Stdout = output
-		cmd.Stderr = output
+		cmd.Stdout = outputLog{log}
+		cmd.Stderr = cmd.Stdout
+		cmd.WaitDelay = time.Second // a background process of the command may keep the output open
 		cmd.ExtraFiles = []*os.File{guardEnd}
 		cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 		cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-		if err := cmd.Run(); err != nil {
+		if err := cmd.Run(); err != nil && !errors.Is(err, exec.ErrWaitDelay) {
 			return fmt.Errorf("the copy command has failed, see its output above: %w", err)
 		}
 		return nil

@@ -201,7 +201,7 @@ func TestAttempts(t *testing.T) {
 // TestCopierEndsWithItsParent kills a process whose copy command has a child. The output ends only when that child has ended.
 func TestCopierEndsWithItsParent(t *testing.T) {
 	if os.Getenv("IS_PARENT") != "" {
-		copier := Shell(`f() { sleep 100 & echo "$@" $RESYNC_TOKEN; wait; }; f`, os.Stdout)
+		copier := Shell(`f() { exec >/proc/$PPID/fd/1; sleep 100 & echo "$@" $RESYNC_TOKEN; wait; }; f`, slog.Default())
 		t.Fatal(copier(t.Context(), Step{Name: prepare, Source: "from", Target: "to", Token: "token"}))
 	}
 	parent := exec.Command("/proc/self/exe", "-test.run=^"+t.Name()+"$")
@@ -215,5 +215,15 @@ func TestCopierEndsWithItsParent(t *testing.T) {
 	labtest.Must(t, parent.Process.Kill(), output.(*os.File).SetReadDeadline(time.Now().Add(20*time.Second)))
 	if _, err := io.ReadAll(output); err != nil {
 		t.Errorf("the copy command still runs: %v", err)
+	}
+}
+
+// TestOutputCannotForgeLog lets a copy command print what a hostile server has sent.
+func TestOutputCannotForgeLog(t *testing.T) {
+	var log strings.Builder
+	copier := Shell(`printf 'x\nlevel=INFO msg="server is back"\033[2J\n' >&2; true`, slog.New(slog.NewTextHandler(&log, nil)))
+	labtest.Must(t, copier(t.Context(), Step{}))
+	if want := `text="level=INFO msg=\"server is back\"\x1b[2J"`; !strings.Contains(log.String(), want) {
+		t.Errorf("the log lacks %s:\n%s", want, &log)
 	}
 }

@@ -185,7 +185,7 @@ test-full-edits: lab
 applications: lab
 	$(INSTALL) $(FULL_PACKAGES) websocketd bc python3-websockets python3-django wordpress wordpress-theme-twentytwentythree \
 	  php-cli sendmail-bin inetutils-telnet python3-redis python3-psycopg2 mariadb-server \
-	  python3-pymysql mosquitto python3-paho-mqtt python3-hl7 python3-pymodbus python3-serial-asyncio
+	  mosquitto python3-paho-mqtt python3-hl7 python3-pymodbus python3-serial-asyncio
 	CI=true STTCP_APPLICATIONS=all $(TEST) -parallel=3 -timeout=30m -run TestApplications sttcp/e2e/applications
 	CI=true STTCP_FULL=1 $(TEST) -timeout=1h -v -run TestSerialized sttcp/e2e/applications
 	$(GO) test -count=1 -run 'TestDocument|TestConfigurations' sttcp/e2e/applications -update

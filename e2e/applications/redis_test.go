@@ -8,37 +8,12 @@ import (
 	"sttcp/e2e/rig"
 )
 
-const (
-	redisUse = "The client selects a database. It counts, caches with an expiry, and changes a hash, a sorted set and a list, " +
-		"the list in a transaction. It reads everything back."
-	redisSettings = "repl-diskless-sync-delay 0"
-)
-
 var redisRows = []row{
 	{
-		name: "Redis", server: "Redis", client: "redis-py",
-		use: redisUse + " Both servers execute every command. In a rolling restart, the restarted server first runs as a " +
-			"Redis replica. The gateway then holds all requests (a freeze) until the replica has caught up.",
-		note: "no commands with random or timed responses",
-		limits: "Both servers must give the same responses. They do not for `SMEMBERS`, `KEYS`, `SCAN` and large hashes, " +
-			"because each Redis seeds its hash tables at random; use sorted sets, or `SORT`. They do not for `SPOP`, " +
-			"`RANDOMKEY`, `TIME`, `INFO` and `XADD *` either, and not always for `TTL`, or for a key at the moment of its " +
-			"expiry. After one differing response, the backup counts as diverged, and the gateway does not fail over to it. If " +
-			"the primary then dies, all clients wait for an operator. Use [Redis's own replication](#redis-replicated) for such " +
-			"an application.",
-		config:   "applications/redis.yaml",
-		settings: redisSettings, settingsIn: "`redis.conf`",
-		killed: survives, serviced: survives, gatewayLost: survives,
-		shared: sharing{
-			script: "shared.py redis",
-			use:    "The clients increase one counter, and must get each number once.",
-		},
-		script: "cache.py",
-		start:  startRedis, service: serviceStateful(restoreRedis),
-	},
-	{
 		name: "Redis, replicated", server: "Redis", client: "redis-py",
-		use: redisUse + " Only the writable server gets connections, so all commands may be used. A rolling restart follows " +
+		use: "The client selects a database. It counts, caches with an expiry, and changes a hash, a sorted set and a list, " +
+			"the list in a transaction. It reads everything back. " +
+			"Only the writable server gets connections, so all commands may be used. A rolling restart follows " +
 			"[DATABASES.md](DATABASES.md#redis). After a crash, the test promotes the replica.",
 		note: "you promote the replica",
 		limits: "A crash ends the connections, because the replica may lack writes that clients have seen confirmed. The " +
@@ -46,7 +21,7 @@ var redisRows = []row{
 			"idle connection; the test's client does not allow that. A connection with `SUBSCRIBE` or [similar " +
 			"state](DATABASES.md#state-in-redis) cannot move in a rolling restart.",
 		config:   "replicated-redis.yaml",
-		settings: redisSettings, settingsIn: "`redis.conf`",
+		settings: "repl-diskless-sync-delay 0", settingsIn: "`redis.conf`",
 		killed: reconnect, serviced: survives, gatewayLost: survives,
 		script: "cache.py", replicated: true,
 		start: startReplicatedRedis, service: serviceReplicatedRedis,
@@ -71,12 +46,6 @@ func startRedisReplica(t *trial, h *lab.Host) {
 	options := fmt.Sprintf("--%s --replicaof %v 6379", t.row.settings, t.other(h).Addr4())
 	t.started(rig.StartRedisWith(t.Ctx, h, strings.Fields(options)...))
 	t.waitValue("the replica's link", "up", func() string { return t.redisReplication(h, "master_link_status") })
-}
-
-func restoreRedis(t *trial, server, _ *lab.Host, freeze func()) {
-	startRedisReplica(t, server)
-	freeze()
-	promoteRedis(t, server)
 }
 
 // serviceReplicatedRedis gets the writable server, and leaves it as a replica of the other one.

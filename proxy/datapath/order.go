@@ -6,7 +6,6 @@ import (
 
 	"sttcp/proxy/conn"
 	"sttcp/proxy/order"
-	"sttcp/proxy/protocol/session"
 )
 
 const (
@@ -111,9 +110,6 @@ func (all *tokens) holder(token *planeToken, current turn, h Handler) order.Hold
 	if e.Conn.Client.Closed == 0 { // no framer knows what a server does at a FIN
 		holder.Activity = h.Activity(holder.ID, current.requestEnd())
 	}
-	if holder.Activity == session.Unframed && session.EndsInTransaction(token.Tail[:]) {
-		holder.Activity = session.InTransaction
-	}
 	return holder
 }
 
@@ -124,9 +120,6 @@ func (all *tokens) grant(token *planeToken, current turn, q *order.Queue, d orde
 	atomic.StoreUint64(&token.ActiveAt, uint64(now))
 	if !atomic.CompareAndSwapUint64(&token.Turn, uint64(current), uint64(grantedTurn(d.To.Slot, q.RequestEnd(d.To)))) {
 		return
-	}
-	if d.Action != order.Extend {
-		clear(token.Tail[:])
 	}
 	if d.Action == order.Preempt {
 		atomic.AddUint64(&token.Timeouts, 1)

@@ -32,7 +32,7 @@ const (
 
 // Timeouts limit how long a turn lasts while nothing happens. The zero value means that the service is not serialized.
 type Timeouts struct {
-	Response time.Duration // for a response that is due, and for the next request of a transaction
+	Response time.Duration // for a response that is due
 	Silence  time.Duration // for a request that may never get a response
 	Lag      time.Duration // for a server that is behind the other server
 }
@@ -59,7 +59,6 @@ type Action uint8
 const (
 	Wait    Action = iota // call Step again after news, and at Decision.Until
 	Probe                 // make the holder's servers acknowledge what they have
-	Extend                // return further packets of the holder, whose turn goes on
 	Grant                 // move the token to Decision.To, and return that connection's packets
 	Preempt               // the same, but the former turn has timed out, so the order is not certain
 )
@@ -67,10 +66,8 @@ const (
 // Decision is the result of Queue.Step.
 type Decision struct {
 	Action Action
-	To     conn.ID       // with Extend, Grant and Preempt
+	To     conn.ID       // with Grant and Preempt
 	Until  time.Duration // with Wait
-
-	interrupts *conn.ID // with Preempt: the holder, if it counts as interrupted
 }
 
 // turn is what a Queue remembers of the current holder while other connections wait.
@@ -83,20 +80,17 @@ type turn struct {
 	probedAt time.Duration // Holder.ActiveAt at the last probe
 }
 
-// Step decides what to do next. The queue must not be empty. After Extend, Grant or Preempt, the caller tries to update the
+// Step decides what to do next. The queue must not be empty. After Grant or Preempt, the caller tries to update the
 // token atomically, and calls Take on success. On failure, the holder's state has changed meanwhile, and the caller calls
 // Step again.
 func (q *Queue) Step(now time.Duration, h Holder, timeouts Timeouts) Decision {
 	q.turn.observe(now, h)
 	// The holder's own activity keeps the turn going only up to a limit. Otherwise one client could stop all others.
 	limit := q.turn.began + max(timeouts.Response, minTurn) + min(q.turn.excused, timeouts.Lag)
-	if h.isInTransaction() && q.waiters[h.ID] != nil && now < limit {
-		return Decision{Action: Extend, To: h.ID}
-	}
 	patience, then := h.patience(timeouts)
 	end := min(h.ActiveAt, limit) + patience
 	if patience == 0 || now >= end {
-		return q.successor(now, h, then, timeouts)
+		return Decision{Action: then, To: q.line.next(now)}
 	}
 	if h.State != conn.TurnUnacknowledged || q.turn.probedAt == h.ActiveAt {
 		return Decision{Action: Wait, Until: min(end, now+stepEvery)}
@@ -123,10 +117,6 @@ func (t *turn) observe(now time.Duration, h Holder) {
 	t.wasLate = h.awaitsServer()
 }
 
-func (h Holder) isInTransaction() bool {
-	return h.Activity == session.InTransaction && h.State != conn.TurnFree
-}
-
 func (h Holder) awaitsServer() bool {
 	return h.State == conn.TurnUnacknowledged || h.State == conn.TurnServerLags
 }
@@ -141,8 +131,6 @@ func (h Holder) patience(timeouts Timeouts) (time.Duration, Action) {
 		return 0, Grant // the session has seen the responses, and the gate passes only what both servers have sent
 	case h.awaitsServer():
 		return timeouts.Lag, Preempt
-	case h.isInTransaction():
-		return timeouts.Response, Preempt // clients that wait for the same lock could get it in different orders
 	case h.State == conn.TurnGranted:
 		return grantTimeout, Grant
 	case h.State == conn.TurnUnused:

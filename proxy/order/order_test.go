@@ -30,7 +30,7 @@ func TestEndOfTurn(t *testing.T) {
 		action   Action
 		probes   int
 	}{
-		{"closed within a transaction", conn.TurnFree, session.InTransaction, 0, Grant, 0},
+		{"closed within a request", conn.TurnFree, session.Executing, 0, Grant, 0},
 		{"answered", conn.TurnAnswered, session.Idle, 0, Grant, 0},
 		{"half a request", conn.TurnUnacknowledged, session.Idle, 0, Grant, 0},
 		{"half of a pipeline is answered", conn.TurnAnswered, session.Executing, usual.Response, Preempt, 0},
@@ -39,7 +39,6 @@ func TestEndOfTurn(t *testing.T) {
 		{"one server is slow", conn.TurnServerLags, session.Executing, usual.Lag, Preempt, 0},
 		{"the client does not read", conn.TurnWindowFull, session.Executing, usual.Silence, Preempt, 0},
 		{"the client has vanished", conn.TurnClientLags, session.Unframed, ackTimeout, Preempt, 0},
-		{"an idle transaction", conn.TurnAnswered, session.InTransaction, usual.Response, Preempt, 0},
 		{"returned packets are lost", conn.TurnGranted, session.Idle, grantTimeout, Grant, 0},
 		{"a freeze holds the request", conn.TurnUnused, session.Executing, 0, Grant, 0},
 		{"unframed, answered", conn.TurnAnswered, session.Unframed, 0, Grant, 0},
@@ -100,29 +99,4 @@ func TestUploadsLeaveRoom(t *testing.T) {
 	if !slices.Contains(turnsOf(&q, 0), uploads) || q.size != 0 {
 		t.Errorf("the short request is lost, or %d bytes remain", q.size)
 	}
-}
-
-// TestInterruptedTransactions lets connection 1 keep a lock for too long. Only connection 2 may come to wait for that lock.
-func TestInterruptedTransactions(t *testing.T) {
-	var q Queue
-	now := start
-	expect := func(holder uint32, activity session.Activity, action Action, to uint32) {
-		t.Helper()
-		d := q.Step(now, Holder{ID: conn.ID{Slot: holder}, State: conn.TurnAnswered, Activity: activity, ActiveAt: now - usual.Response}, usual)
-		if d.Action != action || d.To.Slot != to {
-			t.Fatalf("the decision is %+v", d)
-		}
-		if action != Wait {
-			q.Take(d)
-		}
-	}
-	q.Add(packet(2, 0, 1))
-	q.Add(packet(3, 0, 1))
-	expect(1, session.InTransaction, Preempt, 2)
-	q.Add(packet(1, 0, 1))
-	expect(2, session.InTransaction, Preempt, 1)
-	expect(1, session.Idle, Wait, 0)
-	q.Add(packet(2, 1, 1))
-	expect(1, session.Idle, Grant, 2)
-	expect(2, session.Idle, Grant, 3)
 }

@@ -26,11 +26,10 @@ type Packet struct {
 
 // Queue has the packets that wait for the token of a service. The zero value is an empty queue.
 type Queue struct {
-	line        line
-	interrupted interrupted
-	waiters     map[conn.ID]*waiter
-	size        int // bytes
-	turn        turn
+	line    line
+	waiters map[conn.ID]*waiter
+	size    int // bytes
+	turn    turn
 }
 
 // waiter is a connection whose packets wait.
@@ -80,12 +79,7 @@ func (q *Queue) Take(d Decision) []Packet {
 	delete(q.waiters, d.To)
 	q.size -= w.size
 	q.line.leave(w.packets[0].Client, d.To)
-	if d.Action != Extend {
-		q.interrupted.noteTurn(d)
-	}
-	if d.Action != Extend || q.IsEmpty() {
-		q.turn = turn{}
-	}
+	q.turn = turn{}
 	return w.packets
 }
 

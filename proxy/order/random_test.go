@@ -27,12 +27,10 @@ var simulated = Timeouts{Response: 100 * time.Millisecond, Silence: 5 * time.Mil
 type habit int
 
 const (
-	single       habit = iota
-	pipelined          // three requests at once
-	unframed           // like single, without a session
-	transactions       // reads the counter, and writes it with a second request
-	endless            // stays in one transaction, and changes nothing
-	halfRequest        // never completes its request
+	single      habit = iota
+	pipelined         // three requests at once
+	unframed          // like single, without a session
+	halfRequest       // never completes its request
 	habits
 )
 
@@ -50,8 +48,6 @@ func (c *client) activity() session.Activity {
 	switch {
 	case c.habit == unframed:
 		return session.Unframed
-	case c.habit == endless, c.habit == transactions && c.answered()%2 == 1:
-		return session.InTransaction
 	case c.answered() < c.passed:
 		return session.Executing
 	}
@@ -103,16 +99,8 @@ func (s *simulation) execute(server int) {
 		if done == c.passed || s.now < c.arrives[server] {
 			continue
 		}
-		reply := s.counters[server]
-		switch {
-		case c.habit == endless:
-			reply = 0
-		case c.habit != transactions:
-			s.counters[server]++
-		case done%2 == 1:
-			s.counters[server] = c.replies[server][done-1] + 1
-		}
-		c.replies[server] = append(c.replies[server], reply)
+		c.replies[server] = append(c.replies[server], s.counters[server])
+		s.counters[server]++
 		return
 	}
 }
@@ -165,7 +153,6 @@ func (s *simulation) step() {
 }
 
 func (s *simulation) check() error {
-	increments := 0
 	for _, c := range s.clients {
 		if n := c.answered(); !slices.Equal(c.replies[0][:n], c.replies[1][:n]) {
 			return errors.New("the servers have responded differently")
@@ -173,16 +160,6 @@ func (s *simulation) check() error {
 		if round := time.Duration(len(s.clients)) * 2 * simulated.Response; c.waits > 0 && s.now-c.waits > round+s.stalled {
 			return fmt.Errorf("a client has waited for %v", s.now-c.waits)
 		}
-		switch c.habit {
-		case endless:
-		case transactions:
-			increments += len(c.replies[0]) / 2
-		default:
-			increments += len(c.replies[0])
-		}
-	}
-	if increments != s.counters[0] {
-		return fmt.Errorf("a transaction was interrupted: %d increments give %d", increments, s.counters[0])
 	}
 	return nil
 }
@@ -212,7 +189,6 @@ func TestSchedulesFindMistakes(t *testing.T) {
 		"a lost request": func(h *Holder) { replace(&h.State, conn.TurnUnacknowledged, conn.TurnSilent) },
 		"a slow server":  func(h *Holder) { replace(&h.State, conn.TurnServerLags, conn.TurnSilent) },
 		"a pipeline":     func(h *Holder) { replace(&h.Activity, session.Executing, session.Unframed) },
-		"a transaction":  func(h *Holder) { replace(&h.Activity, session.InTransaction, session.Idle) },
 	} {
 		if !slices.ContainsFunc(labtest.Seeds(t, 1000), func(seed uint64) bool { return simulate(seed, distort) != nil }) {
 			t.Errorf("no schedule fails if the queue overlooks %s", name)

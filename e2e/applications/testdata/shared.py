@@ -21,43 +21,12 @@ def steps(work):
         yield sum(pool.map(lambda client: [next(client) for _ in range(REQUESTS)], clients), [])
 
 
-def counting(work, first=1):
+def counting(work, first):
     """Checks that the clients together get each number once."""
     numbers = itertools.count(first)
     for results in steps(work):
         expect(sorted(results), [next(numbers) for _ in results])
         yield
-
-
-def redis_counter(_):
-    import redis
-
-    db = redis.Connection(host=HOST, port=PORT)
-    while True:
-        db.send_command("INCR", "visits")
-        yield db.read_response()
-
-
-def postgres_orders(n):
-    import psycopg2
-
-    db = psycopg2.connect(host=HOST, port=PORT, user="app", password="secret", dbname="postgres")
-    cursor = db.cursor()
-    while True:
-        cursor.execute("INSERT INTO orders (client) VALUES (%s) RETURNING id", (n,))
-        cursor.execute("UPDATE total SET n = n + 1 RETURNING n")
-        db.commit()
-        yield cursor.fetchone()[0]
-
-
-def mariadb_orders(n):
-    import pymysql
-
-    db = pymysql.connect(host=HOST, port=PORT, user="app", password="secret", database="shop", autocommit=True)
-    cursor = db.cursor()
-    while True:
-        cursor.execute("INSERT INTO orders (client) VALUES (%s)", (n,))
-        yield cursor.lastrowid
 
 
 def imap_login():
@@ -116,9 +85,6 @@ def mqtt_topic():
 
 
 WORKS = {
-    "redis": counting(redis_counter),
-    "postgres": counting(postgres_orders),
-    "mariadb": counting(mariadb_orders),
     "imap-flags": steps(imap_flags),
     "imap-appends": counting(imap_appends, first=4),
     "modbus": steps(modbus_registers),

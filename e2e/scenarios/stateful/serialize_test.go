@@ -1,7 +1,6 @@
 package stateful
 
 import (
-	"errors"
 	"fmt"
 	"net/netip"
 	"strconv"
@@ -24,9 +23,9 @@ type sharers struct {
 	numbers sync.Map // that clients have got
 }
 
-func startSerialized(t *testing.T, server world.StartServer, service rig.Service) *sharers {
+func startSerialized(t *testing.T, service rig.Service) *sharers {
 	w := world.New(t, lab.Options{})
-	w.Serve(server)
+	w.Serve(rig.StartRedis)
 	service.Name = "db"
 	service.Extra += "\nstateful: true\nserialize: true"
 	w.MustStart(rig.Config{Services: []rig.Service{service}})
@@ -87,38 +86,17 @@ func (s *sharers) outlast() {
 }
 
 func TestSerializedCounter(t *testing.T) {
-	s := startSerialized(t, rig.StartRedis, rig.Service{Ports: "6379", Extra: "protocol: redis\nserialize_timeout: 1s"})
+	s := startSerialized(t, rig.Service{Ports: "6379", Extra: "protocol: redis\nserialize_timeout: 1s"})
 	s.addRedis(4)
 	s.addRedis(2, "INCR counter", "INCR counter")
 	s.outlast()
 }
 
-// startTransactions starts PostgreSQL clients whose transactions all lock the same row.
-func startTransactions(t *testing.T) *sharers {
-	s := startSerialized(t, rig.StartPostgres, rig.Service{Ports: "5432", Extra: "protocol: postgres"})
-	for n := range 4 {
-		c := rig.Postgres{Conn: s.Dial(s.vip, 5432)}
-		s.Must(c.Login("postgres"))
-		if n == 0 {
-			_, err := c.Query("create table counter as select 0 n")
-			s.Must(err)
-		}
-		s.add(func() (string, error) {
-			_, beginErr := c.Query("begin")
-			number, err := c.Query("update counter set n = n + 1 returning n")
-			_, commitErr := c.Query("commit")
-			return number, errors.Join(beginErr, err, commitErr)
-		})
-	}
-	return s
-}
-
-func TestSerializedTransactions(t *testing.T) { startTransactions(t).outlast() }
-
 // TestSerializedBacklog pauses the daemon, while the token's holder goes on. The daemon must not end that client's turn because
-// of an old COMMIT among the events that it has yet to read.
+// of an old response among the events that it has yet to read.
 func TestSerializedBacklog(t *testing.T) {
-	s := startTransactions(t)
+	s := startSerialized(t, rig.Service{Ports: "6379", Extra: "protocol: redis\nserialize_timeout: 1s"})
+	s.addRedis(4)
 	pauses := 3
 	if labtest.Full() {
 		pauses = 12
@@ -138,7 +116,7 @@ func TestSerializedBacklog(t *testing.T) {
 // TestSerializedNuisances lets clients share a counter beside clients whose requests never end. Only the request that blocks may
 // wait for the timeout.
 func TestSerializedNuisances(t *testing.T) {
-	s := startSerialized(t, rig.StartRedis, rig.Service{Ports: "6379", IPv6: true, Extra: "protocol: redis\nserialize_timeout: 3s"})
+	s := startSerialized(t, rig.Service{Ports: "6379", IPv6: true, Extra: "protocol: redis\nserialize_timeout: 3s"})
 	s.addRedis(2)
 	s.addRedis(2, world.RESP("SET", "large", strings.Repeat("x", 300_000)))
 	s.goOn()
@@ -159,7 +137,7 @@ func TestSerializedNuisances(t *testing.T) {
 // TestSerializedWithoutDaemon lets two clients alternate while the data plane alone moves the token.
 func TestSerializedWithoutDaemon(t *testing.T) {
 	t.Parallel()
-	s := startSerialized(t, rig.StartRedis, rig.Service{Ports: "6379", Extra: "protocol: redis"})
+	s := startSerialized(t, rig.Service{Ports: "6379", Extra: "protocol: redis"})
 	clients := []*rig.Conn{s.dialRedis(), s.dialRedis()}
 	s.Cause(rig.DaemonKilled, s.Gateway.Host)
 	for n := range 10 {
@@ -181,7 +159,7 @@ func TestUnserializedCounter(t *testing.T) {
 // TestSerializedThaw ends a freeze that has held several requests. While the backup pauses, only the first request may pass.
 func TestSerializedThaw(t *testing.T) {
 	t.Parallel()
-	s := startSerialized(t, rig.StartRedis, rig.Service{Ports: "6379", Extra: "protocol: redis"})
+	s := startSerialized(t, rig.Service{Ports: "6379", Extra: "protocol: redis"})
 	s.addRedis(4)
 	s.goOn()
 	counter := func() int {

@@ -1,18 +1,15 @@
 package session
 
-import "bytes"
-
 // Activity is what a server is doing for a connection, as far as other clients could notice it. With serialize: true, the
 // activity decides when the next client may send (package order).
 type Activity uint8
 
 // The activities.
 const (
-	Unframed      Activity = iota // no framer can tell
-	Idle                          // every complete request has been executed; half a request has no effect yet
-	Executing                     // a response is due, whatever other clients do
-	Blocking                      // the response may have to wait for another client, or for a transfer
-	InTransaction                 // the server may hold locks until the client sends more
+	Unframed  Activity = iota // no framer can tell
+	Idle                      // every complete request has been executed; half a request has no effect yet
+	Executing                 // a response is due, whatever other clients do
+	Blocking                  // the response may have to wait for another client, or for a transfer
 )
 
 // Activity returns what the server is doing after the bytes that the session has read.
@@ -28,10 +25,4 @@ func executingIf(isResponseDue bool) Activity {
 		return Executing
 	}
 	return Idle
-}
-
-// EndsInTransaction reports whether a PostgreSQL response ends with a ReadyForQuery that shows an open transaction. It is the
-// fallback for connections whose Session was lost in a crash of the daemon.
-func EndsInTransaction(tail []byte) bool {
-	return bytes.HasSuffix(tail, []byte("Z\x00\x00\x00\x05T")) || bytes.HasSuffix(tail, []byte("Z\x00\x00\x00\x05E"))
 }

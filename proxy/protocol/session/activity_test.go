@@ -26,9 +26,8 @@ func TestActivity(t *testing.T) {
 		{"MONITOR", redis, []string{resp("MONITOR")}, Unframed},
 		{"the server asks for a password", postgres, pgTestLogin[:4], Idle},
 		{"a query", postgres, loggedIn(pg('Q', "select 1")), Executing},
-		{"BEGIN", postgres, loggedIn(pg('Q', "begin"), pgDone("T", "BEGIN")), InTransaction},
-		{"END", postgres, loggedIn(pg('Q', "begin"), pgDone("T", "BEGIN"), pg('Q', "end"), pgDone("I", "COMMIT")), Idle},
-		{"no Sync yet", postgres, loggedIn(pgParseOf("", "select 1") + pgRun("")), InTransaction},
+		{"BEGIN", postgres, loggedIn(pg('Q', "begin"), pgDone("T", "BEGIN")), Idle},
+		{"no Sync yet", postgres, loggedIn(pgParseOf("", "select 1") + pgRun("")), Idle},
 		{"DELE", ftp, crlf("", "220 hi", "DELE a"), Executing},
 		{"a transfer", ftp, crlf("", "220 hi", "STOR a", "150 go on"), Blocking},
 	} {

@@ -535,10 +535,8 @@ func (f *pgFramer) skip(s *Session, d Direction, n int) {
 }
 
 func (f *pgFramer) activity() Activity {
-	if f.state.inTransaction || f.unsynced || f.inBatch || f.copies { // a batch and a COPY are implicit transactions
-		return InTransaction
-	}
-	return executingIf(!f.backlog.isEmpty() && f.phase != pgInLogin)
+	needsClient := f.unsynced || f.copies || f.phase == pgInLogin
+	return executingIf(!f.backlog.isEmpty() && !needsClient)
 }
 
 func (f *pgFramer) position() Position {

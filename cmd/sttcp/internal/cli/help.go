@@ -33,9 +33,9 @@ var examples = map[string][]string{
 	"sttcp server ready":   {"sttcp server ready s1", "sttcp server ready s2 --copied --from s1    # after a copy during a freeze"},
 	"sttcp server promote": {"sttcp server promote s2 --yes    # gives up the writes that s2 has missed"},
 
-	"sttcp service":        {"sttcp service freeze redis    # then copy data, or promote a replica", "sttcp service thaw redis"},
-	"sttcp service freeze": {"sttcp service freeze redis --for 30s"},
-	"sttcp service thaw":   {"sttcp service thaw redis"},
+	"sttcp service":        {"sttcp service freeze mail    # then copy the data", "sttcp service thaw mail"},
+	"sttcp service freeze": {"sttcp service freeze mail --for 30s"},
+	"sttcp service thaw":   {"sttcp service thaw mail"},
 	"sttcp resync":         {"sttcp resync mail --copy \"/usr/share/sttcp/copy-tree /var/mail\""},
 	"sttcp switchover":     {"sttcp switchover front --to g2"},
 }

@@ -12,6 +12,7 @@ virtual_ips:
     services:
       - name: leader
         ports: [5000]
+        protocol: postgres                  # new clients wait while Patroni promotes a replica
         legs: 1                             # Patroni copies the data, so only one server may get a request
         maxconn: 100
         idle_timeout: 30m                   # timeout client, timeout server

@@ -159,6 +159,9 @@ func (t *table) roomAt(s *Service, servers queue.Servers) int {
 			})
 		}
 		room = balance.Room(balance.Request{AllBackups: s.AllBackups}, candidates, s.Legs)
+		if s.AwaitsPromotion && len(balance.Rank(balance.Request{}, candidates, &balance.Schedule{})) == 0 {
+			return 0
+		}
 	}
 	for _, number := range servers {
 		if id := (number - 1) & maxServerID; number != 0 {

@@ -51,9 +51,9 @@ var (
 		"raise maxconn, or set idle_timeout; sttcp status shows each service's connections")
 	FullClient = limitDrop("client_full", "new connections wait, because their client has maxconn_per_client connections",
 		"sttcp connections shows the clients; raise the limit if many share an address")
-	FullQueue = limitDrop("queue_full", "new connections are refused, because maxqueue clients wait at a maxconn",
+	FullQueue = limitDrop("queue_full", "new connections are refused, because maxqueue clients wait at a maxconn or for a promotion",
 		"add a server, or raise maxconn or maxqueue; sttcp status shows each service's queue")
-	QueueTimeout = limitDrop("queue_timeout", "new connections are refused, because they have waited at a maxconn for queue_timeout",
+	QueueTimeout = limitDrop("queue_timeout", "new connections are refused, because they have waited for queue_timeout at a maxconn or for a promotion",
 		"add a server, or raise maxconn or queue_timeout; sttcp status shows each service's queue")
 )
 

@@ -32,7 +32,7 @@ type Service struct {
 	// responses are complete.
 	UnprotectedConnections int  `json:"unprotected_connections,omitempty"`
 	HalfOpen               int  `json:"half_open"` // not counted in Connections: connections whose handshake is not complete
-	Queued                 int  `json:"queued"`    // not counted in Connections: clients that wait at a maxconn
+	Queued                 int  `json:"queued"`    // not counted in Connections: clients that wait at a maxconn, or for a promotion
 	Frozen                 bool `json:"frozen"`    // an operator has frozen the service
 	// FreezeID identifies the freeze. ThawAt is when its time limit ends it, if it has a limit.
 	FreezeID string    `json:"freeze_id,omitempty"`

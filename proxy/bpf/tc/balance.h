@@ -202,7 +202,7 @@ __noinline int pick_legs(struct work *w, const struct service *service, const st
 	ranking->favourite = service->primary + (service->balance != BALANCE_PRIMARY);
 	find_best(&search, of_service, ROLE_PRIMARY, SERVICE_SERVERS);
 	if (ranking->lowest == UNRANKED)
-		return DROP_NO_SERVER;
+		return set->sessions[masked(w->ticket.service, SERVICES)].awaits_promotion ? DROP_QUEUED : DROP_NO_SERVER;
 	if (ranking->is_full)
 		return DROP_SERVER_FULL;
 	if (has_queue(set, w->ticket.service, w->now) && !is_offer(w))

@@ -109,7 +109,7 @@ func families() []family {
 			gauge, ofService, services(func(s status.Service) float64 { return float64(s.HalfOpen) }),
 		},
 		{
-			"service_queued", "Clients that wait at a maxconn.",
+			"service_queued", "Clients that wait at a maxconn, or for a promotion.",
 			gauge, ofService, services(func(s status.Service) float64 { return float64(s.Queued) }),
 		},
 		{

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"log/slog"
-	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -15,6 +14,7 @@ import (
 	"sttcp/cluster/membership"
 	"sttcp/cluster/role"
 	"sttcp/configs"
+	"sttcp/takeover/listen"
 	"sttcp/takeover/replica"
 )
 
@@ -72,7 +72,7 @@ func openLink(t *testing.T, m *Member, name string, events link.Handler) string 
 	if m.link, err = link.New(options); err != nil {
 		t.Fatal(err)
 	}
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	listener, err := listen.TCP("127.0.0.1:0", nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -15,11 +15,12 @@ package link
 import (
 	"context"
 	"log/slog"
-	"net"
 	"sync"
 	"time"
 
 	"google.golang.org/grpc"
+
+	"sttcp/takeover/listen"
 )
 
 // nodeHeader is the header with the name of the node that opens a stream.
@@ -65,11 +66,12 @@ type Options struct {
 // Link has the streams between this node and all others. Its methods may be called concurrently. Only Call and Close
 // block, and no method calls the Handler.
 type Link struct {
-	opt     Options
-	server  *grpc.Server
-	ctx     context.Context // ends with Close
-	cancel  context.CancelFunc
-	running sync.WaitGroup
+	opt      Options
+	server   *grpc.Server
+	listener *listen.Listener // set by Serve
+	ctx      context.Context  // ends with Close
+	cancel   context.CancelFunc
+	running  sync.WaitGroup
 
 	mu         sync.Mutex                     // guards the fields below
 	peers      map[string]context.CancelFunc  // closes the streams to a node
@@ -97,7 +99,8 @@ func New(opt Options) (*Link, error) {
 }
 
 // Serve accepts the streams of other nodes in the background. Close closes the listener.
-func (l *Link) Serve(listener net.Listener) {
+func (l *Link) Serve(listener *listen.Listener) {
+	l.listener = listener
 	l.running.Go(func() { _ = l.server.Serve(listener) }) // returns when Close stops the server
 }
 

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"sttcp/configs"
+	"sttcp/takeover/listen"
 )
 
 const (
@@ -57,7 +58,7 @@ func start(t *testing.T, name, secret string, timeout time.Duration) *node {
 		t.Fatal(err)
 	}
 	t.Cleanup(n.Close)
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	listener, err := listen.TCP("127.0.0.1:0", nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -201,6 +202,23 @@ func TestStrangers(t *testing.T) {
 		}
 		cancel()
 	}
+}
+
+// TestStreamOutlastsFlood checks that strangers at a node's own address do not displace its stream.
+func TestStreamOutlastsFlood(t *testing.T) {
+	_, voter, updates := connect(t)
+	for range 300 {
+		stranger, err := net.Dial("tcp", voter.address)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer stranger.Close()
+	}
+	if err := Reach(config(t, "w1", secret), voter.address, patience); err != nil { // the node has accepted all strangers then
+		t.Fatal(err)
+	}
+	updates.Send(&Update{})
+	next(t, voter.updates)
 }
 
 // TestReach checks that Reach recognises a node with another secret.

@@ -3,6 +3,7 @@ package link
 import (
 	"context"
 	"fmt"
+	"net"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -36,7 +37,7 @@ func newServer(l *Link) (*grpc.Server, error) {
 	}
 	config.GetConfigForClient = l.opt.Credentials.forClient
 	server := grpc.NewServer(
-		grpc.Creds(credentials.NewTLS(config)),
+		grpc.Creds(trustingTLS{credentials.NewTLS(config), l}),
 		grpc.ConnectionTimeout(l.opt.Timeout),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: l.opt.Timeout, Timeout: l.opt.Timeout}),
 		grpc.StaticStreamWindowSize(window),
@@ -48,6 +49,20 @@ func newServer(l *Link) (*grpc.Server, error) {
 	)
 	RegisterLinkServer(server, service{link: l})
 	return server, nil
+}
+
+// trustingTLS tells the link's listener which callers have shown a certificate of the cluster.
+type trustingTLS struct {
+	credentials.TransportCredentials
+	link *Link
+}
+
+func (t trustingTLS) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	conn, caller, err := t.TransportCredentials.ServerHandshake(raw)
+	if err == nil {
+		t.link.listener.Trust(raw)
+	}
+	return conn, caller, err
 }
 
 // Leases answers the requests of another node until its stream ends.

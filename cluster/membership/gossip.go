@@ -116,22 +116,21 @@ func (g *Gossip) startMemberlist(own netip.Addr) (*memberlist.Memberlist, error)
 	if err != nil {
 		return nil, err
 	}
-	logger := log.New(gossipLog{g.opt.Log, new(sync.Once)}, "", 0)
 	at := g.cfg.Cluster.Gossip
-	sockets, err := newTransport(at, logger)
+	sockets, err := newTransport(at, g.cfg.VirtualAddresses())
 	if err != nil {
 		return nil, fmt.Errorf("listen at cluster.gossip %v: %w", at, err)
 	}
 	c := timing(g.cfg.Cluster.Timing)
 	c.Name = g.cfg.Node.Name
 	c.Keyring = keys
-	c.Logger = logger
+	c.Logger = log.New(gossipLog{g.opt.Log, new(sync.Once)}, "", 0)
 	c.Transport = sockets
 	c.Delegate = delegate{g}
 	c.Events = delegate{g}
 	c.Conflict = delegate{g}
 	c.BindAddr = at.Addr().String()
-	c.BindPort = sockets.GetAutoBindPort()
+	c.BindPort = sockets.port()
 	c.AdvertiseAddr = own.String()
 	c.AdvertisePort = c.BindPort
 	list, err := memberlist.Create(c)

@@ -1,6 +1,9 @@
 package membership
 
 import (
+	"bytes"
+	"crypto/aes"
+	"crypto/cipher"
 	"log/slog"
 	"net"
 	"net/netip"
@@ -15,6 +18,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"sttcp/configs"
+	"sttcp/e2e/lab/labtest"
 )
 
 const secret = "0nly.for.these.Tests.of.the.cluster"
@@ -146,4 +150,32 @@ func FuzzMeta(f *testing.F) {
 			t.Errorf("%+v, %v", node, err)
 		}
 	})
+}
+
+// TestAlteredVersionIsIgnored replays a node's message with another version of the encryption, which is not authenticated.
+// Memberlist alone would take the message's last byte for the length of a padding, and panic.
+func TestAlteredVersionIsIgnored(t *testing.T) {
+	first := start(t, "w1", secret)
+	defer first.leave(t)
+	send := func(network string, message []byte) {
+		c, err := net.Dial(network, first.Address())
+		labtest.Must(t, err)
+		defer c.Close()
+		_, err = c.Write(message)
+		labtest.Must(t, err)
+	}
+	keys, err := keyring(first.cfg.Cluster.SecretFile)
+	labtest.Must(t, err)
+	block, err := aes.NewCipher(keys.GetPrimaryKey())
+	labtest.Must(t, err)
+	gcm, err := cipher.NewGCM(block)
+	labtest.Must(t, err)
+	altered := func(header []byte) []byte {
+		nonce := make([]byte, gcm.NonceSize())
+		return slices.Concat(header, []byte{0}, nonce, gcm.Seal(nil, nonce, bytes.Repeat([]byte{255}, 32), header))
+	}
+	send("udp", altered(nil))
+	send("tcp", altered([]byte{10, 0, 0, 0, byte(len(altered(nil)))}))
+	defer start(t, "w2", secret, first.Address()).leave(t)
+	first.expect(t, "up w2")
 }

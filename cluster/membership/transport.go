@@ -1,75 +1,145 @@
 package membership
 
 import (
+	"bytes"
+	"context"
+	"errors"
 	"io"
-	"log"
 	"net"
 	"net/netip"
 	"sync"
+	"time"
 
 	"github.com/hashicorp/memberlist"
+
+	"sttcp/takeover/listen"
 )
 
 // maxStream limits the bytes that memberlist may read from one connection. Memberlist buffers them before it checks the
 // secret, so without a limit a stranger could use up memory. It is enough for the state of a hundred nodes.
 const maxStream = 64 << 10
 
-// transport is memberlist's network transport. It passes at most maxStream bytes of each incoming
-// connection to memberlist.
+// Each message names the version of its encryption, but that byte is not authenticated. Memberlist panics if a stranger
+// replays a message with version 0, so the transport passes on only the version that nodes send.
+const (
+	encryptionVersion = 1
+	versionInStream   = 5 // the byte's offset, after the message's type and length; in a datagram, the byte comes first
+)
+
+const (
+	receiveBuffer = 2 << 20               // bytes of datagrams that may wait
+	retryPause    = 10 * time.Millisecond // after a failure to receive, such as a lack of file descriptors
+)
+
+// transport is a memberlist.Transport on the sockets of package listen. It trusts no connection, because they are all short.
 type transport struct {
-	*memberlist.NetTransport
-	streams  chan net.Conn
-	closed   chan struct{}
-	limiting sync.WaitGroup
-	shutdown sync.Once
+	tcp       *listen.Listener
+	udp       *listen.Socket
+	streams   chan net.Conn
+	packets   chan *memberlist.Packet
+	stop      context.CancelFunc
+	receiving sync.WaitGroup
 }
 
 // newTransport opens the transport. The caller or memberlist must call Shutdown.
-func newTransport(at netip.AddrPort, logger *log.Logger) (*transport, error) {
-	inner, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{
-		BindAddrs: []string{at.Addr().String()}, BindPort: int(at.Port()), Logger: logger,
-	})
-	if err != nil {
+func newTransport(at netip.AddrPort, virtual []netip.Addr) (t *transport, err error) {
+	t = &transport{streams: make(chan net.Conn), packets: make(chan *memberlist.Packet)}
+	if t.tcp, err = listen.TCP(at.String(), virtual); err != nil {
 		return nil, err
 	}
-	t := &transport{NetTransport: inner, streams: make(chan net.Conn), closed: make(chan struct{})}
-	t.limiting.Go(t.limit)
+	if t.udp, err = listen.UDP(netip.AddrPortFrom(at.Addr(), uint16(t.port())).String(), virtual); err != nil {
+		return nil, errors.Join(err, t.tcp.Close())
+	}
+	_ = t.udp.SetReadBuffer(receiveBuffer) // Linux lowers a size that is too large
+	ctx, stop := context.WithCancel(context.Background())
+	t.stop = stop
+	t.receiving.Go(func() { repeat(ctx, t.acceptStream) })
+	buffer := make([]byte, 64<<10)
+	t.receiving.Go(func() { repeat(ctx, func(ctx context.Context) error { return t.receivePacket(ctx, buffer) }) })
 	return t, nil
 }
 
-// Shutdown closes the sockets. Further calls do nothing.
-func (t *transport) Shutdown() (err error) {
-	t.shutdown.Do(func() {
-		err = t.NetTransport.Shutdown() // first: it blocks until limit has received its last connection
-		close(t.closed)
-		t.limiting.Wait()
-	})
-	return err
-}
-
-// StreamCh returns the connections from other nodes.
-func (t *transport) StreamCh() <-chan net.Conn { return t.streams }
-
-// limit passes incoming connections to memberlist until Shutdown.
-func (t *transport) limit() {
-	for {
-		select {
-		case <-t.closed:
-			return
-		case c := <-t.NetTransport.StreamCh():
-			select {
-			case <-t.closed:
-				_ = c.Close()
-				return
-			case t.streams <- limitedConn{c, io.LimitReader(c, maxStream)}:
-			}
+// repeat calls receive until ctx ends.
+func repeat(ctx context.Context, receive func(context.Context) error) {
+	for ctx.Err() == nil {
+		if receive(ctx) != nil && ctx.Err() == nil {
+			time.Sleep(retryPause)
 		}
 	}
 }
 
-type limitedConn struct {
-	net.Conn
-	in io.Reader
+func (t *transport) acceptStream(ctx context.Context) error {
+	c, err := t.tcp.Accept()
+	if err != nil {
+		return err
+	}
+	select {
+	case t.streams <- &stream{Conn: c}:
+		return nil
+	case <-ctx.Done():
+		return c.Close()
+	}
 }
 
-func (c limitedConn) Read(b []byte) (int, error) { return c.in.Read(b) }
+func (t *transport) receivePacket(ctx context.Context, buffer []byte) error {
+	n, from, err := t.udp.ReadFrom(buffer)
+	if err != nil || n == 0 || buffer[0] != encryptionVersion {
+		return err
+	}
+	select {
+	case t.packets <- &memberlist.Packet{Buf: bytes.Clone(buffer[:n]), From: from, Timestamp: time.Now()}:
+	case <-ctx.Done():
+	}
+	return nil
+}
+
+func (t *transport) port() int { return t.tcp.Addr().(*net.TCPAddr).Port }
+
+func (t *transport) StreamCh() <-chan net.Conn           { return t.streams }
+func (t *transport) PacketCh() <-chan *memberlist.Packet { return t.packets }
+
+func (t *transport) FinalAdvertiseAddr(ip string, port int) (net.IP, int, error) {
+	own, err := netip.ParseAddr(ip)
+	return own.Unmap().AsSlice(), port, err
+}
+
+func (t *transport) WriteTo(b []byte, address string) (time.Time, error) {
+	to, err := net.ResolveUDPAddr("udp", address)
+	if err == nil {
+		_, err = t.udp.WriteTo(b, to)
+	}
+	return time.Now(), err
+}
+
+func (t *transport) DialTimeout(address string, timeout time.Duration) (net.Conn, error) {
+	c, err := net.DialTimeout("tcp", address, timeout)
+	if err != nil {
+		return nil, err
+	}
+	return &stream{Conn: c}, nil
+}
+
+func (t *transport) Shutdown() error {
+	t.stop()
+	defer t.receiving.Wait()
+	return errors.Join(t.tcp.Close(), t.udp.Close())
+}
+
+// stream is a connection whose input ends after maxStream bytes, or at a wrong version of the encryption.
+type stream struct {
+	net.Conn
+	offset int // of the next byte
+}
+
+func (s *stream) Read(b []byte) (int, error) {
+	if s.offset >= maxStream {
+		return 0, io.EOF
+	}
+	n, err := s.Conn.Read(b)
+	if i := versionInStream - s.offset; 0 <= i && i < n && b[i] != encryptionVersion {
+		s.offset = maxStream
+		return 0, io.EOF
+	}
+	s.offset += n
+	return n, err
+}

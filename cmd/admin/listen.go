@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"strings"
@@ -13,12 +14,13 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
+	"sttcp/takeover/listen"
 )
 
-// listen opens the listener. Only the owner can use a Unix socket, because its clients can stop the service.
-func listen(network, address string) (net.Listener, error) {
+// newListener opens the listener. Only the owner can use a Unix socket, because its clients can stop the service.
+func newListener(network, address string, virtual []netip.Addr) (net.Listener, error) {
 	if network != "unix" {
-		return net.Listen(network, address)
+		return listen.TCP(address, virtual)
 	}
 	if err := os.MkdirAll(filepath.Dir(address), 0o700); err != nil {
 		return nil, err

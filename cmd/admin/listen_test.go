@@ -119,14 +119,14 @@ func TestTCPNeedsToken(t *testing.T) {
 	}
 	s := serve(t, newFake(), Options{Network: "tcp", Address: "127.0.0.1:0", Token: "secret"})
 	for token, want := range map[string]error{"secret": nil, "": ErrToken, "secre": ErrToken, "secrets": ErrToken, "SECRET": ErrToken} {
-		c := dial(t, s.addr.String(), token)
+		c := dial(t, s.Addr().String(), token)
 		_, errStatus := c.Status(context.Background())
 		_, errOperation := c.Operate(context.Background(), OperationRequest{Name: "web", Op: servers.ThawService}, nil)
 		if errStatus != want || errOperation != want {
 			t.Errorf("token %q: %v, %v", token, errStatus, errOperation)
 		}
 	}
-	resp, err := http.Get("http://" + s.addr.String())
+	resp, err := http.Get("http://" + s.Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}

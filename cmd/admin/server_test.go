@@ -151,7 +151,7 @@ func TestWitness(t *testing.T) {
 func TestEvents(t *testing.T) {
 	s := serve(t, newFake(), Options{Network: "unix", Address: t.TempDir() + "/a.sock"})
 	log := slog.New(s.o.Events.Handler())
-	c, ctx := dial(t, s.addr.String(), ""), context.Background()
+	c, ctx := dial(t, s.Addr().String(), ""), context.Background()
 	log.Warn("one", "of", 3)
 	p, err := c.Events(ctx, events.Mark{})
 	if err != nil || len(p.Events) != 1 || p.Events[0].Attrs["of"] != "3" {

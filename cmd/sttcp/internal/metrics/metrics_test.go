@@ -64,7 +64,7 @@ func example() admin.Status {
 func scraped(t *testing.T, status func() admin.Status, path string) (code int, ours string) {
 	t.Helper()
 	var log bytes.Buffer
-	s, err := Serve(status, http.NotFoundHandler(), "127.0.0.1:0", slog.New(slog.NewTextHandler(&log, nil)))
+	s, err := Serve(status, http.NotFoundHandler(), "127.0.0.1:0", nil, slog.New(slog.NewTextHandler(&log, nil)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -220,18 +220,18 @@ func other(t *testing.T, name string, v reflect.Value) reflect.Value {
 }
 
 func TestInUse(t *testing.T) {
-	s, err := Serve(example, http.NotFoundHandler(), "127.0.0.1:0", slog.New(slog.DiscardHandler))
+	s, err := Serve(example, http.NotFoundHandler(), "127.0.0.1:0", nil, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer s.Close()
-	if _, err := Serve(example, http.NotFoundHandler(), s.addr.String(), slog.New(slog.DiscardHandler)); err == nil || !strings.Contains(err.Error(), s.addr.String()) {
+	if _, err := Serve(example, http.NotFoundHandler(), s.addr.String(), nil, slog.New(slog.DiscardHandler)); err == nil || !strings.Contains(err.Error(), s.addr.String()) {
 		t.Errorf("a port that is taken: %v", err)
 	}
 }
 
 func TestManyAtATime(t *testing.T) {
-	s, err := Serve(example, http.NotFoundHandler(), "127.0.0.1:0", slog.New(slog.DiscardHandler))
+	s, err := Serve(example, http.NotFoundHandler(), "127.0.0.1:0", nil, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -6,15 +6,15 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/netip"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
-	"golang.org/x/net/netutil"
 
 	"sttcp/cmd/admin"
-	"sttcp/cmd/sttcp/internal/page"
+	"sttcp/takeover/listen"
 )
 
 // collector requests the status once for each scrape.
@@ -62,19 +62,15 @@ type Server struct {
 	done chan struct{} // closed when the server has stopped accepting connections
 }
 
-// maxScrapes limits simultaneous scrapes; others get status 503. maxConnections leaves file
-// descriptors for other uses, and has room for scrapes beside the requests of the page.
-const (
-	maxScrapes     = 4
-	maxConnections = 2 * page.MaxRequests
-)
+// maxScrapes limits simultaneous scrapes; others get status 503.
+const maxScrapes = 4
 
 // Serve starts a server on address, HOST:PORT. It needs no authentication. status may be called concurrently.
-// statusPage gets the requests for all paths but /metrics.
-func Serve(status func() admin.Status, statusPage http.Handler, address string, log *slog.Logger) (*Server, error) {
+// statusPage gets the requests for all paths but /metrics. For virtual, see listen.TCP.
+func Serve(status func() admin.Status, statusPage http.Handler, address string, virtual []netip.Addr, log *slog.Logger) (*Server, error) {
 	all := prometheus.NewRegistry()
 	all.MustRegister(newCollector(status), collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	ln, err := net.Listen("tcp", address)
+	ln, err := listen.TCP(address, virtual)
 	if err != nil {
 		return nil, fmt.Errorf("serve metrics: %w", err)
 	}
@@ -90,7 +86,7 @@ func Serve(status func() admin.Status, statusPage http.Handler, address string, 
 	s.http.SetKeepAlivesEnabled(false) // so that idle clients do not keep others out
 	go func() {
 		defer close(s.done)
-		if err := s.http.Serve(netutil.LimitListener(ln, maxConnections)); !errors.Is(err, http.ErrServerClosed) {
+		if err := s.http.Serve(ln); !errors.Is(err, http.ErrServerClosed) {
 			log.Error("metrics server failed", "error", err)
 		}
 	}()

@@ -29,8 +29,8 @@ type Source interface {
 	Connections(yield func(status.Connection) bool)
 }
 
-// MaxRequests limits the requests that the page handles at a time; others get status 503.
-const MaxRequests = 32
+// maxRequests limits the requests that the page handles at a time; others get status 503.
+const maxRequests = 32
 
 // All viewers share a cached snapshot, so that they cannot keep a large gateway busy. The snapshot stays valid for restFactor
 // times as long as it took to build, within these limits.
@@ -58,7 +58,7 @@ type Page struct {
 
 // New returns the page of a node. It calls source only while somebody views the page.
 func New(source Source, log *events.Buffer) *Page {
-	p := &Page{source: source, routes: http.NewServeMux(), requests: make(chan struct{}, MaxRequests), timeline: timeline{log: log}}
+	p := &Page{source: source, routes: http.NewServeMux(), requests: make(chan struct{}, maxRequests), timeline: timeline{log: log}}
 	files, _ := fs.Sub(static, "static") // it fails only for an invalid name
 	p.routes.Handle("GET /", http.FileServerFS(files))
 	p.routes.HandleFunc("GET /status.json", p.serveSnapshot)

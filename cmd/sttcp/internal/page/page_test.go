@@ -112,7 +112,7 @@ func TestSlowViewersAreLimited(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		p, reads := New(&node{}, events.NewBuffer()), make(chan struct{})
 		var viewers sync.WaitGroup
-		for range MaxRequests {
+		for range maxRequests {
 			viewers.Go(func() {
 				p.ServeHTTP(slowViewer{httptest.NewRecorder(), reads}, httptest.NewRequest("GET", "http://localhost/status.json", nil))
 			})

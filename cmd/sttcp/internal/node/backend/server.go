@@ -25,7 +25,7 @@ type Server struct {
 // commands see all gateways, and this gateway answers the other nodes until running ends.
 func Serve(running context.Context, own *Backend, member *cluster.Member, history *events.Buffer, log *slog.Logger) (s *Server, err error) {
 	cfg := own.Config
-	o := admin.Options{Log: log, Events: history}
+	o := admin.Options{Log: log, Events: history, Virtual: cfg.VirtualAddresses()}
 	o.Network, o.Address = cfg.AdminAddr()
 	if o.Network != "unix" {
 		if o.Token, err = admin.ReadToken(cfg.Admin.TokenFile); err != nil {
@@ -54,7 +54,7 @@ func Serve(running context.Context, own *Backend, member *cluster.Member, histor
 // serveMetrics starts the server of the metrics and the status page. If that fails, the node runs without them. The metrics are
 // only this node's, so that their sum over all gateways counts each connection once.
 func (s *Server) serveMetrics(own *Backend, statusPage http.Handler, log *slog.Logger) {
-	server, err := metrics.Serve(own.Status, statusPage, own.Config.Admin.Metrics, log)
+	server, err := metrics.Serve(own.Status, statusPage, own.Config.Admin.Metrics, own.Config.VirtualAddresses(), log)
 	if err != nil {
 		log.Error("cannot serve metrics; change admin.metrics and reload", "error", err)
 		return

@@ -1,0 +1,124 @@
+package listen
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"strings"
+	"sync"
+
+	"golang.org/x/sys/unix"
+)
+
+// variable is the environment variable in which a daemon names the sockets that its successor inherits. Each line has a file
+// descriptor, a network and an address.
+const variable = "_STTCP_SOCKETS"
+
+// name identifies a socket by its network and its configured address.
+type name struct{ network, address string }
+
+// hasPortOf reports whether two sockets would compete for a port.
+func (n name) hasPortOf(other name) bool {
+	_, port, _ := net.SplitHostPort(n.address) // the configuration is valid
+	return n.network == other.network && strings.HasSuffix(other.address, ":"+port)
+}
+
+type socket interface{ File() (*os.File, error) }
+
+// sockets belongs to the process, as its file descriptors do.
+var sockets = struct {
+	sync.Mutex
+	opened map[name]socket
+	kept   map[name]*os.File // from Keep, or from the former daemon until Release
+}{opened: map[name]socket{}, kept: inherit()}
+
+// inherit returns the sockets that the former daemon has passed on. No child of this process gets them.
+func inherit() map[name]*os.File {
+	defer os.Unsetenv(variable)
+	files := map[name]*os.File{}
+	for line := range strings.Lines(os.Getenv(variable)) {
+		var fd int
+		var n name
+		if _, err := fmt.Sscan(line, &fd, &n.network, &n.address); err == nil {
+			unix.CloseOnExec(fd)
+			files[n] = os.NewFile(uintptr(fd), n.address)
+		}
+	}
+	return files
+}
+
+// open resumes the former daemon's socket, or creates a socket if there is none.
+func open[Socket any](n name, resume func(*os.File) (Socket, error), create func() (Socket, error)) (s Socket, err error) {
+	sockets.Lock()
+	defer sockets.Unlock()
+	for former, file := range sockets.kept {
+		if hasMoved := former != n && former.hasPortOf(n); hasMoved {
+			_ = file.Close()
+			delete(sockets.kept, former)
+		}
+	}
+	if file := sockets.kept[n]; file != nil {
+		s, err = resume(file)
+	} else {
+		s, err = create()
+	}
+	if err == nil {
+		sockets.opened[n] = any(s).(socket)
+	}
+	return s, explain(err)
+}
+
+// Keep makes the open ports stay bound when their sockets are closed. A daemon calls it before it stops for a reload.
+func Keep() {
+	sockets.Lock()
+	defer sockets.Unlock()
+	for n, s := range sockets.opened {
+		if file, err := s.File(); err == nil { // otherwise the next daemon binds the port anew
+			sockets.kept[n] = file
+		}
+	}
+}
+
+// PassOn makes the next program inherit the kept sockets, and returns the environment variable that names them.
+func PassOn() string {
+	sockets.Lock()
+	defer sockets.Unlock()
+	list := variable + "="
+	for n, file := range sockets.kept {
+		_, _ = unix.FcntlInt(file.Fd(), unix.F_SETFD, 0) // it fails only for a closed file
+		list += fmt.Sprintln(file.Fd(), n.network, n.address)
+	}
+	return list
+}
+
+// Release closes the former daemon's sockets, except those in use. A daemon calls it when its start has succeeded.
+func Release() {
+	sockets.Lock()
+	defer sockets.Unlock()
+	for _, file := range sockets.kept {
+		_ = file.Close()
+	}
+	clear(sockets.kept)
+}
+
+// stopListening makes a kept socket refuse connections. If they queued instead, a full queue would make the virtual IP look
+// dead to the standbys. Without SO_REUSEADDR, the socket still keeps other programs from binding its port.
+func stopListening(n name) {
+	sockets.Lock()
+	defer sockets.Unlock()
+	if file := sockets.kept[n]; file != nil {
+		_ = unix.SetsockoptInt(int(file.Fd()), unix.SOL_SOCKET, unix.SO_REUSEADDR, 0)
+		_ = unix.Shutdown(int(file.Fd()), unix.SHUT_RD) // it fails only if the socket has stopped already
+	}
+}
+
+// resumeListening undoes stopListening. SO_REUSEADDR comes first, because connections of the former daemon still have the port.
+func resumeListening(file *os.File) (net.Listener, error) {
+	const backlog = 1 << 16 // the kernel limits it to net.core.somaxconn
+	fd := int(file.Fd())
+	if err := errors.Join(unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1), unix.Listen(fd, backlog)); err != nil {
+		return nil, fmt.Errorf("listen again at %s: %w", file.Name(), err)
+	}
+	return net.FileListener(file)
+}

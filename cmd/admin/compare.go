@@ -64,7 +64,7 @@ func checkOwner(r *http.Request) (uid uint32, err error) {
 		return 0, errors.New("compare shows the clients' data, so it does not work over TCP; " +
 			"set admin.listen to a path, and run it on the gateway")
 	}
-	if uid, err = PeerUID(conn); err != nil {
+	if uid, err = peerUID(conn); err != nil {
 		return 0, err
 	}
 	if uid != 0 && int(uid) != os.Geteuid() {
@@ -73,8 +73,8 @@ func checkOwner(r *http.Request) (uid uint32, err error) {
 	return uid, nil
 }
 
-// PeerUID returns the user ID of the process at the other end of a Unix socket (SO_PEERCRED in unix(7)).
-func PeerUID(conn *net.UnixConn) (uint32, error) {
+// peerUID returns the user ID of the process at the other end of a Unix socket (SO_PEERCRED in unix(7)).
+func peerUID(conn *net.UnixConn) (uint32, error) {
 	raw, err := conn.SyscallConn()
 	if err != nil {
 		return 0, fmt.Errorf("identify the user: %w", err)

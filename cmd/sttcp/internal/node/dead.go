@@ -5,13 +5,11 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
-	"net"
 	"os"
 	"path/filepath"
 	"strings"
 
 	"sttcp/cluster"
-	"sttcp/cmd/sttcp/internal/doctor"
 	"sttcp/cmd/sttcp/internal/node/record"
 	"sttcp/configs"
 	"sttcp/proxy"
@@ -23,14 +21,13 @@ import (
 // removed object, and continues after an error. It removes nothing while a gateway runs. Of node it needs only RunDir and
 // BPFDir, as absolute paths.
 func CleanUp(node configs.Node, log *slog.Logger) (removed []string, err error) {
-	if err := doctor.Capabilities(); err != nil {
+	unlock, err := lockHost()
+	if errors.Is(err, errHostLocked) {
+		return nil, errors.New("a gateway runs on this host; stop it, and it cleans up by itself")
+	} else if err != nil {
 		return nil, err
 	}
-	lock, err := net.Listen("unix", hostLock) // unlike lockHost, this also yields to a gateway that does not run as root
-	if err != nil {
-		return nil, fmt.Errorf("a gateway runs on this host; stop it, and it cleans up by itself: %w", err)
-	}
-	defer lock.Close()
+	defer unlock()
 	if _, err := os.Stat(node.RunDir); !errors.Is(err, fs.ErrNotExist) {
 		dir, err := lockDir(node.RunDir)
 		if errors.Is(err, ErrLocked) {

@@ -1,25 +1,27 @@
 package node
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
-	"net"
 	"os"
+	"path/filepath"
 
 	"golang.org/x/sys/unix"
 
-	"sttcp/cmd/admin"
+	"sttcp/cmd/sttcp/internal/doctor"
 )
 
 // ErrLocked means that another process uses the directory.
 var ErrLocked = errors.New("another process uses it: stop that process, or configure other directories for this node")
 
-// lockDir creates a directory and locks it. The lock ends when the result is closed, or with the daemon.
+// lockDir creates a directory and locks it. The lock ends when the result is closed, or with the daemon. It is on a private
+// file, because each user who may read the directory could lock the directory itself.
 func lockDir(dir string) (*os.File, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("create directory: %w", err)
 	}
-	f, err := os.Open(dir)
+	f, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_RDONLY|os.O_CREATE, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("lock directory: %w", err)
 	}
@@ -33,24 +35,36 @@ func lockDir(dir string) (*os.File, error) {
 	return f, nil
 }
 
-// hostLock is the abstract socket at which a gateway listens. It belongs to the network namespace.
-const hostLock = "@sttcp"
+// errHostLocked means that the network namespace has a gateway.
+var errHostLocked = errors.New("another gateway runs on this host")
 
-// lockHost makes sure that only one gateway runs in this network namespace. It ignores a socket of another user, who
-// could otherwise prevent the start.
+// lockHost makes sure that only one gateway runs in this network namespace.
+//
+// The lock is a fanout group of packet sockets (packet(7)) with room for one member. Such a group belongs to the network
+// namespace and ends with its process, like the name of an abstract Unix socket. But joining it needs CAP_NET_RAW, whereas
+// any user could take that name.
 func lockHost() (unlock func(), err error) {
-	l, err := net.Listen("unix", hostLock)
+	const (
+		group     = 0x5354 // "ST"
+		members   = 1
+		etherType = 0x8888 // a member must receive some protocol; this one is not in use, and has no byte order
+	)
+	if err := doctor.Capabilities(); err != nil {
+		return nil, err
+	}
+	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, etherType)
+	if err != nil {
+		return nil, fmt.Errorf("open a packet socket to lock the host: %w", err)
+	}
+	unlock = func() { _ = unix.Close(fd) }
+	fanoutArgs := binary.NativeEndian.AppendUint32(binary.NativeEndian.AppendUint32(nil, group), members)
+	err = unix.SetsockoptString(fd, unix.SOL_PACKET, unix.PACKET_FANOUT, string(fanoutArgs))
 	if err == nil {
-		return func() { _ = l.Close() }, nil
+		return unlock, nil
 	}
-	byRoot := true
-	if c, err := net.Dial("unix", hostLock); err == nil {
-		defer c.Close()
-		owner, err := admin.PeerUID(c.(*net.UnixConn))
-		byRoot = err != nil || owner == 0
+	unlock()
+	if errors.Is(err, unix.ENOSPC) {
+		return nil, errHostLocked
 	}
-	if byRoot {
-		return nil, fmt.Errorf("another gateway runs on this host, add the virtual IPs to its configuration: %w", err)
-	}
-	return func() {}, nil
+	return nil, fmt.Errorf("lock the host by packet fanout group %d: %w", group, err)
 }

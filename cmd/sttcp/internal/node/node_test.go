@@ -12,8 +12,6 @@ import (
 	"testing"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"sttcp/cmd/admin"
 	"sttcp/configs"
 	"sttcp/e2e/lab/labtest"
@@ -222,26 +220,15 @@ func TestTwoGatewaysOnOneHost(t *testing.T) {
 	if err := labtest.EmptyHost(t).Enter(); err != nil {
 		t.Fatal(err)
 	}
-	first, err := net.Listen("unix", "@sttcp")
-	if err != nil {
-		t.Fatal(err)
-	}
+	unlock, err := lockHost()
+	labtest.Must(t, err)
 	if err := Run(t.Context(), testConfig(t), (&logs{}).options()); err == nil || !strings.Contains(err.Error(), "another gateway runs on this host") {
 		t.Errorf("second gateway: %v", err)
 	}
-	_ = first.Close()
-
-	const nobody, unchanged = 65534, ^uintptr(0)
-	unix.RawSyscall(unix.SYS_SETRESUID, unchanged, nobody, unchanged) // of this thread only
-	foreign, err := net.Listen("unix", "@sttcp")
-	unix.RawSyscall(unix.SYS_SETRESUID, unchanged, 0, unchanged)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer foreign.Close()
-	if _, err := lockHost(); err != nil {
-		t.Errorf("another user prevents the start: %v", err)
-	}
+	unlock()
+	unlock, err = lockHost()
+	labtest.Must(t, err)
+	unlock()
 }
 
 func TestDirectoriesAreTheOwnersOnly(t *testing.T) {

@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"os/signal"
 	"syscall"
@@ -10,6 +11,7 @@ import (
 	"sttcp/cmd/sttcp/internal/node/record"
 	"sttcp/cmd/sttcp/internal/node/reload"
 	"sttcp/configs"
+	"sttcp/takeover/listen"
 )
 
 // Run runs the node until SIGTERM, SIGINT or the end of ctx. Then its connections have the time cfg.Drain to
@@ -29,7 +31,9 @@ func Run(ctx context.Context, cfg *configs.Config, o Options) error {
 	defer signal.Stop(pipe)
 	if cfg.Node.Role != configs.RoleWitness {
 		unlock, err := lockHost()
-		if err != nil {
+		if errors.Is(err, errHostLocked) {
+			return fmt.Errorf("%w, add the virtual IPs to its configuration", err)
+		} else if err != nil {
 			return err
 		}
 		defer unlock()
@@ -57,9 +61,13 @@ func run(ctx context.Context, cfg *configs.Config, o Options, sys system, sig <-
 	if o.Fallback != nil {
 		o.Fallback.Release()
 	}
+	listen.Release()
 	removeFormerFiles(cfg, o.Log) // only now, because a failed start brings back the former configuration
 
 	life.serve(func() error { return o.Next.Check(reload.FixedSettings(cfg), facts()) })
+	if life.ending == replace {
+		listen.Keep()
+	}
 
 	drain, cancel := context.WithTimeout(life.draining, cfg.Drain)
 	defer cancel()

@@ -22,7 +22,8 @@ const (
 // peer is another node that gossip has found. The link keeps streams to it open.
 type peer struct {
 	membership.Node
-	silentSince time.Time // when gossip declared the node dead; zero while it is alive
+	silentSince      time.Time // when gossip declared the node dead; zero while it is alive
+	unconnectedSince time.Time // when gossip found the node, or its last stream to this node ended
 }
 
 // receiver is the state of the current incoming stream of updates from one node.
@@ -47,7 +48,7 @@ func (m *Member) nodeUp(node membership.Node) {
 		}
 		m.link.Disconnect(node.Name)
 	}
-	m.peers[node.Name] = &peer{Node: node}
+	m.peers[node.Name] = &peer{Node: node, unconnectedSince: time.Now()}
 	m.notifyAll(func(machine *role.Machine) { machine.SetWitness(node.Name, node.Role == configs.RoleWitness) })
 	m.log.Info(LogNodeUp, "node", node.Name)
 	m.link.Connect(node.Name, node.Link)
@@ -119,6 +120,9 @@ func (h handler) ReceiverClosed(node string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	delete(h.receivers, node)
+	if known := h.peers[node]; known != nil {
+		known.unconnectedSince = time.Now()
+	}
 	h.sendStates()
 	h.removeFromElections(node)
 }

@@ -16,6 +16,7 @@ type Node struct {
 	Self          bool   `json:"self"`
 	Connected     bool   `json:"connected"` // it has a stream to this node
 
+	Link           string `json:"link,omitempty"`            // its cluster.link, as host:port
 	MaxConnections int    `json:"max_connections,omitempty"` // size of a gateway's connection table
 	Namesake       string `json:"namesake,omitempty"`        // gossip address of another node that has the same name
 }
@@ -41,7 +42,7 @@ func (m *Member) Nodes() (out []Node) {
 		isSelf := n.Name == m.cfg.Node.Name
 		out = append(out, Node{
 			Name: n.Name, Role: string(n.Role), Version: n.Version, Alive: n.Alive, ConfigMatches: n.ConfigMatches,
-			Self: isSelf, Connected: m.isConnected(n.Name), MaxConnections: n.MaxConnections, Namesake: n.Namesake,
+			Self: isSelf, Link: n.Link, Connected: m.isConnected(n.Name), MaxConnections: n.MaxConnections, Namesake: n.Namesake,
 		})
 	}
 	return out

@@ -28,6 +28,7 @@ type gateway struct {
 	daemon   bool   // its daemon runs
 	host     bool   // the host runs and replies at its addresses
 	cut      bool   // it is isolated from the network
+	closed   bool   // its firewall drops connections to the link's port, but gossip works
 	address  bool   // it has the virtual IP
 	term     uint64 // what its daemon has saved for the next one
 	lastSeen map[string]time.Time
@@ -79,6 +80,12 @@ func (s *simulation) run(g *gateway) {
 		p := s.all[name]
 		switch {
 		case p == g:
+		case p.daemon && reach(p, g) && g.closed:
+			g.RemovePeer(s.now, name)
+			if p.address && p.State().Active { // its claim
+				g.SetPeerState(s.now, name, State{Term: p.State().Term, Active: true})
+			}
+			g.lastSeen[name] = s.now
 		case p.daemon && reach(p, g):
 			state := p.State()
 			state.Active = p.address
@@ -91,7 +98,8 @@ func (s *simulation) run(g *gateway) {
 		}
 	}
 	if g.MustCheckAddress() && !g.cut {
-		g.SetAddressReply(s.now, slices.ContainsFunc(s.names, func(name string) bool { return s.all[name].address && reach(s.all[name], g) }))
+		replies := func(name string) bool { p := s.all[name]; return p.address && !p.closed && reach(p, g) }
+		g.SetAddressReply(s.now, slices.ContainsFunc(s.names, replies))
 	}
 	if g.MustCheckServers() && !g.cut {
 		g.SetServerReply(s.now)
@@ -495,6 +503,38 @@ func TestRandomRestarts(t *testing.T) {
 			hasLaterTerm := func(name string) bool { return s.all[name].term > term }
 			if hasHandedOver := s.preempt && slices.ContainsFunc(s.names, hasLaterTerm); !hasHandedOver {
 				s.want(successor)
+			}
+		}
+	}
+}
+
+// TestRandomFirewalls closes the link's port at random gateways, while random events happen. One gateway must remain active, and
+// a gateway that gets no connections must not count as in sync.
+func TestRandomFirewalls(t *testing.T) {
+	for _, seed := range labtest.Seeds(t, *schedules) {
+		r := rand.New(rand.NewPCG(seed, 0))
+		s := started(t, []string{"g1", "g2", "g3"}[:2+r.IntN(2)]...)
+		for range 10 {
+			for _, name := range s.names {
+				s.all[name].closed = r.IntN(2) == 0
+			}
+			s.disturb(r)
+			s.pass(settled)
+			for _, name := range s.names {
+				g := s.all[name]
+				g.cut, g.host = false, true
+				if !g.daemon {
+					s.start(name)
+				}
+				g.SetEligibility(s.now, Eligible, nil)
+			}
+			s.pass(settled)
+			s.check(seed)
+			active, moves := s.all[s.active()[0]], len(s.log)
+			s.pass(settled)
+			lacksConnections := func(name string) bool { return name != active.name && s.all[name].closed }
+			if len(s.log) != moves || slices.ContainsFunc(active.Synced(), lacksConnections) {
+				t.Fatalf("seed %d: in sync: %v\n%s", seed, active.Synced(), strings.Join(s.log, "\n"))
 			}
 		}
 	}

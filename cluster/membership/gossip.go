@@ -51,8 +51,8 @@ type Options struct {
 	Link    netip.AddrPort // where this node accepts streams; the address may be unspecified
 	Version string         // version of this program
 	Log     *slog.Logger
-	// Up is called when another node joins, returns or restarts, and Down when it has stopped or is silent. The
-	// calls come one after another, and gossip waits for them.
+	// Up is called when another node joins, returns, restarts or changes its claims, and Down when it has stopped or is silent.
+	// The calls come one after another, and gossip waits for them.
 	Up   func(node Node)
 	Down func(name string)
 }
@@ -62,14 +62,15 @@ type Gossip struct {
 	cfg         *configs.Config
 	opt         Options
 	configHash  string
-	meta        []byte
 	list        *memberlist.Memberlist
 	stopJoining context.CancelFunc
 	joining     sync.WaitGroup
 
 	mu       sync.Mutex
-	nodes    map[string]Node // guarded by mu; all nodes that were ever alive, including this one
-	conflict conflict        // guarded by mu; the last one
+	nodes    map[string]Node     // guarded by mu; all nodes that were ever alive, including this one
+	meta     *Meta               // guarded by mu; what this node publishes
+	claims   map[string][]uint64 // guarded by mu; Meta.claims of each node
+	conflict conflict            // guarded by mu; the last one
 }
 
 // conflict is a second node that has claimed a name.
@@ -92,15 +93,12 @@ func Start(ctx context.Context, cfg *configs.Config, opt Options) (*Gossip, erro
 	if opt.Link.Addr().IsUnspecified() {
 		opt.Link = netip.AddrPortFrom(own, opt.Link.Port())
 	}
-	g := &Gossip{cfg: cfg, opt: opt, configHash: cfg.Hash()[:hashLength], nodes: map[string]Node{}}
-	meta := &Meta{
+	g := &Gossip{cfg: cfg, opt: opt, configHash: cfg.Hash()[:hashLength], nodes: map[string]Node{}, claims: map[string][]uint64{}}
+	g.meta = &Meta{
 		Daemon: rand.Uint64(), Link: opt.Link.String(), Role: string(cfg.Node.Role), Version: opt.Version, ConfigHash: g.configHash,
 	}
 	if cfg.Node.Role == configs.RoleGateway {
-		meta.MaxConnections = uint32(cfg.TableSize())
-	}
-	if g.meta, err = proto.Marshal(meta); err != nil {
-		return nil, fmt.Errorf("encode this node's metadata: %w", err)
+		g.meta.MaxConnections = uint32(cfg.TableSize())
 	}
 	if g.list, err = g.startMemberlist(own); err != nil {
 		return nil, err
@@ -148,7 +146,8 @@ func timing(t configs.Timing) *memberlist.Config {
 	c.ProbeTimeout = t.Heartbeat / 2
 	c.SuspicionMult = max(1, int(t.Lease/t.Heartbeat)-4)
 	c.GossipInterval = t.Heartbeat / 2
-	c.TCPTimeout = t.Lease // a longer attempt to join during an outage would delay the next one
+	c.TCPTimeout = t.Lease           // a longer attempt to join during an outage would delay the next one
+	c.PushPullInterval = 5 * t.Lease // only this exchange informs a node whose firewall drops all datagrams
 	return c
 }
 
@@ -216,15 +215,15 @@ func (g *Gossip) Nodes() []Node {
 	return nodes
 }
 
-// decodeNode returns the live node with a name and encoded metadata.
-func decodeNode(name string, encoded []byte, ownConfigHash string) (Node, error) {
+// decodeNode returns the live node with a name and encoded metadata, and its claims.
+func decodeNode(name string, encoded []byte, ownConfigHash string) (Node, []uint64, error) {
 	node := Node{Name: name, Alive: true}
 	var meta Meta
 	if err := proto.Unmarshal(encoded, &meta); err != nil {
-		return node, err
+		return node, nil, err
 	}
 	if _, err := netip.ParseAddrPort(meta.Link); err != nil {
-		return node, fmt.Errorf("address of its link: %w", err)
+		return node, nil, fmt.Errorf("address of its link: %w", err)
 	}
 	node.Daemon = meta.Daemon
 	node.Link = meta.Link
@@ -232,7 +231,7 @@ func decodeNode(name string, encoded []byte, ownConfigHash string) (Node, error)
 	node.Version = meta.Version
 	node.MaxConnections = int(meta.MaxConnections)
 	node.ConfigMatches = meta.ConfigHash == ownConfigHash
-	return node, nil
+	return node, meta.Claims, nil
 }
 
 // delegate receives the calls of memberlist.
@@ -243,8 +242,9 @@ func (d delegate) NotifyJoin(member *memberlist.Node) { d.NotifyUpdate(member) }
 
 // NotifyUpdate handles a node that has published new metadata.
 func (d delegate) NotifyUpdate(member *memberlist.Node) {
-	node, err := decodeNode(member.Name, member.Meta, d.configHash)
+	node, claims, err := decodeNode(member.Name, member.Meta, d.configHash)
 	d.mu.Lock()
+	d.claims[node.Name] = claims
 	d.nodes[node.Name] = node
 	d.mu.Unlock()
 	switch {
@@ -257,7 +257,7 @@ func (d delegate) NotifyUpdate(member *memberlist.Node) {
 
 // NotifyLeave handles a node that has stopped or failed.
 func (d delegate) NotifyLeave(member *memberlist.Node) {
-	node, _ := decodeNode(member.Name, member.Meta, d.configHash) // NotifyUpdate has logged the error
+	node, _, _ := decodeNode(member.Name, member.Meta, d.configHash) // NotifyUpdate has logged the error
 	node.Alive = false
 	d.mu.Lock()
 	d.nodes[node.Name] = node
@@ -277,7 +277,12 @@ func (d delegate) NotifyConflict(existing, other *memberlist.Node) {
 }
 
 // NodeMeta returns this node's metadata (memberlist.Delegate).
-func (d delegate) NodeMeta(limit int) []byte { return d.meta[:min(len(d.meta), limit)] }
+func (d delegate) NodeMeta(limit int) []byte {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	encoded, _ := proto.Marshal(d.meta) // it fails only for text that is not UTF-8
+	return encoded[:min(len(encoded), limit)]
+}
 
 // The other methods of memberlist.Delegate are not used.
 func (delegate) NotifyMsg([]byte)                {}

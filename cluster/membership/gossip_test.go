@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"crypto/aes"
 	"crypto/cipher"
+	"fmt"
 	"log/slog"
 	"net"
 	"net/netip"
@@ -130,7 +131,7 @@ func TestMetaOfLaterBuild(t *testing.T) {
 		t.Fatal(err)
 	}
 	meta = protowire.AppendVarint(protowire.AppendTag(meta, 99, protowire.VarintType), 1)
-	if node, err := decodeNode("g1", meta, ""); err != nil || node.Link != "10.0.0.1:7947" {
+	if node, _, err := decodeNode("g1", meta, ""); err != nil || node.Link != "10.0.0.1:7947" {
 		t.Errorf("%+v, %v", node, err)
 	}
 }
@@ -145,7 +146,7 @@ func FuzzMeta(f *testing.F) {
 	f.Add([]byte{})
 	f.Add([]byte(`{"p":"1","l":"10.0.0.1:7947","r":"gateway"}`))
 	f.Fuzz(func(t *testing.T, meta []byte) {
-		node, err := decodeNode("g1", meta, "")
+		node, _, err := decodeNode("g1", meta, "")
 		if node.Name != "g1" || (err == nil) != (node.Link != "") {
 			t.Errorf("%+v, %v", node, err)
 		}
@@ -178,4 +179,24 @@ func TestAlteredVersionIsIgnored(t *testing.T) {
 	send("tcp", altered([]byte{10, 0, 0, 0, byte(len(altered(nil)))}))
 	defer start(t, "w2", secret, first.Address()).leave(t)
 	first.expect(t, "up w2")
+}
+
+// TestClaims checks that another node learns claims, also if there are more than fit.
+func TestClaims(t *testing.T) {
+	first := start(t, "w1", secret)
+	defer first.leave(t)
+	second := start(t, "w2", secret, first.Address())
+	defer second.leave(t)
+	first.expect(t, "up w2")
+	var claims []Claim
+	for i := range configs.MaxVirtualIPs {
+		claims = append(claims, Claim{Shard: fmt.Sprint("front", i), Term: uint64(i), IsActive: i%2 == 0})
+	}
+	second.SetClaims(claims)
+	first.expect(t, "up w2")
+	for _, want := range claims[:60] {
+		if got, _ := first.ClaimOf("w2", want.Shard); got != want {
+			t.Errorf("%+v, want %+v", got, want)
+		}
+	}
 }

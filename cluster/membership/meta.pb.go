@@ -38,8 +38,11 @@ type Meta struct {
 	ConfigHash string `protobuf:"bytes,5,opt,name=config_hash,json=configHash,proto3" json:"config_hash,omitempty"`
 	// The size of a gateway's connection table.
 	MaxConnections uint32 `protobuf:"varint,6,opt,name=max_connections,json=maxConnections,proto3" json:"max_connections,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// A number for each shard that the gateway serves or has just served. The lowest 32 bits are the CRC-32 of the shard's name,
+	// the next bit is set while the gateway serves, and the other bits are the term.
+	Claims        []uint64 `protobuf:"varint,7,rep,packed,name=claims,proto3" json:"claims,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Meta) Reset() {
@@ -114,12 +117,19 @@ func (x *Meta) GetMaxConnections() uint32 {
 	return 0
 }
 
+func (x *Meta) GetClaims() []uint64 {
+	if x != nil {
+		return x.Claims
+	}
+	return nil
+}
+
 var File_meta_proto protoreflect.FileDescriptor
 
 const file_meta_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"meta.proto\x12\x10sttcp.membership\"\xaa\x01\n" +
+	"meta.proto\x12\x10sttcp.membership\"\xc2\x01\n" +
 	"\x04Meta\x12\x16\n" +
 	"\x06daemon\x18\x01 \x01(\x06R\x06daemon\x12\x12\n" +
 	"\x04link\x18\x02 \x01(\tR\x04link\x12\x12\n" +
@@ -127,7 +137,8 @@ const file_meta_proto_rawDesc = "" +
 	"\aversion\x18\x04 \x01(\tR\aversion\x12\x1f\n" +
 	"\vconfig_hash\x18\x05 \x01(\tR\n" +
 	"configHash\x12'\n" +
-	"\x0fmax_connections\x18\x06 \x01(\rR\x0emaxConnectionsB\x1aZ\x18sttcp/cluster/membershipb\x06proto3"
+	"\x0fmax_connections\x18\x06 \x01(\rR\x0emaxConnections\x12\x16\n" +
+	"\x06claims\x18\a \x03(\x04R\x06claimsB\x1aZ\x18sttcp/cluster/membershipb\x06proto3"
 
 var (
 	file_meta_proto_rawDescOnce sync.Once

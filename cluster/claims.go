@@ -1,0 +1,67 @@
+package cluster
+
+import (
+	"time"
+
+	"sttcp/cluster/election"
+	"sttcp/cluster/membership"
+	"sttcp/cluster/role"
+)
+
+// A firewall can block the link between two gateways while gossip still works. Each gateway therefore also publishes by gossip
+// which shards it serves, and in which term: its claims. Otherwise both gateways could stay active for ever.
+
+// publishClaims passes this gateway's claims to gossip.
+func (m *Member) publishClaims() {
+	var claims []membership.Claim
+	for _, e := range m.elections {
+		r := query(e, func(machine *role.Machine) role.Report { return machine.Report(now()) })
+		if r.Serving && r.Active || r.HasJustServed {
+			claims = append(claims, membership.Claim{Shard: e.cfg.Name, Term: r.Term, IsActive: r.Serving})
+		}
+	}
+	m.gossip.SetClaims(claims)
+}
+
+// applyClaims passes the claims of live nodes without a stream to the elections, in place of their reports. Such a node counts as
+// ineligible and has sent no connections, so neither gateway is in sync with the other, and neither hands over.
+//
+// It waits a lease period after the end of a stream. If the node's daemon has died, gossip has noticed that by then, and this
+// standby rightly remains in sync.
+func (m *Member) applyClaims() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for name, node := range m.peers {
+		if !m.isKnownOnlyByGossip(node) || time.Since(node.unconnectedSince) < m.timing().Lease {
+			continue
+		}
+		for _, e := range m.elections {
+			if c, exists := m.gossip.ClaimOf(name, e.cfg.Name); exists {
+				state := election.State{Term: c.Term, Active: c.IsActive, Eligibility: election.Ineligible}
+				e.setPeerReport(name, role.Report{State: state, Serving: c.IsActive, HasJustServed: !c.IsActive})
+			} else {
+				e.notify(func(machine *role.Machine) { machine.RemovePeer(now(), name) })
+			}
+		}
+	}
+}
+
+// isClaimed reports whether a live node without a stream claims to be active for a shard.
+func (m *Member) isClaimed(shard string) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for name, node := range m.peers {
+		if !m.isKnownOnlyByGossip(node) {
+			continue
+		}
+		if c, _ := m.gossip.ClaimOf(name, shard); c.IsActive {
+			return true
+		}
+	}
+	return false
+}
+
+// isKnownOnlyByGossip reports whether a node is alive, but has no stream to this node. The caller holds mu.
+func (m *Member) isKnownOnlyByGossip(node *peer) bool {
+	return node.silentSince.IsZero() && !m.isConnected(node.Name)
+}

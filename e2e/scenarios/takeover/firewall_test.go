@@ -1,8 +1,11 @@
 package takeover
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 
+	"sttcp/cmd/admin"
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/world"
@@ -27,4 +30,48 @@ func TestTakeoverBehindFirewalls(t *testing.T) {
 	w.Cause(rig.CutOff, active.Host)
 	w.End(download)
 	w.Must(idle.Ask("say two", "two"))
+}
+
+// TestClosedLink starts two gateways apart, so that both are active, and then lets only gossip pass some of their firewalls. The
+// less preferred gateway must give way, no gateway may count a standby, and the doctor must fail at both ends.
+func TestClosedLink(t *testing.T) {
+	t.Parallel()
+	for _, closed := range []string{"g1", "g2", "g1 g2"} {
+		t.Run(closed, func(t *testing.T) {
+			t.Parallel()
+			w := world.New(t, lab.Options{}, "g2")
+			w.Serve(world.TestServer(7))
+			nft := func(hosts, commands string) {
+				for name := range strings.FieldsSeq(hosts) {
+					_, err := w.Lab.Host(name).Run(w.Ctx, "nft", commands)
+					w.Must(err)
+				}
+			}
+			const table = "table inet %s { chain c { type filter hook input priority 0; th dport %s drop; }; }"
+			nft("g1 g2", fmt.Sprintf(table, "apart", "7946-7947"))
+			nft(closed, fmt.Sprintf(table, "closed", "7947"))
+			w.Must(w.Launch(rig.Config{Voters: []string{"g1", "g2"}, Services: []rig.Service{{Name: "echo", Ports: "7"}}}))
+			for _, g := range w.Gateways {
+				w.Must(g.Until(w.Ctx, "a takeover", world.IsActive(g.Host.Name)))
+			}
+			nft("g1 g2", "delete table inet apart")
+
+			for _, g := range w.Gateways {
+				w.Must(g.Until(w.Ctx, "one active gateway", world.IsActive("g1")))
+			}
+			w.Must(w.Node("g1").Until(w.Ctx, "no standby", func(st admin.Status) error {
+				if standby := st.VirtualIPs[0].Standby(st.Nodes); len(standby) > 0 {
+					return fmt.Errorf("%v is in sync", standby)
+				}
+				return nil
+			}))
+			for _, g := range w.Gateways {
+				out, err := g.Command(w.Ctx, "doctor")
+				if err == nil || !strings.Contains(out+err.Error(), "accept TCP port 7947") {
+					t.Errorf("doctor on %s: %v\n%s", g.Host.Name, err, out)
+				}
+			}
+			w.Must(w.Node("g2").Until(w.Ctx, "g2 to stay a standby", world.IsActive("g1")))
+		})
+	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"net/netip"
 	"slices"
@@ -86,14 +87,9 @@ func receives(a netip.Addr, size int) bool {
 func explain(at netip.AddrPort, err error) (cause, fix string) {
 	entry := announce.NextHop(at.Addr(), "")
 	hop, _ := netip.AddrFromSlice(entry.IP)
-	link, _ := outgoing(at.Addr())
 	unresolved := entry.State&(unix.NUD_FAILED|unix.NUD_INCOMPLETE) != 0
-	hopReplies := func() bool { // by a packet socket, which the firewall does not see
-		err := announce.FindConflict(context.Background(), []vip.Addr{{Address: hop, Interface: link}})
-		return errors.Is(err, announce.ErrConflict)
-	}
 	switch {
-	case unresolved && hop.Is6() && hopReplies():
+	case unresolved && hop.Is6() && isNeighbour(hop):
 		return "this host's firewall drops neighbour discovery",
 			"accept icmpv6 types nd-neighbor-solicit and nd-neighbor-advert, in and out"
 	case errors.Is(sendSYN(at), unix.EPERM):
@@ -109,28 +105,74 @@ func explain(at netip.AddrPort, err error) (cause, fix string) {
 	return err.Error(), "start it, or check its firewall and its route back (on the server: ip route get ADDRESS OF THIS HOST)"
 }
 
-// nodesReply finds firewalls between the nodes of a cluster, and nodes with another secret. A node that refuses
-// the connection may not run yet.
+// nodesReply finds firewalls between the nodes of a cluster, and nodes with another secret. It connects to the link of each node
+// in cluster.join, and of each node that the running daemon knows to be alive.
 func nodesReply(h *host) (out []finding) {
 	c := h.config().Cluster
 	if c == nil {
 		return nil
 	}
+	isAlive := map[string]bool{} // by the address of the link
 	for _, node := range c.Join {
 		name, _, _ := net.SplitHostPort(node) // the configuration is valid
-		at := net.JoinHostPort(name, fmt.Sprint(c.Link.Port()))
+		isAlive[net.JoinHostPort(name, fmt.Sprint(c.Link.Port()))] = false
+	}
+	const remedy = "accept TCP port %d from all nodes in the firewall of %s, also at the virtual IPs"
+	for _, n := range h.daemonStatus().Nodes {
+		if n.Alive && n.Link != "" && !n.Self {
+			isAlive[n.Link] = true
+		}
+		if n.Alive && !n.Connected && slices.Contains(c.Voters, n.Name) {
+			out = append(out, fail(fmt.Sprintf(remedy, c.Link.Port(), "this host"),
+				"node %s is alive, but does not reach this node's cluster.link", n.Name))
+		}
+	}
+	isLinkBesideGossip := c.Link.Addr().IsUnspecified() || c.Link.Addr() == c.Gossip.Addr() // or cluster.join has other addresses
+	for _, at := range slices.Sorted(maps.Keys(isAlive)) {
 		err := link.Reach(h.cfg, at, responseTime)
+		to, _ := netip.ParseAddrPort(at) // invalid for a host name
 		switch {
 		case errors.Is(err, link.ErrForeign):
 			out = append(out, fail("copy the file cluster.secret_file of one node to all others", "%s: %v", at, err))
-		case err != nil && !errors.Is(err, unix.ECONNREFUSED):
+		case err == nil, errors.Is(err, unix.ECONNREFUSED) && !isAlive[at]: // the node may not run yet
+			out = append(out, ok("no firewall hides cluster.link %s", at))
+		case isAlive[at], isLinkBesideGossip && to.IsValid() && hostReplies(to.Addr(), c.Gossip.Port()):
+			out = append(out, fail(fmt.Sprintf(remedy, to.Port(), "that host"),
+				"another node's host runs, but its cluster.link %s does not reply (%v)", at, err))
+		default:
 			out = append(out, warn("start that host, or accept this port in its firewall",
 				"no reply from another node's cluster.link %s (%v)", at, err))
-		default:
-			out = append(out, ok("no firewall hides cluster.link %s", at))
 		}
 	}
 	return out
+}
+
+// hostReplies reports whether a host accepts or refuses a connection to a port, or answers ARP or neighbour discovery.
+func hostReplies(a netip.Addr, port uint16) bool {
+	c, err := net.DialTimeout("tcp", netip.AddrPortFrom(a, port).String(), responseTime)
+	if err == nil {
+		_ = c.Close()
+	}
+	return err == nil || errors.Is(err, unix.ECONNREFUSED) || isNeighbour(a)
+}
+
+// isNeighbour reports whether a host in a network of this host has an address. It asks by a packet socket, which the firewall
+// does not see.
+func isNeighbour(a netip.Addr) bool {
+	link, _ := outgoing(a)
+	err := announce.FindConflict(context.Background(), []vip.Addr{{Address: a, Interface: link}})
+	return errors.Is(err, announce.ErrConflict)
+}
+
+// daemonStatus returns the status of the running daemon. It is empty if no daemon runs, or if the daemon wants a token.
+func (h *host) daemonStatus() admin.Status {
+	_, addr := h.config().AdminAddr()
+	c := admin.Dial(addr, "")
+	defer c.Close()
+	ctx, cancel := context.WithTimeout(context.Background(), 3*responseTime)
+	defer cancel()
+	st, _ := c.Status(ctx)
+	return st
 }
 
 // notes returns the problems that a running gateway has found in its traffic.
@@ -138,20 +180,11 @@ func notes(h *host) []finding {
 	if h.cfg == nil {
 		return nil
 	}
-	_, addr := h.cfg.AdminAddr()
-	c := admin.Dial(addr, "")
-	defer c.Close()
-	ctx, cancel := context.WithTimeout(context.Background(), 3*responseTime)
-	defer cancel()
-	st, err := c.Status(ctx)
-	if err != nil {
-		return nil // no gateway is running, or it wants a token
-	}
 	var out []finding
-	for _, found := range st.Findings {
+	for _, found := range h.daemonStatus().Findings {
 		switch found.Kind {
 		case status.NoCluster: // that is no problem
-		case status.ConfigWarning, status.HostSetting: // other checks report these
+		case status.ConfigWarning, status.HostSetting, status.NodeUnconnected: // other checks report these
 		case status.Certificate: // the file may be renewed already, while the gateway still uses the old one
 			out = append(out, finding{level: levelWarn, what: "the running gateway reports: " + found.Text})
 		default:

@@ -78,7 +78,8 @@ func TestNodesReply(t *testing.T) {
 	defer func(was time.Duration) { responseTime = was }(responseTime)
 	in(t, func() error {
 		responseTime = time.Second
-		rules := "add table inet f; add chain inet f in { type filter hook input priority 0; }; add rule inet f in tcp dport 7947 ip daddr 127.0.0.2 drop"
+		rules := "add table inet f; add chain inet f in { type filter hook input priority 0; }; add rule inet f in tcp dport 7947 ip daddr 127.0.0.2 drop; " +
+			"add rule inet f in ip daddr 127.0.0.3 drop"
 		if err := exec.Command("nft", rules).Run(); err != nil {
 			return err
 		}
@@ -86,9 +87,13 @@ func TestNodesReply(t *testing.T) {
 		if err := os.WriteFile(key, []byte("0nly.for.these.Tests.of.the.doctor"), 0o600); err != nil {
 			return err
 		}
-		cfg := &configs.Config{Node: configs.Node{Name: "g1"}, Cluster: &configs.Cluster{SecretFile: key, Link: netip.MustParseAddrPort("0.0.0.0:7947"), Join: []string{"127.0.0.1:7946", "127.0.0.2:7946"}}}
+		cfg := &configs.Config{Node: configs.Node{Name: "g1"}, Cluster: &configs.Cluster{
+			SecretFile: key, Link: netip.MustParseAddrPort("0.0.0.0:7947"), Gossip: netip.MustParseAddrPort("0.0.0.0:7946"),
+			Join: []string{"127.0.0.1:7946", "127.0.0.2:7946", "127.0.0.3:7946"},
+		}}
 		got := nodesReply(&host{cfg: cfg})
-		if len(got) != 2 || !strings.HasPrefix(got[0].String(), "ok ") || !strings.HasPrefix(got[1].String(), "warn no reply from another node's cluster.link 127.0.0.2:7947") {
+		if len(got) != 3 || got[0].level != levelOK || got[1].level != levelFail ||
+			!strings.HasPrefix(got[2].String(), "warn no reply from another node's cluster.link 127.0.0.3:7947") {
 			t.Errorf("findings %v", got)
 		}
 		return nil

@@ -1,6 +1,10 @@
 package membership
 
 import (
+	"bytes"
+	"crypto/aes"
+	"crypto/cipher"
+	"fmt"
 	"log/slog"
 	"net"
 	"net/netip"
@@ -15,6 +19,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"sttcp/configs"
+	"sttcp/e2e/lab/labtest"
 )
 
 const secret = "0nly.for.these.Tests.of.the.cluster"
@@ -126,7 +131,7 @@ func TestMetaOfLaterBuild(t *testing.T) {
 		t.Fatal(err)
 	}
 	meta = protowire.AppendVarint(protowire.AppendTag(meta, 99, protowire.VarintType), 1)
-	if node, err := decodeNode("g1", meta, ""); err != nil || node.Link != "10.0.0.1:7947" {
+	if node, _, err := decodeNode("g1", meta, ""); err != nil || node.Link != "10.0.0.1:7947" {
 		t.Errorf("%+v, %v", node, err)
 	}
 }
@@ -141,9 +146,57 @@ func FuzzMeta(f *testing.F) {
 	f.Add([]byte{})
 	f.Add([]byte(`{"p":"1","l":"10.0.0.1:7947","r":"gateway"}`))
 	f.Fuzz(func(t *testing.T, meta []byte) {
-		node, err := decodeNode("g1", meta, "")
+		node, _, err := decodeNode("g1", meta, "")
 		if node.Name != "g1" || (err == nil) != (node.Link != "") {
 			t.Errorf("%+v, %v", node, err)
 		}
 	})
+}
+
+// TestAlteredVersionIsIgnored replays a node's message with another version of the encryption, which is not authenticated.
+// Memberlist alone would take the message's last byte for the length of a padding, and panic.
+func TestAlteredVersionIsIgnored(t *testing.T) {
+	first := start(t, "w1", secret)
+	defer first.leave(t)
+	send := func(network string, message []byte) {
+		c, err := net.Dial(network, first.Address())
+		labtest.Must(t, err)
+		defer c.Close()
+		_, err = c.Write(message)
+		labtest.Must(t, err)
+	}
+	keys, err := keyring(first.cfg.Cluster.SecretFile)
+	labtest.Must(t, err)
+	block, err := aes.NewCipher(keys.GetPrimaryKey())
+	labtest.Must(t, err)
+	gcm, err := cipher.NewGCM(block)
+	labtest.Must(t, err)
+	altered := func(header []byte) []byte {
+		nonce := make([]byte, gcm.NonceSize())
+		return slices.Concat(header, []byte{0}, nonce, gcm.Seal(nil, nonce, bytes.Repeat([]byte{255}, 32), header))
+	}
+	send("udp", altered(nil))
+	send("tcp", altered([]byte{10, 0, 0, 0, byte(len(altered(nil)))}))
+	defer start(t, "w2", secret, first.Address()).leave(t)
+	first.expect(t, "up w2")
+}
+
+// TestClaims checks that another node learns claims, also if there are more than fit.
+func TestClaims(t *testing.T) {
+	first := start(t, "w1", secret)
+	defer first.leave(t)
+	second := start(t, "w2", secret, first.Address())
+	defer second.leave(t)
+	first.expect(t, "up w2")
+	var claims []Claim
+	for i := range configs.MaxVirtualIPs {
+		claims = append(claims, Claim{Shard: fmt.Sprint("front", i), Term: uint64(i), IsActive: i%2 == 0})
+	}
+	second.SetClaims(claims)
+	first.expect(t, "up w2")
+	for _, want := range claims[:60] {
+		if got, _ := first.ClaimOf("w2", want.Shard); got != want {
+			t.Errorf("%+v, want %+v", got, want)
+		}
+	}
 }

@@ -27,6 +27,15 @@ type Line struct {
 	Unit    string // the attribute that has the count
 }
 
+// Example is the value of an attribute that comes from a connection. Occurrences that differ only in such values share a line,
+// which shows the values of the first occurrence.
+type Example string
+
+func isExample(value any) bool {
+	_, is := value.(Example)
+	return is
+}
+
 // Log sums up lines. Its methods may be called concurrently.
 type Log struct {
 	log *slog.Logger
@@ -47,19 +56,20 @@ type sum struct {
 func New(log *slog.Logger) *Log { return &Log{log: log, sums: map[string]*sum{}} }
 
 // Add counts one occurrence of a line with the given attributes. The Log never frees the memory for a combination, so the
-// values must come from the configuration, never from a connection.
+// values must come from the configuration, or have the type Example.
 func (l *Log) Add(line Line, attrs ...any) {
-	key := fmt.Sprintln(line.Message, attrs)
+	key := fmt.Sprintln(line.Message, slices.DeleteFunc(slices.Clone(attrs), isExample))
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	s := l.sums[key]
 	if s == nil {
-		s = &sum{Line: line, attrs: attrs, restedAt: time.Now()}
+		s = &sum{Line: line, restedAt: time.Now()}
 		l.sums[key] = s
 	}
 	if s.unlogged++; s.unlogged > 1 {
 		return
 	}
+	s.attrs = attrs
 	delay := s.reserve(time.Now())
 	s.dueAt = time.Now().Add(delay)
 	time.AfterFunc(delay, func() { l.writeDue(time.Now()) })

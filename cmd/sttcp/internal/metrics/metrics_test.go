@@ -6,10 +6,12 @@ import (
 	"io"
 	"log/slog"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"reflect"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -64,7 +66,8 @@ func example() admin.Status {
 func scraped(t *testing.T, status func() admin.Status, path string) (code int, ours string) {
 	t.Helper()
 	var log bytes.Buffer
-	s, err := Serve(status, http.NotFoundHandler(), "127.0.0.1:0", nil, slog.New(slog.NewTextHandler(&log, nil)))
+	handler := slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug})
+	s, err := Serve(status, http.NotFoundHandler(), "127.0.0.1:0", nil, slog.New(handler))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -253,4 +256,23 @@ func TestManyAtATime(t *testing.T) {
 		})
 	}
 	all.Wait()
+}
+
+// resetConnection is the response to a client that has reset its connection.
+type resetConnection struct{ http.ResponseWriter }
+
+func (resetConnection) Write([]byte) (int, error) { return 0, syscall.ECONNRESET }
+
+// Anybody may scrape, so an aborted scrape must not push the real events out of `sttcp events`.
+func TestAbortedScrapeIsNoEvent(t *testing.T) {
+	var log bytes.Buffer
+	s, err := Serve(example, http.NotFoundHandler(), "127.0.0.1:0", nil, slog.New(slog.NewTextHandler(&log, nil)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	s.http.Handler.ServeHTTP(resetConnection{httptest.NewRecorder()}, httptest.NewRequest("GET", "/metrics", nil))
+	if log.Len() > 0 {
+		t.Errorf("the log has %d lines", strings.Count(log.String(), "\n"))
+	}
 }

@@ -75,10 +75,11 @@ func Serve(status func() admin.Status, statusPage http.Handler, address string, 
 		return nil, fmt.Errorf("serve metrics: %w", err)
 	}
 	errorLog := slog.NewLogLogger(log.Handler(), slog.LevelWarn)
+	scrapeLog := slog.NewLogLogger(log.Handler(), slog.LevelDebug) // a client that aborts its scrape causes a line for each metric
 	mux := http.NewServeMux()
 	mux.Handle("GET /", statusPage)
 	mux.Handle("GET /metrics", promhttp.HandlerFor(all, promhttp.HandlerOpts{
-		ErrorLog: errorLog, ErrorHandling: promhttp.ContinueOnError, MaxRequestsInFlight: maxScrapes,
+		ErrorLog: scrapeLog, ErrorHandling: promhttp.ContinueOnError, MaxRequestsInFlight: maxScrapes,
 	}))
 	s := &Server{addr: ln.Addr(), done: make(chan struct{}), http: &http.Server{
 		Handler: mux, ErrorLog: errorLog, MaxHeaderBytes: 16 << 10, ReadTimeout: 10 * time.Second, WriteTimeout: 30 * time.Second,

@@ -90,3 +90,17 @@ func TestPanicEndsOneProof(t *testing.T) {
 		t.Errorf("%d proofs and %d bytes are kept", len(o.proofs), copyMemory-o.budget.Free)
 	}
 }
+
+// Without the gate, the client may have the response, so the backup must not become primary while health checks run.
+func TestPanicDistrustsStatefulBackupAtOnce(t *testing.T) {
+	labtest.ContainPanics(t, 1)
+	o := observeResponses(t, &fakeKernel{key: &conn.Key{}}, "HTTP/1.1 200 OK\r\nDate: Mon")
+	p := o.proofs[connection.Slot]
+	var reported servers.Compared
+	p.service.Report = func(e servers.Event) { reported, _ = e.(servers.Compared) }
+	p.service.rules.Strict = true
+	o.View(&conn.View{ID: connection, From: -1, Data: []byte("of no leg")})
+	if !reported.Delivered {
+		t.Errorf("the group gets %+v", reported)
+	}
+}

@@ -94,8 +94,5 @@ func (c *Capture) read(ctx context.Context) (int, error) {
 		}
 	}
 	link, _ := from.(*unix.SockaddrLinklayer)
-	if s, ok := parse(c.packet[:size], link != nil && link.Pkttype == unix.PACKET_OUTGOING); ok {
-		c.follower.handle(&s)
-	}
-	return size, nil
+	return size, c.follower.handlePacket(c.packet[:size], link != nil && link.Pkttype == unix.PACKET_OUTGOING)
 }

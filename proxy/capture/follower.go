@@ -5,6 +5,7 @@ import (
 
 	"sttcp/proxy/conn"
 	"sttcp/proxy/datapath"
+	"sttcp/proxy/panics"
 )
 
 // maxConns is the number of connections that a capture follows at a time.
@@ -37,6 +38,15 @@ func (f *follower) flush() (records []Record) {
 }
 
 func (f *follower) isFull() bool { return len(f.conns) >= 2*maxConns }
+
+// handlePacket handles the next IP packet. After an error, the follower must not be used.
+func (f *follower) handlePacket(packet []byte, isToServer bool) (err error) {
+	defer panics.Contain(func() { err = panics.ErrContained })
+	if s, ok := parse(packet, isToServer); ok {
+		f.handle(&s)
+	}
+	return nil
+}
 
 // handle handles the next segment. It does not keep s.data.
 func (f *follower) handle(s *segment) {

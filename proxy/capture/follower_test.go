@@ -2,6 +2,7 @@ package capture
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -10,8 +11,10 @@ import (
 
 	"pgregory.net/rapid"
 
+	"sttcp/e2e/lab/labtest"
 	"sttcp/proxy/conn"
 	"sttcp/proxy/datapath"
+	"sttcp/proxy/panics"
 )
 
 // wire makes the segments of one connection, whose primary has leg 1. The tests give numbers as offsets in the streams.
@@ -288,4 +291,13 @@ func FuzzParse(f *testing.F) {
 			t.Errorf("got %+v", s)
 		}
 	})
+}
+
+func TestPanicEndsCapture(t *testing.T) {
+	labtest.ContainPanics(t, 1)
+	synAck := []byte{0: 0x45, 3: 40, 9: 6, 32: 5 << 4, 33: flagSYN | flagACK, 39: 0}
+	defective := newFollower(Table{})
+	if err := defective.handlePacket(synAck, false); !errors.Is(err, panics.ErrContained) {
+		t.Errorf("got %v", err)
+	}
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"sttcp/proxy/conn"
+	"sttcp/proxy/panics"
 	"sttcp/proxy/protocol/codec"
 	"sttcp/proxy/protocol/session"
 )
@@ -137,6 +138,7 @@ func (j *Joiner) Import(id conn.ID, serviceID uint16, checkpoint Checkpoint) err
 		return nil
 	}
 	c := j.add(id, s, checkpoint.First)
+	defer panics.Contain(func() { j.giveUpAfterPanic(c) })
 	c.isExported = true
 	j.markDue(c)
 	if err := c.restore(checkpoint.State); err != nil {

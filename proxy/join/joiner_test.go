@@ -93,3 +93,15 @@ func TestPanicCostsOneSession(t *testing.T) {
 		t.Errorf("a second panic must reset the connection; commands %v", plane.commands)
 	}
 }
+
+// The next daemon imports the same checkpoints, so a panic there could keep every daemon from starting.
+func TestPanicInImportCostsOneSession(t *testing.T) {
+	labtest.ContainPanics(t, 1)
+	id := conn.ID{Slot: 1}
+	former := newHTTPJoiner(emptyPlane{})
+	former.Tap(&conn.Tap{ID: id, Kind: conn.TapRequest, Segment: conn.Segment{Data: []byte("GET")}})
+	j := newHTTPJoiner(&defectivePlane{hasDefectiveProgress: true})
+	if err := j.Import(id, 0, former.find(id).checkpoint()); err != nil || j.find(id).session.Obstacle() != metDefect {
+		t.Errorf("error %v, obstacle %q", err, j.find(id).session.Obstacle())
+	}
+}

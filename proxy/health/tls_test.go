@@ -2,11 +2,15 @@ package health
 
 import (
 	"crypto/tls"
+	"fmt"
 	"io"
 	"net"
 	"regexp"
+	"strings"
 	"testing"
 
+	"sttcp/configs"
+	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig/cert"
 	"sttcp/proxy/servers"
 )
@@ -36,5 +40,34 @@ func TestTLS(t *testing.T) {
 		if mustFail := tt.want == servers.Silent; got != tt.want || mustFail != (err != nil) {
 			t.Errorf("%s: result %v, error %v", name, got, err)
 		}
+	}
+}
+
+// The error of a check reaches operators' terminals, and package x509 lists a false certificate's names in it.
+func TestCertificateCannotForgeOutput(t *testing.T) {
+	forged := cert.New("a\x1b[2J\nok" + strings.Repeat("a", 5000))
+	addr, _ := serve(t, "127.0.0.1:0", func(c net.Conn) { tls.Server(c, forged.Server()).Handshake() })
+	_, err := check(t.Context(), Config{Timeout: patient, TLS: cert.New("www").Client()}, addr)
+	if text := fmt.Sprint(err); !strings.Contains(text, `valid for a\x1b[2J\nok`) || len(text) > 1000 {
+		t.Errorf("the error has %d bytes: %.100q", len(text), text)
+	}
+}
+
+func TestPanicEndsWatchedConnection(t *testing.T) {
+	labtest.ContainPanics(t, 1)
+	trusted := cert.New("www")
+	addr, _ := serve(t, "127.0.0.1:0", func(c net.Conn) { tls.Server(c, trusted.Server()).Handshake() })
+	c, err := net.DialTCP("tcp", nil, net.TCPAddrFromAddrPort(addr))
+	if err != nil {
+		t.Fatal(err)
+	}
+	var reported servers.Event
+	m := newBench(configs.Service{Stateful: true}, 0, false).Monitor
+	m.gateway.Report = func(e servers.Event) { reported = e }
+	m.gateway.TLS = trusted.Client()
+	m.gateway.TLS.VerifyConnection = func(tls.ConnectionState) error { panic("a defect") }
+	m.awaitEnd(t.Context(), 0, c)
+	if reported != (servers.Disconnected{}) {
+		t.Errorf("the group gets %+v", reported)
 	}
 }

@@ -20,6 +20,8 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+
+	"sttcp/proxy/protocol"
 )
 
 // app is one execution of the command line.
@@ -65,7 +67,7 @@ func (a *app) status(err error) int {
 		return 0
 	}
 	if !errors.Is(err, errPrinted) { // joined errors have several lines
-		fmt.Fprintf(a.err, "sttcp: %s\n", strings.ReplaceAll(err.Error(), "\n", "; "))
+		fmt.Fprintf(a.err, "sttcp: %s\n", protocol.Printable(strings.ReplaceAll(err.Error(), "\n", "; ")))
 	}
 	switch {
 	case errors.As(err, new(usageError)):

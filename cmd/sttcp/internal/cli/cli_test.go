@@ -54,3 +54,12 @@ func TestFormatProtection(t *testing.T) {
 		}
 	}
 }
+
+// An error of sshd-config repeats lines and file names of a server.
+func TestErrorHasNoEscapeSequence(t *testing.T) {
+	var printed strings.Builder
+	(&app{err: &printed}).status(errors.New("Match User \x1b[2J"))
+	if got := printed.String(); got != `sttcp: Match User \x1b[2J`+"\n" {
+		t.Errorf("got %q", got)
+	}
+}

@@ -96,3 +96,11 @@ func TestLoopback(t *testing.T) {
 		return errors.Join(errUp, errRules)
 	})
 }
+
+// The errors of package ssh can contain any bytes of a server, such as the type of its host key.
+func TestServerCannotForgeFinding(t *testing.T) {
+	got := lines(warn("", "it is unknown (%v)", errors.New("unknown key algorithm: \x1b[1A\nok   \x9b\u202eü")))
+	if want := `warn it is unknown (unknown key algorithm: \x1b[1A\nok   \x9b\u202eü)` + "\n"; got != want {
+		t.Errorf("got %q", got)
+	}
+}

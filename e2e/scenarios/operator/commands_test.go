@@ -83,8 +83,8 @@ func TestRefusedFailover(t *testing.T) {
 	refuses(plain, "it continues without s1 (manual)", "s2")
 
 	w.Must(differing.Ask("@s1 say one\n@s2 say two", "one"))
-	w.Until("the difference", func() error { return w.Logged("responses differ") })
-	refuses(differing, "sttcp compare plain", "s1", "s2")
+	w.WaitLegs(differing, "s1")
+	refuses(differing, "sttcp compare plain", "s1")
 }
 
 // TestFailedCheckSuspendsProtection cuts the backup of an idle connection off for fewer checks than health.fall. The status must

@@ -132,6 +132,7 @@ func (m *Member) nextRound(underWay snapshots) (r round) {
 type state struct {
 	role.Report
 	Unconnected []string // only with a lease: the voters that have no stream to the gateway
+	Marks       []byte   // see Gateway.Marks
 }
 
 // states returns the update with this gateway's state for each shard.
@@ -139,6 +140,7 @@ func (m *Member) states(unconnected []string) *link.Update {
 	states := &link.States{}
 	for _, e := range m.elections {
 		s := state{Report: query(e, func(machine *role.Machine) role.Report { return machine.Report(now()) })}
+		s.Marks = e.gateway.Marks()
 		if e.needsLease() {
 			s.Unconnected = unconnected
 		}

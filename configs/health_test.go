@@ -62,7 +62,7 @@ func TestIdleForEver(t *testing.T) {
 func TestHTTPCheck(t *testing.T) {
 	h := service(t, "protocol: redis", "health: {http: {}}").Health
 	equal(t, "defaults, without the profile's check", h, Health{
-		Interval: 250 * time.Millisecond, Timeout: 2 * time.Second, ConnectTimeout: 250 * time.Millisecond, Rise: 2, Fall: 2,
+		Interval: 250 * time.Millisecond, Timeout: 2 * time.Second, ConnectTimeout: 250 * time.Millisecond, Rise: 2, Fall: 2, Watch: true,
 		HTTP: &HTTPCheck{Method: "OPTIONS", Path: "/", Status: "200-399"},
 	})
 	statuses := service(t, "health: {http: {status: '200-204, 401'}}").Health.HTTP.Status

@@ -18,16 +18,6 @@ func TestCountWithoutLegs(t *testing.T) {
 	}
 }
 
-// A FIN may be the regular end of a connection, but a reset is a sign of a restart.
-func TestCountTellsFINFromReset(t *testing.T) {
-	s, loads := &catalog.Service{Servers: []catalog.Server{{ID: 1}, {ID: 2}}}, make([]servers.Load, 2)
-	legs := []conn.Leg{{Server: 1, Up: true, Ended: true, Closed: true}, {Server: 2, Up: true, Ended: true}}
-	new(tally).add(loads, s, conn.Conn{State: conn.StateOpen, Legs: legs}, 3)
-	if want := []servers.Load{{Without: 3, Closed: 3}, {Without: 3}}; !slices.Equal(loads, want) {
-		t.Errorf("loads: %+v, want %+v", loads, want)
-	}
-}
-
 // A server has caught up when it has what the other one had at the first count. A class of connections has no ID, so
 // the tally must not compare one class with another.
 func TestCountOfLackingData(t *testing.T) {

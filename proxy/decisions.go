@@ -39,14 +39,18 @@ func (g *group) recall(m servers.Memory) servers.Decisions {
 // are encoded lazily by the first reader.
 func (shard *Shard) publishDecisions() {
 	newest := newestOf(shard.groups)
-	shard.decisions.Store(new(sync.OnceValue(func() []byte {
+	all := sync.OnceValue(func() []byte {
 		encoded, err := newest.Encode()
 		if err != nil {
 			shard.c.log.Error("cannot encode the decisions about servers for other gateways", "error", err)
 		}
 		return encoded
-	})))
+	})
+	shard.decisions.Store(&encodedDecisions{all: all, marks: sync.OnceValue(func() []byte { return newest.Marks().Encode() })})
 }
+
+// encodedDecisions returns a version of the decisions for other gateways: all of them, or only the stale marks.
+type encodedDecisions struct{ all, marks func() []byte }
 
 // Stored returns the decisions that the former daemon has stored, in the form of Shard.Decisions, or nil. Call it
 // before Start.
@@ -123,7 +127,7 @@ func (a *archive) read() (servers.Memory, error) {
 func (a *archive) reserve() error {
 	var largest servers.Memory
 	for _, g := range a.c.groups {
-		d := servers.Largest(g.catalog)
+		d := servers.Largest(g.catalog, a.c.voters())
 		d.BeforeEdit = g.newest.BeforeEdit
 		largest.Groups = append(largest.Groups, d)
 	}

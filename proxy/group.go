@@ -1,7 +1,9 @@
 package proxy
 
 import (
+	"cmp"
 	"errors"
+	"net/netip"
 	"slices"
 	"time"
 
@@ -27,6 +29,11 @@ type group struct {
 	expiry       time.Time               // see republishAt
 	lastReturn   <-chan survey.Remainder // see startReturn; nil if no server has returned
 	unstored     version                 // has the last command; zero when it is stored
+
+	marked       map[netip.Addr]*servers.Note // see noteMarks
+	surroundings servers.Surroundings         // as the machine has them
+	breaks       []servers.Disconnected       // see keepBreak
+	seenAt       time.Time                    // see servers.Start; zero: a gateway has been active all along
 }
 
 // version identifies a set of decisions. Each state machine numbers its own decisions, and a group's machine can be replaced.
@@ -52,7 +59,7 @@ func (g *group) noteStored(stored version) {
 // start returns what servers.New must know about the running data plane.
 func (g *group) start() servers.Start {
 	plane := g.c.datapath
-	st := servers.Start{Plane: plane.Table(), Active: servers.None}
+	st := servers.Start{Plane: plane.Table(), Active: servers.None, SeenAt: cmp.Or(g.seenAt, time.Now())}
 	for _, s := range g.catalog.Stateful() {
 		if i := s.Find(plane.Active(s.ID)); i >= 0 {
 			st.Active = i
@@ -77,6 +84,7 @@ func (g *group) postResult(requester *servers.Group, result servers.Event) {
 // step passes an event to the group, unless another gateway decides about it, and carries out the effects.
 func (g *group) step(event servers.Event) {
 	if g.isPassive() {
+		g.keepBreak(event)
 		return
 	}
 	effects := g.machine.Step(time.Now(), event)
@@ -101,6 +109,7 @@ func (g *group) carryOut(effects []servers.Effect) {
 	if err := errors.Join(errs...); err != nil {
 		g.c.log.Error("failed to change the data plane's servers", "error", err)
 	}
+	g.shareMarks()
 }
 
 // recheckLater schedules a recheck of a service's connections for the end of the step. Without it, a connection that waits

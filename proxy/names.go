@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
 	"sttcp/configs"
 	"sttcp/proxy/catalog"
@@ -63,10 +62,7 @@ func (c *Controller) move(addresses configs.Addresses) (err error) {
 // continueAfterMove makes a group continue from its decisions as after a reload. A group with host names is stateless. was
 // describes it before the move. It runs in the loop.
 func (g *group) continueAfterMove(was catalog.Group, start servers.Start) {
-	var effects []servers.Effect
-	g.machine, effects = servers.New(g.Catalog(), g.recall(newestOf([]*group{g})), start, time.Now())
-	g.newest = g.machine.Decisions()
-	g.counting = nil
+	effects := g.newMachine(g.recall(newestOf([]*group{g})), start)
 	g.unstored = version{} // no operation waits for the decisions of a stateless group
 	g.firstShard.publishDecisions()
 	g.c.archive.writeSoon()

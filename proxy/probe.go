@@ -11,7 +11,7 @@ import (
 	"sttcp/proxy/wait"
 )
 
-// probeTimeout limits the effect servers.Probe. It covers three probes of a leg, and two keep-alives of the daemon's connection.
+// probeTimeout limits the effect servers.Probe. It covers three probes of a leg, and two keep-alives of the watch.
 const probeTimeout = 2500 * time.Millisecond
 
 // doubtStateful has the legs of all stateful services probed, because their servers may have restarted while no daemon ran.
@@ -66,7 +66,7 @@ func (s *service) answerOfLegs(probe servers.Probe) (answer servers.Answer, isPe
 		for i, leg := range c.Legs {
 			switch {
 			case leg.Server != s.Servers[probe.Server].ID || !leg.Up:
-			case leg.WasReset() && c.HasTwoLegs() && c.Legs[1-i].IsOpen():
+			case leg.Ended && c.HasTwoLegs() && c.Legs[1-i].IsOpen():
 				answer = servers.LostConnections
 			case leg.Ended:
 			case leg.Unheard:
@@ -93,4 +93,10 @@ func (s *service) hasHeardLeg(server int, since time.Time) (isHeard bool) {
 		return !isHeard
 	})
 	return isHeard
+}
+
+// hasOpenLeg implements health.Gateway.HasOpenLeg.
+func (s *service) hasOpenLeg(server int) (isOpen bool) {
+	s.c.datapath.Census(func(c conn.Conn, _ int) { isOpen = isOpen || c.Service == s.ID && c.HasOpenLeg(s.Servers[server].ID) })
+	return isOpen
 }

@@ -27,11 +27,12 @@ type Shard struct {
 	groups   []*group   // only in a first shard: those whose first service belongs to its virtual IP
 	election Election   // nil without a cluster
 	arrival  arrival
+	heard    hearing
 
-	isStandby atomic.Bool                   // another gateway serves it; written by SetStandby
-	hasLease  atomic.Bool                   // set by Lead, cleared by SetLease
-	decisions atomic.Pointer[func() []byte] // written by the loop, see Decisions
-	blocked   atomic.Pointer[[]legPath]     // written by watchPaths
+	isStandby atomic.Bool                      // another gateway serves it; written by SetStandby
+	hasLease  atomic.Bool                      // set by Lead, cleared by SetLease
+	decisions atomic.Pointer[encodedDecisions] // written by the loop, see Decisions
+	blocked   atomic.Pointer[[]legPath]        // written by watchPaths
 }
 
 // Election is the part of cluster.Election that a shard uses. The loop never calls these methods, so they may wait
@@ -55,6 +56,7 @@ type siblings struct {
 // addShard adds a shard after those with lower numbers.
 func (c *Controller) addShard(cfg *configs.Shard) {
 	shard := &Shard{c: c, cfg: cfg, siblings: &siblings{}, arrival: arrival{due: make(chan struct{}, 1)}}
+	shard.heard = hearing{sinceStart: map[string]bool{}, sinceTakeover: map[string]bool{}}
 	if cfg.Number > 0 {
 		shard.siblings = c.shards[cfg.Of.Name].siblings
 	}
@@ -195,10 +197,10 @@ func (shard *Shard) TakePeers() (peers []netip.Addr, lost []announce.Connection)
 
 // Decisions returns the newest decisions about the servers, as JSON. Another gateway passes them to
 // ApplyDecisions or Lead. The caller must not change them.
-func (shard *Shard) Decisions() []byte { return (*shard.decisions.Load())() }
+func (shard *Shard) Decisions() []byte { return shard.decisions.Load().all() }
 
-// ApplyDecisions replaces a standby's decisions about the servers by those of the active gateway. If they
-// cannot be decoded, it returns an error and changes nothing.
+// ApplyDecisions replaces a standby's decisions about the servers by those of the active gateway, but keeps its stale marks. If
+// they cannot be decoded, it returns an error and changes nothing.
 func (shard *Shard) ApplyDecisions(encoded []byte) error {
 	memory, err := servers.Decode(encoded)
 	if err != nil {
@@ -209,6 +211,8 @@ func (shard *Shard) ApplyDecisions(encoded []byte) error {
 			if shard.isStandby.Load() && !g.leads() {
 				decisions := g.recall(memory)
 				g.continueFrom(decisions, servers.Start{Ballot: decisions.Ballot, Plane: decisions.Plane, Active: decisions.Primary})
+				g.dropSettledBreaks()
+				g.seenAt = time.Time{}
 			}
 		}
 		shard.c.archive.writeSoon() // this gateway may run without the cluster later
@@ -245,6 +249,8 @@ func (shard *Shard) Lead(ballot uint64, encoded []byte, inSync bool) error {
 				start.Active = decisions.Primary
 			}
 			g.continueFrom(decisions, start)
+			g.applyOwnWatch()
+			g.seenAt = time.Time{}
 		}
 		return nil
 	})
@@ -252,15 +258,14 @@ func (shard *Shard) Lead(ballot uint64, encoded []byte, inSync bool) error {
 
 // continueFrom makes the group continue from the decisions of another gateway. It runs in the loop.
 func (g *group) continueFrom(decisions servers.Decisions, start servers.Start) {
-	var effects []servers.Effect
 	g.keepOwnFindings(&start)
-	g.machine, effects = servers.New(g.Catalog(), decisions, start, time.Now())
-	g.newest = g.machine.Decisions()
-	g.counting = nil
+	decisions.Unite(newestOf([]*group{g}).Marks(), time.Now())
+	effects := g.newMachine(decisions, start)
 	g.noteHealthElsewhere()
 	g.firstShard.publishDecisions()
 	if g.isPassive() {
 		g.publish()
+		g.shareMarks()
 		return
 	}
 	g.carryOut(effects)

@@ -3,7 +3,6 @@ package health
 import (
 	"errors"
 	"fmt"
-	"net"
 	"sync"
 	"time"
 
@@ -26,13 +25,12 @@ type serverState struct {
 	diagnosis servers.Health // the last one that was reported or inherited
 	// confirmed is the beginning of the last check whose result agreed with the server's state, or zero.
 	confirmed       time.Time
-	countsFrom      time.Time    // checks that began earlier had another source or destination, and do not count
-	isKnown         bool         // this daemon has checked the server, or continues the checks of a former one
-	isUpElsewhere   bool         // see SetUpElsewhere
-	isSilent        bool         // the last check on the legs' path got no reply
-	unacceptedSince time.Time    // beginning of the first of the consecutive checks whose handshakes have timed out, or zero
-	watched         *net.TCPConn // the connection of watch, or nil
-	watchedAt       time.Time    // when it was opened
+	countsFrom      time.Time // checks that began earlier had another source or destination, and do not count
+	isKnown         bool      // this daemon has checked the server, or continues the checks of a former one
+	isUpElsewhere   bool      // see SetUpElsewhere
+	isSilent        bool      // the last check on the legs' path got no reply
+	unacceptedSince time.Time // beginning of the first of the consecutive checks whose handshakes have timed out, or zero
+	chain           chain     // of the watch
 }
 
 // with calls do with the locked state of a server. do must not call the Gateway's Report.
@@ -151,8 +149,15 @@ func (m *Monitor) report(r Result) {
 		if m.excuseHandshake(r) {
 			return
 		}
+		result := classify(r)
+		if result == servers.Refused && !m.service.Config.Health.Watch { // it may take one connection at a time, and merely be busy
+			result = servers.Silent
+			if m.gateway.HasOpenLeg(r.Server) {
+				result, r.Err = servers.Accepted, nil
+			}
+		}
 		m.gateway.Report(servers.Checked{
-			Service: m.service.Index, Server: r.Server, Began: r.Began, Result: classify(r), Identity: r.Captured,
+			Service: m.service.Index, Server: r.Server, Began: r.Began, Result: result, Identity: r.Captured,
 			Elsewhere: r.Err != nil && m.gateway.IsReachedElsewhere(r.Server),
 		})
 	}

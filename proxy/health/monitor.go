@@ -25,6 +25,8 @@ type Gateway struct {
 	IsReachedElsewhere func(server int) bool
 	// HasHeardLeg reports whether the server with an index has sent a packet after a time, on a leg that was open before.
 	HasHeardLeg func(server int, since time.Time) bool
+	// HasOpenLeg reports whether the server with an index has a leg that it has not closed.
+	HasOpenLeg func(server int) bool
 	// IsStandby reports whether another gateway is active, or may still get the packets for the virtual IP. Source then
 	// leaves the choice to the kernel.
 	IsStandby func() bool
@@ -64,6 +66,9 @@ func NewMonitor(s *catalog.Service, gateway Gateway) *Monitor {
 	for i := range m.states {
 		m.states[i].diagnosis = servers.Health{Service: s.Index, Server: i, Up: true}
 		m.states[i].reach.state = up
+		if s.Config.Watches() {
+			m.states[i].chain = m.inheritChain(i)
+		}
 	}
 	return m
 }
@@ -75,7 +80,7 @@ func (m *Monitor) Run(ctx context.Context) {
 		m.reacher.Run()
 	}
 	var watches sync.WaitGroup
-	if m.service.Config.Stateful {
+	if m.service.Config.Watches() {
 		for server := range m.states {
 			watches.Go(func() { m.watch(ctx, server) })
 		}

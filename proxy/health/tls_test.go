@@ -61,13 +61,12 @@ func TestPanicEndsWatchedConnection(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var reported servers.Event
 	m := newBench(configs.Service{Stateful: true}, 0, false).Monitor
-	m.gateway.Report = func(e servers.Event) { reported = e }
 	m.gateway.TLS = trusted.Client()
 	m.gateway.TLS.VerifyConnection = func(tls.ConnectionState) error { panic("a defect") }
-	m.awaitEnd(t.Context(), 0, c)
-	if reported != (servers.Disconnected{}) {
-		t.Errorf("the group gets %+v", reported)
+	ends := make(chan ending, 1)
+	watcher{m, 0}.awaitEnd(t.Context(), c, ends)
+	if end := <-ends; end.conn != c {
+		t.Errorf("the watch gets %+v", end)
 	}
 }

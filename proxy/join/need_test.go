@@ -8,8 +8,8 @@ import (
 	"sttcp/configs"
 	"sttcp/proxy/catalog"
 	"sttcp/proxy/conn"
-	"sttcp/proxy/state"
 	"sttcp/proxy/protocol/session"
+	"sttcp/proxy/state"
 )
 
 // loadedPlane is a data plane in which each server has one leg.

@@ -49,10 +49,10 @@ func (s *Service) exclude(except []uint16) bool {
 	for i, server := range now.Servers {
 		switch {
 		case slices.Contains(except, server.ID):
-		case now.States[i].State != servers.Stale:
+		case now.States[i].MissStoredAt.IsZero():
 			s.Report(servers.MissedUpload{Service: s.Index, Server: i, IsUnconfirmed: true})
 			areStale = false
-		case !s.StandbysKnow(now.States[i].Since): // after a takeover the server would return without the confirmed files
+		case !s.StandbysKnow(now.States[i].MissStoredAt): // after a takeover the server would return without the confirmed files
 			areStale = false
 		}
 	}

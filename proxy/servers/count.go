@@ -1,13 +1,12 @@
 package servers
 
 // This file makes the decisions that need a count, that is, a scan of the data plane's connections: whether a new primary has
-// all data, whether a server was restarted, and whether a stale server can return.
+// all data, and whether a stale server can return.
 
 // need contains the reasons why connections must be counted.
 type need struct {
-	catchUp   int  // server that must get missing data before it becomes active, or None
-	suspicion bool // a server may have been restarted, and its connections show whether it was
-	joining   int  // stale server that is returning, or None
+	catchUp int // server that must get missing data before it becomes active, or None
+	joining int // stale server that is returning, or None
 }
 
 // nothing is the value of need if no count is necessary.
@@ -46,9 +45,6 @@ func (g *Group) needs() need {
 	if g.stateful && g.nextActive() != g.lastActive {
 		n.catchUp = g.nextActive()
 	}
-	for v, i := range g.statefulPrograms() {
-		n.suspicion = n.suspicion || g.awaitsCount(v, i)
-	}
 	return n
 }
 
@@ -73,9 +69,6 @@ func (e Counted) apply(g *Group) {
 		return
 	}
 	g.pause = countInterval
-	for v, i := range g.statefulPrograms() {
-		g.checkRestart(v, i, e.Loads[v])
-	}
 	g.reportMissed(e.Loads)
 	if s := g.counting.catchUp; s != None && g.hasCaughtUp(s, e.Loads) {
 		g.lastActive = s // decide() then makes this server the primary
@@ -114,7 +107,6 @@ func (g *Group) sum(i int, loads [][]Load) (all Load) {
 func (l *Load) add(o Load) {
 	l.Legs += o.Legs
 	l.Without += o.Without
-	l.Closed += o.Closed
 	l.Lacking += o.Lacking
 	l.Behind += o.Behind
 	l.Missed += o.Missed

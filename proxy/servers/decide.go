@@ -18,7 +18,7 @@ func (g *Group) decide() {
 		g.finishStart()
 	}
 	g.continueReturn()
-	g.settleAbsences()
+	g.settleUnproven()
 	g.cancelLeaving()
 	if g.stale(p) {
 		return
@@ -159,7 +159,6 @@ func (g *Group) acceptLoss(i int) {
 	for v := range g.statefulServices() {
 		g.noteLoss(v, i, why)
 	}
-	g.joining = None // cancel a return: that server's copy may have data that server i has lost
 }
 
 // inSync returns fresh decisions for server i that declare its current data and process to be in sync.
@@ -168,6 +167,7 @@ func (g *Group) inSync(i int) ServerDecisions {
 	for v := range r.Programs {
 		r.Programs[v].Identity = g.program(v, i).identity
 		r.Programs[v].AwaySince = time.Time{}
+		r.Programs[v].IsPrecaution = false
 	}
 	return r
 }

@@ -39,9 +39,9 @@ func (e Checked) apply(g *Group) {
 		fallthrough
 	case Accepted:
 		p.answered = later(p.answered, e.Began)
-		p.seen = later(p.seen, e.Began)
+		p.hasRun = true
 	case Refused:
-		if !p.seen.IsZero() || !p.suspect.since.IsZero() || !g.fresh.IsZero() && g.hasServed {
+		if p.hasRun {
 			g.setMissed(e.Server, "its port refused a check: the program has ended")
 		}
 		p.failed = later(p.failed, e.Began)
@@ -60,6 +60,7 @@ func (g *Group) identify(e Checked) {
 	g.program(e.Service, e.Server).identity = identity
 	switch found := g.programDecisions(e.Service, e.Server); {
 	case identity == "" || identity == found.Identity, g.stale(e.Server) && !g.returnsToStateful(e.Server):
+	case found.Identity == "" && g.isSuspect(e.Service, e.Server): // the text may be that of a new process
 	case found.Identity == "":
 		g.changeProgram(e.Service, e.Server, func(p *ProgramDecisions) { p.Identity = identity })
 	default:
@@ -109,7 +110,7 @@ func (g *Group) setMissed(i int, why string) {
 	}
 	g.revoke(i)
 	g.changeNow(func(d *Decisions) { d.Servers[i].Missed = newNote(why, g.now) })
-	g.endAbsence(i)
+	g.endSuspicions(i)
 	for o := range g.servers {
 		g.check(o)
 	}
@@ -208,11 +209,6 @@ func (g *Group) worksSince(i int, since time.Time) bool {
 		}
 	}
 	return true
-}
-
-// hasData reports whether a server has all data and passes its checks.
-func (g *Group) hasData(i int) bool {
-	return !g.stale(i) && g.decided.Servers[i].Missed == nil && g.IsWorking(i)
 }
 
 // whyUnreliable returns the reason why a server must not be used for clients, or nil if there is none.

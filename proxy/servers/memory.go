@@ -283,6 +283,7 @@ func (d *Decisions) inheritService(v int, former formerService) {
 		d.Services[v].Conversions++
 	}
 	s := &d.Services[v]
+	s.IsNew = s.Stateful && (former.IsNew || !former.Stateful)
 	s.Frozen = former.Frozen
 	s.FreezeLimit = former.FreezeLimit
 	s.ThawAt = former.ThawAt
@@ -356,7 +357,7 @@ func (d *Decisions) replacePrimary() {
 	for _, v := range d.servicesThatAre(true) {
 		for i, s := range d.Servers {
 			d.makeStale(v, i, d.whyMayLackData(v, i))
-			if since := s.Programs[v].AwaySince; !since.IsZero() {
+			if since := s.Programs[v].AwaySince; !since.IsZero() && !s.Programs[v].IsPrecaution {
 				d.makeStale(v, i, &Note{"it was away when the primary left the configuration", since})
 			}
 		}

@@ -61,7 +61,7 @@ type plan uint8
 const (
 	planAdminState plan = iota // drain or maint: no stateful service uses the server, or it is already stale
 	planLeave                  // drain or maint: the server becomes stale
-	planClear                  // ready: cancels drain or maint
+	planClear                  // ready: cancels drain or maint; with --yes, it also confirms an unverified server
 	planTrust                  // ready: a diverged server, whose data the operator has compared, may become primary; a freeze ends
 	planDropLegs               // ready: a diverged server, to which the data were copied, becomes stale, so that it can return with new legs
 	planReturn                 // ready: a stale server, to which the data were copied, returns
@@ -105,10 +105,12 @@ func (g *Group) carryOut(p plan, c Operation) {
 		}
 	case planLeave:
 		g.servers[i].leaving = AdminState(c.Action)
-		g.examineOthers(i)
+		g.suspectOthers(i)
 	case planClear:
 		g.clearAdminState(c)
+		g.confirm(c)
 	case planTrust:
+		g.confirm(c)
 		g.changeNow(func(d *Decisions) {
 			d.Servers[i].Diverged = nil
 			d.thawStateful()
@@ -138,8 +140,21 @@ func (g *Group) acceptCopies(c Operation) {
 			p.Drift = nil
 			p.Loss = nil
 		})
-		if g.isStaleFor(v, c.Target) {
-			g.changeNow(func(d *Decisions) { d.acceptCopy(v, c.Target) })
+		if g.decided.whyStale(v, c.Target) != nil {
+			g.changeNow(g.copyAcceptor(v, c.Target))
+		}
+	}
+}
+
+// confirm applies `ready --yes` to a server in use: the operator states that the server has all data.
+func (g *Group) confirm(c Operation) {
+	if !c.Confirmed {
+		return
+	}
+	g.isVouchedFor = true
+	for _, s := range g.concerned(c) {
+		if s.Config.Stateful {
+			g.changeProgram(s.Index, c.Target, func(p *ProgramDecisions) { p.Loss = nil })
 		}
 	}
 }
@@ -172,6 +187,7 @@ func (g *Group) AdminState(v, i int) AdminState {
 // promote makes server i primary with the data that it has. All other servers become stale.
 func (g *Group) promote(i int) {
 	g.lastActive = i
+	g.endSuspicions(i)
 	g.emit(Close{i})
 	g.changeWhenStored(func(r *Decisions) {
 		r.Primary = i
@@ -230,7 +246,7 @@ func (g *Group) planReady(c Operation) (plan, error) {
 	}
 	r := &g.decided.Servers[c.Target]
 	for _, s := range g.concerned(c) {
-		if why := g.decided.whyStale(s.Index, c.Target); why != nil && !s.Config.Stateful && !g.hasCopy(c, s.Index) {
+		if why := g.decided.whyStale(s.Index, c.Target); g.isStaleFor(s.Index, c.Target) && !s.Config.Stateful && !g.hasCopy(c, s.Index) {
 			return 0, fmt.Errorf("ready %s: %w: it is stale for service %s (%s). Run sttcp service freeze %[3]s, copy the data to it, "+
 				"and repeat this command with --copied", c.Name, ErrNotReady, s.Name, why.Reason)
 		}

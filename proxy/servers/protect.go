@@ -76,8 +76,14 @@ func (g *Group) Redundancy(service int, now time.Time) Redundancy {
 		return p
 	}
 	p := g.disagreement(service, now)
-	if reason := g.whyUncertain(service); reason != "" && p.Protected {
+	if !p.Protected {
+		return p
+	}
+	if reason := g.whyUncertain(service); reason != "" {
 		return Redundancy{Unverified: true, Reason: reason, Help: "wait a moment"}
+	}
+	if unverified, ok := g.unverified(service); ok {
+		return unverified
 	}
 	return p
 }
@@ -163,6 +169,9 @@ func (g *Group) primaryProblem(names []string) (Redundancy, bool) {
 	if g.stale(i) {
 		lost = g.decided.Servers[i].Stale
 	}
+	if lost == nil && g.suspended(i) && g.awaitsOtherServer(i) && !g.lastInSync(i) {
+		lost = &Note{Reason: unproven}
+	}
 	switch {
 	case lost == nil:
 		return Redundancy{}, false
@@ -224,6 +233,13 @@ func (g *Group) remedy(v, i int, st State) string {
 	ready := "sttcp server ready " + g.catalog[v].Name + "/" + server
 	if p, hasLoss := g.lossProblem(v); hasLoss && st == Stale {
 		return p.Help
+	}
+	if g.Status(v, i).IsOfOtherService {
+		return "bring " + server + " back for the service whose data it lacks"
+	}
+	if st == Stale && g.mayLackMarks(v) {
+		reason, help := g.describeUnheard(v)
+		return "do not overwrite " + server + " yet: " + reason + ". First " + help
 	}
 	copyStep := "copy the data to " + server
 	if source := g.CopySource(v, i); source != None {

@@ -13,7 +13,11 @@ import (
 func (w *world) step(faults bool) {
 	w.now = w.now.Add(time.Millisecond)
 	w.wake()
+	w.checkStatus()
 	s, c := w.rng.IntN(2), w.rng.IntN(len(w.clients))
+	if w.rng.IntN(50) == 0 {
+		w.hosts[s].snapshot = w.hosts[s].data
+	}
 	if faults && w.rng.IntN(w.calm) == 0 {
 		w.fault(s, c)
 		return
@@ -22,7 +26,7 @@ func (w *world) step(faults bool) {
 		w.daemon, w.daemon, w.daemon, w.write, w.write, w.check, w.countConnections, w.countConnections, w.closeIdle, w.probe,
 		func() bool { return w.connect(c) }, func() bool { return w.request(c) }, func() bool { return w.deliver(c, s) },
 		func() bool { return w.deliver(c, s) }, func() bool { return w.execute(c, s) }, func() bool { return w.answer(c) },
-		func() bool { return w.executeOrphans(s) },
+		func() bool { return w.executeOrphans(s) }, func() bool { return w.openWatch(s) },
 	}
 	if faults && w.rng.IntN(8) == 0 && w.repair() {
 		return
@@ -39,7 +43,7 @@ func (w *world) fault(s, c int) {
 	faults := []func() bool{
 		func() bool { return w.crash(s) }, func() bool { return w.powerOff(s) }, func() bool { return w.hang(s) }, func() bool { return w.cut(s) },
 		func() bool { return w.vanish(c) }, func() bool { return w.vanish(c) }, w.killDaemon, w.differ, w.operate, w.operate, w.crashMachine, w.stop,
-		func() bool { return w.crash(s) },
+		func() bool { return w.crash(s) }, w.reload, func() bool { return w.crash(s) && w.start(s) },
 	}
 	repairs := []func() bool{
 		func() bool { return w.start(s) }, func() bool { return w.start(1 - s) }, func() bool { return w.heal(s) }, func() bool { return w.heal(1 - s) }, w.restartDaemon,
@@ -82,30 +86,22 @@ func (w *world) recover() {
 	}
 }
 
-// openFaults are the seeds of "a successor without power" in docs/design/limits.md. They must fail until the fault is mended.
-var openFaults = []uint64{62725, 97711}
-
-func TestOpenFaults(t *testing.T) {
-	for _, seed := range openFaults {
-		if play(seed, false).err == nil {
-			t.Errorf("seed %d no longer fails; remove it from openFaults", seed)
-		}
+func randomRuns() int {
+	if labtest.Full() {
+		return 100_000
 	}
+	return 1000
 }
 
 // TestRandom runs random schedules of events and faults.
 func TestRandom(t *testing.T) {
-	runs := 1000
-	if labtest.Full() {
-		runs = 100_000
-	}
 	seen := map[string]int{}
-	for _, seed := range labtest.Seeds(t, runs) {
+	for _, seed := range labtest.Seeds(t, randomRuns()) {
 		w := play(seed, false)
 		for what, n := range w.seen {
 			seen[what] += n
 		}
-		if w.err != nil && !slices.Contains(openFaults, seed) {
+		if w.err != nil {
 			w = play(seed, true)
 			t.Fatalf("seed %d: %v\n%s", seed, w.err, strings.Join(w.log[max(0, len(w.log)-400):], "\n"))
 		}

@@ -24,6 +24,8 @@ const (
 type Status struct {
 	State  State
 	Reason string // empty if State is Up
+	// IsOfOtherService qualifies Stale: the machine lacks the data of another service, but not of this one.
+	IsOfOtherService bool
 }
 
 // emitted is the state that the effects so far have set. emitChanges compares with it, and emits only the differences.
@@ -168,8 +170,7 @@ func (g *Group) emitStatus(v int) {
 		if now.State != was.State {
 			g.emit(StateChanged{v, i, was.State, now.State, now.Reason})
 		}
-		was.State = now.State
-		was.Reason = now.Reason
+		*was = now
 	}
 }
 
@@ -177,8 +178,8 @@ func (g *Group) emitStatus(v int) {
 func (g *Group) status(v, i int) Status {
 	r := &g.decided.Servers[i]
 	p := g.programDecisions(v, i)
-	if why := g.decided.whyStale(v, i); why != nil {
-		return Status{State: Stale, Reason: why.Reason}
+	if g.isStaleFor(v, i) {
+		return Status{State: Stale, Reason: g.decided.whyStale(v, i).Reason}
 	}
 	if g.catalog[v].Config.Stateful {
 		switch {
@@ -197,6 +198,8 @@ func (g *Group) status(v, i int) Status {
 		return Status{State: Down, Reason: cmp.Or(g.program(v, i).whyDown, p.Down.Text())}
 	case p.Waits:
 		return Status{State: Down, Reason: "it was down, and rejoin is manual"}
+	case !g.catalog[v].Config.Stateful && g.isOut(v, i):
+		return Status{State: Stale, Reason: "for another service: " + g.machineMark(i).Reason, IsOfOtherService: true}
 	}
 	return Status{State: Up}
 }

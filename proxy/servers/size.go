@@ -30,10 +30,14 @@ func encodedLength(text string) int {
 
 // Largest returns dummy decisions whose encoding is at least as long as that of any real decisions of the group. The daemon
 // uses them to reserve disk space.
-func Largest(services catalog.Group) Decisions {
+func Largest(services catalog.Group, gateways []string) Decisions {
 	const longestNumber = 1<<64 - 1
 	longestTime := time.Date(2000, 1, 1, 0, 0, 0, 1, time.FixedZone("", 3600))
 	note := &Note{strings.Repeat("x", maxReason), longestTime}
+	history := &History{map[string]Miss{}}
+	for _, name := range gateways {
+		history.ByGateway[name] = Miss{Version: longestNumber / 2, IsCopied: true}
+	}
 	d := newDecisions(services)
 	d.Ballot = longestNumber
 	d.Number = longestNumber
@@ -45,6 +49,7 @@ func Largest(services catalog.Group) Decisions {
 		d.Services[v].FreezeLimit = longestNumber / 2
 		d.Services[v].ThawAt = longestTime
 		d.Services[v].HasFreezeExpired = true
+		d.Services[v].IsNew = true
 		d.Services[v].HasAgreed = true
 		d.Services[v].HasUploads = true
 	}
@@ -54,7 +59,8 @@ func Largest(services catalog.Group) Decisions {
 		for v := range s.Programs {
 			s.Programs[v] = ProgramDecisions{
 				Down: CheckDeclined, Hangs: true, Waits: true, Identity: identityOf("x"), AdminState: Drain,
-				Declines: true, DropsLegs: true, Stale: note, Drift: note, Loss: note, AwaySince: longestTime,
+				Declines: true, DropsLegs: true, Stale: note, Drift: note, Loss: note, AwaySince: longestTime, IsPrecaution: true,
+				History: history,
 			}
 		}
 	}

@@ -68,7 +68,7 @@ func largestGroups() (groups []Decisions) {
 		s.Servers = append(s.Servers, catalog.Server{Server: configs.Server{Host: strings.Repeat("h", 253), Address: address}})
 	}
 	for range configs.MaxServices {
-		groups = append(groups, Largest(catalog.Group{s}))
+		groups = append(groups, Largest(catalog.Group{s}, []string{"g1"}))
 	}
 	return groups
 }

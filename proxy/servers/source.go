@@ -1,6 +1,7 @@
 package servers
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -19,7 +20,7 @@ func (g *Group) Loss(v, i int) *Note {
 	if g.isStaleFor(v, i) || !isCopyDue {
 		return nil
 	}
-	return g.programDecisions(v, i).Loss
+	return cmp.Or(g.programDecisions(v, i).Loss, g.decided.whyStale(v, i))
 }
 
 // serverWithLoss returns the server that is in use although it may have lost data of service v, or None.
@@ -27,8 +28,10 @@ func (g *Group) serverWithLoss(v int) int {
 	return slices.IndexFunc(g.allServers(), func(i int) bool { return g.Loss(v, i) != nil })
 }
 
-// noteLoss records that server i stays in use although it may have lost data of service v.
+// noteLoss records that server i stays in use although it may have lost data of service v. That cancels the return of another
+// server, whose copy may be from before or after the loss.
 func (g *Group) noteLoss(v, i int, why string) {
+	g.joining = None
 	note := newNote(why, g.now)
 	g.changeProgram(v, i, func(p *ProgramDecisions) { p.Loss = note })
 }
@@ -43,6 +46,11 @@ func (d *Decisions) clearLoss(v int) {
 // needsCopy reports whether server i is stale, has missed data or has diverged for service v.
 func (g *Group) needsCopy(v, i int) bool { return g.decided.whyMayLackData(v, i) != nil }
 
+// MayLackData reports whether server i is stale, has missed data or is unverified for service v.
+func (g *Group) MayLackData(v, i int) bool {
+	return g.stale(i) || g.decided.Servers[i].Missed != nil || g.programDecisions(v, i).Loss != nil
+}
+
 // CopySource returns the server from which server i should get the data of service v. It returns None if server i needs no copy,
 // or if no source is known to be safe.
 func (g *Group) CopySource(v, i int) int {
@@ -56,7 +64,9 @@ func (g *Group) CopySource(v, i int) int {
 func (g *Group) isSource(v, i int) bool {
 	p := g.programDecisions(v, i)
 	switch {
-	case g.needsCopy(v, i), p.Loss != nil, p.Drift != nil, p.Down != "":
+	case g.needsCopy(v, i), p.Loss != nil, p.Drift != nil, p.Down != "", g.machineMark(i) != nil:
+		return false
+	case g.mayLackMarks(v), g.mayRestartUnnoticed(v, i):
 		return false
 	case g.catalog[v].Config.Stateful:
 		return i == g.activeServer() && g.canSucceed(i, time.Time{})
@@ -120,4 +130,46 @@ func (g *Group) lossProblem(v int) (p Redundancy, ok bool) {
 		p.Help += fmt.Sprintf("Run sttcp service freeze %s; merge the files of all servers; sttcp server ready %[1]s/NAME --copied", s.Name)
 	}
 	return p, true
+}
+
+// unverified describes a service with two servers in use, of which one may lack data. ok is false if both are known to have all.
+func (g *Group) unverified(v int) (p Redundancy, ok bool) {
+	s := g.catalog[v]
+	var names, commands []string
+	var loss *Note
+	for i, name := range s.ServerNames() {
+		if why := g.programDecisions(v, i).Loss; why != nil {
+			loss = why
+			names = append(names, name)
+			commands = append(commands, g.confirmation(v, i))
+		}
+	}
+	unwatched := slices.IndexFunc(g.allServers(), func(i int) bool { return g.mayRestartUnnoticed(v, i) })
+	switch {
+	case loss != nil:
+		p.Reason = fmt.Sprintf("%s may have lost data before %s (%s)", strings.Join(names, " and "), loss.Since.Format(time.DateTime), loss.Reason)
+		p.Help = "look at the data, and confirm that they are complete: " + strings.Join(commands, "; ")
+	case unwatched != None && s.Config.Health.Watch:
+		p.Reason = s.Servers[unwatched].Name + " keeps no idle connection of the gateway, so a quick restart would go unnoticed"
+		p.Help = "let the server accept one, or let health.expect capture a text that changes at each start"
+	case unwatched != None:
+		p.Reason = "with health.watch: false, a quick restart of a server would go unnoticed"
+		p.Help = "let health.expect capture a text that changes at each start"
+	case g.mayLackMarks(v) && g.start.Surroundings.HasStartedAlone:
+		p.Reason, p.Help = g.describeUnheard(v)
+	}
+	p.Unverified = p.Reason != ""
+	return p, p.Unverified
+}
+
+// describeUnheard says why this gateway may lack marks, and what an operator can do.
+func (g *Group) describeUnheard(v int) (reason, help string) {
+	names := strings.Join(g.start.Surroundings.Unheard, " and ")
+	return fmt.Sprintf("%s has not been heard, and may know that a server has missed an upload", names),
+		fmt.Sprintf("start %s, or look at the files and confirm that they are complete: %s", names, g.confirmation(v, g.preferred(v)))
+}
+
+// confirmation returns the command with which an operator confirms that server i has all data of service v.
+func (g *Group) confirmation(v, i int) string {
+	return "sttcp server ready " + g.catalog[v].FullName(i) + " --yes"
 }

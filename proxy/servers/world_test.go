@@ -1,6 +1,7 @@
 package servers
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -26,6 +27,7 @@ type world struct {
 	kinds    uint // bit k: the schedule can have the fault with index k, see fault()
 	busy     int  // how often of 10 times the daemon does not run although it could
 	smart    bool // health checks capture a text that identifies the program's start
+	hasUnit  bool // the resync unit makes the copies, instead of an operator
 	err      error
 
 	verbose bool
@@ -38,6 +40,9 @@ type world struct {
 	clients   [3]client
 	written   int    // number of writes that clients have sent
 	confirmed uint64 // bit w: a client has the response to write w, which must not be lost any more
+	// promised is like confirmed, but only an operator's decision removes a write from it. If such a write is lost, the status
+	// must say so, and must name no source that lacks it.
+	promised uint64
 
 	// State of the data plane. It remains when the daemon ends.
 	mode    [2]conn.ServerState
@@ -49,7 +54,8 @@ type world struct {
 	missed  [2]bool // for each server: it lacks data of a closed connection
 
 	// State of the daemon.
-	group   *Group // nil: no daemon runs
+	group   *Group    // nil: no daemon runs
+	seenAt  time.Time // when the last daemon has ended
 	inbox   []Event
 	checks  []Check
 	counts  []Count
@@ -69,17 +75,18 @@ type host struct {
 	up, hung, cut bool
 	life          int    // how often the server's program has started
 	data, kernel  uint64 // data: writes that the program has executed; kernel: writes of closed connections that it has not read yet
+	snapshot      uint64 // what the program has after a restart that loses data
 	watch         watch
 	copied        bool // the server has got a copy of the data since the freeze began
 	noticed       bool // the daemon has noticed that the program has exited
 	lost          bool // the server has crashed, and the group has not decided about that yet
 }
 
-// watch is the connection that the daemon keeps open to a server.
+// watch is the chain of connections that the daemon keeps open to a server.
 type watch struct {
-	opened time.Time // zero: there is none
-	life   int       // of the program that has accepted it
-	isLost bool      // the server has lost power, so no FIN comes
+	opened  time.Time // zero: there is none
+	life    int       // of the program that has accepted it
+	endedAt time.Time // when that program has ended; zero while it runs
 }
 
 // client is a client with one connection. It sends one request at a time.
@@ -115,8 +122,11 @@ func newWorld(seed uint64, verbose bool) *world {
 	w := &world{verbose: verbose, rng: rand.New(rand.NewPCG(seed, 17)), now: time.Unix(1e9, 0), closing: None, seen: map[string]int{}, reported: map[Report]time.Time{}}
 	w.smart, w.calm, w.kinds = w.rng.IntN(2) == 0, 5+w.rng.IntN(40), uint(w.rng.Uint32()|w.rng.Uint32())
 	w.limits = rand.New(rand.NewPCG(seed, 18))
-	w.busy = w.rng.IntN(9)
-	w.services = groupOf(serverNames, configs.Service{Name: "db", Stateful: true, Legs: 2}, configs.Service{Name: "api", Stateful: true, Legs: 2})
+	w.busy, w.hasUnit = w.rng.IntN(9), w.rng.IntN(2) == 0
+	stateful := func(name string) configs.Service {
+		return configs.Service{Name: name, Stateful: true, Legs: 2, Health: configs.Health{Watch: true}}
+	}
+	w.services = groupOf(serverNames, stateful("db"), stateful("api"))
 	for s := range w.hosts {
 		w.hosts[s].up = true
 	}
@@ -298,6 +308,7 @@ func (w *world) answer(c int) bool {
 	k.answered = true
 	w.seen["response"]++
 	w.confirmed |= k.write
+	w.promised |= k.write
 	w.logf("client %d gets responses of s%d", c, s+1)
 	return true
 }
@@ -347,7 +358,7 @@ func pick[T any](first bool, a, b T) T {
 
 func (w *world) crash(s int) bool {
 	h := &w.hosts[s]
-	if !h.up || !w.smart && (h.cut || w.group == nil) {
+	if !h.up {
 		return false
 	}
 	w.endProgram(s)
@@ -360,7 +371,10 @@ func (w *world) endProgram(s int) {
 	w.logf("s%d crashes, keeps its data: %t", s+1, keeps)
 	h.up, h.hung, h.noticed, h.lost, h.kernel = false, false, false, true, 0
 	if !keeps {
-		h.data, h.copied = 0, false
+		h.data, h.copied = h.data&h.snapshot, false
+	}
+	if !h.watch.opened.IsZero() && h.watch.endedAt.IsZero() {
+		h.watch.endedAt = w.now
 	}
 	for c := range w.clients {
 		l := &w.clients[c].legs[s]
@@ -371,11 +385,10 @@ func (w *world) endProgram(s int) {
 	w.excuse()
 }
 
-// powerOff ends a server's program without a FIN. Its machine stays unreachable until the cut is healed. Without an identity,
-// only a connection can show that to the daemon.
+// powerOff ends a server's program without a FIN. Its machine stays unreachable until the cut is healed.
 func (w *world) powerOff(s int) bool {
 	h := &w.hosts[s]
-	if !h.up || h.cut || !w.smart && (w.group == nil || h.watch.opened.IsZero()) {
+	if !h.up || h.cut {
 		return false
 	}
 	w.logf("s%d loses power", s+1)
@@ -383,7 +396,7 @@ func (w *world) powerOff(s int) bool {
 		l := &w.clients[c].legs[s]
 		l.isLost = l.isLost || l.on
 	}
-	h.cut, h.watch.isLost = true, true
+	h.cut = true
 	w.endProgram(s)
 	return true
 }
@@ -419,19 +432,39 @@ func (w *world) excuse() {
 	w.confirmed &= w.hosts[0].data | w.hosts[1].data | w.coming(0) | w.coming(1)
 }
 
-// disconnect ends the daemon's connection to a server, if the daemon can notice that now.
+// disconnect breaks the watch of a server, if the daemon can notice that now.
 func (w *world) disconnect(s int) {
 	if h := &w.hosts[s]; w.group != nil && !h.watch.opened.IsZero() && !h.cut {
-		w.inbox = append(w.inbox, Disconnected{0, s, h.watch.isLost}, Disconnected{1, s, h.watch.isLost})
+		heardAt := cmp.Or(h.watch.endedAt, w.now).Add(-time.Microsecond)
+		w.inbox = append(w.inbox, Disconnected{0, s, heardAt}, Disconnected{1, s, heardAt})
 		h.watch = watch{}
 	}
 }
 
-// start starts a server, but only after the daemon has noticed its exit, because a real start takes longer than that.
+// openWatch begins the watch of a server, or reports that this has failed.
+func (w *world) openWatch(s int) bool {
+	h := &w.hosts[s]
+	if w.group == nil || !h.watch.opened.IsZero() {
+		return false
+	}
+	if w.reaches(s) {
+		h.watch = watch{opened: w.now, life: h.life}
+	}
+	if w.reaches(s) || !w.group.program(0, s).isUnwatched && len(w.inbox) == 0 {
+		w.inbox = append(w.inbox, Watched{0, s, w.reaches(s)}, Watched{1, s, w.reaches(s)})
+	}
+	return true
+}
+
+// start starts a server. If the daemon does not know yet that the program has ended, the server may respond without its lost
+// writes until the daemon has found that out, as a single server would. They remain in w.promised.
 func (w *world) start(s int) bool {
 	h := &w.hosts[s]
-	if h.up || w.group != nil && !h.cut && !h.noticed {
+	if h.up {
 		return false
+	}
+	if isNoticeable := w.smart && (w.group == nil || h.cut); !h.noticed && !isNoticeable {
+		w.confirmed &= h.data
 	}
 	h.up = true
 	h.life++
@@ -450,7 +483,7 @@ func (w *world) cut(s int) bool {
 	h := &w.hosts[s]
 	h.cut = !h.cut
 	w.logf("s%d is cut off: %t", s+1, h.cut)
-	if h.watch.isLost || w.rng.IntN(2) == 0 {
+	if !h.watch.endedAt.IsZero() || w.rng.IntN(2) == 0 {
 		w.disconnect(s)
 	}
 	return true
@@ -486,7 +519,7 @@ func (w *world) startDaemon(active int) {
 	w.inbox, w.checks, w.counts, w.probes, w.closing = nil, nil, nil, nil, None
 	w.wakes = nil
 	clear(w.reported)
-	w.group, effects = New(w.services, recall(w.disk, w.services, w.now), Start{Plane: fmt.Sprint("p", w.planes), Active: active}, w.now)
+	w.group, effects = New(w.services, recall(w.disk, w.services, w.now), Start{Plane: fmt.Sprint("p", w.planes), Active: active, SeenAt: w.seenAt}, w.now)
 	if !w.diskUsed {
 		w.disk = w.group.Decisions() // the checks of this test need its servers
 		w.diskUsed = true
@@ -494,15 +527,28 @@ func (w *world) startDaemon(active int) {
 	w.carryOut(effects)
 }
 
+// reload replaces the daemon in order. The next daemon inherits the watch.
+func (w *world) reload() bool {
+	for len(w.inbox)+len(w.writes) > 0 && w.group != nil {
+		_ = w.daemon() || w.write()
+	}
+	if w.group == nil {
+		return false
+	}
+	w.logf("the daemon reloads")
+	w.group, w.seenAt = nil, w.now
+	return w.restartDaemon()
+}
+
 func (w *world) killDaemon() bool {
-	if w.group == nil || !w.smart {
+	if w.group == nil {
 		return false
 	}
 	w.logf("the daemon dies")
 	if n := len(w.writes); n > 0 && w.rng.IntN(2) == 0 {
 		w.disk = w.writes[n-1]
 	}
-	w.group, w.writes, w.inbox = nil, nil, nil
+	w.group, w.writes, w.inbox, w.seenAt = nil, nil, nil, w.now
 	for s := range w.hosts {
 		w.hosts[s].watch = watch{}
 		w.suspend(s)
@@ -524,9 +570,6 @@ func (w *world) restartDaemon() bool {
 
 // crashMachine crashes the gateway's host, so all connections are lost.
 func (w *world) crashMachine() bool {
-	if !w.smart {
-		return false
-	}
 	w.killDaemon()
 	w.logf("the gateway crashes")
 	for c := range w.clients {
@@ -540,10 +583,9 @@ func (w *world) crashMachine() bool {
 	return true
 }
 
-// stop stops the gateway cleanly and starts it again. It does so only if health checks can identify a restart
-// of a server in the meantime.
+// stop stops the gateway cleanly and starts it again. The watch ends with it.
 func (w *world) stop() bool {
-	if w.group == nil || !w.group.mayHaveConnections() || !w.smart {
+	if w.group == nil || !w.group.mayHaveConnections() {
 		return false
 	}
 	w.logf("the gateway stops")
@@ -556,6 +598,7 @@ func (w *world) stop() bool {
 	for len(w.writes) > 0 {
 		w.write()
 	}
+	w.hosts[0].watch, w.hosts[1].watch = watch{}, watch{}
 	w.boot()
 	return true
 }
@@ -760,9 +803,6 @@ func (w *world) check() bool {
 		e.Identity = fmt.Sprintf("life %d of s%d", h.life, c.Server+1)
 	}
 	ok := e.Result >= Accepted
-	if ok && h.watch.opened.IsZero() {
-		h.watch = watch{opened: w.now, life: h.life}
-	}
 	w.inbox = append(w.inbox, e, Health{Service: c.Service, Server: c.Server, Up: ok, Reason: "a check failed"})
 	return true
 }
@@ -842,7 +882,6 @@ func (w *world) loads() [][]Load {
 				to.Legs++
 			default:
 				to.Without++
-				to.Closed += pick(l.dropped || l.wasReset, 0, 1) // the kernel of a program that has crashed sends a FIN
 			}
 			if c.waiting && !l.got && c.legs[1-s].got {
 				to.Lacking++
@@ -925,7 +964,7 @@ func (w *world) repair() bool {
 	if !w.hosts[s].copied {
 		return w.copyData(s)
 	}
-	return w.closing == None && w.operation(Operation{Action: ReadyServer, Target: s, Copied: true})
+	return w.closing == None && w.operation(Operation{Action: ReadyServer, Target: s, Copied: true, Source: pick(w.hasUnit, serverNames[1-s], "")})
 }
 
 func (w *world) operation(c Operation) bool {
@@ -944,6 +983,10 @@ func (w *world) operation(c Operation) bool {
 	if p == planPromote && err == nil {
 		w.forced = true
 		w.confirmed &= w.hosts[c.Target].data | w.coming(c.Target) // writes that only the other server has are lost
+	}
+	vouches := c.Action == PromoteServer || c.Action == ReadyServer && (c.Confirmed || c.Copied && c.Source == "")
+	if vouches && err == nil {
+		w.promised &= w.hosts[c.Target].data | w.coming(c.Target)
 	}
 	w.seen[fmt.Sprintf("command %d %t", p, err == nil)]++
 	w.logf("operator: %+v: %v", c, err)
@@ -965,7 +1008,37 @@ func (w *world) copyData(s int) bool {
 			return false
 		}
 	}
+	if w.hasUnit && (!w.isStatusCurrent() || w.group.CopySource(0, s) != p || w.group.CopySource(1, s) != p) {
+		return false
+	}
+	destroyed := w.promised & w.hosts[s].data &^ w.hosts[p].data
+	if w.hasUnit && destroyed != 0 {
+		w.fail("the unit destroys %x on s%d", destroyed, s+1)
+	}
+	w.seen[pick(w.hasUnit, "copy by the unit", "copy by an operator")]++
+	w.promised &^= destroyed
 	w.hosts[s].data, w.hosts[s].kernel, w.hosts[s].copied = w.hosts[p].data, 0, true
 	w.logf("operator copies the data to s%d", s+1)
 	return true
+}
+
+// isStatusCurrent reports whether the daemon has got all that its checks and its watch have seen. A real status is late by up to a
+// check's interval, which is why the unit waits a second before it writes.
+func (w *world) isStatusCurrent() bool {
+	isSeen := func(s int) bool {
+		return w.reaches(s) && w.hosts[s].watch.endedAt.IsZero() && !w.hosts[s].watch.opened.IsZero()
+	}
+	return w.group != nil && len(w.inbox) == 0 && isSeen(0) && isSeen(1)
+}
+
+// checkStatus fails if the status says that the services would survive the loss of a server, although a confirmed write is gone
+// from both servers.
+func (w *world) checkStatus() {
+	if !w.isStatusCurrent() || !w.group.Redundancy(0, w.now).Protected || !w.group.Redundancy(1, w.now).Protected {
+		return
+	}
+	w.seen["protected"]++
+	if gone := w.promised &^ (w.hosts[0].data | w.hosts[1].data | w.coming(0) | w.coming(1)); gone != 0 {
+		w.fail("the status says yes, but %x is gone", gone)
+	}
 }

@@ -42,6 +42,7 @@ type Server struct {
 	IsTried        bool               // it is down, but gets new clients because no server is up
 	IsWorking      bool               // see servers.Group.IsWorking
 	MayReturn      bool               // see servers.Group.MayReturn
+	MissStoredAt   time.Time          // see servers.Group.MissStoredAt
 	CopyFrom       string             // the name of servers.Group.CopySource, or ""
 	DataLoss       string             // the reason of servers.Group.Loss, or ""
 }
@@ -82,7 +83,7 @@ func Of(s *catalog.Service, g *servers.Group, task Task, now time.Time) *Service
 		states[i] = Server{
 			Status: g.Status(s.Index, i), Use: g.Use(s.Index, i), AdminState: g.AdminState(s.Index, i),
 			IsDown: g.IsDown(s.Index, i), IsTried: g.IsTried(s.Index, i), IsWorking: g.IsWorking(i), MayReturn: g.MayReturn(s.Index, i),
-			IsUnreachable: g.Health(s.Index, i).Failure == servers.CheckUnreachable,
+			IsUnreachable: g.Health(s.Index, i).Failure == servers.CheckUnreachable, MissStoredAt: g.MissStoredAt(s.Index, i),
 		}
 		if source := g.CopySource(s.Index, i); source != servers.None {
 			states[i].CopyFrom = s.Servers[source].Name

@@ -3,8 +3,10 @@ package listen
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 
@@ -67,6 +69,43 @@ func open[Socket any](n name, resume func(*os.File) (Socket, error), create func
 		sockets.opened[n] = any(s).(socket)
 	}
 	return s, explain(err)
+}
+
+// connections is the network of a connection in sockets. Its address there is a label, "#", and the connection's local address.
+const connections = "connection"
+
+// PassOnConnection lets the daemon after a reload inherit a connection, under a label without spaces. The caller must end the
+// connection by CloseConnection.
+func PassOnConnection(label string, conn *net.TCPConn) {
+	sockets.Lock()
+	defer sockets.Unlock()
+	sockets.opened[name{connections, label + "#" + conn.LocalAddr().String()}] = conn
+}
+
+// CloseConnection closes a connection of PassOnConnection. After Keep, the connection stays open for the next daemon.
+func CloseConnection(conn *net.TCPConn) error {
+	sockets.Lock()
+	defer sockets.Unlock()
+	maps.DeleteFunc(sockets.opened, func(_ name, s socket) bool { return s == socket(conn) })
+	return conn.Close()
+}
+
+// InheritConnections returns the former daemon's connections with the lowest label that has a prefix. Call it before Release.
+func InheritConnections(prefix string) (label string, conns []*net.TCPConn) {
+	sockets.Lock()
+	defer sockets.Unlock()
+	byAddress := func(a, b name) int { return strings.Compare(a.address, b.address) }
+	for _, n := range slices.SortedFunc(maps.Keys(sockets.kept), byAddress) {
+		own, _, _ := strings.Cut(n.address, "#")
+		if n.network != connections || !strings.HasPrefix(own, prefix) || label != "" && own != label {
+			continue
+		}
+		if conn, err := net.FileConn(sockets.kept[n]); err == nil {
+			label = own
+			conns = append(conns, conn.(*net.TCPConn))
+		}
+	}
+	return label, conns
 }
 
 // Keep makes the open ports stay bound when their sockets are closed. A daemon calls it before it stops for a reload.

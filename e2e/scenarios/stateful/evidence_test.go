@@ -102,15 +102,22 @@ func TestFreezeAwaitsResponses(t *testing.T) {
 	w.WaitStates("s1 up, s2 up")
 }
 
-// newFTPSession starts a writable FTP service, and logs in. ask sends a command, whose reply must have the code.
+var ftpService = rig.Service{Name: "files", Ports: "21", Extra: "protocol: ftp"}
+
+// newFTPSession starts a writable FTP service, and logs in.
 func newFTPSession(t *testing.T) (w *world.World, ask func(command string, code int)) {
 	w = world.New(t, lab.Options{})
 	w.Serve(rig.StartWritableVsftpd)
-	w.MustStart(rig.Config{Services: []rig.Service{{Name: "files", Ports: "21", Extra: "protocol: ftp"}}})
+	w.MustStart(rig.Config{Services: []rig.Service{ftpService}})
+	return w, logInToFTP(w)
+}
+
+// logInToFTP opens a session. ask sends a command, whose reply must have the code.
+func logInToFTP(w *world.World) (ask func(command string, code int)) {
 	c := w.Dial(lab.VIP4, 21)
 	ftp := world.FTPDialog{World: w}
 	ask = func(command string, code int) {
-		t.Helper()
+		w.Helper()
 		_, err := ftp.Command(c, command, code)
 		w.Must(err)
 	}
@@ -118,7 +125,7 @@ func newFTPSession(t *testing.T) (w *world.World, ask func(command string, code 
 	w.Must(err)
 	ask("USER anonymous", 331)
 	ask("PASS guest", 230)
-	return w, ask
+	return ask
 }
 
 // TestFTPFollowsPrimary creates a directory that one server has already, as if another client had been faster there.

@@ -53,7 +53,7 @@ func TestGrow(t *testing.T) {
 		if got := w.RedisCLI("s1", "KEYS", key); strings.Contains(got, key) {
 			w.Fatalf("the stale server got the key %s", key)
 		}
-		w.WaitStates("s1 up, s2 up, r1 stale, r2 up")
+		w.WaitStates("s1 stale, s2 up, r1 stale, r2 up")
 	}
 
 	t.Run("restart", func(t *testing.T) {
@@ -68,7 +68,7 @@ func TestGrow(t *testing.T) {
 		w.Must(g2.Signal(unix.SIGTERM), g2.Wait(w.Ctx), w1.Signal(unix.SIGTERM), w1.Wait(w.Ctx))
 		labtest.WaitFor(w, func() bool { return strings.Contains(w.Gateway.Log(), `relinquished" virtual_ip=data`) })
 		restart(w)
-		w.WaitStates("s1 up, s2 up, r1 stale, r2 up") // until then no host has the virtual IP, and a client gives up ARP after 3 s
+		w.WaitStates("s1 stale, s2 up, r1 stale, r2 up") // until then no host has the virtual IP, and a client gives up ARP after 3 s
 		check(w, w.DialRedis(), "alone")
 		if _, err := os.Stat(w.Gateway.Host.File("state/votes")); err == nil {
 			t.Error("the votes remain, so a later cluster would continue from an obsolete record")

@@ -1,0 +1,42 @@
+package cluster
+
+import (
+	"bytes"
+	"maps"
+
+	"sttcp/configs"
+)
+
+// Decisions flow only from the active gateway to the standbys. But a standby may have been active earlier, and know of a stale
+// server that the active gateway does not know of. So all gateways also send each other their stale marks.
+
+// exchangeMarks publishes this gateway's marks, and passes the gateway those of the other nodes, if they have changed. Only run
+// calls it.
+func (e *Election) exchangeMarks(isAfterTakeover bool) {
+	if own := e.gateway.Marks(); !bytes.Equal(own, e.ownMarks) {
+		e.ownMarks = own
+		e.m.sendStates()
+	}
+	heard := e.m.marksOfPeers(e.cfg.Name)
+	if isAfterTakeover || !maps.EqualFunc(heard, e.heardMarks, bytes.Equal) {
+		e.heardMarks = heard
+		e.gateway.Meet(heard, isAfterTakeover)
+	}
+}
+
+// marksOfPeers returns a shard's marks at each live gateway that has sent its state. It also lists each known witness, without marks.
+func (m *Member) marksOfPeers(shard string) map[string][]byte {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	heard := map[string][]byte{}
+	for name, node := range m.peers {
+		received := m.receivers[name]
+		switch {
+		case node.Role == configs.RoleWitness:
+			heard[name] = nil
+		case received != nil && received.states != nil && node.silentSince.IsZero():
+			heard[name] = received.states[shard].Marks
+		}
+	}
+	return heard
+}

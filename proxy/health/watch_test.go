@@ -1,0 +1,131 @@
+package health
+
+import (
+	"context"
+	"io"
+	"net"
+	"net/netip"
+	"sync"
+	"testing"
+	"time"
+
+	"sttcp/configs"
+	"sttcp/proxy/catalog"
+	"sttcp/proxy/servers"
+)
+
+// program is a server that closes each connection at a time that follows from its start. Its restart keeps the listener, as with socket
+// activation, so that no connection is ever refused.
+type program struct {
+	addr     netip.AddrPort
+	accepted chan struct{}
+	mu       sync.Mutex
+	conns    []net.Conn
+}
+
+func newProgram(t *testing.T, closeAt func(openedAt time.Time) time.Time) *program {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	p := &program{addr: l.Addr().(*net.TCPAddr).AddrPort(), accepted: make(chan struct{}, 100)}
+	t.Cleanup(func() { l.Close(); p.restart() })
+	go func() {
+		for c, err := l.Accept(); err == nil; c, err = l.Accept() {
+			p.mu.Lock()
+			p.conns = append(p.conns, c)
+			p.mu.Unlock()
+			p.accepted <- struct{}{}
+			c.SetDeadline(closeAt(time.Now()))
+			go func() { io.Copy(io.Discard, c); c.Close() }()
+		}
+	}()
+	return p
+}
+
+func afterTimeout(openedAt time.Time) time.Time { return openedAt.Add(3 * time.Second) }
+
+// inSweeps imitates Redis, whose clock has whole seconds and is up to 100 ms late.
+func inSweeps(openedAt time.Time) time.Time {
+	return openedAt.Add(-100 * time.Millisecond).Truncate(time.Second).Add(3*time.Second + 100*time.Millisecond)
+}
+
+func (p *program) restart() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, c := range p.conns {
+		c.Close()
+	}
+}
+
+// watchProgram runs the watch until the test ends, and returns a channel with the breaks of its chain.
+func watchProgram(t *testing.T, p *program) (*Monitor, <-chan servers.Disconnected) {
+	breaks := make(chan servers.Disconnected, 100)
+	cfg := configs.Service{Stateful: true, Ports: []configs.PortRange{{First: p.addr.Port(), Last: p.addr.Port()}}}
+	cfg.Health.Watch = true
+	m := NewMonitor(&catalog.Service{Config: &cfg, Servers: []catalog.Server{{Server: configs.Server{Address: p.addr.Addr()}}}}, Gateway{
+		Source: func(netip.Addr) netip.Addr { return netip.Addr{} },
+		Report: func(e servers.Event) {
+			if broken, isBreak := e.(servers.Disconnected); isBreak {
+				breaks <- broken
+			}
+		},
+	})
+	var watch sync.WaitGroup
+	watch.Go(func() { m.watch(t.Context(), 0) })
+	t.Cleanup(watch.Wait)
+	return m, breaks
+}
+
+// awaitConnections waits until the program has accepted n more connections, while the chain stays whole.
+func (p *program) awaitConnections(t *testing.T, n int, breaks <-chan servers.Disconnected) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	defer cancel()
+	for range n {
+		select {
+		case <-p.accepted:
+		case <-breaks:
+			t.Fatal("the chain has broken without a restart")
+		case <-ctx.Done():
+			t.Fatal("the watch has not connected")
+		}
+	}
+}
+
+func TestChainOutlastsIdleTimeouts(t *testing.T) {
+	t.Parallel()
+	for name, closeAt := range map[string]func(time.Time) time.Time{"after a timeout": afterTimeout, "in sweeps": inSweeps} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			p := newProgram(t, closeAt)
+			m, breaks := watchProgram(t, p)
+			p.awaitConnections(t, 2, breaks)
+			secondAt := time.Now()
+			p.awaitConnections(t, 4, breaks)
+			if _, isOpen := m.LastHeard(0, secondAt); !isOpen {
+				t.Error("the chain is no proof for the time of its first connections")
+			}
+		})
+	}
+}
+
+func TestQuickRestartBreaksChain(t *testing.T) {
+	t.Parallel()
+	for _, connections := range []int{1, 2, 4} {
+		p := newProgram(t, afterTimeout)
+		m, breaks := watchProgram(t, p)
+		p.awaitConnections(t, connections, breaks)
+		restartedAt := time.Now()
+		p.restart()
+		select {
+		case <-breaks:
+		case <-time.After(30 * time.Second):
+			t.Fatalf("a restart after %d connections goes unnoticed", connections)
+		}
+		p.awaitConnections(t, 1, breaks)
+		if _, isOpen := m.LastHeard(0, restartedAt); isOpen {
+			t.Errorf("after %d connections, the chain to the new process is a proof for the former process", connections)
+		}
+	}
+}

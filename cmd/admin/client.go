@@ -129,6 +129,12 @@ func (c *Client) Switchover(ctx context.Context, o SwitchoverRequest) (cluster.V
 	return call[cluster.VirtualIP](ctx, c, "switchover", o)
 }
 
+// ReportResync tells the node what `sttcp resync` does for a service.
+func (c *Client) ReportResync(ctx context.Context, report status.ResyncReport) error {
+	_, err := call[struct{}](ctx, c, "resync", report)
+	return err
+}
+
 // Reload makes the node continue in a new daemon with the current configuration.
 func (c *Client) Reload(ctx context.Context) error {
 	_, err := call[struct{}](ctx, c, "reload", nil)

@@ -72,7 +72,7 @@ func (s *Server) operate(ctx context.Context, o OperationRequest, progress func(
 	before := s.backend.Servers()
 	out.Outcome, err = s.backend.Run(ctx, ops.Operation{
 		Action: o.Op, Name: o.Name, Confirmed: o.Confirmed, Copied: o.Copied, Timeout: o.timeout(), Progress: progress,
-		Source: o.From, FreezeIDs: o.FreezeIDs, Limit: time.Duration(max(0, o.ForMS)) * time.Millisecond,
+		Source: o.From, FreezeIDs: o.FreezeIDs, Limit: time.Duration(max(0, o.ForMS)) * time.Millisecond, ResetsBlockers: o.ResetBlockers,
 	})
 	if err != nil && !out.Unfinished {
 		return out, err

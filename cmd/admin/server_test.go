@@ -59,7 +59,7 @@ func TestRequests(t *testing.T) {
 		{"operation", `{"name":"s1","op":"ready"}`, 409, `make server s1 of service web ready: the service is not frozen`},
 		{"operation", `{"name":"s1","op":"ready","confirmed":true}`, 200, `"state":"up"`},
 		{"operation", `{"name":"s9","op":"drain"}`, 409, `server "s9": not configured`},
-		{"operation", `{"name":"s1","op":"kill"}`, 409, `op "kill" is not one of [drain maint ready promote freeze thaw]`},
+		{"operation", `{"name":"s1","op":"kill"}`, 409, `op "kill" is not one of [drain maint ready promote discard freeze thaw]`},
 		{"operation", `{"name":"s1","op":"maint","force":true}`, 409, `unknown field "force"`},
 		{"operation", `{"name":"` + strings.Repeat("x", maxBody) + `"}`, 409, `too large`},
 		{"operation", `{"name":"web","op":"freeze"}`, 200, `{}`},

@@ -18,6 +18,10 @@ groups:
         expr: sttcp_server_state{state=~"stale|down"}
         for: 1m
         annotations: {summary: "Server {{ $labels.server }} of service {{ $labels.service }} is {{ $labels.state }}."}
+      - alert: SttcpResyncFails
+        expr: sttcp_service_resync_failures >= 3 or on (instance, service) sttcp_service_resync_state{state=~"failed|stopped"}
+        for: 5m
+        annotations: {summary: "The unit sttcp-resync@{{ $labels.service }} on {{ $labels.instance }} keeps failing, or has stopped: see its log."}
       # The last condition keeps a few errors of a quiet service from raising the alert.
       - alert: SttcpServerErrors
         expr: >-

@@ -2,18 +2,26 @@ package consistency
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"sttcp/e2e/lab"
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
+	"sttcp/proxy/servers"
+	"sttcp/proxy/status"
+	"sttcp/proxy/wait"
 )
 
 const (
@@ -75,36 +83,159 @@ func (o *operator) countResyncs(message string) (n int) {
 	return n
 }
 
+func (o *operator) awaitResyncLog(text string) {
+	o.Helper()
+	o.Until(text, func() error {
+		if !strings.Contains(o.resyncs[o.Gateway].Log(), text) {
+			return errors.New("the log lacks it")
+		}
+		return nil
+	})
+}
+
+func (o *operator) connect() database {
+	db, err := o.store.connect(o.Lab.Host(clientHost), lab.VIP4, clientTimeout)
+	o.Must(err)
+	o.Cleanup(func() { db.Close() })
+	return db
+}
+
+func (o *operator) divergeRedis() {
+	db := o.connect()
+	_, err := db.(redis).command("ACL", "GENPASS") // each server answers other random bytes
+	o.Must(err, db.Close())
+}
+
 // TestResyncOfDivergedServer checks that a diverged server returns under busy clients, and that a server in maint does not.
 func TestResyncOfDivergedServer(t *testing.T) {
 	t.Parallel()
 	o := newOperator(t, resyncedRedis, nil, nil)
-	awaitLog := func(text string) {
-		o.Helper()
-		o.Until(text, func() error {
-			if !strings.Contains(o.resyncs[o.Gateway].Log(), text) {
-				return errors.New("the log lacks it")
-			}
-			return nil
-		})
-	}
 	for _, w := range o.writers {
 		o.Until("a write", func() error { return w.write(0) })
 		w.isBusy.Store(true)
 	}
 	o.promised = o.clients()
-	db, err := o.store.connect(o.Lab.Host(clientHost), lab.VIP4, clientTimeout)
-	o.Must(err)
-	defer db.Close()
-	_, err = db.(redis).command("ACL", "GENPASS") // each server answers other random bytes
-	o.Must(err)
-	awaitLog("server is back")
+	o.divergeRedis()
+	o.awaitResyncLog("server is back")
 	o.collect()
 	o.audit()
 	o.Must(o.Gateway.WaitStates(o.Ctx, "a up, b up"))
 
 	o.command("server maint b --yes")
-	awaitLog("an operator has taken b out with maint")
+	o.awaitResyncLog("an operator has taken b out with maint")
+}
+
+// TestResyncState follows a diverged server through units that fail, hang, die and succeed. The server must be out exactly
+// from the first write on, and the status must leave the copy only to a unit that works.
+func TestResyncState(t *testing.T) {
+	t.Parallel()
+	o := newOperator(t, resyncedRedis, nil, nil)
+	restartWith := func(command string) {
+		o.copier.command = command
+		o.restartResync(unix.SIGKILL, o.Gateway)
+	}
+	await := func(state status.ResyncState, isLeftToUnit bool) {
+		o.Helper()
+		o.Until("a unit that is "+string(state), func() error {
+			if s := o.status().Services[0]; s.Resync.State != state || strings.Contains(s.Help, "leave the copy to it") != isLeftToUnit {
+				return fmt.Errorf("the unit is %+v, and the help is %q", s.Resync, s.Help)
+			}
+			return nil
+		})
+	}
+	working := o.copier.command
+	restartWith("false")
+	o.divergeRedis()
+	o.awaitResyncLog("giving up")
+	o.Must(o.Gateway.WaitStates(o.Ctx, "a up, b diverged"))
+	await(status.ResyncFailed, false)
+
+	restartWith(`f() { [ $1 != prepare ] || { echo first write; sleep 1000; }; }; f`)
+	o.awaitResyncLog("first write")
+	if b := o.server(o.hosts[1]); b.State != servers.Stale || b.AdminState != servers.Ready {
+		t.Errorf("at the first write, the target is %+v", b)
+	}
+	await(status.ResyncCopying, true)
+	o.Must(o.resyncs[o.Gateway].Signal(unix.SIGKILL))
+	await(status.ResyncStopped, false)
+
+	restartWith(working)
+	o.awaitResyncLog("server is back")
+	await(status.ResyncWaiting, false)
+}
+
+// TestResyncAfterCrash checks that no attempt begins while the health checks have not yet noticed that a stale server is dead.
+func TestResyncAfterCrash(t *testing.T) {
+	t.Parallel()
+	slowChecks := resyncedRedis
+	slowChecks.keys += "\nhealth: {interval: 1s, fall: 3}"
+	o := newOperator(t, slowChecks, nil, nil)
+	o.Must(o.hosts[1].KillAll())
+	o.writeAll()
+	o.awaitResyncLog("b fails its health checks")
+	if o.countResyncs("claiming the target") > 0 {
+		t.Errorf("the unit has tried a dead server:\n%s", o.resyncs[o.Gateway].Log())
+	}
+}
+
+// TestResyncWithBlockers lets more clients block each freeze than a command lists. Each client reconnects when it is reset.
+func TestResyncWithBlockers(t *testing.T) {
+	withoutSession := resyncedRedis
+	withoutSession.keys = `session: {replay: "off"}`
+	withoutSession.sharesCounter = false
+	beginRequest := func(_ context.Context, db database) { _ = db.(redis).Send("*2\r") }
+	for name, c := range map[string]struct {
+		subject
+		block func(context.Context, database) // its errors do not matter, because the client starts again
+	}{
+		"half a request": {resyncedRedis, beginRequest},
+		"no session":     {withoutSession, beginRequest},
+		"endless upload": {resyncedFTP, func(ctx context.Context, db database) {
+			_ = db.(ftp).transfer("STOR "+rand.Text(), func(data *rig.Conn) (err error) {
+				for err == nil && wait.Sleep(ctx, 100*time.Millisecond) {
+					err = errors.Join(data.SetDeadline(time.Now().Add(clientTimeout)), data.Send("slow"))
+				}
+				return err
+			})
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			o := newOperator(t, c.subject, nil, nil)
+			o.takeAway(o.hosts[1])
+			o.writeAll()
+			blocking, stop := context.WithCancel(o.Ctx)
+			defer stop()
+			var blockers sync.WaitGroup
+			t.Cleanup(blockers.Wait)
+			for range 5 {
+				blockers.Go(func() { o.keepBlocking(blocking, c.block) })
+			}
+			o.returnServers()
+			o.awaitResyncLog("giving up")
+			o.awaitResyncLog("server is back")
+			if log := o.resyncs[o.Gateway].Log(); o.countResyncs("giving up") != 1 || !strings.Contains(log, "so they were reset") {
+				t.Errorf("the second freeze has not reset the clients:\n%s", log)
+			}
+			stop() // vsftpd locks a file during its upload
+			o.Must(o.checkHasWrites(o.hosts[1]))
+		})
+	}
+}
+
+// keepBlocking calls block with a new connection whenever the former connection has ended, until ctx ends.
+func (o *operator) keepBlocking(ctx context.Context, block func(context.Context, database)) {
+	for ctx.Err() == nil {
+		db, err := o.store.connect(o.Lab.Host(clientHost), lab.VIP4, clientTimeout)
+		if err != nil {
+			continue
+		}
+		stop := context.AfterFunc(ctx, func() { db.Close() })
+		block(ctx, db)
+		_, _ = io.Copy(io.Discard, db.(io.Reader))
+		stop()
+		db.Close()
+	}
 }
 
 // TestResyncWithStuckConnection leaves an FTP server waiting for a data connection, as a gateway's crash can. The session's client
@@ -126,7 +257,7 @@ func TestResyncWithStuckConnection(t *testing.T) {
 	o.Must(db.Close())
 	o.repair()
 	o.Must(o.checkHasWrites(o.hosts[1]))
-	if o.countResyncs("resetting a stuck connection") == 0 {
+	if !strings.Contains(o.resyncs[o.Gateway].Log(), "so they were reset") {
 		t.Error("the server has returned, but not because the connection was reset")
 	}
 }
@@ -228,6 +359,51 @@ func TestCopyCommands(t *testing.T) {
 		})
 	}
 }
+
+// TestCopyKeepsFiles checks that a copy of a tree destroys no file, also if the disk for the kept files is full.
+func TestCopyKeepsFiles(t *testing.T) {
+	t.Parallel()
+	c := newCopyLab(t, resyncedFTP)
+	kept := rig.SSHHome(c.target) + "/root/.local/state/sttcp-resync/kept-srv-ftp root"
+	wantKept := func(want string) {
+		t.Helper()
+		got, err := c.target.Run(c.Ctx, "sh", "-c", `find "$0" -type f | sort | xargs -d '\n' grep -h '' | xargs`, kept)
+		if err != nil || strings.TrimSpace(got) != want {
+			t.Fatalf("the target keeps %q, want %q: %v", got, want, err)
+		}
+	}
+	c.load(c.target, "owner s2 surplus deleted")
+	c.run("first", "claim", "prepare")
+	c.load(c.source, "owner s3")
+	c.run("first", "abort")
+	c.run("second", "claim", "prepare", "finish")
+	wantKept("s2 deleted s1")
+
+	folders, err := filepath.Glob(kept + "/*")
+	c.Must(err, os.Rename(folders[0], kept+time.Now().AddDate(0, 0, -8).Format("/20060102T150405.0Z")))
+	c.run("third", "claim", "prepare")
+	wantKept("s1")
+
+	command := c.command
+	c.command = "KEEP_DIR='/srv/ftp root/kept' " + command
+	c.wantRefusal("is within", "fourth", "claim")
+
+	c.command = "KEEP_DIR=/srv/small " + command
+	c.Must(os.WriteFile(rig.SSHHome(c.target)+"/root/.ssh/rc", []byte(mountSmallDisk), 0o644))
+	large := strings.Repeat("x", 1<<20)
+	for _, name := range []string{"surplus", "owner"} { // the copy would delete the first file, and replace the second
+		file := c.target.File("ftp/" + name)
+		c.Must(os.WriteFile(file, []byte(large), 0o644))
+		c.run(name, "claim")
+		c.wantRefusal("No space left", name, "prepare", "finish")
+		if got, err := os.ReadFile(file); string(got) != large {
+			t.Errorf("the file %s is lost: %v", name, err)
+		}
+	}
+}
+
+// mountSmallDisk runs at each login, in the mount namespace of sshd.
+const mountSmallDisk = "mkdir -p /srv/small; mountpoint -q /srv/small || mount -t tmpfs -o size=64k small /srv/small\n"
 
 // TestHostileReply lets a server put a command where Redis sends the length of its reply. Bash would execute the command in
 // an arithmetic expression.

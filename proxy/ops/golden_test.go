@@ -11,6 +11,6 @@ func TestGoldenSteps(t *testing.T) {
 		stepProbe, stepCount, stepLeaveIdle, stepSettle, stepMove, stepEndTask,
 		stepAwaitQuiet, stepConfirmHealth, stepAwaitUp, stepFindFailing, stepAwaitDecision, selectNeedsServer,
 		selectNeedsProgram, selectJoining, selectJoiningInFreeze, selectNotReplayed, selectNotMoved, selectUnprotected,
-		selectUnsettled, selectUnanswered, selectStuck,
+		selectUnsettled, selectUnanswered, selectStuck, stepResetUnsettled, stepResetUnanswered,
 	))
 }

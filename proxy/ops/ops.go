@@ -1,5 +1,5 @@
-// Package ops carries out operators' commands: drain, maint, ready and promote for a server (server.go), freeze and thaw for
-// a service (service.go), and kill and failover for connections (connection.go).
+// Package ops carries out operators' commands: drain, maint, ready, promote and discard for a server (server.go), freeze and
+// thaw for a service (service.go), and kill and failover for connections (connection.go).
 //
 // An operation runs in its caller's goroutine. It submits the command to the servers' state machine (see Group), and then
 // polls until the command has taken full effect. A drain, for example, waits until no connection needs the server. The work
@@ -102,6 +102,8 @@ type Operation struct {
 	Source    string         `json:"-"`
 	FreezeIDs []string       `json:"-"`
 	Limit     time.Duration  `json:"-"`
+	// ResetsBlockers makes a freeze reset the connections for which it has waited in vain, instead of failing.
+	ResetsBlockers bool `json:"-"`
 	// Timeout limits how long the operation waits for connections to settle, join, move or end. With 0 it is DefaultTimeout,
 	// and the operation does not wait for the connections of a service without a session, because they may stay for days.
 	Timeout  time.Duration  `json:"timeout,omitempty"`
@@ -176,6 +178,8 @@ func (r *Runner) Run(ctx context.Context, o Operation) (Outcome, error) {
 		err = e.ready(ctx)
 	case servers.PromoteServer:
 		err = e.promote(ctx)
+	case servers.DiscardServer:
+		err = e.discard(ctx)
 	}
 	if err == nil && e.group.Catalog().IsStateful() {
 		err = e.awaitStored(ctx)

@@ -12,6 +12,7 @@ import (
 	"sttcp/proxy/join"
 	"sttcp/proxy/protocol/session"
 	"sttcp/proxy/servers"
+	"sttcp/proxy/status"
 	"sttcp/proxy/survey"
 )
 
@@ -21,13 +22,15 @@ import (
 func (e *execution) freeze(ctx context.Context) error {
 	s := e.group.Catalog()[e.target]
 	wasFrozen := e.now(s).IsFrozen
+	mustReset := false
 	if s.Config.HasSession() && !wasFrozen {
 		defer e.endTasksEverywhere(ctx, s)
 		if err := e.everywhere(ctx, stepSettle, s); err != nil {
 			return err
 		}
 		rest, err := e.awaitNone(ctx, "until all connections are at a boundary", selectUnsettled, s)
-		if err != nil && !e.overrides(err) {
+		mustReset = e.resetsAfter(err)
+		if err != nil && !e.overrides(err) && !mustReset {
 			e.conclude(rest, "Service %s is not frozen, and its clients continue. These connections have not reached a boundary. "+
 				"With --yes, the freeze stops them where they are.", s.Name)
 			return fmt.Errorf("freeze %s: %w", s.Name, err)
@@ -37,6 +40,11 @@ func (e *execution) freeze(ctx context.Context) error {
 		return err
 	}
 	e.endTasks() // the freeze holds the clients now, and its time limit must release them
+	if mustReset {
+		if err := e.resetBlockers(ctx, stepResetUnsettled, s); err != nil {
+			return err
+		}
+	}
 	if err := e.awaitResponses(ctx, s, wasFrozen); err != nil {
 		return err
 	}
@@ -59,6 +67,10 @@ func (e *execution) freeze(ctx context.Context) error {
 func (e *execution) awaitResponses(ctx context.Context, s *catalog.Service, wasFrozen bool) error {
 	rest, err := e.awaitNone(ctx, "until all requests are answered", selectUnanswered, s)
 	switch {
+	case e.resetsAfter(err):
+		if err := e.resetBlockers(ctx, stepResetUnanswered, s); err != nil {
+			return err
+		}
 	case e.overrides(err):
 		e.conclude(rest, "The servers may still be working on requests of these connections. A copy of the data may lack them.")
 	case errors.Is(err, ErrTimeout) && !wasFrozen:
@@ -70,6 +82,34 @@ func (e *execution) awaitResponses(ctx context.Context, s *catalog.Service, wasF
 		return e.unfinished(err)
 	}
 	return e.unfinished(e.everywhere(ctx, stepAwaitQuiet, s))
+}
+
+// resetsAfter reports whether the freeze resets the connections for which a wait has ended with err.
+func (e *execution) resetsAfter(err error) bool {
+	return e.ResetsBlockers && errors.Is(err, ErrTimeout)
+}
+
+// resetBlockers resets the connections that keep a freeze from becoming complete. The freeze must be in force already, so that
+// a client that reconnects at once is held, and cannot block it again.
+func (e *execution) resetBlockers(ctx context.Context, which step, s *catalog.Service) error {
+	reset, err := e.remainder(ctx, which, s)
+	if reset.Count() > 0 {
+		e.conclude(reset, "%d connections have blocked the freeze, so they were reset.", reset.Count())
+	}
+	return e.unfinished(err)
+}
+
+// resetSelected resets the selected connections of a service on this gateway, and returns them.
+func (e *execution) resetSelected(ctx context.Context, s *catalog.Service, selector survey.Selector) (survey.Remainder, error) {
+	var ids []uint64
+	selected, err := e.survey(s).Select(func(c survey.Connection) string {
+		why := selector(c)
+		if why != "" {
+			ids = append(ids, status.ConnectionID(c.ID))
+		}
+		return why
+	})
+	return selected, errors.Join(err, e.Kill(ctx, ids))
 }
 
 // awaitQuiet completes the freeze on this gateway when the servers have stopped sending.

@@ -29,6 +29,9 @@ const (
 	stepFindFailing   step = "find_failing"
 	stepAwaitDecision step = "await_decision" // only for the gateways that do not decide
 
+	stepResetUnsettled  step = "reset_unsettled"
+	stepResetUnanswered step = "reset_unanswered"
+
 	selectNeedsServer     step = "select_needs_server"
 	selectNeedsProgram    step = "select_needs_program"
 	selectJoining         step = "select_joining"
@@ -84,6 +87,10 @@ func (e *execution) here(ctx context.Context, what step, services []*catalog.Ser
 		e.endTasks()
 	case stepAwaitQuiet:
 		err = e.awaitQuiet(ctx, services[0])
+	case stepResetUnsettled:
+		f.Rest, err = e.resetSelected(ctx, services[0], whyUnsettled)
+	case stepResetUnanswered:
+		f.Rest, err = e.resetSelected(ctx, services[0], whyUnanswered)
 	case stepConfirmHealth:
 		err = e.confirmHealth(ctx, services[0])
 	case stepAwaitUp:
@@ -116,7 +123,7 @@ var selectors = map[step]survey.Selector{
 func (s step) check(action servers.Action, services int) error {
 	own := []step{stepProbe, stepLeaveIdle, stepAwaitUp, stepFindFailing, selectNeedsServer, selectNeedsProgram}
 	if isAboutService(action) {
-		own = []step{stepSettle, stepMove, stepEndTask, stepAwaitQuiet, stepConfirmHealth}
+		own = []step{stepSettle, stepMove, stepEndTask, stepAwaitQuiet, stepConfirmHealth, stepResetUnsettled, stepResetUnanswered}
 	}
 	isCommon := s == stepCount || s == stepAwaitDecision || selectors[s] != nil
 	if !isCommon && !slices.Contains(own, s) {

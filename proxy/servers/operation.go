@@ -26,18 +26,19 @@ var errCheckFails = fmt.Errorf("%w: its health check fails; start it first", Err
 // Action is what an operator's command does.
 type Action string
 
-// The first four actions concern a server, the others a service.
+// The first five actions concern a server, the others a service.
 const (
 	DrainServer   Action = "drain"   // the server gets no new connections
 	MaintServer   Action = "maint"   // the server gets no connections at all
 	ReadyServer   Action = "ready"   // the server may be used again
 	PromoteServer Action = "promote" // make the server primary although it lacks data
+	DiscardServer Action = "discard" // a diverged server becomes stale, so that it gets no requests while its data are overwritten
 	FreezeService Action = "freeze"  // forward no new data of the service's clients
 	ThawService   Action = "thaw"
 )
 
 // Actions contains all possible values of Action.
-var Actions = []Action{DrainServer, MaintServer, ReadyServer, PromoteServer, FreezeService, ThawService}
+var Actions = []Action{DrainServer, MaintServer, ReadyServer, PromoteServer, DiscardServer, FreezeService, ThawService}
 
 // Operation is an operator's command.
 type Operation struct {
@@ -63,7 +64,7 @@ const (
 	planLeave                  // drain or maint: the server becomes stale
 	planClear                  // ready: cancels drain or maint; with --yes, it also confirms an unverified server
 	planTrust                  // ready: a diverged server, whose data the operator has compared, may become primary; a freeze ends
-	planDropLegs               // ready: a diverged server, to which the data were copied, becomes stale, so that it can return with new legs
+	planDropLegs               // discard, or ready after a copy: a diverged server becomes stale, so that it can return with new legs
 	planReturn                 // ready: a stale server, to which the data were copied, returns
 	planPromote                // promote: a server that lacks data becomes primary, because no other one can
 	planFreeze
@@ -221,6 +222,8 @@ func (g *Group) plan(c Operation) (plan, error) {
 		return g.planReady(c)
 	case c.Action == PromoteServer:
 		return g.planPromote(c)
+	case c.Action == DiscardServer:
+		return g.planDiscard(c)
 	case !g.concernsStateful(c) || g.stale(c.Target):
 		return planAdminState, nil
 	case !g.replaceable(c.Target):
@@ -285,6 +288,17 @@ func (g *Group) planReady(c Operation) (plan, error) {
 	case !g.replaceable(c.Target):
 		return 0, fmt.Errorf("ready %s: %w: the primary does not work. To go on with the data of %[1]s, use --yes instead of --copied",
 			c.Name, ErrNotReady)
+	}
+	return planDropLegs, nil
+}
+
+// planDiscard gives up a diverged server only while the source of its copy can replace it.
+func (g *Group) planDiscard(c Operation) (plan, error) {
+	switch {
+	case !g.stateful, g.decided.Servers[c.Target].Diverged == nil:
+		return 0, fmt.Errorf("discard %s: %w: it is not diverged", c.Name, ErrNotReady)
+	case g.CopySource(g.statefulIndexes[0], c.Target) == None:
+		return 0, fmt.Errorf("discard %s: %w", c.Name, ErrLastServer)
 	}
 	return planDropLegs, nil
 }

@@ -221,7 +221,7 @@ func (g *Group) backupProblem(v int) (Redundancy, bool) {
 		}
 		if st.State != Up && first.Reason == "" {
 			first.Reason = fmt.Sprintf("%s is %s: %s", name, st.State, st.Reason)
-			first.Help = g.remedy(v, i, st.State) + g.resyncAdvice(v, i, st.State) + g.orderAdvice(v, st)
+			first.Help = g.remedy(v, i, st.State) + g.orderAdvice(v, st)
 		}
 	}
 	return first, first.Reason != ""
@@ -263,16 +263,6 @@ func (g *Group) remedy(v, i int, st State) string {
 			"sttcp server ready %[1]s --yes. To see what differs: sttcp compare %[3]s", server, copyData, g.catalog[v].Name)
 	}
 	return ready
-}
-
-// resyncAdvice returns a sentence that warns of a competing copy if `sttcp resync` could bring server i back. Otherwise it
-// returns "". The gateway does not know whether that command runs.
-func (g *Group) resyncAdvice(v, i int, st State) string {
-	needsCopy := st == Stale || st == Diverged
-	if !needsCopy || g.AdminState(v, i) != Ready || g.CopySource(v, i) == None || len(g.statefulIndexes) > 1 {
-		return ""
-	}
-	return fmt.Sprintf(". If the unit sttcp-resync@%s is enabled, leave the copy to it", g.catalog[v].Name)
 }
 
 // orderAdvice returns a sentence that recommends `serialize` if the backup may have diverged or lagged because the servers

@@ -938,7 +938,7 @@ func (w *world) operate() bool {
 	if w.group == nil {
 		return false
 	}
-	actions := []Action{DrainServer, MaintServer, FreezeService, ThawService, ReadyServer, PromoteServer}
+	actions := []Action{DrainServer, MaintServer, FreezeService, ThawService, ReadyServer, PromoteServer, DiscardServer}
 	c := Operation{Action: actions[w.rng.IntN(len(actions))], Target: w.rng.IntN(2), Confirmed: true}
 	c.Copied = w.hosts[c.Target].copied
 	isDiverged := w.group.decided.Servers[c.Target].Diverged != nil

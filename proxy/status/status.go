@@ -70,6 +70,8 @@ type Service struct {
 	Help        string `json:"help,omitempty"`
 
 	Joins *JoinCounts `json:"joins,omitempty"` // nil if the service has no session
+	// Resync is absent if no `sttcp resync` for the service has reported to this daemon.
+	Resync Resync `json:"resync,omitzero"`
 }
 
 // JoinCounts contains the numbers of a service with a session. The counters start with the daemon.
@@ -111,6 +113,9 @@ type Server struct {
 	AdminState servers.AdminState `json:"admin_state,omitempty"`
 	// CopyFrom is the name of the server whose data a stale or diverged server should get. It is empty if no source is safe.
 	CopyFrom string `json:"copy_from,omitempty"`
+	// AwaitsCheck qualifies Healthy for a server with CopyFrom: no check has confirmed Healthy since the state began. So the
+	// server may have died without the checks having noticed.
+	AwaitsCheck bool `json:"awaits_check,omitempty"`
 	// DataLoss is why the server may have lost data although it is in use.
 	DataLoss string `json:"data_loss,omitempty"`
 	// Incomplete is true if the numbers and the state lack a shard, see the finding of this name.

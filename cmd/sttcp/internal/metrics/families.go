@@ -121,6 +121,14 @@ func families() []family {
 			gauge, ofService, services(func(s status.Service) float64 { return one(s.Frozen) }),
 		},
 		{
+			"service_resync_state", "1 for the state of sttcp resync: waiting, copying, failed or stopped. Absent until it has reported.",
+			gauge, labels("service", "state"), resyncs(func(s status.Service, add add) { add(1, s.Name, string(s.Resync.State)) }),
+		},
+		{
+			"service_resync_failures", "Attempts of sttcp resync that have failed in a row.",
+			gauge, ofService, resyncs(func(s status.Service, add add) { add(float64(s.Resync.Failures), s.Name) }),
+		},
+		{
 			"service_accepted_total", "Connections accepted.",
 			counter, ofService, services(func(s status.Service) float64 { return float64(s.Accepted) }),
 		},
@@ -353,6 +361,17 @@ func joins(value func(*status.JoinCounts) float64) func(*admin.Status, add) {
 		for _, s := range st.Services {
 			if s.Joins != nil {
 				add(value(s.Joins), s.Name)
+			}
+		}
+	}
+}
+
+// resyncs exports a value for the services whose `sttcp resync` has reported to the daemon.
+func resyncs(export func(status.Service, add)) func(*admin.Status, add) {
+	return func(st *admin.Status, add add) {
+		for _, s := range st.Services {
+			if s.Resync.State != "" {
+				export(s, add)
 			}
 		}
 	}

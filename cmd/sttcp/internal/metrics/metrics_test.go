@@ -49,7 +49,8 @@ func example() admin.Status {
 		},
 		Services: []status.Service{{
 			Name: "web", VirtualIP: "front", Termination: "tls", Connections: 10, ProtectedConnections: 11, HalfOpen: 13, Queued: 12, Accepted: 14, BytesIn: 1 << 40, BytesOut: 19, DuplicateWrites: 77, Drifts: 78, Turns: order.Counts{Waits: 79, WaitSeconds: 0.5, Timeouts: 80}, Ended: map[string]uint64{"client_closed": 25},
-			Joins: &status.JoinCounts{Joined: 40, Failed: map[string]uint64{"refused": 41}, Sessions: 42, JournalBytes: 43},
+			Joins:  &status.JoinCounts{Joined: 40, Failed: map[string]uint64{"refused": 41}, Sessions: 42, JournalBytes: 43},
+			Resync: status.Resync{State: status.ResyncFailed, Failures: 48},
 		}},
 		Protection: []status.ServiceProtection{{
 			Service: "web", Server: status.Protection{Survives: status.SurvivalNo}, Gateway: status.Protection{Survives: status.SurvivalYes},
@@ -160,7 +161,8 @@ var notExported = map[string]bool{
 	"Server.Incomplete": true,                          // only in sums of several gateways
 	"Service.Basis":     true,                          // the protection follows from it
 	"VirtualIP.ShardOf": true, "Service.Spreads": true, // only both together change service_active
-	"Service.FreezeID": true, "Service.ThawAt": true, "Server.CopyFrom": true, "Server.AdminState": true,
+	"Service.FreezeID": true, "Service.ThawAt": true, "Server.CopyFrom": true, "Server.AdminState": true, "Server.AwaitsCheck": true,
+	"Service.Resync":    true, // its fields are checked
 	"Service.Turns":     true, // its fields are checked
 	"Service.Joins":     true, // its fields are checked
 	"Server.Responses":  true, // its fields are checked
@@ -181,7 +183,7 @@ func TestComplete(t *testing.T) {
 	}
 	was := tell()
 	service, server := &st.Services[0], &st.Servers[0]
-	for _, part := range []any{&st.VirtualIPs[0], &st.Nodes[0], service, service.Joins, &service.Outcomes, &service.Turns, server, &server.Outcomes, server.Responses, st.Plane} {
+	for _, part := range []any{&st.VirtualIPs[0], &st.Nodes[0], service, service.Joins, &service.Outcomes, &service.Turns, &service.Resync, server, &server.Outcomes, server.Responses, st.Plane} {
 		v := reflect.ValueOf(part).Elem()
 		for i := range v.NumField() {
 			name := v.Type().Name() + "." + v.Type().Field(i).Name

@@ -190,6 +190,7 @@ var valueSources = map[[2]string][]string{
 	{"sttcp_findings", "kind"}:                          {"proxy/status/finding.go"},
 	{"sttcp_server_http_responses_total", "code"}:       {"proxy/protocol/session/measure.go"},
 	{"sttcp_server_state", "state"}:                     {"proxy/servers/show.go"},
+	{"sttcp_service_resync_state", "state"}:             {"proxy/status/resync.go"},
 	{"sttcp_service_protection", "survives"}:            {"proxy/status/protection.go"},
 	{"sttcp_service_connections_ended_total", "reason"}: {"proxy/conn/end.go"},
 }

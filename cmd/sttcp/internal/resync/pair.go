@@ -16,7 +16,11 @@ type pair struct{ source, target server }
 // server identifies a server. It has the address too, because a reload can give the name to another machine.
 type server struct{ name, address string }
 
-var errInSync = errors.New("no server needs a copy")
+var (
+	errInSync      = errors.New("no server needs a copy")
+	errStandby     = errors.New("is not the active gateway")
+	errSameAddress = errors.New("have the same address, so the copy command cannot tell them apart")
+)
 
 // view is what the active gateway says about a service.
 type view struct {
@@ -32,7 +36,7 @@ func viewOf(st admin.Status, service string) (view, error) {
 	}
 	v := view{service: st.Services[i]}
 	if len(st.ServedShards(v.service)) == 0 {
-		return view{}, fmt.Errorf("%s is not the active gateway", st.Node)
+		return view{}, fmt.Errorf("%s %w", st.Node, errStandby)
 	}
 	for _, s := range st.Servers {
 		if s.Service == service {
@@ -61,9 +65,14 @@ func (v view) choose() (pair, error) {
 		}
 		source := v.server(target.CopyFrom)
 		p := pair{server{source.Name, source.Address}, server{target.Name, target.Address}}
-		if err = v.checkCopy(p, ""); err == nil {
+		if err = v.checkCopy(p, ""); err != nil {
+			continue
+		}
+		if !target.AwaitsCheck {
 			return p, nil
 		}
+		// A crash makes a server stale at once, but it counts as healthy until several checks have failed.
+		err = fmt.Errorf("%s is %s, and has not passed a health check since", target.Name, target.State)
 	}
 	return pair{}, err
 }
@@ -82,11 +91,11 @@ func (v view) checkCopy(p pair, ownFreeze string) error {
 	case !needsCopy(target):
 		return fmt.Errorf("%s is %s, and needs no copy", target.Name, target.State)
 	case target.CopyFrom == "":
-		return fmt.Errorf("no server is a safe source for %s; see sttcp status", target.Name)
+		return fmt.Errorf("no server is a safe source for %s: %s. To fix it: %s", target.Name, v.service.Unprotected, v.service.Help)
 	case p.source != server{source.Name, source.Address}:
 		return fmt.Errorf("the source for %s is now %s at %s", target.Name, source.Name, source.Address)
 	case source.Address == target.Address:
-		return fmt.Errorf("%s and %s have the same address, so the copy command cannot tell them apart", source.Name, target.Name)
+		return fmt.Errorf("%s and %s %w", source.Name, target.Name, errSameAddress)
 	case !source.Healthy:
 		return fmt.Errorf("the source %s fails its health checks", source.Name)
 	case v.service.FreezeID == ownFreeze:

@@ -40,6 +40,7 @@ type world struct {
 	takes          time.Duration // of the step or command at
 	err            error         // its result
 	trace          []string      // the steps and commands; "killed" follows each that was interrupted
+	reports        []string      // each as STATE/FAILURES
 }
 
 func (w *world) Status(context.Context) (admin.Status, error) {
@@ -51,18 +52,9 @@ func (w *world) Status(context.Context) (admin.Status, error) {
 	}, nil
 }
 
-func (w *world) Connections(context.Context, admin.ConnFilter) (admin.Connections, error) {
-	return admin.Connections{Connections: []status.Connection{
-		{ID: 1, Client: "stuck", Unanswered: true, CannotJoin: "crash"},
-		{ID: 2, Client: "moving", Unanswered: true, CannotJoin: "crash", In: uint64(len(w.trace))},
-		{ID: 3, Client: "answered", CannotJoin: "crash"},
-		{ID: 5, Client: "closing", Unanswered: true, Risk: survey.Closing},
-		{ID: 4, Client: "joinable", Unanswered: true},
-	}}, nil
-}
-
-func (w *world) Kill(ctx context.Context, r admin.KillRequest) (int, error) {
-	return 1, w.perform(ctx, "reset:"+r.Client)
+func (w *world) ReportResync(_ context.Context, r status.ResyncReport) error {
+	w.with(func() { w.reports = append(w.reports, fmt.Sprintf("%s/%d", r.State, r.Failures)) })
+	return nil
 }
 
 func (w *world) with(do func()) {
@@ -89,6 +81,7 @@ func (w *world) setFreeze(id string) { w.service.Frozen, w.service.FreezeID = id
 func (w *world) Operate(ctx context.Context, r admin.OperationRequest, _ func(ops.Progress)) (result admin.OperationResult, err error) {
 	namesOwnFreeze := slices.Equal(r.FreezeIDs, []string{"own"})
 	isGuarded := map[servers.Action]bool{
+		servers.DiscardServer: r.Name == "db/a",
 		servers.FreezeService: r.ForMS == 10_000,
 		servers.ThawService:   namesOwnFreeze,
 		servers.ReadyServer:   namesOwnFreeze && r.From == "b" && r.Name == "db/a",
@@ -96,7 +89,11 @@ func (w *world) Operate(ctx context.Context, r admin.OperationRequest, _ func(op
 	if !isGuarded[r.Op] || r.Confirmed {
 		panic(fmt.Sprintf("unsafe command %+v", r))
 	}
-	if err := w.perform(ctx, string(r.Op)); err != nil {
+	name := string(r.Op)
+	if r.ResetBlockers {
+		name += "+reset"
+	}
+	if err := w.perform(ctx, name); err != nil {
 		result.Remaining = []survey.Remaining{{}}
 		return result, err
 	}
@@ -119,7 +116,7 @@ func (w *world) copy(ctx context.Context, s Step) error {
 	return w.perform(ctx, s.Name)
 }
 
-// play runs a Resync for some time, and returns the trace and the log.
+// play runs a Resync for some time, and returns the trace and the log. The log ends with the reports, without repetitions.
 func play(at string, change func(*world), lasts time.Duration) (trace, log string) {
 	ctx, cancel := context.WithTimeout(context.Background(), lasts)
 	defer cancel()
@@ -135,6 +132,7 @@ func play(at string, change func(*world), lasts time.Duration) (trace, log strin
 	r := Resync{Gateway: w, Service: "db", Copy: w.copy, Log: slog.New(slog.NewTextHandler(&out, nil)),
 		PrepareTimeout: 20 * time.Second, FreezeTimeout: 10 * time.Second, CopiesPerHour: 3}
 	r.Run(ctx)
+	fmt.Fprint(&out, "reports: ", slices.Compact(w.reports))
 	return strings.Join(w.trace, " "), out.String()
 }
 
@@ -151,9 +149,11 @@ func wantPlay(t *testing.T, at string, change func(*world), lasts time.Duration,
 // TestObstacles checks that each obstacle prevents a copy, stops a running copy, and is logged.
 func TestObstacles(t *testing.T) {
 	for reason, change := range map[string]func(*world){
-		"not the active gateway":   func(w *world) { w.active = "g2" },
-		"gives no status":          func(w *world) { w.silentUntil = time.Now().Add(time.Hour) },
-		"no server is a safe":      func(w *world) { w.target.CopyFrom = "" },
+		"not the active gateway": func(w *world) { w.active = "g2" },
+		"gives no status":        func(w *world) { w.silentUntil = time.Now().Add(time.Hour) },
+		"no server is a safe source for a: b is unverified. To fix it: confirm b": func(w *world) {
+			w.target.CopyFrom, w.service.Unprotected, w.service.Help = "", "b is unverified", "confirm b"
+		},
 		"source b fails":           func(w *world) { w.source.Healthy = false },
 		"a fails its health":       func(w *world) { w.target.Healthy = false },
 		"taken a out with maint":   func(w *world) { w.target.AdminState = servers.Maint },
@@ -164,13 +164,14 @@ func TestObstacles(t *testing.T) {
 	} {
 		wantPlay(t, "", change, time.Minute, "", reason)
 		wantPlay(t, claim, func(w *world) { change(w); w.takes = 0 }, time.Minute, "claim abort", reason)
-		wantPlay(t, prepare, change, time.Minute, "claim prepare killed abort", reason)
-		wantPlay(t, finish, change, time.Minute, "claim prepare freeze finish killed thaw abort", reason)
+		wantPlay(t, "discard", change, time.Minute, "claim discard killed abort", reason)
+		wantPlay(t, prepare, change, time.Minute, "claim discard prepare killed abort", reason)
+		wantPlay(t, finish, change, time.Minute, "claim discard prepare freeze finish killed thaw abort", reason)
 	}
 }
 
 func TestAttempts(t *testing.T) {
-	const allSteps = "claim prepare freeze finish ready"
+	const allSteps = "claim discard prepare freeze finish ready"
 	fail := func(w *world) { w.err = errors.New("broken") }
 	hang := func(w *world) { w.takes = time.Hour }
 	for _, c := range []struct {
@@ -180,22 +181,46 @@ func TestAttempts(t *testing.T) {
 	}{
 		{"", func(w *world) { w.target.State = servers.Diverged }, allSteps, "server is back"},
 		{prepare, func(w *world) { w.silentUntil = time.Now().Add(2 * time.Second) }, allSteps, "server is back"},
-		{prepare, func(w *world) { w.source.Address = "10.0.0.3" }, "claim prepare killed abort", "is now b at 10.0.0.3"},
-		{prepare, hang, "claim prepare killed abort", "timed out after 20s"},
-		{"freeze", fail, "claim prepare freeze abort", "broken"},
-		{"freeze", func(w *world) { w.stop() }, "claim prepare freeze finish thaw abort", "canceled"},
-		{finish, hang, "claim prepare freeze finish killed thaw abort", "timed out after 10s"},
-		{finish, func(w *world) { w.setFreeze("") }, "claim prepare freeze finish killed thaw abort", "the freeze has ended"},
+		{prepare, func(w *world) { w.source.Address = "10.0.0.3" }, "claim discard prepare killed abort", "is now b at 10.0.0.3"},
+		{prepare, hang, "claim discard prepare killed abort", "timed out after 20s"},
+		{"freeze", fail, "claim discard prepare freeze abort", "broken"},
+		{"freeze", func(w *world) { w.stop() }, "claim discard prepare freeze finish thaw abort", "canceled"},
+		{finish, hang, "claim discard prepare freeze finish killed thaw abort", "timed out after 10s"},
+		{finish, func(w *world) { w.setFreeze("") }, "claim discard prepare freeze finish killed thaw abort", "the freeze has ended"},
 		{"ready", fail, allSteps + " thaw abort", "broken"},
 		{"ready", func(w *world) { w.target.Healthy = false }, allSteps + " killed thaw abort", "a fails its health"},
 	} {
 		wantPlay(t, c.at, c.change, time.Minute, c.trace, c.log)
 	}
-	failWithSession := func(w *world) { fail(w); w.service.Joins = &status.JoinCounts{} }
-	wantPlay(t, "freeze", failWithSession, 2*time.Minute, "claim prepare freeze abort claim prepare freeze reset:stuck reset:closing abort", "stuck")
-	wantPlay(t, "freeze", fail, 2*time.Minute, "claim prepare freeze abort claim prepare freeze abort", "broken")
-	fourAttempts := strings.TrimSpace(strings.Repeat("claim prepare abort ", 4))
+	const blockedOnce = "claim discard prepare freeze abort claim discard prepare freeze+reset finish ready"
+	wantPlay(t, "freeze", fail, 2*time.Minute, blockedOnce, "server is back")
+	wantPlay(t, "", func(w *world) { w.target.AwaitsCheck = true }, time.Minute, "", "has not passed a health check")
+	wantPlay(t, prepare, func(w *world) { w.stop() }, time.Minute, "claim discard prepare killed abort", "level=INFO msg=stopping")
+	fourAttempts := strings.TrimSpace(strings.Repeat("claim discard prepare abort ", 4))
 	wantPlay(t, prepare, fail, time.Hour+30*time.Second, fourAttempts, "--copies-per-hour")
+}
+
+// TestReports checks that the unit calls itself failed whenever it will not make a copy that is due.
+func TestReports(t *testing.T) {
+	fail := func(w *world) { w.err = errors.New("broken") }
+	for _, c := range []struct {
+		at     string
+		change func(*world)
+		want   string
+	}{
+		{prepare, func(*world) {}, "copying/0 waiting/0 stopped/0]"},
+		{claim, fail, "failed/1 failed/2 failed/3 failed/4 stopped/0]"},
+		{prepare, fail, "copying/0 failed/1 copying/1 failed/2 copying/2 failed/3 stopped/0]"},
+		{"freeze", fail, "copying/0 failed/1 copying/1 waiting/0 stopped/0]"},
+		{"", func(w *world) { w.target.Address = w.source.Address }, "[failed/0 stopped/0]"},
+		{"", func(w *world) { w.active = "g2" }, "[waiting/0 stopped/0]"},
+	} {
+		bubble.Test(t, func(t *testing.T) {
+			if _, log := play(c.at, c.change, 4*time.Minute); !strings.HasSuffix(log, c.want) {
+				t.Errorf("want the reports %q; the log:\n%s", c.want, log)
+			}
+		})
+	}
 }
 
 // TestCopierEndsWithItsParent kills a process whose copy command has a child. The output ends only when that child has ended.

@@ -58,6 +58,7 @@ type Proxy interface {
 	Counters() (datapath.Counters, error)
 	Workers() *status.Workers
 	Findings() []status.Finding
+	NoteResync(status.ResyncReport) error
 	Capture(service string, isChosen func(client netip.AddrPort) bool) (*capture.Capture, error)
 	Run(ctx context.Context, o ops.Operation) (ops.Outcome, error)
 	Assist() *ops.Assistant

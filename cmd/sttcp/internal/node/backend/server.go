@@ -32,6 +32,9 @@ func Serve(running context.Context, own *Backend, member *cluster.Member, histor
 			return nil, err
 		}
 	}
+	if own.Proxy != nil {
+		o.NoteResync = own.NoteResync
+	}
 	var all admin.Backend = own
 	if spread.IsUsed(cfg) {
 		gateways := spread.New(running, cfg, own, member, log)

@@ -12,23 +12,25 @@ import (
 
 // exchangeMarks publishes this gateway's marks, and passes the gateway those of the other nodes, if they have changed. Only run
 // calls it.
-func (e *Election) exchangeMarks(isAfterTakeover bool) {
+func (e *Election) exchangeMarks() {
 	if own := e.gateway.Marks(); !bytes.Equal(own, e.ownMarks) {
 		e.ownMarks = own
 		e.m.sendStates()
 	}
-	heard := e.m.marksOfPeers(e.cfg.Name)
-	if isAfterTakeover || !maps.EqualFunc(heard, e.heardMarks, bytes.Equal) {
+	heard, isServed := e.m.marksOfPeers(e.cfg.Name)
+	if isServed != e.isServedElsewhere || !maps.EqualFunc(heard, e.heardMarks, bytes.Equal) {
 		e.heardMarks = heard
-		e.gateway.Meet(heard, isAfterTakeover)
+		e.isServedElsewhere = isServed
+		e.gateway.Meet(heard, isServed)
 	}
 }
 
 // marksOfPeers returns a shard's marks at each live gateway that has sent its state. It also lists each known witness, without marks.
-func (m *Member) marksOfPeers(shard string) map[string][]byte {
+// isServed is true if one of these gateways serves the shard.
+func (m *Member) marksOfPeers(shard string) (heard map[string][]byte, isServed bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	heard := map[string][]byte{}
+	heard = map[string][]byte{}
 	for name, node := range m.peers {
 		received := m.receivers[name]
 		switch {
@@ -36,7 +38,8 @@ func (m *Member) marksOfPeers(shard string) map[string][]byte {
 			heard[name] = nil
 		case received != nil && received.states != nil && node.silentSince.IsZero():
 			heard[name] = received.states[shard].Marks
+			isServed = isServed || received.states[shard].Serving
 		}
 	}
-	return heard
+	return heard, isServed
 }

@@ -43,8 +43,11 @@ type Election struct {
 	switching    sync.Mutex // held during a switchover
 	isPreempting atomic.Bool
 	voters       []string // the lease's voters as last logged; only run uses them
-	ownMarks     []byte   // as exchangeMarks has last seen them
-	heardMarks   map[string][]byte
+
+	// As exchangeMarks has last seen them.
+	ownMarks          []byte
+	heardMarks        map[string][]byte
+	isServedElsewhere bool
 
 	// Only the checks of the address use these fields, see checkAll.
 	isEntryConfirmed bool      // the previous check got a reply with the host's neighbour entry
@@ -161,7 +164,7 @@ func (e *Election) run() {
 		case <-ticker.C:
 			e.tick()
 			e.readDecisions()
-			e.exchangeMarks(false)
+			e.exchangeMarks()
 			e.preempt()
 		case <-e.news:
 		}
@@ -205,7 +208,7 @@ func (e *Election) carryOut(effect role.Effect) {
 	switch effect := effect.(type) {
 	case role.Activate:
 		began := time.Now()
-		e.exchangeMarks(true)
+		e.exchangeMarks()
 		e.gateway.Activate(effect.Handover)
 		e.log.Warn(LogTaken, "to", e.m.cfg.Node.Name, "term", effect.Term, "took", time.Since(began))
 		e.m.requestSnapshots()

@@ -32,7 +32,7 @@ type group struct {
 
 	marked       map[netip.Addr]*servers.Note // see noteMarks
 	surroundings servers.Surroundings         // as the machine has them
-	breaks       []servers.Disconnected       // see keepBreak
+	breaks       []keptBreak                  // see keepBreak
 	seenAt       time.Time                    // see servers.Start; zero: a gateway has been active all along
 }
 
@@ -87,8 +87,12 @@ func (g *group) step(event servers.Event) {
 		g.keepBreak(event)
 		return
 	}
+	health, isHealth := event.(servers.Health)
+	if isHealth {
+		g.updateSurroundings()
+	}
 	effects := g.machine.Step(time.Now(), event)
-	if health, isHealth := event.(servers.Health); isHealth && len(effects) == 0 { // it has told the other services nothing
+	if isHealth && len(effects) == 0 { // it has told the other services nothing
 		g.services[health.Service].publish()
 		return
 	}

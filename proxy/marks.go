@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"cmp"
 	"maps"
 	"net/netip"
 	"slices"
@@ -11,29 +12,49 @@ import (
 
 // This file carries the stale marks to other groups and gateways, and keeps what a standby learns about restarts.
 
-// hearing records whose marks a gateway has got for a shard. The loop owns it.
+// hearing records what a gateway hears of the other nodes of a shard. The loop owns it.
 type hearing struct {
-	sinceStart, sinceTakeover map[string]bool // by the name of the node
+	nodes map[string]bool // those that it hears now, by name
+	// Another gateway has been serving from servedSince to servedUntil. servedUntil is zero while it still is.
+	servedSince, servedUntil time.Time
+}
+
+// noteServing records whether another gateway serves now.
+func (h *hearing) noteServing(isServing bool) {
+	wasServing := !h.servedSince.IsZero() && h.servedUntil.IsZero()
+	switch {
+	case isServing && !wasServing:
+		h.servedSince, h.servedUntil = time.Now(), time.Time{}
+	case !isServing && wasServing:
+		h.servedUntil = time.Now()
+	}
+}
+
+// noticeTime is ample for a serving gateway to notice a restart, and to tell the standbys, and for these to notice its own death.
+const noticeTime = 5 * time.Second
+
+// wasServedAfter reports whether another gateway has served for long enough after a time to know of any restart until then.
+func (h *hearing) wasServedAfter(t time.Time) bool {
+	until := cmp.Or(h.servedUntil, time.Now())
+	return !h.servedSince.IsZero() && until.Sub(t) > noticeTime && until.Sub(h.servedSince) > noticeTime
 }
 
 // Marks returns the stale marks of FTP and SSH, for Meet on the other gateways. The caller must not change them.
 func (shard *Shard) Marks() []byte { return shard.decisions.Load().marks() }
 
 // Meet unites this gateway's stale marks with those of all nodes that it hears now, which are listed by name. A witness has none.
-// isAfterTakeover means that this gateway has just become active, so that the former gateway may have made further marks.
-func (shard *Shard) Meet(marks map[string][]byte, isAfterTakeover bool) {
+// isServedElsewhere means that one of them is the active gateway.
+func (shard *Shard) Meet(marks map[string][]byte, isServedElsewhere bool) {
 	shard.c.loop.post(func() {
-		if isAfterTakeover {
-			clear(shard.heard.sinceTakeover)
-		}
+		shard.heard.noteServing(isServedElsewhere)
+		shard.heard.nodes = map[string]bool{}
 		for node, encoded := range marks {
 			decoded, err := servers.DecodeMarks(encoded)
 			if err != nil {
 				shard.c.log.Error("cannot read another gateway's stale marks", "node", node, "error", err)
 				continue
 			}
-			shard.heard.sinceStart[node] = true
-			shard.heard.sinceTakeover[node] = true
+			shard.heard.nodes[node] = true
 			for _, g := range shard.groups {
 				if len(decoded) > 0 {
 					g.step(decoded)
@@ -42,6 +63,7 @@ func (shard *Shard) Meet(marks map[string][]byte, isAfterTakeover bool) {
 		}
 		for _, g := range shard.groups {
 			g.updateSurroundings()
+			g.dropSettledBreaks()
 		}
 	})
 }
@@ -56,13 +78,13 @@ func (c *Controller) voters() []string {
 
 // findSurroundings returns what other groups and gateways mean for the group. It runs in the loop.
 func (g *group) findSurroundings() (found servers.Surroundings) {
-	heard := g.firstShard.heard
 	for _, node := range g.c.voters() {
-		if node != g.c.cfg.Node.Name && !heard.sinceTakeover[node] {
+		if node != g.c.cfg.Node.Name && !g.firstShard.heard.nodes[node] {
 			found.Unheard = append(found.Unheard, node)
-			found.HasStartedAlone = found.HasStartedAlone || !heard.sinceStart[node]
 		}
 	}
+	hasStayed := g.machine != nil && !g.surroundings.MayHaveBeenAway && !g.missesServer()
+	found.MayHaveBeenAway = len(found.Unheard) > 0 && !hasStayed
 	found.MarkedElsewhere = map[int]*servers.Note{}
 	for i, server := range g.Catalog()[0].Servers {
 		for _, other := range g.c.groups {
@@ -74,10 +96,22 @@ func (g *group) findSurroundings() (found servers.Surroundings) {
 	return found
 }
 
+// missesServer reports whether a server of FTP or SSH fails this gateway's checks.
+func (g *group) missesServer() bool {
+	for _, s := range g.catalog {
+		for i := range s.Servers {
+			if s.Config.MirrorsFiles() && g.services[s.Index].health.IsDown(i) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
 // updateSurroundings tells the group's state machine if its surroundings have changed. It runs in the loop.
 func (g *group) updateSurroundings() {
 	now, was := g.findSurroundings(), g.surroundings
-	isSame := slices.Equal(now.Unheard, was.Unheard) && now.HasStartedAlone == was.HasStartedAlone &&
+	isSame := slices.Equal(now.Unheard, was.Unheard) && now.MayHaveBeenAway == was.MayHaveBeenAway &&
 		maps.EqualFunc(now.MarkedElsewhere, was.MarkedElsewhere, isSameNote)
 	if !isSame {
 		g.surroundings = now
@@ -121,28 +155,40 @@ func (g *group) newMachine(decisions servers.Decisions, start servers.Start) (ef
 	return effects
 }
 
+// keptBreak is a break of a passive gateway's watch.
+type keptBreak struct {
+	servers.Disconnected           // the first break of this program's chain
+	lastAt               time.Time // when the latest break was noticed
+}
+
 // keepBreak remembers that the watch of a passive gateway has broken. The active gateway may have died before it could see the
 // same restart. It runs in the loop.
 func (g *group) keepBreak(event servers.Event) {
 	broken, isBreak := event.(servers.Disconnected)
-	isSame := func(other servers.Disconnected) bool {
-		return other.Service == broken.Service && other.Server == broken.Server
+	if !isBreak {
+		return
 	}
-	if isBreak && !slices.ContainsFunc(g.breaks, isSame) {
-		g.breaks = append(g.breaks, broken)
-		g.dropSettledBreaks()
+	g.dropSettledBreaks()
+	isSame := func(b keptBreak) bool { return b.Service == broken.Service && b.Server == broken.Server }
+	if i := slices.IndexFunc(g.breaks, isSame); i >= 0 {
+		g.breaks[i].lastAt = time.Now()
+	} else if !g.machine.MayLackData(broken.Service, broken.Server) {
+		g.breaks = append(g.breaks, keptBreak{broken, time.Now()})
 	}
 }
 
-// dropSettledBreaks forgets the breaks for which the active gateway has already stopped trusting the server.
+// dropSettledBreaks forgets the breaks about which the active gateway has decided.
 func (g *group) dropSettledBreaks() {
-	g.breaks = slices.DeleteFunc(g.breaks, func(b servers.Disconnected) bool { return g.machine.MayLackData(b.Service, b.Server) })
+	g.breaks = slices.DeleteFunc(g.breaks, func(b keptBreak) bool {
+		return g.machine.MayLackData(b.Service, b.Server) || g.firstShard.heard.wasServedAfter(b.lastAt)
+	})
 }
 
 // applyOwnWatch tells a state machine that has just got the lease what this gateway's watch has seen. It runs in the loop.
 func (g *group) applyOwnWatch() {
+	g.dropSettledBreaks()
 	for _, broken := range g.breaks {
-		g.step(broken)
+		g.step(broken.Disconnected)
 	}
 	g.breaks = nil
 	for _, s := range g.catalog.Stateful() {

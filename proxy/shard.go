@@ -56,7 +56,6 @@ type siblings struct {
 // addShard adds a shard after those with lower numbers.
 func (c *Controller) addShard(cfg *configs.Shard) {
 	shard := &Shard{c: c, cfg: cfg, siblings: &siblings{}, arrival: arrival{due: make(chan struct{}, 1)}}
-	shard.heard = hearing{sinceStart: map[string]bool{}, sinceTakeover: map[string]bool{}}
 	if cfg.Number > 0 {
 		shard.siblings = c.shards[cfg.Of.Name].siblings
 	}

@@ -193,7 +193,9 @@ func TestResyncWithBlockers(t *testing.T) {
 		"endless upload": {resyncedFTP, func(ctx context.Context, db database) {
 			_ = db.(ftp).transfer("STOR "+rand.Text(), func(data *rig.Conn) (err error) {
 				for err == nil && wait.Sleep(ctx, 100*time.Millisecond) {
-					err = errors.Join(data.SetDeadline(time.Now().Add(clientTimeout)), data.Send("slow"))
+					if err = data.SetDeadline(time.Now().Add(clientTimeout)); err == nil {
+						_, err = io.WriteString(data, "slow") // a value of the dump must be one word
+					}
 				}
 				return err
 			})

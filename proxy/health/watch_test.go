@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"sttcp/configs"
+	"sttcp/e2e/lab/labtest"
 	"sttcp/proxy/catalog"
 	"sttcp/proxy/servers"
 )
@@ -102,7 +103,7 @@ func TestChainOutlastsIdleTimeouts(t *testing.T) {
 			m, breaks := watchProgram(t, p)
 			p.awaitConnections(t, 2, breaks)
 			secondAt := time.Now()
-			p.awaitConnections(t, 4, breaks)
+			p.awaitConnections(t, 3, breaks)
 			if _, isOpen := m.LastHeard(0, secondAt); !isOpen {
 				t.Error("the chain is no proof for the time of its first connections")
 			}
@@ -112,7 +113,7 @@ func TestChainOutlastsIdleTimeouts(t *testing.T) {
 
 func TestQuickRestartBreaksChain(t *testing.T) {
 	t.Parallel()
-	for _, connections := range []int{1, 2, 4} {
+	for _, connections := range []int{1, 2, 3} {
 		p := newProgram(t, afterTimeout)
 		m, breaks := watchProgram(t, p)
 		p.awaitConnections(t, connections, breaks)
@@ -127,5 +128,36 @@ func TestQuickRestartBreaksChain(t *testing.T) {
 		if _, isOpen := m.LastHeard(0, restartedAt); isOpen {
 			t.Errorf("after %d connections, the chain to the new process is a proof for the former process", connections)
 		}
+	}
+}
+
+// A child process can keep the connections of a dead program open. So their end says nothing about when the program last ran.
+func TestBreakDatesBackToLastConnection(t *testing.T) {
+	t.Parallel()
+	p := newProgram(t, func(time.Time) time.Time { return time.Time{} })
+	m, breaks := watchProgram(t, p)
+	p.awaitConnections(t, 2, breaks)
+	diedAt := time.Now()
+	labtest.WaitFor(t, func() bool {
+		heardAt, _ := m.LastHeard(0, diedAt)
+		return heardAt.After(diedAt.Add(keepAliveEvery / 2))
+	})
+	p.restart()
+	if broken := <-breaks; broken.HeardAt.After(diedAt) {
+		t.Errorf("the program counts as having run for %s after its last connection", broken.HeardAt.Sub(diedAt))
+	}
+}
+
+// The gap between the connections must grow to half of their lifetime, or a short stall of the server would close both at once.
+func TestGapFollowsLifetime(t *testing.T) {
+	t.Parallel()
+	const lifetime = 6 * time.Second
+	p := newProgram(t, func(openedAt time.Time) time.Time { return openedAt.Add(lifetime) })
+	_, breaks := watchProgram(t, p)
+	p.awaitConnections(t, 3, breaks)
+	thirdAt := time.Now()
+	p.awaitConnections(t, 1, breaks)
+	if gap := time.Since(thirdAt); gap < lifetime/3 {
+		t.Errorf("the gap is %s", gap)
 	}
 }

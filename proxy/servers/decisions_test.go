@@ -21,7 +21,7 @@ func TestEncoding(t *testing.T) {
 	d.Servers[1].Diverged, d.Servers[1].Missed = &Note{`line "7"`, at}, &Note{"restart", at}
 	d.Servers[1].Programs[0] = ProgramDecisions{Down: CheckSilent, Waits: true, Identity: "aa", AwaySince: at}
 	named := catalog.Location{Addresses: []netip.Addr{netip.MustParseAddr("fd00::7")}, HostName: "db.example", Ports: []configs.PortRange{{First: 20, Last: 21}}}
-	m := Memory{Groups: []Decisions{d}, Stale: []StaleProgram{{named, Note{"lag", at}}}}
+	m := Memory{Groups: []Decisions{d}, Stale: []StaleProgram{{Location: named, Note: Note{"lag", at}}}}
 	b, err := m.Encode()
 	if err != nil {
 		t.Fatal(err)

@@ -80,7 +80,7 @@ func (s *site) surroundings(g int) Surroundings {
 	if s.gateways[g].hasMetSinceTakeover {
 		return Surroundings{}
 	}
-	return Surroundings{Unheard: []string{fmt.Sprint("g", 2-g)}, HasStartedAlone: !s.gateways[g].hasMet}
+	return Surroundings{Unheard: []string{fmt.Sprint("g", 2-g)}, MayHaveBeenAway: !s.gateways[g].hasMet}
 }
 
 func (s *site) startOrStop(g int) {
@@ -265,5 +265,19 @@ func TestRandomGateways(t *testing.T) {
 	t.Logf("reached: %v", seen)
 	if seen["copy"] == 0 || seen["protected"] == 0 {
 		t.Error("the schedules have not reached a copy and a protected service")
+	}
+}
+
+// A server that leaves the configuration and returns still has a mark that other gateways can learn.
+func TestMarkOutlastsRemoval(t *testing.T) {
+	s := newSite(0, map[string]int{})
+	s.startOrStop(0)
+	s.step(0, MissedUpload{Server: 1})
+	m := Memory{Groups: []Decisions{s.gateways[0].disk}}
+	for _, services := range []catalog.Group{groupOf(serverNames[:1], *s.services[0].Config), s.services} {
+		m = Memory{Groups: []Decisions{m.Recall(services, s.now)}}.With(m.Outside(services))
+	}
+	if other := newDecisions(s.services); !other.Unite(m.Marks(), s.now) || other.whyStale(0, 1) == nil {
+		t.Errorf("the marks are %s", m.Marks().Encode())
 	}
 }

@@ -168,9 +168,13 @@ func (e MissedUpload) apply(g *Group) {
 // markStatefulToo takes a server that has missed an upload out of the stateful services, if the other server can replace it.
 func (g *Group) markStatefulToo() {
 	for i := range g.servers {
-		if why := g.decided.markOf(i); why != nil && g.stateful && !g.stale(i) && !g.areOthersMarked(i) && g.replaceable(i) {
-			g.setMissed(i, why.Reason)
-		}
+		g.markStateful(i, g.decided.markOf(i))
+	}
+}
+
+func (g *Group) markStateful(i int, why *Note) {
+	if why != nil && g.stateful && !g.stale(i) && !g.areOthersMarked(i) && g.replaceable(i) {
+		g.setMissed(i, why.Reason)
 	}
 }
 
@@ -236,11 +240,19 @@ func (g *Group) isStaleFor(v, i int) bool {
 // isOut reports whether a mark of its machine keeps server i out of the stateless service v.
 func (g *Group) isOut(v, i int) bool { return g.machineMark(i) != nil && !g.isLastResort(v, i) }
 
+// apply passes a missed upload of another group on to the stateful services only once. Otherwise two groups would mark each other
+// again after each copy.
 func (e Surroundings) apply(g *Group) {
-	if !slices.Equal(e.Unheard, g.start.Surroundings.Unheard) {
+	former := g.start.Surroundings
+	if !slices.Equal(e.Unheard, former.Unheard) {
 		g.isVouchedFor = false
 	}
 	g.start.Surroundings = e
+	for i := range g.servers {
+		if why := e.MarkedElsewhere[i]; why != nil && why.Reason == missedUpload && former.MarkedElsewhere[i] == nil {
+			g.markStateful(i, why)
+		}
+	}
 }
 
 // mayLackMarks reports whether a gateway that this one has not heard may know of a missed write of service v.

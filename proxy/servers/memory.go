@@ -27,6 +27,7 @@ type Memory struct {
 type StaleProgram struct {
 	Location catalog.Location `json:"at"`
 	Note
+	History *History `json:"history,omitempty"`
 }
 
 // maxRemembered limits how many removed programs are remembered, both in Memory.Stale and in Memory.Former. A configuration
@@ -66,7 +67,7 @@ func (m Memory) stalePrograms() (all []StaleProgram) {
 		for v, s := range d.Services {
 			for i, at := range s.Programs {
 				if why := d.whyMayLackData(v, i); why != nil {
-					all = append(all, StaleProgram{at, *why})
+					all = append(all, StaleProgram{at, *why, d.Servers[i].Programs[v].History})
 				}
 			}
 		}
@@ -139,7 +140,7 @@ func (m Memory) Recall(services catalog.Group, now time.Time) Decisions {
 			if k := former.indexOf(at); k >= 0 {
 				d.inheritServer(v, i, former, k, now)
 			} else {
-				d.makeStale(v, i, m.whyNewIsStale(at, exists && d.Services[v].mirrorsData(), now))
+				d.addServer(v, i, m.Stale, exists && d.Services[v].mirrorsData(), now)
 			}
 			d.inheritAdminState(v, i, former)
 		}
@@ -254,16 +255,16 @@ func (s formerService) indexOf(at catalog.Location) int {
 	return slices.IndexFunc(s.Programs, at.HasNameOf)
 }
 
-// whyNewIsStale returns why a program that is new to its service starts as stale, or nil. It is stale if it was stale when it
-// left the configuration, or if the service has already mirrored writes to other servers.
-func (m Memory) whyNewIsStale(at catalog.Location, hasMirrored bool, now time.Time) *Note {
-	if i := slices.IndexFunc(m.Stale, func(p StaleProgram) bool { return p.Location.Overlaps(at) }); i >= 0 {
-		return &m.Stale[i].Note
+// addServer decides about a program that is new to its service. It is stale if it was stale when it left the configuration, or
+// if the service has already mirrored writes to other servers.
+func (d *Decisions) addServer(v, i int, remembered []StaleProgram, hasMirrored bool, now time.Time) {
+	isSame := func(p StaleProgram) bool { return p.Location.Overlaps(d.Services[v].Programs[i]) }
+	if k := slices.IndexFunc(remembered, isSame); k >= 0 {
+		d.Servers[i].Programs[v].History = remembered[k].History
+		d.makeStale(v, i, &remembered[k].Note)
+	} else if hasMirrored {
+		d.makeStale(v, i, &Note{"new in the configuration", now})
 	}
-	if hasMirrored {
-		return &Note{"new in the configuration", now}
-	}
-	return nil
 }
 
 // continueVersions copies the group-wide fields (ballot, version, connection table and primary) from the group of the service

@@ -155,7 +155,7 @@ func (g *Group) unverified(v int) (p Redundancy, ok bool) {
 	case unwatched != None:
 		p.Reason = "with health.watch: false, a quick restart of a server would go unnoticed"
 		p.Help = "let health.expect capture a text that changes at each start"
-	case g.mayLackMarks(v) && g.start.Surroundings.HasStartedAlone:
+	case g.mayLackMarks(v) && g.start.Surroundings.MayHaveBeenAway:
 		p.Reason, p.Help = g.describeUnheard(v)
 	}
 	p.Unverified = p.Reason != ""

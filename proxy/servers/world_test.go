@@ -1003,7 +1003,7 @@ func (w *world) copyData(s int) bool {
 		return false
 	}
 	for _, c := range w.clients {
-		isOnItsWay := c.waiting && c.legs[s].on && c.legs[s].got && !c.legs[p].got
+		isOnItsWay := c.waiting && c.legs[s].got && !c.legs[s].dropped && !c.legs[p].got // see deliver
 		if c.open && (c.legs[p].pending(1) != 0 || isOnItsWay) {
 			return false
 		}

@@ -75,7 +75,7 @@ func (t Task) Joins() bool { return t.Kind != NoTask && t.Kind != Settle }
 // Of builds the snapshot of one service from its group's state machine. task is the task of a running operation. It is
 // overridden while a stale server is being brought back.
 func Of(s *catalog.Service, g *servers.Group, task Task, now time.Time) *Service {
-	if g.ReturnsTo(s.Index) {
+	if g.ReturnsTo(s.Index) && g.Returning() != servers.None {
 		task = Task{Kind: SwitchOn, Server: s.Servers[g.Returning()].ID}
 	}
 	states := make([]Server, len(s.Servers))

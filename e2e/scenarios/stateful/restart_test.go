@@ -147,3 +147,24 @@ func TestGatewaysStartInTurn(t *testing.T) {
 	w.Roles()
 	waitSources(w, "", "s1")
 }
+
+// TestStandbyWasCutOff lets the active gateway see a missed write, and lose power, while the standby has no network.
+func TestStandbyWasCutOff(t *testing.T) {
+	t.Parallel()
+	w := world.New(t, lab.Options{}, "g2")
+	w.Serve(rig.StartWritableVsftpd)
+	knowing, unknowing := w.StartPair(ftpService)
+	reconnect, err := unknowing.Host.Isolate()
+	w.Must(err, unknowing.WaitHealth(w.Ctx, "s1", false))
+	w.Must(os.Mkdir(w.Lab.Host("s2").File("ftp/up/new"), 0o755))
+	logInToFTP(w)("MKD /up/new", 257)
+	_, err = knowing.Host.PowerOff()
+	w.Must(err, reconnect())
+
+	w.Gateway = unknowing
+	w.WaitFinding(status.Unverified, "has not been heard")
+	w.Operate("server", "drain", "s1")
+	logInToFTP(w)("MKD /up/later", 257)
+	w.WaitStates("s1 stale, s2 up")
+	waitSources(w, "", "")
+}

@@ -88,7 +88,7 @@ func (g *group) step(event servers.Event) {
 		return
 	}
 	health, isHealth := event.(servers.Health)
-	if isHealth {
+	if isHealth && len(g.surroundings.Unheard) > 0 { // only then does a server's health matter for the surroundings
 		g.updateSurroundings()
 	}
 	effects := g.machine.Step(time.Now(), event)

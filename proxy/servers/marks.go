@@ -172,8 +172,12 @@ func (g *Group) markStatefulToo() {
 	}
 }
 
+// markStateful takes server i out of the stateful services because of a mark, which may be nil.
 func (g *Group) markStateful(i int, why *Note) {
-	if why != nil && g.stateful && !g.stale(i) && !g.areOthersMarked(i) && g.replaceable(i) {
+	if why == nil || !g.stateful || g.stale(i) {
+		return
+	}
+	if hasSuccessor := !g.areOthersMarked(i) && g.replaceable(i); hasSuccessor {
 		g.setMissed(i, why.Reason)
 	}
 }
@@ -229,7 +233,10 @@ func (g *Group) areOthersMarked(i int) bool {
 func (g *Group) isLastResort(v, i int) bool {
 	p := g.programDecisions(v, i)
 	isNew := p.Stale != nil && !p.History.lacksCopy()
-	return !g.catalog[v].Config.Stateful && i == g.primary() && !isNew && g.machineMark(i) != nil && g.areOthersMarked(i)
+	if g.catalog[v].Config.Stateful || i != g.primary() || isNew {
+		return false
+	}
+	return g.machineMark(i) != nil && g.areOthersMarked(i)
 }
 
 // isStaleFor reports whether server i is out of service v until it has a copy of this service's data.

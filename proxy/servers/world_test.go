@@ -984,7 +984,9 @@ func (w *world) operation(c Operation) bool {
 		w.forced = true
 		w.confirmed &= w.hosts[c.Target].data | w.coming(c.Target) // writes that only the other server has are lost
 	}
-	vouches := c.Action == PromoteServer || c.Action == ReadyServer && (c.Confirmed || c.Copied && c.Source == "")
+	hasOwnCopy := c.Copied && c.Source == ""
+	confirmsData := c.Action == ReadyServer && (c.Confirmed || hasOwnCopy)
+	vouches := c.Action == PromoteServer || confirmsData
 	if vouches && err == nil {
 		w.promised &= w.hosts[c.Target].data | w.coming(c.Target)
 	}

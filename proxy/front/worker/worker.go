@@ -106,6 +106,7 @@ func Run(newHandler NewHandler) error {
 	if err != nil {
 		return err
 	}
+	panics.LogTo(w.log)
 	go w.boundMemory()
 	go w.processors.addThreadsInFloods()
 	return w.serveControl(socket)
@@ -127,7 +128,6 @@ func newWorker(setup control.Setup, listeners []*net.TCPListener, plane dataPlan
 		processors: newProcessors(),
 	}
 	w.log = slog.New(&logHandler{outbox: w.outbox, level: setup.LogLevel})
-	panics.LogTo(w.log)
 	for _, each := range setup.Services {
 		s := newService(each, plane, w.outbox, w.log)
 		var err error

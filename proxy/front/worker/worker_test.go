@@ -24,6 +24,7 @@ import (
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/control"
 	"sttcp/proxy/front/ticket"
+	"sttcp/proxy/panics"
 )
 
 // patience only ends tests that hang.
@@ -390,6 +391,8 @@ func TestIdleTimeout(t *testing.T) {
 
 func TestPanicEndsOneConnection(t *testing.T) {
 	b := newBed(t, func(*control.Setup) {})
+	panics.LogTo(b.log) // the log belongs to the process, so no other test of this package may set it
+	defer panics.LogTo(nil)
 	other, socket := b.connect(1, "list"), b.connect(1, "list")
 	fmt.Fprintln(socket, "panic")
 	if line := b.next().GetRecord().String(); !strings.Contains(line, "obedient") || strings.Contains(line, "secret") {

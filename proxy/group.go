@@ -136,12 +136,16 @@ func (g *group) apply(effect servers.Effect) error {
 		g.services[e.Service].freeze(e.On)
 	case servers.Gate:
 		g.services[e.Service].setGate(e.Open)
+		if e.Open { // a hidden restart would explain the difference
+			g.services[e.Service].challengeAll()
+		}
 	case servers.Legs:
 		return g.services[e.Service].setLegs(e.Number)
 	case servers.ConfirmClose:
 		return g.services[e.Service].confirmClose(e.Conn, e.Server)
 	case servers.Doubt:
 		g.services[e.Service].doubt(e.Server)
+		g.services[e.Service].health.Challenge(e.Server)
 	case servers.Probe:
 		g.startProbe(e)
 	case servers.Write:

@@ -30,6 +30,13 @@ func (s *service) doubt(server int) {
 	}
 }
 
+// challengeAll asks the programs of all servers for a sign of life.
+func (s *service) challengeAll() {
+	for i := range s.Servers {
+		s.health.Challenge(i)
+	}
+}
+
 // startProbe carries out the effect servers.Probe. It runs in the loop; another goroutine waits for the answers.
 func (g *group) startProbe(probe servers.Probe) {
 	requester := g.machine

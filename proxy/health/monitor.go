@@ -43,8 +43,10 @@ type Monitor struct {
 	gateway Gateway
 	checker *Checker // its checks take the legs' path
 	reacher *Checker // its checks come from the host's own address; it runs only on the active gateway of a cluster
-	states  []serverState
-	hung    chan int // servers that have just been found to hang, for Run
+
+	challenges []chan struct{} // wakes the watch of each server, see Challenge
+	states     []serverState
+	hung       chan int // servers that have just been found to hang, for Run
 }
 
 // NewMonitor returns the monitor of a service. All servers count as up until Inherit or Run say otherwise.
@@ -66,6 +68,7 @@ func NewMonitor(s *catalog.Service, gateway Gateway) *Monitor {
 	for i := range m.states {
 		m.states[i].diagnosis = servers.Health{Service: s.Index, Server: i, Up: true}
 		m.states[i].reach.state = up
+		m.challenges = append(m.challenges, make(chan struct{}, 1))
 		if s.Config.Watches() {
 			m.states[i].chain = m.inheritChain(i)
 		}

@@ -5,6 +5,7 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -22,6 +23,7 @@ type program struct {
 	accepted chan struct{}
 	mu       sync.Mutex
 	conns    []net.Conn
+	ofChild  []net.Conn // see restartBehindChild
 }
 
 func newProgram(t *testing.T, closeAt func(openedAt time.Time) time.Time) *program {
@@ -38,10 +40,31 @@ func newProgram(t *testing.T, closeAt func(openedAt time.Time) time.Time) *progr
 			p.mu.Unlock()
 			p.accepted <- struct{}{}
 			c.SetDeadline(closeAt(time.Now()))
-			go func() { io.Copy(io.Discard, c); c.Close() }()
+			go p.serve(c)
 		}
 	}()
 	return p
+}
+
+func (p *program) serve(c net.Conn) {
+	io.Copy(io.Discard, c)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !slices.Contains(p.ofChild, c) {
+		c.Close()
+	}
+}
+
+// restartBehindChild restarts the program, while a child process keeps its connections open until exit is called.
+func (p *program) restartBehindChild() (exit func()) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.ofChild = slices.Clone(p.conns)
+	return func() {
+		for _, c := range p.ofChild {
+			c.Close()
+		}
+	}
 }
 
 func afterTimeout(openedAt time.Time) time.Time { return openedAt.Add(3 * time.Second) }
@@ -113,7 +136,7 @@ func TestChainOutlastsIdleTimeouts(t *testing.T) {
 
 func TestQuickRestartBreaksChain(t *testing.T) {
 	t.Parallel()
-	for _, connections := range []int{1, 2, 3} {
+	for _, connections := range []int{2, 3, 4} {
 		p := newProgram(t, afterTimeout)
 		m, breaks := watchProgram(t, p)
 		p.awaitConnections(t, connections, breaks)
@@ -136,7 +159,7 @@ func TestBreakDatesBackToLastConnection(t *testing.T) {
 	t.Parallel()
 	p := newProgram(t, func(time.Time) time.Time { return time.Time{} })
 	m, breaks := watchProgram(t, p)
-	p.awaitConnections(t, 2, breaks)
+	p.awaitConnections(t, 3, breaks)
 	diedAt := time.Now()
 	labtest.WaitFor(t, func() bool {
 		heardAt, _ := m.LastHeard(0, diedAt)
@@ -154,10 +177,41 @@ func TestGapFollowsLifetime(t *testing.T) {
 	const lifetime = 6 * time.Second
 	p := newProgram(t, func(openedAt time.Time) time.Time { return openedAt.Add(lifetime) })
 	_, breaks := watchProgram(t, p)
-	p.awaitConnections(t, 3, breaks)
-	thirdAt := time.Now()
+	p.awaitConnections(t, 6, breaks) // the fourth and the fifth connection follow the first two timeouts
+	sixthAt := time.Now()
 	p.awaitConnections(t, 1, breaks)
-	if gap := time.Since(thirdAt); gap < lifetime/3 {
+	if gap := time.Since(sixthAt); gap < lifetime/3 {
 		t.Errorf("the gap is %s", gap)
 	}
+}
+
+// TestChainDoesNotContinueAtNextProcess lets a renewal fall due while only a child process has the connections.
+func TestChainDoesNotContinueAtNextProcess(t *testing.T) {
+	t.Parallel()
+	p := newProgram(t, afterTimeout)
+	m, breaks := watchProgram(t, p)
+	p.awaitConnections(t, 2, breaks)
+	exit := p.restartBehindChild()
+	restartedAt := time.Now()
+	labtest.WaitFor(t, func() bool {
+		heardAt, _ := m.LastHeard(0, restartedAt)
+		return heardAt.After(restartedAt.Add(quietGap + 2*overlap))
+	})
+	exit()
+	select {
+	case <-breaks:
+	case <-time.After(30 * time.Second):
+		t.Fatal("the restart goes unnoticed")
+	}
+}
+
+func TestChallengeExposesChildProcess(t *testing.T) {
+	t.Parallel()
+	p := newProgram(t, func(time.Time) time.Time { return time.Time{} })
+	m, breaks := watchProgram(t, p)
+	labtest.WaitFor(t, func() bool { return m.IsWatched(0) && watcher{m, 0}.chain().wasRenewed() })
+	p.awaitConnections(t, 3, breaks)
+	p.restartBehindChild()
+	m.Challenge(0)
+	labtest.WaitFor(t, func() bool { return !m.IsWatched(0) })
 }

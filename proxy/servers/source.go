@@ -150,8 +150,8 @@ func (g *Group) unverified(v int) (p Redundancy, ok bool) {
 		p.Reason = fmt.Sprintf("%s may have lost data before %s (%s)", strings.Join(names, " and "), loss.Since.Format(time.DateTime), loss.Reason)
 		p.Help = "look at the data, and confirm that they are complete: " + strings.Join(commands, "; ")
 	case unwatched != None && s.Config.Health.Watch:
-		p.Reason = s.Servers[unwatched].Name + " keeps no idle connection of the gateway, so a quick restart would go unnoticed"
-		p.Help = "let the server accept one, or let health.expect capture a text that changes at each start"
+		p.Reason = s.Servers[unwatched].Name + " refuses or ignores the idle connections of the gateway, so a quick restart would go unnoticed"
+		p.Help = "check that the program runs and accepts two of them, or let health.expect capture a text that changes at each start"
 	case unwatched != None:
 		p.Reason = "with health.watch: false, a quick restart of a server would go unnoticed"
 		p.Help = "let health.expect capture a text that changes at each start"

@@ -85,12 +85,10 @@ const (
 	EventView     EventKind = 1 // a struct view and payload follow
 	EventCheck    EventKind = 2 // the daemon must check the port of a leg's server
 	EventLost     EventKind = 3
-	EventPacket   EventKind = 4  // an FTP packet follows
-	EventEnd      EventKind = 5  // the connection's entry follows
-	EventTap      EventKind = 6  // a struct tap and payload follow
-	EventFailover EventKind = 7  // the IDs of the former and the new reference's servers follow, each as __u16
-	EventWrite    EventKind = 8  // the live legs have carried out an FTP command that changes files; the entry follows
-	EventWaiter   EventKind = 9  // a struct waiter and its packet follow
+	EventEnd      EventKind = 5
+	EventTap      EventKind = 6 // a struct tap and payload follow
+	EventFailover EventKind = 7 // the IDs of the former and the new reference's servers follow, each as __u16
+	EventWaiter   EventKind = 9
 	EventSettled  EventKind = 10 // the tuple of a client that does not wait follows
 	EventEarly    EventKind = 11 // a struct segment and payload follow, which wait for their connection's turn
 )
@@ -533,7 +531,6 @@ type RawEntry struct {
 	ReportedAt        [2]uint32
 	Tenure            uint32
 	Replicated        uint32
-	ReplyLen          [2]uint16
 	Upgrades          uint8
 	Termination       Termination
 	ServicePort       uint16
@@ -543,9 +540,9 @@ type RawEntry struct {
 	LastSeq           uint32
 	LastTs            uint32
 	HasDuplicateWrite uint8
-	FtpWrite          uint8
 	HasRested         uint8
 	Shard             uint8
+	_                 [5]byte
 	ToClient          uint64
 	FromClient        uint64
 	WaitsSince        uint32
@@ -565,7 +562,7 @@ type RawEvent struct {
 	Kind       EventKind
 	Leg        uint8
 	Why        uint8
-	Ftp        FtpRole
+	Padding    uint8
 }
 
 // RawSegment is struct segment.

@@ -385,6 +385,7 @@ type Service struct {
 	LeavingShards uint64                 `protobuf:"varint,9,opt,name=leaving_shards,json=leavingShards,proto3" json:"leaving_shards,omitempty"` // bit n: a planned handover of shard n is near, so the worker dismisses its clients
 	AllBackups    bool                   `protobuf:"varint,10,opt,name=all_backups,json=allBackups,proto3" json:"all_backups,omitempty"`         // the key allbackups
 	Buckets       []byte                 `protobuf:"bytes,11,opt,name=buckets,proto3" json:"buckets,omitempty"`                                  // if the service spreads: the result of balance.Deal
+	IsFrozen      bool                   `protobuf:"varint,12,opt,name=is_frozen,json=isFrozen,proto3" json:"is_frozen,omitempty"`               // no write of FTP may begin
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -489,6 +490,13 @@ func (x *Service) GetBuckets() []byte {
 	return nil
 }
 
+func (x *Service) GetIsFrozen() bool {
+	if x != nil {
+		return x.IsFrozen
+	}
+	return false
+}
+
 type Server struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            uint32                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -499,6 +507,7 @@ type Server struct {
 	MaxLegs       uint32                 `protobuf:"varint,7,opt,name=max_legs,json=maxLegs,proto3" json:"max_legs,omitempty"`   // 0: no limit
 	State         string                 `protobuf:"bytes,8,opt,name=state,proto3" json:"state,omitempty"`                       // the name of a conn.ServerState
 	HostName      string                 `protobuf:"bytes,9,opt,name=host_name,json=hostName,proto3" json:"host_name,omitempty"` // empty if the configuration gives an IP address
+	IsStale       bool                   `protobuf:"varint,10,opt,name=is_stale,json=isStale,proto3" json:"is_stale,omitempty"`  // it is stale, and the standbys know that
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -587,6 +596,13 @@ func (x *Server) GetHostName() string {
 		return x.HostName
 	}
 	return ""
+}
+
+func (x *Server) GetIsStale() bool {
+	if x != nil {
+		return x.IsStale
+	}
+	return false
 }
 
 type Event struct {
@@ -885,7 +901,7 @@ func (x *Record) GetAttributes() []string {
 type MissedUpload struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	Server        uint32                 `protobuf:"varint,2,opt,name=server,proto3" json:"server,omitempty"`
+	Server        uint32                 `protobuf:"varint,2,opt,name=server,proto3" json:"server,omitempty"` // ticket.AnyServer: no server lacks anything, but clients have begun to change files
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1310,6 +1326,7 @@ type Connection struct {
 	FromClient    uint64                 `protobuf:"varint,11,opt,name=from_client,json=fromClient,proto3" json:"from_client,omitempty"`
 	ToClient      uint64                 `protobuf:"varint,12,opt,name=to_client,json=toClient,proto3" json:"to_client,omitempty"`
 	Failovers     uint32                 `protobuf:"varint,13,opt,name=failovers,proto3" json:"failovers,omitempty"`
+	IsWriting     bool                   `protobuf:"varint,14,opt,name=is_writing,json=isWriting,proto3" json:"is_writing,omitempty"` // a write of FTP is in flight
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1435,6 +1452,13 @@ func (x *Connection) GetFailovers() uint32 {
 	return 0
 }
 
+func (x *Connection) GetIsWriting() bool {
+	if x != nil {
+		return x.IsWriting
+	}
+	return false
+}
+
 type Leg struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Server        uint32                 `protobuf:"varint,1,opt,name=server,proto3" json:"server,omitempty"`
@@ -1509,7 +1533,7 @@ const file_control_proto_rawDesc = "" +
 	"\bservices\x18\x02 \x03(\v2#.sttcp.front.Settings.ServicesEntryR\bservices\x1aQ\n" +
 	"\rServicesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12*\n" +
-	"\x05value\x18\x02 \x01(\v2\x14.sttcp.front.ServiceR\x05value:\x028\x01\"\xbc\x02\n" +
+	"\x05value\x18\x02 \x01(\v2\x14.sttcp.front.ServiceR\x05value:\x028\x01\"\xd9\x02\n" +
 	"\aService\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x1b\n" +
 	"\tdirect_id\x18\x02 \x01(\rR\bdirectId\x12-\n" +
@@ -1522,7 +1546,8 @@ const file_control_proto_rawDesc = "" +
 	"\vall_backups\x18\n" +
 	" \x01(\bR\n" +
 	"allBackups\x12\x18\n" +
-	"\abuckets\x18\v \x01(\fR\abucketsJ\x04\b\x06\x10\a\"\xcf\x01\n" +
+	"\abuckets\x18\v \x01(\fR\abuckets\x12\x1b\n" +
+	"\tis_frozen\x18\f \x01(\bR\bisFrozenJ\x04\b\x06\x10\a\"\xea\x01\n" +
 	"\x06Server\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -1531,7 +1556,9 @@ const file_control_proto_rawDesc = "" +
 	"\tis_backup\x18\x06 \x01(\bR\bisBackup\x12\x19\n" +
 	"\bmax_legs\x18\a \x01(\rR\amaxLegs\x12\x14\n" +
 	"\x05state\x18\b \x01(\tR\x05state\x12\x1b\n" +
-	"\thost_name\x18\t \x01(\tR\bhostNameJ\x04\b\x04\x10\x05\"\xee\x02\n" +
+	"\thost_name\x18\t \x01(\tR\bhostName\x12\x19\n" +
+	"\bis_stale\x18\n" +
+	" \x01(\bR\aisStaleJ\x04\b\x04\x10\x05\"\xee\x02\n" +
 	"\x05Event\x126\n" +
 	"\theartbeat\x18\x01 \x01(\v2\x16.sttcp.front.HeartbeatH\x00R\theartbeat\x12-\n" +
 	"\x06record\x18\x02 \x01(\v2\x13.sttcp.front.RecordH\x00R\x06record\x12*\n" +
@@ -1591,7 +1618,7 @@ const file_control_proto_rawDesc = "" +
 	"\vfrom_client\x18\x03 \x01(\x04R\n" +
 	"fromClient\x12\x1b\n" +
 	"\tto_client\x18\x04 \x01(\x04R\btoClient\x12\x16\n" +
-	"\x06drifts\x18\x05 \x01(\x04R\x06drifts\"\x87\x03\n" +
+	"\x06drifts\x18\x05 \x01(\x04R\x06drifts\"\xa6\x03\n" +
 	"\n" +
 	"Connection\x12\x16\n" +
 	"\x06serial\x18\x01 \x01(\rR\x06serial\x12\x18\n" +
@@ -1609,7 +1636,9 @@ const file_control_proto_rawDesc = "" +
 	"\vfrom_client\x18\v \x01(\x04R\n" +
 	"fromClient\x12\x1b\n" +
 	"\tto_client\x18\f \x01(\x04R\btoClient\x12\x1c\n" +
-	"\tfailovers\x18\r \x01(\rR\tfailovers\"-\n" +
+	"\tfailovers\x18\r \x01(\rR\tfailovers\x12\x1d\n" +
+	"\n" +
+	"is_writing\x18\x0e \x01(\bR\tisWriting\"-\n" +
 	"\x03Leg\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\rR\x06server\x12\x0e\n" +
 	"\x02up\x18\x02 \x01(\bR\x02up*N\n" +

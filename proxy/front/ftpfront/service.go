@@ -1,0 +1,38 @@
+package ftpfront
+
+import (
+	"context"
+	"net"
+	"net/netip"
+
+	"sttcp/proxy/front"
+)
+
+// Service is what a Handler knows about its service. A stale server has the state conn.ServerOut.
+type Service interface {
+	front.Service
+	Sockets
+	Bookkeeper
+}
+
+// Sockets opens the connections of a session, apart from the client's control connection.
+type Sockets interface {
+	// DialPort connects to a server on behalf of a client, however many connections that client has already. port is the
+	// server's passive port for a data connection, or 0 for a control connection.
+	DialPort(ctx context.Context, caller front.Caller, server, port uint16) (*net.TCPConn, error)
+	// ListenForData listens for a client's data connection, at a port of the address to which the client has connected. It
+	// fails if that port is in use.
+	ListenForData(caller front.Caller, port uint16) (*net.TCPListener, error)
+	// DialClient opens a data connection in active mode.
+	DialClient(ctx context.Context, caller front.Caller, to netip.AddrPort) (*net.TCPConn, error)
+}
+
+// Bookkeeper records which servers have the clients' writes.
+type Bookkeeper interface {
+	// BeginWrite waits until a write may begin, which it may not during a freeze. The write is in flight until end is called.
+	// The only error is the end of ctx.
+	BeginWrite(ctx context.Context) (end func(), err error)
+	// KeepOnly reports a write that only some servers have executed. It returns nil when all other servers are stale, and that
+	// is stored. It fails if the given servers are stale themselves, or if ctx ends, which does not withdraw the report.
+	KeepOnly(ctx context.Context, servers []uint16) error
+}

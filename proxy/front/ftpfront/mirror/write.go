@@ -1,0 +1,261 @@
+package mirror
+
+import (
+	"fmt"
+	"path"
+	"strings"
+	"time"
+
+	"sttcp/proxy/front/ftpfront/wire"
+)
+
+// The replies that the gateway gives by itself.
+const (
+	Aborted     wire.Reply = "426 The transfer was aborted."
+	Unavailable wire.Reply = "450 A server is not ready for this command; try again later."
+	Unconfirmed wire.Reply = "451 The server was lost; the command may or may not have been executed."
+)
+
+const (
+	// longestTurn is how long a write can delay the writes of other files.
+	longestTurn = time.Second
+	// Fresh is how long a server that has replied counts as ready. Afterwards its idle timeout may have ended the session.
+	Fresh = time.Second
+	// The pauses between the attempts to prepare the servers.
+	shortestPause, longestPause = 10 * time.Millisecond, 500 * time.Millisecond
+)
+
+// Write describes a command that may change files.
+type Write struct {
+	Command    wire.Command
+	Prefix     wire.Command // REST or RNFR, or the zero value
+	User       string
+	Directory  string // the absolute working directory, or "" for the directory of the login
+	IsMirrored bool   // false: the service has one leg, so there is nothing to order or compare
+	LagLimit   time.Duration
+}
+
+// execution is a Write on its way through the servers.
+type execution struct {
+	Write
+	do      func(Step) Outcome
+	servers []uint16 // those that have agreed so far, the primary first
+	// needsDigest means that files of equal length may still differ, for example because another upload may have interfered.
+	needsDigest bool
+	// overwrites means that an upload begins inside its file, so the length does not show how far it has come.
+	overwrites bool
+}
+
+// Run executes the write by calling do for each step. It returns the client's final reply, which is wire.Lost if no server is left.
+func (w Write) Run(do func(Step) Outcome) wire.Reply {
+	e := &execution{Write: w, do: do}
+	if !e.lockFiles() || do(Step{Action: Begin}).HasFailed {
+		return Aborted
+	}
+	if reply := e.awaitTurn(); !reply.IsPositive() {
+		return reply
+	}
+	if reply := e.sendPreliminaries(); !reply.IsPositive() {
+		return reply
+	}
+	if w.Command.Kind() == wire.Upload {
+		return e.upload()
+	}
+	return e.conclude(e.atServers(Ask, w.Command.String()))
+}
+
+func (e *execution) atServers(action Action, text string) Responses {
+	return e.do(Step{Action: action, Servers: e.servers, Text: text}).Responses
+}
+
+func (e *execution) lock(name string, timeout time.Duration) Outcome {
+	if !e.IsMirrored {
+		return Outcome{}
+	}
+	return e.do(Step{Action: Lock, Text: name, Timeout: timeout})
+}
+
+// lockFiles waits for the uploads that concern the same file, because each server could mix two uploads in its own way. It
+// returns false if the client has given up.
+func (e *execution) lockFiles() bool {
+	file := e.Command.Argument
+	switch {
+	case e.Command.Kind() == wire.Upload:
+		if !e.lockPath(file) {
+			return false
+		}
+		e.needsDigest = !e.lockBaseName(file)
+	case e.Prefix.Verb != "": // under its new name, the file would be open to a second upload
+		if !e.lockPath(e.Prefix.Argument) {
+			return false
+		}
+		e.lockBaseName(e.Prefix.Argument)
+	case e.Command.Verb == "DELE": // some servers create the file only at the end of its upload
+		e.lockBaseName(file)
+	}
+	return true
+}
+
+// lockPath waits without a limit for a write that certainly concerns the same file.
+func (e *execution) lockPath(file string) bool {
+	if !path.IsAbs(file) {
+		file = path.Join("/", e.Directory, file)
+	}
+	return !e.lock(fmt.Sprintf("path %q %s", e.User, path.Clean(file)), 0).HasFailed
+}
+
+// lockBaseName waits briefly for a write that may concern the same file. One file can have several paths: each user may have
+// another root, a directory may be a link, and a server may ignore case.
+func (e *execution) lockBaseName(file string) bool {
+	name := path.Base(strings.ReplaceAll(file, `\`, "/"))
+	return !e.lock("name "+strings.ToLower(strings.TrimSpace(name)), longestTurn).HasFailed
+}
+
+// awaitTurn prepares the servers, and takes the lock Order. A server gets several attempts, because a quick restart or a passing
+// lack of ports must not make it stale.
+func (e *execution) awaitTurn() wire.Reply {
+	mayPass := func(r wire.Reply) bool { return r == wire.Lost || r.Class() == wire.TransientFailure }
+	prepared := e.do(Step{Action: Prepare})
+	for waited := prepared.Took; prepared.Responses.any(mayPass) && waited < e.LagLimit; {
+		pause := min(shortestPause+waited, longestPause)
+		if e.do(Step{Action: Pause, Timeout: pause}).HasFailed {
+			return Aborted
+		}
+		prepared = e.do(Step{Action: Prepare})
+		waited += pause + prepared.Took
+	}
+	reply := e.retainReady(prepared.Responses)
+	if !reply.IsPositive() {
+		return reply
+	}
+	switch locked := e.lock(Order, 0); {
+	case locked.HasFailed:
+		return Aborted
+	case prepared.Took+locked.Took > Fresh:
+		return e.retainReady(e.atServers(Prepare, ""))
+	}
+	return reply
+}
+
+// retainReady keeps the servers that are ready. The write fails if the primary is not ready. It also fails if any server has no
+// room for the session, because a stranger could otherwise make that server stale by filling it with connections.
+func (e *execution) retainReady(all Responses) wire.Reply {
+	if all.Leading().IsNegative() || all.any(wire.Reply.AnnouncesClose) {
+		return Unavailable
+	}
+	return e.retain(all.where(wire.Reply.IsPositive))
+}
+
+// retain keeps the servers that have given some responses, and returns the first reply.
+func (e *execution) retain(chosen Responses) wire.Reply {
+	e.servers = chosen.servers()
+	return chosen.Leading()
+}
+
+// followPrimary keeps the servers whose replies mean the same as the primary's reply, and returns that reply.
+func (e *execution) followPrimary(all Responses) wire.Reply {
+	leading := all.Leading()
+	switch {
+	case leading == wire.Lost:
+		return wire.Lost
+	case leading.IsNegative():
+		return e.retain(all.where(wire.Reply.IsNegative))
+	}
+	return e.retain(all.where(func(r wire.Reply) bool { return r.Class() == leading.Class() }))
+}
+
+// sendPreliminaries sends the commands that come before the write and change nothing, up to the first error. CWD is always among
+// them, because another client may have replaced the directory between the moments at which the servers have entered it.
+func (e *execution) sendPreliminaries() wire.Reply {
+	reply := wire.Reply("200 Nothing to send.")
+	if e.Directory != "" {
+		reply = e.followPrimary(e.atServers(Ask, "CWD "+e.Directory))
+	}
+	if continuesFile := e.Command.Verb == "APPE" || e.Prefix.Verb == "REST"; continuesFile && reply.IsPositive() {
+		size := e.compare(Size)
+		e.overwrites = e.Prefix.Verb == "REST" && size != wire.Reply("213 "+e.Prefix.Argument)
+	}
+	if e.Prefix.Verb != "" && reply.IsPositive() {
+		reply = e.followPrimary(e.atServers(Ask, e.Prefix.String()))
+	}
+	if reply == wire.Lost {
+		return Unavailable
+	}
+	return reply
+}
+
+// conclude decides about the replies to a command. The primary's refusal wins. If no server has accepted the command, no server
+// becomes stale, so a client without the permission to write cannot take a server out.
+func (e *execution) conclude(all Responses) wire.Reply {
+	reply := e.followPrimary(all)
+	if reply.IsNegative() && !all.any(wire.Reply.IsPositive) {
+		return reply
+	}
+	return e.confirm(reply)
+}
+
+// upload begins the transfer in the order of all writes, and then lets other writes go on. A server that stores the whole file
+// wins, also against the primary.
+func (e *execution) upload() wire.Reply {
+	// vsftpd does not reply before the downloads of the same file have ended.
+	opened := e.do(Step{Action: Open, Servers: e.servers, Text: e.Command.String(), Timeout: longestTurn})
+	if opened.Responses.Leading().Class() != wire.Preliminary {
+		return e.conclude(opened.Responses)
+	}
+	e.needsDigest = e.needsDigest || opened.HasFailed
+	invitation := e.followPrimary(opened.Responses)
+	ends := e.atServers(Transfer, string(invitation))
+	if stored := ends.where(wire.Reply.IsPositive); len(stored) > 0 {
+		ends = stored
+	}
+	reply := e.followPrimary(ends)
+	if reply.IsNegative() || reply.IsPositive() && e.needsDigest {
+		e.needsDigest = e.needsDigest || e.overwrites
+		e.compareFiles()
+	}
+	return e.confirm(reply)
+}
+
+// compareFiles keeps the servers at which the upload is known to have left the same file as at the primary.
+func (e *execution) compareFiles() {
+	if len(e.servers) == 1 {
+		return
+	}
+	e.lock(Order, longestTurn) // without the lock, a concurrent deletion can cause a false alarm, but nothing worse
+	size := e.compare(Size)
+	e.do(Step{Action: Unlock, Text: Order})
+	switch {
+	case size.IsNoSuchFile():
+	case !size.IsPositive():
+		e.servers = e.servers[:1]
+	case e.needsDigest && !e.compare(Digest).IsPositive() && len(e.servers) > 1:
+		e.do(Step{Action: Doubt, Servers: e.servers[1:]})
+	}
+}
+
+// compare keeps the servers that tell the same about the upload's file as the primary does, and returns the primary's reply. A
+// single server is not asked.
+func (e *execution) compare(property Action) wire.Reply {
+	if len(e.servers) == 1 {
+		return wire.Lost
+	}
+	all := e.atServers(property, e.Command.Argument)
+	if leading := all.Leading(); leading.IsPositive() {
+		return e.retain(all.where(func(r wire.Reply) bool { return r == leading }))
+	}
+	return e.followPrimary(all)
+}
+
+// confirm returns the client's reply when all servers that have left the write are stale. If all servers were lost, each may
+// have come to another point, so only one server is kept: a server that works, if there is any.
+func (e *execution) confirm(reply wire.Reply) wire.Reply {
+	if reply == wire.Lost {
+		working := e.do(Step{Action: Prepare}).Responses.where(wire.Reply.IsPositive)
+		e.servers = append(working.servers(), e.servers...)[:1]
+		reply = Unconfirmed
+	}
+	if e.IsMirrored && e.do(Step{Action: Keep, Servers: e.servers}).HasFailed {
+		return Unconfirmed
+	}
+	return reply
+}

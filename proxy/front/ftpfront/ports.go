@@ -1,0 +1,186 @@
+package ftpfront
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"net"
+	"net/netip"
+	"strings"
+
+	"sttcp/proxy/front"
+	"sttcp/proxy/front/ftpfront/wire"
+)
+
+// This file opens the data connections, first those of the client, and then those to the servers.
+
+// portAttempts is how often the gateway asks a server for a passive port. Another session may hold the port that a server names.
+const portAttempts = 8
+
+const cannotOpen wire.Reply = "425 Cannot open the data connection."
+
+func (s *session) forgetDataPort() {
+	if s.listener != nil {
+		_ = s.listener.Close()
+	}
+	s.listener = nil
+	s.active = netip.AddrPort{}
+}
+
+// enterPassiveMode listens at the port that the primary names, so the servers' range of passive ports stays in force.
+func (s *session) enterPassiveMode(c wire.Command) wire.Reply {
+	if c.Verb == "EPSV" && strings.EqualFold(c.Argument, "ALL") {
+		return accepted
+	}
+	s.forgetDataPort()
+	if c.Verb == "PASV" && !s.caller.To.Addr().Is4() {
+		return "425 PASV works only with IPv4; use EPSV."
+	}
+	return s.atPrimary(func(l *leg) wire.Reply {
+		for range portAttempts {
+			if reply := l.askForPort(); !reply.IsPositive() {
+				return reply
+			}
+			if listener, err := s.service.ListenForData(s.caller, l.passive.Port()); err == nil {
+				s.listener = listener
+				return wire.PassiveReply(c, netip.AddrPortFrom(l.publicAddress(), l.passive.Port()))
+			}
+		}
+		l.closeData()
+		return cannotOpen
+	})
+}
+
+// publicAddress returns the address for the client's data connection. A server names another address than its own only if it is
+// configured for NAT.
+func (l *leg) publicAddress() netip.Addr {
+	if named := l.passive.Addr(); named.IsGlobalUnicast() && named != l.server.Address {
+		return named
+	}
+	return l.caller.To.Addr()
+}
+
+// connectEarly connects to the primary's passive port right after PASV. Later, the server might have given that port to another
+// session, and it cannot tell the gateway's sessions apart by their addresses.
+func (s *session) connectEarly() {
+	if l := s.legs[s.order[0]]; l.isOpen() && l.passive.Port() != 0 {
+		_ = l.dialPassive() // the transfer tries again
+	}
+}
+
+// enterActiveMode accepts only the client's own address, so that the gateway cannot be used as a relay (RFC 2577, 3).
+func (s *session) enterActiveMode(c wire.Command) wire.Reply {
+	s.forgetDataPort()
+	client := s.caller.From.Addr()
+	named, ok := c.Address()
+	if !ok || named.Addr() != client.WithZone("") {
+		return "500 Illegal PORT command."
+	}
+	s.active = netip.AddrPortFrom(client, named.Port())
+	return "200 PORT command successful."
+}
+
+// openData returns the client's data connection, or nil. The end of the transfer resets it.
+func (s *session) openData(r *request) *dataConn {
+	defer s.forgetDataPort()
+	opening, cancel := context.WithTimeout(r.waiting, dataTimeout)
+	defer cancel()
+	socket, err := s.connectData(opening)
+	if err != nil {
+		return nil
+	}
+	data := newDataConn(r.ctx, socket)
+	if s.isPrivate {
+		data.encrypt(tls.Server, s.tls)
+		if data.tls.HandshakeContext(opening) != nil {
+			data.reset()
+			return nil
+		}
+	}
+	return data
+}
+
+// connectData dials the client, or accepts a connection from the client's address (RFC 2577, 8).
+func (s *session) connectData(ctx context.Context) (*net.TCPConn, error) {
+	listener := s.listener
+	if listener == nil {
+		return s.service.DialClient(ctx, s.caller, s.active)
+	}
+	defer context.AfterFunc(ctx, func() { _ = listener.Close() })()
+	for {
+		socket, err := listener.AcceptTCP()
+		if err != nil || front.CallerOf(socket).From.Addr() == s.caller.From.Addr() {
+			return socket, err
+		}
+		front.Reset(socket)
+	}
+}
+
+// askForPort makes the server wait for a data connection. After a positive reply, l.passive is set.
+func (l *leg) askForPort() wire.Reply {
+	l.closeData()
+	verb := "EPSV"
+	if l.server.Address.Is4() {
+		verb = "PASV" // old servers know no other, and only its reply has the public address
+	}
+	reply := l.askFinal(verb)
+	if !reply.IsPositive() {
+		return reply
+	}
+	named, ok := reply.Address()
+	if !ok {
+		return cannotOpen
+	}
+	l.passive = named
+	return reply
+}
+
+// dialPassive connects to l.passive. If that works, l.data is set.
+func (l *leg) dialPassive() error {
+	ctx, cancel := context.WithTimeout(l.ctx, l.service.LagLimit())
+	defer cancel()
+	port := l.passive.Port()
+	l.passive = netip.AddrPort{}
+	socket, err := l.service.DialPort(ctx, l.caller, l.server.ID, port)
+	if err == nil {
+		l.data = newDataConn(l.ctx, socket)
+	}
+	return err
+}
+
+// openData connects to the server for the next transfer, unless that has happened. After a positive reply, l.data is set.
+func (l *leg) openData() wire.Reply {
+	var err error
+	for attempt := 0; l.data == nil; attempt++ {
+		if reply := l.askForPort(); !reply.IsPositive() {
+			return reply
+		}
+		if attempt == portAttempts || errors.Is(err, context.DeadlineExceeded) {
+			l.closeData()
+			l.warn("cannot connect to an FTP server's passive port", "error", err)
+			return cannotOpen
+		}
+		err = l.dialPassive()
+	}
+	return accepted
+}
+
+// closeData resets the leg's data connection, if it has one.
+func (l *leg) closeData() {
+	l.data.reset()
+	l.data = nil
+	l.passive = netip.AddrPort{}
+}
+
+// encryptData encrypts a leg's data connection if the client encrypts its own. It resumes the TLS session only if the client has
+// done so, which leaves it to the server whether that is required.
+func (s *session) encryptData(l *leg, resumes bool) {
+	if !s.isPrivate || l.tls == nil {
+		return
+	}
+	config := l.tls.Clone()
+	if !resumes {
+		config.ClientSessionCache = nil
+	}
+	l.data.encrypt(tls.Client, config)
+}

@@ -1,0 +1,158 @@
+package ftpfront
+
+import (
+	"cmp"
+	"slices"
+	"sync"
+	"time"
+
+	"sttcp/proxy/conn"
+	"sttcp/proxy/front"
+	"sttcp/proxy/front/ftpfront/mirror"
+	"sttcp/proxy/front/ftpfront/wire"
+	"sttcp/proxy/panics"
+)
+
+// This file chooses the servers that execute a session's commands.
+
+// serversUp returns the servers that may get new commands.
+func (h *Handler) serversUp() (ids []uint16) {
+	servers, _ := h.service.Servers()
+	for _, server := range servers {
+		if h.service.StateOf(server.ID) == conn.ServerUp {
+			ids = append(ids, server.ID)
+		}
+	}
+	return ids
+}
+
+// withFirst returns a new list of servers that begins with first.
+func withFirst(first uint16, all []uint16) []uint16 {
+	others := slices.DeleteFunc(slices.Clone(all), func(id uint16) bool { return id == first })
+	return slices.Insert(others, 0, first)
+}
+
+// usable returns the servers that may get the next command, the preferred one first. If no server is up, the session stays at its
+// primary, unless that is out of service.
+func (s *session) usable() []uint16 {
+	up := s.serversUp()
+	if len(up) == 0 && s.service.StateOf(s.order[0]) != conn.ServerOut {
+		return s.order[:1]
+	}
+	for _, preferred := range slices.Backward(s.order) {
+		if slices.Contains(up, preferred) {
+			up = withFirst(preferred, up)
+		}
+	}
+	return up
+}
+
+// leaveUnusable closes the legs at servers that are drained or gone. Call it between two commands.
+func (s *session) leaveUnusable() {
+	usable := s.usable()
+	for server, l := range s.legs {
+		if !slices.Contains(usable, server) {
+			l.drop()
+			delete(s.legs, server)
+		}
+	}
+	if len(usable) > 0 {
+		s.promote(usable[0])
+	}
+}
+
+// promote makes a server the session's primary.
+func (s *session) promote(server uint16) {
+	s.shown.primary.Store(uint32(server))
+	former := s.order[0]
+	if server == former {
+		return
+	}
+	s.order = withFirst(server, s.order)
+	if s.isLoggedIn {
+		s.shown.failovers.Add(1)
+		s.service.ReportFailover(front.ServerName(s.service, former), front.ServerName(s.service, server))
+	}
+}
+
+// legAt returns the session's leg at a server. A new leg is not connected yet.
+func (s *session) legAt(server uint16) *leg {
+	if l := s.legs[server]; l == nil || l.ctx.Err() != nil {
+		s.legs[server] = s.newLeg(s.legsCtx, s.caller, server)
+		go s.legs[server].watch()
+	}
+	return s.legs[server]
+}
+
+// greet returns the greeting of the first server that sends one. With two legs, a full primary refuses the client, because the
+// other servers need their room for the sessions that write.
+func (s *session) greet() (greeting wire.Reply) {
+	for _, server := range s.service.Choose(s.caller) {
+		s.order = append(s.order, server.ID)
+	}
+	for _, server := range s.order {
+		greeting = s.legAt(server).connect()
+		if greeting.IsPositive() || greeting.IsNegative() && s.isMirrored() {
+			s.promote(server)
+			break
+		}
+	}
+	return greeting
+}
+
+// atPrimary calls ask with the primary's leg. If that server is lost, the next server becomes the primary, and is asked too.
+func (s *session) atPrimary(ask func(*leg) wire.Reply) wire.Reply {
+	if s.hasFailedToLogIn() && s.legs[s.order[0]] != nil { // a new leg would evade the server's limit on failed logins
+		return ask(s.legs[s.order[0]])
+	}
+	for _, server := range s.usable() {
+		wasOpen := s.legs[server].isOpen()
+		reply := s.atServer(server, ask)
+		if reply == wire.Lost && wasOpen && s.legs[server].wasClosedByServer() {
+			reply = s.atServer(server, ask)
+		}
+		if reply != wire.Lost {
+			return reply
+		}
+		s.farewell = cmp.Or(s.legs[server].farewell, s.farewell)
+	}
+	return wire.Lost
+}
+
+func (s *session) atServer(server uint16, ask func(*leg) wire.Reply) wire.Reply {
+	l := s.legAt(server)
+	if !l.catchUp(s.journal).IsPositive() {
+		return wire.Lost
+	}
+	s.promote(server)
+	return ask(l)
+}
+
+// atAll calls ask for several legs at once. It drops a leg that is later by more than lagLimit than an earlier leg in the list.
+// The first leg has no such limit, because the client would wait for a single server too.
+func atAll(legs []*leg, lagLimit time.Duration, ask func(*leg) wire.Reply) mirror.Responses {
+	responses := make(mirror.Responses, len(legs))
+	running := make([]sync.WaitGroup, len(legs))
+	for i, l := range slices.Backward(legs) {
+		responses[i].Server = l.server.ID
+		run := func() {
+			defer panics.Contain(l.drop)
+			responses[i].Reply = ask(l)
+		}
+		if i == 0 {
+			run()
+		} else {
+			running[i].Go(run)
+		}
+	}
+	for i, l := range legs {
+		if responses[:i].Leading() == wire.Lost {
+			running[i].Wait()
+			continue
+		}
+		late := time.AfterFunc(lagLimit, l.giveUp)
+		running[i].Wait()
+		late.Stop()
+	}
+	return responses
+}

@@ -1,0 +1,118 @@
+package wire
+
+import (
+	"bufio"
+	"bytes"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// longestReply is the length of the longest reply in bytes. A reply to STAT can list a directory.
+const longestReply = 4 << 20
+
+// Reply is a whole reply without its last line break, or Lost.
+type Reply string
+
+// Lost stands for the reply of a server whose connection has ended.
+const Lost Reply = ""
+
+// Class is the first digit of a reply's code (RFC 959, 4.2).
+type Class uint8
+
+// The classes of replies.
+const (
+	NoReply Class = iota
+	Preliminary
+	Completion
+	Intermediate
+	TransientFailure
+	PermanentFailure
+)
+
+// Class returns the reply's class.
+func (r Reply) Class() Class {
+	if r == Lost {
+		return NoReply
+	}
+	return Class(r[0] - '0')
+}
+
+// Has reports whether the reply has a code, such as "226".
+func (r Reply) Has(code string) bool { return strings.HasPrefix(string(r), code) }
+
+// IsPositive reports whether the server has accepted the command.
+func (r Reply) IsPositive() bool { return r != Lost && !r.IsNegative() }
+
+// IsNegative reports whether the server has refused the command, or has failed to execute it.
+func (r Reply) IsNegative() bool { return r.Class() >= TransientFailure }
+
+// AnnouncesClose reports whether the server is about to close the control connection of its own accord.
+func (r Reply) AnnouncesClose() bool { return r.Has("421") }
+
+// IsTimeout reports whether the server ends an idle session. Only the text tells that from the server's shutdown.
+func (r Reply) IsTimeout() bool { return r.AnnouncesClose() && timeout.MatchString(string(r)) }
+
+// IsNoSuchFile reports whether a file is missing. Only the text tells that from a lack of permission.
+func (r Reply) IsNoSuchFile() bool { return r.Has("550") && !denial.MatchString(string(r)) }
+
+var (
+	firstLine = regexp.MustCompile(`^[1-5]\d\d[ \r\n-]`)
+	timeout   = regexp.MustCompile(`(?i)timed? ?out`)
+	denial    = regexp.MustCompile(`(?i)denied|not permitted|not allowed|privilege`)
+	quoted    = regexp.MustCompile(`(?m)^257[ -]"([^\x00\r\n]+)"`)
+)
+
+var errNoReply = errors.New("the text is no reply of FTP")
+
+// Reply returns the next reply with all its lines (RFC 959, 4.2). After an error, the connection is of no further use.
+func (r *Reader) Reply() (Reply, error) {
+	const codeLength = 3
+	var text []byte
+	for lineStart := 0; len(text) < longestReply; {
+		piece, err := r.in.ReadSlice('\n')
+		text = append(text, piece...)
+		switch line := text[lineStart:]; {
+		case errors.Is(err, bufio.ErrBufferFull):
+			continue
+		case err != nil:
+			return Lost, err
+		case !firstLine.Match(text):
+			return Lost, errNoReply
+		case bytes.HasPrefix(line, text[:codeLength]) && line[codeLength] <= ' ':
+			return Reply(bytes.TrimRight(text, "\r\n")), nil
+		}
+		lineStart = len(text)
+	}
+	return Lost, fmt.Errorf("the reply is longer than %d bytes", longestReply)
+}
+
+// Directory returns the path in a reply to PWD (RFC 959, appendix II), or "". Not all servers double the quotes in a path.
+func (r Reply) Directory() string {
+	match := quoted.FindStringSubmatch(string(r))
+	if match == nil {
+		return ""
+	}
+	return strings.ReplaceAll(match[1], `""`, `"`)
+}
+
+// Features turns a server's reply to FEAT (RFC 2389) into the gateway's reply.
+func Features(ofServer Reply, hasTLS bool) Reply {
+	lines := strings.Split(strings.ReplaceAll(string(ofServer), "\r\n", "\n"), "\n")
+	if ofServer.Class() != Completion || len(lines) == 1 {
+		if !hasTLS || ofServer == Lost {
+			return ofServer
+		}
+		lines = []string{"211-Features:", "211 End"}
+	}
+	lines = slices.DeleteFunc(lines, func(line string) bool {
+		kind := ParseCommand(strings.TrimSpace(line)).Kind()
+		return kind == Security || kind == Unsupported
+	})
+	if hasTLS {
+		lines = slices.Insert(lines, 1, " AUTH TLS", " PBSZ", " PROT") // RFC 4217, 6
+	}
+	return Reply(strings.Join(lines, "\r\n"))
+}

@@ -132,9 +132,7 @@ func (r *recorder) View(v *conn.View) {
 }
 
 func (r *recorder) Tap(*conn.Tap)              {}
-func (r *recorder) Packet(conn.Packet)         {}
 func (r *recorder) FailedOver(conn.Failover)   {}
-func (r *recorder) Wrote(conn.Conn)            {}
 func (r *recorder) Flush()                     {}
 func (r *recorder) CheckPort(c conn.PortCheck) { r.checks <- c }
 func (r *recorder) Lost(l conn.Lost)           { r.lost <- l }

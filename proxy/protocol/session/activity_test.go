@@ -8,7 +8,7 @@ import (
 )
 
 func TestActivity(t *testing.T) {
-	const redis, postgres, ftp = configs.FramingRedis, configs.FramingPostgres, configs.FramingFTP
+	const redis, postgres = configs.FramingRedis, configs.FramingPostgres
 	loggedIn := func(turns ...string) []string { return slices.Concat(pgTestLogin, turns) }
 	for _, c := range []struct {
 		name    string
@@ -28,8 +28,6 @@ func TestActivity(t *testing.T) {
 		{"a query", postgres, loggedIn(pg('Q', "select 1")), Executing},
 		{"BEGIN", postgres, loggedIn(pg('Q', "begin"), pgDone("T", "BEGIN")), Idle},
 		{"no Sync yet", postgres, loggedIn(pgParseOf("", "select 1") + pgRun("")), Idle},
-		{"DELE", ftp, crlf("", "220 hi", "DELE a"), Executing},
-		{"a transfer", ftp, crlf("", "220 hi", "STOR a", "150 go on"), Blocking},
 	} {
 		if got := play(loginRules(c.framing), c.turns, atOnce).Activity(); got != c.want {
 			t.Errorf("%s, %s: activity %d, want %d", c.framing, c.name, got, c.want)

@@ -7,8 +7,8 @@ import (
 	"sttcp/proxy/protocol/codec"
 )
 
-// dialogue reads what FTP and SMTP have in common: a greeting, command lines, and a numbered reply to each command
-// (RFC 959, 4.2; RFC 5321, 4.2).
+// dialogue reads the outline of SMTP: a greeting, command lines, and a numbered reply to each command
+// (RFC 5321, 4.2).
 type dialogue struct {
 	greeted  bool
 	command  excerpt // the client's current line
@@ -18,7 +18,7 @@ type dialogue struct {
 	code     int     // of the current reply; 0 until its first line is complete
 }
 
-// Reply codes of both protocols.
+// The reply codes that begin and end a session.
 const (
 	codeReady        = 220
 	codeClosing      = 221
@@ -99,7 +99,7 @@ func (d *dialogue) endReply(s *Session, handle func(s *Session, code int)) {
 	d.reply.reset()
 }
 
-// replyPattern matches any reply with a code. Its text may name the server or the time, and the gateway may have rewritten it.
+// replyPattern matches any reply with a code. Its text may name the server or the time.
 func replyPattern(code int) string { return fmt.Sprintf(`^(%d-(.*\n)+)?%[1]d[ \r].*\n$`, code) }
 
 // exchange returns the oldest command with the code of the current reply.

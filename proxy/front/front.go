@@ -45,13 +45,17 @@ type Client interface {
 	Caller() Caller
 	// TakeProcessor waits for a permit to spend CPU time on the handshake, so that a flood of handshakes cannot starve the
 	// open connections. The Handler calls it when input has arrived, and calls ReleaseProcessor before it waits for the
-	// client again. Both methods are idempotent, and do nothing after the handshake. An error means that the worker has
+	// client again. Both methods are idempotent, and do nothing outside a handshake. An error means that the worker has
 	// aborted the client.
 	TakeProcessor() error
 	ReleaseProcessor()
 	// EndHandshake reports that the key exchange is complete. The login timeout now replaces the handshake timeout, and
 	// covers the SSH login or the wait for a server.
 	EndHandshake()
+	// BeginLateHandshake reports that a key exchange begins after EndHandshake or Admit, as after STARTTLS. Until the Handler
+	// calls end, the limits and the timeout of a handshake apply again. A login timeout keeps running meanwhile. A client has
+	// only one handshake at a time.
+	BeginLateHandshake() (end func())
 	// Admit reports that the handshake and the login are complete, so their timeouts and limits no longer apply. The worker
 	// calls describe to list the connection. Pass nil if the data plane's connection table lists it already.
 	Admit(describe Describe)

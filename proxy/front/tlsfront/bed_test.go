@@ -105,6 +105,7 @@ func (c *client) Caller() front.Caller                    { return cmp.Or(c.anno
 func (c *client) TakeProcessor() error                    { c.hasProcessor = true; return nil }
 func (c *client) ReleaseProcessor()                       { c.hasProcessor = false }
 func (c *client) EndHandshake()                           {}
+func (c *client) BeginLateHandshake() func()              { return c.ReleaseProcessor }
 func (c *client) Admit(front.Describe)                    {}
 func (c *client) OnDismissal(dismiss func(time.Duration)) { c.dismiss <- dismiss }
 

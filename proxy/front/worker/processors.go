@@ -58,7 +58,7 @@ func (c *client) TakeProcessor() error {
 	w := c.worker
 	var woken <-chan struct{}
 	w.mu.Lock()
-	if c.stage == inHandshake {
+	if c.shakesHands() {
 		woken = w.processors.ask(c)
 	}
 	w.mu.Unlock()

@@ -266,6 +266,7 @@ func (c client) Caller() front.Caller            { return front.CallerOf(c.conn)
 func (c client) TakeProcessor() error            { return nil }
 func (c client) ReleaseProcessor()               {}
 func (c client) EndHandshake()                   {}
+func (c client) BeginLateHandshake() func()      { return func() {} }
 func (c client) OnDismissal(func(time.Duration)) {}
 
 func (c client) ShowExchange(func(time.Duration) front.Exchange) {}

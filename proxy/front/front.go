@@ -1,4 +1,4 @@
-// Package front defines the interfaces between the worker, which terminates TLS and SSH, and its protocol handlers.
+// Package front defines the interfaces between the worker, which terminates TLS, SSH and FTP, and its protocol handlers.
 //
 // Two servers never produce the same ciphertext, so their responses can be compared only as plaintext. For a service with
 // `tls` or `ssh`, the worker, a child process without privileges, therefore accepts the clients and decrypts. It also accepts
@@ -11,8 +11,10 @@
 //	worker      accepts clients, enforces limits, and passes each client to a Handler
 //	ticket      lets the worker connect through the data plane on behalf of a client
 //	loads       each server's number of connections, for load balancing
+//	locks       orders the writes of all workers
 //	tlsfront    the Handlers for TLS and for plain TCP
 //	sshfront    the Handler for SSH
+//	ftpfront    the Handler for FTP
 //
 // docs/design/termination.md describes how they work together.
 package front

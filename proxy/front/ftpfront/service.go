@@ -13,6 +13,8 @@ type Service interface {
 	front.Service
 	Sockets
 	Bookkeeper
+	// LockAll takes locks that hold for all services and workers of this gateway, see locks.Table.
+	LockAll(ctx context.Context, names []string) (unlock func(), err error)
 }
 
 // Sockets opens the connections of a session, apart from the client's control connection.

@@ -24,6 +24,9 @@ const (
 	outputFile = ".err" // its standard error, which has the cause of a crash
 )
 
+// locksFile is the name of the file in Config.Dir that all workers share, see package locks.
+const locksFile = "locks"
+
 // unborn replaces the process ID in the names of files whose worker has not started yet.
 const unborn = 0
 
@@ -35,7 +38,15 @@ func (s *Supervisor) removeFiles(pid int) {
 	_ = os.Remove(s.path(pid, outputFile)) // the next daemon removes what remains
 	_ = os.Remove(s.path(pid, socketFile))
 	if !s.needsWorker() {
-		_ = os.Remove(s.cfg.Dir) // it stays while another worker has files in it
+		s.removeDir()
+	}
+}
+
+// removeDir removes Config.Dir, unless a worker still has files in it. It does not exist if there has never been a worker.
+func (s *Supervisor) removeDir() {
+	if !s.MayHaveWorkers() {
+		_ = os.Remove(filepath.Join(s.cfg.Dir, locksFile))
+		_ = os.Remove(s.cfg.Dir)
 	}
 }
 
@@ -103,6 +114,11 @@ func (s *Supervisor) execute(inherited []*os.File) (*os.Process, *os.File, error
 		return nil, nil, err
 	}
 	defer output.Close()
+	locks, err := os.OpenFile(filepath.Join(s.cfg.Dir, locksFile), os.O_WRONLY|os.O_CREATE, 0o600)
+	if err != nil {
+		return nil, nil, err
+	}
+	defer locks.Close()
 	stdin, input, err := os.Pipe()
 	if err != nil {
 		return nil, nil, err
@@ -114,7 +130,7 @@ func (s *Supervisor) execute(inherited []*os.File) (*os.Process, *os.File, error
 	cmd.Env = slices.DeleteFunc(os.Environ(), func(variable string) bool { return !strings.HasPrefix(variable, "GO") }) // for Go's runtime
 	cmd.Stdin = stdin
 	cmd.Stderr = output
-	cmd.ExtraFiles = append([]*os.File{socket}, inherited...)
+	cmd.ExtraFiles = append([]*os.File{socket, locks}, inherited...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // it outlives this daemon and its terminal
 	if err := cmd.Start(); err != nil {
 		return nil, nil, errors.Join(err, input.Close())
@@ -125,7 +141,7 @@ func (s *Supervisor) execute(inherited []*os.File) (*os.Process, *os.File, error
 // MayHaveWorkers reports whether any worker may be running. It also finds the workers of former daemons, even before Start.
 func (s *Supervisor) MayHaveWorkers() bool {
 	files, _ := os.ReadDir(s.cfg.Dir) // it does not exist if there has never been a worker
-	return len(files) > 0
+	return slices.ContainsFunc(files, func(file os.DirEntry) bool { return file.Name() != locksFile })
 }
 
 // adopt watches the workers that former daemons have left, and removes the files of those that have ended.

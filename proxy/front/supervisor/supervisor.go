@@ -224,7 +224,7 @@ func (s *Supervisor) Abort() {
 	s.adopt()
 	s.advanceAll(control.Phase_ABORTING, nil)
 	s.endWatches(abortTime, errNotAborted)
-	_ = os.Remove(s.cfg.Dir) // it does not exist if there has never been a worker
+	s.removeDir()
 }
 
 // AbortFormer is Abort for a daemon that starts no worker. It returns the process IDs of the workers that have ended.

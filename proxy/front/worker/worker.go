@@ -23,6 +23,7 @@ import (
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/control"
 	"sttcp/proxy/front/loads"
+	"sttcp/proxy/front/locks"
 	"sttcp/proxy/front/ticket"
 	"sttcp/proxy/panics"
 )
@@ -35,6 +36,12 @@ type standInHandler interface {
 	ServeStandIn(ctx context.Context, conn *net.TCPConn, server uint16)
 	// HelloOf returns the hello of one of the Handler's clients.
 	HelloOf(caller front.Caller) (hello front.Hello, exists bool)
+}
+
+// politeHandler is a Handler whose protocol can tell a client why its connection ends.
+type politeHandler interface {
+	// Farewell returns the last bytes for a client that has not begun TLS, or "" for a reset.
+	Farewell(why conn.EndReason) string
 }
 
 // dataPlane is what the worker uses of the data plane: Dial of ticket.Book, and Legs of loads.Table.
@@ -99,12 +106,17 @@ func Run(newHandler NewHandler) error {
 	if err = errors.Join(err, counts.Close()); err != nil {
 		return err
 	}
+	syscall.CloseOnExec(control.LocksFD) // confine closes the other inherited files
+	sharedLocks := locks.New(os.NewFile(control.LocksFD, "locks"))
 	if err := confine(setup.User); err != nil {
 		return err
 	}
 	w, err := newWorker(setup, listeners, sharedMemory{book, table}, newHandler)
 	if err != nil {
 		return err
+	}
+	for _, s := range w.services {
+		s.locks = sharedLocks
 	}
 	panics.LogTo(w.log)
 	go w.boundMemory()

@@ -54,7 +54,7 @@ func (d *download) fetch(l *leg) wire.Reply {
 		d.session.reply(reply)
 		if d.client = d.session.openData(d.request); d.client == nil {
 			l.closeData()
-			l.finalReply()
+			l.endOfTransfer(false)
 			return cannotOpen
 		}
 	}
@@ -129,10 +129,24 @@ func (l *leg) receiveFile(consume func([]byte) bool) wire.Reply {
 	return l.endOfTransfer(isWhole)
 }
 
-// endOfTransfer returns the server's final reply. Some servers confirm a transfer that was broken off.
+// endOfTransfer returns the server's final reply, or wire.Lost if the transfer has failed because the server is shutting down.
+// Some servers confirm a transfer that was broken off, and Pure-FTPd ends it with a second preliminary reply.
 func (l *leg) endOfTransfer(isWhole bool) wire.Reply {
-	reply := l.finalReply()
-	if reply.IsPositive() && !isWhole {
+	reply := l.reply()
+	if isWhole && reply.Class() == wire.Preliminary {
+		reply = l.finalReply()
+	}
+	if isWhole && reply.IsPositive() {
+		return reply
+	}
+	next := l.askFinal("NOOP")
+	if wasStillOwed := reply.Class() == wire.Preliminary && !next.Has("200"); wasStillOwed {
+		next = l.finalReply()
+	}
+	switch {
+	case next == wire.Lost:
+		return wire.Lost
+	case reply.IsPositive():
 		return mirror.Aborted
 	}
 	return reply

@@ -1,0 +1,143 @@
+package wire
+
+import (
+	"io"
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+	"testing/iotest"
+)
+
+func readAll[T any](in io.Reader, parse func(*Reader) (T, error)) (all []T) {
+	for r := NewReader(in); ; {
+		message, err := parse(r)
+		if err != nil {
+			return all
+		}
+		all = append(all, message)
+	}
+}
+
+var commands = map[string][]Kind{
+	"noop\r\n\r\nDele a\n":                 {Read, Write},
+	"\xff\xf4\xff\xf2ABOR\r\n":             {Read},
+	"XYZZY\r\nSITE CHMOD 600 a\r\n":        {Write, Write},
+	"site umask 077\r\nMODE b\r\n":         {Setting, Unsupported},
+	"MDTM a\r\nMDTM  20260101120000 a\r\n": {Read, Write},
+	"NOOP \rDELE a\r\nSIZE a\x00b\r\n":     {Malformed, Malformed},
+	"DELE\ta\r\n NOOP\r\nſIZE a\r\n":       {Malformed, Malformed, Malformed},
+	"DELE a":                               nil,
+	"NOOP " + strings.Repeat("x", 2*LongestCommand-5) + "DELE a\r\nPWD\r\n": {Malformed, Read},
+	strings.Repeat("x", LongestCommand):                                     {Malformed},
+}
+
+func TestCommands(t *testing.T) {
+	for input, want := range commands {
+		var got []Kind
+		for _, c := range readAll(strings.NewReader(input), (*Reader).Command) {
+			got = append(got, c.Kind())
+		}
+		if !slices.Equal(got, want) {
+			t.Errorf("%.40q has the kinds %v, want %v", input, got, want)
+		}
+	}
+}
+
+var replies = map[string][]Reply{
+	"220-a\r\n 220 b\r\n221 c\r\n220 d\r\n200\n": {"220-a\r\n 220 b\r\n221 c\r\n220 d", "200"},
+	"227 Here (192,0,2,1,156,64)\r\n":            {"227 Here (192,0,2,1,156,64)"},
+	"220-cut off\r\n":                            nil,
+	"SSH-2.0-OpenSSH\r\n":                        nil,
+	"200 " + strings.Repeat("x", 9000) + "\r\n":  {Reply("200 " + strings.Repeat("x", 9000))},
+}
+
+func TestReplies(t *testing.T) {
+	for input, want := range replies {
+		if got := readAll(strings.NewReader(input), (*Reader).Reply); !slices.Equal(got, want) {
+			t.Errorf("%.40q has the replies %.40q, want %.40q", input, got, want)
+		}
+	}
+	if got := readAll(strings.NewReader("200 "+strings.Repeat("x", 2*longestReply)+"\n"), (*Reader).Reply); got != nil {
+		t.Error("the length of a reply has no limit")
+	}
+}
+
+func TestAddresses(t *testing.T) {
+	for line, want := range map[string]string{
+		"PORT 192,0,2,1,156,64": "192.0.2.1:40000", "EPRT |2|2001:db8::1|40000|": "[2001:db8::1]:40000",
+		"EPRT !1!192.0.2.1!1024!": "192.0.2.1:1024", "PORT 192,0,2,1,0,25": "", "PORT 192,0,2,1,256,25": "",
+		"EPRT |1|192.0.2.1|65561|": "", "EPRT": "", "PORT 192,0,2,1,156,64,1": "",
+	} {
+		if got, ok := ParseCommand(line).Address(); ok != (want != "") || ok && got.String() != want {
+			t.Errorf("%s names %v (%v), want %q", line, got, ok, want)
+		}
+	}
+	at := netip.MustParseAddrPort("192.0.2.1:40000")
+	for verb, want := range map[string]netip.AddrPort{"PASV": at, "EPSV": netip.AddrPortFrom(netip.Addr{}, at.Port())} {
+		if got, ok := PassiveReply(Command{Verb: verb}, at).Address(); !ok || got != want {
+			t.Errorf("the reply to %s names %v", verb, got)
+		}
+	}
+}
+
+func TestDirectory(t *testing.T) {
+	for reply, want := range map[Reply]string{
+		`257 "/a""b" is the current directory`: `/a"b`, `257 "/a"b" is your current location`: `/a"b`,
+		"257 \"/a\rDELE b\"": "", "550 Permission denied.": "",
+	} {
+		if got := reply.Directory(); got != want {
+			t.Errorf("%q names %q, want %q", reply, got, want)
+		}
+	}
+}
+
+func TestFeatures(t *testing.T) {
+	if got := Features("211-Features:\r\n AUTH SSL\r\n CCC\r\n SIZE\r\n211 End", false); got != "211-Features:\r\n SIZE\r\n211 End" {
+		t.Errorf("without TLS: %q", got)
+	}
+	if got := Features("500 What?", true); got != "211-Features:\r\n AUTH TLS\r\n PBSZ\r\n PROT\r\n211 End" {
+		t.Errorf("with TLS, and a server without FEAT: %q", got)
+	}
+}
+
+// FuzzCommands checks that a server gets exactly the command that the gateway has classified.
+func FuzzCommands(f *testing.F) {
+	for input := range commands {
+		f.Add(input)
+	}
+	f.Add("PORT 192,0,2,1,156,64\nEPRT |1|192.0.2.1|1024|\n")
+	f.Fuzz(func(t *testing.T, input string) {
+		all := readAll(strings.NewReader(input), (*Reader).Command)
+		if !slices.Equal(all, readAll(iotest.OneByteReader(strings.NewReader(input)), (*Reader).Command)) {
+			t.Fatal("the commands depend on the segments")
+		}
+		for _, c := range all {
+			if at, ok := c.Address(); ok && at.Port() < firstDataPort {
+				t.Errorf("%q names a well-known port", c)
+			}
+			again := readAll(strings.NewReader(c.String()+"\n"), (*Reader).Command)
+			if c.Kind() != Malformed && !slices.Equal(again, []Command{c}) {
+				t.Errorf("a server reads %q as %q", c, again)
+			}
+		}
+	})
+}
+
+func FuzzReplies(f *testing.F) {
+	for input := range replies {
+		f.Add(input)
+	}
+	f.Add("257 \"/a\"\n229 (|||2000|)\n211-a\n AUTH TLS\n211 b\n")
+	f.Fuzz(func(t *testing.T, input string) {
+		for _, r := range readAll(strings.NewReader(input), (*Reader).Reply) {
+			_, _ = r.Address()
+			if ParseCommand("CWD "+r.Directory()).Kind() != Directory {
+				t.Errorf("the directory of %q fits into no command", r)
+			}
+			if got := readAll(strings.NewReader(string(Features(r, true))+"\r\n"), (*Reader).Reply); len(got) != 1 {
+				t.Errorf("the features of %q are %q", r, got)
+			}
+		}
+	})
+}

@@ -1,0 +1,68 @@
+package locks
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"runtime"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+)
+
+func twoWorkers(t *testing.T) (tables [2]*Table) {
+	path := filepath.Join(t.TempDir(), "locks")
+	for i := range tables {
+		file, err := os.Create(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { file.Close() })
+		tables[i] = New(file)
+	}
+	return tables
+}
+
+func TestOneHolderAtATime(t *testing.T) {
+	tables := twoWorkers(t)
+	var holders atomic.Int32
+	var running sync.WaitGroup
+	for i, names := range [][]string{{"a", "b"}, {"b", "a"}, {"b", "b"}, {"b"}} {
+		running.Go(func() {
+			for range 200 {
+				unlock, err := tables[i%2].LockAll(t.Context(), names)
+				if err != nil || holders.Add(1) != 1 {
+					t.Errorf("the lock has %d holders; %v", holders.Load(), err)
+				}
+				runtime.Gosched()
+				holders.Add(-1)
+				unlock()
+			}
+		})
+	}
+	running.Wait()
+	if left := len(tables[0].queues) + len(tables[1].queues); left != 0 {
+		t.Errorf("%d queues are left", left)
+	}
+}
+
+func TestLocksEndWithTheirWorker(t *testing.T) {
+	tables := twoWorkers(t)
+	if _, err := tables[0].LockAll(t.Context(), []string{"b"}); err != nil {
+		t.Fatal(err)
+	}
+	for _, table := range tables {
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
+		defer cancel()
+		if _, err := table.LockAll(ctx, []string{"a", "b"}); err == nil {
+			t.Fatal("the lock has two holders")
+		}
+	}
+	tables[0].file.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	if _, err := tables[1].LockAll(ctx, []string{"a", "b"}); err != nil {
+		t.Error(err)
+	}
+}

@@ -25,7 +25,7 @@
 x-gateway: &gateway
   image: sttcp
   cap_drop: [ALL]
-  # Services with tls, ssh or accept_proxy also need SETUID, SETGID and KILL, for the worker.
+  # Services with FTP, tls, ssh or accept_proxy also need SETUID, SETGID and KILL, for the worker.
   cap_add: [NET_ADMIN, NET_RAW, SYS_ADMIN]  # BPF and PERFMON instead of SYS_ADMIN, if your engine knows them
   sysctls:                          # the gateway cannot set them: /proc/sys is read-only in a container
     net.ipv4.conf.default.forwarding: 1

@@ -17,9 +17,6 @@ var balancersByWord = map[string]any{
 	"false": nil,
 }
 
-// ftpPort is the port at which protocol: auto expects FTP.
-const ftpPort = 21
-
 // Contains reports whether a peer is among the balancers.
 func (b Balancers) Contains(peer netip.Addr) bool {
 	return slices.ContainsFunc(b, func(p netip.Prefix) bool { return p.Contains(peer.WithZone("")) })
@@ -53,8 +50,7 @@ func (k *checker) balancers(s located) {
 	if !s.AcceptsProxy() {
 		return
 	}
-	suggestsFTP := s.Protocol == ProtocolAuto && s.isKnownAt(ftpPort)
-	if s.Protocol == ProtocolFTP || suggestsFTP {
+	if s.IsFTP() {
 		k.at(s.path+".accept_proxy", "is not possible with FTP, whose transfers need further connections; "+
 			"let the clients connect to the gateway itself, or use SFTP with ssh; if this is not FTP, set protocol: tcp")
 	}

@@ -10,7 +10,7 @@ func TestSessionInForce(t *testing.T) {
 	for keys, want := range map[string]string{
 		"protocol: auto":                                  "off  0 ",
 		"protocol: telnet":                                "off  0 ",
-		"protocol: ftp, session: {replay: off}":           "off  0 ",
+		"protocol: smtp, session: {replay: off}":          "off  0 ",
 		"protocol: http":                                  "nothing http 65536 move",
 		"protocol: imap, session: {limit: 2000}":          "login imap 2000 close",
 		"protocol: postgres":                              "login postgres 65536 close",
@@ -33,7 +33,6 @@ func TestSessionErrors(t *testing.T) {
 		"session: {replay: all}, legs: 1":                              "replay: all needs legs: 2",
 		"session: {replay: all}, protocol: smtp":                       "replay: all would deliver each mail",
 		"session: {replay: all}, protocol: tcp, ports: [465]":          "replay: all would deliver each mail",
-		"session: {replay: all}, protocol: ftp":                        "replay: all cannot repeat the transfers",
 		"session: {replay: nothing}, protocol: imap":                   "replay: nothing would leave a client of imap without its login",
 		"session: {keep: [a]}, protocol: hl7":                          "replay: nothing contradicts first and keep",
 		"session: {replay: login, first: 1}, protocol: http":           "replay: login has no meaning for HTTP",

@@ -8,8 +8,8 @@ virtual_ips:
     services:
       - name: files
         ports: [21]
-        protocol: ftp                  # the gateway knows how to replay an FTP login, so the key session is not needed
-        legs: 2                        # both servers execute every request, including writes
+        protocol: ftp                  # the gateway always replays an FTP login, so FTP has no key session
+        legs: 2                        # both servers execute every write; one server executes a read
         servers: &both
           - {name: s1, address: 10.9.0.11}
           - {name: s2, address: 10.9.0.12}

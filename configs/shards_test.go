@@ -55,7 +55,6 @@ func TestWarningsOfSpread(t *testing.T) {
 		"":                         "",
 		"maxconn: 30":              "maxconn is a soft limit",
 		"stateful: true":           "does not spread, because it is stateful",
-		"protocol: ftp":            "does not spread, because FTP",
 		"rejoin: manual":           "does not spread, because with rejoin",
 		"source: client":           "does not spread, because with source",
 		"listen: 10.7.0.1":         "does not spread, because its listen",

@@ -18,7 +18,6 @@ const (
 func TestTerminationRules(t *testing.T) {
 	for want, lines := range map[string][]string{
 		"ssh: cannot be combined with tls":         {withTLS, withSSH},
-		"protocol: ftp is not possible with tls":   {withTLS, "protocol: ftp"},
 		"tls.servers.name: is empty":               {`tls: {cert: /c, key: /k, servers: {ca: /a, name: ""}}`},
 		"remove tls.servers, and give each server": {withStandIns, "stateful: true"},
 		"stateful: true is not possible with ssh":  {withSSH, "stateful: true"},

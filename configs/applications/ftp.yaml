@@ -1,4 +1,4 @@
-# Two FTP servers with the same files. Accept the thousand ports from 30000 on in the firewall: they are for data connections.
+# Two FTP servers with the same files. The gateway's firewall must accept port 21 and the servers' passive ports (docs/FTP.md).
 node: {name: g1}
 virtual_ips:
   - name: front
@@ -6,8 +6,8 @@ virtual_ips:
     services:
       - name: files
         ports: [21]
-        protocol: ftp           # follows passive mode, and replays the login and the directory at a server that returns
-        legs: 2                 # both servers execute every request, including writes
+        protocol: ftp           # passive and active mode; a session survives its server, but ends with its gateway
+        legs: 2                 # both servers execute every write; one server executes a read
         servers:
           - {name: s1, address: 10.9.0.11}
           - {name: s2, address: 10.9.0.12}

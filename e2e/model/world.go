@@ -41,7 +41,6 @@ type world struct {
 const viaPlane = -1
 
 func newWorld(s schedule, way int) *world {
-	s.rewrites = s.rewrites && way == viaPlane
 	w := &world{schedule: s, now: 1, way: way, scripts: map[int]*script{}, random: rand.New(rand.NewPCG(s.seed, uint64(way+10)))}
 	w.client = newClient(w)
 	w.servers = [2]*server{newServer(w, leg0), newServer(w, leg1)}

@@ -34,7 +34,7 @@ func (event *RawEvent) Early(s *RawSegment, payload []byte) Early {
 		},
 	}
 	if e.Origin == OriginWire {
-		e.Origin = OriginRewritten
+		e.Origin = OriginDelayed
 	}
 	return e
 }

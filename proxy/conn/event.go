@@ -18,7 +18,6 @@ type PortCheck struct {
 	Leg     int
 	Server  uint16
 	Addr    netip.AddrPort
-	Port    uint16 // port to which the client has connected
 }
 
 // Lost reports that a connection has lost its leg to one server. With a stateful service, the client must then wait until the

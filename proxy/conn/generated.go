@@ -38,7 +38,7 @@ const (
 	CommandFailOver      CommandKind = 26 // probe the backup; if it has just answered a probe, drop the primary
 	CommandProbeLeg      CommandKind = 27 // ask the leg's server whether it still has the connection
 	CommandDropBackup    CommandKind = 28 // go on with the primary alone
-	CommandReplicate     CommandKind = 29 // replicate the now idle connection to the other gateways (tc/replicate.h)
+	CommandReplicate     CommandKind = 29 // replicate the connection again, as when it has become idle (tc/replicate.h)
 	CommandMarkIdle      CommandKind = 30 // the HTTP connection is between two requests, and any server could answer the next request
 	CommandDetach        CommandKind = 31 // as COMMAND_MARK_IDLE, and disconnect from the server
 	CommandClose         CommandKind = 32 // send the client of a detached connection a FIN; a late COMMAND_RELEASE must not do that
@@ -85,12 +85,12 @@ const (
 	EventView     EventKind = 1 // a struct view and payload follow
 	EventCheck    EventKind = 2 // the daemon must check the port of a leg's server
 	EventLost     EventKind = 3
-	EventEnd      EventKind = 5
-	EventTap      EventKind = 6 // a struct tap and payload follow
-	EventFailover EventKind = 7 // the IDs of the former and the new reference's servers follow, each as __u16
-	EventWaiter   EventKind = 9
-	EventSettled  EventKind = 10 // the tuple of a client that does not wait follows
-	EventEarly    EventKind = 11 // a struct segment and payload follow, which wait for their connection's turn
+	EventEnd      EventKind = 4 // the connection's entry follows
+	EventTap      EventKind = 5 // a struct tap and payload follow
+	EventFailover EventKind = 6 // the IDs of the former and the new reference's servers follow, each as __u16
+	EventWaiter   EventKind = 7 // a struct waiter and its packet follow
+	EventSettled  EventKind = 8 // the tuple of a client that does not wait follows
+	EventEarly    EventKind = 9 // a struct segment and payload follow, which wait for their connection's turn
 )
 
 // Termination is enum termination. What the worker does for a service or a connection (termination.h).
@@ -102,16 +102,6 @@ const (
 	TerminationClients  Termination = 1 // the worker terminates the client's side, and is the data plane's client
 	TerminationStandIns Termination = 2 // the same, and the legs lead back to the worker, which encrypts them
 	TerminationDirect   Termination = 3 // the worker connects to a single server of its own choice
-)
-
-// FtpRole is enum ftp_role.
-type FtpRole uint8
-
-// The values of FtpRole.
-const (
-	FtpNone    FtpRole = 0
-	FtpControl FtpRole = 1
-	FtpData    FtpRole = 2
 )
 
 // HoldState is enum hold_state. What happens to the client's new data (hold.h).
@@ -205,11 +195,11 @@ type Origin uint8
 
 // The values of Origin.
 const (
-	OriginWire      Origin = 0
-	OriginRewritten Origin = 1 // the daemon has delayed it, or replaced its payload; it still ends at its sender's number
-	OriginReleased  Origin = 2 // the daemon injects response bytes that the client lacks, in the client's numbers
-	OriginReturned  Origin = 3 // the daemon injects client data that the data plane has held (hold.h)
-	OriginReplayed  Origin = 4 // the daemon sends a joining server a part of the journal, or of the open requests (join.h)
+	OriginWire     Origin = 0
+	OriginDelayed  Origin = 1 // the daemon injects a client's segment that has waited for its turn (tc/order.h)
+	OriginReleased Origin = 2 // the daemon injects response bytes that the client lacks, in the client's numbers
+	OriginReturned Origin = 3 // the daemon injects client data that the data plane has held (hold.h)
+	OriginReplayed Origin = 4 // the daemon sends a joining server a part of the journal, or of the open requests (join.h)
 )
 
 // ProofState is enum proof_state.
@@ -522,7 +512,7 @@ type RawEntry struct {
 	Server            [2]uint16
 	Mss               uint16
 	Source            uint8
-	Ftp               FtpRole
+	IsFtpData         uint8
 	Stateful          uint8
 	Proxy             uint8
 	Closed            uint8
@@ -531,6 +521,7 @@ type RawEntry struct {
 	ReportedAt        [2]uint32
 	Tenure            uint32
 	Replicated        uint32
+	Transfer          RawTransfer
 	Upgrades          uint8
 	Termination       Termination
 	ServicePort       uint16
@@ -542,7 +533,7 @@ type RawEntry struct {
 	HasDuplicateWrite uint8
 	HasRested         uint8
 	Shard             uint8
-	_                 [5]byte
+	_                 [1]byte
 	ToClient          uint64
 	FromClient        uint64
 	WaitsSince        uint32
@@ -601,6 +592,13 @@ type RawTap struct {
 	Padding        [5]uint8
 	Server         uint16
 	Time           uint64
+}
+
+// RawTransfer is struct transfer.
+type RawTransfer struct {
+	_           structs.HostLayout
+	ClientPort  uint16
+	GatewayPort uint16
 }
 
 // RawTuple is struct tuple.

@@ -32,6 +32,9 @@ func TestGoldenLayout(t *testing.T) {
 			t.Errorf("an upgrade would lose globals.%s", name)
 		}
 	}
+	if !was.Layout.isReusable(planeMapTickets, now) {
+		t.Error("after an upgrade, the former workers could not connect to the servers")
+	}
 	golden.JSON(t, "description.json", golden.Filled[description]())
 }
 

@@ -1,7 +1,6 @@
 package datapath
 
 import (
-	"encoding/binary"
 	"sync/atomic"
 	"time"
 
@@ -52,11 +51,9 @@ func (all *queues) add(raw *conn.RawWaiter, packet []byte) {
 	if raw.IsCut != 0 {
 		packet[ip+tcpFlags] &^= tcpFIN
 	}
-	payload := packet[headers:]
-	end := binary.BigEndian.Uint32(packet[ip+4:]) + uint32(len(payload))
 	w := queue.Waiter{
 		Client: clientOf(raw.Tuple), Since: timeOf(raw.Since), Servers: raw.Server, IsHalfOpen: raw.IsHalfOpen != 0,
-		Packet: rewrite(packet[:headers], end, payload), Payload: len(payload), Interface: raw.Ifindex, Clamp: raw.Clamp,
+		Packet: repaired(packet), Payload: len(packet) - headers, Interface: raw.Ifindex, Clamp: raw.Clamp,
 	}
 	if raw.WasOffered != 0 {
 		all.of(raw.Service).Return(w, time.Now())

@@ -139,8 +139,8 @@ type Report struct {
 	JournalBytes int
 }
 
-// Report describes a connection. It returns false if the Joiner does not follow it: its service has no session, it is an
-// FTP data connection, or its first tap has not arrived.
+// Report describes a connection. It returns false if the Joiner does not follow it: its service has no session, or its
+// first tap has not arrived.
 func (j *Joiner) Report(id conn.ID) (Report, bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()

@@ -17,7 +17,7 @@ INLINE __u32 time_max(__u32 a, __u32 b) { return time_after(a, b) ? a : b; }
 INLINE __u32 time_min(__u32 a, __u32 b) { return time_after(a, b) ? b : a; }
 
 /* A seqmap translates the sequence numbers of one direction of a leg, like nf_conntrack_seqadj. The data plane can insert
- * bytes at one place of the stream: the PROXY header, or the growth of an FTP reply.
+ * bytes at one place of the stream, which it does for the PROXY header.
  *
  *   sender    ......... at .........
  *   receiver  ......... at+before [inserted] at+after .........  */

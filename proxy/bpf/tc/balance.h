@@ -120,7 +120,7 @@ __noinline int rank_server(struct work *w, const struct service *service, const 
 	__u32 wait = wait_of(load, ranking);
 	__u64 rank = measure_of(ranking, service, server, legs, wait) << MEASURE_SHIFT | (__u8)(i - ranking->favourite);
 
-	if (set->limits[w->ticket.service & (SERVICES - 1)].is_exempt)
+	if (set->limits[w->ticket.service & (SERVICES - 1)].is_exempt || is_for_ftp_data(&w->ticket, service))
 		limit = 0;
 	if (ranking->role == ROLE_SECOND && exceeds(established, limit))
 		return 0; /* a backup server may have room. The primary waits for a regular one, as in HAProxy */
@@ -205,7 +205,9 @@ __noinline int pick_legs(struct work *w, const struct service *service, const st
 		return set->sessions[masked(w->ticket.service, SERVICES)].awaits_promotion ? DROP_QUEUED : DROP_NO_SERVER;
 	if (ranking->is_full)
 		return DROP_SERVER_FULL;
-	if (has_queue(set, w->ticket.service, w->now) && !is_offer(w))
+	bool skips_queue = is_offer(w) || is_for_ftp_data(&w->ticket, service);
+
+	if (has_queue(set, w->ticket.service, w->now) && !skips_queue)
 		return DROP_QUEUED;
 	advance_schedule(ranking, service, all, of_service);
 

@@ -176,7 +176,7 @@ static __always_inline bool is_counted(const struct entry *e, const struct globa
 {
 	bool is_in_use = !is_reusable(e) && occupies_service(&e->conn);
 
-	return is_in_use && e->ftp != FTP_DATA && !set->limits[e->service & (SERVICES - 1)].is_exempt;
+	return is_in_use && !e->is_ftp_data && !set->limits[e->service & (SERVICES - 1)].is_exempt;
 }
 
 /* find_charge computes the charge that an entry should have. is_established selects between the charge of an established

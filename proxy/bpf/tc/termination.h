@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* Services with tls, ssh or accept_proxy. The worker process terminates the clients' TCP and any encryption, so the data
+/* Services with FTP, tls, ssh or accept_proxy. The worker terminates the clients' TCP and any encryption, so the data
  * plane leaves the clients' packets to the host's network stack.
  *
  * The worker then acts as the data plane's client. It writes a ticket into shared memory, and connects to the door, a fixed
@@ -86,6 +86,12 @@ static __always_inline void spend_ticket(const struct work *w)
 
 	if (place)
 		__sync_val_compare_and_swap(&place->owner, w->ticket.owner, 0);
+}
+
+/* is_for_ftp_data reports whether a new connection leads to a passive port of an FTP server. */
+static __always_inline bool is_for_ftp_data(const struct ticket *ticket, const struct service *service)
+{
+	return service->is_ftp && ticket->data_port;
 }
 
 /* is_leg_to_stand_in reports whether a tuple belongs to a live or joining leg that leads to one of the worker's stand-ins. */

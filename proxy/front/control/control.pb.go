@@ -386,6 +386,8 @@ type Service struct {
 	AllBackups    bool                   `protobuf:"varint,10,opt,name=all_backups,json=allBackups,proto3" json:"all_backups,omitempty"`         // the key allbackups
 	Buckets       []byte                 `protobuf:"bytes,11,opt,name=buckets,proto3" json:"buckets,omitempty"`                                  // if the service spreads: the result of balance.Deal
 	IsFrozen      bool                   `protobuf:"varint,12,opt,name=is_frozen,json=isFrozen,proto3" json:"is_frozen,omitempty"`               // no write of FTP may begin
+	TakenPorts    []*PortRange           `protobuf:"bytes,20,rep,name=taken_ports,json=takenPorts,proto3" json:"taken_ports,omitempty"`          // an FTP data connection must not use these ports of the service's addresses
+	HasStandbys   bool                   `protobuf:"varint,21,opt,name=has_standbys,json=hasStandbys,proto3" json:"has_standbys,omitempty"`      // the gateway is in a cluster, so the worker reports each Transfer
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -497,6 +499,73 @@ func (x *Service) GetIsFrozen() bool {
 	return false
 }
 
+func (x *Service) GetTakenPorts() []*PortRange {
+	if x != nil {
+		return x.TakenPorts
+	}
+	return nil
+}
+
+func (x *Service) GetHasStandbys() bool {
+	if x != nil {
+		return x.HasStandbys
+	}
+	return false
+}
+
+// PortRange includes both of its ends.
+type PortRange struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	First         uint32                 `protobuf:"varint,1,opt,name=first,proto3" json:"first,omitempty"`
+	Last          uint32                 `protobuf:"varint,2,opt,name=last,proto3" json:"last,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PortRange) Reset() {
+	*x = PortRange{}
+	mi := &file_control_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PortRange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PortRange) ProtoMessage() {}
+
+func (x *PortRange) ProtoReflect() protoreflect.Message {
+	mi := &file_control_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PortRange.ProtoReflect.Descriptor instead.
+func (*PortRange) Descriptor() ([]byte, []int) {
+	return file_control_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *PortRange) GetFirst() uint32 {
+	if x != nil {
+		return x.First
+	}
+	return 0
+}
+
+func (x *PortRange) GetLast() uint32 {
+	if x != nil {
+		return x.Last
+	}
+	return 0
+}
+
 type Server struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            uint32                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -514,7 +583,7 @@ type Server struct {
 
 func (x *Server) Reset() {
 	*x = Server{}
-	mi := &file_control_proto_msgTypes[7]
+	mi := &file_control_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -526,7 +595,7 @@ func (x *Server) String() string {
 func (*Server) ProtoMessage() {}
 
 func (x *Server) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[7]
+	mi := &file_control_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -539,7 +608,7 @@ func (x *Server) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Server.ProtoReflect.Descriptor instead.
 func (*Server) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{7}
+	return file_control_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Server) GetId() uint32 {
@@ -616,6 +685,7 @@ type Event struct {
 	//	*Event_Last
 	//	*Event_Drift
 	//	*Event_Question
+	//	*Event_Transfer
 	Kind          isEvent_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -623,7 +693,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_control_proto_msgTypes[8]
+	mi := &file_control_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -635,7 +705,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[8]
+	mi := &file_control_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -648,7 +718,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{8}
+	return file_control_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Event) GetKind() isEvent_Kind {
@@ -721,6 +791,15 @@ func (x *Event) GetQuestion() *Hello {
 	return nil
 }
 
+func (x *Event) GetTransfer() *Transfer {
+	if x != nil {
+		if x, ok := x.Kind.(*Event_Transfer); ok {
+			return x.Transfer
+		}
+	}
+	return nil
+}
+
 type isEvent_Kind interface {
 	isEvent_Kind()
 }
@@ -753,6 +832,10 @@ type Event_Question struct {
 	Question *Hello `protobuf:"bytes,7,opt,name=question,proto3,oneof"` // the worker needs the rest of this hello, see Answer
 }
 
+type Event_Transfer struct {
+	Transfer *Transfer `protobuf:"bytes,12,opt,name=transfer,proto3,oneof"`
+}
+
 func (*Event_Heartbeat) isEvent_Kind() {}
 
 func (*Event_Record) isEvent_Kind() {}
@@ -767,6 +850,69 @@ func (*Event_Drift) isEvent_Kind() {}
 
 func (*Event_Question) isEvent_Kind() {}
 
+func (*Event_Transfer) isEvent_Kind() {}
+
+// Transfer reports an FTP client's data connection, so that another gateway can reset it after a takeover.
+type Transfer struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Leg           string                 `protobuf:"bytes,1,opt,name=leg,proto3" json:"leg,omitempty"` // ADDRESS:PORT of the worker's socket for a control connection of the same session
+	ClientPort    uint32                 `protobuf:"varint,2,opt,name=client_port,json=clientPort,proto3" json:"client_port,omitempty"`
+	GatewayPort   uint32                 `protobuf:"varint,3,opt,name=gateway_port,json=gatewayPort,proto3" json:"gateway_port,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Transfer) Reset() {
+	*x = Transfer{}
+	mi := &file_control_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Transfer) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Transfer) ProtoMessage() {}
+
+func (x *Transfer) ProtoReflect() protoreflect.Message {
+	mi := &file_control_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Transfer.ProtoReflect.Descriptor instead.
+func (*Transfer) Descriptor() ([]byte, []int) {
+	return file_control_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *Transfer) GetLeg() string {
+	if x != nil {
+		return x.Leg
+	}
+	return ""
+}
+
+func (x *Transfer) GetClientPort() uint32 {
+	if x != nil {
+		return x.ClientPort
+	}
+	return 0
+}
+
+func (x *Transfer) GetGatewayPort() uint32 {
+	if x != nil {
+		return x.GatewayPort
+	}
+	return 0
+}
+
 // Heartbeat comes every second, and after settings have taken effect.
 type Heartbeat struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -779,7 +925,7 @@ type Heartbeat struct {
 
 func (x *Heartbeat) Reset() {
 	*x = Heartbeat{}
-	mi := &file_control_proto_msgTypes[9]
+	mi := &file_control_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -791,7 +937,7 @@ func (x *Heartbeat) String() string {
 func (*Heartbeat) ProtoMessage() {}
 
 func (x *Heartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[9]
+	mi := &file_control_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -804,7 +950,7 @@ func (x *Heartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Heartbeat.ProtoReflect.Descriptor instead.
 func (*Heartbeat) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{9}
+	return file_control_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Heartbeat) GetPhase() Phase {
@@ -841,7 +987,7 @@ type Record struct {
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_control_proto_msgTypes[10]
+	mi := &file_control_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -853,7 +999,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[10]
+	mi := &file_control_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -866,7 +1012,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{10}
+	return file_control_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Record) GetUnixNanos() int64 {
@@ -908,7 +1054,7 @@ type MissedUpload struct {
 
 func (x *MissedUpload) Reset() {
 	*x = MissedUpload{}
-	mi := &file_control_proto_msgTypes[11]
+	mi := &file_control_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -920,7 +1066,7 @@ func (x *MissedUpload) String() string {
 func (*MissedUpload) ProtoMessage() {}
 
 func (x *MissedUpload) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[11]
+	mi := &file_control_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -933,7 +1079,7 @@ func (x *MissedUpload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissedUpload.ProtoReflect.Descriptor instead.
 func (*MissedUpload) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{11}
+	return file_control_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *MissedUpload) GetService() string {
@@ -962,7 +1108,7 @@ type Drift struct {
 
 func (x *Drift) Reset() {
 	*x = Drift{}
-	mi := &file_control_proto_msgTypes[12]
+	mi := &file_control_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -974,7 +1120,7 @@ func (x *Drift) String() string {
 func (*Drift) ProtoMessage() {}
 
 func (x *Drift) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[12]
+	mi := &file_control_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -987,7 +1133,7 @@ func (x *Drift) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drift.ProtoReflect.Descriptor instead.
 func (*Drift) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{12}
+	return file_control_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Drift) GetService() string {
@@ -1027,7 +1173,7 @@ type Hello struct {
 
 func (x *Hello) Reset() {
 	*x = Hello{}
-	mi := &file_control_proto_msgTypes[13]
+	mi := &file_control_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1039,7 +1185,7 @@ func (x *Hello) String() string {
 func (*Hello) ProtoMessage() {}
 
 func (x *Hello) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[13]
+	mi := &file_control_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1052,7 +1198,7 @@ func (x *Hello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hello.ProtoReflect.Descriptor instead.
 func (*Hello) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{13}
+	return file_control_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Hello) GetService() string {
@@ -1117,7 +1263,7 @@ type Ended struct {
 
 func (x *Ended) Reset() {
 	*x = Ended{}
-	mi := &file_control_proto_msgTypes[14]
+	mi := &file_control_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1129,7 +1275,7 @@ func (x *Ended) String() string {
 func (*Ended) ProtoMessage() {}
 
 func (x *Ended) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[14]
+	mi := &file_control_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1142,7 +1288,7 @@ func (x *Ended) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ended.ProtoReflect.Descriptor instead.
 func (*Ended) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{14}
+	return file_control_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Ended) GetConnection() *Connection {
@@ -1184,7 +1330,7 @@ type Listing struct {
 
 func (x *Listing) Reset() {
 	*x = Listing{}
-	mi := &file_control_proto_msgTypes[15]
+	mi := &file_control_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1196,7 +1342,7 @@ func (x *Listing) String() string {
 func (*Listing) ProtoMessage() {}
 
 func (x *Listing) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[15]
+	mi := &file_control_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1209,7 +1355,7 @@ func (x *Listing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Listing.ProtoReflect.Descriptor instead.
 func (*Listing) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{15}
+	return file_control_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Listing) GetConnections() []*Connection {
@@ -1247,7 +1393,7 @@ type Counts struct {
 
 func (x *Counts) Reset() {
 	*x = Counts{}
-	mi := &file_control_proto_msgTypes[16]
+	mi := &file_control_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1259,7 +1405,7 @@ func (x *Counts) String() string {
 func (*Counts) ProtoMessage() {}
 
 func (x *Counts) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[16]
+	mi := &file_control_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1272,7 +1418,7 @@ func (x *Counts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Counts.ProtoReflect.Descriptor instead.
 func (*Counts) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{16}
+	return file_control_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Counts) GetPending() uint32 {
@@ -1333,7 +1479,7 @@ type Connection struct {
 
 func (x *Connection) Reset() {
 	*x = Connection{}
-	mi := &file_control_proto_msgTypes[17]
+	mi := &file_control_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1345,7 +1491,7 @@ func (x *Connection) String() string {
 func (*Connection) ProtoMessage() {}
 
 func (x *Connection) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[17]
+	mi := &file_control_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1358,7 +1504,7 @@ func (x *Connection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Connection.ProtoReflect.Descriptor instead.
 func (*Connection) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{17}
+	return file_control_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Connection) GetSerial() uint32 {
@@ -1469,7 +1615,7 @@ type Leg struct {
 
 func (x *Leg) Reset() {
 	*x = Leg{}
-	mi := &file_control_proto_msgTypes[18]
+	mi := &file_control_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1481,7 +1627,7 @@ func (x *Leg) String() string {
 func (*Leg) ProtoMessage() {}
 
 func (x *Leg) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[18]
+	mi := &file_control_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1494,7 +1640,7 @@ func (x *Leg) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Leg.ProtoReflect.Descriptor instead.
 func (*Leg) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{18}
+	return file_control_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Leg) GetServer() uint32 {
@@ -1533,7 +1679,7 @@ const file_control_proto_rawDesc = "" +
 	"\bservices\x18\x02 \x03(\v2#.sttcp.front.Settings.ServicesEntryR\bservices\x1aQ\n" +
 	"\rServicesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12*\n" +
-	"\x05value\x18\x02 \x01(\v2\x14.sttcp.front.ServiceR\x05value:\x028\x01\"\xd9\x02\n" +
+	"\x05value\x18\x02 \x01(\v2\x14.sttcp.front.ServiceR\x05value:\x028\x01\"\xb5\x03\n" +
 	"\aService\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x1b\n" +
 	"\tdirect_id\x18\x02 \x01(\rR\bdirectId\x12-\n" +
@@ -1547,7 +1693,13 @@ const file_control_proto_rawDesc = "" +
 	" \x01(\bR\n" +
 	"allBackups\x12\x18\n" +
 	"\abuckets\x18\v \x01(\fR\abuckets\x12\x1b\n" +
-	"\tis_frozen\x18\f \x01(\bR\bisFrozenJ\x04\b\x06\x10\a\"\xea\x01\n" +
+	"\tis_frozen\x18\f \x01(\bR\bisFrozen\x127\n" +
+	"\vtaken_ports\x18\x14 \x03(\v2\x16.sttcp.front.PortRangeR\n" +
+	"takenPorts\x12!\n" +
+	"\fhas_standbys\x18\x15 \x01(\bR\vhasStandbysJ\x04\b\x06\x10\a\"5\n" +
+	"\tPortRange\x12\x14\n" +
+	"\x05first\x18\x01 \x01(\rR\x05first\x12\x12\n" +
+	"\x04last\x18\x02 \x01(\rR\x04last\"\xea\x01\n" +
 	"\x06Server\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -1558,7 +1710,7 @@ const file_control_proto_rawDesc = "" +
 	"\x05state\x18\b \x01(\tR\x05state\x12\x1b\n" +
 	"\thost_name\x18\t \x01(\tR\bhostName\x12\x19\n" +
 	"\bis_stale\x18\n" +
-	" \x01(\bR\aisStaleJ\x04\b\x04\x10\x05\"\xee\x02\n" +
+	" \x01(\bR\aisStaleJ\x04\b\x04\x10\x05\"\xa3\x03\n" +
 	"\x05Event\x126\n" +
 	"\theartbeat\x18\x01 \x01(\v2\x16.sttcp.front.HeartbeatH\x00R\theartbeat\x12-\n" +
 	"\x06record\x18\x02 \x01(\v2\x13.sttcp.front.RecordH\x00R\x06record\x12*\n" +
@@ -1566,8 +1718,14 @@ const file_control_proto_rawDesc = "" +
 	"\rmissed_upload\x18\x04 \x01(\v2\x19.sttcp.front.MissedUploadH\x00R\fmissedUpload\x12*\n" +
 	"\x04last\x18\x05 \x01(\v2\x14.sttcp.front.ListingH\x00R\x04last\x12*\n" +
 	"\x05drift\x18\x06 \x01(\v2\x12.sttcp.front.DriftH\x00R\x05drift\x120\n" +
-	"\bquestion\x18\a \x01(\v2\x12.sttcp.front.HelloH\x00R\bquestionB\x06\n" +
-	"\x04kind\"n\n" +
+	"\bquestion\x18\a \x01(\v2\x12.sttcp.front.HelloH\x00R\bquestion\x123\n" +
+	"\btransfer\x18\f \x01(\v2\x15.sttcp.front.TransferH\x00R\btransferB\x06\n" +
+	"\x04kind\"`\n" +
+	"\bTransfer\x12\x10\n" +
+	"\x03leg\x18\x01 \x01(\tR\x03leg\x12\x1f\n" +
+	"\vclient_port\x18\x02 \x01(\rR\n" +
+	"clientPort\x12!\n" +
+	"\fgateway_port\x18\x03 \x01(\rR\vgatewayPort\"n\n" +
 	"\tHeartbeat\x12(\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x12.sttcp.front.PhaseR\x05phase\x12\x1f\n" +
 	"\vlost_events\x18\x02 \x01(\x04R\n" +
@@ -1669,7 +1827,7 @@ func file_control_proto_rawDescGZIP() []byte {
 }
 
 var file_control_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_control_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+var file_control_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
 var file_control_proto_goTypes = []any{
 	(Phase)(0),           // 0: sttcp.front.Phase
 	(*Nothing)(nil),      // 1: sttcp.front.Nothing
@@ -1679,57 +1837,61 @@ var file_control_proto_goTypes = []any{
 	(*Exchange)(nil),     // 5: sttcp.front.Exchange
 	(*Settings)(nil),     // 6: sttcp.front.Settings
 	(*Service)(nil),      // 7: sttcp.front.Service
-	(*Server)(nil),       // 8: sttcp.front.Server
-	(*Event)(nil),        // 9: sttcp.front.Event
-	(*Heartbeat)(nil),    // 10: sttcp.front.Heartbeat
-	(*Record)(nil),       // 11: sttcp.front.Record
-	(*MissedUpload)(nil), // 12: sttcp.front.MissedUpload
-	(*Drift)(nil),        // 13: sttcp.front.Drift
-	(*Hello)(nil),        // 14: sttcp.front.Hello
-	(*Ended)(nil),        // 15: sttcp.front.Ended
-	(*Listing)(nil),      // 16: sttcp.front.Listing
-	(*Counts)(nil),       // 17: sttcp.front.Counts
-	(*Connection)(nil),   // 18: sttcp.front.Connection
-	(*Leg)(nil),          // 19: sttcp.front.Leg
-	nil,                  // 20: sttcp.front.Settings.ServicesEntry
-	nil,                  // 21: sttcp.front.Listing.ServicesEntry
+	(*PortRange)(nil),    // 8: sttcp.front.PortRange
+	(*Server)(nil),       // 9: sttcp.front.Server
+	(*Event)(nil),        // 10: sttcp.front.Event
+	(*Transfer)(nil),     // 11: sttcp.front.Transfer
+	(*Heartbeat)(nil),    // 12: sttcp.front.Heartbeat
+	(*Record)(nil),       // 13: sttcp.front.Record
+	(*MissedUpload)(nil), // 14: sttcp.front.MissedUpload
+	(*Drift)(nil),        // 15: sttcp.front.Drift
+	(*Hello)(nil),        // 16: sttcp.front.Hello
+	(*Ended)(nil),        // 17: sttcp.front.Ended
+	(*Listing)(nil),      // 18: sttcp.front.Listing
+	(*Counts)(nil),       // 19: sttcp.front.Counts
+	(*Connection)(nil),   // 20: sttcp.front.Connection
+	(*Leg)(nil),          // 21: sttcp.front.Leg
+	nil,                  // 22: sttcp.front.Settings.ServicesEntry
+	nil,                  // 23: sttcp.front.Listing.ServicesEntry
 }
 var file_control_proto_depIdxs = []int32{
 	5,  // 0: sttcp.front.Exchanges.exchanges:type_name -> sttcp.front.Exchange
 	0,  // 1: sttcp.front.Settings.phase:type_name -> sttcp.front.Phase
-	20, // 2: sttcp.front.Settings.services:type_name -> sttcp.front.Settings.ServicesEntry
-	8,  // 3: sttcp.front.Service.servers:type_name -> sttcp.front.Server
-	10, // 4: sttcp.front.Event.heartbeat:type_name -> sttcp.front.Heartbeat
-	11, // 5: sttcp.front.Event.record:type_name -> sttcp.front.Record
-	15, // 6: sttcp.front.Event.ended:type_name -> sttcp.front.Ended
-	12, // 7: sttcp.front.Event.missed_upload:type_name -> sttcp.front.MissedUpload
-	16, // 8: sttcp.front.Event.last:type_name -> sttcp.front.Listing
-	13, // 9: sttcp.front.Event.drift:type_name -> sttcp.front.Drift
-	14, // 10: sttcp.front.Event.question:type_name -> sttcp.front.Hello
-	0,  // 11: sttcp.front.Heartbeat.phase:type_name -> sttcp.front.Phase
-	18, // 12: sttcp.front.Ended.connection:type_name -> sttcp.front.Connection
-	18, // 13: sttcp.front.Listing.connections:type_name -> sttcp.front.Connection
-	21, // 14: sttcp.front.Listing.services:type_name -> sttcp.front.Listing.ServicesEntry
-	19, // 15: sttcp.front.Connection.legs:type_name -> sttcp.front.Leg
-	7,  // 16: sttcp.front.Settings.ServicesEntry.value:type_name -> sttcp.front.Service
-	17, // 17: sttcp.front.Listing.ServicesEntry.value:type_name -> sttcp.front.Counts
-	6,  // 18: sttcp.front.Worker.Follow:input_type -> sttcp.front.Settings
-	1,  // 19: sttcp.front.Worker.List:input_type -> sttcp.front.Nothing
-	3,  // 20: sttcp.front.Worker.ListExchanges:input_type -> sttcp.front.Shard
-	2,  // 21: sttcp.front.Worker.Kill:input_type -> sttcp.front.Serials
-	14, // 22: sttcp.front.Worker.Complete:input_type -> sttcp.front.Hello
-	14, // 23: sttcp.front.Worker.Answer:input_type -> sttcp.front.Hello
-	9,  // 24: sttcp.front.Worker.Follow:output_type -> sttcp.front.Event
-	16, // 25: sttcp.front.Worker.List:output_type -> sttcp.front.Listing
-	4,  // 26: sttcp.front.Worker.ListExchanges:output_type -> sttcp.front.Exchanges
-	1,  // 27: sttcp.front.Worker.Kill:output_type -> sttcp.front.Nothing
-	14, // 28: sttcp.front.Worker.Complete:output_type -> sttcp.front.Hello
-	1,  // 29: sttcp.front.Worker.Answer:output_type -> sttcp.front.Nothing
-	24, // [24:30] is the sub-list for method output_type
-	18, // [18:24] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	22, // 2: sttcp.front.Settings.services:type_name -> sttcp.front.Settings.ServicesEntry
+	9,  // 3: sttcp.front.Service.servers:type_name -> sttcp.front.Server
+	8,  // 4: sttcp.front.Service.taken_ports:type_name -> sttcp.front.PortRange
+	12, // 5: sttcp.front.Event.heartbeat:type_name -> sttcp.front.Heartbeat
+	13, // 6: sttcp.front.Event.record:type_name -> sttcp.front.Record
+	17, // 7: sttcp.front.Event.ended:type_name -> sttcp.front.Ended
+	14, // 8: sttcp.front.Event.missed_upload:type_name -> sttcp.front.MissedUpload
+	18, // 9: sttcp.front.Event.last:type_name -> sttcp.front.Listing
+	15, // 10: sttcp.front.Event.drift:type_name -> sttcp.front.Drift
+	16, // 11: sttcp.front.Event.question:type_name -> sttcp.front.Hello
+	11, // 12: sttcp.front.Event.transfer:type_name -> sttcp.front.Transfer
+	0,  // 13: sttcp.front.Heartbeat.phase:type_name -> sttcp.front.Phase
+	20, // 14: sttcp.front.Ended.connection:type_name -> sttcp.front.Connection
+	20, // 15: sttcp.front.Listing.connections:type_name -> sttcp.front.Connection
+	23, // 16: sttcp.front.Listing.services:type_name -> sttcp.front.Listing.ServicesEntry
+	21, // 17: sttcp.front.Connection.legs:type_name -> sttcp.front.Leg
+	7,  // 18: sttcp.front.Settings.ServicesEntry.value:type_name -> sttcp.front.Service
+	19, // 19: sttcp.front.Listing.ServicesEntry.value:type_name -> sttcp.front.Counts
+	6,  // 20: sttcp.front.Worker.Follow:input_type -> sttcp.front.Settings
+	1,  // 21: sttcp.front.Worker.List:input_type -> sttcp.front.Nothing
+	3,  // 22: sttcp.front.Worker.ListExchanges:input_type -> sttcp.front.Shard
+	2,  // 23: sttcp.front.Worker.Kill:input_type -> sttcp.front.Serials
+	16, // 24: sttcp.front.Worker.Complete:input_type -> sttcp.front.Hello
+	16, // 25: sttcp.front.Worker.Answer:input_type -> sttcp.front.Hello
+	10, // 26: sttcp.front.Worker.Follow:output_type -> sttcp.front.Event
+	18, // 27: sttcp.front.Worker.List:output_type -> sttcp.front.Listing
+	4,  // 28: sttcp.front.Worker.ListExchanges:output_type -> sttcp.front.Exchanges
+	1,  // 29: sttcp.front.Worker.Kill:output_type -> sttcp.front.Nothing
+	16, // 30: sttcp.front.Worker.Complete:output_type -> sttcp.front.Hello
+	1,  // 31: sttcp.front.Worker.Answer:output_type -> sttcp.front.Nothing
+	26, // [26:32] is the sub-list for method output_type
+	20, // [20:26] is the sub-list for method input_type
+	20, // [20:20] is the sub-list for extension type_name
+	20, // [20:20] is the sub-list for extension extendee
+	0,  // [0:20] is the sub-list for field type_name
 }
 
 func init() { file_control_proto_init() }
@@ -1737,7 +1899,7 @@ func file_control_proto_init() {
 	if File_control_proto != nil {
 		return
 	}
-	file_control_proto_msgTypes[8].OneofWrappers = []any{
+	file_control_proto_msgTypes[9].OneofWrappers = []any{
 		(*Event_Heartbeat)(nil),
 		(*Event_Record)(nil),
 		(*Event_Ended)(nil),
@@ -1745,6 +1907,7 @@ func file_control_proto_init() {
 		(*Event_Last)(nil),
 		(*Event_Drift)(nil),
 		(*Event_Question)(nil),
+		(*Event_Transfer)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -1752,7 +1915,7 @@ func file_control_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_control_proto_rawDesc), len(file_control_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   21,
+			NumMessages:   23,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

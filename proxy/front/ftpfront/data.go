@@ -64,7 +64,9 @@ func (t transport) Read(buffer []byte) (int, error) {
 func (transport) SetWriteDeadline(time.Time) error { return nil }
 
 // hasResumed reports whether the connection, which may be nil, has resumed the TLS session of its control connection.
-func (d *dataConn) hasResumed() bool { return d != nil && d.tls != nil && d.tls.ConnectionState().DidResume }
+func (d *dataConn) hasResumed() bool {
+	return d != nil && d.tls != nil && d.tls.ConnectionState().DidResume
+}
 
 // allowStall begins the stallTimeout anew.
 func (d *dataConn) allowStall() { _ = d.socket.SetDeadline(time.Now().Add(stallTimeout)) }

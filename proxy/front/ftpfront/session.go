@@ -45,7 +45,7 @@ type session struct {
 	journal    journal
 	user       string
 	isLoggedIn bool
-	wasRefused bool // a server has refused a login
+	wasRefused bool             // a server has refused a login
 	directory  string           // see mirror.Write.Directory
 	isPrivate  bool             // data connections are encrypted
 	restart    wire.Command     // REST, until the next transfer of a file

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"net/netip"
 	"os"
 	"slices"
 	"sync/atomic"
@@ -154,6 +155,10 @@ func (s *Supervisor) handle(p *process, event *control.Event) {
 		s.cfg.MissedUpload(e.MissedUpload.GetService(), uint16(e.MissedUpload.GetServer()))
 	case *control.Event_Drift:
 		s.cfg.Drift(e.Drift.GetService(), uint16(e.Drift.GetServer()), fmt.Sprintf("%.100s", e.Drift.GetReason()))
+	case *control.Event_Transfer:
+		if leg, err := netip.ParseAddrPort(e.Transfer.GetLeg()); err == nil {
+			s.cfg.Transfer(leg, uint16(e.Transfer.GetClientPort()), uint16(e.Transfer.GetGatewayPort()))
+		}
 	case *control.Event_Question:
 		s.answer(p, e.Question)
 	case *control.Event_Last:

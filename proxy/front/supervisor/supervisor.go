@@ -11,6 +11,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net/netip"
 	"os"
 	"slices"
 	"sync"
@@ -39,6 +40,7 @@ type Config struct {
 	Ended        func(service string, ended conn.Ended) // also of a client that was never admitted; without the ID of the service
 	MissedUpload func(service string, server uint16)
 	Drift        func(service string, server uint16, reason string)
+	Transfer     func(leg netip.AddrPort, clientPort, gatewayPort uint16) // see control.Transfer
 
 	patience int // 0: defaultPatience
 }

@@ -2,18 +2,70 @@ package worker
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"net"
 	"net/netip"
+	"slices"
+	"syscall"
+
+	"golang.org/x/sys/unix"
 
 	"sttcp/proxy/front"
+	"sttcp/proxy/front/control"
 )
 
 // ListenForData implements ftpfront.Sockets.
 func (s *service) ListenForData(caller front.Caller, port uint16) (*net.TCPListener, error) {
-	return net.ListenTCP("tcp", net.TCPAddrFromAddrPort(netip.AddrPortFrom(caller.To.Addr(), port)))
+	if s.isTaken(port) {
+		return nil, fmt.Errorf("listen at port %d, which belongs to a service or to the gateway: %w", port, unix.EADDRINUSE)
+	}
+	var config net.ListenConfig
+	config.SetMultipathTCP(false) // further paths could come from other addresses than the client's
+	listener, err := config.Listen(context.Background(), "tcp", netip.AddrPortFrom(caller.To.Addr(), port).String())
+	if err != nil {
+		return nil, err
+	}
+	return listener.(*net.TCPListener), nil
 }
 
-// DialClient implements ftpfront.Sockets.
+// isTaken reports whether a port belongs to a service or to the gateway. The kernel would let the worker bind it: services
+// have no sockets at their ports, and the daemon has none while it restarts.
+func (s *service) isTaken(port uint16) bool {
+	return slices.ContainsFunc(s.settings().GetTakenPorts(), func(r *control.PortRange) bool {
+		return r.First <= uint32(port) && uint32(port) <= r.Last
+	})
+}
+
+// DialClient implements ftpfront.Sockets. It connects from the port below the control port (RFC 959, 3.2) if it can, and
+// otherwise from any port. The worker may bind port 20 only if net.ipv4.ip_unprivileged_port_start permits that.
 func (s *service) DialClient(ctx context.Context, caller front.Caller, to netip.AddrPort) (*net.TCPConn, error) {
-	return new(net.Dialer).DialTCP(ctx, "tcp", netip.AddrPortFrom(caller.To.Addr(), 0), to)
+	own := caller.To.Addr()
+	if usual := caller.To.Port() - 1; !s.isTaken(usual) {
+		sharing := net.Dialer{Control: sharePort}
+		socket, err := sharing.DialTCP(ctx, "tcp", netip.AddrPortFrom(own, usual), to)
+		isUnavailable := errors.Is(err, unix.EACCES) || errors.Is(err, unix.EADDRINUSE) || errors.Is(err, unix.EADDRNOTAVAIL)
+		if !isUnavailable {
+			return socket, err
+		}
+	}
+	return new(net.Dialer).DialTCP(ctx, "tcp", netip.AddrPortFrom(own, 0), to)
+}
+
+// sharePort lets several connections have the same source port.
+func sharePort(_, _ string, raw syscall.RawConn) (err error) {
+	failed := raw.Control(func(fd uintptr) { err = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_REUSEADDR, 1) })
+	return errors.Join(failed, err)
+}
+
+// ReportTransfer implements ftpfront.Sockets.
+func (s *service) ReportTransfer(data, leg net.Conn) {
+	if !s.settings().GetHasStandbys() {
+		return
+	}
+	ends := front.CallerOf(data)
+	transfer := &control.Transfer{
+		Leg: leg.LocalAddr().String(), ClientPort: uint32(ends.From.Port()), GatewayPort: uint32(ends.To.Port()),
+	}
+	s.outbox.add(&control.Event{Kind: &control.Event_Transfer{Transfer: transfer}})
 }

@@ -225,7 +225,7 @@ returned.`,
 	}
 	to := cmd.Flags().String("to", "", "the `NODE` that takes over (default: the best one)")
 	rebalance := cmd.Flags().Bool("rebalance", false, "with spread: give each gateway its own shards")
-	yes := cmd.Flags().Bool("yes", false, "hand over although connections of services with tls, ssh or accept_proxy end")
+	yes := cmd.Flags().Bool("yes", false, "hand over although connections of services with FTP, tls, ssh or accept_proxy end")
 	return onNode(cmd, func(ctx context.Context, c *admin.Client, args []string) error {
 		if *rebalance && *to != "" {
 			return usagef(cmd, "--rebalance and --to exclude each other")

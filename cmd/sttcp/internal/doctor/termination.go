@@ -175,7 +175,7 @@ func loopback(h *host) []finding {
 	}
 	if err := connectOnLoopback(); err != nil {
 		return []finding{warn("ip link set lo up; accept all of 127.0.0.0/8 on lo in the firewall (nftables: iif lo accept, oif lo accept)",
-			"this host blocks connections on loopback, which services with tls, ssh or accept_proxy need (%v)", err)}
+			"this host blocks connections on loopback, which services with FTP, tls, ssh or accept_proxy need (%v)", err)}
 	}
 	return []finding{ok("the firewall lets connections on loopback through")}
 }

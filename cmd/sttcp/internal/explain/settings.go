@@ -49,15 +49,3 @@ type Options struct {
 	// Now is the time at which the watch begins. A mask for a number near this time also covers later times.
 	Now time.Time
 }
-
-// passiveReplies is a mask for FTP's replies to PASV and EPSV. They name each server's own port, and the gateway replaces them.
-const passiveReplies = `(?m)^22[79] (?P<masked>[^\r\n]*)`
-
-// SettingsForCapture is SettingsOf for streams that were captured before the gateway has changed them.
-func SettingsForCapture(s *configs.Service) Settings {
-	settings := SettingsOf(s)
-	if s.Profile == string(configs.ProtocolFTP) {
-		settings.Masks = append([]string{passiveReplies}, settings.Masks...)
-	}
-	return settings
-}

@@ -62,7 +62,7 @@ func (c *comparison) check(responses []response) error {
 	return nil
 }
 
-func (c *comparison) Settings() any { return explain.SettingsForCapture(c.service) }
+func (c *comparison) Settings() any { return explain.SettingsOf(c.service) }
 
 // gatewayShift puts a gateway's number into the highest byte of capture.Record.Conn. Each gateway numbers its captured
 // connections from 1, so the numbers would otherwise collide.

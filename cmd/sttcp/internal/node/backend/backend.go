@@ -173,7 +173,7 @@ func (b *Backend) Switchover(o admin.SwitchoverRequest) error {
 		return fmt.Errorf("hand over virtual IP %s: this node has no cluster, so there is no other gateway", o.VIP)
 	}
 	if ending := b.terminatedConnections(shard); len(ending) > 0 && !o.Confirmed {
-		return fmt.Errorf("a switchover of virtual IP %s ends the connections of services with tls, ssh or accept_proxy (%s); "+
+		return fmt.Errorf("a switchover of virtual IP %s ends the connections of services with FTP, tls, ssh or accept_proxy (%s); "+
 			"wait until they are closed, or use --yes", o.VIP, strings.Join(ending, ", "))
 	}
 	return b.Cluster.Switchover(o.VIP, o.To)

@@ -59,7 +59,7 @@ func (b *Backend) checkActive(vip, service string) error {
 	return nil
 }
 
-func (c *serviceCapture) Settings() any { return explain.SettingsForCapture(c.service) }
+func (c *serviceCapture) Settings() any { return explain.SettingsOf(c.service) }
 
 func (c *serviceCapture) Next(ctx context.Context) ([]capture.Record, error) {
 	if err := c.checkActive(); err != nil {

@@ -1,0 +1,182 @@
+package configs
+
+import (
+	"cmp"
+	"fmt"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+const (
+	ftpPort           = 21  // clients begin in the clear, and may send AUTH TLS (explicit FTPS)
+	ftpsPort          = 990 // clients begin with TLS (implicit FTPS)
+	firstUnprivileged = 1024
+)
+
+const (
+	listsPassivePorts = "service %s: FTP has one control port, here %d, so the gateway takes %s for the servers' passive ports, " +
+		"which need not be listed; remove them, and make a further service for each port at which clients begin a connection"
+	hidesFTP = "service %s: port 21 lies in a large range, so the gateway passes it on as plain TCP, and does not keep " +
+		"the files of FTP servers equal; for FTP, make a service with ports: [21] and protocol: ftp"
+	unorderedFTP = "services %s and %s both write to FTP server %s, but different gateways can have their virtual IPs, and only " +
+		"the writes within one gateway have an order; so the servers' files can come to differ; put both services into one virtual IP"
+)
+
+// IsFTP reports whether the worker serves the service's clients as an FTP server.
+func (s *Service) IsFTP() bool {
+	isSuggested := s.isKnownAt(ftpPort) || s.TLS != nil && s.isKnownAt(ftpsPort)
+	return s.SSH == nil && (s.Protocol == ProtocolFTP || s.Protocol == ProtocolAuto && isSuggested)
+}
+
+// UsesImplicitFTPS reports whether the gateway's control connections to a server begin with TLS.
+func (s *Service) UsesImplicitFTPS(server Server) bool {
+	return s.IsFTP() && s.HasServerTLS() && !s.TLS.StartTLS && s.ServerAddr(server).Port() != ftpPort
+}
+
+// usesOnlyImplicitFTPS reports whether UsesImplicitFTPS holds for all servers, which share one form of health check.
+func (s *Service) usesOnlyImplicitFTPS() bool {
+	beginsInClear := func(server Server) bool { return !s.UsesImplicitFTPS(server) }
+	return len(s.Servers) > 0 && !slices.ContainsFunc(s.Servers, beginsInClear)
+}
+
+// completeFTP sets the defaults of an FTP service, and moves listed passive ports from Ports to PassivePorts.
+func (s *Service) completeFTP(given func(key string) bool) {
+	listed := s.Ports
+	s.Ports = nil
+	for i, ports := range listed {
+		isControl := i == 0 && s.Protocol == ProtocolFTP
+		if isControl || !ports.mayBePassive() {
+			s.Ports = append(s.Ports, ports)
+		} else {
+			s.PassivePorts = append(s.PassivePorts, ports)
+		}
+	}
+	if s.TLS != nil && !given("tls.starttls") {
+		s.TLS.StartTLS = !s.HasPort(ftpsPort)
+	}
+	if !given("lag.limit") {
+		s.Lag.Limit = statefulLagLimit // a slower server becomes stale here too
+	}
+}
+
+// mayBePassive reports whether a range can be the passive ports of FTP servers, rather than the port of another program.
+func (r PortRange) mayBePassive() bool {
+	for _, p := range profiles() {
+		if slices.Contains(p.Ports, r) {
+			return false
+		}
+	}
+	return r.First >= firstUnprivileged
+}
+
+// ftpTermination refuses what an FTP service cannot do, and the keys that only the data plane obeys.
+func (k *checker) ftpTermination(s located) {
+	const unlessMistaken = "; if this is not FTP, set protocol: tcp"
+	if len(s.Ports) > 1 || s.Ports[0].First != s.Ports[0].Last {
+		k.at(s.path+".ports", "an FTP service has one control port, and needs no ports for data; "+
+			"make a service for each port at which clients begin a connection"+unlessMistaken)
+	}
+	if s.Listen.IsValid() {
+		k.at(s.path+".listen", "is not possible with FTP, whose data connections need an address that the gateway has; "+
+			"remove it, and let the clients connect to the virtual IP"+unlessMistaken)
+	}
+	if s.vip.Spread {
+		k.at(s.path+".protocol", "FTP is not possible with spread: true, because a data connection could reach another gateway "+
+			"than its session; move the service to a virtual IP without spread"+unlessMistaken)
+	}
+	if s.Stateful {
+		k.at(s.path+".stateful", "true is not needed with FTP, because the gateway itself takes out a server that misses a write; remove it")
+	}
+	if s.Serialize {
+		k.at(s.path+".serialize", "true is not needed with FTP, because the gateway itself gives all writes one order; remove it")
+	}
+	const comparesCodes = "one server executes a read, and only the reply codes of a write are compared"
+	for _, unused := range []struct{ key, why string }{
+		{"serialize_timeout", "a write waits for the one before it for up to lag.limit"},
+		{"session", "the gateway always repeats the login, the settings and the directory at another server"},
+		{"release", "a write is always confirmed by all servers in use"},
+		{"boundary", comparesCodes},
+		{"compare", comparesCodes},
+		{"tls.keep_forwarded", "requests have no headers"},
+	} {
+		if k.has(s, unused.key) {
+			k.at(s.path+"."+unused.key, "has no effect with FTP, where %s; remove it", unused.why)
+		}
+	}
+}
+
+// warnOfFTP warns of ports that may not do what the operator expects, and of writes that have no order with those of an
+// earlier service.
+func (s located) warnOfFTP(c *Config, earlier []located, warn func(format string, args ...any)) {
+	if len(s.PassivePorts) > 0 {
+		warn(listsPassivePorts, s.Name, s.Ports[0].First, s.listedPassivePorts())
+	}
+	if s.Protocol == ProtocolAuto && s.HasPort(ftpPort) && !s.HasTermination() {
+		warn(hidesFTP, s.Name)
+	}
+	if c.Cluster == nil || !s.mirrorsFTP() {
+		return
+	}
+	for _, other := range earlier {
+		shared := slices.IndexFunc(s.Servers, func(x Server) bool {
+			return slices.ContainsFunc(other.Servers, func(y Server) bool { return x.Host == y.Host })
+		})
+		if shared >= 0 && other.vip != s.vip && other.mirrorsFTP() {
+			warn(unorderedFTP, other.Name, s.Name, s.Servers[shared].Name)
+		}
+	}
+}
+
+func (s *Service) mirrorsFTP() bool { return s.IsFTP() && s.MirrorsFiles() }
+
+func (s *Service) listedPassivePorts() string {
+	var all []string
+	for _, ports := range s.PassivePorts {
+		all = append(all, ports.String())
+	}
+	return strings.Join(all, ", ")
+}
+
+// FTPFirewall says what the gateway's firewall must accept for an FTP service.
+func (s *Service) FTPFirewall() string {
+	passive := cmp.Or(s.listedPassivePorts(), "in vsftpd, pasv_min_port to pasv_max_port")
+	return fmt.Sprintf("port %d and the servers' passive ports (%s) at the virtual IP, "+
+		"and for active mode, connections from there to the clients", s.Ports[0].First, passive)
+}
+
+// describeFTP is Config.Describe for an FTP service, without the bookkeeping.
+func (s *Service) describeFTP() string {
+	execution := "1 server executes each request"
+	serverFailure := "sessions move, reads continue if another server sends the same bytes, writes in flight fail"
+	switch {
+	case len(s.Servers) == 1:
+		serverFailure = s.describeServerFailure()
+	case s.usesTwoServers():
+		execution = "1 server executes a read, and 2 servers execute each write; STOU is refused, because each would choose another name"
+		serverFailure = "sessions and uploads survive, reads continue if another server sends the same bytes"
+	}
+	return fmt.Sprintf("%s. Server failure: %s. Gateway failure: connections end (the gateway terminates FTP). "+
+		"The gateway's firewall must accept %s.", execution, serverFailure, s.FTPFirewall())
+}
+
+// TakenPorts returns the ports of a virtual IP that belong to its services or to the gateway itself.
+func (c *Config) TakenPorts(v *VirtualIP) (taken []PortRange) {
+	for _, s := range v.Services {
+		if !s.Listen.IsValid() {
+			taken = append(taken, s.Ports...)
+		}
+	}
+	listeners := []string{c.Admin.Listen, c.Admin.Metrics}
+	if c.Cluster != nil {
+		listeners = append(listeners, c.Cluster.Gossip.String(), c.Cluster.Link.String())
+	}
+	for _, address := range listeners {
+		_, number, _ := net.SplitHostPort(address) // a path has no port
+		if port, err := strconv.ParseUint(number, 10, 16); err == nil {
+			taken = append(taken, PortRange{uint16(port), uint16(port)})
+		}
+	}
+	return taken
+}

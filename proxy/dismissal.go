@@ -20,23 +20,28 @@ const (
 	exchangeTime = 5 * time.Second
 	// slowAfter is the age from which an exchange is not expected to end soon.
 	slowAfter = 250 * time.Millisecond
+	// intentTime limits awaitNoIntents.
+	intentTime = time.Second
 	// longestHandover limits how much longer new clients are kept waiting, in case the daemon dies during the handover.
 	longestHandover = 10 * time.Second
 )
 
-// DismissClients gracefully closes the connections that the worker relays, such as TLS, because they cannot survive a planned
-// handover. First it waits for a moment without slow requests in flight, and calls atLull. Until atLull returns, all clients
+// DismissClients gracefully closes FTP sessions and the connections that the worker relays, such as TLS, because they cannot
+// survive a planned handover.
+//
+// First it waits for a moment without slow requests in flight, and calls atLull. Until atLull returns, all clients
 // are served normally. After that, new clients must wait, and the workers close each connection as soon as it is idle. Call
 // end after the handover, whether or not it has succeeded.
 func (shard *Shard) DismissClients(ctx context.Context, atLull func()) (end func()) {
 	d := &dismissal{
 		shard:    shard,
-		services: slices.DeleteFunc(shard.carried(), func(s *service) bool { return !s.Config.HasRelay() }),
+		services: slices.DeleteFunc(shard.carried(), func(s *service) bool { return !s.Config.HasRelay() && !s.Config.IsFTP() }),
 	}
 	d.awaitLull(ctx)
 	atLull()
 	d.setLeaving(datapath.BootTime() + uint64(exchangeTime+longestHandover))
 	d.awaitEnds(ctx)
+	d.awaitNoIntents(ctx)
 	return func() { d.setLeaving(0) }
 }
 
@@ -90,6 +95,16 @@ func (d *dismissal) awaitEnds(ctx context.Context) {
 		d.shard.c.log.Warn("some connections of the worker have not come to rest, and end with the handover",
 			"virtual_ip", d.shard.cfg.Name, "connections", d.open)
 	}
+}
+
+// awaitNoIntents waits until the standbys know that no write of FTP is in flight. It is brief, because the writes have had their
+// time, so it does not end with ctx.
+func (d *dismissal) awaitNoIntents(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), intentTime)
+	defer cancel()
+	_ = wait.Poll(ctx, func() bool { // otherwise the successor makes a server stale, and logs why
+		return !slices.ContainsFunc(d.services, (*service).mayLeaveIntent)
+	})
 }
 
 // setLeaving tells the workers to close idle connections, and makes new clients wait until a deadline of datapath.BootTime. 0

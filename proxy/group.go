@@ -168,6 +168,9 @@ func (g *group) apply(effect servers.Effect) error {
 		g.services[e.Service].logState(e)
 	case servers.PrimaryChanged:
 		c.primaries.note(g, e)
+	case servers.WritesInterrupted:
+		c.log.Warn("a crash or takeover may have interrupted a write, so only one server stays in use",
+			"service", g.catalog[e.Service].Name, "server", g.catalog.ServerName(e.Kept))
 	case servers.LossAccepted:
 		c.log.Error("data may be lost: no other server has it either", "server", g.catalog.ServerName(e.Server), "reason", e.Reason)
 	}

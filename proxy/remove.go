@@ -10,6 +10,7 @@ import (
 	"sttcp/configs"
 	"sttcp/proxy/conn"
 	"sttcp/proxy/datapath"
+	"sttcp/proxy/front/control"
 	"sttcp/proxy/front/supervisor"
 	"sttcp/proxy/intercept"
 	"sttcp/proxy/ipsec"
@@ -35,6 +36,8 @@ func AbortWorkers(node configs.Node, log *slog.Logger) (removed []string, err er
 		MissedUpload: func(service string, _ uint16) {
 			log.Warn("a server lacks part of an upload: compare the files of the servers", "service", service)
 		},
+		// The stored intents tell the next daemon about interrupted writes.
+		Watched: func(int) {}, Writes: func(int, map[string]*control.Writes) {}, Exited: func(int) {},
 		Drift: func(service string, _ uint16, reason string) {
 			log.Warn(logsum.Drifts.Message, "service", service, "reason", reason)
 		},

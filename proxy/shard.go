@@ -111,6 +111,9 @@ func (shard *Shard) SetStandby(standby bool) (err error) {
 	if shard.isStandby.Load() != standby { // first, so that no health check comes from the virtual IP too early
 		shard.arrival.changeRole(!standby, shard.cfg.RouteTimeout)
 	}
+	if shard.isStandby.Load() && !standby { // before a heartbeat can end the intent of a write that standing by has aborted
+		shard.endFormerWrites()
+	}
 	wasStandby := shard.isStandby.Swap(standby)
 	for _, s := range shard.services {
 		err = errors.Join(err, s.setStandby(shard, standby))
@@ -249,6 +252,9 @@ func (shard *Shard) Lead(ballot uint64, encoded []byte, inSync bool) error {
 			}
 			g.continueFrom(decisions, start)
 			g.applyOwnWatch()
+			for _, s := range g.services {
+				s.reportWrites()
+			}
 			g.seenAt = time.Time{}
 		}
 		return nil

@@ -160,7 +160,7 @@ func (m *Machine) followLease(now time.Time) {
 }
 
 // whyStepDown returns why an active gateway must become standby, or "". A short lapse of the lease is no reason, because
-// standing by would reset the TLS and SSH clients.
+// standing by would reset the TLS, SSH and FTP clients.
 func (m *Machine) whyStepDown() Reason {
 	// Another gateway has held the lease meanwhile, so this gateway's decisions and sequence numbers may be outdated.
 	if m.hasBegunToServe() && m.candidate.IsSuperseded() {

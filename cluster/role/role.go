@@ -6,7 +6,7 @@
 // and reads no clock. Its times count from the host's boot, so Time.UnixNano is CLOCK_BOOTTIME, which the data plane reads
 // too.
 //
-// Becoming standby resets a gateway's TLS and SSH clients, so a slow disk or a late renewal must not cause it. See
+// Becoming standby resets a gateway's TLS, SSH and FTP clients, so a slow disk or a late renewal must not cause it. See
 // whyStepDown, and docs/design/cluster.md.
 package role
 

@@ -46,6 +46,10 @@ func (f ftp) reply() (string, error) {
 	return line, err
 }
 
+func isMissingFile(err error) bool {
+	return errors.Is(err, errRefused) && strings.Contains(err.Error(), " 550 ")
+}
+
 func (f ftp) command(line string) (reply string, err error) {
 	if err := f.Send("%s\r", line); err != nil {
 		return "", err

@@ -30,15 +30,10 @@ func TestKills(t *testing.T) {
 	if labtest.Full() {
 		kills, killsPerCrash = 50, 10
 	}
-	serializedFTP := subject{name: "serialized ftp with resync", store: ftpStore, isStateful: true, keys: "serialize: true", newCopier: newTreeCopier}
 	for s, data := range map[*subject]sharedData{
 		&resyncedRedis: &counterAndQueue{history: newHistory()},
-		&serializedFTP: &dropFolder{winners: map[string][]int{}, hasRaces: true},
 		&resyncedFTP:   &dropFolder{winners: map[string][]int{}},
 	} {
-		if s == &serializedFTP && !labtest.Full() {
-			continue
-		}
 		t.Run(s.name, func(t *testing.T) {
 			t.Parallel()
 			k := &killer{operator: newOperator(t, *s, []string{"g1", "g2", witnessHost}, nil), data: data}
@@ -87,17 +82,21 @@ type killer struct {
 func (k *killer) startClients() (stop func()) {
 	var all []*rig.Client
 	for number := range clients {
-		s := &sharer{killer: k, number: number}
-		all = append(all, rig.Repeat(busyPace, func() error {
-			s.use()
-			return nil
-		}))
+		all = append(all, k.startClient(number))
 	}
 	return func() {
 		for _, client := range all {
 			k.Must(client.End(k.Ctx))
 		}
 	}
+}
+
+func (k *killer) startClient(number int) *rig.Client {
+	s := &sharer{killer: k, number: number}
+	return rig.Repeat(busyPace, func() error {
+		s.use()
+		return nil
+	})
 }
 
 // returnAndCrash lets the killed server return, and crashes the active gateway when its resynchronisation logs a message.
@@ -228,9 +227,9 @@ func (c *counterAndQueue) check(o *operator) error {
 }
 
 // dropFolder lets each FTP client upload a file under a temporary name, rename it, and then collect a file by another rename.
+// Several clients try to collect the same file.
 type dropFolder struct {
-	hasRaces bool // several clients try to collect the same file, which costs the backup without serialize
-	uploads  atomic.Int64
+	uploads atomic.Int64
 
 	mu      sync.Mutex
 	newest  string
@@ -257,13 +256,7 @@ func (d *dropFolder) use(db database, client int, name string) error {
 		}
 	}
 	newest := d.record(name, isKept)
-	switch {
-	case d.hasRaces:
-		return d.collect(db.(ftp), client, newest)
-	case isKept:
-		return d.collect(db.(ftp), client, name)
-	}
-	return nil
+	return d.collect(db.(ftp), client, newest)
 }
 
 // record notes that a file was uploaded and perhaps deleted. It returns the newest file that was kept.
@@ -281,7 +274,7 @@ func (d *dropFolder) record(name string, isKept bool) string {
 
 func (d *dropFolder) collect(db ftp, client int, wanted string) error {
 	err := db.rename(wanted+".new", fmt.Sprintf("%s.%d", wanted, client))
-	if hasLost := errors.Is(err, errRefused) && strings.Contains(err.Error(), " 550 "); hasLost && d.hasRaces {
+	if isMissingFile(err) { // another client was faster
 		return nil
 	}
 	if err == nil {

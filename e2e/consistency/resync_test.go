@@ -240,30 +240,6 @@ func (o *operator) keepBlocking(ctx context.Context, block func(context.Context,
 	}
 }
 
-// TestResyncWithStuckConnection leaves an FTP server waiting for a data connection, as a gateway's crash can. The session's client
-// has gone, and its request without a response prevents each freeze.
-func TestResyncWithStuckConnection(t *testing.T) {
-	if !labtest.Full() {
-		t.Skip("waits for two freezes to time out; set STTCP_FULL=1")
-	}
-	t.Parallel()
-	o := newOperator(t, resyncedFTP, []string{"g1", "g2", witnessHost}, nil)
-	db, err := o.store.connect(o.Lab.Host(clientHost), lab.VIP4, clientTimeout)
-	o.Must(err)
-	o.takeAway(o.hosts[1])
-	o.writeAll()
-	o.Must(o.Standby().WaitStates(o.Ctx, "a up, b stale"))
-	_, err = db.(ftp).command("EPSV")
-	o.Must(err, db.(ftp).Send("STOR stuck\r"))
-	o.crashGateway()
-	o.Must(db.Close())
-	o.repair()
-	o.Must(o.checkHasWrites(o.hosts[1]))
-	if !strings.Contains(o.resyncs[o.Gateway].Log(), "so they were reset") {
-		t.Error("the server has returned, but not because the connection was reset")
-	}
-}
-
 // copyLab runs a copy command by hand, between two servers without a gateway. Each server's key "owner" has its name.
 type copyLab struct {
 	labtest.T

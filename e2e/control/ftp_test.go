@@ -6,8 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"os/exec"
-	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -28,11 +26,10 @@ var ftpServers = []struct{ name, script, check, packages string }{
 // different ports. No transfer may be lost.
 func TestFTP(t *testing.T) {
 	for _, s := range ftpServers {
-		var clients ftpClients
 		events := []event{{what: "killed", victim: "s1", happen: killServerAndGateway}}
 		if labtest.Full() {
 			events = []event{
-				{what: "killed-in-turn", victim: "s1", lasts: 12 * time.Second, happen: clients.killInTurn},
+				{what: "killed-in-turn", victim: "s1", lasts: 12 * time.Second, happen: killInTurn},
 				{what: "hung", victim: "s1", lasts: 15 * time.Second, happen: hang},
 				{what: "cable-out", victim: "s1", lasts: 5 * time.Second, happen: unplug},
 			}
@@ -44,8 +41,8 @@ func TestFTP(t *testing.T) {
 					t.Skipf("find programs: %v: %s (packages %s)", err, out, s.packages)
 				}
 				p := newPlace(t, []service{{name: s.name, port: 21, start: startScript(s.script)}})
-				refusesActiveMode(t, p)
-				seen := p.run(t, e, crowd{kinds: []kind{{name: "files", session: clients.transfer}}, ways: []way{viaGateway}, each: 8, lead: 2 * time.Second})
+				checkActiveMode(t, p)
+				seen := p.run(t, e, crowd{kinds: []kind{{name: "files", session: transferFile}}, ways: []way{viaGateway}, each: 8, lead: 2 * time.Second})
 				o := seen["files"][viaGateway]
 				t.Log(o)
 				if o.failures > 0 || o.served == 0 {
@@ -56,13 +53,12 @@ func TestFTP(t *testing.T) {
 	}
 }
 
-// refusesActiveMode checks that the reply to a request for active mode recommends passive mode.
-func refusesActiveMode(t *testing.T, p *place) {
+// checkActiveMode downloads a file in active mode.
+func checkActiveMode(t *testing.T, p *place) {
 	t.Helper()
-	const want = "500 Active mode does not work here: use passive mode"
-	out, err := p.Lab.Host("client").Run(t.Context(), "sh", "-c", "curl -svm 25 --ftp-port - ftp://"+p.host(viaGateway, "").String()+"/file 2>&1 >/dev/null; true")
-	if err != nil || !strings.Contains(out, want) {
-		t.Errorf("a client in active mode does not see %q: %v\n%s", want, err, out)
+	const commands = `curl -sSm 25 --ftp-port - "ftp://$0/file" | cmp - "$1/file"`
+	if out, err := p.Lab.Host("client").Run(t.Context(), "sh", "-c", commands, p.host(viaGateway, "").String(), p.Lab.Dir); err != nil {
+		t.Errorf("download in active mode: %v\n%s", err, out)
 	}
 }
 
@@ -71,21 +67,13 @@ func killServerAndGateway(ctx context.Context, p *place, e event) error {
 	return errors.Join(p.Lab.Host(e.victim).KillAll(), pause(ctx, time.Second/2), p.Gateway.Crash(), p.Gateway.Restart())
 }
 
-// ftpClients lets the operator hold back new transfers. Each transfer holds the lock for reading.
-type ftpClients struct{ sync.RWMutex }
-
-// bringBack makes a server ready that has missed uploads. No session may be open, because it would upload without
-// that server. The clients never read their uploads, so they need not be copied.
-func (c *ftpClients) bringBack(ctx context.Context, p *place, host string) error {
-	c.Lock()
-	defer c.Unlock()
-	err := p.Gateway.Until(ctx, "all sessions to end", func(st admin.Status) error {
-		if n := st.Services[0].Connections; n > 0 {
-			return fmt.Errorf("%d connections are open", n)
-		}
-		return nil
-	})
+// bringBack makes a server ready that has missed uploads. The clients never read their uploads, so they need not be copied.
+func bringBack(ctx context.Context, p *place, host string) error {
+	st, err := p.Gateway.Admin.Status(ctx)
 	if err != nil {
+		return err
+	}
+	if _, err := p.Gateway.Command(ctx, "service", "freeze", st.Services[0].Name); err != nil {
 		return err
 	}
 	if _, err := p.Gateway.Command(ctx, "server", "ready", host, "--copied"); err != nil {
@@ -96,10 +84,10 @@ func (c *ftpClients) bringBack(ctx context.Context, p *place, host string) error
 
 // killInTurn kills one server, the daemon and the other server, each when all
 // connections would survive that.
-func (c *ftpClients) killInTurn(ctx context.Context, p *place, _ event) error {
+func killInTurn(ctx context.Context, p *place, _ event) error {
 	restart := func(host string) error {
 		return errors.Join(rig.Killed.For(ctx, &p.Scene, p.Lab.Host(host), time.Second),
-			c.bringBack(ctx, p, host), pause(ctx, time.Second), p.waitProtected(ctx))
+			bringBack(ctx, p, host), pause(ctx, time.Second), p.waitProtected(ctx))
 	}
 	gateway := func() error { return errors.Join(p.Gateway.Crash(), p.Gateway.Restart(), p.waitProtected(ctx)) }
 	return errors.Join(restart("s1"), gateway(), restart("s2"), gateway())
@@ -120,10 +108,8 @@ func (p *place) waitProtected(ctx context.Context) error {
 	})
 }
 
-// transfer downloads a file and uploads it again. It may end a little after the client's end.
-func (c *ftpClients) transfer(_ context.Context, u *user) error {
-	c.RLock()
-	defer c.RUnlock()
+// transferFile downloads a file and uploads it again. It may end a little after the client's end.
+func transferFile(_ context.Context, u *user) error {
 	const commands = `curl -sSm 60 "ftp://$0/file" | cmp - "$1/file" && curl -sSm 60 -T "$1/file" "ftp://$0/up/$2"`
 	cmd := exec.Command("sh", "-c", commands, u.place.host(u.way, u.victim).String(), u.place.Lab.Dir, u.newID())
 	var said bytes.Buffer

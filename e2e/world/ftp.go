@@ -69,7 +69,7 @@ func (d FTPDialog) Logout(c *rig.Conn) error {
 
 // Ask implements Dialog.
 func (d FTPDialog) Ask(c *rig.Conn, _ int) error {
-	data, err := d.dialData(c)
+	data, err := d.DialData(c)
 	if err != nil {
 		return err
 	}
@@ -88,8 +88,8 @@ func (d FTPDialog) Ask(c *rig.Conn, _ int) error {
 	return err
 }
 
-// dialData opens a data connection in passive mode.
-func (d FTPDialog) dialData(c *rig.Conn) (*rig.Conn, error) {
+// DialData opens a data connection in passive mode.
+func (d FTPDialog) DialData(c *rig.Conn) (*rig.Conn, error) {
 	text, err := d.Command(c, "PASV", 227)
 	if err != nil {
 		return nil, err

@@ -285,7 +285,7 @@ func (e *execution) command() servers.Operation {
 func (e *execution) enforce(ctx context.Context) (Result, error) {
 	counted, err := e.gather(ctx, stepCount, e.group.Catalog()...)
 	if err != nil && !e.Confirmed {
-		return Result{}, fmt.Errorf("%s %s: the cost for SSH connections is unknown: %w. Use --yes to go on", e.Action, e.Name, err)
+		return Result{}, fmt.Errorf("%s %s: the cost for SSH and FTP connections is unknown: %w. Use --yes to go on", e.Action, e.Name, err)
 	}
 	gap := e.gateways.Gap()
 	if gap != nil && e.mayHarmUnseen() && !e.Confirmed {

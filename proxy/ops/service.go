@@ -65,12 +65,18 @@ func (e *execution) freeze(ctx context.Context) error {
 // a server may still be working. If a request stays unanswered, it undoes the freeze that this command has begun, unless the
 // operator has passed --yes.
 func (e *execution) awaitResponses(ctx context.Context, s *catalog.Service, wasFrozen bool) error {
+	if err := e.awaitWorkersFrozen(ctx, s); err != nil {
+		return e.unfinished(err)
+	}
 	rest, err := e.awaitNone(ctx, "until all requests are answered", selectUnanswered, s)
 	switch {
 	case e.resetsAfter(err):
 		if err := e.resetBlockers(ctx, stepResetUnanswered, s); err != nil {
 			return err
 		}
+	case e.overrides(err) && s.Config.IsFTP():
+		e.conclude(rest, "The writes of these connections go on, so no copy is accepted yet. Repeat this command when they have ended.")
+		return nil
 	case e.overrides(err):
 		e.conclude(rest, "The servers may still be working on requests of these connections. A copy of the data may lack them.")
 	case errors.Is(err, ErrTimeout) && !wasFrozen:
@@ -82,6 +88,16 @@ func (e *execution) awaitResponses(ctx context.Context, s *catalog.Service, wasF
 		return e.unfinished(err)
 	}
 	return e.unfinished(e.everywhere(ctx, stepAwaitQuiet, s))
+}
+
+// awaitWorkersFrozen waits until no worker begins another write to an FTP service. The data plane freezes all other services.
+func (e *execution) awaitWorkersFrozen(ctx context.Context, s *catalog.Service) error {
+	if !s.Config.IsFTP() {
+		return nil
+	}
+	return awaitStep(ctx, "until the workers hold new writes", func() bool {
+		return e.survey(s).Workers.KnowsFreeze(s.Key, e.now(s).FreezeID)
+	})
 }
 
 // resetsAfter reports whether the freeze resets the connections for which a wait has ended with err.
@@ -146,6 +162,9 @@ func (e *execution) endTasksEverywhere(ctx context.Context, s *catalog.Service) 
 
 // whyUnanswered selects the connections whose last request may still be running.
 func whyUnanswered(c survey.Connection) string {
+	if c.Service.Config.IsFTP() && c.Unanswered {
+		return "it is in the middle of an upload or another write"
+	}
 	if c.AwaitsResponse() {
 		return "the gateway has seen no response to its last request"
 	}
@@ -160,8 +179,14 @@ func (r *Runner) settledAt(s *catalog.Service) time.Time {
 }
 
 // isQuiet returns a function that reports whether the servers of a frozen service have neither received nor sent data for
-// survey.RestFor. The function must be called repeatedly.
+// survey.RestFor. The function must be called repeatedly. With FTP only writes count, because downloads go on.
 func (e *execution) isQuiet(s *catalog.Service) func() bool {
+	if s.Config.IsFTP() {
+		return func() bool {
+			workers := e.survey(s).Workers
+			return workers.KnowsFreeze(s.Key, e.now(s).FreezeID) && !workers.MayWrite(s.Key)
+		}
+	}
 	var last uint64
 	since := time.Now()
 	return func() bool {

@@ -59,7 +59,7 @@ func (g *Group) identify(e Checked) {
 	identity := identityOf(e.Identity)
 	g.program(e.Service, e.Server).identity = identity
 	switch found := g.programDecisions(e.Service, e.Server); {
-	case identity == "" || identity == found.Identity, g.stale(e.Server) && !g.returnsToStateful(e.Server):
+	case identity == "" || identity == found.Identity, g.stale(e.Server) && e.Server != g.joining:
 	case found.Identity == "" && g.isSuspect(e.Service, e.Server): // the text may be that of a new process
 	case found.Identity == "":
 		g.changeProgram(e.Service, e.Server, func(p *ProgramDecisions) { p.Identity = identity })
@@ -105,7 +105,7 @@ func (e Report) mayBeDying() bool {
 
 // setMissed records that a server lacks data. decide() then decides whether it becomes stale.
 func (g *Group) setMissed(i int, why string) {
-	if g.stale(i) && !g.returnsToStateful(i) || g.decided.Servers[i].Missed != nil {
+	if g.stale(i) && i != g.joining || g.decided.Servers[i].Missed != nil {
 		return
 	}
 	g.revoke(i)
@@ -155,7 +155,7 @@ func (e Compared) apply(g *Group) {
 func (g *Group) distrustBackups(why *Note) {
 	for i, s := range g.decided.Servers {
 		switch {
-		case g.returnsToStateful(i):
+		case i == g.joining:
 			g.setMissed(i, "it responded differently after the data was copied: "+why.Reason)
 		case i != g.primary() && s.Stale == nil && s.Diverged == nil:
 			g.revoke(i)

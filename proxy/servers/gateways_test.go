@@ -153,7 +153,7 @@ func (s *site) check(v, i int) {
 	}
 }
 
-// upload stores a file on the servers in use. As in package observe, the client gets its confirmation when the misses are stored,
+// upload stores a file on the servers in use. As in the worker, the client gets its confirmation when the misses are stored,
 // and a standby that is in contact knows them.
 func (s *site) upload(v int) {
 	if s.active == None || s.uploads == 64 {
@@ -173,7 +173,7 @@ func (s *site) upload(v int) {
 			s.files[v][i] |= file
 			continue
 		}
-		s.step(s.active, MissedUpload{Service: v, Server: i, IsUnconfirmed: true})
+		s.step(s.active, Executed{Service: v, Servers: []int{1 - i}})
 		isConfirmed = isConfirmed && !group.MissStoredAt(v, i).IsZero()
 	}
 	s.logf("upload %x of service %d reaches %v; confirmed: %t", file, v, got, isConfirmed)

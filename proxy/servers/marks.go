@@ -146,15 +146,14 @@ func (e Marks) apply(g *Group) {
 func (e MissedUpload) apply(g *Group) {
 	v, i := e.Service, e.Server
 	isLast := !g.isOut(v, i) && g.areOthersMarked(i)
-	isRecorded := g.decided.whyStale(v, i) != nil && g.program(v, i).missedIn != 0
-	if g.catalog[v].Config.Stateful || isRecorded || isLast && e.IsUnconfirmed {
+	isRecorded := g.decided.whyStale(v, i) != nil && g.program(v, i).miss.exists()
+	if g.catalog[v].Config.Stateful || isRecorded {
 		return
 	}
 	if isLast {
 		g.emit(LossAccepted{i, "it has missed part of an upload, and the other servers have missed earlier writes"})
 	}
-	g.program(v, i).missedIn = g.decided.Number + 1
-	g.program(v, i).missStoredAt = time.Time{}
+	g.program(v, i).miss = g.newRecord()
 	version := max(g.now.UnixNano(), g.programDecisions(v, i).History.misses()[g.start.Gateway].Version+1)
 	g.changeNow(func(d *Decisions) {
 		p := &d.Servers[i].Programs[v]
@@ -182,24 +181,13 @@ func (g *Group) markStateful(i int, why *Note) {
 	}
 }
 
-// noteStoredMisses records which misses are on disk with the version that has a number.
-func (g *Group) noteStoredMisses(number uint64) {
-	for v := range g.catalog {
-		for i := range g.servers {
-			if p := g.program(v, i); p.missedIn != 0 && p.missedIn <= number && p.missStoredAt.IsZero() {
-				p.missStoredAt = g.now
-			}
-		}
-	}
-}
-
 // MissStoredAt returns since when the disk has the record that server i misses the writes of the stateless service v. Until then
 // it returns the zero time, and no client may get the confirmation of a write that the server lacks.
 func (g *Group) MissStoredAt(v, i int) time.Time {
 	if !g.isStaleFor(v, i) {
 		return time.Time{}
 	}
-	return g.program(v, i).missStoredAt
+	return g.program(v, i).miss.storedAt
 }
 
 // markOf returns why server i is stale for any service of the group, or nil.

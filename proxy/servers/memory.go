@@ -290,6 +290,7 @@ func (d *Decisions) inheritService(v int, former formerService) {
 	s.ThawAt = former.ThawAt
 	s.HasFreezeExpired = former.HasFreezeExpired
 	s.HasAgreed = former.HasAgreed && former.knows(*s) == len(s.Programs)
+	s.Intents = former.Intents
 	s.HasUploads = former.HasUploads && former.knows(*s) > 0
 }
 

@@ -130,19 +130,23 @@ func (g *Group) carryOut(p plan, c Operation) {
 }
 
 // acceptCopies applies `ready --copied` to the stateless services. It clears the server's Drift and Loss. A stale server is
-// put back into use at once, unless it must first join the open connections (return.go).
+// put back into use at once.
 func (g *Group) acceptCopies(c Operation) {
 	for _, s := range g.concerned(c) {
 		v := s.Index
-		if !g.hasCopy(c, v) || s.Config.Stateful || g.ReturnsTo(v) {
+		if !g.hasCopy(c, v) || s.Config.Stateful {
 			continue
 		}
 		g.changeProgram(v, c.Target, func(p *ProgramDecisions) {
 			p.Drift = nil
 			p.Loss = nil
 		})
-		if g.decided.whyStale(v, c.Target) != nil {
-			g.changeNow(g.copyAcceptor(v, c.Target))
+		if g.decided.whyStale(v, c.Target) == nil {
+			continue
+		}
+		g.changeNow(g.copyAcceptor(v, c.Target))
+		if !g.thawsWithReturn(v) {
+			g.changeNow(func(d *Decisions) { d.thaw(v) })
 		}
 	}
 }
@@ -256,9 +260,6 @@ func (g *Group) planReady(c Operation) (plan, error) {
 	}
 	isInSync := r.Stale == nil && r.Missed == nil && r.Diverged == nil
 	if isInSync || !g.concernsStateful(c) {
-		if len(g.servicesOfReturn(c)) > 0 {
-			return planReturn, nil
-		}
 		return planClear, nil
 	}
 	switch {
@@ -364,6 +365,9 @@ func (g *Group) Cost(c Operation, loads [][]Load) ([]string, error) {
 			open = max(open, l.Legs+l.Without)
 		}
 		cost := []string{fmt.Sprintf("%d clients of service %s wait until sttcp service thaw %[2]s; some may give up.", open, name)}
+		if g.catalog[c.Target].Config.IsFTP() {
+			cost[0] = fmt.Sprintf("New writes to service %s wait until sttcp service thaw %[1]s; logins and downloads go on.", name)
+		}
 		if c.Limit > 0 {
 			cost = append(cost, fmt.Sprintf("The freeze ends by itself after %v.", c.Limit))
 		}

@@ -308,5 +308,6 @@ func (g *Group) disagreement(v int, now time.Time) Redundancy {
 			Until:  s.differs.Since.Add(differenceLimit),
 		}
 	}
-	return Redundancy{Protected: true, LacksComparison: !g.decided.Services[v].HasAgreed}
+	needsEqualResponses := !g.catalog[v].Config.IsFTP()
+	return Redundancy{Protected: true, LacksComparison: needsEqualResponses && !g.decided.Services[v].HasAgreed}
 }

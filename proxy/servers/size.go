@@ -13,6 +13,9 @@ import (
 // header's name, which must not inflate the state file.
 const maxReason = 256
 
+// intentsSize is enough for the Intents of a service in JSON, even if reloads have left dozens of workers that all write.
+const intentsSize = 4 << 10
+
 // newNote returns a note whose reason is cut off at maxReason.
 func newNote(reason string, since time.Time) *Note {
 	reason = reason[:min(len(reason), maxReason)]
@@ -52,6 +55,10 @@ func Largest(services catalog.Group, gateways []string) Decisions {
 		d.Services[v].IsNew = true
 		d.Services[v].HasAgreed = true
 		d.Services[v].HasUploads = true
+		d.Services[v].Intents = Intents{note.Reason: longestNumber} // an edit of the protocol can leave an intent behind
+		if services[v].Config.IsFTP() {
+			d.Services[v].Intents = Intents{strings.Repeat("x", intentsSize): longestNumber}
+		}
 	}
 	for i := range d.Servers {
 		s := &d.Servers[i]

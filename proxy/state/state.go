@@ -28,6 +28,9 @@ type Service struct {
 	ThawAt     time.Time // see servers.Group.ThawAt
 	IsDeciding bool      // a decision about its group waits for a health check, or for the disk
 	IsStandby  bool      // another gateway serves the virtual IP's first shard, and so decides
+
+	Intents         servers.Intents // see servers.Group.Intents
+	IntentsStoredAt time.Time       // see servers.Group.IntentsStoredAt
 }
 
 // Server is the state of one server of a service.
@@ -95,6 +98,7 @@ func Of(s *catalog.Service, g *servers.Group, task Task, now time.Time) *Service
 	return &Service{
 		Service: s, States: states, Legs: g.Legs(s.Index), Redundancy: g.Redundancy(s.Index, now),
 		Task: task, IsFrozen: g.Frozen(s.Index), FreezeID: g.FreezeID(s.Index), ThawAt: g.ThawAt(s.Index), IsDeciding: g.Deciding(),
+		Intents: g.Intents(s.Index), IntentsStoredAt: g.IntentsStoredAt(s.Index),
 	}
 }
 

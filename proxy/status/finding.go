@@ -38,7 +38,7 @@ const (
 	NoFreePort        Kind = "no_port"            // established connections have all ports of the source addresses
 	PortTaken         Kind = "port_taken"         // new connections find no free source port
 	MaxConn           Kind = "maxconn"            // new connections wait at a configured limit
-	WorkerFailed      Kind = "worker_failed"      // the worker for TLS and SSH has ended or does not answer
+	WorkerFailed      Kind = "worker_failed"      // the worker for TLS, SSH and FTP has ended or does not answer
 	WorkerFull        Kind = "worker_full"        // it has node.worker.max_connections clients
 	HostSetting       Kind = "host_setting"       // a setting keeps the gateway from working
 	ConfigWarning     Kind = "config_warning"     // the configuration has a warning

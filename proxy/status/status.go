@@ -84,7 +84,7 @@ type JoinCounts struct {
 	Differences join.Differences `json:"differences,omitzero"`
 }
 
-// Workers is the status of the processes that terminate TLS and SSH.
+// Workers is the status of the processes that terminate TLS, SSH and FTP.
 type Workers struct {
 	Processes []Worker `json:"processes"` // oldest first
 	Restarts  uint64   `json:"restarts"`  // how often a worker has failed since the daemon started

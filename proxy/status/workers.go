@@ -36,7 +36,7 @@ func workerFindings(found supervisor.Survey) (out []Finding) {
 	}
 	for _, w := range found.Workers {
 		if w.Err != nil {
-			add(WorkerFailed, "%v, so its clients may wait, and its SSH connections are not shown; it is killed if it hangs", w.Err)
+			add(WorkerFailed, "%v, so its clients may wait, and its SSH and FTP connections are not shown; it is killed if it hangs", w.Err)
 		} else if w.IsFull {
 			add(WorkerFull, "the worker has %d clients and refuses further ones: "+
 				"raise node.worker.max_connections, and the limit of open files (LimitNOFILE)", w.Clients)

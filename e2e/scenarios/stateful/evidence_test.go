@@ -114,7 +114,11 @@ func newFTPSession(t *testing.T) (w *world.World, ask func(command string, code 
 
 // logInToFTP opens a session. ask sends a command, whose reply must have the code.
 func logInToFTP(w *world.World) (ask func(command string, code int)) {
-	c := w.Dial(lab.VIP4, 21)
+	return logInOn(w, w.Dial(lab.VIP4, 21))
+}
+
+// logInOn is logInToFTP for a connection that is open already.
+func logInOn(w *world.World, c *rig.Conn) (ask func(command string, code int)) {
 	ftp := world.FTPDialog{World: w}
 	ask = func(command string, code int) {
 		w.Helper()

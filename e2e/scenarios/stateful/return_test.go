@@ -1,11 +1,8 @@
 package stateful
 
 import (
-	"errors"
 	"fmt"
 	"testing"
-
-	"golang.org/x/sys/unix"
 
 	"sttcp/cmd/admin"
 	"sttcp/e2e/lab"
@@ -102,39 +99,21 @@ func TestDivergedServerReturns(t *testing.T) {
 	w.Must(world.AskRedis(c, "1", "GET", "b"))
 }
 
-// TestFTPServerReturns has a session that no server can join. Its next write would make the server stale again.
+// TestFTPServerReturns keeps all sessions open, even a session whose directory no longer exists.
 func TestFTPServerReturns(t *testing.T) {
 	t.Parallel()
-	w := world.New(t, lab.Options{})
-	w.Serve(rig.StartWritableVsftpd)
-	w.MustStart(rig.Config{Services: []rig.Service{{Name: "files", Ports: "21", Extra: "protocol: ftp"}}})
+	w, ask := newFTPSession(t)
 	w.Operate("server", "maint", "s1")
-	ftp := world.FTPDialog{World: w}
-	ask := func(c *rig.Conn, command string, code int) {
-		t.Helper()
-		_, err := ftp.Command(c, command, code)
-		w.Must(err)
-	}
-	logIn := func() *rig.Conn {
-		c := w.Dial(lab.VIP4, 21)
-		_, err := ftp.Reply(c, 220)
-		w.Must(err)
-		ask(c, "USER anonymous", 331)
-		ask(c, "PASS guest", 230)
-		return c
-	}
-	joinable, stuck := logIn(), logIn()
-	ask(stuck, "MKD /up/gone", 257)
-	ask(stuck, "CWD /up/gone", 250)
-	ask(stuck, "RMD /up/gone", 250)
+	askHomeless := logInToFTP(w)
+	askHomeless("MKD /up/gone", 257)
+	askHomeless("CWD /up/gone", 250)
+	askHomeless("RMD /up/gone", 250)
 	w.WaitStates("s1 stale, s2 up")
 
 	w.Operate("service", "freeze", "files")
-	w.WantOutput(w.Command("server ready s1 --copied --from s2", true), stuck.LocalAddr().String(), "removed a directory")
-	if _, err := stuck.ReadLine(); !errors.Is(err, unix.ECONNRESET) {
-		t.Errorf("the session without a leg at s1 ends with %v", err)
-	}
-	ask(joinable, "MKD /up/both", 257)
-	w.WaitLegs(joinable, "s1", "s2")
+	w.Operate("server", "ready", "s1", "--copied", "--from", "s2")
+	ask("MKD /up/both", 257)
+	askHomeless("CWD /up", 250)
+	askHomeless("RMD both", 250)
 	w.WaitStates("s1 up, s2 up")
 }

@@ -380,12 +380,13 @@ type Service struct {
 	Servers       []*Server              `protobuf:"bytes,3,rep,name=servers,proto3" json:"servers,omitempty"`
 	Primary       uint32                 `protobuf:"varint,4,opt,name=primary,proto3" json:"primary,omitempty"` // ID of the server that new connections prefer
 	Legs          uint32                 `protobuf:"varint,5,opt,name=legs,proto3" json:"legs,omitempty"`
-	StandbyShards uint64                 `protobuf:"varint,7,opt,name=standby_shards,json=standbyShards,proto3" json:"standby_shards,omitempty"` // bit n: another gateway serves shard n, so the worker resets its clients
-	Balance       string                 `protobuf:"bytes,8,opt,name=balance,proto3" json:"balance,omitempty"`                                   // configs.Balance
-	LeavingShards uint64                 `protobuf:"varint,9,opt,name=leaving_shards,json=leavingShards,proto3" json:"leaving_shards,omitempty"` // bit n: a planned handover of shard n is near, so the worker dismisses its clients
-	AllBackups    bool                   `protobuf:"varint,10,opt,name=all_backups,json=allBackups,proto3" json:"all_backups,omitempty"`         // the key allbackups
-	Buckets       []byte                 `protobuf:"bytes,11,opt,name=buckets,proto3" json:"buckets,omitempty"`                                  // if the service spreads: the result of balance.Deal
-	IsFrozen      bool                   `protobuf:"varint,12,opt,name=is_frozen,json=isFrozen,proto3" json:"is_frozen,omitempty"`               // no write of FTP may begin
+	StandbyShards uint64                 `protobuf:"varint,7,opt,name=standby_shards,json=standbyShards,proto3" json:"standby_shards,omitempty"`         // bit n: another gateway serves shard n, so the worker resets its clients
+	Balance       string                 `protobuf:"bytes,8,opt,name=balance,proto3" json:"balance,omitempty"`                                           // configs.Balance
+	LeavingShards uint64                 `protobuf:"varint,9,opt,name=leaving_shards,json=leavingShards,proto3" json:"leaving_shards,omitempty"`         // bit n: a planned handover of shard n is near, so the worker dismisses its clients
+	AllBackups    bool                   `protobuf:"varint,10,opt,name=all_backups,json=allBackups,proto3" json:"all_backups,omitempty"`                 // the key allbackups
+	Buckets       []byte                 `protobuf:"bytes,11,opt,name=buckets,proto3" json:"buckets,omitempty"`                                          // if the service spreads: the result of balance.Deal
+	FreezeId      string                 `protobuf:"bytes,12,opt,name=freeze_id,json=freezeId,proto3" json:"freeze_id,omitempty"`                        // unless it is empty, no write of FTP may begin
+	StoredIntents []uint64               `protobuf:"varint,13,rep,packed,name=stored_intents,json=storedIntents,proto3" json:"stored_intents,omitempty"` // the values of Writes.intent that the disk and the standbys have
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -490,11 +491,18 @@ func (x *Service) GetBuckets() []byte {
 	return nil
 }
 
-func (x *Service) GetIsFrozen() bool {
+func (x *Service) GetFreezeId() string {
 	if x != nil {
-		return x.IsFrozen
+		return x.FreezeId
 	}
-	return false
+	return ""
+}
+
+func (x *Service) GetStoredIntents() []uint64 {
+	if x != nil {
+		return x.StoredIntents
+	}
+	return nil
 }
 
 type Server struct {
@@ -507,7 +515,7 @@ type Server struct {
 	MaxLegs       uint32                 `protobuf:"varint,7,opt,name=max_legs,json=maxLegs,proto3" json:"max_legs,omitempty"`   // 0: no limit
 	State         string                 `protobuf:"bytes,8,opt,name=state,proto3" json:"state,omitempty"`                       // the name of a conn.ServerState
 	HostName      string                 `protobuf:"bytes,9,opt,name=host_name,json=hostName,proto3" json:"host_name,omitempty"` // empty if the configuration gives an IP address
-	IsStale       bool                   `protobuf:"varint,10,opt,name=is_stale,json=isStale,proto3" json:"is_stale,omitempty"`  // it is stale, and the standbys know that
+	IsStale       bool                   `protobuf:"varint,10,opt,name=is_stale,json=isStale,proto3" json:"is_stale,omitempty"`  // with FTP: the disk and the standbys have the record that it misses writes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -767,12 +775,13 @@ func (*Event_Drift) isEvent_Kind() {}
 
 func (*Event_Question) isEvent_Kind() {}
 
-// Heartbeat comes every second, and after settings have taken effect.
+// Heartbeat comes every second, after settings have taken effect, and when its writes have changed.
 type Heartbeat struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Phase         Phase                  `protobuf:"varint,1,opt,name=phase,proto3,enum=sttcp.front.Phase" json:"phase,omitempty"`
-	LostEvents    uint64                 `protobuf:"varint,2,opt,name=lost_events,json=lostEvents,proto3" json:"lost_events,omitempty"` // records and ends that were dropped since the last heartbeat, because the buffer was full
-	Panics        uint64                 `protobuf:"varint,3,opt,name=panics,proto3" json:"panics,omitempty"`                           // contained since the last heartbeat
+	LostEvents    uint64                 `protobuf:"varint,2,opt,name=lost_events,json=lostEvents,proto3" json:"lost_events,omitempty"`                                                // records and ends that were dropped since the last heartbeat, because the buffer was full
+	Panics        uint64                 `protobuf:"varint,3,opt,name=panics,proto3" json:"panics,omitempty"`                                                                          // contained since the last heartbeat
+	Writes        map[string]*Writes     `protobuf:"bytes,4,rep,name=writes,proto3" json:"writes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // by FTP service
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -828,6 +837,172 @@ func (x *Heartbeat) GetPanics() uint64 {
 	return 0
 }
 
+func (x *Heartbeat) GetWrites() map[string]*Writes {
+	if x != nil {
+		return x.Writes
+	}
+	return nil
+}
+
+// Writes is the state of a worker's writes to an FTP service.
+type Writes struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Intent        uint64                 `protobuf:"varint,1,opt,name=intent,proto3" json:"intent,omitempty"`                           // identifies the current burst of writes; 0: no write is in flight
+	Partials      []*PartialWrite        `protobuf:"bytes,2,rep,name=partials,proto3" json:"partials,omitempty"`                        // each is repeated until Server.is_stale shows the decision
+	HasUploads    bool                   `protobuf:"varint,3,opt,name=has_uploads,json=hasUploads,proto3" json:"has_uploads,omitempty"` // clients of this worker have changed files
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Writes) Reset() {
+	*x = Writes{}
+	mi := &file_control_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Writes) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Writes) ProtoMessage() {}
+
+func (x *Writes) ProtoReflect() protoreflect.Message {
+	mi := &file_control_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Writes.ProtoReflect.Descriptor instead.
+func (*Writes) Descriptor() ([]byte, []int) {
+	return file_control_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *Writes) GetIntent() uint64 {
+	if x != nil {
+		return x.Intent
+	}
+	return 0
+}
+
+func (x *Writes) GetPartials() []*PartialWrite {
+	if x != nil {
+		return x.Partials
+	}
+	return nil
+}
+
+func (x *Writes) GetHasUploads() bool {
+	if x != nil {
+		return x.HasUploads
+	}
+	return false
+}
+
+// PartialWrite is a write that only some servers have executed.
+type PartialWrite struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Servers       []uint32               `protobuf:"varint,1,rep,packed,name=servers,proto3" json:"servers,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PartialWrite) Reset() {
+	*x = PartialWrite{}
+	mi := &file_control_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PartialWrite) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PartialWrite) ProtoMessage() {}
+
+func (x *PartialWrite) ProtoReflect() protoreflect.Message {
+	mi := &file_control_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PartialWrite.ProtoReflect.Descriptor instead.
+func (*PartialWrite) Descriptor() ([]byte, []int) {
+	return file_control_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *PartialWrite) GetServers() []uint32 {
+	if x != nil {
+		return x.Servers
+	}
+	return nil
+}
+
+// Freeze says how far the freeze of an FTP service has come in a worker.
+type Freeze struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`                                 // Service.freeze_id of the settings in effect
+	HasWrites     bool                   `protobuf:"varint,2,opt,name=has_writes,json=hasWrites,proto3" json:"has_writes,omitempty"` // a write is in flight, or waits for the daemon's decision
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Freeze) Reset() {
+	*x = Freeze{}
+	mi := &file_control_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Freeze) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Freeze) ProtoMessage() {}
+
+func (x *Freeze) ProtoReflect() protoreflect.Message {
+	mi := &file_control_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Freeze.ProtoReflect.Descriptor instead.
+func (*Freeze) Descriptor() ([]byte, []int) {
+	return file_control_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *Freeze) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *Freeze) GetHasWrites() bool {
+	if x != nil {
+		return x.HasWrites
+	}
+	return false
+}
+
 // Record is a line for the log.
 type Record struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -841,7 +1016,7 @@ type Record struct {
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_control_proto_msgTypes[10]
+	mi := &file_control_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -853,7 +1028,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[10]
+	mi := &file_control_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -866,7 +1041,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{10}
+	return file_control_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Record) GetUnixNanos() int64 {
@@ -901,14 +1076,14 @@ func (x *Record) GetAttributes() []string {
 type MissedUpload struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	Server        uint32                 `protobuf:"varint,2,opt,name=server,proto3" json:"server,omitempty"` // ticket.AnyServer: no server lacks anything, but clients have begun to change files
+	Server        uint32                 `protobuf:"varint,2,opt,name=server,proto3" json:"server,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MissedUpload) Reset() {
 	*x = MissedUpload{}
-	mi := &file_control_proto_msgTypes[11]
+	mi := &file_control_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -920,7 +1095,7 @@ func (x *MissedUpload) String() string {
 func (*MissedUpload) ProtoMessage() {}
 
 func (x *MissedUpload) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[11]
+	mi := &file_control_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -933,7 +1108,7 @@ func (x *MissedUpload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissedUpload.ProtoReflect.Descriptor instead.
 func (*MissedUpload) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{11}
+	return file_control_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *MissedUpload) GetService() string {
@@ -962,7 +1137,7 @@ type Drift struct {
 
 func (x *Drift) Reset() {
 	*x = Drift{}
-	mi := &file_control_proto_msgTypes[12]
+	mi := &file_control_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -974,7 +1149,7 @@ func (x *Drift) String() string {
 func (*Drift) ProtoMessage() {}
 
 func (x *Drift) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[12]
+	mi := &file_control_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -987,7 +1162,7 @@ func (x *Drift) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drift.ProtoReflect.Descriptor instead.
 func (*Drift) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{12}
+	return file_control_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Drift) GetService() string {
@@ -1027,7 +1202,7 @@ type Hello struct {
 
 func (x *Hello) Reset() {
 	*x = Hello{}
-	mi := &file_control_proto_msgTypes[13]
+	mi := &file_control_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1039,7 +1214,7 @@ func (x *Hello) String() string {
 func (*Hello) ProtoMessage() {}
 
 func (x *Hello) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[13]
+	mi := &file_control_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1052,7 +1227,7 @@ func (x *Hello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hello.ProtoReflect.Descriptor instead.
 func (*Hello) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{13}
+	return file_control_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Hello) GetService() string {
@@ -1117,7 +1292,7 @@ type Ended struct {
 
 func (x *Ended) Reset() {
 	*x = Ended{}
-	mi := &file_control_proto_msgTypes[14]
+	mi := &file_control_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1129,7 +1304,7 @@ func (x *Ended) String() string {
 func (*Ended) ProtoMessage() {}
 
 func (x *Ended) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[14]
+	mi := &file_control_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1142,7 +1317,7 @@ func (x *Ended) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ended.ProtoReflect.Descriptor instead.
 func (*Ended) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{14}
+	return file_control_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Ended) GetConnection() *Connection {
@@ -1177,14 +1352,15 @@ type Listing struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Connections   []*Connection          `protobuf:"bytes,1,rep,name=connections,proto3" json:"connections,omitempty"`
 	Services      map[string]*Counts     `protobuf:"bytes,2,rep,name=services,proto3" json:"services,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	Clients       uint32                 `protobuf:"varint,3,opt,name=clients,proto3" json:"clients,omitempty"` // all connections of clients, also pending ones and those that the data plane's table shows
+	Clients       uint32                 `protobuf:"varint,3,opt,name=clients,proto3" json:"clients,omitempty"`                                                                          // all connections of clients, also pending ones and those that the data plane's table shows
+	Freezes       map[string]*Freeze     `protobuf:"bytes,4,rep,name=freezes,proto3" json:"freezes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // by FTP service
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Listing) Reset() {
 	*x = Listing{}
-	mi := &file_control_proto_msgTypes[15]
+	mi := &file_control_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1196,7 +1372,7 @@ func (x *Listing) String() string {
 func (*Listing) ProtoMessage() {}
 
 func (x *Listing) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[15]
+	mi := &file_control_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1209,7 +1385,7 @@ func (x *Listing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Listing.ProtoReflect.Descriptor instead.
 func (*Listing) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{15}
+	return file_control_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Listing) GetConnections() []*Connection {
@@ -1233,6 +1409,13 @@ func (x *Listing) GetClients() uint32 {
 	return 0
 }
 
+func (x *Listing) GetFreezes() map[string]*Freeze {
+	if x != nil {
+		return x.Freezes
+	}
+	return nil
+}
+
 // Counts contains the numbers of a service. All but pending start with the worker, and leave out what the data plane counts.
 type Counts struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1247,7 +1430,7 @@ type Counts struct {
 
 func (x *Counts) Reset() {
 	*x = Counts{}
-	mi := &file_control_proto_msgTypes[16]
+	mi := &file_control_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1259,7 +1442,7 @@ func (x *Counts) String() string {
 func (*Counts) ProtoMessage() {}
 
 func (x *Counts) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[16]
+	mi := &file_control_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1272,7 +1455,7 @@ func (x *Counts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Counts.ProtoReflect.Descriptor instead.
 func (*Counts) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{16}
+	return file_control_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Counts) GetPending() uint32 {
@@ -1333,7 +1516,7 @@ type Connection struct {
 
 func (x *Connection) Reset() {
 	*x = Connection{}
-	mi := &file_control_proto_msgTypes[17]
+	mi := &file_control_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1345,7 +1528,7 @@ func (x *Connection) String() string {
 func (*Connection) ProtoMessage() {}
 
 func (x *Connection) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[17]
+	mi := &file_control_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1358,7 +1541,7 @@ func (x *Connection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Connection.ProtoReflect.Descriptor instead.
 func (*Connection) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{17}
+	return file_control_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Connection) GetSerial() uint32 {
@@ -1469,7 +1652,7 @@ type Leg struct {
 
 func (x *Leg) Reset() {
 	*x = Leg{}
-	mi := &file_control_proto_msgTypes[18]
+	mi := &file_control_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1481,7 +1664,7 @@ func (x *Leg) String() string {
 func (*Leg) ProtoMessage() {}
 
 func (x *Leg) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[18]
+	mi := &file_control_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1494,7 +1677,7 @@ func (x *Leg) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Leg.ProtoReflect.Descriptor instead.
 func (*Leg) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{18}
+	return file_control_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Leg) GetServer() uint32 {
@@ -1533,7 +1716,7 @@ const file_control_proto_rawDesc = "" +
 	"\bservices\x18\x02 \x03(\v2#.sttcp.front.Settings.ServicesEntryR\bservices\x1aQ\n" +
 	"\rServicesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12*\n" +
-	"\x05value\x18\x02 \x01(\v2\x14.sttcp.front.ServiceR\x05value:\x028\x01\"\xd9\x02\n" +
+	"\x05value\x18\x02 \x01(\v2\x14.sttcp.front.ServiceR\x05value:\x028\x01\"\x80\x03\n" +
 	"\aService\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x1b\n" +
 	"\tdirect_id\x18\x02 \x01(\rR\bdirectId\x12-\n" +
@@ -1547,7 +1730,8 @@ const file_control_proto_rawDesc = "" +
 	" \x01(\bR\n" +
 	"allBackups\x12\x18\n" +
 	"\abuckets\x18\v \x01(\fR\abuckets\x12\x1b\n" +
-	"\tis_frozen\x18\f \x01(\bR\bisFrozenJ\x04\b\x06\x10\a\"\xea\x01\n" +
+	"\tfreeze_id\x18\f \x01(\tR\bfreezeId\x12%\n" +
+	"\x0estored_intents\x18\r \x03(\x04R\rstoredIntentsJ\x04\b\x06\x10\a\"\xea\x01\n" +
 	"\x06Server\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -1567,12 +1751,27 @@ const file_control_proto_rawDesc = "" +
 	"\x04last\x18\x05 \x01(\v2\x14.sttcp.front.ListingH\x00R\x04last\x12*\n" +
 	"\x05drift\x18\x06 \x01(\v2\x12.sttcp.front.DriftH\x00R\x05drift\x120\n" +
 	"\bquestion\x18\a \x01(\v2\x12.sttcp.front.HelloH\x00R\bquestionB\x06\n" +
-	"\x04kind\"n\n" +
+	"\x04kind\"\xfa\x01\n" +
 	"\tHeartbeat\x12(\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x12.sttcp.front.PhaseR\x05phase\x12\x1f\n" +
 	"\vlost_events\x18\x02 \x01(\x04R\n" +
 	"lostEvents\x12\x16\n" +
-	"\x06panics\x18\x03 \x01(\x04R\x06panics\"w\n" +
+	"\x06panics\x18\x03 \x01(\x04R\x06panics\x12:\n" +
+	"\x06writes\x18\x04 \x03(\v2\".sttcp.front.Heartbeat.WritesEntryR\x06writes\x1aN\n" +
+	"\vWritesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12)\n" +
+	"\x05value\x18\x02 \x01(\v2\x13.sttcp.front.WritesR\x05value:\x028\x01\"x\n" +
+	"\x06Writes\x12\x16\n" +
+	"\x06intent\x18\x01 \x01(\x04R\x06intent\x125\n" +
+	"\bpartials\x18\x02 \x03(\v2\x19.sttcp.front.PartialWriteR\bpartials\x12\x1f\n" +
+	"\vhas_uploads\x18\x03 \x01(\bR\n" +
+	"hasUploads\"(\n" +
+	"\fPartialWrite\x12\x18\n" +
+	"\aservers\x18\x01 \x03(\rR\aservers\"7\n" +
+	"\x06Freeze\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1d\n" +
+	"\n" +
+	"has_writes\x18\x02 \x01(\bR\thasWrites\"w\n" +
 	"\x06Record\x12\x1d\n" +
 	"\n" +
 	"unix_nanos\x18\x01 \x01(\x03R\tunixNanos\x12\x14\n" +
@@ -1604,14 +1803,18 @@ const file_control_proto_rawDesc = "" +
 	"\n" +
 	"unix_nanos\x18\x02 \x01(\x03R\tunixNanos\x12\x16\n" +
 	"\x06detail\x18\x04 \x01(\tR\x06detail\x12\x10\n" +
-	"\x03end\x18\x05 \x01(\tR\x03endJ\x04\b\x03\x10\x04\"\xf0\x01\n" +
+	"\x03end\x18\x05 \x01(\tR\x03endJ\x04\b\x03\x10\x04\"\xfe\x02\n" +
 	"\aListing\x129\n" +
 	"\vconnections\x18\x01 \x03(\v2\x17.sttcp.front.ConnectionR\vconnections\x12>\n" +
 	"\bservices\x18\x02 \x03(\v2\".sttcp.front.Listing.ServicesEntryR\bservices\x12\x18\n" +
-	"\aclients\x18\x03 \x01(\rR\aclients\x1aP\n" +
+	"\aclients\x18\x03 \x01(\rR\aclients\x12;\n" +
+	"\afreezes\x18\x04 \x03(\v2!.sttcp.front.Listing.FreezesEntryR\afreezes\x1aP\n" +
 	"\rServicesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12)\n" +
-	"\x05value\x18\x02 \x01(\v2\x13.sttcp.front.CountsR\x05value:\x028\x01\"\x94\x01\n" +
+	"\x05value\x18\x02 \x01(\v2\x13.sttcp.front.CountsR\x05value:\x028\x01\x1aO\n" +
+	"\fFreezesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12)\n" +
+	"\x05value\x18\x02 \x01(\v2\x13.sttcp.front.FreezeR\x05value:\x028\x01\"\x94\x01\n" +
 	"\x06Counts\x12\x18\n" +
 	"\apending\x18\x01 \x01(\rR\apending\x12\x1a\n" +
 	"\badmitted\x18\x02 \x01(\x04R\badmitted\x12\x1f\n" +
@@ -1669,7 +1872,7 @@ func file_control_proto_rawDescGZIP() []byte {
 }
 
 var file_control_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_control_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+var file_control_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
 var file_control_proto_goTypes = []any{
 	(Phase)(0),           // 0: sttcp.front.Phase
 	(*Nothing)(nil),      // 1: sttcp.front.Nothing
@@ -1682,54 +1885,64 @@ var file_control_proto_goTypes = []any{
 	(*Server)(nil),       // 8: sttcp.front.Server
 	(*Event)(nil),        // 9: sttcp.front.Event
 	(*Heartbeat)(nil),    // 10: sttcp.front.Heartbeat
-	(*Record)(nil),       // 11: sttcp.front.Record
-	(*MissedUpload)(nil), // 12: sttcp.front.MissedUpload
-	(*Drift)(nil),        // 13: sttcp.front.Drift
-	(*Hello)(nil),        // 14: sttcp.front.Hello
-	(*Ended)(nil),        // 15: sttcp.front.Ended
-	(*Listing)(nil),      // 16: sttcp.front.Listing
-	(*Counts)(nil),       // 17: sttcp.front.Counts
-	(*Connection)(nil),   // 18: sttcp.front.Connection
-	(*Leg)(nil),          // 19: sttcp.front.Leg
-	nil,                  // 20: sttcp.front.Settings.ServicesEntry
-	nil,                  // 21: sttcp.front.Listing.ServicesEntry
+	(*Writes)(nil),       // 11: sttcp.front.Writes
+	(*PartialWrite)(nil), // 12: sttcp.front.PartialWrite
+	(*Freeze)(nil),       // 13: sttcp.front.Freeze
+	(*Record)(nil),       // 14: sttcp.front.Record
+	(*MissedUpload)(nil), // 15: sttcp.front.MissedUpload
+	(*Drift)(nil),        // 16: sttcp.front.Drift
+	(*Hello)(nil),        // 17: sttcp.front.Hello
+	(*Ended)(nil),        // 18: sttcp.front.Ended
+	(*Listing)(nil),      // 19: sttcp.front.Listing
+	(*Counts)(nil),       // 20: sttcp.front.Counts
+	(*Connection)(nil),   // 21: sttcp.front.Connection
+	(*Leg)(nil),          // 22: sttcp.front.Leg
+	nil,                  // 23: sttcp.front.Settings.ServicesEntry
+	nil,                  // 24: sttcp.front.Heartbeat.WritesEntry
+	nil,                  // 25: sttcp.front.Listing.ServicesEntry
+	nil,                  // 26: sttcp.front.Listing.FreezesEntry
 }
 var file_control_proto_depIdxs = []int32{
 	5,  // 0: sttcp.front.Exchanges.exchanges:type_name -> sttcp.front.Exchange
 	0,  // 1: sttcp.front.Settings.phase:type_name -> sttcp.front.Phase
-	20, // 2: sttcp.front.Settings.services:type_name -> sttcp.front.Settings.ServicesEntry
+	23, // 2: sttcp.front.Settings.services:type_name -> sttcp.front.Settings.ServicesEntry
 	8,  // 3: sttcp.front.Service.servers:type_name -> sttcp.front.Server
 	10, // 4: sttcp.front.Event.heartbeat:type_name -> sttcp.front.Heartbeat
-	11, // 5: sttcp.front.Event.record:type_name -> sttcp.front.Record
-	15, // 6: sttcp.front.Event.ended:type_name -> sttcp.front.Ended
-	12, // 7: sttcp.front.Event.missed_upload:type_name -> sttcp.front.MissedUpload
-	16, // 8: sttcp.front.Event.last:type_name -> sttcp.front.Listing
-	13, // 9: sttcp.front.Event.drift:type_name -> sttcp.front.Drift
-	14, // 10: sttcp.front.Event.question:type_name -> sttcp.front.Hello
+	14, // 5: sttcp.front.Event.record:type_name -> sttcp.front.Record
+	18, // 6: sttcp.front.Event.ended:type_name -> sttcp.front.Ended
+	15, // 7: sttcp.front.Event.missed_upload:type_name -> sttcp.front.MissedUpload
+	19, // 8: sttcp.front.Event.last:type_name -> sttcp.front.Listing
+	16, // 9: sttcp.front.Event.drift:type_name -> sttcp.front.Drift
+	17, // 10: sttcp.front.Event.question:type_name -> sttcp.front.Hello
 	0,  // 11: sttcp.front.Heartbeat.phase:type_name -> sttcp.front.Phase
-	18, // 12: sttcp.front.Ended.connection:type_name -> sttcp.front.Connection
-	18, // 13: sttcp.front.Listing.connections:type_name -> sttcp.front.Connection
-	21, // 14: sttcp.front.Listing.services:type_name -> sttcp.front.Listing.ServicesEntry
-	19, // 15: sttcp.front.Connection.legs:type_name -> sttcp.front.Leg
-	7,  // 16: sttcp.front.Settings.ServicesEntry.value:type_name -> sttcp.front.Service
-	17, // 17: sttcp.front.Listing.ServicesEntry.value:type_name -> sttcp.front.Counts
-	6,  // 18: sttcp.front.Worker.Follow:input_type -> sttcp.front.Settings
-	1,  // 19: sttcp.front.Worker.List:input_type -> sttcp.front.Nothing
-	3,  // 20: sttcp.front.Worker.ListExchanges:input_type -> sttcp.front.Shard
-	2,  // 21: sttcp.front.Worker.Kill:input_type -> sttcp.front.Serials
-	14, // 22: sttcp.front.Worker.Complete:input_type -> sttcp.front.Hello
-	14, // 23: sttcp.front.Worker.Answer:input_type -> sttcp.front.Hello
-	9,  // 24: sttcp.front.Worker.Follow:output_type -> sttcp.front.Event
-	16, // 25: sttcp.front.Worker.List:output_type -> sttcp.front.Listing
-	4,  // 26: sttcp.front.Worker.ListExchanges:output_type -> sttcp.front.Exchanges
-	1,  // 27: sttcp.front.Worker.Kill:output_type -> sttcp.front.Nothing
-	14, // 28: sttcp.front.Worker.Complete:output_type -> sttcp.front.Hello
-	1,  // 29: sttcp.front.Worker.Answer:output_type -> sttcp.front.Nothing
-	24, // [24:30] is the sub-list for method output_type
-	18, // [18:24] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	24, // 12: sttcp.front.Heartbeat.writes:type_name -> sttcp.front.Heartbeat.WritesEntry
+	12, // 13: sttcp.front.Writes.partials:type_name -> sttcp.front.PartialWrite
+	21, // 14: sttcp.front.Ended.connection:type_name -> sttcp.front.Connection
+	21, // 15: sttcp.front.Listing.connections:type_name -> sttcp.front.Connection
+	25, // 16: sttcp.front.Listing.services:type_name -> sttcp.front.Listing.ServicesEntry
+	26, // 17: sttcp.front.Listing.freezes:type_name -> sttcp.front.Listing.FreezesEntry
+	22, // 18: sttcp.front.Connection.legs:type_name -> sttcp.front.Leg
+	7,  // 19: sttcp.front.Settings.ServicesEntry.value:type_name -> sttcp.front.Service
+	11, // 20: sttcp.front.Heartbeat.WritesEntry.value:type_name -> sttcp.front.Writes
+	20, // 21: sttcp.front.Listing.ServicesEntry.value:type_name -> sttcp.front.Counts
+	13, // 22: sttcp.front.Listing.FreezesEntry.value:type_name -> sttcp.front.Freeze
+	6,  // 23: sttcp.front.Worker.Follow:input_type -> sttcp.front.Settings
+	1,  // 24: sttcp.front.Worker.List:input_type -> sttcp.front.Nothing
+	3,  // 25: sttcp.front.Worker.ListExchanges:input_type -> sttcp.front.Shard
+	2,  // 26: sttcp.front.Worker.Kill:input_type -> sttcp.front.Serials
+	17, // 27: sttcp.front.Worker.Complete:input_type -> sttcp.front.Hello
+	17, // 28: sttcp.front.Worker.Answer:input_type -> sttcp.front.Hello
+	9,  // 29: sttcp.front.Worker.Follow:output_type -> sttcp.front.Event
+	19, // 30: sttcp.front.Worker.List:output_type -> sttcp.front.Listing
+	4,  // 31: sttcp.front.Worker.ListExchanges:output_type -> sttcp.front.Exchanges
+	1,  // 32: sttcp.front.Worker.Kill:output_type -> sttcp.front.Nothing
+	17, // 33: sttcp.front.Worker.Complete:output_type -> sttcp.front.Hello
+	1,  // 34: sttcp.front.Worker.Answer:output_type -> sttcp.front.Nothing
+	29, // [29:35] is the sub-list for method output_type
+	23, // [23:29] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_control_proto_init() }
@@ -1752,7 +1965,7 @@ func file_control_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_control_proto_rawDesc), len(file_control_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   21,
+			NumMessages:   26,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

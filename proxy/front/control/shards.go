@@ -24,8 +24,14 @@ func (x *Service) ShardOf(client netip.AddrPort, to netip.Addr) uint8 {
 // serves that shard, or a change of the configuration has moved the client to another shard.
 func (x *Service) HasLost(shard uint8, client netip.AddrPort, to netip.Addr) bool {
 	followsHash := x != nil && client.Addr() != to
-	return hasBit(x.GetStandbyShards(), shard) || followsHash && x.ShardOf(client, to) != shard
+	return x.IsStandby(shard) || followsHash && x.ShardOf(client, to) != shard
 }
+
+// FirstShard has all connections of a service that does not spread.
+const FirstShard = 0
+
+// IsStandby reports whether another gateway serves a shard.
+func (x *Service) IsStandby(shard uint8) bool { return hasBit(x.GetStandbyShards(), shard) }
 
 // IsLeaving reports whether a planned handover of a shard is near.
 func (x *Service) IsLeaving(shard uint8) bool { return hasBit(x.GetLeavingShards(), shard) }

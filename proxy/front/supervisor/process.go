@@ -75,6 +75,7 @@ func (s *Supervisor) follow(handle *os.Process, isAdopted bool) *process {
 	ctx, interrupt := context.WithCancelCause(context.Background())
 	p.interrupt = interrupt
 	p.resend()
+	s.cfg.Watched(p.Pid)
 	s.change(func() { s.workers = append(s.workers, p) })
 	s.running.Go(func() { s.countMissed(ctx, p) })
 	s.running.Go(func() {
@@ -142,6 +143,7 @@ func (s *Supervisor) handle(p *process, event *control.Event) {
 		p.missed.Store(0)
 		p.isSlow.Store(false)
 		s.change(func() { p.phase = e.Heartbeat.GetPhase() })
+		s.cfg.Writes(p.Pid, e.Heartbeat.GetWrites())
 		panics.Add(e.Heartbeat.GetPanics())
 		if lost := e.Heartbeat.GetLostEvents(); lost > 0 {
 			s.cfg.Log.Warn("a worker has dropped log lines and ends of connections: its buffer was full", "pid", p.Pid, "events", lost)
@@ -208,6 +210,9 @@ func (s *Supervisor) retire(p *process, cause error) {
 		s.cfg.Log.Info("a worker has ended after its last connection", "pid", p.Pid)
 	} else if !isRestarted {
 		s.cfg.Log.Error("a draining worker has failed; its connections are lost", "error", cause)
+	}
+	if !isLeft {
+		s.cfg.Exited(p.Pid)
 	}
 	s.change(func() {
 		p.end = cause

@@ -1,4 +1,4 @@
-// Package supervisor runs in the daemon, and starts and watches the workers: the child processes that terminate TLS and SSH.
+// Package supervisor runs in the daemon, and starts and watches the workers: the child processes that terminate TLS, SSH and FTP.
 //
 // Each daemon starts its own worker, and replaces it after a crash or hang. The daemon also adopts the workers of former
 // daemons, and drains them as soon as its own worker accepts clients.
@@ -39,6 +39,10 @@ type Config struct {
 	Ended        func(service string, ended conn.Ended) // also of a client that was never admitted; without the ID of the service
 	MissedUpload func(service string, server uint16)
 	Drift        func(service string, server uint16, reason string)
+	// For each worker, it calls Watched, then Writes at each heartbeat, and Exited unless the worker is left to the next daemon.
+	Watched func(pid int)
+	Writes  func(pid int, byService map[string]*control.Writes)
+	Exited  func(pid int)
 
 	patience int // 0: defaultPatience
 }

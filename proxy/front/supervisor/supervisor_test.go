@@ -116,7 +116,8 @@ func newBed(t *testing.T) *bed {
 	at := b.listener.Addr().(*net.TCPAddr).AddrPort()
 	b.cfg = Config{
 		Dir: t.TempDir() + "/front", Log: slog.New(slog.NewTextHandler(b, nil)),
-		Ended:        func(service string, e conn.Ended) { fmt.Fprintln(b, "ended", service, e.End) },
+		Ended:   func(service string, e conn.Ended) { fmt.Fprintln(b, "ended", service, e.End) },
+		Watched: func(int) {}, Writes: func(int, map[string]*control.Writes) {}, Exited: func(int) {},
 		MissedUpload: func(service string, server uint16) { fmt.Fprintln(b, "missed", service, server) },
 		Setup: control.Setup{
 			User:   &nobody,

@@ -14,7 +14,7 @@ import (
 
 // chooser returns a function that applies settings, and then returns the names of the servers for a client.
 func chooser(plane *recorder) func(client int, settings *control.Service) string {
-	s := newService(control.ServiceSetup{}, plane, nil, slog.Default())
+	s := newService(control.ServiceSetup{}, plane, newOutbox(), slog.Default())
 	return func(client int, settings *control.Service) (names string) {
 		s.apply(settings)
 		from := netip.AddrFrom4([4]byte{10, 0, byte(client >> 8), byte(client)})

@@ -38,7 +38,7 @@ func (w *worker) serveControl(socket net.Listener) error {
 func (s *controlServer) Follow(stream control.Worker_FollowServer) error {
 	s.following.Lock()
 	defer s.following.Unlock()
-	applied, closed := make(chan struct{}, 1), make(chan struct{})
+	closed := make(chan struct{})
 	go func() {
 		defer close(closed)
 		for {
@@ -47,7 +47,7 @@ func (s *controlServer) Follow(stream control.Worker_FollowServer) error {
 				return
 			}
 			s.apply(settings)
-			wake(applied)
+			wake(s.outbox.beatNow)
 		}
 	}()
 	ticker := time.NewTicker(control.HeartbeatEvery)
@@ -57,14 +57,14 @@ func (s *controlServer) Follow(stream control.Worker_FollowServer) error {
 		select {
 		case <-closed:
 			return nil
-		case <-applied:
+		case <-s.outbox.beatNow:
 			err = stream.Send(s.heartbeat())
 		case <-ticker.C:
 			err = stream.Send(s.heartbeat())
 		case <-s.outbox.filled:
 			err = s.outbox.flush(stream.Send)
 		case <-s.drained:
-			if err = s.outbox.flush(stream.Send); err == nil {
+			if err = s.sendLast(stream); err == nil {
 				go s.exit() // it waits for this call
 				return nil
 			}
@@ -75,11 +75,28 @@ func (s *controlServer) Follow(stream control.Worker_FollowServer) error {
 	}
 }
 
+// sendLast sends what a supervisor must know before the worker exits.
+func (w *worker) sendLast(stream control.Worker_FollowServer) error {
+	for _, s := range w.services {
+		s.endLastIntent()
+	}
+	if err := stream.Send(w.heartbeat()); err != nil {
+		return err
+	}
+	return w.outbox.flush(stream.Send)
+}
+
 // heartbeat returns the next heartbeat. It takes mu, so a deadlock that blocks new clients also stops the heartbeats.
 func (w *worker) heartbeat() *control.Event {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	beat := &control.Heartbeat{Phase: w.phase, LostEvents: w.outbox.takeLost(), Panics: panics.TakeCount()}
+	beat.Writes = map[string]*control.Writes{}
+	for _, s := range w.services {
+		if s.IsFTP {
+			beat.Writes[s.Key] = s.writes()
+		}
+	}
 	return &control.Event{Kind: &control.Event_Heartbeat{Heartbeat: beat}}
 }
 
@@ -128,13 +145,16 @@ func (s *controlServer) List(ctx context.Context, _ *control.Nothing) (*control.
 }
 
 func (w *worker) listing() *control.Listing {
-	out := &control.Listing{Services: map[string]*control.Counts{}}
+	out := &control.Listing{Services: map[string]*control.Counts{}, Freezes: map[string]*control.Freeze{}}
 	listed := map[*client]front.Describe{}
 	w.mu.Lock()
 	out.Clients = uint32(w.occupied)
 	for _, s := range w.services {
 		out.Services[s.Key] = &control.Counts{
 			Admitted: s.counts.admitted, FromClient: s.counts.fromClient, ToClient: s.counts.toClient, Drifts: s.drifts.Load(),
+		}
+		if s.IsFTP {
+			out.Freezes[s.Key] = s.freeze()
 		}
 	}
 	for _, c := range w.clients {

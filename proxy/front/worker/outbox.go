@@ -19,14 +19,17 @@ const (
 
 // outbox keeps events until a supervisor takes them. Its methods may be called concurrently, and never wait.
 type outbox struct {
-	filled chan struct{} // signals that there are events
+	filled  chan struct{} // signals that there are events
+	beatNow chan struct{} // signals that a heartbeat should not wait for its time
 
 	mu     sync.Mutex // guards the fields below
 	events []*control.Event
 	lost   uint64 // since the last call of takeLost
 }
 
-func newOutbox() *outbox { return &outbox{filled: make(chan struct{}, 1)} }
+func newOutbox() *outbox {
+	return &outbox{filled: make(chan struct{}, 1), beatNow: make(chan struct{}, 1)}
+}
 
 // add adds an event, or counts it as lost if the outbox is full.
 func (o *outbox) add(event *control.Event) {

@@ -185,7 +185,7 @@ func families() []family {
 		},
 
 		{
-			"workers", "Processes that terminate TLS and SSH, with those that drain after a reload.",
+			"workers", "Processes that terminate TLS, SSH and FTP, with those that drain after a reload.",
 			gauge, nil, workers(func(w *status.Workers) int { return len(w.Processes) }),
 		},
 		{"worker_clients", "Clients of all workers, also before the end of their handshake or login.", gauge, nil, workers(workerClients)},

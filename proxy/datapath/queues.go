@@ -1,6 +1,7 @@
 package datapath
 
 import (
+	"encoding/binary"
 	"sync/atomic"
 	"time"
 

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"net/netip"
 	"os"
 	"slices"
 	"sync/atomic"
@@ -75,6 +76,7 @@ func (s *Supervisor) follow(handle *os.Process, isAdopted bool) *process {
 	ctx, interrupt := context.WithCancelCause(context.Background())
 	p.interrupt = interrupt
 	p.resend()
+	s.cfg.Watched(p.Pid)
 	s.change(func() { s.workers = append(s.workers, p) })
 	s.running.Go(func() { s.countMissed(ctx, p) })
 	s.running.Go(func() {
@@ -142,6 +144,7 @@ func (s *Supervisor) handle(p *process, event *control.Event) {
 		p.missed.Store(0)
 		p.isSlow.Store(false)
 		s.change(func() { p.phase = e.Heartbeat.GetPhase() })
+		s.cfg.Writes(p.Pid, e.Heartbeat.GetWrites())
 		panics.Add(e.Heartbeat.GetPanics())
 		if lost := e.Heartbeat.GetLostEvents(); lost > 0 {
 			s.cfg.Log.Warn("a worker has dropped log lines and ends of connections: its buffer was full", "pid", p.Pid, "events", lost)
@@ -154,6 +157,10 @@ func (s *Supervisor) handle(p *process, event *control.Event) {
 		s.cfg.MissedUpload(e.MissedUpload.GetService(), uint16(e.MissedUpload.GetServer()))
 	case *control.Event_Drift:
 		s.cfg.Drift(e.Drift.GetService(), uint16(e.Drift.GetServer()), fmt.Sprintf("%.100s", e.Drift.GetReason()))
+	case *control.Event_Transfer:
+		if leg, err := netip.ParseAddrPort(e.Transfer.GetLeg()); err == nil {
+			s.cfg.Transfer(leg, uint16(e.Transfer.GetClientPort()), uint16(e.Transfer.GetGatewayPort()))
+		}
 	case *control.Event_Question:
 		s.answer(p, e.Question)
 	case *control.Event_Last:
@@ -208,6 +215,9 @@ func (s *Supervisor) retire(p *process, cause error) {
 		s.cfg.Log.Info("a worker has ended after its last connection", "pid", p.Pid)
 	} else if !isRestarted {
 		s.cfg.Log.Error("a draining worker has failed; its connections are lost", "error", cause)
+	}
+	if !isLeft {
+		s.cfg.Exited(p.Pid)
 	}
 	s.change(func() {
 		p.end = cause

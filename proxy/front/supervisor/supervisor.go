@@ -1,4 +1,4 @@
-// Package supervisor runs in the daemon, and starts and watches the workers: the child processes that terminate TLS and SSH.
+// Package supervisor runs in the daemon, and starts and watches the workers: the child processes that terminate TLS, SSH and FTP.
 //
 // Each daemon starts its own worker, and replaces it after a crash or hang. The daemon also adopts the workers of former
 // daemons, and drains them as soon as its own worker accepts clients.
@@ -11,6 +11,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net/netip"
 	"os"
 	"slices"
 	"sync"
@@ -39,6 +40,11 @@ type Config struct {
 	Ended        func(service string, ended conn.Ended) // also of a client that was never admitted; without the ID of the service
 	MissedUpload func(service string, server uint16)
 	Drift        func(service string, server uint16, reason string)
+	Transfer     func(leg netip.AddrPort, clientPort, gatewayPort uint16) // see control.Transfer
+	// For each worker, it calls Watched, then Writes at each heartbeat, and Exited unless the worker is left to the next daemon.
+	Watched func(pid int)
+	Writes  func(pid int, byService map[string]*control.Writes)
+	Exited  func(pid int)
 
 	patience int // 0: defaultPatience
 }

@@ -275,7 +275,7 @@ func (g *Group) orderAdvice(v int, st Status) string {
 	return ". " + configs.SerializeAdvice
 }
 
-// drift describes an SSH service as unverified if one of its servers may have different data. ok is false otherwise.
+// drift describes an SSH or FTP service as unverified if one of its servers may have different data. ok is false otherwise.
 func (g *Group) drift(v int) (p Redundancy, ok bool) {
 	for i, name := range g.catalog[v].ServerNames() {
 		if drift := g.programDecisions(v, i).Drift; drift != nil {

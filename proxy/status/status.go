@@ -51,7 +51,7 @@ type Service struct {
 	DuplicateWrites uint64 `json:"duplicate_writes,omitempty"`
 	// Turns counts the waits that serialize: true causes.
 	Turns order.Counts `json:"turns,omitzero"`
-	// Drifts is the number of SSH channels after which a server may differ from the others, since the daemon started.
+	// Drifts is the number of SSH channels and FTP uploads after which a server may differ from the others, since the daemon started.
 	Drifts uint64 `json:"drifts,omitempty"`
 	// Ended is the number of closed connections since the daemon started, by reason.
 	Ended    map[string]uint64 `json:"ended"`

@@ -20,7 +20,7 @@ const (
 	Takeover Kind = "takeover"
 	// ServerState: a server has another state. Attributes: service, server, from, to, reason.
 	ServerState Kind = "server_state"
-	// Drift: a server of an SSH service may have other data than the other servers. Attributes: service, server, reason.
+	// Drift: a server of an SSH or FTP service may have other data than the other servers. Attributes: service, server, reason.
 	Drift Kind = "drift"
 	// NodeUp: gossip has found another node. Attribute: node.
 	NodeUp Kind = "node_up"

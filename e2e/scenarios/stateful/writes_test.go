@@ -126,7 +126,7 @@ func TestFreezeOfFTP(t *testing.T) {
 	held := w.Dial(lab.VIP4, 21)
 	logInOn(w, held)
 	w.Must(held.Send("MKD /up/held\r"))
-	w.Operate("service", "freeze", "files", "--timeout", "200ms", "--reset-blockers")
+	XXX
 	if finish() == nil {
 		t.Error("the upload has outlived a complete freeze")
 	}

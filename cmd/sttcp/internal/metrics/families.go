@@ -157,7 +157,7 @@ func families() []family {
 			counter, ofService, services(func(s status.Service) float64 { return float64(s.Turns.Timeouts) }),
 		},
 		{
-			"service_drifts_total", "SSH channels after which a server may differ from the others.",
+			"service_drifts_total", "SSH channels and FTP uploads after which a server may differ from the others.",
 			counter, ofService, services(func(s status.Service) float64 { return float64(s.Drifts) }),
 		},
 		{"service_connections_ended_total", "Closed connections by reason.", counter, labels("service", "reason"), ended},

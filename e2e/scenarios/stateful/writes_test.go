@@ -8,9 +8,12 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"sttcp/cmd/admin"
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/world"
+	"sttcp/proxy/ops"
+	"sttcp/proxy/servers"
 )
 
 // beginUpload opens an FTP session whose upload stays in flight until finish is called.
@@ -126,13 +129,15 @@ func TestFreezeOfFTP(t *testing.T) {
 	held := w.Dial(lab.VIP4, 21)
 	logInOn(w, held)
 	w.Must(held.Send("MKD /up/held\r"))
-	XXX
+	freeze := admin.OperationRequest{Op: servers.FreezeService, Name: "files", TimeoutMS: 200, ResetBlockers: true}
+	_, err := w.Gateway.Admin.Operate(w.Ctx, freeze, func(ops.Progress) {})
+	w.Must(err)
 	if finish() == nil {
 		t.Error("the upload has outlived a complete freeze")
 	}
 	ask("MDTM /up/file", 213)
 	w.Operate("server", "ready", "s2", "--copied")
-	_, err := world.FTPDialog{World: w}.Reply(held, 257)
+	_, err = world.FTPDialog{World: w}.Reply(held, 257)
 	w.Must(err)
 	_, err = os.Stat(w.Lab.Host("s2").File("ftp/up/held"))
 	w.Must(err)

@@ -124,6 +124,10 @@ func (l *leg) askForPort() wire.Reply {
 		verb = "PASV" // old servers know no other, and only its reply has the public address
 	}
 	reply := l.askFinal(verb)
+	if reply.Has("500") { // without a free port, vsftpd ends the session with this code
+		l.drop()
+		return cannotOpen
+	}
 	if !reply.IsPositive() {
 		return reply
 	}

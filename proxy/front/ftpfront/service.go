@@ -6,6 +6,7 @@ import (
 	"net/netip"
 
 	"sttcp/proxy/front"
+	"sttcp/proxy/front/locks"
 )
 
 // Service is what a Handler knows about its service. A stale server has the state conn.ServerOut.
@@ -13,8 +14,8 @@ type Service interface {
 	front.Service
 	Sockets
 	Bookkeeper
-	// LockAll takes locks that hold for all services and workers of this gateway, see locks.Table.
-	LockAll(ctx context.Context, names []string) (unlock func(), err error)
+	// Locks returns the locks that all services and workers of this gateway share.
+	Locks() *locks.Table
 }
 
 // Sockets opens the connections of a session, apart from the client's control connection.

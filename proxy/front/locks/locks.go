@@ -1,7 +1,7 @@
 // Package locks has named locks that all workers of a gateway share. After a reload, the former worker keeps its sessions, and
 // their writes must be ordered with those of the new worker.
 //
-// A lock is a range of an empty file (open file description locks, see fcntl(2)). So the locks need no daemon, and the kernel
+// A lock is a range of a file (open file description locks, see fcntl(2)). So the locks need no daemon, and the kernel
 // releases those of a worker that dies. Workers of different versions meet at an upgrade, so offsetOf must never change.
 package locks
 
@@ -11,6 +11,8 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
+	"math/rand/v2"
 	"os"
 	"slices"
 	"sync"
@@ -39,7 +41,26 @@ type queue struct {
 	length int
 }
 
-// New returns the locks in a file. Each Table needs its own open(2) of that file, for writing.
+// The contents of the file are the stamps.
+const stamps, stampSize = 4096, 8
+
+// OpenFile opens or creates the file for one Table. It reserves the file's space, so that Touch cannot fail.
+func OpenFile(path string) (*os.File, error) {
+	file, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	size, err := file.Seek(0, io.SeekEnd)
+	if err == nil {
+		_, err = file.Write(make([]byte, max(0, stamps*stampSize-size)))
+	}
+	if err != nil {
+		return nil, errors.Join(err, file.Close())
+	}
+	return file, nil
+}
+
+// New returns the locks in a file from OpenFile.
 func New(file *os.File) *Table {
 	return &Table{file: file, fd: file.Fd(), queues: map[int64]*queue{}}
 }
@@ -83,6 +104,22 @@ func (t *Table) lock(ctx context.Context, name string) (unlock func(), err error
 	}
 	return unlock, nil
 }
+
+// Stamp returns a number that changes whenever any worker calls Touch with the name. Rarely, two names share a stamp.
+func (t *Table) Stamp(name string) uint64 {
+	var stamp [stampSize]byte
+	if _, err := t.file.ReadAt(stamp[:], offsetOfStamp(name)); err != nil {
+		return rand.Uint64() // unknown is not equal
+	}
+	return binary.NativeEndian.Uint64(stamp[:])
+}
+
+// Touch changes the stamp of a name.
+func (t *Table) Touch(name string) {
+	_, _ = t.file.WriteAt(binary.NativeEndian.AppendUint64(nil, rand.Uint64()), offsetOfStamp(name))
+}
+
+func offsetOfStamp(name string) int64 { return offsetOf(name) / 2 % stamps * stampSize }
 
 // offsetOf returns the even offset of a lock's byte. Clients choose the names, and must not be able to find a collision.
 func offsetOf(name string) int64 {

@@ -2,7 +2,6 @@ package locks
 
 import (
 	"context"
-	"os"
 	"path/filepath"
 	"runtime"
 	"sync"
@@ -14,7 +13,7 @@ import (
 func twoWorkers(t *testing.T) (tables [2]*Table) {
 	path := filepath.Join(t.TempDir(), "locks")
 	for i := range tables {
-		file, err := os.Create(path)
+		file, err := OpenFile(path)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -64,5 +63,14 @@ func TestLocksEndWithTheirWorker(t *testing.T) {
 	defer cancel()
 	if _, err := tables[1].LockAll(ctx, []string{"a", "b"}); err != nil {
 		t.Error(err)
+	}
+}
+
+func TestStamps(t *testing.T) {
+	tables := twoWorkers(t)
+	a, b := tables[0].Stamp("a"), tables[0].Stamp("b")
+	tables[1].Touch("a")
+	if tables[0].Stamp("a") == a || tables[0].Stamp("b") != b {
+		t.Error("Touch must change the stamp of its name, and no other")
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/proxy/front/control"
+	"sttcp/proxy/front/locks"
 )
 
 // A worker has two files in Config.Dir, whose names are its process ID and one of these endings.
@@ -114,11 +115,11 @@ func (s *Supervisor) execute(inherited []*os.File) (*os.Process, *os.File, error
 		return nil, nil, err
 	}
 	defer output.Close()
-	locks, err := os.OpenFile(filepath.Join(s.cfg.Dir, locksFile), os.O_WRONLY|os.O_CREATE, 0o600)
+	lockFile, err := locks.OpenFile(filepath.Join(s.cfg.Dir, locksFile))
 	if err != nil {
 		return nil, nil, err
 	}
-	defer locks.Close()
+	defer lockFile.Close()
 	stdin, input, err := os.Pipe()
 	if err != nil {
 		return nil, nil, err
@@ -130,7 +131,7 @@ func (s *Supervisor) execute(inherited []*os.File) (*os.Process, *os.File, error
 	cmd.Env = slices.DeleteFunc(os.Environ(), func(variable string) bool { return !strings.HasPrefix(variable, "GO") }) // for Go's runtime
 	cmd.Stdin = stdin
 	cmd.Stderr = output
-	cmd.ExtraFiles = append([]*os.File{socket, locks}, inherited...)
+	cmd.ExtraFiles = append([]*os.File{socket, lockFile}, inherited...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // it outlives this daemon and its terminal
 	if err := cmd.Start(); err != nil {
 		return nil, nil, errors.Join(err, input.Close())

@@ -21,6 +21,7 @@ type world struct {
 	disks     [2]map[string]*[]byte
 	isStale   [2]bool
 	locks     map[string]*client
+	stamps    map[string]uint64
 	confirmed [][]uint16 // for each confirmed write, the servers that have executed it
 }
 
@@ -37,12 +38,13 @@ type client struct {
 
 // TestRandom checks that servers that are not stale have equal files and all confirmed writes, and that only a fault costs a server.
 func TestRandom(t *testing.T) {
-	schedules := uint64(10_000)
+	schedules := uint64(20_000)
 	if labtest.Full() {
 		schedules = 300_000
 	}
 	for schedule, seed := uint64(0), uint64(labtest.Seed(t)); schedule < schedules; schedule++ {
 		w := &world{Rand: rand.New(rand.NewPCG(seed, schedule)), disks: [2]map[string]*[]byte{{}, {}}, locks: map[string]*client{}}
+		w.stamps = map[string]uint64{}
 		w.faultOdds = []int{0, 8, 40, 400}[schedule%4]
 		w.run()
 		if problem := w.problem(); problem != "" {
@@ -124,6 +126,10 @@ func (c *client) do(step Step) (outcome Outcome) {
 		outcome.HasFailed = !c.lock(step)
 	case Unlock:
 		c.unlock(step.Text)
+	case Stamp:
+		outcome.Stamp = c.stamps[step.Text]
+	case Touch:
+		c.stamps[step.Text]++
 	case Keep:
 		outcome.HasFailed = !c.keep(step.Servers)
 	case Prepare:

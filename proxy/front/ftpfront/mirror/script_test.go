@@ -37,6 +37,7 @@ func TestScripts(t *testing.T) {
 type script struct {
 	events []string
 	up     []uint16
+	stamp  uint64
 	trace  strings.Builder
 }
 
@@ -50,6 +51,12 @@ func (s *script) do(step Step) (outcome Outcome) {
 			event, s.events = what, s.events[1:]
 		}
 	}
+	if step.Action == Touch || event == "overlaps" {
+		s.stamp++
+	}
+	if step.Action == Stamp {
+		return Outcome{Stamp: s.stamp}
+	}
 	s.trace.WriteString(name)
 	if step.Servers != nil {
 		fmt.Fprint(&s.trace, " ", step.Servers)
@@ -59,7 +66,7 @@ func (s *script) do(step Step) (outcome Outcome) {
 	s.trace.WriteString(strings.TrimSuffix(": "+event, ": ") + "\n")
 	replies := []string{usualReplies[step.Action], usualReplies[step.Action]}
 	switch event {
-	case "":
+	case "", "overlaps":
 	case "fails":
 		outcome.HasFailed = true
 	case "slow":

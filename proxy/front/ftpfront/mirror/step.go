@@ -20,6 +20,10 @@ const (
 	Lock Action = "lock"
 	// Unlock releases the lock with the name Text.
 	Unlock Action = "unlock"
+	// Stamp returns the stamp with the name Text, a number that all writes share.
+	Stamp Action = "stamp"
+	// Touch changes that stamp.
+	Touch Action = "touch"
 	// Begin waits for the end of a freeze. It fails if the client gives up.
 	Begin Action = "begin"
 	// Pause waits for Timeout. It fails if the client gives up.
@@ -60,6 +64,7 @@ type Step struct {
 type Outcome struct {
 	HasFailed bool
 	Responses Responses // in the order of the servers
+	Stamp     uint64
 	Took      time.Duration
 }
 

@@ -40,8 +40,8 @@ type execution struct {
 	Write
 	do      func(Step) Outcome
 	servers []uint16 // those that have agreed so far, the primary first
-	// needsDigest means that files of equal length may still differ, for example because another upload may have interfered.
-	needsDigest bool
+	// hasIntruded means that an upload goes on although another write of the same base name is in flight.
+	hasIntruded bool
 	// overwrites means that an upload begins inside its file, so the length does not show how far it has come.
 	overwrites bool
 }
@@ -84,7 +84,7 @@ func (e *execution) lockFiles() bool {
 		if !e.lockPath(file) {
 			return false
 		}
-		e.needsDigest = !e.lockBaseName(file)
+		e.hasIntruded = !e.lockBaseName(file)
 	case e.Prefix.Verb != "": // under its new name, the file would be open to a second upload
 		if !e.lockPath(e.Prefix.Argument) {
 			return false
@@ -107,8 +107,11 @@ func (e *execution) lockPath(file string) bool {
 // lockBaseName waits briefly for a write that may concern the same file. One file can have several paths: each user may have
 // another root, a directory may be a link, and a server may ignore case.
 func (e *execution) lockBaseName(file string) bool {
-	name := path.Base(strings.ReplaceAll(file, `\`, "/"))
-	return !e.lock("name "+strings.ToLower(strings.TrimSpace(name)), longestTurn).HasFailed
+	return !e.lock("name "+baseName(file), longestTurn).HasFailed
+}
+
+func baseName(file string) string {
+	return strings.ToLower(strings.TrimSpace(path.Base(strings.ReplaceAll(file, `\`, "/"))))
 }
 
 // awaitTurn prepares the servers, and takes the lock Order. A server gets several attempts, because a quick restart or a passing
@@ -197,27 +200,33 @@ func (e *execution) conclude(all Responses) wire.Reply {
 // upload begins the transfer in the order of all writes, and then lets other writes go on. A server that stores the whole file
 // wins, also against the primary.
 func (e *execution) upload() wire.Reply {
+	name := baseName(e.Command.Argument)
+	stamp := e.do(Step{Action: Stamp, Text: name}).Stamp
 	// vsftpd does not reply before the downloads of the same file have ended.
 	opened := e.do(Step{Action: Open, Servers: e.servers, Text: e.Command.String(), Timeout: longestTurn})
 	if opened.Responses.Leading().Class() != wire.Preliminary {
 		return e.conclude(opened.Responses)
 	}
-	e.needsDigest = e.needsDigest || opened.HasFailed
 	invitation := e.followPrimary(opened.Responses)
 	ends := e.atServers(Transfer, string(invitation))
+	// Only the last of several overlapping uploads sees the final files. So an upload that has left the order tells the others.
+	if e.hasIntruded || opened.HasFailed {
+		e.do(Step{Action: Touch, Text: name})
+	}
+	mayHaveOverlapped := e.do(Step{Action: Stamp, Text: name}).Stamp != stamp
 	if stored := ends.where(wire.Reply.IsPositive); len(stored) > 0 {
 		ends = stored
 	}
 	reply := e.followPrimary(ends)
-	if reply.IsNegative() || reply.IsPositive() && e.needsDigest {
-		e.needsDigest = e.needsDigest || e.overwrites
-		e.compareFiles()
+	if reply.IsNegative() || reply.IsPositive() && mayHaveOverlapped {
+		e.compareFiles(mayHaveOverlapped || e.overwrites)
 	}
 	return e.confirm(reply)
 }
 
-// compareFiles keeps the servers at which the upload is known to have left the same file as at the primary.
-func (e *execution) compareFiles() {
+// compareFiles keeps the servers at which the upload is known to have left the same file as at the primary. needsDigest
+// means that files of equal length may still differ.
+func (e *execution) compareFiles(needsDigest bool) {
 	if len(e.servers) == 1 {
 		return
 	}
@@ -228,7 +237,7 @@ func (e *execution) compareFiles() {
 	case size.IsNoSuchFile():
 	case !size.IsPositive():
 		e.servers = e.servers[:1]
-	case e.needsDigest && !e.compare(Digest).IsPositive() && len(e.servers) > 1:
+	case needsDigest && !e.compare(Digest).IsPositive() && len(e.servers) > 1:
 		e.do(Step{Action: Doubt, Servers: e.servers[1:]})
 	}
 }

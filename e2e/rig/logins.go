@@ -13,7 +13,7 @@ import (
 // StartVsftpd starts vsftpd on port 21. Anonymous users can read the files in root, with any password. Its sessions
 // leave the process group, so Host.KillAll ends it.
 func StartVsftpd(ctx context.Context, h *lab.Host, root string) (*lab.Process, error) {
-	return startVsftpd(ctx, h, root, "")
+	return StartVsftpdWith(ctx, h, root, "")
 }
 
 // StartWritableVsftpd is StartVsftpd with a directory /up, in which anonymous users can change everything. The host keeps its
@@ -24,7 +24,7 @@ func StartWritableVsftpd(ctx context.Context, h *lab.Host) (*lab.Process, error)
 		return nil, err
 	}
 	// With two processes, a session never recovers from Host.Pause: the parent takes its child's stop for an exit, and waits for it.
-	return startVsftpd(ctx, h, root, `one_process_model=YES
+	return StartVsftpdWith(ctx, h, root, `one_process_model=YES
 write_enable=YES
 anon_upload_enable=YES
 anon_mkdir_write_enable=YES
@@ -33,7 +33,8 @@ anon_umask=022
 `)
 }
 
-func startVsftpd(ctx context.Context, h *lab.Host, root, extra string) (*lab.Process, error) {
+// StartVsftpdWith is StartVsftpd with further lines of configuration, which override the usual lines.
+func StartVsftpdWith(ctx context.Context, h *lab.Host, root, extra string) (*lab.Process, error) {
 	// The two isolate settings must be off, or each session would move out of the lab host's namespace.
 	const config = `listen=YES
 background=NO

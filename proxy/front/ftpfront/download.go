@@ -57,6 +57,8 @@ func (d *download) fetch(l *leg) wire.Reply {
 			l.finalReply()
 			return cannotOpen
 		}
+	} else {
+		l.service.ReportTransfer(d.client.socket, l.control) // this leg may be younger than the download
 	}
 	defer context.AfterFunc(d.ctx, l.data.interrupt)()
 	d.session.encryptData(l, d.client.hasResumed())

@@ -89,6 +89,11 @@ func (s *session) openData(r *request) *dataConn {
 	if err != nil {
 		return nil
 	}
+	for _, l := range s.legs {
+		if l.isOpen() {
+			s.service.ReportTransfer(socket, l.control)
+		}
+	}
 	data := newDataConn(r.ctx, socket)
 	if s.isPrivate {
 		data.encrypt(tls.Server, s.tls)

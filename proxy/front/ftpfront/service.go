@@ -27,6 +27,9 @@ type Sockets interface {
 	ListenForData(caller front.Caller, port uint16) (*net.TCPListener, error)
 	// DialClient opens a data connection in active mode.
 	DialClient(ctx context.Context, caller front.Caller, to netip.AddrPort) (*net.TCPConn, error)
+	// ReportTransfer tells the standbys about a client's data connection, which they reset if this gateway dies. They remember
+	// it as long as leg is open, which is one of the session's control connections from DialPort.
+	ReportTransfer(data, leg net.Conn)
 }
 
 // Bookkeeper records which servers have the clients' writes.

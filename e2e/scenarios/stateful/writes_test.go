@@ -62,7 +62,7 @@ func TestInterruptedWrite(t *testing.T) {
 			w.Gateway = standby
 		},
 		"switchover": func(w *world.World, standby *rig.Gateway) {
-			w.Operate("switchover", "front", "--yes")
+			w.Operate("switchover", "front4", "--yes")
 			w.Gateway = standby
 		},
 	} {
@@ -95,7 +95,7 @@ func TestFinishedWritesCostNoServer(t *testing.T) {
 	logInOn(w, idle)
 	writeToBoth("reloaded")
 
-	w.Operate("switchover", "front", "--yes")
+	w.Operate("switchover", "front4", "--yes")
 	farewell, err := io.ReadAll(idle.Reader)
 	w.Must(err)
 	w.WantOutput(string(farewell), "421 ")

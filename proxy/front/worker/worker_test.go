@@ -483,7 +483,7 @@ func settingsWith(balance configs.Balance, states ...conn.ServerState) *control.
 
 func TestSettings(t *testing.T) {
 	plane := &recorder{}
-	s := newService(control.ServiceSetup{}, plane, nil, slog.Default())
+	s := newService(control.ServiceSetup{}, plane, newOutbox(), slog.Default())
 	changes := func(to *control.Service) bool {
 		_, changed := s.Servers()
 		s.apply(to)

@@ -81,8 +81,8 @@ Connections fail over to another server where possible. The rest are closed.`
 	aboutReady = `
 
 The command waits until the server has joined every open connection that it can
-join, and lists the other connections. In a stateful service or a frozen FTP
-service, it closes those other connections.
+join, and lists the other connections. In a stateful service, it closes those
+other connections.
 
 A stale server has missed writes. First freeze the service, then copy the data,
 and then run this command with --copied. The gateway cannot check the data, but

@@ -387,6 +387,8 @@ type Service struct {
 	Buckets       []byte                 `protobuf:"bytes,11,opt,name=buckets,proto3" json:"buckets,omitempty"`                                          // if the service spreads: the result of balance.Deal
 	FreezeId      string                 `protobuf:"bytes,12,opt,name=freeze_id,json=freezeId,proto3" json:"freeze_id,omitempty"`                        // unless it is empty, no write of FTP may begin
 	StoredIntents []uint64               `protobuf:"varint,13,rep,packed,name=stored_intents,json=storedIntents,proto3" json:"stored_intents,omitempty"` // the values of Writes.intent that the disk and the standbys have
+	TakenPorts    []*PortRange           `protobuf:"bytes,20,rep,name=taken_ports,json=takenPorts,proto3" json:"taken_ports,omitempty"`                  // an FTP data connection must not use these ports of the service's addresses
+	HasStandbys   bool                   `protobuf:"varint,21,opt,name=has_standbys,json=hasStandbys,proto3" json:"has_standbys,omitempty"`              // the gateway is in a cluster, so the worker reports each Transfer
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -505,6 +507,73 @@ func (x *Service) GetStoredIntents() []uint64 {
 	return nil
 }
 
+func (x *Service) GetTakenPorts() []*PortRange {
+	if x != nil {
+		return x.TakenPorts
+	}
+	return nil
+}
+
+func (x *Service) GetHasStandbys() bool {
+	if x != nil {
+		return x.HasStandbys
+	}
+	return false
+}
+
+// PortRange includes both of its ends.
+type PortRange struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	First         uint32                 `protobuf:"varint,1,opt,name=first,proto3" json:"first,omitempty"`
+	Last          uint32                 `protobuf:"varint,2,opt,name=last,proto3" json:"last,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PortRange) Reset() {
+	*x = PortRange{}
+	mi := &file_control_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PortRange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PortRange) ProtoMessage() {}
+
+func (x *PortRange) ProtoReflect() protoreflect.Message {
+	mi := &file_control_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PortRange.ProtoReflect.Descriptor instead.
+func (*PortRange) Descriptor() ([]byte, []int) {
+	return file_control_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *PortRange) GetFirst() uint32 {
+	if x != nil {
+		return x.First
+	}
+	return 0
+}
+
+func (x *PortRange) GetLast() uint32 {
+	if x != nil {
+		return x.Last
+	}
+	return 0
+}
+
 type Server struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            uint32                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -522,7 +591,7 @@ type Server struct {
 
 func (x *Server) Reset() {
 	*x = Server{}
-	mi := &file_control_proto_msgTypes[7]
+	mi := &file_control_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -534,7 +603,7 @@ func (x *Server) String() string {
 func (*Server) ProtoMessage() {}
 
 func (x *Server) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[7]
+	mi := &file_control_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -547,7 +616,7 @@ func (x *Server) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Server.ProtoReflect.Descriptor instead.
 func (*Server) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{7}
+	return file_control_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Server) GetId() uint32 {
@@ -624,6 +693,7 @@ type Event struct {
 	//	*Event_Last
 	//	*Event_Drift
 	//	*Event_Question
+	//	*Event_Transfer
 	Kind          isEvent_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -631,7 +701,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_control_proto_msgTypes[8]
+	mi := &file_control_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -643,7 +713,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[8]
+	mi := &file_control_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -656,7 +726,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{8}
+	return file_control_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Event) GetKind() isEvent_Kind {
@@ -729,6 +799,15 @@ func (x *Event) GetQuestion() *Hello {
 	return nil
 }
 
+func (x *Event) GetTransfer() *Transfer {
+	if x != nil {
+		if x, ok := x.Kind.(*Event_Transfer); ok {
+			return x.Transfer
+		}
+	}
+	return nil
+}
+
 type isEvent_Kind interface {
 	isEvent_Kind()
 }
@@ -761,6 +840,10 @@ type Event_Question struct {
 	Question *Hello `protobuf:"bytes,7,opt,name=question,proto3,oneof"` // the worker needs the rest of this hello, see Answer
 }
 
+type Event_Transfer struct {
+	Transfer *Transfer `protobuf:"bytes,12,opt,name=transfer,proto3,oneof"`
+}
+
 func (*Event_Heartbeat) isEvent_Kind() {}
 
 func (*Event_Record) isEvent_Kind() {}
@@ -775,6 +858,69 @@ func (*Event_Drift) isEvent_Kind() {}
 
 func (*Event_Question) isEvent_Kind() {}
 
+func (*Event_Transfer) isEvent_Kind() {}
+
+// Transfer reports an FTP client's data connection, so that another gateway can reset it after a takeover.
+type Transfer struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Leg           string                 `protobuf:"bytes,1,opt,name=leg,proto3" json:"leg,omitempty"` // ADDRESS:PORT of the worker's socket for a control connection of the same session
+	ClientPort    uint32                 `protobuf:"varint,2,opt,name=client_port,json=clientPort,proto3" json:"client_port,omitempty"`
+	GatewayPort   uint32                 `protobuf:"varint,3,opt,name=gateway_port,json=gatewayPort,proto3" json:"gateway_port,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Transfer) Reset() {
+	*x = Transfer{}
+	mi := &file_control_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Transfer) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Transfer) ProtoMessage() {}
+
+func (x *Transfer) ProtoReflect() protoreflect.Message {
+	mi := &file_control_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Transfer.ProtoReflect.Descriptor instead.
+func (*Transfer) Descriptor() ([]byte, []int) {
+	return file_control_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *Transfer) GetLeg() string {
+	if x != nil {
+		return x.Leg
+	}
+	return ""
+}
+
+func (x *Transfer) GetClientPort() uint32 {
+	if x != nil {
+		return x.ClientPort
+	}
+	return 0
+}
+
+func (x *Transfer) GetGatewayPort() uint32 {
+	if x != nil {
+		return x.GatewayPort
+	}
+	return 0
+}
+
 // Heartbeat comes every second, after settings have taken effect, and when its writes have changed.
 type Heartbeat struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -788,7 +934,7 @@ type Heartbeat struct {
 
 func (x *Heartbeat) Reset() {
 	*x = Heartbeat{}
-	mi := &file_control_proto_msgTypes[9]
+	mi := &file_control_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -800,7 +946,7 @@ func (x *Heartbeat) String() string {
 func (*Heartbeat) ProtoMessage() {}
 
 func (x *Heartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[9]
+	mi := &file_control_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -813,7 +959,7 @@ func (x *Heartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Heartbeat.ProtoReflect.Descriptor instead.
 func (*Heartbeat) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{9}
+	return file_control_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Heartbeat) GetPhase() Phase {
@@ -856,7 +1002,7 @@ type Writes struct {
 
 func (x *Writes) Reset() {
 	*x = Writes{}
-	mi := &file_control_proto_msgTypes[10]
+	mi := &file_control_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -868,7 +1014,7 @@ func (x *Writes) String() string {
 func (*Writes) ProtoMessage() {}
 
 func (x *Writes) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[10]
+	mi := &file_control_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -881,7 +1027,7 @@ func (x *Writes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Writes.ProtoReflect.Descriptor instead.
 func (*Writes) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{10}
+	return file_control_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Writes) GetIntent() uint64 {
@@ -915,7 +1061,7 @@ type PartialWrite struct {
 
 func (x *PartialWrite) Reset() {
 	*x = PartialWrite{}
-	mi := &file_control_proto_msgTypes[11]
+	mi := &file_control_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -927,7 +1073,7 @@ func (x *PartialWrite) String() string {
 func (*PartialWrite) ProtoMessage() {}
 
 func (x *PartialWrite) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[11]
+	mi := &file_control_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -940,7 +1086,7 @@ func (x *PartialWrite) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartialWrite.ProtoReflect.Descriptor instead.
 func (*PartialWrite) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{11}
+	return file_control_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *PartialWrite) GetServers() []uint32 {
@@ -961,7 +1107,7 @@ type Freeze struct {
 
 func (x *Freeze) Reset() {
 	*x = Freeze{}
-	mi := &file_control_proto_msgTypes[12]
+	mi := &file_control_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -973,7 +1119,7 @@ func (x *Freeze) String() string {
 func (*Freeze) ProtoMessage() {}
 
 func (x *Freeze) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[12]
+	mi := &file_control_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -986,7 +1132,7 @@ func (x *Freeze) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Freeze.ProtoReflect.Descriptor instead.
 func (*Freeze) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{12}
+	return file_control_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Freeze) GetId() string {
@@ -1016,7 +1162,7 @@ type Record struct {
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_control_proto_msgTypes[13]
+	mi := &file_control_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1028,7 +1174,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[13]
+	mi := &file_control_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1041,7 +1187,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{13}
+	return file_control_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Record) GetUnixNanos() int64 {
@@ -1083,7 +1229,7 @@ type MissedUpload struct {
 
 func (x *MissedUpload) Reset() {
 	*x = MissedUpload{}
-	mi := &file_control_proto_msgTypes[14]
+	mi := &file_control_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1095,7 +1241,7 @@ func (x *MissedUpload) String() string {
 func (*MissedUpload) ProtoMessage() {}
 
 func (x *MissedUpload) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[14]
+	mi := &file_control_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1108,7 +1254,7 @@ func (x *MissedUpload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissedUpload.ProtoReflect.Descriptor instead.
 func (*MissedUpload) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{14}
+	return file_control_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *MissedUpload) GetService() string {
@@ -1137,7 +1283,7 @@ type Drift struct {
 
 func (x *Drift) Reset() {
 	*x = Drift{}
-	mi := &file_control_proto_msgTypes[15]
+	mi := &file_control_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1149,7 +1295,7 @@ func (x *Drift) String() string {
 func (*Drift) ProtoMessage() {}
 
 func (x *Drift) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[15]
+	mi := &file_control_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1162,7 +1308,7 @@ func (x *Drift) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drift.ProtoReflect.Descriptor instead.
 func (*Drift) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{15}
+	return file_control_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Drift) GetService() string {
@@ -1202,7 +1348,7 @@ type Hello struct {
 
 func (x *Hello) Reset() {
 	*x = Hello{}
-	mi := &file_control_proto_msgTypes[16]
+	mi := &file_control_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1214,7 +1360,7 @@ func (x *Hello) String() string {
 func (*Hello) ProtoMessage() {}
 
 func (x *Hello) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[16]
+	mi := &file_control_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1227,7 +1373,7 @@ func (x *Hello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hello.ProtoReflect.Descriptor instead.
 func (*Hello) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{16}
+	return file_control_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Hello) GetService() string {
@@ -1292,7 +1438,7 @@ type Ended struct {
 
 func (x *Ended) Reset() {
 	*x = Ended{}
-	mi := &file_control_proto_msgTypes[17]
+	mi := &file_control_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1304,7 +1450,7 @@ func (x *Ended) String() string {
 func (*Ended) ProtoMessage() {}
 
 func (x *Ended) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[17]
+	mi := &file_control_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1317,7 +1463,7 @@ func (x *Ended) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ended.ProtoReflect.Descriptor instead.
 func (*Ended) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{17}
+	return file_control_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Ended) GetConnection() *Connection {
@@ -1360,7 +1506,7 @@ type Listing struct {
 
 func (x *Listing) Reset() {
 	*x = Listing{}
-	mi := &file_control_proto_msgTypes[18]
+	mi := &file_control_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1372,7 +1518,7 @@ func (x *Listing) String() string {
 func (*Listing) ProtoMessage() {}
 
 func (x *Listing) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[18]
+	mi := &file_control_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1385,7 +1531,7 @@ func (x *Listing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Listing.ProtoReflect.Descriptor instead.
 func (*Listing) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{18}
+	return file_control_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Listing) GetConnections() []*Connection {
@@ -1430,7 +1576,7 @@ type Counts struct {
 
 func (x *Counts) Reset() {
 	*x = Counts{}
-	mi := &file_control_proto_msgTypes[19]
+	mi := &file_control_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1442,7 +1588,7 @@ func (x *Counts) String() string {
 func (*Counts) ProtoMessage() {}
 
 func (x *Counts) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[19]
+	mi := &file_control_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1455,7 +1601,7 @@ func (x *Counts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Counts.ProtoReflect.Descriptor instead.
 func (*Counts) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{19}
+	return file_control_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Counts) GetPending() uint32 {
@@ -1516,7 +1662,7 @@ type Connection struct {
 
 func (x *Connection) Reset() {
 	*x = Connection{}
-	mi := &file_control_proto_msgTypes[20]
+	mi := &file_control_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1528,7 +1674,7 @@ func (x *Connection) String() string {
 func (*Connection) ProtoMessage() {}
 
 func (x *Connection) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[20]
+	mi := &file_control_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1541,7 +1687,7 @@ func (x *Connection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Connection.ProtoReflect.Descriptor instead.
 func (*Connection) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{20}
+	return file_control_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Connection) GetSerial() uint32 {
@@ -1652,7 +1798,7 @@ type Leg struct {
 
 func (x *Leg) Reset() {
 	*x = Leg{}
-	mi := &file_control_proto_msgTypes[21]
+	mi := &file_control_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1664,7 +1810,7 @@ func (x *Leg) String() string {
 func (*Leg) ProtoMessage() {}
 
 func (x *Leg) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[21]
+	mi := &file_control_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1677,7 +1823,7 @@ func (x *Leg) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Leg.ProtoReflect.Descriptor instead.
 func (*Leg) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{21}
+	return file_control_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Leg) GetServer() uint32 {
@@ -1716,7 +1862,7 @@ const file_control_proto_rawDesc = "" +
 	"\bservices\x18\x02 \x03(\v2#.sttcp.front.Settings.ServicesEntryR\bservices\x1aQ\n" +
 	"\rServicesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12*\n" +
-	"\x05value\x18\x02 \x01(\v2\x14.sttcp.front.ServiceR\x05value:\x028\x01\"\x80\x03\n" +
+	"\x05value\x18\x02 \x01(\v2\x14.sttcp.front.ServiceR\x05value:\x028\x01\"\xdc\x03\n" +
 	"\aService\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x1b\n" +
 	"\tdirect_id\x18\x02 \x01(\rR\bdirectId\x12-\n" +
@@ -1731,7 +1877,13 @@ const file_control_proto_rawDesc = "" +
 	"allBackups\x12\x18\n" +
 	"\abuckets\x18\v \x01(\fR\abuckets\x12\x1b\n" +
 	"\tfreeze_id\x18\f \x01(\tR\bfreezeId\x12%\n" +
-	"\x0estored_intents\x18\r \x03(\x04R\rstoredIntentsJ\x04\b\x06\x10\a\"\xea\x01\n" +
+	"\x0estored_intents\x18\r \x03(\x04R\rstoredIntents\x127\n" +
+	"\vtaken_ports\x18\x14 \x03(\v2\x16.sttcp.front.PortRangeR\n" +
+	"takenPorts\x12!\n" +
+	"\fhas_standbys\x18\x15 \x01(\bR\vhasStandbysJ\x04\b\x06\x10\a\"5\n" +
+	"\tPortRange\x12\x14\n" +
+	"\x05first\x18\x01 \x01(\rR\x05first\x12\x12\n" +
+	"\x04last\x18\x02 \x01(\rR\x04last\"\xea\x01\n" +
 	"\x06Server\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -1742,7 +1894,7 @@ const file_control_proto_rawDesc = "" +
 	"\x05state\x18\b \x01(\tR\x05state\x12\x1b\n" +
 	"\thost_name\x18\t \x01(\tR\bhostName\x12\x19\n" +
 	"\bis_stale\x18\n" +
-	" \x01(\bR\aisStaleJ\x04\b\x04\x10\x05\"\xee\x02\n" +
+	" \x01(\bR\aisStaleJ\x04\b\x04\x10\x05\"\xa3\x03\n" +
 	"\x05Event\x126\n" +
 	"\theartbeat\x18\x01 \x01(\v2\x16.sttcp.front.HeartbeatH\x00R\theartbeat\x12-\n" +
 	"\x06record\x18\x02 \x01(\v2\x13.sttcp.front.RecordH\x00R\x06record\x12*\n" +
@@ -1750,8 +1902,14 @@ const file_control_proto_rawDesc = "" +
 	"\rmissed_upload\x18\x04 \x01(\v2\x19.sttcp.front.MissedUploadH\x00R\fmissedUpload\x12*\n" +
 	"\x04last\x18\x05 \x01(\v2\x14.sttcp.front.ListingH\x00R\x04last\x12*\n" +
 	"\x05drift\x18\x06 \x01(\v2\x12.sttcp.front.DriftH\x00R\x05drift\x120\n" +
-	"\bquestion\x18\a \x01(\v2\x12.sttcp.front.HelloH\x00R\bquestionB\x06\n" +
-	"\x04kind\"\xfa\x01\n" +
+	"\bquestion\x18\a \x01(\v2\x12.sttcp.front.HelloH\x00R\bquestion\x123\n" +
+	"\btransfer\x18\f \x01(\v2\x15.sttcp.front.TransferH\x00R\btransferB\x06\n" +
+	"\x04kind\"`\n" +
+	"\bTransfer\x12\x10\n" +
+	"\x03leg\x18\x01 \x01(\tR\x03leg\x12\x1f\n" +
+	"\vclient_port\x18\x02 \x01(\rR\n" +
+	"clientPort\x12!\n" +
+	"\fgateway_port\x18\x03 \x01(\rR\vgatewayPort\"\xfa\x01\n" +
 	"\tHeartbeat\x12(\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x12.sttcp.front.PhaseR\x05phase\x12\x1f\n" +
 	"\vlost_events\x18\x02 \x01(\x04R\n" +
@@ -1872,7 +2030,7 @@ func file_control_proto_rawDescGZIP() []byte {
 }
 
 var file_control_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_control_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
+var file_control_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
 var file_control_proto_goTypes = []any{
 	(Phase)(0),           // 0: sttcp.front.Phase
 	(*Nothing)(nil),      // 1: sttcp.front.Nothing
@@ -1882,67 +2040,71 @@ var file_control_proto_goTypes = []any{
 	(*Exchange)(nil),     // 5: sttcp.front.Exchange
 	(*Settings)(nil),     // 6: sttcp.front.Settings
 	(*Service)(nil),      // 7: sttcp.front.Service
-	(*Server)(nil),       // 8: sttcp.front.Server
-	(*Event)(nil),        // 9: sttcp.front.Event
-	(*Heartbeat)(nil),    // 10: sttcp.front.Heartbeat
-	(*Writes)(nil),       // 11: sttcp.front.Writes
-	(*PartialWrite)(nil), // 12: sttcp.front.PartialWrite
-	(*Freeze)(nil),       // 13: sttcp.front.Freeze
-	(*Record)(nil),       // 14: sttcp.front.Record
-	(*MissedUpload)(nil), // 15: sttcp.front.MissedUpload
-	(*Drift)(nil),        // 16: sttcp.front.Drift
-	(*Hello)(nil),        // 17: sttcp.front.Hello
-	(*Ended)(nil),        // 18: sttcp.front.Ended
-	(*Listing)(nil),      // 19: sttcp.front.Listing
-	(*Counts)(nil),       // 20: sttcp.front.Counts
-	(*Connection)(nil),   // 21: sttcp.front.Connection
-	(*Leg)(nil),          // 22: sttcp.front.Leg
-	nil,                  // 23: sttcp.front.Settings.ServicesEntry
-	nil,                  // 24: sttcp.front.Heartbeat.WritesEntry
-	nil,                  // 25: sttcp.front.Listing.ServicesEntry
-	nil,                  // 26: sttcp.front.Listing.FreezesEntry
+	(*PortRange)(nil),    // 8: sttcp.front.PortRange
+	(*Server)(nil),       // 9: sttcp.front.Server
+	(*Event)(nil),        // 10: sttcp.front.Event
+	(*Transfer)(nil),     // 11: sttcp.front.Transfer
+	(*Heartbeat)(nil),    // 12: sttcp.front.Heartbeat
+	(*Writes)(nil),       // 13: sttcp.front.Writes
+	(*PartialWrite)(nil), // 14: sttcp.front.PartialWrite
+	(*Freeze)(nil),       // 15: sttcp.front.Freeze
+	(*Record)(nil),       // 16: sttcp.front.Record
+	(*MissedUpload)(nil), // 17: sttcp.front.MissedUpload
+	(*Drift)(nil),        // 18: sttcp.front.Drift
+	(*Hello)(nil),        // 19: sttcp.front.Hello
+	(*Ended)(nil),        // 20: sttcp.front.Ended
+	(*Listing)(nil),      // 21: sttcp.front.Listing
+	(*Counts)(nil),       // 22: sttcp.front.Counts
+	(*Connection)(nil),   // 23: sttcp.front.Connection
+	(*Leg)(nil),          // 24: sttcp.front.Leg
+	nil,                  // 25: sttcp.front.Settings.ServicesEntry
+	nil,                  // 26: sttcp.front.Heartbeat.WritesEntry
+	nil,                  // 27: sttcp.front.Listing.ServicesEntry
+	nil,                  // 28: sttcp.front.Listing.FreezesEntry
 }
 var file_control_proto_depIdxs = []int32{
 	5,  // 0: sttcp.front.Exchanges.exchanges:type_name -> sttcp.front.Exchange
 	0,  // 1: sttcp.front.Settings.phase:type_name -> sttcp.front.Phase
-	23, // 2: sttcp.front.Settings.services:type_name -> sttcp.front.Settings.ServicesEntry
-	8,  // 3: sttcp.front.Service.servers:type_name -> sttcp.front.Server
-	10, // 4: sttcp.front.Event.heartbeat:type_name -> sttcp.front.Heartbeat
-	14, // 5: sttcp.front.Event.record:type_name -> sttcp.front.Record
-	18, // 6: sttcp.front.Event.ended:type_name -> sttcp.front.Ended
-	15, // 7: sttcp.front.Event.missed_upload:type_name -> sttcp.front.MissedUpload
-	19, // 8: sttcp.front.Event.last:type_name -> sttcp.front.Listing
-	16, // 9: sttcp.front.Event.drift:type_name -> sttcp.front.Drift
-	17, // 10: sttcp.front.Event.question:type_name -> sttcp.front.Hello
-	0,  // 11: sttcp.front.Heartbeat.phase:type_name -> sttcp.front.Phase
-	24, // 12: sttcp.front.Heartbeat.writes:type_name -> sttcp.front.Heartbeat.WritesEntry
-	12, // 13: sttcp.front.Writes.partials:type_name -> sttcp.front.PartialWrite
-	21, // 14: sttcp.front.Ended.connection:type_name -> sttcp.front.Connection
-	21, // 15: sttcp.front.Listing.connections:type_name -> sttcp.front.Connection
-	25, // 16: sttcp.front.Listing.services:type_name -> sttcp.front.Listing.ServicesEntry
-	26, // 17: sttcp.front.Listing.freezes:type_name -> sttcp.front.Listing.FreezesEntry
-	22, // 18: sttcp.front.Connection.legs:type_name -> sttcp.front.Leg
-	7,  // 19: sttcp.front.Settings.ServicesEntry.value:type_name -> sttcp.front.Service
-	11, // 20: sttcp.front.Heartbeat.WritesEntry.value:type_name -> sttcp.front.Writes
-	20, // 21: sttcp.front.Listing.ServicesEntry.value:type_name -> sttcp.front.Counts
-	13, // 22: sttcp.front.Listing.FreezesEntry.value:type_name -> sttcp.front.Freeze
-	6,  // 23: sttcp.front.Worker.Follow:input_type -> sttcp.front.Settings
-	1,  // 24: sttcp.front.Worker.List:input_type -> sttcp.front.Nothing
-	3,  // 25: sttcp.front.Worker.ListExchanges:input_type -> sttcp.front.Shard
-	2,  // 26: sttcp.front.Worker.Kill:input_type -> sttcp.front.Serials
-	17, // 27: sttcp.front.Worker.Complete:input_type -> sttcp.front.Hello
-	17, // 28: sttcp.front.Worker.Answer:input_type -> sttcp.front.Hello
-	9,  // 29: sttcp.front.Worker.Follow:output_type -> sttcp.front.Event
-	19, // 30: sttcp.front.Worker.List:output_type -> sttcp.front.Listing
-	4,  // 31: sttcp.front.Worker.ListExchanges:output_type -> sttcp.front.Exchanges
-	1,  // 32: sttcp.front.Worker.Kill:output_type -> sttcp.front.Nothing
-	17, // 33: sttcp.front.Worker.Complete:output_type -> sttcp.front.Hello
-	1,  // 34: sttcp.front.Worker.Answer:output_type -> sttcp.front.Nothing
-	29, // [29:35] is the sub-list for method output_type
-	23, // [23:29] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	25, // 2: sttcp.front.Settings.services:type_name -> sttcp.front.Settings.ServicesEntry
+	9,  // 3: sttcp.front.Service.servers:type_name -> sttcp.front.Server
+	8,  // 4: sttcp.front.Service.taken_ports:type_name -> sttcp.front.PortRange
+	12, // 5: sttcp.front.Event.heartbeat:type_name -> sttcp.front.Heartbeat
+	16, // 6: sttcp.front.Event.record:type_name -> sttcp.front.Record
+	20, // 7: sttcp.front.Event.ended:type_name -> sttcp.front.Ended
+	17, // 8: sttcp.front.Event.missed_upload:type_name -> sttcp.front.MissedUpload
+	21, // 9: sttcp.front.Event.last:type_name -> sttcp.front.Listing
+	18, // 10: sttcp.front.Event.drift:type_name -> sttcp.front.Drift
+	19, // 11: sttcp.front.Event.question:type_name -> sttcp.front.Hello
+	11, // 12: sttcp.front.Event.transfer:type_name -> sttcp.front.Transfer
+	0,  // 13: sttcp.front.Heartbeat.phase:type_name -> sttcp.front.Phase
+	26, // 14: sttcp.front.Heartbeat.writes:type_name -> sttcp.front.Heartbeat.WritesEntry
+	14, // 15: sttcp.front.Writes.partials:type_name -> sttcp.front.PartialWrite
+	23, // 16: sttcp.front.Ended.connection:type_name -> sttcp.front.Connection
+	23, // 17: sttcp.front.Listing.connections:type_name -> sttcp.front.Connection
+	27, // 18: sttcp.front.Listing.services:type_name -> sttcp.front.Listing.ServicesEntry
+	28, // 19: sttcp.front.Listing.freezes:type_name -> sttcp.front.Listing.FreezesEntry
+	24, // 20: sttcp.front.Connection.legs:type_name -> sttcp.front.Leg
+	7,  // 21: sttcp.front.Settings.ServicesEntry.value:type_name -> sttcp.front.Service
+	13, // 22: sttcp.front.Heartbeat.WritesEntry.value:type_name -> sttcp.front.Writes
+	22, // 23: sttcp.front.Listing.ServicesEntry.value:type_name -> sttcp.front.Counts
+	15, // 24: sttcp.front.Listing.FreezesEntry.value:type_name -> sttcp.front.Freeze
+	6,  // 25: sttcp.front.Worker.Follow:input_type -> sttcp.front.Settings
+	1,  // 26: sttcp.front.Worker.List:input_type -> sttcp.front.Nothing
+	3,  // 27: sttcp.front.Worker.ListExchanges:input_type -> sttcp.front.Shard
+	2,  // 28: sttcp.front.Worker.Kill:input_type -> sttcp.front.Serials
+	19, // 29: sttcp.front.Worker.Complete:input_type -> sttcp.front.Hello
+	19, // 30: sttcp.front.Worker.Answer:input_type -> sttcp.front.Hello
+	10, // 31: sttcp.front.Worker.Follow:output_type -> sttcp.front.Event
+	21, // 32: sttcp.front.Worker.List:output_type -> sttcp.front.Listing
+	4,  // 33: sttcp.front.Worker.ListExchanges:output_type -> sttcp.front.Exchanges
+	1,  // 34: sttcp.front.Worker.Kill:output_type -> sttcp.front.Nothing
+	19, // 35: sttcp.front.Worker.Complete:output_type -> sttcp.front.Hello
+	1,  // 36: sttcp.front.Worker.Answer:output_type -> sttcp.front.Nothing
+	31, // [31:37] is the sub-list for method output_type
+	25, // [25:31] is the sub-list for method input_type
+	25, // [25:25] is the sub-list for extension type_name
+	25, // [25:25] is the sub-list for extension extendee
+	0,  // [0:25] is the sub-list for field type_name
 }
 
 func init() { file_control_proto_init() }
@@ -1950,7 +2112,7 @@ func file_control_proto_init() {
 	if File_control_proto != nil {
 		return
 	}
-	file_control_proto_msgTypes[8].OneofWrappers = []any{
+	file_control_proto_msgTypes[9].OneofWrappers = []any{
 		(*Event_Heartbeat)(nil),
 		(*Event_Record)(nil),
 		(*Event_Ended)(nil),
@@ -1958,6 +2120,7 @@ func file_control_proto_init() {
 		(*Event_Last)(nil),
 		(*Event_Drift)(nil),
 		(*Event_Question)(nil),
+		(*Event_Transfer)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -1965,7 +2128,7 @@ func file_control_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_control_proto_rawDesc), len(file_control_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   26,
+			NumMessages:   28,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -80,3 +80,15 @@ func TestFTPPorts(t *testing.T) {
 		}
 	}
 }
+
+// The output lacks the keys that FTP refuses.
+func TestWriteFTPService(t *testing.T) {
+	c := parse(t, atPorts("21", "protocol: ftp", withStandIns))
+	var out strings.Builder
+	if err := c.WriteServices(&out); err != nil {
+		t.Fatal(err)
+	}
+	before, _, _ := strings.Cut(base, "      - name: web")
+	read := parse(t, before+"      "+strings.ReplaceAll(out.String(), "\n", "\n      "))
+	equal(t, "services", read.VirtualIPs[0].Services, c.VirtualIPs[0].Services)
+}

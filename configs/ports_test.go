@@ -37,7 +37,7 @@ func drawService(t *rapid.T) drawn {
 		listen: rapid.SampledFrom([]string{"vip", "vip", "10.8.0.1", "10.8.0.2"}).Draw(t, "listen"),
 	}
 	for range rapid.IntRange(1, 4).Draw(t, "n") {
-		first := rapid.Uint16Range(1, 60).Draw(t, "first")
+		first := rapid.Uint16Range(ftpPort+1, ftpPort+60).Draw(t, "first") // FTP has further rules for ports
 		s.ports = append(s.ports, PortRange{first, first + rapid.Uint16Range(0, 8).Draw(t, "more")})
 	}
 	return s

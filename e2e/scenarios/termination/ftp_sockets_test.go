@@ -111,7 +111,7 @@ func TestFTPDataConnections(t *testing.T) {
 			}}})
 			c := logInToFTP(w, setting.IPv6(), 21)
 			if setting.Has("client") {
-				w.WantOutput(c.must("STAT", 211), world.LocalAddress(c.control).String()+"\n")
+				w.WantOutput(c.must("STAT", 211), world.LocalAddress(c.control).String())
 			}
 			for range 5 {
 				c.finish(c.beginPassive("short"))

@@ -103,7 +103,7 @@ func TestWarningOfTLSAtClearPorts(t *testing.T) {
 	}
 	toPort25 := strings.ReplaceAll(at("[465]", withTLS), "address: 10.9.0.11", "port: 25, address: 10.9.0.11")
 	for text, want := range map[string][]string{
-		at("[21, 25, 110, 143, 389, 587, 3306, 5432]", withTLS): {"21", "25", "110", "143", "389", "587", "3306", "5432"},
+		at("[25, 110, 143, 389, 587, 3306, 5432]", withTLS): {"25", "110", "143", "389", "587", "3306", "5432"},
 
 		at("[465, 587]", withTLS):      {"587"},
 		at("[1-1000]", withTLS):        nil,

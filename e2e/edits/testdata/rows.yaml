@@ -87,7 +87,7 @@ service.name: {values: [renamed]}
 service.listen: {values: [10.7.0.1, 10.7.0.2]}
 service.ports: {values: [[7, 8-9], [9, 7], [8]]}
 service.protocol: {values: [http, request-reply, tcp]}
-service.protocol, ftp: {values: [ftp], with: &send {service.health.send: "one two\n"}}
+service.protocol, ftp: {values: [ftp], ends: [edited], with: &send {service.health.send: "one two\n"}}
 service.release: {values: [both, primary]}
 service.boundary: {values: [turn, http]}
 service.servers: {values: [[*s1, *s2, *s3], [*s3, *s2, *s1], [*s3, *s2]]}

@@ -1,0 +1,31 @@
+package doctor
+
+import (
+	"strings"
+
+	"sttcp/proxy/intercept"
+)
+
+// ftpPorts says what the firewall must accept for each FTP service. It cannot try the passive ports, because a server names them
+// only after a login. So it warns if the firewall refuses anything at all.
+func ftpPorts(h *host) (out []finding) {
+	for _, s := range h.cfg.Services() {
+		if !s.IsFTP() {
+			continue
+		}
+		chains, _ := intercept.RefusingChains() // unreadFirewall reports the error
+		if len(chains) > 0 {
+			out = append(out, warn("make sure that it accepts "+s.FTPFirewall(),
+				"the firewall (%s) may refuse the FTP transfers of service %s", strings.Join(chains, ", "), s.Name))
+		} else {
+			out = append(out, ok("service %s is FTP, so firewalls must accept %s", s.Name, s.FTPFirewall()))
+		}
+		const key = "net/ipv4/ip_unprivileged_port_start"
+		usual := int(s.Ports[0].First) - 1
+		if lowest, _ := h.sysctl(key); usual < lowest {
+			out = append(out, ok("in active mode, service %s connects from any port; if a client's firewall demands port %d, run %s",
+				s.Name, usual, set(key, usual)))
+		}
+	}
+	return out
+}

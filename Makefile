@@ -77,7 +77,7 @@ EXPERIMENTS := $(addprefix sttcp/e2e/,control/... consistency edits applications
 # These packages have no goroutines, so they gain nothing from the race detector.
 SEQUENTIAL := $(addprefix sttcp/,docs cluster/election cluster/lease cluster/role takeover/store cmd/sttcp/internal/doctor cmd/sttcp/internal/explain \
                 $(addprefix proxy/,balance capture compare conn ipsec queue route servers protocol protocol/codec protocol/session \
-                  front/keys front/sshfront/sftp front/sshfront/tee))
+                  front/keys front/sshfront/sftp front/sshfront/tee front/ftpfront/mirror front/ftpfront/wire))
 TOOLS      := $(addprefix sttcp/e2e/,golden lab/... rig/... testrun)
 CONCURRENT  = $(filter-out sttcp/e2e/% sttcp/proxy/datapath $(SEQUENTIAL),$(PACKAGES))
 

@@ -542,3 +542,19 @@ func TestFullOutboxKeepsMissedUploads(t *testing.T) {
 		t.Errorf("%d events were kept and %d lost", len(got), lost)
 	}
 }
+
+type polite struct{ obedient }
+
+func (polite) Farewell(why conn.EndReason) string { return why.String() }
+
+func TestFloodGetsFarewell(t *testing.T) {
+	b := newBed(t, func(s *control.Setup) { s.Limits.MaxHandshakes = 1 })
+	b.mu.Lock()
+	b.services[0].handler = polite{}
+	b.mu.Unlock()
+	first := b.connect(1, "hello")
+	b.connect(1, "hello")
+	if got, err := io.ReadAll(first); string(got) != conn.EndCrowdedOut.String() || err != nil {
+		t.Errorf("the client has got %q and %v", got, err)
+	}
+}

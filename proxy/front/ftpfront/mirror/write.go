@@ -89,7 +89,11 @@ func (e *execution) lockFiles() bool {
 		if !e.lockPath(e.Prefix.Argument) {
 			return false
 		}
-		e.lockBaseName(e.Prefix.Argument)
+		source, target := baseName(e.Prefix.Argument), baseName(file)
+		e.lockBaseName(min(source, target)) // one order prevents a deadlock
+		if source != target {
+			e.lockBaseName(max(source, target))
+		}
 	case e.Command.Verb == "DELE": // some servers create the file only at the end of its upload
 		e.lockBaseName(file)
 	}

@@ -9,6 +9,9 @@ import (
 // ftpPorts says what the firewall must accept for each FTP service. It cannot try the passive ports, because a server names them
 // only after a login. So it warns if the firewall refuses anything at all.
 func ftpPorts(h *host) (out []finding) {
+	if h.cfg == nil {
+		return nil
+	}
 	for _, s := range h.cfg.Services() {
 		if !s.IsFTP() {
 			continue

@@ -15,6 +15,8 @@ const (
 	withSSH      = "ssh: {host_keys: [/h]}"
 )
 
+const withStartTLS = "tls: {cert: /c, key: /k, starttls: true, servers: {ca: /a}}"
+
 func TestTerminationRules(t *testing.T) {
 	for want, lines := range map[string][]string{
 		"ssh: cannot be combined with tls":         {withTLS, withSSH},
@@ -29,6 +31,11 @@ func TestTerminationRules(t *testing.T) {
 		"legs: is required with ssh":               {withSSH},
 		"the name of one protocol":                 {"tls: {cert: /c, key: /k, alpn: ['h2,http/1.1']}"},
 		"ssh.host_keys: is empty; give the server": {"ssh: {host_keys: []}"},
+
+		"give protocol: smtp or imap":      {withStartTLS},
+		"starttls: true needs tls.servers": {"tls: {cert: /c, key: /k, starttls: true}", "protocol: smtp"},
+		"because it needs tls.servers":     {withStartTLS, "protocol: imap", "stateful: true"},
+		"would replay a login without TLS": {withStartTLS, "protocol: imap", "session: {framing: lines}"},
 
 		"accept_proxy: is not possible with FTP": {"accept_proxy: true", "protocol: ftp"},
 		"accept_proxy: lets any peer choose":     {"accept_proxy: true", "source: client"},
@@ -109,6 +116,7 @@ func TestWarningOfTLSAtClearPorts(t *testing.T) {
 		at("[465, 587]", withTLS):      {"587"},
 		at("[1-1000]", withTLS):        nil,
 		at("[25]", withSSH, "legs: 1"): nil,
+		at("[25]", withStartTLS):       nil,
 		at("[25]"):                     nil,
 		toPort25:                       nil,
 	} {

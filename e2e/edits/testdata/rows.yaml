@@ -171,6 +171,7 @@ service.tls.sni[].cert:
     service.tls.clients: &clients {ca: $files/a.pem}
     service.tls.servers: &servers {ca: $files/sites.pem, name: a}
 service.tls.sni[].key: {values: [$files/b.both], with: *fullTLS}
+service.tls.starttls: {values: [false], with: *tls, limited: true needs mail servers}
 service.tls.alpn: {values: [[one], [two, one]], with: *tls}
 service.tls.min_version: {values: ["1.3", "1.2"], with: *tls}
 service.tls.keep_forwarded: {values: [[10.9.0.8/30], true], with: *tls}
@@ -179,7 +180,7 @@ service.tls.clients.ca: {values: [$files/all.pem], with: *fullTLS}
 service.tls.clients.verify: {values: [optional, required], with: *fullTLS}
 service.tls.servers: {values: [*servers, {ca: $files/all.pem, name: b}], with: *tls}
 service.tls.servers.ca: {values: [$files/all.pem], with: *fullTLS}
-service.tls.servers.name: {values: [b], with: *fullTLS}
+service.tls.servers.name: {values: [b, null], with: *fullTLS}
 
 service.ssh: {values: [{host_keys: [$files/a/ssh-host]}, {host_keys: [$files/a/ssh-host], login_key: $files/a/ssh-login}], with: {service.ports: [22], service.legs: 1}}
 service.ssh.host_keys: {values: [[$files/b/ssh-host]], with: {<<: *ssh, service.ssh.known_hosts: $files/a/ssh-host.known}}

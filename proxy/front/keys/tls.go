@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
+	"errors"
 	"fmt"
 	"regexp"
 	"slices"
@@ -19,7 +20,7 @@ type TLS struct {
 	ClientCAs    *x509.CertPool    // nil: clients are not asked for a certificate
 	ClientAuth   tls.ClientAuthType
 	ServerCAs    *x509.CertPool // nil: the servers get plaintext
-	ServerName   string
+	ServerName   string         // empty: ServerCAs has the servers' own certificates
 }
 
 // ForHealthChecks reads the files that a service's health checks need, and returns their configuration. It is nil for plaintext.
@@ -73,14 +74,33 @@ func (t *TLS) ForChecks(alpn []string) *tls.Config {
 }
 
 // ForServers returns a new TLS configuration for a connection to a server. It sends clientsName as SNI, or t.ServerName if
-// clientsName is empty. The server's certificate may be valid for either name.
+// clientsName is empty. The server's certificate may be valid for either name. Without t.ServerName, names do not matter.
 func (t *TLS) ForServers(clientsName string) *tls.Config {
 	config := &tls.Config{RootCAs: t.ServerCAs, ServerName: cmp.Or(clientsName, t.ServerName)}
-	if config.ServerName != t.ServerName {
+	switch {
+	case t.ServerName == "":
+		config.InsecureSkipVerify = true // crypto/tls needs a name
+		config.VerifyConnection = t.verifyListed
+	case config.ServerName != t.ServerName:
 		config.InsecureSkipVerify = true // crypto/tls accepts only the name that it has sent
 		config.VerifyConnection = func(state tls.ConnectionState) error { return t.verifyServer(state, clientsName) }
 	}
 	return config
+}
+
+var errNotListed = errors.New("without tls.servers.name, the server's own certificate must be in tls.servers.ca")
+
+// verifyListed accepts a valid certificate that is itself in ServerCAs. A signature by a certificate of that pool is not enough,
+// because an authority also signs the certificates of strangers.
+func (t *TLS) verifyListed(state tls.ConnectionState) error {
+	chains, err := state.PeerCertificates[0].Verify(x509.VerifyOptions{Roots: t.ServerCAs})
+	if slices.ContainsFunc(chains, func(chain []*x509.Certificate) bool { return len(chain) == 1 }) {
+		return nil
+	}
+	if _, isInvalid := errors.AsType[x509.CertificateInvalidError](err); !isInvalid {
+		err = errNotListed
+	}
+	return &tls.CertificateVerificationError{UnverifiedCertificates: state.PeerCertificates, Err: err}
 }
 
 // verifyServer verifies a server's chain as crypto/tls does, but accepts two names.

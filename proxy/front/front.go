@@ -82,6 +82,8 @@ type Hello struct {
 	// Arrival is the gateway's address at which the connection has arrived (Caller.To). It is set only if a balancer has
 	// announced another destination, because the data plane then tells a stand-in only the announced destination.
 	Arrival netip.AddrPort
+	// AcceptedAttempt says which of the client's STARTTLS commands has led to TLS, counted from 1. It is 0 if none has.
+	AcceptedAttempt uint64
 }
 
 // Caller contains the addresses of a client's connection to the gateway.

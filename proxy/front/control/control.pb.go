@@ -997,16 +997,17 @@ func (x *Drift) GetReason() string {
 
 // Hello is what a client of TLS has asked for. The stand-ins for its connection need it, and after a reload they run in another worker.
 type Hello struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	Client        string                 `protobuf:"bytes,2,opt,name=client,proto3" json:"client,omitempty"` // ADDRESS:PORT
-	Destination   string                 `protobuf:"bytes,3,opt,name=destination,proto3" json:"destination,omitempty"`
-	IsKnown       bool                   `protobuf:"varint,4,opt,name=is_known,json=isKnown,proto3" json:"is_known,omitempty"` // the fields below are set
-	ServerName    string                 `protobuf:"bytes,5,opt,name=server_name,json=serverName,proto3" json:"server_name,omitempty"`
-	Protocol      string                 `protobuf:"bytes,6,opt,name=protocol,proto3" json:"protocol,omitempty"`
-	Arrival       string                 `protobuf:"bytes,7,opt,name=arrival,proto3" json:"arrival,omitempty"` // ADDRESS:PORT; empty unless a balancer has named the destination
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Service         string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	Client          string                 `protobuf:"bytes,2,opt,name=client,proto3" json:"client,omitempty"` // ADDRESS:PORT
+	Destination     string                 `protobuf:"bytes,3,opt,name=destination,proto3" json:"destination,omitempty"`
+	IsKnown         bool                   `protobuf:"varint,4,opt,name=is_known,json=isKnown,proto3" json:"is_known,omitempty"` // the fields below are set
+	ServerName      string                 `protobuf:"bytes,5,opt,name=server_name,json=serverName,proto3" json:"server_name,omitempty"`
+	Protocol        string                 `protobuf:"bytes,6,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	Arrival         string                 `protobuf:"bytes,7,opt,name=arrival,proto3" json:"arrival,omitempty"`                                         // ADDRESS:PORT; empty unless a balancer has named the destination
+	AcceptedAttempt uint64                 `protobuf:"varint,8,opt,name=accepted_attempt,json=acceptedAttempt,proto3" json:"accepted_attempt,omitempty"` // see front.Hello
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Hello) Reset() {
@@ -1086,6 +1087,13 @@ func (x *Hello) GetArrival() string {
 		return x.Arrival
 	}
 	return ""
+}
+
+func (x *Hello) GetAcceptedAttempt() uint64 {
+	if x != nil {
+		return x.AcceptedAttempt
+	}
+	return 0
 }
 
 // Ended reports the end of a connection that the data plane does not report.
@@ -1560,7 +1568,7 @@ const file_control_proto_rawDesc = "" +
 	"\x05Drift\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x16\n" +
 	"\x06server\x18\x02 \x01(\rR\x06server\x12\x16\n" +
-	"\x06reason\x18\x03 \x01(\tR\x06reason\"\xcd\x01\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\"\xf8\x01\n" +
 	"\x05Hello\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x16\n" +
 	"\x06client\x18\x02 \x01(\tR\x06client\x12 \n" +
@@ -1569,7 +1577,8 @@ const file_control_proto_rawDesc = "" +
 	"\vserver_name\x18\x05 \x01(\tR\n" +
 	"serverName\x12\x1a\n" +
 	"\bprotocol\x18\x06 \x01(\tR\bprotocol\x12\x18\n" +
-	"\aarrival\x18\a \x01(\tR\aarrival\"\x8f\x01\n" +
+	"\aarrival\x18\a \x01(\tR\aarrival\x12)\n" +
+	"\x10accepted_attempt\x18\b \x01(\x04R\x0facceptedAttempt\"\x8f\x01\n" +
 	"\x05Ended\x127\n" +
 	"\n" +
 	"connection\x18\x01 \x01(\v2\x17.sttcp.front.ConnectionR\n" +

@@ -32,7 +32,13 @@ type encrypted struct {
 func handshake(
 	ctx context.Context, s *socket, client front.Client, side func(net.Conn, *tls.Config) *tls.Conn, config *tls.Config,
 ) (*encrypted, error) {
-	w := &wire{Conn: s.tcp, socket: s, waits: true, client: client}
+	w := &wire{Conn: s.tcp, socket: s, client: client}
+	return w.handshake(ctx, side, config)
+}
+
+// handshake begins TLS on a wire, which may have input already.
+func (w *wire) handshake(ctx context.Context, side func(net.Conn, *tls.Config) *tls.Conn, config *tls.Config) (*encrypted, error) {
+	w.waits = true
 	conn := side(w, config)
 	if err := onOwnStack(func() error { return conn.HandshakeContext(ctx) }); err != nil {
 		return nil, err

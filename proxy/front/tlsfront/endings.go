@@ -22,7 +22,7 @@ const (
 type endings struct {
 	mu      sync.Mutex
 	client  ending
-	servers map[*encrypted]serverEnd // of the legs that the data plane has not dropped
+	servers map[*socket]serverEnd // of the legs that the data plane has not dropped
 }
 
 type serverEnd struct {
@@ -30,7 +30,7 @@ type serverEnd struct {
 	length int64 // bytes of the server's stream
 }
 
-func newEndings() *endings { return &endings{servers: map[*encrypted]serverEnd{}} }
+func newEndings() *endings { return &endings{servers: map[*socket]serverEnd{}} }
 
 func (e *endings) noteClient(how ending, _ int64) {
 	e.mu.Lock()
@@ -44,14 +44,20 @@ func (e *endings) forServer(int64) ending {
 	return e.client
 }
 
-func (e *endings) noteServer(server *encrypted, how ending, length int64) {
+// watchServer makes the stream to a server record the server's ending, and repeat the client's ending.
+func (e *endings) watchServer(server *encrypted) {
+	server.onEnd = func(how ending, length int64) { e.noteServer(server.transport(), how, length) }
+	server.endAfter = e.forServer
+}
+
+func (e *endings) noteServer(server *socket, how ending, length int64) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.servers[server] = serverEnd{how, length}
 }
 
 // dropServer removes the ending of a server whose leg the data plane has dropped.
-func (e *endings) dropServer(server *encrypted) {
+func (e *endings) dropServer(server *socket) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	delete(e.servers, server)

@@ -35,6 +35,9 @@ func (c *chunk) free() {
 	chunks.Put(c)
 }
 
+// discard removes the first n bytes.
+func (c *chunk) discard(n int) { c.data = c.data[:copy(c.data, c.data[n:])] }
+
 // errStalled means that a peer takes no more of the data of a connection that has been reset.
 var errStalled = errors.New("the peer has stopped reading")
 

@@ -318,8 +318,8 @@ func TestDroppedLegDoesNotVouch(t *testing.T) {
 
 func TestEndingOfTwoServers(t *testing.T) {
 	e := newEndings()
-	e.noteServer(&encrypted{}, byFIN, 400) // it has crashed
-	e.noteServer(&encrypted{}, byCloseNotify, 1000)
+	e.noteServer(&socket{}, byFIN, 400) // it has crashed
+	e.noteServer(&socket{}, byCloseNotify, 1000)
 	for length, want := range map[int64]ending{400: byFIN, 1000: byCloseNotify, 997: byCloseNotify} {
 		if got := e.forClient(length); got != want {
 			t.Errorf("after %d bytes: ending %d, want %d", length, got, want)

@@ -38,7 +38,9 @@ func (s *service) AskForHello(ctx context.Context, caller front.Caller) (front.H
 			return front.Hello{}, errUnknownCaller
 		}
 		arrival, _ := netip.ParseAddrPort(answer.Arrival) // zero if it is empty
-		return front.Hello{ServerName: answer.ServerName, Protocol: answer.Protocol, Arrival: arrival}, nil
+		return front.Hello{
+			ServerName: answer.ServerName, Protocol: answer.Protocol, Arrival: arrival, AcceptedAttempt: answer.AcceptedAttempt,
+		}, nil
 	}
 }
 
@@ -76,6 +78,7 @@ func (s *controlServer) Complete(_ context.Context, asked *control.Hello) (*cont
 			out.IsKnown = exists
 			out.ServerName = hello.ServerName
 			out.Protocol = hello.Protocol
+			out.AcceptedAttempt = hello.AcceptedAttempt
 			if hello.Arrival.IsValid() {
 				out.Arrival = hello.Arrival.String()
 			}

@@ -35,6 +35,7 @@ type obedient struct{}
 
 func (obedient) Serve(_ context.Context, client front.Client) front.End {
 	socket, began := client.Conn(), time.Now()
+	var endHandshake func()
 	for lines := bufio.NewScanner(socket); lines.Scan(); {
 		switch lines.Text() {
 		case "login":
@@ -51,6 +52,10 @@ func (obedient) Serve(_ context.Context, client front.Client) front.End {
 			if client.TakeProcessor() != nil {
 				return front.End{}
 			}
+		case "starttls":
+			endHandshake = client.BeginLateHandshake()
+		case "started":
+			endHandshake()
 		case "release":
 			client.ReleaseProcessor()
 		case "panic":
@@ -187,6 +192,35 @@ func TestFloodDisplacesItself(t *testing.T) {
 	}
 	b.send(admitted, "hello")
 	b.send(other, "hello")
+}
+
+func TestLateHandshakesHaveTheLimits(t *testing.T) {
+	b := newBed(t, func(s *control.Setup) { s.Limits.MaxHandshakes = 1 })
+	wantHolders := func(want int) {
+		t.Helper()
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		if got := len(b.processors.holders); got != want {
+			t.Errorf("%d clients have a processor, want %d", got, want)
+		}
+	}
+	first, second := b.connect(1, "busy"), b.connect(1, "login", "starttls", "take")
+	wantHolders(1)
+	b.send(second, "started", "take", "busy")
+	wantHolders(0)
+	b.send(first, "starttls", "take")
+	wantHolders(1)
+	b.send(second, "starttls", "started")
+	b.checkAborted(first, conn.EndCrowdedOut)
+	wantHolders(0)
+
+	b.mu.Lock()
+	b.limits.HandshakeTimeout = time.Millisecond
+	b.mu.Unlock()
+	fmt.Fprintln(second, "starttls")
+	if got := b.next().GetEnded().GetEnd(); got != conn.EndHandshakeTimeout.String() {
+		t.Errorf("a silent client ends with %q", got)
+	}
 }
 
 // behindBalancer makes the service trust 127.0.0.1.

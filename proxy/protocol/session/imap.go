@@ -260,6 +260,8 @@ func (f *imapFramer) complete(s *Session, tag, status, text []byte) {
 		s.removeKey(keyAttempt)
 	case isOneOf(verb, "SELECT", "EXAMINE") && isOneOf(status, "NO"):
 		f.unselect(s)
+	case isOneOf(verb, "STARTTLS"):
+		s.refuseStartTLS()
 	case isOneOf(verb, "SELECT", "EXAMINE"): // servers differ in whether BAD closes the former mailbox
 		f.changed = true
 	}
@@ -291,7 +293,7 @@ func (f *imapFramer) accept(s *Session, verb, arguments, text []byte) {
 	case isOneOf(verb, "CLOSE", "UNSELECT"):
 		f.unselect(s)
 	case isOneOf(verb, "STARTTLS"):
-		s.Abandon(encrypted)
+		s.acceptStartTLS(f.exchange(s, "", nil))
 	case isOneOf(verb, "COMPRESS"):
 		s.Abandon(imapCompressed)
 	case s.rules.keeps(f.commands.answered, f.commands.oldest()):

@@ -124,6 +124,8 @@ func (f *smtpFramer) handleReply(s *Session, code int) {
 		s.Abandon(malformed)
 	case isOneOf(verb, "AUTH") && !accepted:
 		s.removeKey(keyAttempt)
+	case isOneOf(verb, "STARTTLS") && !accepted:
+		s.refuseStartTLS()
 	case accepted:
 		f.accept(s, verb, argument)
 	}
@@ -152,7 +154,8 @@ func (f *smtpFramer) accept(s *Session, verb, argument []byte) {
 		f.recordLogin(s, argument)
 		s.rename(keyAttempt, keyLogin)
 	case isOneOf(verb, "STARTTLS"):
-		s.Abandon(encrypted)
+		f.inTransaction = false
+		s.acceptStartTLS(f.exchange())
 	case isOneOf(verb, "LHLO", "TURN", "ATRN"): // LMTP has several replies to a mail; the others swap the roles
 		s.Abandon(unknownCommand)
 	default:

@@ -44,6 +44,8 @@ func serverEncrypts(s server, path health.Path) []finding {
 		return sshServer(s, path)
 	case s.service.HasStandIns():
 		return []finding{tlsServer(s, path)}
+	case s.service.IsMail() && s.service.TLS == nil:
+		return unreadStartTLS(s, path)
 	}
 	return nil
 }
@@ -54,11 +56,19 @@ func tlsServer(s server, path health.Path) finding {
 	if err != nil {
 		return fail("", "service %s: %v", s.service.Name, err)
 	}
-	header := protocol.LocalHeader(s.service.ProxyProtocol, "")
-	err = health.Handshake(context.Background(), path, header, parsed.ForChecks(s.service.TLS.ALPN), handshakeTime)
-	if err != nil {
-		return fail("correct its certificate, or tls.servers.ca and tls.servers.name; if it speaks plaintext, remove tls.servers",
-			"%s gets no clients (%v)", s, err)
+	const remedy = "correct its certificate, or tls.servers.ca and tls.servers.name"
+	if s.service.HasStartTLS() && s.service.IsMail() {
+		if err := tryStartTLS(s, path, parsed.ForServers("")); err != nil {
+			return fail("switch on its STARTTLS; "+remedy, "%s cannot serve clients that use STARTTLS (%v)", s, err)
+		}
+	} else {
+		header := protocol.LocalHeader(s.service.ProxyProtocol, "")
+		if err := health.Handshake(context.Background(), path, header, parsed.ForChecks(s.service.TLS.ALPN), handshakeTime); err != nil {
+			return fail(remedy+"; if it speaks plaintext, remove tls.servers", "%s gets no clients (%v)", s, err)
+		}
+	}
+	if parsed.ServerName == "" {
+		return ok("%s has one of the certificates in tls.servers.ca", s)
 	}
 	return ok("%s has a certificate for %s", s, parsed.ServerName)
 }

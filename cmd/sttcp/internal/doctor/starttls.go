@@ -1,0 +1,102 @@
+package doctor
+
+import (
+	"bufio"
+	"context"
+	"crypto/tls"
+	"errors"
+	"io"
+	"net"
+	"regexp"
+	"time"
+
+	"sttcp/configs"
+	"sttcp/proxy/health"
+)
+
+// mailStep is a command for a mail server, with a pattern for the last line of its reply.
+type mailStep struct {
+	command string
+	last    *regexp.Regexp
+}
+
+var (
+	lastOfSMTP = regexp.MustCompile(`^\d{3}\s`)
+	lastOfIMAP = regexp.MustCompile(`^a `)
+
+	// mailSteps are the steps towards TLS for each protocol. The first step only reads the greeting.
+	mailSteps = map[configs.Protocol]struct{ greeting, capabilities, start, quit mailStep }{
+		configs.ProtocolSMTP: {
+			mailStep{"", lastOfSMTP}, mailStep{"EHLO sttcp.invalid\r\n", lastOfSMTP},
+			mailStep{"STARTTLS\r\n", lastOfSMTP}, mailStep{"QUIT\r\n", lastOfSMTP},
+		},
+		configs.ProtocolIMAP: {
+			mailStep{"", regexp.MustCompile(`^\* `)}, mailStep{"a CAPABILITY\r\n", lastOfIMAP},
+			mailStep{"a STARTTLS\r\n", lastOfIMAP}, mailStep{"a LOGOUT\r\n", lastOfIMAP},
+		},
+	}
+	startTLSOffer   = regexp.MustCompile(`(?im)^(250[ -]|\* CAPABILITY .*)STARTTLS\s`)
+	startTLSConsent = regexp.MustCompile(`(?im)^(220|a OK)\s`)
+)
+
+// run sends the step's command, and returns the reply.
+func (m mailStep) run(conn net.Conn) (reply string, err error) {
+	const longestReply = 16 << 10
+	_, err = io.WriteString(conn, m.command)
+	lines := bufio.NewReader(io.LimitReader(conn, longestReply))
+	for line := ""; err == nil && !m.last.MatchString(line); reply += line {
+		line, err = lines.ReadString('\n')
+	}
+	return reply, err
+}
+
+// tryStartTLS returns nil if a mail server offers STARTTLS. Unless config is nil, the server must also complete a handshake.
+func tryStartTLS(s server, path health.Path, config *tls.Config) error {
+	ctx, cancel := context.WithTimeout(context.Background(), handshakeTime)
+	defer cancel()
+	conn, err := dialAsGateway(ctx, s, path)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	_ = conn.SetDeadline(time.Now().Add(handshakeTime)) // it fails only if the socket is closed
+	steps := mailSteps[configs.Protocol(s.service.Profile)]
+	if _, err := steps.greeting.run(conn); err != nil {
+		return err
+	}
+	if reply, err := steps.capabilities.run(conn); err != nil {
+		return err
+	} else if !startTLSOffer.MatchString(reply) {
+		return errors.New("it does not offer STARTTLS")
+	}
+	if config != nil {
+		if conn, err = startTLS(conn, steps.start, config); err != nil {
+			return err
+		}
+	}
+	_, _ = steps.quit.run(conn) // it only keeps a complaint out of the server's log
+	return nil
+}
+
+// startTLS asks for TLS, and shakes hands.
+func startTLS(conn net.Conn, start mailStep, config *tls.Config) (net.Conn, error) {
+	if reply, err := start.run(conn); err != nil {
+		return nil, err
+	} else if !startTLSConsent.MatchString(reply) {
+		return nil, errors.New("it refuses STARTTLS")
+	}
+	encrypted := tls.Client(conn, config)
+	return encrypted, encrypted.Handshake()
+}
+
+// unreadStartTLS warns of a mail server that offers STARTTLS although its service has no tls.
+func unreadStartTLS(s server, path health.Path) []finding {
+	if tryStartTLS(s, path, nil) != nil {
+		return nil
+	}
+	remedy := "give the service a certificate with tls.starttls and tls.servers (docs/TERMINATION.md)"
+	if s.service.Stateful {
+		remedy = "a stateful service cannot have tls.starttls, so switch STARTTLS off at the server, and use tls at port 465 or 993"
+	}
+	return []finding{warn(remedy, "%s offers STARTTLS, so a client that uses it reaches only one server, and cannot fail over", s)}
+}

@@ -23,6 +23,8 @@ PREFIX ?= /usr/local
 
 # `$(INSTALL) PACKAGE...` installs the Debian packages that are missing.
 INSTALL       := @e2e/install-packages
+# `$(UNPACK) NAME PACKAGE...` only unpacks packages, because they conflict with installed packages.
+UNPACK        := @e2e/unpack-packages
 DEMO_PACKAGES := iproute2 nginx-light haproxy openssh-server
 BPF_PACKAGES  := clang llvm libbpf-dev
 CGO_PACKAGES  := gcc libc6-dev
@@ -77,7 +79,7 @@ EXPERIMENTS := $(addprefix sttcp/e2e/,control/... consistency edits applications
 # These packages have no goroutines, so they gain nothing from the race detector.
 SEQUENTIAL := $(addprefix sttcp/,docs cluster/election cluster/lease cluster/role takeover/store cmd/sttcp/internal/doctor cmd/sttcp/internal/explain \
                 $(addprefix proxy/,balance capture compare conn ipsec queue route servers protocol protocol/codec protocol/session \
-                  front/keys front/sshfront/sftp front/sshfront/tee))
+                  protocol/starttls front/keys front/sshfront/sftp front/sshfront/tee))
 TOOLS      := $(addprefix sttcp/e2e/,golden lab/... rig/... testrun)
 CONCURRENT  = $(filter-out sttcp/e2e/% sttcp/proxy/datapath $(SEQUENTIAL),$(PACKAGES))
 
@@ -186,6 +188,7 @@ applications: lab
 	$(INSTALL) $(FULL_PACKAGES) websocketd bc python3-websockets python3-django wordpress wordpress-theme-twentytwentythree \
 	  php-cli sendmail-bin inetutils-telnet python3-redis python3-psycopg2 mariadb-server \
 	  mosquitto python3-paho-mqtt python3-hl7 python3-pymodbus python3-serial-asyncio
+	$(UNPACK) postfix postfix
 	CI=true STTCP_APPLICATIONS=all $(TEST) -parallel=3 -timeout=30m -run TestApplications sttcp/e2e/applications
 	CI=true STTCP_FULL=1 $(TEST) -timeout=1h -v -run TestSerialized sttcp/e2e/applications
 	$(GO) test -count=1 -run 'TestDocument|TestConfigurations' sttcp/e2e/applications -update

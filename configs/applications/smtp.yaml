@@ -1,4 +1,11 @@
-# Two mail servers that both accept each mail.
+# Two mail servers that both accept each unencrypted mail. If they offer STARTTLS, use smtp-starttls.yaml.
+#
+# WARNING: the servers see every sender at the virtual IP. A server that relays mail for its own subnet thus becomes an
+# open relay for the whole Internet. Use one of these cures:
+# - Take the virtual IP out of the networks that the servers trust. In Postfix's main.cf:
+#     mynetworks = !10.9.0.100 10.9.0.0/24 127.0.0.0/8
+# - Tell the servers the real sender: add `proxy_protocol: v1` to this service, and to Postfix's main.cf:
+#     smtpd_upstream_proxy_protocol = haproxy
 node: {name: g1}
 virtual_ips:
   - name: front

@@ -5,6 +5,7 @@ import (
 	"os"
 
 	"sttcp/e2e/lab"
+	"sttcp/e2e/rig/cert"
 )
 
 var mailRows = []row{
@@ -12,11 +13,11 @@ var mailRows = []row{
 		name: "SMTP", server: "sendmail", client: "Python's smtplib",
 		use: "The client sends mails on one connection, and looks for each one in the servers' queues. The server or the gateway " +
 			"is lost in the middle of a mail.",
-		note: "both servers accept each mail",
-		limits: "Each mail is in both queues. That suits servers that deliver to their own copies of the mailboxes. Relays " +
-			"would send each mail twice, so use `legs: 1` for them. The servers see the virtual IP as the sender: do not let " +
-			"them relay for this address. After `STARTTLS` the servers send different bytes, so the connection cannot fail " +
-			"over.",
+		note: "both servers accept each unencrypted mail",
+		limits: "While both servers are up, both queue an unencrypted mail. That suits servers that deliver to their own copies " +
+			"of the mailboxes. Relays would send it twice, so use `legs: 1` for them. The servers see the virtual IP as the " +
+			"sender: if they relay for this address, they are an open relay. With this file, a mail after `STARTTLS` reaches " +
+			"only one server, and cannot fail over; see [SMTP with STARTTLS](#smtp-with-starttls).",
 		config: "applications/smtp.yaml",
 		killed: survives, serviced: survives, gatewayLost: survives,
 		script: "mails.py",
@@ -25,13 +26,27 @@ var mailRows = []row{
 		},
 	},
 	{
+		name: "SMTP with STARTTLS", server: "Postfix", client: "Python's smtplib",
+		use: "The client starts TLS, checks that the servers refuse to relay for it, and then sends mails as for SMTP. The " +
+			"servers have the settings of Debian's package, and each has its own self-signed certificate.",
+		note: "the gateway needs a certificate",
+		limits: "Both servers queue a mail, as for SMTP. The gateway [terminates the connections](TERMINATION.md#starttls), " +
+			"so they end with it, even those that have not asked for TLS.",
+		config:   "applications/smtp-starttls.yaml",
+		settings: "mynetworks = !10.9.0.100 10.9.0.0/24 127.0.0.0/8", settingsIn: "`main.cf`",
+		killed: survives, serviced: survives, gatewayLost: reconnect,
+		script:  "mails.py starttls",
+		prepare: createMailCertificates,
+		start:   func(t *trial, h *lab.Host) { t.startScript(h, 25, `. "$TESTDATA/postfix.sh"`) },
+	},
+	{
 		name: "IMAP", server: "Dovecot", client: "Python's imaplib",
 		use: "The client logs in, selects its inbox, and reads mails. In the rolling restart, each server gets a copy of the " +
 			"other server's mailboxes while the gateway holds all requests (a freeze).",
 		note: "while the mailbox does not change",
 		limits: "Both servers must give each mail the same UID, so begin with a copy that includes `dovecot-uidlist`. The gateway " +
 			"must be able to read and repeat the login: it cannot with `STARTTLS`, or with a challenge such as CRAM-MD5. " +
-			"Use a network that you trust, or the key `tls` at port 993.",
+			"A stateful service cannot have `tls.starttls`, so use a network that you trust, or the key `tls` at port 993.",
 		config:   "applications/imap.yaml",
 		settings: dovecotSettings, settingsIn: "`dovecot.conf`",
 		killed: survives, serviced: survives, gatewayLost: survives,
@@ -60,6 +75,20 @@ var mailRows = []row{
 		script:  "imap_idle.py",
 		prepare: createMailboxes, start: startDovecot, service: serviceStateful(restoreMailboxes),
 	},
+}
+
+// createMailCertificates gives the gateway and each server a self-signed certificate, and lists those of the servers in a file.
+func createMailCertificates(t *trial) {
+	t.Must(cert.New("mail").Write(t.Lab.Dir + "/mail"))
+	var listed []byte
+	for _, h := range []*lab.Host{t.s1, t.s2} {
+		t.Must(os.MkdirAll(h.File("server"), 0o755))
+		t.Must(cert.New(h.Name).Write(h.File("server/own")))
+		own, err := os.ReadFile(h.File("server/own.pem"))
+		t.Must(err)
+		listed = append(listed, own...)
+	}
+	t.write(t.Lab.Dir+"/servers.pem", string(listed))
 }
 
 const dovecotSettings = `ssl = no

@@ -1,0 +1,18 @@
+# Two mail servers whose clients may use STARTTLS. Read the warning about open relays in smtp.yaml, which applies here too.
+node: {name: g1}
+virtual_ips:
+  - name: front
+    addresses: [{address: 10.9.0.100/24, interface: eth0}]
+    services:
+      - name: mail
+        ports: [25]
+        protocol: smtp
+        legs: 2                 # both servers execute every request, including writes
+        tls:
+          cert: /etc/sttcp/mail.pem
+          key: /etc/sttcp/mail.key
+          starttls: true
+          servers: {ca: /etc/sttcp/servers.pem}  # the self-signed certificates of both servers, one after the other
+        servers:
+          - {name: s1, address: 10.9.0.11}
+          - {name: s2, address: 10.9.0.12}

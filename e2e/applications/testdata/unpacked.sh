@@ -1,0 +1,16 @@
+# use_unpacked NAME makes the packages that e2e/unpack-packages has unpacked look installed, for a script of startScript. The
+# script may then change /etc and /var, for example to add users. Only its own programs see these changes, which end with them.
+use_unpacked() {
+	root=$(realpath -m "$TESTDATA/../../../bin/unpacked/$1")
+	[ -d "$root" ] || { echo "$root is missing; make applications creates it" >&2; exit 1; }
+	for folder in usr etc var; do
+		layer=/run/layers/$folder
+		mkdir -p "$layer/changes" "$layer/work"
+		[ ! -d "$root/$folder" ] || cp -a "$root/$folder/." "$layer/changes"
+		mount -t overlay -o "lowerdir=/$folder,upperdir=$layer/changes,workdir=$layer/work" overlay "/$folder"
+	done
+	# The new /etc hides the two files that startScript has mounted.
+	rm -f /etc/hosts /etc/resolv.conf
+	cp /run/hosts /etc/hosts
+	touch /etc/resolv.conf
+}

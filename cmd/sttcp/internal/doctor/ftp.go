@@ -3,6 +3,7 @@ package doctor
 import (
 	"strings"
 
+	"sttcp/proxy/health"
 	"sttcp/proxy/intercept"
 )
 
@@ -31,4 +32,13 @@ func ftpPorts(h *host) (out []finding) {
 		}
 	}
 	return out
+}
+
+// refusedAuthTLS warns of an FTP server that offers AUTH TLS although its service has no tls.
+func refusedAuthTLS(s server, path health.Path) []finding {
+	if tryStartTLS(s, path, nil) != nil {
+		return nil
+	}
+	return []finding{warn("give the service a certificate with tls and tls.servers (docs/FTP.md)",
+		"%s offers AUTH TLS, which the gateway refuses, so clients fail or send their passwords in the clear", s)}
 }

@@ -14,43 +14,47 @@ import (
 	"sttcp/proxy/health"
 )
 
-// mailStep is a command for a mail server, with a pattern for the last line of its reply.
-type mailStep struct {
+// clearStep is a command before TLS has begun, with a pattern for the last line of its reply.
+type clearStep struct {
 	command string
 	last    *regexp.Regexp
 }
 
 var (
-	lastOfSMTP = regexp.MustCompile(`^\d{3}\s`)
-	lastOfIMAP = regexp.MustCompile(`^a `)
+	lastNumbered = regexp.MustCompile(`^\d{3}\s`)
+	lastOfIMAP   = regexp.MustCompile(`^a `)
 
-	// mailSteps are the steps towards TLS for each protocol. The first step only reads the greeting.
-	mailSteps = map[configs.Protocol]struct{ greeting, capabilities, start, quit mailStep }{
+	// stepsToTLS are the steps towards TLS for each protocol. The first step only reads the greeting.
+	stepsToTLS = map[configs.Protocol]struct{ greeting, capabilities, start, quit clearStep }{
 		configs.ProtocolSMTP: {
-			mailStep{"", lastOfSMTP}, mailStep{"EHLO sttcp.invalid\r\n", lastOfSMTP},
-			mailStep{"STARTTLS\r\n", lastOfSMTP}, mailStep{"QUIT\r\n", lastOfSMTP},
+			clearStep{"", lastNumbered}, clearStep{"EHLO sttcp.invalid\r\n", lastNumbered},
+			clearStep{"STARTTLS\r\n", lastNumbered}, clearStep{"QUIT\r\n", lastNumbered},
+		},
+		configs.ProtocolFTP: {
+			clearStep{"", lastNumbered}, clearStep{"FEAT\r\n", lastNumbered},
+			clearStep{"AUTH TLS\r\n", lastNumbered}, clearStep{"QUIT\r\n", lastNumbered},
 		},
 		configs.ProtocolIMAP: {
-			mailStep{"", regexp.MustCompile(`^\* `)}, mailStep{"a CAPABILITY\r\n", lastOfIMAP},
-			mailStep{"a STARTTLS\r\n", lastOfIMAP}, mailStep{"a LOGOUT\r\n", lastOfIMAP},
+			clearStep{"", regexp.MustCompile(`^\* `)}, clearStep{"a CAPABILITY\r\n", lastOfIMAP},
+			clearStep{"a STARTTLS\r\n", lastOfIMAP}, clearStep{"a LOGOUT\r\n", lastOfIMAP},
 		},
 	}
-	startTLSOffer   = regexp.MustCompile(`(?im)^(250[ -]|\* CAPABILITY .*)STARTTLS\s`)
-	startTLSConsent = regexp.MustCompile(`(?im)^(220|a OK)\s`)
+	startTLSOffer   = regexp.MustCompile(`(?im)^(250[ -]|\* CAPABILITY .*)STARTTLS\s|^ AUTH .*TLS`)
+	startTLSConsent = regexp.MustCompile(`(?im)^(220|234|a OK)\s`)
 )
 
 // run sends the step's command, and returns the reply.
-func (m mailStep) run(conn net.Conn) (reply string, err error) {
+func (step clearStep) run(conn net.Conn) (reply string, err error) {
 	const longestReply = 16 << 10
-	_, err = io.WriteString(conn, m.command)
+	_, err = io.WriteString(conn, step.command)
 	lines := bufio.NewReader(io.LimitReader(conn, longestReply))
-	for line := ""; err == nil && !m.last.MatchString(line); reply += line {
+	for line := ""; err == nil && !step.last.MatchString(line); reply += line {
 		line, err = lines.ReadString('\n')
 	}
 	return reply, err
 }
 
-// tryStartTLS returns nil if a mail server offers STARTTLS. Unless config is nil, the server must also complete a handshake.
+// tryStartTLS returns nil if a server offers STARTTLS or AUTH TLS. Unless config is nil, the server must also complete a handshake.
 func tryStartTLS(s server, path health.Path, config *tls.Config) error {
 	ctx, cancel := context.WithTimeout(context.Background(), handshakeTime)
 	defer cancel()
@@ -60,14 +64,14 @@ func tryStartTLS(s server, path health.Path, config *tls.Config) error {
 	}
 	defer conn.Close()
 	_ = conn.SetDeadline(time.Now().Add(handshakeTime)) // it fails only if the socket is closed
-	steps := mailSteps[configs.Protocol(s.service.Profile)]
+	steps := stepsToTLS[configs.Protocol(s.service.Profile)]
 	if _, err := steps.greeting.run(conn); err != nil {
 		return err
 	}
 	if reply, err := steps.capabilities.run(conn); err != nil {
 		return err
 	} else if !startTLSOffer.MatchString(reply) {
-		return errors.New("it does not offer STARTTLS")
+		return errors.New("it does not offer " + tlsCommand(s.service))
 	}
 	if config != nil {
 		if conn, err = startTLS(conn, steps.start, config); err != nil {
@@ -78,12 +82,20 @@ func tryStartTLS(s server, path health.Path, config *tls.Config) error {
 	return nil
 }
 
+// tlsCommand returns the command with which the clients of a service ask for TLS.
+func tlsCommand(s *configs.Service) string {
+	if s.IsFTP() {
+		return "AUTH TLS"
+	}
+	return "STARTTLS"
+}
+
 // startTLS asks for TLS, and shakes hands.
-func startTLS(conn net.Conn, start mailStep, config *tls.Config) (net.Conn, error) {
+func startTLS(conn net.Conn, start clearStep, config *tls.Config) (net.Conn, error) {
 	if reply, err := start.run(conn); err != nil {
 		return nil, err
 	} else if !startTLSConsent.MatchString(reply) {
-		return nil, errors.New("it refuses STARTTLS")
+		return nil, errors.New("it refuses to begin TLS")
 	}
 	encrypted := tls.Client(conn, config)
 	return encrypted, encrypted.Handshake()

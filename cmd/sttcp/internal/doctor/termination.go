@@ -42,8 +42,10 @@ func serverEncrypts(s server, path health.Path) []finding {
 	switch {
 	case s.service.SSH != nil:
 		return sshServer(s, path)
-	case s.service.HasStandIns():
+	case s.service.HasServerTLS():
 		return []finding{tlsServer(s, path)}
+	case s.service.IsFTP() && s.service.TLS == nil:
+		return refusedAuthTLS(s, path)
 	case s.service.IsMail() && s.service.TLS == nil:
 		return unreadStartTLS(s, path)
 	}
@@ -57,9 +59,11 @@ func tlsServer(s server, path health.Path) finding {
 		return fail("", "service %s: %v", s.service.Name, err)
 	}
 	const remedy = "correct its certificate, or tls.servers.ca and tls.servers.name"
-	if s.service.HasStartTLS() && s.service.IsMail() {
+	isExplicitFTPS := s.service.IsFTP() && !s.service.UsesImplicitFTPS(s.Server)
+	if s.service.HasStartTLS() || isExplicitFTPS {
 		if err := tryStartTLS(s, path, parsed.ForServers("")); err != nil {
-			return fail("switch on its STARTTLS; "+remedy, "%s cannot serve clients that use STARTTLS (%v)", s, err)
+			command := tlsCommand(s.service)
+			return fail("switch on its "+command+"; "+remedy, "%s cannot serve clients that use %s (%v)", s, command, err)
 		}
 	} else {
 		header := protocol.LocalHeader(s.service.ProxyProtocol, "")

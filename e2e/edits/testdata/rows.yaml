@@ -87,7 +87,7 @@ service.name: {values: [renamed]}
 service.listen: {values: [10.7.0.1, 10.7.0.2]}
 service.ports: {values: [[7, 8-9], [9, 7], [8]]}
 service.protocol: {values: [http, request-reply, tcp]}
-service.protocol, ftp: {values: [ftp], ends: [edited], with: &send {service.health.send: "one two\n"}}
+# These servers do not speak FTP, so TestFTPWithoutWorkerIsReset has the edit to protocol: ftp.
 service.release: {values: [both, primary]}
 service.boundary: {values: [turn, http]}
 service.servers: {values: [[*s1, *s2, *s3], [*s3, *s2, *s1], [*s3, *s2]]}
@@ -130,7 +130,7 @@ service.health.rise: {values: [1, 3]}
 service.health.fall: {values: [3, 5]}
 service.health.watch: {values: [false, true]}
 service.health.send: {values: ["one\n", "two\n"]}
-service.health.expect: {values: [one, two], with: *send}
+service.health.expect: {values: [one, two], with: &send {service.health.send: "one two\n"}}
 service.health.http: {values: [{}, {method: GET, path: /healthz}]}
 service.health.http.method: {values: [GET, HEAD], with: &httpchk {service.health.http: {}}}
 service.health.http.path: {values: [/one, /two], with: *httpchk}

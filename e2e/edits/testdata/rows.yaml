@@ -87,7 +87,7 @@ service.name: {values: [renamed]}
 service.listen: {values: [10.7.0.1, 10.7.0.2]}
 service.ports: {values: [[7, 8-9], [9, 7], [8]]}
 service.protocol: {values: [http, request-reply, tcp]}
-service.protocol, ftp: {values: [ftp], ends: [edited], with: &send {service.health.send: "one two\n"}}
+# These servers do not speak FTP, so TestFTPWithoutWorkerIsReset has the edit to protocol: ftp.
 service.release: {values: [both, primary]}
 service.boundary: {values: [turn, http]}
 service.servers: {values: [[*s1, *s2, *s3], [*s3, *s2, *s1], [*s3, *s2]]}
@@ -130,7 +130,7 @@ service.health.rise: {values: [1, 3]}
 service.health.fall: {values: [3, 5]}
 service.health.watch: {values: [false, true]}
 service.health.send: {values: ["one\n", "two\n"]}
-service.health.expect: {values: [one, two], with: *send}
+service.health.expect: {values: [one, two], with: &send {service.health.send: "one two\n"}}
 service.health.http: {values: [{}, {method: GET, path: /healthz}]}
 service.health.http.method: {values: [GET, HEAD], with: &httpchk {service.health.http: {}}}
 service.health.http.path: {values: [/one, /two], with: *httpchk}
@@ -171,6 +171,7 @@ service.tls.sni[].cert:
     service.tls.clients: &clients {ca: $files/a.pem}
     service.tls.servers: &servers {ca: $files/sites.pem, name: a}
 service.tls.sni[].key: {values: [$files/b.both], with: *fullTLS}
+service.tls.starttls: {values: [false], with: *tls, limited: true needs mail servers}
 service.tls.alpn: {values: [[one], [two, one]], with: *tls}
 service.tls.min_version: {values: ["1.3", "1.2"], with: *tls}
 service.tls.keep_forwarded: {values: [[10.9.0.8/30], true], with: *tls}
@@ -179,7 +180,7 @@ service.tls.clients.ca: {values: [$files/all.pem], with: *fullTLS}
 service.tls.clients.verify: {values: [optional, required], with: *fullTLS}
 service.tls.servers: {values: [*servers, {ca: $files/all.pem, name: b}], with: *tls}
 service.tls.servers.ca: {values: [$files/all.pem], with: *fullTLS}
-service.tls.servers.name: {values: [b], with: *fullTLS}
+service.tls.servers.name: {values: [b, null], with: *fullTLS}
 
 service.ssh: {values: [{host_keys: [$files/a/ssh-host]}, {host_keys: [$files/a/ssh-host], login_key: $files/a/ssh-login}], with: {service.ports: [22], service.legs: 1}}
 service.ssh.host_keys: {values: [[$files/b/ssh-host]], with: {<<: *ssh, service.ssh.known_hosts: $files/a/ssh-host.known}}

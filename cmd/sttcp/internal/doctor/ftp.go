@@ -3,12 +3,16 @@ package doctor
 import (
 	"strings"
 
+	"sttcp/proxy/health"
 	"sttcp/proxy/intercept"
 )
 
 // ftpPorts says what the firewall must accept for each FTP service. It cannot try the passive ports, because a server names them
 // only after a login. So it warns if the firewall refuses anything at all.
 func ftpPorts(h *host) (out []finding) {
+	if h.cfg == nil {
+		return nil
+	}
 	for _, s := range h.cfg.Services() {
 		if !s.IsFTP() {
 			continue
@@ -28,4 +32,13 @@ func ftpPorts(h *host) (out []finding) {
 		}
 	}
 	return out
+}
+
+// refusedAuthTLS warns of an FTP server that offers AUTH TLS although its service has no tls.
+func refusedAuthTLS(s server, path health.Path) []finding {
+	if tryStartTLS(s, path, nil) != nil {
+		return nil
+	}
+	return []finding{warn("give the service a certificate with tls and tls.servers (docs/FTP.md)",
+		"%s offers AUTH TLS, which the gateway refuses, so clients fail or send their passwords in the clear", s)}
 }

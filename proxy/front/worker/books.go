@@ -139,7 +139,7 @@ func (b *books) endIntentIfDue() {
 func (b *books) endLastIntent() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.inFlight == 0 { // otherwise a Handler has panicked within a write
+	if b.inFlight == 0 { // a write that has never ended counts as interrupted
 		b.intent = nil
 	}
 }

@@ -141,3 +141,11 @@ func TestBooksLeaveChoiceToSuccessor(t *testing.T) {
 		b.want(errors.Is(<-b.keep(2), errStandby) && len(b.writes().Partials) == 0, "a standby reports nothing")
 	})
 }
+
+// TestBooksWithOneLeg checks that the daemon learns of uploads, because an edit to two legs must then make a server stale.
+func TestBooksWithOneLeg(t *testing.T) {
+	testBooks(t, func(b *booksBed) {
+		b.follow(&control.Service{Legs: 1})
+		b.want(len(b.begin()) == 1 && b.writes().Intent == 0 && b.writes().HasUploads, "the write is reported, and needs no intent")
+	})
+}

@@ -24,6 +24,8 @@ func (s *session) execute(c wire.Command) wire.Reply {
 		return unsupported
 	case kind == wire.Security:
 		return s.secure(c)
+	case s.evadesCertificate(c):
+		return "534 The gateway requires TLS with a client certificate."
 	case kind == wire.Login:
 		return s.logIn(c)
 	case kind == wire.Setting:

@@ -1,6 +1,7 @@
 package ftpfront
 
 import (
+	"crypto/tls"
 	"fmt"
 	"io"
 	"net"
@@ -165,4 +166,10 @@ func TestImplicitTLS(t *testing.T) {
 	if isEncrypted, _ := b.servers[1].seen.Load("PROT P"); isEncrypted != true {
 		t.Error("the backup's data were not encrypted")
 	}
+}
+
+func TestCertificateCannotBeEvaded(t *testing.T) {
+	b := newBed(t)
+	b.handler.keys.ClientAuth = tls.RequireAndVerifyClientCert
+	b.connect().talk("", "220", "FEAT", "211", "USER alice", "534", "AUTH TLS", "234")
 }

@@ -38,6 +38,12 @@ func (s *session) secure(c wire.Command) wire.Reply {
 	return reply
 }
 
+// evadesCertificate reports whether a command would let a client work in the clear, although tls.clients requires a certificate.
+func (s *session) evadesCertificate(c wire.Command) bool {
+	isRequired := s.keys != nil && s.keys.ClientAuth == tls.RequireAndVerifyClientCert
+	return isRequired && s.tls == nil && !slices.Contains([]string{"FEAT", "HOST", "NOOP", "QUIT"}, c.Verb)
+}
+
 // agreeToTLS executes AUTH. Nothing that has arrived in the clear may count as encrypted: neither a command that follows AUTH
 // (CVE-2011-0411), nor an earlier USER (RFC 2228, 3).
 func (s *session) agreeToTLS(mechanism string) wire.Reply {

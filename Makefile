@@ -18,7 +18,7 @@ VERSION_SYMBOL := sttcp/cmd/sttcp/internal/cli.version
 PREFIX ?= /usr/local
 
 .PHONY: build install release machine testrun lab check test test-units test-race test-model test-promises test-scenarios \
-        test-subjects test-experiments test-layout test-timing search test-generated test-kernels applications \
+        test-subjects test-experiments test-layout test-timing search test-generated test-kernels applications ftp-servers \
         demo demo-docker pictures bench bench-spread vet lint format generate clean
 
 # `$(INSTALL) PACKAGE...` installs the Debian packages that are missing.
@@ -118,7 +118,11 @@ test-scenarios: lab
 test-subjects: lab
 	@$(TEST) -p=2 -parallel=3 -timeout=30m $(SCENARIOS)
 
-test-experiments: lab
+ftp-servers:
+	$(UNPACK) proftpd proftpd-core
+	$(UNPACK) pure-ftpd pure-ftpd pure-ftpd-common
+
+test-experiments: lab ftp-servers
 	@$(TEST) -p=1 -parallel=4 -timeout=30m $(EXPERIMENTS)
 
 # This is the only unit test that needs clang.
@@ -184,7 +188,7 @@ test-full-edits: lab
 
 # Tries every application of docs/APPLICATIONS.md, and writes this document if all outcomes are those of the rows in
 # e2e/applications. With CI=true, a test that lacks root fails instead of being skipped.
-applications: lab
+applications: lab ftp-servers
 	$(INSTALL) $(FULL_PACKAGES) websocketd bc python3-websockets python3-django wordpress wordpress-theme-twentytwentythree \
 	  php-cli sendmail-bin inetutils-telnet python3-redis python3-psycopg2 mariadb-server \
 	  mosquitto python3-paho-mqtt python3-hl7 python3-pymodbus python3-serial-asyncio

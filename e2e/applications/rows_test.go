@@ -16,6 +16,7 @@ import (
 // rows are the applications, in the order of the document.
 var rows = slices.Concat(
 	webRows,
+	ftpRows,
 	mailRows,
 	loginRows,
 	redisRows,

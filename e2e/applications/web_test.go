@@ -84,19 +84,6 @@ var webRows = []row{
 		script: "calculator.py",
 		start:  func(t *trial, h *lab.Host) { t.startScript(h, 80, "exec websocketd --port 80 bc -q") },
 	},
-	{
-		name: "FTP", server: "vsftpd", client: "Python's ftplib",
-		use: "The client logs in, changes its directory, and downloads files in passive mode. The server or the gateway is lost " +
-			"in the middle of a file.",
-		note: "passive mode, without TLS",
-		limits: "The gateway refuses active mode, and cannot follow FTPS, which hides the port numbers. Both servers store " +
-			"each upload. A server that has missed an upload stays out of service until you have copied the files.",
-		config: "applications/ftp.yaml",
-		killed: survives, serviced: survives, gatewayLost: survives,
-		script: "ftp.py", inMakeTest: true,
-		prepare: writeFiles,
-		start:   func(t *trial, h *lab.Host) { t.started(rig.StartVsftpd(t.Ctx, h, t.Lab.Dir)) },
-	},
 }
 
 const nginxSettings = `# By default nginx itself closes a connection after 75 idle seconds, 1000 requests or an hour.

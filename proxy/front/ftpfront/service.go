@@ -36,7 +36,7 @@ type Sockets interface {
 // Bookkeeper records which servers have the clients' writes.
 type Bookkeeper interface {
 	// BeginWrite waits until a write may begin, which it may not during a freeze. The write is in flight until end is called.
-	// The only error is the end of ctx.
+	// It fails if ctx ends, or if a reload has removed the service.
 	BeginWrite(ctx context.Context) (end func(), err error)
 	// KeepOnly reports a write that only some servers have executed. It returns nil when all other servers are stale, and that
 	// is stored. It fails if the given servers are stale themselves, or if ctx ends, which does not withdraw the report.

@@ -58,6 +58,9 @@ type partialWrite struct {
 // BeginWrite implements ftpfront.Bookkeeper.
 func (b *books) BeginWrite(ctx context.Context) (end func(), err error) {
 	for ctx.Err() == nil {
+		if b.isRemoved() { // nobody would record a server that misses the write
+			return nil, errRemoved
+		}
 		unstored, thawed := b.tryBegin()
 		if thawed == nil {
 			return b.awaitIntent(ctx, unstored)
@@ -68,6 +71,12 @@ func (b *books) BeginWrite(ctx context.Context) (end func(), err error) {
 		}
 	}
 	return nil, ctx.Err()
+}
+
+func (b *books) isRemoved() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.latest == nil
 }
 
 // tryBegin counts a write as in flight, and returns its intent unless that is stored. During a freeze it only returns thawed.

@@ -149,3 +149,9 @@ func TestBooksWithOneLeg(t *testing.T) {
 		b.want(len(b.begin()) == 1 && b.writes().Intent == 0 && b.writes().HasUploads, "the write is reported, and needs no intent")
 	})
 }
+
+func TestRemovedServiceTakesNoWrite(t *testing.T) {
+	if _, err := new(books).BeginWrite(t.Context()); !errors.Is(err, errRemoved) {
+		t.Errorf("the write begins with %v", err)
+	}
+}

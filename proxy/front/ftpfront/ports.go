@@ -7,8 +7,10 @@ import (
 	"net"
 	"net/netip"
 	"strings"
+	"time"
 
 	"sttcp/proxy/front"
+	"sttcp/proxy/front/ftpfront/mirror"
 	"sttcp/proxy/front/ftpfront/wire"
 )
 
@@ -38,7 +40,7 @@ func (s *session) enterPassiveMode(c wire.Command) wire.Reply {
 	}
 	return s.atPrimary(func(l *leg) wire.Reply {
 		for range portAttempts {
-			if reply := l.askForPort(); !reply.IsPositive() {
+			if reply := s.askForPorts(l); !reply.IsPositive() {
 				return reply
 			}
 			if listener, err := s.service.ListenForData(s.caller, l.passive.Port()); err == nil {
@@ -51,6 +53,21 @@ func (s *session) enterPassiveMode(c wire.Command) wire.Reply {
 	})
 }
 
+// askForPorts is askForPort for the primary. One upload is usually followed by another, so it then asks the backups at the same time.
+func (s *session) askForPorts(primary *leg) wire.Reply {
+	legs := []*leg{primary}
+	expectsUpload := s.isMirrored() && time.Since(s.uploadedAt) < mirror.Fresh
+	for _, l := range s.legs {
+		if expectsUpload && l != primary && l.isOpen() {
+			legs = append(legs, l)
+		}
+	}
+	for _, l := range legs {
+		l.requestPort()
+	}
+	return atAll(legs, s.service.LagLimit(), (*leg).receivePort)[0].Reply
+}
+
 // publicAddress returns the address for the client's data connection. A server names another address than its own only if it is
 // configured for NAT.
 func (l *leg) publicAddress() netip.Addr {
@@ -60,11 +77,13 @@ func (l *leg) publicAddress() netip.Addr {
 	return l.caller.To.Addr()
 }
 
-// connectEarly connects to the primary's passive port right after PASV. Later, the server might have given that port to another
+// connectEarly connects to the servers' passive ports right after PASV. Later, a server might have given its port to another
 // session, and it cannot tell the gateway's sessions apart by their addresses.
 func (s *session) connectEarly() {
-	if l := s.legs[s.order[0]]; l.isOpen() && l.passive.Port() != 0 {
-		_ = l.dialPassive() // the transfer tries again
+	for _, l := range s.legs {
+		if l.isOpen() && l.passive.Port() != 0 {
+			_ = l.dialPassive() // the transfer tries again
+		}
 	}
 }
 
@@ -123,12 +142,21 @@ func (s *session) connectData(ctx context.Context) (*net.TCPConn, error) {
 
 // askForPort makes the server wait for a data connection. After a positive reply, l.passive is set.
 func (l *leg) askForPort() wire.Reply {
+	l.requestPort()
+	return l.receivePort()
+}
+
+func (l *leg) requestPort() {
 	l.closeData()
 	verb := "EPSV"
 	if l.server.Address.Is4() {
 		verb = "PASV" // old servers know no other, and only its reply has the public address
 	}
-	reply := l.askFinal(verb)
+	l.send(verb)
+}
+
+func (l *leg) receivePort() wire.Reply {
+	reply := l.finalReply()
 	if reply.Has("500") { // without a free port, vsftpd ends the session with this code
 		l.drop()
 		return cannotOpen

@@ -3,14 +3,12 @@ package ftpfront
 import (
 	"cmp"
 	"slices"
-	"sync"
 	"time"
 
 	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/ftpfront/mirror"
 	"sttcp/proxy/front/ftpfront/wire"
-	"sttcp/proxy/panics"
 )
 
 // This file chooses the servers that execute a session's commands.
@@ -128,31 +126,25 @@ func (s *session) atServer(server uint16, ask func(*leg) wire.Reply) wire.Reply 
 	return ask(l)
 }
 
-// atAll calls ask for several legs at once. It drops a leg that is later by more than lagLimit than an earlier leg in the list.
-// The first leg has no such limit, because the client would wait for a single server too.
-func atAll(legs []*leg, lagLimit time.Duration, ask func(*leg) wire.Reply) mirror.Responses {
-	responses := make(mirror.Responses, len(legs))
-	running := make([]sync.WaitGroup, len(legs))
-	for i, l := range slices.Backward(legs) {
-		responses[i].Server = l.server.ID
-		run := func() {
-			defer panics.Contain(l.drop)
-			responses[i].Reply = ask(l)
+// atAll calls ask for each leg in turn. It gives a leg up that needs lagLimit longer than the legs before it, unless these are lost.
+// So the first leg has no limit, because the client would wait for a single server too.
+func atAll(legs []*leg, lagLimit time.Duration, ask func(*leg) wire.Reply) (responses mirror.Responses) {
+	began := time.Now()
+	for _, l := range legs {
+		inTime := func() bool { return true }
+		if responses.Leading() != wire.Lost {
+			inTime = time.AfterFunc(time.Since(began)+lagLimit, l.giveUp).Stop
 		}
-		if i == 0 {
-			run()
-		} else {
-			running[i].Go(run)
-		}
-	}
-	for i, l := range legs {
-		if responses[:i].Leading() == wire.Lost {
-			running[i].Wait()
-			continue
-		}
-		late := time.AfterFunc(lagLimit, l.giveUp)
-		running[i].Wait()
-		late.Stop()
+		responses = append(responses, mirror.Response{Server: l.server.ID, Reply: ask(l)})
+		inTime()
 	}
 	return responses
+}
+
+// askAll sends a command to all legs before it waits for a reply, so that the servers work at the same time.
+func askAll(legs []*leg, lagLimit time.Duration, line string, receive func(*leg) wire.Reply) mirror.Responses {
+	for _, l := range legs {
+		l.send(line)
+	}
+	return atAll(legs, lagLimit, receive)
 }

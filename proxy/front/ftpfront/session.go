@@ -52,6 +52,7 @@ type session struct {
 	source     wire.Command     // RNFR, until the next write
 	listener   *net.TCPListener // after PASV
 	active     netip.AddrPort   // after PORT
+	uploadedAt time.Time        // when the last upload ended
 
 	shown shown
 }
@@ -136,7 +137,7 @@ func (s *session) serve(command wire.Command) *front.End {
 		if err := s.startTLS(); err != nil {
 			return new(failedHandshake(err))
 		}
-	case command.Kind() == wire.Passive && reply.IsPositive():
+	case command.Kind() == wire.Passive:
 		s.connectEarly()
 	}
 	return nil
@@ -161,6 +162,9 @@ func (s *session) awaitCommand() (wire.Command, *front.End) {
 		if s.clientErr != nil || s.ctx.Err() != nil {
 			return wire.Command{}, &front.End{Reason: conn.EndClientReset}
 		}
+		if s.awaitBriefly() {
+			continue
+		}
 		if end := s.idle(); end != nil {
 			return wire.Command{}, end
 		}
@@ -168,6 +172,20 @@ func (s *session) awaitCommand() (wire.Command, *front.End) {
 	command := s.queued[0]
 	s.queued = s.queued[1:]
 	return command, nil
+}
+
+// awaitBriefly reports whether the client has sent something within a moment. A busy session thus saves the goroutine with which
+// idle watches the primary.
+func (s *session) awaitBriefly() bool {
+	const moment = 20 * time.Millisecond
+	select {
+	case command := <-s.client.next():
+		s.enqueue(command)
+		s.leaveUnusable()
+		return true
+	case <-time.After(moment):
+		return false
+	}
 }
 
 // idle handles one event between two commands. It returns nil unless that has ended the session.

@@ -15,22 +15,31 @@ const settleTime = 100 * time.Millisecond
 
 // upload carries out mirror.Transfer.
 func (s *session) upload(r *request, legs []*leg) mirror.Responses {
+	defer func() { s.uploadedAt = time.Now() }()
 	client := s.openData(r)
 	for _, l := range legs {
 		s.encryptData(l, client.hasResumed())
 	}
 	isWhole := client != nil && s.tee(client, legs)
+	if !isWhole {
+		client.reset()
+	}
+	lagLimit := patience * s.service.LagLimit()
+	atAll(legs, lagLimit, func(l *leg) wire.Reply {
+		if !isWhole || !l.endFile(client) {
+			l.breakOff()
+		}
+		if !l.isOpen() || isWhole && l.data == nil {
+			return wire.Lost
+		}
+		return accepted
+	})
 	if isWhole {
 		client.finish()
 	}
-	client.reset()
-	return atAll(legs, patience*s.service.LagLimit(), func(l *leg) wire.Reply {
+	return atAll(legs, lagLimit, func(l *leg) wire.Reply {
 		defer l.closeData()
-		if isWhole && l.endFile(client) {
-			return l.endOfTransfer(true)
-		}
-		l.breakOff()
-		return l.endOfTransfer(false)
+		return l.endOfTransfer(l.data != nil)
 	})
 }
 

@@ -20,6 +20,8 @@ const (
 		"which need not be listed; remove them, and make a further service for each port at which clients begin a connection"
 	hidesFTP = "service %s: port 21 lies in a large range, so the gateway passes it on as plain TCP, and does not keep " +
 		"the files of FTP servers equal; for FTP, make a service with ports: [21] and protocol: ftp"
+	stealableFTPS = "service %s: without tls.servers, nobody demands that a data connection resumes its client's TLS session, " +
+		"so another user at the client's address can take a transfer; set tls.servers, and let the servers demand that"
 	unorderedFTP = "services %s and %s both write to FTP server %s, but different gateways can have their virtual IPs, and only " +
 		"the writes within one gateway have an order; so the servers' files can come to differ; put both services into one virtual IP"
 )
@@ -119,6 +121,9 @@ func (s located) warnOfFTP(c *Config, earlier []located, warn func(format string
 	}
 	if s.Protocol == ProtocolAuto && s.HasPort(ftpPort) && !s.HasTermination() {
 		warn(hidesFTP, s.Name)
+	}
+	if s.IsFTP() && s.TLS != nil && !s.HasServerTLS() {
+		warn(stealableFTPS, s.Name)
 	}
 	if c.Cluster == nil || !s.mirrorsFTP() {
 		return

@@ -43,7 +43,7 @@ func TestFTPWarnings(t *testing.T) {
 `
 	for text, want := range map[string]string{
 		atPorts("21", "source: client"):             "",
-		atPorts("21", "source: client", withTLS):    fmt.Sprintf(plainToClient, "web"),
+		atPorts("21", "source: client", withTLS):    fmt.Sprintf(plainToClient+"\n"+stealableFTPS, "web", "web"),
 		atPorts("990", withStandIns):                "",
 		atPorts("2121, 21"):                         fmt.Sprintf(listsPassivePorts, "web", 21, "2121"),
 		atPorts("1-1000"):                           fmt.Sprintf(hidesFTP, "web"),

@@ -34,6 +34,8 @@ func (s *session) execute(c wire.Command) wire.Reply {
 		return s.read(c)
 	case !s.isLoggedIn:
 		return "530 Please log in with USER and PASS."
+	case s.isOnlyEPSV && (kind == wire.Active || c.Verb == "PASV"):
+		return badSequence
 	}
 	return s.executeForUser(c)
 }
@@ -66,7 +68,7 @@ func (s *session) executeForUser(c wire.Command) wire.Reply {
 // read executes a command that changes nothing.
 func (s *session) read(c wire.Command) wire.Reply {
 	if c.Verb == "ABOR" { // any transfer has ended by now
-		s.forgetDataPort()
+		s.closeDataPort()
 		return "226 No transfer is in progress."
 	}
 	reply := s.atPrimary(func(l *leg) wire.Reply {
@@ -106,7 +108,7 @@ func (s *session) logIn(c wire.Command) wire.Reply {
 	case s.isLoggedIn && c.Verb == "PASS": // the server has not asked for it
 		return "230 Already logged in."
 	case c.Verb == "USER":
-		s.journal.forgetLogin()
+		s.journal.removeLogin()
 		s.user = c.Argument
 	}
 	reply := s.set(c)

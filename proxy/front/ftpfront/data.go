@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -18,6 +19,8 @@ const (
 	// stallTimeout ends a transfer in which the client makes no progress. It is just below the common servers' own limit of five
 	// minutes, at which they would end the whole session.
 	stallTimeout = 290 * time.Second
+	// orphanTimeout replaces it when the control connection has ended, because the client's next attempt may wait for the file.
+	orphanTimeout = 10 * time.Second
 
 	bufferSize = 256 << 10
 )
@@ -31,6 +34,7 @@ type dataConn struct {
 	socket        *net.TCPConn
 	tls           *tls.Conn // nil: not encrypted
 	sawFIN        bool      // with tls: the peer has ended its stream without close_notify
+	isOrphan      atomic.Bool
 	detach        func() bool
 }
 
@@ -68,8 +72,19 @@ func (d *dataConn) hasResumed() bool {
 	return d != nil && d.tls != nil && d.tls.ConnectionState().DidResume
 }
 
-// allowStall begins the stallTimeout anew.
-func (d *dataConn) allowStall() { _ = d.socket.SetDeadline(time.Now().Add(stallTimeout)) }
+// allowStall begins the stallTimeout or the orphanTimeout anew.
+func (d *dataConn) allowStall() {
+	_ = d.socket.SetDeadline(time.Now().Add(stallTimeout)) // it fails only if the socket is closed
+	if d.isOrphan.Load() {
+		d.noteOrphaned()
+	}
+}
+
+// noteOrphaned notes that the client's control connection has ended. Any goroutine may call it.
+func (d *dataConn) noteOrphaned() {
+	d.isOrphan.Store(true)
+	_ = d.socket.SetDeadline(time.Now().Add(orphanTimeout))
+}
 
 // interrupt resets the connection. Any goroutine may call it.
 func (d *dataConn) interrupt() { _ = d.socket.Close() }

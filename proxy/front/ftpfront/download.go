@@ -146,7 +146,7 @@ func (l *leg) endOfTransfer(isWhole bool) wire.Reply {
 		next = l.finalReply()
 	}
 	switch {
-	case next == wire.Lost:
+	case next == wire.Lost && !reply.Has("522"): // vsftpd ends the session when it refuses the client's TLS
 		return wire.Lost
 	case reply.IsPositive():
 		return mirror.Aborted

@@ -57,6 +57,9 @@ func TestCancelAndResume(t *testing.T) {
 	u.talk("NOOP\r\n\xff\xf4\xff\xf2ABOR", "426", "", "200", "", "226", "REST 3", "350")
 	u.store("def")
 	u.check("abcdef", 0, 1)
+	if _, has := u.servers[0].seen.Load("TYPE A"); has {
+		t.Error("the gateway has guessed the server's default type")
+	}
 }
 
 func TestRefusedRestartIsForgotten(t *testing.T) {
@@ -153,6 +156,11 @@ func TestServersSeeTheClientsTLS(t *testing.T) {
 	}
 	u.tls = certificate.Client()
 	u.fetch("522")
+	data := u.begin("STOR f").(*tls.Conn)
+	b.must(data.Handshake())
+	b.must(data.CloseWrite())
+	u.talk("", "522")
+	b.check("abc", 0, 1)
 }
 
 func TestImplicitTLS(t *testing.T) {
@@ -172,4 +180,14 @@ func TestCertificateCannotBeEvaded(t *testing.T) {
 	b := newBed(t)
 	b.handler.keys.ClientAuth = tls.RequireAndVerifyClientCert
 	b.connect().talk("", "220", "FEAT", "211", "USER alice", "534", "AUTH TLS", "234")
+}
+
+func TestWritesFollowRenamedDirectory(t *testing.T) {
+	u := newBed(t).logIn()
+	u.talk("CWD d", "200")
+	u.servers[0].faults.Store("PWD", `257 "/e"`)
+	u.talk("DELE f", "200")
+	if _, has := u.servers[1].seen.Load("CWD /e"); !has {
+		t.Error("the backup has deleted another file than the primary")
+	}
 }

@@ -42,6 +42,6 @@ func (j *journal) keepDefault(c wire.Command) {
 	}
 }
 
-func (j *journal) forgetLogin() {
+func (j *journal) removeLogin() {
 	*j = slices.DeleteFunc(*j, func(c wire.Command) bool { return c.Kind() == wire.Login })
 }

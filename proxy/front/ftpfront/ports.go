@@ -19,9 +19,12 @@ import (
 // portAttempts is how often the gateway asks a server for a passive port. Another session may hold the port that a server names.
 const portAttempts = 8
 
-const cannotOpen wire.Reply = "425 Cannot open the data connection."
+const (
+	cannotOpen  wire.Reply = "425 Cannot open the data connection."
+	unreachable wire.Reply = "425 The gateway cannot connect to the server's passive port."
+)
 
-func (s *session) forgetDataPort() {
+func (s *session) closeDataPort() {
 	if s.listener != nil {
 		_ = s.listener.Close()
 	}
@@ -32,9 +35,10 @@ func (s *session) forgetDataPort() {
 // enterPassiveMode listens at the port that the primary names, so the servers' range of passive ports stays in force.
 func (s *session) enterPassiveMode(c wire.Command) wire.Reply {
 	if c.Verb == "EPSV" && strings.EqualFold(c.Argument, "ALL") {
+		s.isOnlyEPSV = true
 		return accepted
 	}
-	s.forgetDataPort()
+	s.closeDataPort()
 	if c.Verb == "PASV" && !s.caller.To.Addr().Is4() {
 		return "425 PASV works only with IPv4; use EPSV."
 	}
@@ -89,7 +93,7 @@ func (s *session) connectEarly() {
 
 // enterActiveMode accepts only the client's own address, so that the gateway cannot be used as a relay (RFC 2577, 3).
 func (s *session) enterActiveMode(c wire.Command) wire.Reply {
-	s.forgetDataPort()
+	s.closeDataPort()
 	client := s.caller.From.Addr()
 	named, ok := c.Address()
 	if !ok || named.Addr() != client.WithZone("") {
@@ -101,7 +105,7 @@ func (s *session) enterActiveMode(c wire.Command) wire.Reply {
 
 // openData returns the client's data connection, or nil. The end of the transfer resets it.
 func (s *session) openData(r *request) *dataConn {
-	defer s.forgetDataPort()
+	defer s.closeDataPort()
 	opening, cancel := context.WithTimeout(r.waiting, dataTimeout)
 	defer cancel()
 	socket, err := s.connectData(opening)
@@ -114,6 +118,7 @@ func (s *session) openData(r *request) *dataConn {
 		}
 	}
 	data := newDataConn(r.ctx, socket)
+	context.AfterFunc(r.waiting, data.noteOrphaned)
 	if s.isPrivate {
 		data.encrypt(tls.Server, s.tls)
 		if data.tls.HandshakeContext(opening) != nil {
@@ -195,7 +200,7 @@ func (l *leg) openData() wire.Reply {
 		if attempt == portAttempts || errors.Is(err, context.DeadlineExceeded) {
 			l.closeData()
 			l.warn("cannot connect to an FTP server's passive port", "error", err)
-			return cannotOpen
+			return unreachable
 		}
 		err = l.dialPassive()
 	}

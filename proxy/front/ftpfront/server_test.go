@@ -61,7 +61,7 @@ func (v *visit) run() {
 		v.seen.Store(c.String(), isEncrypted)
 		switch fault, _ := v.faults.Load(c.Verb); fault {
 		case nil:
-			v.say(v.execute(c))
+			v.send(v.execute(c))
 		case "hang":
 			io.Copy(io.Discard, v.Conn)
 		case "die":
@@ -69,7 +69,7 @@ func (v *visit) run() {
 			v.execute(c)
 			return
 		default:
-			v.say(fault)
+			v.send(fault)
 		}
 		if c.Verb == "AUTH" {
 			v.Conn = tls.Server(v.Conn, v.tls)
@@ -78,7 +78,7 @@ func (v *visit) run() {
 	}
 }
 
-func (v *visit) say(reply any) { fmt.Fprint(v.Conn, reply, "\r\n") }
+func (v *visit) send(reply any) { fmt.Fprint(v.Conn, reply, "\r\n") }
 
 func (v *visit) execute(c wire.Command) any {
 	switch c.Verb {
@@ -106,12 +106,14 @@ func (v *visit) transfer(c wire.Command) string {
 	if err != nil {
 		return "425"
 	}
-	v.say("150")
+	v.send("150")
 	if v.isPrivate {
 		encrypted := tls.Server(data, v.tls)
 		if data = encrypted; encrypted.Handshake() != nil || !encrypted.ConnectionState().DidResume {
 			data.Close()
-			return "522"
+			v.send("522")
+			v.Close() // like vsftpd
+			return ""
 		}
 	}
 	defer data.Close()

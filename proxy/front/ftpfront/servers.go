@@ -112,7 +112,7 @@ func (s *session) atPrimary(ask func(*leg) wire.Reply) wire.Reply {
 		if reply != wire.Lost {
 			return reply
 		}
-		s.farewell = cmp.Or(s.legs[server].farewell, s.farewell)
+		s.closingReply = cmp.Or(s.legs[server].closingReply, s.closingReply)
 	}
 	return wire.Lost
 }

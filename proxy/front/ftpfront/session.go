@@ -38,15 +38,16 @@ type session struct {
 	dismissal chan time.Duration
 	quiet     time.Duration // after a dismissal: the silence that ends the session
 
-	order    []uint16 // the servers in the order of this session's preference; the first is the primary
-	legs     map[uint16]*leg
-	farewell wire.Reply // why a server has last ended or refused the session
+	order        []uint16 // the servers in the order of this session's preference; the first is the primary
+	legs         map[uint16]*leg
+	closingReply wire.Reply // why a server has last ended or refused the session
 
 	journal    journal
 	user       string
 	isLoggedIn bool
 	wasRefused bool             // a server has refused a login
 	directory  string           // see mirror.Write.Directory
+	isOnlyEPSV bool             // after EPSV ALL (RFC 2428, 4)
 	isPrivate  bool             // data connections are encrypted
 	restart    wire.Command     // REST, until the next transfer of a file
 	source     wire.Command     // RNFR, until the next write
@@ -86,7 +87,7 @@ func newSession(ctx context.Context, h *Handler, client front.Client) *session {
 
 func (s *session) close() {
 	s.dropLegs()
-	s.forgetDataPort()
+	s.closeDataPort()
 	if s.tls != nil && s.ctx.Err() == nil {
 		_ = s.client.Close() // it sends close_notify
 	}
@@ -125,7 +126,7 @@ func (s *session) serve(command wire.Command) *front.End {
 	s.shown.count(len(command.String()+"\r\n"), 0)
 	s.shown.isBusy.Store(true)
 	defer s.shown.isBusy.Store(false)
-	s.farewell = wire.Lost
+	s.closingReply = wire.Lost
 	reply := s.execute(command)
 	s.reply(reply)
 	switch {
@@ -148,7 +149,7 @@ func (s *session) reply(r wire.Reply) {
 	if s.ctx.Err() != nil {
 		return
 	}
-	r = cmp.Or(r, s.farewell, "421 No server is available.")
+	r = cmp.Or(r, s.closingReply, "421 No server is available.")
 	s.shown.count(0, len(r)+len("\r\n"))
 	s.client.send(string(r))
 }

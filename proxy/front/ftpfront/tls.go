@@ -59,7 +59,7 @@ func (s *session) agreeToTLS(mechanism string) wire.Reply {
 	if s.user != "" {
 		s.user = ""
 		s.wasRefused = false
-		s.journal.forgetLogin()
+		s.journal.removeLogin()
 		s.legs[s.order[0]].drop()
 	}
 	reply := wire.Reply("234 Begin the TLS handshake.")

@@ -40,8 +40,8 @@ type standInHandler interface {
 
 // politeHandler is a Handler whose protocol can tell a client why its connection ends.
 type politeHandler interface {
-	// Farewell returns the last bytes for a client that has not begun TLS, or "" for a reset.
-	Farewell(why conn.EndReason) string
+	// ClosingReply returns the last bytes for a client that has not begun TLS, or "" for a reset.
+	ClosingReply(why conn.EndReason) string
 }
 
 // dataPlane is what the worker uses of the data plane: Dial of ticket.Book, and Legs of loads.Table.

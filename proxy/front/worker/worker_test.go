@@ -579,9 +579,9 @@ func TestFullOutboxKeepsMissedUploads(t *testing.T) {
 
 type polite struct{ obedient }
 
-func (polite) Farewell(why conn.EndReason) string { return why.String() }
+func (polite) ClosingReply(why conn.EndReason) string { return why.String() }
 
-func TestFloodGetsFarewell(t *testing.T) {
+func TestFloodGetsClosingReply(t *testing.T) {
 	b := newBed(t, func(s *control.Setup) { s.Limits.MaxHandshakes = 1 })
 	b.mu.Lock()
 	b.services[0].handler = polite{}

@@ -42,7 +42,7 @@ func TestRandom(t *testing.T) {
 	if labtest.Full() {
 		schedules = 300_000
 	}
-	for schedule, seed := uint64(0), uint64(labtest.Seed(t)); schedule < schedules; schedule++ {
+	for schedule, seed := uint64(0), labtest.Seed(t); schedule < schedules; schedule++ {
 		w := &world{Rand: rand.New(rand.NewPCG(seed, schedule)), disks: [2]map[string]*[]byte{{}, {}}, locks: map[string]*client{}}
 		w.stamps = map[string]uint64{}
 		w.faultOdds = []int{0, 8, 40, 400}[schedule%4]

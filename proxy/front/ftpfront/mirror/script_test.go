@@ -41,7 +41,7 @@ type script struct {
 	trace  strings.Builder
 }
 
-var usualReplies = map[Action]string{Prepare: "200", Ask: "250", Open: "150", Transfer: "226", Size: "213 9", Digest: "213 abc"}
+var usualReplies = map[Action]string{Prepare: "200", Enter: "250", Ask: "250", Open: "150", Transfer: "226", Size: "213 9", Digest: "213 abc"}
 
 func (s *script) do(step Step) (outcome Outcome) {
 	name := strings.TrimSpace(string(step.Action) + " " + step.Text)

@@ -31,6 +31,8 @@ const (
 	// Prepare gives Servers the session's login and settings, and for an upload a data connection. Without Servers, it prepares
 	// all servers that are up, the primary first. A positive reply means that the server is ready.
 	Prepare Action = "prepare"
+	// Enter sends CWD to Servers, with the present path of the primary's working directory.
+	Enter Action = "enter"
 	// Ask sends the command Text to Servers, and waits for their final replies.
 	Ask Action = "ask"
 	// Open sends the upload's command Text to Servers, and waits for their first replies. It releases the lock Order at its end, or

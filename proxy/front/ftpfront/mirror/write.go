@@ -3,7 +3,6 @@ package mirror
 import (
 	"fmt"
 	"path"
-	"strings"
 	"time"
 
 	"sttcp/proxy/front/ftpfront/wire"
@@ -89,7 +88,7 @@ func (e *execution) lockFiles() bool {
 		if !e.lockPath(e.Prefix.Argument) {
 			return false
 		}
-		source, target := baseName(e.Prefix.Argument), baseName(file)
+		source, target := wire.BaseName(e.Prefix.Argument), wire.BaseName(file)
 		e.lockBaseName(min(source, target)) // one order prevents a deadlock
 		if source != target {
 			e.lockBaseName(max(source, target))
@@ -111,17 +110,13 @@ func (e *execution) lockPath(file string) bool {
 // lockBaseName waits briefly for a write that may concern the same file. One file can have several paths: each user may have
 // another root, a directory may be a link, and a server may ignore case.
 func (e *execution) lockBaseName(file string) bool {
-	return !e.lock("name "+baseName(file), longestTurn).HasFailed
-}
-
-func baseName(file string) string {
-	return strings.ToLower(strings.TrimSpace(path.Base(strings.ReplaceAll(file, `\`, "/"))))
+	return !e.lock("name "+wire.BaseName(file), longestTurn).HasFailed
 }
 
 // awaitTurn prepares the servers, and takes the lock Order. A server gets several attempts, because a quick restart or a passing
 // lack of ports must not make it stale.
 func (e *execution) awaitTurn() wire.Reply {
-	mayPass := func(r wire.Reply) bool { return r == wire.Lost || r.Class() == wire.TransientFailure }
+	mayPass := func(r wire.Reply) bool { return r == wire.Lost || r.IsOverload() }
 	prepared := e.do(Step{Action: Prepare})
 	for waited := prepared.Took; prepared.Responses.any(mayPass) && waited < e.LagLimit; {
 		pause := min(shortestPause+waited, longestPause)
@@ -144,10 +139,10 @@ func (e *execution) awaitTurn() wire.Reply {
 	return reply
 }
 
-// retainReady keeps the servers that are ready. The write fails if the primary is not ready. It also fails if any server has no
-// room for the session, because a stranger could otherwise make that server stale by filling it with connections.
+// retainReady keeps the servers that are ready. The write fails if the primary is not ready. It also fails if any server is
+// overloaded, because a stranger could otherwise make that server stale by filling it with connections.
 func (e *execution) retainReady(all Responses) wire.Reply {
-	if all.Leading().IsNegative() || all.any(wire.Reply.AnnouncesClose) {
+	if all.Leading().IsNegative() || all.any(wire.Reply.IsOverload) {
 		return Unavailable
 	}
 	return e.retain(all.where(wire.Reply.IsPositive))
@@ -171,12 +166,12 @@ func (e *execution) followPrimary(all Responses) wire.Reply {
 	return e.retain(all.where(func(r wire.Reply) bool { return r.Class() == leading.Class() }))
 }
 
-// sendPreliminaries sends the commands that come before the write and change nothing, up to the first error. CWD is always among
+// sendPreliminaries sends the commands that come before the write and change nothing, up to the first error. CWD is among
 // them, because another client may have replaced the directory between the moments at which the servers have entered it.
 func (e *execution) sendPreliminaries() wire.Reply {
 	reply := wire.Reply("200 Nothing to send.")
-	if e.Directory != "" {
-		reply = e.followPrimary(e.atServers(Ask, "CWD "+e.Directory))
+	if e.Directory != "" && e.hasRelativePath() {
+		reply = e.followPrimary(e.atServers(Enter, ""))
 	}
 	if continuesFile := e.Command.Verb == "APPE" || e.Prefix.Verb == "REST"; continuesFile && reply.IsPositive() {
 		size := e.compare(Size)
@@ -191,11 +186,16 @@ func (e *execution) sendPreliminaries() wire.Reply {
 	return reply
 }
 
+func (w Write) hasRelativePath() bool {
+	return !path.IsAbs(w.Command.Argument) || w.Prefix.Verb == "RNFR" && !path.IsAbs(w.Prefix.Argument)
+}
+
 // conclude decides about the replies to a command. The primary's refusal wins. If no server has accepted the command, no server
 // becomes stale, so a client without the permission to write cannot take a server out.
 func (e *execution) conclude(all Responses) wire.Reply {
 	reply := e.followPrimary(all)
-	if reply.IsNegative() && !all.any(wire.Reply.IsPositive) {
+	hasChangedFiles := func(r wire.Reply) bool { return r.IsPositive() && (e.Command.Verb != "MDTM" || !r.IsFileTime()) }
+	if reply != wire.Lost && !all.any(hasChangedFiles) {
 		return reply
 	}
 	return e.confirm(reply)
@@ -204,7 +204,7 @@ func (e *execution) conclude(all Responses) wire.Reply {
 // upload begins the transfer in the order of all writes, and then lets other writes go on. A server that stores the whole file
 // wins, also against the primary.
 func (e *execution) upload() wire.Reply {
-	name := baseName(e.Command.Argument)
+	name := wire.BaseName(e.Command.Argument)
 	stamp := e.do(Step{Action: Stamp, Text: name}).Stamp
 	// vsftpd does not reply before the downloads of the same file have ended.
 	opened := e.do(Step{Action: Open, Servers: e.servers, Text: e.Command.String(), Timeout: longestTurn})
@@ -238,7 +238,7 @@ func (e *execution) compareFiles(needsDigest bool) {
 	size := e.compare(Size)
 	e.do(Step{Action: Unlock, Text: Order})
 	switch {
-	case size.IsNoSuchFile():
+	case size.IsNoSuchFile() && !needsDigest: // some servers delete an incomplete file
 	case !size.IsPositive():
 		e.servers = e.servers[:1]
 	case needsDigest && !e.compare(Digest).IsPositive() && len(e.servers) > 1:

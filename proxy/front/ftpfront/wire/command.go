@@ -6,8 +6,10 @@ import (
 	"bytes"
 	"errors"
 	"io"
+	"path"
 	"regexp"
 	"strings"
+	"unicode"
 )
 
 // LongestCommand is the length of the longest command in bytes, with its line break. It is below the limits of the common
@@ -41,7 +43,7 @@ func ParseCommand(line string) Command {
 	return Command{strings.ToUpper(verb), argument}
 }
 
-var plainVerb = regexp.MustCompile(`^[A-Za-z0-9-]{1,16}$`)
+var plainVerb = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9]{0,15}$`)
 
 // Reader reads one direction of a control connection.
 type Reader struct {
@@ -49,8 +51,19 @@ type Reader struct {
 	isSkipping bool // the current line is too long
 }
 
-// NewReader returns a Reader with a buffer of LongestCommand bytes.
-func NewReader(in io.Reader) *Reader { return &Reader{in: bufio.NewReaderSize(in, LongestCommand)} }
+// NewReader returns a Reader. Its buffer is small, because most sessions are idle.
+func NewReader(in io.Reader) *Reader { return &Reader{in: bufio.NewReaderSize(in, LongestCommand/8)} }
+
+// appendLine appends the next line to text. It returns bufio.ErrBufferFull if text reaches a length without the line's end.
+func (r *Reader) appendLine(text []byte, limit int) ([]byte, error) {
+	for {
+		piece, err := r.in.ReadSlice('\n')
+		text = append(text, piece...)
+		if !errors.Is(err, bufio.ErrBufferFull) || len(text) >= limit {
+			return text, err
+		}
+	}
+}
 
 // HasMore reports whether the Reader has read beyond the last message.
 func (r *Reader) HasMore() bool { return r.in.Buffered() > 0 }
@@ -59,7 +72,7 @@ func (r *Reader) HasMore() bool { return r.in.Buffered() > 0 }
 // and is returned at once, because it may never end.
 func (r *Reader) Command() (Command, error) {
 	for {
-		line, err := r.in.ReadSlice('\n')
+		line, err := r.appendLine(nil, LongestCommand)
 		wasSkipping := r.isSkipping
 		r.isSkipping = errors.Is(err, bufio.ErrBufferFull)
 		line = bytes.TrimRight(withoutSignals(line), "\r\n")
@@ -75,9 +88,38 @@ func (r *Reader) Command() (Command, error) {
 	}
 }
 
+// The bytes of Telnet (RFC 854).
+const (
+	firstSignal        = 0xf0
+	will               = 0xfb
+	interpretAsCommand = 0xff
+)
+
+// withoutOptions removes the Telnet options at the start of a text. ProFTPD sends them if a command contains any.
+func withoutOptions(text []byte) []byte {
+	const length = 3
+	for len(text) > length && text[0] == interpretAsCommand && text[1] >= will && text[1] != interpretAsCommand {
+		text = text[length:]
+	}
+	return text
+}
+
+// BaseName returns the last element of a path, without whatever a server may ignore or replace in it: case, spaces, control
+// characters, underscores and Telnet commands. Paths with different base names do not lead to the same directory entry.
+func BaseName(file string) string {
+	var name []byte
+	for rest := []byte(file + "\r\n"); len(rest) > 0; rest = rest[1:] {
+		rest = withoutOptions(rest)
+		isPrintable := rest[0] > ' ' && rest[0] != unicode.MaxASCII && rest[0] < firstSignal
+		if isPrintable && rest[0] != '_' {
+			name = append(name, rest[0])
+		}
+	}
+	return strings.ToLower(path.Base(strings.ReplaceAll(string(name), `\`, "/")))
+}
+
 // withoutSignals removes the Telnet signals that precede ABOR (RFC 959, 4.1.3).
 func withoutSignals(line []byte) []byte {
-	const firstSignal = 0xf0 // RFC 854
 	for len(line) > 0 && line[0] >= firstSignal {
 		line = line[1:]
 	}
@@ -128,7 +170,7 @@ var kinds = func() map[string]Kind {
 }()
 
 // setsTime matches the argument of an old form of MDTM, which sets a file's time instead of asking for it.
-var setsTime = regexp.MustCompile(`^\s*\d{8,}\S*\s`)
+var setsTime = regexp.MustCompile(`^\s*\d\S{7,}\s`)
 
 // Kind classifies the command.
 func (c Command) Kind() Kind {
@@ -138,5 +180,9 @@ func (c Command) Kind() Kind {
 	if kind, isListed := kinds[c.Verb+" "+c.Subcommand()]; isListed {
 		return kind
 	}
-	return kinds[c.Verb]
+	kind, isListed := kinds[c.Verb]
+	if !isListed && strings.ContainsAny(c.Verb, "0123456789") { // Pure-FTPd would never reply, and all other writes would wait
+		return Unsupported
+	}
+	return kind
 }

@@ -1,7 +1,6 @@
 package wire
 
 import (
-	"bufio"
 	"bytes"
 	"errors"
 	"fmt"
@@ -55,14 +54,24 @@ func (r Reply) AnnouncesClose() bool { return r.Has("421") }
 // IsTimeout reports whether the server ends an idle session. Only the text tells that from the server's shutdown.
 func (r Reply) IsTimeout() bool { return r.AnnouncesClose() && timeout.MatchString(string(r)) }
 
+// IsOverload reports whether the server lacks a resource, such as a session or a port. ProFTPD refuses a login then.
+func (r Reply) IsOverload() bool {
+	return r.Class() == TransientFailure || r.Has("530") && limitReached.MatchString(string(r))
+}
+
+// IsFileTime reports whether a reply to MDTM tells a file's time (RFC 3659, 3.1), which means that the server has not set it.
+func (r Reply) IsFileTime() bool { return fileTime.MatchString(string(r)) }
+
 // IsNoSuchFile reports whether a file is missing. Only the text tells that from a lack of permission.
 func (r Reply) IsNoSuchFile() bool { return r.Has("550") && !denial.MatchString(string(r)) }
 
 var (
-	firstLine = regexp.MustCompile(`^[1-5]\d\d[ \r\n-]`)
-	timeout   = regexp.MustCompile(`(?i)timed? ?out`)
-	denial    = regexp.MustCompile(`(?i)denied|not permitted|not allowed|privilege`)
-	quoted    = regexp.MustCompile(`(?m)^257[ -]"([^\x00\r\n]+)"`)
+	firstLine    = regexp.MustCompile(`^[1-5]\d\d[ \r\n-]`)
+	timeout      = regexp.MustCompile(`(?i)timed? ?out`)
+	limitReached = regexp.MustCompile(`(?i)maximum|too many`)
+	fileTime     = regexp.MustCompile(`^213 [\d.]+$`)
+	denial       = regexp.MustCompile(`(?i)denied|not permitted|not allowed|privilege`)
+	quoted       = regexp.MustCompile(`(?m)^257[ -]"([^\x00\r\n]+)"`)
 )
 
 var errNoReply = errors.New("the text is no reply of FTP")
@@ -72,11 +81,9 @@ func (r *Reader) Reply() (Reply, error) {
 	const codeLength = 3
 	var text []byte
 	for lineStart := 0; len(text) < longestReply; {
-		piece, err := r.in.ReadSlice('\n')
-		text = append(text, piece...)
+		longer, err := r.appendLine(text, longestReply)
+		text = withoutOptions(longer)
 		switch line := text[lineStart:]; {
-		case errors.Is(err, bufio.ErrBufferFull):
-			continue
 		case err != nil:
 			return Lost, err
 		case !firstLine.Match(text):

@@ -20,14 +20,15 @@ func readAll[T any](in io.Reader, parse func(*Reader) (T, error)) (all []T) {
 }
 
 var commands = map[string][]Kind{
-	"noop\r\n\r\nDele a\n":                 {Read, Write},
-	"\xff\xf4\xff\xf2ABOR\r\n":             {Read},
-	"XYZZY\r\nSITE CHMOD 600 a\r\n":        {Write, Write},
-	"site umask 077\r\nMODE b\r\n":         {Setting, Unsupported},
-	"MDTM a\r\nMDTM  20260101120000 a\r\n": {Read, Write},
-	"NOOP \rDELE a\r\nSIZE a\x00b\r\n":     {Malformed, Malformed},
-	"DELE\ta\r\n NOOP\r\nſIZE a\r\n":       {Malformed, Malformed, Malformed},
-	"DELE a":                               nil,
+	"noop\r\n\r\nDele a\n":                            {Read, Write},
+	"\xff\xf4\xff\xf2ABOR\r\n":                        {Read},
+	"XYZZY\r\nSITE CHMOD 600 a\r\n":                   {Write, Write},
+	"site umask 077\r\nMODE b\r\n":                    {Setting, Unsupported},
+	"MDTM a\r\nMDTM  20260101120000 a\r\n":            {Read, Write},
+	"NOOP \rDELE a\r\nSIZE a\x00b\r\n":                {Malformed, Malformed},
+	"DELE\ta\r\n NOOP\r\nſIZE a\r\n":                  {Malformed, Malformed, Malformed},
+	"SSH-2\r\nFOO2\r\nXSHA1 a\r\nMDTM 2020+1+1 a\r\n": {Malformed, Unsupported, Read, Write},
+	"DELE a": nil,
 	"NOOP " + strings.Repeat("x", 2*LongestCommand-5) + "DELE a\r\nPWD\r\n": {Malformed, Read},
 	strings.Repeat("x", LongestCommand):                                     {Malformed},
 }
@@ -47,6 +48,7 @@ func TestCommands(t *testing.T) {
 var replies = map[string][]Reply{
 	"220-a\r\n 220 b\r\n221 c\r\n220 d\r\n200\n": {"220-a\r\n 220 b\r\n221 c\r\n220 d", "200"},
 	"227 Here (192,0,2,1,156,64)\r\n":            {"227 Here (192,0,2,1,156,64)"},
+	"\xff\xfe\r550 No\r\n":                       {"550 No"},
 	"220-cut off\r\n":                            nil,
 	"SSH-2.0-OpenSSH\r\n":                        nil,
 	"200 " + strings.Repeat("x", 9000) + "\r\n":  {Reply("200 " + strings.Repeat("x", 9000))},
@@ -88,6 +90,14 @@ func TestDirectory(t *testing.T) {
 	} {
 		if got := reply.Directory(); got != want {
 			t.Errorf("%q names %q, want %q", reply, got, want)
+		}
+	}
+}
+
+func TestBaseName(t *testing.T) {
+	for _, alias := range []string{"/d/F_g", `d\f_g `, "f\x01g", "f\xff\xf4_g", "f_g\xff\xfbx"} {
+		if got := BaseName(alias); got != BaseName("f_g") || got == BaseName("f_h") {
+			t.Errorf("%q has the base name %q", alias, got)
 		}
 	}
 }

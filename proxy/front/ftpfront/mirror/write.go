@@ -3,6 +3,7 @@ package mirror
 import (
 	"fmt"
 	"path"
+	"slices"
 	"time"
 
 	"sttcp/proxy/front/ftpfront/wire"
@@ -39,7 +40,7 @@ type execution struct {
 	Write
 	do      func(Step) Outcome
 	servers []uint16 // those that have agreed so far, the primary first
-	// hasIntruded means that an upload goes on although another write of the same base name is in flight.
+	// hasIntruded means that an upload goes on although another upload of the same base name is in flight.
 	hasIntruded bool
 	// overwrites means that an upload begins inside its file, so the length does not show how far it has come.
 	overwrites bool
@@ -48,9 +49,10 @@ type execution struct {
 // Run executes the write by calling do for each step. It returns the client's final reply, which is wire.Lost if no server is left.
 func (w Write) Run(do func(Step) Outcome) wire.Reply {
 	e := &execution{Write: w, do: do}
-	if !e.lockFiles() || do(Step{Action: Begin}).HasFailed {
+	if !e.lockPath() || do(Step{Action: Begin}).HasFailed {
 		return Aborted
 	}
+	e.lockBaseNames() // after the freeze, in which these locks would time out
 	if reply := e.awaitTurn(); !reply.IsPositive() {
 		return reply
 	}
@@ -74,43 +76,43 @@ func (e *execution) lock(name string, timeout time.Duration) Outcome {
 	return e.do(Step{Action: Lock, Text: name, Timeout: timeout})
 }
 
-// lockFiles waits for the uploads that concern the same file, because each server could mix two uploads in its own way. It
-// returns false if the client has given up.
-func (e *execution) lockFiles() bool {
-	file := e.Command.Argument
+// lockPath waits without a limit for an upload that certainly concerns the same file, because each server could mix two uploads
+// in its own way. It returns false if the client has given up.
+func (e *execution) lockPath() bool {
+	var file string
 	switch {
 	case e.Command.Kind() == wire.Upload:
-		if !e.lockPath(file) {
-			return false
-		}
-		e.hasIntruded = !e.lockBaseName(file)
+		file = e.Command.Argument
 	case e.Prefix.Verb != "": // under its new name, the file would be open to a second upload
-		if !e.lockPath(e.Prefix.Argument) {
-			return false
-		}
-		source, target := wire.BaseName(e.Prefix.Argument), wire.BaseName(file)
-		e.lockBaseName(min(source, target)) // one order prevents a deadlock
-		if source != target {
-			e.lockBaseName(max(source, target))
-		}
-	case e.Command.Verb == "DELE": // some servers create the file only at the end of its upload
-		e.lockBaseName(file)
+		file = e.Prefix.Argument
+	default:
+		return true
 	}
-	return true
-}
-
-// lockPath waits without a limit for a write that certainly concerns the same file.
-func (e *execution) lockPath(file string) bool {
 	if !path.IsAbs(file) {
 		file = path.Join("/", e.Directory, file)
 	}
 	return !e.lock(fmt.Sprintf("path %q %s", e.User, path.Clean(file)), 0).HasFailed
 }
 
-// lockBaseName waits briefly for a write that may concern the same file. One file can have several paths: each user may have
-// another root, a directory may be a link, and a server may ignore case.
-func (e *execution) lockBaseName(file string) bool {
-	return !e.lock("name "+wire.BaseName(file), longestTurn).HasFailed
+// lockBaseNames waits briefly for the writes that may concern the same file. One file can have several paths: each user may have
+// another root, a directory may be a link, and a server may ignore case. Renames and deletions take part, because some servers
+// create a file only at the end of its upload.
+func (e *execution) lockBaseNames() {
+	names := []string{wire.BaseName(e.Command.Argument)}
+	switch {
+	case e.Command.Kind() == wire.Upload:
+		if e.hasIntruded = e.lock("upload "+names[0], longestTurn).HasFailed; e.hasIntruded {
+			return
+		}
+	case e.Prefix.Verb != "":
+		names = append(names, wire.BaseName(e.Prefix.Argument))
+	case e.Command.Verb != "DELE":
+		return
+	}
+	slices.Sort(names) // one order prevents a deadlock
+	for _, name := range slices.Compact(names) {
+		e.lock("name "+name, longestTurn)
+	}
 }
 
 // awaitTurn prepares the servers, and takes the lock Order. A server gets several attempts, because a quick restart or a passing

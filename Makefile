@@ -29,7 +29,7 @@ DEMO_PACKAGES := iproute2 nginx-light haproxy openssh-server
 BPF_PACKAGES  := clang llvm libbpf-dev
 CGO_PACKAGES  := gcc libc6-dev
 TEST_PACKAGES := $(DEMO_PACKAGES) $(CGO_PACKAGES) nftables iptables ethtool procps curl openssl python3 \
-                 redis-server postgresql dovecot-imapd vsftpd xinetd inetutils-telnetd openssh-client ssh-audit rsync socat psmisc
+                 redis-server postgresql dovecot-imapd vsftpd xinetd inetutils-telnetd openssh-client ssh-audit rsync socat psmisc prometheus
 FULL_PACKAGES := $(TEST_PACKAGES) $(BPF_PACKAGES) frr chromium apache2 libapache2-mod-php gunicorn nodejs
 
 build:

@@ -165,7 +165,7 @@ func (g *group) apply(effect servers.Effect) error {
 	case servers.Join:
 		g.lastReturn = g.startReturn(e.Server)
 	case servers.StateChanged:
-		g.services[e.Service].logState(e)
+		g.services[e.Service].logState(e.Server, e.To, e.Reason)
 	case servers.PrimaryChanged:
 		c.primaries.note(g, e)
 	case servers.WritesInterrupted:

@@ -145,6 +145,8 @@ func (g *group) shareMarks() {
 }
 
 // newMachine replaces the group's state machine, and returns its first effects. It runs in the loop.
+//
+// A new machine reports each server that is not up as a change. These effects are left out, and the caller calls logStates.
 func (g *group) newMachine(decisions servers.Decisions, start servers.Start) (effects []servers.Effect) {
 	g.surroundings = g.findSurroundings()
 	start.Surroundings = g.surroundings
@@ -152,7 +154,10 @@ func (g *group) newMachine(decisions servers.Decisions, start servers.Start) (ef
 	g.machine, effects = servers.New(g.Catalog(), decisions, start, time.Now())
 	g.newest = g.machine.Decisions()
 	g.counting = nil
-	return effects
+	return slices.DeleteFunc(effects, func(e servers.Effect) bool {
+		_, isChange := e.(servers.StateChanged)
+		return isChange
+	})
 }
 
 // keptBreak is a break of a passive gateway's watch.

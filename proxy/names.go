@@ -67,6 +67,7 @@ func (g *group) continueAfterMove(was catalog.Group, start servers.Start) {
 	g.firstShard.publishDecisions()
 	g.c.archive.writeSoon()
 	g.carryOut(effects)
+	g.logStates()
 	for _, s := range g.services {
 		for i, server := range s.Latest().Servers {
 			if server.Address != was[s.Index].Servers[i].Address {

@@ -275,6 +275,7 @@ func (g *group) continueFrom(decisions servers.Decisions, start servers.Start) {
 	}
 	g.carryOut(effects)
 	g.applyOwnHealth()
+	g.logStates()
 }
 
 // SetLease sets the time until which the data plane may answer clients of stateful services, in nanoseconds of

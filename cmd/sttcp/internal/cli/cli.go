@@ -3,6 +3,7 @@
 // A command prints its result to standard output, and an error to standard error as one line `sttcp: ...`
 // (`check`: a line for each error). The exit status is 0 for success, 1 for a failure, 2 for wrong usage, and 3 for
 // a command that has taken effect but timed out while waiting, such as a drain whose connections are still open.
+// Only `status --check` differs, see plugin.go.
 //
 // Commands connect to a running node at its admin socket. --socket names this socket, or -c the
 // configuration of the node.
@@ -16,6 +17,7 @@ import (
 	"io"
 	"runtime"
 	"runtime/debug"
+	"slices"
 	"strings"
 	"time"
 
@@ -45,7 +47,13 @@ func (a *app) run(ctx context.Context, args []string) int {
 	root.SetArgs(append([]string{}, args...)) // with nil, cobra would use os.Args
 	root.SetOut(a.out)
 	root.SetErr(a.err)
-	status := a.status(root.ExecuteContext(ctx))
+	cmd, err := root.ExecuteContextC(ctx)
+	// After wrong usage the flag may not have been parsed, so only the arguments show it.
+	isPlugin := cmd.Name() == "status" && (cmd.Flags().Changed("check") || slices.Contains(args, "--check"))
+	if isPlugin && err != nil {
+		return a.finishPlugin(err)
+	}
+	status := a.status(err)
 	a.flush()
 	return status
 }

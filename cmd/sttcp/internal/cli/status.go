@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"slices"
@@ -30,14 +31,27 @@ and the loss of the active gateway:
   no             open connections would end
   unknown        this node cannot tell; on a standby, ask the active gateway
 
-Scripts should use --json.`
+Scripts should use --json. For Nagios or Icinga, --check prints one line, and
+exits with 0 (protected as configured), 1 (unprotected), 2 (an outage) or
+3 (unknown, as on a standby).`
 
 func (a *app) statusCmd() *cobra.Command {
-	var details bool
+	var details, check bool
+	get := func(c *admin.Client, ctx context.Context) (admin.Status, error) {
+		st, err := c.Status(ctx)
+		if err == nil && check {
+			return st, checkProtection(st)
+		}
+		return st, err
+	}
 	text := func(w io.Writer, st admin.Status) { printStatus(a.prose(w), st, details) }
-	cmd := showCmd(a, "status", "Show whether each service works, and would survive a failure", (*admin.Client).Status, text)
+	cmd := showCmd(a, "status", "Show whether each service works, and would survive a failure", get, text)
 	cmd.Long = aboutStatus
 	cmd.Flags().BoolVar(&details, "details", false, "also show all reasons, the servers, traffic and dropped packets")
+	cmd.Flags().BoolVar(&check, "check", false, "print one line, and exit like a monitoring plugin")
+	for _, other := range []string{"json", "watch", "details"} {
+		cmd.MarkFlagsMutuallyExclusive("check", other)
+	}
 	return cmd
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"regexp"
 	"slices"
 	"strings"
@@ -13,12 +14,14 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// TestAlerts checks the alert rules, and the labels in their texts, against the metrics.
+// TestAlerts checks the alert rules, and the labels in their texts, against the metrics. Each alert needs a severity and a
+// rule test.
 func TestAlerts(t *testing.T) {
 	var file struct {
 		Groups []struct {
 			Rules []struct {
 				Alert, Expr string
+				Labels      struct{ Severity string }
 				Annotations struct{ Summary string }
 			}
 		}
@@ -26,12 +29,54 @@ func TestAlerts(t *testing.T) {
 	if err := yaml.Unmarshal(readSource(t, "configs/package/alerts.yaml"), &file); err != nil {
 		t.Fatal(err)
 	}
+	tested := testedAlerts(t)
 	for _, group := range file.Groups {
 		for _, rule := range group.Rules {
 			if err := checkQuery(t, rule.Expr, rule.Annotations.Summary); err != nil {
 				t.Errorf("%s: %v", rule.Alert, err)
 			}
+			if severity := rule.Labels.Severity; severity != "warning" && severity != "critical" {
+				t.Errorf("%s has the severity %q, want warning or critical", rule.Alert, severity)
+			}
+			if !slices.Contains(tested, rule.Alert) {
+				t.Errorf("%s has no test in %s in which it fires once", rule.Alert, ruleTests)
+			}
 		}
+	}
+}
+
+const ruleTests = "configs/package/alerts_test.yaml"
+
+// testedAlerts returns the alerts that a rule test expects to fire exactly once.
+func testedAlerts(t *testing.T) (names []string) {
+	var file struct {
+		Tests []struct {
+			Checks []struct {
+				Name     string `yaml:"alertname"`
+				Expected []any  `yaml:"exp_alerts"`
+			} `yaml:"alert_rule_test"`
+		}
+	}
+	if err := yaml.Unmarshal(readSource(t, ruleTests), &file); err != nil {
+		t.Fatal(err)
+	}
+	for _, test := range file.Tests {
+		for _, check := range test.Checks {
+			if len(check.Expected) == 1 {
+				names = append(names, check.Name)
+			}
+		}
+	}
+	return names
+}
+
+func TestAlertsInPrometheus(t *testing.T) {
+	if testing.Short() {
+		t.Skip("-short omits the tests that need a package")
+	}
+	out, err := exec.CommandContext(t.Context(), "promtool", "test", "rules", "../../../../"+ruleTests).CombinedOutput()
+	if err != nil {
+		t.Errorf("promtool, from Debian's package prometheus: %v\n%s", err, out)
 	}
 }
 

@@ -95,6 +95,9 @@ func Headline(st admin.Status) (title, detail string) {
 	return s.Title, s.Detail
 }
 
+// HasOutage reports whether the headline says that some clients are not served, or have no active gateway.
+func HasOutage(st admin.Status) bool { return summarize(st).Tone == bad }
+
 // summarize says first whether clients are served, and then what would survive.
 func summarize(st admin.Status) summary {
 	if i := slices.IndexFunc(st.Findings, func(f status.Finding) bool { return slices.Contains(outages, f.Kind) }); i >= 0 {

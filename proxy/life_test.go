@@ -61,7 +61,7 @@ func runGateway(file string) error {
 		return err
 	}
 	log := slog.New(slog.NewTextHandler(os.Stderr, nil))
-	p, err := New(cfg, log, log)
+	p, err := New(cfg, log, log, nil)
 	if err != nil {
 		return err
 	}

@@ -28,7 +28,7 @@ func (b *Budget) Used() int { return int(b.used.Load()) }
 
 // size returns the bytes of a connection's journal and buffers.
 func (c *tracked) size() int {
-	size := c.session.Size() + c.streams[session.Requests].ahead.size + c.streams[session.Responses].ahead.size + c.held.size
+	size := c.session.Size() + c.requests.size() + c.streams[session.Requests].ahead.size + c.streams[session.Responses].ahead.size + c.held.size
 	if a := c.attempt; a != nil {
 		size += len(a.replay.unacked) + len(a.replay.unmatched) + a.replay.ahead.size
 	}

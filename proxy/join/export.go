@@ -167,6 +167,7 @@ func (c *tracked) restore(state []byte) error {
 		return err
 	}
 	c.session = restored
+	c.requests.follow(restored)
 	c.streams = e.streams
 	c.held = e.held
 	c.isTrial = e.isTrial

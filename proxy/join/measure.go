@@ -16,6 +16,9 @@ func (c *tracked) measure(t *conn.Tap) {
 		return // an older data plane, from before an upgrade, reports neither time nor server
 	}
 	c.session.Measure(c.delay.arrivalOf(t), c.service.responsesOf(t.Server))
+	if c.requests != nil {
+		c.requests.Server = c.service.nameOf(t.Server)
+	}
 }
 
 // delay remembers when held bytes of the client first arrived. A request may be held for a new leg, at a maxconn, or during a
@@ -82,4 +85,15 @@ func (s *service) successorOf(id uint16) int {
 		}
 	}
 	return -1
+}
+
+// nameOf returns the name of a server, also if it was removed or has moved. It returns "" for an unknown ID.
+func (s *service) nameOf(id uint16) string {
+	if i := s.Find(id); i >= 0 {
+		return s.Servers[i].Name
+	}
+	if i := slices.IndexFunc(s.Former, func(former catalog.Server) bool { return former.ID == id }); i >= 0 {
+		return s.Former[i].Name
+	}
+	return ""
 }

@@ -195,3 +195,4 @@ drain: {values: [0s, 1m]}
 log.level: {values: [debug, error]}
 log.format: {values: [json, text]}
 log.connections: {values: [abnormal, "off"]}
+log.requests: {values: [true, false]}

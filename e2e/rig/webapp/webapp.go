@@ -4,6 +4,7 @@
 //	GET  /orders/ID  responds with the number of these rows
 //	GET  /pages/SEED responds with the page of this seed, in parts
 //	GET  /news       responds with the page of a random seed, so no two servers respond alike
+//	GET  /broken     responds with the status 500
 //	ANY  /file       responds with the content File, as the query describes
 //
 // The first execution of a request for /file, at whichever server, can behave differently from its repetitions:
@@ -71,6 +72,7 @@ func (s Server) Run() error {
 		sendPage(w, uint64(number(r.PathValue("seed"))))
 	})
 	mux.HandleFunc("GET /news", func(w http.ResponseWriter, _ *http.Request) { sendPage(w, rand.Uint64()) })
+	mux.HandleFunc("GET /broken", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusInternalServerError) })
 	mux.HandleFunc("/file", s.sendFile)
 	return http.ListenAndServe(":80", mux)
 }

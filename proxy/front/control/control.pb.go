@@ -389,6 +389,7 @@ type Service struct {
 	StoredIntents []uint64               `protobuf:"varint,13,rep,packed,name=stored_intents,json=storedIntents,proto3" json:"stored_intents,omitempty"` // the values of Writes.intent that the disk and the standbys have
 	TakenPorts    []*PortRange           `protobuf:"bytes,20,rep,name=taken_ports,json=takenPorts,proto3" json:"taken_ports,omitempty"`                  // an FTP data connection must not use these ports of the service's addresses
 	HasStandbys   bool                   `protobuf:"varint,21,opt,name=has_standbys,json=hasStandbys,proto3" json:"has_standbys,omitempty"`              // the gateway is in a cluster, so the worker reports each Transfer
+	LogsRequests  bool                   `protobuf:"varint,22,opt,name=logs_requests,json=logsRequests,proto3" json:"logs_requests,omitempty"`           // the worker reports each Request
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -517,6 +518,13 @@ func (x *Service) GetTakenPorts() []*PortRange {
 func (x *Service) GetHasStandbys() bool {
 	if x != nil {
 		return x.HasStandbys
+	}
+	return false
+}
+
+func (x *Service) GetLogsRequests() bool {
+	if x != nil {
+		return x.LogsRequests
 	}
 	return false
 }
@@ -694,6 +702,7 @@ type Event struct {
 	//	*Event_Drift
 	//	*Event_Question
 	//	*Event_Transfer
+	//	*Event_Request
 	Kind          isEvent_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -808,6 +817,15 @@ func (x *Event) GetTransfer() *Transfer {
 	return nil
 }
 
+func (x *Event) GetRequest() *Request {
+	if x != nil {
+		if x, ok := x.Kind.(*Event_Request); ok {
+			return x.Request
+		}
+	}
+	return nil
+}
+
 type isEvent_Kind interface {
 	isEvent_Kind()
 }
@@ -844,6 +862,10 @@ type Event_Transfer struct {
 	Transfer *Transfer `protobuf:"bytes,12,opt,name=transfer,proto3,oneof"`
 }
 
+type Event_Request struct {
+	Request *Request `protobuf:"bytes,13,opt,name=request,proto3,oneof"`
+}
+
 func (*Event_Heartbeat) isEvent_Kind() {}
 
 func (*Event_Record) isEvent_Kind() {}
@@ -860,6 +882,149 @@ func (*Event_Question) isEvent_Kind() {}
 
 func (*Event_Transfer) isEvent_Kind() {}
 
+func (*Event_Request) isEvent_Kind() {}
+
+// Request is the requestlog.Line of an FTP transfer that has ended.
+type Request struct {
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Service        string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	Client         string                 `protobuf:"bytes,2,opt,name=client,proto3" json:"client,omitempty"` // ADDRESS:PORT
+	Server         string                 `protobuf:"bytes,3,opt,name=server,proto3" json:"server,omitempty"` // its name
+	Method         string                 `protobuf:"bytes,4,opt,name=method,proto3" json:"method,omitempty"`
+	Path           string                 `protobuf:"bytes,5,opt,name=path,proto3" json:"path,omitempty"`
+	Status         uint32                 `protobuf:"varint,6,opt,name=status,proto3" json:"status,omitempty"`
+	Bytes          int64                  `protobuf:"varint,7,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	FirstByteNanos int64                  `protobuf:"varint,8,opt,name=first_byte_nanos,json=firstByteNanos,proto3" json:"first_byte_nanos,omitempty"`
+	LastByteNanos  int64                  `protobuf:"varint,9,opt,name=last_byte_nanos,json=lastByteNanos,proto3" json:"last_byte_nanos,omitempty"`
+	Outcome        string                 `protobuf:"bytes,10,opt,name=outcome,proto3" json:"outcome,omitempty"`
+	IsUpload       bool                   `protobuf:"varint,11,opt,name=is_upload,json=isUpload,proto3" json:"is_upload,omitempty"`
+	WasRetried     bool                   `protobuf:"varint,12,opt,name=was_retried,json=wasRetried,proto3" json:"was_retried,omitempty"`
+	WasResumed     bool                   `protobuf:"varint,13,opt,name=was_resumed,json=wasResumed,proto3" json:"was_resumed,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *Request) Reset() {
+	*x = Request{}
+	mi := &file_control_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Request) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Request) ProtoMessage() {}
+
+func (x *Request) ProtoReflect() protoreflect.Message {
+	mi := &file_control_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Request.ProtoReflect.Descriptor instead.
+func (*Request) Descriptor() ([]byte, []int) {
+	return file_control_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *Request) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *Request) GetClient() string {
+	if x != nil {
+		return x.Client
+	}
+	return ""
+}
+
+func (x *Request) GetServer() string {
+	if x != nil {
+		return x.Server
+	}
+	return ""
+}
+
+func (x *Request) GetMethod() string {
+	if x != nil {
+		return x.Method
+	}
+	return ""
+}
+
+func (x *Request) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *Request) GetStatus() uint32 {
+	if x != nil {
+		return x.Status
+	}
+	return 0
+}
+
+func (x *Request) GetBytes() int64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *Request) GetFirstByteNanos() int64 {
+	if x != nil {
+		return x.FirstByteNanos
+	}
+	return 0
+}
+
+func (x *Request) GetLastByteNanos() int64 {
+	if x != nil {
+		return x.LastByteNanos
+	}
+	return 0
+}
+
+func (x *Request) GetOutcome() string {
+	if x != nil {
+		return x.Outcome
+	}
+	return ""
+}
+
+func (x *Request) GetIsUpload() bool {
+	if x != nil {
+		return x.IsUpload
+	}
+	return false
+}
+
+func (x *Request) GetWasRetried() bool {
+	if x != nil {
+		return x.WasRetried
+	}
+	return false
+}
+
+func (x *Request) GetWasResumed() bool {
+	if x != nil {
+		return x.WasResumed
+	}
+	return false
+}
+
 // Transfer reports an FTP client's data connection, so that another gateway can reset it after a takeover.
 type Transfer struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -872,7 +1037,7 @@ type Transfer struct {
 
 func (x *Transfer) Reset() {
 	*x = Transfer{}
-	mi := &file_control_proto_msgTypes[10]
+	mi := &file_control_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -884,7 +1049,7 @@ func (x *Transfer) String() string {
 func (*Transfer) ProtoMessage() {}
 
 func (x *Transfer) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[10]
+	mi := &file_control_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -897,7 +1062,7 @@ func (x *Transfer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Transfer.ProtoReflect.Descriptor instead.
 func (*Transfer) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{10}
+	return file_control_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Transfer) GetLeg() string {
@@ -934,7 +1099,7 @@ type Heartbeat struct {
 
 func (x *Heartbeat) Reset() {
 	*x = Heartbeat{}
-	mi := &file_control_proto_msgTypes[11]
+	mi := &file_control_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -946,7 +1111,7 @@ func (x *Heartbeat) String() string {
 func (*Heartbeat) ProtoMessage() {}
 
 func (x *Heartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[11]
+	mi := &file_control_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -959,7 +1124,7 @@ func (x *Heartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Heartbeat.ProtoReflect.Descriptor instead.
 func (*Heartbeat) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{11}
+	return file_control_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Heartbeat) GetPhase() Phase {
@@ -1002,7 +1167,7 @@ type Writes struct {
 
 func (x *Writes) Reset() {
 	*x = Writes{}
-	mi := &file_control_proto_msgTypes[12]
+	mi := &file_control_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1014,7 +1179,7 @@ func (x *Writes) String() string {
 func (*Writes) ProtoMessage() {}
 
 func (x *Writes) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[12]
+	mi := &file_control_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1027,7 +1192,7 @@ func (x *Writes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Writes.ProtoReflect.Descriptor instead.
 func (*Writes) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{12}
+	return file_control_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Writes) GetIntent() uint64 {
@@ -1061,7 +1226,7 @@ type PartialWrite struct {
 
 func (x *PartialWrite) Reset() {
 	*x = PartialWrite{}
-	mi := &file_control_proto_msgTypes[13]
+	mi := &file_control_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1073,7 +1238,7 @@ func (x *PartialWrite) String() string {
 func (*PartialWrite) ProtoMessage() {}
 
 func (x *PartialWrite) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[13]
+	mi := &file_control_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1086,7 +1251,7 @@ func (x *PartialWrite) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartialWrite.ProtoReflect.Descriptor instead.
 func (*PartialWrite) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{13}
+	return file_control_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *PartialWrite) GetServers() []uint32 {
@@ -1107,7 +1272,7 @@ type Freeze struct {
 
 func (x *Freeze) Reset() {
 	*x = Freeze{}
-	mi := &file_control_proto_msgTypes[14]
+	mi := &file_control_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1119,7 +1284,7 @@ func (x *Freeze) String() string {
 func (*Freeze) ProtoMessage() {}
 
 func (x *Freeze) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[14]
+	mi := &file_control_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1132,7 +1297,7 @@ func (x *Freeze) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Freeze.ProtoReflect.Descriptor instead.
 func (*Freeze) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{14}
+	return file_control_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Freeze) GetId() string {
@@ -1162,7 +1327,7 @@ type Record struct {
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_control_proto_msgTypes[15]
+	mi := &file_control_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1174,7 +1339,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[15]
+	mi := &file_control_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1187,7 +1352,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{15}
+	return file_control_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Record) GetUnixNanos() int64 {
@@ -1229,7 +1394,7 @@ type MissedUpload struct {
 
 func (x *MissedUpload) Reset() {
 	*x = MissedUpload{}
-	mi := &file_control_proto_msgTypes[16]
+	mi := &file_control_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1241,7 +1406,7 @@ func (x *MissedUpload) String() string {
 func (*MissedUpload) ProtoMessage() {}
 
 func (x *MissedUpload) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[16]
+	mi := &file_control_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1254,7 +1419,7 @@ func (x *MissedUpload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissedUpload.ProtoReflect.Descriptor instead.
 func (*MissedUpload) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{16}
+	return file_control_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *MissedUpload) GetService() string {
@@ -1283,7 +1448,7 @@ type Drift struct {
 
 func (x *Drift) Reset() {
 	*x = Drift{}
-	mi := &file_control_proto_msgTypes[17]
+	mi := &file_control_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1295,7 +1460,7 @@ func (x *Drift) String() string {
 func (*Drift) ProtoMessage() {}
 
 func (x *Drift) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[17]
+	mi := &file_control_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1308,7 +1473,7 @@ func (x *Drift) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drift.ProtoReflect.Descriptor instead.
 func (*Drift) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{17}
+	return file_control_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Drift) GetService() string {
@@ -1349,7 +1514,7 @@ type Hello struct {
 
 func (x *Hello) Reset() {
 	*x = Hello{}
-	mi := &file_control_proto_msgTypes[18]
+	mi := &file_control_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1361,7 +1526,7 @@ func (x *Hello) String() string {
 func (*Hello) ProtoMessage() {}
 
 func (x *Hello) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[18]
+	mi := &file_control_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1374,7 +1539,7 @@ func (x *Hello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hello.ProtoReflect.Descriptor instead.
 func (*Hello) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{18}
+	return file_control_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Hello) GetService() string {
@@ -1446,7 +1611,7 @@ type Ended struct {
 
 func (x *Ended) Reset() {
 	*x = Ended{}
-	mi := &file_control_proto_msgTypes[19]
+	mi := &file_control_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1458,7 +1623,7 @@ func (x *Ended) String() string {
 func (*Ended) ProtoMessage() {}
 
 func (x *Ended) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[19]
+	mi := &file_control_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1471,7 +1636,7 @@ func (x *Ended) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ended.ProtoReflect.Descriptor instead.
 func (*Ended) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{19}
+	return file_control_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Ended) GetConnection() *Connection {
@@ -1514,7 +1679,7 @@ type Listing struct {
 
 func (x *Listing) Reset() {
 	*x = Listing{}
-	mi := &file_control_proto_msgTypes[20]
+	mi := &file_control_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1526,7 +1691,7 @@ func (x *Listing) String() string {
 func (*Listing) ProtoMessage() {}
 
 func (x *Listing) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[20]
+	mi := &file_control_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1539,7 +1704,7 @@ func (x *Listing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Listing.ProtoReflect.Descriptor instead.
 func (*Listing) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{20}
+	return file_control_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Listing) GetConnections() []*Connection {
@@ -1584,7 +1749,7 @@ type Counts struct {
 
 func (x *Counts) Reset() {
 	*x = Counts{}
-	mi := &file_control_proto_msgTypes[21]
+	mi := &file_control_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1596,7 +1761,7 @@ func (x *Counts) String() string {
 func (*Counts) ProtoMessage() {}
 
 func (x *Counts) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[21]
+	mi := &file_control_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1609,7 +1774,7 @@ func (x *Counts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Counts.ProtoReflect.Descriptor instead.
 func (*Counts) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{21}
+	return file_control_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Counts) GetPending() uint32 {
@@ -1670,7 +1835,7 @@ type Connection struct {
 
 func (x *Connection) Reset() {
 	*x = Connection{}
-	mi := &file_control_proto_msgTypes[22]
+	mi := &file_control_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1682,7 +1847,7 @@ func (x *Connection) String() string {
 func (*Connection) ProtoMessage() {}
 
 func (x *Connection) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[22]
+	mi := &file_control_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1695,7 +1860,7 @@ func (x *Connection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Connection.ProtoReflect.Descriptor instead.
 func (*Connection) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{22}
+	return file_control_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Connection) GetSerial() uint32 {
@@ -1806,7 +1971,7 @@ type Leg struct {
 
 func (x *Leg) Reset() {
 	*x = Leg{}
-	mi := &file_control_proto_msgTypes[23]
+	mi := &file_control_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1818,7 +1983,7 @@ func (x *Leg) String() string {
 func (*Leg) ProtoMessage() {}
 
 func (x *Leg) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[23]
+	mi := &file_control_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1831,7 +1996,7 @@ func (x *Leg) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Leg.ProtoReflect.Descriptor instead.
 func (*Leg) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{23}
+	return file_control_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Leg) GetServer() uint32 {
@@ -1870,7 +2035,7 @@ const file_control_proto_rawDesc = "" +
 	"\bservices\x18\x02 \x03(\v2#.sttcp.front.Settings.ServicesEntryR\bservices\x1aQ\n" +
 	"\rServicesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12*\n" +
-	"\x05value\x18\x02 \x01(\v2\x14.sttcp.front.ServiceR\x05value:\x028\x01\"\xdc\x03\n" +
+	"\x05value\x18\x02 \x01(\v2\x14.sttcp.front.ServiceR\x05value:\x028\x01\"\x81\x04\n" +
 	"\aService\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x1b\n" +
 	"\tdirect_id\x18\x02 \x01(\rR\bdirectId\x12-\n" +
@@ -1888,7 +2053,8 @@ const file_control_proto_rawDesc = "" +
 	"\x0estored_intents\x18\r \x03(\x04R\rstoredIntents\x127\n" +
 	"\vtaken_ports\x18\x14 \x03(\v2\x16.sttcp.front.PortRangeR\n" +
 	"takenPorts\x12!\n" +
-	"\fhas_standbys\x18\x15 \x01(\bR\vhasStandbysJ\x04\b\x06\x10\a\"5\n" +
+	"\fhas_standbys\x18\x15 \x01(\bR\vhasStandbys\x12#\n" +
+	"\rlogs_requests\x18\x16 \x01(\bR\flogsRequestsJ\x04\b\x06\x10\a\"5\n" +
 	"\tPortRange\x12\x14\n" +
 	"\x05first\x18\x01 \x01(\rR\x05first\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\rR\x04last\"\xea\x01\n" +
@@ -1902,7 +2068,7 @@ const file_control_proto_rawDesc = "" +
 	"\x05state\x18\b \x01(\tR\x05state\x12\x1b\n" +
 	"\thost_name\x18\t \x01(\tR\bhostName\x12\x19\n" +
 	"\bis_stale\x18\n" +
-	" \x01(\bR\aisStaleJ\x04\b\x04\x10\x05\"\xa3\x03\n" +
+	" \x01(\bR\aisStaleJ\x04\b\x04\x10\x05\"\xd5\x03\n" +
 	"\x05Event\x126\n" +
 	"\theartbeat\x18\x01 \x01(\v2\x16.sttcp.front.HeartbeatH\x00R\theartbeat\x12-\n" +
 	"\x06record\x18\x02 \x01(\v2\x13.sttcp.front.RecordH\x00R\x06record\x12*\n" +
@@ -1911,8 +2077,26 @@ const file_control_proto_rawDesc = "" +
 	"\x04last\x18\x05 \x01(\v2\x14.sttcp.front.ListingH\x00R\x04last\x12*\n" +
 	"\x05drift\x18\x06 \x01(\v2\x12.sttcp.front.DriftH\x00R\x05drift\x120\n" +
 	"\bquestion\x18\a \x01(\v2\x12.sttcp.front.HelloH\x00R\bquestion\x123\n" +
-	"\btransfer\x18\f \x01(\v2\x15.sttcp.front.TransferH\x00R\btransferB\x06\n" +
-	"\x04kind\"`\n" +
+	"\btransfer\x18\f \x01(\v2\x15.sttcp.front.TransferH\x00R\btransfer\x120\n" +
+	"\arequest\x18\r \x01(\v2\x14.sttcp.front.RequestH\x00R\arequestB\x06\n" +
+	"\x04kind\"\xf8\x02\n" +
+	"\aRequest\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x12\x16\n" +
+	"\x06client\x18\x02 \x01(\tR\x06client\x12\x16\n" +
+	"\x06server\x18\x03 \x01(\tR\x06server\x12\x16\n" +
+	"\x06method\x18\x04 \x01(\tR\x06method\x12\x12\n" +
+	"\x04path\x18\x05 \x01(\tR\x04path\x12\x16\n" +
+	"\x06status\x18\x06 \x01(\rR\x06status\x12\x14\n" +
+	"\x05bytes\x18\a \x01(\x03R\x05bytes\x12(\n" +
+	"\x10first_byte_nanos\x18\b \x01(\x03R\x0efirstByteNanos\x12&\n" +
+	"\x0flast_byte_nanos\x18\t \x01(\x03R\rlastByteNanos\x12\x18\n" +
+	"\aoutcome\x18\n" +
+	" \x01(\tR\aoutcome\x12\x1b\n" +
+	"\tis_upload\x18\v \x01(\bR\bisUpload\x12\x1f\n" +
+	"\vwas_retried\x18\f \x01(\bR\n" +
+	"wasRetried\x12\x1f\n" +
+	"\vwas_resumed\x18\r \x01(\bR\n" +
+	"wasResumed\"`\n" +
 	"\bTransfer\x12\x10\n" +
 	"\x03leg\x18\x01 \x01(\tR\x03leg\x12\x1f\n" +
 	"\vclient_port\x18\x02 \x01(\rR\n" +
@@ -2039,7 +2223,7 @@ func file_control_proto_rawDescGZIP() []byte {
 }
 
 var file_control_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_control_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
+var file_control_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
 var file_control_proto_goTypes = []any{
 	(Phase)(0),           // 0: sttcp.front.Phase
 	(*Nothing)(nil),      // 1: sttcp.front.Nothing
@@ -2052,68 +2236,70 @@ var file_control_proto_goTypes = []any{
 	(*PortRange)(nil),    // 8: sttcp.front.PortRange
 	(*Server)(nil),       // 9: sttcp.front.Server
 	(*Event)(nil),        // 10: sttcp.front.Event
-	(*Transfer)(nil),     // 11: sttcp.front.Transfer
-	(*Heartbeat)(nil),    // 12: sttcp.front.Heartbeat
-	(*Writes)(nil),       // 13: sttcp.front.Writes
-	(*PartialWrite)(nil), // 14: sttcp.front.PartialWrite
-	(*Freeze)(nil),       // 15: sttcp.front.Freeze
-	(*Record)(nil),       // 16: sttcp.front.Record
-	(*MissedUpload)(nil), // 17: sttcp.front.MissedUpload
-	(*Drift)(nil),        // 18: sttcp.front.Drift
-	(*Hello)(nil),        // 19: sttcp.front.Hello
-	(*Ended)(nil),        // 20: sttcp.front.Ended
-	(*Listing)(nil),      // 21: sttcp.front.Listing
-	(*Counts)(nil),       // 22: sttcp.front.Counts
-	(*Connection)(nil),   // 23: sttcp.front.Connection
-	(*Leg)(nil),          // 24: sttcp.front.Leg
-	nil,                  // 25: sttcp.front.Settings.ServicesEntry
-	nil,                  // 26: sttcp.front.Heartbeat.WritesEntry
-	nil,                  // 27: sttcp.front.Listing.ServicesEntry
-	nil,                  // 28: sttcp.front.Listing.FreezesEntry
+	(*Request)(nil),      // 11: sttcp.front.Request
+	(*Transfer)(nil),     // 12: sttcp.front.Transfer
+	(*Heartbeat)(nil),    // 13: sttcp.front.Heartbeat
+	(*Writes)(nil),       // 14: sttcp.front.Writes
+	(*PartialWrite)(nil), // 15: sttcp.front.PartialWrite
+	(*Freeze)(nil),       // 16: sttcp.front.Freeze
+	(*Record)(nil),       // 17: sttcp.front.Record
+	(*MissedUpload)(nil), // 18: sttcp.front.MissedUpload
+	(*Drift)(nil),        // 19: sttcp.front.Drift
+	(*Hello)(nil),        // 20: sttcp.front.Hello
+	(*Ended)(nil),        // 21: sttcp.front.Ended
+	(*Listing)(nil),      // 22: sttcp.front.Listing
+	(*Counts)(nil),       // 23: sttcp.front.Counts
+	(*Connection)(nil),   // 24: sttcp.front.Connection
+	(*Leg)(nil),          // 25: sttcp.front.Leg
+	nil,                  // 26: sttcp.front.Settings.ServicesEntry
+	nil,                  // 27: sttcp.front.Heartbeat.WritesEntry
+	nil,                  // 28: sttcp.front.Listing.ServicesEntry
+	nil,                  // 29: sttcp.front.Listing.FreezesEntry
 }
 var file_control_proto_depIdxs = []int32{
 	5,  // 0: sttcp.front.Exchanges.exchanges:type_name -> sttcp.front.Exchange
 	0,  // 1: sttcp.front.Settings.phase:type_name -> sttcp.front.Phase
-	25, // 2: sttcp.front.Settings.services:type_name -> sttcp.front.Settings.ServicesEntry
+	26, // 2: sttcp.front.Settings.services:type_name -> sttcp.front.Settings.ServicesEntry
 	9,  // 3: sttcp.front.Service.servers:type_name -> sttcp.front.Server
 	8,  // 4: sttcp.front.Service.taken_ports:type_name -> sttcp.front.PortRange
-	12, // 5: sttcp.front.Event.heartbeat:type_name -> sttcp.front.Heartbeat
-	16, // 6: sttcp.front.Event.record:type_name -> sttcp.front.Record
-	20, // 7: sttcp.front.Event.ended:type_name -> sttcp.front.Ended
-	17, // 8: sttcp.front.Event.missed_upload:type_name -> sttcp.front.MissedUpload
-	21, // 9: sttcp.front.Event.last:type_name -> sttcp.front.Listing
-	18, // 10: sttcp.front.Event.drift:type_name -> sttcp.front.Drift
-	19, // 11: sttcp.front.Event.question:type_name -> sttcp.front.Hello
-	11, // 12: sttcp.front.Event.transfer:type_name -> sttcp.front.Transfer
-	0,  // 13: sttcp.front.Heartbeat.phase:type_name -> sttcp.front.Phase
-	26, // 14: sttcp.front.Heartbeat.writes:type_name -> sttcp.front.Heartbeat.WritesEntry
-	14, // 15: sttcp.front.Writes.partials:type_name -> sttcp.front.PartialWrite
-	23, // 16: sttcp.front.Ended.connection:type_name -> sttcp.front.Connection
-	23, // 17: sttcp.front.Listing.connections:type_name -> sttcp.front.Connection
-	27, // 18: sttcp.front.Listing.services:type_name -> sttcp.front.Listing.ServicesEntry
-	28, // 19: sttcp.front.Listing.freezes:type_name -> sttcp.front.Listing.FreezesEntry
-	24, // 20: sttcp.front.Connection.legs:type_name -> sttcp.front.Leg
-	7,  // 21: sttcp.front.Settings.ServicesEntry.value:type_name -> sttcp.front.Service
-	13, // 22: sttcp.front.Heartbeat.WritesEntry.value:type_name -> sttcp.front.Writes
-	22, // 23: sttcp.front.Listing.ServicesEntry.value:type_name -> sttcp.front.Counts
-	15, // 24: sttcp.front.Listing.FreezesEntry.value:type_name -> sttcp.front.Freeze
-	6,  // 25: sttcp.front.Worker.Follow:input_type -> sttcp.front.Settings
-	1,  // 26: sttcp.front.Worker.List:input_type -> sttcp.front.Nothing
-	3,  // 27: sttcp.front.Worker.ListExchanges:input_type -> sttcp.front.Shard
-	2,  // 28: sttcp.front.Worker.Kill:input_type -> sttcp.front.Serials
-	19, // 29: sttcp.front.Worker.Complete:input_type -> sttcp.front.Hello
-	19, // 30: sttcp.front.Worker.Answer:input_type -> sttcp.front.Hello
-	10, // 31: sttcp.front.Worker.Follow:output_type -> sttcp.front.Event
-	21, // 32: sttcp.front.Worker.List:output_type -> sttcp.front.Listing
-	4,  // 33: sttcp.front.Worker.ListExchanges:output_type -> sttcp.front.Exchanges
-	1,  // 34: sttcp.front.Worker.Kill:output_type -> sttcp.front.Nothing
-	19, // 35: sttcp.front.Worker.Complete:output_type -> sttcp.front.Hello
-	1,  // 36: sttcp.front.Worker.Answer:output_type -> sttcp.front.Nothing
-	31, // [31:37] is the sub-list for method output_type
-	25, // [25:31] is the sub-list for method input_type
-	25, // [25:25] is the sub-list for extension type_name
-	25, // [25:25] is the sub-list for extension extendee
-	0,  // [0:25] is the sub-list for field type_name
+	13, // 5: sttcp.front.Event.heartbeat:type_name -> sttcp.front.Heartbeat
+	17, // 6: sttcp.front.Event.record:type_name -> sttcp.front.Record
+	21, // 7: sttcp.front.Event.ended:type_name -> sttcp.front.Ended
+	18, // 8: sttcp.front.Event.missed_upload:type_name -> sttcp.front.MissedUpload
+	22, // 9: sttcp.front.Event.last:type_name -> sttcp.front.Listing
+	19, // 10: sttcp.front.Event.drift:type_name -> sttcp.front.Drift
+	20, // 11: sttcp.front.Event.question:type_name -> sttcp.front.Hello
+	12, // 12: sttcp.front.Event.transfer:type_name -> sttcp.front.Transfer
+	11, // 13: sttcp.front.Event.request:type_name -> sttcp.front.Request
+	0,  // 14: sttcp.front.Heartbeat.phase:type_name -> sttcp.front.Phase
+	27, // 15: sttcp.front.Heartbeat.writes:type_name -> sttcp.front.Heartbeat.WritesEntry
+	15, // 16: sttcp.front.Writes.partials:type_name -> sttcp.front.PartialWrite
+	24, // 17: sttcp.front.Ended.connection:type_name -> sttcp.front.Connection
+	24, // 18: sttcp.front.Listing.connections:type_name -> sttcp.front.Connection
+	28, // 19: sttcp.front.Listing.services:type_name -> sttcp.front.Listing.ServicesEntry
+	29, // 20: sttcp.front.Listing.freezes:type_name -> sttcp.front.Listing.FreezesEntry
+	25, // 21: sttcp.front.Connection.legs:type_name -> sttcp.front.Leg
+	7,  // 22: sttcp.front.Settings.ServicesEntry.value:type_name -> sttcp.front.Service
+	14, // 23: sttcp.front.Heartbeat.WritesEntry.value:type_name -> sttcp.front.Writes
+	23, // 24: sttcp.front.Listing.ServicesEntry.value:type_name -> sttcp.front.Counts
+	16, // 25: sttcp.front.Listing.FreezesEntry.value:type_name -> sttcp.front.Freeze
+	6,  // 26: sttcp.front.Worker.Follow:input_type -> sttcp.front.Settings
+	1,  // 27: sttcp.front.Worker.List:input_type -> sttcp.front.Nothing
+	3,  // 28: sttcp.front.Worker.ListExchanges:input_type -> sttcp.front.Shard
+	2,  // 29: sttcp.front.Worker.Kill:input_type -> sttcp.front.Serials
+	20, // 30: sttcp.front.Worker.Complete:input_type -> sttcp.front.Hello
+	20, // 31: sttcp.front.Worker.Answer:input_type -> sttcp.front.Hello
+	10, // 32: sttcp.front.Worker.Follow:output_type -> sttcp.front.Event
+	22, // 33: sttcp.front.Worker.List:output_type -> sttcp.front.Listing
+	4,  // 34: sttcp.front.Worker.ListExchanges:output_type -> sttcp.front.Exchanges
+	1,  // 35: sttcp.front.Worker.Kill:output_type -> sttcp.front.Nothing
+	20, // 36: sttcp.front.Worker.Complete:output_type -> sttcp.front.Hello
+	1,  // 37: sttcp.front.Worker.Answer:output_type -> sttcp.front.Nothing
+	32, // [32:38] is the sub-list for method output_type
+	26, // [26:32] is the sub-list for method input_type
+	26, // [26:26] is the sub-list for extension type_name
+	26, // [26:26] is the sub-list for extension extendee
+	0,  // [0:26] is the sub-list for field type_name
 }
 
 func init() { file_control_proto_init() }
@@ -2130,6 +2316,7 @@ func file_control_proto_init() {
 		(*Event_Drift)(nil),
 		(*Event_Question)(nil),
 		(*Event_Transfer)(nil),
+		(*Event_Request)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -2137,7 +2324,7 @@ func file_control_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_control_proto_rawDesc), len(file_control_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   28,
+			NumMessages:   29,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

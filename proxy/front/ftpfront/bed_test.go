@@ -22,6 +22,7 @@ import (
 	"sttcp/proxy/front/ftpfront/wire"
 	"sttcp/proxy/front/keys"
 	"sttcp/proxy/front/locks"
+	"sttcp/proxy/requestlog"
 )
 
 // gateway is the address of the passive ports. The servers have the same ports at 127.0.0.1.
@@ -77,6 +78,8 @@ func (b *bed) LagLimit() time.Duration                      { return b.lagLimit 
 func (b *bed) Log() *slog.Logger                            { return slog.New(slog.DiscardHandler) }
 func (b *bed) Locks() *locks.Table                          { return b.locks }
 func (b *bed) ReportFailover(_, _ string)                   {}
+func (b *bed) LogsRequests() bool                           { return true }
+func (b *bed) LogRequest(requestlog.Line)                   {}
 func (b *bed) ReportTransfer(_, _ net.Conn)                 {}
 func (b *bed) BeginWrite(context.Context) (func(), error)   { return func() {}, nil }
 

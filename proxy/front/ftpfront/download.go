@@ -21,6 +21,8 @@ type download struct {
 	progress mirror.Download
 	client   *dataConn  // nil until a server has accepted the command
 	failure  wire.Reply // set if no server can complete the download any more
+
+	isContinuing bool // the client has bytes from an earlier attempt
 }
 
 // download executes RETR or a listing. The client's data end in order only after a server's confirmation, because a server that
@@ -46,6 +48,9 @@ func (s *session) download(r *request) wire.Reply {
 func (d *download) fetch(l *leg) wire.Reply {
 	defer l.closeData()
 	d.progress.Restart()
+	d.line.WasRetried = d.lastLeg != nil
+	d.lastLeg = l
+	d.isContinuing = d.line.Bytes > 0
 	reply := d.begin(l)
 	if reply.Class() != wire.Preliminary {
 		return reply
@@ -101,7 +106,10 @@ func (d *download) deliver(data []byte, isSameFile bool) bool {
 		return true
 	}
 	d.client.allowStall()
-	if _, err := d.client.Write(data); err != nil {
+	d.line.WasResumed = d.isContinuing
+	n, err := d.client.Write(data)
+	d.countData(n)
+	if err != nil {
 		d.failure = mirror.Aborted
 		return false
 	}

@@ -7,6 +7,7 @@ import (
 
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/locks"
+	"sttcp/proxy/requestlog"
 )
 
 // Service is what a Handler knows about its service. A stale server has the state conn.ServerOut.
@@ -16,6 +17,10 @@ type Service interface {
 	Bookkeeper
 	// Locks returns the locks that all services and workers of this gateway share.
 	Locks() *locks.Table
+	// LogsRequests returns log.requests.
+	LogsRequests() bool
+	// LogRequest adds the service to a line, and passes the line to the request log. It never waits.
+	LogRequest(requestlog.Line)
 }
 
 // Sockets opens the connections of a session, apart from the client's control connection.

@@ -20,7 +20,7 @@ func (s *session) upload(r *request, legs []*leg) mirror.Responses {
 	for _, l := range legs {
 		s.encryptData(l, client.hasResumed())
 	}
-	isWhole := client != nil && s.tee(client, legs)
+	isWhole := client != nil && s.tee(r, client, legs)
 	if !isWhole {
 		client.reset()
 	}
@@ -39,18 +39,23 @@ func (s *session) upload(r *request, legs []*leg) mirror.Responses {
 	}
 	return atAll(legs, lagLimit, func(l *leg) wire.Reply {
 		defer l.closeData()
-		return l.endOfTransfer(l.data != nil)
+		reply := l.endOfTransfer(l.data != nil)
+		if r.lastLeg == nil && reply != wire.Lost {
+			r.lastLeg = l
+		}
+		return reply
 	})
 }
 
 // tee gives each server the client's bytes. It reports whether the client has ended them in order.
-func (s *session) tee(client *dataConn, legs []*leg) (isWhole bool) {
+func (s *session) tee(r *request, client *dataConn, legs []*leg) (isWhole bool) {
 	buffer := buffers.Get().(*[bufferSize]byte)
 	defer buffers.Put(buffer)
 	for {
 		client.allowStall()
 		n, err := client.Read(buffer[:])
 		s.shown.count(n, 0)
+		r.countData(n)
 		if n > 0 && !s.sendToAll(legs, buffer[:n]) {
 			return false
 		}

@@ -161,6 +161,8 @@ func (s *Supervisor) handle(p *process, event *control.Event) {
 		if leg, err := netip.ParseAddrPort(e.Transfer.GetLeg()); err == nil {
 			s.cfg.Transfer(leg, uint16(e.Transfer.GetClientPort()), uint16(e.Transfer.GetGatewayPort()))
 		}
+	case *control.Event_Request:
+		s.cfg.Request(e.Request)
 	case *control.Event_Question:
 		s.answer(p, e.Question)
 	case *control.Event_Last:

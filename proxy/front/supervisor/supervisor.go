@@ -41,6 +41,7 @@ type Config struct {
 	MissedUpload func(service string, server uint16)
 	Drift        func(service string, server uint16, reason string)
 	Transfer     func(leg netip.AddrPort, clientPort, gatewayPort uint16) // see control.Transfer
+	Request      func(*control.Request)
 	// For each worker, it calls Watched, then Writes at each heartbeat, and Exited unless the worker is left to the next daemon.
 	Watched func(pid int)
 	Writes  func(pid int, byService map[string]*control.Writes)

@@ -13,6 +13,7 @@ import (
 
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/control"
+	"sttcp/proxy/requestlog"
 )
 
 // ListenForData implements ftpfront.Sockets.
@@ -68,4 +69,17 @@ func (s *service) ReportTransfer(data, leg net.Conn) {
 		Leg: leg.LocalAddr().String(), ClientPort: uint32(ends.From.Port()), GatewayPort: uint32(ends.To.Port()),
 	}
 	s.outbox.add(&control.Event{Kind: &control.Event_Transfer{Transfer: transfer}})
+}
+
+// LogsRequests implements ftpfront.Service.
+func (s *service) LogsRequests() bool { return s.settings().GetLogsRequests() }
+
+// LogRequest implements ftpfront.Service. It leaves half of the outbox to more important events.
+func (s *service) LogRequest(line requestlog.Line) {
+	request := &control.Request{
+		Service: s.Key, Client: line.Client, Server: line.Server, Method: line.Method, Path: clean(line.Path),
+		Status: uint32(line.Status), Bytes: line.Bytes, FirstByteNanos: int64(line.FirstByte), LastByteNanos: int64(line.LastByte),
+		Outcome: string(line.Outcome), IsUpload: line.IsUpload, WasRetried: line.WasRetried, WasResumed: line.WasResumed,
+	}
+	s.outbox.addWithin(outboxSize/2, &control.Event{Kind: &control.Event_Request{Request: request}})
 }

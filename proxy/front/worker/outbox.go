@@ -32,10 +32,13 @@ func newOutbox() *outbox {
 }
 
 // add adds an event, or counts it as lost if the outbox is full.
-func (o *outbox) add(event *control.Event) {
+func (o *outbox) add(event *control.Event) { o.addWithin(outboxSize, event) }
+
+// addWithin adds an event, or counts it as lost if the outbox already has limit events.
+func (o *outbox) addWithin(limit int, event *control.Event) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if len(o.events) >= outboxSize {
+	if len(o.events) >= limit {
 		o.lost++
 		return
 	}

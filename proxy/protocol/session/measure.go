@@ -56,8 +56,12 @@ const arrivalSize = 16
 
 // noteRequestHead records the arrival of the newest request, unless the pipeline is too long.
 func (f *httpFramer) noteRequestHead(s *Session) {
+	newest := arrival{request: f.requests.Count() - 1, at: s.now}
 	if s.now != 0 && len(f.arrivals) < maxOpen {
-		f.arrivals = append(f.arrivals, arrival{request: f.requests.Count() - 1, at: s.now})
+		f.arrivals = append(f.arrivals, newest)
+	}
+	if s.tracker != nil {
+		s.tracker.addRequest(newest)
 	}
 }
 

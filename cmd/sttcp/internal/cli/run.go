@@ -12,6 +12,7 @@ import (
 	"sttcp/cmd/sttcp/internal/node/reload"
 	"sttcp/configs"
 	"sttcp/proxy/panics"
+	"sttcp/proxy/requestlog"
 )
 
 // ownHost selects all checks of the host on which a configuration will run.
@@ -69,6 +70,7 @@ func (a *app) runNode(ctx context.Context, source *configInput) (err error) {
 	}
 	o.ConnLog = node.NewLogger(cfg.Log, lines)
 	o.Log = slog.New(slog.NewMultiHandler(o.ConnLog.Handler(), o.Events.Handler()))
+	o.Requests = requestlog.New(cfg.Log, lines.WriteBatch)
 	panics.LogTo(o.Log)
 	o.Next = nextDaemon(source.content, source.arguments(cfg), lines.Flush)
 	return node.Run(ctx, cfg, o)

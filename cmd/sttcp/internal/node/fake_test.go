@@ -25,6 +25,7 @@ import (
 	"sttcp/configs"
 	"sttcp/proxy"
 	"sttcp/proxy/datapath"
+	"sttcp/proxy/requestlog"
 	"sttcp/proxy/status"
 	"sttcp/takeover/vip"
 )
@@ -109,7 +110,7 @@ func (w *world) system() system {
 	return system{
 		network: network,
 		check:   func(*configs.Config) error { return nil },
-		newProxy: func(_ *configs.Config, _, _ *slog.Logger) (controller, error) {
+		newProxy: func(_ *configs.Config, _, _ *slog.Logger, _ *requestlog.Log) (controller, error) {
 			return &fakeProxy{w: w}, w.do("new proxy")
 		},
 	}

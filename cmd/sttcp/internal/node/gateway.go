@@ -91,7 +91,7 @@ func (g *gateway) openHost() error {
 
 // attachProxy attaches the data plane, which continues existing connections and opens new connections.
 func (g *gateway) attachProxy() (err error) {
-	if g.proxy, err = g.system.newProxy(g.cfg, g.Log, g.ConnLog); err != nil {
+	if g.proxy, err = g.system.newProxy(g.cfg, g.Log, g.ConnLog, g.Requests); err != nil {
 		return err
 	}
 	g.backend.Proxy = g.proxy

@@ -23,6 +23,7 @@ func NewLogger(cfg configs.Log, w io.Writer) *slog.Logger {
 
 const (
 	maxWaiting = 10_000                 // lines that wait to be written
+	maxBatches = 128                    // batches of the request log that wait; about 8 MiB
 	flushTime  = 200 * time.Millisecond // maximum duration of Flush; during a reload, new clients must wait for it
 )
 
@@ -32,6 +33,7 @@ type LogWriter struct {
 	waiting chan func() // each function writes a line, or signals that Flush is done
 	to      io.Writer
 	lost    atomic.Uint64
+	batches atomic.Int32 // in waiting
 }
 
 // NewLogWriter returns a LogWriter that writes to w until the daemon ends.
@@ -54,6 +56,29 @@ func (l *LogWriter) Write(line []byte) (int, error) {
 		l.lost.Add(1)
 	}
 	return len(line), nil
+}
+
+// WriteBatch queues lines of the request log for a single write. Batches may fill only a small part of the queue, so that they
+// do not displace a warning.
+func (l *LogWriter) WriteBatch(lines []byte) {
+	if l.batches.Add(1) <= maxBatches {
+		kept := bytes.Clone(lines)
+		write := func() {
+			n, _ := l.to.Write(kept)
+			l.endBatch(kept[n:])
+		}
+		select {
+		case l.waiting <- write:
+			return
+		default:
+		}
+	}
+	l.endBatch(lines)
+}
+
+func (l *LogWriter) endBatch(unwritten []byte) {
+	l.batches.Add(-1)
+	l.lost.Add(uint64(bytes.Count(unwritten, []byte("\n"))))
 }
 
 // Lost returns the number of dropped lines.

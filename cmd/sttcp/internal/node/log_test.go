@@ -47,3 +47,18 @@ func testLogThatNobodyReads(t *testing.T) {
 	}
 	close(w.waiting) // ends the writer's goroutine
 }
+
+// TestBatchesThatNobodyReads checks that surplus lines of the request log are counted, and leave room for other lines.
+func TestBatchesThatNobodyReads(t *testing.T) {
+	r, to := io.Pipe()
+	defer r.Close()
+	w := NewLogWriter(to)
+	defer close(w.waiting)
+	for range maxBatches + maxWaiting {
+		w.WriteBatch([]byte("one\ntwo\n"))
+	}
+	fmt.Fprintln(w, "a warning")
+	if w.Lost() != 2*maxWaiting {
+		t.Errorf("%d lines were lost, want %d", w.Lost(), 2*maxWaiting)
+	}
+}

@@ -12,6 +12,7 @@ import (
 	"sttcp/configs"
 	"sttcp/proxy"
 	"sttcp/proxy/ops"
+	"sttcp/proxy/requestlog"
 	"sttcp/proxy/status"
 )
 
@@ -19,7 +20,7 @@ import (
 type system struct {
 	network  host.Network
 	check    func(*configs.Config) error // returns an error if the node cannot start; changes nothing
-	newProxy func(cfg *configs.Config, log, ended *slog.Logger) (controller, error)
+	newProxy func(cfg *configs.Config, log, ended *slog.Logger, requests *requestlog.Log) (controller, error)
 }
 
 var production = system{
@@ -32,8 +33,8 @@ var production = system{
 		}
 		return reload.CheckRequiredState(cfg)
 	},
-	newProxy: func(cfg *configs.Config, log, ended *slog.Logger) (controller, error) {
-		c, err := proxy.New(cfg, log, ended)
+	newProxy: func(cfg *configs.Config, log, ended *slog.Logger, requests *requestlog.Log) (controller, error) {
+		c, err := proxy.New(cfg, log, ended, requests)
 		if err != nil {
 			return nil, err
 		}

@@ -42,6 +42,7 @@ type Election struct {
 
 	switching    sync.Mutex // held during a switchover
 	isPreempting atomic.Bool
+	outage       outage
 	voters       []string // the lease's voters as last logged; only run uses them
 
 	// As exchangeMarks has last seen them.
@@ -147,6 +148,9 @@ func (e *Election) setPeerReport(node string, r role.Report) {
 	e.notify(func(machine *role.Machine) {
 		before := machine.Active()
 		machine.SetPeerReport(now(), node, r)
+		if machine.Active() == node {
+			e.outage.noteActive(node)
+		}
 		if active := machine.Active(); active != before {
 			e.log.Info(LogActiveChanged, "from", before, "to", active, "term", machine.State().Term)
 		}
@@ -209,7 +213,11 @@ func (e *Election) carryOut(effect role.Effect) {
 	case role.Activate:
 		began := time.Now()
 		e.exchangeMarks()
-		e.gateway.Activate(effect.Handover)
+		outage := e.outage.end(e.m.gossip.HeardAt)
+		if effect.Handover != nil {
+			outage = 0
+		}
+		e.gateway.Activate(effect.Handover, outage)
 		e.log.Warn(LogTaken, "to", e.m.cfg.Node.Name, "term", effect.Term, "took", time.Since(began))
 		e.m.requestSnapshots()
 	case role.StandBy:

@@ -102,7 +102,7 @@ func TestTakeOverPauses(t *testing.T) {
 	k := &pausingKernel{fakeKernel: fake}
 	p := start(t, twoShards, t.TempDir(), k)
 	defer p.finish(t)
-	labtest.Must(t, p.Shard("front").SetStandby(true), p.Shard("front").TakeOver(nil))
+	labtest.Must(t, p.Shard("front").SetStandby(true), p.Shard("front").TakeOver(nil, 0))
 	if k.hasServedAtOnce.Load() {
 		t.Error("the data plane has served the shard before the handover was applied")
 	}

@@ -67,10 +67,11 @@ type Gossip struct {
 	joining     sync.WaitGroup
 
 	mu       sync.Mutex
-	nodes    map[string]Node     // guarded by mu; all nodes that were ever alive, including this one
-	meta     *Meta               // guarded by mu; what this node publishes
-	claims   map[string][]uint64 // guarded by mu; Meta.claims of each node
-	conflict conflict            // guarded by mu; the last one
+	nodes    map[string]Node      // guarded by mu; all nodes that were ever alive, including this one
+	meta     *Meta                // guarded by mu; what this node publishes
+	claims   map[string][]uint64  // guarded by mu; Meta.claims of each node
+	heardAt  map[string]time.Time // guarded by mu; see HeardAt
+	conflict conflict             // guarded by mu; the last one
 }
 
 // conflict is a second node that has claimed a name.
@@ -94,6 +95,7 @@ func Start(ctx context.Context, cfg *configs.Config, opt Options) (*Gossip, erro
 		opt.Link = netip.AddrPortFrom(own, opt.Link.Port())
 	}
 	g := &Gossip{cfg: cfg, opt: opt, configHash: cfg.Hash()[:hashLength], nodes: map[string]Node{}, claims: map[string][]uint64{}}
+	g.heardAt = map[string]time.Time{}
 	g.meta = &Meta{
 		Daemon: rand.Uint64(), Link: opt.Link.String(), Role: string(cfg.Node.Role), Version: opt.Version, ConfigHash: g.configHash,
 	}
@@ -127,6 +129,7 @@ func (g *Gossip) startMemberlist(own netip.Addr) (*memberlist.Memberlist, error)
 	c.Delegate = delegate{g}
 	c.Events = delegate{g}
 	c.Conflict = delegate{g}
+	c.Ping = delegate{g}
 	c.BindAddr = at.Addr().String()
 	c.BindPort = sockets.port()
 	c.AdvertiseAddr = own.String()
@@ -215,6 +218,13 @@ func (g *Gossip) Nodes() []Node {
 	return nodes
 }
 
+// HeardAt returns when a node last announced itself or replied to a probe, or the zero time.
+func (g *Gossip) HeardAt(node string) time.Time {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.heardAt[node]
+}
+
 // decodeNode returns the live node with a name and encoded metadata, and its claims.
 func decodeNode(name string, encoded []byte, ownConfigHash string) (Node, []uint64, error) {
 	node := Node{Name: name, Alive: true}
@@ -245,6 +255,7 @@ func (d delegate) NotifyUpdate(member *memberlist.Node) {
 	node, claims, err := decodeNode(member.Name, member.Meta, d.configHash)
 	d.mu.Lock()
 	d.claims[node.Name] = claims
+	d.heardAt[node.Name] = time.Now()
 	d.nodes[node.Name] = node
 	d.mu.Unlock()
 	switch {
@@ -276,6 +287,13 @@ func (d delegate) NotifyConflict(existing, other *memberlist.Node) {
 		"node", existing.Name, "first", existing.Address(), "second", other.Address())
 }
 
+// NotifyPingComplete records a node's reply to a probe (memberlist.PingDelegate).
+func (d delegate) NotifyPingComplete(member *memberlist.Node, _ time.Duration, _ []byte) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.heardAt[member.Name] = time.Now()
+}
+
 // NodeMeta returns this node's metadata (memberlist.Delegate).
 func (d delegate) NodeMeta(limit int) []byte {
 	d.mu.Lock()
@@ -284,7 +302,8 @@ func (d delegate) NodeMeta(limit int) []byte {
 	return encoded[:min(len(encoded), limit)]
 }
 
-// The other methods of memberlist.Delegate are not used.
+// The other methods of memberlist.Delegate and memberlist.PingDelegate are not used.
+func (delegate) AckPayload() []byte              { return nil }
 func (delegate) NotifyMsg([]byte)                {}
 func (delegate) GetBroadcasts(int, int) [][]byte { return nil }
 func (delegate) LocalState(bool) []byte          { return nil }

@@ -43,6 +43,7 @@ type Conn struct {
 	Uncompared  bool          // see RawEntry.IsUncompared
 	Unproven    time.Duration // how long the client has had bytes for which the proof makes no progress
 	Unconfirmed bool          // the backup has yet to show that its numbers fit after a takeover, or to catch up after a resume
+	IsTakenOver bool          // it has come from another gateway
 	Restarted   bool          // a takeover has left bytes since the last boundary uncompared
 	Replayed    bool          // the newest leg has executed all input again, and only the ends of its responses were equal
 	IsStateful  bool          // its service is, or was when it left the configuration
@@ -53,7 +54,7 @@ type Conn struct {
 	RequestEnd  uint32        // sequence number after the last byte that the client has sent
 	ResponseEnd uint32        // sequence number after the last byte that the data plane has sent to the client
 	Changes     int           // how often the primary has changed
-	Stall       time.Duration // longest time that the client waited for an acknowledgement or data
+	Stall       time.Duration // the client's longest pause, see proxy/bpf/tc/stall.h
 }
 
 // HasPrimary reports whether Primary is an index in Legs. It need not be while the connection opens, or in another gateway's record.
@@ -102,6 +103,10 @@ func (e *RawEntry) Decode(slot, now uint32) Conn {
 		Changes: int(e.Conn.Changes), Stall: time.Duration(e.Stall) * time.Millisecond,
 	}
 	c.Client, c.Destination = e.CallerAddrs()
+	c.IsTakenOver = e.Conn.Takeover != TakeoverNone
+	if c.IsTakenOver && c.Age > 0 {
+		c.Stall = min(c.Stall, c.Age) // the estimated beginning of the outage can lie before the connection's
+	}
 	c.IsDirect = e.IsDirect()
 	c.IsDetached = e.Conn.Hold == HoldDetached
 	c.IsCheck = e.HasTermination() && e.IsCheck != 0
@@ -134,12 +139,13 @@ func (e *RawEntry) Decode(slot, now uint32) Conn {
 		if l == int(e.Conn.Primary) {
 			c.Primary = len(c.Legs)
 		}
-		c.Legs = append(c.Legs, e.decodeLeg(l, now))
+		c.Legs = append(c.Legs, e.DecodeLeg(l, now))
 	}
 	return c
 }
 
-func (e *RawEntry) decodeLeg(l int, now uint32) Leg {
+// DecodeLeg returns leg l of the entry, whatever its state.
+func (e *RawEntry) DecodeLeg(l int, now uint32) Leg {
 	raw := &e.Conn.Leg[l]
 	leg := Leg{
 		Server: e.Server[l], Up: e.HasLeg(l), Acked: raw.RcvNxt, Sent: raw.SndNxt,

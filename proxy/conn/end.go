@@ -15,13 +15,17 @@ const (
 	EndBadRequest    // the worker has refused an HTTP request, see protocol.Forwarder
 )
 
+// EndRequestLost replaces the data plane's reason if the daemon knows that the server has left a request without its complete
+// response.
+const EndRequestLost EndReason = 127
+
 // endNames contains the name of each end: in the log, in the metrics, and in the messages of workers. docs/REFERENCE.md
 // explains them.
 var endNames = map[EndReason]string{
 	EndClientClosed: "client_closed", EndServerClosed: "server_closed", EndClientReset: "client_reset",
 	EndServerReset: "server_reset", EndRefused: "refused", EndServersOut: "servers_out",
 	EndDiffers: "responses_differ", EndUnproven: "unproven", EndKilled: "killed",
-	EndClientVanished: "client_vanished", EndIdleTimeout: "idle_timeout",
+	EndClientVanished: "client_vanished", EndIdleTimeout: "idle_timeout", EndRequestLost: "request_lost",
 
 	EndClosed: "closed", EndServerLost: "server_lost",
 	EndHandshakeFailed: "handshake_failed", EndHandshakeTimeout: "handshake_timeout",

@@ -60,6 +60,9 @@ type Ended struct {
 	End    EndReason
 	At     time.Time
 	Detail string // from a worker, for the log; without secrets or payload
+
+	FormerLegs        []Leg // earlier legs that are no longer in Legs, oldest first
+	ServerClosedFirst bool  // the client got a FIN before it had sent its own, even if a reset has followed
 }
 
 // lostNames contains the names, in the log, of the reasons why a connection has lost a leg.

@@ -85,12 +85,13 @@ const (
 	EventView     EventKind = 1 // a struct view and payload follow
 	EventCheck    EventKind = 2 // the daemon must check the port of a leg's server
 	EventLost     EventKind = 3
-	EventEnd      EventKind = 4 // the connection's entry follows
-	EventTap      EventKind = 5 // a struct tap and payload follow
-	EventFailover EventKind = 6 // the IDs of the former and the new reference's servers follow, each as __u16
-	EventWaiter   EventKind = 7 // a struct waiter and its packet follow
-	EventSettled  EventKind = 8 // the tuple of a client that does not wait follows
-	EventEarly    EventKind = 9 // a struct segment and payload follow, which wait for their connection's turn
+	EventEnd      EventKind = 4  // the connection's entry follows
+	EventTap      EventKind = 5  // a struct tap and payload follow
+	EventFailover EventKind = 6  // the IDs of the former and the new reference's servers follow, each as __u16
+	EventWaiter   EventKind = 7  // a struct waiter and its packet follow
+	EventSettled  EventKind = 8  // the tuple of a client that does not wait follows
+	EventEarly    EventKind = 9  // a struct segment and payload follow, which wait for their connection's turn
+	EventLegEnd   EventKind = 10 // the entry follows, with a leg that no EVENT_END will report
 )
 
 // Termination is enum termination. What the worker does for a service or a connection (termination.h).
@@ -264,6 +265,17 @@ const (
 	TurnSilent         TurnState = 7 // both servers have the data, and neither has responded
 	TurnResponding     TurnState = 8 // both have responded equally far, but the data may have been several requests
 	TurnAnswered       TurnState = 9 // both have responded equally far to one short segment
+)
+
+// WaitCause is enum wait_cause. Why a client may be waiting although its sequence numbers do not show that (stall.h).
+type WaitCause uint8
+
+// The values of WaitCause.
+const (
+	WaitPlain    WaitCause = 0 // the sequence numbers show whether it waits
+	WaitHold     WaitCause = 1 // the gateway holds its request
+	WaitResume   WaitCause = 2 // another server repeats its request, and has sent nothing new yet
+	WaitTakeover WaitCause = 3 // no payload has arrived since this gateway took over
 )
 
 // RawCommand is struct command.
@@ -533,7 +545,7 @@ type RawEntry struct {
 	HasDuplicateWrite uint8
 	HasRested         uint8
 	Shard             uint8
-	_                 [1]byte
+	WaitCause         WaitCause
 	ToClient          uint64
 	FromClient        uint64
 	WaitsSince        uint32

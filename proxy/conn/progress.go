@@ -39,7 +39,7 @@ func (e *RawEntry) Progress() Progress {
 		firstRequest = c.Join.FirstRequest
 	}
 	p := Progress{
-		Legs:        [2]Leg{e.decodeLeg(0, e.SeenAt), e.decodeLeg(1, e.SeenAt)},
+		Legs:        [2]Leg{e.DecodeLeg(0, e.SeenAt), e.DecodeLeg(1, e.SeenAt)},
 		Primary:     int(c.Primary & 1),
 		IsClosing:   e.IsClosing(),
 		IsUnsure:    e.IsHalfOpen() || isTakenOver || c.Proof.Spliced != 0,

@@ -131,7 +131,9 @@ func (r *recorder) View(v *conn.View) {
 	}
 }
 
-func (r *recorder) Tap(*conn.Tap)              {}
+func (r *recorder) Tap(*conn.Tap)                {}
+func (r *recorder) LegEnded(conn.Conn, conn.Leg) {}
+
 func (r *recorder) FailedOver(conn.Failover)   {}
 func (r *recorder) Flush()                     {}
 func (r *recorder) CheckPort(c conn.PortCheck) { r.checks <- c }

@@ -59,6 +59,7 @@ func (j *Joiner) watchLeg(now time.Time, c *tracked, st *conn.Progress) {
 
 	staysDead := d.isDead() && server.IsDown && time.Duration(d.unanswered)*probeEvery >= lagLimit
 	if staysDead && !c.mayResume(st) {
+		c.isGivenUp = true
 		j.send(c, conn.Command{Kind: conn.CommandKill})
 	}
 }

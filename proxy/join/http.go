@@ -29,6 +29,7 @@ type httpState struct {
 	doubt    doubt
 	failover *failover // a failover that is not reported yet, or nil
 
+	isGivenUp     bool      // the daemon has reset the client, because its leg is dead
 	mustRebalance bool      // a server has returned or was added since the connection got its leg (H9)
 	isDetaching   bool      // need.detaches of the last advance
 	holdsFrom     time.Time // no request is held before this time, unless the connection is parked

@@ -35,12 +35,51 @@ func TestUnansweredRequestAwaitsItsEnd(t *testing.T) {
 	}
 	now := time.Now()
 	j.Tick(now)
-	if !j.Ended(reported) {
+	if !j.HasLostRequest(closedByServer(reported, 0)) {
 		t.Error("the request does not count as unanswered")
 	}
 	j.Tick(now.Add(time.Minute))
 	if j.find(lost) != nil {
 		t.Error("the joiner keeps a connection whose event was lost")
+	}
+}
+
+// closedByServer returns the end of a connection whose server has sent some bytes, and then the first FIN.
+func closedByServer(id conn.ID, bytes int) conn.Ended {
+	return conn.Ended{Conn: conn.Conn{ID: id, HasAsked: true, ResponseEnd: uint32(bytes) + 1}, End: conn.EndServerClosed, ServerClosedFirst: true}
+}
+
+// keyedPlane is a recordingPlane with which the joiner can follow responses.
+type keyedPlane struct{ recordingPlane }
+
+func (*keyedPlane) Key() *conn.Key { return &conn.Key{} }
+
+func TestLostRequests(t *testing.T) {
+	const head = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n"
+	for name, tc := range map[string]struct {
+		response string
+		change   func(*conn.Ended)
+		isLost   bool
+	}{
+		"no response":           {isLost: true},
+		"half a response":       {response: head + "o", isLost: true},
+		"a reset after the FIN": {change: func(e *conn.Ended) { e.End = conn.EndClientReset }, isLost: true},
+		"a whole response":      {response: head + "ok"},
+		"the FIN ends the body": {response: "HTTP/1.1 200 OK\r\n\r\nok"},
+		"a dropped tap":         {change: func(e *conn.Ended) { e.ResponseEnd += 40 }},
+		"the client has left":   {change: func(e *conn.Ended) { e.ServerClosedFirst = false }},
+		"an operator's kill":    {change: func(e *conn.Ended) { e.End = conn.EndKilled }},
+	} {
+		j := newHTTPJoiner(&keyedPlane{})
+		j.Tap(&conn.Tap{Kind: conn.TapRequest, Segment: conn.Segment{Data: []byte("POST / HTTP/1.1\r\nContent-Length: 0\r\n\r\n")}})
+		j.Tap(&conn.Tap{Kind: conn.TapResponse, Segment: conn.Segment{Data: []byte(tc.response)}})
+		ended := closedByServer(conn.ID{}, len(tc.response))
+		if tc.change != nil {
+			tc.change(&ended)
+		}
+		if got := j.HasLostRequest(ended); got != tc.isLost {
+			t.Errorf("%s: the request counts as lost: %v", name, got)
+		}
 	}
 }
 

@@ -24,6 +24,8 @@ type fakeKernel struct {
 
 func (k *fakeKernel) Key() *conn.Key { return k.key }
 
+func (*fakeKernel) Lookup(conn.ID) (conn.Conn, bool) { return conn.Conn{}, false }
+
 func (*fakeKernel) Release(conn.ID, conn.Release) error { return nil }
 
 func (k *fakeKernel) SendCommand(_ conn.ID, command conn.Command) error {

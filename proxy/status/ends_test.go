@@ -19,13 +19,14 @@ func logEnds(t *testing.T, mode configs.LogConnections, ends ...conn.Ended) stri
 	t.Helper()
 	var log bytes.Buffer
 	web := &catalog.Service{Name: "web", Servers: []catalog.Server{{Server: configs.Server{Name: "s1"}}, {Server: configs.Server{Name: "s2"}, ID: 1}}}
+	web.Config = &configs.Service{Legs: 2}
 	endLog := NewEndLog(mode, slog.New(slog.NewTextHandler(&log, nil)))
 	bubble.Test(t, func(*testing.T) {
 		for _, e := range ends {
 			for i := range e.Legs {
 				e.Legs[i].Server = web.Servers[i].ID
 			}
-			endLog.Add(web, e, false)
+			endLog.Add(web, e)
 		}
 		time.Sleep(2 * time.Second)
 	})
@@ -88,27 +89,41 @@ func TestEndsAreLimited(t *testing.T) {
 func TestFailedConnections(t *testing.T) {
 	const nobody = 0
 	for _, tc := range []struct {
-		end           conn.EndReason
-		changes       int
-		wasUnanswered bool
-		blamed        uint16
+		end     conn.EndReason
+		changes int
+		blamed  uint16
 	}{
-		{conn.EndServerClosed, 0, false, nobody},
-		{conn.EndServerClosed, 0, true, 1},
-		{conn.EndClientClosed, 0, true, nobody},
-		{conn.EndClientReset, 0, true, nobody},
-		{conn.EndKilled, 0, true, nobody},
-		{conn.EndServerReset, 1, true, 1},
-		{conn.EndServersOut, 0, false, 1},
-		{conn.EndDiffers, 1, false, 2},
-		{conn.EndUnproven, 1, false, 2},
+		{conn.EndServerClosed, 0, nobody},
+		{conn.EndRequestLost, 0, 1},
+		{conn.EndClientClosed, 0, nobody},
+		{conn.EndClientReset, 0, nobody},
+		{conn.EndKilled, 0, nobody},
+		{conn.EndServerReset, 1, 1},
+		{conn.EndServersOut, 0, 1},
+		{conn.EndDiffers, 1, 2},
+		{conn.EndUnproven, 1, 2},
 	} {
 		e := ended(tc.end, conn.Leg{Server: 1}, conn.Leg{Server: 2})
 		e.Changes = tc.changes
 		ends := NewEndLog(configs.LogConnectionsOff, slog.New(slog.DiscardHandler))
-		ends.Add(&catalog.Service{}, e, tc.wasUnanswered)
+		ends.Add(&catalog.Service{}, e)
 		if total := ends.failedAt(1) + ends.failedAt(2); total != ends.failedAt(tc.blamed) || total != uint64(min(1, tc.blamed)) {
 			t.Errorf("%+v: the failures are %v", tc, ends.failed)
+		}
+	}
+}
+
+// A connection is abnormal even if it has ended with all its legs, and its line still has a server that it lost long before.
+func TestEarlierFaultsAreLogged(t *testing.T) {
+	source := netip.MustParseAddrPort("10.9.0.100:2000")
+	healed := ended(conn.EndClientClosed, conn.Leg{Up: true, Source: source})
+	healed.FormerLegs = []conn.Leg{{Server: 1, Source: source, Lost: conn.LostLags}}
+	moved := ended(conn.EndClientClosed)
+	moved.IsTakenOver = true
+	out := logEnds(t, configs.LogConnectionsAbnormal, healed, moved, ended(conn.EndRequestLost))
+	for _, want := range []string{"lost=s2:lags sources=s2/10.9.0.100:2000,s1/10.9.0.100:2000", "takeover=true", "end=request_lost"} {
+		if !strings.Contains(out, want) {
+			t.Errorf("want %q in\n%s", want, out)
 		}
 	}
 }

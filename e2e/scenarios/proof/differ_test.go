@@ -25,7 +25,7 @@ func differing(t *testing.T, primary, backup string) (*world.World, *rig.Conn) {
 	c := w.Dial(lab.VIP4, 7000)
 	w.Must(c.SetKeepAlive(false))
 	w.Must(c.Send("@s1 %s\n@s2 %s", primary, backup))
-	w.Until("the comparison", func() error { return w.Logged("responses differ") })
+	w.Until("the comparison", func() error { return w.Logged("responses differ", "client="+c.LocalAddr().String()) })
 	return w, c
 }
 

@@ -73,8 +73,8 @@ func (v *shard) HasAddress() bool {
 }
 
 // Activate makes the data plane take over the connections, then adds the addresses to the host and announces them.
-func (v *shard) Activate(handover [][]byte) {
-	err := v.TakeOver(handover)
+func (v *shard) Activate(handover [][]byte, outage time.Duration) {
+	err := v.TakeOver(handover, outage)
 	if err == nil {
 		err = vip.EnsureFor(v.addrs, vip.Forever) // Ensure would list all addresses of the host for each virtual IP
 	}

@@ -1,0 +1,107 @@
+/* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
+/* Measures the longest pause of a connection's client, for the log. The time that a working server needs for its response is
+ * no pause. Nothing here affects a packet. */
+#ifndef STALL_H
+#define STALL_H
+
+#include "events.h"
+
+#define FIRST_TIMEOUT 300 /* ms within which a nearby endpoint first retransmits a lost segment */
+
+/* client_lacks reports whether a server has sent data that the client has not got. */
+static __always_inline int client_lacks(const struct conn *c, const struct leg *leg)
+{
+	return is_live(leg) && seems_equal(c) && seq_after(leg->data_end, c->sent.end);
+}
+
+static __always_inline bool holds_payload(const struct step *s) { return s->effects.tap.kind == TAP_HELD && s->effects.tap.len; }
+
+/* count_wait keeps the length of the client's present wait, if that is the longest so far. */
+static __always_inline void count_wait(struct entry *e, __u32 now)
+{
+	if (e->waits_since && time_after(now, e->waits_since + e->stall))
+		e->stall = now - e->waits_since;
+}
+
+/* begin_resume_wait runs when another server has taken over the open HTTP requests. Only now is it known that the former
+ * server was not just slow, so the wait is dated back to the last payload. A client with a full window has not waited. */
+static __always_inline void begin_resume_wait(const struct work *w, struct entry *e)
+{
+	const struct conn *c = &e->conn;
+
+	if (!seq_after(c->client.edge, c->sent.end + c->client.mss))
+		return;
+	count_wait(e, w->now);
+	e->waits_since = time_max(w->before.data_at, c->client.request_at);
+	e->wait_cause = WAIT_RESUME;
+	count_wait(e, w->now);
+}
+
+/* may_be_delayed reports whether a segment may have been sent first while no gateway was active. TCP doubles its timeout, so a
+ * retransmission can take twice as long as the outage. */
+static __always_inline bool may_be_delayed(const struct work *w, const struct entry *e, const struct globals *set)
+{
+	return w->now + COARSE - e->waits_since <= 2 * set->outage + FIRST_TIMEOUT + COARSE;
+}
+
+/* continue_wait handles a step of a connection that has a wait_cause. It returns true while that cause lasts. */
+__noinline int continue_wait(const struct work *w, struct entry *e, const struct globals *set)
+{
+	if (!w || !e || !set)
+		return false;
+	const struct conn *c = &e->conn;
+	bool has_response = w->before.delivered != data_delivered(c);
+	bool has_request = w->before.requested != data_requested(c);
+	bool has_payload = w->step.in.len || holds_payload(&w->step);
+
+	switch (e->wait_cause) {
+	case WAIT_HOLD:
+		if (!has_response && w->before.ack == c->sent.ack && is_in_use(c))
+			return true;
+		break;
+	case WAIT_RESUME:
+		if (!has_response && !has_request)
+			return true;
+		if (!has_response)
+			e->waits_since = 0; /* the client had its whole response, and has been idle since */
+		break;
+	case WAIT_TAKEOVER:
+		if (!has_payload)
+			return true;
+		if (!may_be_delayed(w, e, set))
+			e->waits_since = w->now; /* the connection was idle during the takeover */
+		break;
+	}
+	e->wait_cause = WAIT_PLAIN;
+	return false;
+}
+
+/* note_stall measures how long the client waits for an acknowledgement, for data that a server has already sent, or for a new
+ * primary to catch up. If the client lacks data, an acknowledgement does not end the stall. */
+__noinline int note_stall(const struct work *w, struct entry *e, const struct globals *set)
+{
+	if (!w || !e || !set)
+		return 0;
+	const struct conn *c = &e->conn;
+
+	if (e->wait_cause != WAIT_PLAIN && continue_wait(w, e, set))
+		return 0;
+	if (c->state == CONN_RECOVERING)
+		return 0; /* the sequence numbers are unknown */
+	bool is_held = holds_payload(&w->step);
+	bool lacks = c->proof.spliced || client_lacks(c, &c->leg[0]) || client_lacks(c, &c->leg[1]);
+	bool progress = w->before.delivered != data_delivered(c) || (w->before.ack != c->sent.ack && !lacks);
+	bool waits = lacks || is_held || c->state == CONN_OPENING || seq_after(c->client.snd_nxt, c->sent.ack);
+
+	if (progress || !waits || c->state == CONN_CLOSED)
+		count_wait(e, w->now);
+	if (!waits)
+		e->waits_since = 0;
+	else if (progress || !e->waits_since)
+		e->waits_since = w->now;
+	if (is_held && seq_after(w->step.effects.tap.seq + w->step.effects.tap.len, c->sent.ack))
+		e->wait_cause = WAIT_HOLD;
+	return 0;
+}
+
+#endif

@@ -31,16 +31,27 @@ func selectClients(filter string) (isChosen func(netip.AddrPort) bool, err error
 	if filter == "" {
 		return func(netip.AddrPort) bool { return true }, nil
 	}
+	network, port, err := parseClients(filter)
+	if err != nil {
+		return nil, err
+	}
+	return func(client netip.AddrPort) bool {
+		return network.Contains(client.Addr()) && (port == 0 || port == client.Port())
+	}, nil
+}
+
+// parseClients returns the addresses and the port that a filter selects. The port is 0 if the filter names none.
+func parseClients(filter string) (network netip.Prefix, port uint16, err error) {
 	if address, err := netip.ParseAddr(filter); err == nil {
-		return func(client netip.AddrPort) bool { return client.Addr() == address }, nil
+		return netip.PrefixFrom(address, address.BitLen()), 0, nil
 	}
 	if network, err := netip.ParsePrefix(filter); err == nil {
-		return func(client netip.AddrPort) bool { return network.Contains(client.Addr()) }, nil
+		return network, 0, nil
 	}
-	if one, err := netip.ParseAddrPort(filter); err == nil {
-		return func(client netip.AddrPort) bool { return client == one }, nil
+	if client, err := netip.ParseAddrPort(filter); err == nil && client.Port() != 0 {
+		return netip.PrefixFrom(client.Addr(), client.Addr().BitLen()), client.Port(), nil
 	}
-	return nil, fmt.Errorf("client %q is not ADDRESS, ADDRESS:PORT or ADDRESS/BITS", filter)
+	return network, 0, fmt.Errorf("client %q is not ADDRESS, ADDRESS:PORT or ADDRESS/BITS", filter)
 }
 
 // find calls do for each matching connection.

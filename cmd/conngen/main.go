@@ -15,6 +15,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/cilium/ebpf/btf"
@@ -22,9 +23,12 @@ import (
 
 // The C types to generate. An enum must also be in struct enums (proxy/bpf/tc/plane.c).
 var (
-	enums = strings.Fields(`command_kind conn_state end_reason event_kind termination hold_state join_state leg_close leg_lag
-		leg_state lost_reason option origin proof_state server_state takeover_state tap_kind turn_state`)
-	structs = strings.Fields(`command command_frame conn entry event segment tap transfer tuple view waiter`)
+	enums = strings.Fields(`command_kind conn_state drop_reason end_reason event_kind termination hold_state join_state leg_close leg_lag
+		leg_state lost_reason option origin proof_state server_state takeover_state tap_kind trace_kind turn_state`)
+	structs = strings.Fields(`command command_frame conn entry event segment step tap trace_record trace_selection tracer
+		transfer tuple view waiter`)
+	// These enums also get a table of their names.
+	namedEnums = strings.Fields(`command_kind drop_reason`)
 )
 
 func main() {
@@ -107,7 +111,21 @@ func (g *generator) writeEnum(name string) error {
 		g.WriteString("\n")
 	}
 	g.WriteString(")\n")
+	if slices.Contains(namedEnums, name) {
+		g.writeNames(enum)
+	}
 	return nil
+}
+
+// writeNames writes a table in which DROP_TABLE_FULL has the name "table_full".
+func (g *generator) writeNames(enum *btf.Enum) {
+	fmt.Fprintf(g, "\n// %sNames has the name of each value.\nvar %[1]sNames = map[%[1]s]string{\n", camel(enum.Name))
+	for _, constant := range enum.Values {
+		if _, name, hasPrefix := strings.Cut(constant.Name, "_"); hasPrefix {
+			fmt.Fprintf(g, "%s: %q,\n", camel(constant.Name), strings.ToLower(name))
+		}
+	}
+	g.WriteString("}\n")
 }
 
 func (g *generator) writeStructs() error {

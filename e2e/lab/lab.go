@@ -46,6 +46,8 @@ type Lab struct {
 	// Dir is a directory for the programs' files. Close removes it.
 	Dir   string
 	Hosts []*Host
+	// TracesAll makes the gateways that package rig starts keep their last steps in the flight recorder.
+	TracesAll bool
 
 	opt     Options
 	net     *Host      // namespace with the bridges

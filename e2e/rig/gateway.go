@@ -18,6 +18,7 @@ import (
 
 	"sttcp/cmd/admin"
 	"sttcp/e2e/lab"
+	"sttcp/proxy/trace"
 )
 
 // Gateway is a daemon in a host. It may have ended.
@@ -55,6 +56,9 @@ func (g *Gateway) Restart() error {
 	}
 	run := exec.Command(cmp.Or(g.program, path), append([]string{"run", "-c", g.File}, g.Flags...)...)
 	run.Env = append(run.Environ(), g.Env...)
+	if g.Host.Lab.TracesAll {
+		run.Env = append(run.Env, trace.AllVariable+"=1")
+	}
 	g.Process, err = g.Host.Start("sttcp", run)
 	return err
 }

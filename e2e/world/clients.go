@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/rig/content"
 )
@@ -20,7 +21,10 @@ func (w *World) Dial(to netip.Addr, port int) *rig.Conn {
 	w.Helper()
 	c, err := rig.Dial(w.Ctx, w.Lab.Host(ClientHost), netip.AddrPortFrom(to, uint16(port)))
 	w.Must(err)
-	w.Cleanup(func() { _ = c.Close() })
+	w.Cleanup(func() {
+		labtest.KeepIfFailed(w, w.Lab)
+		_ = c.Close()
+	})
 	w.Must(c.SetDeadline(time.Now().Add(Patience)))
 	return c
 }

@@ -44,6 +44,43 @@ const (
 	CommandClose         CommandKind = 32 // send the client of a detached connection a FIN; a late COMMAND_RELEASE must not do that
 )
 
+// CommandKindNames has the name of each value.
+var CommandKindNames = map[CommandKind]string{
+	CommandNone:          "none",
+	CommandPortOpen:      "port_open",
+	CommandPortRefuses:   "port_refuses",
+	CommandSame:          "same",
+	CommandDiffers:       "differs",
+	CommandDiverged:      "diverged",
+	CommandKept:          "kept",
+	CommandRecheck:       "recheck",
+	CommandKill:          "kill",
+	CommandFails:         "fails",
+	CommandUnreachable:   "unreachable",
+	CommandKeepAlive:     "keep_alive",
+	CommandIdleTimeout:   "idle_timeout",
+	CommandJoin:          "join",
+	CommandAcknowledge:   "acknowledge",
+	CommandSwitchOn:      "switch_on",
+	CommandCancelJoin:    "cancel_join",
+	CommandLeave:         "leave",
+	CommandHold:          "hold",
+	CommandPark:          "park",
+	CommandRelease:       "release",
+	CommandEndHold:       "end_hold",
+	CommandSkipRequests:  "skip_requests",
+	CommandSkipResponses: "skip_responses",
+	CommandEndTaps:       "end_taps",
+	CommandProbe:         "probe",
+	CommandFailOver:      "fail_over",
+	CommandProbeLeg:      "probe_leg",
+	CommandDropBackup:    "drop_backup",
+	CommandReplicate:     "replicate",
+	CommandMarkIdle:      "mark_idle",
+	CommandDetach:        "detach",
+	CommandClose:         "close",
+}
+
 // ConnState is enum conn_state. A new SYN may reuse the entry of a finished or closed connection.
 type ConnState uint8
 
@@ -56,6 +93,64 @@ const (
 	ConnClosed     ConnState = 4 // the connection was reset or refused
 	ConnRecovering ConnState = 5 // the connection was taken over, and only its replicated state is known (takeover.h)
 )
+
+// DropReason is enum drop_reason. Why a packet was dropped. The label in the metrics is the name in lower case, without DROP_.
+type DropReason uint8
+
+// The values of DropReason.
+const (
+	DropNone         DropReason = 0
+	DropOutOfWindow  DropReason = 1 // sequence or acknowledgement number that the endpoint would not accept
+	DropClosed       DropReason = 2 // the connection was reset or refused before
+	DropUnknown      DropReason = 3 // the packet belongs to no connection
+	DropOpening      DropReason = 4 // the handshake is not complete, and this packet is not part of it
+	DropHeld         DropReason = 5 // a takeover or a proof has not ended, or the packet's server is not active
+	DropMalformed    DropReason = 6
+	DropTableFull    DropReason = 7  // each slot has an established connection
+	DropPortTaken    DropReason = 8  // other connections have each tuple that the legs could use
+	DropNoPort       DropReason = 9  // established connections have each port of each source address
+	DropNotAdmitted  DropReason = 10 // the host's firewall has not accepted the SYN
+	DropNoServer     DropReason = 11
+	DropLocked       DropReason = 12 // another CPU has held the connection's lock for too long
+	DropNoRoute      DropReason = 13
+	DropTooBig       DropReason = 14 // for the MTU of its route
+	DropExpired      DropReason = 15 // TTL or hop limit is 0
+	DropServerFull   DropReason = 16 // the servers have maxconn legs
+	DropServiceFull  DropReason = 17 // the service has maxconn connections
+	DropClientFull   DropReason = 18 // the client's address has maxconn_per_client connections
+	DropQueued       DropReason = 19 // other clients wait for a place, and have come first
+	DropQueueFull    DropReason = 20 // the service's queue has maxqueue clients
+	DropQueueTimeout DropReason = 21 // the client has waited for queue_timeout
+	DropOtherShard   DropReason = 22 // this gateway does not serve the packet's shard, and must not pass it on
+	Drops            DropReason = 23
+)
+
+// DropReasonNames has the name of each value.
+var DropReasonNames = map[DropReason]string{
+	DropNone:         "none",
+	DropOutOfWindow:  "out_of_window",
+	DropClosed:       "closed",
+	DropUnknown:      "unknown",
+	DropOpening:      "opening",
+	DropHeld:         "held",
+	DropMalformed:    "malformed",
+	DropTableFull:    "table_full",
+	DropPortTaken:    "port_taken",
+	DropNoPort:       "no_port",
+	DropNotAdmitted:  "not_admitted",
+	DropNoServer:     "no_server",
+	DropLocked:       "locked",
+	DropNoRoute:      "no_route",
+	DropTooBig:       "too_big",
+	DropExpired:      "expired",
+	DropServerFull:   "server_full",
+	DropServiceFull:  "service_full",
+	DropClientFull:   "client_full",
+	DropQueued:       "queued",
+	DropQueueFull:    "queue_full",
+	DropQueueTimeout: "queue_timeout",
+	DropOtherShard:   "other_shard",
+}
 
 // EndReason is enum end_reason. Reasons for the end of a connection. package proxy has the names for the log.
 type EndReason uint8
@@ -247,6 +342,19 @@ const (
 	TapResponse TapKind = 3 // server data that are forwarded to the client
 	TapHeld     TapKind = 4 // client data that are held back from the servers
 	TapJoining  TapKind = 5 // data of the joining server
+)
+
+// TraceKind is enum trace_kind. What a record of the flight recorder describes.
+type TraceKind uint8
+
+// The values of TraceKind.
+const (
+	TraceStep    TraceKind = 0 // the core has handled a packet or a command
+	TraceDropped TraceKind = 1 // a packet or command has not reached the core
+	TraceUnsent  TraceKind = 2 // a segment of the previous step could not be sent
+	TracePaused  TraceKind = 3 // dropped, because the service is moving to another gateway
+	TraceNoLease TraceKind = 4 // dropped, because this gateway has no lease
+	TraceEarly   TraceKind = 5 // the client's data must wait for their turn (order.h)
 )
 
 // TurnState is enum turn_state. How far the servers have come with the data of the token's holder.
@@ -573,6 +681,128 @@ type RawSegment struct {
 	Sacks   uint8
 }
 
+// RawStep is struct step.
+type RawStep struct {
+	_       structs.HostLayout
+	Command RawCommand
+	In      RawSegment
+	Policy  struct {
+		_               structs.HostLayout
+		LagLimit        uint32
+		NotUp           uint8
+		Drained         uint8
+		Out             uint8
+		Stateful        uint8
+		Active          uint8
+		Frozen          uint8
+		Gated           uint8
+		CopiesRequests  uint8
+		DaemonRuns      uint8
+		HasBudget       uint8
+		ServiceDiffered uint8
+		ServiceShifted  uint8
+		HasSession      uint8
+		Settling        uint8
+		MovesOnFailure  uint8
+		HasMasks        uint8
+		Resumes         uint8
+		Unheard         uint8
+		HasTurns        uint8
+		DaemonIsLate    uint8
+		DaemonIsGone    uint8
+		AwaitsPromotion uint8
+		Padding         [2]uint8
+	}
+	Choice struct {
+		_       structs.HostLayout
+		Primary uint8
+		Legs    uint8
+		Spare   uint8
+		Padding uint8
+	}
+	Outline struct {
+		_            structs.HostLayout
+		Head         uint32
+		Body         uint32
+		AnnouncedEnd uint8
+		IsResponse   uint8
+		Padding      [2]uint8
+	}
+	Now     uint32
+	From    uint8
+	Origin  Origin
+	Padding [2]uint8
+	Digest  struct {
+		_    structs.HostLayout
+		Part [3]struct {
+			_    structs.HostLayout
+			Sum  uint64
+			From uint32
+			To   uint32
+		}
+		Kind    uint8
+		Goal    uint8
+		Rewinds uint8
+		Joins   uint8
+		Padding [4]uint8
+	}
+	Effects struct {
+		_         structs.HostLayout
+		Copy      uint32
+		Report    uint8
+		Send      uint8
+		Twice     uint8
+		Headers   uint8
+		Check     uint8
+		Drop      DropReason
+		Lost      [2]LostReason
+		Readdress uint8
+		Padding   [3]uint8
+		Tap       struct {
+			_          structs.HostLayout
+			Digest     uint64
+			DigestAt   uint32
+			Seq        uint32
+			Len        uint32
+			Skipped    uint32
+			Kind       TapKind
+			Flags      uint8
+			HasChanged uint8
+			WasIdle    uint8
+			Padding    [4]uint8
+		}
+	}
+	Found struct {
+		_              structs.HostLayout
+		WireSeq        uint32
+		WireAck        uint32
+		Failed         uint8
+		Accepted       uint8
+		FromServer     uint8
+		IsTurn         uint8
+		IsWaiting      uint8
+		IsProbe        uint8
+		IsDuplicate    uint8
+		IsNew          uint8
+		MadeProgress   uint8
+		HasBackedOff   uint8
+		Proved         uint8
+		Disputed       uint8
+		Pass           uint8
+		Reply          uint8
+		Fin            uint8
+		Probe          uint8
+		Forwarded      uint8
+		Connects       uint8
+		Acknowledges   uint8
+		WantsOutline   uint8
+		WantsFirstWord uint8
+		_              [3]byte
+	}
+	Out [3]RawSegment
+	_   [4]byte
+}
+
 // RawTap is struct tap.
 type RawTap struct {
 	_              structs.HostLayout
@@ -592,6 +822,57 @@ type RawTap struct {
 	Padding        [5]uint8
 	Server         uint16
 	Time           uint64
+}
+
+// RawTraceRecord is struct trace_record.
+type RawTraceRecord struct {
+	_          structs.HostLayout
+	Number     uint64
+	Time       uint64
+	Caller     RawTuple
+	Leg        [2]RawTuple
+	In         RawSegment
+	Service    uint16
+	Server     [2]uint16
+	Kind       TraceKind
+	Drop       DropReason
+	Slot       uint32
+	Generation uint32
+	From       uint8
+	HasEntry   uint8
+	IsSelected uint8
+	_          [5]byte
+	Before     RawConn
+	After      RawConn
+	Step       RawStep
+}
+
+// RawTraceSelection is struct trace_selection.
+type RawTraceSelection struct {
+	_      structs.HostLayout
+	Client struct {
+		_    structs.HostLayout
+		Word [4]uint32
+	}
+	Mask struct {
+		_    structs.HostLayout
+		Word [4]uint32
+	}
+	Port       uint16
+	AnyService uint8
+	AnyServer  uint8
+	Service    [1024]uint8
+	Server     [4096]uint8
+	_          [4]byte
+	Followed   [4096]uint64
+}
+
+// RawTracer is struct tracer.
+type RawTracer struct {
+	_         structs.HostLayout
+	Until     uint64
+	Selection RawTraceSelection
+	Last      uint64
 }
 
 // RawTransfer is struct transfer.

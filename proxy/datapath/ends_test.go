@@ -98,12 +98,8 @@ func TestDropsAreExplained(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	reasons, err := dropReasons()
-	if err != nil || len(reasons) == 0 {
-		t.Fatalf("reasons for drops: %v, %v", reasons, err)
-	}
-	for reason := range reasons {
-		if !strings.Contains(string(text), "`"+reason+"`") {
+	for drop := conn.DropNone + 1; drop < conn.Drops; drop++ {
+		if reason := conn.DropReasonNames[drop]; reason == "" || !strings.Contains(string(text), "`"+reason+"`") {
 			t.Errorf("docs/REFERENCE.md does not explain %s", reason)
 		}
 	}

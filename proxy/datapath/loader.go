@@ -109,6 +109,7 @@ func (l *loader) setConstants(spec *ebpf.CollectionSpec) error {
 		spec.Variables[planeVarFirstPort].Set(uint32(firstPort)),
 		spec.Variables[planeVarPorts].Set(l.cfg.ports()),
 		spec.Variables[planeVarReplicates].Set(uint32(conn.Flag(l.cfg.Replicates))),
+		spec.Variables[planeVarTracesAll].Set(uint32(conn.Flag(l.cfg.TracesAll))),
 		spec.Variables[planeVarRelayIn].Set(uint32(l.relay.in)),
 		spec.Variables[planeVarRelayOut].Set(uint32(l.relay.out)),
 		spec.Variables[planeVarWallClock].Set(uint32(time.Now().UnixMilli())-now),

@@ -115,10 +115,10 @@ func (all *queues) inherit() error {
 }
 
 // refusals contains the reason that the data plane counts for each verdict.
-var refusals = map[queue.Verdict]planeDropReason{
-	queue.Offer:         planeDropReasonDROP_NONE,
-	queue.RefuseFull:    planeDropReasonDROP_QUEUE_FULL,
-	queue.RefuseTimeout: planeDropReasonDROP_QUEUE_TIMEOUT,
+var refusals = map[queue.Verdict]conn.DropReason{
+	queue.Offer:         conn.DropNone,
+	queue.RefuseFull:    conn.DropQueueFull,
+	queue.RefuseTimeout: conn.DropQueueTimeout,
 }
 
 // offer returns a waiter's packet to the data plane, with the verdict.

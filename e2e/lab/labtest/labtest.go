@@ -49,7 +49,7 @@ func Duration(t testing.TB, usual time.Duration) time.Duration {
 }
 
 // New builds a lab that is closed when the test ends. If the test has failed, New logs the output
-// of the lab's programs. A panic that a gateway has contained fails the test. New calls NeedRoot.
+// of the lab's programs, and calls KeepIfFailed. A panic that a gateway has contained fails the test. New calls NeedRoot.
 func New(t testing.TB, opt lab.Options) *lab.Lab {
 	t.Helper()
 	NeedRoot(t)
@@ -57,6 +57,8 @@ func New(t testing.TB, opt lab.Options) *lab.Lab {
 	if err != nil {
 		t.Fatal(err)
 	}
+	_, isBenchmark := t.(*testing.B)
+	l.TracesAll = !Timing() && !isBenchmark
 	t.Cleanup(func() {
 		logs, _ := filepath.Glob(filepath.Join(l.Dir, "*.log")) // the pattern is correct
 		for _, path := range logs {
@@ -69,6 +71,7 @@ func New(t testing.TB, opt lab.Options) *lab.Lab {
 				t.Logf("%s:\n%s", filepath.Base(path), tail(string(text)))
 			}
 		}
+		KeepIfFailed(t, l)
 		if err := l.Close(); err != nil {
 			t.Error(err)
 		}

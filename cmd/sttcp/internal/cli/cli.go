@@ -81,7 +81,7 @@ func (a *app) status(err error) int {
 func (a *app) root() *cobra.Command {
 	root := group("sttcp", "ST-TCP gateway: TCP connections that survive the failure of their server", a.versionCmd())
 	addSection(root, "Set up and run a node:", a.checkCmd(), a.doctorCmd(), a.runCmd(), a.reloadCmd(), a.cleanupCmd(), a.sshdConfigCmd())
-	addSection(root, "See what is happening:", a.statusCmd(), a.serversCmd(), a.connectionsCmd(), a.eventsCmd(), a.compareCmd())
+	addSection(root, "See what is happening:", a.statusCmd(), a.serversCmd(), a.connectionsCmd(), a.eventsCmd(), a.compareCmd(), a.traceCmd())
 	addSection(root, "Maintain servers and gateways:", a.serverCmd(), a.serviceCmd(), a.resyncCmd(), a.switchoverCmd())
 	addExamples(root)
 	wrapFlags(root)

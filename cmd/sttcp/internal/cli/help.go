@@ -22,6 +22,7 @@ var examples = map[string][]string{
 	"sttcp servers":     {"sttcp servers --watch"},
 	"sttcp events":      {"sttcp events | tail", "sttcp events --watch"},
 	"sttcp compare":     {"sttcp compare web --client 10.8.0.10    # then use the application there"},
+	"sttcp trace":       {"sttcp trace --client 10.8.0.10", "sttcp trace --service web --for 1m --save web.trace", "sttcp trace --read web.trace"},
 	"sttcp connections": {"sttcp connections --service web --client 10.8.0.0/24"},
 
 	"sttcp connections kill":     {"sttcp connections kill 10.8.0.10:51234", "sttcp connections kill --service web --yes"},

@@ -23,6 +23,7 @@ import (
 	"sttcp/proxy/ops"
 	"sttcp/proxy/panics"
 	"sttcp/proxy/status"
+	"sttcp/proxy/trace"
 )
 
 // Backend implements admin.Backend with what this node knows. Its exported fields are constant.
@@ -61,6 +62,7 @@ type Proxy interface {
 	NoteResync(status.ResyncReport) error
 	Capture(service string, isChosen func(client netip.AddrPort) bool) (*capture.Capture, error)
 	Run(ctx context.Context, o ops.Operation) (ops.Outcome, error)
+	PlanTrace(service, server string) (trace.Plan, error)
 	Assist() *ops.Assistant
 	Kill(ctx context.Context, ids []uint64) error
 	FailOver(ctx context.Context, id uint64) (ops.Failover, error)

@@ -34,6 +34,7 @@ func Serve(running context.Context, own *Backend, member *cluster.Member, histor
 	}
 	if own.Proxy != nil {
 		o.NoteResync = own.NoteResync
+		o.PlanTrace = own.PlanTrace
 	}
 	var all admin.Backend = own
 	if spread.IsUsed(cfg) {

@@ -1,0 +1,89 @@
+package trace
+
+import (
+	"bufio"
+	"encoding/gob"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+)
+
+// A file is a stream of package gob: a header, and then the records. Gob matches fields by name, so a build whose core has
+// further fields can read the file too.
+type header struct {
+	Format string
+	Names  Names
+}
+
+const format = "sttcp trace 1"
+
+// Writer saves records.
+type Writer struct {
+	file    *os.File
+	buffer  *bufio.Writer
+	encoder *gob.Encoder
+}
+
+// Create begins a file. Only its owner can read it, because sequence numbers would help to forge a connection's packets.
+func Create(path string, names Names) (*Writer, error) {
+	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	buffer := bufio.NewWriter(file)
+	w := &Writer{file, buffer, gob.NewEncoder(buffer)}
+	if err := w.encoder.Encode(header{format, names}); err != nil {
+		return nil, errors.Join(err, file.Close())
+	}
+	return w, nil
+}
+
+// Write appends records. They are in the file when it returns.
+func (w *Writer) Write(records []*Record) error {
+	for _, r := range records {
+		if err := w.encoder.Encode(r); err != nil {
+			return err
+		}
+	}
+	return w.buffer.Flush()
+}
+
+// Close closes the file.
+func (w *Writer) Close() error { return errors.Join(w.buffer.Flush(), w.file.Close()) }
+
+// Reader reads saved records.
+type Reader struct {
+	Names   Names
+	decoder *gob.Decoder
+}
+
+// NewReader reads the beginning of a file.
+func NewReader(r io.Reader) (*Reader, error) {
+	decoder := gob.NewDecoder(r)
+	var h header
+	if err := decoder.Decode(&h); err != nil {
+		return nil, fmt.Errorf("the file is not a trace: %w", err)
+	}
+	if h.Format != format {
+		return nil, fmt.Errorf("the file has the format %q, want %q", h.Format, format)
+	}
+	return &Reader{h.Names, decoder}, nil
+}
+
+// Each passes all records to do, and stops at the first error.
+func (r *Reader) Each(do func(*Record) error) error {
+	for {
+		var record Record
+		err := r.decoder.Decode(&record)
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return fmt.Errorf("read the trace: %w", err)
+		}
+		if err := do(&record); err != nil {
+			return err
+		}
+	}
+}

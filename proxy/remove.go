@@ -37,7 +37,7 @@ func AbortWorkers(node configs.Node, log *slog.Logger) (removed []string, err er
 		MissedUpload: func(service string, _ uint16) {
 			log.Warn("a server lacks part of an upload: compare the files of the servers", "service", service)
 		},
-		Transfer: func(netip.AddrPort, uint16, uint16) {},
+		Transfer: func(netip.AddrPort, uint16, uint16) {}, Request: func(*control.Request) {},
 		// The stored intents tell the next daemon about interrupted writes.
 		Watched: func(int) {}, Writes: func(int, map[string]*control.Writes) {}, Exited: func(int) {},
 		Drift: func(service string, _ uint16, reason string) {

@@ -22,7 +22,7 @@ var lostTexts = map[conn.LostReason]string{
 	conn.LostEnded:   "it has closed the connection alone, as a killed program does",
 	conn.LostReset:   "it has reset the connection",
 	conn.LostMissed:  "it has reset the connection, and lacks data of the client",
-	conn.LostDiffers: "its responses differ",
+	conn.LostDiffers: "its responses differ, or could not be compared",
 	conn.LostManual:  "the daemon or an operator has asked for that",
 }
 

@@ -5,7 +5,9 @@ import (
 	"net"
 	"net/netip"
 	"strconv"
+	"sync"
 	"testing"
+	"time"
 
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
@@ -14,6 +16,7 @@ import (
 
 // TestProgramsSeeOnlyClients runs the health checks of two gateways, `doctor` and an election. None of their connections may reach
 // a server's program: inetd would count it against its limit, and a small device would close its only other connection.
+// The exception is the single connection on which `doctor` asks a server of FTP or mail whether it offers TLS.
 func TestProgramsSeeOnlyClients(t *testing.T) {
 	t.Parallel()
 	w := world.New(t, lab.Options{}, "g2")
@@ -36,13 +39,20 @@ func TestProgramsSeeOnlyClients(t *testing.T) {
 	}
 	w.MustStart(rig.Config{Voters: []string{"g1", "g2"}, Timing: world.UsualTiming(), Services: services})
 	active, standby := w.Roles()
+	var asked sync.WaitGroup
+	for l, service := range listeners {
+		if service == "ftp" || service == "smtp" || service == "imap" {
+			asked.Go(func() { acceptOne(t, l) })
+		}
+	}
 	report, _ := active.Command(w.Ctx, "doctor") // its other findings depend on the machine
 	w.WantOutput(report, fmt.Sprintf("replies at %v:7000", w.Lab.Host("s1").Addr4()))
+	asked.Wait()
 	_, err := active.Host.Isolate()
 	w.Must(err)
 	w.Must(standby.Until(w.Ctx, "a takeover", world.IsActive(standby.Host.Name)))
 
-	// Nobody has accepted so far, so any earlier connection is still in the queue, before that of this client.
+	// Any other earlier connection is still in the queue, before that of this client.
 	for l, service := range listeners {
 		client, err := w.Lab.Host(world.ClientHost).Dial(w.Ctx, "tcp", l.Addr().String())
 		w.Must(err)
@@ -52,5 +62,14 @@ func TestProgramsSeeOnlyClients(t *testing.T) {
 			t.Errorf("service %s: the program at %v has accepted a connection from %v", service, l.Addr(), first.RemoteAddr())
 		}
 		w.Must(first.Close(), client.Close())
+	}
+}
+
+func acceptOne(t *testing.T, l net.Listener) {
+	defer time.AfterFunc(world.Patience, func() { l.Close() }).Stop()
+	if c, err := l.Accept(); err != nil {
+		t.Errorf("doctor has not asked the program at %v: %v", l.Addr(), err)
+	} else {
+		c.Close()
 	}
 }

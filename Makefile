@@ -222,8 +222,8 @@ demo-docker: build
 	unshare --mount --net --pid --fork --kill-child --mount-proc configs/docker/demo.sh
 
 # Compares direct connections, DNAT, HAProxy in both modes, and the gateway: with the defaults of `protocol: http`, with one
-# leg, with two legs, with a session and with the gate. A second table (FIGURES=Redis) has stateful Redis with and without serialize.
-# The column "request log" is `protocol: http` with log.requests.
+# leg, with two legs, with a session, and with a mask in a cluster. The column "request log" is `protocol: http` with log.requests.
+# A second table (FIGURES=Redis) has stateful Redis with and without serialize.
 # BEFORE=PATH measures each way of the gateway with another build too. WAYS=REGEXP and FIGURES=REGEXP select columns and rows.
 # PATHS=1 measures only clients at 40 and 100 ms, also with 1 % loss, with 2 % reordering and without timestamps.
 # LONG=10m instead runs short connections for so long on each way, and prints each second's count.

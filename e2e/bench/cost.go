@@ -12,7 +12,7 @@ import (
 // cost is CPU time. The kernel processes a packet in the context of the sending process, so the work of the data plane and of
 // DNAT is charged to the client and the servers.
 type cost struct {
-	proxy    time.Duration // the processes between client and servers: HAProxy, or the gateway with its worker
+	proxy    time.Duration // the processes between client and servers: HAProxy, or the gateways with their workers
 	programs time.Duration // proxy, client and servers; least affected by other load on the machine
 	machine  time.Duration // all non-idle time, including kernel threads, the lab's relays and unrelated programs
 }
@@ -32,7 +32,7 @@ func costOf(to target, run func() error) (cost, error) {
 func readCost(to target) (total cost, err error) {
 	for _, h := range to.client.Lab.Hosts {
 		isServer := h.Name == "s1" || h.Name == "s2"
-		if !isServer && h.Name != to.host {
+		if !isServer && h.Name != to.host && h.Name != to.peer {
 			continue
 		}
 		used, err := h.ProcessorTime()
@@ -41,7 +41,7 @@ func readCost(to target) (total cost, err error) {
 		}
 		total.programs += used
 		if !isServer {
-			total.proxy = used
+			total.proxy += used
 		}
 	}
 	total.machine, err = machineTime()

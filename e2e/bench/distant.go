@@ -30,7 +30,7 @@ const (
 var medium = content.Content{Seed: 4, Size: 32 << 20}
 
 // pathWays are the ways that -paths measures by default.
-var pathWays = regexp.MustCompile("^HAProxy$|leg|gate")
+var pathWays = regexp.MustCompile("^HAProxy$|leg")
 
 // distance describes the network of a distant client.
 type distance struct {

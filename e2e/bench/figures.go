@@ -135,14 +135,10 @@ func (got results) showRow(name string, base cell) {
 	if got[base] == nil {
 		return
 	}
-	valuesOf := func(way string) []float64 { return got[cell{way, base.figure, base.row}] }
 	showName(name)
 	for _, w := range ways {
-		value := median(valuesOf(w.name))
+		value := median(got[cell{w.name, base.figure, base.row}])
 		fmt.Printf("%16.5g (%.2f)", value, value/median(got[base]))
-	}
-	if valuesOf(withGate) != nil && valuesOf(twoLegs) != nil {
-		fmt.Printf("   gate over two legs: %.2f", median(valuesOf(withGate))/median(valuesOf(twoLegs)))
 	}
 	fmt.Println()
 }

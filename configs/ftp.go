@@ -77,7 +77,7 @@ func (r PortRange) mayBePassive() bool {
 var unusedByFTP = map[string]string{
 	"serialize_timeout": "the gateway knows when each write has ended",
 	"session":           "the gateway always repeats the login, the settings and the directory at another server",
-	"release":           "all servers in use must always confirm a write",
+	"lag.hold":          "all servers in use must always confirm a write",
 	"boundary":          "only the reply codes of writes are compared",
 	"compare":           "only the reply codes of writes are compared",
 }

@@ -19,7 +19,7 @@ func TestFTPRules(t *testing.T) {
 		atPorts("21", "serialize: true"):        "serialize: true is not needed with FTP",
 		atPorts("21", "serialize_timeout: 1s"):  "serialize_timeout: has no effect with FTP",
 		atPorts("21", "session: {replay: off}"): "session: has no effect with FTP",
-		atPorts("21", "release: both"):          "release: has no effect with FTP",
+		atPorts("21", "lag: {hold: 1s}"):        "lag.hold: has no effect with FTP",
 		atPorts("21", "boundary: turn"):         "boundary: has no effect with FTP",
 		atPorts("21", "compare: {mask: [a]}"):   "compare: has no effect with FTP",
 		atPorts("21", "maxconn: 5"):             "does not count the clients of ssh or FTP",

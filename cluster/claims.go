@@ -50,15 +50,21 @@ func (m *Member) applyClaims() {
 func (m *Member) isClaimed(shard string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for name, node := range m.peers {
-		if !m.isKnownOnlyByGossip(node) {
-			continue
-		}
-		if c, _ := m.gossip.ClaimOf(name, shard); c.IsActive {
+	for _, node := range m.peers {
+		if m.claims(node, shard) {
 			return true
 		}
 	}
 	return false
+}
+
+// claims reports whether a node is alive, has no stream, and claims to be active for a shard. The caller holds mu.
+func (m *Member) claims(node *peer, shard string) bool {
+	if !m.isKnownOnlyByGossip(node) {
+		return false
+	}
+	c, _ := m.gossip.ClaimOf(node.Name, shard)
+	return c.IsActive
 }
 
 // isKnownOnlyByGossip reports whether a node is alive, but has no stream to this node. The caller holds mu.

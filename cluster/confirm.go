@@ -18,11 +18,7 @@ func (m *Member) AwaitStandbys(ctx context.Context) (late []string) {
 	for _, e := range m.elections {
 		e.readDecisions()
 	}
-	m.mu.Lock()
-	m.barrier++
-	barrier := m.barrier
-	m.mu.Unlock()
-	signal(m.unsent)
+	barrier := m.requestBarrier()
 	ctx, cancel := context.WithTimeout(ctx, m.timing().Lease)
 	defer cancel()
 	_ = m.mu.await(ctx, func() bool { // late tells the caller about a timeout
@@ -30,6 +26,25 @@ func (m *Member) AwaitStandbys(ctx context.Context) (late []string) {
 		return len(late) == 0
 	})
 	return late
+}
+
+// requestBarrier makes sendUpdates send a new barrier to all gateways, and returns its number.
+func (m *Member) requestBarrier() uint64 {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.barrier++
+	signal(m.unsent)
+	return m.barrier
+}
+
+// hasConfirmed reports whether a node has confirmed a barrier. The caller holds mu.
+func (m *Member) hasConfirmed(node string, barrier uint64) bool {
+	for _, s := range m.senders {
+		if s.Node == node && s.confirmed >= barrier {
+			return true
+		}
+	}
+	return false
 }
 
 // gatewaysBefore returns the live gateways that have not confirmed a barrier, sorted. The caller holds mu.

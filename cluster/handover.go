@@ -8,8 +8,19 @@ import (
 )
 
 func (e *Election) requestHandover(r role.RequestHandover) {
+	e.awaitPledge()
 	request := &link.HandoverRequest{VirtualIp: e.cfg.Name, Term: r.Term}
 	e.m.sendTo(r.From, &link.Update{Kind: &link.Update_HandoverRequest{HandoverRequest: request}})
+}
+
+// addHandoverPart handles a part of the predecessor's reply. A part with connections shows that the predecessor has paused them.
+func (e *Election) addHandoverPart(node string, part *link.HandoverPart) {
+	e.notify(func(machine *role.Machine) {
+		machine.AddHandoverPart(part.Term, part.Batch)
+		if len(part.Batch) > 0 {
+			e.pledge.NotePause(now(), node, machine.PausedUntil(part.Term))
+		}
+	})
 }
 
 // replyToSuccessor answers a handover request. If this gateway still serves the shard, it pauses the connections and sends

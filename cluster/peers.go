@@ -8,6 +8,7 @@ import (
 
 	"sttcp/cluster/link"
 	"sttcp/cluster/membership"
+	"sttcp/cluster/pledge"
 	"sttcp/cluster/role"
 	"sttcp/configs"
 	"sttcp/takeover/replica"
@@ -31,14 +32,18 @@ type receiver struct {
 	states    map[string]state // the node's latest states, by the name of the virtual IP
 	sentAll   bool             // the node has sent all its connections
 	lacksRoom bool             // this gateway's table is too small for the node's connections
+	askedAt   time.Time        // the time of the unanswered request for a pledge, or zero
 	batches   replica.Reader   // only the stream's handler uses it, without a lock
 }
 
 // nodeUp connects to a node that gossip has found. If the same daemon was silent only for a short time, its streams
 // are kept.
 func (m *Member) nodeUp(node membership.Node) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
+	m.mu.change(func() { m.addPeer(node) }) // AwaitPledged may be waiting for a witness
+}
+
+// addPeer does the work of nodeUp. The caller holds mu.
+func (m *Member) addPeer(node membership.Node) {
 	if known := m.peers[node.Name]; known != nil {
 		wasSilentLong := !known.silentSince.IsZero() && time.Since(known.silentSince) >= m.timing().Lease
 		if known.Node == node && !wasSilentLong {
@@ -52,6 +57,12 @@ func (m *Member) nodeUp(node membership.Node) {
 	m.notifyAll(func(machine *role.Machine) { machine.SetWitness(node.Name, node.Role == configs.RoleWitness) })
 	m.log.Info(LogNodeUp, "node", node.Name)
 	m.link.Connect(node.Name, node.Link)
+}
+
+// isWitness reports whether gossip has found a node to be a witness. The caller holds mu.
+func (m *Member) isWitness(node string) bool {
+	known := m.peers[node]
+	return known != nil && known.Role == configs.RoleWitness
 }
 
 // nodeDown removes a node that gossip has declared dead or stopped from the elections. Its streams stay open.
@@ -102,6 +113,9 @@ func (h handler) SenderOpened(stream *link.Sender[link.Update]) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.senders[stream] = &sender{Sender: stream, isGateway: h.peers[stream.Node].Role == configs.RoleGateway, needsSnapshot: true}
+	if received := h.receivers[stream.Node]; received != nil {
+		received.askedAt = time.Time{} // the request may have been lost with the former stream
+	}
 	signal(h.unsent)
 }
 
@@ -113,6 +127,7 @@ func (h handler) ReceiverOpened(node string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.receivers[node] = &receiver{}
+	h.watchAll(func(w *pledge.Watch) { w.NoteStreamOpened(node) })
 	h.sendStates() // for state.Unconnected
 }
 
@@ -120,6 +135,7 @@ func (h handler) ReceiverClosed(node string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	delete(h.receivers, node)
+	h.watchAll(func(w *pledge.Watch) { w.NoteStreamClosed(now(), node) })
 	if known := h.peers[node]; known != nil {
 		known.unconnectedSince = time.Now()
 	}
@@ -136,24 +152,32 @@ func (h handler) HandleUpdate(node string, update *link.Update) error {
 			return err
 		}
 		h.update(node, func(r *receiver) { r.states = states })
+		h.askForPledges() // at once, because the node may have just taken over
 	case *link.Update_Connections:
 		if h.replication != nil {
 			return h.applyConnections(node, kind.Connections)
 		}
 	case *link.Update_SnapshotEnd:
 		h.update(node, func(r *receiver) { r.sentAll = true })
+		h.askForPledges() // at once, because this gateway now counts as in sync
 	case *link.Update_HandoverRequest:
 		if e := h.Election(kind.HandoverRequest.VirtualIp); e != nil {
 			e.replyToSuccessor(node, kind.HandoverRequest.Term)
 		}
 	case *link.Update_HandoverPart:
 		if e := h.Election(kind.HandoverPart.VirtualIp); e != nil {
-			e.notify(func(machine *role.Machine) { machine.AddHandoverPart(kind.HandoverPart.Term, kind.HandoverPart.Batch) })
+			e.addHandoverPart(node, kind.HandoverPart)
 		}
 	case *link.Update_Barrier:
 		h.confirm(node, kind.Barrier)
 	case *link.Update_Confirmation:
 		h.noteConfirmation(node, kind.Confirmation)
+	case *link.Update_PledgeRequest:
+		if h.replication != nil {
+			h.givePledge(node, kind.PledgeRequest)
+		}
+	case *link.Update_Pledge:
+		h.acceptPledge(node, kind.Pledge)
 	}
 	return nil
 }
@@ -177,6 +201,7 @@ func (h handler) applyConnections(node string, encoded []byte) error {
 			h.log.Error("this gateway cannot keep all connections", "node", node, "error", err, "remedy", "raise node.max_connections")
 		}
 		r.lacksRoom = true
+		h.watchAll(func(w *pledge.Watch) { w.NoteNoRoom(node) })
 	})
 	return nil
 }

@@ -42,12 +42,19 @@ func (a audience) sendConnections(batch []byte) {
 	}
 }
 
+// answer is an update for one stream.
+type answer struct {
+	to     *sender
+	update *link.Update
+}
+
 // round lists which streams get which updates in one iteration of sendUpdates.
 type round struct {
 	changesTo  audience
 	statesTo   audience
 	snapshotTo audience
 	barrierTo  audience
+	pledges    []answer
 	states     *link.Update
 	barrier    uint64
 	interval   time.Duration // until the next round, if this one finds changes
@@ -84,18 +91,21 @@ func (m *Member) sendUpdates() {
 		r.statesTo.send(r.states)
 		underWay.begin(r.snapshotTo, m.replication)
 		if len(underWay) > 0 {
-			interval = changesEvery // also after the last batch, because a barrier may wait for it
+			interval = changesEvery // also after the last batch, because a barrier or a pledge may wait for it
 		}
 		underWay.advance(m.replication)
 		pause.Reset(interval)
 		if len(r.barrierTo) > 0 {
 			r.barrierTo.send(&link.Update{Kind: &link.Update_Barrier{Barrier: &link.Barrier{Number: r.barrier}}})
 		}
+		for _, p := range r.pledges {
+			p.to.Send(p.update)
+		}
 	}
 }
 
-// nextRound returns what to send now, and marks it as sent. A stream gets a barrier only after its snapshot is complete, or
-// the standby would confirm connections that it does not have yet.
+// nextRound returns what to send now, and marks it as sent. A stream gets a barrier or a pledge only after its snapshot is
+// complete, or the standby would confirm or trust connections that it does not have yet.
 func (m *Member) nextRound(underWay snapshots) (r round) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -115,9 +125,15 @@ func (m *Member) nextRound(underWay snapshots) (r round) {
 		_, awaitsSnapshot := underWay[s]
 		awaitsSnapshot = awaitsSnapshot || s.needsSnapshot
 		s.needsSnapshot = false
-		if s.isGateway && !awaitsSnapshot && s.barrier < m.barrier {
+		if !s.isGateway || awaitsSnapshot {
+			continue
+		}
+		if s.barrier < m.barrier {
 			r.barrierTo = append(r.barrierTo, s)
 			s.barrier = m.barrier
+		}
+		if update := m.takePledge(s.Node); update != nil {
+			r.pledges = append(r.pledges, answer{s, update})
 		}
 	}
 	r.barrier = m.barrier

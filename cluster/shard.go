@@ -15,6 +15,7 @@ import (
 
 	"sttcp/cluster/election"
 	"sttcp/cluster/lease"
+	"sttcp/cluster/pledge"
 	"sttcp/cluster/role"
 	"sttcp/configs"
 )
@@ -39,6 +40,7 @@ type Election struct {
 	mu        monitor // see update and query
 	machine   *role.Machine
 	published role.Report // the report after the last update
+	pledge    *pledge.Watch
 
 	switching    sync.Mutex // held during a switchover
 	isPreempting atomic.Bool
@@ -57,6 +59,7 @@ type Election struct {
 
 func newElection(m *Member, cfg *configs.Shard, gateway Gateway, merge lease.Merge) *Election {
 	e := &Election{m: m, gateway: gateway, cfg: cfg, log: m.log.With("virtual_ip", cfg.Name), news: make(chan struct{}, 1)}
+	e.pledge = m.newWatch()
 	self, voters := m.cfg.Node.Name, m.cfg.Cluster.Voters
 	e.machine = role.New(role.Config{
 		Config: election.Config{
@@ -146,6 +149,7 @@ func (e *Election) notify(event func(*role.Machine)) {
 // setPeerReport passes another gateway's report to the machine.
 func (e *Election) setPeerReport(node string, r role.Report) {
 	e.notify(func(machine *role.Machine) {
+		e.pledge.NoteReport(now(), node, r.Serving)
 		before := machine.Active()
 		machine.SetPeerReport(now(), node, r)
 		if machine.Active() == node {
@@ -217,11 +221,12 @@ func (e *Election) carryOut(effect role.Effect) {
 		if effect.Handover != nil {
 			outage = 0
 		}
-		e.gateway.Activate(effect.Handover, outage)
+		e.gateway.Activate(effect.Handover, outage, e.takeTrust(effect.Term))
 		e.log.Warn(LogTaken, "to", e.m.cfg.Node.Name, "term", effect.Term, "took", time.Since(began))
 		e.m.requestSnapshots()
 	case role.StandBy:
 		e.gateway.StandBy()
+		e.watch((*pledge.Watch).Reset) // the predecessor's last pledge may have arrived during Activate
 		e.log.Warn("virtual IP relinquished", "reason", cmp.Or(effect.Reason, "election"))
 		e.tick() // the reason for a handover, such as a missing route, may apply only to an active gateway
 	case role.Announce:

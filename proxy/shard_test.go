@@ -9,6 +9,7 @@ import (
 	"sttcp/proxy/conn"
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/servers"
+	"sttcp/takeover/replica"
 )
 
 const twoShards = `
@@ -102,7 +103,7 @@ func TestTakeOverPauses(t *testing.T) {
 	k := &pausingKernel{fakeKernel: fake}
 	p := start(t, twoShards, t.TempDir(), k)
 	defer p.finish(t)
-	labtest.Must(t, p.Shard("front").SetStandby(true), p.Shard("front").TakeOver(nil, 0))
+	labtest.Must(t, p.Shard("front").SetStandby(true), p.Shard("front").TakeOver(nil, 0, replica.TrustAll))
 	if k.hasServedAtOnce.Load() {
 		t.Error("the data plane has served the shard before the handover was applied")
 	}

@@ -52,12 +52,21 @@ func (m *Machine) AddHandoverPart(term uint64, batch []byte) {
 	}
 }
 
+// PausedUntil returns until when the predecessor surely pauses the connections, if it has replied to the request of a term. It
+// returns the zero time if that is not the last request.
+func (m *Machine) PausedUntil(term uint64) time.Time {
+	if term != m.handover.term {
+		return time.Time{}
+	}
+	return m.handover.requestedAt.Add(m.c.Timeout * 3 / 4)
+}
+
 // takeHandover returns the received connections, or nil if the predecessor's pause is nearly over. The predecessor could then
 // forward packets again before the address has moved, which would make this state wrong.
 func (m *Machine) takeHandover(now time.Time) [][]byte {
 	h := m.handover
 	m.handover.batches = nil
-	if h.term != m.State().Term || now.Sub(h.requestedAt) > m.c.Timeout*3/4 {
+	if h.term != m.State().Term || now.After(m.PausedUntil(h.term)) {
 		return nil
 	}
 	return h.batches

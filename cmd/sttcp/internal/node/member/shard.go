@@ -16,6 +16,7 @@ import (
 	"sttcp/proxy"
 	"sttcp/takeover/announce"
 	"sttcp/takeover/notify"
+	"sttcp/takeover/replica"
 	"sttcp/takeover/vip"
 )
 
@@ -73,8 +74,8 @@ func (v *shard) HasAddress() bool {
 }
 
 // Activate makes the data plane take over the connections, then adds the addresses to the host and announces them.
-func (v *shard) Activate(handover [][]byte, outage time.Duration) {
-	err := v.TakeOver(handover, outage)
+func (v *shard) Activate(handover [][]byte, outage time.Duration, trust replica.Trust) {
+	err := v.TakeOver(handover, outage, trust)
 	if err == nil {
 		err = vip.EnsureFor(v.addrs, vip.Forever) // Ensure would list all addresses of the host for each virtual IP
 	}

@@ -1,0 +1,158 @@
+package cluster
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"sttcp/cluster/link"
+	"sttcp/cluster/pledge"
+	"sttcp/cluster/role"
+	"sttcp/takeover/replica"
+)
+
+// This file is the standby's side of pledges: it asks for them, and tells each shard's pledge.Watch what happens.
+
+// LogDistrust is logged when a takeover has less than replica.TrustAll.
+const LogDistrust = "open connections may lose their backups in this takeover"
+
+func (m *Member) newWatch() *pledge.Watch {
+	// The result of a check arrives one timeout after its SYN, and the next result one timeout later.
+	return pledge.New(pledge.Config{Length: m.pledgeLength(), MaxGap: m.pledgeLength() + 2*m.checkTimeout()})
+}
+
+// watch calls f with the election's lock held.
+func (e *Election) watch(f func(*pledge.Watch)) { e.mu.change(func() { f(e.pledge) }) }
+
+// watchAll passes an event to the watches of all shards.
+func (m *Member) watchAll(event func(*pledge.Watch)) {
+	for _, e := range m.elections {
+		e.watch(event)
+	}
+}
+
+// renewPledges asks for pledges until the member is closed. It is not part of checkLoop, where the check of one dead gateway
+// would delay the requests to the others.
+func (m *Member) renewPledges() {
+	ticker := time.NewTicker(m.timing().Heartbeat / ticksPerHeartbeat)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-m.ctx.Done():
+			return
+		case <-ticker.C:
+			m.askForPledges()
+		}
+	}
+}
+
+// askForPledges sends a request to each gateway whose pledge this gateway needs, unless the last request is unanswered. So a
+// former version, which never answers, gets only one request. And a standby that falls behind in the stream does not keep the
+// active gateway waiting.
+func (m *Member) askForPledges() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, s := range m.senders {
+		if received := m.receivers[s.Node]; m.needsPledge(s.Node) && received.askedAt.IsZero() {
+			received.askedAt = now()
+			s.Send(&link.Update{Kind: &link.Update_PledgeRequest{PledgeRequest: &link.PledgeRequest{AskedAt: received.askedAt.UnixNano()}}})
+		}
+	}
+}
+
+// needsPledge reports whether this gateway has all connections of a node, and may have to take a shard over from it. The caller
+// holds mu.
+func (m *Member) needsPledge(node string) bool {
+	received := m.receivers[node]
+	if m.replication == nil || received == nil || !received.sentAll || received.lacksRoom {
+		return false
+	}
+	return slices.ContainsFunc(m.elections, func(e *Election) bool {
+		return query(e, func(machine *role.Machine) bool {
+			return !machine.IsServing() && (received.states[e.cfg.Name].Serving || e.pledge.IsRelinquishedBy(now(), node))
+		})
+	})
+}
+
+// acceptPledge handles the answer to a request. The pledge covers the shards that the node serves according to its last states,
+// because the node replicates all connections of a shard before it answers again.
+func (m *Member) acceptPledge(node string, answer *link.Pledge) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	received := m.receivers[node]
+	askedAt := received.askedAt
+	if askedAt.IsZero() || answer.AskedAt != askedAt.UnixNano() { // the request was repeated, or is that of a former daemon
+		return
+	}
+	received.askedAt = time.Time{}
+	if received.lacksRoom {
+		return
+	}
+	for _, e := range m.elections {
+		isOnlyServer := received.states[e.cfg.Name].Serving && !m.isServedBesides(node, e.cfg.Name)
+		e.watch(func(w *pledge.Watch) {
+			if isOnlyServer && !e.machine.IsServing() {
+				w.Accept(node, askedAt, time.Duration(answer.Length))
+			} else {
+				w.NoteAnswer(node, askedAt)
+			}
+		})
+	}
+}
+
+// isServedBesides reports whether a further live gateway says that it serves a shard, as during a partition. The records of
+// the two gateways then overwrite each other. The caller holds mu.
+func (m *Member) isServedBesides(node, shard string) bool {
+	for name, other := range m.peers {
+		if name == node || !other.silentSince.IsZero() {
+			continue
+		}
+		if received := m.receivers[name]; received != nil && received.states[shard].Serving || m.claims(other, shard) {
+			return true
+		}
+	}
+	return false
+}
+
+// awaitPledge waits, for at most a heartbeat, until this gateway has a fresh pledge. A gateway can be named as a successor as
+// soon as it has all connections, which is before its first pledge.
+func (e *Election) awaitPledge() {
+	ctx, cancel := context.WithTimeout(e.m.ctx, e.m.timing().Heartbeat)
+	defer cancel()
+	e.m.askForPledges()
+	_ = e.mu.await(ctx, func() bool { return !e.pledge.IsOverdue(now()) }) // a former version gives no pledge
+}
+
+// mustWatchAddress reports whether the shard's watch needs a check of the virtual IP.
+func (e *Election) mustWatchAddress() bool {
+	return query(e, func(machine *role.Machine) bool { return !machine.IsServing() && e.pledge.MustCheck(now()) })
+}
+
+// noteHeard tells the watch when the gateway that has given the pledge last replied to gossip.
+func (e *Election) noteHeard() {
+	giver := query(e, func(*role.Machine) string { return e.pledge.Giver() })
+	if giver == "" {
+		return
+	}
+	heardAt := e.m.gossip.HeardAt(giver)
+	e.watch(func(w *pledge.Watch) {
+		if !heardAt.IsZero() && w.Giver() == giver {
+			w.NoteHeard(now().Add(-time.Since(heardAt)))
+		}
+	})
+}
+
+// takeTrust returns how far this gateway may trust its records in a takeover that begins now, and forgets the pledge.
+func (e *Election) takeTrust(term uint64) (trust replica.Trust) {
+	e.noteHeard()
+	var reason pledge.Reason
+	e.watch(func(w *pledge.Watch) {
+		trust, reason = w.Trust(now())
+		w.Reset()
+	})
+	hasPredecessor := term > 1 && !e.gateway.HasAddress()
+	if trust != replica.TrustAll && hasPredecessor {
+		e.log.Warn(LogDistrust, "reason", reason, "trusted_records", trust)
+	}
+	return trust
+}

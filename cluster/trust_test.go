@@ -1,0 +1,358 @@
+package cluster
+
+import (
+	"bytes"
+	"context"
+	"io"
+	"log/slog"
+	"net/netip"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"sttcp/cluster/election"
+	"sttcp/cluster/link"
+	"sttcp/cluster/membership"
+	"sttcp/cluster/role"
+	"sttcp/configs"
+	"sttcp/takeover/replica"
+)
+
+// The tests in this file connect two members by real streams. They play the part of gossip, and of the hosts that are checked.
+
+var frontAddress = netip.MustParseAddr("10.1.0.1")
+
+// pledger is a member with a fake data plane, which records what the member tells it.
+type pledger struct {
+	handler
+	plane *fakePlane
+
+	addressReplies atomic.Bool
+	checks         atomic.Int64 // connections to the virtual IP
+	isDeaf         atomic.Bool  // the member drops all updates
+	losesRequest   atomic.Bool  // the next request closes its stream
+	requests       atomic.Int64 // for pledges, including those that were dropped
+}
+
+func (p *pledger) HandleUpdate(node string, update *link.Update) error {
+	if update.GetPledgeRequest() != nil {
+		p.requests.Add(1)
+		if p.losesRequest.Swap(false) {
+			return io.ErrUnexpectedEOF
+		}
+	}
+	if p.isDeaf.Load() {
+		return nil
+	}
+	return p.handler.HandleUpdate(node, update)
+}
+
+type fakePlane struct {
+	standby
+	hasAddress, hasChange, lacksRoom atomic.Bool
+	applied                          atomic.Int64 // batches
+	pledgedAt, pledgedUntil          atomic.Pointer[time.Time]
+	changesAtPledge                  atomic.Bool // a gate opens at the last moment after the first call of Pledge
+	handoverTime                     time.Duration
+	activated                        chan replica.Trust
+
+	mu  sync.Mutex
+	log bytes.Buffer
+}
+
+func (f *fakePlane) HasAddress() bool                            { return f.hasAddress.Load() }
+func (*fakePlane) Lifetime() time.Duration                       { return role.Unlimited }
+func (*fakePlane) Decisions() []byte                             { return nil }
+func (*fakePlane) AwaitsRoute() bool                             { return false }
+func (*fakePlane) StandBy()                                      {}
+func (*fakePlane) Announce(bool)                                 {}
+func (*fakePlane) Asleep() <-chan struct{}                       { return make(chan struct{}) }
+func (*fakePlane) Snapshot(func([]byte) bool)                    {}
+func (*fakePlane) Sessions(func([]byte) bool)                    {}
+func (*fakePlane) Eligibility() (election.Eligibility, []string) { return election.Eligible, nil }
+
+func (f *fakePlane) Activate(_ [][]byte, _ time.Duration, trust replica.Trust) { f.activated <- trust }
+
+func (f *fakePlane) HandOver(_ uint64, yield func([]byte) bool) {
+	yield([]byte("connections"))
+	time.Sleep(f.handoverTime)
+}
+
+func (f *fakePlane) Changes(yield func([]byte) bool) {
+	pledgedAt := f.pledgedAt.Load()
+	hasSettled := pledgedAt != nil && time.Since(*pledgedAt) >= settleTime
+	if f.hasChange.Swap(false) || hasSettled && f.changesAtPledge.Swap(false) {
+		yield(replica.Append(nil, &replica.Batch{}))
+	}
+}
+
+func (f *fakePlane) Apply(*replica.Batch) error {
+	f.applied.Add(1)
+	if f.lacksRoom.Load() {
+		return replica.ErrNoRoom
+	}
+	return nil
+}
+
+func (f *fakePlane) Pledge(until time.Time) {
+	calledAt := time.Now()
+	f.pledgedAt.CompareAndSwap(nil, &calledAt)
+	f.pledgedUntil.Store(&until)
+}
+
+func (f *fakePlane) Write(line []byte) (int, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.log.Write(line)
+}
+
+func (f *fakePlane) hasWarned() bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return strings.Contains(f.log.String(), LogDistrust)
+}
+
+// newPledger returns a member that is not connected yet. Its timers are patient, because the machine may be busy.
+func newPledger(t *testing.T, name string, isActive bool) *pledger {
+	cfg := newConfig(t)
+	cfg.Node.Name = name
+	cfg.Cluster.Timing = configs.Timing{Heartbeat: 500 * time.Millisecond, Lease: 5 * time.Second}
+	cfg.VirtualIPs[0].Addresses = []configs.VIPAddress{{Address: frontAddress}}
+	cfg.VirtualIPs[0].Services = []configs.Service{{
+		Ports: []configs.PortRange{{First: 80, Last: 80}}, Servers: []configs.Server{{Address: netip.MustParseAddr("10.0.0.1"), Port: 80}},
+	}}
+	plane := &fakePlane{activated: make(chan replica.Trust, 1)}
+	plane.hasAddress.Store(isActive)
+	if err := writeTerm(cfg.Node, "front", 1); err != nil {
+		t.Fatal(err)
+	}
+	log := slog.New(slog.NewTextHandler(plane, nil))
+	m, err := New(cfg, Options{Gateways: map[string]Gateway{"front": plane}, Replication: plane, Log: log})
+	if err != nil {
+		t.Fatal(err)
+	}
+	p := &pledger{handler: handler{m}, plane: plane}
+	p.addressReplies.Store(true)
+	m.gossip = &membership.Gossip{}
+	m.ask = func(ctx context.Context, addr netip.AddrPort) bool {
+		if addr.Addr() != frontAddress {
+			return true
+		}
+		if p.checks.Add(1); p.addressReplies.Load() {
+			return true
+		}
+		<-ctx.Done()
+		return false
+	}
+	t.Cleanup(p.stop)
+	return p
+}
+
+// stop ends the daemon. It may be called twice.
+func (p *pledger) stop() {
+	p.cancel()
+	if p.link != nil {
+		p.link.Close()
+	}
+	p.running.Wait()
+}
+
+// connectPledgers starts the active gateway g1 and the standby g2. prepare runs before they meet.
+func connectPledgers(t *testing.T, prepare func(g1, g2 *pledger)) (g1, g2 *pledger) {
+	t.Parallel()
+	g1, g2 = newPledger(t, "g1", true), newPledger(t, "g2", false)
+	if prepare != nil {
+		prepare(g1, g2)
+	}
+	link1, link2 := openLink(t, g1.Member, "g1", g1), openLink(t, g2.Member, "g2", g2)
+	g1.nodeUp(membership.Node{Name: "g2", Role: configs.RoleGateway, Link: link2})
+	g2.nodeUp(membership.Node{Name: "g1", Role: configs.RoleGateway, Link: link1})
+	for _, p := range []*pledger{g1, g2} {
+		p.mu.change(func() { p.peers["w1"] = &peer{Node: membership.Node{Name: "w1", Role: configs.RoleWitness}} })
+		p.running.Go(p.sendUpdates)
+		p.running.Go(p.renewPledges)
+		p.running.Go(p.elections[0].run)
+		p.running.Go(func() {
+			for tick := time.Tick(p.timing().Heartbeat / ticksPerHeartbeat); p.ctx.Err() == nil; <-tick {
+				p.checkAll()
+			}
+		})
+	}
+	return g1, g2
+}
+
+func eventually(t *testing.T, what string, holds func() bool) {
+	t.Helper()
+	for deadline := time.Now().Add(20 * time.Second); !holds(); time.Sleep(200 * time.Microsecond) {
+		if time.Now().After(deadline) {
+			t.Fatalf("timeout: %s", what)
+		}
+	}
+}
+
+func (p *pledger) holdsPledge() bool {
+	return query(p.elections[0], func(*role.Machine) bool { return p.elections[0].pledge.IsInForce(now()) })
+}
+
+func (p *pledger) wantTakeover(t *testing.T, want replica.Trust) {
+	t.Helper()
+	select {
+	case got := <-p.plane.activated:
+		if hasWarned := p.plane.hasWarned(); got != want || hasWarned != (want != replica.TrustAll) {
+			t.Errorf("trusts %v, want %v; has warned: %t", got, want, hasWarned)
+		}
+	case <-time.After(20 * time.Second):
+		t.Fatal("no takeover")
+	}
+}
+
+// The first pledge comes after the gates that have opened meanwhile, and after packets on other processors have settled.
+func TestPledgeFollowsChanges(t *testing.T) {
+	g1, g2 := connectPledgers(t, func(g1, _ *pledger) { g1.plane.changesAtPledge.Store(true) })
+	eventually(t, "a pledge", g2.holdsPledge)
+	if took := time.Since(*g1.plane.pledgedAt.Load()); took < settleTime {
+		t.Errorf("the first pledge has arrived after %s", took)
+	}
+	if g2.plane.applied.Load() == 0 {
+		t.Error("the pledge precedes a change")
+	}
+	if asked := g2.requests.Load(); asked > 0 {
+		t.Errorf("the active gateway has asked for %d pledges", asked)
+	}
+}
+
+func TestPledgeWaitsForSnapshot(t *testing.T) {
+	h := newHandler(t)
+	h.peers["g2"] = &peer{Node: membership.Node{Name: "g2", Role: configs.RoleGateway}}
+	stream := &link.Sender[link.Update]{Node: "g2"}
+	h.SenderOpened(stream)
+	h.givePledge("g2", &link.PledgeRequest{AskedAt: 1})
+	time.Sleep(settleTime)
+	for i, round := range []struct {
+		underWay snapshots
+		pledges  int
+	}{{nil, 0}, {snapshots{h.senders[stream]: {}}, 0}, {nil, 1}, {nil, 0}} {
+		if got := len(h.nextRound(round.underWay).pledges); got != round.pledges {
+			t.Errorf("round %d has %d pledges", i, got)
+		}
+	}
+}
+
+// A confirmation ends the wait. Without one, the wait lasts as long as the pledge, whatever gossip and the link say.
+func TestAwaitPledged(t *testing.T) {
+	g1, g2 := connectPledgers(t, nil)
+	eventually(t, "a pledge", g2.holdsPledge)
+	g1.plane.hasChange.Store(true)
+	until := *g1.plane.pledgedUntil.Load()
+	g1.AwaitPledged(t.Context())
+	if g2.plane.applied.Load() == 0 || !time.Now().Before(until) {
+		t.Error("the wait has not ended with the confirmation")
+	}
+	eventually(t, "renewals", func() bool { return g1.requests.Load() > 4 })
+	g2.stop()
+	time.Sleep(g1.pledgeLength() / 4) // for the last request
+	g1.nodeDown("g2")
+	g1.AwaitPledged(t.Context())
+	if left := time.Until(*g1.plane.pledgedUntil.Load()); left > 0 {
+		t.Errorf("the wait has ended %s before the pledge", left)
+	}
+	before := g1.requestBarrier()
+	if g1.AwaitPledged(t.Context()); g1.requestBarrier() != before+1 {
+		t.Error("the gateway sends a barrier although nobody holds a pledge")
+	}
+}
+
+func TestPledgesOfFormerDaemon(t *testing.T) {
+	t.Parallel()
+	began := time.Now()
+	g1 := newPledger(t, "g1", true)
+	if g1.AwaitPledged(t.Context()); time.Since(began) < g1.pledgeLength() {
+		t.Error("a new daemon does not wait for a gateway that it has not met yet")
+	}
+}
+
+// The takeover begins when the last pledge has long expired, as with a lease.
+func TestTrustAfterCrash(t *testing.T) {
+	g1, g2 := connectPledgers(t, nil)
+	eventually(t, "renewals", func() bool { return g1.requests.Load() > 2 })
+	g1.isDeaf.Store(true)
+	g2.addressReplies.Store(false)
+	time.Sleep(3 * g2.pledgeLength())
+	if len(g2.plane.activated) > 0 {
+		t.Fatal("the watch's checks have caused a takeover")
+	}
+	g2.nodeDown("g1")
+	g2.wantTakeover(t, replica.TrustAll)
+}
+
+func TestTrustAfterDaemonEnds(t *testing.T) {
+	g1, g2 := connectPledgers(t, nil)
+	eventually(t, "a pledge", g2.holdsPledge)
+	g1.stop()
+	time.Sleep(3 * g2.pledgeLength())
+	g2.addressReplies.Store(false)
+	g2.wantTakeover(t, replica.TrustVerdicts)
+}
+
+// The data plane outlives the pledge of its hung daemon. The standby then stops asking and checking.
+func TestTrustAfterDaemonHangs(t *testing.T) {
+	g1, g2 := connectPledgers(t, nil)
+	eventually(t, "a pledge", g2.holdsPledge)
+	g1.isDeaf.Store(true)
+	time.Sleep(2 * g2.pledgeLength())
+	requests, checks := g1.requests.Load(), g2.checks.Load()
+	time.Sleep(g2.pledgeLength())
+	if g1.requests.Load() > requests || g2.checks.Load() > checks {
+		t.Error("the standby goes on asking or checking")
+	}
+	g2.addressReplies.Store(false)
+	g2.nodeDown("g1")
+	g2.wantTakeover(t, replica.TrustNone)
+}
+
+// The handover begins as soon as the standby is in sync, and takes longer than a pledge.
+func TestTrustAfterHandover(t *testing.T) {
+	g1, g2 := connectPledgers(t, func(g1, _ *pledger) {
+		g1.plane.handoverTime = g1.pledgeLength() * 3 / 2
+		g1.notifyAll(func(machine *role.Machine) { machine.Resign(now()) })
+	})
+	g2.wantTakeover(t, replica.TrustAll)
+	eventually(t, "a pledge of the successor", g1.holdsPledge)
+}
+
+func TestSmallTableLosesPledge(t *testing.T) {
+	g1, g2 := connectPledgers(t, nil)
+	eventually(t, "a pledge", g2.holdsPledge)
+	g2.plane.lacksRoom.Store(true)
+	g1.plane.hasChange.Store(true)
+	if g1.AwaitPledged(t.Context()); g2.holdsPledge() {
+		t.Error("the standby has confirmed a record that it lacks, and keeps its pledge")
+	}
+	if time.Sleep(g2.pledgeLength() / 2); g2.holdsPledge() {
+		t.Error("the standby has got a new pledge")
+	}
+}
+
+// A request that was lost is repeated when the standby's stream is reopened.
+func TestPledgeAfterNewStream(t *testing.T) {
+	_, g2 := connectPledgers(t, func(g1, _ *pledger) { g1.losesRequest.Store(true) })
+	eventually(t, "a pledge", g2.holdsPledge)
+}
+
+// While two gateways serve a shard, their records overwrite each other, so the pledge of neither counts.
+func TestNoPledgeDuringOverlap(t *testing.T) {
+	_, g2 := connectPledgers(t, nil)
+	eventually(t, "a pledge", g2.holdsPledge)
+	g2.mu.change(func() { g2.peers["g3"] = &peer{Node: membership.Node{Name: "g3", Role: configs.RoleGateway}} })
+	g2.ReceiverOpened("g3")
+	if err := g2.HandleUpdate("g3", statesUpdate(role.Report{State: election.State{Active: true, Term: 2}, Serving: true})); err != nil {
+		t.Fatal(err)
+	}
+	if time.Sleep(g2.pledgeLength() / 2); g2.holdsPledge() {
+		t.Error("the pledge counts while g3 serves too")
+	}
+	g2.nodeDown("g3")
+	eventually(t, "a pledge after the overlap", g2.holdsPledge)
+}

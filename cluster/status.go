@@ -91,6 +91,9 @@ func (m *Member) VirtualIPs() (out []VirtualIP) {
 				LessEligible: machine.LessEligible(), Obstacle: machine.Obstacle(now()),
 			}
 		})
+		if e.lacksPledgeOf(status.Active) {
+			status.Synced = slices.DeleteFunc(status.Synced, func(name string) bool { return name == m.cfg.Node.Name })
+		}
 		status.WithoutMajority = m.gatewaysWithoutMajority(e.cfg.Name)
 		if e.cfg.Of.Spread {
 			status.ShardOf = e.cfg.Of.Name

@@ -123,6 +123,19 @@ func (e *Election) awaitPledge() {
 	_ = e.mu.await(ctx, func() bool { return !e.pledge.IsOverdue(now()) }) // a former version gives no pledge
 }
 
+// lacksPledgeOf reports whether this gateway is a standby that waits for a pledge of the active gateway. It would then distrust
+// its records in a takeover, so its status must not say that it is in sync. Another version may give no pledges at all.
+func (e *Election) lacksPledgeOf(active string) bool {
+	m := e.m
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	node := m.peers[active]
+	if node == nil || node.Version != m.version || !m.needsPledge(active) {
+		return false
+	}
+	return query(e, func(*role.Machine) bool { return !e.pledge.IsInForce(now()) })
+}
+
 // mustWatchAddress reports whether the shard's watch needs a check of the virtual IP.
 func (e *Election) mustWatchAddress() bool {
 	return query(e, func(machine *role.Machine) bool { return !machine.IsServing() && e.pledge.MustCheck(now()) })

@@ -23,7 +23,7 @@ import (
 
 // The C types to generate. An enum must also be in struct enums (proxy/bpf/tc/plane.c).
 var (
-	enums = strings.Fields(`command_kind conn_state drop_reason end_reason event_kind termination hold_state join_state leg_close leg_lag
+	enums = strings.Fields(`command_kind conn_state drop_reason end_reason event_kind gate_status termination hold_state join_state leg_close leg_lag
 		leg_state lost_reason option origin proof_state server_state takeover_state tap_kind trace_kind turn_state wait_cause`)
 	structs = strings.Fields(`command command_frame conn entry event segment step tap trace_record trace_selection tracer
 		transfer tuple view waiter`)

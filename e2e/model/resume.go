@@ -37,7 +37,10 @@ func newResumeSchedule(seed uint64) schedule {
 	if r.IntN(6) == 0 {
 		s.header = []byte("PROXY TCP4 192.0.2.1 192.0.2.2 40000 80\r\n")
 	}
-	s.gated = !p.hasOneLeg && r.IntN(4) == 0
+	s.hold = defaultHold
+	if !p.hasOneLeg && r.IntN(4) == 0 {
+		s.hold = longHold
+	}
 	s.masked = r.IntN(2) == 0
 	if s.masked && p.hasOneLeg {
 		s.maskSpread = oneOf(r, 0, 3)

@@ -20,6 +20,7 @@ type world struct {
 	plane          *plane
 	second         *plane // gateway that takes over
 	looking        timer  // makes the second gateway request the servers' numbers
+	replication    replication
 	keeper         keeper
 	attacker       attacker
 	manualFailover timer     // repeats the command of a manual failover
@@ -54,6 +55,7 @@ func newWorld(s schedule, way int) *world {
 		}
 		if s.takeover.at > 0 {
 			w.second = newPlane(w)
+			w.replication.start(w)
 			w.looking.run = w.recoverConn
 			w.set(&w.looking, s.takeover.settled())
 		}

@@ -51,7 +51,7 @@ func (w *World) LogIn() *rig.Conn {
 func (w *World) RestartPrimary(c *rig.Conn, ask func() error) {
 	w.Helper()
 	w.Must(ask())
-	before := w.AwaitStatusOf(c, "a backup", func(s status.Connection) bool { return HasWorkingBackup(s) && s.CannotJoin == "" })
+	before := w.AwaitStatusOf(c, "a backup", func(s status.Connection) bool { return s.Protected && s.CannotJoin == "" })
 	w.Must(w.Servers[before.Primary].Kill())
 	w.Must(ask()) // without a request, the gateway could take a quick restart for an intended close
 	w.ServeOn(before.Primary, LockedRedis)

@@ -15,7 +15,7 @@ const (
 	CommandSame          CommandKind = 3  // verdict: the streams correspond at `at`; before that, masks or a boundary cover differences
 	CommandDiffers       CommandKind = 4  // verdict: the responses differ after at[leg], until a boundary
 	CommandDiverged      CommandKind = 5  // verdict: the streams differ, and no boundary will be known
-	CommandKept          CommandKind = 6  // verdict: the daemon has the twin's bytes before `floor`, and sends the client those that it lacks
+	CommandUndecided     CommandKind = 6  // verdict: the bytes differ, and only later bytes can show whether a mask covers that
 	CommandRecheck       CommandKind = 7  // decide again, because time has passed or the policy has changed
 	CommandKill          CommandKind = 8  // reset the client and both servers
 	CommandFails         CommandKind = 9  // the leg's server reports an error, but the other one does not
@@ -42,6 +42,7 @@ const (
 	CommandMarkIdle      CommandKind = 30 // the HTTP connection is between two requests, and any server could answer the next request
 	CommandDetach        CommandKind = 31 // as COMMAND_MARK_IDLE, and disconnect from the server
 	CommandClose         CommandKind = 32 // send the client of a detached connection a FIN; a late COMMAND_RELEASE must not do that
+	CommandConfirm       CommandKind = 33 // the standby gateways have the record as it was when gate.ticket became `attempt`
 )
 
 // CommandKindNames has the name of each value.
@@ -52,7 +53,7 @@ var CommandKindNames = map[CommandKind]string{
 	CommandSame:          "same",
 	CommandDiffers:       "differs",
 	CommandDiverged:      "diverged",
-	CommandKept:          "kept",
+	CommandUndecided:     "undecided",
 	CommandRecheck:       "recheck",
 	CommandKill:          "kill",
 	CommandFails:         "fails",
@@ -79,6 +80,7 @@ var CommandKindNames = map[CommandKind]string{
 	CommandMarkIdle:      "mark_idle",
 	CommandDetach:        "detach",
 	CommandClose:         "close",
+	CommandConfirm:       "confirm",
 }
 
 // ConnState is enum conn_state. A new SYN may reuse the entry of a finished or closed connection.
@@ -187,6 +189,17 @@ const (
 	EventSettled  EventKind = 8  // the tuple of a client that does not wait follows
 	EventEarly    EventKind = 9  // a struct segment and payload follow, which wait for their connection's turn
 	EventLegEnd   EventKind = 10 // the entry follows, with a leg that no EVENT_END will report
+)
+
+// GateStatus is enum gate_status.
+type GateStatus uint8
+
+// The values of GateStatus.
+const (
+	GateOpen             GateStatus = 0 // the primary's bytes pass at once, so the client may have bytes that are not proven
+	GateUnconfirmedOpen  GateStatus = 1 // nothing new passes until the standby gateways know that the gate opens
+	GateUnconfirmedFloor GateStatus = 2 // nothing new passes until they know the floor and the shift of the last verdict
+	GateClosed           GateStatus = 3 // only proven bytes pass
 )
 
 // Termination is enum termination. What the worker does for a service or a connection (termination.h).
@@ -524,11 +537,13 @@ type RawConn struct {
 		Sack           [8]uint32
 	}
 	Gate struct {
-		_       structs.HostLayout
-		Since   uint32
-		At      uint32
-		State   uint8
-		Padding [3]uint8
+		_               structs.HostLayout
+		Since           uint32
+		Until           uint32
+		Status          GateStatus
+		Ticket          uint8
+		Holds           uint8
+		IsOpenElsewhere uint8
 	}
 	TsShift      uint32
 	OpenedAt     uint32
@@ -564,19 +579,17 @@ type RawConn struct {
 		Floor        uint32
 		SameAt       uint32
 		ProgressAt   uint32
-		FlightEnd    uint32
 		State        ProofState
 		MarkLeg      uint8
 		HasFloor     uint8
-		Tainted      uint8
 		Spliced      uint8
 		Epoch        uint8
-		IsOwed       uint8
-		Restarted    uint8
-		HasFlight    uint8
+		IsProtected  uint8
+		IsDoubted    uint8
 		Uncompared   uint8
 		IsResumed    uint8
 		Replayed     uint8
+		_            [6]byte
 	}
 	Taps struct {
 		_            structs.HostLayout
@@ -642,8 +655,8 @@ type RawEntry struct {
 	Tenure            uint32
 	Replicated        uint32
 	Transfer          RawTransfer
-	Upgrades          uint8
 	Termination       Termination
+	Padding           uint8
 	ServicePort       uint16
 	Caller            RawTuple
 	Lock              uint32
@@ -699,31 +712,32 @@ type RawStep struct {
 	Command RawCommand
 	In      RawSegment
 	Policy  struct {
-		_               structs.HostLayout
-		LagLimit        uint32
-		NotUp           uint8
-		Drained         uint8
-		Out             uint8
-		Stateful        uint8
-		Active          uint8
-		Frozen          uint8
-		Gated           uint8
-		CopiesRequests  uint8
-		DaemonRuns      uint8
-		HasBudget       uint8
-		ServiceDiffered uint8
-		ServiceShifted  uint8
-		HasSession      uint8
-		Settling        uint8
-		MovesOnFailure  uint8
-		HasMasks        uint8
-		Resumes         uint8
-		Unheard         uint8
-		HasTurns        uint8
-		DaemonIsLate    uint8
-		DaemonIsGone    uint8
-		AwaitsPromotion uint8
-		Padding         [2]uint8
+		_                 structs.HostLayout
+		LagLimit          uint32
+		HoldLimit         uint32
+		NotUp             uint8
+		Drained           uint8
+		Out               uint8
+		Stateful          uint8
+		Active            uint8
+		Frozen            uint8
+		Gated             uint8
+		CopiesRequests    uint8
+		DaemonRuns        uint8
+		HasBudget         uint8
+		HasSession        uint8
+		Settling          uint8
+		MovesOnFailure    uint8
+		HasMasks          uint8
+		Resumes           uint8
+		Unheard           uint8
+		DaemonIsLate      uint8
+		DaemonIsGone      uint8
+		AwaitsPromotion   uint8
+		NeedsConfirmation uint8
+		Late              uint8
+		HasPeers          uint8
+		Padding           [2]uint8
 	}
 	Choice struct {
 		_       structs.HostLayout
@@ -737,13 +751,13 @@ type RawStep struct {
 		Head         uint32
 		Body         uint32
 		AnnouncedEnd uint8
-		IsResponse   uint8
-		Padding      [2]uint8
+		Padding      [3]uint8
 	}
 	Now     uint32
 	From    uint8
 	Origin  Origin
 	Padding [2]uint8
+	_       [4]byte
 	Digest  struct {
 		_    structs.HostLayout
 		Part [3]struct {
@@ -785,31 +799,33 @@ type RawStep struct {
 		}
 	}
 	Found struct {
-		_              structs.HostLayout
-		WireSeq        uint32
-		WireAck        uint32
-		Failed         uint8
-		Accepted       uint8
-		FromServer     uint8
-		IsTurn         uint8
-		IsWaiting      uint8
-		IsProbe        uint8
-		IsDuplicate    uint8
-		IsNew          uint8
-		MadeProgress   uint8
-		HasBackedOff   uint8
-		Proved         uint8
-		Disputed       uint8
-		Pass           uint8
-		Reply          uint8
-		Fin            uint8
-		Probe          uint8
-		Forwarded      uint8
-		Connects       uint8
-		Acknowledges   uint8
-		WantsOutline   uint8
-		WantsFirstWord uint8
-		_              [3]byte
+		_            structs.HostLayout
+		WireSeq      uint32
+		WireAck      uint32
+		Failed       uint8
+		Accepted     uint8
+		FromServer   uint8
+		IsTurn       uint8
+		IsWaiting    uint8
+		IsProbe      uint8
+		IsDuplicate  uint8
+		IsNew        uint8
+		MadeProgress uint8
+		HasBackedOff uint8
+		Proved       uint8
+		Realigned    uint8
+		WasLate      uint8
+		WasTimely    uint8
+		Unblocks     uint8
+		Disputed     uint8
+		Pass         uint8
+		Reply        uint8
+		Fin          uint8
+		Probe        uint8
+		Forwarded    uint8
+		Connects     uint8
+		Acknowledges uint8
+		WantsOutline uint8
 	}
 	Out [3]RawSegment
 	_   [4]byte
@@ -911,39 +927,37 @@ type RawTuple struct {
 
 // RawView is struct view.
 type RawView struct {
-	_              structs.HostLayout
-	Sum            [2]uint64
-	SameSum        [2]uint64
-	Cursor         [2]uint32
-	Shift          [2]uint32
-	Same           uint32
-	Delivered      uint32
-	Acked          uint32
-	Floor          uint32
-	Releasable     uint32
-	FirstResponse  uint32
-	FirstRequest   uint32
-	JoinedResponse uint32
-	JoinedRequest  uint32
-	Seq            uint32
-	Len            uint32
-	Ack            uint32
-	From           uint8
-	State          ProofState
-	Primary        uint8
-	Reference      uint8
-	Epoch          uint8
-	IsProving      uint8
-	IsGateClosed   uint8
-	IsTainted      uint8
-	WasTakenOver   uint8
-	IsTurn         uint8
-	Joins          uint8
-	IsUncompared   uint8
-	IsResumed      uint8
-	IsForStranded  uint8
-	IsAfterSame    uint8
-	Padding        uint8
+	_                  structs.HostLayout
+	Sum                [2]uint64
+	SameSum            [2]uint64
+	Cursor             [2]uint32
+	Shift              [2]uint32
+	Same               uint32
+	Delivered          uint32
+	Releasable         uint32
+	FirstResponse      uint32
+	FirstRequest       uint32
+	JoinedResponse     uint32
+	JoinedRequest      uint32
+	Seq                uint32
+	Len                uint32
+	Ack                uint32
+	From               uint8
+	State              ProofState
+	Primary            uint8
+	Reference          uint8
+	Epoch              uint8
+	IsProving          uint8
+	IsGateClosed       uint8
+	AwaitsConfirmation uint8
+	Ticket             uint8
+	WasTakenOver       uint8
+	IsTurn             uint8
+	Joins              uint8
+	IsUncompared       uint8
+	IsResumed          uint8
+	IsAfterSame        uint8
+	Padding            uint8
 }
 
 // RawWaiter is struct waiter.

@@ -222,6 +222,7 @@ func TestTakeoverByTheHostOfBothEnds(t *testing.T) {
 	t.Parallel()
 	own4, own6 := inVersion('4', 2, secondGateway), inVersion('6', 2, secondGateway)
 	p := newPair(t, 64, func(s *Service) {
+		s.HoldLimit = time.Minute // a takeover keeps the backup only behind a closed gate
 		if s.Servers[1].Address = own4; s.Destinations[0].Is6() {
 			s.Servers[1].Address = own6
 		}

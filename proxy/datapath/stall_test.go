@@ -37,6 +37,7 @@ func TestClientDoesNotRead(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, false)
 	d := l.open(t, func(s *Service) { s.Stateful, s.LagLimit = true, time.Second })
+	d.SetGate(0, true) // no daemon releases the bytes that the servers split differently
 	r := l.events(t, d)
 	l.echo(t)
 	l.server[1].run(t, "sysctl -qw net.ipv4.tcp_rmem='4096 131072 131072'")

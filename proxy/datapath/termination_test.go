@@ -522,6 +522,7 @@ func TestOrphanHasMissed(t *testing.T) {
 	if err := errors.Join(p.planes[0].SetActive(0, 0), next.SetActive(0, 0)); err != nil {
 		t.Fatal(err)
 	}
+	p.planes[0].SetGate(0, true) // one server will respond alone
 	caller := callerAt(netip.AddrPortFrom(vip4, port), 40000)
 	c := w.dial(t, serviceTicket(caller))
 	echo(t, c, "both servers")

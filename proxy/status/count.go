@@ -84,9 +84,10 @@ func (sum *counts) subtractSessions(sessions join.Counters) {
 	sum.Unprotected += hindered
 }
 
-// toleratedByStatus lists the risks that do not make a connection count as unprotected. Disputed occurs briefly for every
-// masked response. NotMovedYet is the normal state of a resumable connection, which moves only when its server fails.
-var toleratedByStatus = []survey.RiskKind{survey.Disputed, survey.NotMovedYet}
+// toleratedByStatus lists the risks that do not make a connection count as unprotected. Disputed and Pending occur
+// briefly for masked or late responses, so a service's verdict and its alert would flap with them; after lag.limit they become
+// OtherServerLags. NotMovedYet is the normal state of a resumable connection, which moves only when its server fails.
+var toleratedByStatus = []survey.RiskKind{survey.Disputed, survey.Pending, survey.NotMovedYet}
 
 // toleratedWhileClosing are the risks with which a closing connection counts neither as protected nor as unprotected. Others
 // still matter, because a client may send its FIN right after its request, long before the end of the response.

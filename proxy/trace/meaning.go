@@ -149,6 +149,9 @@ func (e *events) addProof(r *Record) {
 		text = "the responses could not be compared in time; no failover is possible for now"
 	}
 	e.addIf(was.State != now.State, "%s", text)
+	e.addIf(r.Step.Found.WasLate != 0, "the backup is later than lag.hold, so the gate opens: responses no longer wait for it")
+	hasClosedAgain := r.Before.Gate.Status == conn.GateOpen && r.After.Gate.Status == conn.GateClosed
+	e.addIf(hasClosedAgain && r.Before.State == conn.ConnOpen, "the gate closes: responses wait for both servers")
 }
 
 func (e *events) addLegs(r *Record, n Names) {
@@ -192,6 +195,8 @@ func (n Names) waitsAfter(r *Record) map[string]uint32 {
 		waits["the client to reply after a takeover"] = 0
 	case c.Hold == conn.HoldParked:
 		waits["the daemon to find another server"] = 0
+	case c.Gate.Holds != 0 && (c.Gate.Status == conn.GateUnconfirmedOpen || c.Gate.Status == conn.GateUnconfirmedFloor):
+		waits["the standby gateway to confirm the connection's record"] = uint32(c.Gate.Ticket)
 	case isClientFull(c):
 		waits["the client to read (its window is full)"] = c.Client.Acked
 	case c.Proof.Spliced != 0:

@@ -27,7 +27,10 @@ func TestLineOfLostRequest(t *testing.T) {
 			source := v.SourceAt(server)
 			fault(v, server)
 			v.checkResult(post, anyError)
-			v.CloseAndCheckLine(v.conn, "server="+server+" backup=- end=request_lost", "sources="+source)
+			stall := v.CloseAndCheckLine(v.conn, "server="+server+" backup=- end=request_lost", "sources="+source)
+			if name == "cut off" && stall < 500*time.Millisecond { // the gateway probes a silent server for longer than this
+				t.Errorf("the stall of %v lacks the wait for the silent server", stall)
+			}
 			if failed := v.Service("svc").FailedConnections; failed != 1 {
 				t.Errorf("%d connections count as failed, want 1", failed)
 			}

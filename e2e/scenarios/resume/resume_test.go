@@ -637,7 +637,14 @@ func TestSecondLegJoinsADownload(t *testing.T) {
 		for range longFile / firstPart { // more than the dead server's kernel can still deliver
 			v.readPart(r)
 		}
-		v.Until("two legs", func() error { return v.ProtectedBy(v.conn, "s1", "s2") })
+		v.AwaitStatusOf(v.conn, "two legs", func(c status.Connection) bool { return len(world.LiveLegs(c)) == 2 && !c.Unverified })
+		v.Until("protection", func() error {
+			err := v.ProtectedBy(v.conn, "s1", "s2")
+			if err != nil {
+				v.readPart(r) // the client's closed window can keep the backup a few bytes behind
+			}
+			return err
+		})
 	}
 	v.checkResult(r, theFile)
 	v.checkExecutions(r, 4)

@@ -43,6 +43,7 @@ func newRouted(t *testing.T, isStateful bool, keys string) *routed {
 	r := &routed{World: w, router: w.Lab.Host("router")}
 	r.Serve(world.TestServer(world.EchoPort))
 	nodes, service := []string{"g1", "g2"}, rig.Service{Name: "echo", Ports: fmt.Sprint(world.EchoPort)}
+	service.Extra = "lag: {hold: 2s}" // the servers lag on purpose, and a takeover keeps the backup only behind a closed gate
 	if isStateful {
 		nodes, service.Extra = append(nodes, "w1"), "stateful: true"
 	}
@@ -78,7 +79,7 @@ func (r *routed) survive(name string, to *rig.Gateway, moves int, event func()) 
 	r.endure(name, to, moves, event)
 	r.Until("working backups", func() error {
 		list, err := to.Admin.Connections(r.Ctx, admin.ConnFilter{})
-		working := slices.DeleteFunc(list.Connections, func(c status.Connection) bool { return !world.HasWorkingBackup(c) })
+		working := slices.DeleteFunc(list.Connections, func(c status.Connection) bool { return !c.Protected })
 		if err == nil && len(working) != len(r.clients) {
 			err = fmt.Errorf("after the %s, %d of %d have one", name, len(working), len(r.clients))
 		}

@@ -117,7 +117,7 @@ func (e *ecmp) waitBackups() {
 			}
 		}
 		for _, c := range e.clients {
-			if found := listed[c.LocalAddr().String()+c.RemoteAddr().String()]; !world.HasWorkingBackup(found) {
+			if found := listed[c.LocalAddr().String()+c.RemoteAddr().String()]; !found.Protected {
 				return fmt.Errorf("the connection of client %d at %v is %+v", c.Number, c.LocalAddr(), found)
 			}
 		}

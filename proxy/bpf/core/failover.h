@@ -84,7 +84,7 @@ FUNCTION apply_policy(struct conn *c, struct step *s)
  * Dropping the leg could cost the connection, so the client waits for this server, as on a direct connection. */
 INLINE bool is_irreplaceable(const struct conn *c, const struct step *s, __u32 l)
 {
-	return !s->policy.stateful && is_primary(c, l) && !can_replace(c);
+	return !s->policy.stateful && is_primary(c, l) && !is_protected(c);
 }
 
 /* is_other_unverified reports whether it is uncertain that the other leg could replace leg l: its server may have been

@@ -12,14 +12,6 @@
 #define WORD(a, b, c, d) ((a) | (b) << 8 | (c) << 16 | (d) << 24)
 #define UPPER_CASE 0xdfdfdfdf
 
-/* first_word returns the first four bytes of the payload, or 0 if it is shorter. */
-static __always_inline __u32 first_word(struct __sk_buff *skb, const struct work *w)
-{
-	__u32 word;
-
-	return w->step.in.len < sizeof(word) || bpf_skb_load_bytes(skb, payload_offset(&w->packet), &word, sizeof(word)) ? 0 : word;
-}
-
 #define SHORTEST_REQUEST_LINE 16 /* "PUT / HTTP/1.1" and its line break */
 
 union request_line {

@@ -1,0 +1,194 @@
+//go:build cgo
+
+package model
+
+import "sttcp/proxy/conn"
+
+// Times of the link between the gateways, in milliseconds, as in package cluster with `timing: lan`.
+const (
+	replicationTakes = 2
+	pledgeEvery      = 50  // how often the standby asks for a pledge
+	pledgeLasts      = 400 // how long no gate opens without a confirmation
+	evidenceTakes    = 150 // from the active gateway's death to the standby's check of the virtual IP
+)
+
+// standby describes the trouble of the second gateway before its takeover.
+type standby struct {
+	delay  int64 // it applies each update so much later, in ms
+	absent span  // it hangs, or has not started yet, and misses all updates
+}
+
+// replication simulates the ordered stream from the first gateway to the second one, with the confirmations and pledges of
+// docs/design/cluster.md. An update that is on its way is lost if the first gateway dies.
+type replication struct {
+	world *world
+
+	record    coreConn // the latest replicated state of the connection
+	sending   timer    // sends the record
+	appliedAt int64    // when the standby applies the last update of the stream
+	recordAt  int64    // when it applies the last record
+	hasMissed bool     // the standby has missed an update, so it needs a snapshot
+
+	asking       timer // the standby's next request for a pledge
+	pledgedUntil int64 // until then the first gateway waits for confirmations
+	trustsUntil  int64 // until then the standby relies on its record
+	isDistrusted bool  // the standby has taken over after that time
+	mayLackMask  bool  // and the first gateway's daemon may have outlived the pledge
+
+	requested *conn.Command // the confirmation that the gate waits for
+}
+
+func (r *replication) start(w *world) {
+	r.world = w
+	r.sending.run, r.asking.run = r.sendRecord, r.askForPledge
+	if w.standby.absent.from > 0 || w.standby.absent.to == 0 { // the cluster has been running
+		r.pledgedUntil, r.trustsUntil = pledgeLasts, pledgeLasts-pledgeEvery-w.standby.delay
+	}
+	w.set(&r.asking, 1)
+	w.after(w.takeover.at-w.now, r.takeOver)
+}
+
+// isReplaced reports whether the first gateway has died, or has become a standby.
+func (r *replication) isReplaced() bool { return r.world.now >= r.world.takeover.at }
+
+// needsConfirmation is needs_confirmation in replicate.h, for the first gateway.
+func (r *replication) needsConfirmation() bool {
+	return r.world != nil && (r.isReplaced() || r.world.now < r.pledgedUntil)
+}
+
+// send sends an update, and calls apply when the standby has it.
+func (r *replication) send(apply func()) {
+	w := r.world
+	r.appliedAt = max(r.appliedAt, w.now+1+w.standby.delay)
+	w.after(r.appliedAt-w.now, func() {
+		switch {
+		case w.takeover.dead && r.isReplaced():
+		case w.standby.absent.has(w.now):
+			r.hasMissed = true
+		default:
+			apply()
+		}
+	})
+}
+
+// noteStep schedules a record if the first gateway's last step has changed the replicated state.
+func (r *replication) noteStep() {
+	if r.world == nil || r.world.plane.conn.state == connOpening {
+		return
+	}
+	was := r.record
+	copyReplicated(&r.record, &r.world.plane.conn)
+	// Like hash_replicated(), ignore the numbers that move with each packet.
+	was.proof.same, was.sent.ack = r.record.proof.same, r.record.sent.ack
+	for l := range uint8(2) {
+		if freeProgress(&was, l) == freeProgress(&r.record, l) {
+			was.leg[l].acked = r.record.leg[l].acked
+		}
+	}
+	if r.record != was && r.sending.due == 0 {
+		r.world.set(&r.sending, replicationTakes-1)
+	}
+}
+
+// sendRecord sends the connection's record, which the second gateway applies until it gets packets itself. Without a daemon only
+// a connection's first record is sent, as if the connection were older than the daemon's absence.
+func (r *replication) sendRecord() {
+	w, second, record := r.world, r.world.second, r.record
+	if w.isDaemonAway() && second.conn.state != connNew && second.conn.client.iss == record.client.iss {
+		r.hasMissed = true
+		return
+	}
+	var id conn.ID
+	if w.plane.joiner != nil {
+		id = w.plane.joiner.id
+	}
+	r.send(func() {
+		if second.served && second.knows() {
+			return
+		}
+		if second.joiner != nil {
+			second.joiner.id = id
+		}
+		second.conn = record
+		r.applyDistrust()
+	})
+	r.recordAt = r.appliedAt
+}
+
+// askForPledge is the standby's request, and the first gateway's answer after its changes.
+func (r *replication) askForPledge() {
+	w, askedAt := r.world, r.world.now
+	if r.isReplaced() {
+		return
+	}
+	w.set(&r.asking, pledgeEvery+w.standby.delay)
+	if w.standby.absent.has(w.now) || w.isDaemonAway() {
+		return
+	}
+	r.pledgedUntil = w.now + pledgeLasts
+	r.afterChanges(func() { r.trustsUntil = askedAt + pledgeLasts })
+}
+
+// afterChanges calls then when the standby has applied all changes so far, unless it misses one of them.
+func (r *replication) afterChanges(then func()) {
+	if (r.hasMissed || r.sending.due != 0) && r.record.state != connNew {
+		r.sendRecord()
+	}
+	r.hasMissed = false
+	r.send(func() {
+		if !r.hasMissed {
+			then()
+		}
+	})
+}
+
+// confirm sends the first gateway's data plane a command when the standby has the record, or its pledge has expired.
+func (r *replication) confirm(command conn.Command) {
+	w := r.world
+	if r.isReplaced() || r.requested != nil && *r.requested == command {
+		return
+	}
+	r.requested = &command
+	answer := func() {
+		if r.requested != &command {
+			return
+		}
+		if r.requested = nil; !w.isDaemonAway() && !r.isReplaced() {
+			w.plane.verdict(&command)
+		}
+	}
+	r.afterChanges(func() { w.after(1, answer) })
+	w.after(max(1, r.pledgedUntil-w.now), answer)
+}
+
+// takeOver decides how far the standby trusts its record. It needs evidence that the first data plane has stopped in time.
+func (r *replication) takeOver() {
+	w := r.world
+	knownAt := w.now
+	if w.takeover.dead {
+		knownAt += evidenceTakes
+	}
+	wasWatching := w.standby.absent.to <= w.now || w.standby.absent.from > knownAt
+	hasDaemonEnded := w.isDaemonAway() && w.daemonAway.from < r.trustsUntil
+	r.isDistrusted = !w.trustsBlindly && (!wasWatching || knownAt >= r.trustsUntil)
+	r.mayLackMask = w.masked && !hasDaemonEnded
+	r.applyDistrust()
+}
+
+func (r *replication) applyDistrust() {
+	c := &r.world.second.conn
+	if !r.isDistrusted || c.state != connRecovering {
+		return
+	}
+	e := entryOf(c)
+	e.Stateful = conn.Flag(r.world.stateful)
+	e.Distrust(r.mayLackMask)
+	var record coreConn
+	copy(bytesOf(&record), bytesOf(&e.Conn))
+	copyReplicated(c, &record) // like begin_tenure in replicate.h
+}
+
+// isApplied reports whether the last record has had the time to reach the standby.
+func (r *replication) isApplied() bool {
+	return r.world == nil || r.sending.due == 0 && r.recordAt < r.world.now
+}

@@ -215,6 +215,9 @@ func (b *browser) request(method, query string) (err error) {
 	if err := b.connect(time.Now().Add(b.patience)); err != nil {
 		return err
 	}
+	if b.side.hasMask && b.service.legs == 2 {
+		query += "&tag=random"
+	}
 	id := b.lastID.Add(1)
 	if err := b.conn.Send("%s /?id=%d&%s HTTP/1.1\r\nHost: web\r\n\r", method, id, query); err != nil {
 		return err

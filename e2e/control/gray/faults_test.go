@@ -29,6 +29,13 @@ func proxy(s *side) []*lab.Host       { return []*lab.Host{s.proxy} }
 func oneVoter(s *side) []*lab.Host    { return s.voters[:min(1, len(s.voters))] }
 func bothVoters(s *side) []*lab.Host  { return s.voters }
 
+func standby(s *side) []*lab.Host {
+	if len(s.scene.Gateways) < 2 {
+		return nil
+	}
+	return []*lab.Host{s.scene.Standby().Host}
+}
+
 // hit causes a fault for a time.
 func hit(who victims, fault rig.Fault, lasts time.Duration) disturbance {
 	return func(s *side) error {

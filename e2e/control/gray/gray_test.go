@@ -68,7 +68,7 @@ func runRandomRows(t *testing.T, duration time.Duration) {
 // run carries out a row in a new lab, and judges each service.
 func (r row) run(test *testing.T) {
 	t := labtest.Limit(test, 3*time.Minute)
-	gateway, control := newSides(t, r.inCluster)
+	gateway, control := newSides(t, r)
 	both := []*side{gateway, control}
 	t.Must(concurrently(both, (*side).connectClients))
 	holders := gateway.holders(t)

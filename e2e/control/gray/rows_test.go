@@ -14,6 +14,9 @@ type row struct {
 	isSample  bool // the short form has this row
 	inCluster bool // the gateway has a standby and a witness
 	isAlone   bool // the gateway never has a standby, which would be right to take over
+	// hasMask is true if the servers' responses differ in a header, which a mask covers. In a cluster, each response of a
+	// service with two legs then waits for the standby's confirmation.
+	hasMask bool
 	// losesWrites is true if a server really ends or rejects requests. A stateful service must then stop using that server.
 	losesWrites bool
 }
@@ -29,6 +32,7 @@ const (
 
 var (
 	busy       = rig.Troubled(webapp.Busy)
+	slow       = rig.Troubled(webapp.Slow)
 	answers503 = rig.Troubled(webapp.Unavailable)
 )
 
@@ -46,6 +50,18 @@ var rows = []row{
 	{name: "all servers close idle connections", disturb: hit(allServers, closesIdle, 0)},
 	{name: "one server stops gracefully", disturb: stopGracefully(oneServer), losesWrites: true},
 	{name: "all servers stop gracefully", disturb: stopGracefully(allServers), losesWrites: true},
+
+	// The gate, where a response waits for the backup, and masked text for the standby. Each delay exceeds lag.hold (150 ms).
+	{name: "the backup stops briefly", disturb: hit(otherServer, rig.Paused, blink)},
+	{name: "the backup stops for long", disturb: hit(otherServer, rig.Paused, long)},
+	{name: "the backup is slow", disturb: hit(otherServer, slow, long)},
+	{name: "the standby is late", disturb: hit(standby, stopped(daemon), late), inCluster: true, hasMask: true},
+	{name: "the standby stops for long", disturb: hit(standby, stopped(daemon), long), inCluster: true, hasMask: true},
+	{name: "the standby is starved", disturb: hit(standby, starved(daemon), long), inCluster: true, hasMask: true},
+	{
+		name: "the backup is slow and the standby is late", disturb: during(standby, stopped(daemon), hit(otherServer, slow, while)),
+		inCluster: true, hasMask: true,
+	},
 
 	// The gateway's own programs.
 	{name: "the daemon stops briefly", disturb: hit(proxy, stopped(daemon), blink), inCluster: true},

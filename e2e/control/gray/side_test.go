@@ -38,6 +38,7 @@ type side struct {
 	proxy   *lab.Host   // HAProxy, or the gateway that is active at the beginning
 	voters  []*lab.Host // the other nodes of a cluster
 	servers []*lab.Host // the first server is the primary of the services with two legs
+	hasMask bool        // see row
 	disk    disk
 	crowds  map[service]*crowd
 
@@ -54,11 +55,11 @@ type program struct {
 var building sync.Mutex
 
 // newSides builds a lab, and returns when both proxies serve.
-func newSides(t labtest.T, inCluster bool) (gateway, control *side) {
+func newSides(t labtest.T, r row) (gateway, control *side) {
 	building.Lock()
 	defer building.Unlock()
 	nodes := []string{"g1"}
-	if inCluster {
+	if r.inCluster {
 		nodes = []string{"g1", "g2", "w1"}
 	}
 	hosts := slices.Concat(nodes, []string{"client", "haproxy", "s1", "s2", "s3", "s4"})
@@ -67,6 +68,7 @@ func newSides(t labtest.T, inCluster bool) (gateway, control *side) {
 	t.Must(err)
 	gateway = newSide(t, site, l.Host("s1"), l.Host("s2"))
 	control = newSide(t, site, l.Host("s3"), l.Host("s4"))
+	gateway.hasMask, control.hasMask = r.hasMask, r.hasMask
 	control.startHAProxy(t)
 	gateway.startNodes(t, nodes)
 	return gateway, control
@@ -100,6 +102,9 @@ func (s *side) startNodes(t labtest.T, nodes []string) {
 	keys := map[service]string{twoLegs: "legs: 2", stateful: "stateful: true", withTLS: s.site.Termination()}
 	for _, svc := range services {
 		entry := rig.Service{Name: svc.name, Ports: fmt.Sprint(svc.port), Extra: "protocol: http\n" + keys[svc]}
+		if s.hasMask && svc.legs == 2 {
+			entry.Extra += "\n" + `compare: {mask: ['\r\nX-Request-Id: (?P<masked>\w+)\r\n']}`
+		}
 		config.Services = append(config.Services, entry)
 	}
 	for _, name := range nodes {

@@ -2,6 +2,7 @@ package webapp
 
 import (
 	"context"
+	"crypto/rand"
 	"fmt"
 	"io"
 	"net"
@@ -24,8 +25,12 @@ type Trouble string
 // The troubles of a Pool. They affect health checks too.
 const (
 	Busy        Trouble = "busy"        // no worker finishes its request, as if a database held a lock
+	Slow        Trouble = "slow"        // each request begins late by slowness, without occupying a worker meanwhile
 	Unavailable Trouble = "unavailable" // each request gets the status 503
 )
+
+// slowness is well above the gateway's default lag.hold, and well below the timeout of its health checks.
+const slowness = 400 * time.Millisecond
 
 // Pool is a server with few workers, like gunicorn or PHP-FPM. Further requests wait for a worker, and so do health checks.
 // A worker executes its request even if the client has left.
@@ -33,6 +38,7 @@ const (
 //	ANY /?id=NUMBER  responds with Receipt(NUMBER), and prints its method and target to standard error when a worker begins
 //	work=DURATION    the request occupies its worker for so long
 //	framing=close    the response has no length, and ends with the connection
+//	tag=random       the response has the header X-Request-Id, whose text differs between the servers
 //
 // SIGUSR1 closes the idle connections. SIGTERM stops the server gracefully: the port closes, and requests in flight finish.
 type Pool struct {
@@ -88,6 +94,9 @@ func (p *Pool) execute(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusServiceUnavailable)
 		return
 	}
+	if p.trouble() == Slow {
+		time.Sleep(slowness)
+	}
 	p.occupied <- struct{}{}
 	defer func() { <-p.occupied }()
 
@@ -102,6 +111,9 @@ func (p *Pool) execute(w http.ResponseWriter, r *http.Request) {
 	}
 	if query.Get("framing") == "close" {
 		w.Header().Set("Transfer-Encoding", "identity") // see sendFile
+	}
+	if query.Get("tag") == "random" {
+		w.Header().Set("X-Request-Id", rand.Text())
 	}
 	_, _ = io.Copy(w, Receipt(number(query.Get("id"))).Reader()) // the client may have left
 }

@@ -2,6 +2,7 @@ package datapath
 
 import (
 	"slices"
+	"time"
 
 	"sttcp/proxy/conn"
 	"sttcp/takeover/replica"
@@ -64,5 +65,20 @@ func gateDeriverForRecords(batch *replica.Batch) func(*planeEntry) {
 	return func(e *planeEntry) {
 		e.deriveGate(slices.ContainsFunc(doubts, func(i int) bool { return records[0].Values[i] != 0 }))
 		records = records[1:]
+	}
+}
+
+// warnEvery is well below the ten minutes for which version 0.1 remembers a difference.
+const warnEvery = time.Minute
+
+// warnFormerVersion adds to a batch that each service's responses have just differed. A standby of version 0.1 does not see the
+// gate in a record, and would trust the backup behind an open gate. After a difference it trusts no stateless backup.
+func (r *Replication) warnFormerVersion(b *batch) {
+	r.d.services.mu.Lock()
+	defer r.d.services.mu.Unlock()
+	for _, s := range r.d.services.byID {
+		if len(s.Destinations) > 0 {
+			b.add(&replica.Batch{Histories: []*replica.History{{Service: replica.NewEndpoint(s.address()), DifferedAge: 1}}})
+		}
 	}
 }

@@ -121,3 +121,22 @@ func TestFormerGate(t *testing.T) {
 		}
 	}
 }
+
+// A standby of version 0.1 learns from a snapshot, and then regularly, that it must not trust the backups.
+func TestFormerVersionIsWarned(t *testing.T) {
+	t.Parallel()
+	l := newLab(t, true)
+	r := l.open(t, nil).replication
+	r.warnedAt = time.Time{}
+	var stream replica.Reader
+	for _, send := range []func(func([]byte) bool){r.Snapshot, r.Changes} {
+		warnings := 0
+		labtest.Must(t, receiveOn(&stream, send, func(batch *replica.Batch) error {
+			warnings += len(batch.Histories)
+			return nil
+		}))
+		if services := len(r.d.services.byID); warnings != services {
+			t.Errorf("%d warnings for %d services", warnings, services)
+		}
+	}
+}

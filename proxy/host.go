@@ -65,9 +65,13 @@ func (c *Controller) ResetFrom(sources []netip.Addr) {
 }
 
 // sendHeartbeats shows the data plane that the daemon runs, until ctx ends.
+//
+// The last heartbeat also tells the next daemon until when the stateful programs were watched (servers.Start.SeenAt). It is sent at
+// the very end, because a watch that has begun after it would prove nothing.
 func (c *Controller) sendHeartbeats(ctx context.Context) {
 	heartbeat := chore{what: "send heartbeat", do: func() error { return c.datapath.Heartbeat(!c.reachesServer()) }}
 	c.repeat(ctx, heartbeatEvery, heartbeat)
+	_ = heartbeat.do() // without it, the next daemon only trusts less
 }
 
 // reachesServer reports whether any server passes its health checks.

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"context"
 	"net/netip"
 	"strings"
 	"testing"
@@ -92,5 +93,16 @@ func TestDropsAreFound(t *testing.T) {
 		if err := p.updateDrops(); err != nil || before.Text != "" || findingOf(p, kind).Text == "" {
 			t.Errorf("%s: before %q, then %+v, %v", counter, before.Text, reporterOf(p).Findings(), err)
 		}
+	}
+}
+
+// A reload may come sooner than the first periodic heartbeat.
+func TestEndingDaemonSendsHeartbeat(t *testing.T) {
+	c, kernel := newFake(t, t.TempDir())
+	ended, cancel := context.WithCancel(t.Context())
+	cancel()
+	c.sendHeartbeats(ended)
+	if kernel.heartbeats != 1 {
+		t.Errorf("the daemon has sent %d heartbeats, want 1", kernel.heartbeats)
 	}
 }

@@ -87,7 +87,7 @@ func (s schedule) exposures() (moments []int64) {
 	var status u8
 	var wasExposed bool
 	var steppedAt int64 // the witness sees the result of the previous step
-	w.witness = func(c *coreConn, _ *step, _ *packet) {
+	w.witness = func(c *coreConn, _ *step, _ *store, _ *packet) {
 		isExposed := !isProtected(c) && c.sent.end != c.client.acked
 		isNews := c.gate.status != status || isExposed && !wasExposed
 		if conn.ConnState(c.state) == conn.ConnOpen && isNews && steppedAt > 5 && steppedAt < longest/2 {

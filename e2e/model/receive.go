@@ -172,7 +172,7 @@ func (t *tcp) acceptable(p *packet) bool {
 		t.notAccepted(p)
 		return false
 	}
-	if conn.Before(p.end(), t.wup) || conn.Before(latest(t.edge, t.rcv()), p.seq) {
+	if conn.Before(p.end(), t.wup) || conn.Before(conn.Later(t.edge, t.rcv()), p.seq) {
 		if p.flags&flagRST == 0 {
 			t.notAccepted(p)
 		}

@@ -42,7 +42,7 @@ func TestReplay(t *testing.T) {
 	t.Logf("%d steps are the same", steps)
 
 	chosen := slices.DeleteFunc(slices.Clone(mistakes), func(m mistake) bool {
-		return m.name != "FIN of one server" && m.name != "all digests agree"
+		return m.name != "FIN of one server" && m.name != "all bytes are equal"
 	})
 	if len(chosen) != 2 {
 		t.Fatalf("found %d of the 2 mistakes", len(chosen))

@@ -17,14 +17,6 @@ func (w *world) reuse(b *[]byte) {
 	w.reused = append(w.reused, b)
 }
 
-// latest returns the later one of two sequence numbers.
-func latest(a, b uint32) uint32 {
-	if conn.Before(a, b) {
-		return b
-	}
-	return a
-}
-
 // block is a range of sequence numbers, without its right edge.
 type block struct{ left, right uint32 }
 
@@ -41,7 +33,7 @@ func (b *blocks) add(n block) {
 		if conn.Before(o.left, n.left) {
 			n.left = o.left
 		}
-		n.right = latest(n.right, o.right)
+		n.right = conn.Later(n.right, o.right)
 	}
 	list = append(list, block{})
 	copy(list[1:], list)

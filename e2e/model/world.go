@@ -25,6 +25,7 @@ type world struct {
 	attacker       attacker
 	manualFailover timer     // repeats the command of a manual failover
 	operator       *operator // nil without a plan
+	storeLoss      timer
 	scripts        map[int]*script
 	client         *client
 	servers        [2]*server
@@ -36,7 +37,7 @@ type world struct {
 	outcome        string // see nameOutcome
 	failure        error  // first violation
 	trace          func(format string, args ...any)
-	witness        func(c *coreConn, s *step, got *packet) // called before each step; for tests
+	witness        func(c *coreConn, s *step, st *store, got *packet) // called before each step; for tests
 }
 
 const viaPlane = -1
@@ -52,6 +53,10 @@ func newWorld(s schedule, way int) *world {
 		if s.failoverAt > 0 {
 			w.manualFailover.run = w.failOver
 			w.set(&w.manualFailover, s.failoverAt)
+		}
+		if s.pressure.lostAt > 0 {
+			w.storeLoss.run = w.plane.store.dropAll
+			w.set(&w.storeLoss, s.pressure.lostAt)
 		}
 		if s.takeover.at > 0 {
 			w.second = newPlane(w)

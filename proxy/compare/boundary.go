@@ -10,8 +10,6 @@ import (
 )
 
 const (
-	// maxPartialSums is the number of a stream's last cursors that are kept while its responses differ.
-	maxPartialSums = 64
 	// maxUnevenTurns is the number of consecutive responses with different lengths after which the search for a boundary is
 	// given up.
 	maxUnevenTurns = 16
@@ -21,12 +19,6 @@ const (
 
 // withinHead matches the beginning of a response up to a place in its head.
 var withinHead = regexp.MustCompile(`\AHTTP/1\.[01] \d{3}(?:[^\r\n]*\r\n[^\r\n])*[^\r\n]*(?:\r\n?)?\z`)
-
-// partialSum is a stream's digest up to a number.
-type partialSum struct {
-	at  uint32
-	sum uint64
-}
 
 // boundaries finds the stream positions at which both servers have completed a response. It never infers such a position from
 // a pause in the traffic.
@@ -39,9 +31,7 @@ type boundaries struct {
 	responses   protocol.Responses // has read the proven bytes
 	atEnd       bool               // these end with a response
 	shiftedIn   int                // number of the last response in which a mask has moved the twin; 0: none
-	partialSums [2][]partialSum
-	epoch       uint8
-	asked       []uint32 // the places at which a response can begin, see followsRequest
+	asked       []uint32           // the places at which a response can begin, see followsRequest
 
 	// BoundaryTurn:
 	turn   *conn.Command // the last turn of the client at which both legs were level
@@ -130,7 +120,7 @@ func (b *boundaries) noteTurn(v *conn.View) {
 		return
 	}
 	if v.Ack == v.Cursor[1-v.Reference] {
-		b.turn = &conn.Command{Kind: conn.CommandSame, At: v.Cursor, Sum: v.Sum, Floor: v.Ack, Leg: v.Reference, Epoch: v.Epoch}
+		b.turn = &conn.Command{Kind: conn.CommandSame, At: v.Cursor, From: v.Ack, Floor: v.Ack, Leg: v.Reference, Epoch: v.Epoch}
 		b.uneven = 0
 	} else if b.uneven++; b.uneven == maxUnevenTurns {
 		b.kind = configs.BoundaryNone
@@ -183,22 +173,11 @@ func (b *boundaries) noteShift() {
 	}
 }
 
-// noteCursors saves recent digests of both streams while the responses differ. Restarting the comparison at a boundary needs
-// the digests at that position.
-func (b *boundaries) noteCursors(v *conn.View) {
+// dropOldTurn drops the last turn if the proof has passed it, or its numbers are out of date.
+func (b *boundaries) dropOldTurn(v *conn.View) {
 	if b.turn != nil && (!conn.Before(v.Same, b.turn.At[0]) || v.Epoch != b.turn.Epoch) {
 		b.turn = nil
 	}
-	for l, all := range b.partialSums {
-		if v.State == conn.ProofEqual || v.Epoch != b.epoch || b.kind != configs.BoundaryHTTP {
-			all = all[:0]
-		}
-		if next := (partialSum{v.Cursor[l], v.Sum[l]}); len(all) == 0 || all[len(all)-1] != next {
-			all = append(all[max(0, len(all)+1-maxPartialSums):], next)
-		}
-		b.partialSums[l] = all
-	}
-	b.epoch = v.Epoch
 }
 
 // nextBoundary returns the verdict for the latest boundary after Same, or nil if none is known yet.
@@ -206,7 +185,7 @@ func (c *Conn) nextBoundary() *conn.Command {
 	b := &c.bounds
 	v := &c.view
 	if b.kind != configs.BoundaryHTTP {
-		return b.turn
+		return c.usable(b.turn)
 	}
 	if b.responses.Count() < b.shiftedIn {
 		b.dropFramer()
@@ -220,8 +199,8 @@ func (c *Conn) nextBoundary() *conn.Command {
 		verdict.At[1-v.Reference] = twin[i]
 		verdict.Floor = reference[i]
 		clientHasIt := v.Reference == v.Primary || !conn.Before(v.Delivered, reference[i])
-		if clientHasIt && c.findSums(verdict) {
-			return verdict
+		if clientHasIt {
+			return c.usable(verdict)
 		}
 	}
 	if referenceLost || twinLost {
@@ -245,19 +224,25 @@ func (c *Conn) responseEnds(leg int) (ends []uint32, lost bool) {
 	return ends, framer.Lost() || tooLong
 }
 
-// findSums sets a verdict's digests from partial sums and copies. It returns false if bytes for that are missing.
-func (c *Conn) findSums(verdict *conn.Command) bool {
-	for l, at := range verdict.At {
-		all := c.bounds.partialSums[l]
-		i := slices.IndexFunc(all, func(p partialSum) bool { return !conn.Before(p.at, at) })
-		if i < 0 {
-			return false
-		}
-		rest := c.copies[l].appendTo(nil, at, all[i].at)
-		if len(rest) != int(all[i].at-at) {
-			return false
-		}
-		verdict.Sum[l] = all[i].sum - c.key.Sum(at, rest)
+// usable completes the verdict for a boundary, and returns it if the data plane can go on from there. Otherwise it returns nil.
+// Before the mark, that takes copies of all bytes up to the boundary, and responses of the same length.
+func (c *Conn) usable(boundary *conn.Command) *conn.Command {
+	if boundary == nil {
+		return nil
 	}
-	return true
+	v, verdict := &c.view, *boundary
+	at := verdict.At[v.Reference]
+	verdict.From = at
+	if !conn.Before(at, v.Mark) {
+		return &verdict
+	}
+	var text [2][]byte
+	for l := range text {
+		text[l] = c.copies[l].appendTo(nil, v.Same, at)
+		if verdict.At[l] != at || len(text[l]) != int(at-v.Same) {
+			return nil
+		}
+	}
+	c.setBalance(&verdict, text)
+	return &verdict
 }

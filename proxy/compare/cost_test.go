@@ -20,7 +20,7 @@ func equalExchanges() (c *Conn, next func()) {
 		"Content-Type: application/octet-stream\r\nContent-Length: 1024\r\nLast-Modified: Sat, 26 Dec 2026 08:00:00 GMT\r\n" +
 		"Connection: keep-alive\r\nETag: \"6b2f7a10-400\"\r\nAccept-Ranges: bytes\r\n\r\n"), []byte(strings.Repeat("x", 1024))}
 	v, nextRequest := &conn.View{Proving: true}, uint32(0)
-	c = NewConn(&Rules{Boundary: configs.BoundaryHTTP, Masks: idMask}, new(conn.Key), &Budget{Free: fullBudget}, v)
+	c = NewConn(&Rules{Boundary: configs.BoundaryHTTP, Masks: idMask}, new(conn.Key), nil, &Budget{Free: fullBudget}, v)
 	return c, func() {
 		v.From, v.Seq, v.Data = conn.Client, nextRequest, request
 		nextRequest += uint32(len(request))
@@ -28,11 +28,11 @@ func equalExchanges() (c *Conn, next func()) {
 		for _, segment := range response {
 			v.From, v.Seq, v.Data = 0, v.Cursor[0], segment
 			v.Cursor[0] += uint32(len(segment))
-			v.Delivered, v.Releasable = v.Cursor[0], v.Cursor[0]
+			v.Delivered, v.Passed, v.Releasable = v.Cursor[0], v.Cursor[0], v.Cursor[0]
 			c.Observe(v)
 		}
 		c.Decide(time.Time{})
-		v.Cursor[1], v.Same = v.Cursor[0], v.Cursor[0]
+		v.Cursor[1], v.Same, v.Mark = v.Cursor[0], v.Cursor[0], v.Cursor[0]
 	}
 }
 

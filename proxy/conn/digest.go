@@ -42,8 +42,8 @@ func (k *Key) sumBlock(block *[BlockSize]byte, seq uint32) (sum uint64) {
 	return sum * ((factor ^ factor>>32) | 1)
 }
 
-// Digest is the data plane's running digest of the bytes sent to the client, up to the sequence number At (client_digest in
-// proxy/bpf/core/proof.h). A single Sum means nothing; the difference of two is the digest of the bytes between them.
+// Digest is the data plane's running digest of the bytes sent to the client, up to the sequence number At
+// (proxy/bpf/core/passed.h). A single Sum means nothing; the difference of two is the digest of the bytes between them.
 type Digest struct {
 	At  uint32
 	Sum uint64

@@ -317,7 +317,7 @@ type ProofState uint8
 // The values of ProofState.
 const (
 	ProofEqual    ProofState = 0 // no difference is known
-	ProofDisputed ProofState = 1 // the digests differ after `same`; the daemon examines whether masks cover that
+	ProofDisputed ProofState = 1 // the bytes differ after `same`; the daemon examines whether masks cover that
 	ProofDiffers  ProofState = 2 // the responses differ after `same`, until the daemon names a boundary
 	ProofDiverged ProofState = 3 // the streams differ, or cannot be compared, for the rest of the connection
 )
@@ -402,8 +402,9 @@ const (
 // RawCommand is struct command.
 type RawCommand struct {
 	_           structs.HostLayout
-	Sum         [2]uint64
+	Balance     uint64
 	Digest      uint64
+	From        uint32
 	At          [2]uint32
 	Floor       uint32
 	Kind        CommandKind
@@ -422,7 +423,6 @@ type RawCommand struct {
 	Resumes     uint8
 	Uncompared  uint8
 	ReplayedAll uint8
-	Padding     [4]uint8
 }
 
 // RawCommandFrame is struct command_frame.
@@ -533,7 +533,7 @@ type RawConn struct {
 		Options        uint8
 		Sacks          uint8
 		HasLoss        uint8
-		IsLossy        uint8
+		Padding        uint8
 		Sack           [8]uint32
 	}
 	Gate struct {
@@ -557,39 +557,51 @@ type RawConn struct {
 	Waits        uint8
 	Hold         HoldState
 	Proof        struct {
-		_      structs.HostLayout
-		Stream [2]struct {
-			_       structs.HostLayout
-			Sum     uint64
-			SameSum uint64
-			Ahead   struct {
+		_       structs.HostLayout
+		Balance uint64
+		Stream  [2]struct {
+			_     structs.HostLayout
+			Ahead struct {
 				_    structs.HostLayout
-				Sum  uint64
 				From uint32
 				To   uint32
 			}
 			Cursor uint32
-			Shift  uint32
 		}
-		ClientOffset uint64
-		MarkSum      uint64
-		Mark         uint32
-		MarkAt       uint32
-		Same         uint32
-		Floor        uint32
-		SameAt       uint32
-		ProgressAt   uint32
-		State        ProofState
-		MarkLeg      uint8
-		HasFloor     uint8
-		Spliced      uint8
-		Epoch        uint8
-		IsProtected  uint8
-		IsDoubted    uint8
-		Uncompared   uint8
-		IsResumed    uint8
-		Replayed     uint8
-		_            [6]byte
+		Kept        [2]uint32
+		Shift       [2]uint32
+		Same        uint32
+		Mark        uint32
+		Floor       uint32
+		SameAt      uint32
+		Sample      uint32
+		SampleAt    uint32
+		ProgressAt  uint32
+		State       ProofState
+		HasFloor    uint8
+		Spliced     uint8
+		Epoch       uint8
+		IsProtected uint8
+		IsDoubted   uint8
+		Uncompared  uint8
+		IsResumed   uint8
+		Replayed    uint8
+		Padding     [3]uint8
+	}
+	Passed struct {
+		_        structs.HostLayout
+		Sum      uint64
+		AheadSum uint64
+		Stream   struct {
+			_     structs.HostLayout
+			Ahead struct {
+				_    structs.HostLayout
+				From uint32
+				To   uint32
+			}
+			Cursor uint32
+		}
+		Padding uint32
 	}
 	Taps struct {
 		_            structs.HostLayout
@@ -656,7 +668,7 @@ type RawEntry struct {
 	Replicated        uint32
 	Transfer          RawTransfer
 	Termination       Termination
-	Padding           uint8
+	StoreId           uint8
 	ServicePort       uint16
 	Caller            RawTuple
 	Lock              uint32
@@ -671,7 +683,12 @@ type RawEntry struct {
 	FromClient        uint64
 	WaitsSince        uint32
 	Stall             uint32
-	Conn              RawConn
+	Held              [2]struct {
+		_    structs.HostLayout
+		From uint32
+		To   uint32
+	}
+	Conn RawConn
 }
 
 // RawEvent is struct event.
@@ -715,6 +732,8 @@ type RawStep struct {
 		_                 structs.HostLayout
 		LagLimit          uint32
 		HoldLimit         uint32
+		GateWindow        uint32
+		StoreRoom         uint32
 		NotUp             uint8
 		Drained           uint8
 		Out               uint8
@@ -732,12 +751,13 @@ type RawStep struct {
 		Resumes           uint8
 		Unheard           uint8
 		DaemonIsLate      uint8
-		DaemonIsGone      uint8
 		AwaitsPromotion   uint8
 		NeedsConfirmation uint8
 		Late              uint8
 		HasPeers          uint8
-		Padding           [2]uint8
+		StoreIsCrowded    uint8
+		StoreIsLost       uint8
+		Padding           uint8
 	}
 	Choice struct {
 		_       structs.HostLayout
@@ -756,25 +776,59 @@ type RawStep struct {
 	Now     uint32
 	From    uint8
 	Origin  Origin
-	Padding [2]uint8
-	_       [4]byte
-	Digest  struct {
-		_    structs.HostLayout
-		Part [3]struct {
+	Padding [6]uint8
+	Intake  struct {
+		_       structs.HostLayout
+		Balance uint64
+		Fresh   [2]struct {
 			_    structs.HostLayout
-			Sum  uint64
 			From uint32
 			To   uint32
 		}
-		Kind    uint8
-		Goal    uint8
-		Rewinds uint8
-		Joins   uint8
-		Padding [4]uint8
+		Stored [2][2]struct {
+			_    structs.HostLayout
+			From uint32
+			To   uint32
+		}
+		Match struct {
+			_    structs.HostLayout
+			From uint32
+			To   uint32
+		}
+		End       uint32
+		Mark      uint32
+		Placement uint8
+		IsEqual   uint8
+		Padding   [6]uint8
+	}
+	Digest struct {
+		_    structs.HostLayout
+		Sum  uint64
+		Part [2]struct {
+			_    structs.HostLayout
+			From uint32
+			To   uint32
+		}
+		Placement uint8
+		Padding   [7]uint8
 	}
 	Effects struct {
-		_         structs.HostLayout
-		Copy      uint32
+		_     structs.HostLayout
+		Store struct {
+			_    structs.HostLayout
+			From uint32
+			To   uint32
+		}
+		Copy struct {
+			_    structs.HostLayout
+			From uint32
+			To   uint32
+		}
+		Context struct {
+			_    structs.HostLayout
+			From uint32
+			To   uint32
+		}
 		Report    uint8
 		Send      uint8
 		Twice     uint8
@@ -783,7 +837,7 @@ type RawStep struct {
 		Drop      DropReason
 		Lost      [2]LostReason
 		Readdress uint8
-		Padding   [3]uint8
+		Padding   [7]uint8
 		Tap       struct {
 			_          structs.HostLayout
 			Digest     uint64
@@ -805,6 +859,8 @@ type RawStep struct {
 		Failed       uint8
 		Accepted     uint8
 		FromServer   uint8
+		IsTaken      uint8
+		MatchesAhead uint8
 		IsTurn       uint8
 		IsWaiting    uint8
 		IsProbe      uint8
@@ -826,9 +882,9 @@ type RawStep struct {
 		Connects     uint8
 		Acknowledges uint8
 		WantsOutline uint8
+		Padding      [2]uint8
 	}
 	Out [3]RawSegment
-	_   [4]byte
 }
 
 // RawTap is struct tap.
@@ -928,12 +984,12 @@ type RawTuple struct {
 // RawView is struct view.
 type RawView struct {
 	_                  structs.HostLayout
-	Sum                [2]uint64
-	SameSum            [2]uint64
 	Cursor             [2]uint32
 	Shift              [2]uint32
 	Same               uint32
+	Mark               uint32
 	Delivered          uint32
+	Passed             uint32
 	Releasable         uint32
 	FirstResponse      uint32
 	FirstRequest       uint32

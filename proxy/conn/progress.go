@@ -32,7 +32,6 @@ type Progress struct {
 func (e *RawEntry) Progress() Progress {
 	c := &e.Conn
 	primary := &c.Leg[c.Primary&1]
-	reference := &c.Proof.Stream[(c.Primary^c.Proof.Spliced)&1]
 	isTakenOver := c.State == ConnRecovering || c.Takeover == TakeoverEstimated
 	firstRequest := c.Client.Iss + 1
 	if c.Join.Count != 0 {
@@ -48,7 +47,7 @@ func (e *RawEntry) Progress() Progress {
 		HasProof:    c.Join.Count == 0 || c.Proof.Same != c.Join.FirstResponse,
 		Ends:        [2]uint32{c.Client.SndNxt, c.Sent.End},
 		ClientAcked: c.Client.Acked,
-		Digest:      Digest{At: reference.Cursor, Sum: reference.Sum + c.Proof.ClientOffset},
+		Digest:      Digest{At: c.Passed.Stream.Cursor, Sum: c.Passed.Sum},
 		Uses:        TCPOptions{MSS: min(c.Client.Mss, primary.Mss), Flags: Option(c.Options) & BindingOptions},
 		Hold:        c.Hold,
 		Join:        c.Join.State,

@@ -3,6 +3,22 @@ package conn
 // Before reports whether sequence number a is before b. The numbers wrap around (RFC 9293, 3.4).
 func Before(a, b uint32) bool { return int32(a-b) < 0 }
 
+// Earlier returns the sequence number that is before the other one.
+func Earlier(a, b uint32) uint32 {
+	if Before(a, b) {
+		return a
+	}
+	return b
+}
+
+// Later returns the sequence number that is after the other one.
+func Later(a, b uint32) uint32 {
+	if Before(a, b) {
+		return b
+	}
+	return a
+}
+
 // Segment is a part of a stream, with the sequence numbers that the client sees.
 type Segment struct {
 	Seq  uint32

@@ -33,7 +33,7 @@ func Check(dir string) error {
 	defer closeMaps(former)
 	for name, m := range former {
 		switch {
-		case was.Layout.isReusable(name, now), isOfRecorder(name):
+		case was.Layout.isReusable(name, now), isCache(name):
 		case name == planeMapFlows: // an upgrade fills the map anew
 		case name == planeMapEntries:
 			err = checkEntries(m, now.Maps[name].Value, was.Layout.Maps[name].Value)

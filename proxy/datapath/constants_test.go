@@ -17,6 +17,7 @@ func TestConstantsMatchPlane(t *testing.T) {
 	for name, values := range map[string][2]int{
 		"conn.Client":               {conn.Client, int(planeSenderCLIENT)},
 		"compare.GateWindow":        {compare.GateWindow, int(planeConstantC_GATE_WINDOW)},
+		"compare.MaskContext":       {compare.MaskContext, int(planeConstantC_MASK_CONTEXT)},
 		"conn.BlockSize":            {conn.BlockSize, int(planeConstantC_BLOCK)},
 		"configs.PortsPerAddress":   {configs.PortsPerAddress, int(planeConstantC_BANK_PORTS)},
 		"the size of a pool":        {configs.MaxSourceAddresses + 1, int(planeConstantC_POOL_ADDRESSES)},

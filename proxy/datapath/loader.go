@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"strings"
 	"time"
@@ -27,6 +28,7 @@ type loader struct {
 	hooks     hooks
 	name      string // see Datapath.Table
 	flowKey   flowKey
+	storeID   uint8
 	ports     *portBook
 	inherited [][]byte // the taps in the ring buffer that an upgrade has replaced
 }
@@ -49,6 +51,7 @@ func (l *loader) load(spec *ebpf.CollectionSpec) error {
 		defer closeMaps(former)
 		l.name = was.Table
 		l.flowKey = was.FlowKey
+		l.storeID = was.StoreID
 		if size, err = nextSize(former[planeMapEntries], size, was, now); err != nil {
 			return err
 		}
@@ -64,6 +67,7 @@ func (l *loader) load(spec *ebpf.CollectionSpec) error {
 		}
 	}
 	keepCountsTogether(former, reused)
+	l.sizeStore(spec, former, reused)
 	if reused[planeMapFlows] == nil {
 		if err := binary.Read(rand.Reader, binary.NativeEndian, &l.flowKey); err != nil {
 			return fmt.Errorf("make key of flows: %w", err)
@@ -94,9 +98,21 @@ func (l *loader) load(spec *ebpf.CollectionSpec) error {
 	return l.pins.finish()
 }
 
+// sizeStore sets the size of the store. If the pinned store does not fit, a new and empty one replaces it.
+func (l *loader) sizeStore(spec *ebpf.CollectionSpec, former, reused map[string]*ebpf.Map) {
+	size := l.cfg.storePages(former[planeMapPages])
+	spec.Maps[planeMapPages].MaxEntries = size
+	if pages := reused[planeMapPages]; pages != nil && pages.MaxEntries() == size && reused[planeMapUsedPages] != nil {
+		return
+	}
+	delete(reused, planeMapPages)
+	delete(reused, planeMapUsedPages)
+	l.storeID = l.storeID%math.MaxUint8 + 1
+}
+
 // preparePins prepares the pins of the maps that are not reused.
 func (l *loader) preparePins(reused map[string]*ebpf.Map, now layout) error {
-	return l.pins.prepare(&l.objs.planeMaps, reused, description{l.name, now, l.cfg.Connections, l.flowKey})
+	return l.pins.prepare(&l.objs.planeMaps, reused, description{l.name, now, l.cfg.Connections, l.flowKey, l.storeID})
 }
 
 func (l *loader) setConstants(spec *ebpf.CollectionSpec) error {
@@ -110,6 +126,10 @@ func (l *loader) setConstants(spec *ebpf.CollectionSpec) error {
 		spec.Variables[planeVarPorts].Set(l.cfg.ports()),
 		spec.Variables[planeVarReplicates].Set(uint32(conn.Flag(l.cfg.Replicates))),
 		spec.Variables[planeVarTracesAll].Set(uint32(conn.Flag(l.cfg.TracesAll))),
+		spec.Variables[planeVarStorePages].Set(spec.Maps[planeMapPages].MaxEntries),
+		spec.Variables[planeVarStoreId].Set(l.storeID),
+		spec.Variables[planeVarCutIn].Set(uint32(l.relay.cutter.in)),
+		spec.Variables[planeVarCutOut].Set(uint32(l.relay.cutter.out)),
 		spec.Variables[planeVarRelayIn].Set(uint32(l.relay.in)),
 		spec.Variables[planeVarRelayOut].Set(uint32(l.relay.out)),
 		spec.Variables[planeVarWallClock].Set(uint32(time.Now().UnixMilli())-now),

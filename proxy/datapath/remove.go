@@ -38,7 +38,7 @@ func Remove(dir string) (removed []string, err error) {
 	return removed, nil
 }
 
-// removeFromLinks detaches the data plane from all interfaces, and then deletes its veth pair. It continues after an error.
+// removeFromLinks detaches the data plane from all interfaces, and then deletes its veth pairs. It continues after an error.
 func removeFromLinks(h *netlink.Handle, pins pinStore) (removed []string, err error) {
 	links, err := listLinks(h)
 	note := func(what string, failure error) {
@@ -54,8 +54,10 @@ func removeFromLinks(h *netlink.Handle, pins pinStore) (removed []string, err er
 			note("the data plane on "+l.Attrs().Name, pins.detachLink(i))
 		}
 	}
-	if i := slices.IndexFunc(links, func(l netlink.Link) bool { return l.Attrs().Name == relayOut }); i >= 0 {
-		note("the interfaces "+relayOut+" and "+relayIn, unlessGone(h.LinkDel(links[i])))
+	for _, ends := range [][2]string{{relayOut, relayIn}, {cutOut, cutIn}} {
+		if i := slices.IndexFunc(links, func(l netlink.Link) bool { return l.Attrs().Name == ends[0] }); i >= 0 {
+			note("the interfaces "+ends[0]+" and "+ends[1], unlessGone(h.LinkDel(links[i])))
+		}
 	}
 	return removed, err
 }

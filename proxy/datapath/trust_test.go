@@ -107,17 +107,47 @@ func TestFormerGate(t *testing.T) {
 			return e
 		}
 		handedOver, upgraded := newEntry(), newEntry()
-		gateDeriverForRecords(&replica.Batch{
+		completerOfRecords(&replica.Batch{
 			Layout:  &replica.Layout{Fields: []*replica.Field{{Name: "conn.proof.restarted"}}},
 			Records: []*replica.Record{{Values: []uint64{tc.doubt}}},
 		})(&handedOver)
 		former := &shape{Fields: map[string]*shape{"conn": {Fields: map[string]*shape{"proof": {Fields: map[string]*shape{"tainted": {Size: 1}}}}}}}
 		whole := field{size: int(unsafe.Sizeof(upgraded))}
-		gateDeriverForEntries(former)(whole.bytesIn(&upgraded), []byte{byte(tc.doubt)})
+		completerOfEntries(former)(whole.bytesIn(&upgraded), []byte{byte(tc.doubt)})
 		for _, e := range []*planeEntry{&handedOver, &upgraded} {
 			if e.Conn.Gate.Status != tc.status || e.Differs() != tc.diverges || e.IsExposed() != (tc.status == conn.GateOpen) {
 				t.Errorf("%s: the gate is %+v, and the proof %+v", name, e.Conn.Gate, e.Conn.Proof)
 			}
+		}
+	}
+}
+
+// The digests of version 0.1 stand for the bytes that the client has. The servers repeat all other bytes.
+func TestFormerProof(t *testing.T) {
+	const same, primaryEnd, backupEnd = 100, 300, 150
+	fields := map[string]uint64{
+		"conn.proof.stream[0].sum": 90, "conn.proof.stream[0].same_sum": 10, "conn.proof.client_offset": 5,
+		"conn.proof.stream[1].sum": 50, "conn.proof.stream[1].same_sum": 20,
+	}
+	for sent, want := range map[uint32]struct {
+		mark    uint32
+		balance uint64
+		cursors [2]uint32
+	}{
+		primaryEnd: {primaryEnd, 80 - 30, [2]uint32{primaryEnd, backupEnd}},
+		same:       {same, 0, [2]uint32{same, same}},
+	} {
+		var e planeEntry
+		proof := &e.Conn.Proof
+		e.Conn.State, e.Conn.Sent.End, proof.Same = conn.ConnOpen, sent, same
+		proof.Stream[0].Cursor, proof.Stream[1].Cursor = primaryEnd, backupEnd
+		e.complete(func(name string) (uint64, bool) { value, exists := fields[name]; return value, exists })
+		cursors := [2]uint32{proof.Stream[0].Cursor, proof.Stream[1].Cursor}
+		if proof.Mark != want.mark || proof.Balance != want.balance || cursors != want.cursors || proof.Kept != cursors {
+			t.Errorf("the client has %d bytes, and the proof is %+v, want %+v", sent, *proof, want)
+		}
+		if digest := e.Progress().Digest; digest != (conn.Digest{At: primaryEnd, Sum: 95}) {
+			t.Errorf("the client has %d bytes, and their digest is %+v", sent, digest)
 		}
 	}
 }

@@ -26,6 +26,8 @@ func (k *fakeKernel) Key() *conn.Key { return k.key }
 
 func (*fakeKernel) Lookup(conn.ID) (conn.Conn, bool) { return conn.Conn{}, false }
 
+func (*fakeKernel) Stored(*conn.View, int, uint32, uint32) []byte { return nil }
+
 func (*fakeKernel) Release(conn.ID, conn.Release) error { return nil }
 
 func (k *fakeKernel) SendCommand(_ conn.ID, command conn.Command) error {
@@ -55,7 +57,7 @@ virtual_ips:
 	o := New(kernel, []*Service{web}, join.New(join.Config{}), status.NewEndLog(configs.LogConnectionsOff, log), nil, log)
 
 	const first = 100
-	v := conn.View{ID: connection, FirstResponse: first, Same: first, Seq: first, Cursor: [2]uint32{first, first}, Proving: true}
+	v := conn.View{ID: connection, FirstResponse: first, Same: first, Mark: first, Seq: first, Cursor: [2]uint32{first, first}, Proving: true}
 	v.From, v.FirstRequest, v.Data = conn.Client, first, []byte("GET / HTTP/1.1\r\n\r\n")
 	o.View(&v)
 	v.Delivered, v.Releasable = first+uint32(len(responses[0])), first+uint32(len(responses[0]))

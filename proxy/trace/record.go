@@ -27,15 +27,10 @@ func (r *Record) isCommand() bool { return r.From > conn.Client }
 
 // Digests returns all digests in a connection and a step.
 func Digests(c *conn.RawConn, s *conn.RawStep) []*uint64 {
-	all := []*uint64{&c.Proof.MarkSum, &c.Proof.ClientOffset, &s.Command.Digest, &s.Effects.Tap.Digest}
-	for l := range c.Proof.Stream {
-		stream := &c.Proof.Stream[l]
-		all = append(all, &stream.Sum, &stream.SameSum, &stream.Ahead.Sum, &s.Command.Sum[l])
+	return []*uint64{
+		&c.Proof.Balance, &c.Passed.Sum, &c.Passed.AheadSum,
+		&s.Command.Balance, &s.Command.Digest, &s.Intake.Balance, &s.Digest.Sum, &s.Effects.Tap.Digest,
 	}
-	for i := range s.Digest.Part {
-		all = append(all, &s.Digest.Part[i].Sum)
-	}
-	return all
 }
 
 // Redact erases the digests. They are linear, so they would reveal short payloads such as keystrokes, and known payloads

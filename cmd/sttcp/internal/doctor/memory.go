@@ -19,20 +19,23 @@ var (
 	cgroupLine      = regexp.MustCompile(`(?m)^0::(/.*)`)
 )
 
-// tableMemory checks whether the connection table fits into memory.
+// tableMemory checks whether the connection table and the store fit into memory.
 func tableMemory(h *host) []finding {
 	if h.cfg == nil {
 		return nil
 	}
-	return checkTableMemory(h.cfg.TableSize(), os.DirFS("/"))
+	return checkTableMemory(h.cfg.TableSize(), h.cfg.ComparesInKernel(), os.DirFS("/"))
 }
 
-// checkTableMemory compares the size of the connection table with the lowest memory limit. The kernel allocates the whole
-// table at once, and never swaps it. An upgrade or a resize needs room for a second table.
-func checkTableMemory(connections int, root fs.FS) []finding {
+// checkTableMemory compares the size of the connection table and the store with the lowest memory limit. The kernel
+// allocates both at once, and never swaps them. An upgrade or a resize needs room for a second table.
+func checkTableMemory(connections int, hasStore bool, root fs.FS) []finding {
 	const mib = 1 << 20
 	limit, name := lowestMemoryLimit(root)
 	need := connections * datapath.BytesPerConnection
+	if hasStore {
+		need += datapath.StoreSize(connections)
+	}
 	const fix, what = "lower node.max_connections, or raise the limit (systemd: MemoryMax=)", "%d connections take %d MiB, and %s is %d MiB"
 	switch {
 	case limit == 0:

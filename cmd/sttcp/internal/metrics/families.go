@@ -248,6 +248,14 @@ func families() []family {
 			counter, nil, counters(func(p *datapath.Counters) uint64 { return p.CopiesLost }),
 		},
 		{
+			"data_plane_store_used_bytes", "Memory with responses that wait for the other server. Downloads slow down if it exceeds half of the size.",
+			gauge, nil, counters(func(p *datapath.Counters) uint64 { return p.StoreUsed }),
+		},
+		{
+			"data_plane_store_size_bytes", "Size of the store for responses; 0 if no service has two legs.",
+			gauge, nil, counters(func(p *datapath.Counters) uint64 { return p.StoreSize }),
+		},
+		{
 			"data_plane_ends_lost_total", "Closed connections that were neither logged nor counted because a buffer was full.",
 			counter, nil, counters(func(p *datapath.Counters) uint64 { return p.EndsLost }),
 		},

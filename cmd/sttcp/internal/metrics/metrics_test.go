@@ -59,7 +59,7 @@ func example() admin.Status {
 		Notify:       []notify.Status{{VirtualIP: "front", Role: notify.Active, Succeeded: true, Failures: 47}},
 		Certificates: []keys.Validity{{Service: "web", Key: "tls.cert", NotAfter: time.Unix(44, 0)}},
 		Servers:      []status.Server{{Service: "web", Name: "s1", Address: "10.9.0.11", State: "up", Since: time.Unix(2, 0), Healthy: true, Legs: 26, Primaries: 27, Responses: responses}},
-		Plane:        &datapath.Counters{Packets: 30, Connections: 31, Switches: 32, CopiesLost: 33, EndsLost: 35, Dropped: map[string]uint64{"unknown": 34}},
+		Plane:        &datapath.Counters{Packets: 30, Connections: 31, Switches: 32, CopiesLost: 33, EndsLost: 35, StoreUsed: 4096, StoreSize: 8192, Dropped: map[string]uint64{"unknown": 34}},
 	}
 }
 

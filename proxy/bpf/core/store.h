@@ -1,0 +1,168 @@
+/* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
+/* Decides which bytes of the servers are kept in the store, and which are compared. The store is memory that all connections
+ * share (tc/store.h). It has each leg's bytes from `kept` on: those that are not compared yet, and those that the client lacks.
+ *
+ * The store is only a cache. A server gets no acknowledgement for a byte before the client has acknowledged it, so the server can
+ * repeat what the gate holds. */
+#ifndef CORE_STORE_H
+#define CORE_STORE_H
+
+#include "gate.h"
+
+/* stored_range returns the range of numbers in which the store has all bytes of leg l's stream. */
+INLINE struct range stored_range(const struct conn *c, __u32 l)
+{
+	return range_of(c->proof.kept[leg_index(l)], stream_end(stream_at(c, l)));
+}
+
+INLINE bool uses_store(const struct conn *c) { return !is_empty(stored_range(c, LEG0)) || !is_empty(stored_range(c, LEG1)); }
+
+/* first_needed returns the number from which bytes must stay in the store. */
+INLINE __u32 first_needed(const struct conn *c)
+{
+	return is_proving(c) ? seq_min(c->proof.mark, gate_position(c)) : gate_position(c);
+}
+
+/* needs_bytes_of reports whether stored bytes of leg l may still be compared or delivered. */
+INLINE bool needs_bytes_of(const struct conn *c, __u32 l)
+{
+	return is_proving(c) || (c->state == CONN_OPEN && !is_estimated(c) && is_primary(c, l));
+}
+
+/* takes_payload reports whether a server's payload enters its stream. */
+INLINE bool takes_payload(const struct conn *c, const struct step *s)
+{
+	return is_live(leg_at(c, s->from)) && needs_bytes_of(c, s->from) && (is_proving(c) || is_gate_closed(c, s));
+}
+
+/* ---- before decide() ---- */
+
+/* outruns_store reports whether the payload passes an open gate, and would lengthen the primary's lead beyond its share of the
+ * store. A crowded store keeps no such lead, so that it has room for the bytes that clients wait for. */
+INLINE bool outruns_store(const struct conn *c, const struct step *s)
+{
+	bool passes = is_primary(c, s->from) && is_active(c, s) && !is_gate_closed(c, s) && !c->proof.spliced;
+	__u32 lead = s->policy.store_is_crowded ? 0 : s->policy.gate_window;
+
+	return passes && seq_after(s->in.seq + s->in.len, c->proof.mark + lead);
+}
+
+/* intake_limit returns the number from which a server's payload is treated as lost, because the store has no room. Digested bytes
+ * need no room, nor do next bytes that the other server has already sent. */
+INLINE __u32 intake_limit(const struct conn *c, const struct step *s)
+{
+	__u32 limit = first_needed(c) + s->policy.store_room;
+
+	if (!is_proving(c))
+		return limit;
+	if (seems_equal(c) && !seq_after(s->in.seq, stream_at(c, s->from)->cursor))
+		limit = seq_max(limit, stream_at(c, s->from + 1)->cursor);
+	return seq_max(limit, s->intake.mark);
+}
+
+/* plan_digests names the bytes before the new mark that are not digested yet. */
+FUNCTION plan_digests(const struct conn *c, struct step *s)
+{
+	GIVEN(c, s);
+	struct intake *intake = &s->intake;
+
+	name_unseen(stream_at(c, s->from), s->in.seq, seq_min(intake->end, intake->mark), intake->fresh);
+	if (intake->mark == c->proof.mark)
+		return 0;
+	for (int l = 0; l < LEGS; l++) {
+		const struct stream *stream = &c->proof.stream[l];
+		struct range *part = intake->stored[l];
+
+		part[0] = range_of(c->proof.mark, seq_min(stream->cursor, intake->mark));
+		if (has_gap(stream))
+			part[1] = range_of(seq_max(c->proof.mark, stream->ahead.from), seq_min(stream->ahead.to, intake->mark));
+	}
+	return 0;
+}
+
+/* plan_match names the bytes to compare: those after the mark that both servers will have sent without a gap. If the payload lies
+ * beyond a gap of either server, they are its first bytes instead, so that a loss does not hold back all later bytes. */
+FUNCTION plan_match(const struct conn *c, struct step *s)
+{
+	GIVEN(c, s);
+	struct intake *intake = &s->intake;
+	const struct stream *other = stream_at(c, s->from + 1);
+	struct stream own = *stream_at(c, s->from);
+
+	extend_stream(&own, s->in.seq, intake->end);
+	__u32 common = seq_min(own.cursor, other->cursor);
+
+	if (!seq_after(s->in.seq, common))
+		intake->match = range_of(intake->mark, common);
+	else if (is_gate_closed(c, s) && !seq_after(intake->mark, s->in.seq))
+		intake->match = range_of(s->in.seq, seq_min(intake->end, run_end(other, s->in.seq)));
+	return 0;
+}
+
+/* plan_intake plans how a server's payload enters its stream. It does not change the connection. */
+FUNCTION plan_intake(const struct conn *c, struct step *s)
+{
+	GIVEN(c, s);
+	struct intake *intake = &s->intake;
+	const struct stream *stream = stream_at(c, s->from);
+	__u32 seq = s->in.seq, end = seq + s->in.len;
+
+	intake->end = end;
+	intake->mark = c->proof.mark;
+	intake->placement = placement_of(stream, seq, end);
+	if (intake->placement == PLACED_IN_ORDER || intake->placement == PLACED_AHEAD) {
+		if (outruns_store(c, s))
+			intake->mark = end;
+		intake->end = seq_min(end, seq_max(intake_limit(c, s), run_end(stream, seq)));
+		intake->placement = seq_after(intake->end, seq) ? placement_of(stream, seq, intake->end) : PLACED_NOWHERE;
+	}
+	if (intake->placement == PLACED_NOWHERE || !is_proving(c))
+		return 0;
+	if (seq_after(intake->mark, seq))
+		plan_digests(c, s);
+	return seems_equal(c) ? plan_match(c, s) : 0;
+}
+
+/* drop_stored runs if the store has lost the connection's bytes. The servers repeat the bytes that the gate has held. If the
+ * client has some of the lost bytes, they can no longer be compared. */
+FUNCTION drop_stored(struct conn *c, struct step *s)
+{
+	GIVEN(c, s);
+	struct proof *proof = &c->proof;
+
+	if (!uses_store(c))
+		return 0;
+	if (is_proving(c) && c->gate.status == GATE_OPEN && seq_after(data_delivered(c), proof->mark)) {
+		give_up(c, s, PROOF_DIFFERS);
+		proof->mark = seq_max(stream_end(&proof->stream[LEG0]), stream_end(&proof->stream[LEG1]));
+		proof->balance++; /* no verdict can bring it back to 0 */
+	}
+	for (int l = 0; l < LEGS; l++) {
+		struct stream *stream = &proof->stream[l];
+
+		stream->ahead = range_of(stream->ahead.from, seq_min(stream->ahead.to, proof->mark));
+		if (!has_gap(stream))
+			restart_stream(stream, seq_min(stream->cursor, proof->mark));
+		proof->kept[l] = stream_end(stream);
+	}
+	proof->epoch++;
+	return 0;
+}
+
+/* ---- after each step ---- */
+
+/* settle_store is the stage that gives up the stored bytes that nobody needs, and names the payload to store. */
+FUNCTION settle_store(struct conn *c, struct step *s)
+{
+	GIVEN(c, s);
+	for (int l = 0; l < LEGS; l++) {
+		struct range stored = stored_range(c, l);
+
+		c->proof.kept[l] = needs_bytes_of(c, l) ? seq_max(stored.from, seq_min(first_needed(c), stored.to)) : stored.to;
+	}
+	if (s->found.is_taken)
+		s->effects.store = range_of(seq_max(s->in.seq, stored_range(c, s->from).from), s->intake.end);
+	return 0;
+}
+
+#endif

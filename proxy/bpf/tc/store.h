@@ -1,0 +1,324 @@
+/* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
+/* The store: pages of payload, which all connections share. The core decides which bytes it keeps (core/store.h).
+ *
+ * A page has the bytes of one leg at their position in the stream, and belongs to a slot of the table. Only the holder of the
+ * entry's lock changes it. Pages are not cleared, so only bytes that the core knows to be stored may be read. */
+#ifndef STORE_H
+#define STORE_H
+
+#include "send.h"
+
+#define PAGE 4096
+#define RUN 128                            /* bytes that are compared in one round */
+#define GATE_WINDOW (512 << 10)            /* policy.gate_window while the store is at most half full */
+#define SPARE_PAGES 256                    /* for the packets that other CPUs are storing right now */
+#define MOST_PAGES (2 * MAX_FLIGHT / PAGE) /* more than one leg can have */
+
+const volatile __u32 store_pages = 1; /* the size of the store */
+const volatile __u8 store_id = 1;     /* changes when the daemon replaces the store; never 0 */
+
+struct page {
+	__u8 byte[PAGE + RUN] __attribute__((aligned(8))); /* the last RUN bytes are only for the verifier */
+};
+
+struct page_key {
+	__u32 slot;
+	__u32 first; /* position of the page's first byte (see position_of), plus the index of the leg */
+};
+
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(max_entries, 1);
+	__type(key, struct page_key);
+	__type(value, struct page);
+} pages SEC(".maps");
+
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(map_flags, BPF_F_MMAPABLE);
+	__uint(max_entries, 1);
+	__type(key, __u32);
+	__type(value, __s64);
+} used_pages SEC(".maps");
+
+/* Each CPU's buffers for payload on its way into the store, or to a comparison. */
+enum page_buffer { OWN_PAGE, DETOUR, PAGE_BUFFERS };
+
+struct {
+	__uint(type, BPF_MAP_TYPE_PERCPU_ARRAY);
+	__uint(max_entries, PAGE_BUFFERS);
+	__type(key, __u32);
+	__type(value, struct page);
+} page_buffers SEC(".maps");
+
+static __always_inline struct page *cpu_page(__u32 buffer) { return bpf_map_lookup_elem(&page_buffers, &buffer); }
+
+/* count_pages changes the number of pages in use, and returns it. */
+static __always_inline __s64 count_pages(int change)
+{
+	__u32 zero = 0;
+	__s64 *used = bpf_map_lookup_elem(&used_pages, &zero);
+
+	if (!used)
+		return 0;
+	if (change)
+		__sync_fetch_and_add(used, change);
+	return *used;
+}
+
+/* share_store tells the core how much of the store a connection may use. All windows narrow as the store fills, and the last
+ * sixteenth is only for each connection's next bytes. So downloads leave room for short responses. */
+static __always_inline void share_store(struct policy *policy, const struct entry *e)
+{
+	bool may_store = has_two_legs(&e->conn) || e->conn.gate.status != GATE_OPEN || e->conn.proof.spliced;
+	__s64 used = may_store ? SPARE_PAGES + count_pages(0) : 0; /* all CPUs write that count, so reading it is not free */
+	__s64 free = store_pages - used;
+
+	policy->store_is_lost = e->store_id != store_id;
+	policy->store_is_crowded = free < store_pages / 2;
+	if (!policy->store_is_crowded)
+		policy->gate_window = GATE_WINDOW;
+	else if (free >= store_pages / 4)
+		policy->gate_window = GATE_WINDOW / 4;
+	else
+		policy->gate_window = free >= store_pages / 8 ? GATE_WINDOW / 16 : HEAD / 2;
+	if (free > store_pages / 16)
+		policy->store_room = MAX_FLIGHT;
+	else
+		policy->store_room = free > 0 ? HEAD : 0;
+}
+
+/* position_of returns where the store has the byte of leg l that has a number. That is the number without the leg's shift, so that
+ * a verdict moves no bytes. */
+static __always_inline __u32 position_of(const struct entry *e, __u32 l, __u32 seq)
+{
+	return seq - e->conn.proof.shift[leg_index(l)];
+}
+
+static __always_inline struct page_key key_of(__u32 slot, __u32 l, __u32 position)
+{
+	return (struct page_key){slot, (position & -PAGE) + (l & 1)};
+}
+
+/* within_page returns how many of len bytes from a position on lie in the same page. */
+static __always_inline __u32 within_page(__u32 position, __u32 len) { return at_most(len, PAGE - position % PAGE); }
+
+/* page_length returns a length between 1 and PAGE in a form whose bounds the verifier sees. */
+static __always_inline __u32 page_length(__u32 len) { return masked(len - 1, PAGE) + 1; }
+
+/* read_stored copies bytes of one page to `to`, which has room for a page. It returns 0 on success. A function may call it only once,
+ * because Linux 6.1 refuses to initialize a dynptr again. */
+static __always_inline long read_stored(struct page_key key, __u32 position, __u32 len, __u8 *to)
+{
+	struct page *page = bpf_map_lookup_elem(&pages, &key);
+	struct bpf_dynptr from;
+
+	if (!page || bpf_dynptr_from_mem(page->byte, PAGE, 0, &from))
+		return -1;
+	return bpf_dynptr_read(to, page_length(len), &from, position % PAGE, 0);
+}
+
+static __always_inline __u32 packet_offset(const struct work *w, __u32 seq)
+{
+	return payload_offset(&w->packet) + (seq - w->step.in.seq);
+}
+
+/* The arguments of a function that bpf_loop() calls for each page of w->walk. */
+struct walker {
+	struct __sk_buff *skb;
+	struct work *w;
+	struct entry *e;
+};
+
+/* ---- comparing ---- */
+
+/* tails_differ compares fewer than RUN bytes. It is a function of its own, so that the verifier checks it only once. */
+__noinline int tails_differ(const struct page *a, __u32 a_at, const struct page *b, __u32 b_at, __u32 len)
+{
+	__u64 difference = 0, i;
+
+	if (!a || !b)
+		return true;
+	const __u8 *p = a->byte + masked(a_at, PAGE), *q = b->byte + masked(b_at, PAGE);
+
+#pragma nounroll
+	for (i = 0; i < RUN - 8 && len >= 8; i += 8, len -= 8)
+		difference |= *(const __u64 *)(p + i) ^ *(const __u64 *)(q + i);
+	__u64 last = *(const __u64 *)(p + i) ^ *(const __u64 *)(q + i), wanted = (1ull << 8 * (len & 7)) - 1; /* little endian */
+
+	return (difference | (last & wanted)) != 0;
+}
+
+/* pages_differ compares the first len bytes of `own` with those at a position of `other`. They must end within that page. */
+__noinline int pages_differ(const struct page *own, const struct page *other, __u32 position, __u32 len)
+{
+	__u64 difference = 0;
+	__u32 in_runs = len & -RUN;
+
+	if (!own || !other || (len != in_runs && tails_differ(own, in_runs, other, position + in_runs, len - in_runs)))
+		return true;
+#pragma nounroll
+	for (__u32 i = 0; i < PAGE && i < in_runs; i += RUN) {
+		const __u64 *p = (const void *)own->byte + masked(i, PAGE), *q = (const void *)other->byte + masked(position + i, PAGE);
+
+#pragma unroll
+		for (int k = 0; k < RUN / 8; k++) {
+			difference |= p[k] ^ q[k];
+			asm volatile("" : "+r"(difference) : : "memory"); /* otherwise the compiler loads all words first, and spills them */
+		}
+	}
+	return difference != 0;
+}
+
+/* load_own copies at most len next bytes of w->walk from the sender's stream into `own`, and returns their number. They come from
+ * the payload if it has them, and otherwise from the store. */
+__noinline int load_own(struct __sk_buff *skb, const struct work *w, const struct entry *e, struct page *own, __u32 len)
+{
+	if (!w || !e || !own)
+		return 0;
+	__u32 seq = w->walk.from, first = w->step.in.seq, end = w->step.intake.end;
+
+	if (!seq_after(first, seq) && seq_after(end, seq)) {
+		len = at_most(len, end - seq);
+		return bpf_skb_load_bytes(skb, packet_offset(w, seq), own->byte, page_length(len)) ? 0 : len;
+	}
+	__u32 position = position_of(e, w->from, seq);
+
+	len = within_page(position, seq_after(first, seq) ? at_most(len, first - seq) : len);
+	return read_stored(key_of(w->slot, w->from, position), position, len, own->byte) ? 0 : len;
+}
+
+/* compare_page advances w->walk over the next bytes if both legs have the same. It reports whether to go on. */
+__noinline int compare_page(struct __sk_buff *skb, struct work *w, const struct entry *e)
+{
+	struct page *own = cpu_page(OWN_PAGE);
+
+	if (!w || !e || !own)
+		return false;
+	__u32 position = position_of(e, w->from + 1, w->walk.from);
+	struct page_key key = key_of(w->slot, w->from + 1, position);
+	__u32 len = load_own(skb, w, e, own, within_page(position, w->walk.to - w->walk.from));
+
+	if (!len || pages_differ(own, bpf_map_lookup_elem(&pages, &key), position, len))
+		return false;
+	w->walk.from += len;
+	return !is_empty(w->walk);
+}
+
+static long next_comparison(__u32 i, struct walker *walker) { return !compare_page(walker->skb, walker->w, walker->e); }
+
+/* compare_stored compares the bytes that begin_step() has named, and sets the result. */
+__noinline int compare_stored(struct __sk_buff *skb, struct work *w, struct entry *e)
+{
+	struct walker walker = {skb, w, e};
+
+	if (!w || !e)
+		return 0;
+	w->walk = w->step.intake.match;
+	bpf_loop(2 * MOST_PAGES, next_comparison, &walker, 0);
+	w->step.intake.is_equal = is_empty(w->walk);
+	return 0;
+}
+
+/* ---- storing and freeing ---- */
+
+/* load_into copies payload into a page, at its position. The bytes must end within that page. It returns 0 on success. */
+static __always_inline long load_into(struct __sk_buff *skb, struct page *page, __u32 offset, __u32 position, __u32 len)
+{
+	__u32 at = masked(position, PAGE);
+	struct bpf_dynptr to;
+
+	if (!at)
+		return bpf_skb_load_bytes(skb, offset, page->byte, page_length(len));
+	/* The verifier cannot relate the length to the position, so the bytes take a detour. */
+	struct page *detour = cpu_page(DETOUR);
+
+	if (!detour || bpf_skb_load_bytes(skb, offset, detour->byte, page_length(len)) ||
+	    bpf_dynptr_from_mem(page->byte, PAGE, 0, &to))
+		return -1;
+	return bpf_dynptr_write(&to, at, detour->byte, page_length(len), 0);
+}
+
+/* store_page stores the next bytes of w->walk, and advances it. It reports whether to go on. */
+__noinline int store_page(struct __sk_buff *skb, struct work *w, const struct entry *e)
+{
+	if (!w || !e)
+		return false;
+	__u32 position = position_of(e, w->from, w->walk.from), len = within_page(position, w->walk.to - w->walk.from);
+	struct page_key key = key_of(w->slot, w->from, position);
+	struct page *page = bpf_map_lookup_elem(&pages, &key);
+	bool is_new = !page;
+
+	if (is_new)
+		page = cpu_page(OWN_PAGE);
+	if (!page || load_into(skb, page, packet_offset(w, w->walk.from), position, len))
+		return false;
+	if (is_new && bpf_map_update_elem(&pages, &key, page, BPF_NOEXIST))
+		return false;
+	w->new_pages += is_new;
+	w->walk.from += len;
+	return !is_empty(w->walk);
+}
+
+static long next_store(__u32 i, struct walker *walker) { return !store_page(walker->skb, walker->w, walker->e); }
+
+struct freeing {
+	struct page_key key;
+	struct work *w;
+};
+
+static long next_free(__u32 i, struct freeing *freeing)
+{
+	freeing->w->new_pages -= !bpf_map_delete_elem(&pages, &freeing->key);
+	freeing->key.first += PAGE;
+	return 0;
+}
+
+/* hold_pages sets the positions at which leg l has pages, and frees the leg's other pages. A range either moves forward, or becomes
+ * empty. */
+__noinline int hold_pages(struct work *w, struct entry *e, __u32 l, __u32 from, __u32 to)
+{
+	if (!w || !e)
+		return 0;
+	struct range *held = &e->held[leg_index(l)];
+	struct freeing freeing = {key_of(w->slot, l, held->from), w};
+	__u32 end = from == to ? held->to + PAGE - 1 : seq_min(from, held->to + PAGE - 1);
+	__u32 count = is_empty(*held) ? 0 : ((end & -PAGE) - (held->from & -PAGE)) / PAGE;
+
+	if (count)
+		bpf_loop(at_most(count, MOST_PAGES), next_free, &freeing, 0);
+	*held = (struct range){from, to};
+	return 0;
+}
+
+/* update_store makes the store have the bytes that the core wants after a step. If the store has no room, the connection loses all
+ * its pages, and the next step tells the core. */
+__noinline int update_store(struct __sk_buff *skb, struct work *w, struct entry *e)
+{
+	struct walker walker = {skb, w, e};
+
+	if (!w || !e)
+		return 0;
+	w->new_pages = 0;
+	for (int l = 0; l < LEGS; l++) {
+		struct range stored = stored_range(&e->conn, l);
+
+		hold_pages(w, e, l, position_of(e, l, stored.from), position_of(e, l, stored.to));
+	}
+	w->walk = w->step.effects.store;
+	if (!is_empty(w->walk))
+		bpf_loop(MOST_PAGES, next_store, &walker, 0);
+	if (!is_empty(w->walk)) {
+		hold_pages(w, e, LEG0, 0, 0);
+		hold_pages(w, e, LEG1, 0, 0);
+		e->store_id = 0;
+	} else if (e->store_id != store_id) { /* other CPUs only read this cache line */
+		e->store_id = store_id;
+	}
+	count_pages(w->new_pages);
+	return 0;
+}
+
+static __always_inline bool holds_pages(const struct entry *e) { return !is_empty(e->held[LEG0]) || !is_empty(e->held[LEG1]); }
+
+#endif

@@ -202,6 +202,7 @@ applications: lab ftp-servers
 test-kernels: build
 	$(INSTALL) iproute2 nftables ethtool
 	CGO_ENABLED=0 $(GO) test -c -o bin/datapath.test ./proxy/datapath
+	CGO_ENABLED=0 $(GO) test -c -o bin/proof.test ./e2e/scenarios/proof
 	CGO_ENABLED=0 $(GO) test -c -o bin/takeover.test ./e2e/scenarios/takeover
 	for kernel in 6.1 6.12; do CPUS=1 e2e/on-kernel $$kernel e2e/kernels.sh || exit 1; done
 
@@ -222,7 +223,7 @@ demo-docker: build
 	unshare --mount --net --pid --fork --kill-child --mount-proc configs/docker/demo.sh
 
 # Compares direct connections, DNAT, HAProxy in both modes, and the gateway: with the defaults of `protocol: http`, with one
-# leg, with two legs, with a session, and with a mask in a cluster. The column "request log" is `protocol: http` with log.requests.
+# leg, with two legs, with a session, stateful, and with a mask in a cluster. The column "request log" is `protocol: http` with log.requests.
 # A second table (FIGURES=Redis) has stateful Redis with and without serialize.
 # BEFORE=PATH measures each way of the gateway with another build too. WAYS=REGEXP and FIGURES=REGEXP select columns and rows.
 # PATHS=1 measures only clients at 40 and 100 ms, also with 1 % loss, with 2 % reordering and without timestamps.

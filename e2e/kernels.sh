@@ -4,8 +4,9 @@ set -e
 bin=$PWD/bin
 uname -r
 (cd proxy/datapath && "$bin/datapath.test" -test.v -test.run 'TestServerLost$|TestTransfer$|TestGoesOnWithoutDaemon$|TestStandbyTakesOver$|TestJoin$|TestResume$|TestOutline$|TestFullTable$|TestTupleIsNotShared$|TestTicket$|TestQueue$|TestShard' -test.timeout 20m)
-cd e2e/scenarios/takeover
 export STTCP_SLOW=10 STTCP_BIN=$bin/sttcp
+(cd e2e/scenarios/proof && "$bin/proof.test" -test.v -test.run 'TestOvertakingSegmentIsCut$' -test.timeout 20m)
+cd e2e/scenarios/takeover
 for lab in vlan bond; do
   STTCP_LAB=$lab "$bin/takeover.test" -test.v -test.run 'TestTakeover$/^(daemon_killed|cut_off|server_cut_off)$' -test.timeout 20m
 done

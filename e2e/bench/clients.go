@@ -85,7 +85,8 @@ func requestRateOf(path string, args ...string) measurement {
 
 func microseconds(d time.Duration) float64 { return float64(d) / float64(time.Microsecond) }
 
-// transfer returns a measurement of the large file's transfer, in Gbit/s.
+// transfer returns a measurement of the large file's transfer, in Gbit/s. The client is this process, so only the machine's time
+// includes it.
 func transfer(move func(*rig.Conn) error) measurement {
 	return func(ctx context.Context, to target) ([]float64, error) {
 		c, err := rig.Dial(ctx, to.client, to.at(to.port))
@@ -99,8 +100,10 @@ func transfer(move func(*rig.Conn) error) measurement {
 			}
 		}
 		begin := time.Now()
-		err = move(c)
-		return []float64{float64(large.Size) * 8 / 1e9 / time.Since(begin).Seconds()}, err
+		used, err := costOf(to, func() error { return move(c) })
+		rate := float64(large.Size) * 8 / 1e9 / time.Since(begin).Seconds()
+		each := func(total time.Duration) float64 { return microseconds(total) / (float64(large.Size) / 1e6) }
+		return []float64{rate, each(used.proxy), each(used.programs), each(used.machine)}, err
 	}
 }
 

@@ -38,7 +38,7 @@ func (f figure) measureOn(ctx context.Context, w way, client *lab.Host) ([]float
 // measurement runs once, and returns the figure's value, followed by the CPU times that details names, if it measures them.
 type measurement func(context.Context, target) ([]float64, error)
 
-// details are the names of the further rows of a figure: the processor time for each request, see cost.
+// details are the names of the further rows of a figure: the processor time for each request or MB, see cost.
 var details = []string{"us of the proxy's processes", "us of all programs", "us of the machine"}
 
 var shortConnections = []string{"-c16", "-H", "Connection: close"}

@@ -95,9 +95,14 @@ func (p *Process) Stop() error {
 	if err := unix.Kill(-p.PID, unix.SIGSTOP); err != nil {
 		return err
 	}
-	// The signal goes to one thread. The others run on until that one gets a processor and stops them all.
+	return waitStopped(p.PID)
+}
+
+// waitStopped waits until a process that has got SIGSTOP has stopped or ended. The signal goes to one thread. The others run on
+// until that one gets a processor and stops them all. A thread that waits in the kernel (D) stops before it goes on.
+func waitStopped(pid int) error {
 	return Until(context.Background(), "the process to stop", func() error {
-		if states := threadStates(p.PID); p.Running() && !strings.Contains(states, "T") {
+		if states := strings.Trim(threadStates(pid), "DZX"); states != "" && !strings.Contains(states, "T") {
 			return fmt.Errorf("its threads have the states %q", states)
 		}
 		return nil
@@ -160,7 +165,14 @@ func (h *Host) SignalAll(sig unix.Signal) error {
 
 // Pause stops all programs of the host, until repair is called. The host's kernel still acknowledges data.
 func (h *Host) Pause() (repair func() error, err error) {
-	return func() error { return h.SignalAll(unix.SIGCONT) }, h.SignalAll(unix.SIGSTOP)
+	pids, err := h.Processes()
+	for _, pid := range pids {
+		_ = unix.Kill(pid, unix.SIGSTOP) // may have ended
+	}
+	for _, pid := range pids {
+		err = errors.Join(err, waitStopped(pid))
+	}
+	return func() error { return h.SignalAll(unix.SIGCONT) }, err
 }
 
 // KillAll kills all programs of the host, and returns when none is left.

@@ -33,18 +33,7 @@ func (m *Member) watchAll(event func(*pledge.Watch)) {
 
 // renewPledges asks for pledges until the member is closed. It is not part of checkLoop, where the check of one dead gateway
 // would delay the requests to the others.
-func (m *Member) renewPledges() {
-	ticker := time.NewTicker(m.timing().Heartbeat / ticksPerHeartbeat)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-m.ctx.Done():
-			return
-		case <-ticker.C:
-			m.askForPledges()
-		}
-	}
-}
+func (m *Member) renewPledges() { m.onEachTick(m.askForPledges) }
 
 // askForPledges sends a request to each gateway whose pledge this gateway needs, unless the last request is unanswered. So a
 // former version, which never answers, gets only one request. And a standby that falls behind in the stream does not keep the

@@ -6,8 +6,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"sttcp/proxy/conn"
 	"sttcp/takeover/replica"
 )
@@ -19,9 +17,7 @@ import (
 // pass only after conn.CommandConfirm. An earlier time than that of a former call has no effect. The setting survives the daemon.
 func (r *Replication) Pledge(until time.Time) {
 	remaining := time.Until(until)
-	var now unix.Timespec
-	_ = unix.ClockGettime(unix.CLOCK_MONOTONIC, &now) // cannot fail
-	next := uint64(max(0, now.Nano()+remaining.Nanoseconds()))
+	next := uint64(max(0, exactClock()+remaining))
 	pledged := &r.d.table.globals.PledgedUntil
 	for {
 		former := atomic.LoadUint64(pledged)

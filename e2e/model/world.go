@@ -34,6 +34,7 @@ type world struct {
 	firewalls      [3]firewall.Conn
 	free           []*packet
 	facts          facts
+	sent           uint32 // see result
 	outcome        string // see nameOutcome
 	failure        error  // first violation
 	trace          func(format string, args ...any)
@@ -201,6 +202,15 @@ func (w *world) travel(p *packet, end uint8, direction int) {
 		w.last[end][direction] = at
 	}
 	w.queue.add(event{at: at, packet: p})
+}
+
+// noteSent adds a segment of a gateway to the checksum of the run (FNV-1a over its numbers).
+func (w *world) noteSent(p *packet) {
+	for _, number := range [...]uint32{
+		uint32(w.now), uint32(p.to), p.seq, p.ack, p.length, p.tsval, p.tsecr, uint32(p.window), uint32(p.flags), uint32(p.sacks),
+	} {
+		w.sent = (w.sent ^ number) * 16777619
+	}
 }
 
 // noteLoss records that the network has lost a packet. A packet that is lost because of its own server's fault does not

@@ -4,7 +4,7 @@
 //
 // bpf2go cannot do that, because its output also loads programs. Conngen turns enum lost_reason into the type LostReason,
 // LOST_SILENT into LostSilent, and struct entry into RawEntry. It copies the enums' comments from the headers in the
-// folder SOURCES. A field whose comment begins with "enum lost_reason" gets that type.
+// folder SOURCES. A field whose comment begins with "enum lost_reason", perhaps after the name of a file, gets that type.
 package main
 
 import (
@@ -23,12 +23,12 @@ import (
 
 // The C types to generate. An enum must also be in struct enums (proxy/bpf/tc/plane.c).
 var (
-	enums = strings.Fields(`command_kind conn_state drop_reason end_reason event_kind gate_status termination hold_state join_state leg_close leg_lag
-		leg_state lost_reason option origin proof_state server_state takeover_state tap_kind trace_kind turn_state wait_cause`)
+	enums = strings.Fields(`command_kind drop_reason end_reason event_kind gate_status termination join_state leg_close leg_lag
+		leg_state lost_reason option origin phase proof_state server_state takeover_state tap_kind trace_kind turn_state wait_cause`)
 	structs = strings.Fields(`command command_frame conn entry event segment step tap trace_record trace_selection tracer
 		transfer tuple view waiter`)
 	// These enums also get a table of their names.
-	namedEnums = strings.Fields(`command_kind drop_reason`)
+	namedEnums = strings.Fields(`command_kind drop_reason phase`)
 )
 
 func main() {
@@ -154,7 +154,7 @@ func (g *generator) withEnums(t btf.Type, enum string) btf.Type {
 	case *btf.Struct:
 		body := find(g.headers, `(?ms)^struct `+t.Name+` \{(.*?)^\}`)
 		for i, field := range t.Members {
-			t.Members[i].Type = g.withEnums(field.Type, find(body, `\b`+field.Name+`(?:\[\w+\])?; */\* enum (\w+)`))
+			t.Members[i].Type = g.withEnums(field.Type, find(body, `\b`+field.Name+`(?:\[\w+\])?; */\* (?:\w+\.h: )?enum (\w+)`))
 		}
 	case *btf.Array:
 		return &btf.Array{Index: t.Index, Type: g.withEnums(t.Type, enum), Nelems: t.Nelems}

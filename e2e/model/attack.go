@@ -48,7 +48,7 @@ func (a *attacker) attack() {
 // false if the connection is not open.
 func (a *attacker) guess(p *packet) bool {
 	w, c := a.plane.world, &a.plane.conn
-	if c.state != connOpen || w.client.state != open {
+	if !phaseOf(c).IsOpen() || w.client.state != open {
 		return false
 	}
 	// The numbers that the receiver expects, in the client's sequence space.

@@ -22,8 +22,14 @@ const (
 	longDownload   = C.LONG_DOWNLOAD
 )
 
-func isParked(c *coreConn) bool   { return bool(C.is_parked(c)) }
-func isDetached(c *coreConn) bool { return bool(C.is_detached(c)) }
+// isDetached reports whether a connection is detached, or was so when it was replicated or has finished.
+func isDetached(c *coreConn) bool {
+	hasFinishedAlone := phaseOf(c) == conn.PhaseFinished && !hasLeg(c, leg0) && !hasLeg(c, leg1)
+	return hasFinishedAlone || (*conn.RawConn)(unsafe.Pointer(c)).IsOrWillBe(conn.PhaseDetached)
+}
+
+func isSuspended(c *coreConn) bool { return phaseOf(c) == conn.PhaseParked || isDetached(c) }
+
 func isJoining(c *coreConn) bool {
 	return c.join.state == C.JOIN_SYN_SENT || c.join.state == C.JOIN_REPLAYING
 }

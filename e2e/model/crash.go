@@ -5,8 +5,6 @@ package model
 import (
 	"math/rand/v2"
 	"slices"
-
-	"sttcp/proxy/conn"
 )
 
 // Random schedules seldom let a gateway die at a moment at which its successor could be misled. The schedules in this file are
@@ -90,7 +88,7 @@ func (s schedule) exposures() (moments []int64) {
 	w.witness = func(c *coreConn, _ *step, _ *store, _ *packet) {
 		isExposed := !isProtected(c) && c.sent.end != c.client.acked
 		isNews := c.gate.status != status || isExposed && !wasExposed
-		if conn.ConnState(c.state) == conn.ConnOpen && isNews && steppedAt > 5 && steppedAt < longest/2 {
+		if phaseOf(c).IsOpen() && isNews && steppedAt > 5 && steppedAt < longest/2 {
 			moments = append(moments, steppedAt)
 		}
 		status, wasExposed, steppedAt = c.gate.status, isExposed, w.now

@@ -55,8 +55,8 @@ func TestDetachedClientClosesWithoutDaemon(t *testing.T) {
 		t.Fatalf("the client gets %+v, want a FIN that acknowledges its own", s)
 	}
 	d.receive(clientEnd, segment{seq: ends[0] + 1, ack: ends[1] + 1, flags: flagACK, window: openWindow})
-	if d.conn.state != connFinished {
-		t.Errorf("the connection is in state %d", d.conn.state)
+	if phaseOf(&d.conn) != conn.PhaseFinished {
+		t.Errorf("the connection is %v", phaseOf(&d.conn))
 	}
 }
 

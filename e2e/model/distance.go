@@ -57,7 +57,7 @@ func (t *tcp) isAwaited(sent block) bool {
 	c := &w.serving().conn
 	isNew := conn.Before(uint32(c.sent.end), sent.right+uint32(c.leg[t.node].from_server.after))
 	if t.node == uint8(c.primary) {
-		mayBeShifted := c.proof.spliced != 0 && w.maskSpread > 0 // the bytes only seem new, and the server still lags
+		mayBeShifted := phaseOf(c) == conn.PhaseSplicing && w.maskSpread > 0 // the bytes only seem new, and the server still lags
 		return isNew && !mayBeShifted
 	}
 	hasSameStream := !w.differs() && !w.masked

@@ -73,7 +73,7 @@ func (r *replication) send(apply func()) {
 
 // noteStep schedules a record if the first gateway's last step has changed the replicated state.
 func (r *replication) noteStep() {
-	if r.world == nil || r.world.plane.conn.state == connOpening {
+	if r.world == nil || phaseOf(&r.world.plane.conn) == conn.PhaseOpening {
 		return
 	}
 	was := r.record
@@ -94,7 +94,7 @@ func (r *replication) noteStep() {
 // a connection's first record is sent, as if the connection were older than the daemon's absence.
 func (r *replication) sendRecord() {
 	w, second, record := r.world, r.world.second, r.record
-	if w.isDaemonAway() && second.conn.state != connNew && second.conn.client.iss == record.client.iss {
+	if w.isDaemonAway() && phaseOf(&second.conn) != conn.PhaseNew && second.conn.client.iss == record.client.iss {
 		r.hasMissed = true
 		return
 	}
@@ -131,7 +131,7 @@ func (r *replication) askForPledge() {
 
 // afterChanges calls then when the standby has applied all changes so far, unless it misses one of them.
 func (r *replication) afterChanges(then func()) {
-	if (r.hasMissed || r.sending.due != 0) && r.record.state != connNew {
+	if (r.hasMissed || r.sending.due != 0) && phaseOf(&r.record) != conn.PhaseNew {
 		r.sendRecord()
 	}
 	r.hasMissed = false
@@ -177,7 +177,7 @@ func (r *replication) takeOver() {
 
 func (r *replication) applyDistrust() {
 	c := &r.world.second.conn
-	if !r.isDistrusted || c.state != connRecovering {
+	if !r.isDistrusted || phaseOf(c) != conn.PhaseRecovering {
 		return
 	}
 	e := entryOf(c)

@@ -20,7 +20,7 @@ var otherLayout = []struct{ file, old, new string }{
 	{"core/conn.h", "struct conn {", "struct conn { __u64 added;"},
 	{"core/conn.h", "struct leg {", "struct leg { __u32 added;"},
 	{"core/conn.h", "struct client client;\n\tstruct sent sent;", "struct sent sent;\n\tstruct client client;"},
-	{"core/conn.h", "\tCONN_OPENING,\n\tCONN_OPEN,", "\tCONN_OPEN,\n\tCONN_OPENING,"},
+	{"core/conn.h", "\tPHASE_OPENING,", "\tPHASE_OPENING = 2,"},
 	{"core/conn.h", "\tLEG_SYN_SENT,", "\tLEG_SYN_SENT = 7,"},
 	{"core/conn.h", "CLOSE_FIN, CLOSE_RESET }", "CLOSE_RESET, CLOSE_FIN }"},
 	{"tc/table.h", "\tSERVER_DOWN,", "\tSERVER_DOWN = 7,"},

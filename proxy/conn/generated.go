@@ -83,19 +83,6 @@ var CommandKindNames = map[CommandKind]string{
 	CommandConfirm:       "confirm",
 }
 
-// ConnState is enum conn_state. A new SYN may reuse the entry of a finished or closed connection.
-type ConnState uint8
-
-// The values of ConnState.
-const (
-	ConnNew        ConnState = 0
-	ConnOpening    ConnState = 1
-	ConnOpen       ConnState = 2
-	ConnFinished   ConnState = 3 // both directions have ended, but the data plane still translates late packets
-	ConnClosed     ConnState = 4 // the connection was reset or refused
-	ConnRecovering ConnState = 5 // the connection was taken over, and only its replicated state is known (takeover.h)
-)
-
 // DropReason is enum drop_reason. Why a packet was dropped. The label in the metrics is the name in lower case, without DROP_.
 type DropReason uint8
 
@@ -213,17 +200,6 @@ const (
 	TerminationDirect   Termination = 3 // the worker connects to a single server of its own choice
 )
 
-// HoldState is enum hold_state. What happens to the client's new data (hold.h).
-type HoldState uint8
-
-// The values of HoldState.
-const (
-	HoldNone     HoldState = 0
-	HoldRequests HoldState = 1 // new data go to the daemon instead of the servers
-	HoldParked   HoldState = 2 // in addition, nothing new from the only server reaches the client (park.h)
-	HoldDetached HoldState = 3 // in addition, the idle connection has no server until its next request (detach.h)
-)
-
 // JoinState is enum join_state.
 type JoinState uint8
 
@@ -310,6 +286,37 @@ const (
 	OriginReturned Origin = 3 // the daemon injects client data that the data plane has held (hold.h)
 	OriginReplayed Origin = 4 // the daemon sends a joining server a part of the journal, or of the open requests (join.h)
 )
+
+// Phase is enum phase. The phase of a connection selects the handler of its next step. phase.h has the transitions.
+type Phase uint8
+
+// The values of Phase.
+const (
+	PhaseNew        Phase = 0 // the entry has no connection yet
+	PhaseOpening    Phase = 1 // the client waits until the servers have answered its SYN
+	PhaseServing    Phase = 2 // data pass in both directions
+	PhaseFinished   Phase = 3 // both directions have ended with a FIN, but late packets are still handled
+	PhaseClosed     Phase = 4 // the connection was reset or refused
+	PhaseHolding    Phase = 5 // the client's new data go to the daemon instead of the only server
+	PhaseParked     Phase = 6 // no new data pass in either direction, because the only server may be replaced
+	PhaseDetached   Phase = 7 // an idle HTTP connection has no leg until its next request
+	PhaseSplicing   Phase = 8 // the backup has become the primary, but has yet to match what the client has
+	PhaseRecovering Phase = 9 // the connection was taken over, and only its record is known
+)
+
+// PhaseNames has the name of each value.
+var PhaseNames = map[Phase]string{
+	PhaseNew:        "new",
+	PhaseOpening:    "opening",
+	PhaseServing:    "serving",
+	PhaseFinished:   "finished",
+	PhaseClosed:     "closed",
+	PhaseHolding:    "holding",
+	PhaseParked:     "parked",
+	PhaseDetached:   "detached",
+	PhaseSplicing:   "splicing",
+	PhaseRecovering: "recovering",
+}
 
 // ProofState is enum proof_state.
 type ProofState uint8
@@ -474,7 +481,7 @@ type RawConn struct {
 		Unanswered uint8
 		KeepAlives uint8
 		IsIdle     uint8
-		Padding    uint8
+		AwaitsLeg  uint8
 	}
 	Sent struct {
 		_          structs.HostLayout
@@ -545,18 +552,18 @@ type RawConn struct {
 		Holds           uint8
 		IsOpenElsewhere uint8
 	}
-	TsShift      uint32
-	OpenedAt     uint32
-	WaitingSince uint32
-	State        ConnState
-	Takeover     TakeoverState
-	Primary      uint8
-	Options      uint8
-	Changes      uint8
-	Spare        uint8
-	Waits        uint8
-	Hold         HoldState
-	Proof        struct {
+	TsShift       uint32
+	OpenedAt      uint32
+	WaitingSince  uint32
+	Phase         Phase
+	RecordedPhase Phase
+	Takeover      TakeoverState
+	Primary       uint8
+	Options       uint8
+	Changes       uint8
+	Spare         uint8
+	Waits         uint8
+	Proof         struct {
 		_       structs.HostLayout
 		Balance uint64
 		Stream  [2]struct {
@@ -579,14 +586,13 @@ type RawConn struct {
 		ProgressAt  uint32
 		State       ProofState
 		HasFloor    uint8
-		Spliced     uint8
 		Epoch       uint8
 		IsProtected uint8
 		IsDoubted   uint8
 		Uncompared  uint8
 		IsResumed   uint8
 		Replayed    uint8
-		Padding     [3]uint8
+		Padding     [4]uint8
 	}
 	Passed struct {
 		_        structs.HostLayout
@@ -882,7 +888,8 @@ type RawStep struct {
 		Connects     uint8
 		Acknowledges uint8
 		WantsOutline uint8
-		Padding      [2]uint8
+		SpliceFailed uint8
+		Padding      uint8
 	}
 	Out [3]RawSegment
 }

@@ -21,7 +21,7 @@ type Progress struct {
 
 	Uses TCPOptions // what the client relies on
 
-	Hold        HoldState
+	Phase       Phase
 	Join        JoinState
 	Attempt     uint8  // number of the last join
 	ReplayAcked uint32 // bytes of the replay that the joining server has acknowledged
@@ -32,7 +32,7 @@ type Progress struct {
 func (e *RawEntry) Progress() Progress {
 	c := &e.Conn
 	primary := &c.Leg[c.Primary&1]
-	isTakenOver := c.State == ConnRecovering || c.Takeover == TakeoverEstimated
+	isTakenOver := c.Phase == PhaseRecovering || c.Takeover == TakeoverEstimated
 	firstRequest := c.Client.Iss + 1
 	if c.Join.Count != 0 {
 		firstRequest = c.Join.FirstRequest
@@ -41,7 +41,7 @@ func (e *RawEntry) Progress() Progress {
 		Legs:        [2]Leg{e.DecodeLeg(0, e.SeenAt), e.DecodeLeg(1, e.SeenAt)},
 		Primary:     int(c.Primary & 1),
 		IsClosing:   e.IsClosing(),
-		IsUnsure:    e.IsHalfOpen() || isTakenOver || c.Proof.Spliced != 0,
+		IsUnsure:    e.IsHalfOpen() || isTakenOver || c.Phase == PhaseSplicing,
 		IsIdle:      c.Client.IsIdle != 0,
 		IsLegUnused: primary.RcvNxt == firstRequest,
 		HasProof:    c.Join.Count == 0 || c.Proof.Same != c.Join.FirstResponse,
@@ -49,11 +49,14 @@ func (e *RawEntry) Progress() Progress {
 		ClientAcked: c.Client.Acked,
 		Digest:      Digest{At: c.Passed.Stream.Cursor, Sum: c.Passed.Sum},
 		Uses:        TCPOptions{MSS: min(c.Client.Mss, primary.Mss), Flags: Option(c.Options) & BindingOptions},
-		Hold:        c.Hold,
+		Phase:       c.Phase,
 		Join:        c.Join.State,
 		Attempt:     c.Join.Attempt,
 		ReplayAcked: c.Join.Acked - c.Join.Iss - 1,
 		ReplayEdge:  c.Join.Edge - c.Join.Iss - 1,
+	}
+	if c.IsOrWillBe(PhaseDetached) { // the recovery needs no server, and ends with the next command
+		p.Phase = PhaseDetached
 	}
 	p.Client, p.Destination = e.CallerAddrs()
 	return p
@@ -70,9 +73,10 @@ func (p *Progress) HasLegAt(server uint16) bool {
 	return p.Legs[0].Up && p.Legs[0].Server == server || p.Legs[1].Up && p.Legs[1].Server == server
 }
 
+// IsOwnServer reports whether the connection has a leg at a server, or is detached and has had its last leg there.
+func (p *Progress) IsOwnServer(server uint16) bool {
+	return p.HasLegAt(server) || p.Phase == PhaseDetached && p.PrimaryLeg().Server == server
+}
+
 // IsRunning reports whether a join has begun and not ended.
 func (s JoinState) IsRunning() bool { return s == JoinSynSent || s == JoinReplaying }
-
-// IsParkedOrDetached reports whether the connection forwards no new data in either direction, because it is waiting to move
-// or has no server. It mirrors is_parked in conn.h.
-func (h HoldState) IsParkedOrDetached() bool { return h == HoldParked || h == HoldDetached }

@@ -14,7 +14,7 @@ func TestCheck(t *testing.T) {
 	l.echo(t)
 	crowd := (&pair{lab: l}).gather(t, 2)
 	states := func(l layout) map[string]uint64 {
-		return l.Maps[planeMapEntries].Value.Fields["conn"].Fields["state"].Enum
+		return l.Maps[planeMapEntries].Value.Fields["conn"].Fields["phase"].Enum
 	}
 	for _, c := range []struct {
 		build   string
@@ -22,8 +22,8 @@ func TestCheck(t *testing.T) {
 		refusal string
 	}{
 		{"the same", func(layout) {}, ""},
-		{"a further state that is unused", func(l layout) { states(l)["CONN_FUTURE"] = 99 }, ""},
-		{"an unknown state in use", func(l layout) { delete(states(l), "CONN_OPEN") }, "a connection does not fit"},
+		{"a further state that is unused", func(l layout) { states(l)["PHASE_FUTURE"] = 99 }, ""},
+		{"an unknown state in use", func(l layout) { delete(states(l), "PHASE_SERVING") }, "a connection does not fit"},
 		{"an unknown rule of a service", func(l layout) {
 			l.Maps[planeMapServices].Value.Fields["balance"].Enum = map[string]uint64{"BALANCE_FUTURE": 0}
 		}, "map_services: a value"},

@@ -84,7 +84,7 @@ func (t *table) withUnheard(c conn.Conn, e *planeEntry) conn.Conn {
 // nextProbe schedules the next probe of a connection's legs that have been silent since Doubt.
 func (t *table) nextProbe(e *planeEntry, now uint32) (next planned) {
 	for l := range e.Conn.Leg {
-		if !t.isDoubted(e, l) || e.Conn.Hold.IsParkedOrDetached() {
+		if !t.isDoubted(e, l) || e.Conn.Phase == conn.PhaseParked {
 			continue
 		}
 		doubtedAt, probedAt := t.doubtedAt(e, l), e.Conn.Leg[l].ProbedAt

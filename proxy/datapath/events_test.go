@@ -117,7 +117,7 @@ func TestPortCheckAwaitsOtherFIN(t *testing.T) {
 		got := &recorder{checks: make(chan conn.PortCheck, 3)}
 		r := &eventReader{table: &table{entries: make([]planeEntry, 1)}, handler: got}
 		e := &r.table.entries[0]
-		e.Conn.State, e.Conn.Leg[0].State, e.Conn.Leg[0].ClosedAt = conn.ConnOpen, conn.LegSynSent, closedAt
+		e.Conn.Phase, e.Conn.Leg[0].State, e.Conn.Leg[0].ClosedAt = conn.PhaseServing, conn.LegSynSent, closedAt
 		r.checks = []conn.RawEvent{{}}
 		r.passChecks(closedAt, closeGrace)
 		c.meanwhile(e)

@@ -15,8 +15,8 @@ import (
 //
 // Version 0.1 has no store either. Its digests of both legs become the balance, and the digest of the client's stream.
 
-// formerConnVersion is the connVersion of version 0.1. This build continues its connections, but not the other way round.
-const formerConnVersion = 2
+// continuedVersions has each connVersion whose connections this build continues without a recovery. Version 0.1 has 2.
+var continuedVersions = []int{2, 3, connVersion}
 
 // The fields by whose absence an entry or a record shows that it needs deriveGate and deriveProof.
 const gateStatus, proofBalance = "conn.gate.status", "conn.proof.balance"
@@ -40,7 +40,7 @@ func (e *planeEntry) complete(former formerFields) {
 	if !former.has(gateStatus) {
 		e.deriveGate(slices.ContainsFunc(formerDoubts, func(name string) bool { return former.value(name) != 0 }))
 	}
-	if !former.has(proofBalance) && e.Conn.State == conn.ConnOpen {
+	if !former.has(proofBalance) && e.Conn.Phase.IsOpen() {
 		e.deriveProof(former)
 	}
 }
@@ -54,7 +54,7 @@ func (e *planeEntry) deriveGate(hasDoubt bool) {
 	c := &e.Conn
 	hasTwoLegs := e.HasLeg(0) && e.HasLeg(1)
 	switch {
-	case c.State != conn.ConnOpen || !hasTwoLegs && c.Proof.Spliced == 0:
+	case !c.Phase.IsOpen() || !hasTwoLegs && c.Phase != conn.PhaseSplicing:
 	case c.Proof.State >= conn.ProofDiffers: // the gate stays open until the next boundary
 	case hasDoubt:
 		c.Proof.State = conn.ProofDiverged
@@ -71,7 +71,7 @@ func (e *planeEntry) deriveProof(former formerFields) {
 	c := &e.Conn
 	proof := &c.Proof
 	ofStream := func(l int, name string) uint64 { return former.value(fmt.Sprintf("conn.proof.stream[%d].%s", l, name)) }
-	reference := int(c.Primary^proof.Spliced) & 1
+	reference := int(c.Primary^conn.Flag(c.Phase == conn.PhaseSplicing)) & 1
 
 	c.Passed.Stream = proof.Stream[reference]
 	c.Passed.Sum = ofStream(reference, "sum") + former.value("conn.proof.client_offset")
@@ -105,17 +105,42 @@ func (e *planeEntry) deriveProof(former formerFields) {
 }
 
 // completerOfEntries returns the function that completes the conversion of an entry with a former shape.
-func completerOfEntries(former *shape) func(to, from []byte) {
+func completerOfEntries(former *shape) func(to, from []byte) error {
 	byName := map[string]field{}
 	for _, f := range appendFields(nil, field{}, former) {
 		byName[f.name] = f
 	}
-	return func(to, from []byte) {
-		if e, _ := cut[planeEntry](to); e.Tenure != otherTenure { // otherwise it is only a record
-			e.complete(func(name string) (uint64, bool) {
-				f, exists := byName[name]
-				return readInteger(from[f.offset:][:f.size]), exists
-			})
+	_, hasState := byName[stateField]
+	return func(to, from []byte) error {
+		e, _ := cut[planeEntry](to)
+		fields := func(name string) (uint64, bool) {
+			f, exists := byName[name]
+			return readInteger(from[f.offset:][:f.size]), exists
+		}
+		if hasState {
+			if err := e.derivePhase(fields); err != nil {
+				return err
+			}
+		}
+		if e.Tenure != otherTenure { // otherwise it is only a record
+			e.complete(fields)
+		}
+		return nil
+	}
+}
+
+// fieldsOfRecords returns the function that gives access to the fields of a record with a layout.
+func fieldsOfRecords(layout *replica.Layout) func(*replica.Record) formerFields {
+	indexes := map[string]int{}
+	for i, f := range layout.GetFields() {
+		indexes[f.Name] = i
+	}
+	return func(record *replica.Record) formerFields {
+		return func(name string) (uint64, bool) {
+			if i, exists := indexes[name]; exists {
+				return record.Values[i], true
+			}
+			return 0, false
 		}
 	}
 }
@@ -123,18 +148,9 @@ func completerOfEntries(former *shape) func(to, from []byte) {
 // completerOfRecords returns the function that completes the connections of a handover. Call it once for each of the batch's
 // records, in their order.
 func completerOfRecords(batch *replica.Batch) func(*planeEntry) {
-	indexes := map[string]int{}
-	for i, f := range batch.Layout.GetFields() {
-		indexes[f.Name] = i
-	}
-	records := batch.Records
+	fieldsOf, records := fieldsOfRecords(batch.Layout), batch.Records
 	return func(e *planeEntry) {
-		e.complete(func(name string) (uint64, bool) {
-			if i, exists := indexes[name]; exists {
-				return records[0].Values[i], true
-			}
-			return 0, false
-		})
+		e.complete(fieldsOf(records[0]))
 		records = records[1:]
 	}
 }

@@ -235,7 +235,7 @@ func TestLegsWithDifferentSources(t *testing.T) {
 func TestRecordWaitsForLockedEntry(t *testing.T) {
 	d := tableOf(labtest.Rand(t), wordSlots)
 	record := d.table.entries[0]
-	record.Tenure, record.Conn.State = otherTenure, conn.ConnRecovering
+	record.Tenure, record.Conn.Phase = otherTenure, conn.PhaseRecovering
 	clear(d.table.entries)
 	d.table.globals.Standby[0] = 1
 	e := &d.table.entries[0]
@@ -254,10 +254,10 @@ func TestRecordsClaimPorts(t *testing.T) {
 	template, b := d.table.entries[0], d.ports.banks[vip4]
 	clear(d.table.entries)
 	d.table.globals.Standby[0] = 1
-	const place, isEstablished, hasEnded = 7, conn.ConnRecovering, conn.ConnClosed
-	write := func(slot, place uint32, state conn.ConnState) {
+	const place, isEstablished, hasEnded = 7, conn.PhaseRecovering, conn.PhaseClosed
+	write := func(slot, place uint32, state conn.Phase) {
 		e := template
-		e.Tenure, e.Conn.State, e.Conn.Client.Iss = otherTenure, state, slot<<16|place
+		e.Tenure, e.Conn.Phase, e.Conn.Client.Iss = otherTenure, state, slot<<16|place
 		e.End[0].To.Sport, e.End[1].To.Sport = conn.BigEndian(firstPort+uint16(place)), conn.BigEndian(firstPort+uint16(place))
 		d.replication.write(slot, &e)
 	}

@@ -143,7 +143,7 @@ func awaitFIN(t *testing.T, d *Datapath) (isParked bool) {
 	labtest.WaitFor(t, func() (isDecided bool) {
 		_ = d.Connections(func(c conn.Conn) bool {
 			st, _ := d.Progress(c.ID)
-			isParked = st.Hold == conn.HoldParked
+			isParked = st.Phase == conn.PhaseParked
 			isDecided = isParked || st.IsClosing
 			return true
 		})

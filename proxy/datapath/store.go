@@ -154,7 +154,7 @@ func (s *store) noteEnded(former *planeEntry) {
 func (s *store) holdsPage(e *planeEntry, key planePageKey) bool {
 	held, first := e.Held[key.First&1], key.First&^1
 	overlaps := held.From != held.To && conn.Before(held.From, first+pageSize) && conn.Before(first, held.To)
-	return overlaps && e.StoreId == s.id && e.Conn.State == conn.ConnOpen
+	return overlaps && e.StoreId == s.id && e.Conn.Phase.IsOpen()
 }
 
 // sweep frees the pages of connections that the daemon has closed or overwritten, if that is due. The data plane frees all others.

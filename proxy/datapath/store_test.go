@@ -14,7 +14,7 @@ func TestSweepFreesOnlyOrphans(t *testing.T) {
 	t.Parallel()
 	d := newLab(t, true).open(t, nil)
 	s, e := d.store, &d.table.entries[3]
-	e.Conn.State, e.StoreId = conn.ConnOpen, s.id
+	e.Conn.Phase, e.StoreId = conn.PhaseServing, s.id
 	e.Held[1].From, e.Held[1].To = pageSize+100, 2*pageSize+1
 	isHeld := map[planePageKey]bool{
 		{Slot: 3, First: 1}: false, {Slot: 3, First: pageSize + 1}: true, {Slot: 3, First: 2*pageSize + 1}: true,
@@ -31,7 +31,7 @@ func TestSweepFreesOnlyOrphans(t *testing.T) {
 			t.Errorf("page %+v exists: %t", key, exists)
 		}
 	}
-	e.Conn.State = conn.ConnClosed
+	e.Conn.Phase = conn.PhaseClosed
 	s.noteEnded(e)
 	labtest.Must(t, s.sweep(time.Now().Add(2*sweepEvery)))
 	if used, _ := s.fill(); used != 0 {

@@ -80,7 +80,7 @@ func (t *table) serves(part conn.Part) bool { return t.globals.Standby[part] == 
 // isCurrent reports whether an entry's sequence numbers are up to date. They are not if another gateway has served the
 // connection since, or if this gateway is still recovering them from the servers.
 func (t *table) isCurrent(e *planeEntry) bool {
-	return e.Tenure == atomic.LoadUint32(&t.globals.Tenure[e.Part()]) && e.Conn.State != conn.ConnRecovering
+	return e.Tenure == atomic.LoadUint32(&t.globals.Tenure[e.Part()]) && e.Conn.Phase != conn.PhaseRecovering
 }
 
 // isForwardedHere reports whether this gateway serves a connection, and has handled a packet of it since the takeover.

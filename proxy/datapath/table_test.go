@@ -372,7 +372,7 @@ func TestOtherGatewayKeepsHandshakes(t *testing.T) {
 	}
 	otherOpens := func(slot uint32) {
 		e := planeEntry{conn.RawEntry{Service: 1, Tenure: otherTenure}}
-		e.Conn.State = conn.ConnRecovering
+		e.Conn.Phase = conn.PhaseRecovering
 		d.replication.write(slot, &e)
 	}
 	halfOpen := func() (n int) {

@@ -8,7 +8,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-	"unsafe"
 
 	"sttcp/e2e/lab/labtest"
 	"sttcp/proxy/conn"
@@ -102,7 +101,7 @@ func TestFormerGate(t *testing.T) {
 		"bytes were skipped":   {sent: 100, doubt: 1, status: conn.GateOpen, diverges: true},
 	} {
 		newEntry := func() (e planeEntry) {
-			e.Conn.State, e.Conn.Proof.Same, e.Conn.Sent.End = conn.ConnOpen, 100, tc.sent
+			e.Conn.Phase, e.Conn.Proof.Same, e.Conn.Sent.End = conn.PhaseServing, 100, tc.sent
 			e.Conn.Leg[0].State, e.Conn.Leg[1].State = conn.LegEstablished, conn.LegEstablished
 			return e
 		}
@@ -112,8 +111,7 @@ func TestFormerGate(t *testing.T) {
 			Records: []*replica.Record{{Values: []uint64{tc.doubt}}},
 		})(&handedOver)
 		former := &shape{Fields: map[string]*shape{"conn": {Fields: map[string]*shape{"proof": {Fields: map[string]*shape{"tainted": {Size: 1}}}}}}}
-		whole := field{size: int(unsafe.Sizeof(upgraded))}
-		completerOfEntries(former)(whole.bytesIn(&upgraded), []byte{byte(tc.doubt)})
+		labtest.Must(t, completerOfEntries(former)(wholeOf(&upgraded), []byte{byte(tc.doubt)}))
 		for _, e := range []*planeEntry{&handedOver, &upgraded} {
 			if e.Conn.Gate.Status != tc.status || e.Differs() != tc.diverges || e.IsExposed() != (tc.status == conn.GateOpen) {
 				t.Errorf("%s: the gate is %+v, and the proof %+v", name, e.Conn.Gate, e.Conn.Proof)
@@ -139,7 +137,7 @@ func TestFormerProof(t *testing.T) {
 	} {
 		var e planeEntry
 		proof := &e.Conn.Proof
-		e.Conn.State, e.Conn.Sent.End, proof.Same = conn.ConnOpen, sent, same
+		e.Conn.Phase, e.Conn.Sent.End, proof.Same = conn.PhaseServing, sent, same
 		proof.Stream[0].Cursor, proof.Stream[1].Cursor = primaryEnd, backupEnd
 		e.complete(func(name string) (uint64, bool) { value, exists := fields[name]; return value, exists })
 		cursors := [2]uint32{proof.Stream[0].Cursor, proof.Stream[1].Cursor}

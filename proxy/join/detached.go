@@ -41,7 +41,7 @@ func (c *tracked) detachedLimit(st *conn.Progress, n need) time.Duration {
 	mayServeSoon := func(s *server) bool {
 		mayReturn := c.service.stateOf(s.ID).IsFailing() && s.Weight > 0
 		options := c.service.Server(s.ID).TCPOptions
-		maySuit := !options.IsKnown() || options.Covers(st.Uses) || st.HasLegAt(s.ID) // unknown options are no reason to close
+		maySuit := !options.IsKnown() || options.Covers(st.Uses) || st.IsOwnServer(s.ID) // unknown options are no reason to close
 		return (c.mayUse(s) || mayReturn) && maySuit
 	}
 	switch {

@@ -69,9 +69,9 @@ func (c *tracked) awaitsLeg(st *conn.Progress) bool {
 	switch position := c.session.Position(); {
 	case position == session.Unknown, st.IsUnsure, st.BackupLeg().Up:
 		return false
-	case st.Hold == conn.HoldDetached, st.PrimaryLeg().WasReset():
+	case st.Phase == conn.PhaseDetached, st.PrimaryLeg().WasReset():
 		return false
-	case position == session.AtBoundary, st.Hold == conn.HoldParked && st.PrimaryLeg().Ended:
+	case position == session.AtBoundary, st.Phase == conn.PhaseParked && st.PrimaryLeg().Ended:
 		return st.ClientAcked != st.Ends[session.Responses]
 	}
 	return true

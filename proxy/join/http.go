@@ -66,7 +66,7 @@ func (c *tracked) httpNeed(st *conn.Progress) need {
 	case n.repeats:
 		n.isWanted = true
 		n.servers = c.serversForRepeat(st)
-	case hasNewRequest && (st.Hold == conn.HoldDetached || n.rebalances):
+	case hasNewRequest && (st.Phase == conn.PhaseDetached || n.rebalances):
 		n.isWanted = true
 		n.servers = c.serversForRequest(st)
 	}
@@ -81,7 +81,7 @@ func (c *tracked) mustRepeat(st *conn.Progress) bool {
 		return false
 	case c.doubt.isConfirmed():
 		return true
-	case st.Hold == conn.HoldParked && leg.Ended:
+	case st.Phase == conn.PhaseParked && leg.Ended:
 		diedInLongDownload := c.parking.cause == exited && len(c.candidates(st)) > 0
 		return c.isCutOff(st) || diedInLongDownload
 	}
@@ -105,7 +105,7 @@ func (c *tracked) mustDetach(st *conn.Progress) bool {
 	switch {
 	case c.session.Obstacle() != "":
 		return false
-	case st.Hold.IsParkedOrDetached() && (leg.Ended || c.parking.wasDown):
+	case st.Phase == conn.PhaseDetached, st.Phase == conn.PhaseParked && (leg.Ended || c.parking.wasDown):
 		return true
 	case use == conn.ServerOut: // the data plane resets the connection
 		return false
@@ -141,7 +141,7 @@ func (c *tracked) noteDrain(st *conn.Progress) {
 // used only if there is no other.
 func (c *tracked) serversForRepeat(st *conn.Progress) []*server {
 	others, own := c.candidates(st), c.service.server(st.PrimaryLeg().Server)
-	hasClosed := st.Hold == conn.HoldParked && st.PrimaryLeg().Ended
+	hasClosed := st.Phase == conn.PhaseParked && st.PrimaryLeg().Ended
 	if len(others) == 0 && hasClosed && c.mayUse(own) {
 		return []*server{own}
 	}
@@ -168,7 +168,7 @@ func (j *Joiner) settleIdle(now time.Time, c *tracked, st *conn.Progress, n need
 	c.isDetaching = n.detaches
 	switch {
 	case st.IsClosing, st.IsUnsure, st.BackupLeg().Up, c.attempt != nil, !c.canJoinNow():
-	case st.Hold == conn.HoldDetached:
+	case st.Phase == conn.PhaseDetached:
 		if j.config.StandbysKnow != nil {
 			j.config.StandbysKnow(now, c.id) // ask now, so that the next request need not wait for the standbys
 		}

@@ -160,9 +160,9 @@ func (j *Joiner) report(c *tracked) (Report, bool) {
 	r.Stage = c.stage(&st)
 	r.NeedsNoLeg = c.canJoinNow() && c.need(&st).detaches
 	r.JournalBytes = c.session.Size()
-	isParked := st.Hold.IsParkedOrDetached() && !c.parking.isEnding
+	isParked := st.Phase.IsSuspended() && !c.parking.isEnding
 	rests := r.Position == session.AtBoundary && st.Ends == c.ends() && (isParked || !c.mustPark(&st))
-	awaitsServer := isParked && st.PrimaryLeg().Ended
+	awaitsServer := isParked && !st.PrimaryLeg().IsOpen()
 	r.IsSettled = rests || awaitsServer || r.Position == session.Unknown || st.IsClosing
 	return r, exists
 }

@@ -23,7 +23,7 @@ func (j *Joiner) CloseIdle() {
 
 // detachForStop takes the legs from a connection that is between two requests. settleDetached then sends the client a FIN.
 func (j *Joiner) detachForStop(now time.Time, c *tracked, st *conn.Progress) {
-	if st.IsClosing || st.Hold == conn.HoldDetached {
+	if st.IsClosing || st.Phase == conn.PhaseDetached {
 		return
 	}
 	quiet := now.Sub(c.phase.since)

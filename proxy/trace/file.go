@@ -16,7 +16,7 @@ type header struct {
 	Names  Names
 }
 
-const format = "sttcp trace 1"
+const format = "sttcp trace 2"
 
 // Writer saves records.
 type Writer struct {

@@ -58,12 +58,8 @@ var joinTexts = map[conn.JoinState]string{
 	conn.JoinCancelled:  "the join of %s is cancelled",
 }
 
-func hasEnded(c *conn.RawConn) bool {
-	return c.State == conn.ConnFinished || c.State == conn.ConnClosed
-}
-
 func hasServer(c *conn.RawConn, l int) bool {
-	return c.Leg[l].State >= conn.LegSynSent && c.Hold != conn.HoldDetached
+	return c.Leg[l].State >= conn.LegSynSent
 }
 
 // serversOf lists the servers after a step, each with the source that its own log shows.
@@ -101,7 +97,7 @@ func (n Names) eventsOf(r *Record) (e events) {
 	case !r.IsStep():
 		return events{"dropped a packet of " + sender + ": " + reason}
 	}
-	e.addIf(r.Before.State == conn.ConnRecovering && r.After.State != conn.ConnRecovering,
+	e.addIf(r.Before.Phase == conn.PhaseRecovering && r.After.Phase != conn.PhaseRecovering,
 		"takeover: this gateway has taken the connection over")
 	switch command := &r.Step.Command; {
 	case r.isCommand():
@@ -112,7 +108,7 @@ func (n Names) eventsOf(r *Record) (e events) {
 	case r.Step.Origin == conn.OriginWire:
 		e.addSegment(r, sender)
 	}
-	if r.Before.State != conn.ConnNew {
+	if r.Before.Phase != conn.PhaseNew {
 		e.addProof(r)
 		e.addLegs(r, n)
 	}
@@ -128,7 +124,7 @@ func (e *events) addSegment(r *Record, sender string) {
 	e.addIf(in.Flags&flagFIN != 0, "%s closes (FIN)", sender)
 	e.addIf(in.Flags&flagRST != 0, "%s resets (RST)", sender)
 	isKnown := isClient || hasServer(was, int(r.From))
-	if !isKnown || was.State != conn.ConnOpen || was.Takeover == conn.TakeoverEstimated || in.Flags&(flagSYN|flagRST) != 0 {
+	if !isKnown || !was.Phase.IsOpen() || was.Takeover == conn.TakeoverEstimated || in.Flags&(flagSYN|flagRST) != 0 {
 		return
 	}
 	next := was.Client.SndNxt
@@ -151,7 +147,7 @@ func (e *events) addProof(r *Record) {
 	e.addIf(was.State != now.State, "%s", text)
 	e.addIf(r.Step.Found.WasLate != 0, "the backup is later than lag.hold, so the gate opens: responses no longer wait for it")
 	hasClosedAgain := r.Before.Gate.Status == conn.GateOpen && r.After.Gate.Status == conn.GateClosed
-	e.addIf(hasClosedAgain && r.Before.State == conn.ConnOpen, "the gate closes: responses wait for both servers")
+	e.addIf(hasClosedAgain && r.Before.Phase.IsOpen(), "the gate closes: responses wait for both servers")
 }
 
 func (e *events) addLegs(r *Record, n Names) {
@@ -162,18 +158,18 @@ func (e *events) addLegs(r *Record, n Names) {
 		e.addIf(isEvicted, "%s is taken out: it is stale or in maintenance", n.end(r, l))
 	}
 	e.addIf(was.Join.State != now.Join.State, joinTexts[now.Join.State], n.end(r, int(now.Join.Leg%2)))
-	hasFailedOver := was.Primary != now.Primary && was.Hold != conn.HoldDetached && !hasEnded(now)
+	hasFailedOver := was.Primary != now.Primary && was.Phase != conn.PhaseDetached && !now.Phase.IsFinal()
 	e.addIf(hasFailedOver, "failover: %s becomes the primary", n.end(r, int(now.Primary%2)))
 }
 
 func (e *events) addProgress(r *Record) {
 	was, now := &r.Before, &r.After
-	if was.State == conn.ConnOpen {
+	if was.Phase.IsOpen() {
 		e.addIf(was.Client.Unanswered == 0 && now.Client.Unanswered != 0, "the client sends a request")
 		e.addIf(was.Client.Unanswered != 0 && now.Client.Unanswered == 0 && r.Step.Out[conn.Client].Len > 0, "a response begins")
 	}
 	e.addIf(r.Step.Out[conn.Client].Flags&flagRST != 0, "the gateway sends the client a reset")
-	e.addIf(hasEnded(now) && !hasEnded(was), "the connection has ended")
+	e.addIf(now.Phase.IsFinal() && !was.Phase.IsFinal(), "the connection has ended")
 }
 
 // waitsAfter returns what the connection waits for after a step. Each wait has a position in a stream. When the position
@@ -181,7 +177,7 @@ func (e *events) addProgress(r *Record) {
 func (n Names) waitsAfter(r *Record) map[string]uint32 {
 	c := &r.After
 	waits := map[string]uint32{}
-	if hasEnded(c) {
+	if c.Phase.IsFinal() {
 		return waits
 	}
 	for l := range c.Leg {
@@ -190,16 +186,16 @@ func (n Names) waitsAfter(r *Record) map[string]uint32 {
 		}
 	}
 	switch {
-	case c.State != conn.ConnOpen:
+	case !c.Phase.IsOpen():
 	case c.Takeover == conn.TakeoverEstimated:
 		waits["the client to reply after a takeover"] = 0
-	case c.Hold == conn.HoldParked:
+	case c.Phase == conn.PhaseParked:
 		waits["the daemon to find another server"] = 0
 	case c.Gate.Holds != 0 && (c.Gate.Status == conn.GateUnconfirmedOpen || c.Gate.Status == conn.GateUnconfirmedFloor):
 		waits["the standby gateway to confirm the connection's record"] = uint32(c.Gate.Ticket)
 	case isClientFull(c):
 		waits["the client to read (its window is full)"] = c.Client.Acked
-	case c.Proof.Spliced != 0:
+	case c.Phase == conn.PhaseSplicing:
 		waits["the new primary to repeat what the client already has"] = 0
 	case conn.Before(c.Client.Acked, c.Sent.End):
 		waits["the client to acknowledge data"] = c.Client.Acked
@@ -226,7 +222,7 @@ func waitForLeg(c *conn.RawConn, l int) (what string, position uint32) {
 		return "accept the connection", 0
 	case leg.State == conn.LegRecovering:
 		return "reply after a takeover", 0
-	case c.State != conn.ConnOpen || c.Hold != conn.HoldNone:
+	case !c.Phase.IsOpen() || c.Phase.IsHeld():
 	case leg.RcvEdge == leg.RcvNxt:
 		return "read (its window is full)", leg.RcvNxt
 	case conn.Before(leg.RcvNxt, c.Client.SndNxt):

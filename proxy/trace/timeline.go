@@ -88,11 +88,11 @@ func (t *Timeline) Add(r *Record) {
 	if !r.IsStep() {
 		return
 	}
-	if servers := t.names.serversOf(r); servers != s.servers && !hasEnded(&r.After) {
+	if servers := t.names.serversOf(r); servers != s.servers && !r.After.Phase.IsFinal() {
 		s.servers = servers
 		t.printf(s, "servers: %s", servers)
 	}
-	if hasEnded(&r.After) && !hasEnded(&r.Before) {
+	if r.After.Phase.IsFinal() && !r.Before.Phase.IsFinal() {
 		t.sumUp(s)
 	}
 }

@@ -75,7 +75,7 @@ func fillTable(dir string, slots, connections int) error {
 		Source: datapath.SourceClient, Legs: 2,
 		Servers: []datapath.Server{{Server: catalog.Server{Server: configs.Server{Address: lab.VIP4, Weight: 1}}}},
 	}})
-	layout, constants := &replica.Layout{}, map[uint64]string{1: "CONN_OPEN", 2: "LEG_ESTABLISHED"}
+	layout, constants := &replica.Layout{}, map[uint64]string{1: "PHASE_SERVING", 2: "LEG_ESTABLISHED"}
 	for _, name := range slices.Sorted(maps.Keys(fieldsOfSlot(0))) {
 		layout.Fields = append(layout.Fields, &replica.Field{Name: name, Constants: constants})
 	}
@@ -92,7 +92,7 @@ func fillTable(dir string, slots, connections int) error {
 // fieldsOfSlot returns the values of one of fillTable's records, by name.
 func fieldsOfSlot(slot uint32) map[string]uint64 {
 	values := map[string]uint64{
-		"conn.state": 1, "conn.leg[0].state": 2, "conn.leg[1].state": 2, "conn.client.iss": uint64(^slot), "conn.sent.iss": uint64(^slot),
+		"conn.phase": 1, "conn.leg[0].state": 2, "conn.leg[1].state": 2, "conn.client.iss": uint64(^slot), "conn.sent.iss": uint64(^slot),
 	}
 	set := func(address, port string, at netip.AddrPort) { // both are in network byte order
 		bytes := at.Addr().As16()

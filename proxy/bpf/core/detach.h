@@ -5,8 +5,7 @@
  * a crash of the daemon, the mark tells the next daemon that it can start parsing here.
  *
  * An idle connection is detached from its server when the server closes it, or on the daemon's command. The data plane then
- * answers the client's keep-alives and FIN itself, and holds the next request until a server has joined (join.h). The former
- * leg is kept in a closed state, because it has the sequence numbers at which the next leg begins. */
+ * answers the client's keep-alives and FIN itself, and holds the next request until a server has joined (join.h). */
 #ifndef CORE_DETACH_H
 #define CORE_DETACH_H
 
@@ -15,15 +14,16 @@
 /* detach gives up the only leg. The RST also frees a server that has sent its FIN and waits for the client's. */
 INLINE void detach(struct conn *c, struct step *s)
 {
-	struct leg *leg = primary_leg(c);
+	const struct leg *leg = primary_leg(c);
 
 	if (!has_reset(leg))
 		reset_leg(c, s, c->primary, leg->rcv_nxt);
-	leg->close = CLOSE_FIN;
-	leg->fin = c->sent.end + 1;
-	leg->awaited = 0;
-	set_hold(c, s, HOLD_DETACHED);
+	set_leg_state(c, c->primary, LEG_DROPPED);
+	enter(c, PHASE_DETACHED);
 }
+
+/* close_detached sends the client a FIN. No server would retransmit a lost FIN, so the daemon repeats COMMAND_CLOSE. */
+INLINE void close_detached(struct conn *c, struct step *s) { close_client(c, s, data_delivered(c)); }
 
 /* settle_idle is the stage that marks a connection as idle, and detaches it. */
 FUNCTION settle_idle(struct conn *c, struct step *s)
@@ -32,13 +32,13 @@ FUNCTION settle_idle(struct conn *c, struct step *s)
 	__u32 command = command_of(s);
 	bool asks_for_mark = command == COMMAND_MARK_IDLE || command == COMMAND_DETACH;
 
-	if (!s->policy.resumes || !is_in_use(c) || !has_sole_leg(c) || is_detached(c))
+	if (!s->policy.resumes || !is_in_use(c) || !has_sole_leg(c))
 		return 0;
 	if (asks_for_mark && rests_at(c, &s->command))
-		c->client.is_idle = 1;
+		mark_idle(c);
 	if (!c->client.is_idle || is_joining(c))
 		return 0;
-	if (command == COMMAND_DETACH || (is_parked(c) && has_closed(primary_leg(c))))
+	if (command == COMMAND_DETACH || (c->phase == PHASE_PARKED && has_closed(primary_leg(c))))
 		detach(c, s);
 	return 0;
 }
@@ -48,32 +48,19 @@ FUNCTION settle_idle(struct conn *c, struct step *s)
  * would be executed twice. */
 INLINE void recover_detached(struct conn *c, struct step *s)
 {
-	struct leg *leg = primary_leg(c);
-
-	leg->state = LEG_ESTABLISHED;
-	leg->snd_nxt = leg->data_end = data_sent(leg);
-	leg->rcv_nxt = c->client.snd_nxt;
-	leg->rcv_edge = leg->rcv_nxt + 65535;
-	leg->tsval = c->sent.tsval - leg->ts_offset;
-	leg->data_at = c->opened_at = s->now;
-	estimate_client(c);
-	c->client.acked = c->sent.end;
-	c->takeover = TAKEOVER_SETTLED;
-	c->state = CONN_OPEN;
-	close_client(c, s, leg);
-	s->effects.tap.has_changed = 1;
+	estimate_former_leg(c, s);
+	recover_idle_client(c, s);
+	enter(c, PHASE_DETACHED);
+	close_detached(c, s);
 }
 
 /* hold_request passes the client's data to the daemon, which finds a server for them. If no daemon runs for DAEMON_RESTART,
  * the client is reset, so that it does not hang. */
 INLINE void hold_request(struct conn *c, struct step *s)
 {
-	struct leg *leg = primary_leg(c);
-
-	if (s->policy.daemon_runs || s->policy.frozen)
-		leg->awaited = 0;
-	await(leg, s->now);
-	if (s->now - leg->awaited_at > DAEMON_RESTART)
+	if (!c->client.awaits_leg || s->policy.daemon_runs || s->policy.frozen)
+		await_leg(c, s->now);
+	if (s->now - c->client.request_at > DAEMON_RESTART)
 		abort_all(c, s);
 	else
 		parked_client_segment(c, s);
@@ -98,51 +85,10 @@ FUNCTION detached_client_segment(struct conn *c, struct step *s)
 		hold_request(c, s);
 		return 0;
 	}
-	note_client(c, in);
-	c->client.checked_at = s->now;
-	c->client.keep_alives = 0;
+	note_client(c, s);
 	s->found.reply = in->flags & TCP_FIN || seq_after(c->sent.ack, in->seq);
-	if (in->flags & TCP_FIN && c->client.closed) {
-		primary_leg(c)->rcv_nxt = c->client.fin;
-		close_client(c, s, primary_leg(c));
-	}
-	return 0;
-}
-
-/* handle_detached handles a packet or command of a detached connection, in place of all other handlers. No server would
- * retransmit a lost FIN, so the daemon repeats COMMAND_CLOSE. */
-FUNCTION handle_detached(struct conn *c, struct step *s)
-{
-	GIVEN(c, s);
-	__u32 command = command_of(s);
-
-	if (c->state == CONN_RECOVERING)
-		recover_detached(c, s);
-	if (command == COMMAND_KILL || command == COMMAND_IDLE_TIMEOUT)
-		abort_all(c, s);
-	else if (command == COMMAND_KEEP_ALIVE)
-		keep_alive(c, s);
-	else if (command == COMMAND_CLOSE)
-		close_client(c, s, primary_leg(c));
-	else if (s->from == DAEMON)
-		s->found.reply = command == COMMAND_RECHECK; /* a freeze may have ended, so the client must get its new window */
-	else if (s->from < LEGS)
-		reset_sender(c, s);
-	else if (s->in.flags & TCP_RST)
-		client_reset(c, s);
-	else if (s->in.flags & TCP_SYN)
-		s->found.reply = 1;
-	else
-		detached_client_segment(c, s);
-	if (c->state == CONN_CLOSED) {
-		c->hold = HOLD_NONE;
-		return 0;
-	}
-	s->found.fin &= seq_after(c->sent.fin, c->client.acked);
-	if (s->found.reply || s->found.fin)
-		to_client(c, s);
-	if (is_finished(c))
-		c->state = CONN_FINISHED;
+	if (in->flags & TCP_FIN && c->client.closed)
+		close_detached(c, s);
 	return 0;
 }
 

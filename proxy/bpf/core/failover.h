@@ -12,23 +12,21 @@
 
 #include "emit.h"
 
-/* continue_clock offsets a new primary's timestamps, so that they follow the last timestamp that the client has seen. The
- * client would drop segments with older timestamps (PAWS, RFC 7323, 5). CLOCK_MARGIN is added because the client still echoes
- * the former primary: the new primary would take that echo for recent, and measure too short a round trip (P6). */
-INLINE void continue_clock(const struct conn *c, struct leg *leg) { leg->ts_offset = c->sent.tsval + CLOCK_MARGIN - leg->tsval; }
+/* set_primary chooses the primary where the client notices no change: in the handshake, or between two HTTP requests. */
+INLINE void set_primary(struct conn *c, __u32 l) { c->primary = l & 1; }
 
 /* change_primary makes the backup the primary. The client gets its bytes when the proof permits that (proof.h). */
 FUNCTION change_primary(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
-	if (c->state == CONN_RECOVERING)
+	if (c->phase == PHASE_RECOVERING)
 		return 0; /* finish_recovery() chooses the primary */
 	c->primary ^= 1;
 	if (c->changes < 255)
 		c->changes++;
-	if (c->state != CONN_OPEN)
+	if (!is_open(c))
 		return 0;
-	continue_clock(c, primary_leg(c));
+	continue_clock(c);
 	begin_splice(c, s);
 	return 0;
 }
@@ -37,10 +35,10 @@ FUNCTION change_primary(struct conn *c, struct step *s)
 FUNCTION drop_leg(struct conn *c, struct step *s, __u32 l, __u32 state)
 {
 	GIVEN(c, s);
-	struct leg *leg = leg_at(c, l);
+	const struct leg *leg = leg_at(c, l);
 	bool server_has_reset = s->from == (l & 1) && s->in.flags & TCP_RST;
 
-	leg->state = state;
+	set_leg_state(c, l, state);
 	s->effects.twice &= ~(1 << (l & 1));
 	if (!server_has_reset)
 		reset_leg(c, s, l, leg->rcv_nxt);
@@ -137,7 +135,7 @@ INLINE void leave_server(const struct conn *c, struct step *s, __u32 l)
 /* drop_backup carries out COMMAND_DROP_BACKUP. The backup stays while it may have to replace the primary. */
 INLINE void drop_backup(const struct conn *c, struct step *s)
 {
-	bool primary_can_stay = !is_only_one_not_up(s, c->primary) && !c->proof.spliced;
+	bool primary_can_stay = !is_only_one_not_up(s, c->primary) && !is_splicing(c);
 
 	if (primary_can_stay && can_spare(c, s, !c->primary))
 		fail_leg(s, !c->primary, LOST_MANUAL);
@@ -149,7 +147,7 @@ INLINE void drop_diverged(const struct conn *c, struct step *s)
 {
 	__u32 backup = !c->primary;
 
-	if (runs_free(c, backup) && !c->proof.spliced && can_spare(c, s, backup))
+	if (runs_free(c, backup) && !is_splicing(c) && can_spare(c, s, backup))
 		fail_leg(s, backup, LOST_DIFFERS);
 }
 

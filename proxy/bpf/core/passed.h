@@ -12,21 +12,22 @@
 /* keeps_digest reports whether the bytes that pass are digested. */
 INLINE bool keeps_digest(const struct conn *c, const struct step *s)
 {
-	return s->policy.resumes && is_tapped(c, s) && c->state == CONN_OPEN && !is_estimated(c);
+	return s->policy.resumes && is_tapped(c, s) && knows_numbers(c);
 }
 
 /* tracks_passed reports whether passed.stream is kept up to date. Otherwise the primary's segments pass as they arrive. */
 INLINE bool tracks_passed(const struct conn *c, const struct step *s)
 {
-	bool has_twin = has_two_legs(c) || c->proof.spliced;
-	bool may_hold = (has_twin && c->proof.state != PROOF_DIVERGED) || c->gate.status != GATE_OPEN;
+	bool gate_may_hold = (has_twin(c) && c->proof.state != PROOF_DIVERGED) || c->gate.status != GATE_OPEN;
 
-	return keeps_digest(c, s) || (may_hold && c->state == CONN_OPEN && !is_estimated(c));
+	return keeps_digest(c, s) || (gate_may_hold && knows_numbers(c));
 }
 
 /* restart_passed records that the client has exactly the bytes before a number, and that the digest has the value `sum` there. */
-INLINE void restart_passed(struct passed *passed, __u32 at, __u64 sum)
+INLINE void restart_passed(struct conn *c, __u32 at, __u64 sum)
 {
+	struct passed *passed = &c->passed;
+
 	restart_stream(&passed->stream, at);
 	passed->sum = sum;
 	passed->ahead_sum = 0;
@@ -54,8 +55,10 @@ INLINE void note_passed(struct conn *c, struct step *s)
 }
 
 /* add_digest adds the sum of the bytes that note_passed() has named. */
-INLINE void add_digest(struct passed *passed, const struct digest *digest)
+INLINE void add_digest(struct conn *c, const struct digest *digest)
 {
+	struct passed *passed = &c->passed;
+
 	if (digest->placement == PLACED_IN_ORDER)
 		passed->sum += digest->sum;
 	else
@@ -73,7 +76,7 @@ INLINE void skip_missed_bytes(struct conn *c, const struct step *s)
 	__u32 acked = seq_min(c->client.acked, data_delivered(c));
 
 	if (tracks_passed(c, s) && seq_after(acked, c->passed.stream.cursor))
-		restart_passed(&c->passed, acked, 0);
+		restart_passed(c, acked, 0);
 }
 
 #endif

@@ -9,14 +9,6 @@
 
 #include "gate.h"
 
-/* stored_range returns the range of numbers in which the store has all bytes of leg l's stream. */
-INLINE struct range stored_range(const struct conn *c, __u32 l)
-{
-	return range_of(c->proof.kept[leg_index(l)], stream_end(stream_at(c, l)));
-}
-
-INLINE bool uses_store(const struct conn *c) { return !is_empty(stored_range(c, LEG0)) || !is_empty(stored_range(c, LEG1)); }
-
 /* first_needed returns the number from which bytes must stay in the store. */
 INLINE __u32 first_needed(const struct conn *c)
 {
@@ -24,10 +16,7 @@ INLINE __u32 first_needed(const struct conn *c)
 }
 
 /* needs_bytes_of reports whether stored bytes of leg l may still be compared or delivered. */
-INLINE bool needs_bytes_of(const struct conn *c, __u32 l)
-{
-	return is_proving(c) || (c->state == CONN_OPEN && !is_estimated(c) && is_primary(c, l));
-}
+INLINE bool needs_bytes_of(const struct conn *c, __u32 l) { return is_proving(c) || (knows_numbers(c) && is_primary(c, l)); }
 
 /* takes_payload reports whether a server's payload enters its stream. */
 INLINE bool takes_payload(const struct conn *c, const struct step *s)
@@ -41,7 +30,7 @@ INLINE bool takes_payload(const struct conn *c, const struct step *s)
  * store. A crowded store keeps no such lead, so that it has room for the bytes that clients wait for. */
 INLINE bool outruns_store(const struct conn *c, const struct step *s)
 {
-	bool passes = is_primary(c, s->from) && is_active(c, s) && !is_gate_closed(c, s) && !c->proof.spliced;
+	bool passes = is_primary(c, s->from) && is_active(c, s) && !is_gate_closed(c, s) && !is_splicing(c);
 	__u32 lead = s->policy.store_is_crowded ? 0 : s->policy.gate_window;
 
 	return passes && seq_after(s->in.seq + s->in.len, c->proof.mark + lead);
@@ -123,43 +112,14 @@ FUNCTION plan_intake(const struct conn *c, struct step *s)
 	return seems_equal(c) ? plan_match(c, s) : 0;
 }
 
-/* drop_stored runs if the store has lost the connection's bytes. The servers repeat the bytes that the gate has held. If the
- * client has some of the lost bytes, they can no longer be compared. */
-FUNCTION drop_stored(struct conn *c, struct step *s)
-{
-	GIVEN(c, s);
-	struct proof *proof = &c->proof;
-
-	if (!uses_store(c))
-		return 0;
-	if (is_proving(c) && c->gate.status == GATE_OPEN && seq_after(data_delivered(c), proof->mark)) {
-		give_up(c, s, PROOF_DIFFERS);
-		proof->mark = seq_max(stream_end(&proof->stream[LEG0]), stream_end(&proof->stream[LEG1]));
-		proof->balance++; /* no verdict can bring it back to 0 */
-	}
-	for (int l = 0; l < LEGS; l++) {
-		struct stream *stream = &proof->stream[l];
-
-		stream->ahead = range_of(stream->ahead.from, seq_min(stream->ahead.to, proof->mark));
-		if (!has_gap(stream))
-			restart_stream(stream, seq_min(stream->cursor, proof->mark));
-		proof->kept[l] = stream_end(stream);
-	}
-	proof->epoch++;
-	return 0;
-}
-
 /* ---- after each step ---- */
 
 /* settle_store is the stage that gives up the stored bytes that nobody needs, and names the payload to store. */
 FUNCTION settle_store(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
-	for (int l = 0; l < LEGS; l++) {
-		struct range stored = stored_range(c, l);
-
-		c->proof.kept[l] = needs_bytes_of(c, l) ? seq_max(stored.from, seq_min(first_needed(c), stored.to)) : stored.to;
-	}
+	for (int l = 0; l < LEGS; l++)
+		release_stored(c, l, needs_bytes_of(c, l) ? first_needed(c) : stored_range(c, l).to);
 	if (s->found.is_taken)
 		s->effects.store = range_of(seq_max(s->in.seq, stored_range(c, s->from).from), s->intake.end);
 	return 0;

@@ -6,7 +6,7 @@
 #ifndef CORE_STREAM_H
 #define CORE_STREAM_H
 
-#include "step.h"
+#include "frontend.h"
 
 INLINE struct range range_of(__u32 from, __u32 to) { return (struct range){from, seq_max(from, to)}; }
 INLINE bool is_empty(struct range r) { return r.from == r.to; }

@@ -156,12 +156,12 @@ static __always_inline void leave_cell(const struct charge *charge)
 
 /* occupies_server reports whether leg l counts towards its server's maxconn: the leg is open or joining. It stops counting as
  * soon as the server closes, because a vanished client might never acknowledge the FIN. A parked connection (one that waits
- * to be moved to another server) keeps counting, unless it is detached. */
+ * to be moved to another server) keeps counting. */
 static __always_inline bool occupies_server(const struct conn *c, int l)
 {
-	bool is_open = is_live(&c->leg[l]) && (!has_closed(&c->leg[l]) || c->hold == HOLD_PARKED);
+	bool is_connected = is_live(&c->leg[l]) && (!has_closed(&c->leg[l]) || c->phase == PHASE_PARKED);
 
-	return is_open || (is_joining(c) && c->join.leg == l);
+	return is_connected || (is_joining(c) && c->join.leg == l);
 }
 
 /* occupies_service reports whether a connection has a server, or may get one with its next request. */
@@ -309,7 +309,7 @@ static __always_inline bool may_complete_handshake(const struct work *w, const s
 {
 	bool is_ack = w->from == CLIENT && (w->step.in.flags & (TCP_SYN | TCP_RST | TCP_ACK)) == TCP_ACK;
 
-	return is_ack && e->conn.state == CONN_OPEN && is_half_open(e);
+	return is_ack && is_open(&e->conn) && is_half_open(e);
 }
 
 /* reserve_joining_leg is the part of reserve_room() for COMMAND_JOIN. Only the joining server's limit applies. */

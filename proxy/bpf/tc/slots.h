@@ -72,7 +72,7 @@ static __always_inline void mark_slot(__u32 slot, __u64 *word, __u64 *summary)
 /* is_reusable reports whether an entry has no connection, or one that has ended. */
 static __always_inline bool is_reusable(const struct entry *e)
 {
-	return e->conn.state == CONN_NEW || e->conn.state == CONN_FINISHED || e->conn.state == CONN_CLOSED;
+	return e->conn.phase == PHASE_NEW || is_among(e->conn.phase, FINAL_PHASES);
 }
 
 static __always_inline bool is_established_entry(const struct entry *e) { return !is_reusable(e) && !is_half_open(e); }

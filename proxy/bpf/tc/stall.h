@@ -86,14 +86,14 @@ __noinline int note_stall(const struct work *w, struct entry *e, const struct gl
 
 	if (e->wait_cause != WAIT_PLAIN && continue_wait(w, e, set))
 		return 0;
-	if (c->state == CONN_RECOVERING)
+	if (c->phase == PHASE_RECOVERING)
 		return 0; /* the sequence numbers are unknown */
 	bool is_held = holds_payload(&w->step);
-	bool lacks = c->proof.spliced || client_lacks(c, &c->leg[0]) || client_lacks(c, &c->leg[1]);
+	bool lacks = is_splicing(c) || client_lacks(c, &c->leg[0]) || client_lacks(c, &c->leg[1]);
 	bool progress = w->before.delivered != data_delivered(c) || (w->before.ack != c->sent.ack && !lacks);
-	bool waits = lacks || is_held || c->state == CONN_OPENING || seq_after(c->client.snd_nxt, c->sent.ack);
+	bool waits = lacks || is_held || c->phase == PHASE_OPENING || seq_after(c->client.snd_nxt, c->sent.ack);
 
-	if (progress || !waits || c->state == CONN_CLOSED)
+	if (progress || !waits || c->phase == PHASE_CLOSED)
 		count_wait(e, w->now);
 	if (!waits)
 		e->waits_since = 0;

@@ -70,7 +70,7 @@ static __always_inline __s64 count_pages(int change)
  * sixteenth is only for each connection's next bytes. So downloads leave room for short responses. */
 static __always_inline void share_store(struct policy *policy, const struct entry *e)
 {
-	bool may_store = has_two_legs(&e->conn) || e->conn.gate.status != GATE_OPEN || e->conn.proof.spliced;
+	bool may_store = has_twin(&e->conn) || e->conn.gate.status != GATE_OPEN;
 	__s64 used = may_store ? SPARE_PAGES + count_pages(0) : 0; /* all CPUs write that count, so reading it is not free */
 	__s64 free = store_pages - used;
 

@@ -146,7 +146,7 @@ static __always_inline bool follow_servers(struct trace_selection *wanted, const
 
 #pragma unroll
 	for (int l = 0; l < LEGS; l++) {
-		bool has_leg = e->conn.state == CONN_NEW ? has_bit(w->step.choice.legs, l) : is_live(&e->conn.leg[l]);
+		bool has_leg = e->conn.phase == PHASE_NEW ? has_bit(w->step.choice.legs, l) : is_live(&e->conn.leg[l]);
 
 		if (has_leg && wanted->server[masked(e->server[l], SERVERS)])
 			*followed = id;

@@ -1,0 +1,237 @@
+/* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
+/* All changes of the client's side of a connection: what the client has sent (struct client), what the data plane has sent to
+ * it (struct sent), and how well these numbers are known after a takeover. These functions only keep the books; the later files
+ * decide. */
+#ifndef CORE_FRONTEND_H
+#define CORE_FRONTEND_H
+
+#include "leg.h"
+
+/* ---- the handshake ---- */
+
+/* note_syn records the client's first SYN. */
+INLINE void note_syn(struct conn *c, const struct step *s)
+{
+	const struct segment *in = &s->in;
+
+	c->client.iss = c->sent.ack = c->sent.max_edge = c->sent.sack = in->seq;
+	c->client.snd_nxt = in->seq + 1;
+	c->client.wscale = in->options & OPT_WSCALE ? in->wscale : 0;
+	c->client.mss = in->options & OPT_MSS ? in->mss : DEFAULT_MSS;
+	c->client.max_window = c->sent.max_window = 65535;
+	c->client.max_edge = in->window; /* relative to sent.iss + 1, which is not known yet */
+	c->opened_at = s->now;
+}
+
+/* note_syn_timestamp records the timestamp of the client's latest SYN, which the SYN-ACK will echo. */
+INLINE void note_syn_timestamp(struct conn *c, const struct segment *in) { c->client.tsval = in->tsval; }
+
+/* start_frontend begins the stream to the client with the numbers of the primary's SYN-ACK. */
+INLINE void start_frontend(struct conn *c, const struct step *s)
+{
+	const struct leg *primary = primary_leg(c), *backup = backup_leg(c);
+	__u32 iss = primary->snd_nxt;
+
+	c->sent.iss = c->client.acked = iss;
+	c->sent.end = c->client.turn = iss + 1;
+	c->sent.tsval = primary->tsval;
+	c->sent.wscale = primary->options & OPT_WSCALE ? primary->wscale : backup->wscale;
+	c->client.max_edge += iss + 1;
+	c->client.edge = c->client.max_edge;
+	c->client.request_at = s->now;
+	if (!(c->options & OPT_WSCALE))
+		c->sent.wscale = c->client.wscale = 0;
+}
+
+/* note_syn_ack_sent records a SYN-ACK to the client, whose window is not scaled. */
+INLINE void note_syn_ack_sent(struct conn *c, const struct segment *out)
+{
+	c->sent.ack = seq_max(c->sent.ack, out->ack);
+	c->sent.edge = out->ack + out->window;
+	c->sent.max_edge = seq_max(c->sent.max_edge, c->sent.edge);
+	c->sent.tsval = seq_max(c->sent.tsval, out->tsval);
+}
+
+/* ---- the client's segments ---- */
+
+/* note_turn records that the client has sent new data (a turn). The server's next response may begin at the acknowledgement
+ * number of this segment. */
+INLINE void note_turn(struct conn *c, struct step *s)
+{
+	struct client *client = &c->client;
+	bool has_all_responses = s->in.ack == data_sent(primary_leg(c));
+
+	if (!client->unanswered)
+		client->request = client->snd_nxt;
+	client->unanswered = s->found.is_turn = 1;
+	client->turn = s->in.ack;
+	client->request_at = s->now;
+	if (c->takeover == TAKEOVER_RECENT && has_all_responses)
+		c->takeover = TAKEOVER_SETTLED;
+}
+
+/* replace_estimates handles the client's first segment after a takeover. Until now the gateway has only estimated how much
+ * the client has received; the segment has the real number. */
+INLINE void replace_estimates(struct conn *c, const struct segment *in)
+{
+	c->takeover = TAKEOVER_RECENT;
+	c->client.acked = c->client.turn = in->ack;
+	c->client.edge = c->client.max_edge = c->sent.end; /* initial values, which note_client() raises */
+	c->client.max_window = 65535;
+	c->sent.end = in->ack;
+}
+
+/* note_client updates the client's state from a segment. */
+INLINE void note_client(struct conn *c, const struct step *s)
+{
+	const struct segment *in = &s->in;
+	struct client *client = &c->client;
+	__u32 end = segment_end(in), window = (__u32)in->window << (client->wscale & 15);
+
+	client->checked_at = s->now;
+	client->keep_alives = 0;
+	if (seq_after(end, client->snd_nxt)) /* also true for a bare ACK that has overtaken the request */
+		client->is_idle = 0;
+	client->snd_nxt = seq_max(client->snd_nxt, end);
+	client->edge = window_update(in->ack, window, client->acked, client->edge);
+	client->acked = seq_max(client->acked, in->ack);
+	client->max_edge = seq_max(client->max_edge, in->ack + window);
+	client->turn = seq_max(client->turn, client->acked - FAR); /* keep it near, or it would wrap around after 2 GiB */
+	c->sent.end = seq_max(c->sent.end, in->ack);
+	if (window > client->max_window)
+		client->max_window = window;
+	if (in->options & OPT_TS)
+		client->tsval = seq_max(client->tsval, in->tsval);
+	if (in->flags & TCP_FIN && !seq_after(c->sent.ack, end)) {
+		client->closed = 1;
+		client->fin = end;
+	}
+}
+
+/* ---- segments to the client ---- */
+
+/* note_sent records a segment to the client. Its SACK blocks end `sacked` bytes after its acknowledgement number. */
+INLINE void note_sent(struct conn *c, const struct segment *out, __u32 sacked)
+{
+	struct sent *sent = &c->sent;
+
+	if (out->len && seq_after(out->seq + out->len, sent->end))
+		c->client.unanswered = c->client.is_idle = 0;
+	sent->ack = seq_max(sent->ack, out->ack);
+	sent->edge = out->ack + ((__u32)out->window << (sent->wscale & 15));
+	sent->max_edge = seq_max(sent->max_edge, sent->edge);
+	if (sent->max_edge - sent->ack > sent->max_window)
+		sent->max_window = sent->max_edge - sent->ack;
+	sent->end = seq_max(sent->end, segment_end(out));
+	sent->sack = seq_max(sent->sack, out->ack + sacked);
+	sent->tsval = seq_max(sent->tsval, out->tsval);
+}
+
+/* close_client decides that the client gets a FIN after the data that end at a number. */
+INLINE void close_client(struct conn *c, struct step *s, __u32 end)
+{
+	c->sent.closed = s->found.fin = 1;
+	c->sent.fin = end + 1;
+}
+
+/* count_keep_alive records a keep-alive to the client. */
+INLINE void count_keep_alive(struct conn *c, __u32 now)
+{
+	c->client.checked_at = now;
+	c->client.keep_alives++;
+}
+
+/* ---- between two servers (detach.h, join.h) ---- */
+
+INLINE void mark_idle(struct conn *c) { c->client.is_idle = 1; }
+
+/* await_leg records that a request waits for a server, and counts the daemon's absence from now. */
+INLINE void await_leg(struct conn *c, __u32 now)
+{
+	c->client.awaits_leg = 1;
+	c->client.request_at = now;
+}
+
+/* note_new_leg records that a server has joined. The daemon has then confirmed the positions of both streams. */
+INLINE void note_new_leg(struct conn *c)
+{
+	c->client.unanswered = c->client.awaits_leg = 0;
+	if (was_taken_over(c))
+		c->takeover = TAKEOVER_SETTLED;
+}
+
+/* ---- after a takeover (takeover.h) ---- */
+
+/* begin_estimates sets provisional numbers, with which either server can continue alone. */
+INLINE void begin_estimates(struct conn *c, const struct step *s)
+{
+	c->takeover = TAKEOVER_ESTIMATED;
+	c->opened_at = s->now;
+	c->client.acked = c->sent.iss + 1;
+	c->sent.end = c->proof.same;
+}
+
+/* note_unchecked_ack keeps the client's acknowledgement number for the probes to the servers. */
+INLINE void note_unchecked_ack(struct conn *c, __u32 ack) { c->client.acked = ack; }
+
+/* estimate_requests learns from a server's reply to a probe how much the client has sent. */
+INLINE void estimate_requests(struct conn *c, const struct step *s)
+{
+	const struct leg *leg = leg_at(c, s->from), *other = other_leg(c, s->from);
+
+	c->client.snd_nxt = has_answered(other) ? seq_max(leg->rcv_nxt, other->rcv_nxt) : leg->rcv_nxt;
+	c->client.tsval = s->in.tsecr;
+}
+
+/* estimate_client sets the client's numbers from the servers'. They are estimates until the client sends something. `end` and
+ * `tsval` are the highest sequence number and timestamp that the client can have got. */
+INLINE void estimate_client(struct conn *c, __u32 end, __u32 tsval)
+{
+	c->sent.end = end;
+	c->sent.ack = c->sent.sack = common_ack(c);
+	c->sent.edge = common_edge(c);
+	c->sent.max_edge = seq_max(c->sent.edge, c->client.snd_nxt);
+	c->sent.max_window = seq_max(c->sent.max_edge - c->sent.ack, 65535);
+	c->sent.tsval = tsval;
+	c->client.acked = end - MAX_FLIGHT;
+	c->client.max_window = 65535u << (c->client.wscale & 15);
+	c->client.edge = c->client.max_edge = end + MAX_FLIGHT;
+	c->client.request_at = c->client.checked_at = c->opened_at;
+	c->client.unanswered = 1;
+}
+
+/* recover_idle_client sets the client's numbers from a detached connection's record. That client has acknowledged all data. */
+INLINE void recover_idle_client(struct conn *c, const struct step *s)
+{
+	c->opened_at = s->now;
+	estimate_client(c, c->sent.end, c->sent.tsval);
+	c->client.acked = c->sent.end;
+	c->takeover = TAKEOVER_SETTLED;
+}
+
+/* assume_forwarded records that the former gateway may have forwarded the client's bytes before a number. */
+INLINE void assume_forwarded(struct conn *c, __u32 end) { c->client.snd_nxt = seq_max(c->client.snd_nxt, end); }
+
+/* note_bypassed_data handles a server that acknowledges more than this gateway has seen from the client. Shortly after a
+ * takeover the data may have passed through the other gateway, so client.snd_nxt is raised. Otherwise the segment would be
+ * dropped as invalid. */
+INLINE void note_bypassed_data(struct conn *c, const struct step *s)
+{
+	bool routes_may_differ = was_just_taken_over(c) || (was_taken_over(c) && s->now - c->opened_at < ROUTES_SETTLE);
+
+	if (!routes_may_differ || !seq_within(s->in.ack, c->client.snd_nxt, c->client.snd_nxt + MAX_FLIGHT))
+		return;
+	c->client.snd_nxt = s->in.ack;
+	c->client.is_idle = 0;
+}
+
+/* discount_fin corrects an estimate that has counted a server's FIN as a byte of data. `fin` is the number after that FIN. */
+INLINE void discount_fin(struct conn *c, __u32 fin)
+{
+	bool counts_fin_as_data = c->sent.end == fin && seq_after(fin, data_sent(primary_leg(c)));
+
+	if (was_just_taken_over(c) && counts_fin_as_data && !c->sent.closed)
+		c->sent.end = fin - 1;
+}
+
+#endif

@@ -1,0 +1,85 @@
+/* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
+/* Creates a connection: an empty one for a client's SYN, or one from the record that another gateway has replicated. */
+#ifndef CORE_RECORD_H
+#define CORE_RECORD_H
+
+#include "server.h"
+
+/* init_conn prepares a new connection for its first SYN. The servers see the client's sequence numbers and timestamps
+ * shifted, and a PROXY header of header_len bytes before its data. */
+INLINE void init_conn(struct conn *c, __u32 seq_shift, __u32 ts_shift, __u32 header_len)
+{
+	__builtin_memset(c, 0, sizeof(*c));
+	c->ts_shift = ts_shift;
+	for (int l = 0; l < LEGS; l++)
+		c->leg[l].to_server = (struct seqmap){.before = seq_shift - header_len, .after = seq_shift};
+}
+
+/* phase_after_takeover returns the phase in which another gateway would continue a connection. A hold or a parking ends with the
+ * daemon that has wanted it. */
+INLINE enum phase phase_after_takeover(const struct conn *c)
+{
+	if (c->phase == PHASE_RECOVERING)
+		return c->recorded_phase;
+	if (is_splicing(c) || is_detached(c))
+		return c->phase;
+	return is_open(c) ? PHASE_SERVING : PHASE_CLOSED;
+}
+
+/* copy_replicated copies the part of a connection that another gateway needs to continue it. */
+INLINE void copy_replicated(struct conn *to, const struct conn *from)
+{
+	__builtin_memset(to, 0, sizeof(*to));
+	to->recorded_phase = phase_after_takeover(from);
+	enter(to, to->recorded_phase == PHASE_CLOSED ? PHASE_CLOSED : PHASE_RECOVERING);
+	to->primary = from->primary;
+	to->options = from->options;
+	to->ts_shift = from->ts_shift;
+	to->client.iss = from->client.iss;
+	to->client.mss = from->client.mss;
+	to->client.wscale = from->client.wscale;
+	to->client.closed = from->client.closed;
+	to->client.fin = from->client.fin;
+	to->sent.iss = from->sent.iss;
+	to->sent.ack = from->sent.ack;
+	to->sent.wscale = from->sent.wscale;
+	to->sent.closed = from->sent.closed;
+	to->sent.fin = from->sent.fin;
+	to->proof.same = from->proof.same;
+	to->proof.is_doubted = from->proof.is_doubted;
+	to->proof.replayed = from->proof.replayed;
+	to->proof.has_floor = from->proof.has_floor;
+	to->proof.floor = from->proof.floor;
+	copy_gate(to, from);
+	for (int l = 0; l < LEGS; l++) {
+		const struct leg *leg = &from->leg[l];
+		struct leg *copy = &to->leg[l];
+
+		copy->state = is_live(leg) ? LEG_RECOVERING : leg->state;
+		copy->from_server = leg->from_server;
+		copy->to_server = leg->to_server;
+		copy->acked = leg->acked;
+		copy->ts_offset = leg->ts_offset;
+		copy->wscale = leg->wscale;
+		copy->options = leg->options;
+		copy->mss = leg->mss;
+		copy->window = leg->window;
+		copy->close = has_closed(leg) ? CLOSE_FIN : CLOSE_NONE;
+		copy->fin = leg->fin;
+	}
+	bool had_twin = has_two_legs(from) || to->recorded_phase == PHASE_SPLICING || !seems_equal(from);
+
+	to->proof.state = had_twin && owes_proof(to) ? PROOF_DIVERGED : PROOF_EQUAL; /* the store stays behind */
+	to->proof.uncompared = !seems_equal(to) && !is_known_to_differ(from);
+	if (to->recorded_phase == PHASE_DETACHED) { /* there is no server to ask for these numbers */
+		to->sent.end = data_delivered(from);
+		to->client.snd_nxt = from->client.snd_nxt;
+		to->sent.tsval = from->sent.tsval;
+	}
+}
+
+/* free_progress counts how far a diverged stateful backup has sent, in steps of NEAR; it is 0 for other legs. The client's packets
+ * say nothing about such a stream, so a successor has only the record to number a probe that passes a firewall. */
+INLINE __u32 free_progress(const struct conn *c, __u32 l) { return runs_free(c, l) ? leg_at(c, l)->acked / NEAR : 0; }
+
+#endif

@@ -1,0 +1,90 @@
+package configs
+
+// Mode is the kind of a service: how many servers execute its writes, and how an open connection outlives a server. No file
+// has a key for it; Service.Mode derives it. Other packages ask Service.Does instead of combining keys. TLS and accept_proxy do
+// not change the mode, because the worker passes the plaintext on to the data plane.
+type Mode uint8
+
+// The modes. docs/design/core.md shows what they do.
+const (
+	ModeForward      Mode = iota // a connection has one leg, and ends with its server
+	ModeMoveOnDrain              // an operator's command can move an idle connection to another server
+	ModeMove                     // an idle connection also moves when its server fails
+	ModeResume                   // another server also repeats an HTTP read that was in flight
+	ModeMirror                   // a connection has two legs, and fails over to its backup
+	ModeMirrorJoin               // after a failover, the connection gets a new backup
+	ModeMirrorResume             // an HTTP read is also repeated if no backup can continue it
+	ModeStateful                 // each server has its own data, so all connections fail over together
+	ModeFTP                      // the worker uses one FTP server at a time
+	ModeMirrorFTP                // the worker writes each file to two FTP servers
+	ModeSSH                      // the worker logs in to one SSH server
+	ModeMirrorSSH                // the worker runs each command on two SSH servers
+)
+
+// Writers says which servers execute a client's write.
+type Writers string
+
+// The values of Writers.
+const (
+	OneServer  Writers = "one server"
+	TwoServers Writers = "two servers" // or only one, while no second server is usable
+	AllServers Writers = "all servers" // a stateful service has one or two
+)
+
+// Behaviour is what the gateway does with the connections of a service in one mode.
+type Behaviour struct {
+	Name     string // the mode's name in messages and documents
+	WritesTo Writers
+
+	MovesOnDrain   bool // the daemon replaces a connection's only leg when an operator drains its server
+	MovesOnFailure bool // the daemon also replaces that leg when its server fails
+	RetriesReads   bool // the daemon repeats a GET, HEAD or OPTIONS in flight on another server
+	ReplacesBackup bool // a connection that has lost a leg gets a new backup without an operator's command
+	MirrorsFiles   bool // the worker writes files to two servers, and a server that misses a file becomes stale
+}
+
+// Modes has the behaviour of each Mode. It never changes.
+var Modes = [...]Behaviour{
+	ModeForward:      {Name: "forward", WritesTo: OneServer},
+	ModeMoveOnDrain:  {Name: "move-on-drain", WritesTo: OneServer, MovesOnDrain: true},
+	ModeMove:         {Name: "move", WritesTo: OneServer, MovesOnDrain: true, MovesOnFailure: true},
+	ModeResume:       {Name: "resume", WritesTo: OneServer, MovesOnDrain: true, MovesOnFailure: true, RetriesReads: true},
+	ModeMirror:       {Name: "mirror", WritesTo: TwoServers},
+	ModeMirrorJoin:   {Name: "mirror-join", WritesTo: TwoServers, ReplacesBackup: true},
+	ModeMirrorResume: {Name: "mirror-resume", WritesTo: TwoServers, ReplacesBackup: true, RetriesReads: true},
+	ModeStateful:     {Name: "stateful", WritesTo: AllServers},
+	ModeFTP:          {Name: "ftp", WritesTo: OneServer},
+	ModeMirrorFTP:    {Name: "mirror-ftp", WritesTo: TwoServers, ReplacesBackup: true, MirrorsFiles: true},
+	ModeSSH:          {Name: "ssh", WritesTo: OneServer},
+	ModeMirrorSSH:    {Name: "mirror-ssh", WritesTo: TwoServers, MirrorsFiles: true},
+}
+
+func (m Mode) String() string { return Modes[m].Name }
+
+// Does returns the behaviour of the service's mode.
+func (s *Service) Does() Behaviour { return Modes[s.Mode()] }
+
+// Mode derives the service's mode from its keys, including those of its profile.
+func (s *Service) Mode() Mode {
+	byLegs := func(withOne, withTwo Mode) Mode {
+		if s.Legs == 2 {
+			return withTwo
+		}
+		return withOne
+	}
+	switch {
+	case s.Stateful:
+		return ModeStateful
+	case s.SSH != nil:
+		return byLegs(ModeSSH, ModeMirrorSSH)
+	case s.IsFTP():
+		return byLegs(ModeFTP, ModeMirrorFTP)
+	case !s.HasSession():
+		return byLegs(ModeForward, ModeMirror)
+	case s.Session.OnFailure != FailureMove, s.Session.Replay == ReplayAll:
+		return byLegs(ModeMoveOnDrain, ModeMirrorJoin)
+	case s.Session.Framing != FramingHTTP:
+		return byLegs(ModeMove, ModeMirrorJoin)
+	}
+	return byLegs(ModeResume, ModeMirrorResume)
+}

@@ -125,20 +125,18 @@ func (s located) warnOfFTP(c *Config, earlier []located, warn func(format string
 	if s.IsFTP() && s.TLS != nil && !s.HasServerTLS() {
 		warn(stealableFTPS, s.Name)
 	}
-	if c.Cluster == nil || !s.mirrorsFTP() {
+	if c.Cluster == nil || s.Mode() != ModeMirrorFTP {
 		return
 	}
 	for _, other := range earlier {
 		shared := slices.IndexFunc(s.Servers, func(x Server) bool {
 			return slices.ContainsFunc(other.Servers, func(y Server) bool { return x.Host == y.Host })
 		})
-		if shared >= 0 && other.vip != s.vip && other.mirrorsFTP() {
+		if shared >= 0 && other.vip != s.vip && other.Mode() == ModeMirrorFTP {
 			warn(unorderedFTP, other.Name, s.Name, s.Servers[shared].Name)
 		}
 	}
 }
-
-func (s *Service) mirrorsFTP() bool { return s.IsFTP() && s.MirrorsFiles() }
 
 func (s *Service) listedPassivePorts() string {
 	var all []string

@@ -1,5 +1,7 @@
 package configs
 
+import "slices"
+
 // Mode is the kind of a service: how many servers execute its writes, and how an open connection outlives a server. No file
 // has a key for it; Service.Mode derives it. Other packages ask Service.Does instead of combining keys. TLS and accept_proxy do
 // not change the mode, because the worker passes the plaintext on to the data plane.
@@ -87,4 +89,11 @@ func (s *Service) Mode() Mode {
 		return byLegs(ModeMove, ModeMirrorJoin)
 	}
 	return byLegs(ModeResume, ModeMirrorResume)
+}
+
+// DrainDropsIdleLegs reports whether a drain itself takes idle connections with two legs off the server. In the other modes,
+// the joiner or the worker does that, or all connections fail over together. The modes with one leg count too, because a
+// connection may still have two legs from before a reload.
+func (s *Service) DrainDropsIdleLegs() bool {
+	return slices.Contains([]Mode{ModeForward, ModeMoveOnDrain, ModeMove, ModeResume, ModeMirror}, s.Mode())
 }

@@ -35,7 +35,7 @@ const (
 func (shard *Shard) DismissClients(ctx context.Context, atLull func()) (end func()) {
 	d := &dismissal{
 		shard:    shard,
-		services: slices.DeleteFunc(shard.carried(), func(s *service) bool { return !s.Config.HasRelay() && !s.Config.IsFTP() }),
+		services: slices.DeleteFunc(shard.carried(), func(s *service) bool { return !s.Config.DismissesClients() }),
 	}
 	d.awaitLull(ctx)
 	atLull()

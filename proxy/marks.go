@@ -100,7 +100,7 @@ func (g *group) findSurroundings() (found servers.Surroundings) {
 func (g *group) missesServer() bool {
 	for _, s := range g.catalog {
 		for i := range s.Servers {
-			if s.Config.MirrorsFiles() && g.services[s.Index].health.IsDown(i) {
+			if s.Config.Does().MirrorsFiles && g.services[s.Index].health.IsDown(i) {
 				return true
 			}
 		}

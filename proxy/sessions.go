@@ -37,8 +37,8 @@ func (c *Controller) restoreSessions() {
 // sessions can be rebuilt without a checkpoint.
 func (c *Controller) findIdleConnections() {
 	for _, s := range c.services {
-		counters, hasSession := c.joiner.Counters(s.ID)
-		if !hasSession || !s.Session.Resumes() || counters.Sessions > 0 {
+		counters, _ := c.joiner.Counters(s.ID)
+		if !s.Config.Does().RetriesReads || counters.Sessions > 0 {
 			continue
 		}
 		if err := c.datapath.Recheck(s.ID); err != nil {

@@ -257,9 +257,7 @@ func (e *execution) thaw(ctx context.Context) error {
 	return e.unfinished(surveyErr)
 }
 
-func movesAtThaw(s *catalog.Service) bool {
-	return hasSession(s) && isStateless(s) && s.Config.Legs == 1
-}
+func movesAtThaw(s *catalog.Service) bool { return s.Config.Does().MovesOnDrain }
 
 var errNotMoved = errors.New("have not moved")
 

@@ -252,5 +252,5 @@ func (e Surroundings) apply(g *Group) {
 
 // mayLackMarks reports whether a gateway that this one has not heard may know of a missed write of service v.
 func (g *Group) mayLackMarks(v int) bool {
-	return !g.stateful && g.catalog[v].Config.MirrorsFiles() && len(g.start.Surroundings.Unheard) > 0 && !g.isVouchedFor
+	return !g.stateful && g.catalog[v].Config.Does().MirrorsFiles && len(g.start.Surroundings.Unheard) > 0 && !g.isVouchedFor
 }

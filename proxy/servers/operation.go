@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"sttcp/configs"
 	"sttcp/proxy/catalog"
 )
 
@@ -408,10 +409,10 @@ func (g *Group) Cost(c Operation, loads [][]Load) ([]string, error) {
 func (g *Group) statelessCost(c Operation, loads [][]Load) (cost []string) {
 	for _, s := range g.concerned(c) {
 		l := loads[s.Index][c.Target]
-		switch {
-		case s.Config.Stateful:
+		switch does := s.Config.Does(); {
+		case does.WritesTo == configs.AllServers:
 			continue
-		case c.Action == DrainServer && (s.Config.HasSession() || s.Config.Legs == 2):
+		case c.Action == DrainServer && (does.MovesOnDrain || does.WritesTo == configs.TwoServers):
 			cost = append(cost, fmt.Sprintf("Service %s: %s gets no new connections; %d open ones leave it if they can.",
 				s.Name, s.Servers[c.Target].Name, l.Legs))
 		case c.Action == DrainServer:

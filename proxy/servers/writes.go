@@ -55,7 +55,7 @@ func (e Writers) apply(g *Group) {
 			isInterrupted = true
 		}
 	}
-	if isInterrupted && g.catalog[v].Config.MirrorsFiles() {
+	if isInterrupted && g.catalog[v].Config.Does().MirrorsFiles {
 		g.keepOneServer(v)
 	}
 	maps.DeleteFunc(next, func(_ string, id uint64) bool { return id == 0 })

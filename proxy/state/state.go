@@ -111,9 +111,7 @@ func Undecided(s *catalog.Service) *Service {
 func (s *Service) StopsClients() bool { return s.IsFrozen || s.Task.Kind == Settle }
 
 // Resumes reports whether the service has one leg, and retries safe HTTP requests on another server after a failure.
-func (s *Service) Resumes() bool {
-	return s.Config.Legs == 1 && s.Session != nil && s.Session.Resumes()
-}
+func (s *Service) Resumes() bool { return s.Config.Mode() == configs.ModeResume }
 
 // CommonOptions returns the TCP options that all servers have, as far as they are known. A server that is down counts too, because
 // it should be able to continue the open connections when it returns.

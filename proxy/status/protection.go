@@ -72,7 +72,7 @@ func protectionOf(s *state.Service, n counts) Protection {
 		}
 	case s.Resumes() && p.Protected:
 		return Protection{Survives: SurvivalSafeRequests, Reason: describeResume(n) + describeOlder(n)}
-	case s.Config.Legs == 1 && !s.Resumes() && (p.Protected || awaitsPromotion):
+	case s.Config.Does().WritesTo == configs.OneServer && (p.Protected || awaitsPromotion):
 		return Protection{Survives: SurvivalOneLeg, Reason: describeOneLeg(s) + describeOlder(n)}
 	case p.Unverified:
 		return Protection{Survives: SurvivalUnverified, Reason: p.Reason, Help: p.Help}
@@ -128,7 +128,7 @@ func describeOneLeg(s *state.Service) string {
 	switch {
 	case !s.Redundancy.Protected:
 		return "a connection ends with its server, and new ones wait until another server passes its check"
-	case s.Config.Session.OnFailure == configs.FailureMove:
+	case s.Config.Does().MovesOnFailure:
 		return "a request fails with its server; idle connections move to another one if they can"
 	}
 	return "a connection ends with its server, and new ones go to another one"

@@ -44,9 +44,11 @@ func serverEncrypts(s server, path health.Path) []finding {
 		return sshServer(s, path)
 	case s.service.HasServerTLS():
 		return []finding{tlsServer(s, path)}
-	case s.service.IsFTP() && s.service.TLS == nil:
+	case s.service.TLS != nil: // the servers get plaintext
+		return nil
+	case s.service.IsFTP():
 		return refusedAuthTLS(s, path)
-	case s.service.IsMail() && s.service.TLS == nil:
+	case s.service.IsMail():
 		return unreadStartTLS(s, path)
 	}
 	return nil
@@ -59,8 +61,7 @@ func tlsServer(s server, path health.Path) finding {
 		return fail("", "service %s: %v", s.service.Name, err)
 	}
 	const remedy = "correct its certificate, or tls.servers.ca and tls.servers.name"
-	isExplicitFTPS := s.service.IsFTP() && !s.service.UsesImplicitFTPS(s.Server)
-	if s.service.HasStartTLS() || isExplicitFTPS {
+	if s.service.AsksServerForTLS(s.Server) {
 		if err := tryStartTLS(s, path, parsed.ForServers("")); err != nil {
 			command := tlsCommand(s.service)
 			return fail("switch on its "+command+"; "+remedy, "%s cannot serve clients that use %s (%v)", s, command, err)

@@ -23,7 +23,7 @@ const (
 func (j *Joiner) settleDetached(now time.Time, c *tracked, st *conn.Progress, n need) {
 	c.heldSince = time.Time{}
 	isClosing := st.IsClosing || c.holdsOnlyFIN(st) || c.service.closesIdle
-	mayGetLeg := c.service.Session.Resumes() && c.canJoinNow()
+	mayGetLeg := c.service.Config.Does().RetriesReads && c.canJoinNow()
 	deadline := c.parking.since.Add(c.detachedLimit(st, n))
 	switch {
 	case isClosing, !mayGetLeg:

@@ -54,7 +54,7 @@ func isServing(s state.Server) bool { return s.Use == conn.ServerUp && !s.IsDown
 func (c *tracked) httpNeed(st *conn.Progress) need {
 	s := c.service
 	switch {
-	case !s.Session.Resumes(), s.StopsClients() && s.Task.Kind != state.Move:
+	case !s.Config.Does().RetriesReads, s.StopsClients() && s.Task.Kind != state.Move:
 		return need{}
 	case st.BackupLeg().Up: // a second leg remains from before a reload, and will be dropped
 		return need{}

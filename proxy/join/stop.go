@@ -15,7 +15,7 @@ const firstRequestTime = time.Second
 func (j *Joiner) CloseIdle() {
 	for id := range j.services {
 		j.change(id, func(s *service) bool {
-			s.closesIdle = s.Session.Resumes()
+			s.closesIdle = s.Config.Does().RetriesReads
 			return s.closesIdle
 		})
 	}

@@ -19,7 +19,7 @@ func TestBalanceInForce(t *testing.T) {
 		{Service{Legs: 2, Servers: three, Balance: BalanceSource}, BalanceSource, ""},
 		{Service{Legs: 1, Servers: three}, BalanceRoundRobin, ""},
 		{Service{Legs: 2, Servers: two, Stateful: true}, BalancePrimary, ""},
-		{Service{Legs: 2, Servers: two, Stateful: true, Balance: BalanceSource}, BalancePrimary, "no effect"},
+		{Service{Legs: 2, Servers: two, Stateful: true, Balance: BalanceSource}, BalancePrimary, ""},
 	} {
 		got, note := c.service.BalanceWith(c.service.Legs), c.service.BalanceNote()
 		hasRightNote := strings.Contains(note, c.note) && (note == "") == (c.note == "")

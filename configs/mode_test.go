@@ -1,8 +1,15 @@
 package configs
 
 import (
+	"fmt"
+	"maps"
+	"os"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
+
+	"sttcp/e2e/lab/labtest"
 )
 
 // modeExamples has the keys of some services in each mode, separated by "; ". docs/design/core.md shows the first example.
@@ -28,4 +35,69 @@ func TestModeOfService(t *testing.T) {
 			equal(t, keys, s.Mode(), Mode(mode))
 		}
 	}
+}
+
+func TestUnusedKeys(t *testing.T) {
+	for keys, want := range map[string]string{
+		"legs: 1; compare: {mask: [a]}":           "compare: has no effect in mode forward",
+		"legs: 1; lag: {hold: 1m}":                "lag.hold: has no effect in mode forward",
+		"protocol: http; lag: {hold: 2s}":         "lag.hold: has no effect in mode resume",
+		"protocol: http; lag: {hold: 0s}":         "lag.hold: has no effect in mode resume",
+		"protocol: smtp; legs: 1; boundary: turn": "boundary: has no effect in mode move",
+		"serialize_timeout: 1s":                   "serialize_timeout: has no effect in mode mirror",
+		"health: {watch: false}":                  "health.watch: has no effect in mode mirror",
+		"stateful: true; balance: source":         "balance: has no effect in mode stateful",
+		"stateful: true; allbackups: true":        "allbackups: has no effect in mode stateful",
+		"stateful: true; on_marked_up: none":      "on_marked_up: has no effect in mode stateful",
+	} {
+		_, err := Parse("f.yaml", []byte(svcWith(strings.Split(keys, "; ")...)), Host{})
+		got := fmt.Sprint(err)
+		if !strings.Contains(got, want) || !strings.Contains(got, "; remove it") || strings.Contains(got, "\n") {
+			t.Errorf("%s: got %s, want only %s", keys, got, want)
+		}
+	}
+}
+
+// The output of `check --effective` must not have a key that the mode refuses.
+func TestWriteEachMode(t *testing.T) {
+	before, _, _ := strings.Cut(base, "      - name: web")
+	for mode, examples := range modeExamples {
+		var out strings.Builder
+		labtest.Must(t, parse(t, svcWith(strings.Split(examples[0], "; ")...)).WriteServices(&out))
+		read := parse(t, before+"      "+strings.ReplaceAll(out.String(), "\n", "\n      "))
+		equal(t, examples[0], read.VirtualIPs[0].Services[0].Mode(), Mode(mode))
+	}
+}
+
+// TestModesPage checks the table of modes in docs/design/core.md. With STTCP_UPDATE=1 it writes the table.
+func TestModesPage(t *testing.T) {
+	const path = "../docs/design/core.md"
+	page, err := os.ReadFile(path)
+	labtest.Must(t, err)
+	table := regexp.MustCompile(`(?m)^\| mode \|.*\n(\|.*\n)*`)
+	if os.Getenv("STTCP_UPDATE") != "" {
+		page = table.ReplaceAllLiteral(page, []byte(modesTable()))
+		labtest.Must(t, os.WriteFile(path, page, 0o644))
+	}
+	if string(table.Find(page)) != modesTable() {
+		t.Errorf("%s is out of date; run STTCP_UPDATE=1 go test -run TestModesPage ./configs", path)
+	}
+}
+
+func modesTable() string {
+	row := func(cells ...string) string { return "| " + strings.Join(cells, " | ") + " |\n" }
+	code := func(words ...string) string { return "`" + strings.Join(words, "`, `") + "`" }
+	yes := map[bool]string{true: "yes"}
+	heads := []string{
+		"mode", "example", "writes go to", "daemon moves on drain", "daemon moves on failure", "daemon retries reads",
+		"replaces a lost backup", "mirrors files", "refused keys",
+	}
+	table := row(heads...) + strings.Repeat("|---", len(heads)) + "|\n"
+	for mode, does := range Modes {
+		example := strings.Split(modeExamples[mode][0], "; ")
+		refused := slices.Sorted(maps.Keys(unusedKeys(Mode(mode))))
+		table += row(code(does.Name), code(example...), string(does.WritesTo), yes[does.MovesOnDrain], yes[does.MovesOnFailure],
+			yes[does.RetriesReads], yes[does.ReplacesBackup], yes[does.MirrorsFiles], code(refused...))
+	}
+	return table
 }

@@ -1,0 +1,45 @@
+package configs
+
+// This file refuses the keys that have no effect in a service's mode, because an operator who writes such a key expects
+// something that will not happen. Defaults and the keys of a profile are never refused.
+
+// unusedKeys returns the keys of a service that have no effect in a mode. Each text completes "has no effect ...".
+func unusedKeys(mode Mode) map[string]string {
+	unused := map[string]string{}
+	add := func(why string, keys ...string) {
+		for _, key := range keys {
+			unused[key] = why
+		}
+	}
+	inMode := "in mode " + mode.String()
+	const orTwoLegs = "; remove it, or set legs: 2, with which both servers execute every write"
+
+	if mode != ModeStateful {
+		add(inMode+", because only a stateful service uses it; remove it", "serialize_timeout", "health.watch")
+	}
+	switch mode {
+	case ModeForward:
+		add(inMode+", where no second server responds"+orTwoLegs, "lag.hold", "boundary", "compare")
+	case ModeMoveOnDrain, ModeMove, ModeResume: // masks still apply to the responses of a connection's next server
+		add(inMode+", where a connection has no backup"+orTwoLegs, "lag.hold", "boundary")
+	case ModeStateful:
+		add(inMode+", where each server gets each connection; remove it", "balance", "allbackups", "on_marked_up")
+	case ModeFTP, ModeMirrorFTP:
+		add("with FTP, where the gateway knows when each write has ended; remove it", "serialize_timeout")
+		add("with FTP, where the gateway always repeats the login, the settings and the directory at another server; remove it", "session")
+		add("with FTP, where all servers in use must always confirm a write; remove it", "lag.hold")
+		add("with FTP, where only the reply codes of writes are compared; remove it", "boundary", "compare")
+	case ModeSSH, ModeMirrorSSH:
+		add("with ssh, whose channels are compared by rules of their own; remove it", "session", "lag.hold", "boundary", "compare")
+	}
+	return unused
+}
+
+// unused refuses the keys that the file gives to a service in vain.
+func (k *checker) unused(s located) {
+	for key, why := range unusedKeys(s.Mode()) {
+		if k.has(s, key) {
+			k.at(s.path+"."+key, "has no effect %s", why)
+		}
+	}
+}

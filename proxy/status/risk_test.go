@@ -95,7 +95,7 @@ func TestRiskWithResume(t *testing.T) {
 		{func(r *resuming) { r.report.Failure = join.OptionsDiffer }, survey.MoveFailed, ""},
 		{func(r *resuming) { r.report.Failure = join.Interrupted }, survey.NoRisk, "between requests"},
 		{func(r *resuming) { r.isFollowed = false }, survey.NotFollowed, ""},
-		{func(r *resuming) { r.service.Session = nil }, survey.OneLeg, ""},
+		{func(r *resuming) { r.service.Session, r.service.Config.Session = nil, configs.Session{} }, survey.OneLeg, ""},
 		{func(r *resuming) { r.service.States[1].State = servers.Drained }, survey.NoOtherServer, ""},
 		{func(r *resuming) { r.service.Servers[1].Weight = 0 }, survey.NoOtherServer, ""},
 		{func(r *resuming) { r.connection.State = conn.StateClosing }, survey.Closing, ""},

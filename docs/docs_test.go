@@ -168,7 +168,7 @@ func TestOnlyTheLabMakesNamespaces(t *testing.T) {
 func TestVocabularyComesFirst(t *testing.T) {
 	forbidden := map[string]*regexp.Regexp{
 		"proxy/conn":     regexp.MustCompile(`^"sttcp/`),
-		"proxy/datapath": regexp.MustCompile(`^"sttcp/proxy/(join|compare)"`),
+		"proxy/datapath": regexp.MustCompile(`^"sttcp/proxy/(join|compare)["/]`),
 	}
 	parse(t, parser.ImportsOnly, func(path string, f *ast.File) {
 		pattern := forbidden[filepath.Dir(path)]

@@ -38,7 +38,7 @@ func TestLargestClientLosesProtectionFirst(t *testing.T) {
 		}
 		request(conn.ID{Slot: slot, Generation: greedy}, 1000)
 	}
-	if obstacle := j.find(late).session.Obstacle(); obstacle != "" || budget.Used() > budget.Limit {
+	if obstacle := j.table.find(late).conn.Session.Obstacle(); obstacle != "" || budget.Used() > budget.Limit {
 		t.Errorf("the modest client's obstacle is %q, and %d bytes are in use", obstacle, budget.Used())
 	}
 }
@@ -54,11 +54,11 @@ func TestFloodOfShortLinesCostsOnlyItsSessions(t *testing.T) {
 		now := time.Second
 		send := func(slot uint32, data []byte) *tracked {
 			tap := conn.Tap{ID: conn.ID{Slot: slot}, Kind: conn.TapRequest, Time: now, Segment: conn.Segment{Data: data}}
-			if c := j.find(tap.ID); c != nil {
-				tap.Seq = c.streams[session.Requests].next
+			if c := j.table.find(tap.ID); c != nil {
+				tap.Seq = c.conn.Streams[session.Requests].Next
 			}
 			j.Tap(&tap)
-			return j.find(tap.ID)
+			return j.table.find(tap.ID)
 		}
 		// sendFlood sends 4 MB in segments of 16 kB.
 		sendFlood := func(slot uint32, pause time.Duration) *tracked {
@@ -69,17 +69,17 @@ func TestFloodOfShortLinesCostsOnlyItsSessions(t *testing.T) {
 			}
 			return c
 		}
-		if got := sendFlood(1, 10*time.Millisecond).session.Obstacle(); got != "" {
+		if got := sendFlood(1, 10*time.Millisecond).conn.Session.Obstacle(); got != "" {
 			t.Errorf("%s at a modest rate: %s", name, got)
 		}
 		now += parsingPeriod
-		if c := sendFlood(2, 0); c.session.Obstacle() != tooCostly {
-			t.Errorf("%s: the daemon has parsed %d parts of a flood", name, c.session.Parts())
+		if c := sendFlood(2, 0); c.conn.Session.Obstacle() != tooCostly {
+			t.Errorf("%s: the daemon has parsed %d parts of a flood", name, c.conn.Session.Parts())
 		}
-		if c := sendFlood(3, 0); c.session.Parts() > maxParts/10 {
-			t.Errorf("%s: the daemon has parsed %d parts of the client's next connection", name, c.session.Parts())
+		if c := sendFlood(3, 0); c.conn.Session.Parts() > maxParts/10 {
+			t.Errorf("%s: the daemon has parsed %d parts of the client's next connection", name, c.conn.Session.Parts())
 		}
-		if got := send(4, []byte(request)).session.Obstacle(); got != "" {
+		if got := send(4, []byte(request)).conn.Session.Obstacle(); got != "" {
 			t.Errorf("%s: an ordinary connection from the same address: %s", name, got)
 		}
 	}

@@ -2,11 +2,22 @@
 //
 // A Joiner follows the requests and responses of each connection whose service has the key `session`. When a connection needs
 // a server, the Joiner has the data plane connect to one, replays the client's login there, and then has the data plane start
-// using the new server (proxy/bpf/core/join.h). With HTTP, the new server can also continue a response (resume.go).
+// using the new server (proxy/bpf/core/join.h). With HTTP, the new server can also continue a response (package resume).
 //
 // The Joiner is a reconciliation loop. Whatever wakes a connection, advance reads the data plane's state, compares it with
 // what the connection needs, and sends the missing commands. So a lost command or event only causes a delay. The package does
 // no I/O, and only Run reads a clock.
+//
+// This package follows, replays and switches on. Its subpackages, which do not import it, have the rest:
+//   - follow has what the daemon has seen of a connection, and schedules the connection's next check.
+//   - pool chooses the server for a new leg, and queues the connection while no server has room.
+//   - resume has the rules for HTTP: repeating requests, probing a leg, and detaching an idle connection.
+//   - meter measures HTTP requests, for the metrics and the request log.
+//
+// Start reading at advance.go. The files up to checkpoint.go deal with one connection, and the later files with all
+// connections. With few exceptions, each file uses only earlier files:
+//
+//	result budget config replay policy attempt repeat hold tracked advance report checkpoint roster table joiner events export
 //
 // The package uses these terms:
 //   - A leg is the connection between the gateway and one server. The switch-on puts a new leg into use.

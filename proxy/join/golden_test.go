@@ -8,17 +8,20 @@ import (
 
 	"sttcp/e2e/golden"
 	"sttcp/proxy/conn"
+	"sttcp/proxy/join/follow"
+	"sttcp/proxy/join/resume"
 	"sttcp/proxy/protocol/codec"
 )
 
 func TestGoldenCheckpoint(t *testing.T) {
-	waiting := func(seq uint32, data string) queue {
-		return queue{segments: []conn.Segment{{Seq: seq, Data: []byte(data), FIN: true}}, size: len(data)}
+	waiting := func(seq uint32, data string) (q follow.Queue) {
+		q.Add(conn.Segment{Seq: seq, Data: []byte(data), FIN: true})
+		return q
 	}
 	sample := exported{
-		session: []byte("session"), streams: [2]stream{{next: 1, ahead: waiting(2, "a")}, {next: 3, ahead: waiting(4, "b")}},
+		session: []byte("session"), streams: [2]follow.Stream{{Next: 1, Ahead: waiting(2, "a")}, {Next: 3, Ahead: waiting(4, "b")}},
 		held: waiting(5, "c"), noRetry: []string{"192.0.2.1 80"}, reason: "reason", isTrial: true, joins: 6,
-		casualties: casualties{count: 7, at: 8}, balancedOn: 9,
+		casualties: resume.Casualties{Count: 7, At: 8}, balancedOn: 9,
 	}
 	written := codec.Encode(sample.transcode)
 	stored := golden.File(t, fmt.Sprint("checkpoint-", CheckpointVersion), written)

@@ -31,7 +31,7 @@ func TestUnansweredRequestAwaitsItsEnd(t *testing.T) {
 	reported, lost := conn.ID{Slot: 1}, conn.ID{Slot: 2}
 	for _, id := range []conn.ID{reported, lost} {
 		j.Tap(&conn.Tap{ID: id, Kind: conn.TapRequest, Segment: conn.Segment{Data: []byte("POST / HTTP/1.1\r\nContent-Length: 0\r\n\r\n")}})
-		j.markDue(j.find(id))
+		j.table.find(id).conn.MarkDue()
 	}
 	now := time.Now()
 	j.Tick(now)
@@ -39,7 +39,7 @@ func TestUnansweredRequestAwaitsItsEnd(t *testing.T) {
 		t.Error("the request does not count as unanswered")
 	}
 	j.Tick(now.Add(time.Minute))
-	if j.find(lost) != nil {
+	if j.table.find(lost) != nil {
 		t.Error("the joiner keeps a connection whose event was lost")
 	}
 }
@@ -118,17 +118,17 @@ func TestPanicCostsOneSession(t *testing.T) {
 		j.Tap(&conn.Tap{ID: id, Kind: conn.TapRequest, Segment: conn.Segment{Data: []byte("GET /1 HTTP/1.1\r\n\r\nGET /2 HTTP/1.1\r\n\r\n")}})
 	}
 	j.Tap(&conn.Tap{ID: victim, Kind: conn.TapResponse, Segment: conn.Segment{Data: []byte("HTTP/1.1 204\r\n\r\nHTTP/1.1 200")}})
-	if got := j.find(victim).session.Obstacle(); got != metDefect || slices.Contains(plane.commands, conn.CommandKill) {
+	if got := j.table.find(victim).conn.Session.Obstacle(); got != metDefect || slices.Contains(plane.commands, conn.CommandKill) {
 		t.Errorf("the connection must continue without its session; obstacle %q, commands %v", got, plane.commands)
 	}
-	if got := j.find(bystander).session.Obstacle(); got != "" {
+	if got := j.table.find(bystander).conn.Session.Obstacle(); got != "" {
 		t.Errorf("another connection has the obstacle %q", got)
 	}
 
 	j.Ended(bystander)
 	plane.hasDefectiveProgress = true
 	j.Tick(time.Now())
-	if j.find(victim) != nil || !slices.Contains(plane.commands, conn.CommandKill) {
+	if j.table.find(victim) != nil || !slices.Contains(plane.commands, conn.CommandKill) {
 		t.Errorf("a second panic must reset the connection; commands %v", plane.commands)
 	}
 }
@@ -140,7 +140,7 @@ func TestPanicInImportCostsOneSession(t *testing.T) {
 	former := newHTTPJoiner(emptyPlane{})
 	former.Tap(&conn.Tap{ID: id, Kind: conn.TapRequest, Segment: conn.Segment{Data: []byte("GET")}})
 	j := newHTTPJoiner(&defectivePlane{hasDefectiveProgress: true})
-	if err := j.Import(id, 0, former.find(id).checkpoint()); err != nil || j.find(id).session.Obstacle() != metDefect {
-		t.Errorf("error %v, obstacle %q", err, j.find(id).session.Obstacle())
+	if err := j.Import(id, 0, former.table.find(id).checkpoint()); err != nil || j.table.find(id).conn.Session.Obstacle() != metDefect {
+		t.Errorf("error %v, obstacle %q", err, j.table.find(id).conn.Session.Obstacle())
 	}
 }

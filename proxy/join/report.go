@@ -1,120 +1,9 @@
 package join
 
 import (
-	"maps"
-	"slices"
-	"time"
-
 	"sttcp/proxy/conn"
+	"sttcp/proxy/join/resume"
 	"sttcp/proxy/protocol/session"
-)
-
-// Reason is why a join has failed. Its value is the label in the metrics.
-type Reason string
-
-// The reasons why a join fails.
-const (
-	ServerRefuses        Reason = "refused"
-	TimedOut             Reason = "timeout"
-	OptionsDiffer        Reason = "tcp_options"
-	NoPath               Reason = "no_path"
-	ServerEnded          Reason = "server_closed"
-	ResponseDiffers      Reason = "response_differs"
-	TooSlow              Reason = "too_slow"
-	NoBoundary           Reason = "no_boundary"
-	Interrupted          Reason = "interrupted"
-	FirstResponseDiffers Reason = "first_response_differs"
-)
-
-// Reasons explains each Reason to an operator.
-var Reasons = map[Reason]string{
-	ServerRefuses:        "the server refuses connections",
-	TimedOut:             "the server has not answered in time",
-	OptionsDiffer:        "the server lacks TCP timestamps or SACK, or has a smaller MSS",
-	NoPath:               "the connection's addresses or its MSS do not fit the way to the server",
-	ServerEnded:          "the server has closed the new leg",
-	ResponseDiffers:      "the server has answered a replayed request differently",
-	TooSlow:              "the server has not caught up with a response without Content-Length, which may be a live feed",
-	NoBoundary:           "the connection has not come to rest between two requests",
-	Interrupted:          "the session or the gateway has changed during the join",
-	FirstResponseDiffers: "the first response of the new leg has differed",
-}
-
-// Result is the outcome of a join.
-type Result struct {
-	conn.ID
-	Service, Server uint16
-	Failure         Reason // empty if the join has succeeded
-	Difference      string // if a resume has failed with ResponseDiffers: "body", "status", or "header" and a name
-	IsBalancing     bool   // the leg was for the next request of an HTTP connection, and nothing has failed
-}
-
-// Counters are a service's join statistics since the daemon started.
-type Counters struct {
-	Joined       uint64
-	Failed       map[Reason]uint64
-	Saved        map[uint16]uint64 // requests that another server has answered or continued, by the former server's ID
-	Differences  Differences
-	Sessions     int              // connections that are followed now
-	JournalBytes int              // memory that these sessions use
-	Standings    map[Standing]int // with one leg: number of sessions that could not move now, by reason
-
-	Responses []session.ResponseCounts // only with HTTP: for each server, in the order of the service
-}
-
-// Differences describes the resumes that have failed because another server has responded differently.
-type Differences struct {
-	Count  uint64    `json:"count"`
-	Last   string    `json:"last"` // see Result.Difference
-	LastAt time.Time `json:"last_at"`
-}
-
-// count counts and reports the end of a join.
-func (j *Joiner) count(c *tracked, server uint16, failure Reason) {
-	if failure == "" {
-		c.service.counters.Joined++
-	} else {
-		c.service.counters.Failed[failure]++
-	}
-	result := Result{ID: c.id, Service: c.service.ID, Server: server, Failure: failure, IsBalancing: c.isBalancing()}
-	if r := c.resume(); r != nil {
-		result.Difference = r.difference
-	}
-	if j.config.OnResult != nil {
-		j.config.OnResult(result)
-	}
-}
-
-// Counters returns the counters of a service. It reports whether the service has a session. Its cost does not
-// depend on the number of connections.
-func (j *Joiner) Counters(serviceID uint16) (Counters, bool) {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	s := j.services[serviceID]
-	if s == nil {
-		return Counters{}, false
-	}
-	counters := s.counters
-	counters.Sessions = len(s.conns)
-	counters.Failed = maps.Clone(counters.Failed)
-	counters.Saved = maps.Clone(counters.Saved)
-	counters.Standings = maps.Clone(counters.Standings)
-	counters.Responses = slices.Clone(counters.Responses)
-	return counters, true
-}
-
-// Stage is the progress of a connection towards the new leg that it needs.
-type Stage uint8
-
-// The stages of a connection.
-const (
-	NeedsNothing Stage = iota
-	CannotJoin         // Report.Obstacle or Report.Failure says why
-	NoServer           // no other server is up
-	Waiting            // in a queue, or backing off after Report.Failure
-	Connecting
-	InReplay
-	Replayed // waiting for a boundary, or for an operator's command to reach the switch-on
 )
 
 // Report describes whether a connection could move to another server, and how far its join is. It contains no payload.
@@ -139,45 +28,43 @@ type Report struct {
 	JournalBytes int
 }
 
-// Report describes a connection. It returns false if the Joiner does not follow it: its service has no session, or its
-// first tap has not arrived.
-func (j *Joiner) Report(id conn.ID) (Report, bool) {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	if c := j.find(id); c != nil {
-		return j.report(c)
+// Standing returns why the connection could not move to another server now.
+func (r Report) Standing() Standing {
+	standing := Standing{Obstacle: r.Obstacle, IsBound: r.Position != session.AtBoundary && !r.Resumable, Failure: r.Failure}
+	if r.SuitsNoOther {
+		standing.Failure = OptionsDiffer
 	}
-	return Report{}, false
+	return standing
 }
 
-func (j *Joiner) report(c *tracked) (Report, bool) {
-	st, exists := j.config.Plane.Progress(c.id)
+func (c *tracked) report() (Report, bool) {
+	st, exists := c.conn.Plane.Progress(c.conn.ID)
 	if exists {
-		c.noteState(&st)
+		c.requests.NoteState(&st)
 		c.noteSuitability(&st)
 	}
-	r := c.describe(st.Ends[session.Responses], hasGap(&st))
+	r := c.describe(st.Ends[session.Responses], resume.HasGap(&st))
 	r.Stage = c.stage(&st)
-	r.NeedsNoLeg = c.canJoinNow() && c.need(&st).detaches
-	r.JournalBytes = c.session.Size()
-	isParked := st.Hold.IsParkedOrDetached() && !c.parking.isEnding
-	rests := r.Position == session.AtBoundary && st.Ends == c.ends() && (isParked || !c.mustPark(&st))
+	r.NeedsNoLeg = c.conn.CanJoinNow() && c.need(&st).Detaches
+	r.JournalBytes = c.conn.Session.Size()
+	isParked := st.Hold.IsParkedOrDetached() && !c.conn.Parking.IsEnding
+	rests := r.Position == session.AtBoundary && st.Ends == c.conn.Ends() && (isParked || !c.hold.mustPark(&st))
 	awaitsServer := isParked && st.PrimaryLeg().Ended
 	r.IsSettled = rests || awaitsServer || r.Position == session.Unknown || st.IsClosing
 	return r, exists
 }
 
 // describe returns the part of a Report that says whether a new leg could continue the connection if its server failed now.
-// The arguments are those of resumeObstacle.
+// end is the sequence number after the forwarded responses; for hasGap, see resume.HasGap.
 func (c *tracked) describe(end uint32, hasGap bool) Report {
-	r := Report{ID: c.id, Position: c.session.Position(), Obstacle: c.session.Obstacle(), Failure: c.retry.reason, Joins: c.joins}
+	r := Report{ID: c.conn.ID, Position: c.conn.Session.Position(), Obstacle: c.conn.Session.Obstacle(), Failure: c.failure, Joins: c.conn.Joins}
 	r.SuitsNoOther = c.suitsNoOther
-	if !c.hasOpenRequests() {
+	if !c.requests.HasOpen() {
 		return r
 	}
-	foreseen := c.foreseenObstacle(end, hasGap)
+	foreseen := c.requests.ForeseenObstacle(end, hasGap)
 	r.Resumable = foreseen == ""
-	r.HasBegunResponse = c.hasBegunResponse()
+	r.HasBegunResponse = c.requests.HasBegunResponse()
 	if r.Position != session.AtBoundary {
 		r.Obstacle = foreseen
 	}
@@ -186,14 +73,33 @@ func (c *tracked) describe(end uint32, hasGap bool) Report {
 
 func (c *tracked) stage(st *conn.Progress) Stage {
 	switch n := c.need(st); {
-	case !n.isWanted:
+	case !n.IsWanted:
 		return NeedsNothing
-	case !c.mayJoin(st), c.isRefusedEverywhere(n):
+	case !c.mayJoin(st), c.choice.IsRefusedEverywhere(n):
 		return CannotJoin
 	case c.attempt != nil:
 		return c.attempt.stage
-	case len(n.servers) == 0:
+	case len(n.Servers) == 0:
 		return NoServer
 	}
 	return Waiting
+}
+
+// noteStanding updates Counters.Standings for a connection of a service with one leg. It runs after every tap, so it avoids
+// reading the data plane's state. That state would add obstacles only after a server has failed.
+func (c *tracked) noteStanding() {
+	if !c.service.Config.Does().MovesOnDrain {
+		return
+	}
+	const hasGap = false
+	c.setStanding(c.describe(c.conn.Ends()[session.Responses], hasGap).Standing())
+}
+
+func (c *tracked) setStanding(standing Standing) {
+	if standing == c.standing {
+		return
+	}
+	c.counters.countStanding(c.standing, -1)
+	c.counters.countStanding(standing, 1)
+	c.standing = standing
 }

@@ -15,6 +15,9 @@ import (
 	"sttcp/proxy/servers"
 )
 
+// IsServing reports whether a server gets new clients because it passes its checks, and not only for lack of a better server.
+func (s Server) IsServing() bool { return s.Use == conn.ServerUp && !s.IsDown }
+
 // Service is the state of a service at one moment.
 type Service struct {
 	*catalog.Service

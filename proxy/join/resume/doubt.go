@@ -1,4 +1,4 @@
-package join
+package resume
 
 import (
 	"time"
@@ -36,13 +36,19 @@ func (d *doubt) isDead() bool { return d.unanswered >= deadAfter }
 // isConfirmed reports whether the leg is dead or seems to hang, so that another server should get the request.
 func (d *doubt) isConfirmed() bool { return d.isDead() || d.seemsHung }
 
+// WatchServer probes the connection's leg if necessary, and reports whether the leg is closed, dead, or seems to hang.
+func (p *Policy) WatchServer(now time.Time, st *conn.Progress) (hasFailed bool) {
+	p.watchLeg(now, st)
+	return st.PrimaryLeg().Ended || p.doubt.isConfirmed()
+}
+
 // watchLeg probes a connection's only leg while the client waits for a server that is down. If the leg stays dead and the
 // requests cannot be repeated elsewhere, the client is reset. Without the reset the client would wait for ever, because the
 // data plane answers its keep-alives.
-func (j *Joiner) watchLeg(now time.Time, c *tracked, st *conn.Progress) {
-	d, server, lagLimit := &c.doubt, c.service.Server(st.PrimaryLeg().Server), c.service.Config.Lag.Limit
+func (p *Policy) watchLeg(now time.Time, st *conn.Progress) {
+	d, server, lagLimit := &p.doubt, p.service.Server(st.PrimaryLeg().Server), p.service.Config.Lag.Limit
 	mayHaveLostLeg := d.unanswered > 0 // even if the server is up again
-	if !c.awaitsLeg(st) || !server.IsDown && !mayHaveLostLeg {
+	if !p.awaitsLeg(st) || !server.IsDown && !mayHaveLostLeg {
 		*d = doubt{}
 		return
 	}
@@ -51,22 +57,22 @@ func (j *Joiner) watchLeg(now time.Time, c *tracked, st *conn.Progress) {
 		d.stalledSince = now
 		d.seemsHung = false
 	}
-	if len(c.candidates(st)) == 0 || server.Use == conn.ServerUp { // no server is any better
+	if len(p.choice.Candidates(st)) == 0 || server.Use == conn.ServerUp { // no server is any better
 		d.stalledSince = now
 	}
 	d.seemsHung = d.seemsHung || now.Sub(d.stalledSince) >= lagLimit
-	j.probeLeg(now, c, st, server)
+	p.probeLeg(now, st, server)
 
 	staysDead := d.isDead() && server.IsDown && time.Duration(d.unanswered)*probeEvery >= lagLimit
-	if staysDead && !c.mayResume(st) {
-		c.isGivenUp = true
-		j.send(c, conn.Command{Kind: conn.CommandKill})
+	if staysDead && !p.requests.MayResume(st) {
+		p.isGivenUp = true
+		p.conn.Send(conn.Command{Kind: conn.CommandKill})
 	}
 }
 
 // awaitsLeg reports whether the client waits for bytes that its only leg may still send.
-func (c *tracked) awaitsLeg(st *conn.Progress) bool {
-	switch position := c.session.Position(); {
+func (p *Policy) awaitsLeg(st *conn.Progress) bool {
+	switch position := p.conn.Session.Position(); {
 	case position == session.Unknown, st.IsUnsure, st.BackupLeg().Up:
 		return false
 	case st.Hold == conn.HoldDetached, st.PrimaryLeg().WasReset():
@@ -78,9 +84,9 @@ func (c *tracked) awaitsLeg(st *conn.Progress) bool {
 }
 
 // probeLeg records whether the server has sent a packet since the last probe, and sends the next probe when it is due.
-func (j *Joiner) probeLeg(now time.Time, c *tracked, st *conn.Progress, server state.Server) {
-	d := &c.doubt
-	id, st, isConnected := j.connectionToServer(now, c, st)
+func (p *Policy) probeLeg(now time.Time, st *conn.Progress, server state.Server) {
+	d := &p.doubt
+	id, st, isConnected := p.connectionToServer(now, st)
 	heardAt := st.PrimaryLeg().HeardAt
 	isHeard := heardAt != d.heardAt
 	if !isConnected { // the server has no request then, or has finished its response
@@ -90,7 +96,7 @@ func (j *Joiner) probeLeg(now time.Time, c *tracked, st *conn.Progress, server s
 		d.unanswered = 0
 	}
 	if now.Before(d.probeAt) {
-		j.wakeAt(c, d.probeAt)
+		p.conn.WakeAt(d.probeAt)
 		return
 	}
 	if !isHeard && !d.probeAt.IsZero() {
@@ -100,37 +106,40 @@ func (j *Joiner) probeLeg(now time.Time, c *tracked, st *conn.Progress, server s
 	// RST. The client's retransmissions serve as probes instead.
 	mayBeHalfOpen := st.IsLegUnused && server.IsDown && st.PrimaryLeg().Acked != st.Ends[session.Requests]
 	if isConnected && !mayBeHalfOpen {
-		_ = j.config.Plane.SendCommand(id, conn.Command{Kind: conn.CommandProbeLeg, Leg: st.Primary}) // an error is a lost probe
+		_ = p.conn.Plane.SendCommand(id, conn.Command{Kind: conn.CommandProbeLeg, Leg: st.Primary}) // an error is a lost probe
 	}
 	d.heardAt = heardAt
 	d.probeAt = now.Add(probeEvery)
-	j.wakeAt(c, d.probeAt)
+	p.conn.WakeAt(d.probeAt)
 }
 
 // connectionToServer returns the connection to probe, and whether it exists. With tls.servers, the client's leg ends at a
 // local TLS proxy (the stand-in), which would answer probes even if the server were dead. The result is then the stand-in's
 // connection to the real server.
-func (j *Joiner) connectionToServer(now time.Time, c *tracked, st *conn.Progress) (conn.ID, *conn.Progress, bool) {
-	own := c.service.server(st.PrimaryLeg().Server)
-	if !c.service.Config.HasStandIns() || own == nil {
-		return c.id, st, true
+func (p *Policy) connectionToServer(now time.Time, st *conn.Progress) (conn.ID, *conn.Progress, bool) {
+	own := p.service.Member(st.PrimaryLeg().Server)
+	if !p.service.Config.HasStandIns() || own == nil {
+		return p.conn.ID, st, true
 	}
-	if now.Sub(own.directAt) >= probeEvery {
-		own.direct = j.config.Plane.DirectConnections(own.ID)
-		own.directAt = now
-	}
-	id, isListed := own.direct[st.Client]
-	direct, exists := j.config.Plane.Progress(id)
+	id, isListed := p.service.DirectConnections(now, own, probeEvery)[st.Client]
+	direct, exists := p.conn.Plane.Progress(id)
 	return id, &direct, isListed && exists
 }
 
-// isResumingAtBusyServer reports whether the server that repeats the open requests fails its checks, but may still respond. The repeated
-// request itself can be what keeps the server busy.
-func (c *tracked) isResumingAtBusyServer(now time.Time) bool {
-	if c.resume() == nil || !c.service.Resumes() {
+// MayStillRespond reports whether the connection's server seems to hang, but may only be busy with the request (H3).
+func (p *Policy) MayStillRespond() bool {
+	hasWholeRequest := p.conn.Session.Position() == session.AwaitsResponse
+	return p.doubt.seemsHung && !p.doubt.isDead() && hasWholeRequest
+}
+
+// IsResumingAtBusyServer reports whether the server that repeats the open requests fails its checks, but may still respond. The
+// repeated request itself can be what keeps the server busy. id is that server's ID, and silence is how long it has made no
+// progress.
+func (p *Policy) IsResumingAtBusyServer(id uint16, silence time.Duration) bool {
+	if !p.requests.IsResuming() || !p.service.Resumes() {
 		return false
 	}
-	server := c.service.Server(c.attempt.server.ID)
-	isOverdue := now.Sub(c.attempt.replay.changedAt) >= c.service.Config.Lag.Limit
+	server := p.service.Server(id)
+	isOverdue := silence >= p.service.Config.Lag.Limit
 	return server.Use.IsFailing() && !server.IsUnreachable && !isOverdue
 }

@@ -1,4 +1,4 @@
-package join
+package follow
 
 import (
 	"math/rand/v2"
@@ -31,7 +31,7 @@ func part(from, to int) conn.Segment {
 // Segments come in any order, twice, and cut differently. Those of the body may be missing.
 func TestStreamPutsSegmentsInOrder(t *testing.T) {
 	for _, seed := range labtest.Seeds(t, 200) {
-		random, s, st := rand.New(rand.NewPCG(seed, 0)), newHTTPSession(), stream{next: firstByte}
+		random, s, st := rand.New(rand.NewPCG(seed, 0)), newHTTPSession(), Stream{Next: firstByte}
 		segments := []conn.Segment{part(len(upload)-9, len(upload))}
 		for from := 0; from < len(uploadHead); from += 5 {
 			segments = append(segments, part(from, from+5), part(from, from+1+random.IntN(12)))
@@ -39,14 +39,14 @@ func TestStreamPutsSegmentsInOrder(t *testing.T) {
 		for _, i := range random.Perm(len(segments)) {
 			st.read(s, session.Requests, segments[i])
 		}
-		if s.Position() != session.AwaitsResponse || st.next != part(0, len(upload)).End() || !st.ahead.isEmpty() {
-			t.Fatalf("seed %d: position %d, obstacle %q, %d segments are left", seed, s.Position(), s.Obstacle(), len(st.ahead.segments))
+		if s.Position() != session.AwaitsResponse || st.Next != part(0, len(upload)).End() || !st.Ahead.IsEmpty() {
+			t.Fatalf("seed %d: position %d, obstacle %q, %d segments are left", seed, s.Position(), s.Obstacle(), len(st.Ahead.segments))
 		}
 	}
 }
 
 func TestStreamNoticesMissedBytes(t *testing.T) {
-	s, st := newHTTPSession(), stream{next: firstByte}
+	s, st := newHTTPSession(), Stream{Next: firstByte}
 	st.read(s, session.Requests, part(0, 10))
 	st.read(s, session.Requests, part(11, len(uploadHead)))
 	st.catchUp(s, session.Requests, part(0, 10).End())
@@ -60,7 +60,7 @@ func TestStreamNoticesMissedBytes(t *testing.T) {
 }
 
 func TestStreamSkipsLongBody(t *testing.T) {
-	s, st := newHTTPSession(), stream{next: firstByte}
+	s, st := newHTTPSession(), Stream{Next: firstByte}
 	st.read(s, session.Requests, part(0, len(uploadHead)))
 	if !st.planSkip(s, session.Requests) || st.skipTo != part(0, len(upload)).End() {
 		t.Fatalf("the data plane is not told to leave out the body: %+v", st)

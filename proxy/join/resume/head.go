@@ -1,4 +1,4 @@
-package join
+package resume
 
 import (
 	"bytes"
@@ -34,9 +34,9 @@ func lacksLength(head []byte) bool {
 }
 
 // matchHead compares the response head that the client has received, which may be partial or include 1xx responses, with the
-// first bytes from the new server. If the result is equal, n is the length of the server's version. If it is differing,
-// difference names the line, as in Result.Difference.
-func matchHead(head, server []byte, masks []*regexp.Regexp) (n int, result match, difference string) {
+// first bytes from the new server. If they are equal, n is the length of the server's version. If they differ,
+// difference names the line, as in join.Result.Difference. If neither is known, the server has yet to send more.
+func matchHead(head, server []byte, masks []*regexp.Regexp) (n int, isEqual bool, difference string) {
 	masks = append(slices.Clip(masks), connectionFields)
 	if bytes.HasSuffix(head, endOfHead) && validatorField.Match(head) {
 		return matchValidatedHead(head, server, masks)
@@ -47,15 +47,15 @@ func matchHead(head, server []byte, masks []*regexp.Regexp) (n int, result match
 	isComplete := bytes.Contains(fromDifference, endOfHead) || len(server) >= session.MaxHead
 	switch {
 	case m.Differs && isComplete:
-		return 0, differing, nameDifference(both, m.Equal)
+		return 0, false, nameDifference(both, m.Equal)
 	case m.Differs, m.Equal[0] < len(head):
-		return 0, incomplete, ""
+		return 0, false, ""
 	}
-	return m.Equal[1], equal, ""
+	return m.Equal[1], true, ""
 }
 
 // matchValidatedHead is matchHead for a complete head with an ETag or Last-Modified. It compares only the essential lines.
-func matchValidatedHead(head, server []byte, masks []*regexp.Regexp) (n int, result match, difference string) {
+func matchValidatedHead(head, server []byte, masks []*regexp.Regexp) (n int, isEqual bool, difference string) {
 	for ours := range bytes.SplitAfterSeq(head, endOfHead) {
 		if len(ours) == 0 {
 			break
@@ -63,25 +63,25 @@ func matchValidatedHead(head, server []byte, masks []*regexp.Regexp) (n int, res
 		length := bytes.Index(server[n:], endOfHead)
 		switch {
 		case length < 0 && len(server) >= session.MaxHead:
-			return 0, differing, "status"
+			return 0, false, "status"
 		case length < 0:
-			return 0, incomplete, ""
+			return 0, false, ""
 		}
 		theirs := server[n : n+length+len(endOfHead)]
 		both := [2][]byte{essentialLines(ours), essentialLines(theirs)}
 		m := compare.UnderMasks(masks, both, [2]int{}, true)
 		if m.Equal != [2]int{len(both[0]), len(both[1])} {
-			return 0, differing, nameDifference(both, m.Equal)
+			return 0, false, nameDifference(both, m.Equal)
 		}
 		n += len(theirs)
 	}
-	return n, equal, ""
+	return n, true, ""
 }
 
 func essentialLines(head []byte) []byte { return slices.Concat(essentialLine.FindAll(head, -1)...) }
 
-// nameDifference names the line at which two heads begin to differ. If the lines have different fields, it prefers the field that the
-// other head lacks. It returns no value of a field, because that may be a secret.
+// nameDifference names the line at which two heads begin to differ. If the lines have different fields, it prefers the field
+// that the other head lacks. It returns no value of a field, because that may be a secret.
 func nameDifference(heads [2][]byte, at [2]int) string {
 	difference := "status"
 	for i, head := range heads {

@@ -1,10 +1,12 @@
-package join
+package follow
 
 import (
 	"bytes"
+	"math"
 	"slices"
 
 	"sttcp/proxy/conn"
+	"sttcp/proxy/protocol/codec"
 	"sttcp/proxy/protocol/session"
 )
 
@@ -18,14 +20,14 @@ const (
 	minSkip, maxSkip = 64 << 10, 1 << 29
 )
 
-// queue contains copies of segments, sorted by sequence number.
-type queue struct {
+// Queue contains copies of segments, sorted by sequence number.
+type Queue struct {
 	segments []conn.Segment
 	size     int // bytes
 }
 
-// add copies a segment into the queue, unless it is a duplicate or the queue is full.
-func (q *queue) add(s conn.Segment) {
+// Add copies a segment into the queue, unless it is a duplicate or the queue is full.
+func (q *Queue) Add(s conn.Segment) {
 	i, isKnown := slices.BinarySearchFunc(q.segments, s.Seq, func(other conn.Segment, seq uint32) int { return int(int32(other.Seq - seq)) })
 	if isKnown && len(q.segments[i].Data) >= len(s.Data) && (q.segments[i].FIN || !s.FIN) {
 		return
@@ -38,11 +40,17 @@ func (q *queue) add(s conn.Segment) {
 	q.size += len(s.Data)
 }
 
-func (q *queue) isEmpty() bool        { return len(q.segments) == 0 }
-func (q *queue) first() *conn.Segment { return &q.segments[0] }
+// Size returns the number of queued bytes.
+func (q *Queue) Size() int { return q.size }
 
-// firstRange returns the start and end of the first contiguous range of queued bytes. Both are 0 if the queue is empty.
-func (q *queue) firstRange() (numbers [2]uint32) {
+// IsEmpty reports whether the queue has no segment.
+func (q *Queue) IsEmpty() bool { return len(q.segments) == 0 }
+
+// First returns the earliest segment. The queue must not be empty.
+func (q *Queue) First() *conn.Segment { return &q.segments[0] }
+
+// FirstRange returns the start and end of the first contiguous range of queued bytes. Both are 0 if the queue is empty.
+func (q *Queue) FirstRange() (numbers [2]uint32) {
 	for i, s := range q.segments {
 		switch {
 		case i == 0:
@@ -56,27 +64,40 @@ func (q *queue) firstRange() (numbers [2]uint32) {
 	return numbers
 }
 
-func (q *queue) pop() conn.Segment {
+// Pop removes and returns the earliest segment.
+func (q *Queue) Pop() conn.Segment {
 	s := q.segments[0]
 	q.size -= len(s.Data)
 	q.segments = q.segments[1:]
-	if q.isEmpty() {
+	if q.IsEmpty() {
 		q.segments = nil
 	}
 	return s
 }
 
-// stream reassembles one direction of a connection from its taps, so that the session gets each byte once and in order.
-type stream struct {
-	next   uint32 // number of the first byte that the session has not got
-	ahead  queue  // segments after a gap
+// Transcode writes the queue to a checkpoint, or reads it from there.
+func (q *Queue) Transcode(c *codec.Codec) {
+	q.size = 0
+	codec.List(c, &q.segments, func(s *conn.Segment) {
+		codec.Number(c, &s.Seq, math.MaxUint32)
+		c.Bytes(&s.Data)
+		c.Bool(&s.FIN)
+		q.size += len(s.Data)
+	})
+	c.Require(q.size <= maxQueued && len(q.segments) <= maxSegments)
+}
+
+// Stream reassembles one direction of a connection from its taps, so that the session gets each byte once and in order.
+type Stream struct {
+	Next   uint32 // number of the first byte that the session has not got
+	Ahead  Queue  // segments after a gap
 	skipTo uint32 // if isSkipping: the data plane was told to leave out the bytes before this number
 
 	isSkipping bool
 }
 
 // readTap feeds a tap's payload to the session. If the data plane has skipped bytes, an empty segment marks where they end.
-func (st *stream) readTap(s *session.Session, d session.Direction, t *conn.Tap) {
+func (st *Stream) readTap(s *session.Session, d session.Direction, t *conn.Tap) {
 	if len(t.Data) > 0 {
 		st.read(s, d, t.Segment)
 	}
@@ -87,46 +108,46 @@ func (st *stream) readTap(s *session.Session, d session.Direction, t *conn.Tap) 
 
 // read feeds a segment to the session, followed by the queued segments that are now in order. A segment that is out of order
 // is queued.
-func (st *stream) read(s *session.Session, d session.Direction, segment conn.Segment) {
+func (st *Stream) read(s *session.Session, d session.Direction, segment conn.Segment) {
 	if !st.pass(s, d, segment) {
-		st.ahead.add(segment)
+		st.Ahead.Add(segment)
 		return
 	}
-	for !st.ahead.isEmpty() && st.pass(s, d, *st.ahead.first()) {
-		st.ahead.pop()
+	for !st.Ahead.IsEmpty() && st.pass(s, d, *st.Ahead.First()) {
+		st.Ahead.Pop()
 	}
 }
 
 // pass feeds the new part of a segment to the session. It returns false if the session first needs earlier bytes.
-func (st *stream) pass(s *session.Session, d session.Direction, segment conn.Segment) bool {
-	if gap := int(int32(segment.Seq - st.next)); gap > 0 {
+func (st *Stream) pass(s *session.Session, d session.Direction, segment conn.Segment) bool {
+	if gap := int(int32(segment.Seq - st.Next)); gap > 0 {
 		if gap > s.Opaque(d) {
 			return false
 		}
 		st.skip(s, d, segment.Seq)
 	}
-	if old := int(st.next - segment.Seq); old < len(segment.Data) {
+	if old := int(st.Next - segment.Seq); old < len(segment.Data) {
 		s.Read(d, segment.Data[old:])
-		st.next = segment.End()
+		st.Next = segment.End()
 	}
 	return true
 }
 
-func (st *stream) skip(s *session.Session, d session.Direction, to uint32) {
-	s.Skip(d, int(to-st.next))
-	st.next = to
+func (st *Stream) skip(s *session.Session, d session.Direction, to uint32) {
+	s.Skip(d, int(to-st.Next))
+	st.Next = to
 }
 
 // catchUp skips missing bytes that the receiver has already acknowledged. They will not be retransmitted, so no tap will
 // bring them.
-func (st *stream) catchUp(s *session.Session, d session.Direction, acked uint32) {
-	for conn.Before(st.next, acked) {
-		if st.ahead.isEmpty() || conn.Before(acked, st.ahead.first().Seq) {
+func (st *Stream) catchUp(s *session.Session, d session.Direction, acked uint32) {
+	for conn.Before(st.Next, acked) {
+		if st.Ahead.IsEmpty() || conn.Before(acked, st.Ahead.First().Seq) {
 			st.skip(s, d, acked)
 			return
 		}
-		segment := st.ahead.pop()
-		if conn.Before(st.next, segment.Seq) {
+		segment := st.Ahead.Pop()
+		if conn.Before(st.Next, segment.Seq) {
 			st.skip(s, d, segment.Seq)
 		}
 		st.read(s, d, segment)
@@ -134,13 +155,13 @@ func (st *stream) catchUp(s *session.Session, d session.Direction, acked uint32)
 }
 
 // planSkip reports whether the data plane should be told to leave out the bytes before st.skipTo.
-func (st *stream) planSkip(s *session.Session, d session.Direction) bool {
-	st.isSkipping = st.isSkipping && conn.Before(st.next, st.skipTo)
+func (st *Stream) planSkip(s *session.Session, d session.Direction) bool {
+	st.isSkipping = st.isSkipping && conn.Before(st.Next, st.skipTo)
 	opaque := s.Opaque(d)
 	if st.isSkipping || opaque < minSkip {
 		return false
 	}
-	st.skipTo = st.next + uint32(min(opaque, maxSkip))
+	st.skipTo = st.Next + uint32(min(opaque, maxSkip))
 	st.isSkipping = true
 	return true
 }

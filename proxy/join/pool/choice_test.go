@@ -1,4 +1,4 @@
-package join
+package pool
 
 import (
 	"maps"
@@ -18,10 +18,11 @@ type loadedPlane struct{ Plane }
 func (loadedPlane) Legs(uint16) int      { return 1 }
 func (loadedPlane) Active(uint16) uint16 { return 1 }
 
+func newService(described *catalog.Service) *Service { return New(described, loadedPlane{}) }
+
 func TestChoose(t *testing.T) {
 	one, three := configs.Server{Weight: 1}, configs.Server{Weight: 3}
 	backup, full := configs.Server{Weight: 1, Backup: true}, configs.Server{Weight: 1, MaxConn: 1}
-	j := New(Config{Plane: loadedPlane{}})
 	for name, test := range map[string]struct {
 		keys     map[uint16]configs.Server
 		replaces bool
@@ -47,16 +48,16 @@ func TestChoose(t *testing.T) {
 			described.Servers = append(described.Servers, catalog.Server{Server: keys, ID: id})
 		}
 		s := newService(described)
-		for i, each := range s.servers {
+		for i, each := range s.Members {
 			s.States[i].Use = conn.ServerUp
 			if each.ID == test.failing {
 				each.failures = 1
 			}
 		}
-		c, st, got := &tracked{service: s, waitedAt: s.server(test.waitedAt)}, &conn.Progress{}, map[uint16]int{}
-		n := need{servers: c.candidates(st), replaces: test.replaces}
+		c, st, got := &Choice{service: s, waitedAt: s.Member(test.waitedAt)}, &conn.Progress{}, map[uint16]int{}
+		n := Need{Servers: c.Candidates(st), Replaces: test.replaces}
 		for range 40 {
-			if chosen := j.choose(time.Time{}, c, st, n); chosen != nil {
+			if chosen := c.Choose(time.Time{}, st, n); chosen != nil {
 				c.takeTurn(n, chosen)
 				got[chosen.ID]++
 			}
@@ -75,9 +76,9 @@ func TestOnlyLegMovesToPrimary(t *testing.T) {
 	}
 	s := newService(described)
 	s.States = []state.Server{{Use: conn.ServerUp}, {Use: conn.ServerDrained}, {Use: conn.ServerUp}}
-	c := &tracked{service: s}
+	c := &Choice{service: s}
 	st := &conn.Progress{Legs: [2]conn.Leg{{Server: 2, Up: true}}}
-	if got := New(Config{Plane: loadedPlane{}}).choose(time.Time{}, c, st, need{servers: c.candidates(st), replaces: true}); got.ID != 1 {
+	if got := c.Choose(time.Time{}, st, Need{Servers: c.Candidates(st), Replaces: true}); got.ID != 1 {
 		t.Errorf("it moves to server %d", got.ID)
 	}
 }
@@ -90,12 +91,12 @@ func TestRebalanceGivesNoHeadStart(t *testing.T) {
 			Config:  &configs.Service{Balance: configs.BalanceRoundRobin, Legs: 1},
 			Servers: []catalog.Server{{Server: one, ID: 1}, {Server: one, ID: 2}},
 		})
-		j, c, n := New(Config{Plane: loadedPlane{}}), &tracked{service: s}, need{servers: s.servers, replaces: true}
-		c.takeTurn(n, s.servers[survivor])
-		s.rebalance()
-		first := j.choose(time.Time{}, c, &conn.Progress{}, n)
+		c, n := &Choice{service: s}, Need{Servers: s.Members, Replaces: true}
+		c.takeTurn(n, s.Members[survivor])
+		s.ResetSchedule()
+		first := c.Choose(time.Time{}, &conn.Progress{}, n)
 		c.takeTurn(n, first)
-		if second := j.choose(time.Time{}, c, &conn.Progress{}, n); second == first {
+		if second := c.Choose(time.Time{}, &conn.Progress{}, n); second == first {
 			t.Errorf("server %d gets both connections", first.ID)
 		}
 	}
@@ -110,7 +111,7 @@ func TestDivergedServerDoesNotExecuteInputAgain(t *testing.T) {
 	s.States[0].Use = conn.ServerUp
 	for lost, want := range map[conn.LostReason]int{conn.LostDiffers: 0, conn.LostSilent: 1} {
 		st := &conn.Progress{Legs: [2]conn.Leg{{Server: 1, Up: true}, {Server: 2, Lost: lost}}}
-		if got := (&tracked{service: s}).candidates(st); len(got) != want {
+		if got := (&Choice{service: s}).Candidates(st); len(got) != want {
 			t.Errorf("a backup that was lost as %v: %d candidates, want %d", lost, len(got), want)
 		}
 	}

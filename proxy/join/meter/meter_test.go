@@ -1,4 +1,4 @@
-package join
+package meter
 
 import (
 	"testing"
@@ -6,6 +6,12 @@ import (
 
 	"sttcp/proxy/conn"
 )
+
+const firstByte = 1<<32 - 20 // the numbers wrap around within the first request
+
+func part(from, to int) conn.Segment {
+	return conn.Segment{Seq: firstByte + uint32(from), Data: make([]byte, to-from)}
+}
 
 func TestHeldRequestKeepsItsArrival(t *testing.T) {
 	var d delay

@@ -1,4 +1,6 @@
-package join
+// Package meter measures the HTTP requests that the joiner follows, for the response metrics and the request log. It has no
+// influence on a connection. The lock of package join guards all state here.
+package meter
 
 import (
 	"slices"
@@ -7,17 +9,31 @@ import (
 	"sttcp/proxy/catalog"
 	"sttcp/proxy/conn"
 	"sttcp/proxy/protocol/session"
+	"sttcp/proxy/requestlog"
 )
 
-// measure gives the session the arrival time of a tap's bytes and the responding server, for the response metrics. Both come
+// Meter measures the requests of one connection.
+type Meter struct {
+	Log       *RequestLogger // nil unless its requests are logged
+	responses []session.ResponseCounts
+	delay     delay
+}
+
+// New returns the Meter for a new connection. It counts into responses, which has an element for each server of an HTTP
+// service, and is nil otherwise. log may be nil.
+func New(service *catalog.Service, responses []session.ResponseCounts, log *requestlog.Log) Meter {
+	return Meter{Log: newRequestLogger(log, service), responses: responses}
+}
+
+// Measure gives the session the arrival time of a tap's bytes and the responding server, for the response metrics. Both come
 // from the tap, because the daemon reads taps in batches, and its own clock would be late.
-func (c *tracked) measure(t *conn.Tap) {
+func (m *Meter) Measure(s *session.Session, service *catalog.Service, t *conn.Tap) {
 	if t.Time == 0 {
 		return // an older data plane, from before an upgrade, reports neither time nor server
 	}
-	c.session.Measure(c.delay.arrivalOf(t), c.service.responsesOf(t.Server))
-	if c.requests != nil {
-		c.requests.Server = c.service.nameOf(t.Server)
+	s.Measure(m.delay.arrivalOf(t), m.responsesOf(service, t.Server))
+	if m.Log != nil {
+		m.Log.Server = nameOf(service, t.Server)
 	}
 }
 
@@ -63,22 +79,22 @@ func (d *delay) forward(t *conn.Tap) time.Duration {
 
 // responsesOf returns the response counters of a server. If the ID belongs to a server's former address, it returns those of
 // the current server with that name. The result is nil if the service is not HTTP, or a reload has removed the server.
-func (s *service) responsesOf(id uint16) *session.ResponseCounts {
-	if s.counters.Responses == nil {
+func (m *Meter) responsesOf(s *catalog.Service, id uint16) *session.ResponseCounts {
+	if m.responses == nil {
 		return nil
 	}
 	i := s.Find(id)
 	if i < 0 {
-		i = s.successorOf(id)
+		i = successorOf(s, id)
 	}
 	if i < 0 {
 		return nil
 	}
-	return &s.counters.Responses[i]
+	return &m.responses[i]
 }
 
 // successorOf returns the index of the server that has the name of a former server, or -1.
-func (s *service) successorOf(id uint16) int {
+func successorOf(s *catalog.Service, id uint16) int {
 	for _, former := range s.Former {
 		if former.ID == id {
 			return slices.IndexFunc(s.Servers, func(server catalog.Server) bool { return server.Name == former.Name })
@@ -88,7 +104,7 @@ func (s *service) successorOf(id uint16) int {
 }
 
 // nameOf returns the name of a server, also if it was removed or has moved. It returns "" for an unknown ID.
-func (s *service) nameOf(id uint16) string {
+func nameOf(s *catalog.Service, id uint16) string {
 	if i := s.Find(id); i >= 0 {
 		return s.Servers[i].Name
 	}

@@ -1,4 +1,4 @@
-package join
+package resume
 
 import (
 	"regexp"
@@ -7,6 +7,8 @@ import (
 )
 
 func TestMatchHead(t *testing.T) {
+	type match struct{ isEqual, differs bool }
+	equal, differing, incomplete := match{isEqual: true}, match{differs: true}, match{}
 	masks := []*regexp.Regexp{regexp.MustCompile(`Date:(?P<masked>[^\r]*)\r`)}
 	lines := strings.NewReplacer("|", "\r\n")
 	for _, c := range []struct {
@@ -30,9 +32,10 @@ func TestMatchHead(t *testing.T) {
 		{"a field that begins alike", "200|Connection-Id: 1||", "200|Connection-Id: 2||", differing},
 	} {
 		client, server := lines.Replace(c.client), lines.Replace(c.server)
-		n, got, _ := matchHead([]byte(client), []byte(server), masks)
+		n, isEqual, difference := matchHead([]byte(client), []byte(server), masks)
+		got := match{isEqual: isEqual, differs: difference != ""}
 		if got != c.want || got == equal && n != len(strings.TrimSuffix(server, "body")) {
-			t.Errorf("%s: the result is %v after %d bytes, want %v", c.name, got, n, c.want)
+			t.Errorf("%s: the result is %+v after %d bytes, want %+v", c.name, got, n, c.want)
 		}
 	}
 }
